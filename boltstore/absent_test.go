@@ -72,7 +72,9 @@ func runTwoReaders(t *testing.T, o Options) (absent, damaged, counted int64) {
 func TestReadSaysWhyARangeIsAbsent(t *testing.T) {
 	t.Parallel()
 	o := DefaultOptions()
-	o.Path, o.Logger, o.JournalBytes = t.TempDir(), discardLogger, 16<<20
+	o.Path = t.TempDir()
+	o.Logger = discardLogger
+	o.JournalBytes = 16 << 20
 	kept, _ := populateSparse(t, o, 2<<20)
 	if _, err := Defragment(t.Context(), o.Path, false, discardLogger, func(_, _ int64) {}); err != nil {
 		t.Fatal(err)
@@ -95,7 +97,9 @@ func TestManyDamagedRangesOfALedgerAreCountedOnce(t *testing.T) {
 	t.Parallel()
 	const ranges = 600 // more than an audit keeps
 	o := DefaultOptions()
-	o.Path, o.Logger, o.JournalBytes = t.TempDir(), discardLogger, 16<<20
+	o.Path = t.TempDir()
+	o.Logger = discardLogger
+	o.JournalBytes = 16 << 20
 	s, err := Open(o)
 	if err != nil {
 		t.Fatal(err)
@@ -108,7 +112,8 @@ func TestManyDamagedRangesOfALedgerAreCountedOnce(t *testing.T) {
 	if err := s.Close(); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := Defragment(t.Context(), o.Path, true, discardLogger, func(_, _ int64) {}); err != nil { // empties the journal
+	_, err = Defragment(t.Context(), o.Path, true, discardLogger, func(_, _ int64) {})
+	if err != nil { // empties the journal
 		t.Fatal(err)
 	}
 	overwriteText(t, o.Path, []byte("remainder 1"))
@@ -121,14 +126,19 @@ func TestManyDamagedRangesOfALedgerAreCountedOnce(t *testing.T) {
 func TestRepeatedRelocationCountsReclaimedEntriesOnce(t *testing.T) {
 	t.Parallel()
 	o := DefaultOptions()
-	o.Path, o.Logger, o.JournalBytes, o.BatchBytes = t.TempDir(), discardLogger, 16<<20, 64<<10
+	o.Path = t.TempDir()
+	o.Logger = discardLogger
+	o.JournalBytes = 16 << 20
+	o.BatchBytes = 64 << 10
 	s := mustOpen(t, o)
 	l := mustOpenLog(t, s, "a", "c")
 	stored := fillBytes(t, l, 6<<20)
 	must(t, await(l.Roll))
-	first, last := stored[0].Position, l.Ledgers().At(0).End()
+	first := stored[0].Position
+	last := l.Ledgers().At(0).End()
 	must(t, onCommitter(s, func() error {
-		volume, topic := s.main.Number, s.table.Topics[topicName("a")]
+		volume := s.main.Number
+		topic := s.table.Topics[topicName("a")]
 		err := errors.Join(s.checkpointer.flushAll(), s.allocator.rotate())
 		attempt := func(acked edge.Position) *relocation {
 			live := gcplan.NewLiveSet([]edge.CursorState{{MarkDelete: acked}})

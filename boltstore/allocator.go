@@ -90,7 +90,7 @@ func (sp *space) fits(need int64, growable bool) bool {
 	if sp.available()-need < sp.reserve {
 		return false
 	}
-	return sp.tail() >= need || !growable && sp.free >= 2*need
+	return sp.tail() >= need || (!growable && sp.free >= 2*need)
 }
 
 // reserve allocates space for the given number of entry bytes and topics. It returns
@@ -241,7 +241,9 @@ func (a *allocator) writeMain(temp string, fill func(db *bbolt.DB) error) error 
 	if err != nil {
 		return err
 	}
-	db.NoSync, db.NoGrowSync = true, true // finishMain syncs once at the end
+	// finishMain syncs once at the end
+	db.NoSync = true
+	db.NoGrowSync = true
 	err = db.Update(func(tx *bbolt.Tx) error {
 		for _, name := range format.RootBuckets {
 			if _, err := tx.CreateBucket(name); err != nil {
@@ -332,7 +334,8 @@ func (a *allocator) openHandle(f *volume.File) error {
 		}
 	}
 	a.space = a.store.opts.space()
-	a.space.handle, a.space.size = handle, st.Size()/boltfile.PageSize*boltfile.PageSize
+	a.space.handle = handle
+	a.space.size = st.Size() / boltfile.PageSize * boltfile.PageSize
 	f.Size.Store(st.Size())
 	return nil
 }

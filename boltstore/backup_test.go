@@ -58,7 +58,8 @@ func TestBackupOfStoppedStore(t *testing.T) {
 		if sum, found := checkDir(t, target); sum.Problems > 0 || sum.Entries != 123 {
 			t.Errorf("%s: %+v %v", layout, sum, found)
 		}
-		s, b := mustOpen(t, o), mustOpen(t, withPath(o, target))
+		s := mustOpen(t, o)
+		b := mustOpen(t, withPath(o, target))
 		if r := b.Stats().RecoveryNotes; len(r) > 0 {
 			t.Errorf("%s: %v", layout, r)
 		}
@@ -66,14 +67,16 @@ func TestBackupOfStoppedStore(t *testing.T) {
 			t.Errorf("%s: got %d entries, want 123", layout, n)
 		}
 		for name := range stored {
-			original, backedUp := mustOpenLog(t, s, name), mustOpenLog(t, b, name)
+			original := mustOpenLog(t, s, name)
+			backedUp := mustOpenLog(t, b, name)
 			if !edge.SameLineage(backedUp.IncarnationID(), original.IncarnationID()) {
 				t.Errorf("%s: topic %s with incarnation ID %s has %s in the backup, want a new ID of the same lineage", layout, name, original.IncarnationID(), backedUp.IncarnationID())
 			}
 			if err := await(original.Roll); err != nil {
 				t.Fatal(err)
 			}
-			x, y := mustAppend(t, original, "x")[0], mustAppend(t, backedUp, "y")[0]
+			x := mustAppend(t, original, "x")[0]
+			y := mustAppend(t, backedUp, "y")[0]
 			if y.Position.Ledger < x.Position.Ledger+identity.MinIDGap/2 || y.Index != x.Index {
 				t.Errorf("%s: next entry is %v in the original and %v in the backup, want distant ledgers and equal indexes", layout, x, y)
 			}
@@ -86,7 +89,8 @@ func TestBackupOfStoppedStore(t *testing.T) {
 }
 
 func TestFailedRestoreKeepsTheOldStore(t *testing.T) {
-	o, old := testOptions(t), testOptions(t)
+	o := testOptions(t)
+	old := testOptions(t)
 	populate(t, o)
 	populate(t, old)
 	before := dirSnapshot(t, old.Path)
@@ -113,7 +117,8 @@ func TestFailedRestoreKeepsTheOldStore(t *testing.T) {
 }
 
 func TestInterruptedRestoreMustBeRepeated(t *testing.T) {
-	o, old := testOptions(t), testOptions(t)
+	o := testOptions(t)
+	old := testOptions(t)
 	stored := populate(t, o)
 	populate(t, old)
 
@@ -145,7 +150,8 @@ func TestInterruptedRestoreMustBeRepeated(t *testing.T) {
 
 func TestBackupIncludesVolumes(t *testing.T) {
 	o := testOptions(t)
-	o.VolumeBytes, o.BatchBytes = 1<<20, 64<<10
+	o.VolumeBytes = 1 << 20
+	o.BatchBytes = 64 << 10
 	s := mustOpen(t, o)
 	entries := fillBytes(t, mustOpenLog(t, s, "a", "c"), 4<<20)
 	if err := s.Close(); err != nil {
@@ -168,8 +174,11 @@ func TestBackupIncludesVolumes(t *testing.T) {
 // sequence, and no cursor may be ahead of its topic.
 func TestBackupOfRunningStoreIsConsistent(t *testing.T) {
 	for layout, o := range storeLayouts(t, testOptions) {
-		o.JournalBytes, o.JournalSegment = 256<<10, 64<<10 // a smaller journal is recycled before it is copied
-		o.BatchBytes, o.LedgerBytes = 64<<10, 128<<10
+		// a smaller journal is recycled before it is copied
+		o.JournalBytes = 256 << 10
+		o.JournalSegment = 64 << 10
+		o.BatchBytes = 64 << 10
+		o.LedgerBytes = 128 << 10
 		o.hooks.maxSnapshotMain = 64 << 10
 		s := mustOpen(t, o)
 		names := []string{"a", "b", "c"}
@@ -177,7 +186,8 @@ func TestBackupOfRunningStoreIsConsistent(t *testing.T) {
 		for _, name := range names {
 			logs = append(logs, mustOpenLog(t, s, name, "sub"))
 		}
-		stop, started := make(chan struct{}), make(chan struct{})
+		stop := make(chan struct{})
+		started := make(chan struct{})
 		var writing sync.WaitGroup
 		confirmed := 0
 		writing.Go(func() {
@@ -350,7 +360,8 @@ func TestSlowBackupDoesNotBlockTheJournal(t *testing.T) {
 func TestCopiedDirectoryIsDetected(t *testing.T) {
 	for layout, o := range storeLayouts(t, smallOptions) {
 		stored := populate(t, o)
-		o.DeviceID, o.hooks.ignoreCopy = "cid 1", false
+		o.DeviceID = "cid 1"
+		o.hooks.ignoreCopy = false
 		incarnations := func(o Options) (ids map[edge.TopicName]string, end int64, copied bool) {
 			s := mustOpen(t, o)
 			defer s.Close()
@@ -425,7 +436,8 @@ func TestBackupWhenMetadataExceedsTheRotationThreshold(t *testing.T) {
 // A volume with most of a small store's room could not be relocated, so its deleted entries would keep their space.
 func TestSmallStoreCanBeFilledAgainAfterABackup(t *testing.T) {
 	o := testOptions(t)
-	o.Quota, o.FileLimit = 40<<20, 48<<20
+	o.Quota = 40 << 20
+	o.FileLimit = 48 << 20
 	s := mustOpen(t, o)
 	kept := fillBytes(t, mustOpenLog(t, s, "kept", "sub"), 14<<20)
 	fillBytes(t, mustOpenLog(t, s, "deleted", "sub"), 20<<20)

@@ -51,7 +51,7 @@ type commitBatch struct {
 func (c *committer) newBatch(ops []operation, saves []dirtyCursor) *commitBatch {
 	return &commitBatch{
 		store: c.store, ops: ops, errs: make([]error, len(ops)), piggybacked: saves,
-		journaled: len(ops) > 0 && isJournaled(ops[0]) || len(ops) == 0 && len(saves) > 0,
+		journaled: (len(ops) > 0 && isJournaled(ops[0])) || (len(ops) == 0 && len(saves) > 0),
 		byTopic:   map[*index.Topic]*topicDelta{}, created: map[edge.TopicName]*index.Topic{},
 		now: c.store.opts.Clock().UnixMilli(),
 	}
@@ -183,7 +183,8 @@ func (cb *commitBatch) fail(cause error) {
 		case *barrierOp:
 			cb.errs[i] = op.topicLog.failed
 			if op.recover {
-				cb.errs[i], op.topicLog.failed = nil, nil
+				cb.errs[i] = nil
+				op.topicLog.failed = nil
 			}
 		case *openOp:
 			cb.errs[i] = op.openReadOnly(cause)
@@ -207,7 +208,7 @@ func (cb *commitBatch) write() error {
 	}
 	for {
 		err := cb.attempt(nil)
-		if err == nil || !cb.quarantineAndRetry(err) && !cb.growAndRetry(err) {
+		if err == nil || (!cb.quarantineAndRetry(err) && !cb.growAndRetry(err)) {
 			return err
 		}
 	}
@@ -382,10 +383,12 @@ func (td *topicDelta) closedLedgers() []format.LedgerMeta {
 }
 
 func (td *topicDelta) setClosed(list []format.LedgerMeta) {
-	td.closed, td.closedChanged = list, true
+	td.closed = list
+	td.closedChanged = true
 	td.meta.ClosedLedgers = len(list)
 	td.meta.TrimmedTotals = td.meta.Open.TotalsBefore()
-	td.meta.LastClosed, td.meta.Skipped = edge.Position{}, format.Totals{}
+	td.meta.LastClosed = edge.Position{}
+	td.meta.Skipped = format.Totals{}
 	for i := range list {
 		td.meta.Skipped = td.meta.Skipped.Plus(list[i].Skipped)
 	}
@@ -399,7 +402,8 @@ func (td *topicDelta) setClosed(list []format.LedgerMeta) {
 // modify the slice.
 func (td *topicDelta) cursorMarks() []format.CursorMark {
 	if !td.marksChanged {
-		td.marks, td.marksChanged = slices.Clone(td.log.marks), true
+		td.marks = slices.Clone(td.log.marks)
+		td.marksChanged = true
 	}
 	return td.marks
 }
@@ -452,7 +456,8 @@ func (cb *commitBatch) writeDelta(td *topicDelta) error {
 // backlogBytes returns the size of the entries that the cursors hold.
 func (td *topicDelta) backlogBytes() int64 {
 	if td.marksChanged {
-		td.meta.Cursors, td.meta.Backlog = len(td.marks), format.BacklogOf(td.marks)
+		td.meta.Cursors = len(td.marks)
+		td.meta.Backlog = format.BacklogOf(td.marks)
 	}
 	switch {
 	case td.meta.Cursors == 0:
@@ -521,8 +526,13 @@ func (cb *commitBatch) reset() {
 	for _, undo := range cb.onFailure {
 		undo()
 	}
-	cb.onFailure, cb.onCommit, cb.deltas, cb.volumes, cb.checkpointed = nil, nil, nil, nil, nil
-	cb.dataBytes, cb.changed = 0, false
+	cb.onFailure = nil
+	cb.onCommit = nil
+	cb.deltas = nil
+	cb.volumes = nil
+	cb.checkpointed = nil
+	cb.dataBytes = 0
+	cb.changed = false
 	clear(cb.byTopic)
 	clear(cb.created)
 }

@@ -179,7 +179,8 @@ func (d *rawDisk) write() time.Duration {
 		d.b.Fatal(err)
 	}
 	took := time.Since(start)
-	first, last := d.at/boltfile.PageSize, (d.at+int64(len(d.data))-1)/boltfile.PageSize
+	first := d.at / boltfile.PageSize
+	last := (d.at + int64(len(d.data)) - 1) / boltfile.PageSize
 	d.written += (last - first + 1) * boltfile.PageSize
 	d.at += int64(len(d.data))
 	return took

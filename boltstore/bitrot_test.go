@@ -29,7 +29,8 @@ func TestBitRotInPages(t *testing.T) {
 	stored := populate(t, o)
 	clean := o.Path
 	r := rand.New(rand.NewPCG(uint64(envNumber("WAYSIDE_ROT_SEED", 1)), 0))
-	total, worst := 0, 1000
+	total := 0
+	worst := 1000
 	rounds := envNumber("WAYSIDE_ROT_ROUNDS", fewerIfShort(40))
 	for range rounds {
 		o.Path = copyDir(t, clean)
@@ -123,7 +124,8 @@ func TestCorruptTopicIsQuarantined(t *testing.T) {
 	t.Parallel()
 	o := smallOptions(t)
 	s := mustOpen(t, o)
-	good, bad := mustOpenLog(t, s, "good"), mustOpenLog(t, s, "bad")
+	good := mustOpenLog(t, s, "good")
+	bad := mustOpenLog(t, s, "bad")
 	mustAppend(t, good, "one")
 	mustAppend(t, bad, "one")
 	root := uint64(0)
@@ -278,7 +280,8 @@ func newSmallStore(t *testing.T) *storeFixture {
 		t.Fatal(err)
 	}
 	drainJournal(t, o)
-	small.o.JournalBytes, small.o.JournalSegment = 64<<10, 16<<10
+	small.o.JournalBytes = 64 << 10
+	small.o.JournalSegment = 16 << 10
 	s = mustOpen(t, small.o)
 	small.fill(t, s, 2)
 	small.recordContents(t, s)
@@ -380,7 +383,8 @@ func (fx *storeFixture) recordContents(t *testing.T, s *Store) {
 		tf.cursors, errs[1] = l.Cursors()
 		tf.props, errs[2] = l.Properties()
 		tf.sequences, errs[3] = l.Sequences()
-		if err := errors.Join(errs[:]...); err != nil || len(tf.entries) != smallEntries[0]+smallEntries[1]+smallEntries[2] || len(tf.cursors) != 2 || len(tf.props) == 0 || len(tf.sequences) != 2 {
+		err := errors.Join(errs[:]...)
+		if err != nil || len(tf.entries) != smallEntries[0]+smallEntries[1]+smallEntries[2] || len(tf.cursors) != 2 || len(tf.props) == 0 || len(tf.sequences) != 2 {
 			t.Fatalf("%+v: %v", tf, err)
 		}
 		fx.topics[name] = tf
@@ -400,8 +404,10 @@ func (fx *storeFixture) recordContents(t *testing.T, s *Store) {
 // verify opens a corrupted copy. It returns the number of missing entries and the store's reports.
 // It returns an error if data has changed, or is missing without a report.
 func (fx *storeFixture) verify(dir string) (missing int, reports []string, err error) {
-	o, logged := fx.o, &errorLog{}
-	o.Path, o.Logger = dir, logged.logger()
+	o := fx.o
+	logged := &errorLog{}
+	o.Path = dir
+	o.Logger = logged.logger()
 	s, err := Open(o)
 	if err != nil {
 		return 0, nil, err
@@ -520,7 +526,8 @@ func TestRandomCorruptionOfALargeStore(t *testing.T) {
 	t.Parallel()
 	large := newLargeStore(t, envNumber("WAYSIDE_ROT_MIB", 4))
 	r := rand.New(rand.NewPCG(uint64(envNumber("WAYSIDE_ROT_SEED", 1)), 5))
-	names, sum := large.names(), corruptionStats{}
+	names := large.names()
+	sum := corruptionStats{}
 	for range envNumber("WAYSIDE_ROT_ROUNDS", fewerIfShort(40)) {
 		name := names[r.IntN(len(names))]
 		bad := bytes.Clone(large.files[name])
@@ -528,7 +535,8 @@ func TestRandomCorruptionOfALargeStore(t *testing.T) {
 			continue
 		}
 		at := r.IntN(len(bad)/boltfile.PageSize) * boltfile.PageSize
-		page, what := bad[at:][:boltfile.PageSize], fmt.Sprint("page ", at/boltfile.PageSize)
+		page := bad[at:][:boltfile.PageSize]
+		what := fmt.Sprint("page ", at/boltfile.PageSize)
 		switch r.IntN(4) {
 		case 0:
 			clear(page)
@@ -555,19 +563,24 @@ func TestRandomCorruptionOfALargeStore(t *testing.T) {
 func newLargeStore(t *testing.T, mib int) *storeFixture {
 	t.Helper()
 	o := testOptions(t)
-	o.Quota, o.VolumeBytes, o.BatchBytes = 1<<30, 1<<20, 64<<10
-	o.JournalBytes, o.JournalSegment = 256<<10, 64<<10
+	o.Quota = 1 << 30
+	o.VolumeBytes = 1 << 20
+	o.BatchBytes = 64 << 10
+	o.JournalBytes = 256 << 10
+	o.JournalSegment = 64 << 10
 	o.FileLimit = int64(8*mib) << 20 // a higher limit only adds unused pages to each copy
 	large := &storeFixture{o: o, files: map[string][]byte{}, topics: map[string]*topicFixture{}}
 	s := mustOpen(t, o)
 	const entry = 4 << 10
-	names, logs := []string{"a", "b", "c"}, []edge.Log{}
+	names := []string{"a", "b", "c"}
+	logs := []edge.Log{}
 	for _, name := range names {
 		large.topics[name] = &topicFixture{}
 		logs = append(logs, mustOpenLog(t, s, name, "c"))
 	}
 	for i := range mib * (1 << 20) / entry {
-		name, l := names[i%3], logs[i%3]
+		name := names[i%3]
+		l := logs[i%3]
 		m := edge.Message{Data: fmt.Appendf(nil, "%s %d %*s", name, i, entry-20, ""), Meta: edge.EntryMetadata{Messages: 1}}
 		if err := await(func(done func(error)) {
 			l.Append(m, func(e edge.Entry, err error) {
@@ -631,7 +644,8 @@ func TestDamageInABlockLosesOnlyTheTouchedEntries(t *testing.T) {
 				continue
 			}
 			for _, size := range []int{boltfile.PageSize, 1} {
-				from, bad := at, bytes.Clone(clean)
+				from := at
+				bad := bytes.Clone(clean)
 				if clear(bad[at : at+size&^1]); size == 1 {
 					from += 45 // the index in the header of a block
 					bad[from] ^= 1
@@ -649,8 +663,8 @@ func TestDamageInABlockLosesOnlyTheTouchedEntries(t *testing.T) {
 						lost += int64(e.Meta.Messages)
 					}
 					header := bytes.Index(clean, stored[e.Position.Entry/30*30].Data) / boltfile.PageSize * boltfile.PageSize
-					touched := start-40 < from+size && from < start+len(e.Data) || at == header
-					if i < 0 && !touched || i >= 0 && (served[i].Index != e.Index || !bytes.Equal(served[i].Data, e.Data)) {
+					touched := (start-40 < from+size && from < start+len(e.Data)) || at == header
+					if (i < 0 && !touched) || (i >= 0 && (served[i].Index != e.Index || !bytes.Equal(served[i].Data, e.Data))) {
 						t.Fatalf("volume %v, %d bytes at %d: entry %v is missing or altered", inVolume, size, from, e.Position)
 					}
 				}

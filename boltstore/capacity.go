@@ -71,7 +71,8 @@ func (c *capacity) count(name edge.TopicName, meta *format.TopicMeta, sign int64
 		c.activeTopics.Add(sign)
 	}
 	stored := meta.Stored()
-	entries, bytes := stored.Entries, stored.Bytes
+	entries := stored.Entries
+	bytes := stored.Bytes
 	if name.IsTable() {
 		c.tables.Add(sign * (bytes + entries*entryOverhead))
 		return
@@ -123,7 +124,8 @@ func (c *capacity) refresh() {
 
 // journalTarget returns the journal size above which the oldest segment is flushed.
 func (c *capacity) journalTarget() int64 {
-	o, room := &c.store.opts, c.room.Load()
+	o := &c.store.opts
+	room := c.room.Load()
 	if room >= o.FileLimit {
 		return o.JournalBytes
 	}
@@ -132,7 +134,8 @@ func (c *capacity) journalTarget() int64 {
 
 // dataSpace returns the part of the room that is left for entries and metadata.
 func (c *capacity) dataSpace() int64 {
-	o, room := &c.store.opts, c.room.Load()
+	o := &c.store.opts
+	room := c.room.Load()
 	journal := min(o.journalReserve(), c.journalTarget()+4*o.JournalSegment)
 	if room < o.FileLimit { // segments are sized for the limit, but the journal manages with fewer or smaller ones
 		journal = min(journal, max(room/journalReserveDivisor, c.store.allocator.journalBytes()))
@@ -193,12 +196,16 @@ func (c *capacity) takesGCReserve() bool { return c.overrun() > c.headroom()-c.g
 // report fills in the statistics about space.
 func (c *capacity) report(st *edge.StoreStats) {
 	c.refresh()
-	st.BacklogBytes, st.FreeBytes, st.Headroom = c.backlog.Load(), max(0, c.freeAfterFlush()), c.headroom()
+	st.BacklogBytes = c.backlog.Load()
+	st.FreeBytes = max(0, c.freeAfterFlush())
+	st.Headroom = c.headroom()
 	if c.store.suspect.Load() {
 		st.FreeBytes = 0
 	}
-	st.QueueBytes, st.Overrun = c.queued.Load(), c.overrun()
-	st.DiskLimited, st.Reclaiming = c.room.Load() < st.FileLimit, c.reclaiming.Load()
+	st.QueueBytes = c.queued.Load()
+	st.Overrun = c.overrun()
+	st.DiskLimited = c.room.Load() < st.FileLimit
+	st.Reclaiming = c.reclaiming.Load()
 
 	usable := float64(c.dataSpace()-st.Headroom-c.tables.Load()) * backlogShare
 	bytes := max(float64(c.bytes.Load()), usable*minSampleShare, 1)

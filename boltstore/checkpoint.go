@@ -90,7 +90,7 @@ func newCheckpointer(s *Store) checkpointer {
 
 func (cp *checkpointer) checkpointDue() bool {
 	bytes, interval := cp.spacing()
-	periodic := cp.dirtyBytes >= bytes || cp.dirtyBytes > 0 && time.Since(cp.dirtySince) >= interval
+	periodic := cp.dirtyBytes >= bytes || (cp.dirtyBytes > 0 && time.Since(cp.dirtySince) >= interval)
 	return periodic || len(cp.store.table.Dirty) >= maxDirtyTopics || cp.dirtyMemory >= checkpointMemory
 }
 
@@ -180,7 +180,8 @@ func (cp *checkpointer) step() (progressed bool) {
 	switch {
 	case progressed || err != nil:
 	case cp.running != nil || cp.checkpointDue():
-		progressed, err = true, cp.checkpointStep()
+		progressed = true
+		err = cp.checkpointStep()
 	case cp.flushDue():
 		progressed, err = cp.flushStep()
 	}
@@ -242,7 +243,7 @@ func (cp *checkpointer) freeDiskSpace() bool {
 		return false
 	}
 	did, err := cp.flushStep()
-	return did && err == nil || cp.store.allocator.shrink(cp.store.allocator.space.step)
+	return (did && err == nil) || cp.store.allocator.shrink(cp.store.allocator.space.step)
 }
 
 // refillReserve allocates another segment once half of the reserve for acknowledgements is used.
@@ -334,7 +335,9 @@ func (cp *checkpointer) beginCheckpoint(upTo uint64) {
 	dirty := cp.store.table.Dirty
 	topics := index.FirstTopics(dirty, len(dirty), func(t *index.Topic) bool { return dirty[t].FirstLSN <= upTo })
 	cp.running = &checkpoint{upTo: upTo, topics: topics}
-	cp.dirtyBytes, cp.dirtyMemory, cp.dirtySince = 0, 0, time.Now()
+	cp.dirtyBytes = 0
+	cp.dirtyMemory = 0
+	cp.dirtySince = time.Now()
 	if upTo+1 < cp.store.table.Journal.NextLSN() {
 		cp.dirtyBytes = 1 // the newer records still need a periodic checkpoint
 	}
@@ -379,7 +382,9 @@ func (cp *checkpointer) checkpointStep() error {
 	cp.checkpointTopics.Observe(n, time.Since(began), cp.store.committer.stepTime())
 	running.topics = running.topics[n:]
 	if last {
-		cp.lsn, cp.running, cp.lastFlushTxID = running.upTo, nil, cp.store.committer.lastTxID
+		cp.lsn = running.upTo
+		cp.running = nil
+		cp.lastFlushTxID = cp.store.committer.lastTxID
 		cp.store.committer.payload = nil // an idle store must not keep the memory of a burst
 	}
 	return nil
@@ -388,7 +393,8 @@ func (cp *checkpointer) checkpointStep() error {
 // checkpointTopic recounts the cursors of a topic that is not open. Loading td has written its dirty state.
 func (cb *commitBatch) checkpointTopic(td *topicDelta) error {
 	if cb.store.logs[td.topic] == nil {
-		td.marks, td.marksChanged = td.log.marks, true
+		td.marks = td.log.marks
+		td.marksChanged = true
 	}
 	return nil
 }

@@ -85,7 +85,7 @@ func (c *committer) run() {
 	for {
 		due, closed := c.store.queue.next(c.store.opts.SaveInterval)
 		switch {
-		case due == 0 || closed && due > 0:
+		case due == 0 || (closed && due > 0):
 			c.commitWhenDue()
 		case closed:
 			c.load = heavyLoad // no acknowledgement waits for these steps

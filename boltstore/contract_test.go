@@ -39,7 +39,8 @@ func TestContract(t *testing.T) {
 
 func TestContractSmallJournal(t *testing.T) {
 	edgetest.TestStore(t, harness(func(o *Options) {
-		o.JournalBytes, o.JournalSegment = 128<<10, 64<<10
+		o.JournalBytes = 128 << 10
+		o.JournalSegment = 64 << 10
 		o.VolumeBytes = 1 << 20
 		o.BatchBytes = 64 << 10
 	}))
@@ -49,7 +50,8 @@ func TestContractSmallJournal(t *testing.T) {
 // and to volumes.
 func TestContractWithFrequentFlushes(t *testing.T) {
 	edgetest.TestStore(t, harness(func(o *Options) {
-		o.JournalBytes, o.JournalSegment = 16<<10, 16<<10
+		o.JournalBytes = 16 << 10
+		o.JournalSegment = 16 << 10
 		o.VolumeBytes = 1 << 20
 		o.BatchBytes = 64 << 10
 	}))

@@ -151,7 +151,8 @@ func verifyEntries(t testing.TB, s *Store, stored map[string][]edge.Entry) (foun
 		if _, err := l.Cursors(); err != nil && !errors.Is(err, edge.ErrCorrupt) {
 			t.Fatalf("cursors of %s: %v", name, err)
 		}
-		if err := l.Scan(edge.Range{First: edge.Earliest, Last: edge.Latest}, func(edge.Position, edge.EntryMetadata) bool { return true }); err != nil {
+		err = l.Scan(edge.Range{First: edge.Earliest, Last: edge.Latest}, func(edge.Position, edge.EntryMetadata) bool { return true })
+		if err != nil {
 			t.Fatalf("scan %s: %v", name, err)
 		}
 		if err := await(l.Close); err != nil {
@@ -436,7 +437,8 @@ func TestOlderFormatIsRefusedUntouched(t *testing.T) {
 				}
 				return format.PutNumber(tx.Bucket([]byte("meta")), []byte("format"), 3)
 			}), db.Close()))
-			ids, slot := make([]byte, 2*boltfile.PageSize), []byte(nil)
+			ids := make([]byte, 2*boltfile.PageSize)
+			slot := []byte(nil)
 			for _, n := range []uint64{0x73646977, 1, 1001, 1} { // magic, write count, lease, main file
 				slot = binary.LittleEndian.AppendUint64(slot, n)
 			}
@@ -656,7 +658,8 @@ func TestVolumeUnderACorruptKeyIsKept(t *testing.T) {
 // A corrupt key in the list of buckets to purge must not delete the topic or ledger that it names.
 func TestCorruptDeletionRecordDeletesNothing(t *testing.T) {
 	t.Parallel()
-	topic, other := format.NumberKey(1), format.NumberKey(9)
+	topic := format.NumberKey(1)
+	other := format.NumberKey(9)
 	for name, record := range map[string]struct{ key, value []byte }{
 		"topic":  {topic, other},
 		"ledger": {slices.Concat(topic, format.NumberKey(1)), slices.Concat(topic, other)},

@@ -242,9 +242,11 @@ func crashCatalogWorker(s *Store, turns <-chan struct{}) {
 	for range turns {
 		key := fmt.Sprint("key", w.r.IntN(4))
 		w.version++
-		value, op := crashValue(key, w.version), "put:"
+		value := crashValue(key, w.version)
+		op := "put:"
 		if w.r.IntN(4) == 0 {
-			value, op = nil, "unset:"
+			value = nil
+			op = "unset:"
 		}
 		w.report(op+key, edge.Position{}, w.version, 0)
 		w.wait(func(done func(error)) { s.PutValue(key, value, done) })
@@ -307,7 +309,8 @@ func (w *worker) open() {
 	if err != nil {
 		fail(err)
 	}
-	w.log, w.incarnation = log, log.IncarnationID()
+	w.log = log
+	w.incarnation = log.IncarnationID()
 	w.last = log.Ledgers().End()
 	states, err := log.Sequences()
 	if err != nil {
@@ -353,7 +356,8 @@ func (w *worker) requestCursor(op string, sv stateVersion) (cursor string) {
 // save moves a cursor. Half of the calls do not wait for the confirmation.
 func (w *worker) save(at edge.Position) {
 	cursor := w.requestCursor("ask:", stateVersion{at: at})
-	n, now := w.version, w.cursors[cursor]
+	n := w.version
+	now := w.cursors[cursor]
 	state := func() edge.CursorState { return crashState(w.name+" "+cursor, *now.Load()) }
 	if w.r.IntN(2) == 0 {
 		w.log.SaveCursor(cursor, state, nil)

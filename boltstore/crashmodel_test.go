@@ -45,7 +45,9 @@ func (m *crashModel) clone() *crashModel {
 	c := &crashModel{topics: maps.Clone(m.topics), values: cloneVersions(m.values), table: cloneVersions(m.table), used: maps.Clone(m.used), receipts: m.receipts}
 	for name, ct := range c.topics {
 		t := *ct
-		t.entries, t.cursors, t.props = slices.Clone(ct.entries), cloneVersions(ct.cursors), ct.props.clone()
+		t.entries = slices.Clone(ct.entries)
+		t.cursors = cloneVersions(ct.cursors)
+		t.props = ct.props.clone()
 		c.topics[name] = &t
 	}
 	return c
@@ -79,7 +81,7 @@ func (m *crashModel) apply(line string) error {
 		return nil
 	}
 	ct := m.topics[name]
-	if ct == nil || op == "incarnation" && ct.incarnation != incarnation {
+	if ct == nil || (op == "incarnation" && ct.incarnation != incarnation) {
 		ct = newCrashTopic(incarnation)
 		m.topics[name] = ct
 	}

@@ -35,13 +35,16 @@ type DefragReport struct {
 func Defragment(ctx context.Context, dir string, keepAcked bool, logger *slog.Logger, progress func(done, total int64)) (report DefragReport, err error) {
 	o, err := offlineOptions(dir, logger, func(i *fsck.Inspection) error {
 		sum := i.Summary()
-		report.Before, report.Live = sum.FileBytes, sum.LiveBytes
+		report.Before = sum.FileBytes
+		report.Live = sum.LiveBytes
 		return i.NeedsRepair()
 	})
 	if err != nil {
 		return report, fmt.Errorf("compact store: %w", err)
 	}
-	o.JournalBytes, o.JournalSegment = minJournalSegment, minJournalSegment // it is removed below
+	// it is removed below
+	o.JournalBytes = minJournalSegment
+	o.JournalSegment = minJournalSegment
 	s, err := openWithoutCommitter(o)
 	if err != nil {
 		return report, fmt.Errorf("compact store: %w", err)
@@ -60,7 +63,8 @@ func Defragment(ctx context.Context, dir string, keepAcked bool, logger *slog.Lo
 	if err == nil {
 		err = s.reclaimer.defragment(ctx, progress)
 	}
-	path, high := s.main.Path, s.allocator.space.used
+	path := s.main.Path
+	high := s.allocator.space.used
 	err = errors.Join(err, s.table.Files.CloseAll())
 	if err == nil {
 		err = vfs.TruncateAndSync(path, high)
@@ -81,7 +85,8 @@ func Defragment(ctx context.Context, dir string, keepAcked bool, logger *slog.Lo
 // modified.
 func offlineOptions(dir string, logger *slog.Logger, inspect func(i *fsck.Inspection) error) (Options, error) {
 	o := DefaultOptions()
-	o.Path, o.Logger = dir, logger
+	o.Path = dir
+	o.Logger = logger
 	i, err := fsck.Inspect(dir)
 	if err != nil {
 		return o, err
@@ -96,7 +101,8 @@ func offlineOptions(dir string, logger *slog.Logger, inspect func(i *fsck.Inspec
 	}
 	o.Quota += sum
 	o.FileLimit = 4 * o.Quota
-	o.JournalBytes, o.JournalSegment = sum+minJournalSegment, 4<<20
+	o.JournalBytes = sum + minJournalSegment
+	o.JournalSegment = 4 << 20
 	return o, errors.Join(err, i.Close())
 }
 
@@ -124,7 +130,8 @@ func (r *reclaimer) defragment(ctx context.Context, progress func(done, total in
 			moved = pass.relocation != nil
 			if moved && progress != nil {
 				left := r.bytesToRelocate(pass, stepped)
-				total, stepped = max(total, left), stepped+int64(r.stepBytes.Get())
+				total = max(total, left)
+				stepped = stepped + int64(r.stepBytes.Get())
 				progress(total-left, total)
 			}
 		}
@@ -156,7 +163,8 @@ func (r *reclaimer) newOfflinePass(lastFile uint64) *gcPass {
 // surveyAll returns the live bytes of each file of a stopped store, and whether relocating those of the main
 // file would save enough space.
 func (r *reclaimer) surveyAll(ctx context.Context) (pass *gcPass, sparse bool, err error) {
-	main, used := r.store.main.Number, r.store.allocator.space.used
+	main := r.store.main.Number
+	used := r.store.allocator.space.used
 	pass = r.newOfflinePass(main)
 	for t := r.nextTopic(pass); t != nil && err == nil; t = r.nextTopic(pass) {
 		err = errors.Join(ctx.Err(), r.survey(pass, t))
@@ -172,13 +180,15 @@ func (r *reclaimer) checkRoom(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	s, sp := r.store, r.store.allocator.space
+	s := r.store
+	sp := r.store.allocator.space
 	var taken, need int64                                 // bytes of the disk's free space
 	slack := sp.available() - sp.reserve - 2*maxStepBytes // unused bytes in the main file
 	write := func(bytes int64) {
 		slack -= bytes + bytes/8
 		if bytes > 0 && slack < 0 {
-			taken, slack = taken-slack, 0
+			taken = taken - slack
+			slack = 0
 		}
 		need = max(need, taken)
 	}
@@ -189,7 +199,8 @@ func (r *reclaimer) checkRoom(ctx context.Context) error {
 		fresh := s.opts.space()
 		slack = fresh.reserve - sp.reserve + fresh.step
 		taken += s.allocator.newMainBytes() + fresh.reserve - sp.reserve
-		files, need = append(files, s.main.Number), max(need, taken)
+		files = append(files, s.main.Number)
+		need = max(need, taken)
 		pass.live[s.main.Number] += pass.live[format.NoFile]
 	}
 	slices.SortFunc(files, func(a, b uint64) int { return cmp.Compare(pass.live[a], pass.live[b]) })

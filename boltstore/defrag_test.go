@@ -27,7 +27,8 @@ func populateSparse(t testing.TB, o Options, bytes int) (kept []edge.Entry, want
 	if err != nil {
 		t.Fatal(err)
 	}
-	a, b := mustOpenLog(t, s, "a", "c"), mustOpenLog(t, s, "b", "c")
+	a := mustOpenLog(t, s, "a", "c")
+	b := mustOpenLog(t, s, "b", "c")
 	for range 8 {
 		kept = append(kept, fillBytes(t, a, bytes/8)...)
 		fillBytes(t, b, bytes/8)
@@ -38,13 +39,15 @@ func populateSparse(t testing.TB, o Options, bytes int) (kept []edge.Entry, want
 		if wanted[e.Position] = n%100 < 10; wanted[e.Position] {
 			continue
 		}
-		if k := len(state.IndividuallyAcked) - 1; k >= 0 && state.IndividuallyAcked[k].Ledger == e.Position.Ledger && state.IndividuallyAcked[k].Last+1 == e.Position.Entry {
+		k := len(state.IndividuallyAcked) - 1
+		if k >= 0 && state.IndividuallyAcked[k].Ledger == e.Position.Ledger && state.IndividuallyAcked[k].Last+1 == e.Position.Entry {
 			state.IndividuallyAcked[k].Last++
 			continue
 		}
 		state.IndividuallyAcked = append(state.IndividuallyAcked, edge.EntryRange{Ledger: e.Position.Ledger, First: e.Position.Entry, Last: e.Position.Entry})
 	}
-	if err := await(func(done func(error)) { a.SaveCursor("c", func() edge.CursorState { return state }, done) }); err != nil {
+	err = await(func(done func(error)) { a.SaveCursor("c", func() edge.CursorState { return state }, done) })
+	if err != nil {
 		t.Fatal(err)
 	}
 	if err := await(func(done func(error)) { s.DeleteLog(topicName("b"), done) }); err != nil {
@@ -100,8 +103,11 @@ func TestDefragmentFreesSpace(t *testing.T) {
 			o := withPath(o, t.TempDir())
 			kept, wanted := populateSparse(t, o, 6<<20)
 			var lastDone, lastTotal int64
-			c, err := Defragment(t.Context(), o.Path, keep, discardLogger, func(done, total int64) { lastDone, lastTotal = done, total })
-			if err != nil || !keep && lastDone == 0 || lastDone > lastTotal {
+			c, err := Defragment(t.Context(), o.Path, keep, discardLogger, func(done, total int64) {
+				lastDone = done
+				lastTotal = total
+			})
+			if err != nil || (!keep && lastDone == 0) || lastDone > lastTotal {
 				t.Fatalf("Defragment() = %v with progress %d of %d", err, lastDone, lastTotal)
 			}
 			limit := int64(7 << 18) // a tenth of 6 MiB, plus the other entries in the same blocks

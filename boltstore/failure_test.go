@@ -46,10 +46,12 @@ func testFailedSync(t *testing.T, commit func(tx *bbolt.Tx) error, cause error) 
 		return tx.Commit()
 	}
 	s := mustOpen(t, o)
-	l, other := mustOpenLog(t, s, "a", "c"), mustOpenLog(t, s, "b")
+	l := mustOpenLog(t, s, "a", "c")
+	other := mustOpenLog(t, s, "b")
 	first := mustAppend(t, l, "one", "two")
 	broken.Store(true)
-	if err := await(func(done func(error)) { l.SetProperties([]byte("lost"), done) }); !errors.Is(err, edge.ErrStorage) || !errors.Is(err, cause) {
+	err := await(func(done func(error)) { l.SetProperties([]byte("lost"), done) })
+	if !errors.Is(err, edge.ErrStorage) || !errors.Is(err, cause) {
 		t.Fatalf("SetProperties() = %v, want ErrStorage wrapping the cause", err)
 	}
 	broken.Store(false)
@@ -342,12 +344,14 @@ func TestCorruptJournalRecordIsSkipped(t *testing.T) {
 	}
 	copied := copyDir(t, o.Path)
 	b[bytes.Index(b, []byte("damaged"))] ^= 1
-	o.Path, o.hooks.failBatch = copied, new(atomic.Pointer[error])
+	o.Path = copied
+	o.hooks.failBatch = new(atomic.Pointer[error])
 	if err := os.WriteFile(filepath.Join(o.Path, filepath.Base(path)), b, 0o600); err != nil {
 		t.Fatal(err)
 	}
 	damaged := mustOpen(t, o)
-	if st := damaged.Stats(); len(st.RecoveryNotes) != 1 || !strings.Contains(st.RecoveryNotes[0], "the journal has lost records") {
+	st := damaged.Stats()
+	if len(st.RecoveryNotes) != 1 || !strings.Contains(st.RecoveryNotes[0], "the journal has lost records") {
 		t.Errorf("got recovery notes %q, want one about lost records", st.RecoveryNotes)
 	}
 	d := mustOpenLog(t, damaged, "a")
@@ -364,7 +368,8 @@ func TestPositionsAreNotReusedAfterJournalLoss(t *testing.T) {
 	o := testOptions(t)
 	o.JournalBytes = 4 << 20
 	s := mustOpen(t, o)
-	a, b := mustOpenLog(t, s, "a"), mustOpenLog(t, s, "b")
+	a := mustOpenLog(t, s, "a")
+	b := mustOpenLog(t, s, "b")
 	mustAppend(t, b, "first of b")
 	lost := mustAppend(t, b, "lost of b")[0]
 	mustAppend(t, a, "behind it")
@@ -404,7 +409,8 @@ func TestDamageToTheLastCommitIsReported(t *testing.T) {
 			return b
 		})
 		s := mustOpen(t, crashed)
-		if st := s.Stats(); st.Damage.TornCommit != torn || st.Damage.Uncounted == torn || (len(st.RecoveryNotes) == 0) != torn {
+		st := s.Stats()
+		if st.Damage.TornCommit != torn || st.Damage.Uncounted == torn || (len(st.RecoveryNotes) == 0) != torn {
 			t.Errorf("torn %t: unexpected recovery notes %q or damage %+v", torn, st.RecoveryNotes, st.Damage)
 		}
 		must(t, s.Close())

@@ -171,7 +171,10 @@ func runSequence(t *testing.T, host *disktest.Host, dir string, seed int, steps 
 			q := &faultSequence{t: t, host: host, r: rand.New(rand.NewPCG(uint64(seed), 0)), model: newCrashModel(), next: map[string]int64{}}
 			q.opts = crashOptions(dir)
 			q.opts.hooks.ignoreCopy = false
-			q.opts.Quota, q.opts.VolumeBytes, q.opts.JournalBytes, q.opts.LedgerEntries = 4<<20, 384<<10, 128<<10, 12
+			q.opts.Quota = 4 << 20
+			q.opts.VolumeBytes = 384 << 10
+			q.opts.JournalBytes = 128 << 10
+			q.opts.LedgerEntries = 12
 			q.opts.Logger = slog.New(slog.NewTextHandler(q, &slog.HandlerOptions{Level: slog.LevelInfo}))
 			for _, name := range faultTopics {
 				q.model.topics[name] = newCrashTopic("")
@@ -249,7 +252,7 @@ func (q *faultSequence) randomFaults() func(disktest.Event) disktest.Fault {
 		if ev.Kind == disktest.Sync || ev.Kind == disktest.SyncDir {
 			weight = 2
 		}
-		failing = r.Float64() < failRate*weight || failing && r.IntN(2) == 0 // errors come in bursts
+		failing = r.Float64() < failRate*weight || (failing && r.IntN(2) == 0) // errors come in bursts
 		switch {
 		case r.Float64() < killRate*weight:
 			q.note("  killed at %v of %s", ev.Kind, ev.Name)
@@ -380,7 +383,7 @@ func (q *faultSequence) step() {
 	var err error
 	needsSpace := false
 	switch n := q.r.IntN(40); {
-	case n < 20 || n < 30 && len(q.model.topics[name].entries) == 0:
+	case n < 20 || (n < 30 && len(q.model.topics[name].entries) == 0):
 		needsSpace = true
 		err = q.publish(name, 1+q.r.IntN(1<<q.r.IntN(6)))
 	case n < 26:
@@ -450,12 +453,14 @@ func (q *faultSequence) publish(name string, n int) error {
 	if err != nil {
 		return err
 	}
-	entries, errs := make([]edge.Entry, n), make([]error, n)
+	entries := make([]edge.Entry, n)
+	errs := make([]error, n)
 	var all sync.WaitGroup
 	all.Add(n)
 	for i := range n {
 		log.Append(crashMessage(name, q.next[name]+int64(i)), func(e edge.Entry, err error) {
-			entries[i], errs[i] = e, err
+			entries[i] = e
+			errs[i] = err
 			all.Done()
 		})
 	}
@@ -480,7 +485,8 @@ func (q *faultSequence) saveCursor(name string) error {
 	q.version++
 	sv := stateVersion{n: q.version, at: q.randomPosition(name)}
 	q.note("save the cursor of %s: %v", name, sv)
-	cursor, state := crashCursors[0], crashState(name+" "+crashCursors[0], sv)
+	cursor := crashCursors[0]
+	state := crashState(name+" "+crashCursors[0], sv)
 	versions := q.model.topics[name].cursors[cursor]
 	versions.request(sv)
 	err := await(func(done func(error)) {
@@ -493,7 +499,8 @@ func (q *faultSequence) saveCursor(name string) error {
 }
 
 func (q *faultSequence) trim(name string) error {
-	ct, before := q.model.topics[name], q.randomPosition(name)
+	ct := q.model.topics[name]
+	before := q.randomPosition(name)
 	q.note("trim %s before %v", name, before)
 	ct.trimmed = edge.Max(ct.trimmed, before)
 	return await(func(done func(error)) { q.logs[name].Trim(before, done) })

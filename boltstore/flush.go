@@ -41,7 +41,8 @@ func (cp *checkpointer) flushStep() (bool, error) {
 				return false, err
 			}
 		}
-		if err := cp.store.table.Journal.Release(oldest + 1); err != nil || cp.store.table.Journal.Segments()[0] == oldest {
+		err := cp.store.table.Journal.Release(oldest + 1)
+		if err != nil || cp.store.table.Journal.Segments()[0] == oldest {
 			return false, err // a reader has pinned the segment
 		}
 		delete(cp.store.table.LastLSN, oldest)
@@ -110,7 +111,8 @@ func (cp *checkpointer) writeFlushes(flushes []flush, bytes int) error {
 		return fmt.Errorf("flush journal: %w", err)
 	}
 	cp.addFlushDebt(-bytes)
-	took, target := time.Since(began), cp.store.committer.stepTime()
+	took := time.Since(began)
+	target := cp.store.committer.stepTime()
 	cp.flushBytes.Observe(bytes, took, target)
 	cp.flushTopics.Observe(len(flushes), took, target)
 	cp.lastFlushTxID = cp.store.committer.lastTxID
@@ -181,7 +183,7 @@ func (cp *checkpointer) readBlocks(t *index.Topic, maxBytes int, wanted func(*fl
 	defer func() { cp.flushBuf = m.buf }()
 	for i := range t.JournalRefs {
 		ref := &t.JournalRefs[i]
-		if !wanted(&f, ref) || f.refs > 0 && f.bytes+int(ref.Length) > maxBytes {
+		if !wanted(&f, ref) || (f.refs > 0 && f.bytes+int(ref.Length) > maxBytes) {
 			break
 		}
 		f.refs++
@@ -277,7 +279,8 @@ func (cp *checkpointer) prepareRotation() {
 	if cp.rotation != nil {
 		return
 	}
-	table, remainder := cp.store.table, int64(0)
+	table := cp.store.table
+	remainder := int64(0)
 	for _, t := range table.PartlyFlushed(len(table.Unflushed)) {
 		for _, ref := range t.JournalRefs {
 			if ref.Ledger == t.JournalRefs[0].Ledger {
@@ -287,7 +290,8 @@ func (cp *checkpointer) prepareRotation() {
 	}
 	cp.rotation = &pendingRotation{}
 	if remainder > cp.store.opts.JournalSegment {
-		cp.rotation.toRoll, cp.rotation.segment = table.UnflushedTopics(math.MaxUint64, math.MaxInt), slices.Max(table.Journal.Segments())
+		cp.rotation.toRoll = table.UnflushedTopics(math.MaxUint64, math.MaxInt)
+		cp.rotation.segment = slices.Max(table.Journal.Segments())
 	}
 }
 
@@ -349,7 +353,8 @@ func (cp *checkpointer) flushAll() error {
 			}
 			continue
 		}
-		if err := cp.flushBatch(cp.store.table.UnflushedTopics(math.MaxUint64, maxFlushTopics), math.MaxUint64); err != nil {
+		err := cp.flushBatch(cp.store.table.UnflushedTopics(math.MaxUint64, maxFlushTopics), math.MaxUint64)
+		if err != nil {
 			return err
 		}
 	}

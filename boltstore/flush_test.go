@@ -85,7 +85,8 @@ func appendWhenRoom(l edge.Log, data string) (edge.Entry, error) {
 // readWhole reads all entries and verifies their order.
 func readWhole(l edge.Log) error {
 	want := l.Ledgers()
-	next, n := want.Start(), 0
+	next := want.Start()
+	n := 0
 	for !want.End().Less(next) {
 		res, err := l.Read([]edge.Range{{First: next, Last: want.End()}}, 100, 1<<20)
 		if err != nil || len(res.Lost) > 0 {
@@ -128,9 +129,10 @@ func TestTrimmedEntriesAreNeverFlushed(t *testing.T) {
 	}
 	s = reopen(t, s, o)
 	found := 0
-	if err := s.table.ViewMain(func(tx *bbolt.Tx) error {
+	err := s.table.ViewMain(func(tx *bbolt.Tx) error {
 		return format.ForEach(format.TopicBucket(tx, s.table.Topics[topicName("a")].Number).Bucket(format.BucketBlocks), func(_, _ []byte) { found++ })
-	}); err != nil {
+	})
+	if err != nil {
 		t.Fatal(err)
 	}
 	if found > 3 {
@@ -211,7 +213,8 @@ func TestLargeEntriesAreCopiedOncePerFile(t *testing.T) {
 	const entries, size = 4, 3 << 20
 	o := testOptions(t)
 	o.Quota = 1 << 30 // so that the entries share a ledger
-	o.JournalBytes, o.JournalSegment = 256<<10, 64<<10
+	o.JournalBytes = 256 << 10
+	o.JournalSegment = 64 << 10
 	s := mustOpen(t, o)
 	l := mustOpenLog(t, s, "a", "c")
 	var want []string
@@ -240,7 +243,9 @@ func TestLargeEntriesAreCopiedOncePerFile(t *testing.T) {
 // its hard limit, where publishers wait for a whole segment to be flushed.
 func TestFlushKeepsUpWithLargeCommits(t *testing.T) {
 	o := testOptions(t)
-	o.JournalBytes, o.JournalSegment, o.BatchBytes = 8<<20, 4<<20, 2*maxStepBytes
+	o.JournalBytes = 8 << 20
+	o.JournalSegment = 4 << 20
+	o.BatchBytes = 2 * maxStepBytes
 	o.hooks.sync = func(*os.File) error { return nil }
 	s := mustOpen(t, o)
 	var logs []edge.Log
@@ -279,7 +284,8 @@ func TestCheckpointKeepsUpWithLargeCommits(t *testing.T) {
 			cp := &s.checkpointer
 			cp.checkpointTopics = vfs.StepSize{Min: 1, Max: 1}
 			cp.running = &checkpoint{topics: slices.Collect(maps.Keys(s.table.Unflushed))}
-			cp.lastRecord, cp.flushDebt = c.commitBytes, c.commitBytes
+			cp.lastRecord = c.commitBytes
+			cp.flushDebt = c.commitBytes
 			cp.keepUp()
 			if got := topics - len(cp.running.topics); got != c.steps {
 				t.Errorf("a commit of %d bytes was followed by %d checkpoint steps, want %d", c.commitBytes, got, c.steps)
@@ -292,7 +298,8 @@ func TestCheckpointKeepsUpWithLargeCommits(t *testing.T) {
 // A start reads one page of every block in the main file.
 func TestFlushMergesTheBlocksOfTypicalCommits(t *testing.T) {
 	o := testOptions(t)
-	o.JournalBytes, o.JournalSegment = 4<<20, 1<<20
+	o.JournalBytes = 4 << 20
+	o.JournalSegment = 1 << 20
 	s := mustOpen(t, o)
 	l := mustOpenLog(t, s, "a", "sub").(*topicLog)
 	const commits = 12
@@ -300,7 +307,8 @@ func TestFlushMergesTheBlocksOfTypicalCommits(t *testing.T) {
 		must(t, appendTogether(l, edge.Message{Data: make([]byte, 1<<10)}, 32))
 	}
 	must(t, onCommitter(s, s.checkpointer.flushAll))
-	blocks, id := 0, l.Ledgers().Open.Ledger
+	blocks := 0
+	id := l.Ledgers().Open.Ledger
 	must(t, s.table.ViewLedger(l.Topic, s.table.Files.MainFile().Number, id, func(src volume.BlockIter) error {
 		return volume.EachBlock(src, wholeLedger(id), func(*format.Block, edge.Range) error {
 			blocks++

@@ -53,7 +53,8 @@ func TestCheckPassesIntactDirectories(t *testing.T) {
 			t.Fatal(err)
 		}
 		s := mustOpen(t, o)
-		if st := s.Stats(); got.Entries != 123 || got.LiveBytes != st.BacklogBytes || got.Format != format.Version || len(got.Findings) > 0 {
+		st := s.Stats()
+		if got.Entries != 123 || got.LiveBytes != st.BacklogBytes || got.Format != format.Version || len(got.Findings) > 0 {
 			t.Errorf("%s: Summary() = %+v, want it to match Stats() = %+v", layout, got, st)
 		}
 		for n, sum := range s.Summaries() {
@@ -154,7 +155,7 @@ func TestCheckFindsWhatRecoveryFinds(t *testing.T) {
 		random := rand.New(rand.NewPCG(7, 7)) // one per layout, because map order is random
 		stored := populate(t, o)
 		found := 0
-		for round := 0; round < rounds || found == 0 && round < 60; round++ { // continue until a round hits live data
+		for round := 0; round < rounds || (found == 0 && round < 60); round++ { // continue until a round hits live data
 			dir := copyDir(t, o.Path)
 			paths, _ := filepath.Glob(filepath.Join(dir, "*"))
 			path := paths[random.IntN(len(paths))]

@@ -55,16 +55,21 @@ func restoreDirFiles(t *testing.T, dir string, files map[string][]byte) {
 func TestRestartsOnAFullDisk(t *testing.T) {
 	edgetest.OnSmallDisk(t, 16<<20, func(t *testing.T, dir string) {
 		o := testOptions(t)
-		o.Path, o.FileLimit = dir, 16<<20
+		o.Path = dir
+		o.FileLimit = 16 << 20
 		o.hooks.ignoreCopy = false // the restored files are a copy
-		o.JournalBytes, o.JournalSegment, o.BatchBytes = 2<<20, 512<<10, 256<<10
+		o.JournalBytes = 2 << 20
+		o.JournalSegment = 512 << 10
+		o.BatchBytes = 256 << 10
 		s, err := Open(o)
 		if err != nil {
 			t.Fatal(err)
 		}
 		stored := fillBytes(t, mustOpenLog(t, s, "a", "c"), 4<<20)
 		must(t, s.Close())
-		starts, appended, acked := fewerIfShort(50), 0, 0
+		starts := fewerIfShort(50)
+		appended := 0
+		acked := 0
 		for round := range starts {
 			edgetest.FillDisk(t, dir)
 			if s, err = Open(o); err != nil {
@@ -123,8 +128,11 @@ func TestRestartsOnAFullDisk(t *testing.T) {
 func TestRecoveryOnAFullDisk(t *testing.T) {
 	edgetest.OnSmallDisk(t, 32<<20, func(t *testing.T, dir string) {
 		o := testOptions(t)
-		o.Path, o.FileLimit = dir, 32<<20
-		o.JournalBytes, o.JournalSegment, o.LedgerBytes = 8<<20, 512<<10, 256<<10
+		o.Path = dir
+		o.FileLimit = 32 << 20
+		o.JournalBytes = 8 << 20
+		o.JournalSegment = 512 << 10
+		o.LedgerBytes = 256 << 10
 		s := mustOpen(t, o)
 		for i := range 300 {
 			mustAppend(t, mustOpenLog(t, s, fmt.Sprint("other", i), "c"), "m")
@@ -147,7 +155,8 @@ func TestRecoveryOnAFullDisk(t *testing.T) {
 			s = mustOpen(t, o)
 			l = mustOpenLog(t, s, "a")
 			served, _, err := collectServed(l)
-			if st := s.Stats(); err != nil || len(served) != len(stored)-1 || st.Damage.Messages != boolToInt(start == 0) {
+			st := s.Stats()
+			if err != nil || len(served) != len(stored)-1 || st.Damage.Messages != boolToInt(start == 0) {
 				t.Fatalf("start %d: %d of %d entries are served, %v; reported %+v", start, len(served), len(stored), err, st.Damage)
 			}
 			mark := edge.CursorState{MarkDelete: stored[start].Position}
@@ -177,8 +186,11 @@ func TestRecoveryOnAFullDisk(t *testing.T) {
 func TestOverrunCountsOnlyTheStoresOwnData(t *testing.T) {
 	edgetest.OnSmallDisk(t, 32<<20, func(t *testing.T, dir string) {
 		o := testOptions(t)
-		o.Path, o.FileLimit = dir, 16<<20
-		o.JournalBytes, o.JournalSegment, o.BatchBytes = 2<<20, 512<<10, 256<<10
+		o.Path = dir
+		o.FileLimit = 16 << 20
+		o.JournalBytes = 2 << 20
+		o.JournalSegment = 512 << 10
+		o.BatchBytes = 256 << 10
 		s := mustOpen(t, o)
 		fillBytes(t, mustOpenLog(t, s, "a", "c"), 4<<20)
 		must(t, s.Close()) // a flush that met the full disk would refuse appends during its backoff
@@ -205,8 +217,11 @@ func TestOverrunCountsOnlyTheStoresOwnData(t *testing.T) {
 func TestAcknowledgingOnAFullDisk(t *testing.T) {
 	edgetest.OnSmallDisk(t, 16<<20, func(t *testing.T, dir string) {
 		o := testOptions(t)
-		o.Path, o.FileLimit = dir, 16<<20
-		o.JournalBytes, o.JournalSegment, o.BatchBytes = 8<<20, 512<<10, 256<<10
+		o.Path = dir
+		o.FileLimit = 16 << 20
+		o.JournalBytes = 8 << 20
+		o.JournalSegment = 512 << 10
+		o.BatchBytes = 256 << 10
 		o.LedgerBytes = 256 << 10
 		s := mustOpen(t, o)
 		l := mustOpenLog(t, s, "a", "c")
@@ -218,7 +233,8 @@ func TestAcknowledgingOnAFullDisk(t *testing.T) {
 				must(t, await(func(done func(error)) { l.Trim(stored[round*len(stored)/acks].Position, done) }))
 			}
 			mark := edge.CursorState{MarkDelete: stored[round*len(stored)/acks].Position}
-			if err := await(func(done func(error)) { l.SaveCursor("c", func() edge.CursorState { return mark }, done) }); err != nil {
+			err := await(func(done func(error)) { l.SaveCursor("c", func() edge.CursorState { return mark }, done) })
+			if err != nil {
 				t.Fatalf("acknowledgment %d: %v", round, err)
 			}
 		}
@@ -234,9 +250,12 @@ func TestAppendsWaitForASegmentOnAFullDisk(t *testing.T) {
 	}
 	edgetest.OnSmallDisk(t, 48<<20, func(t *testing.T, dir string) {
 		o := testOptions(t)
-		o.Path, o.JournalBytes, o.JournalSegment = dir, 32<<20, 4<<20
+		o.Path = dir
+		o.JournalBytes = 32 << 20
+		o.JournalSegment = 4 << 20
 		s := mustOpen(t, o)
-		old, l := mustOpenLog(t, s, "old"), mustOpenLog(t, s, "a", "c")
+		old := mustOpenLog(t, s, "old")
+		l := mustOpenLog(t, s, "a", "c")
 		stored := fillBytes(t, old, 12<<20)
 		must(t, await(old.Roll))
 		must(t, onCommitter(s, s.checkpointer.flushAll))
@@ -271,7 +290,8 @@ func TestDefragmentChecksTheRoomFirst(t *testing.T) {
 		_, err := Defragment(t.Context(), dir, true, discardLogger, nil)
 		var need int64
 		_, text, _ := strings.Cut(fmt.Sprint(err), "needs about")
-		if _, scanErr := fmt.Sscan(text, &need); !errors.Is(err, edge.ErrStoreFull) || scanErr != nil || !slices.Equal(dataFiles(t, dir), files) {
+		_, scanErr := fmt.Sscan(text, &need)
+		if !errors.Is(err, edge.ErrStoreFull) || scanErr != nil || !slices.Equal(dataFiles(t, dir), files) {
 			t.Fatalf("got %v and files %v, want ErrStoreFull with the amount, and no new file", err, dataFiles(t, dir))
 		}
 		leave(need << 20)

@@ -129,7 +129,7 @@ func (r *reclaimer) step() bool {
 	if pass == nil {
 		// A fast publisher could use up the free space during the backoff.
 		busy := r.store.written.Load()-r.lastWritten > r.store.capacity.headroom()/8
-		if time.Now().Before(r.nextPass) && !busy || !r.spaceIsShort() {
+		if (time.Now().Before(r.nextPass) && !busy) || !r.spaceIsShort() {
 			return false
 		}
 		pass = &gcPass{live: map[uint64]int64{}, maxLive: r.maxLive()}
@@ -142,7 +142,9 @@ func (r *reclaimer) step() bool {
 	}
 	if err != nil || !more {
 		r.pass = nil
-		r.nextPass, r.lastWritten, r.lastCommits = time.Now(), r.store.written.Load(), r.store.commits.Load()
+		r.nextPass = time.Now()
+		r.lastWritten = r.store.written.Load()
+		r.lastCommits = r.store.commits.Load()
 		if err != nil || !pass.freed {
 			r.nextPass = r.nextPass.Add(r.backoff)
 		}
@@ -243,7 +245,7 @@ func (r *reclaimer) chooseVolume(pass *gcPass) {
 	}
 	r.startStage(pass)
 	online := pass.lastFile == 0
-	if best == nil || online && max(r.store.capacity.free(), r.store.allocator.space.available()-r.store.allocator.space.reserve) < pass.live[best.Number]/8*9 {
+	if best == nil || (online && max(r.store.capacity.free(), r.store.allocator.space.available()-r.store.allocator.space.reserve) < pass.live[best.Number]/8*9) {
 		pass.inPlace = online
 		return
 	}
@@ -328,8 +330,12 @@ func (r *reclaimer) pickLedger(rel *relocation) error {
 	}
 	for _, lm := range ledgers {
 		if lm.File == rel.volume {
-			rel.ledger, rel.nextEntry, rel.live, rel.target = lm.Info.Ledger, 0, gcplan.NewLiveSet(states), r.store.main.Number
-			rel.lastEntry, rel.dead = lm.Info.Last, format.Amount{}
+			rel.ledger = lm.Info.Ledger
+			rel.nextEntry = 0
+			rel.live = gcplan.NewLiveSet(states)
+			rel.target = r.store.main.Number
+			rel.lastEntry = lm.Info.Last
+			rel.dead = format.Amount{}
 			return nil
 		}
 	}
@@ -398,7 +404,8 @@ func (r *reclaimer) relocateBlocks(rel *relocation) error {
 	if done {
 		rel.ledger = 0
 	} else {
-		rel.nextEntry, rel.dead = next, rel.dead.Plus(dead)
+		rel.nextEntry = next
+		rel.dead = rel.dead.Plus(dead)
 	}
 	return nil
 }
@@ -407,7 +414,8 @@ func (r *reclaimer) relocateBlocks(rel *relocation) error {
 // at, and the totals of the acknowledged blocks that it skipped. The space that relocateBlocks reserves
 // for them is a small part of the reserve for relocation, so that a step fits into a full store.
 func (r *reclaimer) readLiveBlocks(rel *relocation) (blocks []format.RawBlock, next int64, dead format.Amount, done bool, err error) {
-	size, limit := 0, int(min(int64(r.stepBytes.Get()), r.store.capacity.gcReserve()/4))
+	size := 0
+	limit := int(min(int64(r.stepBytes.Get()), r.store.capacity.gcReserve()/4))
 	rest := edge.Range{First: edge.Position{Ledger: rel.ledger, Entry: rel.nextEntry}, Last: edge.Position{Ledger: rel.ledger, Entry: rel.lastEntry}}
 	err = r.store.table.ViewLedger(rel.topic, rel.volume, rel.ledger, func(src volume.BlockIter) error {
 		return volume.EachBlock(src, rest, func(blk *format.Block, _ edge.Range) error {
@@ -427,7 +435,8 @@ func (r *reclaimer) readLiveBlocks(rel *relocation) (blocks []format.RawBlock, n
 				v = slices.Clone(v) // only a large value that was read has a private buffer
 			}
 			parts := []format.RawBlock{{FirstEntry: blk.FirstEntry, Value: v}}
-			if last := (edge.Position{Ledger: rel.ledger, Entry: blk.LastEntry()}); !last.Less(rel.topic.Meta.FlushedTo) {
+			last := (edge.Position{Ledger: rel.ledger, Entry: blk.LastEntry()})
+			if !last.Less(rel.topic.Meta.FlushedTo) {
 				// After a salvage, the journal can have the same entries. A damaged copy would hide them from readers.
 				parts, err = intactParts(rel.topic.Number, rel.ledger, parts[0])
 			}

@@ -99,7 +99,8 @@ func TestDefragmentRespectsConfiguredRetention(t *testing.T) {
 	o := testOptions(t)
 	kept, wanted := populateSparse(t, o, 4<<20)
 	for _, retention := range []*catalog.Retention{{Minutes: -1, MiB: -1}, nil} {
-		s, configured := mustOpen(t, o), broker.DefaultOptions()
+		s := mustOpen(t, o)
+		configured := broker.DefaultOptions()
 		configured.Namespaces = map[string]*catalog.Policies{"public/default": {Retention: retention}}
 		b, err := broker.New(s, configured)
 		must(t, err)
@@ -119,15 +120,19 @@ func TestDefragmentRespectsConfiguredRetention(t *testing.T) {
 // loses nothing.
 func TestGCReclaimsQueuesButNotTables(t *testing.T) {
 	o := testOptions(t)
-	o.VolumeBytes, o.LedgerEntries, o.BatchBytes = 1<<20, 20, 64<<10
+	o.VolumeBytes = 1 << 20
+	o.LedgerEntries = 20
+	o.BatchBytes = 64 << 10
 	s := mustOpen(t, o)
 	open := func(name edge.TopicName, cursors ...string) edge.Log {
 		l, err := s.OpenLog(name, cursors)
 		must(t, err)
 		return l
 	}
-	queueName, tableName := edge.QueueLogName("test", "1"), edge.TableLogName("test")
-	queue, table := open(queueName, "c"), open(tableName)
+	queueName := edge.QueueLogName("test", "1")
+	tableName := edge.TableLogName("test")
+	queue := open(queueName, "c")
+	table := open(tableName)
 	var records []edge.Entry
 	for range 8 {
 		records = append(records, fillBytes(t, table, 64<<10)...)
@@ -160,10 +165,14 @@ func TestGCReclaimsQueuesButNotTables(t *testing.T) {
 // over all files and it writes many times the limit.
 func TestGCHasRoomWithinATinyFileLimit(t *testing.T) {
 	o := testOptions(t)
-	o.Quota, o.FileLimit, o.VolumeBytes, o.hooks.gcBackoff = 4<<20, 4<<20, 1<<20, time.Millisecond
+	o.Quota = 4 << 20
+	o.FileLimit = 4 << 20
+	o.VolumeBytes = 1 << 20
+	o.hooks.gcBackoff = time.Millisecond
 	s := mustOpen(t, o)
 	s.Retain(retainNothing)
-	slow, fast := mustOpenLog(t, s, "slow", "c"), mustOpenLog(t, s, "fast")
+	slow := mustOpenLog(t, s, "slow", "c")
+	fast := mustOpenLog(t, s, "fast")
 	poll := time.NewTicker(time.Millisecond)
 	defer poll.Stop()
 	var kept []edge.Entry
@@ -186,11 +195,16 @@ func TestGCHasRoomWithinATinyFileLimit(t *testing.T) {
 // The broker does not hold the appends of hidden logs, so the store makes them wait for garbage collection.
 func TestFloodLeavesGCItsReserve(t *testing.T) {
 	o := testOptions(t)
-	o.Quota, o.FileLimit, o.VolumeBytes, o.JournalBytes, o.JournalSegment = 16<<20, 16<<20, 1<<20, 2<<20, 512<<10
+	o.Quota = 16 << 20
+	o.FileLimit = 16 << 20
+	o.VolumeBytes = 1 << 20
+	o.JournalBytes = 2 << 20
+	o.JournalSegment = 512 << 10
 	o.BatchBytes = 128 << 10
 	s := mustOpen(t, o)
 	s.Retain(retainNothing)
-	slow, fast := mustOpenLog(t, s, "slow", "c"), mustOpenLog(t, s, "fast")
+	slow := mustOpenLog(t, s, "slow", "c")
+	fast := mustOpenLog(t, s, "fast")
 	const rounds, size = 300, 100 << 10
 	result := make(chan error, 1)
 	var flood func(round int) // each round starts in the callback of the last, so that the committer is never idle
@@ -217,11 +231,16 @@ func TestFloodLeavesGCItsReserve(t *testing.T) {
 // Live entries overrun the store, and the oldest are then trimmed. A few others pin each of their volumes.
 func TestJournalFillsBeforeAFlushTakesTheReserveOfGC(t *testing.T) {
 	o := testOptions(t)
-	o.Quota, o.FileLimit, o.VolumeBytes, o.JournalBytes, o.JournalSegment = 16<<20, 16<<20, 1<<20, 2<<20, 512<<10
+	o.Quota = 16 << 20
+	o.FileLimit = 16 << 20
+	o.VolumeBytes = 1 << 20
+	o.JournalBytes = 2 << 20
+	o.JournalSegment = 512 << 10
 	o.BatchBytes = 128 << 10
 	s := mustOpen(t, o)
 	s.Retain(retainNothing)
-	slow, fast := mustOpenLog(t, s, "slow", "c"), mustOpenLog(t, s, "fast")
+	slow := mustOpenLog(t, s, "slow", "c")
+	fast := mustOpenLog(t, s, "fast")
 	const size = 50 << 10
 	var entries []edge.Entry
 	for s.capacity.freeAfterFlush() > -o.JournalBytes/8*7 {
@@ -242,9 +261,11 @@ func TestJournalFillsBeforeAFlushTakesTheReserveOfGC(t *testing.T) {
 // A ledger of a slow topic has a block for each entry. Its relocation must not wait for room for all of them.
 func TestGCRelocatesManySmallBlocksInAFullStore(t *testing.T) {
 	o := testOptions(t)
-	o.Quota, o.FileLimit = 4<<20, 4<<20
+	o.Quota = 4 << 20
+	o.FileLimit = 4 << 20
 	s := mustOpen(t, o)
-	slow, fast := mustOpenLog(t, s, "slow", "c"), mustOpenLog(t, s, "fast")
+	slow := mustOpenLog(t, s, "slow", "c")
+	fast := mustOpenLog(t, s, "fast")
 	kept := mustAppend(t, slow, numbered(0, 300)...)
 	must(t, onCommitter(s, func() error { // as if each entry had been flushed on its own
 		err := errors.Join(s.checkpointer.checkpointStep(), s.checkpointer.flushAll())
@@ -253,7 +274,8 @@ func TestGCRelocatesManySmallBlocksInAFullStore(t *testing.T) {
 			n := slow.(*topicLog).Topic.Number
 			for _, e := range kept {
 				v := format.AppendBlock(nil, n, e.Position, e.Index, 1, func(int) (*edge.EntryMetadata, []byte) { return &e.Meta, e.Data })
-				if err := format.PutBlocks(format.TopicBucket(cb.tx, n), e.Position.Ledger, []format.RawBlock{{FirstEntry: e.Position.Entry, Value: v}}); err != nil {
+				err := format.PutBlocks(format.TopicBucket(cb.tx, n), e.Position.Ledger, []format.RawBlock{{FirstEntry: e.Position.Entry, Value: v}})
+				if err != nil {
 					return err
 				}
 			}

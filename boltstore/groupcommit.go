@@ -33,7 +33,8 @@ type groupCommitDelay struct {
 func (c *groupCommitDelay) onCommit(answered, queued int, began, ended time.Time) {
 	took := ended.Sub(began)
 	c.commitTime = min(took, c.commitTime+took/4) // damp the effect of one slow sync
-	c.answered, c.expected = answered, answered+queued
+	c.answered = answered
+	c.expected = answered + queued
 	delay := max(c.commitTime/2, min(time.Duration(c.expected)*delayPerAppend, maxDelay))
 	c.until = ended.Add(delay)
 	c.skip = max(c.skip-1, 0)
@@ -45,7 +46,8 @@ func (c *groupCommitDelay) onCommit(answered, queued int, began, ended time.Time
 // wait returns how much longer the queued appends should wait, or 0 to commit now. ready means that
 // the batch must not be delayed.
 func (c *groupCommitDelay) wait(queued int, ready bool, now time.Time) time.Duration {
-	missing, left := c.expected-queued, c.until.Sub(now)
+	missing := c.expected - queued
+	left := c.until.Sub(now)
 	switch {
 	case !ready && missing > 0 && left > 0:
 		c.waiting = true
@@ -57,6 +59,7 @@ func (c *groupCommitDelay) wait(queued int, ready bool, now time.Time) time.Dura
 	default:
 		c.backoff = c.backoff * 3 / 4
 	}
-	c.waiting, c.expected = false, 0
+	c.waiting = false
+	c.expected = 0
 	return 0
 }

@@ -18,7 +18,8 @@ const syncLatency = 20 * time.Millisecond
 func onSlowDisk(t *testing.T, do func(t *testing.T, s *Store, l edge.Log)) {
 	synctest.Test(t, func(t *testing.T) {
 		o := testOptions(t)
-		o.JournalBytes, o.LedgerEntries = 8<<20, 50_000
+		o.JournalBytes = 8 << 20
+		o.LedgerEntries = 50_000
 		o.hooks.sync = func(*os.File) error {
 			time.Sleep(syncLatency)
 			return nil
@@ -88,7 +89,8 @@ func TestSinglePublisherIsNotDelayed(t *testing.T) {
 func TestIndependentAppendsAreBarelyDelayed(t *testing.T) {
 	for _, interval := range []time.Duration{syncLatency / 20, syncLatency / 3, syncLatency} {
 		onSlowDisk(t, func(t *testing.T, _ *Store, l edge.Log) {
-			r, times := rand.New(rand.NewPCG(1, 2)), make([]float64, 3000)
+			r := rand.New(rand.NewPCG(1, 2))
+			times := make([]float64, 3000)
 			var all sync.WaitGroup
 			for i := range times {
 				time.Sleep(time.Duration(r.ExpFloat64() * float64(interval)))

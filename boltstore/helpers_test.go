@@ -22,8 +22,10 @@ func testOptions(t testing.TB) Options {
 	o.Path = t.TempDir()
 	o.Quota = 64 << 20
 	o.LedgerEntries = rollAfter
-	o.JournalBytes, o.JournalSegment = 256<<10, 64<<10
-	o.hooks.failBatch, o.hooks.ignoreCopy = new(atomic.Pointer[error]), true
+	o.JournalBytes = 256 << 10
+	o.JournalSegment = 64 << 10
+	o.hooks.failBatch = new(atomic.Pointer[error])
+	o.hooks.ignoreCopy = true
 	return o
 }
 

@@ -46,7 +46,8 @@ func TestIgnoredFsync(t *testing.T) {
 		if total.reliableIDFile {
 			d.Reliable = identity.FileName
 		}
-		if _, err := replayWithCuts(rand.New(rand.NewPCG(seed, round)), recordChild(t), n, d, total.verify); err != nil {
+		_, err := replayWithCuts(rand.New(rand.NewPCG(seed, round)), recordChild(t), n, d, total.verify)
+		if err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -91,7 +92,7 @@ func (st *powerCutStats) verify(dir string, model *crashModel) error {
 	if err != nil {
 		return fmt.Errorf("second start: %w", err)
 	}
-	if now, err := model.verifyServed(again); err != nil && !errors.Is(err, errUnreported) || now > missing {
+	if now, err := model.verifyServed(again); (err != nil && !errors.Is(err, errUnreported)) || now > missing {
 		return errors.Join(fmt.Errorf("second start: %d entries are missing, previously %d", now, missing), err, again.Close())
 	}
 	if notes := withoutPermanentNotes(again.Stats().RecoveryNotes); len(notes) > 0 {
@@ -142,7 +143,8 @@ func (m *crashModel) verifyServed(s *Store) (missing int, err error) {
 		n, err := m.verifyTopicServed(log, name)
 		missing += n
 		if errors.Is(err, errUnreported) {
-			unreported, err = fmt.Errorf("%s: %w", name, err), nil
+			unreported = fmt.Errorf("%s: %w", name, err)
+			err = nil
 		}
 		if err := errors.Join(err, await(log.Close)); err != nil {
 			return 0, fmt.Errorf("%s: %w", name, err)
@@ -187,7 +189,8 @@ func (m *crashModel) verifyTopicServed(log edge.Log, name string) (missing int, 
 		if string(e.Data) != crashData(name, e.Meta.SequenceID) {
 			return 0, fmt.Errorf("entry %v has the wrong payload %.40q, want %q; ledgers %v", e.Position, e.Data, m.used[e.Position], log.Ledgers())
 		}
-		if was := strings.Fields(m.used[e.Position]); len(was) > 0 && (was[0] != name || was[2] != fmt.Sprint(e.Meta.SequenceID)) {
+		was := strings.Fields(m.used[e.Position])
+		if len(was) > 0 && (was[0] != name || was[2] != fmt.Sprint(e.Meta.SequenceID)) {
 			return 0, fmt.Errorf("entry %v has sequence ID %d, want %v", e.Position, e.Meta.SequenceID, was)
 		}
 	}
@@ -225,7 +228,7 @@ func (ct *crashTopic) missing(log edge.Log, got []edge.Entry, lost []edge.Range)
 		n++
 		reported := false
 		for _, r := range lost {
-			reported = reported || !e.Position.Less(r.First) && !r.Last.Less(e.Position)
+			reported = reported || (!e.Position.Less(r.First) && !r.Last.Less(e.Position))
 		}
 		if !reported && !end.Less(e.Position) {
 			err = fmt.Errorf("%w: entry %v, topic end %v, lost ranges %v", errUnreported, e.Position, end, lost)
@@ -248,7 +251,8 @@ func collectServed(log edge.Log) (all []edge.Entry, lost []edge.Range, err error
 		if len(res.Entries)+len(res.Lost) == 0 {
 			return all, lost, nil
 		}
-		all, lost = append(all, res.Entries...), append(lost, res.Lost...)
+		all = append(all, res.Entries...)
+		lost = append(lost, res.Lost...)
 		before := next
 		for _, e := range res.Entries {
 			next = edge.Max(next, e.Position.Next())

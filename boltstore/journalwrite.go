@@ -26,7 +26,8 @@ func isJournaled(op operation) bool {
 func (cb *commitBatch) beginPayload() {
 	// The sizes exclude the change headers. Without spare room for those, append would copy the
 	// payload.
-	c, size := &cb.store.committer, cb.appendBytes+cb.appendBytes/64+cb.otherBytes+payloadHeaderSize+journal.Padding
+	c := &cb.store.committer
+	size := cb.appendBytes + cb.appendBytes/64 + cb.otherBytes + payloadHeaderSize + journal.Padding
 	if size > cap(c.payload) {
 		memory.MakeRoom(size)
 		c.payload = make([]byte, 0, size)
@@ -92,7 +93,8 @@ func (cb *commitBatch) journalBlocks(td *topicDelta) {
 	for len(td.pending) > 0 {
 		ops := td.pending[:min(len(td.pending), format.MaxBlockEntries)]
 		td.pending = td.pending[len(ops):]
-		first, in := ops[0].position, ops[0].index
+		first := ops[0].position
+		in := ops[0].index
 		var at int
 		cb.appendChange(format.ChangeBlock, td, func(b []byte) []byte {
 			b = format.AppendBlockPrefix(b, first, len(ops), func(i int) byte { return flagsOf(ops[i]) })

@@ -27,7 +27,8 @@ func TestTableMatchesModel(t *testing.T) {
 		steps = 100_000
 	}
 	o := testOptions(t)
-	o.VolumeBytes, o.LedgerEntries = 1<<20, 40
+	o.VolumeBytes = 1 << 20
+	o.LedgerEntries = 40
 	m := &tableModel{
 		t: t, r: rand.New(rand.NewPCG(uint64(envNumber("WAYSIDE_SEED", 1)), 0)), store: mustOpen(t, o),
 		current: map[string]uint64{}, versions: map[string]*stateVersions{},
@@ -141,7 +142,8 @@ func (m *tableModel) confirm(version uint64) {
 }
 
 func (m *tableModel) flush() {
-	call, version := m.called, m.version
+	call := m.called
+	version := m.version
 	m.called++
 	m.flushes.Add(1)
 	m.table.Flush(func(err error) {
@@ -167,7 +169,8 @@ func (m *tableModel) check(key string) {
 	value, ok, err := m.table.Get(key)
 	must(m.t, err)
 	size, sized := m.table.Size(key)
-	if n, exists := m.current[key]; ok != exists || sized != exists || exists && (!bytes.Equal(value, tableValue(key, n)) || size != len(value)) {
+	n, exists := m.current[key]
+	if ok != exists || sized != exists || (exists && (!bytes.Equal(value, tableValue(key, n)) || size != len(value))) {
 		m.t.Fatalf("%s is %.20q (%t) with size %d (%t), want version %d (%t)", key, value, ok, size, sized, n, exists)
 	}
 }
@@ -176,10 +179,12 @@ func (m *tableModel) checkAll() {
 	var keys []string
 	var total int64
 	m.table.Keys("", func(key string, size int) bool {
-		keys, total = append(keys, key), total+int64(len(key)+size)
+		keys = append(keys, key)
+		total = total + int64(len(key)+size)
 		return true
 	})
-	if want := slices.Sorted(maps.Keys(m.current)); len(keys) < constantKeys || !slices.Equal(keys[constantKeys:], want) {
+	want := slices.Sorted(maps.Keys(m.current))
+	if len(keys) < constantKeys || !slices.Equal(keys[constantKeys:], want) {
 		m.t.Fatalf("keys are %q, want the constant ones and %q", keys, want)
 	}
 	if st := m.table.Stats(); st.Keys != len(keys) || st.Bytes != total || st.Lost != 0 {
@@ -191,7 +196,8 @@ func (m *tableModel) startReader() {
 	m.stopReader.Store(false)
 	m.reader.Go(func() {
 		for i := uint64(0); !m.stopReader.Load(); i = (i + 1) % constantKeys {
-			if value, _, err := m.table.Get(fmt.Sprint("constant", i)); err != nil || !bytes.Equal(value, tableValue("constant", i)) {
+			value, _, err := m.table.Get(fmt.Sprint("constant", i))
+			if err != nil || !bytes.Equal(value, tableValue("constant", i)) {
 				m.t.Errorf("constant key %d is %.20q, %v", i, value, err)
 				return
 			}

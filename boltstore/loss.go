@@ -83,7 +83,8 @@ func (t *lossTable) put(id ledgerID, l ledgerLoss) (grown bool) {
 	defer t.mu.Unlock()
 	var old format.Amount
 	if before := t.ledgers[id]; before != nil {
-		old, l.earlier = before.lost, before.earlier
+		old = before.lost
+		l.earlier = before.earlier
 	}
 	l.lost = l.lost.Minus(l.earlier)
 	l.lost = format.Amount{Entries: max(l.lost.Entries, old.Entries), Messages: max(l.lost.Messages, old.Messages)}
@@ -150,10 +151,12 @@ func (l *topicLog) audit(id int64) error {
 
 // auditFrom audits the ledger of from. The result lists the missing ranges from there on, or is nil.
 func (l *topicLog) auditFrom(from edge.Position) (*ledgerLoss, error) {
-	s, id := l.store, from.Ledger
+	s := l.store
+	id := from.Ledger
 	var reclaimed format.Amount
 	for {
-		v, reclaimedBefore := l.CurrentView(), reclaimed
+		v := l.CurrentView()
+		reclaimedBefore := reclaimed
 		i, ok := v.Index(id)
 		if !ok {
 			return nil, nil // trimmed
@@ -169,9 +172,9 @@ func (l *topicLog) auditFrom(from edge.Position) (*ledgerLoss, error) {
 			})
 		}
 		switch now := l.CurrentView(); {
-		case v.Relocated(now, id) || errors.Is(err, index.ErrFlushed) && v != now || reclaimed != reclaimedBefore:
+		case v.Relocated(now, id) || (errors.Is(err, index.ErrFlushed) && v != now) || reclaimed != reclaimedBefore:
 			continue
-		case l.stale() || err == nil && len(loss.missing) == 0:
+		case l.stale() || (err == nil && len(loss.missing) == 0):
 			return nil, nil
 		case err != nil && !errors.Is(err, edge.ErrCorrupt):
 			return nil, err

@@ -39,7 +39,8 @@ func appendRound(t *testing.T, logs []edge.Log, round int) {
 // openCrashImage opens a copy of the files of a running store, as a start after a kill would find them.
 func openCrashImage(t *testing.T, s *Store, o Options) *Store {
 	t.Helper()
-	o.Path, o.hooks.commit = filepath.Join(t.TempDir(), "image"), nil
+	o.Path = filepath.Join(t.TempDir(), "image")
+	o.hooks.commit = nil
 	must(t, onCommitter(s, func() error {
 		// Once the next segment is prepared, no file is renamed during the copy.
 		return errors.Join(s.table.Journal.Prepare(), os.CopyFS(o.Path, os.DirFS(s.opts.Path)))
@@ -70,7 +71,9 @@ func TestSlowTopicsAreWrittenRarely(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const topics, rounds = 256, 200
 		o := testOptions(t)
-		o.Quota, o.JournalBytes, o.JournalSegment = 1<<30, 6<<20, 1<<20
+		o.Quota = 1 << 30
+		o.JournalBytes = 6 << 20
+		o.JournalSegment = 1 << 20
 		var pageBytes int64
 		o.hooks.sync = func(*os.File) error { return nil }
 		o.hooks.commit = func(tx *bbolt.Tx) error {
@@ -103,7 +106,8 @@ func TestSlowTopicsAreWrittenRarely(t *testing.T) {
 func TestReleasedSegmentsLeaveNoCursorBehind(t *testing.T) {
 	o := testOptions(t)
 	s := mustOpen(t, o)
-	quiet, busy := mustOpenLog(t, s, "quiet", "c"), mustOpenLog(t, s, "busy", "c")
+	quiet := mustOpenLog(t, s, "quiet", "c")
+	busy := mustOpenLog(t, s, "busy", "c")
 	for round := range 3 {
 		state := edge.CursorState{Attachment: fmt.Append(nil, round)}
 		must(t, await(func(done func(error)) { quiet.SaveCursor("c", func() edge.CursorState { return state }, done) }))
@@ -220,7 +224,8 @@ func TestRotationOfManyTopicsCommitsAppends(t *testing.T) {
 			s := mustOpen(t, o)
 			logs := openMany(t, s, topics)
 			appendRound(t, logs, 0)
-			state, committed := edge.CursorState{Attachment: make([]byte, attachment)}, 0
+			state := edge.CursorState{Attachment: make([]byte, attachment)}
+			committed := 0
 			must(t, onCommitter(s, func() error {
 				if err := s.checkpointer.flushAll(); err != nil {
 					return err

@@ -73,7 +73,8 @@ func (m *blockMerger) flush() {
 	}
 	value = value[start:len(value):len(value)]
 	m.out = append(m.out, flushedBlock{first.Position.Ledger, format.RawBlock{FirstEntry: first.Position.Entry, Value: value}})
-	m.entries, m.bytes = m.entries[:0], 0
+	m.entries = m.entries[:0]
+	m.bytes = 0
 }
 
 // intactParts returns new blocks with the intact entries of a block.

@@ -109,7 +109,8 @@ type directory struct {
 // salvaged.
 func (rc *recovery) openFiles() (err error) {
 	// The ID file comes first: it has the format number, and nothing has been changed yet.
-	if rc.store.ids, err = identity.Open(rc.store.opts.Path, rc.store.opts.DeviceID, rc.store.table.Retrier); err != nil {
+	rc.store.ids, err = identity.Open(rc.store.opts.Path, rc.store.opts.DeviceID, rc.store.table.Retrier)
+	if err != nil {
 		return err
 	}
 	dir, err := rc.listFiles()
@@ -231,7 +232,8 @@ func (rc *recovery) resume(dir *directory) error {
 		return nil
 	}
 	if f.Number+1 == dir.next { // it has no successor yet, so start over
-		rc.formerMain, dir.files = nil, append(dir.files, f.Number)
+		rc.formerMain = nil
+		dir.files = append(dir.files, f.Number)
 		return os.Rename(filepath.Join(rc.store.opts.Path, f.Name), rc.store.path(f.Number))
 	}
 	rc.noteDamage(fmt.Sprintf("the interrupted recovery from %s was resumed", f.Name))
@@ -319,8 +321,11 @@ func (rc *recovery) loadMain(tx *bbolt.Tx) error {
 	if err != nil {
 		return err
 	}
-	rc.store.uptimeBase, rc.store.committer.savedUptime = meta.Uptime, meta.Uptime
-	rc.store.committer.savedLease, rc.store.checkpointer.lsn, rc.store.volumes = meta.Lease, meta.Checkpoint, meta.Volumes
+	rc.store.uptimeBase = meta.Uptime
+	rc.store.committer.savedUptime = meta.Uptime
+	rc.store.committer.savedLease = meta.Lease
+	rc.store.checkpointer.lsn = meta.Checkpoint
+	rc.store.volumes = meta.Volumes
 	rc.needsRenewal = rc.needsRenewal || meta.Renewal
 	rc.store.capacity.savedCeiling = meta.Ceiling
 	rc.misplacedVolumes = meta.Misplaced
@@ -345,7 +350,9 @@ func (rc *recovery) loadDeleted(tx *bbolt.Tx) error {
 // openJournal opens and replays the journal, then runs a checkpoint.
 func (rc *recovery) openJournal() error {
 	o := journal.DefaultOptions()
-	o.Dir, o.Logger, o.SegmentBytes = rc.store.opts.Path, rc.store.opts.Logger, rc.store.opts.JournalSegment
+	o.Dir = rc.store.opts.Path
+	o.Logger = rc.store.opts.Logger
+	o.SegmentBytes = rc.store.opts.JournalSegment
 	o.Sync = rc.store.opts.hooks.sync
 	var err error
 	o.Read = rc.store.table.Retrier.ReadAt
@@ -440,7 +447,8 @@ func (rc *recovery) resolveUnlisted(found map[uint64]*format.VolumeMeta, intact 
 		rc.countLedgers(found)
 	}
 	for n, v := range found {
-		path, aside := filepath.Join(rc.store.opts.Path, v.Name), v.Name != format.FileName(n)
+		path := filepath.Join(rc.store.opts.Path, v.Name)
+		aside := v.Name != format.FileName(n)
 		switch {
 		case aside && v.Ledgers >= format.UnknownLedgers:
 			continue // a ledger list is incomplete; relinkLedgers will search this file

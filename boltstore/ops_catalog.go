@@ -50,7 +50,8 @@ func (op *catalogOp) apply(cb *commitBatch) error {
 	if err != nil {
 		return err
 	}
-	if err := format.PutValue(b, format.KeyValue, format.KeyCRC(0, key, format.AppendCRC(slices.Clone(op.value)))); err != nil {
+	err = format.PutValue(b, format.KeyValue, format.KeyCRC(0, key, format.AppendCRC(slices.Clone(op.value))))
+	if err != nil {
 		return err
 	}
 	return format.PutCatalogValue(cb.tx, key, format.AppendCRC([]byte{format.ValueLarge}))
@@ -65,12 +66,15 @@ func (s *Store) ScanValues(prefix string, visit func(key string, value []byte) b
 		key   string
 		value []byte
 	}
-	from, more := []byte(prefix), true
+	from := []byte(prefix)
+	more := true
 	for more {
 		var page []pair
 		var damaged []string
 		err := s.table.ViewMain(func(tx *bbolt.Tx) error {
-			page, damaged, more = page[:0], nil, false
+			page = page[:0]
+			damaged = nil
+			more = false
 			size := 0
 			c := tx.Bucket(format.BucketCatalog).Cursor()
 			for k, v := c.Seek(from); bytes.HasPrefix(k, []byte(prefix)) && k != nil; k, v = c.Next() {

@@ -38,7 +38,8 @@ func TestDirtyCursorsArePiggybacked(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				s := mustOpen(t, testOptions(t))
-				l, other := mustOpenLog(t, s, "a"), mustOpenLog(t, s, "b")
+				l := mustOpenLog(t, s, "a")
+				other := mustOpenLog(t, s, "b")
 				saved := func() int64 {
 					states, err := l.Cursors()
 					if err != nil {
@@ -76,7 +77,8 @@ func TestSaveIntervalHoldsUnderLoad(t *testing.T) {
 		o := testOptions(t)
 		o.CommitDelay = 10 * time.Millisecond
 		s := mustOpen(t, o)
-		l, busy := mustOpenLog(t, s, "a"), mustOpenLog(t, s, "busy")
+		l := mustOpenLog(t, s, "a")
+		busy := mustOpenLog(t, s, "busy")
 		start := time.Now()
 		l.SaveCursor("c", func() edge.CursorState { return stateWithAckedRanges(7) }, nil)
 		for time.Since(start) < o.SaveInterval+5*o.CommitDelay {
@@ -133,7 +135,8 @@ func TestCommitDelayLimitsOnlyTheAverageRateOfCommits(t *testing.T) {
 }
 
 func TestAppendsDuringASyncShareACommit(t *testing.T) {
-	gate, entered := make(chan struct{}), make(chan struct{}, 100)
+	gate := make(chan struct{})
+	entered := make(chan struct{}, 100)
 	var held atomic.Bool
 	o := testOptions(t)
 	o.hooks.sync = func(*os.File) error {
@@ -197,7 +200,8 @@ func TestPendingSetIsSavedWithItsCursor(t *testing.T) {
 	for _, ranges := range []int64{1, 10_000} {
 		o := testOptions(t)
 		s := mustOpen(t, o)
-		l, want := mustOpenLog(t, s, "a"), pendingState(ranges)
+		l := mustOpenLog(t, s, "a")
+		want := pendingState(ranges)
 		before := s.Stats().Syncs
 		saveCursor(t, l, "sub", want)
 		if n := s.Stats().Syncs - before; n != 1 {
@@ -213,7 +217,8 @@ func TestPendingSetIsSavedWithItsCursor(t *testing.T) {
 				t.Errorf("got pending sets %+v, want %+v", got, set)
 			}
 			must(t, i.Close())
-			if got, err := mustOpenLog(t, mustOpen(t, withPath(o, dir)), "a").Cursors(); err != nil || !sameState(got["sub"], want) {
+			got, err := mustOpenLog(t, mustOpen(t, withPath(o, dir)), "a").Cursors()
+			if err != nil || !sameState(got["sub"], want) {
 				t.Errorf("%d ranges: the state has changed: %v", ranges, err)
 			}
 		}
@@ -251,7 +256,8 @@ func TestBucketInPlaceOfACursorIsReplaced(t *testing.T) {
 		saveCursor(t, l, name, stateWithAckedRanges(3))
 		s = reopen(t, s, o)
 		l = mustOpenLog(t, s, "a")
-		if got, err := l.Cursors(); err != nil || !sameState(got[name], stateWithAckedRanges(3)) || len(s.Stats().RecoveryNotes) > 0 {
+		got, err := l.Cursors()
+		if err != nil || !sameState(got[name], stateWithAckedRanges(3)) || len(s.Stats().RecoveryNotes) > 0 {
 			t.Errorf("got cursors %v, recovery notes %q, %v; want the saved state and no notes", got, s.Stats().RecoveryNotes, err)
 		}
 		must(t, await(l.Close))

@@ -27,7 +27,8 @@ func (cb *commitBatch) evictProducers(td *topicDelta, b *bbolt.Bucket) error {
 	err := b.ForEach(func(k, v []byte) error {
 		p, err := format.DecodeProducer(format.UnkeyCRC(td.topic.Number, k, v))
 		if err != nil {
-			p.LastUsed, p.Generated = 0, true
+			p.LastUsed = 0
+			p.Generated = true
 		}
 		all = append(all, format.NamedProducer{Name: string(k), ProducerState: p})
 		return nil

@@ -113,7 +113,8 @@ func (cb *commitBatch) create(op *openOp) error {
 	td.meta.Incarnation = identity.NewIncarnation()
 	td.meta.Open = format.LedgerMeta{Info: edge.LedgerInfo{Ledger: id, Last: -1, Created: cb.now}}
 	log := s.newLog(t, nil, &td.meta)
-	td.log, op.opened = log, log
+	td.log = log
+	op.opened = log
 	cb.created[op.name] = t
 	cb.registerLog(t, log)
 	for _, name := range op.reserved {
@@ -188,7 +189,8 @@ func (op *openOp) openReadOnly(cause error) error {
 	}
 	s.table.Mu.Lock()
 	defer s.table.Mu.Unlock()
-	op.opened, s.logs[t] = log, log
+	op.opened = log
+	s.logs[t] = log
 	return nil
 }
 
@@ -204,7 +206,8 @@ func (op *closeOp) prepare(cb *commitBatch) error {
 }
 
 func (op *closeOp) finish(err error) {
-	l, s := op.topicLog, op.topicLog.store
+	l := op.topicLog
+	s := op.topicLog.store
 	s.table.Mu.Lock()
 	if s.logs[l.Topic] == l {
 		delete(s.logs, l.Topic) // the topic can now be opened again
@@ -361,7 +364,8 @@ func (op *trimBetweenOp) apply(cb *commitBatch) error {
 	if first < 1 {
 		return nil
 	}
-	kept, end := &list[first-1], first
+	kept := &list[first-1]
+	end := first
 	for ; end < len(list) && removable(list[end].Info); end++ {
 		if err := cb.dropLedger(td, &list[end]); err != nil {
 			return err

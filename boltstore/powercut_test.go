@@ -32,7 +32,8 @@ func TestPowerCut(t *testing.T) {
 		n := min(cuts, perRecording)
 		cuts -= n
 		rec := recordChild(t)
-		if _, err := replayWithCuts(rand.New(rand.NewPCG(seed, round)), rec, n, disktest.NewDisk(), startAfterCut); err != nil {
+		_, err := replayWithCuts(rand.New(rand.NewPCG(seed, round)), rec, n, disktest.NewDisk(), startAfterCut)
+		if err != nil {
 			t.Fatal(err)
 		}
 		t.Logf("%d cuts in %d events, %d renames", n, len(rec.events), rec.count(disktest.Rename))
@@ -54,7 +55,8 @@ func recordChild(t *testing.T) *recording {
 	if _, err := exec.LookPath("strace"); err != nil {
 		t.Skip("strace is not installed")
 	}
-	dir, log := t.TempDir(), filepath.Join(t.TempDir(), "strace")
+	dir := t.TempDir()
+	log := filepath.Join(t.TempDir(), "strace")
 	args := append(disktest.Strace(log), os.Args[0], "-test.run=^$")
 	cmd := exec.Command(args[0], args[1:]...)
 	cmd.Env = append(os.Environ(), crashDirEnv+"="+dir, crashLifetimeEnv+"=1200ms")

@@ -135,7 +135,8 @@ func (cb *commitBatch) deleteBlocks(ledger *bbolt.Bucket, keys [][]byte) error {
 		if (i+1)%(releaseBytes/minEvictedBlock) == 0 {
 			boltfile.ReleasePages(cb.tx)
 		}
-		block, size := ledger.Bucket(key), 0
+		block := ledger.Bucket(key)
+		size := 0
 		_ = boltfile.CatchFaults(func() error { // a damaged block must still be deleted
 			size = len(format.GetValue(block, format.KeyValue))
 			return nil

@@ -30,7 +30,8 @@ func residentBytes(t *testing.T, path string) (bytes int) {
 func TestPurgeOfALargeLedgerKeepsFewPagesResident(t *testing.T) {
 	t.Parallel()
 	const blocks, blockBytes, allowed = 250, 128 << 10, 8 << 20
-	path, ledger := filepath.Join(t.TempDir(), "main"), format.LedgerKey(1)
+	path := filepath.Join(t.TempDir(), "main")
+	ledger := format.LedgerKey(1)
 	db, err := boltfile.OpenWritable(path, 64<<20)
 	if err != nil {
 		t.Fatal(err)

@@ -167,7 +167,8 @@ func (q *queue) countLocked(op operation, sign int) {
 func (q *queue) setWakeThreshold(appends, bytes int) (queued int, ready bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	q.wakeAppends, q.wakeBytes = appends, bytes
+	q.wakeAppends = appends
+	q.wakeBytes = bytes
 	return q.appends, q.readyLocked()
 }
 
@@ -229,7 +230,7 @@ func (q *queue) takeTrims(maxTrims int) (ops []operation, saves []dirtyCursor) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.trims = slices.DeleteFunc(q.trims, func(t deferredTrim) bool {
-		fits := len(ops) < maxTrims || t.awaited && len(ops) < maxBatchTopics
+		fits := len(ops) < maxTrims || (t.awaited && len(ops) < maxBatchTopics)
 		if !fits || t.after > q.taken {
 			return false
 		}
@@ -262,7 +263,8 @@ func (q *queue) takePiggybacked(ops []operation) (saves []dirtyCursor) {
 func (q *queue) selectBatch(maxBytes int) (n int) {
 	var overtaken []operation
 	var last *topicLog
-	bytes, journaled := 0, len(q.ops) > 0 && isJournaled(q.ops[0])
+	bytes := 0
+	journaled := len(q.ops) > 0 && isJournaled(q.ops[0])
 	clear(q.seen)
 	for i, op := range q.ops {
 		if _, opens := op.(*openOp); journaled && opens {
@@ -284,7 +286,8 @@ func (q *queue) selectBatch(maxBytes int) (n int) {
 			if !q.seen[l] && len(q.seen) == maxBatchTopics {
 				break
 			}
-			last, q.seen[l] = l, true
+			last = l
+			q.seen[l] = true
 		}
 		q.ops[n] = op
 		n++

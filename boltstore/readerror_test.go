@@ -39,8 +39,11 @@ func (d *flakyDevice) read(f *os.File, b []byte, at int64) (int, error) {
 // populateOnFlakyDevice creates a stopped store with entries in volumes, the main file and the
 // journal.
 func populateOnFlakyDevice(t *testing.T) (Options, *flakyDevice, []edge.Entry) {
-	o, device := volumeOptions(t), new(flakyDevice)
-	o.JournalBytes, o.JournalSegment, o.hooks.read = 512<<10, 256<<10, device.read
+	o := volumeOptions(t)
+	device := new(flakyDevice)
+	o.JournalBytes = 512 << 10
+	o.JournalSegment = 256 << 10
+	o.hooks.read = device.read
 	s := mustOpen(t, o)
 	stored := fillBytes(t, mustOpenLog(t, s, "a", "c"), 2<<20)
 	must(t, s.Close())
@@ -107,7 +110,8 @@ func TestMmapFaultIsTransientAtFirst(t *testing.T) {
 	must(t, s.Close())
 	s, err := openWithoutCommitter(o)
 	must(t, err)
-	a, whole := s.table.Topics[topicName("a")], readDirFiles(t, o.Path)[format.FileName(1)]
+	a := s.table.Topics[topicName("a")]
+	whole := readDirFiles(t, o.Path)[format.FileName(1)]
 	must(t, os.Truncate(s.main.Path, 2*boltfile.PageSize))
 	if err := s.table.ViewLedger(a, 1, stored[0].Position.Ledger, nil); !errors.Is(err, vfs.ErrTransientRead) {
 		t.Errorf("ViewLedger() = %v, want ErrTransientRead", err)
@@ -229,7 +233,8 @@ func testBadSectorInMainFile(t *testing.T, failures int) {
 	l := mustOpenLog(t, s, "a")
 	all := []edge.Range{{First: stored[0].Position, Last: edge.Latest}}
 	page := s.main.DB.Info().Data + uintptr(bad&^int64(os.Getpagesize()-1))
-	if _, _, errno := syscall.Syscall(syscall.SYS_MPROTECT, page, 1, syscall.PROT_NONE); errno != 0 { // accessing the page now faults
+	_, _, errno := syscall.Syscall(syscall.SYS_MPROTECT, page, 1, syscall.PROT_NONE)
+	if errno != 0 { // accessing the page now faults
 		t.Fatal(errno)
 	}
 	for range failures {
@@ -253,7 +258,8 @@ func TestMetaPagesStayInMemory(t *testing.T) {
 	}
 	s := mustOpen(t, testOptions(t))
 	mustAppend(t, mustOpenLog(t, s, "a"), "reading")
-	if _, _, errno := syscall.Syscall(syscall.SYS_MADVISE, s.main.DB.Info().Data, 2*boltfile.PageSize, syscall.MADV_DONTNEED); errno != syscall.EINVAL {
+	_, _, errno := syscall.Syscall(syscall.SYS_MADVISE, s.main.DB.Info().Data, 2*boltfile.PageSize, syscall.MADV_DONTNEED)
+	if errno != syscall.EINVAL {
 		t.Errorf("madvise(MADV_DONTNEED) = %v, want EINVAL for locked pages", errno)
 	}
 }

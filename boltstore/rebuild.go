@@ -65,7 +65,7 @@ func (r *rebuilder) record(rec journal.Record) error {
 func (rc *recovery) searchFormerMain(r *rebuilder, marks map[*index.Topic][]format.CursorMark) error {
 	// A deleted topic leaves its metadata in free pages, so that counts only if the list of topics is lost.
 	listLost := rc.store.loss.uncounted || len(rc.store.table.Topics) == 0
-	if rc.formerMain == nil || !listLost && len(rc.intactCursors) == 0 {
+	if rc.formerMain == nil || (!listLost && len(rc.intactCursors) == 0) {
 		return nil
 	}
 	f, err := os.Open(filepath.Join(rc.store.opts.Path, rc.formerMain.Name))
@@ -80,7 +80,8 @@ func (rc *recovery) searchFormerMain(r *rebuilder, marks map[*index.Topic][]form
 	pages := boltfile.Pages(rc.store.table.Retrier.Reader(f), st.Size())
 	pages.LimitReads()
 	for name, found := range salvage.FindTopics(pages) {
-		t, other := rc.store.table.Topics[name], r.found[found.Number]
+		t := rc.store.table.Topics[name]
+		other := r.found[found.Number]
 		if t != nil && reflect.DeepEqual(t.Meta, found.Meta) {
 			marks[t] = found.Marks
 		}
@@ -122,7 +123,8 @@ func (rc *recovery) rebuild(marks map[*index.Topic][]format.CursorMark) error {
 	var list []*journalTopic
 	for _, key := range slices.Backward(slices.Sorted(maps.Keys(r.found))) { // the newest topic with a given name wins
 		if t := r.found[key]; rc.store.table.Topics[t.Name] == nil {
-			rc.store.table.Topics[t.Name], rc.intactCursors[&t.Topic] = &t.Topic, nil
+			rc.store.table.Topics[t.Name] = &t.Topic
+			rc.intactCursors[&t.Topic] = nil
 			rc.store.ids.SkipTo(t.Meta.Open.Info.Ledger + 1)
 			list = append(list, t)
 		}
@@ -157,7 +159,8 @@ func (rc *recovery) createFromJournal(cb *commitBatch, t *journalTopic) error {
 				err = errors.Join(err, format.DeleteKey(b.Bucket(format.BucketLedgers), format.LedgerKey(lm.Info.Ledger))) // the replay adds it again
 			} else {
 				t.Meta.ClosedLedgers++
-				t.Meta.TrimmedTotals, t.Meta.LastClosed = lm.TotalsBefore(), edge.Max(t.Meta.LastClosed, lm.Info.End())
+				t.Meta.TrimmedTotals = lm.TotalsBefore()
+				t.Meta.LastClosed = edge.Max(t.Meta.LastClosed, lm.Info.End())
 			}
 		}
 		if err != nil {
@@ -169,7 +172,8 @@ func (rc *recovery) createFromJournal(cb *commitBatch, t *journalTopic) error {
 		return err
 	}
 	for _, m := range t.marks {
-		if err := format.PutCursor(format.TopicBucket(tx, t.Number), t.Number, m.Name, &edge.CursorState{MarkDelete: m.MarkDelete}); err != nil {
+		err := format.PutCursor(format.TopicBucket(tx, t.Number), t.Number, m.Name, &edge.CursorState{MarkDelete: m.MarkDelete})
+		if err != nil {
 			return err
 		}
 	}

@@ -55,7 +55,8 @@ func TestRebuildAfterMainFileLoss(t *testing.T) {
 				for range 2 { // the second start must find the same state
 					s := mustOpen(t, again)
 					verifyRebuilt(t, s, name, stored, incarnations)
-					if _, err := s.OpenLog(edge.TopicName{Domain: edge.Persistent, Tenant: "public", Namespace: "default", Local: "a"}, nil); err == nil {
+					_, err := s.OpenLog(edge.TopicName{Domain: edge.Persistent, Tenant: "public", Namespace: "default", Local: "a"}, nil)
+					if err == nil {
 						t.Fatal("OpenLog succeeded for a topic that is already open")
 					}
 					must(t, s.Close())
@@ -138,7 +139,9 @@ func TestRebuildKeepsTopicsDeleted(t *testing.T) {
 	t.Parallel()
 	for what, older := range map[string]bool{"no file": false, "an older file": true} {
 		o := testOptions(t)
-		o.JournalBytes, o.BatchBytes, o.VolumeBytes = 4<<20, 64<<10, 1<<20
+		o.JournalBytes = 4 << 20
+		o.BatchBytes = 64 << 10
+		o.VolumeBytes = 1 << 20
 		s := mustOpen(t, o)
 		for _, name := range []string{"stays", "gone", "again"} {
 			mustAppend(t, mustOpenLog(t, s, name, "c"), "old")

@@ -69,13 +69,15 @@ func (rc *recovery) noteDamage(note string) {
 // loadTopics fills the table from the topic-meta bucket. Missing or corrupt metadata is read from
 // the copy in the topic's bucket.
 func (rc *recovery) loadTopics(tx *bbolt.Tx) error {
-	used, recorded := rc.store.committer.savedLease, map[uint64]bool{}
+	used := rc.store.committer.savedLease
+	recorded := map[uint64]bool{}
 	add := func(n uint64, name edge.TopicName, meta format.TopicMeta) *index.Topic {
 		for _, part := range []*string{&name.Domain, &name.Tenant, &name.Namespace} {
 			*part = unique.Make(*part).Value()
 		}
 		rc.store.table.Topics[name] = &index.Topic{Number: n, Name: name, Meta: meta}
-		used, recorded[n] = max(used, meta.Open.Info.Ledger+1), true
+		used = max(used, meta.Open.Info.Ledger+1)
+		recorded[n] = true
 		return rc.store.table.Topics[name]
 	}
 	err := tx.Bucket(format.BucketTopicMeta).ForEach(func(k, v []byte) error {
@@ -99,7 +101,7 @@ func (rc *recovery) loadTopics(tx *bbolt.Tx) error {
 		rc.store.nextTopic = max(rc.store.nextTopic, n+1)
 		name, meta, err := format.ReadTopicMetaCopy(format.TopicBucket(tx, n), n)
 		other := rc.store.table.Topics[name]
-		if err != nil || other != nil && format.TopicBucket(tx, other.Number) != nil {
+		if err != nil || (other != nil && format.TopicBucket(tx, other.Number) != nil) {
 			if format.GetValue(format.TopicBucket(tx, n), format.KeyTopicLost) == nil {
 				rc.lostTopics = append(rc.lostTopics, n)
 			}
@@ -144,14 +146,14 @@ func (rc *recovery) markLostTopics() error {
 func misplacedTopicMeta(tx *bbolt.Tx, n uint64, name edge.TopicName, known *index.Topic) bool {
 	b := format.TopicBucket(tx, n)
 	owner, _, err := format.ReadTopicMetaCopy(b, n)
-	return err == nil && owner != name || b == nil && known != nil
+	return (err == nil && owner != name) || (b == nil && known != nil)
 }
 
 // outdatedTopicMeta reports whether the device has lost a write of meta: the topic has been deleted
 // since, or the copy in its bucket is newer.
 func outdatedTopicMeta(tx *bbolt.Tx, n uint64, meta *format.TopicMeta) bool {
 	_, other, err := format.ReadTopicMetaCopy(format.TopicBucket(tx, n), n)
-	return err == nil && meta.Open.Info.End().Less(other.Open.Info.End()) || isDeleted(tx, n)
+	return (err == nil && meta.Open.Info.End().Less(other.Open.Info.End())) || isDeleted(tx, n)
 }
 
 // isDeleted reports whether topic n was deleted and its bucket is waiting to be purged.
@@ -163,7 +165,8 @@ func isDeleted(tx *bbolt.Tx, n uint64) bool {
 
 // repairTopics gives every topic a complete bucket and both copies of its metadata.
 func (rc *recovery) repairTopics() error {
-	rc.intactCursors, rc.wantCursors = map[*index.Topic]map[string]bool{}, map[*index.Topic]int{}
+	rc.intactCursors = map[*index.Topic]map[string]bool{}
+	rc.wantCursors = map[*index.Topic]int{}
 	todo := slices.Clone(rc.restored)
 	incomplete := 0
 	err := rc.store.main.View(func(tx *bbolt.Tx) error {
@@ -171,7 +174,7 @@ func (rc *recovery) repairTopics() error {
 			b := format.TopicBucket(tx, t.Number)
 			rc.checkCursors(t, b)
 			missing := b == nil || b.Bucket(format.BucketLedgers) == nil || b.Bucket(format.BucketCursors) == nil || b.Bucket(format.BucketProperties) == nil ||
-				b.Bucket(format.BucketProducers) == nil && t.Meta.Producers > 0
+				(b.Bucket(format.BucketProducers) == nil && t.Meta.Producers > 0)
 			if missing {
 				incomplete++
 			}
@@ -239,12 +242,14 @@ func updateInChunks[T any](s *Store, topics []T, apply func(cb *commitBatch, t T
 
 // checkCursors records whether cursors of t are lost or corrupt. b may be nil.
 func (rc *recovery) checkCursors(t *index.Topic, b *bbolt.Bucket) {
-	intact, corrupt := map[string]bool{}, false
+	intact := map[string]bool{}
+	corrupt := false
 	if b != nil {
 		corrupt = format.EachCursor(b, t.Number, func(name string, _ edge.CursorState, err error) { intact[name] = !errors.Is(err, edge.ErrCorrupt) }) != nil
 	}
 	if corrupt || slices.Contains(slices.Collect(maps.Values(intact)), false) || len(intact) < t.Meta.Cursors {
-		rc.intactCursors[t], rc.wantCursors[t] = intact, t.Meta.Cursors
+		rc.intactCursors[t] = intact
+		rc.wantCursors[t] = t.Meta.Cursors
 	}
 }
 
@@ -265,7 +270,8 @@ func (rc *recovery) completeTopic(tx *bbolt.Tx, t *index.Topic) error {
 	if propertiesLost {
 		// An invalid value makes Properties fail, so that the broker rebuilds the list of
 		// aborted transactions instead of assuming that it is empty.
-		if err := format.PutValue(b.Bucket(format.BucketProperties), format.KeyValue, []byte(format.LostProperties)); err != nil {
+		err := format.PutValue(b.Bucket(format.BucketProperties), format.KeyValue, []byte(format.LostProperties))
+		if err != nil {
 			return err
 		}
 	}
@@ -295,7 +301,8 @@ func (rc *recovery) rejoinLedgers() error {
 		if err != nil {
 			return err
 		}
-		id, v := t.JournalRefs[0].Ledger, l.CurrentView()
+		id := t.JournalRefs[0].Ledger
+		v := l.CurrentView()
 		i, ok := v.Index(id)
 		if !ok || v.File(i) == format.NoFile || v.File(i) == rc.store.main.Number {
 			continue
@@ -306,7 +313,8 @@ func (rc *recovery) rejoinLedgers() error {
 			}
 		}
 		rel := &relocation{volume: v.File(i), target: rc.store.main.Number, topic: t, live: &gcplan.LiveSet{}}
-		rel.ledger, rel.lastEntry = id, v.Ledgers.At(i).Last
+		rel.ledger = id
+		rel.lastEntry = v.Ledgers.At(i).Last
 		for rel.ledger != 0 {
 			if err := rc.store.reclaimer.relocateBlocks(rel); err != nil {
 				return err
@@ -322,7 +330,7 @@ func (rc *recovery) rejoinLedgers() error {
 func (rc *recovery) auditRecent(firstMain uint64) error {
 	damaged := len(rc.store.recoveryNotes) > 0
 	for _, t := range rc.store.table.Topics {
-		if t.QuarantineErr != nil || !damaged && !rc.incomplete[t] && len(rc.missingVolumes) == 0 {
+		if t.QuarantineErr != nil || (!damaged && !rc.incomplete[t] && len(rc.missingVolumes) == 0) {
 			continue
 		}
 		l, err := rc.store.loadLog(t)
@@ -331,8 +339,9 @@ func (rc *recovery) auditRecent(firstMain uint64) error {
 		}
 		v := l.CurrentView()
 		for i := range v.Ledgers.Len() {
-			n, ledger := v.File(i), v.Ledgers.At(i)
-			wasMain := n >= firstMain || rc.formerMain != nil && n == rc.formerMain.Number
+			n := v.File(i)
+			ledger := v.Ledgers.At(i)
+			wasMain := n >= firstMain || (rc.formerMain != nil && n == rc.formerMain.Number)
 			inJournal := !ledger.End().Less(v.FlushedTo)
 			note, missing := rc.missingVolumes[n]
 			switch {
@@ -457,7 +466,9 @@ func (rc *recovery) salvage(name string, next uint64) (bool, error) {
 		return false, nil
 	}
 	meta, _ := format.ReadStoreMeta(bf.RootBucket().Bucket(format.BucketMeta)) // best effort
-	rc.store.ids.LeaseEnd, rc.store.uptimeBase, rc.store.checkpointer.lsn = max(rc.store.ids.LeaseEnd, meta.Lease), meta.Uptime, meta.Checkpoint
+	rc.store.ids.LeaseEnd = max(rc.store.ids.LeaseEnd, meta.Lease)
+	rc.store.uptimeBase = meta.Uptime
+	rc.store.checkpointer.lsn = meta.Checkpoint
 	var report salvage.Report
 	err = rc.store.allocator.buildMain(next, func(db *bbolt.DB) (err error) {
 		if report, err = salvage.Copy(db, bf); err == nil {

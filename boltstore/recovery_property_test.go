@@ -35,9 +35,11 @@ import (
 // WAYSIDE_RUN=full runs 1,000 stores. WAYSIDE_SEED selects them.
 func TestRecoveryOfRandomlyDamagedStores(t *testing.T) {
 	t.Parallel()
-	images, perImage := 2, 12
+	images := 2
+	perImage := 12
 	if os.Getenv("WAYSIDE_RUN") == "full" {
-		images, perImage = 40, 25
+		images = 40
+		perImage = 25
 	}
 	seed := uint64(envNumber("WAYSIDE_SEED", 1))
 	var sum recoverySummary
@@ -105,7 +107,8 @@ func (image *storeImage) findBlocks() {
 
 			blk, position, ok := format.PeekBlock(format.BytesValue(b[at:min(end, len(b))]))
 			if first, known := starts[position]; ok && known {
-				last, from := edge.Position{Ledger: first.Ledger, Entry: first.Entry + int64(blk.Count) - 1}, at
+				last := edge.Position{Ledger: first.Ledger, Entry: first.Entry + int64(blk.Count) - 1}
+				from := at
 				if strings.HasPrefix(name, "journal-") {
 					from = max(0, bytes.LastIndex(b[:at], b[24:32])) // the frame starts with the segment's salt
 					end = max(end, min(len(b), from+journal.FrameHeaderSize+int(binary.LittleEndian.Uint32(b[from+12:]))))
@@ -128,7 +131,8 @@ func (image *storeImage) touchedBlocks(files map[string][]byte) []storedBlock {
 func (image *storeImage) verifyIntactAreServed(t *testing.T, files map[string][]byte, served map[edge.Position]bool) {
 	t.Helper()
 	touched := image.touchedBlocks(files)
-	all, named := slices.Concat(slices.Collect(maps.Values(files))...), map[string]bool{}
+	all := slices.Concat(slices.Collect(maps.Values(files))...)
+	named := map[string]bool{}
 	var missing []edge.Position
 	for p, e := range image.entries {
 		if _, known := named[e.topic]; !known {
@@ -175,7 +179,7 @@ func (image *storeImage) damageEachPage(t *testing.T, r *rand.Rand) {
 		try("first pages zeroed", isData, func(b []byte) []byte { clear(b[:min(len(b), 2*page)]); return b })
 		for at := 0; at < len(clean); at += page {
 			try(fmt.Sprint("truncated at page ", at/page), isData && at/page == len(clean)/page/2, func(b []byte) []byte { return b[:at] })
-			if !isData || at > page && binary.NativeEndian.Uint64(clean[at:]) != uint64(at/page) {
+			if !isData || (at > page && binary.NativeEndian.Uint64(clean[at:]) != uint64(at/page)) {
 				continue
 			}
 			bit := r.IntN(8 * 64)
@@ -198,8 +202,10 @@ type storedEntry struct {
 // buildImage fills a store with a random workload.
 func buildImage(t *testing.T, r *rand.Rand, killed, rotate bool) *storeImage {
 	o := testOptions(t)
-	o.Quota, o.FileLimit = 4<<20, 8<<20
-	o.JournalBytes, o.JournalSegment = 96<<10, 32<<10
+	o.Quota = 4 << 20
+	o.FileLimit = 8 << 20
+	o.JournalBytes = 96 << 10
+	o.JournalSegment = 32 << 10
 	o.LedgerEntries = int64(15 + r.IntN(60))
 	image := &storeImage{options: o, killed: killed, entries: map[edge.Position]storedEntry{}}
 	s := mustOpen(t, o)
@@ -274,7 +280,8 @@ func (image *storeImage) readFiles() error {
 		if rerr == nil && strings.HasSuffix(e.Name(), format.FileSuffix) {
 			b = b[:usedPages(b)*boltfile.PageSize] // so that faults hit pages in use
 		}
-		image.files[e.Name()], err = b, errors.Join(err, rerr)
+		image.files[e.Name()] = b
+		err = errors.Join(err, rerr)
 	}
 	return err
 }
@@ -299,7 +306,8 @@ func injectFault(r *rand.Rand, files map[string][]byte) string {
 	switch {
 	case kind == 1:
 		at += r.IntN(2) * r.IntN(boltfile.PageSize)
-		files[name], what = b[:at], "truncated"
+		files[name] = b[:at]
+		what = "truncated"
 	case kind < 5:
 		what = fmt.Sprint(copy(pages, bytes.Repeat([]byte{0xFF}, len(pages))), " bytes filled with 0xFF")
 	case kind < 8:
@@ -343,7 +351,8 @@ func (image *storeImage) verifyRecovery(t *testing.T, files map[string][]byte, s
 	}
 
 	var lost int64
-	firstLost, lastServed := image.commits+1, 0
+	firstLost := image.commits + 1
+	lastServed := 0
 	damage := s.Stats().Damage
 	for p, e := range image.entries {
 		if served[p] {
@@ -355,7 +364,8 @@ func (image *storeImage) verifyRecovery(t *testing.T, files map[string][]byte, s
 	var tail int64 // messages after the last one that is served, and in its burst
 	for p, e := range image.entries {
 		if !served[p] && e.commit >= lastServed {
-			tail, firstLost = tail+int64(e.Meta.Messages), min(firstLost, e.commit)
+			tail = tail + int64(e.Meta.Messages)
+			firstLost = min(firstLost, e.commit)
 		}
 	}
 	usedOlderState := slices.ContainsFunc(s.Stats().RecoveryNotes, func(note string) bool {

@@ -27,7 +27,9 @@ import (
 // in the main file, and a last ledger that is partly flushed.
 func spreadStore(t *testing.T) Options {
 	o := smallOptions(t)
-	o.JournalBytes, o.JournalSegment, o.LedgerEntries = 64<<10, 32<<10, 40
+	o.JournalBytes = 64 << 10
+	o.JournalSegment = 32 << 10
+	o.LedgerEntries = 40
 	s := mustOpen(t, o)
 	var logs []edge.Log
 	for _, name := range []string{"a", "b", "c"} {
@@ -217,7 +219,8 @@ func TestQuarantineKeepsJournalEntries(t *testing.T) {
 	t.Parallel()
 	o := smallOptions(t)
 	s := mustOpen(t, o)
-	good, bad := mustOpenLog(t, s, "good", "sub"), mustOpenLog(t, s, "bad", "sub")
+	good := mustOpenLog(t, s, "good", "sub")
+	bad := mustOpenLog(t, s, "bad", "sub")
 	mustAppend(t, bad, "one", "two")
 	var page int64
 	must(t, s.table.ViewTopic(bad.(*topicLog).Topic, func(b *bbolt.Bucket) error { page = int64(b.Root()); return nil }))
@@ -257,7 +260,8 @@ func TestTopicOpensWhileWritesFail(t *testing.T) {
 		return nil
 	}
 	s := mustOpen(t, o)
-	a, b := mustOpenLog(t, s, "a", "sub"), mustOpenLog(t, s, "b")
+	a := mustOpenLog(t, s, "a", "sub")
+	b := mustOpenLog(t, s, "b")
 	mustAppend(t, a, "one")
 	must(t, await(a.Roll))
 	mustAppend(t, a, "two")
@@ -345,14 +349,17 @@ func TestDamagedIndexPageLosesNoEntries(t *testing.T) {
 		must(t, format.UnshareTopics(tx)) // as every commit of the store does
 		b := format.TopicBucket(tx, 1)
 		blocks := b.Bucket(format.BucketBlocks)
-		topicsPage, topicPage = uint64(tx.Bucket(format.BucketTopics).Root()), uint64(b.Root())
-		blocksPage, branch = uint64(blocks.Root()), uint64(blocks.Bucket(firstKey(blocks)).Root())
+		topicsPage = uint64(tx.Bucket(format.BucketTopics).Root())
+		topicPage = uint64(b.Root())
+		blocksPage = uint64(blocks.Root())
+		branch = uint64(blocks.Bucket(firstKey(blocks)).Root())
 		return nil
 	})
 	file, err := os.ReadFile(mainPath(t, o.Path))
 	must(t, err)
 	p := file[branch*boltfile.PageSize:]
-	flags, count := binary.NativeEndian.Uint16(p[8:]), int(binary.NativeEndian.Uint16(p[10:]))
+	flags := binary.NativeEndian.Uint16(p[8:])
+	count := int(binary.NativeEndian.Uint16(p[10:]))
 	if flags != 1 || count < 2 {
 		t.Fatalf("the ledger's root has flags %d and %d elements, want a branch page", flags, count)
 	}
@@ -404,7 +411,8 @@ func TestDamagedIndexPageLosesNoEntries(t *testing.T) {
 		overwrite(t, o, pages["leaf 0"])
 		must(t, mustOpen(t, o).Close())
 		s := mustOpen(t, o)
-		damaged, outdated := mustOpenLog(t, s, "a"), mustOpenLog(t, s, "b")
+		damaged := mustOpenLog(t, s, "a")
+		outdated := mustOpenLog(t, s, "b")
 		before, _, err := collectServed(outdated)
 		must(t, err)
 		wantEntries(t, damaged, stored["a"])
@@ -443,7 +451,9 @@ func TestBlockWithCorruptKeyIsFoundAsOrphan(t *testing.T) {
 	edit(t, volumePath, func(b []byte) []byte {
 		element := b[leaf*boltfile.PageSize+boltPageHeader+boltElement:]
 		key := element[binary.NativeEndian.Uint32(element[4:]):]
-		key[4], key[8+4] = 1, 1 // the value follows the key, and starts with the page number
+		// the value follows the key, and starts with the page number
+		key[4] = 1
+		key[8+4] = 1
 		return b
 	})
 	wantEntries(t, mustOpenLog(t, mustOpen(t, o), "a"), stored[1:])
@@ -485,7 +495,8 @@ func TestLossOfTheJournalIsReportedOnce(t *testing.T) {
 		l := mustOpenLog(t, s, "a")
 		_, lost, err := collectServed(l)
 		must(t, err)
-		st, first := s.Stats(), start == 0
+		st := s.Stats()
+		first := start == 0
 		if len(lost) != 1 || st.Damage.Messages != boolToInt(first) || st.Damage.Uncounted != first || (len(st.RecoveryNotes) > 0) != first {
 			t.Errorf("start %d: lost %v, reported %+v and %q", start, lost, st.Damage, st.RecoveryNotes)
 		}
@@ -504,7 +515,9 @@ func TestMissingVolumeIsReportedOnce(t *testing.T) {
 	must(t, errors.Join(s.Close(), os.Remove(volume)))
 	for start := range 3 {
 		s := mustOpen(t, o)
-		if st, want := s.Stats(), boolToInt(start == 0); st.Damage.Messages != want || int64(len(st.RecoveryNotes)) != want {
+		st := s.Stats()
+		want := boolToInt(start == 0)
+		if st.Damage.Messages != want || int64(len(st.RecoveryNotes)) != want {
 			t.Errorf("start %d: reported %+v and %q", start, st.Damage, st.RecoveryNotes)
 		}
 		must(t, s.Close())
@@ -516,7 +529,8 @@ func TestSuspectStoreFinishesRecoveryWhenItHasRoom(t *testing.T) {
 	t.Parallel()
 	o := testOptions(t)
 	l := mustOpenLog(t, mustOpen(t, o), "a", "sub")
-	stored, former := mustAppend(t, l, "first", "damaged", "last"), l.IncarnationID()
+	stored := mustAppend(t, l, "first", "damaged", "last")
+	former := l.IncarnationID()
 	o.Path = copyDir(t, o.Path)
 	edit(t, filepath.Join(o.Path, "journal-000001.seg"), func(b []byte) []byte { b[bytes.Index(b, []byte("damaged"))] ^= 1; return b })
 	var hasRoom atomic.Bool
@@ -589,7 +603,8 @@ func TestRecoveryDoesNotAdoptAnotherTopicsLedger(t *testing.T) {
 	must(t, s.Close())
 	drainJournal(t, o)
 	editMain(t, o, func(tx *bbolt.Tx) error {
-		a, b := format.TopicBucket(tx, 1), format.TopicBucket(tx, 2)
+		a := format.TopicBucket(tx, 1)
+		b := format.TopicBucket(tx, 2)
 		return errors.Join(b.DeleteBucket(format.BucketLedgers), b.DeleteBucket(format.BucketBlocks), a.MoveBucket(format.BucketBlocks, b))
 	})
 
@@ -659,7 +674,8 @@ func TestRepairedMetadataRenewsIncarnations(t *testing.T) {
 			s := mustOpen(t, o)
 			l := mustOpenLog(t, s, "b")
 			renewed := l.IncarnationID()
-			if added := mustAppend(t, l, "new")[0]; added.Position.Ledger == last.Position.Ledger || renewed == incarnation {
+			added := mustAppend(t, l, "new")[0]
+			if added.Position.Ledger == last.Position.Ledger || renewed == incarnation {
 				t.Errorf("appended at %v with incarnation ID %s, want a new ledger and ID; notes %q", added.Position, renewed, s.Stats().RecoveryNotes)
 			}
 			must(t, s.Close())
@@ -672,7 +688,8 @@ func TestRepairedMetadataRenewsIncarnations(t *testing.T) {
 		for fitting := range 5 {
 			o := withPath(clean, copyDir(t, clean.Path))
 			editMain(t, o, func(tx *bbolt.Tx) error { return tx.Bucket(format.BucketTopicMeta).Delete(format.NumberKey(1)) })
-			full, commits := o, 0
+			full := o
+			commits := 0
 			full.hooks.commit = func(tx *bbolt.Tx) error {
 				if commits++; commits > fitting {
 					return berrors.ErrMaxSizeReached
@@ -729,7 +746,8 @@ func TestRecoveryWithStaleTopicMetadata(t *testing.T) {
 		o := withPath(clean, copyDir(t, clean.Path))
 		editMain(t, o, func(tx *bbolt.Tx) error { return format.PutTopicMeta(tx, 1, stale) })
 		s := mustOpen(t, o)
-		if added := mustAppend(t, mustOpenLog(t, s, "a"), "new")[0]; added.Position.Ledger == 1 || !s.Stats().Damage.Uncounted {
+		added := mustAppend(t, mustOpenLog(t, s, "a"), "new")[0]
+		if added.Position.Ledger == 1 || !s.Stats().Damage.Uncounted {
 			t.Errorf("got entry %v and damage %+v, want a new ledger and an uncounted loss", added.Position, s.Stats().Damage)
 		}
 	})

@@ -68,7 +68,8 @@ func (rc *recovery) relinkLedgers() (err error) {
 // relink rebuilds the ledger list of t. outdated means that the damaged main file may hold blocks that the
 // metadata does not know.
 func (rc *recovery) relink(t *index.Topic, listed []format.LedgerMeta, files []*volume.File, outdated bool) error {
-	meta, journal := t.Meta, edge.Latest
+	meta := t.Meta
+	journal := edge.Latest
 	if len(t.JournalRefs) > 0 {
 		journal = edge.Position{Ledger: t.JournalRefs[0].Ledger, Entry: t.JournalRefs[0].First}
 	}
@@ -79,7 +80,8 @@ func (rc *recovery) relink(t *index.Topic, listed []format.LedgerMeta, files []*
 	// The journal's header of a topic does not say what has been trimmed, but its cursors say what is needed.
 	startUnknown := outdated && bounds.After == 0 && bounds.FromIndex > 0
 	if startUnknown {
-		bounds.After, bounds.FromIndex = max(0, meta.Backlog.Start().Ledger-1), 0
+		bounds.After = max(0, meta.Backlog.Start().Ledger-1)
+		bounds.FromIndex = 0
 	}
 	found := map[int64]*salvage.FoundLedger{}
 	for _, f := range files {
@@ -141,7 +143,7 @@ func (rc *recovery) dataFiles() ([]*volume.File, error) {
 	var files []*volume.File
 	for _, e := range list {
 		n, _, ok := format.ParseFileName(e.Name())
-		if listed := rc.store.table.Files.Get(n); !ok || listed != nil && listed.Name() != e.Name() {
+		if listed := rc.store.table.Files.Get(n); !ok || (listed != nil && listed.Name() != e.Name()) {
 			continue
 		}
 		f := &volume.File{Number: n, Path: filepath.Join(rc.store.opts.Path, e.Name())}
@@ -224,7 +226,8 @@ func (rc *recovery) replaceLedgers(t *index.Topic, list []format.LedgerMeta, flu
 		if err != nil {
 			return err
 		}
-		td.meta.Open, td.meta.FlushedTo = list[len(list)-1], flushedTo
+		td.meta.Open = list[len(list)-1]
+		td.meta.FlushedTo = flushedTo
 		td.setClosed(list[:len(list)-1])
 		for _, lm := range td.closed {
 			if err := format.PutLedger(b, t.Number, &lm); err != nil {
@@ -247,7 +250,8 @@ func (rc *recovery) replaceLedgers(t *index.Topic, list []format.LedgerMeta, flu
 // recountVolumes recomputes the ledger counts of all volumes after damage. A count that is
 // too high would keep a volume forever.
 func (rc *recovery) recountVolumes() error {
-	counted, needed := map[uint64]*format.VolumeMeta{}, len(rc.store.recoveryNotes) > 0
+	counted := map[uint64]*format.VolumeMeta{}
+	needed := len(rc.store.recoveryNotes) > 0
 	for n, v := range rc.store.volumes {
 		counted[n] = &format.VolumeMeta{Number: n, Name: v.Name}
 		needed = needed || v.Ledgers > format.UnknownLedgers/2
@@ -266,7 +270,8 @@ func (rc *recovery) recountVolumes() error {
 		}
 	}
 	return rc.store.committer.update(func(cb *commitBatch) error {
-		cb.changed, cb.volumes = true, counted
+		cb.changed = true
+		cb.volumes = counted
 		return nil
 	})
 }

@@ -39,7 +39,9 @@ func mappedKiB(t *testing.T, dir string) (sum int) {
 func TestMappedPagesDoNotStayResident(t *testing.T) {
 	const backlogBytes, maxKiB = 24 << 20, 6 << 10
 	o := testOptions(t)
-	o.VolumeBytes, o.Quota, o.FileLimit = 4*backlogBytes, 1<<30, 2<<30
+	o.VolumeBytes = 4 * backlogBytes
+	o.Quota = 1 << 30
+	o.FileLimit = 2 << 30
 	check := func(when string) {
 		t.Helper()
 		if kib := mappedKiB(t, o.Path); kib > maxKiB {
@@ -66,7 +68,9 @@ func TestMappedPagesDoNotStayResident(t *testing.T) {
 func TestRotationReleasesPagesWhileItCopies(t *testing.T) {
 	const values, valueBytes, maxKiB = 200, 50 << 10, 6 << 10
 	o := testOptions(t)
-	o.VolumeBytes, o.Quota, o.FileLimit = 64<<20, 1<<30, 2<<30
+	o.VolumeBytes = 64 << 20
+	o.Quota = 1 << 30
+	o.FileLimit = 2 << 30
 	s := mustOpen(t, o)
 	for i := range values {
 		must(t, await(func(done func(error)) { s.PutValue(fmt.Sprint(i), make([]byte, valueBytes), done) }))
@@ -109,7 +113,8 @@ func TestDeletedLargeMessageLeavesThePageCache(t *testing.T) {
 	pages := make([]byte, size/os.Getpagesize())
 	must(t, onCommitter(s, func() error {
 		err := s.reclaimer.purge()
-		if _, _, errno := unix.Syscall(unix.SYS_MINCORE, s.main.DB.Info().Data, size, uintptr(unsafe.Pointer(&pages[0]))); errno != 0 {
+		_, _, errno := unix.Syscall(unix.SYS_MINCORE, s.main.DB.Info().Data, size, uintptr(unsafe.Pointer(&pages[0])))
+		if errno != 0 {
 			return errno
 		}
 		return err

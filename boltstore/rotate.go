@@ -33,7 +33,7 @@ const (
 func (a *allocator) rotateIfDue(need int64) error {
 	sp := &a.space
 	size := a.store.capacity.volumeTarget()
-	hasRoom := sp.used+need <= size || sp.free >= size/4 && sp.used+need <= size+size/4 || sp.free >= size/2
+	hasRoom := sp.used+need <= size || (sp.free >= size/4 && sp.used+need <= size+size/4) || sp.free >= size/2
 	if hasRoom && !a.store.snapshotter.awaitsRotation() {
 		return nil
 	}
@@ -88,7 +88,9 @@ func (a *allocator) rotate() error {
 		return a.abortRotation(f, err)
 	}
 	a.store.volumes[old.Number] = &c.volume
-	a.store.reclaimer.purging, a.store.reclaimer.pass, a.store.checkpointer.rotation = false, nil, nil
+	a.store.reclaimer.purging = false
+	a.store.reclaimer.pass = nil
+	a.store.checkpointer.rotation = nil
 	a.store.table.Files.Put(f, true)
 	a.store.logger().Info("rotated the main file", "volume", format.FileName(old.Number), "main", format.FileName(next))
 	return errors.Join(a.closeAsVolume(old, high), a.store.ids.Write(a.store.ids.LeaseEnd, next), a.store.reclaimer.dropIfEmpty(a.store.volumes[old.Number]))
@@ -211,7 +213,8 @@ func (a *allocator) writeStoreMeta(tx *bbolt.Tx, volumes []*format.VolumeMeta) e
 func (c *metadataCopier) copyCatalog(db *bbolt.DB) error {
 	return db.Update(func(tx *bbolt.Tx) error {
 		return c.from.View(func(old *bbolt.Tx) error {
-			if err := c.copyBucket(tx.Bucket(format.BucketCatalogLarge), old.Bucket(format.BucketCatalogLarge)); err != nil {
+			err := c.copyBucket(tx.Bucket(format.BucketCatalogLarge), old.Bucket(format.BucketCatalogLarge))
+			if err != nil {
 				return err
 			}
 			return errors.Join(c.copyBucket(tx.Bucket(format.BucketCatalog), old.Bucket(format.BucketCatalog)),

@@ -27,7 +27,8 @@ func volumeOptions(t testing.TB) Options {
 func TestRotation(t *testing.T) {
 	o := volumeOptions(t)
 	s := mustOpen(t, o)
-	l, idle := mustOpenLog(t, s, "a", "c"), mustOpenLog(t, s, "idle", "c")
+	l := mustOpenLog(t, s, "a", "c")
+	idle := mustOpenLog(t, s, "idle", "c")
 	kept := mustAppend(t, idle, "idle")
 	if err := await(func(done func(error)) { s.PutValue("key", make([]byte, 5000), done) }); err != nil {
 		t.Fatal(err)
@@ -49,7 +50,8 @@ func TestRotation(t *testing.T) {
 			t.Fatal(err)
 		}
 		s = mustOpen(t, o)
-		l, idle = mustOpenLog(t, s, "a"), mustOpenLog(t, s, "idle")
+		l = mustOpenLog(t, s, "a")
+		idle = mustOpenLog(t, s, "idle")
 		kept = append(kept, mustAppend(t, idle, "more")...)
 		entries = append(entries, fillBytes(t, l, 1<<20)...)
 	}
@@ -179,7 +181,8 @@ func appendSparsely(t *testing.T, s *Store, bytes int) {
 		}
 		saved := state
 		saved.IndividuallyAcked = slices.Clone(state.IndividuallyAcked)
-		if err := await(func(done func(error)) { l.SaveCursor("c", func() edge.CursorState { return saved }, done) }); err != nil {
+		err := await(func(done func(error)) { l.SaveCursor("c", func() edge.CursorState { return saved }, done) })
+		if err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -277,7 +280,8 @@ func TestStaleMainAfterUnusableNewerFile(t *testing.T) {
 	s = mustOpen(t, o)
 	l := mustOpenLog(t, s, "a")
 	wantEntries(t, l, entries)
-	if e := fillBytes(t, l, 1)[0]; s.Summaries()[0].IncarnationID == incarnation || e.Position.Ledger == entries[0].Position.Ledger {
+	e := fillBytes(t, l, 1)[0]
+	if s.Summaries()[0].IncarnationID == incarnation || e.Position.Ledger == entries[0].Position.Ledger {
 		t.Errorf("appended at %v, want a new ledger and a new incarnation ID", e.Position)
 	}
 }
@@ -286,7 +290,8 @@ func TestStaleMainAfterUnusableNewerFile(t *testing.T) {
 // meanwhile, the journal would reach its hard limit, where publishers stall.
 func TestPendingRotationReleasesSegments(t *testing.T) {
 	o := testOptions(t)
-	o.JournalBytes, o.JournalSegment = 2<<20, 128<<10
+	o.JournalBytes = 2 << 20
+	o.JournalSegment = 128 << 10
 	s := mustOpen(t, o)
 	var logs []edge.Log
 	for i := range 20 {
@@ -326,7 +331,8 @@ func TestTrimBetweenFreesLedgersAfterKeptBacklog(t *testing.T) {
 		must(t, await(func(done func(error)) { l.TrimBetween(kept[1].Position, edge.Latest, done) }))
 		for range 2 {
 			_, messages, bytes := l.Ledgers().Totals()
-			summary, st := s.Summaries()[0], s.Stats()
+			summary := s.Summaries()[0]
+			st := s.Stats()
 			if summary.Bytes != bytes || summary.Messages != messages || bytes > 3<<20 || st.BacklogBytes != 6 || len(st.RecoveryNotes) > 0 {
 				t.Fatalf("round %d: %d bytes in the ledgers, %+v, %+v; want few bytes and a backlog of 6", round, bytes, summary, st)
 			}

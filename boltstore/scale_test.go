@@ -178,8 +178,11 @@ func TestMillionEntries(t *testing.T) {
 // scaledOptions returns a scaled-down production configuration.
 func scaledOptions(t *testing.T) Options {
 	o := testOptions(t)
-	o.Quota, o.VolumeBytes, o.LedgerBytes = 64<<20, 8<<20, 4<<20
-	o.JournalBytes, o.JournalSegment = 4<<20, 1<<20
+	o.Quota = 64 << 20
+	o.VolumeBytes = 8 << 20
+	o.LedgerBytes = 4 << 20
+	o.JournalBytes = 4 << 20
+	o.JournalSegment = 1 << 20
 	return o
 }
 
@@ -250,7 +253,8 @@ func TestRepeatedOutagesDoNotGrowTheFiles(t *testing.T) {
 // error and not set it aside. Most of the test needs GOARCH=386 or arm.
 func TestOversizedMainFileIsRefusedOn32Bit(t *testing.T) {
 	o := scaledOptions(t)
-	o.Quota, o.FileLimit = 8<<30, 16<<30
+	o.Quota = 8 << 30
+	o.FileLimit = 16 << 30
 	s := mustOpen(t, o)
 	mustAppend(t, mustOpenLog(t, s, "a"), "one")
 	if limit := s.allocator.mainLimit(); is32bit && limit > 1<<30 {
@@ -273,7 +277,8 @@ func TestOversizedMainFileIsRefusedOn32Bit(t *testing.T) {
 		return
 	}
 	t.Log(err)
-	if aside, _ := filepath.Glob(filepath.Join(o.Path, "*"+format.SetAsideMark+"*")); len(aside) > 0 || !strings.Contains(err.Error(), "too large") {
+	aside, _ := filepath.Glob(filepath.Join(o.Path, "*"+format.SetAsideMark+"*"))
+	if len(aside) > 0 || !strings.Contains(err.Error(), "too large") {
 		t.Errorf("got error %v and set-aside files %q, want a size error and no such files", err, aside)
 	}
 }
@@ -288,7 +293,8 @@ func TestReadersDoNotBlockFileGrowth(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	stop, ended := make(chan struct{}), make(chan int)
+	stop := make(chan struct{})
+	ended := make(chan int)
 	go func() {
 		reads := 0
 		for next := edge.Earliest; ; reads++ {

@@ -75,7 +75,8 @@ func (s *Store) Summaries() []edge.TopicSummary {
 	}
 	s.table.Mu.RUnlock()
 	slices.SortFunc(list, func(a, b edge.TopicSummary) int {
-		x, y := a.Name, b.Name
+		x := a.Name
+		y := b.Name
 		return cmp.Or(strings.Compare(x.Domain, y.Domain), strings.Compare(x.Tenant, y.Tenant),
 			strings.Compare(x.Namespace, y.Namespace), strings.Compare(x.Local, y.Local))
 	})

@@ -54,7 +54,8 @@ func (rc *recovery) spaceError(cause error) error {
 
 // finish makes the store suspect if a step is postponed, and otherwise frees the state of recovery.
 func (rc *recovery) finish() {
-	s, suspect := rc.store, len(rc.postponed) > 0
+	s := rc.store
+	suspect := len(rc.postponed) > 0
 	switch was := s.suspect.Swap(suspect); {
 	case suspect && !was:
 		s.logger().Warn("disk is too full to finish recovery; stored messages are served, but new ones are rejected until space is freed",
@@ -104,7 +105,8 @@ func (rc *recovery) recordRenewal(tx *bbolt.Tx) error {
 // directory is a copy whose original may still be in use. No position or index is then used for two messages.
 // The IDs change in memory first, because they must not change once a topic is open.
 func (rc *recovery) renewIdentity() error {
-	s, acceptCopy := rc.store, func() {}
+	s := rc.store
+	acceptCopy := func() {}
 	if !s.opts.hooks.ignoreCopy {
 		acceptCopy, s.copied = s.ids.DetachCopy()
 	}

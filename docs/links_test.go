@@ -44,7 +44,8 @@ func TestLinksResolve(t *testing.T) {
 	topLevel, _ := filepath.Glob("../*.md")
 	for _, page := range append(pages(), topLevel...) {
 		for _, m := range linkPattern.FindAllStringSubmatch(read(t, page), -1) {
-			target, anchor := page, m[2]
+			target := page
+			anchor := m[2]
 			if m[1] != "" {
 				target = filepath.Join(filepath.Dir(page), m[1])
 			}

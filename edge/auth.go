@@ -45,10 +45,12 @@ type Credentials struct {
 // alias password.
 func (c *Credentials) SetPassword(user string, password []byte) {
 	if bytes.HasPrefix(password, []byte("eyJ")) && bytes.Count(password, []byte(".")) == 2 {
-		c.Method, c.Data = "token", password
+		c.Method = "token"
+		c.Data = password
 		return
 	}
-	c.Method, c.Data = "basic", append([]byte(user+":"), password...)
+	c.Method = "basic"
+	c.Data = append([]byte(user+":"), password...)
 }
 
 // Identity is the result of a successful authentication.

@@ -51,7 +51,8 @@ func (b *Backlog) Add(mark, end Position) {
 		if s.UpTo.Less(mark) || end.Less(s.After) {
 			kept = append(kept, s)
 		} else {
-			mark, end = Min(mark, s.After), Max(end, s.UpTo)
+			mark = Min(mark, s.After)
+			end = Max(end, s.UpTo)
 		}
 	}
 	b.Kept = append(kept, Span{mark, end})

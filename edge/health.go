@@ -95,7 +95,8 @@ var plainWord = regexp.MustCompile(`^([\w./:@+-][\w./:@=+-]*)?\w$`)
 
 // HumanBytes formats n bytes for a message, in binary units with one decimal place.
 func HumanBytes(n int64) string {
-	value, names := float64(n), []string{"B", "KiB", "MiB", "GiB", "TiB"}
+	value := float64(n)
+	names := []string{"B", "KiB", "MiB", "GiB", "TiB"}
 	i := 0
 	for value >= 1024 && i < len(names)-1 {
 		value /= 1024

@@ -151,7 +151,8 @@ func (ll LedgerList) MessagesUpTo(p Position) int64 {
 	if i == ll.Len() {
 		return ll.Open.MessagesBefore + ll.Open.Messages
 	}
-	info, n := ll.At(i), ll.EntriesUpTo(p)-ll.At(i).EntriesBefore
+	info := ll.At(i)
+	n := ll.EntriesUpTo(p) - ll.At(i).EntriesBefore
 	if n == 0 || n == info.Entries() {
 		return info.MessagesBefore + info.Messages*min(n, 1)
 	}
@@ -167,7 +168,8 @@ func (ll LedgerList) MessagesAfter(p Position, index int64) int64 {
 	}
 	at := ll.Search(first.Ledger)
 	info := ll.At(at)
-	lowest, highest := info.MessagesBefore+first.Entry-info.First, info.MessagesBefore+info.Messages-(info.Last-first.Entry+1)
+	lowest := info.MessagesBefore + first.Entry - info.First
+	highest := info.MessagesBefore + info.Messages - (info.Last - first.Entry + 1)
 	if index < lowest || index > highest {
 		index = ll.MessagesUpTo(first.Before())
 	}
@@ -208,7 +210,8 @@ func (ll LedgerList) BytesBetween(after, upTo Position) int64 {
 
 // between counts the ledger's entries in (after, upTo].
 func (l LedgerInfo) between(after, upTo Position) int64 {
-	first, last := l.First, l.Last
+	first := l.First
+	last := l.Last
 	if after.Ledger == l.Ledger {
 		first = max(first, after.Next().Entry)
 	}
@@ -273,7 +276,8 @@ func (ll LedgerList) Split(r Range) iter.Seq[EntryRange] {
 	return func(yield func(EntryRange) bool) {
 		for i := ll.Search(r.First.Ledger); i < ll.Len() && ll.At(i).Ledger <= r.Last.Ledger; i++ {
 			l := ll.At(i)
-			first, last := Max(r.First, Position{l.Ledger, l.First}), Min(r.Last, l.End())
+			first := Max(r.First, Position{l.Ledger, l.First})
+			last := Min(r.Last, l.End())
 			if !last.Less(first) && !yield(EntryRange{l.Ledger, first.Entry, last.Entry}) {
 				return
 			}

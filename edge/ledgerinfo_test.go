@@ -93,7 +93,8 @@ func TestLedgerListAgainstModel(t *testing.T) {
 		for range 20 {
 			checkLedgersAt(r, topic, topic.DrawPosition(r))
 		}
-		p, q := topic.DrawPosition(r), topic.DrawPosition(r)
+		p := topic.DrawPosition(r)
+		q := topic.DrawPosition(r)
 		want := 0
 		for _, stored := range topic.Stored {
 			if p.Less(stored) && !q.Less(stored) {
@@ -119,17 +120,17 @@ func checkLedgersAt(r *rapid.T, topic *ledgertest.Model, p edge.Position) {
 	if s.Contains(p) != found {
 		r.Fatalf("Contains(%v) = %v", p, !found)
 	}
-	if got, ok := s.AtOrAfter(p); ok != (i < len(topic.Stored)) || ok && got != topic.Stored[i] {
+	if got, ok := s.AtOrAfter(p); ok != (i < len(topic.Stored)) || (ok && got != topic.Stored[i]) {
 		r.Fatalf("AtOrAfter(%v) = %v, %v", p, got, ok)
 	}
 	after := i
 	if found {
 		after++
 	}
-	if got, ok := s.After(p); ok != (after < len(topic.Stored)) || ok && got != topic.Stored[after] {
+	if got, ok := s.After(p); ok != (after < len(topic.Stored)) || (ok && got != topic.Stored[after]) {
 		r.Fatalf("After(%v) = %v, %v", p, got, ok)
 	}
-	if got, ok := s.AtOrBefore(p); ok != (after > 0) || ok && got != topic.Stored[after-1] {
+	if got, ok := s.AtOrBefore(p); ok != (after > 0) || (ok && got != topic.Stored[after-1]) {
 		r.Fatalf("AtOrBefore(%v) = %v, %v", p, got, ok)
 	}
 }

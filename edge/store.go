@@ -189,10 +189,12 @@ func (s SequenceState) Advance(meta *EntryMetadata) SequenceState {
 	switch {
 	case meta.Marker != 0:
 	case meta.Chunk.SharesSequence():
-		s.ChunkUUID, s.ChunkID = meta.Chunk.UUID, meta.Chunk.ID
+		s.ChunkUUID = meta.Chunk.UUID
+		s.ChunkID = meta.Chunk.ID
 	default:
 		s.Highest = max(s.Highest, meta.HighestSequenceID, meta.SequenceID)
-		s.ChunkUUID, s.ChunkID = "", 0
+		s.ChunkUUID = ""
+		s.ChunkID = 0
 	}
 	return s
 }

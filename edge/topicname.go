@@ -43,7 +43,8 @@ func ParseTopicName(s string) (TopicName, error) {
 	}
 	domain, rest, full := strings.Cut(s, "://")
 	if !full {
-		domain, rest = Persistent, s
+		domain = Persistent
+		rest = s
 	}
 	parts := strings.Split(rest, "/")
 	if !full && len(parts) == 1 {
@@ -81,7 +82,7 @@ func NewTopicName(domain, tenant, namespace, local string) (TopicName, error) {
 // ValidPart reports whether s is a valid tenant or namespace name.
 func ValidPart(s string) bool {
 	for _, r := range s {
-		ok := r >= 'a' && r <= 'z' || r >= 'A' && r <= 'Z' || r >= '0' && r <= '9' || strings.ContainsRune("_-=:.", r)
+		ok := (r >= 'a' && r <= 'z') || (r >= 'A' && r <= 'Z') || (r >= '0' && r <= '9') || strings.ContainsRune("_-=:.", r)
 		if !ok {
 			return false
 		}
@@ -164,7 +165,8 @@ func (t TopicName) IsCompactedLog() bool { return t.Domain == compactedDomain }
 
 // CompactedLogName returns one of the two names of the topic's compacted ledger. side is 0 or 1.
 func (t TopicName) CompactedLogName(side int) TopicName {
-	t.Domain, t.Local = compactedDomain, fmt.Sprintf("%s/%d", t.Local, side)
+	t.Domain = compactedDomain
+	t.Local = fmt.Sprintf("%s/%d", t.Local, side)
 	return t
 }
 

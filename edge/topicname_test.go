@@ -49,7 +49,8 @@ func TestParseTopicName(t *testing.T) {
 	if n, err := ParseTopicName(longest); err != nil || n.String() != longest {
 		t.Errorf("the longest name: %v", err)
 	}
-	if _, err := NewTopicName(Persistent, "t", "n", strings.Repeat("x", maxTopicName-16)); !errors.Is(err, ErrInvalidTopicName) {
+	_, err := NewTopicName(Persistent, "t", "n", strings.Repeat("x", maxTopicName-16))
+	if !errors.Is(err, ErrInvalidTopicName) {
 		t.Errorf("one byte too long: got %v, want ErrInvalidTopicName", err)
 	}
 }
@@ -90,7 +91,7 @@ func TestPartition(t *testing.T) {
 		if index != want {
 			t.Errorf("%s: partition index %d, want %d", local, index, want)
 		}
-		if index >= 0 && base.WithPartition(index) != n || index < 0 && base != n {
+		if (index >= 0 && base.WithPartition(index) != n) || (index < 0 && base != n) {
 			t.Errorf("%s: wrong base name %v", local, base)
 		}
 	}
@@ -131,7 +132,8 @@ func TestTopicNameCompareMatchesStringOrder(t *testing.T) {
 }
 
 func TestHiddenLogNamesAreNotTopics(t *testing.T) {
-	queue, table := QueueLogName("mqtt", "7"), TableLogName("7")
+	queue := QueueLogName("mqtt", "7")
+	table := TableLogName("7")
 	for _, name := range []TopicName{queue, table} {
 		if _, err := ParseTopicName(name.String()); err == nil || !name.IsHidden() || name.IsTopic() {
 			t.Errorf("%s passes as a topic", name)

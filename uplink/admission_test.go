@@ -44,7 +44,9 @@ func TestTopicsBeyondTheMemoryLimitWaitWithoutLoss(t *testing.T) {
 	last := fmt.Sprint(topics - 1) // late in the order of names
 	fx.cloud.until(t, "a deferred topic has its subscription", func() bool { return len(fx.topic("in-"+last).Stats().Subscriptions) == 1 })
 	fx.publish("in-"+last, 0, 3)
-	o.Routes[0].Name, o.Routes[0].From, o.Routes[0].To = st.Routes[0].Name, "in-"+last, "out-"+last
+	o.Routes[0].Name = st.Routes[0].Name
+	o.Routes[0].From = "in-" + last
+	o.Routes[0].To = "out-" + last
 	if err := fx.up.Reload(o.Routes, 0); err != nil {
 		t.Fatal(err)
 	}

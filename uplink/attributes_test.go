@@ -43,7 +43,8 @@ func attributesOf(t *testing.T, entry []byte) (all []string) {
 		for _, p := range m.Properties {
 			add(string(p.Key) != "wayside.down", "%s=%s", p.Key, p.Value)
 		}
-		all, words = append(all, strings.Join(words, " ")), nil
+		all = append(all, strings.Join(words, " "))
+		words = nil
 		return nil
 	}
 	if single, _ := header.AsSingle(); header.EncryptionKeys > 0 {
@@ -98,7 +99,8 @@ func TestAttributesThroughTheUplink(t *testing.T) {
 	t.Parallel()
 	for _, deadLetter := range []bool{false, true} {
 		t.Run(fmt.Sprint("dead letter ", deadLetter), func(t *testing.T) {
-			fx, n := newFixture(t, nil), len(attributeCases)
+			fx := newFixture(t, nil)
+			n := len(attributeCases)
 			if deadLetter {
 				fx.cloud.set(func() { fx.cloud.onSend = func(*fakeSend) fakeAnswer { return answerRefusal } })
 			}
@@ -148,7 +150,8 @@ func TestAttributesThroughADownlink(t *testing.T) {
 			entries := fx.entries("landing")
 			for i, c := range attributeCases {
 				meta := &entries[i].Meta
-				if got := attributesOf(t, entries[i].Data)[0]; got != c.downlink || meta.DeliverAt != c.meta.GetDeliverAtTime() {
+				got := attributesOf(t, entries[i].Data)[0]
+				if got != c.downlink || meta.DeliverAt != c.meta.GetDeliverAtTime() {
 					t.Errorf("got %q with %+v, want %q", got, meta, c.downlink)
 				}
 				if !meta.Downlink || meta.ExpiryStart(4e12) != 1_700_000_000_000 {

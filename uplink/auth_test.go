@@ -76,7 +76,8 @@ func TestTokenOverTLS(t *testing.T) {
 	fx.expect("out-a", 6)
 	fx.cloud.set(func() {
 		// The token is read again for the second connection, so a renewed token takes effect.
-		if n := len(fx.cloud.logins); n < 2 || fx.cloud.logins[0] == fx.cloud.logins[n-1] || !strings.HasPrefix(fx.cloud.logins[0], "token token-") {
+		n := len(fx.cloud.logins)
+		if n < 2 || fx.cloud.logins[0] == fx.cloud.logins[n-1] || !strings.HasPrefix(fx.cloud.logins[0], "token token-") {
 			t.Errorf("%q", fx.cloud.logins)
 		}
 	})
@@ -97,7 +98,8 @@ func TestUntrustedServerCertificateIsRejected(t *testing.T) {
 	fx := newTLSFixture(t, false, func(*Options, tls.Certificate, []byte) {})
 	fx.publish("in-a", 0, 1)
 	s := fx.status("in-a", inState(api.Refused))
-	if want := "TLS with " + fx.cloud.l.Addr().String() + ": certificate for 127.0.0.1 is issued by CN=stub, which is not a trusted CA: check uplink.tls.ca_file"; s.Reason != want {
+	want := "TLS with " + fx.cloud.l.Addr().String() + ": certificate for 127.0.0.1 is issued by CN=stub, which is not a trusted CA: check uplink.tls.ca_file"
+	if s.Reason != want {
 		t.Errorf("%+v", s)
 	}
 }
@@ -151,7 +153,8 @@ func TestUnreadableCredentials(t *testing.T) {
 				change(&o.Auth, &cert, roots)
 			})
 			fx.publish("in-a", 0, 1)
-			if s := fx.status("in-a", inState(api.Refused)); s.Reason != name+" cannot be used: /etc/x: there is no such file" {
+			s := fx.status("in-a", inState(api.Refused))
+			if s.Reason != name+" cannot be used: /etc/x: there is no such file" {
 				t.Errorf("%+v", s)
 			}
 			readable.Store(true)
@@ -200,7 +203,10 @@ func TestTrustedCAsAreReloaded(t *testing.T) {
 
 func TestReloadEndsBackoff(t *testing.T) {
 	t.Parallel()
-	fx := newFixture(t, func(o *Options) { o.BackoffMin, o.RefusedBackoffMax = time.Hour, time.Hour })
+	fx := newFixture(t, func(o *Options) {
+		o.BackoffMin = time.Hour
+		o.RefusedBackoffMax = time.Hour
+	})
 	fx.cloud.set(func() { fx.cloud.deny = "expired" })
 	fx.publish("in-a", 0, 1)
 	fx.status("in-a", inState(api.Refused))
@@ -300,7 +306,8 @@ func TestOAuth2(t *testing.T) {
 	}
 	next(1)
 	is.set(func() {
-		if want := "audience=urn%3Acloud&client_id=pump-7&client_secret=s1&grant_type=client_credentials&scope=send"; is.forms[0] != want {
+		want := "audience=urn%3Acloud&client_id=pump-7&client_secret=s1&grant_type=client_credentials&scope=send"
+		if is.forms[0] != want {
 			t.Errorf("token request form is %s", is.forms[0])
 		}
 	})
@@ -341,11 +348,13 @@ func TestOAuth2IssuerFailures(t *testing.T) {
 		o.Auth.OAuth2 = &OAuth2{Key: func() ([]byte, error) { return is.key("hunter2"), nil }}
 	})
 	fx.publish("in-a", 0, 1)
-	if s := fx.status("in-a", inState(api.BackingOff)); !strings.Contains(s.Reason, "the issuer "+is.URL) || !strings.Contains(s.Reason, "503") {
+	s := fx.status("in-a", inState(api.BackingOff))
+	if !strings.Contains(s.Reason, "the issuer "+is.URL) || !strings.Contains(s.Reason, "503") {
 		t.Errorf("%+v", s)
 	}
 	is.set(func() {
-		is.down, is.refuse = false, `{"error": "invalid_client", "error_description": "hunter2 is not its secret"}`
+		is.down = false
+		is.refuse = `{"error": "invalid_client", "error_description": "hunter2 is not its secret"}`
 	})
 	if s := fx.status("in-a", inState(api.Refused)); !strings.HasSuffix(s.Reason, "returned no token: 401 Unauthorized invalid_client *** is not its secret") {
 		t.Errorf("%+v", s)
@@ -361,7 +370,10 @@ func TestCertificateErrorsAreExplained(t *testing.T) {
 	now := time.Now()
 	day := 24 * time.Hour
 	dated := func(from, until time.Duration) func(*x509.Certificate) {
-		return func(c *x509.Certificate) { c.NotBefore, c.NotAfter = now.Add(from), now.Add(until) }
+		return func(c *x509.Certificate) {
+			c.NotBefore = now.Add(from)
+			c.NotAfter = now.Add(until)
+		}
 	}
 	good, goodPEM := selfSigned(t)
 	for _, c := range []struct {
@@ -375,13 +387,22 @@ func TestCertificateErrorsAreExplained(t *testing.T) {
 		{"not yet valid", dated(day, 9*day), nil, nil, []string{"certificate for 127.0.0.1 is not valid before " + listener.FormatTime(now.Add(day)), "set the clock"}},
 		{"wrong system clock", nil, nil, func(o *Options) { o.Clock = func() time.Time { return now.AddDate(-3, 0, 0) } },
 			[]string{"certificate for 127.0.0.1 is not valid before " + listener.FormatTime(now.Add(-time.Hour)), "the system time is " + listener.FormatTime(now.AddDate(-3, 0, 0)), "set the clock"}},
-		{"other host", func(c *x509.Certificate) { c.IPAddresses, c.DNSNames = nil, []string{"pulsar.example.com"} }, nil, nil, []string{"is for pulsar.example.com, not for 127.0.0.1", "uplink.tls.server_name"}},
+		{"other host", func(c *x509.Certificate) {
+			c.IPAddresses = nil
+			c.DNSNames = []string{"pulsar.example.com"}
+		}, nil, nil, []string{"is for pulsar.example.com, not for 127.0.0.1", "uplink.tls.server_name"}},
 		{"unknown authority", nil, nil, func(o *Options) { o.Auth.Roots = func() ([]byte, error) { return goodPEM, nil } }, []string{"is issued by CN=stub, which is not a trusted CA", "uplink.tls.ca_file"}},
 		{"missing client certificate", nil, func(s *tls.Config) { s.ClientAuth = tls.RequireAnyClientCert }, nil, []string{"requires a client certificate", "uplink.auth.tls"}},
-		{"unknown client certificate", nil, func(s *tls.Config) { s.ClientAuth, s.ClientCAs = tls.RequireAndVerifyClientCert, x509.NewCertPool() },
+		{"unknown client certificate", nil, func(s *tls.Config) {
+			s.ClientAuth = tls.RequireAndVerifyClientCert
+			s.ClientCAs = x509.NewCertPool()
+		},
 			func(o *Options) { o.Auth.Certificate = func() (*tls.Certificate, error) { return &good, nil } },
 			[]string{"rejected the handshake", "the client certificate for 127.0.0.1 is valid until " + listener.FormatTime(good.Leaf.NotAfter), "the local time is " + listener.FormatTime(now)}},
-		{"old TLS", nil, func(s *tls.Config) { s.MinVersion, s.MaxVersion = tls.VersionTLS10, tls.VersionTLS10 }, nil, []string{"does not support TLS 1.2 or later"}},
+		{"old TLS", nil, func(s *tls.Config) {
+			s.MinVersion = tls.VersionTLS10
+			s.MaxVersion = tls.VersionTLS10
+		}, nil, []string{"does not support TLS 1.2 or later"}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			cert, pem := selfSignedWith(t, c.cert)
@@ -439,7 +460,10 @@ func TestWrongPort(t *testing.T) {
 // and verified against the certificate.
 func TestServerName(t *testing.T) {
 	t.Parallel()
-	cert, pem := selfSignedWith(t, func(c *x509.Certificate) { c.IPAddresses, c.DNSNames = nil, []string{"pulsar.example.com"} })
+	cert, pem := selfSignedWith(t, func(c *x509.Certificate) {
+		c.IPAddresses = nil
+		c.DNSNames = []string{"pulsar.example.com"}
+	})
 	serverNames := make(chan string, 10)
 	l, err := tls.Listen("tcp", "127.0.0.1:0", &tls.Config{GetConfigForClient: func(h *tls.ClientHelloInfo) (*tls.Config, error) {
 		serverNames <- h.ServerName

@@ -142,9 +142,10 @@ func (r *batchBuilder) pass(entry edge.Position, index uint64) {
 
 // addEntry adds the messages of an entry, and reports whether it has used all of them.
 func (r *batchBuilder) addEntry(d *edge.Delivery) (whole bool, err error) {
-	e, b := &d.Entry, r.b
+	e := &d.Entry
+	b := r.b
 	needsOwnBatch := e.Meta.Run != b.run || e.Meta.Chunk.IsChunk()
-	if r.ended || b.messages > 0 && needsOwnBatch {
+	if r.ended || (b.messages > 0 && needsOwnBatch) {
 		return false, nil
 	}
 	if e.Index > b.next && r.consumer.HasGaps() {
@@ -314,7 +315,8 @@ func (r *batchBuilder) addMessage(m *message) (added bool, err error) {
 	if r.ended {
 		return false, nil
 	}
-	b, e := r.b, m.entry
+	b := r.b
+	e := m.entry
 	h := head{entry: e.Position, run: e.Meta.Run, index: m.index(), publishTime: e.Meta.PublishTime, schema: m.schema}
 	if b.messages == 0 {
 		h.inDoubt = r.progress.Reach(h.run, h.index)

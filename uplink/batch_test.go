@@ -53,25 +53,30 @@ func TestCompressionCostsNoMemoryPerTopic(t *testing.T) {
 func TestBatchHasItsLabelAnOrderingKeyAndTheSequenceIDOfEachMessage(t *testing.T) {
 	t.Parallel()
 	const n, limit = 730, 2000
-	fx := newFixture(t, func(o *Options) { patient(o); o.MaxBatchBytes, o.QueueTime = limit, time.Hour })
+	fx := newFixture(t, func(o *Options) {
+		patient(o)
+		o.MaxBatchBytes = limit
+		o.QueueTime = time.Hour
+	})
 	fx.pause()
 	fx.publish("in-a", 0, 30)
 	for i := 30; i < n; i += 70 {
 		fx.batch("in-a", i, i+70)
 	}
 	fx.resume()
-	frames, index := fx.expect("out-a", n), int64(0)
+	frames := fx.expect("out-a", n)
+	index := int64(0)
 	for i, f := range frames {
 		size := len(f.messages)
 		if h := f.meta; int64(h.GetSequenceId()) != index || int(h.GetHighestSequenceId()) != int(index)+size-1 ||
 			int(h.GetNumMessagesInBatch()) != size || string(h.OrderingKey) != "edge-1:in-a" || h.PartitionKey != nil {
 			t.Errorf("%d messages from %d have the header %v", size, index, h)
 		}
-		if f.meta.GetUncompressedSize() > limit || size < 50 && i < len(frames)-1 {
+		if f.meta.GetUncompressedSize() > limit || (size < 50 && i < len(frames)-1) {
 			t.Errorf("batch %d has %d messages and %d bytes", i, size, f.meta.GetUncompressedSize())
 		}
 		for _, m := range f.messages {
-			if m.sequence != index || m.event == 0 || index < 30 && m.key != fmt.Sprint("k", index%3) {
+			if m.sequence != index || m.event == 0 || (index < 30 && m.key != fmt.Sprint("k", index%3)) {
 				t.Errorf("message %d is %+v", index, m)
 			}
 			index++
@@ -154,7 +159,8 @@ func TestHugeBatchResumesAfterCrash(t *testing.T) {
 func TestLargeEntriesAreDecompressedInTurn(t *testing.T) {
 	const topics, size = 6, 4 << 20
 	fx := newFixture(t, func(o *Options) {
-		o.ReceiptTimeout, o.Routes[0].Compression = 200*time.Millisecond, route.CompressionZstd
+		o.ReceiptTimeout = 200 * time.Millisecond
+		o.Routes[0].Compression = route.CompressionZstd
 	})
 	fx.cloud.set(func() { fx.cloud.refuse = deny(pulsarpb.ServerError_AuthorizationError) })
 	before := liveHeap()
@@ -184,7 +190,10 @@ func TestLargeEntriesAreDecompressedInTurn(t *testing.T) {
 // which waits for the memory. Only the receipt timeout would end that wait.
 func TestLargeEntriesDrainWithoutTimeouts(t *testing.T) {
 	const topics, size = 4, 4 << 20
-	fx := newFixture(t, func(o *Options) { o.ReceiptTimeout, o.Routes[0].Compression = time.Hour, route.CompressionZstd })
+	fx := newFixture(t, func(o *Options) {
+		o.ReceiptTimeout = time.Hour
+		o.Routes[0].Compression = route.CompressionZstd
+	})
 	fx.pause()
 	for i := range 2 * topics {
 		fx.sendZstd(fmt.Sprint("in-", i%topics), &pulsarpb.MessageMetadata{}, make([]byte, size))

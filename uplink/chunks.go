@@ -58,7 +58,8 @@ func (a *assembler) remove(c *chunkedMessage) {
 
 // add remembers a chunk other than the last, or returns why it must be dead-lettered. It ignores a duplicate.
 func (a *assembler) add(e *edge.Entry, m *wire.Message, l *link) (reason string) {
-	c, total := a.find(e), int(m.TotalChunkSize)
+	c := a.find(e)
+	total := int(m.TotalChunkSize)
 	if m.ChunkID == 0 {
 		a.remove(c)
 		budget := l.broker.Memory().Budget()
@@ -89,7 +90,8 @@ func (a *assembler) add(e *edge.Entry, m *wire.Message, l *link) (reason string)
 	case c.bytes+len(m.Payload) != c.total:
 		return fmt.Sprintf("it is the last chunk of a message whose chunks do not add up to its %d bytes", c.total)
 	default:
-		a.completed, a.completedBy = c, e.Position
+		a.completed = c
+		a.completedBy = e.Position
 	}
 	return ""
 }
@@ -142,7 +144,8 @@ func (s *source) expiredChunks() *chunkedMessage {
 	if !s.chunks.incomplete() || time.Now().Before(s.chunks.deadline()) {
 		return nil
 	}
-	c, timeout := s.chunks.messages[0], s.link.opts.ChunkTimeout
+	c := s.chunks.messages[0]
+	timeout := s.link.opts.ChunkTimeout
 	if s.progress.Next < nextIndex(s.topic()) && s.chunks.lastReceived-c.received < timeout.Milliseconds() {
 		c.deadline = time.Now().Add(timeout)
 		return nil

@@ -122,7 +122,8 @@ func (cs *copierSet) prepareFrom(ctx context.Context, t *route.Table, plans []co
 	}
 	plans = slices.Clone(plans)
 	for i, p := range plans {
-		if source, err := cs.broker.Open(ctx, p.Source, broker.MustExist); err == nil { // after routes delete, a restored route gets only later messages
+		source, err := cs.broker.Open(ctx, p.Source, broker.MustExist)
+		if err == nil { // after routes delete, a restored route gets only later messages
 			for _, high := range []bool{priority.Normal, priority.High} {
 				if upTo, ok := binding.Discarded(source, p.Queue(high)); ok {
 					plans[i].Discard(high, upTo)
@@ -189,7 +190,8 @@ func (cs *copierSet) apply(ctx context.Context, t *route.Table, cursors *binding
 			_, bindErr := cursors.Bindings(ctx, name)
 			err = errors.Join(err, bindErr)
 		}
-		if subs := source.Subscriptions(); !p.Active() && subs.Has(p.Subscription()) { // suspends it where its last pass ends
+		subs := source.Subscriptions()
+		if !p.Active() && subs.Has(p.Subscription()) { // suspends it where its last pass ends
 			err = errors.Join(err, subs.SetSystemProperty(ctx, p.Subscription(), edge.EndProperty, p.Last().UpTo.String()))
 		}
 		return errors.Join(err, suspendUnknown(ctx, t, source))
@@ -297,7 +299,7 @@ func (cs *copierSet) run(ctx context.Context, c *runningCopier) {
 		missing := !cs.broker.Exists(c.Plan.Source)
 		var retry <-chan time.Time
 		switch {
-		case err == nil || missing && !c.Plan.Active():
+		case err == nil || (missing && !c.Plan.Active()):
 			return
 		case errors.Is(err, edge.ErrTopicNotFound) && missing:
 			c.failure.Store(nil)
@@ -414,7 +416,8 @@ func (c *runningCopier) addStatus(t *TopicStatus, queue edge.TopicName, lag copi
 		return
 	}
 	// The source's losses count once: for the normal queue, unless that has no filter.
-	if sub := source.SubscriptionStats(c.Plan.Subscription()); queue == c.Plan.Queue(!c.Plan.Last().Filters.Has(priority.Normal)) {
+	sub := source.SubscriptionStats(c.Plan.Subscription())
+	if queue == c.Plan.Queue(!c.Plan.Last().Filters.Has(priority.Normal)) {
 		t.Gaps += sub.Gaps
 		for reason, n := range sub.Missing {
 			t.Missing[reason] += n
@@ -458,7 +461,7 @@ func (u *Uplink) Queues(source edge.TopicName, key string, hasKey bool) (queues 
 		filters := p.Last().Filters
 		selected, isHigh := filters.Selects(key)
 		for _, high := range []bool{priority.Normal, priority.High} {
-			if hasKey && key != "" && selected && isHigh == high || !hasKey && filters.Has(high) {
+			if (hasKey && key != "" && selected && isHigh == high) || (!hasKey && filters.Has(high)) {
 				queues = append(queues, p.Queue(high))
 			}
 		}
@@ -531,7 +534,8 @@ func backlogFilters(ctx context.Context, b *broker.Broker, former []copier.Plan,
 		}
 	}
 
-	if source, err := b.Open(ctx, p.Source, broker.MustExist); err == nil && binding.HasLeftover(ctx, t, source, target, high) {
+	source, err := b.Open(ctx, p.Source, broker.MustExist)
+	if err == nil && binding.HasLeftover(ctx, t, source, target, high) {
 		all = append(all, copier.Filter{Match: "#"})
 	}
 	return all

@@ -221,7 +221,8 @@ func TestMessagesThatABackupHadNotQueuedCountAsPossibleDuplicates(t *testing.T) 
 // It calls beforeBackup while the copier is stopped.
 func restoreUncopied(t *testing.T, beforeBackup func(*mqttFixture)) *mqttFixture {
 	t.Helper()
-	cloud, layout := startFakeCloud(t), &pattern.Layout{On: true, Default: mustName(t, "mqtt")}
+	cloud := startFakeCloud(t)
+	layout := &pattern.Layout{On: true, Default: mustName(t, "mqtt")}
 	var disk *diskFixture
 	start := func(dir string, restored bool) *mqttFixture {
 		o := testOptions(cloud.url(), Route{MQTT: "a/#", To: "one", Layout: layout})

@@ -35,7 +35,10 @@ type mqttFixture struct {
 func newMQTTFixture(t *testing.T, routes ...Route) *mqttFixture {
 	fx := &mqttFixture{layout: &pattern.Layout{On: true, Default: mustName(t, "mqtt")}}
 	fx.fixture = newFixture(t, func(o *Options) {
-		o.Routes, o.Store, o.Logger = fx.complete(routes), nil, slog.New(slog.DiscardHandler) // the fixture sets its own store
+		// the fixture sets its own store
+		o.Routes = fx.complete(routes)
+		o.Store = nil
+		o.Logger = slog.New(slog.DiscardHandler)
 		fx.opts = *o
 	})
 	return fx
@@ -83,7 +86,8 @@ func (fx *mqttFixture) send(first int, keys ...string) {
 	n := int32(len(keys))
 	meta := &pulsarpb.MessageMetadata{NumMessagesInBatch: &n}
 	if first%2 == 0 {
-		meta.Compression, meta.UncompressedSize = pulsarpb.CompressionType_ZLIB.Enum(), proto.Uint32(uint32(len(payload)))
+		meta.Compression = pulsarpb.CompressionType_ZLIB.Enum()
+		meta.UncompressedSize = proto.Uint32(uint32(len(payload)))
 		var packed bytes.Buffer
 		w := zlib.NewWriter(&packed)
 		_, _ = w.Write(payload) // a buffer cannot fail
@@ -199,7 +203,9 @@ func TestTargetsHoldExactlyTheSelectedMessagesAcrossEditsAndCrashes(t *testing.T
 					fx.crash(routes...)
 				case step == 20 || step == 21: // a power cut at any point of an edit
 					routes = randomRoutes()
-					d, st, done := time.Duration(rng.IntN(1500))*time.Microsecond, fx.store, make(chan bool)
+					d := time.Duration(rng.IntN(1500)) * time.Microsecond
+					st := fx.store
+					done := make(chan bool)
 					go func() { time.Sleep(d); st.Fail(errors.New("cut")); close(done) }()
 					_ = fx.up.Reload(fx.complete(routes), 0)
 					<-done
@@ -301,7 +307,8 @@ func TestFormerTargetGetsNothingTwice(t *testing.T) {
 
 func TestSwitchBetweenFromAndMQTTSendsTheBacklogFirstAndOnce(t *testing.T) {
 	t.Parallel()
-	from, mqtt := Route{From: "mqtt", To: "out"}, Route{MQTT: "#", To: "out"}
+	from := Route{From: "mqtt", To: "out"}
+	mqtt := Route{MQTT: "#", To: "out"}
 	for name, routes := range map[string][]Route{"from first": {from, mqtt, from, mqtt}, "mqtt first": {mqtt, from, mqtt, from}} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -398,7 +405,8 @@ func TestQueueHasTheTimeToLiveOfItsSourceAndReportsGapsUnderItsName(t *testing.T
 		return len(topics) == 1 && topics[0].Missing[edge.DropAge] > 0
 	})
 	fx.setPaused("", false)
-	if record := texts(fx.cloud.frames(t, gapTopic, 1)); !strings.Contains(record, `"topic":"persistent://public/default/mqtt"`) {
+	record := texts(fx.cloud.frames(t, gapTopic, 1))
+	if !strings.Contains(record, `"topic":"persistent://public/default/mqtt"`) {
 		t.Errorf("gap record = %s, want the name of the source", record)
 	}
 }
@@ -469,7 +477,8 @@ func TestMQTTRoutesThatConflictAreRefused(t *testing.T) {
 		"already forwards all": {{MQTT: "a/#", To: "out"}, {From: "*", To: "out"}},
 		"cannot be used with":  {{MQTT: "a/#", Forward: route.ForwardAcknowledged, Subscription: "s"}},
 	} {
-		if err := ValidateRoutes(testOptions("pulsar://localhost:1", fx.complete(routes)...)); err == nil || !strings.Contains(err.Error(), want) {
+		err := ValidateRoutes(testOptions("pulsar://localhost:1", fx.complete(routes)...))
+		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%+v: got %v, want %q", routes, err, want)
 		}
 	}

@@ -23,7 +23,9 @@ func clockAt(text string) (clock *atomic.Int64, read func() time.Time) {
 func TestDataCap(t *testing.T) {
 	clock, read := clockAt("2026-12-30 10:00")
 	fx := newFixture(t, func(o *Options) {
-		o.Clock, o.Descriptors, o.DataCap = read, visitDescriptors, DataCap{Monthly: 2 << 20}
+		o.Clock = read
+		o.Descriptors = visitDescriptors
+		o.DataCap = DataCap{Monthly: 2 << 20}
 	})
 	long := strings.Repeat("x", 30_000)
 	for range 100 {
@@ -56,7 +58,9 @@ func TestDataCap(t *testing.T) {
 func TestDataCapHoldsBackLargeMessage(t *testing.T) {
 	_, read := clockAt("2026-12-30 10:00")
 	fx := newFixture(t, func(o *Options) {
-		o.Clock, o.Descriptors, o.DataCap = read, visitDescriptors, DataCap{Monthly: 1 << 20}
+		o.Clock = read
+		o.Descriptors = visitDescriptors
+		o.DataCap = DataCap{Monthly: 1 << 20}
 	})
 	fx.put("in-a", &pulsarpb.MessageMetadata{}, edge.EntryMetadata{}, make([]byte, 1<<20))
 	fx.status("in-a", func(s TopicStatus) bool {
@@ -76,7 +80,10 @@ func TestDataCapHoldsBackLargeMessage(t *testing.T) {
 func TestNoConnectionOutsideSchedule(t *testing.T) {
 	t.Parallel()
 	clock, read := clockAt("2026-12-30 10:00")
-	fx := newFixture(t, func(o *Options) { o.Clock, o.DataCap = read, DataCap{Schedule: "22:00-06:00"} })
+	fx := newFixture(t, func(o *Options) {
+		o.Clock = read
+		o.DataCap = DataCap{Schedule: "22:00-06:00"}
+	})
 	fx.publish("in-a", 0, 10)
 	s := fx.status("in-a", func(s TopicStatus) bool { return s.State == api.Waiting && s.Backlog == 10 })
 	if s.Reason != "outside the schedule 22:00-06:00; resumes at 2026-12-30 22:00 UTC" {

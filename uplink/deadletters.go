@@ -139,7 +139,8 @@ func (u *Uplink) frameOfDeadLetter(ctx context.Context, e *dlq.Entry) (*remote.F
 		return nil, api.RequestErrorf("invalid index %q", e.Info["index"])
 	}
 	header := proto.CloneOf(&e.Meta)
-	header.ProducerName, header.PublishTime = nil, nil
+	header.ProducerName = nil
+	header.PublishTime = nil
 	header.SequenceId = &index
 	header.Properties = slices.DeleteFunc(header.Properties, func(p *pulsarpb.KeyValue) bool { return strings.HasPrefix(p.GetKey(), dlq.PropertyPrefix) })
 	if text := e.Info["deliver"]; text != "" {
@@ -149,7 +150,8 @@ func (u *Uplink) frameOfDeadLetter(ctx context.Context, e *dlq.Entry) (*remote.F
 		}
 		header.DeliverAtTime = &at
 	}
-	f, r := &remote.Frame{Header: header, Payload: e.Payload}, u.routeOf(e)
+	f := &remote.Frame{Header: header, Payload: e.Payload}
+	r := u.routeOf(e)
 	schema, err := u.schemaOfDeadLetter(ctx, e, r, header)
 	if err != nil {
 		return nil, err
@@ -184,7 +186,8 @@ func (u *Uplink) schemaOfDeadLetter(ctx context.Context, e *dlq.Entry, r *route.
 	if r == nil || r.SchemaFile == "" {
 		return nil, nil
 	}
-	m, encrypted := wire.SingleMessage{Payload: e.Payload, NullValue: header.GetNullValue()}, len(header.EncryptionKeys) > 0
+	m := wire.SingleMessage{Payload: e.Payload, NullValue: header.GetNullValue()}
+	encrypted := len(header.EncryptionKeys) > 0
 	if !encrypted {
 		stored := &wire.Message{Payload: e.Payload, Compression: header.GetCompression(), UncompressedSize: header.GetUncompressedSize()}
 		it, err := u.unpacker.Iterate(stored, max(u.opts.MaxUncompressedSize, len(e.Payload)))

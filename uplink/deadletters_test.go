@@ -74,7 +74,8 @@ func TestUndecodableEntriesAreDeadLettered(t *testing.T) {
 		t.Errorf("%+v", s)
 	}
 	all := fx.deadLetters(2)
-	if reason := reasonOf(t, &all[0]); !strings.Contains(reason, "encrypted batch") || string(all[0].Payload) != "sealed" || all[0].EncryptionKeys != 1 {
+	reason := reasonOf(t, &all[0])
+	if !strings.Contains(reason, "encrypted batch") || string(all[0].Payload) != "sealed" || all[0].EncryptionKeys != 1 {
 		t.Errorf("%q: %+v", reason, all[0])
 	}
 	if reason := reasonOf(t, &all[1]); reason == "" || all[1].Batch {
@@ -154,7 +155,8 @@ func TestListDeadLetters(t *testing.T) {
 		m.Target != "persistent://public/default/out-a" || m.Reason != "the cloud refused a send with NotAllowedError: injected error" || m.Size != 1 || m.NotRetryable != "" || m.Downlink {
 		t.Errorf("%+v", m)
 	}
-	if s := all.Messages[3]; !strings.Contains(s.Reason, "encrypted batch") || s.NotRetryable != "it is encrypted end to end" || s.Size != 6 {
+	s := all.Messages[3]
+	if !strings.Contains(s.Reason, "encrypted batch") || s.NotRetryable != "it is encrypted end to end" || s.Size != 6 {
 		t.Errorf("%+v", s)
 	}
 	var paged []string
@@ -162,7 +164,8 @@ func TestListDeadLetters(t *testing.T) {
 	for range 4 {
 		page := fx.list(q)
 		paged = append(paged, idsOf(page)...)
-		q.At, q.From = page.NextTopic, page.Next
+		q.At = page.NextTopic
+		q.From = page.Next
 	}
 	if !reflect.DeepEqual(paged, idsOf(all)) || q.From != "" {
 		t.Errorf("pages have %v, then %q", paged, q.From)
@@ -170,7 +173,8 @@ func TestListDeadLetters(t *testing.T) {
 	if got := fx.list(api.DeadLetterQuery{From: paged[2]}); !reflect.DeepEqual(idsOf(got), paged[2:]) {
 		t.Errorf("from %s: %v", paged[2], idsOf(got))
 	}
-	if got := fx.list(api.DeadLetterQuery{Reason: "encrypted", Topic: "dead-a"}); !reflect.DeepEqual(idsOf(got), paged[3:]) {
+	got := fx.list(api.DeadLetterQuery{Reason: "encrypted", Topic: "dead-a"})
+	if !reflect.DeepEqual(idsOf(got), paged[3:]) {
 		t.Errorf("by reason: %v", idsOf(got))
 	}
 	shown, err := fx.up.DeadLetters().Get(fx.context(), "", paged[0])
@@ -196,7 +200,8 @@ func TestRetryDeadLetter(t *testing.T) {
 		target, _, err := fx.up.RetryDeadLetter(fx.context(), "", id)
 		return target, err
 	}
-	if _, err := retry(ids[0]); err == nil || err.Error() != "the cloud refused it with NotAllowedError: injected error" {
+	_, err := retry(ids[0])
+	if err == nil || err.Error() != "the cloud refused it with NotAllowedError: injected error" {
 		t.Errorf("retry while the cloud refuses: %v", err)
 	}
 	if _, err := retry(ids[3]); err == nil || !strings.Contains(err.Error(), "cannot be retried") {
@@ -220,7 +225,8 @@ func TestRetryDeadLetter(t *testing.T) {
 		t.Errorf("the cloud has %q", got)
 	}
 	last := frames[len(frames)-1]
-	if m := last.messages[0]; m.key != "k2" || m.properties["wayside"] != fx.topic("in-a").IncarnationID()+":2" || len(m.properties) != 3 {
+	m := last.messages[0]
+	if m.key != "k2" || m.properties["wayside"] != fx.topic("in-a").IncarnationID()+":2" || len(m.properties) != 3 {
 		t.Errorf("%+v", m)
 	}
 	if frames[len(frames)-2].producer == last.producer {
@@ -232,7 +238,8 @@ func TestRetryDeadLetter(t *testing.T) {
 	if _, err := retry(ids[0]); err == nil || !strings.Contains(err.Error(), "dead letter "+ids[0]+" not found") {
 		t.Errorf("second retry: %v", err)
 	}
-	if err := fx.up.DropDeadLetters(fx.context(), "", []string{ids[1], "7777:1"}); err == nil || len(fx.list(api.DeadLetterQuery{}).Messages) != 2 {
+	err = fx.up.DropDeadLetters(fx.context(), "", []string{ids[1], "7777:1"})
+	if err == nil || len(fx.list(api.DeadLetterQuery{}).Messages) != 2 {
 		t.Errorf("drop with one unknown ID: %v", err)
 	}
 	if err := fx.up.DropDeadLetters(fx.context(), "", []string{ids[1], ids[3]}); err != nil {
@@ -252,7 +259,8 @@ func TestRetryDeadLetterWithoutReceipt(t *testing.T) {
 	ids := idsOf(fx.list(api.DeadLetterQuery{}))
 	var before map[string]*wiretest.Peer
 	fx.cloud.set(func() {
-		fx.cloud.onSend, before = func(*fakeSend) fakeAnswer { return answerNothing }, maps.Clone(fx.cloud.names)
+		fx.cloud.onSend = func(*fakeSend) fakeAnswer { return answerNothing }
+		before = maps.Clone(fx.cloud.names)
 	})
 	_, linkDown, err := fx.up.RetryDeadLetter(fx.context(), "", ids[0])
 	if err == nil || !linkDown || !strings.Contains(err.Error(), "no receipt for") {
@@ -295,7 +303,8 @@ func TestLargeCompressedDeadLetterIsRetriedIntact(t *testing.T) {
 		t.Fatal(err)
 	}
 	frames := fx.cloud.frames(t, "out-a", 1)
-	if got := messagesOf(frames)[0]; got.payload != string(payload) || got.key != "k" || frames[0].meta.EncryptionKeys != nil || frames[0].meta.EncryptionParam != nil {
+	got := messagesOf(frames)[0]
+	if got.payload != string(payload) || got.key != "k" || frames[0].meta.EncryptionKeys != nil || frames[0].meta.EncryptionParam != nil {
 		t.Errorf("the cloud has %d bytes with the header %v", len(got.payload), frames[0].meta)
 	}
 }

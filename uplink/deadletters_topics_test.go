@@ -68,7 +68,8 @@ func TestExistingTopicKeepsTheDeadLettersOfADownlink(t *testing.T) {
 	t.Parallel()
 	f := startFakeSource(t)
 	f.publish([]byte("no entry"))
-	fx, o := &fixture{t: t, store: edgetest.NewMemStore()}, testOptions(f.url())
+	fx := &fixture{t: t, store: edgetest.NewMemStore()}
+	o := testOptions(f.url())
 	log, err := fx.store.OpenLog(mustName(t, route.DeadLetterSubscription), nil) // as created without an uplink
 	if err != nil {
 		t.Fatal(err)
@@ -120,8 +121,10 @@ func TestFormerDeadLetterTopicCollectsNoOtherMessages(t *testing.T) {
 	o := fx.up.opts
 	edit := func(topic, effect string) {
 		t.Helper()
-		o.Routes[0].DeadLetterTopic, o.Store = topic, fx.store
-		if got, err := Effects(fx.context(), fx.broker, o); err != nil || len(got) != 1 || !strings.Contains(got[0], effect) {
+		o.Routes[0].DeadLetterTopic = topic
+		o.Store = fx.store
+		got, err := Effects(fx.context(), fx.broker, o)
+		if err != nil || len(got) != 1 || !strings.Contains(got[0], effect) {
 			t.Errorf("the effects are %q, %v; want %q", got, err, effect)
 		}
 		fx.reloadRoutes(o.Routes...)

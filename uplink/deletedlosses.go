@@ -39,7 +39,8 @@ func (d *deletedLosses) add(namespace, route string, missing [edge.NumDropReason
 	}
 	i := slices.IndexFunc(d.all, matches)
 	if i < 0 {
-		i, d.all = len(d.all), append(d.all, DeletedLosses{Namespace: namespace, Route: route})
+		i = len(d.all)
+		d.all = append(d.all, DeletedLosses{Namespace: namespace, Route: route})
 	}
 	for reason, n := range missing {
 		d.all[i].Missing[reason] += n

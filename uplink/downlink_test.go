@@ -35,7 +35,8 @@ func (fx *fixture) wantPayloads(topic string, want ...string) {
 
 func TestDownlinkKeepsNullEmptyAndDelayedMessages(t *testing.T) {
 	t.Parallel()
-	f, due := startFakeSource(t), time.Now().Add(time.Hour).UnixMilli()
+	f := startFakeSource(t)
+	due := time.Now().Add(time.Hour).UnixMilli()
 	f.publish(
 		cloudEntry(&pulsarpb.MessageMetadata{NullValue: proto.Bool(true), PartitionKey: proto.String("AP8="), PartitionKeyB64Encoded: proto.Bool(true)}, nil),
 		plainEntry(""),
@@ -87,7 +88,9 @@ func TestDownlinkDropsRedeliveredEntries(t *testing.T) {
 	t.Parallel()
 	f := startFakeSource(t)
 	f.locked(func() { f.dropAcks = true })
-	large, x, y := strings.Repeat("L", 2500), strings.Repeat("x", 1500), strings.Repeat("y", 1500)
+	large := strings.Repeat("L", 2500)
+	x := strings.Repeat("x", 1500)
+	y := strings.Repeat("y", 1500)
 	f.publish(
 		plainEntry("plain"), batchEntry("b0", "b1"), plainEntry(large), batchEntry("s0", large, "s2"),
 		chunkEntry("A", 0, 3, 6, "A0"), chunkEntry("B", 0, 2, 2000, x), chunkEntry("A", 1, 3, 6, "A1"),
@@ -144,7 +147,8 @@ func TestDownlinkSplitsBatchOverLocalPartitions(t *testing.T) {
 	o.Downlinks = []Downlink{{From: "t", To: "parts"}}
 	fx.start(o)
 	t.Cleanup(fx.stop)
-	keys, want := strings.Fields("a b c d e f g h"), map[int][]string{}
+	keys := strings.Fields("a b c d e f g h")
+	want := map[int][]string{}
 	for _, k := range keys {
 		p := int(wire.KeyHash([]byte(k))) % 2
 		want[p] = append(want[p], k)
@@ -157,7 +161,8 @@ func TestDownlinkSplitsBatchOverLocalPartitions(t *testing.T) {
 
 func TestDownlinkSplitsHugeBatch(t *testing.T) {
 	t.Parallel()
-	f, want := startFakeSource(t), strings.Fields(count(0, 10_001))
+	f := startFakeSource(t)
+	want := strings.Fields(count(0, 10_001))
 	f.publish(batchEntry(want...), batchEntry("a", "b"))
 	fx := newDownlinkFixture(t, f.url(), "t", nil)
 	fx.downlinkStatus(received(10_003))
@@ -168,7 +173,8 @@ func TestDownlinkSplitsHugeBatch(t *testing.T) {
 
 func TestDownlinkRequestsEntryDamagedInTransitAgain(t *testing.T) {
 	t.Parallel()
-	f, damaged := startFakeSource(t), plainEntry("1")
+	f := startFakeSource(t)
+	damaged := plainEntry("1")
 	damaged[len(damaged)-1] ^= 1
 	f.add(sourceEntry{data: plainEntry("0")}, sourceEntry{data: plainEntry("1"), first: damaged}, sourceEntry{data: plainEntry("2")})
 	fx := newDownlinkFixture(t, f.url(), "t", nil)
@@ -180,7 +186,8 @@ func TestDownlinkRequestsEntryDamagedInTransitAgain(t *testing.T) {
 // the service URL.
 func TestDownlinkFollowsRedirectThroughProxy(t *testing.T) {
 	t.Parallel()
-	service, other := startFakeSource(t), startFakeSource(t)
+	service := startFakeSource(t)
+	other := startFakeSource(t)
 	answer := func(f *fakeSource, r *pulsarpb.CommandLookupTopicResponse) {
 		f.locked(func() {
 			f.intercept = func(p *wiretest.Peer, c *pulsarpb.BaseCommand) bool {
@@ -201,10 +208,12 @@ func TestDownlinkFollowsRedirectThroughProxy(t *testing.T) {
 	service.publish(plainEntry("0"))
 	fx := newDownlinkFixture(t, "pulsar://127.0.0.1:1,"+service.listener.Addr().String(), "t", func(o *Options) { o.Listener = "outside" })
 	fx.downlinkStatus(received(1))
-	if q := other.seen(pulsarpb.BaseCommand_LOOKUP)[0].GetLookupTopic(); !q.GetAuthoritative() || q.GetAdvertisedListenerName() != "outside" {
+	q := other.seen(pulsarpb.BaseCommand_LOOKUP)[0].GetLookupTopic()
+	if !q.GetAuthoritative() || q.GetAdvertisedListenerName() != "outside" {
 		t.Errorf("redirected lookup: %v", q)
 	}
-	if c := service.seen(pulsarpb.BaseCommand_CONNECT); c[len(c)-1].GetConnect().GetProxyToBrokerUrl() != "127.0.0.1:2" {
+	c := service.seen(pulsarpb.BaseCommand_CONNECT)
+	if c[len(c)-1].GetConnect().GetProxyToBrokerUrl() != "127.0.0.1:2" {
 		t.Errorf("connections to the proxy: %v", c)
 	}
 }
@@ -220,7 +229,8 @@ func TestDownlinkAnswersChallengeAndResubscribes(t *testing.T) {
 	fx.downlinkStatus(received(1))
 	f.locked(func() { _ = f.consumer.Send(&pulsarpb.CommandAuthChallenge{}) }) // a failure shows below
 	fx.eventually("the authentication response", func() bool { return len(f.seen(pulsarpb.BaseCommand_AUTH_RESPONSE)) == 1 })
-	if got := f.seen(pulsarpb.BaseCommand_AUTH_RESPONSE)[0].GetAuthResponse().GetResponse(); got.GetAuthMethodName() != "token" || string(got.GetAuthData()) != "token-2" {
+	got := f.seen(pulsarpb.BaseCommand_AUTH_RESPONSE)[0].GetAuthResponse().GetResponse()
+	if got.GetAuthMethodName() != "token" || string(got.GetAuthData()) != "token-2" {
 		t.Errorf("authentication response: %v", got)
 	}
 	f.locked(func() {
@@ -239,7 +249,8 @@ func TestDownlinkReplacesSilentConnection(t *testing.T) {
 		pinged := len(f.seen(pulsarpb.BaseCommand_PING)) > 0
 		f.locked(func() {
 			if silent := f.consumer; pinged && silent != nil {
-				f.consumer, connected = nil, true
+				f.consumer = nil
+				connected = true
 				f.intercept = func(p *wiretest.Peer, _ *pulsarpb.BaseCommand) bool { return p == silent }
 			}
 		})
@@ -269,8 +280,12 @@ func TestDownlinkDeadLettersMessageWithUnavailableSchema(t *testing.T) {
 func TestDownlinkCreatesItsTopicsWhenMemoryIsFull(t *testing.T) {
 	t.Parallel()
 	for partitions, target := range []string{"public/new/landing", "public/new/landing-partition-0"} {
-		f, budget := startFakeSource(t), memory.NewLimiter(32<<20)
-		fx := &fixture{t: t, store: edgetest.NewMemStore(), brokerOptions: func(o *broker.Options) { o.Memory, o.AutoPartitions = budget, partitions }}
+		f := startFakeSource(t)
+		budget := memory.NewLimiter(32 << 20)
+		fx := &fixture{t: t, store: edgetest.NewMemStore(), brokerOptions: func(o *broker.Options) {
+			o.Memory = budget
+			o.AutoPartitions = partitions
+		}}
 		o := testOptions(f.url())
 		fx.start(o)
 		t.Cleanup(fx.stop)
@@ -354,7 +369,8 @@ func checkInvalidEntries(t *testing.T, fx *fixture, cases []invalidEntry, publis
 	}
 	listed := fx.list(api.DeadLetterQuery{}).Messages
 	for i, payload := range fx.storedPayloads("wayside.dlq") {
-		if c := cases[i]; payload != string(c.data) || !strings.Contains(listed[i].Reason, c.reason) || !listed[i].Downlink {
+		c := cases[i]
+		if payload != string(c.data) || !strings.Contains(listed[i].Reason, c.reason) || !listed[i].Downlink {
 			t.Errorf("%s: dead letter of %d bytes: %+v", c.name, len(payload), listed[i])
 		}
 	}
@@ -376,7 +392,8 @@ func TestDownlinkDoesNotReadOversizedEntry(t *testing.T) {
 	f.publish(plainEntry(strings.Repeat("x", 11<<20)), plainEntry("next"))
 	fx := newDownlinkFixture(t, f.url(), "t", nil)
 	fx.downlinkStatus(func(s api.DownlinkStatus) bool { return s.Received == 1 && s.DeadLetters == 1 })
-	if m := fx.list(api.DeadLetterQuery{}).Messages[0]; m.Size != 4096 || !strings.Contains(m.Reason, "only its first 4096 bytes") {
+	m := fx.list(api.DeadLetterQuery{}).Messages[0]
+	if m.Size != 4096 || !strings.Contains(m.Reason, "only its first 4096 bytes") {
 		t.Errorf("dead letter: %+v", m)
 	}
 }
@@ -393,12 +410,16 @@ func FuzzDownlinkEntry(f *testing.F) {
 	f.Add(chunkEntry("u", 0, 2, 900, strings.Repeat("c", 500))[6:], int64(0))
 	// The inputs have no checksum, which the fuzzer could not keep valid.
 	f.Fuzz(func(t *testing.T, entry []byte, ackSet int64) {
-		cloud, e := startFakeSource(t), sourceEntry{data: entry}
+		cloud := startFakeSource(t)
+		e := sourceEntry{data: entry}
 		if ackSet != 0 {
 			e.ackSet = []int64{ackSet}
 		}
 		cloud.add(e, sourceEntry{data: plainEntry("next")})
-		fx := newDownlinkFixture(t, cloud.url(), "t", func(o *Options) { o.MaxMessageSize, o.BackoffMin = 256, time.Millisecond })
+		fx := newDownlinkFixture(t, cloud.url(), "t", func(o *Options) {
+			o.MaxMessageSize = 256
+			o.BackoffMin = time.Millisecond
+		})
 		fx.eventually("all acknowledgements", cloud.allAcked)
 		stored := fx.entries("landing")
 		if m, _ := parseEntry(t, &stored[len(stored)-1]); string(m.Payload) != "next" {
@@ -435,7 +456,8 @@ func FuzzDownlinkFrames(f *testing.F) {
 		}
 		return b
 	}
-	zero, id := proto.Uint64(0), &pulsarpb.MessageIdData{LedgerId: proto.Uint64(1), EntryId: proto.Uint64(math.MaxUint64)}
+	zero := proto.Uint64(0)
+	id := &pulsarpb.MessageIdData{LedgerId: proto.Uint64(1), EntryId: proto.Uint64(math.MaxUint64)}
 	message := frame(&pulsarpb.CommandMessage{ConsumerId: zero, MessageId: id}, plainEntry("x"))
 	f.Add(uint8(0), []byte("HTTP/1.1 400 Bad Request\r\n\r\n"))
 	f.Add(uint8(1), frame(&pulsarpb.CommandPartitionedTopicMetadataResponse{RequestId: zero, Partitions: proto.Uint32(math.MaxUint32)}, nil))
@@ -450,7 +472,8 @@ func FuzzDownlinkFrames(f *testing.F) {
 		if bytes.Contains(data, []byte("//")) {
 			t.Skip("a broker URL could send traffic to another machine")
 		}
-		cloud, commands := startFakeSource(t), 0
+		cloud := startFakeSource(t)
+		commands := 0
 		cloud.locked(func() {
 			cloud.intercept = func(p *wiretest.Peer, _ *pulsarpb.BaseCommand) bool {
 				if commands++; commands != int(step%5)+1 {

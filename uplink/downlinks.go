@@ -104,7 +104,8 @@ func (u *Uplink) runDownlinks(t *route.Table) {
 // startDownlinkLocked starts a worker. It subscribes after the stopping workers of the same cloud topic have sent
 // their last acknowledgements, so that it continues at their position.
 func (u *Uplink) startDownlinkLocked(d *route.DownlinkRule) *runningDownlink {
-	s, cfg := &u.downlinks, *u.downlinkConfig
+	s := &u.downlinks
+	cfg := *u.downlinkConfig
 	w := &runningDownlink{Worker: downlink.NewWorker(d, u.opts.Clock()), rule: d, done: make(chan struct{})}
 	cfg.Context, w.stop = context.WithCancel(u.run)
 	earlier := slices.DeleteFunc(slices.Clone(s.stopping), func(o *runningDownlink) bool { return o.rule.Source != d.Source })

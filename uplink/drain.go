@@ -16,7 +16,8 @@ import (
 // messages of one source for one target. They take turns in the order of the source. A high route waits only for high
 // ones. It may block on the store.
 func (u *Uplink) drainLimit(name edge.TopicName, r *route.Rule, target edge.TopicName) edge.Position {
-	limit, source := edge.Latest, name.Source()
+	limit := edge.Latest
+	source := name.Source()
 	for _, c := range u.copiers.all() {
 		if c.Plan.Source == source && c.Plan.Last().Target == target {
 			limit = edge.Min(limit, u.copierLimit(c, name, r))
@@ -24,7 +25,7 @@ func (u *Uplink) drainLimit(name edge.TopicName, r *route.Rule, target edge.Topi
 	}
 
 	for _, other := range append(u.broker.RouteQueues(), source) {
-		if other == name || other.Source() != source || other.IsRouteQueue() && name.IsRouteQueue() {
+		if other == name || other.Source() != source || (other.IsRouteQueue() && name.IsRouteQueue()) {
 			continue
 		}
 		bindings, err := u.cursors.Bindings(u.run, other)

@@ -130,7 +130,8 @@ func (o *Options) saveLastRun(ctx context.Context, t *route.Table) {
 	now := last
 	now.Downlinks = map[string]lastDownlink{}
 	if o.URL != "" {
-		now.URL, now.EdgeID = o.URL, o.EdgeID
+		now.URL = o.URL
+		now.EdgeID = o.EdgeID
 	}
 	for key, d := range last.Downlinks {
 		now.Downlinks[key] = lastDownlink{Source: d.Source, Stream: d.Stream}
@@ -204,7 +205,7 @@ func Effects(ctx context.Context, b *broker.Broker, o Options) (effects []string
 	effects = slices.Compact(append(copierEffects(b, copiers.plans, t), priorityEffects(ctx, b, copiers.plans, t)...))
 	changes, _ := binding.Preview(ctx, b, t, binding.CountBacklogs) // unreadable cursors must not stop an edit, and BindAll reports them
 	for _, c := range changes {
-		if c.Topic.IsRouteQueue() && (c.Kind == binding.Continued || c.Kind == binding.Suspended && !wasActive(copiers.plans, c.Topic)) {
+		if c.Topic.IsRouteQueue() && (c.Kind == binding.Continued || (c.Kind == binding.Suspended && !wasActive(copiers.plans, c.Topic))) {
 			continue
 		}
 		effects = append(effects, describeChange(&c, t.QueueFilters))

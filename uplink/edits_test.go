@@ -19,7 +19,10 @@ import (
 
 // newEditFixture starts an uplink that saves its state in the store.
 func newEditFixture(t *testing.T, routes ...Route) *fixture {
-	return newFixture(t, func(o *Options) { o.Routes, o.Store = routes, &edgetest.MemStore{} })
+	return newFixture(t, func(o *Options) {
+		o.Routes = routes
+		o.Store = &edgetest.MemStore{}
+	})
 }
 
 // edit replaces the routes by a restart or by a reload.
@@ -82,7 +85,9 @@ func TestEditedRouteKeepsCursorAndProducerName(t *testing.T) {
 			fx.publish("t", n, n+10)
 			n += 10
 			frames := fx.expect("t", n)
-			if first, last := frames[0].producer, frames[len(frames)-1].producer; first != last && !restart { // each run has its own name
+			first := frames[0].producer
+			last := frames[len(frames)-1].producer
+			if first != last && !restart { // each run has its own name
 				t.Fatalf("the producer name has changed from %s to %s", first, last)
 			}
 			fx.awaitCursors("t", "any=0")
@@ -108,7 +113,8 @@ func TestUnservedCursorKeepsItsBacklogAndCollectsNothing(t *testing.T) {
 		fx.publish("drained", 100, 120)
 		fx.awaitCursors("kept", "r=1")
 		fx.awaitCursors("drained", "r=0")
-		if all := fx.up.Status().OrphanedRoutes; len(all) != 1 || all[0].Name != "r" || all[0].Topics != 1 || all[0].Messages != 3 {
+		all := fx.up.Status().OrphanedRoutes
+		if len(all) != 1 || all[0].Name != "r" || all[0].Topics != 1 || all[0].Messages != 3 {
 			t.Fatalf("got %+v, want 3 messages of route r on one topic", all)
 		}
 		for _, topic := range []string{"kept", "drained"} {
@@ -133,7 +139,8 @@ func TestUnservedCursorKeepsItsBacklogAndCollectsNothing(t *testing.T) {
 func TestChangedTargetGetsTheBacklogAndNothingTwice(t *testing.T) {
 	t.Parallel()
 	byReloadAndRestart(t, func(t *testing.T, restart bool) {
-		a, b := Route{Name: "a", From: "t", To: "a"}, Route{Name: "b", From: "public/*/t", To: "b"}
+		a := Route{Name: "a", From: "t", To: "a"}
+		b := Route{Name: "b", From: "public/*/t", To: "b"}
 		fx := newEditFixture(t, a)
 		fx.publish("t", 0, 5)
 		fx.awaitCursors("t", "a=0")
@@ -147,7 +154,8 @@ func TestChangedTargetGetsTheBacklogAndNothingTwice(t *testing.T) {
 		fx.edit(restart, a, b) // a needs a second cursor
 		fx.publish("t", 10, 12)
 		fx.awaitCursors("t", "a=0 a~2=0")
-		a.To, b.To = "b", "a"
+		a.To = "b"
+		b.To = "a"
 		fx.edit(restart, a, b)
 		fx.publish("t", 12, 14)
 		fx.awaitCursors("t", "a=0 a~2=0")
@@ -247,10 +255,14 @@ func TestRandomEditsDeliverEachMessageOnce(t *testing.T) {
 	}
 	for seed := range uint64(4) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
-			random, partitioned := rand.New(rand.NewPCG(seed, 0)), seed%4 >= 2
+			random := rand.New(rand.NewPCG(seed, 0))
+			partitioned := seed%4 >= 2
 			fx := newFixture(t, func(o *Options) {
 				impatient(o)
-				o.Routes, o.Store, o.MaxBatchBytes, o.ReceiptTimeout = layouts[0], &edgetest.MemStore{}, 300, 100*time.Millisecond
+				o.Routes = layouts[0]
+				o.Store = &edgetest.MemStore{}
+				o.MaxBatchBytes = 300
+				o.ReceiptTimeout = 100 * time.Millisecond
 			})
 			if partitioned {
 				fx.cloud.set(func() { fx.cloud.partitions = 2 })
@@ -364,7 +376,8 @@ func TestRouteSkipsWhatADownlinkHasStored(t *testing.T) {
 		topics := fx.up.Status().Topics
 		return len(topics) == 1 && topics[0].Returned == 2 && topics[0].Backlog == 0
 	})
-	if got := f.seen(pulsarpb.BaseCommand_SUBSCRIBE)[0].GetSubscribe().GetTopic(); got != "persistent://public/default/commands-edge-1" {
+	got := f.seen(pulsarpb.BaseCommand_SUBSCRIBE)[0].GetSubscribe().GetTopic()
+	if got != "persistent://public/default/commands-edge-1" {
 		t.Errorf("the downlink reads %s", got)
 	}
 	if got := f.seen(pulsarpb.BaseCommand_PRODUCER); len(got) > 0 {

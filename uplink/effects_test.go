@@ -64,7 +64,8 @@ func TestEffectsDescribeAnEditAndChangeNothing(t *testing.T) {
 // A cursor that is behind a deleted route cannot take over its target, and the effects must say so.
 func TestEffectsAccountForADeletedRoute(t *testing.T) {
 	t.Parallel()
-	right, typo := Route{From: "t", To: "right"}, Route{From: "t", To: "typo"}
+	right := Route{From: "t", To: "right"}
+	typo := Route{From: "t", To: "typo"}
 	fx := newEditFixture(t, right)
 	fx.setOutage(true)
 	fx.publish("t", 0, 3)
@@ -95,12 +96,14 @@ func TestDeleteOrphanedRoute(t *testing.T) {
 		fx.publish(topic, 0, 3)
 	}
 	for name, want := range map[string]string{"r": "route r is configured; remove it", "x": "no orphaned route x"} {
-		if _, err := fx.up.Cursors().Delete(fx.context(), name); !errors.As(err, new(api.RequestError)) || !strings.HasPrefix(err.Error(), want) {
+		_, err := fx.up.Cursors().Delete(fx.context(), name)
+		if !errors.As(err, new(api.RequestError)) || !strings.HasPrefix(err.Error(), want) {
 			t.Errorf("got %v, want %q", err, want)
 		}
 	}
 	fx.edit(false, Route{Name: "r", From: "a"})
-	if got, err := fx.up.Cursors().Delete(fx.context(), "r"); err != nil || got.Topics != 2 || got.Messages != 6 || !got.Configured {
+	got, err := fx.up.Cursors().Delete(fx.context(), "r")
+	if err != nil || got.Topics != 2 || got.Messages != 6 || !got.Configured {
 		t.Errorf("got %+v, %v; want 6 messages in 2 topics", got, err)
 	}
 	fx.awaitCursors("a", "r=3")
@@ -155,7 +158,8 @@ func TestEffectsPassOverAnUnreadableTopic(t *testing.T) {
 		fx.edit(true, Route{From: "*"})
 		o := fx.up.opts
 		o.Routes = []Route{{From: "good"}}
-		if got, err := Effects(fx.context(), fx.broker, o); err != nil || len(got) == 0 || !strings.HasPrefix(got[0], "route good continues") {
+		got, err := Effects(fx.context(), fx.broker, o)
+		if err != nil || len(got) == 0 || !strings.HasPrefix(got[0], "route good continues") {
 			t.Errorf("%v: got %q, %v; want the effect on the other topic", cause, got, err)
 		}
 	}

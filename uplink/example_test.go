@@ -21,7 +21,9 @@ func Example() {
 	}
 
 	options := uplink.DefaultOptions()
-	options.URL, options.EdgeID, options.Store = "pulsar+ssl://pulsar.example.com:6651", "pump-7", store
+	options.URL = "pulsar+ssl://pulsar.example.com:6651"
+	options.EdgeID = "pump-7"
+	options.Store = store
 	options.Routes = []uplink.Route{{From: "sensor-*", To: "plant/{edge}/{1}", Compression: "zstd"}}
 	up, err := uplink.New(options)
 	if err != nil {
@@ -30,7 +32,8 @@ func Example() {
 
 	// The broker creates a route's subscription together with each topic, so no message is missed.
 	brokerOptions := broker.DefaultOptions()
-	brokerOptions.OnCreate, brokerOptions.SystemSubscription = up.InitialSubscriptions, up.SystemSubscription
+	brokerOptions.OnCreate = up.InitialSubscriptions
+	brokerOptions.SystemSubscription = up.SystemSubscription
 	b, err := broker.New(store, brokerOptions)
 	if err != nil {
 		log.Fatal(err)

@@ -210,7 +210,8 @@ func (c *fakeConn) leave() {
 
 func (c *fakeConn) handle(got *wiretest.Received) error {
 	c.mu.Lock()
-	largest, partitions := c.maxMessageSize, c.partitions
+	largest := c.maxMessageSize
+	partitions := c.partitions
 	c.requests[got.GetType()]++
 	ignored := c.ignore != nil && c.ignore(got)
 	c.mu.Unlock()
@@ -252,7 +253,8 @@ func (c *fakeConn) handle(got *wiretest.Received) error {
 			Response: pulsarpb.CommandPartitionedTopicMetadataResponse_Success.Enum(),
 		})
 	case pulsarpb.BaseCommand_LOOKUP:
-		advertised, proxied := c.url(), false
+		advertised := c.url()
+		proxied := false
 		c.set(func() {
 			proxied = c.proxied
 			if c.lookupURL != "" {
@@ -298,7 +300,8 @@ func (c *fakeConn) producer(q *pulsarpb.CommandProducer) error {
 		code, bad = c.refuse(q.GetTopic())
 	}
 	if owner := c.names[q.GetTopic()+name]; !bad && (owner != nil || name == c.busyName) {
-		code, bad = pulsarpb.ServerError_ProducerBusy, true
+		code = pulsarpb.ServerError_ProducerBusy
+		bad = true
 	}
 	if bad {
 		if code == pulsarpb.ServerError_UnknownError {
@@ -378,17 +381,20 @@ func (c *fakeConn) send(got *wiretest.Received) error {
 		return nil
 	}
 	c.sends++
-	answer, label := answerReceipt, max(q.SequenceID, q.HighestSequenceID)
+	answer := answerReceipt
+	label := max(q.SequenceID, q.HighestSequenceID)
 	if c.onSend != nil {
 		answer = c.onSend(&fakeSend{o[0], o[1], q.SequenceID, label, c.sends, c})
 	}
-	ledger, entry := int64(-1), int64(-1)
+	ledger := int64(-1)
+	entry := int64(-1)
 	switch answer {
 	case answerReceipt, answerNothing:
 		if stored, err := c.storeLocked(o[0], o[1], got.Entry, label); err != nil {
 			return err
 		} else if stored {
-			ledger, entry = 1, int64(len(c.topics[o[0]].frames)-1)
+			ledger = 1
+			entry = int64(len(c.topics[o[0]].frames) - 1)
 		}
 	case answerRefusal:
 		return c.p.Send(&pulsarpb.CommandSendError{ProducerId: &q.ProducerID, SequenceId: proto.Uint64(uint64(q.SequenceID)),
@@ -427,7 +433,9 @@ func (c *fakeConn) storeLocked(topic, producer string, entry []byte, sequence in
 		return false, err
 	}
 	if m.EncryptionKeys > 0 { // treat the ciphertext as the payload
-		m.EncryptionKeys, m.Batch, m.Compression = 0, false, pulsarpb.CompressionType_NONE
+		m.EncryptionKeys = 0
+		m.Batch = false
+		m.Compression = pulsarpb.CompressionType_NONE
 	}
 	var unpacker wire.BatchReader
 	defer unpacker.Close()
@@ -483,7 +491,8 @@ func (fc *fakeCloud) until(t *testing.T, what string, is func() bool) {
 	deadline := time.After(60 * time.Second)
 	for poll := 2 * time.Millisecond; ; poll = min(poll+poll/4, 50*time.Millisecond) {
 		fc.mu.Lock()
-		ok, changed := is(), fc.changed
+		ok := is()
+		changed := fc.changed
 		fc.mu.Unlock()
 		if ok {
 			return

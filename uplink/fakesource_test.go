@@ -155,7 +155,10 @@ func (f *fakeSource) handle(p *wiretest.Peer, c *pulsarpb.BaseCommand) proto.Mes
 	case pulsarpb.BaseCommand_GET_SCHEMA:
 		return &pulsarpb.CommandGetSchemaResponse{RequestId: c.GetGetSchema().RequestId, ErrorCode: pulsarpb.ServerError_TopicNotFound.Enum()}
 	case pulsarpb.BaseCommand_SUBSCRIBE:
-		f.consumer, f.consumerID, f.permits, f.next = p, c.GetSubscribe().GetConsumerId(), 0, 0
+		f.consumer = p
+		f.consumerID = c.GetSubscribe().GetConsumerId()
+		f.permits = 0
+		f.next = 0
 		return &pulsarpb.CommandSuccess{RequestId: c.GetSubscribe().RequestId}
 	case pulsarpb.BaseCommand_CLOSE_CONSUMER:
 		if f.consumer == p {
@@ -182,7 +185,8 @@ func (f *fakeSource) handle(p *wiretest.Peer, c *pulsarpb.BaseCommand) proto.Mes
 // dispatch sends unacknowledged entries and deducts the permits that each one claims.
 func (f *fakeSource) dispatch() {
 	for ; f.consumer != nil && f.permits > 0 && f.next < len(f.entries); f.next++ {
-		e, id := &f.entries[f.next], uint64(f.next)
+		e := &f.entries[f.next]
+		id := uint64(f.next)
 		if f.acked[id] {
 			continue
 		}
@@ -193,7 +197,8 @@ func (f *fakeSource) dispatch() {
 		f.permits -= m.NumMessages
 		data := e.data
 		if e.first != nil {
-			data, e.first = e.first, nil
+			data = e.first
+			e.first = nil
 		}
 		cmd := &pulsarpb.CommandMessage{ConsumerId: &f.consumerID, AckSet: e.ackSet, MessageId: &pulsarpb.MessageIdData{LedgerId: proto.Uint64(7), EntryId: &id}}
 		if f.consumer.SendEntry(cmd, data) != nil {

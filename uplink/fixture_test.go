@@ -53,13 +53,19 @@ type fixture struct {
 // testOptions returns options with short backoffs, and with timeouts that a loaded machine does not reach.
 func testOptions(url string, routes ...route.Route) Options {
 	o := DefaultOptions()
-	o.URL, o.EdgeID, o.Routes = url, "edge-1", routes
+	o.URL = url
+	o.EdgeID = "edge-1"
+	o.Routes = routes
 	o.ReceiptTimeout = 10 * time.Second
 	o.OperationTimeout = 10 * time.Second
-	o.BackoffMin, o.BackoffMax, o.RefusedBackoffMax = 5*time.Millisecond, 50*time.Millisecond, 50*time.Millisecond
+	o.BackoffMin = 5 * time.Millisecond
+	o.BackoffMax = 50 * time.Millisecond
+	o.RefusedBackoffMax = 50 * time.Millisecond
 	o.OverloadBackoffMax = 200 * time.Millisecond
 	o.Auth.Proxy = proxyOfRun()
-	o.IdleTimeout, o.GapInterval, o.Store = time.Hour, 20*time.Millisecond, noStore{}
+	o.IdleTimeout = time.Hour
+	o.GapInterval = 20 * time.Millisecond
+	o.Store = noStore{}
 	return o
 }
 
@@ -99,7 +105,11 @@ func (fx *fixture) start(o Options) {
 		fx.t.Fatal(err)
 	}
 	bo := broker.DefaultOptions()
-	bo.AutoCreateNamespaces, bo.OnCreate, bo.SystemSubscription, bo.OnClockStep, bo.Logger = true, up.InitialSubscriptions, up.SystemSubscription, up.ClockChanged, o.Logger
+	bo.AutoCreateNamespaces = true
+	bo.OnCreate = up.InitialSubscriptions
+	bo.SystemSubscription = up.SystemSubscription
+	bo.OnClockStep = up.ClockChanged
+	bo.Logger = o.Logger
 	if fx.brokerOptions != nil {
 		fx.brokerOptions(&bo)
 	}
@@ -187,7 +197,8 @@ func (fx *fixture) put(topic string, meta *pulsarpb.MessageMetadata, entryMeta e
 	}
 	sequence := fx.next[topic]
 	fx.next[topic]++
-	meta.ProducerName, meta.SequenceId = proto.String("sensor"), proto.Uint64(uint64(sequence))
+	meta.ProducerName = proto.String("sensor")
+	meta.SequenceId = proto.Uint64(uint64(sequence))
 	if meta.PublishTime == nil {
 		meta.PublishTime = proto.Uint64(uint64(time.Now().UnixMilli()))
 	}
@@ -195,7 +206,9 @@ func (fx *fixture) put(topic string, meta *pulsarpb.MessageMetadata, entryMeta e
 	if err != nil {
 		fx.t.Fatal(err)
 	}
-	entryMeta.Producer, entryMeta.SequenceID, entryMeta.HighestSequenceID = "sensor", sequence, sequence
+	entryMeta.Producer = "sensor"
+	entryMeta.SequenceID = sequence
+	entryMeta.HighestSequenceID = sequence
 	entryMeta.PublishTime = int64(meta.GetPublishTime())
 	if fx.stamp {
 		fx.broker.Clock().Stamp(&entryMeta)
@@ -239,7 +252,8 @@ func (fx *fixture) batch(topic string, from, to int) {
 	n := int32(to - from)
 	meta := &pulsarpb.MessageMetadata{NumMessagesInBatch: &n}
 	if fx.compressor != nil {
-		meta.Compression, meta.UncompressedSize = pulsarpb.CompressionType_ZSTD.Enum(), proto.Uint32(uint32(len(payload)))
+		meta.Compression = pulsarpb.CompressionType_ZSTD.Enum()
+		meta.UncompressedSize = proto.Uint32(uint32(len(payload)))
 		payload = fx.compressor.EncodeAll(payload, nil)
 	}
 	fx.put(topic, meta, edge.EntryMetadata{Messages: n, Batch: true}, payload)
@@ -331,22 +345,28 @@ type diskFixture struct {
 func newDiskFixture(t *testing.T, dir string, o Options) *diskFixture {
 	fx := &diskFixture{fixture: &fixture{t: t}, log: slog.New(slog.NewTextHandler(logWriter{t}, &slog.HandlerOptions{Level: slog.LevelWarn}))}
 	so := boltstore.DefaultOptions()
-	so.Path, so.Logger, so.JournalBytes = dir, fx.log, 16<<20
+	so.Path = dir
+	so.Logger = fx.log
+	so.JournalBytes = 16 << 20
 	var err error
 	if fx.disk, err = boltstore.Open(so); err != nil {
 		t.Fatal(err)
 	}
-	o.Logger, o.Store = fx.log, fx.disk
+	o.Logger = fx.log
+	o.Store = fx.disk
 	if fx.up, err = New(o); err != nil {
 		t.Fatal(err)
 	}
 	bo := broker.DefaultOptions()
 	bo.Memory = memory.NewLimiter(32 << 20)
-	bo.OnCreate, bo.SystemSubscription, bo.Logger = fx.up.InitialSubscriptions, fx.up.SystemSubscription, fx.log
+	bo.OnCreate = fx.up.InitialSubscriptions
+	bo.SystemSubscription = fx.up.SystemSubscription
+	bo.Logger = fx.log
 	if fx.broker, err = broker.New(fx.disk, bo); err != nil {
 		t.Fatal(err)
 	}
-	fx.producers, fx.next = map[string]*topic.Producer{}, map[string]int64{}
+	fx.producers = map[string]*topic.Producer{}
+	fx.next = map[string]int64{}
 	fx.up.Start(fx.broker)
 	t.Cleanup(fx.close)
 	return fx
@@ -372,7 +392,8 @@ func (fx *diskFixture) drained() {
 	fx.t.Helper()
 	deadline := time.After(2 * time.Minute)
 	for {
-		left, status := int64(0), fx.up.Status()
+		left := int64(0)
+		status := fx.up.Status()
 		for _, s := range status.Topics {
 			left += s.Backlog
 		}
@@ -410,7 +431,8 @@ func backUp(t *testing.T, dir string) (target string) {
 		t.Fatal(err)
 	}
 	defer i.Close()
-	if err := boltstore.Restore(target, time.Now(), func(sink boltstore.BackupSink) error { return i.Backup(t.Context(), sink) }, boltstore.RestoreHooks{}); err != nil {
+	err = boltstore.Restore(target, time.Now(), func(sink boltstore.BackupSink) error { return i.Backup(t.Context(), sink) }, boltstore.RestoreHooks{})
+	if err != nil {
 		t.Fatal(err)
 	}
 	return target
@@ -509,7 +531,10 @@ func impatient(o *Options) {
 }
 
 // patient is for tests that leave a request unanswered, and in which no timeout may end it.
-func patient(o *Options) { o.OperationTimeout, o.ReceiptTimeout = time.Minute, time.Minute }
+func patient(o *Options) {
+	o.OperationTimeout = time.Minute
+	o.ReceiptTimeout = time.Minute
+}
 
 // pause pauses all routes.
 func (fx *fixture) pause() {

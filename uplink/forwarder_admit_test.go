@@ -18,7 +18,8 @@ import (
 func newSlowLinkFixture(t *testing.T, l *slowLink, change func(*Options)) *fixture {
 	fx := newFixture(t, func(o *Options) {
 		o.URL = l.serve(t, strings.TrimPrefix(o.URL, "pulsar://")+"=127.0.0.1:0")
-		o.ReceiptTimeout, o.OperationTimeout = time.Minute, time.Minute
+		o.ReceiptTimeout = time.Minute
+		o.OperationTimeout = time.Minute
 		change(o)
 	})
 	fx.cloud.set(func() { fx.cloud.lookupURL = fx.up.opts.URL })
@@ -55,7 +56,10 @@ func TestManyTopicsShareOneWindow(t *testing.T) {
 
 func TestRateLimitCoversAllTopics(t *testing.T) {
 	t.Parallel()
-	fx := newFixture(t, func(o *Options) { o.RateLimit, o.MaxBatchBytes = 20_000, 2_000 })
+	fx := newFixture(t, func(o *Options) {
+		o.RateLimit = 20_000
+		o.MaxBatchBytes = 2_000
+	})
 	begin := time.Now()
 	payload := make([]byte, 4500)
 	for range 10 {
@@ -64,7 +68,8 @@ func TestRateLimitCoversAllTopics(t *testing.T) {
 	}
 	fx.cloud.frames(t, "out-a", 10)
 	fx.cloud.frames(t, "out-b", 10)
-	if took := time.Since(begin); took < 400*time.Millisecond { // 92,000 bytes, of which rateBurstBytes and the last batches are free
+	took := time.Since(begin)
+	if took < 400*time.Millisecond { // 92,000 bytes, of which rateBurstBytes and the last batches are free
 		t.Errorf("20 messages took %v, want at least 400ms", took)
 	}
 }

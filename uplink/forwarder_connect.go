@@ -107,7 +107,8 @@ func (f *forwarder) takeSlot() bool {
 
 // awaitAttempt returns the permission of the circuit breaker and the gate for an attempt to connect, or nil after it has waited.
 func (f *forwarder) awaitAttempt() *remote.Ticket {
-	pool, now := f.link.pool, time.Now()
+	pool := f.link.pool
+	now := time.Now()
 	if reason := f.link.blockedReason(); reason != "" {
 		f.backOff(api.Waiting, reason, f.link.opts.BackoffMax)
 		return nil

@@ -48,7 +48,10 @@ func TestTopicsWaitingForFirstAttemptReportConnecting(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer mute.Close()
-	fx := newFixture(t, func(o *Options) { o.URL, o.OperationTimeout = "pulsar://"+mute.Addr().String(), 2*time.Second })
+	fx := newFixture(t, func(o *Options) {
+		o.URL = "pulsar://" + mute.Addr().String()
+		o.OperationTimeout = 2 * time.Second
+	})
 	for _, topic := range []string{"in-a", "in-b", "in-c"} {
 		fx.publish(topic, 0, 1)
 	}
@@ -60,7 +63,8 @@ func TestTopicsWaitingForFirstAttemptReportConnecting(t *testing.T) {
 func TestClosedConnectionsAreRetriedWithBackoff(t *testing.T) {
 	t.Parallel()
 	fx := newFixture(t, func(o *Options) {
-		o.BackoffMin, o.BackoffMax = 10*time.Millisecond, 300*time.Millisecond
+		o.BackoffMin = 10 * time.Millisecond
+		o.BackoffMax = 300 * time.Millisecond
 	})
 	fx.cloud.set(func() { fx.cloud.refuse = deny(pulsarpb.ServerError_UnknownError) })
 	for i := range 5 {
@@ -111,7 +115,9 @@ func TestAuthFailuresAreRetriedWithBackoff(t *testing.T) {
 			var untrusted atomic.Bool
 			_, others := selfSigned(t)
 			fx := newTLSFixture(t, false, func(o *Options, _ tls.Certificate, roots []byte) {
-				o.BackoffMin, o.BackoffMax, o.RefusedBackoffMax = 10*time.Millisecond, 100*time.Millisecond, 3*time.Second
+				o.BackoffMin = 10 * time.Millisecond
+				o.BackoffMax = 100 * time.Millisecond
+				o.RefusedBackoffMax = 3 * time.Second
 				o.Auth.Token = func() (string, error) { return "t", nil }
 				o.Auth.Roots = func() ([]byte, error) {
 					if untrusted.Load() {
@@ -150,7 +156,10 @@ func TestAuthFailuresAreRetriedWithBackoff(t *testing.T) {
 func TestSuccessEndsBackoffOfRefusedTopics(t *testing.T) {
 	t.Parallel()
 	const topics = 10
-	fx := newFixture(t, func(o *Options) { o.BackoffMin, o.RefusedBackoffMax = 1000*time.Hour, 1000*time.Hour })
+	fx := newFixture(t, func(o *Options) {
+		o.BackoffMin = 1000 * time.Hour
+		o.RefusedBackoffMax = 1000 * time.Hour
+	})
 	fx.cloud.set(func() {
 		fx.cloud.refuse = func(string) (pulsarpb.ServerError, bool) { return pulsarpb.ServerError_AuthorizationError, true }
 	})
@@ -267,10 +276,12 @@ func TestHostWithUntrustedCertificateIsSkipped(t *testing.T) {
 	}
 	trusted, roots := selfSigned(t)
 	untrusted, _ := selfSigned(t)
-	good, bad := listen(trusted), listen(untrusted)
+	good := listen(trusted)
+	bad := listen(untrusted)
 	good.set(func() { good.proxied = true })
 	fx := newFixture(t, func(o *Options) {
-		o.URL, o.OperationTimeout = bad.url()+","+good.l.Addr().String(), 10*time.Second
+		o.URL = bad.url() + "," + good.l.Addr().String()
+		o.OperationTimeout = 10 * time.Second
 		o.Auth.Roots = func() ([]byte, error) { return roots, nil }
 	})
 	fx.cloud = good

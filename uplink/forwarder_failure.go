@@ -42,7 +42,8 @@ func (f *forwarder) retryNow() {
 
 // awaitBackoff reports whether the next attempt is due. If not, it has waited for it.
 func (f *forwarder) awaitBackoff() bool {
-	r, now := &f.retry, time.Now()
+	r := &f.retry
+	now := time.Now()
 	if r.skip.Swap(false) {
 		r.at = time.Time{}
 	}
@@ -123,7 +124,9 @@ const (
 
 // onOpenError handles a failed attempt to open a producer for next, which began at the given time.
 func (f *forwarder) onOpenError(next *head, err error, began time.Time) {
-	pool, r, now := f.link.pool, &f.retry, time.Now()
+	pool := f.link.pool
+	r := &f.retry
+	now := time.Now()
 	f.closeProducer() // other topics may be on a cloud broker that is reachable
 	r.openFailed = true
 	if name, _ := remote.ParseServerError(err.Error()); name != "ProducerBusy" {
@@ -224,8 +227,12 @@ func describeRefusal(e *remote.SendError) string {
 // fail closes the producer after an error and backs off. An unreachable cloud counts against the
 // circuit breaker only if no topic has had a receipt since the producer was opened.
 func (f *forwarder) fail(err error) {
-	pool, o, openedAt, now := f.link.pool, &f.link.opts, f.conn.producer.OpenedAt, time.Now()
-	class, reason := remote.Classify(err), remote.DescribeError(err, "")
+	pool := f.link.pool
+	o := &f.link.opts
+	openedAt := f.conn.producer.OpenedAt
+	now := time.Now()
+	class := remote.Classify(err)
+	reason := remote.DescribeError(err, "")
 	refused, isSendError := errors.AsType[*remote.SendError](err)
 	switch hint, _ := pool.HintSince(openedAt); {
 	case errors.Is(err, context.Canceled):

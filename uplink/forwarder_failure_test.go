@@ -60,7 +60,8 @@ func TestTooLargeMessageIsDeadLettered(t *testing.T) {
 		t.Errorf("%+v", s)
 	}
 	m := fx.deadLetters(1)[0]
-	if reason := reasonOf(t, &m); reason != "the message exceeds the cloud's size limit" || len(m.Payload) != len(large) || string(m.PartitionKey) != "key" {
+	reason := reasonOf(t, &m)
+	if reason != "the message exceeds the cloud's size limit" || len(m.Payload) != len(large) || string(m.PartitionKey) != "key" {
 		t.Errorf("%q: %d bytes, key %q", reason, len(m.Payload), m.PartitionKey)
 	}
 }

@@ -167,7 +167,8 @@ func (l *link) findHighest(ctx context.Context, topic, producer string, start ed
 	}
 	ctx, cancel := context.WithTimeout(ctx, readBackTimeouts*l.opts.ReceiptTimeout)
 	defer cancel()
-	foreignBytes, sawStart := 0, false
+	foreignBytes := 0
+	sawStart := false
 	err := l.pool.ReadTail(ctx, l.entries, remote.Tail{Topic: topic, From: start}, func(at edge.Position, entry []byte) bool {
 		var m wire.Message
 		switch {

@@ -62,7 +62,8 @@ func TestOnlyTheReceiptOfAProbeMovesTheCursor(t *testing.T) {
 	fx.awaitBacklog("in-a", 5)
 	fx.cloud.disconnect()
 	wantBatchSizes(t, fx.expect("out-a", 8), 3, 3, 2)
-	if s := fx.awaitDrained("in-a"); s.Duplicates != 3 || s.Sent != 5 || !slices.Equal(sends, []string{"5-5", "5-5", "6-7"}) {
+	s := fx.awaitDrained("in-a")
+	if s.Duplicates != 3 || s.Sent != 5 || !slices.Equal(sends, []string{"5-5", "5-5", "6-7"}) {
 		t.Errorf("the sends are %v, and the status is %+v", sends, s)
 	}
 }
@@ -73,7 +74,8 @@ func TestWriteThatFailsAfterItsIDWasReportedIsResent(t *testing.T) {
 	fx.cloud.set(func() {
 		fx.cloud.onSend = func(s *fakeSend) fakeAnswer {
 			held := fx.cloud.topics[s.topic]
-			held.frames, held.highest[s.producer] = held.frames[:1], 2
+			held.frames = held.frames[:1]
+			held.highest[s.producer] = 2
 			fx.cloud.onSend = nil
 			return answerClose
 		}
@@ -89,7 +91,10 @@ func TestProducerIsNamedAfterTheRunThatStoredTheMessages(t *testing.T) {
 		t.Parallel()
 		fx := newDoubtFixture(t, answer, nil)
 		fx.batch("in-a", 6, 8)
-		fx.restartWithoutReceipts(fx.up.opts, func() { fx.cloud.deny, fx.cloud.writeOnly = "not yet", true })
+		fx.restartWithoutReceipts(fx.up.opts, func() {
+			fx.cloud.deny = "not yet"
+			fx.cloud.writeOnly = true
+		})
 		fx.batch("in-a", 8, 10)
 		fx.cloud.set(func() { fx.cloud.deny = "" })
 		frames := fx.expect("out-a", 10)
@@ -194,7 +199,11 @@ func TestForgottenNameIsNoIncidentWithoutASendInDoubt(t *testing.T) {
 			fx.publish("in-a", 0, 3)
 			fx.awaitDrained("in-a")
 			night(fx)
-			fx.cloud.set(func() { fx.cloud.forgetLocked(); fx.cloud.writeOnly, fx.cloud.refuse = true, nil })
+			fx.cloud.set(func() {
+				fx.cloud.forgetLocked()
+				fx.cloud.writeOnly = true
+				fx.cloud.refuse = nil
+			})
 			fx.resume()
 			fx.wantNoIncident()
 			fx.expect("out-a", 9)
@@ -208,7 +217,8 @@ func TestBacklogOfAFollowedSubscriptionIsNotInDoubtAfterAPowerCut(t *testing.T) 
 		patient(o)
 		forgetful(o)
 		o.RecordDoubtAfter = time.Millisecond
-		o.Routes[0].Forward, o.Routes[0].Subscription = route.ForwardAcknowledged, "worker"
+		o.Routes[0].Forward = route.ForwardAcknowledged
+		o.Routes[0].Subscription = "worker"
 	})
 	fx.publish("in-a", 0, 3)
 	if err := fx.topic("in-a").Subscriptions().Create(fx.context(), "worker", edge.Latest); err != nil {
@@ -234,11 +244,13 @@ func TestOnceAndInOrderThroughCutsEditsAndCrashes(t *testing.T) {
 	t.Parallel()
 	fx := newFixture(t, func(o *Options) {
 		impatient(o)
-		o.Routes, o.MaxBatchBytes = []Route{{From: "in-*", To: "out"}}, 2000
+		o.Routes = []Route{{From: "in-*", To: "out"}}
+		o.MaxBatchBytes = 2000
 	})
 	random := rand.New(rand.NewPCG(1, 2))
 	fx.cloud.set(func() {
-		fx.cloud.partitions, fx.cloud.writeOnly = 100, true
+		fx.cloud.partitions = 100
+		fx.cloud.writeOnly = true
 		fx.cloud.onSend = func(s *fakeSend) fakeAnswer {
 			if random.IntN(5) > 0 {
 				return answerReceipt
@@ -281,7 +293,10 @@ func TestOnceAndInOrderThroughCutsEditsAndCrashes(t *testing.T) {
 func TestCopiesOfAStoreLoseAndRepeatNothing(t *testing.T) {
 	t.Parallel()
 	cloud := startFakeCloud(t)
-	cloud.set(func() { cloud.writeOnly, cloud.partitions = true, 1 })
+	cloud.set(func() {
+		cloud.writeOnly = true
+		cloud.partitions = 1
+	})
 	start := func(dir string) *diskFixture {
 		o := testOptions(cloud.url(), Route{From: "in", To: "out"})
 		patient(&o)
@@ -301,7 +316,8 @@ func TestCopiesOfAStoreLoseAndRepeatNothing(t *testing.T) {
 	cloud.reconnect()
 	fx.close()
 	cloud.set(func() { cloud.deny = "" })
-	image, backup := readFiles(t, original), backUp(t, original)
+	image := readFiles(t, original)
+	backup := backUp(t, original)
 	for i, dir := range []string{original, original, backup} {
 		if i == 1 {
 			restoreFiles(t, original, image)
@@ -355,7 +371,8 @@ func TestCursorResetResendsUnderNewName(t *testing.T) {
 	fx.publish("in-a", 0, 6)
 	first := fx.expect("out-a", 6)
 	fx.awaitDrained("in-a")
-	if err := fx.topic("in-a").Subscriptions().Reset(fx.context(), "wayside.uplink.in-any", edge.SeekTarget{Position: edge.Earliest}); err != nil {
+	err := fx.topic("in-a").Subscriptions().Reset(fx.context(), "wayside.uplink.in-any", edge.SeekTarget{Position: edge.Earliest})
+	if err != nil {
 		t.Fatal(err)
 	}
 	frames := fx.cloud.frames(t, "out-a", 12)
@@ -442,7 +459,8 @@ func TestRewindIntoAGapResendsWhileALaterSendIsInDoubt(t *testing.T) {
 	fx.batch("in-a", 6, 9)
 	fx.resume()
 	fx.cloud.frames(t, "out-a", 6)
-	if err := subscriptions.Reset(fx.context(), "wayside.uplink.in-any", edge.SeekTarget{Position: skipped[0]}); err != nil {
+	err = subscriptions.Reset(fx.context(), "wayside.uplink.in-any", edge.SeekTarget{Position: skipped[0]})
+	if err != nil {
 		t.Fatal(err)
 	}
 	fx.cloud.reconnect()
@@ -476,7 +494,8 @@ func TestSkippedMessagesAreNotResentIfTheNextSendFails(t *testing.T) {
 	t.Parallel()
 	fx := newDoubtFixture(t, answerNothing, nil)
 	fx.batch("in-a", 6, 9)
-	options, failed := fx.up.opts, false
+	options := fx.up.opts
+	failed := false
 	fx.stopWithoutReceipts()
 	fx.cloud.disconnect()
 	fx.cloud.set(func() {

@@ -73,7 +73,10 @@ func (re *reporter) update(change func(*snapshot)) {
 func (re *reporter) state() api.State { return re.load().state }
 
 func (re *reporter) setSource(source *source) {
-	re.update(func(s *snapshot) { s.consumer, s.topic = source.consumer, source.topic() })
+	re.update(func(s *snapshot) {
+		s.consumer = source.consumer
+		s.topic = source.topic()
+	})
 }
 
 func (re *reporter) setOldest(publishTime int64) {
@@ -91,7 +94,9 @@ func (re *reporter) setState(state api.State, reason string, until time.Time) {
 		if old = s.state; old != state {
 			s.since = re.link.opts.Clock()
 		}
-		s.state, s.reason, s.until = state, reason, until
+		s.state = state
+		s.reason = reason
+		s.until = until
 	})
 	if state.Failing() {
 		re.behindSince = time.Time{}
@@ -162,7 +167,8 @@ func (re *reporter) countSent(b *batch, began time.Time) {
 	re.update(func(s *snapshot) {
 		s.growing = s.growing && b.behind
 		if began.Sub(s.rateAt) >= rateTimeout { // a pause says nothing about the link's speed
-			s.rate, s.rateBytes = 0, 0
+			s.rate = 0
+			s.rateBytes = 0
 			s.rateAt = began
 		}
 		s.rateBytes += int64(b.size)
@@ -250,7 +256,8 @@ func (re *reporter) status() TopicStatus {
 		sub := snap.topic.SubscriptionStats(re.subscription())
 		t.Backlog, t.BacklogBytes = backlogOf(snap.topic, &sub, snap.next)
 		t.compressed = re.name.IsRouteQueue() && t.Backlog > sub.Backlog
-		t.Missing, t.Gaps = sub.Missing, sub.Gaps
+		t.Missing = sub.Missing
+		t.Gaps = sub.Gaps
 	} else {
 		t.Missing = re.savedMissing()
 	}
@@ -264,7 +271,8 @@ func (re *reporter) status() TopicStatus {
 	if snap.fenced {
 		t.Reason = cmp.Or(t.Reason, "waits for the backlog from before an edit of the routes")
 	} else if !snap.lingerUntil.IsZero() && t.Backlog > 0 {
-		t.Lingering, t.SendSeconds = t.Backlog, secondsUntil(snap.lingerUntil)
+		t.Lingering = t.Backlog
+		t.SendSeconds = secondsUntil(snap.lingerUntil)
 	}
 	if snap.oldest > 0 && t.Backlog > 0 {
 		t.OldestAge = max(0, re.link.opts.Clock().Sub(time.UnixMilli(snap.oldest)).Seconds())
@@ -284,9 +292,12 @@ func (re *reporter) describeWait(t *TopicStatus) {
 	if t.Queued = re.queued.Load(); t.Queued {
 		switch reason, state, until := re.link.pool.Breaker.State(); {
 		case reason != "": // the slots just happen to be taken
-			t.State, t.Reason, t.RetrySeconds = state, reason, secondsUntil(until)
+			t.State = state
+			t.Reason = reason
+			t.RetrySeconds = secondsUntil(until)
 		case t.State != api.Refused: // any other failure may have ended long before its turn
-			t.State, t.Reason = api.Connecting, "waiting for its turn to open a producer"
+			t.State = api.Connecting
+			t.Reason = "waiting for its turn to open a producer"
 		}
 	}
 	reason := re.capReserved()
@@ -294,7 +305,9 @@ func (re *reporter) describeWait(t *TopicStatus) {
 		reason = "the next message exceeds the remaining monthly data cap"
 	}
 	if reason != "" && t.Backlog > 0 {
-		t.State, t.Reason, t.RetrySeconds = api.Waiting, reason, 0
+		t.State = api.Waiting
+		t.Reason = reason
+		t.RetrySeconds = 0
 		t.overDataCap = true
 	}
 }

@@ -41,7 +41,8 @@ func TestRepeatedDisconnectsLoseNothing(t *testing.T) {
 func TestForwardAcknowledged(t *testing.T) {
 	t.Parallel()
 	fx := newFixture(t, func(o *Options) {
-		o.Routes[0].Forward, o.Routes[0].Subscription = route.ForwardAcknowledged, "worker"
+		o.Routes[0].Forward = route.ForwardAcknowledged
+		o.Routes[0].Subscription = "worker"
 	})
 	topic := fx.topic("in-a")
 	if s := fx.status("in-a", inState(api.Waiting)); !strings.Contains(s.Reason, "worker") {
@@ -76,7 +77,8 @@ func TestForwardAcknowledged(t *testing.T) {
 func TestBacklogIsCountedWhileTheFollowedSubscriptionIsMissing(t *testing.T) {
 	t.Parallel()
 	fx := newFixture(t, func(o *Options) {
-		o.Routes[0].Forward, o.Routes[0].Subscription = route.ForwardAcknowledged, "worker"
+		o.Routes[0].Forward = route.ForwardAcknowledged
+		o.Routes[0].Subscription = "worker"
 	})
 	fx.publish("in-a", 0, 10)
 	fx.status("in-a", func(s TopicStatus) bool { return s.State == api.Waiting && s.Backlog == 10 })
@@ -134,7 +136,10 @@ func TestProvenance(t *testing.T) {
 		{route.ProvenanceID, "{edge}-{topic}", "edge-1-in-a", "own wayside"},
 		{route.ProvenanceFull, "{edge}-{topic}", "edge-1-in-a", "own wayside wayside.edge wayside.entry wayside.producer wayside.published wayside.sequence wayside.topic"},
 	} {
-		fx := newFixture(t, func(o *Options) { o.Routes[0].Provenance, o.Routes[0].To = c.how, c.to })
+		fx := newFixture(t, func(o *Options) {
+			o.Routes[0].Provenance = c.how
+			o.Routes[0].To = c.to
+		})
 		fx.put("in-a", &pulsarpb.MessageMetadata{Properties: []*pulsarpb.KeyValue{local.Property("own", "1")}}, edge.EntryMetadata{}, []byte("0"))
 		got := fx.expect(c.want, 1)[0].messages[0].properties
 		if keys := strings.Join(slices.Sorted(maps.Keys(got)), " "); keys != c.keys {
@@ -154,7 +159,8 @@ func TestSchemasAreForwarded(t *testing.T) {
 	t.Parallel()
 	fx := newFixture(t, nil)
 	name, _ := edge.ParseTopicName("in-a")
-	if _, err := fx.broker.Schemas().Register(fx.context(), name, edge.Schema{Name: "s", Type: 2, Data: []byte(`{"type":"record","name":"r","fields":[]}`)}, false); err != nil {
+	_, err := fx.broker.Schemas().Register(fx.context(), name, edge.Schema{Name: "s", Type: 2, Data: []byte(`{"type":"record","name":"r","fields":[]}`)}, false)
+	if err != nil {
 		t.Fatal(err)
 	}
 	version := make([]byte, 8)
@@ -167,7 +173,8 @@ func TestSchemasAreForwarded(t *testing.T) {
 		}
 	}
 	fx.cloud.set(func() {
-		if s := fx.cloud.schemas; len(s) == 0 || string(s[0].GetSchemaData()) != `{"type":"record","name":"r","fields":[]}` || s[0].GetType() != pulsarpb.Schema_Json {
+		s := fx.cloud.schemas
+		if len(s) == 0 || string(s[0].GetSchemaData()) != `{"type":"record","name":"r","fields":[]}` || s[0].GetType() != pulsarpb.Schema_Json {
 			t.Errorf("%v", s)
 		}
 	})
@@ -199,7 +206,8 @@ func TestNothingIsSentBeforeTheProducerNameIsDurable(t *testing.T) {
 func (fx *fixture) beginTxn(topic string) edge.TxnID {
 	fx.t.Helper()
 	var id edge.TxnID
-	co, done := fx.broker.Coordinator(), make(chan error, 1)
+	co := fx.broker.Coordinator()
+	done := make(chan error, 1)
 	co.Begin(nil, time.Minute, func(x edge.TxnID, err error) { id = x; done <- err })
 	if err := <-done; err != nil {
 		fx.t.Fatal(err)
@@ -229,7 +237,8 @@ func TestOnlyCommittedMessagesAreForwarded(t *testing.T) {
 	put := func(id *edge.TxnID) {
 		entryMeta := edge.EntryMetadata{}
 		if id != nil {
-			entryMeta.InTxn, entryMeta.Txn = true, *id
+			entryMeta.InTxn = true
+			entryMeta.Txn = *id
 		}
 		fx.put("in-a", &pulsarpb.MessageMetadata{}, entryMeta, []byte(fmt.Sprint(n)))
 		n++
@@ -239,7 +248,8 @@ func TestOnlyCommittedMessagesAreForwarded(t *testing.T) {
 	}
 	put(nil)
 	for round := range 6 {
-		good, bad := fx.beginTxn("in-a"), fx.beginTxn("in-a")
+		good := fx.beginTxn("in-a")
+		bad := fx.beginTxn("in-a")
 		put(&good)
 		lost(&bad)
 		put(nil)

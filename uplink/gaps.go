@@ -83,7 +83,8 @@ func (gr *gapReporter) reportForwarder(f *forwarder) {
 // reportCopier reports the messages that were dropped from a source before a copier had read them. It is
 // unknown which of them its routes select.
 func (gr *gapReporter) reportCopier(c *runningCopier) {
-	consumer, target := c.Consumer(), c.Plan.Last().Target
+	consumer := c.Consumer()
+	target := c.Plan.Last().Target
 	routes := gr.u.routes.Load().Match(c.Plan.Queue(priority.Normal))
 	if consumer == nil || !consumer.HasGaps() || len(routes) == 0 || !gr.canReport(routes[0], target) {
 		return
@@ -119,7 +120,8 @@ func (gr *gapReporter) reportDeletedTopics() {
 		if err != nil || !gr.canReport(route, to) {
 			continue
 		}
-		r, reported := gapRecord{Topic: topic.Source().String(), Incarnation: orphan.IncarnationID, Target: to.String()}, true
+		r := gapRecord{Topic: topic.Source().String(), Incarnation: orphan.IncarnationID, Target: to.String()}
+		reported := true
 		r.MQTT = route.Filters
 		for _, g := range orphan.Gaps {
 			reported = reported && gr.send(&r, to, orphan.Subscription, &g)
@@ -143,14 +145,19 @@ func gapTopicFor(target edge.TopicName) edge.TopicName {
 
 // send sends a record for a gap, and reports whether the cloud stored it.
 func (gr *gapReporter) send(r *gapRecord, target edge.TopicName, subscription string, g *edge.Gap) bool {
-	u, to, began := gr.u, gapTopicFor(target), time.Now()
+	u := gr.u
+	to := gapTopicFor(target)
+	began := time.Now()
 	if ok, _, _ := u.pool.Breaker.Allow(began); !ok {
 		gr.linkDown = true
 		return false
 	}
-	r.Edge, r.Reason = u.opts.EdgeID, g.Reason.String()
-	r.From, r.To = g.First, g.Last
-	r.Messages, r.Bytes = uint64(g.Messages()), g.Bytes
+	r.Edge = u.opts.EdgeID
+	r.Reason = g.Reason.String()
+	r.From = g.First
+	r.To = g.Last
+	r.Messages = uint64(g.Messages())
+	r.Bytes = g.Bytes
 	r.Unsure = max(g.UnsureEnd, g.First) - g.First
 	payload, _ := json.Marshal(r) // strings and numbers cannot fail
 	header := &pulsarpb.MessageMetadata{PartitionKey: &r.Topic, SequenceId: &g.Last, EventTime: new(uint64(max(u.opts.Clock().UnixMilli(), 0)))}

@@ -27,7 +27,8 @@ func (fx *fixture) gapRecords() (all []gapRecord) {
 	}
 	for _, f := range held.frames {
 		var g gapRecord
-		if err := json.Unmarshal([]byte(f.messages[0].payload), &g); err != nil || g.Incarnation == "" || g.Edge != "edge-1" || g.Bytes <= 0 {
+		err := json.Unmarshal([]byte(f.messages[0].payload), &g)
+		if err != nil || g.Incarnation == "" || g.Edge != "edge-1" || g.Bytes <= 0 {
 			fx.t.Fatalf("%+v, %v", g, err)
 		}
 		all = append(all, g)
@@ -41,7 +42,9 @@ func (fx *fixture) awaitAccounted(topic string, n int) (records []gapRecord) {
 	fx.t.Helper()
 	var delivered, reported, sure []int
 	fx.cloud.until(fx.t, "every message to be delivered or reported", func() bool {
-		delivered, reported, sure = make([]int, n), make([]int, n), make([]int, n)
+		delivered = make([]int, n)
+		reported = make([]int, n)
+		sure = make([]int, n)
 		if held := fx.cloud.topics["persistent://public/default/"+topic]; held != nil {
 			for _, f := range held.frames {
 				for _, m := range f.messages {
@@ -97,7 +100,8 @@ func TestEvictedMessagesAreReportedAsGaps(t *testing.T) {
 	}
 	fx.cloud.set(func() { fx.cloud.refuse = nil })
 	records := fx.awaitAccounted("out-a", n)
-	if g := records[0]; g.Topic != "persistent://public/default/in-a" || g.Target != "persistent://public/default/out-a" || g.Reason != "full" {
+	g := records[0]
+	if g.Topic != "persistent://public/default/in-a" || g.Target != "persistent://public/default/out-a" || g.Reason != "full" {
 		t.Errorf("%+v", g)
 	}
 	fx.status("in-a", func(s TopicStatus) bool { return s.Gaps == 0 && s.Sent > 0 && s.Missing[edge.DropFull] == n-s.Sent })
@@ -108,7 +112,10 @@ func TestEvictedMessagesAreReportedAsGaps(t *testing.T) {
 func TestNoGapIsLostInACrash(t *testing.T) {
 	t.Parallel()
 	for _, late := range []bool{false, true} {
-		fx := newFixture(t, func(o *Options) { o.ReceiptTimeout, o.QueueTime = time.Minute, time.Hour })
+		fx := newFixture(t, func(o *Options) {
+			o.ReceiptTimeout = time.Minute
+			o.QueueTime = time.Hour
+		})
 		fx.cloud.set(func() { // store everything, confirm nothing
 			fx.cloud.refuse = deny(pulsarpb.ServerError_ServiceNotReady)
 			fx.cloud.onSend = func(*fakeSend) fakeAnswer { return answerNothing }
@@ -192,7 +199,8 @@ func TestDeletedTopicBacklogIsReportedAsGap(t *testing.T) {
 	if lost := fx.up.Status().Deleted; len(lost) != 1 || lost[0].Missing[edge.DropDeleted] != 30 {
 		t.Errorf("got the losses %+v after a restart, want 30 deleted messages", lost)
 	}
-	if records := fx.awaitAccounted("out-a", 30); len(records) != 1 || records[0].Reason != "deleted" || records[0].Target != "persistent://public/default/out-a" {
+	records := fx.awaitAccounted("out-a", 30)
+	if len(records) != 1 || records[0].Reason != "deleted" || records[0].Target != "persistent://public/default/out-a" {
 		t.Errorf("%+v", records)
 	}
 	fx.cloud.until(t, "the saved gaps to be deleted", func() bool { left, err := fx.broker.OrphanedGaps(); return err == nil && len(left) == 0 })

@@ -51,7 +51,9 @@ func newGoldenFixture(t *testing.T, edgeID string, rt Route) *fixture {
 	fx := &fixture{t: t, cloud: startFakeCloud(t), store: edgetest.NewMemStore()}
 	fx.wrapStore = func(s edge.Store) edge.Store { return fixedIncarnation{s} }
 	o := testOptions(fx.cloud.url(), rt)
-	o.EdgeID, o.ReceiptTimeout, o.OperationTimeout = edgeID, time.Minute, time.Minute
+	o.EdgeID = edgeID
+	o.ReceiptTimeout = time.Minute
+	o.OperationTimeout = time.Minute
 	fx.start(o)
 	t.Cleanup(fx.stop)
 	fx.pause()

@@ -106,7 +106,8 @@ const maxReasons = 3
 // addConditions adds a problem for each distinct reason that keeps topics or downlinks from their
 // destination, and names the first topic that it affects.
 func (s *Status) addConditions(problems *edge.Problems) {
-	reasons, restricted := map[api.State][]string{}, cmp.Or(s.restricted, s.reserved)
+	reasons := map[api.State][]string{}
+	restricted := cmp.Or(s.restricted, s.reserved)
 	last := map[api.State]string{} // during an outage, all topics have the same reason
 	add := func(state api.State, topic, reason string) {
 		if previous, ok := last[state]; ok && previous == reason {

@@ -44,7 +44,10 @@ func TestProducerBusyForAnotherCauseIsNoEdgeIDConflict(t *testing.T) {
 	} {
 		t.Run(want, func(t *testing.T) {
 			fx := newFixture(t, func(o *Options) { o.KeepAlive = 200 * time.Millisecond })
-			fx.cloud.set(func() { fx.cloud.refuse, fx.cloud.refusal = deny(pulsarpb.ServerError_ProducerBusy), message })
+			fx.cloud.set(func() {
+				fx.cloud.refuse = deny(pulsarpb.ServerError_ProducerBusy)
+				fx.cloud.refusal = message
+			})
 			fx.publish("in-a", 0, 1)
 			fx.awaitProblem("uplink_refused", "persistent://public/default/out-a: "+want)
 			fx.cloud.set(func() { fx.cloud.refuse = nil })
@@ -59,7 +62,9 @@ func TestRefusalEndsSoonAfterItsCause(t *testing.T) {
 	for _, cause := range []string{"topic", "credentials"} {
 		t.Run(cause, func(t *testing.T) {
 			fx := newFixture(t, func(o *Options) {
-				o.BackoffMin, o.RefusedBackoffMax, o.RefusalProbeInterval = 1000*time.Hour, 1000*time.Hour, 20*time.Millisecond
+				o.BackoffMin = 1000 * time.Hour
+				o.RefusedBackoffMax = 1000 * time.Hour
+				o.RefusalProbeInterval = 20 * time.Millisecond
 				o.Auth.Token = func() (string, error) { return "secret-token", nil }
 			})
 			fx.cloud.set(func() {
@@ -69,7 +74,10 @@ func TestRefusalEndsSoonAfterItsCause(t *testing.T) {
 			})
 			fx.publish("in-a", 0, 1)
 			fx.status("in-a", inState(api.Refused))
-			fx.cloud.set(func() { fx.cloud.refuse, fx.cloud.deny = nil, "" })
+			fx.cloud.set(func() {
+				fx.cloud.refuse = nil
+				fx.cloud.deny = ""
+			})
 			fx.awaitHealth(isHealthy)
 			fx.expect("out-a", 1)
 		})
@@ -103,7 +111,10 @@ func TestLocalFailureEndsWithTheNextReceipt(t *testing.T) {
 	fx := newFixture(t, nil)
 	fx.publish("in-a", 0, 1)
 	fx.awaitDrained("in-a")
-	fx.up.forwarders()[0].reporter.update(func(s *snapshot) { s.state, s.reason = api.Waiting, "failed to dead-letter a message" })
+	fx.up.forwarders()[0].reporter.update(func(s *snapshot) {
+		s.state = api.Waiting
+		s.reason = "failed to dead-letter a message"
+	})
 	fx.publish("in-a", 1, 2)
 	fx.expect("out-a", 2)
 	fx.awaitHealth(isHealthy)
@@ -119,14 +130,21 @@ func TestTopicWithoutAValidTargetIsAProblem(t *testing.T) {
 func TestTopicThatWaitsForItsTurnIsNotOffline(t *testing.T) {
 	t.Parallel()
 	fx := newFixture(t, func(o *Options) {
-		o.MaxProducers, o.ProducerTurn, o.ReceiptTimeout, o.BackoffMin, o.BackoffMax = 1, time.Hour, time.Hour, time.Millisecond, time.Millisecond
+		o.MaxProducers = 1
+		o.ProducerTurn = time.Hour
+		o.ReceiptTimeout = time.Hour
+		o.BackoffMin = time.Millisecond
+		o.BackoffMax = time.Millisecond
 	})
 	fx.cloud.set(func() { fx.cloud.refuse = deny(pulsarpb.ServerError_ServiceNotReady) })
 	for i := range 2 {
 		fx.publish(fmt.Sprint("in-", i), 0, 1)
 		fx.status(fmt.Sprint("in-", i), inState(api.BackingOff))
 	}
-	fx.cloud.set(func() { fx.cloud.refuse, fx.cloud.onSend = nil, func(*fakeSend) fakeAnswer { return answerNothing } })
+	fx.cloud.set(func() {
+		fx.cloud.refuse = nil
+		fx.cloud.onSend = func(*fakeSend) fakeAnswer { return answerNothing }
+	})
 	fx.awaitHealth(isHealthy)
 
 	fx.cloud.set(func() { fx.cloud.onSend = nil }) // or else Close waits for the receipt of the send in flight
@@ -183,7 +201,8 @@ func TestGrowingBacklogOfUnbatchedMessagesIsAProblem(t *testing.T) {
 	t.Parallel()
 	fx := newFixture(t, func(o *Options) {
 		patient(o)
-		o.RateLimit, o.GrowthInterval = 20_000, 50*time.Millisecond
+		o.RateLimit = 20_000
+		o.GrowthInterval = 50 * time.Millisecond
 	})
 	at := time.Now().Add(time.Hour).UnixMilli()
 	fx.eventually("the problem", func() bool {
@@ -196,7 +215,9 @@ func TestBacklogThatGrowsWhileConnectedIsAProblem(t *testing.T) {
 	t.Parallel()
 	fx := newFixture(t, func(o *Options) {
 		patient(o)
-		o.RateLimit, o.MaxBatchBytes, o.GrowthInterval = 20_000, 1000, 50*time.Millisecond
+		o.RateLimit = 20_000
+		o.MaxBatchBytes = 1000
+		o.GrowthInterval = 50 * time.Millisecond
 	})
 	n := 0
 	fx.eventually("the problem", func() bool {

@@ -44,8 +44,13 @@ func (fx *fixture) latency(topic string, i int) time.Duration {
 
 func TestCloudDrainLeavesDataCapForAlarm(t *testing.T) {
 	const monthly = 2 << 20
-	cloud, name, o := findPulsar(t), uniqueName("cap"), DefaultOptions()
-	o.URL, o.EdgeID, o.Descriptors, o.DataCap = cloud.url, name, visitDescriptors, DataCap{Monthly: monthly}
+	cloud := findPulsar(t)
+	name := uniqueName("cap")
+	o := DefaultOptions()
+	o.URL = cloud.url
+	o.EdgeID = name
+	o.Descriptors = visitDescriptors
+	o.DataCap = DataCap{Monthly: monthly}
 	o.Routes = []Route{{From: "in-*", To: name + "-{1}"}, {From: "alarm", To: name + "-alarm", Priority: route.PriorityHigh}}
 	fx := newDiskFixture(t, filepath.Join(t.TempDir(), "data"), o)
 	fx.up.pool.Breaker.RetryNow()

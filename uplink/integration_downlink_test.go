@@ -55,16 +55,23 @@ func (p *realPulsar) client(t *testing.T) pulsar.Client {
 // broker, the link and the cloud.
 func TestCloudDownlink(t *testing.T) {
 	cloud := findPulsar(t)
-	kills, cuts, count := 4, 2, 6000
+	kills := 4
+	cuts := 2
+	count := 6000
 	if os.Getenv("WAYSIDE_RUN") == "full" {
-		kills, cuts, count = 24, 12, 40_000
+		kills = 24
+		cuts = 12
+		count = 40_000
 	}
 	if n, err := strconv.Atoi(os.Getenv("WAYSIDE_DOWN_KILLS")); err == nil {
-		kills, cuts, count = n, n/2, 1500*n
+		kills = n
+		cuts = n / 2
+		count = 1500 * n
 	}
 	seed := seedOf(t)
 	t.Logf("seed %d", seed)
-	topic, dir := uniqueName("down"), t.TempDir()
+	topic := uniqueName("down")
+	dir := t.TempDir()
 	log, err := os.Create(filepath.Join(dir, "broker.log"))
 	if err != nil {
 		t.Fatal(err)
@@ -90,7 +97,8 @@ func TestCloudDownlink(t *testing.T) {
 	// does not always recover from that.
 	publishDuring := func(first, count int, faults []func()) {
 		l := load{topic: topic, first: first, count: count, batched: true, seed: seed, spread: time.Duration(len(faults)) * time.Second}
-		c, published := cloud.client(t), make(chan error, 1)
+		c := cloud.client(t)
+		published := make(chan error, 1)
 		go func() { published <- l.run(ctx, c) }()
 		for _, fault := range faults {
 			select {
@@ -158,7 +166,9 @@ func wantNoBacklog(ctx context.Context, t *testing.T, c pulsar.Client, topic, su
 func newCloudDownlinkFixture(t *testing.T, cloud *realPulsar, change func(*Options, *broker.Options)) *fixture {
 	fx := &fixture{t: t, store: edgetest.NewMemStore()}
 	o := testOptions("pulsar://" + cloud.proxy.Addr())
-	o.Listener, o.OperationTimeout, o.EdgeID = edgeListener, 5*time.Second, uniqueName("e")
+	o.Listener = edgeListener
+	o.OperationTimeout = 5 * time.Second
+	o.EdgeID = uniqueName("e")
 	bo := broker.DefaultOptions()
 	bo.AutoCreateNamespaces = true
 	change(&o, &bo)
@@ -166,12 +176,16 @@ func newCloudDownlinkFixture(t *testing.T, cloud *realPulsar, change func(*Optio
 	if err != nil {
 		t.Fatal(err)
 	}
-	bo.OnCreate, bo.SystemSubscription, bo.Logger = up.InitialSubscriptions, up.SystemSubscription, o.Logger
+	bo.OnCreate = up.InitialSubscriptions
+	bo.SystemSubscription = up.SystemSubscription
+	bo.Logger = o.Logger
 	if fx.broker, err = broker.New(fx.store, bo); err != nil {
 		t.Fatal(err)
 	}
 	fx.edgeID = o.EdgeID
-	fx.up, fx.producers, fx.next = up, map[string]*topic.Producer{}, map[string]int64{}
+	fx.up = up
+	fx.producers = map[string]*topic.Producer{}
+	fx.next = map[string]int64{}
 	up.Start(fx.broker)
 	t.Cleanup(fx.stop)
 	return fx
@@ -197,7 +211,8 @@ func send(t *testing.T, c pulsar.Client, o pulsar.ProducerOptions, all ...*pulsa
 func TestCloudDownlinkDoesNotLoop(t *testing.T) {
 	cloud := findPulsar(t)
 	c := cloud.client(t)
-	above, other := uniqueName("above"), uniqueName("other")
+	above := uniqueName("above")
+	other := uniqueName("other")
 	fx := newCloudDownlinkFixture(t, cloud, func(o *Options, _ *broker.Options) {
 		o.Downlinks = []Downlink{{From: above, To: "x", Start: route.StartEarliest}, {From: other, To: "y", Start: route.StartEarliest}}
 		o.Routes = []Route{{From: "x", To: other}, {From: "y", To: above, Provenance: route.ProvenanceNone}}
@@ -238,7 +253,8 @@ func TestCloudDownlinkDoesNotLoop(t *testing.T) {
 // A downlink reports a full local store, and resumes when there is room.
 func TestCloudDownlinkWaitsForFreeSpace(t *testing.T) {
 	cloud := findPulsar(t)
-	c, topic := cloud.client(t), uniqueName("full")
+	c := cloud.client(t)
+	topic := uniqueName("full")
 	fx := newCloudDownlinkFixture(t, cloud, func(o *Options, _ *broker.Options) {
 		o.Downlinks = []Downlink{{From: topic, To: "landing", Start: route.StartEarliest}}
 	})
@@ -247,7 +263,7 @@ func TestCloudDownlinkWaitsForFreeSpace(t *testing.T) {
 	fx.store.Fail(boom)
 	send(t, c, pulsar.ProducerOptions{Topic: topic}, &pulsar.ProducerMessage{Payload: []byte("1")}, &pulsar.ProducerMessage{Payload: []byte("2")})
 	s := fx.downlinkStatus(func(s api.DownlinkStatus) bool { return s.State == api.Waiting })
-	if !strings.Contains(s.Reason, edge.ErrStoreFull.Error()) && !strings.Contains(s.Reason, edge.ErrQuotaHold.Error()) || s.Received != 0 {
+	if (!strings.Contains(s.Reason, edge.ErrStoreFull.Error()) && !strings.Contains(s.Reason, edge.ErrQuotaHold.Error())) || s.Received != 0 {
 		t.Errorf("%+v", s)
 	}
 	fx.store.Fail(nil)
@@ -260,7 +276,8 @@ func TestCloudDownlinkWaitsForFreeSpace(t *testing.T) {
 // A message is acknowledged in the cloud only after it is durable locally, even during shutdown.
 func TestCloudDownlinkAcknowledgesWhatIsDurable(t *testing.T) {
 	cloud := findPulsar(t)
-	c, topic := cloud.client(t), uniqueName("durable")
+	c := cloud.client(t)
+	topic := uniqueName("durable")
 	fx := newCloudDownlinkFixture(t, cloud, func(o *Options, _ *broker.Options) {
 		o.Downlinks = []Downlink{{From: topic, To: "landing", Start: route.StartEarliest}}
 	})
@@ -353,13 +370,16 @@ func cloudAdmin(t *testing.T, method, path, body string) {
 // Each local entry equals the cloud's in its payload bytes and in every metadata field. The
 // only differences are the wayside.down property and the number of the schema version.
 func TestCloudDownlinkStoresEntriesUnchanged(t *testing.T) {
-	url, topic := directPulsar(t), uniqueName("fidelity")
+	url := directPulsar(t)
+	topic := uniqueName("fidelity")
 	c := (&realPulsar{url: url}).client(t)
 	fx := newDownlinkFixture(t, url, topic, nil)
 	fx.downlinkStatus(func(s api.DownlinkStatus) bool { return s.State == api.Connected })
 	var total int64
 	produce := func(o pulsar.ProducerOptions, all ...*pulsar.ProducerMessage) {
-		o.Topic, o.BatchingMaxPublishDelay, o.SendTimeout = topic, time.Hour, -1
+		o.Topic = topic
+		o.BatchingMaxPublishDelay = time.Hour
+		o.SendTimeout = -1
 		p, err := c.CreateProducer(o)
 		if err != nil {
 			t.Fatal(err)
@@ -402,11 +422,13 @@ func TestCloudDownlinkStoresEntriesUnchanged(t *testing.T) {
 	const record = `{"type":"record","name":"r","fields":[{"name":"a","type":"int"}%s]}`
 	produce(pulsar.ProducerOptions{Schema: pulsar.NewJSONSchema(fmt.Sprintf(record, ""), nil)})
 	produce(pulsar.ProducerOptions{Schema: pulsar.NewJSONSchema(fmt.Sprintf(record, `,{"name":"b","type":"int","default":0}`), nil)}, &pulsar.ProducerMessage{Value: map[string]int{"a": 5}})
-	if s := fx.downlinkStatus(func(s api.DownlinkStatus) bool { return s.Received+s.DeadLetters == total }); s.DeadLetters+s.WithoutSchema > 0 {
+	s := fx.downlinkStatus(func(s api.DownlinkStatus) bool { return s.Received+s.DeadLetters == total })
+	if s.DeadLetters+s.WithoutSchema > 0 {
 		t.Fatalf("%+v", s)
 	}
 
-	local, typed := fx.entries("landing"), 0
+	local := fx.entries("landing")
+	typed := 0
 	for i, original := range cloudEntries(t, url, topic, len(local)) {
 		want := &pulsarpb.MessageMetadata{}
 		if err := proto.Unmarshal(original.Metadata, want); err != nil {
@@ -428,11 +450,13 @@ func TestCloudDownlinkStoresEntriesUnchanged(t *testing.T) {
 }
 
 func TestCloudDownlinkFollowsUnloadAndNewPartitions(t *testing.T) {
-	url, topic := directPulsar(t), uniqueName("growing")
+	url := directPulsar(t)
+	topic := uniqueName("growing")
 	c := (&realPulsar{url: url}).client(t)
 	setPartitions(t, http.MethodPut, topic, 1)
 	fx := newDownlinkFixture(t, url, topic, func(o *Options) {
-		o.Downlinks[0].Start, o.PartitionCheckInterval = route.StartLatest, 200*time.Millisecond
+		o.Downlinks[0].Start = route.StartLatest
+		o.PartitionCheckInterval = 200 * time.Millisecond
 	})
 	fx.downlinkStatus(func(s api.DownlinkStatus) bool { return s.State == api.Connected })
 	put := func(partition int, payload string) {
@@ -450,7 +474,8 @@ func TestCloudDownlinkFollowsUnloadAndNewPartitions(t *testing.T) {
 }
 
 func TestCloudDownlinkContinuesAfterItsSubscriptionIsRemoved(t *testing.T) {
-	url, topic := directPulsar(t), uniqueName("expired")
+	url := directPulsar(t)
+	topic := uniqueName("expired")
 	path := "persistent/public/default/" + topic
 	cloudAdmin(t, http.MethodPut, path+"/subscription/retains", "")
 	c := (&realPulsar{url: url}).client(t)
@@ -464,7 +489,8 @@ func TestCloudDownlinkContinuesAfterItsSubscriptionIsRemoved(t *testing.T) {
 	})
 	fx.downlinkStatus(func(s api.DownlinkStatus) bool { return s.State == api.Connected })
 	for _, payload := range []string{"first", "second"} {
-		o, subscription := fx.up.opts, fx.up.Status().Downlinks[0].Subscription
+		o := fx.up.opts
+		subscription := fx.up.Status().Downlinks[0].Subscription
 		absent := o
 		absent.Downlinks = nil
 		fx.restart(absent)
@@ -477,7 +503,8 @@ func TestCloudDownlinkContinuesAfterItsSubscriptionIsRemoved(t *testing.T) {
 	}
 	fx.wantPayloads("landing", "first", "second")
 
-	o, subscription := fx.up.opts, fx.up.Status().Downlinks[0].Subscription
+	o := fx.up.opts
+	subscription := fx.up.Status().Downlinks[0].Subscription
 	o.Downlinks = []Downlink{{From: topic, To: "moved", Start: route.StartLatest}}
 	fx.stop()
 	put("third")
@@ -490,12 +517,15 @@ func TestCloudDownlinkContinuesAfterItsSubscriptionIsRemoved(t *testing.T) {
 
 // The downlink authenticates over TLS with each method, and reports a missing permission.
 func TestCloudDownlinkAuthenticates(t *testing.T) {
-	url, s := directPulsar(t), secrets{t, os.Getenv("WAYSIDE_PULSAR_KEYS")}
+	url := directPulsar(t)
+	s := secrets{t, os.Getenv("WAYSIDE_PULSAR_KEYS")}
 	device, err := tls.LoadX509KeyPair(filepath.Join(s.dir, "device.pem"), filepath.Join(s.dir, "device.key"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	key, roots, hour := s.read("secret"), s.read("cloud.pem"), time.Now().Add(time.Hour)
+	key := s.read("secret")
+	roots := s.read("cloud.pem")
+	hour := time.Now().Add(time.Hour)
 	issuer := startIssuer(t)
 	issuer.token = func() string { return token(key, "by-issuer", hour) }
 	topic := uniqueName("guarded")
@@ -508,11 +538,15 @@ func TestCloudDownlinkAuthenticates(t *testing.T) {
 	} {
 		t.Run(role, func(t *testing.T) {
 			fx := newDownlinkFixture(t, os.Getenv("WAYSIDE_PULSAR_TLS"), topic, func(o *Options) {
-				o.EdgeID, o.Auth, o.BackoffMin, o.RefusedBackoffMax = role, auth, 200*time.Millisecond, time.Second
+				o.EdgeID = role
+				o.Auth = auth
+				o.BackoffMin = 200 * time.Millisecond
+				o.RefusedBackoffMax = time.Second
 				o.Auth.Proxy = proxyOfRun()
 				o.Auth.Roots = func() ([]byte, error) { return roots, nil }
 			})
-			if st := fx.downlinkStatus(func(s api.DownlinkStatus) bool { return s.State == api.Refused }); !strings.Contains(st.Reason, "consuming from") {
+			st := fx.downlinkStatus(func(s api.DownlinkStatus) bool { return s.State == api.Refused })
+			if !strings.Contains(st.Reason, "consuming from") {
 				t.Errorf("%+v", st)
 			}
 			cloudAdmin(t, http.MethodPost, "persistent/public/default/"+topic+"/permissions/"+role, `["consume"]`)
@@ -549,7 +583,8 @@ func rawProducer(t *testing.T, url, topic string) func(...[]byte) {
 	if _, err := p.Connect(); err != nil {
 		t.Fatal(err)
 	}
-	topic, id := "persistent://public/default/"+topic, uint64(0)
+	topic = "persistent://public/default/" + topic
+	id := uint64(0)
 	return func(entries ...[]byte) {
 		t.Helper()
 		for _, entry := range entries { // one producer per entry, so that deduplication drops nothing
@@ -561,7 +596,8 @@ func rawProducer(t *testing.T, url, topic string) func(...[]byte) {
 }
 
 func TestCloudDownlinkDeadLettersInvalidEntries(t *testing.T) {
-	url, topic := directPulsar(t), uniqueName("hostile")
+	url := directPulsar(t)
+	topic := uniqueName("hostile")
 	fx := newDownlinkFixture(t, url, topic, nil)
 	fx.downlinkStatus(func(s api.DownlinkStatus) bool { return s.State == api.Connected })
 	publish := rawProducer(t, url, topic)
@@ -582,7 +618,8 @@ func TestCloudDownlinkDeadLettersInvalidEntries(t *testing.T) {
 // schema gets a local version.
 func TestCloudDownlinkPreservesFields(t *testing.T) {
 	cloud := findPulsar(t)
-	c, topic := cloud.client(t), uniqueName("fields")
+	c := cloud.client(t)
+	topic := uniqueName("fields")
 	fx := newCloudDownlinkFixture(t, cloud, func(o *Options, _ *broker.Options) {
 		o.Downlinks = []Downlink{{From: topic, To: "landing", Start: route.StartEarliest}}
 	})
@@ -618,7 +655,8 @@ func TestCloudDownlinkPreservesFields(t *testing.T) {
 // later messages.
 func TestCloudDownlinkDeadLetters(t *testing.T) {
 	cloud := findPulsar(t)
-	c, topic := cloud.client(t), uniqueName("park")
+	c := cloud.client(t)
+	topic := uniqueName("park")
 	fx := newCloudDownlinkFixture(t, cloud, func(o *Options, b *broker.Options) {
 		o.Downlinks = []Downlink{{From: topic, To: "landing", Start: route.StartEarliest}}
 		b.SchemaAutoUpdate = false
@@ -636,7 +674,8 @@ func TestCloudDownlinkDeadLetters(t *testing.T) {
 		t.Errorf("%+v", s)
 	}
 	all := fx.entries("wayside.dlq")
-	if m, meta := parseEntry(t, &all[0]); string(m.Payload) != "2" || !strings.Contains(property(meta, "wayside.dlq.reason"), "incompatible schema") {
+	m, meta := parseEntry(t, &all[0])
+	if string(m.Payload) != "2" || !strings.Contains(property(meta, "wayside.dlq.reason"), "incompatible schema") {
 		t.Errorf("%v %q", meta, m.Payload)
 	}
 	// A retry succeeds once the local topic accepts the schema.
@@ -644,7 +683,8 @@ func TestCloudDownlinkDeadLetters(t *testing.T) {
 	if len(page.Messages) != 2 || !page.Messages[0].Downlink || page.Messages[0].NotRetryable != "" {
 		t.Fatalf("%+v", page)
 	}
-	if _, _, err := fx.up.RetryDeadLetter(fx.context(), "", page.Messages[0].ID); err == nil || !strings.Contains(err.Error(), "its schema: ") {
+	_, _, err := fx.up.RetryDeadLetter(fx.context(), "", page.Messages[0].ID)
+	if err == nil || !strings.Contains(err.Error(), "its schema: ") {
 		t.Errorf("retry while the schema is rejected: %v", err)
 	}
 	if _, err := fx.broker.Schemas().Delete(fx.context(), mustName(t, "landing")); err != nil {
@@ -654,7 +694,8 @@ func TestCloudDownlinkDeadLetters(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, m := range page.Messages {
-		if to, _, err := fx.up.RetryDeadLetter(fx.context(), m.DeadLetterTopic, m.ID); err != nil || to != mustName(t, "landing").String() {
+		to, _, err := fx.up.RetryDeadLetter(fx.context(), m.DeadLetterTopic, m.ID)
+		if err != nil || to != mustName(t, "landing").String() {
 			t.Errorf("%q, %v", to, err)
 		}
 	}
@@ -676,7 +717,8 @@ func TestCloudDownlinkDeadLetters(t *testing.T) {
 // including one that is added later.
 func TestCloudDownlinkChunksAndPartitions(t *testing.T) {
 	cloud := findPulsar(t)
-	c, topic := cloud.client(t), uniqueName("parts")
+	c := cloud.client(t)
+	topic := uniqueName("parts")
 	setPartitions(t, http.MethodPut, topic, 2)
 	fx := newCloudDownlinkFixture(t, cloud, func(o *Options, _ *broker.Options) {
 		o.Downlinks = []Downlink{{From: topic, To: "landing"}}
@@ -699,7 +741,8 @@ func TestCloudDownlinkChunksAndPartitions(t *testing.T) {
 	fx.downlinkStatus(received(105))
 	send(t, c, pulsar.ProducerOptions{Topic: topic + "-partition-0"}, &pulsar.ProducerMessage{Payload: []byte(strings.Repeat("z", 25_000))})
 	fx.downlinkStatus(received(106))
-	next, chunked := map[string]int{}, ""
+	next := map[string]int{}
+	chunked := ""
 	for _, e := range fx.entries("landing") {
 		m, _ := parseEntry(t, &e)
 		if m.IsChunk() {
@@ -723,7 +766,9 @@ func TestCloudDownlinkChunksAndPartitions(t *testing.T) {
 // An end-to-end encrypted message is stored unchanged, with the metadata needed to decrypt it.
 func TestCloudDownlinkPreservesEncryption(t *testing.T) {
 	cloud := findPulsar(t)
-	c, topic, dir := cloud.client(t), uniqueName("sealed"), t.TempDir()
+	c := cloud.client(t)
+	topic := uniqueName("sealed")
+	dir := t.TempDir()
 	fx := newCloudDownlinkFixture(t, cloud, func(o *Options, _ *broker.Options) {
 		o.Downlinks = []Downlink{{From: topic, To: "landing", Start: route.StartEarliest}}
 	})

@@ -16,7 +16,8 @@ import (
 // backlog returns a paused uplink with a backlog of n messages.
 func (s sendMode) backlog(t *testing.T, url, topic string, n int) *diskFixture {
 	o := DefaultOptions()
-	o.URL, o.EdgeID = url, "rate"
+	o.URL = url
+	o.EdgeID = "rate"
 	o.Routes = []Route{{From: "in-*", To: topic + "-{1}", Provenance: route.ProvenanceNone, Compression: s.compression}}
 	fx := newDiskFixture(t, filepath.Join(t.TempDir(), "data"), o)
 	fx.up.pool.Breaker.RetryNow() // exclude the delay after boot from the measurement
@@ -35,7 +36,8 @@ func (fx *diskFixture) drain(n int) float64 {
 	if err := fx.up.Resume(fx.t.Context(), ""); err != nil {
 		fx.t.Fatal(err)
 	}
-	first, begin := fx.awaitSent(before+n/10), time.Now()
+	first := fx.awaitSent(before + n/10)
+	begin := time.Now()
 	rate := float64(fx.awaitSent(before+n)-first) / time.Since(begin).Seconds()
 	if err := fx.up.Pause(fx.t.Context(), ""); err != nil {
 		fx.t.Fatal(err)
@@ -107,8 +109,10 @@ func TestDrainRateOverLinks(t *testing.T) {
 // another. The first round includes creating the cloud topics.
 func TestDrainRateOfFiveHundredTopics(t *testing.T) {
 	const topics, each = 500, 10
-	cloud, o := findPulsar(t), DefaultOptions()
-	o.URL, o.EdgeID = cloud.url, "many"
+	cloud := findPulsar(t)
+	o := DefaultOptions()
+	o.URL = cloud.url
+	o.EdgeID = "many"
 	o.Routes = []Route{{From: "in-*", To: uniqueName("many") + "-{1}"}, {From: "refused", To: "nobody/has/this"}}
 	fx := newDiskFixture(t, filepath.Join(t.TempDir(), "data"), o)
 	fx.up.pool.Breaker.RetryNow()

@@ -133,7 +133,7 @@ func (sc *scenario) startBroker() {
 	sc.config.Bytes = 2<<10 + sc.rng.IntN(60<<10)
 	for i := range sc.config.Routes {
 		r := &sc.config.Routes[i]
-		if r.Linger = 0; r.Name == lingering || r.Name != plain && sc.rng.IntN(2) == 0 {
+		if r.Linger = 0; r.Name == lingering || (r.Name != plain && sc.rng.IntN(2) == 0) {
 			r.Linger = time.Duration(50+sc.rng.IntN(500)) * time.Millisecond
 		}
 	}
@@ -402,7 +402,8 @@ func TestCloudChunks(t *testing.T) {
 			}
 			defer p.Close()
 			for i := range pictures {
-				if _, err := p.Send(ctx, &pulsar.ProducerMessage{Payload: picture(i), Properties: map[string]string{"picture": fmt.Sprint(i)}}); err != nil {
+				_, err := p.Send(ctx, &pulsar.ProducerMessage{Payload: picture(i), Properties: map[string]string{"picture": fmt.Sprint(i)}})
+				if err != nil {
 					return err
 				}
 				time.Sleep(100 * time.Millisecond)
@@ -472,7 +473,8 @@ func (a *gapAudit) addMessage(i int) {
 	default:
 		a.both++
 	}
-	a.delivered[i], a.last = true, max(a.last, i)
+	a.delivered[i] = true
+	a.last = max(a.last, i)
 }
 
 func (a *gapAudit) addRecord(g *gapRecord) {
@@ -568,7 +570,8 @@ func TestCloudGaps(t *testing.T) {
 func TestCloudDeadLetters(t *testing.T) {
 	cloud := findPulsar(t)
 	c := cloud.client(t)
-	target, shaped := uniqueName("retried"), uniqueName("shaped")
+	target := uniqueName("retried")
+	shaped := uniqueName("shaped")
 	subscribeTopics(t, c, target)
 	person := `{"type":"record","name":"P","fields":[{"name":"a","type":"%s"}]}`
 	p, err := c.CreateProducer(pulsar.ProducerOptions{Topic: shaped, SendTimeout: -1, Schema: pulsar.NewJSONSchema(fmt.Sprintf(person, "int"), nil)})
@@ -597,7 +600,8 @@ func TestCloudDeadLetters(t *testing.T) {
 	if len(page.Messages) != 2 {
 		t.Fatalf("dead letters are %+v, want 2", page)
 	}
-	large, odd := page.Messages[0], page.Messages[1]
+	large := page.Messages[0]
+	odd := page.Messages[1]
 	if large.Index != "3" {
 		large, odd = odd, large
 	}
@@ -694,8 +698,10 @@ func TestCloudDeadLetters(t *testing.T) {
 func newCloudFixture(t *testing.T, url string) (fx *fixture, target string) {
 	target = fmt.Sprint("link-", time.Now().UnixNano())
 	return newFixture(t, func(o *Options) {
-		o.URL, o.Routes = url, []Route{{From: "in-a", To: target}}
-		o.OperationTimeout, o.ReceiptTimeout = 30*time.Second, 30*time.Second
+		o.URL = url
+		o.Routes = []Route{{From: "in-a", To: target}}
+		o.OperationTimeout = 30 * time.Second
+		o.ReceiptTimeout = 30 * time.Second
 	}), target
 }
 
@@ -729,7 +735,8 @@ func receiveInOrder(t *testing.T, c pulsar.Consumer, local, total int) {
 	t.Helper()
 	ctx, cancel := testContext(time.Minute)
 	defer cancel()
-	seen, last := map[int]bool{}, map[string]int{}
+	seen := map[int]bool{}
+	last := map[string]int{}
 	for len(seen) < total {
 		m, err := c.Receive(ctx)
 		if err != nil {
@@ -737,10 +744,11 @@ func receiveInOrder(t *testing.T, c pulsar.Consumer, local, total int) {
 		}
 		i, _ := strconv.Atoi(string(m.Payload()))
 		stream := fmt.Sprint(i%max(local, 1), m.Key())
-		if seen[i] || m.Key() != "" && i < last[stream] {
+		if seen[i] || (m.Key() != "" && i < last[stream]) {
 			t.Fatalf("message %d arrived twice or out of order", i)
 		}
-		seen[i], last[stream] = true, i
+		seen[i] = true
+		last[stream] = i
 	}
 }
 
@@ -756,7 +764,8 @@ func TestCloudPartitionCounts(t *testing.T) {
 				for k := range c.local {
 					fx.status(sourceTopic(c.local, k), func(s TopicStatus) bool { return s.Sent == 1 })
 				}
-				if stats := new(realPulsar).admin(t, http.MethodGet, target+"/stats", ""); !strings.Contains(stats, `"msgInCounter":3,`) {
+				stats := new(realPulsar).admin(t, http.MethodGet, target+"/stats", "")
+				if !strings.Contains(stats, `"msgInCounter":3,`) {
 					t.Errorf("the cloud topic has not received 3 messages: %s", stats)
 				}
 				return

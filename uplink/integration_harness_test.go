@@ -51,7 +51,8 @@ const edgeListener = "edge"
 // findPulsar starts a proxy on the address that the cloud advertises. On any other address, the
 // first lookup would bypass it.
 func findPulsar(t *testing.T) *realPulsar {
-	service, address := os.Getenv("WAYSIDE_PULSAR"), os.Getenv("WAYSIDE_PULSAR_EDGE")
+	service := os.Getenv("WAYSIDE_PULSAR")
+	address := os.Getenv("WAYSIDE_PULSAR_EDGE")
 	if service == "" {
 		t.Fatal("WAYSIDE_PULSAR is not set; run the integration tests with scripts/e2e/uplink/run")
 	}
@@ -168,7 +169,10 @@ func (c *childConfig) now() time.Time {
 // options returns uplink options with short timeouts.
 func (c *childConfig) options() Options {
 	o := DefaultOptions()
-	o.URL, o.Listener, o.Routes, o.EdgeID = c.URL, c.Listener, c.Routes, "edge-under-test"
+	o.URL = c.URL
+	o.Listener = c.Listener
+	o.Routes = c.Routes
+	o.EdgeID = "edge-under-test"
 	o.Downlinks = c.Downlinks
 	o.Auth.Proxy = proxyOfRun()
 	if c.Token != "" {
@@ -176,15 +180,21 @@ func (c *childConfig) options() Options {
 	}
 	o.MaxBatchBytes = c.Bytes
 	o.ReceiptTimeout = 2 * time.Second
-	o.OperationTimeout, o.KeepAlive = 2*time.Second, 2*time.Second
-	o.BackoffMin, o.BackoffMax, o.RefusedBackoffMax = 50*time.Millisecond, 500*time.Millisecond, 2*time.Second
+	o.OperationTimeout = 2 * time.Second
+	o.KeepAlive = 2 * time.Second
+	o.BackoffMin = 50 * time.Millisecond
+	o.BackoffMax = 500 * time.Millisecond
+	o.RefusedBackoffMax = 2 * time.Second
 	o.StableAfter = 2 * time.Second
 	o.OverloadBackoffMax = 4 * time.Second
-	o.IdleTimeout, o.GapInterval = 2*time.Second, 300*time.Millisecond
+	o.IdleTimeout = 2 * time.Second
+	o.GapInterval = 300 * time.Millisecond
 	if c.DedupWindow > 0 {
 		o.DedupWindow = c.DedupWindow
 	}
-	o.Clock, o.Descriptors, o.DataCap.Monthly = c.now, visitDescriptors, c.Budget
+	o.Clock = c.now
+	o.Descriptors = visitDescriptors
+	o.DataCap.Monthly = c.Budget
 	return o
 }
 
@@ -198,9 +208,13 @@ func runChild(config string) error {
 	o := c.options()
 	o.Logger = log
 	so := boltstore.DefaultOptions()
-	so.Path, so.Logger, so.SaveInterval = c.Data, log, 100*time.Millisecond
+	so.Path = c.Data
+	so.Logger = log
+	so.SaveInterval = 100 * time.Millisecond
 	if c.Quota > 0 {
-		so.Quota, so.FileLimit = c.Quota, c.Quota+64<<20 // with room for the journal
+		// with room for the journal
+		so.Quota = c.Quota
+		so.FileLimit = c.Quota + 64<<20
 	}
 	store, err := boltstore.Open(so)
 	if err != nil {
@@ -212,10 +226,15 @@ func runChild(config string) error {
 		return err
 	}
 	bo := broker.DefaultOptions()
-	bo.Logger, bo.Deduplication, bo.AutoCreateNamespaces, bo.OnCreate, bo.SystemSubscription = log, true, true, up.InitialSubscriptions, up.SystemSubscription
+	bo.Logger = log
+	bo.Deduplication = true
+	bo.AutoCreateNamespaces = true
+	bo.OnCreate = up.InitialSubscriptions
+	bo.SystemSubscription = up.SystemSubscription
 	bo.Memory = memory.NewLimiter(32 << 20)
 	if c.Quota > 0 {
-		bo.WhenFull, bo.MaintenanceInterval = broker.FullDropOldest, 50*time.Millisecond
+		bo.WhenFull = broker.FullDropOldest
+		bo.MaintenanceInterval = 50 * time.Millisecond
 	}
 	var disk edge.Store = store
 	if c.Fault {

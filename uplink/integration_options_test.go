@@ -41,7 +41,8 @@ type metered struct {
 }
 
 func newMetered(t *testing.T, budget int64) *metered {
-	service, address := os.Getenv("WAYSIDE_PULSAR"), os.Getenv("WAYSIDE_PULSAR_EDGE")
+	service := os.Getenv("WAYSIDE_PULSAR")
+	address := os.Getenv("WAYSIDE_PULSAR_EDGE")
 	if service == "" {
 		t.Fatal("WAYSIDE_PULSAR is not set; run the integration tests with scripts/e2e/uplink/run")
 	}
@@ -67,14 +68,16 @@ func newMetered(t *testing.T, budget int64) *metered {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { m.config.listener.Close() })
-	m.config.Inherits, m.config.Budget = true, budget
+	m.config.Inherits = true
+	m.config.Budget = budget
 	m.config.Clock = filepath.Join(t.TempDir(), "clock")
 	return m
 }
 
 func (m *metered) set(now time.Time) {
 	text, err := now.MarshalText()
-	if err = errors.Join(err, os.WriteFile(m.config.Clock+"+", text, 0o600), os.Rename(m.config.Clock+"+", m.config.Clock)); err != nil {
+	err = errors.Join(err, os.WriteFile(m.config.Clock+"+", text, 0o600), os.Rename(m.config.Clock+"+", m.config.Clock))
+	if err != nil {
 		m.t.Fatal(err)
 	}
 	m.now = now
@@ -162,7 +165,8 @@ func TestCloudDataCap(t *testing.T) {
 		t.Fatal(err)
 	}
 	for month := range 2 {
-		before, least := m.link.Transferred(), int64(budget*97/100)
+		before := m.link.Transferred()
+		least := int64(budget * 97 / 100)
 		m.set(time.Date(2027, time.January+time.Month(month), 1, 0, 0, 0, 0, time.UTC))
 		if month == 0 {
 			m.start()
@@ -256,12 +260,16 @@ func TestCloudLogin(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	key, hour := s.read("secret"), time.Now().Add(time.Hour)
+	key := s.read("secret")
+	hour := time.Now().Add(time.Hour)
 	is := startIssuer(t)
 	is.token = func() string { return token(key, "by-issuer", hour) }
 	options := func(a Auth) Options {
 		o := testOptions(cloud, Route{From: "in-*", To: uniqueName("login")})
-		o.OperationTimeout, o.ReceiptTimeout, o.BackoffMin, o.RefusedBackoffMax = 10*time.Second, 10*time.Second, 100*time.Millisecond, time.Second
+		o.OperationTimeout = 10 * time.Second
+		o.ReceiptTimeout = 10 * time.Second
+		o.BackoffMin = 100 * time.Millisecond
+		o.RefusedBackoffMax = time.Second
 		o.Auth = a
 		o.Auth.Roots = func() ([]byte, error) { return s.read("cloud.pem"), nil }
 		return o
@@ -277,7 +285,8 @@ func TestCloudLogin(t *testing.T) {
 			fx.start(options(a))
 			defer fx.stop()
 			fx.publish("in-a", 0, 3)
-			if st := fx.status("in-a", inState(api.Refused)); !strings.HasPrefix(st.Reason, "the cloud does not allow producing to this topic") {
+			st := fx.status("in-a", inState(api.Refused))
+			if !strings.HasPrefix(st.Reason, "the cloud does not allow producing to this topic") {
 				t.Errorf("%+v", st)
 			}
 			grant(t, "public/default", role)
@@ -302,7 +311,8 @@ func TestCloudLogin(t *testing.T) {
 		})
 	}
 	untrusted := options(Auth{Certificate: func() (*tls.Certificate, error) { c, _ := selfSigned(t); return &c, nil }})
-	if _, err := Probe(context.Background(), untrusted); err == nil || !strings.Contains(err.Error(), "the client certificate for 127.0.0.1 is valid until") {
+	_, err = Probe(context.Background(), untrusted)
+	if err == nil || !strings.Contains(err.Error(), "the client certificate for 127.0.0.1 is valid until") {
 		t.Errorf("unknown client certificate: %v", err)
 	}
 }
@@ -439,7 +449,8 @@ func TestCloudReload(t *testing.T) {
 		if seen[topic] == nil {
 			seen[topic] = map[string]int{}
 		}
-		last, n := -1, 0
+		last := -1
+		n := 0
 		for _, m := range readAll(t, c, target) {
 			var k int
 			if _, err := fmt.Sscan(string(m.Payload()), &k); err != nil {

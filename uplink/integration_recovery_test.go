@@ -79,9 +79,11 @@ func (p *realPulsar) deduplicate(t *testing.T, topic string, partitions int, on 
 // lost. Every message arrives once and in order, even after a kill.
 func TestCloudLosesDeduplicationState(t *testing.T) {
 	cloud := findPulsar(t)
-	rounds, topics := 5, 2
+	rounds := 5
+	topics := 2
 	if os.Getenv("WAYSIDE_RUN") == "full" {
-		rounds, topics = 100, 4
+		rounds = 100
+		topics = 4
 	}
 	sc := newScenario(t, cloud, workload{topics: topics, messages: 1600 * rounds, spread: time.Duration(rounds) * 1500 * time.Millisecond}, false)
 	sc.config.DedupWindow = 1
@@ -137,11 +139,12 @@ func TestCloudLosesDeduplicationState(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	read, inconclusive := strings.Count(string(logged), "read back the cloud topic"), strings.Count(string(logged), "at least once")
+	read := strings.Count(string(logged), "read back the cloud topic")
+	inconclusive := strings.Count(string(logged), "at least once")
 	t.Logf("%v; %d conclusive and %d inconclusive read-backs", &got, read, inconclusive)
 	// If nothing was confirmed before the first cut, the read-back may be inconclusive, which is
 	// logged.
-	if got.lost+got.changed > 0 || !got.clean() && inconclusive == 0 || read+inconclusive == 0 {
+	if got.lost+got.changed > 0 || (!got.clean() && inconclusive == 0) || read+inconclusive == 0 {
 		sc.showLog()
 		t.Error("want a read-back, no loss, and no duplicates unless a read-back was inconclusive")
 	}
@@ -153,7 +156,8 @@ func TestCloudLosesDeduplicationState(t *testing.T) {
 // If no message was ever confirmed, the read-back starts at the beginning of the cloud topic, and
 // messages found there are not resent.
 func TestCloudReadBackWithoutConfirmedMessage(t *testing.T) {
-	cloud, topic := findPulsar(t), uniqueName("first")
+	cloud := findPulsar(t)
+	topic := uniqueName("first")
 	p := startFrameProxy(t, proxyAddresses()[0], nil)
 	subscribeTopics(t, cloud.client(t), topic)
 	o := (&childConfig{URL: "pulsar://" + p.Addr(), Bytes: 2 << 10, DedupWindow: 1, Routes: []Route{{From: "in", To: topic}}}).options()
@@ -272,7 +276,9 @@ func TestCloudRestoredStore(t *testing.T) {
 	cloud := findPulsar(t)
 	for _, how := range []string{"image", "backup", "copy"} {
 		t.Run(how, func(t *testing.T) {
-			c, topic, dir := cloud.client(t), uniqueName("restored-store"), filepath.Join(t.TempDir(), "data")
+			c := cloud.client(t)
+			topic := uniqueName("restored-store")
+			dir := filepath.Join(t.TempDir(), "data")
 			subscribeTopics(t, c, topic)
 			config := childConfig{URL: "pulsar://" + cloud.proxy.Addr(), Listener: edgeListener, Bytes: 2 << 10, Routes: []Route{{From: "in", To: topic}}}
 			fx := newDiskFixture(t, dir, config.options())
@@ -286,7 +292,9 @@ func TestCloudRestoredStore(t *testing.T) {
 			mode(wiretest.Reset)
 			fx.publish("in", 20, 120)
 			fx.close()
-			image, backup, other := readFiles(t, dir), backUp(t, dir), dir+"-copy"
+			image := readFiles(t, dir)
+			backup := backUp(t, dir)
+			other := dir + "-copy"
 			if out, err := exec.Command("cp", "-a", dir, other).CombinedOutput(); err != nil {
 				t.Fatalf("%v: %s", err, out)
 			}
@@ -324,7 +332,9 @@ func TestCloudRestoredStore(t *testing.T) {
 // either stores later under the same indexes.
 func TestCloudClonedStore(t *testing.T) {
 	cloud := findPulsar(t)
-	c, topic, dir := cloud.client(t), uniqueName("cloned"), filepath.Join(t.TempDir(), "data")
+	c := cloud.client(t)
+	topic := uniqueName("cloned")
+	dir := filepath.Join(t.TempDir(), "data")
 	subscribeTopics(t, c, topic)
 	config := childConfig{URL: "pulsar://" + deadHost, Bytes: 2 << 10, Routes: []Route{{From: "in", To: topic}}}
 	fx := newDiskFixture(t, dir, config.options())
@@ -355,11 +365,13 @@ func TestCloudClonedStore(t *testing.T) {
 // new name.
 func TestCloudProducerNameConflict(t *testing.T) {
 	cloud := findPulsar(t)
-	c, topic := cloud.client(t), uniqueName("twin")
+	c := cloud.client(t)
+	topic := uniqueName("twin")
 	subscribeTopics(t, c, topic)
 	config := childConfig{URL: "pulsar://" + cloud.proxy.Addr(), Listener: edgeListener, Routes: []Route{{From: "in", To: topic}}}
 	o := config.options()
-	o.KeepAlive, o.IdleTimeout = 400*time.Millisecond, 100*time.Millisecond
+	o.KeepAlive = 400 * time.Millisecond
+	o.IdleTimeout = 100 * time.Millisecond
 	fx := newDiskFixture(t, filepath.Join(t.TempDir(), "data"), o)
 	fx.publish("in", 0, 3)
 	fx.drained()
@@ -367,16 +379,18 @@ func TestCloudProducerNameConflict(t *testing.T) {
 	ctx, cancel := testContext(20 * time.Second)
 	defer cancel()
 	var twin pulsar.Producer
-	if err := retry(ctx, func() (err error) {
+	err := retry(ctx, func() (err error) {
 		twin, err = c.CreateProducer(pulsar.ProducerOptions{Topic: topic, Name: name, DisableBatching: true, SendTimeout: -1})
 		return err
-	}); err != nil {
+	})
+	if err != nil {
 		t.Fatal(err)
 	}
 	defer twin.Close()
 	fx.publish("in", 3, 4)
 	sequence := int64(4)
-	if _, err := twin.Send(ctx, &pulsar.ProducerMessage{Payload: []byte("of the twin"), SequenceID: &sequence}); err != nil {
+	_, err = twin.Send(ctx, &pulsar.ProducerMessage{Payload: []byte("of the twin"), SequenceID: &sequence})
+	if err != nil {
 		t.Fatal(err)
 	}
 	fx.publish("in", 4, 9)
@@ -395,7 +409,8 @@ func TestCloudTopicSizeLimitDeadLettersOnlyTheLargeMessage(t *testing.T) {
 	cloud := findPulsar(t)
 	for name, r := range map[string]Route{"plain": {}, "zstd": {Compression: route.CompressionZstd}} {
 		t.Run(name, func(t *testing.T) {
-			c, topic := cloud.client(t), uniqueName("size-limit")
+			c := cloud.client(t)
+			topic := uniqueName("size-limit")
 			subscribeTopics(t, c, topic)
 			cloud.admin(t, http.MethodPost, topic+"/maxMessageSize", "20000")
 			if err := retry(t.Context(), func() error { // the policy is applied asynchronously
@@ -406,9 +421,12 @@ func TestCloudTopicSizeLimitDeadLettersOnlyTheLargeMessage(t *testing.T) {
 			}); err != nil {
 				t.Fatal(err)
 			}
-			r.From, r.To = "in", topic
+			r.From = "in"
+			r.To = topic
 			o := DefaultOptions()
-			o.URL, o.EdgeID, o.Routes = cloud.url, "edge-under-test", []Route{r}
+			o.URL = cloud.url
+			o.EdgeID = "edge-under-test"
+			o.Routes = []Route{r}
 			fx := newDiskFixture(t, filepath.Join(t.TempDir(), "data"), o)
 			if err := fx.up.Pause(t.Context(), ""); err != nil {
 				t.Fatal(err)
@@ -441,7 +459,9 @@ func TestCloudRestoredBackupDoesNotResendWhatTheOriginalSent(t *testing.T) {
 	cloud := findPulsar(t)
 	for _, partitions := range []int{0, 3} {
 		t.Run(fmt.Sprint(partitions, " partitions"), func(t *testing.T) {
-			c, topic, dir := cloud.client(t), uniqueName("restored"), filepath.Join(t.TempDir(), "data")
+			c := cloud.client(t)
+			topic := uniqueName("restored")
+			dir := filepath.Join(t.TempDir(), "data")
 			if partitions > 0 {
 				setPartitions(t, http.MethodPut, topic, partitions)
 			}

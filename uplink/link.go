@@ -74,7 +74,7 @@ func (l *link) stateChanged(state, old api.State, name, reason string, attrs ...
 	if state.Failing() && reason != "" {
 		l.lastError.Store(&LastError{l.opts.Clock(), name, reason})
 	}
-	if state == old || !state.Failing() && !old.Failing() {
+	if state == old || (!state.Failing() && !old.Failing()) {
 		return
 	}
 	l.opts.Logger.Debug("uplink state changed", append(attrs, "reason", reason, "state", string(state))...)

@@ -29,7 +29,8 @@ func TestForwardingWaitsForValidClock(t *testing.T) {
 	up.Store(int64(since))
 	fx := &fixture{t: t, cloud: startFakeCloud(t), store: edgetest.NewMemStore()}
 	fx.brokerOptions = func(o *broker.Options) {
-		o.Boot, o.EarliestTime = 7, realTime.AddDate(-1, 0, 0)
+		o.Boot = 7
+		o.EarliestTime = realTime.AddDate(-1, 0, 0)
 		o.Clock = func() time.Time { return time.Unix(0, now.Load()) }
 		o.SinceBoot = func() time.Duration { return time.Duration(up.Load()) }
 		o.MaintenanceInterval = time.Millisecond
@@ -84,11 +85,14 @@ func TestClockStepEndsBackoff(t *testing.T) {
 	fx := &fixture{t: t, cloud: startFakeCloud(t), store: edgetest.NewMemStore()}
 	fx.brokerOptions = func(o *broker.Options) {
 		start := time.Now()
-		o.Clock, o.SinceBoot = now, func() time.Duration { return time.Since(start) }
+		o.Clock = now
+		o.SinceBoot = func() time.Duration { return time.Since(start) }
 		o.MaintenanceInterval = time.Millisecond
 	}
 	o := testOptions(fx.cloud.url(), Route{From: "in-*", To: "out-{1}", Provenance: route.ProvenanceNone})
-	o.BackoffMin, o.RefusedBackoffMax, o.Clock = time.Hour, time.Hour, now
+	o.BackoffMin = time.Hour
+	o.RefusedBackoffMax = time.Hour
+	o.Clock = now
 	fx.cloud.set(func() { fx.cloud.deny = "token has expired" })
 	fx.start(o)
 	t.Cleanup(fx.stop)

@@ -39,7 +39,8 @@ func (fx *fixture) sendZstd(topic string, meta *pulsarpb.MessageMetadata, payloa
 	if err != nil {
 		fx.t.Fatal(err)
 	}
-	meta.Compression, meta.UncompressedSize = pulsarpb.CompressionType_ZSTD.Enum(), proto.Uint32(uint32(len(payload)))
+	meta.Compression = pulsarpb.CompressionType_ZSTD.Enum()
+	meta.UncompressedSize = proto.Uint32(uint32(len(payload)))
 	fx.send(topic, meta, encoder.EncodeAll(payload, nil))
 }
 
@@ -150,7 +151,8 @@ func TestAlteredMessagesAreMarkedAndCounted(t *testing.T) {
 		}
 	}
 	for _, f := range frames {
-		if i := f.meta.GetSequenceId(); (f.meta.SchemaVersion != nil) != bytes.Equal(cases[i].meta.SchemaVersion, version) {
+		i := f.meta.GetSequenceId()
+		if (f.meta.SchemaVersion != nil) != bytes.Equal(cases[i].meta.SchemaVersion, version) {
 			t.Errorf("message %d has the schema version %x", i, f.meta.SchemaVersion)
 		}
 	}
@@ -222,7 +224,7 @@ func TestEncryptedMessagesAreForwardedAsStored(t *testing.T) {
 		got := frames[i].meta
 		if len(got.EncryptionKeys) != 1 || !proto.Equal(got.EncryptionKeys[0], want.EncryptionKeys[0]) || !bytes.Equal(got.EncryptionParam, want.EncryptionParam) ||
 			got.GetCompression() != want.GetCompression() || got.GetPartitionKey() != want.GetPartitionKey() ||
-			(got.NumMessagesInBatch == nil) != (want.NumMessagesInBatch == nil) || want.UncompressedSize != nil && got.GetUncompressedSize() != *want.UncompressedSize {
+			(got.NumMessagesInBatch == nil) != (want.NumMessagesInBatch == nil) || (want.UncompressedSize != nil && got.GetUncompressedSize() != *want.UncompressedSize) {
 			t.Errorf("the cloud has %v, want %v", got, want)
 		}
 	}
@@ -243,7 +245,8 @@ func TestLargeCompressedMessageIsForwardedCompressed(t *testing.T) {
 		t.Fatalf("status is %+v", s)
 	}
 	frames := fx.cloud.frames(t, "out-a", 3)
-	if got := messagesOf(frames); got[0].payload != string(large) || got[1].payload != string(large[:2<<20]) || frames[2].meta.Compression != nil {
+	got := messagesOf(frames)
+	if got[0].payload != string(large) || got[1].payload != string(large[:2<<20]) || frames[2].meta.Compression != nil {
 		t.Errorf("the cloud has %d and %d bytes, then %v", len(got[0].payload), len(got[1].payload), frames[2].meta)
 	}
 }
@@ -285,7 +288,8 @@ func TestRefusedSchemaDeadLettersItsMessages(t *testing.T) {
 		"java.lang.StackOverflowError",
 	} {
 		fx := newSchemaFixture(t, nil)
-		good, bad := fx.addSchema("in-a", 4, "good"), fx.addSchema("in-a", 4, "bad")
+		good := fx.addSchema("in-a", 4, "good")
+		bad := fx.addSchema("in-a", 4, "bad")
 		asked := 0
 		fx.cloud.set(func() {
 			fx.cloud.refuseSchema = func(s *pulsarpb.Schema) string {
@@ -302,7 +306,8 @@ func TestRefusedSchemaDeadLettersItsMessages(t *testing.T) {
 		}
 		fx.send("in-a", &pulsarpb.MessageMetadata{SchemaVersion: good}, []byte("1"))
 		fx.expect("out-a", 2)
-		s, letters := fx.awaitDrained("in-a"), fx.list(api.DeadLetterQuery{}).Messages
+		s := fx.awaitDrained("in-a")
+		letters := fx.list(api.DeadLetterQuery{}).Messages
 		fx.cloud.set(func() {
 			if s.DeadLetters != 20 || !strings.Contains(letters[0].Reason, refusal) || asked > 3 {
 				t.Errorf("%d dead letters with the reason %q after %d requests", s.DeadLetters, letters[0].Reason, asked)
@@ -369,7 +374,8 @@ func TestUnreadableSchemaHoldsMessageBack(t *testing.T) {
 	fx.awaitDrained("in-a")
 	failing.Store(true)
 	fx.send("in-a", &pulsarpb.MessageMetadata{SchemaVersion: version}, []byte("1"))
-	if s := fx.status("in-a", func(s TopicStatus) bool { return s.State == api.Waiting || s.Sent == 2 }); !strings.Contains(s.Reason, "input/output error") {
+	s := fx.status("in-a", func(s TopicStatus) bool { return s.State == api.Waiting || s.Sent == 2 })
+	if !strings.Contains(s.Reason, "input/output error") {
 		t.Errorf("status is %+v, want the read error", s)
 	}
 	failing.Store(false)

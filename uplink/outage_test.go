@@ -26,7 +26,8 @@ func newFaultyLinkFixture(t *testing.T, change func(*Options)) (*fixture, *wiret
 	fx := newFixture(t, func(o *Options) {
 		impatient(o)
 		var err error
-		if p, err = wiretest.StartProxy(wiretest.ProxyOptions{Target: strings.TrimPrefix(o.URL, "pulsar://"), DropRest: true}); err != nil {
+		p, err = wiretest.StartProxy(wiretest.ProxyOptions{Target: strings.TrimPrefix(o.URL, "pulsar://"), DropRest: true})
+		if err != nil {
 			t.Fatal(err)
 		}
 		t.Cleanup(func() { p.Close() })
@@ -89,7 +90,8 @@ func TestRetriesSoonAfterLongOutage(t *testing.T) {
 }
 
 func TestFlappingLinkKeepsShortBackoff(t *testing.T) {
-	cb, now := defaultBreaker(), time.Now()
+	cb := defaultBreaker()
+	now := time.Now()
 	for i := range 50 {
 		cb.Allow(now)
 		cb.OnConnected()
@@ -113,7 +115,9 @@ func TestBacksOffWhenCloudClosesEveryConnection(t *testing.T) {
 			t.Parallel()
 			fx := newFixture(t, func(o *Options) {
 				impatient(o)
-				o.BackoffMin, o.BackoffMax, o.RefusedBackoffMax = 10*time.Millisecond, 100*time.Millisecond, 3*time.Second
+				o.BackoffMin = 10 * time.Millisecond
+				o.BackoffMax = 100 * time.Millisecond
+				o.RefusedBackoffMax = 3 * time.Second
 				o.OverloadBackoffMax = 600 * time.Millisecond
 			})
 			fx.cloud.set(func() {
@@ -131,7 +135,8 @@ func TestBacksOffWhenCloudClosesEveryConnection(t *testing.T) {
 				if n := fx.cloud.accepts; n < 5 || n > 60 {
 					t.Errorf("got %d connections, want 5 to 60", n)
 				}
-				fx.cloud.refuse, fx.cloud.onSend = nil, nil
+				fx.cloud.refuse = nil
+				fx.cloud.onSend = nil
 			})
 			for i := range 5 {
 				fx.expect(fmt.Sprint("out-", i), 5)
@@ -144,9 +149,11 @@ func TestBacksOffWhenCloudClosesEveryConnection(t *testing.T) {
 // second.
 func TestFleetReconnectsAreSpreadOut(t *testing.T) {
 	const fleet, away = 50_000, time.Minute // in a smaller sample, chance can fill one second
-	lost, bins := time.Now(), map[time.Duration]int{}
+	lost := time.Now()
+	bins := map[time.Duration]int{}
 	for range fleet {
-		cb, now := defaultBreaker(), lost
+		cb := defaultBreaker()
+		now := lost
 		for now.Before(lost.Add(away)) {
 			cb.Allow(now)
 			cb.OnFailure(now, now, false, "gone")
@@ -164,7 +171,8 @@ func TestFleetReconnectsAreSpreadOut(t *testing.T) {
 // A whole fleet boots at the same moment after a power cut.
 func TestFleetConnectsAreSpreadOutAfterBoot(t *testing.T) {
 	const fleet = 5000
-	now, bins := time.Now(), map[time.Duration]int{}
+	now := time.Now()
+	bins := map[time.Duration]int{}
 	for range fleet {
 		cb := defaultBreaker()
 		cb.DelayAfterBoot(time.Minute, now)
@@ -194,7 +202,10 @@ func TestFailedAttemptsLeakNoSockets(t *testing.T) {
 		}
 		return len(names)
 	}
-	fx, p := newFaultyLinkFixture(t, func(o *Options) { o.BackoffMin, o.BackoffMax = time.Microsecond, 100*time.Microsecond })
+	fx, p := newFaultyLinkFixture(t, func(o *Options) {
+		o.BackoffMin = time.Microsecond
+		o.BackoffMax = 100 * time.Microsecond
+	})
 	fx.publish("in-a", 0, 1)
 	fx.expect("out-a", 1)
 	before := open()
@@ -325,7 +336,8 @@ func TestBacklogDoesNotBlockOtherTopics(t *testing.T) {
 		fx.batch("in-a", i, i+100)
 	}
 	fx.resume()
-	live, begin := 0, time.Now()
+	live := 0
+	begin := time.Now()
 	for sent := int64(0); sent < int64(backlog); live++ {
 		fx.publish("in-a", backlog+live, backlog+live+1)
 		fx.publish("in-b", live, live+1)

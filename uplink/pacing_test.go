@@ -105,13 +105,17 @@ func TestHighRouteOpensFirstAfterAnOutage(t *testing.T) {
 	fx := newFixture(t, nil)
 	fx.topic("in-a")
 	fx.awaitDrained("in-a")
-	now, consumer := time.Now(), fx.up.forwarders()[0].reporter.load().consumer
+	now := time.Now()
+	consumer := fx.up.forwarders()[0].reporter.load().consumer
 	rank := func(priority route.Priority, failed bool) time.Time {
 		f := &forwarder{stream: stream{link: &fx.up.link, route: &route.Rule{Route: Route{Priority: priority}}}}
-		f.source.consumer, f.retry.openFailed = consumer, failed
+		f.source.consumer = consumer
+		f.retry.openFailed = failed
 		return f.openRank(now)
 	}
-	high, normal, failed := rank(route.PriorityHigh, true), rank(route.PriorityNormal, false), rank(route.PriorityNormal, true)
+	high := rank(route.PriorityHigh, true)
+	normal := rank(route.PriorityNormal, false)
+	failed := rank(route.PriorityNormal, true)
 	if !high.Before(normal) || !normal.Before(failed) {
 		t.Errorf("the ranks are %v, %v and %v, want them in this order", high.Sub(now), normal.Sub(now), failed.Sub(now))
 	}

@@ -54,7 +54,8 @@ func TestPause(t *testing.T) {
 	if err := fx.up.Resume(fx.context(), "a"); !errors.As(err, &requestErr) {
 		t.Errorf("resuming one route while all are paused: got %v, want a request error", err)
 	}
-	if err := fx.up.Pause(fx.context(), "c"); !errors.As(err, &requestErr) || err.Error() != "no route c is configured; configured routes: a, b" {
+	err := fx.up.Pause(fx.context(), "c")
+	if !errors.As(err, &requestErr) || err.Error() != "no route c is configured; configured routes: a, b" {
 		t.Errorf("%v", err)
 	}
 	fx.resume()
@@ -70,7 +71,8 @@ func TestRouteRateLimit(t *testing.T) {
 	slow := Route{Name: "slow", From: "in-*", To: "out-{1}", Provenance: route.ProvenanceNone, RateLimit: 10}
 	free := Route{Name: "free", From: "free-*", To: "free-out-{1}", Provenance: route.ProvenanceNone}
 	fx := newFixture(t, func(o *Options) {
-		o.Routes, o.MaxBatchBytes = []Route{slow, free}, 2_000
+		o.Routes = []Route{slow, free}
+		o.MaxBatchBytes = 2_000
 	})
 	fx.publish("in-a", 0, 300) // 20 KB, which takes over 30 minutes at 10 bytes per second
 	fx.publish("free-a", 0, 300)
@@ -96,7 +98,11 @@ func TestRetryNowEndsTheBackoff(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			const long = 10000 * time.Hour
-			fx := newFixture(t, func(o *Options) { o.BackoffMin, o.BackoffMax, o.RefusedBackoffMax = long, long, long })
+			fx := newFixture(t, func(o *Options) {
+				o.BackoffMin = long
+				o.BackoffMax = long
+				o.RefusedBackoffMax = long
+			})
 			fx.up.pool.Breaker.RetryNow() // the delay after a boot
 			fx.cloud.set(func() { fx.cloud.refuse = deny(code) })
 			fx.publish("in-a", 0, 5)

@@ -21,7 +21,9 @@ func TestHighRouteKeepsEndOfDataCap(t *testing.T) {
 	const monthly = 2 << 20
 	_, read := clockAt("2026-12-30 10:00")
 	fx := newFixture(t, func(o *Options) {
-		o.Clock, o.Descriptors, o.DataCap = read, visitDescriptors, DataCap{Monthly: monthly}
+		o.Clock = read
+		o.Descriptors = visitDescriptors
+		o.DataCap = DataCap{Monthly: monthly}
 		o.Routes = append(o.Routes, Route{From: "alarm", To: "out-alarm", Priority: route.PriorityHigh})
 	})
 	for range 80 {
@@ -31,7 +33,8 @@ func TestHighRouteKeepsEndOfDataCap(t *testing.T) {
 		return s.State == api.Waiting && strings.Contains(s.Reason, "priority: high")
 	})
 	fx.cloud.until(t, "the normal producer to close", func() bool { return len(fx.cloud.names) == 0 })
-	if s := fx.up.Status(); s.DataCap.Spent > monthly*95/100 || len(s.Problems()) != 1 || s.Problems()[0].Code != "uplink_restricted" {
+	s := fx.up.Status()
+	if s.DataCap.Spent > monthly*95/100 || len(s.Problems()) != 1 || s.Problems()[0].Code != "uplink_restricted" {
 		t.Errorf("%d bytes are spent, and health reports %v", s.DataCap.Spent, s.Problems())
 	}
 	fx.publish("alarm", 0, 3)
@@ -88,7 +91,9 @@ func TestTimeoutWhileReceiptsArriveIsNoOutage(t *testing.T) {
 func TestHighSendBeyondDataCapDoesNotHoldBackOthers(t *testing.T) {
 	_, read := clockAt("2026-12-30 10:00")
 	fx := newFixture(t, func(o *Options) {
-		o.Clock, o.Descriptors, o.DataCap = read, visitDescriptors, DataCap{Monthly: 1 << 20}
+		o.Clock = read
+		o.Descriptors = visitDescriptors
+		o.DataCap = DataCap{Monthly: 1 << 20}
 		o.Routes = append(o.Routes, Route{From: "alarm", To: "out-alarm", Priority: route.PriorityHigh})
 	})
 	fx.put("alarm", &pulsarpb.MessageMetadata{}, edge.EntryMetadata{}, make([]byte, 1<<20))
@@ -122,8 +127,12 @@ func TestDownlinkLeavesEndOfDataCapToHighRoute(t *testing.T) {
 	f.publish(plainEntry("first"))
 	fx := &fixture{t: t, store: edgetest.NewMemStore()}
 	o := testOptions(f.url(), Route{From: "alarm", To: "out-alarm", Priority: route.PriorityHigh})
-	o.Downlinks, o.OperationTimeout = []Downlink{{From: "t", To: "landing", Start: route.StartEarliest}}, 10*time.Second
-	o.Store, o.Clock, o.Descriptors, o.DataCap = fx.store, read, visitDescriptors, DataCap{Monthly: 2 * monthly}
+	o.Downlinks = []Downlink{{From: "t", To: "landing", Start: route.StartEarliest}}
+	o.OperationTimeout = 10 * time.Second
+	o.Store = fx.store
+	o.Clock = read
+	o.Descriptors = visitDescriptors
+	o.DataCap = DataCap{Monthly: 2 * monthly}
 	const laterMonth = 1 << 20 // Its usage counts toward the current month.
 	if err := o.putValue(t.Context(), "uplink/spent", fmt.Appendln(nil, laterMonth, monthly*96/100)); err != nil {
 		t.Fatal(err)
@@ -135,10 +144,12 @@ func TestDownlinkLeavesEndOfDataCapToHighRoute(t *testing.T) {
 		t.Fatal(err)
 	}
 	fx.downlinkStatus(func(s api.DownlinkStatus) bool { return strings.Contains(s.Reason, "priority: high") })
-	if s := fx.up.Status(); len(s.Problems()) != 1 || s.Problems()[0].Code != "uplink_restricted" || s.ReasonCode() != "restricted" {
+	s := fx.up.Status()
+	if len(s.Problems()) != 1 || s.Problems()[0].Code != "uplink_restricted" || s.ReasonCode() != "restricted" {
 		t.Errorf("health reports %v, and the reason is %s", s.Problems(), s.ReasonCode())
 	}
-	gaps, high := gapReporter{u: fx.up}, fx.up.routes.Load().Routes[0]
+	gaps := gapReporter{u: fx.up}
+	high := fx.up.routes.Load().Routes[0]
 	if to := mustName(t, "out"); gaps.canReport(&route.Rule{}, to) || !gaps.canReport(high, to) {
 		t.Error("gap records do not have the priority of their route")
 	}

@@ -53,7 +53,8 @@ func Dial(ctx context.Context, o Options) (Client, error) {
 // defaultPool returns a pool with default settings for a single request.
 func defaultPool(url string, a Auth) *remote.Pool {
 	o := DefaultOptions()
-	o.URL, o.Auth = url, a
+	o.URL = url
+	o.Auth = a
 	return remote.NewPool(o.poolConfig(nil), newTaskGroup())
 }
 
@@ -111,7 +112,8 @@ func (o *Options) Targets() (targets []string) {
 	t, _ := route.Parse(cmp.Or(o.EdgeID, wildcard), o.Routes, nil) // invalid routes are reported by New
 	for _, r := range t.Routes {
 		name, err := t.SampleTarget(r, wildcard)
-		if target := strings.ReplaceAll(name.NamespaceName()+"/"+name.Local, wildcard, "*"); err == nil && !slices.Contains(targets, target) {
+		target := strings.ReplaceAll(name.NamespaceName()+"/"+name.Local, wildcard, "*")
+		if err == nil && !slices.Contains(targets, target) {
 			targets = append(targets, target)
 		}
 	}

@@ -171,7 +171,10 @@ func TestProxyReachesBrokerBehindPulsarProxy(t *testing.T) {
 	t.Parallel()
 	p := startFakeProxy(t)
 	service, cert, ca := p.startBroker(t, "service.invalid", "service.invalid")
-	service.set(func() { service.lookupURL, service.proxied = "pulsar+ssl://inner.invalid:6651", true })
+	service.set(func() {
+		service.lookupURL = "pulsar+ssl://inner.invalid:6651"
+		service.proxied = true
+	})
 	fx := p.startUplink(t, service, cert, ca)
 	fx.publish("in-a", 0, 3)
 	fx.expect("out-a", 3)
@@ -214,11 +217,15 @@ func TestProxyKeepsTLSVerification(t *testing.T) {
 
 func TestBrokerThatProxyForbidsIsNotDialedDirectly(t *testing.T) {
 	t.Parallel()
-	p, owner := startFakeProxy(t), startFakeCloud(t)
+	p := startFakeProxy(t)
+	owner := startFakeCloud(t)
 	service := startFakeCloud(t)
 	p.allow("service.invalid:6650", service.l.Addr())
 	service.set(func() { service.lookupURL = owner.url() })
-	fx := newFixture(t, func(o *Options) { o.URL, o.Auth.Proxy = "pulsar://service.invalid", p.options() })
+	fx := newFixture(t, func(o *Options) {
+		o.URL = "pulsar://service.invalid"
+		o.Auth.Proxy = p.options()
+	})
 	fx.cloud = owner
 	fx.publish("in-a", 0, 1)
 	fx.status("in-a", refusedWith("does not allow a tunnel to "+owner.l.Addr().String()+" (403 Forbidden)"))
@@ -233,7 +240,8 @@ func TestBrokerThatProxyForbidsIsNotDialedDirectly(t *testing.T) {
 
 func TestProxyCarriesOAuth2Requests(t *testing.T) {
 	t.Parallel()
-	p, issuer := startFakeProxy(t), startIssuer(t)
+	p := startFakeProxy(t)
+	issuer := startIssuer(t)
 	fx := newFixture(t, func(o *Options) {
 		o.Auth.Proxy = p.options()
 		o.Auth.OAuth2 = &OAuth2{Key: func() ([]byte, error) { return issuer.key("s1"), nil }}
@@ -248,15 +256,19 @@ func TestProxyCarriesOAuth2Requests(t *testing.T) {
 // As many messages fit the cap as in TestDataCap. Counting the relay's loopback connection too
 // would halve that.
 func TestDataCapCountsProxiedTrafficOnce(t *testing.T) {
-	p, cloud := startFakeProxy(t), startFakeCloud(t)
+	p := startFakeProxy(t)
+	cloud := startFakeCloud(t)
 	p.allow(cloud.l.Addr().String(), cloud.l.Addr())
 	fx := newFixture(t, func(o *Options) {
-		o.URL, o.Auth.Proxy, o.DataCap = cloud.url(), p.options(), DataCap{Monthly: 2 << 20}
+		o.URL = cloud.url()
+		o.Auth.Proxy = p.options()
+		o.DataCap = DataCap{Monthly: 2 << 20}
 		o.Descriptors = func(visit func(fd int)) error { // without the fake proxy's connections to the cloud
 			return visitDescriptors(func(fd int) {
 				peer, err := unix.Getpeername(fd)
 				listening, _ := unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_ACCEPTCONN)
-				if to, ok := peer.(*unix.SockaddrInet4); listening != 0 || err == nil && ok && to.Port != cloud.l.Addr().(*net.TCPAddr).Port {
+				to, ok := peer.(*unix.SockaddrInet4)
+				if listening != 0 || (err == nil && ok && to.Port != cloud.l.Addr().(*net.TCPAddr).Port) {
 					visit(fd)
 				}
 			})

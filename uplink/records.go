@@ -132,7 +132,7 @@ func (s *RecordSender) Run(ctx context.Context, build func() api.Record, confirm
 			r.attempt(ctx)
 		}
 	}
-	if s.blocked() || r.offline && !s.Connected() {
+	if s.blocked() || (r.offline && !s.Connected()) {
 		return
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), o.Records.StopTimeout)
@@ -170,20 +170,23 @@ func (r *recordRun) settle(now time.Time) {
 }
 
 func (r *recordRun) isDue(now time.Time) bool {
-	o, connected := &r.u.opts.Records, r.Connected()
+	o := &r.u.opts.Records
+	connected := r.Connected()
 	reportable := !r.reconnected && !now.Before(r.nextReconnect)
 	if connected && !r.connected && (r.offline || reportable) {
-		r.reconnected, r.nextReconnect = true, now.Add(o.Every)
+		r.reconnected = true
+		r.nextReconnect = now.Add(o.Every)
 		r.settle(now)
 	}
 	r.connected = connected
 	r.mu.Lock()
 	changed := r.reconnected || r.health != r.sentHealth
 	if r.retry {
-		r.retry, r.notBefore = false, now
+		r.retry = false
+		r.notBefore = now
 	}
 	r.mu.Unlock()
-	wanted := !now.Before(r.next) || changed && !now.Before(r.nextEarly)
+	wanted := !now.Before(r.next) || (changed && !now.Before(r.nextEarly))
 	return wanted && !now.Before(r.notBefore) && !r.blocked()
 }
 
@@ -196,7 +199,8 @@ var (
 // attempt tries to send a record, and schedules the next attempt.
 func (r *recordRun) attempt(ctx context.Context) {
 	err := r.send(ctx, false)
-	o, now := &r.u.opts, time.Now()
+	o := &r.u.opts
+	now := time.Now()
 	r.connected = r.Connected()
 	switch {
 	case err == nil:
@@ -227,7 +231,8 @@ func (r *recordRun) scheduleNext(now time.Time) {
 		r.earlyUntil = flow.Later(r.earlyUntil, now).Add(o.Every)
 	}
 	r.nextEarly = flow.Later(now.Add(o.MinGap), r.earlyUntil.Add(-(earlyRecords-1)*o.Every))
-	r.next, r.reconnected = now.Add(o.Every*9/10+rand.N(o.Every/5)), false
+	r.next = now.Add(o.Every*9/10 + rand.N(o.Every/5))
+	r.reconnected = false
 }
 
 func (r *recordRun) describe(err error) string {
@@ -275,7 +280,8 @@ func (r *recordRun) reserve(ctx context.Context, stopping bool) bool {
 
 // publish builds a record, sends it to the device's partition and waits for the receipt.
 func (r *recordRun) publish(brokers *remote.BrokerSet, stopping bool) error {
-	id, to := r.u.opts.EdgeID, r.to
+	id := r.u.opts.EdgeID
+	to := r.to
 	partitions, err := brokers.Partitions(to.String())
 	if err != nil {
 		return err

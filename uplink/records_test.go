@@ -98,7 +98,9 @@ func TestRecordsAreBoundedWhileHealthAndTheLinkFlap(t *testing.T) {
 			}
 		}, 4, 8},
 	} {
-		r, sent, now := recordRun{RecordSender: fx.up.Records()}, 0, time.Now()
+		r := recordRun{RecordSender: fx.up.Records()}
+		sent := 0
+		now := time.Now()
 		for second := range 3600 {
 			c.flap(second)
 			if now = now.Add(time.Second); r.isDue(now) {
@@ -139,7 +141,8 @@ func TestFailingStatusTopicHoldsNoMessagesUp(t *testing.T) {
 			fx := newFixture(t, func(o *Options) {
 				impatient(o)
 				withRecords(20*time.Millisecond, time.Millisecond)(o)
-				o.Records.StopTimeout, o.ReceiptTimeout = 10*time.Millisecond, time.Minute
+				o.Records.StopTimeout = 10 * time.Millisecond
+				o.ReceiptTimeout = time.Minute
 			})
 			fx.cloud.set(func() {
 				fx.cloud.onSend = func(s *fakeSend) fakeAnswer {
@@ -156,7 +159,8 @@ func TestFailingStatusTopicHoldsNoMessagesUp(t *testing.T) {
 			fx.cloud.until(t, "a failure", func() bool { return fx.up.Records().snapshot().Failures > 0 })
 			fx.publish("in-a", 3, 6)
 			fx.expect("out-a", 6)
-			after, problems := fx.awaitDrained("in-a").Reconnects, new(fx.up.Status()).Problems()
+			after := fx.awaitDrained("in-a").Reconnects
+			problems := new(fx.up.Status()).Problems()
 			if after != before || len(problems) != 1 || problems[0].Code != "uplink_status_failed" {
 				t.Errorf("%d reconnects, and the problems %+v", after-before, problems)
 			}
@@ -169,7 +173,8 @@ func TestRecordsObeyTheSchedule(t *testing.T) {
 	clock, read := clockAt("2026-12-30 10:00")
 	fx := newFixture(t, func(o *Options) {
 		withRecords(time.Hour, time.Minute)(o)
-		o.Clock, o.DataCap = read, DataCap{Schedule: "22:00-06:00"}
+		o.Clock = read
+		o.DataCap = DataCap{Schedule: "22:00-06:00"}
 	})
 	fx.put("in-a", &pulsarpb.MessageMetadata{}, edge.EntryMetadata{}, nil)
 	fx.runRecords(nil)() // not even at a stop
@@ -190,7 +195,8 @@ func TestLastRecordWaitsForItsShareOfTheDataCap(t *testing.T) {
 	t.Parallel()
 	fx := newFixture(t, func(o *Options) {
 		withRecords(time.Hour, time.Minute)(o)
-		o.Descriptors, o.DataCap = visitDescriptors, DataCap{Monthly: 1 << 30}
+		o.Descriptors = visitDescriptors
+		o.DataCap = DataCap{Monthly: 1 << 30}
 	})
 	fx.runRecords(nil)()
 	if got := texts(fx.cloud.frames(t, "status", 1)); !strings.Contains(got, `"stopped":true`) {
@@ -203,14 +209,17 @@ func TestRecordsLeaveTheEndOfTheDataCapToAlarms(t *testing.T) {
 	_, read := clockAt("2026-12-30 10:00")
 	fx := newFixture(t, func(o *Options) {
 		withRecords(time.Hour, time.Minute)(o)
-		o.Clock, o.Descriptors, o.DataCap = read, visitDescriptors, DataCap{Monthly: 3 << 20}
+		o.Clock = read
+		o.Descriptors = visitDescriptors
+		o.DataCap = DataCap{Monthly: 3 << 20}
 		o.Routes = append(o.Routes, Route{From: "alarm", To: "out-alarm", Priority: route.PriorityHigh})
 	})
 	for range 110 {
 		fx.put("in-a", &pulsarpb.MessageMetadata{}, edge.EntryMetadata{}, make([]byte, 30_000))
 	}
 	fx.status("in-a", func(s TopicStatus) bool { return strings.Contains(s.Reason, "priority: high") })
-	r, sent := recordRun{RecordSender: fx.up.Records(), build: func() api.Record { return api.Record{} }, confirmed: func() {}}, 0
+	r := recordRun{RecordSender: fx.up.Records(), build: func() api.Record { return api.Record{} }, confirmed: func() {}}
+	sent := 0
 	for ; sent < 1000 && r.send(t.Context(), true) == nil; sent++ {
 		fx.cloud.until(t, "the producers to close", func() bool { return len(fx.cloud.names) == 0 })
 	}

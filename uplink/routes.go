@@ -205,7 +205,8 @@ func (u *Uplink) SystemSubscription(topic edge.TopicName, subscription string) e
 		return policy
 	}
 	if r := u.cursors.Lookup(u.routes.Load(), topic, id).Rule; r != nil {
-		policy.AllowExpiry, policy.Active = r.ApplyTTL, true
+		policy.AllowExpiry = r.ApplyTTL
+		policy.Active = true
 	}
 	return policy
 }
@@ -242,7 +243,8 @@ func (u *Uplink) retryAfterSuccess() {
 
 // Unrouted returns the first limit topics that no route forwards. It loads no topic.
 func (u *Uplink) Unrouted(limit int) api.Unrouted {
-	table, downlinks := u.routes.Load(), u.downlinks.rules()
+	table := u.routes.Load()
+	downlinks := u.downlinks.rules()
 	var names []edge.TopicName
 	for _, name := range u.broker.Names("") {
 		base, _ := name.Partition()

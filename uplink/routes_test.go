@@ -58,7 +58,8 @@ func TestReload(t *testing.T) {
 	if got := texts(fx.cloud.frames(t, "new-a", 4)); got != count(5, 9) {
 		t.Errorf("the new target has %q", got)
 	}
-	if s := fx.awaitDrained("in-a"); s.Sent != 9 || s.Target != "persistent://public/default/new-a" || s.Duplicates != 0 {
+	s := fx.awaitDrained("in-a")
+	if s.Sent != 9 || s.Target != "persistent://public/default/new-a" || s.Duplicates != 0 {
 		t.Errorf("%+v", s)
 	}
 	if err := fx.up.Reload([]Route{same, other}, 0); err != nil {
@@ -69,7 +70,8 @@ func TestReload(t *testing.T) {
 	if b := fx.topic("in-a").Stats().Subscriptions["wayside.uplink.in"].Backlog; b != 0 {
 		t.Errorf("backlog of the removed route is %d, want 0", b)
 	}
-	if names := fx.up.InitialSubscriptions(fx.topic("other-b").Name()); len(names) != 1 || names[0] != "wayside.uplink.other" {
+	names := fx.up.InitialSubscriptions(fx.topic("other-b").Name())
+	if len(names) != 1 || names[0] != "wayside.uplink.other" {
 		t.Errorf("InitialSubscriptions = %v", names)
 	}
 	fx.publish("same-a", 5, 6)
@@ -113,7 +115,8 @@ func TestReloadResendsUnconfirmedToOldTarget(t *testing.T) {
 	fx.awaitDrained("in-a")
 	fx.batch("in-a", 1, 7)
 	fx.cloud.frames(t, "out-a", 7)
-	in.To, in.Compression = "new-{1}", route.CompressionLZ4
+	in.To = "new-{1}"
+	in.Compression = route.CompressionLZ4
 	if err := fx.up.Reload([]Route{in}, 0); err != nil {
 		t.Fatal(err)
 	}
@@ -142,7 +145,8 @@ func TestReloadWhileUnreachable(t *testing.T) {
 	fx.cloud.set(func() { fx.cloud.refuse = deny(pulsarpb.ServerError_ServiceNotReady) })
 	fx.publish("in-a", 0, 30)
 	for i := range 20 {
-		if err := fx.up.Reload([]Route{{From: "in-*", To: fmt.Sprintf("out-%d-{1}", i%2), Provenance: route.ProvenanceNone}}, 0); err != nil {
+		err := fx.up.Reload([]Route{{From: "in-*", To: fmt.Sprintf("out-%d-{1}", i%2), Provenance: route.ProvenanceNone}}, 0)
+		if err != nil {
 			t.Fatal(err)
 		}
 		if i%5 == 0 {

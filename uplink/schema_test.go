@@ -14,7 +14,8 @@ import (
 
 func withSchemaFile(o *Options) {
 	o.Routes = slices.Clone(o.Routes)
-	o.Routes[0].SchemaFile, o.Routes[0].Schema = "reading.avsc", "from the file"
+	o.Routes[0].SchemaFile = "reading.avsc"
+	o.Routes[0].Schema = "from the file"
 }
 
 func (fx *fixture) sendTexts(payloads ...string) {
@@ -68,7 +69,8 @@ func TestSchemaFileTypesJSONObjectsAndDeadLettersTheRest(t *testing.T) {
 			t.Errorf("the retry of %q returned %v", m.Reason, err)
 		}
 	}
-	renamed[0].SchemaFile, renamed[0].Schema = "", ""
+	renamed[0].SchemaFile = ""
+	renamed[0].Schema = ""
 	if err := fx.up.Reload(renamed, 0); err != nil {
 		t.Fatal(err)
 	}
@@ -107,7 +109,8 @@ func TestMissingOrRefusedSchemaFileHoldsMessagesBack(t *testing.T) {
 	exists.Store(true)
 	fx.status("in-a", func(s TopicStatus) bool { return s.State == api.Refused && strings.Contains(s.Reason, "reading.avsc") })
 	fx.cloud.set(func() { fx.cloud.refuseSchema = nil })
-	if s := fx.awaitDrained("in-a"); s.DeadLetters != 0 || fx.cloud.schemaOf(fx.cloud.frames(t, "out-a", 2)[0]) != "late" {
+	s := fx.awaitDrained("in-a")
+	if s.DeadLetters != 0 || fx.cloud.schemaOf(fx.cloud.frames(t, "out-a", 2)[0]) != "late" {
 		t.Errorf("status is %+v", s)
 	}
 }
@@ -117,7 +120,8 @@ func TestMissingOrRefusedSchemaFileHoldsMessagesBack(t *testing.T) {
 func TestSchemaFileEditWithSendsInDoubt(t *testing.T) {
 	t.Parallel()
 	for i := range 4 {
-		add, batched := i&1 != 0, i&2 != 0
+		add := i&1 != 0
+		batched := i&2 != 0
 		for name, answer := range map[string]fakeAnswer{"stored": answerNothing, "lost": answerLoss} {
 			t.Run(fmt.Sprint("add=", add, ",batched=", batched, ",", name), func(t *testing.T) {
 				t.Parallel()
@@ -132,7 +136,8 @@ func testSchemaFileEdit(t *testing.T, add, batched bool, answer fakeAnswer) {
 		impatient(o)
 		o.MaxBatchBytes = 250
 	})
-	before, after := fx.up.opts, fx.up.opts
+	before := fx.up.opts
+	after := fx.up.opts
 	if add {
 		withSchemaFile(&after)
 	} else {
@@ -152,7 +157,8 @@ func testSchemaFileEdit(t *testing.T, add, batched bool, answer fakeAnswer) {
 	fx.restart(before)
 	firstName := ""
 	fx.cloud.set(func() {
-		fx.cloud.refuse, fx.cloud.onSend = nil, func(s *fakeSend) fakeAnswer { firstName = s.producer; return answer }
+		fx.cloud.refuse = nil
+		fx.cloud.onSend = func(s *fakeSend) fakeAnswer { firstName = s.producer; return answer }
 	})
 	fx.cloud.until(t, "a send", func() bool { return firstName != "" })
 	fx.stopWithoutReceipts()

@@ -87,7 +87,8 @@ func (p *slotPool) balanceLocked() {
 	for capacity := p.capacity(); len(p.queue) > 0 && len(p.holders) < capacity; {
 		i := slices.IndexFunc(p.queue, func(s *slot) bool { return s.high })
 		if i <= 0 || p.overtaken == maxOvertakes {
-			i, p.overtaken = 0, 0
+			i = 0
+			p.overtaken = 0
 		} else {
 			p.overtaken++
 		}
@@ -99,7 +100,9 @@ func (p *slotPool) balanceLocked() {
 	if len(p.queue) == 0 {
 		return
 	}
-	needed, now, turn := len(p.queue), time.Now(), p.opts.ProducerTurn
+	needed := len(p.queue)
+	now := time.Now()
+	turn := p.opts.ProducerTurn
 	for _, s := range p.holders {
 		if s.yielding.Load() {
 			needed--

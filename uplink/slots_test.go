@@ -26,7 +26,9 @@ const fewProducers = 2
 func newFewProducersFixture(t *testing.T, change func(*Options)) *fixture {
 	t.Parallel()
 	return newFixture(t, func(o *Options) {
-		o.MaxProducers, o.ReceiptTimeout, o.OperationTimeout = fewProducers, time.Minute, time.Minute
+		o.MaxProducers = fewProducers
+		o.ReceiptTimeout = time.Minute
+		o.OperationTimeout = time.Minute
 		o.ProducerTurn = 100 * time.Millisecond
 		if change != nil {
 			change(o)
@@ -169,7 +171,8 @@ func TestBlockedTopicsHoldNoProducer(t *testing.T) {
 // Connections fail for some topics, as when one broker of the cloud is down.
 func TestTopicsThatCannotConnectReleaseTheirSlots(t *testing.T) {
 	fx := newFewProducersFixture(t, func(o *Options) { o.OperationTimeout = 500 * time.Millisecond })
-	owners, dead := map[string]string{}, "pulsar://"+freeAddress(t)
+	owners := map[string]string{}
+	dead := "pulsar://" + freeAddress(t)
 	for i := range fewProducers {
 		owners[fmt.Sprint("persistent://public/default/out-down-", i)] = dead
 	}
@@ -186,7 +189,10 @@ func TestTopicsThatCannotConnectReleaseTheirSlots(t *testing.T) {
 func TestWaitingTopicsLeaveMemoryForReads(t *testing.T) {
 	t.Parallel()
 	const topics = 40
-	fx := newFixture(t, func(o *Options) { o.ReceiptTimeout, o.OperationTimeout = time.Minute, time.Minute })
+	fx := newFixture(t, func(o *Options) {
+		o.ReceiptTimeout = time.Minute
+		o.OperationTimeout = time.Minute
+	})
 	fx.cloud.set(func() { fx.cloud.deny = "not yet" })
 	for i := range topics {
 		fx.put(fmt.Sprint("in-", i), &pulsarpb.MessageMetadata{}, edge.EntryMetadata{}, make([]byte, 300<<10))
@@ -236,7 +242,8 @@ func TestRoutedTopicsAreChargedToMemoryLimit(t *testing.T) {
 func TestBusyTopicsTakeTurns(t *testing.T) {
 	const topics, each = 3 * fewProducers, 200
 	fx := newFewProducersFixture(t, func(o *Options) {
-		o.ProducerTurn, o.MaxBatchBytes = 20*time.Millisecond, 1<<10
+		o.ProducerTurn = 20 * time.Millisecond
+		o.MaxBatchBytes = 1 << 10
 		o.Routes[0].RateLimit = 1
 		o.Routes = append(o.Routes, Route{From: "urgent"})
 	})
@@ -277,7 +284,8 @@ func TestFiveHundredTopics(t *testing.T) {
 		topics = 150
 	}
 	fx := newFixture(t, func(o *Options) {
-		o.Routes, o.IdleTimeout = nil, 500*time.Millisecond
+		o.Routes = nil
+		o.IdleTimeout = 500 * time.Millisecond
 		for i := range topics {
 			o.Routes = append(o.Routes, Route{From: fmt.Sprint("in-", i), To: fmt.Sprint("out-", i)})
 		}
@@ -288,11 +296,13 @@ func TestFiveHundredTopics(t *testing.T) {
 		fx.publish(fmt.Sprint("in-", i), 0, each)
 	}
 	fx.cloud.set(func() { fx.cloud.deny = "" })
-	begin, cpu := time.Now(), cpuTime()
+	begin := time.Now()
+	cpu := cpuTime()
 	for i := range topics {
 		fx.expect(fmt.Sprint("out-", i), each)
 	}
-	took, cpu := time.Since(begin), cpuTime()-cpu
+	took := time.Since(begin)
+	cpu = cpuTime() - cpu
 	fx.cloud.until(t, "all topics to be idle", func() bool {
 		for _, f := range fx.up.forwarders() {
 			if f.reporter.state() != api.Idle {
@@ -331,11 +341,14 @@ func TestLongRefusalKeepsLogAndMemoryBounded(t *testing.T) {
 	}
 	var logged lineCounter
 	fx := newFixture(t, func(o *Options) {
-		o.BackoffMin, o.BackoffMax, o.RefusedBackoffMax = time.Millisecond, 10*time.Millisecond, short
+		o.BackoffMin = time.Millisecond
+		o.BackoffMax = 10 * time.Millisecond
+		o.RefusedBackoffMax = short
 		o.Logger = slog.New(slog.NewTextHandler(&logged, nil))
 		o.OnStateChange = func() { logged.lines.Add(1) } // the caller logs failing topics, not the uplink
 	})
-	asked, began := map[string]int{}, time.Now()
+	asked := map[string]int{}
+	began := time.Now()
 	fx.cloud.set(func() {
 		fx.cloud.refuse = func(topic string) (pulsarpb.ServerError, bool) {
 			asked[topic]++
@@ -352,9 +365,11 @@ func TestLongRefusalKeepsLogAndMemoryBounded(t *testing.T) {
 	fx.publish("in-allowed", 0, 20)
 	fx.expect("out-allowed", 20)
 	time.Sleep(hour / 2) // let the backoff reach its maximum
-	before, lines := resident(), logged.lines.Load()
+	before := resident()
+	lines := logged.lines.Load()
 	time.Sleep(hour)
-	grown, more := resident()-before, logged.lines.Load()-lines
+	grown := resident() - before
+	more := logged.lines.Load() - lines
 	for range 5 { // attempts that are in progress hold memory too, but not in every sample
 		time.Sleep(short / 10)
 		grown = min(grown, resident()-before)

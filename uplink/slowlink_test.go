@@ -84,12 +84,15 @@ func (l *slowLink) stats() (share float64, ages []time.Duration, travel time.Dur
 		case before < all/10:
 			begin = s.sent
 		case before < all-all/10:
-			end, counted, ages = s.sent, counted+s.bytes, append(ages, s.confirmed.Sub(s.taken))
+			end = s.sent
+			counted = counted + s.bytes
+			ages = append(ages, s.confirmed.Sub(s.taken))
 			travel = max(travel, s.sent.Sub(s.taken)+2*l.delay)
 		}
 		before += s.bytes
 	}
-	l.sends, l.answered = nil, 0
+	l.sends = nil
+	l.answered = 0
 	slices.Sort(ages)
 	return float64(l.transferTime(counted)) / float64(end.Sub(begin)), ages, travel
 }
@@ -165,7 +168,8 @@ func (s sendMode) order(i int) string {
 // publishBacklog stores n sensor messages on a local topic, one per entry.
 func (fx *fixture) publishBacklog(name string, n int, order func(int) string) {
 	fx.t.Helper()
-	payloads, topic := wiretest.SensorPayloads(), fx.topic(name)
+	payloads := wiretest.SensorPayloads()
+	topic := fx.topic(name)
 	p, err := topic.AddProducer(fx.context(), edge.ProducerOptions{Name: "sensor"}, inproc.Discard{}, local.Peer)
 	if err != nil {
 		fx.t.Fatal(err)

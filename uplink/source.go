@@ -102,7 +102,8 @@ func (s *source) load(t *topic.Topic) (repeated uint64) {
 		Run: t.Run(), Unsent: s.counters.Load().SubmittedBytes == 0,
 	}
 	log.FirstIndex = log.End
-	if first, _ := t.Subscriptions().Unacked(s.ctx, s.subscription(), edge.Earliest, 1); len(first) > 0 { // it fails only if the consumer is closed
+	first, _ := t.Subscriptions().Unacked(s.ctx, s.subscription(), edge.Earliest, 1)
+	if len(first) > 0 { // it fails only if the consumer is closed
 		log.First = first[0]
 		log.FirstIndex = uint64(ledgers.MessagesUpTo(first[0].Before()))
 	}

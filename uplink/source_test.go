@@ -21,7 +21,8 @@ func newLingerFixture(t *testing.T, change func(*Options)) (*fixture, Options) {
 	var o Options
 	fx := newFixture(t, func(given *Options) {
 		patient(given)
-		given.Routes[0].Linger, given.Routes[0].Compression = time.Hour, route.CompressionZstd
+		given.Routes[0].Linger = time.Hour
+		given.Routes[0].Compression = route.CompressionZstd
 		if change != nil {
 			change(given)
 		}
@@ -106,7 +107,8 @@ type smallStore struct{ edge.Store }
 
 func (s smallStore) Stats() edge.StoreStats {
 	st := s.Store.Stats()
-	st.Quota, st.Capacity = 100_000, 100_000
+	st.Quota = 100_000
+	st.Capacity = 100_000
 	return st
 }
 
@@ -145,7 +147,10 @@ func TestLingerEndsAfterItsTime(t *testing.T) {
 
 func TestLingeringHoldsNoMemoryAndNoProducerAndIsHealthy(t *testing.T) {
 	t.Parallel()
-	fx, _ := newLingerFixture(t, func(o *Options) { o.MaxProducers, o.ProducerTurn = 1, 10*time.Millisecond })
+	fx, _ := newLingerFixture(t, func(o *Options) {
+		o.MaxProducers = 1
+		o.ProducerTurn = 10 * time.Millisecond
+	})
 	for _, name := range []string{"a", "b", "c"} { // each needs the slot of the one before
 		fx.padding = lingerBytes / 10
 		fx.batch("in-"+name, 0, 10)
@@ -160,7 +165,8 @@ func TestLingeringHoldsNoMemoryAndNoProducerAndIsHealthy(t *testing.T) {
 		return used == 0
 	})
 	st := fx.up.Status()
-	if r := st.Report(10); r.Lingering != 12 || r.ByRoute[0].Lingering != 12 || r.OldestAge != 0 || r.Drain != 0 || r.State.Failing() {
+	r := st.Report(10)
+	if r.Lingering != 12 || r.ByRoute[0].Lingering != 12 || r.OldestAge != 0 || r.Drain != 0 || r.State.Failing() {
 		t.Errorf("got %+v, want 12 lingering messages and no delay", r)
 	}
 	if problems := st.Problems(); len(problems) > 0 {
@@ -191,7 +197,10 @@ func TestStopKeepsLingeringMessagesAndTheirAge(t *testing.T) {
 
 // setUptime fixes the time since boot for the next broker.
 func setUptime(fx *fixture, up time.Duration) {
-	fx.brokerOptions = func(o *broker.Options) { o.Boot, o.SinceBoot = 1, func() time.Duration { return up } }
+	fx.brokerOptions = func(o *broker.Options) {
+		o.Boot = 1
+		o.SinceBoot = func() time.Duration { return up }
+	}
 }
 
 func TestUnconfirmedShortBatchIsResentAtOnceAfterRestart(t *testing.T) {
@@ -280,7 +289,8 @@ func TestReadDuringASeekIsDiscarded(t *testing.T) {
 	fx.awaitDrained("in-a")
 
 	// The schema makes dead letters of the numbers, and is loaded during the read.
-	reading, moved := make(chan struct{}), make(chan struct{})
+	reading := make(chan struct{})
+	moved := make(chan struct{})
 	o.Routes = slices.Clone(o.Routes)
 	o.Routes[0].SchemaFile = "reading.avsc"
 	o.ReadSchema = func(string) (string, error) {

@@ -126,15 +126,20 @@ func (u *Uplink) Status() Status {
 	if proxy := u.opts.Auth.Proxy; proxy != nil {
 		st.Proxy = proxy.URL
 	}
-	st.Deleted, st.Records = u.deleted.list(), u.records.snapshot()
+	st.Deleted = u.deleted.list()
+	st.Records = u.records.snapshot()
 	block := u.dataCap.Blocked()
 	if block != nil {
-		st.State, st.Reason, st.Since = api.Waiting, block.Reason, block.Since
+		st.State = api.Waiting
+		st.Reason = block.Reason
+		st.Since = block.Since
 		st.restricted = block.Reason
 		st.capReached = block.CapReached
 	}
 	if since := u.pausedSince(""); since != nil {
-		st.State, st.Reason, st.Since = api.Paused, pausedReason, *since
+		st.State = api.Paused
+		st.Reason = pausedReason
+		st.Since = *since
 		st.allPaused = true
 	}
 	filters := u.routes.Load().QueueFilters
@@ -146,7 +151,8 @@ func (u *Uplink) Status() Status {
 	st.Uncounted = u.uncounted(st.Topics)
 	st.Topics = slices.DeleteFunc(st.Topics, u.isDrained)
 	u.mu.Lock()
-	st.GapError, st.incidents = u.gapError, u.incidentsLocked()
+	st.GapError = u.gapError
+	st.incidents = u.incidentsLocked()
 	u.mu.Unlock()
 	st.SaveableBytes = u.copiers.saveable.Load()
 	st.incidents.unreadable = u.copiers.unreadable.Load()
@@ -155,9 +161,15 @@ func (u *Uplink) Status() Status {
 		t := &st.Topics[i]
 		t.Namespace = t.name.NamespaceName()
 		if since := u.pausedSince(t.rule.Names...); since != nil {
-			t.State, t.Since, t.RetrySeconds, t.Reason = api.Paused, api.NewTime(*since), 0, pausedReason
+			t.State = api.Paused
+			t.Since = api.NewTime(*since)
+			t.RetrySeconds = 0
+			t.Reason = pausedReason
 		} else if block != nil {
-			t.State, t.Since, t.RetrySeconds, t.Reason = api.Waiting, api.NewTime(block.Since), 0, block.Reason
+			t.State = api.Waiting
+			t.Since = api.NewTime(block.Since)
+			t.RetrySeconds = 0
+			t.Reason = block.Reason
 		}
 		for i := range st.Routes {
 			addToRoute(&st.Routes[i], t)
@@ -176,7 +188,9 @@ func (u *Uplink) Status() Status {
 	}
 	st.Deferred = int(u.deferred.Load())
 	if st.Deferred > 0 && severity(st.State) < severity(api.Paused) {
-		st.State, st.Reason, st.Since = api.Waiting, deferredReason(st.Deferred), time.Time{}
+		st.State = api.Waiting
+		st.Reason = deferredReason(st.Deferred)
+		st.Since = time.Time{}
 	}
 	st.DataCap = u.dataCapStatus(st.Topics)
 	if st.Uncounted > 0 || u.copiers.failure.Load() != nil {
@@ -191,21 +205,23 @@ func (u *Uplink) Status() Status {
 // isDrained reports whether t has nothing to show, and gets no new messages.
 func (u *Uplink) isDrained(t TopicStatus) bool {
 	c := u.copiers.find(t.name)
-	isLeftover := t.rule.BacklogOnly || c != nil && !c.Plan.Feeds(t.name)
+	isLeftover := t.rule.BacklogOnly || (c != nil && !c.Plan.Feeds(t.name))
 	return isLeftover && t.Backlog == 0 && t.Missing == [edge.NumDropReasons]int64{} && t.Gaps == 0
 }
 
 // consider makes the state of a topic or downlink that of the whole uplink, if it outranks it.
 func (s *Status) consider(state api.State, reason string, since time.Time) {
 	if outranks(state, since, s.State, s.Since) {
-		s.State, s.Reason, s.Since = state, reason, since
+		s.State = state
+		s.Reason = reason
+		s.Since = since
 	}
 }
 
 // outranks reports whether state a is more severe than b, or equally severe and older. The age
 // decides ties so that the start of an outage does not depend on the order of the topics.
 func outranks(a api.State, aSince time.Time, b api.State, bSince time.Time) bool {
-	return severity(a) > severity(b) || a == b && !aSince.IsZero() && aSince.Before(bSince)
+	return severity(a) > severity(b) || (a == b && !aSince.IsZero() && aSince.Before(bSince))
 }
 
 func (u *Uplink) uncounted(topics []TopicStatus) (n int) {
@@ -270,7 +286,9 @@ func (u *Uplink) routeStatus() []api.RouteStatus {
 		}
 
 		if since := u.pauses.pausedSince(r.Names...); since != nil {
-			s.State, s.Reason, s.PausedSince = api.Paused, pausedReason, api.NewTime(*since)
+			s.State = api.Paused
+			s.Reason = pausedReason
+			s.PausedSince = api.NewTime(*since)
 		}
 		all = append(all, s)
 	}
@@ -288,7 +306,8 @@ func addToRoute(r *api.RouteStatus, t *TopicStatus) {
 	r.BacklogBytes += t.BacklogBytes
 	r.Rate += t.Rate
 	if severity(t.State) > severity(r.State) {
-		r.State, r.Reason = t.State, t.Reason
+		r.State = t.State
+		r.Reason = t.Reason
 	}
 }
 
@@ -325,7 +344,8 @@ func (s *Status) Report(maxTopics int) *api.Status {
 		AlteredBy: map[string]int64{}, Records: s.Records,
 	}
 	if !s.LastError.At.IsZero() {
-		r.LastError, r.LastErrorAt = s.LastError.Topic+": "+s.LastError.Reason, api.NewTime(s.LastError.At)
+		r.LastError = s.LastError.Topic + ": " + s.LastError.Reason
+		r.LastErrorAt = api.NewTime(s.LastError.At)
 	}
 	var dueBytes int64
 	for i := range s.Topics {
@@ -442,7 +462,8 @@ func (u *Uplink) Progress(names []edge.TopicName) map[edge.TopicName]api.Progres
 	if u == nil {
 		return nil
 	}
-	all, routes := map[edge.TopicName]api.Progress{}, u.routes.Load()
+	all := map[edge.TopicName]api.Progress{}
+	routes := u.routes.Load()
 	for _, name := range names {
 		if len(routes.Match(name))+len(routes.Readers(name)) > 0 {
 			all[name] = api.Progress{State: api.Idle}
@@ -452,7 +473,8 @@ func (u *Uplink) Progress(names []edge.TopicName) map[edge.TopicName]api.Progres
 		topic edge.TopicName
 		route string
 	}
-	block, counted := u.dataCap.Blocked(), map[topicRoute]bool{}
+	block := u.dataCap.Blocked()
+	counted := map[topicRoute]bool{}
 	for _, f := range u.forwarders() {
 		source := f.name.Source()
 		p, wanted := all[source]
@@ -465,13 +487,16 @@ func (u *Uplink) Progress(names []edge.TopicName) map[edge.TopicName]api.Progres
 			continue
 		}
 		if u.pausedSince(t.rule.Names...) != nil {
-			t.State, t.Reason = api.Paused, pausedReason
+			t.State = api.Paused
+			t.Reason = pausedReason
 		} else if block != nil {
-			t.State, t.Reason = api.Waiting, block.Reason
+			t.State = api.Waiting
+			t.Reason = block.Reason
 		}
 		p.Pending = true
 		if severity(t.State) > severity(p.State) {
-			p.State, p.Reason = t.State, t.Reason
+			p.State = t.State
+			p.Reason = t.Reason
 		}
 		all[source] = p
 	}

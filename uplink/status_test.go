@@ -30,7 +30,8 @@ func TestBacklogCountsMessagesNotEntries(t *testing.T) {
 		t.Fatal(err)
 	}
 	awaitBacklog(8)
-	if err := fx.topic("in-a").Subscriptions().Reset(t.Context(), "wayside.uplink.in-any", edge.SeekTarget{Position: edge.Earliest}); err != nil {
+	err := fx.topic("in-a").Subscriptions().Reset(t.Context(), "wayside.uplink.in-any", edge.SeekTarget{Position: edge.Earliest})
+	if err != nil {
 		t.Fatal(err)
 	}
 	fx.batch("in-a", 103, 200)

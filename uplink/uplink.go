@@ -111,7 +111,8 @@ func New(o Options) (*Uplink, error) {
 	u.cursors.Unpause = func(ctx context.Context, route string) error { return u.setPause(ctx, route, nil) }
 	u.run, u.stop = context.WithCancel(context.Background())
 	u.abort, u.abortSends = context.WithCancel(context.Background())
-	u.limiter, u.highShare = rate.NewLimiter(rate.Inf, rateBurstBytes), rate.NewLimiter(rate.Inf, highBurstBytes)
+	u.limiter = rate.NewLimiter(rate.Inf, rateBurstBytes)
+	u.highShare = rate.NewLimiter(rate.Inf, highBurstBytes)
 	u.SetRateLimit(o.RateLimit)
 	u.updateLimitersLocked(t)
 	u.pool = remote.NewPool(o.poolConfig(u.dataCap), u.wg)

@@ -130,9 +130,11 @@ func parseID(b []byte, words []int64) (MessageID, []int64, error) {
 	for f.next() {
 		switch {
 		case f.varint(1):
-			id.Ledger, ledger = int64(f.v), true
+			id.Ledger = int64(f.v)
+			ledger = true
 		case f.varint(2):
-			id.Entry, entry = int64(f.v), true
+			id.Entry = int64(f.v)
+			entry = true
 		case f.varint(6):
 			id.BatchSize = int32(f.v)
 		case f.num == 5:
@@ -168,7 +170,8 @@ func appendWords(words []int64, f *scanner) ([]int64, error) {
 			if len(words) == MaxAckWords {
 				return words, ErrTooLarge
 			}
-			words, b = append(words, int64(v)), b[n:]
+			words = append(words, int64(v))
+			b = b[n:]
 		}
 	}
 	return words, nil
@@ -201,7 +204,8 @@ func ParseRedeliver(cmd []byte, r *Redeliver) error {
 	for f.next() {
 		switch {
 		case f.varint(1):
-			r.ConsumerID, consumer = f.v, true
+			r.ConsumerID = f.v
+			consumer = true
 		case f.bytes(2):
 			var id MessageID
 			if id, words, err = parseID(f.b, words); err != nil {
@@ -209,7 +213,8 @@ func ParseRedeliver(cmd []byte, r *Redeliver) error {
 			}
 			r.IDs = append(r.IDs, id)
 		case f.varint(3):
-			r.ConsumerEpoch, r.HasConsumerEpoch = int64(f.v), true
+			r.ConsumerEpoch = int64(f.v)
+			r.HasConsumerEpoch = true
 		}
 	}
 	if f.bad {

@@ -74,7 +74,8 @@ func TestTxnNeedsBothFields(t *testing.T) {
 		send := &pulsarpb.CommandSend{ProducerId: proto.Uint64(1), SequenceId: proto.Uint64(2), TxnidLeastBits: proto.Uint64(3)}
 		ack.TxnidLeastBits = proto.Uint64(3)
 		if both {
-			ack.TxnidMostBits, send.TxnidMostBits = proto.Uint64(0), proto.Uint64(0)
+			ack.TxnidMostBits = proto.Uint64(0)
+			send.TxnidMostBits = proto.Uint64(0)
 		}
 		var a wire.Ack
 		var s wire.Send

@@ -14,7 +14,8 @@ func TestHotPathDoesNotAllocate(t *testing.T) {
 	set := []int64{-1, 5}
 	send := goldenFrame(t, "send-batch-highest")
 	keyed := metadata()
-	keyed.PartitionKey, keyed.PartitionKeyB64Encoded = proto.String("YWJj"), proto.Bool(true)
+	keyed.PartitionKey = proto.String("YWJj")
+	keyed.PartitionKeyB64Encoded = proto.Bool(true)
 	keyedEntry := build(t, keyed, "x")
 	ackCommand := commandBytes(t, ackOf(set, nil, set))
 	flowCommand := commandBytes(t, &pulsarpb.CommandFlow{ConsumerId: proto.Uint64(1), MessagePermits: proto.Uint32(500)})

@@ -90,11 +90,15 @@ func (br *BatchReader) Iterate(m *Message, limit int) (it Iterator, err error) {
 		return Iterator{}, err
 	}
 	if m.Batch {
-		it.rest, it.count, it.sequence, it.batch = it.Payload, int(m.NumMessages), m.SequenceID, true
+		it.rest = it.Payload
+		it.count = int(m.NumMessages)
+		it.sequence = m.SequenceID
+		it.batch = true
 		err = m.checkBatch(it.Payload)
 	} else {
 		it.Message, err = m.AsSingle()
-		it.Message.Payload, it.count = it.Payload, 1
+		it.Message.Payload = it.Payload
+		it.count = 1
 	}
 	if err != nil {
 		return Iterator{}, err
@@ -236,9 +240,11 @@ func (s *SingleMessage) set(f *scanner) {
 		s.malformedNested = s.malformedNested || !ok
 		s.Properties = append(s.Properties, p)
 	case f.bytes(2):
-		s.Key, s.HasKey = f.b, true
+		s.Key = f.b
+		s.HasKey = true
 	case f.varint(3):
-		s.payloadSize, s.hasPayloadSize = int32(f.v), true
+		s.payloadSize = int32(f.v)
+		s.hasPayloadSize = true
 	case f.varint(4):
 		s.CompactedOut = f.v != 0
 	case f.varint(5):
@@ -246,9 +252,11 @@ func (s *SingleMessage) set(f *scanner) {
 	case f.varint(6):
 		s.KeyB64 = f.v != 0
 	case f.bytes(7):
-		s.OrderingKey, s.HasOrderingKey = f.b, true
+		s.OrderingKey = f.b
+		s.HasOrderingKey = true
 	case f.varint(8):
-		s.SequenceID, s.hasOwnSequence = int64(f.v), true
+		s.SequenceID = int64(f.v)
+		s.hasOwnSequence = true
 	case f.varint(9):
 		s.NullValue = f.v != 0
 	case f.varint(10):
@@ -402,7 +410,9 @@ func (br *BatchReader) SelectBatch(data []byte, limit int, keep func(*SingleMess
 func (m *Message) filter(payload []byte, keep func(int) bool) ([]byte, error) {
 	// A decompressed payload is private, so it is rewritten in place as long as the output does not
 	// overtake the input.
-	out, inPlace, size := payload[:0], m.Compression != pulsarpb.CompressionType_NONE, len(payload)
+	out := payload[:0]
+	inPlace := m.Compression != pulsarpb.CompressionType_NONE
+	size := len(payload)
 	if !inPlace {
 		out = make([]byte, 0, size+len(compactedOut))
 	}
@@ -417,7 +427,8 @@ func (m *Message) filter(payload []byte, keep func(int) bool) ([]byte, error) {
 			out = append(out, payload[:len(payload)-len(rest)]...)
 		} else {
 			if inPlace && len(out)+len(compactedOut) > size-len(rest) {
-				out, inPlace = slices.Clone(out), false
+				out = slices.Clone(out)
+				inPlace = false
 			}
 			out = append(out, compactedOut...)
 		}

@@ -90,7 +90,9 @@ func batch(t testing.TB, n int) []byte {
 			meta.PartitionKeyB64Encoded = proto.Bool(true)
 			meta.OrderingKey = []byte("o")
 			meta.SequenceId = proto.Uint64(uint64(1000 + i))
-			meta.NullValue, meta.NullPartitionKey, meta.CompactedOut = proto.Bool(true), proto.Bool(true), proto.Bool(true)
+			meta.NullValue = proto.Bool(true)
+			meta.NullPartitionKey = proto.Bool(true)
+			meta.CompactedOut = proto.Bool(true)
 		}
 		var err error
 		if out, err = wire.AppendSingle(out, meta, []byte(strings.Repeat(fmt.Sprint("message ", i), i))); err != nil {
@@ -144,8 +146,8 @@ func checkSingle(t *testing.T, kind pulsarpb.CompressionType, i int, s wire.Sing
 		s.HasKey != odd || s.KeyB64 != odd || s.NullKey != odd || s.NullValue != odd || s.CompactedOut != odd || s.HasOrderingKey != odd {
 		t.Errorf("%s: message %d: %+v", kind, i, s)
 	}
-	if odd && (len(s.Properties) != 1 || string(s.Properties[0].Key) != "i" || string(s.Properties[0].Value) != fmt.Sprint(i) ||
-		string(s.Key) != "key" || string(s.OrderingKey) != "o") || !odd && len(s.Properties) > 0 {
+	if (odd && (len(s.Properties) != 1 || string(s.Properties[0].Key) != "i" || string(s.Properties[0].Value) != fmt.Sprint(i) ||
+		string(s.Key) != "key" || string(s.OrderingKey) != "o")) || (!odd && len(s.Properties) > 0) {
 		t.Errorf("%s: message %d: %+v", kind, i, s)
 	}
 }
@@ -154,11 +156,13 @@ func TestUnpackSingleMessage(t *testing.T) {
 	for _, kind := range kinds {
 		for _, payload := range []string{"", "x", strings.Repeat("a payload that can be compressed ", 100)} {
 			meta := metadata()
-			meta.PartitionKey, meta.OrderingKey = proto.String("k"), []byte("o")
+			meta.PartitionKey = proto.String("k")
+			meta.OrderingKey = []byte("o")
 			meta.Properties = []*pulsarpb.KeyValue{{Key: proto.String("a"), Value: proto.String("1")}, {Key: proto.String("a"), Value: proto.String("2")}}
 			compressed := []byte(payload)
 			if kind != pulsarpb.CompressionType_NONE && payload != "" {
-				meta.Compression, meta.UncompressedSize = &kind, proto.Uint32(uint32(len(payload)))
+				meta.Compression = &kind
+				meta.UncompressedSize = proto.Uint32(uint32(len(payload)))
 				if kind != pulsarpb.CompressionType_LZ4 || len(payload) > 1 { // lz4 does not compress a single byte
 					compressed = compress(t, kind, compressed)
 				} else {
@@ -303,7 +307,8 @@ func TestBatchReaderIsConcurrencySafe(t *testing.T) {
 			entry := build(t, batchMetadata(50, kind, int64(len(plain))), string(compress(t, kind, plain)))
 			for range 50 {
 				n := 0
-				if err := br.Unpack(entry, 1<<20, func(wire.SingleMessage) error { n++; return nil }); err != nil || n != 50 {
+				err := br.Unpack(entry, 1<<20, func(wire.SingleMessage) error { n++; return nil })
+				if err != nil || n != 50 {
 					t.Errorf("%s: %d, %v", kind, n, err)
 					return
 				}
@@ -395,7 +400,8 @@ func TestFilterBatch(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if filtered, err = br.FilterBatch(filtered, unpackLimit, func(i int) bool { return i != 3 }); err != nil { // filter a filtered batch
+			filtered, err = br.FilterBatch(filtered, unpackLimit, func(i int) bool { return i != 3 })
+			if err != nil { // filter a filtered batch
 				t.Fatal(err)
 			}
 			if got := seenKeys(t, filtered); !slices.Equal(got, want[2:3]) {
@@ -447,10 +453,18 @@ func TestKeysOfSingleMessage(t *testing.T) {
 		{"plain", func(m *meta) {}, "x", "0  has:false null:false"},
 		{"with a key", func(m *meta) { m.PartitionKey = proto.String("k") }, "x", "0 k has:true null:false"},
 		{"empty", func(m *meta) { m.PartitionKey = proto.String("k") }, "", "0 k has:true null:true"},
-		{"null", func(m *meta) { m.PartitionKey, m.NullValue = proto.String("k"), proto.Bool(true) }, "x", "0 k has:true null:true"},
-		{"encrypted", func(m *meta) { m.PartitionKey, m.EncryptionKeys = proto.String("k"), encryptionKeys }, "x", "0 k has:true null:false"},
+		{"null", func(m *meta) {
+			m.PartitionKey = proto.String("k")
+			m.NullValue = proto.Bool(true)
+		}, "x", "0 k has:true null:true"},
+		{"encrypted", func(m *meta) {
+			m.PartitionKey = proto.String("k")
+			m.EncryptionKeys = encryptionKeys
+		}, "x", "0 k has:true null:false"},
 		{"encrypted and empty", func(m *meta) {
-			m.PartitionKey, m.EncryptionKeys, m.UncompressedSize = proto.String("k"), encryptionKeys, proto.Uint32(0)
+			m.PartitionKey = proto.String("k")
+			m.EncryptionKeys = encryptionKeys
+			m.UncompressedSize = proto.Uint32(0)
 		}, "x", "0 k has:true null:true"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
@@ -513,7 +527,7 @@ func TestUnpackAcceptsUnfinishedZlibStream(t *testing.T) {
 		entry := build(t, batchMetadata(n, pulsarpb.CompressionType_ZLIB, int64(len(plain)+extra)), stream.String())
 		seen := 0
 		err := wire.Unpack(entry, 1<<20, func(wire.SingleMessage) error { seen++; return nil })
-		if !errors.Is(err, want) || err == nil && seen != n {
+		if !errors.Is(err, want) || (err == nil && seen != n) {
 			t.Errorf("size off by %d: %d messages, error %v, want %v", extra, seen, err, want)
 		}
 	}
@@ -539,8 +553,10 @@ func TestUnpackAcceptsHighestCompressionRatios(t *testing.T) {
 	zeros := make([]byte, 4<<20)
 	for _, kind := range kinds[1:] {
 		meta := metadata()
-		meta.Compression, meta.UncompressedSize = &kind, proto.Uint32(uint32(len(zeros)))
-		if err := wire.Unpack(build(t, meta, string(compress(t, kind, zeros))), len(zeros), func(wire.SingleMessage) error { return nil }); err != nil {
+		meta.Compression = &kind
+		meta.UncompressedSize = proto.Uint32(uint32(len(zeros)))
+		err := wire.Unpack(build(t, meta, string(compress(t, kind, zeros))), len(zeros), func(wire.SingleMessage) error { return nil })
+		if err != nil {
 			t.Errorf("%s: %v", kind, err)
 		}
 	}
@@ -573,7 +589,8 @@ func TestFilterBatchKeepsCompression(t *testing.T) {
 	var plain []byte
 	for range 2 {
 		var err error
-		if plain, err = wire.AppendSingle(plain, &pulsarpb.SingleMessageMetadata{}, []byte(strings.Repeat("reading ", 20_000))); err != nil {
+		plain, err = wire.AppendSingle(plain, &pulsarpb.SingleMessageMetadata{}, []byte(strings.Repeat("reading ", 20_000)))
+		if err != nil {
 			t.Fatal(err)
 		}
 	}

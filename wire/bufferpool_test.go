@@ -163,7 +163,8 @@ func TestBufferIsReturnedWithLastFrame(t *testing.T) {
 
 func TestBufferPoolIsBounded(t *testing.T) {
 	pool := NewBufferPool(2, 4<<10)
-	a, b := pool.Get(), pool.Get()
+	a := pool.Get()
+	b := pool.Get()
 	if len(a) != 4<<10 || len(b) != 4<<10 || pool.Get() != nil {
 		t.Error("want exactly two buffers")
 	}

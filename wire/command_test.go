@@ -118,7 +118,8 @@ func TestEncodersMatchGeneratedCode(t *testing.T) {
 	for _, text := range []string{"", "no", strings.Repeat("x", 300)} {
 		want := &pulsarpb.CommandAckResponse{ConsumerId: proto.Uint64(1), RequestId: proto.Uint64(1 << 40)}
 		if text != "" {
-			want.Error, want.Message = pulsarpb.ServerError_NotAllowedError.Enum(), &text
+			want.Error = pulsarpb.ServerError_NotAllowedError.Enum()
+			want.Message = &text
 		}
 		compareEncoding(t, wire.AppendAckResponse(nil, 1, 1<<40, pulsarpb.ServerError_NotAllowedError, text), want, nil)
 	}

@@ -21,9 +21,11 @@ func ParseFlow(cmd []byte, flow *Flow) error {
 	for f.next() {
 		switch {
 		case f.varint(1):
-			flow.ConsumerID, hasConsumer = f.v, true
+			flow.ConsumerID = f.v
+			hasConsumer = true
 		case f.varint(2):
-			flow.Permits, hasPermits = uint32(f.v), true
+			flow.Permits = uint32(f.v)
+			hasPermits = true
 		}
 	}
 	if f.bad {

@@ -48,7 +48,8 @@ func SplitFrame(b []byte) (Frame, error) {
 	if len(b) < prefixLength {
 		return Frame{}, fmt.Errorf("wire: frame of %d bytes: %w", len(b), ErrMalformed)
 	}
-	total, command := binary.BigEndian.Uint32(b), binary.BigEndian.Uint32(b[sizeField:])
+	total := binary.BigEndian.Uint32(b)
+	command := binary.BigEndian.Uint32(b[sizeField:])
 	if uint64(total) != uint64(len(b)-sizeField) {
 		return Frame{}, fmt.Errorf("wire: frame declares %d bytes, has %d: %w", total, len(b)-sizeField, ErrMalformed)
 	}

@@ -58,7 +58,7 @@ func FuzzReader(f *testing.F) {
 }
 
 func checkReaderEnd(t *testing.T, err error, left int) {
-	if err == io.EOF && left == 0 || err == io.ErrUnexpectedEOF && left > 0 ||
+	if (err == io.EOF && left == 0) || (err == io.ErrUnexpectedEOF && left > 0) ||
 		errors.Is(err, wire.ErrTooLarge) || errors.Is(err, wire.ErrMalformed) {
 		return
 	}
@@ -115,7 +115,7 @@ func FuzzAck(f *testing.F) {
 			t.Fatal(err)
 		}
 		err := wire.ParseAck(cmd, &fresh)
-		if again := wire.ParseAck(cmd, &used); (again == nil) != (err == nil) || err == nil && !sameAck(fresh, used) {
+		if again := wire.ParseAck(cmd, &used); (again == nil) != (err == nil) || (err == nil && !sameAck(fresh, used)) {
 			t.Fatalf("%+v, %v; in a used struct %+v, %v", fresh, err, used, again)
 		}
 		if err != nil && !errors.Is(err, wire.ErrMalformed) && !errors.Is(err, wire.ErrTooLarge) {
@@ -160,7 +160,7 @@ func FuzzParseMessage(f *testing.F) {
 		if m.KeyHash() == 0 {
 			t.Fatal("KeyHash = 0")
 		}
-		if m.CheckBatchCount(100) == nil && (m.NumMessages < 1 && m.Batch || m.NumMessages > 100 && m.Batch) {
+		if m.CheckBatchCount(100) == nil && ((m.NumMessages < 1 && m.Batch) || (m.NumMessages > 100 && m.Batch)) {
 			t.Fatalf("%d messages passed", m.NumMessages)
 		}
 	})
@@ -179,7 +179,8 @@ func FuzzEntry(f *testing.F) {
 		if err == nil && meta != nil && len(meta)+len(rest)+6 != len(entry) {
 			t.Fatalf("%d bytes split into %d and %d", len(entry), len(meta), len(rest))
 		}
-		if m, err := wire.ParseMessage(entry); err == nil && !bytes.HasSuffix(entry, slices.Concat(m.Metadata, m.Payload)) {
+		m, err := wire.ParseMessage(entry)
+		if err == nil && !bytes.HasSuffix(entry, slices.Concat(m.Metadata, m.Payload)) {
 			t.Fatalf("payload of %d and metadata of %d in %d", len(m.Payload), len(m.Metadata), len(entry))
 		}
 		wire.Dump(frameOf(t, send, entry))
@@ -199,7 +200,8 @@ func FuzzUnpack(f *testing.F) {
 	f.Fuzz(func(t *testing.T, payload []byte, kind uint8, count int32, size uint32) {
 		meta := batchMetadata(int(count), pulsarpb.CompressionType(kind), int64(size))
 		entry := build(t, meta, string(payload))
-		visits, bytes := 0, 0
+		visits := 0
+		bytes := 0
 		err := wire.Unpack(entry, limit, func(s wire.SingleMessage) error {
 			visits++
 			bytes += len(s.Payload)

@@ -37,7 +37,8 @@ func compareParsers(t testing.TB, cmd []byte) bool {
 		if err := wire.ParseFlow(cmd, &f); err != nil {
 			t.Errorf("flow: %v", err)
 		}
-		if want := (wire.Flow{ConsumerID: c.GetFlow().GetConsumerId(), Permits: c.GetFlow().GetMessagePermits()}); f != want {
+		want := (wire.Flow{ConsumerID: c.GetFlow().GetConsumerId(), Permits: c.GetFlow().GetMessagePermits()})
+		if f != want {
 			t.Errorf("flow: %+v, want %+v", f, want)
 		}
 	case pulsarpb.BaseCommand_REDELIVER_UNACKNOWLEDGED_MESSAGES:

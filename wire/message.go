@@ -286,9 +286,11 @@ func parseProperty(b []byte) (p Property, ok bool) {
 	for f.next() {
 		switch {
 		case f.bytes(1):
-			p.Key, key = f.b, true
+			p.Key = f.b
+			key = true
 		case f.bytes(2):
-			p.Value, value = f.b, true
+			p.Value = f.b
+			value = true
 		}
 	}
 	return p, key && value && !f.bad

@@ -110,7 +110,7 @@ func TestParseMessageMetadata(t *testing.T) {
 	} {
 		meta := unhex(t, c.meta)
 		m, err := wire.ParseMessage(raw(meta, "x"))
-		if c.good != (err == nil) || !c.good && !errors.Is(err, wire.ErrMetadata) {
+		if c.good != (err == nil) || (!c.good && !errors.Is(err, wire.ErrMetadata)) {
 			t.Errorf("%s: %v", c.name, err)
 		}
 		if official := proto.Unmarshal(meta, new(pulsarpb.MessageMetadata)); (official == nil) != c.good {
@@ -155,11 +155,15 @@ func TestParseMessageFields(t *testing.T) {
 	m.OrderingKey = []byte("o")
 	m.DeliverAtTime = proto.Int64(-5)
 	m.MarkerType = proto.Int32(21)
-	m.TxnidLeastBits, m.TxnidMostBits = proto.Uint64(1), proto.Uint64(0)
+	m.TxnidLeastBits = proto.Uint64(1)
+	m.TxnidMostBits = proto.Uint64(0)
 	m.HighestSequenceId = proto.Uint64(9)
-	m.NullValue, m.NullPartitionKey = proto.Bool(true), proto.Bool(true)
+	m.NullValue = proto.Bool(true)
+	m.NullPartitionKey = proto.Bool(true)
 	m.Uuid = proto.String("u")
-	m.NumChunksFromMsg, m.TotalChunkMsgSize, m.ChunkId = proto.Int32(3), proto.Int32(250), proto.Int32(2)
+	m.NumChunksFromMsg = proto.Int32(3)
+	m.TotalChunkMsgSize = proto.Int32(250)
+	m.ChunkId = proto.Int32(2)
 	got, err := wire.ParseMessage(build(t, m, "payload"))
 	if err != nil {
 		t.Fatal(err)
@@ -206,7 +210,7 @@ func TestCheckBatchCount(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if err := m.CheckBatchCount(limit); c.good != (err == nil) || !c.good && !errors.Is(err, wire.ErrCount) {
+		if err := m.CheckBatchCount(limit); c.good != (err == nil) || (!c.good && !errors.Is(err, wire.ErrCount)) {
 			t.Errorf("%s: %v", c.name, err)
 		}
 	}

@@ -33,7 +33,10 @@ func (f *scanner) next() bool {
 		return false
 	}
 	b := f.rest[n:]
-	f.num, f.typ, f.v, f.b = num, typ, 0, nil
+	f.num = num
+	f.typ = typ
+	f.v = 0
+	f.b = nil
 	switch typ {
 	case protowire.VarintType:
 		f.v, n = protowire.ConsumeVarint(b)

@@ -50,7 +50,8 @@ func (r *Reader) SetBufferPool(pool *BufferPool) { r.pool = pool }
 // afterwards.
 func (r *Reader) Release() {
 	r.returnBuffer()
-	r.r, r.w = 0, 0
+	r.r = 0
+	r.w = 0
 }
 
 // Next skips the rest of the current frame and reads the header of the next one.
@@ -83,7 +84,8 @@ func (r *Reader) Next() (Header, error) {
 	}
 	r.r += prefixLength
 	h := Header{Total: int(total), Command: int(command), Type: peekType(r.buf[r.r : r.r+peek])}
-	r.left, r.started = h.Body(), true
+	r.left = h.Body()
+	r.started = true
 	return h, nil
 }
 
@@ -176,7 +178,8 @@ func (r *Reader) fill() error {
 	default:
 		copy(r.buf, rest)
 	}
-	r.r, r.w = 0, len(rest)
+	r.r = 0
+	r.w = len(rest)
 	n, err := r.readSource(r.buf[r.w:])
 	if err != nil {
 		return err
@@ -231,7 +234,8 @@ func (r *Reader) returnBuffer() {
 		r.pool.Put(r.buf)
 		r.buf = r.inline[:]
 		if r.r == r.w {
-			r.r, r.w = 0, 0
+			r.r = 0
+			r.w = 0
 		}
 	}
 }

@@ -209,7 +209,8 @@ func TestReaderRecognizesOtherProtocols(t *testing.T) {
 	r := wire.NewReader(strings.NewReader(wire.PingFrame+"GET / HTTP/1.1"), 1000)
 	r.Next()
 	_, err := r.Next()
-	if wrongProtocol := (*wire.WrongProtocolError)(nil); errors.As(err, &wrongProtocol) || !errors.Is(err, wire.ErrTooLarge) {
+	wrongProtocol := (*wire.WrongProtocolError)(nil)
+	if errors.As(err, &wrongProtocol) || !errors.Is(err, wire.ErrTooLarge) {
 		t.Errorf("HTTP after PING: %v", err)
 	}
 }

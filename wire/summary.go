@@ -168,7 +168,7 @@ func (s *Summary) scanEntry(b []byte) {
 		m, err = ParseMessage(b)
 	}
 	s.BadChecksum = errors.Is(err, ErrChecksum)
-	s.Malformed = s.Malformed || err != nil && !s.BadChecksum
+	s.Malformed = s.Malformed || (err != nil && !s.BadChecksum)
 	s.Messages = max(int64(m.NumMessages), 1)
 }
 

@@ -16,7 +16,9 @@ func TestSummaryOmitsSecrets(t *testing.T) {
 	auth := &pulsarpb.AuthData{AuthData: []byte(credential)}
 	send := &pulsarpb.CommandSend{ProducerId: new(uint64(1)), SequenceId: new(uint64(0))}
 	entry := func(m *pulsarpb.MessageMetadata, payload []byte) []byte {
-		m.ProducerName, m.SequenceId, m.PublishTime = new("p"), new(uint64(0)), new(uint64(1))
+		m.ProducerName = new("p")
+		m.SequenceId = new(uint64(0))
+		m.PublishTime = new(uint64(1))
 		b, err := Build(m, payload)
 		if err != nil {
 			t.Fatal(err)

@@ -91,7 +91,8 @@ func (d *Disk) Apply(ev Event) {
 			f.pending = nil
 		}
 	case SyncDir:
-		d.names, d.pending = maps.Clone(d.visible), nil
+		d.names = maps.Clone(d.visible)
+		d.pending = nil
 	default:
 		d.pending = append(d.pending, ev)
 		applyToDir(d.visible, &d.pending[len(d.pending)-1])
@@ -105,7 +106,8 @@ func (d *Disk) failSync(r *rand.Rand, name string) {
 	if f == nil {
 		return
 	}
-	before, dirty := bytes.Clone(f.synced), map[int64]bool{}
+	before := bytes.Clone(f.synced)
+	dirty := map[int64]bool{}
 	for _, ev := range f.pending {
 		for at := ev.Offset / pageSize * pageSize; ev.Kind == Write && at < ev.Offset+int64(len(ev.Data)); at += pageSize {
 			dirty[at] = true
@@ -187,12 +189,14 @@ func (d *Disk) Cut(r *rand.Rand, dir string) error {
 // syncedContent returns the synced content of f, with some of the recent writes lost or torn.
 func (f *diskFile) syncedContent(r *rand.Rand) []byte {
 	b := bytes.Clone(f.synced)
-	rate, from := r.IntN(8), len(f.recent) // loss rate, and the index from which all writes are lost
+	// loss rate, and the index from which all writes are lost
+	rate := r.IntN(8)
+	from := len(f.recent)
 	if len(f.recent) > 0 && r.IntN(4) == 0 {
 		from = r.IntN(len(f.recent))
 	}
 	for i, ev := range f.recent {
-		switch lost := i >= from || r.IntN(8) < rate && r.IntN(4) == 0; {
+		switch lost := i >= from || (r.IntN(8) < rate && r.IntN(4) == 0); {
 		case !lost || ev.Kind == Truncate:
 			b = ev.applyTo(b)
 		case r.IntN(2) == 0:
@@ -229,7 +233,8 @@ func (ev Event) applyTorn(r *rand.Rand, b []byte, sector int64) []byte {
 		next := min((at/sector+1)*sector, end)
 		if r.IntN(2) == 0 {
 			part := ev
-			part.Offset, part.Data = at, ev.Data[at-ev.Offset:next-ev.Offset]
+			part.Offset = at
+			part.Data = ev.Data[at-ev.Offset : next-ev.Offset]
 			b = part.applyTo(b)
 		}
 		at = next

@@ -93,7 +93,8 @@ func filter() *unix.SockFprog {
 func (h *Host) listen(listener uintptr) {
 	for {
 		var c call
-		if _, _, errno := unix.Syscall(unix.SYS_IOCTL, listener, unix.SECCOMP_IOCTL_NOTIF_RECV, uintptr(unsafe.Pointer(&c))); errno != 0 {
+		_, _, errno := unix.Syscall(unix.SYS_IOCTL, listener, unix.SECCOMP_IOCTL_NOTIF_RECV, uintptr(unsafe.Pointer(&c)))
+		if errno != 0 {
 			continue // a signal has interrupted this thread or the caller
 		}
 		r := reply{id: c.id, flags: unix.SECCOMP_USER_NOTIF_FLAG_CONTINUE}
@@ -115,7 +116,8 @@ func (c *call) run() (uintptr, unix.Errno) {
 
 // writeDirectly overwrites allocated bytes of f without being intercepted.
 func writeDirectly(f *os.File, b []byte, at int64) {
-	if _, _, errno := unix.Syscall6(unix.SYS_PWRITE64, f.Fd(), uintptr(unsafe.Pointer(&b[0])), uintptr(len(b)), uintptr(at), 0, ownCall); errno != 0 {
+	_, _, errno := unix.Syscall6(unix.SYS_PWRITE64, f.Fd(), uintptr(unsafe.Pointer(&b[0])), uintptr(len(b)), uintptr(at), 0, ownCall)
+	if errno != 0 {
 		panic(errno)
 	}
 }

@@ -158,7 +158,8 @@ func (v *verifier) checkTopic(t *index.Topic) {
 		f := Finding{Problem: "the cursor of a subscription is damaged", Subject: fmt.Sprintf("%s, subscription %s", name, cursor),
 			Advice: "no action needed; the subscription restarts at the earliest message"}
 		if errors.Is(err, format.ErrPendingLost) {
-			f.Problem, f.Advice = "the pending set of a subscription is damaged", "no action needed; acknowledged parts of batches are redelivered"
+			f.Problem = "the pending set of a subscription is damaged"
+			f.Advice = "no action needed; acknowledged parts of batches are redelivered"
 		}
 		v.add(f)
 	}
@@ -204,7 +205,8 @@ type rangeCheck struct {
 
 // run verifies every entry in the range, which belongs to ledger n of view.
 func (rc *rangeCheck) run(view *index.View, n int) {
-	rc.next, rc.lost = rc.entries.First, edge.Range{Last: edge.Earliest}
+	rc.next = rc.entries.First
+	rc.lost = edge.Range{Last: edge.Earliest}
 	err := rc.state.reader.ViewBlocks(view, n, rc.entries, func(src volume.BlockIter) error {
 		return volume.EachBlock(src, rc.entries, func(blk *format.Block, covers edge.Range) error {
 			rc.gap(covers.First)

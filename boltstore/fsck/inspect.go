@@ -172,7 +172,8 @@ func (i *Inspection) openMain(files []uint64) error {
 	}
 	file := volume.NewFile(number, f.Name(), 0)
 	defer func() { file.Adopt(f, i.tree) }()
-	i.main, i.handle = file, f
+	i.main = file
+	i.handle = f
 	i.table.Files.Put(file, true)
 	if st, err := f.Stat(); err == nil {
 		file.Size.Store(st.Size())
@@ -263,7 +264,9 @@ func (i *Inspection) readJournal() error {
 		return err
 	}
 	o := journal.DefaultOptions()
-	o.Dir, o.Logger, o.ReadOnly = i.dir, slog.New(slog.DiscardHandler), true
+	o.Dir = i.dir
+	o.Logger = slog.New(slog.DiscardHandler)
+	o.ReadOnly = true
 	var err error
 	if i.table.Journal, err = journal.Open(o); err != nil {
 		return err
@@ -321,7 +324,8 @@ func (i *Inspection) loadTopic(t *index.Topic) topicState {
 		marks = append(marks, format.NewCursorMark(name, new(ts.cursors[name]), false))
 	})
 	ts.err = cmp.Or(ts.err, err)
-	t.Meta.Cursors, t.Meta.Backlog = len(marks), format.BacklogOf(marks)
+	t.Meta.Cursors = len(marks)
+	t.Meta.Backlog = format.BacklogOf(marks)
 	t.Meta.BacklogBytes = t.Meta.Backlog.Bytes(ts.reader.Ledgers())
 	return ts
 }

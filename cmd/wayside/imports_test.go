@@ -127,7 +127,7 @@ var libraries = map[string][]string{
 func matchesAny(pkg string, patterns ...string) bool {
 	return slices.ContainsFunc(patterns, func(pattern string) bool {
 		root, tree := strings.CutSuffix(pattern, "/...")
-		return pkg == root || tree && strings.HasPrefix(pkg, root+"/")
+		return pkg == root || (tree && strings.HasPrefix(pkg, root+"/"))
 	})
 }
 
@@ -218,7 +218,8 @@ func TestLeanBuildLinksOnlyItsListedComponents(t *testing.T) {
 		slices.Sort(names)
 		return slices.Compact(names)
 	}
-	linked, listed := components("-deps", "."), components("-f", `{{join .Imports " "}}`, "./internal/components")
+	linked := components("-deps", ".")
+	listed := components("-f", `{{join .Imports " "}}`, "./internal/components")
 	if !slices.Equal(linked, listed) {
 		t.Errorf("the lean build links %q, but lists only %q", linked, listed)
 	}

@@ -59,7 +59,9 @@ func TestNoStoreIsCreatedWhereAVolumeIsMissing(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		fstab, link, below := volume+".fstab", volume+".link", filepath.Join(volume, "wayside")
+		fstab := volume + ".fstab"
+		link := volume + ".link"
+		below := filepath.Join(volume, "wayside")
 		listed := []byte("LABEL=data " + volume + " ext4 nofail 0 2\n")
 		must(os.Mkdir(volume, 0o750))
 		must(os.Symlink(below, link))
@@ -74,7 +76,7 @@ func TestNoStoreIsCreatedWhereAVolumeIsMissing(t *testing.T) {
 		wantRefusal := func(args ...string) {
 			t.Helper()
 			code, output := runProgram(t, args...)
-			if code == exit.OK || args[0] == "serve" && code != exit.Failure || !strings.Contains(output, "is not mounted: "+volume) {
+			if code == exit.OK || (args[0] == "serve" && code != exit.Failure) || !strings.Contains(output, "is not mounted: "+volume) {
 				t.Errorf("%q: exit %d, want a refusal that names the volume:\n%s", args, code, output)
 			}
 			if files, _ := os.ReadDir(volume); len(files) > 0 {
@@ -83,7 +85,8 @@ func TestNoStoreIsCreatedWhereAVolumeIsMissing(t *testing.T) {
 		}
 		wantStart := func(warning bool) {
 			t.Helper()
-			if code, output := runProgram(t, serve(below)...); code != exit.OK || strings.Contains(output, "not mounted") != warning {
+			code, output := runProgram(t, serve(below)...)
+			if code != exit.OK || strings.Contains(output, "not mounted") != warning {
 				t.Errorf("exit %d, want a start with warning = %v:\n%s", code, warning, output)
 			}
 		}

@@ -81,10 +81,12 @@ its path in upper case, with underscores for dots. [config show](cli.md#wayside-
 `
 
 func configurationReference() string {
-	text, section := configurationIntro, ""
+	text := configurationIntro
+	section := ""
 	for _, k := range new(config.Default()).Keys() {
 		if name, _, _ := strings.Cut(k.Path, "."); name != section {
-			text, section = text+"\n## "+name+"\n", name
+			text = text + "\n## " + name + "\n"
+			section = name
 		}
 		text += describeKey(k)
 	}
@@ -136,7 +138,8 @@ func flagsOf(c *cobra.Command) *pflag.FlagSet {
 
 // splitFlags returns the flags of all that other has with the same description, and the rest.
 func splitFlags(all, other *pflag.FlagSet) (common, rest *pflag.FlagSet) {
-	common, rest = new(pflag.FlagSet), new(pflag.FlagSet)
+	common = new(pflag.FlagSet)
+	rest = new(pflag.FlagSet)
 	all.VisitAll(func(f *pflag.Flag) {
 		if twin := other.Lookup(f.Name); twin != nil && twin.Usage == f.Usage {
 			common.AddFlag(f)
@@ -212,7 +215,8 @@ func describeCommand(c *cobra.Command, sets []sharedFlags) string {
 	if c.HasSubCommands() && !c.LocalNonPersistentFlags().HasFlags() {
 		return text
 	}
-	usage, own := c.Parent().CommandPath()+" "+c.Use, flagsOf(c)
+	usage := c.Parent().CommandPath() + " " + c.Use
+	own := flagsOf(c)
 	for _, set := range sets {
 		if _, lacking := splitFlags(set.flags, own); !lacking.HasFlags() {
 			usage += " [" + set.title + "]"
@@ -305,7 +309,8 @@ var yamlBlock = regexp.MustCompile("(?ms)^ *```yaml\n(.*?)^ *```")
 
 // Every block fenced as yaml must be a complete configuration. Other YAML is fenced as yml.
 func TestDocumentedConfigurationsLoad(t *testing.T) {
-	repo, pages := os.DirFS(repoRoot), []string{"README.md"}
+	repo := os.DirFS(repoRoot)
+	pages := []string{"README.md"}
 	err := fs.WalkDir(repo, "docs", func(path string, _ fs.DirEntry, err error) error {
 		if strings.HasSuffix(path, ".md") {
 			pages = append(pages, path)
@@ -315,7 +320,8 @@ func TestDocumentedConfigurationsLoad(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	file, blocks := filepath.Join(t.TempDir(), "block.yaml"), 0
+	file := filepath.Join(t.TempDir(), "block.yaml")
+	blocks := 0
 	anySecret := func(name string) (string, bool) { return "secret", !strings.HasPrefix(name, "WAYSIDE_") }
 	for _, page := range pages {
 		text, err := fs.ReadFile(repo, page)

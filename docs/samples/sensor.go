@@ -39,7 +39,8 @@ func sense(url string, count int) error {
 	}
 	for i := 0; i != count; i++ {
 		reading := fmt.Sprintf(`{"celsius": %.1f}`, 60+2*rand.NormFloat64())
-		if _, err := producer.Send(context.Background(), &pulsar.ProducerMessage{Key: "boiler", Payload: []byte(reading)}); err != nil {
+		_, err := producer.Send(context.Background(), &pulsar.ProducerMessage{Key: "boiler", Payload: []byte(reading)})
+		if err != nil {
 			return err
 		}
 		fmt.Println("on disk:", reading)

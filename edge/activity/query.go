@@ -67,7 +67,8 @@ func (k *Key) Label() string {
 func (tr *Tracker) Topic(name edge.TopicName) Topic {
 	tr.mu.Lock()
 	defer tr.mu.Unlock()
-	now, t := tr.nowLocked(), tr.topics[name]
+	now := tr.nowLocked()
+	t := tr.topics[name]
 	if t == nil {
 		return Topic{Last: Value{Size: -1, Schema: -1}, Evicted: len(tr.topics) >= MaxTopics}
 	}
@@ -76,7 +77,8 @@ func (tr *Tracker) Topic(name edge.TopicName) Topic {
 		Sampled: t.scope.lastSkip > 0 && now-t.scope.lastSkip < time.Minute,
 		Evicted: t.scope.lastEviction > 0 && now-t.scope.lastEviction < protection,
 	}
-	first, last := int64(now/time.Minute)-Minutes+1, int64(t.lastSeen/time.Minute)
+	first := int64(now/time.Minute) - Minutes + 1
+	last := int64(t.lastSeen / time.Minute)
 	if last >= first && t.perMinute != [Minutes]uint32{} {
 		result.PerMinute = make([]uint32, Minutes)
 		for m := max(first, 0); m <= last; m++ {
@@ -231,18 +233,24 @@ func insertKey(keys []Key, k *Key, limit int) []Key {
 func CompareNames(a, b string) int {
 	const digits = "0123456789"
 	isDigit := func(c byte) bool { return '0' <= c && c <= '9' }
-	x, y := a, b
+	x := a
+	y := b
 	for x != "" && y != "" {
-		order, i, j := cmp.Compare(x[0], y[0]), 1, 1
+		order := cmp.Compare(x[0], y[0])
+		i := 1
+		j := 1
 		if isDigit(x[0]) && isDigit(y[0]) {
-			i, j = len(x)-len(strings.TrimLeft(x, digits)), len(y)-len(strings.TrimLeft(y, digits))
-			m, n := strings.TrimLeft(x[:i], "0"), strings.TrimLeft(y[:j], "0")
+			i = len(x) - len(strings.TrimLeft(x, digits))
+			j = len(y) - len(strings.TrimLeft(y, digits))
+			m := strings.TrimLeft(x[:i], "0")
+			n := strings.TrimLeft(y[:j], "0")
 			order = cmp.Or(cmp.Compare(len(m), len(n)), strings.Compare(m, n))
 		}
 		if order != 0 {
 			return order
 		}
-		x, y = x[i:], y[j:]
+		x = x[i:]
+		y = y[j:]
 	}
 	return cmp.Or(cmp.Compare(len(x), len(y)), strings.Compare(a, b))
 }

@@ -149,7 +149,8 @@ type Message struct {
 func (tr *Tracker) See(m Message) {
 	tr.mu.Lock()
 	defer tr.mu.Unlock()
-	now, t := tr.nowLocked(), tr.topics[m.Topic]
+	now := tr.nowLocked()
+	t := tr.topics[m.Topic]
 
 	if !m.Indirect {
 		tr.lastMessage = now
@@ -200,7 +201,7 @@ func (tr *Tracker) Observe(name edge.TopicName, messages int32, data []byte, ind
 	t.count(now, messages)
 	t.spent.advance(now)
 	tr.spent.advance(now)
-	affordable := t.spent.used < topicBudget && tr.spent.used < totalBudget || t.spent.used == 0 && tr.spent.used < firstEntryBudget
+	affordable := (t.spent.used < topicBudget && tr.spent.used < totalBudget) || (t.spent.used == 0 && tr.spent.used < firstEntryBudget)
 	if inspected := affordable && tr.inspectLocked(t, now, data, indirect); !inspected && !storesMQTT {
 		tr.skipLocked(t, now, indirect)
 	}
@@ -222,9 +223,11 @@ func (tr *Tracker) inspectLocked(t *topicRecord, now time.Duration, data []byte,
 	if data == nil || m.ParseStored(data) != nil || m.NumMessages > topicBudget {
 		return false
 	}
-	cost, limit := int64(max(m.NumMessages, 1)), len(m.Payload)
+	cost := int64(max(m.NumMessages, 1))
+	limit := len(m.Payload)
 	if m.Compression != pulsarpb.CompressionType_NONE {
-		cost, limit = cost+decompressCost+int64(min(m.UncompressedSize, maxDecompressed)/decompressBytes), maxDecompressed
+		cost = cost + decompressCost + int64(min(m.UncompressedSize, maxDecompressed)/decompressBytes)
+		limit = maxDecompressed
 	}
 	t.spent.used += cost
 	tr.spent.used += cost
@@ -368,7 +371,8 @@ func (tr *Tracker) forgetLocked(t *topicRecord) {
 func (tr *Tracker) ForgetTopic(name edge.TopicName) {
 	tr.mu.Lock()
 	defer tr.mu.Unlock()
-	now, t := tr.nowLocked(), tr.topics[name]
+	now := tr.nowLocked()
+	t := tr.topics[name]
 	tr.forgetLocked(t)
 	if t != nil && t.scope == &tr.names { // the MQTT listener creates it again
 		tr.addTopicLocked(name, t.scope, now)

@@ -51,7 +51,10 @@ func (f *fixture) entry(payload []byte, change func(*pulsarpb.MessageMetadata)) 
 var properties = []*pulsarpb.KeyValue{{Key: new("qos"), Value: new("1")}}
 
 func (f *fixture) single(key, value string) []byte {
-	return f.entry([]byte(value), func(m *pulsarpb.MessageMetadata) { m.PartitionKey, m.Properties = &key, properties })
+	return f.entry([]byte(value), func(m *pulsarpb.MessageMetadata) {
+		m.PartitionKey = &key
+		m.Properties = properties
+	})
 }
 
 // batch returns an entry in which each key has the value "v" + key.
@@ -66,7 +69,8 @@ func (f *fixture) batch(compress bool, keys ...string) []byte {
 	}
 	return f.entry(payload, func(m *pulsarpb.MessageMetadata) {
 		if m.NumMessagesInBatch = new(int32(len(keys))); compress {
-			m.Compression, m.UncompressedSize = pulsarpb.CompressionType_SNAPPY.Enum(), &size
+			m.Compression = pulsarpb.CompressionType_SNAPPY.Enum()
+			m.UncompressedSize = &size
 		}
 	})
 }
@@ -163,7 +167,8 @@ func TestKeysOfEveryKindOfEntry(t *testing.T) {
 	for _, k := range keys {
 		got = append(got, fmt.Sprintf("%.1s %t %.2s %d", k.Name, k.Truncated, k.Last.Prefix, k.Last.Size))
 	}
-	if want := []string{" false  -1", "a false va 2", "b false vb 2", "c false vc 2", "k true vv 1000", "k true vv 1000"}; !slices.Equal(got, want) {
+	want := []string{" false  -1", "a false va 2", "b false vb 2", "c false vc 2", "k true vv 1000", "k true vv 1000"}
+	if !slices.Equal(got, want) {
 		t.Errorf("keys = %q, want %q", got, want)
 	}
 	f.ForgetTopic(sensors)
@@ -199,7 +204,9 @@ func TestMemoryIsBounded(t *testing.T) {
 
 func TestObserveDoesNotAllocate(t *testing.T) {
 	f := newFixture(t)
-	batch, unique, n := f.batch(false, "a", "b"), f.single("........", "v"), 10_000_000
+	batch := f.batch(false, "a", "b")
+	unique := f.single("........", "v")
+	n := 10_000_000
 	key := unique[bytes.Index(unique, []byte("........")):][:0]
 	observe := func() {
 		f.time += time.Millisecond

@@ -164,7 +164,9 @@ func checkPath(t *testing.T, server *admintest.Server, method, path, body string
 func checkRequest(t *testing.T, server *admintest.Server, method string, u *url.URL, contentType, body string) {
 	t.Helper()
 	r := httptest.NewRequest(http.MethodGet, "/", strings.NewReader(body))
-	r.Method, r.URL, r.RequestURI = method, u, u.String()
+	r.Method = method
+	r.URL = u
+	r.RequestURI = u.String()
 	r.Header.Set("Content-Type", contentType)
 	w := httptest.NewRecorder()
 	server.ServeHTTP(w, r)

@@ -48,7 +48,9 @@ const permissionsHeader = `# The outcome of the permission check of every route.
 func TestRoutePermissions(t *testing.T) {
 	t.Parallel()
 	server, _ := admintest.NewServer(t, func(o *admin.Options, bo *broker.Options) {
-		o.Authenticator, bo.Authorize, bo.Superusers = tokenIsRole{}, true, []string{"root"}
+		o.Authenticator = tokenIsRole{}
+		bo.Authorize = true
+		bo.Superusers = []string{"root"}
 	})
 	send := func(h http.Handler, role, method, path, body string) int {
 		r := httptest.NewRequest(method, path, strings.NewReader(body))

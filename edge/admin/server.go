@@ -61,7 +61,8 @@ func New(o Options) *Server {
 	base, cancel := context.WithCancel(context.Background())
 	s.cancel = cancel
 	s.stopping, s.stop = context.WithCancel(base)
-	httpClients, webSocketClients := o.Registry.FrontEnd(rest.ProtocolHTTP), o.Registry.FrontEnd(rest.ProtocolWebSocket)
+	httpClients := o.Registry.FrontEnd(rest.ProtocolHTTP)
+	webSocketClients := o.Registry.FrontEnd(rest.ProtocolWebSocket)
 	o.Options.Clients = httpClients
 	s.listener = listener.NewServer("HTTP", o.Broker.Memory(), o.Options, s.serveConn)
 	s.handover = handover{make(chan net.Conn), make(chan struct{})}
@@ -100,7 +101,8 @@ func New(o Options) *Server {
 }
 
 func (s *Server) registerRoutes() {
-	o, rt := &s.opts, s.router
+	o := &s.opts
+	rt := s.router
 
 	scrape := metrics.NewHandler(s.backend, metrics.Options{
 		Version: o.Version, MaxTopics: o.MetricsTopics, MaxSubscriptions: o.MetricsSubscriptions,

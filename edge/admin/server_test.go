@@ -72,21 +72,27 @@ func TestServeAndClose(t *testing.T) {
 func TestCPUProfileOutlastsWriteTimeout(t *testing.T) {
 	t.Parallel()
 	_, url := serve(t, func(o *admin.Options, _ *broker.Options) {
-		o.ReadTimeout, o.RequestTimeout, o.HeaderTimeout = time.Second, 100*time.Millisecond, 800*time.Millisecond
+		o.ReadTimeout = time.Second
+		o.RequestTimeout = 100 * time.Millisecond
+		o.HeaderTimeout = 800 * time.Millisecond
 	})
 	response, err := newClient(t).Get(url + admin.ProfilePath + "/cpu?seconds=2")
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer response.Body.Close()
-	if profile, err := io.ReadAll(response.Body); err != nil || response.StatusCode != http.StatusOK || len(profile) == 0 {
+	profile, err := io.ReadAll(response.Body)
+	if err != nil || response.StatusCode != http.StatusOK || len(profile) == 0 {
 		t.Errorf("status %d, %d bytes, %v", response.StatusCode, len(profile), err)
 	}
 }
 
 func TestAStalledReaderLosesItsTrace(t *testing.T) {
 	hub := new(tap.Hub)
-	_, url := serve(t, func(o *admin.Options, _ *broker.Options) { o.Tap, o.RequestTimeout = hub, 200*time.Millisecond })
+	_, url := serve(t, func(o *admin.Options, _ *broker.Options) {
+		o.Tap = hub
+		o.RequestTimeout = 200 * time.Millisecond
+	})
 	client := newClient(t)
 	client.Timeout = 0 // only the server may end the trace
 	response, err := client.Get(url + tap.Path)
@@ -97,7 +103,8 @@ func TestAStalledReaderLosesItsTrace(t *testing.T) {
 	if response.StatusCode != http.StatusOK {
 		t.Fatal(response.Status)
 	}
-	conn, frame := hub.Open("pulsar", "192.0.2.7:1", nil), wire.Summary{Text: strings.Repeat("x", 2000)}
+	conn := hub.Open("pulsar", "192.0.2.7:1", nil)
+	frame := wire.Summary{Text: strings.Repeat("x", 2000)}
 	defer conn.Close()
 	for deadline := time.Now().Add(time.Minute); conn.On(); time.Sleep(time.Millisecond) {
 		if time.Now().After(deadline) {
@@ -168,7 +175,8 @@ func TestCloseWithoutServe(t *testing.T) {
 	if _, err := l.Accept(); !errors.Is(err, net.ErrClosed) {
 		t.Errorf("listener is open: %v", err)
 	}
-	if got := admintest.Do(server, http.MethodGet, "/readyz", "", ""); got.Code != http.StatusServiceUnavailable || !strings.Contains(got.Body.String(), "stopping") {
+	got := admintest.Do(server, http.MethodGet, "/readyz", "", "")
+	if got.Code != http.StatusServiceUnavailable || !strings.Contains(got.Body.String(), "stopping") {
 		t.Errorf("%d %s", got.Code, got.Body)
 	}
 }
@@ -213,7 +221,8 @@ func TestCloseAbortsRequestsAtItsDeadline(t *testing.T) {
 	go func() {
 		defer close(done)
 		url := "http://" + l.Addr().String() + "/admin/v2/schemas/public/default/t/schema"
-		if got, err := newClient(t).Post(url, "application/json", strings.NewReader(`{"type":"STRING","schema":""}`)); err == nil {
+		got, err := newClient(t).Post(url, "application/json", strings.NewReader(`{"type":"STRING","schema":""}`))
+		if err == nil {
 			_ = got.Body.Close()
 		}
 	}()
@@ -266,9 +275,12 @@ func TestEvictionSparesCompleteRequests(t *testing.T) {
 		t.Fatal(err)
 	}
 	s, _ := admintest.NewServer(t, func(o *admin.Options, bo *broker.Options) {
-		o.Listener, o.ReadTimeout, bo.Memory = listener, time.Hour, memory.NewLimiter(32<<20)
+		o.Listener = listener
+		o.ReadTimeout = time.Hour
+		bo.Memory = memory.NewLimiter(32 << 20)
 	})
-	entered, canceled := make(chan struct{}, 100), make(chan string, 100)
+	entered := make(chan struct{}, 100)
+	canceled := make(chan string, 100)
 	s.Router().HandlePublic("/block/{name}", http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
 		if r.PathValue("name") == "complete" {
 			_, _ = io.Copy(io.Discard, r.Body)
@@ -319,11 +331,13 @@ func TestStoreFailureFailsReadinessButNotLiveness(t *testing.T) {
 	}
 	var ready health.Report
 	got := admintest.Do(server, http.MethodGet, "/readyz", "", "")
-	if err := json.Unmarshal(got.Body.Bytes(), &ready); err != nil || got.Code != http.StatusServiceUnavailable || ready.Ready || len(ready.Reasons) == 0 {
+	err = json.Unmarshal(got.Body.Bytes(), &ready)
+	if err != nil || got.Code != http.StatusServiceUnavailable || ready.Ready || len(ready.Reasons) == 0 {
 		t.Errorf("/readyz on a failed store = %d %s, want 503 with reasons", got.Code, got.Body)
 	}
 	for _, path := range []string{"/admin/v2/brokers/health", "/admin/v2/brokers/ready"} {
-		if got := admintest.Do(server, http.MethodGet, path, "", ""); got.Code != http.StatusServiceUnavailable || !strings.Contains(got.Body.String(), `{"reason":"`) {
+		got := admintest.Do(server, http.MethodGet, path, "", "")
+		if got.Code != http.StatusServiceUnavailable || !strings.Contains(got.Body.String(), `{"reason":"`) {
 			t.Errorf("%s: %d %s", path, got.Code, got.Body)
 		}
 	}
@@ -351,9 +365,12 @@ func TestCloseDoesNotWaitForPasswordChecks(t *testing.T) {
 	}
 	auth := waitingAuthenticator{make(chan struct{})}
 	server, _ := admintest.NewServer(t, func(o *admin.Options, _ *broker.Options) {
-		o.Listener, o.Authenticator, o.RequestTimeout = l, auth, time.Hour
+		o.Listener = l
+		o.Authenticator = auth
+		o.RequestTimeout = time.Hour
 	})
-	served, status := make(chan error, 1), make(chan int, 1)
+	served := make(chan error, 1)
+	status := make(chan int, 1)
 	go func() { served <- server.Serve(context.Background()) }()
 	go func() {
 		defer close(status)

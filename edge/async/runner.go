@@ -36,7 +36,8 @@ func (r *Runner) Wake(fn func()) {
 func (r *Runner) takeWakeup() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.running, r.woken = r.woken, false
+	r.running = r.woken
+	r.woken = false
 	return r.running
 }
 

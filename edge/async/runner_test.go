@@ -5,7 +5,8 @@ import "testing"
 func TestRunnerCoalescesWakeups(t *testing.T) {
 	var r Runner
 	calls := 0
-	entered, release := make(chan struct{}, 10), make(chan struct{})
+	entered := make(chan struct{}, 10)
+	release := make(chan struct{})
 	fn := func() {
 		calls++
 		entered <- struct{}{}

@@ -22,7 +22,7 @@ func (b *Broker) AutoCreates(name edge.TopicName) bool {
 // and dead letter topics are never partitioned.
 func (b *Broker) AutoPartitions(name edge.TopicName) int {
 	holdsFailures := strings.HasSuffix(name.Local, "-DLQ") || strings.HasSuffix(name.Local, "-RETRY")
-	isOwn := b.auth.IsInternalTopic(name) || b.opts.WritesTo != nil && b.opts.WritesTo(name)
+	isOwn := b.auth.IsInternalTopic(name) || (b.opts.WritesTo != nil && b.opts.WritesTo(name))
 	if _, i := name.Partition(); i >= 0 || holdsFailures || isOwn {
 		return 0
 	}

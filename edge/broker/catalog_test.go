@@ -36,7 +36,8 @@ func TestCatalogSurvivesRestart(t *testing.T) {
 		if n, ok := k.Broker.Catalog().Partitions(k.TopicName("acme/a/parts")); !ok || n != 3 {
 			t.Errorf("%s: %d partitions", step, n)
 		}
-		if got, version, err := k.Broker.Schemas().Get(ctx, k.TopicName("acme/a/parts-partition-1"), -1); err != nil || version != 0 || string(got.Data) != schemaA {
+		got, version, err := k.Broker.Schemas().Get(ctx, k.TopicName("acme/a/parts-partition-1"), -1)
+		if err != nil || version != 0 || string(got.Data) != schemaA {
 			t.Errorf("%s: schema %+v, version %d, %v", step, got, version, err)
 		}
 		if got := k.Broker.Names("acme/a"); len(got) != 3 || got[2] != k.TopicName("acme/a/parts-partition-2") {
@@ -73,7 +74,8 @@ func TestCatalogSurvivesRestart(t *testing.T) {
 
 func TestCatalogErrors(t *testing.T) {
 	k := brokertest.New(t, func(o *broker.Options) { o.AutoCreate = false })
-	ctx, c := t.Context(), k.Broker.Catalog()
+	ctx := t.Context()
+	c := k.Broker.Catalog()
 	brokertest.WantErr(t, "invalid tenant name", c.PutTenant(ctx, "a/b", catalog.Tenant{}), edge.ErrInvalidTopicName)
 	brokertest.WantErr(t, "invalid namespace name", c.CreateNamespace(ctx, "public", nil), edge.ErrInvalidTopicName)
 	brokertest.WantErr(t, "namespace of a missing tenant", c.CreateNamespace(ctx, "nobody/a", nil), edge.ErrTenantNotFound)
@@ -146,7 +148,8 @@ func TestAutoCreateNamespaces(t *testing.T) {
 func TestIncompatibleClientSchemasAreRejected(t *testing.T) {
 	k := brokertest.New(t, nil)
 	topic := k.Topic("schema")
-	first, other := &edge.Schema{Type: 4, Data: []byte(schemaA)}, &edge.Schema{Type: 4, Data: []byte(schemaS)}
+	first := &edge.Schema{Type: 4, Data: []byte(schemaA)}
+	other := &edge.Schema{Type: 4, Data: []byte(schemaS)}
 	p, _ := k.Producer(topic, edge.ProducerOptions{Schema: first})
 	if p.SchemaVersion() != 0 {
 		t.Errorf("schema version = %d, want 0", p.SchemaVersion())
@@ -167,7 +170,8 @@ func TestIncompatibleClientSchemasAreRejected(t *testing.T) {
 func TestWatcherWakesOnCreateAndDelete(t *testing.T) {
 	k := brokertest.New(t, nil)
 	watcher := k.Broker.WatchAll()
-	wake, stop := watcher.Wake(), watcher.Stop
+	wake := watcher.Wake()
+	stop := watcher.Stop
 	none := func(desc string) {
 		t.Helper()
 		select {
@@ -211,7 +215,10 @@ func TestNamesAreSortedLexically(t *testing.T) {
 // Deleted objects no longer count, and other roles are unaffected.
 func TestRoleQuotaLimitsTopicsAndSubscriptions(t *testing.T) {
 	few := func(o *broker.Options) {
-		o.Authorize, o.Superusers, o.TopicsPerRole, o.SubscriptionsPerRole = true, []string{"root"}, 3, 1
+		o.Authorize = true
+		o.Superusers = []string{"root"}
+		o.TopicsPerRole = 3
+		o.SubscriptionsPerRole = 1
 	}
 	k := brokertest.New(t, few)
 	pump := catalog.WithRole(t.Context(), "pump")

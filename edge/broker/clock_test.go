@@ -195,7 +195,10 @@ func TestClockIsTrustedAgainAfterWrongForwardStep(t *testing.T) {
 func TestTTLUsesBrokerReceiveTime(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		now := &brokertest.FakeClock{}
-		k := brokertest.New(t, func(o *broker.Options) { o.Clock, o.KeepAcked = now.Time, 0 })
+		k := brokertest.New(t, func(o *broker.Options) {
+			o.Clock = now.Time
+			o.KeepAcked = 0
+		})
 		topic := k.Topic("ttl")
 		k.SetPolicies(topic.Name().String(), func(p *catalog.Policies) { p.TTL = new(int64(5)) })
 		k.Subscribe(topic, brokertest.Subscription("s", edge.Shared))
@@ -260,8 +263,10 @@ func TestDelaysFromProducersWithWrongClocks(t *testing.T) {
 			consumer, in := k.Subscribe(k.Topic("t"), brokertest.Subscription("s", edge.Shared))
 			consumer.Flow(1)
 			p, _ := k.Producer(k.Topic("t"), edge.ProducerOptions{})
-			m, began := brokertest.Message("later"), time.Now()
-			m.Meta.PublishTime, m.Meta.DeliverAt = began.Add(c.clock).UnixMilli(), began.Add(c.clock+delay).UnixMilli()
+			m := brokertest.Message("later")
+			began := time.Now()
+			m.Meta.PublishTime = began.Add(c.clock).UnixMilli()
+			m.Meta.DeliverAt = began.Add(c.clock + delay).UnixMilli()
 			k.Broker.Clock().Stamp(&m.Meta)
 			k.PublishAll(p, m)
 			for in.Count() == 0 && time.Since(began) < time.Hour {
@@ -280,7 +285,7 @@ func TestClockSinceAcrossStepsAndReboots(t *testing.T) {
 	c := newClockCase(t, &fakeHost{boot: 1, wall: baseTime})
 	want := func(when string, i clock.Timestamp, d time.Duration, known bool) {
 		t.Helper()
-		if got, ok := c.k.Broker.Clock().Since(i); ok != known || known && got != d {
+		if got, ok := c.k.Broker.Clock().Since(i); ok != known || (known && got != d) {
 			t.Errorf("%s: %v, %v", when, got, ok)
 		}
 	}

@@ -95,7 +95,8 @@ func (d *deadLetters) makeRoom() {
 			open = append(open, t)
 		}
 	}
-	sizes, total := make([]int64, len(open)), int64(0)
+	sizes := make([]int64, len(open))
+	total := int64(0)
 	for i, t := range open {
 		sizes[i], _ = t.Retention().DeadLetterBytes()
 		total += sizes[i]

@@ -59,7 +59,9 @@ func TestDeadLettersMakeRoomForOtherBacklogs(t *testing.T) {
 				k.Broker.RunMaintenance(0)
 				brokertest.Eventually(t, "a tenth of the quota is left to dead letters", func() bool { return deadLetters(k) <= 100 })
 				brokertest.Eventually(t, "the drop is counted", func() bool { return k.Broker.Stats().Dropped == 1000-deadLetters(k) })
-				if letters, kept := deadLetters(k), readings.Stats().Subscriptions["s"].Backlog; letters < 99 || kept != 850 {
+				letters := deadLetters(k)
+				kept := readings.Stats().Subscriptions["s"].Backlog
+				if letters < 99 || kept != 850 {
 					t.Errorf("policy %v: %d dead letters and %d readings are left, want 100 and 850", full, letters, kept)
 				}
 			}
@@ -86,7 +88,12 @@ func TestFullDiskAloneDropsNoDeadLetter(t *testing.T) {
 	k := brokertest.New(t, nil)
 	storeBacklog(k, "dlq", 1000, edge.DeadLetterSubscription)
 	k.Broker.RunMaintenance(0)
-	k.Hooks.Stats.Store(new(func(st *edge.StoreStats) { st.Quota, st.Capacity, st.FreeBytes, st.Headroom = 1<<30, 50_000, 0, 10_000 }))
+	k.Hooks.Stats.Store(new(func(st *edge.StoreStats) {
+		st.Quota = 1 << 30
+		st.Capacity = 50_000
+		st.FreeBytes = 0
+		st.Headroom = 10_000
+	}))
 	k.Broker.RunMaintenance(0)
 	if n := deadLetters(k); n != 1000 {
 		t.Errorf("%d dead letters are left, want 1000", n)

@@ -20,9 +20,11 @@ func (b *Broker) Health() edge.Problems {
 	if budget.Failed != nil {
 		l.Add("storage_failed", edge.SeverityCritical, "publishing is refused: %v; check the storage device with wayside doctor", budget.Failed)
 	}
-	severity, effect := edge.SeverityCritical, "publishing is refused"
+	severity := edge.SeverityCritical
+	effect := "publishing is refused"
 	if budget.DropsMakeRoom() { // publishes are still accepted
-		severity, effect = edge.SeverityWarning, "the oldest messages are dropped"
+		severity = edge.SeverityWarning
+		effect = "the oldest messages are dropped"
 	}
 	if budget.AtQuota() {
 		l.Add("quota_exceeded", severity, "the store is full: the backlog of %s has reached storage.quota (%s); "+freeSpace,

@@ -49,9 +49,13 @@ func (b *Broker) Holders(blocked bool) []Holder {
 		}
 		k := key{kind, name, log.RouteQueueID()}
 		h := holders[k]
-		h.Kind, h.Name, h.Bytes, h.Logs = kind, name, h.Bytes+bytes, h.Logs+1
+		h.Kind = kind
+		h.Name = name
+		h.Bytes = h.Bytes + bytes
+		h.Logs = h.Logs + 1
 		if bytes > h.largestBytes {
-			h.Largest, h.largestBytes = log, bytes
+			h.Largest = log
+			h.largestBytes = bytes
 		}
 		holders[k] = h
 	}

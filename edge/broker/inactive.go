@@ -37,7 +37,8 @@ func (m *monitor) deleteInactive(now time.Time) {
 		if !expires && !policies.InactiveTopics.Applies(&summary) {
 			continue
 		}
-		in, t := before[summary.Name], open[summary.Name]
+		in := before[summary.Name]
+		t := open[summary.Name]
 		if in == nil {
 			in = &inactivity{topicSince: now}
 		}
@@ -45,7 +46,8 @@ func (m *monitor) deleteInactive(now time.Time) {
 		if t != nil {
 			in.observe(t, now)
 		}
-		p, idle := policies.InactiveTopics, now.Sub(in.topicSince)
+		p := policies.InactiveTopics
+		idle := now.Sub(in.topicSince)
 		if p.Applies(&summary) && idle >= time.Duration(p.Seconds)*time.Second && !policies.Retention.Covers(idle) {
 			m.logDeletion(m.broker.Delete(m.broker.ctx, summary.Name, false), "topic", summary.Name, "")
 			continue

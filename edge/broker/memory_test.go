@@ -65,7 +65,10 @@ func TestHealthReportsRefusalOfLargeObjectBelowTheLimit(t *testing.T) {
 }
 
 func TestGeneratedProducerNamesDoNotFillTheMemory(t *testing.T) {
-	k := brokertest.New(t, func(o *broker.Options) { o.Memory, o.Deduplication = memory.NewLimiter(1<<20), true })
+	k := brokertest.New(t, func(o *broker.Options) {
+		o.Memory = memory.NewLimiter(1 << 20)
+		o.Deduplication = true
+	})
 	for _, name := range brokertest.Numbers(0, 10) { // together more names than fit
 		topic := k.Topic(name)
 		k.Subscribe(topic, brokertest.Subscription("keeps it loaded", edge.Shared))
@@ -82,7 +85,8 @@ func TestGeneratedProducerNamesDoNotFillTheMemory(t *testing.T) {
 // routedTopic attaches a consumer like the uplink's, which keeps the topic loaded.
 func routedTopic(k *brokertest.Kit, name string) *topic.Topic {
 	k.Helper()
-	topic, o := k.Topic(name), brokertest.Subscription("up", edge.Exclusive)
+	topic := k.Topic(name)
+	o := brokertest.Subscription("up", edge.Exclusive)
 	o.System = true
 	c, _ := k.Subscribe(topic, o)
 	return c.Topic()
@@ -152,7 +156,10 @@ func TestClientsConnectWhenStoredRoutedTopicsExceedTheLimit(t *testing.T) {
 }
 
 func TestProducerNamesDoNotGrowRoutedTopicsBeyondTheLimit(t *testing.T) {
-	k := brokertest.New(t, func(o *broker.Options) { o.Memory, o.Deduplication = memory.NewLimiter(1<<20), true })
+	k := brokertest.New(t, func(o *broker.Options) {
+		o.Memory = memory.NewLimiter(1 << 20)
+		o.Deduplication = true
+	})
 	to := routedTopic(k, "t")
 	forwarding := k.Broker.ChargeForwarding(1 << 20)
 	defer forwarding.Release()

@@ -140,7 +140,8 @@ func (m *monitor) skipReaders(open []*topic.Topic, budget *space.Budget, full bo
 		m.readers = space.Limit{}
 		return
 	}
-	sizes, total := make([]int64, len(open)), int64(0)
+	sizes := make([]int64, len(open))
+	total := int64(0)
 	for i, t := range open {
 		if full || budget.Overrun == 0 || !m.broker.catalog.Retains(t.Name()) {
 			sizes[i] = t.Retention().ReaderBytes()

@@ -41,7 +41,10 @@ func TestUnloadedTopicsAreLoadedForTrimming(t *testing.T) {
 }
 
 func TestMaintenanceRunsPeriodically(t *testing.T) {
-	k := brokertest.New(t, func(o *broker.Options) { o.MaintenanceInterval, o.IdleUnload = time.Millisecond, 0 })
+	k := brokertest.New(t, func(o *broker.Options) {
+		o.MaintenanceInterval = time.Millisecond
+		o.IdleUnload = 0
+	})
 	k.Topic("idle")
 	brokertest.Eventually(t, "the idle topic is unloaded", func() bool { return len(k.Broker.OpenTopics()) == 0 })
 }
@@ -72,7 +75,9 @@ func TestMessagesOfUnloadedTopicsExpire(t *testing.T) {
 // The store can ask for any topic, loaded or not, whether acknowledged entries must be retained.
 func TestRetainCallbackFollowsPolicies(t *testing.T) {
 	k := brokertest.New(t, nil)
-	own, wide, other := k.TopicName("retained"), k.TopicName("persistent://public/wide/any"), k.TopicName("other")
+	own := k.TopicName("retained")
+	wide := k.TopicName("persistent://public/wide/any")
+	other := k.TopicName("other")
 	check := func(when string, want ...bool) {
 		t.Helper()
 		for i, name := range []edge.TopicName{own, wide, other} {
@@ -133,7 +138,8 @@ func TestIdleTopicsAreUnloadedAfterSeekGracePeriod(t *testing.T) {
 	if n := len(k.Broker.OpenTopics()); n != 0 {
 		t.Fatalf("%d topics are loaded, want 0", n)
 	}
-	if _, err := topic.AddProducer(t.Context(), edge.ProducerOptions{}, &brokertest.ProducerEvents{}, &brokertest.Peer{}); !errors.Is(err, edge.ErrUnloaded) {
+	_, err := topic.AddProducer(t.Context(), edge.ProducerOptions{}, &brokertest.ProducerEvents{}, &brokertest.Peer{})
+	if !errors.Is(err, edge.ErrUnloaded) {
 		t.Fatalf("AddProducer on the unloaded topic: got %v, want ErrUnloaded", err)
 	}
 }
@@ -142,7 +148,11 @@ func TestIdleTopicsAreUnloadedAfterSeekGracePeriod(t *testing.T) {
 func setDisk(k *brokertest.Kit, capacity, free, overrun int64) {
 	hook := func(st *edge.StoreStats) {
 		st.Overrun = overrun
-		st.Quota, st.Capacity, st.FreeBytes, st.Headroom, st.DiskLimited = 1<<30, capacity, free, 1_000, true
+		st.Quota = 1 << 30
+		st.Capacity = capacity
+		st.FreeBytes = free
+		st.Headroom = 1_000
+		st.DiskLimited = true
 	}
 	k.Hooks.Stats.Store(&hook)
 	for range 3 {
@@ -218,7 +228,8 @@ func TestFullStoreTrimsAcknowledgedEntries(t *testing.T) {
 		if why := k.Broker.Health(); len(why) != 1 || !strings.Contains(why[0].Message, "no room") {
 			t.Errorf("health = %v, want one problem about the full store", why)
 		}
-		if _, err := to.AddProducer(t.Context(), edge.ProducerOptions{}, &brokertest.ProducerEvents{}, &brokertest.Peer{}); !errors.Is(err, edge.ErrQuotaHold) {
+		_, err := to.AddProducer(t.Context(), edge.ProducerOptions{}, &brokertest.ProducerEvents{}, &brokertest.Peer{})
+		if !errors.Is(err, edge.ErrQuotaHold) {
 			t.Errorf("producer right after the failure: got %v, want ErrQuotaHold", err)
 		}
 		brokertest.Eventually(t, "acknowledged entries are trimmed", func() bool { k.Broker.RunMaintenance(0); return kept() == 0 })
@@ -278,11 +289,13 @@ func TestNewestAcknowledgedDataIsKept(t *testing.T) {
 	fill := func(topic *topic.Topic, ledgers int, publish int64) {
 		p, _ := k.Producer(topic, edge.ProducerOptions{})
 		k.PublishAll(p, brokertest.Messages(ledgers*edgetest.MemRollAfter, func(_ int, m *edge.Message) {
-			m.Data, m.Meta.PublishTime = make([]byte, entry), publish
+			m.Data = make([]byte, entry)
+			m.Meta.PublishTime = publish
 		})...)
 		p.Close(nil)
 	}
-	a, b := k.Topic("a"), k.Topic("b")
+	a := k.Topic("a")
+	b := k.Topic("b")
 	fill(a, 2, 10*minute)
 	fill(b, 1, 5*minute)
 	k.Broker.RunMaintenance(0)
@@ -318,7 +331,8 @@ func TestTopicsThatPublishInTurnAreTrimmedRarely(t *testing.T) {
 	for round := range rounds {
 		for i, p := range producers {
 			at := k.PublishAll(p, brokertest.Messages(1, func(_ int, m *edge.Message) {
-				m.Data, m.Meta.PublishTime = make([]byte, entry), int64(1000*round+i+1)
+				m.Data = make([]byte, entry)
+				m.Meta.PublishTime = int64(1000*round + i + 1)
 			})...)
 			ledgers[[2]int64{int64(i), at[0].Ledger}] = true
 		}
@@ -339,7 +353,10 @@ func TestAcknowledgedDataLeavesRoom(t *testing.T) {
 	k.PublishAll(p, brokertest.Messages(4*edgetest.MemRollAfter, brokertest.HundredBytes)...)
 	for _, ledgers := range []int64{4, 2, 1} {
 		room := ledgers * edgetest.MemRollAfter * entry
-		hook := func(st *edge.StoreStats) { st.FreeBytes, st.Headroom = room, 0 }
+		hook := func(st *edge.StoreStats) {
+			st.FreeBytes = room
+			st.Headroom = 0
+		}
 		k.Hooks.Stats.Store(&hook)
 		k.Broker.RunMaintenance(0)
 		brokertest.Barrier(t, k, topic)

@@ -27,7 +27,8 @@ func TestTopicIsEitherPartitionedOrPlain(t *testing.T) {
 		plain := brokertest.GoErr(func() error { _, err := k.Broker.Open(t.Context(), name, true); return err })
 		split := brokertest.GoErr(func() error { return k.Broker.CreatePartitions(t.Context(), name, 2) })
 		asked := brokertest.GoErr(func() error { _, err := k.Broker.PartitionMetadata(t.Context(), name, true); return err })
-		errPlain, errSplit := brokertest.Recv(t, plain), brokertest.Recv(t, split)
+		errPlain := brokertest.Recv(t, plain)
+		errSplit := brokertest.Recv(t, split)
 		if err := brokertest.Recv(t, asked); err != nil {
 			t.Fatal(err)
 		}
@@ -107,7 +108,8 @@ func TestDeletedPartitionIsRecreatedOnDemand(t *testing.T) {
 
 func TestCreatePartitionsWaitsForConcurrentOpen(t *testing.T) {
 	k := brokertest.New(t, nil)
-	opening, resume := make(chan struct{}), make(chan struct{})
+	opening := make(chan struct{})
+	resume := make(chan struct{})
 	var once atomic.Bool
 	hook := func(edge.TopicName) {
 		if once.CompareAndSwap(false, true) {

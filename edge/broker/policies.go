@@ -19,7 +19,7 @@ func (b *Broker) UpdatePolicies(ctx context.Context, scope string, change func(*
 		for _, t := range b.topics.snapshot() {
 			name := t.Name().Source()
 			base, _ := name.Partition()
-			if name.NamespaceName() == scope || strings.HasPrefix(scope, name.Domain) && base.String() == scope {
+			if name.NamespaceName() == scope || (strings.HasPrefix(scope, name.Domain) && base.String() == scope) {
 				t.ApplyPolicies()
 			}
 		}

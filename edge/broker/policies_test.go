@@ -60,7 +60,8 @@ func TestNamespaceTopicLimit(t *testing.T) {
 func TestPropertiesOfPartitionedTopics(t *testing.T) {
 	k := brokertest.New(t, nil)
 	ctx := t.Context()
-	a, longer := k.TopicName("a"), k.TopicName("ab")
+	a := k.TopicName("a")
+	longer := k.TopicName("ab")
 	note := func(of edge.TopicName, key, value string) error {
 		return k.Broker.Catalog().UpdatePartitionProperties(ctx, of, func(p map[string]string) { p[key] = value })
 	}

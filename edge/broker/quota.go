@@ -139,7 +139,8 @@ func (q *storeQuota) noteHeld(need int64, lasting bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if lasting {
-		q.heldAt, q.heldBelow = time.Now(), need
+		q.heldAt = time.Now()
+		q.heldBelow = need
 	}
 	if time.Since(q.trimmedAt) >= trimInterval {
 		q.trimmedAt = time.Now()

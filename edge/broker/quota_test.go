@@ -108,7 +108,8 @@ func TestDropOldestOnAFilledDiskGivesUpOnlyWhatNewMessagesTake(t *testing.T) {
 	wantDropped(10)
 
 	setDisk(k, 2_000, 0, 0)
-	if _, err := topic.AddProducer(t.Context(), edge.ProducerOptions{}, &brokertest.ProducerEvents{}, &brokertest.Peer{}); !errors.Is(err, edge.ErrQuotaHold) {
+	_, err := topic.AddProducer(t.Context(), edge.ProducerOptions{}, &brokertest.ProducerEvents{}, &brokertest.Peer{})
+	if !errors.Is(err, edge.ErrQuotaHold) {
 		t.Fatalf("new producer: got %v, want it to wait", err)
 	}
 	setDisk(k, 2_000, 0, 0)
@@ -163,7 +164,8 @@ func TestQuotaReleasesProducersAsBacklogDrains(t *testing.T) {
 			return err == nil
 		})
 		in.Await(t, 21+n)
-		if _, err := topic.AddProducer(t.Context(), edge.ProducerOptions{}, &brokertest.ProducerEvents{}, &brokertest.Peer{}); !errors.Is(err, edge.ErrQuotaFail) {
+		_, err := topic.AddProducer(t.Context(), edge.ProducerOptions{}, &brokertest.ProducerEvents{}, &brokertest.Peer{})
+		if !errors.Is(err, edge.ErrQuotaFail) {
 			t.Fatalf("round %d: got %v, want ErrQuotaFail", n, err)
 		}
 	}

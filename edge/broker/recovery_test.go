@@ -243,7 +243,8 @@ func TestDeleteWithoutForceSparesLatePublishes(t *testing.T) {
 	first := k.Topic("parts-partition-0")
 	k.Must(first.Subscriptions().Create(t.Context(), "up", edge.Earliest))
 	k.Must(k.Broker.Unload(t.Context(), base.WithPartition(1)))
-	opening, published := make(chan struct{}), make(chan struct{})
+	opening := make(chan struct{})
+	published := make(chan struct{})
 	pause := func(edge.TopicName) { close(opening); <-published }
 	k.Hooks.Open.Store(&pause)
 	deleted := make(chan error, 1)

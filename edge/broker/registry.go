@@ -165,7 +165,9 @@ func (r *registry) checkCreateLocked(name edge.TopicName, create bool) error {
 		if index >= n {
 			return fmt.Errorf("%w: Topic not found %s", edge.ErrTopicNotFound, name)
 		}
-		create, declared = true, true // partitions of a declared topic are created on demand
+		// partitions of a declared topic are created on demand
+		create = true
+		declared = true
 	}
 	if _, ok := r.broker.catalog.Partitions(name); ok {
 		return fmt.Errorf("%w: %s is partitioned: use one of its partitions", edge.ErrNotAllowed, name)

@@ -28,7 +28,8 @@ func TestOpenTopicsCountOnceAgainstTheLimit(t *testing.T) {
 
 func TestCloseWaitsForOpen(t *testing.T) {
 	k := brokertest.New(t, nil)
-	opening, resume := make(chan struct{}), make(chan struct{})
+	opening := make(chan struct{})
+	resume := make(chan struct{})
 	hook := func(edge.TopicName) { close(opening); <-resume }
 	k.Hooks.Open.Store(&hook)
 	opened := brokertest.GoErr(func() error {
@@ -129,7 +130,10 @@ func TestHiddenLogsAreNotTopics(t *testing.T) {
 	k := brokertest.New(t, nil)
 	fillHiddenLog(k, edge.QueueLogName("test", "1"), 100, "c")
 	fillHiddenLog(k, edge.TableLogName("test"), 100)
-	k.Restart(func(o *broker.Options) { o.KeepAcked, o.WhenFull = 0, broker.FullDropOldest })
+	k.Restart(func(o *broker.Options) {
+		o.KeepAcked = 0
+		o.WhenFull = broker.FullDropOldest
+	})
 	k.SetQuota(50)
 	k.Broker.RunMaintenance(time.Hour)
 	if n := len(k.Broker.Names("")) + len(k.Broker.Summaries()) + len(k.Broker.OpenTopics()); n != 0 {

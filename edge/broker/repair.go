@@ -27,7 +27,8 @@ func (b *Broker) replaceCorruptValues() (edge.KV, error) {
 		if err == nil {
 			err = async.Wait(b.ctx, func(done func(error)) { b.store.PutValue(key, value, done) })
 			if errors.Is(err, edge.ErrStoreFull) {
-				unsaved[key], err = value, nil
+				unsaved[key] = value
+				err = nil
 			}
 		}
 		if err != nil && !errors.Is(err, edge.ErrBadRequest) { // ErrBadRequest: the key itself is corrupt

@@ -35,7 +35,8 @@ func tryProducer(k *brokertest.Kit, topic *topic.Topic, s *edge.Schema) (int64, 
 
 func tryConsumer(k *brokertest.Kit, topic *topic.Topic, name string, s *edge.Schema, anySchema bool) error {
 	o := brokertest.Subscription(name, edge.Shared)
-	o.Schema, o.AnySchema = s, anySchema
+	o.Schema = s
+	o.AnySchema = anySchema
 	_, err := topic.Subscribe(k.Context(), o, &brokertest.Inbox{}, &brokertest.Peer{})
 	return err
 }
@@ -71,10 +72,14 @@ func TestConsumerSchemaDependsOnEarlierClients(t *testing.T) {
 
 func TestSchemaPolicies(t *testing.T) {
 	k := brokertest.New(t, nil)
-	yes, no, never, older := true, false, edge.AlwaysIncompatible.String(), "Forward"
+	yes := true
+	no := false
+	never := edge.AlwaysIncompatible.String()
+	older := "Forward"
 	set := func(of string, change func(*catalog.Policies)) {
 		t.Helper()
-		if err := k.Broker.UpdatePolicies(k.Context(), of, func(p *catalog.Policies) error { change(p); return nil }); err != nil {
+		err := k.Broker.UpdatePolicies(k.Context(), of, func(p *catalog.Policies) error { change(p); return nil })
+		if err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -82,7 +87,10 @@ func TestSchemaPolicies(t *testing.T) {
 	if v, err := tryProducer(k, topic, avro(schemaA)); v != 0 || err != nil {
 		t.Fatal(v, err)
 	}
-	set("public/default", func(p *catalog.Policies) { p.SchemaEnforced, p.SchemaAutoUpdate = &yes, &no })
+	set("public/default", func(p *catalog.Policies) {
+		p.SchemaEnforced = &yes
+		p.SchemaAutoUpdate = &no
+	})
 	_, err := tryProducer(k, topic, nil)
 	brokertest.WantErr(t, "no schema with validation enforced", err, edge.ErrIncompatibleSchema)
 	if _, err := tryProducer(k, k.Topic("bare"), nil); err != nil {
@@ -97,7 +105,8 @@ func TestSchemaPolicies(t *testing.T) {
 		t.Errorf("registered schema: got %d, %v; want 1", v, err)
 	}
 	set("public/default", func(p *catalog.Policies) { *p = catalog.Policies{SchemaStrategy: &never} })
-	if got := k.Broker.Schemas().Policy(topic.Name()); got != (schema.Policy{Strategy: edge.AlwaysIncompatible, AutoUpdate: true}) {
+	got := k.Broker.Schemas().Policy(topic.Name())
+	if got != (schema.Policy{Strategy: edge.AlwaysIncompatible, AutoUpdate: true}) {
 		t.Errorf("namespace policy = %+v, want AlwaysIncompatible with AutoUpdate", got)
 	}
 	set("public/default", func(p *catalog.Policies) { *p = catalog.Policies{SchemaAutoUpdateStrategy: &older} })
@@ -127,7 +136,8 @@ func TestSchemasAreBounded(t *testing.T) {
 	_, err = put(edge.Schema{Type: 0, Data: []byte("one more")})
 	brokertest.WantErr(t, "too many versions", err, edge.ErrLimit)
 	for i := range 3 {
-		if _, err = k.Broker.Schemas().Register(k.Context(), k.TopicName("u"), edge.Schema{Type: 0, Data: append(make([]byte, 120<<10), byte(i))}, false); err != nil {
+		_, err = k.Broker.Schemas().Register(k.Context(), k.TopicName("u"), edge.Schema{Type: 0, Data: append(make([]byte, 120<<10), byte(i))}, false)
+		if err != nil {
 			break
 		}
 	}
@@ -146,7 +156,8 @@ func TestConcurrentSchemaRegistration(t *testing.T) {
 		all.Go(func() {
 			s := avro([]string{schemaA, schemaAB}[i%2])
 			var err error
-			if versions[i], err = k.Broker.Schemas().Register(context.Background(), k.TopicName("t"), *s, false); err != nil {
+			versions[i], err = k.Broker.Schemas().Register(context.Background(), k.TopicName("t"), *s, false)
+			if err != nil {
 				t.Error(err)
 			}
 		})
@@ -161,7 +172,8 @@ func TestConcurrentSchemaRegistration(t *testing.T) {
 
 func TestSchemaVersionsAfterDelete(t *testing.T) {
 	k := brokertest.New(t, nil)
-	topic, c := k.Topic("t"), k.Broker.Schemas()
+	topic := k.Topic("t")
+	c := k.Broker.Schemas()
 	if _, err := tryProducer(k, topic, avro(schemaA)); err != nil {
 		t.Fatal(err)
 	}

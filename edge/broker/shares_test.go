@@ -85,7 +85,8 @@ func TestOneConnectionLeavesRoomForTopicsOfOthers(t *testing.T) {
 
 func TestTopicsThatAConnectionKeepsLoadedCountAsItsOwn(t *testing.T) {
 	k := brokertest.New(t, brokertest.WithMemory(4<<20))
-	greedy, large := newClient(k, "", "a"), brokertest.Subscription("s", edge.Shared)
+	greedy := newClient(k, "", "a")
+	large := brokertest.Subscription("s", edge.Shared)
 	large.Properties = largeProperties
 	fill(k, func(i int) error {
 		large.Name = fmt.Sprint(i)
@@ -125,7 +126,8 @@ func TestConnectionsOfOneHostYieldToTheTopicsOfAnother(t *testing.T) {
 func TestIdleTopicsAreUnloadedBeforeALargeClientIsRefused(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) { // no time passes between the requests
 		k := brokertest.New(t, brokertest.WithMemory(4<<20))
-		c, large := newClient(k, "", ""), brokertest.Subscription("s", edge.Shared)
+		c := newClient(k, "", "")
+		large := brokertest.Subscription("s", edge.Shared)
 		large.Properties = largeProperties
 		busy, err := k.Broker.Reserve(c, k.Broker.Memory().Objects().Limit()/8*7+1, "producers")
 		k.Must(err)
@@ -142,7 +144,8 @@ func TestIdleTopicsAreUnloadedBeforeALargeClientIsRefused(t *testing.T) {
 
 func TestSchemasOfOneRoleLeaveRoomAlsoAfterRestart(t *testing.T) {
 	k := brokertest.New(t, nil)
-	greedy, other := actingAs(k, newClient(k, "greedy", "a")), actingAs(k, newClient(k, "other", "b"))
+	greedy := actingAs(k, newClient(k, "greedy", "a"))
+	other := actingAs(k, newClient(k, "other", "b"))
 	register := func(ctx context.Context, i int) error {
 		large := edge.Schema{Type: 1, Properties: map[string]string{"doc": strings.Repeat("x", 100<<10)}}
 		_, err := k.Broker.Schemas().Register(ctx, k.TopicName(fmt.Sprint(i)), large, false)

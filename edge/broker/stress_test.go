@@ -58,7 +58,8 @@ func newStress(t *testing.T, seed uint64) *stress {
 	}
 	s.Kit = brokertest.New(t, func(o *broker.Options) {
 		o.Deduplication = seed%2 == 0
-		o.UnackedPerConsumer, o.UnackedPerSubscription = 40, 100
+		o.UnackedPerConsumer = 40
+		o.UnackedPerSubscription = 100
 		o.KeepAcked = 1 << 10
 		o.Memory = memory.NewLimiter(1 << 20)
 		o.FailoverDelay = time.Millisecond
@@ -177,7 +178,8 @@ func (s *stress) verifyReceipts(name edge.TopicName) {
 	if err != nil {
 		s.Fatal(err)
 	}
-	ledgers, seen := topic.Ledgers(), 0
+	ledgers := topic.Ledgers()
+	seen := 0
 	s.mu.Lock()
 	receipts := s.receipts[name]
 	s.mu.Unlock()
@@ -232,7 +234,8 @@ func (c *stressClient) leave() {
 		c.consumer.Close()
 		c.in.drop() // no more deliveries can arrive
 	}
-	c.producer, c.consumer = nil, nil
+	c.producer = nil
+	c.consumer = nil
 }
 
 // produce connects if necessary, publishes a few messages and sometimes disconnects.
@@ -247,7 +250,8 @@ func (c *stressClient) produce() {
 			c.producer = nil
 			return
 		}
-		c.topicName, c.sequence = topic.Name(), 0
+		c.topicName = topic.Name()
+		c.sequence = 0
 	}
 	for range 1 + c.rnd.IntN(20) {
 		c.publish()
@@ -259,11 +263,14 @@ func (c *stressClient) produce() {
 
 func (c *stressClient) publish() {
 	m := brokertest.Message(fmt.Sprintf("%p %s %d", c, c.producer.Name(), c.sequence))
-	m.Meta.Producer, m.Meta.SequenceID, m.Meta.HighestSequenceID = c.producer.Name(), c.sequence, c.sequence
+	m.Meta.Producer = c.producer.Name()
+	m.Meta.SequenceID = c.sequence
+	m.Meta.HighestSequenceID = c.sequence
 	m.Meta.KeyHash = uint16(c.rnd.IntN(5) * 13_000)
 	switch c.rnd.IntN(8) {
 	case 0:
-		m.Meta.Batch, m.Meta.Messages = true, int32(1+c.rnd.IntN(20))
+		m.Meta.Batch = true
+		m.Meta.Messages = int32(1 + c.rnd.IntN(20))
 	case 1:
 		m.Meta.DeliverAt = time.Now().UnixMilli() + c.rnd.Int64N(20)
 	case 2:
@@ -271,7 +278,8 @@ func (c *stressClient) publish() {
 	}
 	c.sequence++
 	m.Lease, _ = c.Broker.Memory().TryAcquire(memory.PoolPublish, int64(len(m.Data)))
-	name, body := c.topicName, string(m.Data)
+	name := c.topicName
+	body := string(m.Data)
 	c.producer.Publish(m, func(r edge.Receipt, err error) {
 		if err == nil && !r.Duplicate {
 			c.recordReceipt(name, r.Position, body)
@@ -318,7 +326,8 @@ func (c *stressClient) join() {
 		return
 	}
 	o := c.subs[c.rnd.IntN(len(c.subs))]
-	o.Consumer, o.Priority = fmt.Sprint(c.rnd.IntN(5)), c.rnd.IntN(2)
+	o.Consumer = fmt.Sprint(c.rnd.IntN(5))
+	o.Priority = c.rnd.IntN(2)
 	c.in = &stressInbox{s: c.stress}
 	if c.consumer, err = topic.Subscribe(c.ctx, o, c.in, &brokertest.Peer{}); err != nil {
 		c.consumer = nil

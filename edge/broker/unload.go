@@ -63,7 +63,8 @@ func (b *Broker) sealAll(ctx context.Context, names []edge.TopicName, force bool
 		if h.topic == nil && unreadable != len(handles) && mustOpen(name) { // it may have been unloaded meanwhile
 			b.topics.release(name, h)
 			if _, err = b.Open(ctx, name, false); err != nil && force {
-				unreadable, err = len(handles), nil
+				unreadable = len(handles)
+				err = nil
 			}
 			continue
 		}

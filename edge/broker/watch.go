@@ -60,8 +60,10 @@ func (w *TopicWatcher) Wake() <-chan struct{} { return w.wake }
 func (w *TopicWatcher) Events() (events []TopicEvent, names []edge.TopicName, missed bool) {
 	b := w.broker
 	b.topics.mu.Lock()
-	events, missed = w.events, w.missed
-	w.events, w.missed = nil, false
+	events = w.events
+	missed = w.missed
+	w.events = nil
+	w.missed = false
 	w.memory.Release()
 	if len(events) > 0 || missed {
 		names = b.topics.namesLocked(w.namespace)
@@ -85,7 +87,8 @@ func (w *TopicWatcher) notifyLocked(name edge.TopicName, exists bool) {
 		return
 	case w.missed:
 	case len(w.events) >= maxQueuedEvents || w.memory.TrySet(int64(len(w.events)+1)*eventBytes) != nil:
-		w.events, w.missed = nil, true
+		w.events = nil
+		w.missed = true
 		w.memory.Release()
 	default:
 		w.events = append(w.events, TopicEvent{name, exists})

@@ -117,7 +117,7 @@ func (a *Authorizer) permits(role string, actions []Action, ns string, name edge
 	if access, _ := a.Access(role); access.IsRestricted() {
 		return slices.Contains(access.Topics, name.String())
 	}
-	return a.catalog.isGranted(ns, role, actions) || name.Local != "" && a.catalog.isGranted(name.String(), role, actions)
+	return a.catalog.isGranted(ns, role, actions) || (name.Local != "" && a.catalog.isGranted(name.String(), role, actions))
 }
 
 // Allow returns an error unless role is granted one of actions on the topic. operation names the

@@ -27,7 +27,8 @@ func (p *Policies) CheckProducer(t edge.TopicName, o *edge.ProducerOptions) erro
 // CheckMessage returns an error if the policies reject a message. The error affects only that
 // message, not its producer. Chunks are exempt from the size limit.
 func (p *Policies) CheckMessage(m *edge.Message) error {
-	meta, d := &m.Meta, p.DelayedDelivery
+	meta := &m.Meta
+	d := p.DelayedDelivery
 	tooLarge := p.MessageSize != nil && *p.MessageSize > 0 && int64(len(m.Data)) > *p.MessageSize
 	limitsDelay := d != nil && d.Active && d.MaxDelay > 0
 	switch {
@@ -53,7 +54,8 @@ func (p *Policies) CheckSubscriptionType(t edge.TopicName, o *edge.SubscribeOpti
 
 // BacklogLimits returns the backlog quotas in bytes and seconds. -1 means no limit.
 func (p *Policies) BacklogLimits() (size, seconds int64) {
-	size, seconds = -1, -1
+	size = -1
+	seconds = -1
 	if p.BacklogSize != nil && p.BacklogSize.Size >= 0 {
 		size = p.BacklogSize.Size
 	}
@@ -85,7 +87,7 @@ func (r *Retention) Covers(inactive time.Duration) bool {
 
 // Applies reports whether the policy deletes a topic once it has no clients. t may be nil.
 func (t *InactiveTopics) Applies(summary *edge.TopicSummary) bool {
-	return t != nil && t.Delete && (summary.Subscriptions == 0 || t.Mode == InactiveCaughtUp && summary.BacklogBytes == 0)
+	return t != nil && t.Delete && (summary.Subscriptions == 0 || (t.Mode == InactiveCaughtUp && summary.BacklogBytes == 0))
 }
 
 // Enabled reports whether r sets a limit. r may be nil.

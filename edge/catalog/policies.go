@@ -169,26 +169,35 @@ const keyPolicies = "catalog/policies/"
 // inherit returns a copy of a topic's policies with unset fields taken from its namespace.
 func (p *Policies) inherit(ns *Policies) *Policies {
 	m := *p
-	m.BacklogSize, m.BacklogAge = cmp.Or(p.BacklogSize, ns.BacklogSize), cmp.Or(p.BacklogAge, ns.BacklogAge)
-	m.Retention, m.TTL = cmp.Or(p.Retention, ns.Retention), cmp.Or(p.TTL, ns.TTL)
+	m.BacklogSize = cmp.Or(p.BacklogSize, ns.BacklogSize)
+	m.BacklogAge = cmp.Or(p.BacklogAge, ns.BacklogAge)
+	m.Retention = cmp.Or(p.Retention, ns.Retention)
+	m.TTL = cmp.Or(p.TTL, ns.TTL)
 	m.CompactionThreshold = cmp.Or(p.CompactionThreshold, ns.CompactionThreshold)
 	m.Deduplication = cmp.Or(p.Deduplication, ns.Deduplication)
-	m.Producers, m.Consumers = cmp.Or(p.Producers, ns.Producers), cmp.Or(p.Consumers, ns.Consumers)
+	m.Producers = cmp.Or(p.Producers, ns.Producers)
+	m.Consumers = cmp.Or(p.Consumers, ns.Consumers)
 	m.ConsumersPerSubscription = cmp.Or(p.ConsumersPerSubscription, ns.ConsumersPerSubscription)
-	m.Subscriptions, m.Topics = cmp.Or(p.Subscriptions, ns.Subscriptions), ns.Topics
+	m.Subscriptions = cmp.Or(p.Subscriptions, ns.Subscriptions)
+	m.Topics = ns.Topics
 	m.UnackedPerConsumer = cmp.Or(p.UnackedPerConsumer, ns.UnackedPerConsumer)
 	m.UnackedPerSubscription = cmp.Or(p.UnackedPerSubscription, ns.UnackedPerSubscription)
 	m.PublishRate = cmp.Or(p.PublishRate, ns.PublishRate)
 	m.SubscriptionTypes = cmp.Or(p.SubscriptionTypes, ns.SubscriptionTypes)
-	m.EncryptionRequired, m.DelayedDelivery = ns.EncryptionRequired, cmp.Or(p.DelayedDelivery, ns.DelayedDelivery)
+	m.EncryptionRequired = ns.EncryptionRequired
+	m.DelayedDelivery = cmp.Or(p.DelayedDelivery, ns.DelayedDelivery)
 	m.DispatchRate = cmp.Or(p.DispatchRate, ns.DispatchRate)
 	m.SubscriptionRate = cmp.Or(p.SubscriptionRate, ns.SubscriptionRate)
-	m.ReplicatorRate, m.SubscribeRate = cmp.Or(p.ReplicatorRate, ns.ReplicatorRate), cmp.Or(p.SubscribeRate, ns.SubscribeRate)
+	m.ReplicatorRate = cmp.Or(p.ReplicatorRate, ns.ReplicatorRate)
+	m.SubscribeRate = cmp.Or(p.SubscribeRate, ns.SubscribeRate)
 	m.SchemaStrategy = cmp.Or(p.SchemaStrategy, ns.SchemaStrategy)
 	m.SchemaAutoUpdateStrategy = ns.SchemaAutoUpdateStrategy
-	m.SchemaAutoUpdate, m.SchemaEnforced = ns.SchemaAutoUpdate, cmp.Or(p.SchemaEnforced, ns.SchemaEnforced)
-	m.AutoTopics, m.AutoSubscriptions = ns.AutoTopics, cmp.Or(p.AutoSubscriptions, ns.AutoSubscriptions)
-	m.InactiveTopics, m.SubscriptionExpiry = cmp.Or(p.InactiveTopics, ns.InactiveTopics), ns.SubscriptionExpiry
+	m.SchemaAutoUpdate = ns.SchemaAutoUpdate
+	m.SchemaEnforced = cmp.Or(p.SchemaEnforced, ns.SchemaEnforced)
+	m.AutoTopics = ns.AutoTopics
+	m.AutoSubscriptions = cmp.Or(p.AutoSubscriptions, ns.AutoSubscriptions)
+	m.InactiveTopics = cmp.Or(p.InactiveTopics, ns.InactiveTopics)
+	m.SubscriptionExpiry = ns.SubscriptionExpiry
 	return &m
 }
 
@@ -220,7 +229,8 @@ func (c *Catalog) Effective(name edge.TopicName) *Policies {
 		return &Policies{TTL: source.TTL, BacklogSize: source.BacklogSize, BacklogAge: source.BacklogAge}
 	}
 	base, _ := name.Partition()
-	ns, topic := c.Policies(name.NamespaceName()), c.Policies(base.String())
+	ns := c.Policies(name.NamespaceName())
+	topic := c.Policies(base.String())
 	if base.Local == edge.RejectedTopic && ns.Retention == nil {
 		ns = new(*ns)
 		ns.Retention = &Retention{Minutes: -1, MiB: 1} // a subscription would collect them until the quota is full
@@ -251,9 +261,10 @@ func (c *Catalog) UpdatePolicies(ctx context.Context, scope string, change func(
 		return c.put(ctx, keyPolicies+scope, nil, func() { delete(c.policies, scope) })
 	}
 	c.mu.RLock()
-	n, known := len(c.policies), c.policies[scope] != nil
+	n := len(c.policies)
+	known := c.policies[scope] != nil
 	c.mu.RUnlock()
-	if !known && n >= maxPolicyOwners || len(raw) > maxPolicyBytes {
+	if (!known && n >= maxPolicyOwners) || len(raw) > maxPolicyBytes {
 		return fmt.Errorf("%w: too many or too large policies: %d namespaces and topics have policies, and these are %d bytes", edge.ErrLimit, n, len(raw))
 	}
 	return c.put(ctx, keyPolicies+scope, raw, func() { c.policies[scope] = &next })

@@ -104,9 +104,11 @@ func (q *RoleQuota) CheckTopics(ctx context.Context, topics int) error {
 }
 
 func (q *RoleQuota) checkLocked(key quotaKey, more int) error {
-	limit, kind := q.limits.Topics, "topics"
+	limit := q.limits.Topics
+	kind := "topics"
 	if key.subscriptions {
-		limit, kind = q.limits.Subscriptions, "subscriptions"
+		limit = q.limits.Subscriptions
+		kind = "subscriptions"
 	}
 	if q.counts[key]+more > limit {
 		return q.auth.catalog.pressure.LimitReached("Role %s has created %d of at most %d %s: delete some, or raise limits.%[4]s_per_role",

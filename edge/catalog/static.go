@@ -19,15 +19,18 @@ const keyStaticRetention = "fixed/retention"
 // overlay takes effect even if a storage error is returned. It must be called before the catalog is
 // shared.
 func (c *Catalog) ApplyStatic(ctx context.Context, namespaces map[string]*Policies) (err error) {
-	c.static, c.shadowed = namespaces, map[string]*Policies{}
+	c.static = namespaces
+	c.shadowed = map[string]*Policies{}
 	retentions := map[string]*Policies{}
 	for ns, f := range c.static {
 		tenant, _, _ := strings.Cut(ns, "/")
 		err = errors.Join(err, c.EnsureNamespace(ctx, tenant, ns))
 		c.shadowed[ns] = c.Policies(ns)
 		p := *c.shadowed[ns]
-		p.TTL, p.Retention = cmp.Or(f.TTL, p.TTL), cmp.Or(f.Retention, p.Retention)
-		p.BacklogSize, p.Deduplication = cmp.Or(f.BacklogSize, p.BacklogSize), cmp.Or(f.Deduplication, p.Deduplication)
+		p.TTL = cmp.Or(f.TTL, p.TTL)
+		p.Retention = cmp.Or(f.Retention, p.Retention)
+		p.BacklogSize = cmp.Or(f.BacklogSize, p.BacklogSize)
+		p.Deduplication = cmp.Or(f.Deduplication, p.Deduplication)
 		c.policies[ns] = &p
 		if f.Retention != nil {
 			retentions[ns] = &Policies{Retention: f.Retention}
@@ -44,7 +47,8 @@ func (c *Catalog) ApplyStatic(ctx context.Context, namespaces map[string]*Polici
 // withoutStatic returns p as it is stored, without the static overlay. It fails if p changes a
 // static value.
 func (c *Catalog) withoutStatic(scope string, p Policies) (Policies, error) {
-	f, shadowed := c.static[scope], c.shadowed[scope]
+	f := c.static[scope]
+	shadowed := c.shadowed[scope]
 	if f == nil {
 		return p, nil
 	}

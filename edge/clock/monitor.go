@@ -87,7 +87,8 @@ func Load(values edge.KV, cfg Config) (*Monitor, error) {
 	}
 	if state != nil && !m.decode(state) {
 		cfg.Logger.Warn("stored clock state is corrupt; resetting it", "bytes", len(state))
-		m.lastKnown, m.boots = 0, nil
+		m.lastKnown = 0
+		m.boots = nil
 	}
 	m.saved = m.lastKnown
 	wall, up := m.read()
@@ -147,21 +148,23 @@ func (m *Monitor) Check() {
 // due.
 func (m *Monitor) advanceLocked(wall int64, up time.Duration, synchronized bool) bool {
 	switch {
-	case wall < m.cfg.EarliestTime.UnixMilli() || up < m.settledAt && !synchronized:
+	case wall < m.cfg.EarliestTime.UnixMilli() || (up < m.settledAt && !synchronized):
 		return false
 	case synchronized || m.steppedBack:
 		if wall < m.lastKnown {
 			m.savedAt = 0 // replace the stored future time before the next startup reads it
 		}
-		m.lastKnown, m.steppedBack = wall, false
+		m.lastKnown = wall
+		m.steppedBack = false
 	case wall < m.lastKnown-behindTolerance:
 		return false
 	}
 	m.lastKnown = max(m.lastKnown, wall)
-	if m.saving || m.savedAt != 0 && up-m.savedAt < saveInterval {
+	if m.saving || (m.savedAt != 0 && up-m.savedAt < saveInterval) {
 		return false
 	}
-	m.saving, m.savedAt = true, up
+	m.saving = true
+	m.savedAt = up
 	return true
 }
 
@@ -248,7 +251,9 @@ func (m *Monitor) decode(b []byte) bool {
 // Stamp sets the receive time of an entry, with the uptime and boot ID that can correct it later.
 func (m *Monitor) Stamp(meta *edge.EntryMetadata) {
 	wall, up := m.read()
-	meta.ReceiveTime, meta.ReceiveMono, meta.Boot = wall, up.Milliseconds(), m.cfg.Boot
+	meta.ReceiveTime = wall
+	meta.ReceiveMono = up.Milliseconds()
+	meta.Boot = m.cfg.Boot
 }
 
 // ReceivedAt returns the receive time of an entry in Unix ms, corrected by the known time of its
@@ -270,7 +275,8 @@ func (m *Monitor) ReceivedAt(meta *edge.EntryMetadata) int64 {
 func (m *Monitor) Trust() Status {
 	m.Check() // consume a recent step, so that it does not revoke the trust later
 	m.mu.Lock()
-	m.steppedBack, m.settledAt = true, 0
+	m.steppedBack = true
+	m.settledAt = 0
 	m.mu.Unlock()
 	m.Check()
 	if m.cfg.OnStep != nil {

@@ -26,7 +26,8 @@ func TestStuckClientsLeaveTimeForTheRest(t *testing.T) {
 			t.Error("got nil for an aborted shutdown, want an error")
 		}
 		broken := errors.New("broken")
-		if err := CloseClients(t.Context(), log, func(context.Context) error { return broken }); !errors.Is(err, broken) {
+		err := CloseClients(t.Context(), log, func(context.Context) error { return broken })
+		if !errors.Is(err, broken) {
 			t.Errorf("got %v, want the close error", err)
 		}
 	})

@@ -60,7 +60,8 @@ func (l *Lines) Keys() []setting.Key {
 
 func (l *Lines) Start(env *component.Env) error {
 	options := env.ListenerOptions(l.Name())
-	l.env, l.list = env, options.Clients
+	l.env = env
+	l.list = options.Clients
 	l.server = listener.NewServer(l.Name(), env.Broker.Memory(), options, l.serve)
 	env.Serve(l.server.Serve, env.Endpoint("listen.lines"))
 	return nil
@@ -126,7 +127,8 @@ func (l *Lines) converse(c *listener.Conn) error {
 // publish checks the permission for each line, so that a revocation applies at once. A busy front end would keep
 // its producer.
 func (l *Lines) publish(c *listener.Conn, role string, line []byte) error {
-	b, ctx := l.env.Broker, c.Context()
+	b := l.env.Broker
+	ctx := c.Context()
 	if err := b.Authorizer().AllowProduce(role, "produce", l.topic); err != nil {
 		return err
 	}

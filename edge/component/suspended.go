@@ -38,12 +38,15 @@ func (s *Subscriptions) Each(b *broker.Broker, visit func(name edge.TopicName, s
 // Switch suspends the subscriptions for which suspend returns true, and resumes the others. It loads only the
 // topics that it changes, and continues after an error.
 func (s *Subscriptions) Switch(b *broker.Broker, suspend func(name edge.TopicName, suspended bool) bool) error {
-	ctx, kept := context.Background(), map[edge.TopicName]string{}
+	ctx := context.Background()
+	kept := map[edge.TopicName]string{}
 	var changeErr error
 	err := s.Each(b, func(name edge.TopicName, subscription string, suspended bool) {
-		wanted, change := suspend(name, suspended), (*topic.SubscriptionSet).Resume
+		wanted := suspend(name, suspended)
+		change := (*topic.SubscriptionSet).Resume
 		if wanted {
-			kept[name], change = subscription, (*topic.SubscriptionSet).Suspend
+			kept[name] = subscription
+			change = (*topic.SubscriptionSet).Suspend
 		}
 		if wanted == suspended {
 			return

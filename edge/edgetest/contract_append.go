@@ -127,7 +127,8 @@ func testLeases(t *testing.T, f *fixture) {
 }
 
 func testFailure(t *testing.T, f *fixture) {
-	l, other := f.open("failing"), f.open("other")
+	l := f.open("failing")
+	other := f.open("other")
 	kept := f.fill(l, 0, 3)
 	cause := errors.New("cause")
 	f.h.Fail(f.store, cause)
@@ -165,7 +166,8 @@ func testLongAnnotation(t *testing.T, f *fixture) {
 
 // testLazyAppend checks each cause that commits a lazy append.
 func testLazyAppend(t *testing.T, f *fixture) {
-	l, other := f.open("lazy"), f.open("other")
+	l := f.open("lazy")
+	other := f.open("other")
 	lazy := func(linger time.Duration, size int) edge.Message {
 		return edge.Message{Meta: edge.EntryMetadata{Messages: 1}, Data: make([]byte, size), Linger: linger}
 	}

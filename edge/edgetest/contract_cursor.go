@@ -160,7 +160,10 @@ func testLargeCursor(t *testing.T, f *fixture) {
 	f.reopen()
 	l = f.open("large")
 	expect()
-	s.IndividuallyAcked, s.AckSets, s.RedeliveryCounts, s.Attachment = s.IndividuallyAcked[:3], nil, nil, nil
+	s.IndividuallyAcked = s.IndividuallyAcked[:3]
+	s.AckSets = nil
+	s.RedeliveryCounts = nil
+	s.Attachment = nil
 	f.save(l, "c", s)
 	expect()
 	s.Attachment = make([]byte, 10_000)

@@ -64,7 +64,8 @@ func testReadBounds(t *testing.T, f *fixture) {
 	if got := f.read(l, 7, 1<<20, all).Entries; len(got) != 7 {
 		t.Errorf("got %d entries, want 7", len(got))
 	}
-	if got := f.read(l, 7, 1<<20, between(e[0].Position, e[2].Position), between(e[10].Position, edge.Latest)).Entries; len(got) != 7 || got[3].Position != e[10].Position {
+	got := f.read(l, 7, 1<<20, between(e[0].Position, e[2].Position), between(e[10].Position, edge.Latest)).Entries
+	if len(got) != 7 || got[3].Position != e[10].Position {
 		t.Errorf("limit across ranges: got %v", positions(got))
 	}
 	if got := f.read(l, 0, 1<<20, all).Entries; len(got) != 0 {
@@ -144,7 +145,7 @@ func testScan(t *testing.T, f *fixture) {
 	} {
 		p, ok, err := l.Find(c.from, c.publish)
 		f.check(err)
-		if ok != (c.want >= 0) || ok && p != e[c.want].Position {
+		if ok != (c.want >= 0) || (ok && p != e[c.want].Position) {
 			t.Errorf("find from %v at %d: %v %v, want entry %d", c.from, c.publish, p, ok, c.want)
 		}
 	}

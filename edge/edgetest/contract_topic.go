@@ -298,7 +298,8 @@ func testStoreClose(t *testing.T, f *fixture) {
 }
 
 func testSummaries(t *testing.T, f *fixture) {
-	l, _ := f.open("b"), f.open("a", "reserved")
+	l := f.open("b")
+	_ = f.open("a", "reserved")
 	e := f.fill(l, 0, 10)
 	f.do(func(done func(error)) {
 		l.SaveCursor("slow", func() edge.CursorState { return edge.CursorState{MarkDelete: e[1].Position} }, done)
@@ -348,7 +349,9 @@ func testHiddenLogs(t *testing.T, f *fixture) {
 	if len(summaries) != 2 {
 		t.Fatalf("summaries are %+v, want the queue and the table", summaries)
 	}
-	if queue, table := summaries[0], summaries[1]; queue.BacklogBytes != queue.Bytes || table.BacklogBytes != 0 || f.store.Stats().BacklogBytes != queue.Bytes {
+	queue := summaries[0]
+	table := summaries[1]
+	if queue.BacklogBytes != queue.Bytes || table.BacklogBytes != 0 || f.store.Stats().BacklogBytes != queue.Bytes {
 		t.Fatalf("summaries are %+v and the store's backlog is %d, want only the queue to count", summaries, f.store.Stats().BacklogBytes)
 	}
 	for _, summary := range summaries {

@@ -82,7 +82,9 @@ func (f *fixture) walk(r *rand.Rand, name string, w *walkTopic, topics map[strin
 	case 11:
 		if r.IntN(3) == 0 {
 			f.do(func(done func(error)) { f.store.DeleteLog(topicName(name), done) })
-			w.log, w.entries, w.floor = nil, nil, edge.Position{}
+			w.log = nil
+			w.entries = nil
+			w.floor = edge.Position{}
 			clear(w.cursors)
 		}
 	}
@@ -95,7 +97,7 @@ func (f *fixture) walkAppend(w *walkTopic, n int) {
 		next = w.entries[len(w.entries)-1].LastIndex() + 1
 	}
 	for _, e := range f.fill(w.log, len(w.entries), n) {
-		if w.seen[e.Position] || len(w.entries) > 0 && !w.entries[len(w.entries)-1].Position.Less(e.Position) {
+		if w.seen[e.Position] || (len(w.entries) > 0 && !w.entries[len(w.entries)-1].Position.Less(e.Position)) {
 			f.Fatalf("position %v is reused or out of order", e.Position)
 		}
 		if e.Index != next {
@@ -124,7 +126,7 @@ func (f *fixture) compare(w *walkTopic) {
 	}
 	kept := slices.Clone(w.entries)
 	kept = slices.DeleteFunc(kept, func(e edge.Entry) bool { return !w.floor.Less(e.Position) })
-	if got := f.readAll(w.log); len(got) != len(kept) || len(kept) > 0 && !reflect.DeepEqual(got, kept) {
+	if got := f.readAll(w.log); len(got) != len(kept) || (len(kept) > 0 && !reflect.DeepEqual(got, kept)) {
 		f.Fatalf("read %d entries, want %d", len(got), len(kept))
 	}
 	for name, s := range w.cursors {
@@ -139,7 +141,9 @@ func (f *fixture) compare(w *walkTopic) {
 func normalize(states map[string]edge.CursorState) map[string]edge.CursorState {
 	out := make(map[string]edge.CursorState, len(states))
 	for name, s := range states {
-		s.IndividuallyAcked, s.AckSets, s.RedeliveryCounts = slices.Clip(s.IndividuallyAcked), slices.Clip(s.AckSets), slices.Clip(s.RedeliveryCounts)
+		s.IndividuallyAcked = slices.Clip(s.IndividuallyAcked)
+		s.AckSets = slices.Clip(s.AckSets)
+		s.RedeliveryCounts = slices.Clip(s.RedeliveryCounts)
 		if len(s.IndividuallyAcked) == 0 {
 			s.IndividuallyAcked = nil
 		}

@@ -96,7 +96,7 @@ func (l *memLog) Read(want []edge.Range, maxEntries, maxBytes int) (edge.ReadRes
 	bytes := 0
 	for _, r := range want {
 		for p := range l.topic.walk(r, &result.Lost) {
-			if len(result.Entries) >= maxEntries || len(result.Entries) > 0 && bytes >= maxBytes {
+			if len(result.Entries) >= maxEntries || (len(result.Entries) > 0 && bytes >= maxBytes) {
 				return result, nil
 			}
 			e, ok := l.topic.entry(p)
@@ -148,9 +148,11 @@ func (l *memLog) Scan(want edge.Range, visit func(edge.Position, edge.EntryMetad
 
 // Find implements edge.Log.
 func (l *memLog) Find(from edge.Position, publish int64) (edge.Position, bool, error) {
-	found, ok := edge.Position{}, false
+	found := edge.Position{}
+	ok := false
 	err := l.Scan(edge.Range{First: from, Last: edge.Latest}, func(p edge.Position, meta edge.EntryMetadata) bool {
-		found, ok = p, meta.PublishTime >= publish
+		found = p
+		ok = meta.PublishTime >= publish
 		return !ok
 	})
 	if !ok {

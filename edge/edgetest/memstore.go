@@ -150,7 +150,9 @@ func (s *MemStore) commitLoop() {
 	defer close(s.stopped)
 	for {
 		s.mu.Lock()
-		ready, wait, closed := len(s.queue) > 0 && !s.held, time.Until(s.due), s.closed
+		ready := len(s.queue) > 0 && !s.held
+		wait := time.Until(s.due)
+		closed := s.closed
 		s.mu.Unlock()
 		switch {
 		case ready && (wait <= 0 || closed):
@@ -171,7 +173,9 @@ func (s *MemStore) commitLoop() {
 func (s *MemStore) commit() {
 	s.mu.Lock()
 	ops := s.queue
-	s.queue, s.queuedBytes, s.barriers = nil, 0, 0
+	s.queue = nil
+	s.queuedBytes = 0
+	s.barriers = 0
 	answers := make([]func(), 0, len(ops))
 	for _, op := range ops {
 		answers = append(answers, op())
@@ -310,7 +314,9 @@ func (s *MemStore) Stats() edge.StoreStats {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	st := s.stats
-	st.Failed, st.FreeBytes, st.Capacity = s.fail, 1<<40, st.Quota
+	st.Failed = s.fail
+	st.FreeBytes = 1 << 40
+	st.Capacity = st.Quota
 	for _, t := range s.disk.topics {
 		summary := t.summary()
 		st.BacklogBytes += summary.BacklogBytes
@@ -325,7 +331,8 @@ func (s *MemStore) Stats() edge.StoreStats {
 // Close implements edge.Store.
 func (s *MemStore) Close() error {
 	s.mu.Lock()
-	s.closed, s.held = true, false
+	s.closed = true
+	s.held = false
 	s.mu.Unlock()
 	s.signal()
 	<-s.stopped

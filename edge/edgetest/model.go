@@ -121,7 +121,8 @@ func (m *Model) Joined(o *edge.SubscribeOptions) {
 	defer m.mu.Unlock()
 	c := &modelConsumer{name: o.Consumer}
 	if len(m.consumers) == 0 {
-		m.kind, m.unordered = o.Type, o.OutOfOrder
+		m.kind = o.Type
+		m.unordered = o.OutOfOrder
 		m.ranges = modelHashRanges{sticky: o.Sticky}
 		m.rewind()
 	}
@@ -136,7 +137,8 @@ func (m *Model) Joined(o *edge.SubscribeOptions) {
 func (m *Model) rewind() {
 	m.last = edge.Earliest
 	for _, e := range m.entries {
-		e.delivered, e.holder = false, nil
+		e.delivered = false
+		e.holder = nil
 	}
 }
 
@@ -242,10 +244,12 @@ func (e *modelEntry) ack(ackSet []uint64) {
 	case 0:
 		e.unacked = 0
 	default:
-		e.unacked, e.partly = e.unacked&ackSet[0], true
+		e.unacked = e.unacked & ackSet[0]
+		e.partly = true
 	}
 	if e.unacked == 0 {
-		e.holder, e.count = nil, 0
+		e.holder = nil
+		e.count = 0
 	}
 }
 
@@ -324,7 +328,9 @@ func (m *Model) Seek(next edge.Position, ackSet []uint64, do func()) {
 	m.mark = edge.Earliest
 	m.rewind()
 	for _, e := range m.entries {
-		e.unacked, e.partly, e.count = e.all, false, 0
+		e.unacked = e.all
+		e.partly = false
+		e.count = 0
 		switch {
 		case e.position.Less(next):
 			e.unacked = 0

@@ -11,7 +11,8 @@ import (
 func (m *Model) Delivered(name string, d *edge.Delivery, now time.Time) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	c, e := m.consumer(name), m.entry(d.Entry.Position, &d.Entry.Meta)
+	c := m.consumer(name)
+	e := m.entry(d.Entry.Position, &d.Entry.Meta)
 	if c == nil {
 		if !m.relaxed {
 			m.failf("%s received %v after leaving", name, e.position)
@@ -174,10 +175,10 @@ func (m *Model) blocked(e *modelEntry, receiver *modelConsumer, now time.Time) b
 		return false
 	}
 	for _, o := range m.entries {
-		if o.keyHash != e.keyHash || o.unacked == 0 || o.due > now.UnixMilli() && o.holder == nil {
+		if o.keyHash != e.keyHash || o.unacked == 0 || (o.due > now.UnixMilli() && o.holder == nil) {
 			continue
 		}
-		if o.holder != nil && o.holder != receiver || o.holder == nil && o.position.Less(e.position) {
+		if (o.holder != nil && o.holder != receiver) || (o.holder == nil && o.position.Less(e.position)) {
 			return true
 		}
 	}
@@ -249,7 +250,7 @@ func (m *modelHashRanges) leave(name string) {
 
 func (m *modelHashRanges) owner(hash uint16) string {
 	for _, r := range m.list {
-		if int(hash) <= r.last && (int(hash) > r.first || m.sticky && int(hash) == r.first || hash == 0 && r.first == 0) {
+		if int(hash) <= r.last && (int(hash) > r.first || (m.sticky && int(hash) == r.first) || (hash == 0 && r.first == 0)) {
 			return r.name
 		}
 	}

@@ -14,7 +14,9 @@ import (
 
 func build(t *testing.T, meta *pulsarpb.MessageMetadata) []byte {
 	t.Helper()
-	meta.ProducerName, meta.SequenceId, meta.PublishTime = new("origin"), new(uint64(7)), new(uint64(1000))
+	meta.ProducerName = new("origin")
+	meta.SequenceId = new(uint64(7))
+	meta.PublishTime = new(uint64(1000))
 	data, err := wire.Build(meta, []byte("payload"))
 	if err != nil {
 		t.Fatal(err)
@@ -65,7 +67,8 @@ func TestProducerStoresAndDeduplicates(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if meta := m.Meta; meta.Producer != "local" || meta.SequenceID != 7 || meta.Messages != 1 || meta.PublishTime != 1000 || meta.ReceiveTime == 0 {
+	meta := m.Meta
+	if meta.Producer != "local" || meta.SequenceID != 7 || meta.Messages != 1 || meta.PublishTime != 1000 || meta.ReceiveTime == 0 {
 		t.Errorf("unexpected metadata %+v", meta)
 	}
 	for _, duplicate := range []bool{false, true} {

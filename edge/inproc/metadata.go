@@ -21,7 +21,9 @@ func NewMessage(producer string, data []byte, received clock.Timestamp) (edge.Me
 	}
 	m := edge.Message{Meta: EntryMetadata(&parsed), Data: data}
 	m.Meta.Producer = producer
-	m.Meta.ReceiveTime, m.Meta.ReceiveMono, m.Meta.Boot = received.Wall, received.Up, received.Boot
+	m.Meta.ReceiveTime = received.Wall
+	m.Meta.ReceiveMono = received.Up
+	m.Meta.Boot = received.Boot
 	return m, nil
 }
 

@@ -50,7 +50,9 @@ func (e *evictions) notify() {
 // makeRoomLocked reports whether the connection at node may have d, and evicts larger holders if that
 // is necessary.
 func (l *Limiter) makeRoomLocked(node *holder, d demand, evicted *evictions) bool {
-	t, capacity, size := &l.holders, l.capacity(d.exempt), d.n+d.weight
+	t := &l.holders
+	capacity := l.capacity(d.exempt)
+	size := d.n + d.weight
 	free := func() int64 { return capacity - l.objects.Used() + t.evicted[resourceObjects] - d.n }
 	if l.objects.Used()+d.n > capacity+capacity/8 { // evicted clients have not released their memory yet
 		return false
@@ -108,10 +110,12 @@ func (c *Client) AwaitEvicted(n int64, timeout time.Duration) {
 
 // pendingEviction returns the channel for which AwaitEvicted must wait, or nil.
 func (c *Client) pendingEviction(n int64) <-chan struct{} {
-	l, t := c.limiter, &c.limiter.holders
+	l := c.limiter
+	t := &c.limiter.holders
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if capacity := l.capacity(0); c.evicted || t.evicted[resourceObjects] <= 0 || l.objects.Used()+n <= capacity+capacity/16 {
+	capacity := l.capacity(0)
+	if c.evicted || t.evicted[resourceObjects] <= 0 || l.objects.Used()+n <= capacity+capacity/16 {
 		return nil
 	}
 	if t.closing == nil {
@@ -180,7 +184,8 @@ func (a *Account) AdmitUser(o *Owner) bool {
 	if !a.limiter.IsPinned(a) {
 		d.exempt = a.Used() // a topic must be usable even if it is larger than the clients' minimum
 		if a.users == nil {
-			d.weight, d.large = a.Used(), true
+			d.weight = a.Used()
+			d.large = true
 		}
 	}
 	a.mu.Unlock()
@@ -199,12 +204,14 @@ func (a *Account) LargestUse() string {
 	kind, n := l.owned.largestKind()
 	use := kind.String()
 	if forwarding := l.forwarding.Used(); forwarding > n {
-		use, n = l.forwarding.purpose, forwarding
+		use = l.forwarding.purpose
+		n = forwarding
 	}
 	l.holders.mu.Lock()
 	defer l.holders.mu.Unlock()
 	if held := l.holders.root.held[resourceObjects].bytes; a == &l.objects && held > n {
-		use, n = "connections and their objects", held
+		use = "connections and their objects"
+		n = held
 	}
 	if n == 0 {
 		return ""

@@ -86,7 +86,8 @@ func (c *Client) Close() {
 	if c.closed {
 		return
 	}
-	c.closed, c.evict = true, nil
+	c.closed = true
+	c.evict = nil
 	t.clients--
 	c.node.detach()
 	if c.owner != nil {
@@ -117,7 +118,8 @@ func (c *Client) addLocked(r resource, n int64) {
 
 // largestShareLocked returns the cause for evicting the client as the largest holder of r.
 func (c *Client) largestShareLocked(r resource) error {
-	host, role := c.node.parent, c.node.parent.parent
+	host := c.node.parent
+	role := c.node.parent.parent
 	return fmt.Errorf("%w: the connection held %d KiB, its host %s %d KiB and its role %q %d KiB, "+
 		"which was the largest share; use fewer objects or raise limits.memory",
 		ErrEvicted, c.node.held[r].bytes>>10, c.host, host.held[r].bytes>>10, role.key.name, role.held[r].bytes>>10)
@@ -126,7 +128,8 @@ func (c *Client) largestShareLocked(r resource) error {
 // evictLocked takes the client out of the tree. The caller must call the returned function after it
 // has released the lock.
 func (c *Client) evictLocked(cause error) (notify func()) {
-	history, evict := &c.limiter.holders.history, c.evict
+	history := &c.limiter.holders.history
+	evict := c.evict
 	*history = Evictions{Count: history.Count + 1, Last: time.Now(), Cause: cause}
 	c.evicted = true
 	c.node.detach()

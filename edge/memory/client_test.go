@@ -88,7 +88,8 @@ func TestLargestHolderIsEvictedForANewcomer(t *testing.T) {
 }
 
 func TestHolderTreeTracksTheLargestAndEmpties(t *testing.T) {
-	l, random := NewLimiter(1<<40), rand.New(rand.NewPCG(1, 2))
+	l := NewLimiter(1 << 40)
+	random := rand.New(rand.NewPCG(1, 2))
 	name := func() string { return strconv.Itoa(random.IntN(4)) }
 	all := make([]*testClient, 60)
 	for i := range all {
@@ -107,7 +108,8 @@ func TestHolderTreeTracksTheLargestAndEmpties(t *testing.T) {
 		}
 		for _, c := range all {
 			for h := &c.node; h.parent != nil; h = h.parent {
-				if n := h.held[resourceObjects].bytes; n > 0 && n > h.parent.largestChild(resourceObjects).held[resourceObjects].bytes {
+				n := h.held[resourceObjects].bytes
+				if n > 0 && n > h.parent.largestChild(resourceObjects).held[resourceObjects].bytes {
 					t.Fatal("a holder is larger than the largest of its siblings")
 				}
 			}

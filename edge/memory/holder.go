@@ -192,7 +192,8 @@ func (q holderHeap) place(r resource, h *holder, i int) {
 		}
 		moveFrom(child)
 	}
-	q[i], h.held[r].index = h, i
+	q[i] = h
+	h.held[r].index = i
 }
 
 func (q *holderHeap) remove(r resource, i int) {

@@ -68,12 +68,14 @@ func (lease *Lease) Split(n int64) Lease {
 		return Lease{}
 	}
 	lease.GrowTo(n)
-	whole, part := *lease, Lease{pool: st, n: n}
+	whole := *lease
+	part := Lease{pool: st, n: n}
 	lease.n -= n
 	if whole.large { // a small part must not keep large requests waiting
 		st.mu.Lock()
 		defer st.mu.Unlock()
-		lease.large, part.large = st.isLarge(lease.n), st.isLarge(n)
+		lease.large = st.isLarge(lease.n)
+		part.large = st.isLarge(n)
 		st.replaceLocked(whole, *lease)
 		st.replaceLocked(Lease{}, part)
 		st.grantWaitersLocked()

@@ -51,7 +51,8 @@ func NewLimiter(limit int64) *Limiter {
 	l.retained = Account{limit: b.Retained, purpose: KindRetained.String()}
 	l.groups = Account{limit: b.Groups, purpose: KindGroups.String()}
 
-	l.pinned.mixed, l.metadata.mixed = true, true
+	l.pinned.mixed = true
+	l.metadata.mixed = true
 	for _, a := range []*Account{&l.objects, &l.pinned, &l.metadata, &l.forwarding, &l.retained, &l.groups} {
 		a.limiter = l
 	}
@@ -63,7 +64,8 @@ func NewLimiter(limit int64) *Limiter {
 	for _, pool := range []Pool{PoolPublish, PoolRead, PoolCache} {
 		l.pools[pool].objects = &l.objects
 	}
-	l.pools[PoolPublish].hasReserve, l.pools[PoolRead].hasReserve = true, true
+	l.pools[PoolPublish].hasReserve = true
+	l.pools[PoolRead].hasReserve = true
 	return l
 }
 

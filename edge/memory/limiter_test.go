@@ -106,7 +106,8 @@ func TestAcquireIsFIFO(t *testing.T) {
 			synctest.Wait()
 			return got
 		}
-		first, second := wait(300), wait(150)
+		first := wait(300)
+		second := wait(150)
 		part := held.Split(200)
 		part.Release()
 		if synctest.Wait(); len(first)+len(second) > 0 {
@@ -198,7 +199,9 @@ func TestSmallRequestsOvertakeLarge(t *testing.T) {
 			return got
 		}
 		held := mustAcquire(t, l, 800)
-		first, second, third := wait(700), wait(310), wait(200)
+		first := wait(700)
+		second := wait(310)
+		third := wait(200)
 		if len(first)+len(second) > 0 || len(third) != 1 {
 			t.Fatalf("%d, %d and %d served, want the small one", len(first), len(second), len(third))
 		}

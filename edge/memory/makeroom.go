@@ -31,6 +31,9 @@ func fits(n uint64) bool {
 		{Name: "/memory/classes/heap/free:bytes"},
 	}
 	metrics.Read(s)
-	limit, total, released, free := s[0].Value.Uint64(), s[1].Value.Uint64(), s[2].Value.Uint64(), s[3].Value.Uint64()
+	limit := s[0].Value.Uint64()
+	total := s[1].Value.Uint64()
+	released := s[2].Value.Uint64()
+	free := s[3].Value.Uint64()
 	return total-released-free+n <= limit
 }

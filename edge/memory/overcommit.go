@@ -34,7 +34,8 @@ func (st *poolState) tryOvercommitLocked(r *request) bool {
 	if !becomesLarge || st.used+r.n <= st.shared() {
 		return true
 	}
-	t, now := st.overcommit, time.Now()
+	t := st.overcommit
+	now := time.Now()
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	switch {

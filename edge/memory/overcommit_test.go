@@ -19,7 +19,8 @@ func TestPoolsTakeTurnsAtLargeMessagesWhileMemoryIsShort(t *testing.T) {
 			synctest.Wait()
 			return granted
 		}
-		published, read := acquire(PoolPublish, size), acquire(PoolRead, size)
+		published := acquire(PoolPublish, size)
+		read := acquire(PoolRead, size)
 		if len(published) == 0 || len(read) == 0 {
 			t.Fatal("a message waits although both pools have room")
 		}
@@ -28,7 +29,8 @@ func TestPoolsTakeTurnsAtLargeMessagesWhileMemoryIsShort(t *testing.T) {
 
 		l.Objects().Add(l.Objects().Limit() * 3 / 4)
 		first := <-acquire(PoolPublish, size)
-		read, published = acquire(PoolRead, size), acquire(PoolPublish, size)
+		read = acquire(PoolRead, size)
+		published = acquire(PoolPublish, size)
 		if small := acquire(PoolRead, 1000); len(read) > 0 || len(small) == 0 {
 			t.Fatal("want only the large read to wait for the large publish")
 		}
@@ -47,7 +49,8 @@ func TestPoolsTakeTurnsAtLargeMessagesWhileMemoryIsShort(t *testing.T) {
 func TestLargeLeaseThatWaitsForMoreAdmitsNoOtherLargeOne(t *testing.T) {
 	l := NewLimiter(32 << 20)
 	st := &l.pools[PoolPublish]
-	small, large := l.ForceAcquire(PoolPublish, 256<<10), l.ForceAcquire(PoolPublish, 5<<20)
+	small := l.ForceAcquire(PoolPublish, 256<<10)
+	large := l.ForceAcquire(PoolPublish, 5<<20)
 	st.mu.Lock()
 	defer st.mu.Unlock()
 	st.setWaitingLocked(&waiter{request: request{held: large}}, true)

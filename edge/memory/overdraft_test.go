@@ -9,7 +9,8 @@ import (
 func TestOverdraftTakesTurnsAndWaitsForKeptResults(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := NewLimiter(32 << 20)
-		o, size := l.NewOverdraft(PoolRead), 2*l.Capacity(PoolRead)
+		o := l.NewOverdraft(PoolRead)
+		size := 2 * l.Capacity(PoolRead)
 		end, err := o.Scratch(t.Context(), size)
 		if used, _ := l.Usage(PoolRead); err != nil || used != size || len(o.lock) == 0 {
 			t.Fatalf("during a turn: %d of %d bytes are leased, error %v; or the lock is free", used, size, err)
@@ -23,7 +24,8 @@ func TestOverdraftTakesTurnsAndWaitsForKeptResults(t *testing.T) {
 		if len(began) > 0 || o.Waiting() != 1 {
 			t.Fatalf("a turn began while %d bytes were kept", kept)
 		}
-		if err := o.BeginScratch(t.Context()); err != nil { // synctest reports a deadlock if it waits for the kept results
+		err = o.BeginScratch(t.Context())
+		if err != nil { // synctest reports a deadlock if it waits for the kept results
 			t.Fatal(err)
 		}
 		if n := o.KeepIfOverdrawn(1); n != 0 {

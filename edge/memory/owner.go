@@ -163,7 +163,8 @@ func (h *usageTable) largestKind() (kind Kind, n int64) {
 	defer h.mu.Unlock()
 	for k, amount := range h.kinds {
 		if amount > n {
-			kind, n = Kind(k), amount
+			kind = Kind(k)
+			n = amount
 		}
 	}
 	return kind, n
@@ -173,8 +174,10 @@ func (h *usageTable) largestKind() (kind Kind, n int64) {
 func (h *usageTable) describeLargest(format func(int64) string) string {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	role, host := h.roles.largest, h.hosts.largest
-	ofRole, ofHost := h.roles.amounts[role], h.hosts.amounts[host]
+	role := h.roles.largest
+	host := h.hosts.largest
+	ofRole := h.roles.amounts[role]
+	ofHost := h.hosts.amounts[host]
 	switch {
 	case ofRole > 0 && ofHost > 0:
 		return fmt.Sprintf("role %q has created %s, and host %s %s", role, format(ofRole), host, format(ofHost))

@@ -151,7 +151,8 @@ func (st *poolState) fits(r *request) bool {
 	case r.large:
 		return st.used+r.n <= st.shared() || st.mayOverdraw(r)
 	}
-	capacity, used := st.capacity(), st.used
+	capacity := st.capacity()
+	used := st.used
 	if st.hasReserve { // large leases do not take the reserve, also where transfers hold the rest
 		used -= min(st.large, max(max(st.large, st.transferring)-st.shared(), 0))
 	}
@@ -213,7 +214,8 @@ func (st *poolState) grantWaitersLocked() {
 	st.endOvercommitLocked()
 	var largeWaits, smallWaits bool
 	st.waiters = slices.DeleteFunc(st.waiters, func(w *waiter) bool {
-		r, classWaits := &w.request, &smallWaits
+		r := &w.request
+		classWaits := &smallWaits
 		if r.large {
 			classWaits = &largeWaits
 		}
@@ -265,8 +267,10 @@ func (l *Limiter) LongestWait(pool Pool) (longest Wait) {
 	}
 	l.holders.mu.Lock()
 	defer l.holders.mu.Unlock()
-	if c := l.holders.root.largestClient(resource(pool)); c != nil && longest.Duration > 0 && st.slow > st.capacity()/8 {
-		longest.Holder, longest.HolderBytes = c.describeLocked(), c.node.parent.held[pool].bytes
+	c := l.holders.root.largestClient(resource(pool))
+	if c != nil && longest.Duration > 0 && st.slow > st.capacity()/8 {
+		longest.Holder = c.describeLocked()
+		longest.HolderBytes = c.node.parent.held[pool].bytes
 	}
 	return longest
 }

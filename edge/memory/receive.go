@@ -77,7 +77,8 @@ func finish(data []byte, lease Lease, err error) ([]byte, Lease, error) {
 // nextStage returns the size of the next buffer for a body of which n bytes have arrived. Incomplete
 // buffers are limited to a quarter of the pool, or many bodies would hold it all and none could finish.
 func (t *Transfer) nextStage(b *Body, n int) int {
-	st, next := t.pool, max(firstStage, stageFactor*n)
+	st := t.pool
+	next := max(firstStage, stageFactor*n)
 	if b.Unsized {
 		return min(next, b.Size)
 	}

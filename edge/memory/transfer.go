@@ -74,7 +74,8 @@ func (t *Transfer) Advance(n int) {
 	t.moved += int64(n)
 	if t.moved >= t.bytes {
 		t.setSlowLocked(now.Sub(t.since) >= slowAfter)
-		t.since, t.moved = now, 0
+		t.since = now
+		t.moved = 0
 	}
 }
 
@@ -85,7 +86,10 @@ func (t *Transfer) setLocked(n int64) {
 		return
 	case t.bytes == 0:
 		now := time.Now()
-		t.index, t.due, t.since, t.moved = len(st.transfers), now, now, 0
+		t.index = len(st.transfers)
+		t.due = now
+		t.since = now
+		t.moved = 0
 		st.transfers = append(st.transfers, t)
 	case n == 0:
 		t.setSlowLocked(false)
@@ -192,15 +196,18 @@ func (st *poolState) evictForLocked(large bool, now time.Time) (evicted eviction
 	var wanted int64
 	for _, w := range st.waiters {
 		if w.large == large && now.Sub(w.since) >= evictAfter {
-			first, wanted = cmp.Or(first, w), wanted+w.n
+			first = cmp.Or(first, w)
+			wanted = wanted + w.n
 		}
 	}
 	if first == nil {
 		return nil
 	}
-	r, tree := resource(st.id), st.holders
+	r := resource(st.id)
+	tree := st.holders
 	// excess is how much transfers must release for the first waiter, and goal how much for all of them.
-	excess, minBytes := st.transferring+first.n-st.shared(), int64(smallTransfer)
+	excess := st.transferring + first.n - st.shared()
+	minBytes := int64(smallTransfer)
 	goal := excess - first.n + wanted
 	if large {
 		minBytes = st.capacity() / 8

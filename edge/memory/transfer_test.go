@@ -73,7 +73,8 @@ func disturb(t *testing.T, l *Limiter, n int, kinds ...sender) (stop func()) {
 	return func() {
 		cancel()
 		wg.Wait()
-		if st := &l.pools[PoolPublish]; st.used != 0 || st.large != 0 || st.extending != 0 || st.transferring != 0 || st.slow != 0 {
+		st := &l.pools[PoolPublish]
+		if st.used != 0 || st.large != 0 || st.extending != 0 || st.transferring != 0 || st.slow != 0 {
 			t.Errorf("the pool is not empty in the end: %+v", st)
 		}
 	}
@@ -105,7 +106,8 @@ func TestSlowSendersDoNotDelayOthers(t *testing.T) {
 							continue
 						}
 						began := time.Now()
-						if err := fastSender(host, size).upload(t.Context(), l); err != nil || time.Since(began) > time.Second {
+						err := fastSender(host, size).upload(t.Context(), l)
+						if err != nil || time.Since(began) > time.Second {
 							t.Errorf("%d bytes from host %q took %v; error %v", size, host, time.Since(began), err)
 						}
 					}
@@ -120,7 +122,8 @@ func TestSlowUploadArrivesAmongStalledOnes(t *testing.T) {
 		l := NewLimiter(32 << 20)
 		defer disturb(t, l, 5, sender{size: 5 << 20, burst: 2 << 20, rate: 1}, sender{size: 1 << 20, burst: 500_000, rate: 1})()
 		began := time.Now()
-		if err := (sender{host: "camera", size: 3_700_000, rate: 125_000}).upload(t.Context(), l); err != nil || time.Since(began) > 45*time.Second {
+		err := (sender{host: "camera", size: 3_700_000, rate: 125_000}).upload(t.Context(), l)
+		if err != nil || time.Since(began) > 45*time.Second {
 			t.Errorf("the upload took %v; error %v", time.Since(began), err)
 		}
 	})
@@ -129,7 +132,8 @@ func TestSlowUploadArrivesAmongStalledOnes(t *testing.T) {
 func TestStalledSenderIsEvictedOnlyIfOthersWait(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := NewLimiter(32 << 20)
-		stalled, ended := sender{size: 5 << 20, burst: 2 << 20, rate: 1}, make(chan error, 2)
+		stalled := sender{size: 5 << 20, burst: 2 << 20, rate: 1}
+		ended := make(chan error, 2)
 		go func() { ended <- stalled.upload(t.Context(), l) }()
 		go func() { ended <- stalled.upload(t.Context(), l) }()
 		if time.Sleep(time.Minute); len(ended) > 0 {
@@ -170,7 +174,9 @@ func TestReceiveReturnsTheBody(t *testing.T) {
 		want := bytes.Repeat([]byte("0123456"), size/7+1)[:size]
 		for i, b := range []Body{{Size: size}, {Size: size, Buffered: size}, {Size: size, Buffered: size / 2}, {Size: 3 << 20, Unsized: true}} {
 			name := fmt.Sprintf("%d bytes, case %d", size, i)
-			b.From, b.Headroom, b.Overhead = iotest.HalfReader(bytes.NewReader(want)), 3, 100
+			b.From = iotest.HalfReader(bytes.NewReader(want))
+			b.Headroom = 3
+			b.Overhead = 100
 			got, lease, err := transfer.Receive(t.Context(), &b)
 			if err != nil || !bytes.Equal(got[3:], want) || lease.Bytes() != int64(cap(got)+100) {
 				t.Fatalf("%s: got %d bytes with a lease of %d; error %v", name, len(got), lease.Bytes(), err)

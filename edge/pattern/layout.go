@@ -96,7 +96,8 @@ func (l *Layout) CheckFilter(f string) error {
 // SuggestKey adds to err, which is about the topic or pattern s, the advice to use another key if s looks like an
 // MQTT name or filter. It returns nil if err is nil.
 func SuggestKey(err error, s, key string) error {
-	if levels := strings.Count(s, "/") + 1; err != nil && !strings.Contains(s, "://") && (hasMQTTWildcard(s) || levels == 2 || levels > 3) {
+	levels := strings.Count(s, "/") + 1
+	if err != nil && !strings.Contains(s, "://") && (hasMQTTWildcard(s) || levels == 2 || levels > 3) {
 		return fmt.Errorf("%w; for MQTT topics, write %s: %q instead", err, key, s)
 	}
 	return err

@@ -24,7 +24,7 @@ func TestPatternCapturesLikeLazyRegexp(t *testing.T) {
 			t.Fatal(err)
 		}
 		want := regexp.MustCompile("^" + strings.ReplaceAll(from, "*", "([^/]+?)") + "$").FindStringSubmatch(topic)
-		if got, ok := p.Match(name); ok != (want != nil) || ok && !slices.Equal(got, want[1:]) {
+		if got, ok := p.Match(name); ok != (want != nil) || (ok && !slices.Equal(got, want[1:])) {
 			t.Fatalf("captures = %q, %t; regexp finds %q", got, ok, want)
 		}
 	})

@@ -40,8 +40,10 @@ func openFull(t *testing.T, rules ...engine.Rule) *harness {
 // route for the keys cloud/# of "in". The rules are not started.
 func openRouted(t *testing.T, storeQuota int64, rules ...engine.Rule) *harness {
 	h := newHarness(t, rules...)
-	h.storeOptions.Quota, h.storeOptions.FileLimit = storeQuota, 1<<30
-	in, full := h.name("in"), h.name("full")
+	h.storeOptions.Quota = storeQuota
+	h.storeOptions.FileLimit = 1 << 30
+	in := h.name("in")
+	full := h.name("full")
 	h.brokerOptions = func(o *broker.Options) {
 		o.BatchCodec = &keyCodec{}
 		o.Queues = h.m.Queues(func(source edge.TopicName, key string, hasKey bool) []edge.TopicName {
@@ -63,7 +65,8 @@ func mqttRule(name string, filters filter.List, to, toMQTT, key string) engine.R
 func TestFullStoreHoldsOnlyThePublishersThatFeedAFullBacklog(t *testing.T) {
 	t.Parallel()
 	rejecting := mqttRule("r", "feed/a", "out", "", "")
-	rejecting.Select, rejecting.Errors = "value.missing.field + 1", "full"
+	rejecting.Select = "value.missing.field + 1"
+	rejecting.Errors = "full"
 	for name, rules := range map[string][]engine.Rule{
 		"topic":        {mqttRule("r", "feed/a", "full", "", "")},
 		"routed name":  {mqttRule("r", "feed/a", "in", "cloud/{key}", "")},
@@ -102,7 +105,9 @@ func TestQuotaExemptionEndsAtTheAllowance(t *testing.T) {
 	h.publish("in", slices.Repeat([]string{"1"}, inputs)...)
 	h.m.Start(h.broker)
 	h.inState(api.Held)
-	if got, reserve := h.topic("out").Retention().BacklogBytes(), int64(fullQuota/4); got < reserve*3/4 || got > reserve+batchBytes {
+	got := h.topic("out").Retention().BacklogBytes()
+	reserve := int64(fullQuota / 4)
+	if got < reserve*3/4 || got > reserve+batchBytes {
 		t.Errorf("the results take %d bytes, want about %d", got, reserve)
 	}
 	h.check(h.topic("full").Subscriptions().SkipAll(t.Context(), "test"))
@@ -128,7 +133,8 @@ func TestTopicQuotaDoesNotHoldARule(t *testing.T) {
 			}
 			h.m.Start(h.broker)
 			h.status("all results", func(s api.Rule) bool { return s.Out == inputs })
-			if err := h.tryPublish("full", &pulsarpb.MessageMetadata{}, []byte("1"), nil); !errors.Is(err, edge.ErrQuotaHold) {
+			err := h.tryPublish("full", &pulsarpb.MessageMetadata{}, []byte("1"), nil)
+			if !errors.Is(err, edge.ErrQuotaHold) {
 				t.Errorf("a client got %v, want the quota", err)
 			}
 		})
@@ -182,7 +188,8 @@ func TestExemptionOnAFullDiskIsLimited(t *testing.T) {
 	if got := h.topic("out").Retention().BacklogBytes(); got > fullQuota/4+2*batchBytes {
 		t.Errorf("the results take %d bytes, want about %d", got, fullQuota/4)
 	}
-	if status := h.m.Status()[0]; !strings.Contains(fmt.Sprint(status), "no room on the disk") || strings.Contains(fmt.Sprint(status), "closed") {
+	status := h.m.Status()[0]
+	if !strings.Contains(fmt.Sprint(status), "no room on the disk") || strings.Contains(fmt.Sprint(status), "closed") {
 		t.Errorf("the status is %v, want the full disk as the cause", status)
 	}
 }
@@ -190,7 +197,8 @@ func TestExemptionOnAFullDiskIsLimited(t *testing.T) {
 // openNearlyFull returns a harness whose store drops the oldest messages, and has a backlog of three quarters of its quota.
 func openNearlyFull(t *testing.T) *harness {
 	h := newHarness(t)
-	h.storeOptions.Quota, h.storeOptions.FileLimit = fullQuota, 1<<30
+	h.storeOptions.Quota = fullQuota
+	h.storeOptions.FileLimit = 1 << 30
 	h.brokerOptions = func(o *broker.Options) { o.WhenFull = broker.FullDropOldest }
 	h.open()
 	h.publish("full", slices.Repeat([]string{strings.Repeat("x", fullQuota/16)}, 12)...)

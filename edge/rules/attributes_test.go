@@ -66,7 +66,10 @@ func (h *harness) attributes(name string) (all []string) {
 func TestAttributesThroughRules(t *testing.T) {
 	t.Parallel()
 	at := func(seconds int64) int64 { return start.UnixMilli() + 1000*seconds }
-	fromCloud := func(m *edge.EntryMetadata) { m.Downlink, m.PublishTime = true, at(-30) }
+	fromCloud := func(m *edge.EntryMetadata) {
+		m.Downlink = true
+		m.PublishTime = at(-30)
+	}
 	mqtt := "mqtt.qos=2 mqtt.retain=1 mqtt.content_type=t mqtt.response_topic=r"
 	cases := []struct {
 		name   string
@@ -141,7 +144,9 @@ func TestLocalMessagesShareNoStateWithOthers(t *testing.T) {
 	h.advance(2 * time.Minute)
 	h.expect("out", "3", "300")
 	h.expect("changes", "100", "1")
-	if got, want := fmt.Sprint(h.attributes("out")), "[key=k\xff event=0 clusters=[__local__] key=k\xff event=0]"; got != want {
+	got := fmt.Sprint(h.attributes("out"))
+	want := "[key=k\xff event=0 clusters=[__local__] key=k\xff event=0]"
+	if got != want {
 		t.Errorf("got %q, want %q", got, want)
 	}
 }

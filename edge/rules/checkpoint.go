@@ -81,7 +81,8 @@ func (c changes) any() bool { return c.processed || c.published }
 // isCheckpointDue reports whether a replay from the latest checkpoint would be too long, or unsafe.
 func (k *sink) isCheckpointDue() bool {
 	// A target may have been deleted, and with it the sequences that a replay would need.
-	lostResults, lostRejections := k.Outboxes[results].wasClosed(), k.Outboxes[rejections].wasClosed()
+	lostResults := k.Outboxes[results].wasClosed()
+	lostRejections := k.Outboxes[rejections].wasClosed()
 	isUnsafe := (lostResults || lostRejections) && k.since.any()
 	return isUnsafe || k.since.overdue || k.since.inputBytes >= checkpointBytes
 }
@@ -118,7 +119,8 @@ func (k *sink) Emit(out engine.Output) {
 	at := stageOf(&out)
 	o := newOutput(&out, k.input)
 	if r := k.engine.Program().Rule(); r.ToMQTT != "" && out.Rejected == "" {
-		o.key, o.binaryKey = ResultKey(&r, o.key), false
+		o.key = ResultKey(&r, o.key)
+		o.binaryKey = false
 	}
 	if o.size() > k.m.maxOutput || len(o.properties) > wire.MaxListItems {
 		if out.Rejected == "" {
@@ -272,7 +274,8 @@ func (k *sink) noteRejection(reason string) {
 // restore initializes the state and the engine from the cursor's attachment, which is nil for a new
 // subscription.
 func (w *worker) restore(attachment []byte) error {
-	k, incarnation := &w.sink, w.source.consumer.Topic().IncarnationID()
+	k := &w.sink
+	incarnation := w.source.consumer.Topic().IncarnationID()
 	k.state = state{position: position{Incarnation: incarnation, At: edge.Earliest}}
 	e := engine.New(w.rule.program)
 	header, saved, _ := bytes.Cut(attachment, []byte{'\n'})
@@ -307,8 +310,10 @@ func (w *worker) restore(attachment []byte) error {
 			return err
 		}
 	}
-	w.engine, k.engine = e, e
-	w.memory.granted, k.savedBytes = e.Size(), len(attachment)
+	w.engine = e
+	k.engine = e
+	w.memory.granted = e.Size()
+	k.savedBytes = len(attachment)
 	k.buffered = k.Outboxes[results].size() + k.Outboxes[rejections].size()
 	e.Resume(k.Outboxes[results].stored, k.Outboxes[rejections].stored, k)
 	if attachment != nil && (k.buffered > 0 || !bytes.Equal(e.Checkpoint(), saved)) {
@@ -317,7 +322,9 @@ func (w *worker) restore(attachment []byte) error {
 	end, restored := w.m.restored[w.key.source]
 	newerThanBackup := attachment == nil && w.m.opts.Copied && restored
 	if k.Incarnation != incarnation || newerThanBackup {
-		k.Incarnation, k.RestoredEnd, k.unsaved = incarnation, &end, true
+		k.Incarnation = incarnation
+		k.RestoredEnd = &end
+		k.unsaved = true
 	}
 	return nil
 }

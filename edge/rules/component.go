@@ -141,7 +141,8 @@ func report(problems *setting.Problems, first int, err error) (ok bool) {
 
 func (c *Component) Open(env *component.Env) (component.Hooks, error) {
 	m, err := New(Options{Rules: c.specs(), Store: env.Store, Logger: env.Log, Copied: env.Restored})
-	c.env, c.manager = env, m
+	c.env = env
+	c.manager = m
 	c.site.Store(&env.Site)
 	return component.Hooks{
 		InitialSubscriptions: m.InitialSubscriptions, SystemSubscription: m.SystemSubscription,

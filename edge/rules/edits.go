@@ -68,7 +68,7 @@ func (m *Manager) Effects(rules []engine.Rule, topics []edge.TopicName) (effects
 				"rule %s keeps its position, but its open windows close early and its deadbands start again", r.Name)
 			note(r.To != old.To, "rule %s writes the results of its backlog and of new messages to %s; earlier results stay in %s", r.Name, r.To, old.To)
 			reshapes := r.Select != old.Select || r.Raw != old.Raw || !reflect.DeepEqual(r.Retain, old.Retain)
-			note(r.MQTT != old.MQTT || r.ToMQTT != old.ToMQTT || r.Where != old.Where || reshapes && r.SameState(old.Rule),
+			note(r.MQTT != old.MQTT || r.ToMQTT != old.ToMQTT || r.Where != old.Where || (reshapes && r.SameState(old.Rule)),
 				"rule %s applies its new expressions to its backlog and to new messages, not to those that it has processed", r.Name)
 		}
 		gained := sourcesOnlyOf(r, old, topics)
@@ -92,7 +92,7 @@ func withID(all []*rule, id string) *rule {
 
 // sourcesOnlyOf describes the topics that r reads and other, which may be nil, does not. It returns "" for none.
 func sourcesOnlyOf(r, other *rule, topics []edge.TopicName) string {
-	topics = slices.DeleteFunc(slices.Clone(topics), func(name edge.TopicName) bool { return !r.matches(name) || other != nil && other.matches(name) })
+	topics = slices.DeleteFunc(slices.Clone(topics), func(name edge.TopicName) bool { return !r.matches(name) || (other != nil && other.matches(name)) })
 	switch {
 	case len(topics) == 0:
 		return ""
@@ -152,7 +152,8 @@ func (w *worker) inheritPosition() error {
 			return errPredecessor
 		}
 	}
-	own, unnamed := positionKey(w.sourceName, target.String(), w.rule.Name), positionKey(w.sourceName, target.String(), "")
+	own := positionKey(w.sourceName, target.String(), w.rule.Name)
+	unnamed := positionKey(w.sourceName, target.String(), "")
 	var chosen string
 	var latest position
 	err := w.m.opts.Store.ScanValues(positionKey(w.sourceName, target.String()), func(key string, value []byte) bool {
@@ -164,8 +165,9 @@ func (w *worker) inheritPosition() error {
 		if p.Next > latest.Next {
 			latest = p
 		}
-		if key == own || chosen != own && p.Next > w.sink.Next {
-			chosen, w.sink.position = key, p
+		if key == own || (chosen != own && p.Next > w.sink.Next) {
+			chosen = key
+			w.sink.position = p
 		}
 		return true
 	})

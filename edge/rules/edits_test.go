@@ -14,7 +14,8 @@ import (
 
 // with returns r with another name and pattern.
 func with(r engine.Rule, name, from string) engine.Rule {
-	r.Name, r.From = name, from
+	r.Name = name
+	r.From = from
 	return r
 }
 
@@ -45,7 +46,8 @@ func eachWayToEdit(t *testing.T, first []engine.Rule, test func(h *harness, edit
 func TestEditsNeitherRepeatNorSkipInput(t *testing.T) {
 	t.Parallel()
 	type list = []engine.Rule
-	other, wide := engine.Rule{Name: "o", From: "in", To: "other"}, with(copyAll, "r", "i*")
+	other := engine.Rule{Name: "o", From: "in", To: "other"}
+	wide := with(copyAll, "r", "i*")
 	for name, steps := range map[string][]list{
 		"rename":            {{copyAll}, {with(copyAll, "s", "in")}, {copyAll}},
 		"rename and change": {{copyAll}, {with(positive, "s", "i*")}, {copyAll}},
@@ -96,7 +98,8 @@ func TestRenamedRuleKeepsItsOpenWindows(t *testing.T) {
 		h.advance(2 * time.Minute)
 		h.expect("out", "3")
 		h.expect("wayside.rejected", "oops")
-		if s := h.m.Status(); len(s) != 1 || s[0].Name != "s" || property(h.read("wayside.rejected")[0], engine.RuleProperty) != "s" {
+		s := h.m.Status()
+		if len(s) != 1 || s[0].Name != "s" || property(h.read("wayside.rejected")[0], engine.RuleProperty) != "s" {
 			h.Errorf("status %+v", s)
 		}
 	})
@@ -207,7 +210,8 @@ func TestHeldRuleCollectsNothingOnATopicThatItNoLongerReads(t *testing.T) {
 		return edge.CursorEnd(h.topic("in").Subscriptions().SystemCursors(subscription)[subscription].Properties) != edge.Latest
 	})
 	h.publish("in", "2")
-	if s := h.inState(api.Held); s.Sources != 0 || !strings.Contains(s.Reason, "subscriptions delete --force persistent://public/default/in "+subscription) {
+	s := h.inState(api.Held)
+	if s.Sources != 0 || !strings.Contains(s.Reason, "subscriptions delete --force persistent://public/default/in "+subscription) {
 		t.Errorf("status %+v", s)
 	}
 	h.setFull("out", false)

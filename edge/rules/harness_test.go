@@ -55,7 +55,8 @@ type harness struct {
 // newHarness returns a harness that is not started.
 func newHarness(t *testing.T, rules ...engine.Rule) *harness {
 	h := &harness{T: t, storeOptions: boltstore.DefaultOptions(), brokerOptions: func(*broker.Options) {}}
-	h.storeOptions.Path, h.storeOptions.JournalBytes = t.TempDir(), 1<<20
+	h.storeOptions.Path = t.TempDir()
+	h.storeOptions.JournalBytes = 1 << 20
 	h.storeOptions.Quota = 64 << 20 // with the default, each store preallocates 19 MiB
 	h.options = Options{Rules: rules, Logger: slog.New(slog.NewTextHandler(&h.log, nil)), CheckpointInterval: time.Hour, RetryInterval: 20 * time.Millisecond}
 	h.up.Store(1000)
@@ -91,14 +92,18 @@ func (h *harness) open() {
 	h.check(err)
 	h.store = &faultyStore{Store: store}
 	h.store.left.Store(math.MaxInt64)
-	h.options.Store, h.options.Copied = h.store, store.Copied()
+	h.options.Store = h.store
+	h.options.Copied = store.Copied()
 	h.m, err = New(h.options)
 	h.check(err)
-	o, m := broker.DefaultOptions(), h.m
-	o.Boot, o.EarliestTime = 7, start.AddDate(-1, 0, 0)
+	o := broker.DefaultOptions()
+	m := h.m
+	o.Boot = 7
+	o.EarliestTime = start.AddDate(-1, 0, 0)
 	o.Clock = func() time.Time { return time.UnixMilli(h.bootTime.Load() + h.up.Load()) }
 	o.SinceBoot = func() time.Duration { return time.Duration(h.up.Load()) * time.Millisecond }
-	o.SystemSubscription, o.OnClockStep = m.SystemSubscription, m.ClockChanged
+	o.SystemSubscription = m.SystemSubscription
+	o.OnClockStep = m.ClockChanged
 	o.OnCreate = func(name edge.TopicName) []string {
 		if strings.HasPrefix(name.Local, "in") {
 			return m.InitialSubscriptions(name)
@@ -170,7 +175,9 @@ func (h *harness) tryPublish(name string, meta *pulsarpb.MessageMetadata, payloa
 		return err
 	}
 	defer p.Close()
-	meta.ProducerName, meta.SequenceId, meta.PublishTime = new("test"), new(uint64(0)), new(uint64(1))
+	meta.ProducerName = new("test")
+	meta.SequenceId = new(uint64(0))
+	meta.PublishTime = new(uint64(1))
 	data, err := wire.Build(meta, payload)
 	h.check(err)
 	m, err := p.NewMessage(data)
@@ -347,7 +354,9 @@ type faultyStore struct {
 func (s *faultyStore) Stats() edge.StoreStats {
 	st := s.Store.Stats()
 	if free := s.free.Load(); free != nil {
-		st.FreeBytes, st.Headroom, st.DiskLimited = *free, fullQuota, true
+		st.FreeBytes = *free
+		st.Headroom = fullQuota
+		st.DiskLimited = true
 	}
 	return st
 }

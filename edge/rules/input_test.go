@@ -38,7 +38,8 @@ func TestFilterCountsAndCopiesRejections(t *testing.T) {
 	if got := h.processed(4); got != want {
 		t.Errorf("status %+v, want %+v", got, want)
 	}
-	if m := h.read("wayside.rejected")[0]; property(m, engine.RuleProperty) != "r" || property(m, engine.ErrorProperty) != "not JSON" {
+	m := h.read("wayside.rejected")[0]
+	if property(m, engine.RuleProperty) != "r" || property(m, engine.ErrorProperty) != "not JSON" {
 		t.Errorf("properties %q", m.Properties)
 	}
 	if entries, _, _ := h.topic("out").Ledgers().Totals(); entries != 1 {
@@ -75,12 +76,14 @@ func TestCopiesKeepTheirMetadata(t *testing.T) {
 	z := zlib.NewWriter(&compressed)
 	z.Write(data)
 	z.Close()
-	meta.Compression, meta.UncompressedSize = pulsarpb.CompressionType_ZLIB.Enum(), new(uint32(len(data)))
+	meta.Compression = pulsarpb.CompressionType_ZLIB.Enum()
+	meta.UncompressedSize = new(uint32(len(data)))
 	h.check(h.tryPublish("in", meta, compressed.Bytes(), nil))
 
 	h.expect("out", "\x00\x01", "", "a", "")
 	got := h.read("out")
-	if m := got[0]; string(m.Key) != "AAE=" || !m.KeyB64 || string(m.OrderingKey) != "\xff" || m.EventTime != 42 || property(m, "unit") != "\xffC" {
+	m := got[0]
+	if string(m.Key) != "AAE=" || !m.KeyB64 || string(m.OrderingKey) != "\xff" || m.EventTime != 42 || property(m, "unit") != "\xffC" {
 		t.Errorf("first message %+v", m)
 	}
 	if !got[1].NullValue || string(got[1].Key) != "k" || got[3].NullValue || got[3].HasKey {
@@ -111,8 +114,9 @@ func TestUnreadableAndOversizedMessagesAreRejected(t *testing.T) {
 		t.Fatalf("%d rejections, want %d", len(got), len(reasons))
 	}
 	for i, m := range got {
-		reason, truncated := property(m, engine.ErrorProperty), property(m, TruncatedProperty) != ""
-		if !strings.HasPrefix(reason, reasons[i]) || truncated != (i >= 3) || len(m.Payload) > 16<<10 || !truncated && string(m.Payload) != "opaque" {
+		reason := property(m, engine.ErrorProperty)
+		truncated := property(m, TruncatedProperty) != ""
+		if !strings.HasPrefix(reason, reasons[i]) || truncated != (i >= 3) || len(m.Payload) > 16<<10 || (!truncated && string(m.Payload) != "opaque") {
 			t.Errorf("rejection %d: %q with %d bytes, truncated %t; want %q", i, reason, len(m.Payload), truncated, reasons[i])
 		}
 	}
@@ -131,7 +135,10 @@ func TestOnlyCommittedTransactionsAreInput(t *testing.T) {
 			coordinator.Join(id, []txn.Member{{Topic: h.topic("in").Name().String()}}, done)
 		}))
 		meta, data := batchOf([]string{"1", "20"}[i])
-		h.check(h.tryPublish("in", meta, data, func(m *edge.EntryMetadata) { m.Txn, m.InTxn = id, true }))
+		h.check(h.tryPublish("in", meta, data, func(m *edge.EntryMetadata) {
+			m.Txn = id
+			m.InTxn = true
+		}))
 		h.publish("in", "300")
 		h.check(async.Wait(t.Context(), func(done func(error)) { coordinator.End(id, commit, done) }))
 	}
@@ -188,7 +195,9 @@ func TestWindowsWaitForTimeAndUseTheCorrectedArrival(t *testing.T) {
 	h.advance(2 * time.Minute)
 	h.expect("out", "1", "32")
 	got := h.read("out")
-	if starts, want := []int64{got[0].EventTime, got[1].EventTime}, []int64{start.UnixMilli() - 60_000, start.UnixMilli()}; !slices.Equal(starts, want) {
+	starts := []int64{got[0].EventTime, got[1].EventTime}
+	want := []int64{start.UnixMilli() - 60_000, start.UnixMilli()}
+	if !slices.Equal(starts, want) {
 		t.Errorf("windows start at %v, want %v", starts, want)
 	}
 }
@@ -202,7 +211,8 @@ func TestRejectionWithTheMostPropertiesIsReadable(t *testing.T) {
 	}
 	h.check(h.tryPublish("in", meta, []byte("1"), nil))
 	h.expect("wayside.rejected", "1")
-	if m := h.read("wayside.rejected")[0]; property(m, TruncatedProperty) != "1" || property(m, engine.RuleProperty) != "r" {
+	m := h.read("wayside.rejected")[0]
+	if property(m, TruncatedProperty) != "1" || property(m, engine.RuleProperty) != "r" {
 		t.Errorf("properties %.200q", m.Properties)
 	}
 }

@@ -205,7 +205,8 @@ func (m *Manager) saveKnownLocked(current []*rule) {
 
 // Start starts the rules on b. The caller keeps ownership of b, and must close it after Close.
 func (m *Manager) Start(b *broker.Broker) {
-	m.broker, m.maxOutput = b, min(b.Options().MaxMessageSize, maxOutputSize)
+	m.broker = b
+	m.maxOutput = min(b.Options().MaxMessageSize, maxOutputSize)
 	m.largeWork = b.Memory().NewOverdraft(memory.PoolPublish)
 	m.lastRun.Store(nil)
 	m.wg.Go(m.watch)

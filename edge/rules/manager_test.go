@@ -27,7 +27,8 @@ func TestChangedRuleKeepsOnlyCompatibleState(t *testing.T) {
 	h.publish("in", "2", "100")
 	h.processed(3)
 	h.expect("out")
-	changed.Key, changed.To = "'k'", "other"
+	changed.Key = "'k'"
+	changed.To = "other"
 	h.reload(changed)
 	h.expect("out", "3")
 	h.publish("in", "4")
@@ -135,7 +136,8 @@ func TestFailedCheckpointKeepsOldResultsFromTheNewTarget(t *testing.T) {
 	h.processed(1)
 	h.store.failCursors.Store(true)
 	changed := sums
-	changed.Key, changed.To = "'k'", "other"
+	changed.Key = "'k'"
+	changed.To = "other"
 	h.reload(changed)
 	h.inState(api.Failing)
 	h.store.failCursors.Store(false)
@@ -148,7 +150,10 @@ func TestFailedCheckpointKeepsOldResultsFromTheNewTarget(t *testing.T) {
 // startWithManySources runs a rule on more existing topics than fit into memory, and returns their names.
 func startWithManySources(t *testing.T) (h *harness, sources []string) {
 	h = newHarness(t)
-	h.brokerOptions = func(o *broker.Options) { o.Memory, o.MaxMessageSize = memory.NewLimiter(4<<20), 64<<10 }
+	h.brokerOptions = func(o *broker.Options) {
+		o.Memory = memory.NewLimiter(4 << 20)
+		o.MaxMessageSize = 64 << 10
+	}
 	h.start()
 	for i := range h.broker.Memory().Forwarding().Limit()/workerBytes + 10 {
 		sources = append(sources, fmt.Sprintf("in%03d", i))

@@ -97,7 +97,8 @@ func (o *outbox) add(out *output, limit int) {
 		o.seal()
 	}
 	if b.count == 0 {
-		b.header, b.first = out.header, out.sequence
+		b.header = out.header
+		b.first = out.sequence
 	}
 	meta := pulsarpb.SingleMessageMetadata{SequenceId: new(uint64(out.sequence)), Properties: out.properties}
 	meta.PartitionKey, meta.PartitionKeyB64Encoded, meta.OrderingKey = b.keys()
@@ -108,7 +109,9 @@ func (o *outbox) add(out *output, limit int) {
 		meta.EventTime = new(uint64(out.eventTime))
 	}
 	b.data, _ = wire.AppendSingle(b.data, &meta, out.payload) // cannot fail: the required fields are set
-	b.last, b.count, b.payloadBytes = out.sequence, b.count+1, b.payloadBytes+int64(len(out.payload))
+	b.last = out.sequence
+	b.count = b.count + 1
+	b.payloadBytes = b.payloadBytes + int64(len(out.payload))
 }
 
 // seal completes the open batch.
@@ -184,7 +187,8 @@ func (o *outbox) publish(ctx context.Context) (messages, bytes int64, err error)
 			return messages, bytes, r.err
 		}
 		if r.messages > 0 {
-			messages, bytes = messages+int64(r.messages), bytes+o.Entries[0].PayloadBytes
+			messages = messages + int64(r.messages)
+			bytes = bytes + o.Entries[0].PayloadBytes
 		}
 		o.Entries[0] = outEntry{}
 		o.Entries = o.Entries[1:]

@@ -57,7 +57,8 @@ func inherit(out *engine.Output, in *input) output {
 		return o
 	}
 	if out.Key == in.Key {
-		o.binaryKey, o.orderingKey = in.binaryKey, in.orderingKey
+		o.binaryKey = in.binaryKey
+		o.orderingKey = in.orderingKey
 	}
 	o.null = in.null && len(out.Payload) == 0
 	for _, p := range in.properties {
@@ -97,7 +98,9 @@ func (o *output) size() int {
 // that takes more than half of them, or has more properties than the broker can decode.
 func (o *output) truncate(limit int) {
 	if o.size()-len(o.payload) > limit/2 || len(o.properties) >= wire.MaxListItems {
-		o.key, o.orderingKey, o.binaryKey = "", "", false
+		o.key = ""
+		o.orderingKey = ""
+		o.binaryKey = false
 		if len(o.class) > limit/4 {
 			o.class = localClass
 		}

@@ -145,7 +145,8 @@ func checkLoops(all []*rule) error {
 	for i, r := range all {
 		for s := range numStreams {
 			if path := pathTo(r, all, r, s, map[*rule]bool{}); path != nil {
-				field, advice := streamFields[s], "write to a topic that its from cannot match, for example in another namespace"
+				field := streamFields[s]
+				advice := "write to a topic that its from cannot match, for example in another namespace"
 				if r.MQTT != "" {
 					advice = "set to_mqtt to a topic that its mqtt filter cannot match; a {key} that the rule computes counts as #"
 				}

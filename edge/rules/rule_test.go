@@ -45,7 +45,8 @@ func TestValidateNamesTheRuleAndField(t *testing.T) {
 		if strings.HasPrefix(name, "loop") {
 			index = 0
 		}
-		if e, found := errors.AsType[*engine.Error](err); !found || e.Rule != index || e.Field != c.field || !strings.Contains(e.Error(), c.text) {
+		e, found := errors.AsType[*engine.Error](err)
+		if !found || e.Rule != index || e.Field != c.field || !strings.Contains(e.Error(), c.text) {
 			t.Errorf("%s: got %v, want %q in field %s of rule %d", name, err, c.text, c.field, index)
 		}
 	}
@@ -65,7 +66,8 @@ func TestResultNamesFollowTheFilter(t *testing.T) {
 		{"home/#", "", "relay", "relay"},
 		{"home/#", "", "", ""},
 	} {
-		if got := resultNames(&engine.Rule{MQTT: filter.List(c.mqtt), Key: c.key, ToMQTT: c.toMQTT}); got.String() != c.want {
+		got := resultNames(&engine.Rule{MQTT: filter.List(c.mqtt), Key: c.key, ToMQTT: c.toMQTT})
+		if got.String() != c.want {
 			t.Errorf("%+v: got %q", c, got)
 		}
 	}

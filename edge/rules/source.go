@@ -42,7 +42,8 @@ func (s *sourceReader) open(t *topic.Topic, consumerName string, create bool) er
 		Consumer: consumerName, Epoch: -1, AnySchema: true, AutoSubscribe: create, System: true,
 	}, inbox, peer)
 	if err == nil {
-		s.consumer, s.inbox = consumer, inbox
+		s.consumer = consumer
+		s.inbox = inbox
 	}
 	return err
 }
@@ -132,7 +133,8 @@ func (m *Manager) messages(ctx context.Context, e *edge.Entry, first uint64) ite
 			return
 		}
 		limit := m.broker.Options().MaxUncompressedSize
-		if size := int64(parsed.UncompressedSize); parsed.Compression != pulsarpb.CompressionType_NONE && size <= int64(limit) {
+		size := int64(parsed.UncompressedSize)
+		if parsed.Compression != pulsarpb.CompressionType_NONE && size <= int64(limit) {
 			lease, err := m.broker.Memory().Acquire(ctx, memory.PoolPublish, size)
 			if err != nil {
 				yield(input{}, err)
@@ -157,7 +159,7 @@ func (m *Manager) messages(ctx context.Context, e *edge.Entry, first uint64) ite
 
 // classOf returns the class that follows from the header of an entry.
 func classOf(parsed *wire.Message) string {
-	if parsed.LocalOnly || parsed.HasReplicateTo && parsed.ListItems > wire.MaxListItems {
+	if parsed.LocalOnly || (parsed.HasReplicateTo && parsed.ListItems > wire.MaxListItems) {
 		return localClass
 	}
 	return class{Clusters: parsed.ReplicateTo()}.String()
@@ -184,6 +186,8 @@ func unreadable(e *edge.Entry, parsed *wire.Message, reason string) input {
 		s = wire.SingleMessage{Payload: parsed.Payload}
 	}
 	in := newInput(&s, e.LastIndex(), classOf(parsed))
-	in.Unreadable, in.Opaque = reason, err != nil || parsed.NumMessages > 1 // a header describes only the first message
+	// a header describes only the first message
+	in.Unreadable = reason
+	in.Opaque = err != nil || parsed.NumMessages > 1
 	return in
 }

@@ -105,33 +105,43 @@ func removalReason(key workerKey, p *progress) string {
 
 func (m *Manager) status(r *rule) api.Rule {
 	var workers []*worker
-	state, reason := api.Running, ""
+	state := api.Running
+	reason := ""
 	m.mu.Lock()
 	for key, w := range m.workers {
 		if key.rule == r.id && r.matches(key.source) {
 			workers = append(workers, w)
 		} else if p := w.progress.Load(); key.rule == r.id && p.state != api.Running {
-			state, reason = p.state, removalReason(key, p)
+			state = p.state
+			reason = removalReason(key, p)
 		}
 	}
-	c, deferred := cmp.Or(m.counters[r.id], &counters{}), m.deferred[r.id]
+	c := cmp.Or(m.counters[r.id], &counters{})
+	deferred := m.deferred[r.id]
 	m.mu.Unlock()
 
 	s := c.Load()
-	s.Name, s.From, s.To, s.Errors = r.Name, cmp.Or(r.MQTT.String(), r.From), cmp.Or(r.ToMQTT, r.To), r.Errors
-	s.State, s.Reason, s.Sources = state, reason, len(workers)+deferred
+	s.Name = r.Name
+	s.From = cmp.Or(r.MQTT.String(), r.From)
+	s.To = cmp.Or(r.ToMQTT, r.To)
+	s.Errors = r.Errors
+	s.State = state
+	s.Reason = reason
+	s.Sources = len(workers) + deferred
 	s.Steps = r.steps()
 	s.KeepsRejecting = c.streaks.example(time.Now())
 	s.Rejecting = s.KeepsRejecting != ""
 	if deferred > 0 {
-		s.State, s.Reason = api.WaitingForMemory, fmt.Sprintf("no memory to read %d of the source topics; raise limits.memory", deferred)
+		s.State = api.WaitingForMemory
+		s.Reason = fmt.Sprintf("no memory to read %d of the source topics; raise limits.memory", deferred)
 	}
 	slices.SortFunc(workers, func(a, b *worker) int { return a.key.source.Compare(b.key.source) })
 	for _, w := range workers {
 		p := w.progress.Load()
 		s.Keys += p.keys
 		if s.State == api.Running && p.state != api.Running {
-			s.State, s.Reason = p.state, fmt.Sprintf("%s: %s", w.key.source, p.reason)
+			s.State = p.state
+			s.Reason = fmt.Sprintf("%s: %s", w.key.source, p.reason)
 		}
 		if p.source == nil {
 			continue

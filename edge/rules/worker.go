@@ -200,7 +200,8 @@ func (w *worker) consume() error {
 		if err := w.step(timerDue); err != nil {
 			return err
 		}
-		w.backoff, timerDue = 0, false
+		w.backoff = 0
+		timerDue = false
 		w.report(nil)
 		select {
 		case <-w.source.wake:
@@ -256,7 +257,7 @@ func (w *worker) step(timerDue bool) error {
 	}
 	w.sink.publish()
 	w.noteOverQuota()
-	if w.sink.isCheckpointDue() || w.sink.since.processed && w.blocksProducers() {
+	if w.sink.isCheckpointDue() || (w.sink.since.processed && w.blocksProducers()) {
 		return w.sink.checkpoint()
 	}
 	return w.sink.err
@@ -334,7 +335,9 @@ func (w *worker) processEntry(e *edge.Entry) error {
 		return w.sink.err
 	}
 	w.sink.markDirty()
-	w.sink.At, w.sink.Partial, w.sink.Next = e.Position, true, first
+	w.sink.At = e.Position
+	w.sink.Partial = true
+	w.sink.Next = first
 	for in, err := range w.m.messages(w.m.run, e, first) {
 		if err = cmp.Or(err, w.sink.err); err != nil {
 			return err
@@ -345,14 +348,17 @@ func (w *worker) processEntry(e *edge.Entry) error {
 		w.complete(&in, &e.Meta, arrival)
 		w.process(&in)
 	}
-	w.sink.Partial, w.sink.Next = false, e.LastIndex()+1
+	w.sink.Partial = false
+	w.sink.Next = e.LastIndex() + 1
 	w.sink.since.inputBytes += len(e.Data)
 	return cmp.Or(w.sink.err, w.chargeMemory())
 }
 
 // complete sets the fields of a message that depend on its entry and on the rule.
 func (w *worker) complete(in *input, meta *edge.EntryMetadata, arrival int64) {
-	in.Topic, in.Arrival, in.DeliverAt = w.sourceName, arrival, meta.DeliverAt
+	in.Topic = w.sourceName
+	in.Arrival = arrival
+	in.DeliverAt = meta.DeliverAt
 	if meta.DeliverAt != 0 && w.m.broker.Options().RelativeDelays {
 		in.DeliverAt = meta.DueTime(func(*edge.EntryMetadata) int64 { return arrival })
 	}
@@ -454,7 +460,9 @@ func (w *worker) applyRule() error {
 	stuck := state != api.Running
 	w.phase = phaseActive
 	if r == nil {
-		w.phase, w.applied = phaseRemoved, nil // the rule may return unchanged
+		// the rule may return unchanged
+		w.phase = phaseRemoved
+		w.applied = nil
 	}
 	if r == nil || r != w.applied {
 		if err := w.source.setCollecting(r != nil); err != nil {
@@ -484,7 +492,8 @@ func (w *worker) applyRule() error {
 	if err := w.retarget(r); err != nil {
 		return err
 	}
-	w.rule, w.applied = r, r
+	w.rule = r
+	w.applied = r
 	w.memory.granted = w.engine.Size() // a lower max_keys needs input to take effect
 	return nil
 }
@@ -511,7 +520,9 @@ func (w *worker) retarget(r *rule) error {
 		}
 		w.sink.publish()
 		o.disconnect()
-		o.Topic, w.sink.err, w.sink.unsaved = name, nil, true
+		o.Topic = name
+		w.sink.err = nil
+		w.sink.unsaved = true
 		if err := w.sink.checkpoint(); err != nil {
 			return err
 		}
@@ -552,7 +563,9 @@ func (w *worker) finishDeleted() error {
 	if w.engine == nil {
 		return errFinished
 	}
-	w.phase, w.sink.cursor, w.sink.unsaved = phaseSourceDeleted, nil, false
+	w.phase = phaseSourceDeleted
+	w.sink.cursor = nil
+	w.sink.unsaved = false
 	w.countDropped()
 	if r := w.m.lookup(w.key); r != nil && w.backoff > minBackoff { // a reload may have fixed the target
 		if err := w.retarget(r); err != nil {

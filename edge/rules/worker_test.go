@@ -50,7 +50,8 @@ func TestEachInputCountsOnceAcrossCrashes(t *testing.T) {
 				h.bootTime.Add(random.Int64N(600_000) - 200_000)
 				h.broker.Clock().Check()
 			}
-			junk, key := fmt.Sprint("junk", valid), random.IntN(6)
+			junk := fmt.Sprint("junk", valid)
+			key := random.IntN(6)
 			meta, data := batchOf(fmt.Sprintf(`{"k":"%d","n":%d}`, key, valid), junk, fmt.Sprintf(`{"k":"%d","n":%d}`, key/2, valid+1))
 			if h.tryPublish("in", meta, data, nil) == nil {
 				valid, evens, bad = valid+2, append(evens, strconv.Itoa(valid)), append(bad, junk)
@@ -196,7 +197,8 @@ func TestNothingIsPublishedBeforeItsCheckpoint(t *testing.T) {
 func TestQuotaFilledByTheSourceRecovers(t *testing.T) {
 	t.Parallel()
 	h := newHarness(t, engine.Rule{Name: "r", From: "in", To: "out", Select: "1"})
-	h.storeOptions.Quota, h.storeOptions.FileLimit = 256<<10, 1<<30
+	h.storeOptions.Quota = 256 << 10
+	h.storeOptions.FileLimit = 1 << 30
 	h.open()
 	var want []string
 	publish := func() error {

@@ -29,7 +29,11 @@ func schemaOf(kind int32, data string) edge.Schema {
 }
 
 func TestStrategies(t *testing.T) {
-	a, ab, abx, s, asJSON := schemaOf(typeAvro, recA), schemaOf(typeAvro, recAB), schemaOf(typeAvro, recABx), schemaOf(typeAvro, recS), schemaOf(typeJSON, recA)
+	a := schemaOf(typeAvro, recA)
+	ab := schemaOf(typeAvro, recAB)
+	abx := schemaOf(typeAvro, recABx)
+	s := schemaOf(typeAvro, recS)
+	asJSON := schemaOf(typeJSON, recA)
 	all := []edge.SchemaStrategy{
 		edge.AlwaysIncompatible, edge.AlwaysCompatible, edge.Backward, edge.Forward, edge.Full,
 		edge.BackwardTransitive, edge.ForwardTransitive, edge.FullTransitive,
@@ -97,7 +101,7 @@ func TestValidate(t *testing.T) {
 		{schemaOf(typeKeyValue, ""), false}, {schemaOf(typeProtobufNative, "{}"), false},
 	} {
 		err := Checker{}.Validate(&c.s)
-		if (err == nil) != c.good || err != nil && !errors.Is(err, edge.ErrInvalidSchema) {
+		if (err == nil) != c.good || (err != nil && !errors.Is(err, edge.ErrInvalidSchema)) {
 			t.Errorf("%d %q: %v", c.s.Type, c.s.Data, err)
 		}
 	}
@@ -200,13 +204,15 @@ func TestProtobufNative(t *testing.T) {
 			t.Errorf("%s: %v", c.s.Data, err)
 		}
 	}
-	outer, inner := nativeOf("my.pkg.Outer", "a.proto"), nativeOf("my.pkg.Outer.Inner", "a.proto")
+	outer := nativeOf("my.pkg.Outer", "a.proto")
+	inner := nativeOf("my.pkg.Outer.Inner", "a.proto")
 	again := outer
 	again.Data = append([]byte(" "), outer.Data...)
 	if err := (Checker{}).CheckCompatible(&again, []edge.Schema{outer}, edge.Full); err != nil {
 		t.Error(err)
 	}
-	if err := (Checker{}).CheckCompatible(&inner, []edge.Schema{outer}, edge.Full); !errors.Is(err, edge.ErrIncompatibleSchema) {
+	err := (Checker{}).CheckCompatible(&inner, []edge.Schema{outer}, edge.Full)
+	if !errors.Is(err, edge.ErrIncompatibleSchema) {
 		t.Errorf("changed root message: got %v, want ErrIncompatibleSchema", err)
 	}
 }
@@ -235,7 +241,8 @@ func TestCraftedDefinitionsTakeBoundedTime(t *testing.T) {
 	for name, text := range hostile() {
 		for _, kind := range []int32{typeAvro, typeJSON, typeProtobufNative} {
 			begin := time.Now()
-			s, had := schemaOf(kind, text), schemaOf(kind, strings.Replace(text, `"R"`, `"Q"`, 1))
+			s := schemaOf(kind, text)
+			had := schemaOf(kind, strings.Replace(text, `"R"`, `"Q"`, 1))
 			_ = Checker{}.Validate(&s)
 			_ = Checker{}.Find(&s, []edge.Schema{had})
 			_ = Checker{}.CheckCompatible(&s, []edge.Schema{had}, edge.FullTransitive)
@@ -253,7 +260,8 @@ func FuzzChecker(f *testing.F) {
 		f.Add(int32(typeProtobufNative), text, text)
 	}
 	f.Fuzz(func(t *testing.T, kind int32, one, two string) {
-		a, b := schemaOf(kind, one), schemaOf(kind, two)
+		a := schemaOf(kind, one)
+		b := schemaOf(kind, two)
 		if (Checker{}).Validate(&a) != nil || (Checker{}).Validate(&b) != nil {
 			return
 		}
@@ -261,7 +269,8 @@ func FuzzChecker(f *testing.F) {
 			t.Error("Find does not match a definition with itself")
 		}
 		same := (Checker{}).Find(&a, []edge.Schema{b}) == 0
-		if err := (Checker{}).CheckCompatible(&a, []edge.Schema{b}, edge.Full); same && err != nil && usesAvro(kind) && !errors.Is(err, avro.ErrTooComplex) {
+		err := (Checker{}).CheckCompatible(&a, []edge.Schema{b}, edge.Full)
+		if same && err != nil && usesAvro(kind) && !errors.Is(err, avro.ErrTooComplex) {
 			t.Errorf("equal definitions are incompatible: %v", err)
 		}
 	})
@@ -300,7 +309,7 @@ func TestLaterVersionNeedsValidDefaults(t *testing.T) {
 		}
 		for _, strategy := range []edge.SchemaStrategy{edge.Full, edge.Forward, edge.AlwaysCompatible} {
 			for _, err := range []error{Checker{}.CheckCompatible(&next, []edge.Schema{old}, strategy), Checker{}.CheckCompatible(&old, []edge.Schema{next}, strategy)} {
-				if c.valid && err != nil || !c.valid && !errors.Is(err, edge.ErrIncompatibleSchema) {
+				if (c.valid && err != nil) || (!c.valid && !errors.Is(err, edge.ErrIncompatibleSchema)) {
 					t.Errorf("%s = %s, %s: error %v, want valid = %v", c.typ, c.value, strategy, err, c.valid)
 				}
 			}

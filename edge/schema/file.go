@@ -23,7 +23,8 @@ func ParseJSONFile(data []byte) (definition string, err error) {
 	var top map[string]any
 	if syntax, ok := errors.AsType[*json.SyntaxError](json.Unmarshal(data, &top)); ok {
 		before := data[:max(syntax.Offset-1, 0)]
-		line, column := bytes.Count(before, []byte("\n"))+1, len(before)-bytes.LastIndexByte(before, '\n')
+		line := bytes.Count(before, []byte("\n")) + 1
+		column := len(before) - bytes.LastIndexByte(before, '\n')
 		return "", fmt.Errorf("invalid JSON at line %d, column %d: %w", line, column, syntax)
 	}
 	switch inner, isUpload := top["schema"].(string); {

@@ -268,7 +268,8 @@ func (g *generator) editObject(obj object) any {
 		case 2:
 			delete(obj, "default")
 		case 3:
-			obj["aliases"], obj["name"] = []any{obj["name"]}, g.oneOf("a", "b", "z")
+			obj["aliases"] = []any{obj["name"]}
+			obj["name"] = g.oneOf("a", "b", "z")
 		default:
 			obj["type"] = g.edit(obj["type"])
 		}

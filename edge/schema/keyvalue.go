@@ -83,14 +83,17 @@ func JoinKeyValue(key, value *edge.Schema) edge.Schema {
 	s := edge.Schema{Type: typeKeyValue, Properties: map[string]string{"kv.encoding.type": "SEPARATED"}}
 	add := func(prefix string, part *edge.Schema) {
 		s.Data = append(binary.BigEndian.AppendUint32(s.Data, uint32(len(part.Data))), part.Data...)
-		typeName, properties := "BYTES", []byte("{}")
+		typeName := "BYTES"
+		properties := []byte("{}")
 		if part.Type != typeNone {
 			typeName = edge.SchemaTypeName(part.Type)
 		}
 		if len(part.Properties) > 0 {
 			properties, _ = json.Marshal(part.Properties) // strings are always encodable
 		}
-		s.Properties[prefix+"name"], s.Properties[prefix+"type"], s.Properties[prefix+"properties"] = part.Name, typeName, string(properties)
+		s.Properties[prefix+"name"] = part.Name
+		s.Properties[prefix+"type"] = typeName
+		s.Properties[prefix+"properties"] = string(properties)
 	}
 	add("key.schema.", key)
 	add("value.schema.", value)

@@ -33,7 +33,8 @@ func adaptForLibrary(parsed any) {
 		for attribute, of := range map[string]string{
 			"items": "array", "values": "map", "symbols": "enum", "size": "fixed", "fields": "record error", "namespace": "record error enum fixed",
 		} {
-			if _, isText := v[attribute].(string); kind == "" || !strings.Contains(of, kind) || attribute == "namespace" && !isText {
+			_, isText := v[attribute].(string)
+			if kind == "" || !strings.Contains(of, kind) || (attribute == "namespace" && !isText) {
 				delete(v, attribute)
 			}
 		}
@@ -133,7 +134,8 @@ func compareWithLibrary(t *testing.T, choices []byte) (both, fits bool) {
 			t.Fatalf("%s: %v", toJSON(parsed), ourErr)
 		}
 	}
-	ourErr, theirErr := avro.NewBudget().CanRead(ours[1], ours[0]), library.CheckCompatibility(theirs[0], theirs[1])
+	ourErr := avro.NewBudget().CanRead(ours[1], ours[0])
+	theirErr := library.CheckCompatibility(theirs[0], theirs[1])
 	if unexpectedDifference(ourErr, theirErr, compatibleOnlyInLibrary, compatibleOnlyHere) {
 		t.Errorf("%s\nread as %s:\nours %v\ntheirs %v", one, two, ourErr, theirErr)
 	}
@@ -142,7 +144,8 @@ func compareWithLibrary(t *testing.T, choices []byte) (both, fits bool) {
 
 func TestRandomCasesMatchGoLibrary(t *testing.T) {
 	random := rand.New(rand.NewPCG(1, 2))
-	both, fit := 0, 0
+	both := 0
+	fit := 0
 	for range 5000 {
 		valid, fits := compareWithLibrary(t, randomChoices(random))
 		if valid {

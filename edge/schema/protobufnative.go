@@ -51,7 +51,8 @@ func rootMessage(data []byte) (string, error) {
 		return "", invalid("deserialize ProtobufNative Schema failed: a dependency is not in the descriptor set")
 	}
 	path := strings.TrimPrefix(strings.TrimPrefix(d.Type, stringField(root, fieldFilePackage)), ".")
-	message, number := root, protowire.Number(fieldFileMessage)
+	message := root
+	number := protowire.Number(fieldFileMessage)
 	for name := range strings.SplitSeq(path, ".") {
 		message = findMessage(message, number, name)
 		if message == nil {

@@ -56,7 +56,8 @@ func TestAvroCompatibilityMatchesPulsar(t *testing.T) {
 
 func (c *referenceCase) check(t *testing.T, kind int32) {
 	var checker Checker
-	old, next := edge.Schema{Type: kind, Data: c.Old}, edge.Schema{Type: kind, Data: c.New}
+	old := edge.Schema{Type: kind, Data: c.Old}
+	next := edge.Schema{Type: kind, Data: c.New}
 	if err := checker.Validate(&old); (err != nil) != c.Invalid {
 		t.Fatalf("Validate(old) = %v", err)
 	}
@@ -105,7 +106,8 @@ func TestRandomCasesMatchPulsar(t *testing.T) {
 		line, _ := json.Marshal(map[string]any{"name": strconv.Itoa(i), "old": json.RawMessage(one), "new": json.RawMessage(two)})
 		pairs = append(append(pairs, line...), '\n')
 	}
-	in, out := filepath.Join(t.TempDir(), "pairs"), filepath.Join(t.TempDir(), "verdicts")
+	in := filepath.Join(t.TempDir(), "pairs")
+	out := filepath.Join(t.TempDir(), "verdicts")
 	if err := os.WriteFile(in, pairs, 0o600); err != nil {
 		t.Fatal(err)
 	}

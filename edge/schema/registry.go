@@ -153,7 +153,7 @@ func (r *Registry) Get(ctx context.Context, name edge.TopicName, version int64) 
 			at = latest
 		}
 		exists := at >= 0 && at <= latest
-		if !exists || version >= 0 && list[at].Deleted {
+		if !exists || (version >= 0 && list[at].Deleted) {
 			return fmt.Errorf("%w: %s", edge.ErrSchemaNotFound, name)
 		}
 		s = list[at]
@@ -168,9 +168,11 @@ func (r *Registry) GetLive(ctx context.Context, name edge.TopicName, version int
 		live, first := liveVersions(list)
 		switch {
 		case version < 0 && len(list) > 0:
-			s, at = list[len(list)-1], int64(len(list))-1
+			s = list[len(list)-1]
+			at = int64(len(list)) - 1
 		case version >= first && version < first+int64(len(live)):
-			s, at = live[version-first], version
+			s = live[version-first]
+			at = version
 		default:
 			return fmt.Errorf("%w: %s", edge.ErrSchemaNotFound, name)
 		}
@@ -230,7 +232,8 @@ func (r *Registry) appendLocked(ctx context.Context, base edge.TopicName, list [
 	key := keySchema + base.String()
 	if growth := int64(len(raw)) - r.stored[key].bytes; !s.Deleted {
 		const remedy = "delete unused topics or schemas, or raise limits.memory"
-		if err := r.cfg.Pressure.CheckQuota(r.quota, memory.OwnerFrom(ctx), growth, "bytes of schemas", remedy); err != nil {
+		err := r.cfg.Pressure.CheckQuota(r.quota, memory.OwnerFrom(ctx), growth, "bytes of schemas", remedy)
+		if err != nil {
 			return 0, err
 		}
 	}
@@ -276,7 +279,8 @@ func (r *Registry) findOrCheck(ctx context.Context, name edge.TopicName, s *edge
 	if err := checkSchemaSize(s); err != nil {
 		return -1, 0, err
 	}
-	policy, version := r.Policy(name), int64(-1)
+	policy := r.Policy(name)
+	version = int64(-1)
 	err = r.withVersions(ctx, name, func(list []edge.Schema) error {
 		have = len(list)
 		live, first := liveVersions(list)
@@ -328,7 +332,8 @@ func (r *Registry) RegisterProducer(ctx context.Context, name edge.TopicName, s 
 // CheckConsumer returns an error if a consumer's schema is incompatible with the topic's. A topic
 // that has no schema and is not in use adopts it.
 func (r *Registry) CheckConsumer(ctx context.Context, name edge.TopicName, s *edge.Schema, inUse bool) error {
-	add, strategy := false, r.Policy(name).Strategy
+	add := false
+	strategy := r.Policy(name).Strategy
 	err := r.withVersions(ctx, name, func(list []edge.Schema) error {
 		live, _ := liveVersions(list)
 		add = len(live) == 0 && !inUse

@@ -189,7 +189,8 @@ func Optional[T any](p **T, bind func(*T) Value) (v Value) {
 	} else {
 		var fresh *T
 		fresh, v = withDefaults(bind)
-		v.Absent, v.Reset = true, func() { *p = fresh }
+		v.Absent = true
+		v.Reset = func() { *p = fresh }
 	}
 	v.variable = p
 	return v

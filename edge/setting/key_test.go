@@ -19,7 +19,7 @@ func TestCopyFromCopiesGroupsAndOptionalValues(t *testing.T) {
 	var got options
 	for _, want := range []options{{"a", new(true)}, {"b", nil}} {
 		bind(&got).CopyFrom(bind(&want))
-		if !reflect.DeepEqual(got, want) || want.enabled != nil && got.enabled == want.enabled {
+		if !reflect.DeepEqual(got, want) || (want.enabled != nil && got.enabled == want.enabled) {
 			t.Errorf("got %+v, want a deep copy of %+v", got, want)
 		}
 	}

@@ -122,7 +122,7 @@ func SizeOrZero(p *int64, minimum, maximum int64) Value { return size(p, minimum
 func size(p *int64, minimum, maximum int64, orZero bool) Value {
 	parse := func(s string) (int64, error) {
 		n, err := units.ParseSize(s)
-		if err != nil || n == 0 && orZero {
+		if err != nil || (n == 0 && orZero) {
 			return n, err
 		}
 		return n, checkRange(n, minimum, maximum, units.FormatSize)
@@ -178,7 +178,7 @@ func Origins(p *[]string) Value {
 	check := func(s string) error {
 		u, err := url.Parse(s)
 		hasHost := err == nil && u.Host != "" && !strings.Contains(u.Host, "*")
-		if s == "*" || hasHost && strings.EqualFold(s, u.Scheme+"://"+u.Host) {
+		if s == "*" || (hasHost && strings.EqualFold(s, u.Scheme+"://"+u.Host)) {
 			return nil
 		}
 		return fmt.Errorf("expected %s, got the string %s", expected, s)

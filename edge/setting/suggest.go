@@ -5,10 +5,12 @@ import "strings"
 // Suggest returns the known name that is closest to name, or "" if none is within about one edit
 // per three characters.
 func Suggest(name string, known []string) string {
-	best, minimum := "", len(name)/3+1
+	best := ""
+	minimum := len(name)/3 + 1
 	for _, k := range known {
 		if d := EditDistance(strings.ToLower(name), strings.ToLower(k)); d <= minimum && (best == "" || d < minimum) {
-			best, minimum = k, d
+			best = k
+			minimum = d
 		}
 	}
 	return best
@@ -17,7 +19,9 @@ func Suggest(name string, known []string) string {
 // EditDistance returns the number of insertions, deletions, substitutions and adjacent
 // transpositions that turn a into b.
 func EditDistance(a, b string) int {
-	before, last, row := make([]int, len(b)+1), make([]int, len(b)+1), make([]int, len(b)+1)
+	before := make([]int, len(b)+1)
+	last := make([]int, len(b)+1)
+	row := make([]int, len(b)+1)
 	for j := range last {
 		last[j] = j
 	}

@@ -175,7 +175,7 @@ func (s *Subscription) starvesClientsLocked(parts int64) bool {
 		return false
 	}
 	limiter := s.topic.env.limiter
-	return low(limiter.Objects()) || s.topic.isPinned() && low(limiter.Pinned())
+	return low(limiter.Objects()) || (s.topic.isPinned() && low(limiter.Pinned()))
 }
 
 // ackExceedsLocked returns the account whose margin has no room for an acknowledgement, or nil.

@@ -53,7 +53,8 @@ func TestAckBeyondTheMemoryLimitIsRefused(t *testing.T) {
 	c, in := k.Subscribe(topic, brokertest.Subscription("s", edge.Exclusive))
 	c.Flow(14_000)
 	in.Await(t, 14_000)
-	at, empty := in.From(0), k.ObjectBytes()
+	at := in.From(0)
+	empty := k.ObjectBytes()
 
 	done := make(chan error, 1)
 	c.Ack(brokertest.AckIDs(oddPositions(at)...), false, func(err error) { done <- err })

@@ -63,7 +63,8 @@ func (env *Env) checkQueue(name edge.TopicName, size int64, input edge.TopicName
 	if queue == nil { // the copy loads it, and its producer keeps it loaded
 		return nil
 	}
-	re, policies := &queue.retention, queue.policies.Load()
+	re := &queue.retention
+	policies := queue.policies.Load()
 	var err error
 	if _, over := re.exceedsSize(policies.BacklogSize); over {
 		err = policies.BacklogSize.Err()
@@ -108,7 +109,7 @@ func (t *Topic) mayCopy(m *edge.Message, queue edge.TopicName) (selected bool) {
 		defer t.env.decodeMu.Unlock()
 	}
 	err := codec.Keys(m.Data, func(k edge.MessageKey) {
-		selected = selected || !k.LocalOnly && slices.Contains(t.env.Host.Queues(t.name, string(k.Key), true), queue)
+		selected = selected || (!k.LocalOnly && slices.Contains(t.env.Host.Queues(t.name, string(k.Key), true), queue))
 	})
 	return selected || err != nil
 }

@@ -14,16 +14,18 @@ import (
 func TestFullQueueRefusesOnlyTheProducersOfSelectedMessages(t *testing.T) {
 	for full, want := range map[broker.FullPolicy]error{broker.FullHold: edge.ErrQuotaHold, broker.FullFail: edge.ErrQuotaFail} {
 		k := brokertest.New(t, func(o *broker.Options) {
-			o.WhenFull, o.BatchCodec = full, brokertest.TextCodec{}
+			o.WhenFull = full
+			o.BatchCodec = brokertest.TextCodec{}
 			o.Queues = func(source edge.TopicName, key string, hasKey bool) []edge.TopicName {
-				if source.Local != "source" || hasKey && key != "routed" {
+				if source.Local != "source" || (hasKey && key != "routed") {
 					return nil
 				}
 				source.Local = "queue"
 				return []edge.TopicName{source}
 			}
 		})
-		source, queue := k.Topic("source"), k.Topic("queue")
+		source := k.Topic("source")
+		queue := k.Topic("queue")
 		forwarder, in := k.Subscribe(queue, brokertest.Subscription("s", edge.Exclusive))
 		copier, copierEvents := k.Producer(queue, edge.ProducerOptions{Admitted: true})
 		local, localEvents := k.Producer(source, edge.ProducerOptions{})
@@ -34,7 +36,8 @@ func TestFullQueueRefusesOnlyTheProducersOfSelectedMessages(t *testing.T) {
 		for i, body := range []string{"routed=1", "local=1 routed=1", "sealed"} {
 			named := edge.ProducerOptions{Name: strings.Repeat("p", i+1), UserProvided: true}
 			p, events := k.Producer(source, named)
-			if err := brokertest.Recv(t, brokertest.Send(p, brokertest.Message(body))).Err; !errors.Is(err, want) || !errors.Is(err, edge.ErrClosed) {
+			err := brokertest.Recv(t, brokertest.Send(p, brokertest.Message(body))).Err
+			if !errors.Is(err, want) || !errors.Is(err, edge.ErrClosed) {
 				t.Fatalf("%s: got %v, want %v", body, err, want)
 			}
 			brokertest.Eventually(t, "the producer is closed", func() bool { return errors.Is(events.CloseErr(), want) })

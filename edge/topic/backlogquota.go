@@ -91,7 +91,8 @@ func (re *Retention) ExpectReread(subscription string) {
 	if t.closed != nil {
 		return
 	}
-	ledgers, ends := t.log.Ledgers(), rereads{}
+	ledgers := t.log.Ledgers()
+	ends := rereads{}
 	if former := re.rereads.Load(); former != nil {
 		ends = maps.Clone(*former)
 	}
@@ -234,7 +235,7 @@ func (re *Retention) checkOvershoot() error {
 // disconnects all producers.
 func (re *Retention) enforceQuota() {
 	policies := re.topic.policies.Load()
-	if policies.BacklogSize == nil && policies.BacklogAge == nil || !re.topic.name.IsPersistent() {
+	if (policies.BacklogSize == nil && policies.BacklogAge == nil) || !re.topic.name.IsPersistent() {
 		re.quotaBlocked.Store(false)
 		return
 	}
@@ -324,7 +325,7 @@ func (re *Retention) dropOldest(subs []*Subscription, bytes int64, warning strin
 // doing so. It does not block.
 func (re *Retention) NearsSizeQuota(bytes int64) bool {
 	size, _ := re.topic.policies.Load().BacklogLimits()
-	return size >= 0 && bytes > size/2 || re.topic.env.Host.NearsStoreQuota(bytes)
+	return (size >= 0 && bytes > size/2) || re.topic.env.Host.NearsStoreQuota(bytes)
 }
 
 // QuotaBlocked reports whether a backlog quota rejected producers at the last call of Maintain.

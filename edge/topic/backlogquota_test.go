@@ -15,7 +15,8 @@ import (
 func TestBacklogQuotaBlocksOnlyItsTopic(t *testing.T) {
 	for policy, want := range map[string]error{catalog.QuotaHold: edge.ErrQuotaHold, catalog.QuotaFail: edge.ErrQuotaFail} {
 		k := brokertest.New(t, nil)
-		topic, other := k.Topic("over"), k.Topic("other")
+		topic := k.Topic("over")
+		other := k.Topic("other")
 		k.SetPolicies(brokertest.DefaultNamespace, func(p *catalog.Policies) {
 			p.BacklogSize = &catalog.BacklogQuota{Size: 1_000, Time: -1, Policy: policy}
 		})

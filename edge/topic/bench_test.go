@@ -381,7 +381,8 @@ func BenchmarkKeySharedWithStalledConsumer(b *testing.B) {
 	if err != nil {
 		b.Fatal(err)
 	}
-	if _, err := topic.Subscribe(context.Background(), brokertest.Subscription("s", edge.KeyShared), nopClient{}, nopClient{}); err != nil {
+	_, err = topic.Subscribe(context.Background(), brokertest.Subscription("s", edge.KeyShared), nopClient{}, nopClient{})
+	if err != nil {
 		b.Fatal(err) // this consumer owns the upper hash range and grants no permits
 	}
 	const waiting = 3_900

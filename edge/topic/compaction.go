@@ -28,13 +28,15 @@ func (t *Topic) compactIfDue(now time.Time) {
 		return
 	}
 	t.mu.Lock()
-	s, closed := t.subs.byName[edge.CompactionSubscription], t.closed
+	s := t.subs.byName[edge.CompactionSubscription]
+	closed := t.closed
 	t.mu.Unlock()
 	if closed != nil {
 		return
 	}
 	if s == nil {
-		if err := t.subs.Ensure(t.env.ctx, edge.CompactionSubscription); err != nil && !errors.Is(err, edge.ErrUnloaded) {
+		err := t.subs.Ensure(t.env.ctx, edge.CompactionSubscription)
+		if err != nil && !errors.Is(err, edge.ErrUnloaded) {
 			t.env.cfg.Logger.Warn("failed to create the compaction subscription", "topic", t.name.String(), "err", err)
 		}
 		return // the next maintenance round continues
@@ -108,7 +110,9 @@ func (c compactionSource) OpenCursor(ctx context.Context) (compaction.SaveFunc, 
 		if s.closed != nil {
 			return s.closed
 		}
-		s.subType, s.typed = edge.Exclusive, s.typed || len(s.consumers) == 0 // Pulsar's compactor does the same
+		// Pulsar's compactor does the same
+		s.subType = edge.Exclusive
+		s.typed = s.typed || len(s.consumers) == 0
 		s.switchCompactedLocked(state, done)
 		return nil
 	}, nil
@@ -187,7 +191,8 @@ func (c *compactedReader) assignLocked(bounds *dispatch.Bounds, p *plannedRead, 
 func (c *compactedReader) ackCompactedAwayLocked(bounds *dispatch.Bounds, from, to edge.Position) {
 	s := c.sub
 	const maxAckedRanges = 5_000
-	if gap := (edge.Range{First: from, Last: to.Before()}); !gap.Empty() && s.cursor.NumAckedRanges() < maxAckedRanges && !s.ackMemoryFullLocked() {
+	gap := (edge.Range{First: from, Last: to.Before()})
+	if !gap.Empty() && s.cursor.NumAckedRanges() < maxAckedRanges && !s.ackMemoryFullLocked() {
 		s.cursor.AckLost(bounds.Ledgers, []edge.Range{gap})
 		s.chargeLocked()
 	}
@@ -271,7 +276,9 @@ func (c *compactedReader) adjustLastIDLocked(id *edge.LastID) {
 	if id.Last == edge.Earliest || !st.Horizon.Less(id.Last) {
 		*id = edge.LastID{Last: edge.Earliest, MarkDelete: id.MarkDelete}
 		if st.Entries > 0 {
-			id.Last, id.Batch, id.Messages = st.Last, st.LastIndex >= 0, int32(st.LastIndex)+1
+			id.Last = st.Last
+			id.Batch = st.LastIndex >= 0
+			id.Messages = int32(st.LastIndex) + 1
 		}
 	}
 	if c.cursor != nil {

@@ -46,7 +46,8 @@ func TestCompactionKeepsLatestValuePerKey(t *testing.T) {
 				t.Errorf("compacted read = %q, want %q", got, tc.want)
 			}
 			c, _ := k.Subscribe(topic, o)
-			if id := c.LastID(); id.Batch && id.Messages != tc.lastIndex || (tc.want == nil) != (id.Last == edge.Earliest) {
+			id := c.LastID()
+			if (id.Batch && id.Messages != tc.lastIndex) || (tc.want == nil) != (id.Last == edge.Earliest) {
 				t.Errorf("unexpected LastID %+v", id)
 			}
 			c.Close()
@@ -367,12 +368,14 @@ func TestCompactionByThreshold(t *testing.T) {
 
 func TestClosingTopicCancelsCompaction(t *testing.T) {
 	k := brokertest.New(t, brokertest.WithCompaction)
-	to, waits := k.Topic("ends"), k.Topic("waits")
+	to := k.Topic("ends")
+	waits := k.Topic("waits")
 	for _, at := range []*topic.Topic{to, waits} {
 		p, _ := k.Producer(at, edge.ProducerOptions{})
 		k.Put(p, "a=1", "a=2")
 	}
-	blocked, release := make(chan struct{}, 8), make(chan struct{})
+	blocked := make(chan struct{}, 8)
+	release := make(chan struct{})
 	hook := func([]edge.Range) error {
 		blocked <- struct{}{}
 		<-release
@@ -417,7 +420,9 @@ func TestCompactionAgainstModel(t *testing.T) {
 	k := brokertest.New(t, change)
 	topic := k.Topic("model")
 	p, _ := k.Producer(topic, edge.ProducerOptions{})
-	newest, tail, n := map[string]int{}, []string(nil), 0
+	newest := map[string]int{}
+	tail := []string(nil)
+	n := 0
 	word := func() string {
 		n++
 		key := fmt.Sprintf("k%d", rnd.IntN(12))
@@ -589,7 +594,9 @@ func TestCompactedRepairKeepsCopiesOfTrimmedEntries(t *testing.T) {
 	damageCopy(k, at[0])
 	topic = k.Topic("t")
 	k.MustCompact(topic)
-	if got, want := k.ReadAll(topic, brokertest.CompactedReader("r")), []string{"b=1", "c=2", "d=1"}; !slices.Equal(got, want) {
+	got := k.ReadAll(topic, brokertest.CompactedReader("r"))
+	want := []string{"b=1", "c=2", "d=1"}
+	if !slices.Equal(got, want) {
 		t.Errorf("got %q, want %q", got, want)
 	}
 	if lost := k.Store.Stats().Damage.Entries; lost != 2 {
@@ -635,7 +642,8 @@ func TestCompactedReaderSkipsDamageThatCannotBeRepaired(t *testing.T) {
 	topic = k.Topic("t")
 	refuse := func(m *edge.Message) bool { return m.Meta.Source != nil }
 	k.Hooks.RejectAppend.Store(&refuse)
-	if got := k.ReadAll(topic, brokertest.CompactedReader("r")); !slices.Equal(got, []string{"b=1"}) || k.Store.Stats().Damage.Entries != 1 {
+	got := k.ReadAll(topic, brokertest.CompactedReader("r"))
+	if !slices.Equal(got, []string{"b=1"}) || k.Store.Stats().Damage.Entries != 1 {
 		t.Errorf("got %q with %d losses counted", got, k.Store.Stats().Damage.Entries)
 	}
 	k.Hooks.RejectAppend.Store(nil)

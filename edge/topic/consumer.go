@@ -140,7 +140,8 @@ func (ss *SubscriptionSet) findOrCreate(ctx context.Context, o *edge.SubscribeOp
 	}
 	s = ss.byName[o.Name]
 	if s == nil {
-		if s, err = ss.createLocked(ctx, o, func(c *cursor.Cursor, l edge.LedgerList) { placeCursor(o, c, l) }); err != nil {
+		s, err = ss.createLocked(ctx, o, func(c *cursor.Cursor, l edge.LedgerList) { placeCursor(o, c, l) })
+		if err != nil {
 			return nil, false, nil, err
 		}
 		created = true
@@ -163,7 +164,7 @@ func (s *Subscription) addConsumer(c *Consumer, owner *memory.Owner) (wait <-cha
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	switch {
-	case s.closed == edge.ErrClosed || s.follow != nil && s.follow.removed.Load():
+	case s.closed == edge.ErrClosed || (s.follow != nil && s.follow.removed.Load()):
 		retry := make(chan struct{})
 		close(retry)
 		return retry, nil
@@ -184,7 +185,9 @@ func (s *Subscription) addConsumer(c *Consumer, owner *memory.Owner) (wait <-cha
 		return nil, err
 	}
 	c.user = s.topic.account.AddUser(owner)
-	c.opts.Schema, c.opts.Properties = nil, nil // no longer needed, and not charged
+	// no longer needed, and not charged
+	c.opts.Schema = nil
+	c.opts.Properties = nil
 	s.wake()
 	return nil, nil
 }

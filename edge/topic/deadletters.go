@@ -31,7 +31,8 @@ func (re *Retention) DeadLetterBytes() (bytes int64, ok bool) {
 	if letters == nil {
 		return 0, false
 	}
-	ledgers, mark := re.topic.log.Ledgers(), *letters.markDelete.Load()
+	ledgers := re.topic.log.Ledgers()
+	mark := *letters.markDelete.Load()
 	if ledgers.BytesBetween(minDurableMarkDelete(re.topic.subs.all(), ledgers), mark) > 0 {
 		return 0, true
 	}

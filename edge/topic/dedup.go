@@ -32,7 +32,7 @@ func (p *Producer) generated() bool { return p.opts.Name == "" || !p.opts.UserPr
 // initSequenceLocked starts deduplication for a new producer. If deduplication is off, it drops the
 // stored sequence of the name instead, because the producer may restart its sequence IDs.
 func (d *deduplicator) initSequenceLocked(p *Producer) {
-	off := !d.enabled() && !p.opts.Deduplicate || p.opts.Unsequenced || !d.topic.name.IsPersistent()
+	off := (!d.enabled() && !p.opts.Deduplicate) || p.opts.Unsequenced || !d.topic.name.IsPersistent()
 	// A newly generated name has a sequence only if a client guessed it in advance.
 	if off || p.opts.Name == "" {
 		d.dropSequencesLocked(d.table.Sources(p.key))
@@ -157,7 +157,7 @@ func (d *deduplicator) dropSequencesLocked(names []string) {
 func (p *Producer) recordDuplicate(meta *edge.EntryMetadata, mixed bool) {
 	env := p.topic.env
 	env.duplicates.Add(int64(meta.Messages))
-	if p.opts.Deduplicate || p.opts.Epoch > 0 && !mixed {
+	if p.opts.Deduplicate || (p.opts.Epoch > 0 && !mixed) {
 		return
 	}
 	msg := "dropped messages with duplicate sequence IDs from a new producer"

@@ -20,7 +20,8 @@ import (
 // numbered returns a message with the given sequence ID.
 func numbered(sequence int64) edge.Message {
 	m := brokertest.Message("x")
-	m.Meta.SequenceID, m.Meta.HighestSequenceID = sequence, sequence
+	m.Meta.SequenceID = sequence
+	m.Meta.HighestSequenceID = sequence
 	return m
 }
 
@@ -264,7 +265,9 @@ func TestDeduplicationPolicyAppliesToConnectedProducers(t *testing.T) {
 	p, _ := k.Producer(topic, edge.ProducerOptions{Name: "meter", UserProvided: true})
 	same := func() bool {
 		m := brokertest.Message("x")
-		m.Meta.Producer, m.Meta.SequenceID, m.Meta.HighestSequenceID = "meter", 7, 7
+		m.Meta.Producer = "meter"
+		m.Meta.SequenceID = 7
+		m.Meta.HighestSequenceID = 7
 		res := brokertest.Recv(t, brokertest.Send(p, m))
 		if res.Err != nil {
 			t.Fatal(res.Err)
@@ -300,7 +303,8 @@ func producerAs(k *brokertest.Kit, role, name string, deduplicate bool) *topic.P
 func wantStores(k *brokertest.Kit, p *topic.Producer, sequence int64, want bool) {
 	k.Helper()
 	m := brokertest.Message("x")
-	m.Meta.Producer, m.Meta.SequenceID = p.Name(), sequence
+	m.Meta.Producer = p.Name()
+	m.Meta.SequenceID = sequence
 	done := make(chan error, 1)
 	p.Publish(m, func(r edge.Receipt, err error) {
 		if err == nil && r.Duplicate == want {
@@ -353,7 +357,9 @@ func TestDuplicateOfInFlightMessageIsDetected(t *testing.T) {
 	p, _ := k.Producer(topic, edge.ProducerOptions{Name: "p"})
 	numbered := func(s, h int64) edge.Message {
 		m := brokertest.Message("x")
-		m.Meta.Producer, m.Meta.SequenceID, m.Meta.HighestSequenceID = "p", s, h
+		m.Meta.Producer = "p"
+		m.Meta.SequenceID = s
+		m.Meta.HighestSequenceID = h
 		return m
 	}
 	k.Store.Hold()
@@ -385,7 +391,9 @@ func TestChunksShareASequence(t *testing.T) {
 	p, _ := k.Producer(k.Topic("chunks"), edge.ProducerOptions{Name: "p"})
 	chunk := func(id int32) brokertest.PublishResult {
 		m := brokertest.Message("x")
-		m.Meta.Producer, m.Meta.SequenceID, m.Meta.HighestSequenceID = "p", 3, 3
+		m.Meta.Producer = "p"
+		m.Meta.SequenceID = 3
+		m.Meta.HighestSequenceID = 3
 		m.Meta.Chunk = edge.Chunk{UUID: "u", ID: id, Total: 3}
 		return brokertest.Recv(t, brokertest.Send(p, m))
 	}

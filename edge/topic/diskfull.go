@@ -27,7 +27,8 @@ func (env *Env) rejectedWithin(d time.Duration) bool {
 // logFailureLocked logs a failed append at a limited rate, because clients retry several times per
 // second. The limit is per topic, except that all topics share one while the disk is full.
 func (ps *producerSet) logFailureLocked(producers int, cause error) {
-	env, name := ps.topic.env, ps.topic.name.String()
+	env := ps.topic.env
+	name := ps.topic.name.String()
 	source := name
 	if errors.Is(cause, edge.ErrStoreFull) {
 		env.diskFullAt.Store(new(time.Now()))

@@ -27,7 +27,8 @@ func (h dispatchHost) UnackedLimits() (perConsumer, perSubscription int) {
 	if !h.s.durable {
 		return 0, 0
 	}
-	o, p := &h.s.topic.env.cfg, h.s.topic.policies.Load()
+	o := &h.s.topic.env.cfg
+	p := h.s.topic.policies.Load()
 	return unackedLimit(p.UnackedPerConsumer, o.UnackedPerConsumer), unackedLimit(p.UnackedPerSubscription, o.UnackedPerSubscription)
 }
 
@@ -54,7 +55,8 @@ func (cs consumerSink) WritableBytes() int { return cs.c.receiver.WritableBytes(
 func (cs consumerSink) ActiveChanged(active bool) { cs.c.receiver.ActiveChanged(active) }
 
 func (cs consumerSink) Deliver(bounds *dispatch.Bounds, e *edge.Entry, ackSet []uint64, count uint32, lease *memory.Lease) {
-	c, s := cs.c, cs.c.sub
+	c := cs.c
+	s := cs.c.sub
 	s.countDeliveryLocked(c, dispatch.UnackedMessages(e, ackSet), len(e.Data), count > 0)
 	s.loop.consumeRateLocked(dispatch.UnackedMessages(e, ackSet), len(e.Data))
 	c.lastSent.Store(bounds.WallMillis)
@@ -75,7 +77,8 @@ func (cs consumerSink) Deliver(bounds *dispatch.Bounds, e *edge.Entry, ackSet []
 // Blocked logs, at most once a minute, which consumer is blocked. Other consumers may
 // keep the subscription from being paused.
 func (cs consumerSink) Blocked() {
-	c, s := cs.c, cs.c.sub
+	c := cs.c
+	s := cs.c.sub
 	s.pauses.logLimited(slog.LevelWarn, edge.PausedConsumerUnacked, "consumer", c.opts.Consumer, "peer", c.peer.Address(), "unacknowledged", c.flow.Unacked())
 }
 
@@ -104,7 +107,8 @@ const queuedEntryBytes = 384
 func (s *Subscription) countDeliveryLocked(c *Consumer, messages, bytes int, redelivery bool) {
 	c.flow.UsePermits(messages)
 	if c.counted.messages > 0 && messages > 0 {
-		m, b := min(messages, c.counted.messages), min(bytes, c.counted.bytes)
+		m := min(messages, c.counted.messages)
+		b := min(bytes, c.counted.bytes)
 		c.counted.messages -= m
 		c.counted.bytes -= b
 		messages -= m

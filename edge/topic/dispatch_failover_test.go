@@ -13,7 +13,8 @@ import (
 // consumerOptions returns the options for a named consumer of subscription "s".
 func consumerOptions(kind edge.SubscriptionType, name string, priority int) edge.SubscribeOptions {
 	o := brokertest.Subscription("s", kind)
-	o.Consumer, o.Priority = name, priority
+	o.Consumer = name
+	o.Priority = priority
 	return o
 }
 

@@ -57,15 +57,19 @@ func TestNegativePermitsRecover(t *testing.T) {
 			c, in := k.Subscribe(topic, brokertest.Subscription("s", edge.Shared))
 			workers = append(workers, &worker{Consumer: c, in: in})
 		}
-		k.PublishAll(p, brokertest.Messages(batches, func(_ int, m *edge.Message) { m.Meta.Messages, m.Meta.Batch = size, true })...)
+		k.PublishAll(p, brokertest.Messages(batches, func(_ int, m *edge.Message) {
+			m.Meta.Messages = size
+			m.Meta.Batch = true
+		})...)
 		for _, w := range workers {
 			w.Flow(queue)
 		}
-		sleeper, got := workers[0], 0
+		sleeper := workers[0]
+		got := 0
 		brokertest.Eventually(t, "all messages are delivered", func() bool {
 			// This worker pauses twice, each time until the others have consumed a fifth of the
 			// messages.
-			sleeper.paused = got > batches*size/5 && got < batches*size*2/5 || got > batches*size*3/5 && got < batches*size*4/5
+			sleeper.paused = (got > batches*size/5 && got < batches*size*2/5) || (got > batches*size*3/5 && got < batches*size*4/5)
 			for _, w := range workers {
 				got += w.work()
 				if permits := w.Stats().Permits; permits > queue || permits <= queue-size-1 {
@@ -172,7 +176,8 @@ func TestDispatchContinuesAfterConsumerChurn(t *testing.T) {
 		topic := k.Topic("t")
 		p, _ := k.Producer(topic, edge.ProducerOptions{})
 		var clients sync.WaitGroup
-		lives, each := 50, brokertest.Rounds(20)
+		lives := 50
+		each := brokertest.Rounds(20)
 		for i := range lives {
 			clients.Go(func() {
 				rnd := rand.New(rand.NewPCG(uint64(i), 0))
@@ -252,7 +257,8 @@ func TestRedeliveryCountsArePerMessageAndDurable(t *testing.T) {
 		c.Close() // the consumer fails with the message pending
 		successorIn.Await(t, 4)
 		counts(successorIn, map[string]uint32{"poison": round})
-		c, in = successor, successorIn
+		c = successor
+		in = successorIn
 		if round == 2 {
 			k.Restart(nil)
 			c, in = k.Subscribe(k.Topic("t"), brokertest.Subscription("s", edge.Shared))

@@ -47,7 +47,8 @@ func TestPermitsAreCountedInMessages(t *testing.T) {
 	p, _ := k.Producer(topic, edge.ProducerOptions{})
 	for range 4 {
 		m := brokertest.Message("batch")
-		m.Meta.Messages, m.Meta.Batch = 10, true
+		m.Meta.Messages = 10
+		m.Meta.Batch = true
 		brokertest.Recv(t, brokertest.Send(p, m))
 	}
 	c, in := k.Subscribe(topic, brokertest.Subscription("s", edge.Shared))
@@ -69,7 +70,8 @@ func TestAckedBatchIndexesCostNoPermits(t *testing.T) {
 	topic := k.Topic("parts")
 	p, _ := k.Producer(topic, edge.ProducerOptions{})
 	m := brokertest.Message("batch")
-	m.Meta.Messages, m.Meta.Batch = 10, true
+	m.Meta.Messages = 10
+	m.Meta.Batch = true
 	at := brokertest.Recv(t, brokertest.Send(p, m)).Position
 	c, in := k.Subscribe(topic, brokertest.Subscription("s", edge.Shared))
 	c.Flow(10)
@@ -115,9 +117,11 @@ func TestFailoverRedeliversUnackedToNextConsumer(t *testing.T) {
 	p, _ := k.Producer(topic, edge.ProducerOptions{})
 	at := k.Publish(p, brokertest.Numbers(0, 5)...)
 	o := brokertest.Subscription("s", edge.Failover)
-	o.Consumer, o.Priority = "a", 0
+	o.Consumer = "a"
+	o.Priority = 0
 	a, inA := k.Subscribe(topic, o)
-	o.Consumer, o.Priority = "b", 1
+	o.Consumer = "b"
+	o.Priority = 1
 	b, inB := k.Subscribe(topic, o)
 	a.Flow(100)
 	b.Flow(100)
@@ -283,7 +287,8 @@ func TestDelayRoundsUpToMillisecond(t *testing.T) {
 		p, _ := k.Producer(k.Topic("delay"), edge.ProducerOptions{})
 		c, in := k.Subscribe(k.Topic("delay"), brokertest.Subscription("s", edge.Shared))
 		c.Flow(1)
-		m, due := brokertest.Message("later"), time.Now().Add(time.Second+900*time.Microsecond)
+		m := brokertest.Message("later")
+		due := time.Now().Add(time.Second + 900*time.Microsecond)
 		m.Meta.DeliverAt = due.UnixMilli()
 		brokertest.Recv(t, brokertest.Send(p, m))
 		for want, at := range []time.Time{due.Add(-time.Microsecond), due.Add(time.Millisecond)} {
@@ -433,7 +438,10 @@ func TestRoundRobinCountsMessages(t *testing.T) {
 	k := brokertest.New(t, nil)
 	topic := k.Topic("turns")
 	p, _ := k.Producer(topic, edge.ProducerOptions{})
-	k.PublishAll(p, brokertest.Messages(8, func(_ int, m *edge.Message) { m.Meta.Messages, m.Meta.Batch = 10, true })...)
+	k.PublishAll(p, brokertest.Messages(8, func(_ int, m *edge.Message) {
+		m.Meta.Messages = 10
+		m.Meta.Batch = true
+	})...)
 	a, inA := k.Subscribe(topic, brokertest.Subscription("s", edge.Shared))
 	in := &brokertest.Inbox{Writable: -1}
 	b, err := topic.Subscribe(t.Context(), brokertest.Subscription("s", edge.Shared), in, &brokertest.Peer{})

@@ -33,7 +33,7 @@ func (l *readLoop) limitRateLocked(bounds *dispatch.Bounds, p *plannedRead) bool
 	s := l.sub
 	policies := s.topic.policies.Load()
 	own := l.dispatchRate(policies)
-	if !policies.DispatchRate.Enabled() && !own.Enabled() || s.isForFrontEnd() {
+	if (!policies.DispatchRate.Enabled() && !own.Enabled()) || s.isForFrontEnd() {
 		return true
 	}
 	for _, limit := range []struct {

@@ -31,7 +31,10 @@ func TestDispatchRateLimit(t *testing.T) {
 			time.Sleep(time.Second)
 			synctest.Wait()
 		}
-		k.SetPolicies(brokertest.DefaultNamespace, func(p *catalog.Policies) { p.DispatchRate, p.SubscriptionRate = nil, nil })
+		k.SetPolicies(brokertest.DefaultNamespace, func(p *catalog.Policies) {
+			p.DispatchRate = nil
+			p.SubscriptionRate = nil
+		})
 		synctest.Wait()
 		if n := in.Count(); n != 20 {
 			t.Errorf("got %d deliveries without a rate limit, want 20", n)

@@ -25,7 +25,8 @@ func (ss *SubscriptionSet) Expire(ctx context.Context, name string, seconds int6
 	}
 	mark, backlog, connected := s.progress()
 	ledgers := ss.topic.log.Ledgers()
-	upTo, found := edge.Position{}, false
+	upTo := edge.Position{}
+	found := false
 	if seconds != 0 {
 		now := ss.topic.env.Clock.Snapshot()
 		upTo, found = ss.topic.retention.lastOlderThan(ledgers, mark, &now, min(seconds, math.MaxInt64/1000)*1000)
@@ -58,7 +59,7 @@ func (s *Subscription) progress() (mark edge.Position, backlog int64, connected 
 func (s *Subscription) expireUpTo(ctx context.Context, p edge.Position, found bool, backlog int64, connected bool) error {
 	nearlyConsumed := connected && backlog < minExpiryBacklog
 	switch {
-	case backlog == 0 || nearlyConsumed && !found:
+	case backlog == 0 || (nearlyConsumed && !found):
 		return fmt.Errorf("%w: subscription %s of topic %s", edge.ErrNothingToExpire, s.name, s.topic.name)
 	case !found:
 		return nil
@@ -138,7 +139,8 @@ func (re *Retention) lastOlderThan(ledgers edge.LedgerList, after edge.Position,
 		if now.Age(&meta) <= ms {
 			return false
 		}
-		last, ok = p, true
+		last = p
+		ok = true
 		return true
 	})
 	if err != nil {

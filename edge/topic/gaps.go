@@ -29,12 +29,14 @@ func (s *Subscription) drop(upTo edge.Position, reason edge.DropReason, done fun
 		}
 		return 0
 	}
-	before, mark := s.cursor.Backlog(ledgers), s.cursor.MarkDelete()
+	before := s.cursor.Backlog(ledgers)
+	mark := s.cursor.MarkDelete()
 	if s.cursor.AckCumulative(ledgers, upTo, nil) {
 		dropped = before - s.cursor.Backlog(ledgers)
 		s.dispatcher.Drop(edge.Range{Last: upTo})
 		if hasGap {
-			gap.Bytes, gap.Reason = ledgers.BytesBetween(mark, upTo), reason
+			gap.Bytes = ledgers.BytesBetween(mark, upTo)
+			gap.Reason = reason
 			s.gaps.addLocked(gap)
 		}
 	} else if done == nil {
@@ -172,7 +174,8 @@ func (gt *gapTracker) prepareSeek(ledgers edge.LedgerList, next edge.Position) f
 	mark := s.cursor.MarkDelete()
 	was, found := s.cursor.FirstUnacked(ledgers)
 	s.mu.Unlock()
-	from, to := index(was, found), index(ledgers.AtOrAfter(next))
+	from := index(was, found)
+	to := index(ledgers.AtOrAfter(next))
 	return func(c *cursor.Cursor) {
 		if to <= from {
 			c.Gaps.Rewind(to)
@@ -191,7 +194,8 @@ func (gt *gapTracker) addUnreadableLocked(bounds *dispatch.Bounds, result *edge.
 	}
 	for _, r := range result.Damaged {
 		before := r.First.Before()
-		from, to := uint64(bounds.Ledgers.MessagesUpTo(before)), uint64(bounds.Ledgers.MessagesUpTo(r.Last))
+		from := uint64(bounds.Ledgers.MessagesUpTo(before))
+		to := uint64(bounds.Ledgers.MessagesUpTo(r.Last))
 		if d, ok := s.dispatcher.(*dispatch.SingleActive); ok && d.DeliveredEnd() > 0 {
 			from = d.DeliveredEnd()
 		}

@@ -30,7 +30,8 @@ func wantGaps(k *brokertest.Kit, c *topic.Consumer, want ...edge.Gap) {
 // batchOfThree makes m a batch of three messages and 100 bytes in total.
 func batchOfThree(i int, m *edge.Message) {
 	brokertest.HundredBytes(i, m)
-	m.Meta.Messages, m.Meta.Batch = 3, true
+	m.Meta.Messages = 3
+	m.Meta.Batch = true
 }
 
 // Entries that a policy or an operator drops from a gap-tracking subscription are recorded by
@@ -38,7 +39,8 @@ func batchOfThree(i int, m *edge.Message) {
 func TestDroppedEntriesRecordGaps(t *testing.T) {
 	now := &brokertest.FakeClock{}
 	k := brokertest.New(t, func(o *broker.Options) {
-		o.WhenFull, o.Clock = broker.FullDropOldest, now.Time
+		o.WhenFull = broker.FullDropOldest
+		o.Clock = now.Time
 		brokertest.WithGapTracking(o)
 	})
 	topic := k.Topic("gaps")

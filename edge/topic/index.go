@@ -163,7 +163,8 @@ func unbatched(lo, hi boundary) bool {
 // bracket returns the closest known boundaries around a target in a ledger. below reports whether
 // a boundary is at or before the target.
 func (x *Index) bracket(l edge.LedgerInfo, below func(boundary) bool) (lo, hi boundary) {
-	lo, hi = boundary{l.Start().Next(), uint64(l.MessagesBefore)}, boundary{l.End().Next(), endIndex(l)}
+	lo = boundary{l.Start().Next(), uint64(l.MessagesBefore)}
+	hi = boundary{l.End().Next(), endIndex(l)}
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	for _, b := range &x.hints {
@@ -206,7 +207,8 @@ func (x *Index) probe(ctx context.Context, ledgers edge.LedgerList, want edge.Ra
 
 // fetch returns the first entries in want from the cache, or else from the log.
 func (x *Index) fetch(ctx context.Context, ledgers edge.LedgerList, want edge.Range, maxEntries int) (edge.ReadResult, memory.Lease, error) {
-	t, ranges := x.topic, []edge.Range{want}
+	t := x.topic
+	ranges := []edge.Range{want}
 	if entries, bytes, ok := t.env.cache.Read(t, ranges, maxEntries, dispatch.MaxReadBytes); ok {
 		lease, err := t.env.limiter.Acquire(ctx, memory.PoolRead, bytes)
 		if err != nil {
@@ -264,7 +266,7 @@ func (x *Index) Read(ctx context.Context, from, to uint64, visit func(*edge.Entr
 			e := &result.Entries[i]
 			p = e.Position.Next()
 			start, end = boundariesOf(e)
-			skip := e.Index >= to || end.index <= from || e.Meta.Marker != 0 || e.Meta.InTxn && t.IsAborted(e.Position, &e.Meta)
+			skip := e.Index >= to || end.index <= from || e.Meta.Marker != 0 || (e.Meta.InTxn && t.IsAborted(e.Position, &e.Meta))
 			more = (skip || visit(e)) && end.index < to
 		}
 		lease.Release()
@@ -298,7 +300,8 @@ func (x *Index) EstimateBytes(from, to uint64) (bytes int64) {
 func (x *Index) NoteGap(from, to uint64) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	x.gapFrom, x.gapTo = from, to
+	x.gapFrom = from
+	x.gapTo = to
 }
 
 // PassGap returns the end of the noted gap if index is in it, and otherwise index.

@@ -46,7 +46,8 @@ func publishBatches(k *brokertest.Kit, t *topic.Topic, sizes ...int32) (receipts
 	var results []<-chan brokertest.PublishResult
 	for i, body := range brokertest.Numbers(0, len(sizes)) {
 		m := brokertest.Message(body)
-		m.Meta.Messages, m.Meta.Batch = sizes[i], true
+		m.Meta.Messages = sizes[i]
+		m.Meta.Batch = true
 		results = append(results, brokertest.Send(p, m))
 	}
 	for _, ch := range results {
@@ -60,7 +61,8 @@ func publishBatches(k *brokertest.Kit, t *topic.Topic, sizes ...int32) (receipts
 }
 
 func unevenSizes(n int) []int32 {
-	random, sizes := rand.New(rand.NewPCG(1, 2)), make([]int32, n)
+	random := rand.New(rand.NewPCG(1, 2))
+	sizes := make([]int32, n)
 	for i := range sizes {
 		sizes[i] = 1 << random.IntN(9)
 	}
@@ -80,7 +82,8 @@ func TestIndexesAndPositionsCorrespond(t *testing.T) {
 			k := brokertest.New(t, nil)
 			receipts := publishBatches(k, k.Topic("t"), sizes...)
 			k.Restart(nil)
-			x, reads := k.Topic("t").Index(), countReads(k)
+			x := k.Topic("t").Index()
+			reads := countReads(k)
 			for _, i := range append(rand.Perm(n)[:100], 0, edgetest.MemRollAfter-1, edgetest.MemRollAfter, n-1) {
 				r := receipts[i]
 				index := r.Index + uint64(rand.Int32N(sizes[i]))
@@ -101,7 +104,8 @@ func TestIndexesAndPositionsCorrespond(t *testing.T) {
 			if got, want := indexBounds(k, k.Topic("t")), (topic.IndexBounds{Readable: end, Stored: end}); got != want {
 				t.Errorf("bounds = %+v, want %+v", got, want)
 			}
-			if got, _ := readIndex(k, k.Topic("t"), receipts[8].Index-1); !slices.Equal(got, brokertest.Numbers(7, n-7)) {
+			got, _ := readIndex(k, k.Topic("t"), receipts[8].Index-1)
+			if !slices.Equal(got, brokertest.Numbers(7, n-7)) {
 				t.Errorf("read %d entries from the end of entry 7, want the %d from that entry on", len(got), n-7)
 			}
 		})
@@ -112,7 +116,8 @@ func TestSequentialIndexReadsNeedNoSearch(t *testing.T) {
 	k := brokertest.New(t, nil)
 	tp := k.Topic("t")
 	publishBatches(k, tp, unevenSizes(50)...)
-	reads, end := countReads(k), indexBounds(k, tp).Readable
+	reads := countReads(k)
+	end := indexBounds(k, tp).Readable
 	for next := uint64(0); next < end; {
 		err := tp.Index().Read(t.Context(), next, end, func(e *edge.Entry) bool { next = e.LastIndex() + 1; return false })
 		if err != nil {
@@ -126,7 +131,8 @@ func TestSequentialIndexReadsNeedNoSearch(t *testing.T) {
 
 func TestWatchedTopicsSignalAndCacheNewEntries(t *testing.T) {
 	k := brokertest.New(t, nil)
-	wake, topics := make(chan struct{}, 1), []*topic.Topic{k.Topic("a"), k.Topic("b")}
+	wake := make(chan struct{}, 1)
+	topics := []*topic.Topic{k.Topic("a"), k.Topic("b")}
 	for _, tp := range topics {
 		if err := tp.Index().Watch(wake, nil); err != nil {
 			t.Fatal(err)
@@ -155,7 +161,8 @@ func TestIndexReadStopsAtOpenTransactionsAndSkipsAbortedOnes(t *testing.T) {
 	publishBatches(k, tp, 5, 2)
 	p, _ := k.Producer(tp, edge.ProducerOptions{})
 	names := []string{tp.Name().String()}
-	aborted, committed := k.Begin(time.Minute, names), k.Begin(time.Minute, names)
+	aborted := k.Begin(time.Minute, names)
+	committed := k.Begin(time.Minute, names)
 	k.PublishIn(p, aborted, "aborted")
 	k.PublishIn(p, committed, "committed")
 	if got, want := indexBounds(k, tp), (topic.IndexBounds{Readable: 7, Stored: 9}); got != want {
@@ -187,7 +194,7 @@ func TestIndexReadSkipsLostEntries(t *testing.T) {
 	}
 	for from := range uint64(24) {
 		want := slices.DeleteFunc(brokertest.Numbers(0, 8)[from/3:], func(s string) bool { return s == "3" || s == "4" || s == "7" })
-		if got, lost := readIndex(k, tp, from); !slices.Equal(got, want) || lost == 0 || from == 0 && lost != 3 {
+		if got, lost := readIndex(k, tp, from); !slices.Equal(got, want) || lost == 0 || (from == 0 && lost != 3) {
 			t.Errorf("from %d: read %q and lost %d, want %q", from, got, lost, want)
 		}
 	}
@@ -199,7 +206,8 @@ func TestIndexReadFailsIfTheTopicIsDeletedMeanwhile(t *testing.T) {
 	tp := k.Topic("t")
 	publishBatches(k, tp, 1, 1)
 	k.Hooks.Read.Store(new(func([]edge.Range) error { return k.Broker.Delete(t.Context(), tp.Name(), false) }))
-	if err := tp.Index().Read(t.Context(), 0, 2, func(*edge.Entry) bool { return true }); !errors.Is(err, edge.ErrUnloaded) {
+	err := tp.Index().Read(t.Context(), 0, 2, func(*edge.Entry) bool { return true })
+	if !errors.Is(err, edge.ErrUnloaded) {
 		t.Errorf("Read: %v, want ErrUnloaded", err)
 	}
 }
@@ -212,7 +220,9 @@ func TestTopicWithoutSubscriptionsKeepsItsNewestData(t *testing.T) {
 	k.PublishAll(p, brokertest.Messages(3*ledger, brokertest.HundredBytes)...)
 	k.Broker.RunMaintenance(0)
 	brokertest.Barrier(t, k, tp)
-	if got, want := indexBounds(k, tp), (topic.IndexBounds{First: ledger, Readable: 3 * ledger, Stored: 3 * ledger}); got != want {
+	got := indexBounds(k, tp)
+	want := (topic.IndexBounds{First: ledger, Readable: 3 * ledger, Stored: 3 * ledger})
+	if got != want {
 		t.Fatalf("bounds = %+v, want %+v", got, want)
 	}
 	if got, lost := readIndex(k, tp, ledger); len(got) != 2*ledger || lost != 0 {
@@ -231,7 +241,8 @@ func TestWatchedTopicIsNeitherUnloadedNorDeletedAsInactive(t *testing.T) {
 	k.SetPolicies("public/default", func(p *catalog.Policies) {
 		p.InactiveTopics = &catalog.InactiveTopics{Mode: catalog.InactiveUnsubscribed, Seconds: 60, Delete: true}
 	})
-	tp, wake := k.Topic("t"), make(chan struct{}, 1)
+	tp := k.Topic("t")
+	wake := make(chan struct{}, 1)
 	if err := tp.Index().Watch(wake, nil); err != nil {
 		t.Fatal(err)
 	}

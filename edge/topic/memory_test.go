@@ -102,7 +102,8 @@ func TestDrainedSubscriptionsFreeTheirPendingEntries(t *testing.T) {
 	first, in := k.Subscribe(topic, brokertest.Subscription("first", edge.Exclusive))
 	first.Flow(entries)
 	in.Await(t, entries)
-	all, before := brokertest.AckIDs(in.From(0)...), liveHeapBytes()
+	all := brokertest.AckIDs(in.From(0)...)
+	before := liveHeapBytes()
 	for i := range 6 {
 		r := &countingReceiver{Inbox: brokertest.Inbox{Writable: -1}}
 		c, err := topic.Subscribe(t.Context(), brokertest.Subscription(fmt.Sprint(i), edge.Shared), r, &brokertest.Peer{})

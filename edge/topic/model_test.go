@@ -227,7 +227,8 @@ func (r *modelRun) publish(n int) {
 			KeyHash: modelKeys[r.rnd.IntN(len(modelKeys))], PublishTime: time.Now().UnixMilli(),
 		}
 		if r.rnd.IntN(3) == 0 {
-			f.Batch, f.Messages = true, int32(1+r.rnd.IntN(9))
+			f.Batch = true
+			f.Messages = int32(1 + r.rnd.IntN(9))
 		}
 		if r.delays && r.rnd.IntN(4) == 0 {
 			f.DeliverAt = time.Now().UnixMilli() + r.rnd.Int64N(8000)
@@ -254,7 +255,7 @@ func (r *modelRun) join() {
 		delete(free, c.name)
 	}
 	name := modelConsumers[r.rnd.IntN(len(modelConsumers))]
-	if !free[name] || r.sub.Type == edge.Exclusive && len(r.clients) > 0 {
+	if !free[name] || (r.sub.Type == edge.Exclusive && len(r.clients) > 0) {
 		return
 	}
 	r.joinAs(name)

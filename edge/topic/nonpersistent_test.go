@@ -88,9 +88,13 @@ func TestNonPersistentKeySharedKeepsBatchesWhole(t *testing.T) {
 	one.Flow(1)
 	two.Flow(100)
 	batch := brokertest.Message("batch")
-	batch.Meta.Messages, batch.Meta.Batch, batch.Meta.KeyHash = 5, true, 65_000
-	low, high := brokertest.Message("low"), brokertest.Message("high")
-	low.Meta.KeyHash, high.Meta.KeyHash = 1, 65_000
+	batch.Meta.Messages = 5
+	batch.Meta.Batch = true
+	batch.Meta.KeyHash = 65_000
+	low := brokertest.Message("low")
+	high := brokertest.Message("high")
+	low.Meta.KeyHash = 1
+	high.Meta.KeyHash = 65_000
 	for _, m := range []edge.Message{batch, high, low} {
 		brokertest.Recv(t, brokertest.Send(p, m))
 	}

@@ -61,7 +61,8 @@ func (p *pauseTracker) currentLocked() edge.PauseReason {
 // logLimited logs a pause unless one was logged for the subscription within the last minute, and
 // reports whether it did.
 func (p *pauseTracker) logLimited(level slog.Level, reason edge.PauseReason, args ...any) bool {
-	s, name := p.sub, p.sub.topic.name.String()
+	s := p.sub
+	name := p.sub.topic.name.String()
 	args = append([]any{"topic", name, "subscription", s.name, "reason", reason.Label()}, args...)
 	return s.topic.env.logLimiter.LogAt(level, name+" "+s.name, "pause", "delivery is paused: "+reason.String(), args...)
 }

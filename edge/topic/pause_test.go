@@ -46,7 +46,8 @@ func TestEveryPauseIsLoggedAndCounted(t *testing.T) {
 	shared := brokertest.Subscription("s", edge.Shared)
 	withPolicies := func(p catalog.Policies) func(*brokertest.Kit, *topic.Topic) {
 		return func(k *brokertest.Kit, topic *topic.Topic) {
-			if err := k.Broker.UpdatePolicies(k.Context(), "public/default", func(set *catalog.Policies) error { *set = p; return nil }); err != nil {
+			err := k.Broker.UpdatePolicies(k.Context(), "public/default", func(set *catalog.Policies) error { *set = p; return nil })
+			if err != nil {
 				k.Fatal(err)
 			}
 			consume(k, topic, shared, brokertest.Messages(20, nil))
@@ -68,14 +69,18 @@ func TestEveryPauseIsLoggedAndCounted(t *testing.T) {
 		},
 		edge.PausedReplayLimit: func(k *brokertest.Kit, topic *topic.Topic) {
 			o := brokertest.Subscription("s", edge.KeyShared)
-			o.Sticky, o.Ranges = true, []edge.HashRange{{First: 1, Last: 1}} // no consumer owns key hash 0
+			// no consumer owns key hash 0
+			o.Sticky = true
+			o.Ranges = []edge.HashRange{{First: 1, Last: 1}}
 			consume(k, topic, o, brokertest.Messages(2_500, nil))
 		},
 		edge.PausedTransaction: func(k *brokertest.Kit, topic *topic.Topic) {
-			begun, joined := make(chan edge.TxnID, 1), make(chan error, 1)
+			begun := make(chan edge.TxnID, 1)
+			joined := make(chan error, 1)
 			k.Broker.Coordinator().Begin(nil, time.Hour, func(id edge.TxnID, _ error) { begun <- id })
 			list := brokertest.Messages(1, nil)
-			list[0].Meta.InTxn, list[0].Meta.Txn = true, brokertest.Recv(k.T, begun)
+			list[0].Meta.InTxn = true
+			list[0].Meta.Txn = brokertest.Recv(k.T, begun)
 			k.Broker.Coordinator().Join(list[0].Meta.Txn, []txn.Member{{Topic: "t"}}, func(err error) { joined <- err })
 			if err := brokertest.Recv(k.T, joined); err != nil {
 				k.Fatal(err)
@@ -86,13 +91,15 @@ func TestEveryPauseIsLoggedAndCounted(t *testing.T) {
 		t.Run(reason.Label(), func(t *testing.T) {
 			var log lockedLog
 			k := brokertest.New(t, func(o *broker.Options) {
-				o.Memory, o.Logger = memory.NewLimiter(limitForObjects(1280<<10)), slog.New(slog.NewTextHandler(&log, nil))
+				o.Memory = memory.NewLimiter(limitForObjects(1280 << 10))
+				o.Logger = slog.New(slog.NewTextHandler(&log, nil))
 			})
 			topic := k.Topic("t")
 			cause(k, topic)
 			brokertest.Eventually(t, "the subscription is paused", func() bool { return k.Broker.Stats().Paused[reason] == 1 })
 			k.Broker.RunMaintenance(10 * time.Second)
-			if got := topic.Stats().Subscriptions["s"].Paused; got != reason.String() || k.Broker.Stats().Pauses[reason] == 0 {
+			got := topic.Stats().Subscriptions["s"].Paused
+			if got != reason.String() || k.Broker.Stats().Pauses[reason] == 0 {
 				t.Errorf("stats say %q after %d pauses, want %q", got, k.Broker.Stats().Pauses[reason], reason)
 			}
 			if !log.contains("reason=" + reason.Label()) {

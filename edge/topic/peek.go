@@ -56,7 +56,8 @@ func (s *Subscription) unackedAt(n int) (edge.Position, bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	ledgers := s.topic.log.Ledgers()
-	from, left := s.cursor.MarkDelete(), int64(n)
+	from := s.cursor.MarkDelete()
+	left := int64(n)
 	for {
 		ranges := s.cursor.Unacked(ledgers, from, dispatch.MaxReadRanges)
 		if len(ranges) == 0 {
@@ -226,8 +227,11 @@ func (ss *SubscriptionSet) BacklogMessages(ctx context.Context, subscription str
 	if !ok || entries == 0 {
 		return entries + incoming
 	}
-	index, acked := int64(-1), int64(0) // unknown
-	if ledger := ledgers.At(ledgers.Search(first.Ledger)); ledger.Messages > ledger.Entries() && (first.Entry > ledger.First || rest > 0) {
+	// unknown
+	index := int64(-1)
+	acked := int64(0)
+	ledger := ledgers.At(ledgers.Search(first.Ledger))
+	if ledger.Messages > ledger.Entries() && (first.Entry > ledger.First || rest > 0) {
 		if e := s.sampleFirst(ctx, first); e != nil {
 			index = int64(e.index)
 			if size := int64(e.messages); 0 < rest && rest < size {
@@ -249,10 +253,12 @@ func (ss *SubscriptionSet) AddIncoming(messages int64) { ss.incoming.Add(message
 // LargestBacklog returns BacklogMessages of the subscription with the most unacknowledged entries. Like Waiting, it
 // leaves out the broker's own readers.
 func (ss *SubscriptionSet) LargestBacklog(ctx context.Context) int64 {
-	slowest, most := "", int64(0)
+	slowest := ""
+	most := int64(0)
 	for _, s := range ss.all() {
 		if _, entries, _ := s.progress(); entries > most && !s.isActiveReader() {
-			slowest, most = s.name, entries
+			slowest = s.name
+			most = entries
 		}
 	}
 	if most == 0 {

@@ -18,7 +18,8 @@ func TestLastIDOfEveryState(t *testing.T) {
 	}
 	p, _ := k.Producer(topic, edge.ProducerOptions{})
 	m := brokertest.Message("batch")
-	m.Meta.Messages, m.Meta.Batch = 4, true
+	m.Meta.Messages = 4
+	m.Meta.Batch = true
 	at := brokertest.Recv(t, brokertest.Send(p, m)).Position
 	if id := c.LastID(); id.Last != at || id.Messages != 4 || !id.Batch {
 		t.Fatalf("a batch: %+v", id)
@@ -52,11 +53,13 @@ func TestPeekFindsTheNthUnacked(t *testing.T) {
 		{edge.Earliest, 10, []edge.Position{at[1], at[3], at[4], at[5]}}, {edge.Earliest, 3, []edge.Position{at[1], at[3], at[4]}},
 		{at[2], 2, at[3:5]}, {at[5], 9, at[5:]}, {at[5].Next(), 9, nil}, {at[0], 0, nil},
 	} {
-		if got, err := topic.Subscriptions().Unacked(t.Context(), "s", c.from, c.most); err != nil || !slices.Equal(got, c.want) {
+		got, err := topic.Subscriptions().Unacked(t.Context(), "s", c.from, c.most)
+		if err != nil || !slices.Equal(got, c.want) {
 			t.Errorf("%d from %v: %v, %v; want %v", c.most, c.from, got, err, c.want)
 		}
 	}
-	if _, err := topic.Subscriptions().Unacked(t.Context(), "none", edge.Earliest, 1); !errors.Is(err, edge.ErrSubscriptionNotFound) {
+	_, err := topic.Subscriptions().Unacked(t.Context(), "none", edge.Earliest, 1)
+	if !errors.Is(err, edge.ErrSubscriptionNotFound) {
 		t.Errorf("missing subscription: got %v, want ErrSubscriptionNotFound", err)
 	}
 	if e, err := topic.Entry(t.Context(), at[2]); err != nil || string(e.Data) != "2" {

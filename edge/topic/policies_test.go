@@ -14,7 +14,8 @@ import (
 
 func TestTopicPoliciesOverrideNamespacePolicies(t *testing.T) {
 	k := brokertest.New(t, nil)
-	one, two := k.Topic("one"), k.Topic("two")
+	one := k.Topic("one")
+	two := k.Topic("two")
 	if err := k.Broker.CreatePartitions(t.Context(), k.TopicName("p"), 2); err != nil {
 		t.Fatal(err)
 	}
@@ -46,7 +47,9 @@ func TestConsumerAndSubscriptionLimitPolicies(t *testing.T) {
 	k := brokertest.New(t, nil)
 	topic := k.Topic("t")
 	k.SetPolicies(brokertest.DefaultNamespace, func(p *catalog.Policies) {
-		p.Consumers, p.ConsumersPerSubscription, p.Subscriptions = new(int64(3)), new(int64(2)), new(int64(2))
+		p.Consumers = new(int64(3))
+		p.ConsumersPerSubscription = new(int64(2))
+		p.Subscriptions = new(int64(2))
 	})
 	for range 2 {
 		k.Subscribe(topic, brokertest.Subscription("a", edge.Shared))
@@ -60,7 +63,10 @@ func TestConsumerAndSubscriptionLimitPolicies(t *testing.T) {
 	brokertest.WantErr(t, "fourth consumer of the topic", try("b"), edge.ErrConsumerBusy)
 	k.SetPolicies(brokertest.DefaultNamespace, func(p *catalog.Policies) { p.Consumers = nil })
 	brokertest.WantErr(t, "a third subscription", try("c"), edge.ErrNotAllowed)
-	k.SetPolicies(brokertest.DefaultNamespace, func(p *catalog.Policies) { p.Subscriptions, p.AutoSubscriptions = nil, &catalog.AutoSubscriptions{} })
+	k.SetPolicies(brokertest.DefaultNamespace, func(p *catalog.Policies) {
+		p.Subscriptions = nil
+		p.AutoSubscriptions = &catalog.AutoSubscriptions{}
+	})
 	if topic.AutoSubscribes() {
 		t.Error("AutoSubscribes = true, want false")
 	}
@@ -172,7 +178,8 @@ func TestPoliciesRejectMessages(t *testing.T) {
 			bound, _ := k.Producer(topic, edge.ProducerOptions{System: true, Encrypted: true})
 			k.SetPolicies(brokertest.DefaultNamespace, func(p *catalog.Policies) { p.EncryptionRequired = x.rules.EncryptionRequired })
 			k.SetPolicies(topic.Name().String(), func(p *catalog.Policies) {
-				p.MessageSize, p.DelayedDelivery = x.rules.MessageSize, x.rules.DelayedDelivery
+				p.MessageSize = x.rules.MessageSize
+				p.DelayedDelivery = x.rules.DelayedDelivery
 			})
 			m := brokertest.Message("ten bytes.")
 			m.Meta.PublishTime = now
@@ -181,7 +188,7 @@ func TestPoliciesRejectMessages(t *testing.T) {
 			}
 			a := brokertest.Recv(t, brokertest.Send(p, m))
 			brokertest.WantErr(t, "publish result", a.Err, x.want)
-			if a.Err != nil && !strings.HasSuffix(a.Err.Error(), ": "+x.text) || e.CloseErr() != nil {
+			if (a.Err != nil && !strings.HasSuffix(a.Err.Error(), ": "+x.text)) || e.CloseErr() != nil {
 				t.Errorf("unexpected publish error %q or close error %v", a.Err, e.CloseErr())
 			}
 			if res := brokertest.Recv(t, brokertest.Send(bound, m)); res.Err != nil {

@@ -192,7 +192,8 @@ func (p *Producer) publishLocked(m edge.Message, demand int64, done func(edge.Re
 		m.Meta.Producer = p.key
 	}
 	last := max(m.Meta.HighestSequenceID, m.Meta.SequenceID)
-	txn, inTxn := m.Meta.Txn, m.Meta.InTxn
+	txn := m.Meta.Txn
+	inTxn := m.Meta.InTxn
 	if inTxn {
 		t.txns.beginAppendLocked(txn)
 	}

@@ -37,12 +37,15 @@ func TestFailedAppendClosesProducersAndNothingOvertakes(t *testing.T) {
 	p, e := k.Producer(topic, edge.ProducerOptions{Name: "p"})
 	numbered := func(s int64) edge.Message {
 		m := brokertest.Message("x")
-		m.Meta.Producer, m.Meta.SequenceID, m.Meta.HighestSequenceID = "p", s, s
+		m.Meta.Producer = "p"
+		m.Meta.SequenceID = s
+		m.Meta.HighestSequenceID = s
 		return m
 	}
 	k.Store.Hold()
 	k.Store.Fail(errors.New("no space"))
-	one, two := brokertest.Send(p, numbered(1)), brokertest.Send(p, numbered(2))
+	one := brokertest.Send(p, numbered(1))
+	two := brokertest.Send(p, numbered(2))
 	k.Store.Release()
 	for _, ch := range []<-chan brokertest.PublishResult{one, two} {
 		if res := brokertest.Recv(t, ch); res.Err == nil {
@@ -68,7 +71,8 @@ func TestRejectedAppendKeepsProducerOpen(t *testing.T) {
 	k.Hooks.RejectAppend.Store(&refuse)
 	bad := numbered(0)
 	bad.Data = []byte("bad")
-	if res := brokertest.Recv(t, brokertest.Send(p, bad)); !errors.Is(res.Err, edge.ErrBadRequest) || errors.Is(res.Err, edge.ErrStorage) {
+	res := brokertest.Recv(t, brokertest.Send(p, bad))
+	if !errors.Is(res.Err, edge.ErrBadRequest) || errors.Is(res.Err, edge.ErrStorage) {
 		t.Fatalf("got %v, want ErrBadRequest without ErrStorage", res.Err)
 	}
 	if r := mustSend(k, p, numbered(0)); r.Duplicate {

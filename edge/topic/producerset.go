@@ -95,7 +95,8 @@ func (ps *producerSet) persistEpoch(ctx context.Context, p *Producer) error {
 	err := ps.topic.saveState(ctx)
 	ps.topic.mu.Lock()
 	defer ps.topic.mu.Unlock()
-	p.epochPending, p.creating = false, false
+	p.epochPending = false
+	p.creating = false
 	if p.closeReason != nil {
 		return p.closeReason
 	}
@@ -279,7 +280,8 @@ func (ps *producerSet) disconnectLocked(p *Producer, reason error) {
 // disconnectAllLocked closes all producers without promoting a waiting one.
 func (ps *producerSet) disconnectAllLocked(reason error) {
 	all := ps.allLocked()
-	ps.waiting, ps.exclusive = nil, nil
+	ps.waiting = nil
+	ps.exclusive = nil
 	for _, p := range all {
 		ps.disconnectLocked(p, reason)
 	}

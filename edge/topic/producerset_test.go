@@ -92,7 +92,8 @@ func TestProducerNamesAreUnique(t *testing.T) {
 	if _, err := topic.AddProducer(t.Context(), edge.ProducerOptions{Name: "p", PeerKey: key, Epoch: 1}, &brokertest.ProducerEvents{}, &brokertest.Peer{}); err != nil {
 		t.Fatalf("the successor got %v", err)
 	}
-	if res := brokertest.Recv(t, brokertest.Send(p, brokertest.Message("old"))); !errors.Is(res.Err, edge.ErrClosed) || e.CloseErr() != nil {
+	res := brokertest.Recv(t, brokertest.Send(p, brokertest.Message("old")))
+	if !errors.Is(res.Err, edge.ErrClosed) || e.CloseErr() != nil {
 		t.Fatalf("replaced producer: publish error %v, close error %v; want ErrClosed and nil", res.Err, e.CloseErr())
 	}
 	q, _ := k.Producer(topic, edge.ProducerOptions{})

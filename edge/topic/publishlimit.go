@@ -222,11 +222,12 @@ func (l *publishLimiter) afterDequeue(n int) {
 func (t *Topic) applyPublishRate() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	limiter, rate := t.publishLimiter.Load(), t.policies.Load().PublishRate
+	limiter := t.publishLimiter.Load()
+	rate := t.policies.Load().PublishRate
 	switch {
 	case limiter == nil && rate.Enabled():
 		t.publishLimiter.Store(&publishLimiter{t: t, bucket: ratelimit.NewPublishBucket(*rate, time.Now())})
-	case limiter == nil || rate.Enabled() && limiter.bucket.Rate() == *rate:
+	case limiter == nil || (rate.Enabled() && limiter.bucket.Rate() == *rate):
 	case rate.Enabled():
 		limiter.bucket.SetRate(*rate, time.Now())
 		limiter.release(false)

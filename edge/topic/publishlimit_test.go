@@ -71,7 +71,9 @@ func (th throttled) send(p *topic.Producer, counts *publishCounts, from, n int, 
 		if m.Lease, ok = th.Broker.Memory().TryAcquire(memory.PoolPublish, int64(len(m.Data))); !ok {
 			th.Fatal("the publish pool is exhausted")
 		}
-		m.Meta.Producer, m.Meta.SequenceID, m.Meta.HighestSequenceID = p.Name(), int64(from+i), int64(from+i)
+		m.Meta.Producer = p.Name()
+		m.Meta.SequenceID = int64(from + i)
+		m.Meta.HighestSequenceID = int64(from + i)
 		p.Publish(m, counts.callback(int64(from+i)))
 	}
 	synctest.Wait()
@@ -138,7 +140,8 @@ func TestProducersShareTheRate(t *testing.T) {
 	runThrottled(t, catalog.PublishRate{Messages: 10}, func(k throttled) {
 		p, _ := k.Producer(k.topic, edge.ProducerOptions{})
 		q, _ := k.Producer(k.topic, edge.ProducerOptions{})
-		a, b := &publishCounts{}, &publishCounts{}
+		a := &publishCounts{}
+		b := &publishCounts{}
 		k.send(p, a, 1, 20, "m")
 		k.send(q, b, 1, 20, "m")
 		k.wantStored(a, 10, "right after the burst")

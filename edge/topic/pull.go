@@ -80,7 +80,8 @@ func (c *PullConsumer) Readable() (r Readable, ok bool) {
 	if len(unread) == 0 || bounds.Limit.Less(unread[0].First) {
 		return r, false
 	}
-	r.First, r.Last = unread[0].First, bounds.Limit
+	r.First = unread[0].First
+	r.Last = bounds.Limit
 	r.Messages = bounds.Ledgers.MessagesUpTo(r.Last) - bounds.Ledgers.MessagesUpTo(r.First.Before())
 	r.Bytes = bounds.Ledgers.BytesBetween(r.First.Before(), r.Last)
 	return r, true
@@ -93,7 +94,8 @@ const bytesPerPermit = 64
 // memory. It returns none if there are none, or if a dispatch rate or a failed read delays them until notify
 // is called. The caller must release their leases.
 func (c *PullConsumer) Pull(maxBytes int) []edge.Delivery {
-	s, r := c.sub, c.receiver
+	s := c.sub
+	r := c.receiver
 	s.mu.Lock()
 	r.room = max(maxBytes, 1)
 	c.flow.UsePermits(c.flow.Permits() - 1 - maxBytes/bytesPerPermit)
@@ -139,7 +141,8 @@ func (c *PullConsumer) Rewind(next uint64, unsure bool) {
 		s.cursor.Gaps.AbandonInFlight()
 	}
 	s.gaps.forwarded = next
-	c.counted.messages, c.counted.bytes = 0, 0
+	c.counted.messages = 0
+	c.counted.bytes = 0
 	c.readFromLocked(s.cursor.MarkDelete(), next)
 }
 

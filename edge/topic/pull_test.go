@@ -76,7 +76,8 @@ func TestPulledMessagesBecomeAGapUnlessTheyAreForwarded(t *testing.T) {
 				}
 				wantGaps(k, consumer.Consumer)
 				c.finish(consumer)
-				c.want.Last, c.want.Reason = 11, edge.DropSkip
+				c.want.Last = 11
+				c.want.Reason = edge.DropSkip
 				wantGaps(k, consumer.Consumer, c.want)
 			})
 		}

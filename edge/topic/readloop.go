@@ -211,7 +211,7 @@ func (l *readLoop) assignLocked(bounds *dispatch.Bounds, p *plannedRead, result 
 		case s.cursor.Acked(e.Position): // it was acknowledged after the read was planned
 			s.dispatcher.Acked(e.Position, cursor.AckResult{Complete: true})
 			p.Progressed = true
-		case e.Meta.Marker != 0 || e.Meta.InTxn && s.topic.IsAborted(e.Position, &e.Meta):
+		case e.Meta.Marker != 0 || (e.Meta.InTxn && s.topic.IsAborted(e.Position, &e.Meta)):
 			s.ackLocked(bounds, e.Position, nil)
 			s.cursorChangedLocked(nil)
 			p.Progressed = true
@@ -267,7 +267,8 @@ func (s *Subscription) clientLocked() *memory.Client {
 
 // fetch returns the planned entries from the cache, or else from the log.
 func (l *readLoop) fetch(bounds *dispatch.Bounds, p *plannedRead) (edge.ReadResult, memory.Lease, error) {
-	t, env := l.sub.topic, l.sub.topic.env
+	t := l.sub.topic
+	env := l.sub.topic.env
 	bytes := int64(dispatch.MaxReadBytes)
 	if p.compacted == nil {
 		if entries, bytes, ok := env.cache.Read(t, p.Ranges, p.MaxEntries, dispatch.MaxReadBytes); ok {
@@ -287,7 +288,7 @@ func (t *Topic) estimateRead(ctx context.Context, ledgers edge.LedgerList, want 
 		first = int64(t.log.EntrySize(want[0].First))
 		return nil
 	})
-	if first >= dispatch.MaxReadBytes || first > 0 && maxEntries == 1 {
+	if first >= dispatch.MaxReadBytes || (first > 0 && maxEntries == 1) {
 		return first
 	}
 	rest := ledgers.BytesBetween(want[0].First, want[len(want)-1].Last)

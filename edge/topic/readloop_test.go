@@ -149,7 +149,8 @@ func TestIdleConsumersTakeNoMemory(t *testing.T) {
 func TestReleasedMemoryResumesOtherSubscriptions(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		k := brokertest.New(t, func(o *broker.Options) { o.Memory = memory.NewLimiter(1 << 20) })
-		greedy, modest := k.Topic("greedy"), k.Topic("modest")
+		greedy := k.Topic("greedy")
+		modest := k.Topic("modest")
 		p, _ := k.Producer(greedy, edge.ProducerOptions{})
 		k.PublishAll(p, brokertest.Messages(3_000, nil)...)
 		c, in := k.Subscribe(greedy, brokertest.Subscription("s", edge.Shared))
@@ -301,11 +302,15 @@ func TestCaughtUpConsumersReadFromCache(t *testing.T) {
 	}
 	broken := func([]edge.Range) error { return errors.New("unexpected read") }
 	k.Hooks.Read.Store(&broken)
-	k.PublishAll(p, brokertest.Messages(20, func(i int, m *edge.Message) { m.Meta.Producer, m.Meta.SequenceID = "p", int64(i) })...)
+	k.PublishAll(p, brokertest.Messages(20, func(i int, m *edge.Message) {
+		m.Meta.Producer = "p"
+		m.Meta.SequenceID = int64(i)
+	})...)
 	for _, in := range ins {
 		in.Await(t, 20)
 		for i, d := range in.All() {
-			if e := d.Entry; string(e.Data) != fmt.Sprint(i) || e.Index != uint64(i) || e.Meta.SequenceID != int64(i) || e.Meta.Messages != 1 {
+			e := d.Entry
+			if string(e.Data) != fmt.Sprint(i) || e.Index != uint64(i) || e.Meta.SequenceID != int64(i) || e.Meta.Messages != 1 {
 				t.Fatalf("delivery %d is %+v", i, e)
 			}
 		}

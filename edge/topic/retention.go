@@ -141,7 +141,7 @@ func (re *Retention) appendTrimmable(list []trimmableLedger) []trimmableLedger {
 	for i := range ledgers.Len() {
 		s := ledgers.At(i)
 		open := i == len(ledgers.Closed)
-		if open && s.Entries() <= 0 || floor.Less(s.End()) {
+		if (open && s.Entries() <= 0) || floor.Less(s.End()) {
 			break
 		}
 		if slices.ContainsFunc(held.Kept, func(k edge.Span) bool { return k.After.Less(s.End()) && s.Start().Less(k.UpTo) }) {

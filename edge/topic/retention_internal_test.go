@@ -16,7 +16,8 @@ func (l *trimLog) Trim(before edge.Position, _ func(error)) { l.before = before 
 
 // The callers of trim compute its position earlier, when the subscription may still have been suspended.
 func TestTrimKeepsTheBacklogOfASubscriptionThatWasJustResumed(t *testing.T) {
-	log, resumed := &trimLog{}, &Subscription{durable: true}
+	log := &trimLog{}
+	resumed := &Subscription{durable: true}
 	mark := edge.Position{Ledger: 1, Entry: 4}
 	resumed.markDelete.Store(&mark)
 	topic := &Topic{log: log}

@@ -21,7 +21,8 @@ func TestRetentionKeepsAcknowledgedEntries(t *testing.T) {
 	c.Flow(5_000)
 	k.PublishAll(p, brokertest.Messages(4_500, func(i int, m *edge.Message) { // four closed ledgers
 		brokertest.HundredBytes(i, m)
-		m.Meta.ReceiveTime, m.Meta.PublishTime = now.Time().UnixMilli(), now.Time().UnixMilli()
+		m.Meta.ReceiveTime = now.Time().UnixMilli()
+		m.Meta.PublishTime = now.Time().UnixMilli()
 	})...)
 	in.Await(t, 4_500)
 	k.SetPolicies(brokertest.DefaultNamespace, func(p *catalog.Policies) { p.Retention = &catalog.Retention{Minutes: 10, MiB: -1} })

@@ -116,7 +116,9 @@ func (c *Consumer) LastID() edge.LastID {
 	defer s.mu.Unlock()
 	id := edge.LastID{Last: edge.Earliest, MarkDelete: s.cursor.MarkDelete()}
 	if last, ok := s.topic.tail.lastVisible(); ok {
-		id.Last, id.Messages, id.Batch = last.Position, last.Messages, last.Batch
+		id.Last = last.Position
+		id.Messages = last.Messages
+		id.Batch = last.Batch
 	}
 	if c.opts.ReadCompacted {
 		s.compacted.adjustLastIDLocked(&id)

@@ -93,7 +93,8 @@ func TestSubscribeWithRollbackDuration(t *testing.T) {
 	p, _ := k.Producer(topic, edge.ProducerOptions{})
 	k.PublishAll(p, brokertest.Messages(5, func(i int, m *edge.Message) { m.Meta.PublishTime = int64(6_000 + 1_000*i) })...)
 	o := brokertest.Subscription("s", edge.Exclusive)
-	o.Initial, o.Rollback = edge.InitialLatest, 2*time.Second
+	o.Initial = edge.InitialLatest
+	o.Rollback = 2 * time.Second
 	c, in := k.Subscribe(topic, o)
 	c.Flow(10)
 	if got := in.Await(t, 3); !slices.Equal(got, brokertest.Numbers(2, 3)) {
@@ -106,7 +107,8 @@ func TestNonDurableStartPosition(t *testing.T) {
 	topic := k.Topic("start")
 	p, _ := k.Producer(topic, edge.ProducerOptions{})
 	at := k.Publish(p, brokertest.Numbers(0, 4)...)
-	next, beyond := at[3].Next(), at[3].Next().Next()
+	next := at[3].Next()
+	beyond := at[3].Next().Next()
 	cases := []struct {
 		name    string
 		start   *edge.Position

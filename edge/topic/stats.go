@@ -53,8 +53,10 @@ func (r *rateState) perSecond(t time.Time, counts [5]int64) (perSecond [5]float6
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if t.Sub(r.currentAt) >= rateWindow {
-		r.previousAt, r.previous = r.currentAt, r.current
-		r.currentAt, r.current = t, counts
+		r.previousAt = r.currentAt
+		r.previous = r.current
+		r.currentAt = t
+		r.current = counts
 	}
 	if d := t.Sub(r.previousAt).Seconds(); d >= 1 {
 		for i := range counts {
@@ -86,14 +88,18 @@ func (t *Topic) Stats() edge.TopicStats {
 	st.QuotaSize, st.QuotaTime = t.policies.Load().BacklogLimits()
 	st.Compaction = t.Compaction()
 	if compacted := t.compactor.Ledger(); compacted != nil {
-		st.CompactedEntries, st.CompactedBytes = compacted.State().Entries, compacted.Bytes()
+		st.CompactedEntries = compacted.State().Entries
+		st.CompactedBytes = compacted.Bytes()
 	}
 	t.tail.mu.Lock()
 	st.LastPublish = t.tail.lastPublishTime
 	t.tail.mu.Unlock()
 	t.mu.Lock()
 	st.Created = t.state.Created
-	st.Waiting, st.Terminated, st.Epoch, st.Properties = len(t.producers.waiting), t.state.Terminated, t.state.Epoch-1, t.state.Properties
+	st.Waiting = len(t.producers.waiting)
+	st.Terminated = t.state.Terminated
+	st.Epoch = t.state.Epoch - 1
+	st.Properties = t.state.Properties
 	producers := t.producers.allLocked()
 	subs := t.subs.all()
 	if limiter := t.publishLimiter.Load(); limiter != nil {
@@ -156,7 +162,8 @@ func (s *Subscription) stats(now time.Time, ledgers edge.LedgerList) edge.Subscr
 		OutOfOrder: s.outOfOrder, Sticky: s.sticky, Paused: s.pauses.currentLocked().String(), Dropped: s.counts.dropped.Load(), DropRate: r[4],
 		Expired: s.expired.Load(), LastExpire: s.lastExpired.Load(),
 	}
-	st.Missing, st.Gaps = s.gaps.reported, len(s.cursor.Gaps)
+	st.Missing = s.gaps.reported
+	st.Gaps = len(s.cursor.Gaps)
 	if st.Gaps > 0 {
 		st.GapsEnd = s.cursor.Gaps[st.Gaps-1].Last + 1
 	}
@@ -281,7 +288,8 @@ func Measure(topics []*Topic) Gauges {
 		t.mu.Unlock()
 		for _, s := range t.subs.all() {
 			s.mu.Lock()
-			n, reason := len(s.consumers), s.pauses.currentLocked()
+			n := len(s.consumers)
+			reason := s.pauses.currentLocked()
 			s.mu.Unlock()
 			if reason != edge.NotPaused {
 				g.Paused[reason]++

@@ -98,7 +98,8 @@ func (re *Retention) admitLocked(p *Producer, size int64) error {
 	}
 	err := re.checkStoreQuota(size, p.opts.InputTopic)
 	if err != nil {
-		re.refusedSize, re.refusedAt = size, time.Now()
+		re.refusedSize = size
+		re.refusedAt = time.Now()
 	}
 	return err
 }
@@ -115,7 +116,8 @@ func (env *Env) UnstoredBytes() int64 { return env.unstored.Load() }
 
 // checkNewProducer returns an error if the store's quota or a backlog quota rejects new producers.
 func (re *Retention) checkNewProducer(o *edge.ProducerOptions) error {
-	t, size := re.topic, int64(0)
+	t := re.topic
+	size := int64(0)
 	t.mu.Lock()
 	if time.Since(re.refusedAt) < refusalMemory {
 		size = re.refusedSize
@@ -150,11 +152,13 @@ func (re *Retention) EnforceStoreQuota() {
 // SlowestSubscription returns the name of the durable subscription with the largest backlog, or "" if
 // there is none.
 func (re *Retention) SlowestSubscription() (name string) {
-	ledgers, most := re.topic.log.Ledgers(), int64(-1)
+	ledgers := re.topic.log.Ledgers()
+	most := int64(-1)
 	for _, s := range re.topic.subs.all() {
 		end := cmp.Or(s.end.Load(), &edge.Latest)
 		if bytes := ledgers.BytesBetween(*s.markDelete.Load(), *end); s.durable && bytes > most {
-			name, most = s.name, bytes
+			name = s.name
+			most = bytes
 		}
 	}
 	return name
@@ -163,14 +167,16 @@ func (re *Retention) SlowestSubscription() (name string) {
 // ReaderBytes returns the size of the acknowledged entries that are kept only for readers, which
 // are non-durable subscriptions.
 func (re *Retention) ReaderBytes() int64 {
-	ledgers, subs := re.topic.log.Ledgers(), re.topic.subs.all()
+	ledgers := re.topic.log.Ledgers()
+	subs := re.topic.subs.all()
 	return ledgers.BytesBetween(minMarkDelete(subs, ledgers), minDurableMarkDelete(subs, ledgers))
 }
 
 // SkipReaders moves the slowest readers past about the given number of ReaderBytes, so that these can
 // be trimmed. It counts and logs the messages that they miss.
 func (re *Retention) SkipReaders(bytes int64) {
-	ledgers, subs := re.topic.log.Ledgers(), re.topic.subs.all()
+	ledgers := re.topic.log.Ledgers()
+	subs := re.topic.subs.all()
 	upTo := edge.Min(ledgers.PositionAfterBytes(minMarkDelete(subs, ledgers), bytes), minDurableMarkDelete(subs, ledgers))
 	var dropped int64
 	for _, s := range subs {

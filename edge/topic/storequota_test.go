@@ -29,7 +29,8 @@ func TestQuotaBlocksProducersUntilBacklogDrains(t *testing.T) {
 		if len(waiterEvents.ReadyEpochs()) != 0 {
 			t.Error("the waiting producer became ready before it was closed")
 		}
-		if _, err := topic.AddProducer(t.Context(), edge.ProducerOptions{}, &brokertest.ProducerEvents{}, &brokertest.Peer{}); !errors.Is(err, want) {
+		_, err := topic.AddProducer(t.Context(), edge.ProducerOptions{}, &brokertest.ProducerEvents{}, &brokertest.Peer{})
+		if !errors.Is(err, want) {
 			t.Fatalf("new producer: got %v, want a quota error", err)
 		}
 		in.Await(t, 10)
@@ -65,7 +66,10 @@ func TestDropOldestCountsTheMessagesOfBatches(t *testing.T) {
 }
 
 func TestDropOldestUnblocksConsumer(t *testing.T) {
-	k := brokertest.New(t, func(o *broker.Options) { o.WhenFull, o.UnackedPerConsumer = broker.FullDropOldest, 10 })
+	k := brokertest.New(t, func(o *broker.Options) {
+		o.WhenFull = broker.FullDropOldest
+		o.UnackedPerConsumer = 10
+	})
 	topic := k.Topic("drop")
 	p, _ := k.Producer(topic, edge.ProducerOptions{})
 	at := k.PublishAll(p, brokertest.Messages(30, brokertest.HundredBytes)...)
@@ -151,7 +155,8 @@ func TestEmptyBacklogBlocksNoProducer(t *testing.T) {
 
 func TestRereadEntriesHoldNoProducer(t *testing.T) {
 	k := brokertest.New(t, nil)
-	source, unread := k.Topic("source"), k.Topic("unread")
+	source := k.Topic("source")
+	unread := k.Topic("unread")
 	k.Subscribe(unread, brokertest.Subscription("s", edge.Exclusive))
 	p, _ := k.Producer(source, edge.ProducerOptions{})
 	k.PublishAll(p, brokertest.Messages(200, brokertest.HundredBytes)...)
@@ -168,7 +173,8 @@ func TestRereadEntriesHoldNoProducer(t *testing.T) {
 		t.Errorf("the statistics show %d bytes of a quota of %d", store.BacklogBytes, store.Quota)
 	}
 	for _, topic := range []*topic.Topic{source, unread} {
-		if _, err := topic.AddProducer(t.Context(), edge.ProducerOptions{}, &brokertest.ProducerEvents{}, &brokertest.Peer{}); err != nil {
+		_, err := topic.AddProducer(t.Context(), edge.ProducerOptions{}, &brokertest.ProducerEvents{}, &brokertest.Peer{})
+		if err != nil {
 			t.Error(err)
 		}
 	}

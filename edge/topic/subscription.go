@@ -71,8 +71,10 @@ func newSubscription(t *Topic, name string, durable bool, c *cursor.Cursor, owne
 	s := &Subscription{topic: t, name: name, durable: durable, cursor: c}
 	s.loop.sub, s.pauses.sub, s.gaps.sub, s.compacted.sub, s.txnAcks.sub = s, s, s, s, s
 	s.loop.messagesPerEntry = 1
-	s.memory, s.fixedMemory = t.account.NewOwnedCharge(owner, memory.KindSubscriptions), subscriptionMemory(name, c.Properties())
-	s.save, s.loop.runFunc = s.snapshot, s.loop.run
+	s.memory = t.account.NewOwnedCharge(owner, memory.KindSubscriptions)
+	s.fixedMemory = subscriptionMemory(name, c.Properties())
+	s.save = s.snapshot
+	s.loop.runFunc = s.loop.run
 	s.dispatcher = dispatchHost{s}.newSingleActive()
 	s.publishMarkDeleteLocked()
 	s.publishEndLocked()
@@ -201,7 +203,10 @@ func (s *Subscription) addConsumerLocked(c *Consumer) error {
 // resetDispatcherLocked installs a dispatcher of the first consumer's type, which starts at the
 // first unacknowledged entry.
 func (s *Subscription) resetDispatcherLocked(o *edge.SubscribeOptions) {
-	s.subType, s.typed, s.sticky, s.outOfOrder = o.Type, true, o.Sticky, o.OutOfOrder
+	s.subType = o.Type
+	s.typed = true
+	s.sticky = o.Sticky
+	s.outOfOrder = o.OutOfOrder
 	s.dispatcher.Reset()
 	if o.Type.IsShared() {
 		s.dispatcher = dispatch.NewShared(dispatchHost{s}, s.cursor, s.topic.env.limiter, o)

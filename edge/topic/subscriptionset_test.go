@@ -19,12 +19,14 @@ func TestSubscribeRate(t *testing.T) {
 		k := brokertest.New(t, nil)
 		topic := k.Topic("t")
 		k.SetPolicies("public/default", func(p *catalog.Policies) { p.SubscribeRate = &catalog.SubscribeRate{Times: 2, Period: 30} })
-		eager, other := brokertest.Subscription("s", edge.Shared), brokertest.Subscription("s", edge.Shared)
+		eager := brokertest.Subscription("s", edge.Shared)
+		other := brokertest.Subscription("s", edge.Shared)
 		other.Consumer = "other"
 		for range 2 {
 			k.Subscribe(topic, eager)
 			k.Subscribe(topic, eager)
-			if _, err := topic.Subscribe(t.Context(), eager, &brokertest.Inbox{}, &brokertest.Peer{}); !errors.Is(err, edge.ErrNotAllowed) {
+			_, err := topic.Subscribe(t.Context(), eager, &brokertest.Inbox{}, &brokertest.Peer{})
+			if !errors.Is(err, edge.ErrNotAllowed) {
 				t.Errorf("third subscribe: got %v, want ErrNotAllowed", err)
 			}
 			k.Subscribe(topic, other)
@@ -74,7 +76,8 @@ func TestSeekDoesNotRestoreDeletedSubscription(t *testing.T) {
 	o := brokertest.Subscription("s", edge.Failover)
 	o.Consumer = "a"
 	a, _ := k.Subscribe(topic, o)
-	o.Consumer, o.Priority = "b", 1
+	o.Consumer = "b"
+	o.Priority = 1
 	b, _ := k.Subscribe(topic, o)
 	hook := func() {
 		if err := b.Unsubscribe(context.Background(), true); err != nil {
@@ -146,7 +149,8 @@ func TestDeletingLeaderClosesFollower(t *testing.T) {
 	if err := in.CloseErr(); !errors.Is(err, edge.ErrUnloaded) {
 		t.Fatalf("follower closed with %v, want ErrUnloaded", err)
 	}
-	if _, err := topic.Subscribe(t.Context(), o, &brokertest.Inbox{}, &brokertest.Peer{}); !errors.Is(err, edge.ErrSubscriptionNotFound) {
+	_, err := topic.Subscribe(t.Context(), o, &brokertest.Inbox{}, &brokertest.Peer{})
+	if !errors.Is(err, edge.ErrSubscriptionNotFound) {
 		t.Fatalf("missing leader: got %v, want ErrSubscriptionNotFound", err)
 	}
 	lead, _ = k.Subscribe(topic, brokertest.Subscription("lead", edge.Shared))
@@ -201,11 +205,15 @@ func TestDeletingLeaderKeepsFormerFollowerOpen(t *testing.T) {
 }
 
 func TestSubscribeErrors(t *testing.T) {
-	k := brokertest.New(t, func(o *broker.Options) { o.ConsumersPerSubscription, o.SubscriptionsPerTopic = 2, 6 })
+	k := brokertest.New(t, func(o *broker.Options) {
+		o.ConsumersPerSubscription = 2
+		o.SubscriptionsPerTopic = 6
+	})
 	topic := k.Topic("refuse")
 	sticky := func(r ...edge.HashRange) edge.SubscribeOptions {
 		o := brokertest.Subscription("sticky", edge.KeyShared)
-		o.Sticky, o.Ranges = true, r
+		o.Sticky = true
+		o.Ranges = r
 		return o
 	}
 	k.Subscribe(topic, sticky(edge.HashRange{First: 0, Last: 9}))
@@ -247,7 +255,8 @@ func TestSubscribeErrors(t *testing.T) {
 	k.Subscribe(topic, brokertest.Subscription("a", edge.Shared))
 	k.Subscribe(topic, brokertest.Subscription("b", edge.Shared))
 	k.Subscribe(topic, brokertest.Subscription("c", edge.Shared))
-	if _, err := topic.Subscribe(t.Context(), brokertest.Subscription("d", edge.Shared), &brokertest.Inbox{}, &brokertest.Peer{}); !errors.Is(err, edge.ErrNotAllowed) {
+	_, err := topic.Subscribe(t.Context(), brokertest.Subscription("d", edge.Shared), &brokertest.Inbox{}, &brokertest.Peer{})
+	if !errors.Is(err, edge.ErrNotAllowed) {
 		t.Errorf("too many subscriptions: got %v, want ErrNotAllowed", err)
 	}
 	if err := topic.Subscriptions().Create(t.Context(), "a", edge.Latest); !errors.Is(err, edge.ErrExists) {

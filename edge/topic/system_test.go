@@ -42,7 +42,8 @@ func TestAgePoliciesSkipProtectedSubscriptions(t *testing.T) {
 			k.SetPolicies(topic.Name().String(), rule)
 			now.Advance(time.Hour)
 			k.Broker.RunMaintenance(0)
-			if _, err := topic.AddProducer(t.Context(), edge.ProducerOptions{}, &brokertest.ProducerEvents{}, &brokertest.Peer{}); err != nil {
+			_, err := topic.AddProducer(t.Context(), edge.ProducerOptions{}, &brokertest.ProducerEvents{}, &brokertest.Peer{})
+			if err != nil {
 				t.Errorf("AddProducer: %v", err)
 			}
 			for sub, want := range map[string]int64{"client": 0, "up": 3, "up!": 0} {
@@ -75,7 +76,8 @@ func TestMarkerIsRefusedOnRoutedTopic(t *testing.T) {
 	k.Subscribe(topic, brokertest.Subscription("up", edge.Exclusive))
 	p, _ := k.Producer(topic, edge.ProducerOptions{})
 	m := brokertest.Message("reading")
-	m.Meta.Producer, m.Meta.Marker = p.Name(), 10
+	m.Meta.Producer = p.Name()
+	m.Meta.Marker = 10
 	if res := brokertest.Recv(t, brokertest.Send(p, m)); !errors.Is(res.Err, edge.ErrNotAllowed) {
 		t.Errorf("got %v, want ErrNotAllowed", res.Err)
 	}
@@ -84,7 +86,10 @@ func TestMarkerIsRefusedOnRoutedTopic(t *testing.T) {
 func TestClientsCannotCrowdOutInternalSubscriptions(t *testing.T) {
 	k := brokertest.New(t, brokertest.WithSystemSubscriptions)
 	topic := k.Topic("full")
-	k.SetPolicies(topic.Name().String(), func(p *catalog.Policies) { p.Subscriptions, p.Consumers = new(int64(1)), new(int64(1)) })
+	k.SetPolicies(topic.Name().String(), func(p *catalog.Policies) {
+		p.Subscriptions = new(int64(1))
+		p.Consumers = new(int64(1))
+	})
 	k.Subscribe(topic, brokertest.Subscription("client", edge.Exclusive))
 	o := brokertest.Subscription("up", edge.Exclusive)
 	o.System = true
@@ -98,7 +103,10 @@ func TestGeneratedProducerNameHasNoHistory(t *testing.T) {
 	first, _ := k.Producer(topic, edge.ProducerOptions{})
 	next := fmt.Sprint(strings.TrimSuffix(first.Name(), "0"), 1)
 	squatter, _ := k.Producer(topic, edge.ProducerOptions{Name: next, UserProvided: true})
-	k.PublishAll(squatter, brokertest.Messages(3, func(i int, m *edge.Message) { m.Meta.Producer, m.Meta.SequenceID = next, int64(100+i) })...)
+	k.PublishAll(squatter, brokertest.Messages(3, func(i int, m *edge.Message) {
+		m.Meta.Producer = next
+		m.Meta.SequenceID = int64(100 + i)
+	})...)
 	squatter.Close(nil)
 	if p, _ := k.Producer(topic, edge.ProducerOptions{}); p.Name() != next || p.LastSequence() != -1 {
 		t.Errorf("producer %s starts after sequence %d, want %s and -1", p.Name(), p.LastSequence(), next)
@@ -136,10 +144,14 @@ func TestSubscriptionOfAnotherOwnerIsNotDescribedAsTheUplink(t *testing.T) {
 }
 
 func TestMQTTProducerNameIsReservedAndNeverEvicted(t *testing.T) {
-	k := brokertest.New(t, func(o *broker.Options) { o.Deduplication, o.Memory = true, memory.NewLimiter(4<<20) })
+	k := brokertest.New(t, func(o *broker.Options) {
+		o.Deduplication = true
+		o.Memory = memory.NewLimiter(4 << 20)
+	})
 	topic := k.Topic("names")
 	o := edge.ProducerOptions{Name: edge.MQTTProducer, UserProvided: true}
-	if _, err := topic.AddProducer(t.Context(), o, &brokertest.ProducerEvents{}, &brokertest.Peer{}); !errors.Is(err, edge.ErrNotAllowed) {
+	_, err := topic.AddProducer(t.Context(), o, &brokertest.ProducerEvents{}, &brokertest.Peer{})
+	if !errors.Is(err, edge.ErrNotAllowed) {
 		t.Errorf("a client got %v, want ErrNotAllowed", err)
 	}
 	o.System = true
@@ -148,7 +160,10 @@ func TestMQTTProducerNameIsReservedAndNeverEvicted(t *testing.T) {
 	}
 	for _, o := range []edge.ProducerOptions{o, client(0)} {
 		p, _ := k.Producer(topic, o)
-		k.PublishAll(p, brokertest.Messages(1, func(_ int, m *edge.Message) { m.Meta.Producer, m.Meta.SequenceID = o.Name, 7 })...)
+		k.PublishAll(p, brokertest.Messages(1, func(_ int, m *edge.Message) {
+			m.Meta.Producer = o.Name
+			m.Meta.SequenceID = 7
+		})...)
 		p.Close(nil)
 	}
 	for i := range 1000 {
@@ -183,7 +198,8 @@ func TestSuspendedSubscriptionKeepsItsBacklogAndCollectsNothing(t *testing.T) {
 			k.Broker.RunMaintenance(0)
 			return topic.Stats().Entries == 10 && k.Broker.Summaries()[0].BacklogBytes == 1000
 		})
-		if s := topic.SubscriptionStats("up"); s.Backlog != 10 || s.BacklogBytes != 1000 || topic.Subscriptions().BacklogMessages(t.Context(), "up") != 10 {
+		s := topic.SubscriptionStats("up")
+		if s.Backlog != 10 || s.BacklogBytes != 1000 || topic.Subscriptions().BacklogMessages(t.Context(), "up") != 10 {
 			t.Fatalf("got %+v, want a backlog of 10", s)
 		}
 		k.Restart(options)
@@ -224,14 +240,16 @@ func TestMessagesBetweenTwoKeptBacklogsAreNoBacklog(t *testing.T) {
 	k.Restart(options)
 	topic = k.Topic("t")
 	brokertest.WantErr(t, "trim", topic.Retention().TrimNow(t.Context(), false), nil)
-	if st := topic.Stats(); st.Entries != 20 || st.Subscriptions["a"].Backlog != 10 || st.Subscriptions["b"].Backlog != 10 {
+	st := topic.Stats()
+	if st.Entries != 20 || st.Subscriptions["a"].Backlog != 10 || st.Subscriptions["b"].Backlog != 10 {
 		t.Errorf("got %+v, want only the ledgers of the two backlogs of 10", st)
 	}
 }
 
 func TestRejectedMessagesOutliveOtherAcknowledgedOnes(t *testing.T) {
 	k := brokertest.NewOn(t, brokertest.NewMemStore(), func(o *broker.Options) { o.KeepAcked = 0 })
-	rejected, other := k.Topic("wayside.rejected"), k.Topic("t")
+	rejected := k.Topic("wayside.rejected")
+	other := k.Topic("t")
 	p, _ := k.Producer(rejected, edge.ProducerOptions{})
 	k.PublishAll(p, brokertest.Messages(10, brokertest.HundredBytes)...)
 	p, _ = k.Producer(other, edge.ProducerOptions{})

@@ -22,7 +22,8 @@ type logTail struct {
 func (l *logTail) setLast(p edge.Position, meta *edge.EntryMetadata) {
 	if meta.Marker == 0 {
 		l.mu.Lock()
-		l.last, l.lastPublishTime = txn.EntryInfo{Position: p, Messages: meta.Messages, Batch: meta.Batch}, meta.PublishTime
+		l.last = txn.EntryInfo{Position: p, Messages: meta.Messages, Batch: meta.Batch}
+		l.lastPublishTime = meta.PublishTime
 		l.mu.Unlock()
 	}
 }
@@ -65,7 +66,8 @@ func (l *logTail) load() error {
 // findLast scans backward from upTo for an entry that is neither a marker nor aborted. The result's
 // ledger is 0 if there is none.
 func (l *logTail) findLast(upTo edge.Position) (last txn.EntryInfo, err error) {
-	ledgers, batchSize := l.topic.log.Ledgers(), int64(1)
+	ledgers := l.topic.log.Ledgers()
+	batchSize := int64(1)
 	for p, ok := ledgers.AtOrBefore(upTo); ok && last.Position.Ledger == 0; batchSize = findLastBatch {
 		from := edge.Position{Ledger: p.Ledger, Entry: max(p.Entry-batchSize+1, 0)}
 		err := l.topic.log.Scan(edge.Range{First: from, Last: p}, func(p edge.Position, meta edge.EntryMetadata) bool {

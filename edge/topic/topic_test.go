@@ -61,7 +61,8 @@ func TestUnloadDoesNotActivateStandbyConsumers(t *testing.T) {
 	var all []*brokertest.Inbox
 	for _, name := range []string{"a", "b", "c"} {
 		o := brokertest.Subscription("s", edge.Failover)
-		o.Consumer, o.Priority = name, len(all)
+		o.Consumer = name
+		o.Priority = len(all)
 		_, in := k.Subscribe(topic, o)
 		all = append(all, in)
 	}
@@ -84,7 +85,8 @@ func TestCloseWaitsForReadOfClosedReader(t *testing.T) {
 	topic := k.Topic("reader")
 	p, _ := k.Producer(topic, edge.ProducerOptions{})
 	k.Publish(p, "a")
-	reading, closing := make(chan struct{}), make(chan struct{})
+	reading := make(chan struct{})
+	closing := make(chan struct{})
 	var inRead atomic.Bool
 	read := func([]edge.Range) error {
 		inRead.Store(true)
@@ -123,7 +125,8 @@ func TestOversizedTopicPropertiesAreRejected(t *testing.T) {
 	if err := set("v"); err != nil {
 		t.Fatal(err)
 	}
-	if err := set(strings.Repeat("\x00", 12<<10)); !errors.Is(err, edge.ErrLimit) { // JSON escapes each NUL as six bytes
+	err := set(strings.Repeat("\x00", 12<<10))
+	if !errors.Is(err, edge.ErrLimit) { // JSON escapes each NUL as six bytes
 		t.Fatalf("got %v, want ErrLimit", err)
 	}
 	if got := topic.Properties()["k"]; got != "v" {
@@ -162,7 +165,8 @@ func TestTerminateClosesProducersAndNotifiesConsumers(t *testing.T) {
 		t.Fatalf("Terminate = %v, %v; want the last position", last, err)
 	}
 	brokertest.Eventually(t, "the producer is closed", func() bool { return errors.Is(e.CloseErr(), edge.ErrTerminated) })
-	if _, err := topic.AddProducer(t.Context(), edge.ProducerOptions{}, &brokertest.ProducerEvents{}, &brokertest.Peer{}); !errors.Is(err, edge.ErrTerminated) {
+	_, err = topic.AddProducer(t.Context(), edge.ProducerOptions{}, &brokertest.ProducerEvents{}, &brokertest.Peer{})
+	if !errors.Is(err, edge.ErrTerminated) {
 		t.Fatalf("new producer: got %v, want ErrTerminated", err)
 	}
 	c, in := k.Subscribe(topic, brokertest.Subscription("s", edge.Exclusive))

@@ -78,7 +78,7 @@ func (a *totalsArchive) removeLocked(name edge.TopicName) {
 func (a *totalsArchive) save(t *Topic) {
 	saved := &savedTotals{Totals: t.Totals()}
 	all := saved.Subscriptions
-	if !t.name.IsPersistent() || saved.MsgIn+saved.MsgOut+saved.committed+saved.aborted == 0 && len(all) == 0 {
+	if !t.name.IsPersistent() || (saved.MsgIn+saved.MsgOut+saved.committed+saved.aborted == 0 && len(all) == 0) {
 		return
 	}
 	a.mu.Lock()

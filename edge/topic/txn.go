@@ -87,7 +87,8 @@ func (t *txnState) checkPublishLocked(id edge.TxnID) error {
 // trimAborted trims acknowledged ledgers early once the table of aborted transactions is half full.
 // A transaction stays in that table as long as its entries are stored.
 func (t *txnState) trimAborted() {
-	ledgers, crowded := t.topic.log.Ledgers(), false
+	ledgers := t.topic.log.Ledgers()
+	crowded := false
 	t.withBuffer(func(buf *txn.Buffer) {
 		buf.Trim(ledgers.Start())
 		crowded = buf.Crowded()
@@ -103,7 +104,8 @@ func (t *txnState) trimAborted() {
 
 // beginAppendLocked records that an entry of a transaction is about to be appended.
 func (t *txnState) beginAppendLocked(id edge.TxnID) {
-	end, last := t.topic.log.Ledgers().End(), t.topic.tail.lastEntry()
+	end := t.topic.log.Ledgers().End()
+	last := t.topic.tail.lastEntry()
 	locked := t.bufferLocked()
 	locked.mu.Lock()
 	defer locked.mu.Unlock()

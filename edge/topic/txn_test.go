@@ -22,7 +22,8 @@ func TestOpenTransactionLimitsReads(t *testing.T) {
 		p, _ := k.Producer(top, edge.ProducerOptions{Name: "p"})
 		c, in := k.Subscribe(top, brokertest.Subscription("s", edge.Shared))
 		c.Flow(100)
-		x, y := k.Begin(time.Minute, []string{"t"}), k.Begin(time.Minute, []string{"t"})
+		x := k.Begin(time.Minute, []string{"t"})
+		y := k.Begin(time.Minute, []string{"t"})
 		a := k.Publish(p, "a")
 		k.PublishIn(p, x, "x1")
 		b := k.Publish(p, "b")
@@ -61,7 +62,8 @@ func TestLastIDSkipsAbortedEntriesAndMarkers(t *testing.T) {
 	newest := func() edge.Position { return k.Topic("t").LastID().Last }
 	p, _ := k.Producer(k.Topic("t"), edge.ProducerOptions{Name: "p"})
 	a := k.Publish(p, "a")[0]
-	x, y := k.Begin(time.Minute, []string{"t"}), k.Begin(time.Minute, []string{"t"})
+	x := k.Begin(time.Minute, []string{"t"})
+	y := k.Begin(time.Minute, []string{"t"})
 	k.PublishIn(p, x, "x1")
 	k.PublishIn(p, y, "y1")
 	k.PublishIn(p, x, "x2")
@@ -87,7 +89,8 @@ func TestLastIDSkipsAbortedEntriesAndMarkers(t *testing.T) {
 // after its outcome is decided.
 func TestTransactionRejectsNonMembers(t *testing.T) {
 	k := brokertest.New(t, nil)
-	top, other := k.Topic("t"), k.Topic("other")
+	top := k.Topic("t")
+	other := k.Topic("other")
 	p, _ := k.Producer(top, edge.ProducerOptions{Name: "p"})
 	q, _ := k.Producer(other, edge.ProducerOptions{Name: "q"})
 	at := k.Publish(p, "a")
@@ -140,7 +143,8 @@ func TestTransactionExpires(t *testing.T) {
 		}
 	}
 	k.WantOnly(top, p, in)
-	if err := k.End(x, true); !errors.Is(err, edge.ErrTxnNotFound) && !errors.Is(err, edge.ErrTxnStatus) { // the status may still be ABORTING
+	err := k.End(x, true)
+	if !errors.Is(err, edge.ErrTxnNotFound) && !errors.Is(err, edge.ErrTxnStatus) { // the status may still be ABORTING
 		t.Error(err)
 	}
 }

@@ -159,7 +159,8 @@ func (a *txnAcks) addLocked(id edge.TxnID, part *edge.AckID, cumulative bool) {
 func (a *txnAcks) saveLocked(id edge.TxnID, set *txn.AckSet) {
 	s := a.sub
 	dones := set.Waiters
-	set.Waiters, set.Writing = nil, true
+	set.Waiters = nil
+	set.Writing = true
 	s.topic.env.Store.PutValue(set.Key, set.Encode(), func(err error) {
 		if err != nil {
 			err = fmt.Errorf("%w: %w", edge.ErrStorage, err)

@@ -139,13 +139,15 @@ func TestBatchInTransactions(t *testing.T) {
 	top := k.Topic("t")
 	p, _ := k.Producer(top, edge.ProducerOptions{Name: "p"})
 	m := brokertest.Message("batch")
-	m.Meta.Messages, m.Meta.Batch = 4, true
+	m.Meta.Messages = 4
+	m.Meta.Batch = true
 	at := brokertest.Recv(t, brokertest.Send(p, m)).Position
 	c, in := k.Subscribe(top, brokertest.Subscription("s", edge.Shared))
 	c.Flow(100)
 	in.Await(t, 1)
 	sub := txn.Member{Topic: "t", Subscription: "s"}
-	x, y := k.Begin(time.Minute, nil, sub), k.Begin(time.Minute, nil, sub)
+	x := k.Begin(time.Minute, nil, sub)
+	y := k.Begin(time.Minute, nil, sub)
 	part := func(id edge.TxnID, rest uint64) error {
 		done := make(chan error, 1)
 		c.AckIn(id, []edge.AckID{{Position: at, AckSet: []uint64{rest}, Size: 4}}, false, func(err error) { done <- err })

@@ -76,7 +76,10 @@ func (b *Buffer) Appended(id edge.TxnID, p edge.Position, last EntryInfo) {
 
 func (t *openTxn) add(p edge.Position, last EntryInfo) {
 	if t.entries.Last.Ledger == 0 {
-		t.after, t.before, t.entries.First, t.contiguous = p.Before(), last, p, true
+		t.after = p.Before()
+		t.before = last
+		t.entries.First = p
+		t.contiguous = true
 	} else if t.entries.Last.Next() != p {
 		t.contiguous = false
 	}
@@ -257,7 +260,8 @@ func (b *Buffer) Decode(text string) error {
 
 // readDelta decodes the output of appendDelta.
 func readDelta(d *varint.Decoder, from edge.Position) edge.Position {
-	ledger, entry := from.Ledger+d.Int(), d.Int()
+	ledger := from.Ledger + d.Int()
+	entry := d.Int()
 	if ledger == from.Ledger {
 		entry += from.Entry
 	}

@@ -56,12 +56,16 @@ func (m *bufferModel) limit() edge.Position {
 func TestBufferAgainstModel(t *testing.T) {
 	for seed := range uint64(300) {
 		rnd := rand.New(rand.NewPCG(seed, 7))
-		b, model := &Buffer{}, &bufferModel{begun: map[edge.TxnID]edge.Position{}, aborted: map[edge.TxnID]bool{}}
-		next, ledger, entry := uint64(0), int64(1), int64(-1)
+		b := &Buffer{}
+		model := &bufferModel{begun: map[edge.TxnID]edge.Position{}, aborted: map[edge.TxnID]bool{}}
+		next := uint64(0)
+		ledger := int64(1)
+		entry := int64(-1)
 		inFlight := map[edge.TxnID]int{}
 		index := func(meta edge.EntryMetadata) edge.Position {
 			if rnd.IntN(12) == 0 {
-				ledger, entry = ledger+1+rnd.Int64N(3), -1
+				ledger = ledger + 1 + rnd.Int64N(3)
+				entry = -1
 			}
 			entry++
 			p := edge.Position{Ledger: ledger, Entry: entry}
@@ -121,7 +125,8 @@ func TestBufferAgainstModel(t *testing.T) {
 				if err := again.Decode(b.Encode()); err != nil {
 					t.Fatalf("seed %d: %v", seed, err)
 				}
-				b.abortedRanges, b.abortedIDs = again.abortedRanges, again.abortedIDs
+				b.abortedRanges = again.abortedRanges
+				b.abortedIDs = again.abortedIDs
 			}
 			model.check(t, seed, b)
 		}

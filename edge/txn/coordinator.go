@@ -119,7 +119,9 @@ func (c *Coordinator) checkBeginLocked(owner *memory.Owner) error {
 
 // addLocked registers a transaction and, if it is open, starts its timeout.
 func (c *Coordinator) addLocked(tx *transaction) {
-	tx.opened, tx.members, tx.ended = c.cfg.Now(), map[Member]int{}, map[edge.TopicName]bool{}
+	tx.opened = c.cfg.Now()
+	tx.members = map[Member]int{}
+	tx.ended = map[edge.TopicName]bool{}
 	c.open[tx.id.Least] = tx
 	c.quota.Add(tx.memory.Owner(), 1)
 	if tx.state == Open {
@@ -228,7 +230,8 @@ func (c *Coordinator) add(id edge.TxnID, members []Member, done func(error)) err
 // so that pipelined requests do not each queue a copy of the record.
 func (c *Coordinator) saveMembersLocked(tx *transaction) {
 	waiting := tx.pendingJoins
-	tx.pendingJoins, tx.saving = nil, true
+	tx.pendingJoins = nil
+	tx.saving = true
 	c.saveLocked(tx, func(err error) {
 		c.mu.Lock()
 		tx.saving = false
@@ -256,7 +259,8 @@ func (c *Coordinator) addMembersLocked(tx *transaction, joining []participant) e
 	if len(tx.members)+len(joining) > maxParticipants || tx.nameBytes+nameBytes > maxNameBytes || c.nameBytes+nameBytes > maxTotalNameBytes {
 		return fmt.Errorf("%w: too many topics and subscriptions in open transactions", edge.ErrLimit)
 	}
-	if err := c.cfg.Pressure.Refuse(tx.memory.TrySet(tx.bytes(len(joining), nameBytes)), "a transaction's topics"); err != nil {
+	err := c.cfg.Pressure.Refuse(tx.memory.TrySet(tx.bytes(len(joining), nameBytes)), "a transaction's topics")
+	if err != nil {
 		return err
 	}
 	defer func() { tx.memory.Set(tx.bytes(0, 0)) }() // some may be members already

@@ -37,7 +37,9 @@ func (c *Coordinator) end(id edge.TxnID, commit bool, done func(error)) error {
 		return fmt.Errorf("%w: transaction %v is %v", edge.ErrTxnStatus, id, tx.state)
 	}
 	tx.timer.Stop()
-	tx.state, tx.record.State = want, want // no participant can join from here on
+	// no participant can join from here on
+	tx.state = want
+	tx.record.State = want
 	tx.endWaiters = append(tx.endWaiters, done)
 	if len(tx.members) == 0 {
 		c.cfg.Store.PutValue(recordKey(tx.id), nil, func(err error) { c.onDecisionSaved(tx, err) })
@@ -67,7 +69,8 @@ func (c *Coordinator) onDecisionSaved(tx *transaction, err error) {
 	waiting := tx.endWaiters
 	tx.endWaiters = nil
 	if !errors.Is(err, edge.ErrClosing) && !c.closed {
-		tx.state, tx.record.State = Open, Open
+		tx.state = Open
+		tx.record.State = Open
 		c.armLocked(tx, time.Duration(tx.record.Timeout)*time.Millisecond)
 	}
 	c.mu.Unlock()

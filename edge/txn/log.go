@@ -172,7 +172,8 @@ func (tx *transaction) part(topic string) Part {
 		case m.Topic != topic:
 		case m.Subscription == "":
 			t := tx.record.Topics[index]
-			p.Published, p.After = true, edge.Position{Ledger: t.Ledger, Entry: t.Entry}
+			p.Published = true
+			p.After = edge.Position{Ledger: t.Ledger, Entry: t.Entry}
 		default:
 			p.Acks = append(p.Acks, AckParticipant{m.Subscription, acksKey(tx.id, index)})
 		}
@@ -197,7 +198,8 @@ func RebuildRecord(id edge.TxnID, scan func(visit func(edge.TopicName, edge.Posi
 			return
 		}
 		if topic != last {
-			last, r.Topics = topic, append(r.Topics, topicRecord{topic.String(), p.Ledger, p.Entry - 1})
+			last = topic
+			r.Topics = append(r.Topics, topicRecord{topic.String(), p.Ledger, p.Entry - 1})
 		}
 		if m.Marker == MarkerCommit {
 			r.State = Committing

@@ -140,7 +140,9 @@ func (a *PendingAcks) Remove(id edge.TxnID) *AckSet {
 		a.count(set.Cumulative.AckSet, -1)
 	}
 	if len(a.sets) == 0 {
-		a.sets, a.batches = nil, nil // frees their buckets
+		// frees their buckets
+		a.sets = nil
+		a.batches = nil
 	}
 	return set
 }
@@ -164,8 +166,9 @@ func (a *PendingAcks) mergeBatches(p edge.Position) (words []uint64) {
 // size, such as the Go client, repeats its earlier acknowledgements of the batch; those do not
 // conflict. a may be nil.
 func (a *PendingAcks) CheckAck(c *cursor.Cursor, id edge.TxnID, ack *edge.AckID) error {
-	p, ackSet := ack.Position, cursor.TrimAckSet(ack.AckSet)
-	if c.Acked(p) || len(ackSet) > 0 && overlap(c.AckSet(p), ackSet, ack.Size) {
+	p := ack.Position
+	ackSet := cursor.TrimAckSet(ack.AckSet)
+	if c.Acked(p) || (len(ackSet) > 0 && overlap(c.AckSet(p), ackSet, ack.Size)) {
 		return fmt.Errorf("%w: message %v is already acknowledged", edge.ErrTxnConflict, p)
 	}
 	if a == nil {

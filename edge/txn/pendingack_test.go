@@ -14,7 +14,8 @@ func singleLedger(entries int64) edge.LedgerList {
 }
 
 func TestTxnAckConflicts(t *testing.T) {
-	x, y := edge.TxnID{Least: 1}, edge.TxnID{Least: 2}
+	x := edge.TxnID{Least: 1}
+	y := edge.TxnID{Least: 2}
 	ledgers := singleLedger(20)
 	c := cursor.New(edge.CursorState{MarkDelete: ledgers.Start()}, ledgers)
 	c.Ack(ledgers, edge.Position{Ledger: 1, Entry: 0}, nil)
@@ -49,14 +50,16 @@ func TestTxnAckConflicts(t *testing.T) {
 		"no size, remainder of another transaction's batch": {y, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 2}}, false},
 		"no size, remainder of a shared batch":              {x, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 3}}, false},
 	} {
-		if err := a.CheckAck(c, test.id, &test.part); (err == nil) != test.ok || err != nil && !errors.Is(err, edge.ErrTxnConflict) {
+		err := a.CheckAck(c, test.id, &test.part)
+		if (err == nil) != test.ok || (err != nil && !errors.Is(err, edge.ErrTxnConflict)) {
 			t.Errorf("%s: %v, want ok: %t", name, err, test.ok)
 		}
 	}
 }
 
 func TestTxnCumulativeConflicts(t *testing.T) {
-	x, y := edge.TxnID{Least: 1}, edge.TxnID{Least: 2}
+	x := edge.TxnID{Least: 1}
+	y := edge.TxnID{Least: 2}
 	ledgers := singleLedger(20)
 	c := cursor.New(edge.CursorState{MarkDelete: edge.Position{Ledger: 1, Entry: 3}}, ledgers)
 	a := &PendingAcks{}
@@ -89,13 +92,16 @@ func TestPendingAcksAgainstModel(t *testing.T) {
 	ledgers := singleLedger(entries)
 	for seed := range uint64(200) {
 		rnd := rand.New(rand.NewPCG(seed, 3))
-		a, c := &PendingAcks{}, cursor.New(edge.CursorState{MarkDelete: ledgers.Start()}, ledgers)
-		held, acked := map[message]edge.TxnID{}, map[message]bool{}
+		a := &PendingAcks{}
+		c := cursor.New(edge.CursorState{MarkDelete: ledgers.Start()}, ledgers)
+		held := map[message]edge.TxnID{}
+		acked := map[message]bool{}
 		for range 80 {
 			id := edge.TxnID{Least: uint64(rnd.IntN(4))}
 			p := edge.Position{Ledger: 1, Entry: rnd.Int64N(entries)}
 			if rnd.IntN(8) == 0 { // a transaction ends
-				set, commit := a.Remove(id), rnd.IntN(2) == 0
+				set := a.Remove(id)
+				commit := rnd.IntN(2) == 0
 				if set != nil && commit {
 					for rng := range set.Whole.From(edge.Position{}) {
 						for p := rng.Start(); !rng.End().Less(p); p = p.Next() {
@@ -130,7 +136,7 @@ func TestPendingAcksAgainstModel(t *testing.T) {
 			free := len(of) > 0
 			for _, m := range of {
 				_, h := held[m]
-				free = free && !h && (!acked[m] || whole && !c.Acked(p))
+				free = free && !h && (!acked[m] || (whole && !c.Acked(p)))
 			}
 			if err := a.CheckAck(c, id, &part); (err == nil) != free && len(of) > 0 {
 				t.Fatalf("seed %d: %v, want free: %t", seed, err, free)

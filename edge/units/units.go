@@ -122,7 +122,8 @@ func quantityError(s, number, name string, units []unit, expected string) error 
 	}
 	var candidates []string
 	for _, u := range units {
-		full, short := strings.ToLower(u.name), strings.ToLower(strings.Replace(u.name, "i", "", 1))
+		full := strings.ToLower(u.name)
+		short := strings.ToLower(strings.Replace(u.name, "i", "", 1))
 		given := strings.ToLower(name)
 		if u.name != "kB" && (strings.HasPrefix(full, given) || strings.HasPrefix(short, given)) {
 			candidates = append(candidates, u.name)

@@ -18,7 +18,10 @@ type Decoder struct {
 }
 
 // Fail marks the input as invalid.
-func (d *Decoder) Fail() { d.Rest, d.failed = nil, true }
+func (d *Decoder) Fail() {
+	d.Rest = nil
+	d.failed = true
+}
 
 // Failed reports whether a field was missing or invalid.
 func (d *Decoder) Failed() bool { return d.failed }

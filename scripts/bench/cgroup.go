@@ -15,9 +15,11 @@ type cgroup struct{ dir string }
 func newCgroup(limit int64) (*cgroup, error) {
 	const root = "/sys/fs/cgroup"
 	name := fmt.Sprintf("wayside-bench-%d", os.Getpid())
-	dir, file := filepath.Join(root, name), "memory.max"
+	dir := filepath.Join(root, name)
+	file := "memory.max"
 	if _, err := os.Stat(root + "/memory/memory.limit_in_bytes"); err == nil { // cgroup v1
-		dir, file = filepath.Join(root, "memory", name), "memory.limit_in_bytes"
+		dir = filepath.Join(root, "memory", name)
+		file = "memory.limit_in_bytes"
 	}
 	if err := os.Mkdir(dir, 0o755); err != nil {
 		return nil, err

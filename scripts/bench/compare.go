@@ -155,7 +155,8 @@ func parseNumbers(flag, text string) ([]int, error) {
 
 // onInterrupt calls cleanup and exits on SIGINT or SIGTERM, until the returned function is called.
 func onInterrupt(cleanup func()) func() {
-	signals, done := make(chan os.Signal, 1), make(chan struct{})
+	signals := make(chan os.Signal, 1)
+	done := make(chan struct{})
 	signal.Notify(signals, os.Interrupt, syscall.SIGTERM)
 	go func() {
 		select {

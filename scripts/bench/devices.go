@@ -226,7 +226,8 @@ func (g *gateway) createWaysides() error {
 		if err != nil {
 			return err
 		}
-		g.cloud, cloud.driver = cloud, d
+		g.cloud = cloud
+		cloud.driver = d
 
 		routes := `[{from: "*", to: "public/default/{edge}-{topic}", compression: zstd}]`
 		if g.kind.MQTT {
@@ -246,13 +247,17 @@ func (g *gateway) createWaysides() error {
 	if err != nil {
 		return err
 	}
-	g.broker, g.admin, broker.name, broker.driver = broker, d.admin, "broker", d
+	g.broker = broker
+	g.admin = d.admin
+	broker.name = "broker"
+	broker.driver = d
 	if g.kind.HostName {
 		d.url = strings.Replace(d.url, "127.0.0.1", "localhost", 1)
 	}
 	if g.kind.MQTT {
 		broker.address, err = freeAddress()
-		broker.command, broker.driver = append(broker.command, "--mqtt", broker.address), &mqttDriver{url: "tcp://" + broker.address}
+		broker.command = append(broker.command, "--mqtt", broker.address)
+		broker.driver = &mqttDriver{url: "tcp://" + broker.address}
 	}
 	return err
 }
@@ -301,7 +306,8 @@ func (g *gateway) measureLoad(publishers []publisher) error {
 	if err != nil {
 		return err
 	}
-	cpu, linkBytes := g.broker.cpu(), g.link.carried.Load()
+	cpu := g.broker.cpu()
+	linkBytes := g.link.carried.Load()
 	defer g.watchMemory()()
 	latencies, err := sendEvenly(publishers, g.data, int(g.row.Duration/time.Second))
 	if err != nil {
@@ -313,11 +319,16 @@ func (g *gateway) measureLoad(publishers []publisher) error {
 		return err
 	}
 	r := g.row
-	r.Lag, r.CPU = time.Since(acknowledged), g.broker.cpu()-cpu
+	r.Lag = time.Since(acknowledged)
+	r.CPU = g.broker.cpu() - cpu
 	after, err := g.device.stats()
-	r.Written, r.LinkBytes = after.written-before.written, g.link.carried.Load()-linkBytes
+	r.Written = after.written - before.written
+	r.LinkBytes = g.link.carried.Load() - linkBytes
 	all := newResult(len(latencies), r.Duration, 0, latencies)
-	r.Messages, r.P50, r.P99, r.Max = int64(len(latencies)), all.median, all.p99, slices.Max(latencies)
+	r.Messages = int64(len(latencies))
+	r.P50 = all.median
+	r.P99 = all.p99
+	r.Max = slices.Max(latencies)
 	return err
 }
 
@@ -392,7 +403,8 @@ func (g *gateway) watchMemory() (stop func()) {
 	var wg sync.WaitGroup
 	wg.Go(func() {
 		for r := g.row; !stopped.Load(); time.Sleep(100 * time.Millisecond) {
-			r.Anonymous, r.Resident = max(r.Anonymous, g.broker.anonymous()), max(r.Resident, g.broker.status("VmRSS:"))
+			r.Anonymous = max(r.Anonymous, g.broker.anonymous())
+			r.Resident = max(r.Resident, g.broker.status("VmRSS:"))
 		}
 	})
 	return func() {
@@ -407,7 +419,8 @@ func (g *gateway) watchMemory() (stop func()) {
 func sendEvenly(publishers []publisher, data [][]byte, seconds int) ([]time.Duration, error) {
 	ctx, fail := context.WithCancelCause(context.Background())
 	defer fail(nil)
-	n, begin := len(publishers), time.Now()
+	n := len(publishers)
+	begin := time.Now()
 	latencies := make([]time.Duration, n*seconds)
 	var wg sync.WaitGroup
 	for i, p := range publishers {

@@ -31,7 +31,8 @@ func fileSystem(dir string) string {
 
 // mountOf returns the device and type of the file system that contains dir.
 func mountOf(dir string) (device, kind string) {
-	device, kind = "unknown device", "unknown file system"
+	device = "unknown device"
+	kind = "unknown file system"
 	mounts, _ := os.ReadFile("/proc/self/mounts")
 	longest := ""
 	for line := range strings.Lines(string(mounts)) {
@@ -39,7 +40,9 @@ func mountOf(dir string) (device, kind string) {
 		if len(f) < 3 || len(f[1]) < len(longest) || !within(dir, f[1]) {
 			continue
 		}
-		device, longest, kind = f[0], f[1], f[2]
+		device = f[0]
+		longest = f[1]
+		kind = f[2]
 	}
 	return device, kind
 }
@@ -96,7 +99,7 @@ func (d device) awaitIdle() {
 	var previous deviceStats
 	for end := time.Now().Add(timeout); time.Now().Before(end); time.Sleep(moment) {
 		current, err := d.stats()
-		if err != nil || current == previous && current.inFlight == 0 {
+		if err != nil || (current == previous && current.inFlight == 0) {
 			return
 		}
 		previous = current

@@ -20,7 +20,8 @@ func (s scenario) runDrain(p *peer, o options) (result, error) {
 	}
 	var got atomic.Int64
 	all := make(chan struct{})
-	before, begin := p.cpu(), time.Now()
+	before := p.cpu()
+	begin := time.Now()
 	consumer, err := p.driver.consume(t, "s", window, func([]byte) {
 		if got.Add(1) == int64(o.drain) {
 			close(all)
@@ -33,7 +34,8 @@ func (s scenario) runDrain(p *peer, o options) (result, error) {
 	case <-all:
 	case <-time.After(drainTimeout):
 	}
-	took, used := time.Since(begin), p.cpu()-before
+	took := time.Since(begin)
+	used := p.cpu() - before
 	if err := consumer.close(); err != nil {
 		return result{}, err
 	}

@@ -28,14 +28,17 @@ type consumerGroup struct {
 // blocks on its first message, and the run does not wait for it.
 func (s scenario) runFanout(p *peer, o options) (result, error) {
 	t := newTopic([]string{"s"}, s.shared)
-	t.clean, t.qos0 = s.clean, s.kind == latency
-	rate, copies := o.rate*sharedRate, 1
+	t.clean = s.clean
+	t.qos0 = s.kind == latency
+	rate := o.rate * sharedRate
+	copies := 1
 	if !s.shared {
 		t.subscriptions = make([]string, o.consumers)
 		for i := range t.subscriptions {
 			t.subscriptions[i] = fmt.Sprintf("s%03d", i)
 		}
-		rate, copies = o.rate, o.consumers
+		rate = o.rate
+		copies = o.consumers
 		if s.stopped {
 			copies--
 		}
@@ -54,15 +57,18 @@ func (s scenario) runFanout(p *peer, o options) (result, error) {
 	}
 	latencies := slices.Concat(g.latencies...)
 	slices.Sort(latencies)
-	r.median, r.p99 = latencies[len(latencies)/2], latencies[len(latencies)*99/100]
+	r.median = latencies[len(latencies)/2]
+	r.p99 = latencies[len(latencies)*99/100]
 	return r, p.driver.drop(t)
 }
 
 func (g *consumerGroup) connect(s scenario, p *peer, t topic) error {
 	return connectAll(len(g.consumers), func(i int) error {
-		got, prefetch := func(payload []byte) { g.record(i, payload) }, window
+		got := func(payload []byte) { g.record(i, payload) }
+		prefetch := window
 		if s.stopped && i == 0 {
-			got, prefetch = func([]byte) { <-g.release }, stalledPrefetch
+			got = func([]byte) { <-g.release }
+			prefetch = stalledPrefetch
 		}
 		one, err := p.driver.consume(t, t.subscriptions[i%len(t.subscriptions)], prefetch, got)
 		if err == nil {
@@ -98,7 +104,8 @@ func (g *consumerGroup) measure(s scenario, p *peer, t topic, o options, rate fl
 		return result{}, err
 	}
 	count := max(int(rate*o.duration.Seconds()), 1)
-	before, begin := p.cpu(), time.Now()
+	before := p.cpu()
+	begin := time.Now()
 	if err := g.publish(publishers[0], o, count, rate); err != nil {
 		return result{}, err
 	}
@@ -114,10 +121,11 @@ func (g *consumerGroup) measure(s scenario, p *peer, t topic, o options, rate fl
 			break
 		}
 	}
-	took, used := time.Unix(0, g.last.Load()).Sub(begin), p.cpu()-before
+	took := time.Unix(0, g.last.Load()).Sub(begin)
+	used := p.cpu() - before
 	n := g.delivered.Load()
 	switch {
-	case n == 0 || n < want && !(s.stopped && s.shared):
+	case n == 0 || (n < want && !(s.stopped && s.shared)):
 		return result{}, fmt.Errorf("got %d deliveries, want %d", n, want)
 	case want-n > window:
 		return result{}, fmt.Errorf("the stalled consumer holds %d of %d messages", want-n, want)

@@ -38,7 +38,8 @@ func (d kafkaDriver) prepare(t topic) error {
 
 func (d kafkaDriver) drop(t topic) error {
 	req := kmsg.NewPtrDeleteTopicsRequest()
-	req.TopicNames, req.Topics = []string{t.name}, []kmsg.DeleteTopicsRequestTopic{{Topic: &t.name}}
+	req.TopicNames = []string{t.name}
+	req.Topics = []kmsg.DeleteTopicsRequestTopic{{Topic: &t.name}}
 	resp, err := d.request(req)
 	if err != nil {
 		return err

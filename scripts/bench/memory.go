@@ -79,7 +79,8 @@ func backlogs(wayside, dir string, clients int, millions string) error {
 		if err != nil {
 			return fmt.Errorf("-millions: %q is not a number", m)
 		}
-		if err := fill(d, topic{name: "memory-backlog", subscriptions: []string{"keep"}}, (want-have)*1_000_000, 128); err != nil {
+		err = fill(d, topic{name: "memory-backlog", subscriptions: []string{"keep"}}, (want-have)*1_000_000, 128)
+		if err != nil {
 			return err
 		}
 		have = want
@@ -134,9 +135,12 @@ func newActiveClient(ctx context.Context, d *pulsarDriver, i int) (*activeClient
 	if err != nil {
 		return nil, err
 	}
-	active, topic := &activeClient{client: c}, fmt.Sprintf("memory-chat-%d", i)
-	if active.consumer, err = c.Subscribe(pulsar.ConsumerOptions{Topic: topic, SubscriptionName: "s", Type: pulsar.Shared}); err == nil {
-		if active.producer, err = c.CreateProducer(pulsar.ProducerOptions{Topic: topic, DisableBatching: true}); err == nil {
+	active := &activeClient{client: c}
+	topic := fmt.Sprintf("memory-chat-%d", i)
+	active.consumer, err = c.Subscribe(pulsar.ConsumerOptions{Topic: topic, SubscriptionName: "s", Type: pulsar.Shared})
+	if err == nil {
+		active.producer, err = c.CreateProducer(pulsar.ProducerOptions{Topic: topic, DisableBatching: true})
+		if err == nil {
 			err = active.roundTrip(ctx)
 		}
 	}
@@ -199,7 +203,8 @@ func idleTopics(wayside, dir string, n int) error {
 	}
 	defer p.stop()
 	const topicsPerClient = 500
-	before, goroutinesBefore := p.anonymous(), goroutines(d)
+	before := p.anonymous()
+	goroutinesBefore := goroutines(d)
 	for from := 0; from < n; from += topicsPerClient {
 		c, err := d.client()
 		if err != nil {
@@ -214,7 +219,8 @@ func idleTopics(wayside, dir string, n int) error {
 			}
 		}
 	}
-	after, goroutinesAfter := p.anonymous(), goroutines(d)
+	after := p.anonymous()
+	goroutinesAfter := goroutines(d)
 	fmt.Printf("%d topics with an idle consumer each: %s, %.2f KiB per topic, %d additional goroutines\n",
 		n, p.memory(), float64(after-before)/1024/float64(n), goroutinesAfter-goroutinesBefore)
 	return nil

@@ -44,7 +44,8 @@ func (d *natsDriver) prepare(t topic) error {
 		return err
 	}
 	for _, s := range t.subscriptions {
-		if _, err := stream.CreateConsumer(ctx, jetstream.ConsumerConfig{Durable: s, AckPolicy: jetstream.AckExplicitPolicy}); err != nil {
+		_, err := stream.CreateConsumer(ctx, jetstream.ConsumerConfig{Durable: s, AckPolicy: jetstream.AckExplicitPolicy})
+		if err != nil {
 			return err
 		}
 	}

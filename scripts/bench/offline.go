@@ -242,7 +242,8 @@ func summarize(sends []send, from, to mark) (*report.Phase, error) {
 		}
 		latencies = append(latencies, s.latency)
 		if s.latency > p.Max {
-			p.Max, p.MaxAt = s.latency, s.at-from.at
+			p.Max = s.latency
+			p.MaxAt = s.at - from.at
 		}
 		if s.latency > report.MaxLatency {
 			p.Late++
@@ -255,8 +256,11 @@ func summarize(sends []send, from, to mark) (*report.Phase, error) {
 		return nil, fmt.Errorf("no message was sent between %v and %v", from.at, to.at)
 	}
 	all := newResult(len(latencies), p.Duration, 0, latencies)
-	p.Messages, p.P50, p.P99 = int64(len(latencies)), all.median, all.p99
-	p.MinRate, p.MaxRate = slices.Min(rates), slices.Max(rates)
+	p.Messages = int64(len(latencies))
+	p.P50 = all.median
+	p.P99 = all.p99
+	p.MinRate = slices.Min(rates)
+	p.MaxRate = slices.Max(rates)
 	return p, nil
 }
 
@@ -308,7 +312,8 @@ func (s *site) countWrites(result *report.Sensor) error {
 		return err
 	}
 	after, err := publish(result.Readings)
-	result.Written, result.Flushes = after.written-before.written, after.flushes-before.flushes
+	result.Written = after.written - before.written
+	result.Flushes = after.flushes - before.flushes
 	return err
 }
 

@@ -73,7 +73,8 @@ func (p *peer) start() error {
 	}
 	defer log.Close()
 	p.process = exec.Command(p.command[0], p.command[1:]...)
-	p.process.Stdout, p.process.Stderr = log, log
+	p.process.Stdout = log
+	p.process.Stderr = log
 	if err := p.process.Start(); err != nil {
 		p.process = nil
 		return fmt.Errorf("start %s: %w", p.name, err)

@@ -152,7 +152,9 @@ func newPeer(c candidate, dir string) (*peer, error) {
 	if err != nil {
 		return nil, err
 	}
-	p.name, p.dir, p.address = c.name, dir, address
+	p.name = c.name
+	p.dir = dir
+	p.address = address
 	return p, nil
 }
 

@@ -32,14 +32,16 @@ func (s scenario) runPublish(p *peer, o options) (result, error) {
 }
 
 func (s scenario) publishWith(p *peer, publishers []publisher, o options) (_ result, err error) {
-	before, begin := p.cpu(), time.Now()
+	before := p.cpu()
+	begin := time.Now()
 	var latencies []time.Duration
 	if s.publishers > 0 {
 		latencies, err = publishSync(publishers, o.size, o.duration)
 	} else {
 		latencies, err = publishAsync(publishers[0], o.size, o.duration)
 	}
-	took, used := time.Since(begin), p.cpu()-before
+	took := time.Since(begin)
+	used := p.cpu() - before
 	if err != nil {
 		return result{}, err
 	}
@@ -105,7 +107,8 @@ func payloads(size int) [][]byte {
 
 func publishSync(publishers []publisher, size int, duration time.Duration) ([]time.Duration, error) {
 	data := payloads(size)
-	latencies, failures := make([][]time.Duration, len(publishers)), make([]error, len(publishers))
+	latencies := make([][]time.Duration, len(publishers))
+	failures := make([]error, len(publishers))
 	end := time.Now().Add(duration)
 	var wg sync.WaitGroup
 	for i, p := range publishers {

@@ -110,7 +110,9 @@ func (d *pulsarDriver) open(t topic, batch int) (publisher, error) {
 	}
 	o := pulsar.ProducerOptions{Topic: t.name, DisableBatching: batch == 0, MaxPendingMessages: window, SendTimeout: time.Minute}
 	if batch > 0 {
-		o.BatchingMaxMessages, o.BatchingMaxSize, o.BatchingMaxPublishDelay = uint(batch), 1<<20, time.Millisecond
+		o.BatchingMaxMessages = uint(batch)
+		o.BatchingMaxSize = 1 << 20
+		o.BatchingMaxPublishDelay = time.Millisecond
 	}
 	p, err := c.CreateProducer(o)
 	if err != nil {

@@ -67,12 +67,14 @@ func scenarios() []scenario {
 // selectScenarios returns the scenarios for a comma-separated list of names, together with their
 // base scenarios. A prefix that ends before a dash selects a group.
 func selectScenarios(names string) ([]scenario, error) {
-	all, wanted := scenarios(), map[string]bool{}
+	all := scenarios()
+	wanted := map[string]bool{}
 	for name := range strings.SplitSeq(names, ",") {
 		found := false
 		for _, s := range all {
 			if name == "all" || s.name == name || strings.HasPrefix(s.name, name+"-") {
-				found, wanted[s.name] = true, true
+				found = true
+				wanted[s.name] = true
 				if s.base != "" {
 					wanted[s.base] = true
 				}
@@ -141,7 +143,8 @@ func newResult(n int, took, used time.Duration, latencies []time.Duration) resul
 	r := result{rate: float64(n) / took.Seconds(), cpu: used / time.Duration(n)}
 	if count := len(latencies); count > 0 {
 		slices.Sort(latencies)
-		r.median, r.p99 = latencies[count/2], latencies[count*99/100]
+		r.median = latencies[count/2]
+		r.p99 = latencies[count*99/100]
 	}
 	return r
 }

@@ -38,13 +38,15 @@ func (s *service) stop() {
 			fmt.Fprintf(os.Stderr, "bench: %v\n", err)
 		}
 	}
-	s.started, s.pid = false, 0
+	s.started = false
+	s.pid = 0
 }
 
 func (s *service) run(what string) error {
 	c := exec.Command(s.script, what)
 	c.Env = append(os.Environ(), s.env...)
-	c.Stdout, c.Stderr = os.Stderr, os.Stderr
+	c.Stdout = os.Stderr
+	c.Stderr = os.Stderr
 	if err := c.Run(); err != nil {
 		return fmt.Errorf("%s %s: %w", s.script, what, err)
 	}

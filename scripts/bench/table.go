@@ -27,20 +27,26 @@ func (r results) print(w io.Writer, selected []scenario, peers []*peer, size int
 	if len(selected) == 0 {
 		return
 	}
-	unit, compared := "messages/s", peers[0].name+" / peer"
+	unit := "messages/s"
+	compared := peers[0].name + " / peer"
 	switch selected[0].kind {
 	case fanout:
-		unit, compared = "deliveries/s", "server µs, peer / "+peers[0].name
+		unit = "deliveries/s"
+		compared = "server µs, peer / " + peers[0].name
 	case latency:
-		unit, compared = "deliveries/s", "median ms, peer / "+peers[0].name
+		unit = "deliveries/s"
+		compared = "median ms, peer / " + peers[0].name
 	}
 	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
 	fmt.Fprintf(t, "%d B\tbroker\t%s\t(spread)\tmedian ms\tp99 ms\tserver µs/message\t%s\n", size, unit, compared)
 	for _, c := range selected {
 		for _, p := range peers {
-			name, runs := p.name, r[c.name][p.name]
+			name := p.name
+			runs := r[c.name][p.name]
 			if !c.applies(p) && c.base != "" {
-				name, runs = p.name+", "+c.base, r[c.base][p.name] // the peer has no batches
+				// the peer has no batches
+				name = p.name + ", " + c.base
+				runs = r[c.base][p.name]
 			}
 			if len(runs) > 0 {
 				fmt.Fprintf(t, "%s\t%s\t%s\t%s\n", c.name, name, formatRuns(runs), r.formatRatio(c, p, peers[0], runs, size))
@@ -75,7 +81,9 @@ func (r results) formatRatio(s scenario, p, first *peer, runs []result, size int
 		}
 		return ""
 	}
-	of, to, what := r[s.name][first.name], runs, rateOf
+	of := r[s.name][first.name]
+	to := runs
+	what := rateOf
 	switch s.kind {
 	case fanout:
 		of, to, what = to, of, cpuOf

@@ -50,7 +50,8 @@ func TestFailedRunHasNoRatio(t *testing.T) {
 	r.add("publish-1", "wayside", result{repetition: 1, rate: 10})
 	r.add("publish-1", "wayside", result{repetition: 2, rate: 20})
 	peers := []*peer{{name: "wayside-mqtt", batches: true}, {name: "wayside"}}
-	if got := lineOf(r, scenarios(), peers, 128, "publish-1", "wayside"); !strings.HasSuffix(got, " target 0.9x: 2.00x (2.00–2.00)") {
+	got := lineOf(r, scenarios(), peers, 128, "publish-1", "wayside")
+	if !strings.HasSuffix(got, " target 0.9x: 2.00x (2.00–2.00)") {
 		t.Errorf("%q", got)
 	}
 	if got := lineOf(r, scenarios(), peers, 1024, "publish-1", "wayside"); !strings.HasSuffix(got, " 2.00x (2.00–2.00)") || strings.Contains(got, "target") {

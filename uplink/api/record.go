@@ -65,7 +65,8 @@ func (r Record) Encode() []byte {
 		if len(data) <= MaxRecordSize || len(r.Problems) == 0 {
 			return data
 		}
-		r.Problems, r.OmittedProblems = r.Problems[:len(r.Problems)-1], r.OmittedProblems+1
+		r.Problems = r.Problems[:len(r.Problems)-1]
+		r.OmittedProblems = r.OmittedProblems + 1
 	}
 }
 

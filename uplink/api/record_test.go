@@ -23,7 +23,8 @@ func TestRecordFitsWithAnyNumberOfProblems(t *testing.T) {
 	r.OmittedProblems = 0
 	var got Record
 	data := r.Encode()
-	if err := json.Unmarshal(data, &got); err != nil || len(data) >= 1024 || len(got.Problems) == 0 || len(got.Problems)+int(got.OmittedProblems) != 200 {
+	err := json.Unmarshal(data, &got)
+	if err != nil || len(data) >= 1024 || len(got.Problems) == 0 || len(got.Problems)+int(got.OmittedProblems) != 200 {
 		t.Errorf("%d bytes, %v: %s", len(data), err, data)
 	}
 }

@@ -73,12 +73,13 @@ func compareMessages(t *testing.T, ours, theirs protoreflect.MessageDescriptor) 
 		if f.HasDefault() != g.HasDefault() || f.Default().String() != g.Default().String() {
 			t.Errorf("%s: default %v, theirs %v", f.Name(), f.Default(), g.Default())
 		}
-		if f.Message() != nil && f.Message().Name() != g.Message().Name() || f.Enum() != nil && f.Enum().Name() != g.Enum().Name() {
+		if (f.Message() != nil && f.Message().Name() != g.Message().Name()) || (f.Enum() != nil && f.Enum().Name() != g.Enum().Name()) {
 			t.Errorf("%s: type differs from the official client's", f.Name())
 		}
 	}
 	for i := range theirs.Fields().Len() {
-		if g := theirs.Fields().Get(i); ours.Fields().ByNumber(g.Number()) == nil && g.Cardinality() == protoreflect.Required {
+		g := theirs.Fields().Get(i)
+		if ours.Fields().ByNumber(g.Number()) == nil && g.Cardinality() == protoreflect.Required {
 			t.Errorf("%s: required by the official client, not in ours", g.Name())
 		}
 	}

@@ -49,7 +49,8 @@ func ReadGolden(path string) ([]Golden, error) {
 
 // SensorPayloads returns 1,000 deterministic payloads of 1 KiB that compress like real sensor data.
 func SensorPayloads() [][]byte {
-	rng, all := rand.New(rand.NewPCG(1, 1)), make([][]byte, 1000)
+	rng := rand.New(rand.NewPCG(1, 1))
+	all := make([][]byte, 1000)
 	for i := range all {
 		for len(all[i]) < 1024 {
 			all[i] = fmt.Appendf(all[i], `{"sensor":"pump-%d","pressure":%.3f,"temperature":%.2f},`, rng.IntN(20), rng.Float64()*9, 20+rng.Float64()*5)

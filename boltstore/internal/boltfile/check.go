@@ -85,8 +85,8 @@ func (p *page) checkOrder(low, high []byte) error {
 	for i := range p.count {
 		key := p.key(i)
 		n := bytes.Compare(before, key)
-		ascending := n < 0 || n == 0 && i == 0
-		if !ascending || high != nil && bytes.Compare(key, high) >= 0 {
+		ascending := n < 0 || (n == 0 && i == 0)
+		if !ascending || (high != nil && bytes.Compare(key, high) >= 0) {
 			return p.corrupt("has keys out of order")
 		}
 		before = key

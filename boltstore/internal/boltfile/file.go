@@ -99,7 +99,8 @@ func (c *Cursor) descend(b Bucket, key []byte) bool {
 		*c.budget--
 		p, err := c.file.load(b)
 		if err != nil {
-			c.skipErr, c.file.skipped = cmp.Or(c.skipErr, err), true
+			c.skipErr = cmp.Or(c.skipErr, err)
+			c.file.skipped = true
 			return len(c.stack) > 0
 		}
 		i := sort.Search(p.count, func(i int) bool { return bytes.Compare(p.key(i), key) > 0 })

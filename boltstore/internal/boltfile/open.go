@@ -51,7 +51,8 @@ func CatchTxFaults(tx *bbolt.Tx, fn func() error) error {
 	if err == nil {
 		return nil
 	}
-	if r, ok := errors.AsType[*vfs.ReadError](err); ok && r.Page-tx.DB().Info().Data/PageSize >= uintptr(tx.Size()/PageSize) {
+	r, ok := errors.AsType[*vfs.ReadError](err)
+	if ok && r.Page-tx.DB().Info().Data/PageSize >= uintptr(tx.Size()/PageSize) {
 		return fmt.Errorf("a page reference points outside the main file: %w", edge.ErrCorrupt)
 	}
 	return err

@@ -73,8 +73,12 @@ func readMeta(f io.ReaderAt, slot int64) (MetaPage, error) {
 	if native.Uint32(b) != metaMagic || native.Uint64(b[56:]) != h.Sum64() {
 		return m, fmt.Errorf("meta page %d: %w", slot, edge.ErrCorrupt)
 	}
-	m.version, m.pageSize = native.Uint32(b[4:]), native.Uint32(b[8:])
-	m.Root, m.freelist, m.HighWater, m.TxID = native.Uint64(b[16:]), native.Uint64(b[32:]), native.Uint64(b[40:]), native.Uint64(b[48:])
+	m.version = native.Uint32(b[4:])
+	m.pageSize = native.Uint32(b[8:])
+	m.Root = native.Uint64(b[16:])
+	m.freelist = native.Uint64(b[32:])
+	m.HighWater = native.Uint64(b[40:])
+	m.TxID = native.Uint64(b[48:])
 	if m.version != metaVersion || m.pageSize != PageSize {
 		return m, fmt.Errorf("meta page %d: %w", slot, ErrUnsupportedVersion)
 	}
@@ -103,7 +107,8 @@ func readPage(f io.ReaderAt, id, high uint64, buf []byte) (page, error) {
 	if _, err := f.ReadAt(p.b, int64(id)*PageSize); err != nil {
 		return p, fmt.Errorf("page %d: %w", id, err)
 	}
-	p.flags, p.count = native.Uint16(p.b[8:]), int(native.Uint16(p.b[10:]))
+	p.flags = native.Uint16(p.b[8:])
+	p.count = int(native.Uint16(p.b[10:]))
 	overflow := uint64(native.Uint32(p.b[12:]))
 	switch {
 	case native.Uint64(p.b) != id:
@@ -130,7 +135,8 @@ func inlinePage(b []byte) (page, error) {
 	if len(b) < pageHeader {
 		return p, p.corrupt("is too short for a bucket")
 	}
-	p.flags, p.count = native.Uint16(b[8:]), int(native.Uint16(b[10:]))
+	p.flags = native.Uint16(b[8:])
+	p.count = int(native.Uint16(b[10:]))
 	if p.flags != flagLeaf || pageHeader+p.count*pageElement > len(b) {
 		return p, p.corrupt("is not a valid leaf")
 	}

@@ -50,7 +50,8 @@ func AppendBlock(b []byte, topic uint64, p edge.Position, index uint64, n int, e
 	offsets := start + BlockHeaderSize
 	frames := offsets + (n-1)/blockStride*offsetSize + 4
 	b = append(b, make([]byte, frames-start)...)
-	messages, maxPublishTime := uint64(0), int64(math.MinInt64)
+	messages := uint64(0)
+	maxPublishTime := int64(math.MinInt64)
 	for i := range n {
 		if i > 0 && i%blockStride == 0 {
 			binary.LittleEndian.PutUint32(b[offsets+(i/blockStride-1)*offsetSize:], uint32(len(b)-frames))
@@ -104,7 +105,8 @@ func PositionCRC(ledger, entry int64, b []byte) uint32 {
 	sum := ^uint32(0)
 	for _, n := range [2]int64{ledger, entry} {
 		for range 8 {
-			sum, n = castagnoli[byte(sum)^byte(n)]^sum>>8, n>>8
+			sum = castagnoli[byte(sum)^byte(n)] ^ sum>>8
+			n = n >> 8
 		}
 	}
 	return crc32.Update(^sum, castagnoli, b)
@@ -157,7 +159,8 @@ func OpenBlock(ledger, first int64, value BlockValue) (Block, error) {
 	if n := len(head) - 4; err != nil || PositionCRC(ledger, first, head[:n]) != binary.LittleEndian.Uint32(head[n:]) {
 		return Block{}, fmt.Errorf("block %d:%d: %w", ledger, first, errors.Join(edge.ErrCorrupt, err))
 	}
-	blk.Ledger, blk.FirstEntry = ledger, first
+	blk.Ledger = ledger
+	blk.FirstEntry = first
 	return blk, nil
 }
 
@@ -175,7 +178,8 @@ func PeekBlock(value BlockValue) (blk Block, position uint32, ok bool) {
 // BlockSize returns the size of the block that starts with the BlockHeaderSize bytes of head, or 0 if they
 // are not plausible.
 func BlockSize(head []byte) int {
-	count, length := binary.LittleEndian.Uint32(head[4:]), binary.LittleEndian.Uint32(head[32:])
+	count := binary.LittleEndian.Uint32(head[4:])
+	length := binary.LittleEndian.Uint32(head[32:])
 	if head[0] != blockVersion || count-1 >= MaxBlockEntries || length > 2*MaxEntrySize {
 		return 0
 	}
@@ -275,10 +279,12 @@ func (blk *Block) FramesFrom(entry int64) FrameReader {
 
 // seekStride moves to the first frame of a stride.
 func (r *FrameReader) seekStride(stride int) {
-	r.next, r.buffered = min(stride*blockStride, r.Count), nil
+	r.next = min(stride*blockStride, r.Count)
+	r.buffered = nil
 	r.from, r.to = r.strideOffset(stride), r.strideOffset(stride+1)
 	if r.from < 0 || r.to < r.from || r.to > r.length {
-		r.from, r.to = 0, 0
+		r.from = 0
+		r.to = 0
 	}
 	r.perFrame = r.to-r.from > MaxStrideRead
 }
@@ -306,7 +312,9 @@ func (r *FrameReader) ReadFrame() (f Frame, ok bool) {
 	f.Entry = r.FirstEntry + int64(r.next)
 	n := r.FrameSize()
 	if ok = n > 0 && r.fetch(n); ok {
-		f.crc, f.Body, f.OwnsBody = binary.LittleEndian.Uint32(r.buffered[4:]), r.buffered[frameHeader:n:n], r.perFrame && n > len(r.Buffer)
+		f.crc = binary.LittleEndian.Uint32(r.buffered[4:])
+		f.Body = r.buffered[frameHeader:n:n]
+		f.OwnsBody = r.perFrame && n > len(r.Buffer)
 	} else {
 		n = 0
 	}
@@ -347,7 +355,8 @@ func (r *FrameReader) skip(n int) {
 	if n == 0 && r.resync(stride-1) {
 		return
 	}
-	r.from, r.buffered = r.from+n, r.buffered[min(n, len(r.buffered)):]
+	r.from = r.from + n
+	r.buffered = r.buffered[min(n, len(r.buffered)):]
 	r.next++
 	if n == 0 || r.next == stride*blockStride {
 		r.seekStride(stride)
@@ -368,7 +377,9 @@ func (r *FrameReader) resync(stride int) bool {
 	last := r.FirstEntry + int64(min((stride+1)*blockStride, r.Count)) - 1
 	for at, f := range carveFrames(data, r.Ledger) {
 		if r.NextEntry() <= f.Entry && f.Entry <= last && start+at != r.from {
-			r.next, r.from, r.buffered = int(f.Entry-r.FirstEntry), start+at, nil
+			r.next = int(f.Entry - r.FirstEntry)
+			r.from = start + at
+			r.buffered = nil
 			return true
 		}
 	}

@@ -88,7 +88,8 @@ func corruptEachByte(t *testing.T, padding int) {
 			}
 			if e, err := blk.Decode(f); err == nil {
 				k := int(e.Position.Entry - 10)
-				if want, data := entry(k); e.Index != uint64(100+k) || e.Meta.SequenceID != want.SequenceID || !bytes.Equal(e.Data, data) {
+				want, data := entry(k)
+				if e.Index != uint64(100+k) || e.Meta.SequenceID != want.SequenceID || !bytes.Equal(e.Data, data) {
 					t.Fatalf("byte %d: entry %d decoded as %+v", i, k, e)
 				}
 				good++
@@ -136,7 +137,9 @@ func TestLargeEntryIsReadWithoutNeighbors(t *testing.T) {
 func TestPositionCRCCoversPositionAndBytes(t *testing.T) {
 	for _, p := range [][2]int64{{0, 0}, {1, 2}, {0x0102030405060708, -1}} {
 		all := binary.LittleEndian.AppendUint64(binary.LittleEndian.AppendUint64(nil, uint64(p[0])), uint64(p[1]))
-		if got, want := PositionCRC(p[0], p[1], []byte("entry")), crc32.Checksum(append(all, "entry"...), castagnoli); got != want {
+		got := PositionCRC(p[0], p[1], []byte("entry"))
+		want := crc32.Checksum(append(all, "entry"...), castagnoli)
+		if got != want {
 			t.Errorf("at %v: %08x, want %08x", p, got, want)
 		}
 	}

@@ -193,7 +193,8 @@ func AppendTopicHeader(b []byte, name edge.TopicName, open *LedgerMeta, marks []
 // TopicHeader decodes a ChangeTopicHeader.
 func (c Change) TopicHeader() (name edge.TopicName, open LedgerMeta, marks []CursorMark, ok bool) {
 	d := newDecoder(c.Body)
-	name, open = d.topicName(), d.ledgerMeta()
+	name = d.topicName()
+	open = d.ledgerMeta()
 	for len(d.Rest) > 0 {
 		marks = append(marks, CursorMark{Name: string(d.bytes()), MarkDelete: d.position()})
 	}

@@ -54,8 +54,10 @@ func TopicOfKeyed(key, v []byte) uint64 {
 	if n < 0 {
 		return 0
 	}
-	sum, zero := binary.LittleEndian.Uint32(v[n:])^crc32.Checksum(v[:n], castagnoli), make([]byte, 4)
-	if topic := bits.ReverseBytes32(undoCRC(undoCRC(sum, key), zero) ^ crc32.Checksum(zero, castagnoli)); topic < 1<<20 {
+	sum := binary.LittleEndian.Uint32(v[n:]) ^ crc32.Checksum(v[:n], castagnoli)
+	zero := make([]byte, 4)
+	topic := bits.ReverseBytes32(undoCRC(undoCRC(sum, key), zero) ^ crc32.Checksum(zero, castagnoli))
+	if topic < 1<<20 {
 		return uint64(topic)
 	}
 	return 0

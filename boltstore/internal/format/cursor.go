@@ -232,7 +232,8 @@ func encodePages(s *edge.CursorState, kinds []byte) (pages []cursorPage) {
 	for _, kind := range kinds {
 		c := itemsOf(s, kind)
 		for from := 0; from < c.n; {
-			to, size := from, 0
+			to := from
+			size := 0
 			for to < c.n && size < maxCursorPage {
 				size += c.itemSize(to)
 				to++
@@ -444,7 +445,8 @@ func readCursor[B BucketReader[B]](b B, topic uint64, key []byte) (s edge.Cursor
 	if fingerprint == 0 {
 		return s, nil
 	}
-	whole, pending := s, readPart(b, topic, BucketPending, key)
+	whole := s
+	pending := readPart(b, topic, BucketPending, key)
 	if pending.fingerprint() != fingerprint || pending.decode(&whole, pendingLists, func(*decoder) {}) != nil {
 		return s, ErrPendingLost
 	}

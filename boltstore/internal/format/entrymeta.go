@@ -101,8 +101,10 @@ func decodeEntryMeta(meta *edge.EntryMetadata, b []byte) error {
 	d := newDecoder(b)
 	flags := d.Uint()
 	meta.Batch = flags&flagBatch != 0
-	meta.Encrypted, meta.InTxn = flags&flagEncrypted != 0, flags&flagInTxn != 0
-	meta.Downlink, meta.Chunk.Sequenced = flags&flagDownlink != 0, flags&flagChunkSequenced != 0
+	meta.Encrypted = flags&flagEncrypted != 0
+	meta.InTxn = flags&flagInTxn != 0
+	meta.Downlink = flags&flagDownlink != 0
+	meta.Chunk.Sequenced = flags&flagChunkSequenced != 0
 	meta.Producer = string(d.bytes())
 	meta.SequenceID = d.Int()
 	meta.HighestSequenceID = meta.SequenceID + d.Int()
@@ -133,12 +135,14 @@ func (d *decoder) tagged(meta *edge.EntryMetadata) {
 	}
 	switch tag {
 	case tagChunk:
-		meta.Chunk.ID, meta.Chunk.Total = int32(v.Int()), int32(v.Int())
+		meta.Chunk.ID = int32(v.Int())
+		meta.Chunk.Total = int32(v.Int())
 		meta.Chunk.UUID = string(v.Rest)
 	case tagMarker:
 		meta.Marker = int32(v.Int())
 	case tagTxn:
-		meta.Txn.Most, meta.Txn.Least = v.Fixed64(), v.Fixed64()
+		meta.Txn.Most = v.Fixed64()
+		meta.Txn.Least = v.Fixed64()
 	case tagDeliverAt:
 		meta.DeliverAt = v.Int()
 	case tagSchema:

@@ -31,7 +31,8 @@ func CheckObsolete[B BucketReader[B]](root B) error {
 			if !bytes.HasPrefix(cursor, []byte("wayside.uplink.")) {
 				return
 			}
-			if state, _ := readCursor(topic, number, cursor); bytes.HasPrefix(state.Attachment, []byte{sendPlanVersion}) {
+			state, _ := readCursor(topic, number, cursor)
+			if bytes.HasPrefix(state.Attachment, []byte{sendPlanVersion}) {
 				found = "the position of a route"
 			}
 		})

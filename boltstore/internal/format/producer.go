@@ -42,8 +42,10 @@ func DecodeProducer(v []byte) (ProducerState, error) {
 	d := newDecoder(b[1:])
 	p := ProducerState{}
 	p.Generated = b[0]&producerGenerated != 0
-	p.Highest, p.LastUsed = d.Int(), d.Int()
-	p.ChunkUUID, p.ChunkID = string(d.bytes()), int32(d.Int())
+	p.Highest = d.Int()
+	p.LastUsed = d.Int()
+	p.ChunkUUID = string(d.bytes())
+	p.ChunkID = int32(d.Int())
 	return p, d.err()
 }
 

@@ -110,10 +110,13 @@ func ReadStoreMeta[B BucketReader[B]](b B) (StoreMeta, error) {
 		}
 		v, err := decodeVolume(n, value)
 		if err != nil {
-			v, m.Corrupt = VolumeMeta{Number: n, Ledgers: UnknownLedgers, Name: FileName(n)}, append(m.Corrupt, n)
+			v = VolumeMeta{Number: n, Ledgers: UnknownLedgers, Name: FileName(n)}
+			m.Corrupt = append(m.Corrupt, n)
 		}
 		if named, _, ok := ParseFileName(v.Name); ok && named != n { // the name has a checksum, the key has none
-			v.Number, v.Ledgers, m.Misplaced[n] = named, UnknownLedgers, named
+			v.Number = named
+			v.Ledgers = UnknownLedgers
+			m.Misplaced[n] = named
 		}
 		m.Volumes[v.Number] = &v
 	})

@@ -127,10 +127,13 @@ func DecodeTopicMeta(v []byte) (edge.TopicName, TopicMeta, error) {
 	m := TopicMeta{Incarnation: d.Fixed64(), Open: d.ledgerMeta()}
 	m.TrimmedTotals = d.totals()
 	m.LastTrimmed = edge.Position{Ledger: d.Int(), Entry: d.Int()}
-	m.ClosedLedgers, m.LastClosed = int(d.Int()), edge.Position{Ledger: d.Int(), Entry: d.Int()}
-	m.Cursors, m.Producers = int(d.Int()), int(d.Int())
+	m.ClosedLedgers = int(d.Int())
+	m.LastClosed = edge.Position{Ledger: d.Int(), Entry: d.Int()}
+	m.Cursors = int(d.Int())
+	m.Producers = int(d.Int())
 	m.Slowest = edge.Position{Ledger: d.Int(), Entry: d.Int()}
-	m.BacklogBytes, m.LastAppend = d.Int(), d.Int()
+	m.BacklogBytes = d.Int()
+	m.LastAppend = d.Int()
 	m.FlushedTo = d.position()
 	if len(d.Rest) > 0 {
 		m.Skipped = d.totals()
@@ -275,7 +278,8 @@ func ReadProperties[B BucketReader[B]](b B, topic uint64) ([]byte, error) {
 	found := false
 	err := ForEach(LookupBucket(b, BucketProperties), func(_, v []byte) {
 		if !found {
-			value, found = v, true
+			value = v
+			found = true
 		}
 	})
 	if !found {

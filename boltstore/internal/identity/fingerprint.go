@@ -32,7 +32,8 @@ func fingerprintOf(f *os.File, deviceID string) dirFingerprint {
 		fp.device = max(crc32.ChecksumIEEE([]byte(deviceID)), 1)
 	}
 	var st unix.Statx_t
-	if err := unix.Statx(int(f.Fd()), "", unix.AT_EMPTY_PATH, unix.STATX_BTIME, &st); err == nil && st.Mask&unix.STATX_BTIME != 0 {
+	err := unix.Statx(int(f.Fd()), "", unix.AT_EMPTY_PATH, unix.STATX_BTIME, &st)
+	if err == nil && st.Mask&unix.STATX_BTIME != 0 {
 		fp.created = st.Btime.Sec*int64(time.Second) + int64(st.Btime.Nsec)
 	}
 	return fp

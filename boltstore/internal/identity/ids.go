@@ -83,7 +83,8 @@ func (a *Allocator) read(rr *vfs.ReadRetrier) error {
 			return err
 		}
 		if writes := int64(binary.LittleEndian.Uint64(v[8:])); writes > a.writes {
-			a.writes, a.version = writes, int64(binary.LittleEndian.Uint32(v[4:]))
+			a.writes = writes
+			a.version = int64(binary.LittleEndian.Uint32(v[4:]))
 			a.LeaseEnd = int64(binary.LittleEndian.Uint64(v[16:]))
 			a.MainFile = binary.LittleEndian.Uint64(v[24:])
 			a.recorded = decodeFingerprint(b[fingerprintOffset : fingerprintOffset+fingerprintSize])
@@ -118,7 +119,10 @@ func (a *Allocator) Write(end int64, main uint64) error {
 		return fmt.Errorf("sync ID file: %w", err)
 	}
 	a.writes++
-	a.LeaseEnd, a.MainFile, a.recorded, a.version = end, main, a.fingerprint, format.Version
+	a.LeaseEnd = end
+	a.MainFile = main
+	a.recorded = a.fingerprint
+	a.version = format.Version
 	return nil
 }
 
@@ -189,7 +193,8 @@ func (a *Allocator) DetachCopy() (commit func(), copied bool) {
 		return func() {}, false
 	}
 	a.nextID += RandomIDGap()
-	a.LeaseEnd, a.fingerprint = a.nextID, a.recorded
+	a.LeaseEnd = a.nextID
+	a.fingerprint = a.recorded
 	return func() { a.fingerprint = current }, true
 }
 

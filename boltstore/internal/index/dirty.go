@@ -59,14 +59,17 @@ func (ds *DirtyState) AdvanceProducer(meta *edge.EntryMetadata, generated bool, 
 	ds.Bytes -= len(p.ChunkUUID)
 	p.SequenceState = p.Advance(meta)
 	ds.Bytes += len(p.ChunkUUID)
-	p.Generated, p.LastUsed = generated, uptime
+	p.Generated = generated
+	p.LastUsed = uptime
 	ds.Producers[meta.Producer] = p
 }
 
 // DropProducers records the deletion of the named producers, or of all producers if names is nil.
 func (ds *DirtyState) DropProducers(names []string) {
 	if names == nil {
-		ds.Producers, ds.Dropped, ds.DroppedAll = nil, nil, true
+		ds.Producers = nil
+		ds.Dropped = nil
+		ds.DroppedAll = true
 		return
 	}
 	for _, name := range names {

@@ -24,7 +24,8 @@ func (rd *Reader) SetView(closed []format.LedgerMeta, meta *format.TopicMeta) {
 		FlushedTo: meta.FlushedTo, journalRefs: rd.Topic.JournalRefs,
 	}
 	for i := range closed {
-		v.Ledgers.Closed[i], v.Locations[i] = closed[i].Info, closed[i].Location
+		v.Ledgers.Closed[i] = closed[i].Info
+		v.Locations[i] = closed[i].Location
 	}
 	rd.view.Store(v)
 }
@@ -32,8 +33,10 @@ func (rd *Reader) SetView(closed []format.LedgerMeta, meta *format.TopicMeta) {
 // AdvanceView publishes a new view after an append or a flush. The closed ledgers are unchanged.
 func (rd *Reader) AdvanceView(meta *format.TopicMeta) {
 	v := *rd.view.Load()
-	v.Ledgers.Open, v.open = meta.Open.Info, meta.Open.Location
-	v.FlushedTo, v.journalRefs = meta.FlushedTo, rd.Topic.JournalRefs
+	v.Ledgers.Open = meta.Open.Info
+	v.open = meta.Open.Location
+	v.FlushedTo = meta.FlushedTo
+	v.journalRefs = rd.Topic.JournalRefs
 	rd.view.Store(&v)
 }
 
@@ -46,7 +49,8 @@ type Reader struct {
 
 // Init prepares the reader for t, whose closed ledgers and metadata are given.
 func (rd *Reader) Init(table *Table, t *Topic, closed []format.LedgerMeta, meta *format.TopicMeta) {
-	rd.table, rd.Topic = table, t
+	rd.table = table
+	rd.Topic = t
 	rd.SetView(closed, meta)
 }
 
@@ -132,7 +136,7 @@ func expectedEntries(want []edge.Range, maxEntries int) int {
 // full reports whether the read has reached one of its limits.
 func (r *readState) full() bool {
 	n := len(r.result.Entries)
-	return n >= r.maxEntries || n > 0 && r.bytes >= r.maxBytes || r.framesSeen > maxFramesPerRead
+	return n >= r.maxEntries || (n > 0 && r.bytes >= r.maxBytes) || r.framesSeen > maxFramesPerRead
 }
 
 func (r *readState) readRange(want edge.Range) error {
@@ -158,7 +162,8 @@ func (r *readState) readRange(want edge.Range) error {
 
 // addLost reports entries of a listed ledger that cannot be read.
 func (r *readState) addLost(want edge.Range) {
-	r.result.Lost, r.missing = appendRange(r.result.Lost, want), appendRange(r.missing, want)
+	r.result.Lost = appendRange(r.result.Lost, want)
+	r.missing = appendRange(r.missing, want)
 }
 
 // appendRange appends r to list, or extends the last range if r follows it directly.
@@ -184,7 +189,7 @@ func (r *readState) readLedger(i int, want edge.Range) error {
 		})
 	})
 	switch {
-	case errors.Is(err, ErrStop) || err == nil && r.full():
+	case errors.Is(err, ErrStop) || (err == nil && r.full()):
 		return ErrStop
 	case err != nil && !errors.Is(err, edge.ErrCorrupt) && !errors.Is(err, edge.ErrClosed):
 		return err
@@ -225,7 +230,8 @@ func (r *readState) readBlock(blk *format.Block, next *edge.Position, last edge.
 		err := blk.DecodeInto(e, &f)
 		*next = next.Next()
 		if err != nil {
-			*e, r.result.Entries = edge.Entry{}, extended[:len(extended)-1]
+			*e = edge.Entry{}
+			r.result.Entries = extended[:len(extended)-1]
 			r.addLost(edge.Range{First: next.Before(), Last: next.Before()})
 			continue
 		}
@@ -291,7 +297,8 @@ func (rd *Reader) Find(from edge.Position, publish int64) (edge.Position, bool, 
 	var found edge.Position
 	ok := false
 	err := rd.scan(edge.Range{First: from, Last: edge.Latest}, publish, func(p edge.Position, meta edge.EntryMetadata) bool {
-		found, ok = p, meta.PublishTime >= publish
+		found = p
+		ok = meta.PublishTime >= publish
 		return !ok
 	})
 	return found, ok, err

@@ -19,11 +19,13 @@ func TestReadAfterCorruptFrameReportsLostRange(t *testing.T) {
 	}
 	first, _ := new(blk.FramesFrom(0)).ReadFrame()
 	clear(v[len(v)-40*(8+len(first.Body)):][:16*(8+len(first.Body))]) // the first stride
-	r, next := readState{maxEntries: 100, maxBytes: 1 << 20}, at(7)
+	r := readState{maxEntries: 100, maxBytes: 1 << 20}
+	next := at(7)
 	if err := r.readBlock(&blk, &next, at(17)); err != nil {
 		t.Fatal(err)
 	}
-	if res := r.result; !reflect.DeepEqual(res.Lost, []edge.Range{{First: at(7), Last: at(15)}}) || len(res.Entries) != 2 || res.Entries[0].Position != at(16) {
+	res := r.result
+	if !reflect.DeepEqual(res.Lost, []edge.Range{{First: at(7), Last: at(15)}}) || len(res.Entries) != 2 || res.Entries[0].Position != at(16) {
 		t.Errorf("got %d entries and lost %v, want entries 16-17 and lost 7-15", len(res.Entries), res.Lost)
 	}
 }

@@ -58,7 +58,8 @@ func (r *replayer) record(rec journal.Record) error {
 	// If cursors were lost, records before the checkpoint must be applied too.
 	fresh := rec.LSN > r.opts.Checkpoint || len(r.opts.IntactCursors) > 0
 	apply := func(c format.Change) {
-		if t := r.topics[c.Topic]; t != nil && identity.SameLineage(t.Meta.Incarnation, c.Incarnation) { // otherwise the topic was deleted
+		t := r.topics[c.Topic]
+		if t != nil && identity.SameLineage(t.Meta.Incarnation, c.Incarnation) { // otherwise the topic was deleted
 			r.apply(t, c, fresh, rec.At)
 		}
 	}
@@ -118,7 +119,8 @@ func (r *replayer) catchUp(t *Topic, to format.LedgerMeta) {
 	open := &t.Meta.Open
 	switch {
 	case to.Info.Ledger == open.Info.Ledger && to.Info.Last >= open.Info.Last && to.Info.Entries() > 0:
-		open.Info, open.MaxPublishTime = to.Info, to.MaxPublishTime
+		open.Info = to.Info
+		open.MaxPublishTime = to.MaxPublishTime
 	case to.Info.Ledger > open.Info.Ledger:
 		if open.Info.Entries() > 0 {
 			ds := r.table.DirtyOf(t)
@@ -126,7 +128,8 @@ func (r *replayer) catchUp(t *Topic, to format.LedgerMeta) {
 			t.Meta.ClosedLedgers++
 			t.Meta.LastClosed = open.Info.End()
 		}
-		*open, open.File = to, format.NoFile
+		*open = to
+		open.File = format.NoFile
 		r.result.NextLedger = max(r.result.NextLedger, to.Info.Ledger+1)
 	}
 }

@@ -39,7 +39,8 @@ func (v *View) ClosedLedger(i int) format.LedgerMeta {
 // SplitAtFlushed yields the part of a ledger's range that is in a data file, and then the part that
 // is in the journal. Empty parts are omitted.
 func (v *View) SplitAtFlushed(r edge.Range) iter.Seq[edge.Range] {
-	flushed, unflushed := r, r
+	flushed := r
+	unflushed := r
 	flushed.Last = edge.Min(flushed.Last, v.FlushedTo.Before())
 	unflushed.First = edge.Max(unflushed.First, v.FlushedTo)
 	return func(yield func(edge.Range) bool) {

@@ -166,7 +166,8 @@ func TestPowerLossTearsOnlyTheLastRecord(t *testing.T) {
 			_, _ = fx.tryAppend(payload)
 			powerLost = false
 			seen, gaps := fx.open(0)
-			if damage := fx.log.Damage(); len(gaps)+len(damage) > 0 || strings.Contains(fx.logs.String(), "level=ERROR") {
+			damage := fx.log.Damage()
+			if len(gaps)+len(damage) > 0 || strings.Contains(fx.logs.String(), "level=ERROR") {
 				t.Fatalf("seed %d: gaps %v, damage %q\n%s", seed, gaps, damage, fx.logs.String())
 			}
 			if bytes.Equal(seen[next], payload) {
@@ -181,9 +182,11 @@ func TestPowerLossTearsOnlyTheLastRecord(t *testing.T) {
 func TestStartsOnAFullDisk(t *testing.T) {
 	for seed := range uint64(20) {
 		rnd := rand.New(rand.NewPCG(seed, 3))
-		powerLost, full := false, false
+		powerLost := false
+		full := false
 		fx := newFixture(t, func(o *Options) {
-			o.SegmentBytes, o.MaxRecycled = 128<<10, 0
+			o.SegmentBytes = 128 << 10
+			o.MaxRecycled = 0
 			o.hooks.create = func() error {
 				if full {
 					return syscall.ENOSPC

@@ -60,7 +60,7 @@ func parseFrame(b []byte, salt uint64, limit int64) (frame, bool) {
 		kind:   b[24],
 	}
 	fits := f.length >= 0 && frameSize(f.length) <= limit
-	validKind := f.kind == kindRecord || f.kind == kindLink && f.length == linkSize
+	validKind := f.kind == kindRecord || (f.kind == kindLink && f.length == linkSize)
 	return f, binary.LittleEndian.Uint64(b) == salt && fits && validKind
 }
 

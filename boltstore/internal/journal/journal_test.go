@@ -30,7 +30,8 @@ type fixture struct {
 
 func newFixture(t *testing.T, tweak func(*Options)) *fixture {
 	fx := &fixture{t: t, opts: DefaultOptions(), appended: map[uint64][]byte{}, segmentOf: map[uint64]uint64{}}
-	fx.opts.Dir, fx.opts.SegmentBytes = t.TempDir(), minSegment
+	fx.opts.Dir = t.TempDir()
+	fx.opts.SegmentBytes = minSegment
 	fx.opts.Logger = slog.New(slog.NewTextHandler(&fx.logs, nil))
 	if tweak != nil {
 		tweak(&fx.opts)
@@ -119,7 +120,8 @@ func (fx *fixture) compare(seen map[uint64][]byte) {
 func (fx *fixture) tryAppend(payload []byte) (Offset, error) {
 	at, n, err := fx.log.Append(append(make([]byte, FrameHeaderSize), payload...))
 	if err == nil {
-		fx.appended[n], fx.segmentOf[n] = payload, at.Segment
+		fx.appended[n] = payload
+		fx.segmentOf[n] = at.Segment
 	}
 	return at, err
 }
@@ -268,7 +270,8 @@ func TestWritesAreWholePages(t *testing.T) {
 	fx := newFixture(t, func(o *Options) {
 		o.hooks.write = func(f *os.File, b []byte, at int64) error {
 			if segment != f.Name() {
-				segment, fresh = f.Name(), segmentHeaderSize
+				segment = f.Name()
+				fresh = segmentHeaderSize
 			}
 			end := at + int64(len(b))
 			if pages := (roundUpToPage(end) - at/pageSize*pageSize) / pageSize; at != segmentHeaderSize && pages > 1 {

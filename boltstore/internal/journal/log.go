@@ -109,7 +109,7 @@ func (l *Log) checkEnd() {
 	if n := len(l.segments); n > 0 {
 		last = segmentID{l.segments[n-1].number, l.segments[n-1].size}
 	}
-	l.endLost = last.number < l.newest.number || last.number == l.newest.number && last.size < l.newest.size
+	l.endLost = last.number < l.newest.number || (last.number == l.newest.number && last.size < l.newest.size)
 	name := segmentName(l.newest.number)
 	if l.endLost && !slices.ContainsFunc(l.damage, func(known string) bool { return strings.HasPrefix(known, name) }) {
 		l.damage = append(l.damage, name+" is missing or truncated")
@@ -227,7 +227,8 @@ func (l *Log) resume() bool {
 	if s.linkLost || s.size-s.end < 2*pageSize {
 		return false
 	}
-	l.current, l.offset = s, s.end
+	l.current = s
+	l.offset = s.end
 	return true
 }
 
@@ -344,7 +345,8 @@ func (l *Log) switchSegment(need int64) error {
 		return fmt.Errorf("%w: %w", errNoSegment, err)
 	}
 	failed := l.current
-	l.current, l.offset = s, segmentHeaderSize
+	l.current = s
+	l.offset = segmentHeaderSize
 	if failed != nil && failed.end == 0 { // it never joined the log; recycle it so that retries do not accumulate files
 		return l.prealloc.recycle(failed)
 	}

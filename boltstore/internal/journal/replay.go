@@ -92,7 +92,8 @@ func (l *Log) linkSegments() (ends []int64, err error) {
 		if end == 0 {
 			end = s.size
 		}
-		chain, ends = append(chain, s), append(ends, min(end, s.size))
+		chain = append(chain, s)
+		ends = append(ends, min(end, s.size))
 		end = 0
 		if s.linkLost {
 			continue
@@ -275,7 +276,8 @@ func (r *replayer) classifyTail(s *segment, at, limit int64) error {
 	if err := s.read(b, at); err != nil {
 		return err
 	}
-	padding, next := b[:len(b)-sectorSize], b[len(b)-sectorSize:]
+	padding := b[:len(b)-sectorSize]
+	next := b[len(b)-sectorSize:]
 	r.torn = !allZero(padding) || bytes.Count(next, []byte{0xFF}) == len(next)
 	var last uint64 // the last LSN that is known to be corrupt
 	for _, start := range []int64{at, roundUpToPage(at)} {

@@ -58,7 +58,8 @@ func checkCorruptReplay(t *testing.T, fx *fixture, dir string, records uint64, w
 	t.Helper()
 	o := fx.opts
 	logs := bytes.Buffer{}
-	o.Dir, o.Logger = dir, slog.New(slog.NewTextHandler(&logs, nil))
+	o.Dir = dir
+	o.Logger = slog.New(slog.NewTextHandler(&logs, nil))
 	l, err := Open(o)
 	if err != nil {
 		t.Fatalf("%s: %v", what, err)
@@ -164,7 +165,8 @@ func TestCorruptTailIsDistinguishedFromTornWrite(t *testing.T) {
 			t.Fatalf("%s: gaps %v, torn %t, error %v; want gaps %v, torn %t", what, gaps, l.Torn(), err, want, torn)
 		}
 	}
-	second, last := starts[1], starts[2]
+	second := starts[1]
+	last := starts[2]
 	check("intact", func([]byte) {}, false)
 	check("earlier use of the file", func(b []byte) { copy(b[last+pageSize:], bytes.Repeat([]byte("old"), 3000)) }, false)
 	for _, offset := range []int{0, 7, 8, 12, 13, 15, 16, 23, 24, 31, 32, 1000, FrameHeaderSize + 2999} {
@@ -189,7 +191,8 @@ func TestPreparedSegmentIsNotReadInFull(t *testing.T) {
 		t.Fatal(err)
 	}
 	fx.close()
-	o, read := fx.opts, 0
+	o := fx.opts
+	read := 0
 	o.Read = func(f *os.File, b []byte, at int64) (int, error) {
 		read += len(b)
 		return f.ReadAt(b, at)
@@ -217,7 +220,8 @@ func TestSegmentWithLostStartIsReplayed(t *testing.T) {
 		fx := newFixture(t, func(o *Options) { o.SegmentBytes = 2 * unusedSearchBytes })
 		fx.mustAppend(testPayload(0, c.firstRecord))
 		fx.mustAppend(testPayload(1, 100))
-		s, page := fx.log.current, make([]byte, pageSize)
+		s := fx.log.current
+		page := make([]byte, pageSize)
 		if c.marked {
 			page = s.unusedMark()
 		}

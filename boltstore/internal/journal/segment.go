@@ -185,7 +185,8 @@ func (s *segment) readHeader() error {
 	if v := binary.LittleEndian.Uint32(b[8:]); v != segmentVersion {
 		return fmt.Errorf("version %d: %w", v, errUnsupported)
 	}
-	s.number, s.salt = binary.LittleEndian.Uint64(b[16:]), binary.LittleEndian.Uint64(b[24:])
+	s.number = binary.LittleEndian.Uint64(b[16:])
+	s.salt = binary.LittleEndian.Uint64(b[24:])
 	if ext := b[headerBaseSize:]; binary.LittleEndian.Uint32(ext[16:]) == crc32.Checksum(ext[:16], castagnoli) {
 		s.previous = segmentID{binary.LittleEndian.Uint64(ext), int64(binary.LittleEndian.Uint64(ext[8:]))}
 	}

@@ -43,7 +43,8 @@ func (s *salvager) run(db *bbolt.DB) error {
 	var allTopicMeta bool
 	err := db.Update(func(tx *bbolt.Tx) error {
 		allValues, err1 := s.copyRoot(tx, format.BucketCatalog, format.BucketCatalog)
-		allMirror, err2 := true, error(nil)
+		allMirror := true
+		err2 := error(nil)
 		if !allValues {
 			allMirror, err2 = s.copyRoot(tx, format.BucketCatalog, format.BucketCatalogMirror)
 		}

@@ -41,7 +41,9 @@ func (f *FoundLedger) Add(blk *format.Block, _ edge.Range) error {
 	}
 	f.Entries += int64(blk.Count)
 	f.bytes += int64(blk.Value.Size())
-	f.last, f.end, f.newest = blk.LastEntry(), int64(blk.FirstIndex+blk.Messages), max(f.newest, blk.MaxPublishTime)
+	f.last = blk.LastEntry()
+	f.end = int64(blk.FirstIndex + blk.Messages)
+	f.newest = max(f.newest, blk.MaxPublishTime)
 	return nil
 }
 
@@ -62,7 +64,8 @@ func Start(at format.Totals, found map[int64]*FoundLedger, after int64) format.T
 func CatchUp(listed []format.LedgerMeta, found map[int64]*FoundLedger, hasFile func(uint64) bool) []format.LedgerMeta {
 	list := slices.Clone(listed)
 	for _, id := range slices.Sorted(maps.Keys(found)) {
-		f, last := found[id], list[len(list)-1]
+		f := found[id]
+		last := list[len(list)-1]
 		if id > last.Info.Ledger && f.begin >= last.TotalsAfter().Messages {
 			list = append(list, last.Next(id, f.newest))
 			list[len(list)-1].Info.MessagesBefore = f.begin
@@ -76,8 +79,11 @@ func CatchUp(listed []format.LedgerMeta, found map[int64]*FoundLedger, hasFile f
 			lm.File = f.File
 		}
 		if f.last > lm.Info.Last {
-			lm.Info.Last, lm.Info.Messages, lm.Info.Bytes = f.last, f.end-lm.Info.MessagesBefore, max(lm.Info.Bytes, f.bytes)
-			lm.Info.LastTime, lm.MaxPublishTime = f.newest, f.newest
+			lm.Info.Last = f.last
+			lm.Info.Messages = f.end - lm.Info.MessagesBefore
+			lm.Info.Bytes = max(lm.Info.Bytes, f.bytes)
+			lm.Info.LastTime = f.newest
+			lm.MaxPublishTime = f.newest
 		}
 	}
 	open := list[len(list)-1]
@@ -88,12 +94,16 @@ func CatchUp(listed []format.LedgerMeta, found map[int64]*FoundLedger, hasFile f
 // between them, and placeholders. Message indexes are preserved. Entry and byte totals are
 // recomputed, because those of a gap may be estimates.
 func RebuildLedgerList(meta *format.TopicMeta, listed []format.LedgerMeta, found map[int64]*FoundLedger) (list []format.LedgerMeta) {
-	at, previous := meta.TrimmedTotals, meta.LastTrimmed.Ledger
+	at := meta.TrimmedTotals
+	previous := meta.LastTrimmed.Ledger
 	add := func(lm format.LedgerMeta) {
-		lm.Info.EntriesBefore, lm.Info.BytesBefore = at.Entries, at.Bytes
+		lm.Info.EntriesBefore = at.Entries
+		lm.Info.BytesBefore = at.Bytes
 		lm.Info.Messages += lm.Info.MessagesBefore - at.Messages
 		lm.Info.MessagesBefore = at.Messages
-		list, at, previous = append(list, lm), lm.TotalsAfter(), lm.Info.Ledger
+		list = append(list, lm)
+		at = lm.TotalsAfter()
+		previous = lm.Info.Ledger
 	}
 	for _, next := range listed {
 		end := next.TotalsBefore()
@@ -140,9 +150,11 @@ func RebuildLedgerList(meta *format.TopicMeta, listed []format.LedgerMeta, found
 func fitting(found map[int64]*FoundLedger, after, before, from, to int64) (ids []int64) {
 	for _, id := range slices.Backward(slices.Sorted(maps.Keys(found))) {
 		f := found[id]
-		idFits, indexesFit := after < id && id < before, from <= f.begin && f.end <= to
+		idFits := after < id && id < before
+		indexesFit := from <= f.begin && f.end <= to
 		if idFits && indexesFit && f.Entries > 0 {
-			ids, to = append(ids, id), f.begin
+			ids = append(ids, id)
+			to = f.begin
 		}
 	}
 	slices.Reverse(ids)

@@ -25,7 +25,7 @@ func FindTopics(bf *boltfile.File) map[edge.TopicName]*FoundTopic {
 		for c := b.Seek(nil); c.Valid(); c.Next() {
 			n, isRecord := format.ParseNumberKey(c.Key())
 			isCopy := bytes.Equal(c.Key(), format.KeyTopicMeta)
-			if c.IsBucket() || !isRecord && !isCopy {
+			if c.IsBucket() || (!isRecord && !isCopy) {
 				continue
 			}
 			v, _ := c.Value(boltfile.MaxValueSize)

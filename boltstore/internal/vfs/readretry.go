@@ -178,7 +178,8 @@ func (rr *ReadRetrier) recordFailure(r ReadError, deviceOnline bool, now time.Ti
 	rr.failing = slices.DeleteFunc(rr.failing, func(f failingFile) bool { return now.Sub(f.last) > failingFileTTL })
 	for i := range rr.failing {
 		if f := &rr.failing[i]; f.ReadError == r {
-			f.last, f.failures = now, f.failures+1
+			f.last = now
+			f.failures = f.failures + 1
 			return f.permanent(rr.timeout)
 		}
 	}

@@ -6,7 +6,9 @@ import (
 )
 
 func TestAllFailingFilesAreEventuallyClassified(t *testing.T) {
-	rr, now, left := NewReadRetrier("", 0, nil), time.Now(), map[uintptr]bool{}
+	rr := NewReadRetrier("", 0, nil)
+	now := time.Now()
+	left := map[uintptr]bool{}
 	for at := range uintptr(3 * maxFailingFiles) {
 		left[at] = true
 	}
@@ -16,7 +18,7 @@ func TestAllFailingFilesAreEventuallyClassified(t *testing.T) {
 				delete(left, at)
 			}
 		}
-		if len(rr.failing) > maxFailingFiles || passed < defaultReadTimeout && len(left) < 3*maxFailingFiles {
+		if len(rr.failing) > maxFailingFiles || (passed < defaultReadTimeout && len(left) < 3*maxFailingFiles) {
 			t.Fatalf("after %v: %d files tracked, %d unclassified", passed, len(rr.failing), len(left))
 		}
 	}

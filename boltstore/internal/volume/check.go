@@ -50,7 +50,8 @@ func ReadVersion(bf *boltfile.File) (int64, error) {
 // whose loss has been reported, because each start would search the whole file for its entries again.
 func checkBlocks(file *os.File, size int64, rr *vfs.ReadRetrier, m boltfile.MetaPage) error {
 	tr := rr.Tolerant(rr.Reader(file))
-	bf, orphans := m.State(tr), orphanIndex{size: size}
+	bf := m.State(tr)
+	orphans := orphanIndex{size: size}
 	number, _, _ := format.ParseFileName(filepath.Base(file.Name()))
 	return tr.Result(bf.RootBucket().Bucket(format.BucketTopicMeta).ForEach(func(k, v []byte) error {
 		n, _ := format.ParseNumberKey(k)
@@ -106,8 +107,11 @@ func OpenCorrupt(file *os.File, rr *vfs.ReadRetrier) (bf *boltfile.File, newest 
 	pages := boltfile.Pages(f, st.Size())
 	var txID uint64
 	for leaf := range pages.Leaves() {
-		if topics := leaf.Bucket(format.BucketTopics); topics != nil && topics.Sequence > txID && leaf.Bucket(format.BucketMeta) != nil {
-			bf, txID, err = pages.WithRoot(leaf), topics.Sequence, nil
+		topics := leaf.Bucket(format.BucketTopics)
+		if topics != nil && topics.Sequence > txID && leaf.Bucket(format.BucketMeta) != nil {
+			bf = pages.WithRoot(leaf)
+			txID = topics.Sequence
+			err = nil
 		}
 	}
 	return bf, false, err

@@ -123,7 +123,9 @@ func (f *File) openPread(rr *vfs.ReadRetrier) error {
 	tr := rr.Tolerant(rr.Reader(h))
 	bf, err := boltfile.Open(tr)
 	if errors.Is(err, edge.ErrCorrupt) {
-		bf, err = boltfile.Pages(tr, 0), nil // all blocks are orphans
+		// all blocks are orphans
+		bf = boltfile.Pages(tr, 0)
+		err = nil
 	}
 	if err = tr.Result(err); err != nil {
 		return fmt.Errorf("open %s: %w", f.Name(), errors.Join(err, h.Close()))
@@ -155,7 +157,9 @@ func (f *File) closeLocked() (err error) {
 	}
 	if f.f != nil {
 		err = errors.Join(err, f.f.Close())
-		f.f, f.tree, f.orphans = nil, nil, nil
+		f.f = nil
+		f.tree = nil
+		f.orphans = nil
 		f.isOpen.Store(false)
 	}
 	return err
@@ -193,6 +197,8 @@ func NewFile(number uint64, path string, size int64) *File {
 
 // Adopt makes f read the state bf of the open file h. f takes ownership of h.
 func (f *File) Adopt(h *os.File, bf *boltfile.File) {
-	f.f, f.tree, f.orphans = h, bf, &orphanIndex{size: f.Size.Load()}
+	f.f = h
+	f.tree = bf
+	f.orphans = &orphanIndex{size: f.Size.Load()}
 	f.isOpen.Store(true)
 }

@@ -194,11 +194,12 @@ func eachBlock(src BlockIter, want edge.Range, visit func(blk *format.Block, cov
 			rewound = true
 			src.SeekEntry(0)
 			continue
-		case !ok || err == nil && first > want.Last.Entry:
+		case !ok || (err == nil && first > want.Last.Entry):
 			return nil
 		case err == nil && blk.LastEntry() >= next.Entry:
 			covers := edge.Range{First: next, Last: want.Last}
-			covers.First.Entry, covers.Last.Entry = max(first, next.Entry), min(blk.LastEntry(), want.Last.Entry)
+			covers.First.Entry = max(first, next.Entry)
+			covers.Last.Entry = min(blk.LastEntry(), want.Last.Entry)
 			if err := visit(&blk, covers); err != nil || covers.Last == want.Last {
 				return err
 			}

@@ -74,13 +74,16 @@ func carve(f io.ReaderAt, page int64, visit func(o orphan, topic uint32)) (next 
 			continue
 		}
 		prefix := buf[at-int64(before) : at]
-		sized, keyed := binary.NativeEndian.Uint32(prefix) == uint32(size), bytes.Equal(prefix[4:], format.KeyValue)
+		sized := binary.NativeEndian.Uint32(prefix) == uint32(size)
+		keyed := bytes.Equal(prefix[4:], format.KeyValue)
 		if !sized && !keyed {
 			continue
 		}
 		o := orphan{offset: start + at, size: int32(size)}
 		if blk, position, ok := format.PeekBlock(fileValue{f, o}); ok {
-			o.index, o.count, o.position = blk.FirstIndex, int32(blk.Count), position
+			o.index = blk.FirstIndex
+			o.count = int32(blk.Count)
+			o.position = position
 			visit(o, blk.TopicTag)
 		}
 		if sized {
@@ -108,7 +111,9 @@ func (x *orphanIndex) blocksOf(tr *vfs.TolerantReader, topic uint64) (all []orph
 		}
 		x.topics = topics
 	}
-	own, seen := format.TopicTag(topic), map[orphan]bool{} // free pages hold many copies of a small block
+	// free pages hold many copies of a small block
+	own := format.TopicTag(topic)
+	seen := map[orphan]bool{}
 	for page, mark := range x.topics {
 		if mark != anyTopic && mark != own+1 {
 			continue
@@ -116,7 +121,8 @@ func (x *orphanIndex) blocksOf(tr *vfs.TolerantReader, topic uint64) (all []orph
 		carve(tr, int64(page), func(o orphan, tag uint32) {
 			key := orphan{index: o.index, count: o.count, position: o.position}
 			if matches := tag == 0 || tag == own; matches && !seen[key] && len(all) < maxOrphans {
-				seen[key], all = true, append(all, o)
+				seen[key] = true
+				all = append(all, o)
 			}
 		})
 	}
@@ -132,16 +138,19 @@ func (x *orphanIndex) forLedger(tr *vfs.TolerantReader, topic uint64, id int64) 
 	if ok {
 		return list
 	}
-	all, start := x.blocksOf(tr, topic), format.PositionCRC(id, 0, nil)
+	all := x.blocksOf(tr, topic)
+	start := format.PositionCRC(id, 0, nil)
 	var previous orphan
 	for _, o := range all[max(0, slices.IndexFunc(all, func(o orphan) bool { return o.position == start })):] {
 		if o.follow(id, previous) {
-			list, previous = append(list, o), o
+			list = append(list, o)
+			previous = o
 		}
 	}
 	x.cached += len(list) + 1
 	if x.ledgers == nil || x.cached > maxOrphans {
-		x.ledgers, x.cached = map[int64][]orphan{}, len(list)
+		x.ledgers = map[int64][]orphan{}
+		x.cached = len(list)
 	}
 	if tr.Err() == nil {
 		x.ledgers[id] = list
@@ -165,7 +174,9 @@ func (x *orphanIndex) ledgersOf(tr *vfs.TolerantReader, topic uint64, b Bounds) 
 		if o.follow(ledger, previous) {
 			previous = o
 		} else if id := o.guessLedger(b, ledger); id > 0 {
-			ids, ledger, previous = append(ids, id), id, o
+			ids = append(ids, id)
+			ledger = id
+			previous = o
 		}
 	}
 	return ids
@@ -179,7 +190,9 @@ func (o *orphan) guessLedger(b Bounds, known int64) (ledger int64) {
 	for first := int64(0); first < min(best, maxOrphanGap) && b.FromIndex+uint64(first) <= o.index; first++ {
 		id := format.LedgerOfCRC(o.position, first, b.Limit)
 		if score := (first + 1) * min(b.Limit-id, max(id-known, known-id)); id > b.After && score < best {
-			best, ledger, o.first = score, id, first
+			best = score
+			ledger = id
+			o.first = first
 		}
 	}
 	return ledger
@@ -251,7 +264,7 @@ func (x *orphanIndex) view(bf *boltfile.File, tr *vfs.TolerantReader, topic uint
 func (v *volumeIter) orphans() *orphanIter {
 	ledgers, _ := v.file.Find(format.BucketTopics, format.NumberKey(v.topic), format.BucketLedgers)
 	damaged := v.ledger == nil || v.file.SkippedPages()
-	if damaged || v.complete && ledgers.Get(format.ReclaimedKey(v.id)) == nil {
+	if damaged || (v.complete && ledgers.Get(format.ReclaimedKey(v.id)) == nil) {
 		return &orphanIter{f: v.tr, list: v.index.forLedger(v.tr, v.topic, v.id)}
 	}
 	return &orphanIter{}

@@ -85,7 +85,8 @@ func Produce(t testing.TB, topic *topic.Topic, name string, batch int32, data ..
 // Subscribe adds a consumer with 1000 permits and waits until it has received wanted entries.
 func Subscribe(t testing.TB, topic *topic.Topic, o edge.SubscribeOptions, wanted int) (*topic.Consumer, *Receiver) {
 	t.Helper()
-	o.AutoSubscribe, o.Epoch = true, -1
+	o.AutoSubscribe = true
+	o.Epoch = -1
 	r := newReceiver(wanted)
 	c, err := topic.Subscribe(context.Background(), o, r, peer)
 	if err != nil {

@@ -64,6 +64,7 @@ func Batch(t *testing.T) []byte {
 // ZlibEntry returns an entry that decompresses to size bytes.
 func ZlibEntry(t *testing.T, size int) string {
 	return Entry(t, Zlib(t, bytes.Repeat([]byte("x"), size)), func(m *pulsarpb.MessageMetadata) {
-		m.Compression, m.UncompressedSize = pulsarpb.CompressionType_ZLIB.Enum(), proto.Uint32(uint32(size))
+		m.Compression = pulsarpb.CompressionType_ZLIB.Enum()
+		m.UncompressedSize = proto.Uint32(uint32(size))
 	})
 }

@@ -40,7 +40,8 @@ type Server struct {
 func NewServer(t testing.TB, change ...func(*admin.Options, *broker.Options)) (*Server, *edgetest.MemStore) {
 	t.Helper()
 	store := edgetest.NewMemStore()
-	o, brokerOpts := admin.DefaultOptions(), broker.DefaultOptions()
+	o := admin.DefaultOptions()
+	brokerOpts := broker.DefaultOptions()
 	o.KnownHost = func(string) bool { return true }
 	for _, c := range change {
 		c(&o, &brokerOpts)
@@ -71,7 +72,8 @@ func NewServer(t testing.TB, change ...func(*admin.Options, *broker.Options)) (*
 // withComponents adds HTTP publishing and the WebSocket API to o, as the daemon does.
 func withComponents(t testing.TB, o admin.Options) admin.Options {
 	env := component.Env{Mount: func(s func(rest.Host) rest.Service) { o.Services = append(o.Services, s) }}
-	all, sections := []component.Component{publish.NewComponent(), websocket.NewComponent()}, o.Sections
+	all := []component.Component{publish.NewComponent(), websocket.NewComponent()}
+	sections := o.Sections
 	for _, c := range all {
 		if err := c.Start(&env); err != nil {
 			t.Fatal(err)

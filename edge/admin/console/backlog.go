@@ -40,7 +40,8 @@ func (s *service) listedTopic(name edge.TopicName) *listedTopic {
 
 // sizes returns the bytes of the backlog, and of all stored messages.
 func (t *listedTopic) sizes() (backlog, stored int64) {
-	backlog, stored = t.BacklogBytes, t.Bytes
+	backlog = t.BacklogBytes
+	stored = t.Bytes
 	for i := range t.queues {
 		backlog += t.queues[i].BacklogBytes
 		stored += t.queues[i].Bytes
@@ -71,7 +72,8 @@ func (s *service) topicStatus(ctx context.Context, t *listedTopic) TopicStatus {
 		}
 		return s.Broker.EstimateBacklog(log)
 	})
-	status.BacklogMessages, status.BacklogEstimated = messages, !exact
+	status.BacklogMessages = messages
+	status.BacklogEstimated = !exact
 	return status
 }
 

@@ -32,7 +32,8 @@ func (s *service) listClients(r *http.Request) (any, error) {
 	q := clients.Query{Search: r.URL.Query().Get("search"), Protocol: r.URL.Query().Get("protocol"), From: from, N: n}
 	q.CompareNames = activity.CompareNames
 	if q.Protocol != "" {
-		if known := slices.Sorted(maps.Keys(s.opts.Registry.Summary().ByProtocol)); !slices.Contains(known, q.Protocol) {
+		known := slices.Sorted(maps.Keys(s.opts.Registry.Summary().ByProtocol))
+		if !slices.Contains(known, q.Protocol) {
 			return nil, rest.Errorf(http.StatusPreconditionFailed,
 				"Protocol %.32q is unknown or turned off: use one of %s", q.Protocol, strings.Join(known, ", "))
 		}

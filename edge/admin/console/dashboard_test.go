@@ -21,10 +21,12 @@ import (
 
 func TestDashboardMessagesAreBounded(t *testing.T) {
 	server, _ := admintest.NewServer(t)
-	large, text := admintest.ZlibEntry(t, 3<<20), strings.Repeat("\x01", 200<<10)
+	large := admintest.ZlibEntry(t, 3<<20)
+	text := strings.Repeat("\x01", 200<<10)
 	admintest.Produce(t, admintest.OpenTopic(t, server, "persistent://public/default/m"), "maker", 0, large, large, large, large, large,
 		admintest.Entry(t, nil, func(m *pulsarpb.MessageMetadata) {
-			m.PartitionKey, m.Properties = &text, []*pulsarpb.KeyValue{admintest.Property("a", text), admintest.Property("b", text)}
+			m.PartitionKey = &text
+			m.Properties = []*pulsarpb.KeyValue{admintest.Property("a", text), admintest.Property("b", text)}
 		})).Close(nil)
 	if body := admintest.Get(t, server, "/admin/v2/persistent/public/default/m/wayside/messages"); len(body) > 32<<10 {
 		t.Errorf("response has %d bytes, want at most 32 KiB", len(body))
@@ -68,7 +70,8 @@ func TestDashboardFilesAreSelfContained(t *testing.T) {
 		if is, _, _ := strings.Cut(h.Get("Content-Type"), ";"); kind == "" || is != kind {
 			t.Errorf("%s has the unexpected content type %q", url, is)
 		}
-		if policy := h.Get("Content-Security-Policy"); !strings.HasPrefix(policy, "default-src 'none';") || strings.Contains(policy, "unsafe") || h.Get("X-Content-Type-Options") != "nosniff" {
+		policy := h.Get("Content-Security-Policy")
+		if !strings.HasPrefix(policy, "default-src 'none';") || strings.Contains(policy, "unsafe") || h.Get("X-Content-Type-Options") != "nosniff" {
 			t.Errorf("%s: Content-Security-Policy = %q, want a strict policy and nosniff", url, policy)
 		}
 		if at := unsafeContent.FindString(inertURLs.Replace(string(want))); at != "" {
@@ -79,7 +82,8 @@ func TestDashboardFilesAreSelfContained(t *testing.T) {
 		t.Errorf("files have %d bytes, want at most %d", sum, maxDashboard)
 	}
 	for _, url := range []string{"/dashboard/none.js", "/dashboard/..%2fdashboard.go", "/dashboard/%2e%2e"} {
-		if got := admintest.Do(server, http.MethodGet, url, "", ""); got.Code != http.StatusNotFound || !admintest.IsErrorBody(got.Body.Bytes()) {
+		got := admintest.Do(server, http.MethodGet, url, "", "")
+		if got.Code != http.StatusNotFound || !admintest.IsErrorBody(got.Body.Bytes()) {
 			t.Errorf("%s: %d %s", url, got.Code, got.Body)
 		}
 	}
@@ -131,7 +135,8 @@ func TestTopicPage(t *testing.T) {
 func getRecent(t *testing.T, server *admintest.Server, topic string) []console.RecentMessage {
 	t.Helper()
 	var list []console.RecentMessage
-	if err := json.Unmarshal(admintest.Get(t, server, "/admin/v2/persistent/public/default/"+topic+"/wayside/messages"), &list); err != nil {
+	err := json.Unmarshal(admintest.Get(t, server, "/admin/v2/persistent/public/default/"+topic+"/wayside/messages"), &list)
+	if err != nil {
 		t.Fatal(err)
 	}
 	return list
@@ -152,7 +157,8 @@ func TestPublishAndListRecentMessages(t *testing.T) {
 	if len(list) != 2 || string(list[1].Payload) != "first" || list[1].Size != 5 || list[1].Key != "" || list[1].Problem != "" {
 		t.Fatalf("messages = %+v, want the two published ones", list)
 	}
-	if m := list[0]; m.Size != len(long) || len(m.Payload) != console.MaxRecentPayload || m.Key != "k" || m.Published == "" || m.Producer == "" {
+	m := list[0]
+	if m.Size != len(long) || len(m.Payload) != console.MaxRecentPayload || m.Key != "k" || m.Published == "" || m.Producer == "" {
 		t.Errorf("long message = %+v, want a truncated payload", m)
 	}
 	for range 2 * console.MaxRecentMessages {
@@ -181,7 +187,8 @@ func TestRecentMessagesSplitBatches(t *testing.T) {
 	for _, m := range getRecent(t, server, "t") {
 		got = append(got, m.ID[strings.Index(m.ID, ":"):]+" "+string(m.Payload)+m.Problem+m.Properties["n"])
 	}
-	if want := []string{":1 the message is end-to-end encrypted", ":0:1 second1", ":0:0 first0"}; !slices.Equal(got, want) {
+	want := []string{":1 the message is end-to-end encrypted", ":0:1 second1", ":0:0 first0"}
+	if !slices.Equal(got, want) {
 		t.Errorf("messages = %q, want %q", got, want)
 	}
 }
@@ -189,7 +196,8 @@ func TestRecentMessagesSplitBatches(t *testing.T) {
 func TestAccessWithoutAuthorization(t *testing.T) {
 	server, _ := admintest.NewServer(t)
 	var got console.Access
-	if err := json.Unmarshal(admintest.Get(t, server, console.AccessPath+"?topic=t"), &got); err != nil || got != (console.Access{Superuser: true, Produce: true, Consume: true}) {
+	err := json.Unmarshal(admintest.Get(t, server, console.AccessPath+"?topic=t"), &got)
+	if err != nil || got != (console.Access{Superuser: true, Produce: true, Consume: true}) {
 		t.Errorf("%+v, %v", got, err)
 	}
 	admintest.MustDo(t, server, http.MethodGet, console.AccessPath+"?topic=a/b", "", http.StatusPreconditionFailed)

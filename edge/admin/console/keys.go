@@ -122,7 +122,8 @@ func valueText(v activity.Value) string {
 	case 0:
 		return "(empty)"
 	}
-	data, more := v.Prefix, ""
+	data := v.Prefix
+	more := ""
 	if len(data) < v.Size {
 		more = "…"
 		for i := 1; i < utf8.UTFMax && !utf8.Valid(data); i++ { // the prefix may end within a character

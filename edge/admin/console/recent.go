@@ -93,7 +93,9 @@ func (s *service) recentMessages(r *http.Request, name edge.TopicName) (any, err
 	list := []RecentMessage{}
 	err = s.WithTopic(r.Context(), name, func(t *topic.Topic) error {
 		list = list[:0]
-		ledgers, read, room := t.Ledgers(), 0, maxRecentBytes
+		ledgers := t.Ledgers()
+		read := 0
+		room := maxRecentBytes
 		total, _, _ := ledgers.Totals()
 		wantsMore := func() bool { return len(list) < q.count && read < q.maxRead && room > 0 }
 		for n := int64(1); n <= min(total, q.maxEntries) && wantsMore(); n++ {
@@ -138,7 +140,7 @@ func (s *service) recentMessages(r *http.Request, name edge.TopicName) (any, err
 // limit bytes. For an entry that cannot be decoded, it returns one message with a Problem. Unless keys is
 // empty, it returns only messages whose key matches that MQTT filter.
 func newestInEntry(e *edge.Entry, m *wire.Message, limit, count, maxPayload int, keys string) []RecentMessage {
-	matches := func(key []byte) bool { return keys == "" || len(key) > 0 && filter.Match(keys, string(key)) }
+	matches := func(key []byte) bool { return keys == "" || (len(key) > 0 && filter.Match(keys, string(key))) }
 	base := RecentMessage{
 		ID: e.Position.String(), Index: e.Index, Published: rest.FormatMillis(m.PublishTime),
 		Producer: prefix(m.ProducerName, maxTextField), Key: prefix(m.PartitionKey, maxTextField), Size: len(m.Payload),
@@ -149,7 +151,7 @@ func newestInEntry(e *edge.Entry, m *wire.Message, limit, count, maxPayload int,
 	}
 	var list []RecentMessage
 	err := wire.Unpack(e.Data, limit, func(single wire.SingleMessage) error {
-		if !matches(single.Key) || keys == "" && m.Batch && single.Index < int(m.NumMessages)-count {
+		if !matches(single.Key) || (keys == "" && m.Batch && single.Index < int(m.NumMessages)-count) {
 			return nil
 		}
 		msg := base
@@ -157,7 +159,8 @@ func newestInEntry(e *edge.Entry, m *wire.Message, limit, count, maxPayload int,
 			msg.ID += ":" + strconv.Itoa(single.Index)
 			msg.Index += uint64(single.Index)
 		}
-		msg.Key, msg.Size = prefix(single.Key, maxTextField), len(single.Payload)
+		msg.Key = prefix(single.Key, maxTextField)
+		msg.Size = len(single.Payload)
 		msg.Payload = slices.Clone(single.Payload[:min(len(single.Payload), maxPayload)])
 		if len(single.Properties) > 0 {
 			msg.Properties = map[string]string{}

@@ -18,7 +18,8 @@ import (
 
 func TestStatus(t *testing.T) {
 	server, _ := admintest.NewServer(t, func(o *admin.Options, _ *broker.Options) {
-		o.Version, o.StatusTopics = "1.2.3", 2
+		o.Version = "1.2.3"
+		o.StatusTopics = 2
 		o.Clock = func() time.Time { return time.Date(2026, 11, 30, 8, 0, 0, 0, time.UTC) }
 		o.Sections = func() console.Sections { return console.Sections{Uplink: &api.Status{State: api.Connected}} }
 	})

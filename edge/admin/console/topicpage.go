@@ -77,7 +77,8 @@ const (
 
 func (s *service) topicPage(r *http.Request) (any, error) {
 	q := r.URL.Query()
-	by, size := q.Get("sort"), countParameter(r, topicPageSize, maxTopicPageSize)
+	by := q.Get("sort")
+	size := countParameter(r, topicPageSize, maxTopicPageSize)
 	from, err := strconv.Atoi(q.Get("from"))
 	if err != nil || from < 0 {
 		from = 0
@@ -140,7 +141,8 @@ func (s *service) sortValue(by string, summary *listedTopic, t *topic.Topic, sil
 // visibleTopics returns the summary of each matching topic that role may access. That of a
 // non-persistent topic has only a name. It also returns the loaded topics.
 func (s *service) visibleTopics(role, search string) ([]listedTopic, map[edge.TopicName]*topic.Topic) {
-	summaries, loaded := s.listedTopics(), s.Broker.OpenTopics()
+	summaries := s.listedTopics()
+	loaded := s.Broker.OpenTopics()
 	open := make(map[edge.TopicName]*topic.Topic, len(loaded))
 	for _, t := range loaded {
 		open[t.Name()] = t
@@ -164,7 +166,8 @@ func (s *service) newTopicRow(summary *listedTopic, silent map[edge.TopicName]in
 
 // addStats updates the row of a loaded topic. It modifies stats.
 func (t *TopicRow) addStats(stats *edge.TopicStats) {
-	t.RateIn, t.RateOut = stats.RateIn, stats.RateOut
+	t.RateIn = stats.RateIn
+	t.RateOut = stats.RateOut
 	t.Subscriptions = len(stats.Subscriptions)
 	t.Clients = len(slices.DeleteFunc(stats.Publishers, func(p edge.ProducerStats) bool { return p.System }))
 	for _, sub := range stats.Subscriptions {
@@ -184,9 +187,11 @@ func (s *service) completeRows(ctx context.Context, role string, rows []TopicRow
 		forwarded = s.opts.Progress(names)
 	}
 	for i := range rows {
-		row, name := &rows[i], rows[i].summary.Name
+		row := &rows[i]
+		name := rows[i].summary.Name
 		messages, exact := row.summary.backlogMessages(func(log *edge.TopicSummary) (int64, bool) { return s.Broker.CountBacklog(ctx, log) })
-		row.BacklogMessages, row.BacklogEstimated = messages, !exact
+		row.BacklogMessages = messages
+		row.BacklogEstimated = !exact
 		progress, routed := forwarded[name]
 		switch {
 		case !routed:

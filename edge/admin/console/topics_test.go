@@ -85,14 +85,17 @@ func TestSilentKeysAppearInEveryView(t *testing.T) {
 		publish(t, server, "running", "{\n  \"n\": "+strconv.Itoa(i)+"}")
 	}
 	page := getJSON[console.TopicPage](t, server, console.TopicPagePath+"?sort=silent&n=1")
-	if row := page.Topics[0]; len(page.Topics) != 1 || page.SilentKeys != 1 || row.SilentKeys != 1 || row.LastValue != `{ "n": 19}` || row.Sparkline[activity.Minutes-1] != 1 {
+	row := page.Topics[0]
+	if len(page.Topics) != 1 || page.SilentKeys != 1 || row.SilentKeys != 1 || row.LastValue != `{ "n": 19}` || row.Sparkline[activity.Minutes-1] != 1 {
 		t.Errorf("page = %+v", page)
 	}
 	keys := getJSON[console.KeyPage](t, server, admintest.TopicPath+console.KeysSuffix)
-	if k := keys.Keys[0]; keys.Total != 2 || k.Key != "stopped" || !k.Silent || k.AgeSeconds != 600 || k.IntervalSeconds != 60 || k.Value != "(binary, 4 B)" {
+	k := keys.Keys[0]
+	if keys.Total != 2 || k.Key != "stopped" || !k.Silent || k.AgeSeconds != 600 || k.IntervalSeconds != 60 || k.Value != "(binary, 4 B)" {
 		t.Errorf("keys = %+v", keys)
 	}
-	if named := getJSON[console.Status](t, server, console.StatusPath).Topics.Silent; len(named) != 1 ||
+	named := getJSON[console.Status](t, server, console.StatusPath).Topics.Silent
+	if len(named) != 1 ||
 		!strings.HasPrefix(named[0].Message, "stopped on ") || !strings.HasSuffix(named[0].Message, " has been silent for 10 minutes") {
 		t.Errorf("the status names %+v", named)
 	}
@@ -143,7 +146,8 @@ func TestCloudStates(t *testing.T) {
 	})
 	for _, name := range []string{"local", "synced", "pending", "buffering", "failing"} {
 		admintest.OpenTopic(t, server, name)
-		if row := getJSON[console.TopicPage](t, server, console.TopicPagePath+"?search="+name).Topics[0]; string(row.Cloud) != name {
+		row := getJSON[console.TopicPage](t, server, console.TopicPagePath+"?search="+name).Topics[0]
+		if string(row.Cloud) != name {
 			t.Errorf("topic %s has the state %s", name, row.Cloud)
 		}
 	}
@@ -152,7 +156,10 @@ func TestCloudStates(t *testing.T) {
 func TestSubscriptionIsStuckOnlyIfAnOldMessageWaits(t *testing.T) {
 	var ahead atomic.Int64
 	now := func() time.Time { return time.Now().Add(time.Duration(ahead.Load())) }
-	server, _ := admintest.NewServer(t, func(o *admin.Options, b *broker.Options) { o.Clock, b.Clock = now, now })
+	server, _ := admintest.NewServer(t, func(o *admin.Options, b *broker.Options) {
+		o.Clock = now
+		b.Clock = now
+	})
 	topic := admintest.OpenTopic(t, server, topicName)
 	consumer, _ := admintest.Subscribe(t, topic, edge.SubscribeOptions{Name: "s", Type: edge.Exclusive, Durable: true}, 0)
 	row := func() console.SubscriptionRow {
@@ -190,7 +197,8 @@ func TestTailReturnsOnlyLaterMessages(t *testing.T) {
 	for range 25 {
 		publish(t, server, "", "new")
 	}
-	if list := getJSON[[]console.RecentMessage](t, server, path); len(list) != 25 || list[0].Index != 25 || len(topic.Subscriptions().Names()) != 0 {
+	list := getJSON[[]console.RecentMessage](t, server, path)
+	if len(list) != 25 || list[0].Index != 25 || len(topic.Subscriptions().Names()) != 0 {
 		t.Errorf("messages = %+v, want the 25 new ones and no subscription", list)
 	}
 	admintest.MustDo(t, server, http.MethodGet, admintest.TopicPath+"/wayside/messages?after=x", "", http.StatusBadRequest)

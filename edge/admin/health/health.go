@@ -44,7 +44,8 @@ func NewReport(problems edge.Problems) Report {
 	})
 	for _, p := range r.Problems {
 		if p.Severity != edge.SeverityInfo {
-			r.Healthy, r.Reasons = false, append(r.Reasons, p.Message)
+			r.Healthy = false
+			r.Reasons = append(r.Reasons, p.Message)
 		}
 		if p.Severity == edge.SeverityCritical {
 			r.Ready = false

@@ -53,14 +53,17 @@ func shorten(text string) string {
 // add records an event, and reports whether it was combined with an earlier one.
 func (h *state) add(e event) (combined bool) {
 	e.text = shorten(e.text)
-	n, oldest := 0, 0
+	n := 0
+	oldest := 0
 	for i := len(h.events) - 1; i >= 0; i-- {
 		other := &h.events[i]
 		if other.kind != e.kind {
 			continue
 		}
 		if e.key != "" && other.key == e.key && e.at-(other.at+other.span) <= coalesceWindow {
-			other.span, other.text, other.severity = e.at-other.at, e.text, e.severity
+			other.span = e.at - other.at
+			other.text = e.text
+			other.severity = e.severity
 			other.count += e.count
 			return true
 		}

@@ -40,7 +40,8 @@ func load(f File) (newest *state, sequence uint32, err error) {
 		if slotErr != nil {
 			err = fmt.Errorf("read slot %d: %w", slot, slotErr)
 		} else if h != nil && (newest == nil || int32(n-sequence) > 0) {
-			newest, sequence = h, n
+			newest = h
+			sequence = n
 		}
 	}
 	return newest, sequence, err

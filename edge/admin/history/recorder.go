@@ -116,9 +116,12 @@ func Open(o Options) *Recorder {
 	sameBoot := now.Boot != 0 && now.Boot == h.boot && now.Up >= h.end-h.offset
 	if saved == nil || !sameBoot {
 		h.endBoot()
-		h.boot, h.offset, h.begin = now.Boot, now.Wall-now.Up, now.Wall
+		h.boot = now.Boot
+		h.offset = now.Wall - now.Up
+		h.begin = now.Wall
 	}
-	h.stopped, h.end = false, now.Up+h.offset
+	h.stopped = false
+	h.end = now.Up + h.offset
 	r.last.Link = LinkUp
 	if h.outage() != nil {
 		r.last.Link = LinkDown
@@ -183,7 +186,8 @@ func (r *Recorder) save() {
 	r.mu.Unlock()
 	err := store(r.opts.File, slot, r.sequence+1)
 	if err == nil {
-		r.sequence, r.failing = r.sequence+1, false
+		r.sequence = r.sequence + 1
+		r.failing = false
 		return
 	}
 	if !r.failing {
@@ -206,12 +210,15 @@ func (r *Recorder) addLocked(at int64, e event) (combined bool) {
 	if e.severity == edge.SeverityCritical { // The file has no such severity.
 		e.severity = edge.SeverityError
 	}
-	e.at, e.count, r.dirty = at, max(e.count, 1), true
+	e.at = at
+	e.count = max(e.count, 1)
+	r.dirty = true
 	return r.state.add(e)
 }
 
 func (r *Recorder) sampleLocked(now clock.Timestamp) {
-	h, s := &r.state, r.opts.Sample()
+	h := &r.state
+	s := r.opts.Sample()
 	if by := now.Wall - now.Up - h.offset; by > stepTolerance || by < -stepTolerance {
 		h.shift(by)
 		r.addLocked(now.Up+h.offset, event{kind: KindClock, severity: edge.SeverityInfo,
@@ -223,7 +230,8 @@ func (r *Recorder) sampleLocked(now clock.Timestamp) {
 		r.last.Link = s.Link // nothing precedes the first sample
 	}
 	// A sum over topics shrinks when one is deleted.
-	in, forwarded := max(s.In-r.last.In, 0), max(s.Forwarded-r.last.Forwarded, 0)
+	in := max(s.In-r.last.In, 0)
+	forwarded := max(s.Forwarded-r.last.Forwarded, 0)
 	h.record(h.end, at, step{in: in, forwarded: forwarded, backlog: s.Backlog, stored: s.StoredBytes, link: slices.Index(links, r.last.Link)})
 	h.record(at, at, step{link: slices.Index(links, s.Link)})
 	r.dirty = r.dirty || in > 0 || forwarded > 0 || s.Link != r.last.Link
@@ -244,8 +252,11 @@ func (r *Recorder) sampleLocked(now clock.Timestamp) {
 	for _, c := range s.Counters {
 		r.totals[c.Key] = c.Total
 	}
-	s.Conditions, s.Counters = nil, nil
-	h.end, h.trusted, r.last = at, s.ClockTrusted, s
+	s.Conditions = nil
+	s.Counters = nil
+	h.end = at
+	h.trusted = s.ClockTrusted
+	r.last = s
 }
 
 // trackLinkLocked records the beginning and the end of an outage. A pause or restart does not end it.

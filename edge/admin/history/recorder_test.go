@@ -59,7 +59,8 @@ func (d *device) start() {
 }
 
 func (d *device) reboot(wall time.Time, trusted bool) {
-	d.now, d.sample.ClockTrusted = clock.Timestamp{Wall: wall.UnixMilli(), Up: 5000, Boot: d.now.Boot + 1}, trusted
+	d.now = clock.Timestamp{Wall: wall.UnixMilli(), Up: 5000, Boot: d.now.Boot + 1}
+	d.sample.ClockTrusted = trusted
 	d.start()
 }
 
@@ -73,9 +74,12 @@ func (d *device) run(span time.Duration, perTick int64) {
 	for range span / (15 * time.Second) {
 		d.sleep(15 * time.Second)
 		s := &d.sample
-		s.In, s.WrittenBytes, s.Backlog = s.In+perTick, s.WrittenBytes+100*perTick, s.Backlog+perTick
+		s.In = s.In + perTick
+		s.WrittenBytes = s.WrittenBytes + 100*perTick
+		s.Backlog = s.Backlog + perTick
 		if s.Link == LinkUp {
-			s.Forwarded, s.Backlog = s.Forwarded+s.Backlog, 0
+			s.Forwarded = s.Forwarded + s.Backlog
+			s.Backlog = 0
 		}
 		s.StoredBytes = 100 * s.Backlog
 		d.Tick()
@@ -83,7 +87,8 @@ func (d *device) run(span time.Duration, perTick int64) {
 }
 
 func (d *device) setLink(link Link) {
-	d.sample.Link, d.sample.LinkReason = link, "no route"
+	d.sample.Link = link
+	d.sample.LinkReason = "no route"
 	d.Tick()
 }
 
@@ -105,7 +110,8 @@ func (d *device) received(name string, from, to time.Time) (sum int64, steps int
 	r, _ := d.Report(name)
 	for i, n := range r.In {
 		if at := r.End - int64(len(r.In)-i)*r.StepSeconds; n != nil && at >= from.Unix() && at < to.Unix() {
-			sum, steps = sum+*n, steps+1
+			sum = sum + *n
+			steps = steps + 1
 		}
 	}
 	return sum, steps
@@ -124,7 +130,8 @@ func TestOutageAndDrainAreVisible(t *testing.T) {
 	var peak int64
 	for i, link := range r.Link {
 		if link != nil {
-			links, peak = links+string(*link)[:1], max(peak, *r.Backlog[i])
+			links = links + string(*link)[:1]
+			peak = max(peak, *r.Backlog[i])
 		}
 	}
 	if links != "uuuuddddddddduuuu" || peak != 8*31 || *r.Backlog[len(r.Backlog)-1] != 0 {
@@ -262,7 +269,8 @@ func TestFloodEvictsOnlyItsOwnKind(t *testing.T) {
 	for i := range 1000 {
 		d.Add(KindRefusal, edge.SeverityWarning, fmt.Sprint(i))
 	}
-	if r, _ := d.Report("1h"); len(r.Events) != eventsPerKind+1 || r.Events[0].Text != "999" || r.Events[eventsPerKind].Kind != KindStart {
+	r, _ := d.Report("1h")
+	if len(r.Events) != eventsPerKind+1 || r.Events[0].Text != "999" || r.Events[eventsPerKind].Kind != KindStart {
 		t.Errorf("got %+v", r.Events)
 	}
 }
@@ -304,7 +312,9 @@ func TestLingeringIsNotGrowth(t *testing.T) {
 	for range 4 {
 		d.sleep(15 * time.Second)
 		s := &d.sample
-		s.In, s.WrittenBytes, s.StoredBytes = s.In+150, s.WrittenBytes+15000, s.StoredBytes+15000
+		s.In = s.In + 150
+		s.WrittenBytes = s.WrittenBytes + 15000
+		s.StoredBytes = s.StoredBytes + 15000
 		s.TransientBytes = s.StoredBytes
 		d.Tick()
 	}
@@ -324,7 +334,8 @@ func TestForecastFollowsTheBacklog(t *testing.T) {
 			}
 			return *seconds
 		}
-		if got := fmt.Sprintf("%v %v %v %v", show(f.SecondsUntilFull), show(f.OfflineSeconds), rates.In, rates.Forwarded); got != want {
+		got := fmt.Sprintf("%v %v %v %v", show(f.SecondsUntilFull), show(f.OfflineSeconds), rates.In, rates.Forwarded)
+		if got != want {
 			t.Errorf("%s: got %s, want %s", when, got, want)
 		}
 	}
@@ -343,7 +354,8 @@ func TestForecastFollowsTheBacklog(t *testing.T) {
 	for i := range 60 {
 		d.run(15*time.Second, 1)
 		if d.run(45*time.Second, 0); i > 40 {
-			if f, _ := d.Current(); f.SecondsUntilFull == nil || math.Abs(float64(*f.SecondsUntilFull)/600_000-1) > 0.1 {
+			f, _ := d.Current()
+			if f.SecondsUntilFull == nil || math.Abs(float64(*f.SecondsUntilFull)/600_000-1) > 0.1 {
 				t.Fatalf("one message a minute: got %+v, want about 600,000 seconds", f)
 			}
 		}
@@ -381,7 +393,8 @@ func TestDiscardingTheBacklogIsNoRecovery(t *testing.T) {
 	d := newDevice(epoch)
 	d.setLink(LinkDown)
 	d.run(time.Minute, 1)
-	d.sample.Backlog, d.sample.LinkIdle = 0, true
+	d.sample.Backlog = 0
+	d.sample.LinkIdle = true
 	d.setLink(LinkUp)
 	d.wantEvents(t, "12:00:00 start", "12:00:00 outage", "12:01:00 recovered 1 the uplink has nothing left to send after 1m0s")
 }

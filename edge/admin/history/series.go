@@ -36,14 +36,17 @@ type step struct {
 func (s *step) merge(other *step) {
 	s.in += other.in
 	s.forwarded += other.forwarded
-	s.backlog, s.stored, s.link = max(s.backlog, other.backlog), max(s.stored, other.stored), max(s.link, other.link)
+	s.backlog = max(s.backlog, other.backlog)
+	s.stored = max(s.stored, other.stored)
+	s.link = max(s.link, other.link)
 }
 
 // record adds v to the steps of every range. It spreads the sums of v evenly over the time between
 // from and to, in Unix ms, which lies in the current boot.
 func (h *state) record(from, to int64, v step) {
 	for i, r := range ranges {
-		steps, rest := h.steps[i], v
+		steps := h.steps[i]
+		rest := v
 		at := max(from, to-r.width*int64(r.steps))
 		for {
 			start := floorTo(at, r.width)
@@ -58,15 +61,20 @@ func (h *state) record(from, to int64, v step) {
 				}
 				steps = append(steps, step{stamp: stamp{at: start}})
 			}
-			current, end := &steps[len(steps)-1], start+r.width
+			current := &steps[len(steps)-1]
+			end := start + r.width
 			if to < end {
 				current.merge(&rest)
 				break
 			}
-			part, share := rest, float64(end-at)/float64(to-at)
-			part.in, part.forwarded = int64(float64(rest.in)*share), int64(float64(rest.forwarded)*share)
+			part := rest
+			share := float64(end-at) / float64(to-at)
+			part.in = int64(float64(rest.in) * share)
+			part.forwarded = int64(float64(rest.forwarded) * share)
 			current.merge(&part)
-			rest.in, rest.forwarded, at = rest.in-part.in, rest.forwarded-part.forwarded, end
+			rest.in = rest.in - part.in
+			rest.forwarded = rest.forwarded - part.forwarded
+			at = end
 		}
 		h.steps[i] = steps
 	}
@@ -77,7 +85,8 @@ func floorTo(n, width int64) int64 { return n - (n%width+width)%width }
 
 // report returns range i, which must have a step of the current boot.
 func (h *state) report(i int) Report {
-	r, steps := ranges[i], h.steps[i]
+	r := ranges[i]
+	steps := h.steps[i]
 	end := steps[len(steps)-1].at + r.width
 	start := end - r.width*int64(r.steps)
 	report := Report{
@@ -94,7 +103,10 @@ func (h *state) report(i int) Report {
 		n := min(uint64(middle-start)/uint64(r.width), uint64(r.steps-1))
 		s := &slots[n]
 		s.merge(&steps[j])
-		report.In[n], report.Forwarded[n], report.Backlog[n], report.StoredBytes[n] = &s.in, &s.forwarded, &s.backlog, &s.stored
+		report.In[n] = &s.in
+		report.Forwarded[n] = &s.forwarded
+		report.Backlog[n] = &s.backlog
+		report.StoredBytes[n] = &s.stored
 		report.Link[n] = new(links[s.link])
 	}
 	return report

@@ -28,7 +28,9 @@ func (h *state) stamps(visit func(*stamp)) {
 
 // shift moves the records of the current boot by ms.
 func (h *state) shift(ms int64) {
-	h.offset, h.begin, h.end = h.offset+ms, h.begin+ms, h.end+ms
+	h.offset = h.offset + ms
+	h.begin = h.begin + ms
+	h.end = h.end + ms
 	h.stamps(func(s *stamp) {
 		if !s.old {
 			s.at += ms

@@ -48,7 +48,8 @@ func sampleBroker(b *backend.Backend, opts *Options) *brokerSample {
 		s.Connections = &n
 	}
 	for reason := edge.NotPaused + 1; reason < edge.NumPauseReasons; reason++ {
-		s.Paused[reason.Label()], s.Pauses[reason.Label()] = s.Stats.Paused[reason], s.Stats.Pauses[reason]
+		s.Paused[reason.Label()] = s.Stats.Paused[reason]
+		s.Pauses[reason.Label()] = s.Stats.Pauses[reason]
 	}
 	s.addTopics(b.Broker, opts)
 	return s

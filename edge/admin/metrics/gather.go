@@ -86,7 +86,8 @@ func (s *scrape) collect(c Collector, labels labelSet) (err error) {
 
 // put adds a series, or merges value into the series that has the same labels.
 func (s *scrape) put(f *field, labels labelSet, value float64) {
-	family, key := s.families[f.name], seriesKey{f.name, labels.key}
+	family := s.families[f.name]
+	key := seriesKey{f.name, labels.key}
 	if family == nil {
 		family = &dto.MetricFamily{Name: &f.name, Help: &f.help, Type: dto.MetricType_GAUGE.Enum()}
 		if (Family{Name: f.name}).Counter() {

@@ -68,7 +68,8 @@ func TestTagsDeclareMetrics(t *testing.T) {
 			t.Errorf("%s is missing", name)
 		}
 	}
-	if all := metrics.Families((*snapshot)(nil)); len(all) != 10 || !slices.Equal(all[9].Labels, []string{"name", "queue"}) {
+	all := metrics.Families((*snapshot)(nil))
+	if len(all) != 10 || !slices.Equal(all[9].Labels, []string{"name", "queue"}) {
 		t.Errorf("families: %v", all)
 	}
 }
@@ -117,7 +118,8 @@ func TestScrapeMemoryIsBounded(t *testing.T) {
 				admintest.MustDo(t, server, http.MethodPut, fmt.Sprintf("/admin/v2/persistent/public/default/t%d/subscription/s%d", i, j), "", http.StatusNoContent)
 			}
 		}
-		before, probe := liveHeap(), &heapProbe{ResponseRecorder: httptest.NewRecorder()}
+		before := liveHeap()
+		probe := &heapProbe{ResponseRecorder: httptest.NewRecorder()}
 		server.ServeHTTP(probe, httptest.NewRequest(http.MethodGet, "http://localhost/metrics", nil))
 		held := probe.live - before
 		t.Logf("%+v: the scrape holds %d KiB", c, held>>10)

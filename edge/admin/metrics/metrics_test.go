@@ -50,7 +50,8 @@ func TestMetricsMatchPulsarNames(t *testing.T) {
 		}
 		want := strings.Split(strings.Trim(label, "{}"), ",")
 		slices.Sort(want)
-		if got := labelNames(f.GetMetric()[0]); got != strings.Join(want, ",") || strings.ToLower(f.GetType().String()) != kind {
+		got := labelNames(f.GetMetric()[0])
+		if got != strings.Join(want, ",") || strings.ToLower(f.GetType().String()) != kind {
 			t.Errorf("%s is a %s with %s, want a %s with %s", name, f.GetType(), got, kind, want)
 		}
 	}
@@ -106,7 +107,10 @@ func TestMetricsValues(t *testing.T) {
 }
 
 func TestMetricsAreBounded(t *testing.T) {
-	server, _ := admintest.NewServer(t, func(o *admin.Options, _ *broker.Options) { o.MetricsTopics, o.MetricsSubscriptions = 3, 2 })
+	server, _ := admintest.NewServer(t, func(o *admin.Options, _ *broker.Options) {
+		o.MetricsTopics = 3
+		o.MetricsSubscriptions = 2
+	})
 	admintest.MustDo(t, server, http.MethodPut, "/admin/v2/namespaces/public/other", "", http.StatusNoContent)
 	for _, name := range []string{"default/a", "default/b", "other/c"} {
 		admintest.Produce(t, admintest.OpenTopic(t, server, "persistent://public/"+name), "p", 0, "12345").Close(nil)

@@ -64,13 +64,15 @@ func (s *brokerSample) addTopics(b *broker.Broker, opts *Options) {
 	perSubscription := perTopic && s.Stats.Subscriptions <= opts.MaxSubscriptions
 	s.Topics = make([]topicSample, len(summaries))
 	for i := range summaries {
-		summary, sample := &summaries[i], &s.Topics[i]
+		summary := &summaries[i]
+		sample := &s.Topics[i]
 		if t := b.Loaded(summary.Name); t != nil {
 			*sample = sampleLoaded(new(t.Stats()))
 		} else {
 			*sample = sampleUnloaded(b, summary)
 		}
-		sample.Namespace, sample.Logical = summary.Name.NamespaceName(), sample.Stored
+		sample.Namespace = summary.Name.NamespaceName()
+		sample.Logical = sample.Stored
 		if perTopic {
 			sample.Topic = summary.Name.String()
 		}

@@ -57,16 +57,19 @@ func Credentials(r *http.Request) edge.Credentials {
 	user, password, basic := r.BasicAuth()
 	switch {
 	case basic:
-		c.Method, c.Data = "basic", []byte(user+":"+password)
+		c.Method = "basic"
+		c.Data = []byte(user + ":" + password)
 	case scheme != "": // an unknown scheme fails as an empty token instead of counting as anonymous
 		c.Method = "token"
 		if strings.EqualFold(scheme, "Bearer") {
 			c.Data = []byte(value)
 		}
 	case r.Header.Get(sessionHeader) != "":
-		c.Method, c.Data = "token", []byte(sessionToken(r))
+		c.Method = "token"
+		c.Data = []byte(sessionToken(r))
 	case strings.EqualFold(r.Header.Get("Upgrade"), "websocket") && r.URL.Query().Has("token"):
-		c.Method, c.Data = "token", []byte(strings.TrimPrefix(r.URL.Query().Get("token"), "Bearer "))
+		c.Method = "token"
+		c.Data = []byte(strings.TrimPrefix(r.URL.Query().Get("token"), "Bearer "))
 	case r.TLS != nil && len(r.TLS.PeerCertificates) > 0:
 		c.Method = "tls"
 	}

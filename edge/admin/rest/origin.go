@@ -48,5 +48,5 @@ func (p WebPages) isOwn(r *http.Request, origin string) bool {
 func (p WebPages) IsOwnHost(host string) bool {
 	host = strings.ToLower(strings.TrimSuffix(host, "."))
 	_, err := netip.ParseAddr(host)
-	return err == nil || host == "" || host == "localhost" || p.KnownHost != nil && p.KnownHost(host)
+	return err == nil || host == "" || host == "localhost" || (p.KnownHost != nil && p.KnownHost(host))
 }

@@ -73,7 +73,8 @@ func (rt *Router) Authorize(r *http.Request, p Permission) error {
 // check returns nil if role has p on the objects in the path of r.
 func (p Permission) check(b *broker.Broker, role string, r *http.Request) error {
 	authz := b.Authorizer()
-	tenant, namespace := r.PathValue("tenant"), r.PathValue("namespace")
+	tenant := r.PathValue("tenant")
+	namespace := r.PathValue("namespace")
 	switch {
 	case p == Authenticated, authz.IsSuperuser(role):
 		return nil

@@ -29,7 +29,9 @@ func TopicName(r *http.Request) (edge.TopicName, error) {
 	if strings.Contains(r.Pattern, "/"+edge.NonPersistent+"/") {
 		domain = edge.NonPersistent
 	}
-	tenant, namespace, local := r.PathValue("tenant"), r.PathValue("namespace"), r.PathValue("topic")
+	tenant := r.PathValue("tenant")
+	namespace := r.PathValue("namespace")
+	local := r.PathValue("topic")
 	if _, err := NamespaceName(r); err != nil {
 		return edge.TopicName{}, err
 	}
@@ -42,7 +44,8 @@ func TopicName(r *http.Request) (edge.TopicName, error) {
 // NamespaceName returns "tenant/namespace" from the path of r, or a 412 error if the name is
 // invalid.
 func NamespaceName(r *http.Request) (string, error) {
-	tenant, namespace := r.PathValue("tenant"), r.PathValue("namespace")
+	tenant := r.PathValue("tenant")
+	namespace := r.PathValue("namespace")
 	if !edge.ValidPart(tenant) || !edge.ValidPart(namespace) {
 		return "", Errorf(http.StatusPreconditionFailed, "Namespace name is not valid")
 	}

@@ -33,7 +33,8 @@ func TestPathNamesAreDecodedOnce(t *testing.T) {
 		}
 		sub := "/admin/v2/persistent/public/default/" + path + "/subscription/"
 		admintest.MustDo(t, server, http.MethodPut, sub+"a%2Fb%2F", "", http.StatusNoContent)
-		if got := string(admintest.Get(t, server, "/admin/v2/persistent/public/default/"+path+"/subscriptions")); got != `["a/b/"]` {
+		got := string(admintest.Get(t, server, "/admin/v2/persistent/public/default/"+path+"/subscriptions"))
+		if got != `["a/b/"]` {
 			t.Errorf("subscriptions of %s: %s", path, got)
 		}
 		admintest.MustDo(t, server, http.MethodDelete, sub+"a%2Fb%2F", "", http.StatusNoContent)
@@ -76,7 +77,8 @@ func TestInvalidBodies(t *testing.T) {
 		}
 	}
 	got := admintest.Do(server, http.MethodPut, "/admin/v2/tenants/t", "", `{"adminRoles":"x"}`)
-	if want := `{"reason":"Body is invalid: \"adminRoles\" cannot be a string"}`; got.Code != 400 || got.Body.String() != want {
+	want := `{"reason":"Body is invalid: \"adminRoles\" cannot be a string"}`
+	if got.Code != 400 || got.Body.String() != want {
 		t.Errorf("%d %s, want %s", got.Code, got.Body, want)
 	}
 }

@@ -29,7 +29,8 @@ func WithStatus(status int, body any) any { return statusResponse{status, body} 
 func writeResponse(w http.ResponseWriter, value any) error {
 	status := http.StatusOK
 	if s, ok := value.(statusResponse); ok {
-		status, value = s.status, s.body
+		status = s.status
+		value = s.body
 	}
 	switch v := value.(type) {
 	case nil:

@@ -226,8 +226,10 @@ func normalizePath(r *http.Request) (*http.Request, bool) {
 	if trimmed == escaped {
 		return r, true
 	}
-	clone, u := *r, *r.URL
-	u.Path, u.RawPath = strings.TrimSuffix(u.Path, "/"), strings.TrimSuffix(u.RawPath, "/")
+	clone := *r
+	u := *r.URL
+	u.Path = strings.TrimSuffix(u.Path, "/")
+	u.RawPath = strings.TrimSuffix(u.RawPath, "/")
 	clone.URL = &u
 	return &clone, true
 }
@@ -254,7 +256,8 @@ func (rt *Router) WriteError(w http.ResponseWriter, r *http.Request, err error) 
 func (rt *Router) logFailure(r *http.Request, status int, err error) {
 	const longest = "%.512s" // paths and errors contain client input
 	host, _ := SplitHostPort(r.RemoteAddr)
-	role, path := Role(r), clients.Clean(r.URL.EscapedPath(), 512)
+	role := Role(r)
+	path := clients.Clean(r.URL.EscapedPath(), 512)
 	if role == edge.SystemPrincipal { // the default of a request that was refused before authentication
 		role = ""
 	}

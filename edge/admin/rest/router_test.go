@@ -58,7 +58,8 @@ func TestMethodsAndPaths(t *testing.T) {
 		}
 	}
 	r := httptest.NewRequest("OPTIONS", "/", nil)
-	r.URL.Path, r.RequestURI = "*", "*"
+	r.URL.Path = "*"
+	r.RequestURI = "*"
 	w := httptest.NewRecorder()
 	if server.ServeHTTP(w, r); w.Code != 404 {
 		t.Errorf("OPTIONS *: %d", w.Code)
@@ -102,7 +103,8 @@ func TestLogLevels(t *testing.T) {
 	admintest.Do(server, http.MethodPut, "/admin/v2/tenants/t", "", "{broken")
 	admintest.Do(server, http.MethodPut, "/admin/v2/namespaces/public/n", "", "")
 	admintest.Do(server, http.MethodGet, console.StatusPath, "", "")
-	if want := []string{"DEBUG admin request refused", "WARN admin request refused", "INFO admin request", "WARN admin request failed"}; !slices.Equal(log.seen, want) {
+	want := []string{"DEBUG admin request refused", "WARN admin request refused", "INFO admin request", "WARN admin request failed"}
+	if !slices.Equal(log.seen, want) {
 		t.Errorf("logged %v, want %v", log.seen, want)
 	}
 }

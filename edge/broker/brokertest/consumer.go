@@ -34,7 +34,8 @@ func (in *Inbox) WritableBytes() int {
 func (in *Inbox) Flush() {
 	in.Mu.Lock()
 	defer in.Mu.Unlock()
-	in.Got, in.unflushed = append(in.Got, in.unflushed...), nil
+	in.Got = append(in.Got, in.unflushed...)
+	in.unflushed = nil
 }
 
 func (in *Inbox) Deliver(d edge.Delivery) {

@@ -117,6 +117,9 @@ func (l hookedLog) Append(m edge.Message, done func(edge.Entry, error)) {
 
 // SetQuota makes the store report a quota of the given size.
 func (k *Kit) SetQuota(bytes int64) {
-	hook := func(st *edge.StoreStats) { st.Quota, st.Capacity = bytes, bytes }
+	hook := func(st *edge.StoreStats) {
+		st.Quota = bytes
+		st.Capacity = bytes
+	}
 	k.Hooks.Stats.Store(&hook)
 }

@@ -143,7 +143,8 @@ func (k *Kit) Problem(code string) string {
 // SetPolicies updates the policies of a namespace or topic.
 func (k *Kit) SetPolicies(of string, change func(*catalog.Policies)) {
 	k.Helper()
-	if err := k.Broker.UpdatePolicies(k.Context(), of, func(p *catalog.Policies) error { change(p); return nil }); err != nil {
+	err := k.Broker.UpdatePolicies(k.Context(), of, func(p *catalog.Policies) error { change(p); return nil })
+	if err != nil {
 		k.Fatal(err)
 	}
 }

@@ -81,7 +81,9 @@ func (k *Kit) Publish(p *topic.Producer, bodies ...string) []edge.Position {
 	var at []edge.Position
 	for i, b := range bodies {
 		m := Message(b)
-		m.Meta.Producer, m.Meta.SequenceID, m.Meta.HighestSequenceID = p.Name(), int64(i), int64(i)
+		m.Meta.Producer = p.Name()
+		m.Meta.SequenceID = int64(i)
+		m.Meta.HighestSequenceID = int64(i)
 		res := Recv(k.T, Send(p, m))
 		if res.Err != nil {
 			k.Fatal(res.Err)

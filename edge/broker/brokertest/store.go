@@ -53,8 +53,11 @@ type BoltStore struct {
 func OpenBoltStore(t *testing.T, dir string) *BoltStore {
 	t.Helper()
 	o := boltstore.DefaultOptions()
-	o.Path, o.Quota, o.LedgerEntries = dir, 256<<20, edgetest.MemRollAfter
-	o.JournalBytes, o.JournalSegment = 256<<10, 64<<10
+	o.Path = dir
+	o.Quota = 256 << 20
+	o.LedgerEntries = edgetest.MemRollAfter
+	o.JournalBytes = 256 << 10
+	o.JournalSegment = 64 << 10
 	s, err := boltstore.Open(o)
 	if err != nil {
 		t.Fatal(err)
@@ -71,7 +74,8 @@ func (s *BoltStore) Hold() {
 	if s.held != nil {
 		return
 	}
-	held, blocked := make(chan struct{}), make(chan struct{})
+	held := make(chan struct{})
+	blocked := make(chan struct{})
 	s.held = held
 	s.Pulse(func(error) { close(blocked); <-held })
 	<-blocked

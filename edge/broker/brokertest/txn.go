@@ -70,7 +70,9 @@ func (k *Kit) PublishIn(p *topic.Producer, id edge.TxnID, bodies ...string) (at 
 // SendIn is like Send, in a transaction.
 func SendIn(p *topic.Producer, id edge.TxnID, body string) <-chan PublishResult {
 	m := Message(body)
-	m.Meta.Producer, m.Meta.InTxn, m.Meta.Txn = p.Name(), true, id
+	m.Meta.Producer = p.Name()
+	m.Meta.InTxn = true
+	m.Meta.Txn = id
 	return Send(p, m)
 }
 

@@ -132,7 +132,9 @@ func (c *passwordCache) loadLocked(data []byte) {
 	if c.users != nil && bytes.Equal(data, c.source) {
 		return
 	}
-	c.source, c.users, c.accepted = data, parseHtpasswd(data), map[string][sha256.Size]byte{}
+	c.source = data
+	c.users = parseHtpasswd(data)
+	c.accepted = map[string][sha256.Size]byte{}
 	c.hashes = slices.Sorted(maps.Values(c.users))
 	c.key = make([]byte, sha256.Size)
 	rand.Read(c.key)

@@ -24,9 +24,11 @@ func FuzzToken(f *testing.F) {
 	f.Add(`{"alg":"RS256","kid":"k"}`, `{"keys":[{"kty":"RSA","kid":"k","n":"q83v","e":"AQAB"}]}`, "AAAA")
 	f.Add(`{"alg":"ES256"}`, `{"keys":[{"kty":"EC","crv":"P-256","use":"sig",`+
 		`"x":"axfR8uEsQkf4vOblY6RA8ncDfYEt6zOg9KE5RdiYwpY","y":"T-NC4v4af5uO5-tKfA-eFivOM1drMV7Oy7ZAaDe_UfU"}]}`, "AAAA")
-	secret, code := bytes.Repeat([]byte("k"), minSecret), base64.RawURLEncoding.EncodeToString
+	secret := bytes.Repeat([]byte("k"), minSecret)
+	code := base64.RawURLEncoding.EncodeToString
 	f.Fuzz(func(t *testing.T, head, claims, forged string) {
-		signed, signature := code([]byte(head))+"."+code([]byte(claims)), forged
+		signed := code([]byte(head)) + "." + code([]byte(claims))
+		signature := forged
 		if forged == "" {
 			mac, err := jwt.SigningMethodHS256.Sign(signed, secret)
 			if err != nil {
@@ -36,7 +38,7 @@ func FuzzToken(f *testing.F) {
 		}
 		p := New(Config{Secret: static(secret), JWKS: static([]byte(claims)), Audience: "edge", AnonymousRole: "nobody", Clock: time.Now})
 		identity, err := p.Authenticate(t.Context(), edge.Credentials{Method: "token", Data: []byte(signed + "." + signature)})
-		if (err == nil) != (identity.Role != "") || err == nil && forged != "" {
+		if (err == nil) != (identity.Role != "") || (err == nil && forged != "") {
 			t.Errorf("%+v, %v", identity, err)
 		}
 	})

@@ -70,7 +70,8 @@ func (l *guessLimiter) succeed(a attempt) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if g := l.guessers[a.key]; g != nil && slices.Contains(g.tried, a.digest) {
-		g.clear, g.tried = g.clear.Add(-guessInterval), slices.DeleteFunc(g.tried, func(d uint64) bool { return d == a.digest })
+		g.clear = g.clear.Add(-guessInterval)
+		g.tried = slices.DeleteFunc(g.tried, func(d uint64) bool { return d == a.digest })
 		if len(g.tried) == 0 {
 			delete(l.guessers, a.key)
 		}

@@ -43,7 +43,7 @@ func parseJWKS(data []byte) (keys []signingKey, err error) {
 	}
 	for _, raw := range set.Keys {
 		var k jwk
-		if json.Unmarshal(raw, &k) != nil || k.Use != "" && k.Use != "sig" {
+		if json.Unmarshal(raw, &k) != nil || (k.Use != "" && k.Use != "sig") {
 			continue
 		}
 		if key := k.publicKey(); key != nil {
@@ -63,7 +63,8 @@ type jwk struct{ Kty, Kid, Use, N, E, Crv, X, Y string }
 func (k *jwk) publicKey() crypto.PublicKey {
 	switch k.Kty {
 	case "RSA":
-		n, e := decodeInt(k.N), decodeInt(k.E)
+		n := decodeInt(k.N)
+		e := decodeInt(k.E)
 		if fits(n, maxRSABits) && fits(e, 31) {
 			return &rsa.PublicKey{N: n, E: int(e.Int64())}
 		}
@@ -74,13 +75,15 @@ func (k *jwk) publicKey() crypto.PublicKey {
 		}
 		bits := curve.Params().BitSize
 		size := (bits + 7) / 8
-		x, y := decodeInt(k.X), decodeInt(k.Y)
+		x := decodeInt(k.X)
+		y := decodeInt(k.Y)
 		if !fits(x, bits) || !fits(y, bits) {
 			return nil
 		}
 		const uncompressed = 4 // SEC 1, section 2.3.3
 		point := slices.Concat([]byte{uncompressed}, x.FillBytes(make([]byte, size)), y.FillBytes(make([]byte, size)))
-		if key, err := ecdsa.ParseUncompressedPublicKey(curve, point); err == nil { // it checks that the point is on the curve
+		key, err := ecdsa.ParseUncompressedPublicKey(curve, point)
+		if err == nil { // it checks that the point is on the curve
 			return key
 		}
 	}

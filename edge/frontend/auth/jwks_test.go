@@ -22,7 +22,8 @@ func TestJWKSTokens(t *testing.T) {
 	localKey, _ := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	rsaKey, _ := rsa.GenerateKey(rand.Reader, 2048)
 	point, _ := ecKey.PublicKey.Bytes()
-	code, secret := base64.RawURLEncoding.EncodeToString, []byte(strings.Repeat("k", 32))
+	code := base64.RawURLEncoding.EncodeToString
+	secret := []byte(strings.Repeat("k", 32))
 	set := fmt.Appendf(nil, `{"keys":[{"kty":"OKP"}, {"kty":"oct","k":%q}, {"kty":"EC","kid":"e","crv":"P-384","x":%q,"y":%q},
 		{"kty":"RSA","kid":"r","use":"sig","n":%q,"e":"AQAB"}, {"kty":"RSA","kid":"enc","use":"enc","n":%[4]q,"e":"AQAB"}]}`,
 		code(secret), code(point[1:49]), code(point[49:]), code(rsaKey.N.Bytes()))
@@ -49,7 +50,8 @@ func TestJWKSTokens(t *testing.T) {
 		"wrong issuer":             {rs, rsaKey, "r", "edge", map[string]int{}, "auth.token.issuer"},
 	} {
 		token := jwt.NewWithClaims(c.method, jwt.MapClaims{"sub": "pump", "aud": c.aud, "iss": c.iss})
-		token.Header["kid"], missed = c.id, false
+		token.Header["kid"] = c.id
+		missed = false
 		text, _ := token.SignedString(c.key)
 		identity, err := p.Authenticate(t.Context(), edge.Credentials{Method: "token", Data: []byte(text)})
 		if (identity.Role == "pump") != (c.why == "") || !strings.Contains(fmt.Sprint(err), c.why) || missed != (c.why == "unknown key") {
@@ -61,7 +63,8 @@ func TestJWKSTokens(t *testing.T) {
 	}
 	validBefore := p.Valid(good)
 	set = []byte(`{"keys":[{"kty":"EC","crv":"P-256","x":"AQ","y":"AQ"}]}`)
-	if keys, err := parseJWKS(set); !validBefore || p.Valid(good) || len(keys) > 0 || err != nil || CheckJWKS([]byte("{}")) == nil {
+	keys, err := parseJWKS(set)
+	if !validBefore || p.Valid(good) || len(keys) > 0 || err != nil || CheckJWKS([]byte("{}")) == nil {
 		t.Error("an identity stays valid after its key was removed, or an invalid key or JWKS is accepted")
 	}
 }
@@ -73,9 +76,11 @@ func TestJWKSToleratesNonCanonicalKeys(t *testing.T) {
 		ecKey, _ = ecdsa.GenerateKey(elliptic.P521(), rand.Reader)
 		point, _ = ecKey.PublicKey.Bytes()
 	}
-	x, y := point[1:67], point[67:]
+	x := point[1:67]
+	y := point[67:]
 	rsaKey, _ := rsa.GenerateKey(rand.Reader, 2048)
-	raw, padded := base64.RawURLEncoding.EncodeToString, base64.URLEncoding.EncodeToString
+	raw := base64.RawURLEncoding.EncodeToString
+	padded := base64.URLEncoding.EncodeToString
 	const ecFormat = `{"kty":"EC","crv":"P-521","x":%q,"y":%q}`
 	for name, c := range map[string]struct {
 		jwk  string

@@ -58,7 +58,8 @@ func (p *Provider) verifyToken(text string) (identity edge.Identity, err error) 
 	if identity.Expires, err = timeClaim(claims, "exp"); err != nil {
 		return identity, err
 	}
-	if problem := listener.ExplainValidity(fmt.Sprintf("token for role %.64q", identity.Role), notBefore, identity.Expires, p.cfg.Clock()); problem != "" {
+	problem := listener.ExplainValidity(fmt.Sprintf("token for role %.64q", identity.Role), notBefore, identity.Expires, p.cfg.Clock())
+	if problem != "" {
 		return identity, errors.New(problem)
 	}
 	return identity, nil
@@ -104,9 +105,11 @@ func timeClaim(claims jwt.MapClaims, name string) (time.Time, error) {
 
 // tokenKey returns the configured secret or public key.
 func (p *Provider) tokenKey(symmetric bool) (key any, err error) {
-	read, name := p.cfg.PublicKey, "auth.token.public_key_file"
+	read := p.cfg.PublicKey
+	name := "auth.token.public_key_file"
 	if symmetric {
-		read, name = p.cfg.Secret, "auth.token.secret_key_file"
+		read = p.cfg.Secret
+		name = "auth.token.secret_key_file"
 	}
 	if read == nil {
 		return nil, fmt.Errorf("cannot verify the token's algorithm: %s is not set", name)

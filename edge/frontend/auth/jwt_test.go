@@ -28,7 +28,8 @@ func TestTokenTimesAreNeverIgnored(t *testing.T) {
 		{"EXP", 0, true}, // claim names are case-sensitive
 	} {
 		token := signed(t, jwt.SigningMethodHS256, key, "sub", "x", c.claim, c.value)
-		if _, err := New(ConfigForKey(key, time.Now)).Authenticate(t.Context(), edge.Credentials{Method: "token", Data: []byte(token)}); (err == nil) != c.valid {
+		_, err := New(ConfigForKey(key, time.Now)).Authenticate(t.Context(), edge.Credentials{Method: "token", Data: []byte(token)})
+		if (err == nil) != c.valid {
 			t.Errorf("%s %#v: %v, want valid: %t", c.claim, c.value, err, c.valid)
 		}
 	}
@@ -45,7 +46,8 @@ func TestTokenWithCriticalHeaderIsRefused(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := New(ConfigForKey(der(t, key.Public()), time.Now)).Authenticate(t.Context(), edge.Credentials{Method: "token", Data: []byte(text)}); err == nil {
+	_, err = New(ConfigForKey(der(t, key.Public()), time.Now)).Authenticate(t.Context(), edge.Credentials{Method: "token", Data: []byte(text)})
+	if err == nil {
 		t.Error("a token with an unknown critical extension is accepted")
 	}
 }
@@ -63,7 +65,7 @@ func TestUnknownUserTakesAsLongAsWrongPassword(t *testing.T) {
 			start := time.Now()
 			_, err := p.Authenticate(t.Context(), edge.Credentials{Method: "basic", Data: []byte(credentials)})
 			best = min(best, time.Since(start))
-			if err == nil || !strings.Contains(err.Error(), "wrong password") && !strings.Contains(err.Error(), "unknown user") {
+			if err == nil || (!strings.Contains(err.Error(), "wrong password") && !strings.Contains(err.Error(), "unknown user")) {
 				t.Fatalf("%s: %v", credentials, err)
 			}
 		}

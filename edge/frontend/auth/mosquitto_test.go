@@ -23,7 +23,8 @@ func TestMosquittoPasswordFileWorksUnchanged(t *testing.T) {
 		"pump:s3cret": true, "legacy:pa:ss wörd": true, "node red:x$y": true,
 		"pump:S3cret": false, "pump:": false, "legacy:pa": false, "node red:s3cret": false, "other:s3cret": false,
 	} {
-		if _, err := provider.Authenticate(t.Context(), edge.Credentials{Method: "basic", Data: []byte(credentials)}); (err == nil) != good {
+		_, err := provider.Authenticate(t.Context(), edge.Credentials{Method: "basic", Data: []byte(credentials)})
+		if (err == nil) != good {
 			t.Errorf("%q: %v", credentials, err)
 		}
 	}

@@ -91,7 +91,8 @@ func (p *Provider) Authenticate(ctx context.Context, c edge.Credentials) (identi
 		return edge.Identity{}, fmt.Errorf("role has %d bytes, must have 1 to %d", len(identity.Role), maxRole)
 	}
 	p.Refresh() // the restrictions must be as new as the password
-	identity.Method, identity.Fingerprint = c.Method, fingerprint
+	identity.Method = c.Method
+	identity.Fingerprint = fingerprint
 	return identity, nil
 }
 
@@ -113,7 +114,7 @@ func (p *Provider) Deleted(role, method, host string) bool {
 	hasTokens := c.Secret != nil || c.PublicKey != nil || c.JWKS != nil
 	switch {
 	case method == "none":
-		return role != c.AnonymousRole || host != "" && !p.admitsAnonymous(host)
+		return role != c.AnonymousRole || (host != "" && !p.admitsAnonymous(host))
 	case method == "" && (hasTokens || c.ClientCAs != nil), method != "" && method != "basic", c.Htpasswd == nil:
 		return false
 	}

@@ -60,7 +60,8 @@ func TestTokens(t *testing.T) {
 	public := der(t, &private.PublicKey)
 	cfg := Config{Clock: func() time.Time { return now }, Secret: static(secret), PublicKey: static(public), AnonymousRole: "anonymous"}
 	byRSA := Config{Clock: cfg.Clock, PublicKey: static(pem.EncodeToMemory(&pem.Block{Type: "PUBLIC KEY", Bytes: der(t, &old.PublicKey)}))}
-	hs, es := jwt.SigningMethodHS256, jwt.SigningMethodES256
+	hs := jwt.SigningMethodHS256
+	es := jwt.SigningMethodES256
 	for _, test := range []struct {
 		name, token, role, why string
 		m                      Config
@@ -91,7 +92,7 @@ func TestTokens(t *testing.T) {
 		{"short secret", signed(t, hs, secret[:8], "sub", "rw"), "", "has 8 bytes, needs at least 32", Config{Secret: static(secret[:8])}},
 	} {
 		identity, err := New(test.m).Authenticate(t.Context(), edge.Credentials{Method: "token", Data: []byte(test.token)})
-		if identity.Role != test.role || (err == nil) != (test.why == "") || err != nil && !strings.Contains(err.Error(), test.why) {
+		if identity.Role != test.role || (err == nil) != (test.why == "") || (err != nil && !strings.Contains(err.Error(), test.why)) {
 			t.Errorf("%s: %+v, %v", test.name, identity, err)
 		}
 		if other, err := jwt.Parse(strings.TrimSpace(test.token), func(token *jwt.Token) (any, error) {
@@ -102,7 +103,7 @@ func TestTokens(t *testing.T) {
 				return &old.PublicKey, nil
 			}
 			return &private.PublicKey, nil
-		}); test.why == "" && err != nil || test.why == "" && !other.Valid {
+		}); (test.why == "" && err != nil) || (test.why == "" && !other.Valid) {
 			t.Errorf("%s: jwt.Parse: %v", test.name, err)
 		}
 		if err != nil && len(test.token) > 20 && strings.Contains(err.Error(), test.token[len(test.token)-20:]) {
@@ -135,7 +136,7 @@ plain:secret
 		for range 2 { // the second attempt uses the cache
 			identity, err := provider.Authenticate(t.Context(), edge.Credentials{Method: "basic", Data: []byte(credentials)})
 			user, password, _ := strings.Cut(credentials, ":")
-			if (err == nil) != good || good && identity.Role != user {
+			if (err == nil) != good || (good && identity.Role != user) {
 				t.Errorf("%q: %+v, %v", credentials, identity, err)
 			}
 			if err != nil && len(password) > 3 && strings.Contains(err.Error(), password) {
@@ -144,10 +145,12 @@ plain:secret
 		}
 	}
 	lines = "admin:{SHA}none\n" // a changed file invalidates the cache
-	if _, err := provider.Authenticate(t.Context(), edge.Credentials{Method: "basic", Data: []byte("admin:secret")}); err == nil {
+	_, err := provider.Authenticate(t.Context(), edge.Credentials{Method: "basic", Data: []byte("admin:secret")})
+	if err == nil {
 		t.Error("the old password is still accepted")
 	}
-	if err := CheckHtpasswd([]byte("a:$apr1$x$y\nplain:secret\n")); err == nil || strings.Contains(err.Error(), "secret") || !strings.Contains(err.Error(), `"plain"`) {
+	err = CheckHtpasswd([]byte("a:$apr1$x$y\nplain:secret\n"))
+	if err == nil || strings.Contains(err.Error(), "secret") || !strings.Contains(err.Error(), `"plain"`) {
 		t.Errorf("%v", err)
 	}
 }
@@ -157,7 +160,8 @@ func TestWaitingPasswordCheckCanBeCanceled(t *testing.T) {
 	_ = provider.passwords.hashing.Take(t.Context(), "")
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	if _, err := provider.Authenticate(ctx, edge.Credentials{Method: "basic", Data: []byte("a:b")}); !errors.Is(err, context.Canceled) {
+	_, err := provider.Authenticate(ctx, edge.Credentials{Method: "basic", Data: []byte("a:b")})
+	if !errors.Is(err, context.Canceled) {
 		t.Error(err)
 	}
 }
@@ -186,7 +190,8 @@ func TestCertificatesAndAnonymous(t *testing.T) {
 			t.Errorf("%s: %+v, %v", test.name, identity, err)
 		}
 	}
-	if identity, _ := New(Config{ClientCAs: static(roots), Clock: time.Now}).Authenticate(t.Context(), edge.Credentials{Method: "tls", TLS: verified}); !identity.Expires.Equal(device.Leaf.NotAfter) {
+	identity, _ := New(Config{ClientCAs: static(roots), Clock: time.Now}).Authenticate(t.Context(), edge.Credentials{Method: "tls", TLS: verified})
+	if !identity.Expires.Equal(device.Leaf.NotAfter) {
 		t.Errorf("Expires = %v, want the certificate's NotAfter", identity.Expires)
 	}
 }
@@ -250,7 +255,8 @@ func TestIdentityIsInvalidatedByChangedCredentials(t *testing.T) {
 	device, roots := newCert(t, "pump-7", nil)
 	_, others := newCert(t, "other", nil)
 	chain := []*x509.Certificate{device.Leaf}
-	secret, users := NewSecret(), "a:{SHA}5en6G6MezRroT3XKqkdPOmY/BfQ=\n"
+	secret := NewSecret()
+	users := "a:{SHA}5en6G6MezRroT3XKqkdPOmY/BfQ=\n"
 	cfg := Config{AnonymousRole: "any", Clock: func() time.Time { return now }}
 	cfg.Secret = func() ([]byte, error) { return secret, nil }
 	cfg.Htpasswd = func() ([]byte, error) { return []byte(users), nil }
@@ -291,7 +297,8 @@ func TestIdentityIsInvalidatedByChangedCredentials(t *testing.T) {
 		t.Errorf("authenticating again after adding a CA: %v", err)
 	}
 	roots = others
-	if _, err := provider.Authenticate(t.Context(), credentials[2]); err == nil || !strings.Contains(err.Error(), "pump-7.example, 127.0.0.1 is no longer valid") {
+	_, err = provider.Authenticate(t.Context(), credentials[2])
+	if err == nil || !strings.Contains(err.Error(), "pump-7.example, 127.0.0.1 is no longer valid") {
 		t.Errorf("after removing the CA: got %v, want a verification error", err)
 	}
 	now = now.Add(2 * time.Hour)

@@ -41,7 +41,8 @@ func NewSessions(next edge.Authenticator, clock func() time.Time) *Sessions {
 
 // Start implements [edge.Sessions]. At the limit it ends the oldest session of the role that has the most.
 func (s *Sessions) Start(identity edge.Identity, lifetime time.Duration) string {
-	token, now := sessionPrefix+rand.Text()+rand.Text(), s.clock()
+	token := sessionPrefix + rand.Text() + rand.Text()
+	now := s.clock()
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	byRole := map[string]int{}
@@ -56,7 +57,8 @@ func (s *Sessions) Start(identity edge.Identity, lifetime time.Duration) string 
 		var victim [sha256.Size]byte
 		for key, open := range s.open {
 			other := s.open[victim]
-			if more := byRole[open.identity.Role] - byRole[other.identity.Role]; more > 0 || more == 0 && open.ends.Before(other.ends) {
+			more := byRole[open.identity.Role] - byRole[other.identity.Role]
+			if more > 0 || (more == 0 && open.ends.Before(other.ends)) {
 				victim = key
 			}
 		}

@@ -138,7 +138,8 @@ func TestSessionsOfOneRoleDoNotDisplaceAnother(t *testing.T) {
 }
 
 func TestLocalPrincipalCannotBeClaimed(t *testing.T) {
-	if _, err := New(Config{AnonymousRole: edge.LocalPrincipal}).Authenticate(t.Context(), edge.Credentials{}); err == nil {
+	_, err := New(Config{AnonymousRole: edge.LocalPrincipal}).Authenticate(t.Context(), edge.Credentials{})
+	if err == nil {
 		t.Error("it was accepted as the anonymous role")
 	}
 }

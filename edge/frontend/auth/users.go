@@ -36,7 +36,8 @@ type User struct {
 // without a name. The error says why the user cannot log in, contains no hash, and starts with the line's number.
 func ParseUsers(text string) iter.Seq2[User, error] {
 	return func(yield func(User, error) bool) {
-		restrictions, number := map[string]string{}, 0
+		restrictions := map[string]string{}
+		number := 0
 		for line := range strings.Lines(text) {
 			if rest, ok := strings.CutPrefix(strings.TrimSpace(line), restrictPrefix); ok {
 				_, restrictions[NameOf(line)], _ = strings.Cut(rest, ":")
@@ -70,7 +71,8 @@ func parseUser(line string, restrictions map[string]string) (u User, err error) 
 		return u, errors.New("expected USER:HASH")
 	}
 	hash, access, _ := strings.Cut(rest, ":")
-	u.Name, u.Hash = strings.TrimSpace(name), strings.TrimSpace(hash)
+	u.Name = strings.TrimSpace(name)
+	u.Hash = strings.TrimSpace(hash)
 	field, restricted := restrictions[u.Name]
 	if restricted {
 		access = field
@@ -132,7 +134,8 @@ func (u *User) Line() string {
 // however fast the hash is, so the hash is Mosquitto's salted SHA-512, which hundreds of devices that reconnect
 // at once do not have to wait for.
 func GeneratePassword() (password, hash string) {
-	password, salt := rand.Text(), make([]byte, 12)
+	password = rand.Text()
+	salt := make([]byte, 12)
 	rand.Read(salt)
 	digest := sha512.Sum512(slices.Concat([]byte(password), salt))
 	return password, "$6$" + base64.StdEncoding.EncodeToString(salt) + "$" + base64.StdEncoding.EncodeToString(digest[:])

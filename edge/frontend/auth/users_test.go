@@ -13,7 +13,8 @@ func TestUnreadableRestrictionsDenyEverything(t *testing.T) {
 		`{"admin":true,"mqtt":["a"]}`, `{"admin":true} x`, `mqtt=a`, `home/#`,
 	} {
 		p := New(Config{Htpasswd: static([]byte("a:{SHA}W6ph5Mm5Pz8GgiULbPgzG37mj9g=:" + field))})
-		if _, err := p.Authenticate(t.Context(), edge.Credentials{Method: "basic", Data: []byte("a:password")}); err == nil {
+		_, err := p.Authenticate(t.Context(), edge.Credentials{Method: "basic", Data: []byte("a:password")})
+		if err == nil {
 			t.Errorf("%s: the user logs in", field)
 		}
 		if p.Deleted("a", "basic", "") {
@@ -36,9 +37,14 @@ func TestInvalidRestrictLineDeniesEverything(t *testing.T) {
 }
 
 func TestAccessFollowsThePasswordFile(t *testing.T) {
-	content, err := "", errors.New("permission denied")
+	content := ""
+	err := errors.New("permission denied")
 	p := New(Config{AnonymousRole: "guest", Htpasswd: func() ([]byte, error) { return []byte(content), err }})
-	load := func(text string) { content, err = text, nil; p.Refresh() }
+	load := func(text string) {
+		content = text
+		err = nil
+		p.Refresh()
+	}
 	p.Refresh()
 	if _, known := p.Access("a"); known {
 		t.Error("known without a file")
@@ -55,7 +61,8 @@ func TestAccessFollowsThePasswordFile(t *testing.T) {
 	}
 	load("")
 	restricted, known := p.Access("a")
-	if admin, _ := p.Access("ops"); !known || !restricted.IsRestricted() || admin != nil || !p.Deleted("a", "basic", "") {
+	admin, _ := p.Access("ops")
+	if !known || !restricted.IsRestricted() || admin != nil || !p.Deleted("a", "basic", "") {
 		t.Errorf("after their removal: %+v, %+v", restricted, admin)
 	}
 }
@@ -64,7 +71,8 @@ func TestAnonymousLoopbackOnly(t *testing.T) {
 	p := New(Config{AnonymousRole: "local", AnonymousLoopbackOnly: true})
 	for host, want := range map[string]bool{"127.0.0.1": true, "::1": true, "::ffff:127.0.0.2": true, "192.0.2.1": false, "fe80::1%lo": false, "": false} {
 		for _, method := range []string{"", "none", "unknown"} {
-			if _, err := p.Authenticate(t.Context(), edge.Credentials{Method: method, Host: host}); (err == nil) != want {
+			_, err := p.Authenticate(t.Context(), edge.Credentials{Method: method, Host: host})
+			if (err == nil) != want {
 				t.Errorf("%q from %q: %v", method, host, err)
 			}
 		}

@@ -77,7 +77,9 @@ func TestNoisyDeviceEvictsOnlyItsOwnRefusals(t *testing.T) {
 	for i := range 3 * MaxRefusals {
 		f.Refuse(Peer{Address: "10.0.0.2:1", Name: fmt.Sprint("random-", i)}, ReasonAuthentication, "", "unknown user")
 	}
-	if quiet, all := r.Refusals("quiet", 1000).Refusals, r.Refusals("", 1000).Refusals; len(quiet) != 2 || len(all) > MaxRefusals {
+	quiet := r.Refusals("quiet", 1000).Refusals
+	all := r.Refusals("", 1000).Refusals
+	if len(quiet) != 2 || len(all) > MaxRefusals {
 		t.Errorf("%d of %d records are those of quiet devices, want 2 of at most %d", len(quiet), len(all), MaxRefusals)
 	}
 }
@@ -152,7 +154,8 @@ func TestOnlyConsumersWithoutProgressAreStuck(t *testing.T) {
 				t.Errorf("%s: stuck too early", name)
 			}
 			advance(sampleInterval)
-			got, stuck := r.List(Query{N: 1}).Clients[0].Problem, r.Summary().Stuck
+			got := r.List(Query{N: 1}).Clients[0].Problem
+			stuck := r.Summary().Stuck
 			if !strings.Contains(got, c.want) || (stuck == 1) != (c.want != "") {
 				t.Errorf("%s: %d stuck, the first has the problem %q, want %q", name, stuck, got, c.want)
 			}
@@ -191,7 +194,8 @@ func TestListExaminesOnlyItsPage(t *testing.T) {
 		r.FrontEnd([]string{"mqtt", "pulsar"}[i%2]).Add(Peer{}, &conns[i])
 	}
 	page := r.List(Query{Protocol: "mqtt", From: 1, N: 2})
-	if c := page.Clients[0]; page.Total != 550 || len(page.Clients) != 2 || c.Topics[0] != "t/2/0" || !c.MoreTopics || len(c.Topics) != MaxTopics {
+	c := page.Clients[0]
+	if page.Total != 550 || len(page.Clients) != 2 || c.Topics[0] != "t/2/0" || !c.MoreTopics || len(c.Topics) != MaxTopics {
 		t.Errorf("got %+v", page)
 	}
 	if slices.ContainsFunc(conns[5:], func(c fakeConn) bool { return c.listed > 0 }) {

@@ -64,7 +64,8 @@ type recordKey struct {
 func (r *recorder) add(f Refusal, uptime time.Duration) {
 	cause := crc32.ChecksumIEEE([]byte(withoutNumbers(f.Detail)))
 	key := recordKey{cause: cause, reason: f.Reason, protocol: f.Protocol, host: f.host(), name: f.Name, topic: f.Topic, role: f.Role}
-	f.FirstTime, f.Count = f.Time, 1
+	f.FirstTime = f.Time
+	f.Count = 1
 
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -75,7 +76,8 @@ func (r *recorder) add(f Refusal, uptime time.Duration) {
 	}
 
 	if i := slices.IndexFunc(r.records, func(old *record) bool { return old.key == key }); i >= 0 {
-		f.FirstTime, f.Count = r.records[i].FirstTime, r.records[i].Count+1
+		f.FirstTime = r.records[i].FirstTime
+		f.Count = r.records[i].Count + 1
 		r.records = slices.Delete(r.records, i, i+1)
 	}
 	r.records = append(r.records, &record{f, key})
@@ -124,7 +126,8 @@ func (r *recorder) evictLocked() {
 
 // largestGroup filters records in place. It keeps those whose group is the largest, or one of the largest.
 func largestGroup[K comparable](records []*record, group func(*recordKey) K) []*record {
-	sizes, largest := map[K]int{}, 0
+	sizes := map[K]int{}
+	largest := 0
 	for _, r := range records {
 		k := group(&r.key)
 		sizes[k]++
@@ -159,7 +162,8 @@ func (r *recorder) counts(uptime time.Duration) (total, recent, lost int64) {
 // Refusals returns the n newest refusals that contain search in any field, ignoring case.
 func (r *Registry) Refusals(search string, n int) RefusalList {
 	r.refusals.mu.Lock()
-	list, records := RefusalList{Total: r.refusals.total, Refusals: []Refusal{}}, slices.Clone(r.refusals.records)
+	list := RefusalList{Total: r.refusals.total, Refusals: []Refusal{}}
+	records := slices.Clone(r.refusals.records)
 	r.refusals.mu.Unlock()
 	search = strings.ToLower(search)
 	for _, f := range slices.Backward(records) {

@@ -89,7 +89,9 @@ func (r *Registry) Summary() (s Summary) {
 	s.Refused, s.RecentlyRefused, s.Lost = r.refusals.counts(time.Since(r.started))
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	s.Total, s.ByProtocol, s.Stuck = len(r.entries), maps.Clone(r.byProtocol), r.stuck
+	s.Total = len(r.entries)
+	s.ByProtocol = maps.Clone(r.byProtocol)
+	s.Stuck = r.stuck
 	return s
 }
 
@@ -97,7 +99,7 @@ func (r *Registry) Summary() (s Summary) {
 func (r *Registry) List(q Query) Page {
 	search := strings.ToLower(q.Search)
 	all := slices.DeleteFunc(r.sorted(q.CompareNames), func(e *Entry) bool {
-		return q.Protocol != "" && q.Protocol != e.frontEnd.protocol || search != "" && !e.matches(search)
+		return (q.Protocol != "" && q.Protocol != e.frontEnd.protocol) || (search != "" && !e.matches(search))
 	})
 	page := Page{Total: len(all), From: min(q.From, len(all))}
 	all = all[page.From:]
@@ -160,21 +162,24 @@ func (r *Registry) describe(e *Entry) Client {
 		}
 	}
 	if last := e.lastError.Load(); last != nil {
-		c.LastError, c.LastErrorAt = last.Detail, last.Time
+		c.LastError = last.Detail
+		c.LastErrorAt = last.Time
 		if !strings.Contains(last.Detail, last.Topic) {
 			c.LastError = last.Topic + ": " + last.Detail
 		}
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	c.Unacked, c.Problem = e.unacked, e.problem
+	c.Unacked = e.unacked
+	c.Problem = e.problem
 	if c.MessagesIn > e.current.in {
 		c.LastMessageAt = r.now()
 	} else if c.MessagesIn > 0 {
 		c.LastMessageAt = r.now().Add(e.lastMessageAt - time.Since(r.started))
 	}
 	seconds := max(time.Since(r.started)-e.previous.at, time.Second).Seconds()
-	c.RateIn, c.RateOut = float64(max(c.MessagesIn-e.previous.in, 0))/seconds, float64(max(c.MessagesOut-e.previous.out, 0))/seconds
+	c.RateIn = float64(max(c.MessagesIn-e.previous.in, 0)) / seconds
+	c.RateOut = float64(max(c.MessagesOut-e.previous.out, 0)) / seconds
 	return c
 }
 

@@ -65,7 +65,8 @@ func (r *Registry) sample() {
 		problem := check.explain()
 		r.mu.Lock()
 		if r.entries[e.id] != nil {
-			e.previous, e.current = e.current, sample{at: check.now, in: e.in.Load(), out: e.out.Load()}
+			e.previous = e.current
+			e.current = sample{at: check.now, in: e.in.Load(), out: e.out.Load()}
 			if e.current.in > e.previous.in {
 				e.lastMessageAt = check.now
 			}
@@ -122,7 +123,8 @@ func (s *stuckCheck) visit(c Consumer) {
 	if c.Unacked > 0 || c.Starved { // otherwise the cause is not with this consumer
 		s.stuck++
 		if waited > s.longest {
-			s.worst, s.longest = c, waited
+			s.worst = c
+			s.longest = waited
 		}
 	}
 }
@@ -165,7 +167,8 @@ func (s *stuckCheck) explain() string {
 	if s.stuck == 0 {
 		return ""
 	}
-	c, waited := &s.worst, s.longest.Round(time.Second)
+	c := &s.worst
+	waited := s.longest.Round(time.Second)
 	subject := "The subscriber"
 	if c.Subscription != "" {
 		subject = fmt.Sprintf("The consumer of subscription %q on %s", Clean(c.Subscription, maxName), Clean(c.Topic.String(), maxTopic))

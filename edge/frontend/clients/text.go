@@ -49,7 +49,7 @@ func Clean(text string, limit int) string {
 // clients repeat in their ID. It does not shorten the name.
 func Conceal(name, password string) string {
 	const minSecret = 8 // a shorter password inside a name is taken for a coincidence
-	if len(password) >= minSecret || password == name && name != "" {
+	if len(password) >= minSecret || (password == name && name != "") {
 		name = strings.ReplaceAll(name, password, Redacted)
 	}
 	return Clean(name, 3*len(name)) // room for the replacement of invalid UTF-8
@@ -67,11 +67,13 @@ func startsWithToken(text string) bool {
 }
 
 func isTokenCharacter(r rune) bool {
-	return 'a' <= r && r <= 'z' || 'A' <= r && r <= 'Z' || '0' <= r && r <= '9' || strings.ContainsRune("-_.=", r)
+	return ('a' <= r && r <= 'z') || ('A' <= r && r <= 'Z') || ('0' <= r && r <= '9') || strings.ContainsRune("-_.=", r)
 }
 
 func (p Peer) clean() Peer {
-	p.Name, p.Library, p.Role = Clean(p.Name, maxName), Clean(p.Library, maxName), Clean(p.Role, maxName)
+	p.Name = Clean(p.Name, maxName)
+	p.Library = Clean(p.Library, maxName)
+	p.Role = Clean(p.Role, maxName)
 	return p
 }
 

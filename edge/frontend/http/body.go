@@ -45,7 +45,9 @@ func (b *bodyReader) read(r *request, prefix []byte, cost func(data []byte) int6
 
 	body := memory.Body{From: u, Size: int(r.ContentLength), Headroom: len(prefix), Overhead: entryOverhead, Pause: u.pause}
 	if r.ContentLength < 0 {
-		body.Size, body.Unsized = int(b.maxCopied)+1, true // the extra byte reveals a longer body
+		// the extra byte reveals a longer body
+		body.Size = int(b.maxCopied) + 1
+		body.Unsized = true
 	}
 	if data, lease, err = client.NewTransfer(memory.PoolPublish).Receive(u.ctx, &body); err != nil {
 		return nil, lease, u.explain(err)
@@ -100,7 +102,8 @@ func (u *upload) pause(paused bool) {
 		return
 	}
 	u.waiting.Stop()
-	u.began, u.bytes = time.Now(), 0
+	u.began = time.Now()
+	u.bytes = 0
 }
 
 // abort interrupts Read.

@@ -33,7 +33,7 @@ func TestUploadNeedsAMinimumRate(t *testing.T) {
 			r := &request{Request: &http.Request{Body: io.NopCloser(c.rate), ContentLength: 15 * int64(c.rate)}, ctx: t.Context(), conn: http.NewResponseController(httptest.NewRecorder())}
 			_, lease, err := b.read(r, nil, decodedBytes)
 			lease.Release()
-			if (err != nil) != c.aborted || err != nil && rest.Status(err) != http.StatusRequestTimeout {
+			if (err != nil) != c.aborted || (err != nil && rest.Status(err) != http.StatusRequestTimeout) {
 				t.Errorf("%s: error = %v, want an abort with status 408: %t", name, err, c.aborted)
 			}
 		})

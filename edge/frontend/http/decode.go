@@ -161,7 +161,8 @@ func (b *batch) decodeMessage(m *jsonMessage, encoder *schema.TextEncoder, now i
 	}
 	out.meta = meta
 	if m.Key != nil {
-		meta.PartitionKey, meta.PartitionKeyB64Encoded = (*string)(m.Key), new(encoder.HasKey())
+		meta.PartitionKey = (*string)(m.Key)
+		meta.PartitionKeyB64Encoded = new(encoder.HasKey())
 		if encoder.HasKey() {
 			key, err := encoder.Key(string(*m.Key))
 			if err != nil {

@@ -72,7 +72,8 @@ func (s *Service) publishJSON(r *request) (any, error) {
 		}
 	}()
 	// All producers are added first, so that a refusal leaves the whole request unpublished.
-	response, targets := jsonResponse{}, make([]*producer, len(b.messages))
+	response := jsonResponse{}
+	targets := make([]*producer, len(b.messages))
 	for i, m := range b.messages {
 		to := route(r.topic, partitions, m.meta.PartitionKey, b.deduplicatedName(), i)
 		if producers[to] == nil {
@@ -80,7 +81,8 @@ func (s *Service) publishJSON(r *request) (any, error) {
 			if err != nil {
 				return nil, err
 			}
-			producers[to], response.SchemaVersion = p, p.core.SchemaVersion()
+			producers[to] = p
+			response.SchemaVersion = p.core.SchemaVersion()
 		}
 		targets[i] = producers[to]
 	}
@@ -118,7 +120,8 @@ func (s *Service) resolveTopic(r *request) (partitions int, err error) {
 // payloads, their entries, and the structures of messages and properties.
 func decodedBytes(body []byte) int64 {
 	const messageBytes, propertyBytes = 2 * entryOverhead, 160
-	messages, properties := min(bytes.Count(body, []byte("{")), maxMessages), min(bytes.Count(body, []byte(":")), maxListItems)
+	messages := min(bytes.Count(body, []byte("{")), maxMessages)
+	properties := min(bytes.Count(body, []byte(":")), maxListItems)
 	return int64(3*len(body) + messages*messageBytes + properties*propertyBytes)
 }
 

@@ -27,7 +27,8 @@ func TestRESTMessagesCarryTheirSchemaVersion(t *testing.T) {
 			t.Errorf("message %d = %q with %v, want %q", i, m.payload, m.MessageMetadata, want)
 		}
 	}
-	if m := got[0]; m.GetDeliverAtTime() != int64(m.GetPublishTime())+5 || m.GetPartitionKey() != "k" || m.Properties[0].GetValue() != "1" {
+	m := got[0]
+	if m.GetDeliverAtTime() != int64(m.GetPublishTime())+5 || m.GetPartitionKey() != "k" || m.Properties[0].GetValue() != "1" {
 		t.Errorf("metadata = %v", m.MessageMetadata)
 	}
 }

@@ -45,9 +45,11 @@ func newRig(t *testing.T, change ...func(*admin.Options, *broker.Options)) *rig 
 		}
 		return l
 	}
-	adminListener, dataListener := listen(), listen()
+	adminListener := listen()
+	dataListener := listen()
 	server, store := admintest.NewServer(t, append(change, func(o *admin.Options, _ *broker.Options) {
-		o.Listener, o.DataListener = adminListener, dataListener
+		o.Listener = adminListener
+		o.DataListener = dataListener
 	})...)
 	served := make(chan error, 1)
 	go func() { served <- server.Serve(context.Background()) }()
@@ -165,7 +167,8 @@ func (r *rig) stored(name string, n int) (all []storedMessage) {
 		if _, err := wire.ParseMessage(data); err != nil {
 			r.t.Fatal(err)
 		}
-		m, end := storedMessage{MessageMetadata: new(pulsarpb.MessageMetadata)}, 10+binary.BigEndian.Uint32(data[6:])
+		m := storedMessage{MessageMetadata: new(pulsarpb.MessageMetadata)}
+		end := 10 + binary.BigEndian.Uint32(data[6:])
 		if err := proto.Unmarshal(data[10:end], m.MessageMetadata); err != nil {
 			r.t.Fatal(err)
 		}

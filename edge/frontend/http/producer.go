@@ -86,7 +86,8 @@ func (p *producer) publish(entry []byte, lease memory.Lease) *outcome {
 		if reason := p.closeReason.Load(); reason != nil && errors.Is(err, edge.ErrClosed) {
 			err = *reason // such as a quota that filled while the body was read
 		}
-		o.receipt, o.err = receipt, err
+		o.receipt = receipt
+		o.err = err
 		close(o.done)
 	}
 	m, err := inproc.NewMessage(cmp.Or(p.name, unnamedProducer), entry, p.service.broker.Clock().Now())
@@ -143,7 +144,8 @@ func (s *Service) checkSize(name edge.TopicName, metadata, payload int64) error 
 	if payload > limit || metadata+payload > limit+maxMetadata {
 		return rest.Errorf(http.StatusRequestEntityTooLarge, "The message is larger than limits.message_size, which is %d bytes", limit)
 	}
-	if policy := s.broker.Catalog().Effective(name).MessageSize; policy != nil && *policy > 0 && metadata+payload > *policy {
+	policy := s.broker.Catalog().Effective(name).MessageSize
+	if policy != nil && *policy > 0 && metadata+payload > *policy {
 		return rest.Errorf(http.StatusRequestEntityTooLarge, "The message is larger than the maximum of %s, which is %d bytes including metadata",
 			name, *policy)
 	}

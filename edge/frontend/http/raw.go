@@ -33,12 +33,15 @@ type rawResponse struct {
 func normalizeURL(u *url.URL) {
 	name, ok := strings.CutPrefix(u.EscapedPath(), "/publish/")
 	hasDomain := strings.HasPrefix(strings.TrimPrefix(name, "non-"), edge.Persistent)
-	if slashes := strings.Count(name, "/"); ok && (slashes == 1 || slashes > 2 && !hasDomain) && !strings.HasSuffix(name, "/") {
+	slashes := strings.Count(name, "/")
+	if ok && (slashes == 1 || (slashes > 2 && !hasDomain)) && !strings.HasSuffix(name, "/") {
 		u.RawPath = "/publish/" + strings.ReplaceAll(name, "/", "%2F")
 	}
 	for _, domain := range []string{edge.Persistent, edge.NonPersistent} {
-		if prefix := "/publish/" + domain + "://"; strings.HasPrefix(u.Path, prefix) && strings.HasPrefix(u.EscapedPath(), prefix) {
-			u.Path, u.RawPath = strings.Replace(u.Path, "://", "/", 1), strings.Replace(u.RawPath, "://", "/", 1)
+		prefix := "/publish/" + domain + "://"
+		if strings.HasPrefix(u.Path, prefix) && strings.HasPrefix(u.EscapedPath(), prefix) {
+			u.Path = strings.Replace(u.Path, "://", "/", 1)
+			u.RawPath = strings.Replace(u.RawPath, "://", "/", 1)
 		}
 	}
 }

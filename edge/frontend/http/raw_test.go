@@ -32,7 +32,8 @@ func TestBodyAndParametersAreStored(t *testing.T) {
 			t.Errorf("message %d has %d bytes %.20q, want %d", i, len(got[i].payload), got[i].payload, len(want))
 		}
 	}
-	if m := got[0]; m.GetPartitionKey() != "a b" || m.GetEventTime() != 5 || len(m.Properties) != 2 || m.Properties[1].GetValue() != "a=b" || m.GetPublishTime() == 0 {
+	m := got[0]
+	if m.GetPartitionKey() != "a b" || m.GetEventTime() != 5 || len(m.Properties) != 2 || m.Properties[1].GetValue() != "a=b" || m.GetPublishTime() == 0 {
 		t.Errorf("metadata = %v", m.MessageMetadata)
 	}
 	if n := r.metric("wayside_http_messages_total"); n != 6 {
@@ -62,8 +63,12 @@ func TestDataListenerServesNothingElse(t *testing.T) {
 // The requests declare a body and never send it.
 func TestRefusalsPrecedeTheBody(t *testing.T) {
 	r := newRig(t, func(o *admin.Options, bo *broker.Options) {
-		o.Authenticator, bo.Authorize, bo.Superusers, bo.AutoCreate = tokenIsRole{}, true, []string{"root"}, false
-		o.MaxMessageSize, o.ReadTimeout = 1000, time.Hour
+		o.Authenticator = tokenIsRole{}
+		bo.Authorize = true
+		bo.Superusers = []string{"root"}
+		bo.AutoCreate = false
+		o.MaxMessageSize = 1000
+		o.ReadTimeout = time.Hour
 	})
 	const root, sensor = "Authorization: Bearer root", "Authorization: Bearer sensor"
 	for _, name := range []string{"", "-small", "-ended", "-full"} {
@@ -118,7 +123,10 @@ func TestRefusalsPrecedeTheBody(t *testing.T) {
 }
 
 func TestWebPagesNeedAnAllowedOrigin(t *testing.T) {
-	r := newRig(t, func(o *admin.Options, _ *broker.Options) { o.Origins, o.KnownHost = []string{"http://hmi.test"}, nil })
+	r := newRig(t, func(o *admin.Options, _ *broker.Options) {
+		o.Origins = []string{"http://hmi.test"}
+		o.KnownHost = nil
+	})
 	for _, header := range [][]string{
 		{"Origin: http://evil.test"}, {"Origin: null"}, {"Origin: http://hmi.test:81"}, {"Sec-Fetch-Site: cross-site"},
 		{"Origin: http://evil.test", "Host: evil.test"}, // after DNS rebinding
@@ -217,7 +225,9 @@ func TestWaitingSensorsShareSyncsAndLeaveRoomForTheOperator(t *testing.T) {
 
 func TestStalledBodiesDoNotDelaySmallMessages(t *testing.T) {
 	r := newRig(t, func(o *admin.Options, _ *broker.Options) {
-		o.StallTimeout, o.ReadTimeout, o.RequestTimeout = time.Hour, time.Hour, time.Hour
+		o.StallTimeout = time.Hour
+		o.ReadTimeout = time.Hour
+		o.RequestTimeout = time.Hour
 	})
 	const size = 1 << 20
 	for range 10 {
@@ -234,7 +244,8 @@ func TestStalledBodiesDoNotDelaySmallMessages(t *testing.T) {
 
 func TestStalledUploadIsAborted(t *testing.T) {
 	r := newRig(t, func(o *admin.Options, _ *broker.Options) {
-		o.StallTimeout, o.ReadTimeout = 20*time.Millisecond, time.Hour
+		o.StallTimeout = 20 * time.Millisecond
+		o.ReadTimeout = time.Hour
 	})
 	r.begin(r.data, "POST", "/publish/t", 1<<20).send(strings.Repeat("x", 5000)).expect(408, "nothing was stored")
 	r.stored("t", 0)
@@ -242,7 +253,8 @@ func TestStalledUploadIsAborted(t *testing.T) {
 
 func TestTruncatedOrEndlessBodyIsNotStored(t *testing.T) {
 	r := newRig(t, func(o *admin.Options, bo *broker.Options) {
-		o.MaxMessageSize, bo.Memory = 10_000, memory.NewLimiter(16<<20)
+		o.MaxMessageSize = 10_000
+		bo.Memory = memory.NewLimiter(16 << 20)
 	})
 	for _, sent := range []int{1, 5000} {
 		c := r.begin(r.data, "POST", "/publish/t", sent+1).send(strings.Repeat("x", sent))
@@ -273,10 +285,13 @@ func TestMessageThatTimesOutBehindAPublishRateIsDropped(t *testing.T) {
 	r.post("/publish/t", strings.Repeat("x", 1000)).expect(200, "") // uses up the next 1000 seconds
 
 	o := r.Options
-	o.Listener, o.DataListener, o.RequestTimeout = nil, nil, 10*time.Millisecond
+	o.Listener = nil
+	o.DataListener = nil
+	o.RequestTimeout = 10 * time.Millisecond
 	impatient := admin.New(o)
 	defer impatient.Close(t.Context())
-	if got := admintest.Do(impatient, "POST", "/publish/t", "", "y"); got.Code != 503 || got.Header().Get("Retry-After") == "" {
+	got := admintest.Do(impatient, "POST", "/publish/t", "", "y")
+	if got.Code != 503 || got.Header().Get("Retry-After") == "" {
 		t.Errorf("response = %d %s, want 503 with Retry-After", got.Code, got.Body)
 	}
 	r.stored("t", 1)

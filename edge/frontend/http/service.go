@@ -86,7 +86,8 @@ func (s *Service) handler(publish func(*request) (any, error)) rest.DataHandler 
 		}
 		if err != nil {
 			s.stats.Update(func(total *Status) { total.Failures++ })
-			if hint := s.mqttHint(req); hint != "" && rest.Status(err) == http.StatusNotFound && strings.HasPrefix(r.URL.Path, "/publish/") {
+			hint := s.mqttHint(req)
+			if hint != "" && rest.Status(err) == http.StatusNotFound && strings.HasPrefix(r.URL.Path, "/publish/") {
 				return rest.Errorf(http.StatusNotFound, "Namespace %s not found; %s", req.topic.NamespaceName(), hint)
 			}
 			return explain(err, req.topic)
@@ -114,7 +115,8 @@ func explain(err error, name edge.TopicName) error {
 	if errors.As(err, new(*rest.Error)) || errors.Is(err, edge.ErrUnauthorized) { // the router adds role and topic
 		return err
 	}
-	status, reason := rest.Status(err), err.Error()
+	status := rest.Status(err)
+	reason := err.Error()
 	switch {
 	case errors.Is(err, edge.ErrQuotaHold), errors.Is(err, edge.ErrQuotaFail):
 		reason = "The message was not stored, because the backlog quota of " + name.String() + " is exceeded: retry later"

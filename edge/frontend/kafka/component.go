@@ -122,7 +122,9 @@ func (c *Component) Start(env *component.Env) error {
 		return nil
 	}
 	o := c.opts
-	o.Options, o.UserDeleted, o.MaxMessageSize = env.ListenerOptions(c.Name()), env.UserDeleted, env.MaxMessageSize
+	o.Options = env.ListenerOptions(c.Name())
+	o.UserDeleted = env.UserDeleted
+	o.MaxMessageSize = env.MaxMessageSize
 	c.server = New(env.Broker, o)
 	env.Serve(c.server.Serve, env.Endpoint("listen.kafka"), env.Endpoint("listen.kafka_tls"))
 	return nil
@@ -161,7 +163,8 @@ func (c *Component) Effects(e *component.Edit, next component.Component) error {
 			suspended++
 		}
 	})
-	on, o := next.(*Component).enabled(), &next.(*Component).opts
+	on := next.(*Component).enabled()
+	o := &next.(*Component).opts
 	e.Note("listen.kafka", !on && all > suspended,
 		"Kafka is off: its groups keep their offsets and backlog in %s, and collect nothing new", units.Count(all-suspended, "subscription"))
 	e.Note("listen.kafka", on && suspended > 0, "Kafka groups get their backlog, and then those later messages that are still stored")
@@ -202,7 +205,8 @@ func statusProblems(st *api.Status, others edge.Problems) (problems edge.Problem
 	idle := slices.DeleteFunc(slices.Clone(st.Groups), func(g api.Group) bool { return len(g.Members) > 0 || g.Lag() == 0 })
 	if len(idle) > 0 {
 		g := slices.MaxFunc(idle, func(a, b api.Group) int { return cmp.Compare(a.Lag(), b.Lag()) })
-		severity, more := edge.SeverityInfo, ""
+		severity := edge.SeverityInfo
+		more := ""
 		if slices.ContainsFunc(others, component.LacksSpace) {
 			severity = edge.SeverityWarning
 		}

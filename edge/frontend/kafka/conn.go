@@ -89,7 +89,8 @@ func newConn(s *Server, nc *listener.Conn) *conn {
 	c := &conn{srv: s, nc: nc, queue: make(chan *exchange, maxPipelined)}
 	c.ctx, c.cancel = context.WithCancelCause(nc.Context())
 	c.requestCtx, c.cancelRequests = context.WithCancelCause(c.ctx)
-	address, holder := nc.RemoteAddr().String(), nc.Client()
+	address := nc.RemoteAddr().String()
+	holder := nc.Client()
 	c.client = client{
 		srv: s, nc: nc, log: s.log.With("peer", address), address: address, host: nc.Host(), holder: holder, cancel: c.cancel,
 	}
@@ -162,7 +163,8 @@ func (c *conn) respond(x *exchange) {
 	var r reply
 	switch run := x.run; {
 	case x.wait != nil:
-		r.response, x.wait = x.wait(c.ctx), nil
+		r.response = x.wait(c.ctx)
+		x.wait = nil
 	case run != nil && c.ctx.Err() == nil:
 		x.run = nil // the request need not stay in memory during the write
 		// The client owns the objects that the handler creates.

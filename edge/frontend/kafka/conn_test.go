@@ -77,7 +77,9 @@ func TestResponsesKeepTheOrderOfPipelinedRequests(t *testing.T) {
 	c := f.dial()
 	call[*kmsg.ProduceResponse](c, oneRecord(1))
 	f.store.Hold()
-	first, _, third := c.send(oneRecord(-1)), c.send(oneRecord(0)), c.send(oneRecord(1))
+	first := c.send(oneRecord(-1))
+	_ = c.send(oneRecord(0))
+	third := c.send(oneRecord(1))
 	versions := c.send(&kmsg.ApiVersionsRequest{})
 	last := c.send(oneRecord(1))
 	f.received(4) // while the first one waits for the disk
@@ -120,7 +122,8 @@ func TestCloseAnswersTheProduceRequestsThatWereRead(t *testing.T) {
 
 func TestBlockedHandlerHoldsNoLeaseAndEndsWithItsConnection(t *testing.T) {
 	t.Parallel()
-	f, blocked := serve(t), make(chan struct{})
+	f := serve(t)
+	blocked := make(chan struct{})
 	f.replaceHandler(kmsg.Metadata, handle(func(ctx context.Context, _ *client, _ *kmsg.MetadataRequest) kmsg.Response {
 		blocked <- struct{}{}
 		<-ctx.Done()
@@ -131,7 +134,9 @@ func TestBlockedHandlerHoldsNoLeaseAndEndsWithItsConnection(t *testing.T) {
 	c := f.dial()
 	c.send(metadataFor(false, slices.Repeat([]string{"0123456789"}, 1000)...))
 	<-blocked
-	if leased, charged := f.leased(memory.PoolPublish), objects.Used()-idle; leased != 0 || charged < 1000*elementBytes {
+	leased := f.leased(memory.PoolPublish)
+	charged := objects.Used() - idle
+	if leased != 0 || charged < 1000*elementBytes {
 		t.Errorf("the request has leased %d bytes and is charged %d", leased, charged)
 	}
 	c.Close()
@@ -189,7 +194,8 @@ func TestSilentClientsTimeOut(t *testing.T) {
 	})
 	t.Run("within a request", func(t *testing.T) {
 		f := serve(t, func(o *Options, _ *broker.Options) {
-			o.FrameTimeout, o.SlowClientGrace = time.Millisecond, time.Millisecond
+			o.FrameTimeout = time.Millisecond
+			o.SlowClientGrace = time.Millisecond
 		})
 		c := f.dial()
 		c.write(claiming(kmsg.Produce, 3, 100))
@@ -198,7 +204,10 @@ func TestSilentClientsTimeOut(t *testing.T) {
 		f.expectNoLeases()
 	})
 	t.Run("within a request whose memory others need", func(t *testing.T) {
-		f := serve(t, func(o *Options, _ *broker.Options) { o.FrameTimeout, o.SlowClientGrace = time.Hour, time.Millisecond })
+		f := serve(t, func(o *Options, _ *broker.Options) {
+			o.FrameTimeout = time.Hour
+			o.SlowClientGrace = time.Millisecond
+		})
 		c := f.dial()
 		c.write(frame(unsequenced(string(make([]byte, 1<<20))).to("t"), 1)[:10_000])
 		f.crowd(memory.PoolPublish)
@@ -233,7 +242,10 @@ func (f *fixture) dialPipe() *testClient {
 
 func TestClientsThatDoNotReadAreDisconnected(t *testing.T) {
 	t.Parallel()
-	patient := func(o *Options, _ *broker.Options) { o.WriteTimeout, o.SlowClientGrace = time.Hour, time.Millisecond }
+	patient := func(o *Options, _ *broker.Options) {
+		o.WriteTimeout = time.Hour
+		o.SlowClientGrace = time.Millisecond
+	}
 	t.Run("after the write timeout", func(t *testing.T) {
 		f := serve(t, func(o *Options, _ *broker.Options) { o.WriteTimeout = time.Millisecond })
 		f.dialPipe().send(&kmsg.ApiVersionsRequest{})

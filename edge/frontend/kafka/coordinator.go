@@ -208,7 +208,8 @@ func (co *coordinator) each(visit func(*consumerGroup)) {
 func (co *coordinator) update(g *consumerGroup, f func(now time.Time)) {
 	co.mu.Lock()
 	defer co.mu.Unlock()
-	now, occupied := time.Now(), !g.members.Vacant()
+	now := time.Now()
+	occupied := !g.members.Vacant()
 	if occupied {
 		g.idleSince = now
 	}

@@ -227,7 +227,8 @@ func (c *client) readFailed(topic string, err error) errorCode {
 // A response that fits into the write buffer holds no records while its client is slow, so it need not
 // wait for room. Consumers that keep up therefore do not queue behind those that read a backlog.
 func (f *fetch) read(ctx context.Context) error {
-	order, fetcher := f.readOrder(), f.client.srv.fetcher
+	order := f.readOrder()
+	fetcher := f.client.srv.fetcher
 	if len(order) == 0 {
 		return nil
 	}
@@ -255,7 +256,8 @@ func (f *fetch) readSmall(ctx context.Context, order []*fetchPartition) bool {
 		return true
 	}
 	for _, p := range order {
-		p.converted, p.code = converted{}, errNone
+		p.converted = converted{}
+		p.code = errNone
 	}
 	return false
 }
@@ -263,15 +265,19 @@ func (f *fetch) readSmall(ctx context.Context, order []*fetchPartition) bool {
 // convert converts the records of the first n partitions into at most limit bytes, and reports whether
 // that was all of them. If whole is set, the first batch may exceed the limits.
 func (f *fetch) convert(ctx context.Context, order []*fetchPartition, limit int, whole bool) (n int, complete bool) {
-	room, complete := min(f.maxBytes, limit), true
+	room := min(f.maxBytes, limit)
+	complete = true
 	for i, p := range order {
 		var err error
-		if p.converted, err = f.client.srv.fetcher.convert(ctx, p.index, uint64(p.offset), p.bounds.Readable, min(room, p.maxBytes), whole); err != nil {
+		p.converted, err = f.client.srv.fetcher.convert(ctx, p.index, uint64(p.offset), p.bounds.Readable, min(room, p.maxBytes), whole)
+		if err != nil {
 			p.code = f.client.readFailed(p.topic, err)
 			continue
 		}
 		full := p.stopped && (room <= p.maxBytes || p.bytes == 0)
-		room, whole, complete = room-p.bytes, false, complete && !p.stopped
+		room = room - p.bytes
+		whole = false
+		complete = complete && !p.stopped
 		if full || room <= 0 {
 			return i + 1, false
 		}

@@ -61,7 +61,9 @@ func (s *source) chunk(size int) {
 
 func (s *source) entry(meta *pulsarpb.MessageMetadata, payload []byte, change func(*edge.EntryMetadata)) edge.Position {
 	s.f.t.Helper()
-	meta.ProducerName, meta.SequenceId, meta.PublishTime = new("p"), new(uint64(0)), new(uint64(1000))
+	meta.ProducerName = new("p")
+	meta.SequenceId = new(uint64(0))
+	meta.PublishTime = new(uint64(1000))
 	data, _ := wire.Build(meta, payload)
 	m, err := s.producer.NewMessage(data)
 	if err != nil {
@@ -90,17 +92,22 @@ func (s *source) fill(n, size int) (values []string) {
 // fetchFrom returns a request for 50 MiB, with one offset for each partition. It does not wait.
 func fetchFrom(topic string, offsets ...int64) *kmsg.FetchRequest {
 	req := kmsg.NewPtrFetchRequest()
-	req.Version, req.MaxBytes, req.Topics = 12, 50<<20, []kmsg.FetchRequestTopic{{Topic: topic}}
+	req.Version = 12
+	req.MaxBytes = 50 << 20
+	req.Topics = []kmsg.FetchRequestTopic{{Topic: topic}}
 	for i, offset := range offsets {
 		p := kmsg.NewFetchRequestTopicPartition()
-		p.Partition, p.FetchOffset, p.PartitionMaxBytes = int32(i), offset, 50<<20
+		p.Partition = int32(i)
+		p.FetchOffset = offset
+		p.PartitionMaxBytes = 50 << 20
 		req.Topics[0].Partitions = append(req.Topics[0].Partitions, p)
 	}
 	return req
 }
 
 func waitingFor(minBytes int32, req *kmsg.FetchRequest) *kmsg.FetchRequest {
-	req.MinBytes, req.MaxWaitMillis = minBytes, int32(2*testTimeout.Milliseconds())
+	req.MinBytes = minBytes
+	req.MaxWaitMillis = int32(2 * testTimeout.Milliseconds())
 	return req
 }
 
@@ -169,7 +176,8 @@ func TestFetchEncodesEveryVersionAsKmsgDoes(t *testing.T) {
 	c := f.dial()
 	for version := int16(4); version <= 12; version++ {
 		req := fetchFrom("t", 0, 1)
-		req.Version, req.IsolationLevel = version, int8(version%2)
+		req.Version = version
+		req.IsolationLevel = int8(version % 2)
 		req.Topics = append(req.Topics, fetchFrom("missing", 0).Topics...)
 		c.send(req)
 		data, err := c.readFrame()
@@ -183,7 +191,8 @@ func TestFetchEncodesEveryVersionAsKmsgDoes(t *testing.T) {
 		got := decodeFetched(t, req, resp)
 		got[0].expect(t, 0)
 		got[1].expect(t, 4, "b", "c", "d") // the offset is inside the first batch
-		if p := got[1]; p.HighWatermark != 4 || p.LastStableOffset != 4 || version >= 5 && p.LogStartOffset != 0 || p.PreferredReadReplica != -1 {
+		p := got[1]
+		if p.HighWatermark != 4 || p.LastStableOffset != 4 || (version >= 5 && p.LogStartOffset != 0) || p.PreferredReadReplica != -1 {
 			t.Errorf("version %d: got %+v", version, p)
 		}
 		if got[2].ErrorCode != errUnknownTopicOrPartition {
@@ -199,7 +208,8 @@ func TestFetchWaitsForMinBytesWithoutBuffers(t *testing.T) {
 	t.Parallel()
 	f := serve(t)
 	f.createTopic("t", 2)
-	first, second := f.source("t-partition-0"), f.source("t-partition-1")
+	first := f.source("t-partition-0")
+	second := f.source("t-partition-1")
 	first.batch(nil, "small")
 	result := second.startFetch(waitingFor(2000, fetchFrom("t", 0, 0)))
 	f.eventually("the waiting fetch holds no lease", func() bool {
@@ -217,8 +227,10 @@ func TestFetchReturnsWhatThereIsAfterMaxWait(t *testing.T) {
 	t.Parallel()
 	f := serve(t)
 	f.source("t").batch(nil, "a")
-	req, start := fetchFrom("t", 0), time.Now()
-	req.MinBytes, req.MaxWaitMillis = 1000, 50
+	req := fetchFrom("t", 0)
+	start := time.Now()
+	req.MinBytes = 1000
+	req.MaxWaitMillis = 50
 	f.dial().fetchAll(req)[0].expect(t, 1, "a")
 	if waited := time.Since(start); waited < 50*time.Millisecond {
 		t.Errorf("the response came after %v", waited)
@@ -228,14 +240,17 @@ func TestFetchReturnsWhatThereIsAfterMaxWait(t *testing.T) {
 func TestFetchRespectsItsLimitsExceptForTheFirstBatch(t *testing.T) {
 	t.Parallel()
 	f := serve(t)
-	s, c := f.source("t"), f.dial()
+	s := f.source("t")
+	c := f.dial()
 	values := append(s.fill(15, 100_000), s.fill(1, 2<<20)...)
 	c.fetchAll(fetchFrom("t", 0))[0].expect(t, 10, values[:10]...)
 	c.fetchAll(fetchFrom("t", 10))[0].expect(t, 15, values[10:15]...)
 	c.fetchAll(fetchFrom("t", 15))[0].expect(t, 16, values[15])
 	for limit, want := range map[int32]int64{-1: 1, 0: 1, 150_000: 1, 250_000: 2} {
-		total, partition := fetchFrom("t", 0), fetchFrom("t", 0)
-		total.MaxBytes, partition.Topics[0].Partitions[0].PartitionMaxBytes = limit, limit
+		total := fetchFrom("t", 0)
+		partition := fetchFrom("t", 0)
+		total.MaxBytes = limit
+		partition.Topics[0].Partitions[0].PartitionMaxBytes = limit
 		c.fetchAll(total)[0].expect(t, want, values[:want]...)
 		c.fetchAll(partition)[0].expect(t, want, values[:want]...)
 	}
@@ -249,7 +264,8 @@ func TestFetchRotatesPartitionsWhateverTheirOrder(t *testing.T) {
 		f.source(fmt.Sprint("t-partition-", i)).batch(nil, fmt.Sprint(i))
 	}
 	for _, shift := range []int{0, 1, 2} { // the Java client moves the served partition to the end
-		c, req := f.dial(), fetchFrom("t", 0, 0, 0)
+		c := f.dial()
+		req := fetchFrom("t", 0, 0, 0)
 		req.MaxBytes = 1
 		var served []string
 		for range 4 {
@@ -268,7 +284,8 @@ func TestFetchRotatesPartitionsWhateverTheirOrder(t *testing.T) {
 func TestFetchSkipsAndCountsUnreadableEntries(t *testing.T) {
 	t.Parallel()
 	f := serve(t)
-	s, c := f.source("t"), f.dial()
+	s := f.source("t")
+	c := f.dial()
 	s.batch(nil, "a")
 	s.chunk(10)
 	s.batch(nil, "b")
@@ -311,7 +328,8 @@ func TestSkippedMessageCountsOnceForAllChunksAndConsumers(t *testing.T) {
 func TestClientThatCountsOnlyRecordsPassesAGap(t *testing.T) {
 	t.Parallel()
 	f := serve(t)
-	s, c := f.source("t"), f.dial()
+	s := f.source("t")
+	c := f.dial()
 	for range 2 { // at the start and at the end
 		for range 4 {
 			s.chunk(600 << 10)
@@ -322,14 +340,16 @@ func TestClientThatCountsOnlyRecordsPassesAGap(t *testing.T) {
 	s.chunk(10)
 	var got []int64
 	for offset := int64(0); offset < 12; {
-		data, from := c.fetchAll(fetchFrom("t", offset))[0].RecordBatches, offset
+		data := c.fetchAll(fetchFrom("t", offset))[0].RecordBatches
+		from := offset
 		for len(data) > 0 {
 			var b kmsg.RecordBatch
 			if err := b.ReadFrom(data); err != nil || b.NumRecords == 0 {
 				t.Fatalf("offset %d: got a batch of %d records and error %v", from, b.NumRecords, err)
 			}
 			if data = data[12+b.Length:]; b.FirstOffset >= from {
-				got, offset = append(got, b.FirstOffset), b.FirstOffset+1
+				got = append(got, b.FirstOffset)
+				offset = b.FirstOffset + 1
 			}
 		}
 		offset = max(offset, from+1)
@@ -342,7 +362,9 @@ func TestClientThatCountsOnlyRecordsPassesAGap(t *testing.T) {
 func TestFetchNeverReturnsOpenOrAbortedTransactions(t *testing.T) {
 	t.Parallel()
 	f := serve(t)
-	s, c, txns := f.source("t"), f.dial(), f.broker.Coordinator()
+	s := f.source("t")
+	c := f.dial()
+	txns := f.broker.Coordinator()
 	var id edge.TxnID
 	done := make(chan error, 1)
 	await := func() {
@@ -356,7 +378,10 @@ func TestFetchNeverReturnsOpenOrAbortedTransactions(t *testing.T) {
 	txns.Join(id, []txn.Member{{Topic: s.topic.Name().String()}}, func(err error) { done <- err })
 	await()
 	s.batch(nil, "a", "b")
-	s.batch(func(m *edge.EntryMetadata) { m.Txn, m.InTxn = id, true }, "aborted")
+	s.batch(func(m *edge.EntryMetadata) {
+		m.Txn = id
+		m.InTxn = true
+	}, "aborted")
 	s.batch(nil, "c")
 	for _, level := range []int8{0, 1} {
 		req := fetchFrom("t", 0)
@@ -380,7 +405,8 @@ func TestFetchNeverReturnsOpenOrAbortedTransactions(t *testing.T) {
 func TestFetchOutsideTheStoredRangeFailsAtOnce(t *testing.T) {
 	t.Parallel()
 	f := serve(t)
-	s, c := f.source("t"), f.dial()
+	s := f.source("t")
+	c := f.dial()
 	s.batch(nil, "a", "b")
 	if err := s.topic.Retention().TrimNow(t.Context(), false); err != nil {
 		t.Fatal(err)
@@ -432,7 +458,8 @@ func TestFetchNeedsTheConsumePermission(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	s, c := f.source("t"), f.dial()
+	s := f.source("t")
+	c := f.dial()
 	s.batch(nil, "a")
 	grant(catalog.Consume)
 	c.fetchAll(fetchFrom("t", 0))[0].expect(t, 1, "a")
@@ -452,7 +479,8 @@ func TestFetchNeedsTheConsumePermission(t *testing.T) {
 func TestIncrementalFetchIsRefused(t *testing.T) {
 	t.Parallel()
 	req := fetchFrom("t", 0)
-	req.SessionID, req.SessionEpoch = 7, 1
+	req.SessionID = 7
+	req.SessionEpoch = 1
 	if resp := call[*kmsg.FetchResponse](serve(t).dial(), req); resp.ErrorCode != errFetchSessionIDNotFound {
 		t.Errorf("got %+v, want FETCH_SESSION_ID_NOT_FOUND", resp)
 	}
@@ -471,7 +499,8 @@ func TestListOffsetsFindsRecordsByTimestamp(t *testing.T) {
 	f := serve(t)
 	f.createTopic("t", 0)
 	c := f.dial()
-	if got := c.offsetAt("t", 0); got.Offset != -1 || got.ErrorCode != errNone || c.offsetAt("t", latestTimestamp).Offset != 0 {
+	got := c.offsetAt("t", 0)
+	if got.Offset != -1 || got.ErrorCode != errNone || c.offsetAt("t", latestTimestamp).Offset != 0 {
 		t.Errorf("empty topic: got %+v", got)
 	}
 	cl := f.kgo(kgo.DefaultProduceTopic("t"), kgo.ManualFlushing())
@@ -487,7 +516,8 @@ func TestListOffsetsFindsRecordsByTimestamp(t *testing.T) {
 		earliestTimestamp: {0, -1}, latestTimestamp: {6, -1},
 		0: {0, 100}, 100: {0, 100}, 150: {1, 300}, 301: {4, 400}, 401: {5, 500}, 501: {-1, -1},
 	} {
-		if got := c.offsetAt("t", target); got.ErrorCode != errNone || [2]int64{got.Offset, got.Timestamp} != want || got.LeaderEpoch != -1 {
+		got := c.offsetAt("t", target)
+		if got.ErrorCode != errNone || [2]int64{got.Offset, got.Timestamp} != want || got.LeaderEpoch != -1 {
 			t.Errorf("timestamp %d: got %+v, want offset and timestamp %v", target, got, want)
 		}
 	}

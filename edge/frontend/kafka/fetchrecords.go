@@ -61,7 +61,7 @@ func newFetcher(limiter *memory.Limiter, maxUncompressed int) *fetcher {
 
 // contended reports whether anything waits for the memory that responses hold.
 func (f *fetcher) contended() bool {
-	return f.overdraft.Waiting() > 0 && f.overdraft.Full() || f.limiter.Contended(memory.PoolRead)
+	return (f.overdraft.Waiting() > 0 && f.overdraft.Full()) || f.limiter.Contended(memory.PoolRead)
 }
 
 // responseLimit returns how many bytes of records the next response may have.
@@ -92,25 +92,30 @@ type converted struct {
 // bytes. If whole is set, the first batch may exceed the limit. If all of them are skipped, the result
 // is one batch for that gap, or the client would ask for them forever. The caller must have the turn.
 func (f *fetcher) convert(ctx context.Context, x *topic.Index, from, to uint64, limit int, whole bool) (converted, error) {
-	r, end := converted{next: from}, to
-	room, counted := max(limit, 0), x.Counted.Load()
+	r := converted{next: from}
+	end := to
+	room := max(limit, 0)
+	counted := x.Counted.Load()
 	err := x.Read(ctx, min(x.PassGap(from), to), to, func(e *edge.Entry) bool {
 		size, scratch := record.Sizes(e, f.maxUncompressed)
 		if size > room && (!whole || r.bytes > 0) {
-			end, r.stopped = max(e.Index, from), true
+			end = max(e.Index, from)
+			r.stopped = true
 			return false
 		}
 		before := r.bytes
 		if err := f.add(&r, e, size, scratch); err != nil {
 			if e.Index >= counted && e.Meta.Chunk.ID == 0 {
-				r.skipped, r.whySkipped = r.skipped+1, err
+				r.skipped = r.skipped + 1
+				r.whySkipped = err
 			}
 			room -= len(e.Data) // bounds the work of one turn
 		}
 		// Stop if another entry of this size would not fit, instead of reading and discarding it.
 		room -= r.bytes - before
 		if room < size && e.LastIndex()+1 < to {
-			end, r.stopped = e.LastIndex()+1, true
+			end = e.LastIndex() + 1
+			r.stopped = true
 		}
 		return !r.stopped
 	})
@@ -152,7 +157,8 @@ func (r *converted) extend(s segment, data []byte, to uint64) {
 		r.segments = r.segments[:len(r.segments)-1]
 	}
 	r.segments = append(r.segments, segment{from: s.from, to: to, size: len(data), data: data})
-	r.bytes, r.next = r.bytes+len(data)-s.size, to
+	r.bytes = r.bytes + len(data) - s.size
+	r.next = to
 }
 
 // recordCache holds the data of the segments of one response.
@@ -179,7 +185,9 @@ func (rc *recordCache) holdLocked(segments []*segment) {
 	for _, s := range segments {
 		bytes += int64(cap(s.data))
 	}
-	rc.segments, rc.since, rc.lease = segments, time.Now(), rc.fetcher.limiter.ForceAcquire(memory.PoolRead, bytes)
+	rc.segments = segments
+	rc.since = time.Now()
+	rc.lease = rc.fetcher.limiter.ForceAcquire(memory.PoolRead, bytes)
 	rc.fetcher.overdraft.Keep(bytes)
 	if rc.timer == nil {
 		rc.timer = time.AfterFunc(evictionInterval, rc.check)
@@ -219,7 +227,8 @@ func (rc *recordCache) releaseLocked() {
 	}
 	rc.fetcher.overdraft.Repay(rc.lease.Bytes())
 	rc.lease.Release()
-	rc.segments, rc.lease = nil, memory.Lease{}
+	rc.segments = nil
+	rc.lease = memory.Lease{}
 }
 
 // copyAt copies the data of s from offset at on to dst, and returns the number of bytes. It converts

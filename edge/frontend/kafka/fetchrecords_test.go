@@ -82,7 +82,8 @@ func (f *fixture) stallFetches(n int, req *kmsg.FetchRequest) []stalledFetch {
 // resume reads the rest of the response.
 func (s stalledFetch) resume() (fetched, error) {
 	s.SetReadDeadline(time.Now().Add(testTimeout))
-	data, resp := make([]byte, s.size), s.req.ResponseKind()
+	data := make([]byte, s.size)
+	resp := s.req.ResponseKind()
 	if _, err := io.ReadFull(s, data); err != nil {
 		return fetched{}, err
 	}
@@ -108,7 +109,8 @@ func (r sizeReceiver) Deliver(d edge.Delivery) {
 // deliverLargest passes the largest message to a subscription, which needs nearly all read memory.
 func (f *fixture) deliverLargest() {
 	f.t.Helper()
-	s, r := f.source("largest"), sizeReceiver{sizes: make(chan int, 1)}
+	s := f.source("largest")
+	r := sizeReceiver{sizes: make(chan int, 1)}
 	s.fill(1, 5<<20-100)
 	o := edge.SubscribeOptions{Name: "s", Initial: edge.InitialEarliest, Epoch: -1}
 	c, err := s.topic.Subscribe(f.t.Context(), o, r, inproc.Peer{})
@@ -185,7 +187,8 @@ func TestConsumerThatKeepsUpDoesNotQueueBehindBacklogs(t *testing.T) {
 
 	fetcher := f.server.fetcher
 	fetcher.overdraft.Keep(1 << 30) // as unread responses do
-	backlog, expanding := f.dial(), f.dial()
+	backlog := f.dial()
+	expanding := f.dial()
 	backlog.send(fetchFrom("t", 0))
 	id := expanding.send(fetchFrom("compressed", 0))
 	f.eventually("both large responses are queued", func() bool { return fetcher.overdraft.Waiting() == 2 })

@@ -109,9 +109,11 @@ func sameTopic(partitions []fetchPartition) (n int) {
 
 // encodePartition encodes the fields of a partition up to the length of its records.
 func (f *fetch) encodePartition(e *fieldEncoder, p *fetchPartition) {
-	first, end := int64(p.bounds.First), int64(p.bounds.Readable)
+	first := int64(p.bounds.First)
+	end := int64(p.bounds.Readable)
 	if p.code != errNone {
-		first, end = -1, -1
+		first = -1
+		end = -1
 	}
 	e.int32(p.partition)
 	e.int16(p.code)

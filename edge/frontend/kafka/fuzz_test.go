@@ -61,7 +61,8 @@ func FuzzConnection(f *testing.F) {
 		if runs[secure]++; runs[secure]%2000 == 0 { // topics, records and groups accumulate
 			fx.stop()
 			fx.store.Close()
-			fx.store, fx.log = edgetest.NewMemStore(), &logBuffer{}
+			fx.store = edgetest.NewMemStore()
+			fx.log = &logBuffer{}
 			fx.start()
 		}
 

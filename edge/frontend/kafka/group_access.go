@@ -198,7 +198,8 @@ func (co *coordinator) place(g *consumerGroup, joiner claim) (*group.Group, erro
 // dropRevoked removes the members whose user was deleted or may no longer consume its topics, so that others get
 // their partitions. It returns the rosters of the remaining members.
 func (co *coordinator) dropRevoked(g *consumerGroup) []roster {
-	s, all := co.srv, co.rosters(g)
+	s := co.srv
+	all := co.rosters(g)
 	for i := range all {
 		r := &all[i]
 		r.claims = slices.DeleteFunc(r.claims, func(c claim) bool {
@@ -233,7 +234,7 @@ func (co *coordinator) checkCommit(c *client, g *consumerGroup, memberID string,
 		err = group.ErrUnknownMember
 	}
 	for _, r := range co.rosters(g) {
-		concerned := r.hasMember(memberID) || generation < 0 && (r.hasRole(c.role) || r.wantsAny(topics))
+		concerned := r.hasMember(memberID) || (generation < 0 && (r.hasRole(c.role) || r.wantsAny(topics)))
 		if !concerned {
 			continue
 		}
@@ -259,17 +260,20 @@ func (co *coordinator) viewOf(c *client, g *consumerGroup) (v groupView, err err
 	for _, r := range co.rosters(g) {
 		denial := co.srv.authorizeRoster(c.role, g.name, r)
 		if denial != nil {
-			v.hidden, err = append(v.hidden, r), denial
+			v.hidden = append(v.hidden, r)
+			err = denial
 			continue
 		}
-		v.members, inUse = append(v.members, r.sub), inUse || len(r.claims) > 0
+		v.members = append(v.members, r.sub)
+		inUse = inUse || len(r.claims) > 0
 	}
 	for _, name := range co.topics(g) {
 		if denial := co.srv.authorizeTopics(c.role, g.name, name); denial != nil {
 			err = denial
 			continue
 		}
-		v.topics, inUse = append(v.topics, name), true
+		v.topics = append(v.topics, name)
+		inUse = true
 	}
 	if inUse {
 		err = nil

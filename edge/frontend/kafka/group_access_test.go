@@ -20,7 +20,9 @@ func (c *testClient) heartbeatCode(group, member string, generation int32) error
 // other and partner the topic "own".
 func serveRoles(t *testing.T, opts ...option) *fixture {
 	f := serve(t, append(opts, func(o *Options, bo *broker.Options) {
-		o.Authenticator, bo.Authorize, bo.Superusers = passwordlessUsers{}, true, []string{"admin"}
+		o.Authenticator = passwordlessUsers{}
+		bo.Authorize = true
+		bo.Superusers = []string{"admin"}
 	})...)
 	consume := []catalog.Action{catalog.Consume}
 	f.permit(f.createTopic("bills", 0).String(), catalog.Permissions{"owner": consume, "partner": consume})
@@ -65,7 +67,8 @@ func TestRolesWithSeparateTopicsShareAGroupID(t *testing.T) {
 	t.Parallel()
 	for _, role := range []string{"owner", "admin"} {
 		f := serveRoles(t, groupExpiry(1<<50))
-		owner, other := f.loginAs(role), f.loginAs("other")
+		owner := f.loginAs(role)
+		other := f.loginAs("other")
 		owner.commitOffset("g", "bills", 0, "")
 		other.commitOffset("g", "own", 0, "")
 		wantEqual(t, "delete", other.deleteGroup("g"), errNone)
@@ -90,7 +93,8 @@ func TestRolesWithSeparateTopicsShareAGroupID(t *testing.T) {
 func TestTopicHasOneRebalancePerGroup(t *testing.T) {
 	t.Parallel()
 	f := serveRoles(t)
-	owner, partner := f.loginAs("owner"), f.loginAs("partner")
+	owner := f.loginAs("owner")
+	partner := f.loginAs("partner")
 	member := owner.joinAlone("g", "bills")
 	wantEqual(t, "with a topic that the member may not consume",
 		call[*kmsg.JoinGroupResponse](partner, joinRequest("g", "bills", "own")).ErrorCode, errGroupAuthorizationFailed)
@@ -118,8 +122,11 @@ func TestMemberOfADeletedUserIsRemoved(t *testing.T) {
 func TestMemberIDReservesItsSubgroup(t *testing.T) {
 	t.Parallel()
 	f := serveRoles(t)
-	admin, first, second := f.loginAs("admin"), joinRequest("g", "bills"), joinRequest("g", "own")
-	first.Version, second.Version = 4, 4
+	admin := f.loginAs("admin")
+	first := joinRequest("g", "bills")
+	second := joinRequest("g", "own")
+	first.Version = 4
+	second.Version = 4
 	first.MemberID = call[*kmsg.JoinGroupResponse](admin, first).MemberID
 	wantEqual(t, "other", call[*kmsg.JoinGroupResponse](f.loginAs("other"), second).ErrorCode, errMemberIDRequired)
 	wantEqual(t, "join with the ID", call[*kmsg.JoinGroupResponse](admin, first).ErrorCode, errNone)

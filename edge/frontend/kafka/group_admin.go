@@ -24,7 +24,8 @@ const groupOperations = 1<<kmsg.ACLOperationRead | 1<<kmsg.ACLOperationDelete | 
 // describeGroups handles DescribeGroups. An unknown group is "Dead", and a repeated one is described once.
 func (co *coordinator) describeGroups(ctx context.Context, c *client, req *kmsg.DescribeGroupsRequest) (kmsg.Response, memory.Lease) {
 	resp := kmsg.NewPtrDescribeGroupsResponse()
-	seen, size := map[string]bool{}, int64(0)
+	seen := map[string]bool{}
+	size := int64(0)
 	for _, name := range req.Groups {
 		if seen[name] {
 			continue
@@ -38,7 +39,8 @@ func (co *coordinator) describeGroups(ctx context.Context, c *client, req *kmsg.
 				return err
 			}
 			co.update(g, func(time.Time) {
-				d.State, d.ProtocolType = v.members.first().State().String(), v.members.first().ProtocolType()
+				d.State = v.members.first().State().String()
+				d.ProtocolType = v.members.first().ProtocolType()
 				for _, sub := range v.members {
 					describeMembers(&d, sub)
 				}
@@ -47,7 +49,8 @@ func (co *coordinator) describeGroups(ctx context.Context, c *client, req *kmsg.
 			return nil
 		})
 		if errors.Is(err, errNoSuchGroup) {
-			d.State, err = "Dead", nil
+			d.State = "Dead"
+			err = nil
 		}
 		d.ErrorCode = c.groupCode("describe group", name, err)
 		if err == nil && req.IncludeAuthorizedOperations {
@@ -67,7 +70,9 @@ func describeMembers(d *kmsg.DescribeGroupsResponseGroup, g *group.Group) {
 	for _, m := range g.Members() {
 		member := kmsg.DescribeGroupsResponseGroupMember{MemberID: m.ID, ClientID: m.ClientID, ClientHost: "/" + m.Host}
 		if g.State() == group.Stable {
-			d.Protocol, member.ProtocolMetadata, member.MemberAssignment = g.Protocol(), m.Metadata(g.Protocol()), m.Assignment
+			d.Protocol = g.Protocol()
+			member.ProtocolMetadata = m.Metadata(g.Protocol())
+			member.MemberAssignment = m.Assignment
 		}
 		d.Members = append(d.Members, member)
 	}
@@ -85,7 +90,8 @@ func (co *coordinator) listGroups(ctx context.Context, c *client, req *kmsg.List
 		v, err := co.viewOf(c, g)
 		listed := kmsg.ListGroupsResponseGroup{Group: g.name}
 		co.update(g, func(time.Time) {
-			listed.ProtocolType, listed.GroupState = v.members.first().ProtocolType(), v.members.first().State().String()
+			listed.ProtocolType = v.members.first().ProtocolType()
+			listed.GroupState = v.members.first().State().String()
 		})
 		wanted := len(req.StatesFilter) == 0 || slices.ContainsFunc(req.StatesFilter, func(s string) bool { return strings.EqualFold(s, listed.GroupState) })
 		if wanted && err == nil {
@@ -95,7 +101,8 @@ func (co *coordinator) listGroups(ctx context.Context, c *client, req *kmsg.List
 	})
 	lease, err := c.leaseResponse(ctx, size)
 	if err != nil {
-		resp.Groups, resp.ErrorCode = nil, errCoordinatorNotAvailable
+		resp.Groups = nil
+		resp.ErrorCode = errCoordinatorNotAvailable
 	}
 	return resp, lease
 }

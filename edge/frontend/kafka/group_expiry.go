@@ -195,7 +195,7 @@ func (co *coordinator) age(ctx context.Context, g *consumerGroup, name edge.Topi
 		return co.expire(ctx, g, name)
 	}
 	idle = idle.Truncate(co.idleStep())
-	if idle == saved || idle > saved && expiry == 0 {
+	if idle == saved || (idle > saved && expiry == 0) {
 		return nil
 	}
 	err := co.withSubscriptions(ctx, name, func(subs *topic.SubscriptionSet) error {

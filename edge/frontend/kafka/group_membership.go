@@ -55,7 +55,8 @@ func (c *client) groupCode(operation, name string, err error) errorCode {
 	case is(errGroupDeleting), is(context.Canceled):
 		return errCoordinatorNotAvailable
 	case is(errGroupName):
-		code, name = errInvalidGroupID, ""
+		code = errInvalidGroupID
+		name = ""
 	case is(errStaticMember):
 		code = errUnsupportedVersion
 	case is(group.ErrSessionTimeout):
@@ -107,7 +108,8 @@ func (s *Server) subscribedTopics(protocols []group.Protocol) (names []edge.Topi
 		if len(p.Metadata) < 6 {
 			continue
 		}
-		count, rest := int32(binary.BigEndian.Uint32(p.Metadata[2:])), p.Metadata[6:]
+		count := int32(binary.BigEndian.Uint32(p.Metadata[2:]))
+		rest := p.Metadata[6:]
 		for ; count > 0 && len(rest) >= 2; count-- {
 			end := min(2+int(binary.BigEndian.Uint16(rest)), len(rest))
 			topic := rest[2:end]
@@ -145,13 +147,15 @@ func awaitReply[T any](ctx context.Context, co *coordinator, g *consumerGroup, r
 func (co *coordinator) findCoordinator(_ context.Context, c *client, req *kmsg.FindCoordinatorRequest) kmsg.Response {
 	const groupKey, transactionKey = 0, 1
 	resp := kmsg.NewPtrFindCoordinatorResponse()
-	resp.NodeID, resp.Port = -1, -1
+	resp.NodeID = -1
+	resp.Port = -1
 	switch req.CoordinatorType {
 	case groupKey:
 		resp.NodeID = nodeID
 		resp.Host, resp.Port = c.advertised()
 	case transactionKey:
-		resp.ErrorCode, resp.ErrorMessage = errTransactionalIDAuthorizationFailed, new("transactions are not supported")
+		resp.ErrorCode = errTransactionalIDAuthorizationFailed
+		resp.ErrorMessage = new("transactions are not supported")
 		c.refuse("transaction", "", fmt.Errorf("%w: transactions are not supported; remove transactional.id from the client's configuration",
 			edge.ErrNotAllowed))
 	default:
@@ -184,7 +188,9 @@ func (co *coordinator) joinGroup(ctx context.Context, c *client, req *kmsg.JoinG
 	}
 
 	resp := kmsg.NewPtrJoinGroupResponse()
-	resp.MemberID, resp.Generation, resp.Protocol = result.MemberID, -1, new("")
+	resp.MemberID = result.MemberID
+	resp.Generation = -1
+	resp.Protocol = new("")
 	var lease memory.Lease
 	if err == nil {
 		size := 0
@@ -200,7 +206,10 @@ func (co *coordinator) joinGroup(ctx context.Context, c *client, req *kmsg.JoinG
 		resp.Members = nil
 		return resp, lease
 	}
-	resp.Generation, resp.LeaderID, resp.ProtocolType, resp.Protocol = result.Generation, result.Leader, &req.ProtocolType, &result.Protocol
+	resp.Generation = result.Generation
+	resp.LeaderID = result.Leader
+	resp.ProtocolType = &req.ProtocolType
+	resp.Protocol = &result.Protocol
 	return resp, lease
 }
 
@@ -259,7 +268,8 @@ func (co *coordinator) syncGroup(ctx context.Context, c *client, req *kmsg.SyncG
 	resp := kmsg.NewPtrSyncGroupResponse()
 	var lease memory.Lease
 	err := co.useSubgroup(ctx, c, req.Group, req.MemberID, func(g *consumerGroup, sub *group.Group) error {
-		assignments, size := map[string][]byte{}, 0
+		assignments := map[string][]byte{}
+		size := 0
 		for _, a := range req.GroupAssignment {
 			assignments[a.MemberID] = a.MemberAssignment
 			size += len(a.MemberAssignment)
@@ -270,7 +280,8 @@ func (co *coordinator) syncGroup(ctx context.Context, c *client, req *kmsg.SyncG
 		}
 		replies := make(chan group.SyncResult, 1)
 		co.update(g, func(now time.Time) {
-			resp.ProtocolType, resp.Protocol = new(sub.ProtocolType()), new(sub.Protocol())
+			resp.ProtocolType = new(sub.ProtocolType())
+			resp.Protocol = new(sub.Protocol())
 			sub.Sync(now, req.MemberID, req.Generation, assignments, func(result group.SyncResult) { replies <- result })
 		})
 		room.Release()

@@ -34,7 +34,8 @@ func (co *coordinator) offsetCommit(ctx context.Context, c *client, req *kmsg.Of
 	resp := kmsg.NewPtrOffsetCommitResponse()
 	var permitted []edge.TopicName
 	for _, t := range req.Topics {
-		if name, err := co.srv.parseTopic(t.Topic); err == nil && co.srv.authorizeTopics(c.role, req.Group, name) == nil {
+		name, err := co.srv.parseTopic(t.Topic)
+		if err == nil && co.srv.authorizeTopics(c.role, req.Group, name) == nil {
 			permitted = append(permitted, name)
 		}
 		partitions := make([]kmsg.OffsetCommitResponseTopicPartition, len(t.Partitions))
@@ -156,14 +157,17 @@ func (co *coordinator) offsetFetch(ctx context.Context, c *client, req *kmsg.Off
 	resp.ErrorCode = c.groupCode("fetch offset", req.Group, err)
 
 	// A repeated partition is answered once, or its metadata would multiply the request's size.
-	seen, size, groupCode := map[partitionID]bool{}, 0, resp.ErrorCode
+	seen := map[partitionID]bool{}
+	size := 0
+	groupCode := resp.ErrorCode
 	for _, t := range wanted {
 		for _, partition := range t.Partitions {
 			if seen[partitionID{t.Topic, partition}] {
 				continue
 			}
 			seen[partitionID{t.Topic, partition}] = true
-			bookmark, code := topic.Bookmark{Index: noOffset}, groupCode
+			bookmark := topic.Bookmark{Index: noOffset}
+			code := groupCode
 			if code == errNone {
 				bookmark, code = co.committed(ctx, c, req.Group, t.Topic, partition)
 			}
@@ -186,7 +190,8 @@ func (co *coordinator) offsetFetch(ctx context.Context, c *client, req *kmsg.Off
 	}
 	lease, err := c.leaseResponse(ctx, size)
 	if err != nil {
-		resp.Topics, resp.ErrorCode = nil, errCoordinatorNotAvailable
+		resp.Topics = nil
+		resp.ErrorCode = errCoordinatorNotAvailable
 	}
 	return resp, lease
 }

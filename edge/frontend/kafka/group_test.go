@@ -41,7 +41,8 @@ func (f *fixture) fillPartition(topic string, partition int32, from, batches int
 		}
 		const lengthEnd, crcEnd = 12, 21
 		data := batch.AppendTo(nil)
-		batch.Length, batch.CRC = int32(len(data)-lengthEnd), int32(crc32.Checksum(data[crcEnd:], crc32.MakeTable(crc32.Castagnoli)))
+		batch.Length = int32(len(data) - lengthEnd)
+		batch.CRC = int32(crc32.Checksum(data[crcEnd:], crc32.MakeTable(crc32.Castagnoli)))
 		resp := call[*kmsg.ProduceResponse](c, &kmsg.ProduceRequest{Version: 7, Acks: -1, TimeoutMillis: 30_000, Topics: []kmsg.ProduceRequestTopic{
 			{Topic: topic, Partitions: []kmsg.ProduceRequestTopicPartition{{Partition: partition, Records: batch.AppendTo(nil)}}},
 		}})
@@ -176,7 +177,9 @@ func TestAdministratorMovesAndDeletesOffsets(t *testing.T) {
 	f := serve(t, groupExpiry(0))
 	name := f.createTopic("t", 0)
 	f.fillPartition("t", 0, 0, 3)
-	c, subs, ctx := f.dial(), f.subscriptionsOf(name), t.Context()
+	c := f.dial()
+	subs := f.subscriptionsOf(name)
+	ctx := t.Context()
 	second, _ := f.broker.OpenTopics()[0].Index().Position(ctx, 10)
 	for _, tc := range []struct {
 		act  func() error
@@ -210,7 +213,8 @@ func TestCommitIsAnsweredAfterSyncUnlessUnchanged(t *testing.T) {
 	t.Parallel()
 	f := serve(t)
 	f.createTopic("t", 0)
-	c, other := f.dial(), f.dial()
+	c := f.dial()
+	other := f.dial()
 	c.commitOffset("g", "t", 1, "")
 	f.store.Hold()
 	c.commitOffset("g", "t", 1, "") // would block if it wrote
@@ -239,10 +243,12 @@ func TestInvalidCommitsChangeNothing(t *testing.T) {
 	req := commitRequest("g", "t", 1, "")
 	member := c.joinAlone("g", "t")
 	wantEqual(t, "no member of a live group", c.commitCode(req), errUnknownMemberID)
-	req.MemberID, req.Generation = member, 0
+	req.MemberID = member
+	req.Generation = 0
 	wantEqual(t, "old generation", c.commitCode(req), errIllegalGeneration)
 	f.restart()
-	c, req.Generation = f.dial(), 1
+	c = f.dial()
+	req.Generation = 1
 	wantEqual(t, "member from before the restart", c.commitCode(req), errUnknownMemberID)
 	wantEqual(t, "offsets", c.offsets("g", "t"), "t/0=-1:")
 }
@@ -255,7 +261,8 @@ func TestGroupIsDescribedListedAndDeleted(t *testing.T) {
 	c.commitOffset("g", "t", 0, "")
 	member := c.joinAlone("g", "t")
 	described := call[*kmsg.DescribeGroupsResponse](c, &kmsg.DescribeGroupsRequest{Version: 4, Groups: []string{"g", "unknown", "g"}}).Groups
-	g, m := described[0], described[0].Members[0]
+	g := described[0]
+	m := described[0].Members[0]
 	wantEqual(t, "groups", fmt.Sprintln(len(described), g.State, g.ProtocolType, g.Protocol, described[1].State), "2 Stable consumer range Dead\n")
 	wantEqual(t, "member", fmt.Sprintln(m.MemberID, m.ClientID, m.ClientHost, string(m.MemberAssignment)), member+" test /127.0.0.1 all\n")
 	wantEqual(t, "list", fmt.Sprint(c.groupNames()), "[g]")
@@ -274,7 +281,8 @@ func TestUnsupportedCoordinationIsRefused(t *testing.T) {
 	found := call[*kmsg.FindCoordinatorResponse](c, &kmsg.FindCoordinatorRequest{Version: 3, CoordinatorKey: "txn", CoordinatorType: 1})
 	wantEqual(t, "transaction", found.ErrorCode, errTransactionalIDAuthorizationFailed)
 	static := joinRequest("g")
-	static.Version, static.InstanceID = 5, new("instance")
+	static.Version = 5
+	static.InstanceID = new("instance")
 	wantEqual(t, "static member", call[*kmsg.JoinGroupResponse](c, static).ErrorCode, errUnsupportedVersion)
 	hasty := joinRequest("g")
 	hasty.SessionTimeoutMillis = 10
@@ -285,7 +293,8 @@ func TestUnsupportedCoordinationIsRefused(t *testing.T) {
 func TestWaitingJoinEndsAtRebalanceTimeoutOrShutdown(t *testing.T) {
 	t.Parallel()
 	f := serve(t)
-	stalling, c := joinRequest("g"), f.dial()
+	stalling := joinRequest("g")
+	c := f.dial()
 	stalling.RebalanceTimeoutMillis = 100
 	call[*kmsg.JoinGroupResponse](c, stalling)
 	joined := call[*kmsg.JoinGroupResponse](c, stalling)
@@ -318,16 +327,20 @@ func TestGroupsAreLimitedAndCharged(t *testing.T) {
 	wantEqual(t, "one member too many", call[*kmsg.JoinGroupResponse](c, pending).ErrorCode, errGroupMaxSizeReached)
 
 	const size = 100 << 10
-	before, accepted, code := objects.Used(), int64(0), errNone
+	before := objects.Used()
+	accepted := int64(0)
+	code := errNone
 	for i := 1; code == errNone; i++ {
 		large := joinRequest(fmt.Sprint(i))
-		large.MemberID, large.Protocols[0].Metadata = members[i], make([]byte, size)
+		large.MemberID = members[i]
+		large.Protocols[0].Metadata = make([]byte, size)
 		if code = call[*kmsg.JoinGroupResponse](c, large).ErrorCode; code == errNone {
 			accepted += size
 		}
 	}
 	wantEqual(t, "without memory", code, errCoordinatorNotAvailable)
-	if grown := objects.Used() - before; accepted == 0 || grown < accepted*9/10 || accepted > f.broker.Memory().Groups().Limit() {
+	grown := objects.Used() - before
+	if accepted == 0 || grown < accepted*9/10 || accepted > f.broker.Memory().Groups().Limit() {
 		t.Errorf("accepted %d bytes of metadata and charged %d", accepted, grown)
 	}
 	f.stop()
@@ -343,7 +356,8 @@ func TestIdleGroupExpiresAndReleasesItsBacklog(t *testing.T) {
 	f.fillPartition("t", 0, 0, 3)
 	c := f.dial()
 	live := commitRequest("live", "t", 0, "")
-	live.MemberID, live.Generation = c.joinAlone("live", "t"), 1
+	live.MemberID = c.joinAlone("live", "t")
+	live.Generation = 1
 	wantEqual(t, "commit", c.commitCode(live), errNone)
 	c.commitOffset("idle", "t", 10, "")
 	f.eventually("a group expires", func() bool { return f.server.Status().ExpiredMessages > 0 })
@@ -375,7 +389,8 @@ func TestLiveGroupLosesItsOffsetOnATopicThatItNoLongerReads(t *testing.T) {
 		c.commitOffset("g", topic, 10, "")
 	}
 	commit := commitRequest("g", "committed", 10, "")
-	commit.MemberID, commit.Generation = c.joinAlone("g", "subscribed"), 1
+	commit.MemberID = c.joinAlone("g", "subscribed")
+	commit.Generation = 1
 	for range 2 {
 		wantEqual(t, "commit", c.commitCode(commit), errNone)
 		passIdleTime(t, f.server.groups, 40*time.Minute)
@@ -422,7 +437,10 @@ func (passwordlessUsers) Valid(edge.Identity) bool { return true }
 
 func TestGroupNeedsConsumePermissionOnAllItsTopics(t *testing.T) {
 	t.Parallel()
-	f := serve(t, func(o *Options, bo *broker.Options) { o.Authenticator, bo.Authorize = passwordlessUsers{}, true })
+	f := serve(t, func(o *Options, bo *broker.Options) {
+		o.Authenticator = passwordlessUsers{}
+		bo.Authorize = true
+	})
 	grant := func(name edge.TopicName, permissions catalog.Permissions) {
 		wantEqual(t, "grant", f.broker.UpdatePolicies(t.Context(), name.String(), func(p *catalog.Policies) error {
 			p.Permissions = &permissions
@@ -440,7 +458,8 @@ func TestGroupNeedsConsumePermissionOnAllItsTopics(t *testing.T) {
 	grant(f.createTopic("open", 0), catalog.Permissions{"other": {catalog.Consume}})
 	login("owner").commitOffset("stored", "private", 0, "")
 	f.restart()
-	owner, other := login("owner"), login("other")
+	owner := login("owner")
+	other := login("other")
 	member := owner.joinAlone("live", "private")
 
 	for _, g := range []string{"stored", "live"} {
@@ -475,12 +494,15 @@ func TestGroupIsNotDeletedWithATopicThatWasAddedMeanwhile(t *testing.T) {
 	t.Parallel()
 	f := serve(t, secured(nil))
 	subs := f.subscriptionsOf(f.createTopic("private", 0))
-	owner, other := f.loginAs("admin"), f.loginAs("alice")
-	commit, deletion := commitRequest("g", "private", 0, ""), &kmsg.DeleteGroupsRequest{Groups: []string{"g"}}
+	owner := f.loginAs("admin")
+	other := f.loginAs("alice")
+	commit := commitRequest("g", "private", 0, "")
+	deletion := &kmsg.DeleteGroupsRequest{Groups: []string{"g"}}
 	f.store.Hold()
 	commitID := owner.send(commit)
 	f.eventually("the commit waits for the disk", func() bool { return subs.Has("kafka.g") })
-	deletionID, co := other.send(deletion), f.server.groups
+	deletionID := other.send(deletion)
+	co := f.server.groups
 	f.eventually("the deletion has begun", func() bool {
 		co.mu.Lock()
 		defer co.mu.Unlock()
@@ -495,7 +517,8 @@ func TestGroupIsNotDeletedWithATopicThatWasAddedMeanwhile(t *testing.T) {
 func TestMembersKeepSubscriptionFromExpiringByPolicy(t *testing.T) {
 	t.Parallel()
 	f := serve(t)
-	name, c := f.createTopic("t", 0), f.dial()
+	name := f.createTopic("t", 0)
+	c := f.dial()
 	c.commitOffset("g", "t", 0, "")
 	c.joinAlone("g", "t")
 	joined := time.Now()

@@ -68,7 +68,8 @@ func serve(t testing.TB, opts ...option) *fixture {
 
 func (f *fixture) start() {
 	f.t.Helper()
-	so, bo := DefaultOptions(), broker.DefaultOptions()
+	so := DefaultOptions()
+	bo := broker.DefaultOptions()
 	bo.Memory = memory.NewLimiter(32 << 20)
 	so.Logger = slog.New(slog.NewTextHandler(f.log, nil))
 	so.Clients = f.clients.FrontEnd("kafka")

@@ -69,7 +69,8 @@ func (f *fetcher) listOffset(ctx context.Context, c *client, id partitionID, tim
 // findTimestamp returns the offset and the timestamp of the first record below offset end that is
 // not older than target, or -1 for both.
 func (f *fetcher) findTimestamp(ctx context.Context, t *topic.Topic, target int64, end uint64) (offset, timestamp int64, err error) {
-	offset, timestamp = -1, -1
+	offset = -1
+	timestamp = -1
 	p, err := t.FindByTime(target)
 	if err != nil {
 		return offset, timestamp, err

@@ -113,7 +113,8 @@ func (l *login) authenticate(creds edge.Credentials) error {
 	if err := c.nc.Admit(c.role, nil); err != nil {
 		return err
 	}
-	l.expires, c.method = identity.Expires, identity.Method
+	l.expires = identity.Expires
+	c.method = identity.Method
 	size := int64(connectionBytes + len(creds.Data)) // the listener keeps the credentials
 	if c.nc.TLS() != nil {
 		size += tlsBytes
@@ -152,7 +153,8 @@ func (l *login) saslAuthenticate(req *kmsg.SASLAuthenticateRequest) kmsg.Respons
 	resp := kmsg.NewPtrSASLAuthenticateResponse()
 	if l.expect != expectAuthenticate {
 		l.failure = protocolErrorf("SaslAuthenticate was sent without SaslHandshake")
-		resp.ErrorCode, resp.ErrorMessage = errIllegalSASLState, new(l.failure.Error())
+		resp.ErrorCode = errIllegalSASLState
+		resp.ErrorMessage = new(l.failure.Error())
 		return resp
 	}
 	l.failure = l.authenticatePlain(req.SASLAuthBytes)
@@ -160,7 +162,8 @@ func (l *login) saslAuthenticate(req *kmsg.SASLAuthenticateRequest) kmsg.Respons
 		if !isAuthenticationFailure(l.failure) {
 			return nil // clients do not retry after a failed authentication, but do after a closed connection
 		}
-		resp.ErrorCode, resp.ErrorMessage = errSASLAuthenticationFailed, new("Authentication failed: invalid user name, password or token")
+		resp.ErrorCode = errSASLAuthenticationFailed
+		resp.ErrorMessage = new("Authentication failed: invalid user name, password or token")
 	} else if !l.expires.IsZero() {
 		resp.SessionLifetimeMillis = max(time.Until(l.expires).Milliseconds(), 1)
 	}
@@ -175,7 +178,9 @@ func (l *login) authenticatePlain(message []byte) error {
 	if len(parts) != 3 {
 		return closeErrorf(clients.ReasonAuthentication, "authentication failed: the SASL PLAIN message is malformed")
 	}
-	actAs, user, password := parts[0], parts[1], parts[2]
+	actAs := parts[0]
+	user := parts[1]
+	password := parts[2]
 	if len(actAs) > 0 && !bytes.Equal(actAs, user) {
 		return closeErrorf(clients.ReasonAuthentication, "authentication failed: the authorization ID must be empty or the user name")
 	}

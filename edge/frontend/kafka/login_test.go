@@ -39,7 +39,9 @@ func secured(change func(*auth.Config)) option {
 		change(&cfg)
 	}
 	return func(so *Options, bo *broker.Options) {
-		so.Authenticator, bo.Authorize, bo.Superusers = auth.New(cfg), true, []string{"admin"}
+		so.Authenticator = auth.New(cfg)
+		bo.Authorize = true
+		bo.Superusers = []string{"admin"}
 	}
 }
 
@@ -62,7 +64,8 @@ func (f *fixture) loginAs(user string) *testClient {
 // permit replaces the permissions on a namespace or topic.
 func (f *fixture) permit(scope string, permissions catalog.Permissions) {
 	f.t.Helper()
-	if err := f.broker.UpdatePolicies(f.t.Context(), scope, func(p *catalog.Policies) error { p.Permissions = &permissions; return nil }); err != nil {
+	err := f.broker.UpdatePolicies(f.t.Context(), scope, func(p *catalog.Policies) error { p.Permissions = &permissions; return nil })
+	if err != nil {
 		f.t.Fatal(err)
 	}
 }
@@ -132,7 +135,9 @@ func TestInvalidCredentialsAreRejectedEvenWithAnAnonymousRole(t *testing.T) {
 	}
 	f.stop()
 	for _, secret := range []string{"s3cret", testPassword} {
-		if lines, refusals := f.log.matching(secret), f.clients.Refusals(secret, 1).Refusals; len(lines)+len(refusals) > 0 {
+		lines := f.log.matching(secret)
+		refusals := f.clients.Refusals(secret, 1).Refusals
+		if len(lines)+len(refusals) > 0 {
 			t.Errorf("a password was recorded: %q %+v", lines, refusals)
 		}
 	}
@@ -203,7 +208,8 @@ func TestExpiredTokenClosesTheConnectionUnlessItIsRenewed(t *testing.T) {
 			t.Fatal(err)
 		}
 		resp := c.saslPlain("\x00ignored\x00" + token)
-		if got := time.Duration(resp.SessionLifetimeMillis) * time.Millisecond; resp.ErrorCode != errNone || got > lifetime || got < lifetime/2 {
+		got := time.Duration(resp.SessionLifetimeMillis) * time.Millisecond
+		if resp.ErrorCode != errNone || got > lifetime || got < lifetime/2 {
 			t.Fatalf("got error %d and a lifetime of %s, want about %s", resp.ErrorCode, got, lifetime)
 		}
 		f.expectRole(c, "pump")
@@ -249,7 +255,8 @@ func TestClientCertificateGivesARoleWhileItIsTrusted(t *testing.T) {
 	withPassword.saslPlain("\x00alice\x00" + testPassword)
 	f.expectRole(withPassword, "alice")
 
-	first, second := dial(kept), dial(removed)
+	first := dial(kept)
+	second := dial(removed)
 	f.expectRole(first, "kept")
 	f.expectRole(second, "removed")
 	trusted.Store(keptPEM)
@@ -289,7 +296,8 @@ func TestClientWithoutCredentialsGetsAnErrorForItsTopics(t *testing.T) {
 
 	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
-	if err := f.kgo().ProduceSync(ctx, &kgo.Record{Topic: "t"}).FirstErr(); !errors.Is(err, kerr.TopicAuthorizationFailed) {
+	err := f.kgo().ProduceSync(ctx, &kgo.Record{Topic: "t"}).FirstErr()
+	if !errors.Is(err, kerr.TopicAuthorizationFailed) {
 		t.Errorf("the producer got error %v", err)
 	}
 	if err := f.kgo(kgo.ConsumeTopics("t"), kgo.ConsumerGroup("g")).PollFetches(ctx).Err(); !errors.Is(err, kerr.TopicAuthorizationFailed) {

@@ -40,7 +40,7 @@ type topicInfo struct {
 // POLICY_VIOLATION. Authorized operations are never reported.
 func (s *Server) metadata(ctx context.Context, c *client, req *kmsg.MetadataRequest) (kmsg.Response, memory.Lease) {
 	var topics []topicInfo
-	if req.Topics == nil || req.Version == 0 && len(req.Topics) == 0 {
+	if req.Topics == nil || (req.Version == 0 && len(req.Topics) == 0) {
 		select {
 		case s.listing <- struct{}{}:
 			defer func() { <-s.listing }()
@@ -51,12 +51,14 @@ func (s *Server) metadata(ctx context.Context, c *client, req *kmsg.MetadataRequ
 	} else {
 		topics = s.describeTopics(ctx, c, req)
 	}
-	size, total := 0, 0
+	size := 0
+	total := 0
 	for i := range topics {
 		t := &topics[i]
 		total += t.partitions
 		if total > maxMetadataPartitions && t.code == errNone {
-			t.partitions, t.code = 0, errPolicyViolation
+			t.partitions = 0
+			t.code = errPolicyViolation
 		}
 		size += metadataTopicBytes + len(t.topic) + t.partitions*metadataPartitionBytes
 	}
@@ -72,13 +74,15 @@ func (s *Server) metadata(ctx context.Context, c *client, req *kmsg.MetadataRequ
 	resp := kmsg.NewPtrMetadataResponse()
 	host, port := c.advertised()
 	resp.Brokers = []kmsg.MetadataResponseBroker{{NodeID: nodeID, Host: host, Port: port}}
-	resp.ClusterID, resp.ControllerID = new(clusterID), nodeID
+	resp.ClusterID = new(clusterID)
+	resp.ControllerID = nodeID
 	resp.Topics = make([]kmsg.MetadataResponseTopic, len(topics))
 	replicas := []int32{nodeID}
 	for i, info := range topics {
 		t := &resp.Topics[i]
 		t.Default()
-		t.Topic, t.ErrorCode = &topics[i].topic, info.code
+		t.Topic = &topics[i].topic
+		t.ErrorCode = info.code
 		t.Partitions = make([]kmsg.MetadataResponseTopicPartition, info.partitions)
 		for p := range t.Partitions {
 			t.Partitions[p] = kmsg.MetadataResponseTopicPartition{Partition: int32(p), Leader: nodeID, LeaderEpoch: -1, Replicas: replicas, ISR: replicas}
@@ -89,7 +93,8 @@ func (s *Server) metadata(ctx context.Context, c *client, req *kmsg.MetadataRequ
 
 // listTopics returns the topics that the client may see, sorted by name.
 func (s *Server) listTopics(c *client) (topics []topicInfo) {
-	b, namespace := s.broker, s.opts.Namespace
+	b := s.broker
+	namespace := s.opts.Namespace
 	for _, name := range append(b.Names(namespace), b.Catalog().PartitionedTopics(namespace)...) {
 		if name.IsPersistent() && validName(name.Local) && c.allowLookup(name) == nil {
 			n, _ := b.Catalog().Partitions(name)

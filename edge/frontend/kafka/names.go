@@ -16,9 +16,13 @@ import (
 // parseTopic returns the topic that a client's name stands for: one in Options.Namespace, or
 // "tenant/namespace/topic". The error wraps edge.ErrInvalidTopicName.
 func (s *Server) parseTopic(topic string) (edge.TopicName, error) {
-	tenant, namespace, local := s.tenant, s.namespace, topic
+	tenant := s.tenant
+	namespace := s.namespace
+	local := topic
 	if parts := strings.SplitN(topic, "/", 3); len(parts) == 3 {
-		tenant, namespace, local = parts[0], parts[1], parts[2]
+		tenant = parts[0]
+		namespace = parts[1]
+		local = parts[2]
 	}
 	name, err := edge.NewTopicName(edge.Persistent, tenant, namespace, local)
 	if err == nil && (!validName(local) || name.IsCoordinator()) {
@@ -100,11 +104,12 @@ func ParseAdvertised(address string) (host string, port int32, err error) {
 	var number uint64
 	host, digits, err := net.SplitHostPort(address)
 	if err != nil {
-		host, err = strings.Trim(address, "[]"), nil
+		host = strings.Trim(address, "[]")
+		err = nil
 	} else if number, err = strconv.ParseUint(digits, 10, 16); number == 0 {
 		host = ""
 	}
-	if _, notIP := netip.ParseAddr(host); err != nil || notIP != nil && !isPlainName(host) {
+	if _, notIP := netip.ParseAddr(host); err != nil || (notIP != nil && !isPlainName(host)) {
 		return "", 0, fmt.Errorf("advertised address %q: must be HOST or HOST:PORT", address)
 	}
 	return host, int32(number), nil

@@ -62,7 +62,8 @@ func (c *conn) produce(x *exchange) error {
 	if r.stop != nil {
 		c.stopReading(r.stop)
 	}
-	x.wait, x.pipelinedBytes = r.wait, x.lease.Bytes()
+	x.wait = r.wait
+	x.pipelinedBytes = x.lease.Bytes()
 	c.out.pipelinedBytes.Add(x.pipelinedBytes)
 	return nil
 }
@@ -99,7 +100,10 @@ func (r *produceRequest) readTopics() error {
 
 func (r *produceRequest) readTopic(t *kmsg.ProduceResponseTopic) error {
 	var partitions int
-	if err := r.fields(func(s *scanner) { t.Topic, partitions = string(s.text()), s.length(4) }); err != nil {
+	if err := r.fields(func(s *scanner) {
+		t.Topic = string(s.text())
+		partitions = s.length(4)
+	}); err != nil {
 		return err
 	}
 	if err := r.reserve(partitions, int64(len(t.Topic))+int64(partitions)*(elementBytes+explanationBytes)); err != nil {
@@ -132,7 +136,10 @@ func (r *produceRequest) readPartition(topic string, answer *kmsg.ProduceRespons
 	answer.Default()
 	answer.BaseOffset = -1
 	var size int
-	if err := r.fields(func(s *scanner) { answer.Partition, size = int32(s.integer(4)), s.length(4) }); err != nil {
+	if err := r.fields(func(s *scanner) {
+		answer.Partition = int32(s.integer(4))
+		size = s.length(4)
+	}); err != nil {
 		return err
 	}
 	keep := size
@@ -249,7 +256,8 @@ func (r *produceRequest) produceBatch(topic string, partition int32, data []byte
 	// next batch in flight could be taken for the first, and overtake the retry of this one.
 	key := producerKey{topic: topic, partition: partition, role: c.role, id: batch.ProducerID}
 	if batch.ProducerID < 0 {
-		key.id, key.host = -1, c.host
+		key.id = -1
+		key.host = c.host
 	}
 	p, err := c.srv.producers.acquire(c.holder, key)
 	if err != nil {
@@ -293,7 +301,8 @@ func (r *produceRequest) observeUnverified(topic string, partition int32, data [
 func (r *produceRequest) refuseBatch(topic string, answer *kmsg.ProduceResponseTopicPartition, err error) {
 	c := r.client
 	c.refuse("produce", topic, err)
-	answer.ErrorCode, answer.ErrorMessage = produceCode(err), new(c.explain(err))
+	answer.ErrorCode = produceCode(err)
+	answer.ErrorMessage = new(c.explain(err))
 	switch {
 	case answer.ErrorCode == errCorruptMessage || answer.ErrorCode == errInvalidRecord:
 		c.srv.stats.Update(func(total *api.Status) { total.Malformed++ })
@@ -345,9 +354,12 @@ func initProducerID(_ context.Context, c *client, req *kmsg.InitProducerIDReques
 	resp := kmsg.NewPtrInitProducerIDResponse()
 	if req.TransactionalID != nil && *req.TransactionalID != "" {
 		c.refuse("InitProducerId", "", record.ErrTransactional)
-		resp.ErrorCode, resp.ProducerID, resp.ProducerEpoch = errTransactionalIDAuthorizationFailed, -1, -1
+		resp.ErrorCode = errTransactionalIDAuthorizationFailed
+		resp.ProducerID = -1
+		resp.ProducerEpoch = -1
 		return resp
 	}
-	resp.ProducerID, resp.ProducerEpoch = rand.Int64(), 0
+	resp.ProducerID = rand.Int64()
+	resp.ProducerEpoch = 0
 	return resp
 }

@@ -196,7 +196,9 @@ func TestFranzGoProducesWithEachCodec(t *testing.T) {
 		for i := range 200 {
 			value := fmt.Sprint("a value that compresses well ", len(want[i%2]))
 			r := &kgo.Record{Topic: "t", Partition: int32(i % 2), Value: []byte(value)}
-			records, offsets[r], want[i%2] = append(records, r), int64(len(want[i%2])), append(want[i%2], value)
+			records = append(records, r)
+			offsets[r] = int64(len(want[i%2]))
+			want[i%2] = append(want[i%2], value)
 		}
 		cl := f.kgo(kgo.ProducerBatchCompression(codec), kgo.RecordPartitioner(kgo.ManualPartitioner()))
 		f.succeed(cl.ProduceSync(t.Context(), records...).FirstErr())
@@ -272,7 +274,8 @@ func TestOversizedBatchIsRefusedAloneAndNotOvertaken(t *testing.T) {
 	t.Parallel()
 	f := serve(t, func(o *Options, _ *broker.Options) { o.MaxMessageSize = 64 << 10 })
 	name := f.createTopic("t", 2)
-	c, req := f.dial(), sequenced(0, "a").spread("t", 2)
+	c := f.dial()
+	req := sequenced(0, "a").spread("t", 2)
 	req.Topics[0].Partitions[0].Records = sequenced(0, strings.Repeat("x", 5<<20)).encode()
 	got := call[*kmsg.ProduceResponse](c, req).Topics[0].Partitions
 	if got[0].ErrorCode != errMessageTooLarge || !strings.Contains(*got[0].ErrorMessage, "batch size") || got[1].ErrorCode != errNone {
@@ -312,7 +315,8 @@ func TestBatchAboveTheMessageSizeIsStoredAsSeveralEntries(t *testing.T) {
 				p.MessageSize = &test.policy
 				return nil
 			}))
-			c, values := f.dial(), numberedValues(test.records)
+			c := f.dial()
+			values := numberedValues(test.records)
 			b := rawBatch{id: 1, values: values, flags: test.flags}
 			for i := range values {
 				values[i] += "01234"
@@ -341,7 +345,8 @@ func TestBatchAboveTheMessageSizeIsStoredAsSeveralEntries(t *testing.T) {
 func TestRetryCompletesABatchOfWhichACrashLeftTheFirstEntries(t *testing.T) {
 	t.Parallel()
 	f := serve(t, func(o *Options, _ *broker.Options) { o.MaxMessageSize = 4 << 10 })
-	name, values := f.createTopic("t", 0), numberedValues(100)
+	name := f.createTopic("t", 0)
+	values := numberedValues(100)
 	f.dial().wantOffset(sequenced(0, values[:30]...), 0)
 	f.restart()
 	c := f.dial()
@@ -353,7 +358,8 @@ func TestRetryCompletesABatchOfWhichACrashLeftTheFirstEntries(t *testing.T) {
 func TestQuotaAdmitsAllEntriesOfABatchOrNone(t *testing.T) {
 	t.Parallel()
 	f := serve(t, noMaintenance, func(o *Options, _ *broker.Options) { o.MaxMessageSize = 4 << 10 })
-	name, values := f.createTopic("t", 0), numberedValues(1000)
+	name := f.createTopic("t", 0)
+	values := numberedValues(1000)
 	f.holdBacklog(name)
 	f.setQuota(10<<10, catalog.QuotaHold)
 	c := f.dial()
@@ -396,7 +402,8 @@ func TestProduceRefusesBadInputAndStoresNothingOfIt(t *testing.T) {
 	}
 	for version := range int16(7) {
 		req := unsequenced("ok").to("t")
-		req.Version, req.Acks = version+3, 1
+		req.Version = version + 3
+		req.Acks = 1
 		c.wantAnswer(req, c.send(req), errNone, int64(version))
 	}
 	f.wantStored(name, slices.Repeat([]string{"ok"}, 7)...)
@@ -417,7 +424,8 @@ func TestInitProducerIDGivesNewIDsButNoTransactions(t *testing.T) {
 		}
 		seen[resp.ProducerID] = true
 	}
-	if resp := call[*kmsg.InitProducerIDResponse](c, &kmsg.InitProducerIDRequest{TransactionalID: new("x")}); resp.ErrorCode != errTransactionalIDAuthorizationFailed {
+	resp := call[*kmsg.InitProducerIDResponse](c, &kmsg.InitProducerIDRequest{TransactionalID: new("x")})
+	if resp.ErrorCode != errTransactionalIDAuthorizationFailed {
 		t.Errorf("got %+v for a transactional ID", resp)
 	}
 }
@@ -448,7 +456,8 @@ func TestBatchesAreQueuedWhileEarlierOnesWaitForTheDisk(t *testing.T) {
 	t.Parallel()
 	f := serve(t)
 	name := f.createTopic("t", 0)
-	c, retry := f.dial(), f.dial()
+	c := f.dial()
+	retry := f.dial()
 	c.wantOffset(sequenced(0, "0"), 0)
 	f.store.Hold()
 	var ids []int32
@@ -561,8 +570,10 @@ func TestRetriesAfterAFailedAppendKeepTheOrder(t *testing.T) {
 	c := f.dial()
 	c.wantOffset(sequenced(0, "a"), 0)
 	f.store.Hold()
-	b, next := sequenced(1, "b").to("t"), sequenced(2, "c").to("t")
-	first, second := c.send(b), c.send(next)
+	b := sequenced(1, "b").to("t")
+	next := sequenced(2, "c").to("t")
+	first := c.send(b)
+	second := c.send(next)
 	f.awaitSequence(3)
 	f.store.Fail(errors.New("I/O error"))
 	f.store.Release()
@@ -685,8 +696,10 @@ func TestTopicPoliciesApplyToKafkaProducers(t *testing.T) {
 		p.MessageSize = new(int64(200))
 		return nil
 	}))
-	large, next := sequenced(1, strings.Repeat("x", 200)).to("t"), sequenced(2, "c").to("t")
-	first, second := c.send(large), c.send(next)
+	large := sequenced(1, strings.Repeat("x", 200)).to("t")
+	next := sequenced(2, "c").to("t")
+	first := c.send(large)
+	second := c.send(next)
 	c.wantAnswer(large, first, errMessageTooLarge, -1)
 	c.wantAnswer(next, second, errOutOfOrderSequenceNumber, -1)
 
@@ -698,7 +711,10 @@ func TestTopicPoliciesApplyToKafkaProducers(t *testing.T) {
 	}
 	f.changePolicies(func(p *catalog.Policies) { p.EncryptionRequired = new(true) })
 	wantViolation(unsequenced("x"), "encrypt")
-	f.changePolicies(func(p *catalog.Policies) { p.EncryptionRequired, p.SchemaEnforced = nil, new(true) })
+	f.changePolicies(func(p *catalog.Policies) {
+		p.EncryptionRequired = nil
+		p.SchemaEnforced = new(true)
+	})
 	_, err := f.broker.Schemas().Register(t.Context(), name, edge.Schema{Type: 1 /* STRING */}, true)
 	f.succeed(err)
 	wantViolation(unsequenced("x"), "schema")
@@ -730,7 +746,8 @@ func TestPublishRateDelaysBatchesWithoutLosingThem(t *testing.T) {
 		ids = append(ids, c.send(sequenced(i+1, want[i+1]).to("t")))
 	}
 	f.awaitSequence(3)
-	want, ids = append(want, "3"), append(ids, c.send(sequenced(3, "3").to("t")))
+	want = append(want, "3")
+	ids = append(ids, c.send(sequenced(3, "3").to("t")))
 	req := unsequenced("x").to("other")
 	other := f.dial()
 	other.wantAnswer(req, other.send(req), errNone, 0)
@@ -776,7 +793,8 @@ func TestProducersAreLimitedAndExpire(t *testing.T) {
 	t.Parallel()
 	f := serve(t, func(_ *Options, o *broker.Options) { o.Memory = memory.NewLimiter(1 << 20) })
 	name := f.createTopic("t", 0)
-	table, c := f.server.producers, f.dial()
+	table := f.server.producers
+	c := f.dial()
 	for i := range int64(table.limit() + 10) {
 		c.wantOffset(rawBatch{id: i, values: []string{"x"}}, i)
 	}
@@ -787,7 +805,8 @@ func TestProducersAreLimitedAndExpire(t *testing.T) {
 	}
 	before := f.broker.Memory().Objects().Used()
 	table.expire(time.Now().Add(producerTimeout))
-	if freed := before - f.broker.Memory().Objects().Used(); f.topicProducers(name) != 0 || freed < int64(table.limit())*producerBytes {
+	freed := before - f.broker.Memory().Objects().Used()
+	if f.topicProducers(name) != 0 || freed < int64(table.limit())*producerBytes {
 		t.Errorf("%d producers remain, and %d bytes were freed", f.topicProducers(name), freed)
 	}
 }
@@ -817,7 +836,10 @@ func (fixedRole) Valid(edge.Identity) bool { return true }
 
 func TestProduceNeedsThePermissionForEveryBatch(t *testing.T) {
 	t.Parallel()
-	f := serve(t, func(o *Options, b *broker.Options) { o.Authenticator, b.Authorize = fixedRole("pump"), true })
+	f := serve(t, func(o *Options, b *broker.Options) {
+		o.Authenticator = fixedRole("pump")
+		b.Authorize = true
+	})
 	name := f.createTopic("t", 0)
 	grant := func(action catalog.Action) {
 		f.changePolicies(func(p *catalog.Policies) { p.Permissions = &catalog.Permissions{"pump": {action}} })

@@ -135,7 +135,10 @@ func (p *producer) observe(b *record.Batch) error {
 		}
 		first = 0
 	}
-	p.seen, p.epoch, p.recent, p.behind = true, b.ProducerEpoch, nil, 0
+	p.seen = true
+	p.epoch = b.ProducerEpoch
+	p.recent = nil
+	p.behind = 0
 	p.name = fmt.Sprintf("kafka-%d-%d", p.key.id, p.epoch)
 	if name, err := p.srv.parseTopic(p.key.topic); err == nil {
 		if usual, _ := p.srv.kafkaName(name); usual != p.key.topic {
@@ -182,8 +185,10 @@ func (p *producer) publish(name edge.TopicName, from *client, b *record.Batch, s
 	}
 	link := p.link
 	a := &batchAppend{sequence: sequence, end: sequence + int64(b.Count), core: link.core, done: make(chan struct{})}
-	first, left := p.next, len(messages)
-	p.next, p.behind = a.end, 0
+	first := p.next
+	left := len(messages)
+	p.next = a.end
+	p.behind = 0
 	if len(p.recent) == recentBatches {
 		p.recent = slices.Delete(p.recent, 0, 1)
 	}
@@ -220,7 +225,8 @@ func (p *producer) isPartlyStored(sequence int64) bool {
 func (p *producer) noteRefusal(err error) {
 	switch produceCode(err) {
 	case errKafkaStorageError, errNotLeaderOrFollower, errRequestTimedOut:
-		p.retryErr, p.behind = err, recentBatches-1
+		p.retryErr = err
+		p.behind = recentBatches - 1
 	}
 }
 
@@ -300,7 +306,8 @@ func (p *producer) closeLink() {
 
 // connect adds a producer to the topic. It sets p.next even if it fails. No append may be pending.
 func (p *producer) connect(name edge.TopicName, from *client) error {
-	b, ctx := p.srv.broker, memory.WithOwner(p.srv.ctx, from.holder.Owner())
+	b := p.srv.broker
+	ctx := memory.WithOwner(p.srv.ctx, from.holder.Owner())
 	opts := edge.ProducerOptions{Unsequenced: true}
 	if p.idempotent() {
 		opts = edge.ProducerOptions{Name: p.name, Deduplicate: true}

@@ -120,7 +120,8 @@ func (t *producerTable) add(key producerKey, charge memory.Charge) (*producer, e
 	default:
 		key.topic = strings.Clone(key.topic)
 		p = &producer{srv: t.srv, key: key, charge: charge}
-		t.byKey[key], p.position = p, t.byUse.PushBack(p)
+		t.byKey[key] = p
+		p.position = t.byUse.PushBack(p)
 	}
 	p.users++
 	return p, nil
@@ -199,7 +200,8 @@ func (c *converter) convert(name edge.TopicName, b *record.Batch, from record.Or
 	scratch := s.broker.Memory().ForceAcquire(memory.PoolPublish, 0)
 	// Pulsar consumers accept no more than MaxMessageSize. The uplink, rules and MQTT read no more than MaxUncompressedSize.
 	size := min(s.opts.MaxMessageSize, s.broker.Options().MaxUncompressedSize)
-	limits, policies := record.Limits{Batch: s.maxBatchSize(), Record: size, Entry: size}, s.broker.Catalog().Effective(name)
+	limits := record.Limits{Batch: s.maxBatchSize(), Record: size, Entry: size}
+	policies := s.broker.Catalog().Effective(name)
 	if limit := policies.MessageSize; limit != nil && *limit > 0 {
 		limits.Entry = int(min(int64(size), *limit-min(*limit/2, metadataAllowance)))
 	}

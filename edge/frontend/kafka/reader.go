@@ -117,10 +117,12 @@ func (c *conn) readBareToken() (*exchange, error) {
 // readBody reads and decodes the rest of a frame, and sets x.run. It takes memory before each allocation and
 // leaves it in x, also after an error.
 func (c *conn) readBody(x *exchange, t *requestType) (err error) {
-	sizeLimit, elementLimit := maxRequest, maxElements
+	sizeLimit := maxRequest
+	elementLimit := maxElements
 	switch {
 	case c.login.inHandshake(x.key):
-		sizeLimit, elementLimit = maxHandshakeRequest, maxHandshakeElements
+		sizeLimit = maxHandshakeRequest
+		elementLimit = maxHandshakeElements
 	case slices.Contains([]kmsg.Key{kmsg.Fetch, kmsg.ListOffsets, kmsg.OffsetCommit, kmsg.OffsetFetch}, x.key):
 		elementLimit = maxPartitionElements
 	}
@@ -140,7 +142,9 @@ func (c *conn) readBody(x *exchange, t *requestType) (err error) {
 		return err
 	}
 	if x.key == kmsg.ApiVersions && x.version > t.unadvertised {
-		x.version, x.run, x.done = 0, c.srv.unsupportedAPIVersions, make(chan struct{})
+		x.version = 0
+		x.run = c.srv.unsupportedAPIVersions
+		x.done = make(chan struct{})
 		return nil
 	}
 
@@ -160,7 +164,8 @@ func (c *conn) readBody(x *exchange, t *requestType) (err error) {
 		return protocolErrorf("%s version %d is malformed: %v", keyName(x.key), x.version, err)
 	}
 	c.client.identify(string(clientID), c.login.inHandshake(x.key))
-	x.run, x.done = func(ctx context.Context) reply { return t.serve(ctx, c, req) }, make(chan struct{})
+	x.run = func(ctx context.Context) reply { return t.serve(ctx, c, req) }
+	x.done = make(chan struct{})
 	if metadata, ok := req.(*kmsg.MetadataRequest); ok && !c.login.isAuthenticated() {
 		x.run = func(context.Context) reply { return reply{response: c.login.refuseMetadata(metadata)} }
 	}
@@ -298,7 +303,9 @@ type frameReader struct {
 // fields consumes the fields that read passes over, which must fit into smallRequest. read must copy
 // what it keeps.
 func (r *frameReader) fields(read func(*scanner)) error {
-	in, s, n := r.in, &r.scanner, min(r.left, smallRequest)
+	in := r.in
+	s := &r.scanner
+	n := min(r.left, smallRequest)
 	if n > in.buf.Buffered() {
 		in.startFrameTimeout(n)
 		defer in.setDeadline(time.Time{})
@@ -307,7 +314,8 @@ func (r *frameReader) fields(read func(*scanner)) error {
 	if err != nil {
 		return in.explainTimeout(err, n)
 	}
-	s.Rest, s.version = buf, r.x.version
+	s.Rest = buf
+	s.version = r.x.version
 	read(s)
 	if s.Failed() {
 		return malformed(r.x.header)

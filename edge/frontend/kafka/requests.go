@@ -63,7 +63,7 @@ func (s *Server) requestType(h header) (*requestType, error) {
 		return nil, protocolErrorf("%s is not supported; check the client's protocol, port and features", keyName(h.key))
 	}
 	t := &s.requests[i]
-	if h.version < 0 || h.version > max(t.max, t.unadvertised) && h.key != kmsg.ApiVersions {
+	if h.version < 0 || (h.version > max(t.max, t.unadvertised) && h.key != kmsg.ApiVersions) {
 		return nil, protocolErrorf("%s version %d is not supported, only %d to %d; let the client negotiate versions, or set it to Kafka 2.8",
 			keyName(h.key), h.version, t.min, t.max)
 	}

@@ -61,7 +61,8 @@ func TestEveryServedVersionIsAnswered(t *testing.T) {
 	f := serve(t)
 	eachVersion(func(rt requestType, version int16) {
 		for _, n := range []int{0, 2} {
-			c, req := f.dial(), sampleRequest(rt, version, n)
+			c := f.dial()
+			req := sampleRequest(rt, version, n)
 			if rt.read == nil && rt.newRequest().Key() != req.Key() {
 				t.Fatalf("%s has the handler of %T", keyName(rt.key), rt.newRequest())
 			}
@@ -172,7 +173,8 @@ func TestBadRequestsCloseTheConnection(t *testing.T) {
 		{"large request", claiming(kmsg.Metadata, 1, 1025<<10), clients.ReasonLimit, "but the limit is 1048576"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			c, before := f.dial(), &kmsg.ApiVersionsRequest{}
+			c := f.dial()
+			before := &kmsg.ApiVersionsRequest{}
 			c.t = t
 			c.write(append(frame(before, 7), tc.data...))
 			c.receive(before, 7)
@@ -209,12 +211,14 @@ func TestVersionsBelowTheAdvertisedOnesAreAnswered(t *testing.T) {
 		req.Version = version
 		code := call[*kmsg.OffsetCommitResponse](c, req).Topics[0].Partitions[0].ErrorCode
 		fetch := &kmsg.OffsetFetchRequest{Version: version, Group: "g", Topics: []kmsg.OffsetFetchRequestTopic{{Topic: "t", Partitions: []int32{0}}}}
-		if got := call[*kmsg.OffsetFetchResponse](c, fetch).Topics[0].Partitions[0].Offset; code != errNone || got != int64(version+1) {
+		got := call[*kmsg.OffsetFetchResponse](c, fetch).Topics[0].Partitions[0].Offset
+		if code != errNone || got != int64(version+1) {
 			t.Errorf("OffsetCommit version %d: got code %d, and then offset %d", version, code, got)
 		}
 	}
 	list := &kmsg.ListOffsetsRequest{Topics: []kmsg.ListOffsetsRequestTopic{{Topic: "t", Partitions: []kmsg.ListOffsetsRequestTopicPartition{{Timestamp: latestTimestamp}}}}}
-	if got := call[*kmsg.ListOffsetsResponse](c, list).Topics[0].Partitions[0].OldStyleOffsets; !slices.Equal(got, []int64{2}) {
+	got := call[*kmsg.ListOffsetsResponse](c, list).Topics[0].Partitions[0].OldStyleOffsets
+	if !slices.Equal(got, []int64{2}) {
 		t.Errorf("ListOffsets version 0: got %v", got)
 	}
 	describe := &kmsg.DescribeConfigsRequest{Resources: []kmsg.DescribeConfigsRequestResource{{ResourceType: kmsg.ConfigResourceTypeTopic, ResourceName: "t"}}}
@@ -233,7 +237,8 @@ func TestVersionsBelowTheAdvertisedOnesAreAnswered(t *testing.T) {
 
 func TestRequestsMayNameAllPartitionsOfAMetadataResponse(t *testing.T) {
 	t.Parallel()
-	c, n := serve(t).dial(), maxMetadataPartitions
+	c := serve(t).dial()
+	n := maxMetadataPartitions
 	commit := commitRequest("g", "t", 0, "")
 	commit.Topics[0].Partitions = slices.Repeat(commit.Topics[0].Partitions, n)
 	for _, req := range []kmsg.Request{

@@ -37,7 +37,7 @@ func (s *scanner) header(flexible bool) (clientID []byte) {
 func (s *scanner) fields(fields []field) {
 	for i := range fields {
 		switch f := &fields[i]; {
-		case s.version < f.first || f.end > 0 && s.version >= f.end:
+		case s.version < f.first || (f.end > 0 && s.version >= f.end):
 		case f.kind == kindFixed:
 			s.Take(f.size)
 		case f.kind == kindBytes:

@@ -62,7 +62,8 @@ func (s *Server) Serve(l net.Listener) error { return s.listener.Serve(l) }
 // Status returns a snapshot of the server. It does not wait for the disk.
 func (s *Server) Status() api.Status {
 	status := s.stats.Load()
-	status.Connections, status.Groups = s.listener.Admitted(), s.groups.status()
+	status.Connections = s.listener.Admitted()
+	status.Groups = s.groups.status()
 	return status
 }
 

@@ -44,9 +44,11 @@ func (s *Server) createTopics(ctx context.Context, c *client, req *kmsg.CreateTo
 		t := kmsg.NewCreateTopicsResponseTopic()
 		t.Topic = req.Topics[i].Topic
 		if n, err := s.createTopic(ctx, c, &req.Topics[i], req.ValidateOnly); err != nil {
-			t.ErrorCode, t.ErrorMessage = c.refuse("topic creation", t.Topic, err), new(c.explain(err))
+			t.ErrorCode = c.refuse("topic creation", t.Topic, err)
+			t.ErrorMessage = new(c.explain(err))
 		} else {
-			t.NumPartitions, t.ReplicationFactor = int32(n), 1
+			t.NumPartitions = int32(n)
+			t.ReplicationFactor = 1
 		}
 		resp.Topics = append(resp.Topics, t)
 	}
@@ -93,7 +95,8 @@ func (s *Server) createTopic(ctx context.Context, c *client, t *kmsg.CreateTopic
 		return partitions, nil
 	}
 	if err := b.UpdatePolicies(ctx, name.String(), func(p *catalog.Policies) error {
-		p.Retention, p.MessageSize = retention, messageSize
+		p.Retention = retention
+		p.MessageSize = messageSize
 		return nil
 	}); err != nil {
 		return 0, fmt.Errorf("the topic was created without its configuration; delete it and try again: %w", err)
@@ -177,7 +180,8 @@ func (s *Server) deleteTopics(ctx context.Context, c *client, req *kmsg.DeleteTo
 	for _, topic := range topics {
 		t := kmsg.DeleteTopicsResponseTopic{Topic: &topic}
 		if err := s.deleteTopic(ctx, c, topic); err != nil {
-			t.ErrorCode, t.ErrorMessage = c.refuse("topic deletion", topic, err), new(c.explain(err))
+			t.ErrorCode = c.refuse("topic deletion", topic, err)
+			t.ErrorMessage = new(c.explain(err))
 		}
 		resp.Topics = append(resp.Topics, t)
 	}
@@ -190,9 +194,11 @@ func (s *Server) deleteTopic(ctx context.Context, c *client, topic string) error
 	if err != nil {
 		return err
 	}
-	remove, parts := b.Delete, []edge.TopicName{name}
+	remove := b.Delete
+	parts := []edge.TopicName{name}
 	if n, ok := b.Catalog().Partitions(name); ok {
-		remove, parts = b.DeletePartitions, nil
+		remove = b.DeletePartitions
+		parts = nil
 		for i := range n {
 			parts = append(parts, name.WithPartition(i))
 		}
@@ -236,7 +242,8 @@ func (s *Server) describeConfigs(ctx context.Context, c *client, req *kmsg.Descr
 			err = fmt.Errorf("%w: only topics and the broker have configurations", edge.ErrBadRequest)
 		}
 		if err != nil {
-			r.ErrorCode, r.ErrorMessage = c.refuse("configuration lookup", asked.ResourceName, err), new(c.explain(err))
+			r.ErrorCode = c.refuse("configuration lookup", asked.ResourceName, err)
+			r.ErrorMessage = new(c.explain(err))
 		}
 		r.Configs = slices.DeleteFunc(r.Configs, func(v configValue) bool {
 			return len(asked.ConfigNames) > 0 && !slices.Contains(asked.ConfigNames, v.Name)
@@ -268,7 +275,8 @@ func (s *Server) topicConfigs(c *client, topic string) ([]configValue, error) {
 	if _, exists, err := s.broker.Describe(name); !exists {
 		return nil, cmp.Or(err, edge.ErrTopicNotFound)
 	}
-	own, effective := s.broker.Catalog().Policies(name.String()), s.broker.Catalog().Effective(name)
+	own := s.broker.Catalog().Policies(name.String())
+	effective := s.broker.Catalog().Effective(name)
 	retention := cmp.Or(effective.Retention, &catalog.Retention{})
 	messageSize := cmp.Or(*cmp.Or(effective.MessageSize, new(int64)), int64(s.opts.MaxMessageSize))
 	return []configValue{

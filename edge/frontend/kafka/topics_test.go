@@ -70,7 +70,10 @@ func TestMetadataCreatesATopicOnlyIfBothSidesAllowIt(t *testing.T) {
 		partitions      int
 		want            string
 	}{{true, true, 0, "t:1"}, {true, true, 3, "t:3"}, {false, true, 0, "t!3"}, {true, false, 0, "t!3"}} {
-		c := serve(t, func(_ *Options, o *broker.Options) { o.AutoCreate, o.AutoPartitions = tc.broker, tc.partitions }).dial()
+		c := serve(t, func(_ *Options, o *broker.Options) {
+			o.AutoCreate = tc.broker
+			o.AutoPartitions = tc.partitions
+		}).dial()
 		c.expectTopics(metadataFor(tc.request, "t"), tc.want)
 		c.expectTopics(metadataFor(false, "t"), tc.want)
 	}
@@ -130,7 +133,8 @@ func newTopic(topic string, partitions int32, configs ...string) *kmsg.CreateTop
 
 func (c *testClient) expectCreation(req *kmsg.CreateTopicsRequest, want errorCode) {
 	c.t.Helper()
-	if got := call[*kmsg.CreateTopicsResponse](c, req).Topics[0]; got.ErrorCode != want || (got.ErrorMessage == nil) != (want == errNone) {
+	got := call[*kmsg.CreateTopicsResponse](c, req).Topics[0]
+	if got.ErrorCode != want || (got.ErrorMessage == nil) != (want == errNone) {
 		c.t.Errorf("create %s: got %+v, want error %d", got.Topic, got, want)
 	}
 }
@@ -146,8 +150,10 @@ func (c *testClient) expectDeletion(topic string, want errorCode) {
 func TestCreateTopics(t *testing.T) {
 	t.Parallel()
 	c := serve(t).dial()
-	dryRun, assigned := newTopic("dry", 1), newTopic("assigned", -1)
-	dryRun.ValidateOnly, assigned.Topics[0].ReplicaAssignment = true, make([]kmsg.CreateTopicsRequestTopicReplicaAssignment, 2)
+	dryRun := newTopic("dry", 1)
+	assigned := newTopic("assigned", -1)
+	dryRun.ValidateOnly = true
+	assigned.Topics[0].ReplicaAssignment = make([]kmsg.CreateTopicsRequestTopicReplicaAssignment, 2)
 	for _, req := range []*kmsg.CreateTopicsRequest{dryRun, assigned, newTopic("default", -1), newTopic("three", 3, "segment.ms=1")} {
 		c.expectCreation(req, errNone)
 	}
@@ -187,7 +193,8 @@ func TestTopicConfigurationsBecomePolicies(t *testing.T) {
 	} {
 		topic := fmt.Sprint("t", i)
 		c.expectCreation(newTopic(topic, 2, strings.Fields(tc.configs)...), errNone)
-		if got := c.describeConfigs(kmsg.ConfigResourceTypeTopic, topic, "max.message.bytes", "retention.bytes", "retention.ms"); got != tc.want {
+		got := c.describeConfigs(kmsg.ConfigResourceTypeTopic, topic, "max.message.bytes", "retention.bytes", "retention.ms")
+		if got != tc.want {
 			t.Errorf("%s: got %q, want %q", tc.configs, got, tc.want)
 		}
 	}
@@ -210,7 +217,8 @@ func TestDeleteTopicsDisconnectsProducers(t *testing.T) {
 	c := f.dial()
 	for _, partitions := range []int32{1, 2} {
 		c.expectCreation(newTopic("t", partitions), errNone)
-		if p := call[*kmsg.ProduceResponse](c, oneRecord(1)).Topics[0].Partitions[0]; p.ErrorCode != errNone || p.BaseOffset != 0 {
+		p := call[*kmsg.ProduceResponse](c, oneRecord(1)).Topics[0].Partitions[0]
+		if p.ErrorCode != errNone || p.BaseOffset != 0 {
 			t.Errorf("the first record got %+v", p)
 		}
 		c.expectDeletion("t", errNone)
@@ -237,7 +245,8 @@ func TestDeleteTopicsKeepsAnUnforwardedBacklog(t *testing.T) {
 func TestOnlyAdministratorsCreateAndDeleteTopics(t *testing.T) {
 	t.Parallel()
 	f := serve(t, secured(nil))
-	user, admin := f.loginAs("alice"), f.loginAs("admin")
+	user := f.loginAs("alice")
+	admin := f.loginAs("admin")
 	admin.expectCreation(newTopic("t", 1), errNone)
 	if got := user.describeConfigs(kmsg.ConfigResourceTypeTopic, "t"); got != "29" {
 		t.Errorf("DescribeConfigs without a permission: got %q", got)

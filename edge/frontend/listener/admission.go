@@ -202,7 +202,9 @@ func (c *Conn) isOverdue() bool { return time.Since(c.since) > c.srv.opts.Handsh
 // startLocked makes a waiting connection pending.
 func (a *Admission) startLocked(c *Conn) {
 	src := a.sources[c.sourceKey]
-	src.pending, src.active, c.stage = append(src.pending, c), time.Now(), stagePending
+	src.pending = append(src.pending, c)
+	src.active = time.Now()
+	c.stage = stagePending
 	c.since = src.active
 	a.resizeLocked(c, c.baseBytes())
 	a.endWaitLocked(src, c)
@@ -250,7 +252,8 @@ func (a *Admission) removeLocked(c *Conn) {
 	if c.stage == stageWaiting {
 		a.endWaitLocked(src, c)
 	}
-	src.pending, c.stage = without(src.pending, c), stageEvicted
+	src.pending = without(src.pending, c)
+	c.stage = stageEvicted
 	src.bytes -= c.bytes
 	a.closing += c.bytes
 	if len(src.waiting)+len(src.pending) == 0 {
@@ -269,7 +272,9 @@ func (a *Admission) leave(c *Conn) {
 		a.sources[c.sourceKey].active = time.Now()
 		a.removeLocked(c)
 	}
-	a.used, a.closing, c.stage = a.used-c.bytes, a.closing-c.bytes, stageLeft
+	a.used = a.used - c.bytes
+	a.closing = a.closing - c.bytes
+	c.stage = stageLeft
 	c.charge.Release()
 	a.dispatchLocked()
 }

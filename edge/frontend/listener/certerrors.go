@@ -44,7 +44,8 @@ func CertificateName(c *x509.Certificate) string {
 func ExplainVerifyError(e *tls.CertificateVerificationError, now time.Time, caKey string) string {
 	expired := strings.Contains(e.Error(), "expired") // it also says so if it is not yet valid; otherwise an expired extra certificate is harmless
 	for _, c := range e.UnverifiedCertificates {
-		if text := ExplainValidity("certificate for "+CertificateName(c), c.NotBefore, c.NotAfter, now); expired && text != "" {
+		text := ExplainValidity("certificate for "+CertificateName(c), c.NotBefore, c.NotAfter, now)
+		if expired && text != "" {
 			return text
 		}
 	}

@@ -275,5 +275,5 @@ func (c *Conn) SetName(name string) {
 // and health checks do.
 func isDisconnect(err error) bool {
 	var opErr *net.OpError
-	return errors.Is(err, io.EOF) || errors.As(err, &opErr) && opErr.Op == "read"
+	return errors.Is(err, io.EOF) || (errors.As(err, &opErr) && opErr.Op == "read")
 }

@@ -39,7 +39,8 @@ func (c *Conn) Authenticate(credentials edge.Credentials) (identity edge.Identit
 		ctx, cancel := context.WithTimeout(c.ctx, authenticationTimeout)
 		defer cancel()
 		defer context.AfterFunc(s.stopping, cancel)()
-		credentials.TLS, credentials.Host = c.TLS(), c.host
+		credentials.TLS = c.TLS()
+		credentials.Host = c.host
 		c.busy.Store(true)
 		c.authenticating.Store(true)
 		defer c.authenticating.Store(false)
@@ -110,10 +111,12 @@ func (s *Server) recheckLoop() {
 // saves hashing them for each device that shares them. It returns the updated list.
 func (s *Server) recheck(c *Conn, rejected []*login) []*login {
 	s.mu.Lock()
-	l, challenge, counted := c.login, c.challenge, c.counted
+	l := c.login
+	challenge := c.challenge
+	counted := c.counted
 	s.mu.Unlock()
 	hasLogin := l != nil && counted
-	if !hasLogin || l.err == nil && s.opts.Authenticator.Valid(l.identity) {
+	if !hasLogin || (l.err == nil && s.opts.Authenticator.Valid(l.identity)) {
 		return rejected
 	}
 	isSame := func(other *login) bool {
@@ -143,7 +146,8 @@ func (s *Server) recheck(c *Conn, rejected []*login) []*login {
 // verify authenticates the stored credentials again, and updates their identity.
 func (s *Server) verify(c *Conn, l *login) error {
 	credentials := l.credentials
-	credentials.TLS, credentials.Recheck = c.TLS(), true
+	credentials.TLS = c.TLS()
+	credentials.Recheck = true
 	identity, err := s.opts.Authenticator.Authenticate(s.stopping, credentials)
 	switch {
 	case err != nil:

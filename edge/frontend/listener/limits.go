@@ -98,7 +98,8 @@ func (c *Conn) Admit(role string, replaces *Conn) error {
 }
 
 func (s *Server) admitLocked(c, replaces *Conn) error {
-	total, fromHost := s.byRole.size, s.byHost.group(c.host).size
+	total := s.byRole.size
+	fromHost := s.byHost.group(c.host).size
 	if replaces != nil && replaces.counted {
 		total--
 		if replaces.host == c.host {
@@ -130,8 +131,10 @@ const (
 // rivalLocked returns the largest host of the largest role if that role must yield to c, and otherwise the
 // largest host of c's own role.
 func (s *Server) rivalLocked(c *Conn) (holder *census, yields bool) {
-	role, largestRole := s.byRole.group(c.role), s.byRole.largest()
-	host, holder := role.group(c.host), largestRole.largest()
+	role := s.byRole.group(c.role)
+	largestRole := s.byRole.largest()
+	host := role.group(c.host)
+	holder = largestRole.largest()
 	// Beyond a small share, one host must not displace a role whose many hosts have fewer connections each.
 	if largestRole.yieldsTo(role) && (host.size <= s.opts.Connections/16 || holder.size > host.size) {
 		return holder, true

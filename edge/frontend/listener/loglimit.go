@@ -75,10 +75,12 @@ func (l *LogLimiter) allow(host, message, object string) (suppressed int, ok boo
 	sum := crc32.ChecksumIEEE([]byte(object))
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	now, key := time.Now(), logKey{host, message}
+	now := time.Now()
+	key := logKey{host, message}
 	switch full := len(l.seen) >= maxLogKeys; {
 	case l.seen == nil, full && now.Sub(l.since) >= logInterval:
-		l.seen, l.since = map[logKey]*logState{}, now
+		l.seen = map[logKey]*logState{}
+		l.since = now
 	case full && l.seen[key] == nil:
 		key = logKey{message: message}
 	}

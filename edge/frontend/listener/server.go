@@ -216,9 +216,11 @@ func (s *Server) Problems() (problems edge.Problems) {
 	const recently = 15 * time.Second
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	open, limit := s.byRole.size, s.opts.Connections
+	open := s.byRole.size
+	limit := s.opts.Connections
 	if s.limitedHost != "" {
-		open, limit = s.byHost.group(s.limitedHost).size, s.opts.ConnectionsPerHost
+		open = s.byHost.group(s.limitedHost).size
+		limit = s.opts.ConnectionsPerHost
 	}
 	if t := s.limitTrouble.Load(); t.isWithin(time.Minute) && open*10 > limit*9 {
 		problems.Add("connections_refused", edge.SeverityWarning, "%s; close clients or raise the limit", t.text)

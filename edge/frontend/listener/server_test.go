@@ -60,8 +60,10 @@ func (c hostConn) RemoteAddr() net.Addr {
 
 func runSite(t *testing.T, change func(*Options), test func(*site)) {
 	synctest.Test(t, func(t *testing.T) {
-		s, o := &site{t: t, limiter: memory.NewLimiter(testMemory)}, DefaultOptions()
-		o.Logger, o.Admission = slog.New(slog.NewTextHandler(&s.log, nil)), NewAdmission(s.limiter, math.MaxInt)
+		s := &site{t: t, limiter: memory.NewLimiter(testMemory)}
+		o := DefaultOptions()
+		o.Logger = slog.New(slog.NewTextHandler(&s.log, nil))
+		o.Admission = NewAdmission(s.limiter, math.MaxInt)
 		if change != nil {
 			change(&o)
 		}
@@ -71,7 +73,8 @@ func runSite(t *testing.T, change func(*Options), test func(*site)) {
 		ctx, cancel := context.WithCancel(t.Context())
 		cancel()
 		_ = s.Close(ctx)
-		if a := o.Admission; s.limiter.Objects().Used() != 0 || a.used != 0 || a.closing != 0 || len(a.sources)+s.Admitted() != 0 {
+		a := o.Admission
+		if s.limiter.Objects().Used() != 0 || a.used != 0 || a.closing != 0 || len(a.sources)+s.Admitted() != 0 {
 			t.Errorf("%d bytes and %d sources are left", s.limiter.Objects().Used(), len(a.sources))
 		}
 	})
@@ -264,7 +267,10 @@ func TestLargestHolderLosesAConnectionAtTheLimit(t *testing.T) {
 		"other role at host limit": {10, 1, "b", keyPerHost},
 	} {
 		t.Run(name, func(t *testing.T) {
-			runSite(t, func(o *Options) { o.Connections, o.ConnectionsPerHost = 10, c.perHost }, func(s *site) {
+			runSite(t, func(o *Options) {
+				o.Connections = 10
+				o.ConnectionsPerHost = c.perHost
+			}, func(s *site) {
 				large := s.connect(10, 1, "a")
 				small := s.connect(3, c.host, c.role)
 				for _, answer := range []string{logIn(s.l.dial(1), "a"), logIn(s.l.dial(c.host), c.role)} {
@@ -300,7 +306,8 @@ func TestOneHostDoesNotDisplaceARoleOfManyHosts(t *testing.T) {
 func TestCredentialsAreVerifiedAgainAfterAChange(t *testing.T) {
 	u := new(users)
 	runSite(t, func(o *Options) { o.Authenticator = u }, func(s *site) {
-		kept, revoked := s.connect(1, 1, "kept"), s.connect(20, 1, "revoked")
+		kept := s.connect(1, 1, "kept")
+		revoked := s.connect(20, 1, "revoked")
 		u.checks.Store(0)
 		u.revoked.Store("revoked", true)
 		u.version.Add(1)

@@ -128,7 +128,9 @@ func (t *TLS) configForClient(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 			c.ClientAuth = tls.RequireAndVerifyClientCert
 		}
 	}
-	t.cached, t.pair, t.roots = c, pair, roots
+	t.cached = c
+	t.pair = pair
+	t.roots = roots
 	return c, nil
 }
 
@@ -169,7 +171,8 @@ func (t *TLS) explainOwnCert(serverName string) string {
 	if t.cached == nil {
 		return ""
 	}
-	c, now := t.cached.Certificates[0].Leaf, t.Clock()
+	c := t.cached.Certificates[0].Leaf
+	now := t.Clock()
 	what := "the broker's certificate for " + CertificateName(c)
 	if text := ExplainValidity(what, c.NotBefore, c.NotAfter, now); text != "" {
 		return ": " + text

@@ -104,7 +104,10 @@ func poolOf(c tls.Certificate) *x509.CertPool {
 func TestTLSHandshakeFailuresAreExplained(t *testing.T) {
 	now := time.Now()
 	broker, brokerPEM := newCert(t, "broker", nil)
-	old, oldPEM := newCert(t, "old", func(c *x509.Certificate) { c.NotBefore, c.NotAfter = now.Add(-48*time.Hour), now.Add(-24*time.Hour) })
+	old, oldPEM := newCert(t, "old", func(c *x509.Certificate) {
+		c.NotBefore = now.Add(-48 * time.Hour)
+		c.NotAfter = now.Add(-24 * time.Hour)
+	})
 	device, devicePEM := newCert(t, "device", nil)
 	stranger, _ := newCert(t, "stranger", nil)
 	late, latePEM := newCert(t, "late", func(c *x509.Certificate) { c.NotAfter = now.Add(-time.Minute) })
@@ -257,7 +260,8 @@ func TestUnencryptedAlertsOfBrowsersAndOpenSSL(t *testing.T) {
 	reject(&tls.Config{MaxVersion: tls.VersionTLS12, NextProtos: []string{"h2"}}, 21, 3, 3, 0, 2, 2, certificateUnknown)
 	reject(&tls.Config{}, 21, 3, 3, 0, 2, 2, unknownCA)
 	log.waitFor(t, "check that the client trusts this CA")
-	if text := log.String(); strings.Contains(text, "unknown certificate)") || !strings.Contains(text, "probably rejected the broker") {
+	text := log.String()
+	if strings.Contains(text, "unknown certificate)") || !strings.Contains(text, "probably rejected the broker") {
 		t.Errorf("want only the second client in the log: %s", text)
 	}
 }

@@ -33,7 +33,8 @@ func (t *Turns) Take(ctx context.Context, host string) error {
 		t.mu.Unlock()
 		return nil
 	}
-	q, ready := t.findLocked(host), make(chan struct{})
+	q := t.findLocked(host)
+	ready := make(chan struct{})
 	if q == nil {
 		q = &turnQueue{host: host}
 		t.queues = append(t.queues, q)

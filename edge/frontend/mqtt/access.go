@@ -67,7 +67,8 @@ func (sess *session) permissionsLocked() *accessCache {
 	user, known := s.broker.Authorizer().Access(sess.role)
 	list := s.acl
 	if user.IsRestricted() {
-		list, known = acl.Only(user.MQTT), !user.Unreadable
+		list = acl.Only(user.MQTT)
+		known = !user.Unreadable
 	} else if list != nil {
 		known = !list.IsUnavailable()
 	}
@@ -217,7 +218,7 @@ func (s *Server) logsOf(pattern string) (logs uint32) {
 // Mosquitto's bridges report their state below $SYS.
 func IsReserved(name string) bool {
 	first, _, _ := strings.Cut(name, "/")
-	return first == "$share" || first == "$SYS" && !filter.Overlaps(bridgeStates, name)
+	return first == "$share" || (first == "$SYS" && !filter.Overlaps(bridgeStates, name))
 }
 
 // bridgeStates matches the topics on which Mosquitto's bridges report whether they are connected.
@@ -317,7 +318,8 @@ func (s *Server) sweepRevoked(atOnce bool) (unconfirmed bool) {
 
 // revokeLocked ends a session that its role may no longer have. cause continues "ended because".
 func (sess *session) revokeLocked(cause string) {
-	s, backlog := sess.srv, sess.queue.backlog()
+	s := sess.srv
+	backlog := sess.queue.backlog()
 	s.logLimiter.WarnObject("", "ended an MQTT session because "+cause, sess.role,
 		"client", abbreviate(sess.shownID()), "role", sess.role, "queued_messages", backlog)
 	sess.countDropLocked(dropSessionEnded, backlog)

@@ -27,11 +27,15 @@ func (u *userNames) Authenticate(_ context.Context, c edge.Credentials) (edge.Id
 func (u *userNames) Valid(edge.Identity) bool { return !u.revoked.Load() }
 
 func withUsers(users *userNames) func(*settings) {
-	return func(s *settings) { s.mqtt.Authenticator, s.broker.Authorize = users, true }
+	return func(s *settings) {
+		s.mqtt.Authenticator = users
+		s.broker.Authorize = true
+	}
 }
 
 func as(user string, connect Packet) Packet {
-	connect.UserName, connect.Password = user, "secret"
+	connect.UserName = user
+	connect.Password = "secret"
 	return connect
 }
 
@@ -61,7 +65,8 @@ func TestPermissionsOnEachLogDecideWithoutACL(t *testing.T) {
 	both := []catalog.Action{catalog.Produce, catalog.Consume}
 	b.grant(b.settings.mqtt.Topic, catalog.Permissions{"owner": both, "guest": both})
 	b.grant(private, catalog.Permissions{"owner": both})
-	owner, guest := s.connect(as("owner", s.clean("owner"))), s.connect(as("guest", s.clean("guest")))
+	owner := s.connect(as("owner", s.clean("owner")))
+	guest := s.connect(as("guest", s.clean("guest")))
 	guest.Send(Packet{Type: SUBSCRIBE, ID: 1, Filters: []Filter{{Topic: s.topic("private/a")}}})
 	s.require(guest.Expect(SUBACK).Reasons[0] == notAuthorized, "a filter that matches nothing readable was granted")
 	guest.Subscribe(s.topic("#"), 1)
@@ -82,7 +87,8 @@ func TestLostPermissionAppliesToQueueWhileMemoryIsFull(t *testing.T) {
 	both := []catalog.Action{catalog.Produce, catalog.Consume}
 	b.grant(b.settings.mqtt.Topic, catalog.Permissions{"owner": both, "guest": both})
 	b.grant(private, catalog.Permissions{"owner": both, "guest": both})
-	owner, guest := s.connect(as("owner", s.clean("owner"))), s.connect(as("guest", s.persistent("guest")))
+	owner := s.connect(as("owner", s.clean("owner")))
+	guest := s.connect(as("guest", s.persistent("guest")))
 	guest.Subscribe(s.topic("#"), 1)
 	guest.Subscribe(s.topic("+/a"), 1)
 	guest.Disconnect()

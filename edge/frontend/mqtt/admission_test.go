@@ -20,7 +20,7 @@ var queueName = edge.TopicName{Domain: edge.Persistent, Tenant: "public", Namesp
 func withRoute(removed *atomic.Bool) func(*settings) {
 	return func(s *settings) {
 		s.broker.Queues = func(source edge.TopicName, key string, hasKey bool) []edge.TopicName {
-			if source == queueName || removed.Load() || hasKey && !strings.Contains(key, "routed") {
+			if source == queueName || removed.Load() || (hasKey && !strings.Contains(key, "routed")) {
 				return nil
 			}
 			return []edge.TopicName{queueName}
@@ -49,7 +49,10 @@ func (b *testBroker) fillQueue() *topic.Topic {
 
 func TestFullQueueHoldsOnlyTheSelectedPublishes(t *testing.T) {
 	eachVersion(t, func(b *testBroker, s *scene) {
-		queue, sub, c, other := b.fillQueue(), s.subscriber("#", 1), s.client(), s.client()
+		queue := b.fillQueue()
+		sub := s.subscriber("#", 1)
+		c := s.client()
+		other := s.client()
 		held := []Packet{withID(s.message("routed", "1", 1), 1), withID(s.message("routed", "2", 1), 2)}
 		c.Send(held...)
 		b.eventually("the publishes to be held", func() bool { return b.server.Stats().Held == 2 })

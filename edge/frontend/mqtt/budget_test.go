@@ -30,7 +30,8 @@ func TestRepeatedSysFilterQueuesFewCopies(t *testing.T) {
 func TestRetainedScansWaitForASlowDisk(t *testing.T) {
 	b, s := startScene(t, V5, withMemory(8<<20))
 	// The first message fills a client's window, so that the second one cannot leave.
-	first, large := s.message("first", "", 1), retained(s.message("large", strings.Repeat("x", 300<<10), 1))
+	first := s.message("first", "", 1)
+	large := retained(s.message("large", strings.Repeat("x", 300<<10), 1))
 	s.publish(large)
 	clients := make([]*Client, 10)
 	for i := range clients {
@@ -79,7 +80,9 @@ func TestLongTopicNameIsChargedForTheMessageAndItsEntry(t *testing.T) {
 
 func TestPublisherToManySubscriptionsHasFewMessagesAdmitted(t *testing.T) {
 	b, s := startScene(t, V5)
-	sub, pub, messages := s.client(), s.client(), s.numbered("a", 100, 1)
+	sub := s.client()
+	pub := s.client()
+	messages := s.numbered("a", 100, 1)
 	var filters []Filter
 	for i := range 1024 {
 		filters = append(filters, Filter{Topic: fmt.Sprint("$share/", i, "/", messages[0].Topic)})
@@ -107,7 +110,8 @@ func TestWindowsShrinkWhileManyMessagesAreInFlight(t *testing.T) {
 	for _, c := range stuck {
 		s.take(c, messages...)
 	}
-	c, messages := s.subscriber("b", 1), s.numbered("b", 40, 1)
+	c := s.subscriber("b", 1)
+	messages = s.numbered("b", 40, 1)
 	s.pipeline(s.client(), messages)
 	open := s.take(c, messages[:16]...)
 	s.idle(c)
@@ -122,7 +126,8 @@ func TestSharedSubscriptionWithoutConnectedMembersHoldsNoBuffers(t *testing.T) {
 	c := s.connect(s.persistent("a", ReceiveMaximum.Int(1)))
 	c.Subscribe(s.topic("first"), 1)
 	c.Subscribe("$share/g/"+s.topic("large"), 1)
-	first, large := s.message("first", "", 1), s.message("large", strings.Repeat("x", size), 1)
+	first := s.message("first", "", 1)
+	large := s.message("large", strings.Repeat("x", size), 1)
 	s.publish(first)
 	s.take(c, first)
 	s.publish(large)
@@ -159,7 +164,8 @@ func (l watchedLog) Read(want []edge.Range, maxEntries, maxBytes int) (edge.Read
 }
 
 func TestSharedSubscriptionThatIsLeftDuringReadHoldsNoBuffers(t *testing.T) {
-	reading, proceed := make(chan struct{}), make(chan struct{})
+	reading := make(chan struct{})
+	proceed := make(chan struct{})
 	holdFirstRead := sync.OnceFunc(func() {
 		close(reading)
 		select {
@@ -239,7 +245,8 @@ func TestQueueThatCannotBeOpenedIsReplaced(t *testing.T) {
 
 func TestUnacknowledgedMessagesOfAbsentClientsShrinkWindows(t *testing.T) {
 	b, s := startScene(t, V311, withMemory(8<<20))
-	names, messages := []string{"a", "b", "c", "d"}, s.numbered("a", 1024, 1)
+	names := []string{"a", "b", "c", "d"}
+	messages := s.numbered("a", 1024, 1)
 	for _, name := range names {
 		c := s.connect(s.persistent(name))
 		c.Subscribe(s.topic("a"), 1)
@@ -251,7 +258,8 @@ func TestUnacknowledgedMessagesOfAbsentClientsShrinkWindows(t *testing.T) {
 		s.take(c, messages...)
 		c.Disconnect()
 	}
-	publisher, messages := s.client(), s.numbered("b", 17, 1)
+	publisher := s.client()
+	messages = s.numbered("b", 17, 1)
 	b.eventually("a window of 16", func() bool {
 		c := s.subscriber("b", 1)
 		defer c.Disconnect()

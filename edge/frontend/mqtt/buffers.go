@@ -45,7 +45,8 @@ func (b *bufferBudget) fits(buffered int64, m *message) bool {
 	if buffered+size <= minShare {
 		return true
 	}
-	cost, limit := deliveryCost(m), b.limit()
+	cost := deliveryCost(m)
+	limit := b.limit()
 	if m.refs == 0 {
 		cost += size
 	}
@@ -55,7 +56,7 @@ func (b *bufferBudget) fits(buffered int64, m *message) bool {
 	}
 	switch {
 	case buffered == 0: // a message of any size must get through eventually
-		return cost <= minShare && m.refs > 0 || used+cost <= limit || used <= limit/4
+		return (cost <= minShare && m.refs > 0) || used+cost <= limit || used <= limit/4
 	case buffered+size <= normalShare:
 		return used+cost <= limit/4*3
 	}

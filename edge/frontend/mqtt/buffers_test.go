@@ -22,8 +22,10 @@ func (b *testBroker) publishMemory() int64 {
 
 func TestUnfinishedPublishDoesNotDelayOthers(t *testing.T) {
 	b, s := startScene(t, V311, largeMessages)
-	slow, large := s.client(), withID(s.message("large", strings.Repeat("x", 3_700_000), 1), 1)
-	sub, frame := s.subscriber("#", 1), large.Encode(V311)
+	slow := s.client()
+	large := withID(s.message("large", strings.Repeat("x", 3_700_000), 1), 1)
+	sub := s.subscriber("#", 1)
+	frame := large.Encode(V311)
 	send := func(part []byte) {
 		_, err := slow.Conn.Conn.Write(part)
 		b.check(err)
@@ -58,7 +60,8 @@ func TestDeniedPublishTakesNoMemory(t *testing.T) {
 func TestTopicAtItsQuotaHoldsOnlyItsOwnPublishers(t *testing.T) {
 	frames := edge.TopicName{Domain: edge.Persistent, Tenant: "public", Namespace: "default", Local: "frames"}
 	b, s := startScene(t, V311, largeMessages, func(s *settings) {
-		s.mqtt.Mappings, s.broker.MaintenanceInterval = []mqtt.Mapping{{Filter: "+/cam/#", Topic: frames}}, 20*time.Millisecond
+		s.mqtt.Mappings = []mqtt.Mapping{{Filter: "+/cam/#", Topic: frames}}
+		s.broker.MaintenanceInterval = 20 * time.Millisecond
 	})
 	topic, err := b.broker.Open(t.Context(), frames, true)
 	b.check(err)
@@ -87,7 +90,8 @@ func TestStalledSubscribersOfOneHostDoNotEachDelayAnother(t *testing.T) {
 	}
 	const stalled = 8
 	b, s := startScene(t, V311, largeMessages)
-	other, payload := s.connectFrom("127.0.0.2")(s.clean("other")), strings.Repeat("x", 5_000_000)
+	other := s.connectFrom("127.0.0.2")(s.clean("other"))
+	payload := strings.Repeat("x", 5_000_000)
 	m := s.message("other", payload, 1)
 	other.Subscribe(m.Topic, 1)
 	for i := range stalled {

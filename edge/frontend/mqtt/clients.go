@@ -56,7 +56,8 @@ func (c *conn) identify(p *packet.Connect, role string, authenticated bool) {
 	c.nc.SetName(name)
 	c.srv.mu.Lock()
 	defer c.srv.mu.Unlock()
-	c.listing.name, c.listing.role = name, role
+	c.listing.name = name
+	c.listing.role = role
 }
 
 func (l *listing) peerLocked() clients.Peer {

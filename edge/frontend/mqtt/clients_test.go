@@ -50,7 +50,8 @@ func TestQueuedMessagesSurviveRestart(t *testing.T) {
 
 func TestRepeatedQoS2IsStoredOnce(t *testing.T) {
 	eachVersion(t, func(b *testBroker, s *scene) {
-		c, m := s.connect(s.persistent("a")), withID(s.message("a", "once", 2), 7)
+		c := s.connect(s.persistent("a"))
+		m := withID(s.message("a", "once", 2), 7)
 		c.Send(m, duplicate(m), duplicate(m))
 		for range 3 {
 			c.ExpectAck(PUBREC, 7)
@@ -70,7 +71,9 @@ func TestRepeatedQoS2IsStoredOnce(t *testing.T) {
 
 func TestRetainedMessageReachesEveryKindOfSubscriber(t *testing.T) {
 	eachVersion(t, func(b *testBroker, s *scene) {
-		live, consumer, m := s.subscriber("a", 1), b.consume(), s.message("a", "x", 1)
+		live := s.subscriber("a", 1)
+		consumer := b.consume()
+		m := s.message("a", "x", 1)
 		s.publish(retained(m))
 		s.receiveOnly(live, m)
 		consumer.expect(m)
@@ -86,7 +89,8 @@ func TestTopicNamesAreKeysInBothDirections(t *testing.T) {
 	for _, name := range []string{"/a//b", "a/b", "a%2Fb", "a b", "датчик", "persistent://x/y/z", "../../x", "t-partition-1", strings.Repeat("n", 65535)} {
 		messages = append(messages, Packet{Topic: name, Payload: "x", QoS: 1})
 	}
-	sub, consumer := s.client(), b.consume()
+	sub := s.client()
+	consumer := b.consume()
 	sub.Subscribe("#", 1)
 	s.publish(messages...)
 	consumer.expect(messages...)
@@ -122,7 +126,8 @@ func TestTakeoverPublishesEachWillOnceAndLogsBothAddresses(t *testing.T) {
 func TestClientThatDoesNotAcknowledgeGetsOneWindow(t *testing.T) {
 	eachVersion(t, func(b *testBroker, s *scene) {
 		const window = 1024
-		c, messages := s.connect(s.persistent("a")), s.numbered("a", window+200, 1)
+		c := s.connect(s.persistent("a"))
+		messages := s.numbered("a", window+200, 1)
 		c.Subscribe(s.topic("a"), 1)
 		s.pipeline(s.client(), messages)
 		open := s.take(c, messages[:window]...)
@@ -139,7 +144,9 @@ func TestClientThatDoesNotAcknowledgeGetsOneWindow(t *testing.T) {
 // paho and MQTT.js ignore the server's Receive Maximum.
 func TestPublisherAboveReceiveMaximumIsOnlySlowedDown(t *testing.T) {
 	b, s := startScene(t, V5)
-	c, consumer, messages := s.client(), b.consume(), s.numbered("a", 1200, 1)
+	c := s.client()
+	consumer := b.consume()
+	messages := s.numbered("a", 1200, 1)
 	b.memory.Hold()
 	c.Send(messages...)
 	b.eventually("publishes to arrive", func() bool { return b.server.Stats().Received[1] > 0 })
@@ -153,7 +160,8 @@ func TestPublisherAboveReceiveMaximumIsOnlySlowedDown(t *testing.T) {
 // PubSubClient skips a packet that exceeds its buffer and never acknowledges it.
 func TestUnacknowledgedMessageDoesNotBlockLaterOnes(t *testing.T) {
 	_, s := startScene(t, V311)
-	c, messages := s.connect(s.persistent("a")), s.numbered("a", 1100, 1)
+	c := s.connect(s.persistent("a"))
+	messages := s.numbered("a", 1100, 1)
 	c.Subscribe(s.topic("a"), 1)
 	s.pipeline(s.client(), messages)
 	s.take(c, messages[0])
@@ -185,7 +193,9 @@ func TestPingResponseOvertakesBacklog(t *testing.T) {
 // ESP-IDF resends a QoS 1 message after one second, on the same connection.
 func TestResendBeforeAcknowledgementIsStoredOnce(t *testing.T) {
 	b, s := startScene(t, V311)
-	c, consumer, messages := s.client(), b.consume(), s.numbered("a", 2, 1)
+	c := s.client()
+	consumer := b.consume()
+	messages := s.numbered("a", 2, 1)
 	b.memory.Hold()
 	c.Send(messages[0], duplicate(messages[0]), duplicate(messages[0]), messages[1])
 	c.Ping() // also shows that no PUBACK precedes the commit
@@ -251,7 +261,8 @@ func TestOrderHoldsAcrossQoSLevels(t *testing.T) {
 		for _, sub := range subs {
 			sub.Subscribe(s.topic("will"), 1)
 		}
-		connect, birth := s.withWill(s.clean("a")), s.message("will", "online", 0)
+		connect := s.withWill(s.clean("a"))
+		birth := s.message("will", "online", 0)
 		connect.Will.Retain = true
 		s.connect(connect)
 		for range 3 {
@@ -264,7 +275,8 @@ func TestOrderHoldsAcrossQoSLevels(t *testing.T) {
 		}
 		s.receiveOnly(s.subscriber("will", 1), retained(birth))
 
-		c, messages := s.subscriber("own", 1), s.numbered("own", 40, 1)
+		c := s.subscriber("own", 1)
+		messages := s.numbered("own", 40, 1)
 		for i := range messages {
 			messages[i].QoS = byte(i % 2)
 		}
@@ -283,11 +295,13 @@ func TestLargeSubscribeGetsEveryRetainedMessage(t *testing.T) {
 	_, s := startScene(t, V311)
 	messages := s.numbered("", 1500, 1)
 	for i := range messages {
-		messages[i].Topic, messages[i].Retain = s.topic(fmt.Sprintf("%04d/config", i)), true
+		messages[i].Topic = s.topic(fmt.Sprintf("%04d/config", i))
+		messages[i].Retain = true
 	}
 	s.pipeline(s.client(), messages)
 	for _, connect := range s.sessionKinds() {
-		c, missing := s.connect(connect), map[string]bool{}
+		c := s.connect(connect)
+		missing := map[string]bool{}
 		for part := range slices.Chunk(messages, 500) {
 			p := Packet{Type: SUBSCRIBE, ID: c.NextID()}
 			for _, m := range part {
@@ -309,7 +323,8 @@ func TestLargeSubscribeGetsEveryRetainedMessage(t *testing.T) {
 // Node-RED ignores a message with several subscription identifiers.
 func TestEachCopyHasOneSubscriptionIdentifier(t *testing.T) {
 	_, s := startScene(t, V5)
-	c, m := s.client(), s.message("a", "x", 1)
+	c := s.client()
+	m := s.message("a", "x", 1)
 	c.Subscribe(s.topic("a"), 1, SubscriptionID.Int(1))
 	c.Subscribe(s.topic("+"), 1, SubscriptionID.Int(2))
 	s.publish(m)
@@ -340,7 +355,8 @@ func TestVersionsExchangeMessages(t *testing.T) {
 
 func TestSmallClientMayLeaveIDAndWillEmpty(t *testing.T) {
 	eachVersion(t, func(_ *testBroker, s *scene) {
-		sub, will := s.subscriber("will", 0), s.message("will", "", 0)
+		sub := s.subscriber("will", 0)
+		will := s.message("will", "", 0)
 		s.connect(Packet{CleanStart: true, Will: &will}).Close()
 		s.receiveOnly(sub, will)
 	})
@@ -350,7 +366,8 @@ func TestBridgeGetsRetainFlagsButNotItsOwnMessages(t *testing.T) {
 	_, s := startScene(t, V311)
 	connect := s.persistent("a")
 	connect.Bridge = true
-	bridge, m := s.connect(connect), retained(s.message("a", "other", 1))
+	bridge := s.connect(connect)
+	m := retained(s.message("a", "other", 1))
 	bridge.Subscribe(s.topic("a"), 1)
 	bridge.Publish(s.message("a", "own", 1))
 	s.publish(m)
@@ -359,7 +376,8 @@ func TestBridgeGetsRetainFlagsButNotItsOwnMessages(t *testing.T) {
 
 func TestSharedSubscriptionReassignsUnacknowledgedMessages(t *testing.T) {
 	eachVersion(t, func(_ *testBroker, s *scene) {
-		first, messages := s.member(s.clean("a"), 2), s.numbered("a", 3, 1)
+		first := s.member(s.clean("a"), 2)
+		messages := s.numbered("a", 3, 1)
 		s.publish(s.numbered("a", 3, 2)...)
 		s.take(first, messages...) // at most QoS 1 is granted
 		second := s.member(s.clean("b"), 1)
@@ -374,7 +392,9 @@ func TestSharedSubscriptionReassignsUnacknowledgedMessages(t *testing.T) {
 // Clients often subscribe on one connection and publish on another without waiting for SUBACK.
 func TestSubscriptionAppliesToConcurrentPublish(t *testing.T) {
 	b, s := startScene(t, V311)
-	pub, sub, m := s.client(), s.client(), withID(s.message("a", "x", 1), 1)
+	pub := s.client()
+	sub := s.client()
+	m := withID(s.message("a", "x", 1), 1)
 	b.memory.Hold()
 	pub.Send(m)
 	pub.Ping()

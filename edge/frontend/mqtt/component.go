@@ -80,7 +80,8 @@ func (c *Component) Check(site *component.Site, checker component.Checker) {
 	if !site.UplinkEnabled {
 		return
 	}
-	all, exceptions := topics(site), site.Routes.MQTTFilters()
+	all := topics(site)
+	exceptions := site.Routes.MQTTFilters()
 	routed := slices.Sorted(maps.Keys(exceptions))
 	for _, f := range routed {
 		text := fmt.Sprintf("the MQTT messages of %q are forwarded to the cloud", f)
@@ -110,7 +111,8 @@ func (c *Component) Check(site *component.Site, checker component.Checker) {
 // Open reads the ACL. As with other credential files, an invalid one is fatal only on the first start. Later
 // starts deny all MQTT topics and serve everything else.
 func (c *Component) Open(env *component.Env) (hooks component.Hooks, err error) {
-	c.env, hooks.DescribeHolder = env, c.describeHolder
+	c.env = env
+	hooks.DescribeHolder = c.describeHolder
 	hooks.HasOwnACL = c.aclFile != "" // also without a listener, because the messages are still stored
 	if !c.enabled() {
 		return hooks, nil
@@ -157,8 +159,12 @@ func (c *Component) Start(env *component.Env) (err error) {
 		return nil
 	}
 	o := c.Options(&env.Site)
-	o.Options, o.UserDeleted, o.ACL = env.ListenerOptions(c.Name()), env.UserDeleted, c.acl
-	o.Version, o.Tap, o.SystemTopics = "Wayside "+env.Version, env.Tap, env.SystemTopics
+	o.Options = env.ListenerOptions(c.Name())
+	o.UserDeleted = env.UserDeleted
+	o.ACL = c.acl
+	o.Version = "Wayside " + env.Version
+	o.Tap = env.Tap
+	o.SystemTopics = env.SystemTopics
 	o.Activity = env.Activity
 	o.ReactsTo = env.ReactsTo
 	o.QueuesDiscarded = env.QueuesDiscarded
@@ -166,9 +172,12 @@ func (c *Component) Start(env *component.Env) (err error) {
 		return err
 	}
 	upgrader := websocket.Options(env.WebPages)
-	ws, wss := env.Endpoint("listen.mqtt_ws"), env.Endpoint("listen.mqtt_wss")
-	ws.Upgrade, wss.Upgrade = upgrader.Upgrade, upgrader.Upgrade
-	plain, secure := env.Endpoint("listen.mqtt"), env.Endpoint("listen.mqtt_tls")
+	ws := env.Endpoint("listen.mqtt_ws")
+	wss := env.Endpoint("listen.mqtt_wss")
+	ws.Upgrade = upgrader.Upgrade
+	wss.Upgrade = upgrader.Upgrade
+	plain := env.Endpoint("listen.mqtt")
+	secure := env.Endpoint("listen.mqtt_tls")
 	c.endpoints = map[string]listener.Endpoint{"listen.mqtt": plain, "listen.mqtt_tls": secure, "listen.mqtt_ws": ws, "listen.mqtt_wss": wss}
 	env.Serve(c.server.Serve, plain, secure, ws, wss)
 	return nil
@@ -215,7 +224,8 @@ func (c *Component) PrepareReload(next component.Component) (apply func() (chang
 
 func (c *Component) Effects(e *component.Edit, to component.Component) error {
 	next := to.(*Component)
-	on, o := next.enabled(), next.Options(e.Site)
+	on := next.enabled()
+	o := next.Options(e.Site)
 	if on {
 		if err := o.CheckTopics(c.env.Broker); err != nil {
 			return &setting.Problem{Path: "the mqtt section", Message: err.Error()}
@@ -249,7 +259,8 @@ func (c *Component) Effects(e *component.Edit, to component.Component) error {
 
 // describeHolder implements component.Hooks.DescribeHolder. All queues and tables are MQTT's.
 func (c *Component) describeHolder(h broker.Holder) string {
-	size, isLog := units.HumanBytes(h.Bytes), h.Kind == broker.HeldByBacklog && h.Name == Subscription
+	size := units.HumanBytes(h.Bytes)
+	isLog := h.Kind == broker.HeldByBacklog && h.Name == Subscription
 	switch {
 	case isLog && c.enabled() && c.opts.stores(h.Largest):
 		return component.DescribeBacklog(h, "The MQTT listener", "it frees the space once it has delivered the messages")
@@ -300,7 +311,8 @@ func topics(site *component.Site) (all []api.Topic) {
 // TopicsOf returns those of the topics in an [api.Status] that can store messages which match a name or filter. It
 // returns none for an invalid filter, and for the names below $SYS and $share.
 func TopicsOf(all []api.Topic, pattern string) (names []edge.TopicName) {
-	if first, _, _ := strings.Cut(pattern, "/"); first == "$SYS" || first == "$share" || filter.ValidateFilter(pattern) != nil {
+	first, _, _ := strings.Cut(pattern, "/")
+	if first == "$SYS" || first == "$share" || filter.ValidateFilter(pattern) != nil {
 		return nil
 	}
 	for i, t := range all {

@@ -54,7 +54,8 @@ var formatScenarios = []scenario{
 		s.rejectsString("a\x00b")
 	}},
 	{"a byte order mark is kept", "1.5.3-3", "1.5.4-3", func(s *scene) {
-		plain, marked := s.message("a", "plain", 1), s.message("a", "marked", 1)
+		plain := s.message("a", "plain", 1)
+		marked := s.message("a", "marked", 1)
 		marked.Topic = "\ufeff" + marked.Topic
 		sub := s.client()
 		sub.Subscribe(marked.Topic, 1)
@@ -218,7 +219,7 @@ var connectScenarios = []scenario{
 	{"another protocol name is refused", "3.1.2-1", "3.1.2-1", func(s *scene) {
 		for _, name := range []string{"MQTX", "mqtt", "", "MQIsdp"} {
 			got := s.lastWords(s.open(), frame(0x10, str(name), string([]byte{byte(s.v), 2, 0, 0}), s.noProperties(), str(s.prefix)))
-			s.require(len(got) == 0 || len(got) == 1 && got[0].Reason != 0, "protocol %q was answered with %v", name, got)
+			s.require(len(got) == 0 || (len(got) == 1 && got[0].Reason != 0), "protocol %q was answered with %v", name, got)
 		}
 	}},
 	{"an unknown protocol level is refused", "3.1.2-2", "3.1.2-2", func(s *scene) {
@@ -248,8 +249,10 @@ var connectScenarios = []scenario{
 		s.refusesBytes(s.rawConnect(0x42, str(s.prefix), str("secret")))
 	}},
 	{"the payload fields are read in order", "3.1.3-1", "3.1.3-1", func(s *scene) {
-		sub, connect := s.subscriber("will", 1), s.withWill(s.persistent("a"))
-		connect.UserName, connect.Password = "user", "\xff\x00binary"
+		sub := s.subscriber("will", 1)
+		connect := s.withWill(s.persistent("a"))
+		connect.UserName = "user"
+		connect.Password = "\xff\x00binary"
 		s.connect(connect).Close()
 		s.receive(sub, *connect.Will)
 		s.resume(s.persistent("a"))
@@ -269,7 +272,8 @@ var connectScenarios = []scenario{
 		s.connect(Packet{ClientID: string(rune('a' + s.v)), CleanStart: true})
 	}},
 	{"empty client IDs are distinct", "3.1.3-6", "3.1.3-6", func(s *scene) {
-		first, second := s.connect(Packet{CleanStart: true}), s.connect(Packet{CleanStart: true})
+		first := s.connect(Packet{CleanStart: true})
+		second := s.connect(Packet{CleanStart: true})
 		first.Subscribe(s.topic("a"), 1)
 		second.Publish(s.message("a", "x", 1))
 		s.receive(first, s.message("a", "x", 1))
@@ -309,9 +313,10 @@ var connectScenarios = []scenario{
 	}},
 	{"a new connection takes the client ID over", "3.1.4-2", "3.1.4-3", func(s *scene) {
 		for _, connect := range []Packet{s.clean("a"), s.persistent("b")} {
-			old, current := s.connect(connect), s.connect(connect)
+			old := s.connect(connect)
+			current := s.connect(connect)
 			got := old.ExpectClosed()
-			s.require(s.v != V5 || len(got) == 1 && got[0].Reason == 0x8e, "the old connection got %v, want Session taken over", got)
+			s.require(s.v != V5 || (len(got) == 1 && got[0].Reason == 0x8e), "the old connection got %v, want Session taken over", got)
 			s.receiveOnly(current)
 		}
 	}},
@@ -361,7 +366,8 @@ var connectScenarios = []scenario{
 	}},
 	{"a session expires", "", "4.1.0-2", func(s *scene) {
 		// The delayed will marks the end of the session.
-		sub, connect := s.subscriber("will", 1), s.withWill(s.clean("a", SessionExpiry.Int(1)), WillDelay.Int(3600))
+		sub := s.subscriber("will", 1)
+		connect := s.withWill(s.clean("a", SessionExpiry.Int(1)), WillDelay.Int(3600))
 		c := s.connect(connect)
 		c.Subscribe(s.topic("a"), 1)
 		c.Close()
@@ -376,7 +382,8 @@ var connectScenarios = []scenario{
 		s.require(!s.connect(s.persistent("a")).Connack.SessionPresent, "Session Present is 1 after an expiry of 0")
 	}},
 	{"a silent client is disconnected", "3.1.2-24", "3.1.2-22 3.2.2-22", func(s *scene) {
-		sub, connect := s.subscriber("will", 1), s.withWill(s.clean("a"))
+		sub := s.subscriber("will", 1)
+		connect := s.withWill(s.clean("a"))
 		connect.KeepAlive = 1
 		start := time.Now()
 		c := s.connect(connect)
@@ -384,7 +391,7 @@ var connectScenarios = []scenario{
 		s.require(!overridden, "the server replaced the keep-alive")
 		c.ExpectClosed()
 		elapsed := time.Since(start) // other servers may count whole seconds
-		s.require(elapsed >= 1500*time.Millisecond || s.foreign && elapsed >= time.Second, "closed after only %v", elapsed)
+		s.require(elapsed >= 1500*time.Millisecond || (s.foreign && elapsed >= time.Second), "closed after only %v", elapsed)
 		s.receive(sub, *connect.Will)
 	}},
 	{"PINGREQ is answered", "3.12.4-1", "3.12.4-1", func(s *scene) {
@@ -420,7 +427,8 @@ func (s *scene) waitSeconds(n uint32) {
 
 var willScenarios = []scenario{
 	{"the will is published when the connection is lost", "3.1.2-8", "3.1.2-7 3.1.2-8", func(s *scene) {
-		sub, connect := s.subscriber("will", 1), s.withWill(s.clean("a"))
+		sub := s.subscriber("will", 1)
+		connect := s.withWill(s.clean("a"))
 		s.connect(connect).Close()
 		s.receive(sub, *connect.Will)
 		s.closes(s.connect(connect), frame(0x00))
@@ -430,12 +438,14 @@ var willScenarios = []scenario{
 		s.receiveOnly(sub, *connect.Will)
 	}},
 	{"DISCONNECT can ask for the will", "", "3.1.2-8", func(s *scene) {
-		sub, connect := s.subscriber("will", 1), s.withWill(s.clean("a"))
+		sub := s.subscriber("will", 1)
+		connect := s.withWill(s.clean("a"))
 		s.connect(connect).Send(Packet{Type: DISCONNECT, Reason: 0x04})
 		s.receiveOnly(sub, *connect.Will)
 	}},
 	{"the will waits for its delay", "", "3.1.2-8", func(s *scene) {
-		sub, connect := s.subscriber("will", 1), s.withWill(s.persistent("a"), WillDelay.Int(2))
+		sub := s.subscriber("will", 1)
+		connect := s.withWill(s.persistent("a"), WillDelay.Int(2))
 		c := s.connect(connect)
 		start := time.Now()
 		c.Close()
@@ -444,7 +454,8 @@ var willScenarios = []scenario{
 		s.resume(s.persistent("a"))
 	}},
 	{"the end of the session cuts the will delay short", "", "3.1.2-8", func(s *scene) {
-		sub, connect := s.subscriber("will", 1), s.withWill(s.clean("a"), WillDelay.Int(3600))
+		sub := s.subscriber("will", 1)
+		connect := s.withWill(s.clean("a"), WillDelay.Int(3600))
 		s.connect(connect).Close()
 		s.receive(sub, *connect.Will)
 		s.connect(s.withWill(s.persistent("b"), WillDelay.Int(3600))).Close()
@@ -452,7 +463,8 @@ var willScenarios = []scenario{
 		s.receiveOnly(sub, *connect.Will)
 	}},
 	{"a reconnect cancels a delayed will", "", "3.1.3-9", func(s *scene) {
-		sub, connect := s.subscriber("will", 1), s.withWill(s.persistent("a"), WillDelay.Int(3600))
+		sub := s.subscriber("will", 1)
+		connect := s.withWill(s.persistent("a"), WillDelay.Int(3600))
 		s.closes(s.connect(connect), frame(0x00))
 		s.resume(connect)
 		s.resume(s.persistent("a")).Disconnect(SessionExpiry.Int(0)) // a will that was still stored would be due now
@@ -462,7 +474,8 @@ var willScenarios = []scenario{
 		s.refusesBytes(s.rawConnect(0x06, str(s.prefix)), s.rawConnect(0x06, str(s.prefix), s.noProperties(), str("will")))
 	}},
 	{"the will has its QoS", "3.1.2-9 3.1.2-14", "3.1.2-9 3.1.2-12", func(s *scene) {
-		sub, connect := s.subscriber("will", 2), s.withWill(s.clean("a"))
+		sub := s.subscriber("will", 2)
+		connect := s.withWill(s.clean("a"))
 		for connect.Will.QoS = 0; connect.Will.QoS < 3; connect.Will.QoS++ {
 			s.connect(connect).Close()
 			s.receive(sub, *connect.Will)
@@ -470,7 +483,8 @@ var willScenarios = []scenario{
 		s.refuses(connect)
 	}},
 	{"the will is published once", "3.1.2-10 3.1.2-12", "3.1.2-10", func(s *scene) {
-		sub, connect := s.subscriber("will", 1), s.withWill(s.persistent("a"))
+		sub := s.subscriber("will", 1)
+		connect := s.withWill(s.persistent("a"))
 		s.connect(connect).Close()
 		s.receive(sub, *connect.Will)
 		s.closes(s.resume(s.persistent("a")), frame(0x00))
@@ -494,13 +508,15 @@ var willScenarios = []scenario{
 		s.refusesBytes(s.rawConnect(0x22, str(s.prefix)))
 	}},
 	{"the will is not retained by default", "3.1.2-16", "3.1.2-14", func(s *scene) {
-		sub, connect := s.subscriber("will", 1), s.withWill(s.clean("a"))
+		sub := s.subscriber("will", 1)
+		connect := s.withWill(s.clean("a"))
 		s.connect(connect).Close()
 		s.receive(sub, *connect.Will)
 		s.receiveOnly(s.subscriber("will", 1))
 	}},
 	{"the will is retained on request", "3.1.2-17", "3.1.2-15", func(s *scene) {
-		sub, connect := s.subscriber("will", 1), s.withWill(s.clean("a"))
+		sub := s.subscriber("will", 1)
+		connect := s.withWill(s.clean("a"))
 		connect.Will.Retain = true
 		s.connect(connect).Close()
 		sub.Receive()
@@ -544,7 +560,8 @@ func (s *scene) openWebSocket() (*Client, *websocket.Conn) {
 
 var transportScenarios = []scenario{
 	{"a plain TCP stream is enough", "7.0.0-2 7.1.1-1", "4.2.0-1", func(s *scene) {
-		c, m := s.open(), s.message("a", "x", 0)
+		c := s.open()
+		m := s.message("a", "x", 0)
 		for _, b := range slices.Concat(s.clean("a").Encode(s.v), subscribePacket(1, m.Topic, 0).Encode(s.v), m.Encode(s.v)) {
 			c.Conn.Write([]byte{b})
 		}

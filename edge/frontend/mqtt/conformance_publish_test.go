@@ -98,7 +98,8 @@ var publishScenarios = []scenario{
 		s.rejects(s.message("+", "x", 0), s.message("#", "x", 0), s.message("a+b", "x", 0), s.message("a#/b", "x", 0))
 	}},
 	{"each QoS gets its answer", "2.3.1-6 3.3.4-1 4.3.2-2 4.3.3-2", "2.2.1-5 3.3.4-1 4.3.2-4 4.3.3-8 4.3.3-11", func(s *scene) {
-		sub, pub := s.subscriber("a", 2), s.client()
+		sub := s.subscriber("a", 2)
+		pub := s.client()
 		for _, id := range []uint16{1, 256, 65535} {
 			for qos := range byte(3) {
 				pub.Publish(withID(s.message("a", "x", qos), id))
@@ -154,7 +155,8 @@ var publishScenarios = []scenario{
 		}
 	}},
 	{"aliases up to the maximum are accepted", "", "3.3.2-12", func(s *scene) {
-		sub, pub := s.subscriber("+", 1), s.client()
+		sub := s.subscriber("+", 1)
+		pub := s.client()
 		limit, _ := pub.Connack.Properties.Get(TopicAliasMaximum)
 		for _, name := range []string{"first", "replaced"} {
 			for alias := uint32(1); alias <= min(limit.Int, 100); alias++ {
@@ -248,28 +250,33 @@ var retainScenarios = []scenario{
 		s.receiveOnly(s.subscriber("a", 1), retained(s.message("a", "new", 0)))
 	}},
 	{"retained messages outlast the session", "3.1.2-7", "", func(s *scene) {
-		m, c := retained(s.message("a", "x", 1)), s.connect(s.persistent("a"))
+		m := retained(s.message("a", "x", 1))
+		c := s.connect(s.persistent("a"))
 		c.Publish(m)
 		c.Disconnect()
 		s.connect(s.clean("a")).Disconnect()
 		s.receive(s.subscriber("a", 1), m)
 	}},
 	{"RETAIN is cleared for an existing subscription", "3.3.1-9", "3.3.1-12", func(s *scene) {
-		sub, m := s.subscriber("a", 1), s.message("a", "x", 1)
+		sub := s.subscriber("a", 1)
+		m := s.message("a", "x", 1)
 		s.absent("a", 1)
 		s.publish(retained(m))
 		s.receiveOnly(sub, m)
 		s.receiveOnly(s.resume(s.persistent("a")), m)
 	}},
 	{"RETAIN is kept on request", "", "3.3.1-13", func(s *scene) {
-		sub, m := s.subscriber("a", 1|RetainAsPublished), s.message("a", "x", 1)
+		sub := s.subscriber("a", 1|RetainAsPublished)
+		m := s.message("a", "x", 1)
 		s.absent("a", 1|RetainAsPublished)
 		s.publish(retained(m), m)
 		s.receiveOnly(sub, retained(m), m)
 		s.receiveOnly(s.resume(s.persistent("a")), retained(m), m)
 	}},
 	{"an empty payload is delivered and clears the topic", "3.3.1-10 3.3.1-11", "3.3.1-6 3.3.1-7", func(s *scene) {
-		sub, m, empty := s.subscriber("a", 1), s.message("a", "x", 1), s.message("a", "", 1)
+		sub := s.subscriber("a", 1)
+		m := s.message("a", "x", 1)
+		empty := s.message("a", "", 1)
 		s.publish(retained(m), retained(empty), retained(s.message("never set", "", 1)))
 		s.receive(sub, m, empty)
 		s.receiveOnly(s.subscriber("+", 1))
@@ -361,7 +368,8 @@ var deliveryScenarios = []scenario{
 		s.idle(c)
 	}},
 	{"expiry does not interrupt QoS 2", "", "4.3.3-7 4.3.3-13", func(s *scene) {
-		c, pub := s.connect(s.persistent("a")), s.client()
+		c := s.connect(s.persistent("a"))
+		pub := s.client()
 		c.Subscribe(s.topic("a"), 2)
 		m := withID(s.message("a", "x", 2, MessageExpiry.Int(2)), 1)
 		start := time.Now()
@@ -397,7 +405,8 @@ var deliveryScenarios = []scenario{
 		}
 	}},
 	{"a repeated QoS 2 message is delivered once", "4.3.3-2", "4.3.3-10", func(s *scene) {
-		sub, m := s.subscriber("a", 2), withID(s.message("a", "x", 2), 7)
+		sub := s.subscriber("a", 2)
+		m := withID(s.message("a", "x", 2), 7)
 		for _, connect := range s.sessionKinds() {
 			pub := s.connect(connect)
 			pub.Send(m)
@@ -413,7 +422,8 @@ var deliveryScenarios = []scenario{
 		}
 	}},
 	{"a refused QoS 2 message frees its identifier", "", "4.3.3-9", func(s *scene) {
-		sub, m := s.subscriber("a", 2), withID(s.message("a", "x", 2), 7)
+		sub := s.subscriber("a", 2)
+		m := withID(s.message("a", "x", 2), 7)
 		for _, connect := range s.sessionKinds() {
 			pub := s.connect(connect)
 			pub.Send(Packet{Type: PUBLISH, Topic: "$SYS/broker/version", QoS: 2, ID: 7})
@@ -464,7 +474,8 @@ var deliveryScenarios = []scenario{
 			c := s.connect(connect)
 			c.Subscribe(s.topic("a"), 2)
 			for qos := range byte(3) {
-				pub, messages := s.client(), s.numbered("a", 15, qos)
+				pub := s.client()
+				messages := s.numbered("a", 15, qos)
 				pub.Send(messages...)
 				for _, m := range messages {
 					if qos == 2 {
@@ -514,7 +525,8 @@ var deliveryScenarios = []scenario{
 		}
 	}},
 	{"a lower receive maximum applies to resent messages", "", "4.9.0-1", func(s *scene) {
-		c, messages := s.connect(s.persistent("a")), s.numbered("a", 3, 1)
+		c := s.connect(s.persistent("a"))
+		messages := s.numbered("a", 3, 1)
 		c.Subscribe(s.topic("a"), 1)
 		s.publish(messages...)
 		s.take(c, messages...)

@@ -95,7 +95,8 @@ var subscribeScenarios = []scenario{
 				s.publish(s.message("a", "live", 2))
 				s.receiveOnly(c, s.message("a", "live", qos))
 			}
-			pub, messages := s.client(), s.numbered("b", 10, 1)
+			pub := s.client()
+			messages := s.numbered("b", 10, 1)
 			for _, m := range messages {
 				c.Subscribe(m.Topic, 1)
 				pub.Send(m)
@@ -104,7 +105,8 @@ var subscribeScenarios = []scenario{
 		}
 	}},
 	{"SUBACK has one code for each filter in order", "3.8.4-4 3.8.4-5 3.9.3-1", "3.8.4-5 3.8.4-6 3.8.4-7 3.9.3-1", func(s *scene) {
-		c, p := s.client(), Packet{Type: SUBSCRIBE, ID: 9}
+		c := s.client()
+		p := Packet{Type: SUBSCRIBE, ID: 9}
 		want := []byte{2, 0, 1, 1}
 		for i, name := range []string{"a", "b", "c", "a"} {
 			p.Filters = append(p.Filters, Filter{Topic: s.topic(name), Options: want[i]})
@@ -180,7 +182,8 @@ var subscribeScenarios = []scenario{
 		}
 	}},
 	{"deliveries are completed after UNSUBSCRIBE", "3.10.4-3", "3.10.4-3", func(s *scene) {
-		c, messages := s.connect(s.persistent("a")), []Packet{s.message("a", "1", 2), s.message("a", "2", 1)}
+		c := s.connect(s.persistent("a"))
+		messages := []Packet{s.message("a", "1", 2), s.message("a", "2", 1)}
 		c.Subscribe(s.topic("a"), 2)
 		s.publish(messages...)
 		open := s.take(c, messages...)
@@ -210,7 +213,9 @@ var subscribeScenarios = []scenario{
 	{"leading wildcards do not match $ topics", "4.7.2-1", "4.7.2-1", func(s *scene) {
 		hidden := Packet{Topic: "$test/" + s.prefix, Payload: "x", QoS: 1}
 		plain := Packet{Topic: "test/" + s.prefix, Payload: "x", QoS: 1}
-		direct, plus, all := s.client(), s.client(), s.client()
+		direct := s.client()
+		plus := s.client()
+		all := s.client()
 		direct.Subscribe("$test/"+s.prefix+"/#", 1)
 		plus.Subscribe("+/"+s.prefix, 1)
 		all.Subscribe("#", s.byVersion(0, RetainedNever))

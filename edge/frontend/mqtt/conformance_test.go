@@ -78,7 +78,11 @@ type outcome struct {
 // decide calls run for the first subtest, and gives each later one the same result.
 func (o *outcome) decide(t *testing.T, run func()) {
 	o.once.Do(func() {
-		defer func() { o.first, o.failed, o.skipped = t.Name(), t.Failed(), t.Skipped() }()
+		defer func() {
+			o.first = t.Name()
+			o.failed = t.Failed()
+			o.skipped = t.Skipped()
+		}()
 		run()
 	})
 	if o.failed {
@@ -101,7 +105,8 @@ func TestEveryStatementIsTestedOrDocumented(t *testing.T) {
 	number := regexp.MustCompile(`MQTT-[0-9.]+-[0-9]+`)
 	for i, v := range []Version{V311, V5} {
 		// Each table of the page has one column of statements for each version.
-		documented, status := map[string]string{}, ""
+		documented := map[string]string{}
+		status := ""
 		for line := range strings.Lines(string(page)) {
 			if heading, ok := strings.CutPrefix(line, "## "); ok {
 				status = headings[strings.TrimSpace(heading)]
@@ -111,14 +116,16 @@ func TestEveryStatementIsTestedOrDocumented(t *testing.T) {
 				}
 			}
 		}
-		tested, count := scenariosByStatement(v), 0
+		tested := scenariosByStatement(v)
+		count := 0
 		for line := range strings.Lines(string(list)) {
 			fields := strings.Fields(line)
 			if len(fields) != 3 || fields[0] != v.String() {
 				continue
 			}
 			count++
-			n, status := fields[1], fields[2]
+			n := fields[1]
+			status := fields[2]
 			if want := status == "server" || status == "deviation"; want != (len(tested[n]) > 0) {
 				t.Errorf("%v %s is marked %q and has %d scenarios", v, n, status, len(tested[n]))
 			}
@@ -353,7 +360,7 @@ func (s *scene) refusesBytes(packets ...[]byte) {
 	s.Helper()
 	for _, data := range packets {
 		got := s.lastWords(s.open(), data)
-		s.require(len(got) == 0 || s.v == V5 && len(got) == 1 && got[0].Type == CONNACK && got[0].Reason >= 0x80,
+		s.require(len(got) == 0 || (s.v == V5 && len(got) == 1 && got[0].Type == CONNACK && got[0].Reason >= 0x80),
 			"% .80x was answered with %v", data, got)
 	}
 }

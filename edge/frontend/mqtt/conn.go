@@ -373,7 +373,9 @@ func (c *conn) closeLocked(reason error) {
 		c.renewWillLocked()
 		c.session.detachLocked()
 		s.inflight -= int64(len(c.out.inflight))
-		c.out.inflight, c.out.assigned, c.answers = nil, nil, nil
+		c.out.inflight = nil
+		c.out.assigned = nil
+		c.answers = nil
 	}
 	c.out.wakeLocked()
 }
@@ -501,7 +503,10 @@ type packetReader struct {
 
 // readBody returns headroom unused bytes and the rest of a packet, with a lease for those and overhead.
 func (r *packetReader) readBody(ctx context.Context, h packet.Header, headroom, overhead int) ([]byte, memory.Lease, error) {
-	r.body.Size, r.body.Buffered, r.body.Headroom, r.body.Overhead = h.Length, r.buf.Buffered(), headroom, overhead
+	r.body.Size = h.Length
+	r.body.Buffered = r.buf.Buffered()
+	r.body.Headroom = headroom
+	r.body.Overhead = overhead
 	return r.receiving.Receive(ctx, &r.body)
 }
 
@@ -515,7 +520,8 @@ func (r *packetReader) resolveAlias(p *packet.Publish) error {
 	case r.aliases[p.Alias] == "":
 		return packet.Errorf(packet.ProtocolError, "topic alias %d is not set", p.Alias)
 	default:
-		p.Topic, p.Alias = r.aliases[p.Alias], 0
+		p.Topic = r.aliases[p.Alias]
+		p.Alias = 0
 	}
 	return nil
 }

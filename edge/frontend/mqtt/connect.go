@@ -59,7 +59,8 @@ func (c *conn) connect() error {
 	if code, ok := errors.AsType[*packet.Error](err); ok && c.expectsConnack(code.Reason) {
 		c.srv.mu.Lock()
 		defer c.srv.mu.Unlock()
-		if ack := packet.AppendConnack(nil, max(c.sock.version, packet.V31), &packet.Connack{Reason: code.Reason}); c.sock.fits(len(ack)) {
+		ack := packet.AppendConnack(nil, max(c.sock.version, packet.V31), &packet.Connack{Reason: code.Reason})
+		if c.sock.fits(len(ack)) {
 			c.out.sendLocked(ack)
 		}
 	}
@@ -72,7 +73,7 @@ func (c *conn) expectsConnack(r packet.Reason) bool {
 	if c.sock.version == packet.V5 {
 		return r != packet.MalformedPacket
 	}
-	return r == packet.UnsupportedProtocolVersion || c.sock.version != 0 && !isViolation(r)
+	return r == packet.UnsupportedProtocolVersion || (c.sock.version != 0 && !isViolation(r))
 }
 
 func (c *conn) readConnect() (p packet.Connect, err error) {
@@ -104,7 +105,7 @@ func (c *conn) readConnect() (p packet.Connect, err error) {
 }
 
 func (c *conn) authenticate(p *packet.Connect) (identity edge.Identity, err error) {
-	needsID := p.Version == packet.V31 || p.Version == packet.V311 && !p.CleanStart
+	needsID := p.Version == packet.V31 || (p.Version == packet.V311 && !p.CleanStart)
 	switch {
 	case p.HasAuthMethod:
 		return identity, packet.Errorf(packet.BadAuthenticationMethod, "enhanced authentication is not supported; send a password or a token")
@@ -122,8 +123,10 @@ func (c *conn) authenticate(p *packet.Connect) (identity edge.Identity, err erro
 
 // configure applies the client's settings and reserves the connection's memory.
 func (c *conn) configure(p *packet.Connect, identity edge.Identity) (err error) {
-	c.bridge, c.keepAlive = p.Bridge, time.Duration(p.KeepAlive)*1500*time.Millisecond
-	c.out.window, c.sock.maxPacketSize = maxInflight, int64(p.MaxPacketSize)
+	c.bridge = p.Bridge
+	c.keepAlive = time.Duration(p.KeepAlive) * 1500 * time.Millisecond
+	c.out.window = maxInflight
+	c.sock.maxPacketSize = int64(p.MaxPacketSize)
 	if p.ReceiveMaximum > 0 {
 		c.out.window = min(c.out.window, int(p.ReceiveMaximum))
 	}
@@ -158,12 +161,15 @@ func (c *conn) openSession(p *packet.Connect, identity edge.Identity) error {
 		ack.AssignedClientID = p.ClientID
 	}
 	expiry := time.Duration(p.SessionExpiry) * time.Second
-	if p.Version < packet.V5 && !p.CleanStart || expiry > s.opts.SessionExpiry {
+	if (p.Version < packet.V5 && !p.CleanStart) || expiry > s.opts.SessionExpiry {
 		expiry = s.opts.SessionExpiry
 		ack.SessionExpiry = new(uint32(expiry / time.Second))
 	}
 	if !c.sock.fits(len(packet.AppendConnack(nil, c.sock.version, ack))) {
-		ack.ReceiveMaximum, ack.TopicAliasMaximum, ack.MaxPacketSize = 0, 0, 0 // a client can do without them
+		// a client can do without them
+		ack.ReceiveMaximum = 0
+		ack.TopicAliasMaximum = 0
+		ack.MaxPacketSize = 0
 		if !c.sock.fits(len(packet.AppendConnack(nil, c.sock.version, ack))) {
 			return packet.Errorf(packet.ImplementationSpecificError, "the client's Maximum Packet Size of %d is too small for CONNACK", c.sock.maxPacketSize)
 		}
@@ -191,7 +197,8 @@ func (c *conn) openSession(p *packet.Connect, identity edge.Identity) error {
 		present.setOwner(identity)
 		s.sessions.transfer(present, c.owner)
 		sess.memory.Release()
-		sess, ack.SessionPresent = present, p.Version != packet.V31
+		sess = present
+		ack.SessionPresent = p.Version != packet.V31
 	} else {
 		s.sessions.add(sess)
 	}
@@ -224,7 +231,8 @@ func (c *conn) openSession(p *packet.Connect, identity edge.Identity) error {
 // that has freed its memory. After a network outage all clients reconnect while their broken connections
 // are still open, and there may be no room for both.
 func (c *conn) evictPredecessor(clientID, role string) {
-	s, limiter := c.srv, c.srv.broker.Memory()
+	s := c.srv
+	limiter := c.srv.broker.Memory()
 	if limiter.FitsClients(limiter.Budget().LowWater) {
 		return
 	}
@@ -308,13 +316,14 @@ func (r *sessionRequest) prepareLocked() (*session, *will, error) {
 
 // reserveLocked charges a session that will replace old, which may be nil.
 func (r *sessionRequest) reserveLocked(sess, old *session) error {
-	if !sess.persistent || old != nil && old.persistent { // admitted with the connection, or with old
+	if !sess.persistent || (old != nil && old.persistent) { // admitted with the connection, or with old
 		sess.memory.Set(sess.baseBytes())
 		return nil
 	}
 	s := r.srv
 	const remedy = "raise mqtt.sessions, or delete unused ones; see wayside mqtt sessions"
-	if err := s.broker.Pressure().CheckQuota(s.sessions.quota, r.owner, 1, "persistent MQTT sessions", remedy); err != nil {
+	err := s.broker.Pressure().CheckQuota(s.sessions.quota, r.owner, 1, "persistent MQTT sessions", remedy)
+	if err != nil {
 		return err
 	}
 	return sess.reserve(sess.baseBytes(), "a persistent MQTT session")
@@ -331,7 +340,8 @@ func (r *sessionRequest) reserveWill(sess, old *session) (*will, error) {
 	}
 	if growth > 0 {
 		const remedy = "send smaller wills, delete unused sessions, or give the store more room"
-		if err := r.srv.broker.Pressure().CheckQuota(r.srv.willQuota, r.owner, growth, "bytes of MQTT wills", remedy); err != nil {
+		err := r.srv.broker.Pressure().CheckQuota(r.srv.willQuota, r.owner, growth, "bytes of MQTT wills", remedy)
+		if err != nil {
 			return nil, err
 		}
 	}
@@ -385,7 +395,8 @@ func (c *conn) storeSessionLocked(replaced bool) (err error) {
 	}
 	done := false
 	c.srv.flushState(func(result error) {
-		done, err = true, result
+		done = true
+		err = result
 		c.state.changed.Signal()
 	})
 	c.throttleLocked(func() bool { return done })

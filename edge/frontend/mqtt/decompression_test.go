@@ -62,7 +62,8 @@ func TestQoS0GoesOnWhileCompressedEntriesWaitForTheQueues(t *testing.T) {
 		s.wrap = func(store edge.Store) edge.Store { return refusedCopies{store} }
 	})
 	s.absent("+/queued", 1)
-	pub, sub := s.client(), s.client()
+	pub := s.client()
+	sub := s.client()
 	sub.Subscribe(s.topic("+/live"), 0)
 	for range 2 { // the first entry congests the queues, and then both routers have one that waits
 		b.produceCompressed(b.settings.mqtt.Topic, s.topic("default/queued"), 300<<10)
@@ -114,7 +115,8 @@ func TestHealthReportsDeliveryThatLagsBehindPublishers(t *testing.T) {
 		s.wrap = func(store edge.Store) edge.Store { return slowCopies{store, release} }
 	})
 	s.absent("queued", 1)
-	sub, m := s.subscriber("live", 1), s.message("live", "late", 1)
+	sub := s.subscriber("live", 1)
+	m := s.message("live", "late", 1)
 	b.produceCompressed(b.settings.mqtt.Topic, s.topic("queued"), 500<<10)
 	b.produce(m)
 	b.eventually("the problem", func() bool { return b.hasProblem("mqtt_delivery_delayed") })

@@ -143,7 +143,8 @@ func (c *Component) listTopics(r *http.Request) (any, error) {
 		ByLevel: params.Has("level"), Level: params.Get("level"), From: params.Get("from"),
 	}
 	var err error
-	if q.N, err = strconv.Atoi(cmp.Or(params.Get("n"), strconv.Itoa(defaultTopicPage))); err != nil || q.N < 1 || q.N > api.MaxTopicPage {
+	q.N, err = strconv.Atoi(cmp.Or(params.Get("n"), strconv.Itoa(defaultTopicPage)))
+	if err != nil || q.N < 1 || q.N > api.MaxTopicPage {
 		return nil, rest.Errorf(http.StatusPreconditionFailed, "Parameter n must be an integer from 1 to %d", api.MaxTopicPage)
 	}
 	if q.Level != "" && !strings.HasSuffix(q.Level, "/") {
@@ -236,7 +237,8 @@ func readChain(t *listener.TLS) (leaf *x509.Certificate, ca string) {
 
 // hostsOf returns [api.Listener.Hosts] for a listener on ip. leaf is its certificate, or nil.
 func hostsOf(ip net.IP, leaf *x509.Certificate) []string {
-	ips, hosts := []net.IP{ip}, []string{}
+	ips := []net.IP{ip}
+	hosts := []string{}
 	if ip.IsUnspecified() {
 		addresses, _ := net.InterfaceAddrs() // loopback is enough to try a command
 		ips = []net.IP{net.IPv4(127, 0, 0, 1)}

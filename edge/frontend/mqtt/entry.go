@@ -121,11 +121,13 @@ func (m *message) setProperty(p wire.Property) (err error) {
 	case propertyExpiry:
 		var seconds uint64
 		seconds, err = strconv.ParseUint(value, 10, 32)
-		m.Expiry, m.HasExpiry = uint32(seconds), true
+		m.Expiry = uint32(seconds)
+		m.HasExpiry = true
 	case edge.ExpiryStartProperty:
 		m.received.Wall, err = strconv.ParseInt(value, 10, 64)
 	case propertyContentType:
-		m.ContentType, m.EmptyContentType = value, value == ""
+		m.ContentType = value
+		m.EmptyContentType = value == ""
 	case propertyResponseTopic:
 		m.ResponseTopic = value
 	case propertyCorrelation:

@@ -108,7 +108,9 @@ func TestDispatchRateDoesNotDelaySubscribers(t *testing.T) {
 	b, s := startScene(t, V311)
 	rate := &catalog.DispatchRate{Messages: 1, Period: 3600}
 	b.setPolicies(catalog.Policies{DispatchRate: rate, SubscriptionRate: rate})
-	c, consumer, messages := s.subscriber("a", 1), b.consume(), s.numbered("a", 3, 1)
+	c := s.subscriber("a", 1)
+	consumer := b.consume()
+	messages := s.numbered("a", 3, 1)
 	for _, m := range messages {
 		s.publish(m)
 		s.receive(c, m)
@@ -121,7 +123,8 @@ func TestHealthReportsATransactionThatDelaysSubscribers(t *testing.T) {
 		t.Skip("waits for 4 seconds")
 	}
 	b, s := startScene(t, V311)
-	c, txns := s.subscriber("a", 1), b.broker.Coordinator()
+	c := s.subscriber("a", 1)
+	txns := b.broker.Coordinator()
 	id := publishInTransaction(t, b.broker, s.topic("a"))
 
 	m := s.message("a", "delayed", 1)
@@ -141,7 +144,8 @@ func publishInTransaction(t *testing.T, b *broker.Broker, key string) edge.TxnID
 			t.Fatal(err)
 		}
 	}
-	name, txns := mqtt.DefaultOptions().Topic, b.Coordinator()
+	name := mqtt.DefaultOptions().Topic
+	txns := b.Coordinator()
 	var id edge.TxnID
 	check(async.Wait(t.Context(), func(done func(error)) {
 		txns.Begin(nil, time.Hour, func(begun edge.TxnID, err error) {
@@ -159,7 +163,8 @@ func publishInTransaction(t *testing.T, b *broker.Broker, key string) edge.TxnID
 	check(err)
 	entry, err := producer.NewMessage(data)
 	check(err)
-	entry.Meta.Txn, entry.Meta.InTxn = id, true
+	entry.Meta.Txn = id
+	entry.Meta.InTxn = true
 	_, err = producer.Publish(t.Context(), entry)
 	check(err)
 	return id

@@ -29,8 +29,11 @@ type fuzzServer struct {
 }
 
 func newFuzzServer(t testing.TB) *fuzzServer {
-	o, core, store := DefaultOptions(), broker.DefaultOptions(), edgetest.NewMemStore()
-	o.QoS0SyncInterval, o.MaxMessageSize = 0, 4<<10
+	o := DefaultOptions()
+	core := broker.DefaultOptions()
+	store := edgetest.NewMemStore()
+	o.QoS0SyncInterval = 0
+	o.MaxMessageSize = 4 << 10
 	core.SystemSubscription = o.SystemSubscription
 	b, err := broker.New(store, core)
 	if err != nil {
@@ -63,7 +66,7 @@ func (s *fuzzServer) isIdle() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for c := range s.conns {
-		if c.out.writing || c.pendingReplies > 0 && !c.state.closed {
+		if c.out.writing || (c.pendingReplies > 0 && !c.state.closed) {
 			return false
 		}
 	}
@@ -94,7 +97,8 @@ func (c *scriptConn) Read(b []byte) (int, error) {
 		return 0, io.EOF
 	}
 	n := copy(b, c.input[:c.unread])
-	c.input, c.unread = c.input[n:], c.unread-n
+	c.input = c.input[n:]
+	c.unread = c.unread - n
 	return n, nil
 }
 
@@ -125,7 +129,7 @@ func (s *fuzzServer) play(t *testing.T, input []byte) {
 			return
 		}
 		p, err := mqtttest.Decode(r, mqtttest.Version(max(c.sock.version, packet.V31)))
-		if err != nil || p.Type == mqtttest.DISCONNECT && p.Reason == byte(packet.UnspecifiedError) {
+		if err != nil || (p.Type == mqtttest.DISCONNECT && p.Reason == byte(packet.UnspecifiedError)) {
 			t.Fatalf("the server sent %x: %v, %v", nc.output, p, err)
 		}
 	}
@@ -154,7 +158,8 @@ func FuzzSession(f *testing.F) {
 		s.settle()
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		if n := len(s.sessions.byClientID) + len(s.groups) + len(s.queues.all) + s.retained.scans + s.connected; n != 0 || s.buffers.used != 0 || s.logs[0].heldBytes != 0 {
+		n := len(s.sessions.byClientID) + len(s.groups) + len(s.queues.all) + s.retained.scans + s.connected
+		if n != 0 || s.buffers.used != 0 || s.logs[0].heldBytes != 0 {
 			t.Fatalf("%d objects, %d buffered bytes and %d held bytes are left", n, s.buffers.used, s.logs[0].heldBytes)
 		}
 	})

@@ -120,8 +120,10 @@ func (b *testBroker) start() {
 	}
 	b.server, err = mqtt.New(b.broker, store, b.settings.mqtt)
 	b.check(err)
-	tcp, ws := b.listen(), listener.Endpoint{Listener: b.listen(), Upgrade: new(websocket.Options).Upgrade}
-	b.addr, b.wsAddr = tcp.Addr().String(), ws.Addr().String()
+	tcp := b.listen()
+	ws := listener.Endpoint{Listener: b.listen(), Upgrade: new(websocket.Options).Upgrade}
+	b.addr = tcp.Addr().String()
+	b.wsAddr = ws.Addr().String()
 	b.serve(tcp)
 	b.serve(ws)
 }

@@ -34,7 +34,8 @@ func TestDeniedPublishNamesItsOneCause(t *testing.T) {
 			client := s.connect(as("device", s.clean("device")))
 			client.Send(Packet{Type: PUBLISH, Topic: c.topic, QoS: 1, ID: 1})
 			client.Expect(PUBACK)
-			if lines := b.log.matching("MQTT publish refused"); len(lines) != 1 || !strings.Contains(lines[0], c.want) || strings.Contains(lines[0], " or") {
+			lines := b.log.matching("MQTT publish refused")
+			if len(lines) != 1 || !strings.Contains(lines[0], c.want) || strings.Contains(lines[0], " or") {
 				t.Errorf("logged %q, want only %q", lines, c.want)
 			}
 		})
@@ -54,7 +55,8 @@ func TestFullStoreIsNamedAsTheCause(t *testing.T) {
 
 func TestFiltersAreGrantedUntilHealthReportsTheirMemory(t *testing.T) {
 	b, s := startScene(t, V5, withMemory(32<<20))
-	c, granted := s.client(), 0
+	c := s.client()
+	granted := 0
 	for refused := false; !refused; granted += 100 {
 		p := Packet{Type: SUBSCRIBE, ID: 1}
 		for i := granted; i < granted+100; i++ {

@@ -17,7 +17,8 @@ import (
 // Keys implements [component.Component].
 func (c *Component) Keys() []setting.Key {
 	const minQuota = 64 << 10
-	o, secure := &c.opts, &setting.Listener{TLS: true}
+	o := &c.opts
+	secure := &setting.Listener{TLS: true}
 	return []setting.Key{
 		{Path: "listen.mqtt", Value: setting.Address(&c.address),
 			Listener: &setting.Listener{Flag: "--mqtt", Purpose: "listen for MQTT clients", Port: 1883},
@@ -146,7 +147,8 @@ func (m *Mapping) hasTopic() bool { return m.Topic != edge.TopicName{} }
 
 // setMappings divides the value of mqtt.mappings into Mappings and Unstored.
 func (o *Options) setMappings(all []Mapping) {
-	o.Mappings, o.Unstored = nil, nil
+	o.Mappings = nil
+	o.Unstored = nil
 	for _, m := range all {
 		if m.hasTopic() {
 			o.Mappings = append(o.Mappings, m)
@@ -178,7 +180,8 @@ func validateMappings(all []Mapping, problems *setting.Problems) {
 // Options returns the options that the configuration gives to the server, without those of its connections.
 func (c *Component) Options(site *component.Site) Options {
 	o := c.opts
-	o.QueueQuota, o.MaxMessageSize = cmp.Or(o.QueueQuota, site.StorageQuota/2), site.MaxMessageSize
+	o.QueueQuota = cmp.Or(o.QueueQuota, site.StorageQuota/2)
+	o.MaxMessageSize = site.MaxMessageSize
 	return o
 }
 

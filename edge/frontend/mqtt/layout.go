@@ -129,7 +129,8 @@ func (s *Server) applyLayout() error {
 	if err := s.opts.CheckTopics(s.broker); err != nil {
 		return err
 	}
-	names, wanted := s.opts.Topics(), encodeLayout(&s.opts)
+	names := s.opts.Topics()
+	wanted := encodeLayout(&s.opts)
 	logs, changed, err := drainFormerLogs(s.ctx, s.broker, s.store, wanted)
 	if err != nil || !changed {
 		return err
@@ -184,7 +185,8 @@ func drainFormerLogs(ctx context.Context, b *broker.Broker, store edge.Store, wa
 // replaceLayout deletes the routers' subscriptions on the retired logs, and stores an encoded layout.
 func replaceLayout(ctx context.Context, store edge.Store, retired []*topic.Topic, value []byte) error {
 	for _, t := range retired {
-		if err := t.Subscriptions().DeleteSystem(ctx, Subscription); err != nil && !errors.Is(err, edge.ErrSubscriptionNotFound) {
+		err := t.Subscriptions().DeleteSystem(ctx, Subscription)
+		if err != nil && !errors.Is(err, edge.ErrSubscriptionNotFound) {
 			return fmt.Errorf("delete subscription %s of %s: %w", Subscription, t.Name(), err)
 		}
 	}
@@ -194,7 +196,9 @@ func replaceLayout(ctx context.Context, store edge.Store, retired []*topic.Topic
 // replayBacklog runs a server without clients until the logs of o are routed into the queues and the
 // retained messages. It leaves quotas, permissions, wills and expiry to the next real server.
 func replayBacklog(ctx context.Context, b *broker.Broker, store edge.Store, o Options) error {
-	o.Logger, o.QueueQuota, o.RetainedQuota = b.Options().Logger, math.MaxInt64, math.MaxInt64
+	o.Logger = b.Options().Logger
+	o.QueueQuota = math.MaxInt64
+	o.RetainedQuota = math.MaxInt64
 	s := newServer(b, store, o)
 	s.replayOnly = true
 	err := s.restore()

@@ -36,7 +36,8 @@ func TestOversizedPacketIsRefusedByItsHeader(t *testing.T) {
 func TestLargestPacketIsDelivered(t *testing.T) {
 	b, s := startScene(t, V5)
 	s.absent("a", 1)
-	sub, consumer := s.subscriber("a", 1), b.consume()
+	sub := s.subscriber("a", 1)
+	consumer := b.consume()
 	limit, _ := sub.Connack.Properties.Get(MaximumPacketSize)
 	m := s.message("a", strings.Repeat("x", int(limit.Int)), 1)
 	m.Payload = m.Payload[len(m.Encode(V5))-int(limit.Int):]
@@ -164,7 +165,8 @@ func TestQueueQuotaDropsOldestOfLargestQueue(t *testing.T) {
 func TestRetainedQuotaDeliversButDoesNotRetainNewTopics(t *testing.T) {
 	b, s := startScene(t, V311, func(s *settings) { s.mqtt.RetainedQuota = 16 << 10 })
 	payload := strings.Repeat("x", 10<<10)
-	sub, messages := s.subscriber("+", 1), []Packet{s.message("a", payload+"1", 1), s.message("b", payload, 1), s.message("a", payload+"2", 1)}
+	sub := s.subscriber("+", 1)
+	messages := []Packet{s.message("a", payload+"1", 1), s.message("b", payload, 1), s.message("a", payload+"2", 1)}
 	for _, m := range messages {
 		s.publish(retained(m))
 	}
@@ -194,7 +196,9 @@ func smallStore(policy broker.FullPolicy) func(*settings) {
 	return func(s *settings) {
 		onDisk(1 << 20)(s)
 		s.disk.FileLimit = 64 << 20
-		s.broker.WhenFull, s.broker.MaintenanceInterval, s.broker.KeepAcked = policy, 20*time.Millisecond, 0
+		s.broker.WhenFull = policy
+		s.broker.MaintenanceInterval = 20 * time.Millisecond
+		s.broker.KeepAcked = 0
 	}
 }
 
@@ -218,8 +222,10 @@ func (b *testBroker) requireLiveQoS0(s *scene, sub, pub *Client) {
 
 func TestFullStoreHoldsPublishesUnacknowledged(t *testing.T) {
 	eachVersion(t, func(b *testBroker, s *scene) {
-		consumer, filler := b.consume(), b.fill(s)
-		c, messages := s.client(), []Packet{withID(s.message("a", "1", 1), 1), withID(s.message("a", "2", 2), 2)}
+		consumer := b.consume()
+		filler := b.fill(s)
+		c := s.client()
+		messages := []Packet{withID(s.message("a", "1", 1), 1), withID(s.message("a", "2", 2), 2)}
 		c.Send(messages...)
 		b.eventually("the publishes to be held", func() bool { return b.server.Stats().Held == 2 })
 		c.Ping() // fails on any acknowledgement
@@ -233,8 +239,11 @@ func TestFullStoreHoldsPublishesUnacknowledged(t *testing.T) {
 
 func TestHeldPublishesDoNotDelayTheCommandsAndPingsBehindThem(t *testing.T) {
 	eachVersion(t, func(b *testBroker, s *scene) {
-		consumer, filler := b.consume(), b.fill(s)
-		sub, c, messages := s.subscriber("live", 0), s.client(), s.padded("a", 1024, 100)
+		consumer := b.consume()
+		filler := b.fill(s)
+		sub := s.subscriber("live", 0)
+		c := s.client()
+		messages := s.padded("a", 1024, 100)
 		c.Send(messages...)
 		b.requireLiveQoS0(s, sub, c)
 		c.Ping()
@@ -256,7 +265,8 @@ func TestConnectionWithTooManyHeldPublishesIsClosed(t *testing.T) {
 	b, s := startScene(t, V5, smallStore(broker.FullHold))
 	b.consume()
 	b.fill(s)
-	many, large := s.client(), s.client()
+	many := s.client()
+	large := s.client()
 	many.Send(s.numbered("a", 1030, 1)...)
 	large.Send(s.padded("a", 53, 20<<10)...)
 	for _, c := range []*Client{many, large} {
@@ -268,7 +278,8 @@ func TestConnectionWithTooManyHeldPublishesIsClosed(t *testing.T) {
 
 func TestFullStoreRefusesPublishesUnderFailPolicy(t *testing.T) {
 	eachVersion(t, func(b *testBroker, s *scene) {
-		consumer, filler := b.consume(), b.fill(s)
+		consumer := b.consume()
+		filler := b.fill(s)
 		for i, answer := range []Type{PUBACK, PUBREC} {
 			c := s.client()
 			c.Send(withID(s.message("a", "refused", byte(i+1)), 1))
@@ -294,7 +305,8 @@ func TestFullStoreRefusesPublishesUnderFailPolicy(t *testing.T) {
 
 func TestDiskFailureClosesPublishersButDeliversQoS0(t *testing.T) {
 	eachVersion(t, func(b *testBroker, s *scene) {
-		sub, pub := s.subscriber("live", 0), s.client()
+		sub := s.subscriber("live", 0)
+		pub := s.client()
 		pub.Publish(s.message("a", "stored", 1))
 		b.memory.Fail(errDisk)
 		defer b.memory.Fail(nil)
@@ -310,12 +322,14 @@ func TestDiskFailureClosesPublishersButDeliversQoS0(t *testing.T) {
 
 func TestSysTopicsAreReadOnly(t *testing.T) {
 	_, s := startScene(t, V5, func(s *settings) { s.mqtt.Version = "Wayside test" })
-	c, version := s.client(), Packet{Type: PUBLISH, Topic: "$SYS/broker/version", Payload: "forged", QoS: 1, ID: 1, Retain: true}
+	c := s.client()
+	version := Packet{Type: PUBLISH, Topic: "$SYS/broker/version", Payload: "forged", QoS: 1, ID: 1, Retain: true}
 	c.Send(version)
 	p := c.Expect(PUBACK)
 	s.require(p.Reason == 0x87, "got %v, want Not authorized", p)
 	c.Subscribe(version.Topic, 0)
-	version.Payload, version.QoS = "Wayside test", 0
+	version.Payload = "Wayside test"
+	version.QoS = 0
 	s.receiveOnly(c, version)
 }
 

@@ -67,7 +67,7 @@ func (l *messageLog) isFullLocked(c *conn, size int64) bool {
 		total += other.heldBytes
 	}
 	connIsFull := c.held.count > 0 && c.held.bytes+size > maxHeldBytes
-	return connIsFull || l.heldBytes+size > l.allowance() && total > l.allowance()*int64(len(l.srv.logs))
+	return connIsFull || (l.heldBytes+size > l.allowance() && total > l.allowance()*int64(len(l.srv.logs)))
 }
 
 // publish is a message from its admission until it is both stored and routed.
@@ -142,7 +142,8 @@ func (l *messageLog) checkQueuesLocked(name string, size int64) error {
 			return err
 		}
 		if err := l.producer.CheckQueue(queue, size); err != nil {
-			l.fullQueues[queue], l.failure = err, err
+			l.fullQueues[queue] = err
+			l.failure = err
 			async.Signal(l.disconnected)
 			l.srv.logLimiter.Warn(l.key, "cannot store the MQTT messages of a route; retrying", "name", abbreviate(name), "err", err)
 			return err
@@ -160,7 +161,8 @@ func (l *messageLog) noteHeldLocked(p *publish, cause error) {
 
 // resumeHeldLocked submits the held publishes for which there is room. The log must have a producer.
 func (l *messageLog) resumeHeldLocked() {
-	l.fullQueues, l.heldNames = map[edge.TopicName]error{}, map[string]error{}
+	l.fullQueues = map[edge.TopicName]error{}
+	l.heldNames = map[string]error{}
 	refusals := map[*publish]error{}
 	l.releaseHeldLocked(func(p *publish) bool {
 		err := l.checkQueuesLocked(p.msg.Topic, p.size)
@@ -245,7 +247,8 @@ func (l *messageLog) newEntry(p *publish) (edge.Message, error) {
 }
 
 func (l *messageLog) storedLocked(p *publish, at edge.Position) {
-	p.storing, p.position = false, at
+	p.storing = false
+	p.position = at
 	if p.origin.kind == originWill { // the router does this too, unless a quota drops the entry first
 		l.srv.state.Delete(willKey(p.origin.id))
 	}
@@ -365,7 +368,8 @@ func (l *messageLog) releaseHeldLocked(take func(*publish) bool, do func(*publis
 
 func (l *messageLog) dropProducerLocked(cause error) {
 	l.producer.Close(func() {})
-	l.producer, l.failure = nil, cause
+	l.producer = nil
+	l.failure = cause
 	async.Signal(l.disconnected)
 	async.Signal(l.srv.checkpointDue) // the router's own backlog counts toward the quota
 }
@@ -436,7 +440,8 @@ func (l *messageLog) connect() error {
 	if l.router.acked.Less(l.router.routed) { // the router's own backlog may be what exceeds a quota
 		async.Signal(s.checkpointDue)
 	}
-	l.refusal, l.failure = nil, err
+	l.refusal = nil
+	l.failure = err
 	isTemporary := errors.Is(err, edge.ErrQuotaHold) || errors.Is(err, edge.ErrStoreFull) || errors.Is(err, edge.ErrUnloaded)
 	if !isTemporary && s.ctx.Err() == nil {
 		l.refusal = err
@@ -451,7 +456,8 @@ func anyPublish(*publish) bool { return true }
 func (l *messageLog) addProducer(t *topic.Topic) error {
 	s := l.srv
 	s.mu.Lock()
-	connected, busy := l.producer != nil, l.submitted > 0
+	connected := l.producer != nil
+	busy := l.submitted > 0
 	if connected {
 		l.resumeHeldLocked()
 	}
@@ -476,7 +482,9 @@ func (l *messageLog) addProducer(t *topic.Topic) error {
 		async.Signal(l.disconnected)
 		return nil
 	}
-	l.producer, l.refusal, l.sequence = producer, nil, max(l.sequence, producer.LastSequence())
+	l.producer = producer
+	l.refusal = nil
+	l.sequence = max(l.sequence, producer.LastSequence())
 	l.resumeHeldLocked()
 	return nil
 }

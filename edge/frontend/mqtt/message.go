@@ -56,7 +56,8 @@ func (m *message) setReceived(meta *edge.EntryMetadata) {
 	}
 	m.Expiry = uint32(max(int64(m.Expiry)-waited, 0))
 	if m.Expiry == 0 { // it has expired, so it must be a second old
-		m.received.Wall, m.received.Up = m.received.Wall-1000, m.received.Up-1000
+		m.received.Wall = m.received.Wall - 1000
+		m.received.Up = m.received.Up - 1000
 	}
 }
 
@@ -120,11 +121,18 @@ func decodeMessage(record []byte) (*message, error) {
 	if len(record) == 0 {
 		return nil, fmt.Errorf("empty message record: %w", edge.ErrCorrupt)
 	}
-	flags, d := record[0], varint.Decoder{Rest: record[1:]}
+	flags := record[0]
+	d := varint.Decoder{Rest: record[1:]}
 	m := &message{record: record}
-	m.QoS, m.Retain, m.UTF8, m.HasExpiry = flags&3, flags&recordRetain != 0, flags&recordUTF8 != 0, flags&recordExpiry != 0
-	m.NotUTF8, m.EmptyContentType = flags&recordNotUTF8 != 0, flags&recordEmptyContentType != 0
-	m.Topic, m.ContentType, m.ResponseTopic = d.Text(), d.Text(), d.Text()
+	m.QoS = flags & 3
+	m.Retain = flags&recordRetain != 0
+	m.UTF8 = flags&recordUTF8 != 0
+	m.HasExpiry = flags&recordExpiry != 0
+	m.NotUTF8 = flags&recordNotUTF8 != 0
+	m.EmptyContentType = flags&recordEmptyContentType != 0
+	m.Topic = d.Text()
+	m.ContentType = d.Text()
+	m.ResponseTopic = d.Text()
 	if flags&recordCorrelation != 0 {
 		m.Correlation = append([]byte{}, d.Bytes()...)
 	}

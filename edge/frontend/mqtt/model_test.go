@@ -86,9 +86,11 @@ func TestSessionsSurviveACrashAtEveryWrite(t *testing.T) {
 func (m *model) run(crashAt int64, clients func(*broker.Broker) error) (crashed bool) {
 	store := &crashStore{Store: m.disk, onCrash: m.cut, eager: m.eager}
 	store.left.Store(math.MaxInt64)
-	o, core := mqtt.DefaultOptions(), broker.DefaultOptions()
+	o := mqtt.DefaultOptions()
+	core := broker.DefaultOptions()
 	o.QueueQuota = 1 << 20
-	core.SystemSubscription, core.Transactions = o.SystemSubscription, true
+	core.SystemSubscription = o.SystemSubscription
+	core.Transactions = true
 	b, err := broker.New(store, core)
 	if err != nil {
 		m.t.Fatal(err)
@@ -112,7 +114,8 @@ func (m *model) run(crashAt int64, clients func(*broker.Broker) error) (crashed 
 		}
 		var serving sync.WaitGroup
 		serving.Go(func() { _ = server.Serve(l) })
-		m.server, m.addr = server, l.Addr().String()
+		m.server = server
+		m.addr = l.Addr().String()
 		err = clients(b)
 		crashed = store.crash() // every run ends in a crash
 		m.cut()
@@ -121,7 +124,7 @@ func (m *model) run(crashAt int64, clients func(*broker.Broker) error) (crashed 
 	} else {
 		crashed = store.left.Load() <= 0
 	}
-	if err != nil && !crashed || errors.Is(err, errModel) {
+	if (err != nil && !crashed) || errors.Is(err, errModel) {
 		m.t.Error(err)
 	}
 	_ = b.Close(m.t.Context())
@@ -141,7 +144,8 @@ func (m *model) cut() {
 	for _, c := range m.conns {
 		c.Close()
 	}
-	m.conns, m.crashed = nil, true
+	m.conns = nil
+	m.crashed = true
 }
 
 func (m *model) connect(p mqtttest.Packet) (c *mqtttest.Conn, present bool, err error) {
@@ -201,7 +205,8 @@ func (m *model) receive(s *modelSubscriber) error {
 	}
 	for pinged := false; err == nil; {
 		if len(s.got) >= modelMessages && len(s.unreleased) == 0 && !pinged {
-			pinged, err = true, c.Send(mqtttest.Packet{Type: mqtttest.PINGREQ})
+			pinged = true
+			err = c.Send(mqtttest.Packet{Type: mqtttest.PINGREQ})
 			continue
 		}
 		var p mqtttest.Packet
@@ -214,7 +219,8 @@ func (m *model) receive(s *modelSubscriber) error {
 			err = c.Send(mqtttest.Packet{Type: mqtttest.PUBCOMP, ID: p.ID})
 		default:
 			if !s.unreleased[p.ID] {
-				s.unreleased[p.ID], s.got = true, append(s.got, p.Payload)
+				s.unreleased[p.ID] = true
+				s.got = append(s.got, p.Payload)
 			}
 			err = c.Send(mqtttest.Packet{Type: mqtttest.PUBREC, ID: p.ID})
 		}
@@ -239,7 +245,9 @@ func (m *model) publish() error {
 		find := func(p *mqtttest.Packet) bool { return p.ID == id }
 		if m.next < modelMessages && !slices.ContainsFunc(m.unfinished, find) {
 			p := &mqtttest.Packet{Type: mqtttest.PUBLISH, ID: id, QoS: 2, Retain: true, Topic: "data", Payload: strconv.Itoa(m.next)}
-			m.next, m.unfinished, err = m.next+1, append(m.unfinished, p), c.Send(*p)
+			m.next = m.next + 1
+			m.unfinished = append(m.unfinished, p)
+			err = c.Send(*p)
 			continue
 		}
 		var ack mqtttest.Packet
@@ -293,7 +301,8 @@ func storedByKey(ctx context.Context, b *broker.Broker) (map[string][]string, er
 	if err != nil {
 		return nil, err
 	}
-	stored, ledgers := map[string][]string{}, log.Ledgers()
+	stored := map[string][]string{}
+	ledgers := log.Ledgers()
 	for p, ok := ledgers.After(edge.Earliest); ok; p, ok = ledgers.After(p) {
 		e, err := log.Entry(ctx, p)
 		if err != nil {

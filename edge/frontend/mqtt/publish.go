@@ -39,7 +39,9 @@ const (
 
 // readPublish reads and handles the PUBLISH that begins with h.
 func (c *conn) readPublish(h packet.Header) error {
-	s, sess, size := c.srv, c.session, int64(h.Length)+publishBytes
+	s := c.srv
+	sess := c.session
+	size := int64(h.Length) + publishBytes
 	start, err := c.in.buf.Peek(min(h.Length, readBufferSize))
 	if err != nil {
 		return err
@@ -50,14 +52,15 @@ func (c *conn) readPublish(h packet.Header) error {
 		var logIsFull bool
 		denied, logIsFull = c.previewLocked(h, start, size)
 		answersAreFull := h.QoS() > 0 && len(c.answers) > maxInflight
-		if logIsFull || answersAreFull && c.held.count > 0 {
+		if logIsFull || (answersAreFull && c.held.count > 0) {
 			c.held.blockedAt = cmp.Or(c.held.blockedAt, s.uptime())
 			return false
 		}
 		c.held.blockedAt = 0
-		admitted, admittedBytes := sess.admitted-c.held.count, sess.admittedBytes-c.held.bytes
+		admitted := sess.admitted - c.held.count
+		admittedBytes := sess.admittedBytes - c.held.bytes
 		sessionHasRoom := admitted == 0 ||
-			admitted < maxInflight && admittedBytes+size <= maxAdmittedBytes && admitted*sess.routingSteps < maxAdmittedSteps
+			(admitted < maxInflight && admittedBytes+size <= maxAdmittedBytes && admitted*sess.routingSteps < maxAdmittedSteps)
 		return sessionHasRoom && !answersAreFull && !s.closing
 	})
 	s.mu.Unlock()
@@ -90,7 +93,9 @@ func (c *conn) readPublish(h packet.Header) error {
 		return err
 	}
 	p.msg = &message{Message: in.Message, sender: sess.shownID(), owner: c.owner, received: s.broker.Clock().Now()}
-	p.size, p.qos, p.packetID = p.msg.size()+publishBytes-messageBytes, in.QoS, in.ID
+	p.size = p.msg.size() + publishBytes - messageBytes
+	p.qos = in.QoS
+	p.packetID = in.ID
 	return c.apply(nil, func() { c.publishLocked(p, in.Dup, in.Alias, &lease) })
 }
 
@@ -153,12 +158,14 @@ func (c *conn) setAliasLocked(alias uint16, name string, allowed bool) bool {
 
 // publishLocked admits a message from the client. It takes the memory of p from lease.
 func (c *conn) publishLocked(p *publish, dup bool, alias uint16, lease *memory.Lease) {
-	s, sess, m := c.srv, c.session, p.msg
+	s := c.srv
+	sess := c.session
+	m := p.msg
 	s.counters.Received[m.QoS]++
 	c.listing.countPublish(m.Topic)
 	l, storeQoS0 := s.logFor(m.Topic)
 	allowed := !p.denied && m.Topic != deniedAlias && sess.mayWriteLocked(l, m.Topic)
-	if !c.setAliasLocked(alias, m.Topic, allowed) || m.QoS > 0 && !c.expectAnswerLocked(p, dup) {
+	if !c.setAliasLocked(alias, m.Topic, allowed) || (m.QoS > 0 && !c.expectAnswerLocked(p, dup)) {
 		return
 	}
 	if !allowed {
@@ -177,7 +184,8 @@ func (c *conn) publishLocked(p *publish, dup bool, alias uint16, lease *memory.L
 	default:
 		p.origin.kind = originClient
 	}
-	p.lease, p.counted = lease.Split(p.leaseBytes()), true
+	p.lease = lease.Split(p.leaseBytes())
+	p.counted = true
 	sess.admitted++
 	sess.admittedBytes += p.size
 	clearsRetained := m.Retain && len(m.Payload) == 0
@@ -202,11 +210,12 @@ func (s *Server) routingStepsLocked(name string) int {
 // expectAnswerLocked queues the answer to a QoS 1 or 2 publish. It returns false if p must not be
 // stored, usually because it is a retransmission.
 func (c *conn) expectAnswerLocked(p *publish, dup bool) bool {
-	sess, exactlyOnce := c.session, p.qos == 2
+	sess := c.session
+	exactlyOnce := p.qos == 2
 	first := sess.unanswered[p.packetID]
 	isIDInUse := first != nil && first.qos == p.qos
 	isDuplicate := isIDInUse && dup && first.conn == c
-	if isIDInUse && exactlyOnce || isDuplicate {
+	if (isIDInUse && exactlyOnce) || isDuplicate {
 		if first.conn == c {
 			first.repeats = min(first.repeats+1, maxRepeats)
 		} else {
@@ -253,8 +262,10 @@ func (sess *session) unreleased() int {
 
 // answerLocked sends PUBACK or PUBREC for p, after the answers to all earlier publishes (MQTT-4.6.0-2).
 func (p *publish) answerLocked(reason packet.Reason) {
-	c, sess := p.conn, p.session
-	p.answered, p.reason = true, reason
+	c := p.conn
+	sess := p.session
+	p.answered = true
+	p.reason = reason
 	if sess.unanswered[p.packetID] == p {
 		delete(sess.unanswered, p.packetID)
 		sess.unanswered = memory.ShrinkMap(sess.unanswered, &sess.unansweredPeak)
@@ -277,7 +288,9 @@ func (p *publish) answerLocked(reason packet.Reason) {
 // rejectLocked refuses a publish from a client. Before 5.0 an acknowledgement cannot be negative,
 // so the connection is closed. So it is after a storage failure, which makes the client resend.
 func (p *publish) rejectLocked(reason packet.Reason, err error) {
-	c, name, class := p.conn, abbreviate(p.msg.Topic), clients.ReasonFor(err)
+	c := p.conn
+	name := abbreviate(p.msg.Topic)
+	class := clients.ReasonFor(err)
 	if class == clients.ReasonRequest {
 		class = reasonFor(reason)
 	}
@@ -314,7 +327,9 @@ func (p *publish) settleLocked() {
 	}
 	if !p.storing {
 		p.lease.Release()
-		p.lease, p.msg, p.buffer = memory.Lease{}, nil, nil
+		p.lease = memory.Lease{}
+		p.msg = nil
+		p.buffer = nil
 	}
 }
 
@@ -339,7 +354,8 @@ func (c *conn) completeReleasesLocked() {
 		return
 	}
 	ids := c.releases
-	c.releases, c.releasing = nil, true
+	c.releases = nil
+	c.releasing = true
 	if c.session.persistent {
 		c.session.saveReceivedLocked()
 	}

@@ -36,7 +36,8 @@ func (s *scene) padded(name string, n, size int) []Packet {
 func (b *testBroker) queueLogs() (appended uint64, stored int64) {
 	for _, summary := range b.store.Summaries() {
 		if _, ok := summary.Name.QueueID("mqtt"); ok {
-			appended, stored = appended+summary.NextIndex, stored+summary.BacklogBytes
+			appended = appended + summary.NextIndex
+			stored = stored + summary.BacklogBytes
 		}
 	}
 	return appended, stored
@@ -99,7 +100,9 @@ func TestCommandsOutliveTheBacklogOfOthers(t *testing.T) {
 	s.leave("logger", 1, s.topic("#"), s.topic("data"))
 	s.leave("pump", 1, s.topic("command"))
 	s.leave("valve", 1, s.topic("command"))
-	command, messages, publisher := s.message("command", "open", 1), s.padded("data", 1000, 2<<10), s.client()
+	command := s.message("command", "open", 1)
+	messages := s.padded("data", 1000, 2<<10)
+	publisher := s.client()
 	s.publish(command)
 	for part := range slices.Chunk(messages, 50) {
 		s.pipeline(publisher, part)
@@ -183,7 +186,10 @@ func (d *sharedDisk) Stats() edge.StoreStats {
 	st := d.Store.Stats()
 	if d.full.Load() {
 		d.measurements.Add(1)
-		st.Quota, st.Capacity, st.FreeBytes, st.Headroom = 1<<30, 1<<20, 0, 1<<20
+		st.Quota = 1 << 30
+		st.Capacity = 1 << 20
+		st.FreeBytes = 0
+		st.Headroom = 1 << 20
 	}
 	return st
 }
@@ -239,7 +245,10 @@ func (d *tightDisk) Stats() edge.StoreStats {
 	d.measurements.Add(1)
 	st := d.Store.Stats()
 	if d.short.Load() {
-		st.FileLimit, st.FreeBytes, st.Headroom, st.Overrun = 1<<30, 0, 1<<20, d.overrun.Load()
+		st.FileLimit = 1 << 30
+		st.FreeBytes = 0
+		st.Headroom = 1 << 20
+		st.Overrun = d.overrun.Load()
 	}
 	return st
 }
@@ -306,7 +315,8 @@ func TestQueuesGiveUpTheirStartOnlyIfTheStoreHasFilledItself(t *testing.T) {
 	var disk tightDisk
 	b, s := startScene(t, V311, disk.wrap)
 	s.queue("old", 2)
-	delivered, kept := s.queue("delivered", 125), s.queue("kept", 150)
+	delivered := s.queue("delivered", 125)
+	kept := s.queue("kept", 150)
 	s.pipeline(s.client(), s.padded("old", 100, 20<<10)) // it becomes a large queue
 	s.receiveOnly(s.resume(s.persistent("delivered")), delivered...)
 	_, before := b.queueLogs()
@@ -327,7 +337,8 @@ func TestQueuesGiveUpTheirStartOnlyIfTheStoreHasFilledItself(t *testing.T) {
 func TestSmallQueueKeepsItsStartInAStoreThatHasFilledItself(t *testing.T) {
 	var disk tightDisk
 	b, s := startScene(t, V311, disk.wrap)
-	small, delivered := s.queue("small", 2), s.queue("delivered", 125)
+	small := s.queue("small", 2)
+	delivered := s.queue("delivered", 125)
 	s.queue("large", 150)
 	s.receiveOnly(s.resume(s.persistent("delivered")), delivered...)
 	disk.refuses.Store(true)
@@ -346,7 +357,8 @@ func TestQoS0IsQueuedOnceForAllGroupsOfASlowClientOnAFullDisk(t *testing.T) {
 	b, s := startScene(t, V5, disk.wrap)
 	connect := s.persistent("slow")
 	connect.Properties = append(connect.Properties, ReceiveMaximum.Int(1))
-	c, publisher := s.connect(connect), s.client()
+	c := s.connect(connect)
+	publisher := s.client()
 	c.Subscribe(s.topic("unread"), 1)
 	for i := range groups {
 		c.Subscribe(fmt.Sprint("$share/", i, "/", s.topic("a")), 0)
@@ -379,7 +391,8 @@ func TestQueuesGetAThirdOfASmallDisk(t *testing.T) {
 func TestQueuesDeliverWhatMatchedWhenItWasPublished(t *testing.T) {
 	b, s := startScene(t, V311, func(s *settings) { s.mqtt.QueueQuota = 1 << 20 })
 	random := rand.New(rand.NewPCG(1, 2))
-	filters, names := []string{"a/x", "a/y", "b/x", "a/+"}, []string{"a/x", "a/y", "b/x", "busy"}
+	filters := []string{"a/x", "a/y", "b/x", "a/+"}
+	names := []string{"a/x", "a/y", "b/x", "busy"}
 	var subscribed [3][4]bool
 	var want [3][]Packet
 	s.leave("busy", 1, s.topic("busy"))
@@ -393,7 +406,8 @@ func TestQueuesDeliverWhatMatchedWhenItWasPublished(t *testing.T) {
 		case random.IntN(5) == 0:
 			c := s.resume(s.persistent(fmt.Sprint(i)))
 			s.receiveOnly(c, want[i]...)
-			want[i], subscribed[i][f] = nil, !subscribed[i][f]
+			want[i] = nil
+			subscribed[i][f] = !subscribed[i][f]
 			if subscribed[i][f] {
 				c.Subscribe(s.topic(filters[f]), 1)
 			} else {
@@ -402,7 +416,8 @@ func TestQueuesDeliverWhatMatchedWhenItWasPublished(t *testing.T) {
 			}
 			c.Disconnect()
 		case f == 3:
-			c, messages := s.resume(s.persistent("busy")), s.padded("busy", 10, 10<<10)
+			c := s.resume(s.persistent("busy"))
+			messages := s.padded("busy", 10, 10<<10)
 			s.pipeline(s.client(), messages)
 			s.receiveOnly(c, messages...)
 			c.Disconnect()
@@ -410,7 +425,7 @@ func TestQueuesDeliverWhatMatchedWhenItWasPublished(t *testing.T) {
 			m := s.message(names[f], fmt.Sprint(step), 1)
 			s.publish(m)
 			for i, has := range subscribed {
-				if has[f] || has[3] && f < 2 {
+				if has[f] || (has[3] && f < 2) {
 					want[i] = append(want[i], m)
 				}
 			}
@@ -424,7 +439,8 @@ func TestQueuesDeliverWhatMatchedWhenItWasPublished(t *testing.T) {
 func TestQueuedMessagesOutliveTheirSubscription(t *testing.T) {
 	b, s := startScene(t, V5)
 	s.leave("other", 1, s.topic("a"))
-	c, messages := s.connect(s.persistent("a", ReceiveMaximum.Int(1))), s.numbered("a", 3, 1)
+	c := s.connect(s.persistent("a", ReceiveMaximum.Int(1)))
+	messages := s.numbered("a", 3, 1)
 	c.Subscribe(s.topic("a"), 1)
 	s.publish(messages...)
 	s.take(c, messages[0])

@@ -65,7 +65,9 @@ func (rs *retainedStore) open() (err error) {
 	if err != nil {
 		return err
 	}
-	rs.quota, rs.owners, rs.seed = memory.NewQuota(s.opts.RetainedQuota), map[uint64]retainedOwner{}, maphash.MakeSeed()
+	rs.quota = memory.NewQuota(s.opts.RetainedQuota)
+	rs.owners = map[uint64]retainedOwner{}
+	rs.seed = maphash.MakeSeed()
 	rs.space = math.MaxInt64 // a replay must retain what was retained; maintenance sets the limit
 	rs.otherProtocols = memory.NewOwner("", "")
 	rs.table.Keys("", func(name string, size int) bool {
@@ -190,7 +192,8 @@ func (rs *retainedStore) admitUnstored(owner *memory.Owner, growth int64) error 
 
 // admit returns an error unless a message may replace one that took old bytes of the quota, or none if old is 0.
 func (rs *retainedStore) admit(name string, o retainedOwner, old int64) error {
-	limiter, bytes := rs.srv.broker.Memory(), o.bytes
+	limiter := rs.srv.broker.Memory()
+	bytes := o.bytes
 	if old > 0 { // updates may exceed the quota a little, so that a state can still change from "on" to "off"
 		bytes -= rs.srv.opts.RetainedQuota / 32
 	}
@@ -252,9 +255,10 @@ type retainedScan struct {
 // startScanLocked starts delivering the retained messages of a subscription. It returns nil if there
 // are none.
 func (rs *retainedStore) startScanLocked(sub *subscription) *retainedScan {
-	prefix, found := filter.Prefix(sub.filter), false
+	prefix := filter.Prefix(sub.filter)
+	found := false
 	rs.table.Keys(prefix, func(name string, _ int) bool {
-		found = name == sub.filter || filter.HasWildcard(sub.filter) && strings.HasPrefix(name, prefix)
+		found = name == sub.filter || (filter.HasWildcard(sub.filter) && strings.HasPrefix(name, prefix))
 		return false
 	})
 	if !found {
@@ -292,13 +296,14 @@ func (sc *retainedScan) isAhead(name string) bool {
 
 // precedeLocked delivers previous, the retained message of m's topic or nil, before m is routed.
 func (sc *retainedScan) precedeLocked(m, previous *message) {
-	if previous == nil && !m.Retain || !sc.isAhead(m.Topic) {
+	if (previous == nil && !m.Retain) || !sc.isAhead(m.Topic) {
 		return
 	}
 	if previous != nil {
 		sc.deliverLocked(previous)
 	}
-	sess, n := sc.sub.session, int64(scanEntryBytes+len(m.Topic))
+	sess := sc.sub.session
+	n := int64(scanEntryBytes + len(m.Topic))
 	if sess.reserve(n, "an MQTT client that is reading retained messages") != nil {
 		sc.stopLocked()
 		if sess.conn != nil {
@@ -310,7 +315,8 @@ func (sc *retainedScan) precedeLocked(m, previous *message) {
 	if sc.handled == nil {
 		sc.handled = map[string]struct{}{}
 	}
-	sc.handled[m.Topic], sc.memory = struct{}{}, sc.memory+n
+	sc.handled[m.Topic] = struct{}{}
+	sc.memory = sc.memory + n
 }
 
 func (sc *retainedScan) deliverLocked(m *message) {
@@ -355,7 +361,8 @@ func (sc *retainedScan) nextNames(maxBytes int) (names []string, next string) {
 	if !filter.HasWildcard(pattern) {
 		return []string{pattern}, ""
 	}
-	prefix, visited := filter.Prefix(pattern), 0
+	prefix := filter.Prefix(pattern)
+	visited := 0
 	sc.sub.session.srv.retained.table.Keys(sc.from, func(name string, size int) bool {
 		if !strings.HasPrefix(name, prefix) {
 			return false
@@ -363,12 +370,13 @@ func (sc *retainedScan) nextNames(maxBytes int) (names []string, next string) {
 		matches := filter.Match(pattern, name) && sc.isAhead(name)
 		isFull := len(names) > 0 && size+messageBytes > maxBytes
 		visited++
-		if visited > maxScanKeys || matches && isFull {
+		if visited > maxScanKeys || (matches && isFull) {
 			next = name
 			return false
 		}
 		if matches {
-			names, maxBytes = append(names, name), maxBytes-size-messageBytes
+			names = append(names, name)
+			maxBytes = maxBytes - size - messageBytes
 		}
 		return true
 	})

@@ -41,7 +41,9 @@ func startWithPasswords(t *testing.T, list string) (*testBroker, *scene, *passwo
 	file.set("app", "device", "other")
 	provider := auth.New(auth.Config{Htpasswd: file.read, Clock: time.Now})
 	b, s := startScene(t, V5, func(s *settings) {
-		s.mqtt.Authenticator, s.mqtt.UserDeleted, s.broker.Authorize = provider, provider.Deleted, true
+		s.mqtt.Authenticator = provider
+		s.mqtt.UserDeleted = provider.Deleted
+		s.broker.Authorize = true
 		s.broker.Superusers = []string{""} // the test's own Pulsar clients
 	})
 	b.setACL(list)
@@ -90,7 +92,8 @@ func TestWillOutlivesItsToken(t *testing.T) {
 	for _, when := range []string{"connected", "absent", "stopped", "connected after a change of keys"} {
 		t.Run(when, func(t *testing.T) {
 			var expired, keysChanged atomic.Bool
-			secret, now := []byte(strings.Repeat("k", 32)), time.Now()
+			secret := []byte(strings.Repeat("k", 32))
+			now := time.Now()
 			provider := auth.New(auth.Config{
 				Secret: func() ([]byte, error) { return secret, nil },
 				JWKS: func() ([]byte, error) {
@@ -111,7 +114,8 @@ func TestWillOutlivesItsToken(t *testing.T) {
 			}
 			token, err := auth.Sign(secret, "device", now.Add(time.Hour))
 			b.check(err)
-			connect.Password, connect.Will.Retain = token, true
+			connect.Password = token
+			connect.Will.Retain = true
 			c := s.connect(connect)
 			switch when {
 			case "absent":
@@ -256,7 +260,9 @@ func TestTopicPoliciesApplyToMQTT(t *testing.T) {
 			return nil
 		}))
 	}
-	stored, c, dying := b.consume(), s.client(), s.connect(s.withWill(s.clean("dying")))
+	stored := b.consume()
+	c := s.client()
+	dying := s.connect(s.withWill(s.clean("dying")))
 	wantRefused := func(payload string) {
 		p := retained(s.message("a", payload, 1))
 		p.ID = 1

@@ -145,7 +145,8 @@ func (r *router) addLiveLocked(p *publish) {
 // addBarrierLocked calls fn, with Server.mu held, when everything admitted so far has been routed,
 // except for the last publishes if they are concurrent with a request of sess.
 func (r *router) addBarrierLocked(sess *session, fn func()) {
-	i, sequence := len(r.order), r.log.sequence
+	i := len(r.order)
+	sequence := r.log.sequence
 	for ; i > 0 && r.order[i-1].publish.isConcurrentWith(sess); i-- {
 		sequence = r.order[i-1].sequence - 1
 	}
@@ -334,7 +335,8 @@ func (r *router) applyOriginLocked(at edge.Position, from origin) {
 func (r *router) applyUnroutedOrigins() {
 	s := r.log.srv
 	s.mu.Lock()
-	t, routed := r.consumer.Topic(), r.routed
+	t := r.consumer.Topic()
+	routed := r.routed
 	s.mu.Unlock()
 	ledgers := t.Ledgers()
 	for at, ok := ledgers.After(routed); ok && !r.replayEnd.Less(at); at, ok = ledgers.After(at) {
@@ -372,7 +374,8 @@ func (r *router) eachMessage(e *edge.Entry, from origin, visit func(m *message, 
 		}
 		m, err := fromPulsar(&it.Message, r.log.defaultTopic)
 		if err == nil && from.kind == originPulsar {
-			m.sender, err = "", r.checkKey(m.Topic)
+			m.sender = ""
+			err = r.checkKey(m.Topic)
 		}
 		if err != nil {
 			r.countUnroutable(e, 1, err)
@@ -452,9 +455,14 @@ func (r *router) subscribe(t *topic.Topic) error {
 	s.mu.Lock()
 	if r.consumer == nil {
 		ledgers := t.Ledgers()
-		r.routed, r.replayStart, r.replayEnd, r.entriesAtStart = markDelete, markDelete.Next(), ledgers.End(), endOf(ledgers)
+		r.routed = markDelete
+		r.replayStart = markDelete.Next()
+		r.replayEnd = ledgers.End()
+		r.entriesAtStart = endOf(ledgers)
 	}
-	r.consumer, r.incarnation, r.acked = consumer, t.IncarnationID(), markDelete
+	r.consumer = consumer
+	r.incarnation = t.IncarnationID()
+	r.acked = markDelete
 	s.mu.Unlock()
 	consumer.Flow(routerPermits)
 	return nil
@@ -464,10 +472,11 @@ func (r *router) subscribe(t *topic.Topic) error {
 func (r *router) hasUnrouted(limit edge.Position) bool {
 	s := r.log.srv
 	s.mu.Lock()
-	t, routed := r.consumer.Topic(), r.routed
+	t := r.consumer.Topic()
+	routed := r.routed
 	s.mu.Unlock()
 	next, err := t.Subscriptions().Unacked(s.ctx, Subscription, routed.Next(), 1)
-	return err != nil || len(next) > 0 && !limit.Less(next[0])
+	return err != nil || (len(next) > 0 && !limit.Less(next[0]))
 }
 
 // skipDropped ends the wait for an entry that was stored but will never be delivered, because a
@@ -479,7 +488,8 @@ func (r *router) skipDropped() {
 	s.mu.Lock()
 	for _, item := range r.order {
 		if item.publish != nil && !item.live && !item.publish.storing {
-			sequence, at = item.sequence, item.publish.position
+			sequence = item.sequence
+			at = item.publish.position
 		}
 		if foreign, _ := r.foreign.outcome(item.follows); at.Less(foreign) {
 			at = foreign
@@ -511,12 +521,14 @@ func (r *router) noteDelays() {
 	if lags {
 		r.lagTicks++
 	} else {
-		r.lagMark, r.lagTicks = limit, 0
+		r.lagMark = limit
+		r.lagTicks = 0
 	}
 	if ledgers.EntriesBetween(limit, ledgers.End()) > 0 && limit == r.blockedAt {
 		r.blockedTicks++
 	} else {
-		r.blockedAt, r.blockedTicks = limit, 0
+		r.blockedAt = limit
+		r.blockedTicks = 0
 	}
 }
 
@@ -594,7 +606,8 @@ func (s *Server) routeLocked(m *message, src source) {
 			sess.match = match{routing: s.routings, first: sub}
 		default:
 			if !sess.match.several {
-				sess.match.several, overlapping = true, append(overlapping, sess.match.first)
+				sess.match.several = true
+				overlapping = append(overlapping, sess.match.first)
 			}
 			overlapping = append(overlapping, sub)
 		}
@@ -661,7 +674,8 @@ func deliverOverlappingLocked(subs []*subscription, m *message) {
 		d := first.deliveryOf(m)
 		for i++; i < len(subs) && subs[i].session == first.session && subs[i].id == first.id; i++ {
 			other := subs[i].deliveryOf(m)
-			d.qos, d.retain = max(d.qos, other.qos), d.retain || other.retain
+			d.qos = max(d.qos, other.qos)
+			d.retain = d.retain || other.retain
 		}
 		first.session.deliverLocked(d)
 	}

@@ -32,7 +32,8 @@ func TestMappingSelectsTheLogAndWhetherQoS0IsStored(t *testing.T) {
 
 func TestRoutingContinuesAfterTheLogIsUnloadedOrDeleted(t *testing.T) {
 	b, s := startScene(t, V311)
-	c, publisher := s.subscriber("a", 1), s.client()
+	c := s.subscriber("a", 1)
+	publisher := s.client()
 	for i, disturb := range []func() error{
 		func() error { return b.broker.Unload(t.Context(), b.settings.mqtt.Topic) },
 		func() error { return b.broker.Delete(t.Context(), b.settings.mqtt.Topic, true) },
@@ -63,9 +64,11 @@ func TestRetainedMessageNeverFollowsANewerOne(t *testing.T) {
 	var old, live []Packet
 	for i := range topics {
 		m := s.message(strconv.Itoa(i), "old"+strings.Repeat(" ", 1<<10), 1)
-		m.ID, m.Retain = uint16(i+1), true
+		m.ID = uint16(i + 1)
+		m.Retain = true
 		old = append(old, m)
-		m.Payload, m.Retain = "new", i%2 == 0
+		m.Payload = "new"
+		m.Retain = i%2 == 0
 		live = append(live, m)
 	}
 	s.pipeline(s.client(), old)

@@ -142,7 +142,8 @@ func newServer(b *broker.Broker, store edge.Store, o Options) *Server {
 func (s *Server) newLog(name edge.TopicName) *messageLog {
 	l := &messageLog{srv: s, name: name, key: name.String(), number: len(s.logs), disconnected: make(chan struct{}, 1)}
 	l.heldNames = map[string]error{}
-	l.router.log, l.router.wake = l, make(chan struct{}, 1)
+	l.router.log = l
+	l.router.wake = make(chan struct{}, 1)
 	l.router.inbox = inbox{Inbox: inproc.NewInbox(inboxBytes, l.router.wake), disconnected: l.disconnected}
 	return l
 }
@@ -214,8 +215,9 @@ func (s *Server) poll(ctx context.Context, done func() bool) {
 	var routings uint64
 	for last := time.Now(); !done() && ctx.Err() == nil && time.Since(last) < noProgressTimeout; time.Sleep(pollInterval) {
 		s.mu.Lock()
-		if s.routings != routings || s.queues.copies.pendingBytes > 0 && !s.queues.stalled() {
-			routings, last = s.routings, time.Now()
+		if s.routings != routings || (s.queues.copies.pendingBytes > 0 && !s.queues.stalled()) {
+			routings = s.routings
+			last = time.Now()
 		}
 		s.mu.Unlock()
 	}
@@ -366,7 +368,8 @@ func (s *Server) stop(ctx context.Context) error {
 	var errs []error
 	for _, table := range []*kvlog.Table{s.state, s.retained.table} {
 		if table != nil {
-			if err := table.Close(ctx); !errors.Is(err, edge.ErrStoreFull) && !errors.Is(err, edge.ErrStorage) { // the checkpoint has reported these
+			err := table.Close(ctx)
+			if !errors.Is(err, edge.ErrStoreFull) && !errors.Is(err, edge.ErrStorage) { // the checkpoint has reported these
 				errs = append(errs, err)
 			}
 		}

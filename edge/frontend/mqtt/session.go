@@ -147,7 +147,9 @@ func (sess *session) setReceived(ids []uint16) {
 
 // setOwner assigns the session to an identity.
 func (sess *session) setOwner(id edge.Identity) {
-	sess.role, sess.method, sess.anonymous = id.Role, id.Method, id.Method == anonymousMethod
+	sess.role = id.Role
+	sess.method = id.Method
+	sess.anonymous = id.Method == anonymousMethod
 }
 
 func (sess *session) client() acl.Client {
@@ -178,7 +180,9 @@ func (sess *session) deliverLocked(d delivery) {
 // outboxWaits reports whether the first delivery in the outbox has to wait for earlier ones in the queue. It does
 // not wait for a queue that lacks disk space or memory.
 func (sess *session) outboxWaits() bool {
-	s, q, m := sess.srv, sess.queue, sess.outbox[0].msg
+	s := sess.srv
+	q := sess.queue
+	m := sess.outbox[0].msg
 	switch {
 	case !m.unstored || !q.hasUnsent() || s.queues.stalled():
 		return false
@@ -243,7 +247,8 @@ func (sess *session) noteReceivedLocked(l *messageLog, at edge.Position, packetI
 // attachLocked makes c the session's connection.
 func (sess *session) attachLocked(c *conn) {
 	sess.conn, c.session, c.out.session = c, sess, sess
-	sess.address, sess.version = c.nc.RemoteAddr().String(), c.sock.version
+	sess.address = c.nc.RemoteAddr().String()
+	sess.version = c.sock.version
 	sess.access = accessCache{}
 	sess.stopTimers()
 	sess.discardWillLocked() // MQTT-3.1.3-9
@@ -252,13 +257,16 @@ func (sess *session) attachLocked(c *conn) {
 
 // detachLocked handles the end of the session's connection.
 func (sess *session) detachLocked() {
-	s, c := sess.srv, sess.conn
-	sess.conn, sess.disconnectedAt = nil, s.broker.Clock().Now()
+	s := sess.srv
+	c := sess.conn
+	sess.conn = nil
+	sess.disconnectedAt = s.broker.Clock().Now()
 	sess.lastSeen = c.lastSeen()
 	for _, d := range sess.outbox {
 		s.buffers.release(d.msg)
 	}
-	sess.outbox, sess.outboxBytes = nil, 0
+	sess.outbox = nil
+	sess.outboxBytes = 0
 	for _, sc := range slices.Clone(sess.scans) {
 		if sc.done == nil {
 			sc.stopLocked()

@@ -49,7 +49,8 @@ func (sub *subscription) groupIDLocked() uint64 {
 	access := sub.session.readableLocked(sub.filter)
 	for _, g := range s.groups[sub.key] {
 		if g.accessEpoch != s.accessEpoch {
-			g.access, g.accessEpoch = g.members[0].session.readableLocked(sub.filter), s.accessEpoch
+			g.access = g.members[0].session.readableLocked(sub.filter)
+			g.accessEpoch = s.accessEpoch
 		}
 		if g.access == access {
 			return g.id

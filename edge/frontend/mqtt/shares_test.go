@@ -49,7 +49,8 @@ func (s *scene) leaveSessions(connect func(name string) Packet, use func(*Client
 // wantServed requires that new clients can have a persistent session, publish and receive.
 func (s *scene) wantServed(connect func(Packet) *Client) {
 	s.Helper()
-	sub, m := connect(s.persistent("bystander")), s.message("bystander", "served", 1)
+	sub := connect(s.persistent("bystander"))
+	m := s.message("bystander", "served", 1)
 	s.require(sub.Subscribe(m.Topic, 1) == 1, "the subscription was refused")
 	connect(s.clean("publisher")).Publish(m)
 	s.receive(sub, m)
@@ -75,7 +76,8 @@ func (s *scene) connectFrom(host string) func(Packet) *Client {
 
 func TestDeniedTopicAliasesHoldNoMemory(t *testing.T) {
 	b, s, _ := startWithPasswords(t, "user app\ntopic #\nuser device\ntopic allowed")
-	before, long := b.broker.Memory().Objects().Used(), strings.Repeat("t", 65_000)
+	before := b.broker.Memory().Objects().Used()
+	long := strings.Repeat("t", 65_000)
 	publish := func(c *Client, topic string, alias uint32) byte {
 		c.Send(Packet{Type: PUBLISH, Topic: topic, QoS: 1, ID: 1, Properties: Properties{TopicAlias.Int(alias)}})
 		return c.Expect(PUBACK).Reason
@@ -95,7 +97,8 @@ func TestDeniedTopicAliasesHoldNoMemory(t *testing.T) {
 
 func TestLargeTopicAliasesCloseOnlyTheirConnection(t *testing.T) {
 	_, s := startScene(t, V5, withMemoryLimit(4<<20))
-	c, long := s.client(), strings.Repeat("t", 65_000)
+	c := s.client()
+	long := strings.Repeat("t", 65_000)
 	for alias := uint32(1); ; alias++ {
 		c.Send(Packet{Type: PUBLISH, Topic: long, QoS: 1, ID: 1, Properties: Properties{TopicAlias.Int(alias)}})
 		if p := c.Next(); p.Type == DISCONNECT {
@@ -138,7 +141,8 @@ func TestWillsTakeAnEighthOfASmallStore(t *testing.T) {
 	flood := func(round string) int {
 		return s.leaveSessions(func(name string) Packet { return login(round + name) }, func(*Client) {})
 	}
-	n, fit := flood("first"), quota/8/size
+	n := flood("first")
+	fit := quota / 8 / size
 	s.require(n > fit*3/4 && n <= fit, "%d sessions were admitted, of %d that fit", n, fit)
 	problem := b.brokerProblem("limit_reached")
 	s.require(strings.Contains(problem, "bytes of MQTT wills"), "health says %q", problem)

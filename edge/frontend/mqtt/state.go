@@ -144,7 +144,8 @@ func (sub *subscription) saveLocked() {
 		r.Group = sub.group.id
 	}
 	if l := sub.link; l != nil {
-		r.From, r.Scope = l.from, l.feed.scope
+		r.From = l.from
+		r.Scope = l.feed.scope
 	}
 	for _, l := range s.logs {
 		r.Since.set(l, l.router.routed)
@@ -208,7 +209,8 @@ func (s *Server) restoreSessionLocked(id uint64, _ string, r *sessionRecord) boo
 	sess.concealedID = r.ConcealedID
 	sess.setOwner(edge.Identity{Role: r.Role, Method: r.Method})
 	sess.expiry = min(time.Duration(r.Expiry)*time.Second, s.opts.SessionExpiry)
-	sess.disconnectedAt, sess.lastSeen = r.DisconnectedAt, r.DisconnectedAt.Wall
+	sess.disconnectedAt = r.DisconnectedAt
+	sess.lastSeen = r.DisconnectedAt.Wall
 	sess.interrupted = r.Interrupted || r.DisconnectedAt == clock.Timestamp{}
 	sess.memory.Set(sess.baseBytes())
 	s.sessions.add(sess)

@@ -182,7 +182,8 @@ func (sess *session) statusLocked() api.Session {
 		st.ExpiresIn = int64(max(time.Until(sess.expiresAt), 0) / time.Second)
 		return st
 	}
-	st.Connected, st.LastSeen = true, c.lastSeen()
+	st.Connected = true
+	st.LastSeen = c.lastSeen()
 	return st
 }
 
@@ -227,7 +228,8 @@ func (qs *queueSet) adviceLocked() string {
 	var largest int64
 	for _, q := range qs.all {
 		if n := q.diskBytes(); q.group == nil && n > largest && abbreviate(q.session.clientID) == q.session.clientID {
-			clientID, largest = q.session.clientID, n
+			clientID = q.session.clientID
+			largest = n
 		}
 	}
 	if largest == 0 {

@@ -150,7 +150,8 @@ func (c *conn) subscribeLocked(p *packet.Subscribe) {
 // addLocked makes or replaces the subscription with index i, and returns its reason code.
 func (req *subscribeRequest) addLocked(i int, want packet.Subscription, options subscriptionOptions) packet.Reason {
 	c := req.conn
-	s, sess := c.srv, c.session
+	s := c.srv
+	sess := c.session
 	sub := sess.subscriptions[want.Filter]
 	existed := sub != nil
 	if !existed {
@@ -174,7 +175,8 @@ func (req *subscribeRequest) addLocked(i int, want packet.Subscription, options 
 	if sub.group != nil {
 		options.qos = min(options.qos, 1) // a QoS 2 exchange cannot move to another member
 	} else if c.bridge {
-		options.noLocal, options.retainAsPublished = true, true
+		options.noLocal = true
+		options.retainAsPublished = true
 	}
 	changed := !existed || sub.subscriptionOptions != options
 	sub.subscriptionOptions = options
@@ -187,13 +189,14 @@ func (req *subscribeRequest) addLocked(i int, want packet.Subscription, options 
 		sub.saveLocked()
 	}
 	queued := sess.persistent && sub.qos > 0 && sub.group == nil
-	wantsRetained := want.RetainHandling == 0 || want.RetainHandling == 1 && !existed
+	wantsRetained := want.RetainHandling == 0 || (want.RetainHandling == 1 && !existed)
 	if sub.group == nil && wantsRetained {
 		s.deliverSystemTopicsLocked(sub)
 		sub.scan.stopLocked()
 		if sc := s.retained.startScanLocked(sub); sc != nil && queued {
 			req.waits++
-			req.queued, sc.done = true, req.continueLocked
+			req.queued = true
+			sc.done = req.continueLocked
 		}
 	}
 	return packet.Reason(sub.qos)

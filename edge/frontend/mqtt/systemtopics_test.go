@@ -30,7 +30,9 @@ func TestClientsCannotOverrideSystemTopics(t *testing.T) {
 	_, s := startScene(t, V311, func(s *settings) {
 		s.mqtt.SystemTopics = func() []component.SystemTopic { return []component.SystemTopic{{Name: own, Value: "0"}} }
 	})
-	early, late, sender := s.client(), s.client(), s.client()
+	early := s.client()
+	late := s.client()
+	sender := s.client()
 	expect := func(c *Client, name, value string) {
 		t.Helper()
 		p := c.Receive()

@@ -31,7 +31,8 @@ func TestOnlyTheLatestUnstoredRetainedMessageIsSavedAtShutdown(t *testing.T) {
 	b, s := startScene(t, V311, unstoredCameras, onDisk(64<<20))
 	consumer := b.consume()
 	s.absent("camera/#", 1)
-	pub, live := s.client(), s.subscriber("camera/#", 0)
+	pub := s.client()
+	live := s.subscriber("camera/#", 0)
 	const last = 40 // enough bytes for a checkpoint
 	for n := range last + 1 {
 		pub.Publish(s.snapshot("camera/door", n))
@@ -47,7 +48,8 @@ func TestOnlyTheLatestUnstoredRetainedMessageIsSavedAtShutdown(t *testing.T) {
 
 func TestSlowSubscriberMissesUnstoredMessagesButNoStoredOnes(t *testing.T) {
 	b, s := startScene(t, V311, unstoredCameras, onDisk(64<<20))
-	slow, pub := s.connect(s.persistent("slow")), s.client()
+	slow := s.connect(s.persistent("slow"))
+	pub := s.client()
 	slow.Subscribe(s.topic("camera/#"), 1)
 	for n := 0; b.server.Stats().Dropped.TooSlow < 3; n++ {
 		s.require(n < 1000, "nothing was dropped")
@@ -64,7 +66,8 @@ func TestSlowSubscriberMissesUnstoredMessagesButNoStoredOnes(t *testing.T) {
 
 func TestUnstoredMessageKeepsItsPlaceAmongQueuedOnes(t *testing.T) {
 	_, s := startScene(t, V311, unstoredCameras, onDisk(64<<20))
-	sub, pub := s.connect(s.persistent("sub")), s.client()
+	sub := s.connect(s.persistent("sub"))
+	pub := s.client()
 	sub.Subscribe(s.topic("camera/#"), 1)
 	var all []Packet
 	for n := range 30 {

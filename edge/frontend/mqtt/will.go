@@ -74,7 +74,8 @@ func (c *conn) renewWillLocked() {
 // publishWillLocked publishes the session's will, if it has one and is still permitted to. During a shutdown it
 // leaves that to the next start.
 func (sess *session) publishWillLocked() {
-	s, w := sess.srv, sess.will
+	s := sess.srv
+	w := sess.will
 	if w == nil {
 		return
 	}
@@ -86,7 +87,8 @@ func (sess *session) publishWillLocked() {
 	if s.closing {
 		return
 	}
-	w.msg.received, w.msg.record = s.broker.Clock().Now(), nil
+	w.msg.received = s.broker.Clock().Now()
+	w.msg.record = nil
 	p := &publish{msg: w.msg, clientID: sess.clientID, origin: origin{kind: originWill, id: w.id}, size: w.msg.size()}
 	p.lease = s.broker.Memory().ForceAcquire(memory.PoolPublish, p.size)
 	l, _ := s.logFor(w.msg.Topic)

@@ -119,7 +119,8 @@ func (w *connWriter) flushLocked(batch *writeBatch) bool {
 	s.buffers.used -= int64(cap(batch.buf))
 	if batch.tail != nil {
 		s.buffers.release(batch.tail)
-		batch.tail, w.writeTail = nil, nil
+		batch.tail = nil
+		w.writeTail = nil
 		w.sending.Hold(0)
 	}
 	if len(s.loader.blocked) > 0 && s.loader.starved && s.buffers.used <= s.buffers.limit()/4 {
@@ -263,7 +264,7 @@ func (w *connWriter) addDirectLocked(batch *writeBatch, limit int, d delivery) {
 func (w *connWriter) addSlotLocked(batch *writeBatch, limit int, sl *slot) {
 	q := sl.queue
 	own := q.session != nil
-	isNeverResent := sl.qos == 0 || own && !w.session.persistent
+	isNeverResent := sl.qos == 0 || (own && !w.session.persistent)
 	if sl.needsPublish() && isNeverResent {
 		d := sl.takeDelivery()
 		q.finishLocked(sl)
@@ -292,10 +293,13 @@ func (w *connWriter) addSlotLocked(batch *writeBatch, limit int, sl *slot) {
 
 // addPublishLocked encodes a delivery. It returns false if it has dropped it instead.
 func (w *connWriter) addPublishLocked(batch *writeBatch, limit int, d delivery, packetID uint16, dup bool) bool {
-	s, m := w.srv, d.msg
+	s := w.srv
+	m := d.msg
 	p := packet.Publish{Message: m.Message, Dup: dup, ID: packetID, SubscriptionID: d.subscriptionID}
 	remaining, expired := m.remaining(s.broker.Clock())
-	p.QoS, p.Retain, p.Expiry = d.qos, d.retain, remaining
+	p.QoS = d.qos
+	p.Retain = d.retain
+	p.Expiry = remaining
 	switch {
 	case expired && !dup: // MQTT-3.3.2-5
 		w.session.countDropLocked(dropExpired, 1)
@@ -388,7 +392,7 @@ func (w *connWriter) finishLocked(sl *slot) {
 		sl.queue.finishLocked(sl)
 	}
 	sess := w.session
-	if len(sess.outbox)+len(w.assigned) > 0 || sess.queue != nil && len(sess.queue.ready) > 0 {
+	if len(sess.outbox)+len(w.assigned) > 0 || (sess.queue != nil && len(sess.queue.ready) > 0) {
 		w.wakeLocked()
 	}
 	w.offerSharedLocked()

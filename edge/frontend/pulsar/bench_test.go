@@ -21,7 +21,8 @@ import (
 func newBenchFixture(b *testing.B) *fixture {
 	b.Helper()
 	f := &fixture{store: edgetest.NewMemStore(), log: &logBuffer{}}
-	bo, so := broker.DefaultOptions(), DefaultOptions()
+	bo := broker.DefaultOptions()
+	so := DefaultOptions()
 	bo.Memory = memory.NewLimiter(64 << 20)
 	var err error
 	if f.broker, err = broker.New(f.store, bo); err != nil {

@@ -226,7 +226,8 @@ func TestConnectUsesAuthenticator(t *testing.T) {
 	c.expectClosed()
 	c = f.dial()
 	m := connectCmd(proto.Int32(21))
-	m.AuthMethodName, m.AuthData = proto.String("token"), []byte("secret")
+	m.AuthMethodName = proto.String("token")
+	m.AuthData = []byte("secret")
 	c.send(m)
 	c.expect("CONNECTED *")
 	c.withProducer("authenticated")
@@ -273,7 +274,8 @@ const authFailed = `ERROR {request_id:18446744073709551615 error:AuthenticationE
 
 func tokenConnectCmd(token string, refreshes bool) *pulsarpb.CommandConnect {
 	m := connectCmd(proto.Int32(21))
-	m.AuthMethodName, m.AuthData = proto.String("token"), []byte(token)
+	m.AuthMethodName = proto.String("token")
+	m.AuthData = []byte(token)
 	m.FeatureFlags = &pulsarpb.FeatureFlags{SupportsAuthRefresh: &refreshes}
 	return m
 }
@@ -299,7 +301,8 @@ func TestExpiredTokensAreChallenged(t *testing.T) {
 			d := &expiringAuth{}
 			d.now.Store(1)
 			recheck := func(o *Options, _ *broker.Options) {
-				o.Authenticator, o.RecheckInterval = d, 200*time.Millisecond
+				o.Authenticator = d
+				o.RecheckInterval = 200 * time.Millisecond
 			}
 			inBubble(t, func(t *testing.T, f *fixture, dial func() *client) {
 				c := dial()
@@ -405,7 +408,8 @@ func TestConnectionsUseTCPNoDelay(t *testing.T) {
 		t.Fatal(err)
 	}
 	set := 0
-	if e := raw.Control(func(fd uintptr) { set, err = syscall.GetsockoptInt(int(fd), syscall.IPPROTO_TCP, syscall.TCP_NODELAY) }); e != nil || err != nil {
+	e := raw.Control(func(fd uintptr) { set, err = syscall.GetsockoptInt(int(fd), syscall.IPPROTO_TCP, syscall.TCP_NODELAY) })
+	if e != nil || err != nil {
 		t.Fatal(e, err)
 	}
 	if set == 0 {

@@ -79,8 +79,10 @@ func TestClientNamesCannotInjectErrorNames(t *testing.T) {
 		p.ProducerName = &word
 		c.send(p)
 		c.expect("PRODUCER_SUCCESS *")
-		p.ProducerId, p.RequestId = num(2), num(2)
-		if m := c.roundTrip(p).GetError(); m.GetError() != pulsarpb.ServerError_ProducerBusy || strings.Contains(m.GetMessage(), word) || m.GetMessage() == "" {
+		p.ProducerId = num(2)
+		p.RequestId = num(2)
+		m := c.roundTrip(p).GetError()
+		if m.GetError() != pulsarpb.ServerError_ProducerBusy || strings.Contains(m.GetMessage(), word) || m.GetMessage() == "" {
 			t.Errorf("%v", m)
 		}
 		c.send(closeProducerCmd(1, 3))

@@ -60,7 +60,8 @@ func FuzzSession(f *testing.F) {
 		if lines := r.log.matching("panic"); len(lines) > 0 {
 			t.Fatal(lines[0])
 		}
-		if n := s.slots.used.Load(); len(s.producerCmds.producers.entries)+len(s.consumerCmds.consumers.entries) > 0 || n < 0 {
+		n := s.slots.used.Load()
+		if len(s.producerCmds.producers.entries)+len(s.consumerCmds.consumers.entries) > 0 || n < 0 {
 			t.Fatalf("left: %d producers, %d consumers, %d slots", len(s.producerCmds.producers.entries), len(s.consumerCmds.consumers.entries), n)
 		}
 		if st := r.broker.Stats(); st.Producers > 0 || st.Consumers > 0 {
@@ -84,7 +85,8 @@ func FuzzHandshake(f *testing.F) {
 	addSeeds(f)
 	for _, token := range []string{validToken, "wrong", strings.Repeat("long", 1400)} {
 		connect := connectCmd(proto.Int32(21))
-		connect.AuthMethodName, connect.AuthData = new("token"), []byte(token)
+		connect.AuthMethodName = new("token")
+		connect.AuthData = []byte(token)
 		frame, err := wire.AppendCommand(nil, wire.Wrap(connect))
 		if err != nil {
 			f.Fatal(err)
@@ -108,7 +110,8 @@ func FuzzHandshake(f *testing.F) {
 		}
 		for rest := conn.output; len(rest) > 0; {
 			size := 4 + binary.BigEndian.Uint32(rest)
-			if frame, err := wire.SplitFrame(rest[:size]); err != nil || frame.Type != pulsarpb.BaseCommand_ERROR && frame.Type != pulsarpb.BaseCommand_PONG {
+			frame, err := wire.SplitFrame(rest[:size])
+			if err != nil || (frame.Type != pulsarpb.BaseCommand_ERROR && frame.Type != pulsarpb.BaseCommand_PONG) {
 				t.Fatalf("an unauthenticated client received %v, %v", frame.Type, err)
 			}
 			rest = rest[size:]
@@ -152,8 +155,11 @@ func (r *replayConn) Write(p []byte) (int, error) {
 // newFuzzFixture limits topics and subscriptions, so that the broker does not grow with the inputs.
 func newFuzzFixture(f *testing.F) *fixture {
 	r := &fixture{store: edgetest.NewMemStore(), log: &logBuffer{}}
-	bo, so := broker.DefaultOptions(), DefaultOptions()
-	bo.Memory, bo.Topics, bo.SubscriptionsPerTopic = memory.NewLimiter(8<<20), 20, 20
+	bo := broker.DefaultOptions()
+	so := DefaultOptions()
+	bo.Memory = memory.NewLimiter(8 << 20)
+	bo.Topics = 20
+	bo.SubscriptionsPerTopic = 20
 	so.Logger = slog.New(slog.NewTextHandler(r.log, &slog.HandlerOptions{Level: slog.LevelError}))
 	so.MaxMessageSize = 64 << 10
 	so.LivenessTimeout = time.Millisecond

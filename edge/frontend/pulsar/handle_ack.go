@@ -67,7 +67,8 @@ func (h *consumerHandler) ackCallback(c *consumer, m *wire.Ack) func(error) {
 	if !m.HasRequestID {
 		return nil
 	}
-	id, request := c.id, m.RequestID
+	id := c.id
+	request := m.RequestID
 	return func(err error) {
 		if err == nil {
 			h.replyAck(id, request, 0, "")

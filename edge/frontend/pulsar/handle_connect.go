@@ -118,7 +118,9 @@ func (s *session) authenticateConnect(m *pulsarpb.CommandConnect) error {
 		s.rejectConnect(pulsarpb.ServerError_AuthorizationError, "Invalid roles.")
 		return errRefused
 	}
-	s.auth.role, s.auth.method, s.auth.canRefresh = identity.Role, identity.Method, m.GetFeatureFlags().GetSupportsAuthRefresh()
+	s.auth.role = identity.Role
+	s.auth.method = identity.Method
+	s.auth.canRefresh = m.GetFeatureFlags().GetSupportsAuthRefresh()
 	return nil
 }
 

@@ -86,7 +86,8 @@ func (c *consumer) EndReached() {
 // Closed notifies the client that the broker has closed the consumer.
 func (c *consumer) Closed(error) {
 	c.notify(func() {
-		c.notifyClosed, c.stopped = true, true
+		c.notifyClosed = true
+		c.stopped = true
 		if c.responded() {
 			c.closeByBrokerLocked()
 		}
@@ -143,7 +144,9 @@ func (c *consumer) takeNotifications() (dst []byte) {
 	if c.notifyClosed {
 		dst = append(dst, encode(&pulsarpb.CommandCloseConsumer{ConsumerId: &c.id, RequestId: proto.Uint64(noRequest)})...)
 	}
-	c.active, c.notifyEnd, c.notifyClosed = unchanged, false, false
+	c.active = unchanged
+	c.notifyEnd = false
+	c.notifyClosed = false
 	return dst
 }
 
@@ -151,7 +154,10 @@ func (c *consumer) takeNotifications() (dst []byte) {
 func (c *consumer) stop() {
 	o := c.s.out
 	o.mu.Lock()
-	c.stopped, c.notifyClosed, c.notifyEnd, c.active = true, false, false, unchanged
+	c.stopped = true
+	c.notifyClosed = false
+	c.notifyEnd = false
+	c.active = unchanged
 	c.stopTimerLocked()
 	o.mu.Unlock()
 }
@@ -168,7 +174,8 @@ func (c *consumer) close() {
 
 // enqueue runs work on a new goroutine after the consumer's earlier requests have ended.
 func (c *consumer) enqueue(work func(ctx context.Context)) error {
-	before, done := c.lastRequest, make(chan struct{})
+	before := c.lastRequest
+	done := make(chan struct{})
 	c.lastRequest = done
 	return c.s.goRequest(func(ctx context.Context) {
 		defer close(done)
@@ -260,7 +267,8 @@ func (h *consumerHandler) handleLastMessageID(cmd *pulsarpb.BaseCommand) error {
 	}
 	id := c.core.LastID()
 	last := messageID(id.Last)
-	last.Partition, last.BatchIndex = &c.partition, proto.Int32(-1)
+	last.Partition = &c.partition
+	last.BatchIndex = proto.Int32(-1)
 	if id.Batch {
 		last.BatchIndex = proto.Int32(id.Messages - 1)
 	}

@@ -27,7 +27,8 @@ const (
 // initAdvertised sets the URLs for lookup responses from the options.
 func (s *Server) initAdvertised() (err error) {
 	s.proxied = s.opts.Advertised == "" && s.opts.AdvertisedTLS == ""
-	s.url, s.urlTLS = placeholderURL, placeholderURLTLS
+	s.url = placeholderURL
+	s.urlTLS = placeholderURLTLS
 	if s.opts.Advertised != "" {
 		if s.url, err = serviceURL("pulsar", s.opts.Advertised, standardPort); err != nil {
 			return err
@@ -41,16 +42,19 @@ func (s *Server) initAdvertised() (err error) {
 
 // serviceURL normalizes a configured address to scheme://host:port.
 func serviceURL(scheme, address, defaultPort string) (string, error) {
-	rest, given := address, ""
+	rest := address
+	given := ""
 	if before, after, ok := strings.Cut(address, "://"); ok {
-		given, rest = before, strings.TrimSuffix(after, "/")
+		given = before
+		rest = strings.TrimSuffix(after, "/")
 	}
 	if given != "" && given != scheme {
 		return "", fmt.Errorf("advertised address %q: scheme must be %s", address, scheme)
 	}
 	host, port, err := net.SplitHostPort(rest)
 	if err != nil {
-		host, port = strings.Trim(rest, "[]"), defaultPort
+		host = strings.Trim(rest, "[]")
+		port = defaultPort
 	}
 	out := scheme + "://" + net.JoinHostPort(host, port)
 	if u, err := url.Parse(out); err != nil || u.Hostname() == "" || u.Path != "" {
@@ -101,7 +105,8 @@ func (s *session) handleLookup(c *pulsarpb.BaseCommand) error {
 
 // serviceURLs returns the broker's URLs for this client.
 func (s *session) serviceURLs() (url, urlTLS string) {
-	url, urlTLS = s.srv.url, s.srv.urlTLS
+	url = s.srv.url
+	urlTLS = s.srv.urlTLS
 	at, ok := s.conn.LocalAddr().(*net.TCPAddr)
 	switch {
 	case !s.srv.proxied || !ok || at.Zone != "":
@@ -171,7 +176,7 @@ func (s *session) replyPartitions(m *pulsarpb.CommandPartitionedTopicMetadata, n
 	if err != nil {
 		code, text := mapLookupError(err)
 		s.logRefusal(operation{name: "partition lookup", topic: m.GetTopic(), probe: !m.GetMetadataAutoCreationEnabled()}, code, err)
-		if errors.Is(err, edge.ErrTopicNotFound) || errors.Is(err, edge.ErrNamespaceNotFound) && !m.GetMetadataAutoCreationEnabled() {
+		if errors.Is(err, edge.ErrTopicNotFound) || (errors.Is(err, edge.ErrNamespaceNotFound) && !m.GetMetadataAutoCreationEnabled()) {
 			text = ""
 		}
 		s.out.reply(&pulsarpb.CommandPartitionedTopicMetadataResponse{

@@ -40,7 +40,8 @@ func (s *session) checkKeepalive(ka *keepalive) bool {
 	if ka.pinged && ka.reads == reads && !s.reader.paused.Load() {
 		return false
 	}
-	ka.pinged, ka.reads = true, reads
+	ka.pinged = true
+	ka.reads = reads
 	s.out.sendPing()
 	return true
 }
@@ -59,10 +60,12 @@ func (s *session) Version() string { return s.client }
 // false once its producers and consumers are removed from the core. A client counts as alive while
 // reading from it is paused, or if ctx ends first.
 func (s *session) Alive(ctx context.Context) bool {
-	p, started := newLivenessProbe(), true
+	p := newLivenessProbe()
+	started := true
 	for !s.reader.src.probe.CompareAndSwap(nil, p) {
 		if other := s.reader.src.probe.Load(); other != nil {
-			p, started = other, false
+			p = other
+			started = false
 			break
 		}
 	}

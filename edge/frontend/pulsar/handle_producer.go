@@ -63,7 +63,7 @@ func newFirstUnanswered() *firstUnanswered {
 func (u *firstUnanswered) note(sequence int64) {
 	for {
 		current := u.Load()
-		if current >= 0 && current <= sequence || u.CompareAndSwap(current, sequence) {
+		if (current >= 0 && current <= sequence) || u.CompareAndSwap(current, sequence) {
 			return
 		}
 	}
@@ -100,7 +100,8 @@ func (h *producerHandler) handleProducer(c *pulsarpb.BaseCommand) error {
 	unanswered := newFirstUnanswered()
 	var previous *producer
 	if p, ok := h.producers.find(m.GetProducerId()); ok {
-		previous, unanswered = p, p.unanswered
+		previous = p
+		unanswered = p.unanswered
 		switch p.state.Load() {
 		case stateCreating, stateClosing:
 			h.s.replyError(m.GetRequestId(), pulsarpb.ServerError_ServiceNotReady, "Producer is already present on the connection")
@@ -181,7 +182,8 @@ func (h *producerHandler) producerOptions(m *pulsarpb.CommandProducer) (edge.Top
 		PeerKey:             producerKey{h.s, m.GetProducerId()},
 	}
 	if m.TopicEpoch != nil && o.Access != edge.AccessShared { // the Go client also sends it for shared producers
-		o.TopicEpoch, o.HasTopicEpoch = int64(m.GetTopicEpoch()), true
+		o.TopicEpoch = int64(m.GetTopicEpoch())
+		o.HasTopicEpoch = true
 	}
 	if len(o.Name) > maxName || len(o.InitialSubscription) > maxName {
 		return name, o, fmt.Errorf("%w: a name is longer than %d bytes", edge.ErrNotAllowed, maxName)
@@ -272,7 +274,8 @@ func versionBytes(version int64) []byte {
 func (p *producer) Ready(epoch int64) {
 	o := p.s.out
 	o.mu.Lock()
-	p.notifyReady, p.epoch = true, &epoch
+	p.notifyReady = true
+	p.epoch = &epoch
 	p.notifyLocked(p.s.out, p)
 	o.mu.Unlock()
 	o.wake()

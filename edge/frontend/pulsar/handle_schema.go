@@ -152,7 +152,8 @@ func (s *session) replyGetOrCreateSchema(m *pulsarpb.CommandGetOrCreateSchema, v
 	response := &pulsarpb.CommandGetOrCreateSchemaResponse{RequestId: m.RequestId}
 	if err != nil {
 		code, text := s.reportError(operation{name: "schema", topic: m.GetTopic()}, err)
-		response.ErrorCode, response.ErrorMessage = &code, &text
+		response.ErrorCode = &code
+		response.ErrorMessage = &text
 	} else {
 		response.SchemaVersion = versionBytes(version)
 	}

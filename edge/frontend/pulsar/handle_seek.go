@@ -31,7 +31,8 @@ func (h *consumerHandler) handleSeek(cmd *pulsarpb.BaseCommand) error {
 		to.Position = position(m.GetMessageId())
 		to.AckSet = copyAckSet(m.GetMessageId().GetAckSet())
 	case m.MessagePublishTime != nil:
-		to.ByTime, to.Time = true, int64(m.GetMessagePublishTime())
+		to.ByTime = true
+		to.Time = int64(m.GetMessagePublishTime())
 	default:
 		h.s.refuseRequest(c.operation("seek"), m.GetRequestId(), pulsarpb.ServerError_MetadataError, "Message id and message publish time were not present")
 		return nil

@@ -189,7 +189,9 @@ func (h *producerHandler) stamp(meta *edge.EntryMetadata) {
 		h.s.srv.broker.Clock().Stamp(meta)
 		*a = receiveTime{read, meta.ReceiveTime, meta.ReceiveMono, meta.Boot}
 	}
-	meta.ReceiveTime, meta.ReceiveMono, meta.Boot = a.wall, a.mono, a.boot
+	meta.ReceiveTime = a.wall
+	meta.ReceiveMono = a.mono
+	meta.Boot = a.boot
 }
 
 // fillTxn sets the transaction in meta. The Go client names it only in the command and not in the
@@ -197,9 +199,11 @@ func (h *producerHandler) stamp(meta *edge.EntryMetadata) {
 func (h *producerHandler) fillTxn(meta *edge.EntryMetadata, w *wire.Message) {
 	switch {
 	case h.send.HasTxn:
-		meta.InTxn, meta.Txn = true, edge.TxnID{Most: h.send.TxnMost, Least: h.send.TxnLeast}
+		meta.InTxn = true
+		meta.Txn = edge.TxnID{Most: h.send.TxnMost, Least: h.send.TxnLeast}
 	case w.HasTxn && !w.HasMarker:
-		meta.InTxn, meta.Txn = true, edge.TxnID{Most: w.TxnMost, Least: w.TxnLeast}
+		meta.InTxn = true
+		meta.Txn = edge.TxnID{Most: w.TxnMost, Least: w.TxnLeast}
 	}
 }
 

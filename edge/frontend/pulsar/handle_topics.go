@@ -89,7 +89,8 @@ func (h *topicListHandler) replyMQTTTopics(requestID *uint64, name string) {
 	response := &pulsarpb.CommandGetTopicsOfNamespaceResponse{RequestId: requestID, Filtered: &hasNamespace, Changed: new(false)}
 	if topicsOf := h.s.srv.opts.MQTTTopics; topicsOf != nil {
 		topics, unstored := topicsOf(name)
-		response.Topics, response.Changed = slices.Collect(fullNames(topics)), &unstored
+		response.Topics = slices.Collect(fullNames(topics))
+		response.Changed = &unstored
 	}
 	h.s.out.reply(response)
 }
@@ -193,7 +194,7 @@ func filterTopics(all []edge.TopicName, mode pulsarpb.CommandGetTopicsOfNamespac
 			excludedBy = pulsarpb.CommandGetTopicsOfNamespace_NON_PERSISTENT
 		}
 		base, _ := n.Partition()
-		return mode == excludedBy || pattern != nil && !pattern.MatchString(base.NamespaceName()+"/"+base.Local)
+		return mode == excludedBy || (pattern != nil && !pattern.MatchString(base.NamespaceName()+"/"+base.Local))
 	})
 }
 
@@ -284,7 +285,8 @@ func (h *topicListHandler) handleWatch(c *pulsarpb.BaseCommand) error {
 	h.s.out.replyLarge(&pulsarpb.CommandWatchTopicListSuccess{
 		RequestId: m.RequestId, WatcherId: m.WatcherId, Topic: slices.Collect(fullNames(names)), TopicsHash: &hash,
 	}, lease)
-	role, namespace := h.s.auth.role, m.GetNamespace()
+	role := h.s.auth.role
+	namespace := m.GetNamespace()
 	tenant, _, _ := strings.Cut(namespace, "/")
 	allowed := func() error {
 		return h.s.srv.broker.Authorizer().AllowNamespace(role, "watchTopicList", tenant, namespace)
@@ -393,7 +395,8 @@ func (w *topicWatch) sendUpdate(ctx context.Context) {
 	names := filterTopics(all, pulsarpb.CommandGetTopicsOfNamespace_PERSISTENT, pattern)
 	hash := topicsHash(fullNames(names))
 	if missed {
-		created, deleted = names, nil
+		created = names
+		deleted = nil
 	}
 	limit := w.s.srv.opts.MaxMessageSize
 	for len(created)+len(deleted) > 0 {
@@ -426,7 +429,8 @@ func netChanges(changes []broker.TopicEvent, pattern *regexp.Regexp) (created, d
 		}
 	}
 	const mode = pulsarpb.CommandGetTopicsOfNamespace_PERSISTENT
-	created, deleted = filterTopics(created, mode, pattern), filterTopics(deleted, mode, pattern)
+	created = filterTopics(created, mode, pattern)
+	deleted = filterTopics(deleted, mode, pattern)
 	slices.SortFunc(created, edge.TopicName.Compare)
 	slices.SortFunc(deleted, edge.TopicName.Compare)
 	return created, deleted

@@ -78,7 +78,8 @@ func (h *txnHandler) handleConnectCoordinator(c *pulsarpb.BaseCommand) error {
 	response := &pulsarpb.CommandTcClientConnectResponse{RequestId: m.RequestId}
 	if id := m.GetTcId(); id != 0 {
 		_, text := h.s.reportError(operation{name: "transaction request"}, errNoCoordinator(id))
-		response.Error, response.Message = pulsarpb.ServerError_ServiceNotReady.Enum(), &text
+		response.Error = pulsarpb.ServerError_ServiceNotReady.Enum()
+		response.Message = &text
 	} else {
 		h.s.srv.coordinatorConnected.Store(true)
 	}
@@ -113,7 +114,8 @@ const maxTxnTimeoutMillis = 100 * 365 * 24 * 60 * 60 * 1000
 
 // join adds members to a transaction, if the client may change the transaction and use each of them.
 func (h *txnHandler) join(id edge.TxnID, members []txn.Member, respond func(error)) {
-	b, role := h.s.srv.broker, h.s.auth.role
+	b := h.s.srv.broker
+	role := h.s.auth.role
 	err := b.Coordinator().Allow(role, id)
 	for i := 0; err == nil && i < len(members); i++ {
 		switch name, parseErr := edge.ParseTopicName(members[i].Topic); {

@@ -71,7 +71,8 @@ type option func(*Options, *broker.Options)
 func newFixture(t *testing.T, opts ...option) *fixture {
 	t.Helper()
 	f := &fixture{t: t, store: edgetest.NewMemStore(), log: &logBuffer{}}
-	bo, so := broker.DefaultOptions(), DefaultOptions()
+	bo := broker.DefaultOptions()
+	so := DefaultOptions()
 	bo.FailoverDelay = time.Millisecond
 	bo.Memory = memory.NewLimiter(32 << 20)
 	so.Logger = slog.New(slog.NewTextHandler(f.log, nil))
@@ -193,10 +194,12 @@ func (c *client) expect(want ...string) *client {
 func (c *client) expectAnyOrder(want ...string) {
 	c.t.Helper()
 	for range want {
-		got, found := c.frame(), false
+		got := c.frame()
+		found := false
 		for i, w := range want {
 			if w != "" && matchesPattern(w, got) {
-				want[i], found = "", true
+				want[i] = ""
+				found = true
 				break
 			}
 		}
@@ -322,7 +325,10 @@ func (c *client) withConsumer(topic, sub string, kind pulsarpb.CommandSubscribe_
 }
 
 func limits(producers, consumers int) option {
-	return func(o *Options, _ *broker.Options) { o.Producers, o.Consumers = producers, consumers }
+	return func(o *Options, _ *broker.Options) {
+		o.Producers = producers
+		o.Consumers = consumers
+	}
 }
 
 func topicName(t testing.TB, local string) edge.TopicName {

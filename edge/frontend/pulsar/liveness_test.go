@@ -73,7 +73,9 @@ func TestNameOfResponsiveProducerIsBusy(t *testing.T) {
 	c.send(m)
 	c.expect("PRODUCER_SUCCESS *")
 	// The name is also in use on the same connection.
-	m.ProducerId, m.RequestId, m.Epoch = num(2), num(21), num(1)
+	m.ProducerId = num(2)
+	m.RequestId = num(21)
+	m.Epoch = num(1)
 	c.send(m)
 	c.expect(`ERROR {request_id:21 error:ProducerBusy message:"Producer with name 'same' is already connected to topic 'persistent://public/default/seat'"}`)
 }
@@ -144,7 +146,9 @@ func TestKeepAlive(t *testing.T) {
 	inBubble(t, func(t *testing.T, f *fixture, dial func() *client) {
 		start := time.Now()
 		since := func() time.Duration { return time.Since(start) }
-		silent, unresponsive, responsive := dial(), dial(), dial()
+		silent := dial()
+		unresponsive := dial()
+		responsive := dial()
 		for _, c := range []*client{unresponsive, responsive} {
 			if _, err := c.Connect(); err != nil {
 				t.Fatal(err)
@@ -260,7 +264,8 @@ func TestPausesWithinAFrame(t *testing.T) {
 				}
 			}()
 			for i := range test.parts {
-				from, to := i*len(frame)/test.parts, (i+1)*len(frame)/test.parts
+				from := i * len(frame) / test.parts
+				to := (i + 1) * len(frame) / test.parts
 				if _, err = c.Conn().Write(frame[from:to]); err != nil {
 					break
 				}

@@ -49,9 +49,10 @@ func (s *session) debug(message string, op operation, args ...any) {
 // logRefusal records a refused request and logs it at WARN with rate limiting. A refusal that is a
 // normal step of the protocol is only logged, at DEBUG.
 func (s *session) logRefusal(op operation, code pulsarpb.ServerError, err error) {
-	message, cause := op.name+" refused", truncate(err.Error())
+	message := op.name + " refused"
+	cause := truncate(err.Error())
 	clientRetries := edge.IsAny(err, edge.ErrUnloaded, edge.ErrClosing, edge.ErrClosed, edge.ErrConsumerNotFound, context.Canceled)
-	if clientRetries || op.probe && edge.IsAny(err, edge.ErrTopicNotFound, edge.ErrSchemaNotFound) {
+	if clientRetries || (op.probe && edge.IsAny(err, edge.ErrTopicNotFound, edge.ErrSchemaNotFound)) {
 		s.debug(message, op, "code", code.String(), "err", cause)
 		return
 	}

@@ -112,7 +112,10 @@ func TestAdvertisedAddresses(t *testing.T) {
 }
 
 func TestLookupReturnsAdvertisedAddress(t *testing.T) {
-	f := serve(t, func(o *Options, _ *broker.Options) { o.Advertised, o.AdvertisedTLS = "edge-7", "edge-7" })
+	f := serve(t, func(o *Options, _ *broker.Options) {
+		o.Advertised = "edge-7"
+		o.AdvertisedTLS = "edge-7"
+	})
 	c := f.connect()
 	c.send(&pulsarpb.CommandLookupTopic{Topic: proto.String("x"), RequestId: num(1)})
 	c.expect(`LOOKUP_RESPONSE {brokerServiceUrl:"pulsar://edge-7:6650" brokerServiceUrlTls:"pulsar+ssl://edge-7:6651" response:Connect request_id:1 authoritative:true proxy_through_service_url:false}`)
@@ -147,7 +150,7 @@ func TestLookupResponseFields(t *testing.T) {
 	c := serve(t).connect()
 	for topic, failed := range map[string]bool{public + "x": false, "a/b": true, "persistent://no/where/x": true} {
 		m := c.roundTrip(&pulsarpb.CommandLookupTopic{Topic: &topic, RequestId: num(1)}).GetLookupTopicResponse()
-		if m.Response == nil || failed && (m.Error == nil || m.Message == nil) {
+		if m.Response == nil || (failed && (m.Error == nil || m.Message == nil)) {
 			t.Errorf("lookup of %s: %v", topic, m)
 		}
 		p := c.roundTrip(&pulsarpb.CommandPartitionedTopicMetadata{Topic: &topic, RequestId: num(1)}).GetPartitionMetadataResponse()
@@ -196,8 +199,10 @@ func TestLookupsDoNotCreateTopics(t *testing.T) {
 func TestShortAndFullNamesAreEquivalent(t *testing.T) {
 	f := serve(t)
 	c := f.connect()
-	full, short := producerCmd("one", 1, 1), producerCmd("one", 2, 2)
-	full.ProducerName, short.ProducerName = proto.String("a"), proto.String("b")
+	full := producerCmd("one", 1, 1)
+	short := producerCmd("one", 2, 2)
+	full.ProducerName = proto.String("a")
+	short.ProducerName = proto.String("b")
 	short.Topic = proto.String("one")
 	c.send(full, short)
 	c.expectAnyOrder("PRODUCER_SUCCESS {request_id:1 *", "PRODUCER_SUCCESS {request_id:2 *")

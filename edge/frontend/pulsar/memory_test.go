@@ -124,7 +124,8 @@ func TestClientObjectsAreChargedToTheMemoryLimit(t *testing.T) {
 		m.Metadata = []*pulsarpb.KeyValue{{Key: proto.String("k"), Value: &long}}
 		return m
 	}
-	c, d := f.connect(), f.connect()
+	c := f.connect()
+	d := f.connect()
 	for i := range uint64(4) { // 64 KiB each, in 640 KiB of which a sixteenth is reserved
 		c.send(producer(i))
 		c.expect("PRODUCER_SUCCESS *")
@@ -187,7 +188,7 @@ func TestEntryPoolSizeClasses(t *testing.T) {
 			continue // these sizes are allocated exactly, which is slow; a sample is enough
 		}
 		b := e.get(size)
-		if len(b.data) != size || size > 1<<minClassShift && cap(b.data) > size+size/4 {
+		if len(b.data) != size || (size > 1<<minClassShift && cap(b.data) > size+size/4) {
 			t.Fatalf("get(%d) has len %d, cap %d", size, len(b.data), cap(b.data))
 		}
 		e.put(b)
@@ -197,7 +198,8 @@ func TestEntryPoolSizeClasses(t *testing.T) {
 // A connection that has filled the memory with producers is closed when other clients need it.
 func TestLargestConnectionIsClosedForNewClients(t *testing.T) {
 	f := serve(t, func(_ *Options, o *broker.Options) { o.Memory = memory.NewLimiter(4 << 20) })
-	greedy, long := f.connect(), strings.Repeat("v", 30_000)
+	greedy := f.connect()
+	long := strings.Repeat("v", 30_000)
 	for id := uint64(0); ; id++ {
 		m := producerCmd("greedy", id, id)
 		m.Metadata = []*pulsarpb.KeyValue{{Key: proto.String("k"), Value: &long}}

@@ -291,7 +291,8 @@ func (o *outbox) close() {
 	for !o.queue.empty() {
 		leases = append(leases, o.queue.pop().d.Lease)
 	}
-	o.notifiers, o.blocked = nil, nil
+	o.notifiers = nil
+	o.blocked = nil
 	o.updateTransferLocked()
 	o.mu.Unlock()
 	o.slots.written(batch.responses, len(batch.buf))
@@ -338,7 +339,8 @@ func (c *controlFrames) grow(n int) {
 	if c.pooled {
 		c.pool.Put(c.buf)
 	}
-	c.buf, c.pooled = larger, pooled
+	c.buf = larger
+	c.pooled = pooled
 }
 
 func (c *controlFrames) add(frame []byte) {
@@ -358,7 +360,10 @@ type controlBatch struct {
 // next take.
 func (c *controlFrames) take() controlBatch {
 	b := controlBatch{c.buf, c.pooled, c.responses, c.lease}
-	c.buf, c.pooled, c.responses, c.lease = nil, false, 0, memory.Lease{}
+	c.buf = nil
+	c.pooled = false
+	c.responses = 0
+	c.lease = memory.Lease{}
 	c.half = 1 - c.half
 	return b
 }
@@ -401,11 +406,13 @@ func (q *deliveryQueue) push(d delivery) {
 	if q.tail == nil || q.next == len(q.tail.items) {
 		chunk := q.chunks.Get().(*queueChunk)
 		if q.tail == nil {
-			q.head, q.first = chunk, 0
+			q.head = chunk
+			q.first = 0
 		} else {
 			q.tail.next = chunk
 		}
-		q.tail, q.next = chunk, 0
+		q.tail = chunk
+		q.next = 0
 	}
 	q.tail.items[q.next] = d
 	q.next++
@@ -417,8 +424,9 @@ func (q *deliveryQueue) pop() delivery {
 	d := chunk.items[q.first]
 	chunk.items[q.first] = delivery{}
 	q.first++
-	if last := chunk == q.tail; last && q.first == q.next || q.first == len(chunk.items) {
-		q.head, q.first = chunk.next, 0
+	if last := chunk == q.tail; (last && q.first == q.next) || q.first == len(chunk.items) {
+		q.head = chunk.next
+		q.first = 0
 		if last {
 			q.tail = nil
 		}

@@ -23,7 +23,8 @@ func (f *fixture) setPolicies(topic string, change func(*catalog.Policies)) {
 	if topic != "" {
 		of = public + topic
 	}
-	if err := f.broker.UpdatePolicies(f.t.Context(), of, func(p *catalog.Policies) error { change(p); return nil }); err != nil {
+	err := f.broker.UpdatePolicies(f.t.Context(), of, func(p *catalog.Policies) error { change(p); return nil })
+	if err != nil {
 		f.t.Fatal(err)
 	}
 }
@@ -136,7 +137,8 @@ func TestThrottledSendsAreBounded(t *testing.T) {
 func TestThrottledSendsLeaveMemoryForOthers(t *testing.T) {
 	f := serve(t, func(_ *Options, o *broker.Options) { o.Memory = memory.NewLimiter(8 << 20) })
 	_, limit := f.broker.Memory().Usage(memory.PoolPublish)
-	c, free := f.connect().withProducer("slow"), f.connect().withProducer("free")
+	c := f.connect().withProducer("slow")
+	free := f.connect().withProducer("free")
 	f.publishRate("slow", &catalog.PublishRate{Messages: 1})
 	body := bytes.Repeat([]byte("m"), 100<<10)
 	sent := make(chan error, 1)

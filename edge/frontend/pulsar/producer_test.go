@@ -12,7 +12,8 @@ func TestEmptyProducerNameCountsAsNone(t *testing.T) {
 	f := serve(t)
 	c := f.connect()
 	m := producerCmd("named", 1, 1)
-	m.ProducerName, m.InitialSubscriptionName = proto.String(""), proto.String("")
+	m.ProducerName = proto.String("")
+	m.InitialSubscriptionName = proto.String("")
 	c.send(m)
 	c.expect(`PRODUCER_SUCCESS {request_id:1 producer_name:"standalone-0-0" last_sequence_id:-1 schema_version:"" producer_ready:true}`)
 }
@@ -37,7 +38,8 @@ func TestInitialSubscriptionIsCreated(t *testing.T) {
 func TestAccessModes(t *testing.T) {
 	t.Parallel()
 	f := serve(t)
-	c, d := f.connect(), f.connect()
+	c := f.connect()
+	d := f.connect()
 	with := func(mode pulsarpb.ProducerAccessMode, producer, request uint64) *pulsarpb.CommandProducer {
 		m := producerCmd("modes", producer, request)
 		m.ProducerAccessMode = &mode
@@ -94,7 +96,8 @@ func TestWaitingProducerMayNotSend(t *testing.T) {
 
 func TestProducerSuccessAlwaysHasSchemaVersion(t *testing.T) {
 	c := serve(t).connect()
-	if m := c.roundTrip(producerCmd("plain", 1, 1)).GetProducerSuccess(); m.SchemaVersion == nil || len(m.SchemaVersion) != 0 {
+	m := c.roundTrip(producerCmd("plain", 1, 1)).GetProducerSuccess()
+	if m.SchemaVersion == nil || len(m.SchemaVersion) != 0 {
 		t.Errorf("without a schema: %v", m)
 	}
 	p := producerCmd("typed", 2, 2)
@@ -120,7 +123,8 @@ func TestWaitForExclusiveGetsTwoResponses(t *testing.T) {
 	}
 	owner.send(closeProducerCmd(1, 2))
 	owner.expect("SUCCESS {request_id:2}")
-	if got := c.receive().GetProducerSuccess(); !got.GetProducerReady() || got.GetRequestId() != 77 || got.TopicEpoch == nil || got.SchemaVersion == nil {
+	got := c.receive().GetProducerSuccess()
+	if !got.GetProducerReady() || got.GetRequestId() != 77 || got.TopicEpoch == nil || got.SchemaVersion == nil {
 		t.Fatalf("second response = %v", got)
 	}
 }
@@ -129,8 +133,10 @@ func TestAccessModeConflictCodes(t *testing.T) {
 	f := serve(t)
 	refusal := func(topic string, first, second pulsarpb.ProducerAccessMode) string {
 		c := f.connect()
-		a, b := producerCmd(topic, 1, 1), producerCmd(topic, 2, 2)
-		a.ProducerAccessMode, b.ProducerAccessMode = &first, &second
+		a := producerCmd(topic, 1, 1)
+		b := producerCmd(topic, 2, 2)
+		a.ProducerAccessMode = &first
+		b.ProducerAccessMode = &second
 		c.send(a)
 		c.expect("PRODUCER_SUCCESS *")
 		return c.roundTrip(b).GetError().GetError().String()

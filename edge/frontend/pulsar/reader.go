@@ -182,7 +182,9 @@ func transferTime(n int) time.Duration { return time.Duration(n) * time.Second /
 // receive reads size bytes of the current frame into r.entry, and sets r.lease to that many bytes of
 // publish memory plus overhead. Reading pauses until they are available, which applies backpressure.
 func (r *frameReader) receive(size, overhead int) (data []byte, err error) {
-	r.body.Size, r.body.Overhead, r.body.Buffered = size, overhead, r.in.Buffered()
+	r.body.Size = size
+	r.body.Overhead = overhead
+	r.body.Buffered = r.in.Buffered()
 	r.src.beginFrame(r.s.srv.opts.FrameTimeout + transferTime(size))
 	defer r.src.endFrame()
 	data, r.lease, err = r.receiving.Receive(r.s.ctx, &r.body)
@@ -304,10 +306,12 @@ func (r *connReader) Read(p []byte) (int, error) {
 func (r *connReader) updateDeadline() bool {
 	now := time.Now()
 	if r.frameStart.IsZero() {
-		r.frameStart, r.lastData = now, now
+		r.frameStart = now
+		r.lastData = now
 	}
 	if r.hasNewData {
-		r.lastData, r.hasNewData = now, false
+		r.lastData = now
+		r.hasNewData = false
 	}
 	end := r.frameStart.Add(r.limit)
 	if idle := r.lastData.Add(r.idleTimeout); idle.Before(end) {
@@ -323,7 +327,10 @@ func (r *connReader) updateDeadline() bool {
 }
 
 // beginFrame limits the total time of the reads until endFrame.
-func (r *connReader) beginFrame(limit time.Duration) { r.limit, r.frameStart = limit, time.Time{} }
+func (r *connReader) beginFrame(limit time.Duration) {
+	r.limit = limit
+	r.frameStart = time.Time{}
+}
 
 func (r *connReader) endFrame() { r.limit = 0 }
 

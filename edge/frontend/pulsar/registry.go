@@ -96,7 +96,9 @@ func (h *handle) stopTimerLocked() {
 
 func (h *handle) init(id uint64, cancel context.CancelFunc) {
 	done := make(chan struct{})
-	h.id, h.cancel, h.done = id, cancel, done
+	h.id = id
+	h.cancel = cancel
+	h.done = done
 	h.markDone = sync.OnceFunc(func() { close(done) })
 }
 
@@ -104,7 +106,8 @@ func (h *handle) init(id uint64, cancel context.CancelFunc) {
 // have lost the transition from stateCreating.
 func (h *handle) created() {
 	h.markDone()
-	h.markDone, h.cancel = nil, nil
+	h.markDone = nil
+	h.cancel = nil
 }
 
 func (h *handle) transition(from, to int32) bool { return h.state.CompareAndSwap(from, to) }

@@ -305,7 +305,8 @@ func (h *countingHandle) base() *handle {
 
 func TestRefusalsDoNotScanTheRegistry(t *testing.T) {
 	const limit = 1000
-	r, visits := registry[*countingHandle]{limit: limit}, 0
+	r := registry[*countingHandle]{limit: limit}
+	visits := 0
 	for id := uint64(0); r.checkLimit("consumers") == nil; id++ {
 		r.put(&countingHandle{handle{id: id}, &visits})
 	}

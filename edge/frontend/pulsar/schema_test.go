@@ -74,7 +74,8 @@ func TestSchemaResponseFields(t *testing.T) {
 	}
 	missing := func(when string) {
 		t.Helper()
-		if m := get(nil); m.Schema != nil || m.GetErrorCode() != pulsarpb.ServerError_TopicNotFound || m.ErrorMessage == nil {
+		m := get(nil)
+		if m.Schema != nil || m.GetErrorCode() != pulsarpb.ServerError_TopicNotFound || m.ErrorMessage == nil {
 			t.Errorf("%s: %v", when, m)
 		}
 	}
@@ -93,7 +94,8 @@ func TestSchemaResponseFields(t *testing.T) {
 			t.Errorf("version %x: %v", version, got)
 		}
 	}
-	if got := get([]byte{0, 0, 0, 0, 0, 0, 0, 9}); got.Schema != nil || got.ErrorCode == nil || got.ErrorMessage == nil {
+	got := get([]byte{0, 0, 0, 0, 0, 0, 0, 9})
+	if got.Schema != nil || got.ErrorCode == nil || got.ErrorMessage == nil {
 		t.Errorf("unknown version: %v", got)
 	}
 }

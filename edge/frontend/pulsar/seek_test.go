@@ -20,7 +20,8 @@ func newSeekFixture(t *testing.T) (*fixture, *client, int64) {
 		meta := &pulsarpb.MessageMetadata{ProducerName: proto.String("p"), SequenceId: num(uint64(i)), PublishTime: num(uint64(i) * 1000)}
 		payload := fmt.Appendf(nil, "m%d", i)
 		if i == 5 {
-			meta.NumMessagesInBatch, payload = proto.Int32(4), make([]byte, 64)
+			meta.NumMessagesInBatch = proto.Int32(4)
+			payload = make([]byte, 64)
 		}
 		data, err := wire.Build(meta, payload)
 		if err != nil {
@@ -38,7 +39,8 @@ func TestSeekTargets(t *testing.T) {
 	byTime := func(ms uint64) *pulsarpb.CommandSeek { return &pulsarpb.CommandSeek{MessagePublishTime: &ms} }
 	const latest = 1<<63 - 1
 	inBatch := id(l, 5)
-	inBatch.BatchIndex, inBatch.BatchSize = proto.Int32(2), proto.Int32(4)
+	inBatch.BatchIndex = proto.Int32(2)
+	inBatch.BatchSize = proto.Int32(4)
 	consumer := uint64(10)
 	for _, test := range []struct {
 		name string
@@ -67,7 +69,8 @@ func TestSeekTargets(t *testing.T) {
 			sub := "s-" + test.kind.String()
 			consumer += 2
 			c.withConsumer("seeks", sub, test.kind, consumer)
-			test.seek.ConsumerId, test.seek.RequestId = num(consumer), num(3)
+			test.seek.ConsumerId = num(consumer)
+			test.seek.RequestId = num(3)
 			c.send(test.seek)
 			c.expect(fmt.Sprintf("CLOSE_CONSUMER {consumer_id:%d request_id:18446744073709551615}", consumer), "SUCCESS {request_id:3}")
 			// The Go client's FLOW for the old ID is ignored.
@@ -130,7 +133,8 @@ func TestReaderKeepsPositionAfterSeekByTime(t *testing.T) {
 	_, c, l := newSeekFixture(t)
 	reader := func(consumer, request uint64) *pulsarpb.CommandSubscribe {
 		m := subscribeCmd("seeks", "nd", exclusive, consumer, request)
-		m.Durable, m.StartMessageId = proto.Bool(false), id(-1, -1)
+		m.Durable = proto.Bool(false)
+		m.StartMessageId = id(-1, -1)
 		return m
 	}
 	c.send(reader(5, 78))
@@ -215,7 +219,8 @@ func TestReaderWithoutStartIDResumesAtSeekPosition(t *testing.T) {
 	_, c, _ := newSeekFixture(t)
 	reader := func(consumer, request uint64, start *pulsarpb.MessageIdData) *pulsarpb.CommandSubscribe {
 		m := subscribeCmd("seeks", "nd", exclusive, consumer, request)
-		m.Durable, m.StartMessageId = proto.Bool(false), start
+		m.Durable = proto.Bool(false)
+		m.StartMessageId = start
 		return m
 	}
 	c.send(reader(5, 78, id(-1, -1)))
@@ -232,7 +237,8 @@ func TestReaderWithoutStartIDResumesAtSeekPosition(t *testing.T) {
 func (c *client) withReader(topic, sub string, consumer uint64, start *pulsarpb.MessageIdData) *client {
 	c.t.Helper()
 	m := subscribeCmd(topic, sub, exclusive, consumer, 1000+consumer)
-	m.Durable, m.StartMessageId = proto.Bool(false), start
+	m.Durable = proto.Bool(false)
+	m.StartMessageId = start
 	c.send(m)
 	return c.expect(fmt.Sprintf("SUCCESS {request_id:%d}", 1000+consumer))
 }
@@ -249,7 +255,8 @@ func (c *client) lastID(consumer uint64) *pulsarpb.CommandGetLastMessageIdRespon
 
 // hasMessageAvailable is the official clients' check for a reader that has read nothing yet.
 func hasMessageAvailable(m *pulsarpb.CommandGetLastMessageIdResponse) bool {
-	last, mark := position(m.LastMessageId), position(m.ConsumerMarkDeletePosition)
+	last := position(m.LastMessageId)
+	mark := position(m.ConsumerMarkDeletePosition)
 	return last.Entry >= 0 && mark.Less(last)
 }
 
@@ -269,11 +276,13 @@ func TestEmptyTopicHasNoMessageAvailable(t *testing.T) {
 	f := serve(t)
 	c := f.connect()
 	for i, start := range []*pulsarpb.MessageIdData{earliestID(), latestID(), nil} {
-		topic, consumer := fmt.Sprint("reader-", i), uint64(i)
+		topic := fmt.Sprint("reader-", i)
+		consumer := uint64(i)
 		c.withReader(topic, "r", consumer, start)
 		nothing := func(when string) {
 			t.Helper()
-			if m := c.lastID(consumer); position(m.LastMessageId).Entry != -1 || m.LastMessageId.GetBatchIndex() != -1 || hasMessageAvailable(m) {
+			m := c.lastID(consumer)
+			if position(m.LastMessageId).Entry != -1 || m.LastMessageId.GetBatchIndex() != -1 || hasMessageAvailable(m) {
 				t.Errorf("start %v, %s: %v", start, when, m)
 			}
 		}

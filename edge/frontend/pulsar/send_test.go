@@ -88,7 +88,8 @@ func TestRefusedMessages(t *testing.T) {
 	batch := func(count int32, payload []byte, compressed bool, claimed uint32) []byte {
 		m := &pulsarpb.MessageMetadata{ProducerName: proto.String("p"), SequenceId: num(3), PublishTime: num(1), NumMessagesInBatch: &count}
 		if compressed {
-			m.Compression, m.UncompressedSize = pulsarpb.CompressionType_ZLIB.Enum(), &claimed
+			m.Compression = pulsarpb.CompressionType_ZLIB.Enum()
+			m.UncompressedSize = &claimed
 		}
 		data, err := wire.Build(m, payload)
 		if err != nil {
@@ -272,7 +273,10 @@ func TestErrorsThatCloseTheProducerSendNoSendError(t *testing.T) {
 // As in Pulsar, a batch is deduplicated by its first sequence ID. If that drops new messages, the
 // producer is logged.
 func TestPartlyDuplicateBatchIsDroppedAndLogged(t *testing.T) {
-	f := serve(t, func(o *Options, e *broker.Options) { e.Deduplication, e.Logger = true, o.Logger })
+	f := serve(t, func(o *Options, e *broker.Options) {
+		e.Deduplication = true
+		e.Logger = o.Logger
+	})
 	c := f.connect()
 	m := producerCmd("mixed", 1, 1)
 	m.ProducerName = proto.String("meter")
@@ -290,7 +294,8 @@ func TestPartlyDuplicateBatchIsDroppedAndLogged(t *testing.T) {
 	send(7, 8, dropped)
 	send(7, 10, dropped)
 	send(12, 15, "ledgerId:* entryId:2")
-	if lines := f.log.matching("a batch with new messages"); len(lines) != 1 || !strings.Contains(lines[0], "producer=meter") || !strings.Contains(lines[0], "mixed") {
+	lines := f.log.matching("a batch with new messages")
+	if len(lines) != 1 || !strings.Contains(lines[0], "producer=meter") || !strings.Contains(lines[0], "mixed") {
 		t.Errorf("%q", lines)
 	}
 	if n := f.broker.Stats().Duplicates; n != 6 {
@@ -347,7 +352,8 @@ func TestDeliveredFramesFitClientLimit(t *testing.T) {
 			c.send(ackCmd(1<<63, 3, at))
 			c.expect("ACK_RESPONSE *")
 			c.send(&pulsarpb.CommandRedeliverUnacknowledgedMessages{ConsumerId: num(1 << 63), MessageIds: []*pulsarpb.MessageIdData{at}}, flowCmd(1<<63, uint32(n)))
-			if again := c.receive(); again.Frame == nil || len(again.Frame) > m+10<<10 || less == 10<<10 && n == 6400 && len(again.GetMessage().GetAckSet()) == 0 {
+			again := c.receive()
+			if again.Frame == nil || len(again.Frame) > m+10<<10 || (less == 10<<10 && n == 6400 && len(again.GetMessage().GetAckSet()) == 0) {
 				t.Errorf("a batch of %d messages and %d bytes was delivered in a frame of %d", n, room-less, len(again.Frame))
 			}
 			at.AckSet = nil
@@ -395,7 +401,8 @@ func TestResponsesFollowSendOrder(t *testing.T) {
 func TestEveryReceiptHasAMessageID(t *testing.T) {
 	f := serve(t, func(_ *Options, o *broker.Options) { o.Deduplication = true })
 	c := f.connect()
-	persistent, nonPersistent := producerCmd("ids", 1, 1), producerCmd("ids", 2, 2)
+	persistent := producerCmd("ids", 1, 1)
+	nonPersistent := producerCmd("ids", 2, 2)
 	nonPersistent.Topic = proto.String("non-persistent://public/default/ids")
 	for _, m := range []*pulsarpb.CommandProducer{persistent, nonPersistent} {
 		m.ProducerName = proto.String("p")
@@ -404,7 +411,8 @@ func TestEveryReceiptHasAMessageID(t *testing.T) {
 	}
 	for _, producer := range []uint64{1, 1, 2} { // the second is a duplicate
 		c.publish(producer, 0, "m")
-		if m := c.receive().GetSendReceipt(); m.GetMessageId() == nil || m.MessageId.LedgerId == nil || m.MessageId.EntryId == nil {
+		m := c.receive().GetSendReceipt()
+		if m.GetMessageId() == nil || m.MessageId.LedgerId == nil || m.MessageId.EntryId == nil {
 			t.Errorf("receipt %v", m)
 		}
 	}
@@ -414,7 +422,8 @@ func TestEveryReceiptHasAMessageID(t *testing.T) {
 // by closing the connection or dropping later responses. SENDs in flight are ignored without a
 // response.
 func TestCloseProducerReplacesSendErrors(t *testing.T) {
-	ctx, name := t.Context(), topicName(t, "t")
+	ctx := t.Context()
+	name := topicName(t, "t")
 	for what, trigger := range map[string]func(f *fixture, other *client){
 		"store fails": func(f *fixture, _ *client) { f.store.Fail(errors.New("no space")) },
 		"terminated":  func(f *fixture, _ *client) { f.evictProducer(func() { f.broker.Terminate(ctx, name) }) },
@@ -539,7 +548,8 @@ func TestSendCannotOvertakeUnansweredSend(t *testing.T) {
 		f.store.Fail(nil)
 		first := 0
 		if late {
-			m.Epoch, m.RequestId = num(1), num(2)
+			m.Epoch = num(1)
+			m.RequestId = num(2)
 			c.send(m)
 			c.expect("PRODUCER_SUCCESS *")
 			c.publish(1, 0, "0")
@@ -552,7 +562,8 @@ func TestSendCannotOvertakeUnansweredSend(t *testing.T) {
 			c.sync()
 			first = 1
 		}
-		m.Epoch, m.RequestId = num(2), num(3)
+		m.Epoch = num(2)
+		m.RequestId = num(3)
 		c.send(m)
 		c.expect("PRODUCER_SUCCESS *")
 		c.publish(1, 7, "7")
@@ -580,7 +591,8 @@ func TestRecreatedProducerWaitsForPendingSends(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	failed, sent := make(chan struct{}), make(chan struct{})
+	failed := make(chan struct{})
+	sent := make(chan struct{})
 	late, resume := context.WithCancel(t.Context())
 	defer resume()
 	f.store.Fail(errors.New("no space"))
@@ -627,7 +639,8 @@ func TestDeviceFailureIsReportedToPublishers(t *testing.T) {
 	c.sync()
 	f.store.Fail(&fs.PathError{Op: "write", Path: "/data/journal", Err: syscall.EROFS})
 	f.store.Release()
-	if e := c.receive().GetSendError(); e.GetError() != pulsarpb.ServerError_PersistenceError || e.GetMessage() != want || e.GetSequenceId() != 0 {
+	e := c.receive().GetSendError()
+	if e.GetError() != pulsarpb.ServerError_PersistenceError || e.GetMessage() != want || e.GetSequenceId() != 0 {
 		t.Fatalf("want SEND_ERROR %q for the first message:\n%s", want, c.transcript())
 	}
 	if c.receive().GetCloseProducer() == nil {

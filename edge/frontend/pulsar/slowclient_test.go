@@ -326,7 +326,8 @@ func TestStalledConsumersShareReadMemory(t *testing.T) {
 					got, err := c.Next()
 					switch {
 					case err != nil: // disconnected as too slow; reconnect as clients do
-						c, next = connect().withConsumer("catchup", fmt.Sprint("s", i), exclusive, 1), 0
+						c = connect().withConsumer("catchup", fmt.Sprint("s", i), exclusive, 1)
+						next = 0
 						c.send(flowCmd(1, 1000))
 					case got.GetType() == pulsarpb.BaseCommand_PING:
 						c.send(&pulsarpb.CommandPong{})

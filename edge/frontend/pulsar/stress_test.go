@@ -18,7 +18,9 @@ import (
 // unloaded repeatedly. There must be no panic, and no client or memory may remain afterwards.
 func TestRandomConcurrentClients(t *testing.T) {
 	f := serve(t, livenessTimeout(5*time.Millisecond), func(o *Options, b *broker.Options) {
-		o.Replies, o.Requests, o.DeliveryBytes = 20, 4, 4<<10
+		o.Replies = 20
+		o.Requests = 4
+		o.DeliveryBytes = 4 << 10
 		o.StallTimeout = 5 * time.Millisecond
 		b.Memory = memory.NewLimiter(4 << 20)
 	})
@@ -141,16 +143,19 @@ func (c *randomClient) success(request uint64) bool {
 // act sends one random command for an ID from 0 to 3. SENDs use separate IDs, which the client
 // never closes.
 func (c *randomClient) act(t *testing.T) error {
-	one, request := uint64(c.random.IntN(4)), c.random.Uint64()
+	one := uint64(c.random.IntN(4))
+	request := c.random.Uint64()
 	topic := "hammer" + string(rune('0'+c.random.IntN(2)))
 	kinds := []pulsarpb.CommandSubscribe_SubType{exclusive, shared, failover, keyShared}
 	kind := kinds[c.random.IntN(len(kinds))]
-	ledger, entry := int64(1+c.random.IntN(2)), int64(c.random.IntN(30))
+	ledger := int64(1 + c.random.IntN(2))
+	entry := int64(c.random.IntN(30))
 	switch c.random.IntN(12) {
 	case 0:
 		m := producerCmd(topic, one, request)
 		mode := pulsarpb.ProducerAccessMode(c.random.IntN(4))
-		m.ProducerAccessMode, m.ProducerName = &mode, proto.String("p"+topic)
+		m.ProducerAccessMode = &mode
+		m.ProducerName = proto.String("p" + topic)
 		return c.Send(m)
 	case 1:
 		return c.Send(closeProducerCmd(one, request))

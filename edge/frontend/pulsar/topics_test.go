@@ -81,7 +81,8 @@ func TestWatcherEndsWithItsPermission(t *testing.T) {
 			return nil
 		})
 	}
-	if err := errors.Join(f.broker.Catalog().CreateNamespace(ctx, "public/lists", nil), permit(catalog.Permissions{"": {catalog.Consume}})); err != nil {
+	err := errors.Join(f.broker.Catalog().CreateNamespace(ctx, "public/lists", nil), permit(catalog.Permissions{"": {catalog.Consume}}))
+	if err != nil {
 		t.Fatal(err)
 	}
 	c := f.connect()
@@ -201,11 +202,13 @@ func TestGetTopicsOfNamespace(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, local := range []string{"a", "ccc"} {
-		if err := f.broker.CreateTopic(t.Context(), edge.TopicName{Domain: edge.Persistent, Tenant: "public", Namespace: "lists", Local: local}); err != nil {
+		err := f.broker.CreateTopic(t.Context(), edge.TopicName{Domain: edge.Persistent, Tenant: "public", Namespace: "lists", Local: local})
+		if err != nil {
 			t.Fatal(err)
 		}
 	}
-	if err := f.broker.CreatePartitions(t.Context(), edge.TopicName{Domain: edge.Persistent, Tenant: "public", Namespace: "lists", Local: "b"}, 2); err != nil {
+	err := f.broker.CreatePartitions(t.Context(), edge.TopicName{Domain: edge.Persistent, Tenant: "public", Namespace: "lists", Local: "b"}, 2)
+	if err != nil {
 		t.Fatal(err)
 	}
 	const (
@@ -257,7 +260,8 @@ func TestTopicsHashWithBothDomains(t *testing.T) {
 
 func TestOnlyWatchersGetTopicUpdates(t *testing.T) {
 	f := serve(t)
-	c, watching := f.connect(), f.connect()
+	c := f.connect()
+	watching := f.connect()
 	cmd := watchCmd(1, 1, "public/default/.*")
 	cmd.Namespace = proto.String("public/default")
 	watching.send(cmd)
@@ -307,7 +311,8 @@ func TestAnchoredPatternsWithSchemeMatch(t *testing.T) {
 		"^public/default/.*$": true, "^persistent://public/default/q$": false,
 	} {
 		re, ok := compilePattern(pattern)
-		if names := filterTopics([]edge.TopicName{publicTopic("p-partition-1")}, pulsarpb.CommandGetTopicsOfNamespace_ALL, re); !ok || (len(names) == 1) != want {
+		names := filterTopics([]edge.TopicName{publicTopic("p-partition-1")}, pulsarpb.CommandGetTopicsOfNamespace_ALL, re)
+		if !ok || (len(names) == 1) != want {
 			t.Errorf("%s matches: %v", pattern, names)
 		}
 	}

@@ -14,7 +14,8 @@ import (
 func TestTransactionOnTheWire(t *testing.T) {
 	for _, commit := range []bool{true, false} {
 		c := serve(t).connect()
-		topic, sub := proto.String(public+"txn"), proto.String("s")
+		topic := proto.String(public + "txn")
+		sub := proto.String("s")
 		c.send(&pulsarpb.CommandNewTxn{RequestId: num(1), TxnTtlSeconds: num(60_000), TcId: num(0)})
 		c.expect("NEW_TXN_RESPONSE {request_id:1 txnid_most_bits:0 error:TransactionCoordinatorNotFound *")
 		c.send(&pulsarpb.CommandTcClientConnectRequest{RequestId: num(2), TcId: num(77)})
@@ -44,7 +45,8 @@ func TestTransactionOnTheWire(t *testing.T) {
 		c.publish(1, 2, "behind")
 		c.expect("SEND_RECEIPT {producer_id:1 sequence_id:2 *")
 		ack := ackCmd(1, 6, id(l, 0))
-		ack.TxnidLeastBits, ack.TxnidMostBits = num(0), num(0)
+		ack.TxnidLeastBits = num(0)
+		ack.TxnidMostBits = num(0)
 		c.send(ack)
 		c.expect("ACK_RESPONSE {consumer_id:1 request_id:6}")
 		c.send(ack)
@@ -119,7 +121,8 @@ func checkTxnResponseIDs(t *testing.T, c *client) {
 func TestDisabledTransactionsAreRefused(t *testing.T) {
 	_, c, l := newAckFixture(t, func(_ *Options, o *broker.Options) { o.Transactions = false })
 	const off = `error:NotAllowedError message:"Transactions are not enabled. Set topics.transactions to true in the broker's configuration."}`
-	least, limit := num(1), num(0)
+	least := num(1)
+	limit := num(0)
 	topic := proto.String(public + "acks")
 	for _, m := range []proto.Message{
 		&pulsarpb.CommandTcClientConnectRequest{RequestId: num(3), TcId: num(0)},
@@ -134,7 +137,8 @@ func TestDisabledTransactionsAreRefused(t *testing.T) {
 		c.expect("ERROR {request_id:3 " + off)
 	}
 	ack := ackCmd(1, 13, id(l, 0))
-	ack.TxnidLeastBits, ack.TxnidMostBits = least, limit
+	ack.TxnidLeastBits = least
+	ack.TxnidMostBits = limit
 	c.send(ack)
 	c.expect(`ACK_RESPONSE {consumer_id:1 error:NotAllowedError message:"Server don't support transaction ack!" request_id:13}`)
 	c.sendEntry(&pulsarpb.CommandSend{ProducerId: num(1), SequenceId: num(86), TxnidLeastBits: least, TxnidMostBits: limit}, entryOf(t, 86, 0, []byte("x")))

@@ -46,7 +46,10 @@ const maxWrite = 64 << 10
 // init prepares the writer. The session starts w.tick.
 func (w *writer) init(s *session) {
 	o := s.srv.opts
-	w.s, w.out, w.batches, w.ended = s, s.out, &s.srv.batches, make(chan struct{})
+	w.s = s
+	w.out = s.out
+	w.batches = &s.srv.batches
+	w.ended = make(chan struct{})
 	w.timeouts = writeTimeouts{stall: o.StallTimeout, close: o.WriteTimeout, resumable: !s.secure}
 	w.tick = time.AfterFunc(time.Hour, func() {
 		w.checkDue.Store(true)
@@ -204,7 +207,8 @@ func (w *writer) write(b *writeBatch) error {
 
 // writeOnce writes up to maxWrite bytes of b, and advances b.vec.
 func (w *writer) writeOnce(b *writeBatch) (n int, err error) {
-	parts, size := 0, 0
+	parts := 0
+	size := 0
 	for parts < len(b.vec) && size+len(b.vec[parts]) <= maxWrite {
 		parts, size = parts+1, size+len(b.vec[parts])
 	}
@@ -273,9 +277,15 @@ func (w *writer) finish(b *writeBatch, ok bool) []*consumer {
 func (w *writer) recycle(b *writeBatch) {
 	clear(b.items)
 	clear(b.vecArray[:b.vecUsed])
-	b.control, b.pooled, b.buf, b.vec = controlBatch{}, nil, nil, nil
-	b.items, b.starts = b.items[:0], b.starts[:0]
-	b.flushed, b.size, b.written = 0, 0, 0
+	b.control = controlBatch{}
+	b.pooled = nil
+	b.buf = nil
+	b.vec = nil
+	b.items = b.items[:0]
+	b.starts = b.starts[:0]
+	b.flushed = 0
+	b.size = 0
+	b.written = 0
 	const maxPooledWords = 64
 	if cap(b.ackSet) > maxPooledWords {
 		b.ackSet = nil
@@ -311,7 +321,8 @@ type raisedSize struct {
 func (r *raisedSize) grant(entryBytes int) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.bytes, r.connections = max(r.bytes, 1<<bits.Len(uint(entryBytes))), r.connections+1
+	r.bytes = max(r.bytes, 1<<bits.Len(uint(entryBytes)))
+	r.connections = r.connections + 1
 }
 
 // take returns the maximum message size for a new connection.
@@ -446,7 +457,9 @@ func (b *writeBatch) truncate() []delivery {
 	}
 	removed := slices.Clone(b.items[keep:])
 	clear(b.items[keep:])
-	b.items, b.starts, b.size = b.items[:keep], b.starts[:keep], end
+	b.items = b.items[:keep]
+	b.starts = b.starts[:keep]
+	b.size = end
 	left := end - b.written
 	rest := make([][]byte, 0, 2)
 	for _, v := range b.vec {

@@ -60,7 +60,8 @@ func (r Record) Line() []byte {
 			r.Text = r.Text[:len(r.Text)*3/4] + "..."
 			continue
 		case len(r.IDs) > 0:
-			r.IDs, r.MoreIDs = nil, true
+			r.IDs = nil
+			r.MoreIDs = true
 			continue
 		}
 		return append(line, '\n')

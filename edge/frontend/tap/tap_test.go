@@ -30,7 +30,8 @@ func TestAnUnreadTraceCountsFramesWithoutDescribingThem(t *testing.T) {
 		}
 		return nil
 	})
-	if want := fmt.Sprintf(`"missed":%d}`, 1000-described); out.Len() > BufferBytes || !strings.Contains(out.String(), want) {
+	want := fmt.Sprintf(`"missed":%d}`, 1000-described)
+	if out.Len() > BufferBytes || !strings.Contains(out.String(), want) {
 		t.Errorf("got %d bytes, want at most %d with %s", out.Len(), BufferBytes, want)
 	}
 	for line := range bytes.Lines(out.Bytes()) {

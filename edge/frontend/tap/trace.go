@@ -82,7 +82,8 @@ func (t *Trace) Stream(ctx context.Context, w io.Writer, flush func() error) err
 // drain writes the buffered lines.
 func (t *Trace) drain(w io.Writer) error {
 	t.mu.Lock()
-	lines, size := t.lines, t.used
+	lines := t.lines
+	size := t.used
 	t.lines = nil
 	t.mu.Unlock()
 	for _, line := range lines {
@@ -126,7 +127,8 @@ func (t *Trace) follow(c *Conn, kind Kind, state []Record) {
 	t.conns[c.id] = true
 	t.addLocked(Record{Kind: kind, Conn: c.id, Protocol: c.protocol, Address: c.address})
 	for _, r := range state {
-		r.Kind, r.Conn = KindState, c.id
+		r.Kind = KindState
+		r.Conn = c.id
 		t.addLocked(r)
 	}
 }

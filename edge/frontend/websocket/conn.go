@@ -80,7 +80,8 @@ func newConn(s *Server, r *http.Request, kind string, topic edge.TopicName) *con
 	}
 	c.socket, c.killSocket = context.WithCancel(context.WithoutCancel(r.Context()))
 	c.ctx, c.cancel = context.WithCancelCause(c.socket)
-	c.ctx, c.charge = memory.WithOwner(c.ctx, c.holder.Owner()), c.holder.NewCharge()
+	c.ctx = memory.WithOwner(c.ctx, c.holder.Owner())
+	c.charge = c.holder.NewCharge()
 	context.AfterFunc(r.Context(), func() {
 		cause := context.Cause(r.Context())
 		c.cancel(cause)
@@ -171,15 +172,19 @@ func (e *closeError) Error() string { return e.reason }
 
 // closeStatus returns the content of the close frame for err.
 func closeStatus(err error) (websocket.StatusCode, string) {
-	code, reason := websocket.StatusInternalError, rest.Reason(err)
+	code := websocket.StatusInternalError
+	reason := rest.Reason(err)
 	if e, ok := errors.AsType[*closeError](err); ok {
-		code, reason = e.code, e.reason
+		code = e.code
+		reason = e.reason
 	}
 	switch e, byListener := errors.AsType[*listener.Error](err); {
 	case byListener && e.Reason == clients.ReasonAuthentication:
-		code, reason = websocket.StatusPolicyViolation, "The credentials have expired or were revoked"
+		code = websocket.StatusPolicyViolation
+		reason = "The credentials have expired or were revoked"
 	case byListener:
-		code, reason = websocket.StatusTryAgainLater, e.Error()
+		code = websocket.StatusTryAgainLater
+		reason = e.Error()
 	case errors.Is(err, edge.ErrClosing):
 		code = websocket.StatusGoingAway
 	case edge.IsAny(err, edge.ErrLimit, edge.ErrUnloaded):

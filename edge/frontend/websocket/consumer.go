@@ -57,7 +57,8 @@ type openEntry struct {
 func (e *openEntry) id() messageID {
 	id := messageID{position: e.Entry.Position, partition: e.source.partition, index: -1}
 	if e.Entry.Meta.Batch {
-		id.index, id.size = int32(e.messages.Message.Index), e.Entry.Meta.Messages
+		id.index = int32(e.messages.Message.Index)
+		id.size = e.Entry.Meta.Messages
 	}
 	return id
 }
@@ -93,7 +94,8 @@ func (co *consumer) heldBytes() int64 {
 }
 
 func (co *consumer) run() error {
-	co.conn.out.transfer, co.conn.out.held = co.conn.holder.NewTransfer(memory.PoolRead), co.heldBytes
+	co.conn.out.transfer = co.conn.holder.NewTransfer(memory.PoolRead)
+	co.conn.out.held = co.heldBytes
 	var newPartitions, holding <-chan time.Time
 	var held *openEntry // was current when holding was set
 	if co.partitioned {
@@ -117,7 +119,8 @@ func (co *consumer) run() error {
 			sendable = proceed
 		}
 		if co.current != nil && holding == nil {
-			held, holding = co.current, time.After(holdInterval)
+			held = co.current
+			holding = time.After(holdInterval)
 		}
 
 		var err error
@@ -133,7 +136,8 @@ func (co *consumer) run() error {
 			if held == co.current && co.conn.srv.broker.Memory().Contended(memory.PoolRead) {
 				co.returnEntries()
 			}
-			held, holding = nil, nil
+			held = nil
+			holding = nil
 		case <-newPartitions:
 			err = co.addPartitions()
 		case <-co.conn.ctx.Done():
@@ -171,7 +175,7 @@ func (co *consumer) advance() error {
 			}
 		}
 		switch e := co.current; {
-		case e.source.closed.Load() != nil || !co.opts.Type.IsShared() && e.Epoch < e.source.epoch:
+		case e.source.closed.Load() != nil || (!co.opts.Type.IsShared() && e.Epoch < e.source.epoch):
 			co.dropEntry() // it will be delivered again
 		case e.messages.Message.CompactedOut:
 			co.ack(e.source, e.id())
@@ -210,7 +214,8 @@ func (co *consumer) unpack(e *openEntry) error {
 	case int64(m.UncompressedSize) > int64(limit):
 		err = errors.New("it exceeds limits.message_size when decompressed")
 	default:
-		if err := co.conn.srv.broker.Memory().Extend(co.conn.ctx, memory.PoolRead, &e.lease, e.Lease.Bytes()+int64(m.UncompressedSize)); err != nil {
+		err := co.conn.srv.broker.Memory().Extend(co.conn.ctx, memory.PoolRead, &e.lease, e.Lease.Bytes()+int64(m.UncompressedSize))
+		if err != nil {
 			return err
 		}
 	}
@@ -246,13 +251,15 @@ func (co *consumer) dropEntry() {
 func (co *consumer) returnEntries() {
 	co.inbox.returnAll(co.current)
 	if e := co.current; e != nil {
-		*e, co.current = openEntry{}, nil
+		*e = openEntry{}
+		co.current = nil
 	}
 }
 
 // sendMessage sends the current message to the client, or to the dead letter topic.
 func (co *consumer) sendMessage() error {
-	e, out := co.current, &co.conn.out
+	e := co.current
+	out := &co.conn.out
 	id := e.id()
 	defer co.nextMessage()
 	if co.maxRedeliveries > 0 && int64(e.Redelivered) > int64(co.maxRedeliveries) {

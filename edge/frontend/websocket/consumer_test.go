@@ -34,7 +34,8 @@ func TestReceiverQueueSizeLimitsUnacknowledgedMessages(t *testing.T) {
 
 func TestPullModeSendsOnlyPermittedMessages(t *testing.T) {
 	run(t, func(t *testing.T, s *site) {
-		c, all := s.consumer("pullMode=true"), numbers(200)
+		c := s.consumer("pullMode=true")
+		all := numbers(200)
 		s.publishBatch(all...)
 		c.expect()
 		c.send(`{"type":"permit","permitMessages":1}`)
@@ -47,7 +48,8 @@ func TestPullModeSendsOnlyPermittedMessages(t *testing.T) {
 
 func TestOnlyUnacknowledgedMessagesOfBatchAreRedelivered(t *testing.T) {
 	run(t, func(t *testing.T, s *site) {
-		c, all := s.consumer(""), numbers(130)
+		c := s.consumer("")
+		all := numbers(130)
 		s.publishBatch(all...)
 		got := c.expect(all...)
 		c.ack(slices.Concat(got[:64], got[65:129])...)
@@ -86,7 +88,8 @@ func TestDeadLetterPolicyMovesMessage(t *testing.T) {
 		s.producer("").send(`{"payload":"YQ==","key":"k","properties":{"p":"v"}}`)
 		c.nack(c.expect("a")[0])
 		c.nack(c.expect("a")[0])
-		if m := dead.expect("a")[0]; m.Key != "k" || m.Properties["p"] != "v" || m.Properties["REAL_TOPIC"] != "persistent://public/default/t" {
+		m := dead.expect("a")[0]
+		if m.Key != "k" || m.Properties["p"] != "v" || m.Properties["REAL_TOPIC"] != "persistent://public/default/t" {
 			t.Errorf("dead letter: %+v", m)
 		}
 		c.expect()
@@ -170,7 +173,8 @@ func TestUnsubscribeDeletesSubscription(t *testing.T) {
 func TestPartitionsAreUsedAndDiscovered(t *testing.T) {
 	run(t, func(t *testing.T, s *site) {
 		s.admin("PUT", "/partitions", "2")
-		c, p := s.consumer("receiverQueueSize=1"), s.producer("messageRoutingMode=RoundRobinPartition")
+		c := s.consumer("receiverQueueSize=1")
+		p := s.producer("messageRoutingMode=RoundRobinPartition")
 		p.publish("a", "a")
 		s.admin("POST", "/partitions", "3")
 		p.publish("a", "a", "a")
@@ -202,12 +206,16 @@ func TestNonPersistentTopic(t *testing.T) {
 
 func TestUnreadableEntryClosesConnectionAndStaysInBacklog(t *testing.T) {
 	for name, change := range map[string]func(*pulsarpb.MessageMetadata){
-		"chunk": func(m *pulsarpb.MessageMetadata) { m.Uuid, m.NumChunksFromMsg = new("u"), new(int32(2)) },
+		"chunk": func(m *pulsarpb.MessageMetadata) {
+			m.Uuid = new("u")
+			m.NumChunksFromMsg = new(int32(2))
+		},
 		"encrypted": func(m *pulsarpb.MessageMetadata) {
 			m.EncryptionKeys = []*pulsarpb.EncryptionKeys{{Key: new("k"), Value: []byte{1}}}
 		},
 		"too large": func(m *pulsarpb.MessageMetadata) {
-			m.Compression, m.UncompressedSize = pulsarpb.CompressionType_ZSTD.Enum(), new(uint32(math.MaxUint32))
+			m.Compression = pulsarpb.CompressionType_ZSTD.Enum()
+			m.UncompressedSize = new(uint32(math.MaxUint32))
 		},
 	} {
 		t.Run(name, func(t *testing.T) {

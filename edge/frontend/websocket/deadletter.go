@@ -33,7 +33,8 @@ func (co *consumer) deadLetter(e *openEntry) {
 }
 
 func (co *consumer) publishDeadLetter(e *openEntry) error {
-	ctx, m := co.conn.ctx, &e.messages.Message
+	ctx := co.conn.ctx
+	m := &e.messages.Message
 	if len(co.deadLetters.targets) == 0 {
 		if err := co.deadLetters.open(); err != nil {
 			return err
@@ -67,10 +68,12 @@ func (co *consumer) publishDeadLetter(e *openEntry) error {
 
 // deadLetterMetadata returns the metadata that the Java client gives a dead letter.
 func (co *consumer) deadLetterMetadata(e *openEntry) *pulsarpb.MessageMetadata {
-	m, id := &e.messages.Message, e.id()
+	m := &e.messages.Message
+	id := e.id()
 	meta := &pulsarpb.MessageMetadata{PublishTime: new(uint64(co.conn.srv.broker.Options().Clock().UnixMilli()))}
 	if m.HasKey {
-		meta.PartitionKey, meta.PartitionKeyB64Encoded = new(string(m.Key)), new(m.KeyB64)
+		meta.PartitionKey = new(string(m.Key))
+		meta.PartitionKeyB64Encoded = new(m.KeyB64)
 	}
 	if m.HasOrderingKey {
 		meta.OrderingKey = m.OrderingKey

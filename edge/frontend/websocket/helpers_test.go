@@ -86,7 +86,8 @@ func run(t *testing.T, test func(*testing.T, *site), change ...func(*admin.Optio
 		l.close = sync.OnceFunc(func() { close(l.closed) })
 		s := &site{t: t, listener: l}
 		s.Server, s.store = admintest.NewServer(t, append(change, func(o *admin.Options, _ *broker.Options) {
-			o.DataListener, o.Logger = l, slog.New(slog.NewTextHandler(&s.log, &slog.HandlerOptions{Level: slog.LevelDebug}))
+			o.DataListener = l
+			o.Logger = slog.New(slog.NewTextHandler(&s.log, &slog.HandlerOptions{Level: slog.LevelDebug}))
 		})...)
 		go s.Serve(context.Background())
 		t.Cleanup(func() {
@@ -138,7 +139,9 @@ func (s *site) publishBatch(payloads ...string) {
 		plain, _ = wire.AppendSingle(plain, &pulsarpb.SingleMessageMetadata{}, []byte(p))
 	}
 	s.publishEntry(admintest.Entry(s.t, admintest.Zlib(s.t, plain), func(m *pulsarpb.MessageMetadata) {
-		m.NumMessagesInBatch, m.UncompressedSize, m.Compression = new(int32(len(payloads))), new(uint32(len(plain))), pulsarpb.CompressionType_ZLIB.Enum()
+		m.NumMessagesInBatch = new(int32(len(payloads)))
+		m.UncompressedSize = new(uint32(len(plain)))
+		m.Compression = pulsarpb.CompressionType_ZLIB.Enum()
 	}))
 }
 

@@ -63,7 +63,8 @@ func (s *source) WritableBytes() int {
 
 // Deliver implements edge.Receiver.
 func (s *source) Deliver(entry edge.Delivery) {
-	in, d := s.inbox, delivery{entry, s}
+	in := s.inbox
+	d := delivery{entry, s}
 	in.mu.Lock()
 	defer in.mu.Unlock()
 	in.queue.DeliverFrom(s, entry)
@@ -135,7 +136,9 @@ func (in *inbox) returnAll(current *openEntry) {
 	in.mu.Unlock()
 	for d, ok := in.peek(); ok; d, ok = in.peek() {
 		if current != nil {
-			d.Lease, current = current.lease, nil // it may have been extended
+			// it may have been extended
+			d.Lease = current.lease
+			current = nil
 		}
 		in.pop(&d)
 		d.source.core.Return([]edge.Delivery{d.Delivery})

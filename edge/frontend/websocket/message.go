@@ -57,7 +57,8 @@ func (id messageID) ackID() edge.AckID {
 	if id.index < 0 {
 		return ack
 	}
-	ack.Size, ack.AckSet = int(id.size), make([]uint64, (id.size+63)/64)
+	ack.Size = int(id.size)
+	ack.AckSet = make([]uint64, (id.size+63)/64)
 	for i := range ack.AckSet {
 		ack.AckSet[i] = math.MaxUint64 >> max(0, 64*(i+1)-ack.Size)
 	}
@@ -159,7 +160,8 @@ type producerAck struct {
 }
 
 func (a *producerAck) fail(result string, reason any) {
-	a.Result, a.ErrorMsg = result, fmt.Sprintf("%.256s", reason)
+	a.Result = result
+	a.ErrorMsg = fmt.Sprintf("%.256s", reason)
 }
 
 // parseProducerMessage returns the content of a message and its answer. If the message is invalid,

@@ -64,11 +64,13 @@ func (s *send) unref() {
 }
 
 func (s *send) publish() {
-	s.core, s.done = s.target.core, make(chan struct{})
+	s.core = s.target.core
+	s.done = make(chan struct{})
 	s.attempts++
 	s.refs.Add(1)
 	s.core.Publish(s.message, func(receipt edge.Receipt, err error) {
-		s.receipt, s.err = receipt, err
+		s.receipt = receipt
+		s.err = err
 		s.unref()
 		close(s.done)
 	})
@@ -87,7 +89,8 @@ func openProducer(c *conn, r *http.Request) (endpoint, error) {
 		murmur:     q.choice("hashingScheme", "JavaStringHash", "Murmur3_32Hash") == 1,
 		roundRobin: q.choice("messageRoutingMode", "SinglePartition", "RoundRobinPartition", "CustomPartition") == 1,
 	}}
-	c.out.transfer, c.out.held = c.holder.NewTransfer(memory.PoolPublish), func() int64 { return p.bytes }
+	c.out.transfer = c.holder.NewTransfer(memory.PoolPublish)
+	c.out.held = func() int64 { return p.bytes }
 	if q.Has("initialSequenceId") {
 		p.publisher.initialSequence = new(q.number("initialSequenceId", 0, -1, math.MaxInt64/2))
 	}
@@ -175,13 +178,15 @@ func (p *producer) start(s *send) {
 			s.ack.fail(resultFailed, rest.Reason(err))
 		}
 	}
-	s.meta, s.payload = nil, nil
+	s.meta = nil
+	s.payload = nil
 	size := sendOverhead + len(s.message.Data)
 	if s.ack.Context != nil {
 		size += len(*s.ack.Context)
 	}
 	s.lease.ShrinkTo(int64(size))
-	p.sends, p.bytes = append(p.sends, s), p.bytes+int64(size)
+	p.sends = append(p.sends, s)
+	p.bytes = p.bytes + int64(size)
 	if s.target == nil {
 		s.done = make(chan struct{})
 		close(s.done)
@@ -213,7 +218,8 @@ func (p *producer) answer() error {
 		if s.receipt.Duplicate {
 			id.position = edge.Earliest
 		}
-		s.ack.Result, s.ack.MessageID = resultOK, id.String()
+		s.ack.Result = resultOK
+		s.ack.MessageID = id.String()
 	}
 	if s.ack.Result != resultOK {
 		p.conn.warn("WebSocket message refused", "topic", p.conn.topic.String(), "peer", p.conn.address, "err", s.ack.ErrorMsg)

@@ -23,10 +23,12 @@ import (
 
 func TestMessageFieldsReachConsumer(t *testing.T) {
 	run(t, func(t *testing.T, s *site) {
-		c, p := s.consumer(""), s.producer("")
+		c := s.consumer("")
+		p := s.producer("")
 		long := "x" + strings.Repeat("é\n", 9000) // crosses the boundaries of pieces and fragments
 		p.send(`{"payload":"aGk","key":"k","context":7,"eventTime":"2026-01-02T04:04:05.5+01:00","properties":{"n":1,"long":%q}}`, long)
-		ack, got := p.expectResult("ok"), c.expect("hi")[0]
+		ack := p.expectResult("ok")
+		got := c.expect("hi")[0]
 		want := reply{
 			MessageID: ack.MessageID, Payload: []byte("hi"), Key: "k", EventTime: "2026-01-02T03:04:05.5Z",
 			Properties: map[string]string{"n": "1", "long": long},
@@ -90,9 +92,12 @@ func TestShutdownAnswersMessagesInFlight(t *testing.T) {
 
 func TestUnloadNeitherLosesNorReorders(t *testing.T) {
 	run(t, func(t *testing.T, s *site) {
-		c, r, p := s.consumer(""), s.reader(""), s.producer("")
+		c := s.consumer("")
+		r := s.reader("")
+		p := s.producer("")
 		volatile := s.dial("consumer/" + topicPath + "/v?subscriptionMode=NonDurable")
-		all, name := numbers(100), s.topic().Name()
+		all := numbers(100)
+		name := s.topic().Name()
 		var unloads sync.WaitGroup
 		for part := range slices.Chunk(all, 10) {
 			unloads.Go(func() { s.Broker.Unload(t.Context(), name) })
@@ -113,7 +118,8 @@ func TestUnloadNeitherLosesNorReorders(t *testing.T) {
 
 // exceedQuota fills the backlog quota of the topic, and returns its consumer and producer.
 func exceedQuota(s *site, policy string) (c, p *client) {
-	c, p = s.consumer(""), s.producer("")
+	c = s.consumer("")
+	p = s.producer("")
 	p.publish(strings.Repeat("x", 2000))
 	admintest.MustDo(s.t, s.Server, "POST", admintest.NamespacePath+"/backlogQuota", `{"limitSize":1000,"policy":"`+policy+`"}`, http.StatusNoContent)
 	time.Sleep(2 * time.Minute) // until the quota is enforced
@@ -137,7 +143,8 @@ func TestHoldDelaysAnswersUntilBacklogDrains(t *testing.T) {
 
 func TestFullDiskDelaysAnswers(t *testing.T) {
 	run(t, func(t *testing.T, s *site) {
-		c, p := s.consumer(""), s.producer("")
+		c := s.consumer("")
+		p := s.producer("")
 		s.store.Hold()
 		p.sendPayloads("a", "b")
 		synctest.Wait()
@@ -155,7 +162,9 @@ func TestFullDiskDelaysAnswers(t *testing.T) {
 
 func TestPublishRateDelaysAnswers(t *testing.T) {
 	run(t, func(t *testing.T, s *site) {
-		c, p, start := s.consumer(""), s.producer(""), time.Now()
+		c := s.consumer("")
+		p := s.producer("")
+		start := time.Now()
 		s.admin("POST", "/publishRate", `{"publishThrottlingRateInMsg":1,"publishThrottlingRateInByte":-1}`)
 		p.sendPayloads(numbers(10)...)
 		for range 10 {
@@ -210,7 +219,8 @@ func TestSequenceIDsDeduplicate(t *testing.T) {
 
 func TestNewMessageIsNotConfirmedAsADuplicate(t *testing.T) {
 	run(t, func(t *testing.T, s *site) {
-		c, idle := s.consumer(""), s.producer("producerName=p")
+		c := s.consumer("")
+		idle := s.producer("producerName=p")
 		s.admin("PUT", "/unload", "")
 		other := s.producer("producerName=p")
 		other.publish("other")

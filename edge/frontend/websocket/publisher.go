@@ -95,7 +95,8 @@ func (pb *publisher) attach(t *target) error {
 	return pb.conn.attach(t.topic, func(topic *topic.Topic) error {
 		core, err := topic.AddProducer(pb.conn.ctx, t.opts, pb, pb.conn)
 		if err == nil {
-			t.core, t.opts.Name = core, core.Name()
+			t.core = core
+			t.opts.Name = core.Name()
 			t.opts.Epoch++
 		}
 		return err
@@ -135,7 +136,9 @@ func (pb *publisher) route(key *string) *target {
 // prepare routes a message, gives it a sequence ID and encodes it. The result has no lease.
 func (pb *publisher) prepare(meta *pulsarpb.MessageMetadata, payload []byte) (*target, edge.Message, error) {
 	t := pb.route(meta.PartitionKey)
-	meta.ProducerName, meta.SequenceId, meta.UncompressedSize = &t.opts.Name, new(uint64(t.sequence+1)), new(uint32(len(payload)))
+	meta.ProducerName = &t.opts.Name
+	meta.SequenceId = new(uint64(t.sequence + 1))
+	meta.UncompressedSize = new(uint32(len(payload)))
 	data, err := wire.Build(meta, payload)
 	if err != nil {
 		return nil, edge.Message{}, err

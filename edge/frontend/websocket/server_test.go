@@ -28,7 +28,9 @@ func TestHandshakeErrors(t *testing.T) {
 	run(t, func(t *testing.T, s *site) {
 		s.consumer("")
 		s.producer("producerName=p")
-		producer, consumer, reader := "producer/"+topicPath+"?", "consumer/"+topicPath+"/s?", "reader/"+topicPath+"?"
+		producer := "producer/" + topicPath + "?"
+		consumer := "consumer/" + topicPath + "/s?"
+		reader := "reader/" + topicPath + "?"
 		for path, want := range map[string]int{
 			producer + "producerName=p":              409,
 			producer + "hashingScheme=x":             400,
@@ -132,7 +134,8 @@ func (a tokens) Authenticate(_ context.Context, c edge.Credentials) (edge.Identi
 func (tokens) Valid(id edge.Identity) bool { return time.Now().Before(id.Expires) }
 
 func withTokens(o *admin.Options, b *broker.Options) {
-	o.Authenticator, b.Authorize = tokens{time.Now().Add(time.Hour)}, true
+	o.Authenticator = tokens{time.Now().Add(time.Hour)}
+	b.Authorize = true
 }
 
 func (s *site) grant(permissions catalog.Permissions) {
@@ -163,7 +166,8 @@ func TestPermissionsAreCheckedAndRevoked(t *testing.T) {
 		for _, c := range clients {
 			c.expectClose(websocket.StatusPolicyViolation)
 		}
-		if log := s.log.String(); strings.Contains(log, "secret") || !strings.Contains(log, "WebSocket client disconnected") {
+		log := s.log.String()
+		if strings.Contains(log, "secret") || !strings.Contains(log, "WebSocket client disconnected") {
 			t.Error("the log has a token, or lacks the disconnections")
 		}
 	}, withTokens)
@@ -186,7 +190,8 @@ func TestRefusalsAreNotLoggedAsAdminOrSystemRequests(t *testing.T) {
 	run(t, func(t *testing.T, s *site) {
 		s.tryDial("producer/" + topicPath)
 		s.tryDial("unknown")
-		if log := s.log.String(); !strings.Contains(log, "HTTP request refused: authentication failed") || strings.Contains(log, edge.SystemPrincipal) {
+		log := s.log.String()
+		if !strings.Contains(log, "HTTP request refused: authentication failed") || strings.Contains(log, edge.SystemPrincipal) {
 			t.Error("the log has the wrong kind of request or the wrong role")
 		}
 	}, withTokens)
@@ -213,10 +218,12 @@ func TestStatusAndMetricsCountConnections(t *testing.T) {
 		synctest.Wait()
 		var status console.Status
 		must(t, json.Unmarshal(admintest.Get(t, s.Server, console.StatusPath), &status))
-		if got, _ := console.Section[wsapi.Status](status.Sections, "websocket"); got == nil || *got != (wsapi.Status{Producers: 1, Readers: 2, Dropped: 1}) {
+		got, _ := console.Section[wsapi.Status](status.Sections, "websocket")
+		if got == nil || *got != (wsapi.Status{Producers: 1, Readers: 2, Dropped: 1}) {
 			t.Errorf("status: %+v", got)
 		}
-		if n, _ := admintest.MetricValue(admintest.Scrape(t, s.Server)["wayside_websocket_connections"], "type=reader"); n != 2 {
+		n, _ := admintest.MetricValue(admintest.Scrape(t, s.Server)["wayside_websocket_connections"], "type=reader")
+		if n != 2 {
 			t.Errorf("the metric has %v readers", n)
 		}
 	})

@@ -82,14 +82,16 @@ func openReader(c *conn, r *http.Request) (endpoint, error) {
 		if err != nil {
 			q.invalid("messageId: %v", err)
 		}
-		if n, _, _ := c.srv.broker.Describe(c.topic); n > 0 && id.position != edge.Earliest && id.position != edge.Latest {
+		n, _, _ := c.srv.broker.Describe(c.topic)
+		if n > 0 && id.position != edge.Earliest && id.position != edge.Latest {
 			q.invalid("messageId must be earliest or latest on a partitioned topic: read one partition instead")
 		}
 		if id.index < 0 {
 			id.index = math.MaxInt32 // after the whole entry
 		}
 		_, partition := c.topic.Partition()
-		co.opts.Start, co.last[int32(partition)] = &id.position, id
+		co.opts.Start = &id.position
+		co.last[int32(partition)] = id
 	}
 	return co.open(q)
 }
@@ -98,7 +100,8 @@ func randomName() string { return fmt.Sprintf("%010x", rand.Uint64()>>24) }
 
 // open subscribes to all partitions, unless q has an error.
 func (co *consumer) open(q *params) (endpoint, error) {
-	c, b := co.conn, co.conn.srv.broker
+	c := co.conn
+	b := co.conn.srv.broker
 	if err := cmp.Or(q.err, b.Authorizer().AllowConsume(c.role, c.topic, co.opts.Name)); err != nil {
 		return nil, err
 	}
@@ -115,8 +118,10 @@ func (co *consumer) open(q *params) (endpoint, error) {
 		co.close()
 		return nil, err
 	}
-	co.opts.Initial, co.opts.Start = edge.InitialEarliest, nil // this applies to partitions that are added later
-	if !c.topic.IsPersistent() {                               // it drops messages for a consumer without permits
+	// this applies to partitions that are added later
+	co.opts.Initial = edge.InitialEarliest
+	co.opts.Start = nil
+	if !c.topic.IsPersistent() { // it drops messages for a consumer without permits
 		co.inbox.setCredit(co.credit(), co.sources)
 	}
 	return co, nil

@@ -144,7 +144,8 @@ func (out *output) Write(p []byte) (int, error) {
 			out.flush()
 		}
 		n := min(len(rest), fragmentSize-len(out.buf))
-		out.buf, rest = append(out.buf, rest[:n]...), rest[n:]
+		out.buf = append(out.buf, rest[:n]...)
+		rest = rest[n:]
 	}
 	return len(p), nil
 }
@@ -176,10 +177,12 @@ func (out *output) end() error {
 		out.flush()
 		out.err = cmp.Or(out.err, out.fragments.Close())
 	}
-	out.buf, out.fragments = out.buf[:0], nil
+	out.buf = out.buf[:0]
+	out.fragments = nil
 	if out.borrowed != nil {
 		out.conn.srv.fragmentBuffers.Put(out.borrowed)
-		out.buf, out.borrowed = nil, nil
+		out.buf = nil
+		out.borrowed = nil
 	}
 	return out.err
 }

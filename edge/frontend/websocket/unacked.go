@@ -77,16 +77,19 @@ type entryID struct {
 // takeDue is called when the timer has fired. It returns the entries to redeliver, by partition, and
 // forgets all their messages. With rewind, it forgets all messages of those partitions.
 func (u *unacked) takeDue(rewind bool) map[int32][]edge.Position {
-	now, entries, due := time.Now(), map[entryID]bool{}, map[int32][]edge.Position{}
+	now := time.Now()
+	entries := map[entryID]bool{}
+	due := map[int32][]edge.Position{}
 	for id, m := range u.messages {
-		if e := (entryID{id.partition, id.position}); !m.redeliverAt.IsZero() && !m.redeliverAt.After(now) && !entries[e] {
+		e := (entryID{id.partition, id.position})
+		if !m.redeliverAt.IsZero() && !m.redeliverAt.After(now) && !entries[e] {
 			entries[e] = true
 			due[id.partition] = append(due[id.partition], id.position)
 		}
 	}
 	u.due = time.Time{}
 	for id, m := range u.messages {
-		if entries[entryID{id.partition, id.position}] || rewind && due[id.partition] != nil {
+		if entries[entryID{id.partition, id.position}] || (rewind && due[id.partition] != nil) {
 			u.remove(id)
 		} else {
 			u.schedule(m.redeliverAt)

@@ -69,7 +69,8 @@ func (c *Compactor) Load(attachment []byte) (unsaved *State) {
 	if !ok {
 		saved = State{Side: -1}
 	}
-	state, name := saved, c.topic.Name()
+	state := saved
+	name := c.topic.Name()
 	for side := range 2 {
 		if side == saved.Side || !c.svc.stored[name.CompactedLogName(side)] {
 			continue
@@ -121,7 +122,7 @@ func (c *Compactor) Status() edge.CompactionStatus {
 func (c *Compactor) CanAutoStart(now time.Time) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.svc.cfg.Codec != nil && (c.task == nil || !c.task.Running && !now.Before(c.task.retryAt))
+	return c.svc.cfg.Codec != nil && (c.task == nil || (!c.task.Running && !now.Before(c.task.retryAt)))
 }
 
 // Start queues a compaction up to the topic's current end and does not wait for it. The error wraps
@@ -154,7 +155,9 @@ func (c *Compactor) begin(repairOnly bool) error {
 	if c.task.Running {
 		return fmt.Errorf("%w: Compaction already in progress", edge.ErrExists)
 	}
-	c.task.Running, c.task.done, c.task.repairOnly = true, make(chan struct{}), repairOnly
+	c.task.Running = true
+	c.task.done = make(chan struct{})
+	c.task.repairOnly = repairOnly
 	return nil
 }
 
@@ -189,7 +192,8 @@ func (c *Compactor) compact() {
 	closed := c.topic.IfOpen(func() error {
 		c.mu.Lock()
 		defer c.mu.Unlock()
-		c.task.cancel, r.repairOnly = cancel, c.task.repairOnly
+		c.task.cancel = cancel
+		r.repairOnly = c.task.repairOnly
 		return nil
 	})
 	if closed != nil {
@@ -214,11 +218,17 @@ func (c *Compactor) finish(removed int64, took time.Duration, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	t := c.task
-	t.Running, t.Ran, t.Err, t.cancel = false, true, err, nil
+	t.Running = false
+	t.Ran = true
+	t.Err = err
+	t.cancel = nil
 	if err != nil {
-		t.Failed, t.retryAt = now, time.Now().Add(retryDelay)
+		t.Failed = now
+		t.retryAt = time.Now().Add(retryDelay)
 	} else {
-		t.Succeeded, t.Removed, t.Took = now, removed, took
+		t.Succeeded = now
+		t.Removed = removed
+		t.Took = took
 	}
 	close(t.done)
 }

@@ -65,7 +65,8 @@ func (c *Cursor) Ack(p edge.Position, cumulative bool) {
 			i++
 		}
 		c.pending = slices.Delete(c.pending, 0, i)
-		c.markDelete, c.lastDelivered = edge.Max(c.markDelete, p), edge.Max(c.lastDelivered, p)
+		c.markDelete = edge.Max(c.markDelete, p)
+		c.lastDelivered = edge.Max(c.lastDelivered, p)
 		c.overflowed = c.overflowed && p.Less(c.lastDelivered)
 	case found:
 		c.pending = slices.Delete(c.pending, i, i+1)

@@ -55,7 +55,7 @@ type State struct {
 
 // olderThan reports whether other was written after s.
 func (s *State) olderThan(other *State) bool {
-	return s.Horizon.Less(other.Horizon) || s.Horizon == other.Horizon && s.Repairs < other.Repairs
+	return s.Horizon.Less(other.Horizon) || (s.Horizon == other.Horizon && s.Repairs < other.Repairs)
 }
 
 // statePrefix marks an attachment that holds an encoded State.
@@ -86,7 +86,8 @@ func (cl *Ledger) pin() (edge.Log, error) {
 	cl.openMu.Lock()
 	defer cl.openMu.Unlock()
 	cl.mu.Lock()
-	l, err := cl.log, cl.failed
+	l := cl.log
+	err := cl.failed
 	if l != nil || err != nil {
 		defer cl.mu.Unlock()
 		return cl.pinLocked()
@@ -98,7 +99,8 @@ func (cl *Ledger) pin() (edge.Log, error) {
 	if err != nil && !errors.Is(err, ErrLedgerGone) {
 		return nil, err // a retry may succeed
 	}
-	cl.log, cl.failed = l, err
+	cl.log = l
+	cl.failed = err
 	return cl.pinLocked()
 }
 
@@ -157,7 +159,8 @@ func (cl *Ledger) retire() {
 }
 
 func (cl *Ledger) deleteLocked() {
-	cl.log, cl.failed = nil, edge.ErrClosed
+	cl.log = nil
+	cl.failed = edge.ErrClosed
 	cl.owner.svc.cfg.Store.DeleteLog(cl.owner.topic.Name().CompactedLogName(cl.state.Side), func(err error) {
 		if err != nil { // The next load of the topic retries.
 			cl.owner.svc.cfg.Logger.Warn("failed to delete old compacted ledger", "topic", cl.owner.topic.Name().String(), "err", err)
@@ -257,7 +260,9 @@ func toSourcePositions(list []edge.Entry, from edge.Position) []edge.Entry {
 	kept := list[:0]
 	for _, e := range list {
 		if source := e.Meta.Source; source != nil && !source.Position.Less(from) {
-			e.Position, e.Index, e.Meta.Source = source.Position, source.Index, nil
+			e.Position = source.Position
+			e.Index = source.Index
+			e.Meta.Source = nil
 			kept = append(kept, e)
 		}
 	}
@@ -306,7 +311,8 @@ func (cl *Ledger) FindByTime(ms int64) (at edge.Position, ok bool, err error) {
 	ok = false
 	err = l.Scan(edge.Range{First: p, Last: p}, func(_ edge.Position, meta edge.EntryMetadata) bool {
 		if meta.Source != nil {
-			at, ok = meta.Source.Position, true
+			at = meta.Source.Position
+			ok = true
 		}
 		return false
 	})

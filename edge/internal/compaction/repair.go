@@ -38,7 +38,7 @@ func (r *run) repairIfDamaged() error {
 		intact++
 		return true, nil
 	})
-	if err != nil || intact >= old.state.Entries && !old.damaged.Load() {
+	if err != nil || (intact >= old.state.Entries && !old.damaged.Load()) {
 		return err
 	}
 	w, err := r.newWriter(old, old.state.Horizon)

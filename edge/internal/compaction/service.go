@@ -43,7 +43,8 @@ func NewService(cfg Config, exists func(edge.TopicName) bool) *Service {
 			continue
 		}
 		topic := summary.Name
-		topic.Domain, topic.Local = edge.Persistent, topic.Local[:max(strings.LastIndexByte(topic.Local, '/'), 0)]
+		topic.Domain = edge.Persistent
+		topic.Local = topic.Local[:max(strings.LastIndexByte(topic.Local, '/'), 0)]
 		if exists(topic) {
 			s.stored[summary.Name] = true
 		} else {
@@ -98,7 +99,8 @@ func (s *Service) work() {
 	for {
 		s.mu.Lock()
 		if len(s.queue) == 0 {
-			s.queue, s.busy = nil, false
+			s.queue = nil
+			s.busy = false
 			s.mu.Unlock()
 			return
 		}

@@ -65,7 +65,8 @@ func (r *run) compactAll() error {
 		return err
 	}
 	defer lease.Release()
-	r.index, r.chunkSeed = newKeyIndex(), maphash.MakeSeed()
+	r.index = newKeyIndex()
+	r.chunkSeed = maphash.MakeSeed()
 	if err := r.repairIfDamaged(); err != nil || r.repairOnly {
 		return err
 	}
@@ -271,7 +272,8 @@ func (r *run) copyEntry(w *writer, e *edge.Entry, fresh bool) error {
 	if r.isInvisible(e) {
 		return nil
 	}
-	data, last := e.Data, int(e.Meta.Messages)-1
+	data := e.Data
+	last := int(e.Meta.Messages) - 1
 	if !e.Meta.Batch {
 		last = -1
 	}

@@ -45,7 +45,9 @@ func (r *run) newWriter(old *Ledger, horizon edge.Position) (*writer, error) {
 	if err != nil {
 		return nil, fmt.Errorf("create compacted ledger: %w: %w", edge.ErrStorage, err)
 	}
-	w.state.IncarnationID, w.state.Horizon, w.state.LastIndex = w.log.IncarnationID(), horizon, -1
+	w.state.IncarnationID = w.log.IncarnationID()
+	w.state.Horizon = horizon
+	w.state.LastIndex = -1
 	return w, nil
 }
 
@@ -83,7 +85,8 @@ func (w *writer) append(ctx context.Context, e *edge.Entry, data []byte, last in
 	if w.state.Entries == 1 {
 		w.state.First = e.Position
 	}
-	w.state.Last, w.state.LastIndex = e.Position, last
+	w.state.Last = e.Position
+	w.state.LastIndex = last
 	meta := e.Meta
 	meta.Annotation = nil
 	meta.Source = &edge.SourcePosition{Position: e.Position, Index: e.Index}

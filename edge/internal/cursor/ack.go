@@ -46,7 +46,8 @@ func (c *Cursor) Ack(ledgers edge.LedgerList, p edge.Position, ackSet []uint64) 
 		}
 		return out
 	}
-	out.Complete, out.Changed = true, true
+	out.Complete = true
+	out.Changed = true
 	if next, _ := ledgers.After(c.markDelete); next == p {
 		c.setMarkDelete(p)
 		c.skipAcked(ledgers)
@@ -117,7 +118,8 @@ func (c *Cursor) skipAcked(ledgers edge.LedgerList) {
 // ignored if it is empty or next is not stored.
 func (c *Cursor) Reset(ledgers edge.LedgerList, next edge.Position, ackSet []uint64) {
 	c.individuallyAcked.Clear()
-	c.ackSets, c.ackSetWords = rangeset.BlockList[edge.BatchAckSet]{}, 0
+	c.ackSets = rangeset.BlockList[edge.BatchAckSet]{}
+	c.ackSetWords = 0
 	c.ClearRedeliveryCounts()
 	p, ok := ledgers.AtOrAfter(next)
 	if !ok {

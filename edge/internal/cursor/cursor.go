@@ -76,7 +76,8 @@ func (c *Cursor) Properties() map[string]string { return c.props }
 
 // SetProperties replaces the properties with a copy of p.
 func (c *Cursor) SetProperties(p map[string]string) {
-	c.props, c.end = maps.Clone(p), edge.CursorEnd(p)
+	c.props = maps.Clone(p)
+	c.end = edge.CursorEnd(p)
 }
 
 // End returns the last position of a suspended cursor, and edge.Latest for any other.

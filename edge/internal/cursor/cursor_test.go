@@ -62,7 +62,8 @@ func TestAckPartOfBatch(t *testing.T) {
 		}
 	}
 	long := []uint64{0, 32}
-	if got := c.Ack(ledgers, edge.Position{Ledger: 1, Entry: 2}, long); got.FreedOf(70) != 69 || !slices.Equal(c.AckSet(edge.Position{Ledger: 1, Entry: 2}), long) {
+	got := c.Ack(ledgers, edge.Position{Ledger: 1, Entry: 2}, long)
+	if got.FreedOf(70) != 69 || !slices.Equal(c.AckSet(edge.Position{Ledger: 1, Entry: 2}), long) {
 		t.Errorf("freed %d of 70 messages with ack set %x, want 69 and [0 20]", got.FreedOf(70), c.AckSet(edge.Position{Ledger: 1, Entry: 2}))
 	}
 	long[1] = 0
@@ -250,7 +251,8 @@ func TestRedeliveryCounts(t *testing.T) {
 	c.IncRedeliveryCount(edge.Position{Ledger: 1, Entry: 3})
 	c.IncRedeliveryCount(edge.Position{Ledger: 1, Entry: 6})
 	c.AckCumulative(ledgers, edge.Position{Ledger: 1, Entry: 4}, nil)
-	if want := []edge.RedeliveryCount{{Position: edge.Position{Ledger: 1, Entry: 6}, Count: 1}}; !slices.Equal(c.State().RedeliveryCounts, want) {
+	want := []edge.RedeliveryCount{{Position: edge.Position{Ledger: 1, Entry: 6}, Count: 1}}
+	if !slices.Equal(c.State().RedeliveryCounts, want) {
 		t.Errorf("counts %v, want %v", c.State().RedeliveryCounts, want)
 	}
 	c.ClearRedeliveryCounts()

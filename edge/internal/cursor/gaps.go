@@ -92,7 +92,9 @@ func (g *gap) trimBefore(index uint64) {
 // trimFrom removes the messages from index on, which must lie inside the gap.
 func (g *gap) trimFrom(index uint64) {
 	g.Bytes = g.bytesOf(index - g.First)
-	g.Last, g.inFlightEnd, g.UnsureEnd = index-1, min(g.inFlightEnd, index), min(g.UnsureEnd, index)
+	g.Last = index - 1
+	g.inFlightEnd = min(g.inFlightEnd, index)
+	g.UnsureEnd = min(g.UnsureEnd, index)
 }
 
 // bytesOf estimates the size of n of the gap's messages.
@@ -133,7 +135,8 @@ func (l GapList) AbandonInFlight() {
 
 // Rewind removes the messages from the index next on, because they will be read again.
 func (l *GapList) Rewind(next uint64) {
-	gaps, i := *l, 0
+	gaps := *l
+	i := 0
 	for i < len(gaps) && gaps[i].Last < next {
 		i++
 	}

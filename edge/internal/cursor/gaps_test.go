@@ -18,8 +18,11 @@ func TestGapListAgainstModel(t *testing.T) {
 	for seed := range uint64(300) {
 		rng := rand.New(rand.NewPCG(seed, 3))
 		var l GapList
-		why, inFlight := map[uint64]edge.DropReason{}, map[uint64]bool{}
-		mark, delivered, full := uint64(0), uint64(0), false
+		why := map[uint64]edge.DropReason{}
+		inFlight := map[uint64]bool{}
+		mark := uint64(0)
+		delivered := uint64(0)
+		full := false
 		for range 60 {
 			switch rng.IntN(6) {
 			case 0, 1: // the consumer receives messages
@@ -50,7 +53,8 @@ func TestGapListAgainstModel(t *testing.T) {
 				inFlightEnd := min(max(delivered, g.First), g.Last+1)
 				for i := g.First; i <= g.Last; i++ {
 					if _, known := why[i]; !known {
-						why[i], inFlight[i] = g.Reason, i < inFlightEnd
+						why[i] = g.Reason
+						inFlight[i] = i < inFlightEnd
 					}
 				}
 				l.AddInFlight(g, delivered, 0)
@@ -69,7 +73,7 @@ func TestGapListAgainstModel(t *testing.T) {
 		}
 		got := map[uint64]edge.DropReason{}
 		for i, g := range l {
-			if i > 0 && g.First <= l[i-1].Last || g.First > g.Last {
+			if (i > 0 && g.First <= l[i-1].Last) || g.First > g.Last {
 				t.Fatalf("seed %d: gaps are not ascending and disjoint: %+v", seed, l)
 			}
 			for at := g.First; at <= g.Last; at++ {
@@ -77,7 +81,7 @@ func TestGapListAgainstModel(t *testing.T) {
 			}
 		}
 		for i, reason := range why {
-			if have, ok := got[i]; !ok || have != reason && !full {
+			if have, ok := got[i]; !ok || (have != reason && !full) {
 				t.Fatalf("seed %d: message %d was dropped (%v), but has no such gap in %+v", seed, i, reason, l)
 			}
 		}

@@ -81,7 +81,8 @@ func TestCursorAgainstModel(t *testing.T) {
 				}
 			},
 			"ack part": func(r *rapid.T) {
-				p, ackSet := topic.DrawPosition(r), word(r)
+				p := topic.DrawPosition(r)
+				ackSet := word(r)
 				c.Ack(topic.Ledgers, p, []uint64{ackSet})
 				if topic.Ledgers.Contains(p) {
 					model.ackPart(p, ackSet)
@@ -93,7 +94,8 @@ func TestCursorAgainstModel(t *testing.T) {
 				model.ackUpTo(topic, p)
 			},
 			"ack cumulative part": func(r *rapid.T) {
-				p, ackSet := topic.DrawPosition(r), word(r)
+				p := topic.DrawPosition(r)
+				ackSet := word(r)
 				c.AckCumulative(topic.Ledgers, p, []uint64{ackSet})
 				model.ackUpTo(topic, p.Before())
 				if topic.Ledgers.Contains(p) {
@@ -123,7 +125,8 @@ func TestCursorAgainstModel(t *testing.T) {
 					return
 				}
 				p := rapid.SampledFrom(topic.Stored).Draw(r, "position")
-				if got := c.IncRedeliveryCount(p); model.acked[p] && got != 0 || !model.acked[p] && got != model.counts[p]+1 {
+				got := c.IncRedeliveryCount(p)
+				if (model.acked[p] && got != 0) || (!model.acked[p] && got != model.counts[p]+1) {
 					r.Fatalf("IncRedeliveryCount(%v) = %d, previous count %d", p, got, model.counts[p])
 				}
 				if !model.acked[p] {
@@ -170,7 +173,8 @@ func checkCursor(r *rapid.T, topic *ledgertest.Model, c *Cursor, model *modelCur
 		if c.Acked(p) != model.acked[p] {
 			r.Fatalf("Acked(%v) = %v", p, c.Acked(p))
 		}
-		if ackSet := c.AckSet(p); model.ackSets[p] == 0 && ackSet != nil || model.ackSets[p] != 0 && !slices.Equal(ackSet, []uint64{model.ackSets[p]}) {
+		ackSet := c.AckSet(p)
+		if (model.ackSets[p] == 0 && ackSet != nil) || (model.ackSets[p] != 0 && !slices.Equal(ackSet, []uint64{model.ackSets[p]})) {
 			r.Fatalf("AckSet(%v) = %x, want %x", p, ackSet, model.ackSets[p])
 		}
 		if c.RedeliveryCount(p) != model.counts[p] {
@@ -185,7 +189,7 @@ func checkCursor(r *rapid.T, topic *ledgertest.Model, c *Cursor, model *modelCur
 		r.Fatalf("BacklogBytes() = %d, want %d", got, 10*len(unacked))
 	}
 	first, ok := c.FirstUnacked(ledgers)
-	if ok != (len(unacked) > 0) || ok && first != unacked[0] {
+	if ok != (len(unacked) > 0) || (ok && first != unacked[0]) {
 		r.Fatalf("FirstUnacked() = %v, %v of %v", first, ok, unacked)
 	}
 	if next, ok := ledgers.After(c.MarkDelete()); ok && next != first {

@@ -93,7 +93,8 @@ func (t *Table) Acquire(name string, generated bool) *Sequence {
 		t.bytes += s.bytes(name)
 	}
 	t.lruClock++
-	s.generated, s.lastUsed = generated, t.lruClock
+	s.generated = generated
+	s.lastUsed = t.lruClock
 	s.users++
 	return s
 }
@@ -151,7 +152,8 @@ func (t *Table) Excess() (names []string) {
 	}
 	for _, name := range t.unused() {
 		if excess > 0 {
-			names, excess = append(names, name), excess-t.sequences[name].bytes(name)
+			names = append(names, name)
+			excess = excess - t.sequences[name].bytes(name)
 		}
 	}
 	return names

@@ -12,7 +12,8 @@ type writableSink struct{ Sink }
 func (writableSink) WritableBytes() int { return 1 }
 
 func TestChunkDoesNotOvertakeADeferredOne(t *testing.T) {
-	d, c := new(Shared), NewConsumer(&edge.SubscribeOptions{}, nil, 0, writableSink{})
+	d := new(Shared)
+	c := NewConsumer(&edge.SubscribeOptions{}, nil, 0, writableSink{})
 	d.insertConsumer(c)
 	chunk := func(id int32) *edge.Entry {
 		return &edge.Entry{Position: edge.Position{Entry: int64(id)}, Meta: edge.EntryMetadata{Chunk: edge.Chunk{UUID: "u", ID: id, Total: 3}}}

@@ -44,7 +44,8 @@ func (d *delayTracker) addWithin(p edge.Position, due int64, limit int) (out edg
 		}
 		d.remove(latest.position)
 		d.addOverflow(latest.position.Ledger, latest.due)
-		out, full = latest.position, true
+		out = latest.position
+		full = true
 	}
 	d.byDue.Insert(d.dueIndex(e), e)
 	d.byPosition.Insert(d.positionIndex(p), e)
@@ -92,11 +93,13 @@ func (d *delayTracker) takeDue(now int64, limit int) []edge.Position {
 // nextDue returns the earliest due time, including untracked entries, or false if nothing is delayed.
 func (d *delayTracker) nextDue() (due int64, ok bool) {
 	if e := d.byDue.At(rangeset.Index{}); e != nil {
-		due, ok = e.due, true
+		due = e.due
+		ok = true
 	}
 	for _, overflowDue := range d.overflow {
 		if !ok || overflowDue < due {
-			due, ok = overflowDue, true
+			due = overflowDue
+			ok = true
 		}
 	}
 	return due, ok
@@ -107,7 +110,7 @@ func (d *delayTracker) nextDue() (due int64, ok bool) {
 // those ledgers again, and repeat the call until it returns none.
 func (d *delayTracker) ledgersToScan() []int64 {
 	due, ok := d.nextDue()
-	if e := d.byDue.At(rangeset.Index{}); !ok || e != nil && e.due == due {
+	if e := d.byDue.At(rangeset.Index{}); !ok || (e != nil && e.due == due) {
 		return nil
 	}
 	var out []int64

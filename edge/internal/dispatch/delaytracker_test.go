@@ -29,7 +29,9 @@ func TestDelayTrackerReturnsPositionOrder(t *testing.T) {
 	if got := d.takeDue(9, 9); got != nil {
 		t.Errorf("takeDue(9, 9) = %v, want none", got)
 	}
-	if got, want := d.takeDue(40, 2), []edge.Position{{Ledger: 1, Entry: 4}, {Ledger: 2, Entry: 0}}; !slices.Equal(got, want) {
+	got := d.takeDue(40, 2)
+	want := []edge.Position{{Ledger: 1, Entry: 4}, {Ledger: 2, Entry: 0}}
+	if !slices.Equal(got, want) {
 		t.Errorf("takeDue(40, 2) = %v, want %v", got, want)
 	}
 	if got, want := d.takeDue(60, 9), []edge.Position{{Ledger: 1, Entry: 1}, {Ledger: 1, Entry: 7}}; !slices.Equal(got, want) || d.len() != 0 {
@@ -148,7 +150,8 @@ func TestDelayTrackerAgainstMap(t *testing.T) {
 					t.Fatalf("seed %d: at %d %v is late, due %d", seed, now, p, due)
 				}
 			}
-			if due, ok := d.nextDue(); len(waiting) > 0 && (!ok || due > slices.Min(slices.Collect(maps.Values(waiting)))) {
+			due, ok := d.nextDue()
+			if len(waiting) > 0 && (!ok || due > slices.Min(slices.Collect(maps.Values(waiting)))) {
 				t.Fatalf("seed %d: next %d, %v", seed, due, ok)
 			}
 			if d.len() > maxDelayed {

@@ -60,13 +60,15 @@ func chooseActive(topic string, partition int, candidates []candidate, current i
 // hash. On a tie it prefers the current one, then the last to join.
 func chooseByHashRing(topic string, candidates []candidate, eligible []int, current int) int {
 	target := ringHash([]byte(topic))
-	chosen, nearest := -1, uint32(0)
+	chosen := -1
+	nearest := uint32(0)
 	for _, i := range eligible {
 		distance := candidates[i].distance(target)
 		tie := chosen >= 0 && distance == nearest && chosen != current &&
 			(i == current || candidates[i].joinOrder > candidates[chosen].joinOrder)
 		if chosen < 0 || distance < nearest || tie {
-			chosen, nearest = i, distance
+			chosen = i
+			nearest = distance
 		}
 	}
 	return chosen

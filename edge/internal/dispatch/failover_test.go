@@ -29,7 +29,8 @@ func TestRingHash(t *testing.T) {
 
 // The expected consumers were observed on Pulsar 4.0.7 with raw, Go and Java clients.
 func TestChooseActiveMatchesPulsar(t *testing.T) {
-	raw, goClient := "persistent://public/default/failover-plain", "persistent://public/default/go-failover"
+	raw := "persistent://public/default/failover-plain"
+	goClient := "persistent://public/default/go-failover"
 	for _, c := range []struct {
 		topic     string
 		partition int

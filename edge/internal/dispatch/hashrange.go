@@ -49,11 +49,14 @@ func (s *hashRangeSelector[C]) addAutoSplit(c C) error {
 		s.owned = []ownedRange[C]{{edge.HashRange{First: 0, Last: hashRangeSize}, c}}
 		return nil
 	}
-	biggest, size, lower := 0, 0, 0
+	biggest := 0
+	size := 0
+	lower := 0
 	for i, r := range s.owned {
 		// No key hashes to 0, so ranges are measured as (lower, upper].
 		if n := r.Last - lower; n > size {
-			biggest, size = i, n
+			biggest = i
+			size = n
 		}
 		lower = r.Last
 	}
@@ -96,7 +99,8 @@ func union(ranges []edge.HashRange) []edge.HashRange {
 	slices.SortFunc(sorted, func(a, b edge.HashRange) int { return cmp.Compare(a.First, b.First) })
 	out := sorted[:0]
 	for _, r := range sorted {
-		r.First, r.Last = max(r.First, 0), min(r.Last, hashRangeSize)
+		r.First = max(r.First, 0)
+		r.Last = min(r.Last, hashRangeSize)
 		switch n := len(out); {
 		case r.First > r.Last:
 		case n > 0 && r.First <= out[n-1].Last:
@@ -118,7 +122,8 @@ func (s *hashRangeSelector[C]) remove(c C) {
 			continue
 		}
 		if !s.sticky {
-			r.First, first = first, r.Last+1
+			r.First = first
+			first = r.Last + 1
 		}
 		kept = append(kept, r)
 	}

@@ -69,10 +69,13 @@ func (m splitModel) join(c int) {
 		m[65536] = c
 		return
 	}
-	lower, at, size := 0, 0, 0
+	lower := 0
+	at := 0
+	size := 0
 	for _, u := range m.uppers() {
 		if u-lower > size {
-			at, size = u, u-lower
+			at = u
+			size = u - lower
 		}
 		lower = u
 	}
@@ -175,7 +178,7 @@ func TestStickyRanges(t *testing.T) {
 			t.Errorf("addSticky(%s, %v) = %v, want %q", step.consumer, step.ranges, err, step.text)
 		}
 		var conflict *rangeConflict[string]
-		if errors.As(err, &conflict) != (step.holder != "") || conflict != nil && conflict.holder != step.holder {
+		if errors.As(err, &conflict) != (step.holder != "") || (conflict != nil && conflict.holder != step.holder) {
 			t.Errorf("addSticky(%s, %v): unexpected conflict %v", step.consumer, step.ranges, conflict)
 		}
 	}

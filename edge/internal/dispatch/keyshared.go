@@ -97,7 +97,8 @@ func (k *keySharedState) removePending(keyHash uint16) {
 	if owner.entries <= 0 {
 		delete(k.owners, keyHash)
 		if k.queuedPerHash[keyHash] > 0 {
-			k.allBlocked, k.unblocked = false, true
+			k.allBlocked = false
+			k.unblocked = true
 		}
 		return
 	}

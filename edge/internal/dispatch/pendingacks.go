@@ -44,7 +44,8 @@ func (d *Shared) reduceUnacked(c *Consumer, messages int) {
 
 // unblockConsumer unblocks c and adds the permits that it sent while blocked.
 func (d *Shared) unblockConsumer(c *Consumer) {
-	c.blocked, d.unblocked = false, true
+	c.blocked = false
+	d.unblocked = true
 	c.permits = addPermits(c.permits, c.permitsWhileBlocked)
 	c.permitsWhileBlocked = 0
 }
@@ -53,7 +54,8 @@ func (d *Shared) unblockConsumer(c *Consumer) {
 // messages.
 func (d *Shared) UpdateBlocked() {
 	if _, perSubscription := d.host.UnackedLimits(); d.blocked && d.unacked < max(perSubscription/2, 1) {
-		d.blocked, d.unblocked = false, true
+		d.blocked = false
+		d.unblocked = true
 	}
 }
 
@@ -106,10 +108,12 @@ func (d *Shared) Reset() {
 	if d.keys != nil {
 		d.keys.clear()
 	}
-	d.unacked, d.blocked = 0, false
+	d.unacked = 0
+	d.blocked = false
 	d.readPos = d.cursor.MarkDelete()
 	d.lease.Release()
-	d.lease, d.reserved = memory.Lease{}, 0
+	d.lease = memory.Lease{}
+	d.reserved = 0
 	d.shrinkMaps()
 }
 
@@ -171,10 +175,14 @@ func (d *Shared) releaseMemory() {
 
 // shrinkMaps frees the buckets of deleted entries, which Go maps keep.
 func (d *Shared) shrinkMaps() {
-	d.pending, d.delayedHashes, d.chunks.owners = memory.CompactMap(d.pending), memory.CompactMap(d.delayedHashes), memory.CompactMap(d.chunks.owners)
+	d.pending = memory.CompactMap(d.pending)
+	d.delayedHashes = memory.CompactMap(d.delayedHashes)
+	d.chunks.owners = memory.CompactMap(d.chunks.owners)
 	if k := d.keys; k != nil {
-		k.queued, k.queuedPerHash = memory.CompactMap(k.queued), memory.CompactMap(k.queuedPerHash)
-		k.owners, k.blockedHashes = memory.CompactMap(k.owners), memory.CompactMap(k.blockedHashes)
+		k.queued = memory.CompactMap(k.queued)
+		k.queuedPerHash = memory.CompactMap(k.queuedPerHash)
+		k.owners = memory.CompactMap(k.owners)
+		k.blockedHashes = memory.CompactMap(k.blockedHashes)
 	}
 }
 
@@ -259,7 +267,7 @@ func (d *Shared) ApplyLimits() {
 	}
 	was := d.blocked
 	d.blocked = perSubscription > 0 && d.unacked >= perSubscription
-	d.unblocked = d.unblocked || was && !d.blocked
+	d.unblocked = d.unblocked || (was && !d.blocked)
 }
 
 // Delivered implements Dispatcher.

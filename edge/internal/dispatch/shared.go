@@ -99,7 +99,8 @@ func (d *Shared) Unblocked() bool {
 	was := d.unblocked
 	d.unblocked = false
 	if d.keys != nil && d.keys.unblocked {
-		d.keys.unblocked, was = false, true
+		d.keys.unblocked = false
+		was = true
 	}
 	return was
 }
@@ -108,7 +109,8 @@ func (d *Shared) Unblocked() bool {
 func (d *Shared) Plan(bounds *Bounds) Plan {
 	d.releaseMemory()
 	d.turnRemaining = 0 // every read starts with the next consumer, as in Pulsar
-	permits, blocked := 0, false
+	permits := 0
+	blocked := false
 	for _, c := range d.consumers {
 		if c.ready() {
 			permits = addPermits(permits, c.permits)
@@ -300,7 +302,8 @@ func (d *Shared) chooseRoundRobin(messages int) *Consumer {
 	for i := range list {
 		at := (next + i) % len(list)
 		if c := list[at]; c.opts.Priority == level && c.ready() {
-			d.turn, d.turnRemaining = at, turnMessages-messages
+			d.turn = at
+			d.turnRemaining = turnMessages - messages
 			return c
 		}
 	}
@@ -325,6 +328,9 @@ func (d *Shared) ReadPosition() edge.Position { return d.readPos }
 
 // FillStats implements Dispatcher.
 func (d *Shared) FillStats(st *edge.SubscriptionStats) {
-	st.Read, st.Unacked, st.Blocked = d.readPos, int64(d.unacked), d.blocked
-	st.Replay, st.Delayed = d.redeliveries.Len(), int64(d.delayed.len())
+	st.Read = d.readPos
+	st.Unacked = int64(d.unacked)
+	st.Blocked = d.blocked
+	st.Replay = d.redeliveries.Len()
+	st.Delayed = int64(d.delayed.len())
 }

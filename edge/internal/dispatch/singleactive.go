@@ -61,7 +61,8 @@ func (d *SingleActive) electActive() {
 	best := d.preferredConsumer()
 	switch {
 	case best == nil:
-		d.active, d.successor = nil, nil
+		d.active = nil
+		d.successor = nil
 	case d.active == nil && !d.host.Seeking():
 		d.successor = nil
 		d.activate(best)
@@ -105,7 +106,8 @@ func (d *SingleActive) preferredConsumer() *Consumer {
 
 // activate makes c the active consumer, rewinds, and notifies all Failover consumers.
 func (d *SingleActive) activate(c *Consumer) {
-	d.active, d.successor = c, nil
+	d.active = c
+	d.successor = nil
 	d.Rewind()
 	for _, o := range d.consumers {
 		if o.opts.Type == edge.Failover {
@@ -142,7 +144,9 @@ func (d *SingleActive) Offer(bounds *Bounds, p *Plan, e *edge.Entry, lease *memo
 	if c == nil || !c.ready() {
 		return false
 	}
-	p.Progressed, d.readPos, d.deliveredEnd = true, e.Position.Next(), e.LastIndex()+1
+	p.Progressed = true
+	d.readPos = e.Position.Next()
+	d.deliveredEnd = e.LastIndex() + 1
 	ackSet := d.host.AckSet(e.Position)
 	c.sink.Deliver(bounds, e, ackSet, 0, lease)
 	return true
@@ -161,19 +165,24 @@ func (d *SingleActive) Rewind() {
 }
 
 // Reset implements Dispatcher.
-func (d *SingleActive) Reset() { d.readPos, d.deliveredEnd = d.host.RewindPosition(), 0 }
+func (d *SingleActive) Reset() {
+	d.readPos = d.host.RewindPosition()
+	d.deliveredEnd = 0
+}
 
 // Return implements Dispatcher. Reading continues at p.
 func (d *SingleActive) Return(c *Consumer, p edge.Position) {
 	if c == d.active && p.Less(d.readPos) {
-		d.readPos, d.deliveredEnd = p, 0
+		d.readPos = p
+		d.deliveredEnd = 0
 		d.host.InvalidateRead()
 	}
 }
 
 // ReadFrom continues reading at p. The consumer has kept the messages below the index deliveredEnd.
 func (d *SingleActive) ReadFrom(p edge.Position, deliveredEnd uint64) {
-	d.readPos, d.deliveredEnd = p, deliveredEnd
+	d.readPos = p
+	d.deliveredEnd = deliveredEnd
 }
 
 // SelectConsumer implements Dispatcher.
@@ -193,7 +202,10 @@ func (d *SingleActive) FillStats(st *edge.SubscriptionStats) {
 }
 
 // Skip implements Dispatcher.
-func (d *SingleActive) Skip(p *Plan, pos edge.Position) { p.Progressed, d.readPos = true, pos.Next() }
+func (d *SingleActive) Skip(p *Plan, pos edge.Position) {
+	p.Progressed = true
+	d.readPos = pos.Next()
+}
 
 // Drop implements Dispatcher. It does nothing, because reads skip acknowledged entries.
 func (d *SingleActive) Drop(edge.Range) {}

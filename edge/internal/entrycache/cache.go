@@ -146,7 +146,7 @@ func (c *Cache[K]) Read(topic K, want []edge.Range, maxEntries, maxBytes int) (l
 	for _, w := range want {
 		for p := w.First; !w.Last.Less(p); p = p.Next() {
 			e := tc.at(p)
-			full := len(list) == maxEntries || len(list) > 0 && bytes >= int64(maxBytes)
+			full := len(list) == maxEntries || (len(list) > 0 && bytes >= int64(maxBytes))
 			if e == nil || full {
 				return list, bytes, len(list) > 0
 			}

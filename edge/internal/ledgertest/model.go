@@ -84,7 +84,7 @@ func (m *Model) DropHead(i, n int) {
 func (m *Model) Mutate(r *rapid.T) (lost bool) {
 	closed := len(m.Ledgers.Closed)
 	switch kind := rapid.IntRange(0, 9).Draw(r, "change"); {
-	case kind < 5 || closed == 0 && kind > 6:
+	case kind < 5 || (closed == 0 && kind > 6):
 		m.Append(rapid.IntRange(1, 8).Draw(r, "entries"))
 	case kind < 7:
 		m.Roll()

@@ -14,7 +14,8 @@ func TestWaitForBuffersIsAProblem(t *testing.T) {
 		l := memory.NewLimiter(32 << 20)
 		m := NewMonitor(l)
 		held, _ := l.TryAcquire(memory.PoolPublish, 5<<20)
-		uploader, other := l.NewClient("192.0.2.1", func(error) {}), l.NewClient("192.0.2.1", func(error) {})
+		uploader := l.NewClient("192.0.2.1", func(error) {})
+		other := l.NewClient("192.0.2.1", func(error) {})
 		uploader.SetRole("camera")
 		other.SetRole("camera")
 		second := l.ForceAcquire(memory.PoolPublish, 5<<20)
@@ -27,7 +28,8 @@ func TestWaitForBuffersIsAProblem(t *testing.T) {
 			}
 			<-time.After(time.Second)
 		}
-		if got := m.Problem(); !strings.Contains(got, "waited 5s for 5120 KiB") || !strings.Contains(got, `role "camera" at 192.0.2.1 hold 10240 KiB`) {
+		got := m.Problem()
+		if !strings.Contains(got, "waited 5s for 5120 KiB") || !strings.Contains(got, `role "camera" at 192.0.2.1 hold 10240 KiB`) {
 			t.Errorf("problem %q does not describe the wait", got)
 		}
 		held.Release()

@@ -27,7 +27,9 @@ func (l *BlockList[T]) End() Index { return Index{len(l.blocks), 0} }
 // Search returns the index of the first element for which match is true, or End. As with
 // sort.Search, match must then be true for all later elements.
 func (l *BlockList[T]) Search(match func(*T) bool) Index {
-	lo, hi := 0, len(l.blocks) // the first block whose last element matches
+	// the first block whose last element matches
+	lo := 0
+	hi := len(l.blocks)
 	for lo < hi {
 		mid := int(uint(lo+hi) >> 1)
 		if b := l.blocks[mid]; match(&b[len(b)-1]) {
@@ -40,7 +42,8 @@ func (l *BlockList[T]) Search(match func(*T) bool) Index {
 		return Index{lo, 0}
 	}
 	block := l.blocks[lo]
-	i, j := 0, len(block)-1
+	i := 0
+	j := len(block) - 1
 	for i < j {
 		mid := int(uint(i+j) >> 1)
 		if match(&block[mid]) {

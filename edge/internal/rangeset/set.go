@@ -15,7 +15,7 @@ type Set struct {
 // firstEndingAtOrAfter returns the index of the first range that ends at or after p.
 func (s *Set) firstEndingAtOrAfter(p edge.Position) Index {
 	return s.list.Search(func(rng *edge.EntryRange) bool {
-		return rng.Ledger > p.Ledger || rng.Ledger == p.Ledger && rng.Last >= p.Entry
+		return rng.Ledger > p.Ledger || (rng.Ledger == p.Ledger && rng.Last >= p.Entry)
 	})
 }
 
@@ -57,7 +57,8 @@ func (s *Set) AddRange(rng edge.EntryRange) {
 		if old == nil || old.Ledger != rng.Ledger || old.First-1 > rng.Last {
 			break
 		}
-		rng.First, rng.Last = min(rng.First, old.First), max(rng.Last, old.Last)
+		rng.First = min(rng.First, old.First)
+		rng.Last = max(rng.Last, old.Last)
 		s.n -= old.Len()
 		s.list.Remove(at)
 		at = s.firstEndingAtOrAfter(rng.Start())

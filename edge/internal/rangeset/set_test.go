@@ -110,7 +110,7 @@ func checkQueries(r *rapid.T, set *Set, want map[edge.Position]bool, p edge.Posi
 	if want := all[len(all)-len(from):]; !slices.Equal(from, want) {
 		r.Fatalf("From(%v) = %v of %v", p, from, all)
 	}
-	if len(from) < len(all) && !all[len(all)-len(from)-1].End().Less(p) || len(from) > 0 && from[0].End().Less(p) {
+	if (len(from) < len(all) && !all[len(all)-len(from)-1].End().Less(p)) || (len(from) > 0 && from[0].End().Less(p)) {
 		r.Fatalf("From(%v) = %v of %v", p, from, all)
 	}
 	limit := rapid.IntRange(0, 12).Draw(r, "limit")

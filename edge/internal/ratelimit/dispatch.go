@@ -26,14 +26,15 @@ func (l *DispatchLimiter) Available(r *catalog.DispatchRate, now time.Time) (mes
 	case l.messages == 0 && l.bytes == 0:
 		l.since = now
 	case n > 0:
-		l.messages, l.bytes = carryOver(n, l.messages, r.Messages), carryOver(n, l.bytes, r.Bytes)
+		l.messages = carryOver(n, l.messages, r.Messages)
+		l.bytes = carryOver(n, l.bytes, r.Bytes)
 		l.since = l.since.Add(time.Duration(n) * period)
 	}
 	messages = math.MaxInt64
 	if r.Messages > 0 {
 		messages = r.Messages - l.messages
 	}
-	if messages <= 0 || r.Bytes > 0 && l.bytes >= r.Bytes {
+	if messages <= 0 || (r.Bytes > 0 && l.bytes >= r.Bytes) {
 		return 0, l.since.Add(period)
 	}
 	return messages, time.Time{}

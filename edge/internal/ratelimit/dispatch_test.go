@@ -34,7 +34,7 @@ func TestDispatchLimiter(t *testing.T) {
 		p.Available(x.rate, start)
 		p.Consume(x.messages, x.bytes)
 		left, until := p.Available(x.rate, at(x.later))
-		if left != x.left || left == 0 && !until.Equal(at(x.wait)) {
+		if left != x.left || (left == 0 && !until.Equal(at(x.wait))) {
 			t.Errorf("%s: %d available, wait %v, want %d and %v", x.name, left, until.Sub(start), x.left, x.wait)
 		}
 	}

@@ -32,7 +32,8 @@ func (b *PublishBucket) SetRate(r catalog.PublishRate, now time.Time) {
 		return min(tokens, float64(to))
 	}
 	b.Refill(now)
-	b.messages, b.bytes = convert(b.messages, b.rate.Messages, r.Messages), convert(b.bytes, b.rate.Bytes, r.Bytes)
+	b.messages = convert(b.messages, b.rate.Messages, r.Messages)
+	b.bytes = convert(b.bytes, b.rate.Bytes, r.Bytes)
 	b.rate = r
 }
 

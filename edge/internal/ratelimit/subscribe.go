@@ -20,7 +20,8 @@ type SubscribeLimiter struct {
 // Allow counts one attempt of the given consumer and reports whether r permits it.
 func (l *SubscribeLimiter) Allow(r *catalog.SubscribeRate, consumer string, now time.Time) bool {
 	if l.counts == nil || now.Sub(l.since).Seconds() >= float64(r.Period) {
-		l.since, l.counts = now, map[uint32]int64{}
+		l.since = now
+		l.counts = map[uint32]int64{}
 	}
 	key := crc32.ChecksumIEEE([]byte(consumer))
 	if l.counts[key] >= r.Times {

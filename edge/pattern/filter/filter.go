@@ -53,7 +53,8 @@ func coversLevels(outer, inner string) bool {
 		case !outerMore:
 			return false
 		}
-		outer, inner = outerRest, innerRest
+		outer = outerRest
+		inner = innerRest
 	}
 }
 
@@ -62,7 +63,8 @@ func Overlaps(a, b string) bool {
 	if excludes(a, b) || excludes(b, a) {
 		return false
 	}
-	a, b = withoutEmptyName(a), withoutEmptyName(b)
+	a = withoutEmptyName(a)
+	b = withoutEmptyName(b)
 	for {
 		x, aRest, aMore := cutLevel(a)
 		y, bRest, bMore := cutLevel(b)
@@ -76,7 +78,8 @@ func Overlaps(a, b string) bool {
 		case !bMore:
 			return aRest == "#"
 		}
-		a, b = aRest, bRest
+		a = aRest
+		b = bRest
 	}
 }
 

@@ -8,7 +8,8 @@ import (
 
 // naiveMatch is section 4.7 written as directly as possible.
 func naiveMatch(filter, name string) bool {
-	f, n := strings.Split(filter, "/"), strings.Split(name, "/")
+	f := strings.Split(filter, "/")
+	n := strings.Split(name, "/")
 	if name[0] == '$' && (f[0] == "+" || f[0] == "#") {
 		return false
 	}
@@ -21,7 +22,8 @@ func naiveMatch(filter, name string) bool {
 
 // enumerate returns every valid topic of at most depth of the given levels.
 func enumerate(depth int, validate func(string) error, levels ...string) []string {
-	all, longest := slices.Clone(levels), levels
+	all := slices.Clone(levels)
+	longest := levels
 	for range depth - 1 {
 		var next []string
 		for _, prefix := range longest {
@@ -29,7 +31,8 @@ func enumerate(depth int, validate func(string) error, levels ...string) []strin
 				next = append(next, prefix+"/"+level)
 			}
 		}
-		all, longest = append(all, next...), next
+		all = append(all, next...)
+		longest = next
 	}
 	return slices.DeleteFunc(all, func(s string) bool { return validate(s) != nil })
 }
@@ -68,7 +71,8 @@ func TestMatchFollowsTheExamplesOfTheStandard(t *testing.T) {
 }
 
 func TestComparisonsAgreeWithTheModelOnAllShortTopics(t *testing.T) {
-	filters, names := shortFilters(), shortNames()
+	filters := shortFilters()
+	names := shortNames()
 	matched := map[string][]bool{}
 	for _, f := range filters {
 		for _, name := range names {
@@ -84,9 +88,10 @@ func TestComparisonsAgreeWithTheModelOnAllShortTopics(t *testing.T) {
 	}
 	for a, inA := range matched {
 		for b, inB := range matched {
-			overlaps, covers := false, true
+			overlaps := false
+			covers := true
 			for i := range names {
-				overlaps = overlaps || inA[i] && inB[i]
+				overlaps = overlaps || (inA[i] && inB[i])
 				covers = covers && (inA[i] || !inB[i])
 			}
 			if Overlaps(a, b) != overlaps {
@@ -172,7 +177,8 @@ func FuzzFilter(f *testing.F) {
 		if ValidateFilter(a) != nil || ValidateFilter(b) != nil || ValidateName(name) != nil {
 			return
 		}
-		inA, inB := naiveMatch(a, name), naiveMatch(b, name)
+		inA := naiveMatch(a, name)
+		inB := naiveMatch(b, name)
 		var trie Trie[string]
 		trie.Add(a, "a")
 		trie.Add(b, "b")

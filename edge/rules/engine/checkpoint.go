@@ -77,7 +77,10 @@ func Restore(checkpoint []byte, current *Program) (*Engine, error) {
 		}
 	}
 	e := New(current)
-	e.topic, e.next, e.clock, e.closing = string(d.bytes()), d.Int(), d.Int(), d.Int()
+	e.topic = string(d.bytes())
+	e.next = d.Int()
+	e.clock = d.Int()
+	e.closing = d.Int()
 	keys := d.Int()
 	maxKeys := int64(MaxKeys)
 	if rule.Window == nil && rule.Deadband == nil {

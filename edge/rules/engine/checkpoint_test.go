@@ -12,7 +12,9 @@ func sampleCheckpoint(t testing.TB, rule Rule) []byte {
 	e := New(mustCompile(t, rule))
 	for i, line := range []string{`10 {"id":"b","cm":1,"volts":230,"amps":1}`, `20 {"id":"a","cm":2,"volts":230,"amps":4}`} {
 		m := parse(line)
-		m.Topic, m.Index, m.Properties = "t", uint64(i), map[string]string{"p": "v"}
+		m.Topic = "t"
+		m.Index = uint64(i)
+		m.Properties = map[string]string{"p": "v"}
 		e.Process(m, &recorder{})
 	}
 	return e.Checkpoint()
@@ -44,7 +46,8 @@ func TestCheckpointFormatIsStable(t *testing.T) {
 }
 
 func TestIncompleteOrNewerCheckpointIsRefused(t *testing.T) {
-	p, checkpoint := mustCompile(t, power), sampleCheckpoint(t, power)
+	p := mustCompile(t, power)
+	checkpoint := sampleCheckpoint(t, power)
 	bad := [][]byte{append(slices.Clone(checkpoint), 0), append([]byte{4}, checkpoint[1:]...)}
 	for n := range checkpoint {
 		bad = append(bad, checkpoint[:n])

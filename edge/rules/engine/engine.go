@@ -120,7 +120,8 @@ func New(p *Program) *Engine {
 // target and the error topic of e.Program() have stored, or -1 for none; outputs up to these are
 // dropped from now on. It then completes the event that the checkpoint announced, if any.
 func (e *Engine) Resume(lastResult, lastRejection int64, sink Sink) {
-	e.lastResult, e.lastRejection = lastResult, lastRejection
+	e.lastResult = lastResult
+	e.lastRejection = lastRejection
 	e.completeEvent(sink)
 }
 
@@ -155,7 +156,8 @@ func (e *Engine) Process(m Message, sink Sink) {
 
 // apply runs the steps of the rule. It changes nothing if it returns an error.
 func (e *Engine) apply(m Message, sink Sink) (err error) {
-	p, s := e.program, newScope(m)
+	p := e.program
+	s := newScope(m)
 	if p.where != nil {
 		if pass, err := evaluate(s, p.where, as[bool]); !pass {
 			return err
@@ -195,7 +197,8 @@ func (e *Engine) applyDeadband(s *scope, sink Sink) error {
 	k := e.keys.get(id)
 	if k != nil && (slices.Equal(x, k.numbers) || math.Abs(x[0]-k.numbers[0]) < d.Change) {
 		// A clock that jumped back must not suspend the heartbeat.
-		if elapsed := max(s.Arrival-k.time, k.time-s.Arrival); d.Heartbeat == 0 || elapsed < d.Heartbeat.Milliseconds() {
+		elapsed := max(s.Arrival-k.time, k.time-s.Arrival)
+		if d.Heartbeat == 0 || elapsed < d.Heartbeat.Milliseconds() {
 			e.keys.touch(k)
 			return nil
 		}
@@ -288,7 +291,8 @@ func (e *Engine) emit(m Message, window bool, reason error, sink Sink) {
 		out.Rejected = strings.ToValidUTF8(reason.Error(), "?")
 		out.Properties = make(map[string]string, len(m.Properties)+2)
 		maps.Copy(out.Properties, m.Properties)
-		out.Properties[RuleProperty], out.Properties[ErrorProperty] = e.program.rule.Name, out.Rejected
+		out.Properties[RuleProperty] = e.program.rule.Name
+		out.Properties[ErrorProperty] = out.Rejected
 	}
 	if out.Sequence > stored {
 		sink.Emit(out)
@@ -392,7 +396,8 @@ func propertiesSize(properties map[string]string) (size int) {
 // Simulate runs p on messages with a new engine, and then lets time pass until every window has closed.
 // It ignores Message.Index.
 func Simulate(p *Program, messages iter.Seq[Message], emit func(Output)) {
-	e, sink := New(p), volatileSink(emit)
+	e := New(p)
+	sink := volatileSink(emit)
 	for m := range messages {
 		m.Index = 0 // the sequences are then a plain counter
 		e.Process(m, sink)

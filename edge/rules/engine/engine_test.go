@@ -68,11 +68,13 @@ func (r *recorder) Emit(out Output) {
 	if out.Rejected != "" {
 		line = fmt.Sprintf("%d rejected: %s", out.At/1000, out.Rejected)
 	}
-	r.outputs, r.lines = append(r.outputs, out), append(r.lines, line)
+	r.outputs = append(r.outputs, out)
+	r.lines = append(r.lines, line)
 }
 
 func (r *recorder) Save(checkpoint []byte) error {
-	r.checkpoint, r.lines = checkpoint, append(r.lines, "save")
+	r.checkpoint = checkpoint
+	r.lines = append(r.lines, "save")
 	return r.err
 }
 
@@ -248,7 +250,8 @@ func TestOutputsKeepPropertiesAndEventTime(t *testing.T) {
 		c.rule.Name = "r"
 		m := Message{Topic: "t", Key: "k", Payload: []byte("binary\xff"), Properties: properties, Arrival: 61000, EventTime: 7}
 		Simulate(mustCompile(t, c.rule), slices.Values([]Message{m}), r.Emit)
-		if out := r.outputs[0]; out.Key != c.key || string(out.Payload) != c.payload || out.EventTime != c.eventTime || !maps.Equal(out.Properties, c.properties) {
+		out := r.outputs[0]
+		if out.Key != c.key || string(out.Payload) != c.payload || out.EventTime != c.eventTime || !maps.Equal(out.Properties, c.properties) {
 			t.Errorf("select %q gave %q, event time %d, properties %q", c.rule.Select, r.lines, out.EventTime, out.Properties)
 		}
 	}
@@ -337,7 +340,10 @@ func TestChangedRuleKeepsStateOnlyIfItMeansTheSame(t *testing.T) {
 	r.feed(e, `1 {"id":"a"}`)
 	must(t, e.SetProgram(mustCompile(t, counting(func(r *Rule) { r.Window.Of = map[string]string{} })), &r))
 	r.expect(t)
-	must(t, e.SetProgram(mustCompile(t, counting(func(r *Rule) { r.Where, r.Select = "true", "value.count" })), &r))
+	must(t, e.SetProgram(mustCompile(t, counting(func(r *Rule) {
+		r.Where = "true"
+		r.Select = "value.count"
+	})), &r))
 	r.feed(e, `2 {"id":"a"}`)
 	r.expect(t, "save")
 	must(t, e.SetProgram(mustCompile(t, level), &r))
@@ -396,7 +402,8 @@ func TestDeadbandWithoutChangeTestsEquality(t *testing.T) {
 }
 
 func TestEqualityStateIsSmallAndSurvivesARestart(t *testing.T) {
-	e, frame := New(mustCompile(t, changes)), strings.Repeat("x", MaxPayload)
+	e := New(mustCompile(t, changes))
+	frame := strings.Repeat("x", MaxPayload)
 	var r recorder
 	r.feed(e, "0 "+frame)
 	e, err := Restore(e.Checkpoint(), nil)
@@ -418,7 +425,8 @@ func TestChangeOfRawOrRetainKeepsTheState(t *testing.T) {
 	e := New(mustCompile(t, rule))
 	var r recorder
 	r.feed(e, "0 on")
-	rule.Select, rule.Raw = "upper(text)", true
+	rule.Select = "upper(text)"
+	rule.Raw = true
 	for _, retain := range []bool{false, false, true} {
 		rule.Retain = &retain
 		must(t, e.SetProgram(mustCompile(t, rule), &r))

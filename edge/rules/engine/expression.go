@@ -61,7 +61,8 @@ func compileExpression(field, source string, want []reflect.Kind, passNil bool) 
 		case strings.Contains(message, "exceeds maximum allowed nodes"):
 			message = fmt.Sprintf("the expression has more than %d nodes; chain two rules instead", maxNodes)
 		}
-		offset, err = located.From, errors.New(message)
+		offset = located.From
+		err = errors.New(message)
 	}
 	return nil, &Error{Field: field, Offset: offset, Err: err}
 }
@@ -246,7 +247,7 @@ func newScope(m Message) *scope {
 func (s *scope) variable(name string) (any, error) {
 	isOfMessage := name != "topic" && name != "arrival"
 	isPayload := name == "value" || name == "text"
-	if isPayload || s.Opaque && isOfMessage {
+	if isPayload || (s.Opaque && isOfMessage) {
 		if err := s.checkPayload(); err != nil {
 			return nil, err
 		}
@@ -279,8 +280,8 @@ func isMissing(err error) bool { return errors.As(err, new(missingError)) }
 
 // describesNil reports whether a message of expr is about an operand that is nil. Its errors have no types.
 func describesNil(message string) bool {
-	return strings.HasPrefix(message, "invalid operation: ") && strings.Contains(message, "<nil>") ||
-		strings.HasPrefix(message, "cannot fetch ") && strings.HasSuffix(message, " from <nil>")
+	return (strings.HasPrefix(message, "invalid operation: ") && strings.Contains(message, "<nil>")) ||
+		(strings.HasPrefix(message, "cannot fetch ") && strings.HasSuffix(message, " from <nil>"))
 }
 
 // evaluate runs x in s and converts the result. An error is the reason for a rejection.

@@ -99,7 +99,7 @@ func TestCompileLocatesMistakes(t *testing.T) {
 		e, ok := errors.AsType[*Error](err)
 		if !ok {
 			t.Errorf("%+v: got %v, want %q", c.rule, err, c.message)
-		} else if e.Field != c.field || c.offset != anywhere && e.Offset != c.offset || !strings.Contains(e.Error(), c.message) || strings.Contains(e.Error(), "\n") {
+		} else if e.Field != c.field || (c.offset != anywhere && e.Offset != c.offset) || !strings.Contains(e.Error(), c.message) || strings.Contains(e.Error(), "\n") {
 			t.Errorf("got %q at %d, want %s: %q at %d", e, e.Offset, c.field, c.message, c.offset)
 		}
 	}
@@ -126,7 +126,7 @@ func FuzzPayload(f *testing.F) {
 		for _, p := range programs {
 			var r recorder
 			Simulate(p, slices.Values([]Message{{Payload: payload}}), r.Emit)
-			if len(r.outputs) > 1 || len(r.outputs) == 0 && p.where == nil {
+			if len(r.outputs) > 1 || (len(r.outputs) == 0 && p.where == nil) {
 				t.Fatalf("%+v gave %q", p.rule, r.lines)
 			}
 			for _, out := range r.outputs {
@@ -135,7 +135,7 @@ func FuzzPayload(f *testing.F) {
 					if !bytes.Equal(out.Payload, payload) || len(out.Rejected) > 1024 {
 						t.Fatalf("rejected %q as %q", out.Payload, out.Rejected)
 					}
-				case len(out.Payload) > MaxPayload || len(out.Key) > MaxKeyLength || !p.rule.Raw && !json.Valid(out.Payload) || !json.Valid(payload):
+				case len(out.Payload) > MaxPayload || len(out.Key) > MaxKeyLength || (!p.rule.Raw && !json.Valid(out.Payload)) || !json.Valid(payload):
 					t.Fatalf("%+v gave %q", p.rule, r.lines)
 				case p == identity:
 					var in, got any

@@ -46,7 +46,8 @@ func decodeJSON(payload []byte) (any, error) {
 }
 
 func isTooDeep(payload []byte) bool {
-	depth, inString := 0, false
+	depth := 0
+	inString := false
 	for i := 0; i < len(payload) && depth <= maxDepth; i++ {
 		switch c := payload[i]; {
 		case c == '"':

@@ -37,7 +37,8 @@ func TestDistinctKeysStayWithinTheReportedSize(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			outputs := 0
-			e, sink := New(mustCompile(t, c.rule)), volatileSink(func(Output) { outputs++ })
+			e := New(mustCompile(t, c.rule))
+			sink := volatileSink(func(Output) { outputs++ })
 			before := liveHeap()
 			for i := range keys {
 				e.Process(Message{Index: uint64(i), Key: c.prefix + strconv.Itoa(i), Properties: c.properties}, sink)
@@ -82,7 +83,8 @@ func TestHostilePayloadsStayWithinTheWorkingMemory(t *testing.T) {
 	} {
 		var out Output
 		var before, after runtime.MemStats
-		e, m := New(mustCompile(t, Rule{Select: c.source})), Message{Payload: []byte(c.payload)}
+		e := New(mustCompile(t, Rule{Select: c.source}))
+		m := Message{Payload: []byte(c.payload)}
 		runtime.ReadMemStats(&before)
 		e.Process(m, volatileSink(func(o Output) { out = o }))
 		runtime.ReadMemStats(&after)

@@ -64,7 +64,7 @@ type workerState struct {
 // step is a moment at which the worker can crash. It reports whether the worker is still alive.
 func (m *model) step() bool {
 	m.steps++
-	if m.steps == m.crashAt || m.crashes > 0 && m.crashes < 8 && m.rng.IntN(12) == 0 {
+	if m.steps == m.crashAt || (m.crashes > 0 && m.crashes < 8 && m.rng.IntN(12) == 0) {
 		m.crashed = true
 	}
 	return !m.crashed
@@ -87,7 +87,8 @@ func (m *model) Emit(out Output) {
 }
 
 func (m *model) sync(t *modelTopic, n int) {
-	t.durable, t.pending = append(t.durable, t.pending[:n]...), t.pending[n:]
+	t.durable = append(t.durable, t.pending[:n]...)
+	t.pending = t.pending[n:]
 }
 
 func (m *model) Save(checkpoint []byte) error {
@@ -100,7 +101,8 @@ func (m *model) Save(checkpoint []byte) error {
 		}
 	}
 	if m.step() {
-		m.checkpoint, m.saved = checkpoint, m.worker
+		m.checkpoint = checkpoint
+		m.saved = m.worker
 	}
 	if !m.step() {
 		return errCrashed
@@ -110,7 +112,10 @@ func (m *model) Save(checkpoint []byte) error {
 
 func (m *model) restart() (err error) {
 	m.crashes++
-	m.crashed, m.worker, m.results.pending, m.rejections.pending = false, m.saved, nil, nil
+	m.crashed = false
+	m.worker = m.saved
+	m.results.pending = nil
+	m.rejections.pending = nil
 	if m.engine, err = Restore(m.checkpoint, m.wantedProgram); err == nil {
 		m.engine.Resume(m.results.last(), m.rejections.last(), m)
 	}
@@ -151,7 +156,8 @@ func (m *model) work() {
 		m.event = "timer"
 		m.engine.Advance(m.now+m.worker.correction, m)
 	case n < 21 && m.worker.correction != m.wantedCorrection && !m.engine.Replaying():
-		m.event, m.worker.correction = "clock correction", m.wantedCorrection
+		m.event = "clock correction"
+		m.worker.correction = m.wantedCorrection
 		m.Save(m.engine.Checkpoint())
 	case n < 23:
 		m.event = "rule change"
@@ -237,7 +243,8 @@ func crashEverywhere(t *testing.T, firstSeed, seeds uint64, unsaved string) erro
 		r.Key = "value.id"
 		programs = append(programs, mustCompile(t, r))
 	}
-	runs, crashes := 0, 0
+	runs := 0
+	crashes := 0
 	for seed := firstSeed; seed < firstSeed+seeds; seed++ {
 		for crashAt := 1; ; crashAt++ {
 			m := model{rng: rand.New(rand.NewPCG(seed, 0)), programs: programs, unsaved: unsaved, crashAt: crashAt}
@@ -254,7 +261,8 @@ func crashEverywhere(t *testing.T, firstSeed, seeds uint64, unsaved string) erro
 }
 
 func TestEachInputCountsOnceAcrossCrashes(t *testing.T) {
-	first, seeds := uint64(1), uint64(2)
+	first := uint64(1)
+	seeds := uint64(2)
 	if os.Getenv("WAYSIDE_RUN") == "full" {
 		first, _ = strconv.ParseUint(os.Getenv("WAYSIDE_SEED"), 10, 64)
 		seeds = 100

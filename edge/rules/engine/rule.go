@@ -137,7 +137,8 @@ func checkSettings(r Rule) error {
 	fail := func(field, format string, args ...any) error {
 		return &Error{Field: field, Offset: -1, Err: fmt.Errorf(format, args...)}
 	}
-	d, w := r.Deadband, r.Window
+	d := r.Deadband
+	w := r.Window
 	switch {
 	case r.MaxKeys < 0 || r.MaxKeys > MaxKeys:
 		return fail("max_keys", "must be between 1 and %d, got %d", MaxKeys, r.MaxKeys)
@@ -194,7 +195,8 @@ func (r Rule) Equal(o Rule) bool {
 	if !r.SameState(o) {
 		return false
 	}
-	r.Deadband, r.Window = o.Deadband, o.Window
+	r.Deadband = o.Deadband
+	r.Window = o.Window
 	return reflect.DeepEqual(r, o)
 }
 
@@ -203,7 +205,8 @@ func (r Rule) SameState(o Rule) bool {
 	if r.Key != o.Key || !reflect.DeepEqual(r.Deadband, o.Deadband) {
 		return false
 	}
-	a, b := r.Window, o.Window
+	a := r.Window
+	b := o.Window
 	if a == nil || b == nil {
 		return a == b
 	}

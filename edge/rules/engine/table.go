@@ -121,7 +121,8 @@ func (t *table) update(k *keyState, time int64) {
 }
 
 func (t *table) link(k *keyState) {
-	k.older, k.newer = t.last, nil
+	k.older = t.last
+	k.newer = nil
 	if t.last == nil {
 		t.first = k
 	} else {
@@ -150,12 +151,13 @@ type timeHeap []*keyState
 func (h timeHeap) Len() int { return len(h) }
 
 func (h timeHeap) Less(i, j int) bool {
-	return h[i].time < h[j].time || h[i].time == h[j].time && h[i].key < h[j].key
+	return h[i].time < h[j].time || (h[i].time == h[j].time && h[i].key < h[j].key)
 }
 
 func (h timeHeap) Swap(i, j int) {
 	h[i], h[j] = h[j], h[i]
-	h[i].heapIndex, h[j].heapIndex = i, j
+	h[i].heapIndex = i
+	h[j].heapIndex = j
 }
 
 func (h *timeHeap) Push(x any) {

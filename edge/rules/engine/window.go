@@ -18,7 +18,8 @@ const (
 
 // applyWindow adds the message to its key's window. It changes nothing if it returns an error.
 func (e *Engine) applyWindow(s *scope, sink Sink) (err error) {
-	p, at := e.program, s.Arrival
+	p := e.program
+	at := s.Arrival
 	if p.time != nil {
 		if at, err = evaluate(s, p.time, asTime); err != nil {
 			return err
@@ -37,7 +38,8 @@ func (e *Engine) applyWindow(s *scope, sink Sink) (err error) {
 		values[i], err = evaluate(s, field, asNumber)
 		switch {
 		case isMissing(err):
-			values[i], missing = math.NaN(), append(missing, err)
+			values[i] = math.NaN()
+			missing = append(missing, err)
 		case err != nil:
 			return err
 		case continues && !isFinite(k.stats(i)[statSum]+values[i]):
@@ -61,7 +63,8 @@ func (e *Engine) applyWindow(s *scope, sink Sink) (err error) {
 		e.keys.add(k)
 	}
 	e.addValues(k, values[:len(p.fields)])
-	k.count, k.deliverAt = k.count+1, max(k.deliverAt, s.DeliverAt)
+	k.count = k.count + 1
+	k.deliverAt = max(k.deliverAt, s.DeliverAt)
 	e.keys.update(k, s.Arrival+every-elapsed+p.rule.Window.Grace.Milliseconds())
 	e.evict(sink)
 	return nil
@@ -80,7 +83,8 @@ func (e *Engine) addValues(k *keyState, values []float64) {
 		}
 		stats := k.stats(i)
 		if k.countOf(p, i) == 0 {
-			stats[statMin], stats[statMax] = x, x
+			stats[statMin] = x
+			stats[statMax] = x
 		}
 		stats[statMin], stats[statMax] = min(stats[statMin], x), max(stats[statMax], x)
 		stats[statSum] += x
@@ -139,10 +143,14 @@ func (e *Engine) closeKey(k *keyState, at int64, sink Sink) {
 	end := k.start + p.rule.Window.Every.Milliseconds()
 	value := map[string]any{"start": float64(k.start), "end": float64(end), "count": float64(k.count)}
 	for i, name := range p.fieldNames {
-		stats, count := k.stats(i), k.countOf(p, i)
+		stats := k.stats(i)
+		count := k.countOf(p, i)
 		field := map[string]any{"count": count, "sum": stats[statSum], "min": nil, "max": nil, "last": nil, "avg": nil}
 		if count > 0 {
-			field["min"], field["max"], field["last"], field["avg"] = stats[statMin], stats[statMax], stats[statLast], stats[statSum]/count
+			field["min"] = stats[statMin]
+			field["max"] = stats[statMax]
+			field["last"] = stats[statLast]
+			field["avg"] = stats[statSum] / count
 		}
 		value[name] = field
 	}

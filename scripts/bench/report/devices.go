@@ -166,7 +166,8 @@ func (r Results) deviceTargets() [][]target {
 		return all
 	}
 	cpu := (*Row).Microseconds
-	bridge, redis := relative(cpu, "mosquitto", 0), relative(cpu, "redis", 0)
+	bridge := relative(cpu, "mosquitto", 0)
+	redis := relative(cpu, "redis", 0)
 	link := relative(func(r *Row) float64 { return r.PerMessage(r.LinkBytes) }, "mosquitto", 0)
 	gc := func(r *Row) float64 { return r.GCPercent }
 	slowest := func(r *Row) float64 { return milliseconds(r.Max) }

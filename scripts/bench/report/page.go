@@ -73,7 +73,9 @@ func rows(samples []Sample) []row {
 		var rates, p50, p99 []float64
 		for _, s := range samples {
 			if s.cell() == c {
-				rates, p50, p99 = append(rates, s.Rate), append(p50, milliseconds(s.P50)), append(p99, milliseconds(s.P99))
+				rates = append(rates, s.Rate)
+				p50 = append(p50, milliseconds(s.P50))
+				p99 = append(p99, milliseconds(s.P99))
 			}
 		}
 		r := row{cell: c, Rate: spread(rates, number), P50: fmt.Sprintf("%.1f", median(p50)), P99: fmt.Sprintf("%.1f", median(p99))}

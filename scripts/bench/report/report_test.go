@@ -28,7 +28,7 @@ func TestPageIsUpToDate(t *testing.T) {
 			t.Fatal(err)
 		}
 		want := generate(t, "../results.json", document)
-		if !strings.Contains(string(text), want) || document != "readme" && len(text) != len(want) {
+		if !strings.Contains(string(text), want) || (document != "readme" && len(text) != len(want)) {
 			t.Errorf("%s differs from the saved results: run scripts/bench/measure page", file)
 		}
 	}

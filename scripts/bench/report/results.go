@@ -113,7 +113,8 @@ func Load(file string) (Results, error) {
 func Save(file, name string, section *Section) error {
 	results, err := Load(file)
 	if errors.Is(err, fs.ErrNotExist) {
-		results, err = Results{}, nil
+		results = Results{}
+		err = nil
 	}
 	if err != nil {
 		return err

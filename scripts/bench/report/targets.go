@@ -45,7 +45,7 @@ func (t target) Verdict() string {
 	if len(t.values) == 0 {
 		return "not measured"
 	}
-	if m := median(t.values); t.atLeast && m < t.bound || !t.atLeast && m > t.bound {
+	if m := median(t.values); (t.atLeast && m < t.bound) || (!t.atLeast && m > t.bound) {
 		return "**missed**"
 	}
 	return "met"
@@ -55,7 +55,8 @@ func (r Results) targets() []target {
 	var backlog, drain *Phase
 	var amplification, pages, restarts []float64
 	if o := r.section("card-outage").Outage; o != nil {
-		backlog, drain = o.Backlog, o.Drain
+		backlog = o.Backlog
+		drain = o.Drain
 		amplification = []float64{o.Amplification(backlog)}
 	}
 	if s := r.section("card-sensor").Sensor; s != nil {
@@ -84,7 +85,8 @@ func (r Results) targets() []target {
 func latencyTargets(activity string, p *Phase) []target {
 	var slowest, tail []float64
 	if p != nil {
-		slowest, tail = []float64{milliseconds(p.Max)}, []float64{float64(p.P99) / float64(p.P50)}
+		slowest = []float64{milliseconds(p.Max)}
+		tail = []float64{float64(p.P99) / float64(p.P50)}
 	}
 	return []target{
 		{"Slowest acknowledgement while " + activity, milliseconds(MaxLatency), false, "%.0f ms", slowest},

@@ -52,7 +52,8 @@ func (d *disk) Getattr(_ context.Context, _ fs.FileHandle, out *fuse.AttrOut) sy
 	if err != nil {
 		return fs.ToErrno(err)
 	}
-	out.Mode, out.Size = 0o600, uint64(info.Size())
+	out.Mode = 0o600
+	out.Size = uint64(info.Size())
 	return fs.OK
 }
 

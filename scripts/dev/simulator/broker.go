@@ -42,7 +42,8 @@ func startBroker(ctx context.Context, fail func(error), name, admin string, args
 	}
 	defer log.Close()
 	c := exec.Command("bin/wayside", append([]string{"serve", "--admin", admin}, args...)...)
-	c.Stdout, c.Stderr = log, log
+	c.Stdout = log
+	c.Stderr = log
 	// In its own process group it does not get the Ctrl-C, and can still drain. It also ends if this process is killed.
 	c.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGTERM}
 	if err := c.Start(); err != nil {

@@ -22,7 +22,8 @@ func openConsole() *console {
 	}
 	mode := *saved
 	mode.Lflag &^= unix.ICANON | unix.ECHO
-	mode.Cc[unix.VMIN], mode.Cc[unix.VTIME] = 1, 0
+	mode.Cc[unix.VMIN] = 1
+	mode.Cc[unix.VTIME] = 0
 	mode.Cc[unix.VSUSP] = 0 // Ctrl-Z would leave the shell in this mode
 	if unix.IoctlSetTermios(unix.Stdin, unix.TCSETS, &mode) != nil {
 		return c

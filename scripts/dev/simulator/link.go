@@ -26,7 +26,8 @@ func newLink() (*link, error) {
 	}
 	l := &link{listener: listener}
 	l.up, l.cut = context.WithCancel(context.Background())
-	l.server.Handler, l.server.ReadHeaderTimeout = l, timeout
+	l.server.Handler = l
+	l.server.ReadHeaderTimeout = timeout
 	l.serving.Go(func() { _ = l.server.Serve(listener) }) // until close
 	return l, nil
 }

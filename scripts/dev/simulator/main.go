@@ -144,7 +144,7 @@ func (s *site) watch(ctx context.Context) {
 			s.setLink(true)
 		}
 		nearOutage := tick <= 2*outageEnd*ticksPerSecond
-		if nearOutage && tick%(2*ticksPerSecond) == 0 || tick%(60*ticksPerSecond) == 0 {
+		if (nearOutage && tick%(2*ticksPerSecond) == 0) || tick%(60*ticksPerSecond) == 0 {
 			fmt.Println(s.progress())
 		}
 	}
@@ -174,7 +174,8 @@ func (s *site) finish() error {
 	for start := time.Now(); s.cloud.arrived.Load() < published && time.Since(start) < timeout; {
 		time.Sleep(50 * time.Millisecond)
 	}
-	arrived, repeated := s.cloud.arrived.Load(), s.cloud.repeated.Load()
+	arrived := s.cloud.arrived.Load()
+	repeated := s.cloud.repeated.Load()
 	fmt.Printf("Total: %d published, %d arrived in order, %d missing, %d duplicates.\n", published, arrived, published-arrived, repeated)
 	switch {
 	case arrived != published:
@@ -186,6 +187,7 @@ func (s *site) finish() error {
 }
 
 func newClient(o pulsar.ClientOptions) (pulsar.Client, error) {
-	o.Logger, o.OperationTimeout = log.DefaultNopLogger(), timeout/3
+	o.Logger = log.DefaultNopLogger()
+	o.OperationTimeout = timeout / 3
 	return pulsar.NewClient(o)
 }

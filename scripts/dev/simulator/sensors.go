@@ -78,7 +78,8 @@ func startSensors(o options, run int, fail func(error)) (*sensors, error) {
 
 // simulate publishes values around mean until ctx ends.
 func (s *sensors) simulate(ctx context.Context, mean float64, run int, send sendFunc) error {
-	phase, delay := rand.Float64()*2*math.Pi, rand.N(time.Second)
+	phase := rand.Float64() * 2 * math.Pi
+	delay := rand.N(time.Second)
 	for n := 1; ; n, delay = n+1, time.Second {
 		select {
 		case <-ctx.Done():

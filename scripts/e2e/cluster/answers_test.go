@@ -40,7 +40,8 @@ func TestClusterAnswersPassTheProxy(t *testing.T) {
 			)
 
 			doctor := []string{"doctor", "--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0", "--data", t.TempDir()}
-			if out := harness.Run(t, append(doctor, settings...)...).Stdout; harness.FindLine(out, "BAD", refusal.cause) == "" {
+			out := harness.Run(t, append(doctor, settings...)...).Stdout
+			if harness.FindLine(out, "BAD", refusal.cause) == "" {
 				t.Errorf("doctor does not say %q:\n%s", refusal.cause, out)
 			}
 

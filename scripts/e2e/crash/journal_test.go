@@ -41,12 +41,13 @@ func TestAuditDetectsGapsDuplicatesAndReordering(t *testing.T) {
 		"missing first message": {"q/1/1/x", 6, "is number 1"},
 		"malformed":             {"p", 6, "malformed payload"},
 	} {
-		p, seen := newJournal().topic[topics[0]], map[string]entryID{}
+		p := newJournal().topic[topics[0]]
+		seen := map[string]entryID{}
 		if err := p.read(fakeMessage{"p/1/0/x", 5}, seen); err != nil {
 			t.Fatal(err)
 		}
 		err := p.read(fakeMessage{c.payload, c.entry}, seen)
-		if c.want == "" && err != nil || c.want != "" && (err == nil || !strings.Contains(err.Error(), c.want)) {
+		if (c.want == "" && err != nil) || (c.want != "" && (err == nil || !strings.Contains(err.Error(), c.want))) {
 			t.Errorf("%s: got %v, want %q", name, err, c.want)
 		}
 	}

@@ -137,6 +137,8 @@ func (b *broker) kill() {
 
 func (b *broker) client() (pulsar.Client, error) {
 	o := harness.ClientOptions(b.process.URL)
-	o.OperationTimeout, o.ConnectionTimeout, o.EnableTransaction = 10*time.Second, 2*time.Second, true
+	o.OperationTimeout = 10 * time.Second
+	o.ConnectionTimeout = 2 * time.Second
+	o.EnableTransaction = true
 	return pulsar.NewClient(o)
 }

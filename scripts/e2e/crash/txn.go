@@ -174,7 +174,8 @@ func (j *txnJournal) verify(c pulsar.Client) error {
 
 // check verifies one message. inSource reports whether the source still delivers it.
 func (j *txnJournal) check(payload string, inSource bool) error {
-	x, y := j.copies[txnTargets[0]][payload], j.copies[txnTargets[1]][payload]
+	x := j.copies[txnTargets[0]][payload]
+	y := j.copies[txnTargets[1]][payload]
 	switch {
 	case x != y || x > 1:
 		return fmt.Errorf("message %s occurs %d times in %s and %d times in %s", payload, x, txnTargets[0], y, txnTargets[1])
@@ -279,7 +280,8 @@ func (j *txnJournal) readSource(c pulsar.Client) (left map[string]bool, err erro
 			left[string(m.Payload())] = true
 			continue
 		case string(m.Payload()) == fence:
-			reached, wait = true, txnQuiet
+			reached = true
+			wait = txnQuiet
 		}
 		if err := s.Ack(m); err != nil {
 			return nil, err

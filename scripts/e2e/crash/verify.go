@@ -82,7 +82,8 @@ type message interface {
 // read checks that IDs increase, that no payload repeats, and that each producer's numbers are
 // consecutive.
 func (j *topicJournal) read(m message, seen map[string]entryID) error {
-	id, payload := idOf(m.ID()), string(m.Payload())
+	id := idOf(m.ID())
+	payload := string(m.Payload())
 	if !j.last.less(id) {
 		return fmt.Errorf("id %v came after %v", id, j.last)
 	}
@@ -98,10 +99,12 @@ func (j *topicJournal) read(m message, seen map[string]entryID) error {
 		return err
 	}
 	producer := part[0] + "/" + part[1]
-	if last, ok := j.lastNumber[producer]; ok && n != last+1 || !ok && n != 0 {
+	if last, ok := j.lastNumber[producer]; (ok && n != last+1) || (!ok && n != 0) {
 		return fmt.Errorf("message %v is number %d of %s, after %d", id, n, producer, last)
 	}
-	j.lastNumber[producer], j.last, seen[payload] = n, id, id
+	j.lastNumber[producer] = n
+	j.last = id
+	seen[payload] = id
 	return nil
 }
 

@@ -35,7 +35,7 @@ func TestScenariosHaveUniqueNamesAndSteps(t *testing.T) {
 func TestEveryDifferenceHasACauseAndAScenario(t *testing.T) {
 	names := map[string]bool{}
 	for _, d := range differences() {
-		if names[d.name] || d.name == "" || d.cause == "" || d.kind != deliberate && d.kind != missing {
+		if names[d.name] || d.name == "" || d.cause == "" || (d.kind != deliberate && d.kind != missing) {
 			t.Errorf("difference %q is a duplicate or lacks a cause or kind", d.name)
 		}
 		names[d.name] = true
@@ -96,9 +96,11 @@ func TestPositionsBecomeLabels(t *testing.T) {
 	w.addEvent(&event{client: c, cmd: &pulsarpb.BaseCommand{
 		Type: pulsarpb.BaseCommand_SUCCESS.Enum(), Success: &pulsarpb.CommandSuccess{RequestId: proto.Uint64(7)}}})
 	heard := w.rendered()
-	if got, want := heard["a consumer 1"], []string{
+	got := heard["a consumer 1"]
+	want := []string{
 		"MESSAGE m {consumer_id:1 message_id:self}", "MESSAGE m altered {consumer_id:1 message_id:self}", "SUCCESS {request_id:7}",
-	}; !slices.Equal(got, want) {
+	}
+	if !slices.Equal(got, want) {
 		t.Errorf("consumer: %q", got)
 	}
 	if got, want := heard["a producer 1"], []string{"SEND_RECEIPT of m {producer_id:1 sequence_id:0 message_id:m}"}; !slices.Equal(got, want) {
@@ -120,7 +122,8 @@ func TestCompareFindsDifferingStreams(t *testing.T) {
 		sess.addEvent(&event{client: sess.clients["a"], stream: "connection", text: "closed"})
 	}
 	closed(p)
-	if got := pr.compare(&step{}); len(got) != 1 || got[0].pulsar != "closed" || got[0].wayside != "" || got[0].known != nil {
+	got := pr.compare(&step{})
+	if len(got) != 1 || got[0].pulsar != "closed" || got[0].wayside != "" || got[0].known != nil {
 		t.Errorf("found %+v", got)
 	}
 	closed(w)

@@ -147,10 +147,13 @@ func (rn *runner) sessions(name, profileName string) (pulsar, wayside *session) 
 			namespace = s.namespace
 		}
 	}
-	prefix, now := rn.prefix+"-"+name, time.Now().UnixMilli()
+	prefix := rn.prefix + "-" + name
+	now := time.Now().UnixMilli()
 	if rn.self {
-		pulsar, wayside = newSession(&rn.pulsar, prefix+"-1", namespace, now), newSession(&rn.pulsar, prefix+"-2", namespace, now)
-		pulsar.sameBroker, wayside.sameBroker = true, true
+		pulsar = newSession(&rn.pulsar, prefix+"-1", namespace, now)
+		wayside = newSession(&rn.pulsar, prefix+"-2", namespace, now)
+		pulsar.sameBroker = true
+		wayside.sameBroker = true
 		return pulsar, wayside
 	}
 	return newSession(&rn.pulsar, prefix, namespace, now), newSession(rn.instances[profileName], prefix, namespace, now)

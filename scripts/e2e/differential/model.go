@@ -182,7 +182,7 @@ func (m *model) acknowledge() error {
 
 func (m *model) ackBatch() error {
 	all := slices.DeleteFunc(m.unacked(), func(e *entry) bool {
-		return e.messages == 1 || m.isShared() && e.redelivered // Pulsar 4.0.7 would reset the redelivery count
+		return e.messages == 1 || (m.isShared() && e.redelivered) // Pulsar 4.0.7 would reset the redelivery count
 	})
 	if len(all) == 0 {
 		return m.acknowledge()
@@ -255,7 +255,8 @@ func (m *model) wait() time.Duration {
 }
 
 func (m *model) join() error {
-	if limit := map[string]int{"Exclusive": 1, "Failover": 3, "Shared": 3, "Key_Shared": 3}[m.kind]; len(m.consumers) >= limit {
+	limit := map[string]int{"Exclusive": 1, "Failover": 3, "Shared": 3, "Key_Shared": 3}[m.kind]
+	if len(m.consumers) >= limit {
 		return m.flow()
 	}
 	m.next++
@@ -278,7 +279,7 @@ func (m *model) subscribe(c *consumer) error {
 }
 
 func (m *model) leave() error {
-	if len(m.consumers) == 0 || m.kind == "Shared" && m.fewPermits { // the remaining permits differ between the brokers
+	if len(m.consumers) == 0 || (m.kind == "Shared" && m.fewPermits) { // the remaining permits differ between the brokers
 		return m.publish()
 	}
 	i := m.rand.IntN(len(m.consumers))
@@ -293,7 +294,7 @@ func (m *model) leave() error {
 // seek seeks to a random entry and resubscribes the consumers that the broker closes.
 func (m *model) seek() error {
 	anyPartlyAcked := slices.ContainsFunc(m.entries, func(e *entry) bool { return e.partlyAcked }) // ack sets survive a seek on Pulsar 4.0.7
-	if len(m.consumers) == 0 || len(m.entries) == 0 || m.kind == "Shared" && m.fewPermits || m.isShared() && anyPartlyAcked {
+	if len(m.consumers) == 0 || len(m.entries) == 0 || (m.kind == "Shared" && m.fewPermits) || (m.isShared() && anyPartlyAcked) {
 		return m.publish()
 	}
 	to := m.rand.IntN(len(m.entries))
@@ -345,7 +346,8 @@ func (m *model) end() error {
 	m.pair.fold = m.fold
 	last := conn("last")
 	m.consumers = []*consumer{{conn: last}}
-	if err := m.do(last.subscribe(1, m.topic, "s", m.kind, `consumer_name:"last" `+earliest).waitFor(m.wait())); err != nil {
+	err := m.do(last.subscribe(1, m.topic, "s", m.kind, `consumer_name:"last" `+earliest).waitFor(m.wait()))
+	if err != nil {
 		return err
 	}
 	if err := m.do(last.flow(1, manyPermits)); err != nil {
@@ -397,7 +399,7 @@ func (rn *runner) runRandom() error {
 }
 
 func (rn *runner) runSeed(seed uint64) {
-	if rn.self && seed%8 == 3 || rn.quick && seed%4 == 3 {
+	if (rn.self && seed%8 == 3) || (rn.quick && seed%4 == 3) {
 		return // Failover is slow, and its choice of consumer depends on the topic name
 	}
 	sc := &scenario{name: fmt.Sprintf("random-%d", seed)}
@@ -449,7 +451,8 @@ func (m *model) fold(sess *session) map[string][]string {
 			case strings.HasPrefix(line, pulsarpb.BaseCommand_ACTIVE_CONSUMER_CHANGE.String()), isMessage && m.kind == "Shared":
 				continue
 			case m.kind == "Shared":
-				key, line = "all consumers", idFields().ReplaceAllString(line, "")
+				key = "all consumers"
+				line = idFields().ReplaceAllString(line, "")
 			case m.kind == "Key_Shared" && isMessage:
 				key += " key " + m.key(strings.Fields(label)[0])
 			}

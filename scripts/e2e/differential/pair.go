@@ -103,7 +103,8 @@ func (pr *pair) step(s *step) error {
 
 // await waits until both brokers are silent, and returns their differences.
 func (pr *pair) await(s *step) []finding {
-	begin, answered := time.Now(), false
+	begin := time.Now()
+	answered := false
 	for {
 		time.Sleep(tick)
 		outstanding := pr.pulsar.outstanding() + pr.wayside.outstanding()
@@ -134,12 +135,14 @@ func (pr *pair) await(s *step) []finding {
 
 // compare returns the streams that differ so far.
 func (pr *pair) compare(s *step) []finding {
-	pulsar, wayside := pr.fold(pr.pulsar), pr.fold(pr.wayside)
+	pulsar := pr.fold(pr.pulsar)
+	wayside := pr.fold(pr.wayside)
 	streams := maps.Clone(pulsar)
 	maps.Copy(streams, wayside)
 	var all []finding
 	for _, stream := range slices.Sorted(maps.Keys(streams)) {
-		p, w := strings.Join(pulsar[stream], "; "), strings.Join(wayside[stream], "; ")
+		p := strings.Join(pulsar[stream], "; ")
+		w := strings.Join(wayside[stream], "; ")
 		if p == w {
 			continue
 		}

@@ -42,7 +42,8 @@ func prepare(pulsar *broker, instances map[string]*broker) error {
 	for _, s := range profiles() {
 		path := "/admin/v2/namespaces/" + s.namespace
 		for _, b := range []*broker{pulsar, instances[s.name]} {
-			if code, body, err := b.Do(http.MethodPut, path, ""); err != nil || code/100 != 2 && code != http.StatusConflict {
+			code, body, err := b.Do(http.MethodPut, path, "")
+			if err != nil || (code/100 != 2 && code != http.StatusConflict) {
 				return fmt.Errorf("create %s: %d %s %v", s.namespace, code, body, err)
 			}
 		}
@@ -52,7 +53,8 @@ func prepare(pulsar *broker, instances map[string]*broker) error {
 			}
 		}
 		for i := range 40 {
-			if _, _, err := pulsar.Do(http.MethodGet, fmt.Sprintf("/lookup/v2/topic/persistent/%s/any-%d", s.namespace, i), ""); err != nil {
+			_, _, err := pulsar.Do(http.MethodGet, fmt.Sprintf("/lookup/v2/topic/persistent/%s/any-%d", s.namespace, i), "")
+			if err != nil {
 				return err
 			}
 		}

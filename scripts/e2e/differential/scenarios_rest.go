@@ -16,7 +16,8 @@ import (
 // restPublish sends a request to the REST producer. It compares the status and, after a success,
 // the response without its positions and error texts.
 func restPublish(path, body string) step {
-	positions, errorTexts := regexp.MustCompile(`"\d+:\d+:`), regexp.MustCompile(`"errorMsg":"(\\.|[^"\\])*"`)
+	positions := regexp.MustCompile(`"\d+:\d+:`)
+	errorTexts := regexp.MustCompile(`"errorMsg":"(\\.|[^"\\])*"`)
 	return step{title: "POST /topics/" + path + " " + body, do: func(sess *session) error {
 		sess.mu.Lock()
 		sess.describeEntries = true
@@ -46,7 +47,8 @@ func describeEntry(entry []byte) string {
 	if err := proto.Unmarshal(entry[head:end], &meta); err != nil {
 		return "broken entry"
 	}
-	meta.PublishTime, meta.SchemaVersion = nil, nil
+	meta.PublishTime = nil
+	meta.SchemaVersion = nil
 	if meta.GetCompression() == pulsarpb.CompressionType_NONE {
 		meta.Compression = nil
 	}

@@ -83,7 +83,8 @@ func (sess *session) closed(c *client) {
 	sess.mu.Lock()
 	clear(c.outstanding)
 	clear(c.pendingSends)
-	c.probes, c.pings = 0, 0
+	c.probes = 0
+	c.pings = 0
 	gone := c.dropped
 	sess.mu.Unlock()
 	if !gone {
@@ -247,7 +248,8 @@ func (sess *session) clearOutstanding() {
 	for _, c := range sess.clients {
 		clear(c.outstanding)
 		clear(c.pendingSends)
-		c.probes, c.pings = 0, 0
+		c.probes = 0
+		c.pings = 0
 	}
 }
 
@@ -269,7 +271,8 @@ func (sess *session) quiet() time.Duration {
 func (sess *session) begin(title string) {
 	sess.mu.Lock()
 	defer sess.mu.Unlock()
-	sess.events, sess.last = nil, time.Now()
+	sess.events = nil
+	sess.last = time.Now()
 	sess.record = append(sess.record, "-- "+title)
 }
 

@@ -255,7 +255,8 @@ func (c *client) publish(id int, label, send, meta string, payload []byte) error
 
 // entry builds a SEND command and its message metadata.
 func (c *client) entry(id int, send, meta string) (*pulsarpb.CommandSend, *pulsarpb.MessageMetadata, error) {
-	s, m := &pulsarpb.CommandSend{}, &pulsarpb.MessageMetadata{}
+	s := &pulsarpb.CommandSend{}
+	m := &pulsarpb.MessageMetadata{}
 	partial := prototext.UnmarshalOptions{AllowPartial: true}
 	if err := partial.Unmarshal([]byte(send), s); err != nil {
 		return nil, nil, err

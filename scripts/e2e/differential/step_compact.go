@@ -61,10 +61,12 @@ func (c conn) keyedBatch(id int, label, keys string) step {
 		var payload []byte
 		all := strings.Fields(keys)
 		for i, key := range all {
-			one, value := &pulsarpb.SingleMessageMetadata{SequenceId: proto.Uint64(uint64(i))}, []byte(fmt.Sprintf("%s.%d", label, i))
+			one := &pulsarpb.SingleMessageMetadata{SequenceId: proto.Uint64(uint64(i))}
+			value := []byte(fmt.Sprintf("%s.%d", label, i))
 			name, null := strings.CutPrefix(key, "-")
 			if null {
-				one.NullValue, value = proto.Bool(true), nil
+				one.NullValue = proto.Bool(true)
+				value = nil
 			}
 			if name != "_" {
 				one.PartitionKey = &name

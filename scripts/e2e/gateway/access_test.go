@@ -115,7 +115,8 @@ func guessAtAdministrator(a *actor) {
 	var answered, refused int
 	for n := 0; pause(a.ctx, 200*time.Millisecond); n++ {
 		if now := a.startTime(); now != process || session == nil {
-			process, answered = now, 0
+			process = now
+			answered = 0
 			session, _ = a.signIn(a.ctx, dial) // the dashboard bystander checks that this is served
 			continue
 		}
@@ -203,7 +204,8 @@ func (m *member) live() error {
 	m.mayRead = func(mqtttest.Packet) bool { return true }
 	filter := "site/valve"
 	if !m.defaults || m.acl || m.rng.IntN(2) == 0 {
-		add, filter = append(add, "--mqtt", "site/valve", "--mqtt", m.own("#")), "#"
+		add = append(add, "--mqtt", "site/valve", "--mqtt", m.own("#"))
+		filter = "#"
 		m.mayRead = func(p mqtttest.Packet) bool { return p.Topic == "site/valve" || strings.HasPrefix(p.Topic, m.own("")) }
 	}
 	var added struct{ Password string }
@@ -258,7 +260,7 @@ func (m *member) restrict(c *mqtttest.Conn, filter string) error {
 	}
 	m.mayRead = func(p mqtttest.Packet) bool {
 		var r reading
-		return strings.HasPrefix(p.Topic, m.own("")) || json.Unmarshal([]byte(p.Payload), &r) == nil && r.N <= last[r.Stream]
+		return strings.HasPrefix(p.Topic, m.own("")) || (json.Unmarshal([]byte(p.Payload), &r) == nil && r.N <= last[r.Stream])
 	}
 	for _, topic := range []string{"site/valve", "plant/a/temp", "cmnd/plug/power", m.own("kept")} {
 		pause(m.ctx, 200*time.Millisecond)
@@ -266,7 +268,8 @@ func (m *member) restrict(c *mqtttest.Conn, filter string) error {
 		if err != nil {
 			return err
 		}
-		if permitted := topic == m.own("kept"); permitted && response.Reason == notAuthorized || !permitted && !isRefusal(response) {
+		permitted := topic == m.own("kept")
+		if (permitted && response.Reason == notAuthorized) || (!permitted && !isRefusal(response)) {
 			m.failf("%s is restricted to %s, and publishing on %s gets %v", m.name, m.own("kept"), topic, response)
 		}
 	}

@@ -68,13 +68,15 @@ func TestBuiltStalledClientsDoNotDelayOthers(t *testing.T) {
 		})
 	}
 
-	other, live := newActor(a.ctx, a.site, 1, step{}), target{topic: "public/default/mqtt", mqtt: "data/a"}
+	other := newActor(a.ctx, a.site, 1, step{})
+	live := target{topic: "public/default/mqtt", mqtt: "data/a"}
 	subscriber, err := other.open("mqtt", mqttProtocol().consumer(other.user, target{mqtt: "data/#"}, ""))
 	harness.Must(t, err)
 	var slowest time.Duration
 	for round := range 12 {
 		for _, p := range protocols() {
-			began, payload := time.Now(), other.payload([]int{100, 10_000, 100_000}[round%3])
+			began := time.Now()
+			payload := other.payload([]int{100, 10_000, 100_000}[round%3])
 			_ = subscriber.SetDeadline(began.Add(4 * time.Second))
 			if err = other.publishOnce(p, live, payload, 4*time.Second); err == nil {
 				_, err = io.ReadFull(subscriber, payload) // the rest of the packet counts toward the next one

@@ -204,7 +204,7 @@ func exchange(c *mqtttest.Conn, p mqtttest.Packet) error {
 }
 
 func isRefusal(p mqtttest.Packet) bool {
-	return p.Type == mqtttest.DISCONNECT || p.Reason >= 0x80 || len(p.Reasons) > 0 && p.Reasons[0] >= 0x80
+	return p.Type == mqtttest.DISCONNECT || p.Reason >= 0x80 || (len(p.Reasons) > 0 && p.Reasons[0] >= 0x80)
 }
 
 func (s *site) mqttPublisher(user, topic string, qos byte) publisher {
@@ -234,11 +234,14 @@ func subscribePacket(filter string, qos byte) mqtttest.Packet {
 
 // mqttSubscriber receives with QoS 2 in a persistent session. It subscribes only once.
 func (s *site) mqttSubscriber(user, clientID, filter string) subscriber {
-	subscribed, unreleased, restores := false, map[uint16]bool{}, s.restores.Load()
+	subscribed := false
+	unreleased := map[uint16]bool{}
+	restores := s.restores.Load()
 	return func(ctx context.Context, ready func(), deliver func(string, []byte)) error {
 		return s.withMQTT(ctx, mqttHost, persistentSession(user, clientID), func(c *mqtttest.Conn) error {
 			if n := s.restores.Load(); n != restores { // the restored session uses its packet IDs again
-				unreleased, restores = map[uint16]bool{}, n
+				unreleased = map[uint16]bool{}
+				restores = n
 			}
 			if !subscribed {
 				if err := exchange(c, subscribePacket(filter, 2)); err != nil {

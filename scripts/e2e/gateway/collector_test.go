@@ -64,7 +64,8 @@ func fillers() map[string]func(a *actor, i int) (*device, error) {
 			}
 		}
 	}
-	pulsar, mqtt := pulsarProtocol(), mqttProtocol()
+	pulsar := pulsarProtocol()
+	mqtt := mqttProtocol()
 	for kind, namespace := range map[string]string{"": "noise/local/", "routed ": "noise/up/"} {
 		connect := func(a *actor, i int) (*device, error) {
 			to := target{topic: namespace + a.name(i, 0)}
@@ -157,7 +158,8 @@ func fillAndPublish(a *actor, add func(*actor, int) (*device, error)) {
 		})
 	}
 	running.Wait()
-	n, total := collections()-before, a.broker.PeakTotalMiB()
+	n := collections() - before
+	total := a.broker.PeakTotalMiB()
 	a.logf("%d objects; %d collections for %d messages; peak %.1f MiB anonymous, %.1f MiB total", added.Load(), n, published.Load(), a.peaksMiB[0](), total)
 	if published.Load() < messages/2 || n > maxCollections || total > allowedTotalMiB {
 		a.t.Errorf("want at least %d messages, at most %d collections and at most %v MiB", messages/2, maxCollections, allowedTotalMiB)
@@ -167,7 +169,8 @@ func fillAndPublish(a *actor, add func(*actor, int) (*device, error)) {
 // The official Go client keeps a second connection for lookups if its URL is not the advertised address.
 func TestBuiltThousandDevicesWithTwoConnectionsAreAdmitted(t *testing.T) {
 	const devices, workers = 1000, 8
-	a, add := startQuietSite(t), fillers()["routed devices with two connections"]
+	a := startQuietSite(t)
+	add := fillers()["routed devices with two connections"]
 	var running sync.WaitGroup
 	for worker := range workers {
 		running.Go(func() {

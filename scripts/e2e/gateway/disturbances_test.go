@@ -202,7 +202,9 @@ func sendGarbage(a *actor, p protocol) {
 
 func uploadSlowly(a *actor, p protocol) {
 	a.maybeUnauthorized()
-	n, size, perTick := pick(a.rng, 1, 3, 20), a.largeSize(1<<20), pick(a.rng, 1, 1000, 12_000)
+	n := pick(a.rng, 1, 3, 20)
+	size := a.largeSize(1 << 20)
+	perTick := pick(a.rng, 1, 1000, 12_000)
 	a.describe("%d of %d bytes, at %d bytes per second", n, size, 10*perTick)
 	message := p.message(a.user, plainTarget(), 0, a.payload(size))
 	head := pick(a.rng, 300, size/2, size-1000)
@@ -254,7 +256,8 @@ func publishLarge(a *actor, p protocol) {
 // buildBacklog publishes more data than the store can hold to a topic whose backlog is not being consumed.
 func buildBacklog(a *actor, p protocol) {
 	to := pick(a.rng, routedTarget(), ruledTarget(), unreadTarget(), cappedTarget())
-	connections, size := pick(a.rng, 1, 4, 30), pick(a.rng, 20_000, 60_000, 700_000)
+	connections := pick(a.rng, 1, 4, 30)
+	size := pick(a.rng, 20_000, 60_000, 700_000)
 	total := max(min(a.quotaMiB, 64), a.diskMiB) * 3 / 2 << 20
 	a.publish(p, to, connections, total/size/connections+1, size, 0)
 	if to == routedTarget() || to == ruledTarget() {
@@ -263,7 +266,8 @@ func buildBacklog(a *actor, p protocol) {
 }
 
 func consumeNothing(a *actor, p protocol) {
-	n, reads := pick(a.rng, 1, 10, 80), a.rng.IntN(2) == 0
+	n := pick(a.rng, 1, 10, 80)
+	reads := a.rng.IntN(2) == 0
 	a.describe("%d consumers; they read: %v", n, reads)
 	a.parallel(n, func(i int) {
 		a.persist(p.listener, p.consumer(a.user, plainTarget(), a.name(i, 0)), func(c *conn) error {
@@ -289,7 +293,8 @@ func publishWithoutPermission(a *actor, p protocol) {
 // takeClientIDs connects with the current and future client IDs of the bystanders.
 func takeClientIDs(a *actor) {
 	a.user = nobody
-	ids, next := []string{"valve", "meter"}, numbered("device-")
+	ids := []string{"valve", "meter"}
+	next := numbered("device-")
 	for range 60 {
 		ids = append(ids, next())
 	}
@@ -348,7 +353,8 @@ func (a *actor) abandon(n int, requests func(i int) script) {
 }
 
 func abandonSubscribers(a *actor) {
-	n, form := a.between(800, 5500), pick(a.rng, "data/#", "data/+", "$share/NAME/data/#")
+	n := a.between(800, 5500)
+	form := pick(a.rng, "data/#", "data/+", "$share/NAME/data/#")
 	a.describe("%d sessions on %s", n, form)
 	a.abandon(n, func(i int) script {
 		subscribe := subscribePacket(strings.ReplaceAll(form, "NAME", a.name(i, 0)), byte(1+i%2))
@@ -370,7 +376,8 @@ func abandonSubscribersAndKill(a *actor) {
 // updateRetained fragments the store: it interleaves queued messages, which stay, with retained messages that are soon
 // replaced.
 func updateRetained(a *actor) {
-	topics, payload := a.between(300, 2500), string(a.payload(a.between(4000, 12_000)))
+	topics := a.between(300, 2500)
+	payload := string(a.payload(a.between(4000, 12_000)))
 	a.describe("%d topics, %d bytes each", topics, len(payload))
 	a.abandon(1, func(int) script {
 		return script{mqttFrame(persistentSession(a.user, a.name(0, 0))), mqttFrame(subscribePacket("data/#", 1))}
@@ -384,7 +391,8 @@ func updateRetained(a *actor) {
 
 // matchExpensively subscribes to filters that differ from a topic only in their last level, and publishes on that topic.
 func matchExpensively(a *actor) {
-	wildcards, tail := a.between(6, 9), strings.Repeat("/a", a.between(20, 100))
+	wildcards := a.between(6, 9)
+	tail := strings.Repeat("/a", a.between(20, 100))
 	a.describe("%d filters of %d levels", 1<<wildcards, wildcards+len(tail)/2)
 	a.flood(mqttProtocol(), 1, 1<<wildcards+20_000, func(n int) []byte {
 		if n >= 1<<wildcards {
@@ -397,7 +405,8 @@ func matchExpensively(a *actor) {
 
 func abandonWills(a *actor) {
 	a.maybeUnauthorized()
-	n, payload := a.between(300, 1200), string(a.payload(a.between(10_000, 65_000)))
+	n := a.between(300, 1200)
+	payload := string(a.payload(a.between(10_000, 65_000)))
 	a.describe("%d wills of %d bytes", n, len(payload))
 	a.abandon(n, func(i int) script {
 		connect := persistentSession(a.user, a.name(i, 0))
@@ -436,7 +445,8 @@ func objectFloods() (all []disturbance) {
 	for _, o := range slices.Concat(pulsarObjects(), mqttObjects(), kafkaObjects(), httpObjects()) {
 		all = append(all, disturbance{name: o.protocol.name + ": many " + o.name, abandons: o.stored, run: func(a *actor) {
 			a.maybeUnauthorized()
-			size, connections := pick(a.rng, 10, a.between(o.maxSize/2, o.maxSize)), pick(a.rng, 1, 12, 100)
+			size := pick(a.rng, 10, a.between(o.maxSize/2, o.maxSize))
+			connections := pick(a.rng, 1, 12, 100)
 			count := min(20_000, 2*memoryMiB<<20/size)
 			a.describe("%d of %d bytes on %d connections", count, size, connections)
 			a.flood(o.protocol, connections, count, func(n int) []byte { return o.request(a, n, a.name(n, size)) })

@@ -226,7 +226,8 @@ func (s *site) applyEdit(choices map[string]int, restart bool, signal syscall.Si
 
 	var suspended []string
 	s.filesMu.Lock()
-	wasHigh, hadMQTT := s.isPlantHigh(), s.hasMQTT()
+	wasHigh := s.isPlantHigh()
+	hadMQTT := s.hasMQTT()
 	maps.Copy(s.chosen, choices)
 	if !hadMQTT && s.hasMQTT() { // a reload refuses mqtt keys while the broker has no MQTT listener
 		restart = true
@@ -268,7 +269,8 @@ func (s *site) applyEdit(choices map[string]int, restart bool, signal syscall.Si
 
 // backUpAndRestore takes a backup of the running broker, and later replaces the data directory with it.
 func backUpAndRestore(a *actor) {
-	backup, sent := filepath.Join(a.t.TempDir(), "backup.tar"), map[*stream]int{}
+	backup := filepath.Join(a.t.TempDir(), "backup.tar")
+	sent := map[*stream]int{}
 	for _, st := range a.streams {
 		sent[st] = st.lastSent()
 	}

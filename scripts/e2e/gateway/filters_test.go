@@ -127,7 +127,8 @@ func (s *site) camera() publisher {
 
 // checkSnapshots searches the data directory for the messages of camera. Each shutdown may have saved the latest one.
 func (s *site) checkSnapshots() {
-	prefix, number := []byte(`{"stream":"snapshots","n":`), regexp.MustCompile(`^\d+`)
+	prefix := []byte(`{"stream":"snapshots","n":`)
+	number := regexp.MustCompile(`^\d+`)
 	found := map[string]bool{}
 	s.check(filepath.WalkDir(s.data, func(path string, entry fs.DirEntry, err error) error {
 		if err == nil && entry.Type().IsRegular() {

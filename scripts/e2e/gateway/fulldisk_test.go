@@ -40,7 +40,8 @@ func (a *actor) leaveBacklogs(n int) {
 	if err := a.admin(http.MethodPut, keptSubscription, "", nil); err != nil {
 		a.logf("no subscription: %v", err)
 	}
-	to, payload := target{topic: "noise/local/data", mqtt: "data/kept"}, a.payload(16<<10)
+	to := target{topic: "noise/local/data", mqtt: "data/kept"}
+	payload := a.payload(16 << 10)
 	for _, p := range []protocol{mqttProtocol(), pulsarProtocol()} {
 		c, err := a.open(p.listener, p.producer(a.user, to))
 		if err != nil {
@@ -57,7 +58,8 @@ func (a *actor) leaveBacklogs(n int) {
 // checkBacklogsOnFullDisk lets another program fill the disk while no client publishes, and calls meanwhile. It
 // checks that all backlogs remain.
 func (a *actor) checkBacklogsOnFullDisk(meanwhile func()) {
-	before, free := a.countBacklogs(), a.takeDisk()
+	before := a.countBacklogs()
+	free := a.takeDisk()
 	defer free()
 	meanwhile()
 	if after := a.countBacklogs(); after != before {

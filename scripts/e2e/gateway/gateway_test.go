@@ -30,7 +30,8 @@ func TestBuiltGateway(t *testing.T) {
 		harness.Must(t, err)
 		return n
 	}
-	jobs, clouds := make(chan struct{}, number("WAYSIDE_JOBS")), newClouds(t)
+	jobs := make(chan struct{}, number("WAYSIDE_JOBS"))
+	clouds := newClouds(t)
 	only := regexp.MustCompile(os.Getenv("WAYSIDE_STEPS"))
 	for i := range uint64(number("WAYSIDE_COUNT")) {
 		seed := harness.Seed(t) + i

@@ -57,7 +57,7 @@ func (s *site) requestProblems() problems {
 // waits for at most patience.
 func (s *site) eventually(timeout time.Duration, cond func() bool) bool {
 	for began := time.Now(); !cond(); pause(s.t.Context(), 200*time.Millisecond) {
-		if waited := time.Since(began); waited > timeout || s.t.Failed() && waited > patience {
+		if waited := time.Since(began); waited > timeout || (s.t.Failed() && waited > patience) {
 			return false
 		}
 	}
@@ -91,7 +91,8 @@ func (s *site) checkService(st *stream) bool {
 	s.processMu.RLock()
 	defer s.processMu.RUnlock()
 	st.mu.Lock()
-	waited, suspended := min(time.Since(st.lastServed), time.Since(s.started)), st.suspended
+	waited := min(time.Since(st.lastServed), time.Since(s.started))
+	suspended := st.suspended
 	st.mu.Unlock()
 	// A downlink may wait for the link, the uplink's backoff or space in the store, so its delay is not checked.
 	if waited < patience/2 || suspended || st.fromCloud {
@@ -100,7 +101,7 @@ func (s *site) checkService(st *stream) bool {
 	// A full store may block a topic that has a backlog for a route or an absent consumer. If another program has
 	// filled the disk, any topic may be blocked.
 	mayWait := st.target != "" || (st.absent && st.bulky) || s.diskTaken.Load()
-	if mayWait && s.problems().has("quota_exceeded", "disk_full") || s.exhaustedObjectMemory(st) {
+	if (mayWait && s.problems().has("quota_exceeded", "disk_full")) || s.exhaustedObjectMemory(st) {
 		st.served()
 		return true
 	}

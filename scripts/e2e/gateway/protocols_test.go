@@ -137,7 +137,10 @@ func kafkaProtocol() protocol {
 			fetch := kmsg.NewPtrFetchRequest()
 			partition := kmsg.NewFetchRequestTopicPartition()
 			partition.PartitionMaxBytes = 50 << 20
-			fetch.Version, fetch.MaxBytes, fetch.MinBytes, fetch.MaxWaitMillis = 11, 50<<20, 1, 500
+			fetch.Version = 11
+			fetch.MaxBytes = 50 << 20
+			fetch.MinBytes = 1
+			fetch.MaxWaitMillis = 500
 			fetch.Topics = []kmsg.FetchRequestTopic{{Topic: from.topic, Partitions: []kmsg.FetchRequestTopicPartition{partition}}}
 			return append(login(user, password), slices.Repeat(kafkaFrame(fetch), 100))
 		},

@@ -134,7 +134,8 @@ func (m *modelSite) drawRoutes(allTargets bool) []modelRoute {
 		routes = append(routes, modelRoute{filter: "+/only/for/" + target, target: target})
 		for _, i := range m.rng.Perm(len(filters))[:n] {
 			r := modelRoute{filter: filters[i], target: target, high: m.priorities && m.rng.IntN(3) == 0}
-			if except := pick(m.rng, filters...); filter.Overlaps(r.filter, except) && !filter.Covers(except, r.filter) {
+			except := pick(m.rng, filters...)
+			if filter.Overlaps(r.filter, except) && !filter.Covers(except, r.filter) {
 				r.except = except
 			}
 			routes = append(routes, r)
@@ -212,9 +213,10 @@ func (m *modelSite) step() {
 
 // publish publishes a message with the given name, and some more with names of the same topic.
 func (m *modelSite) publish(name string, protocol int) {
-	topic, first := topicOf(name), len(m.messages)
+	topic := topicOf(name)
+	first := len(m.messages)
 	for _, other := range append(modelNames(), name) {
-		if state := m.rng.IntN(2); other == name || topicOf(other) == topic && m.rng.IntN(2) == 0 {
+		if state := m.rng.IntN(2); other == name || (topicOf(other) == topic && m.rng.IntN(2) == 0) {
 			m.messages = append(m.messages, modelMessage{other, fmt.Sprintf(`{"n":%d,"state":%d}`, len(m.messages), state), state, map[string]bool{}, false})
 		}
 	}
@@ -309,7 +311,9 @@ func (m *modelSite) expect(what string, got, want []string) {
 func (m *modelSite) checkLocalReaders() {
 	ctx, cancel := context.WithTimeout(m.t.Context(), harness.Timeout)
 	defer cancel()
-	session, delivered, client := m.connect("reader"), map[string][]string{}, m.broker.Client()
+	session := m.connect("reader")
+	delivered := map[string][]string{}
+	client := m.broker.Client()
 	for range m.messages {
 		p := session.Receive()
 		delivered[topicOf(p.Topic)] = append(delivered[topicOf(p.Topic)], p.Payload)
@@ -351,7 +355,8 @@ func (m *modelSite) checkCloud() {
 	for _, target := range modelTargets() {
 		topic := "persistent://" + m.cloud.namespace + "/" + target
 		harness.Publish(m.t, harness.NewProducer(m.t, client, pulsar.ProducerOptions{Topic: topic}), "end")
-		consumer, arrived := harness.NewConsumer(m.t, client, topic, "reader"), map[string][]string{}
+		consumer := harness.NewConsumer(m.t, client, topic, "reader")
+		arrived := map[string][]string{}
 		for len(arrived[""]) == 0 {
 			message, err := consumer.Receive(ctx)
 			harness.Must(m.t, err)

@@ -155,7 +155,9 @@ func startSite(t *testing.T, cfg settings, c *cloud) *site {
 	for _, name := range listenerNames() {
 		s.listen[name] = harness.FreeAddr()
 	}
-	s.certificate, s.grants, s.chosen = harness.CertificateFile(t), initialGrants(), map[string]int{}
+	s.certificate = harness.CertificateFile(t)
+	s.grants = initialGrants()
+	s.chosen = map[string]int{}
 	maps.Copy(s.chosen, cfg.options)
 	s.streams = newStreams(s)
 	s.replaceFile("reading.avsc", readingSchema)
@@ -415,7 +417,8 @@ func (s *site) logBrokerOnFailure() {
 		if json.Unmarshal([]byte(line), &entry) == nil && (entry.Level == "INFO" || slices.Contains(seen, entry.Msg+entry.Code)) {
 			continue
 		}
-		seen, lines = append(seen, entry.Msg+entry.Code), append(lines, fmt.Sprintf("%.500s", strings.TrimSpace(line)))
+		seen = append(seen, entry.Msg+entry.Code)
+		lines = append(lines, fmt.Sprintf("%.500s", strings.TrimSpace(line)))
 	}
 	s.t.Logf("the broker logged:\n%s", strings.Join(lines[:min(len(lines), 40)], "\n"))
 }
@@ -454,11 +457,13 @@ func (cs clouds) start(t *testing.T) *cloud {
 	c := &cloud{namespace: "public/" + strings.ReplaceAll(filepath.Base(t.Name()), "=", "-")}
 	if cs.pulsar == nil {
 		b := harness.StartBroker(t, t.TempDir(), harness.Set("limits.memory=512MiB")...)
-		c.Endpoint, c.link = b.Endpoint, b.Proxy()
+		c.Endpoint = b.Endpoint
+		c.link = b.Proxy()
 	} else {
 		l := <-cs.listeners
 		t.Cleanup(func() { cs.listeners <- l })
-		c.Endpoint, c.link = cs.pulsar.Endpoint, l.Proxy(t, wiretest.ProxyOptions{})
+		c.Endpoint = cs.pulsar.Endpoint
+		c.link = l.Proxy(t, wiretest.ProxyOptions{})
 	}
 	path := "/admin/v2/namespaces/" + c.namespace
 	c.Request(t, http.MethodPut, path, "")

@@ -103,7 +103,8 @@ func startBystanders(s *site, rng *rand.Rand) *bystanders {
 	b := &bystanders{site: s, streams: s.streams, ending: make(chan struct{})}
 	receiving, stopReceiving := context.WithCancel(s.t.Context())
 	publishing, stopPublishing := context.WithCancel(receiving)
-	b.stopReceiving, b.stopPublishing = stopReceiving, stopPublishing
+	b.stopReceiving = stopReceiving
+	b.stopPublishing = stopPublishing
 	s.t.Cleanup(b.stop)
 	for i, st := range b.streams {
 		period := func() time.Duration { return time.Duration(3000+rng.IntN(5000)) * time.Millisecond }
@@ -130,12 +131,13 @@ func (b *bystanders) stop() {
 // publish publishes until ctx ends, with a new connection after each period.
 func (b *bystanders) publish(ctx context.Context, st *stream, period time.Duration) {
 	for ctx.Err() == nil {
-		connected, pending := time.Now(), false
+		connected := time.Now()
+		pending := false
 		err := st.publish(ctx, func() []byte {
 			if pending {
 				st.acknowledged()
 			}
-			if !pause(ctx, st.interval) || pending && time.Since(connected) > period {
+			if !pause(ctx, st.interval) || (pending && time.Since(connected) > period) {
 				return nil
 			}
 			pending = true
@@ -270,7 +272,8 @@ func (st *stream) resume() {
 	for i := range st.optional {
 		st.optional[i].last = min(st.optional[i].last, st.sent)
 	}
-	st.suspended, st.lastServed = false, time.Now()
+	st.suspended = false
+	st.lastServed = time.Now()
 }
 
 // rollBack records the restore of a backup that began after message n was sent. The backup may lack that message, all
@@ -309,7 +312,8 @@ func (st *stream) arrived(r *receiver, id string, payload []byte) error {
 		}
 		return nil
 	}
-	r.ids[m.N], r.order = id, append(r.order, m.N)
+	r.ids[m.N] = id
+	r.order = append(r.order, m.N)
 	if r.name != "cloud" {
 		st.lastServed = time.Now()
 	}
@@ -348,7 +352,8 @@ func (st *stream) findDisorder(r *receiver) string {
 	}
 	arrived := slices.DeleteFunc(slices.Clone(st.acked), func(n int) bool { _, ok := arrival[n]; return !ok })
 	for i := 1; i < len(arrived); i++ {
-		earlier, later := arrived[i-1], arrived[i]
+		earlier := arrived[i-1]
+		later := arrived[i]
 		if arrival[earlier] < arrival[later] {
 			continue
 		}

@@ -37,7 +37,10 @@ func RunWithInput(t testing.TB, stdin io.Reader, args ...string) Result {
 	defer cancel()
 	var stdout, stderr strings.Builder
 	cmd := exec.CommandContext(ctx, Env(t, "WAYSIDE_BINARY"), args...)
-	cmd.Env, cmd.Stdin, cmd.Stdout, cmd.Stderr = []string{}, stdin, &stdout, &stderr
+	cmd.Env = []string{}
+	cmd.Stdin = stdin
+	cmd.Stdout = &stdout
+	cmd.Stderr = &stderr
 	if err := cmd.Run(); cmd.ProcessState == nil || ctx.Err() != nil {
 		t.Fatalf("wayside %s did not complete: %v", strings.Join(args, " "), err)
 	}
@@ -52,7 +55,7 @@ func (r Result) Want(t testing.TB, code int, stdout, stderr string) {
 		t.Errorf("exit code = %d, want %d; output:\n%s%s", r.Code, code, r.Stdout, r.Stderr)
 	}
 	for _, s := range []struct{ name, got, want string }{{"stdout", r.Stdout, stdout}, {"stderr", r.Stderr, stderr}} {
-		if s.want != Any && (s.want == "" && s.got != "" || !strings.Contains(s.got, s.want)) {
+		if s.want != Any && ((s.want == "" && s.got != "") || !strings.Contains(s.got, s.want)) {
 			t.Errorf("%s = %q, want %q", s.name, s.got, s.want)
 		}
 	}
@@ -71,7 +74,8 @@ func FindLine(text string, fragments ...string) string {
 // AwaitUplink waits until the configured routes have no backlog. It accepts a backlog that a removed route has left.
 func AwaitUplink(t testing.TB, adminURL string) {
 	t.Helper()
-	if r := Run(t, "uplink", "wait", "--admin", adminURL); r.Code != ExitOK && !strings.Contains(r.Stderr, "is no longer configured") {
+	r := Run(t, "uplink", "wait", "--admin", adminURL)
+	if r.Code != ExitOK && !strings.Contains(r.Stderr, "is no longer configured") {
 		t.Fatalf("wayside uplink wait: %+v", r)
 	}
 }

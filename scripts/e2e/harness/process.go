@@ -58,7 +58,8 @@ func Start(c Config) (*Process, error) {
 	serve := []string{"serve", "--data", c.Dir, "--listen", c.Addr, "--admin", c.AdminAddr, "--set", "log.format=json"}
 	p.cmd = exec.Command(c.Command[0], slices.Concat(c.Command[1:], serve, c.Args)...)
 	p.cmd.Env = append(os.Environ(), c.Env...)
-	p.cmd.Stdout, p.cmd.Stderr = &p.output, &p.output
+	p.cmd.Stdout = &p.output
+	p.cmd.Stderr = &p.output
 	p.cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	if err := p.cmd.Start(); err != nil {
 		return nil, fmt.Errorf("start broker: %w", err)

@@ -31,7 +31,8 @@ type Prometheus struct {
 // StartPrometheus checks a rule file in configs/, and starts a Prometheus that scrapes the targets until the test
 // ends. Its alerts fire without their "for" delay.
 func StartPrometheus(t testing.TB, ruleFile, job string, targets ...string) *Prometheus {
-	if out, err := exec.Command("promtool", "check", "rules", "../../../configs/"+ruleFile).CombinedOutput(); err != nil {
+	out, err := exec.Command("promtool", "check", "rules", "../../../configs/"+ruleFile).CombinedOutput()
+	if err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}
 

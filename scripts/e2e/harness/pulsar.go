@@ -57,7 +57,8 @@ func (p *Pulsar) run(env string, commands ...string) error {
 // o.Listen. The proxy is closed when the test ends.
 func (l Listener) Proxy(t testing.TB, o wiretest.ProxyOptions) *wiretest.Proxy {
 	t.Helper()
-	o.Target, o.Listen = l.bind, l.advertised
+	o.Target = l.bind
+	o.Listen = l.advertised
 	p, err := wiretest.StartProxy(o)
 	Must(t, err)
 	t.Cleanup(func() { p.Close() })

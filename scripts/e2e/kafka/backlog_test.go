@@ -29,13 +29,15 @@ func TestBuiltBacklogs(t *testing.T) {
 
 			b.kill()
 			b.start(t)
-			m, missing, total := c.join(t, b, topic), map[string]string{}, 0
+			m := c.join(t, b, topic)
+			missing := map[string]string{}
+			total := 0
 			for _, r := range records {
 				missing[string(r.key)] = string(r.value)
 			}
 			for len(missing) > 0 {
 				for _, r := range take(t, 1, m) {
-					if want, ok := missing[string(r.key)]; ok && want != string(r.value) || !ok && !resent {
+					if want, ok := missing[string(r.key)]; (ok && want != string(r.value)) || (!ok && !resent) {
 						t.Fatalf("got a wrong or repeated record: %.100v", r)
 					}
 					delete(missing, string(r.key))
@@ -59,7 +61,8 @@ func sendDuringOutage(t *testing.T, b *broker, c client, topic string, records [
 	const queued = 9000 // fewer than any client buffers
 	ctx, cancel := context.WithTimeout(t.Context(), 2*harness.Timeout)
 	defer cancel()
-	full, result := make(chan struct{}), make(chan error, 1)
+	full := make(chan struct{})
+	result := make(chan error, 1)
 	go func() {
 		result <- c.produce(ctx, target{addr: b.addr, topic: topic, codec: "none"}, func(yield func(record) bool) {
 			b.kill()
@@ -83,7 +86,8 @@ func sendDuringOutage(t *testing.T, b *broker, c client, topic string, records [
 	}
 	if err != nil && c.givesUp && ctx.Err() == nil {
 		t.Logf("sending again after: %v", err)
-		err, resent = c.produce(ctx, target{addr: b.addr, topic: topic, codec: "none"}, slices.Values(records)), true
+		err = c.produce(ctx, target{addr: b.addr, topic: topic, codec: "none"}, slices.Values(records))
+		resent = true
 	}
 	harness.Must(t, err)
 	return resent

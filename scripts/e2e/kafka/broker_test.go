@@ -55,7 +55,8 @@ func (b *broker) start(t *testing.T) {
 		return
 	}
 	process := harness.StartBrokerWith(t, b.config)
-	b.wayside, b.kill = process, process.Kill
+	b.wayside = process
+	b.kill = process.Kill
 	t.Cleanup(func() {
 		for line := range strings.Lines(process.Log()) {
 			// With a quota of a few MiB, bursts reach the file limit first. Producers retry.
@@ -78,7 +79,8 @@ func (b *broker) startApache(t *testing.T) {
 	cmd := command(context.Background(), harness.Env(t, "WAYSIDE_KAFKA_RUN"), b.dir, b.addr, b.controller,
 		"group.initial.rebalance.delay.ms=0", "log.retention.ms=-1")
 	cmd.Env = append(os.Environ(), "KAFKA_JVM=-Xmx512m -XX:+UseSerialGC -XX:TieredStopAtLevel=1")
-	cmd.Stdout, cmd.Stderr = log, log
+	cmd.Stdout = log
+	cmd.Stderr = log
 	harness.Must(t, cmd.Start())
 	kill := func() {
 		cmd.Process.Kill()

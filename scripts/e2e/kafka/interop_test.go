@@ -57,7 +57,7 @@ func testToPulsar(t *testing.T, b *broker, c client) {
 			m := receivePulsar(t, consumer)
 			at := m.EventTime().UnixMilli()
 			if m.Key() != keys[i] || string(m.Payload()) != string(r.value) || m.IsNullValue() != (r.value == nil) ||
-				!maps.Equal(m.Properties(), properties[i]) || at != r.timestamp && (r.timestamp != 0 || at < start) {
+				!maps.Equal(m.Properties(), properties[i]) || (at != r.timestamp && (r.timestamp != 0 || at < start)) {
 				t.Errorf("codec %s: %v at %d arrived with key %q, payload %q, null %t, properties %q, event time %d",
 					codec, r, r.timestamp, m.Key(), m.Payload(), m.IsNullValue(), m.Properties(), at)
 			}
@@ -95,7 +95,8 @@ func testGaps(t *testing.T, b *broker, c client) {
 }
 
 func testFromPulsar(t *testing.T, b *broker, c client) {
-	client, start := harness.NewClient(t, b.wayside.URL), time.Now()
+	client := harness.NewClient(t, b.wayside.URL)
+	start := time.Now()
 	var want []record
 	for _, compression := range []pulsar.CompressionType{pulsar.NoCompression, pulsar.LZ4, pulsar.ZLib, pulsar.ZSTD, pulsar.SNAPPY} {
 		for _, batching := range []bool{true, false} {

@@ -88,7 +88,8 @@ func TestCloudIdempotentProducers(t *testing.T) {
 		franz().send(t, b, s.topic, "none", []record{streamRecord(s.count)})
 		consumer := harness.NewConsumer(t, cloudClient, s.topic, "check")
 		for n := range s.count + 1 {
-			m, want := receivePulsar(t, consumer), streamRecord(n)
+			m := receivePulsar(t, consumer)
+			want := streamRecord(n)
 			if m.Key() != string(want.key) || string(m.Payload()) != string(want.value) {
 				t.Fatalf("%s: message %d in the cloud has the key %q and the payload %.20q", s.topic, n, m.Key(), m.Payload())
 			}

@@ -31,7 +31,10 @@ func python(t *testing.T) client {
 
 func kafkaJS() client {
 	c := driver("kafkajs", "node", "node/driver.js")
-	c.noNullHeaders, c.noRepeatedHeaders, c.noCodecs, c.givesUp = true, true, []string{"snappy", "lz4", "zstd"}, true
+	c.noNullHeaders = true
+	c.noRepeatedHeaders = true
+	c.noCodecs = []string{"snappy", "lz4", "zstd"}
+	c.givesUp = true
 	return c
 }
 
@@ -104,7 +107,8 @@ func number(s string) int64 {
 // runProducer runs cmd with one line of input per record.
 func runProducer(cmd *exec.Cmd, records iter.Seq[record], format func(record) string) error {
 	var output strings.Builder
-	cmd.Stdout, cmd.Stderr = &output, &output
+	cmd.Stdout = &output
+	cmd.Stderr = &output
 	stdin, err := cmd.StdinPipe()
 	if err != nil {
 		return err
@@ -127,7 +131,8 @@ func runProducer(cmd *exec.Cmd, records iter.Seq[record], format func(record) st
 // The lines of standard error are part of the error if cmd fails.
 func runConsumer(cmd *exec.Cmd, handle func(line string)) error {
 	var log strings.Builder
-	cmd.Stdout, cmd.Stderr = &lineWriter{handle: handle}, io.MultiWriter(&log, &lineWriter{handle: handle})
+	cmd.Stdout = &lineWriter{handle: handle}
+	cmd.Stderr = io.MultiWriter(&log, &lineWriter{handle: handle})
 	cmd.WaitDelay = harness.Timeout
 	if err := cmd.Run(); cmd.ProcessState == nil || !cmd.ProcessState.Success() {
 		return fmt.Errorf("%w; output:\n%s", err, tail(log.String()))

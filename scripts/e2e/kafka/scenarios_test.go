@@ -52,11 +52,14 @@ func wantRecords(t *testing.T, got, want []record, start time.Time) {
 		t.Fatalf("received %d records, want %d", len(got), len(want))
 	}
 	for i, w := range want {
-		earliest, latest := w.timestamp, w.timestamp
+		earliest := w.timestamp
+		latest := w.timestamp
 		if w.timestamp == 0 {
-			earliest, latest = start.UnixMilli(), time.Now().UnixMilli()
+			earliest = start.UnixMilli()
+			latest = time.Now().UnixMilli()
 		}
-		if g := got[i]; g.String() != w.String() || g.offset != int64(i) || g.timestamp < earliest || g.timestamp > latest {
+		g := got[i]
+		if g.String() != w.String() || g.offset != int64(i) || g.timestamp < earliest || g.timestamp > latest {
 			t.Fatalf("record %d:\n got offset %d, timestamp %d, %.200v\nwant timestamp %d to %d, %.200v", i, g.offset, g.timestamp, g, earliest, latest, w)
 		}
 	}
@@ -65,7 +68,8 @@ func wantRecords(t *testing.T, got, want []record, start time.Time) {
 // On Wayside, the first record creates the topic.
 func testCodecs(t *testing.T, b *broker, c client) {
 	var want []record
-	start, stored := time.Now(), 0
+	start := time.Now()
+	stored := 0
 	for _, codec := range c.codecs("none", "gzip", "snappy", "lz4", "zstd") {
 		records := numbered(codec, 500)
 		c.send(t, b, "codecs", codec, records)
@@ -76,7 +80,8 @@ func testCodecs(t *testing.T, b *broker, c client) {
 		// librdkafka silently sends uncompressed batches to a broker that lacks some request versions.
 		var stats struct{ BytesInCounter int }
 		b.wayside.GetJSON(t, "/admin/v2/persistent/public/default/codecs/stats", &stats)
-		size, raw := stats.BytesInCounter-stored, len(records)*len(records[0].value)
+		size := stats.BytesInCounter - stored
+		raw := len(records) * len(records[0].value)
 		if compressed := size < raw/2; compressed != (codec != "none") {
 			t.Errorf("codec %s: %d bytes of values were stored in %d bytes", codec, raw, size)
 		}
@@ -101,12 +106,15 @@ func (c client) sendable(records ...record) []record {
 		if c.noRepeatedHeaders {
 			seen := map[string]bool{}
 			r.headers = slices.DeleteFunc(slices.Clone(r.headers), func(h header) (repeated bool) {
-				repeated, seen[h.name] = seen[h.name], true
+				repeated = seen[h.name]
+				seen[h.name] = true
 				return repeated
 			})
 		}
 		if c.noEmptyFields { // appending nothing to nil gives nil
-			r.key, r.value, r.headers = append([]byte(nil), r.key...), append([]byte(nil), r.value...), slices.Clone(r.headers)
+			r.key = append([]byte(nil), r.key...)
+			r.value = append([]byte(nil), r.value...)
+			r.headers = slices.Clone(r.headers)
 			for j, h := range r.headers {
 				r.headers[j].value = append([]byte(nil), h.value...)
 			}
@@ -139,7 +147,8 @@ func testFields(t *testing.T, b *broker, c client) {
 func testGroup(t *testing.T, b *broker, c client) {
 	const topic, partitions, count = "group", 4, 100
 	b.createTopic(t, topic, partitions)
-	total, next := 0, map[int32]int64{}
+	total := 0
+	next := map[int32]int64{}
 	send := func(step string) {
 		t.Helper()
 		c.send(t, b, topic, "none", numbered(step, count))

@@ -34,7 +34,8 @@ func TestBuiltBridgeForwardsBothWays(t *testing.T) {
 		t.Run(version, func(t *testing.T) {
 			t.Parallel()
 			b := startBridge(t, version)
-			atLocal, atRemote := b.local.subscribe("watcher", "down/#", "both/#"), b.remote.subscribe("watcher", "up/#", "both/#")
+			atLocal := b.local.subscribe("watcher", "down/#", "both/#")
+			atRemote := b.remote.subscribe("watcher", "up/#", "both/#")
 			// Each broker must see each message once, with its RETAIN flag. An echo of one would precede the next.
 			for i, from := range []*broker{b.local, b.remote, b.local, b.remote} {
 				m := numbered("both/a", 1, i, 1)[0]
@@ -67,7 +68,8 @@ func TestBuiltBridgeSurvivesOutage(t *testing.T) {
 	harness.NewConsumer(t, b.remote.wayside.Client(), "mqtt", "audit").Close() // the subscription keeps the messages
 
 	// The link fails while messages are in flight. Then Wayside is killed with a backlog for the bridge.
-	up, down := numbered("up/a", 2, 0, 2*n+1), numbered("down/a", 2, 0, 2*n+1)
+	up := numbered("up/a", 2, 0, 2*n+1)
+	down := numbered("down/a", 2, 0, 2*n+1)
 	b.local.publish(up[:n]...)
 	b.remote.publish(down[:n]...)
 	harness.Must(t, b.link.SetMode(wiretest.Reset))

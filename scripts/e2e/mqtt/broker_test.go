@@ -120,7 +120,8 @@ func (b *broker) writeCertificate(name string) {
 
 // editPasswords runs mosquitto_passwd on the password file.
 func (b *broker) editPasswords(option string, args ...string) {
-	if output, err := exec.Command("mosquitto_passwd", append([]string{option, b.path("passwd")}, args...)...).CombinedOutput(); err != nil {
+	output, err := exec.Command("mosquitto_passwd", append([]string{option, b.path("passwd")}, args...)...).CombinedOutput()
+	if err != nil {
 		b.t.Fatalf("mosquitto_passwd: %v: %s", err, output)
 	}
 }
@@ -212,7 +213,8 @@ func (b *broker) reload() {
 func (b *broker) operator(id string) request {
 	r := request{URL: "mqtt://" + b.addr, Version: v5, ID: id, QoS: 2}
 	if b.auth {
-		r.User, r.Password = "ops", "ops-secret"
+		r.User = "ops"
+		r.Password = "ops-secret"
 	}
 	return r
 }
@@ -250,7 +252,8 @@ func (b *broker) publishAll(messages []message) {
 func (b *broker) subscribe(id string, filters ...string) *connection {
 	b.t.Helper()
 	r := b.operator(id)
-	r.Filters, r.RetainAsPublished = filters, true
+	r.Filters = filters
+	r.RetainAsPublished = true
 	return open(b.t, connectPaho5, r).mustSucceed()
 }
 
@@ -268,7 +271,8 @@ func startProgram(t *testing.T, cmd *exec.Cmd) *program {
 	file, err := os.Create(filepath.Join(t.TempDir(), "output"))
 	harness.Must(t, err)
 	defer file.Close()
-	cmd.Stdout, cmd.Stderr = file, file
+	cmd.Stdout = file
+	cmd.Stderr = file
 	harness.Must(t, cmd.Start())
 	p := &program{t: t, cmd: cmd, file: file.Name(), exited: make(chan struct{})}
 	go func() {

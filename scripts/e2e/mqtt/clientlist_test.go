@@ -64,7 +64,8 @@ func (o operatorCLI) waitClient(what string, match func(clientlist.Client) bool)
 
 func (o operatorCLI) pulsarClient(auth pulsar.Authentication) pulsar.Client {
 	options := harness.ClientOptions(o.wayside.URL)
-	options.Authentication, options.OperationTimeout = auth, harness.Timeout
+	options.Authentication = auth
+	options.OperationTimeout = harness.Timeout
 	c, err := pulsar.NewClient(options)
 	harness.Must(o.t, err)
 	o.t.Cleanup(c.Close)
@@ -98,7 +99,8 @@ func (o operatorCLI) paho(url, id, user, password string, change ...func(*paho3.
 func TestBuiltRefusalsExplainWhyDevicesDoNotConnect(t *testing.T) {
 	t.Parallel()
 	o := startWithOperator(t)
-	plain, pumpToken := "mqtt://"+o.addr, o.token("pump")
+	plain := "mqtt://" + o.addr
+	pumpToken := o.token("pump")
 	const topic, accessKey = "persistent://public/default/t", "A1b2C3d4E5f6G7h8"
 
 	o.paho(plain, "typo", "pump", "not-the-secret")
@@ -123,7 +125,8 @@ func TestBuiltRefusalsExplainWhyDevicesDoNotConnect(t *testing.T) {
 	conn.Write([]byte("\x10\x0c\x00\x04MQTT"))
 	o.pulsarClient(pulsar.NewAuthenticationToken(pumpToken)).CreateProducer(pulsar.ProducerOptions{Topic: topic})
 	for _, path := range []string{"/publish/t", "/publish/public/default/t"} {
-		if status, reason := o.post(pumpToken, path); status != http.StatusForbidden || reason != "Role pump is not authorized to publish to "+topic {
+		status, reason := o.post(pumpToken, path)
+		if status != http.StatusForbidden || reason != "Role pump is not authorized to publish to "+topic {
 			t.Errorf("POST %s: %d %s", path, status, reason)
 		}
 	}

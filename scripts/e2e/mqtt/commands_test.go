@@ -84,7 +84,9 @@ func mosquittoPub(t *testing.T, r request, m message, o *outcome) {
 	}
 	var output strings.Builder
 	cmd := command("mosquitto_pub", args...)
-	cmd.Stdin, cmd.Stdout, cmd.Stderr = strings.NewReader(string(m.Payload)), &output, &output
+	cmd.Stdin = strings.NewReader(string(m.Payload))
+	cmd.Stdout = &output
+	cmd.Stderr = &output
 	harness.Must(t, cmd.Start())
 	defer time.AfterFunc(harness.Timeout, func() { cmd.Process.Kill() }).Stop()
 	if err := cmd.Wait(); err != nil {

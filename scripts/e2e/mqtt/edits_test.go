@@ -262,7 +262,8 @@ func TestBuiltWarningSaysHowToSendABacklogWithoutARoute(t *testing.T) {
 			t.Parallel()
 			s := startWithBacklog(t, "routes: [{name: old, to: typo, "+c.before+"}]")
 			s.edit("routes: [" + c.after + "]" + keepNothing)
-			if p := s.problem("uplink_route_removed"); p.Severity != "warning" || !strings.Contains(p.Message, c.advice) {
+			p := s.problem("uplink_route_removed")
+			if p.Severity != "warning" || !strings.Contains(p.Message, c.advice) {
 				t.Fatalf("health reports %+v, want a warning with %q", p, c.advice)
 			}
 

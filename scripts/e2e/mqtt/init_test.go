@@ -25,7 +25,8 @@ func startInitialized(t *testing.T) *initialized {
 		t.Skip("needs the full run")
 	}
 	t.Parallel()
-	dir, addr := t.TempDir(), freeAddr()
+	dir := t.TempDir()
+	addr := freeAddr()
 	config := filepath.Join(dir, "wayside.yaml")
 	harness.Run(t, "init", "--dir", dir).Want(t, harness.ExitOK, "Password: ", harness.Any)
 	process := harness.StartBrokerWith(t, harness.Config{
@@ -67,7 +68,8 @@ func wantPayload(t *testing.T, c *connection, payload string) {
 func TestBuiltInitServesNodeRED(t *testing.T) {
 	b := startInitialized(t)
 	connect := startDriver(t, "node", "nodered/driver.js", harness.Env(t, "WAYSIDE_NODE_RED"), t.TempDir())
-	commands, r := b.subscribe("cmnd/#"), b.request("node-red", "tele/#")
+	commands := b.subscribe("cmnd/#")
+	r := b.request("node-red", "tele/#")
 	r.Publish = []message{text("cmnd/boiler/POWER", "on", 1)}
 	nodeRED := open(t, connect, r).mustSucceed()
 	wantPayload(t, commands, "on")
@@ -77,7 +79,8 @@ func TestBuiltInitServesNodeRED(t *testing.T) {
 
 func TestBuiltInitServesZigbee2MQTT(t *testing.T) {
 	b := startInitialized(t)
-	state, lamp := b.subscribe("zigbee2mqtt/bridge/state"), b.subscribe("zigbee2mqtt/lamp")
+	state := b.subscribe("zigbee2mqtt/bridge/state")
+	lamp := b.subscribe("zigbee2mqtt/lamp")
 	for _, version := range []int{v311, v5} {
 		dir := t.TempDir()
 		settings := fmt.Sprintf("mqtt: {server: 'mqtts://localhost:%s', ca: %q, user: %s, password: %q, version: %d}\n", b.port, b.ca, initUser, b.password, version)
@@ -105,7 +108,8 @@ func awaitPayload(c *connection, payload string) {
 
 func TestBuiltInitServesHomeAssistant(t *testing.T) {
 	b := startInitialized(t)
-	status, pump := b.subscribe("homeassistant/status"), b.subscribe("cmnd/pump/POWER")
+	status := b.subscribe("homeassistant/status")
+	pump := b.subscribe("cmnd/pump/POWER")
 	b.publish(retained("homeassistant/sensor/boiler/config", `{"name":"boiler","state_topic":"tele/boiler/celsius"}`, 1),
 		retained("homeassistant/switch/pump/config", `{"name":"pump","command_topic":"cmnd/pump/POWER"}`, 1),
 		retained("tele/boiler/celsius", "21.5", 1))

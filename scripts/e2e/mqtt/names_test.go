@@ -151,7 +151,8 @@ func TestBuiltReloadsDisturbNoPublisherOrSubscriber(t *testing.T) {
 	const everything = `{from: "*", to: all}`
 	s := startSite(t, "routes: ["+everything+"]")
 	subscriber := s.subscribe("panel", "#")
-	stop, sent := make(chan struct{}), make(chan []message)
+	stop := make(chan struct{})
+	sent := make(chan []message)
 	go func() {
 		var all []message
 		defer func() { sent <- all }()

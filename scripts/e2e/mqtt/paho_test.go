@@ -117,7 +117,8 @@ func connectPaho5(t *testing.T, r request, report func(event)) func() {
 	}
 	connack, err := c.Connect(ctx, connect)
 	if connack != nil {
-		o.Connack, o.SessionPresent = int(connack.ReasonCode), connack.SessionPresent
+		o.Connack = int(connack.ReasonCode)
+		o.SessionPresent = connack.SessionPresent
 	}
 	if err != nil {
 		o.Error = err.Error()

@@ -107,7 +107,8 @@ func TestBuiltMQTTSubscriberReceivesPulsarBatches(t *testing.T) {
 	client := b.wayside.Client()
 	live := b.subscribe("live", "even/#")
 	sleeper := b.operator("sleeper")
-	sleeper.Persistent, sleeper.Filters = true, []string{"odd/#"}
+	sleeper.Persistent = true
+	sleeper.Filters = []string{"odd/#"}
 	open(t, connectPaho5, sleeper).mustSucceed().disconnect()
 
 	var wanted [2][]message

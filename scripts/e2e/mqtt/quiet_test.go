@@ -139,7 +139,8 @@ func (s *quietSite) startSensors(n int, interval time.Duration) {
 		sensors.Go(func() {
 			defer c.Disconnect(0)
 			for reading := i; s.t.Context().Err() == nil; reading++ { // a few are alarms
-				payload, before := fmt.Sprintf("%d.%02d%04d", 20+reading%64, i, reading), connects.Load()
+				payload := fmt.Sprintf("%d.%02d%04d", 20+reading%64, i, reading)
+				before := connects.Load()
 				sent := c.Publish(fmt.Sprintf("home/room-%d/temperature", i), 1, false, payload)
 				if sent.WaitTimeout(time.Second) && sent.Error() == nil && connects.Load() == before {
 					s.acknowledged.Add(1)
@@ -256,8 +257,10 @@ func (s *quietSite) runReadOnlyCommands() {
 // that the site has no object for.
 func (s *quietSite) sendReadOnlyRequests() {
 	objects := strings.NewReplacer("{domain}", "persistent", "{tenant}", "public", "{namespace}", "default", "{topic}", "mqtt", "{cluster}", "standalone")
-	prefix, row := regexp.MustCompile("^`...` stands for `([^`]+)`"), regexp.MustCompile("^\\| `([^` ]+)`[^|]*\\| [A-Z, ]*GET")
-	base, sent := "", 0
+	prefix := regexp.MustCompile("^`...` stands for `([^`]+)`")
+	row := regexp.MustCompile("^\\| `([^` ]+)`[^|]*\\| [A-Z, ]*GET")
+	base := ""
+	sent := 0
 	for line := range strings.Lines(readFile(s.t, "../../../docs/reference/http-api.md")) {
 		if m := prefix.FindStringSubmatch(line); m != nil {
 			base = m[1]
@@ -368,7 +371,8 @@ func TestBuiltThousandDevicesWithTLSFitTheDefaultMemory(t *testing.T) {
 	}
 	s := startQuietSite(t, "limits.memory=64MiB")
 	s.startSensors(1000, time.Second)
-	began, cpu := time.Now(), s.device.CPUSeconds()
+	began := time.Now()
+	cpu := s.device.CPUSeconds()
 	s.awaitReadings(20_000)
 	t.Logf("%.0f readings a second, %.0f µs of CPU each, %.0f MiB in total",
 		20_000/time.Since(began).Seconds(), (s.device.CPUSeconds()-cpu)/20_000*1e6, s.device.PeakTotalMiB())

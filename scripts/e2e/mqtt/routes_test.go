@@ -92,7 +92,8 @@ func TestBuiltRetainedValueFromTheCloudSurvivesAKill(t *testing.T) {
 func TestBuiltLocalConsumersAndOrderDoNotDependOnRoutes(t *testing.T) {
 	t.Parallel()
 	s := startSite(t, "routes: []")
-	consumer, subscriber := harness.NewConsumer(t, s.wayside.Client(), "mqtt", "archive"), s.subscribe("panel", "#")
+	consumer := harness.NewConsumer(t, s.wayside.Client(), "mqtt", "archive")
+	subscriber := s.subscribe("panel", "#")
 	kafka := s.kafkaClient(kgo.ConsumeTopics("mqtt"), kgo.ConsumerGroup("billing"))
 	s.edit(homeRoute)
 	sent := numbered("home/state", 1, 0, 1000)
@@ -117,7 +118,8 @@ func TestBuiltLocalConsumersAndOrderDoNotDependOnRoutes(t *testing.T) {
 func TestBuiltRouteForwardsPublishersOfEveryProtocol(t *testing.T) {
 	t.Parallel()
 	s := startSite(t, `routes: [{mqtt: "home/#", except: [home/+/LWT], to: out}]`)
-	producer, kafka := harness.NewProducer(t, s.wayside.Client(), pulsar.ProducerOptions{Topic: "mqtt"}), s.kafkaClient()
+	producer := harness.NewProducer(t, s.wayside.Client(), pulsar.ProducerOptions{Topic: "mqtt"})
+	kafka := s.kafkaClient()
 	ws, _, err := websocket.Dial(t.Context(), "ws"+strings.TrimPrefix(s.wayside.AdminURL, "http")+"/ws/v2/producer/persistent/public/default/mqtt", nil) //nolint:bodyclose // Dial closes it
 	harness.Must(t, err)
 	defer ws.CloseNow()
@@ -166,7 +168,8 @@ func TestBuiltPoliciesApplyToRoutedNames(t *testing.T) {
 	s := startSite(t, homeRoute+"\nstorage: {keep_acked: 0}\ntopics: {backlog_check_interval: 100ms}")
 	s.wayside.TopicRequest(t, http.MethodPost, "mqtt/retention", `{"retentionTimeInMinutes": 60, "retentionSizeInMB": -1}`)
 	s.wayside.TopicRequest(t, http.MethodPost, "mqtt/publishRate", `{"publishThrottlingRateInMsg": 20, "publishThrottlingRateInByte": -1}`)
-	began, sent := time.Now(), numbered("home/a", 1, 0, 61)
+	began := time.Now()
+	sent := numbered("home/a", 1, 0, 61)
 	s.publish(sent...)
 	if took := time.Since(began); took < time.Second {
 		t.Errorf("%d messages at 20 per second took %v", len(sent), took)
@@ -206,7 +209,9 @@ func TestBuiltAlarmOfANewOverlappingRouteOvertakesTheBacklog(t *testing.T) {
 	consumer := harness.NewConsumer(t, s.cloud.Client(), "out", "watcher")
 	receivePulsar(t, consumer)
 	s.edit(`routes: [{mqtt: "+/+/alarm", to: out, priority: high}, {mqtt: "home/#", to: out}]`)
-	began, limit := time.Now(), 20*time.Second // it allows for a loaded machine
+	// it allows for a loaded machine
+	began := time.Now()
+	limit := 20 * time.Second
 	if harness.Full() {
 		limit = 5 * time.Second
 	}
@@ -238,16 +243,22 @@ func TestBuiltSplitBacklogGoesOnlyToTargetsThatSelectIt(t *testing.T) {
 func TestBuiltWaitingAlarmHoldsNoLocalPublisher(t *testing.T) {
 	t.Parallel()
 	const size = 50_000
-	quota, count, interval := "8MiB", 500, time.Duration(0)
+	quota := "8MiB"
+	count := 500
+	interval := time.Duration(0)
 	if harness.Full() {
-		quota, count, interval = "64MiB", 12_000, 50*time.Millisecond
+		quota = "64MiB"
+		count = 12_000
+		interval = 50 * time.Millisecond
 	}
 	s := startSite(t, `routes: [{mqtt: "alarm/#", to: out}]`+"\nstorage: {quota: "+quota+"}")
 	s.setLink(wiretest.Reset)
 	s.publish(text("alarm/door", "first", 1))
-	camera, frame := s.connect(), make([]byte, size)
+	camera := s.connect()
+	frame := make([]byte, size)
 	rand.Read(frame)
-	began, slowest := time.Now(), time.Duration(0)
+	began := time.Now()
+	slowest := time.Duration(0)
 	for i := range count {
 		time.Sleep(time.Until(began.Add(time.Duration(i) * interval)))
 		sent := time.Now()

@@ -52,7 +52,8 @@ func TestBuiltNodeREDSample(t *testing.T) {
 			return startProgram(t, command("node", harness.Env(t, "WAYSIDE_NODE_RED")+"/red.js",
 				"--userDir", dir, "--port", port, "-D", "uiHost=127.0.0.1", "--no-telemetry", flow))
 		}
-		status, commands := b.subscribe("status", "status/node-red"), b.subscribe("boiler", "commands/boiler/relay")
+		status := b.subscribe("status", "status/node-red")
+		commands := b.subscribe("boiler", "commands/boiler/relay")
 		nodeRED := start()
 		want(t, "status", status.take(1)[0], retained("status/node-red", "online", 1))
 		waitSubscribed(b, nodeRED, `{"celsius":60}`)

@@ -40,7 +40,9 @@ type scenario struct {
 }
 
 func scenarios() []scenario {
-	all, only5, auth := []int{v31, v311, v5}, []int{v5}, settings{auth: true}
+	all := []int{v31, v311, v5}
+	only5 := []int{v5}
+	auth := settings{auth: true}
 	return []scenario{
 		{name: "qos", run: qosLevels, versions: all},
 		{name: "payloads", run: payloads},
@@ -288,7 +290,8 @@ func sessionAfterRestart(s *stage) {
 	c := s.resume()
 	want(s.T, "Session Present of a new session", c.SessionPresent, false)
 	c.disconnect()
-	before, after := text("commands/a", "before", 1), text("commands/b", "after", 2)
+	before := text("commands/a", "before", 1)
+	after := text("commands/b", "after", 2)
 	s.publish(before)
 	s.broker.restart(syscall.SIGTERM)
 	s.publish(after)
@@ -323,13 +326,15 @@ func backlog(s *stage) {
 }
 
 func sharedSubscription(s *stage) {
-	a, b := s.subscribe("a", 2, "$share/workers/jobs/#"), s.subscribe("b", 2, "$share/workers/jobs/#")
+	a := s.subscribe("a", 2, "$share/workers/jobs/#")
+	b := s.subscribe("b", 2, "$share/workers/jobs/#")
 	other := s.subscribe("other", 1, "$share/auditors/jobs/#")
 	s.differ("granted QoS", a.Granted[0], 1, 2, sharedQoS)
 	jobs := numbered("jobs/a", 1, 0, 6)
 	s.publish(jobs...)
 	harness.Eventually(s, "the group to receive all jobs", func() bool { return a.pending()+b.pending() >= len(jobs) })
-	ofA, ofB := s.receive(a, 0), s.receive(b, 0)
+	ofA := s.receive(a, 0)
+	ofB := s.receive(b, 0)
 	want(s.T, "jobs of the group", sorted(append(ofA, ofB...)...), sorted(jobs...))
 	if len(ofA) == 0 || len(ofB) == 0 {
 		s.Errorf("the members received %d and %d jobs, want some for each", len(ofA), len(ofB))
@@ -411,7 +416,8 @@ func certificate(s *stage) {
 
 	s.broker.writeCertificate("ops")
 	for _, cert := range []string{"", s.broker.path("ops.pem")} {
-		if c := s.open(request{ID: "stranger", Cert: cert, Publish: []message{text("devices/pump/set", "off", 1)}}); c.Connack == 0 && c.Error == "" {
+		c := s.open(request{ID: "stranger", Cert: cert, Publish: []message{text("devices/pump/set", "off", 1)}})
+		if c.Connack == 0 && c.Error == "" {
 			s.Errorf("a client with the certificate %q was accepted", cert)
 		}
 	}
@@ -448,7 +454,8 @@ func foreignClientID(s *stage) {
 
 func aclReload(s *stage) {
 	panel := s.as("panel", "devices/#")
-	pump, fan := text("devices/pump/flow", "1", 1), text("devices/fan/speed", "2", 1)
+	pump := text("devices/pump/flow", "1", 1)
+	fan := text("devices/fan/speed", "2", 1)
 	s.broker.publish(pump, fan)
 	s.expect(panel, pump, fan)
 	s.broker.write("acl", strings.Replace(acl, "topic read devices/#", "topic read devices/fan/#", 1))
@@ -458,7 +465,8 @@ func aclReload(s *stage) {
 }
 
 func passwordReload(s *stage) {
-	pump, panel := s.as("pump", "devices/pump/#"), s.as("panel", "devices/#")
+	pump := s.as("pump", "devices/pump/#")
+	panel := s.as("panel", "devices/#")
 	s.broker.editPasswords("-b", "pump", "changed")
 	s.broker.reload()
 	pump.waitClosed()

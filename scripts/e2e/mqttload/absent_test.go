@@ -65,7 +65,8 @@ func measureAbsent(t *testing.T, sessions, messages int) (cost absentCost) {
 	}
 	c.Subscribe("barrier", 0) // SUBACK follows the routing of all messages
 	cpu, written := b.usage()
-	cost.cpu, cost.written = (cpu-cpuBefore)/time.Duration(messages), (written-writtenBefore)/int64(messages)
+	cost.cpu = (cpu - cpuBefore) / time.Duration(messages)
+	cost.written = (written - writtenBefore) / int64(messages)
 	b.Kill()
 	killed := time.Now()
 	b.restart()
@@ -85,12 +86,15 @@ func measureAbsent(t *testing.T, sessions, messages int) (cost absentCost) {
 
 func TestBuiltAbsentSessionsCostLittleMoreThanOne(t *testing.T) {
 	messages := size(4000, 20_000)
-	one, many := measureAbsent(t, 1, messages), measureAbsent(t, 4000, messages)
-	cpu, written, start := float64(many.cpu)/float64(one.cpu), float64(many.written)/float64(one.written), float64(many.start)/float64(one.start)
+	one := measureAbsent(t, 1, messages)
+	many := measureAbsent(t, 4000, messages)
+	cpu := float64(many.cpu) / float64(one.cpu)
+	written := float64(many.written) / float64(one.written)
+	start := float64(many.start) / float64(one.start)
 	t.Logf("4,000 absent sessions against 1: CPU per message %.2f (%v, %v), bytes written per message %.2f (%d, %d), start after a kill %.2f (%v, %v)",
 		cpu, many.cpu, one.cpu, written, many.written, one.written, start, many.start, one.start)
 	// The start reads each session's records, so its ratio is only reported.
-	if written > 2 || harness.Full() && cpu > 2 {
+	if written > 2 || (harness.Full() && cpu > 2) {
 		t.Error("a message costs more than twice as much")
 	}
 }

@@ -114,7 +114,8 @@ func checkStreams(t *testing.T, receiver string, payloads []string, want map[str
 		stream string
 		n      int
 	}
-	seen, next := map[message]bool{}, map[string]int{}
+	seen := map[message]bool{}
+	next := map[string]int{}
 	for _, payload := range payloads {
 		var m message
 		if _, err := fmt.Sscan(payload, &m.stream, &m.n); err != nil {
@@ -129,7 +130,8 @@ func checkStreams(t *testing.T, receiver string, payloads []string, want map[str
 			problem(&sum.reordered, "%v arrived after %d", m, next[m.stream]-1)
 		}
 		sum.arrived++
-		seen[m], next[m.stream] = true, max(next[m.stream], m.n+1)
+		seen[m] = true
+		next[m.stream] = max(next[m.stream], m.n+1)
 	}
 	for stream, p := range want {
 		for n := range p.count {

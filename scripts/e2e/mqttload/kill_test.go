@@ -27,9 +27,11 @@ const devices = 4
 // subscribers, at a Pulsar consumer and in the cloud. Commands from the cloud wait for an absent
 // device, and no device appears to be online after a restart.
 func TestCloudMQTTKillsAndLinkCuts(t *testing.T) {
-	kills, rng := size(5, 200), rand.New(rand.NewPCG(harness.Seed(t), 0))
+	kills := size(5, 200)
+	rng := rand.New(rand.NewPCG(harness.Seed(t), 0))
 	pulsarInstance := harness.FindPulsar(t)
-	cloud, name := harness.NewClient(t, pulsarInstance.URL), fmt.Sprint("mqtt-", time.Now().UnixMilli())
+	cloud := harness.NewClient(t, pulsarInstance.URL)
+	name := fmt.Sprint("mqtt-", time.Now().UnixMilli())
 	cloudLink := pulsarInstance.Listeners[0].Proxy(t, wiretest.ProxyOptions{DropRest: true})
 	inCloud := consume(t, cloud, name)
 	harness.NewConsumer(t, cloud, name+"-commands", "wayside."+name).Close()
@@ -57,7 +59,8 @@ func TestCloudMQTTKillsAndLinkCuts(t *testing.T) {
 		publishers = append(publishers, s)
 	}
 
-	cuts, interrupted := 0, 0
+	cuts := 0
+	interrupted := 0
 	for round := range kills {
 		online := b.connectDevices(round)
 		_, err := commands.Send(t.Context(), &pulsar.ProducerMessage{Key: "command/pump", Payload: []byte(numbered("command", round, 0)),
@@ -89,7 +92,8 @@ func TestCloudMQTTKillsAndLinkCuts(t *testing.T) {
 
 	want := map[string]promise{}
 	for i := range devices {
-		want[fmt.Sprint("online-", i)], want[fmt.Sprint("offline-", i)] = promise{count: kills}, promise{count: kills}
+		want[fmt.Sprint("online-", i)] = promise{count: kills}
+		want[fmt.Sprint("offline-", i)] = promise{count: kills}
 	}
 	for _, s := range publishers {
 		want[s.connect.ClientID] = promise{count: s.stopPublishing()}
@@ -188,7 +192,8 @@ func consume(t *testing.T, client pulsar.Client, topic string) (wait func() []st
 				return
 			}
 			if id := [3]int64{m.ID().LedgerID(), m.ID().EntryID(), int64(m.ID().BatchIdx())}; !seen[id] {
-				seen[id], payloads = true, append(payloads, string(m.Payload()))
+				seen[id] = true
+				payloads = append(payloads, string(m.Payload()))
 			}
 			c.Ack(m)
 		}

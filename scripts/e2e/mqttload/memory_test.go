@@ -134,7 +134,9 @@ func (b *broker) publishAll(n int, message func(i int) packet) {
 		var burst []packet
 		for ; i < n && len(burst) < 1000; i++ {
 			p := message(i)
-			p.Type, p.QoS, p.ID = mqtttest.PUBLISH, 1, c.NextID()
+			p.Type = mqtttest.PUBLISH
+			p.QoS = 1
+			p.ID = c.NextID()
 			burst = append(burst, p)
 		}
 		c.Send(burst...)
@@ -165,13 +167,15 @@ func TestBuiltMemoryWithManyConnections(t *testing.T) {
 }
 
 func TestBuiltMemoryWithOfflineBacklog(t *testing.T) {
-	n, b := size(20_000, 1_000_000), startWatched(t)
+	n := size(20_000, 1_000_000)
+	b := startWatched(t)
 	b.createSession("absent", "sensor/#", 1)
 	began := time.Now()
 	b.publishAll(n, func(i int) packet { return packet{Topic: fmt.Sprint("sensor/", i%100), Payload: numbered("s", i, 100)} })
 	b.checkMemory(fmt.Sprintf("%d messages published in %v", n, time.Since(began).Round(time.Millisecond)))
 	b.crash()
-	c, began := b.connect("absent"), time.Now()
+	c := b.connect("absent")
+	began = time.Now()
 	for i := range n {
 		if p := c.Receive(); p.Payload != numbered("s", i, 100) {
 			t.Fatalf("got %v, want message %d", p, i)
@@ -181,14 +185,16 @@ func TestBuiltMemoryWithOfflineBacklog(t *testing.T) {
 }
 
 func TestBuiltMemoryWithRetainedMessagesForASlowClient(t *testing.T) {
-	n, b := size(3000, 50_000), startWatched(t)
+	n := size(3000, 50_000)
+	b := startWatched(t)
 	message := func(i int) packet {
 		return packet{Topic: fmt.Sprintf("homeassistant/sensor/0x%016x/config", i), Payload: numbered("config", i, 300), Retain: true}
 	}
 	b.publishAll(n, message)
 	b.checkMemory("published")
 	for _, id := range []string{"", "persistent"} {
-		c, seen := b.connect(id), map[string]string{}
+		c := b.connect(id)
+		seen := map[string]string{}
 		c.Subscribe("homeassistant/#", byte(min(len(id), 1)))
 		for i := range n {
 			if i%1000 == 0 {
@@ -208,7 +214,8 @@ func TestBuiltMemoryWithRetainedMessagesForASlowClient(t *testing.T) {
 }
 
 func TestBuiltMemoryWithBroadcastToAbsentSessions(t *testing.T) {
-	n, b := size(200, 1000), startWatched(t)
+	n := size(200, 1000)
+	b := startWatched(t)
 	for _, conn := range b.connectFleet(n, false) {
 		conn.Close()
 	}
@@ -231,7 +238,8 @@ func TestBuiltMemoryWithBroadcastToAbsentSessions(t *testing.T) {
 // Devices with persistent sessions and wills all connect at the same moment: after a network outage,
 // when the broker still has their connections, and after the broker has crashed.
 func TestBuiltMemoryWithReconnectStorm(t *testing.T) {
-	n, b := size(200, 1000), startWatched(t)
+	n := size(200, 1000)
+	b := startWatched(t)
 	b.connectFleet(n, false)
 	storm := func(when string) {
 		waits := make([]time.Duration, n)
@@ -242,7 +250,9 @@ func TestBuiltMemoryWithReconnectStorm(t *testing.T) {
 				return fmt.Errorf("session present %t, error %v", connack.SessionPresent, err)
 			}
 			birth := *status(i, "online", 0)
-			birth.Type, birth.QoS, birth.ID = mqtttest.PUBLISH, 1, 1
+			birth.Type = mqtttest.PUBLISH
+			birth.QoS = 1
+			birth.ID = 1
 			_, err = exchange(conn, mqtttest.PUBACK, birth)
 			return err
 		})

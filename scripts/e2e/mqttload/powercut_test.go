@@ -66,13 +66,15 @@ func TestBuiltAcknowledgementsFollowTheSync(t *testing.T) {
 		}
 	})
 	var synced []byte
-	unsynced, checked := map[string][]byte{}, 0
+	unsynced := map[string][]byte{}
+	checked := 0
 	for _, ev := range events {
 		switch {
 		case ev.Kind == disktest.Write:
 			unsynced[ev.Name] = append(unsynced[ev.Name], bytes.Trim(ev.Data, "\x00")...)
 		case ev.Kind == disktest.Sync:
-			synced, unsynced[ev.Name] = append(synced, unsynced[ev.Name]...), nil
+			synced = append(synced, unsynced[ev.Name]...)
+			unsynced[ev.Name] = nil
 		case ev.Kind == disktest.Send && slices.Contains(clients, ev.Name):
 			for _, p := range decode(ev.Data, mqtttest.V311) {
 				if p.Type != mqtttest.PUBACK && p.Type != mqtttest.PUBREC {
@@ -101,13 +103,17 @@ func newSite() *site {
 	s.subscriber.established = true
 	for i, qos := range []byte{1, 2, 2} {
 		p := newPublisher(fmt.Sprint("publisher-", i), mqtttest.V311, qos, 700)
-		p.limit, p.pause = size(100, 1000), 10*time.Millisecond
+		p.limit = size(100, 1000)
+		p.pause = 10 * time.Millisecond
 		s.publishers = append(s.publishers, p)
 	}
 	for i := range size(12, 60) {
 		d := newSession(fmt.Sprint("device-", i), mqtttest.V311)
-		d.connect.Will, d.connect.CleanStart = status(i, "offline", 0), i%3 == 0
-		d.filter, d.limit, d.message = "command", 1, func(int) packet { return *status(i, "online", 0) }
+		d.connect.Will = status(i, "offline", 0)
+		d.connect.CleanStart = i%3 == 0
+		d.filter = "command"
+		d.limit = 1
+		d.message = func(int) packet { return *status(i, "online", 0) }
 		s.devices = append(s.devices, d)
 	}
 	return s
@@ -155,7 +161,9 @@ func TestBuiltPowerCut(t *testing.T) {
 		b.createSession("absent", "#", 2)
 		addrs = newSite().run(t, b)
 	})
-	disk, next, sent := disktest.NewDisk(), 0, map[string][]byte{}
+	disk := disktest.NewDisk()
+	next := 0
+	sent := map[string][]byte{}
 	rng := rand.New(rand.NewPCG(harness.Seed(t), 0))
 	cuts := cutPoints(rng, events, addrs, size(8, 300))
 	for _, cut := range cuts {
@@ -224,10 +232,12 @@ func cutPoints(rng *rand.Rand, events []disktest.Event, addrs []string, n int) (
 
 // verify lets the clients finish what they had begun, and checks the results.
 func (s *site) verify(t *testing.T, b *broker) {
-	want, retained := map[string]promise{}, b.retained("status/+")
+	want := map[string]promise{}
+	retained := b.retained("status/+")
 	b.connect("").Publish(packet{Topic: "command", Payload: numbered("command", 0, 0), QoS: 1})
 	for i, d := range s.devices {
-		will, announced := d.connect.Will, d.next == 1 && (len(d.inflight) == 0 || d.inflight[0].released)
+		will := d.connect.Will
+		announced := d.next == 1 && (len(d.inflight) == 0 || d.inflight[0].released)
 		if announced {
 			want[fmt.Sprint("online-", i)] = promise{count: 1}
 		}
@@ -236,7 +246,7 @@ func (s *site) verify(t *testing.T, b *broker) {
 		if announced || persistent {
 			want[fmt.Sprint("offline-", i)] = promise{count: 1}
 		}
-		if got := retained[will.Topic]; strings.HasPrefix(got, "online") || got == "" && (announced || persistent) {
+		if got := retained[will.Topic]; strings.HasPrefix(got, "online") || (got == "" && (announced || persistent)) {
 			t.Errorf("%s retains %q, want %q", will.Topic, got, will.Payload)
 		}
 		if persistent {

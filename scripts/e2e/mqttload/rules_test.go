@@ -64,19 +64,24 @@ rules:
 // Through kills and reloads, each acknowledged reading counts exactly once in the cloud: in one
 // window, in the output of a filter and of a deadband, or as one rejection by each rule.
 func TestCloudRulesCountEachInputOnceThroughKills(t *testing.T) {
-	kills, rng := size(6, 200), rand.New(rand.NewPCG(harness.Seed(t), 0))
-	cloudURL, name := harness.FindPulsar(t).URL, fmt.Sprint("rules-", time.Now().UnixMilli())
+	kills := size(6, 200)
+	rng := rand.New(rand.NewPCG(harness.Seed(t), 0))
+	cloudURL := harness.FindPulsar(t).URL
+	name := fmt.Sprint("rules-", time.Now().UnixMilli())
 	cloud := harness.NewClient(t, cloudURL)
-	windowRules, passingRules := []string{"arrival", "stamped"}, []string{"filter", "deadband"}
+	windowRules := []string{"arrival", "stamped"}
+	passingRules := []string{"filter", "deadband"}
 	outputs := map[string]*cloudTopic{}
 	for _, topic := range slices.Concat(windowRules, passingRules, []string{"rejected"}) {
 		outputs[topic] = openCloudTopic(t, cloud, name+"-"+topic)
 	}
 
 	// Each change rewrites the filter without changing its meaning, and closes the arrival windows early.
-	config, changes := filepath.Join(t.TempDir(), "wayside.yaml"), 0
+	config := filepath.Join(t.TempDir(), "wayside.yaml")
+	changes := 0
 	changeRules := func() {
-		where, every := []string{"value.v >= 600", "600 <= value.v"}[changes%2], []string{"100ms", "150ms", "250ms"}[changes%3]
+		where := []string{"value.v >= 600", "600 <= value.v"}[changes%2]
+		every := []string{"100ms", "150ms", "250ms"}[changes%3]
 		harness.Must(t, os.WriteFile(config, fmt.Appendf(nil, rulesConfig, cloudURL, name, where, every), 0o600))
 		changes++
 	}
@@ -337,7 +342,10 @@ func aggregateOf(readings []reading, field func(reading) float64) aggregate {
 	a := aggregate{Min: field(readings[0]), Max: field(readings[0])}
 	for _, r := range readings {
 		v := field(r)
-		a.Min, a.Max, a.Sum, a.Last = min(a.Min, v), max(a.Max, v), a.Sum+v, v
+		a.Min = min(a.Min, v)
+		a.Max = max(a.Max, v)
+		a.Sum = a.Sum + v
+		a.Last = v
 	}
 	a.Avg = a.Sum / float64(len(readings))
 	return a
@@ -363,18 +371,21 @@ func checkWindows(t *testing.T, rule string, results []pulsar.Message, readings 
 	}
 	counted := 0
 	for _, m := range results {
-		w, key := decodeWindow(t, m), m.Key()
+		w := decodeWindow(t, m)
+		key := m.Key()
 		if w.Count < 1 || w.Count > len(rest[key]) {
 			t.Errorf("%s: %s has %d readings left for the result %s", rule, key, len(rest[key]), m.Payload())
 			return
 		}
 		run := rest[key][:w.Count]
-		v, n := aggregateOf(run, reading.value), aggregateOf(run, func(r reading) float64 { return float64(r.n) })
+		v := aggregateOf(run, reading.value)
+		n := aggregateOf(run, func(r reading) float64 { return float64(r.n) })
 		if w.V != v || w.N != n || w.At.Min < w.Start || w.At.Max >= w.End {
 			t.Errorf("%s: %s has the result %s, want v %+v, n %+v and times within the period", rule, key, m.Payload(), v, n)
 			return
 		}
-		rest[key], counted = rest[key][w.Count:], counted+w.Count
+		rest[key] = rest[key][w.Count:]
+		counted = counted + w.Count
 	}
 	if counted != len(readings) {
 		t.Errorf("%s: the counts add up to %d, want %d", rule, counted, len(readings))

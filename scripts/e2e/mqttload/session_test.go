@@ -89,7 +89,8 @@ func (s *session) handle(p packet) (out []packet, err error) {
 			return nil, fmt.Errorf("%w: unexpected %v", errViolation, p)
 		}
 		if p.Type == mqtttest.PUBREC {
-			s.inflight[i].released, out = true, []packet{{Type: mqtttest.PUBREL, ID: p.ID}}
+			s.inflight[i].released = true
+			out = []packet{{Type: mqtttest.PUBREL, ID: p.ID}}
 		} else {
 			s.inflight = slices.Delete(s.inflight, i, i+1)
 		}
@@ -131,8 +132,11 @@ func (s *session) fillWindow() (out []packet) {
 	for id := uint16(1); id <= window && s.next < s.limit; id++ {
 		if s.find(id) < 0 {
 			p := s.message(s.next)
-			p.Type, p.ID = mqtttest.PUBLISH, id
-			s.next, s.inflight, out = s.next+1, append(s.inflight, outgoing{publish: p}), append(out, p)
+			p.Type = mqtttest.PUBLISH
+			p.ID = id
+			s.next = s.next + 1
+			s.inflight = append(s.inflight, outgoing{publish: p})
+			out = append(out, p)
 		}
 	}
 	return out
@@ -214,7 +218,8 @@ func (s *session) await(t *testing.T, what string, done func() bool) {
 			s.mu.Lock()
 			defer s.mu.Unlock()
 			before := last
-			finished, last = done(), s.next+len(s.received)
+			finished = done()
+			last = s.next + len(s.received)
 			return finished || last != before
 		})
 		if !finished {

@@ -13,8 +13,10 @@ import (
 // A drain continues exactly after each kill, even with another batch size and an eighth of the memory.
 func TestBuiltBatchSettingsCanChangeAcrossKills(t *testing.T) {
 	const each = 8000 // messages per process run
-	url, topic := harness.FindPulsar(t).URL, fmt.Sprint("batches-", time.Now().UnixNano())
-	dir, route := t.TempDir(), harness.Set("uplink.routes=[{from: in, to: "+topic+"}]", "uplink.rate_limit=20MB")
+	url := harness.FindPulsar(t).URL
+	topic := fmt.Sprint("batches-", time.Now().UnixNano())
+	dir := t.TempDir()
+	route := harness.Set("uplink.routes=[{from: in, to: "+topic+"}]", "uplink.rate_limit=20MB")
 	large := []string{"limits.memory=512MiB", "uplink.batch.size=512KiB"}
 	small := []string{"uplink.batch.size=8KiB"}
 	runs := [][]string{large, nil, large, small, nil}

@@ -30,7 +30,8 @@ func TestBuiltClockStepKeepsIdleClientsConnected(t *testing.T) {
 		idle = append(idle, p)
 	}
 	c := b.Client()
-	s, p := harness.NewConsumer(t, c, "t", "s"), harness.NewProducer(t, c, pulsar.ProducerOptions{Topic: "t", SendTimeout: harness.Timeout})
+	s := harness.NewConsumer(t, c, "t", "s")
+	p := harness.NewProducer(t, c, pulsar.ProducerOptions{Topic: "t", SendTimeout: harness.Timeout})
 	for i, ahead := range []time.Duration{6 * time.Hour, -6 * time.Hour, 56 * 365 * 24 * time.Hour} {
 		clock.Set(ahead)
 		harness.Eventually(t, "the step to be detected", func() bool { return b.Metric("wayside_clock_steps_total") > float64(i) })
@@ -52,7 +53,9 @@ func TestBuiltClockStepKeepsIdleClientsConnected(t *testing.T) {
 func TestBuiltSlowClockIsReported(t *testing.T) {
 	t.Parallel()
 	const tenDays = 240 * time.Hour
-	clock, dir, secret := harness.NewFakeClock(t), t.TempDir(), bytes.Repeat([]byte("s"), 32)
+	clock := harness.NewFakeClock(t)
+	dir := t.TempDir()
+	secret := bytes.Repeat([]byte("s"), 32)
 	args := harness.Set(frequentChecks, "auth.enabled=true", "auth.authenticate_metrics=false", "auth.token.secret_key_file="+harness.TempFile(t, secret))
 	clock.Set(tenDays)
 	first := clock.StartBroker(dir, args...)
@@ -66,7 +69,8 @@ func TestBuiltSlowClockIsReported(t *testing.T) {
 	if line := b.WaitLog("client refused: authentication failed"); !strings.Contains(line, "is not valid before") {
 		t.Error(line)
 	}
-	if behind := b.Metric("wayside_clock_behind_seconds"); !synchronized() && behind < (tenDays-time.Hour).Seconds() { // a synchronized clock is trusted regardless
+	behind := b.Metric("wayside_clock_behind_seconds")
+	if !synchronized() && behind < (tenDays-time.Hour).Seconds() { // a synchronized clock is trusted regardless
 		t.Errorf("wayside_clock_behind_seconds = %v, want about ten days", behind)
 	}
 	clock.Set(tenDays)
@@ -88,7 +92,8 @@ func awaitTimeSaved(t *testing.T, b *harness.Broker, clock *harness.FakeClock, o
 // Once the clock is set, it forwards them with corrected times.
 func TestBuiltStartsWithoutAClock(t *testing.T) {
 	t.Parallel()
-	cloud, clock := harness.FindPulsar(t).URL, harness.NewFakeClock(t)
+	cloud := harness.FindPulsar(t).URL
+	clock := harness.NewFakeClock(t)
 	consumer := harness.NewConsumer(t, harness.NewClient(t, cloud), "timeless", "s")
 	clock.SetToEpoch()
 	b := clock.StartBroker(t.TempDir(), harness.Set(frequentChecks, "uplink.url="+cloud, "uplink.routes=[{from: timeless}]")...)
@@ -113,7 +118,8 @@ func TestBuiltStartsWithoutAClock(t *testing.T) {
 func TestBuiltCorrectedClockCanBeTrusted(t *testing.T) {
 	t.Parallel()
 	const years = 10 * 365 * 24 * time.Hour
-	clock, dir := harness.NewFakeClock(t), t.TempDir()
+	clock := harness.NewFakeClock(t)
+	dir := t.TempDir()
 	args := harness.Set(frequentChecks, "uplink.url="+harness.FindPulsar(t).URL, "uplink.routes=[{from: t, to: corrected}]")
 	clock.Set(years)
 	b := clock.StartBroker(dir, args...)
@@ -146,7 +152,8 @@ func connect(t *testing.T, b *harness.Broker, token string) (*wiretest.Peer, str
 	t.Cleanup(func() { p.Close() })
 	command := &pulsarpb.CommandConnect{ClientVersion: new("test"), ProtocolVersion: new(int32(21))}
 	if token != "" {
-		command.AuthMethodName, command.AuthData = new("token"), []byte(token)
+		command.AuthMethodName = new("token")
+		command.AuthData = []byte(token)
 	}
 	return p, exchange(t, p, command)
 }

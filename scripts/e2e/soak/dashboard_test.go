@@ -23,7 +23,8 @@ func TestBuiltDashboardCost(t *testing.T) {
 	for w := range workers {
 		publishers.Go(func() {
 			for i := w; i < topics; i += workers {
-				if status, body, err := p.Do("POST", fmt.Sprint("/publish/in-", i), `{"celsius":21.5}`); err != nil || status >= 300 {
+				status, body, err := p.Do("POST", fmt.Sprint("/publish/in-", i), `{"celsius":21.5}`)
+				if err != nil || status >= 300 {
 					t.Errorf("publishing to topic %d: %d %s, %v", i, status, body, err)
 					return
 				}
@@ -39,7 +40,8 @@ func TestBuiltDashboardCost(t *testing.T) {
 	t.Logf("no dashboard: %.1f MiB, %.2f%% of a core", baseMiB, basePercent)
 	for _, page := range []string{"history?range=1h", "topics?sort=backlog", "uplink/dlq?n=20"} {
 		memory, percent := measurePolling(t, p, duration, page)
-		memory, percent = memory-baseMiB, percent-basePercent
+		memory = memory - baseMiB
+		percent = percent - basePercent
 		t.Logf("%s: %+.1f MiB, %+.2f%% of a core", page, memory, percent)
 		if strict && (memory > maxMiB || percent > maxCPUPercent) {
 			t.Errorf("%s: want at most %v MiB and %v%% more", page, maxMiB, maxCPUPercent)
@@ -53,7 +55,8 @@ func measurePolling(t *testing.T, p *harness.Broker, duration time.Duration, end
 	const interval, pollsPerCached = 2 * time.Second, 5 // see pollMillis, statusMillis and cacheMillis in the dashboard
 	get := func(path string) { p.Request(t, "GET", "/admin/v2/wayside/"+path, "") }
 	var samples []float64
-	begin, used := time.Now(), cpuSeconds(t, p.PID)
+	begin := time.Now()
+	used := cpuSeconds(t, p.PID)
 	for time.Since(begin) < duration {
 		if endpoint != "" {
 			get("access")

@@ -34,13 +34,16 @@ func rawPublisher(t *testing.T, cloud *harness.Broker) func(*pulsarpb.MessageMet
 	if _, err := p.Connect(); err != nil {
 		t.Fatal(err)
 	}
-	id, sequence := proto.Uint64(1), uint64(0)
+	id := proto.Uint64(1)
+	sequence := uint64(0)
 	exchange(&pulsarpb.CommandProducer{
 		Topic: proto.String("persistent://public/default/commands"), ProducerId: id, RequestId: id, InitialSubscriptionName: proto.String("keeper"),
 	}, nil, pulsarpb.BaseCommand_PRODUCER_SUCCESS)
 	return func(meta *pulsarpb.MessageMetadata, payload []byte) {
 		sequence++
-		meta.ProducerName, meta.SequenceId, meta.PublishTime = proto.String("app"), &sequence, proto.Uint64(1_700_000_000_000)
+		meta.ProducerName = proto.String("app")
+		meta.SequenceId = &sequence
+		meta.PublishTime = proto.Uint64(1_700_000_000_000)
 		entry, err := wire.Build(meta, payload)
 		harness.Must(t, err)
 		exchange(&pulsarpb.CommandSend{ProducerId: id, SequenceId: &sequence}, entry, pulsarpb.BaseCommand_SEND_RECEIPT)
@@ -62,7 +65,8 @@ func zlibRepeat(block []byte, n int) (*pulsarpb.MessageMetadata, []byte) {
 func TestBuiltDownlinkStaysWithinMemoryLimit(t *testing.T) {
 	cloud := harness.StartBroker(t, t.TempDir(), harness.Set("limits.memory=256MiB")...)
 	publish := rawPublisher(t, cloud)
-	zeros, noise := make([]byte, 1<<20), make([]byte, 5<<20-1024)
+	zeros := make([]byte, 1<<20)
+	noise := make([]byte, 5<<20-1024)
 	_, _ = rand.NewChaCha8([32]byte{}).Read(noise) // it never fails
 	publish(zlibRepeat(zeros, 256))
 	for range 5 {
@@ -100,7 +104,8 @@ func TestBuiltUplinkStaysWithinMemoryLimit(t *testing.T) {
 	cloud := harness.StartBroker(t, t.TempDir(), harness.Set("limits.memory=256MiB")...)
 	b := harness.StartBroker(t, t.TempDir(), harness.Set("uplink.url="+cloud.URL,
 		"uplink.routes=[{name: a, from: commands, to: a}, {name: b, from: commands, to: b, compression: lz4}, {name: c, from: commands, to: c, compression: zstd}]")...)
-	peak, publish := b.WatchMemory(), rawPublisher(t, b)
+	peak := b.WatchMemory()
+	publish := rawPublisher(t, b)
 	batch := func(key *string, payload []byte, n int) {
 		single, _ := wire.AppendSingle(nil, &pulsarpb.SingleMessageMetadata{PartitionKey: key}, payload) // it fails only above 2 GiB
 		meta, compressed := zlibRepeat(single, n)
@@ -118,7 +123,8 @@ func TestBuiltUplinkStaysWithinMemoryLimit(t *testing.T) {
 	for range 4 {
 		peeks.Go(func() {
 			for _, path := range []string{"/examinemessage?messagePosition=2", "/wayside/messages"} {
-				if response, err := http.Get(b.AdminURL + "/admin/v2/persistent/public/default/commands" + path); err != nil || response.StatusCode != http.StatusOK {
+				response, err := http.Get(b.AdminURL + "/admin/v2/persistent/public/default/commands" + path)
+				if err != nil || response.StatusCode != http.StatusOK {
 					t.Errorf("%s: %v, %v", path, response, err)
 				} else {
 					_, _ = io.Copy(io.Discard, response.Body)

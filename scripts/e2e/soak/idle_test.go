@@ -31,7 +31,8 @@ func measureIdle(t *testing.T, maxMiB float64, cloud string) {
 		harness.Run(t, "consume", "idle", "--from", "earliest", "-n", "1", "--url", cloud).Want(t, harness.ExitOK, harness.Any, harness.Any)
 	}
 	time.Sleep(min(duration/2, 5*time.Minute)) // lets the broker flush the message and unload its topic
-	cpuSeconds, written := p.CPUSeconds(), p.ProcValue("io", "write_bytes")
+	cpuSeconds := p.CPUSeconds()
+	written := p.ProcValue("io", "write_bytes")
 	var memory float64
 	for end := time.Now().Add(duration); time.Now().Before(end); time.Sleep(time.Second) {
 		memory = max(memory, p.MemoryMiB())
@@ -41,7 +42,7 @@ func measureIdle(t *testing.T, maxMiB float64, cloud string) {
 	t.Logf("in %v: peak anonymous memory %.1f MiB, total %.1f MiB, %.3f%% of a core, %v pages written",
 		duration, memory, p.PeakTotalMiB(), percent, pages)
 	maxPages := pagesPerCommit * float64((duration+timeSaveInterval-1)/timeSaveInterval)
-	if memory > maxMiB || strict && (percent > maxCPUPercent || pages > maxPages) {
+	if memory > maxMiB || (strict && (percent > maxCPUPercent || pages > maxPages)) {
 		t.Errorf("want at most %v MiB, %v %% and %v pages", maxMiB, maxCPUPercent, maxPages)
 	}
 }

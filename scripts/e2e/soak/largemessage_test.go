@@ -40,9 +40,11 @@ type largeBacklog struct {
 
 func (l largeBacklog) drain(t *testing.T) {
 	const topics, messages = 8, 3
-	cloudLimit, counter := "5MiB", "wayside_uplink_sent_total"
+	cloudLimit := "5MiB"
+	counter := "wayside_uplink_sent_total"
 	if l.refused {
-		cloudLimit, counter = "1MiB", "wayside_uplink_dead_letters_total"
+		cloudLimit = "1MiB"
+		counter = "wayside_uplink_dead_letters_total"
 	}
 	cloud := harness.StartBroker(t, t.TempDir(), harness.Set("limits.memory=1GiB", "limits.message_size="+cloudLimit)...)
 	link := cloud.Proxy()
@@ -50,7 +52,8 @@ func (l largeBacklog) drain(t *testing.T) {
 	var consumer pulsar.Consumer
 	if !l.refused {
 		var err error
-		if consumer, err = cloud.Client().Subscribe(pulsar.ConsumerOptions{Topic: "out-0", SubscriptionName: "check"}); err != nil {
+		consumer, err = cloud.Client().Subscribe(pulsar.ConsumerOptions{Topic: "out-0", SubscriptionName: "check"})
+		if err != nil {
 			t.Fatal(err)
 		}
 		defer consumer.Close()
@@ -59,7 +62,8 @@ func (l largeBacklog) drain(t *testing.T) {
 	dir := t.TempDir()
 	settings := harness.Set("uplink.url=pulsar://"+link.Addr(), `uplink.routes=[{from: "in-*", to: "out-{1}"}]`)
 	p := harness.StartBroker(t, dir, settings...)
-	client, payload := p.Client(), make([]byte, 4_500_000)
+	client := p.Client()
+	payload := make([]byte, 4_500_000)
 	_, _ = rand.Read(payload) // it never fails
 	for i := range topics {
 		producer, err := client.CreateProducer(pulsar.ProducerOptions{

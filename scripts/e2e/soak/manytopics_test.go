@@ -52,7 +52,8 @@ func forwardManyTopics(t *testing.T, state string, topics, messages, size int) {
 	defer p.Stop()
 	peak := p.WatchMemory()
 
-	client, payload := p.Client(), make([]byte, size)
+	client := p.Client()
+	payload := make([]byte, size)
 	var publishers sync.WaitGroup
 	const workers = 10
 	for w := range workers {
@@ -116,7 +117,8 @@ func TestBuiltRouteOverTooManyStoredTopics(t *testing.T) {
 	for w := range workers {
 		creators.Go(func() {
 			for i := w; i < topics; i += workers {
-				if status, body, err := p.Do("PUT", fmt.Sprint("/admin/v2/persistent/public/default/in-", i), ""); status != http.StatusNoContent {
+				status, body, err := p.Do("PUT", fmt.Sprint("/admin/v2/persistent/public/default/in-", i), "")
+				if status != http.StatusNoContent {
 					t.Errorf("create topic %d: status %d, error %v: %s", i, status, err, body)
 				}
 			}

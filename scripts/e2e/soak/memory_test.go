@@ -308,7 +308,8 @@ func clientFloods() map[string]func(*flood) {
 		"producers":                  producers(fewTopics, nil),
 		"full/producer metadata":     producers(fewTopics, keyValues(2000, 0)),
 		"producer names": func(f *flood) {
-			c, name := f.client(), strings.Repeat("n", 2000)
+			c := f.client()
+			name := strings.Repeat("n", 2000)
 			f.untilRefused(memoryRefusal, func(round int) error {
 				topic := numbered(floodTopic, round/24)
 				if _, err := c.call(c.producerCommand(topic)); err != nil { // keeps the topic loaded
@@ -329,7 +330,8 @@ func clientFloods() map[string]func(*flood) {
 		"full/traffic at the limit": func(f *flood) {
 			var publishers, stalled []*pipelineClient
 			for range 8 {
-				publishers, stalled = append(publishers, f.client()), append(stalled, f.client())
+				publishers = append(publishers, f.client())
+				stalled = append(stalled, f.client())
 			}
 			producers := make([]*pb.CommandProducer, len(publishers))
 			for i, c := range publishers {
@@ -378,8 +380,10 @@ func largestMessages(idleProducers, small int) func(*flood) {
 		payload := make([]byte, 5<<20-100)
 		var clients []func() error
 		for i := range topics {
-			publisher, receiver := f.client(), f.client()
-			producer, consumer := publisher.producerCommand(topic(i)), receiver.subscribeCommand(topic(i), "s", pb.CommandSubscribe_Shared)
+			publisher := f.client()
+			receiver := f.client()
+			producer := publisher.producerCommand(topic(i))
+			consumer := receiver.subscribeCommand(topic(i), "s", pb.CommandSubscribe_Shared)
 			publisher.must(producer)
 			receiver.must(consumer)
 			clients = append(clients, func() error {
@@ -430,7 +434,8 @@ func subscriptionFloods() map[string]func(*flood) {
 					topic = numbered(topic, i%topics)
 				}
 				consumer := c.subscribeCommand(topic, numbered("s", i), pb.CommandSubscribe_Key_Shared)
-				consumer.Durable, consumer.SubscriptionProperties = &durable, properties
+				consumer.Durable = &durable
+				consumer.SubscriptionProperties = properties
 				return consumer
 			})
 		}
@@ -454,7 +459,8 @@ func subscriptionFloods() map[string]func(*flood) {
 					if err != nil {
 						return err
 					}
-					ack.TxnidMostBits, ack.TxnidLeastBits = txn.TxnidMostBits, txn.TxnidLeastBits
+					ack.TxnidMostBits = txn.TxnidMostBits
+					ack.TxnidLeastBits = txn.TxnidLeastBits
 					c.must(&pb.CommandAddSubscriptionToTxn{
 						RequestId: c.id(), TxnidMostBits: txn.TxnidMostBits, TxnidLeastBits: txn.TxnidLeastBits,
 						Subscription: []*pb.Subscription{{Topic: consumer.Topic, Subscription: consumer.Subscription}},
@@ -466,7 +472,9 @@ func subscriptionFloods() map[string]func(*flood) {
 		}
 	}
 	largeBatch := func(m *pb.MessageMetadata) {
-		m.NumMessagesInBatch, m.Compression, m.UncompressedSize = proto.Int32(64_000), pb.CompressionType_ZSTD.Enum(), proto.Uint32(1<<20)
+		m.NumMessagesInBatch = proto.Int32(64_000)
+		m.Compression = pb.CompressionType_ZSTD.Enum()
+		m.UncompressedSize = proto.Uint32(1 << 20)
 	}
 	return map[string]func(*flood){
 		"subscriptions":                      subscriptions(20, true, nil),
@@ -559,7 +567,8 @@ func requestFloods() map[string]func(*flood) {
 				metrics := f.Request(f.t, "GET", "/metrics", "")
 				used := readShare.FindStringSubmatch(metrics)[1]
 				if unchanged++; used != last {
-					last, unchanged = used, 0
+					last = used
+					unchanged = 0
 				}
 				filled = filled || used != "0"
 				return filled && unchanged >= 5
@@ -635,7 +644,8 @@ func roleList(n int) string {
 func TestBuiltMemoryOfDelayedMessages(t *testing.T) {
 	const immediate, window = 15_000, 1000
 	f := startFlood(t)
-	c, delayed := f.client(), false
+	c := f.client()
+	delayed := false
 	c.fill("t", 2*immediate, []byte("x"), func(m *pb.MessageMetadata) {
 		if delayed = !delayed; delayed {
 			m.DeliverAtTime = proto.Int64(time.Now().Add(time.Hour).UnixMilli())

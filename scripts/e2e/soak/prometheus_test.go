@@ -25,7 +25,8 @@ import (
 // returns data.
 func TestBuiltPrometheus(t *testing.T) {
 	t.Parallel()
-	clock, dir := harness.NewFakeClock(t), t.TempDir()
+	clock := harness.NewFakeClock(t)
+	dir := t.TempDir()
 	clock.SetToEpoch()
 	pair := harness.CertificateFile(t)
 	cloud := harness.StartBroker(t, t.TempDir(), harness.Set("limits.message_size=64KiB", "storage.quota=8MiB")...)
@@ -38,7 +39,8 @@ func TestBuiltPrometheus(t *testing.T) {
 	full := startWithUplink("pulsar://127.0.0.1:1", "t", "storage.quota=1MiB", "storage.when_full=fail")
 	refused := startWithUplink(cloud.URL, "no/such/t", "storage.quota=1MiB", "storage.when_full=drop-oldest")
 	// The data cap's forecast needs time left in the month, and the month must not end during the test.
-	midMonth, now := harness.NewFakeClock(t), time.Now()
+	midMonth := harness.NewFakeClock(t)
+	now := time.Now()
 	midMonth.Set(time.Until(time.Date(now.Year(), now.Month()+1, 15, 0, 0, 0, 0, time.UTC)))
 	metered := midMonth.StartBroker(t.TempDir(), harness.Set(frequentChecks, "uplink.url="+cloud.URL, "uplink.routes=[{from: t, to: metered}]", "uplink.data_cap.monthly=4MiB")...)
 	misconfigured := clock.StartBroker(filepath.Join(dir, "data"), harness.Set("storage.quota=100TiB", "storage.file_limit=100TiB", "storage.flash_tbw=1GiB",
@@ -48,7 +50,8 @@ func TestBuiltPrometheus(t *testing.T) {
 	crowded := harness.StartBroker(t, t.TempDir(), harness.Set("listen.mqtt="+mqttAddr, "mqtt.queue_quota=1MiB", "mqtt.retained_quota=1MiB")...)
 	ruled := harness.StartBroker(t, t.TempDir(), harness.Set(frequentChecks, "topics.auto_create_namespaces=false",
 		"rules=[{name: strict, from: t, to: u, where: value.ok}, {name: lost, from: t, to: no/such/t}]")...)
-	droppingAddr, expiringAddr := harness.FreeAddr(), harness.FreeAddr()
+	droppingAddr := harness.FreeAddr()
+	expiringAddr := harness.FreeAddr()
 	dropping := harness.StartBroker(t, t.TempDir(), harness.Set("listen.kafka="+droppingAddr, "limits.message_size=64KiB")...)
 	expiring := harness.StartBroker(t, t.TempDir(), harness.Set("listen.kafka="+expiringAddr, "kafka.group_expiry=1s",
 		"expect=[{from: absent, every: 1s}]")...)
@@ -82,7 +85,8 @@ func TestBuiltPrometheus(t *testing.T) {
 	tried := map[string]bool{}
 	for instance, alerts := range alertsByInstance {
 		for alert := range strings.FieldsSeq(alerts) {
-			if tried[alert] = true; alert != "FlashWear" || misconfigured.Metric("wayside_disk_written_bytes_total") > 0 { // not every file system has block device statistics
+			tried[alert] = true
+			if alert != "FlashWear" || misconfigured.Metric("wayside_disk_written_bytes_total") > 0 { // not every file system has block device statistics
 				p.Await(fmt.Sprintf(`ALERTS{alertname="Wayside%s",alertstate="firing",instance=%q}`, alert, instance))
 			}
 		}

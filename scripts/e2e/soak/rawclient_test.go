@@ -92,7 +92,8 @@ func (c *pipelineClient) responses(n int) (last *pb.BaseCommand, refusal error) 
 		case pb.BaseCommand_PING, pb.BaseCommand_MESSAGE, pb.BaseCommand_WATCH_TOPIC_UPDATE, pb.BaseCommand_ACTIVE_CONSUMER_CHANGE:
 			continue
 		}
-		last, n = command, n-1
+		last = command
+		n = n - 1
 		reason := command.GetError().GetMessage() + command.GetSendError().GetMessage() + command.GetAckResponse().GetMessage() +
 			command.GetNewTxnResponse().GetMessage() + command.GetAddPartitionToTxnResponse().GetMessage() +
 			command.GetGetOrCreateSchemaResponse().GetErrorMessage()
@@ -165,7 +166,8 @@ func (c *pipelineClient) fill(topic string, n int, payload []byte, edit func(*pb
 		if err != nil {
 			c.t.Fatalf("publish to %s: %v", topic, err)
 		}
-		ledger, n = receipt.GetSendReceipt().GetMessageId().LedgerId, n-window
+		ledger = receipt.GetSendReceipt().GetMessageId().LedgerId
+		n = n - window
 	}
 	c.must(&pb.CommandCloseProducer{ProducerId: producer.ProducerId, RequestId: c.id()})
 	return ledger

@@ -32,7 +32,8 @@ func (f *flood) publishAll(topics, n int, o pulsar.ProducerOptions, payload func
 	defer client.Close()
 	harness.Must(f.t, concurrently(topics, func(topic int) error {
 		o := o
-		o.Topic, o.SendTimeout = numbered("in-", topic), -1
+		o.Topic = numbered("in-", topic)
+		o.SendTimeout = -1
 		p, err := client.CreateProducer(o)
 		if err != nil {
 			return err
@@ -59,7 +60,8 @@ func (f *flood) awaitRules(n int) []rulesapi.Rule {
 	for missing, last := int64(-1), int64(-1); missing != 0; last = missing {
 		harness.Eventually(f.t, fmt.Sprintf("the rules advance from %+v", rules), func() bool {
 			time.Sleep(100 * time.Millisecond) // the requests must not distort the CPU time
-			rules, missing = f.rules(), 0
+			rules = f.rules()
+			missing = 0
 			for _, r := range rules {
 				missing += int64(n) - r.In
 			}

@@ -141,14 +141,17 @@ func (s *soak) events(round int) map[int]func() {
 
 // runRound runs one round and returns its resource usage.
 func (s *soak) runRound(round int, duration time.Duration) usage {
-	events, tick := s.events(round), time.NewTicker(duration/soakSteps)
+	events := s.events(round)
+	tick := time.NewTicker(duration / soakSteps)
 	defer tick.Stop()
 	var memory, files float64
 	var open, goroutines []float64
 	for step := range soakSteps {
 		<-tick.C
-		memory, files = memory+s.MemoryMiB()/soakSteps, max(files, dirSizeMiB(s.dir))
-		open, goroutines = append(open, float64(s.Descriptors())), append(goroutines, s.Metric("go_goroutines"))
+		memory = memory + s.MemoryMiB()/soakSteps
+		files = max(files, dirSizeMiB(s.dir))
+		open = append(open, float64(s.Descriptors()))
+		goroutines = append(goroutines, s.Metric("go_goroutines"))
 		if event := events[step]; event != nil {
 			event()
 		}
@@ -184,7 +187,8 @@ func (s *soak) startPublishing() (stopPublishing func() int64) {
 	ctx, stop := context.WithCancel(s.t.Context())
 	var running sync.WaitGroup
 	running.Go(func() {
-		tick, began := time.NewTicker(time.Second*soakTopics/soakRate), time.Now()
+		tick := time.NewTicker(time.Second * soakTopics / soakRate)
+		began := time.Now()
 		defer tick.Stop()
 		for n := uint64(0); ctx.Err() == nil; <-tick.C {
 			s.publishing.Lock()
@@ -309,7 +313,9 @@ func growth(series []float64) (slope, margin float64) {
 	n := float64(len(series))
 	for i, y := range series {
 		x := float64(i) - (n-1)/2
-		mean, rise, run = mean+y/n, rise+x*y, run+x*x
+		mean = mean + y/n
+		rise = rise + x*y
+		run = run + x*x
 	}
 	for i, y := range series {
 		residual := y - mean - rise/run*(float64(i)-(n-1)/2)

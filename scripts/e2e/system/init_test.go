@@ -42,7 +42,8 @@ func testInit(t *testing.T, cloud harness.Listener) {
 	m.run(t, "systemctl restart wayside")
 	added := m.run(t, "wayside users add boiler")
 	t.Log(added)
-	password, ca := find(t, ` -P '?(\w+)`, added), m.run(t, "cat /etc/wayside/ca.crt")
+	password := find(t, ` -P '?(\w+)`, added)
+	ca := m.run(t, "cat /etc/wayside/ca.crt")
 	harness.Must(t, m.publishWithTLS(ca, password, "tele/boiler/SENSOR", "before the route"))
 	if m.publishWithTLS(ca, "wrong", "tele/boiler/SENSOR", "refused") == nil {
 		t.Error("a wrong password is accepted")
@@ -58,7 +59,8 @@ func testInit(t *testing.T, cloud harness.Listener) {
 	harness.Must(t, m.publishWithTLS(ca, password, "stat/boiler/POWER", "local"))
 	harness.Must(t, m.publishWithTLS(ca, password, "tele/boiler/SENSOR", "forwarded"))
 	m.run(t, "wayside uplink wait --timeout 4m")
-	if got := readTopic(t, harness.NewClient(t, harness.FindPulsar(t).URL), generated); !slices.Equal(got, []string{"before the route", "forwarded"}) {
+	got := readTopic(t, harness.NewClient(t, harness.FindPulsar(t).URL), generated)
+	if !slices.Equal(got, []string{"before the route", "forwarded"}) {
 		t.Errorf("the cloud has %q, want the stored and the new message that match the route", got)
 	}
 

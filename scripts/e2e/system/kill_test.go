@@ -93,7 +93,7 @@ func checkConsole(t *testing.T, console string) {
 	t.Helper()
 	const errorColor = "\x1b[0;1;31m" // journald prints errors in red
 	for line := range strings.Lines(console) {
-		if strings.Contains(line, "wayside[") && strings.Contains(line, errorColor) || strings.Contains(line, "wayside.service: Failed") {
+		if (strings.Contains(line, "wayside[") && strings.Contains(line, errorColor)) || strings.Contains(line, "wayside.service: Failed") {
 			t.Errorf("the console shows: %s", line)
 		}
 	}

@@ -44,7 +44,8 @@ type machine struct {
 func newMachine(t *testing.T, image, cloudURL string) *machine {
 	m := &machine{t: t, dir: t.TempDir(), cloudURL: cloudURL,
 		pulsarAddr: harness.FreeAddr(), mqttAddr: harness.FreeAddr(), mqttTLSAddr: harness.FreeAddr(), shellAddr: harness.FreeAddr()}
-	if out, err := exec.Command("cp", "--sparse=always", harness.Env(t, "WAYSIDE_GUEST")+"/"+image, m.dir+"/card.img").CombinedOutput(); err != nil {
+	out, err := exec.Command("cp", "--sparse=always", harness.Env(t, "WAYSIDE_GUEST")+"/"+image, m.dir+"/card.img").CombinedOutput()
+	if err != nil {
 		t.Fatalf("copy the disk image: %v: %s", err, out)
 	}
 	t.Cleanup(func() {
@@ -82,10 +83,12 @@ func (m *machine) boot() {
 		"-netdev", fmt.Sprintf("user,id=lan,ipv6=off,hostfwd=tcp:%s-:6650,hostfwd=tcp:%s-:1883,hostfwd=tcp:%s-:8883,hostfwd=tcp:%s-:2222",
 			m.pulsarAddr, m.mqttAddr, m.mqttTLSAddr, m.shellAddr),
 		"-device", "virtio-net-pci,netdev=lan,romfile=")
-	qemu.Stdout, qemu.Stderr = console, console
+	qemu.Stdout = console
+	qemu.Stderr = console
 	qemu.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	harness.Must(m.t, qemu.Start())
-	m.qemu, m.powerOn = qemu, time.Now()
+	m.qemu = qemu
+	m.powerOn = time.Now()
 }
 
 // kill sends SIGKILL to QEMU, if it runs, and waits for it to exit.

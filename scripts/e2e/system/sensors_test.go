@@ -126,7 +126,8 @@ func (g *sensors) finish(t *testing.T) {
 // publishPulsar relies on the client to reconnect and resend, and on the broker's deduplication.
 func (g *sensors) publishPulsar(ctx context.Context, s *sensor) error {
 	options := harness.ClientOptions("pulsar://" + g.pulsarAddr)
-	options.ConnectionTimeout, options.OperationTimeout = connectTimeout, connectTimeout
+	options.ConnectionTimeout = connectTimeout
+	options.OperationTimeout = connectTimeout
 	client, err := pulsar.NewClient(options)
 	if err != nil {
 		return err
@@ -158,7 +159,9 @@ func (constantBackoff) Reset()                    {}
 // publishMQTT publishes in a persistent session, which it resumes as MQTT 5.0, section 4.4 requires.
 func (g *sensors) publishMQTT(ctx context.Context, s *sensor, v mqtttest.Version, qos byte) {
 	const id = 1
-	attempt, released := 0, false // of the current message; released means that PUBREC has arrived
+	// of the current message; released means that PUBREC has arrived
+	attempt := 0
+	released := false
 	serve := func() error {
 		conn, err := mqtttest.Dial(g.mqttAddr, v)
 		if err != nil {
@@ -166,7 +169,8 @@ func (g *sensors) publishMQTT(ctx context.Context, s *sensor, v mqtttest.Version
 		}
 		defer conn.Close()
 		conn.Timeout = connectTimeout
-		if _, err := conn.Handshake(mqtttest.Packet{ClientID: s.name, Properties: mqtttest.Properties{mqtttest.SessionExpiry.Int(86400)}}); err != nil {
+		_, err = conn.Handshake(mqtttest.Packet{ClientID: s.name, Properties: mqtttest.Properties{mqtttest.SessionExpiry.Int(86400)}})
+		if err != nil {
 			return err
 		}
 		conn.Timeout = mqtttest.DefaultTimeout
@@ -185,7 +189,8 @@ func (g *sensors) publishMQTT(ctx context.Context, s *sensor, v mqtttest.Version
 			case p.Type == mqtttest.PUBREC && p.Reason < 0x80:
 				released = true
 			case p.Type == mqtttest.PUBACK && p.Reason < 0x80, p.Type == mqtttest.PUBCOMP: // a repeated PUBREL may find no packet identifier
-				attempt, released = 0, false
+				attempt = 0
+				released = false
 				s.acknowledged.Add(1)
 				time.Sleep(interval)
 			default:

@@ -157,7 +157,8 @@ func testUpgradeKeepsBacklog(t *testing.T, s *site) {
 	harness.Must(t, s.link.SetMode(wiretest.Reset))
 	defer s.link.SetMode(wiretest.Pass)
 	s.sensors.awaitProgress(t, 100)
-	pid, config := s.property(t, "MainPID"), s.run(t, "cat "+configFile)
+	pid := s.property(t, "MainPID")
+	config := s.run(t, "cat "+configFile)
 	t.Log(s.run(t, `wayside uplink status; `+dpkg+`--install /upgrade.deb
 		systemctl is-enabled wayside; systemctl is-active wayside`))
 	if s.property(t, "MainPID") == pid {

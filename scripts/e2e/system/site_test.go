@@ -109,7 +109,9 @@ func serveNTP(t *testing.T) {
 			now := time.Now()
 			stamp := uint64(now.Unix()+secondsFrom1900To1970)<<32 | uint64(now.Nanosecond())<<32/1e9
 			reply := make([]byte, 16, 48)
-			reply[0], reply[1] = 4<<3|4, 1                      // version 4, server mode, stratum 1
+			// version 4, server mode, stratum 1
+			reply[0] = 4<<3 | 4
+			reply[1] = 1
 			reply = binary.BigEndian.AppendUint64(reply, stamp) // reference
 			reply = append(reply, request[40:]...)              // originate
 			reply = binary.BigEndian.AppendUint64(reply, stamp) // receive

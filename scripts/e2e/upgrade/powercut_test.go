@@ -22,7 +22,8 @@ func TestBuiltPowerCutDuringTheFirstStart(t *testing.T) {
 		t.Run(filepath.Base(archive), func(t *testing.T) {
 			t.Parallel()
 			disk, events := recordFirstStart(t, archive)
-			rng, next := rand.New(rand.NewPCG(harness.Seed(t), 0)), 0
+			rng := rand.New(rand.NewPCG(harness.Seed(t), 0))
+			next := 0
 			for _, cut := range cutPoints(rng, events) {
 				for ; next < cut; next++ {
 					disk.Apply(events[next])
@@ -43,7 +44,8 @@ func TestBuiltPowerCutDuringTheFirstStart(t *testing.T) {
 
 // recordFirstStart returns a disk with the archive's gateway directory, and the writes of a start and a stop on it.
 func recordFirstStart(t *testing.T, archive string) (*disktest.Disk, []disktest.Event) {
-	s, disk := extractSite(t, archive), disktest.NewDisk()
+	s := extractSite(t, archive)
+	disk := disktest.NewDisk()
 	s.eraseFingerprint()
 	for name, data := range readFiles(t, s.gatewayDir()) {
 		for _, kind := range []disktest.Kind{disktest.Create, disktest.Write, disktest.Sync, disktest.SyncDir} {
@@ -68,7 +70,8 @@ func cutPoints(rng *rand.Rand, events []disktest.Event) (cuts []int) {
 	}
 	rng.Shuffle(len(cuts), func(i, j int) { cuts[i], cuts[j] = cuts[j], cuts[i] })
 	cuts = cuts[:min(len(cuts), cutsPerArchive-1)]
-	if i := slices.IndexFunc(events, func(ev disktest.Event) bool { return ev.Kind == disktest.Write && ev.Name == idFile }); i >= 0 {
+	i := slices.IndexFunc(events, func(ev disktest.Event) bool { return ev.Kind == disktest.Write && ev.Name == idFile })
+	if i >= 0 {
 		cuts = append(cuts, i+1)
 	}
 	slices.Sort(cuts)

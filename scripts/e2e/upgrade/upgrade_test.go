@@ -397,14 +397,16 @@ func (s *site) sendCommands(key string, payloads ...string) {
 func (s *site) checkWindow(n int) {
 	consumer := harness.NewConsumer(s.t, s.gateway.Client(), "totals", "reader")
 	defer consumer.Close()
-	count, sum := 0, 0.0
+	count := 0
+	sum := 0.0
 	for count < n {
 		var result struct {
 			Count int
 			N     struct{ Sum float64 }
 		}
 		harness.Must(s.t, json.Unmarshal([]byte(harness.Receive(s.t, consumer, 1)[0]), &result))
-		count, sum = count+result.Count, sum+result.N.Sum
+		count = count + result.Count
+		sum = sum + result.N.Sum
 	}
 	if want := float64(n * (n - 1) / 2); count != n || sum != want {
 		s.t.Errorf("the rule has counted %d readings with the sum %v, want %d and %v", count, sum, n, want)
@@ -456,7 +458,8 @@ func (s *site) publish(from, to int) {
 	producer := harness.NewProducer(s.t, s.gateway.Client(), pulsar.ProducerOptions{Topic: "readings", DisableBatching: true})
 	defer producer.Close()
 	harness.Publish(s.t, producer, numbers(from, to)...)
-	mqtt, kafka := s.resume(""), s.kafkaClient()
+	mqtt := s.resume("")
+	kafka := s.kafkaClient()
 	defer mqtt.Disconnect()
 	defer kafka.Close()
 	for _, payload := range numbers(from, to) {

@@ -75,7 +75,8 @@ func runPhase(t *testing.T, b *harness.Broker, what string, do func()) {
 	})
 	defer wg.Wait()
 	defer stop()
-	began, sent := time.Now(), b.MetricSum("wayside_uplink_sent_total")
+	began := time.Now()
+	sent := b.MetricSum("wayside_uplink_sent_total")
 	do()
 	stop()
 	wg.Wait()
@@ -159,7 +160,8 @@ func compareLatency(t *testing.T, b *harness.Broker, sensor, control pulsar.Prod
 	}
 	p99 := func(ms []float64) float64 { return slices.Sorted(slices.Values(ms))[len(ms)*99/100] }
 	for i, where := range []string{"here", "to the control broker"} {
-		paused, draining := p99(without[i]), p99(with[i])
+		paused := p99(without[i])
+		draining := p99(with[i])
 		t.Logf("p99 of %d publishes %s: %.2f ms paused, %.2f ms draining, %.2fx; medians %.2f and %.2f", len(with[i]), where,
 			paused, draining, draining/paused, harness.Median(without[i]), harness.Median(with[i]))
 	}

@@ -18,7 +18,9 @@ func TestCloudDeadLettersHoldNoPublisher(t *testing.T) {
 	for name, quota := range map[string]string{"quota": "16MiB", "disk": "1GiB"} {
 		t.Run(name, func(t *testing.T) {
 			const images = 400
-			cloud, dir, address := harness.FindPulsar(t), t.TempDir(), harness.FreeAddr()
+			cloud := harness.FindPulsar(t)
+			dir := t.TempDir()
+			address := harness.FreeAddr()
 			schema := harness.TempFile(t, []byte(`{"type": "record", "name": "Reading", "fields": [{"name": "n", "type": "int"}]}`))
 			b := harness.StartBrokerWith(t, harness.Config{
 				Command: []string{"unshare", "-rm", "sh", "-c", `mount -t tmpfs -o size=48m small "$0" && exec "$@"`, dir, harness.Env(t, "WAYSIDE_BINARY")},
@@ -43,7 +45,8 @@ func TestCloudDeadLettersHoldNoPublisher(t *testing.T) {
 			}
 			harness.Run(t, "uplink", "wait", "--timeout", "1m", "--admin", b.AdminURL).Want(t, 0, "backlog is empty", "")
 
-			st, dropped := b.UplinkStatus(), b.Metric("wayside_dropped_messages_total")
+			st := b.UplinkStatus()
+			dropped := b.Metric("wayside_dropped_messages_total")
 			if st.Sent != images || st.DeadLetters != images || dropped == 0 || dropped > images-6 {
 				t.Errorf("%d readings were sent, and %v of %d dead letters dropped", st.Sent, dropped, st.DeadLetters)
 			}

@@ -42,7 +42,8 @@ const deviceTopic = "in"
 // newDevices returns one device per proxy listener of Pulsar.
 func newDevices(t *testing.T) []*device {
 	cloud := harness.FindPulsar(t)
-	all, stamp := make([]*device, len(cloud.Listeners)), time.Now().UnixMilli()
+	all := make([]*device, len(cloud.Listeners))
+	stamp := time.Now().UnixMilli()
 	for i, listener := range cloud.Listeners {
 		dev := &device{t: t, name: fmt.Sprintf("device-%d-%d", stamp, i), cloud: cloud.URL,
 			rng: rand.New(rand.NewPCG(harness.Seed(t), uint64(i))), stop: make(chan struct{}), sent: make(chan int, 1), arrived: make(chan time.Time, 1)}
@@ -91,7 +92,9 @@ func (dev *device) startBroker() (err error) {
 // newClient returns a client that notices a dead connection within seconds.
 func newClient(url string, operationTimeout time.Duration) (pulsar.Client, error) {
 	o := harness.ClientOptions(url)
-	o.ConnectionTimeout, o.KeepAliveInterval, o.OperationTimeout = 2*time.Second, 2*time.Second, operationTimeout
+	o.ConnectionTimeout = 2 * time.Second
+	o.KeepAliveInterval = 2 * time.Second
+	o.OperationTimeout = operationTimeout
 	return pulsar.NewClient(o)
 }
 
@@ -105,16 +108,18 @@ func (dev *device) publish(ctx context.Context, pause time.Duration) {
 	}
 	defer c.Close()
 	var p pulsar.Producer
-	if err := harness.Retry(ctx, func() (err error) {
+	err = harness.Retry(ctx, func() (err error) {
 		p, err = c.CreateProducer(pulsar.ProducerOptions{Topic: deviceTopic, Name: "sensor", SendTimeout: -1, MaxPendingMessages: 2000, DisableBatching: true})
 		return err
-	}); err != nil {
+	})
+	if err != nil {
 		dev.t.Error(err)
 		return
 	}
 	defer p.Close()
 	var confirmed sync.WaitGroup
-	rng, n := rand.New(rand.NewPCG(1, 2)), 0
+	rng := rand.New(rand.NewPCG(1, 2))
+	n := 0
 	for {
 		select {
 		case <-time.After(pause/2 + rand.N(pause)):

@@ -59,7 +59,9 @@ func TestDrainRate(t *testing.T) {
 }
 
 func (c drainCase) measure(t *testing.T) {
-	cloud, target, total := harness.FindPulsar(t), fmt.Sprint("drained-", time.Now().UnixNano()), float64(c.topics*c.each)
+	cloud := harness.FindPulsar(t)
+	target := fmt.Sprint("drained-", time.Now().UnixNano())
+	total := float64(c.topics * c.each)
 	createTopic(t, cloud.Endpoint, target, 0)
 	link := []string{"uplink.url=" + cloud.URL}
 	if c.rtt > 0 {
@@ -75,7 +77,8 @@ func (c drainCase) measure(t *testing.T) {
 	c.fill(t, b)
 	b.Stop()
 	b = harness.StartBrokerWith(t, b.Config) // the memory and the syncs of publishing must not count
-	syncs, peakMiB := b.Metric("wayside_store_syncs_total"), b.WatchMemory()
+	syncs := b.Metric("wayside_store_syncs_total")
+	peakMiB := b.WatchMemory()
 	harness.Run(t, "uplink", "resume", "--admin", b.AdminURL).Want(t, harness.ExitOK, harness.Any, harness.Any)
 
 	// The rate leaves out the first quarter, in which the uplink connects and its batches grow.
@@ -84,14 +87,17 @@ func (c drainCase) measure(t *testing.T) {
 	var first float64
 	for sent := 0.0; sent < total; sent = float64(b.UplinkStatus().Sent) {
 		if began.IsZero() && sent >= total/4 {
-			began, first = time.Now(), sent
+			began = time.Now()
+			first = sent
 		}
 		if time.Since(resumed) > 3*time.Minute {
 			t.Fatalf("only %.0f of %.0f messages were sent; log:\n%s", sent, total, b.Log())
 		}
 		time.Sleep(time.Duration(50+c.topics) * time.Millisecond) // a status request slows the broker
 	}
-	rate, took, peak := (total-first)/time.Since(began).Seconds(), time.Since(resumed), peakMiB()
+	rate := (total - first) / time.Since(began).Seconds()
+	took := time.Since(resumed)
+	peak := peakMiB()
 	syncs = b.Metric("wayside_store_syncs_total") - syncs
 	var stats struct{ EntriesAddedCounter int }
 	cloud.GetJSON(t, "/admin/v2/persistent/public/default/"+target+"/internalStats", &stats)
@@ -108,7 +114,8 @@ func (c drainCase) measure(t *testing.T) {
 
 // fill publishes the backlog.
 func (c drainCase) fill(t *testing.T, b *harness.Broker) {
-	client, payload := b.Client(), make([]byte, c.size)
+	client := b.Client()
+	payload := make([]byte, c.size)
 	defer client.Close()
 	_, _ = rand.Read(payload) // it never fails
 	const publishers = 16

@@ -77,7 +77,8 @@ func readTopic(t *testing.T, e harness.Endpoint, topic string, partitions, n int
 		check(err)
 		return p
 	}
-	consumer, registry := dial(), dial()
+	consumer := dial()
+	registry := dial()
 	defer consumer.Close()
 	defer registry.Close()
 	names := partitionNames(topic, partitions)
@@ -113,7 +114,9 @@ func readTopic(t *testing.T, e harness.Endpoint, topic string, partitions, n int
 			schemas[string(m.SchemaVersion)] = fmt.Sprintf("%v %q %v", s.GetType(), s.GetSchemaData(), properties)
 		}
 		common := storedMessage{header: header, partition: int(frame.GetMessage().GetConsumerId())}
-		common.DeliverAt, common.ReplicateTo, common.Schema = m.DeliverAt, header.ReplicateTo, schemas[string(m.SchemaVersion)]
+		common.DeliverAt = m.DeliverAt
+		common.ReplicateTo = header.ReplicateTo
+		common.Schema = schemas[string(m.SchemaVersion)]
 		add := func(s wire.SingleMessage) error {
 			if !s.CompactedOut {
 				messages = append(messages, common.with(&s))
@@ -139,8 +142,14 @@ func readTopic(t *testing.T, e harness.Endpoint, topic string, partitions, n int
 
 // with returns m with the fields of one message of its entry.
 func (m storedMessage) with(s *wire.SingleMessage) storedMessage {
-	m.Payload, m.Key, m.OrderingKey, m.EventTime = string(s.Payload), string(s.Key), string(s.OrderingKey), s.EventTime
-	m.NullValue, m.HasKey, m.BinaryKey, m.NullKey = s.NullValue, s.HasKey, s.KeyB64, s.NullKey
+	m.Payload = string(s.Payload)
+	m.Key = string(s.Key)
+	m.OrderingKey = string(s.OrderingKey)
+	m.EventTime = s.EventTime
+	m.NullValue = s.NullValue
+	m.HasKey = s.HasKey
+	m.BinaryKey = s.KeyB64
+	m.NullKey = s.NullKey
 	m.Properties = map[string]string{}
 	for _, p := range s.Properties {
 		m.Properties[string(p.Key)] = string(p.Value)
@@ -182,7 +191,8 @@ type matrixCase struct {
 // matrixCases returns all cases. The short form rotates through the partition counts instead of
 // combining each with everything else.
 func matrixCases() (cases []*matrixCase) {
-	run, round := time.Now().UnixNano(), 0
+	run := time.Now().UnixNano()
+	round := 0
 	for _, client := range []string{"go", "java", "python"} {
 		for _, schema := range []string{"bytes", "string", "avro", "encrypted", "keyvalue"} {
 			if schema == "keyvalue" && client != "java" {
@@ -209,7 +219,8 @@ func matrixCases() (cases []*matrixCase) {
 func TestCloudFidelityMatrix(t *testing.T) {
 	t.Parallel()
 	cloud := harness.FindPulsar(t).Endpoint
-	cases, dir := matrixCases(), t.TempDir()
+	cases := matrixCases()
+	dir := t.TempDir()
 	b := harness.StartBroker(t, dir)
 	local := b.Endpoint
 	sides := func(c *matrixCase) (source, target harness.Endpoint) {
@@ -271,7 +282,9 @@ func TestCloudFidelityMatrix(t *testing.T) {
 	if got := (fidelityTotals{r.Sent + r.Duplicates, r.LocalOnly, r.DeadLetters}); got != totals || r.Altered > 0 {
 		t.Errorf("status counts %+v and %d altered messages, want %+v and none", got, r.Altered, totals)
 	}
-	if altered, localOnly := b.MetricSum("wayside_uplink_altered_total"), b.MetricSum("wayside_uplink_local_only_total"); altered > 0 || int64(localOnly) != totals.localOnly {
+	altered := b.MetricSum("wayside_uplink_altered_total")
+	localOnly := b.MetricSum("wayside_uplink_local_only_total")
+	if altered > 0 || int64(localOnly) != totals.localOnly {
 		t.Errorf("metrics count %v altered and %v local messages, want %+v", altered, localOnly, totals)
 	}
 	wantDegraded(t, b, "uplink_dead_letters")
@@ -294,7 +307,9 @@ func (c *matrixCase) checkCoverage(t *testing.T, published []storedMessage) {
 
 // compare verifies that the target has the published messages once, unchanged, and in order.
 func (c *matrixCase) compare(t *testing.T, published []storedMessage, target harness.Endpoint, totals *fidelityTotals) {
-	want, position, n := map[string]storedMessage{}, map[string]int{}, c.messages
+	want := map[string]storedMessage{}
+	position := map[string]int{}
+	n := c.messages
 	if c.up {
 		n = 0
 	}
@@ -306,7 +321,8 @@ func (c *matrixCase) compare(t *testing.T, published []storedMessage, target har
 			}
 			n++
 		}
-		want[m.id], position[m.id] = m, i
+		want[m.id] = m
+		position[m.id] = i
 	}
 	last := map[[2]int]int{}
 	for _, got := range readTopic(t, target, c.topic, c.to, n, false) {
@@ -325,7 +341,8 @@ func (c *matrixCase) compare(t *testing.T, published []storedMessage, target har
 			delete(got.Properties, "wayside.edge")
 		}
 		// The uplink uses the publish time as a missing event time, corrected for clock changes.
-		if off := got.EventTime - int64(m.header.GetPublishTime()); c.up && m.EventTime == 0 && -2000 < off && off < 2000 {
+		off := got.EventTime - int64(m.header.GetPublishTime())
+		if c.up && m.EventTime == 0 && -2000 < off && off < 2000 {
 			got.EventTime = 0
 		}
 		if !reflect.DeepEqual(got.messageFields, m.messageFields) {
@@ -336,8 +353,10 @@ func (c *matrixCase) compare(t *testing.T, published []storedMessage, target har
 
 // checkInspection verifies that peek, the dashboard and compaction can decode the published entries.
 func (c *matrixCase) checkInspection(t *testing.T, b *harness.Broker, published []storedMessage) {
-	local, names := b.Endpoint, partitionNames(c.topic, c.from)
-	entries, latest := map[int]map[*pulsarpb.MessageMetadata]bool{}, map[string]storedMessage{}
+	local := b.Endpoint
+	names := partitionNames(c.topic, c.from)
+	entries := map[int]map[*pulsarpb.MessageMetadata]bool{}
+	latest := map[string]storedMessage{}
 	for _, m := range published {
 		if entries[m.partition] == nil {
 			entries[m.partition] = map[*pulsarpb.MessageMetadata]bool{}
@@ -358,7 +377,8 @@ func (c *matrixCase) checkInspection(t *testing.T, b *harness.Broker, published 
 		local.Compact(t, name)
 	}
 	for _, got := range readTopic(t, local, c.topic, c.from, len(latest), true) {
-		if want := latest[fmt.Sprint(got.partition, got.Key)]; !reflect.DeepEqual(got.messageFields, want.messageFields) {
+		want := latest[fmt.Sprint(got.partition, got.Key)]
+		if !reflect.DeepEqual(got.messageFields, want.messageFields) {
 			t.Errorf("compaction kept %+v, want %+v", got.messageFields, want.messageFields)
 		}
 	}
@@ -388,7 +408,8 @@ func TestCloudSchemaRefusalsDoNotStallTopic(t *testing.T) {
 		invalid := record(`,{"name":"b","type":["long","null"],"default":null}`)
 		for n, schema := range []pulsar.Schema{first, invalid, record(`,{"name":"b","type":"int"}`), nil, first} {
 			// The local broker refuses an invalid default itself, as Pulsar does.
-			if _, err := p.Send(t.Context(), &pulsar.ProducerMessage{Payload: fmt.Append(nil, n), Schema: schema}); (err != nil) != (schema == invalid) {
+			_, err := p.Send(t.Context(), &pulsar.ProducerMessage{Payload: fmt.Append(nil, n), Schema: schema})
+			if (err != nil) != (schema == invalid) {
 				t.Fatalf("message %d: error %v", n, err)
 			}
 		}

@@ -46,7 +46,8 @@ func writeScript(script *strings.Builder, client, url, topic, schema string) (me
 				fmt.Fprintf(script, "send\t%s/%v/%d\t%s\t%s\t%s\t%s\n", codec, batched, messages, key, ordering, value, option)
 			}
 			for _, kind := range keys {
-				key, ordering := fmt.Sprint(kind, codec, batched), ""
+				key := fmt.Sprint(kind, codec, batched)
+				ordering := ""
 				switch kind {
 				case "":
 					key = ""
@@ -117,7 +118,8 @@ func declaredAvro(definition string) pulsar.Schema {
 func runGoScript(ctx context.Context, t *testing.T, script, publicKey string) {
 	clients := map[string]pulsar.Client{}
 	var producer pulsar.Producer
-	results, pending := make(chan error, 100), 0
+	results := make(chan error, 100)
+	pending := 0
 	for line := range strings.Lines(script) {
 		switch f := strings.Split(strings.TrimSuffix(line, "\n"), "\t"); f[0] {
 		case "open":

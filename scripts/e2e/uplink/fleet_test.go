@@ -131,17 +131,20 @@ func (f *sharedFleet) measureSingleMessages() {
 	}
 	want := len(f.devices) * fleetTopics
 	f.t.Logf("a single message of %d bytes takes %d bytes with its receipt", fleetPayloadBytes, (f.traffic()-before)/int64(rounds*want))
-	producers, sum := make([]int, fleetPartitions), 0
+	producers := make([]int, fleetPartitions)
+	sum := 0
 	for k := range producers {
 		var stats struct{ Publishers []struct{} }
 		f.cloud.GetJSON(f.t, fmt.Sprintf("/admin/v2/%s-partition-%d/stats", f.topic, k), &stats)
-		producers[k], sum = len(stats.Publishers), sum+len(stats.Publishers)
+		producers[k] = len(stats.Publishers)
+		sum = sum + len(stats.Publishers)
 	}
 	connections := 0
 	for _, d := range f.devices {
 		connections += d.proxy.Open()
 	}
-	if f.t.Logf("the cloud has %d connections and %d producers, by partition %v", connections, sum, producers); sum != want {
+	f.t.Logf("the cloud has %d connections and %d producers, by partition %v", connections, sum, producers)
+	if sum != want {
 		f.t.Errorf("want %d producers, one for each local topic", want)
 	}
 }
@@ -166,7 +169,8 @@ func (f *sharedFleet) cutWithLostReceipts() {
 func (f *sharedFleet) reconnect(cause string, restore func(*fleetDevice) error) {
 	var mu sync.Mutex
 	var downloads []float64
-	start, before := time.Now(), f.traffic()
+	start := time.Now()
+	before := f.traffic()
 	f.each(func(d *fleetDevice) error {
 		before := d.traffic()[wiretest.Down]
 		if err := errors.Join(restore(d), d.drain()); err != nil {
@@ -193,7 +197,8 @@ func (f *sharedFleet) reconnect(cause string, restore func(*fleetDevice) error) 
 
 // refuseAndKill refuses sends of each device with random errors, and kills it with sends in doubt.
 func (f *sharedFleet) refuseAndKill() {
-	codes, seed := slices.Sorted(maps.Keys(pulsarpb.ServerError_name)), rand.Uint64()
+	codes := slices.Sorted(maps.Keys(pulsarpb.ServerError_name))
+	seed := rand.Uint64()
 	if os.Getenv("WAYSIDE_SEED") != "" {
 		seed = harness.Seed(f.t)
 	}
@@ -228,7 +233,10 @@ func (f *sharedFleet) outage(name string, meanwhile func()) {
 // verify reads all partitions to their end.
 func (f *sharedFleet) verify() {
 	client := harness.NewClient(f.t, f.cloud.URL)
-	next, homes, arrived := map[string]int{}, map[string]int{}, 0 // by topic of a device; by device
+	// by topic of a device; by device
+	next := map[string]int{}
+	homes := map[string]int{}
+	arrived := 0
 	for k := range fleetPartitions {
 		r, err := client.CreateReader(pulsar.ReaderOptions{Topic: fmt.Sprint(f.topicName(), "-partition-", k), StartMessageID: pulsar.EarliestMessageID()})
 		harness.Must(f.t, err)
@@ -242,13 +250,15 @@ func (f *sharedFleet) verify() {
 				continue
 			}
 			device, topic, _ := strings.Cut(stream, "/")
-			if home, ok := homes[device]; ok && home != k || number != strconv.Itoa(next[stream]) {
+			if home, ok := homes[device]; (ok && home != k) || number != strconv.Itoa(next[stream]) {
 				f.t.Fatalf("%s: got %s on partition %d, want %d on partition %d", stream, number, k, next[stream], home)
 			}
 			if p := m.Properties(); p["wayside.edge"] != device || !strings.HasSuffix(p["wayside.topic"], topic) {
 				f.t.Fatalf("%s: the properties are %v", stream, p)
 			}
-			next[stream], homes[device], arrived = next[stream]+1, k, arrived+1
+			next[stream] = next[stream] + 1
+			homes[device] = k
+			arrived = arrived + 1
 		}
 		r.Close()
 	}

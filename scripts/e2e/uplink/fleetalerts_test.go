@@ -78,7 +78,8 @@ func TestOutagesAndFaultsRaiseTheirFleetAlerts(t *testing.T) {
 	f.prometheus.Await(`count(wayside_fleet_gateway_state{state="ok"}) == 2`)
 	f.awaitAlert("GatewaySilent", "west")
 
-	if got := f.prometheus.Query(`max_over_time(wayside_fleet_gateway_overdue{gateway!="west"}[1h]) > 0`); len(got) > 0 {
+	got := f.prometheus.Query(`max_over_time(wayside_fleet_gateway_overdue{gateway!="west"}[1h]) > 0`)
+	if len(got) > 0 {
 		t.Errorf("the outage made gateways silent: %s", got)
 	}
 

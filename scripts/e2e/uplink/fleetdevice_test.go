@@ -48,7 +48,8 @@ func newFleetDevice(t *testing.T, cloud *harness.Pulsar, name string, log *reque
 	d.proxy, err = wiretest.StartProxy(wiretest.ProxyOptions{Target: cloud.Addr(), Listen: harness.FreeAddr(), OnFrame: log.record})
 	harness.Must(t, err)
 	t.Cleanup(func() { d.proxy.Close() })
-	direct, proxied := []byte(cloud.Addr()), []byte(d.proxy.Addr())
+	direct := []byte(cloud.Addr())
+	proxied := []byte(d.proxy.Addr())
 	if len(direct) != len(proxied) {
 		t.Fatalf("%s cannot overwrite %s in a lookup response", proxied, direct)
 	}
@@ -220,13 +221,15 @@ func (l *requestLog) last(kind pulsarpb.BaseCommand_Type) time.Time {
 func (l *requestLog) count(kind pulsarpb.BaseCommand_Type, since time.Time) (total, peak int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	times, first := l.times[kind], 0
+	times := l.times[kind]
+	first := 0
 	for i, at := range times {
 		for first <= i && (times[first].Before(since) || at.Sub(times[first]) >= time.Second) {
 			first++
 		}
 		if !at.Before(since) {
-			total, peak = total+1, max(peak, i+1-first)
+			total = total + 1
+			peak = max(peak, i+1-first)
 		}
 	}
 	return total, peak

@@ -40,7 +40,8 @@ func TestCloudGetsTheBacklogOfADamagedStoreOnAFullDisk(t *testing.T) {
 	const messages, damaged, size = 400, 390, 64 << 10
 	for _, repair := range []bool{false, true} {
 		t.Run(fmt.Sprint("repair=", repair), func(t *testing.T) {
-			cloud, dir := harness.FindPulsar(t), filepath.Join(harness.SmallDisk(t, 128), "data")
+			cloud := harness.FindPulsar(t)
+			dir := filepath.Join(harness.SmallDisk(t, 128), "data")
 			target := fmt.Sprint("rescued-", time.Now().UnixNano())
 			start := func(url string) *harness.Broker {
 				return harness.StartBroker(t, dir, harness.Set("uplink.url="+url, "uplink.routes=[{from: readings, to: "+target+"}]")...)
@@ -49,7 +50,8 @@ func TestCloudGetsTheBacklogOfADamagedStoreOnAFullDisk(t *testing.T) {
 				return harness.NewProducer(t, b.Client(), pulsar.ProducerOptions{Topic: "readings", DisableBatching: true})
 			}
 			b := start("pulsar://" + harness.FreeAddr())
-			p, want := newProducer(b), make([]string, messages)
+			p := newProducer(b)
+			want := make([]string, messages)
 			for i := range want {
 				// The page of the text in the middle belongs to this message alone.
 				want[i] = fmt.Sprintf("%[1]s<reading %[2]d>%[1]s", strings.Repeat("x", size/2), i)
@@ -85,7 +87,9 @@ func TestCloudGetsTheBacklogOfADamagedStoreOnAFullDisk(t *testing.T) {
 func TestCloudGetsTheBacklogBehindADeadLetterWithoutRoom(t *testing.T) {
 	t.Parallel()
 	const readings = 200
-	cloud, dir, address := harness.FindPulsar(t), filepath.Join(harness.SmallDisk(t, 128), "data"), harness.FreeAddr()
+	cloud := harness.FindPulsar(t)
+	dir := filepath.Join(harness.SmallDisk(t, 128), "data")
+	address := harness.FreeAddr()
 	schema := harness.TempFile(t, []byte(`{"type": "record", "name": "Reading", "fields": [{"name": "s", "type": "string"}]}`))
 	routes := fmt.Sprintf(`uplink.routes=[{from: mqtt, to: behind-%d, schema_file: %s}]`, time.Now().UnixNano(), schema)
 	start := func(url string) *harness.Broker {
@@ -111,7 +115,9 @@ func TestCloudGetsTheBacklogBehindADeadLetterWithoutRoom(t *testing.T) {
 	b = start(cloud.URL)
 	b.WaitLog("the store has no room for a dead letter")
 	harness.Run(t, "uplink", "wait", "--timeout", "1m", "--admin", b.AdminURL).Want(t, 0, "backlog is empty", "")
-	if sent, dropped := b.UplinkStatus().Sent, b.Metric("wayside_dropped_messages_total"); sent != readings || dropped != 1 {
+	sent := b.UplinkStatus().Sent
+	dropped := b.Metric("wayside_dropped_messages_total")
+	if sent != readings || dropped != 1 {
 		t.Errorf("%d readings were sent and %v entries dropped, want %d and 1", sent, dropped, readings)
 	}
 }

@@ -19,7 +19,8 @@ import (
 func TestCloudKeySharedConsumersKeepEachKey(t *testing.T) {
 	t.Parallel()
 	const gateways, keys, each = 6, 50, 1000
-	cloud, topic := harness.FindPulsar(t), fmt.Sprint("keys-", time.Now().UnixMilli())
+	cloud := harness.FindPulsar(t)
+	topic := fmt.Sprint("keys-", time.Now().UnixMilli())
 	java := exec.CommandContext(t.Context(), "java", "-Xmx256m", "-XX:TieredStopAtLevel=1",
 		"-cp", filepath.Join(harness.Env(t, "WAYSIDE_JAVA_CLIENT"), "jars", "*"), "testdata/keyshared/Consume.java", cloud.URL, topic, fmt.Sprint(gateways*each))
 	var stderr strings.Builder
@@ -48,14 +49,18 @@ func TestCloudKeySharedConsumersKeepEachKey(t *testing.T) {
 		harness.Must(t, p.FlushWithCtx(t.Context()))
 	}
 
-	owners, counts, received := map[string]string{}, map[string]int{}, map[string]int{} // the last is by consumer
+	// the last is by consumer
+	owners := map[string]string{}
+	counts := map[string]int{}
+	received := map[string]int{}
 	for total := 0; total < gateways*each; {
 		if !lines.Scan() {
 			t.Fatalf("the consumers have received only %v: %v: %s", received, java.Wait(), &stderr)
 		}
 		var consumer, key, orderingKey string
 		var sequenceID, i int
-		if _, err := fmt.Sscanf(lines.Text(), "message %s %s %s %d %d", &consumer, &key, &orderingKey, &sequenceID, &i); err != nil {
+		_, err := fmt.Sscanf(lines.Text(), "message %s %s %s %d %d", &consumer, &key, &orderingKey, &sequenceID, &i)
+		if err != nil {
 			continue // the client's log
 		}
 		switch {

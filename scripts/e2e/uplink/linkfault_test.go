@@ -86,7 +86,8 @@ func (dev *device) slow() (time.Duration, error) {
 // lose drops one frame of the given type. Types other than receipts occur only on a new connection,
 // so it forces one.
 func (dev *device) lose(kind pulsarpb.BaseCommand_Type) (time.Duration, error) {
-	lost, wanted := make(chan struct{}, 1), anyReceipt
+	lost := make(chan struct{}, 1)
+	wanted := anyReceipt
 	connections := dev.proxy.Counts(wiretest.Pass).Accepted
 	dev.proxy.DropFrames(func(d wiretest.Direction, f wire.Frame) bool {
 		if d == wiretest.Up || f.Type != kind || len(lost) > 0 {
@@ -113,7 +114,8 @@ func (dev *device) lose(kind pulsarpb.BaseCommand_Type) (time.Duration, error) {
 // Every message reaches the cloud once and in order through kills and link faults, and forwarding
 // resumes promptly.
 func TestCloudLinkFaultsAndKills(t *testing.T) {
-	cloud, e := harness.FindPulsar(t), faultCountsForRun()
+	cloud := harness.FindPulsar(t)
+	e := faultCountsForRun()
 	t.Run("cuts", func(t *testing.T) {
 		var faults []linkFault
 		for _, w := range linkFaults() {

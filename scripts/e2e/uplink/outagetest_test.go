@@ -61,7 +61,8 @@ func outagePasses(t *testing.T, s *outageSetup) {
 		t.Errorf("report = %+v, want a pass with messages, kills and cuts, and no warning", r)
 	}
 	s.wantNothingLeft()
-	if topics := device.Request(t, http.MethodGet, "/admin/v2/persistent/public/default", ""); strings.TrimSpace(topics) != "[]" {
+	topics := device.Request(t, http.MethodGet, "/admin/v2/persistent/public/default", "")
+	if strings.TrimSpace(topics) != "[]" {
 		t.Errorf("the running broker has the topics %s", topics)
 	}
 	harness.Must(t, device.Shutdown(os.Interrupt))
@@ -227,7 +228,8 @@ func (s *outageSetup) start(args ...string) *outageRun {
 	r := &outageRun{t: s.t, stdout: s.dir + "/stdout", stderr: s.dir + "/stderr"}
 	r.cmd = exec.CommandContext(ctx, harness.Env(s.t, "WAYSIDE_BINARY"),
 		append([]string{"outage-test", "-c", s.dir + "/wayside.yaml", "--cloud-topic", s.topic, "--duration", "3s", "--json"}, args...)...)
-	r.cmd.Env, r.cmd.SysProcAttr = append([]string{}, s.env...), &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	r.cmd.Env = append([]string{}, s.env...)
+	r.cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	for name, stream := range map[string]*io.Writer{r.stdout: &r.cmd.Stdout, r.stderr: &r.cmd.Stderr} {
 		f, err := os.Create(name)
 		harness.Must(s.t, err)

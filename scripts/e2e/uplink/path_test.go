@@ -126,7 +126,8 @@ type netPath struct {
 func newNetPath(t *testing.T, shape linkShape) *netPath {
 	p := &netPath{t: t, shape: shape}
 	t.Cleanup(p.running.Wait)
-	p.device, p.cloud = newNetNamespace(t, deviceAddress), newNetNamespace(t, cloudAddress, silentAddress)
+	p.device = newNetNamespace(t, deviceAddress)
+	p.cloud = newNetNamespace(t, cloudAddress, silentAddress)
 	p.carry(p.device, p.cloud)
 	p.carry(p.cloud, p.device)
 	plain, secure, _ := strings.Cut(harness.Env(t, "WAYSIDE_PULSAR_FAR"), " ")
@@ -192,7 +193,8 @@ func (p *netPath) carry(from, to *netNamespace) {
 				return
 			}
 			p.mu.Lock()
-			shape, now := p.shape, time.Now()
+			shape := p.shape
+			now := time.Now()
 			perByte := time.Duration(8e6 / shape.kbits)
 			if free.Before(now) {
 				free = now

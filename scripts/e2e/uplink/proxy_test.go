@@ -42,7 +42,9 @@ func startTinyproxy(t *testing.T, password string, urls ...string) (address stri
 	harness.Must(t, err)
 	defer out.Close()
 	cmd := exec.CommandContext(t.Context(), "tinyproxy", "-d", "-c", harness.TempFile(t, []byte(config)))
-	cmd.Stdout, cmd.Stderr, cmd.SysProcAttr = out, out, &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	cmd.Stdout = out
+	cmd.Stderr = out
+	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	harness.Must(t, cmd.Start())
 	t.Cleanup(func() { cmd.Wait() })
 	harness.Eventually(t, "tinyproxy to listen", func() bool {
@@ -61,7 +63,9 @@ func startTinyproxy(t *testing.T, password string, urls ...string) (address stri
 func TestCloudThroughHTTPProxy(t *testing.T) {
 	t.Parallel()
 	const password, wrongPassword = "right-s3cret", "wrong-s3cret"
-	cloud, url, keys := harness.FindPulsar(t), harness.Env(t, "WAYSIDE_PULSAR_TLS"), harness.Env(t, "WAYSIDE_PULSAR_KEYS")
+	cloud := harness.FindPulsar(t)
+	url := harness.Env(t, "WAYSIDE_PULSAR_TLS")
+	keys := harness.Env(t, "WAYSIDE_PULSAR_KEYS")
 	proxy, proxyLog := startTinyproxy(t, password, url, cloud.AdminURL)
 	ns := fmt.Sprint("public/proxied-", time.Now().UnixNano())
 	cloud.Request(t, http.MethodPut, "/admin/v2/namespaces/"+ns, "{}")

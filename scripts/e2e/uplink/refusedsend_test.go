@@ -23,9 +23,11 @@ import (
 func TestCloudRefusalsLoseNothing(t *testing.T) {
 	t.Parallel()
 	cloud := harness.FindPulsar(t)
-	faults, limit := int64(32), 4*time.Minute
+	faults := int64(32)
+	limit := 4 * time.Minute
 	if harness.Full() {
-		faults, limit = 1000, time.Hour
+		faults = 1000
+		limit = time.Hour
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), limit)
 	defer cancel()
@@ -67,7 +69,8 @@ func (dev *device) refuseOne(ctx context.Context) error {
 		Code: pulsarpb.ServerError(codes[dev.rng.IntN(len(codes))]), Message: "injected",
 		Corrupt: dev.rng.IntN(5) == 0, LoseReply: dev.rng.IntN(2) == 0,
 	}
-	skip, refused := dev.rng.IntN(12), make(chan struct{})
+	skip := dev.rng.IntN(12)
+	refused := make(chan struct{})
 	dev.proxy.RefuseSends(func(wire.Send) *wiretest.Refusal {
 		if skip--; skip != -1 {
 			return nil

@@ -19,9 +19,12 @@ import (
 func TestCloudSchemaFileGivesMQTTReadingsFields(t *testing.T) {
 	t.Parallel()
 	const celsius, room = `{"name": "celsius", "type": "double"}`, `{"name": "room", "type": ["null", "string"], "default": null}`
-	cloud, topic := harness.FindPulsar(t), fmt.Sprint("typed-", time.Now().UnixMilli())
+	cloud := harness.FindPulsar(t)
+	topic := fmt.Sprint("typed-", time.Now().UnixMilli())
 	cloud.Request(t, "PUT", "/admin/v2/persistent/public/default/"+topic+"/subscription/typed", "")
-	dir, file, address := t.TempDir(), filepath.Join(t.TempDir(), "reading.avsc"), harness.FreeAddr()
+	dir := t.TempDir()
+	file := filepath.Join(t.TempDir(), "reading.avsc")
+	address := harness.FreeAddr()
 	setFields := func(fields string) {
 		harness.Must(t, os.WriteFile(file, []byte(`{"type": "record", "name": "Reading", "fields": [`+fields+"]}"), 0o600))
 	}

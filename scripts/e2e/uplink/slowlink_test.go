@@ -119,7 +119,10 @@ func (s *remoteSite) awaitSent(topic string, limit time.Duration) {
 
 // verify makes the link fast, and checks that the cloud gets each message once and in order.
 func (s *remoteSite) verify() {
-	s.path.change(func(l *linkShape) { l.kbits, l.rtt = 20_000, 10*time.Millisecond })
+	s.path.change(func(l *linkShape) {
+		l.kbits = 20_000
+		l.rtt = 10 * time.Millisecond
+	})
 	s.await("the drain", 3*time.Minute, func() bool { return s.UplinkStatus().Backlog == 0 })
 	cloud := harness.NewClient(s.t, harness.FindPulsar(s.t).URL)
 	for topic, n := range s.published {
@@ -191,7 +194,8 @@ func TestSlowLinkThatDropsLargePackets(t *testing.T) {
 			s.publish("in-0", 1, 2000)
 			wasOffline := false
 			took := s.await("forwarding", 90*time.Second, func() bool {
-				offline, sent := strings.Contains(s.health(), "uplink_offline"), s.sent("in-0") == s.published["in-0"]
+				offline := strings.Contains(s.health(), "uplink_offline")
+				sent := s.sent("in-0") == s.published["in-0"]
 				if wasOffline && !offline && !sent {
 					t.Fatal("health has recovered without a receipt")
 				}
@@ -239,7 +243,9 @@ func TestSlowLinkIsUsedAndSharedByPriority(t *testing.T) {
 				s.publish(fmt.Sprint("in-", i), 6000/topics, readingSize)
 			}
 			s.runFor(15 * time.Second)
-			began, before, messages := time.Now(), s.path.sentBytes(), s.UplinkStatus().Sent
+			began := time.Now()
+			before := s.path.sentBytes()
+			messages := s.UplinkStatus().Sent
 			for _, topic := range []string{"alarm1", "alarm2", "alarm1"} {
 				s.deliver(topic, readingSize, 5*time.Second)
 				s.runFor(period / 4)
@@ -254,7 +260,8 @@ func TestSlowLinkIsUsedAndSharedByPriority(t *testing.T) {
 
 			s.publish("alarm1", 3000, readingSize)
 			s.runFor(5 * time.Second)
-			high, all := s.sent("alarm1"), s.UplinkStatus().Sent
+			high := s.sent("alarm1")
+			all := s.UplinkStatus().Sent
 			s.runFor(period)
 			share := 1 - float64(s.sent("alarm1")-high)/float64(s.UplinkStatus().Sent-all)
 			t.Logf("normal routes keep %.0f%%", 100*share)

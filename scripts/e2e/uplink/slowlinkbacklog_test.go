@@ -134,7 +134,8 @@ func TestSlowLinkDeadLettersPicturesAndForwardsReadings(t *testing.T) {
 			t.Errorf("%d attempts so far, want %d", attempts, wantAttempts)
 		}
 	}
-	if health := s.health(); !strings.Contains(health, "uplink_dead_letters") || strings.Contains(health, "uplink_stalled") {
+	health := s.health()
+	if !strings.Contains(health, "uplink_dead_letters") || strings.Contains(health, "uplink_stalled") {
 		t.Errorf("health is %s", health)
 	}
 

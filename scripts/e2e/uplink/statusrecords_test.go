@@ -95,7 +95,8 @@ func TestCloudFleetNamesTheUnhealthyDevices(t *testing.T) {
 	c.admin("PUT", "persistent/"+c.topic+"/partitions", "3")
 	c.fleet().Want(t, harness.ExitFailed, "0 devices", "no status records")
 
-	killed, stopped := c.start("killed"), c.start("stopped", "uplink.status.every=15m")
+	killed := c.start("killed")
+	stopped := c.start("stopped", "uplink.status.every=15m")
 	c.start("fine")
 	c.start("expiring", c.token(50*time.Hour))
 	full := c.start("full", "storage.quota=1MiB", `uplink.routes=[{from: in, to: public/missing/out}]`)
@@ -159,7 +160,8 @@ func TestCloudGetsOneStatusRecordAfterAnOutage(t *testing.T) {
 	for i, payload := range harness.Receive(t, consumer, 2) {
 		harness.Must(t, json.Unmarshal([]byte(payload), &records[i]))
 	}
-	first, gap := records[0], time.Duration(records[1].Time-records[0].Time)*time.Millisecond
+	first := records[0]
+	gap := time.Duration(records[1].Time-records[0].Time) * time.Millisecond
 	if first.Time < ended.UnixMilli() || gap < recordInterval*9/10 {
 		t.Errorf("the outage ended at %d, and the records are %+v; want a new one, and the next after an interval", ended.UnixMilli(), records)
 	}
@@ -180,10 +182,12 @@ func TestCloudGetsMessagesWhileItRefusesStatusRecords(t *testing.T) {
 	} {
 		c.await("a refusal", func() bool { return strings.Contains(d.broker.UplinkStatus().Records.Error, d.reason) })
 		harness.Publish(t, harness.NewProducer(t, d.broker.Client(), pulsar.ProducerOptions{Topic: "in"}), "a", "b", "c")
-		if got := harness.Receive(t, harness.NewConsumer(t, client, c.namespace+"/"+d.id, "check"), 3); !slices.Equal(got, []string{"a", "b", "c"}) {
+		got := harness.Receive(t, harness.NewConsumer(t, client, c.namespace+"/"+d.id, "check"), 3)
+		if !slices.Equal(got, []string{"a", "b", "c"}) {
 			t.Errorf("%s: got %q", d.id, got)
 		}
-		if status := d.broker.Request(t, "GET", harness.StatusPath, ""); !strings.Contains(status, "uplink_status_failed") {
+		status := d.broker.Request(t, "GET", harness.StatusPath, "")
+		if !strings.Contains(status, "uplink_status_failed") {
 			t.Errorf("%s: health does not name the failure: %s", d.id, status)
 		}
 	}

@@ -89,8 +89,9 @@ func (r *trafficRun) totals() (bytes, sent float64) {
 // result returns the table cells for a measurement that has run for d.
 func (r *trafficRun) result(t *testing.T, d time.Duration) string {
 	bytes, sent := r.totals()
-	bytes, sent = bytes-r.bytes, sent-r.sent
-	if bytes <= 0 || sent == 0 && r.route != "" {
+	bytes = bytes - r.bytes
+	sent = sent - r.sent
+	if bytes <= 0 || (sent == 0 && r.route != "") {
 		t.Errorf("%s: %.0f bytes for %.0f messages; log:\n%s", r.name, bytes, sent, r.broker.Log())
 	}
 	if r.route == "" {

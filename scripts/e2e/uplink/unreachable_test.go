@@ -21,8 +21,11 @@ import (
 // topics, leaks nothing, and reports the cause. The test uses the default backoff and runs for an
 // hour.
 func TestOutageRetriesAreBounded(t *testing.T) {
-	cloud, secure := harness.FindPulsar(t).URL, harness.Env(t, "WAYSIDE_PULSAR_TLS")
-	resolver, roots, token := startEmptyDNS(t), harness.CertificateFile(t), harness.TempFile(t, []byte("no.such.token"))
+	cloud := harness.FindPulsar(t).URL
+	secure := harness.Env(t, "WAYSIDE_PULSAR_TLS")
+	resolver := startEmptyDNS(t)
+	roots := harness.CertificateFile(t)
+	token := harness.TempFile(t, []byte("no.such.token"))
 	for name, r := range map[string]outage{
 		"credentials": {"credentials", 1, harness.Set("uplink.url="+cloud, "uplink.auth.token_file="+token)},
 		"CA":          {"certificate", 1, harness.Set("uplink.url="+secure, "uplink.tls.ca_file="+roots)},
@@ -54,7 +57,8 @@ func (o outage) run(t *testing.T, resolver string) {
 		Command: []string{"unshare", "--mount", "sh", "-c", `mount --bind "$0" /etc/resolv.conf && exec "$@"`, resolver, harness.Env(t, "WAYSIDE_BINARY")},
 		Dir:     t.TempDir(), Args: append(o.args, harness.Set("uplink.routes=[{from: in-*}]")...),
 	})
-	connects, client := traceConnects(t, b), b.Client()
+	connects := traceConnects(t, b)
+	client := b.Client()
 	for i := range topics {
 		harness.Publish(t, harness.NewProducer(t, client, pulsar.ProducerOptions{Topic: fmt.Sprint("in-", i)}), "m")
 	}
@@ -62,7 +66,8 @@ func (o outage) run(t *testing.T, resolver string) {
 	early := sampleResources(t, b, first)
 	attempts := connects() / o.connects
 	time.Sleep(total - 2*first)
-	late, lines := sampleResources(t, b, first), b.LogLines()
+	late := sampleResources(t, b, first)
+	lines := b.LogLines()
 	status := b.UplinkStatus()
 	t.Logf("%d attempts in %v, %d in %v; %d log lines; at first %+v, at last %+v; %+v",
 		attempts, first, connects()/o.connects, total, lines, early, late, fmt.Sprint(status.State, ": ", status.Reason))
@@ -80,7 +85,8 @@ type resources struct{ descriptors, goroutines float64 }
 func sampleResources(t *testing.T, b *harness.Broker, duration time.Duration) resources {
 	var descriptors, goroutines []float64
 	for end := time.Now().Add(duration); time.Now().Before(end); time.Sleep(duration / 30) {
-		descriptors, goroutines = append(descriptors, float64(b.Descriptors())), append(goroutines, b.Metric("go_goroutines"))
+		descriptors = append(descriptors, float64(b.Descriptors()))
+		goroutines = append(goroutines, b.Metric("go_goroutines"))
 	}
 	return resources{harness.Median(descriptors), harness.Median(goroutines)}
 }
@@ -112,7 +118,8 @@ func startEmptyDNS(t *testing.T) string {
 			if err != nil {
 				return
 			}
-			packet[2], packet[3] = packet[2]|answer, noSuchName
+			packet[2] = packet[2] | answer
+			packet[3] = noSuchName
 			_, _ = server.WriteTo(packet[:n], from) // the resolver retries
 		}
 	})

@@ -44,7 +44,8 @@ func redelivery(subscriptionType string) func(*session) {
 func routing(scheme string) func(*session) {
 	return func(s *session) {
 		s.TopicRequest(s.t, http.MethodPut, s.topic+"/partitions", "5")
-		c, p := s.dial("consumer", "/s"), s.dial("producer", "?hashingScheme="+scheme)
+		c := s.dial("consumer", "/s")
+		p := s.dial("producer", "?hashingScheme="+scheme)
 		for _, key := range []string{"", "a", "pump-7", "température", "🌡", "a much longer key than the others"} {
 			p.exchange(fmt.Sprintf(`{"payload":"","key":"%s"}`, key))
 			c.ack(c.take(1)...)
@@ -57,7 +58,8 @@ func routing(scheme string) func(*session) {
 // scenarios must give the same transcript on both brokers.
 var scenarios = map[string]func(*session){
 	"fields": func(s *session) {
-		c, r := s.dial("consumer", "/s"), s.dial("reader", "")
+		c := s.dial("consumer", "/s")
+		r := s.dial("reader", "")
 		s.dial("producer", "").exchange(
 			`{"payload":"aGk=","key":"k","context":"c","eventTime":"2026-01-02T04:04:05.5+01:00","properties":{"a":"é<\n","n":1,"b":true}}`,
 			`{"payload":"aGk","context":7,"key":null,"properties":null,"unknown":[],"sequenceId":5,"replicationClusters":["__local__"]}`,

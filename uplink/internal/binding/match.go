@@ -61,7 +61,8 @@ func decodeCursors(topic edge.TopicName, states map[string]edge.CursorState) (al
 		p, _ := progress.Decode(state.Attachment) // the forwarder reports a damaged state
 		c := &cursor{id: id, next: p.Next, mark: state.MarkDelete, end: edge.CursorEnd(state.Properties)}
 		_ = json.Unmarshal([]byte(state.Properties[labelProperty]), &c.label) // most have none
-		c.Route, c.Target = cmp.Or(c.Route, topic.RouteQueueID(), id), cmp.Or(c.Target, p.Target)
+		c.Route = cmp.Or(c.Route, topic.RouteQueueID(), id)
+		c.Target = cmp.Or(c.Target, p.Target)
 		all = append(all, c)
 	}
 	return all
@@ -106,7 +107,8 @@ func match(table *route.Table, name edge.TopicName, states map[string]edge.Curso
 	m := &matching{cursors: decodeCursors(name, states), deleted: deleted, copied: map[string]edge.Position{}}
 	for _, p := range table.Copiers {
 		for _, pass := range p.Passes {
-			if target := pass.Target.String(); p.Source == name && pass.UpTo != edge.Latest && pass.UpTo != edge.Earliest {
+			target := pass.Target.String()
+			if p.Source == name && pass.UpTo != edge.Latest && pass.UpTo != edge.Earliest {
 				m.copied[target] = edge.Max(m.copied[target], pass.UpTo)
 			}
 		}
@@ -128,7 +130,7 @@ func match(table *route.Table, name edge.TopicName, states map[string]edge.Curso
 	for i, c := range m.unserved {
 		c.redundant = c.Target != "" && slices.ContainsFunc(m.unserved[:i], func(ahead *cursor) bool { return ahead.Target == c.Target })
 	}
-	m.pair(func(w *want, c *cursor) bool { return c.Target != "" && c.Target == w.target || name.IsRouteQueue() })
+	m.pair(func(w *want, c *cursor) bool { return (c.Target != "" && c.Target == w.target) || name.IsRouteQueue() })
 	drainers := table.Readers(name)
 	m.drain(table, name, drainers, func(w *want, c *cursor) bool { return c.Target == w.target && c.Route == w.route.Name })
 	m.drain(table, name, drainers, func(w *want, c *cursor) bool { return c.Target == w.target })
@@ -212,7 +214,7 @@ func (m *matching) newID(topic edge.TopicName, r *route.Rule) string {
 func (m *matching) needsTopic(create bool) bool {
 	for _, w := range m.wants {
 		changes := w.cursor != nil && (w.relabels() || !w.cursor.collects() || w.backlogOnly)
-		if changes || w.cursor == nil && create {
+		if changes || (w.cursor == nil && create) {
 			return true
 		}
 	}

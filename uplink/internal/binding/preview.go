@@ -68,7 +68,8 @@ func Preview(ctx context.Context, b *broker.Broker, routes *route.Table, count b
 				k.queue = name
 			}
 			if _, ok := index[k]; !ok {
-				index[k], all = len(all), append(all, Change{Kind: k.kind, Route: k.route, Former: k.former, Topic: name, From: c.Target, To: to})
+				index[k] = len(all)
+				all = append(all, Change{Kind: k.kind, Route: k.route, Former: k.former, Topic: name, From: c.Target, To: to})
 			}
 			change := &all[index[k]]
 			change.Topics++

@@ -215,7 +215,8 @@ func (s *Set) apply(ctx context.Context, t *topic.Topic, m *matching, create boo
 
 // adopt makes the cursor of w serve it. If it was suspended, it skips the later entries up to copied.
 func adopt(ctx context.Context, t *topic.Topic, w *want, copied edge.Position) (err error) {
-	c, subs := w.cursor, t.Subscriptions()
+	c := w.cursor
+	subs := t.Subscriptions()
 	if w.relabels() {
 		l := label{w.route.Name, w.target, map[string]edge.Position{}}
 		maps.Copy(l.Former, c.Former)

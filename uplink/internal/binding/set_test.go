@@ -55,14 +55,16 @@ func topicName(t *testing.T, text string) edge.TopicName {
 // A non-persistent topic ends when it is unloaded, without a call of TopicDeleted.
 func TestNonPersistentTopicsAreNotRemembered(t *testing.T) {
 	s, _ := newSet(t)
-	if _, err := s.Bindings(t.Context(), topicName(t, "non-persistent://public/default/t")); err != nil || len(s.topics) > 0 {
+	_, err := s.Bindings(t.Context(), topicName(t, "non-persistent://public/default/t"))
+	if err != nil || len(s.topics) > 0 {
 		t.Errorf("got %v and %d remembered topics, want none", err, len(s.topics))
 	}
 }
 
 func TestInvalidationDuringBindIsNotLost(t *testing.T) {
 	s, store := newSet(t)
-	name, reads := topicName(t, "t"), 0
+	name := topicName(t, "t")
+	reads := 0
 	store.onRead = func() {
 		if reads++; reads == 1 {
 			s.Invalidate(name)

@@ -84,7 +84,8 @@ func (c *Copier) Run(ctx context.Context, progress func()) error {
 	if err != nil {
 		return err
 	}
-	subs, name := source.Subscriptions(), c.Plan.Subscription()
+	subs := source.Subscriptions()
+	name := c.Plan.Subscription()
 	if !subs.Has(name) && !c.Plan.Active() {
 		c.normal.read.Store(new(c.end()))
 		c.high.read.Store(new(c.end()))
@@ -135,7 +136,8 @@ func (c *Copier) fillNormal(ctx context.Context, source *topic.Topic, current ui
 		}
 
 		if pass.Number > current {
-			if err := source.Subscriptions().Rewind(ctx, c.Plan.Subscription(), pass.After, pass.attachment()); err != nil {
+			err := source.Subscriptions().Rewind(ctx, c.Plan.Subscription(), pass.After, pass.attachment())
+			if err != nil {
 				return err
 			}
 			c.forgetProducers(ctx, current)

@@ -461,7 +461,7 @@ func (w *writer) copyOf(e *edge.Entry) (m edge.Message, ok bool) {
 	case err != nil:
 	case parsed.LocalOnly:
 		return m, false
-	case !parsed.Batch || parsed.EncryptionKeys > 0 && parsed.NumMessages == 1 && parsed.HasPartitionKey:
+	case !parsed.Batch || (parsed.EncryptionKeys > 0 && parsed.NumMessages == 1 && parsed.HasPartitionKey):
 		ok = belongs(parsed.PartitionKey, parsed.PartitionKeyB64)
 	default:
 		limit := max(w.MaxUncompressedSize, len(parsed.Payload))

@@ -173,7 +173,8 @@ func (c *Controller) Run(ctx context.Context) {
 // evaluate blocks or unblocks the link. It returns the delay until the next check, or 0 if none is
 // needed.
 func (c *Controller) evaluate() time.Duration {
-	now, clock := c.cfg.Clock(), c.clockState().Status()
+	now := c.cfg.Clock()
+	clock := c.clockState().Status()
 	if clock.Trusted {
 		c.usage.rollOver(now)
 	}

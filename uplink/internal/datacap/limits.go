@@ -62,7 +62,8 @@ func (l Limits) parse() (*parsedLimits, error) {
 			break
 		}
 		from, to, _ := strings.Cut(text, "-")
-		r, err := timeRange{}, error(nil)
+		r := timeRange{}
+		err := error(nil)
 		if r.from, err = parseTimeOfDay(from); err == nil {
 			r.to, err = parseTimeOfDay(to)
 		}
@@ -126,7 +127,8 @@ func (l *parsedLimits) month(now time.Time) (number int, ends time.Time) {
 }
 
 func (l *parsedLimits) monthStart(number int, in *time.Location) time.Time {
-	year, month := number/12, time.Month(number%12+1)
+	year := number / 12
+	month := time.Month(number%12 + 1)
 	last := time.Date(year, month+1, 0, 0, 0, 0, 0, in).Day()
 	return time.Date(year, month, min(l.ResetDay, last), 0, 0, 0, 0, in)
 }

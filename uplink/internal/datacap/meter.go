@@ -143,7 +143,8 @@ func (m *Meter) Poll() error {
 		m.addSocket(fd)
 	}
 	m.sweepClosed()
-	m.completedAtPoll, m.expectedAtPoll = completed, m.expected
+	m.completedAtPoll = completed
+	m.expectedAtPoll = m.expected
 	return err
 }
 
@@ -172,7 +173,8 @@ func (m *Meter) Exclude(listener netip.AddrPort) (include func()) {
 	copy(to[2:], listener.Addr().Unmap().AsSlice())
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.excluded[to], m.ports[int(listener.Port())] = true, true
+	m.excluded[to] = true
+	m.ports[int(listener.Port())] = true
 	return func() {
 		m.mu.Lock()
 		defer m.mu.Unlock()
@@ -204,7 +206,8 @@ func (m *Meter) measure(fd int, cookie uint64, stats *connStats) {
 	if domain, err := unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_DOMAIN); err != nil || domain != unix.AF_INET {
 		headers = headers6
 	}
-	to, named := peer{}, stats.peerKnown
+	to := peer{}
+	named := stats.peerKnown
 	if !stats.peerKnown {
 		to, named = peerOf(fd)
 	}
@@ -213,7 +216,8 @@ func (m *Meter) measure(fd int, cookie uint64, stats *connStats) {
 	}
 	if m.excluded[to] {
 		m.total -= stats.bytes // counted while it was still connecting
-		stats.outgoing, stats.bytes = false, 0
+		stats.outgoing = false
+		stats.bytes = 0
 		return
 	}
 	if named && !stats.peerKnown && len(m.peers) < maxPeers {
@@ -221,7 +225,9 @@ func (m *Meter) measure(fd int, cookie uint64, stats *connStats) {
 	}
 	bytes := wireBytes(info, headers)
 	m.total += bytes - stats.bytes
-	stats.bytes, stats.unsent, stats.peerKnown = bytes, int64(info.Notsent_bytes), named
+	stats.bytes = bytes
+	stats.unsent = int64(info.Notsent_bytes)
+	stats.peerKnown = named
 }
 
 // sweepClosed handles the sockets that the current poll did not see. Until the kernel reports their

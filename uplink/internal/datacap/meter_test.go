@@ -33,7 +33,8 @@ func overheadOf(t *testing.T, c net.Conn) int64 {
 		t.Fatal(err)
 	}
 	var info *unix.TCPInfo
-	if closed := raw.Control(func(fd uintptr) { info, err = unix.GetsockoptTCPInfo(int(fd), unix.IPPROTO_TCP, unix.TCP_INFO) }); closed != nil || err != nil {
+	closed := raw.Control(func(fd uintptr) { info, err = unix.GetsockoptTCPInfo(int(fd), unix.IPPROTO_TCP, unix.TCP_INFO) })
+	if closed != nil || err != nil {
 		t.Fatal(closed, err)
 	}
 	return int64(info.Bytes_retrans) + headers4*int64(info.Segs_in+info.Segs_out)
@@ -81,7 +82,9 @@ func TestMeter(t *testing.T) {
 		t.Helper()
 		to += before
 		for end := time.Now().Add(10 * time.Second); ; time.Sleep(time.Millisecond) {
-			now, most := total(), to+overhead+2000 // for the handshakes and the closing segments
+			// for the handshakes and the closing segments
+			now := total()
+			most := to + overhead + 2000
 			if open != nil {
 				most += overheadOf(t, open)
 			}
@@ -198,7 +201,8 @@ func TestRetransmissionsAreCounted(t *testing.T) {
 		info, err = unix.GetsockoptTCPInfo(fd, unix.IPPROTO_TCP, unix.TCP_INFO)
 		return err
 	})
-	counted, carried := wireBytes(info, headers4), link.Transferred()
+	counted := wireBytes(info, headers4)
+	carried := link.Transferred()
 	t.Logf("%d bytes counted, %d transferred, %d retransmitted", counted, carried, info.Bytes_retrans)
 	if info.Bytes_retrans < payload/50 || max(counted-carried, carried-counted) > carried/100 {
 		t.Error("want over 2 percent retransmitted, and a count within 1 percent")

@@ -58,7 +58,7 @@ func peerOf(fd int) (p peer, known bool) {
 
 // localPort returns the port of a TCP socket, or 0 if fd is unbound or not a TCP socket.
 func localPort(fd int) int {
-	if kind, err := unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_PROTOCOL); err != nil || kind != unix.IPPROTO_TCP && kind != unix.IPPROTO_MPTCP {
+	if kind, err := unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_PROTOCOL); err != nil || (kind != unix.IPPROTO_TCP && kind != unix.IPPROTO_MPTCP) {
 		return 0
 	}
 	name, err := unix.Getsockname(fd)
@@ -105,13 +105,16 @@ func parseClosedConn(b []byte) (c closedConn, ok bool) {
 	}
 	c.cookie = binary.NativeEndian.Uint64(b[diagCookie:])
 	copy(c.to[:2], b[diagPort:])
-	headers, address := int64(headers4), 4
+	headers := int64(headers4)
+	address := 4
 	if b[diagFamily] == unix.AF_INET6 {
-		headers, address = headers6, 16
+		headers = headers6
+		address = 16
 	}
 	copy(c.to[2:], b[diagPeer:][:address])
 	for b = b[diagAttrs:]; len(b) >= 4; {
-		n, kind := int(binary.NativeEndian.Uint16(b)), binary.NativeEndian.Uint16(b[2:])
+		n := int(binary.NativeEndian.Uint16(b))
+		kind := binary.NativeEndian.Uint16(b[2:])
 		if n < 4 || n > len(b) {
 			break
 		}

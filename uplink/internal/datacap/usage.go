@@ -164,9 +164,11 @@ func (u *usage) rollOver(now time.Time) {
 	if old := *u.limits; old.ResetDay != u.resetDay { // an edit must not start a new allowance
 		old.ResetDay = u.resetDay
 		if current, _ := old.month(now); current == u.month.number {
-			u.month.number, u.bound = number, 0
+			u.month.number = number
+			u.bound = 0
 		}
-		u.resetDay, u.previous = u.limits.ResetDay, monthUsage{}
+		u.resetDay = u.limits.ResetDay
+		u.previous = monthUsage{}
 	}
 	if number == u.month.number {
 		return
@@ -175,7 +177,8 @@ func (u *usage) rollOver(now time.Time) {
 	u.meterBase = u.meter.counted()
 	switch {
 	case number > u.month.number:
-		u.previous, u.month = monthUsage{u.month.number, spent}, monthUsage{number: number}
+		u.previous = monthUsage{u.month.number, spent}
+		u.month = monthUsage{number: number}
 	case u.previous.number >= number:
 		u.previous, u.month = monthUsage{}, monthUsage{number, spent + u.previous.spent}
 	default:

@@ -153,7 +153,8 @@ func TestChangedResetDayGrantsNoSecondCap(t *testing.T) {
 
 // Downlinks and keepalives reserve nothing, and must count after a crash too.
 func TestUnreservedTrafficSurvivesCrash(t *testing.T) {
-	store, limits := edgetest.NewMemStore(), Limits{Monthly: 100 << 20}
+	store := edgetest.NewMemStore()
+	limits := Limits{Monthly: 100 << 20}
 	defer store.Close()
 	fx := openUsage(t, store, limits)
 	fx.rollOver(at("2026-12-05 10:00"))
@@ -166,7 +167,8 @@ func TestUnreservedTrafficSurvivesCrash(t *testing.T) {
 }
 
 func TestCrashLeavesEndOfSmallCapToHighPriority(t *testing.T) {
-	store, limits := edgetest.NewMemStore(), Limits{Monthly: MinMonthly}
+	store := edgetest.NewMemStore()
+	limits := Limits{Monthly: MinMonthly}
 	defer store.Close()
 	fx := openUsage(t, store, limits)
 	fx.rollOver(at("2026-12-05 10:00"))

@@ -121,10 +121,11 @@ func describe(topics []edge.TopicName) string {
 
 // Topics returns the existing dead letter topics, sorted by name, including those of earlier configurations.
 func (q *Queue) Topics() []edge.TopicName {
-	routes, subscribed := q.routes(), *q.subscribed.Load()
+	routes := q.routes()
+	subscribed := *q.subscribed.Load()
 	all := slices.DeleteFunc(q.broker.Names(""), func(name edge.TopicName) bool {
 		_, wasUsed := subscribed[name]
-		return !name.IsPersistent() || !routes.IsDeadLetterTopic(name) && !wasUsed
+		return !name.IsPersistent() || (!routes.IsDeadLetterTopic(name) && !wasUsed)
 	})
 	slices.SortFunc(all, func(a, b edge.TopicName) int { return cmp.Compare(a.String(), b.String()) })
 	return all
@@ -134,7 +135,8 @@ func (q *Queue) Topics() []edge.TopicName {
 func (q *Queue) List(ctx context.Context, query api.DeadLetterQuery) (page api.DeadLetterPage, err error) {
 	page.Messages = []api.DeadLetter{}
 	topics := q.Topics()
-	at, from := edge.TopicName{}, edge.Position{}
+	at := edge.TopicName{}
+	from := edge.Position{}
 	if query.From != "" {
 		if from, err = parsePosition(query.From); err != nil {
 			return page, err
@@ -146,7 +148,8 @@ func (q *Queue) List(ctx context.Context, query api.DeadLetterQuery) (page api.D
 		if err != nil {
 			return page, api.RequestErrorf("invalid topic %s: %v", query.Topic, err)
 		}
-		topics, at = []edge.TopicName{only}, only
+		topics = []edge.TopicName{only}
+		at = only
 	case query.At != "":
 		if at, err = edge.ParseTopicName(query.At); err != nil {
 			return page, api.RequestErrorf("invalid topic %s: %v", query.At, err)
@@ -203,7 +206,8 @@ func (p *pager) scanTopic(ctx context.Context, name edge.TopicName, from edge.Po
 		}
 		for _, id := range ids {
 			if len(p.page.Messages) >= p.limit || p.scanned >= maxPageScan || p.bytes >= maxPageBytes {
-				p.page.NextTopic, p.page.Next = name.String(), id.String()
+				p.page.NextTopic = name.String()
+				p.page.Next = id.String()
 				return nil
 			}
 			e, err := p.queue.read(ctx, t, id)
@@ -230,8 +234,11 @@ func (q *Queue) Get(ctx context.Context, topic, id string) (api.DeadLetter, erro
 	if err != nil {
 		return api.DeadLetter{}, err
 	}
-	m, prefix := e.summary(), e.Payload[:min(len(e.Payload), maxExcerpt)]
-	m.Key, m.Properties, m.Shown = e.Meta.GetPartitionKey(), e.properties(), len(prefix)
+	m := e.summary()
+	prefix := e.Payload[:min(len(e.Payload), maxExcerpt)]
+	m.Key = e.Meta.GetPartitionKey()
+	m.Properties = e.properties()
+	m.Shown = len(prefix)
 	m.Payload, m.Hex = excerpt(prefix)
 	return m, nil
 }
@@ -310,7 +317,8 @@ func (q *Queue) read(ctx context.Context, t *topic.Topic, at edge.Position) (*En
 		err = proto.Unmarshal(m.Metadata, &e.Meta)
 	}
 	if err != nil { // not written by the uplink
-		e.Payload, e.Info["whole"] = stored.Data, "true"
+		e.Payload = stored.Data
+		e.Info["whole"] = "true"
 		e.Info["reason"] = "cannot be read: " + err.Error()
 		return e, nil
 	}

@@ -19,7 +19,8 @@ const PropertyPrefix = "wayside.dlq."
 // creates the topic and the subscription that retains dead letters, if they are missing. The messages
 // that the topic already has do not become dead letters. It blocks on the store.
 func OpenProducer(ctx context.Context, b *broker.Broker, topic edge.TopicName, name string) (*inproc.Producer, error) {
-	ctx, topic = catalog.WithSystemTopic(ctx), firstPartition(b, topic)
+	ctx = catalog.WithSystemTopic(ctx)
+	topic = firstPartition(b, topic)
 	t, err := b.Open(ctx, topic, broker.CreateIfMissing)
 	if err != nil {
 		return nil, err
@@ -75,10 +76,14 @@ func (w *Writer) Write(ctx context.Context, b *broker.Broker, topic edge.TopicNa
 	if err != nil {
 		return err
 	}
-	m.Meta.Chunk, m.Meta.Schema, m.Meta.DeliverAt = edge.Chunk{}, nil, 0 // these apply to the source topic only
+	// these apply to the source topic only
+	m.Meta.Chunk = edge.Chunk{}
+	m.Meta.Schema = nil
+	m.Meta.DeliverAt = 0
 	// An edit may give the topic a route, which must not forward the dead letter.
 	m.Meta.Downlink = true
-	if _, err = w.producer.Publish(ctx, m); err != nil || b.Options().SystemSubscription(topic, route.DeadLetterSubscription).Active {
+	_, err = w.producer.Publish(ctx, m)
+	if err != nil || b.Options().SystemSubscription(topic, route.DeadLetterSubscription).Active {
 		return err
 	}
 	w.Close() // a reload has named another topic meanwhile, and may have suspended the subscription before this entry

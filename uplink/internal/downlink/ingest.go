@@ -60,7 +60,9 @@ type ingestion struct {
 // run publishes the entry or its dead letter. After an error the entry must not be
 // acknowledged.
 func (in *ingestion) run() (err error) {
-	w, cfg, f := in.worker, in.worker.cfg, in.frame
+	w := in.worker
+	cfg := in.worker.cfg
+	f := in.frame
 	if f.size > len(f.data) {
 		return in.deadLetter(fmt.Sprintf("the entry has %d bytes and limits.memory allows %d; only its first %d bytes were kept",
 			f.size, cfg.Entries.MaxEntrySize(), len(f.data)))
@@ -72,7 +74,8 @@ func (in *ingestion) run() (err error) {
 		}
 		return in.deadLetter("invalid entry: " + err.Error())
 	}
-	in.permits, in.entry.id.publishTime = int(m.NumMessages), m.PublishTime
+	in.permits = int(m.NumMessages)
+	in.entry.id.publishTime = m.PublishTime
 	if err := checkMetadata(&m); err != nil {
 		return in.deadLetter("invalid entry: " + err.Error())
 	}
@@ -83,7 +86,8 @@ func (in *ingestion) run() (err error) {
 	if w.rule.MQTT != "" && (m.EncryptionKeys > 0 || m.IsChunk()) {
 		return in.deadLetter("MQTT subscribers cannot receive an encrypted or chunked message")
 	}
-	if in.partitions, err = cfg.Broker.PartitionMetadata(catalog.WithSystemTopic(cfg.Context), w.rule.Target, broker.CreateIfMissing); err != nil {
+	in.partitions, err = cfg.Broker.PartitionMetadata(catalog.WithSystemTopic(cfg.Context), w.rule.Target, broker.CreateIfMissing)
+	if err != nil {
 		return err
 	}
 	partition, mixed, err := in.inspect(&m)
@@ -104,7 +108,9 @@ func (in *ingestion) run() (err error) {
 		}
 		meta.SchemaVersion = in.schema.version
 	}
-	meta.TxnidMostBits, meta.TxnidLeastBits = nil, nil // the cloud delivers only committed messages
+	// the cloud delivers only committed messages
+	meta.TxnidMostBits = nil
+	meta.TxnidLeastBits = nil
 	if m.Batch {
 		err = in.storeBatch(&m, meta, partition, mixed)
 	} else {
@@ -120,7 +126,7 @@ func (in *ingestion) run() (err error) {
 // not yet been requested a second time.
 func (in *ingestion) retryCorrupt(err error) bool {
 	id := in.entry.consumer.id
-	if last, seen := in.worker.corrupt[id]; seen && last == in.entry.id || !errors.Is(err, errUnverified) {
+	if last, seen := in.worker.corrupt[id]; (seen && last == in.entry.id) || !errors.Is(err, errUnverified) {
 		return false
 	}
 	in.worker.corrupt[id] = in.entry.id
@@ -132,7 +138,7 @@ func (in *ingestion) retryCorrupt(err error) bool {
 func (in *ingestion) inspect(m *wire.Message) (partition int, mixed bool, err error) {
 	partition = in.partitionOf(m.PartitionKey, m.OrderingKey)
 	opaque := m.EncryptionKeys > 0 || m.IsChunk()
-	if opaque || !m.Batch && m.UncompressedSize == 0 {
+	if opaque || (!m.Batch && m.UncompressedSize == 0) {
 		return partition, false, nil
 	}
 	err = in.worker.cfg.Entries.Open(m, func(s wire.SingleMessage) error {
@@ -175,11 +181,12 @@ func (in *ingestion) target(partition int) edge.TopicName {
 // unacked reports whether message i of the batch is still unacknowledged in the cloud.
 func (in *ingestion) unacked(i int) bool {
 	set := in.frame.cmd.GetMessage().GetAckSet()
-	return len(set) == 0 || i/64 < len(set) && uint64(set[i/64])&(1<<(i%64)) != 0
+	return len(set) == 0 || (i/64 < len(set) && uint64(set[i/64])&(1<<(i%64)) != 0)
 }
 
 func (in *ingestion) storeBatch(m *wire.Message, meta *pulsarpb.MessageMetadata, partition int, mixed bool) error {
-	n, topic := int(m.NumMessages), in.target(partition)
+	n := int(m.NumMessages)
+	topic := in.target(partition)
 	in.markRefused(meta)
 	fits := in.fits(meta, len(m.Payload))
 	whole := localEntry{topic: topic, meta: meta, payload: m.Payload, messages: n, deadLetter: in.schema.refusal}
@@ -229,7 +236,8 @@ func (in *ingestion) splitBatch(m *wire.Message, batch *pulsarpb.MessageMetadata
 		local.SetSingleMetadata(meta, &s)
 		err := in.storeMessage(meta, s.Payload, in.partitionOf(s.Key, s.OrderingKey), s.Index)
 		if errors.Is(err, errDoesNotFit) {
-			tooLarge, err = fmt.Errorf("message %d of the batch: %w", s.Index, err), nil
+			tooLarge = fmt.Errorf("message %d of the batch: %w", s.Index, err)
+			err = nil
 		}
 		return err
 	})
@@ -248,8 +256,10 @@ func (in *ingestion) storeMessage(meta *pulsarpb.MessageMetadata, payload []byte
 	in.markRefused(meta)
 	e := localEntry{topic: in.target(partition), meta: meta, payload: payload, index: max(batchIndex, 0), messages: 1, deadLetter: in.schema.refusal}
 	if reason := in.worker.cfg.prepareForMQTT(in.worker.rule.MQTT, meta); reason != "" && e.deadLetter == "" {
-		e.topic, e.deadLetter = in.worker.rule.DeadLetterTopic, reason
-		meta.SchemaVersion, meta.Properties = nil, append(meta.Properties, in.deadLetterProperties(reason)...)
+		e.topic = in.worker.rule.DeadLetterTopic
+		e.deadLetter = reason
+		meta.SchemaVersion = nil
+		meta.Properties = append(meta.Properties, in.deadLetterProperties(reason)...)
 		e.invalidCommand = true
 	}
 	if meta.GetNumChunksFromMsg() > 1 {
@@ -329,17 +339,21 @@ func (in *ingestion) publishMessage(e localEntry) error {
 	if in.fits(e.meta, len(e.payload)) {
 		return in.publish(e)
 	}
-	size, payload := in.chunkSize(), e.payload
+	size := in.chunkSize()
+	payload := e.payload
 	metadataFits := size+proto.Size(e.meta)+chunkMetadataSize <= in.worker.cfg.MaxMessageSize+metadataAllowance
 	if len(e.meta.EncryptionKeys) > 0 || !metadataFits {
 		return fmt.Errorf("the message is %w", errDoesNotFit)
 	}
-	n, id := (len(payload)+size-1)/size, in.entry.id
+	n := (len(payload) + size - 1) / size
+	id := in.entry.id
 	e.meta.Uuid = proto.String(fmt.Sprintf("%s-%d-%d", id.producer(in.entry.consumer.stream), id.sequence(e.index), size))
-	e.meta.NumChunksFromMsg, e.meta.TotalChunkMsgSize = proto.Int32(int32(n)), proto.Int32(int32(len(payload)))
+	e.meta.NumChunksFromMsg = proto.Int32(int32(n))
+	e.meta.TotalChunkMsgSize = proto.Int32(int32(len(payload)))
 	for i := range n {
 		e.meta.ChunkId = proto.Int32(int32(i))
-		e.payload, e.messages = payload[i*size:min((i+1)*size, len(payload))], (i+1)/n
+		e.payload = payload[i*size : min((i+1)*size, len(payload))]
+		e.messages = (i + 1) / n
 		if err := in.publish(e); err != nil {
 			return err
 		}
@@ -350,7 +364,9 @@ func (in *ingestion) publishMessage(e localEntry) error {
 // publishChunk publishes one chunk of a message that was chunked in the cloud. If that
 // message's chunks may be too large here, each is cut into the same number of smaller ones.
 func (in *ingestion) publishChunk(e localEntry) error {
-	id, n, payload := int(e.meta.GetChunkId()), int(e.meta.GetNumChunksFromMsg()), e.payload
+	id := int(e.meta.GetChunkId())
+	n := int(e.meta.GetNumChunksFromMsg())
+	payload := e.payload
 	if in.sub.partitions > 0 { // a producer's UUIDs are unique only within a partition
 		e.meta.Uuid = proto.String(e.meta.GetUuid() + "-p" + strconv.FormatUint(in.entry.consumer.id, 10))
 	}
@@ -366,12 +382,14 @@ func (in *ingestion) publishChunk(e localEntry) error {
 	if !in.fits(e.meta, size) || parts > maxParts {
 		return fmt.Errorf("the chunk is %w", errDoesNotFit)
 	}
-	e.meta.NumChunksFromMsg, e.sequenced = proto.Int32(int32(n*parts)), true
+	e.meta.NumChunksFromMsg = proto.Int32(int32(n * parts))
+	e.sequenced = true
 	for i := range parts {
 		chunk := id*parts + i
 		e.meta.ChunkId = proto.Int32(int32(chunk))
 		e.payload = payload[min(i*size, len(payload)):min((i+1)*size, len(payload))]
-		e.index, e.messages = i, (chunk+1)/(n*parts)
+		e.index = i
+		e.messages = (chunk + 1) / (n * parts)
 		if err := in.publish(e); err != nil {
 			return err
 		}
@@ -410,7 +428,8 @@ func (in *ingestion) publish(e localEntry) error {
 	// Waiting for memory here could deadlock with the lease of the cloud entry. awaitRoom
 	// bounds the excess.
 	p.PublishAsync(m, func(receipt edge.Receipt, err error) {
-		result.duplicate, result.err = receipt.Duplicate, err
+		result.duplicate = receipt.Duplicate
+		result.err = err
 		w.post(result)
 	})
 	return nil

@@ -110,6 +110,7 @@ func downlinkMessage(p *inproc.Producer, meta *pulsarpb.MessageMetadata, payload
 	}
 	m, err := p.NewMessage(data)
 	m.Meta.Downlink = true
-	m.Meta.SequenceID, m.Meta.HighestSequenceID = sequence, sequence+int64(m.Meta.Messages)-1
+	m.Meta.SequenceID = sequence
+	m.Meta.HighestSequenceID = sequence + int64(m.Meta.Messages) - 1
 	return m, err
 }

@@ -53,10 +53,12 @@ func (s *schemaMapper) lookup(version []byte) (mappedSchema, error) {
 	m, err := s.fetch(version)
 	if errors.As(err, new(*remote.BrokerError)) {
 		if s.failing != key {
-			s.failing, s.failingSince = key, time.Now()
+			s.failing = key
+			s.failingSince = time.Now()
 		}
 		if time.Since(s.failingSince) >= s.cfg.RefusedBackoffMax {
-			m.refusal, err = err.Error(), nil
+			m.refusal = err.Error()
+			err = nil
 		}
 	} else if err == nil && s.failing == key {
 		s.failing = ""

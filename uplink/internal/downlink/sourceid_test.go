@@ -41,7 +41,9 @@ func TestProducerNameIdentifiesSource(t *testing.T) {
 		}
 		seen[name] = what
 	}
-	if a, b := (sourceID{ledger: 7, entry: 9, publishTime: 77}), (sourceID{ledger: 7, entry: 1, publishTime: 5}); a.producer("x") != b.producer("x") {
+	a := (sourceID{ledger: 7, entry: 9, publishTime: 77})
+	b := (sourceID{ledger: 7, entry: 1, publishTime: 5})
+	if a.producer("x") != b.producer("x") {
 		t.Error("messages of the same ledger and time span have different producer names")
 	}
 }

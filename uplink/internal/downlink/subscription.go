@@ -120,7 +120,8 @@ func (s *subscription) addConsumers(d *route.DownlinkRule, last route.Opened) (e
 // Start applies only to the first subscription. Later ones ask for the earliest entry, which has an effect only on a new
 // partition or if the cloud has removed the subscription. They then skip what the downlink has had.
 func (s *subscription) open(c *consumer, d *route.DownlinkRule, last route.Opened) (err error) {
-	position, skipTo := pulsarpb.CommandSubscribe_Latest, edge.Earliest
+	position := pulsarpb.CommandSubscribe_Latest
+	skipTo := edge.Earliest
 	resumes := last.Subscription == d.Subscription && len(last.Positions) > 0
 	if d.Start == route.StartEarliest || resumes {
 		position = pulsarpb.CommandSubscribe_Earliest
@@ -212,7 +213,8 @@ func (s *subscription) read(ctx context.Context, conn *remote.Conn) {
 		f.cmd, f.err = conn.Next()
 		if f.err == nil && f.cmd.GetType() == pulsarpb.BaseCommand_MESSAGE {
 			if id := f.cmd.GetMessage().GetConsumerId(); id < uint64(len(s.consumers)) && s.consumers[id].conn == conn {
-				f.consumer, f.size = s.consumers[id], conn.Reader.Left()
+				f.consumer = s.consumers[id]
+				f.size = conn.Reader.Left()
 				f.data, f.lease, f.err = s.cfg.Entries.Read(ctx, conn)
 			} else {
 				f.err = fmt.Errorf("received a message for unknown consumer %d", id)

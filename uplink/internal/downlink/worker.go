@@ -143,7 +143,8 @@ func NewWorker(d *route.DownlinkRule, now time.Time) *Worker {
 
 // Run consumes the cloud topic, resubscribing after failures, until cfg.Context is canceled.
 func (w *Worker) Run(cfg *Config) {
-	w.cfg, w.lastOpened = cfg, w.rule.LastOpened
+	w.cfg = cfg
+	w.lastOpened = w.rule.LastOpened
 	w.backoff = flow.Backoff{Min: cfg.BackoffMin}
 	w.publisher = publisher{cfg: cfg, maxProducers: baseProducerCache}
 	w.schemas = schemaMapper{cfg: cfg, from: w.rule.Source, to: w.rule.Target}
@@ -180,7 +181,8 @@ func (w *Worker) backOff(state api.State, reason string, maxDelay time.Duration)
 // open subscribes if the link may be used and the local topic accepts messages. Otherwise it
 // returns how long to wait, and possibly a channel that ends the wait early.
 func (w *Worker) open() (s *subscription, delay time.Duration, changed <-chan struct{}) {
-	pool, capChanged := w.cfg.Pool, w.cfg.DataCap.Changed()
+	pool := w.cfg.Pool
+	capChanged := w.cfg.DataCap.Changed()
 	if reason := w.cfg.DataCap.BlockedFor(priority.Normal); reason != "" {
 		w.setState(api.Waiting, reason, time.Time{})
 		return nil, w.cfg.BackoffMax, capChanged
@@ -266,7 +268,8 @@ func (w *Worker) advance(s *subscription) {
 // serve consumes until the subscription ends, closes it, and returns the delay before the next.
 func (w *Worker) serve(s *subscription) time.Duration {
 	opened := time.Now()
-	w.storeErr, w.permitsUnknown = nil, false
+	w.storeErr = nil
+	w.permitsUnknown = false
 	w.schemas.reset()
 	err := w.consume(s)
 	if errors.As(err, new(connectionError)) {
@@ -289,7 +292,8 @@ func (w *Worker) serve(s *subscription) time.Duration {
 	if !isFromCloud(err) {
 		return w.backOff(api.Waiting, "on "+w.rule.Label()+": "+err.Error(), w.cfg.BackoffMax)
 	}
-	now, breaker := time.Now(), w.cfg.Pool.Breaker
+	now := time.Now()
+	breaker := w.cfg.Pool.Breaker
 	w.failed = now.Sub(opened) <= w.cfg.StableAfter
 	if !w.failed {
 		w.backoff.Reset()
@@ -428,7 +432,8 @@ func (w *Worker) receive(s *subscription, f *frame) error {
 		}
 	}
 	if in.permits < 1 || in.permits > maxBatchMessages {
-		w.permitsUnknown, in.permits = true, 1
+		w.permitsUnknown = true
+		in.permits = 1
 	}
 	if size := f.size/in.permits + messageOverhead; w.meanSize == 0 {
 		w.meanSize = size
@@ -549,7 +554,9 @@ func (w *Worker) setState(state api.State, reason string, until time.Time) {
 	if old != state {
 		w.status.Since = api.NewTime(w.cfg.Clock())
 	}
-	w.status.State, w.status.Reason, w.retryAt = state, reason, until
+	w.status.State = state
+	w.status.Reason = reason
+	w.retryAt = until
 	w.mu.Unlock()
 	w.cfg.OnState(state, old, w.rule.Target, reason, "from", w.rule.Source.String(), "to", w.rule.Label())
 }

@@ -10,7 +10,8 @@ func TestBackoff(t *testing.T) {
 	p := Backoff{Min: time.Second}
 	for try, bound := range []time.Duration{1, 2, 4, 8} {
 		bound *= time.Second
-		sum, most := time.Duration(0), time.Duration(0)
+		sum := time.Duration(0)
+		most := time.Duration(0)
 		for range 2000 {
 			q := p
 			d := q.Next(10 * time.Second)

@@ -104,7 +104,7 @@ func (w *Window) capacityLocked(c *class) int {
 
 // fitsLocked reports whether a class that has used bytes in flight may add more. A message that is larger than the window is sent alone.
 func (w *Window) fitsLocked(c *class, used, more int) bool {
-	return used+more <= w.capacityLocked(c) || used == 0 && (c == &w.high || w.lateBytes <= w.limit)
+	return used+more <= w.capacityLocked(c) || (used == 0 && (c == &w.high || w.lateBytes <= w.limit))
 }
 
 // maxShares is the number of parts into which the window is divided at most, so that batches stay efficient.

@@ -64,7 +64,8 @@ func TestWindowFollowsTheReceipts(t *testing.T) {
 
 func TestWindowGrowsToFullBatchesOnALongRoundTrip(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w, size := NewWindow(4*MaxBatch, time.Second), 0
+		w := NewWindow(4*MaxBatch, time.Second)
+		size := 0
 		for range 12 {
 			size = exchange(w, MaxBatch, 3*time.Second)
 		}
@@ -92,7 +93,8 @@ func TestSendWithoutReceiptDoesNotStopOtherTopics(t *testing.T) {
 func TestHighPriorityDoesNotWaitAndLeavesATenth(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newTestWindow()
-		normal, high := w.Request(false, true, 0), w.Request(true, true, 0)
+		normal := w.Request(false, true, 0)
+		high := w.Request(true, true, 0)
 		if !isReady(normal) || !isReady(high) {
 			t.Fatal("a request waits")
 		}
@@ -109,7 +111,8 @@ func TestMessageLargerThanTheWindowIsSentAlone(t *testing.T) {
 		w := newTestWindow()
 		small := w.Request(false, true, 0)
 		small.Resize(100)
-		large, withdrawn := w.Request(false, true, MaxBatch), w.Request(false, true, 0)
+		large := w.Request(false, true, MaxBatch)
+		withdrawn := w.Request(false, true, 0)
 		if isReady(large) || isReady(withdrawn) {
 			t.Fatal("a request was granted beside or before the large message")
 		}
@@ -144,7 +147,11 @@ func TestSmallSendBehindALargeOneDoesNotGrowTheWindow(t *testing.T) {
 func TestTopicThatWasUpToDateDoesNotWaitForBacklogs(t *testing.T) {
 	w := NewWindow(MinWindow, time.Second)
 	request := func(behind bool) *Grant { return w.Request(false, behind, MinWindow) }
-	sending, next, backlog, first, second := request(true), request(true), request(true), request(false), request(false)
+	sending := request(true)
+	next := request(true)
+	backlog := request(true)
+	first := request(false)
+	second := request(false)
 	for i, g := range []*Grant{sending, next, first, second, backlog} {
 		if !g.granted {
 			t.Fatalf("request %d is not granted in its turn", i)

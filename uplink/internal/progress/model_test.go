@@ -258,7 +258,7 @@ func (d *device) transmit(f frame) answer {
 	default:
 		result = d.receive(f)
 	}
-	if result == stored && !d.write() || result == noAnswer || d.oneIn(10) {
+	if (result == stored && !d.write()) || result == noAnswer || d.oneIn(10) {
 		d.cut()
 		return noAnswer
 	}
@@ -306,10 +306,12 @@ func (d *device) attach() {
 	}
 	log := Log{Incarnation: strconv.Itoa(d.incarnation), First: edge.Latest, FirstIndex: d.end, Last: edge.Earliest, End: d.end, Run: d.run, Unsent: !d.hasSent}
 	if d.mutation == trustOwnRun {
-		log.Run, log.Unsent = 0, true
+		log.Run = 0
+		log.Unsent = true
 	}
 	if backlog := d.backlog(); len(backlog) > 0 {
-		log.First, log.FirstIndex = position(backlog[0].entry), backlog[0].index
+		log.First = position(backlog[0].entry)
+		log.FirstIndex = backlog[0].index
 	}
 	if len(d.log) > 0 {
 		log.Last = position(d.log[len(d.log)-1].entry)
@@ -340,11 +342,13 @@ func (d *device) omit() {
 
 // read mirrors source.next.
 func (d *device) read() *batch {
-	t, backlog := &d.tracker, d.backlog()
+	t := &d.tracker
+	backlog := d.backlog()
 	b := &batch{next: t.Next, at: t.At, acked: t.Acked}
-	limit, skipped := cmp.Or(d.limit, 1+d.rand.IntN(5)), false
+	limit := cmp.Or(d.limit, 1+d.rand.IntN(5))
+	skipped := false
 	for i, m := range backlog {
-		if b.dead != nil || len(b.messages) > 0 && (len(b.messages) == limit || m.run != d.sessionRun || m.id == d.refusedID) {
+		if b.dead != nil || (len(b.messages) > 0 && (len(b.messages) == limit || m.run != d.sessionRun || m.id == d.refusedID)) {
 			break
 		}
 		if m.index > b.next && len(d.cursor.gaps) > 0 {
@@ -370,7 +374,8 @@ func (d *device) read() *batch {
 			}
 		}
 		if !finished {
-			b.next, b.at = m.index+1, position(m.entry)
+			b.next = m.index + 1
+			b.at = position(m.entry)
 			if t.Acked.Less(d.cursor.acked) && d.mutation != passWithoutDrops {
 				t.Acked = d.cursor.acked
 				d.omit()
@@ -386,7 +391,8 @@ func (d *device) read() *batch {
 
 func (d *device) commit(b *batch) {
 	d.unconfirmed = nil
-	d.tracker.Next, d.tracker.At = b.next, b.at
+	d.tracker.Next = b.next
+	d.tracker.At = b.at
 	d.tracker.Acked = edge.Max(d.tracker.Acked, b.acked)
 	d.save()
 }
@@ -413,7 +419,8 @@ func (d *device) step() {
 		return
 	}
 	if b.dead != nil {
-		d.omitted[b.dead.id], d.unordered[b.dead.id] = true, true
+		d.omitted[b.dead.id] = true
+		d.unordered[b.dead.id] = true
 		d.omit()
 	}
 	d.commit(b)
@@ -435,7 +442,8 @@ func (d *device) open(next message, inDoubt bool) {
 		}
 		return
 	}
-	d.session, d.sessionRun = &session{name: name}, next.run
+	d.session = &session{name: name}
+	d.sessionRun = next.run
 	d.sessions = append(d.sessions, d.session)
 	d.resume(next)
 }
@@ -450,7 +458,8 @@ func (d *device) abandonName(index uint64) {
 func (d *device) timestamp() clock.Timestamp { return clock.Timestamp{Wall: d.now} }
 
 func (d *device) resume(next message) {
-	t, name := &d.tracker, d.session.name
+	t := &d.tracker
+	name := d.session.name
 	highest := highestOf(d.pushed, name)
 	expired := d.now-t.LastContact.Wall >= dedupWindow
 	d.tick()
@@ -500,7 +509,8 @@ func (d *device) readBack(name producerName) (highest int64, conclusive bool) {
 	if d.has(noConsume) {
 		return -1, false
 	}
-	highest, start := -1, int(d.tracker.LastEntry.Entry)-1
+	highest = -1
+	start := int(d.tracker.LastEntry.Entry) - 1
 	for _, f := range d.entries[max(start, d.deleted):] {
 		if f.name == name {
 			highest = max(highest, f.label)
@@ -510,7 +520,9 @@ func (d *device) readBack(name producerName) (highest int64, conclusive bool) {
 }
 
 func (d *device) send(b *batch) {
-	t, first, last := &d.tracker, b.messages[0], b.messages[len(b.messages)-1]
+	t := &d.tracker
+	first := b.messages[0]
+	last := b.messages[len(b.messages)-1]
 	t.Sending(last.index, d.timestamp())
 	if t.Unsynced {
 		d.sync()
@@ -579,7 +591,8 @@ func (d *device) noteCopy(detected bool) {
 	}
 	// The cloud cannot tell the copy what was sent. The copy does not expect that anything was, or concludes from a
 	// message that the original has omitted that no later one was.
-	if unaware := !detected || state.EdgeID == ""; (unaware || d.has(refusals|drops|seeks)) && d.has(forgetting|noDedup) {
+	unaware := !detected || state.EdgeID == ""
+	if (unaware || d.has(refusals|drops|seeks)) && d.has(forgetting|noDedup) {
 		d.excuse(d.log)
 	}
 }
@@ -737,7 +750,9 @@ func (w *world) check() error {
 			w.excuse(f.messages)
 		}
 	}
-	arrived, last, duplicates := map[int]bool{}, map[uint64]int{}, uint64(0)
+	arrived := map[int]bool{}
+	last := map[uint64]int{}
+	duplicates := uint64(0)
 	for _, f := range w.entries {
 		if len(f.messages) == 0 {
 			return errProbe
@@ -790,7 +805,8 @@ func faultsOf(seed uint64) faults {
 }
 
 func TestModelKeepsTheGuarantee(t *testing.T) {
-	first, runs := uint64(0), uint64(3000)
+	first := uint64(0)
+	runs := uint64(3000)
 	if os.Getenv("WAYSIDE_RUN") == "full" {
 		first, _ = strconv.ParseUint(os.Getenv("WAYSIDE_SEED"), 10, 64)
 		runs = 200_000

@@ -48,7 +48,8 @@ func Load(s State, log Log) (t Tracker, rewound bool) {
 	switch {
 	case !s.Acked.Less(log.First):
 		t.Next = 0
-		t.At, t.Acked = edge.Earliest, edge.Earliest
+		t.At = edge.Earliest
+		t.Acked = edge.Earliest
 		if log.First != edge.Latest { // so that a second move further back is noticed too
 			t.Acked = log.First.Before()
 		}
@@ -85,7 +86,8 @@ func (t *Tracker) Stored(run, index uint64) bool {
 // Reach is called for the first message that is neither Finished nor Stored, and reports whether the cloud may have
 // it. If so, its name must be resumed before any other is used. If not, no later message was sent either.
 func (t *Tracker) Reach(run, index uint64) (inDoubt bool) {
-	isResumed, isUnsent := t.resumed && run == t.resumedRun, t.unsent && run == t.ownRun
+	isResumed := t.resumed && run == t.resumedRun
+	isUnsent := t.unsent && run == t.ownRun
 	if isResumed || isUnsent {
 		t.DoubtEnd = 0
 	}
@@ -98,7 +100,8 @@ func (t *Tracker) Use(edgeID, target string) {
 		if t.EdgeID != "" { // the first names have generation 0 in every copy of the store
 			t.NewGeneration()
 		}
-		t.EdgeID, t.Target = edgeID, target
+		t.EdgeID = edgeID
+		t.Target = target
 		t.LastEntry = edge.Position{}
 		t.dedup = dedupUnknown
 		t.RecordDoubt()
@@ -134,7 +137,8 @@ func (t *Tracker) Opened(run, index uint64, highest int64, expired bool) Step {
 	} else if t.ShouldBeKnown(run, expired) {
 		t.onForgotten()
 	}
-	t.known, t.knownRun = highest >= 0, run
+	t.known = highest >= 0
+	t.knownRun = run
 	switch {
 	case highest >= 0 && uint64(highest) >= max(index, t.DoubtEnd) && run == t.ownRun:
 		return Conflict
@@ -189,7 +193,8 @@ func (t *Tracker) Resumed(run uint64, highest int64) {
 	if !t.resumed || t.resumedRun != run {
 		t.storedBelow = 0
 	}
-	t.resumed, t.resumedRun = true, run
+	t.resumed = true
+	t.resumedRun = run
 	t.storedBelow = max(t.storedBelow, uint64(highest+1))
 }
 
@@ -226,7 +231,8 @@ func (t *Tracker) Confirmed(run uint64, entry edge.Position, now clock.Timestamp
 	t.DoubtEnd = 0
 	t.LastEntry = entry
 	t.LastContact = now
-	t.known, t.knownRun = true, run
+	t.known = true
+	t.knownRun = run
 }
 
 // Refused records that the cloud has certainly not stored the last send.

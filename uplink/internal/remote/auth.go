@@ -129,7 +129,8 @@ func (ap *authProvider) currentInfo() CredentialInfo {
 // validityHint returns a suffix for an authentication error that compares the credential's validity
 // period with the local time. It helps to diagnose a wrong clock on either side.
 func (ap *authProvider) validityHint() string {
-	info, now := ap.currentInfo(), ap.cfg.Clock()
+	info := ap.currentInfo()
+	now := ap.cfg.Clock()
 	switch text := listener.ExplainValidity(info.Description, info.NotBefore, info.NotAfter, now); {
 	case info.Description == "":
 		return ""

@@ -37,7 +37,8 @@ func TestSecretsAreRedacted(t *testing.T) {
 			cloud := startDenyingBroker(t, func(data string) string { return "no authentication by " + data + ", that is " + secret })
 			var output bytes.Buffer
 			cfg := testConfig(cloud)
-			cfg.Auth, cfg.Logger = auth, slog.New(slog.NewTextHandler(&output, &slog.HandlerOptions{Level: slog.LevelDebug}))
+			cfg.Auth = auth
+			cfg.Logger = slog.New(slog.NewTextHandler(&output, &slog.HandlerOptions{Level: slog.LevelDebug}))
 			wg := new(sync.WaitGroup)
 			pool := NewPool(cfg, wg)
 			_, err := pool.acquire(t.Context())

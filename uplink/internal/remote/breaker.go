@@ -72,7 +72,8 @@ func (cb *CircuitBreaker) DelayAfterBoot(uptime time.Duration, now time.Time) {
 	if uptime < bootWindow {
 		cb.mu.Lock()
 		defer cb.mu.Unlock()
-		cb.until, cb.bootWindowEnd = now.Add(rand.N(cb.maxBackoff)), now.Add(bootWindow-uptime)
+		cb.until = now.Add(rand.N(cb.maxBackoff))
+		cb.bootWindowEnd = now.Add(bootWindow - uptime)
 	}
 }
 
@@ -260,7 +261,9 @@ func (cb *CircuitBreaker) needsReceiptLocked() bool { return cb.unserved > 1 }
 
 func (cb *CircuitBreaker) closeLocked() {
 	if cb.tripped {
-		cb.tripped, cb.probing, cb.earlyRetryAt = false, false, time.Time{}
+		cb.tripped = false
+		cb.probing = false
+		cb.earlyRetryAt = time.Time{}
 		cb.wakeLocked()
 	}
 }

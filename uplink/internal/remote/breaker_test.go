@@ -86,7 +86,8 @@ func TestBreakerResetsOnReceipt(t *testing.T) {
 
 // The topic that had the last receipt must still be able to detect a stalled connection.
 func TestSilentSinceLastReceipt(t *testing.T) {
-	cb, now := testBreaker(), time.Now()
+	cb := testBreaker()
+	now := time.Now()
 	cb.OnReceipt(now)
 	if !cb.SilentSince(now) || cb.SilentSince(now.Add(-time.Second)) {
 		t.Error("SilentSince must count only receipts strictly after t")
@@ -117,7 +118,9 @@ func TestBackoffStaysLongWithoutReceipt(t *testing.T) {
 // backoff after it started. The rate stays bounded.
 func TestAttemptDurationCountsTowardBackoff(t *testing.T) {
 	for _, wait := range []time.Duration{0, 3 * time.Second, 5 * time.Second, 10 * time.Second} {
-		cb, now, attempts := testBreaker(), time.Now(), 0
+		cb := testBreaker()
+		now := time.Now()
+		attempts := 0
 		for end := now.Add(time.Hour); now.Before(end); attempts++ {
 			if ok, _, _ := cb.Allow(now); !ok {
 				t.Fatalf("attempts of %v: not allowed after the backoff", wait)
@@ -183,9 +186,11 @@ func TestIsNewExternalRoute(t *testing.T) {
 }
 
 func TestNewRouteWakesBreaker(t *testing.T) {
-	ns, cb := netnstest.New(t), trippedBreaker(time.Now())
+	ns := netnstest.New(t)
+	cb := trippedBreaker(time.Now())
 	ctx, stop := context.WithCancel(t.Context())
-	events, ended := listenRoutesIn(ns), make(chan struct{})
+	events := listenRoutesIn(ns)
+	ended := make(chan struct{})
 	go func() { defer close(ended); readRouteEvents(ctx, events, cb) }()
 	defer func() { stop(); <-ended }()
 	_, _, changed := cb.Allow(time.Now())
@@ -240,7 +245,8 @@ func TestNewRouteTriggersOneEarlyRetry(t *testing.T) {
 
 func TestFlappingLinkLimitsEarlyRetries(t *testing.T) {
 	now := time.Now()
-	cb, attempts := trippedBreaker(now), 0
+	cb := trippedBreaker(now)
+	attempts := 0
 	for end := now.Add(5 * time.Minute); now.Before(end); now = now.Add(100 * time.Millisecond) {
 		cb.onNewRoute(now)
 		if ok, _, _ := cb.Allow(now); ok {
@@ -255,7 +261,8 @@ func TestFlappingLinkLimitsEarlyRetries(t *testing.T) {
 }
 
 func TestBreakerAcceptsAFailureThatWasTimedBeforeItsAttempt(t *testing.T) {
-	cb, now := testBreaker(), time.Now()
+	cb := testBreaker()
+	now := time.Now()
 	cb.onAttemptFailed(now, now.Add(time.Millisecond), notReached, "refused")
 	if reason, _, until := cb.State(); reason != "refused" || until.Before(now) {
 		t.Errorf("reason %q, next attempt in %v", reason, until.Sub(now))

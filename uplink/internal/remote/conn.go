@@ -74,7 +74,8 @@ type dialOptions struct {
 
 // dialBroker connects and authenticates. The connection is closed when ctx is canceled; the caller must call close in any case.
 func (p *Pool) dialBroker(ctx context.Context, o dialOptions) (_ *Conn, err error) {
-	began, timeout := time.Now(), p.connects.get()
+	began := time.Now()
+	timeout := p.connects.get()
 	defer func() { p.connects.observe(began, timeout, err) }()
 	connect := &pulsarpb.CommandConnect{
 		ClientVersion: &p.ClientName, ProtocolVersion: proto.Int32(protocolVersion), AuthMethodName: proto.String(p.auth.Name()),
@@ -313,7 +314,7 @@ func (c *Conn) Next() (*pulsarpb.BaseCommand, error) {
 // readCommand reads and decodes the command of the frame that h describes.
 func readCommand(frames *wire.Reader, h wire.Header) (*pulsarpb.BaseCommand, error) {
 	mayBeLarge := h.Type == pulsarpb.BaseCommand_GET_SCHEMA_RESPONSE || h.Type == pulsarpb.BaseCommand_GET_TOPICS_OF_NAMESPACE_RESPONSE
-	if h.Command > maxSchemaResponseSize || h.Command > maxCommandSize && !mayBeLarge {
+	if h.Command > maxSchemaResponseSize || (h.Command > maxCommandSize && !mayBeLarge) {
 		return nil, fmt.Errorf("%v command of %d bytes: %w", h.Type, h.Command, wire.ErrTooLarge)
 	}
 	raw := make([]byte, h.Command)
@@ -338,7 +339,8 @@ func (c *Conn) reauthenticate() error {
 // Request sends cmd and waits up to the current timeout for a reply of type want. No consumer
 // on the connection may have permits, because a MESSAGE would be mistaken for the reply.
 func (c *Conn) Request(cmd proto.Message, want pulsarpb.BaseCommand_Type) (*pulsarpb.BaseCommand, error) {
-	began, timeout := time.Now(), c.pool.timeout()
+	began := time.Now()
+	timeout := c.pool.timeout()
 	reply, err := c.roundTrip(cmd, want, timeout)
 	// A quick lookup must not shrink the timeout of the request that loads the topic.
 	if err != nil || want == pulsarpb.BaseCommand_SUCCESS || want == pulsarpb.BaseCommand_PRODUCER_SUCCESS {

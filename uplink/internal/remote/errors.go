@@ -116,7 +116,7 @@ func ParseServerError(text string) (name, message string) {
 		}
 		return name, message
 	}
-	for word := range strings.FieldsFuncSeq(text, func(r rune) bool { return r < 'A' || r > 'z' || r > 'Z' && r < 'a' }) {
+	for word := range strings.FieldsFuncSeq(text, func(r rune) bool { return r < 'A' || r > 'z' || (r > 'Z' && r < 'a') }) {
 		if ClassifyServerError(word) != ClassUnreachable {
 			return word, ""
 		}

@@ -65,7 +65,8 @@ func TestClassify(t *testing.T) {
 			t.Errorf("%v: %q, want %q", c.err, got, c.text)
 		}
 	}
-	if got := DescribeError(errors.New("connection error"), "no route to host"); got != "the cloud cannot be reached: no route to host" {
+	got := DescribeError(errors.New("connection error"), "no route to host")
+	if got != "the cloud cannot be reached: no route to host" {
 		t.Error(got)
 	}
 }

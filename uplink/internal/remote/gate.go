@@ -98,6 +98,7 @@ func (t *Ticket) Done(prompt bool) {
 	}
 	t.uncountLocked()
 	if g.pending--; g.pending == 0 {
-		g.extra, g.queue = 0, nil
+		g.extra = 0
+		g.queue = nil
 	}
 }

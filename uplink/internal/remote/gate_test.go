@@ -15,7 +15,10 @@ func TestGateStartsSmallAndGrows(t *testing.T) {
 		for range 2 { // each burst starts small
 			var mu sync.Mutex
 			var wg sync.WaitGroup
-			start, active, first, most := time.Now(), 0, 0, 0
+			start := time.Now()
+			active := 0
+			first := 0
+			most := 0
 			for range 1000 {
 				wg.Go(func() {
 					ticket, _ := g.Enter(t.Context(), start)
@@ -42,7 +45,8 @@ func TestGateStartsSmallAndGrows(t *testing.T) {
 
 func TestGateAdmitsByRankWhenRequestsHang(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		g, start := Gate{Patience: time.Second}, time.Now()
+		g := Gate{Patience: time.Second}
+		start := time.Now()
 		for range minAdmitted {
 			_, _ = g.Enter(t.Context(), start)
 			time.Sleep(time.Millisecond)

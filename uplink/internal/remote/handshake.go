@@ -92,7 +92,8 @@ func (p *Pool) preflight(ctx context.Context) error {
 		p.doubt.raise()
 	}
 	if ctx.Err() == nil { // otherwise the result is of no use to other callers
-		p.preflightAt, p.preflightErr = time.Now(), err
+		p.preflightAt = time.Now()
+		p.preflightErr = err
 	}
 	return err
 }
@@ -143,8 +144,10 @@ func (p *Pool) dialAny(ctx context.Context, authData []byte) (_ *Conn, small boo
 		conn   *Conn
 		err    error
 	}
-	n, first := len(p.hosts), int(p.host.Load())
-	results, progress := make(chan attempt), make(chan int, n)
+	n := len(p.hosts)
+	first := int(p.host.Load())
+	results := make(chan attempt)
+	progress := make(chan int, n)
 	cancels := map[int]context.CancelFunc{} // It has the attempts in progress, by number.
 	defer func() {
 		for _, cancel := range cancels {
@@ -156,7 +159,8 @@ func (p *Pool) dialAny(ctx context.Context, authData []byte) (_ *Conn, small boo
 			}
 		}
 	}()
-	started, accepted := 0, make([]bool, n)
+	started := 0
+	accepted := make([]bool, n)
 	start := func() {
 		host := (first + started) % n
 		a := attempt{number: started, small: started/n == 1 && accepted[host]}
@@ -176,7 +180,8 @@ func (p *Pool) dialAny(ctx context.Context, authData []byte) (_ *Conn, small boo
 		}()
 	}
 	start()
-	errs, failed := make([]error, n), 0
+	errs := make([]error, n)
+	failed := 0
 	for failed < n {
 		select {
 		case host := <-progress:
@@ -184,10 +189,13 @@ func (p *Pool) dialAny(ctx context.Context, authData []byte) (_ *Conn, small boo
 		case <-time.After(p.cfg.OperationTimeout / time.Duration(2*n)):
 			start()
 		case a := <-results:
-			host, cancel := (first+a.number)%n, cancels[a.number]
+			host := (first + a.number) % n
+			cancel := cancels[a.number]
 			delete(cancels, a.number)
 			if a.err == nil {
-				a.conn.host, a.conn.cancel = host, cancel // This also cancels the connection's own context.
+				// This also cancels the connection's own context.
+				a.conn.host = host
+				a.conn.cancel = cancel
 				return a.conn, a.small, nil
 			}
 			cancel()
@@ -213,7 +221,8 @@ func (p *Pool) explainAll(errs []error) *connectError {
 		if Classify(err) == ClassCredentials {
 			return why
 		}
-		texts, refused = append(texts, why.text), refused && why.refused
+		texts = append(texts, why.text)
+		refused = refused && why.refused
 	}
 	return &connectError{strings.Join(texts, "; "), refused}
 }
@@ -297,7 +306,8 @@ func (p *Pool) Probe(ctx context.Context, topics []string) (ProbeResult, error) 
 	}
 	if t, ok := conn.conn.(*tls.Conn); ok {
 		if all := t.ConnectionState().PeerCertificates; len(all) > 0 {
-			result.Subject, result.Expires = all[0].Subject.String(), all[0].NotAfter
+			result.Subject = all[0].Subject.String()
+			result.Expires = all[0].NotAfter
 		}
 	}
 	conn.close()

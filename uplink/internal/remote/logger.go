@@ -106,7 +106,8 @@ func (l *slogAdapter) Error(args ...any) { l.log(slog.LevelWarn, fmt.Sprint(args
 func (l *slogAdapter) Errorf(format string, args ...any) { l.Error(fmt.Sprintf(format, args...)) }
 
 func (l *slogAdapter) log(level slog.Level, line string) {
-	p, attrs := l.pool, l.attrs
+	p := l.pool
+	attrs := l.attrs
 	line = p.auth.redact(strings.TrimSpace(line))
 	switch {
 	case l.peer != nil && strings.Contains(line, wire.OwnUplink):

@@ -94,7 +94,8 @@ func (s *BrokerSet) Partitions(topic string) (int, error) {
 
 // Lookup returns a connection to the broker that owns a topic. The set owns the connection.
 func (s *BrokerSet) Lookup(topic string) (*Conn, error) {
-	c, authoritative := s.service, false
+	c := s.service
+	authoritative := false
 	for range maxRedirects {
 		q := &pulsarpb.CommandLookupTopic{Topic: &topic, RequestId: c.RequestID(), Authoritative: proto.Bool(authoritative)}
 		if s.pool.cfg.Listener != "" {

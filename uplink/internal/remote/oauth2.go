@@ -69,13 +69,16 @@ func (s *oauth2Source) accessToken() (string, error) {
 		return "", fmt.Errorf("parse key file: %w", err)
 	}
 	s.auth.addSecret(key.Secret)
-	began, timeout := time.Now(), s.timeout.get()
+	began := time.Now()
+	timeout := s.timeout.get()
 	token, lifetime, err := s.requestToken(&key)
 	s.timeout.observe(began, timeout, err)
 	if err != nil {
 		return "", err
 	}
-	s.token, s.key, s.expiry = token, data, began.Add(lifetime-tokenExpiryMargin)
+	s.token = token
+	s.key = data
+	s.expiry = began.Add(lifetime - tokenExpiryMargin)
 	return token, nil
 }
 
@@ -105,7 +108,7 @@ func (s *oauth2Source) requestToken(key *oauth2KeyFile) (token string, lifetime 
 	if err := getJSON(client, discovery, &discovered); err != nil {
 		return "", 0, s.explain(discovery, err)
 	}
-	if discovered.Endpoint == "" || strings.HasPrefix(issuer, "https:") && !strings.HasPrefix(discovered.Endpoint, "https:") {
+	if discovered.Endpoint == "" || (strings.HasPrefix(issuer, "https:") && !strings.HasPrefix(discovered.Endpoint, "https:")) {
 		return "", 0, &connectError{fmt.Sprintf("the issuer %s has a missing or insecure token endpoint %q", issuer, discovered.Endpoint), true}
 	}
 	config := clientcredentials.Config{
@@ -133,7 +136,8 @@ func (s *oauth2Source) client() (*http.Client, error) {
 	}
 	t := &http.Transport{Proxy: http.ProxyFromEnvironment, TLSClientConfig: &tls.Config{MinVersion: tls.VersionTLS12, Time: s.cfg.Clock}}
 	if proxy := s.cfg.Auth.Proxy; proxy != nil {
-		t.Proxy, t.DialContext = nil, func(ctx context.Context, network, address string) (net.Conn, error) {
+		t.Proxy = nil
+		t.DialContext = func(ctx context.Context, network, address string) (net.Conn, error) {
 			ctx, cancel := context.WithTimeout(ctx, s.timeout.get()) // the transport does not pass on the request's deadline
 			defer cancel()
 			return proxy.DialContext(ctx, network, address)
@@ -191,7 +195,8 @@ func (s *oauth2Source) explain(address string, err error) error {
 		refusal, proxied := errors.AsType[*ProxyError](e.Err)
 		return &connectError{fmt.Sprintf("the issuer %s cannot be reached: %v", address, e.Err), proxied && refusal.refused()}
 	}
-	text, permanent := FirstLine(listener.ExplainDNS(err).Error()), true
+	text := FirstLine(listener.ExplainDNS(err).Error())
+	permanent := true
 	if e, ok := errors.AsType[*oauth2.RetrieveError](err); ok {
 		text = strings.TrimSpace(fmt.Sprintf("%s %s %s", e.Response.Status, e.ErrorCode, FirstLine(e.ErrorDescription)))
 		permanent = e.Response.StatusCode < http.StatusInternalServerError

@@ -129,7 +129,8 @@ func NewPool(config Config, wg runner) *Pool {
 	cfg := &config
 	pool := &Pool{cfg: cfg, Breaker: newCircuitBreaker(cfg), auth: newAuthProvider(cfg), wg: wg}
 	pool.ClientName = "wayside-" + rand.Text()[:10]
-	pool.connects.base, pool.requests.base = cfg.OperationTimeout, cfg.OperationTimeout
+	pool.connects.base = cfg.OperationTimeout
+	pool.requests.base = cfg.OperationTimeout
 	pool.Gate.Patience = cfg.OperationTimeout / 10
 	pool.hosts, _ = Hosts(cfg.URL) // callers have validated the URL
 	if cfg.DataCap != nil {
@@ -204,7 +205,9 @@ func (p *Pool) newClient(host int) (*client, error) {
 		if c.relay, err = p.startRelay(p.hosts[host]); err != nil {
 			return nil, err
 		}
-		options.URL, options.TLSConfig, options.Description = c.relay.url(), nil, options.Description+c.relay.secret
+		options.URL = c.relay.url()
+		options.TLSConfig = nil
+		options.Description = options.Description + c.relay.secret
 	}
 	if c.Client, err = pulsar.NewClient(options); err != nil {
 		c.relay.close()
@@ -235,7 +238,7 @@ func (c *client) finishRequest(began time.Time, err error) error {
 func (p *Pool) retireIfOutdated() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if c := p.current; c != nil && (c.timeout != p.timeout() || c.relay == nil && p.smallPackets.Load()) {
+	if c := p.current; c != nil && (c.timeout != p.timeout() || (c.relay == nil && p.smallPackets.Load())) {
 		c.retireLocked()
 	}
 }
@@ -315,7 +318,8 @@ func (p *Pool) Disconnect() {
 
 // onClientLog extracts the cause of a connection failure from the client's log.
 func (p *Pool) onClientLog(line string, cause error) {
-	hint, denied := "", false
+	hint := ""
+	denied := false
 	startsLine := func(prefix string) bool { return strings.HasPrefix(line, prefix) }
 	switch {
 	case strings.Contains(line, relayFailed):
@@ -331,7 +335,8 @@ func (p *Pool) onClientLog(line string, cause error) {
 	}, startsLine):
 		hint = listener.ExplainDNS(cause).Error()
 		if e := p.explain(cause, "the cloud"); e.refused {
-			hint, denied = e.text, true
+			hint = e.text
+			denied = true
 		}
 	case strings.HasPrefix(line, "Detected stale connection"):
 		hint = "the connection stopped responding"
@@ -345,7 +350,9 @@ func (p *Pool) onClientLog(line string, cause error) {
 func (p *Pool) setHint(hint string, denied bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.hint, p.hintAt, p.denied = p.auth.redact(FirstLine(hint)), time.Now(), denied
+	p.hint = p.auth.redact(FirstLine(hint))
+	p.hintAt = time.Now()
+	p.denied = denied
 }
 
 // Describe explains the failure of an operation that started at since. denied reports whether

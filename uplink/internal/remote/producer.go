@@ -156,7 +156,8 @@ func (pr *Producer) usePrivateFields() error {
 	if len(partitions) != 1 || partitions[0].Topic() == pr.inner.Topic()+"-partition-0" {
 		return ErrPartitioned
 	}
-	id, next := privateField[uint64](partitions[0], "producerID"), privateField[*uint64](partitions[0], "sequenceIDGenerator")
+	id := privateField[uint64](partitions[0], "producerID")
+	next := privateField[*uint64](partitions[0], "sequenceIDGenerator")
 	if id == nil || next == nil || *next == nil {
 		return errClientVersion
 	}
@@ -218,7 +219,8 @@ type Receipt struct {
 // producer. The send is then in doubt, unless the error is a refusal. Send removes the payload from f, so that only the
 // client's copy stays in memory during a slow send.
 func (pr *Producer) Send(ctx context.Context, f *Frame) (Receipt, error) {
-	pool, began := pr.client.pool, time.Now()
+	pool := pr.client.pool
+	began := time.Now()
 	defer context.AfterFunc(ctx, func() { pr.cancel(ctx.Err()) })()
 	w := &sendWatch{pr: pr, began: began, progressAt: began, size: int64(len(f.Payload)) + datacap.FrameCost, lone: f.Header.GetNumMessagesInBatch() <= 1}
 	stopWatch := w.start()

@@ -22,7 +22,8 @@ func (c *closeRecorder) Close() { c.at = time.Now() }
 func TestLostProducersAreClosedLate(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for _, lost := range []bool{false, true} {
-			wg, p := new(sync.WaitGroup), &closeRecorder{}
+			wg := new(sync.WaitGroup)
+			p := &closeRecorder{}
 			pr := &Producer{client: &client{pool: NewPool(testConfig("pulsar://c:1"), wg), sendErrors: new(sendErrorRouter), refs: 2}, inner: p, closed: make(chan struct{}), cancel: func(error) {}}
 			pr.lost.Store(lost)
 			begin := time.Now()

@@ -90,13 +90,15 @@ func (p *Proxy) dial(ctx context.Context, dialer *net.Dialer, target string) (ne
 		if op, ok := errors.AsType[*net.OpError](err); ok {
 			err = op.Err
 		}
-		e.Problem, e.Advice = "cannot be reached: "+listener.ExplainDNS(err).Error(), "check uplink.proxy.url and the network connection"
+		e.Problem = "cannot be reached: " + listener.ExplainDNS(err).Error()
+		e.Advice = "check uplink.proxy.url and the network connection"
 		return nil, e
 	}
 	stop := context.AfterFunc(ctx, func() { conn.Close() })
 	e.Status, err = requestTunnel(conn, request)
 	if !stop() {
-		e.Status, err = 0, os.ErrDeadlineExceeded
+		e.Status = 0
+		err = os.ErrDeadlineExceeded
 	}
 	if err == nil && e.Status/100 == 2 {
 		return conn, nil
@@ -127,20 +129,25 @@ func (e *ProxyError) explain(err error, sentCredentials bool) {
 	_, port, _ := net.SplitHostPort(e.Target)
 	switch {
 	case errors.Is(err, os.ErrDeadlineExceeded):
-		e.Problem, e.Advice = "did not connect to "+e.Target+" in time", "check that the proxy can reach that address"
+		e.Problem = "did not connect to " + e.Target + " in time"
+		e.Advice = "check that the proxy can reach that address"
 	case err != nil:
-		e.Problem, e.Advice = "sent no valid HTTP response", "check that uplink.proxy.url is an HTTP proxy, and that it accepts this device"
+		e.Problem = "sent no valid HTTP response"
+		e.Advice = "check that uplink.proxy.url is an HTTP proxy, and that it accepts this device"
 	case unauthorized && sentCredentials:
 		e.Problem = "does not accept the credentials (" + status + ")"
 		e.Advice = "check uplink.proxy.credentials_file, and that the proxy offers Basic authentication"
 	case unauthorized:
-		e.Problem, e.Advice = "requires credentials ("+status+")", "set uplink.proxy.credentials_file"
+		e.Problem = "requires credentials (" + status + ")"
+		e.Advice = "set uplink.proxy.credentials_file"
 	case e.refused():
-		e.Problem, e.Advice = "does not allow a tunnel to "+e.Target+" ("+status+")", "ask its administrator to allow CONNECT from this device to that host"
+		e.Problem = "does not allow a tunnel to " + e.Target + " (" + status + ")"
+		e.Advice = "ask its administrator to allow CONNECT from this device to that host"
 		if port != "443" {
 			e.Advice += " and to port " + port + ", as many proxies allow only port 443"
 		}
 	default:
-		e.Problem, e.Advice = "cannot connect to "+e.Target+" ("+status+")", "check the address, and that the proxy can resolve and reach it"
+		e.Problem = "cannot connect to " + e.Target + " (" + status + ")"
+		e.Advice = "check the address, and that the proxy can resolve and reach it"
 	}
 }

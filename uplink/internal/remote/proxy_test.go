@@ -109,7 +109,8 @@ func (fx *relayFixture) dial(secret, broker string) *wiretest.Peer {
 	}
 	fx.t.Cleanup(func() { conn.Close() })
 	client := wiretest.NewPeer(conn, time.Minute)
-	if err := client.Send(&pulsarpb.CommandConnect{ClientVersion: proto.String("test" + secret), ProxyToBrokerUrl: &broker}); err != nil {
+	err = client.Send(&pulsarpb.CommandConnect{ClientVersion: proto.String("test" + secret), ProxyToBrokerUrl: &broker})
+	if err != nil {
 		fx.t.Fatal(err)
 	}
 	return client
@@ -197,7 +198,8 @@ func TestRelayFollowsLookups(t *testing.T) {
 func TestRelayGivesClientNoAddressToDial(t *testing.T) {
 	fx := startRelayFixture(t)
 	client, cloud, _ := fx.open("")
-	id, other := proto.Uint64(1), proto.String("pulsar://other.invalid:6650")
+	id := proto.Uint64(1)
+	other := proto.String("pulsar://other.invalid:6650")
 	for _, cmd := range []proto.Message{
 		&pulsarpb.CommandCloseProducer{ProducerId: id, RequestId: id, AssignedBrokerServiceUrl: other, AssignedBrokerServiceUrlTls: other},
 		&pulsarpb.CommandCloseConsumer{ConsumerId: id, RequestId: id, AssignedBrokerServiceUrl: other, AssignedBrokerServiceUrlTls: other},

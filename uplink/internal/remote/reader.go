@@ -147,7 +147,8 @@ func (p *Pool) ReadTail(ctx context.Context, entries *EntryReader, tail Tail, vi
 		if err != nil {
 			return err
 		}
-		at, used = PositionOf(cmd.GetMessage().GetMessageId()), used+permitsOf(entry)
+		at = PositionOf(cmd.GetMessage().GetMessageId())
+		used = used + permitsOf(entry)
 		more := visit(at, entry)
 		lease.Release()
 		if !more {
@@ -191,7 +192,7 @@ func openReader(conn *Conn, tail Tail) (end edge.Position, err error) {
 	r := reply.GetGetLastMessageIdResponse()
 	end = PositionOf(r.GetLastMessageId())
 	mark := r.GetConsumerMarkDeletePosition()
-	startsAfterEnd := end.Less(from) || mark != nil && !PositionOf(mark).Less(end)
+	startsAfterEnd := end.Less(from) || (mark != nil && !PositionOf(mark).Less(end))
 	if end.Entry < 0 || startsAfterEnd {
 		return noEntry, nil
 	}

@@ -274,17 +274,21 @@ func (r *relay) rewriteLookup(cmd *pulsarpb.BaseCommand) error {
 	if err != nil {
 		return &connectError{err.Error(), false}
 	}
-	response.BrokerServiceUrl, response.BrokerServiceUrlTls, response.ProxyThroughServiceUrl = proto.String(r.alias(address)), nil, proto.Bool(true)
+	response.BrokerServiceUrl = proto.String(r.alias(address))
+	response.BrokerServiceUrlTls = nil
+	response.ProxyThroughServiceUrl = proto.Bool(true)
 	return nil
 }
 
 // removeAssignedBroker removes the topic's next owner (PIP-307), so that the client looks it up.
 func removeAssignedBroker(cmd *pulsarpb.BaseCommand) error {
 	if c := cmd.CloseProducer; c != nil {
-		c.AssignedBrokerServiceUrl, c.AssignedBrokerServiceUrlTls = nil, nil
+		c.AssignedBrokerServiceUrl = nil
+		c.AssignedBrokerServiceUrlTls = nil
 	}
 	if c := cmd.CloseConsumer; c != nil {
-		c.AssignedBrokerServiceUrl, c.AssignedBrokerServiceUrlTls = nil, nil
+		c.AssignedBrokerServiceUrl = nil
+		c.AssignedBrokerServiceUrlTls = nil
 	}
 	return nil
 }

@@ -16,7 +16,8 @@ import (
 func TestTimeoutGrowsAfterExpiryAndShrinksAfterSuccess(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const s = time.Second
-		timeout, failure := adaptiveTimeout{base: 10 * s}, errors.New("failed")
+		timeout := adaptiveTimeout{base: 10 * s}
+		failure := errors.New("failed")
 		for i, step := range []struct {
 			limit, took time.Duration
 			err         error
@@ -72,7 +73,8 @@ func TestSilentConnectionDoesNotDelayTheNextAttempt(t *testing.T) {
 }
 
 func TestAttemptThatHangsDoesNotExcludeOthersForLong(t *testing.T) {
-	cfg, now := testConfig("pulsar://c:1"), time.Now()
+	cfg := testConfig("pulsar://c:1")
+	now := time.Now()
 	cb := newCircuitBreaker(&cfg)
 	first, _, _ := cb.Allow(now)
 	second, delay, _ := cb.Allow(now)

@@ -79,7 +79,9 @@ func (w *sendWatch) inTransit() bool { return w.last.queued > 0 && w.last.acked 
 
 // check reports whether the send may go on.
 func (w *sendWatch) check() bool {
-	pr, pool, now := w.pr, w.pr.client.pool, time.Now()
+	pr := w.pr
+	pool := w.pr.client.pool
+	now := time.Now()
 	state, open := readSocketState(pr.socket)
 	if !open { // the client reports that
 		state = w.last
@@ -94,7 +96,8 @@ func (w *sendWatch) check() bool {
 		pool.Breaker.onProgress(now)
 	}
 	w.last = state
-	timeout, silence := pool.cfg.ReceiptTimeout, now.Sub(w.progressAt)
+	timeout := pool.cfg.ReceiptTimeout
+	silence := now.Sub(w.progressAt)
 	if silence >= max(timeout/2, lossRoundTrips*state.roundTrip) {
 		w.stalled = true
 	}

@@ -17,7 +17,7 @@ const GapTopic = "wayside.gaps"
 // because a local client could then forge the records of any device.
 func (t *Table) isReserved(cloud edge.TopicName) bool {
 	base, _ := cloud.Partition()
-	return base.Local == GapTopic || base.Local == "wayside.status" || t.status != "" && t.status.Contains(base)
+	return base.Local == GapTopic || base.Local == "wayside.status" || (t.status != "" && t.status.Contains(base))
 }
 
 // ReserveStatus reserves the cloud topic of status records. to may contain {edge}, or be empty. ReserveStatus returns an

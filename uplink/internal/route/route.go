@@ -132,9 +132,11 @@ func parseRoute(r Route, edgeID string) (*Rule, error) {
 		c.sources = r.Layout.MappedAll(r.MQTT)
 	}
 	r.Name = cmp.Or(r.Name, strings.NewReplacer("/", ".", "*", "any").Replace(strings.TrimPrefix(r.From, edge.Persistent+"://")))
-	r.To, r.DeadLetterTopic = cmp.Or(r.To, defaultTarget), cmp.Or(r.DeadLetterTopic, defaultDeadLetterTopic)
+	r.To = cmp.Or(r.To, defaultTarget)
+	r.DeadLetterTopic = cmp.Or(r.DeadLetterTopic, defaultDeadLetterTopic)
 	r.Forward = cmp.Or(r.Forward, ForwardStored)
-	r.Compression, r.Provenance = cmp.Or(r.Compression, CompressionNone), cmp.Or(r.Provenance, ProvenanceID)
+	r.Compression = cmp.Or(r.Compression, CompressionNone)
+	r.Provenance = cmp.Or(r.Provenance, ProvenanceID)
 	r.Priority = cmp.Or(r.Priority, PriorityNormal)
 	c.Route = r
 	if err := c.parse(edgeID); err != nil {
@@ -198,8 +200,8 @@ func (r *Rule) MaySelect(names string) bool {
 
 // AddsEdge reports whether messages get the edge ID as a property.
 func (r *Rule) AddsEdge() bool {
-	inName := strings.Contains(r.To, "{edge}") || strings.Contains(r.From, "{edge}") && r.keepsName()
-	return r.Provenance == ProvenanceFull || r.Provenance == ProvenanceID && !inName
+	inName := strings.Contains(r.To, "{edge}") || (strings.Contains(r.From, "{edge}") && r.keepsName())
+	return r.Provenance == ProvenanceFull || (r.Provenance == ProvenanceID && !inName)
 }
 
 // AddsTopic reports whether messages get their local topic as a property. On an MQTT route, the message key
@@ -349,14 +351,16 @@ func (d *DownlinkRule) parse(edgeID string) error {
 			return fmt.Errorf("to: %s stores MQTT messages, and %w", d.Target.Local, err)
 		}
 	}
-	if d.DeadLetterTopic, err = edge.ParseTopicName(d.Target.NamespaceName() + "/" + DeadLetterSubscription); err != nil {
+	d.DeadLetterTopic, err = edge.ParseTopicName(d.Target.NamespaceName() + "/" + DeadLetterSubscription)
+	if err != nil {
 		return fmt.Errorf("to: %w", err)
 	}
 	d.Subscription = strings.ReplaceAll(cmp.Or(d.Subscription, defaultSubscription), "{edge}", edgeID)
 	if len(d.Subscription) > maxRouteName || strings.ContainsAny(d.Subscription, "{}/ \t\n") {
 		return fmt.Errorf("subscription: at most %d characters, without white space, slashes or placeholders other than {edge}", maxRouteName)
 	}
-	d.Stream, d.Start = d.Subscription, cmp.Or(d.Start, StartLatest)
+	d.Stream = d.Subscription
+	d.Start = cmp.Or(d.Start, StartLatest)
 	return nil
 }
 

@@ -39,7 +39,7 @@ func TestPatterns(t *testing.T) {
 			continue
 		}
 		got, ok := p.Match(topicName(t, c.topic))
-		if s := strings.Join(got, "|"); ok != (c.captured != "no") || ok && s != c.captured {
+		if s := strings.Join(got, "|"); ok != (c.captured != "no") || (ok && s != c.captured) {
 			t.Errorf("%s on %s: %q, %t", c.from, c.topic, s, ok)
 		}
 	}
@@ -154,7 +154,7 @@ func TestDownlinkValidation(t *testing.T) {
 			t.Fatal(err)
 		}
 		err = table.addDownlinks(c.d)
-		if err == nil && len(c.want) > 0 || err != nil && len(strings.Split(err.Error(), "\n")) != len(c.want) {
+		if (err == nil && len(c.want) > 0) || (err != nil && len(strings.Split(err.Error(), "\n")) != len(c.want)) {
 			t.Errorf("%s: %v", c.name, err)
 			continue
 		}
@@ -185,7 +185,9 @@ func tableOf(t *testing.T, routes ...Route) *Table {
 
 // Unchanged identifies the topics that an edit does not affect.
 func TestUnchangedTopics(t *testing.T) {
-	a, b, c := Route{Name: "a", From: "a-*"}, Route{Name: "b", From: "b-*"}, Route{Name: "c", From: "c-*"}
+	a := Route{Name: "a", From: "a-*"}
+	b := Route{Name: "b", From: "b-*"}
+	c := Route{Name: "c", From: "c-*"}
 	with := func(r Route, change func(*Route)) Route {
 		change(&r)
 		return r
@@ -206,7 +208,10 @@ func TestUnchangedTopics(t *testing.T) {
 		{"compression", []Route{a, with(b, func(r *Route) { r.Compression = CompressionLZ4 })}, true, false},
 		{"key prefix", []Route{a, with(b, func(r *Route) { r.KeyPrefix = "{edge}/" })}, true, false},
 		{"provenance", []Route{a, with(b, func(r *Route) { r.Provenance = ProvenanceFull })}, true, false},
-		{"forward", []Route{a, with(b, func(r *Route) { r.Forward, r.Subscription = ForwardAcknowledged, "s" })}, true, false},
+		{"forward", []Route{a, with(b, func(r *Route) {
+			r.Forward = ForwardAcknowledged
+			r.Subscription = "s"
+		})}, true, false},
 		{"dead letter topic", []Route{a, with(b, func(r *Route) { r.DeadLetterTopic = "p" })}, true, false},
 		{"compression", []Route{a, with(b, func(r *Route) { r.Compression = CompressionLZ4 })}, true, false},
 		{"rate limit only", []Route{with(a, func(r *Route) { r.RateLimit = 9 }), b}, true, true},

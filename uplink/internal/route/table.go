@@ -49,7 +49,8 @@ func Parse(edgeID string, routes []Route, downlinks []Downlink) (*Table, error) 
 		t.Routes = append(t.Routes, c)
 	}
 	for _, r := range t.Routes {
-		if name, err := edge.ParseTopicName(string(r.pattern.Glob())); err == nil && !strings.Contains(r.From, "*") && t.IsDeadLetterTopic(name) {
+		name, err := edge.ParseTopicName(string(r.pattern.Glob()))
+		if err == nil && !strings.Contains(r.From, "*") && t.IsDeadLetterTopic(name) {
 			errs = append(errs, fmt.Errorf("route %s: from: %s is a dead-letter topic, which is never forwarded; use wayside uplink dlq retry", r.Name, r.From))
 		}
 	}
@@ -93,7 +94,9 @@ func (t *Table) Unchanged(r *Rule, name edge.TopicName) bool {
 	for _, now := range t.Match(name) {
 		if now.Name == r.Name {
 			settings := now.Route
-			settings.RateLimit, settings.ApplyTTL, settings.Layout = r.RateLimit, r.ApplyTTL, r.Layout
+			settings.RateLimit = r.RateLimit
+			settings.ApplyTTL = r.ApplyTTL
+			settings.Layout = r.Layout
 			return reflect.DeepEqual(settings, r.Route) && slices.Equal(now.Names, r.Names) && now.Filters == r.Filters && now.BacklogOnly == r.BacklogOnly
 		}
 	}

@@ -85,7 +85,8 @@ func (c *Client) send(ctx context.Context, method, path string, body io.Reader) 
 		return nil, exit.New(exit.Usage, "invalid usage", "--admin "+c.URL, "expected http://HOST:PORT")
 	}
 	path, query, _ := strings.Cut(path, "?")
-	request.URL.RawPath, request.URL.RawQuery = strings.TrimSuffix(request.URL.EscapedPath(), "/")+path, query
+	request.URL.RawPath = strings.TrimSuffix(request.URL.EscapedPath(), "/") + path
+	request.URL.RawQuery = query
 	if request.URL.Path, err = url.PathUnescape(request.URL.RawPath); err != nil {
 		return nil, exit.New(exit.Failure, "cannot encode the request", c.URL, err.Error())
 	}

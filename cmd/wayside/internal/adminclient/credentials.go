@@ -48,7 +48,8 @@ func (c Credentials) ReadToken() (string, error) {
 	}
 	token, err := os.ReadFile(c.TokenFile)
 	if err != nil {
-		name, reason := clients.Clean(c.TokenFile, 2*len(c.TokenFile)), exit.OSReason(err)
+		name := clients.Clean(c.TokenFile, 2*len(c.TokenFile))
+		reason := exit.OSReason(err)
 		if strings.Contains(name, clients.Redacted) {
 			reason = "expected the name of a file, not the token itself"
 		}

@@ -144,7 +144,8 @@ func (c *collector) addBroker(ctx context.Context, broker *adminclient.Client) {
 			if cause != nil && err.Error() != cause.Error() {
 				flush()
 			}
-			failed, cause = append(failed, e.file), err
+			failed = append(failed, e.file)
+			cause = err
 		case strings.HasSuffix(e.file, ".json"):
 			c.addJSON(e.file, raw)
 		default:

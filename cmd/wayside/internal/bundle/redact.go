@@ -182,7 +182,8 @@ func (r redactor) log(text string) string {
 // attribute redacts one match of the attribute pattern.
 func (r redactor) attribute(match string) string {
 	parts := attribute.FindStringSubmatch(match)
-	name, value := strings.Trim(parts[1], `"=:`), parts[2]
+	name := strings.Trim(parts[1], `"=:`)
+	value := parts[2]
 	if strings.HasPrefix(value, `"`) {
 		var err error
 		if value, err = strconv.Unquote(value); err != nil {

@@ -34,7 +34,8 @@ import (
 // command as a signal does. Both output streams escape control characters, because they show names and
 // payloads that clients choose.
 func Run(ctx context.Context, env command.Env, args []string) int {
-	env.Stdout, env.Stderr = tty.EscapingWriter{W: env.Stdout}, tty.EscapingWriter{W: env.Stderr}
+	env.Stdout = tty.EscapingWriter{W: env.Stdout}
+	env.Stderr = tty.EscapingWriter{W: env.Stderr}
 	root := newRoot(&env)
 	root.SetArgs(append([]string{}, args...)) // For nil, cobra would read os.Args.
 	c, err := root.ExecuteContextC(ctx)

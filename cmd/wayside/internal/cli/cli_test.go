@@ -126,7 +126,7 @@ func TestEveryCommandHasAnExampleAndJSON(t *testing.T) {
 		for _, sub := range c.Commands() {
 			visit(sub)
 		}
-		if c.HasSubCommands() && !c.LocalNonPersistentFlags().HasFlags() || !c.HasParent() {
+		if (c.HasSubCommands() && !c.LocalNonPersistentFlags().HasFlags()) || !c.HasParent() {
 			return // a group, which prints its help
 		}
 		if !strings.Contains(c.Example, c.CommandPath()) {
@@ -145,7 +145,7 @@ func TestEveryCommandHasAnExampleAndJSON(t *testing.T) {
 			}
 		}
 		format := c.Flag("format") // for commands with more than two formats
-		hasJSON := c.Flag("json") != nil || format != nil && strings.Contains(format.Usage, "json")
+		hasJSON := c.Flag("json") != nil || (format != nil && strings.Contains(format.Usage, "json"))
 		if !hasJSON && !slices.Contains(noData, strings.TrimPrefix(c.CommandPath(), "wayside ")) {
 			t.Errorf("%s has no --json", c.CommandPath())
 		}

@@ -62,7 +62,8 @@ func UplinkStatus(n int) uplink.Status {
 			TopicCounters: api.TopicCounters{Sent: 3},
 		}})
 	}
-	st.Topics[n-1].State, st.Topics[n-1].BacklogBytes = api.Refused, 0
+	st.Topics[n-1].State = api.Refused
+	st.Topics[n-1].BacklogBytes = 0
 	st.Topics[n-2].State = api.BackingOff
 	return st
 }

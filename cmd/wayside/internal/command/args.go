@@ -71,7 +71,8 @@ func FlagError(c *cobra.Command, err error) error {
 			return Invalid(err.Error(), "did you mean --"+suggestion+"?")
 		}
 	}
-	if unknown, ok := errors.AsType[*pflag.NotExistError](err); ok && unknown.GetSpecifiedName() == "t" && strings.Contains(c.Use, " TOPIC") {
+	unknown, ok := errors.AsType[*pflag.NotExistError](err)
+	if ok && unknown.GetSpecifiedName() == "t" && strings.Contains(c.Use, " TOPIC") {
 		return Invalid("-t", "name the topic without it: "+c.UseLine()) // a habit from mosquitto_pub
 	}
 	return UsageError(c, err.Error(), "")
@@ -194,11 +195,13 @@ const TimeSyntax = "a duration such as 5m, or a time such as 2026-03-01T08:00 or
 // time before 1970 to that year, because the protocol has no earlier times.
 func ParseTime(s string, now time.Time) (t time.Time, ok bool) {
 	if d, err := units.ParseDuration(strings.TrimSuffix(s, " ago")); err == nil {
-		t, ok = now.Add(-d), true
+		t = now.Add(-d)
+		ok = true
 	}
 	for _, layout := range []string{time.RFC3339, "2006-01-02T15:04:05", "2006-01-02T15:04", time.DateOnly} {
 		if parsed, err := time.ParseInLocation(layout, strings.Replace(s, " ", "T", 1), now.Location()); err == nil {
-			t, ok = parsed, true
+			t = parsed
+			ok = true
 		}
 	}
 	if ok && t.UnixMilli() < 0 {

@@ -17,7 +17,9 @@ func TestConfigurationIsFoundByFlagThenVariableThenInstallation(t *testing.T) {
 		}
 		return path
 	}
-	flag, variable, installed := file("flag"), file("variable"), file("installed")
+	flag := file("flag")
+	variable := file("variable")
+	installed := file("installed")
 	for name, test := range map[string]struct {
 		args            []string
 		variables       map[string]string

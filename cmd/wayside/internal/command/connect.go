@@ -66,7 +66,8 @@ func (env *Env) ReadPassword(ctx context.Context) (err error) {
 	if c.Password, _ = env.LookupEnv(config.EnvPassword); c.Password != "" {
 		return nil
 	}
-	if c.Password, err = tty.ReadSecret(ctx, env.Stdin, env.Stderr, fmt.Sprintf("Password for %s: ", tty.Escape(c.User))); err != nil {
+	c.Password, err = tty.ReadSecret(ctx, env.Stdin, env.Stderr, fmt.Sprintf("Password for %s: ", tty.Escape(c.User)))
+	if err != nil {
 		return exit.New(exit.Usage, "cannot ask for the password", "--user "+c.User, err.Error()+"; pass --password-file or set "+config.EnvPassword)
 	}
 	return nil
@@ -75,7 +76,8 @@ func (env *Env) ReadPassword(ctx context.Context) (err error) {
 // brokerConfig returns the configuration that says where the local broker is. A broker keeps running while its
 // file has errors, so they are not fatal, and neither is an installed file that this user cannot read.
 func (env *Env) brokerConfig(flag string) (*config.Loaded, error) {
-	file, variables := env.ConfigFile(flag), config.AssumeSecrets(env.LookupEnv)
+	file := env.ConfigFile(flag)
+	variables := config.AssumeSecrets(env.LookupEnv)
 	cfg, err := config.Load(file, nil, variables)
 	switch unreadable := cfg.Input.File != file; {
 	case unreadable && flag != "":

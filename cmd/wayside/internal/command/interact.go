@@ -89,7 +89,8 @@ func (env *Env) Lines(ctx context.Context, limit int) iter.Seq2[[]byte, error] {
 	return func(yield func([]byte, error) bool) {
 		ctx, cancel := context.WithCancel(ctx)
 		defer cancel()
-		lines, scanner := make(chan []byte), bufio.NewScanner(env.Stdin)
+		lines := make(chan []byte)
+		scanner := bufio.NewScanner(env.Stdin)
 		scanner.Buffer(nil, limit)
 		go func() { // A read cannot be interrupted, so this goroutine may outlive the command.
 			defer close(lines)

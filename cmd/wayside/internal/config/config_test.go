@@ -161,9 +161,12 @@ func TestConfigPrecedence(t *testing.T) {
 		t.Fatal(err)
 	}
 	want := Default()
-	want.Storage.Quota, want.Storage.KeepAcked, want.Storage.Path = 3<<30, 0, "12"
+	want.Storage.Quota = 3 << 30
+	want.Storage.KeepAcked = 0
+	want.Storage.Path = "12"
 	want.Log.Level = "warn"
-	want.Uplink.URL, want.Uplink.Token = "pulsar://cloud:6650", "s3cret"
+	want.Uplink.URL = "pulsar://cloud:6650"
+	want.Uplink.Token = "s3cret"
 	want.Uplink.Routes = []uplink.Route{
 		{From: "a", To: "x-{edge}", Forward: "stored", Compression: "none", Provenance: "id", Priority: "normal", DeadLetterTopic: "{tenant}/{namespace}/wayside.dlq"},
 		{From: "b", To: "y", Forward: "acknowledged", Subscription: "archive", Compression: "zstd", Provenance: "id", Priority: "normal", DeadLetterTopic: "{tenant}/{namespace}/wayside.dlq"},
@@ -228,7 +231,8 @@ func TestReloadDoesNotModifyTheRunningConfiguration(t *testing.T) {
 
 func TestShippedConfigsLoad(t *testing.T) {
 	for _, name := range []string{"wayside", "playground", "gateway", "conformance"} {
-		if _, err := Load(filepath.Join("..", "..", "..", "..", "configs", name+".yaml"), nil, cmdtest.Env()); err != nil {
+		_, err := Load(filepath.Join("..", "..", "..", "..", "configs", name+".yaml"), nil, cmdtest.Env())
+		if err != nil {
 			t.Errorf("%s: %v", name, err.(*exit.Error).Lines)
 		}
 	}
@@ -291,7 +295,8 @@ func TestSelfAddresses(t *testing.T) {
 	for listen, want := range map[string]string{
 		"127.0.0.1:6650": "localhost:6650", ":7000": "127.0.0.1:7000", "0.0.0.0:6650": "localhost:6650", "10.1.2.3:6650": "10.1.2.3:6650",
 	} {
-		c.Listen.Pulsar, c.Listen.Advertised = listen, "broker.plant"
+		c.Listen.Pulsar = listen
+		c.Listen.Advertised = "broker.plant"
 		got := " " + strings.Join(SelfAddresses(&c), " ") + " "
 		port := listen[strings.LastIndex(listen, ":"):]
 		for _, each := range []string{want, "broker.plant" + port} {
@@ -335,7 +340,7 @@ func TestGuaranteesCoverEditsOfEveryKey(t *testing.T) {
 	for _, k := range new(Default()).Keys() {
 		covers := func(name string) bool {
 			prefix, wildcard := strings.CutSuffix(name, "*")
-			return name == k.Path || wildcard && prefix != "" && strings.HasPrefix(k.Path, prefix)
+			return name == k.Path || (wildcard && prefix != "" && strings.HasPrefix(k.Path, prefix))
 		}
 		if !slices.ContainsFunc(names, covers) {
 			t.Errorf("docs/concepts/delivery-guarantees.md does not say what an edit of %s does", k.Path)

@@ -81,7 +81,8 @@ func (d *decoder) readGroup(n *yaml.Node, path, section string, keys []setting.K
 		return
 	}
 	d.eachEntry(n, path, func(name, value *yaml.Node) {
-		member, full := join(section, name.Value), join(path, name.Value)
+		member := join(section, name.Value)
+		full := join(path, name.Value)
 		switch i := indexOf(keys, member); {
 		case i >= 0:
 			d.readKey(value, full, keys[i])
@@ -186,7 +187,8 @@ func (d *decoder) readValue(n *yaml.Node, path string, k setting.Key) {
 			}
 		})
 	case setting.KindGroup:
-		before, members := len(d.errs), v.Members()
+		before := len(d.errs)
+		members := v.Members()
 		d.readGroup(n, path, "", members)
 		decoded := len(d.errs) == before
 		for _, m := range members {
@@ -249,9 +251,11 @@ func unknownKey(keys []setting.Key, prefix, path string) string {
 // suggestKey returns a "did you mean" suffix for an unknown key, or "". In order, it tries a
 // similar sibling, the same name in another group, and any similar key.
 func suggestKey(keys []setting.Key, prefix, path string) string {
-	group, name := "", path
+	group := ""
+	name := path
 	if i := strings.LastIndex(path, "."); i >= 0 {
-		group, name = path[:i+1], path[i+1:]
+		group = path[:i+1]
+		name = path[i+1:]
 	}
 	var siblings, all []string
 	for _, k := range keys {
@@ -310,10 +314,12 @@ func (d *decoder) positionIn(n *yaml.Node, offset int) Position {
 	}
 	value := []rune(n.Value)
 	wanted := slices.DeleteFunc(value[:min(offset+1, len(value))], unicode.IsSpace)
-	line, skip := n.Line, n.Column-1
+	line := n.Line
+	skip := n.Column - 1
 	switch {
 	case n.Style&(yaml.LiteralStyle|yaml.FoldedStyle) != 0: // the value starts below the | or >
-		line, skip = line+1, 0
+		line = line + 1
+		skip = 0
 	case n.Style&(yaml.SingleQuotedStyle|yaml.DoubleQuotedStyle) != 0:
 		skip++
 	}

@@ -36,7 +36,8 @@ func (l *Loaded) readEnvironment(env func(string) (string, bool)) (errs []FieldE
 		}
 		d := &decoder{source: name, env: env, origins: l.origins, literalSecrets: true}
 		d.readOverride(keys, Override{Flag: name, Path: k.Path, Value: value})
-		errs, l.fromEnv = append(errs, d.errs...), true
+		errs = append(errs, d.errs...)
+		l.fromEnv = true
 	}
 	return errs
 }

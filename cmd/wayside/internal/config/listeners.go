@@ -236,7 +236,8 @@ func SelfAddresses(c *Config) (all []string) {
 
 // checkListeners checks that addresses are distinct and that the TLS keys match the listeners.
 func (l *Loaded) checkListeners(problems *setting.Problems) {
-	tlsKey, all := "", l.Listeners()
+	tlsKey := ""
+	all := l.Listeners()
 	for i, spec := range all {
 		if j := slices.IndexFunc(all[:i], spec.conflictsWith); j >= 0 {
 			problems.Add(spec.Key, "%s is already used by %s", spec.Address, all[j].Key)
@@ -272,7 +273,7 @@ func checkAdvertised(s string) error {
 	case strings.ContainsAny(s, " /@"):
 		return fmt.Errorf("%q is neither a host nor HOST:PORT", s)
 	}
-	if checkAdvertisedURL("pulsar://"+WithPort(s, 1)) != nil || strings.Count(s, ":") > 1 && net.ParseIP(AdvertisedHost(s)) == nil {
+	if checkAdvertisedURL("pulsar://"+WithPort(s, 1)) != nil || (strings.Count(s, ":") > 1 && net.ParseIP(AdvertisedHost(s)) == nil) {
 		return fmt.Errorf("%q is neither a host nor HOST:PORT with a port from 1 to 65535", s)
 	}
 	return nil

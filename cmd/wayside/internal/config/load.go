@@ -210,7 +210,8 @@ func (d *decoder) readOverride(keys []setting.Key, o Override) {
 
 // clearPositions removes line and column numbers, which are meaningless for a flag.
 func clearPositions(n *yaml.Node) {
-	n.Line, n.Column = 0, 0
+	n.Line = 0
+	n.Column = 0
 	for _, c := range n.Content {
 		clearPositions(c)
 	}
@@ -232,7 +233,8 @@ func (l *Loaded) position(path string, column int) Position {
 		if parent < 0 {
 			return Position{source: "default"}
 		}
-		path, column = path[:parent], 0
+		path = path[:parent]
+		column = 0
 	}
 }
 
@@ -258,7 +260,8 @@ func (l *Loaded) UseUserDataDir(env func(string) (string, bool)) {
 		return
 	}
 	if dir := host.UserDataDir(l.Storage.Path, os.Geteuid(), env); dir != "" {
-		l.Storage.Path, l.perUser = dir, true
+		l.Storage.Path = dir
+		l.perUser = true
 		l.origins["storage.path"] = origin{&decoder{source: "default for this user"}, new(yaml.Node)}
 	}
 }

@@ -28,7 +28,8 @@ func (c *Config) expandMQTTTargets() {
 	expand := strings.NewReplacer("{tenant}", name.Tenant, "{namespace}", name.Namespace, "{topic}", name.Local).Replace
 	for i := range c.Uplink.Routes {
 		if r := &c.Uplink.Routes[i]; r.MQTT != "" {
-			r.To, r.DeadLetterTopic = expand(r.To), expand(r.DeadLetterTopic)
+			r.To = expand(r.To)
+			r.DeadLetterTopic = expand(r.DeadLetterTopic)
 		}
 	}
 	for i := range c.Uplink.Downlinks {

@@ -111,7 +111,8 @@ func TestSamplesForwardMQTTMessages(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if routes := cfg.Site().Routes; !cfg.Layout().On || !routes.Selects("tele/plug") && !routes.Forwards(cfg.Layout().Default) {
+		routes := cfg.Site().Routes
+		if !cfg.Layout().On || (!routes.Selects("tele/plug") && !routes.Forwards(cfg.Layout().Default)) {
 			t.Errorf("%s: MQTT is off, or no route selects tele/plug", name)
 		}
 	}
@@ -216,7 +217,8 @@ func TestReloadedConfigurationSharesNothing(t *testing.T) {
 	cmdtest.ChdirWithConfig(t, listsAndMaps)
 	running, _ := Load("f.yaml", nil, cmdtest.Env())
 	file, _ := Load("f.yaml", []Override{{"--set", "uplink.routes", "[{from: a}]"}}, cmdtest.Env())
-	before, wanted := running.Settings(), file.Settings()
+	before := running.Settings()
+	wanted := file.Settings()
 	next, _, err := running.Reloaded(&file)
 	if err != nil {
 		t.Fatal(err)

@@ -46,7 +46,8 @@ func namespacesKey(p *map[string]Namespace) setting.Key {
 
 func (l *Loaded) checkNamespaces(problems *setting.Problems) {
 	for _, name := range slices.Sorted(maps.Keys(l.Namespaces)) {
-		ns, path := l.Namespaces[name], "namespaces."+name
+		ns := l.Namespaces[name]
+		path := "namespaces." + name
 		if setting.CheckNamespace(name) != nil {
 			problems.Add(path, "expected TENANT/NAMESPACE, using only letters, digits and '_-=:.'")
 		} else if ns.WhenFull != "" && ns.Quota == nil {

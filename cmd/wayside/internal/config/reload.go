@@ -14,7 +14,8 @@ import (
 // restart; that list is never nil. It fails if the reloaded keys cannot work together with the others. It does not
 // modify l.
 func (l *Loaded) Reloaded(from *Loaded) (next *Loaded, needRestart []string, err error) {
-	next, needRestart = new(*l), []string{}
+	next = new(*l)
+	needRestart = []string{}
 	next.Config = l.clone()
 	wanted := from.Keys()
 	for i, k := range next.Keys() {
@@ -53,7 +54,8 @@ func (c *Config) Settings() Settings {
 // Hash identifies the configuration in 12 hex digits. It covers the keys that differ from their defaults, so that a
 // new key does not change it, but neither edge.id nor secrets.
 func (c *Config) Hash() string {
-	hash, defaults := sha256.New(), new(Default()).Settings()
+	hash := sha256.New()
+	defaults := new(Default()).Settings()
 	for _, k := range c.Keys() {
 		if text := settingText(k.Value); !k.Secret && k.Path != "edge.id" && !slices.Equal(text, defaults[k.Path]) {
 			fmt.Fprintf(hash, "%s=%q\n", k.Path, text)
@@ -177,9 +179,11 @@ func listChanges(path string, old, now []string) (lines []string) {
 // abridge replaces the keys that an item shares with other at its start and at its end by "...". It keeps
 // the first key.
 func abridge(item, other string) string {
-	a, b := strings.Split(strings.TrimSuffix(item, "}"), ", "), strings.Split(strings.TrimSuffix(other, "}"), ", ")
+	a := strings.Split(strings.TrimSuffix(item, "}"), ", ")
+	b := strings.Split(strings.TrimSuffix(other, "}"), ", ")
 	shared := min(len(a), len(b))
-	head, tail := 1, 0
+	head := 1
+	tail := 0
 	for head < shared && a[head] == b[head] {
 		head++
 	}

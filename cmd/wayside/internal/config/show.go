@@ -92,17 +92,21 @@ func DefaultFile() string {
 // Describe returns the help of k in lines of at most width columns. The keys of its items follow as an
 // indented table.
 func Describe(k setting.Key, width int) []string {
-	lines, members, column := wrap(k.Help, width), itemKeys(k.Value), 0
+	lines := wrap(k.Help, width)
+	members := itemKeys(k.Value)
+	column := 0
 	for _, m := range members {
 		column = max(column, len(m.Path))
 	}
 	for _, m := range members {
-		help, name := m.Help, m.Path
+		help := m.Help
+		name := m.Path
 		if m.Default != "" {
 			help += " Default: " + m.Default
 		}
 		for _, line := range wrap(help, width-column-4) {
-			lines, name = append(lines, fmt.Sprintf("  %-*s  %s", column, name, line)), ""
+			lines = append(lines, fmt.Sprintf("  %-*s  %s", column, name, line))
+			name = ""
 		}
 	}
 	return lines

@@ -24,8 +24,11 @@ func TestStatusErrorsHavePositions(t *testing.T) {
 }
 
 func TestHashIgnoresTheEdgeIDAndSecrets(t *testing.T) {
-	a, b := Default(), Default()
-	b.Edge.ID, b.Uplink.Token, b.Uplink.Password = "pump", "token", "password"
+	a := Default()
+	b := Default()
+	b.Edge.ID = "pump"
+	b.Uplink.Token = "token"
+	b.Uplink.Password = "password"
 	if a.Hash() != b.Hash() || len(a.Hash()) != 12 {
 		t.Errorf("got %s and %s, want the same 12 digits", a.Hash(), b.Hash())
 	}

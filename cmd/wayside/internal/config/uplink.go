@@ -226,8 +226,12 @@ func checkProxyURL(s string) error {
 // UplinkOptions converts the configuration to uplink options. The caller sets the credentials, the
 // store and the logger.
 func UplinkOptions(c *Config, edgeID string) uplink.Options {
-	o, u := uplink.DefaultOptions(), &c.Uplink
-	o.URL, o.EdgeID, o.Routes, o.Downlinks = u.URL, edgeID, slices.Clone(u.Routes), slices.Clone(u.Downlinks)
+	o := uplink.DefaultOptions()
+	u := &c.Uplink
+	o.URL = u.URL
+	o.EdgeID = edgeID
+	o.Routes = slices.Clone(u.Routes)
+	o.Downlinks = slices.Clone(u.Downlinks)
 	layout := c.Layout()
 	for i := range o.Routes {
 		o.Routes[i].Layout = layout
@@ -235,11 +239,15 @@ func UplinkOptions(c *Config, edgeID string) uplink.Options {
 	for i := range o.Downlinks {
 		o.Downlinks[i].Layout = layout
 	}
-	o.Records.To, o.Records.Every = u.Status.To, u.Status.Every
-	o.RateLimit, o.DedupWindow = u.RateLimit, u.DedupWindow
+	o.Records.To = u.Status.To
+	o.Records.Every = u.Status.Every
+	o.RateLimit = u.RateLimit
+	o.DedupWindow = u.DedupWindow
 	o.MaxBatchBytes = int(u.BatchSize)
-	o.DataCap, o.Descriptors = u.DataCap, host.VisitDescriptors
-	o.MaxMessageSize, o.MaxUncompressedSize = int(c.Limits.MessageSize), c.MaxUncompressedSize()
+	o.DataCap = u.DataCap
+	o.Descriptors = host.VisitDescriptors
+	o.MaxMessageSize = int(c.Limits.MessageSize)
+	o.MaxUncompressedSize = c.MaxUncompressedSize()
 	o.MaxProducers = int(max(1, memory.NewBudget(c.Limits.Memory).UplinkProducers/uplink.ProducerBytes))
 	o.Listener = u.ListenerName
 	o.ReadSchema = ReadSchema

@@ -9,7 +9,8 @@ import (
 )
 
 func TestReadSchemaNeitherBlocksNorReadsAHugeFile(t *testing.T) {
-	pipe, huge := filepath.Join(t.TempDir(), "pipe"), filepath.Join(t.TempDir(), "huge")
+	pipe := filepath.Join(t.TempDir(), "pipe")
+	huge := filepath.Join(t.TempDir(), "huge")
 	for _, err := range []error{syscall.Mkfifo(pipe, 0o600), os.WriteFile(huge, nil, 0o600), os.Truncate(huge, 1<<36)} {
 		if err != nil {
 			t.Fatal(err)

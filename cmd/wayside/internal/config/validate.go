@@ -102,7 +102,8 @@ func (l *Loaded) checkUplinkAuth(problems *setting.Problems) {
 	previous := ""
 	for _, method := range uplinkAuthMethods {
 		for _, path := range order {
-			if inGroup := strings.HasSuffix(method.group, ".") && strings.HasPrefix(path, method.group); path != method.group && !inGroup {
+			inGroup := strings.HasSuffix(method.group, ".") && strings.HasPrefix(path, method.group)
+			if path != method.group && !inGroup {
 				continue
 			}
 			if previous != "" {
@@ -139,7 +140,8 @@ func (l *Loaded) checkUplinkAuth(problems *setting.Problems) {
 // checkRoutes validates each route and downlink alone, so that errors have a position, and then all
 // together to detect duplicate names.
 func (l *Loaded) checkRoutes(problems *setting.Problems) {
-	o, before := routes{&l.Config}.options(), len(*problems)
+	o := routes{&l.Config}.options()
+	before := len(*problems)
 	checkAlone := func(path string, routes []uplink.Route, downlinks []uplink.Downlink) {
 		single := o
 		single.Routes = routes

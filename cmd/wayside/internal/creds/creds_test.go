@@ -42,7 +42,7 @@ func TestReloadingFileKeepsLastGoodContent(t *testing.T) {
 		if got, err := auth.Token(); err != nil || got != step.want {
 			t.Errorf("after %q: token %q, %v", step.text, got, err)
 		}
-		if got := files[0].Warning(); !strings.Contains(got, step.warning) || step.warning == "" && got != "" {
+		if got := files[0].Warning(); !strings.Contains(got, step.warning) || (step.warning == "" && got != "") {
 			t.Errorf("after %q: %q", step.text, got)
 		}
 	}
@@ -94,7 +94,9 @@ func TestKeyPairIsReplacedOnlyWhenItMatches(t *testing.T) {
 	cert1, key1 := cmdtest.SelfSignedCert(t, "one")
 	cert2, key2 := cmdtest.SelfSignedCert(t, "two")
 	var c config.Config
-	c.Uplink.CertFile, c.Uplink.KeyFile, c.Uplink.CAFile = filepath.Join(dir, "c"), filepath.Join(dir, "k"), filepath.Join(dir, "ca")
+	c.Uplink.CertFile = filepath.Join(dir, "c")
+	c.Uplink.KeyFile = filepath.Join(dir, "k")
+	c.Uplink.CAFile = filepath.Join(dir, "ca")
 	auth, files := UplinkAuth(&c, slog.New(slog.DiscardHandler))
 	for _, step := range []struct {
 		name          string
@@ -114,7 +116,7 @@ func TestKeyPairIsReplacedOnlyWhenItMatches(t *testing.T) {
 		if err != nil || pair.Leaf.Subject.CommonName != step.want {
 			t.Errorf("%s: %v, %v", step.name, pair.Leaf.Subject, err)
 		}
-		if got := files[0].Warning(); !strings.Contains(got, step.warning) || step.warning == "" && got != "" {
+		if got := files[0].Warning(); !strings.Contains(got, step.warning) || (step.warning == "" && got != "") {
 			t.Errorf("%s: %q", step.name, got)
 		}
 	}
@@ -151,7 +153,8 @@ func (c *countingIssuer) RoundTrip(*http.Request) (*http.Response, error) {
 
 func TestJWKSFetchesAreRateLimited(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		store, issuer := edgetest.NewMemStore(), &countingIssuer{}
+		store := edgetest.NewMemStore()
+		issuer := &countingIssuer{}
 		defer store.Close()
 		k := newJWKSCache("https://issuer.example/keys", slog.New(slog.DiscardHandler))
 		k.transport = issuer
@@ -170,7 +173,8 @@ func TestJWKSFetchesAreRateLimited(t *testing.T) {
 			t.Errorf("got %d fetches in an hour of unknown keys, want 12", issuer.requests.Load()-3)
 		}
 		time.Sleep(time.Hour)
-		if set, _ := k.read(); !strings.Contains(string(set), "RSA") || k.warning() == "" || issuer.requests.Load() > 15+25 {
+		set, _ := k.read()
+		if !strings.Contains(string(set), "RSA") || k.warning() == "" || issuer.requests.Load() > 15+25 {
 			t.Errorf("after an hour of invalid responses: set %s, warning %q, %d fetches", set, k.warning(), issuer.requests.Load()-15)
 		}
 	})
@@ -182,7 +186,7 @@ func TestWarningFollowsTheFileWithoutAnyClient(t *testing.T) {
 	_, files := UplinkAuth(&c, slog.New(slog.DiscardHandler))
 	for _, step := range []struct{ text, warning string }{{"", "is empty"}, {"first", ""}, {"", "using the previous"}, {"second", ""}} {
 		cmdtest.WriteFile(t, c.Uplink.TokenFile, []byte(step.text))
-		if got := files[0].Warning(); !strings.Contains(got, step.warning) || step.warning == "" && got != "" {
+		if got := files[0].Warning(); !strings.Contains(got, step.warning) || (step.warning == "" && got != "") {
 			t.Errorf("after %q: %q, want %q", step.text, got, step.warning)
 		}
 	}
@@ -191,13 +195,15 @@ func TestWarningFollowsTheFileWithoutAnyClient(t *testing.T) {
 func TestServerCertificateThatExpiresSoonIsAWarning(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var c config.Config
-		c.TLS.CertFile, c.TLS.KeyFile = filepath.Join(t.TempDir(), "cert"), filepath.Join(t.TempDir(), "key")
+		c.TLS.CertFile = filepath.Join(t.TempDir(), "cert")
+		c.TLS.KeyFile = filepath.Join(t.TempDir(), "key")
 		cert, key := cmdtest.SelfSignedCert(t, "broker")
 		cmdtest.WriteFile(t, c.TLS.CertFile, cert)
 		cmdtest.WriteFile(t, c.TLS.KeyFile, key)
 		in := NewInbound(&c, slog.New(slog.DiscardHandler))
 		fresh := in.Warnings()
-		if time.Sleep(50 * time.Minute); len(fresh) > 0 || !strings.Contains(strings.Join(in.Warnings(), ""), "expires on") {
+		time.Sleep(50 * time.Minute)
+		if len(fresh) > 0 || !strings.Contains(strings.Join(in.Warnings(), ""), "expires on") {
 			t.Errorf("warnings: %q at first, %q near the end", fresh, in.Warnings())
 		}
 	})

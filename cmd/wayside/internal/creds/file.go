@@ -113,7 +113,9 @@ func (f *ReloadingFile) updateStatsLocked() {
 		stats[i], _ = os.Stat(name) // reading the file reports the error
 	}
 	if !slices.EqualFunc(stats, f.stats, unchanged) {
-		f.stats, f.statsSince, f.settled = stats, time.Now(), false
+		f.stats = stats
+		f.statsSince = time.Now()
+		f.settled = false
 	}
 }
 
@@ -143,7 +145,8 @@ func checkSecret(data []byte) error {
 
 func checkUserPassword(data []byte) error {
 	line := bytes.TrimSpace(data)
-	if user, password, _ := bytes.Cut(line, []byte(":")); len(user) == 0 || len(password) == 0 || bytes.ContainsAny(line, "\r\n") {
+	user, password, _ := bytes.Cut(line, []byte(":"))
+	if len(user) == 0 || len(password) == 0 || bytes.ContainsAny(line, "\r\n") {
 		return errors.New("expected one line with USER:PASSWORD")
 	}
 	return nil

@@ -66,20 +66,24 @@ func NewInbound(c *config.Config, log *slog.Logger) (in Inbound) {
 	}
 	if c.Auth.JWKSURL != "" {
 		in.JWKS = newJWKSCache(c.Auth.JWKSURL, log)
-		m.JWKS, m.OnUnknownKey = in.JWKS.read, in.JWKS.requestRefresh
+		m.JWKS = in.JWKS.read
+		m.OnUnknownKey = in.JWKS.requestRefresh
 	}
 	if c.Auth.PasswordFile != "" {
 		m.Htpasswd = reloading("auth.basic.htpasswd_file", func([]byte) error { return nil }, c.Auth.PasswordFile) // see SkippedUsers
 	}
 	provider := auth.New(m)
 	sessions := auth.NewSessions(provider, time.Now)
-	in.Authenticator, in.Sessions, in.UserDeleted = sessions, sessions, provider.Deleted
+	in.Authenticator = sessions
+	in.Sessions = sessions
+	in.UserDeleted = provider.Deleted
 	in.Users = catalog.Users{Access: provider.Access, Defaults: c.Auth.DefaultPermissions}
 	if !c.Auth.AnonymousLoopbackOnly { // the default permissions never open the broker to the network
 		in.Users.NoDefaults = c.Auth.Anonymous
 	}
 	if m.Htpasswd != nil {
-		in.RefreshUsers, in.readPasswords = provider.Refresh, m.Htpasswd
+		in.RefreshUsers = provider.Refresh
+		in.readPasswords = m.Htpasswd
 	}
 	return in
 }
@@ -119,7 +123,8 @@ func (in *Inbound) Certificate() *x509.Certificate {
 // yet valid.
 func (in *Inbound) Warnings() (all []string) {
 	if c := in.Certificate(); c != nil {
-		if text := listener.ExplainValidity("the server certificate for "+listener.CertificateName(c)+",", c.NotBefore, c.NotAfter, time.Now()); text != "" {
+		text := listener.ExplainValidity("the server certificate for "+listener.CertificateName(c)+",", c.NotBefore, c.NotAfter, time.Now())
+		if text != "" {
 			all = append(all, text)
 		} else if ExpiresSoon(uplink.CredentialInfo{NotBefore: c.NotBefore, NotAfter: c.NotAfter}) {
 			all = append(all, "the server certificate for "+listener.CertificateName(c)+" expires on "+listener.FormatTime(c.NotAfter)+"; renew it")

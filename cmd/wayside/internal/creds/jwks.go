@@ -134,7 +134,8 @@ func (k *JWKSCache) Fetch(ctx context.Context) ([]byte, error) {
 func (k *JWKSCache) recordFailure(err error) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	first, consequence := k.lastError == "", "using the cached keys"
+	first := k.lastError == ""
+	consequence := "using the cached keys"
 	if k.lastGood == nil {
 		consequence = "the issuer's tokens are rejected until a fetch succeeds"
 	}
@@ -147,7 +148,8 @@ func (k *JWKSCache) recordFailure(err error) {
 func (k *JWKSCache) update(set []byte, store edge.KV) {
 	k.mu.Lock()
 	same := bytes.Equal(set, k.lastGood)
-	k.lastGood, k.lastError = set, ""
+	k.lastGood = set
+	k.lastError = ""
 	k.mu.Unlock()
 	if same {
 		return

@@ -103,7 +103,8 @@ func (s *server) uplinkCredentialWarnings(st *uplink.Status) (warnings []string)
 			warnings = append(warnings, text)
 		}
 	}
-	if refusal := s.cloudCredentials.refusal.Load(); refusal != nil && st.State != api.Refused { // that has its own code
+	refusal := s.cloudCredentials.refusal.Load()
+	if refusal != nil && st.State != api.Refused { // that has its own code
 		warnings = append(warnings, *refusal)
 	}
 	if s.Uplink.OAuth2KeyFile == "" && creds.ExpiresSoon(st.Credentials) { // OAuth2 tokens are renewed automatically

@@ -134,11 +134,13 @@ func (m *wearMeter) addProblems(l *edge.Problems, d *console.DataDirStatus) {
 	}
 	const year = 365 * 24 * time.Hour
 	for i, from := range m.recent[:wearWindows] {
-		if to := m.recent[i+1]; float64(to.written-from.written)*float64(year)/float64(to.up-from.up) <= float64(d.Endurance) {
+		to := m.recent[i+1]
+		if float64(to.written-from.written)*float64(year)/float64(to.up-from.up) <= float64(d.Endurance) {
 			return
 		}
 	}
-	from, to := m.recent[0], m.recent[wearWindows]
+	from := m.recent[0]
+	to := m.recent[wearWindows]
 	remedy := "use a larger card or an SSD, or set storage.flash_tbw to its rating"
 	if (to.syncs-from.syncs)*bytesPerSync > (to.written-from.written)/3 {
 		remedy = "raise storage.commit_delay, for example to 500ms, and restart the broker"
@@ -153,6 +155,7 @@ func forecastWear(d *console.DataDirStatus, written int64, up time.Duration, tbw
 	d.Endurance = cmp.Or(tbw, d.Volume*defaultFullWrites)
 	if written > 0 && up >= minUptimeForForecast {
 		perDay := float64(written) * 24 / up.Hours()
-		d.PerDay, d.Years = int64(perDay), float64(d.Endurance)/perDay/365
+		d.PerDay = int64(perDay)
+		d.Years = float64(d.Endurance) / perDay / 365
 	}
 }

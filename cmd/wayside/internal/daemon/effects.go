@@ -60,7 +60,8 @@ func (s *server) logEdit(changes, effects []string) {
 // effects returns sentences about what c does to the stored state that the settings old have left, or an
 // error if c must be refused. It changes nothing, and reads no configuration from s.
 func (s *server) effects(old config.Settings, c *config.Config) ([]string, error) {
-	e, st := &component.Edit{Site: c.Site(), Changed: old.ChangedKeys(c.Settings())}, s.store.Stats()
+	e := &component.Edit{Site: c.Site(), Changed: old.ChangedKeys(c.Settings())}
+	st := s.store.Stats()
 	e.Note("storage.path", true, "no data moves to %s: unless you move %s there while the broker is stopped, its backlog of %s, "+
 		"sessions and generated edge ID stay behind", c.Storage.Path, s.dataDir.Path, units.HumanBytes(st.BacklogBytes))
 	if len(e.Effects) > 0 { // the rest would describe another directory
@@ -115,7 +116,8 @@ func noteTopicEffects(e *component.Edit, old config.Settings, c *config.Config, 
 		u := byNamespace[t.Name.NamespaceName()]
 		byNamespace[t.Name.NamespaceName()] = usage{u.topics + 1, u.backlog + t.BacklogBytes, u.acked + t.Bytes - t.BacklogBytes}
 	}
-	before, now := old["namespaces"], c.Settings()["namespaces"]
+	before := old["namespaces"]
+	now := c.Settings()["namespaces"]
 	for _, item := range slices.Concat(before, now) {
 		name, _, _ := strings.Cut(item, " ")
 		if u, found := byNamespace[name]; found && slices.Contains(before, item) != slices.Contains(now, item) {

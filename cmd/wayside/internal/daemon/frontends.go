@@ -57,27 +57,42 @@ func (s *server) backUp(ctx context.Context, add func(name string, size int64, c
 }
 
 func (s *server) startAdmin(pulsarServer *pulsar.Server) {
-	o, l := admin.DefaultOptions(), s.listeners
-	o.Listener, o.TLSListener, o.DataListener, o.DataTLSListener = l["listen.admin"], l["listen.admin_tls"], l["listen.http"], l["listen.http_tls"]
-	o.Socket, o.Sessions = s.listenSocket(), s.inbound.Sessions
+	o := admin.DefaultOptions()
+	l := s.listeners
+	o.Listener = l["listen.admin"]
+	o.TLSListener = l["listen.admin_tls"]
+	o.DataListener = l["listen.http"]
+	o.DataTLSListener = l["listen.http_tls"]
+	o.Socket = s.listenSocket()
+	o.Sessions = s.inbound.Sessions
 	if cmp.Or(o.Socket, o.Listener, o.TLSListener, o.DataListener, o.DataTLSListener) == nil {
 		return
 	}
-	o.Options, o.Broker, o.TLS = s.listenerOptions(rest.ProtocolHTTP), s.broker, s.inbound.TLS
-	o.Origins, o.Services = s.Listen.HTTPOrigins, s.services
+	o.Options = s.listenerOptions(rest.ProtocolHTTP)
+	o.Broker = s.broker
+	o.TLS = s.inbound.TLS
+	o.Origins = s.Listen.HTTPOrigins
+	o.Services = s.services
 	o.MaxMessageSize = int(s.Limits.MessageSize)
-	o.Version, o.IgnoreUnsupportedPolicies = host.ReadBuild().Version, s.Topics.IgnoreUnsupportedPolicies
-	o.PulsarPort, o.PulsarTLSPort = l.port("listen.pulsar"), l.port("listen.pulsar_tls")
+	o.Version = host.ReadBuild().Version
+	o.IgnoreUnsupportedPolicies = s.Topics.IgnoreUnsupportedPolicies
+	o.PulsarPort = l.port("listen.pulsar")
+	o.PulsarTLSPort = l.port("listen.pulsar_tls")
 	o.Advertised, o.AdvertisedTLS = s.advertised()
-	o.Clients, o.Registry = pulsarServer.Sessions, s.clients
-	o.KnownHost, o.AuthenticateMetrics = s.knownHosts(), s.Auth.Metrics
+	o.Clients = pulsarServer.Sessions
+	o.Registry = s.clients
+	o.KnownHost = s.knownHosts()
+	o.AuthenticateMetrics = s.Auth.Metrics
 	o.Routes = slices.Concat(s.controlRoutes(), s.configRoutes(), s.routes)
 	o.Routes = append(o.Routes, rest.Route{Pattern: "GET " + console.LocalLoginPath, Permission: rest.Superuser, Handler: s.localLogin})
 	o.Routes = append(o.Routes, rest.Route{Pattern: "POST " + console.ForgetSensorPath, Permission: rest.Superuser, Handler: s.forgetSensor})
 	o.Backup = s.backUp
-	o.Health, o.History, o.ResidentMemory = s.health, s.history, host.ResidentMemory
+	o.Health = s.health
+	o.History = s.history
+	o.ResidentMemory = host.ResidentMemory
 	o.Tap = &s.tap
-	o.Activity, o.Progress = s.activity, s.uplink.Progress
+	o.Activity = s.activity
+	o.Progress = s.uplink.Progress
 	o.Sections = func() console.Sections {
 		return console.Sections{Data: new(s.dataDirStatus()), Uplink: s.uplinkStatus(), Components: component.Status(s.Components)}
 	}

@@ -274,7 +274,7 @@ func (m *healthMonitor) check() (problems edge.Problems, unsaved <-chan struct{}
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	problems = m.updateLocked()
-	if m.onSaved != nil || m.unsaved != nil && m.unsaved.Err() == nil {
+	if m.onSaved != nil || (m.unsaved != nil && m.unsaved.Err() == nil) {
 		unsaved = m.unsaved.Done()
 	}
 	return append(problems, m.incidentsLocked()...), unsaved
@@ -454,7 +454,8 @@ type conditionLog struct {
 
 // update compares problems with those of the previous call.
 func (c *conditionLog) update(problems edge.Problems, now time.Time) {
-	causes, outage := map[string][]string{}, false
+	causes := map[string][]string{}
+	outage := false
 	for _, p := range problems {
 		if !slices.Contains(monitoredCodes, p.Code) {
 			continue
@@ -494,7 +495,8 @@ func (c *conditionLog) trackOutage(ongoing bool, now time.Time) {
 	// A paused or restarting uplink reports no outage either, but has not reached the cloud.
 	case !ongoing && linkIsUp(&st, backlog):
 		c.log.Info("uplink recovered", "duration", now.Sub(c.outageStart).Round(time.Second).String(), "backlog", backlog, "peak_backlog", c.peakBacklog)
-		c.outageStart, c.peakBacklog = time.Time{}, 0
+		c.outageStart = time.Time{}
+		c.peakBacklog = 0
 	}
 }
 

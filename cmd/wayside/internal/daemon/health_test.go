@@ -64,7 +64,8 @@ func TestOnlyLossesOutlastADayOfRunningTime(t *testing.T) {
 	var uptime time.Duration
 	wall := time.Unix(0, 0)
 	restart := func() {
-		reported, uptime = nil, 0
+		reported = nil
+		uptime = 0
 		m = loadMonitor(store, &reported)
 		m.uptime = func() time.Duration { return uptime }
 		m.now = func() time.Time { wall = wall.AddDate(1, 0, 0); return wall }

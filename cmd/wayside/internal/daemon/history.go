@@ -61,8 +61,10 @@ func (s *server) openHistory() error {
 
 // sample reads the state of the process for the history.
 func (s *server) sample() history.Sample {
-	stats, up := s.broker.Stats(), s.uplinkSnapshot()
-	space, problems := measureBuffer(&stats.Store), s.problemsWith(up)
+	stats := s.broker.Stats()
+	up := s.uplinkSnapshot()
+	space := measureBuffer(&stats.Store)
+	problems := s.problemsWith(up)
 	sample := history.Sample{
 		In: stats.MsgIn, WrittenBytes: stats.BufferedBytes, StoredBytes: space.used, FreeBytes: space.free(), LimitedBy: space.limit,
 		Link: history.LinkOff, ClockTrusted: stats.Clock.Trusted, Counters: refusalCounters(s.clients),
@@ -87,7 +89,8 @@ func (s *server) sample() history.Sample {
 			sample.Backlog += up.Topics[i].Backlog - up.Topics[i].Lingering
 			sample.TransientBytes += up.Topics[i].BacklogBytes - up.Topics[i].DueBytes()
 		}
-		sample.Link, sample.LinkReason = linkState(up, sample.Backlog), up.Reason
+		sample.Link = linkState(up, sample.Backlog)
+		sample.LinkReason = up.Reason
 		sample.LinkIdle = up.State == api.Idle
 	}
 	for _, p := range problems {
@@ -117,7 +120,7 @@ func linkState(st *uplink.Status, backlog int64) history.Link {
 // linkIsUp reports whether the uplink has reached the cloud, or has nothing to send.
 func linkIsUp(st *uplink.Status, backlog int64) bool {
 	drained := backlog == 0 && st.Uncounted == 0
-	return st.State == api.Connected || st.State == api.Idle && drained
+	return st.State == api.Connected || (st.State == api.Idle && drained)
 }
 
 // incidentCounter converts an incident. Every loss or error counts as a drop.

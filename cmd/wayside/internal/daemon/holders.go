@@ -62,24 +62,32 @@ func (s *server) describeHolder(h broker.Holder) string {
 	}
 	routes := "the route"
 	if h.Largest.IsRouteQueue() { // the holder has no name unless the queue is loaded
-		h.Name, routes = uplink.QueueSubscription, "all mqtt routes with its target"
+		h.Name = uplink.QueueSubscription
+		routes = "all mqtt routes with its target"
 	}
-	who, remedy := fmt.Sprintf("Subscription %q", h.Name), "let its consumer catch up, or stop the consumer and run "+component.DeleteCommand(h, false)
+	who := fmt.Sprintf("Subscription %q", h.Name)
+	remedy := "let its consumer catch up, or stop the consumer and run " + component.DeleteCommand(h, false)
 	route := s.cursors.RouteOf(h.Largest, h.Name)
 	discard := edge.CommandLine("wayside uplink routes delete", route)
 	switch {
 	case route != "" && s.uplink.SystemSubscription(h.Largest, h.Name).Active:
-		who, remedy = "Route "+route, "see wayside uplink status; to discard it, remove "+routes+", run wayside reload and run "+discard
+		who = "Route " + route
+		remedy = "see wayside uplink status; to discard it, remove " + routes + ", run wayside reload and run " + discard
 	case route != "":
-		who, remedy = "The removed route "+route, "run "+discard
+		who = "The removed route " + route
+		remedy = "run " + discard
 	case edge.IsCopier(h.Name) && s.uplink.SystemSubscription(h.Largest, h.Name).Active:
-		who, remedy = "The input of the mqtt routes", "see wayside uplink status"
+		who = "The input of the mqtt routes"
+		remedy = "see wayside uplink status"
 	case h.Kind == broker.HeldByRetention:
-		who, remedy = "Retention", "shorten the retention policy of the topic or its namespace"
+		who = "Retention"
+		remedy = "shorten the retention policy of the topic or its namespace"
 	case h.Name == "":
-		who, remedy = "A backlog", "see "+edge.CommandLine("wayside subscriptions list", h.Largest.String())
+		who = "A backlog"
+		remedy = "see " + edge.CommandLine("wayside subscriptions list", h.Largest.String())
 	case h.Name == api.DeadLetterSubscription:
-		who, remedy = "The dead-letter queue", "see wayside uplink dlq list, and run wayside uplink dlq retry --all or wayside uplink dlq drop --all"
+		who = "The dead-letter queue"
+		remedy = "see wayside uplink dlq list, and run wayside uplink dlq retry --all or wayside uplink dlq drop --all"
 	}
 	return component.DescribeBacklog(h, who, remedy)
 }

@@ -69,8 +69,12 @@ func (s *server) endpoint(key string) listener.Endpoint {
 // listenerOptions returns the options for the connections of a front end.
 func (s *server) listenerOptions(protocol string) listener.Options {
 	o := listener.DefaultOptions()
-	o.Admission, o.Authenticator, o.Logger, o.Clients = s.admission, s.inbound.Authenticator, s.log, s.clients.FrontEnd(protocol)
-	o.Connections, o.ConnectionsPerHost = s.Limits.Connections, s.Limits.PerAddress
+	o.Admission = s.admission
+	o.Authenticator = s.inbound.Authenticator
+	o.Logger = s.log
+	o.Clients = s.clients.FrontEnd(protocol)
+	o.Connections = s.Limits.Connections
+	o.ConnectionsPerHost = s.Limits.PerAddress
 	return o
 }
 

@@ -24,7 +24,8 @@ func newLogger(
 	case format == "json":
 		return slog.New(newLimitedHandler(slog.NewJSONHandler(w, options), onWarning))
 	case isJournalStream(w, env):
-		w, options.ReplaceAttr = journalWriter{w}, rewrite.withoutTime
+		w = journalWriter{w}
+		options.ReplaceAttr = rewrite.withoutTime
 	}
 	return slog.New(newLimitedHandler(slog.NewTextHandler(w, options), onWarning))
 }
@@ -151,7 +152,8 @@ func (l *logLimiter) allow(message string, now time.Time) (suppressed int, ok bo
 	defer l.mu.Unlock()
 	b := l.buckets[key]
 	if now.Sub(b.start) >= logWindow {
-		suppressed, b = b.suppressed, logBucket{start: now}
+		suppressed = b.suppressed
+		b = logBucket{start: now}
 	}
 	if ok = b.written < logBurst; ok {
 		b.written++

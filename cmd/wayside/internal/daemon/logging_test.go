@@ -22,7 +22,9 @@ func TestRepeatedWarningsAreBounded(t *testing.T) {
 			log.With("topic", i).Warn("flood")
 			log.Info("state")
 		}
-		if warnings, infos := strings.Count(out.String(), "flood"), strings.Count(out.String(), "state"); warnings != 100 || infos != 1000 {
+		warnings := strings.Count(out.String(), "flood")
+		infos := strings.Count(out.String(), "state")
+		if warnings != 100 || infos != 1000 {
 			t.Errorf("%d warnings and %d INFO lines, want 100 and 1000", warnings, infos)
 		}
 		time.Sleep(time.Minute)
@@ -52,7 +54,7 @@ func TestJournalLinesCarryAPriority(t *testing.T) {
 		env := func(string) (string, bool) { return c.stream, true }
 		newLogger(f, "text", &slog.LevelVar{}, env, func() {}, strings.Clone).Warn("slow", "disk", "sda")
 		got, err := os.ReadFile(f.Name())
-		if err != nil || !bytes.HasSuffix(got, []byte(c.want)) || c.want[0] == '<' && !bytes.Contains(got, []byte(c.want)) {
+		if err != nil || !bytes.HasSuffix(got, []byte(c.want)) || (c.want[0] == '<' && !bytes.Contains(got, []byte(c.want))) {
 			t.Errorf("%s: got %q, want %q (%v)", c.stream, got, c.want, err)
 		}
 	}

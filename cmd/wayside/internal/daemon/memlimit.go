@@ -11,7 +11,8 @@ import (
 // limitMemory sets the Go runtime's memory limit and GC percentage. Both are process-wide, so
 // shutdown restores them.
 func (s *server) limitMemory() error {
-	limit, percent := debug.SetMemoryLimit(-1), debug.SetGCPercent(gcPercent(s.Limits.Memory))
+	limit := debug.SetMemoryLimit(-1)
+	percent := debug.SetGCPercent(gcPercent(s.Limits.Memory))
 	if text, _ := s.env("GOGC"); text != "" {
 		debug.SetGCPercent(percent) // the user's setting, which can be read only by replacing it
 	}
@@ -69,7 +70,12 @@ func (l *softLimit) update() {
 	}
 	metrics.Read(samples)
 	value := func(i int) int64 { return int64(samples[i].Value.Uint64()) }
-	total, released, free, objects, live, unused := value(0), value(1), value(2), value(3), value(4), value(5)
+	total := value(0)
+	released := value(1)
+	free := value(2)
+	objects := value(3)
+	live := value(4)
+	unused := value(5)
 	// New objects fill some of the free slots between live ones, so those are part of the headroom.
 	reusable := min(unused/4, minHeadroom*2/3)
 	debug.SetMemoryLimit(runtimeLimit(l.configured, total-released-free-objects+live-reusable))

@@ -58,7 +58,9 @@ func (s *server) deviceMetrics() any {
 		}
 		return float64(*seconds)
 	}
-	dir, summary, refused := s.dataDirStatus(), s.clients.Summary(), s.clients.RefusedByReason()
+	dir := s.dataDirStatus()
+	summary := s.clients.Summary()
+	refused := s.clients.RefusedByReason()
 	forecast, _ := s.history.Current()
 	m := deviceMetrics{
 		DiskFree: dir.Free, DiskWritten: host.DeviceBytesWritten(dir.Path), DiskWarnings: len(dir.Warnings),

@@ -44,7 +44,8 @@ func (s *server) afterHealthCheck(problems edge.Problems) {
 	}
 	key := new(healthRecord(problems)).HealthKey()
 	s.uplink.Records().SetHealth(key)
-	if last := s.localRecord.Load(); last == nil || last.health != key || time.Since(last.builtAt) >= localRecordInterval {
+	last := s.localRecord.Load()
+	if last == nil || last.health != key || time.Since(last.builtAt) >= localRecordInterval {
 		s.localRecord.Store(&localRecord{string(s.buildRecord(problems).Encode()), key, time.Now()})
 	}
 }
@@ -92,14 +93,23 @@ func healthRecord(problems edge.Problems) api.Record {
 
 // buildRecord returns the status record. There must be an uplink.
 func (s *server) buildRecord(problems edge.Problems) api.Record {
-	r, st, clock := healthRecord(problems), s.uplink.Status(), s.broker.Clock()
-	r.Edge, r.Version, r.Config = s.edgeID, host.ReadBuild().Version, s.current.Load().Hash()
+	r := healthRecord(problems)
+	st := s.uplink.Status()
+	clock := s.broker.Clock()
+	r.Edge = s.edgeID
+	r.Version = host.ReadBuild().Version
+	r.Config = s.current.Load().Hash()
 	r.Process = s.processID
-	r.Time, r.ClockTrusted = clock.Now().Wall, clock.Status().Trusted
-	r.Uptime, r.Interval = int64(time.Since(s.started).Seconds()), int64(s.Uplink.Status.Every.Seconds())
+	r.Time = clock.Now().Wall
+	r.ClockTrusted = clock.Status().Trusted
+	r.Uptime = int64(time.Since(s.started).Seconds())
+	r.Interval = int64(s.Uplink.Status.Every.Seconds())
 	totals := st.Report(0)
-	r.Backlog, r.BacklogBytes, r.OldestAge = totals.Backlog, totals.BacklogBytes, int64(totals.OldestAge)
-	r.DataCap, r.DataCapSpent = st.DataCap.Monthly, st.DataCap.Spent
+	r.Backlog = totals.Backlog
+	r.BacklogBytes = totals.BacklogBytes
+	r.OldestAge = int64(totals.OldestAge)
+	r.DataCap = st.DataCap.Monthly
+	r.DataCapSpent = st.DataCap.Spent
 	forecast, _ := s.history.Current()
 	r.SecondsUntilFull = forecast.SecondsUntilFull
 	r.FlashYears = math.Round(s.dataDirStatus().Years*10) / 10

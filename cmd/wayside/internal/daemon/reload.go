@@ -69,10 +69,12 @@ func (s *server) applyReload() (r api.ReloadResult, _ error) {
 	if err := s.reloadUplink(&next.Config, schemas); err != nil {
 		return r, err
 	}
-	s.schemas, r.Changes = schemas, append(r.Changes, schemaChanges...)
+	s.schemas = schemas
+	r.Changes = append(r.Changes, schemaChanges...)
 	for _, apply := range applies { // The uplink is first, so that what a component publishes finds its new route.
 		changes, effects := apply()
-		r.Changes, r.Effects = append(r.Changes, changes...), append(r.Effects, effects...)
+		r.Changes = append(r.Changes, changes...)
+		r.Effects = append(r.Effects, effects...)
 	}
 	s.activity.Expect(next.Expect)
 	s.current.Store(next)
@@ -101,7 +103,8 @@ func (s *server) preview(cfg *config.Loaded) (next *config.Loaded, r api.ReloadR
 	if err != nil {
 		return nil, r, err
 	}
-	before, after := running.Settings(), next.Settings()
+	before := running.Settings()
+	after := next.Settings()
 	r = api.ReloadResult{From: cfg.Source(), Waiting: waiting, Changes: before.Changes(after), RestartChanges: after.Changes(cfg.Settings())}
 	if len(r.Changes) > 0 {
 		r.Effects, err = s.effects(before, &next.Config)
@@ -164,7 +167,8 @@ func (s *server) previewInput(r *http.Request) (any, error) {
 	if err := rest.DecodeStrict(r, &in, "file", "yaml", "overrides"); err != nil {
 		return nil, err
 	}
-	in.File, in.Overrides = cmp.Or(in.File, "request"), slices.Concat(s.Input.Overrides, in.Overrides)
+	in.File = cmp.Or(in.File, "request")
+	in.Overrides = slices.Concat(s.Input.Overrides, in.Overrides)
 	var result api.ReloadResult
 	cfg, err := in.Load(s.env)
 	if err == nil {

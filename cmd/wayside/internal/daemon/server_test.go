@@ -26,13 +26,21 @@ func TestConfigReachesComponentOptions(t *testing.T) {
 	}
 	defer l.Close()
 	s := &server{log: slog.New(slog.DiscardHandler), env: cmdtest.Env()}
-	s.listeners, s.dataDir.Path = listeners{"listen.pulsar": l}, "/data"
-	s.Storage.Quota, s.Storage.FileLimit, s.Storage.KeepAcked, s.Storage.CommitDelay = 11, 12, 13, 14*time.Second
+	s.listeners = listeners{"listen.pulsar": l}
+	s.dataDir.Path = "/data"
+	s.Storage.Quota = 11
+	s.Storage.FileLimit = 12
+	s.Storage.KeepAcked = 13
+	s.Storage.CommitDelay = 14 * time.Second
 	s.Storage.SegmentSize = 100_000
-	s.Limits.MessageSize, s.Limits.Memory, s.Limits.Connections = 21, 22<<20, 23
-	s.Topics.Deduplication, s.Topics.BacklogCheckInterval = true, 31*time.Second
+	s.Limits.MessageSize = 21
+	s.Limits.Memory = 22 << 20
+	s.Limits.Connections = 23
+	s.Topics.Deduplication = true
+	s.Topics.BacklogCheckInterval = 31 * time.Second
 	s.Listen.Advertised = "edge.example:7"
-	s.Uplink.URL, s.Uplink.RateLimit = "pulsar://cloud:1", 41
+	s.Uplink.URL = "pulsar://cloud:1"
+	s.Uplink.RateLimit = 41
 
 	store := s.storeOptions()
 	if store.Path != "/data" || store.Quota != 11 || store.FileLimit != 12 || store.CommitDelay != 14*time.Second || store.JournalSegment != 98_304 {
@@ -58,7 +66,8 @@ func TestConfigReachesComponentOptions(t *testing.T) {
 	if clients.MaxMessageSize != 21 || clients.Connections != 23 || clients.Advertised != "edge.example:7" {
 		t.Errorf("clients: %+v", clients)
 	}
-	if up := config.UplinkOptions(&s.Config, "pump"); up.URL != "pulsar://cloud:1" || up.RateLimit != 41 || up.MaxMessageSize != 21 || up.EdgeID != "pump" {
+	up := config.UplinkOptions(&s.Config, "pump")
+	if up.URL != "pulsar://cloud:1" || up.RateLimit != 41 || up.MaxMessageSize != 21 || up.EdgeID != "pump" {
 		t.Errorf("uplink: %+v", up)
 	}
 }
@@ -89,7 +98,8 @@ func TestFlashWearForecast(t *testing.T) {
 	}
 	for tbw, want := range map[int64]string{0: "7.8 TiB, 5.5 years", 365 << 32: "1.4 TiB, 1.0 years", 100 << 40: "100.0 TiB, 70.1 years"} {
 		forecastWear(&r, 1<<30, 6*time.Hour, tbw)
-		if got := fmt.Sprintf("%s, %.1f years", units.HumanBytes(r.Endurance), r.Years); got != want || r.PerDay != 4<<30 {
+		got := fmt.Sprintf("%s, %.1f years", units.HumanBytes(r.Endurance), r.Years)
+		if got != want || r.PerDay != 4<<30 {
 			t.Errorf("got %s at %d bytes a day, want %s at 4 GiB", got, r.PerDay, want)
 		}
 	}

@@ -33,8 +33,11 @@ func (s *server) openStore() error {
 
 func (s *server) storeOptions() boltstore.Options {
 	o := boltstore.DefaultOptions()
-	o.Path, o.Logger, o.DeviceID = s.dataDir.Path, s.log, host.DeviceSerial(s.dataDir.Path)
-	o.Quota, o.FileLimit = s.Storage.Quota, s.FileLimit()
+	o.Path = s.dataDir.Path
+	o.Logger = s.log
+	o.DeviceID = host.DeviceSerial(s.dataDir.Path)
+	o.Quota = s.Storage.Quota
+	o.FileLimit = s.FileLimit()
 	if s.dataDir.Capacity > 0 { // the store's reserves are fractions of the limit, so it must be attainable
 		o.FileLimit = min(o.FileLimit, s.dataDir.Capacity)
 	}

@@ -23,7 +23,8 @@ func (s *server) newUplink() (err error) {
 		return nil
 	}
 	o := config.UplinkOptions(&s.Config, s.edgeID)
-	o.Logger, o.DownlinksReady = s.log, s.componentsStarted
+	o.Logger = s.log
+	o.DownlinksReady = s.componentsStarted
 	o.SensorsReady = s.sensorsReady
 	if m := component.Find[component.MQTT](s.Components); m != nil {
 		o.CheckMQTT = m.CheckMessage
@@ -36,7 +37,8 @@ func (s *server) newUplink() (err error) {
 	if err := s.loadSchemas(); err != nil {
 		return err
 	}
-	o.Store, o.Restored = s.store, s.store.Copied()
+	o.Store = s.store
+	o.Restored = s.store.Copied()
 	o.Routes = s.schemas.apply(o.Routes)
 	if s.uplink, err = uplink.New(o); err != nil {
 		return exit.New(exit.Usage, "invalid configuration", "uplink", err.Error())
@@ -55,7 +57,8 @@ func (s *server) startUplink() error {
 		return nil
 	}
 	s.uplink.Start(s.broker)
-	s.cursors, s.deadLetters = s.uplink.Cursors(), s.uplink.DeadLetters()
+	s.cursors = s.uplink.Cursors()
+	s.deadLetters = s.uplink.DeadLetters()
 	s.push("uplink", s.stopUplink)
 	attrs := []any{"state", "on", "target", s.Uplink.URL, "routes", len(s.Uplink.Routes), "downlinks", len(s.Uplink.Downlinks), "edge_id", s.edgeID}
 	if s.Uplink.ProxyURL != "" {
@@ -119,7 +122,8 @@ func (s *server) uplinkStatus() *api.Status {
 	}
 	st := s.uplink.Status()
 	r := st.Report(maxUplinkTopics)
-	r.EdgeID, r.Credentials = s.edgeID, s.uplinkCredentialWarnings(&st)
+	r.EdgeID = s.edgeID
+	r.Credentials = s.uplinkCredentialWarnings(&st)
 	return r
 }
 
@@ -132,9 +136,11 @@ func (s *server) uplinkEffects(c *config.Config) ([]string, error) {
 
 // DescribeOrphanedRoute describes the backlog that no route forwards, and how to send or discard it.
 func DescribeOrphanedRoute(r api.OrphanedRoute) string {
-	state, where := "is no longer configured and holds", ""
+	state := "is no longer configured and holds"
+	where := ""
 	if r.Configured {
-		state, where = "holds", " that it no longer forwards"
+		state = "holds"
+		where = " that it no longer forwards"
 	}
 
 	send := fmt.Sprintf("configure a route with name: %s, the former from and the cloud topic as to, and reload", r.Name)

@@ -35,7 +35,8 @@ func TestStatusListsFailingTopicsFirst(t *testing.T) {
 
 func TestLostMessagesMetric(t *testing.T) {
 	st := cmdtest.UplinkStatus(3)
-	st.Topics[0].Missing[edge.DropFull], st.Topics[1].Missing[edge.DropFull] = 3, 4
+	st.Topics[0].Missing[edge.DropFull] = 3
+	st.Topics[1].Missing[edge.DropFull] = 4
 	if !scrapeLines(t, st)["wayside_uplink_missing_total cluster=standalone namespace=public/b reason=full remote_cluster=cloud route=r 4"] {
 		t.Error("the metric is missing")
 	}

@@ -209,7 +209,8 @@ func (c controlService) retryDeadLetter(ctx context.Context, req *api.Request) (
 		select {
 		case err := <-done:
 			if rejected, ok := errors.AsType[api.RequestError](err); ok {
-				result.Reason, err = string(rejected), nil
+				result.Reason = string(rejected)
+				err = nil
 			}
 			return result, err
 		case <-c.server.stopping:

@@ -16,7 +16,8 @@ func TestExpiringClientCAIsAWarning(t *testing.T) {
 	var bundle []byte
 	for name, left := range map[string]time.Duration{"fresh": 300 * day, "expiring": 5 * day, "expired": -day} {
 		_, text, err := wiretest.SelfSignedCert(name, func(c *x509.Certificate) {
-			c.NotBefore, c.NotAfter = time.Now().Add(-365*day), time.Now().Add(left)
+			c.NotBefore = time.Now().Add(-365 * day)
+			c.NotAfter = time.Now().Add(left)
 		})
 		if err != nil {
 			t.Fatal(err)

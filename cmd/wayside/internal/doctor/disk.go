@@ -82,7 +82,8 @@ func (d *doctor) checkMount(at string, dir *host.DataDir) {
 func mountOptions(mounts, device string) []string {
 	for line := range strings.Lines(mounts) {
 		head, tail, _ := strings.Cut(line, " - ")
-		fields, end := strings.Fields(head), strings.Fields(tail)
+		fields := strings.Fields(head)
+		end := strings.Fields(tail)
 		if len(fields) > 5 && fields[2] == device && len(end) > 0 {
 			return slices.Compact(strings.Split(fields[5]+","+end[len(end)-1], ","))
 		}
@@ -128,7 +129,8 @@ func (d *doctor) checkSyncLatency(ctx context.Context, at string, dir *host.Data
 		d.report(Fail, "sync", "cannot write and sync a file in "+at+": "+exit.NetCause(err).Error(), "check whether the disk is full or failing")
 		return
 	}
-	median, worst := overwrite[len(overwrite)/2], overwrite[len(overwrite)-1]
+	median := overwrite[len(overwrite)/2]
+	worst := overwrite[len(overwrite)-1]
 	text := fmt.Sprintf("fsync latency: median %v, max %v", median.Round(time.Microsecond), worst.Round(time.Microsecond))
 	switch {
 	case median < minPlausibleSync && !dir.Volatile:

@@ -75,12 +75,14 @@ func (d *doctor) checkClock(context.Context) {
 
 func (d *doctor) checkPorts(context.Context) {
 	for _, p := range d.Listeners() {
-		state, scope := " is free, ", ""
+		state := " is free, "
+		scope := ""
 		if l, err := host.Listen(p.Address, p.Key, p.Flag); err == nil {
 			scope = host.Scope(l.Addr())
 			_ = l.Close() // only a probe
 		} else if at, resolveErr := net.ResolveTCPAddr("tcp", p.Address); resolveErr == nil && d.brokerRuns() {
-			state, scope = " is in use by the running broker, ", host.Scope(at)
+			state = " is in use by the running broker, "
+			scope = host.Scope(at)
 		} else {
 			d.report(Fail, p.Key, err.Error(), "")
 			continue

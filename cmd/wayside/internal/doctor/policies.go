@@ -120,7 +120,7 @@ func (d *doctor) unsubscribedTopic(ctx context.Context, t cloudTarget) (string, 
 	for _, full := range append(partitioned, plain...) {
 		name, err := edge.ParseTopicName(full)
 		_, partition := name.Partition()
-		internal := strings.HasPrefix(name.Local, "__") || t.wildcard() && partition >= 0
+		internal := strings.HasPrefix(name.Local, "__") || (t.wildcard() && partition >= 0)
 		if err != nil || internal || !pattern.MatchString(name.Local) {
 			continue
 		}
@@ -129,7 +129,8 @@ func (d *doctor) unsubscribedTopic(ctx context.Context, t cloudTarget) (string, 
 			return "", fmt.Errorf("no retention, and more than %d topics to check for subscriptions", maxCheckedTopics)
 		}
 		var subscriptions []string
-		if err := d.cloudGet(ctx, "persistent/"+t.namespace+"/"+name.Local+"/subscriptions", &subscriptions); err != nil && !errors.Is(err, errNotFound) {
+		err = d.cloudGet(ctx, "persistent/"+t.namespace+"/"+name.Local+"/subscriptions", &subscriptions)
+		if err != nil && !errors.Is(err, errNotFound) {
 			return "", err
 		}
 		if len(subscriptions) == 0 {

@@ -35,7 +35,8 @@ func (d *doctor) checkUplink(ctx context.Context) {
 		return
 	}
 	d.checkSchemaFiles()
-	auth, reached := d.checkUplinkCredentials(), false
+	auth := d.checkUplinkCredentials()
+	reached := false
 	unreachable := Fail
 	if len(hosts) > 1 {
 		unreachable = Warn // the uplink needs only one of them

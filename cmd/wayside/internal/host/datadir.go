@@ -106,7 +106,8 @@ func InspectDataDir(path string) (DataDir, error) {
 func checkLinks(dir string) error {
 	entries, _ := os.ReadDir(dir) // opening the store reports an error
 	for _, entry := range entries {
-		if link, err := entry.Info(); err == nil && link.Mode().Type() == fs.ModeSymlink && os.Geteuid() == 0 && ownerOf(link) != 0 {
+		link, err := entry.Info()
+		if err == nil && link.Mode().Type() == fs.ModeSymlink && os.Geteuid() == 0 && ownerOf(link) != 0 {
 			return exit.New(exit.Failure, "root does not follow another user's symbolic link", filepath.Join(dir, entry.Name()),
 				"remove it, or run wayside as that user")
 		}
@@ -139,7 +140,8 @@ func permissionAdvice(err error, directory string, info fs.FileInfo, advice stri
 	if errors.Is(err, syscall.EROFS) {
 		return "the file system is read-only; remount it read-write"
 	}
-	owner, what := ownerOf(info), advice
+	owner := ownerOf(info)
+	what := advice
 	if owner == os.Geteuid() {
 		what = "change its mode"
 	}
@@ -340,12 +342,14 @@ func UnusedDataDir(path, alternative string) (DataDir, error) {
 
 // StoreError converts an error of an offline store operation to an *exit.Error with advice.
 func (d *DataDir) StoreError(summary string, err error) error {
-	code, advice := exit.Failure, err.Error()
+	code := exit.Failure
+	advice := err.Error()
 	switch {
 	case errors.Is(err, boltstore.ErrLocked):
 		return d.InUseError("")
 	case errors.Is(err, fsck.ErrNoStore):
-		summary, advice = "not a Wayside data directory", "specify the directory given by storage.path or --data"
+		summary = "not a Wayside data directory"
+		advice = "specify the directory given by storage.path or --data"
 	case errors.Is(err, boltstore.ErrFormat):
 		summary = "data directory was written by another version"
 		advice += "; the directory was not changed; drain it with the build that wrote it (wayside uplink wait), " +

@@ -96,7 +96,8 @@ func TestUnmountedVolumeIsDetected(t *testing.T) {
 
 func TestOrdinaryUsersGetTheirOwnDataDirectory(t *testing.T) {
 	existing := t.TempDir()
-	missing, me := filepath.Join(existing, "wayside"), os.Geteuid()
+	missing := filepath.Join(existing, "wayside")
+	me := os.Geteuid()
 	for _, c := range []struct {
 		system string
 		uid    int
@@ -128,7 +129,8 @@ func TestDeniedDirectory(t *testing.T) {
 		t.Error(got)
 	}
 	want := fmt.Sprintf("%s is owned by user %d with mode -rwx", dir, os.Geteuid())
-	if got := permissionAdvice(syscall.EACCES, dir, info, ""); !strings.HasPrefix(got, want) || !strings.HasSuffix(got, "; change its mode, or choose another directory with --data") {
+	got := permissionAdvice(syscall.EACCES, dir, info, "")
+	if !strings.HasPrefix(got, want) || !strings.HasSuffix(got, "; change its mode, or choose another directory with --data") {
 		t.Errorf("%q lacks %q", got, want)
 	}
 	if os.Geteuid() == 0 {

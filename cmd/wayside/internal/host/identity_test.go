@@ -9,7 +9,8 @@ import (
 )
 
 func TestEdgeIDChangesOnlyForClonesOnAnotherMachine(t *testing.T) {
-	a, b := Machine{boardSerial: "1", machineID: "x"}, Machine{boardSerial: "2", machineID: "x"}
+	a := Machine{boardSerial: "1", machineID: "x"}
+	b := Machine{boardSerial: "2", machineID: "x"}
 	for _, c := range []struct {
 		name, configured  string
 		copied            bool
@@ -32,10 +33,11 @@ func TestEdgeIDChangesOnlyForClonesOnAnotherMachine(t *testing.T) {
 			t.Fatalf("%+v, %v", first, err)
 		}
 		got, err := ResolveEdgeID(store, c.configured, c.copied, c.current, "gateway")
-		if err != nil || (got.Name == first.Name) != c.keeps || (got.Warning != "") != c.warns || c.configured != "" && got.Name != c.configured {
+		if err != nil || (got.Name == first.Name) != c.keeps || (got.Warning != "") != c.warns || (c.configured != "" && got.Name != c.configured) {
 			t.Errorf("%s: %+v after %+v, %v", c.name, got, first, err)
 		}
-		if again, err := ResolveEdgeID(store, c.configured, false, c.current, "gateway"); err != nil || again.Name != got.Name || again.Warning != "" {
+		again, err := ResolveEdgeID(store, c.configured, false, c.current, "gateway")
+		if err != nil || again.Name != got.Name || again.Warning != "" {
 			t.Errorf("%s: %+v at the next start, %v", c.name, again, err)
 		}
 		if err := store.Close(); err != nil {

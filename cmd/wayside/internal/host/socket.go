@@ -41,7 +41,8 @@ func DialSocket(ctx context.Context, path string) (net.Conn, error) {
 
 // withShortPath calls use with a name for path that fits in a socket address.
 func withShortPath[T any](path string, use func(string) (T, error)) (result T, err error) {
-	if path, err = filepath.Abs(path); err != nil { // A name that starts with @ would be an abstract socket, without permissions.
+	path, err = filepath.Abs(path)
+	if err != nil { // A name that starts with @ would be an abstract socket, without permissions.
 		return result, err
 	}
 	if len(path) < len(unix.RawSockaddrUnix{}.Path) {

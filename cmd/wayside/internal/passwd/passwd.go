@@ -95,10 +95,13 @@ func Change(path, name string, change func(*User)) error {
 // find returns a user and the index of its last line, which the broker uses. The error is ErrNotFound, or says why
 // the user cannot log in.
 func find(lines []string, name string) (found User, at int, problem error) {
-	i, problem := 0, ErrNotFound
+	i := 0
+	problem = ErrNotFound
 	for u, err := range auth.ParseUsers(strings.Join(lines, "")) {
 		if u.Name == name && name != "" {
-			found, at, problem = u, i, err
+			found = u
+			at = i
+			problem = err
 		}
 		i++
 	}

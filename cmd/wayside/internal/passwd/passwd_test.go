@@ -47,7 +47,7 @@ func TestEditKeepsOtherLinesTheLinkTheOwnerAndTheMode(t *testing.T) {
 	}
 	wantContent(t, path, others+"\n"+`#restrict b:{"mqtt":["b/#"]}`+"\nb:{SHA}4\n")
 	info, _ := os.Stat(path)
-	if owner := info.Sys().(*syscall.Stat_t); info.Mode() != 0o640 || chowned && (owner.Uid != 12 || owner.Gid != 34) {
+	if owner := info.Sys().(*syscall.Stat_t); info.Mode() != 0o640 || (chowned && (owner.Uid != 12 || owner.Gid != 34)) {
 		t.Errorf("mode %v, owner %d:%d", info.Mode(), owner.Uid, owner.Gid)
 	}
 }
@@ -70,7 +70,8 @@ func TestRestrictionsOutlastOtherTools(t *testing.T) {
 }
 
 func TestEditDoesNotFollowTheLinkOfAnotherUser(t *testing.T) {
-	path, link := newFile(t, "root:x\n"), filepath.Join(t.TempDir(), "passwd")
+	path := newFile(t, "root:x\n")
+	link := filepath.Join(t.TempDir(), "passwd")
 	if err := errors.Join(os.Symlink(path, link), os.Lchown(link, 12, 34)); err != nil {
 		t.Skip("requires root:", err)
 	}

@@ -77,7 +77,8 @@ type accessSite struct {
 // serveAccessSite starts a daemon. authKeys and more are YAML, in which ACL stands for the path of an ACL file.
 func serveAccessSite(t *testing.T, authKeys, more string) *accessSite {
 	t.Helper()
-	s, dir := &accessSite{tls: &tls.Config{RootCAs: x509.NewCertPool()}}, t.TempDir()
+	s := &accessSite{tls: &tls.Config{RootCAs: x509.NewCertPool()}}
+	dir := t.TempDir()
 	file := func(name string, content []byte) string {
 		cmdtest.WriteFile(t, filepath.Join(dir, name), content)
 		return filepath.Join(dir, name)
@@ -97,7 +98,8 @@ granted:H
 	var listen []string
 	for _, k := range new(config.Default()).Keys() {
 		if name, ok := strings.CutPrefix(k.Path, "listen."); ok && k.Listener != nil {
-			s.listeners, listen = append(s.listeners, name), append(listen, fmt.Sprintf("%s: %q", name, anyPort))
+			s.listeners = append(s.listeners, name)
+			listen = append(listen, fmt.Sprintf("%s: %q", name, anyPort))
 		}
 	}
 	acl := file("acl", []byte("user ops\ntopic #\ntopic $SYS/#\nuser listed\ntopic write own/#\n"))
@@ -116,7 +118,8 @@ namespaces: {public/own: {}}
 			l.Components = append(l.Components, &s.spy)
 			return l, err
 		}
-		if err := daemon.Run(ctx, daemon.Options{Load: load, Log: app.Stderr, Env: app.LookupEnv, Signals: app.Signals}); err != nil {
+		err := daemon.Run(ctx, daemon.Options{Load: load, Log: app.Stderr, Env: app.LookupEnv, Signals: app.Signals})
+		if err != nil {
 			fmt.Fprintln(app.Stderr, err)
 			return exit.Failure
 		}
@@ -135,7 +138,8 @@ func (s *accessSite) token(name string) visitor {
 }
 
 func (v visitor) owning(topic string, mqtt bool) visitor {
-	v.topic, v.mqtt = topic, mqtt
+	v.topic = topic
+	v.mqtt = mqtt
 	return v
 }
 
@@ -190,7 +194,8 @@ func (s *accessSite) dial(listener string) (conn net.Conn) {
 	switch {
 	case strings.HasPrefix(listener, "mqtt_ws"):
 		var ws *websocket.Conn
-		if ws, _, err = websocket.Dial(s.t.Context(), s.base(listener), &websocket.DialOptions{Subprotocols: []string{"mqtt"}, HTTPClient: s.web}); err == nil {
+		ws, _, err = websocket.Dial(s.t.Context(), s.base(listener), &websocket.DialOptions{Subprotocols: []string{"mqtt"}, HTTPClient: s.web})
+		if err == nil {
 			conn = websocket.NetConn(context.Background(), ws, websocket.MessageBinary)
 		}
 	case hasTLS(listener):
@@ -209,7 +214,8 @@ func (s *accessSite) mqtt(listener string, v visitor, connect mqtttest.Packet) *
 	s.t.Helper()
 	c := mqtttest.NewClient(s.t, mqtttest.NewConn(s.dial(listener), mqtttest.V5))
 	if v.secret != "" {
-		connect.UserName, connect.Password = v.name, v.secret
+		connect.UserName = v.name
+		connect.Password = v.secret
 	}
 	c.Connect(connect)
 	return c
@@ -283,7 +289,8 @@ func TestNobodyReadsOrWritesBeyondItsRestriction(t *testing.T) {
 					t.Run(kind+" on "+listener, func(t *testing.T) { doors[protocol](s, t, listener, v) })
 				}
 			}
-			if stats := s.administer("GET /admin/v2/persistent/public/default/secret/stats"); !strings.Contains(stats, `"msgInCounter":1,`) {
+			stats := s.administer("GET /admin/v2/persistent/public/default/secret/stats")
+			if !strings.Contains(stats, `"msgInCounter":1,`) {
 				t.Errorf("the foreign topic has changed: %s", stats)
 			}
 		})
@@ -302,7 +309,8 @@ var wildcard = regexp.MustCompile(`\{[^}]*\}`)
 
 // tryHTTP requests every endpoint that the listener's router has.
 func (s *accessSite) tryHTTP(t *testing.T, listener string, v visitor) {
-	base, router := s.base(listener), s.spy.routers[1]
+	base := s.base(listener)
+	router := s.spy.routers[1]
 	if strings.HasPrefix(listener, "admin") {
 		router = s.spy.routers[0]
 	}
@@ -320,7 +328,7 @@ func (s *accessSite) tryHTTP(t *testing.T, listener string, v visitor) {
 				return "0"
 			})
 			status, body := s.call(base, v, request)
-			isRefused := status == http.StatusForbidden || status == http.StatusUnauthorized && v.secret == ""
+			isRefused := status == http.StatusForbidden || (status == http.StatusUnauthorized && v.secret == "")
 			if !isRefused && (!slices.Contains(openEndpoints, route.Pattern) || strings.Contains(body, "secret")) {
 				t.Errorf("%s: %d %.200s", request, status, body)
 			}
@@ -334,20 +342,24 @@ func (s *accessSite) tryHTTP(t *testing.T, listener string, v visitor) {
 }
 
 func (s *accessSite) tryPulsar(t *testing.T, listener string, v visitor) {
-	p, b := wiretest.NewPeer(s.dial(listener), cmdtest.Timeout), &authBroker{testBroker: s.testBroker}
+	p := wiretest.NewPeer(s.dial(listener), cmdtest.Timeout)
+	b := &authBroker{testBroker: s.testBroker}
 	defer p.Close()
 	connect := &pulsarpb.CommandConnect{ClientVersion: new("x"), ProtocolVersion: proto.Int32(21)}
 	if v.isToken {
-		connect.AuthMethodName, connect.AuthData = new("token"), []byte(v.secret)
+		connect.AuthMethodName = new("token")
+		connect.AuthData = []byte(v.secret)
 	} else if v.secret != "" {
-		connect.AuthMethodName, connect.AuthData = new("basic"), []byte(v.name+":"+v.secret)
+		connect.AuthMethodName = new("basic")
+		connect.AuthData = []byte(v.name + ":" + v.secret)
 	}
 	if got := b.roundTrip(p, connect); !strings.HasPrefix(got, "CONNECTED") {
 		t.Fatal(got)
 	}
 	var n uint64
 	id := func() *uint64 { n++; return new(n) }
-	namespace, shared := new("public/default"), pulsarpb.CommandSubscribe_Shared.Enum()
+	namespace := new("public/default")
+	shared := pulsarpb.CommandSubscribe_Shared.Enum()
 	commands := []proto.Message{
 		&pulsarpb.CommandGetTopicsOfNamespace{RequestId: id(), Namespace: namespace},
 		&pulsarpb.CommandWatchTopicList{RequestId: id(), WatcherId: id(), Namespace: namespace, TopicsPattern: new("persistent://public/default/.*")},
@@ -377,7 +389,8 @@ func (s *accessSite) tryPulsar(t *testing.T, listener string, v visitor) {
 }
 
 func (s *accessSite) tryMQTT(t *testing.T, listener string, v visitor) {
-	c, admin := s.mqtt(listener, v, mqtttest.Packet{}), s.mqtt("mqtt", s.admin, mqtttest.Packet{})
+	c := s.mqtt(listener, v, mqtttest.Packet{})
+	admin := s.mqtt("mqtt", s.admin, mqtttest.Packet{})
 	defer c.Close()
 	defer admin.Close()
 	for _, name := range []string{"secret/x", "own", "alarms", "$SYS/broker/connection/x/state", "own/x"} {
@@ -416,7 +429,9 @@ func (s *accessSite) tryKafka(t *testing.T, listener string, v visitor) {
 		}
 	}
 	for _, name := range foreignTopics {
-		produce, fetch, list := kmsg.NewPtrProduceRequest(), kmsg.NewPtrFetchRequest(), kmsg.NewPtrListOffsetsRequest()
+		produce := kmsg.NewPtrProduceRequest()
+		fetch := kmsg.NewPtrFetchRequest()
+		list := kmsg.NewPtrListOffsetsRequest()
 		produce.Topics = []kmsg.ProduceRequestTopic{{Topic: name, Partitions: []kmsg.ProduceRequestTopicPartition{{}}}}
 		fetch.Topics = []kmsg.FetchRequestTopic{{Topic: name, Partitions: []kmsg.FetchRequestTopicPartition{kmsg.NewFetchRequestTopicPartition()}}}
 		list.Topics = []kmsg.ListOffsetsRequestTopic{{Topic: name, Partitions: []kmsg.ListOffsetsRequestTopicPartition{kmsg.NewListOffsetsRequestTopicPartition()}}}
@@ -429,7 +444,8 @@ func (s *accessSite) tryKafka(t *testing.T, listener string, v visitor) {
 			"ListOffsets":  ask(list).(*kmsg.ListOffsetsResponse).Topics[0].Partitions[0].ErrorCode,
 			"OffsetCommit": ask(commit).(*kmsg.OffsetCommitResponse).Topics[0].Partitions[0].ErrorCode,
 		} {
-			if err := kerr.ErrorForCode(code); !errors.Is(err, kerr.TopicAuthorizationFailed) && !errors.Is(err, kerr.GroupAuthorizationFailed) {
+			err := kerr.ErrorForCode(code)
+			if !errors.Is(err, kerr.TopicAuthorizationFailed) && !errors.Is(err, kerr.GroupAuthorizationFailed) {
 				t.Errorf("%s on %s: %v", request, name, err)
 			}
 		}
@@ -474,7 +490,8 @@ func TestSecretsInClientIDsAreShownNowhere(t *testing.T) {
 	t.Parallel()
 	s := serveAccessSite(t, "default_permissions: [produce, consume]", "")
 	persistent := mqtttest.Properties{mqtttest.SessionExpiry.Int(3600)}
-	password, token := s.user("listed"), s.token("other")
+	password := s.user("listed")
+	token := s.token("other")
 	for _, v := range []visitor{password, token} {
 		connect := mqtttest.Packet{ClientID: "id-" + v.secret, Properties: persistent}
 		s.mqtt("mqtt", v, connect)

@@ -102,7 +102,8 @@ func (b *authBroker) dial(role string) (*wiretest.Peer, string) {
 	b.t.Cleanup(func() { _ = p.Close() })
 	m := &pulsarpb.CommandConnect{ClientVersion: proto.String("x"), ProtocolVersion: proto.Int32(21)}
 	if token := b.tokens[role]; token != "" {
-		m.AuthMethodName, m.AuthData = proto.String("token"), []byte(token)
+		m.AuthMethodName = proto.String("token")
+		m.AuthData = []byte(token)
 	}
 	return p, b.roundTrip(p, m)
 }
@@ -138,7 +139,8 @@ func TestPulsarPermissionsByRole(t *testing.T) {
 		return &pulsarpb.CommandSubscribe{Topic: proto.String(topic), Subscription: &name, SubType: pulsarpb.CommandSubscribe_Shared.Enum(), ConsumerId: id(1), RequestId: id(7)}
 	}
 	reader := subscribe("r")
-	reader.Durable, reader.ConsumerId = proto.Bool(false), id(2)
+	reader.Durable = proto.Bool(false)
+	reader.ConsumerId = id(2)
 	text := &pulsarpb.Schema{Name: proto.String("t"), Type: pulsarpb.Schema_String.Enum(), SchemaData: []byte{}}
 	for _, action := range []struct {
 		name, allowed string
@@ -168,7 +170,8 @@ func TestPulsarPermissionsByRole(t *testing.T) {
 					got = '-'
 				}
 				denied := strings.Contains(answer, "AuthorizationError")
-				if missing := strings.Contains(action.name, "missing") && (role == "tenantadmin" || role == "root"); got == '-' && denied == missing {
+				missing := strings.Contains(action.name, "missing") && (role == "tenantadmin" || role == "root")
+				if got == '-' && denied == missing {
 					t.Errorf("%s as %s: %s", action.name, role, answer)
 				}
 				if answer := b.roundTrip(p, &pulsarpb.CommandPing{}); !strings.HasPrefix(answer, "PONG") {
@@ -369,7 +372,8 @@ func TestOnlyTheOwnerUsesATransaction(t *testing.T) {
 	b := serveWithAuth(t, "--set", "topics.transactions=true")
 	id := func(n uint64) *uint64 { return &n }
 	owner, _ := b.dial("producer")
-	if got := b.roundTrip(owner, &pulsarpb.CommandTcClientConnectRequest{RequestId: id(1), TcId: id(0)}); strings.Contains(got, "error") {
+	got := b.roundTrip(owner, &pulsarpb.CommandTcClientConnectRequest{RequestId: id(1), TcId: id(0)})
+	if strings.Contains(got, "error") {
 		t.Fatal(got)
 	}
 	if got := b.roundTrip(owner, &pulsarpb.CommandNewTxn{RequestId: id(2), TxnTtlSeconds: id(60_000), TcId: id(0)}); strings.Contains(got, "error") {
@@ -390,7 +394,8 @@ func TestOnlyTheOwnerUsesATransaction(t *testing.T) {
 		{"producer", add("public/default/t"), false}, {"producer", subscribed, false}, {"producer", add("plant/line/t"), true}, {"producer", end, true},
 	} {
 		p, _ := b.dial(step.role)
-		if got := b.roundTrip(p, step.command); strings.Contains(got, "AuthorizationError") == step.allowed || step.allowed && strings.Contains(got, "error") {
+		got := b.roundTrip(p, step.command)
+		if strings.Contains(got, "AuthorizationError") == step.allowed || (step.allowed && strings.Contains(got, "error")) {
 			t.Errorf("%s: %s", step.role, got)
 		}
 		_ = p.Close()
@@ -418,11 +423,13 @@ func TestTransactionMetadataShowsOnlyPermittedTopics(t *testing.T) {
 	}
 	for role, want := range map[string][2]int{"root": {2, 1}, "tenantadmin": {2, 0}, "consumer": {2, 0}, "other": {0, 0}} {
 		status, text := b.request(role, "GET /admin/v3/transactions/transactionMetadata/0/0")
-		if got := [2]int{strings.Count(text, "plant/line/t"), strings.Count(text, "secret")}; status != http.StatusOK || got != want {
+		got := [2]int{strings.Count(text, "plant/line/t"), strings.Count(text, "secret")}
+		if status != http.StatusOK || got != want {
 			t.Errorf("%s: %d %s, want the two topics named %v times", role, status, text, want)
 		}
 	}
-	if status, _ := b.request("none", "GET /admin/v3/transactions/transactionMetadata/0/0"); status != http.StatusUnauthorized {
+	status, _ := b.request("none", "GET /admin/v3/transactions/transactionMetadata/0/0")
+	if status != http.StatusUnauthorized {
 		t.Errorf("without credentials: %d", status)
 	}
 	if status, _ := b.request("tenantadmin", "POST /admin/v3/transactions/abortTransaction/0/0"); status != http.StatusForbidden {
@@ -433,7 +440,8 @@ func TestTransactionMetadataShowsOnlyPermittedTopics(t *testing.T) {
 func TestUnknownTenantIsNotFoundForEveryRole(t *testing.T) {
 	t.Parallel()
 	b := serveWithAuth(t)
-	id, topic := proto.Uint64(1), proto.String("persistent://nobody/line/t")
+	id := proto.Uint64(1)
+	topic := proto.String("persistent://nobody/line/t")
 	for _, role := range []string{"other", "producer", "tenantadmin", "root"} {
 		p, _ := b.dial(role)
 		for _, command := range []proto.Message{
@@ -468,10 +476,12 @@ func TestDashboardReflectsRolePermissions(t *testing.T) {
 		"tenantadmin": {1, console.Access{Produce: true, Consume: true}},
 		"root":        {1, console.Access{Produce: true, Consume: true, Superuser: true}},
 	} {
-		want.access.Enabled, want.access.Role = true, role
+		want.access.Enabled = true
+		want.access.Role = role
 		var page console.TopicPage
 		status, text := b.request(role, "GET "+console.TopicPagePath)
-		if err := json.Unmarshal([]byte(text), &page); err != nil || status != 200 || page.Total != want.topics || len(page.Topics) != want.topics {
+		err := json.Unmarshal([]byte(text), &page)
+		if err != nil || status != 200 || page.Total != want.topics || len(page.Topics) != want.topics {
 			t.Errorf("%s: got %s, want %d topics", role, text, want.topics)
 		}
 		var access console.Access
@@ -496,7 +506,8 @@ func TestOnlyConsumersSeeKeysAndValues(t *testing.T) {
 	}
 	b.request("root", "DELETE "+path+"?force=true")
 	b.request("root", "PUT "+path)
-	if status, text := b.request("root", "GET "+path+console.KeysSuffix); status != http.StatusOK || strings.Contains(text, "secret") {
+	status, text := b.request("root", "GET "+path+console.KeysSuffix)
+	if status != http.StatusOK || strings.Contains(text, "secret") {
 		t.Errorf("a new topic of the same name has the keys %s", text)
 	}
 }
@@ -509,7 +520,8 @@ func (b *authBroker) statusWithHost(role, host, request string) int {
 	if err != nil {
 		b.t.Fatal(err)
 	}
-	r.Host, r.Close = host, true
+	r.Host = host
+	r.Close = true
 	r.Header.Set("Origin", "http://"+host)
 	r.Header.Set("Sec-Fetch-Site", "same-origin")
 	if token := b.tokens[role]; token != "" {

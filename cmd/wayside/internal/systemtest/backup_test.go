@@ -26,7 +26,9 @@ func TestRestoredDeviceHasItsFilesAndStartsQuietly(t *testing.T) {
 	t.Parallel()
 	dir := filepath.Join(t.TempDir(), "device")
 	elsewhere := filepath.Join(dir, "access")
-	data, file, archive := filepath.Join(dir, "data"), filepath.Join(dir, "wayside.yaml"), filepath.Join(t.TempDir(), "b.tar")
+	data := filepath.Join(dir, "data")
+	file := filepath.Join(dir, "wayside.yaml")
+	archive := filepath.Join(t.TempDir(), "b.tar")
 	runWithEnv(t, cmdtest.Env("HOME", dir), "", "init", "--dir", dir).want(t, exit.OK, anything, anything)
 	if err := cmp.Or(os.Mkdir(elsewhere, 0o700), os.Chmod(elsewhere, 0o710)); err != nil {
 		t.Fatal(err)
@@ -100,7 +102,8 @@ func TestRestoredDeviceHasItsFilesAndStartsQuietly(t *testing.T) {
 func withEntry(t *testing.T, backup []byte, h *tar.Header) []byte {
 	t.Helper()
 	var out bytes.Buffer
-	r, w := tar.NewReader(bytes.NewReader(backup)), tar.NewWriter(&out)
+	r := tar.NewReader(bytes.NewReader(backup))
+	w := tar.NewWriter(&out)
 	for {
 		next, err := r.Next()
 		if err != nil {
@@ -123,7 +126,8 @@ func withEntry(t *testing.T, backup []byte, h *tar.Header) []byte {
 
 func TestRestoreRefusesBadArchivesBeforeAnyChange(t *testing.T) {
 	t.Parallel()
-	data, outside := populatedDataDir(t), t.TempDir()
+	data := populatedDataDir(t)
+	outside := t.TempDir()
 	archive := filepath.Join(t.TempDir(), "b.tar")
 	run(t, "", "backup", archive, "--data", data).want(t, exit.OK, anything, "")
 	good, err := os.ReadFile(archive)
@@ -160,7 +164,8 @@ func TestRestoreRefusesBadArchivesBeforeAnyChange(t *testing.T) {
 
 func TestRestoreKeepsAGeneratedEdgeIDOnAnotherMachine(t *testing.T) {
 	t.Parallel()
-	data, archive := filepath.Join(t.TempDir(), "data"), filepath.Join(t.TempDir(), "b.tar")
+	data := filepath.Join(t.TempDir(), "data")
+	archive := filepath.Join(t.TempDir(), "b.tar")
 	edgeID := func(dir string) string {
 		b := serve(t, dir, "--set", "uplink.url=pulsar://"+unusedAddress(t))
 		defer b.stop()
@@ -173,7 +178,8 @@ func TestRestoreKeepsAGeneratedEdgeIDOnAnotherMachine(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := cmp.Or(host.StoreValue(store, "cmd/machine", "another board\nanother system"), store.Close()); err != nil {
+	err = cmp.Or(host.StoreValue(store, "cmd/machine", "another board\nanother system"), store.Close())
+	if err != nil {
 		t.Fatal(err)
 	}
 	restored := filepath.Join(t.TempDir(), "data")

@@ -46,7 +46,8 @@ func unpackBundle(t *testing.T, archive string) map[string]string {
 func fakeJournal(t *testing.T, text string) {
 	dir := t.TempDir()
 	cmdtest.WriteFile(t, filepath.Join(dir, "journalctl.out"), []byte(text))
-	if err := os.WriteFile(filepath.Join(dir, "journalctl"), []byte("#!/bin/sh\nexec cat \"$0.out\"\n"), 0o700); err != nil {
+	err := os.WriteFile(filepath.Join(dir, "journalctl"), []byte("#!/bin/sh\nexec cat \"$0.out\"\n"), 0o700)
+	if err != nil {
 		t.Fatal(err)
 	}
 	t.Setenv("PATH", dir+":"+os.Getenv("PATH"))
@@ -59,8 +60,10 @@ func TestBundleHoldsNoPlantedSecret(t *testing.T) {
 		return name
 	}
 	cert, key := cmdtest.SelfSignedCert(t, "broker")
-	secret, cloud := strings.Repeat(secretMarker, 4), unusedAddress(t)
-	root, device := tokenFor(t, []byte(secret), "root", time.Now().Add(time.Hour)), tokenFor(t, []byte(secret), "device", time.Now().Add(time.Hour))
+	secret := strings.Repeat(secretMarker, 4)
+	cloud := unusedAddress(t)
+	root := tokenFor(t, []byte(secret), "root", time.Now().Add(time.Hour))
+	device := tokenFor(t, []byte(secret), "device", time.Now().Add(time.Hour))
 	common := []string{"log.level=debug", "auth.enabled=true", "auth.superuser_roles=[root]", "auth.token.secret_key_file=" + file("secret", secret),
 		"auth.basic.htpasswd_file=" + file("users", "pump:{SHA}"+secretMarker), "listen.admin_tls=" + anyPort, "listen.mqtt=" + anyPort,
 		"tls.cert_file=" + file("cert", string(cert)), "tls.key_file=" + file("key", string(key)),
@@ -115,7 +118,8 @@ func TestBundleHoldsNoPlantedSecret(t *testing.T) {
 				t.Errorf("too much is redacted:\n%s%s", files["clients.json"], files["refusals.json"])
 			}
 			b.stop()
-			if files = collect("store.json"); !strings.Contains(files["README.txt"], "refusals.json: broker not reachable") {
+			files = collect("store.json")
+			if !strings.Contains(files["README.txt"], "refusals.json: broker not reachable") {
 				t.Errorf("README.txt does not say what is missing:\n%s", files["README.txt"])
 			}
 		})

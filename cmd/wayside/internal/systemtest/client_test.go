@@ -120,7 +120,8 @@ func TestConsumeWaitsForAMissingTopicAndCreatesNothing(t *testing.T) {
 
 func TestClientErrorsIncludeAdvice(t *testing.T) {
 	t.Parallel()
-	b, dir := serveWithAuth(t), t.TempDir()
+	b := serveWithAuth(t)
+	dir := t.TempDir()
 	b.tokens["key"] = "\x01\xfe"
 	for _, c := range []struct {
 		url, role, topic string

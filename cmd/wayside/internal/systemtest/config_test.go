@@ -83,7 +83,8 @@ func TestConfiguredNamespacePoliciesAreReadOnly(t *testing.T) {
 
 	cmdtest.WriteFile(t, "shown.yaml", []byte(run(t, "", "config", "show", "-c", "f.yaml").stdout))
 	written, _ := config.Load("f.yaml", nil, cmdtest.Env())
-	if output, err := config.Load("shown.yaml", nil, cmdtest.Env()); err != nil || !reflect.DeepEqual(output.Namespaces, written.Namespaces) {
+	output, err := config.Load("shown.yaml", nil, cmdtest.Env())
+	if err != nil || !reflect.DeepEqual(output.Namespaces, written.Namespaces) {
 		t.Errorf("shown as %+v, %v", output.Namespaces, err)
 	}
 }

@@ -99,7 +99,8 @@ func TestJWKSIsCachedAcrossRestarts(t *testing.T) {
 	token, _ := jwt.NewWithClaims(jwt.SigningMethodRS256, jwt.MapClaims{"sub": "pump", "aud": "edge"}).SignedString(key)
 	issuer := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, set) }))
 	defer issuer.Close()
-	dir, file := t.TempDir(), filepath.Join(t.TempDir(), "keys")
+	dir := t.TempDir()
+	file := filepath.Join(t.TempDir(), "keys")
 	cmdtest.WriteFile(t, file, []byte(set))
 	for _, tc := range []struct {
 		from, logs, remark, answer string
@@ -114,7 +115,8 @@ func TestJWKSIsCachedAcrossRestarts(t *testing.T) {
 		b.waitLog(tc.logs)
 		_, answer := b.dial("pump")
 		status, _ := b.request("pump", "GET /admin/v2/clusters")
-		if _, health := b.get("/readyz"); !strings.HasPrefix(answer, tc.answer) || status != tc.status || !strings.Contains(health, tc.remark) {
+		_, health := b.get("/readyz")
+		if !strings.HasPrefix(answer, tc.answer) || status != tc.status || !strings.Contains(health, tc.remark) {
 			t.Errorf("%+v: %s, %d, %s", tc, answer, status, health)
 		}
 		b.stop()
@@ -153,12 +155,14 @@ func TestSecretsNeverAppearInOutput(t *testing.T) {
 		return filepath.Join(dir, name)
 	}
 	cert, key := cmdtest.SelfSignedCert(t, "broker")
-	secret, password := strings.Repeat(secretMarker, 4), "pump:"+secretMarker
+	secret := strings.Repeat(secretMarker, 4)
+	password := "pump:" + secretMarker
 	root := tokenFor(t, []byte(secret), "root", time.Now().Add(time.Hour))
 	listenerConfig := []string{"log.level=debug", "auth.enabled=true", "auth.superuser_roles=[root]", "auth.token.secret_key_file=" + file("secret", secret),
 		"auth.basic.htpasswd_file=" + file("users", "pump:{SHA}"+secretMarker), "listen.admin_tls=127.0.0.1:0",
 		"tls.cert_file=" + file("cert", string(cert)), "tls.key_file=" + file("key", string(key))}
-	cloud, env := serve(t, t.TempDir(), setFlags(listenerConfig...)...), cmdtest.Env("SECRET", secretMarker)
+	cloud := serve(t, t.TempDir(), setFlags(listenerConfig...)...)
+	env := cmdtest.Env("SECRET", secretMarker)
 	for _, credential := range [][]string{
 		{"uplink.auth.token=${SECRET}"}, {"uplink.auth.token_file=" + file("token", root+secretMarker)},
 		{"uplink.auth.basic.user=pump", "uplink.auth.basic.password=${SECRET}"},

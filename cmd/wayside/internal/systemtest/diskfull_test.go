@@ -26,7 +26,8 @@ func TestFullDiskRejectsOnlyProducers(t *testing.T) {
 			t.Fatal(err)
 		}
 		o := producerOptions("full")
-		o.DisableBatching, o.SendTimeout = true, 20*time.Second
+		o.DisableBatching = true
+		o.SendTimeout = 20 * time.Second
 		p := newProducer(t, c, o)
 		sent, err := publishUntilRejected(t, p)
 		if !errors.Is(err, pulsar.ErrProducerBlockedQuotaExceeded) {
@@ -36,7 +37,8 @@ func TestFullDiskRejectsOnlyProducers(t *testing.T) {
 			p.Close()
 		}
 		t.Logf("refused after %d of 10 KiB: %v", sent, err)
-		if status, why := b.get("/readyz"); status != http.StatusServiceUnavailable || !strings.Contains(why, "no room") {
+		status, why := b.get("/readyz")
+		if status != http.StatusServiceUnavailable || !strings.Contains(why, "no room") {
 			t.Errorf("health %d %s", status, why)
 		}
 		receive(t, s, sent)
@@ -110,7 +112,8 @@ func TestStartsOnAFullDisk(t *testing.T) {
 			t.Errorf("got %v, want a quota error", err)
 		}
 		p.Close()
-		if status, why := b.get("/readyz"); status != http.StatusServiceUnavailable || !strings.Contains(why, "publishing is refused") {
+		status, why := b.get("/readyz")
+		if status != http.StatusServiceUnavailable || !strings.Contains(why, "publishing is refused") {
 			t.Errorf("health %d %s", status, why)
 		}
 		free()
@@ -147,7 +150,8 @@ func TestAcknowledgedDataDoesNotFillASmallDisk(t *testing.T) {
 				b := serve(t, dir, "--set", "storage.when_full=fail")
 				c := b.client()
 				s := newConsumer(t, c, "kept", "s")
-				p, alone := newProducer(t, c, producerOptions("kept")), newProducer(t, c, producerOptions("nobody-subscribes"))
+				p := newProducer(t, c, producerOptions("kept"))
+				alone := newProducer(t, c, producerOptions("nobody-subscribes"))
 				some := slices.Repeat([]string{strings.Repeat("x", 10<<10)}, 20)
 				for sent := int64(0); sent < 2*size; sent += 2 * 20 * 10 << 10 {
 					publish(t, p, some...)
@@ -175,7 +179,8 @@ func TestVolatileOrMovedDataDirIsReported(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer os.Rename(dir+".gone", dir)
-		if got := run(t, "", "status", "--admin", b.admin); !strings.Contains(got.stdout, "WARNING data_dir_misplaced: data directory was moved") || b.metricValue("wayside_disk_warnings") != 2 {
+		got := run(t, "", "status", "--admin", b.admin)
+		if !strings.Contains(got.stdout, "WARNING data_dir_misplaced: data directory was moved") || b.metricValue("wayside_disk_warnings") != 2 {
 			t.Error(got)
 		}
 	})

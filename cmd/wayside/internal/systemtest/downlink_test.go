@@ -71,13 +71,16 @@ func rawPublisher(t *testing.T, cloud *testBroker) func(*pulsarpb.MessageMetadat
 	if _, err := p.Connect(); err != nil {
 		t.Fatal(err)
 	}
-	id, sequence := proto.Uint64(1), uint64(0)
+	id := proto.Uint64(1)
+	sequence := uint64(0)
 	exchange(&pulsarpb.CommandProducer{
 		Topic: proto.String("persistent://public/default/commands"), ProducerId: id, RequestId: id, InitialSubscriptionName: proto.String("retain"),
 	}, nil, pulsarpb.BaseCommand_PRODUCER_SUCCESS)
 	return func(meta *pulsarpb.MessageMetadata, payload []byte) {
 		sequence++
-		meta.ProducerName, meta.SequenceId, meta.PublishTime = proto.String("app"), &sequence, proto.Uint64(1_700_000_000_000)
+		meta.ProducerName = proto.String("app")
+		meta.SequenceId = &sequence
+		meta.PublishTime = proto.Uint64(1_700_000_000_000)
 		entry, err := wire.Build(meta, payload)
 		if err != nil {
 			t.Fatal(err)
@@ -111,7 +114,8 @@ func TestMalformedCloudEntryIsDeadLetteredAndReported(t *testing.T) {
 // The commands that wait on the former subscription arrive, and those from before it existed do not.
 func TestRenamedDownlinkSubscriptionSkipsNoCommand(t *testing.T) {
 	t.Parallel()
-	cloud, dir := serve(t, t.TempDir()), t.TempDir()
+	cloud := serve(t, t.TempDir())
+	dir := t.TempDir()
 	startEdge := func(id string) *testBroker {
 		e := serve(t, dir, setFlags("edge.id="+id, "uplink.url="+cloud.url, "uplink.downlinks=[{from: commands}]")...)
 		var r api.Status
@@ -122,7 +126,8 @@ func TestRenamedDownlinkSubscriptionSkipsNoCommand(t *testing.T) {
 	}
 	publish := rawPublisher(t, cloud)
 	publish(&pulsarpb.MessageMetadata{}, []byte("early"))
-	e, want := startEdge("pump-7"), ""
+	e := startEdge("pump-7")
+	want := ""
 	for _, id := range []string{"pump-8", "pump-7"} {
 		e.stop()
 		publish(&pulsarpb.MessageMetadata{}, []byte("waiting"))

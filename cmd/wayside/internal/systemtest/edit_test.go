@@ -139,7 +139,8 @@ func TestStartLogsWhatAnEditDoesToStoredState(t *testing.T) {
 
 func TestLoweredLimitsStillDeliverAndForwardStoredMessages(t *testing.T) {
 	t.Parallel()
-	dir, route := t.TempDir(), "uplink.routes=[{from: t}]"
+	dir := t.TempDir()
+	route := "uplink.routes=[{from: t}]"
 	b := serve(t, dir, setFlags("uplink.url=pulsar://"+unusedAddress(t), route, "limits.memory=256MiB")...)
 	client := b.client()
 	newConsumer(t, client, "t", "s").Close()
@@ -167,7 +168,8 @@ func TestLoweredLimitsStillDeliverAndForwardStoredMessages(t *testing.T) {
 			t.Fatalf("got %.10q", got)
 		}
 	}
-	if _, err := newProducer(t, b.client(), options).Send(t.Context(), &pulsar.ProducerMessage{Payload: make([]byte, 100<<10)}); err == nil {
+	_, err := newProducer(t, b.client(), options).Send(t.Context(), &pulsar.ProducerMessage{Payload: make([]byte, 100<<10)})
+	if err == nil {
 		t.Error("a message above the new limit was accepted")
 	}
 }
@@ -251,7 +253,8 @@ func TestMappingEditsKeepQueuesFlowsAndRetainedMessages(t *testing.T) {
 
 func TestFileLimitBelowTheBacklogHoldsOnlyItsProducers(t *testing.T) {
 	t.Parallel()
-	dir, message := t.TempDir(), strings.Repeat("x", 1<<20)
+	dir := t.TempDir()
+	message := strings.Repeat("x", 1<<20)
 	b := serve(t, dir)
 	client := b.client()
 	newConsumer(t, client, "t", "s").Close()
@@ -264,7 +267,8 @@ func TestFileLimitBelowTheBacklogHoldsOnlyItsProducers(t *testing.T) {
 	if _, err := client.CreateProducer(producerOptions("t")); err == nil {
 		t.Error("the topic with the backlog accepts a producer")
 	}
-	commands, producer := newConsumer(t, client, "commands", "s"), newProducer(t, client, producerOptions("commands"))
+	commands := newConsumer(t, client, "commands", "s")
+	producer := newProducer(t, client, producerOptions("commands"))
 	for range 20 {
 		publish(t, producer, message[:10<<10])
 		receive(t, commands, 1)

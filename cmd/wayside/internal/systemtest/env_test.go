@@ -16,7 +16,8 @@ import (
 
 func TestClientCommandsReadTheEnvironment(t *testing.T) {
 	t.Parallel()
-	b, tokenFile := serveWithAuth(t), filepath.Join(t.TempDir(), "token")
+	b := serveWithAuth(t)
+	tokenFile := filepath.Join(t.TempDir(), "token")
 	cmdtest.WriteFile(t, tokenFile, []byte(b.tokens["root"]))
 	env := cmdtest.Env("WAYSIDE_URL", b.url, "WAYSIDE_ADMIN_URL", b.admin, "WAYSIDE_TOKEN_FILE", tokenFile)
 	runWithEnv(t, env, "", "produce", "t", "-m", "x").want(t, exit.OK, anything, anything)

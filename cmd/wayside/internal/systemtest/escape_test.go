@@ -30,12 +30,14 @@ func wantEscaped(t *testing.T, what, text string) {
 
 func TestUntrustedTextIsEscaped(t *testing.T) {
 	t.Parallel()
-	dir, topic := t.TempDir(), "t"+hostile
+	dir := t.TempDir()
+	topic := "t" + hostile
 	b := serve(t, dir, setFlags("log.level=debug", "uplink.url=pulsar://"+unusedAddress(t), `uplink.routes=[{from: "*"}]`)...)
 	c := b.client()
 	consumer := newConsumer(t, c, topic, "s"+hostile)
 	p := newProducer(t, c, pulsar.ProducerOptions{Topic: topic, Name: "p" + hostile})
-	if _, err := p.Send(t.Context(), &pulsar.ProducerMessage{Payload: []byte(hostile), Properties: map[string]string{hostile: hostile}}); err != nil {
+	_, err := p.Send(t.Context(), &pulsar.ProducerMessage{Payload: []byte(hostile), Properties: map[string]string{hostile: hostile}})
+	if err != nil {
 		t.Fatal(err)
 	}
 	b.wantHealth("uplink_offline")
@@ -51,7 +53,8 @@ func TestUntrustedTextIsEscaped(t *testing.T) {
 	}
 	var m messages.JSON
 	res := run(t, "", "consume", topic, "--from", "earliest", "-n", "1", "--json", "--url", b.url)
-	if err := json.Unmarshal([]byte(res.stdout), &m); err != nil || *m.Payload != hostile || m.Properties[hostile] != hostile {
+	err = json.Unmarshal([]byte(res.stdout), &m)
+	if err != nil || *m.Payload != hostile || m.Properties[hostile] != hostile {
 		t.Errorf("escaping changed the JSON values: %q, %v", res.stdout, err)
 	}
 	// A pipe gets the payload unchanged.

@@ -93,7 +93,7 @@ func (r result) want(t *testing.T, code int, stdout, stderr string) {
 		if c.want == anything {
 			continue
 		}
-		if c.want == "" && c.got != "" || !strings.Contains(c.got, c.want) {
+		if (c.want == "" && c.got != "") || !strings.Contains(c.got, c.want) {
 			t.Errorf("%s is %q, want %q", c.name, c.got, c.want)
 		}
 	}

@@ -32,9 +32,15 @@ func (h *healthReport) codes() (codes []string) {
 func (b *testBroker) wantHealth(codes ...string) {
 	t := b.t
 	t.Helper()
-	healthy, e, word, gauge := true, exit.OK, "health   healthy", "1"
+	healthy := true
+	e := exit.OK
+	word := "health   healthy"
+	gauge := "1"
 	if len(codes) > 0 {
-		healthy, e, word, gauge = false, exit.Failure, "health   DEGRADED", "0"
+		healthy = false
+		e = exit.Failure
+		word = "health   DEGRADED"
+		gauge = "0"
 	}
 	var status, ready healthReport
 	cmdtest.Eventually(t, "health problems "+strings.Join(codes, ", "), func() bool {
@@ -128,7 +134,8 @@ func TestEachNewDeadLetterDegradesHealth(t *testing.T) {
 
 func TestIncidentThatWasShownSurvivesAKill(t *testing.T) {
 	t.Parallel()
-	cloud, dir := serve(t, t.TempDir(), setFlags("limits.message_size=64KiB")...), t.TempDir()
+	cloud := serve(t, t.TempDir(), setFlags("limits.message_size=64KiB")...)
+	dir := t.TempDir()
 	b := serve(t, dir, setFlags("uplink.url="+cloud.url, "uplink.routes=[{from: a}]")...)
 	run(t, "", "produce", "a", "-m", strings.Repeat("x", 100<<10), "--url", b.url).want(t, exit.OK, anything, "")
 	b.wantInHealth("uplink_dead_letters")

@@ -15,7 +15,8 @@ import (
 
 func TestHistorySurvivesRestartsAndCrashes(t *testing.T) {
 	t.Parallel()
-	dir, args := t.TempDir(), setFlags("uplink.url=pulsar://127.0.0.1:1", "uplink.routes=[{from: t}]")
+	dir := t.TempDir()
+	args := setFlags("uplink.url=pulsar://127.0.0.1:1", "uplink.routes=[{from: t}]")
 	report := func(b *testBroker) (r history.Report, kinds []history.Kind) {
 		b.getJSON(history.Path, &r)
 		for _, e := range r.Events {
@@ -71,7 +72,8 @@ func TestConfigEndpointMasksSecrets(t *testing.T) {
 	}
 	b := start(t, env, serveArgs(t.TempDir(), setFlags("uplink.url=pulsar://127.0.0.1:1", "uplink.routes=[{from: t}]", "uplink.auth.token=${CLOUD_TOKEN}")...)...).ready()
 	var config console.Config
-	if b.getJSON(console.ConfigPath, &config); !strings.Contains(config.YAML, `token: "***"`) || strings.Contains(config.YAML, "hunter2") {
+	b.getJSON(console.ConfigPath, &config)
+	if !strings.Contains(config.YAML, `token: "***"`) || strings.Contains(config.YAML, "hunter2") {
 		t.Errorf("want the configuration with a masked token, got\n%s", config.YAML)
 	}
 }
@@ -83,7 +85,8 @@ func TestHistoryDatesACrashByTheLastStoredMessage(t *testing.T) {
 	later := time.Now().Truncate(time.Second).Add(time.Second) // events have whole seconds
 	cmdtest.Eventually(t, "the next second", func() bool { return time.Now().After(later) })
 	publish(t, newProducer(t, b.client(), producerOptions("t")), "m")
-	image, copied := crashImage(t, dir), time.Now()
+	image := crashImage(t, dir)
+	copied := time.Now()
 	cmdtest.Eventually(t, "the next second", func() bool { return time.Since(copied) > time.Second })
 	var r history.Report
 	serve(t, image).getJSON(history.Path, &r)

@@ -99,7 +99,8 @@ func TestInitMakesASecuredBrokerAndKeepsItsCredentials(t *testing.T) {
 
 	run(t, "", "init", "--dir", dir, "--force", "--when-full", "fail").want(t, exit.OK, "passwd are unchanged", "wayside.yaml.old")
 	wantUnchanged("ca.crt", "ca.key", "server.key", "passwd")
-	if now := filesIn(dir); now["wayside.yaml.old"] != first["wayside.yaml"] || !strings.Contains(now["wayside.yaml"], `id: "pump-7"`) {
+	now := filesIn(dir)
+	if now["wayside.yaml.old"] != first["wayside.yaml"] || !strings.Contains(now["wayside.yaml"], `id: "pump-7"`) {
 		t.Errorf("--force has lost the name or the old file:\n%s", now["wayside.yaml"])
 	}
 	b.stop()
@@ -140,7 +141,8 @@ func TestInitWithWrongInputChangesNothing(t *testing.T) {
 func TestInitAsksAgainAfterAWrongAnswerAndTestsTheCloud(t *testing.T) {
 	skipIfShort(t)
 	t.Parallel()
-	dir, cloud := filepath.Join(t.TempDir(), "new"), serve(t, t.TempDir())
+	dir := filepath.Join(t.TempDir(), "new")
+	cloud := serve(t, t.TempDir())
 	keys, terminal, _ := openPty(t)
 	answers := []string{"pump 7", "pump-7", "mqtt, pulsar", "maybe", "y", cloud.url, writeInto(t, t.TempDir(), "token", "secret-token\n"), ""}
 	if _, err := io.WriteString(keys, strings.Join(answers, "\n")+"\n\x04"); err != nil { // Ctrl-D ends the last read

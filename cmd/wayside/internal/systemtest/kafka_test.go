@@ -167,7 +167,8 @@ func TestKafkaGroupCollectsNothingWhileTheListenerIsOff(t *testing.T) {
 
 func testKafkaListenerOff(t *testing.T, reset bool) {
 	t.Parallel()
-	dir, small := t.TempDir(), setFlags("storage.quota=1MiB", "storage.keep_acked=0", "storage.when_full=fail", fastMaintenance)
+	dir := t.TempDir()
+	small := setFlags("storage.quota=1MiB", "storage.keep_acked=0", "storage.when_full=fail", fastMaintenance)
 	b := serve(t, dir, "--kafka", anyPort)
 	produce := func(key string) {
 		producer := b.kafkaClient("kafka")

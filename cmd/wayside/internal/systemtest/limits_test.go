@@ -52,7 +52,9 @@ func TestTopicAndSubscriptionLimitsPerRole(t *testing.T) {
 		{"a", "", "PRODUCER_SUCCESS"}, {"b", "", "limits.topics_per_role"}, {"b", "s", "limits.topics_per_role"},
 		{"a", "s", "SUCCESS"}, {"a", "other", "limits.subscriptions_per_role"}, {"t", "s", "SUCCESS"},
 	} {
-		id, topic, got := new(uint64(i)), new("persistent://plant/line/"+step.topic), ""
+		id := new(uint64(i))
+		topic := new("persistent://plant/line/" + step.topic)
+		got := ""
 		if step.subscription == "" {
 			got = b.roundTrip(p, &pulsarpb.CommandProducer{Topic: topic, ProducerId: id, RequestId: id})
 		} else {
@@ -62,11 +64,13 @@ func TestTopicAndSubscriptionLimitsPerRole(t *testing.T) {
 			t.Errorf("%+v: %s", step, got)
 		}
 	}
-	if status, _ := b.request("producer", `POST /admin/v2/schemas/plant/line/none/schema {"type":"STRING","schema":""}`); status != 403 {
+	status, _ := b.request("producer", `POST /admin/v2/schemas/plant/line/none/schema {"type":"STRING","schema":""}`)
+	if status != 403 {
 		t.Errorf("schema upload to a missing topic: got %d, want 403", status)
 	}
 	for _, what := range []string{"b", "b/partitions 2", "a/subscription/other"} {
-		if got := fmt.Sprint(b.request("tenantadmin", "PUT /admin/v2/persistent/plant/line/"+what)); got[0] != '4' || !strings.Contains(got, "_per_role") {
+		got := fmt.Sprint(b.request("tenantadmin", "PUT /admin/v2/persistent/plant/line/"+what))
+		if got[0] != '4' || !strings.Contains(got, "_per_role") {
 			t.Errorf("%s: %s", what, got)
 		}
 	}
@@ -186,7 +190,8 @@ func TestOfflineSubscriptionDoesNotSlowOthers(t *testing.T) {
 		took = append(took, time.Since(start))
 		b.wantPoolsWithinLimits()
 	}
-	first, last := slices.Min(took[:rounds/3]), slices.Min(took[rounds*2/3:])
+	first := slices.Min(took[:rounds/3])
+	last := slices.Min(took[rounds*2/3:])
 	t.Logf("the fastest %d messages took %v at the beginning, %v at the end", each, first, last)
 	if last > 3*first {
 		t.Errorf("the online consumer slowed down: %d messages took %v at first and %v at the end", each, first, last)
@@ -242,7 +247,8 @@ func TestStatsReportAnExceededQuota(t *testing.T) {
 		if next := stats.BacklogQuotaNextCheckSeconds; stats.BacklogSize < 1000 || next < 3400 || next >= 3600 {
 			t.Errorf("%+v", stats)
 		}
-		if _, err := c.CreateProducer(pulsar.ProducerOptions{Topic: name}); err == nil || !strings.Contains(err.Error(), "Quota") {
+		_, err := c.CreateProducer(pulsar.ProducerOptions{Topic: name})
+		if err == nil || !strings.Contains(err.Error(), "Quota") {
 			t.Errorf("new producer: got %v, want a quota error", err)
 		}
 		receive(t, s, 1)

@@ -108,7 +108,8 @@ func TestLookupReturnsPlainAndTLSAddresses(t *testing.T) {
 			var got struct{ BrokerURL, BrokerURLTLS, HTTPURL, HTTPURLTLS string }
 			err = json.NewDecoder(response.Body).Decode(&got)
 			response.Body.Close()
-			plain, secure := b.url, url
+			plain := b.url
+			secure := url
 			if advertised != "" {
 				plain = "pulsar://edge.example" + plain[strings.LastIndex(plain, ":"):]
 				secure = "pulsar+ssl://edge.example" + url[strings.LastIndex(url, ":"):]
@@ -116,7 +117,7 @@ func TestLookupReturnsPlainAndTLSAddresses(t *testing.T) {
 			if strings.Contains(advertised, "://") {
 				plain = advertised
 			}
-			if err != nil || got.BrokerURL != plain || got.BrokerURLTLS != secure || advertised == "" && (got.HTTPURL != b.admin || got.HTTPURLTLS != admin) {
+			if err != nil || got.BrokerURL != plain || got.BrokerURLTLS != secure || (advertised == "" && (got.HTTPURL != b.admin || got.HTTPURLTLS != admin)) {
 				t.Errorf("advertised %q, asked %s: %+v, %v", advertised, from, got, err)
 			}
 		}
@@ -195,7 +196,8 @@ func TestChangedClientCAsCloseOnlyUntrustedConnections(t *testing.T) {
 		return toMQTT, toPulsar
 	}
 	logIn := func(toMQTT, toPulsar *tls.Conn) (*mqtttest.Client, *wiretest.Peer) {
-		c, p := mqtttest.NewClient(t, mqtttest.NewConn(toMQTT, mqtttest.V5)), wiretest.NewPeer(toPulsar, cmdtest.Timeout)
+		c := mqtttest.NewClient(t, mqtttest.NewConn(toMQTT, mqtttest.V5))
+		p := wiretest.NewPeer(toPulsar, cmdtest.Timeout)
 		t.Cleanup(func() { _ = p.Close() })
 		c.Connect(mqtttest.Packet{CleanStart: true})
 		hello := &pulsarpb.CommandConnect{ClientVersion: new("x"), ProtocolVersion: new(int32(21)), AuthMethodName: new("tls")}
@@ -221,7 +223,8 @@ func TestChangedClientCAsCloseOnlyUntrustedConnections(t *testing.T) {
 		t.Error("the untrusted Pulsar client stays connected")
 	}
 	keptMQTT.Ping()
-	if got := (&authBroker{testBroker: b}).roundTrip(keptPulsar, &pulsarpb.CommandPing{}); !strings.HasPrefix(got, "PONG") {
+	got := (&authBroker{testBroker: b}).roundTrip(keptPulsar, &pulsarpb.CommandPing{})
+	if !strings.HasPrefix(got, "PONG") {
 		t.Errorf("the trusted Pulsar client gets %s", got)
 	}
 }

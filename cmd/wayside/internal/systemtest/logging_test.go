@@ -104,7 +104,8 @@ func TestOutageAndRecoveryAreLoggedOnce(t *testing.T) {
 	if warnings := b.logLines("WARN", address); len(warnings) != 1 {
 		t.Errorf("warnings: %v, want one", warnings)
 	}
-	if l := b.logLines("INFO", "uplink recovered"); len(l) != 1 || l[0]["duration"] == nil || l[0]["backlog"] == nil || l[0]["peak_backlog"] == 0.0 {
+	l := b.logLines("INFO", "uplink recovered")
+	if len(l) != 1 || l[0]["duration"] == nil || l[0]["backlog"] == nil || l[0]["peak_backlog"] == 0.0 {
 		t.Errorf("recovery lines: %v, want one with duration and backlog", l)
 	}
 }

@@ -74,7 +74,8 @@ func TestTopicCommands(t *testing.T) {
 	publishBatch(t, c, "temperature", "a", "b", "c")
 	publishBatch(t, c, "wide-partition-1", "d", "e")
 	b.command("topics stats temperature").want(t, exit.OK, "3 messages (", "")
-	if m := commandJSON[[]topics.Message](b, "topics peek temperature -n 2"); len(m) != 2 || *m[0].Payload != "b" || *m[1].Payload != "c" {
+	m := commandJSON[[]topics.Message](b, "topics peek temperature -n 2")
+	if len(m) != 2 || *m[0].Payload != "b" || *m[1].Payload != "c" {
 		t.Errorf("%+v", m)
 	}
 	b.command("topics peek wide").want(t, exit.OK, " in partition-1", "")
@@ -127,7 +128,8 @@ func TestSubscriptionCommands(t *testing.T) {
 	res.want(t, exit.OK, "archive on t is abandoned: it has no consumer", "")
 	res.want(t, exit.OK, "received 5 messages without acknowledging them", "")
 	receive(t, consumer, 5)
-	if s := commandJSON[[]topics.Subscription](b, "subscriptions list public/default --stuck-after 0"); s[0].State != "no consumer" || s[0].Backlog != 5 || s[1].State != "ok" || s[1].LastAck.IsZero() {
+	s := commandJSON[[]topics.Subscription](b, "subscriptions list public/default --stuck-after 0")
+	if s[0].State != "no consumer" || s[0].Backlog != 5 || s[1].State != "ok" || s[1].LastAck.IsZero() {
 		t.Errorf("%+v", s)
 	}
 
@@ -297,7 +299,8 @@ func TestPermissionCommands(t *testing.T) {
 func TestAdminCommandsHandleHostileNames(t *testing.T) {
 	t.Parallel()
 	b := serve(t, t.TempDir(), setFlags("uplink.url=pulsar://127.0.0.1:1", `uplink.routes=[{from: other}]`)...)
-	c, topic := b.client(), "t%2F?#"+hostile
+	c := b.client()
+	topic := "t%2F?#" + hostile
 	for _, name := range []string{"..", "a/b?c", hostile} {
 		newConsumer(t, c, topic, name).Close()
 	}
@@ -318,7 +321,8 @@ func TestAdminCommandsHandleHostileNames(t *testing.T) {
 	for _, name := range []string{"..", "a/b?c"} {
 		b.command("subscriptions delete -y --force", topic, name).want(t, exit.OK, "deleted", anything)
 	}
-	if left := commandJSON[[]topics.Subscription](b, "subscriptions list", topic); len(left) != 1 || left[0].Name != hostile {
+	left := commandJSON[[]topics.Subscription](b, "subscriptions list", topic)
+	if len(left) != 1 || left[0].Name != hostile {
 		t.Errorf("%+v", left)
 	}
 }
@@ -363,7 +367,8 @@ func TestConsumeSelectsTopicsKeysAndTimes(t *testing.T) {
 	p := start(t, cmdtest.Env(), "consume", "tempa", "new-*", "-n", "1", "--url", b.url)
 	p.waitFor("the notices", func() bool { return len(p.lines) == 3 })
 	send("new-1", "", "7")
-	if code := p.wait(); code != exit.OK || p.stdout.String() != "7\n" || !strings.Contains(p.stderr(), "did you mean temp-a?\nno topic matches") {
+	code := p.wait()
+	if code != exit.OK || p.stdout.String() != "7\n" || !strings.Contains(p.stderr(), "did you mean temp-a?\nno topic matches") {
 		t.Errorf("exit %d: %q, %s", code, &p.stdout, p.stderr())
 	}
 }

@@ -28,7 +28,8 @@ func (b *testBroker) pulsarCommand(args string) result {
 // wantSorted checks the lines of standard output, whatever their order.
 func (r result) wantSorted(t *testing.T, lines ...string) {
 	t.Helper()
-	if got := slices.Sorted(slices.Values(strings.Split(strings.TrimSpace(r.stdout), "\n"))); r.code != exit.OK || !slices.Equal(got, lines) {
+	got := slices.Sorted(slices.Values(strings.Split(strings.TrimSpace(r.stdout), "\n")))
+	if r.code != exit.OK || !slices.Equal(got, lines) {
 		t.Errorf("got %+v, want %q", r, lines)
 	}
 }
@@ -53,7 +54,8 @@ func TestCommandsReadMQTTNames(t *testing.T) {
 	b.pulsarCommand("consume $SYS/#").want(t, exit.Failure, "", "stores no MQTT messages with this name")
 
 	for _, verb := range []string{"peek", "keys"} {
-		one, all := b.command("topics "+verb+" home/boiler/temperature"), b.command("topics "+verb+" home/#")
+		one := b.command("topics " + verb + " home/boiler/temperature")
+		all := b.command("topics " + verb + " home/#")
 		one.want(t, exit.OK, "v1\n", "")
 		all.want(t, exit.OK, "v2\n", "")
 		if strings.Count(one.stdout, "\n") != 2 || strings.Count(all.stdout, "\n") != 3 {

@@ -17,7 +17,8 @@ func TestTargetsOfTheBrokerAreNotPartitionedByTheirFirstClient(t *testing.T) {
 	defer c.Close()
 	produceRecord(t, b.kafkaClient("kafka", kgo.AllowAutoTopicCreation()), "key", "1") // to readings
 	for topic, want := range map[string]int{"out": 1, "bad": 1, "clean-raw-1": 1, "readings": 1, "landing": 1, "mqtt": 1, "wayside.dlq": 1, "in": 2} {
-		if got, err := c.TopicPartitions(topic); err != nil || len(got) != want || want == 1 && got[0] != "persistent://public/default/"+topic {
+		got, err := c.TopicPartitions(topic)
+		if err != nil || len(got) != want || (want == 1 && got[0] != "persistent://public/default/"+topic) {
 			t.Errorf("%s: got %q and %v, want %d", topic, got, err, want)
 		}
 	}

@@ -46,7 +46,7 @@ func TestCorruptDataFileIsQuarantinedAndLoggedOnce(t *testing.T) {
 				t.Errorf("%d of %d bytes were kept: %v", len(kept), len(damaged), err)
 			}
 			logged := b.errorLines()
-			if len(logged) != 1 || !strings.Contains(logged[0], filepath.Base(quarantined[0])) || !strings.Contains(logged[0], "lost") && !strings.Contains(logged[0], "starts empty") {
+			if len(logged) != 1 || !strings.Contains(logged[0], filepath.Base(quarantined[0])) || (!strings.Contains(logged[0], "lost") && !strings.Contains(logged[0], "starts empty")) {
 				t.Errorf("error lines = %q, want one that names the quarantined file", logged)
 			}
 			var ready health.Report
@@ -61,7 +61,8 @@ func TestCorruptDataFileIsQuarantinedAndLoggedOnce(t *testing.T) {
 			if logged := b.errorLines(); len(logged) > 0 || b.metric("wayside_store_recovery_notes") != "0" {
 				t.Errorf("error lines after the second start = %q, want none", logged)
 			}
-			if again, err := filepath.Glob(filepath.Join(dir, "*damaged*")); err != nil || !slices.Equal(again, quarantined) {
+			again, err := filepath.Glob(filepath.Join(dir, "*damaged*"))
+			if err != nil || !slices.Equal(again, quarantined) {
 				t.Errorf("quarantined files changed to %q", again)
 			}
 			b.stop()
@@ -87,7 +88,8 @@ func TestMessageIDsIncreaseAcrossCrashes(t *testing.T) {
 		b.getJSON("/admin/v2/persistent/public/default/ids/stats", &stats)
 		return stats.StorageSize == 0
 	})
-	cut, torn := crashImage(t, dir), crashImage(t, dir)
+	cut := crashImage(t, dir)
+	torn := crashImage(t, dir)
 	// Tear the last commit, which ends at the last nonzero byte.
 	editFiles(t, torn, "journal-*.seg", func(b []byte) []byte {
 		if end := len(bytes.TrimRight(b, "\x00")); end > 4096 {
@@ -208,7 +210,8 @@ func TestReadingOverReclaimedEntriesIsHealthy(t *testing.T) {
 	dir := t.TempDir()
 	b := serve(t, dir)
 	c := b.client()
-	s, p := newConsumer(t, c, "t", "s"), newProducer(t, c, producerOptions("t"))
+	s := newConsumer(t, c, "t", "s")
+	p := newProducer(t, c, producerOptions("t"))
 	for i := range n {
 		publish(t, p, fmt.Sprintf("%010000d", i))
 		m, err := s.Receive(t.Context())
@@ -254,7 +257,9 @@ func TestReadingOverReclaimedEntriesIsHealthy(t *testing.T) {
 func TestDamagedPageAffectsOnlyItsTopic(t *testing.T) {
 	t.Parallel()
 	const topics, perTopic = 4, 700
-	dir, settings := t.TempDir(), setFlags("storage.quota=4MiB", "storage.file_limit=16MiB") // the journal is too small for topic 0
+	// the journal is too small for topic 0
+	dir := t.TempDir()
+	settings := setFlags("storage.quota=4MiB", "storage.file_limit=16MiB")
 	b := serve(t, dir, settings...)
 	for i := range topics {
 		body := fmt.Sprintf("topic %d %01000d", i, 0)
@@ -282,7 +287,8 @@ func TestDamagedPageAffectsOnlyItsTopic(t *testing.T) {
 		t.Errorf("the metric is %s, the status says %d", got, lost)
 	}
 	for i := range topics {
-		topic, want := fmt.Sprint("t", i), perTopic
+		topic := fmt.Sprint("t", i)
+		want := perTopic
 		if i == 0 {
 			want -= lost
 		}

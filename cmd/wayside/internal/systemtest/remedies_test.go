@@ -86,7 +86,8 @@ func (s *remedySite) overfill(config string) {
 
 // queueForAbsentClient queues n messages of 8 KiB for an MQTT session.
 func (s *remedySite) queueForAbsentClient(n int) {
-	absent, sensor := s.connectMQTT(awkwardName, ""), s.connectMQTT("sensor", "")
+	absent := s.connectMQTT(awkwardName, "")
+	sensor := s.connectMQTT("sensor", "")
 	absent.Subscribe("a", 1)
 	absent.Disconnect()
 	for i := range n {
@@ -127,7 +128,8 @@ func (s *remedySite) changeAddress() {
 	}
 	dir := s.t.TempDir()
 	run(s.t, "", "init", "--yes", "--dir", dir).want(s.t, exit.OK, anything, anything)
-	certFile, keyFile := filepath.Join(dir, "server.crt"), filepath.Join(dir, "server.key")
+	certFile := filepath.Join(dir, "server.crt")
+	keyFile := filepath.Join(dir, "server.key")
 	ca, caErr := tls.LoadX509KeyPair(filepath.Join(dir, "ca.crt"), filepath.Join(dir, "ca.key"))
 	server, err := tls.LoadX509KeyPair(certFile, keyFile)
 	if err := errors.Join(caErr, err); err != nil {
@@ -366,7 +368,7 @@ func (s *remedySite) runAsPrinted(command string) {
 	}
 	res := run(s.t, "", slices.Insert(args, end, flags...)...)
 	mayFail := readOnly.MatchString(command) || strings.Contains(command, "dlq retry") // the cloud refuses the message again
-	if res.code == exit.Usage || res.code != exit.OK && !mayFail {
+	if res.code == exit.Usage || (res.code != exit.OK && !mayFail) {
 		s.t.Fatalf("wayside %s: %+v", command, res)
 	}
 }
@@ -417,7 +419,8 @@ var (
 func printedCommands(t *testing.T, dir string) (found []string) {
 	// The errors and reasons of these functions reach health through another package.
 	indirect := []string{"evaluateLocked", "parseUser", "DescribeSuspended", "reserveLocked", "Warnings", "removalReason"}
-	declarations, used := map[string][]ast.Node{}, map[ast.Node]bool{}
+	declarations := map[string][]ast.Node{}
+	used := map[ast.Node]bool{}
 	var queue []ast.Node
 	files, _ := filepath.Glob(filepath.Join(dir, "*.go")) // the pattern is valid
 	for _, name := range slices.DeleteFunc(files, func(name string) bool { return strings.HasSuffix(name, "_test.go") }) {
@@ -456,7 +459,8 @@ func printedCommands(t *testing.T, dir string) (found []string) {
 			ast.Inspect(declaration, func(n ast.Node) bool {
 				switch n := n.(type) {
 				case *ast.CallExpr:
-					if f, ok := n.Fun.(*ast.SelectorExpr); ok && slices.Contains([]string{"Info", "Warn", "Error", "RequestErrorf"}, f.Sel.Name) {
+					f, ok := n.Fun.(*ast.SelectorExpr)
+					if ok && slices.Contains([]string{"Info", "Warn", "Error", "RequestErrorf"}, f.Sel.Name) {
 						return false // a log line or a response
 					}
 				case *ast.Ident:

@@ -85,7 +85,8 @@ func TestOnlyAdministratorsChangeInternalSubscriptions(t *testing.T) {
 
 func TestClientsCannotUseInternalObjects(t *testing.T) {
 	t.Parallel()
-	id, text := proto.Uint64, proto.String
+	id := proto.Uint64
+	text := proto.String
 	subscribe := func(topic, name string, durable bool) *pulsarpb.CommandSubscribe {
 		return &pulsarpb.CommandSubscribe{Topic: &topic, Subscription: &name, Durable: &durable, SubType: pulsarpb.CommandSubscribe_Shared.Enum(), ConsumerId: id(1), RequestId: id(1)}
 	}

@@ -101,7 +101,8 @@ func TestRulesTestExplainsWrongUsage(t *testing.T) {
 
 func listRules(t *testing.T, b *testBroker) (all []rulesapi.Rule) {
 	t.Helper()
-	if err := json.Unmarshal([]byte(run(t, "", "rules", "list", "--json", "--admin", b.admin).stdout), &all); err != nil {
+	err := json.Unmarshal([]byte(run(t, "", "rules", "list", "--json", "--admin", b.admin).stdout), &all)
+	if err != nil {
 		t.Fatal(err)
 	}
 	return all
@@ -123,7 +124,8 @@ func TestRulesAppearInStatusHealthAndMetrics(t *testing.T) {
 	}
 	b.wantResponse("GET /metrics", 200, `wayside_rule_rejected_total{cluster="standalone",rule="hot"} 1`)
 	var s struct{ Sections struct{ Rules []any } }
-	if err := json.Unmarshal([]byte(run(t, "", "status", "--json", "--admin", b.admin).stdout), &s); err != nil || len(s.Sections.Rules) != 3 {
+	err := json.Unmarshal([]byte(run(t, "", "status", "--json", "--admin", b.admin).stdout), &s)
+	if err != nil || len(s.Sections.Rules) != 3 {
 		t.Errorf("status has the rules %+v: %v", s.Sections.Rules, err)
 	}
 	run(t, "", "subscriptions", "list", "boilers", "--admin", b.admin).want(t, exit.OK, "system", "")
@@ -154,7 +156,8 @@ func TestInvalidReloadChangesNeitherRulesNorAnythingElse(t *testing.T) {
 
 	write("debug", "{from: y}", "{name: second, from: a, to: b, where: 'valeu.x'}")
 	b.signals <- syscall.SIGHUP
-	if p := fmt.Sprint(b.waitLog("failed to reload the configuration")["problem"]); !strings.HasPrefix(p, file+":3:48: rules[0].where: ") {
+	p := fmt.Sprint(b.waitLog("failed to reload the configuration")["problem"])
+	if !strings.HasPrefix(p, file+":3:48: rules[0].where: ") {
 		t.Errorf("problem %s", p)
 	}
 	write("debug", "{name: y, from: y}, {name: y, from: z}", "{name: second, from: a, to: b}")
@@ -163,7 +166,8 @@ func TestInvalidReloadChangesNeitherRulesNorAnythingElse(t *testing.T) {
 	if _, after := b.get("/admin/v2/wayside/config"); after != before || !strings.Contains(after, "name: first") {
 		t.Errorf("the configuration changed from\n%s\nto\n%s", before, after)
 	}
-	if all := listRules(t, b); len(all) != 1 || all[0].Name != "first" || strings.Count(b.stderr(), "configuration changed") != 1 {
+	all := listRules(t, b)
+	if len(all) != 1 || all[0].Name != "first" || strings.Count(b.stderr(), "configuration changed") != 1 {
 		t.Errorf("rules %+v, log:\n%s", all, b.stderr())
 	}
 	run(t, "", "produce", "a", "--url", b.url, "-m", "1").want(t, exit.OK, "1 confirmed", "")

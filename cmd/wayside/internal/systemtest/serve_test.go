@@ -201,7 +201,8 @@ func TestReload(t *testing.T) {
 	b := serve(t, filepath.Join(root, "data"), "-c", file)
 	write("limits: {conections: 10}\n")
 	b.signals <- syscall.SIGHUP
-	if p := b.waitLog("failed to reload the configuration")["problem"]; p != file+":1:10: limits.conections: unknown key, did you mean limits.connections?" {
+	p := b.waitLog("failed to reload the configuration")["problem"]
+	if p != file+":1:10: limits.conections: unknown key, did you mean limits.connections?" {
 		t.Errorf("problem %v", p)
 	}
 	write("limits: {connections: 20}\nlog: {level: debug}\n")
@@ -229,7 +230,8 @@ func TestReloadRoutes(t *testing.T) {
 	b := serve(t, filepath.Join(root, "data"), "-c", file)
 	write("{name: a, from: a}, {name: a, from: b}")
 	b.signals <- syscall.SIGHUP
-	if p := b.waitLog("failed to reload the configuration")["problem"]; !strings.Contains(fmt.Sprint(p), "route a: duplicate name") {
+	p := b.waitLog("failed to reload the configuration")["problem"]
+	if !strings.Contains(fmt.Sprint(p), "route a: duplicate name") {
 		t.Errorf("problem %v", p)
 	}
 	write("{name: a, from: a, rate_limit: 2KiB}, {name: b, from: b, to: arrived}")

@@ -29,7 +29,8 @@ const adminPasswords = "admin:{SHA}W6ph5Mm5Pz8GgiULbPgzG37mj9g=\n"
 func securedConfig(t *testing.T, listen string) (file, data string) {
 	t.Helper()
 	dir := t.TempDir()
-	file, data = filepath.Join(dir, "wayside.yaml"), filepath.Join(dir, strings.Repeat("d", 120))
+	file = filepath.Join(dir, "wayside.yaml")
+	data = filepath.Join(dir, strings.Repeat("d", 120))
 	text := fmt.Sprintf("storage: {path: %s}\nlog: {format: json}\nlisten: %s\n"+
 		"auth: {enabled: true, superuser_roles: [admin], basic: {htpasswd_file: %s/passwd}}\n", data, listen, dir)
 	if strings.Contains(listen, "_tls") {
@@ -77,7 +78,8 @@ func TestBrokerStartsWithoutItsSocket(t *testing.T) {
 	cmdtest.WriteFile(t, host.SocketPath(dir), []byte("not ours"))
 	b := serve(t, dir)
 	b.stop()
-	if _, err := os.Stat(host.SocketPath(dir)); err != nil || !strings.Contains(b.stderr(), "failed to create the local socket") {
+	_, err := os.Stat(host.SocketPath(dir))
+	if err != nil || !strings.Contains(b.stderr(), "failed to create the local socket") {
 		t.Error(err, b.stderr())
 	}
 }
@@ -165,7 +167,8 @@ func TestCommandsFindTheInstalledBroker(t *testing.T) {
 	defer b.stop()
 	for _, args := range [][]string{{"reload"}, {"config", "check", "--against-running"}, {"produce", "t", "-m", "1"}} {
 		var out strings.Builder
-		if code := cli.Run(t.Context(), command.Env{Stdout: &out, Stderr: &out, LookupEnv: cmdtest.Env(), InstalledConfig: file}, args); code != exit.OK {
+		code := cli.Run(t.Context(), command.Env{Stdout: &out, Stderr: &out, LookupEnv: cmdtest.Env(), InstalledConfig: file}, args)
+		if code != exit.OK {
 			t.Errorf("%s: exit %d: %s", args, code, &out)
 		}
 	}

@@ -54,14 +54,19 @@ func (b *testBroker) wantReady() {
 // wantCommandsDelivered requires that MQTT and Pulsar topics without a backlog work.
 func (b *testBroker) wantCommandsDelivered() {
 	b.t.Helper()
-	pump, panel, c := b.connectMQTT("pump", ""), b.connectMQTT("panel", ""), b.client()
+	pump := b.connectMQTT("pump", "")
+	panel := b.connectMQTT("panel", "")
+	c := b.client()
 	defer c.Close()
 	pump.Subscribe("cmnd/pump", 1)
-	valve, p := newConsumer(b.t, c, "valve", "s"), newProducer(b.t, c, producerOptions("valve"))
+	valve := newConsumer(b.t, c, "valve", "s")
+	p := newProducer(b.t, c, producerOptions("valve"))
 	for _, command := range bodies("open", 20) {
 		panel.Publish(mqtttest.Packet{Topic: "cmnd/pump", Payload: command, QoS: 1})
 		publish(b.t, p, command)
-		if overMQTT, overPulsar := pump.Receive().Payload, receive(b.t, valve, 1)[0]; overMQTT != command || overPulsar != command {
+		overMQTT := pump.Receive().Payload
+		overPulsar := receive(b.t, valve, 1)[0]
+		if overMQTT != command || overPulsar != command {
 			b.t.Fatalf("got %q and %q, want %q", overMQTT, overPulsar, command)
 		}
 	}
@@ -120,7 +125,8 @@ func TestStoreDrainsOnADiskThatAnotherProgramFilled(t *testing.T) {
 	edgetest.OnSmallDisk(t, 384<<20, func(t *testing.T, dir string) {
 		b := serveMQTT(t, dir, "storage.when_full=fail", `mqtt.mappings=[{filter: "tele/#", topic: telemetry}]`)
 		defer b.stop()
-		c, sensor := b.client(), b.connectMQTT("sensor", "")
+		c := b.client()
+		sensor := b.connectMQTT("sensor", "")
 		defer c.Close()
 		newConsumer(t, c, "telemetry", "archive").Close()
 		sensor.Publish(sensorMessage("tele/a", 0))
@@ -138,7 +144,8 @@ func TestStoreDrainsOnADiskThatAnotherProgramFilled(t *testing.T) {
 
 func TestHealthNamesTheCommandThatFreesTheStore(t *testing.T) {
 	t.Parallel()
-	dir, settings := t.TempDir(), []string{"storage.quota=2MiB", "storage.when_full=fail", `mqtt.mappings=[{filter: "tele/#", topic: telemetry}]`}
+	dir := t.TempDir()
+	settings := []string{"storage.quota=2MiB", "storage.when_full=fail", `mqtt.mappings=[{filter: "tele/#", topic: telemetry}]`}
 	b := serveMQTT(t, dir, settings...)
 	c := b.client()
 	newConsumer(t, c, "telemetry", "archive")
@@ -166,7 +173,8 @@ func floodAbsentSubscriber(t *testing.T, dir string, messages int, retain bool, 
 	for first := 0; first < messages; first += window {
 		for i := first; i < first+window; i++ {
 			m := sensorMessage(fmt.Sprint("data/", i%topics), i)
-			m.Retain, m.ID = retain, uint16(i+1)
+			m.Retain = retain
+			m.ID = uint16(i + 1)
 			sensor.Send(m)
 		}
 		for i := first; i < first+window; i++ {
@@ -181,13 +189,13 @@ func floodAbsentSubscriber(t *testing.T, dir string, messages int, retain bool, 
 		err := json.Unmarshal([]byte(run(t, "", "status", "--json", "--admin", b.admin).stdout), &report)
 		return err == nil && status.QueuedMessages+status.Dropped.QueueFull == int64(messages)
 	})
-	if status.QueuedMessages < 50 || retain && status.RetainedMessages != topics {
+	if status.QueuedMessages < 50 || (retain && status.RetainedMessages != topics) {
 		t.Errorf("%d messages are queued and %d retained", status.QueuedMessages, status.RetainedMessages)
 	}
 	absent = b.connectMQTT("absent", "")
 	for i, last := 0, -1; last != messages-1; i++ { // the queue has the newest messages
 		previous := last
-		if _, err := fmt.Sscan(absent.Receive().Payload, &last); err != nil || i > 0 && last != previous+1 {
+		if _, err := fmt.Sscan(absent.Receive().Payload, &last); err != nil || (i > 0 && last != previous+1) {
 			t.Fatalf("got message %d after %d: %v", last, previous, err)
 		}
 	}
@@ -212,7 +220,8 @@ func TestDropOldestKeepsAcceptingMessagesOnASmallDisk(t *testing.T) {
 	edgetest.OnSmallDisk(t, 32<<20, func(t *testing.T, dir string) {
 		b := serveMQTT(t, dir, "storage.when_full=drop-oldest", `mqtt.mappings=[{filter: "tele/#", topic: telemetry}]`)
 		defer b.stop()
-		c, sensor := b.client(), b.connectMQTT("sensor", "")
+		c := b.client()
+		sensor := b.connectMQTT("sensor", "")
 		defer c.Close()
 		newConsumer(t, c, "telemetry", "archive").Close()
 		for i := range 8000 { // twice the size of the disk

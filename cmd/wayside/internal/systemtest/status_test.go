@@ -108,7 +108,8 @@ func TestBacklogsCountMessagesNotBatches(t *testing.T) {
 		Subscriptions map[string]struct{ MsgBacklog int64 }
 	}
 	b.getJSON("/admin/v2/persistent/public/default/t/stats?waysideCountMessages=true", &page)
-	if all := page.Subscriptions; len(all) != 2 || all["local"].MsgBacklog != 9 || all["wayside.uplink.t"].MsgBacklog != 112 {
+	all := page.Subscriptions
+	if len(all) != 2 || all["local"].MsgBacklog != 9 || all["wayside.uplink.t"].MsgBacklog != 112 {
 		t.Errorf("backlogs on the topic page: %+v, want 9 and 112", all)
 	}
 }

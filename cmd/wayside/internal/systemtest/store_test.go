@@ -27,7 +27,8 @@ func populatedDataDir(t *testing.T) string {
 
 func TestStoreCommandsRejectUnusableDirectories(t *testing.T) {
 	t.Parallel()
-	dir, nothing := filepath.Join(t.TempDir(), "data"), t.TempDir()
+	dir := filepath.Join(t.TempDir(), "data")
+	nothing := t.TempDir()
 	b := serve(t, dir)
 	defer b.stop()
 	for _, name := range []string{"stat", "check", "repair", "compact"} {
@@ -52,7 +53,8 @@ func TestStoreStatCheckCompact(t *testing.T) {
 	run(t, "", "store", "stat", dir).want(t, exit.OK, "persistent://public/default/pump, ", "")
 	var r store.Report
 	res := run(t, "", "store", "stat", dir, "--json", "-n", "1")
-	if err := json.Unmarshal([]byte(res.stdout), &r); err != nil || r.Entries == 0 || r.Topics != 1 || len(r.Largest) != 1 || r.JournalBytes == 0 || r.Format == 0 || len(r.RecoveryNotes) > 0 {
+	err := json.Unmarshal([]byte(res.stdout), &r)
+	if err != nil || r.Entries == 0 || r.Topics != 1 || len(r.Largest) != 1 || r.JournalBytes == 0 || r.Format == 0 || len(r.RecoveryNotes) > 0 {
 		t.Errorf("%v: %s", err, res.stdout)
 	}
 	run(t, "", "store", "check", dir).want(t, exit.OK, dir+": ok, 1 topic, ", "")

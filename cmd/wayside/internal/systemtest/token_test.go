@@ -16,7 +16,8 @@ import (
 func TestTokenCommands(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	secret, private := filepath.Join(dir, "secret"), filepath.Join(dir, "private")
+	secret := filepath.Join(dir, "secret")
+	private := filepath.Join(dir, "private")
 	run(t, "", "token", "keygen", secret).want(t, exit.OK, "", "")
 	run(t, "", "token", "keygen", secret).want(t, exit.Failure, "", "wayside: file already exists: "+secret+": existing tokens may depend on it; choose another name or remove it\n")
 	if info, err := os.Stat(secret); err != nil || info.Mode().Perm() != 0o600 || info.Size() != 32 {
@@ -38,7 +39,8 @@ func TestTokenCommands(t *testing.T) {
 		if res.code != exit.OK {
 			t.Fatal(res)
 		}
-		token, file := res.stdout, filepath.Join(dir, "token")
+		token := res.stdout
+		file := filepath.Join(dir, "token")
 		cmdtest.WriteFile(t, file, []byte(token))
 		if res := run(t, "", "token", "verify", file, "--key", checks); res.code != exit.OK || !strings.HasPrefix(res.stdout, "role ops, expires 2") {
 			t.Errorf("by %s: %+v", checks, res)
@@ -52,7 +54,8 @@ func TestTokenCommands(t *testing.T) {
 			t.Errorf("by another key: %+v", res)
 		}
 	}
-	if res := run(t, "", "status", "--admin", b.admin); res.code != exit.Failure || !strings.Contains(res.stderr, "--token-file") {
+	res := run(t, "", "status", "--admin", b.admin)
+	if res.code != exit.Failure || !strings.Contains(res.stderr, "--token-file") {
 		t.Errorf("without a token: %+v", res)
 	}
 	if res := run(t, "", "token", "create", "ops", "--key", private+".pub"); res.code != exit.Usage || !strings.Contains(res.stderr, "use the private key") {

@@ -41,7 +41,8 @@ func TestDLQCommands(t *testing.T) {
 	o := dlq("list", "-n", "2")
 	o.want(t, exit.OK, "more results: continue with --from ", "")
 	lines := strings.Split(o.stdout, "\n")
-	first, second := strings.Fields(lines[1]), strings.Fields(lines[2])
+	first := strings.Fields(lines[1])
+	second := strings.Fields(lines[2])
 	if lines[0][:2] != "ID" || first[1] != "persistent://public/default/in-a" || first[2] != "7" || !strings.HasSuffix(lines[1], "the message exceeds the cloud's size limit") || second[1] != "cloud" {
 		t.Fatalf("%s", o.stdout)
 	}
@@ -64,7 +65,8 @@ func TestDLQCommands(t *testing.T) {
 		"wayside: retry failed, message kept: "+third+": the dead letter cannot be retried: it has no target\n")
 	o = run(t, "", "consume", "local", "--url", b.url, "-s", "x", "--from", "earliest", "-n", "1", "--json")
 	var m messages.JSON
-	if err := json.Unmarshal([]byte(o.stdout), &m); err != nil || *m.Payload != "down" || m.Properties["unit"] != "C" || len(m.Properties) != 1 {
+	err := json.Unmarshal([]byte(o.stdout), &m)
+	if err != nil || *m.Payload != "down" || m.Properties["unit"] != "C" || len(m.Properties) != 1 {
 		t.Errorf("%s, %v", o.stdout, err)
 	}
 	dlq("list", "--json").want(t, exit.OK, `{"messages":[{"id":"`, "")

@@ -32,7 +32,8 @@ func TestUplink(t *testing.T) {
 
 	routes := `[{from: public/default/temperature, to: "{edge}-{topic}", compression: zstd}, {from: "alarm*", to: "{edge}-{topic}", forward: acknowledged, subscription: panel}]`
 	e := serve(t, filepath.Join(root, "edge"), "--set", "edge.id=pump-7", "--set", "uplink.url=pulsar://"+address, "--set", "uplink.routes="+routes)
-	if line := e.waitLog("uplink"); line["target"] != "pulsar://"+address || line["routes"] != 2.0 || line["edge_id"] != "pump-7" {
+	line := e.waitLog("uplink")
+	if line["target"] != "pulsar://"+address || line["routes"] != 2.0 || line["edge_id"] != "pump-7" {
 		t.Errorf("start line %v", line)
 	}
 	run(t, "1\n2\n3\n", "produce", "temperature", "--url", e.url, "-k", "sensor-1").want(t, exit.OK, "3 confirmed", "")
@@ -86,7 +87,8 @@ func serveOffline(t *testing.T, file, routes string) *testBroker {
 
 func writeUplinkConfig(t *testing.T, file, routes string) {
 	t.Helper()
-	if err := os.WriteFile(file, []byte("edge: {id: e1}\nuplink:\n  url: pulsar://127.0.0.1:1\n  routes: "+routes+"\n"), 0o600); err != nil {
+	err := os.WriteFile(file, []byte("edge: {id: e1}\nuplink:\n  url: pulsar://127.0.0.1:1\n  routes: "+routes+"\n"), 0o600)
+	if err != nil {
 		t.Fatal(err)
 	}
 }
@@ -114,7 +116,8 @@ func TestUplinkControl(t *testing.T) {
 	o := up("status")
 	o.want(t, exit.OK, "ROUTE  STATE   TOPICS  BACKLOG  BYTES", "")
 	lines := routeTable(o)
-	if f := strings.Fields(lines[1]); len(lines) != 3 || f[0] != "a" || f[1] != "paused" || f[2] != "1" || f[3] != "1" || !strings.Contains(lines[1], "2.0 KiB/s") || !strings.Contains(lines[1], "Z  in-a") {
+	f := strings.Fields(lines[1])
+	if len(lines) != 3 || f[0] != "a" || f[1] != "paused" || f[2] != "1" || f[3] != "1" || !strings.Contains(lines[1], "2.0 KiB/s") || !strings.Contains(lines[1], "Z  in-a") {
 		t.Errorf("routes:\n%s", o.stdout)
 	}
 	run(t, "", "status", "--all", "--admin", b.admin).want(t, exit.OK, "         a      paused ", "")
@@ -303,7 +306,8 @@ func TestRouteMistakesAreDiagnosed(t *testing.T) {
 // Without the uplink section, the backlog is kept and named, collects nothing, and can be deleted.
 func TestBacklogOfRemovedUplinkIsNamedAndCanBeDeleted(t *testing.T) {
 	t.Parallel()
-	file, dir := filepath.Join(t.TempDir(), "w.yaml"), filepath.Join(t.TempDir(), "data")
+	file := filepath.Join(t.TempDir(), "w.yaml")
+	dir := filepath.Join(t.TempDir(), "data")
 	writeUplinkConfig(t, file, "[{from: '*'}]")
 	b := serve(t, dir, "-c", file)
 	run(t, "", "produce", "a", "-m", "x", "--url", b.url).want(t, exit.OK, anything, anything)

@@ -53,7 +53,8 @@ func (b *usersBroker) users(args ...string) {
 
 func (b *usersBroker) mqtt(user string, connect mqtttest.Packet) *mqtttest.Client {
 	b.t.Helper()
-	connect.UserName, connect.Password = user, b.passwords[user]
+	connect.UserName = user
+	connect.Password = b.passwords[user]
 	return mqtttest.Connect(b.t, b.address("mqtt"), mqtttest.V5, connect)
 }
 
@@ -133,7 +134,9 @@ func TestRestrictedUsersReachNothingElse(t *testing.T) {
 	b.users("add", "ops", "--admin")
 	b.users("add", "plug", "--mqtt", "plug/#")
 	b.users("add", "meter", "--topic", "energy")
-	plug, meter, ops := b.mqtt("plug", mqtttest.Packet{}), b.mqtt("meter", mqtttest.Packet{}), b.mqtt("ops", mqtttest.Packet{})
+	plug := b.mqtt("plug", mqtttest.Packet{})
+	meter := b.mqtt("meter", mqtttest.Packet{})
+	ops := b.mqtt("ops", mqtttest.Packet{})
 	if !mayPublish(plug, "plug/a") || mayPublish(plug, "other") || mayPublish(meter, "energy") {
 		t.Error("wrong MQTT permissions")
 	}
@@ -162,7 +165,9 @@ func TestEditsOfUsersReachConnectedClientsAndStoredSessions(t *testing.T) {
 	b.users("add", "ops", "--admin")
 	b.users("add", "app")
 	persistent := mqtttest.Packet{ClientID: "stored", Properties: mqtttest.Properties{mqtttest.SessionExpiry.Int(3600)}}
-	stored, live, ops := b.mqtt("app", persistent), b.mqtt("app", mqtttest.Packet{}), b.mqtt("ops", mqtttest.Packet{})
+	stored := b.mqtt("app", persistent)
+	live := b.mqtt("app", mqtttest.Packet{})
+	ops := b.mqtt("ops", mqtttest.Packet{})
 	stored.Subscribe("#", 1)
 	stored.Disconnect()
 	mayPublish(ops, "secret")
@@ -221,7 +226,8 @@ func TestWrongInputToUsersLeavesTheFile(t *testing.T) {
 		"add b --admin --topic t": "cannot be restricted", "add b --password-stdin": "0 bytes", "remove b": "not found",
 		"passwd b": "not found", "set a": "--default",
 	} {
-		if res := run(t, "", append(strings.Fields("users "+args), "-c", b.config)...); res.code == exit.OK || !strings.Contains(res.stderr, want) {
+		res := run(t, "", append(strings.Fields("users "+args), "-c", b.config)...)
+		if res.code == exit.OK || !strings.Contains(res.stderr, want) {
 			t.Errorf("%s: %+v", args, res)
 		}
 	}
@@ -251,7 +257,8 @@ func TestListenerWithoutAuthenticationOnTheNetworkIsAWarning(t *testing.T) {
 		"off": {nil, true}, "trusted": {[]string{"listen.trusted_network=true"}, false},
 		"anonymous superuser": {superuser, true}, "local superuser": {append(superuser, "auth.anonymous_loopback_only=true"), false},
 	} {
-		dir, flags := filepath.Join(t.TempDir(), "data"), setFlags(append(c.keys, "listen.http=:0")...)
+		dir := filepath.Join(t.TempDir(), "data")
+		flags := setFlags(append(c.keys, "listen.http=:0")...)
 		check := run(t, "", append([]string{"config", "check", "--data", dir}, flags...)...)
 		b := serve(t, dir, flags...)
 		status := run(t, "", "status", "--admin", b.admin)

@@ -51,7 +51,8 @@ func (p *Progress) draw(out io.Writer) {
 func (p *Progress) Set(done, total int64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.done, p.total = min(done, total), total
+	p.done = min(done, total)
+	p.total = total
 }
 
 // SetStatus displays text instead of the elapsed time.
@@ -64,9 +65,11 @@ func (p *Progress) SetStatus(status string) {
 func (p *Progress) line(elapsed time.Duration) string {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	bar, percent := strings.Repeat(" ", int(elapsed/redrawInterval%barWidth))+"#", ""
+	bar := strings.Repeat(" ", int(elapsed/redrawInterval%barWidth)) + "#"
+	percent := ""
 	if p.total > 0 {
-		bar, percent = strings.Repeat("#", int(barWidth*p.done/p.total)), fmt.Sprint(100*p.done/p.total, " %")
+		bar = strings.Repeat("#", int(barWidth*p.done/p.total))
+		percent = fmt.Sprint(100*p.done/p.total, " %")
 	}
 	status := p.status
 	if status == "" {

@@ -48,7 +48,8 @@ func (b *Backend) Addresses(r *http.Request) Addresses {
 			port = localPort
 		}
 	}
-	a.host, a.httpPort = host, port
+	a.host = host
+	a.httpPort = port
 	if b.listeners.PulsarPort != 0 {
 		a.pulsarPort = strconv.Itoa(b.listeners.PulsarPort)
 	}

@@ -66,7 +66,7 @@ func IsGone(err error) bool {
 // for every subscription except the uplink's.
 func ClearBacklog(ctx context.Context, t *topic.Topic, only string) error {
 	for _, sub := range t.Subscriptions().Names() {
-		selected := sub == only || only == "" && !t.IsProtected(sub)
+		selected := sub == only || (only == "" && !t.IsProtected(sub))
 		if !selected {
 			continue
 		}

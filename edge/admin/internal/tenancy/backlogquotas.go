@@ -52,7 +52,8 @@ func (s *service) topicQuotas(r *http.Request, name edge.TopicName) (any, error)
 	m := map[string]backlogQuota{}
 	if rest.BoolParam(r, "applied") {
 		none := backlogQuota{-1, -1, -1, catalog.QuotaHold}
-		m[sizeQuota], m[ageQuota] = none, none
+		m[sizeQuota] = none
+		m[ageQuota] = none
 	}
 	maps.Copy(m, quotaMap(s.topicPolicies(r, name)))
 	return m, s.checkPolicyTarget(name)

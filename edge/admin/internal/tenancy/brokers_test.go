@@ -18,7 +18,8 @@ func TestDynamicSettingTakesEffect(t *testing.T) {
 	topic := admintest.OpenTopic(t, server, "persistent://public/default/t")
 	admintest.MustDo(t, server, http.MethodPost, settings+"superUserRoles/me", "", 412)
 	admintest.MustDo(t, server, http.MethodPost, settings+autoSubscriptions+"/false", "", 200)
-	if got := string(admintest.Get(t, server, settings+"values")); topic.AutoSubscribes() || got != `{"allowAutoSubscriptionCreation":"false"}` {
+	got := string(admintest.Get(t, server, settings+"values"))
+	if topic.AutoSubscribes() || got != `{"allowAutoSubscriptionCreation":"false"}` {
 		t.Errorf("AutoSubscribes = %v with values %s, want false", topic.AutoSubscribes(), got)
 	}
 	if admintest.MustDo(t, server, http.MethodDelete, settings+autoSubscriptions, "", 200); !topic.AutoSubscribes() {
@@ -44,7 +45,10 @@ func TestLoadSheddingExclusionsAreStored(t *testing.T) {
 }
 
 func TestRuntimeConfiguration(t *testing.T) {
-	server, _ := admintest.NewServer(t, func(o *admin.Options, bo *broker.Options) { o.Cluster, bo.MaxMessageSize = "gateway", 1<<20 })
+	server, _ := admintest.NewServer(t, func(o *admin.Options, bo *broker.Options) {
+		o.Cluster = "gateway"
+		bo.MaxMessageSize = 1 << 20
+	})
 	var got map[string]string
 	if err := json.Unmarshal(admintest.Get(t, server, "/admin/v2/brokers/configuration/runtime"), &got); err != nil {
 		t.Fatal(err)

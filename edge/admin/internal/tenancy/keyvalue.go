@@ -71,7 +71,8 @@ func cutPart(data []byte) (part json.RawMessage, remainder []byte) {
 	if n > uint64(len(data)) {
 		return empty, nil
 	}
-	schema, remainder := data[:n], data[n:]
+	schema := data[:n]
+	remainder = data[n:]
 	if len(schema) > 0 && schema[0] == '{' && json.Valid(schema) {
 		return json.RawMessage(schema), remainder
 	}

@@ -48,7 +48,8 @@ func TestUnsetPolicyReturns200WithoutBody(t *testing.T) {
 		"persistent/public/default/t/retention", "persistent/public/default/t/messageTTL", "persistent/public/default/t/maxProducers",
 		"persistent/public/default/t/dispatchRate", "namespaces/public/default/retention", "namespaces/public/default/messageTTL",
 	} {
-		if got := admintest.Do(server, http.MethodGet, "/admin/v2/"+path, "", ""); got.Code != http.StatusOK || got.Body.Len() != 0 {
+		got := admintest.Do(server, http.MethodGet, "/admin/v2/"+path, "", "")
+		if got.Code != http.StatusOK || got.Body.Len() != 0 {
 			t.Errorf("%s: %d %q", path, got.Code, got.Body)
 		}
 	}
@@ -59,7 +60,8 @@ func TestNullPoliciesAreUnset(t *testing.T) {
 	admintest.MustDo(t, server, http.MethodPut, "/admin/v2/namespaces/public/nulls", `{"bundles":{"boundaries":null,"numBundles":2},
 		"backlog_quota_map":null,"retention_policies":null,"message_ttl_in_seconds":null,"topicDispatchRate":null,"auth_policies":null,
 		"schema_compatibility_strategy":null,"autoTopicCreationOverride":null,"deduplicationEnabled":null}`, http.StatusNoContent)
-	if got := admintest.Do(server, http.MethodGet, "/admin/v2/namespaces/public/nulls/retention", "", ""); got.Code != http.StatusOK || got.Body.Len() != 0 {
+	got := admintest.Do(server, http.MethodGet, "/admin/v2/namespaces/public/nulls/retention", "", "")
+	if got.Code != http.StatusOK || got.Body.Len() != 0 {
 		t.Errorf("%d %q", got.Code, got.Body)
 	}
 }

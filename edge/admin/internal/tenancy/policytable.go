@@ -65,7 +65,8 @@ func (s *service) policyTable() []*policy {
 }
 
 func ratePolicies() []*policy {
-	dispatch, unlimited := typed(clampDispatchRate), catalog.DispatchRate{Period: 1}
+	dispatch := typed(clampDispatchRate)
+	unlimited := catalog.DispatchRate{Period: 1}
 	all := []*policy{
 		{topic: "dispatchRate", field: "topicDispatchRate", check: dispatch, defaultValue: unlimited},
 		{topic: "subscriptionDispatchRate", field: "subscriptionDispatchRate", check: dispatch, defaultValue: unlimited},
@@ -77,14 +78,16 @@ func ratePolicies() []*policy {
 		{topic: "publishRate", field: "publishMaxMessageRate", noContent: true, emptyUnsets: true},
 	}
 	for _, pol := range all {
-		pol.namespace, pol.byCluster = pol.topic, true
+		pol.namespace = pol.topic
+		pol.byCluster = true
 	}
 	return all
 }
 
 // limit completes a policy that is a maximum count, where 0 means no limit.
 func limit(defaultValue int, pol policy) *policy {
-	pol.defaultValue, pol.check = defaultValue, notNegative(cmp.Or(pol.topic, pol.namespace)+" must be 0 or more")
+	pol.defaultValue = defaultValue
+	pol.check = notNegative(cmp.Or(pol.topic, pol.namespace) + " must be 0 or more")
 	return &pol
 }
 

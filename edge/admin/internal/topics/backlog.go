@@ -75,7 +75,8 @@ func (s *messageService) analyzeBacklog(r *http.Request, name edge.TopicName, su
 		"aborted": b.Truncated,
 	}
 	if b.Entries > 0 {
-		response["firstMessageId"], response["lastMessageId"] = b.First.String(), b.Last.String()
+		response["firstMessageId"] = b.First.String()
+		response["lastMessageId"] = b.Last.String()
 	}
 	return response, err
 }

@@ -131,7 +131,8 @@ func newInternalStats(t edge.TopicStats) internalStats {
 }
 
 func newCursorStats(ledgers edge.LedgerList, sub edge.SubscriptionStats) cursorStats {
-	end, read := ledgers.End(), edge.Max(sub.Read, sub.MarkDelete.Next())
+	end := ledgers.End()
+	read := edge.Max(sub.Read, sub.MarkDelete.Next())
 	waiting := len(sub.Consumers) > 0 && end.Less(read)
 	return cursorStats{
 		MarkDelete:        sub.MarkDelete.String(),

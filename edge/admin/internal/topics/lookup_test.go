@@ -47,19 +47,30 @@ func TestLookupUsesDialedOrAdvertisedAddress(t *testing.T) {
 			topics.LookupData{BrokerURL: "pulsar://[fe80::2]:6650", HTTPURL: "http://[fe80::2]:8080"}},
 		{"advertised IPv6 in brackets", "gateway.lan:8080", func(o *admin.Options) { o.Advertised = "[fe80::2]" },
 			topics.LookupData{BrokerURL: "pulsar://[fe80::2]:6650", HTTPURL: "http://[fe80::2]:8080"}},
-		{"advertised host and port with TLS", "gateway.lan:8443", func(o *admin.Options) { o.PulsarTLSPort, o.Advertised = 6651, "edge.example:16650" },
+		{"advertised host and port with TLS", "gateway.lan:8443", func(o *admin.Options) {
+			o.PulsarTLSPort = 6651
+			o.Advertised = "edge.example:16650"
+		},
 			topics.LookupData{BrokerURL: "pulsar://edge.example:16650", BrokerURLTLS: "pulsar+ssl://edge.example:6651", HTTPURLTLS: "https://edge.example:8443"}},
 		{"advertised URL", "gateway.lan:8080", func(o *admin.Options) { o.Advertised = "pulsar://edge.example:16650" },
 			topics.LookupData{BrokerURL: "pulsar://edge.example:16650", HTTPURL: "http://gateway.lan:8080"}},
 		{"TLS", "gateway.lan:8443", func(o *admin.Options) { o.PulsarTLSPort = 6651 },
 			topics.LookupData{BrokerURL: "pulsar://gateway.lan:6650", BrokerURLTLS: "pulsar+ssl://gateway.lan:6651", HTTPURLTLS: "https://gateway.lan:8443"}},
 		{"only TLS, advertised", "gateway.lan:8443", func(o *admin.Options) {
-			o.PulsarPort, o.PulsarTLSPort, o.AdvertisedTLS = 0, 6651, "pulsar+ssl://edge.example:16651"
+			o.PulsarPort = 0
+			o.PulsarTLSPort = 6651
+			o.AdvertisedTLS = "pulsar+ssl://edge.example:16651"
 		},
 			topics.LookupData{BrokerURLTLS: "pulsar+ssl://edge.example:16651", HTTPURLTLS: "https://gateway.lan:8443"}},
-		{"both", "gateway.lan:8080", func(o *admin.Options) { o.PulsarTLSPort, o.TLSListener = 6651, fakeListener{8443} },
+		{"both", "gateway.lan:8080", func(o *admin.Options) {
+			o.PulsarTLSPort = 6651
+			o.TLSListener = fakeListener{8443}
+		},
 			topics.LookupData{BrokerURL: "pulsar://gateway.lan:6650", BrokerURLTLS: "pulsar+ssl://gateway.lan:6651", HTTPURL: "http://gateway.lan:8080", HTTPURLTLS: "https://gateway.lan:8443"}},
-		{"both, over TLS", "gateway.lan:8443", func(o *admin.Options) { o.PulsarTLSPort, o.Listener = 6651, fakeListener{8080} },
+		{"both, over TLS", "gateway.lan:8443", func(o *admin.Options) {
+			o.PulsarTLSPort = 6651
+			o.Listener = fakeListener{8080}
+		},
 			topics.LookupData{BrokerURL: "pulsar://gateway.lan:6650", BrokerURLTLS: "pulsar+ssl://gateway.lan:6651", HTTPURL: "http://gateway.lan:8080", HTTPURLTLS: "https://gateway.lan:8443"}},
 	} {
 		t.Run(test.name, func(t *testing.T) {
@@ -103,7 +114,8 @@ func TestWithoutAutoCreation(t *testing.T) {
 		{"GET", "/admin/v2/persistent/pulsar/system/transaction_coordinator_assign/partitions?checkAllowAutoCreation=true", 200, `{"partitions":1,"deleted":false}`},
 		{"PUT", "/admin/v2/persistent/public/default/p/partitions", 406, `{"reason":"Number of partitions should be more than 0"}`},
 	} {
-		if got := admintest.Do(server, test.method, test.path, "", ""); got.Code != test.status || got.Body.String() != test.answer {
+		got := admintest.Do(server, test.method, test.path, "", "")
+		if got.Code != test.status || got.Body.String() != test.answer {
 			t.Errorf("%s %s: %d %s, want %d %s", test.method, test.path, got.Code, got.Body, test.status, test.answer)
 		}
 	}

@@ -24,10 +24,13 @@ func TestPeekAndExamineMessages(t *testing.T) {
 	admintest.Produce(t, topic, "maker", 0,
 		admintest.Entry(t, []byte("plain"), func(m *pulsarpb.MessageMetadata) {
 			m.Properties = []*pulsarpb.KeyValue{admintest.Property("color", "blau"), admintest.Property("ü", "\U0001F600\n")}
-			m.PartitionKey, m.EventTime, m.UncompressedSize = proto.String("k\r\n0"), proto.Uint64(1_600_000_000_000), proto.Uint32(5)
+			m.PartitionKey = proto.String("k\r\n0")
+			m.EventTime = proto.Uint64(1_600_000_000_000)
+			m.UncompressedSize = proto.Uint32(5)
 		}),
 		admintest.Entry(t, compressed, func(m *pulsarpb.MessageMetadata) {
-			m.NumMessagesInBatch, m.Compression = proto.Int32(2), pulsarpb.CompressionType_ZLIB.Enum()
+			m.NumMessagesInBatch = proto.Int32(2)
+			m.Compression = pulsarpb.CompressionType_ZLIB.Enum()
 			m.UncompressedSize = proto.Uint32(uint32(len(batch)))
 		}),
 		admintest.Entry(t, []byte("secret"), func(m *pulsarpb.MessageMetadata) {
@@ -35,7 +38,8 @@ func TestPeekAndExamineMessages(t *testing.T) {
 		}),
 		"no entry at all",
 		admintest.Entry(t, []byte("not zlib"), func(m *pulsarpb.MessageMetadata) {
-			m.Compression, m.UncompressedSize = pulsarpb.CompressionType_ZLIB.Enum(), proto.Uint32(9)
+			m.Compression = pulsarpb.CompressionType_ZLIB.Enum()
+			m.UncompressedSize = proto.Uint32(9)
 		}),
 	).Close(nil)
 	admintest.MustDo(t, server, http.MethodPut, "/admin/v2/persistent/public/default/m/subscription/s", `"earliest"`, http.StatusNoContent)
@@ -78,13 +82,15 @@ func TestPeekAndExamineMessages(t *testing.T) {
 			t.Errorf("%s: %d %q, want %d %q", test.rest, got.Code, got.Body, test.status, test.body)
 		}
 		for name, want := range test.header {
-			if actual := strings.Join(got.Header()["X-Pulsar-"+name], "|"); actual != want { // with this exact capitalization
+			actual := strings.Join(got.Header()["X-Pulsar-"+name], "|")
+			if actual != want { // with this exact capitalization
 				t.Errorf("%s: %s is %q, want %q", test.rest, name, actual, want)
 			}
 		}
 		var properties map[string]string
 		spelled := "PROPERTY" // pulsar-admin's capitalization, not Go's canonical one
-		if text := strings.Join(got.Header()["X-Pulsar-"+spelled], ""); text != "" && json.Unmarshal([]byte(text), &properties) != nil {
+		text := strings.Join(got.Header()["X-Pulsar-"+spelled], "")
+		if text != "" && json.Unmarshal([]byte(text), &properties) != nil {
 			t.Errorf("%s: properties are not JSON: %s", test.rest, text)
 		}
 	}
@@ -138,7 +144,8 @@ func TestPeekHoldsOneLargeEntryAtATime(t *testing.T) {
 	const size, url = 6_200_000, "http://localhost/admin/v2/persistent/public/default/m/examinemessage"
 	server, _ := admintest.NewServer(t)
 	admintest.Produce(t, admintest.OpenTopic(t, server, "persistent://public/default/m"), "maker", 0, admintest.ZlibEntry(t, size)).Close(nil)
-	first, done := stalledWriter{httptest.NewRecorder(), make(chan struct{}), make(chan struct{})}, make(chan struct{})
+	first := stalledWriter{httptest.NewRecorder(), make(chan struct{}), make(chan struct{})}
+	done := make(chan struct{})
 	go func() {
 		defer close(done)
 		server.ServeHTTP(first, httptest.NewRequest(http.MethodGet, url, nil))

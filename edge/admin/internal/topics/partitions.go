@@ -74,7 +74,8 @@ func (c *partitionCount) UnmarshalJSON(data []byte) error {
 	if err := json.Unmarshal(data, &object); err != nil {
 		return err
 	}
-	c.n, c.properties = object.Partitions, object.Properties
+	c.n = object.Partitions
+	c.properties = object.Properties
 	return nil
 }
 

@@ -43,7 +43,8 @@ func (s *statsService) getStats(r *http.Request, name edge.TopicName) (any, erro
 	if err != nil {
 		return nil, err
 	}
-	options, budget := parseStatsOptions(r), s.newStatsBudget()
+	options := parseStatsOptions(r)
+	budget := s.newStatsBudget()
 	if err := budget.charge(&stats, options); err != nil {
 		return nil, err
 	}
@@ -68,12 +69,14 @@ func (s *statsService) getStats(r *http.Request, name edge.TopicName) (any, erro
 
 // addQuotaStats sets the fields that exist only for a topic with a backlog quota.
 func (s *statsService) addQuotaStats(r *http.Request, name edge.TopicName, view *topicStats) error {
-	if !name.IsPersistent() || view.QuotaSize < 0 && view.QuotaTime < 0 {
+	if !name.IsPersistent() || (view.QuotaSize < 0 && view.QuotaTime < 0) {
 		return nil
 	}
 	return s.WithTopic(r.Context(), name, func(t *topic.Topic) error {
 		q, err := t.Retention().QuotaStatus()
-		view.OldestAge, view.QuotaVerdict, view.QuotaCheck = int64(q.Oldest.Seconds()), q.Verdict, new(int64(q.NextCheck.Seconds()))
+		view.OldestAge = int64(q.Oldest.Seconds())
+		view.QuotaVerdict = q.Verdict
+		view.QuotaCheck = new(int64(q.NextCheck.Seconds()))
 		return err
 	})
 }
@@ -92,7 +95,7 @@ func (s *statsService) addEarliestTimes(r *http.Request, name edge.TopicName, vi
 			}
 			stats.EarliestTime = first.Meta.PublishTime
 			view.Subscriptions[sub] = stats
-			if at := view.EarliestTime; at == 0 || 0 < stats.EarliestTime && stats.EarliestTime < at {
+			if at := view.EarliestTime; at == 0 || (0 < stats.EarliestTime && stats.EarliestTime < at) {
 				view.EarliestTime = stats.EarliestTime
 			}
 		}
@@ -124,7 +127,9 @@ func (s *statsService) getPartitionedStats(r *http.Request, name edge.TopicName)
 	if err != nil {
 		return nil, err
 	}
-	options, budget, perPartition := parseStatsOptions(r), s.newStatsBudget(), rest.BoolParamOr(r, "perPartition", true)
+	options := parseStatsOptions(r)
+	budget := s.newStatsBudget()
+	perPartition := rest.BoolParamOr(r, "perPartition", true)
 	sum := newTopicStats(edge.TopicStats{Epoch: -1, QuotaSize: -1, QuotaTime: -1}, options)
 	sum.OldestAge = 0 // Pulsar reports 0 here.
 	response := partitionedStats{Metadata: metadata, Partitions: map[string]topicStats{}}
@@ -144,7 +149,8 @@ func (s *statsService) getPartitionedStats(r *http.Request, name edge.TopicName)
 		}
 		view := newTopicStats(stats, options)
 		sum.add(&view)
-		sum.Created, sum.LastPublish = cmp.Or(sum.Created, view.Created), max(sum.LastPublish, view.LastPublish)
+		sum.Created = cmp.Or(sum.Created, view.Created)
+		sum.LastPublish = max(sum.LastPublish, view.LastPublish)
 		if perPartition {
 			view.OwnerBroker = s.BrokerID(r)
 			view.DeduplicationStatus = deduplicationStatus(stats.Deduplication)
@@ -196,7 +202,10 @@ func newTopicStats(t edge.TopicStats, o statsOptions) topicStats {
 	}
 	if !t.Name.IsPersistent() && t.Name.Local != "" {
 		v.DropRate = new(rate(t.DropRate))
-		v.QuotaSize, v.QuotaTime, v.OldestAge = 0, 0, 0 // Pulsar reports 0 here.
+		// Pulsar reports 0 here.
+		v.QuotaSize = 0
+		v.QuotaTime = 0
+		v.OldestAge = 0
 	}
 	if t.Epoch >= 0 {
 		v.TopicEpoch = &t.Epoch

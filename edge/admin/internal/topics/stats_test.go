@@ -62,11 +62,13 @@ func TestPartitionedStats(t *testing.T) {
 	if err := json.Unmarshal(got, &sum); err != nil {
 		t.Fatal(err)
 	}
-	if s := sum.Subscriptions["s"]; sum.MsgInCounter != 4 || s.MsgBacklog != 4 || s.BacklogSize != 14 || len(sum.Partitions) != 2 {
+	s := sum.Subscriptions["s"]
+	if sum.MsgInCounter != 4 || s.MsgBacklog != 4 || s.BacklogSize != 14 || len(sum.Partitions) != 2 {
 		t.Errorf("unexpected sums in %s", got)
 	}
 	sum.Partitions = nil
-	if err := json.Unmarshal(admintest.Get(t, server, path+"?perPartition=false"), &sum); err != nil || sum.Partitions == nil || len(sum.Partitions) != 0 {
+	err := json.Unmarshal(admintest.Get(t, server, path+"?perPartition=false"), &sum)
+	if err != nil || sum.Partitions == nil || len(sum.Partitions) != 0 {
 		t.Errorf("partitions = %v, %v; want an empty object", sum.Partitions, err)
 	}
 }
@@ -112,7 +114,8 @@ func TestStatsValues(t *testing.T) {
 		t.Fatal(err)
 	}
 	var got topics.TopicStats
-	if err := json.Unmarshal(admintest.Get(t, server, "/admin/v2/persistent/public/default/v/stats"), &got); err != nil {
+	err := json.Unmarshal(admintest.Get(t, server, "/admin/v2/persistent/public/default/v/stats"), &got)
+	if err != nil {
 		t.Fatal(err)
 	}
 	s := got.Subscriptions["s"]
@@ -163,7 +166,8 @@ func readCompactJSON(t testing.TB, file string) string {
 // checkSameFields compares the names and the order of all fields, except for map keys.
 func checkSameFields(t *testing.T, file string, got []byte) {
 	t.Helper()
-	want, actual := fieldsByPath(t, []byte(readCompactJSON(t, file))), fieldsByPath(t, got)
+	want := fieldsByPath(t, []byte(readCompactJSON(t, file)))
+	actual := fieldsByPath(t, got)
 	delete(want, "/cursors/pulsar.dedup") // deduplication uses no cursor here
 	for path, names := range want {
 		if actual[path] == "" {

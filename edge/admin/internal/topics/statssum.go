@@ -28,7 +28,8 @@ func addConsumers(sum, more []consumerStats) []consumerStats {
 	for _, c := range more {
 		i := len(sum)
 		if p := unmatched[c.Name]; len(p) > 0 {
-			i, unmatched[c.Name] = p[0], p[1:]
+			i = p[0]
+			unmatched[c.Name] = p[1:]
 		} else {
 			sum = append(sum, consumerStats{Name: c.Name, LastAckedTime: rest.FormatMillis(0), LastConsumedTime: rest.FormatMillis(0)})
 		}

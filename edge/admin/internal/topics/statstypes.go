@@ -234,7 +234,9 @@ func (s *subscriptionStats) add(o *subscriptionStats) {
 	s.AckedRanges += o.AckedRanges
 	s.Consumers = addConsumers(s.Consumers, o.Consumers)
 	if o.Type != "None" {
-		s.Type, s.KeySharedMode, s.OutOfOrder = o.Type, o.KeySharedMode, o.OutOfOrder
+		s.Type = o.Type
+		s.KeySharedMode = o.KeySharedMode
+		s.OutOfOrder = o.OutOfOrder
 	}
 	if o.Paused != "" {
 		s.Paused = o.Paused

@@ -72,7 +72,8 @@ func (p *resetPosition) UnmarshalJSON(data []byte) error {
 	if p.position.Ledger == math.MaxInt64 { // old clients truncate the entry ID of "latest"
 		p.position = edge.Latest
 	}
-	p.excluded, p.properties = id.Excluded, id.Properties
+	p.excluded = id.Excluded
+	p.properties = id.Properties
 	p.batch = id.BatchIndex != nil && *id.BatchIndex >= 0
 	return nil
 }

@@ -19,7 +19,7 @@ func TestSubscriptionLimitIsAConflict(t *testing.T) {
 	const topic = "/admin/v2/persistent/public/default/t"
 	for i, want := range []int{204, 409} {
 		got := admintest.Do(server, "PUT", fmt.Sprintf("%s/subscription/s%d", topic, i), "application/json", "")
-		if got.Code != want || want == 409 && !strings.Contains(got.Body.String(), "maximum number of subscriptions") {
+		if got.Code != want || (want == 409 && !strings.Contains(got.Body.String(), "maximum number of subscriptions")) {
 			t.Errorf("%d: %d %s, want %d", i, got.Code, got.Body, want)
 		}
 	}
@@ -122,8 +122,9 @@ func TestUnforwardedBacklogRequiresForcedDeletion(t *testing.T) {
 	const base, parts = "/admin/v2/persistent/public/default/e", "/admin/v2/persistent/public/default/p"
 	admintest.MustDo(t, server, http.MethodPut, parts+"/partitions", "2", http.StatusNoContent)
 	partition := admintest.OpenTopic(t, server, "persistent://public/default/p-partition-1")
-	if err := errors.Join(topic.Subscriptions().Create(t.Context(), "up", edge.Earliest), topic.Subscriptions().Create(t.Context(), "parked", edge.Earliest),
-		partition.Subscriptions().Create(t.Context(), "up", edge.Earliest)); err != nil {
+	err := errors.Join(topic.Subscriptions().Create(t.Context(), "up", edge.Earliest), topic.Subscriptions().Create(t.Context(), "parked", edge.Earliest),
+		partition.Subscriptions().Create(t.Context(), "up", edge.Earliest))
+	if err != nil {
 		t.Fatal(err)
 	}
 	admintest.Produce(t, topic, "p", 0, "0", "1").Close(nil)
@@ -134,7 +135,8 @@ func TestUnforwardedBacklogRequiresForcedDeletion(t *testing.T) {
 		{base + "/subscription/up", "Topic persistent://public/default/e holds messages for the cloud (subscription up, backlog 2): wait until the uplink has forwarded them, or delete by force"},
 		{parts + "/partitions", "Topic persistent://public/default/p-partition-1 holds messages for the cloud"},
 	} {
-		if got := admintest.Do(server, http.MethodDelete, c.path, "", ""); got.Code != http.StatusPreconditionFailed || !strings.Contains(got.Body.String(), c.reason) {
+		got := admintest.Do(server, http.MethodDelete, c.path, "", "")
+		if got.Code != http.StatusPreconditionFailed || !strings.Contains(got.Body.String(), c.reason) {
 			t.Errorf("%s: %d %q", c.path, got.Code, got.Body)
 		}
 		admintest.MustDo(t, server, http.MethodDelete, c.path+"?force=true", "", http.StatusNoContent)

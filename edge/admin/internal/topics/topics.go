@@ -64,7 +64,9 @@ func (s *topicService) lastMessageID(r *http.Request, name edge.TopicName) (any,
 		last := t.LastID()
 		id := newMessageID(name, last.Last)
 		if last.Batch {
-			id.BatchIndex, id.Outstanding, id.OriginalSize = int(last.Messages)-1, new(0), new(0)
+			id.BatchIndex = int(last.Messages) - 1
+			id.Outstanding = new(0)
+			id.OriginalSize = new(0)
 		}
 		return id, nil
 	})

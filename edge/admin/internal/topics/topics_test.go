@@ -55,7 +55,8 @@ func TestLastMessageID(t *testing.T) {
 	server, _ := admintest.NewServer(t)
 	topic := admintest.OpenTopic(t, server, "persistent://public/default/l")
 	path := "/admin/v2/persistent/public/default/l/lastMessageId"
-	if got := string(admintest.Get(t, server, path)); !strings.Contains(got, `"entryId":-1,"partitionIndex":-1,"batchIndex":-1,"batchSize":0}`) {
+	got := string(admintest.Get(t, server, path))
+	if !strings.Contains(got, `"entryId":-1,"partitionIndex":-1,"batchIndex":-1,"batchSize":0}`) {
 		t.Errorf("empty topic: %s", got)
 	}
 	admintest.Produce(t, topic, "single", 0, "a").Close(nil)
@@ -117,7 +118,8 @@ func TestCompaction(t *testing.T) {
 			t.Errorf("%s is not in %s", part, stats)
 		}
 	}
-	if all := string(admintest.Get(t, server, base+"c/internalStats")); !strings.Contains(all, `"compactedLedger":{"ledgerId":0,"entries":1,`) {
+	all := string(admintest.Get(t, server, base+"c/internalStats"))
+	if !strings.Contains(all, `"compactedLedger":{"ledgerId":0,"entries":1,`) {
 		t.Errorf("no compacted ledger in %s", all)
 	}
 }

@@ -165,14 +165,15 @@ func (l *List) rulesFor(c Client) [2][]rule {
 	if l.everyone != nil {
 		return [2][]rule{l.everyone}
 	}
-	own, patterns := l.anonymous, l.patterns
+	own := l.anonymous
+	patterns := l.patterns
 	if c.Anonymous {
 		c.Role = ""
 	} else {
 		own = l.users[c.Role]
 	}
 	// Otherwise a client could evade a pattern that denies by its choice of identifier.
-	evades := l.deniesByID && !substitutable(c.ID) || l.deniesByRole && !c.Anonymous && !substitutable(c.Role)
+	evades := (l.deniesByID && !substitutable(c.ID)) || (l.deniesByRole && !c.Anonymous && !substitutable(c.Role))
 	if evades || filter.HasWildcard(c.ID) || filter.HasWildcard(c.Role) {
 		patterns = nil
 	}
@@ -185,7 +186,7 @@ func substitutable(value string) bool {
 
 // appliesTo reports whether c has a value for each placeholder of r.
 func (r rule) appliesTo(c Client) bool {
-	return (!r.hasRole || !c.Anonymous && substitutable(c.Role)) && (!r.hasID || substitutable(c.ID))
+	return (!r.hasRole || (!c.Anonymous && substitutable(c.Role))) && (!r.hasID || substitutable(c.ID))
 }
 
 // expand returns the filter that r stands for with c, or false if there is none.
@@ -203,7 +204,7 @@ func (r rule) matches(c Client, name string) bool {
 		return filter.Match(r.filter, name)
 	}
 	pattern := r.filter
-	if !r.appliesTo(c) || strings.HasPrefix(name, "$") && pattern[0] != '$' {
+	if !r.appliesTo(c) || (strings.HasPrefix(name, "$") && pattern[0] != '$') {
 		return false
 	}
 	for {
@@ -219,24 +220,29 @@ func (r rule) matches(c Client, name string) bool {
 		case !patternMore:
 			return false
 		}
-		pattern, name = patternRest, nameRest
+		pattern = patternRest
+		name = nameRest
 	}
 }
 
 // matchLevel reports whether level equals pattern with the values of c in place of %u and %c.
 func matchLevel(pattern, level string, c Client) bool {
 	for pattern != "" {
-		want, width := pattern[:1], 1
+		want := pattern[:1]
+		width := 1
 		switch {
 		case strings.HasPrefix(pattern, "%u"):
-			want, width = c.Role, 2
+			want = c.Role
+			width = 2
 		case strings.HasPrefix(pattern, "%c"):
-			want, width = c.ID, 2
+			want = c.ID
+			width = 2
 		}
 		if !strings.HasPrefix(level, want) {
 			return false
 		}
-		pattern, level = pattern[width:], level[len(want):]
+		pattern = pattern[width:]
+		level = level[len(want):]
 	}
 	return level == ""
 }

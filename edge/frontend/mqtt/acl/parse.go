@@ -87,10 +87,12 @@ func parseRule(s string) (rule, error) {
 }
 
 func (l *List) addPattern(r rule) {
-	r.hasRole, r.hasID = strings.Contains(r.filter, "%u"), strings.Contains(r.filter, "%c")
+	r.hasRole = strings.Contains(r.filter, "%u")
+	r.hasID = strings.Contains(r.filter, "%c")
 	l.patterns = addRule(l.patterns, r)
 	if r.access == deny {
-		l.deniesByRole, l.deniesByID = l.deniesByRole || r.hasRole, l.deniesByID || r.hasID
+		l.deniesByRole = l.deniesByRole || r.hasRole
+		l.deniesByID = l.deniesByID || r.hasID
 	}
 }
 

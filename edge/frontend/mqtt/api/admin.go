@@ -59,7 +59,7 @@ type Selection struct {
 
 // Matches reports whether a session is selected. offline is 0 while its client is connected.
 func (s Selection) Matches(clientID, role string, offline time.Duration) bool {
-	if s.Role != "" && s.Role != role || int64(offline/time.Second) < s.OfflineSeconds {
+	if (s.Role != "" && s.Role != role) || int64(offline/time.Second) < s.OfflineSeconds {
 		return false
 	}
 	parts := strings.Split(s.Match, "*")

@@ -54,7 +54,8 @@ func ledgerBytes(l edge.LedgerInfo) int64 { return l.Bytes + l.Entries()*entryOv
 func (t *Table) LimitGarbage(bytes int64) {
 	t.mu.Lock()
 	defer t.unlock()
-	t.compaction.limit, t.compaction.retryAt = bytes, 0
+	t.compaction.limit = bytes
+	t.compaction.retryAt = 0
 	if t.failure == nil {
 		t.compactIfDueLocked()
 	}
@@ -62,7 +63,8 @@ func (t *Table) LimitGarbage(bytes int64) {
 
 // compactIfDueLocked starts a compaction if one is needed and none is running.
 func (t *Table) compactIfDueLocked() {
-	c, live := &t.compaction, t.index.liveBytes
+	c := &t.compaction
+	live := t.index.liveBytes
 	allowed := max(min(live, cmp.Or(c.limit, live)), live/maxAmplification, minGarbage)
 	isDue := c.forced || t.logBytes-live > allowed
 	if isDue && !c.running && t.logBytes >= c.retryAt {
@@ -164,11 +166,13 @@ func (t *Table) copyPass(ctx context.Context) (found bool, err error) {
 func (t *Table) nextStep(from string) (step []location, next string, more bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	keys, bytes := 0, 0
+	keys := 0
+	bytes := 0
 	t.index.ascend(from, func(it *item) bool {
 		keys++
 		if keys > stepKeys || len(step) == stepRecords || bytes >= stepBytes {
-			next, more = it.key, true
+			next = it.key
+			more = true
 			return false
 		}
 		if it.isStored() && it.position.Less(t.compaction.boundary) {

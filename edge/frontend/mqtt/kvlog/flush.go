@@ -115,7 +115,9 @@ func (t *Table) confirmLocked(p edge.Position) {
 // The changes among them become the oldest dirty ones, unless newer changes have replaced them.
 func (t *Table) failLocked(err error) {
 	failed := t.inFlight
-	t.inFlight, t.inFlightBytes, t.failure = nil, 0, err
+	t.inFlight = nil
+	t.inFlightBytes = 0
+	t.failure = err
 	t.failures++
 	for _, w := range failed {
 		t.finishLocked(w, err)

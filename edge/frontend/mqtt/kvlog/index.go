@@ -108,5 +108,6 @@ func (it *item) setStored(r record, p edge.Position) {
 	if r.isTombstone() {
 		p = edge.Position{}
 	}
-	it.position, it.size = p, int32(len(r.value()))
+	it.position = p
+	it.size = int32(len(r.value()))
 }

@@ -31,7 +31,7 @@ func newRecord(kind byte, key string, value []byte) record {
 
 // parse returns the parts of r, which alias it. ok is false if r is malformed.
 func (r record) parse() (key, value []byte, ok bool) {
-	if len(r) == 0 || r[0] != kindPut && r[0] != kindDelete {
+	if len(r) == 0 || (r[0] != kindPut && r[0] != kindDelete) {
 		return nil, nil, false
 	}
 	d := varint.Decoder{Rest: r[1:]}

@@ -109,7 +109,8 @@ func (t *Table) replay(rest edge.EntryRange) error {
 		if err != nil {
 			return err
 		}
-		last, applied := rest.First-1, int64(0)
+		last := rest.First - 1
+		applied := int64(0)
 		for i := range result.Entries {
 			e := &result.Entries[i]
 			last = e.Position.Entry
@@ -274,7 +275,8 @@ func (t *Table) nextKey(from string, inclusive bool) (key string, size int, ok b
 func (t *Table) Get(key string) ([]byte, bool, error) {
 	for {
 		t.mu.Lock()
-		closed, it := t.closed, t.index.find(key)
+		closed := t.closed
+		it := t.index.find(key)
 		_, exists := it.currentSize()
 		var state item
 		if exists {

@@ -366,7 +366,8 @@ func TestMemoryChargeCoversTheIndex(t *testing.T) {
 func TestDeferredValueIsWrittenOnlyAfterItsRelease(t *testing.T) {
 	f := newFixture(t)
 	f.PutDeferred("a", []byte("1"))
-	before, growth := f.Stats().DeferredBytes, f.DeferredGrowth("a", 2)+f.DeferredGrowth("b", 1)
+	before := f.Stats().DeferredBytes
+	growth := f.DeferredGrowth("a", 2) + f.DeferredGrowth("b", 1)
 	f.PutDeferred("a", []byte("22"))
 	f.PutDeferred("b", []byte("1"))
 	if got := f.Stats().DeferredBytes; got != before+growth || f.account.Used() < got {

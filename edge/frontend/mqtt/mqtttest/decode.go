@@ -21,7 +21,7 @@ func Decode(r *bufio.Reader, v Version) (Packet, error) {
 		return Packet{}, err
 	}
 	var length []byte
-	for len(length) == 0 || len(length) < 4 && length[len(length)-1] >= 0x80 {
+	for len(length) == 0 || (len(length) < 4 && length[len(length)-1] >= 0x80) {
 		b, err := r.ReadByte()
 		if err != nil {
 			return Packet{}, err
@@ -65,12 +65,15 @@ func (d *decoder) packet(t Type, flags byte) Packet {
 		if len(d.rest) == 1 && d.rest[0] == 1 {
 			d.version = V311 // the refusal of a protocol version
 		}
-		p.SessionPresent, p.Reason = ack == 1, d.reason(t)
+		p.SessionPresent = ack == 1
+		p.Reason = d.reason(t)
 		d.require(ack <= 1, "reserved acknowledge flags")
 		d.require(p.Reason == 0 || !p.SessionPresent, "session present in a refusal")
 		p.Properties = d.properties(t)
 	case PUBLISH:
-		p.Dup, p.QoS, p.Retain = flags&8 != 0, flags>>1&3, flags&1 != 0
+		p.Dup = flags&8 != 0
+		p.QoS = flags >> 1 & 3
+		p.Retain = flags&1 != 0
 		d.require(p.QoS < 3, "QoS 3")
 		d.require(p.QoS > 0 || !p.Dup, "DUP with QoS 0")
 		p.Topic = d.string()
@@ -95,7 +98,8 @@ func (d *decoder) packet(t Type, flags byte) Packet {
 			p.Properties = d.properties(t)
 		}
 	case SUBACK, UNSUBACK:
-		p.ID, p.Properties = d.id(), d.properties(t)
+		p.ID = d.id()
+		p.Properties = d.properties(t)
 		if t == SUBACK || d.version == V5 {
 			d.require(len(d.rest) > 0, "no reason codes")
 			for len(d.rest) > 0 {
@@ -223,7 +227,8 @@ func (d *decoder) properties(t Type) (ps Properties) {
 		case asBinary:
 			p.Text = list.binary()
 		case asPair:
-			p.Key, p.Text = list.string(), list.string()
+			p.Key = list.string()
+			p.Text = list.string()
 		}
 		switch p.ID {
 		case SubscriptionID, ReceiveMaximum, TopicAlias, MaximumPacketSize:

@@ -283,7 +283,7 @@ func (p Packet) appendConnect(b []byte, v Version) []byte {
 
 // appendReason appends the reason code and the properties, or nothing where both are defaults.
 func (p Packet) appendReason(b []byte, v Version) []byte {
-	if v != V5 || p.Reason == 0 && len(p.Properties) == 0 {
+	if v != V5 || (p.Reason == 0 && len(p.Properties) == 0) {
 		return b
 	}
 	return p.Properties.append(append(b, p.Reason), v)

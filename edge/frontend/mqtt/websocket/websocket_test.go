@@ -64,7 +64,8 @@ func (e endpoint) Close() error {
 }
 
 func listenWith(t *testing.T, o Options, secure *listener.TLS, change func(*listener.Options)) net.Listener {
-	e, options := endpoint{Listener: listenTCP(t), conns: make(chan *listener.Conn)}, listener.DefaultOptions()
+	e := endpoint{Listener: listenTCP(t), conns: make(chan *listener.Conn)}
+	options := listener.DefaultOptions()
 	options.HandshakeTimeout = patience
 	change(&options)
 	e.server = listener.NewServer("MQTT", memory.NewLimiter(32<<20), options, func(c *listener.Conn) {
@@ -197,7 +198,8 @@ func TestForeignPagesAreRejected(t *testing.T) {
 		{"DNS rebinding", "evil.example:8083", "http://evil.example:8083", browser, 403},
 		{"sandboxed page", "localhost", "null", browser, 403},
 	} {
-		if r := exchange(t, dial(t, listen(t, o)), request(c.host, offerMQTT, "Origin: "+c.origin, c.agent)); r.StatusCode != c.status {
+		r := exchange(t, dial(t, listen(t, o)), request(c.host, offerMQTT, "Origin: "+c.origin, c.agent))
+		if r.StatusCode != c.status {
 			t.Errorf("%s: got %s, want %d", c.name, r.Status, c.status)
 		}
 	}
@@ -310,7 +312,7 @@ func TestOnlyProtocolViolationsAreLogged(t *testing.T) {
 		io.WriteString(client, frames)
 		client.(*net.TCPConn).CloseWrite()
 		io.ReadAll(server)
-		if got := log.String(); !strings.Contains(got, want) || want == "" && got != "" {
+		if got := log.String(); !strings.Contains(got, want) || (want == "" && got != "") {
 			t.Errorf("frames %q: logged %q, want %q", frames, got, want)
 		}
 	}
@@ -395,7 +397,8 @@ func TestConnBytesBoundsTheMemoryOfAConnection(t *testing.T) {
 		}
 		return (liveHeap() - before) / n
 	}
-	ws, accepted := listen(t, Options{}), make(chan struct{})
+	ws := listen(t, Options{})
+	accepted := make(chan struct{})
 	tcp := listenTCP(t)
 	server := listener.NewServer("MQTT", memory.NewLimiter(32<<20), listener.DefaultOptions(), func(c *listener.Conn) {
 		c.Admit("", nil)

@@ -10,7 +10,8 @@ import (
 // CheckDefaults returns an error if a field anywhere in root has a default that does not match
 // its type.
 func CheckDefaults(root *Schema) error {
-	check, seen := defaultCheck{Budget: NewBudget(), strict: true}, map[*Schema]bool{}
+	check := defaultCheck{Budget: NewBudget(), strict: true}
+	seen := map[*Schema]bool{}
 	for todo := []*Schema{root}; len(todo) > 0; {
 		n := todo[len(todo)-1]
 		todo = todo[:len(todo)-1]
@@ -61,7 +62,8 @@ func (c defaultCheck) valid(s *Schema, value any, depth int) bool {
 			f := &s.fields[i]
 			member, ok := object[f.name]
 			if !ok {
-				member, ok = f.props["default"], f.hasDefault
+				member = f.props["default"]
+				ok = f.hasDefault
 			}
 			if !ok || !c.valid(f.typ, member, depth+1) {
 				return false
@@ -69,7 +71,7 @@ func (c defaultCheck) valid(s *Schema, value any, depth int) bool {
 		}
 		return isObject || !c.strict
 	case "array", "map":
-		wrongShape := s.kind == "array" && !isList || s.kind == "map" && !isObject
+		wrongShape := (s.kind == "array" && !isList) || (s.kind == "map" && !isObject)
 		if c.strict && wrongShape {
 			return false
 		}
@@ -97,7 +99,7 @@ func validScalar(s *Schema, value any) bool {
 		return s.kind == "string" || s.kind == "bytes" || s.kind == "fixed"
 	case json.Number:
 		i, err := strconv.ParseInt(string(v), 10, 64)
-		return s.kind == "float" || s.kind == "double" || err == nil && (s.kind == "long" || s.kind == "int" && i == int64(int32(i)))
+		return s.kind == "float" || s.kind == "double" || (err == nil && (s.kind == "long" || (s.kind == "int" && i == int64(int32(i)))))
 	}
 	return false
 }

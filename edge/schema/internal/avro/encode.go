@@ -87,7 +87,7 @@ func (s *Schema) appendUnion(out []byte, value any) ([]byte, error) {
 	for i, branch := range s.branches {
 		inner, selected := object[branch.label()]
 		isNull := value == nil && branch.kind == "null"
-		if selected && len(object) == 1 || isNull {
+		if (selected && len(object) == 1) || isNull {
 			return branch.appendValue(binary.AppendVarint(out, int64(i)), inner)
 		}
 	}

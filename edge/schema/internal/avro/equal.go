@@ -38,7 +38,8 @@ func (e *equality) equal(a, b *Schema) bool {
 		return false
 	}
 	for i := range a.fields {
-		f, g := &a.fields[i], &b.fields[i]
+		f := &a.fields[i]
+		g := &b.fields[i]
 		sameAttributes := f.name == g.name && orderOf(f) == orderOf(g) && equalValues(f.props, g.props)
 		if !sameAttributes || !e.equal(f.typ, g.typ) {
 			return false

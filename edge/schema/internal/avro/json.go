@@ -36,7 +36,9 @@ func TooDeep(data []byte) bool { return depth(data) > maxDepth }
 
 // depth returns the maximum nesting of brackets outside strings.
 func depth(data []byte) int {
-	level, deepest, inString := 0, 0, false
+	level := 0
+	deepest := 0
+	inString := false
 	for i := 0; i < len(data); i++ {
 		switch c := data[i]; {
 		case inString && c == '\\':
@@ -61,7 +63,8 @@ func stripComments(data []byte) []byte {
 		return data
 	}
 	data = bytes.Clone(data)
-	level, inString := 0, false
+	level := 0
+	inString := false
 	for i := 0; i < len(data); i++ {
 		switch c := data[i]; {
 		case inString && c == '\\':

@@ -97,7 +97,8 @@ func (p parser) lookup(name, namespace string) (*Schema, error) {
 func undefined(name string) error { return fmt.Errorf("undefined type %.40q", name) }
 
 func (p parser) union(list []any, namespace string) (*Schema, error) {
-	n, seen := &Schema{kind: "union"}, map[string]bool{}
+	n := &Schema{kind: "union"}
+	seen := map[string]bool{}
 	for i, value := range list {
 		branch, err := p.parse(value, namespace)
 		if err != nil {
@@ -334,7 +335,8 @@ func readAliases(obj map[string]any) (aliases []string, err error) {
 	list, ok := value.([]any)
 	for _, e := range list {
 		alias, isText := e.(string)
-		aliases, ok = append(aliases, alias), ok && isText
+		aliases = append(aliases, alias)
+		ok = ok && isText
 	}
 	if !ok {
 		return nil, errors.New("\"aliases\" must be an array of strings")
@@ -346,7 +348,7 @@ func readAliases(obj map[string]any) (aliases []string, err error) {
 // Multilingual Plane, not starting with a digit. Namespaces are not checked.
 func validName(name string) bool {
 	for i, r := range name {
-		allowed := r == '_' || unicode.IsLetter(r) || i > 0 && unicode.IsDigit(r)
+		allowed := r == '_' || unicode.IsLetter(r) || (i > 0 && unicode.IsDigit(r))
 		if !allowed || r > 0xffff {
 			return false
 		}

@@ -114,12 +114,14 @@ func readArchive(f *os.File) (*archive, error) {
 	if err != nil || !isBackup(f) {
 		return nil, errNotBackup
 	}
-	end, hash := trailer([sha256.Size]byte{}), sha256.New()
+	end := trailer([sha256.Size]byte{})
+	hash := sha256.New()
 	a := &archive{dirs: map[string]*tar.Header{}, body: io.NewSectionReader(f, 0, max(size-int64(len(end)), 0))}
 	if _, err := io.Copy(hash, a.body); err != nil {
 		return nil, err
 	}
-	if _, err := f.ReadAt(end, a.body.Size()); err != nil || !bytes.Equal(end, trailer([sha256.Size]byte(hash.Sum(nil)))) {
+	_, err = f.ReadAt(end, a.body.Size())
+	if err != nil || !bytes.Equal(end, trailer([sha256.Size]byte(hash.Sum(nil)))) {
 		return nil, errors.New("it is damaged or incomplete")
 	}
 	if err := a.walk(a.collect()); err != nil {
@@ -161,7 +163,7 @@ func (a *archive) collect() func(*tar.Header, io.Reader) error {
 			return nil
 		}
 		isManifest := h.Name == manifestName && a.owner == nil
-		if room -= h.Size; h.Typeflag != tar.TypeReg || room < 0 || !isFile && !isManifest {
+		if room -= h.Size; h.Typeflag != tar.TypeReg || room < 0 || (!isFile && !isManifest) {
 			return fmt.Errorf("it contains the unexpected entry %q", h.Name)
 		}
 		content, err := io.ReadAll(r)
@@ -196,7 +198,8 @@ func walk(stream io.Reader, visit func(*tar.Header, io.Reader) error) error {
 
 // stage writes and syncs a file with mode 0600 next to path. The caller must rename or remove it.
 func stage(path string, write func(*os.File) error) (temp string, err error) {
-	dir, prefix := filepath.Dir(path), filepath.Base(path)+".unfinished-"
+	dir := filepath.Dir(path)
+	prefix := filepath.Base(path) + ".unfinished-"
 	entries, _ := os.ReadDir(dir) // creating the file reports the error
 	for _, e := range entries {
 		if strings.HasPrefix(e.Name(), prefix) { // a killed run has left it, and it may hold secrets

@@ -65,7 +65,7 @@ func Command(env *command.Env) *cobra.Command {
 func save(ctx context.Context, env *command.Env, cfg *config.Loaded, target string) (size int64, err error) {
 	if old, err := os.Open(target); err == nil {
 		defer old.Close()
-		if info, err := old.Stat(); err != nil || !info.Mode().IsRegular() || info.Size() > 0 && !isBackup(old) {
+		if info, err := old.Stat(); err != nil || !info.Mode().IsRegular() || (info.Size() > 0 && !isBackup(old)) {
 			return 0, errors.New("it exists and is not a backup; choose another name")
 		}
 	} else if !errors.Is(err, fs.ErrNotExist) {
@@ -84,7 +84,8 @@ func save(ctx context.Context, env *command.Env, cfg *config.Loaded, target stri
 		return 0, err
 	}
 	temp, err := stage(target, func(f *os.File) error {
-		hash, out := sha256.New(), &steadyWriter{file: f}
+		hash := sha256.New()
+		out := &steadyWriter{file: f}
 		w := tar.NewWriter(io.MultiWriter(out, hash))
 		add := func(h *tar.Header, content io.Reader) error {
 			if err := w.WriteHeader(h); err != nil {
@@ -128,12 +129,16 @@ func readFiles(env *command.Env, cfg *config.Loaded, m *manifest) ([]file, error
 		return nil, err
 	}
 	h := first.header
-	h.Name, h.Typeflag, h.Size, h.Mode = manifestName, tar.TypeReg, int64(len(first.content)), 0o600
-	files, room := []file{first}, maxFileBytes-h.Size
+	h.Name = manifestName
+	h.Typeflag = tar.TypeReg
+	h.Size = int64(len(first.content))
+	h.Mode = 0o600
+	files := []file{first}
+	room := maxFileBytes - h.Size
 	for _, path := range m.paths([]byte(cfg.Input.Text)) {
 		f := file{path: path}
 		info, err := os.Stat(path)
-		if errors.Is(err, fs.ErrNotExist) || err == nil && !info.Mode().IsRegular() {
+		if errors.Is(err, fs.ErrNotExist) || (err == nil && !info.Mode().IsRegular()) {
 			continue
 		}
 		if err == nil {
@@ -145,7 +150,8 @@ func readFiles(env *command.Env, cfg *config.Loaded, m *manifest) ([]file, error
 		if err != nil {
 			return nil, err
 		}
-		f.header.Name, f.header.Size = filesPrefix+path, int64(len(f.content))
+		f.header.Name = filesPrefix + path
+		f.header.Size = int64(len(f.content))
 		if room -= f.header.Size; room < 0 {
 			return nil, fmt.Errorf("with %s, the files of the configuration exceed %s", path, units.FormatSize(maxFileBytes))
 		}

@@ -208,7 +208,8 @@ func (r *restore) locate(f file) (t target, inside bool) {
 		}
 
 		for part := name; part != "."; part = filepath.Dir(part) {
-			if info, err := os.Lstat(filepath.Join(dir.named, part)); err == nil && info.Mode().Type() == fs.ModeSymlink {
+			info, err := os.Lstat(filepath.Join(dir.named, part))
+			if err == nil && info.Mode().Type() == fs.ModeSymlink {
 				return t, false
 			}
 		}

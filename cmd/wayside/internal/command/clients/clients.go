@@ -177,7 +177,8 @@ func disconnectCommand(env *command.Env) *cobra.Command {
 		if err := env.Confirm(ctx, *yes, "disconnect the "+who, consequence); err != nil {
 			return nil, nil, err
 		}
-		if err := client.Call(ctx, http.MethodPost, clients.DisconnectPath, clients.DisconnectRequest{ID: target.ID}, &target); err != nil {
+		err = client.Call(ctx, http.MethodPost, clients.DisconnectPath, clients.DisconnectRequest{ID: target.ID}, &target)
+		if err != nil {
 			return nil, nil, err
 		}
 		return target, env.Sentence("disconnected the %s", who), nil

@@ -22,7 +22,8 @@ import (
 
 // Command returns wayside doctor.
 func Command(env *command.Env) *cobra.Command {
-	asJSON, cloudAdmin := false, ""
+	asJSON := false
+	cloudAdmin := ""
 	var support bundleFlags
 	c := &cobra.Command{
 		Use:   "doctor",

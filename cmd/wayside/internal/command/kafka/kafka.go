@@ -132,7 +132,8 @@ func printStatus(w io.Writer, sections console.Sections) error {
 func printGroups(w io.Writer, indent string, groups []kafkaapi.Group) {
 	rows := [][]string{{"GROUP", "STATE", "MEMBERS", "PARTITIONS", "LAG", "EXPIRES IN"}}
 	for i := range groups {
-		g, expires := &groups[i], "-"
+		g := &groups[i]
+		expires := "-"
 		if g.ExpiresInSeconds > 0 {
 			expires = units.Seconds(float64(g.ExpiresInSeconds))
 		}
@@ -144,7 +145,8 @@ func printGroups(w io.Writer, indent string, groups []kafkaapi.Group) {
 // printGroup writes one group with its members and offsets.
 func printGroup(w io.Writer, g *kafkaapi.Group) {
 	printGroups(w, "", []kafkaapi.Group{*g})
-	members, offsets := [][]string{{"MEMBER", "CLIENT ID", "ADDRESS"}}, [][]string{{"TOPIC", "PARTITION", "OFFSET", "LAG"}}
+	members := [][]string{{"MEMBER", "CLIENT ID", "ADDRESS"}}
+	offsets := [][]string{{"TOPIC", "PARTITION", "OFFSET", "LAG"}}
 	for _, m := range g.Members {
 		members = append(members, []string{m.ID, m.ClientID, m.Address})
 	}

@@ -148,7 +148,7 @@ func (f *clientFlags) lookup(ctx context.Context, env *command.Env, name string)
 func (f *clientFlags) resolve(ctx context.Context, env *command.Env, name command.Name) (command.Name, error) {
 	return env.Resolve(ctx, name, func(ctx context.Context, n command.Name) ([]edge.TopicName, bool, error) {
 		found, err := f.lookup(ctx, env, n.MQTT)
-		f.unstored = f.unstored || found.Unstored && !(n.IsTopic() && found.HasNamespace)
+		f.unstored = f.unstored || (found.Unstored && !(n.IsTopic() && found.HasNamespace))
 		return found.Topics, found.HasNamespace, err
 	})
 }

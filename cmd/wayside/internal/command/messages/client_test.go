@@ -19,7 +19,8 @@ func TestAdviceFitsTheError(t *testing.T) {
 
 func TestAdviceAlsoFitsTheCloud(t *testing.T) {
 	for _, text := range []string{"TopicNotFound", "AuthorizationError"} {
-		if got := withAdvice(errors.New(text)); !strings.Contains(got, "In the cloud, ") || !strings.Contains(got, "On a Wayside broker, ") {
+		got := withAdvice(errors.New(text))
+		if !strings.Contains(got, "In the cloud, ") || !strings.Contains(got, "On a Wayside broker, ") {
 			t.Errorf("got %q, want advice for both brokers", got)
 		}
 	}

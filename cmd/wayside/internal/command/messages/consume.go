@@ -133,7 +133,8 @@ func (f *consumeFlags) resolveSelection(ctx context.Context, env *command.Env) (
 			if name.IsTopic() {
 				s.add(name.Topic)
 			} else {
-				s.Filters, storedIn = append(s.Filters, name.MQTT), append(storedIn, name.StoredIn...)
+				s.Filters = append(s.Filters, name.MQTT)
+				storedIn = append(storedIn, name.StoredIn...)
 			}
 		}
 	}
@@ -172,7 +173,8 @@ func consume(ctx context.Context, env *command.Env, f *consumeFlags, o tailOptio
 	if f.unstored {
 		env.Note("store_qos0: false applies to some of these names; to see their QoS 0 messages, use wayside trace or an MQTT client")
 	}
-	o.Auth, o.Notices = env.Credentials.PulsarAuth(), env.Stderr
+	o.Auth = env.Credentials.PulsarAuth()
+	o.Notices = env.Stderr
 	o.Handle = func(m pulsar.Message) error { return f.print(env.Stdout, m) }
 	closeSources, err := tail(ctx, client, o)
 	closeWithTimeout(closeSources, client.Close)

@@ -61,7 +61,8 @@ func DemoCommand(env *command.Env) *cobra.Command {
 	sensors := c.Flags().Int("sensors", 12, "simulate `N` sensors")
 	perSecond := c.Flags().Float64("rate", 1, "publish `R` readings per second per sensor")
 	c.RunE = func(c *cobra.Command, _ []string) error {
-		validSensors, validRate := *sensors >= 1 && *sensors <= maxSensors, *perSecond > 0 && *perSecond <= 1000
+		validSensors := *sensors >= 1 && *sensors <= maxSensors
+		validRate := *perSecond > 0 && *perSecond <= 1000
 		if !validSensors || !validRate {
 			return command.Invalid("--sensors, --rate", fmt.Sprintf("at most %d sensors and 1000 readings per second each", maxSensors))
 		}

@@ -138,7 +138,8 @@ func (f *fleetFlags) printChanges(ctx context.Context, env *command.Env, topic e
 			fmt.Fprint(tty.Unescaped(env.Stdout), "\x1b[H\x1b[2J") // clears the screen
 			report.printRows(env.Stdout, max(height-8-len(report.differences), 1))
 		case last == nil || !slices.EqualFunc(last.Devices, report.Devices, same):
-			if err := env.PrintResult(*f.asJSON, report, func() { report.print(env.Stdout); fmt.Fprintln(env.Stdout) }); err != nil {
+			err := env.PrintResult(*f.asJSON, report, func() { report.print(env.Stdout); fmt.Fprintln(env.Stdout) })
+			if err != nil {
 				return err
 			}
 		}

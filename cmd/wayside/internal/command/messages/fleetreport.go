@@ -103,7 +103,8 @@ func (f *fleet) add(partition, key string, payload []byte, arrived time.Time) {
 	d := &device{partition: partition, seen: arrived}
 	r := &d.record
 	valid := d.decode(payload) && isRecordOf(key, r)
-	if sent := time.UnixMilli(r.Time); arrived.IsZero() && r.ClockTrusted && r.Time > 0 && sent.Before(f.started.Add(clockTolerance)) {
+	sent := time.UnixMilli(r.Time)
+	if arrived.IsZero() && r.ClockTrusted && r.Time > 0 && sent.Before(f.started.Add(clockTolerance)) {
 		d.seen = sent
 	}
 	f.mu.Lock()
@@ -219,7 +220,8 @@ func (f *fleet) report(now time.Time) *fleetReport {
 // compare marks the devices whose value of a field is not the most common one, and describes them.
 func (r *fleetReport) compare(field string, value func(*api.Record) string) {
 	const maxNamed = 5
-	counts, usual := map[string]int{}, ""
+	counts := map[string]int{}
+	usual := ""
 	for _, d := range r.Devices {
 		v := value(d.Record)
 		counts[v]++
@@ -256,7 +258,8 @@ func (r *fleetReport) compare(field string, value func(*api.Record) string) {
 // couldReport is false if an old record can be due to an outage of the cloud, or to the device's clock.
 func (d *device) assess(now, started time.Time, couldReport bool) deviceReport {
 	r := &d.record
-	row, age := deviceReport{State: r.Health, Record: r}, now.Sub(started)
+	row := deviceReport{State: r.Health, Record: r}
+	age := now.Sub(started)
 	if !d.seen.IsZero() {
 		age = max(now.Sub(d.seen), 0)
 		row.Age = new(int64(age.Seconds()))
@@ -271,12 +274,14 @@ func (d *device) assess(now, started time.Time, couldReport bool) deviceReport {
 	why := d.reasons(age)
 	switch {
 	case r.Stopped: // A restart or an update takes less than three intervals.
-		row.State, row.Healthy = stateStopped, r.Health == api.HealthOK && row.Age != nil && !overdue
+		row.State = stateStopped
+		row.Healthy = r.Health == api.HealthOK && row.Age != nil && !overdue
 		if overdue {
 			why = slices.Insert(why, 0, "has not started again")
 		}
 	case overdue:
-		row.State, why = stateSilent, slices.Insert(why, 0, "reports every "+shortDuration(interval))
+		row.State = stateSilent
+		why = slices.Insert(why, 0, "reports every "+shortDuration(interval))
 	case r.Health == api.HealthOK && row.Age == nil:
 		row.State = stateUnknown
 	case r.Health == api.HealthOK && outdated:
@@ -352,9 +357,11 @@ func (d *device) reasons(age time.Duration) (why []string) {
 			text = units.Count(r.DeadLetters, "dead letter")
 		case !expiring || !strings.HasSuffix(code, "_credentials"):
 		case left <= 0:
-			text, expiring = "credential has expired", false
+			text = "credential has expired"
+			expiring = false
 		default:
-			text, expiring = "credential expires in "+shortDuration(left), false
+			text = "credential expires in " + shortDuration(left)
+			expiring = false
 		}
 		if !slices.Contains(why, text) {
 			why = append(why, text)

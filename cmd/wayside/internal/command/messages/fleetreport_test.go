@@ -19,7 +19,8 @@ func addRecord(f *fleet, partition, id string, sent, arrived time.Time, change f
 }
 
 func TestFleetTableHasTheWorstDeviceFirstAndSaysWhy(t *testing.T) {
-	now, stored := time.Unix(1_800_000_000, 0), time.Time{}
+	now := time.Unix(1_800_000_000, 0)
+	stored := time.Time{}
 	f := newFleet(now)
 	add := func(id string, age time.Duration, change func(*api.Record)) {
 		addRecord(f, "p", id, now.Add(-age), stored, change)
@@ -31,15 +32,22 @@ func TestFleetTableHasTheWorstDeviceFirstAndSaysWhy(t *testing.T) {
 	add("restarting", time.Minute, func(r *api.Record) { r.Stopped = true })
 	add("off", 72*time.Hour, func(r *api.Record) { r.Stopped = true })
 	add("full", time.Minute, func(r *api.Record) {
-		r.Health, r.Backlog, r.Problems = "critical", 9000, []string{"quota_exceeded", "uplink_refused", "mqtt_publishes_held"}
+		r.Health = "critical"
+		r.Backlog = 9000
+		r.Problems = []string{"quota_exceeded", "uplink_refused", "mqtt_publishes_held"}
 	})
 	add("token", time.Minute, func(r *api.Record) {
 		r.Config = "ffffffffffff"
 		r.Clients = 30
 		r.LastMessageAge = new(int64(7200))
-		r.Health, r.Problems, r.CredentialExpires = "warning", []string{"uplink_credentials"}, now.Add(80*time.Hour).UnixMilli()
+		r.Health = "warning"
+		r.Problems = []string{"uplink_credentials"}
+		r.CredentialExpires = now.Add(80 * time.Hour).UnixMilli()
 	})
-	add("hostile", time.Minute, func(r *api.Record) { r.Health, r.Problems = "\x1b", []string{"\x1b[2J\n" + strings.Repeat("x", 500)} })
+	add("hostile", time.Minute, func(r *api.Record) {
+		r.Health = "\x1b"
+		r.Problems = []string{"\x1b[2J\n" + strings.Repeat("x", 500)}
+	})
 	addRecord(f, "p", "stamped", time.Unix(60, 0), now.Add(-time.Minute), nil)
 	add("retired", time.Hour, nil)
 	f.add("p", "retired", nil, stored)
@@ -69,7 +77,8 @@ configuration differs from 0123456789ab (9 devices): token (ffffffffffff)
 		t.Errorf("got\n%swant\n%s", &out, want)
 	}
 	later := f.report(now.Add(time.Hour)).Devices
-	if i := slices.IndexFunc(later, func(d deviceReport) bool { return d.Record.Edge == "unset" }); later[i].State != stateSilent {
+	i := slices.IndexFunc(later, func(d deviceReport) bool { return d.Record.Edge == "unset" })
+	if later[i].State != stateSilent {
 		t.Errorf("a device with a wrong clock is %s after an hour of watching", later[i].State)
 	}
 }
@@ -102,7 +111,8 @@ func TestFleetNamesAConflictOnlyIfAnEarlierProcessReturns(t *testing.T) {
 		for _, process := range strings.Split(processes, "") {
 			add(process, now)
 		}
-		if d := f.report(now).Devices[0]; d.State != want || d.Healthy != (want == "ok") || d.Healthy == strings.Contains(d.Why, "two devices") {
+		d := f.report(now).Devices[0]
+		if d.State != want || d.Healthy != (want == "ok") || d.Healthy == strings.Contains(d.Why, "two devices") {
 			t.Errorf("%s: got %+v, want %s", processes, d, want)
 		}
 		add("z", now.Add(conflictNotice))

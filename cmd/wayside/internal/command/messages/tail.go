@@ -43,7 +43,7 @@ func (s *selection) add(name edge.TopicName) {
 func (s *selection) several() bool { return len(s.Topics) > 1 || len(s.Patterns) > 0 }
 
 func (s *selection) matchesKey(key string) bool {
-	return len(s.Filters) == 0 || key != "" && slices.ContainsFunc(s.Filters, func(f string) bool { return filter.Match(f, key) })
+	return len(s.Filters) == 0 || (key != "" && slices.ContainsFunc(s.Filters, func(f string) bool { return filter.Match(f, key) }))
 }
 
 // matching returns the topics that match a pattern.
@@ -174,7 +174,8 @@ func (t *tailer) ready(ctx context.Context, name edge.TopicName, first bool) boo
 		for _, other := range all {
 			known = append(known, other.Local)
 		}
-		if suggestion := setting.Suggest(name.Local, known); suggestion != "" && suggestion != name.Local { // it may exist by now
+		suggestion := setting.Suggest(name.Local, known)
+		if suggestion != "" && suggestion != name.Local { // it may exist by now
 			fmt.Fprintf(t.Notices, "did you mean %s?\n", tty.Escape(suggestion))
 		}
 	}

@@ -137,7 +137,8 @@ func deleteCommand(env *command.Env) *cobra.Command {
 		if err := env.Confirm(ctx, *yes, "delete MQTT session "+s.ClientID, consequences...); err != nil {
 			return err
 		}
-		if err := client.Call(ctx, http.MethodPost, mqttapi.DeleteSessionPath, mqttapi.DeleteRequest{ClientID: args[0]}, nil); err != nil {
+		err = client.Call(ctx, http.MethodPost, mqttapi.DeleteSessionPath, mqttapi.DeleteRequest{ClientID: args[0]}, nil)
+		if err != nil {
 			return err
 		}
 		fmt.Fprintf(env.Stdout, "%s: deleted\n", tty.Escape(args[0]))
@@ -186,7 +187,8 @@ func findSession(ctx context.Context, client *adminclient.Client, id string) (*m
 		for from, total := 0, 1; from < total; {
 			var page mqttapi.SessionPage
 			query := url.Values{"search": {search}, "n": {strconv.Itoa(mqttapi.MaxSessionPage)}, "from": {strconv.Itoa(from)}}
-			if err := client.Call(ctx, http.MethodGet, mqttapi.SessionsPath+"?"+query.Encode(), nil, &page); err != nil {
+			err := client.Call(ctx, http.MethodGet, mqttapi.SessionsPath+"?"+query.Encode(), nil, &page)
+			if err != nil {
 				return nil, err
 			}
 			for i := range page.Sessions {
@@ -197,7 +199,8 @@ func findSession(ctx context.Context, client *adminclient.Client, id string) (*m
 					known = append(known, page.Sessions[i].ClientID)
 				}
 			}
-			from, total = from+max(len(page.Sessions), 1), page.Total
+			from = from + max(len(page.Sessions), 1)
+			total = page.Total
 		}
 	}
 	return nil, command.NotFound("MQTT session", id, known, "see wayside mqtt sessions")
@@ -212,7 +215,8 @@ func sessionRows(sessions []mqttapi.Session) [][]string {
 	rows := [][]string{{"CLIENT ID", "STATE", "ROLE", "ADDRESS", "BACKLOG", "DROPPED", "LAST SEEN", "FILTERS"}}
 	for i := range sessions {
 		s := &sessions[i]
-		state, seen := "offline", "-"
+		state := "offline"
+		seen := "-"
 		if s.Connected {
 			state = "connected"
 		}

@@ -53,7 +53,7 @@ func fetchTopics(ctx context.Context, client *adminclient.Client, query url.Valu
 		}
 		err := client.Call(ctx, http.MethodGet, mqttapi.TopicsPath+"?"+query.Encode(), nil, &page)
 		names = append(names, page.Topics...)
-		if err != nil || page.Next == "" || limit > 0 && len(names) >= limit {
+		if err != nil || page.Next == "" || (limit > 0 && len(names) >= limit) {
 			page.Topics = names
 			return page, err
 		}

@@ -52,14 +52,20 @@ type child struct {
 func childConfig(device *config.Config, id, dir, address, cloudTopic string) config.Config {
 	c := config.Default()
 	c.Edge.ID = id
-	c.Listen.Pulsar, c.Listen.Admin = address, ""
-	c.Storage.Path, c.Storage.Quota, c.Storage.KeepAcked = filepath.Join(dir, "data"), childQuota, 1<<20
+	c.Listen.Pulsar = address
+	c.Listen.Admin = ""
+	c.Storage.Path = filepath.Join(dir, "data")
+	c.Storage.Quota = childQuota
+	c.Storage.KeepAcked = 1 << 20
 	c.Storage.CommitDelay = device.Storage.CommitDelay
-	c.Limits.Memory, c.Limits.MessageSize = device.Limits.Memory, 64<<10
+	c.Limits.Memory = device.Limits.Memory
+	c.Limits.MessageSize = 64 << 10
 	c.Topics.Deduplication = device.Topics.Deduplication
 	c.Uplink = device.Uplink
-	c.Uplink.Routes, c.Uplink.Downlinks = []uplink.Route{{From: childTopic, To: cloudTopic}}, nil
-	c.Uplink.DataCap.Monthly, c.Uplink.DataCap.Schedule = 0, ""
+	c.Uplink.Routes = []uplink.Route{{From: childTopic, To: cloudTopic}}
+	c.Uplink.Downlinks = nil
+	c.Uplink.DataCap.Monthly = 0
+	c.Uplink.DataCap.Schedule = ""
 	c.Log.Level = "warn"
 	return c
 }

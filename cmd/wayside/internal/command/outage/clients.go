@@ -42,7 +42,10 @@ func (reconnectDelay) Reset()                    {}
 
 func dial(ctx context.Context, url, listenerName string, auth uplink.Auth) (pulsar.Client, error) {
 	o := uplink.DefaultOptions()
-	o.URL, o.Auth, o.KeepAlive, o.OperationTimeout = url, auth, keepAlive, requestTimeout
+	o.URL = url
+	o.Auth = auth
+	o.KeepAlive = keepAlive
+	o.OperationTimeout = requestTimeout
 	o.Listener = listenerName
 	return uplink.Dial(ctx, o)
 }

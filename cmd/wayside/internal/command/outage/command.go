@@ -32,7 +32,8 @@ func Command(env *command.Env) *cobra.Command {
 	env.AddTokenFlags(c)
 	c.PersistentFlags().Lookup("token-file").Usage = "`FILE` with a token for --url"
 	c.PersistentFlags().Lookup("ca-file").Usage = "`FILE` with the CA certificates for --url"
-	flags, asJSON := c.Flags(), command.JSONFlag(c)
+	flags := c.Flags()
+	asJSON := command.JSONFlag(c)
 	flags.StringVar(&o.CloudTopic, "cloud-topic", "", "the cloud `TOPIC` that receives the test's messages (required)")
 	flags.DurationVar(&o.Duration, "duration", 2*time.Minute, "publish for this `DURATION`")
 	flags.IntVar(&o.Rate, "rate", 50, "publish `N` messages per second")

@@ -47,7 +47,8 @@ func TestVerdictFollowsReceiptsAndArrivals(t *testing.T) {
 		"device restarted":     {confirmed: 3, arrivals: inOrder, device: true, faults: Counts{Reconnects: 1}, verdict: Passed},
 		"device's uplink cut":  {confirmed: 3, arrivals: inOrder, device: true, gap: stallTime, verdict: Passed},
 	} {
-		tally, now := newTally(3), time.Now()
+		tally := newTally(3)
+		now := time.Now()
 		tally.counts = c.faults
 		for range 3 {
 			if n, _ := tally.next(3); n < c.confirmed {
@@ -58,7 +59,8 @@ func TestVerdictFollowsReceiptsAndArrivals(t *testing.T) {
 			now = now.Add(c.gap)
 			tally.arrive(a.n, uint64(max(a.index, 0)), a.index >= 0, now)
 		}
-		if verdict, reason := judge(tally.outcome(), !c.device); verdict != c.verdict || !strings.Contains(reason, c.reason) {
+		verdict, reason := judge(tally.outcome(), !c.device)
+		if verdict != c.verdict || !strings.Contains(reason, c.reason) {
 			t.Errorf("%s: %s: %s; want %s: %s", name, verdict, reason, c.verdict, c.reason)
 		}
 	}
@@ -97,19 +99,26 @@ func TestPublishingPausesWithoutReceipts(t *testing.T) {
 
 func TestChildSharesOnlyTheCloudConnection(t *testing.T) {
 	device := config.Default()
-	device.Edge.ID, device.Listen.HTTP = "pump", ":8081"
-	device.Uplink.URL, device.Uplink.Token, device.Uplink.DataCap.Schedule = "pulsar://cloud", "secret", "01:00-02:00"
-	device.Uplink.Routes, device.Uplink.Downlinks = []uplink.Route{{From: "*"}}, []uplink.Downlink{{From: "commands"}}
+	device.Edge.ID = "pump"
+	device.Listen.HTTP = ":8081"
+	device.Uplink.URL = "pulsar://cloud"
+	device.Uplink.Token = "secret"
+	device.Uplink.DataCap.Schedule = "01:00-02:00"
+	device.Uplink.Routes = []uplink.Route{{From: "*"}}
+	device.Uplink.Downlinks = []uplink.Downlink{{From: "commands"}}
 	sent := childConfig(&device, "id", "/dir", "127.1.2.3:4", "cloud-topic")
 
 	c := config.Default()
-	if text, err := json.Marshal(sent); err != nil || json.Unmarshal(text, &c) != nil || !reflect.DeepEqual(c.Settings(), sent.Settings()) {
+	text, err := json.Marshal(sent)
+	if err != nil || json.Unmarshal(text, &c) != nil || !reflect.DeepEqual(c.Settings(), sent.Settings()) {
 		t.Fatalf("the configuration does not survive JSON (%v): %+v", err, c)
 	}
-	if l := c.Listeners(); len(l) != 1 || l[0].Address != "127.1.2.3:4" || c.Edge.ID != "id" || c.Storage.Path != "/dir/data" {
+	l := c.Listeners()
+	if len(l) != 1 || l[0].Address != "127.1.2.3:4" || c.Edge.ID != "id" || c.Storage.Path != "/dir/data" {
 		t.Errorf("listeners %v, edge ID %q, data in %q", l, c.Edge.ID, c.Storage.Path)
 	}
-	if u := c.Uplink; u.Token != "secret" || u.DataCap.Schedule != "" || len(u.Downlinks) > 0 || len(u.Routes) != 1 || u.Routes[0].To != "cloud-topic" {
+	u := c.Uplink
+	if u.Token != "secret" || u.DataCap.Schedule != "" || len(u.Downlinks) > 0 || len(u.Routes) != 1 || u.Routes[0].To != "cloud-topic" {
 		t.Errorf("uplink = %+v", u)
 	}
 }

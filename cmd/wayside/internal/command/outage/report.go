@@ -64,9 +64,11 @@ func (r *Report) endEarly(cause, err error) error {
 	switch {
 	case r.Verdict == Failed: // no later message could have changed it
 	case errors.Is(cause, errChildExited):
-		r.Verdict, r.Reason = Failed, cause.Error()
+		r.Verdict = Failed
+		r.Reason = cause.Error()
 	case cause != nil:
-		r.Verdict, r.Reason = Inconclusive, "the test was interrupted"
+		r.Verdict = Inconclusive
+		r.Reason = "the test was interrupted"
 	default:
 		return err
 	}

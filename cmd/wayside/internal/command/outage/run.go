@@ -100,7 +100,8 @@ func Run(ctx context.Context, o Options) (Report, error) {
 		}
 	}
 	t.cleanUp()
-	r.Warnings, r.Seconds = t.warnings, time.Since(t.began).Round(time.Millisecond).Seconds()
+	r.Warnings = t.warnings
+	r.Seconds = time.Since(t.began).Round(time.Millisecond).Seconds()
 	return r, err
 }
 
@@ -110,12 +111,16 @@ func (t *test) run(ctx context.Context, abort func(error)) error {
 		return err
 	}
 	t.checkDeduplication(ctx)
-	url, topic, auth := t.URL, t.Topic, t.Auth
+	url := t.URL
+	topic := t.Topic
+	auth := t.Auth
 	if url == "" {
 		if err := t.startChild(ctx, abort); err != nil {
 			return err
 		}
-		url, topic, auth = "pulsar://"+t.child.config.Listen.Pulsar, childTopic, uplink.Auth{}
+		url = "pulsar://" + t.child.config.Listen.Pulsar
+		topic = childTopic
+		auth = uplink.Auth{}
 	}
 	if err := t.openProducer(ctx, url, topic, auth); err != nil {
 		return err
@@ -248,10 +253,12 @@ func (t *test) checkReadable(ctx context.Context) error {
 // await polls done. It returns false if ctx ends, or if there is neither a receipt nor a message
 // from the cloud for Wait.
 func (t *test) await(ctx context.Context, done func() bool) bool {
-	events, since := int64(0), time.Now()
+	events := int64(0)
+	since := time.Now()
 	for !done() {
 		if now := t.received.Load() + int64(t.tally.progress().Confirmed); now != events {
-			events, since = now, time.Now()
+			events = now
+			since = time.Now()
 		}
 		if time.Since(since) > t.Wait || !async.Sleep(ctx, 5*pollInterval) {
 			return false

@@ -68,7 +68,8 @@ func cutConnections(listen netip.AddrPort) (n int) {
 			return
 		}
 		kind, _ := unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_TYPE)
-		if _, err := unix.Getpeername(fd); err == nil && kind == unix.SOCK_STREAM && unix.Shutdown(fd, unix.SHUT_RDWR) == nil {
+		_, err := unix.Getpeername(fd)
+		if err == nil && kind == unix.SOCK_STREAM && unix.Shutdown(fd, unix.SHUT_RDWR) == nil {
 			n++
 		}
 	})

@@ -175,7 +175,8 @@ func testRule(ctx context.Context, env *command.Env, program *engine.Program, in
 			text = "rejected: " + o.Rejected
 			rejected++
 		}
-		if _, err := fmt.Fprintln(env.Stdout, strconv.FormatFloat(float64(o.At)/1000, 'f', -1, 64), tty.Escape(text)); err != nil {
+		_, err := fmt.Fprintln(env.Stdout, strconv.FormatFloat(float64(o.At)/1000, 'f', -1, 64), tty.Escape(text))
+		if err != nil {
 			writeErr = exit.New(exit.Failure, "cannot write", "standard output", exit.OSReason(err))
 			cancel()
 		}
@@ -216,7 +217,8 @@ func (s *samples) read(lines iter.Seq2[[]byte, error]) iter.Seq[engine.Message] 
 				s.err = exit.New(exit.Usage, "invalid input", fmt.Sprint("line ", number), err.Error())
 				return
 			}
-			m.Topic, m.Key = cmp.Or(m.Topic, s.topic), cmp.Or(m.Key, s.key)
+			m.Topic = cmp.Or(m.Topic, s.topic)
+			m.Key = cmp.Or(m.Key, s.key)
 			if rules.Selects(s.rule, m.Key) && !yield(m) {
 				return
 			}

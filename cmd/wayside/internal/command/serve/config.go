@@ -52,8 +52,10 @@ func configCheckCommand(env *command.Env) *cobra.Command {
 		if *preview && env.ConfigFile(f.File) == "" {
 			return command.Invalid("--against-running", "name the edited file with -c")
 		}
-		if admin := c.Flags().Lookup("admin"); *preview && admin.Changed { // Here --admin names the broker, not listen.admin.
-			adminURL, admin.Changed = admin.Value.String(), false
+		admin := c.Flags().Lookup("admin")
+		if *preview && admin.Changed { // Here --admin names the broker, not listen.admin.
+			adminURL = admin.Value.String()
+			admin.Changed = false
 		}
 		local := *env
 		if *preview || *otherMachine {
@@ -86,7 +88,8 @@ func previewConfig(ctx context.Context, env *command.Env, url string, cfg *confi
 		return err
 	}
 	var r api.ReloadResult
-	if err := command.NewClient(ctx, url, &cfg.Config, env.Credentials).Call(ctx, http.MethodPost, daemon.PreviewPath, cfg.Input, &r); err != nil {
+	err := command.NewClient(ctx, url, &cfg.Config, env.Credentials).Call(ctx, http.MethodPost, daemon.PreviewPath, cfg.Input, &r)
+	if err != nil {
 		return err
 	}
 	printEdit(env, &r, "ok", "nothing would change", "a reload would change")

@@ -143,16 +143,19 @@ func testCloud(ctx context.Context, env *command.Env, cfg *config.Loaded) (warni
 }
 
 func printNextSteps(env *command.Env, o *options, cfg *config.Loaded, hosts []string) {
-	sudo, flag := "", " -c "+edge.ShellLine(o.path(configFile))
+	sudo := ""
+	flag := " -c " + edge.ShellLine(o.path(configFile))
 	if user, _ := env.LookupEnv("SUDO_USER"); user != "" && os.Geteuid() == 0 {
 		sudo = "sudo "
 	}
 	if o.dir == serviceDir {
 		flag = ""
 	}
-	start, second := sudo+"wayside serve"+flag, ", in another terminal"
+	start := sudo + "wayside serve" + flag
+	second := ", in another terminal"
 	if o.dir == serviceDir && serviceGroup() >= 0 {
-		start, second = sudo+"systemctl restart wayside", ""
+		start = sudo + "systemctl restart wayside"
+		second = ""
 	}
 	fmt.Fprintf(env.Stdout, "\nStart the broker:\n  %s\nAdd a user for each device%s:\n  %swayside users add boiler%s\n", start, second, sudo, flag)
 	dashboard := "https://" + hosts[0] + cfg.Listen.AdminTLS

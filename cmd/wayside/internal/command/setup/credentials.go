@@ -48,12 +48,15 @@ func (c credentials) print(w io.Writer, o *options) {
 // addCredentials adds a new server certificate, and those of the CA, the server's key and the password file that
 // do not exist.
 func (d *directory) addCredentials(o *options) (made credentials) {
-	ca, old := d.certificate(caFile), d.certificate(certFile)
+	ca := d.certificate(caFile)
+	old := d.certificate(certFile)
 	if ca != nil && d.read(caKeyFile) == nil {
 		d.fail(exit.New(exit.Failure, "the CA's key is missing", o.path(caKeyFile), "put it back, or delete "+caFile+" to create a CA that no device knows"))
 	}
-	caKey, key := d.key(caKeyFile, private), d.key(keyFile, secret)
-	made.hosts, made.newCA = hostsFor(o, old), ca == nil
+	caKey := d.key(caKeyFile, private)
+	key := d.key(keyFile, secret)
+	made.hosts = hostsFor(o, old)
+	made.newCA = ca == nil
 	if made.newCA && d.err == nil {
 		ca = &x509.Certificate{
 			Subject:  pkix.Name{CommonName: creds.CAPrefix + fmt.Sprintf("%.40s %.8s", made.hosts[0], rand.Text())},
@@ -113,7 +116,8 @@ func (d *directory) invalid(name, reason string) {
 // sign issues a certificate. Its dates are fixed, because neither this machine nor a sensor may know the time. Apple
 // limits the validity only of certificates that start after June 2019, and 2049 is the last year that UTCTime has.
 func (d *directory) sign(template *x509.Certificate, key crypto.Signer, ca *x509.Certificate, caKey crypto.Signer) *x509.Certificate {
-	template.NotBefore, template.NotAfter = time.Unix(0, 0), time.Date(2049, time.December, 31, 0, 0, 0, 0, time.UTC)
+	template.NotBefore = time.Unix(0, 0)
+	template.NotAfter = time.Date(2049, time.December, 31, 0, 0, 0, 0, time.UTC)
 	template.BasicConstraintsValid = true
 	der, err := x509.CreateCertificate(rand.Reader, template, ca, key.Public(), caKey)
 	if err == nil {
@@ -173,7 +177,7 @@ func hostsFor(o *options, old *x509.Certificate) (hosts []string) {
 func isHost(s string) bool {
 	const label = `[a-z0-9]([a-z0-9_-]{0,61}[a-z0-9])?`
 	isName, _ := regexp.MatchString(`^(`+label+`\.)*`+label+`$`, strings.ToLower(s))
-	return net.ParseIP(s) != nil || isName && len(s) <= 253 && strings.Trim(s, "0123456789.") != ""
+	return net.ParseIP(s) != nil || (isName && len(s) <= 253 && strings.Trim(s, "0123456789.") != "")
 }
 
 func encode(chain ...*x509.Certificate) (text []byte) {

@@ -124,7 +124,8 @@ func (o *options) check() error {
 	set("--cloud-ca-file", "uplink.tls.ca_file", o.cloudCAFile)
 	set("--when-full", "storage.when_full", o.whenFull)
 	for i, p := range o.protocolList() {
-		if err := command.OneOf("--protocols", p, offeredProtocols()...); err != nil && !slices.Contains(allProtocols(), p) {
+		err := command.OneOf("--protocols", p, offeredProtocols()...)
+		if err != nil && !slices.Contains(allProtocols(), p) {
 			return err
 		}
 		set("--protocols", "listen."+p, fmt.Sprint(":", i+1)) // the loader explains a protocol that the build lacks
@@ -179,7 +180,8 @@ func (o *options) ask(ctx context.Context, env *command.Env, flags *pflag.FlagSe
 		{"when-full", whenFullQuestion, "", nil},
 	} {
 		f := flags.Lookup(q.flag)
-		before, shown := f.Value.String(), f.Value.String()
+		before := f.Value.String()
+		shown := f.Value.String()
 		if shown == "" || shown == "false" {
 			shown = q.unset
 		}

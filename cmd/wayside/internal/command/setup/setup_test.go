@@ -62,7 +62,8 @@ func TestFailedWriteReplacesNothing(t *testing.T) {
 }
 
 func TestLinkOutOfTheDirectoryIsRefused(t *testing.T) {
-	o, other := options{dir: t.TempDir()}, filepath.Join(t.TempDir(), "shadow")
+	o := options{dir: t.TempDir()}
+	other := filepath.Join(t.TempDir(), "shadow")
 	if err := errors.Join(os.WriteFile(other, []byte("secret"), 0o600), os.Symlink(other, o.path(passwordFile))); err != nil {
 		t.Fatal(err)
 	}
@@ -82,7 +83,8 @@ func TestCommentedExamplesAreValid(t *testing.T) {
 		if o.cloud == "" {
 			_, text, _ = strings.Cut(strings.ReplaceAll(text, "\n# ", "\n"), "\n")
 		}
-		if cfg, err := (config.Input{File: configFile, Text: "listen: {mqtt: \":1883\"}\n" + text}).Load(noVariables); err != nil || len(cfg.Uplink.Routes) != 1 {
+		cfg, err := (config.Input{File: configFile, Text: "listen: {mqtt: \":1883\"}\n" + text}).Load(noVariables)
+		if err != nil || len(cfg.Uplink.Routes) != 1 {
 			t.Errorf("%v:\n%s", err, text)
 		}
 	}

@@ -74,11 +74,14 @@ func printHistory(w io.Writer, span string, r *history.Report) {
 
 // chart draws the peaks of a series as bars, and returns its sum and its peak.
 func chart(series []*int64) (bars string, sum, peak int64) {
-	levels, columns := []rune(" _▁▂▃▄▅▆▇█"), slices.Repeat([]int64{-1}, chartWidth)
+	levels := []rune(" _▁▂▃▄▅▆▇█")
+	columns := slices.Repeat([]int64{-1}, chartWidth)
 	for i, v := range series {
 		if v != nil {
 			column := &columns[i*chartWidth/len(series)]
-			sum, peak, *column = sum+*v, max(peak, *v), max(*column, *v)
+			sum = sum + *v
+			peak = max(peak, *v)
+			*column = max(*column, *v)
 		}
 	}
 	for _, v := range columns {

@@ -51,10 +51,12 @@ func Command(env *command.Env) *cobra.Command {
 		if err != nil {
 			return err
 		}
-		w, reasons := env.Stdout, s.Reasons
+		w := env.Stdout
+		reasons := s.Reasons
 		if !*all && !*asJSON {
 			causes := slices.DeleteFunc(slices.Clone(s.Problems), func(p edge.Problem) bool { return p.Severity == edge.SeverityInfo })
-			w, reasons = tty.Summary{Writer: w}, []string{cmp.Or(codesOf(causes), strings.Join(reasons, "; "))}
+			w = tty.Summary{Writer: w}
+			reasons = []string{cmp.Or(codesOf(causes), strings.Join(reasons, "; "))}
 		}
 		if *asJSON {
 			fmt.Fprintln(env.Stdout, strings.TrimSpace(string(raw)))

@@ -43,7 +43,8 @@ func keygenCommand() *cobra.Command {
 }
 
 func createCommand(env *command.Env) *cobra.Command {
-	key, expires := "", ""
+	key := ""
+	expires := ""
 	c := &cobra.Command{
 		Use:     "create ROLE",
 		Short:   "Create a token for a role",

@@ -46,8 +46,11 @@ func (b broker) Keys(ctx context.Context, name command.Name, search string) (con
 		if !name.IsTopic() {
 			page = matchingKeys(page, name.MQTT)
 		}
-		all.Keys, all.Total, all.Silent = append(all.Keys, page.Keys...), all.Total+page.Total, all.Silent+page.Silent
-		all.Sampled, all.Incomplete = all.Sampled || page.Sampled, all.Incomplete || truncated || page.Incomplete
+		all.Keys = append(all.Keys, page.Keys...)
+		all.Total = all.Total + page.Total
+		all.Silent = all.Silent + page.Silent
+		all.Sampled = all.Sampled || page.Sampled
+		all.Incomplete = all.Incomplete || truncated || page.Incomplete
 	}
 	slices.SortStableFunc(all.Keys, func(a, b console.KeyRow) int {
 		return cmp.Or(-cmp.Compare(keyState(&a), keyState(&b)), activity.CompareNames(a.Key, b.Key))
@@ -86,7 +89,8 @@ func forgetCommand(env *command.Env) *cobra.Command {
 // matchingKeys returns the part of a page whose keys match an MQTT filter.
 func matchingKeys(page console.KeyPage, pattern string) console.KeyPage {
 	page.Keys = slices.DeleteFunc(page.Keys, func(k console.KeyRow) bool { return k.Key == "" || !filter.Match(pattern, k.Key) })
-	page.Total, page.Silent = len(page.Keys), 0
+	page.Total = len(page.Keys)
+	page.Silent = 0
 	for i := range page.Keys {
 		if page.Keys[i].Silent {
 			page.Silent++
@@ -106,7 +110,8 @@ func keyState(k *console.KeyRow) string {
 func printKeys(w io.Writer, page console.KeyPage) {
 	rows := [][]string{{"KEY", "STATE", "AGE", "EXPECTED", "MESSAGES", "LAST VALUE"}}
 	for i := range page.Keys {
-		k, interval := &page.Keys[i], "-"
+		k := &page.Keys[i]
+		interval := "-"
 		if k.IntervalSeconds > 0 {
 			interval = units.Seconds(k.IntervalSeconds)
 		}

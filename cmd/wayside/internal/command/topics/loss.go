@@ -46,7 +46,8 @@ func (t *Topic) loss() Loss {
 			loss.unacked += s.Backlog
 		}
 	}
-	loss.Clients, loss.subscriptions = len(addresses), len(durable)
+	loss.Clients = len(addresses)
+	loss.subscriptions = len(durable)
 	return loss
 }
 

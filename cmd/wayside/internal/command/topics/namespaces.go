@@ -93,7 +93,8 @@ func namespacesDeleteCommand(env *command.Env) *cobra.Command {
 		Args:       oneNamespace,
 		SuggestFor: []string{"rm", "remove", "drop"},
 	}
-	yes, force := command.YesFlag(c), c.Flags().Bool("force", false, "also delete its topics, including messages that have not reached the cloud")
+	yes := command.YesFlag(c)
+	force := c.Flags().Bool("force", false, "also delete its topics, including messages that have not reached the cloud")
 	return brokerCommand(env, c, func(ctx context.Context, b broker, args []string) (any, func(), error) {
 		loss, err := b.DeleteNamespace(ctx, args[0], *force, *yes)
 		return loss, env.Sentence("namespace %s deleted, discarding %s", args[0], units.Count(loss.Messages, "message")), err
@@ -130,7 +131,8 @@ func (b broker) namespaceNames(ctx context.Context) (all []string, err error) {
 	}
 	for _, tenant := range tenants {
 		var names []string
-		if err := b.get(ctx, "/admin/v2/namespaces/"+adminclient.Segment(tenant), &names); err != nil && !isNotFound(err) {
+		err := b.get(ctx, "/admin/v2/namespaces/"+adminclient.Segment(tenant), &names)
+		if err != nil && !isNotFound(err) {
 			return nil, err
 		}
 		all = append(all, names...)
@@ -259,7 +261,8 @@ func (b broker) DeleteNamespace(ctx context.Context, name string, force, yes boo
 	if err != nil {
 		return Loss{}, err
 	}
-	loss, contents := sum.loss(), units.Count(distinctTopics(topics), "topic")
+	loss := sum.loss()
+	contents := units.Count(distinctTopics(topics), "topic")
 	if len(topics) > 0 && !force {
 		return Loss{}, exit.New(exit.Failure, "cannot delete namespace", name,
 			fmt.Sprintf("it has %s with %s, of which %d still have to reach the cloud; pass --force to delete them too",
@@ -275,7 +278,8 @@ func (b broker) DeleteNamespace(ctx context.Context, name string, force, yes boo
 	if adminclient.Rejected(err, http.StatusConflict) {
 		for i := range topics {
 			topic, _ := edge.ParseTopicName(topics[i].Name) // sumStats has checked it
-			if err := b.client.Request(ctx, http.MethodDelete, topicPath(topic)+"?force=true", nil, nil); err != nil && !isNotFound(err) {
+			err := b.client.Request(ctx, http.MethodDelete, topicPath(topic)+"?force=true", nil, nil)
+			if err != nil && !isNotFound(err) {
 				return loss, failed(err, "delete topic", command.ShortName(topics[i].Name))
 			}
 		}

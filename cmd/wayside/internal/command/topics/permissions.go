@@ -41,7 +41,8 @@ func scopedCommand(
 			scope.Topic, err = b.wholeTopic(ctx, *topic)
 			scope.Namespace = scope.Topic.NamespaceName()
 		case c.Flags().Changed("namespace"):
-			scope.Namespace, err = *namespace, checkNamespaceName(*namespace)
+			scope.Namespace = *namespace
+			err = checkNamespaceName(*namespace)
 		}
 		if err != nil {
 			return nil, nil, err
@@ -272,12 +273,15 @@ func splitGrants(grants []Grant, scope Scope, role string) (exact Grant, others 
 }
 
 func (b broker) putGrant(ctx context.Context, scope Scope, g Grant) error {
-	path, method, body := namespacePath(scope.Namespace), http.MethodPost, any(g.Actions)
+	path := namespacePath(scope.Namespace)
+	method := http.MethodPost
+	body := any(g.Actions)
 	if scope.isTopic() {
 		path = topicPath(scope.Topic)
 	}
 	if len(g.Actions) == 0 {
-		method, body = http.MethodDelete, nil
+		method = http.MethodDelete
+		body = nil
 	}
 	return failed(b.client.Request(ctx, method, path+"/permissions/"+adminclient.Segment(g.Role), body, nil), "change the permissions", g.scope())
 }

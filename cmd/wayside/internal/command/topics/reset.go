@@ -79,9 +79,11 @@ func (b broker) Reset(ctx context.Context, topic edge.TopicName, name string, to
 		}
 	}
 	for i := range found {
-		path, body := subscriptionPath(found[i].topic, name)+"/resetcursor", any(messageID(to.Position))
+		path := subscriptionPath(found[i].topic, name) + "/resetcursor"
+		body := any(messageID(to.Position))
 		if to.ByTime {
-			path, body = fmt.Sprint(path, "/", to.Time), nil
+			path = fmt.Sprint(path, "/", to.Time)
+			body = nil
 		}
 		if err := b.client.Request(ctx, http.MethodPost, path, body, nil); err != nil {
 			return r, failed(err, "reset subscription "+name, command.ShortName(found[i].Topic))

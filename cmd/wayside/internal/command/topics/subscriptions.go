@@ -256,7 +256,8 @@ func (s *Subscription) classify(now time.Time, limits thresholds) {
 		first := slices.MinFunc(s.Consumers, func(a, b Consumer) int { return a.Connected.Compare(b.Connected) })
 		progress = latest(progress, first.Connected)
 	}
-	waiting, waited := s.Durable && s.Backlog > s.Delayed && !progress.IsZero(), now.Sub(progress)
+	waiting := s.Durable && s.Backlog > s.Delayed && !progress.IsZero()
+	waited := now.Sub(progress)
 	switch {
 	case s.Owner != "":
 		s.State = "system"
@@ -328,7 +329,8 @@ func printSubscriptions(w io.Writer, subscriptions []Subscription) {
 	var notes []string
 	for i := range subscriptions {
 		s := &subscriptions[i]
-		state, backlog := s.State, s.Backlog
+		state := s.State
+		backlog := s.Backlog
 		if edge.IsOwnReader(s.Name) {
 			backlog = max(0, backlog-s.Unacked)
 		}

@@ -74,7 +74,8 @@ func listCommand(env *command.Env) *cobra.Command {
 		topics, err := b.Topics(ctx, q)
 		return topics, func() {
 			printTopics(env.Stdout, topics)
-			if storing, _ := env.MQTTTopics(ctx, b.client, "#"); len(storing) > 0 && len(args) == 0 { // A failure only omits the hint.
+			storing, _ := env.MQTTTopics(ctx, b.client, "#")
+			if len(storing) > 0 && len(args) == 0 { // A failure only omits the hint.
 				fmt.Fprintf(env.Stdout, "Topics that store MQTT messages: %s; see wayside mqtt topics\n", tty.Escape(command.ShortNames(storing)))
 			}
 		}, err
@@ -175,7 +176,8 @@ func deleteCommand(env *command.Env) *cobra.Command {
 		Args:       command.Exactly("TOPIC"),
 		SuggestFor: []string{"rm", "remove", "drop", "delete-partitioned-topic"},
 	}
-	yes, force := command.YesFlag(c), c.Flags().Bool("force", false, "disconnect clients, and discard messages that have not reached the cloud")
+	yes := command.YesFlag(c)
+	force := c.Flags().Bool("force", false, "disconnect clients, and discard messages that have not reached the cloud")
 	return topicCommand(env, c, func(ctx context.Context, b broker, topic edge.TopicName, _ []string) (any, func(), error) {
 		loss, err := b.DeleteTopic(ctx, topic, *force, *yes)
 		return loss, env.Sentence("topic %s deleted, discarding %s", command.ShortName(topic.String()), units.Count(loss.Messages, "message")), err
@@ -197,7 +199,8 @@ func (b broker) Topics(ctx context.Context, q topicQuery) ([]console.TopicRow, e
 	if q.Namespace != "" {
 		prefix = "://" + q.Namespace + "/"
 	}
-	rows, seen := []console.TopicRow{}, map[string]bool{}
+	rows := []console.TopicRow{}
+	seen := map[string]bool{}
 	for from := 0; ; {
 		var page console.TopicPage
 		query := url.Values{"search": {cmp.Or(q.Search, prefix)}, "sort": {q.Sort}, "from": {strconv.Itoa(from)}}
@@ -292,9 +295,11 @@ func (b broker) topicNotFound(ctx context.Context, name edge.TopicName) error {
 
 // CreateTopic creates a topic, which is partitioned if partitions is positive.
 func (b broker) CreateTopic(ctx context.Context, name edge.TopicName, partitions int) error {
-	path, body := topicPath(name), any(nil)
+	path := topicPath(name)
+	body := any(nil)
 	if partitions > 0 {
-		path, body = path+"/partitions", partitions
+		path = path + "/partitions"
+		body = partitions
 	}
 	err := b.client.Request(ctx, http.MethodPut, path, body, nil)
 	if isNotFound(err) {
@@ -310,7 +315,8 @@ func (b broker) DeleteTopic(ctx context.Context, name edge.TopicName, force, yes
 	if err != nil {
 		return Loss{}, err
 	}
-	short, loss := command.ShortName(t.Name), t.loss()
+	short := command.ShortName(t.Name)
+	loss := t.loss()
 	if reason := loss.needsForce(); reason != "" && !force {
 		return Loss{}, exit.New(exit.Failure, "cannot delete topic", short, reason)
 	}
@@ -358,7 +364,8 @@ func (b broker) Peek(ctx context.Context, name command.Name, n int) ([]Message, 
 	messages := []Message{}
 	for _, partition := range partitions {
 		var recent []console.RecentMessage
-		if err := b.get(ctx, topicPath(partition)+"/wayside/messages?mqtt="+url.QueryEscape(name.MQTT), &recent); err != nil && !isNotFound(err) {
+		err := b.get(ctx, topicPath(partition)+"/wayside/messages?mqtt="+url.QueryEscape(name.MQTT), &recent)
+		if err != nil && !isNotFound(err) {
 			return nil, failed(err, "peek", command.ShortName(partition.String()))
 		}
 		for _, r := range slices.Backward(recent) {
@@ -406,7 +413,8 @@ func printMessages(w io.Writer, name command.Name, messages []Message) {
 	rows := [][]string{{"ID", "PUBLISHED", "KEY", "PAYLOAD"}}
 	for i := range messages {
 		m := &messages[i]
-		id, payload := m.ID, "(hex) "+hex.EncodeToString(m.Binary)
+		id := m.ID
+		payload := "(hex) " + hex.EncodeToString(m.Binary)
 		if len(name.StoredIn) > 1 || m.Topic != name.StoredIn[0].String() {
 			id += " in " + command.ShortName(strings.TrimPrefix(m.Topic, name.Topic.String()+"-"))
 		}

@@ -20,7 +20,8 @@ func TestParseTarget(t *testing.T) {
 		"5m": at(5 * time.Minute), "2h ago": at(2 * time.Hour), "36500d": {ByTime: true},
 		"2026-03-01 08:00": at(4 * time.Hour), "2026-03-01T08:00:00Z": at(3 * time.Hour), "2026-03-01": at(12 * time.Hour),
 	} {
-		if got, ok := parseTarget(text, now); !ok || got.Position != want.Position || got.ByTime != want.ByTime || got.Time != want.Time {
+		got, ok := parseTarget(text, now)
+		if !ok || got.Position != want.Position || got.ByTime != want.ByTime || got.Time != want.Time {
 			t.Errorf("%q: got %+v, %t, want %+v", text, got, ok, want)
 		}
 	}
@@ -33,7 +34,8 @@ func TestParseTarget(t *testing.T) {
 
 func TestSubscriptionStates(t *testing.T) {
 	now := time.Now()
-	old, recent := now.Add(-48*time.Hour), now.Add(-time.Second)
+	old := now.Add(-48 * time.Hour)
+	recent := now.Add(-time.Second)
 	connected := []Consumer{{Connected: old}}
 	for name, c := range map[string]struct {
 		s    Subscription
@@ -64,7 +66,8 @@ func TestTruncatedTextIsNotMistakenForBinary(t *testing.T) {
 	binary := Message{Size: 2}
 	binary.setPayload([]byte{0xff, 0})
 	var out strings.Builder
-	if printMessages(&out, command.Name{StoredIn: []edge.TopicName{{}}}, []Message{binary}); !strings.Contains(out.String(), "(hex) ff00") {
+	printMessages(&out, command.Name{StoredIn: []edge.TopicName{{}}}, []Message{binary})
+	if !strings.Contains(out.String(), "(hex) ff00") {
 		t.Error(out.String())
 	}
 }

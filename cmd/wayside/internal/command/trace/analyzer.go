@@ -82,7 +82,8 @@ func newAnalyzer() *analyzer {
 }
 
 func (a *analyzer) apply(r *tap.Record) (e event) {
-	a.now, a.found = max(a.now, time.Duration(r.Millis)*time.Millisecond), nil
+	a.now = max(a.now, time.Duration(r.Millis)*time.Millisecond)
+	a.found = nil
 	switch r.Kind {
 	case tap.KindTick:
 	case tap.KindMissed:
@@ -139,7 +140,8 @@ func (a *analyzer) applyToConn(r *tap.Record) event {
 func (a *analyzer) report(r rule, c *conn, h *handle, format string, args ...any) {
 	f := finding{rule: r, Conn: c.id, address: c.address}
 	if h != nil {
-		f.Subject, f.topic = h.subject, h.topic
+		f.Subject = h.subject
+		f.topic = h.topic
 	}
 	if key := (findingKey{r.Code, c.id, f.Subject}); !a.reported[key] {
 		a.reported[key] = true
@@ -186,7 +188,8 @@ func (a *analyzer) applyToRequests(c *conn, r *tap.Record, topic string) {
 		c.requests[c.keyOf(r)] = req
 	case senderOf(r.Command) == tap.KindBroker: // the broker's CLOSE_* commands are not answers
 		if k := c.requests[c.keyOf(r)].consumer; k != nil && r.Command == "SUCCESS" {
-			k.ready, k.emptySince = true, a.now
+			k.ready = true
+			k.emptySince = a.now
 		} else if k != nil && !k.ready {
 			k.closed = true
 		}
@@ -247,7 +250,10 @@ func (c *conn) restore(r *tap.Record, now time.Duration) {
 	}
 	if r.Consumer != nil {
 		k := newConsumer(r)
-		k.ready, k.permits, k.earlier, k.emptySince = true, r.Permits, r.Unacked, now
+		k.ready = true
+		k.permits = r.Permits
+		k.earlier = r.Unacked
+		k.emptySince = now
 		c.consumers[*r.Consumer] = k
 	}
 }
@@ -262,7 +268,8 @@ func (c *conn) describe(r *tap.Record, e *event) {
 	}
 	if r.Producer != nil && c.producers[*r.Producer] != nil {
 		p := c.producers[*r.Producer]
-		e.topic, e.state = p.topic, fmt.Sprintf("%s pending %s", shortTopic(p.topic), count(int64(len(p.pending)), true))
+		e.topic = p.topic
+		e.state = fmt.Sprintf("%s pending %s", shortTopic(p.topic), count(int64(len(p.pending)), true))
 	}
 	if r.Consumer != nil && c.consumers[*r.Consumer] != nil {
 		k := c.consumers[*r.Consumer]

@@ -110,7 +110,8 @@ func (a *analyzer) deliver(c *conn, k *consumer, r *tap.Record) {
 		a.report(ruleRedelivered, c, &k.handle, "message %d:%d was delivered %d times", p.ledger, p.entry, manyDeliveries)
 	}
 	if !k.awaitsAck {
-		k.awaitsAck, k.awaitSince = true, a.now
+		k.awaitsAck = true
+		k.awaitSince = a.now
 	} else if a.now-k.awaitSince >= noAckAfter && !c.inexact {
 		a.report(ruleNoAck, c, &k.handle, "it has received messages for %v without an ACK", noAckAfter)
 	}
@@ -129,7 +130,9 @@ func (k *consumer) forget(r *tap.Record, removed func(position)) {
 		}
 	}
 	for _, ids := range r.IDs {
-		ledger, first, last := ids[0], ids[1], ids[2]
+		ledger := ids[0]
+		first := ids[1]
+		last := ids[2]
 		if !r.Cumulative {
 			for i := range min(last-first+1, maxTracked) {
 				if len(k.entries) == 0 && k.earlier <= 0 {
@@ -141,7 +144,7 @@ func (k *consumer) forget(r *tap.Record, removed func(position)) {
 		}
 		k.earlier = 0
 		for p := range k.entries {
-			if p.ledger < ledger || p.ledger == ledger && p.entry <= last {
+			if p.ledger < ledger || (p.ledger == ledger && p.entry <= last) {
 				remove(p)
 			}
 		}
@@ -149,5 +152,8 @@ func (k *consumer) forget(r *tap.Record, removed func(position)) {
 }
 
 func (k *consumer) forgetAll() {
-	k.entries, k.unacked, k.earlier, k.uncounted = map[position]int64{}, 0, 0, false
+	k.entries = map[position]int64{}
+	k.unacked = 0
+	k.earlier = 0
+	k.uncounted = false
 }

@@ -65,7 +65,8 @@ func (d *diagram) add(a arrow) error {
 	if a.conn != 0 && !slices.Contains(d.conns, a.conn) {
 		d.conns = append(d.conns, a.conn)
 	}
-	d.arrows, d.counts = append(d.arrows, a), append(d.counts, 1)
+	d.arrows = append(d.arrows, a)
+	d.counts = append(d.counts, 1)
 	return nil
 }
 

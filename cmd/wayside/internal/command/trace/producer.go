@@ -58,7 +58,8 @@ func (a *analyzer) applyToProducer(c *conn, r *tap.Record) {
 		if r.BadChecksum {
 			a.report(ruleChecksum, c, &p.handle, "SEND %d has a wrong checksum", r.Sequence)
 		}
-		p.sends, c.sends = p.sends+1, c.sends+1
+		p.sends = p.sends + 1
+		c.sends = c.sends + 1
 		c.inexact = c.inexact || len(p.pending) == maxTracked
 		if !c.inexact {
 			p.pending = append(p.pending, send{r.Sequence, r.Highest, a.now})
@@ -74,7 +75,7 @@ func (a *analyzer) applyToProducer(c *conn, r *tap.Record) {
 func (a *analyzer) answerSend(c *conn, p *producer, r *tap.Record) {
 	failed := r.Command == "SEND_ERROR"
 	i := slices.IndexFunc(p.pending, func(s send) bool {
-		return s.sequence == r.Sequence || failed && s.highest == r.Sequence && s.highest > s.sequence
+		return s.sequence == r.Sequence || (failed && s.highest == r.Sequence && s.highest > s.sequence)
 	})
 	switch {
 	case failed:
@@ -89,7 +90,8 @@ func (a *analyzer) answerSend(c *conn, p *producer, r *tap.Record) {
 		a.report(ruleReceiptOrder, c, &p.handle, "a receipt for sequence ID %d arrived, but %d is next", r.Sequence, p.pending[0].sequence)
 	}
 	if i >= 0 {
-		p.pending, p.resumed = p.pending[i+1:], false
+		p.pending = p.pending[i+1:]
+		p.resumed = false
 	}
 }
 

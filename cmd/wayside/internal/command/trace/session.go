@@ -102,7 +102,7 @@ func (s *Session) Add(r tap.Record) error {
 		}
 	}
 	for _, f := range e.findings {
-		if !tap.MatchAddress(s.opts.Client, f.address) || f.topic != "" && !s.matchesTopic(f.topic, true) {
+		if !tap.MatchAddress(s.opts.Client, f.address) || (f.topic != "" && !s.matchesTopic(f.topic, true)) {
 			continue
 		}
 		s.totals.Findings[f.Code]++

@@ -32,15 +32,20 @@ func script(t testing.TB, text string) (file []byte) {
 		case "":
 			continue
 		case "wait":
-			r.Kind, millis = tap.KindTick, millis+10_000
+			r.Kind = tap.KindTick
+			millis = millis + 10_000
 		case "missed":
 			r.Missed = 7
 		case "open", "join":
-			r.Protocol, r.Address, conn = "pulsar", "192.0.2.7:4000", conn+1
+			r.Protocol = "pulsar"
+			r.Address = "192.0.2.7:4000"
+			conn = conn + 1
 		case ">", "<":
-			r.Kind, r.Summary = map[string]tap.Kind{">": tap.KindClient, "<": tap.KindBroker}[word], summarize(t, command)
+			r.Kind = map[string]tap.Kind{">": tap.KindClient, "<": tap.KindBroker}[word]
+			r.Summary = summarize(t, command)
 		}
-		r.Millis, r.Conn = millis, conn
+		r.Millis = millis
+		r.Conn = conn
 		file = append(file, r.Line()...)
 	}
 	return file
@@ -101,8 +106,10 @@ const (
 )
 
 func TestEachFindingIsReportedOnceAndOnlyWhenDue(t *testing.T) {
-	producing, consuming := connect+create, connect+subscribe+flow
-	once, visit := create+send0+receipt0+closeIt, producing+send0+receipt0+"close\n"
+	producing := connect + create
+	consuming := connect + subscribe + flow
+	once := create + send0 + receipt0 + closeIt
+	visit := producing + send0 + receipt0 + "close\n"
 	for _, c := range []struct{ code, bad, good string }{
 		{"malformed", connect + "> garbage\n> garbage", connect},
 		{"bad_checksum", producing + "> send {producer_id:1 sequence_id:0}!", producing + send0},
@@ -122,7 +129,8 @@ func TestEachFindingIsReportedOnceAndOnlyWhenDue(t *testing.T) {
 		{"producer_per_message", connect + strings.Repeat(once, 12), connect + strings.Repeat(once, 9)},
 		{"connection_per_message", strings.Repeat(visit, 12), strings.Repeat(visit, 9)},
 	} {
-		if out, totals := analyze(t, script(t, c.bad), Options{}); !maps.Equal(totals.Findings, map[string]int{c.code: 1}) {
+		out, totals := analyze(t, script(t, c.bad), Options{})
+		if !maps.Equal(totals.Findings, map[string]int{c.code: 1}) {
 			t.Errorf("want one finding %s, got:\n%s", c.code, out)
 		}
 		if out, totals := analyze(t, script(t, c.good), Options{}); len(totals.Findings) > 0 {

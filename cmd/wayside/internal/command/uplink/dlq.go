@@ -104,7 +104,8 @@ func dlqShowCommand(env *command.Env) *cobra.Command {
 	f.add(c)
 	return env.Query(c, func(ctx context.Context, client *adminclient.Client, args []string) (any, func(), error) {
 		var d api.DeadLetter
-		if err := client.GetUplink(ctx, "dlq/show?"+url.Values{"topic": {f.topic}, "id": args}.Encode(), &d); err != nil {
+		err := client.GetUplink(ctx, "dlq/show?"+url.Values{"topic": {f.topic}, "id": args}.Encode(), &d)
+		if err != nil {
 			return nil, nil, err
 		}
 		return &d, func() { printDeadLetter(env, &d) }, nil
@@ -153,7 +154,8 @@ func dlqRetryCommand(env *command.Env) *cobra.Command {
 		var errs []error
 		for _, id := range ids {
 			var r api.RetryResult
-			if err := client.PostUplink(ctx, "dlq/retry", api.Request{Topic: topic, IDs: []string{id}}, &r); err != nil {
+			err := client.PostUplink(ctx, "dlq/retry", api.Request{Topic: topic, IDs: []string{id}}, &r)
+			if err != nil {
 				return done, errors.Join(append(errs, err, errAbort)...)
 			}
 			if r.Reason != "" {

@@ -168,7 +168,8 @@ func PrintStatus(w io.Writer, s *api.Status, problems edge.Problems) {
 	for _, text := range tty.Shown(w, unmatchedRoutes(s), 1) {
 		tty.Line(w, "", "%s", text)
 	}
-	topics, downlinks := tty.Shown(w, s.Topics, shownTopics), tty.Shown(w, s.Downlinks, shownDownlinks)
+	topics := tty.Shown(w, s.Topics, shownTopics)
+	downlinks := tty.Shown(w, s.Downlinks, shownDownlinks)
 	for _, t := range topics {
 		text := describeTopic(&t)
 		if tty.IsSummary(w) {
@@ -315,7 +316,8 @@ func routeRows(all []api.RouteStatus) [][]string {
 	rows := [][]string{{"ROUTE", "STATE", "TOPICS", "BACKLOG", "BYTES", "RATE", "LIMIT", "PAUSED SINCE"}}
 	for i := range all {
 		r := &all[i]
-		limit, paused := "-", "-"
+		limit := "-"
+		paused := "-"
 		if r.RateLimit > 0 {
 			limit = units.HumanBytes(r.RateLimit) + "/s"
 		}

@@ -19,7 +19,9 @@ func TestStatusPrintsLostMessages(t *testing.T) {
 	if r := st.Report(100); r.Missing != nil {
 		t.Errorf("%+v", r.Missing)
 	}
-	st.Topics[0].Missing[edge.DropFull], st.Topics[1].Missing[edge.DropFull], st.Topics[1].Missing[edge.DropAge] = 3, 4, 1
+	st.Topics[0].Missing[edge.DropFull] = 3
+	st.Topics[1].Missing[edge.DropFull] = 4
+	st.Topics[1].Missing[edge.DropAge] = 1
 	for _, c := range []struct {
 		gaps         int
 		untold, want string
@@ -28,7 +30,8 @@ func TestStatusPrintsLostMessages(t *testing.T) {
 		{2, "", "(7 full, 1 expired); gap records are pending\n"},
 		{2, "not authorized", "(7 full, 1 expired); cannot send gap records: not authorized\n"},
 	} {
-		st.Topics[1].Gaps, st.GapError = c.gaps, c.untold
+		st.Topics[1].Gaps = c.gaps
+		st.GapError = c.untold
 		var out strings.Builder
 		printLost(&out, st.Report(100).Missing)
 		if !strings.HasSuffix(out.String(), c.want) {
@@ -40,7 +43,10 @@ func TestStatusPrintsLostMessages(t *testing.T) {
 func TestStatusPrintsUplink(t *testing.T) {
 	since := time.Date(2026, 12, 24, 10, 0, 0, 0, time.UTC)
 	st := cmdtest.UplinkStatus(2)
-	st.State, st.Reason, st.Since, st.URL = api.Waiting, "the data cap is reached", since, "pulsar://cloud"
+	st.State = api.Waiting
+	st.Reason = "the data cap is reached"
+	st.Since = since
+	st.URL = "pulsar://cloud"
 	st.Topics[0] = uplink.TopicStatus{TopicStatus: api.TopicStatus{
 		Topic: "t", Target: "u", State: api.Connected, Backlog: 10, BacklogBytes: 60 << 10, Rate: 1 << 10, OldestAge: 7200,
 		TopicCounters: api.TopicCounters{Sent: 7, Duplicates: 3, DeadLetters: 1},
@@ -67,7 +73,9 @@ func TestStatusPrintsUplink(t *testing.T) {
 		"since start: 10 forwarded, 3 deduplicated, 1 dead-lettered\n",
 		"data cap: 99.0 MiB of 100.0 MiB used, resets on 2027-01-01; about 5.0 MiB of backlog must wait for the reset\n",
 		"t -> u: connected, 10 messages in backlog", "  no such namespace\n")
-	st.State, st.Reason, st.LastError = api.Connected, "", uplink.LastError{At: since, Topic: "t", Reason: "the cloud cannot be reached"}
+	st.State = api.Connected
+	st.Reason = ""
+	st.LastError = uplink.LastError{At: since, Topic: "t", Reason: "the cloud cannot be reached"}
 	show("recovered; last error at 2026-12-24T10:00:00Z: t: the cloud cannot be reached\n")
 }
 

@@ -95,7 +95,8 @@ func rateCommand(env *command.Env) *cobra.Command {
 		Args:    command.Exactly("BYTES|off"),
 	}
 	return env.Admin(c, func(ctx context.Context, client *adminclient.Client, args []string) error {
-		limit, err := int64(0), error(nil)
+		limit := int64(0)
+		err := error(nil)
 		if args[0] != "off" {
 			limit, err = units.ParseSize(args[0])
 			if err == nil && limit < 1 {
@@ -249,7 +250,8 @@ func waitCommand(env *command.Env) *cobra.Command {
 			fmt.Fprintf(env.Stdout, "the backlog was forwarded, but clients keep publishing: %s lingering\n",
 				units.Count(last.Backlog, "newer message"))
 		}
-		if page, err := new(dlqFlags).page(ctx, client, "", "", 1); err != nil || len(page.Messages) > 0 || page.Next != "" {
+		page, err := new(dlqFlags).page(ctx, client, "", "", 1)
+		if err != nil || len(page.Messages) > 0 || page.Next != "" {
 			fmt.Fprintln(env.Stdout, "wayside uplink dlq list shows any messages that the cloud has refused")
 		}
 		for _, text := range unmatchedRoutes(last) {

@@ -67,7 +67,8 @@ func (e *editor) mosquittoPub(u *passwd.User, password string) []string {
 		}
 		bound, port, _ := net.SplitHostPort(listeners[i].Address) // validated by config.Load
 		hosts := hostsOf(bound)
-		name, trust := hosts[0], []string(nil)
+		name := hosts[0]
+		trust := []string(nil)
 		if listeners[i].TLS {
 			name, trust = verifiedHost(e.cfg.TLS.CertFile, hosts)
 		}

@@ -186,7 +186,8 @@ func (e *editor) addCommand() *cobra.Command {
 		if err := passwd.Add(e.path, u); err != nil {
 			return err
 		}
-		if data, err := os.Stat(e.cfg.Storage.Path); missing != nil && err == nil { // let the broker's group read a new file
+		data, err := os.Stat(e.cfg.Storage.Path)
+		if missing != nil && err == nil { // let the broker's group read a new file
 			_ = os.Lchown(e.path, -1, int(data.Sys().(*syscall.Stat_t).Gid)) // fails only without root, as for a broker in a home directory
 		}
 		return e.printLogin(&u, password, e.Sentence("Added user %s. Access: %s.", name, e.describe(name, e.access)))
@@ -282,13 +283,16 @@ func (e *editor) listCommand() *cobra.Command {
 			byName[u.Name] = entry
 		}
 		delete(byName, "")
-		all, rows := []result{}, [][]string{{"USER", "ACCESS"}}
+		all := []result{}
+		rows := [][]string{{"USER", "ACCESS"}}
 		for _, name := range slices.Sorted(maps.Keys(byName)) {
-			entry, access := byName[name], "cannot log in"
+			entry := byName[name]
+			access := "cannot log in"
 			if entry.Problem == "" {
 				access = e.describe(name, entry.Access)
 			}
-			all, rows = append(all, entry), append(rows, []string{name, access})
+			all = append(all, entry)
+			rows = append(rows, []string{name, access})
 		}
 		return e.PrintResult(e.asJSON, all, func() { tty.Table(e.Stdout, "", rows) })
 	})

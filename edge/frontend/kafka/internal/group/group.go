@@ -210,8 +210,13 @@ func (g *Group) checkJoin(m *member, r *JoinRequest) error {
 
 // update copies the member's settings from r, and reports whether its protocols have changed.
 func (m *member) update(r *JoinRequest) bool {
-	m.ClientID, m.Host, m.Role, m.Method, m.ProtocolType = r.ClientID, r.Host, r.Role, r.Method, r.ProtocolType
-	m.sessionTimeout, m.rebalanceTimeout = r.SessionTimeout, r.RebalanceTimeout
+	m.ClientID = r.ClientID
+	m.Host = r.Host
+	m.Role = r.Role
+	m.Method = r.Method
+	m.ProtocolType = r.ProtocolType
+	m.sessionTimeout = r.SessionTimeout
+	m.rebalanceTimeout = r.RebalanceTimeout
 	if m.rebalanceTimeout <= 0 {
 		m.rebalanceTimeout = m.sessionTimeout
 	}
@@ -237,7 +242,8 @@ func (g *Group) Sync(now time.Time, id string, generation int32, assignments map
 		return
 	}
 	m.answerSync(now, SyncResult{Err: ErrRebalancing}) // the client has given up on it
-	m.synced, m.syncReply = true, reply
+	m.synced = true
+	m.syncReply = reply
 	if g.state == CompletingRebalance && m == g.members[0] {
 		g.state = Stable
 		for _, m := range g.members {
@@ -357,7 +363,8 @@ func (g *Group) enterPhase(now time.Time, state State) {
 	for _, m := range g.members {
 		timeout = max(timeout, m.rebalanceTimeout)
 	}
-	g.state, g.deadline = state, now.Add(timeout)
+	g.state = state
+	g.deadline = now.Add(timeout)
 }
 
 // completeJoin begins the next generation if all members have rejoined. Until the deadline it also
@@ -368,7 +375,9 @@ func (g *Group) completeJoin(now time.Time) {
 	}
 	if len(g.members) == 0 {
 		g.generation++
-		g.state, g.protocol, g.members = Empty, "", nil
+		g.state = Empty
+		g.protocol = ""
+		g.members = nil
 		return
 	}
 	if len(g.pending) > 0 && now.Before(g.deadline) {

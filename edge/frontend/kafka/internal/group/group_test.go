@@ -228,7 +228,8 @@ func TestLiveMemberThatStallsARebalanceIsRemoved(t *testing.T) {
 
 func TestMembersStartOverAfterRestartInMidRebalance(t *testing.T) {
 	s := completing(t, "a", "b")
-	rejoin, generation := s.request("a"), s.generation
+	rejoin := s.request("a")
+	generation := s.generation
 	s.Group = &Group{}
 	equal(t, s.send(rejoin).get().Err, ErrUnknownMember)
 	equal(t, s.sync("b").get().Err, ErrUnknownMember)
@@ -241,8 +242,10 @@ func TestMembersStartOverAfterRestartInMidRebalance(t *testing.T) {
 
 func TestNewMemberMustRepeatJoinWithItsID(t *testing.T) {
 	s := stable(t, "a")
-	b, c := s.request("b"), s.request("c")
-	b.RequireID, c.RequireID = true, true
+	b := s.request("b")
+	c := s.request("c")
+	b.RequireID = true
+	c.RequireID = true
 	first := s.send(b).get()
 	equal(t, first.Err, ErrMemberIDRequired)
 	s.send(c) // and never returns
@@ -349,7 +352,8 @@ func TestUnchangedRejoinRebalancesOnlyForLeader(t *testing.T) {
 
 func TestLeaveAnswersWaitingRequests(t *testing.T) {
 	s := stable(t, "a")
-	b, c := s.join("b"), s.join("c")
+	b := s.join("b")
+	c := s.join("c")
 	equal(t, s.Leave(s.now, "b"), nil)
 	equal(t, b.get().Err, ErrUnknownMember)
 	equal(t, s.Leave(s.now, "a"), nil)
@@ -374,7 +378,8 @@ func TestCommitsAreFencedByGeneration(t *testing.T) {
 
 func TestEveryRandomRequestIsAnsweredOnce(t *testing.T) {
 	for seed := range uint64(200) {
-		s, random := newScenario(t), rand.New(rand.NewPCG(seed, 0))
+		s := newScenario(t)
+		random := rand.New(rand.NewPCG(seed, 0))
 		var joins []*answer[JoinResult]
 		var syncs []*answer[SyncResult]
 		for range 100 {

@@ -111,10 +111,13 @@ func Parse(data []byte) (Batch, error) {
 	case size < int64(len(data)):
 		return Batch{}, fmt.Errorf("%w: a request may have only one batch per partition", ErrInvalid)
 	}
-	attributes, lastOffsetDelta := be.Uint16(data[attributesAt:]), int32(be.Uint32(data[lastOffsetDeltaAt:]))
+	attributes := be.Uint16(data[attributesAt:])
+	lastOffsetDelta := int32(be.Uint32(data[lastOffsetDeltaAt:]))
 	b, sequenced := PeekSequence(data)
-	b.Count, b.baseTimestamp = int32(be.Uint32(data[countAt:])), int64(be.Uint64(data[baseTimestampAt:]))
-	b.codec, b.records = codec(attributes&codecMask), data[HeaderSize:]
+	b.Count = int32(be.Uint32(data[countAt:]))
+	b.baseTimestamp = int64(be.Uint64(data[baseTimestampAt:]))
+	b.codec = codec(attributes & codecMask)
+	b.records = data[HeaderSize:]
 	switch {
 	case attributes&controlFlag != 0:
 		return Batch{}, fmt.Errorf("%w: clients may not write control records", ErrInvalid)
@@ -155,7 +158,8 @@ func (b *Batch) walk(plain []byte, omit int64, visit func(record) error) error {
 		in.Take(1) // attributes, which are unused
 		r := record{timestamp: b.baseTimestamp + in.Int()}
 		in.Int() // the offset delta; offsets follow from the order
-		r.key, r.value = in.bytes(), in.bytes()
+		r.key = in.bytes()
+		r.value = in.bytes()
 		headers := in.Int()
 		r.headers = in
 		for n := headers; n > 0 && !in.Failed(); n-- {

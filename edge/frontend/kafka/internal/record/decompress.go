@@ -136,7 +136,7 @@ func (c *Converter) decodeZstd(src []byte, mem budget) ([]byte, error) {
 	return decodeGrowing(guess, mem.limit+maxBlock, mem, func(dst []byte) ([]byte, error) {
 		plain, err := c.zstd.DecodeAll(src, dst)
 		// The decoder has no distinct error for a block that does not fit.
-		if errors.Is(err, zstd.ErrDecoderSizeExceeded) || err != nil && len(plain)+maxBlock > cap(dst) {
+		if errors.Is(err, zstd.ErrDecoderSizeExceeded) || (err != nil && len(plain)+maxBlock > cap(dst)) {
 			return nil, ErrTooLarge
 		}
 		return plain, err
@@ -196,7 +196,8 @@ func walkSnappy(src []byte, visit func(block []byte) error) error {
 func decodeLZ4(src []byte, mem budget) ([]byte, error) {
 	var size int64
 	err := walkLZ4(src, func(block []byte, compressed bool) error {
-		n, ok := int64(len(block)), true
+		n := int64(len(block))
+		ok := true
 		if compressed {
 			n, ok = lz4BlockSize(block)
 		}
@@ -238,7 +239,8 @@ func walkLZ4(src []byte, visit func(block []byte, compressed bool) error) error 
 	if ok, _ := lz4.ValidFrameHeader(src); !ok || !bytes.HasPrefix(src, []byte(frameMagic)) {
 		return errFraming
 	}
-	in, flags := newReader(src), src[len(frameMagic)]
+	in := newReader(src)
+	flags := src[len(frameMagic)]
 	skipIf := func(flag byte, n int) {
 		if flags&flag != 0 {
 			in.Take(n)
@@ -276,7 +278,8 @@ func lz4BlockSize(block []byte) (size int64, ok bool) {
 			if b == nil {
 				break
 			}
-			n, more = n+int64(b[0]), b[0] == 255
+			n = n + int64(b[0])
+			more = b[0] == 255
 		}
 		return n
 	}

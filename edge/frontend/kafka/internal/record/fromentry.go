@@ -29,7 +29,8 @@ func Sizes(e *edge.Entry, limit int) (batch, scratch int) {
 		if int64(m.UncompressedSize) > int64(max(limit, len(e.Data))) {
 			return 0, 0
 		}
-		payload, scratch = int(m.UncompressedSize), int(m.UncompressedSize)
+		payload = int(m.UncompressedSize)
+		scratch = int(m.UncompressedSize)
 	}
 	return HeaderSize + len(m.Metadata) + payload + maxRecordGrowth*int(e.Meta.Messages), scratch
 }
@@ -61,7 +62,8 @@ func AppendBatch(dst []byte, e *edge.Entry, batches *wire.BatchReader, limit int
 		if h.count == 0 {
 			h.baseTimestamp = timestamp
 		}
-		h.count, h.maxTimestamp = h.count+1, max(h.maxTimestamp, timestamp)
+		h.count = h.count + 1
+		h.maxTimestamp = max(h.maxTimestamp, timestamp)
 		dst = appendRecord(dst, s, timestamp-h.baseTimestamp, properties)
 	}
 	if h.count == 0 {

@@ -183,7 +183,8 @@ func fetch(t fataler, data []byte) (records []testRecord) {
 			r.Headers = nil
 		}
 		records = append(records, testRecord{r.OffsetDelta, b.FirstTimestamp + r.TimestampDelta64, r.Key, r.Value, r.Headers})
-		rest, highest = rest[n+int(size):], max(highest, b.FirstTimestamp+r.TimestampDelta64)
+		rest = rest[n+int(size):]
+		highest = max(highest, b.FirstTimestamp+r.TimestampDelta64)
 	}
 	if int(b.NumRecords) != len(records) || b.MaxTimestamp != highest {
 		t.Fatalf("the header has %d records up to time %d, the batch %d up to %d", b.NumRecords, b.MaxTimestamp, len(records), highest)
@@ -203,7 +204,9 @@ func TestRecordsAreFetchedAsTheyWereProduced(t *testing.T) {
 		return kmsg.Header{Key: strings.Join(rapid.SliceOfN(namePart, 0, 3).Draw(t, "name"), ""), Value: data.Draw(t, "value")}
 	})
 	one := rapid.Custom(func(t *rapid.T) (r testRecord) {
-		r.Timestamp, r.Key, r.Value = rapid.Int64().Draw(t, "timestamp"), data.Draw(t, "key"), data.Draw(t, "value")
+		r.Timestamp = rapid.Int64().Draw(t, "timestamp")
+		r.Key = data.Draw(t, "key")
+		r.Value = data.Draw(t, "value")
 		r.Headers = append(r.Headers, rapid.SliceOfN(header, 0, 4).Draw(t, "headers")...)
 		return r
 	})
@@ -211,7 +214,8 @@ func TestRecordsAreFetchedAsTheyWereProduced(t *testing.T) {
 	defer c.Close()
 	all := compressors()
 	rapid.Check(t, func(t *rapid.T) {
-		want, with := rapid.SliceOfN(one, 1, 10).Draw(t, "records"), all[rapid.IntRange(0, len(all)-1).Draw(t, "compressor")]
+		want := rapid.SliceOfN(one, 1, 10).Draw(t, "records")
+		with := all[rapid.IntRange(0, len(all)-1).Draw(t, "compressor")]
 		for i := range want {
 			want[i].Delta = int32(i)
 		}
@@ -277,7 +281,9 @@ func TestCompressedBatchIsStoredWithLZ4IfThatIsSmaller(t *testing.T) {
 			if err != nil {
 				t.Fatalf("%s: %v", with.name, err)
 			}
-			if small, want := len(entry) < len(value)/10, with.codec != codecNone && &value[0] != &noise[0]; small != want {
+			small := len(entry) < len(value)/10
+			want := with.codec != codecNone && &value[0] != &noise[0]
+			if small != want {
 				t.Errorf("%s: %d bytes became an entry of %d", with.name, len(value), len(entry))
 			}
 			if !bytes.Equal(fetch(t, entry)[0].Value, value) {
@@ -292,7 +298,8 @@ func TestLZ4BlocksMayReferToEarlierOnes(t *testing.T) {
 		"\x04\x00\x00\x80abcd" + // uncompressed
 		"\x09\x00\x00\x00\x00\x04\x00\x50efghi" + // four bytes from four bytes back, and five literals
 		"\x00\x00\x00\x00"
-	if got, err := decodeLZ4([]byte(frame), budget{testLimit, new(memory.Lease)}); string(got) != "abcdabcdefghi" || err != nil {
+	got, err := decodeLZ4([]byte(frame), budget{testLimit, new(memory.Lease)})
+	if string(got) != "abcdabcdefghi" || err != nil {
 		t.Errorf("got %q and error %v", got, err)
 	}
 }
@@ -306,17 +313,20 @@ func TestBadBatchesAreRefused(t *testing.T) {
 		want error
 	}
 	tests := map[string]test{
-		"empty":                  {nil, ErrCorrupt},
-		"truncated":              {valid[:len(valid)-1], ErrCorrupt},
-		"wrong checksum":         {bytes.Replace(valid, []byte("value"), []byte("VALUE"), 1), ErrCorrupt},
-		"two batches":            {slices.Concat(valid, valid), ErrInvalid},
-		"old format":             {changed(func(b *kmsg.RecordBatch) { b.Magic = 1 }), ErrInvalid},
-		"control":                {changed(func(b *kmsg.RecordBatch) { b.Attributes = 0x30 }), ErrInvalid},
-		"transactional":          {changed(func(b *kmsg.RecordBatch) { b.Attributes = 0x10 }), ErrTransactional},
-		"log append time":        {changed(func(b *kmsg.RecordBatch) { b.Attributes = 0x08 }), ErrInvalid},
-		"unknown codec":          {changed(func(b *kmsg.RecordBatch) { b.Attributes = 5 }), ErrCorrupt},
-		"wrong offset delta":     {changed(func(b *kmsg.RecordBatch) { b.LastOffsetDelta = 1 }), ErrCorrupt},
-		"negative sequence":      {changed(func(b *kmsg.RecordBatch) { b.ProducerID, b.FirstSequence = 1, -1 }), ErrInvalid},
+		"empty":              {nil, ErrCorrupt},
+		"truncated":          {valid[:len(valid)-1], ErrCorrupt},
+		"wrong checksum":     {bytes.Replace(valid, []byte("value"), []byte("VALUE"), 1), ErrCorrupt},
+		"two batches":        {slices.Concat(valid, valid), ErrInvalid},
+		"old format":         {changed(func(b *kmsg.RecordBatch) { b.Magic = 1 }), ErrInvalid},
+		"control":            {changed(func(b *kmsg.RecordBatch) { b.Attributes = 0x30 }), ErrInvalid},
+		"transactional":      {changed(func(b *kmsg.RecordBatch) { b.Attributes = 0x10 }), ErrTransactional},
+		"log append time":    {changed(func(b *kmsg.RecordBatch) { b.Attributes = 0x08 }), ErrInvalid},
+		"unknown codec":      {changed(func(b *kmsg.RecordBatch) { b.Attributes = 5 }), ErrCorrupt},
+		"wrong offset delta": {changed(func(b *kmsg.RecordBatch) { b.LastOffsetDelta = 1 }), ErrCorrupt},
+		"negative sequence": {changed(func(b *kmsg.RecordBatch) {
+			b.ProducerID = 1
+			b.FirstSequence = -1
+		}), ErrInvalid},
 		"no records":             {encodeBatch(codecNone, 0, nil), ErrCorrupt},
 		"fewer records":          {encodeBatch(codecNone, 2, one), ErrCorrupt},
 		"more records":           {encodeBatch(codecNone, 1, slices.Concat(one, one)), ErrCorrupt},
@@ -353,7 +363,8 @@ func TestDecompressionStopsAtTheLimit(t *testing.T) {
 		runtime.ReadMemStats(&before)
 		_, charged, err := convert(&c, data, limit)
 		runtime.ReadMemStats(&after)
-		if allocated := after.TotalAlloc - before.TotalAlloc; !errors.Is(err, ErrTooLarge) || charged > 3*limit || allocated > 2<<20 {
+		allocated := after.TotalAlloc - before.TotalAlloc
+		if !errors.Is(err, ErrTooLarge) || charged > 3*limit || allocated > 2<<20 {
 			t.Errorf("%s: got %v after charging %d bytes and allocating %d", with.name, err, charged, allocated)
 		}
 		fits := encodeRecords(testRecord{Timestamp: 1, Value: make([]byte, limit-11)})
@@ -373,7 +384,8 @@ func TestLargestRecordCountCanBeRead(t *testing.T) {
 	var batches wire.BatchReader
 	m, _ := wire.ParseMessage(entry)
 	it, err := batches.Iterate(&m, limit)
-	if err = errors.Join(err, m.CheckBatchCount(edge.MaxBatchMessages)); err != nil || it.Remaining() != edge.MaxBatchMessages {
+	err = errors.Join(err, m.CheckBatchCount(edge.MaxBatchMessages))
+	if err != nil || it.Remaining() != edge.MaxBatchMessages {
 		t.Errorf("got %d messages and error %v", it.Remaining(), err)
 	}
 }
@@ -381,7 +393,9 @@ func TestLargestRecordCountCanBeRead(t *testing.T) {
 // build returns an entry that was published at time 42.
 func build(t *testing.T, meta *pulsarpb.MessageMetadata, payload []byte) []byte {
 	t.Helper()
-	meta.ProducerName, meta.SequenceId, meta.PublishTime = new("p"), new(uint64(0)), new(uint64(42))
+	meta.ProducerName = new("p")
+	meta.SequenceId = new(uint64(0))
+	meta.PublishTime = new(uint64(42))
 	entry, err := wire.Build(meta, payload)
 	if err != nil {
 		t.Fatal(err)
@@ -452,7 +466,8 @@ func TestPulsarCompressionAndCompactionKeepOffsets(t *testing.T) {
 				t.Fatal(err)
 			}
 			if kept == nil {
-				if out, err := AppendBatch(nil, stored(t, compacted), &batches, testLimit); len(out) > 0 || !errors.Is(err, ErrUnreadable) {
+				out, err := AppendBatch(nil, stored(t, compacted), &batches, testLimit)
+				if len(out) > 0 || !errors.Is(err, ErrUnreadable) {
 					t.Errorf("%v: got %x and error %v for an entry without messages", kind, out, err)
 				}
 			} else if got := fetch(t, compacted); !reflect.DeepEqual(got, kept) {
@@ -472,7 +487,8 @@ func TestUnreadableEntriesAppendNothing(t *testing.T) {
 		"above the limit":    {Compression: lz4Type, UncompressedSize: new(uint32(math.MaxUint32))},
 	} {
 		e := stored(t, build(t, meta, []byte("payload")))
-		if out, err := AppendBatch([]byte("x"), e, new(wire.BatchReader), testLimit); string(out) != "x" || !errors.Is(err, ErrUnreadable) {
+		out, err := AppendBatch([]byte("x"), e, new(wire.BatchReader), testLimit)
+		if string(out) != "x" || !errors.Is(err, ErrUnreadable) {
 			t.Errorf("%s: got %q and error %v", name, out, err)
 		}
 		if batch, scratch := Sizes(e, testLimit); batch < 0 || batch+scratch > testLimit {
@@ -484,11 +500,13 @@ func TestUnreadableEntriesAppendNothing(t *testing.T) {
 func TestGapHasOneRecordBeforeItsOffsets(t *testing.T) {
 	var b kmsg.RecordBatch
 	out := AppendGap(nil, 5, 9)
-	if err := b.ReadFrom(out); err != nil || len(out) != GapSize || b.FirstOffset != 4 || b.LastOffsetDelta != 5 || b.NumRecords != 1 || uint32(b.CRC) != checksum(out) {
+	err := b.ReadFrom(out)
+	if err != nil || len(out) != GapSize || b.FirstOffset != 4 || b.LastOffsetDelta != 5 || b.NumRecords != 1 || uint32(b.CRC) != checksum(out) {
 		t.Errorf("got %+v and error %v", b, err)
 	}
 	var r kmsg.Record
-	if err := r.ReadFrom(b.Records); err != nil || b.Attributes != controlFlag || string(r.Key) != "\x00\x00\x00\x01" || len(r.Value) != 6 {
+	err = r.ReadFrom(b.Records)
+	if err != nil || b.Attributes != controlFlag || string(r.Key) != "\x00\x00\x00\x01" || len(r.Value) != 6 {
 		t.Errorf("got the attributes %#x, the record %+v and error %v, want a commit marker", b.Attributes, r, err)
 	}
 }
@@ -522,7 +540,8 @@ func FuzzProducedBatch(f *testing.F) {
 			return
 		}
 		first := fetch(t, entry)
-		if entry, _, err = convert(&c, encodeBatch(codecNone, len(first), encodeRecords(first...)), 2*limit); err != nil {
+		entry, _, err = convert(&c, encodeBatch(codecNone, len(first), encodeRecords(first...)), 2*limit)
+		if err != nil {
 			t.Fatal(err)
 		}
 		if second := fetch(t, entry); !reflect.DeepEqual(first, second) {

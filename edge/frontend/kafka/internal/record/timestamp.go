@@ -9,7 +9,8 @@ import (
 // least target, in Unix milliseconds. If there is none, it returns those of the first record. For an
 // entry that AppendBatch cannot convert, it returns the first offset and the publish time.
 func FindTimestamp(e *edge.Entry, batches *wire.BatchReader, limit int, target int64) (offset, timestamp int64) {
-	offset, timestamp = int64(e.Index), max(e.Meta.PublishTime, -1)
+	offset = int64(e.Index)
+	timestamp = max(e.Meta.PublishTime, -1)
 	var m wire.Message
 	if parseEntry(&m, e) != nil {
 		return offset, timestamp

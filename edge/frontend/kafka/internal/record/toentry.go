@@ -90,10 +90,13 @@ func (c *Converter) Entries(b *Batch, from Origin, limits Limits, lease *memory.
 	if b.codec != codecNone {
 		scratch = plain
 	}
-	entries, inUse, sequence := make([][]byte, len(parts)), cap(scratch), from.Sequence+from.Stored
+	entries := make([][]byte, len(parts))
+	inUse := cap(scratch)
+	sequence := from.Sequence + from.Stored
 	for i := range parts {
 		p := &parts[i]
-		p.meta, sequence = p.describe(from, sequence), sequence+int64(p.count)
+		p.meta = p.describe(from, sequence)
+		sequence = sequence + int64(p.count)
 		head, err := wire.Build(p.meta, nil)
 		if err != nil {
 			return nil, err
@@ -143,7 +146,8 @@ func divide(b *Batch, plain []byte, omit int64, limits Limits) (parts []part, er
 	err = b.walk(plain, omit, func(r record) error {
 		n := 4 + r.metadataSize() + len(r.value)
 		if len(parts) == 0 || parts[len(parts)-1].size+n > limits.Entry {
-			parts, total = append(parts, part{key: r.key}), total+entryOverhead
+			parts = append(parts, part{key: r.key})
+			total = total + entryOverhead
 		}
 		total += n
 		switch {
@@ -153,7 +157,9 @@ func divide(b *Batch, plain []byte, omit int64, limits Limits) (parts []part, er
 			return TooLarge(limits.Batch)
 		}
 		p := &parts[len(parts)-1]
-		p.count, p.size, p.highest = p.count+1, p.size+n, max(p.highest, r.timestamp)
+		p.count = p.count + 1
+		p.size = p.size + n
+		p.highest = max(p.highest, r.timestamp)
 		return nil
 	})
 	return parts, err
@@ -175,7 +181,8 @@ func (p *part) describe(from Origin, sequence int64) *pulsarpb.MessageMetadata {
 	case utf8.Valid(key):
 		meta.PartitionKey = new(string(key))
 	default:
-		meta.PartitionKey, meta.PartitionKeyB64Encoded = new(base64.StdEncoding.EncodeToString(key)), new(true)
+		meta.PartitionKey = new(base64.StdEncoding.EncodeToString(key))
+		meta.PartitionKeyB64Encoded = new(true)
 	}
 	return meta
 }

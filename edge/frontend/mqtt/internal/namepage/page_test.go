@@ -136,7 +136,8 @@ func TestMemoryHoldsTenThousandNamesAndThenEvictsTheLeastRecentlyUsed(t *testing
 		runtime.ReadMemStats(&stats)
 		return int64(stats.HeapAlloc)
 	}
-	payload, before := make([]byte, 4096), heap()
+	payload := make([]byte, 4096)
+	before := heap()
 	tracker := newTracker(limit, stoppedClock)
 	for i := range 30_000 {
 		if i == 10_000 && tracker.Page(Query{N: 1}, retainedNames{}).Evicted > 0 {
@@ -150,7 +151,8 @@ func TestMemoryHoldsTenThousandNamesAndThenEvictsTheLeastRecentlyUsed(t *testing
 		t.Errorf("the tracker uses %d bytes", used)
 	}
 	page := tracker.Page(Query{N: 2}, retainedNames{})
-	busy, oldest := page.Topics[0].Last, page.Topics[1]
+	busy := page.Topics[0].Last
+	oldest := page.Topics[1]
 	if int64(page.Total)+page.Evicted != 30_001 || !page.LongNames || busy.Messages != 30_000 || oldest.Name != fmt.Sprintf("site/%075d", page.Evicted) {
 		t.Errorf("got %+v", page)
 	}
@@ -188,7 +190,9 @@ func TestQueriesDoNotHoldUpPublishers(t *testing.T) {
 }
 
 func BenchmarkSee(b *testing.B) {
-	tracker, payload, names := newTracker(4<<20, stoppedClock), make([]byte, 100), make([]string, 10_000)
+	tracker := newTracker(4<<20, stoppedClock)
+	payload := make([]byte, 100)
+	names := make([]string, 10_000)
 	for i := range names {
 		names[i] = fmt.Sprintf("tele/device-%d/SENSOR", i)
 	}

@@ -52,7 +52,9 @@ func ParseConnect(h Header, body []byte) (Connect, error) {
 	c.KeepAlive = d.uint16("keep alive")
 
 	p := d.properties(connectProperties)
-	c.SessionExpiry, c.ReceiveMaximum, c.MaxPacketSize = p.sessionExpiry, p.receiveMaximum, p.maxPacketSize
+	c.SessionExpiry = p.sessionExpiry
+	c.ReceiveMaximum = p.receiveMaximum
+	c.MaxPacketSize = p.maxPacketSize
 	c.HasAuthMethod = p.present.has(propAuthMethod)
 	if p.present.has(propAuthData) && !c.HasAuthMethod { // section 3.1.2.11.10
 		d.failf(ProtocolError, "authentication data without an authentication method")
@@ -64,10 +66,12 @@ func ParseConnect(h Header, body []byte) (Connect, error) {
 	}
 	// MQTT 3.1 allows the packet to end before credentials that its flags announce.
 	if flags&connectUserName != 0 && (d.more() || c.Version != V31) {
-		c.UserName, c.HasUserName = d.string("user name"), true
+		c.UserName = d.string("user name")
+		c.HasUserName = true
 	}
 	if flags&connectPassword != 0 && (d.more() || c.Version != V31) {
-		c.Password, c.HasPassword = bytes.Clone(d.binary("password")), true
+		c.Password = bytes.Clone(d.binary("password"))
+		c.HasPassword = true
 	}
 	if err := d.finish(); err != nil {
 		return Connect{Version: c.Version}, err

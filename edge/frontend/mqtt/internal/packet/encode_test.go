@@ -62,7 +62,8 @@ func TestPublishSizeIsExactAcrossLengthBoundaries(t *testing.T) {
 		for _, base := range []int{0, 16250} {
 			for n := base; n < base+150; n++ {
 				p := Publish{Message: fullMessage, ID: 1}
-				p.ContentType, p.Payload = filler[:n%150], []byte(filler[:n])
+				p.ContentType = filler[:n%150]
+				p.Payload = []byte(filler[:n])
 				wire := encodePublish(v, &p)
 				if got := PublishSize(v, &p); got != len(wire) || verdict(v, string(wire)) != Success {
 					t.Fatalf("%v, payload of %d bytes: size %d, encoded %d", v, n, got, len(wire))

@@ -44,7 +44,8 @@ func TestWrongHeaderFlagsAreMalformed(t *testing.T) {
 			continue
 		}
 		for flags := range byte(16) {
-			first, want := c.wire[0]&0xF0|flags, MalformedPacket
+			first := c.wire[0]&0xF0 | flags
+			want := MalformedPacket
 			if first == c.wire[0] || c.version == V31 {
 				want = Success
 			}
@@ -77,15 +78,19 @@ func TestEveryConnectFlagCombination(t *testing.T) {
 	for _, v := range []Version{V31, V311, V5} {
 		props := map[Version]string{V5: sized()}[v]
 		for flags := range 256 {
-			reserved, will, qos, retain := flags&1 != 0, flags&4 != 0, flags>>3&3, flags&32 != 0
-			password, user := flags&64 != 0, flags&128 != 0
+			reserved := flags&1 != 0
+			will := flags&4 != 0
+			qos := flags >> 3 & 3
+			retain := flags&32 != 0
+			password := flags&64 != 0
+			user := flags&128 != 0
 			payload := props + str("c")
 			if will {
 				payload += props + str("w") + str("x")
 			}
 			payload += strings.Repeat(str("x"), flags>>6&1+flags>>7)
 			want := Success
-			if will && qos == 3 || v != V5 && password && !user || v != V31 && (reserved || !will && (qos != 0 || retain)) {
+			if (will && qos == 3) || (v != V5 && password && !user) || (v != V31 && (reserved || (!will && (qos != 0 || retain)))) {
 				want = MalformedPacket
 			}
 			if got := verdict(v, connect(v, byte(flags), payload)); got != want {
@@ -98,7 +103,8 @@ func TestEveryConnectFlagCombination(t *testing.T) {
 func TestEverySubscriptionOptionsByte(t *testing.T) {
 	for i := range 256 {
 		options := string([]byte{byte(i)})
-		want3, want5 := Success, Success
+		want3 := Success
+		want5 := Success
 		if i > 2 {
 			want3 = MalformedPacket
 		}
@@ -125,7 +131,8 @@ func TestEveryReasonCode(t *testing.T) {
 		"\xe0\x01":         "\x00\x04\x80\x81\x82\x83\x87\x89\x8b\x8c\x8d\x8e\x8f\x90\x93\x94\x95\x96\x97\x98\x99\x9a\x9b\x9c\x9d\x9e\x9f\xa0\xa1\xa2",
 	} {
 		for i := range 256 {
-			wire, want := start+string([]byte{byte(i)}), ProtocolError
+			wire := start + string([]byte{byte(i)})
+			want := ProtocolError
 			if strings.IndexByte(valid, byte(i)) >= 0 {
 				want = Success
 			}
@@ -143,7 +150,8 @@ func TestWrongLengthsAreRejected(t *testing.T) {
 	for _, c := range validPackets {
 		body := bodyOf(c.wire)
 		for n := range len(body) {
-			if got := verdict(c.version, frame(c.wire[0], body[:n])); got != MalformedPacket && got != ProtocolError && c.minimal {
+			got := verdict(c.version, frame(c.wire[0], body[:n]))
+			if got != MalformedPacket && got != ProtocolError && c.minimal {
 				t.Errorf("%s cut to %d bytes: got %v", c.name, n, got)
 			}
 		}
@@ -196,8 +204,9 @@ func TestEveryPropertyInEveryPacket(t *testing.T) {
 				check(sized(property), MalformedPacket)
 				continue
 			}
-			once, twice := Success, ProtocolError
-			if id == 0x16 || id == 0x0B && place == "PUBLISH" { // needs a method; only from a server
+			once := Success
+			twice := ProtocolError
+			if id == 0x16 || (id == 0x0B && place == "PUBLISH") { // needs a method; only from a server
 				once = ProtocolError
 			} else if id == 0x26 {
 				twice = Success

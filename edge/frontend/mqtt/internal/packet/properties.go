@@ -109,7 +109,8 @@ func (d *decoder) property(id byte, p *properties) {
 		m.UTF8 = d.bool("payload format indicator")
 		m.NotUTF8 = !m.UTF8
 	case propMessageExpiry:
-		m.Expiry, m.HasExpiry = d.uint32("message expiry interval"), true
+		m.Expiry = d.uint32("message expiry interval")
+		m.HasExpiry = true
 	case propContentType:
 		m.ContentType = d.string("content type")
 		m.EmptyContentType = m.ContentType == ""

@@ -78,7 +78,8 @@ type Publish struct {
 // ParsePublish parses a PUBLISH packet from a client. The payload of the result is a part of body.
 func ParsePublish(v Version, h Header, body []byte) (Publish, error) {
 	d := decoder{version: v, typ: TypePublish, rest: body}
-	qos, dup := h.QoS(), h.Flags&flagDup != 0
+	qos := h.QoS()
+	dup := h.Flags&flagDup != 0
 	switch {
 	case qos == 3: // [MQTT-3.3.1-4]
 		d.failf(MalformedPacket, "QoS is 3")
@@ -100,7 +101,9 @@ func ParsePublish(v Version, h Header, body []byte) (Publish, error) {
 		d.failf(ProtocolError, "topic name is empty and there is no topic alias")
 	}
 	p := Publish{Message: props.message, Dup: dup && qos > 0, ID: id, Alias: props.topicAlias}
-	p.Topic, p.QoS, p.Retain = topic, qos, h.Flags&flagRetain != 0
+	p.Topic = topic
+	p.QoS = qos
+	p.Retain = h.Flags&flagRetain != 0
 	p.Payload = d.take(len(d.rest), "payload")
 	return result(&d, p)
 }

@@ -109,7 +109,7 @@ func (r Reason) validIn(t Type) bool {
 	case UnsupportedProtocolVersion, ClientIDNotValid, BadUserNameOrPassword, ServerUnavailable, Banned:
 		return false // only in CONNACK
 	}
-	return t == TypeDisconnect && (r == DisconnectWithWill || r.Failed() && r <= WildcardSubscriptionsNotSupported)
+	return t == TypeDisconnect && (r == DisconnectWithWill || (r.Failed() && r <= WildcardSubscriptionsNotSupported))
 }
 
 // Error is a reason to refuse or close a connection.

@@ -47,7 +47,8 @@ func ParseSubscribe(v Version, h Header, body []byte) (Subscribe, error) {
 }
 
 func (d *decoder) subscription() Subscription {
-	topic, options := d.topicFilter(), d.byte("subscription options")
+	topic := d.topicFilter()
+	options := d.byte("subscription options")
 	s := Subscription{
 		Filter:            topic,
 		QoS:               options & optionQoS,

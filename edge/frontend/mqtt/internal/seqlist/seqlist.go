@@ -52,7 +52,8 @@ func (c *chunk) end() Total { return Total{c.before.Count + c.Count, c.before.Si
 func (c *chunk) sizeOf(n int64) int64 { return c.Size * n / c.Count }
 
 func (c *chunk) all(yield func(Entry) bool) {
-	seq, gaps := c.first, c.gaps
+	seq := c.first
+	gaps := c.gaps
 	for i := range c.Count {
 		e := Entry{Seq: seq, At: c.at + i, Size: c.sizeOf(i+1) - c.sizeOf(i)}
 		if c.aligned {
@@ -62,7 +63,8 @@ func (c *chunk) all(yield func(Entry) bool) {
 			return
 		}
 		gap, n := binary.Uvarint(gaps)
-		seq, gaps = seq+max(int64(gap), 1), gaps[max(n, 0):]
+		seq = seq + max(int64(gap), 1)
+		gaps = gaps[max(n, 0):]
 	}
 }
 
@@ -71,7 +73,8 @@ func (l *List) Add(e Entry) {
 	var before Total
 	if n := len(l.chunks); n > 0 {
 		c := &l.chunks[n-1]
-		aligned, packed := c.aligned && e.At-c.at == e.Seq-c.first, c.packed && e.At-c.at == c.Count
+		aligned := c.aligned && e.At-c.at == e.Seq-c.first
+		packed := c.packed && e.At-c.at == c.Count
 		hasRoom := c.Count < chunkEntries && c.Size+e.Size <= chunkSize
 		if hasRoom && (aligned || packed) {
 			l.gapBytes -= cap(c.gaps)
@@ -82,7 +85,11 @@ func (l *List) Add(e Entry) {
 				c.gaps = binary.AppendUvarint(c.gaps, uint64(e.Seq-c.last))
 			}
 			l.gapBytes += cap(c.gaps)
-			c.last, c.Count, c.Size, c.aligned, c.packed = e.Seq, c.Count+1, c.Size+e.Size, aligned, packed
+			c.last = e.Seq
+			c.Count = c.Count + 1
+			c.Size = c.Size + e.Size
+			c.aligned = aligned
+			c.packed = packed
 			return
 		}
 		before = c.end()
@@ -127,10 +134,12 @@ func (l *List) First() int64 {
 // Lowest returns the sequence number and the location of the entry with the lowest location. Both are
 // math.MaxInt64 if the list is empty.
 func (l *List) Lowest() (seq, at int64) {
-	seq, at = math.MaxInt64, math.MaxInt64
+	seq = math.MaxInt64
+	at = math.MaxInt64
 	for i := range l.chunks {
 		if c := &l.chunks[i]; c.at < at {
-			seq, at = c.first, c.at
+			seq = c.first
+			at = c.at
 		}
 	}
 	return seq, at
@@ -141,7 +150,8 @@ func (l *List) Measure(from, to int64) Total {
 	if from >= to || len(l.chunks) == 0 {
 		return Total{}
 	}
-	low, high := l.before(from), l.before(to)
+	low := l.before(from)
+	high := l.before(to)
 	return Total{high.Count - low.Count, high.Size - low.Size}
 }
 
@@ -159,7 +169,8 @@ func (l *List) before(seq int64) Total {
 		n = 0
 		for at, gaps := c.first, c.gaps; at < seq; n++ {
 			gap, width := binary.Uvarint(gaps)
-			at, gaps = at+max(int64(gap), 1), gaps[max(width, 0):]
+			at = at + max(int64(gap), 1)
+			gaps = gaps[max(width, 0):]
 		}
 	}
 	return Total{c.before.Count + n, c.before.Size + c.sizeOf(n)}
@@ -180,7 +191,8 @@ func (l *List) Cut(seq int64) {
 // Move sets the locations of entries, which must be in ascending order of Seq. It ignores those that
 // the list does not have.
 func (l *List) Move(moved []Entry) {
-	from, to := l.search(moved[0].Seq), min(l.search(moved[len(moved)-1].Seq)+1, len(l.chunks))
+	from := l.search(moved[0].Seq)
+	to := min(l.search(moved[len(moved)-1].Seq)+1, len(l.chunks))
 	l.rewrite(from, to, func(e *Entry) bool {
 		for len(moved) > 0 && moved[0].Seq < e.Seq {
 			moved = moved[1:]
@@ -212,7 +224,8 @@ func (l *List) rewrite(from, to int, keep func(*Entry) bool) {
 		end = Total{end.Count - c.Count, end.Size - c.Size}
 		c.before = end
 	}
-	l.chunks, l.gapBytes = slices.Replace(l.chunks, from, to, kept.chunks...), l.gapBytes+kept.gapBytes
+	l.chunks = slices.Replace(l.chunks, from, to, kept.chunks...)
+	l.gapBytes = l.gapBytes + kept.gapBytes
 	if len(l.chunks) < cap(l.chunks)/2 {
 		l.chunks = append([]chunk(nil), l.chunks...)
 	}
@@ -262,8 +275,12 @@ func Decode(b []byte) (l List, rest []byte, err error) {
 		if d.Failed() || c.Count < 1 {
 			return List{}, nil, errMalformed
 		}
-		c.last, c.aligned, c.packed = c.first+c.last, flags&1 != 0, flags&2 != 0
-		l.chunks, l.gapBytes, before = append(l.chunks, c), l.gapBytes+cap(c.gaps), c.end()
+		c.last = c.first + c.last
+		c.aligned = flags&1 != 0
+		c.packed = flags&2 != 0
+		l.chunks = append(l.chunks, c)
+		l.gapBytes = l.gapBytes + cap(c.gaps)
+		before = c.end()
 	}
 	if d.Failed() {
 		return List{}, nil, errMalformed

@@ -12,7 +12,8 @@ func TestListBehavesLikeASlice(t *testing.T) {
 		random := rand.New(rand.NewPCG(seed, 0))
 		var l List
 		var want []Entry
-		seq, at := int64(-50), int64(0)
+		seq := int64(-50)
+		at := int64(0)
 		for range 300 {
 			point := seq - random.Int64N(2000)
 			i := len(slices.DeleteFunc(slices.Clone(want), func(e Entry) bool { return e.Seq >= point }))
@@ -39,7 +40,8 @@ func TestListBehavesLikeASlice(t *testing.T) {
 				widest := 1 + random.Int64N(3)*random.Int64N(100)
 				for range random.IntN(100) {
 					gap := 1 + random.Int64N(widest)
-					seq, at = seq+gap, at+gap
+					seq = seq + gap
+					at = at + gap
 					want = append(want, Entry{seq, at, 1000})
 					l.Add(want[len(want)-1])
 				}
