@@ -81,7 +81,8 @@ func TestReadSaysWhyARangeIsAbsent(t *testing.T) {
 	}
 	reclaimed, damaged, counted := runTwoReaders(t, o)
 	if reclaimed == 0 || damaged != 0 || counted != 0 {
-		t.Errorf("%d entries were reclaimed, of which %d are damaged and %d counted as lost", reclaimed, damaged, counted)
+		t.Errorf("%d entries were reclaimed, of which %d are damaged and %d counted as lost",
+			reclaimed, damaged, counted)
 	}
 	overwriteText(t, o.Path, kept[105].Data)
 	absent, damaged, counted := runTwoReaders(t, o)
@@ -106,7 +107,8 @@ func TestManyDamagedRangesOfALedgerAreCountedOnce(t *testing.T) {
 	}
 	l := mustOpenLog(t, s, "a", "c")
 	for i := range 2 * ranges {
-		l.Append(edge.Message{Meta: edge.EntryMetadata{Messages: 1}, Data: fmt.Appendf(nil, "remainder %d", i%2)}, func(edge.Entry, error) {})
+		l.Append(edge.Message{Meta: edge.EntryMetadata{Messages: 1}, Data: fmt.Appendf(nil, "remainder %d", i%2)},
+			func(edge.Entry, error) {})
 	}
 	fillBytes(t, l, 1)
 	if err := s.Close(); err != nil {
@@ -142,7 +144,14 @@ func TestRepeatedRelocationCountsReclaimedEntriesOnce(t *testing.T) {
 		err := errors.Join(s.checkpointer.flushAll(), s.allocator.rotate())
 		attempt := func(acked edge.Position) *relocation {
 			live := gcplan.NewLiveSet([]edge.CursorState{{MarkDelete: acked}})
-			return &relocation{volume: volume, topic: topic, ledger: first.Ledger, lastEntry: last.Entry, target: s.main.Number, live: live}
+			return &relocation{
+				volume:    volume,
+				topic:     topic,
+				ledger:    first.Ledger,
+				lastEntry: last.Entry,
+				target:    s.main.Number,
+				live:      live,
+			}
 		}
 		interrupted := attempt(first.Before())
 		if err = errors.Join(err, s.reclaimer.relocateBlocks(interrupted)); interrupted.ledger == 0 {

@@ -114,7 +114,8 @@ func (a *allocator) reserve(bytes, topics int64) error {
 	if err != nil {
 		return err
 	}
-	return fmt.Errorf("%w: data files use %d of the %d bytes that the file limit allows", edge.ErrStoreFull, a.fileBytes(), a.store.opts.FileLimit)
+	return fmt.Errorf("%w: data files use %d of the %d bytes that the file limit allows",
+		edge.ErrStoreFull, a.fileBytes(), a.store.opts.FileLimit)
 }
 
 // tryReserve grows the file if a metadata write might not find enough contiguous pages. If that
@@ -290,7 +291,8 @@ func (a *allocator) finishMain(temp string) error {
 // openMain opens f for writing and makes it the main file.
 func (a *allocator) openMain(f *volume.File) error {
 	if st, err := os.Stat(f.Path); is32bit && err == nil && st.Size() > maxMapped {
-		return fmt.Errorf("%s is too large for a 32-bit system (%d bytes, limit %d); run wayside store compact on a 64-bit system",
+		return fmt.Errorf(
+			"%s is too large for a 32-bit system (%d bytes, limit %d); run wayside store compact on a 64-bit system",
 			filepath.Base(f.Path), st.Size(), maxMapped)
 	}
 	mapSize := max(a.store.opts.FileLimit, 2*a.store.opts.VolumeBytes) // see capacity.fileLimit

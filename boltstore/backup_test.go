@@ -29,7 +29,9 @@ func restoreTo(ctx context.Context, from interface {
 	Backup(context.Context, BackupSink) error
 }, target string,
 ) error {
-	return Restore(target, time.Unix(1e9, 0), func(sink BackupSink) error { return from.Backup(ctx, sink) }, RestoreHooks{})
+	return Restore(target, time.Unix(1e9, 0), func(sink BackupSink) error {
+		return from.Backup(ctx, sink)
+	}, RestoreHooks{})
 }
 
 // backupStopped restores a backup of the stopped store in dir to target.
@@ -70,7 +72,8 @@ func TestBackupOfStoppedStore(t *testing.T) {
 			original := mustOpenLog(t, s, name)
 			backedUp := mustOpenLog(t, b, name)
 			if !edge.SameLineage(backedUp.IncarnationID(), original.IncarnationID()) {
-				t.Errorf("%s: topic %s with incarnation ID %s has %s in the backup, want a new ID of the same lineage", layout, name, original.IncarnationID(), backedUp.IncarnationID())
+				t.Errorf("%s: topic %s with incarnation ID %s has %s in the backup, want a new ID of the same lineage",
+					layout, name, original.IncarnationID(), backedUp.IncarnationID())
 			}
 			if err := await(original.Roll); err != nil {
 				t.Fatal(err)
@@ -78,7 +81,9 @@ func TestBackupOfStoppedStore(t *testing.T) {
 			x := mustAppend(t, original, "x")[0]
 			y := mustAppend(t, backedUp, "y")[0]
 			if y.Position.Ledger < x.Position.Ledger+identity.MinIDGap/2 || y.Index != x.Index {
-				t.Errorf("%s: next entry is %v in the original and %v in the backup, want distant ledgers and equal indexes", layout, x, y)
+				t.Errorf(
+					"%s: next entry is %v in the original and %v in the backup, want distant ledgers and equal indexes",
+					layout, x, y)
 			}
 			states, err := backedUp.Cursors()
 			if err != nil || len(states) != 1 {
@@ -165,7 +170,9 @@ func TestBackupIncludesVolumes(t *testing.T) {
 		t.Fatal(err)
 	}
 	got := readEntries(t, mustOpenLog(t, mustOpen(t, withPath(o, target)), "a"), entries[0].Position)
-	if !slices.EqualFunc(got, entries, func(a, b edge.Entry) bool { return a.Position == b.Position && string(a.Data) == string(b.Data) }) {
+	if !slices.EqualFunc(got, entries, func(a, b edge.Entry) bool {
+		return a.Position == b.Position && string(a.Data) == string(b.Data)
+	}) {
 		t.Errorf("the backup's %d entries differ from the original's %d", len(got), len(entries))
 	}
 }
@@ -205,7 +212,9 @@ func TestBackupOfRunningStoreIsConsistent(t *testing.T) {
 					return
 				}
 				if n%30 < 3 {
-					l.SaveCursor("sub", func() edge.CursorState { return edge.CursorState{MarkDelete: e.Position} }, nil)
+					l.SaveCursor("sub", func() edge.CursorState {
+						return edge.CursorState{MarkDelete: e.Position}
+					}, nil)
 				}
 				if n == 600 {
 					close(started)
@@ -218,7 +227,8 @@ func TestBackupOfRunningStoreIsConsistent(t *testing.T) {
 		for round := range 3 {
 			target := filepath.Join(dir, fmt.Sprint(round))
 			err := restoreTo(t.Context(), s, target)
-			for retries := 20; retries > 0 && errors.Is(err, errBackupTooSlow); retries-- { // the writer is not throttled
+			// the writer is not throttled
+			for retries := 20; retries > 0 && errors.Is(err, errBackupTooSlow); retries-- {
 				err = restoreTo(t.Context(), s, target)
 			}
 			if err != nil {
@@ -231,7 +241,8 @@ func TestBackupOfRunningStoreIsConsistent(t *testing.T) {
 		for round := range 3 {
 			n := verifyPointInTime(t, withPath(o, filepath.Join(dir, fmt.Sprint(round))), names)
 			if n < max(600, last) || n > confirmed {
-				t.Errorf("%s: backup has %d entries, want at least 600 and between %d and %d", layout, n, last, confirmed)
+				t.Errorf("%s: backup has %d entries, want at least 600 and between %d and %d",
+					layout, n, last, confirmed)
 			}
 			last = n
 		}
@@ -393,7 +404,8 @@ func TestCopiedDirectoryIsDetected(t *testing.T) {
 			ids, end, copied := incarnations(o)
 			for name, id := range ids {
 				if !copied || !edge.SameLineage(id, first[name]) {
-					t.Errorf("%s: %s: topic %s has incarnation ID %s, want a detected copy in the lineage of %s", layout, how, name, id, first[name])
+					t.Errorf("%s: %s: topic %s has incarnation ID %s, want a detected copy in the lineage of %s",
+						layout, how, name, id, first[name])
 				}
 			}
 			if end < last+identity.MinIDGap {

@@ -483,7 +483,8 @@ func (td *topicDelta) publishView() {
 	}
 	if td.marksChanged {
 		td.log.marks = td.marks
-		td.log.store.queue.setLargeCursors(td.log, slices.ContainsFunc(td.marks, func(m format.CursorMark) bool { return m.Large }))
+		td.log.store.queue.setLargeCursors(td.log,
+			slices.ContainsFunc(td.marks, func(m format.CursorMark) bool { return m.Large }))
 	}
 	if td.closedChanged {
 		td.log.SetView(td.closed, &td.meta)

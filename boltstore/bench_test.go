@@ -38,7 +38,8 @@ func benchAppend(b *testing.B, group, size int, steady bool) {
 	o.Quota = 4 << 30
 	o.JournalBytes = 48 << 20
 	s := mustOpen(b, o)
-	l, err := s.OpenLog(edge.TopicName{Domain: edge.Persistent, Tenant: "public", Namespace: "default", Local: "bench"}, []string{"sub"})
+	l, err := s.OpenLog(edge.TopicName{Domain: edge.Persistent, Tenant: "public", Namespace: "default", Local: "bench"},
+		[]string{"sub"})
 	if err != nil {
 		b.Fatal(err)
 	}
@@ -46,7 +47,10 @@ func benchAppend(b *testing.B, group, size int, steady bool) {
 	if steady {
 		warm(b, l)
 	}
-	m := edge.Message{Meta: edge.EntryMetadata{Producer: "bench", Messages: 1, PublishTime: 1}, Data: make([]byte, size)}
+	m := edge.Message{
+		Meta: edge.EntryMetadata{Producer: "bench", Messages: 1, PublishTime: 1},
+		Data: make([]byte, size),
+	}
 	before := s.Stats()
 	written, measured := deviceBytes(b, o.Path)
 	var latencies, baselineLatencies []time.Duration
@@ -234,7 +238,10 @@ func BenchmarkPublishers(b *testing.B) {
 			before := s.Stats().Commits
 			b.ResetTimer()
 			b.RunParallel(func(pb *testing.PB) {
-				m := edge.Message{Meta: edge.EntryMetadata{Producer: "bench", Messages: 1, PublishTime: 1}, Data: make([]byte, 1024)}
+				m := edge.Message{
+					Meta: edge.EntryMetadata{Producer: "bench", Messages: 1, PublishTime: 1},
+					Data: make([]byte, 1024),
+				}
 				done := make(chan error, 1)
 				for pb.Next() {
 					l.Append(m, func(_ edge.Entry, err error) { done <- err })

@@ -149,7 +149,11 @@ func TestCorruptTopicIsQuarantined(t *testing.T) {
 	done := make(chan error, 4)
 	q.mu.Lock()
 	for _, l := range []edge.Log{good, bad, good, bad} {
-		q.putLocked(&appendOp{topicLog: l.(*topicLog), msg: edge.Message{Data: []byte("two")}, done: func(_ edge.Entry, err error) { done <- err }})
+		q.putLocked(&appendOp{
+			topicLog: l.(*topicLog),
+			msg:      edge.Message{Data: []byte("two")},
+			done:     func(_ edge.Entry, err error) { done <- err },
+		})
 	}
 	q.mu.Unlock()
 	q.signal()
@@ -269,7 +273,12 @@ type topicFixture struct {
 func newSmallStore(t *testing.T) *storeFixture {
 	t.Helper()
 	o := testOptions(t)
-	small := &storeFixture{o: o, files: map[string][]byte{}, topics: map[string]*topicFixture{}, values: map[string][]byte{}}
+	small := &storeFixture{
+		o:      o,
+		files:  map[string][]byte{},
+		topics: map[string]*topicFixture{},
+		values: map[string][]byte{},
+	}
 	s := mustOpen(t, o)
 	small.fill(t, s, 0)
 	must(t, onCommitter(s, func() error {
@@ -289,7 +298,8 @@ func newSmallStore(t *testing.T) *storeFixture {
 	total := 0
 	sizes := ""
 	err := filepath.WalkDir(o.Path, func(path string, d os.DirEntry, err error) error {
-		if err != nil || d.IsDir() || d.Name() == "journal-000002.seg" || strings.HasSuffix(d.Name(), ".new") { // preallocated, with only a header
+		if err != nil || d.IsDir() || d.Name() == "journal-000002.seg" || strings.HasSuffix(d.Name(), ".new") {
+			// preallocated, with only a header
 			return err
 		}
 		b, err := os.ReadFile(path)
@@ -302,7 +312,8 @@ func newSmallStore(t *testing.T) *storeFixture {
 		return err
 	})
 	if err != nil || total > smallBytes || len(s.volumes) == 0 {
-		t.Fatalf("fixture has files%s and %d volumes, want at most smallBytes and a volume: %v", sizes, len(s.volumes), err)
+		t.Fatalf("fixture has files%s and %d volumes, want at most smallBytes and a volume: %v",
+			sizes, len(s.volumes), err)
 	}
 	return small
 }
@@ -343,7 +354,13 @@ func (fx *storeFixture) fill(t *testing.T, s *Store, part int) {
 		for i := range smallEntries[part] {
 			seq := int64(10*part + i)
 			m := edge.Message{
-				Meta:      edge.EntryMetadata{Producer: fmt.Sprint("p", i%2), SequenceID: seq, HighestSequenceID: seq, Messages: int32(1 + i%3), Schema: []byte("k")},
+				Meta: edge.EntryMetadata{
+					Producer:          fmt.Sprint("p", i%2),
+					SequenceID:        seq,
+					HighestSequenceID: seq,
+					Messages:          int32(1 + i%3),
+					Schema:            []byte("k"),
+				},
 				Data:      fmt.Appendf(nil, "%s %d %d %*s", name, part, i, 20*i, ""),
 				Sequenced: true,
 			}
@@ -361,7 +378,9 @@ func (fx *storeFixture) fill(t *testing.T, s *Store, part int) {
 			call(func(done func(error)) { s.PutValue("small "+name, []byte("value of "+name), done) })
 		}
 		if part == 0 && name == "a" {
-			call(func(done func(error)) { s.PutValue("large", bytes.Repeat([]byte(name), format.MaxInlineValue+1), done) })
+			call(func(done func(error)) {
+				s.PutValue("large", bytes.Repeat([]byte(name), format.MaxInlineValue+1), done)
+			})
 		}
 		call(l.Close)
 	}
@@ -384,7 +403,8 @@ func (fx *storeFixture) recordContents(t *testing.T, s *Store) {
 		tf.props, errs[2] = l.Properties()
 		tf.sequences, errs[3] = l.Sequences()
 		err := errors.Join(errs[:]...)
-		if err != nil || len(tf.entries) != smallEntries[0]+smallEntries[1]+smallEntries[2] || len(tf.cursors) != 2 || len(tf.props) == 0 || len(tf.sequences) != 2 {
+		if err != nil || len(tf.entries) != smallEntries[0]+smallEntries[1]+smallEntries[2] || len(tf.cursors) != 2 ||
+			len(tf.props) == 0 || len(tf.sequences) != 2 {
 			t.Fatalf("%+v: %v", tf, err)
 		}
 		fx.topics[name] = tf
@@ -469,7 +489,9 @@ func (tf *topicFixture) compare(s *Store, name string) (missing int, unreported 
 			continue
 		}
 		missing++
-		if !slices.ContainsFunc(lost, func(r edge.Range) bool { return !e.Position.Less(r.First) && !r.Last.Less(e.Position) }) {
+		if !slices.ContainsFunc(lost, func(r edge.Range) bool {
+			return !e.Position.Less(r.First) && !r.Last.Less(e.Position)
+		}) {
 			unreported = append(unreported, fmt.Sprintf("entry %v", e.Position))
 		}
 	}
@@ -581,7 +603,10 @@ func newLargeStore(t *testing.T, mib int) *storeFixture {
 	for i := range mib * (1 << 20) / entry {
 		name := names[i%3]
 		l := logs[i%3]
-		m := edge.Message{Data: fmt.Appendf(nil, "%s %d %*s", name, i, entry-20, ""), Meta: edge.EntryMetadata{Messages: 1}}
+		m := edge.Message{
+			Data: fmt.Appendf(nil, "%s %d %*s", name, i, entry-20, ""),
+			Meta: edge.EntryMetadata{Messages: 1},
+		}
 		if err := await(func(done func(error)) {
 			l.Append(m, func(e edge.Entry, err error) {
 				large.topics[name].entries = append(large.topics[name].entries, e)
@@ -623,7 +648,10 @@ func TestDamageInABlockLosesOnlyTheTouchedEntries(t *testing.T) {
 		for part := range 2 { // two blocks
 			done := make(chan error, 30)
 			for i := range 30 {
-				m := edge.Message{Data: fmt.Appendf(nil, "<%d %d %600d>", part, i, i), Meta: edge.EntryMetadata{Messages: int32(1 + i%3)}}
+				m := edge.Message{
+					Data: fmt.Appendf(nil, "<%d %d %600d>", part, i, i),
+					Meta: edge.EntryMetadata{Messages: int32(1 + i%3)},
+				}
 				l.Append(m, func(e edge.Entry, err error) { stored = append(stored, e); done <- err })
 			}
 			for range 30 {
@@ -662,14 +690,18 @@ func TestDamageInABlockLosesOnlyTheTouchedEntries(t *testing.T) {
 					if i < 0 {
 						lost += int64(e.Meta.Messages)
 					}
-					header := bytes.Index(clean, stored[e.Position.Entry/30*30].Data) / boltfile.PageSize * boltfile.PageSize
+					header := bytes.Index(clean,
+						stored[e.Position.Entry/30*30].Data) / boltfile.PageSize * boltfile.PageSize
 					touched := (start-40 < from+size && from < start+len(e.Data)) || at == header
-					if (i < 0 && !touched) || (i >= 0 && (served[i].Index != e.Index || !bytes.Equal(served[i].Data, e.Data))) {
-						t.Fatalf("volume %v, %d bytes at %d: entry %v is missing or altered", inVolume, size, from, e.Position)
+					if (i < 0 && !touched) ||
+						(i >= 0 && (served[i].Index != e.Index || !bytes.Equal(served[i].Data, e.Data))) {
+						t.Fatalf("volume %v, %d bytes at %d: entry %v is missing or altered",
+							inVolume, size, from, e.Position)
 					}
 				}
 				if d := s.Stats().Damage; d.Messages != lost {
-					t.Errorf("volume %v, %d bytes at %d: %d messages are lost, reported %+v", inVolume, size, from, lost, d)
+					t.Errorf("volume %v, %d bytes at %d: %d messages are lost, reported %+v",
+						inVolume, size, from, lost, d)
 				}
 				must(t, s.Close())
 			}

@@ -25,8 +25,8 @@ const (
 	// backlogShare is the part of the usable space that a backlog can fill. The rest is for metadata, and for deleted
 	// entries whose volume is still in use.
 	backlogShare = 7.0 / 8
-	// minSampleShare is the part of that space that entries must fill before their overhead counts in full. The overhead
-	// of a few entries says little about those to come.
+	// minSampleShare is the part of that space that entries must fill before their overhead counts in full. The
+	// overhead of a few entries says little about those to come.
 	minSampleShare = 1.0 / 4
 
 	// volumesPerStore is the number of volumes that fit into the data space. Garbage collection needs

@@ -305,7 +305,8 @@ func (cp *checkpointer) reserveJournal(appendBytes int) error {
 	if cp.store.table.Journal.UsedBytes() <= limit || len(cp.store.table.Journal.Segments()) == 1 {
 		return nil
 	}
-	return fmt.Errorf("%w: the journal uses %d bytes and cannot be flushed", edge.ErrStoreFull, cp.store.table.Journal.UsedBytes())
+	return fmt.Errorf("%w: the journal uses %d bytes and cannot be flushed",
+		edge.ErrStoreFull, cp.store.table.Journal.UsedBytes())
 }
 
 // checkpoint is the state of a checkpoint in progress.

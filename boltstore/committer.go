@@ -186,7 +186,9 @@ func (c *committer) commitOps(ops []operation, saves []dirtyCursor) (topics int)
 // wait. A negative wait means that there is nothing to commit.
 func (c *committer) idle(wait time.Duration) {
 	s := c.store
-	for _, due := range []time.Duration{c.retryIn(), s.checkpointer.nextCheckpointIn(), s.reclaimer.nextPassIn(), s.recovery.retryIn()} {
+	for _, due := range []time.Duration{
+		c.retryIn(), s.checkpointer.nextCheckpointIn(), s.reclaimer.nextPassIn(), s.recovery.retryIn(),
+	} {
 		if due >= 0 && (wait < 0 || due < wait) {
 			wait = due
 		}

@@ -151,7 +151,9 @@ func verifyEntries(t testing.TB, s *Store, stored map[string][]edge.Entry) (foun
 		if _, err := l.Cursors(); err != nil && !errors.Is(err, edge.ErrCorrupt) {
 			t.Fatalf("cursors of %s: %v", name, err)
 		}
-		err = l.Scan(edge.Range{First: edge.Earliest, Last: edge.Latest}, func(edge.Position, edge.EntryMetadata) bool { return true })
+		err = l.Scan(edge.Range{First: edge.Earliest, Last: edge.Latest}, func(edge.Position, edge.EntryMetadata) bool {
+			return true
+		})
 		if err != nil {
 			t.Fatalf("scan %s: %v", name, err)
 		}
@@ -182,11 +184,32 @@ func TestCorruptMainFileIsRecovered(t *testing.T) {
 		{"empty", func(b []byte) []byte { return nil }, 0, true},
 		{"half", func(b []byte) []byte { return b[:usedPages(b)/2*boltfile.PageSize] }, 0, true},
 		{"foreign bytes", func(b []byte) []byte { return []byte(strings.Repeat("not a store ", 2000)) }, 0, true},
-		{"newer meta page torn", func(b []byte) []byte { b[newerMeta(b)*boltfile.PageSize+40] ^= 1; return b }, all - 3, false},
-		{"older meta page torn", func(b []byte) []byte { b[(1-newerMeta(b))*boltfile.PageSize+40] ^= 1; return b }, all, false},
-		{"both meta pages torn", func(b []byte) []byte { b[40] ^= 1; b[boltfile.PageSize+40] ^= 1; return b }, all, true},
+		{
+			"newer meta page torn", func(b []byte) []byte {
+				b[newerMeta(b)*boltfile.PageSize+40] ^= 1
+				return b
+			}, all - 3, false,
+		},
+		{
+			"older meta page torn", func(b []byte) []byte {
+				b[(1-newerMeta(b))*boltfile.PageSize+40] ^= 1
+				return b
+			}, all, false,
+		},
+		{
+			"both meta pages torn", func(b []byte) []byte {
+				b[40] ^= 1
+				b[boltfile.PageSize+40] ^= 1
+				return b
+			}, all, true,
+		},
 		{"persisted freelist", withFreeList, all, true},
-		{"root page zeroed", func(b []byte) []byte { clear(b[rootPage(b)*boltfile.PageSize:][:boltfile.PageSize]); return b }, all - 3, false},
+		{
+			"root page zeroed",
+			func(b []byte) []byte { clear(b[rootPage(b)*boltfile.PageSize:][:boltfile.PageSize]); return b },
+			all - 3,
+			false,
+		},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			o := o
@@ -207,7 +230,8 @@ func TestCorruptMainFileIsRecovered(t *testing.T) {
 			}
 			if c.setAside {
 				if kept, err := os.ReadFile(aside[0]); err != nil || !bytes.Equal(kept, damaged) {
-					t.Errorf("the file set aside was modified: got %d bytes, want %d (%v)", len(kept), len(damaged), err)
+					t.Errorf("the file set aside was modified: got %d bytes, want %d (%v)",
+						len(kept), len(damaged), err)
 				}
 			}
 			if err := s.Close(); err != nil {
@@ -235,7 +259,8 @@ func withFreeList(b []byte) []byte {
 }
 
 func newerMeta(b []byte) int {
-	if binary.NativeEndian.Uint64(b[boltPageHeader+48:]) > binary.NativeEndian.Uint64(b[boltfile.PageSize+boltPageHeader+48:]) {
+	if binary.NativeEndian.Uint64(b[boltPageHeader+48:]) > binary.NativeEndian.Uint64(
+		b[boltfile.PageSize+boltPageHeader+48:]) {
 		return 0
 	}
 	return 1
@@ -272,7 +297,8 @@ func TestIncarnationsAreRenewedAfterCorruption(t *testing.T) {
 		}
 		l := mustOpenLog(t, s, sum.Name.Local)
 		if e := mustAppend(t, l, "x")[0]; e.Position.Ledger <= ends[sum.Name.Local].Ledger {
-			t.Errorf("topic %s appended at %v, want a ledger after %v", sum.Name.Local, e.Position, ends[sum.Name.Local])
+			t.Errorf("topic %s appended at %v, want a ledger after %v",
+				sum.Name.Local, e.Position, ends[sum.Name.Local])
 		}
 	}
 }
@@ -299,7 +325,8 @@ func TestCorruptEntryIsSkipped(t *testing.T) {
 	}
 	bad := stored["b"][17].Position
 	if len(res.Entries) != 40 || len(res.Lost) != 1 || res.Lost[0] != (edge.Range{First: bad, Last: bad}) {
-		t.Fatalf("got %d entries and lost ranges %v, want 40 entries and only entry 17 lost", len(res.Entries), res.Lost)
+		t.Fatalf("got %d entries and lost ranges %v, want 40 entries and only entry 17 lost",
+			len(res.Entries), res.Lost)
 	}
 	if err := await(l.Close); err != nil {
 		t.Fatal(err)
@@ -478,7 +505,8 @@ func TestStateOfAnOlderFormatIsRefusedUntouched(t *testing.T) {
 		},
 		"position of a route": func(t *testing.T, s *Store) {
 			plan := edge.CursorState{MarkDelete: edge.Earliest, Attachment: []byte{3}}
-			mustOpenLog(t, s, "a").SaveCursor("wayside.uplink.a", func() edge.CursorState { return plan }, func(error) {})
+			mustOpenLog(t, s, "a").SaveCursor("wayside.uplink.a",
+				func() edge.CursorState { return plan }, func(error) {})
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -537,7 +565,15 @@ func TestMisplacedValuesAreRejected(t *testing.T) {
 	for _, name := range []string{"a", "b"} {
 		l := mustOpenLog(t, s, name)
 		at := l.Ledgers().End()
-		m := edge.Message{Meta: edge.EntryMetadata{Producer: "p", SequenceID: at.Ledger, HighestSequenceID: at.Ledger, Messages: 1}, Sequenced: true}
+		m := edge.Message{
+			Meta: edge.EntryMetadata{
+				Producer:          "p",
+				SequenceID:        at.Ledger,
+				HighestSequenceID: at.Ledger,
+				Messages:          1,
+			},
+			Sequenced: true,
+		}
 		l.Append(m, func(edge.Entry, error) {})
 		for _, err := range []error{
 			await(func(done func(error)) {
@@ -644,10 +680,12 @@ func TestVolumeUnderACorruptKeyIsKept(t *testing.T) {
 		}
 		editMain(t, o, func(tx *bbolt.Tx) error {
 			meta := tx.Bucket(format.BucketMeta)
-			return errors.Join(meta.Put(format.VolumeKey(wrong), bytes.Clone(meta.Get(format.VolumeKey(1)))), meta.Delete(format.VolumeKey(1)))
+			return errors.Join(meta.Put(format.VolumeKey(wrong), bytes.Clone(meta.Get(format.VolumeKey(1)))),
+				meta.Delete(format.VolumeKey(1)))
 		})
 		if missing, reports, err := small.verify(o.Path); err != nil || missing > 0 || len(reports) == 0 {
-			t.Fatalf("key %d: got %d missing entries, reports %q, %v; want a report and no loss", wrong, missing, reports, err)
+			t.Fatalf("key %d: got %d missing entries, reports %q, %v; want a report and no loss",
+				wrong, missing, reports, err)
 		}
 		if r := mustOpen(t, o).Stats().RecoveryNotes; len(r) > 0 {
 			t.Errorf("key %d, second start: got recovery notes %q, want none", wrong, r)
@@ -671,7 +709,9 @@ func TestCorruptDeletionRecordDeletesNothing(t *testing.T) {
 			must(t, onCommitter(s, s.checkpointer.flushAll))
 			must(t, s.Close())
 			drainJournal(t, o)
-			editMain(t, o, func(tx *bbolt.Tx) error { return tx.Bucket(format.BucketDeleted).Put(record.key, record.value) })
+			editMain(t, o, func(tx *bbolt.Tx) error {
+				return tx.Bucket(format.BucketDeleted).Put(record.key, record.value)
+			})
 			s = mustOpen(t, o)
 			must(t, onCommitter(s, s.reclaimer.purge))
 			wantTexts(t, mustOpenLog(t, s, "a"), "one")
@@ -689,7 +729,8 @@ func TestLostTopicIsReportedOnce(t *testing.T) {
 	drainJournal(t, o)
 	editMain(t, o, func(tx *bbolt.Tx) error {
 		return errors.Join(tx.Bucket(format.BucketDeleted).Put(format.NumberKey(1), format.NumberKey(9)),
-			tx.Bucket(format.BucketTopicMeta).Delete(format.NumberKey(1)), format.TopicBucket(tx, 1).Delete(format.KeyTopicMeta))
+			tx.Bucket(format.BucketTopicMeta).Delete(format.NumberKey(1)),
+			format.TopicBucket(tx, 1).Delete(format.KeyTopicMeta))
 	})
 	for start := range 3 {
 		s := mustOpen(t, o)
@@ -731,7 +772,9 @@ func TestRecoveryDoesNotReviveDeletedTopics(t *testing.T) {
 			edit(t, mainPath(t, o.Path), func(b []byte) []byte { clear(b[:2*boltfile.PageSize]); return b })
 		},
 		"page of the topic": func(o Options) {
-			fillPage(t, o, func(tx *bbolt.Tx) *bbolt.Bucket { return format.TopicBucket(tx, l.(*topicLog).Topic.Number) })
+			fillPage(t, o, func(tx *bbolt.Tx) *bbolt.Bucket {
+				return format.TopicBucket(tx, l.(*topicLog).Topic.Number)
+			})
 		},
 	} {
 		o := withPath(o, copyDir(t, o.Path))
@@ -782,7 +825,8 @@ func TestCorruptDeletionRecordDoesNotPreventRebuild(t *testing.T) {
 	must(t, s.Close())
 	editMain(t, o, func(tx *bbolt.Tx) error {
 		return errors.Join(tx.Bucket(format.BucketDeleted).Put(format.NumberKey(1), format.NumberKey(9)),
-			tx.Bucket(format.BucketTopicMeta).Delete(format.NumberKey(1)), format.TopicBucket(tx, 1).Delete(format.KeyTopicMeta))
+			tx.Bucket(format.BucketTopicMeta).Delete(format.NumberKey(1)),
+			format.TopicBucket(tx, 1).Delete(format.KeyTopicMeta))
 	})
 	wantTexts(t, mustOpenLog(t, mustOpen(t, o), "a"), "one")
 }
@@ -800,7 +844,10 @@ func TestSetAsideVolumeWithCorruptMetadataIsFound(t *testing.T) {
 			must(t, s.Close())
 			drainJournal(t, o)
 			must(t, os.Rename(o.Path+"/"+format.FileName(1), o.Path+"/"+name))
-			record := map[string][]byte{"key": format.VolumeKey(1), "value": (&format.VolumeMeta{Ledgers: 1, Name: name}).Encode()}
+			record := map[string][]byte{
+				"key":   format.VolumeKey(1),
+				"value": (&format.VolumeMeta{Ledgers: 1, Name: name}).Encode(),
+			}
 			record[damaged][0] ^= 1
 			editMain(t, o, func(tx *bbolt.Tx) error {
 				meta := tx.Bucket(format.BucketMeta)

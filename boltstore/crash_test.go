@@ -148,7 +148,8 @@ func TestMain(m *testing.M) {
 		crashChild(dir)
 	}
 	edgetest.PreferMemoryForTempFiles()
-	goleak.VerifyTestMain(m, goleak.IgnoreAnyFunction("wayside/boltstore/disktest.(*Host).listen")) // it serves until the exit
+	// it serves until the exit
+	goleak.VerifyTestMain(m, goleak.IgnoreAnyFunction("wayside/boltstore/disktest.(*Host).listen"))
 }
 
 // crashChild runs a workload until it is killed. It prints each request to standard output before
@@ -238,7 +239,13 @@ func crashWorker(s *Store, name string, seed uint64, turns chan<- struct{}) {
 // crashCatalogWorker updates one catalog value for each signal on turns. The pacing keeps these
 // transactions from dominating the commits.
 func crashCatalogWorker(s *Store, turns <-chan struct{}) {
-	w := &worker{s: s, name: "-", incarnation: "-", r: rand.New(rand.NewPCG(9, uint64(os.Getpid()))), version: firstVersion()}
+	w := &worker{
+		s:           s,
+		name:        "-",
+		incarnation: "-",
+		r:           rand.New(rand.NewPCG(9, uint64(os.Getpid()))),
+		version:     firstVersion(),
+	}
 	for range turns {
 		key := fmt.Sprint("key", w.r.IntN(4))
 		w.version++
@@ -263,7 +270,13 @@ func crashTableOwner(key string) string { return strings.Repeat(key, 10_000) }
 
 // crashTableWorker changes and flushes a table. Most keys rarely change, so compactions copy them.
 func crashTableWorker(s *Store) {
-	w := &worker{s: s, name: crashTable, incarnation: "-", r: rand.New(rand.NewPCG(10, uint64(os.Getpid()))), version: firstVersion()}
+	w := &worker{
+		s:           s,
+		name:        crashTable,
+		incarnation: "-",
+		r:           rand.New(rand.NewPCG(10, uint64(os.Getpid()))),
+		version:     firstVersion(),
+	}
 	table, err := kvlog.Open(s, crashTable, kvlog.Options{})
 	if err != nil {
 		fail(err)

@@ -37,12 +37,23 @@ type crashTopic struct {
 }
 
 func newCrashModel() *crashModel {
-	return &crashModel{topics: map[string]*crashTopic{}, values: map[string]*stateVersions{}, table: map[string]*stateVersions{}, used: map[edge.Position]string{}}
+	return &crashModel{
+		topics: map[string]*crashTopic{},
+		values: map[string]*stateVersions{},
+		table:  map[string]*stateVersions{},
+		used:   map[edge.Position]string{},
+	}
 }
 
 // clone returns a deep copy, because verifying a store updates the model.
 func (m *crashModel) clone() *crashModel {
-	c := &crashModel{topics: maps.Clone(m.topics), values: cloneVersions(m.values), table: cloneVersions(m.table), used: maps.Clone(m.used), receipts: m.receipts}
+	c := &crashModel{
+		topics:   maps.Clone(m.topics),
+		values:   cloneVersions(m.values),
+		table:    cloneVersions(m.table),
+		used:     maps.Clone(m.used),
+		receipts: m.receipts,
+	}
 	for name, ct := range c.topics {
 		t := *ct
 		t.entries = slices.Clone(ct.entries)
@@ -54,7 +65,11 @@ func (m *crashModel) clone() *crashModel {
 }
 
 func newCrashTopic(incarnation string) *crashTopic {
-	ct := &crashTopic{incarnation: incarnation, cursors: map[string]*stateVersions{}, props: &stateVersions{[]stateVersion{{deleted: true}}}}
+	ct := &crashTopic{
+		incarnation: incarnation,
+		cursors:     map[string]*stateVersions{},
+		props:       &stateVersions{[]stateVersion{{deleted: true}}},
+	}
 	for i, name := range crashCursors {
 		ct.cursors[name] = &stateVersions{[]stateVersion{{deleted: i > 0}}}
 	}
@@ -191,7 +206,9 @@ func (m *crashModel) verifyTopic(s *Store, name string, ct *crashTopic) error {
 		*ct = *newCrashTopic(log.IncarnationID()) // the child was killed before it printed the creation
 	}
 	ct.deleting = false
-	for _, step := range []func(edge.Log, string, *crashTopic) error{m.verifyEntries, verifyCursors, verifyProperties, verifySequence} {
+	for _, step := range []func(edge.Log, string, *crashTopic) error{
+		m.verifyEntries, verifyCursors, verifyProperties, verifySequence,
+	} {
 		if err := step(log, name, ct); err != nil {
 			return err
 		}
@@ -213,7 +230,8 @@ func (m *crashModel) verifyEntries(log edge.Log, name string, ct *crashTopic) er
 			return fmt.Errorf("entry %v has the wrong annotation", e.Position)
 		}
 		if i > 0 && (e.Index != got[i-1].Index+1 || e.Meta.SequenceID != got[i-1].Meta.SequenceID+1) {
-			return fmt.Errorf("entry %v, index %d, sequence %d follows %v, %d, %d", e.Position, e.Index, e.Meta.SequenceID,
+			return fmt.Errorf("entry %v, index %d, sequence %d follows %v, %d, %d",
+				e.Position, e.Index, e.Meta.SequenceID,
 				got[i-1].Position, got[i-1].Index, got[i-1].Meta.SequenceID)
 		}
 		at[e.Position] = e
@@ -282,7 +300,8 @@ func verifySequence(log edge.Log, _ string, ct *crashTopic) error {
 		return err
 	}
 	if n := len(ct.entries); n > 0 && sequences["p"].Highest != ct.entries[n-1].Meta.SequenceID {
-		return fmt.Errorf("producer sequence ID %d does not match the last entry %+v", sequences["p"].Highest, ct.entries[n-1].Meta)
+		return fmt.Errorf("producer sequence ID %d does not match the last entry %+v",
+			sequences["p"].Highest, ct.entries[n-1].Meta)
 	}
 	return nil
 }
@@ -353,7 +372,13 @@ func appendCrash(log edge.Log, name string, seq int64) (edge.Entry, error) {
 
 func crashMessage(name string, seq int64) edge.Message {
 	return edge.Message{
-		Meta:      edge.EntryMetadata{Producer: "p", SequenceID: seq, HighestSequenceID: seq, Messages: 1, Annotation: crashAnnotation(seq)},
+		Meta: edge.EntryMetadata{
+			Producer:          "p",
+			SequenceID:        seq,
+			HighestSequenceID: seq,
+			Messages:          1,
+			Annotation:        crashAnnotation(seq),
+		},
 		Data:      []byte(crashData(name, seq)),
 		Sequenced: true,
 		Linger:    time.Duration(seq%3) * 200 * time.Microsecond,
@@ -442,7 +467,11 @@ func crashState(owner string, sv stateVersion) edge.CursorState {
 	at := sv.at.Entry
 	for range ranges {
 		at += 2 + r.Int64N(9)
-		s.IndividuallyAcked = append(s.IndividuallyAcked, edge.EntryRange{Ledger: sv.at.Ledger, First: at, Last: at + r.Int64N(3)})
+		s.IndividuallyAcked = append(s.IndividuallyAcked, edge.EntryRange{
+			Ledger: sv.at.Ledger,
+			First:  at,
+			Last:   at + r.Int64N(3),
+		})
 		at = s.IndividuallyAcked[len(s.IndividuallyAcked)-1].Last
 	}
 	for range r.IntN(4) {
@@ -457,7 +486,8 @@ func crashState(owner string, sv stateVersion) edge.CursorState {
 
 func sameState(a, b edge.CursorState) bool {
 	return a.MarkDelete == b.MarkDelete && maps.Equal(a.Properties, b.Properties) &&
-		slices.Equal(a.IndividuallyAcked, b.IndividuallyAcked) && slices.Equal(a.RedeliveryCounts, b.RedeliveryCounts) &&
+		slices.Equal(a.IndividuallyAcked, b.IndividuallyAcked) &&
+		slices.Equal(a.RedeliveryCounts, b.RedeliveryCounts) &&
 		slices.Equal(a.Delivered, b.Delivered) &&
 		slices.EqualFunc(a.AckSets, b.AckSets, func(x, y edge.BatchAckSet) bool {
 			return x.Position == y.Position && slices.Equal(x.Words, y.Words)

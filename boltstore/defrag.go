@@ -32,7 +32,9 @@ type DefragReport struct {
 // It uses the same steps as a running store, so a crash or the cancellation of ctx leaves the
 // directory consistent. progress, if not nil, receives an estimate of the bytes moved. Defragment
 // returns [edge.ErrStoreFull], before it moves any data, if the disk has too little space.
-func Defragment(ctx context.Context, dir string, keepAcked bool, logger *slog.Logger, progress func(done, total int64)) (report DefragReport, err error) {
+func Defragment(
+	ctx context.Context, dir string, keepAcked bool, logger *slog.Logger, progress func(done, total int64),
+) (report DefragReport, err error) {
 	o, err := offlineOptions(dir, logger, func(i *fsck.Inspection) error {
 		sum := i.Summary()
 		report.Before = sum.FileBytes
@@ -211,7 +213,8 @@ func (r *reclaimer) checkRoom(ctx context.Context) error {
 		}
 	}
 	if free := vfs.DiskFree(s.opts.Path); free < need {
-		return fmt.Errorf("%w: compaction needs about %d MiB of free disk space, and %d MiB are free", edge.ErrStoreFull, need>>20+1, free>>20)
+		return fmt.Errorf("%w: compaction needs about %d MiB of free disk space, and %d MiB are free",
+			edge.ErrStoreFull, need>>20+1, free>>20)
 	}
 	return nil
 }

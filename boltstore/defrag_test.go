@@ -40,11 +40,16 @@ func populateSparse(t testing.TB, o Options, bytes int) (kept []edge.Entry, want
 			continue
 		}
 		k := len(state.IndividuallyAcked) - 1
-		if k >= 0 && state.IndividuallyAcked[k].Ledger == e.Position.Ledger && state.IndividuallyAcked[k].Last+1 == e.Position.Entry {
+		if k >= 0 && state.IndividuallyAcked[k].Ledger == e.Position.Ledger &&
+			state.IndividuallyAcked[k].Last+1 == e.Position.Entry {
 			state.IndividuallyAcked[k].Last++
 			continue
 		}
-		state.IndividuallyAcked = append(state.IndividuallyAcked, edge.EntryRange{Ledger: e.Position.Ledger, First: e.Position.Entry, Last: e.Position.Entry})
+		state.IndividuallyAcked = append(state.IndividuallyAcked, edge.EntryRange{
+			Ledger: e.Position.Ledger,
+			First:  e.Position.Entry,
+			Last:   e.Position.Entry,
+		})
 	}
 	err = await(func(done func(error)) { a.SaveCursor("c", func() edge.CursorState { return state }, done) })
 	if err != nil {
@@ -234,7 +239,8 @@ func TestRepair(t *testing.T) {
 	o := smallOptions(t)
 	stored := populate(t, o)
 	before := dirSnapshot(t, o.Path)
-	if out, err := Repair(o.Path, discardLogger, nil); err != nil || len(out.Notes)+len(out.Remaining) > 0 || out.Check.Entries != 123 {
+	if out, err := Repair(o.Path, discardLogger, nil); err != nil || len(out.Notes)+len(out.Remaining) > 0 ||
+		out.Check.Entries != 123 {
 		t.Errorf("%+v, %v", out, err)
 	}
 	if !maps.Equal(before, dirSnapshot(t, o.Path)) {

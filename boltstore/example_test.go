@@ -78,7 +78,8 @@ func Example_pendingSet() {
 		log.Fatal(err)
 	}
 	for range 10 {
-		topic.Append(edge.Message{Meta: edge.EntryMetadata{Messages: 1}, Data: []byte("20.5")}, func(edge.Entry, error) {})
+		topic.Append(edge.Message{Meta: edge.EntryMetadata{Messages: 1}, Data: []byte("20.5")},
+			func(edge.Entry, error) {})
 	}
 
 	// Entries 0 to 3 are acknowledged, and 4 to 6 are delivered. Without a callback, the cursor

@@ -163,7 +163,8 @@ func (c *committer) quarantine(t *index.Topic, cause error) {
 	t.QuarantineErr = fmt.Errorf("%w: topic %s: %w", edge.ErrStorage, t.Name, cause)
 	c.store.quarantined.Add(1)
 	if c.store.serving {
-		c.store.logger().Error("topic is damaged and rejects writes; restart the broker to repair it", "topic", t.Name.String(), "err", cause)
+		c.store.logger().Error("topic is damaged and rejects writes; restart the broker to repair it",
+			"topic", t.Name.String(), "err", cause)
 		return
 	}
 	// Recovery itself has failed on this topic, so another start would not free the journal.
@@ -178,5 +179,6 @@ func (c *committer) quarantine(t *index.Topic, cause error) {
 // failOnQuarantined fails the store, because it cannot free journal space without dropping data of the
 // quarantined topic t.
 func (c *committer) failOnQuarantined(t *index.Topic) error {
-	return c.failUntilRestart(fmt.Errorf("the journal is full and holds data of a damaged topic; restart the broker to repair it: %w", t.QuarantineErr))
+	return c.failUntilRestart(fmt.Errorf(
+		"the journal is full and holds data of a damaged topic; restart the broker to repair it: %w", t.QuarantineErr))
 }

@@ -26,7 +26,11 @@ func TestFailedSync(t *testing.T) {
 		commit func(tx *bbolt.Tx) error
 		cause  error
 	}{
-		{"transaction not written", func(tx *bbolt.Tx) error { return errors.Join(syscall.EIO, tx.Rollback()) }, syscall.EIO},
+		{
+			"transaction not written",
+			func(tx *bbolt.Tx) error { return errors.Join(syscall.EIO, tx.Rollback()) },
+			syscall.EIO,
+		},
 		{"transaction written", func(tx *bbolt.Tx) error { return errors.Join(syscall.EIO, tx.Commit()) }, syscall.EIO},
 		{"panic", func(*bbolt.Tx) error { panic("no page") }, edge.ErrCorrupt},
 	} {
@@ -133,7 +137,8 @@ func TestRepairIsRetriedWithBackoff(t *testing.T) {
 			time.Sleep(minRepairBackoff << (want - 1)) // fake time
 			synctest.Wait()
 			if s.Stats().Failed == nil || attempts.Load() != want {
-				t.Fatalf("got %d repair attempts and failure %v, want one failed attempt per backoff", attempts.Load(), s.Stats().Failed)
+				t.Fatalf("got %d repair attempts and failure %v, want one failed attempt per backoff",
+					attempts.Load(), s.Stats().Failed)
 			}
 			if got := s.Stats().Failed.Error(); got != cause {
 				t.Errorf("after attempt %d: got failure %q, want %q", want, got, cause)
@@ -318,7 +323,8 @@ func TestTopicWithoutBucketIsRestored(t *testing.T) {
 	editMain(t, o, func(tx *bbolt.Tx) error { return tx.Bucket(format.BucketTopics).DeleteBucket(format.NumberKey(1)) })
 	s = mustOpen(t, o)
 	if st := s.Stats(); len(st.RecoveryNotes) != 1 || st.Damage.Messages != 0 {
-		t.Errorf("got recovery notes %q and damage %+v, want one note and no lost messages", st.RecoveryNotes, st.Damage)
+		t.Errorf("got recovery notes %q and damage %+v, want one note and no lost messages",
+			st.RecoveryNotes, st.Damage)
 	}
 	for _, name := range []string{"a", "b"} {
 		l := mustOpenLog(t, s, name)
@@ -357,7 +363,8 @@ func TestCorruptJournalRecordIsSkipped(t *testing.T) {
 	d := mustOpenLog(t, damaged, "a")
 	batch, err := d.Read([]edge.Range{{First: d.Ledgers().Start(), Last: edge.Latest}}, 1000, 1<<20)
 	if err != nil || len(batch.Entries) != 99 || len(batch.Lost) != 1 {
-		t.Errorf("got %d entries, lost ranges %v, %v; want 99 entries and one range", len(batch.Entries), batch.Lost, err)
+		t.Errorf("got %d entries, lost ranges %v, %v; want 99 entries and one range",
+			len(batch.Entries), batch.Lost, err)
 	}
 	s.opts.hooks.failBatch.Store(nil)
 	mustAppend(t, d, "behind")
@@ -386,7 +393,8 @@ func TestPositionsAreNotReusedAfterJournalLoss(t *testing.T) {
 	wantTexts(t, mustOpenLog(t, s, "a"), "behind it")
 	b = mustOpenLog(t, s, "b")
 	if e := mustAppend(t, b, "new")[0]; e.Position == lost.Position || b.IncarnationID() == incarnation {
-		t.Errorf("appended at %v with incarnation ID %s, want a new position and an ID other than %s", e.Position, b.IncarnationID(), incarnation)
+		t.Errorf("appended at %v with incarnation ID %s, want a new position and an ID other than %s",
+			e.Position, b.IncarnationID(), incarnation)
 	}
 	wantTexts(t, b, "first of b", "new")
 	if d := s.Stats().Damage; !d.Uncounted {
@@ -414,7 +422,8 @@ func TestDamageToTheLastCommitIsReported(t *testing.T) {
 			t.Errorf("torn %t: unexpected recovery notes %q or damage %+v", torn, st.RecoveryNotes, st.Damage)
 		}
 		must(t, s.Close())
-		if st := mustOpen(t, crashed).Stats(); st.Damage.TornCommit || st.Damage.Uncounted || len(st.RecoveryNotes) > 0 {
+		if st := mustOpen(t, crashed).Stats(); st.Damage.TornCommit || st.Damage.Uncounted ||
+			len(st.RecoveryNotes) > 0 {
 			t.Errorf("torn %t: the second start reports %q, %+v", torn, st.RecoveryNotes, st.Damage)
 		}
 	}

@@ -95,7 +95,9 @@ func TestStartsOnAFullDiskAfterAKilledFirstStart(t *testing.T) {
 	onFaultyDisk(t, func(t *testing.T, host *disktest.Host, dir string) {
 		for seed := range 8 {
 			runSequence(t, host, dir, seed, func(q *faultSequence) {
-				q.host.Inject(atSyncAfter(func(ev disktest.Event) bool { return ev.Name == identity.FileName }, disktest.Kill))
+				q.host.Inject(atSyncAfter(func(ev disktest.Event) bool {
+					return ev.Name == identity.FileName
+				}, disktest.Kill))
 				if s, err := Open(q.opts); err == nil {
 					q.store = s
 					q.check(errors.New("the first start was not killed"))
@@ -168,7 +170,13 @@ var faultTopics = []string{"t0", "t3", "t2"}
 func runSequence(t *testing.T, host *disktest.Host, dir string, seed int, steps func(*faultSequence)) {
 	t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
-			q := &faultSequence{t: t, host: host, r: rand.New(rand.NewPCG(uint64(seed), 0)), model: newCrashModel(), next: map[string]int64{}}
+			q := &faultSequence{
+				t:     t,
+				host:  host,
+				r:     rand.New(rand.NewPCG(uint64(seed), 0)),
+				model: newCrashModel(),
+				next:  map[string]int64{},
+			}
 			q.opts = crashOptions(dir)
 			q.opts.hooks.ignoreCopy = false
 			q.opts.Quota = 4 << 20

@@ -81,7 +81,9 @@ func (cp *checkpointer) flushBatch(batch []*index.Topic, upTo uint64) error {
 
 // readStep reads one step of the topics' oldest blocks, as far as wanted accepts them. The caller
 // must release the flushes, even after an error.
-func (cp *checkpointer) readStep(batch []*index.Topic, wanted func(*flush, *index.JournalRef) bool) (flushes []flush, bytes int, err error) {
+func (cp *checkpointer) readStep(
+	batch []*index.Topic, wanted func(*flush, *index.JournalRef) bool,
+) (flushes []flush, bytes int, err error) {
 	limit := cp.flushBytes.Get()
 	cp.resetFlushBuf()
 	for _, t := range batch {
@@ -177,7 +179,9 @@ func (cp *checkpointer) mapBlock(f *flush, ref *index.JournalRef) (value []byte,
 
 // readBlocks reads about maxBytes of a topic's oldest journal blocks, as long as wanted accepts
 // them, and merges small ones. The caller must release the result, even after an error.
-func (cp *checkpointer) readBlocks(t *index.Topic, maxBytes int, wanted func(*flush, *index.JournalRef) bool) (flush, error) {
+func (cp *checkpointer) readBlocks(
+	t *index.Topic, maxBytes int, wanted func(*flush, *index.JournalRef) bool,
+) (flush, error) {
 	f := flush{topic: t}
 	m := blockMerger{topic: t.Number, buf: cp.flushBuf, entries: make([]edge.Entry, 0, min(len(t.JournalRefs), 256))}
 	defer func() { cp.flushBuf = m.buf }()
@@ -320,7 +324,9 @@ func (cp *checkpointer) flushPartialStep() (bool, error) {
 		r.toRoll = r.toRoll[len(batch):]
 		return true, cp.rollLedgers(batch)
 	}
-	open := slices.DeleteFunc(slices.Clone(batch), func(t *index.Topic) bool { return t.JournalRefs[0].Ledger != t.Meta.Open.Info.Ledger })
+	open := slices.DeleteFunc(slices.Clone(batch), func(t *index.Topic) bool {
+		return t.JournalRefs[0].Ledger != t.Meta.Open.Info.Ledger
+	})
 	if len(open) > 0 {
 		return true, cp.rollLedgers(open)
 	}
@@ -336,7 +342,9 @@ func (cp *checkpointer) rollLedgers(batch []*index.Topic) error {
 
 // flushLedgers flushes one step of the topics' oldest ledgers in the journal.
 func (cp *checkpointer) flushLedgers(batch ...*index.Topic) error {
-	flushes, bytes, err := cp.readStep(batch, func(f *flush, ref *index.JournalRef) bool { return ref.Ledger == f.topic.JournalRefs[0].Ledger })
+	flushes, bytes, err := cp.readStep(batch, func(f *flush, ref *index.JournalRef) bool {
+		return ref.Ledger == f.topic.JournalRefs[0].Ledger
+	})
 	defer releaseFlushes(flushes)
 	if err != nil {
 		return err

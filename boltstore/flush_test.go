@@ -130,7 +130,8 @@ func TestTrimmedEntriesAreNeverFlushed(t *testing.T) {
 	s = reopen(t, s, o)
 	found := 0
 	err := s.table.ViewMain(func(tx *bbolt.Tx) error {
-		return format.ForEach(format.TopicBucket(tx, s.table.Topics[topicName("a")].Number).Bucket(format.BucketBlocks), func(_, _ []byte) { found++ })
+		return format.ForEach(format.TopicBucket(tx, s.table.Topics[topicName("a")].Number).Bucket(format.BucketBlocks),
+			func(_, _ []byte) { found++ })
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -224,7 +225,8 @@ func TestLargeEntriesAreCopiedOncePerFile(t *testing.T) {
 	var before, after runtime.MemStats
 	runtime.ReadMemStats(&before)
 	last := mustAppend(t, l, want...)[entries-1].Position // its segment stays in the journal
-	for end := time.Now().Add(time.Minute); l.(*topicLog).CurrentView().FlushedTo.Less(last); time.Sleep(time.Millisecond) {
+	for end := time.Now().Add(time.Minute); l.(*topicLog).CurrentView().
+		FlushedTo.Less(last); time.Sleep(time.Millisecond) {
 		if time.Now().After(end) {
 			t.Fatal("the entries were not flushed to the main file")
 		}
@@ -288,7 +290,8 @@ func TestCheckpointKeepsUpWithLargeCommits(t *testing.T) {
 			cp.flushDebt = c.commitBytes
 			cp.keepUp()
 			if got := topics - len(cp.running.topics); got != c.steps {
-				t.Errorf("a commit of %d bytes was followed by %d checkpoint steps, want %d", c.commitBytes, got, c.steps)
+				t.Errorf("a commit of %d bytes was followed by %d checkpoint steps, want %d",
+					c.commitBytes, got, c.steps)
 			}
 			return nil
 		}))

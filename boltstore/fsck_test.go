@@ -54,7 +54,8 @@ func TestCheckPassesIntactDirectories(t *testing.T) {
 		}
 		s := mustOpen(t, o)
 		st := s.Stats()
-		if got.Entries != 123 || got.LiveBytes != st.BacklogBytes || got.Format != format.Version || len(got.Findings) > 0 {
+		if got.Entries != 123 || got.LiveBytes != st.BacklogBytes || got.Format != format.Version ||
+			len(got.Findings) > 0 {
 			t.Errorf("%s: Summary() = %+v, want it to match Stats() = %+v", layout, got, st)
 		}
 		for n, sum := range s.Summaries() {
@@ -137,7 +138,8 @@ func TestCheckReportsCorruptEntries(t *testing.T) {
 			continue // the entry is in the journal, which TestCheckFindsWhatRecoveryFinds covers
 		}
 		sum, found := checkDir(t, o.Path)
-		if sum.Problems != 1 || !strings.Contains(found[0].String(), "/b, ledger ") || !strings.Contains(found[0].String(), "entries 7 to 7") || sum.Entries != 122 {
+		if sum.Problems != 1 || !strings.Contains(found[0].String(), "/b, ledger ") ||
+			!strings.Contains(found[0].String(), "entries 7 to 7") || sum.Entries != 122 {
 			t.Errorf("%s: %+v %v", layout, sum, found)
 		}
 	}

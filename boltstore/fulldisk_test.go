@@ -87,7 +87,9 @@ func TestRestartsOnAFullDisk(t *testing.T) {
 				t.Fatalf("start %d: %v", round, err)
 			}
 			mark := edge.CursorState{MarkDelete: stored[round].Position}
-			if await(func(done func(error)) { l.SaveCursor("c", func() edge.CursorState { return mark }, done) }) == nil {
+			if await(func(done func(error)) {
+				l.SaveCursor("c", func() edge.CursorState { return mark }, done)
+			}) == nil {
 				acked++
 			}
 			if r := s.Stats().RecoveryNotes; len(r) > 0 {
@@ -157,7 +159,8 @@ func TestRecoveryOnAFullDisk(t *testing.T) {
 			served, _, err := collectServed(l)
 			st := s.Stats()
 			if err != nil || len(served) != len(stored)-1 || st.Damage.Messages != boolToInt(start == 0) {
-				t.Fatalf("start %d: %d of %d entries are served, %v; reported %+v", start, len(served), len(stored), err, st.Damage)
+				t.Fatalf("start %d: %d of %d entries are served, %v; reported %+v",
+					start, len(served), len(stored), err, st.Damage)
 			}
 			mark := edge.CursorState{MarkDelete: stored[start].Position}
 			must(t, await(func(done func(error)) { l.SaveCursor("c", func() edge.CursorState { return mark }, done) }))
@@ -176,8 +179,10 @@ func TestRecoveryOnAFullDisk(t *testing.T) {
 			t.Error("Repair succeeded, although a start fails")
 		}
 		free()
-		must(t, os.WriteFile(filepath.Join(filepath.Dir(dir), "filler"), make([]byte, vfs.DiskFree(dir)-int64(mebibytes*(1<<20))), 0o600))
-		if served, _, err := collectServed(mustOpenLog(t, mustOpen(t, o), "a")); err != nil || len(served) != len(stored)-1 {
+		must(t, os.WriteFile(filepath.Join(filepath.Dir(dir), "filler"),
+			make([]byte, vfs.DiskFree(dir)-int64(mebibytes*(1<<20))), 0o600))
+		if served, _, err := collectServed(mustOpenLog(t, mustOpen(t, o), "a")); err != nil ||
+			len(served) != len(stored)-1 {
 			t.Errorf("%d of %d entries are served after the salvage: %v", len(served), len(stored), err)
 		}
 	})

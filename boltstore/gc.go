@@ -236,7 +236,8 @@ func (r *reclaimer) chooseVolume(pass *gcPass) {
 	var best *format.VolumeMeta
 	for _, v := range r.store.volumes {
 		f := r.store.table.Files.Get(v.Number)
-		if f == nil || r.unrelocatable[v.Number] || !pass.worthRelocating(v.Number, pass.live[v.Number], f.Size.Load()) {
+		if f == nil || r.unrelocatable[v.Number] ||
+			!pass.worthRelocating(v.Number, pass.live[v.Number], f.Size.Load()) {
 			continue
 		}
 		if best == nil || pass.live[v.Number] < pass.live[best.Number] {
@@ -245,7 +246,9 @@ func (r *reclaimer) chooseVolume(pass *gcPass) {
 	}
 	r.startStage(pass)
 	online := pass.lastFile == 0
-	if best == nil || (online && max(r.store.capacity.free(), r.store.allocator.space.available()-r.store.allocator.space.reserve) < pass.live[best.Number]/8*9) {
+	if best == nil ||
+		(online && max(r.store.capacity.free(),
+			r.store.allocator.space.available()-r.store.allocator.space.reserve) < pass.live[best.Number]/8*9) {
 		pass.inPlace = online
 		return
 	}
@@ -263,7 +266,9 @@ func (pass *gcPass) worthRelocating(number uint64, live, size int64) bool {
 
 // ledgersAndCursors reads a topic's closed ledgers and, unless it retains acknowledged entries, its
 // cursors.
-func (r *reclaimer) ledgersAndCursors(t *index.Topic) (ledgers []format.LedgerMeta, states []edge.CursorState, err error) {
+func (r *reclaimer) ledgersAndCursors(
+	t *index.Topic,
+) (ledgers []format.LedgerMeta, states []edge.CursorState, err error) {
 	ledgers, err = r.store.table.StoredLedgers(t)
 	if err != nil {
 		return nil, nil, err
@@ -384,7 +389,8 @@ func (r *reclaimer) relocateBlocks(rel *relocation) error {
 			done = true // trimmed in the meantime
 			return nil
 		}
-		if rel.nextEntry == 0 && len(rel.live.States) > 0 { // an interrupted attempt may have copied blocks that are now dead
+		if rel.nextEntry == 0 && len(rel.live.States) > 0 {
+			// an interrupted attempt may have copied blocks that are now dead
 			err = format.DeleteKey(b.Bucket(format.BucketBlocks), format.LedgerKey(rel.ledger))
 		}
 		if err = errors.Join(err, format.PutBlocks(b, rel.ledger, blocks)); err != nil {
@@ -392,7 +398,8 @@ func (r *reclaimer) relocateBlocks(rel *relocation) error {
 		}
 		cb.changed = true
 		if done {
-			return errors.Join(format.AddReclaimed(b, rel.topic.Number, rel.ledger, rel.dead.Plus(dead)), cb.relocate(rel.topic, rel.ledger))
+			return errors.Join(format.AddReclaimed(b, rel.topic.Number, rel.ledger, rel.dead.Plus(dead)),
+				cb.relocate(rel.topic, rel.ledger))
 		}
 		return nil
 	})
@@ -413,10 +420,15 @@ func (r *reclaimer) relocateBlocks(rel *relocation) error {
 // readLiveBlocks copies the next live blocks out of the volume. It returns the entry to continue
 // at, and the totals of the acknowledged blocks that it skipped. The space that relocateBlocks reserves
 // for them is a small part of the reserve for relocation, so that a step fits into a full store.
-func (r *reclaimer) readLiveBlocks(rel *relocation) (blocks []format.RawBlock, next int64, dead format.Amount, done bool, err error) {
+func (r *reclaimer) readLiveBlocks(
+	rel *relocation,
+) (blocks []format.RawBlock, next int64, dead format.Amount, done bool, err error) {
 	size := 0
 	limit := int(min(int64(r.stepBytes.Get()), r.store.capacity.gcReserve()/4))
-	rest := edge.Range{First: edge.Position{Ledger: rel.ledger, Entry: rel.nextEntry}, Last: edge.Position{Ledger: rel.ledger, Entry: rel.lastEntry}}
+	rest := edge.Range{
+		First: edge.Position{Ledger: rel.ledger, Entry: rel.nextEntry},
+		Last:  edge.Position{Ledger: rel.ledger, Entry: rel.lastEntry},
+	}
 	err = r.store.table.ViewLedger(rel.topic, rel.volume, rel.ledger, func(src volume.BlockIter) error {
 		return volume.EachBlock(src, rest, func(blk *format.Block, _ edge.Range) error {
 			switch {
@@ -534,7 +546,9 @@ func (r *reclaimer) deleteDeadBlocks(t *index.Topic) (found bool, err error) {
 }
 
 // deadBlocks returns the keys of at most purgeBlocks dead blocks of a ledger.
-func (r *reclaimer) deadBlocks(t *index.Topic, id int64, live *gcplan.LiveSet) (keys [][]byte, dead format.Amount, err error) {
+func (r *reclaimer) deadBlocks(
+	t *index.Topic, id int64, live *gcplan.LiveSet,
+) (keys [][]byte, dead format.Amount, err error) {
 	err = r.store.table.ViewLedger(t, r.store.main.Number, id, func(src volume.BlockIter) error {
 		for src.SeekEntry(0); len(keys) < purgeBlocks; src.Next() {
 			first, value, ok := src.Current()

@@ -212,7 +212,8 @@ func TestFloodLeavesGCItsReserve(t *testing.T) {
 		slow.Append(edge.Message{Data: make([]byte, size/10)}, func(edge.Entry, error) {})
 		fast.Append(edge.Message{Data: make([]byte, size)}, func(_ edge.Entry, err error) {
 			if st := s.Stats(); err == nil && st.FreeBytes < st.Headroom/4 {
-				err = fmt.Errorf("round %d: only %d bytes of a headroom of %d are free", round, st.FreeBytes, st.Headroom)
+				err = fmt.Errorf("round %d: only %d bytes of a headroom of %d are free",
+					round, st.FreeBytes, st.Headroom)
 			}
 			if err != nil || round == rounds {
 				result <- err
@@ -273,8 +274,11 @@ func TestGCRelocatesManySmallBlocksInAFullStore(t *testing.T) {
 			cb.changed = true
 			n := slow.(*topicLog).Topic.Number
 			for _, e := range kept {
-				v := format.AppendBlock(nil, n, e.Position, e.Index, 1, func(int) (*edge.EntryMetadata, []byte) { return &e.Meta, e.Data })
-				err := format.PutBlocks(format.TopicBucket(cb.tx, n), e.Position.Ledger, []format.RawBlock{{FirstEntry: e.Position.Entry, Value: v}})
+				v := format.AppendBlock(nil, n, e.Position, e.Index, 1, func(int) (*edge.EntryMetadata, []byte) {
+					return &e.Meta, e.Data
+				})
+				err := format.PutBlocks(format.TopicBucket(cb.tx, n), e.Position.Ledger,
+					[]format.RawBlock{{FirstEntry: e.Position.Entry, Value: v}})
 				if err != nil {
 					return err
 				}

@@ -132,9 +132,12 @@ func TestOtherOperationsEndTheGroupCommitDelay(t *testing.T) {
 	onSlowDisk(t, func(t *testing.T, _ *Store, l edge.Log) {
 		publishSynchronously(t, l, 16, 10)
 		began := time.Now()
-		l.Append(edge.Message{Meta: edge.EntryMetadata{Messages: 1}, Data: []byte("reading")}, func(edge.Entry, error) {})
+		l.Append(edge.Message{Meta: edge.EntryMetadata{Messages: 1}, Data: []byte("reading")},
+			func(edge.Entry, error) {})
 		synctest.Wait()
-		must(t, await(func(done func(error)) { l.SaveCursor("c", func() edge.CursorState { return edge.CursorState{} }, done) }))
+		must(t, await(func(done func(error)) {
+			l.SaveCursor("c", func() edge.CursorState { return edge.CursorState{} }, done)
+		}))
 		if took := time.Since(began); took != syncLatency {
 			t.Errorf("SaveCursor took %v, want one sync", took)
 		}
@@ -148,13 +151,14 @@ func streamLazily(t *testing.T, l edge.Log, n int, interval, linger time.Duratio
 	all.Add(n)
 	for range n {
 		began := time.Now()
-		l.Append(edge.Message{Meta: edge.EntryMetadata{Messages: 1}, Data: []byte("reading"), Linger: linger}, func(_ edge.Entry, err error) {
-			if err != nil {
-				t.Error(err)
-			}
-			longest = max(longest, time.Since(began))
-			all.Done()
-		})
+		l.Append(edge.Message{Meta: edge.EntryMetadata{Messages: 1}, Data: []byte("reading"), Linger: linger},
+			func(_ edge.Entry, err error) {
+				if err != nil {
+					t.Error(err)
+				}
+				longest = max(longest, time.Since(began))
+				all.Done()
+			})
 		time.Sleep(interval)
 	}
 	all.Wait()
@@ -210,7 +214,8 @@ func TestCreationsAmongAppendsShareCommits(t *testing.T) {
 				}
 			})
 			synctest.Wait()
-			l.Append(edge.Message{Meta: edge.EntryMetadata{Messages: 1}, Data: []byte(text)}, func(edge.Entry, error) {})
+			l.Append(edge.Message{Meta: edge.EntryMetadata{Messages: 1}, Data: []byte(text)},
+				func(edge.Entry, error) {})
 		}
 		before := s.Stats().Commits
 		close(release)

@@ -80,7 +80,9 @@ func tryAppend(l edge.Log, data string) (edge.Entry, error) {
 		err error
 	}
 	done := make(chan outcome, 1)
-	l.Append(edge.Message{Meta: edge.EntryMetadata{Messages: 1}, Data: []byte(data)}, func(e edge.Entry, err error) { done <- outcome{e, err} })
+	l.Append(edge.Message{Meta: edge.EntryMetadata{Messages: 1}, Data: []byte(data)}, func(e edge.Entry, err error) {
+		done <- outcome{e, err}
+	})
 	o := <-done
 	return o.e, o.err
 }

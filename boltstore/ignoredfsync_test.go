@@ -93,7 +93,8 @@ func (st *powerCutStats) verify(dir string, model *crashModel) error {
 		return fmt.Errorf("second start: %w", err)
 	}
 	if now, err := model.verifyServed(again); (err != nil && !errors.Is(err, errUnreported)) || now > missing {
-		return errors.Join(fmt.Errorf("second start: %d entries are missing, previously %d", now, missing), err, again.Close())
+		return errors.Join(fmt.Errorf("second start: %d entries are missing, previously %d", now, missing), err,
+			again.Close())
 	}
 	if notes := withoutPermanentNotes(again.Stats().RecoveryNotes); len(notes) > 0 {
 		return errors.Join(fmt.Errorf("second start: got recovery notes %q, want none", notes), again.Close())
@@ -187,7 +188,8 @@ func (m *crashModel) verifyTopicServed(log edge.Log, name string) (missing int, 
 	}
 	for _, e := range got {
 		if string(e.Data) != crashData(name, e.Meta.SequenceID) {
-			return 0, fmt.Errorf("entry %v has the wrong payload %.40q, want %q; ledgers %v", e.Position, e.Data, m.used[e.Position], log.Ledgers())
+			return 0, fmt.Errorf("entry %v has the wrong payload %.40q, want %q; ledgers %v",
+				e.Position, e.Data, m.used[e.Position], log.Ledgers())
 		}
 		was := strings.Fields(m.used[e.Position])
 		if len(was) > 0 && (was[0] != name || was[2] != fmt.Sprint(e.Meta.SequenceID)) {

@@ -37,7 +37,8 @@ func (cb *commitBatch) beginPayload() {
 
 // appendChange appends a change to the journal record. body appends the change's body.
 func (cb *commitBatch) appendChange(kind byte, td *topicDelta, body func(b []byte) []byte) {
-	cb.store.committer.payload = format.AppendChange(cb.store.committer.payload, kind, td.topic.Number, td.meta.Incarnation, body)
+	cb.store.committer.payload = format.AppendChange(cb.store.committer.payload, kind, td.topic.Number,
+		td.meta.Incarnation, body)
 }
 
 // writeJournal commits the batch as one journal record.
@@ -113,7 +114,9 @@ func (cb *commitBatch) journalBlocks(td *topicDelta) {
 // journalRoll records that the open ledger was closed.
 func (cb *commitBatch) journalRoll(td *topicDelta, old format.LedgerMeta, next int64) {
 	cb.appendChange(format.ChangeRoll, td, func(b []byte) []byte { return format.AppendRoll(b, &old, next) })
-	td.dirtyUpdates = append(td.dirtyUpdates, func(dirty *index.DirtyState) { dirty.Closed = append(dirty.Closed, old) })
+	td.dirtyUpdates = append(td.dirtyUpdates, func(dirty *index.DirtyState) {
+		dirty.Closed = append(dirty.Closed, old)
+	})
 }
 
 func (cb *commitBatch) journalCursor(c cursorWrite) {
@@ -122,15 +125,21 @@ func (cb *commitBatch) journalCursor(c cursorWrite) {
 	switch {
 	case c.state == nil:
 		td.deleteMark(name)
-		cb.appendChange(format.ChangeDeleteCursor, td, func(b []byte) []byte { return format.AppendCursorChange(b, name, nil) })
+		cb.appendChange(format.ChangeDeleteCursor, td, func(b []byte) []byte {
+			return format.AppendCursorChange(b, name, nil)
+		})
 		td.dirtyUpdates = append(td.dirtyUpdates, func(dirty *index.DirtyState) { dirty.SetCursor(name, nil) })
 	case c.value == nil:
 		td.setMark(format.NewCursorMark(name, c.state, true))
-		cb.appendChange(format.ChangeLargeCursor, td, func(b []byte) []byte { return format.AppendCursorChange(b, name, nil) })
+		cb.appendChange(format.ChangeLargeCursor, td, func(b []byte) []byte {
+			return format.AppendCursorChange(b, name, nil)
+		})
 		td.dirtyUpdates = append(td.dirtyUpdates, func(dirty *index.DirtyState) { delete(dirty.Cursors, name) })
 	default:
 		td.setMark(format.NewCursorMark(name, c.state, len(c.value) > format.MaxInlineCursor))
-		cb.appendChange(format.ChangeCursor, td, func(b []byte) []byte { return format.AppendCursorChange(b, name, c.value) })
+		cb.appendChange(format.ChangeCursor, td, func(b []byte) []byte {
+			return format.AppendCursorChange(b, name, c.value)
+		})
 		td.dirtyUpdates = append(td.dirtyUpdates, func(dirty *index.DirtyState) { dirty.SetCursor(name, c.value) })
 	}
 }
@@ -269,6 +278,7 @@ func (cb *commitBatch) journalDeletions() {
 		}
 	}
 	if _, err := s.committer.appendRecord(); err != nil {
-		s.logger().Warn("failed to journal a topic deletion; the topic may reappear if the main file is lost", "err", err)
+		s.logger().Warn("failed to journal a topic deletion; the topic may reappear if the main file is lost",
+			"err", err)
 	}
 }

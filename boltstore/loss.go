@@ -48,7 +48,9 @@ type ledgerLoss struct {
 
 // covers reports whether the audit has found all of r to be missing. l may be nil.
 func (l *ledgerLoss) covers(r edge.Range) bool {
-	return l != nil && slices.ContainsFunc(l.missing, func(m edge.Range) bool { return m.Contains(r.First) && m.Contains(r.Last) })
+	return l != nil && slices.ContainsFunc(l.missing, func(m edge.Range) bool {
+		return m.Contains(r.First) && m.Contains(r.Last)
+	})
 }
 
 const maxLostMetadata = 1000
@@ -106,12 +108,21 @@ func (t *lossTable) onTrimmed(id ledgerID) {
 func (t *lossTable) report() edge.Damage {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	d := edge.Damage{Uncounted: t.uncounted, TornCommit: t.tornCommit, Metadata: int64(len(t.metadata)), Values: slices.Clone(t.values)}
+	d := edge.Damage{
+		Uncounted:  t.uncounted,
+		TornCommit: t.tornCommit,
+		Metadata:   int64(len(t.metadata)),
+		Values:     slices.Clone(t.values),
+	}
 	topics := map[edge.TopicName]edge.TopicLoss{}
 	for _, l := range t.ledgers {
 		if l.lost != (format.Amount{}) {
 			sum := topics[l.topic]
-			topics[l.topic] = edge.TopicLoss{Topic: l.topic.String(), Messages: sum.Messages + l.lost.Messages, Entries: sum.Entries + l.lost.Entries}
+			topics[l.topic] = edge.TopicLoss{
+				Topic:    l.topic.String(),
+				Messages: sum.Messages + l.lost.Messages,
+				Entries:  sum.Entries + l.lost.Entries,
+			}
 			d.Messages += l.lost.Messages
 			d.Entries += l.lost.Entries
 		}
@@ -136,7 +147,8 @@ func (l *topicLog) isDamaged(r edge.Range) bool {
 		return loss.damaged
 	case listed && !l.stale(): // the audit has failed, or could read what the reader now skips
 		l.store.loss.addUncounted()
-		l.store.logger().Error("failed to count lost messages", "topic", l.Topic.Name.String(), "first", r.First.String(), "err", err)
+		l.store.logger().Error("failed to count lost messages",
+			"topic", l.Topic.Name.String(), "first", r.First.String(), "err", err)
 		return true
 	default:
 		return listed

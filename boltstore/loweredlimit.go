@@ -30,7 +30,8 @@ func (c *capacity) exceedsLimit() bool {
 // neededAllowance returns the allowance that the data needs. When a backlog is dropped or drained, a few remaining
 // entries can pin all its volumes, and garbage collection needs room to move them.
 func (c *capacity) neededAllowance() int64 {
-	return max(0, allowanceFactor*c.needed(), relocationFactor*c.excess()) + c.journalExcess() // needed is negative before recount
+	// needed is negative before recount
+	return max(0, allowanceFactor*c.needed(), relocationFactor*c.excess()) + c.journalExcess()
 }
 
 // needed estimates the space of the entries that cannot be deleted.
@@ -39,7 +40,8 @@ func (c *capacity) needed() int64 {
 	return int64(float64(c.backlog.Load())*(1+perByte)) + c.tables.Load()
 }
 
-// excess returns by how much the filled space exceeds half of Options.FileLimit. That half always leaves the headroom free.
+// excess returns by how much the filled space exceeds half of Options.FileLimit. That half always leaves the headroom
+// free.
 func (c *capacity) excess() int64 {
 	return c.filled.Load() + c.store.table.UnflushedBytes.Load() - c.store.opts.FileLimit/2
 }

@@ -30,7 +30,9 @@ func appendRound(t *testing.T, logs []edge.Log, round int) {
 			if err != nil {
 				t.Error(err)
 			}
-			l.SaveCursor("sub", func() edge.CursorState { return edge.CursorState{MarkDelete: e.Position} }, func(error) { all.Done() })
+			l.SaveCursor("sub", func() edge.CursorState {
+				return edge.CursorState{MarkDelete: e.Position}
+			}, func(error) { all.Done() })
 		})
 	}
 	all.Wait()
@@ -171,7 +173,8 @@ func TestAppendsOvertakeTrimsOfManyTopics(t *testing.T) {
 					l.Append(reading(0), func(edge.Entry, error) { ahead <- *trimmed })
 				})
 				if n := <-ahead; n > 2*minTrimTopics {
-					t.Errorf("the append waited for %d trims, want at most a step of %d for each earlier batch", n, minTrimTopics)
+					t.Errorf("the append waited for %d trims, want at most a step of %d for each earlier batch",
+						n, minTrimTopics)
 				}
 				for _, l := range logs {
 					wantTexts(t, l)
@@ -237,7 +240,8 @@ func TestRotationOfManyTopicsCommitsAppends(t *testing.T) {
 				s.committer.inBatch = false // as between two batches
 				err := s.allocator.rotate()
 				if committed != topics || s.main.Number != 2 {
-					t.Errorf("got %d appends during the rotation to file %d, want %d and 2", committed, s.main.Number, topics)
+					t.Errorf("got %d appends during the rotation to file %d, want %d and 2",
+						committed, s.main.Number, topics)
 				}
 				return err
 			}))

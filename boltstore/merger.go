@@ -65,14 +65,17 @@ func (m *blockMerger) flush() {
 	}
 	first := &m.entries[0]
 	start := len(m.buf)
-	value := format.AppendBlock(m.buf, m.topic, first.Position, first.Index, len(m.entries), func(i int) (*edge.EntryMetadata, []byte) {
-		return &m.entries[i].Meta, m.entries[i].Data
-	})
+	value := format.AppendBlock(m.buf, m.topic, first.Position, first.Index,
+		len(m.entries), func(i int) (*edge.EntryMetadata, []byte) {
+			return &m.entries[i].Meta, m.entries[i].Data
+		})
 	if cap(value) == cap(m.buf) {
 		m.buf = value
 	}
 	value = value[start:len(value):len(value)]
-	m.out = append(m.out, flushedBlock{first.Position.Ledger, format.RawBlock{FirstEntry: first.Position.Entry, Value: value}})
+	m.out = append(m.out, flushedBlock{
+		first.Position.Ledger, format.RawBlock{FirstEntry: first.Position.Entry, Value: value},
+	})
 	m.entries = m.entries[:0]
 	m.bytes = 0
 }

@@ -54,7 +54,8 @@ func openWithoutCommitter(o Options) (*Store, error) {
 	}
 	s := newStore(o, lock)
 	if err := backup.RemoveStaged(o.Path); err != nil {
-		s.logger().Warn("failed to remove the files of an interrupted restore; delete them to free their space", "err", err)
+		s.logger().Warn("failed to remove the files of an interrupted restore; delete them to free their space",
+			"err", err)
 	}
 
 	if err = s.recovery.openFiles(); err == nil {
@@ -143,7 +144,8 @@ func (rc *recovery) tryMain(number uint64, dir *directory) (opened bool, err err
 	switch {
 	case err == nil:
 		if older {
-			rc.noteDamage(fmt.Sprintf("%s: one of its last two states is damaged; using the other", format.FileName(number)))
+			rc.noteDamage(fmt.Sprintf("%s: one of its last two states is damaged; using the other",
+				format.FileName(number)))
 			rc.metadataLost = true // the lost commit may have created a topic
 			rc.olderState = true
 		}
@@ -172,7 +174,8 @@ func (rc *recovery) tryMain(number uint64, dir *directory) (opened bool, err err
 	dir.next++
 	if ok, err := rc.salvage(name, next); err != nil || !ok {
 		if rc.store.table.Retrier.Offline() != nil { // let the next start retry
-			err = errors.Join(rc.store.table.Retrier.Offline(), os.Rename(filepath.Join(rc.store.opts.Path, name), rc.store.path(number)))
+			err = errors.Join(rc.store.table.Retrier.Offline(),
+				os.Rename(filepath.Join(rc.store.opts.Path, name), rc.store.path(number)))
 		}
 		return false, err
 	}
@@ -190,7 +193,8 @@ func (s *Store) addRecoveryNote(text string) {
 // logNotes logs the recovery notes as one line, because they are one event to an operator.
 func (rc *recovery) logNotes() {
 	if len(rc.store.recoveryNotes) > 0 {
-		rc.store.logger().Error("store damaged", "notes", strings.ReplaceAll(strings.Join(rc.store.recoveryNotes, "; "), "\n", ", "))
+		rc.store.logger().Error("store damaged",
+			"notes", strings.ReplaceAll(strings.Join(rc.store.recoveryNotes, "; "), "\n", ", "))
 	}
 }
 
@@ -381,7 +385,8 @@ func (rc *recovery) openJournal() error {
 		rc.store.logger().Info("discarded an incomplete last commit of the journal, which is normal after a power cut",
 			"commit", rc.store.table.Journal.NextLSN())
 	}
-	if err := rc.store.checkpointer.startJournal(); err != nil && !vfs.IsFull(err) { // otherwise the next record retries
+	if err := rc.store.checkpointer.startJournal(); err != nil && !vfs.IsFull(err) {
+		// otherwise the next record retries
 		return err
 	}
 	return rc.runSteps(rc.store.checkpointer.checkpointReplayed)
@@ -390,7 +395,11 @@ func (rc *recovery) openJournal() error {
 // replay applies the journal to the table and records any gaps.
 func (rc *recovery) replay(marks map[*index.Topic][]format.CursorMark) error {
 	result, err := rc.store.table.Replay(index.ReplayOptions{
-		Checkpoint: rc.store.checkpointer.lsn, Uptime: rc.store.uptimeBase, IntactCursors: rc.intactCursors, Marks: marks, Logger: rc.store.logger(),
+		Checkpoint:    rc.store.checkpointer.lsn,
+		Uptime:        rc.store.uptimeBase,
+		IntactCursors: rc.intactCursors,
+		Marks:         marks,
+		Logger:        rc.store.logger(),
 	})
 	if err != nil {
 		return err

@@ -32,7 +32,8 @@ func (op *appendOp) lazy() bool { return op.msg.Linger > 0 }
 
 func (op *appendOp) size() int {
 	meta := &op.msg.Meta
-	return len(op.msg.Data) + len(meta.Producer) + len(meta.Chunk.UUID) + len(meta.Schema) + len(meta.Annotation) + frameOverhead
+	return len(op.msg.Data) + len(meta.Producer) + len(meta.Chunk.UUID) + len(meta.Schema) +
+		len(meta.Annotation) + frameOverhead
 }
 
 func (op *appendOp) prepare(cb *commitBatch) error {
@@ -90,7 +91,8 @@ func (cb *commitBatch) rollIfDue(td *topicDelta, size int64) error {
 		open.File = format.NoFile
 		return nil
 	}
-	full := open.Info.Entries() >= cb.store.opts.LedgerEntries || open.Info.Bytes+size > cb.store.committer.ledgerBytes()
+	full := open.Info.Entries() >= cb.store.opts.LedgerEntries ||
+		open.Info.Bytes+size > cb.store.committer.ledgerBytes()
 	inMain := open.File == cb.store.main.Number && !cb.store.allocator.rotating
 	if !full && (inMain || open.File == format.NoFile) {
 		return nil

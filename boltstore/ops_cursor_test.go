@@ -212,7 +212,14 @@ func TestPendingSetIsSavedWithItsCursor(t *testing.T) {
 		for _, dir := range []string{killed, o.Path} {
 			i, err := fsck.Inspect(dir)
 			must(t, err)
-			set := fsck.PendingSet{Topic: topicName("a"), Subscription: "sub", Entries: 2 * ranges, Ranges: int(ranges), PartialBatches: 1, Redelivered: 1}
+			set := fsck.PendingSet{
+				Topic:          topicName("a"),
+				Subscription:   "sub",
+				Entries:        2 * ranges,
+				Ranges:         int(ranges),
+				PartialBatches: 1,
+				Redelivered:    1,
+			}
 			if got := i.Summary().Pending; !slices.Equal(got, []fsck.PendingSet{set}) {
 				t.Errorf("got pending sets %+v, want %+v", got, set)
 			}
@@ -247,7 +254,8 @@ func TestBucketInPlaceOfACursorIsReplaced(t *testing.T) {
 	mustOpenLog(t, s, "a")
 	must(t, s.Close())
 	editMain(t, o, func(tx *bbolt.Tx) error {
-		_, err := format.EnsureBucket(format.TopicBucket(tx, 1), format.BucketCursors, []byte("catalog"), []byte("nested"))
+		_, err := format.EnsureBucket(format.TopicBucket(tx, 1), format.BucketCursors,
+			[]byte("catalog"), []byte("nested"))
 		return err
 	})
 	s = mustOpen(t, o)
@@ -258,7 +266,8 @@ func TestBucketInPlaceOfACursorIsReplaced(t *testing.T) {
 		l = mustOpenLog(t, s, "a")
 		got, err := l.Cursors()
 		if err != nil || !sameState(got[name], stateWithAckedRanges(3)) || len(s.Stats().RecoveryNotes) > 0 {
-			t.Errorf("got cursors %v, recovery notes %q, %v; want the saved state and no notes", got, s.Stats().RecoveryNotes, err)
+			t.Errorf("got cursors %v, recovery notes %q, %v; want the saved state and no notes",
+				got, s.Stats().RecoveryNotes, err)
 		}
 		must(t, await(l.Close))
 	}

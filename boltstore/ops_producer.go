@@ -65,7 +65,8 @@ func (l *topicLog) Sequences() (map[string]edge.SequenceState, error) {
 	}
 	if damaged > 0 {
 		l.store.loss.addMetadata(l.Topic.Name.String() + " producer sequences")
-		l.store.logger().Error("producer sequences are damaged; resent messages may be duplicated", "topic", l.Topic.Name.String(), "count", damaged)
+		l.store.logger().Error("producer sequences are damaged; resent messages may be duplicated",
+			"topic", l.Topic.Name.String(), "count", damaged)
 	}
 	newer.ApplyProducers(stored)
 	now := l.store.uptime()

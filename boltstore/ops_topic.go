@@ -383,7 +383,11 @@ func (cb *commitBatch) dropLedger(td *topicDelta, lm *format.LedgerMeta) error {
 	if err != nil {
 		return err
 	}
-	for _, key := range [][]byte{format.LedgerKey(lm.Info.Ledger), format.ReclaimedKey(lm.Info.Ledger), format.LostKey(lm.Info.Ledger)} {
+	for _, key := range [][]byte{
+		format.LedgerKey(lm.Info.Ledger),
+		format.ReclaimedKey(lm.Info.Ledger),
+		format.LostKey(lm.Info.Ledger),
+	} {
 		if err := format.DeleteKey(b.Bucket(format.BucketLedgers), key); err != nil {
 			return err
 		}

@@ -73,7 +73,9 @@ func recordChild(t *testing.T) *recording {
 // replayWithCuts replays rec on disk and simulates n power cuts. For each, it calls verify with the
 // resulting directory and the model at that point. It returns the number of cuts made and the first
 // error.
-func replayWithCuts(r *rand.Rand, rec *recording, n int, disk *disktest.Disk, verify func(dir string, model *crashModel) error) (cuts int, err error) {
+func replayWithCuts(
+	r *rand.Rand, rec *recording, n int, disk *disktest.Disk, verify func(dir string, model *crashModel) error,
+) (cuts int, err error) {
 	model := newCrashModel()
 	next := 0
 	for _, cut := range cutPoints(r, rec, n) {

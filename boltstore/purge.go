@@ -127,9 +127,9 @@ const minEvictedBlock = 64 << 10
 
 // deleteBlocks deletes blocks of a ledger. That reads a page of each, so it releases the mapped pages as it goes.
 //
-// It drops large blocks from the page cache after the commit. Linux may cache such a block in folios of up to 2 MiB, and
-// maps a whole folio for any page of it. Once bbolt has reused the pages, a transaction that reads a few of them would
-// add many MiB to the resident set.
+// It drops large blocks from the page cache after the commit. Linux may cache such a block in folios of up to 2 MiB,
+// and maps a whole folio for any page of it. Once bbolt has reused the pages, a transaction that reads a few of them
+// would add many MiB to the resident set.
 func (cb *commitBatch) deleteBlocks(ledger *bbolt.Bucket, keys [][]byte) error {
 	for i, key := range keys {
 		if (i+1)%(releaseBytes/minEvictedBlock) == 0 {
@@ -143,7 +143,9 @@ func (cb *commitBatch) deleteBlocks(ledger *bbolt.Bucket, keys [][]byte) error {
 		})
 		if size > minEvictedBlock {
 			offset := int64(block.Root()) * boltfile.PageSize
-			cb.onCommit = append(cb.onCommit, func() { vfs.Evict(cb.store.allocator.space.handle, offset, int64(size)+boltfile.PageSize) })
+			cb.onCommit = append(cb.onCommit, func() {
+				vfs.Evict(cb.store.allocator.space.handle, offset, int64(size)+boltfile.PageSize)
+			})
 		}
 		if err := format.DeleteKey(ledger, key); err != nil {
 			return err

@@ -20,7 +20,8 @@ func residentBytes(t *testing.T, path string) (bytes int) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, m := range regexp.MustCompile(regexp.QuoteMeta(path)+`\n(?s:.*?)\nRss: +(\d+) kB`).FindAllSubmatch(maps, -1) {
+	for _, m := range regexp.MustCompile(regexp.QuoteMeta(path)+`\n(?s:.*?)\nRss: +(\d+) kB`).FindAllSubmatch(maps,
+		-1) {
 		kib, _ := strconv.Atoi(string(m[1])) // it consists of digits
 		bytes += kib << 10
 	}

@@ -25,7 +25,8 @@ type operation interface {
 	finish(err error)
 }
 
-// baseOp is embedded in operations. By default, an operation has no size, applies nothing and passes its result to done.
+// baseOp is embedded in operations. By default, an operation has no size, applies nothing and passes its result to
+// done.
 type baseOp struct {
 	topicLog *topicLog   // nil if the operation belongs to no open log
 	done     func(error) // may be nil
@@ -306,7 +307,9 @@ func isDeferrable(op operation) bool {
 func (q *queue) waitsForTrim(op operation, index uint64) bool {
 	switch op.(type) {
 	case *closeOp, *barrierOp:
-		return slices.ContainsFunc(q.trims, func(t deferredTrim) bool { return t.op.log() == op.log() && t.after <= index })
+		return slices.ContainsFunc(q.trims, func(t deferredTrim) bool {
+			return t.op.log() == op.log() && t.after <= index
+		})
 	}
 	return false
 }

@@ -91,7 +91,14 @@ func TestUnreadableBlocksAreNotRelocated(t *testing.T) {
 		if err := s.checkpointer.flushLedgers(a); !errors.Is(err, vfs.ErrTransientRead) {
 			t.Errorf("flushLedgers() = %v, want ErrTransientRead", err)
 		}
-		m := &relocation{volume: 1, topic: a, ledger: stored[0].Position.Ledger, lastEntry: stored[len(stored)-1].Position.Entry, target: s.main.Number, live: gcplan.NewLiveSet(nil)}
+		m := &relocation{
+			volume:    1,
+			topic:     a,
+			ledger:    stored[0].Position.Ledger,
+			lastEntry: stored[len(stored)-1].Position.Entry,
+			target:    s.main.Number,
+			live:      gcplan.NewLiveSet(nil),
+		}
 		if err := s.reclaimer.relocateBlocks(m); !errors.Is(err, vfs.ErrTransientRead) {
 			t.Errorf("relocateBlocks() = %v, want ErrTransientRead", err)
 		}
@@ -120,7 +127,8 @@ func TestMmapFaultIsTransientAtFirst(t *testing.T) {
 		return s.committer.updateTopics([]*index.Topic{a}, (*commitBatch).checkpointTopic, nil)
 	}
 	if err := change(); !errors.Is(err, vfs.ErrTransientRead) || a.QuarantineErr != nil {
-		t.Errorf("update returned %v with quarantine error %v, want ErrTransientRead and no quarantine", err, a.QuarantineErr)
+		t.Errorf("update returned %v with quarantine error %v, want ErrTransientRead and no quarantine",
+			err, a.QuarantineErr)
 	}
 	must(t, os.WriteFile(s.main.Path, whole, 0o600))
 	must(t, change())
@@ -181,8 +189,10 @@ func TestBadSectorIsEventuallySkipped(t *testing.T) {
 	}
 	device.set(30, 1) // a single error elsewhere in the same file
 	res, err := l.Read(all, 1000, 8<<20)
-	if err != nil || len(res.Lost) != 1 || res.Lost[0].First != stored[20].Position || len(res.Entries) != len(stored)-1 {
-		t.Errorf("got %d of %d entries, lost ranges %v, %v; want only entry 20 lost", len(res.Entries), len(stored), res.Lost, err)
+	if err != nil || len(res.Lost) != 1 || res.Lost[0].First != stored[20].Position ||
+		len(res.Entries) != len(stored)-1 {
+		t.Errorf("got %d of %d entries, lost ranges %v, %v; want only entry 20 lost",
+			len(res.Entries), len(stored), res.Lost, err)
 	}
 }
 
@@ -238,14 +248,19 @@ func testBadSectorInMainFile(t *testing.T, failures int) {
 		t.Fatal(errno)
 	}
 	for range failures {
-		_ = s.table.Retrier.Classify(&vfs.ReadError{Page: page / boltfile.PageSize, Cause: "cannot read a page of the main file"})
+		_ = s.table.Retrier.Classify(&vfs.ReadError{
+			Page:  page / boltfile.PageSize,
+			Cause: "cannot read a page of the main file",
+		})
 	}
 	res, err := l.Read(all, 1000, 8<<20)
 	for try := 0; errors.Is(err, vfs.ErrTransientRead) && try < 2*vfs.MinReadFailures; try++ {
 		res, err = l.Read(all, 1000, 8<<20)
 	}
-	if err != nil || len(res.Lost) != 1 || res.Lost[0].First != stored[20].Position || len(res.Entries) != len(stored)-1 {
-		t.Errorf("got %d of %d entries, lost ranges %v, %v; want only entry 20 lost", len(res.Entries), len(stored), res.Lost, err)
+	if err != nil || len(res.Lost) != 1 || res.Lost[0].First != stored[20].Position ||
+		len(res.Entries) != len(stored)-1 {
+		t.Errorf("got %d of %d entries, lost ranges %v, %v; want only entry 20 lost",
+			len(res.Entries), len(stored), res.Lost, err)
 	}
 }
 
@@ -258,7 +273,8 @@ func TestMetaPagesStayInMemory(t *testing.T) {
 	}
 	s := mustOpen(t, testOptions(t))
 	mustAppend(t, mustOpenLog(t, s, "a"), "reading")
-	_, _, errno := syscall.Syscall(syscall.SYS_MADVISE, s.main.DB.Info().Data, 2*boltfile.PageSize, syscall.MADV_DONTNEED)
+	_, _, errno := syscall.Syscall(syscall.SYS_MADVISE, s.main.DB.Info().Data, 2*boltfile.PageSize,
+		syscall.MADV_DONTNEED)
 	if errno != syscall.EINVAL {
 		t.Errorf("madvise(MADV_DONTNEED) = %v, want EINVAL for locked pages", errno)
 	}

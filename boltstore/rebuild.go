@@ -55,7 +55,12 @@ func (r *rebuilder) record(rec journal.Record) error {
 		}
 		// The ledger keeps its totals, so that entries outside the journal are reported as lost.
 		open.File = format.NoFile
-		meta := format.TopicMeta{Incarnation: c.Incarnation, Open: open, TrimmedTotals: open.TotalsBefore(), FlushedTo: open.Info.Start().Next()}
+		meta := format.TopicMeta{
+			Incarnation:   c.Incarnation,
+			Open:          open,
+			TrimmedTotals: open.TotalsBefore(),
+			FlushedTo:     open.Info.Start().Next(),
+		}
 		r.found[key] = &journalTopic{index.Topic{Number: key, Name: name, Meta: meta}, marks}
 	})
 }
@@ -87,7 +92,9 @@ func (rc *recovery) searchFormerMain(r *rebuilder, marks map[*index.Topic][]form
 		}
 		lost := t == nil && listLost && !r.known[found.Number]
 		if lost && (other == nil || other.Meta.Open.Info.Ledger < found.Meta.Open.Info.Ledger) {
-			r.found[found.Number] = &journalTopic{index.Topic{Number: found.Number, Name: name, Meta: found.Meta}, found.Marks}
+			r.found[found.Number] = &journalTopic{
+				index.Topic{Number: found.Number, Name: name, Meta: found.Meta}, found.Marks,
+			}
 			r.next = max(r.next, found.Number+1)
 		}
 	}
@@ -130,7 +137,8 @@ func (rc *recovery) rebuild(marks map[*index.Topic][]format.CursorMark) error {
 		}
 	}
 	if len(list) > 0 {
-		rc.noteDamage(fmt.Sprintf("%d topics were rebuilt from the journal and the remains of the main file", len(list)))
+		rc.noteDamage(fmt.Sprintf("%d topics were rebuilt from the journal and the remains of the main file",
+			len(list)))
 	}
 	if err := updateInChunks(rc.store, list, rc.createFromJournal); err != nil {
 		return fmt.Errorf("rebuild topics from the journal: %w", err)
@@ -146,7 +154,9 @@ func (rc *recovery) redoDeletions(deleted map[uint64]uint64) error {
 			list = append(list, t)
 		}
 	}
-	return updateInChunks(rc.store, list, func(cb *commitBatch, t *index.Topic) error { return (&deleteOp{name: t.Name}).apply(cb) })
+	return updateInChunks(rc.store, list, func(cb *commitBatch, t *index.Topic) error {
+		return (&deleteOp{name: t.Name}).apply(cb)
+	})
 }
 
 // createFromJournal writes a topic into the main file.
@@ -156,7 +166,9 @@ func (rc *recovery) createFromJournal(cb *commitBatch, t *journalTopic) error {
 		ledgers, _, err := format.ReadLedgers(b, t.Number)
 		for _, lm := range slices.Backward(ledgers) {
 			if lm.Info.Ledger >= t.Meta.Open.Info.Ledger {
-				err = errors.Join(err, format.DeleteKey(b.Bucket(format.BucketLedgers), format.LedgerKey(lm.Info.Ledger))) // the replay adds it again
+				// the replay adds it again
+				err = errors.Join(err,
+					format.DeleteKey(b.Bucket(format.BucketLedgers), format.LedgerKey(lm.Info.Ledger)))
 			} else {
 				t.Meta.ClosedLedgers++
 				t.Meta.TrimmedTotals = lm.TotalsBefore()
@@ -172,7 +184,8 @@ func (rc *recovery) createFromJournal(cb *commitBatch, t *journalTopic) error {
 		return err
 	}
 	for _, m := range t.marks {
-		err := format.PutCursor(format.TopicBucket(tx, t.Number), t.Number, m.Name, &edge.CursorState{MarkDelete: m.MarkDelete})
+		err := format.PutCursor(format.TopicBucket(tx, t.Number), t.Number, m.Name,
+			&edge.CursorState{MarkDelete: m.MarkDelete})
 		if err != nil {
 			return err
 		}

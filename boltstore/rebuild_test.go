@@ -55,7 +55,12 @@ func TestRebuildAfterMainFileLoss(t *testing.T) {
 				for range 2 { // the second start must find the same state
 					s := mustOpen(t, again)
 					verifyRebuilt(t, s, name, stored, incarnations)
-					_, err := s.OpenLog(edge.TopicName{Domain: edge.Persistent, Tenant: "public", Namespace: "default", Local: "a"}, nil)
+					_, err := s.OpenLog(edge.TopicName{
+						Domain:    edge.Persistent,
+						Tenant:    "public",
+						Namespace: "default",
+						Local:     "a",
+					}, nil)
 					if err == nil {
 						t.Fatal("OpenLog succeeded for a topic that is already open")
 					}

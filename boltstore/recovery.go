@@ -130,7 +130,8 @@ func (rc *recovery) markLostTopics() error {
 		for _, n := range rc.lostTopics {
 			cb.changed = true
 			b, err := format.EnsureBucket(cb.tx.Bucket(format.BucketTopics), format.NumberKey(n))
-			if err == nil && cb.tx.Bucket(format.BucketTopicMeta).Get(format.NumberKey(n)) == nil { // otherwise it was rebuilt
+			if err == nil && cb.tx.Bucket(format.BucketTopicMeta).Get(format.NumberKey(n)) == nil {
+				// otherwise it was rebuilt
 				err = format.PutNumber(b, format.KeyTopicLost, 1)
 			}
 			if err != nil {
@@ -173,7 +174,8 @@ func (rc *recovery) repairTopics() error {
 		for _, t := range rc.store.table.Topics {
 			b := format.TopicBucket(tx, t.Number)
 			rc.checkCursors(t, b)
-			missing := b == nil || b.Bucket(format.BucketLedgers) == nil || b.Bucket(format.BucketCursors) == nil || b.Bucket(format.BucketProperties) == nil ||
+			missing := b == nil || b.Bucket(format.BucketLedgers) == nil || b.Bucket(format.BucketCursors) == nil ||
+				b.Bucket(format.BucketProperties) == nil ||
 				(b.Bucket(format.BucketProducers) == nil && t.Meta.Producers > 0)
 			if missing {
 				incomplete++
@@ -245,7 +247,9 @@ func (rc *recovery) checkCursors(t *index.Topic, b *bbolt.Bucket) {
 	intact := map[string]bool{}
 	corrupt := false
 	if b != nil {
-		corrupt = format.EachCursor(b, t.Number, func(name string, _ edge.CursorState, err error) { intact[name] = !errors.Is(err, edge.ErrCorrupt) }) != nil
+		corrupt = format.EachCursor(b, t.Number, func(name string, _ edge.CursorState, err error) {
+			intact[name] = !errors.Is(err, edge.ErrCorrupt)
+		}) != nil
 	}
 	if corrupt || slices.Contains(slices.Collect(maps.Values(intact)), false) || len(intact) < t.Meta.Cursors {
 		rc.intactCursors[t] = intact
@@ -394,7 +398,9 @@ func (rc *recovery) repairCatalog() error {
 		return nil
 	})
 	if !rc.store.serving {
-		err = errors.Join(err, rc.store.table.ViewMain(func(tx *bbolt.Tx) error { return rc.noteLostValues(tx, restorable) }))
+		err = errors.Join(err, rc.store.table.ViewMain(func(tx *bbolt.Tx) error {
+			return rc.noteLostValues(tx, restorable)
+		}))
 	}
 	if err != nil {
 		return fmt.Errorf("repair catalog: %w", err)

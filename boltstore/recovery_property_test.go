@@ -111,7 +111,8 @@ func (image *storeImage) findBlocks() {
 				from := at
 				if strings.HasPrefix(name, "journal-") {
 					from = max(0, bytes.LastIndex(b[:at], b[24:32])) // the frame starts with the segment's salt
-					end = max(end, min(len(b), from+journal.FrameHeaderSize+int(binary.LittleEndian.Uint32(b[from+12:]))))
+					end = max(end,
+						min(len(b), from+journal.FrameHeaderSize+int(binary.LittleEndian.Uint32(b[from+12:]))))
 				}
 				image.blocks = append(image.blocks, storedBlock{name, from, end, edge.Range{First: first, Last: last}})
 			}
@@ -138,7 +139,8 @@ func (image *storeImage) verifyIntactAreServed(t *testing.T, files map[string][]
 		if _, known := named[e.topic]; !known {
 			named[e.topic] = bytes.Contains(all, []byte("default\x02"+e.topic))
 		}
-		if !served[p] && named[e.topic] && !slices.ContainsFunc(touched, func(b storedBlock) bool { return b.entries.Contains(p) }) {
+		if !served[p] && named[e.topic] &&
+			!slices.ContainsFunc(touched, func(b storedBlock) bool { return b.entries.Contains(p) }) {
 			missing = append(missing, p)
 		}
 	}
@@ -178,17 +180,27 @@ func (image *storeImage) damageEachPage(t *testing.T, r *rand.Rand) {
 		isData := strings.HasSuffix(name, format.FileSuffix)
 		try("first pages zeroed", isData, func(b []byte) []byte { clear(b[:min(len(b), 2*page)]); return b })
 		for at := 0; at < len(clean); at += page {
-			try(fmt.Sprint("truncated at page ", at/page), isData && at/page == len(clean)/page/2, func(b []byte) []byte { return b[:at] })
+			try(fmt.Sprint("truncated at page ", at/page), isData && at/page == len(clean)/page/2,
+				func(b []byte) []byte { return b[:at] })
 			if !isData || (at > page && binary.NativeEndian.Uint64(clean[at:]) != uint64(at/page)) {
 				continue
 			}
 			bit := r.IntN(8 * 64)
-			try(fmt.Sprintf("page %d bit %d", at/page, bit), false, func(b []byte) []byte { b[at+bit/8] ^= 1 << (bit % 8); return b })
-			try(fmt.Sprintf("page %d shortened", at/page), false, func(b []byte) []byte { b[at+10] &= b[at+10] - 1; return b })
+			try(fmt.Sprintf("page %d bit %d", at/page, bit), false, func(b []byte) []byte {
+				b[at+bit/8] ^= 1 << (bit % 8)
+				return b
+			})
+			try(fmt.Sprintf("page %d shortened", at/page), false, func(b []byte) []byte {
+				b[at+10] &= b[at+10] - 1
+				return b
+			})
 
 			isTopicPage := bytes.Contains(clean[at:at+page], format.BucketProducers)
 			always := isTopicPage && at/page%sweepStep() == 0
-			try(fmt.Sprintf("page %d zeroed", at/page), always, func(b []byte) []byte { clear(b[at : at+page]); return b })
+			try(fmt.Sprintf("page %d zeroed", at/page), always, func(b []byte) []byte {
+				clear(b[at : at+page])
+				return b
+			})
 		}
 	}
 }
@@ -259,10 +271,11 @@ func (image *storeImage) appendBurst(t *testing.T, r *rand.Rand, topic string, l
 	done := make(chan error, n)
 	for range n {
 		data := fmt.Appendf(nil, "%x %*s", r.Uint64(), r.IntN(1200), "")
-		l.Append(edge.Message{Data: data, Meta: edge.EntryMetadata{Messages: int32(1 + r.IntN(3))}}, func(e edge.Entry, err error) {
-			image.entries[e.Position] = storedEntry{e, topic, image.commits}
-			done <- err
-		})
+		l.Append(edge.Message{Data: data, Meta: edge.EntryMetadata{Messages: int32(1 + r.IntN(3))}},
+			func(e edge.Entry, err error) {
+				image.entries[e.Position] = storedEntry{e, topic, image.commits}
+				done <- err
+			})
 	}
 	for range n {
 		must(t, <-done)
@@ -337,7 +350,9 @@ func (image *storeImage) verifyRecovery(t *testing.T, files map[string][]byte, s
 	served := image.served(t, s)
 	// The check may read a damaged block from the main file's previous state. A salvage uses only the newest, and
 	// reports the block as lost.
-	salvaged := slices.ContainsFunc(s.Stats().RecoveryNotes, func(note string) bool { return strings.Contains(note, "were salvaged") })
+	salvaged := slices.ContainsFunc(s.Stats().RecoveryNotes, func(note string) bool {
+		return strings.Contains(note, "were salvaged")
+	})
 	touched := image.touchedBlocks(files)
 	for _, p := range readable {
 		excused := salvaged && slices.ContainsFunc(touched, func(b storedBlock) bool { return b.entries.Contains(p) })
@@ -345,7 +360,9 @@ func (image *storeImage) verifyRecovery(t *testing.T, files map[string][]byte, s
 			t.Fatalf("entry %v of %s passed the check but is not served", p, image.entries[p].topic)
 		}
 	}
-	rootLost := slices.ContainsFunc(s.Stats().RecoveryNotes, func(note string) bool { return strings.Contains(note, "no usable data file") })
+	rootLost := slices.ContainsFunc(s.Stats().RecoveryNotes, func(note string) bool {
+		return strings.Contains(note, "no usable data file")
+	})
 	if single && !rootLost {
 		image.verifyIntactAreServed(t, files, served)
 	}
@@ -394,7 +411,8 @@ func (image *storeImage) verifyRecovery(t *testing.T, files map[string][]byte, s
 			sum.ErasedTail++
 		}
 	default:
-		t.Errorf("%d messages are lost (the tail from commit %d on has %d), reported %+v", lost, firstLost, tail, damage)
+		t.Errorf("%d messages are lost (the tail from commit %d on has %d), reported %+v",
+			lost, firstLost, tail, damage)
 	}
 	sum.Stores++
 	sum.EntriesStored += len(image.entries)
@@ -538,7 +556,8 @@ func TestDamagedBlockDoesNotHideItsEntriesInTheJournal(t *testing.T) {
 		for _, b := range image.blocks {
 			last := b.entries.Last
 			endsInJournal := func(j storedBlock) bool {
-				return strings.HasPrefix(j.file, "journal-") && j.entries.Contains(last) && b.entries.First.Less(j.entries.First)
+				return strings.HasPrefix(j.file, "journal-") && j.entries.Contains(last) &&
+					b.entries.First.Less(j.entries.First)
 			}
 			size := (b.from/boltfile.PageSize + 1) * boltfile.PageSize
 			isCut := strings.HasSuffix(b.file, format.FileSuffix) && size < b.to

@@ -37,7 +37,10 @@ func spreadStore(t *testing.T) Options {
 	}
 	for i := range 30 {
 		for _, l := range logs {
-			must(t, appendTogether(l.(*topicLog), edge.Message{Data: fmt.Appendf(nil, "%1000d", i), Meta: edge.EntryMetadata{Messages: 2}}, 4))
+			must(t, appendTogether(l.(*topicLog), edge.Message{
+				Data: fmt.Appendf(nil, "%1000d", i),
+				Meta: edge.EntryMetadata{Messages: 2},
+			}, 4))
 		}
 	}
 	must(t, onCommitter(s, func() (err error) {
@@ -98,15 +101,26 @@ func TestRecoveryKeepsReadableEntries(t *testing.T) {
 		}},
 		"page of a topic's blocks": {func(t *testing.T, o Options) { fillPage(t, o, blocksOfA) }},
 		"page of a topic":          {func(t *testing.T, o Options) { fillPage(t, o, topicA) }},
-		"topic metadata":           {damage: inMain(func(tx *bbolt.Tx) error { return corruptValue(tx.Bucket(format.BucketTopicMeta), format.NumberKey(1)) })},
+		"topic metadata": {
+			damage: inMain(func(tx *bbolt.Tx) error {
+				return corruptValue(tx.Bucket(format.BucketTopicMeta), format.NumberKey(1))
+			}),
+		},
 		"ledger metadata": {damage: inMain(func(tx *bbolt.Tx) error {
 			ledgers := topicA(tx).Bucket(format.BucketLedgers)
 			return corruptValue(ledgers, firstKey(ledgers))
 		})},
-		"ledger list":   {damage: inMain(func(tx *bbolt.Tx) error { return topicA(tx).DeleteBucket(format.BucketLedgers) })},
-		"catalog value": {damage: inMain(func(tx *bbolt.Tx) error { return corruptValue(tx.Bucket(format.BucketCatalog), []byte("key")) })},
+		"ledger list": {
+			damage: inMain(func(tx *bbolt.Tx) error { return topicA(tx).DeleteBucket(format.BucketLedgers) }),
+		},
+		"catalog value": {
+			damage: inMain(func(tx *bbolt.Tx) error {
+				return corruptValue(tx.Bucket(format.BucketCatalog), []byte("key"))
+			}),
+		},
 		"subscriptions replaced by a value": {damage: inMain(func(tx *bbolt.Tx) error {
-			return errors.Join(topicA(tx).DeleteBucket(format.BucketCursors), topicA(tx).Put(format.BucketCursors, []byte("value")))
+			return errors.Join(topicA(tx).DeleteBucket(format.BucketCursors),
+				topicA(tx).Put(format.BucketCursors, []byte("value")))
 		})},
 		"first two pages of a journal segment": {func(t *testing.T, o Options) {
 			segments, _ := filepath.Glob(filepath.Join(o.Path, "journal-*"))
@@ -223,7 +237,10 @@ func TestQuarantineKeepsJournalEntries(t *testing.T) {
 	bad := mustOpenLog(t, s, "bad", "sub")
 	mustAppend(t, bad, "one", "two")
 	var page int64
-	must(t, s.table.ViewTopic(bad.(*topicLog).Topic, func(b *bbolt.Bucket) error { page = int64(b.Root()); return nil }))
+	must(t, s.table.ViewTopic(bad.(*topicLog).Topic, func(b *bbolt.Bucket) error {
+		page = int64(b.Root())
+		return nil
+	}))
 	f, err := os.OpenFile(mainPath(t, o.Path), os.O_RDWR, 0)
 	must(t, err)
 	_, err = f.WriteAt(make([]byte, boltfile.PageSize), page*boltfile.PageSize)
@@ -304,7 +321,8 @@ func TestCorruptValuesOnAFullDisk(t *testing.T) {
 			values := cb.tx.Bucket(format.BucketCatalog)
 			return errors.Join(
 				corruptValue(values, []byte("one copy")),
-				corruptValue(values, []byte("both copies")), corruptValue(cb.tx.Bucket(format.BucketCatalogMirror), []byte("both copies")),
+				corruptValue(values, []byte("both copies")),
+				corruptValue(cb.tx.Bucket(format.BucketCatalogMirror), []byte("both copies")),
 				values.Put([]byte("kez"), bytes.Clone(values.Get([]byte("key")))), values.Delete([]byte("key")))
 		})
 	}))
@@ -322,7 +340,8 @@ func TestCorruptValuesOnAFullDisk(t *testing.T) {
 	if want := map[string]string{"one copy": "value"}; !maps.Equal(got, want) {
 		t.Errorf("values are %q, want %q", got, want)
 	}
-	if got, want := slices.Sorted(slices.Values(s.Stats().Damage.Values)), []string{"both copies", "key", "kez"}; !slices.Equal(got, want) {
+	if got, want := slices.Sorted(slices.Values(s.Stats().Damage.Values)),
+		[]string{"both copies", "key", "kez"}; !slices.Equal(got, want) {
 		t.Errorf("corrupt values are %q, want %q", got, want)
 	}
 }
@@ -497,7 +516,8 @@ func TestLossOfTheJournalIsReportedOnce(t *testing.T) {
 		must(t, err)
 		st := s.Stats()
 		first := start == 0
-		if len(lost) != 1 || st.Damage.Messages != boolToInt(first) || st.Damage.Uncounted != first || (len(st.RecoveryNotes) > 0) != first {
+		if len(lost) != 1 || st.Damage.Messages != boolToInt(first) || st.Damage.Uncounted != first ||
+			(len(st.RecoveryNotes) > 0) != first {
 			t.Errorf("start %d: lost %v, reported %+v and %q", start, lost, st.Damage, st.RecoveryNotes)
 		}
 		mustAppend(t, l, "new")
@@ -532,7 +552,10 @@ func TestSuspectStoreFinishesRecoveryWhenItHasRoom(t *testing.T) {
 	stored := mustAppend(t, l, "first", "damaged", "last")
 	former := l.IncarnationID()
 	o.Path = copyDir(t, o.Path)
-	edit(t, filepath.Join(o.Path, "journal-000001.seg"), func(b []byte) []byte { b[bytes.Index(b, []byte("damaged"))] ^= 1; return b })
+	edit(t, filepath.Join(o.Path, "journal-000001.seg"), func(b []byte) []byte {
+		b[bytes.Index(b, []byte("damaged"))] ^= 1
+		return b
+	})
 	var hasRoom atomic.Bool
 	o.hooks.commit = func(tx *bbolt.Tx) error {
 		if !hasRoom.Load() {
@@ -544,7 +567,8 @@ func TestSuspectStoreFinishesRecoveryWhenItHasRoom(t *testing.T) {
 	l = mustOpenLog(t, s, "a")
 	renewed := l.IncarnationID()
 	if served, _, err := collectServed(l); err != nil || len(served) != 2 || !edge.SameLineage(renewed, former) {
-		t.Fatalf("got %d entries under incarnation ID %s, %v; want 2 and a successor of %s", len(served), renewed, err, former)
+		t.Fatalf("got %d entries under incarnation ID %s, %v; want 2 and a successor of %s",
+			len(served), renewed, err, former)
 	}
 	must(t, await(func(done func(error)) {
 		l.SaveCursor("sub", func() edge.CursorState { return edge.CursorState{MarkDelete: stored[0].Position} }, done)
@@ -605,7 +629,8 @@ func TestRecoveryDoesNotAdoptAnotherTopicsLedger(t *testing.T) {
 	editMain(t, o, func(tx *bbolt.Tx) error {
 		a := format.TopicBucket(tx, 1)
 		b := format.TopicBucket(tx, 2)
-		return errors.Join(b.DeleteBucket(format.BucketLedgers), b.DeleteBucket(format.BucketBlocks), a.MoveBucket(format.BucketBlocks, b))
+		return errors.Join(b.DeleteBucket(format.BucketLedgers), b.DeleteBucket(format.BucketBlocks),
+			a.MoveBucket(format.BucketBlocks, b))
 	})
 
 	entries, lost, err := collectServed(mustOpenLog(t, mustOpen(t, o), "b"))
@@ -656,12 +681,18 @@ func TestRepairedMetadataRenewsIncarnations(t *testing.T) {
 	drainJournal(t, clean)
 
 	for name, damage := range map[string]func(tx *bbolt.Tx) error{
-		"topic metadata": func(tx *bbolt.Tx) error { return tx.Bucket(format.BucketTopicMeta).Delete(format.NumberKey(1)) },
-		"topic bucket":   func(tx *bbolt.Tx) error { return format.TopicBucket(tx, 1).DeleteBucket(format.BucketProperties) },
+		"topic metadata": func(tx *bbolt.Tx) error {
+			return tx.Bucket(format.BucketTopicMeta).Delete(format.NumberKey(1))
+		},
+		"topic bucket": func(tx *bbolt.Tx) error {
+			return format.TopicBucket(tx, 1).DeleteBucket(format.BucketProperties)
+		},
 		"ledger list": func(tx *bbolt.Tx) error {
 			return format.DeleteKey(format.TopicBucket(tx, 1).Bucket(format.BucketLedgers), format.LedgerKey(1))
 		},
-		"catalog": func(tx *bbolt.Tx) error { return tx.Bucket(format.BucketCatalog).Put([]byte("key"), []byte("corrupt")) },
+		"catalog": func(tx *bbolt.Tx) error {
+			return tx.Bucket(format.BucketCatalog).Put([]byte("key"), []byte("corrupt"))
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			o := withPath(clean, copyDir(t, clean.Path))
@@ -676,7 +707,8 @@ func TestRepairedMetadataRenewsIncarnations(t *testing.T) {
 			renewed := l.IncarnationID()
 			added := mustAppend(t, l, "new")[0]
 			if added.Position.Ledger == last.Position.Ledger || renewed == incarnation {
-				t.Errorf("appended at %v with incarnation ID %s, want a new ledger and ID; notes %q", added.Position, renewed, s.Stats().RecoveryNotes)
+				t.Errorf("appended at %v with incarnation ID %s, want a new ledger and ID; notes %q",
+					added.Position, renewed, s.Stats().RecoveryNotes)
 			}
 			must(t, s.Close())
 			if got := mustOpenLog(t, mustOpen(t, o), "b").IncarnationID(); got != renewed {
@@ -687,7 +719,9 @@ func TestRepairedMetadataRenewsIncarnations(t *testing.T) {
 	t.Run("a full disk only postpones the renewal", func(t *testing.T) {
 		for fitting := range 5 {
 			o := withPath(clean, copyDir(t, clean.Path))
-			editMain(t, o, func(tx *bbolt.Tx) error { return tx.Bucket(format.BucketTopicMeta).Delete(format.NumberKey(1)) })
+			editMain(t, o, func(tx *bbolt.Tx) error {
+				return tx.Bucket(format.BucketTopicMeta).Delete(format.NumberKey(1))
+			})
 			full := o
 			commits := 0
 			full.hooks.commit = func(tx *bbolt.Tx) error {
@@ -733,13 +767,16 @@ func TestRecoveryWithStaleTopicMetadata(t *testing.T) {
 
 	t.Run("its open ledger has been closed", func(t *testing.T) {
 		o := withPath(clean, copyDir(t, clean.Path))
-		editMain(t, o, func(tx *bbolt.Tx) error { return tx.Bucket(format.BucketTopicMeta).Put(format.NumberKey(1), stale) })
+		editMain(t, o, func(tx *bbolt.Tx) error {
+			return tx.Bucket(format.BucketTopicMeta).Put(format.NumberKey(1), stale)
+		})
 		l := mustOpenLog(t, mustOpen(t, o), "a")
 		before, _, err := collectServed(l)
 		must(t, err)
 		added := mustAppend(t, l, "new")[0]
 		if len(before) != 8 || !before[7].Position.Less(added.Position) || added.Index != 8 {
-			t.Errorf("got %d entries and then entry %v with index %d, want 8 and a later position with index 8", len(before), added.Position, added.Index)
+			t.Errorf("got %d entries and then entry %v with index %d, want 8 and a later position with index 8",
+				len(before), added.Position, added.Index)
 		}
 	})
 	t.Run("so has that of its copy", func(t *testing.T) {
@@ -748,7 +785,8 @@ func TestRecoveryWithStaleTopicMetadata(t *testing.T) {
 		s := mustOpen(t, o)
 		added := mustAppend(t, mustOpenLog(t, s, "a"), "new")[0]
 		if added.Position.Ledger == 1 || !s.Stats().Damage.Uncounted {
-			t.Errorf("got entry %v and damage %+v, want a new ledger and an uncounted loss", added.Position, s.Stats().Damage)
+			t.Errorf("got entry %v and damage %+v, want a new ledger and an uncounted loss",
+				added.Position, s.Stats().Damage)
 		}
 	})
 	t.Run("it has been deleted", func(t *testing.T) {

@@ -74,9 +74,14 @@ func (rc *recovery) relink(t *index.Topic, listed []format.LedgerMeta, files []*
 		journal = edge.Position{Ledger: t.JournalRefs[0].Ledger, Entry: t.JournalRefs[0].First}
 	}
 	unlisted := func(id int64) bool {
-		return id > meta.LastTrimmed.Ledger && !slices.ContainsFunc(listed, func(lm format.LedgerMeta) bool { return lm.Info.Ledger == id })
+		return id > meta.LastTrimmed.Ledger &&
+			!slices.ContainsFunc(listed, func(lm format.LedgerMeta) bool { return lm.Info.Ledger == id })
 	}
-	bounds := volume.Bounds{After: meta.LastTrimmed.Ledger, Limit: rc.store.ids.LeaseEnd, FromIndex: uint64(meta.TrimmedTotals.Messages)}
+	bounds := volume.Bounds{
+		After:     meta.LastTrimmed.Ledger,
+		Limit:     rc.store.ids.LeaseEnd,
+		FromIndex: uint64(meta.TrimmedTotals.Messages),
+	}
 	// The journal's header of a topic does not say what has been trimmed, but its cursors say what is needed.
 	startUnknown := outdated && bounds.After == 0 && bounds.FromIndex > 0
 	if startUnknown {
@@ -160,7 +165,9 @@ func wholeLedger(id int64) edge.Range {
 }
 
 // findInFile adds the wanted ledgers of t in a file to found.
-func (rc *recovery) findInFile(t *index.Topic, f *volume.File, b volume.Bounds, wanted func(int64) bool, found map[int64]*salvage.FoundLedger) error {
+func (rc *recovery) findInFile(
+	t *index.Topic, f *volume.File, b volume.Bounds, wanted func(int64) bool, found map[int64]*salvage.FoundLedger,
+) error {
 	err := f.Pread(rc.store.table.Retrier, func(tree *boltfile.File, tr *vfs.TolerantReader) error {
 		if belongsToOther(tree, t) {
 			return nil
@@ -190,7 +197,9 @@ func (rc *recovery) findInFile(t *index.Topic, f *volume.File, b volume.Bounds, 
 }
 
 // findInJournal adds the unlisted ledgers of t in the journal to found.
-func (rc *recovery) findInJournal(t *index.Topic, unlisted func(int64) bool, found map[int64]*salvage.FoundLedger) error {
+func (rc *recovery) findInJournal(
+	t *index.Topic, unlisted func(int64) bool, found map[int64]*salvage.FoundLedger,
+) error {
 	for i, ref := range t.JournalRefs {
 		if !unlisted(ref.Ledger) {
 			continue
@@ -210,12 +219,15 @@ func (rc *recovery) findInJournal(t *index.Topic, unlisted func(int64) bool, fou
 
 // belongsToOther reports whether a file used t's number for a topic that was deleted since.
 func belongsToOther(tree *boltfile.File, t *index.Topic) bool {
-	_, meta, err := format.DecodeTopicMeta(format.GetValue(tree.RootBucket().Bucket(format.BucketTopicMeta), format.NumberKey(t.Number)))
+	_, meta, err := format.DecodeTopicMeta(format.GetValue(tree.RootBucket().Bucket(format.BucketTopicMeta),
+		format.NumberKey(t.Number)))
 	return err == nil && !identity.SameLineage(meta.Incarnation, t.Meta.Incarnation)
 }
 
 // replaceLedgers replaces the ledger list of t. The last element is the open ledger.
-func (rc *recovery) replaceLedgers(t *index.Topic, list []format.LedgerMeta, flushedTo edge.Position, files []*volume.File) error {
+func (rc *recovery) replaceLedgers(
+	t *index.Topic, list []format.LedgerMeta, flushedTo edge.Position, files []*volume.File,
+) error {
 	rc.store.allocator.tryReserve(int64(len(list)) * boltfile.PageSize)
 	return rc.store.committer.update(func(cb *commitBatch) error {
 		td, err := cb.loadDelta(t)
@@ -236,8 +248,13 @@ func (rc *recovery) replaceLedgers(t *index.Topic, list []format.LedgerMeta, flu
 		}
 		cb.volumes = map[uint64]*format.VolumeMeta{}
 		for _, f := range files {
-			if f.Number != rc.store.main.Number && slices.ContainsFunc(list, func(lm format.LedgerMeta) bool { return lm.File == f.Number }) {
-				cb.volumes[f.Number] = &format.VolumeMeta{Number: f.Number, Name: f.Name(), Ledgers: format.UnknownLedgers}
+			if f.Number != rc.store.main.Number &&
+				slices.ContainsFunc(list, func(lm format.LedgerMeta) bool { return lm.File == f.Number }) {
+				cb.volumes[f.Number] = &format.VolumeMeta{
+					Number:  f.Number,
+					Name:    f.Name(),
+					Ledgers: format.UnknownLedgers,
+				}
 				if rc.store.table.Files.Get(f.Number) == nil {
 					rc.store.table.Files.Put(volume.NewFile(f.Number, f.Path, f.Size.Load()), false)
 				}

@@ -18,7 +18,8 @@ import (
 type RepairReport struct {
 	Notes     []string       // repairs and losses
 	Remaining []fsck.Finding // problems that the final check found, at most 1,000
-	Postponed bool           // the disk is full, so a start must complete the repair; Remaining includes what is left of it
+	// the disk is full, so a start must complete the repair; Remaining includes what is left of it
+	Postponed bool
 	Check     fsck.CheckReport
 }
 
@@ -37,7 +38,8 @@ func Repair(dir string, logger *slog.Logger, progress func(done, total int64)) (
 		}
 		kept, err := copyJournal(dir)
 		if len(kept) > 0 {
-			out.Notes = append(out.Notes, fmt.Sprintf("%d journal files were copied to *%s*", len(kept), format.SetAsideMark))
+			out.Notes = append(out.Notes,
+				fmt.Sprintf("%d journal files were copied to *%s*", len(kept), format.SetAsideMark))
 		}
 		return err
 	})
@@ -46,7 +48,8 @@ func Repair(dir string, logger *slog.Logger, progress func(done, total int64)) (
 		// Without the committer the loss is not marked as reported, so the broker reports it too.
 		if s, err = openWithoutCommitter(o); err == nil {
 			if err = s.closeFiles(); s.suspect.Load() {
-				out.Notes = append(out.Notes, "the disk is too full to finish the repair; the broker starts, and finishes it when it has room")
+				out.Notes = append(out.Notes,
+					"the disk is too full to finish the repair; the broker starts, and finishes it when it has room")
 				out.Postponed = true
 			}
 			out.Notes = append(out.Notes, s.recoveryNotes...)

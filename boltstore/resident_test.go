@@ -106,7 +106,8 @@ func TestDeletedLargeMessageLeavesThePageCache(t *testing.T) {
 	s := mustOpen(t, o)
 	l := mustOpenLog(t, s, "a", "c")
 	must(t, await(func(done func(error)) {
-		l.Append(edge.Message{Meta: edge.EntryMetadata{Messages: 1}, Data: make([]byte, size)}, func(_ edge.Entry, err error) { done(err) })
+		l.Append(edge.Message{Meta: edge.EntryMetadata{Messages: 1}, Data: make([]byte, size)},
+			func(_ edge.Entry, err error) { done(err) })
 	}))
 	must(t, onCommitter(s, s.checkpointer.flushAll))
 	must(t, await(func(done func(error)) { s.DeleteLog(topicName("a"), done) }))

@@ -37,7 +37,8 @@ func (a *allocator) rotateIfDue(need int64) error {
 	if hasRoom && !a.store.snapshotter.awaitsRotation() {
 		return nil
 	}
-	if a.store.table.Files.DiskBytes()-sp.tail()+a.newMainBytes() > a.store.capacity.fileLimit()-a.store.opts.journalReserve() {
+	if a.store.table.Files.DiskBytes()-sp.tail()+
+		a.newMainBytes() > a.store.capacity.fileLimit()-a.store.opts.journalReserve() {
 		return nil
 	}
 	if c := &a.store.capacity; c.free()-sp.free < c.gcReserve() && !a.store.snapshotter.awaitsRotation() {
@@ -93,7 +94,8 @@ func (a *allocator) rotate() error {
 	a.store.checkpointer.rotation = nil
 	a.store.table.Files.Put(f, true)
 	a.store.logger().Info("rotated the main file", "volume", format.FileName(old.Number), "main", format.FileName(next))
-	return errors.Join(a.closeAsVolume(old, high), a.store.ids.Write(a.store.ids.LeaseEnd, next), a.store.reclaimer.dropIfEmpty(a.store.volumes[old.Number]))
+	return errors.Join(a.closeAsVolume(old, high), a.store.ids.Write(a.store.ids.LeaseEnd, next),
+		a.store.reclaimer.dropIfEmpty(a.store.volumes[old.Number]))
 }
 
 // abortRotation deletes a new main file that could not be synced or opened. If that fails too, there would be
@@ -206,7 +208,8 @@ func (a *allocator) writeStoreMeta(tx *bbolt.Tx, volumes []*format.VolumeMeta) e
 			return err
 		}
 	}
-	return errors.Join(format.PutNumber(meta, format.KeyLease, a.store.ids.LeaseEnd), a.store.recovery.recordRenewal(tx), format.UnshareTopics(tx))
+	return errors.Join(format.PutNumber(meta, format.KeyLease, a.store.ids.LeaseEnd),
+		a.store.recovery.recordRenewal(tx), format.UnshareTopics(tx))
 }
 
 // copyCatalog copies the catalog and rebuilds its mirror.

@@ -173,10 +173,15 @@ func appendSparsely(t *testing.T, s *Store, bytes int) {
 				continue
 			}
 			n := len(state.IndividuallyAcked)
-			if n > 0 && state.IndividuallyAcked[n-1].Ledger == e.Position.Ledger && state.IndividuallyAcked[n-1].Last+1 == e.Position.Entry {
+			if n > 0 && state.IndividuallyAcked[n-1].Ledger == e.Position.Ledger &&
+				state.IndividuallyAcked[n-1].Last+1 == e.Position.Entry {
 				state.IndividuallyAcked[n-1].Last++
 			} else {
-				state.IndividuallyAcked = append(state.IndividuallyAcked, edge.EntryRange{Ledger: e.Position.Ledger, First: e.Position.Entry, Last: e.Position.Entry})
+				state.IndividuallyAcked = append(state.IndividuallyAcked, edge.EntryRange{
+					Ledger: e.Position.Ledger,
+					First:  e.Position.Entry,
+					Last:   e.Position.Entry,
+				})
 			}
 		}
 		saved := state
@@ -192,7 +197,8 @@ func appendSparsely(t *testing.T, s *Store, bytes int) {
 	for _, e := range pinned {
 		res, err := l.Read([]edge.Range{{First: e.Position, Last: e.Position}}, 1, 1)
 		if err != nil || len(res.Entries) != 1 || string(res.Entries[0].Data) != string(e.Data) {
-			t.Fatalf("reading entry %v: got %d entries, lost ranges %v, %v; want the stored entry", e.Position, len(res.Entries), res.Lost, err)
+			t.Fatalf("reading entry %v: got %d entries, lost ranges %v, %v; want the stored entry",
+				e.Position, len(res.Entries), res.Lost, err)
 		}
 	}
 }
@@ -323,7 +329,10 @@ func TestTrimBetweenFreesLedgersAfterKeptBacklog(t *testing.T) {
 	s := mustOpen(t, o)
 	l := mustOpenLog(t, s, "a")
 	kept := mustAppend(t, l, "one", "two")
-	state := edge.CursorState{MarkDelete: l.Ledgers().Start(), Properties: map[string]string{edge.EndProperty: kept[1].Position.String()}}
+	state := edge.CursorState{
+		MarkDelete: l.Ledgers().Start(),
+		Properties: map[string]string{edge.EndProperty: kept[1].Position.String()},
+	}
 	must(t, await(func(done func(error)) { l.SaveCursor("c", func() edge.CursorState { return state }, done) }))
 	must(t, await(l.Roll))
 	for round := range 3 {
@@ -333,8 +342,10 @@ func TestTrimBetweenFreesLedgersAfterKeptBacklog(t *testing.T) {
 			_, messages, bytes := l.Ledgers().Totals()
 			summary := s.Summaries()[0]
 			st := s.Stats()
-			if summary.Bytes != bytes || summary.Messages != messages || bytes > 3<<20 || st.BacklogBytes != 6 || len(st.RecoveryNotes) > 0 {
-				t.Fatalf("round %d: %d bytes in the ledgers, %+v, %+v; want few bytes and a backlog of 6", round, bytes, summary, st)
+			if summary.Bytes != bytes || summary.Messages != messages || bytes > 3<<20 || st.BacklogBytes != 6 ||
+				len(st.RecoveryNotes) > 0 {
+				t.Fatalf("round %d: %d bytes in the ledgers, %+v, %+v; want few bytes and a backlog of 6",
+					round, bytes, summary, st)
 			}
 			first, _ := l.Ledgers().After(kept[1].Position)
 			rest := later[slices.IndexFunc(later, func(e edge.Entry) bool { return e.Position == first }):]

@@ -59,11 +59,12 @@ func TestManyTopics(t *testing.T) {
 	s := mustOpen(t, o)
 	logs := openMany(t, s, int(n))
 	for i, l := range logs {
-		l.Append(edge.Message{Meta: edge.EntryMetadata{Messages: 1}, Data: fmt.Append(nil, i)}, func(_ edge.Entry, err error) {
-			if err != nil {
-				t.Error(err)
-			}
-		})
+		l.Append(edge.Message{Meta: edge.EntryMetadata{Messages: 1}, Data: fmt.Append(nil, i)},
+			func(_ edge.Entry, err error) {
+				if err != nil {
+					t.Error(err)
+				}
+			})
 	}
 	if err := s.Close(); err != nil {
 		t.Fatal(err)
@@ -86,7 +87,8 @@ func TestManyTopics(t *testing.T) {
 		t.Fatalf("got %d summaries, want one per topic", len(summaries))
 	}
 	if !raceEnabled && (closed > 700 || open-closed > 1100) {
-		t.Errorf("got %d bytes per closed topic and %d more per open topic, want at most 700 and 1100", closed, open-closed)
+		t.Errorf("got %d bytes per closed topic and %d more per open topic, want at most 700 and 1100",
+			closed, open-closed)
 	}
 	runtime.KeepAlive(logs)
 }
@@ -100,7 +102,10 @@ func appendMany(t testing.TB, l edge.Log, n int) {
 	all.Add(n)
 	for i := range n {
 		sem <- struct{}{}
-		m := edge.Message{Meta: edge.EntryMetadata{Producer: "p", SequenceID: int64(i), Messages: 1, PublishTime: int64(i)}, Data: data}
+		m := edge.Message{
+			Meta: edge.EntryMetadata{Producer: "p", SequenceID: int64(i), Messages: 1, PublishTime: int64(i)},
+			Data: data,
+		}
 		l.Append(m, func(_ edge.Entry, err error) {
 			if err != nil {
 				t.Error(err)
@@ -169,7 +174,8 @@ func TestMillionEntries(t *testing.T) {
 	if err := errors.Join(await(l.Roll), await(func(done func(error)) { l.Trim(edge.Latest, done) })); err != nil {
 		t.Fatal(err)
 	}
-	t.Logf("open and append %v, heap %d bytes; find in the middle %v; read all %v; trim %v", opened, kept, found, read, lap())
+	t.Logf("open and append %v, heap %d bytes; find in the middle %v; read all %v; trim %v",
+		opened, kept, found, read, lap())
 	if kept > 8<<20 {
 		t.Errorf("the store uses %d bytes of heap, want at most 8 MiB", kept)
 	}
@@ -192,7 +198,9 @@ func appendAll(t *testing.T, l edge.Log, n, size int) {
 	data := []byte(strings.Repeat("x", size))
 	done := make(chan error, n)
 	for range n {
-		l.Append(edge.Message{Data: data, Meta: edge.EntryMetadata{Messages: 1}}, func(_ edge.Entry, err error) { done <- err })
+		l.Append(edge.Message{Data: data, Meta: edge.EntryMetadata{Messages: 1}}, func(_ edge.Entry, err error) {
+			done <- err
+		})
 	}
 	for range n {
 		if err := <-done; err != nil {

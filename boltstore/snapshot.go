@@ -20,8 +20,8 @@ import (
 
 // A backup of a running store is a snapshot between two commits. In one bounded step, the committer
 // pins the journal, copies the main file within the data directory and opens the volumes. A large
-// main file is rotated first, so that only metadata has to be copied, except in a small store. The caller of Backup then
-// copies the files to the target.
+// main file is rotated first, so that only metadata has to be copied, except in a small store. The caller of Backup
+// then copies the files to the target.
 
 // snapshotRequest asks the committer for a snapshot.
 type snapshotRequest struct {
@@ -66,8 +66,8 @@ func OpensFile(name string) bool {
 type RestoreHooks = backup.Hooks
 
 // Restore replaces the store in dir, which is created if needed, with the files of a backup from the time taken. source
-// must pass them to its argument. The old store is not changed until they are all synced. If Restore is interrupted after
-// that, Open fails until it is repeated. It returns [ErrLocked] if the directory is in use.
+// must pass them to its argument. The old store is not changed until they are all synced. If Restore is interrupted
+// after that, Open fails until it is repeated. It returns [ErrLocked] if the directory is in use.
 func Restore(dir string, taken time.Time, source func(BackupSink) error, hooks RestoreHooks) error {
 	if err := makeDir(dir); err != nil {
 		return err
@@ -194,7 +194,8 @@ func (s *snapshotter) shrinkMain() (ready bool, err error) {
 		return false, err
 	}
 	if s.store.main.Number == oldMain {
-		return false, fmt.Errorf("%w: no space for the new main file that a backup needs; free disk space and retry", edge.ErrStoreFull)
+		return false, fmt.Errorf("%w: no space for the new main file that a backup needs; free disk space and retry",
+			edge.ErrStoreFull)
 	}
 	return true, nil
 }
@@ -228,12 +229,15 @@ func (s *snapshotter) copyMain(b *backup.Backup) error {
 	b.AddMain(s.store.main.Number, s.store.ids.LeaseEnd, f, sp.used, release)
 	_, err = io.CopyBuffer(struct{ io.Writer }{f}, io.NewSectionReader(sp.handle, 0, sp.used), make([]byte, 256<<10))
 	if vfs.IsFull(err) {
-		return fmt.Errorf("%w: no space for a temporary copy of the main file (%d bytes); free disk space, or stop the broker and retry", edge.ErrStoreFull, sp.used)
+		return fmt.Errorf(
+			"%w: no space for a temporary copy of the main file (%d bytes); free disk space, or stop the broker and retry",
+			edge.ErrStoreFull, sp.used)
 	}
 	return err
 }
 
-var errBackupTooSlow = errors.New("the journal filled up before it was copied; use a faster backup target or reduce the publish rate")
+var errBackupTooSlow = errors.New(
+	"the journal filled up before it was copied; use a faster backup target or reduce the publish rate")
 
 // journalCheck returns a function that fails a backup before the segments that it pins would cause appends to be
 // rejected. The journal may already exceed its limit, after a large batch, so only further growth fails the backup.

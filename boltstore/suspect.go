@@ -58,7 +58,8 @@ func (rc *recovery) finish() {
 	suspect := len(rc.postponed) > 0
 	switch was := s.suspect.Swap(suspect); {
 	case suspect && !was:
-		s.logger().Warn("disk is too full to finish recovery; stored messages are served, but new ones are rejected until space is freed",
+		s.logger().Warn(
+			"disk is too full to finish recovery; stored messages are served, but new ones are rejected until space is freed",
 			"path", s.opts.Path)
 	case was && !suspect:
 		s.logger().Info("recovery has finished; new messages are accepted again")
@@ -115,7 +116,9 @@ func (rc *recovery) renewIdentity() error {
 		rc.needsRenewal = true
 	} else if s.copied {
 		rc.needsRenewal = true
-		s.logger().Warn("data directory is a copy; its topics get new incarnation IDs to distinguish them from the original", "path", s.opts.Path)
+		s.logger().Warn(
+			"data directory is a copy; its topics get new incarnation IDs to distinguish them from the original",
+			"path", s.opts.Path)
 	}
 	if !rc.needsRenewal {
 		return nil
@@ -132,7 +135,9 @@ func (rc *recovery) renewIdentity() error {
 			return fmt.Errorf("renew incarnation IDs: %w", err)
 		}
 		rc.needsRenewal = false
-		err = s.committer.write(func(tx *bbolt.Tx) error { return tx.Bucket(format.BucketMeta).Delete(format.KeyRenewIncarnations) })
+		err = s.committer.write(func(tx *bbolt.Tx) error {
+			return tx.Bucket(format.BucketMeta).Delete(format.KeyRenewIncarnations)
+		})
 		if err == nil {
 			acceptCopy()
 			err = s.ids.SetMainFile(s.main.Number)

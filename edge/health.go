@@ -35,7 +35,8 @@ type Problem struct {
 	Unit string `json:"-"`
 	// Durable marks an incident whose counter may include occurrences from before a restart.
 	Durable bool `json:"-"`
-	// Loss marks an incident that lasts until an operator acknowledges it. Others end a day after their last occurrence.
+	// Loss marks an incident that lasts until an operator acknowledges it. Others end a day after their last
+	// occurrence.
 	Loss bool `json:"-"`
 	// Reason distinguishes incidents that share a Code. Health shows them as one problem, with the count of each.
 	Reason string `json:"-"`
@@ -149,19 +150,22 @@ func (d *Damage) AddProblems(problems *Problems) {
 	if d.Messages > 0 {
 		worst := d.Topics[0]
 		problems.AddLoss("messages_lost", SeverityError, d.Messages, "message",
-			fmt.Sprintf("lost to storage damage, including %d of %s; check the storage device with wayside doctor", worst.Messages, worst.Topic))
+			fmt.Sprintf("lost to storage damage, including %d of %s; check the storage device with wayside doctor",
+				worst.Messages, worst.Topic))
 	}
 	if d.Uncounted {
 		problems.AddLoss("storage_damaged/uncounted", SeverityError, 1, "",
 			"an unknown number of messages may be lost, because the records that count them are damaged; see the log")
 	}
 	if d.TornCommit {
-		problems.Add("commit_discarded", SeverityInfo, "an incomplete last commit was discarded at startup; this is normal after a power cut, "+
-			"otherwise check the storage device with wayside doctor")
+		problems.Add("commit_discarded", SeverityInfo,
+			"an incomplete last commit was discarded at startup; this is normal after a power cut, "+
+				"otherwise check the storage device with wayside doctor")
 	}
 	problems.AddLoss("metadata_lost", SeverityError, d.Metadata, "record",
 		"of subscriptions, policies or other metadata lost to storage damage; the log names each one")
 	if d.Quarantined > 0 {
-		problems.Add("topic_quarantined", SeverityError, "%d damaged topics refuse writes; restart the broker to repair them", d.Quarantined)
+		problems.Add("topic_quarantined", SeverityError,
+			"%d damaged topics refuse writes; restart the broker to repair them", d.Quarantined)
 	}
 }

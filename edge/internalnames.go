@@ -21,10 +21,11 @@ const RuleSubscriptionPrefix = "wayside.rule."
 // MQTTSubscription is the subscription through which the MQTT listener routes the messages of a topic.
 const MQTTSubscription = "wayside.mqtt"
 
-// IsOwnReader reports whether a subscription is that of the MQTT listener, a rule or a copier. These process a message at
-// once, but acknowledge it only at their next checkpoint.
+// IsOwnReader reports whether a subscription is that of the MQTT listener, a rule or a copier. These process a message
+// at once, but acknowledge it only at their next checkpoint.
 func IsOwnReader(subscription string) bool {
-	return subscription == MQTTSubscription || strings.HasPrefix(subscription, RuleSubscriptionPrefix) || IsCopier(subscription)
+	return subscription == MQTTSubscription || strings.HasPrefix(subscription, RuleSubscriptionPrefix) ||
+		IsCopier(subscription)
 }
 
 var (

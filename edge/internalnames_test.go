@@ -9,7 +9,10 @@ import (
 func TestTextForUsersHasNoInternalNames(t *testing.T) {
 	const command = "run wayside subscriptions delete persistent://a/b/mqtt wayside.copy.home/#"
 	source := edge.TopicName{Domain: edge.Persistent, Tenant: "a", Namespace: "b", Local: "mqtt"}
-	filters := edge.QueueFilters{source.RouteQueue("old/#"): "home/#, shed/#", source.RouteQueue("old/# (high)"): "+/alarm"}
+	filters := edge.QueueFilters{
+		source.RouteQueue("old/#"):        "home/#, shed/#",
+		source.RouteQueue("old/# (high)"): "+/alarm",
+	}
 
 	for text, want := range map[string]string{
 		"route://a/b/mqtt/old/# is full.":             "the uplink queue of home/#, shed/# is full.",

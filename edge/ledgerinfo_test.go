@@ -17,7 +17,11 @@ func TestPositionSteps(t *testing.T) {
 		{edge.Position{Ledger: 3, Entry: -1}, edge.Position{Ledger: 3, Entry: 0}, edge.Position{Ledger: 3, Entry: -1}},
 		{edge.Position{Ledger: 3, Entry: 7}, edge.Position{Ledger: 3, Entry: 8}, edge.Position{Ledger: 3, Entry: 6}},
 		{edge.Latest, edge.Latest, edge.Position{Ledger: math.MaxInt64, Entry: math.MaxInt64 - 1}},
-		{edge.Position{Ledger: 3, Entry: math.MaxInt64}, edge.Position{Ledger: 3, Entry: math.MaxInt64}, edge.Position{Ledger: 3, Entry: math.MaxInt64 - 1}},
+		{
+			edge.Position{Ledger: 3, Entry: math.MaxInt64},
+			edge.Position{Ledger: 3, Entry: math.MaxInt64},
+			edge.Position{Ledger: 3, Entry: math.MaxInt64 - 1},
+		},
 	} {
 		if got := c.p.Next(); got != c.next {
 			t.Errorf("%v.Next() = %v, want %v", c.p, got, c.next)
@@ -47,12 +51,19 @@ func TestPositionOrder(t *testing.T) {
 
 func TestRange(t *testing.T) {
 	r := edge.Range{First: edge.Position{Ledger: 1, Entry: 5}, Last: edge.Position{Ledger: 2, Entry: 1}}
-	for p, want := range map[edge.Position]bool{{1, 4}: false, {1, 5}: true, {1, 99}: true, {2, 1}: true, {2, 2}: false} {
+	for p, want := range map[edge.Position]bool{
+		{1, 4}:  false,
+		{1, 5}:  true,
+		{1, 99}: true,
+		{2, 1}:  true,
+		{2, 2}:  false,
+	} {
 		if r.Contains(p) != want {
 			t.Errorf("%v contains %v: %v", r, p, !want)
 		}
 	}
-	if r.Empty() || !(edge.Range{First: edge.Position{Ledger: 1, Entry: 5}, Last: edge.Position{Ledger: 1, Entry: 4}}).Empty() {
+	if r.Empty() ||
+		!(edge.Range{First: edge.Position{Ledger: 1, Entry: 5}, Last: edge.Position{Ledger: 1, Entry: 4}}).Empty() {
 		t.Error("Empty is wrong")
 	}
 }
@@ -70,8 +81,14 @@ func TestLedgerListEnds(t *testing.T) {
 		start, end edge.Position
 		any        bool
 	}{
-		{"never written", ledgertest.ModelOf(0), edge.Position{Ledger: 1, Entry: -1}, edge.Position{Ledger: 1, Entry: -1}, false},
-		{"one ledger", ledgertest.ModelOf(3), edge.Position{Ledger: 1, Entry: -1}, edge.Position{Ledger: 1, Entry: 2}, true},
+		{
+			"never written", ledgertest.ModelOf(0), edge.Position{Ledger: 1, Entry: -1},
+			edge.Position{Ledger: 1, Entry: -1}, false,
+		},
+		{
+			"one ledger", ledgertest.ModelOf(3), edge.Position{Ledger: 1, Entry: -1},
+			edge.Position{Ledger: 1, Entry: 2}, true,
+		},
 		{"rolled", rolled, edge.Position{Ledger: 1, Entry: -1}, edge.Position{Ledger: 2, Entry: 1}, true},
 		{"all trimmed", trimmed, edge.Position{Ledger: 2, Entry: -1}, edge.Position{Ledger: 2, Entry: -1}, false},
 		{"head lost", headDropped, edge.Position{Ledger: 1, Entry: 1}, edge.Position{Ledger: 2, Entry: 1}, true},

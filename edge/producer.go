@@ -79,7 +79,8 @@ const MQTTProducer = "wayside.mqtt"
 // IsInternalProducer reports whether a producer name is reserved for the broker. Only a producer
 // with ProducerOptions.System may use it, and its deduplication state is never evicted.
 func IsInternalProducer(name string) bool {
-	return name == MQTTProducer || strings.HasPrefix(name, InternalProducerPrefix) || strings.HasPrefix(name, RuleProducerPrefix) ||
+	return name == MQTTProducer || strings.HasPrefix(name, InternalProducerPrefix) ||
+		strings.HasPrefix(name, RuleProducerPrefix) ||
 		strings.HasPrefix(name, CopyProducerPrefix)
 }
 

@@ -25,7 +25,8 @@ type TopicStats struct {
 	DropRate                                     float64
 	RateLimited                                  int64 // times that the publish rate limit started throttling
 	Compaction                                   CompactionStatus
-	CompactedEntries, CompactedBytes             int64 // the compacted ledger's size; CompactedBytes is 0 until it is first opened
+	// the compacted ledger's size; CompactedBytes is 0 until it is first opened
+	CompactedEntries, CompactedBytes int64
 }
 
 // ProducerStats is a snapshot of a producer.
@@ -41,8 +42,9 @@ type ProducerStats struct {
 
 // SubscriptionStats is a snapshot of a subscription. Times are Unix ms, and 0 means never.
 type SubscriptionStats struct {
-	Type                                  SubscriptionType
-	Typed                                 bool // Type is valid, because a consumer has subscribed since the topic was loaded
+	Type SubscriptionType
+	// Type is valid, because a consumer has subscribed since the topic was loaded
+	Typed                                 bool
 	Durable                               bool
 	Backlog, BacklogBytes                 int64 // entries, bytes
 	Unacked                               int64
@@ -61,10 +63,12 @@ type SubscriptionStats struct {
 	Expired, LastExpire                   int64 // entries expired by the TTL, and the time of the last expiry
 	Dropped                               int64 // non-persistent topics: messages that no consumer could take
 	DropRate                              float64
-	Paused                                string                // why new entries are not dispatched
-	Missing                               [NumDropReasons]int64 // messages in gaps since the process started, including gaps unreported at startup
-	Gaps                                  int                   // gaps that are not reported yet
-	GapsEnd                               uint64                // index of the message after the last of those gaps, or 0
+	Paused                                string // why new entries are not dispatched
+	// messages in gaps since the process started, including gaps unreported at startup
+	Missing [NumDropReasons]int64
+	Gaps    int // gaps that are not reported yet
+	// index of the message after the last of those gaps, or 0
+	GapsEnd uint64
 }
 
 // ConsumerStats is a snapshot of a consumer.

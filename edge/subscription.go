@@ -122,9 +122,14 @@ const (
 )
 
 var pauseTexts = [NumPauseReasons]struct{ label, description string }{
-	PausedConsumerUnacked:     {"consumer_unacked", "a consumer has reached its limit of unacknowledged messages"},
-	PausedSubscriptionUnacked: {"subscription_unacked", "the subscription has reached its limit of unacknowledged messages"},
-	PausedPendingMemory:       {"pending_memory", "the memory for unacknowledged messages is used up; acknowledge them or raise limits.memory"},
+	PausedConsumerUnacked: {"consumer_unacked", "a consumer has reached its limit of unacknowledged messages"},
+	PausedSubscriptionUnacked: {
+		"subscription_unacked", "the subscription has reached its limit of unacknowledged messages",
+	},
+	PausedPendingMemory: {
+		"pending_memory",
+		"the memory for unacknowledged messages is used up; acknowledge them or raise limits.memory",
+	},
 	PausedAckMemory: {"ack_memory",
 		"the memory for individually acknowledged ranges is used up; acknowledge the oldest messages or raise limits.memory"},
 	PausedReplayLimit:  {"replay_limit", "too many messages are queued for a slow consumer"},

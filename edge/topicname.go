@@ -39,7 +39,8 @@ const maxTopicName = 2048
 // wraps ErrInvalidTopicName.
 func ParseTopicName(s string) (TopicName, error) {
 	if len(s) > maxTopicName {
-		return TopicName{}, fmt.Errorf("%w: %d bytes long, but the maximum is %d", ErrInvalidTopicName, len(s), maxTopicName)
+		return TopicName{}, fmt.Errorf("%w: %d bytes long, but the maximum is %d",
+			ErrInvalidTopicName, len(s), maxTopicName)
 	}
 	domain, rest, full := strings.Cut(s, "://")
 	if !full {
@@ -63,8 +64,9 @@ func NewTopicName(domain, tenant, namespace, local string) (TopicName, error) {
 	case domain != Persistent && domain != NonPersistent:
 		return TopicName{}, fmt.Errorf("%w: unknown domain %q", ErrInvalidTopicName, domain)
 	case !ValidPart(tenant) || !ValidPart(namespace):
-		return TopicName{}, fmt.Errorf("%w: tenant %q and namespace %q may contain only _-=:. as well as letters and digits",
-			ErrInvalidTopicName, tenant, namespace)
+		return TopicName{},
+			fmt.Errorf("%w: tenant %q and namespace %q may contain only _-=:. as well as letters and digits",
+				ErrInvalidTopicName, tenant, namespace)
 	case strings.TrimSpace(local) == "":
 		return TopicName{}, fmt.Errorf("%w: empty topic in %s/%s", ErrInvalidTopicName, tenant, namespace)
 	case strings.Contains(local, "/"):
@@ -82,7 +84,8 @@ func NewTopicName(domain, tenant, namespace, local string) (TopicName, error) {
 // ValidPart reports whether s is a valid tenant or namespace name.
 func ValidPart(s string) bool {
 	for _, r := range s {
-		ok := (r >= 'a' && r <= 'z') || (r >= 'A' && r <= 'Z') || (r >= '0' && r <= '9') || strings.ContainsRune("_-=:.", r)
+		ok := (r >= 'a' && r <= 'z') || (r >= 'A' && r <= 'Z') || (r >= '0' && r <= '9') ||
+			strings.ContainsRune("_-=:.", r)
 		if !ok {
 			return false
 		}
@@ -235,7 +238,8 @@ func (t TopicName) RouteQueueID() string {
 	return id
 }
 
-// ParseStoredName is like ParseTopicName, but also accepts the name of a route's queue. It is not for input from clients.
+// ParseStoredName is like ParseTopicName, but also accepts the name of a route's queue. It is not for input from
+// clients.
 func ParseStoredName(s string) (TopicName, error) {
 	rest, isQueue := strings.CutPrefix(s, routeDomain+"://")
 	if parts := strings.SplitN(rest, "/", 3); isQueue && len(parts) == 3 {

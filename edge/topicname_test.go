@@ -142,7 +142,11 @@ func TestHiddenLogNamesAreNotTopics(t *testing.T) {
 	if id, ok := queue.QueueID("mqtt"); !ok || id != "7" {
 		t.Errorf("QueueID = %q, %t, want 7", id, ok)
 	}
-	for _, name := range []TopicName{table, QueueLogName("other", "7"), {Domain: Persistent, Tenant: "queue", Namespace: "default", Local: "7"}} {
+	for _, name := range []TopicName{
+		table,
+		QueueLogName("other", "7"),
+		{Domain: Persistent, Tenant: "queue", Namespace: "default", Local: "7"},
+	} {
 		if _, ok := name.QueueID("default"); ok {
 			t.Errorf("%s passes as a queue of the owner", name)
 		}

@@ -36,13 +36,17 @@ func TestTopicsBeyondTheMemoryLimitWaitWithoutLoss(t *testing.T) {
 	if used, limit := fx.broker.Memory().Forwarding().Usage(); used > limit+limit/32+forwarderBytes {
 		t.Fatalf("forwarders take %d of %d bytes", used, limit)
 	}
-	reported := slices.ContainsFunc(st.Problems(), func(p edge.Problem) bool { return p.Code == "uplink_topics_deferred" })
+	reported := slices.ContainsFunc(st.Problems(), func(p edge.Problem) bool {
+		return p.Code == "uplink_topics_deferred"
+	})
 	if !reported || st.State != api.Waiting || st.Uncounted < st.Deferred {
 		t.Errorf("state %q, %d deferred, %d uncounted, problems %v", st.State, st.Deferred, st.Uncounted, st.Problems())
 	}
 
 	last := fmt.Sprint(topics - 1) // late in the order of names
-	fx.cloud.until(t, "a deferred topic has its subscription", func() bool { return len(fx.topic("in-"+last).Stats().Subscriptions) == 1 })
+	fx.cloud.until(t, "a deferred topic has its subscription", func() bool {
+		return len(fx.topic("in-"+last).Stats().Subscriptions) == 1
+	})
 	fx.publish("in-"+last, 0, 3)
 	o.Routes[0].Name = st.Routes[0].Name
 	o.Routes[0].From = "in-" + last

@@ -39,7 +39,9 @@ func attributesOf(t *testing.T, entry []byte) (all []string) {
 		add(len(m.OrderingKey) > 0, "order=%s", m.OrderingKey)
 		add(m.EventTime > 0 && m.EventTime < 1e9, "event=%d", m.EventTime) // the others are publish times
 		add(m.NullValue, "null")
-		slices.SortStableFunc(m.Properties, func(a, b wire.Property) int { return strings.Compare(string(a.Key), string(b.Key)) })
+		slices.SortStableFunc(m.Properties, func(a, b wire.Property) int {
+			return strings.Compare(string(a.Key), string(b.Key))
+		})
 		for _, p := range m.Properties {
 			add(string(p.Key) != "wayside.down", "%s=%s", p.Key, p.Value)
 		}
@@ -68,14 +70,18 @@ func propertyList(text string) (all []*pulsarpb.KeyValue) {
 
 const mqttFields = "mqtt.content_type=t mqtt.qos=2 mqtt.response_topic=r mqtt.retain=1"
 
-// attributeCases are the columns for the uplink and for downlinks of the table in docs/concepts/message-fidelity.md. Other
-// tests cover schemas, chunks, and the messages that the uplink skips.
+// attributeCases are the columns for the uplink and for downlinks of the table in docs/concepts/message-fidelity.md.
+// Other tests cover schemas, chunks, and the messages that the uplink skips.
 var attributeCases = []struct {
 	meta             *metadata
 	downlink, uplink string // uplink is "" if it is the same
 }{
 	{&metadata{ReplicateTo: []string{"a", "b"}}, "clusters=[a b]", ""},
-	{&metadata{Properties: propertyList("mqtt.expiry=5")}, "mqtt.expiry=5", "mqtt.expiry=5 mqtt.expiry_start=1700000000000"},
+	{
+		&metadata{Properties: propertyList("mqtt.expiry=5")},
+		"mqtt.expiry=5",
+		"mqtt.expiry=5 mqtt.expiry_start=1700000000000",
+	},
 	{&metadata{Properties: propertyList("mqtt.expiry=5 mqtt.expiry_start=7")}, "mqtt.expiry=5 mqtt.expiry_start=7", ""},
 	{&metadata{DeliverAtTime: new(int64(4e12))}, "deliver=4000000000000", ""},
 	{&metadata{PartitionKey: new("k")}, "key=k", ""},
@@ -105,7 +111,10 @@ func TestAttributesThroughTheUplink(t *testing.T) {
 				fx.cloud.set(func() { fx.cloud.onSend = func(*fakeSend) fakeAnswer { return answerRefusal } })
 			}
 			for _, c := range attributeCases {
-				entry := inproc.EntryMetadata(&wire.Message{DeliverAt: c.meta.GetDeliverAtTime(), EncryptionKeys: len(c.meta.EncryptionKeys)})
+				entry := inproc.EntryMetadata(&wire.Message{
+					DeliverAt:      c.meta.GetDeliverAtTime(),
+					EncryptionKeys: len(c.meta.EncryptionKeys),
+				})
 				entry.ReceiveTime = 1_700_000_000_000
 				fx.put("in-a", proto.CloneOf(c.meta), entry, payloadFor(c.meta))
 			}
@@ -135,7 +144,10 @@ func TestAttributesThroughADownlink(t *testing.T) {
 			f.locked(func() {
 				f.intercept = func(p *wiretest.Peer, c *pulsarpb.BaseCommand) bool {
 					return deadLetter && c.GetType() == pulsarpb.BaseCommand_GET_SCHEMA &&
-						p.Send(&pulsarpb.CommandGetSchemaResponse{RequestId: c.GetGetSchema().RequestId, ErrorCode: pulsarpb.ServerError_UnknownError.Enum()}) == nil
+						p.Send(&pulsarpb.CommandGetSchemaResponse{
+							RequestId: c.GetGetSchema().RequestId,
+							ErrorCode: pulsarpb.ServerError_UnknownError.Enum(),
+						}) == nil
 				}
 			})
 			for _, c := range attributeCases {

@@ -77,7 +77,8 @@ func TestTokenOverTLS(t *testing.T) {
 	fx.cloud.set(func() {
 		// The token is read again for the second connection, so a renewed token takes effect.
 		n := len(fx.cloud.logins)
-		if n < 2 || fx.cloud.logins[0] == fx.cloud.logins[n-1] || !strings.HasPrefix(fx.cloud.logins[0], "token token-") {
+		if n < 2 || fx.cloud.logins[0] == fx.cloud.logins[n-1] ||
+			!strings.HasPrefix(fx.cloud.logins[0], "token token-") {
 			t.Errorf("%q", fx.cloud.logins)
 		}
 	})
@@ -98,7 +99,8 @@ func TestUntrustedServerCertificateIsRejected(t *testing.T) {
 	fx := newTLSFixture(t, false, func(*Options, tls.Certificate, []byte) {})
 	fx.publish("in-a", 0, 1)
 	s := fx.status("in-a", inState(api.Refused))
-	want := "TLS with " + fx.cloud.l.Addr().String() + ": certificate for 127.0.0.1 is issued by CN=stub, which is not a trusted CA: check uplink.tls.ca_file"
+	want := "TLS with " + fx.cloud.l.Addr().String() +
+		": certificate for 127.0.0.1 is issued by CN=stub, which is not a trusted CA: check uplink.tls.ca_file"
 	if s.Reason != want {
 		t.Errorf("%+v", s)
 	}
@@ -148,10 +150,11 @@ func TestUnreadableCredentials(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			readable.Store(false)
-			fx := newTLSFixture(t, name == "the client certificate", func(o *Options, cert tls.Certificate, roots []byte) {
-				o.Auth.Roots = func() ([]byte, error) { return roots, nil }
-				change(&o.Auth, &cert, roots)
-			})
+			fx := newTLSFixture(t, name == "the client certificate",
+				func(o *Options, cert tls.Certificate, roots []byte) {
+					o.Auth.Roots = func() ([]byte, error) { return roots, nil }
+					change(&o.Auth, &cert, roots)
+				})
 			fx.publish("in-a", 0, 1)
 			s := fx.status("in-a", inState(api.Refused))
 			if s.Reason != name+" cannot be used: /etc/x: there is no such file" {
@@ -173,7 +176,9 @@ func TestTrustedCAsAreReloaded(t *testing.T) {
 	second, secondPEM := selfSigned(t)
 	shown.Store(&first)
 	trusted.Store(&firstPEM)
-	server := &tls.Config{GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return shown.Load(), nil }}
+	server := &tls.Config{
+		GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return shown.Load(), nil },
+	}
 	l, err := tls.Listen("tcp", "127.0.0.1:0", server)
 	if err != nil {
 		t.Fatal(err)
@@ -275,7 +280,12 @@ func jwt(subject string, until time.Time) string {
 
 // key returns a key file in the format of Pulsar's clients.
 func (i *fakeIssuer) key(secret string) []byte {
-	data, _ := json.Marshal(map[string]string{"type": "client_credentials", "client_id": "pump-7", "client_secret": secret, "issuer_url": i.URL + "/realm"})
+	data, _ := json.Marshal(map[string]string{
+		"type":          "client_credentials",
+		"client_id":     "pump-7",
+		"client_secret": secret,
+		"issuer_url":    i.URL + "/realm",
+	})
 	return data
 }
 
@@ -312,7 +322,8 @@ func TestOAuth2(t *testing.T) {
 		}
 	})
 	fx.cloud.set(func() {
-		if len(fx.cloud.logins) != 2 || fx.cloud.logins[0] != fx.cloud.logins[1] || !strings.HasPrefix(fx.cloud.logins[0], "token e30.") {
+		if len(fx.cloud.logins) != 2 || fx.cloud.logins[0] != fx.cloud.logins[1] ||
+			!strings.HasPrefix(fx.cloud.logins[0], "token e30.") {
 			t.Errorf("%q", fx.cloud.logins)
 		}
 	})
@@ -326,7 +337,8 @@ func TestOAuth2(t *testing.T) {
 	fx.cloud.disconnect()
 	fx.publish("in-a", n, n+1)
 	s := fx.status("in-a", inState(api.Refused))
-	if !strings.Contains(s.Reason, "(expired): the token for device-") || !strings.Contains(s.Reason, "the local time is") {
+	if !strings.Contains(s.Reason, "(expired): the token for device-") ||
+		!strings.Contains(s.Reason, "the local time is") {
 		t.Errorf("%+v", s)
 	}
 	fx.cloud.set(func() { fx.cloud.deny = "" })
@@ -356,7 +368,8 @@ func TestOAuth2IssuerFailures(t *testing.T) {
 		is.down = false
 		is.refuse = `{"error": "invalid_client", "error_description": "hunter2 is not its secret"}`
 	})
-	if s := fx.status("in-a", inState(api.Refused)); !strings.HasSuffix(s.Reason, "returned no token: 401 Unauthorized invalid_client *** is not its secret") {
+	if s := fx.status("in-a", inState(api.Refused)); !strings.HasSuffix(s.Reason,
+		"returned no token: 401 Unauthorized invalid_client *** is not its secret") {
 		t.Errorf("%+v", s)
 	}
 	is.set(func() { is.refuse = "" })
@@ -383,22 +396,66 @@ func TestCertificateErrorsAreExplained(t *testing.T) {
 		client func(*Options)
 		want   []string
 	}{
-		{"expired", dated(-9*day, -day), nil, nil, []string{"certificate for 127.0.0.1 expired on " + listener.FormatTime(now.Add(-day)), "the system time is " + listener.FormatTime(now), "set the clock"}},
-		{"not yet valid", dated(day, 9*day), nil, nil, []string{"certificate for 127.0.0.1 is not valid before " + listener.FormatTime(now.Add(day)), "set the clock"}},
-		{"wrong system clock", nil, nil, func(o *Options) { o.Clock = func() time.Time { return now.AddDate(-3, 0, 0) } },
-			[]string{"certificate for 127.0.0.1 is not valid before " + listener.FormatTime(now.Add(-time.Hour)), "the system time is " + listener.FormatTime(now.AddDate(-3, 0, 0)), "set the clock"}},
+		{
+			"expired",
+			dated(-9*day, -day),
+			nil,
+			nil,
+			[]string{
+				"certificate for 127.0.0.1 expired on " + listener.FormatTime(now.Add(-day)),
+				"the system time is " + listener.FormatTime(now),
+				"set the clock",
+			},
+		},
+		{
+			"not yet valid",
+			dated(day, 9*day),
+			nil,
+			nil,
+			[]string{
+				"certificate for 127.0.0.1 is not valid before " + listener.FormatTime(now.Add(day)),
+				"set the clock",
+			},
+		},
+		{
+			"wrong system clock",
+			nil,
+			nil,
+			func(o *Options) { o.Clock = func() time.Time { return now.AddDate(-3, 0, 0) } },
+			[]string{
+				"certificate for 127.0.0.1 is not valid before " + listener.FormatTime(now.Add(-time.Hour)),
+				"the system time is " + listener.FormatTime(now.AddDate(-3, 0, 0)),
+				"set the clock",
+			},
+		},
 		{"other host", func(c *x509.Certificate) {
 			c.IPAddresses = nil
 			c.DNSNames = []string{"pulsar.example.com"}
 		}, nil, nil, []string{"is for pulsar.example.com, not for 127.0.0.1", "uplink.tls.server_name"}},
-		{"unknown authority", nil, nil, func(o *Options) { o.Auth.Roots = func() ([]byte, error) { return goodPEM, nil } }, []string{"is issued by CN=stub, which is not a trusted CA", "uplink.tls.ca_file"}},
-		{"missing client certificate", nil, func(s *tls.Config) { s.ClientAuth = tls.RequireAnyClientCert }, nil, []string{"requires a client certificate", "uplink.auth.tls"}},
+		{
+			"unknown authority",
+			nil,
+			nil,
+			func(o *Options) { o.Auth.Roots = func() ([]byte, error) { return goodPEM, nil } },
+			[]string{"is issued by CN=stub, which is not a trusted CA", "uplink.tls.ca_file"},
+		},
+		{
+			"missing client certificate",
+			nil,
+			func(s *tls.Config) { s.ClientAuth = tls.RequireAnyClientCert },
+			nil,
+			[]string{"requires a client certificate", "uplink.auth.tls"},
+		},
 		{"unknown client certificate", nil, func(s *tls.Config) {
 			s.ClientAuth = tls.RequireAndVerifyClientCert
 			s.ClientCAs = x509.NewCertPool()
 		},
 			func(o *Options) { o.Auth.Certificate = func() (*tls.Certificate, error) { return &good, nil } },
-			[]string{"rejected the handshake", "the client certificate for 127.0.0.1 is valid until " + listener.FormatTime(good.Leaf.NotAfter), "the local time is " + listener.FormatTime(now)}},
+			[]string{
+				"rejected the handshake",
+				"the client certificate for 127.0.0.1 is valid until " + listener.FormatTime(good.Leaf.NotAfter),
+				"the local time is " + listener.FormatTime(now),
+			}},
 		{"old TLS", nil, func(s *tls.Config) {
 			s.MinVersion = tls.VersionTLS10
 			s.MaxVersion = tls.VersionTLS10
@@ -465,10 +522,12 @@ func TestServerName(t *testing.T) {
 		c.DNSNames = []string{"pulsar.example.com"}
 	})
 	serverNames := make(chan string, 10)
-	l, err := tls.Listen("tcp", "127.0.0.1:0", &tls.Config{GetConfigForClient: func(h *tls.ClientHelloInfo) (*tls.Config, error) {
-		serverNames <- h.ServerName
-		return &tls.Config{Certificates: []tls.Certificate{cert}}, nil
-	}})
+	l, err := tls.Listen("tcp", "127.0.0.1:0", &tls.Config{
+		GetConfigForClient: func(h *tls.ClientHelloInfo) (*tls.Config, error) {
+			serverNames <- h.ServerName
+			return &tls.Config{Certificates: []tls.Certificate{cert}}, nil
+		},
+	})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -68,9 +68,9 @@ type batchBuilder struct {
 // maxReadEntries bounds the entries of one read, most of which may be skipped.
 const maxReadEntries = 20_000
 
-// next reads the next batch, of at most limit bytes unless it has only one message. If conn is nil or does not accept the
-// first message, the read stops before that. It blocks on the store and on memory. The caller must release the batch,
-// also after an error, and must then either acknowledge it or rewind.
+// next reads the next batch, of at most limit bytes unless it has only one message. If conn is nil or does not accept
+// the first message, the read stops before that. It blocks on the store and on memory. The caller must release the
+// batch, also after an error, and must then either acknowledge it or rewind.
 func (s *source) next(limit int, conn *connection) (*batch, error) {
 	b := &batch{next: s.progress.Next, at: s.progress.At, acked: s.progress.Acked}
 	r := batchBuilder{source: s, b: b, limit: limit, conn: conn}
@@ -96,7 +96,8 @@ func (s *source) next(limit int, conn *connection) (*batch, error) {
 	case s.consumer.Closed(): // the cursor may have moved, so the next consumer reads again
 		b.release()
 		return &batch{}, nil
-	case b.moved && s.progress.Acked.Less(acked): // the batch covers dropped or skipped entries, so a move back to them is a rewind
+	case b.moved && s.progress.Acked.Less(acked):
+		// the batch covers dropped or skipped entries, so a move back to them is a rewind
 		s.progress.Acked = acked
 		s.progress.Omitted() // a seek can still discard this save, and the sync then prevents the send
 		s.save(nil)
@@ -108,7 +109,8 @@ func (s *source) next(limit int, conn *connection) (*batch, error) {
 	return b, r.seal()
 }
 
-// addEntries adds entries until one does not fit, and releases all. It reports whether it has used all, and there were any.
+// addEntries adds entries until one does not fit, and releases all. It reports whether it has used all, and there were
+// any.
 func (r *batchBuilder) addEntries(entries []edge.Delivery) (more bool, err error) {
 	defer func() {
 		for i := range entries {
@@ -260,7 +262,8 @@ func (r *batchBuilder) addMessages(d *edge.Delivery, header *wire.Message) (whol
 	maxSize := r.link.opts.MaxUncompressedSize
 	tooLarge := header.Compression != 0 && int64(header.UncompressedSize) > int64(max(maxSize, len(header.Payload)))
 	if tooLarge {
-		m.refusal = fmt.Sprintf("its uncompressed size of %d bytes exceeds %d, a quarter of limits.memory", header.UncompressedSize, maxSize)
+		m.refusal = fmt.Sprintf("its uncompressed size of %d bytes exceeds %d, a quarter of limits.memory",
+			header.UncompressedSize, maxSize)
 	}
 	switch {
 	case tooLarge && header.Batch:
@@ -271,12 +274,14 @@ func (r *batchBuilder) addMessages(d *edge.Delivery, header *wire.Message) (whol
 		}
 		return r.addMessage(&m)
 	}
-	it, err := r.link.unpacker.Iterate(header, max(maxSize, len(header.Payload))) // it may have been stored under a higher limit
+	// it may have been stored under a higher limit
+	it, err := r.link.unpacker.Iterate(header, max(maxSize, len(header.Payload)))
 	if err != nil {
 		return r.rejectEntry(e, fmt.Sprintf("it cannot be decoded: %v", err))
 	}
 	if it.Remaining() != int(e.Meta.Messages) {
-		return r.rejectEntry(e, fmt.Sprintf("it holds %d messages, but its header says %d", it.Remaining(), e.Meta.Messages))
+		return r.rejectEntry(e, fmt.Sprintf("it holds %d messages, but its header says %d",
+			it.Remaining(), e.Meta.Messages))
 	}
 
 	isCopierBatch := r.isCopierBatch(e)
@@ -341,7 +346,8 @@ func (r *batchBuilder) addMessage(m *message) (added bool, err error) {
 	case r.conn == nil || !r.conn.accepts(&h):
 		b.following = new(h)
 		return false, nil
-	case b.counts.Duplicates > 0: // the duplicates are committed first, because a failed send ends the proof that the cloud has them
+	case b.counts.Duplicates > 0:
+		// the duplicates are committed first, because a failed send ends the proof that the cloud has them
 		return false, nil
 	default:
 		b.head = h

@@ -67,13 +67,21 @@ func (a *assembler) add(e *edge.Entry, m *wire.Message, l *link) (reason string)
 		case total < len(m.Payload):
 			return fmt.Sprintf("it is a chunk of %d bytes of a message that claims to have %d", len(m.Payload), total)
 		case total > maxSize:
-			return fmt.Sprintf("it is a chunk of a message of %d bytes; limits.memory and limits.message_size allow assembling %d", total, maxSize)
+			return fmt.Sprintf(
+				"it is a chunk of a message of %d bytes; limits.memory and limits.message_size allow assembling %d",
+				total, maxSize)
 		case m.NumChunks > maxChunks:
 			return fmt.Sprintf("it is one of %d chunks; at most %d are assembled", m.NumChunks, maxChunks)
 		case len(a.messages) == maxChunkedMessages:
-			return fmt.Sprintf("it is a chunk of a message that began while %d others were incomplete", maxChunkedMessages)
+			return fmt.Sprintf("it is a chunk of a message that began while %d others were incomplete",
+				maxChunkedMessages)
 		}
-		c = &chunkedMessage{uuid: e.Meta.Chunk.UUID, total: total, received: e.Meta.ReceiveTime, deadline: time.Now().Add(l.opts.ChunkTimeout)}
+		c = &chunkedMessage{
+			uuid:     e.Meta.Chunk.UUID,
+			total:    total,
+			received: e.Meta.ReceiveTime,
+			deadline: time.Now().Add(l.opts.ChunkTimeout),
+		}
 		a.messages = append(a.messages, c)
 	}
 	switch {

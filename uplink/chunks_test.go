@@ -15,7 +15,11 @@ import (
 func (fx *fixture) chunk(topic, uuid string, id, of int32, total int, payload string) {
 	fx.t.Helper()
 	fx.put(topic, &pulsarpb.MessageMetadata{
-		Uuid: &uuid, NumChunksFromMsg: &of, ChunkId: &id, TotalChunkMsgSize: proto.Int32(int32(total)), PartitionKey: proto.String("k"),
+		Uuid:              &uuid,
+		NumChunksFromMsg:  &of,
+		ChunkId:           &id,
+		TotalChunkMsgSize: proto.Int32(int32(total)),
+		PartitionKey:      proto.String("k"),
 	}, edge.EntryMetadata{Chunk: edge.Chunk{UUID: uuid, ID: id, Total: of}}, []byte(payload))
 }
 

@@ -99,8 +99,8 @@ func (cs *copierSet) save(ctx context.Context) error {
 	return nil
 }
 
-// prepare gives t the plans that follow from its routes. It changes nothing else, and blocks while it loads the sources.
-// Even after an error, t can be used to describe the edit.
+// prepare gives t the plans that follow from its routes. It changes nothing else, and blocks while it loads the
+// sources. Even after an error, t can be used to describe the edit.
 func (cs *copierSet) prepare(ctx context.Context, t *route.Table) error {
 	return cs.prepareFrom(ctx, t, cs.plans)
 }
@@ -186,13 +186,15 @@ func (cs *copierSet) apply(ctx context.Context, t *route.Table, cursors *binding
 			last.After = edge.Max(last.After, binding.Forwarded(source, last.Target))
 		}
 		var err error
-		for _, name := range []edge.TopicName{p.Source, p.Queue(priority.Normal), p.Queue(priority.High)} { // routes delete leaves a queue without a cursor
+		// routes delete leaves a queue without a cursor
+		for _, name := range []edge.TopicName{p.Source, p.Queue(priority.Normal), p.Queue(priority.High)} {
 			_, bindErr := cursors.Bindings(ctx, name)
 			err = errors.Join(err, bindErr)
 		}
 		subs := source.Subscriptions()
 		if !p.Active() && subs.Has(p.Subscription()) { // suspends it where its last pass ends
-			err = errors.Join(err, subs.SetSystemProperty(ctx, p.Subscription(), edge.EndProperty, p.Last().UpTo.String()))
+			err = errors.Join(err,
+				subs.SetSystemProperty(ctx, p.Subscription(), edge.EndProperty, p.Last().UpTo.String()))
 		}
 		return errors.Join(err, suspendUnknown(ctx, t, source))
 	})
@@ -203,9 +205,12 @@ func (cs *copierSet) apply(ctx context.Context, t *route.Table, cursors *binding
 func (cs *copierSet) eachSource(ctx context.Context, do func(*copier.Plan, *topic.Topic) error) {
 	for i := range cs.plans {
 		p := &cs.plans[i]
-		err := cs.broker.WithTopic(ctx, p.Source, broker.MustExist, func(source *topic.Topic) error { return do(p, source) })
+		err := cs.broker.WithTopic(ctx, p.Source, broker.MustExist, func(source *topic.Topic) error {
+			return do(p, source)
+		})
 		if err != nil && cs.broker.Exists(p.Source) && ctx.Err() == nil {
-			cs.opts.Logger.Error("failed to apply the mqtt routes to a topic", "topic", p.Last().Filters.String(), "err", err)
+			cs.opts.Logger.Error("failed to apply the mqtt routes to a topic",
+				"topic", p.Last().Filters.String(), "err", err)
 		}
 	}
 }
@@ -230,13 +235,20 @@ func (cs *copierSet) start(l *link, routes *route.Table) {
 	for _, p := range cs.plans {
 		for _, high := range []bool{priority.Normal, priority.High} {
 			if p.Feeds(p.Queue(high)) {
-				_, _ = cs.broker.Open(catalog.WithSystemTopic(ctx), p.Queue(high), broker.CreateIfMissing) // the first copy retries and reports a failure
+				// the first copy retries and reports a failure
+				_, _ = cs.broker.Open(catalog.WithSystemTopic(ctx), p.Queue(high), broker.CreateIfMissing)
 			}
 		}
 		all = append(all, &runningCopier{Copier: copier.Copier{
-			Plan: p, Broker: cs.broker, Logger: cs.opts.Logger, UnsyncedBytes: &cs.unsynced,
-			Compression: cs.compression(l, routes.Match(p.Queue(priority.Normal))),
-			Entries:     l.entries, MaxUncompressedSize: cs.opts.MaxUncompressedSize, Unreadable: &cs.unreadable, Repeated: &cs.repeated,
+			Plan:                p,
+			Broker:              cs.broker,
+			Logger:              cs.opts.Logger,
+			UnsyncedBytes:       &cs.unsynced,
+			Compression:         cs.compression(l, routes.Match(p.Queue(priority.Normal))),
+			Entries:             l.entries,
+			MaxUncompressedSize: cs.opts.MaxUncompressedSize,
+			Unreadable:          &cs.unreadable,
+			Repeated:            &cs.repeated,
 		}})
 	}
 	cs.running.Store(&all)
@@ -273,7 +285,10 @@ const (
 // compression returns the settings for a queue with the given routes. Lingering messages do not count as a backlog.
 func (cs *copierSet) compression(l *link, routes []*route.Rule) copier.Compression {
 	c := copier.Compression{
-		Above: int64(max(compressAbove, cs.opts.MaxBatchBytes)), Span: batchSpan, Encoder: l.zstdEncoder, Saveable: &cs.saveable,
+		Above:    int64(max(compressAbove, cs.opts.MaxBatchBytes)),
+		Span:     batchSpan,
+		Encoder:  l.zstdEncoder,
+		Saveable: &cs.saveable,
 	}
 	if slices.ContainsFunc(routes, func(r *route.Rule) bool { return r.ApplyTTL }) {
 		c.Span = expiringBatchSpan
@@ -480,8 +495,9 @@ func copierEffects(b *broker.Broker, former []copier.Plan, t *route.Table) (effe
 			for _, f := range r.FiltersOn(p.Source) {
 				known := i < len(former) && former[i].Active() && former[i].Last().Filters.Covers(f)
 				if !known && t.Target(r, p.Source) == p.Last().Target {
-					effects = append(effects, fmt.Sprintf("route %s starts with the messages that are still stored for %s, "+
-						"except those already forwarded to its target", r.Name, f.Match))
+					effects = append(effects,
+						fmt.Sprintf("route %s starts with the messages that are still stored for %s, "+
+							"except those already forwarded to its target", r.Name, f.Match))
 				}
 			}
 		}
@@ -505,7 +521,8 @@ func priorityEffects(ctx context.Context, b *broker.Broker, former []copier.Plan
 
 		var changed copier.Selection
 		for _, f := range now.Of(priority.High) {
-			if !before.Of(priority.High).Covers(f) && backlogFilters(ctx, b, former, t, &p, priority.Normal).Overlaps(f) {
+			if !before.Of(priority.High).Covers(f) &&
+				backlogFilters(ctx, b, former, t, &p, priority.Normal).Overlaps(f) {
 				changed = append(changed, f)
 			}
 		}
@@ -525,7 +542,9 @@ func priorityEffects(ctx context.Context, b *broker.Broker, former []copier.Plan
 }
 
 // backlogFilters returns the filters of one priority that may have left a backlog for the source and target of p.
-func backlogFilters(ctx context.Context, b *broker.Broker, former []copier.Plan, t *route.Table, p *copier.Plan, high bool) (all copier.Selection) {
+func backlogFilters(
+	ctx context.Context, b *broker.Broker, former []copier.Plan, t *route.Table, p *copier.Plan, high bool,
+) (all copier.Selection) {
 	target := p.Last().Target
 	for i, old := range former {
 		sameTarget := old.Source == p.Source && t.Copiers[i].Last().Target == target

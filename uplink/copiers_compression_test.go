@@ -35,7 +35,9 @@ func (fx *mqttFixture) sendReading(key string, n int, received edge.EntryMetadat
 	header := &pulsarpb.MessageMetadata{
 		PartitionKey: &key,
 		PublishTime:  new(uint64(received.ReceiveTime)),
-		Properties:   []*pulsarpb.KeyValue{local.Property(edge.ExpiryProperty, "60"), local.Property("pad", strings.Repeat("x", 180))},
+		Properties: []*pulsarpb.KeyValue{
+			local.Property(edge.ExpiryProperty, "60"), local.Property("pad", strings.Repeat("x", 180)),
+		},
 	}
 	fx.put("mqtt", header, received, []byte(strconv.Itoa(n)))
 }
@@ -117,7 +119,11 @@ func TestCompressedQueueKeepsPropertiesAndCorrectedTimes(t *testing.T) {
 		}
 
 		if n == 600 {
-			header := &pulsarpb.MessageMetadata{PartitionKey: new("own"), PublishTime: new(uint64(received.ReceiveTime)), EventTime: new(uint64(5))}
+			header := &pulsarpb.MessageMetadata{
+				PartitionKey: new("own"),
+				PublishTime:  new(uint64(received.ReceiveTime)),
+				EventTime:    new(uint64(5)),
+			}
 			fx.put("mqtt", header, received, []byte("600"))
 			continue
 		}
@@ -187,7 +193,8 @@ func TestRefusedMessageOfABatchIsDeadLetteredAlone(t *testing.T) {
 	}
 	m, err := wire.ParseMessage(e.Data)
 	if err != nil || string(m.Payload) != strconv.Itoa(refused) || m.EventTime != readingTime(refused) {
-		t.Errorf("the dead letter is %q with the event time %d (%v), want reading %d", m.Payload, m.EventTime, err, refused)
+		t.Errorf("the dead letter is %q with the event time %d (%v), want reading %d",
+			m.Payload, m.EventTime, err, refused)
 	}
 }
 

@@ -49,11 +49,15 @@ func TestBacklogFollowsACorrectedTargetWhoseFiltersSelectIt(t *testing.T) {
 	b := Route{MQTT: "b/#", To: "out"}
 
 	for name, edits := range map[string][][]Route{
-		"an added filter":     {{wrong}, {a, b}},
-		"a wider filter":      {{wrong}, {{MQTT: "#", To: "out"}}},
-		"a target in use":     {{wrong, b}, {a, b}},
-		"two wrong targets":   {{{MQTT: "b/#", To: "other"}, wrong}, {a, b}},
-		"a second correction": {{wrong, {MQTT: "b/#", To: "other"}}, {{MQTT: "#", To: "other"}}, {{MQTT: "#", To: "out"}}},
+		"an added filter":   {{wrong}, {a, b}},
+		"a wider filter":    {{wrong}, {{MQTT: "#", To: "out"}}},
+		"a target in use":   {{wrong, b}, {a, b}},
+		"two wrong targets": {{{MQTT: "b/#", To: "other"}, wrong}, {a, b}},
+		"a second correction": {
+			{wrong, {MQTT: "b/#", To: "other"}},
+			{{MQTT: "#", To: "other"}},
+			{{MQTT: "#", To: "out"}},
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -142,7 +146,11 @@ func TestBacklogThatSeveralWrongTargetsLeaveIsReportedAndCanBeMoved(t *testing.T
 
 func TestRoutesContinueAfterTheLossOfTheirPlans(t *testing.T) {
 	t.Parallel()
-	for name, value := range map[string][]byte{"lost": nil, "undecodable": []byte("[{"), "without passes": []byte("[{}]")} {
+	for name, value := range map[string][]byte{
+		"lost":           nil,
+		"undecodable":    []byte("[{"),
+		"without passes": []byte("[{}]"),
+	} {
 		t.Run(name, func(t *testing.T) {
 			routes := []Route{{MQTT: "a/#", To: "out"}, {MQTT: "b/#", To: "out"}}
 			fx := newMQTTFixture(t, routes[0])
@@ -182,7 +190,8 @@ func TestRemovalReportsItsBacklogBesideAFormerQueueOfTheSameName(t *testing.T) {
 	o := fx.up.opts
 	o.Routes = nil
 	effects, err := Effects(t.Context(), fx.up.broker, o)
-	if err != nil || len(effects) != 1 || !strings.Contains(effects[0], "to public/default/two: its backlog of 2 messages is kept") {
+	if err != nil || len(effects) != 1 ||
+		!strings.Contains(effects[0], "to public/default/two: its backlog of 2 messages is kept") {
 		t.Errorf("got %q, %v", effects, err)
 	}
 }

@@ -76,12 +76,14 @@ func (fx *mqttFixture) crash(routes ...Route) {
 func (fx *mqttFixture) send(first int, keys ...string) {
 	fx.t.Helper()
 	if len(keys) == 1 {
-		fx.put("mqtt", &pulsarpb.MessageMetadata{PartitionKey: &keys[0]}, edge.EntryMetadata{}, []byte(strconv.Itoa(first)))
+		fx.put("mqtt", &pulsarpb.MessageMetadata{PartitionKey: &keys[0]}, edge.EntryMetadata{},
+			[]byte(strconv.Itoa(first)))
 		return
 	}
 	var payload []byte
 	for i, key := range keys {
-		payload, _ = wire.AppendSingle(payload, &pulsarpb.SingleMessageMetadata{PartitionKey: &key}, []byte(strconv.Itoa(first+i)))
+		payload, _ = wire.AppendSingle(payload, &pulsarpb.SingleMessageMetadata{PartitionKey: &key},
+			[]byte(strconv.Itoa(first+i)))
 	}
 	n := int32(len(keys))
 	meta := &pulsarpb.MessageMetadata{NumMessagesInBatch: &n}
@@ -141,7 +143,9 @@ func (m *routeModel) apply(routes []Route) {
 	for n, key := range m.keys {
 		high := map[string]bool{}
 		for _, r := range routes {
-			if r.MQTT.Match(key) && !slices.ContainsFunc(r.Except, func(e string) bool { return filter.Match(e, key) }) {
+			if r.MQTT.Match(key) && !slices.ContainsFunc(r.Except, func(e string) bool {
+				return filter.Match(e, key)
+			}) {
 				high[r.To] = high[r.To] || r.Priority == route.PriorityHigh
 			}
 		}
@@ -192,7 +196,10 @@ func TestTargetsHoldExactlyTheSelectedMessagesAcrossEditsAndCrashes(t *testing.T
 			}
 			routes := randomRoutes()
 			fx := newMQTTFixture(t, routes...)
-			m := routeModel{selected: map[string]map[int]bool{"x": {}, "y": {}, "z": {}}, priority: map[[2]string]map[bool]bool{}}
+			m := routeModel{
+				selected: map[string]map[int]bool{"x": {}, "y": {}, "z": {}},
+				priority: map[[2]string]map[bool]bool{},
+			}
 			for range 120 {
 				switch step := rng.IntN(25); {
 				case step < 2:
@@ -309,7 +316,10 @@ func TestSwitchBetweenFromAndMQTTSendsTheBacklogFirstAndOnce(t *testing.T) {
 	t.Parallel()
 	from := Route{From: "mqtt", To: "out"}
 	mqtt := Route{MQTT: "#", To: "out"}
-	for name, routes := range map[string][]Route{"from first": {from, mqtt, from, mqtt}, "mqtt first": {mqtt, from, mqtt, from}} {
+	for name, routes := range map[string][]Route{
+		"from first": {from, mqtt, from, mqtt},
+		"mqtt first": {mqtt, from, mqtt, from},
+	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			fx := newMQTTFixture(t, routes[0])
@@ -345,7 +355,8 @@ func TestSwitchBetweenFromAndMQTTSendsTheBacklogFirstAndOnce(t *testing.T) {
 
 func TestPauseOfOneRouteHoldsTheQueueThatItShares(t *testing.T) {
 	t.Parallel()
-	fx := newMQTTFixture(t, Route{MQTT: "a/#", To: "out"}, Route{MQTT: "b/#", To: "out"}, Route{MQTT: "b/alarm", To: "out", Priority: route.PriorityHigh})
+	fx := newMQTTFixture(t, Route{MQTT: "a/#", To: "out"}, Route{MQTT: "b/#", To: "out"},
+		Route{MQTT: "b/alarm", To: "out", Priority: route.PriorityHigh})
 	fx.setPaused("b/#", true)
 	fx.send(1, "b/1")
 	fx.send(0, "b/alarm")
@@ -372,8 +383,12 @@ func TestCopierSkipsDownlinkAndLocalMessagesAndCountsUnreadableKeys(t *testing.T
 	fx := newMQTTFixture(t, Route{MQTT: "#", To: "out", Provenance: route.ProvenanceFull})
 	key := proto.String("a")
 	fx.put("mqtt", &pulsarpb.MessageMetadata{PartitionKey: key}, edge.EntryMetadata{Downlink: true}, []byte("down"))
-	fx.put("mqtt", &pulsarpb.MessageMetadata{PartitionKey: key, ReplicateTo: []string{wire.LocalCluster}}, edge.EntryMetadata{}, []byte("local"))
-	encrypted := &pulsarpb.MessageMetadata{NumMessagesInBatch: proto.Int32(2), EncryptionKeys: []*pulsarpb.EncryptionKeys{{Key: key, Value: []byte("k")}}}
+	fx.put("mqtt", &pulsarpb.MessageMetadata{PartitionKey: key, ReplicateTo: []string{wire.LocalCluster}},
+		edge.EntryMetadata{}, []byte("local"))
+	encrypted := &pulsarpb.MessageMetadata{
+		NumMessagesInBatch: proto.Int32(2),
+		EncryptionKeys:     []*pulsarpb.EncryptionKeys{{Key: key, Value: []byte("k")}},
+	}
 	fx.put("mqtt", encrypted, edge.EntryMetadata{Messages: 2, Batch: true, Encrypted: true}, []byte("ciphertext"))
 	fx.send(0, "a")
 	fx.settle()
@@ -449,7 +464,9 @@ func TestEditOnAFullDiskTakesEffectOnceThereIsSpace(t *testing.T) {
 	fx.store.Fail(edge.ErrStoreFull)
 	fx.reload(Route{MQTT: "#", To: "out"})
 	fx.cloud.until(t, "a warning", func() bool {
-		return slices.ContainsFunc(new(fx.up.Status()).Problems(), func(p edge.Problem) bool { return strings.Contains(p.Message, "failed to queue") })
+		return slices.ContainsFunc(new(fx.up.Status()).Problems(), func(p edge.Problem) bool {
+			return strings.Contains(p.Message, "failed to queue")
+		})
 	})
 	fx.store.Fail(nil)
 	fx.settle()
@@ -461,7 +478,11 @@ func TestChunkedMessageIsCopiedWhole(t *testing.T) {
 	fx := newMQTTFixture(t, Route{MQTT: "a", To: "out"})
 	for i := range int32(3) {
 		meta := &pulsarpb.MessageMetadata{
-			PartitionKey: proto.String("a"), Uuid: proto.String("u"), ChunkId: &i, NumChunksFromMsg: proto.Int32(3), TotalChunkMsgSize: proto.Int32(3),
+			PartitionKey:      proto.String("a"),
+			Uuid:              proto.String("u"),
+			ChunkId:           &i,
+			NumChunksFromMsg:  proto.Int32(3),
+			TotalChunkMsgSize: proto.Int32(3),
 		}
 		fx.put("mqtt", meta, edge.EntryMetadata{Chunk: edge.Chunk{UUID: "u", ID: i, Total: 3}}, []byte{'0' + byte(i)})
 	}
@@ -473,7 +494,10 @@ func TestMQTTRoutesThatConflictAreRefused(t *testing.T) {
 	t.Parallel()
 	fx := mqttFixture{layout: &pattern.Layout{On: true, Default: mustName(t, "mqtt")}}
 	for want, routes := range map[string][]Route{
-		"shares a queue":       {{MQTT: "a/#", To: "out"}, {MQTT: "b/#", To: "out", Compression: route.CompressionZstd}},
+		"shares a queue": {
+			{MQTT: "a/#", To: "out"},
+			{MQTT: "b/#", To: "out", Compression: route.CompressionZstd},
+		},
 		"already forwards all": {{MQTT: "a/#", To: "out"}, {From: "*", To: "out"}},
 		"cannot be used with":  {{MQTT: "a/#", Forward: route.ForwardAcknowledged, Subscription: "s"}},
 	} {
@@ -492,7 +516,8 @@ func TestDeletionOfAnUnusedQueueIsNoError(t *testing.T) {
 	fx.reload(Route{MQTT: "a/#", To: "out", Priority: route.PriorityHigh})
 	fx.eventually("the normal queue and its forwarder to end", func() bool {
 		fx.up.deleteUnused()
-		return len(fx.broker.RouteQueues()) == 1 && len(fx.up.forwarders()) == 1 && fx.broker.Exists(fx.up.forwarders()[0].name)
+		return len(fx.broker.RouteQueues()) == 1 && len(fx.up.forwarders()) == 1 &&
+			fx.broker.Exists(fx.up.forwarders()[0].name)
 	})
 	if last := fx.up.Status().LastError; last.Reason != "" {
 		t.Errorf("last error = %+v, want none", last)

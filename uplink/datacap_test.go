@@ -46,7 +46,8 @@ func TestDataCap(t *testing.T) {
 		t.Errorf("want one warning, got %+v", p)
 	}
 	if wait := (100 - s.Sent) * 30_000; st.DataCap.Later < wait*9/10 || st.DataCap.Later > wait*11/10 {
-		t.Errorf("%d bytes are deferred to the next month, want about the size of %d messages", st.DataCap.Later, 100-s.Sent)
+		t.Errorf("%d bytes are deferred to the next month, want about the size of %d messages",
+			st.DataCap.Later, 100-s.Sent)
 	}
 	clock.Store(mustTime("2027-01-01 00:01").Unix())
 	if s := fx.awaitDrained("in-a"); s.Duplicates != 0 || s.Sent != 100 {

@@ -90,8 +90,11 @@ func (u *Uplink) resend(ctx context.Context, e *dlq.Entry) (linkDown bool, err e
 }
 
 // sendOne sends a frame with a temporary producer, to the partition of its key, and waits for the receipt. A duplicate
-// receipt counts as success, because an earlier attempt has stored it. linkDown reports that a failure is not specific to the frame.
-func (u *Uplink) sendOne(ctx context.Context, target edge.TopicName, producer string, f *remote.Frame) (linkDown bool, err error) {
+// receipt counts as success, because an earlier attempt has stored it. linkDown reports that a failure is not specific
+// to the frame.
+func (u *Uplink) sendOne(
+	ctx context.Context, target edge.TopicName, producer string, f *remote.Frame,
+) (linkDown bool, err error) {
 	size := len(f.Payload) + headerSize(f.Header)
 	if delay := reserveRate(u.limiter, size, time.Now()); delay > 0 && !async.Sleep(ctx, delay) {
 		return true, api.RequestErrorf("timed out waiting for the rate limit")
@@ -104,7 +107,11 @@ func (u *Uplink) sendOne(ctx context.Context, target edge.TopicName, producer st
 	if partitions > 0 {
 		target = target.WithPartition(wire.JavaStringHash(f.Header.GetPartitionKey()) % partitions)
 	}
-	pr, err := u.pool.OpenProducer(ctx, remote.ProducerOptions{Topic: target.String(), Name: producer, Schema: f.Schema})
+	pr, err := u.pool.OpenProducer(ctx, remote.ProducerOptions{
+		Topic:  target.String(),
+		Name:   producer,
+		Schema: f.Schema,
+	})
 	if err != nil {
 		return u.describeSendFailure(err, began)
 	}
@@ -120,7 +127,10 @@ func (u *Uplink) sendOne(ctx context.Context, target edge.TopicName, producer st
 	case errors.As(err, new(*remote.TooSlowError)): // each further attempt would hold up the routes again
 		return true, api.RequestErrorf("%v; retry it when the link is faster", err)
 	case pr.Context().Err() != nil:
-		return true, api.RequestErrorf("the cloud has not confirmed it (%v); the message is kept, and a retry is safe if the cloud has deduplication enabled", err)
+		return true,
+			api.RequestErrorf(
+				"the cloud has not confirmed it (%v); the message is kept, and a retry is safe if the cloud has deduplication enabled",
+				err)
 	}
 	return u.describeSendFailure(err, began)
 }
@@ -142,7 +152,9 @@ func (u *Uplink) frameOfDeadLetter(ctx context.Context, e *dlq.Entry) (*remote.F
 	header.ProducerName = nil
 	header.PublishTime = nil
 	header.SequenceId = &index
-	header.Properties = slices.DeleteFunc(header.Properties, func(p *pulsarpb.KeyValue) bool { return strings.HasPrefix(p.GetKey(), dlq.PropertyPrefix) })
+	header.Properties = slices.DeleteFunc(header.Properties, func(p *pulsarpb.KeyValue) bool {
+		return strings.HasPrefix(p.GetKey(), dlq.PropertyPrefix)
+	})
 	if text := e.Info["deliver"]; text != "" {
 		at, err := strconv.ParseInt(text, 10, 64)
 		if err != nil {
@@ -168,9 +180,11 @@ func (u *Uplink) frameOfDeadLetter(ctx context.Context, e *dlq.Entry) (*remote.F
 	return f, u.compress(f, r.Compression, false)
 }
 
-// schemaOfDeadLetter returns the schema of a dead letter, or else that of its route r, or nil. r may be nil. It marks an
-// empty payload in header as a null value if the route's schema requires that.
-func (u *Uplink) schemaOfDeadLetter(ctx context.Context, e *dlq.Entry, r *route.Rule, header *pulsarpb.MessageMetadata) (*schemaState, error) {
+// schemaOfDeadLetter returns the schema of a dead letter, or else that of its route r, or nil. r may be nil. It marks
+// an empty payload in header as a null value if the route's schema requires that.
+func (u *Uplink) schemaOfDeadLetter(
+	ctx context.Context, e *dlq.Entry, r *route.Rule, header *pulsarpb.MessageMetadata,
+) (*schemaState, error) {
 	if version := e.Info["schema"]; version != "" {
 		source, err := edge.ParseTopicName(e.Info["topic"])
 		if err != nil {
@@ -189,7 +203,11 @@ func (u *Uplink) schemaOfDeadLetter(ctx context.Context, e *dlq.Entry, r *route.
 	m := wire.SingleMessage{Payload: e.Payload, NullValue: header.GetNullValue()}
 	encrypted := len(header.EncryptionKeys) > 0
 	if !encrypted {
-		stored := &wire.Message{Payload: e.Payload, Compression: header.GetCompression(), UncompressedSize: header.GetUncompressedSize()}
+		stored := &wire.Message{
+			Payload:          e.Payload,
+			Compression:      header.GetCompression(),
+			UncompressedSize: header.GetUncompressedSize(),
+		}
 		it, err := u.unpacker.Iterate(stored, max(u.opts.MaxUncompressedSize, len(e.Payload)))
 		if err != nil {
 			return nil, api.RequestErrorf("it cannot be decoded within a quarter of limits.memory: %v", err)

@@ -24,7 +24,8 @@ import (
 func (fx *fixture) deadLetters(n int) []wire.Message {
 	fx.t.Helper()
 	got := make(receiver, 1000)
-	c, err := fx.topic("wayside.dlq").Subscribe(fx.context(), edge.SubscribeOptions{Name: "look", Epoch: -1, Start: &edge.Earliest}, got, local.Peer)
+	c, err := fx.topic("wayside.dlq").Subscribe(fx.context(),
+		edge.SubscribeOptions{Name: "look", Epoch: -1, Start: &edge.Earliest}, got, local.Peer)
 	if err != nil {
 		fx.t.Fatal(err)
 	}
@@ -61,10 +62,15 @@ func TestUndecodableEntriesAreDeadLettered(t *testing.T) {
 	fx := newFixture(t, nil)
 	fx.publish("in-a", 0, 1)
 	key := &pulsarpb.EncryptionKeys{Key: proto.String("k"), Value: []byte("v")}
-	fx.put("in-a", &pulsarpb.MessageMetadata{EncryptionKeys: []*pulsarpb.EncryptionKeys{key}, NumMessagesInBatch: proto.Int32(1), Compression: pulsarpb.CompressionType_LZ4.Enum()},
+	fx.put("in-a", &pulsarpb.MessageMetadata{
+		EncryptionKeys:     []*pulsarpb.EncryptionKeys{key},
+		NumMessagesInBatch: proto.Int32(1),
+		Compression:        pulsarpb.CompressionType_LZ4.Enum(),
+	},
 		edge.EntryMetadata{Encrypted: true, Batch: true}, []byte("sealed"))
 	three := int32(3)
-	fx.put("in-a", &pulsarpb.MessageMetadata{NumMessagesInBatch: &three}, edge.EntryMetadata{Messages: 3, Batch: true}, []byte("no batch at all"))
+	fx.put("in-a", &pulsarpb.MessageMetadata{NumMessagesInBatch: &three}, edge.EntryMetadata{Messages: 3, Batch: true},
+		[]byte("no batch at all"))
 	fx.put("in-a", &pulsarpb.MessageMetadata{}, edge.EntryMetadata{}, []byte("1"))
 	frames := fx.expect("out-a", 2)
 	if last := frames[1].meta.GetSequenceId(); last != 5 {
@@ -75,7 +81,8 @@ func TestUndecodableEntriesAreDeadLettered(t *testing.T) {
 	}
 	all := fx.deadLetters(2)
 	reason := reasonOf(t, &all[0])
-	if !strings.Contains(reason, "encrypted batch") || string(all[0].Payload) != "sealed" || all[0].EncryptionKeys != 1 {
+	if !strings.Contains(reason, "encrypted batch") || string(all[0].Payload) != "sealed" ||
+		all[0].EncryptionKeys != 1 {
 		t.Errorf("%q: %+v", reason, all[0])
 	}
 	if reason := reasonOf(t, &all[1]); reason == "" || all[1].Batch {
@@ -94,7 +101,11 @@ func TestDeadLetterIsStoredOnce(t *testing.T) {
 	fx := newFixture(t, nil)
 	fx.cloud.set(func() { fx.cloud.refuse = deny(pulsarpb.ServerError_ServiceNotReady) })
 	key := &pulsarpb.EncryptionKeys{Key: proto.String("k"), Value: []byte("v")}
-	fx.put("in-a", &pulsarpb.MessageMetadata{EncryptionKeys: []*pulsarpb.EncryptionKeys{key}, NumMessagesInBatch: proto.Int32(1), Compression: pulsarpb.CompressionType_LZ4.Enum()},
+	fx.put("in-a", &pulsarpb.MessageMetadata{
+		EncryptionKeys:     []*pulsarpb.EncryptionKeys{key},
+		NumMessagesInBatch: proto.Int32(1),
+		Compression:        pulsarpb.CompressionType_LZ4.Enum(),
+	},
 		edge.EntryMetadata{Encrypted: true, Batch: true}, []byte("sealed"))
 	fx.status("in-a", func(s TopicStatus) bool { return s.DeadLetters == 1 })
 	o := fx.up.opts
@@ -116,7 +127,11 @@ func createDeadLetters(t *testing.T, fx *fixture) (allow func()) {
 	fx.cloud.set(func() { fx.cloud.onSend = refusing(2, 5, 7) })
 	fx.publish("in-a", 0, 10)
 	key := &pulsarpb.EncryptionKeys{Key: proto.String("k"), Value: []byte("v")}
-	fx.put("in-a", &pulsarpb.MessageMetadata{EncryptionKeys: []*pulsarpb.EncryptionKeys{key}, NumMessagesInBatch: proto.Int32(1), Compression: pulsarpb.CompressionType_LZ4.Enum()},
+	fx.put("in-a", &pulsarpb.MessageMetadata{
+		EncryptionKeys:     []*pulsarpb.EncryptionKeys{key},
+		NumMessagesInBatch: proto.Int32(1),
+		Compression:        pulsarpb.CompressionType_LZ4.Enum(),
+	},
 		edge.EntryMetadata{Encrypted: true, Batch: true}, []byte("sealed"))
 	fx.status("in-a", func(s TopicStatus) bool { return s.DeadLetters == 4 && s.Backlog == 0 })
 	return func() { fx.cloud.set(func() { fx.cloud.onSend = nil }) }
@@ -151,8 +166,11 @@ func TestListDeadLetters(t *testing.T) {
 		t.Fatalf("%+v", all)
 	}
 	m := all.Messages[1]
-	if m.Index != "5" || m.DeadLetterTopic != "persistent://public/default/dead-a" || m.Topic != "persistent://public/default/in-a" ||
-		m.Target != "persistent://public/default/out-a" || m.Reason != "the cloud refused a send with NotAllowedError: injected error" || m.Size != 1 || m.NotRetryable != "" || m.Downlink {
+	if m.Index != "5" || m.DeadLetterTopic != "persistent://public/default/dead-a" ||
+		m.Topic != "persistent://public/default/in-a" ||
+		m.Target != "persistent://public/default/out-a" ||
+		m.Reason != "the cloud refused a send with NotAllowedError: injected error" || m.Size != 1 ||
+		m.NotRetryable != "" || m.Downlink {
 		t.Errorf("%+v", m)
 	}
 	s := all.Messages[3]
@@ -270,7 +288,9 @@ func TestRetryDeadLetterWithoutReceipt(t *testing.T) {
 		t.Errorf("got %d dead letters, want 4", len(left.Messages))
 	}
 	fx.cloud.until(t, "the producer of the retry to close", func() bool {
-		return !slices.ContainsFunc(slices.Collect(maps.Keys(fx.cloud.names)), func(name string) bool { return before[name] == nil })
+		return !slices.ContainsFunc(slices.Collect(maps.Keys(fx.cloud.names)), func(name string) bool {
+			return before[name] == nil
+		})
 	})
 	fx.cloud.set(func() { fx.cloud.onSend = nil })
 	if _, _, err := fx.up.RetryDeadLetter(fx.context(), "", ids[0]); err != nil {
@@ -280,7 +300,8 @@ func TestRetryDeadLetterWithoutReceipt(t *testing.T) {
 		t.Errorf("the cloud has %q", got)
 	}
 	fx.cloud.stop()
-	if _, linkDown, err := fx.up.RetryDeadLetter(fx.context(), "", ids[1]); err == nil || !linkDown || !strings.Contains(err.Error(), "cannot be reached") {
+	if _, linkDown, err := fx.up.RetryDeadLetter(fx.context(), "", ids[1]); err == nil || !linkDown ||
+		!strings.Contains(err.Error(), "cannot be reached") {
 		t.Errorf("without a cloud: %v, %v", linkDown, err)
 	}
 }
@@ -304,7 +325,8 @@ func TestLargeCompressedDeadLetterIsRetriedIntact(t *testing.T) {
 	}
 	frames := fx.cloud.frames(t, "out-a", 1)
 	got := messagesOf(frames)[0]
-	if got.payload != string(payload) || got.key != "k" || frames[0].meta.EncryptionKeys != nil || frames[0].meta.EncryptionParam != nil {
+	if got.payload != string(payload) || got.key != "k" || frames[0].meta.EncryptionKeys != nil ||
+		frames[0].meta.EncryptionParam != nil {
 		t.Errorf("the cloud has %d bytes with the header %v", len(got.payload), frames[0].meta)
 	}
 }

@@ -50,7 +50,8 @@ func (f *forwarder) reportDeduplication(before *progress.State) {
 	}
 
 	if f.progress.Unproven < before.Unproven {
-		f.reporter.countRepeated(f.progress.Repeated-before.Repeated, "they were resent to a cloud topic that does not deduplicate")
+		f.reporter.countRepeated(f.progress.Repeated-before.Repeated,
+			"they were resent to a cloud topic that does not deduplicate")
 		f.reporter.setProgress(&f.progress.State, false)
 		f.source.save(nil)
 	}

@@ -63,7 +63,8 @@ func (u *Uplink) TopicDeleted(name edge.TopicName, totals topic.Totals) {
 		u.forget(name, id) // its losses would count twice
 		u.deleted.add(name.NamespaceName(), route, missing)
 		if n := missing[edge.DropDeleted]; n > 0 {
-			u.opts.Logger.Warn("a deleted topic held messages that will never reach the cloud", "topic", name.String(), "route", route, "messages", n)
+			u.opts.Logger.Warn("a deleted topic held messages that will never reach the cloud",
+				"topic", name.String(), "route", route, "messages", n)
 		}
 	}
 }

@@ -38,7 +38,11 @@ func TestDownlinkKeepsNullEmptyAndDelayedMessages(t *testing.T) {
 	f := startFakeSource(t)
 	due := time.Now().Add(time.Hour).UnixMilli()
 	f.publish(
-		cloudEntry(&pulsarpb.MessageMetadata{NullValue: proto.Bool(true), PartitionKey: proto.String("AP8="), PartitionKeyB64Encoded: proto.Bool(true)}, nil),
+		cloudEntry(&pulsarpb.MessageMetadata{
+			NullValue:              proto.Bool(true),
+			PartitionKey:           proto.String("AP8="),
+			PartitionKeyB64Encoded: proto.Bool(true),
+		}, nil),
 		plainEntry(""),
 		cloudEntry(&pulsarpb.MessageMetadata{DeliverAtTime: &due}, []byte("later")),
 	)
@@ -74,7 +78,9 @@ func TestDownlinkComparesWholeDeviceID(t *testing.T) {
 func TestReplyWithDownlinkPropertiesIsForwarded(t *testing.T) {
 	t.Parallel()
 	fx := newFixture(t, nil)
-	fx.put("in-a", &pulsarpb.MessageMetadata{Properties: []*pulsarpb.KeyValue{local.Property(downlink.SourceProperty, "cloud:1:2")}}, edge.EntryMetadata{}, []byte("0"))
+	fx.put("in-a", &pulsarpb.MessageMetadata{
+		Properties: []*pulsarpb.KeyValue{local.Property(downlink.SourceProperty, "cloud:1:2")},
+	}, edge.EntryMetadata{}, []byte("0"))
 	fx.publish("in-a", 1, 2)
 	if s := fx.status("in-a", func(s TopicStatus) bool { return s.Sent+s.Returned == 2 }); s.Returned != 0 {
 		t.Fatalf("%d messages were not forwarded", s.Returned)
@@ -119,7 +125,8 @@ func TestDownlinkDropsRedeliveredEntries(t *testing.T) {
 func TestDownlinkStoresOnlyUnacknowledgedPartOfBatch(t *testing.T) {
 	t.Parallel()
 	f := startFakeSource(t)
-	f.add(sourceEntry{data: batchEntry("0", "1", "2", "3"), ackSet: []int64{0b1010}}, sourceEntry{data: batchEntry("4"), ackSet: []int64{0}})
+	f.add(sourceEntry{data: batchEntry("0", "1", "2", "3"), ackSet: []int64{0b1010}},
+		sourceEntry{data: batchEntry("4"), ackSet: []int64{0}})
 	fx := newDownlinkFixture(t, f.url(), "t", nil)
 	fx.eventually("all acknowledgements", f.allAcked)
 	fx.wantPayloads("landing", "1", "3")
@@ -176,7 +183,8 @@ func TestDownlinkRequestsEntryDamagedInTransitAgain(t *testing.T) {
 	f := startFakeSource(t)
 	damaged := plainEntry("1")
 	damaged[len(damaged)-1] ^= 1
-	f.add(sourceEntry{data: plainEntry("0")}, sourceEntry{data: plainEntry("1"), first: damaged}, sourceEntry{data: plainEntry("2")})
+	f.add(sourceEntry{data: plainEntry("0")}, sourceEntry{data: plainEntry("1"), first: damaged},
+		sourceEntry{data: plainEntry("2")})
 	fx := newDownlinkFixture(t, f.url(), "t", nil)
 	fx.eventually("all acknowledgements", f.allAcked)
 	fx.wantPayloads("landing", "0", "1", "2")
@@ -200,13 +208,19 @@ func TestDownlinkFollowsRedirectThroughProxy(t *testing.T) {
 		})
 	}
 	answer(service, &pulsarpb.CommandLookupTopicResponse{
-		Response: pulsarpb.CommandLookupTopicResponse_Redirect.Enum(), BrokerServiceUrl: proto.String(other.url()), Authoritative: proto.Bool(true),
+		Response:         pulsarpb.CommandLookupTopicResponse_Redirect.Enum(),
+		BrokerServiceUrl: proto.String(other.url()),
+		Authoritative:    proto.Bool(true),
 	})
 	answer(other, &pulsarpb.CommandLookupTopicResponse{
-		Response: pulsarpb.CommandLookupTopicResponse_Connect.Enum(), BrokerServiceUrl: proto.String("pulsar://127.0.0.1:2"), ProxyThroughServiceUrl: proto.Bool(true),
+		Response:               pulsarpb.CommandLookupTopicResponse_Connect.Enum(),
+		BrokerServiceUrl:       proto.String("pulsar://127.0.0.1:2"),
+		ProxyThroughServiceUrl: proto.Bool(true),
 	})
 	service.publish(plainEntry("0"))
-	fx := newDownlinkFixture(t, "pulsar://127.0.0.1:1,"+service.listener.Addr().String(), "t", func(o *Options) { o.Listener = "outside" })
+	fx := newDownlinkFixture(t, "pulsar://127.0.0.1:1,"+service.listener.Addr().String(), "t", func(o *Options) {
+		o.Listener = "outside"
+	})
 	fx.downlinkStatus(received(1))
 	q := other.seen(pulsarpb.BaseCommand_LOOKUP)[0].GetLookupTopic()
 	if !q.GetAuthoritative() || q.GetAdvertisedListenerName() != "outside" {
@@ -228,13 +242,16 @@ func TestDownlinkAnswersChallengeAndResubscribes(t *testing.T) {
 	f.publish(plainEntry("0"))
 	fx.downlinkStatus(received(1))
 	f.locked(func() { _ = f.consumer.Send(&pulsarpb.CommandAuthChallenge{}) }) // a failure shows below
-	fx.eventually("the authentication response", func() bool { return len(f.seen(pulsarpb.BaseCommand_AUTH_RESPONSE)) == 1 })
+	fx.eventually("the authentication response", func() bool {
+		return len(f.seen(pulsarpb.BaseCommand_AUTH_RESPONSE)) == 1
+	})
 	got := f.seen(pulsarpb.BaseCommand_AUTH_RESPONSE)[0].GetAuthResponse().GetResponse()
 	if got.GetAuthMethodName() != "token" || string(got.GetAuthData()) != "token-2" {
 		t.Errorf("authentication response: %v", got)
 	}
 	f.locked(func() {
-		_ = f.consumer.Send(&pulsarpb.CommandCloseConsumer{ConsumerId: &f.consumerID, RequestId: proto.Uint64(0)}) // likewise
+		// likewise
+		_ = f.consumer.Send(&pulsarpb.CommandCloseConsumer{ConsumerId: &f.consumerID, RequestId: proto.Uint64(0)})
 		f.consumer = nil
 	})
 	f.publish(plainEntry("1"))
@@ -267,10 +284,14 @@ func TestDownlinkDeadLettersMessageWithUnavailableSchema(t *testing.T) {
 	f.locked(func() {
 		f.intercept = func(p *wiretest.Peer, c *pulsarpb.BaseCommand) bool {
 			return c.GetType() == pulsarpb.BaseCommand_GET_SCHEMA &&
-				p.Send(&pulsarpb.CommandGetSchemaResponse{RequestId: c.GetGetSchema().RequestId, ErrorCode: pulsarpb.ServerError_UnknownError.Enum()}) == nil
+				p.Send(&pulsarpb.CommandGetSchemaResponse{
+					RequestId: c.GetGetSchema().RequestId,
+					ErrorCode: pulsarpb.ServerError_UnknownError.Enum(),
+				}) == nil
 		}
 	})
-	f.publish(cloudEntry(&pulsarpb.MessageMetadata{SchemaVersion: make([]byte, 8)}, []byte("typed")), plainEntry("next"))
+	f.publish(cloudEntry(&pulsarpb.MessageMetadata{SchemaVersion: make([]byte, 8)}, []byte("typed")),
+		plainEntry("next"))
 	fx := newDownlinkFixture(t, f.url(), "t", nil)
 	fx.eventually("all acknowledgements", f.allAcked)
 	fx.wantPayloads("landing", "next")
@@ -332,25 +353,51 @@ func invalidEntries() []invalidEntry {
 		{name: "batch with trailing bytes", data: batchOf(1, append(single, single...)), reason: "after the last"},
 		{name: "batch of none", data: batchOf(0, single), reason: "batch claims 0", scripted: true},
 		{name: "batch of 2^31-1", data: batchOf(math.MaxInt32, single), reason: "batch claims 2147483647"},
-		{name: "batch of -2^31", data: batchOf(math.MinInt32, single), reason: "batch claims -2147483648", scripted: true},
+		{
+			name:     "batch of -2^31",
+			data:     batchOf(math.MinInt32, single),
+			reason:   "batch claims -2147483648",
+			scripted: true,
+		},
 		{name: "batch of 5000 in one", data: batchOf(5000, single), reason: "batch claims 5000"},
 		{name: "zlib bomb", data: compressed(pulsarpb.CompressionType_ZLIB, 256<<20, zeros), reason: "limits.memory"},
 		{name: "zlib bomb that lies", data: compressed(pulsarpb.CompressionType_ZLIB, 10, zeros), reason: "ZLIB"},
 		{name: "bad lz4", data: compressed(pulsarpb.CompressionType_LZ4, 100, []byte("\xff\xff")), reason: "LZ4"},
 		{name: "bad zstd", data: compressed(pulsarpb.CompressionType_ZSTD, 100, []byte("no")), reason: "ZSTD"},
-		{name: "snappy of 4 GiB", data: compressed(pulsarpb.CompressionType_SNAPPY, 100, []byte("\xff\xff\xff\xff\x0f")), reason: "SNAPPY"},
+		{
+			name:   "snappy of 4 GiB",
+			data:   compressed(pulsarpb.CompressionType_SNAPPY, 100, []byte("\xff\xff\xff\xff\x0f")),
+			reason: "SNAPPY",
+		},
 		{name: "unknown codec", data: compressed(9, 0, nil), reason: "compression type 9", scripted: true},
 		{name: "negative chunk total", data: chunkEntry("u", 0, 2, -1, "x"), reason: "chunk 0 of 2"},
 		{name: "chunk total of 2 GiB", data: chunkEntry("u", 0, 2, math.MaxInt32, "x"), reason: "chunked message of"},
 		{name: "2^31-1 chunks", data: chunkEntry("u", 0, math.MaxInt32, 100, "x"), reason: "chunk 0 of"},
 		{name: "chunk without UUID", data: chunkEntry("", 0, 2, 2, "x"), reason: "UUID"},
-		{name: "chunked batch", data: cloudEntry(&meta{Uuid: proto.String("u"), NumChunksFromMsg: proto.Int32(2), NumMessagesInBatch: proto.Int32(1)}, single), reason: "chunk and a batch"},
-		{name: "too many properties", data: cloudEntry(&meta{Properties: properties}, []byte("x")), reason: "properties"},
+		{
+			name: "chunked batch",
+			data: cloudEntry(&meta{
+				Uuid:               proto.String("u"),
+				NumChunksFromMsg:   proto.Int32(2),
+				NumMessagesInBatch: proto.Int32(1),
+			}, single),
+			reason: "chunk and a batch",
+		},
+		{
+			name:   "too many properties",
+			data:   cloudEntry(&meta{Properties: properties}, []byte("x")),
+			reason: "properties",
+		},
 		{name: "too many batched properties", data: batchOf(1, windowFull), reason: "properties"},
 		{name: "marker", data: cloudEntry(&meta{MarkerType: proto.Int32(21)}, nil), reason: "marker", scripted: true},
 		{name: "wrong checksum", data: damaged, reason: "checksum", scripted: true},
 		{name: "no metadata", data: []byte("abc"), reason: "malformed metadata", scripted: true},
-		{name: "cut broker metadata", data: []byte("\x0e\x02\xff\xff\xff\xff"), reason: "broker entry metadata", scripted: true},
+		{
+			name:     "cut broker metadata",
+			data:     []byte("\x0e\x02\xff\xff\xff\xff"),
+			reason:   "broker entry metadata",
+			scripted: true,
+		},
 	}
 }
 
@@ -427,7 +474,8 @@ func FuzzDownlinkEntry(f *testing.F) {
 		}
 		for _, e := range stored {
 			m, _ := parseEntry(t, &e)
-			if len(e.Data) > wire.MaxFrame(256)-1024 || !e.Meta.Downlink || e.Meta.Messages != m.NumMessages || e.Meta.Marker != 0 {
+			if len(e.Data) > wire.MaxFrame(256)-1024 || !e.Meta.Downlink ||
+				e.Meta.Messages != m.NumMessages || e.Meta.Marker != 0 {
 				t.Errorf("stored %d bytes with %+v", len(e.Data), e.Meta)
 			}
 			if m.EncryptionKeys == 0 && !m.IsChunk() && (m.Batch || m.UncompressedSize > 0) {
@@ -460,14 +508,22 @@ func FuzzDownlinkFrames(f *testing.F) {
 	id := &pulsarpb.MessageIdData{LedgerId: proto.Uint64(1), EntryId: proto.Uint64(math.MaxUint64)}
 	message := frame(&pulsarpb.CommandMessage{ConsumerId: zero, MessageId: id}, plainEntry("x"))
 	f.Add(uint8(0), []byte("HTTP/1.1 400 Bad Request\r\n\r\n"))
-	f.Add(uint8(1), frame(&pulsarpb.CommandPartitionedTopicMetadataResponse{RequestId: zero, Partitions: proto.Uint32(math.MaxUint32)}, nil))
-	f.Add(uint8(2), frame(&pulsarpb.CommandLookupTopicResponse{RequestId: zero, BrokerServiceUrl: proto.String("%")}, nil))
+	f.Add(uint8(1), frame(&pulsarpb.CommandPartitionedTopicMetadataResponse{
+		RequestId:  zero,
+		Partitions: proto.Uint32(math.MaxUint32),
+	}, nil))
+	f.Add(uint8(2),
+		frame(&pulsarpb.CommandLookupTopicResponse{RequestId: zero, BrokerServiceUrl: proto.String("%")}, nil))
 	f.Add(uint8(3), message)
 	f.Add(uint8(4), message)
 	f.Add(uint8(4), message[:len(message)-1])
 	f.Add(uint8(4), frame(&pulsarpb.CommandMessage{ConsumerId: proto.Uint64(9), MessageId: id}, nil))
 	f.Add(uint8(4), []byte("\x7f\xff\xff\xf0\x7f\xff\xff\xe0\x08\x09\x4a"))
-	f.Add(uint8(4), frame(&pulsarpb.CommandError{RequestId: zero, Error: pulsarpb.ServerError_UnknownError.Enum(), Message: proto.String("x")}, nil))
+	f.Add(uint8(4), frame(&pulsarpb.CommandError{
+		RequestId: zero,
+		Error:     pulsarpb.ServerError_UnknownError.Enum(),
+		Message:   proto.String("x"),
+	}, nil))
 	f.Fuzz(func(t *testing.T, step uint8, data []byte) {
 		if bytes.Contains(data, []byte("//")) {
 			t.Skip("a broker URL could send traffic to another machine")
@@ -513,7 +569,10 @@ func TestDownlinkMovesToAClusterThatSendsReadersNothing(t *testing.T) {
 			}
 			if request := cmd.GetGetLastMessageId(); request != nil && readers[p] {
 				last := &pulsarpb.MessageIdData{LedgerId: proto.Uint64(8), EntryId: proto.Uint64(0)}
-				return p.Send(&pulsarpb.CommandGetLastMessageIdResponse{RequestId: request.RequestId, LastMessageId: last}) == nil
+				return p.Send(&pulsarpb.CommandGetLastMessageIdResponse{
+					RequestId:     request.RequestId,
+					LastMessageId: last,
+				}) == nil
 			}
 			return readers[p] && cmd.GetFlow() != nil
 		}

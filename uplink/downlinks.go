@@ -42,7 +42,9 @@ func (s *downlinkSet) rules() (all []*route.DownlinkRule) {
 
 // WritesTo reports whether a downlink stores its messages in a topic. u may be nil.
 func (u *Uplink) WritesTo(name edge.TopicName) bool {
-	return u != nil && slices.ContainsFunc(u.downlinks.workers(), func(w *runningDownlink) bool { return w.rule.Target == name })
+	return u != nil && slices.ContainsFunc(u.downlinks.workers(), func(w *runningDownlink) bool {
+		return w.rule.Target == name
+	})
 }
 
 // incidents returns the sums of the counters for health since the start, including those of removed downlinks.
@@ -108,7 +110,9 @@ func (u *Uplink) startDownlinkLocked(d *route.DownlinkRule) *runningDownlink {
 	cfg := *u.downlinkConfig
 	w := &runningDownlink{Worker: downlink.NewWorker(d, u.opts.Clock()), rule: d, done: make(chan struct{})}
 	cfg.Context, w.stop = context.WithCancel(u.run)
-	earlier := slices.DeleteFunc(slices.Clone(s.stopping), func(o *runningDownlink) bool { return o.rule.Source != d.Source })
+	earlier := slices.DeleteFunc(slices.Clone(s.stopping), func(o *runningDownlink) bool {
+		return o.rule.Source != d.Source
+	})
 	u.wg.Go(func() {
 		defer close(w.done)
 		for _, o := range earlier {

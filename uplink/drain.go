@@ -79,7 +79,8 @@ func (u *Uplink) oldestUnsent(name edge.TopicName, cursor string) edge.Position 
 	} else if err != nil {
 		return edge.Earliest
 	}
-	next, _ := t.Subscriptions().Unacked(u.run, route.SubscriptionPrefix+cursor, edge.Earliest, 1) // a deleted one has none
+	// a deleted one has none
+	next, _ := t.Subscriptions().Unacked(u.run, route.SubscriptionPrefix+cursor, edge.Earliest, 1)
 	if len(next) == 0 {
 		return edge.Latest
 	}

@@ -103,10 +103,11 @@ const lastRunKey = "uplink/last-run"
 
 // lastRun holds the settings of the last start that state in the cloud depends on.
 type lastRun struct {
-	URL       string                  `json:"url,omitempty"`
-	FirstURL  string                  `json:"firstUrl,omitempty"` // see openedKey
-	EdgeID    string                  `json:"edge,omitempty"`
-	Downlinks map[string]lastDownlink `json:"downlinks,omitempty"` // Downlinks is indexed by downlinkKey, and keeps removed ones.
+	URL      string `json:"url,omitempty"`
+	FirstURL string `json:"firstUrl,omitempty"` // see openedKey
+	EdgeID   string `json:"edge,omitempty"`
+	// Downlinks is indexed by downlinkKey, and keeps removed ones.
+	Downlinks map[string]lastDownlink `json:"downlinks,omitempty"`
 }
 
 type lastDownlink struct {
@@ -203,22 +204,30 @@ func Effects(ctx context.Context, b *broker.Broker, o Options) (effects []string
 	}
 	_ = copiers.prepare(ctx, t) // the edit itself reports an unreadable source
 	effects = slices.Compact(append(copierEffects(b, copiers.plans, t), priorityEffects(ctx, b, copiers.plans, t)...))
-	changes, _ := binding.Preview(ctx, b, t, binding.CountBacklogs) // unreadable cursors must not stop an edit, and BindAll reports them
+	// unreadable cursors must not stop an edit, and BindAll reports them
+	changes, _ := binding.Preview(ctx, b, t, binding.CountBacklogs)
 	for _, c := range changes {
-		if c.Topic.IsRouteQueue() && (c.Kind == binding.Continued || (c.Kind == binding.Suspended && !wasActive(copiers.plans, c.Topic))) {
+		if c.Topic.IsRouteQueue() &&
+			(c.Kind == binding.Continued || (c.Kind == binding.Suspended && !wasActive(copiers.plans, c.Topic))) {
 			continue
 		}
 		effects = append(effects, describeChange(&c, t.QueueFilters))
 	}
 	for _, c := range pauses.inherited(t, changes) {
-		effects = append(effects, fmt.Sprintf("route %s is paused like route %s; resume it with wayside uplink resume %[1]s", c.Route, c.Former))
+		effects = append(effects,
+			fmt.Sprintf("route %s is paused like route %s; resume it with wayside uplink resume %[1]s",
+				c.Route, c.Former))
 	}
 	last := o.loadLastRun()
 	if o.URL != "" && last.URL != "" && o.URL != last.URL {
-		effects = append(effects, fmt.Sprintf("the backlog and all new messages go to %s; what %s has confirmed is not sent again", o.URL, last.URL))
+		effects = append(effects,
+			fmt.Sprintf("the backlog and all new messages go to %s; what %s has confirmed is not sent again",
+				o.URL, last.URL))
 	}
 	if o.URL != "" && last.EdgeID != "" && o.EdgeID != last.EdgeID {
-		effects = append(effects, fmt.Sprintf("the routes continue at their positions as device %s; unconfirmed sends finish as %s", o.EdgeID, last.EdgeID))
+		effects = append(effects,
+			fmt.Sprintf("the routes continue at their positions as device %s; unconfirmed sends finish as %s",
+				o.EdgeID, last.EdgeID))
 	}
 	return slices.Concat(effects, dlq.Effects(ctx, b, t), last.downlinkEffects(t)), nil
 }
@@ -237,26 +246,35 @@ func describeChange(c *binding.Change, filters edge.QueueFilters) string {
 	case binding.Created:
 		return fmt.Sprintf("route %s starts on %s with the messages that are still stored", c.Route, topics)
 	case binding.Continued:
-		return fmt.Sprintf("route %s starts on %s after the messages that were sent to the same target or discarded earlier", c.Route, topics)
+		return fmt.Sprintf(
+			"route %s starts on %s after the messages that were sent to the same target or discarded earlier",
+			c.Route, topics)
 	case binding.TakenOver:
-		return fmt.Sprintf("route %s continues on %s where route %s stopped; nothing is sent again", c.Route, topics, c.Former)
+		return fmt.Sprintf("route %s continues on %s where route %s stopped; nothing is sent again",
+			c.Route, topics, c.Former)
 	case binding.Retargeted:
 		return fmt.Sprintf("route %s has a new target for %s (%s instead of %s): its %s and all new ones go there, "+
 			"except those in flight; nothing is sent again",
 			c.Route, topics, short(c.To), short(c.From), backlog)
 	case binding.Resumed:
-		return fmt.Sprintf("route %s forwards %s again: first its kept %s, then the later messages that are still stored", c.Route, topics, backlog)
+		return fmt.Sprintf(
+			"route %s forwards %s again: first its kept %s, then the later messages that are still stored",
+			c.Route, topics, backlog)
 	case binding.Deleted:
-		return fmt.Sprintf("the cursor of route %s on %s is deleted, because another one serves the same target", c.Route, topics)
+		return fmt.Sprintf("the cursor of route %s on %s is deleted, because another one serves the same target",
+			c.Route, topics)
 	}
 	if c.Topic.IsRouteQueue() { // a route of this name may go on with another target
 		topics += " to " + short(c.From)
 	}
 	if c.Messages == 0 {
-		return fmt.Sprintf("route %s no longer forwards %s: it has no backlog there and collects nothing new", c.Route, topics)
+		return fmt.Sprintf("route %s no longer forwards %s: it has no backlog there and collects nothing new",
+			c.Route, topics)
 	}
-	return fmt.Sprintf("route %s no longer forwards %s: its %s is kept and collects nothing new; send it as wayside uplink status describes, "+
-		"or discard it with %s", c.Route, topics, backlog, edge.CommandLine("wayside uplink routes delete", c.Route))
+	return fmt.Sprintf(
+		"route %s no longer forwards %s: its %s is kept and collects nothing new; send it as wayside uplink status describes, "+
+			"or discard it with %s", c.Route, topics, backlog,
+		edge.CommandLine("wayside uplink routes delete", c.Route))
 }
 
 // downlinkEffects describes how the downlinks of t differ from those of the last run.
@@ -269,11 +287,16 @@ func (l *lastRun) downlinkEffects(t *route.Table) (effects []string) {
 		switch {
 		case old.Subscription == "":
 		case i < 0:
-			effects = append(effects, fmt.Sprintf("no downlink reads the subscription %s on the cloud topic %s any more: it keeps collecting there "+
-				"until you restore the downlink, or run pulsar-admin topics unsubscribe -s %[1]s %[2]s", old.Subscription, old.Source))
+			effects = append(effects,
+				fmt.Sprintf(
+					"no downlink reads the subscription %s on the cloud topic %s any more: it keeps collecting there "+
+						"until you restore the downlink, or run pulsar-admin topics unsubscribe -s %[1]s %[2]s",
+					old.Subscription, old.Source))
 		case downlinkKey(t.Downlinks[i]) != key:
-			effects = append(effects, fmt.Sprintf("downlink %s continues at its position and writes to %s; what it has copied stays where it is",
-				old.Source, t.Downlinks[i].Label()))
+			effects = append(effects,
+				fmt.Sprintf(
+					"downlink %s continues at its position and writes to %s; what it has copied stays where it is",
+					old.Source, t.Downlinks[i].Label()))
 		}
 	}
 	for _, d := range t.Downlinks {
@@ -283,11 +306,14 @@ func (l *lastRun) downlinkEffects(t *route.Table) (effects []string) {
 		switch old := l.Downlinks[downlinkKey(d)]; {
 		case l.URL == "" || slices.ContainsFunc(slices.Collect(maps.Values(l.Downlinks)), isRead):
 		case old.Subscription == "":
-			effects = append(effects, fmt.Sprintf("downlink %s starts with the messages that wait on the subscription %s; "+
-				"if the cloud does not have it, the downlink creates it at the %s message", d.Source, d.Subscription, d.Start))
+			effects = append(effects,
+				fmt.Sprintf("downlink %s starts with the messages that wait on the subscription %s; "+
+					"if the cloud does not have it, the downlink creates it at the %s message",
+					d.Source, d.Subscription, d.Start))
 		default:
-			effects = append(effects, fmt.Sprintf("downlink %s reads the subscription %s, which takes over the messages that wait on %s; "+
-				"keep that one until the downlink has connected", d.Source, d.Subscription, old.Subscription))
+			effects = append(effects,
+				fmt.Sprintf("downlink %s reads the subscription %s, which takes over the messages that wait on %s; "+
+					"keep that one until the downlink has connected", d.Source, d.Subscription, old.Subscription))
 		}
 	}
 	return effects

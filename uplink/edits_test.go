@@ -80,7 +80,8 @@ func TestEditedRouteKeepsCursorAndProducerName(t *testing.T) {
 		fx := newEditFixture(t, Route{From: "*"})
 		n := 0
 		for _, routes := range [][]Route{
-			{{From: "t"}}, {{Name: "x", From: "public/*/t"}}, {{From: "t"}, {From: "*"}}, {{From: "*"}, {From: "t"}}, {{From: "u"}, {From: "t"}}, nil,
+			{{From: "t"}}, {{Name: "x", From: "public/*/t"}}, {{From: "t"}, {From: "*"}}, {{From: "*"}, {From: "t"}},
+			{{From: "u"}, {From: "t"}}, nil,
 		} {
 			fx.publish("t", n, n+10)
 			n += 10
@@ -297,7 +298,9 @@ func TestRandomEditsDeliverEachMessageOnce(t *testing.T) {
 			fx.cloud.set(func() { fx.cloud.onSend = nil })
 			fx.edit(false, layouts[2]...)
 			for _, topic := range []string{"a", "b"} {
-				fx.cloud.until(t, "all cursors to drain", func() bool { return fx.topic(topic).Stats().BacklogSize == 0 })
+				fx.cloud.until(t, "all cursors to drain", func() bool {
+					return fx.topic(topic).Stats().BacklogSize == 0
+				})
 				var got []string
 				fx.cloud.until(t, "all messages", func() bool {
 					got = nil
@@ -371,7 +374,9 @@ func TestRouteSkipsWhatADownlinkHasStored(t *testing.T) {
 	t.Parallel()
 	f := startFakeSource(t)
 	f.publish(plainEntry("one"), plainEntry("two"))
-	fx := newDownlinkFixture(t, f.url(), "commands-{edge}", func(o *Options) { o.Routes = []Route{{From: "*", To: "commands-{edge}"}} })
+	fx := newDownlinkFixture(t, f.url(), "commands-{edge}", func(o *Options) {
+		o.Routes = []Route{{From: "*", To: "commands-{edge}"}}
+	})
 	fx.eventually("the route to skip both messages", func() bool {
 		topics := fx.up.Status().Topics
 		return len(topics) == 1 && topics[0].Returned == 2 && topics[0].Backlog == 0

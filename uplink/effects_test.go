@@ -34,14 +34,26 @@ func TestEffectsDescribeAnEditAndChangeNothing(t *testing.T) {
 		{func(o *Options) { o.Routes = []Route{{From: "*", To: "x"}} }, []string{
 			"route any has a new target for public/default/a and 1 other topic (public/default/x instead of public/default/a): its backlog of 5 messages",
 		}},
-		{func(o *Options) { o.Routes = []Route{{From: "*"}, {From: "b", To: "x"}} }, []string{"route b starts on public/default/b"}},
+		{
+			func(o *Options) { o.Routes = []Route{{From: "*"}, {From: "b", To: "x"}} },
+			[]string{"route b starts on public/default/b"},
+		},
 		{func(o *Options) { o.URL = "" }, []string{
 			"route any no longer forwards public/default/a and 1 other topic: its backlog of 5 messages is kept",
 			"no downlink reads the subscription wayside.edge-1 on the cloud topic persistent://public/default/commands any more",
 		}},
-		{func(o *Options) { o.URL = "pulsar://other:1" }, []string{"the backlog and all new messages go to pulsar://other:1"}},
-		{func(o *Options) { o.Downlinks = []Downlink{o.Downlinks[0], {From: "new"}} }, []string{"downlink persistent://public/default/new starts with"}},
-		{func(o *Options) { o.Downlinks = []Downlink{{From: "commands", To: "a/b/d"}} }, []string{"downlink persistent://public/default/commands continues"}},
+		{
+			func(o *Options) { o.URL = "pulsar://other:1" },
+			[]string{"the backlog and all new messages go to pulsar://other:1"},
+		},
+		{
+			func(o *Options) { o.Downlinks = []Downlink{o.Downlinks[0], {From: "new"}} },
+			[]string{"downlink persistent://public/default/new starts with"},
+		},
+		{
+			func(o *Options) { o.Downlinks = []Downlink{{From: "commands", To: "a/b/d"}} },
+			[]string{"downlink persistent://public/default/commands continues"},
+		},
 		{func(o *Options) { o.EdgeID = "new" }, []string{
 			"the routes continue at their positions as device new", "no downlink reads the subscription wayside.edge-1",
 			"downlink persistent://public/default/commands reads the subscription wayside.new",
@@ -75,11 +87,14 @@ func TestEffectsAccountForADeletedRoute(t *testing.T) {
 		t.Fatal(err)
 	}
 	fx.edit(false, typo)
-	fx.status("t", func(s TopicStatus) bool { return strings.HasSuffix(s.Target, "typo") && s.counted && s.State.Failing() })
+	fx.status("t", func(s TopicStatus) bool {
+		return strings.HasSuffix(s.Target, "typo") && s.counted && s.State.Failing()
+	})
 	o := fx.up.opts
 	o.Routes = []Route{right}
 	got, err := Effects(fx.context(), fx.broker, o)
-	if err != nil || len(got) != 2 || !strings.HasPrefix(got[0], "route t starts on public/default/t after the messages that") ||
+	if err != nil || len(got) != 2 ||
+		!strings.HasPrefix(got[0], "route t starts on public/default/t after the messages that") ||
 		!strings.Contains(got[1], "its backlog of 3 messages is kept") {
 		t.Errorf("got %q, %v", got, err)
 	}

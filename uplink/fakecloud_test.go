@@ -27,28 +27,31 @@ type fakeCloud struct {
 	proxied   bool   // lookups tell the client to connect through its service URL; guarded by mu
 	running   sync.WaitGroup
 
-	mu             sync.Mutex
-	changed        chan struct{} // closed and replaced after every state change
-	peers          map[*wiretest.Peer]*connCloser
-	topics         map[string]*fakeTopic
-	names          map[string]*wiretest.Peer // owner of topic and producer name
-	accepts        int
-	creations      int
-	requests       map[pulsarpb.BaseCommand_Type]int
-	ignore         func(*wiretest.Received) bool          // selects commands that get no answer
-	override       func(*wiretest.Received) proto.Message // a result other than nil replaces the usual answer
-	logins         []string                               // auth method and data of each CONNECT
-	deny           string                                 // error for CONNECT, in which {data} is the auth data; "" accepts
-	owners         map[string]string                      // URL returned by lookups, by topic
-	writeOnly      bool                                   // subscriptions are refused
-	noDedup        bool                                   // sequence IDs are not remembered
-	failedReads    int                                    // the number of subscriptions that fail next
-	busyName       string                                 // a producer name that another client holds
-	partitions     uint32
-	schemas        []*pulsarpb.Schema
-	maxMessageSize int32                                                    // advertised max message size, 0 for the default
+	mu        sync.Mutex
+	changed   chan struct{} // closed and replaced after every state change
+	peers     map[*wiretest.Peer]*connCloser
+	topics    map[string]*fakeTopic
+	names     map[string]*wiretest.Peer // owner of topic and producer name
+	accepts   int
+	creations int
+	requests  map[pulsarpb.BaseCommand_Type]int
+	ignore    func(*wiretest.Received) bool          // selects commands that get no answer
+	override  func(*wiretest.Received) proto.Message // a result other than nil replaces the usual answer
+	logins    []string                               // auth method and data of each CONNECT
+	// error for CONNECT, in which {data} is the auth data; "" accepts
+	deny        string
+	owners      map[string]string // URL returned by lookups, by topic
+	writeOnly   bool              // subscriptions are refused
+	noDedup     bool              // sequence IDs are not remembered
+	failedReads int               // the number of subscriptions that fail next
+	busyName    string            // a producer name that another client holds
+	partitions  uint32
+	schemas     []*pulsarpb.Schema
+	// advertised max message size, 0 for the default
+	maxMessageSize int32
 	refuse         func(topic string) (code pulsarpb.ServerError, bad bool) // rejects producers
-	onSend         func(s *fakeSend) fakeAnswer                             // decides the answer to a SEND; nil sends receipts
+	// decides the answer to a SEND; nil sends receipts
+	onSend func(s *fakeSend) fakeAnswer
 
 	refusal      string                        // the message of a rejected producer, "" for a default
 	refuseSchema func(*pulsarpb.Schema) string // returns the error message, "" to accept
@@ -127,8 +130,13 @@ func startFakeCloud(t *testing.T) *fakeCloud {
 
 func startFakeCloudOn(t *testing.T, l net.Listener, scheme string) *fakeCloud {
 	fc := &fakeCloud{
-		l: l, scheme: scheme, changed: make(chan struct{}), peers: map[*wiretest.Peer]*connCloser{},
-		topics: map[string]*fakeTopic{}, names: map[string]*wiretest.Peer{}, requests: map[pulsarpb.BaseCommand_Type]int{},
+		l:        l,
+		scheme:   scheme,
+		changed:  make(chan struct{}),
+		peers:    map[*wiretest.Peer]*connCloser{},
+		topics:   map[string]*fakeTopic{},
+		names:    map[string]*wiretest.Peer{},
+		requests: map[pulsarpb.BaseCommand_Type]int{},
 	}
 	fc.running.Go(fc.accept)
 	t.Cleanup(fc.stop)
@@ -236,12 +244,20 @@ func (c *fakeConn) handle(got *wiretest.Received) error {
 		deny := strings.ReplaceAll(c.deny, "{data}", string(got.GetConnect().GetAuthData()))
 		c.mu.Unlock()
 		if deny != "" {
-			return c.p.Send(&pulsarpb.CommandError{RequestId: proto.Uint64(0), Error: pulsarpb.ServerError_AuthenticationError.Enum(), Message: &deny})
+			return c.p.Send(&pulsarpb.CommandError{
+				RequestId: proto.Uint64(0),
+				Error:     pulsarpb.ServerError_AuthenticationError.Enum(),
+				Message:   &deny,
+			})
 		}
 		if largest == 0 {
 			largest = wire.DefaultMaxMessageSize
 		}
-		return c.p.Send(&pulsarpb.CommandConnected{ServerVersion: proto.String("stub"), ProtocolVersion: proto.Int32(20), MaxMessageSize: &largest})
+		return c.p.Send(&pulsarpb.CommandConnected{
+			ServerVersion:   proto.String("stub"),
+			ProtocolVersion: proto.Int32(20),
+			MaxMessageSize:  &largest,
+		})
 	case pulsarpb.BaseCommand_PING:
 		return c.p.Send(&pulsarpb.CommandPong{})
 	case pulsarpb.BaseCommand_PARTITIONED_METADATA:
@@ -265,8 +281,12 @@ func (c *fakeConn) handle(got *wiretest.Received) error {
 			}
 		})
 		return c.p.Send(&pulsarpb.CommandLookupTopicResponse{
-			BrokerServiceUrl: &advertised, BrokerServiceUrlTls: &advertised, Authoritative: proto.Bool(true), ProxyThroughServiceUrl: &proxied,
-			Response: pulsarpb.CommandLookupTopicResponse_Connect.Enum(), RequestId: got.GetLookupTopic().RequestId,
+			BrokerServiceUrl:       &advertised,
+			BrokerServiceUrlTls:    &advertised,
+			Authoritative:          proto.Bool(true),
+			ProxyThroughServiceUrl: &proxied,
+			Response:               pulsarpb.CommandLookupTopicResponse_Connect.Enum(),
+			RequestId:              got.GetLookupTopic().RequestId,
 		})
 	case pulsarpb.BaseCommand_PRODUCER:
 		return c.producer(got.GetProducer())
@@ -307,7 +327,11 @@ func (c *fakeConn) producer(q *pulsarpb.CommandProducer) error {
 		if code == pulsarpb.ServerError_UnknownError {
 			return fmt.Errorf("hang up")
 		}
-		return c.p.Send(&pulsarpb.CommandError{RequestId: q.RequestId, Error: &code, Message: proto.String(cmp.Or(c.refusal, "injected error"))})
+		return c.p.Send(&pulsarpb.CommandError{
+			RequestId: q.RequestId,
+			Error:     &code,
+			Message:   proto.String(cmp.Or(c.refusal, "injected error")),
+		})
 	}
 	c.peers[c.p].confirm(q.GetProducerId())
 	c.names[q.GetTopic()+name] = c.p
@@ -318,7 +342,12 @@ func (c *fakeConn) producer(q *pulsarpb.CommandProducer) error {
 			highest = high
 		}
 	}
-	return c.p.Send(&pulsarpb.CommandProducerSuccess{RequestId: q.RequestId, ProducerName: &name, LastSequenceId: &highest, ProducerReady: proto.Bool(true)})
+	return c.p.Send(&pulsarpb.CommandProducerSuccess{
+		RequestId:      q.RequestId,
+		ProducerName:   &name,
+		LastSequenceId: &highest,
+		ProducerReady:  proto.Bool(true),
+	})
 }
 
 // read serves a read-back. Entries are in ledger 1, numbered from 0.
@@ -327,10 +356,18 @@ func (c *fakeConn) read(got *wiretest.Received) error {
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		if c.writeOnly || q.GetDurable() {
-			return c.p.Send(&pulsarpb.CommandError{RequestId: q.RequestId, Error: pulsarpb.ServerError_AuthorizationError.Enum(), Message: proto.String("injected error")})
+			return c.p.Send(&pulsarpb.CommandError{
+				RequestId: q.RequestId,
+				Error:     pulsarpb.ServerError_AuthorizationError.Enum(),
+				Message:   proto.String("injected error"),
+			})
 		}
 		if c.failedReads--; c.failedReads >= 0 {
-			return c.p.Send(&pulsarpb.CommandError{RequestId: q.RequestId, Error: pulsarpb.ServerError_MetadataError.Enum(), Message: proto.String("injected error")})
+			return c.p.Send(&pulsarpb.CommandError{
+				RequestId: q.RequestId,
+				Error:     pulsarpb.ServerError_MetadataError.Enum(),
+				Message:   proto.String("injected error"),
+			})
 		}
 		if t := c.topics[q.GetTopic()]; t != nil {
 			c.readAt = min(max(int64(q.GetStartMessageId().GetEntryId()), 0), int64(len(t.frames)))
@@ -339,7 +376,10 @@ func (c *fakeConn) read(got *wiretest.Received) error {
 		return c.p.Send(&pulsarpb.CommandSuccess{RequestId: q.RequestId})
 	}
 	if q := got.GetGetLastMessageId(); q != nil {
-		last := &pulsarpb.MessageIdData{LedgerId: proto.Uint64(1), EntryId: proto.Uint64(uint64(c.readAt + int64(len(c.unread)) - 1))}
+		last := &pulsarpb.MessageIdData{
+			LedgerId: proto.Uint64(1),
+			EntryId:  proto.Uint64(uint64(c.readAt + int64(len(c.unread)) - 1)),
+		}
 		return c.p.Send(&pulsarpb.CommandGetLastMessageIdResponse{RequestId: q.RequestId, LastMessageId: last})
 	}
 	for ; len(c.unread) > 0; c.unread, c.readAt = c.unread[1:], c.readAt+1 {
@@ -357,11 +397,18 @@ func (c *fakeConn) schema(q *pulsarpb.CommandGetOrCreateSchema) error {
 	defer c.mu.Unlock()
 	if c.refuseSchema != nil {
 		if text := c.refuseSchema(q.GetSchema()); text != "" {
-			return c.p.Send(&pulsarpb.CommandGetOrCreateSchemaResponse{RequestId: q.RequestId, ErrorCode: pulsarpb.ServerError_UnknownError.Enum(), ErrorMessage: &text})
+			return c.p.Send(&pulsarpb.CommandGetOrCreateSchemaResponse{
+				RequestId:    q.RequestId,
+				ErrorCode:    pulsarpb.ServerError_UnknownError.Enum(),
+				ErrorMessage: &text,
+			})
 		}
 	}
 	c.schemas = append(c.schemas, q.GetSchema())
-	return c.p.Send(&pulsarpb.CommandGetOrCreateSchemaResponse{RequestId: q.RequestId, SchemaVersion: []byte{0, 0, 0, 0, 0, 0, 0, byte(len(c.schemas))}})
+	return c.p.Send(&pulsarpb.CommandGetOrCreateSchemaResponse{
+		RequestId:     q.RequestId,
+		SchemaVersion: []byte{0, 0, 0, 0, 0, 0, 0, byte(len(c.schemas))},
+	})
 }
 
 func (c *fakeConn) send(got *wiretest.Received) error {
@@ -397,11 +444,19 @@ func (c *fakeConn) send(got *wiretest.Received) error {
 			entry = int64(len(c.topics[o[0]].frames) - 1)
 		}
 	case answerRefusal:
-		return c.p.Send(&pulsarpb.CommandSendError{ProducerId: &q.ProducerID, SequenceId: proto.Uint64(uint64(q.SequenceID)),
-			Error: pulsarpb.ServerError_NotAllowedError.Enum(), Message: proto.String("injected error")})
+		return c.p.Send(&pulsarpb.CommandSendError{
+			ProducerId: &q.ProducerID,
+			SequenceId: proto.Uint64(uint64(q.SequenceID)),
+			Error:      pulsarpb.ServerError_NotAllowedError.Enum(),
+			Message:    proto.String("injected error"),
+		})
 	case answerLongDelay:
-		return c.p.Send(&pulsarpb.CommandSendError{ProducerId: &q.ProducerID, SequenceId: proto.Uint64(uint64(q.SequenceID)),
-			Error: pulsarpb.ServerError_NotAllowedError.Enum(), Message: proto.String("Exceeds max allowed delivery delay of 10000 milliseconds")})
+		return c.p.Send(&pulsarpb.CommandSendError{
+			ProducerId: &q.ProducerID,
+			SequenceId: proto.Uint64(uint64(q.SequenceID)),
+			Error:      pulsarpb.ServerError_NotAllowedError.Enum(),
+			Message:    proto.String("Exceeds max allowed delivery delay of 10000 milliseconds"),
+		})
 	case answerClose:
 		return fmt.Errorf("hang up")
 	}
@@ -444,7 +499,9 @@ func (c *fakeConn) storeLocked(topic, producer string, entry []byte, sequence in
 		for _, p := range s.Properties {
 			properties[string(p.Key)] = string(p.Value)
 		}
-		frame.messages = append(frame.messages, fakeMessage{string(s.Key), string(s.Payload), properties, s.SequenceID, s.EventTime, s.NullValue})
+		frame.messages = append(frame.messages, fakeMessage{
+			string(s.Key), string(s.Payload), properties, s.SequenceID, s.EventTime, s.NullValue,
+		})
 		return nil
 	})
 	t.frames = append(t.frames, frame)
@@ -576,7 +633,8 @@ func (cc *connCloser) discards(got *wiretest.Received) bool {
 func (fc *fakeCloud) usedTopics() string {
 	fc.mu.Lock()
 	defer fc.mu.Unlock()
-	return strings.ReplaceAll(strings.Join(slices.Sorted(maps.Keys(fc.topics)), " "), "persistent://public/default/", "")
+	return strings.ReplaceAll(strings.Join(slices.Sorted(maps.Keys(fc.topics)), " "),
+		"persistent://public/default/", "")
 }
 
 // refusing refuses every send that has one of the messages with the given indexes.

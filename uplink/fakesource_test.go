@@ -143,17 +143,29 @@ func (f *fakeSource) serve(p *wiretest.Peer) {
 func (f *fakeSource) handle(p *wiretest.Peer, c *pulsarpb.BaseCommand) proto.Message {
 	switch c.GetType() {
 	case pulsarpb.BaseCommand_CONNECT:
-		return &pulsarpb.CommandConnected{ServerVersion: proto.String("feed"), ProtocolVersion: proto.Int32(20), MaxMessageSize: proto.Int32(wire.DefaultMaxMessageSize)}
+		return &pulsarpb.CommandConnected{
+			ServerVersion:   proto.String("feed"),
+			ProtocolVersion: proto.Int32(20),
+			MaxMessageSize:  proto.Int32(wire.DefaultMaxMessageSize),
+		}
 	case pulsarpb.BaseCommand_PING:
 		return &pulsarpb.CommandPong{}
 	case pulsarpb.BaseCommand_PARTITIONED_METADATA:
-		return &pulsarpb.CommandPartitionedTopicMetadataResponse{RequestId: c.GetPartitionMetadata().RequestId, Partitions: proto.Uint32(0)}
+		return &pulsarpb.CommandPartitionedTopicMetadataResponse{
+			RequestId:  c.GetPartitionMetadata().RequestId,
+			Partitions: proto.Uint32(0),
+		}
 	case pulsarpb.BaseCommand_LOOKUP:
 		return &pulsarpb.CommandLookupTopicResponse{
-			RequestId: c.GetLookupTopic().RequestId, BrokerServiceUrl: proto.String(f.url()), Response: pulsarpb.CommandLookupTopicResponse_Connect.Enum(),
+			RequestId:        c.GetLookupTopic().RequestId,
+			BrokerServiceUrl: proto.String(f.url()),
+			Response:         pulsarpb.CommandLookupTopicResponse_Connect.Enum(),
 		}
 	case pulsarpb.BaseCommand_GET_SCHEMA:
-		return &pulsarpb.CommandGetSchemaResponse{RequestId: c.GetGetSchema().RequestId, ErrorCode: pulsarpb.ServerError_TopicNotFound.Enum()}
+		return &pulsarpb.CommandGetSchemaResponse{
+			RequestId: c.GetGetSchema().RequestId,
+			ErrorCode: pulsarpb.ServerError_TopicNotFound.Enum(),
+		}
 	case pulsarpb.BaseCommand_SUBSCRIBE:
 		f.consumer = p
 		f.consumerID = c.GetSubscribe().GetConsumerId()
@@ -167,7 +179,11 @@ func (f *fakeSource) handle(p *wiretest.Peer, c *pulsarpb.BaseCommand) proto.Mes
 		return &pulsarpb.CommandSuccess{RequestId: c.GetCloseConsumer().RequestId}
 	case pulsarpb.BaseCommand_GET_LAST_MESSAGE_ID: // it reports no backlog
 		id := &pulsarpb.MessageIdData{LedgerId: proto.Uint64(7), EntryId: proto.Uint64(0)}
-		return &pulsarpb.CommandGetLastMessageIdResponse{RequestId: c.GetGetLastMessageId().RequestId, LastMessageId: id, ConsumerMarkDeletePosition: id}
+		return &pulsarpb.CommandGetLastMessageIdResponse{
+			RequestId:                  c.GetGetLastMessageId().RequestId,
+			LastMessageId:              id,
+			ConsumerMarkDeletePosition: id,
+		}
 	case pulsarpb.BaseCommand_FLOW:
 		if f.consumer == p {
 			f.permits += int32(c.GetFlow().GetMessagePermits())
@@ -200,7 +216,11 @@ func (f *fakeSource) dispatch() {
 			data = e.first
 			e.first = nil
 		}
-		cmd := &pulsarpb.CommandMessage{ConsumerId: &f.consumerID, AckSet: e.ackSet, MessageId: &pulsarpb.MessageIdData{LedgerId: proto.Uint64(7), EntryId: &id}}
+		cmd := &pulsarpb.CommandMessage{
+			ConsumerId: &f.consumerID,
+			AckSet:     e.ackSet,
+			MessageId:  &pulsarpb.MessageIdData{LedgerId: proto.Uint64(7), EntryId: &id},
+		}
 		if f.consumer.SendEntry(cmd, data) != nil {
 			return
 		}
@@ -258,7 +278,11 @@ func (fx *fixture) storedPayloads(topic string) (all []string) {
 
 // cloudEntry builds an entry and fills in the required metadata that is missing.
 func cloudEntry(meta *pulsarpb.MessageMetadata, payload []byte) []byte {
-	full := &pulsarpb.MessageMetadata{ProducerName: proto.String("app"), SequenceId: proto.Uint64(0), PublishTime: proto.Uint64(1_700_000_000_000)}
+	full := &pulsarpb.MessageMetadata{
+		ProducerName: proto.String("app"),
+		SequenceId:   proto.Uint64(0),
+		PublishTime:  proto.Uint64(1_700_000_000_000),
+	}
 	proto.Merge(full, meta)
 	data, err := wire.Build(full, payload)
 	if err != nil {
@@ -275,13 +299,19 @@ func plainEntry(payload string) []byte {
 func batchEntry(payloads ...string) []byte {
 	var body []byte
 	for _, p := range payloads {
-		body, _ = wire.AppendSingle(body, &pulsarpb.SingleMessageMetadata{PartitionKey: &p}, []byte(p)) // it fails only above 2 GiB
+		// it fails only above 2 GiB
+		body, _ = wire.AppendSingle(body, &pulsarpb.SingleMessageMetadata{PartitionKey: &p}, []byte(p))
 	}
 	return cloudEntry(&pulsarpb.MessageMetadata{NumMessagesInBatch: proto.Int32(int32(len(payloads)))}, body)
 }
 
 func chunkEntry(uuid string, id, of, total int32, payload string) []byte {
-	return cloudEntry(&pulsarpb.MessageMetadata{Uuid: &uuid, ChunkId: &id, NumChunksFromMsg: &of, TotalChunkMsgSize: &total}, []byte(payload))
+	return cloudEntry(&pulsarpb.MessageMetadata{
+		Uuid:              &uuid,
+		ChunkId:           &id,
+		NumChunksFromMsg:  &of,
+		TotalChunkMsgSize: &total,
+	}, []byte(payload))
 }
 
 func storedMeta(t *testing.T, e edge.Entry) *pulsarpb.MessageMetadata {

@@ -231,7 +231,8 @@ func (fx *fixture) put(topic string, meta *pulsarpb.MessageMetadata, entryMeta e
 func (fx *fixture) publish(topic string, from, to int) {
 	fx.t.Helper()
 	for i := from; i < to; i++ {
-		fx.put(topic, &pulsarpb.MessageMetadata{PartitionKey: proto.String(fmt.Sprint("k", i%3))}, edge.EntryMetadata{}, []byte(fmt.Sprint(i)))
+		fx.put(topic, &pulsarpb.MessageMetadata{PartitionKey: proto.String(fmt.Sprint("k", i%3))}, edge.EntryMetadata{},
+			[]byte(fmt.Sprint(i)))
 	}
 }
 
@@ -241,7 +242,9 @@ func (fx *fixture) batch(topic string, from, to int) {
 	var payload []byte
 	single := &pulsarpb.SingleMessageMetadata{}
 	if fx.padding > 0 {
-		single.Properties = []*pulsarpb.KeyValue{{Key: proto.String("padding"), Value: proto.String(strings.Repeat("x", fx.padding))}}
+		single.Properties = []*pulsarpb.KeyValue{
+			{Key: proto.String("padding"), Value: proto.String(strings.Repeat("x", fx.padding))},
+		}
 	}
 	for i := from; i < to; i++ {
 		var err error
@@ -343,7 +346,10 @@ type diskFixture struct {
 }
 
 func newDiskFixture(t *testing.T, dir string, o Options) *diskFixture {
-	fx := &diskFixture{fixture: &fixture{t: t}, log: slog.New(slog.NewTextHandler(logWriter{t}, &slog.HandlerOptions{Level: slog.LevelWarn}))}
+	fx := &diskFixture{
+		fixture: &fixture{t: t},
+		log:     slog.New(slog.NewTextHandler(logWriter{t}, &slog.HandlerOptions{Level: slog.LevelWarn})),
+	}
 	so := boltstore.DefaultOptions()
 	so.Path = dir
 	so.Logger = fx.log
@@ -431,7 +437,9 @@ func backUp(t *testing.T, dir string) (target string) {
 		t.Fatal(err)
 	}
 	defer i.Close()
-	err = boltstore.Restore(target, time.Now(), func(sink boltstore.BackupSink) error { return i.Backup(t.Context(), sink) }, boltstore.RestoreHooks{})
+	err = boltstore.Restore(target, time.Now(), func(sink boltstore.BackupSink) error {
+		return i.Backup(t.Context(), sink)
+	}, boltstore.RestoreHooks{})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -70,7 +70,15 @@ type stream struct {
 // newForwarder returns a forwarder whose goroutine the caller must start.
 func newForwarder(u *Uplink, r *route.Rule, key topicCursorKey, target, deadLetterTopic edge.TopicName) *forwarder {
 	f := &forwarder{interrupts: make(chan struct{}, 1), running: true}
-	f.stream = stream{up: u, link: &u.link, route: r, name: key.topic, target: target, deadLetterTopic: deadLetterTopic, cursorID: key.cursor}
+	f.stream = stream{
+		up:              u,
+		link:            &u.link,
+		route:           r,
+		name:            key.topic,
+		target:          target,
+		deadLetterTopic: deadLetterTopic,
+		cursorID:        key.cursor,
+	}
 	f.ctx, f.stop = context.WithCancel(u.run)
 	f.source.stream = &f.stream
 	f.source.progress = &f.progress
@@ -90,8 +98,8 @@ func (f *forwarder) run() {
 	f.finish()
 }
 
-// step does the next piece of work, and returns false if there is none. Without a producer, that is open and resume. With
-// one, it is send and commit. A failure closes the producer and sets a backoff, so the next step opens a new one.
+// step does the next piece of work, and returns false if there is none. Without a producer, that is open and resume.
+// With one, it is send and commit. A failure closes the producer and sets a backoff, so the next step opens a new one.
 func (f *forwarder) step() (busy bool) {
 	if !f.source.attached() {
 		return f.attach()
@@ -239,7 +247,8 @@ func (f *forwarder) commit(b *batch) {
 	f.reporter.setProgress(&f.progress.State, b.behind)
 }
 
-// abandonSend gives up the unconfirmed batch, whose messages are read again. unsure says whether the cloud may have them.
+// abandonSend gives up the unconfirmed batch, whose messages are read again. unsure says whether the cloud may have
+// them.
 func (f *forwarder) abandonSend(unsure bool) {
 	if f.unconfirmed != nil {
 		f.unconfirmed = nil
@@ -263,7 +272,8 @@ func (f *forwarder) rest() (busy bool) {
 		f.link.slots.noteUse(f.conn.slot, f.conn.lastUsed)
 		wakeAt = flow.Earlier(wakeAt, f.conn.lastUsed.Add(f.link.opts.IdleTimeout))
 	}
-	if f.progress.Next < nextIndex(f.source.topic()) { // also if a followed subscription or a transaction holds the backlog
+	if f.progress.Next < nextIndex(f.source.topic()) {
+		// also if a followed subscription or a transaction holds the backlog
 		wakeAt = flow.Earlier(wakeAt, f.recordDoubtWhenDue())
 	} else {
 		f.waitingSince = time.Time{}
@@ -276,8 +286,8 @@ func (f *forwarder) rest() (busy bool) {
 	return false
 }
 
-// recordDoubtWhenDue saves which sends are in doubt once a backlog has waited for Options.RecordDoubtAfter, and returns when
-// that is, or zero. A start after a crash would otherwise have to assume that the whole backlog was sent.
+// recordDoubtWhenDue saves which sends are in doubt once a backlog has waited for Options.RecordDoubtAfter, and returns
+// when that is, or zero. A start after a crash would otherwise have to assume that the whole backlog was sent.
 func (f *forwarder) recordDoubtWhenDue() time.Time {
 	if f.progress.Exact || !f.source.attached() {
 		return time.Time{}
@@ -427,7 +437,8 @@ func (s *stream) key() topicCursorKey { return topicCursorKey{cursor: s.cursorID
 // forwarderBytes is memoryBytes without the topic names.
 const forwarderBytes = 4500
 
-// memoryBytes estimates what a forwarder takes on a 64-bit platform, with its consumer, its counters and the copies of its topic names.
+// memoryBytes estimates what a forwarder takes on a 64-bit platform, with its consumer, its counters and the copies of
+// its topic names.
 func (s *stream) memoryBytes() int64 {
 	return forwarderBytes + 3*int64(len(s.name.Local)+len(s.target.Local))
 }

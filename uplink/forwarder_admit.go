@@ -65,7 +65,8 @@ func (f *forwarder) admit() *flow.Grant {
 func (f *forwarder) batchLimit(grant *flow.Grant) int {
 	limit := int64(grant.Bytes)
 	for _, bytes := range []int64{
-		int64(f.link.opts.MaxBatchBytes), int64(f.size.cloudMax), int64(f.size.splitMax), rateOf(f.limiter), rateOf(f.link.limiter),
+		int64(f.link.opts.MaxBatchBytes), int64(f.size.cloudMax), int64(f.size.splitMax), rateOf(f.limiter),
+		rateOf(f.link.limiter),
 	} {
 		limit = min(limit, cmp.Or(bytes, math.MaxInt64))
 	}

@@ -30,7 +30,8 @@ type connection struct {
 	unpartitioned  bool // the target had no partitions at the last attempt
 }
 
-// accepts reports whether the producer can send a message. The client caches schemas by their text, and ignores their type.
+// accepts reports whether the producer can send a message. The client caches schemas by their text, and ignores their
+// type.
 func (c *connection) accepts(m *head) bool {
 	if m.run != c.run || m.schema == nil {
 		return m.run == c.run && c.declaredSchema() == nil
@@ -49,7 +50,8 @@ func (c *connection) declaredSchema() *schemaState {
 // producerName returns the name for the messages of a run. It has the lineage of the topic, which a restore keeps.
 func (f *forwarder) producerName(run uint64) string {
 	lineage := edge.Lineage(f.source.topic().IncarnationID())
-	return route.ProducerName(f.progress.EdgeID, f.name.String(), lineage, f.cursorID+"."+strconv.FormatUint(run, 36), f.progress.Generation)
+	return route.ProducerName(f.progress.EdgeID, f.name.String(), lineage, f.cursorID+"."+strconv.FormatUint(run, 36),
+		f.progress.Generation)
 }
 
 // open reports whether it has opened a producer for next. The forwarder must have a slot.
@@ -87,7 +89,10 @@ func (f *forwarder) open(next *head) bool {
 func (f *forwarder) openProducer() (err error) {
 	f.conn.confirmedEnd = 0
 	f.conn.producer, err = f.link.pool.OpenProducer(f.ctx, remote.ProducerOptions{
-		Topic: f.progress.Target, Name: f.producerName(f.conn.run), Schema: f.conn.declaredSchema().remote(), OnLost: f.interrupt,
+		Topic:  f.progress.Target,
+		Name:   f.producerName(f.conn.run),
+		Schema: f.conn.declaredSchema().remote(),
+		OnLost: f.interrupt,
 	})
 	return err
 }
@@ -95,7 +100,8 @@ func (f *forwarder) openProducer() (err error) {
 // openRoundTrips is the number of requests with which the client opens a producer.
 const openRoundTrips = 3
 
-// takeSlot reports whether the forwarder has a slot for a producer. If not, it has a place in the queue, and the grant wakes it.
+// takeSlot reports whether the forwarder has a slot for a producer. If not, it has a place in the queue, and the grant
+// wakes it.
 func (f *forwarder) takeSlot() bool {
 	if f.conn.slot == nil {
 		f.conn.slot = f.link.slots.request(f.route.High(), f.interrupt)
@@ -105,7 +111,8 @@ func (f *forwarder) takeSlot() bool {
 	return granted
 }
 
-// awaitAttempt returns the permission of the circuit breaker and the gate for an attempt to connect, or nil after it has waited.
+// awaitAttempt returns the permission of the circuit breaker and the gate for an attempt to connect, or nil after it
+// has waited.
 func (f *forwarder) awaitAttempt() *remote.Ticket {
 	pool := f.link.pool
 	now := time.Now()
@@ -146,7 +153,8 @@ func (f *forwarder) openRank(now time.Time) time.Time {
 		return now.Add(-2 * headStart)
 	case f.retry.openFailed: // a topic that hangs must not delay the others
 		return now.Add(f.link.opts.OperationTimeout)
-	case backlog.Messages <= smallBacklog: // on a slow link, the topics with a backlog take minutes to open their producers
+	case backlog.Messages <= smallBacklog:
+		// on a slow link, the topics with a backlog take minutes to open their producers
 		return now.Add(-headStart)
 	}
 	return now
@@ -156,7 +164,8 @@ func (f *forwarder) openRank(now time.Time) time.Time {
 var errNoPartition = errors.New("the partitions of the cloud topic have changed")
 
 // choosePartition sets the cloud topic and the edge ID for the producer of next. While a send is in doubt, they stay
-// those of that send. It asks for the partitions, because a producer on a missing one would create a topic that nobody reads.
+// those of that send. It asks for the partitions, because a producer on a missing one would create a topic that nobody
+// reads.
 func (f *forwarder) choosePartition(next *head) (err error) {
 	stored, _ := edge.ParseTopicName(f.progress.Target) // an invalid one is replaced
 	target, k := stored.Partition()

@@ -28,7 +28,8 @@ func TestRefusedTopicWaits(t *testing.T) {
 	fx.publish("in-b", 0, 5)
 	fx.expect("out-b", 5)
 	s := fx.status("in-a", inState(api.Refused))
-	if s.Reason != "the cloud does not allow producing to this topic (injected error)" || s.Backlog != 5 || s.OldestAge < 0 {
+	if s.Reason != "the cloud does not allow producing to this topic (injected error)" ||
+		s.Backlog != 5 || s.OldestAge < 0 {
 		t.Errorf("%+v", s)
 	}
 	if all := fx.up.Status(); all.State != api.Refused || all.Reason != s.Reason {
@@ -161,7 +162,9 @@ func TestSuccessEndsBackoffOfRefusedTopics(t *testing.T) {
 		o.RefusedBackoffMax = 1000 * time.Hour
 	})
 	fx.cloud.set(func() {
-		fx.cloud.refuse = func(string) (pulsarpb.ServerError, bool) { return pulsarpb.ServerError_AuthorizationError, true }
+		fx.cloud.refuse = func(string) (pulsarpb.ServerError, bool) {
+			return pulsarpb.ServerError_AuthorizationError, true
+		}
 	})
 	for i := range topics {
 		fx.publish(fmt.Sprint("in-", i), 0, 3)

@@ -42,8 +42,8 @@ func (f *forwarder) storeDeadLetter(d *deadLetter) error {
 	return nil
 }
 
-// deadLetterChunks dead-letters the chunks of an incomplete message. Later indexes may be dead-lettered already, so they
-// need a producer name of their own.
+// deadLetterChunks dead-letters the chunks of an incomplete message. Later indexes may be dead-lettered already, so
+// they need a producer name of their own.
 func (f *forwarder) deadLetterChunks(c *chunkedMessage) {
 	if f.retry.local && !f.awaitBackoff() {
 		return
@@ -51,7 +51,8 @@ func (f *forwarder) deadLetterChunks(c *chunkedMessage) {
 	s := &f.source
 	f.deadLetters.writer.Close()
 	defer f.deadLetters.writer.Close()
-	reason := fmt.Sprintf("it is a chunk of a message of which only %d chunks arrived within %v", len(c.chunks), f.link.opts.ChunkTimeout)
+	reason := fmt.Sprintf("it is a chunk of a message of which only %d chunks arrived within %v",
+		len(c.chunks), f.link.opts.ChunkTimeout)
 	for ; len(c.chunks) > 0; c.chunks = c.chunks[1:] {
 		e, err := s.topic().Entry(f.ctx, c.chunks[0])
 		var d *deadLetter
@@ -99,7 +100,12 @@ func (f *forwarder) writeDeadLetter(d *deadLetter, id string) error {
 
 // deadLetterOf returns the dead letter of a message, with the fields that a retry needs.
 func (s *source) deadLetterOf(m *message, reason string) (*deadLetter, error) {
-	d := &deadLetter{Frame: remote.Frame{Header: m.unbatchedHeader(), Payload: m.Payload}, first: m.index(), last: m.index(), reason: reason}
+	d := &deadLetter{
+		Frame:  remote.Frame{Header: m.unbatchedHeader(), Payload: m.Payload},
+		first:  m.index(),
+		last:   m.index(),
+		reason: reason,
+	}
 	source := s.sourceName()
 	if m.schema != nil { // a retry looks it up by this name
 		source = s.name.Source()
@@ -111,15 +117,22 @@ func (s *source) deadLetterOf(m *message, reason string) (*deadLetter, error) {
 		d.addProperty("deliver", strconv.FormatInt(*at, 10))
 	}
 	s.describe(d, source, m.entry.Position)
-	return d, s.link.compress(&d.Frame, route.CompressionNone, m.isLargeAndCompressed()) // uncompressed, it might exceed limits.message_size
+	// uncompressed, it might exceed limits.message_size
+	return d, s.link.compress(&d.Frame, route.CompressionNone, m.isLargeAndCompressed())
 }
 
 // deadLetterOfEntry returns the dead letter of a whole entry. A readable chunk or encrypted message keeps its header.
 // Any other entry becomes the payload of a new one.
 func (s *source) deadLetterOfEntry(e *edge.Entry, reason string) (*deadLetter, error) {
-	d := &deadLetter{Frame: remote.Frame{Header: &pulsarpb.MessageMetadata{}, Payload: e.Data}, first: e.Index, last: e.LastIndex(), reason: reason}
+	d := &deadLetter{
+		Frame:  remote.Frame{Header: &pulsarpb.MessageMetadata{}, Payload: e.Data},
+		first:  e.Index,
+		last:   e.LastIndex(),
+		reason: reason,
+	}
 	var m wire.Message
-	if (e.Meta.Encrypted || e.Meta.Chunk.IsChunk()) && m.ParseStored(e.Data) == nil && m.ListItems <= wire.MaxListItems {
+	if (e.Meta.Encrypted || e.Meta.Chunk.IsChunk()) && m.ParseStored(e.Data) == nil &&
+		m.ListItems <= wire.MaxListItems {
 		if err := proto.Unmarshal(m.Metadata, d.Header); err != nil {
 			return nil, err
 		}

@@ -97,7 +97,8 @@ func (f *forwarder) onOpened() {
 	}
 }
 
-// onReceipt forgets all failures. The first receipt after one suggests that the cloud has recovered for other topics too.
+// onReceipt forgets all failures. The first receipt after one suggests that the cloud has recovered for other topics
+// too.
 func (f *forwarder) onReceipt() {
 	r := &f.retry
 	f.conn.lastUsed = time.Now()
@@ -112,7 +113,8 @@ func (f *forwarder) onReceipt() {
 }
 
 const (
-	// maxOpenTimeouts is how many timeouts in a row the receipts of other topics excuse. This topic may be on another cloud broker.
+	// maxOpenTimeouts is how many timeouts in a row the receipts of other topics excuse. This topic may be on another
+	// cloud broker.
 	maxOpenTimeouts = 2
 	// busyKeepAlives is the number of keepalive intervals after which ProducerBusy cannot be caused by a
 	// dead connection of this device. The cloud closes a dead connection after two.
@@ -137,7 +139,8 @@ func (f *forwarder) onOpenError(next *head, err error, began time.Time) {
 	switch {
 	case f.ctx.Err() != nil:
 	case errors.Is(err, remote.ErrTooMuchInFlight):
-	case !r.busySince.IsZero() && now.Sub(r.resetAt) < 2*f.link.opts.KeepAlive: // the reset has not reached the cloud yet
+	case !r.busySince.IsZero() && now.Sub(r.resetAt) < 2*f.link.opts.KeepAlive:
+		// the reset has not reached the cloud yet
 		r.at = now.Add(r.backoff.Next(f.link.opts.BackoffMax))
 	case errors.Is(err, remote.ErrPartitioned):
 		f.conn.unpartitioned = false
@@ -147,7 +150,8 @@ func (f *forwarder) onOpenError(next *head, err error, began time.Time) {
 	case next.inDoubt && f.source.hasFormerName() && remote.Classify(err) == remote.ClassRefused:
 		f.giveUp(next.index, "their former cloud topic refuses the producer")
 	case remote.IsPermanentSchemaError(err.Error()) && f.onSchemaRequired(next, err):
-	case remote.IsTimeout(err) && !pool.Breaker.SilentSince(began) && r.openTimeouts < maxOpenTimeouts: // it has waited behind sends
+	case remote.IsTimeout(err) && !pool.Breaker.SilentSince(began) && r.openTimeouts < maxOpenTimeouts:
+		// it has waited behind sends
 		r.openTimeouts++
 		r.at = now.Add(r.backoff.Next(f.link.opts.BackoffMax))
 	case !r.busySince.IsZero() && now.Sub(r.busySince) > busyKeepAlives*f.link.opts.KeepAlive:
@@ -238,7 +242,8 @@ func (f *forwarder) fail(err error) {
 	case errors.Is(err, context.Canceled):
 		f.closeProducer()
 		return
-	case errors.Is(err, remote.ErrTooMuchInFlight) && f.retry.resetAt.IsZero(): // a second one without a receipt is reported
+	case errors.Is(err, remote.ErrTooMuchInFlight) && f.retry.resetAt.IsZero():
+		// a second one without a receipt is reported
 		f.link.window.Reset()
 		f.retry.resetAt = now
 		f.closeProducer()

@@ -61,7 +61,8 @@ func TestTooLargeMessageIsDeadLettered(t *testing.T) {
 	}
 	m := fx.deadLetters(1)[0]
 	reason := reasonOf(t, &m)
-	if reason != "the message exceeds the cloud's size limit" || len(m.Payload) != len(large) || string(m.PartitionKey) != "key" {
+	if reason != "the message exceeds the cloud's size limit" || len(m.Payload) != len(large) ||
+		string(m.PartitionKey) != "key" {
 		t.Errorf("%q: %d bytes, key %q", reason, len(m.Payload), m.PartitionKey)
 	}
 }

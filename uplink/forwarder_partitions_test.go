@@ -97,7 +97,13 @@ func TestRecreatedTargetIsNoticedAtReconnect(t *testing.T) {
 	for _, c := range []struct {
 		before, after uint32
 		want          string
-	}{{0, 1, "out-a-partition-0"}, {0, 3, "out-a-partition-2"}, {4, 0, "out-a"}, {4, 2, "out-a-partition-0"}, {3, 4, "out-a-partition-2"}} {
+	}{
+		{0, 1, "out-a-partition-0"},
+		{0, 3, "out-a-partition-2"},
+		{4, 0, "out-a"},
+		{4, 2, "out-a-partition-0"},
+		{3, 4, "out-a-partition-2"},
+	} {
 		t.Run(fmt.Sprint(c.before, " to ", c.after), func(t *testing.T) {
 			t.Parallel()
 			const in = "in-a-partition-2"

@@ -56,19 +56,23 @@ func (f *forwarder) resume(next *head) {
 	}
 }
 
-// probe sends an empty message with the highest ID that the cloud has reported, which may belong to a write that is still
-// in progress. It reports whether the answer has settled that. Pulsar never stores the message: before it forgets
+// probe sends an empty message with the highest ID that the cloud has reported, which may belong to a write that is
+// still in progress. It reports whether the answer has settled that. Pulsar never stores the message: before it forgets
 // the ID of a failed write, it disconnects the topic's producers (PersistentTopic.addFailed).
 func (f *forwarder) probe(next *head, highest int64) bool {
 	header := &pulsarpb.MessageMetadata{SequenceId: new(uint64(highest)), NullValue: new(true)}
 	f.conn.producer.Expect(datacap.FrameCost)
-	receipt, err := f.conn.producer.Send(f.link.abort, &remote.Frame{Header: header, Schema: f.conn.declaredSchema().remote()})
+	receipt, err := f.conn.producer.Send(f.link.abort, &remote.Frame{
+		Header: header,
+		Schema: f.conn.declaredSchema().remote(),
+	})
 	switch {
 	case err != nil:
 		f.fail(err)
 		return false
 	case !receipt.Duplicate:
-		f.logger().Warn("the cloud has stopped deduplicating, and has stored an empty message of the uplink; turn deduplication on again",
+		f.logger().Warn(
+			"the cloud has stopped deduplicating, and has stored an empty message of the uplink; turn deduplication on again",
 			"target", f.progress.Target, "entry", receipt.Entry.String())
 		f.abandonName(next.index, "the cloud has stopped deduplicating")
 		return false
@@ -87,8 +91,8 @@ const (
 	maxReadBacks        = 8             // at once; each has a connection and takes about 7 round trips
 )
 
-// readBack looks for the highest ID of a name that the cloud does not know, and reports whether sending can continue. The
-// producer stays open meanwhile, so no earlier connection can add entries under its name.
+// readBack looks for the highest ID of a name that the cloud does not know, and reports whether sending can continue.
+// The producer stays open meanwhile, so no earlier connection can add entries under its name.
 func (f *forwarder) readBack(next *head, expired bool) bool {
 	ctx, cancel := context.WithCancel(f.conn.producer.Context())
 	defer cancel()
@@ -109,9 +113,11 @@ func (f *forwarder) readBack(next *head, expired bool) bool {
 	f.progress.Resumed(next.run, found.highest)
 	switch {
 	case found.inconclusive == "":
-		f.logger().Info("read back the cloud topic; resending only the unconfirmed messages that are missing", "from", next.index, "highest", found.highest)
+		f.logger().Info("read back the cloud topic; resending only the unconfirmed messages that are missing",
+			"from", next.index, "highest", found.highest)
 	case f.progress.MayBeForgotten(expired):
-		f.giveUp(max(next.index, uint64(found.highest+1)), "the cloud does not know their producer, and "+found.inconclusive)
+		f.giveUp(max(next.index, uint64(found.highest+1)),
+			"the cloud does not know their producer, and "+found.inconclusive)
 	default:
 		f.progress.AssumeLost(max(next.index, uint64(found.highest+1)))
 	}
@@ -155,8 +161,8 @@ type readBackResult struct {
 	inconclusive string // why there may be a higher one, or ""
 }
 
-// findHighest reads a cloud topic from the entry start on, or from its beginning if that is zero. It blocks until it has
-// a result or ctx ends. After an error it may be called again.
+// findHighest reads a cloud topic from the entry start on, or from its beginning if that is zero. It blocks until it
+// has a result or ctx ends. After an error it may be called again.
 func (l *link) findHighest(ctx context.Context, topic, producer string, start edge.Position) (readBackResult, error) {
 	result := readBackResult{highest: -1}
 	select {
@@ -169,24 +175,26 @@ func (l *link) findHighest(ctx context.Context, topic, producer string, start ed
 	defer cancel()
 	foreignBytes := 0
 	sawStart := false
-	err := l.pool.ReadTail(ctx, l.entries, remote.Tail{Topic: topic, From: start}, func(at edge.Position, entry []byte) bool {
-		var m wire.Message
-		switch {
-		case m.ParseStored(entry) == nil && string(m.ProducerName) == producer:
-			result.highest = max(result.highest, m.SequenceID, m.HighestSequenceID)
-		case at != start:
-			foreignBytes += entryOverhead + len(entry)
-		}
-		sawStart = sawStart || at == start
-		return foreignBytes <= maxForeignBytes
-	})
+	err := l.pool.ReadTail(ctx, l.entries,
+		remote.Tail{Topic: topic, From: start}, func(at edge.Position, entry []byte) bool {
+			var m wire.Message
+			switch {
+			case m.ParseStored(entry) == nil && string(m.ProducerName) == producer:
+				result.highest = max(result.highest, m.SequenceID, m.HighestSequenceID)
+			case at != start:
+				foreignBytes += entryOverhead + len(entry)
+			}
+			sawStart = sawStart || at == start
+			return foreignBytes <= maxForeignBytes
+		})
 	switch {
 	case isDenied(err):
 		result.inconclusive = "it does not allow reading the topic; grant this role the consume permission"
 	case err != nil:
 		return result, err
 	case foreignBytes > maxForeignBytes:
-		result.inconclusive = fmt.Sprintf("the topic has more than %d KiB of other messages to read", maxForeignBytes>>10)
+		result.inconclusive = fmt.Sprintf("the topic has more than %d KiB of other messages to read",
+			maxForeignBytes>>10)
 	case !sawStart && result.highest < 0:
 		result.inconclusive = "the topic does not hold the last confirmed message; give it a retention policy"
 	}
@@ -194,5 +202,6 @@ func (l *link) findHighest(ctx context.Context, topic, producer string, start ed
 }
 
 func isDenied(err error) bool {
-	return err != nil && (remote.Classify(err) == remote.ClassCredentials || strings.Contains(err.Error(), "AuthorizationError"))
+	return err != nil &&
+		(remote.Classify(err) == remote.ClassCredentials || strings.Contains(err.Error(), "AuthorizationError"))
 }

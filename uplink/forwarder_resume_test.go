@@ -371,7 +371,8 @@ func TestCursorResetResendsUnderNewName(t *testing.T) {
 	fx.publish("in-a", 0, 6)
 	first := fx.expect("out-a", 6)
 	fx.awaitDrained("in-a")
-	err := fx.topic("in-a").Subscriptions().Reset(fx.context(), "wayside.uplink.in-any", edge.SeekTarget{Position: edge.Earliest})
+	err := fx.topic("in-a").Subscriptions().Reset(fx.context(), "wayside.uplink.in-any",
+		edge.SeekTarget{Position: edge.Earliest})
 	if err != nil {
 		t.Fatal(err)
 	}

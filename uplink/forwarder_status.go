@@ -102,7 +102,8 @@ func (re *reporter) setState(state api.State, reason string, until time.Time) {
 		re.behindSince = time.Time{}
 	}
 	if state.Failing() || old.Failing() {
-		re.link.stateChanged(state, old, re.label(), reason, "topic", re.label(), "route", re.route.Name, "target", re.target.String(),
+		re.link.stateChanged(state, old, re.label(), reason, "topic", re.label(), "route", re.route.Name,
+			"target", re.target.String(),
 			"retry_in", max(0, time.Until(until)).Round(time.Second).String())
 	}
 }
@@ -123,8 +124,8 @@ func (re *reporter) setBreakerState(state api.State, reason string, until time.T
 	}
 }
 
-// setResting describes a forwarder that sends nothing for now. blocked says whether a pause, the data cap or the schedule
-// stops it.
+// setResting describes a forwarder that sends nothing for now. blocked says whether a pause, the data cap or the
+// schedule stops it.
 func (re *reporter) setResting(source *source, blocked bool) {
 	re.behindSince = time.Time{}
 	re.shortfall.Store(shortfallNone)
@@ -196,7 +197,8 @@ func (re *reporter) countFinished(b *batch) {
 	})
 	for a, n := range b.altered {
 		if n > 0 && re.counters.alteredBy[a].Add(n) == n {
-			re.logger().Warn("message could not be forwarded unchanged; it is marked with the property "+alteredProperty,
+			re.logger().Warn("message could not be forwarded unchanged; it is marked with the property "+
+				alteredProperty,
 				"index", b.index, "alteration", Alteration(a).String())
 		}
 	}
@@ -228,7 +230,8 @@ func backlogOf(t *topic.Topic, sub *edge.SubscriptionStats, next uint64) (messag
 	ledgers := t.Ledgers()
 	// Individually acknowledged entries, and entries added since sub was taken, count as one
 	// message each.
-	all := ledgers.MessagesAfter(sub.MarkDelete, int64(max(next, sub.GapsEnd))) - (ledgers.EntriesBetween(sub.MarkDelete, ledgers.End()) - sub.Backlog)
+	all := ledgers.MessagesAfter(sub.MarkDelete,
+		int64(max(next, sub.GapsEnd))) - (ledgers.EntriesBetween(sub.MarkDelete, ledgers.End()) - sub.Backlog)
 	if sub.Backlog == 0 || all <= 0 {
 		return 0, 0
 	}
@@ -242,7 +245,12 @@ const rateTimeout = 10 * time.Second
 func (re *reporter) status() TopicStatus {
 	snap := re.load()
 	c := re.up.copiers.find(re.name)
-	t := TopicStatus{name: re.name, rule: re.route, counted: snap.topic != nil, growing: snap.growing && !snap.state.Failing()}
+	t := TopicStatus{
+		name:    re.name,
+		rule:    re.route,
+		counted: snap.topic != nil,
+		growing: snap.growing && !snap.state.Failing(),
+	}
 	t.TopicStatus = api.TopicStatus{
 		Route: re.route.Name, Topic: re.label(), Target: re.target.String(),
 		State: snap.state, Since: api.NewTime(snap.since), RetrySeconds: secondsUntil(snap.until), Reason: snap.reason,

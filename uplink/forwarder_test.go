@@ -54,7 +54,8 @@ func TestForwardAcknowledged(t *testing.T) {
 	fx.status("in-a", inState(api.Idle))
 	fx.publish("in-a", 0, 10)
 	got := make(receiver, 100)
-	worker, err := topic.Subscribe(fx.context(), edge.SubscribeOptions{Name: "worker", Durable: true, Epoch: -1}, got, local.Peer)
+	worker, err := topic.Subscribe(fx.context(),
+		edge.SubscribeOptions{Name: "worker", Durable: true, Epoch: -1}, got, local.Peer)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -134,19 +135,28 @@ func TestProvenance(t *testing.T) {
 		{route.ProvenanceID, "{edge}", "edge-1", "own wayside wayside.topic"},
 		{route.ProvenanceID, "{topic}", "in-a", "own wayside wayside.edge"},
 		{route.ProvenanceID, "{edge}-{topic}", "edge-1-in-a", "own wayside"},
-		{route.ProvenanceFull, "{edge}-{topic}", "edge-1-in-a", "own wayside wayside.edge wayside.entry wayside.producer wayside.published wayside.sequence wayside.topic"},
+		{
+			route.ProvenanceFull,
+			"{edge}-{topic}",
+			"edge-1-in-a",
+			"own wayside wayside.edge wayside.entry wayside.producer wayside.published wayside.sequence wayside.topic",
+		},
 	} {
 		fx := newFixture(t, func(o *Options) {
 			o.Routes[0].Provenance = c.how
 			o.Routes[0].To = c.to
 		})
-		fx.put("in-a", &pulsarpb.MessageMetadata{Properties: []*pulsarpb.KeyValue{local.Property("own", "1")}}, edge.EntryMetadata{}, []byte("0"))
+		fx.put("in-a", &pulsarpb.MessageMetadata{Properties: []*pulsarpb.KeyValue{local.Property("own", "1")}},
+			edge.EntryMetadata{}, []byte("0"))
 		got := fx.expect(c.want, 1)[0].messages[0].properties
 		if keys := strings.Join(slices.Sorted(maps.Keys(got)), " "); keys != c.keys {
 			t.Errorf("%s to %s: the properties are %s, want %s", c.how, c.to, keys, c.keys)
 		}
 		for key, want := range map[string]string{
-			"own": "1", "wayside": fx.topic("in-a").IncarnationID() + ":0", "wayside.edge": "edge-1", "wayside.topic": "persistent://public/default/in-a",
+			"own":           "1",
+			"wayside":       fx.topic("in-a").IncarnationID() + ":0",
+			"wayside.edge":  "edge-1",
+			"wayside.topic": "persistent://public/default/in-a",
 		} {
 			if value, ok := got[key]; ok && value != want {
 				t.Errorf("%s is %q, want %q", key, value, want)
@@ -159,13 +169,18 @@ func TestSchemasAreForwarded(t *testing.T) {
 	t.Parallel()
 	fx := newFixture(t, nil)
 	name, _ := edge.ParseTopicName("in-a")
-	_, err := fx.broker.Schemas().Register(fx.context(), name, edge.Schema{Name: "s", Type: 2, Data: []byte(`{"type":"record","name":"r","fields":[]}`)}, false)
+	_, err := fx.broker.Schemas().Register(fx.context(), name, edge.Schema{
+		Name: "s",
+		Type: 2,
+		Data: []byte(`{"type":"record","name":"r","fields":[]}`),
+	}, false)
 	if err != nil {
 		t.Fatal(err)
 	}
 	version := make([]byte, 8)
 	for i := range 30 {
-		fx.put("in-a", &pulsarpb.MessageMetadata{SchemaVersion: version}, edge.EntryMetadata{Schema: version}, []byte(fmt.Sprint(i)))
+		fx.put("in-a", &pulsarpb.MessageMetadata{SchemaVersion: version}, edge.EntryMetadata{Schema: version},
+			[]byte(fmt.Sprint(i)))
 	}
 	for _, f := range fx.expect("out-a", 30) {
 		if len(f.meta.GetSchemaVersion()) == 0 {
@@ -174,7 +189,8 @@ func TestSchemasAreForwarded(t *testing.T) {
 	}
 	fx.cloud.set(func() {
 		s := fx.cloud.schemas
-		if len(s) == 0 || string(s[0].GetSchemaData()) != `{"type":"record","name":"r","fields":[]}` || s[0].GetType() != pulsarpb.Schema_Json {
+		if len(s) == 0 || string(s[0].GetSchemaData()) != `{"type":"record","name":"r","fields":[]}` ||
+			s[0].GetType() != pulsarpb.Schema_Json {
 			t.Errorf("%v", s)
 		}
 	})
@@ -304,11 +320,14 @@ func TestDownlinkMessagesAreNotForwarded(t *testing.T) {
 	t.Parallel()
 	fx := newFixture(t, nil)
 	fx.cloud.set(func() {
-		fx.cloud.refuse = func(string) (pulsarpb.ServerError, bool) { return pulsarpb.ServerError_AuthorizationError, true }
+		fx.cloud.refuse = func(string) (pulsarpb.ServerError, bool) {
+			return pulsarpb.ServerError_AuthorizationError, true
+		}
 	})
 	fx.putFromDownlink("in-b", 0) // this topic needs no producer
 	fx.putFromDownlink("in-b", 1)
-	left := func(s TopicStatus) bool { return s.Returned == 2 && s.Backlog == 0 } // the backlog is also 0 before the first read
+	// the backlog is also 0 before the first read
+	left := func(s TopicStatus) bool { return s.Returned == 2 && s.Backlog == 0 }
 	if s := fx.status("in-b", left); s.State != api.Idle {
 		t.Errorf("%+v", s)
 	}
@@ -385,7 +404,8 @@ func TestLiveMessagesShareOneProducerAndNeedNoSync(t *testing.T) {
 	}
 	fx.cloud.set(func() {
 		if first == 0 || syncs.Load() != first || fx.cloud.creations != 1 {
-			t.Errorf("%d syncs before the first send, %d in all, and %d producers", first, syncs.Load(), fx.cloud.creations)
+			t.Errorf("%d syncs before the first send, %d in all, and %d producers",
+				first, syncs.Load(), fx.cloud.creations)
 		}
 	})
 }

@@ -69,7 +69,11 @@ func (gr *gapReporter) reportForwarder(f *forwarder) {
 	if snap.consumer == nil || !snap.consumer.HasGaps() || !gr.canReport(f.route, f.target) {
 		return
 	}
-	r := gapRecord{Topic: f.sourceName().String(), Incarnation: snap.consumer.Topic().IncarnationID(), Target: f.target.String()}
+	r := gapRecord{
+		Topic:       f.sourceName().String(),
+		Incarnation: snap.consumer.Topic().IncarnationID(),
+		Target:      f.target.String(),
+	}
 	r.MQTT = f.route.Filters
 	for _, g := range snap.consumer.Gaps() {
 		g.UnsureEnd = max(g.UnsureEnd, min(f.reporter.unsureBelow.Load(), g.Last+1))
@@ -89,7 +93,11 @@ func (gr *gapReporter) reportCopier(c *runningCopier) {
 	if consumer == nil || !consumer.HasGaps() || len(routes) == 0 || !gr.canReport(routes[0], target) {
 		return
 	}
-	r := gapRecord{Topic: c.Plan.Source.String(), Incarnation: consumer.Topic().IncarnationID(), Target: target.String()}
+	r := gapRecord{
+		Topic:       c.Plan.Source.String(),
+		Incarnation: consumer.Topic().IncarnationID(),
+		Target:      target.String(),
+	}
 	r.MQTT = c.Plan.Last().Filters.String()
 	for _, g := range consumer.Gaps() {
 		if !gr.send(&r, target, c.Plan.Subscription(), &g) {
@@ -134,7 +142,8 @@ func (gr *gapReporter) reportDeletedTopics() {
 
 // canReport reports whether a gap record for target could be sent now.
 func (gr *gapReporter) canReport(r *route.Rule, target edge.TopicName) bool {
-	allowed := gr.u.pausedSince(r.Names...) == nil && gr.u.blockedReason() == "" && gr.u.dataCap.BlockedFor(r.High()) == ""
+	allowed := gr.u.pausedSince(r.Names...) == nil && gr.u.blockedReason() == "" &&
+		gr.u.dataCap.BlockedFor(r.High()) == ""
 	return allowed && !gr.linkDown && !gr.refused[gapTopicFor(target)]
 }
 
@@ -160,8 +169,13 @@ func (gr *gapReporter) send(r *gapRecord, target edge.TopicName, subscription st
 	r.Bytes = g.Bytes
 	r.Unsure = max(g.UnsureEnd, g.First) - g.First
 	payload, _ := json.Marshal(r) // strings and numbers cannot fail
-	header := &pulsarpb.MessageMetadata{PartitionKey: &r.Topic, SequenceId: &g.Last, EventTime: new(uint64(max(u.opts.Clock().UnixMilli(), 0)))}
-	name := route.ProducerName(r.Edge, r.Topic, r.Incarnation, fmt.Sprintf("gap.%s.%d-%d", subscription, g.First, g.Last), 0)
+	header := &pulsarpb.MessageMetadata{
+		PartitionKey: &r.Topic,
+		SequenceId:   &g.Last,
+		EventTime:    new(uint64(max(u.opts.Clock().UnixMilli(), 0))),
+	}
+	name := route.ProducerName(r.Edge, r.Topic, r.Incarnation,
+		fmt.Sprintf("gap.%s.%d-%d", subscription, g.First, g.Last), 0)
 	linkDown, err := u.sendOne(u.run, to, name, &remote.Frame{Header: header, Payload: payload})
 	switch {
 	case linkDown:
@@ -173,7 +187,8 @@ func (gr *gapReporter) send(r *gapRecord, target edge.TopicName, subscription st
 		u.setGapError(fmt.Sprintf("%s: %v", to, err))
 	default:
 		u.setGapError("")
-		u.opts.Logger.Warn("reported lost messages to the cloud", "topic", cmp.Or(r.MQTT, r.Topic), "from", r.From, "to", r.To,
+		u.opts.Logger.Warn("reported lost messages to the cloud",
+			"topic", cmp.Or(r.MQTT, r.Topic), "from", r.From, "to", r.To,
 			"messages", r.Messages, "reason", r.Reason, "gap_topic", to.String())
 	}
 	return err == nil

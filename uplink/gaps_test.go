@@ -70,7 +70,8 @@ func (fx *fixture) awaitAccounted(topic string, n int) (records []gapRecord) {
 	})
 	for i := range n {
 		if delivered[i] > 1 || reported[i] > 1 || delivered[i]+sure[i] > 1 {
-			fx.t.Errorf("message %d was delivered %d times and reported %d times, want once in total", i, delivered[i], reported[i])
+			fx.t.Errorf("message %d was delivered %d times and reported %d times, want once in total",
+				i, delivered[i], reported[i])
 		}
 	}
 	return records
@@ -101,10 +102,13 @@ func TestEvictedMessagesAreReportedAsGaps(t *testing.T) {
 	fx.cloud.set(func() { fx.cloud.refuse = nil })
 	records := fx.awaitAccounted("out-a", n)
 	g := records[0]
-	if g.Topic != "persistent://public/default/in-a" || g.Target != "persistent://public/default/out-a" || g.Reason != "full" {
+	if g.Topic != "persistent://public/default/in-a" ||
+		g.Target != "persistent://public/default/out-a" || g.Reason != "full" {
 		t.Errorf("%+v", g)
 	}
-	fx.status("in-a", func(s TopicStatus) bool { return s.Gaps == 0 && s.Sent > 0 && s.Missing[edge.DropFull] == n-s.Sent })
+	fx.status("in-a", func(s TopicStatus) bool {
+		return s.Gaps == 0 && s.Sent > 0 && s.Missing[edge.DropFull] == n-s.Sent
+	})
 }
 
 // Crashes between a drop and the receipt of its gap record lose no record. A batch that had arrived
@@ -182,7 +186,9 @@ func TestDeletedTopicBacklogIsReportedAsGap(t *testing.T) {
 	fx.producers["in-a"].Close(func() {})
 	name := mustName(t, "in-a")
 	err := fx.broker.Delete(fx.context(), name, false)
-	if !errors.Is(err, edge.ErrUnforwardedBacklog) || !strings.Contains(err.Error(), "holds messages for the cloud (subscription wayside.uplink.in-any, backlog 30): wait until the uplink has forwarded them, or delete by force") {
+	if !errors.Is(err, edge.ErrUnforwardedBacklog) ||
+		!strings.Contains(err.Error(),
+			"holds messages for the cloud (subscription wayside.uplink.in-any, backlog 30): wait until the uplink has forwarded them, or delete by force") {
 		t.Fatalf("%v", err)
 	}
 	err = fx.topic("in-a").Subscriptions().Delete(fx.context(), "wayside.uplink.in-any", true)
@@ -203,7 +209,10 @@ func TestDeletedTopicBacklogIsReportedAsGap(t *testing.T) {
 	if len(records) != 1 || records[0].Reason != "deleted" || records[0].Target != "persistent://public/default/out-a" {
 		t.Errorf("%+v", records)
 	}
-	fx.cloud.until(t, "the saved gaps to be deleted", func() bool { left, err := fx.broker.OrphanedGaps(); return err == nil && len(left) == 0 })
+	fx.cloud.until(t, "the saved gaps to be deleted", func() bool {
+		left, err := fx.broker.OrphanedGaps()
+		return err == nil && len(left) == 0
+	})
 
 	fx.publish("in-a", 0, 5) // a new topic with the same name
 	fx.cloud.frames(t, "out-a", 5)

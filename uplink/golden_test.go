@@ -63,7 +63,11 @@ func newGoldenFixture(t *testing.T, edgeID string, rt Route) *fixture {
 // publishFixed publishes a message whose metadata does not depend on the clock.
 func (fx *fixture) publishFixed(topic, key, payload string, properties ...*pulsarpb.KeyValue) {
 	fx.t.Helper()
-	meta := &pulsarpb.MessageMetadata{PartitionKey: &key, PublishTime: proto.Uint64(1_700_000_000_000), Properties: properties}
+	meta := &pulsarpb.MessageMetadata{
+		PartitionKey: &key,
+		PublishTime:  proto.Uint64(1_700_000_000_000),
+		Properties:   properties,
+	}
 	fx.put(topic, meta, edge.EntryMetadata{}, []byte(payload))
 }
 
@@ -72,9 +76,11 @@ func wantGolden(t *testing.T, frames []fakeEntry, want string) {
 	t.Helper()
 	got := "\n"
 	for _, f := range frames {
-		got += fmt.Sprintf("producer=%s sequence=%d batch=%d\n", f.producer, f.meta.GetSequenceId(), f.meta.GetNumMessagesInBatch())
+		got += fmt.Sprintf("producer=%s sequence=%d batch=%d\n",
+			f.producer, f.meta.GetSequenceId(), f.meta.GetNumMessagesInBatch())
 		for _, m := range f.messages {
-			got += fmt.Sprintf("  sequence=%d key=%s event=%d payload=%s %v\n", m.sequence, m.key, m.event, m.payload, m.properties)
+			got += fmt.Sprintf("  sequence=%d key=%s event=%d payload=%s %v\n",
+				m.sequence, m.key, m.event, m.payload, m.properties)
 		}
 	}
 	if got != want {
@@ -91,7 +97,10 @@ func TestGoldenProducerNames(t *testing.T) {
 		{"e", "persistent://a/b/c", "r", 0, "e:persistent://a/b/c:00112233445566a0:r.0"},
 		{"e", "persistent://a/b/c", "r/1.2", 7, "e:persistent://a/b/c:00112233445566a0:r/1.2.7"},
 		{"edge-1", "persistent://public/default/temperature", "any", 0, "edge-1:kE-sExJJbniqwBjFXN-62siHGtE"},
-		{"plant-north-assembly-line-03-gateway-a", "persistent://a/b/c", "r", 1, "plant-north-ass~FrQ2ExTW7SpcDU07:hyoOrl5s8tUqnUiJihi2ROZypEA"},
+		{
+			"plant-north-assembly-line-03-gateway-a", "persistent://a/b/c", "r", 1,
+			"plant-north-ass~FrQ2ExTW7SpcDU07:hyoOrl5s8tUqnUiJihi2ROZypEA",
+		},
 	} {
 		if got := route.ProducerName(c.edgeID, c.topic, goldenIncarnation, c.route, c.generation); got != c.want {
 			t.Errorf("producer name is %q, want %q", got, c.want)
@@ -105,7 +114,10 @@ func TestGoldenBatch(t *testing.T) {
 	var payload []byte
 	for i := range 3 {
 		var err error
-		single := &pulsarpb.SingleMessageMetadata{PartitionKey: proto.String("k"), SequenceId: proto.Uint64(uint64(70 + i))}
+		single := &pulsarpb.SingleMessageMetadata{
+			PartitionKey: proto.String("k"),
+			SequenceId:   proto.Uint64(uint64(70 + i)),
+		}
 		if payload, err = wire.AppendSingle(payload, single, fmt.Append(nil, i)); err != nil {
 			t.Fatal(err)
 		}
@@ -198,7 +210,8 @@ func TestGoldenDownlinkNames(t *testing.T) {
 	for _, c := range f.seen(pulsarpb.BaseCommand_SUBSCRIBE) {
 		q = c.GetSubscribe()
 	}
-	got := fmt.Sprint(q.GetTopic(), " ", q.GetSubscription(), " ", q.GetSubType(), " ", q.GetConsumerName(), " ", q.GetDurable())
+	got := fmt.Sprint(q.GetTopic(), " ", q.GetSubscription(), " ", q.GetSubType(), " ",
+		q.GetConsumerName(), " ", q.GetDurable())
 	if want := "persistent://public/default/t wayside.edge-1 Exclusive wayside true"; got != want {
 		t.Errorf("subscribed with %q, want %q", got, want)
 	}

@@ -53,8 +53,9 @@ func (s *Status) Problems() edge.Problems {
 			advice = "set compression: zstd on route " + t.Route + ", or " + advice
 		}
 
-		problems.Add("uplink_backlog_growing", edge.SeverityWarning, "the backlog of %s grows although the uplink is connected, "+
-			"because messages arrive faster than the link or a rate limit allows; %s", t.Topic, advice)
+		problems.Add("uplink_backlog_growing", edge.SeverityWarning,
+			"the backlog of %s grows although the uplink is connected, "+
+				"because messages arrive faster than the link or a rate limit allows; %s", t.Topic, advice)
 	}
 	if r := s.Records; r != nil && r.Error != "" && s.State != api.BackingOff { // An outage is reported once.
 		problems.Add("uplink_status_failed", edge.SeverityWarning, "status records do not reach %s: %s", r.To, r.Error)
@@ -65,13 +66,15 @@ func (s *Status) Problems() edge.Problems {
 		"forwarded with a field changed, such as a reserved property; the property wayside.altered and wayside status say which")
 	problems.AddIncident("uplink_possible_duplicates", edge.SeverityWarning, s.incidents.repeated, "message",
 		"may reach the cloud twice, because an earlier send cannot be ruled out; the log says why")
-	problems.AddIncident("uplink_edge_id_conflict", edge.SeverityWarning, s.incidents.nameConflicts, "producer conflict",
+	problems.AddIncident("uplink_edge_id_conflict", edge.SeverityWarning,
+		s.incidents.nameConflicts, "producer conflict",
 		"with another device that uses this edge.id; give each device its own edge.id")
 	problems.AddLoss("uplink_keys_unreadable", edge.SeverityWarning, s.incidents.unreadable, "message",
 		"skipped by the mqtt routes because the keys cannot be read, as in an encrypted batch; disable batching in that producer")
 	s.addMissing(&problems)
 	down := &s.downlinkIncidents
-	problems.AddIncident("downlink_dead_letters", edge.SeverityError, down.DeadLetters-down.InvalidCommands, "cloud message",
+	problems.AddIncident("downlink_dead_letters", edge.SeverityError,
+		down.DeadLetters-down.InvalidCommands, "cloud message",
 		"dead-lettered instead of stored; see wayside uplink dlq list")
 	problems.AddIncident("downlink_dead_letters/invalid_command", edge.SeverityInfo, down.InvalidCommands, "command",
 		"dead-lettered for a mistake of the sender, such as a key outside the downlink's filter; see wayside uplink dlq list")
@@ -92,7 +95,8 @@ func (s *Status) ReasonCode() string {
 	case api.Paused:
 		return "paused"
 	case api.Waiting:
-		if s.restricted != "" || s.reserved != "" || slices.ContainsFunc(s.Topics, func(t TopicStatus) bool { return t.overDataCap }) {
+		if s.restricted != "" || s.reserved != "" ||
+			slices.ContainsFunc(s.Topics, func(t TopicStatus) bool { return t.overDataCap }) {
 			return "restricted"
 		}
 		return "local"
@@ -144,9 +148,11 @@ func (s *Status) addConditions(problems *edge.Problems) {
 	}
 	if s.waitsForDataCap() {
 		problems.Add("uplink_restricted", edge.SeverityWarning,
-			"messages are held back: %s; to get them sooner, raise uplink.data_cap.monthly and run wayside reload", restricted)
+			"messages are held back: %s; to get them sooner, raise uplink.data_cap.monthly and run wayside reload",
+			restricted)
 	} else if restricted != "" {
-		problems.Add("uplink_restricted", edge.SeverityInfo, "uplink is held back by uplink.schedule or uplink.data_cap.monthly: %s", restricted)
+		problems.Add("uplink_restricted", edge.SeverityInfo,
+			"uplink is held back by uplink.schedule or uplink.data_cap.monthly: %s", restricted)
 	}
 	if s.restricted != "" { // it is the reason of every waiting topic
 		reasons[api.Waiting] = nil
@@ -191,8 +197,14 @@ func (s *Status) addMissing(problems *edge.Problems) {
 	if sum > 0 {
 		// Gap records stay in the cursor until the cloud has them.
 		*problems = append(*problems, edge.Problem{
-			Code: "uplink_messages_lost", Severity: edge.SeverityError, Count: sum, Unit: "message", Durable: true, Loss: true,
-			Message: fmt.Sprintf("will never reach the cloud (%s); the cloud topic wayside.gaps lists them", strings.Join(causes, ", ")),
+			Code:     "uplink_messages_lost",
+			Severity: edge.SeverityError,
+			Count:    sum,
+			Unit:     "message",
+			Durable:  true,
+			Loss:     true,
+			Message: fmt.Sprintf("will never reach the cloud (%s); the cloud topic wayside.gaps lists them",
+				strings.Join(causes, ", ")),
 		})
 	}
 }

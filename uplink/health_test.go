@@ -17,7 +17,9 @@ import (
 func (fx *fixture) awaitProblem(code, text string) {
 	fx.t.Helper()
 	fx.awaitHealth(func(l edge.Problems) bool {
-		return slices.ContainsFunc(l, func(p edge.Problem) bool { return p.Code == code && strings.Contains(p.Message, text) })
+		return slices.ContainsFunc(l, func(p edge.Problem) bool {
+			return p.Code == code && strings.Contains(p.Message, text)
+		})
 	})
 }
 
@@ -155,7 +157,9 @@ func TestRenewedTokenIsReportedWithoutANewConnection(t *testing.T) {
 	t.Parallel()
 	var token atomic.Value
 	token.Store("e30.eyJzdWIiOiJvbGQiLCJleHAiOjF9.x") // {"sub":"old","exp":1}
-	fx := newFixture(t, func(o *Options) { o.Auth.Token = func() (string, error) { return token.Load().(string), nil } })
+	fx := newFixture(t, func(o *Options) {
+		o.Auth.Token = func() (string, error) { return token.Load().(string), nil }
+	})
 	fx.publish("in-a", 0, 1)
 	fx.awaitDrained("in-a")
 	token.Store("e30.eyJzdWIiOiJuZXcifQ.x")
@@ -185,7 +189,9 @@ func TestLossCountOutlivesItsRoute(t *testing.T) {
 	fx.publish("t", 0, 3)
 	fx.topic("t").Retention().DropOldest(1<<20, "dropped")
 	lost := func(all edge.Problems) bool {
-		return slices.ContainsFunc(all, func(p edge.Problem) bool { return p.Code == "uplink_messages_lost" && p.Count > 0 })
+		return slices.ContainsFunc(all, func(p edge.Problem) bool {
+			return p.Code == "uplink_messages_lost" && p.Count > 0
+		})
 	}
 	fx.awaitHealth(lost)
 	for _, routes := range [][]Route{nil, {{From: "*"}}} {
@@ -206,7 +212,8 @@ func TestGrowingBacklogOfUnbatchedMessagesIsAProblem(t *testing.T) {
 	})
 	at := time.Now().Add(time.Hour).UnixMilli()
 	fx.eventually("the problem", func() bool {
-		fx.put("in-a", &pulsarpb.MessageMetadata{DeliverAtTime: &at}, edge.EntryMetadata{DeliverAt: at}, make([]byte, 4000))
+		fx.put("in-a", &pulsarpb.MessageMetadata{DeliverAtTime: &at},
+			edge.EntryMetadata{DeliverAt: at}, make([]byte, 4000))
 		return fx.hasProblem("uplink_backlog_growing")
 	})
 }

@@ -37,7 +37,9 @@ func (fx *fixture) latency(topic string, i int) time.Duration {
 	fx.publish(topic, i, i+1)
 	begin := time.Now()
 	fx.awaitOnline(func(s *Status) bool {
-		return slices.ContainsFunc(s.Topics, func(t TopicStatus) bool { return t.Topic == "persistent://public/default/"+topic && t.Sent > int64(i) })
+		return slices.ContainsFunc(s.Topics, func(t TopicStatus) bool {
+			return t.Topic == "persistent://public/default/"+topic && t.Sent > int64(i)
+		})
 	})
 	return time.Since(begin).Round(100 * time.Millisecond)
 }
@@ -51,7 +53,10 @@ func TestCloudDrainLeavesDataCapForAlarm(t *testing.T) {
 	o.EdgeID = name
 	o.Descriptors = visitDescriptors
 	o.DataCap = DataCap{Monthly: monthly}
-	o.Routes = []Route{{From: "in-*", To: name + "-{1}"}, {From: "alarm", To: name + "-alarm", Priority: route.PriorityHigh}}
+	o.Routes = []Route{
+		{From: "in-*", To: name + "-{1}"},
+		{From: "alarm", To: name + "-alarm", Priority: route.PriorityHigh},
+	}
 	fx := newDiskFixture(t, filepath.Join(t.TempDir(), "data"), o)
 	fx.up.pool.Breaker.RetryNow()
 	fx.publishBacklog("in-0", 25_000, sendMode{}.order)

@@ -78,7 +78,10 @@ func TestCloudDownlink(t *testing.T) {
 	}
 	defer log.Close()
 	sc := &scenario{t: t, seed: seed, rng: rand.New(rand.NewPCG(seed, 5)), cloud: cloud, log: log, config: childConfig{
-		Data: filepath.Join(dir, "data"), Listen: freeAddress(t), URL: "pulsar://" + cloud.proxy.Addr(), Listener: edgeListener,
+		Data:      filepath.Join(dir, "data"),
+		Listen:    freeAddress(t),
+		URL:       "pulsar://" + cloud.proxy.Addr(),
+		Listener:  edgeListener,
 		Downlinks: []Downlink{{From: topic, To: "landed-{topic}", Start: route.StartEarliest}},
 	}}
 	ctx, cancel := context.WithTimeout(t.Context(), 15*time.Minute)
@@ -96,7 +99,14 @@ func TestCloudDownlink(t *testing.T) {
 	// The test's publisher pauses while the cloud restarts, because the official client's producer
 	// does not always recover from that.
 	publishDuring := func(first, count int, faults []func()) {
-		l := load{topic: topic, first: first, count: count, batched: true, seed: seed, spread: time.Duration(len(faults)) * time.Second}
+		l := load{
+			topic:   topic,
+			first:   first,
+			count:   count,
+			batched: true,
+			seed:    seed,
+			spread:  time.Duration(len(faults)) * time.Second,
+		}
 		c := cloud.client(t)
 		published := make(chan error, 1)
 		go func() { published <- l.run(ctx, c) }()
@@ -214,7 +224,10 @@ func TestCloudDownlinkDoesNotLoop(t *testing.T) {
 	above := uniqueName("above")
 	other := uniqueName("other")
 	fx := newCloudDownlinkFixture(t, cloud, func(o *Options, _ *broker.Options) {
-		o.Downlinks = []Downlink{{From: above, To: "x", Start: route.StartEarliest}, {From: other, To: "y", Start: route.StartEarliest}}
+		o.Downlinks = []Downlink{
+			{From: above, To: "x", Start: route.StartEarliest},
+			{From: other, To: "y", Start: route.StartEarliest},
+		}
 		o.Routes = []Route{{From: "x", To: other}, {From: "y", To: above, Provenance: route.ProvenanceNone}}
 	})
 	fx.downlinkStatus(func(s api.DownlinkStatus) bool { return s.State == api.Connected })
@@ -261,9 +274,11 @@ func TestCloudDownlinkWaitsForFreeSpace(t *testing.T) {
 	fx.downlinkStatus(func(s api.DownlinkStatus) bool { return s.State == api.Connected })
 	boom := fmt.Errorf("disk: %w", edge.ErrStoreFull)
 	fx.store.Fail(boom)
-	send(t, c, pulsar.ProducerOptions{Topic: topic}, &pulsar.ProducerMessage{Payload: []byte("1")}, &pulsar.ProducerMessage{Payload: []byte("2")})
+	send(t, c, pulsar.ProducerOptions{Topic: topic}, &pulsar.ProducerMessage{Payload: []byte("1")},
+		&pulsar.ProducerMessage{Payload: []byte("2")})
 	s := fx.downlinkStatus(func(s api.DownlinkStatus) bool { return s.State == api.Waiting })
-	if (!strings.Contains(s.Reason, edge.ErrStoreFull.Error()) && !strings.Contains(s.Reason, edge.ErrQuotaHold.Error())) || s.Received != 0 {
+	if (!strings.Contains(s.Reason, edge.ErrStoreFull.Error()) &&
+		!strings.Contains(s.Reason, edge.ErrQuotaHold.Error())) || s.Received != 0 {
 		t.Errorf("%+v", s)
 	}
 	fx.store.Fail(nil)
@@ -336,8 +351,12 @@ func cloudEntries(t *testing.T, url, topic string, n int) (all []wire.Message) {
 	}
 	id := proto.Uint64(1)
 	expect(p.Send(&pulsarpb.CommandSubscribe{
-		Topic: proto.String("persistent://public/default/" + topic), Subscription: proto.String("witness"), SubType: pulsarpb.CommandSubscribe_Exclusive.Enum(),
-		ConsumerId: id, RequestId: id, InitialPosition: pulsarpb.CommandSubscribe_Earliest.Enum(),
+		Topic:           proto.String("persistent://public/default/" + topic),
+		Subscription:    proto.String("witness"),
+		SubType:         pulsarpb.CommandSubscribe_Exclusive.Enum(),
+		ConsumerId:      id,
+		RequestId:       id,
+		InitialPosition: pulsarpb.CommandSubscribe_Earliest.Enum(),
 	}), pulsarpb.BaseCommand_SUCCESS)
 	err = p.Send(&pulsarpb.CommandFlow{ConsumerId: id, MessagePermits: proto.Uint32(100_000)})
 	for range n {
@@ -352,7 +371,8 @@ func cloudEntries(t *testing.T, url, topic string, n int) (all []wire.Message) {
 
 func cloudAdmin(t *testing.T, method, path, body string) {
 	t.Helper()
-	q, err := http.NewRequestWithContext(t.Context(), method, os.Getenv("WAYSIDE_PULSAR_ADMIN")+"/admin/v2/"+path, strings.NewReader(body))
+	q, err := http.NewRequestWithContext(t.Context(), method, os.Getenv("WAYSIDE_PULSAR_ADMIN")+"/admin/v2/"+path,
+		strings.NewReader(body))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -399,29 +419,48 @@ func TestCloudDownlinkStoresEntriesUnchanged(t *testing.T) {
 	}
 	noise := make([]byte, 2500<<10)
 	_, _ = rand.NewChaCha8([32]byte{}).Read(noise) // it never fails
-	for _, codec := range []pulsar.CompressionType{pulsar.NoCompression, pulsar.LZ4, pulsar.ZLib, pulsar.ZSTD, pulsar.SNAPPY} {
+	for _, codec := range []pulsar.CompressionType{
+		pulsar.NoCompression, pulsar.LZ4, pulsar.ZLib, pulsar.ZSTD, pulsar.SNAPPY,
+	} {
 		for _, unbatched := range []bool{false, true} {
 			produce(pulsar.ProducerOptions{CompressionType: codec, DisableBatching: unbatched},
-				&pulsar.ProducerMessage{Payload: bytes.Repeat([]byte("all "), 99), Key: "k", OrderingKey: "o", EventTime: time.UnixMilli(1_700_000_000_123), Properties: map[string]string{"p": "1"}},
+				&pulsar.ProducerMessage{
+					Payload:     bytes.Repeat([]byte("all "), 99),
+					Key:         "k",
+					OrderingKey: "o",
+					EventTime:   time.UnixMilli(1_700_000_000_123),
+					Properties:  map[string]string{"p": "1"},
+				},
 				&pulsar.ProducerMessage{Key: "null"},
 				&pulsar.ProducerMessage{Payload: []byte{}})
 		}
 		// Sent after an open batch, it could overtake it, and the cloud would drop the batch as a
 		// duplicate.
-		produce(pulsar.ProducerOptions{CompressionType: codec}, &pulsar.ProducerMessage{Payload: []byte("delayed"), DeliverAfter: time.Hour})
+		produce(pulsar.ProducerOptions{CompressionType: codec},
+			&pulsar.ProducerMessage{Payload: []byte("delayed"), DeliverAfter: time.Hour})
 	}
-	produce(pulsar.ProducerOptions{DisableBatching: true, EnableChunking: true, CompressionType: pulsar.LZ4}, &pulsar.ProducerMessage{Payload: noise, Key: "chunked"})
-	produce(pulsar.ProducerOptions{CompressionType: pulsar.ZSTD, DisableBatching: true}, &pulsar.ProducerMessage{Payload: bytes.Repeat([]byte(`{"a":1},`), 6_200_000/8)})
+	produce(pulsar.ProducerOptions{DisableBatching: true, EnableChunking: true, CompressionType: pulsar.LZ4},
+		&pulsar.ProducerMessage{Payload: noise, Key: "chunked"})
+	produce(pulsar.ProducerOptions{CompressionType: pulsar.ZSTD, DisableBatching: true},
+		&pulsar.ProducerMessage{Payload: bytes.Repeat([]byte(`{"a":1},`), 6_200_000/8)})
 	rawProducer(t, url, topic)(
-		cloudEntry(&pulsarpb.MessageMetadata{PartitionKey: proto.String("AP8="), PartitionKeyB64Encoded: proto.Bool(true), NullPartitionKey: proto.Bool(false)}, []byte("binary key")),
 		cloudEntry(&pulsarpb.MessageMetadata{
-			EncryptionKeys: []*pulsarpb.EncryptionKeys{{Key: proto.String("k"), Value: []byte{1}}}, EncryptionParam: []byte{2}, NumMessagesInBatch: proto.Int32(2),
+			PartitionKey:           proto.String("AP8="),
+			PartitionKeyB64Encoded: proto.Bool(true),
+			NullPartitionKey:       proto.Bool(false),
+		}, []byte("binary key")),
+		cloudEntry(&pulsarpb.MessageMetadata{
+			EncryptionKeys:     []*pulsarpb.EncryptionKeys{{Key: proto.String("k"), Value: []byte{1}}},
+			EncryptionParam:    []byte{2},
+			NumMessagesInBatch: proto.Int32(2),
 		}, []byte("an encrypted batch")))
 	total += 3
 	// The cloud's version 0 has no messages, so its version 1 is the first local one.
 	const record = `{"type":"record","name":"r","fields":[{"name":"a","type":"int"}%s]}`
 	produce(pulsar.ProducerOptions{Schema: pulsar.NewJSONSchema(fmt.Sprintf(record, ""), nil)})
-	produce(pulsar.ProducerOptions{Schema: pulsar.NewJSONSchema(fmt.Sprintf(record, `,{"name":"b","type":"int","default":0}`), nil)}, &pulsar.ProducerMessage{Value: map[string]int{"a": 5}})
+	produce(pulsar.ProducerOptions{
+		Schema: pulsar.NewJSONSchema(fmt.Sprintf(record, `,{"name":"b","type":"int","default":0}`), nil),
+	}, &pulsar.ProducerMessage{Value: map[string]int{"a": 5}})
 	s := fx.downlinkStatus(func(s api.DownlinkStatus) bool { return s.Received+s.DeadLetters == total })
 	if s.DeadLetters+s.WithoutSchema > 0 {
 		t.Fatalf("%+v", s)
@@ -439,12 +478,17 @@ func TestCloudDownlinkStoresEntriesUnchanged(t *testing.T) {
 			want.SchemaVersion = make([]byte, 8)
 		}
 		m, got := parseEntry(t, &local[i])
-		got.Properties = slices.DeleteFunc(got.Properties, func(p *pulsarpb.KeyValue) bool { return p.GetKey() == downlink.SourceProperty })
-		if !proto.Equal(got, want) || !bytes.Equal(m.Payload, original.Payload) || local[i].Meta.DeliverAt != want.GetDeliverAtTime() {
-			t.Errorf("entry %d: %v with %d bytes, want %v with %d bytes", i, got, len(m.Payload), want, len(original.Payload))
+		got.Properties = slices.DeleteFunc(got.Properties, func(p *pulsarpb.KeyValue) bool {
+			return p.GetKey() == downlink.SourceProperty
+		})
+		if !proto.Equal(got, want) || !bytes.Equal(m.Payload, original.Payload) ||
+			local[i].Meta.DeliverAt != want.GetDeliverAtTime() {
+			t.Errorf("entry %d: %v with %d bytes, want %v with %d bytes",
+				i, got, len(m.Payload), want, len(original.Payload))
 		}
 	}
-	if s, _, err := fx.broker.Schemas().Get(fx.context(), mustName(t, "landing"), 0); err != nil || typed != 1 || !strings.Contains(string(s.Data), `"name":"b"`) {
+	if s, _, err := fx.broker.Schemas().Get(fx.context(), mustName(t, "landing"), 0); err != nil || typed != 1 ||
+		!strings.Contains(string(s.Data), `"name":"b"`) {
 		t.Errorf("%d entries have a schema; local version 0 is %s, %v", typed, s.Data, err)
 	}
 }
@@ -460,7 +504,8 @@ func TestCloudDownlinkFollowsUnloadAndNewPartitions(t *testing.T) {
 	})
 	fx.downlinkStatus(func(s api.DownlinkStatus) bool { return s.State == api.Connected })
 	put := func(partition int, payload string) {
-		send(t, c, pulsar.ProducerOptions{Topic: fmt.Sprint(topic, "-partition-", partition)}, &pulsar.ProducerMessage{Payload: []byte(payload)})
+		send(t, c, pulsar.ProducerOptions{Topic: fmt.Sprint(topic, "-partition-", partition)},
+			&pulsar.ProducerMessage{Payload: []byte(payload)})
 	}
 	put(0, "first")
 	fx.downlinkStatus(received(1))
@@ -529,7 +574,8 @@ func TestCloudDownlinkAuthenticates(t *testing.T) {
 	issuer := startIssuer(t)
 	issuer.token = func() string { return token(key, "by-issuer", hour) }
 	topic := uniqueName("guarded")
-	send(t, (&realPulsar{url: url}).client(t), pulsar.ProducerOptions{Topic: topic, DisableBatching: true}, &pulsar.ProducerMessage{Payload: []byte("x")})
+	send(t, (&realPulsar{url: url}).client(t), pulsar.ProducerOptions{Topic: topic, DisableBatching: true},
+		&pulsar.ProducerMessage{Payload: []byte("x")})
 	for role, auth := range map[string]Auth{
 		"by-token":       {Token: func() (string, error) { return token(key, "by-token", hour), nil }},
 		"by-certificate": {Certificate: func() (*tls.Certificate, error) { return &device, nil }},
@@ -589,8 +635,10 @@ func rawProducer(t *testing.T, url, topic string) func(...[]byte) {
 		t.Helper()
 		for _, entry := range entries { // one producer per entry, so that deduplication drops nothing
 			id++
-			exchange(&pulsarpb.CommandProducer{Topic: &topic, ProducerId: &id, RequestId: &id}, nil, pulsarpb.BaseCommand_PRODUCER_SUCCESS)
-			exchange(&pulsarpb.CommandSend{ProducerId: &id, SequenceId: proto.Uint64(0)}, entry, pulsarpb.BaseCommand_SEND_RECEIPT)
+			exchange(&pulsarpb.CommandProducer{Topic: &topic, ProducerId: &id, RequestId: &id}, nil,
+				pulsarpb.BaseCommand_PRODUCER_SUCCESS)
+			exchange(&pulsarpb.CommandSend{ProducerId: &id, SequenceId: proto.Uint64(0)}, entry,
+				pulsarpb.BaseCommand_SEND_RECEIPT)
 		}
 	}
 }
@@ -628,14 +676,23 @@ func TestCloudDownlinkPreservesFields(t *testing.T) {
 	before := time.Now().UnixMilli()
 	schema := pulsar.NewJSONSchema(`{"type":"record","name":"r","fields":[{"name":"a","type":"int"}]}`, nil)
 	send(t, c, pulsar.ProducerOptions{Topic: topic, DisableBatching: true},
-		&pulsar.ProducerMessage{Payload: []byte("all"), Key: "k", OrderingKey: "o", EventTime: at, Properties: map[string]string{"p": "1", "wayside": "b:7"}},
+		&pulsar.ProducerMessage{
+			Payload:     []byte("all"),
+			Key:         "k",
+			OrderingKey: "o",
+			EventTime:   at,
+			Properties:  map[string]string{"p": "1", "wayside": "b:7"},
+		},
 		&pulsar.ProducerMessage{Payload: []byte{}, Key: "gone", Properties: map[string]string{"p": "2"}})
-	send(t, c, pulsar.ProducerOptions{Topic: topic, Schema: schema}, &pulsar.ProducerMessage{Value: map[string]int{"a": 5}})
+	send(t, c, pulsar.ProducerOptions{Topic: topic, Schema: schema},
+		&pulsar.ProducerMessage{Value: map[string]int{"a": 5}})
 	fx.downlinkStatus(received(3))
 	all := fx.entries("landing")
 	m, meta := parseEntry(t, &all[0])
-	if string(m.Payload) != "all" || meta.GetPartitionKey() != "k" || string(meta.GetOrderingKey()) != "o" || int64(meta.GetEventTime()) != at.UnixMilli() ||
-		int64(meta.GetPublishTime()) < before || property(meta, "p") != "1" || property(meta, "wayside") != "b:7" || !strings.HasPrefix(property(meta, downlink.SourceProperty), "cloud:") {
+	if string(m.Payload) != "all" || meta.GetPartitionKey() != "k" || string(meta.GetOrderingKey()) != "o" ||
+		int64(meta.GetEventTime()) != at.UnixMilli() ||
+		int64(meta.GetPublishTime()) < before || property(meta, "p") != "1" || property(meta, "wayside") != "b:7" ||
+		!strings.HasPrefix(property(meta, downlink.SourceProperty), "cloud:") {
 		t.Errorf("%v %q", meta, m.Payload)
 	}
 	if meta := all[0].Meta; meta.KeyHash != wire.KeyHash([]byte("o")) {
@@ -646,7 +703,9 @@ func TestCloudDownlinkPreservesFields(t *testing.T) {
 	}
 	m, meta = parseEntry(t, &all[2])
 	s, _, err := fx.broker.Schemas().Get(fx.context(), mustName(t, "landing"), 0)
-	if err != nil || s.Type != int32(pulsar.JSON) || !strings.Contains(string(s.Data), `"name":"a"`) || string(meta.GetSchemaVersion()) != "\x00\x00\x00\x00\x00\x00\x00\x00" || fx.storedPayloads("landing")[2] != `{"a":5}` {
+	if err != nil || s.Type != int32(pulsar.JSON) || !strings.Contains(string(s.Data), `"name":"a"`) ||
+		string(meta.GetSchemaVersion()) != "\x00\x00\x00\x00\x00\x00\x00\x00" ||
+		fx.storedPayloads("landing")[2] != `{"a":5}` {
 		t.Errorf("schema %+v, %v; %v %q", s, err, meta, m.Payload)
 	}
 }
@@ -666,9 +725,12 @@ func TestCloudDownlinkDeadLetters(t *testing.T) {
 		t.Fatal(err)
 	}
 	fx.downlinkStatus(func(s api.DownlinkStatus) bool { return s.State == api.Connected })
-	send(t, c, pulsar.ProducerOptions{Topic: topic, DisableBatching: true}, &pulsar.ProducerMessage{Payload: []byte("1")})
-	send(t, c, pulsar.ProducerOptions{Topic: topic, Schema: pulsar.NewStringSchema(nil)}, &pulsar.ProducerMessage{Value: "2"})
-	send(t, c, pulsar.ProducerOptions{Topic: topic, Schema: pulsar.NewStringSchema(nil)}, &pulsar.ProducerMessage{Value: "3"})
+	send(t, c, pulsar.ProducerOptions{Topic: topic, DisableBatching: true},
+		&pulsar.ProducerMessage{Payload: []byte("1")})
+	send(t, c, pulsar.ProducerOptions{Topic: topic, Schema: pulsar.NewStringSchema(nil)},
+		&pulsar.ProducerMessage{Value: "2"})
+	send(t, c, pulsar.ProducerOptions{Topic: topic, Schema: pulsar.NewStringSchema(nil)},
+		&pulsar.ProducerMessage{Value: "3"})
 	s := fx.downlinkStatus(func(s api.DownlinkStatus) bool { return s.DeadLetters == 2 })
 	if s.Received != 1 || s.State != api.Connected {
 		t.Errorf("%+v", s)
@@ -690,7 +752,8 @@ func TestCloudDownlinkDeadLetters(t *testing.T) {
 	if _, err := fx.broker.Schemas().Delete(fx.context(), mustName(t, "landing")); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := fx.broker.Schemas().Register(fx.context(), mustName(t, "landing"), edge.Schema{Name: "s", Type: int32(pulsar.STRING)}, true); err != nil {
+	if _, err := fx.broker.Schemas().Register(fx.context(), mustName(t, "landing"),
+		edge.Schema{Name: "s", Type: int32(pulsar.STRING)}, true); err != nil {
 		t.Fatal(err)
 	}
 	for _, m := range page.Messages {
@@ -702,7 +765,8 @@ func TestCloudDownlinkDeadLetters(t *testing.T) {
 	landed := fx.entries("landing")
 	for i, want := range []string{"1", "2", "3"} {
 		m, meta := parseEntry(t, &landed[i])
-		if string(m.Payload) != want || (len(meta.SchemaVersion) == 8) != (i > 0) || property(meta, "wayside.dlq.reason") != "" || property(meta, downlink.SourceProperty) == "" {
+		if string(m.Payload) != want || (len(meta.SchemaVersion) == 8) != (i > 0) ||
+			property(meta, "wayside.dlq.reason") != "" || property(meta, downlink.SourceProperty) == "" {
 			t.Errorf("%v %q", meta, m.Payload)
 		}
 	}
@@ -739,7 +803,8 @@ func TestCloudDownlinkChunksAndPartitions(t *testing.T) {
 	put(2, 0, 5)
 	cloud.proxy.ResetAll() // otherwise the new partition is discovered only after minutes
 	fx.downlinkStatus(received(105))
-	send(t, c, pulsar.ProducerOptions{Topic: topic + "-partition-0"}, &pulsar.ProducerMessage{Payload: []byte(strings.Repeat("z", 25_000))})
+	send(t, c, pulsar.ProducerOptions{Topic: topic + "-partition-0"},
+		&pulsar.ProducerMessage{Payload: []byte(strings.Repeat("z", 25_000))})
 	fx.downlinkStatus(received(106))
 	next := map[string]int{}
 	chunked := ""
@@ -785,14 +850,18 @@ func TestCloudDownlinkPreservesEncryption(t *testing.T) {
 		t.Fatal(err)
 	}
 	seal := &pulsar.ProducerEncryptionInfo{KeyReader: crypto.NewFileKeyReader(file, file), Keys: []string{"mine"}}
-	send(t, c, pulsar.ProducerOptions{Topic: topic, Encryption: seal, DisableBatching: true}, &pulsar.ProducerMessage{Payload: []byte("secret"), Key: "k"})
-	send(t, c, pulsar.ProducerOptions{Topic: topic, DisableBatching: true}, &pulsar.ProducerMessage{Payload: []byte("plain")})
+	send(t, c, pulsar.ProducerOptions{Topic: topic, Encryption: seal, DisableBatching: true},
+		&pulsar.ProducerMessage{Payload: []byte("secret"), Key: "k"})
+	send(t, c, pulsar.ProducerOptions{Topic: topic, DisableBatching: true},
+		&pulsar.ProducerMessage{Payload: []byte("plain")})
 	fx.downlinkStatus(received(2))
 	all := fx.entries("landing")
 	m, meta := parseEntry(t, &all[0])
 	keys := meta.GetEncryptionKeys()
-	if !all[0].Meta.Encrypted || len(keys) != 1 || keys[0].GetKey() != "mine" || len(keys[0].GetValue()) == 0 || len(meta.GetEncryptionParam()) == 0 ||
-		meta.GetPartitionKey() != "k" || strings.Contains(string(m.Payload), "secret") || len(m.Payload) < len("secret") {
+	if !all[0].Meta.Encrypted || len(keys) != 1 || keys[0].GetKey() != "mine" || len(keys[0].GetValue()) == 0 ||
+		len(meta.GetEncryptionParam()) == 0 ||
+		meta.GetPartitionKey() != "k" || strings.Contains(string(m.Payload), "secret") ||
+		len(m.Payload) < len("secret") {
 		t.Errorf("%v %q", meta, m.Payload)
 	}
 	if m, _ := parseEntry(t, &all[1]); string(m.Payload) != "plain" {

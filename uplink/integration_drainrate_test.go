@@ -86,7 +86,12 @@ func TestDrainRateOverLinks(t *testing.T) {
 		t.Run(l.name, func(t *testing.T) {
 			t.Parallel()
 			url := l.serve(t, proxyAddresses()[i])
-			for _, s := range []sendMode{{true, route.CompressionNone, 1}, {false, route.CompressionNone, 1}, {false, route.CompressionZstd, 1}, {false, route.CompressionNone, 25}} {
+			for _, s := range []sendMode{
+				{true, route.CompressionNone, 1},
+				{false, route.CompressionNone, 1},
+				{false, route.CompressionZstd, 1},
+				{false, route.CompressionNone, 25},
+			} {
 				n := max(l.rate/100, 1000, 100*s.topics) // ten seconds or several windows
 				if s.compression != route.CompressionNone {
 					n *= 6
@@ -96,8 +101,11 @@ func TestDrainRateOverLinks(t *testing.T) {
 					rate := device.drain(n / s.topics * s.topics)
 					device.close()
 					share, ages, travel := l.stats()
-					t.Logf("%-14v %2d topics %5.0f msg/s, utilization %.3f; receipt latency p50 %v, p99 %v, max %v (%v on the link alone); 200 KB take %v", s, s.topics, rate, share,
-						ages[len(ages)/2].Round(time.Millisecond), ages[len(ages)*99/100].Round(time.Millisecond), ages[len(ages)-1].Round(time.Millisecond),
+					t.Logf(
+						"%-14v %2d topics %5.0f msg/s, utilization %.3f; receipt latency p50 %v, p99 %v, max %v (%v on the link alone); 200 KB take %v",
+						s, s.topics, rate, share,
+						ages[len(ages)/2].Round(time.Millisecond), ages[len(ages)*99/100].Round(time.Millisecond),
+						ages[len(ages)-1].Round(time.Millisecond),
 						travel.Round(time.Millisecond), l.transferTime(200_000))
 				}
 			}

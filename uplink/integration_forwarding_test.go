@@ -50,10 +50,26 @@ type workload struct {
 // workloads returns the workload of the main run and that of the control runs.
 func workloads() (full, control workload) {
 	if os.Getenv("WAYSIDE_RUN") == "full" {
-		full = workload{topics: 10, messages: 100_000, spread: 8 * time.Minute, cuts: 10, kills: 20, restarts: 3, limit: 40 * time.Minute}
+		full = workload{
+			topics:   10,
+			messages: 100_000,
+			spread:   8 * time.Minute,
+			cuts:     10,
+			kills:    20,
+			restarts: 3,
+			limit:    40 * time.Minute,
+		}
 		return full, full
 	}
-	full = workload{topics: 4, messages: 12_000, spread: 40 * time.Second, cuts: 1, kills: 3, restarts: 1, limit: 4 * time.Minute}
+	full = workload{
+		topics:   4,
+		messages: 12_000,
+		spread:   40 * time.Second,
+		cuts:     1,
+		kills:    3,
+		restarts: 1,
+		limit:    4 * time.Minute,
+	}
 	return full, workload{topics: 4, messages: 8_000, spread: 20 * time.Second, kills: 8, limit: 4 * time.Minute}
 }
 
@@ -97,7 +113,14 @@ const (
 
 func newScenario(t *testing.T, cloud *realPulsar, e workload, fault bool) *scenario {
 	seed := seedOf(t)
-	sc := &scenario{t: t, workload: e, seed: seed, rng: rand.New(rand.NewPCG(seed, 1)), cloud: cloud, shapes: []string{plain, partitioned, lingering, high}}
+	sc := &scenario{
+		t:        t,
+		workload: e,
+		seed:     seed,
+		rng:      rand.New(rand.NewPCG(seed, 1)),
+		cloud:    cloud,
+		shapes:   []string{plain, partitioned, lingering, high},
+	}
 	if fault {
 		sc.shapes = []string{plain}
 	}
@@ -227,7 +250,13 @@ func (sc *scenario) publish(ctx context.Context) error {
 	errs := make(chan error, sc.workload.topics)
 	for i := range sc.workload.topics {
 		wg.Go(func() {
-			l := load{topic: sc.topic(i), count: sc.count(), batched: i%2 == 1, seed: sc.seed + uint64(i), spread: sc.workload.spread}
+			l := load{
+				topic:   sc.topic(i),
+				count:   sc.count(),
+				batched: i%2 == 1,
+				seed:    sc.seed + uint64(i),
+				spread:  sc.workload.spread,
+			}
 			errs <- l.run(ctx, c)
 		})
 	}
@@ -261,7 +290,8 @@ func (sc *scenario) run() (cloud, local comparison) {
 	if err := <-published; err != nil {
 		sc.t.Fatal(err)
 	}
-	sc.t.Logf("published %d messages in %v with %d broker starts", sc.count()*sc.workload.topics, time.Since(begin).Round(time.Second), sc.starts)
+	sc.t.Logf("published %d messages in %v with %d broker starts",
+		sc.count()*sc.workload.topics, time.Since(begin).Round(time.Second), sc.starts)
 	cloud = sc.compareAll(ctx, sc.cloud.url, sc.target)
 	local = sc.compareAll(ctx, "pulsar://"+sc.config.Listen, sc.topic)
 	sc.t.Logf("cloud: %v; local: %v; after %v", &cloud, &local, time.Since(begin).Round(time.Second))
@@ -285,7 +315,9 @@ func (sc *scenario) subscribeAll(ctx context.Context) {
 		}
 		err := retry(ctx, func() error {
 			held, err := c.Subscribe(pulsar.ConsumerOptions{
-				Topic: sc.target(i), SubscriptionName: "hold", SubscriptionInitialPosition: pulsar.SubscriptionPositionEarliest,
+				Topic:                       sc.target(i),
+				SubscriptionName:            "hold",
+				SubscriptionInitialPosition: pulsar.SubscriptionPositionEarliest,
 			})
 			if err == nil {
 				held.Close()
@@ -322,7 +354,9 @@ func (sc *scenario) showLog() {
 		return
 	}
 	for line := range strings.Lines(string(b)) {
-		for _, word := range []string{"level=ERROR", "local < remote", "dead-lettered", "moved back", "failed to", "damaged", "panic"} {
+		for _, word := range []string{
+			"level=ERROR", "local < remote", "dead-lettered", "moved back", "failed to", "damaged", "panic",
+		} {
 			if strings.Contains(line, word) {
 				sc.t.Log(strings.TrimSpace(line))
 			}
@@ -372,7 +406,12 @@ func TestCloud(t *testing.T) {
 // despite kills and connection resets.
 func TestCloudChunks(t *testing.T) {
 	cloud := findPulsar(t)
-	sc := newScenario(t, cloud, workload{topics: 1, messages: 6_000, spread: 15 * time.Second, limit: 2 * time.Minute}, false)
+	sc := newScenario(t, cloud, workload{
+		topics:   1,
+		messages: 6_000,
+		spread:   15 * time.Second,
+		limit:    2 * time.Minute,
+	}, false)
 	ctx, cancel := context.WithTimeout(t.Context(), sc.workload.limit)
 	defer cancel()
 	sc.subscribeAll(ctx)
@@ -393,7 +432,12 @@ func TestCloudChunks(t *testing.T) {
 			var p pulsar.Producer
 			err = retry(ctx, func() (err error) {
 				p, err = c.CreateProducer(pulsar.ProducerOptions{
-					Topic: sc.topic(0), Name: "camera", SendTimeout: -1, DisableBatching: true, EnableChunking: true, ChunkMaxMessageSize: 20_000,
+					Topic:               sc.topic(0),
+					Name:                "camera",
+					SendTimeout:         -1,
+					DisableBatching:     true,
+					EnableChunking:      true,
+					ChunkMaxMessageSize: 20_000,
 				})
 				return err
 			})
@@ -402,7 +446,10 @@ func TestCloudChunks(t *testing.T) {
 			}
 			defer p.Close()
 			for i := range pictures {
-				_, err := p.Send(ctx, &pulsar.ProducerMessage{Payload: picture(i), Properties: map[string]string{"picture": fmt.Sprint(i)}})
+				_, err := p.Send(ctx, &pulsar.ProducerMessage{
+					Payload:    picture(i),
+					Properties: map[string]string{"picture": fmt.Sprint(i)},
+				})
 				if err != nil {
 					return err
 				}
@@ -494,7 +541,12 @@ func (a *gapAudit) addRecord(g *gapRecord) {
 // message is either delivered once and in order, or reported in a gap record.
 func TestCloudGaps(t *testing.T) {
 	cloud := findPulsar(t)
-	sc := newScenario(t, cloud, workload{topics: 1, messages: 30_000, spread: 30 * time.Second, limit: 3 * time.Minute}, false)
+	sc := newScenario(t, cloud, workload{
+		topics:   1,
+		messages: 30_000,
+		spread:   30 * time.Second,
+		limit:    3 * time.Minute,
+	}, false)
 	sc.config.Quota = 2 << 20
 	ctx, cancel := context.WithTimeout(t.Context(), sc.workload.limit)
 	defer cancel()
@@ -506,7 +558,10 @@ func TestCloudGaps(t *testing.T) {
 	inbox := make(chan pulsar.ConsumerMessage, 100)
 	for _, topic := range []string{sc.target(0), gapTopic} {
 		s, err := c.Subscribe(pulsar.ConsumerOptions{
-			Topic: topic, SubscriptionName: "books-" + sc.stamp, SubscriptionInitialPosition: pulsar.SubscriptionPositionEarliest, MessageChannel: inbox,
+			Topic:                       topic,
+			SubscriptionName:            "books-" + sc.stamp,
+			SubscriptionInitialPosition: pulsar.SubscriptionPositionEarliest,
+			MessageChannel:              inbox,
 		})
 		if err != nil {
 			t.Fatal(err)
@@ -538,7 +593,8 @@ func TestCloudGaps(t *testing.T) {
 					lost = i
 					t.Errorf("message %d has index %s: an earlier acknowledged message was not stored", i, at)
 				}
-			} else if json.Unmarshal(m.Payload(), &g) == nil && g.Target == "persistent://public/default/"+sc.target(0) {
+			} else if json.Unmarshal(m.Payload(), &g) == nil &&
+				g.Target == "persistent://public/default/"+sc.target(0) {
 				a.addRecord(&g)
 			}
 			_ = m.Ack(m)
@@ -554,7 +610,8 @@ func TestCloudGaps(t *testing.T) {
 			from = -1
 		}
 	}
-	t.Logf("of %d messages, %d are unaccounted for, %d duplicated, %d out of order, %d both delivered and reported; %d records, %d broker starts",
+	t.Logf(
+		"of %d messages, %d are unaccounted for, %d duplicated, %d out of order, %d both delivered and reported; %d records, %d broker starts",
 		n, a.unaccounted, a.duplicated, a.reordered, a.both, a.records, sc.starts)
 	if a.unaccounted+a.duplicated+a.reordered > 0 || a.records == 0 {
 		sc.showLog()
@@ -574,7 +631,11 @@ func TestCloudDeadLetters(t *testing.T) {
 	shaped := uniqueName("shaped")
 	subscribeTopics(t, c, target)
 	person := `{"type":"record","name":"P","fields":[{"name":"a","type":"%s"}]}`
-	p, err := c.CreateProducer(pulsar.ProducerOptions{Topic: shaped, SendTimeout: -1, Schema: pulsar.NewJSONSchema(fmt.Sprintf(person, "int"), nil)})
+	p, err := c.CreateProducer(pulsar.ProducerOptions{
+		Topic:       shaped,
+		SendTimeout: -1,
+		Schema:      pulsar.NewJSONSchema(fmt.Sprintf(person, "int"), nil),
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -588,13 +649,19 @@ func TestCloudDeadLetters(t *testing.T) {
 	fx := newDiskFixture(t, filepath.Join(t.TempDir(), "data"), o)
 	fx.publish("plain", 0, 3)
 	fx.put("plain", &pulsarpb.MessageMetadata{}, edge.EntryMetadata{}, bytes.Repeat([]byte("x"), 2<<20))
-	at, err := fx.broker.Schemas().Register(fx.context(), fx.topic("shaped").Name(), edge.Schema{Name: "s", Type: 2, Data: fmt.Appendf(nil, person, "string")}, true)
+	at, err := fx.broker.Schemas().Register(fx.context(), fx.topic("shaped").Name(),
+		edge.Schema{Name: "s", Type: 2, Data: fmt.Appendf(nil, person, "string")}, true)
 	if err != nil {
 		t.Fatal(err)
 	}
 	version := binary.BigEndian.AppendUint64(nil, uint64(at))
-	fx.put("shaped", &pulsarpb.MessageMetadata{PartitionKey: proto.String("k"), EventTime: proto.Uint64(1234567890123), SchemaVersion: version,
-		Properties: []*pulsarpb.KeyValue{local.Property("unit", "C")}}, edge.EntryMetadata{Schema: version}, []byte(`{"a":"b"}`))
+	fx.put("shaped", &pulsarpb.MessageMetadata{
+		PartitionKey:  proto.String("k"),
+		EventTime:     proto.Uint64(1234567890123),
+		SchemaVersion: version,
+		Properties:    []*pulsarpb.KeyValue{local.Property("unit", "C")},
+	},
+		edge.EntryMetadata{Schema: version}, []byte(`{"a":"b"}`))
 	fx.drained()
 	page := fx.list(api.DeadLetterQuery{})
 	if len(page.Messages) != 2 {
@@ -613,11 +680,14 @@ func TestCloudDeadLetters(t *testing.T) {
 	if _, err := retry(large.ID); err == nil || err.Error() != "the message exceeds the cloud's size limit" {
 		t.Errorf("retry of the oversized message: %v", err)
 	}
-	if _, err := retry(odd.ID); err == nil || !strings.HasPrefix(err.Error(), "the cloud topic has an incompatible schema") ||
+	if _, err := retry(odd.ID); err == nil ||
+		!strings.HasPrefix(err.Error(), "the cloud topic has an incompatible schema") ||
 		!strings.Contains(odd.Reason, "IncompatibleSchema") {
 		t.Errorf("retry with an incompatible schema: %v", err)
 	}
-	request, err := http.NewRequest(http.MethodDelete, os.Getenv("WAYSIDE_PULSAR_ADMIN")+"/admin/v2/persistent/public/default/"+shaped+"?force=true&deleteSchema=true", nil)
+	request, err := http.NewRequest(http.MethodDelete,
+		os.Getenv("WAYSIDE_PULSAR_ADMIN")+"/admin/v2/persistent/public/default/"+shaped+"?force=true&deleteSchema=true",
+		nil)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -632,10 +702,12 @@ func TestCloudDeadLetters(t *testing.T) {
 		t.Fatalf("retry after the conflicting schema was deleted: %v", err)
 	}
 	all := readAll(t, c, shaped)
-	if len(all) != 1 || string(all[0].Payload()) != `{"a":"b"}` || all[0].Key() != "k" || all[0].EventTime().UnixMilli() != 1234567890123 || len(all[0].SchemaVersion()) != 8 {
+	if len(all) != 1 || string(all[0].Payload()) != `{"a":"b"}` || all[0].Key() != "k" ||
+		all[0].EventTime().UnixMilli() != 1234567890123 || len(all[0].SchemaVersion()) != 8 {
 		t.Fatalf("got %d messages: %+v", len(all), all)
 	}
-	if got := all[0].Properties(); len(got) != 4 || got["unit"] != "C" || got["wayside.edge"] != o.EdgeID || got["wayside"] != fx.topic("shaped").IncarnationID()+":0" {
+	if got := all[0].Properties(); len(got) != 4 || got["unit"] != "C" || got["wayside.edge"] != o.EdgeID ||
+		got["wayside"] != fx.topic("shaped").IncarnationID()+":0" {
 		t.Errorf("properties %v", got)
 	}
 
@@ -643,8 +715,11 @@ func TestCloudDeadLetters(t *testing.T) {
 	// between its receipt and its local acknowledgement.
 	for _, i := range []int{7, 8, 9} {
 		fx.put("wayside.dlq", &pulsarpb.MessageMetadata{Properties: []*pulsarpb.KeyValue{
-			local.Property("wayside.dlq.topic", "persistent://public/default/plain"), local.Property("wayside.dlq.target", "persistent://public/default/"+target),
-			local.Property("wayside.dlq.index", fmt.Sprint(i)), local.Property("wayside.dlq.reason", "by hand"), local.Property("wayside.dlq.route", "plain"),
+			local.Property("wayside.dlq.topic", "persistent://public/default/plain"),
+			local.Property("wayside.dlq.target", "persistent://public/default/"+target),
+			local.Property("wayside.dlq.index", fmt.Sprint(i)),
+			local.Property("wayside.dlq.reason", "by hand"),
+			local.Property("wayside.dlq.route", "plain"),
 		}}, edge.EntryMetadata{}, fmt.Append(nil, i))
 	}
 	ids := idsOf(fx.list(api.DeadLetterQuery{Reason: "by hand"}))
@@ -722,7 +797,11 @@ func subscribeInCloud(t *testing.T, topic string) pulsar.Consumer {
 		t.Fatal(err)
 	}
 	t.Cleanup(client.Close)
-	c, err := client.Subscribe(pulsar.ConsumerOptions{Topic: topic, SubscriptionName: "check", SubscriptionInitialPosition: pulsar.SubscriptionPositionEarliest})
+	c, err := client.Subscribe(pulsar.ConsumerOptions{
+		Topic:                       topic,
+		SubscriptionName:            "check",
+		SubscriptionInitialPosition: pulsar.SubscriptionPositionEarliest,
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -755,7 +834,16 @@ func receiveInOrder(t *testing.T, c pulsar.Consumer, local, total int) {
 func TestCloudPartitionCounts(t *testing.T) {
 	url := realPulsarURL(t)
 	const missing = -1
-	for _, c := range []struct{ local, cloud int }{{3, missing}, {3, 0}, {3, 1}, {3, 2}, {3, 3}, {2, 4}, {0, 1}, {0, 2}} {
+	for _, c := range []struct{ local, cloud int }{
+		{3, missing},
+		{3, 0},
+		{3, 1},
+		{3, 2},
+		{3, 3},
+		{2, 4},
+		{0, 1},
+		{0, 2},
+	} {
 		t.Run(fmt.Sprintf("%d to %d", c.local, c.cloud), func(t *testing.T) {
 			fx, target := newCloudFixture(t, url)
 			switch c.cloud {

@@ -77,7 +77,8 @@ func findPulsar(t *testing.T) *realPulsar {
 // setPartitions creates a partitioned cloud topic (PUT), or raises its partition count (POST).
 func setPartitions(t *testing.T, method, topic string, n int) {
 	t.Helper()
-	q, err := http.NewRequest(method, os.Getenv("WAYSIDE_PULSAR_ADMIN")+"/admin/v2/persistent/public/default/"+topic+"/partitions", strings.NewReader(strconv.Itoa(n)))
+	q, err := http.NewRequest(method, os.Getenv("WAYSIDE_PULSAR_ADMIN")+"/admin/v2/persistent/public/default/"+topic+
+		"/partitions", strings.NewReader(strconv.Itoa(n)))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -132,7 +133,8 @@ func TestMain(m *testing.M) {
 		return
 	}
 	// The official client leaks this goroutine if a consumer is closed right after it connects.
-	goleak.VerifyTestMain(m, goleak.IgnoreTopFunction("github.com/apache/pulsar-client-go/pulsar.(*partitionConsumer).grabConn.func1"))
+	goleak.VerifyTestMain(m,
+		goleak.IgnoreTopFunction("github.com/apache/pulsar-client-go/pulsar.(*partitionConsumer).grabConn.func1"))
 }
 
 // childConfig configures a broker subprocess.
@@ -427,15 +429,16 @@ func (l *load) run(ctx context.Context, c pulsar.Client) error {
 	begin := time.Now()
 	for i := range l.count {
 		wg.Add(1)
-		p.SendAsync(ctx, numbered{l.topic, l.first + i}.message(), func(_ pulsar.MessageID, _ *pulsar.ProducerMessage, err error) {
-			if err != nil {
-				select {
-				case failed <- fmt.Errorf("%s: message %d: %w", l.topic, l.first+i, err):
-				default:
+		p.SendAsync(ctx, numbered{l.topic, l.first + i}.message(),
+			func(_ pulsar.MessageID, _ *pulsar.ProducerMessage, err error) {
+				if err != nil {
+					select {
+					case failed <- fmt.Errorf("%s: message %d: %w", l.topic, l.first+i, err):
+					default:
+					}
 				}
-			}
-			wg.Done()
-		})
+				wg.Done()
+			})
 		l.pause(ctx, rng, begin, i)
 	}
 	wg.Wait()

@@ -224,7 +224,8 @@ func (s secrets) read(name string) []byte {
 // token returns a JWT signed with key.
 func token(key []byte, subject string, until time.Time) string {
 	encode := base64.RawURLEncoding.EncodeToString
-	text := encode([]byte(`{"alg":"HS256"}`)) + "." + encode(fmt.Appendf(nil, `{"sub":%q,"exp":%d}`, subject, until.Unix()))
+	text := encode([]byte(`{"alg":"HS256"}`)) + "." +
+		encode(fmt.Appendf(nil, `{"sub":%q,"exp":%d}`, subject, until.Unix()))
 	sign := hmac.New(sha256.New, key)
 	sign.Write([]byte(text))
 	return text + "." + encode(sign.Sum(nil))
@@ -233,7 +234,9 @@ func token(key []byte, subject string, until time.Time) string {
 // grant lets a role produce in a namespace of a real Pulsar.
 func grant(t *testing.T, namespace, role string) {
 	t.Helper()
-	request, err := http.NewRequest(http.MethodPost, os.Getenv("WAYSIDE_PULSAR_ADMIN")+"/admin/v2/namespaces/"+namespace+"/permissions/"+role, strings.NewReader(`["produce"]`))
+	request, err := http.NewRequest(http.MethodPost,
+		os.Getenv("WAYSIDE_PULSAR_ADMIN")+"/admin/v2/namespaces/"+namespace+"/permissions/"+role,
+		strings.NewReader(`["produce"]`))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -299,13 +302,22 @@ func TestCloudLogin(t *testing.T) {
 		a    Auth
 		want string
 	}{
-		"expired token":                {Auth{Token: func() (string, error) { return token(key, "by-token", time.Now().Add(-time.Hour)), nil }}, "the token for by-token expired on"},
-		"token with a wrong signature": {Auth{Token: func() (string, error) { return token(key[1:], "by-token", hour), nil }}, "the token for by-token is valid until " + listener.FormatTime(hour)},
-		"wrong password":               {Auth{Basic: basic("by-password", "x")}, "the cloud does not accept the credentials"},
+		"expired token": {
+			Auth{Token: func() (string, error) { return token(key, "by-token", time.Now().Add(-time.Hour)), nil }},
+			"the token for by-token expired on",
+		},
+		"token with a wrong signature": {
+			Auth{Token: func() (string, error) { return token(key[1:], "by-token", hour), nil }},
+			"the token for by-token is valid until " + listener.FormatTime(hour),
+		},
+		"wrong password": {
+			Auth{Basic: basic("by-password", "x")}, "the cloud does not accept the credentials",
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			_, err := Probe(context.Background(), options(c.a))
-			if err == nil || !strings.Contains(err.Error(), c.want) || !strings.HasPrefix(err.Error(), "the cloud does not accept the credentials") {
+			if err == nil || !strings.Contains(err.Error(), c.want) ||
+				!strings.HasPrefix(err.Error(), "the cloud does not accept the credentials") {
 				t.Errorf("%v", err)
 			}
 		})
@@ -325,7 +337,11 @@ func subscribeTopics(t *testing.T, c pulsar.Client, topics ...string) {
 	defer cancel()
 	for _, topic := range topics {
 		err := retry(ctx, func() error {
-			s, err := c.Subscribe(pulsar.ConsumerOptions{Topic: topic, SubscriptionName: "hold", SubscriptionInitialPosition: pulsar.SubscriptionPositionEarliest})
+			s, err := c.Subscribe(pulsar.ConsumerOptions{
+				Topic:                       topic,
+				SubscriptionName:            "hold",
+				SubscriptionInitialPosition: pulsar.SubscriptionPositionEarliest,
+			})
 			if err == nil {
 				s.Close()
 			}
@@ -374,7 +390,14 @@ func TestCloudReload(t *testing.T) {
 	routes := func(i int) []Route {
 		all := []Route{
 			{Name: "moving", From: "moving", To: targets[i%2]},
-			{Name: "dressed", From: "dressed", To: targets[2], Compression: []route.Compression{route.CompressionNone, route.CompressionLZ4, route.CompressionZstd}[i%3]},
+			{
+				Name: "dressed",
+				From: "dressed",
+				To:   targets[2],
+				Compression: []route.Compression{
+					route.CompressionNone, route.CompressionLZ4, route.CompressionZstd,
+				}[i%3],
+			},
 			{Name: "still", From: "still", To: targets[3]},
 		}
 		if i%4 == 3 {
@@ -383,7 +406,12 @@ func TestCloudReload(t *testing.T) {
 		return all
 	}
 	dir := filepath.Join(t.TempDir(), "data")
-	child := childConfig{URL: "pulsar://" + cloud.proxy.Addr(), Listener: edgeListener, Routes: routes(0), Bytes: 2 << 10}
+	child := childConfig{
+		URL:      "pulsar://" + cloud.proxy.Addr(),
+		Listener: edgeListener,
+		Routes:   routes(0),
+		Bytes:    2 << 10,
+	}
 	const each, reloads = 3_000, 20
 	fx := newDiskFixture(t, dir, child.options())
 	sent := 0
@@ -476,6 +504,7 @@ func TestCloudReload(t *testing.T) {
 		}
 	}
 	for _, s := range fx.up.Status().Topics {
-		t.Logf("%s: %d sent, %d duplicates, %d conflicts, %d dead letters", s.Topic, s.Sent, s.Duplicates, s.NameConflicts, s.DeadLetters)
+		t.Logf("%s: %d sent, %d duplicates, %d conflicts, %d dead letters",
+			s.Topic, s.Sent, s.Duplicates, s.NameConflicts, s.DeadLetters)
 	}
 }

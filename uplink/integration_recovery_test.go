@@ -26,7 +26,8 @@ import (
 // admin sends a request for a topic to the cloud's admin API and returns the response.
 func (p *realPulsar) admin(t *testing.T, method, path, body string) string {
 	t.Helper()
-	request, err := http.NewRequest(method, os.Getenv("WAYSIDE_PULSAR_ADMIN")+"/admin/v2/persistent/public/default/"+path, strings.NewReader(body))
+	request, err := http.NewRequest(method,
+		os.Getenv("WAYSIDE_PULSAR_ADMIN")+"/admin/v2/persistent/public/default/"+path, strings.NewReader(body))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -85,7 +86,11 @@ func TestCloudLosesDeduplicationState(t *testing.T) {
 		rounds = 100
 		topics = 4
 	}
-	sc := newScenario(t, cloud, workload{topics: topics, messages: 1600 * rounds, spread: time.Duration(rounds) * 1500 * time.Millisecond}, false)
+	sc := newScenario(t, cloud, workload{
+		topics:   topics,
+		messages: 1600 * rounds,
+		spread:   time.Duration(rounds) * 1500 * time.Millisecond,
+	}, false)
 	sc.config.DedupWindow = 1
 	ctx, cancel := context.WithTimeout(t.Context(), time.Duration(rounds)*10*time.Second)
 	defer cancel()
@@ -101,7 +106,8 @@ func TestCloudLosesDeduplicationState(t *testing.T) {
 	// Wait for the first message. Otherwise all rounds could pass during the first backoff, with no
 	// send in doubt.
 	if err := retry(ctx, func() error {
-		if strings.Contains(cloud.admin(t, http.MethodGet, sc.target(0)+"/internalStats", ""), `"entriesAddedCounter":0,`) {
+		if strings.Contains(cloud.admin(t, http.MethodGet, sc.target(0)+"/internalStats", ""),
+			`"entriesAddedCounter":0,`) {
 			return errNotYet
 		}
 		return nil
@@ -160,7 +166,12 @@ func TestCloudReadBackWithoutConfirmedMessage(t *testing.T) {
 	topic := uniqueName("first")
 	p := startFrameProxy(t, proxyAddresses()[0], nil)
 	subscribeTopics(t, cloud.client(t), topic)
-	o := (&childConfig{URL: "pulsar://" + p.Addr(), Bytes: 2 << 10, DedupWindow: 1, Routes: []Route{{From: "in", To: topic}}}).options()
+	o := (&childConfig{
+		URL:         "pulsar://" + p.Addr(),
+		Bytes:       2 << 10,
+		DedupWindow: 1,
+		Routes:      []Route{{From: "in", To: topic}},
+	}).options()
 	fx := newDiskFixture(t, filepath.Join(t.TempDir(), "data"), o)
 	p.DropFrames(func(_ wiretest.Direction, f wire.Frame) bool { return f.Type == pulsarpb.BaseCommand_SEND_RECEIPT })
 	fx.publish("in", 0, 100)
@@ -213,8 +224,13 @@ func TestCloudRecreated(t *testing.T) {
 			t.Run(fmt.Sprint(what, " ", memory), func(t *testing.T) {
 				topic := uniqueName("recreated")
 				subscribeTopics(t, cloud.client(t), topic)
-				config := childConfig{URL: "pulsar://" + cloud.proxy.Addr(), Listener: edgeListener, Bytes: 2 << 10, DedupWindow: memory,
-					Routes: []Route{{From: "in", To: topic}}}
+				config := childConfig{
+					URL:         "pulsar://" + cloud.proxy.Addr(),
+					Listener:    edgeListener,
+					Bytes:       2 << 10,
+					DedupWindow: memory,
+					Routes:      []Route{{From: "in", To: topic}},
+				}
 				fx := newDiskFixture(t, filepath.Join(t.TempDir(), "data"), config.options())
 				fx.publish("in", 0, 20)
 				fx.drained()
@@ -280,7 +296,12 @@ func TestCloudRestoredStore(t *testing.T) {
 			topic := uniqueName("restored-store")
 			dir := filepath.Join(t.TempDir(), "data")
 			subscribeTopics(t, c, topic)
-			config := childConfig{URL: "pulsar://" + cloud.proxy.Addr(), Listener: edgeListener, Bytes: 2 << 10, Routes: []Route{{From: "in", To: topic}}}
+			config := childConfig{
+				URL:      "pulsar://" + cloud.proxy.Addr(),
+				Listener: edgeListener,
+				Bytes:    2 << 10,
+				Routes:   []Route{{From: "in", To: topic}},
+			}
 			fx := newDiskFixture(t, dir, config.options())
 			fx.publish("in", 0, 20)
 			fx.drained()
@@ -368,7 +389,11 @@ func TestCloudProducerNameConflict(t *testing.T) {
 	c := cloud.client(t)
 	topic := uniqueName("twin")
 	subscribeTopics(t, c, topic)
-	config := childConfig{URL: "pulsar://" + cloud.proxy.Addr(), Listener: edgeListener, Routes: []Route{{From: "in", To: topic}}}
+	config := childConfig{
+		URL:      "pulsar://" + cloud.proxy.Addr(),
+		Listener: edgeListener,
+		Routes:   []Route{{From: "in", To: topic}},
+	}
 	o := config.options()
 	o.KeepAlive = 400 * time.Millisecond
 	o.IdleTimeout = 100 * time.Millisecond
@@ -380,7 +405,12 @@ func TestCloudProducerNameConflict(t *testing.T) {
 	defer cancel()
 	var twin pulsar.Producer
 	err := retry(ctx, func() (err error) {
-		twin, err = c.CreateProducer(pulsar.ProducerOptions{Topic: topic, Name: name, DisableBatching: true, SendTimeout: -1})
+		twin, err = c.CreateProducer(pulsar.ProducerOptions{
+			Topic:           topic,
+			Name:            name,
+			DisableBatching: true,
+			SendTimeout:     -1,
+		})
 		return err
 	})
 	if err != nil {

@@ -45,7 +45,8 @@ func TestForwardingWaitsForValidClock(t *testing.T) {
 		if publish == 0 {
 			publish = meta.ReceiveTime
 		}
-		fx.put("in-a", &pulsarpb.MessageMetadata{PublishTime: proto.Uint64(uint64(publish))}, meta, []byte(strconv.Itoa(n)))
+		fx.put("in-a", &pulsarpb.MessageMetadata{PublishTime: proto.Uint64(uint64(publish))}, meta,
+			[]byte(strconv.Itoa(n)))
 		n++
 	}
 	stamped(0)

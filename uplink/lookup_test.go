@@ -20,9 +20,15 @@ func TestFailedLookupReportsTheAnswer(t *testing.T) {
 		code    pulsarpb.ServerError
 		want    api.State
 	}{
-		"a topic moves":               {pulsarpb.BaseCommand_LOOKUP, pulsarpb.ServerError_MetadataError, api.BackingOff},
-		"a proxy is not ready":        {pulsarpb.BaseCommand_LOOKUP, pulsarpb.ServerError_ServiceNotReady, api.BackingOff},
-		"a proxy passes a refusal on": {pulsarpb.BaseCommand_PARTITIONED_METADATA, pulsarpb.ServerError_TopicNotFound, api.Refused},
+		"a topic moves": {
+			pulsarpb.BaseCommand_LOOKUP, pulsarpb.ServerError_MetadataError, api.BackingOff,
+		},
+		"a proxy is not ready": {
+			pulsarpb.BaseCommand_LOOKUP, pulsarpb.ServerError_ServiceNotReady, api.BackingOff,
+		},
+		"a proxy passes a refusal on": {
+			pulsarpb.BaseCommand_PARTITIONED_METADATA, pulsarpb.ServerError_TopicNotFound, api.Refused,
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			fx := newFixture(t, nil)
@@ -32,14 +38,19 @@ func TestFailedLookupReportsTheAnswer(t *testing.T) {
 						return nil
 					}
 					return &pulsarpb.CommandLookupTopicResponse{
-						RequestId: new(max(got.GetLookupTopic().GetRequestId(), got.GetPartitionMetadata().GetRequestId())),
-						Response:  pulsarpb.CommandLookupTopicResponse_Failed.Enum(), Error: &c.code, Message: new(message),
+						RequestId: new(max(got.GetLookupTopic().GetRequestId(),
+							got.GetPartitionMetadata().GetRequestId())),
+						Response: pulsarpb.CommandLookupTopicResponse_Failed.Enum(),
+						Error:    &c.code,
+						Message:  new(message),
 					}
 				}
 			})
 
 			fx.publish("in-a", 0, 1)
-			fx.status("in-a", func(s TopicStatus) bool { return s.State == c.want && strings.Contains(s.Reason, message) })
+			fx.status("in-a", func(s TopicStatus) bool {
+				return s.State == c.want && strings.Contains(s.Reason, message)
+			})
 
 			fx.cloud.set(func() { fx.cloud.override = nil })
 			fx.expect("out-a", 1)

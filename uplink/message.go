@@ -64,8 +64,12 @@ func (m *message) keepAsStored() (err error) {
 		return err
 	}
 	m.format = &pulsarpb.MessageMetadata{
-		Compression: meta.Compression, UncompressedSize: meta.UncompressedSize, NumMessagesInBatch: meta.NumMessagesInBatch,
-		EncryptionKeys: meta.EncryptionKeys, EncryptionParam: meta.EncryptionParam, EncryptionAlgo: meta.EncryptionAlgo,
+		Compression:        meta.Compression,
+		UncompressedSize:   meta.UncompressedSize,
+		NumMessagesInBatch: meta.NumMessagesInBatch,
+		EncryptionKeys:     meta.EncryptionKeys,
+		EncryptionParam:    meta.EncryptionParam,
+		EncryptionAlgo:     meta.EncryptionAlgo,
 	}
 	return nil
 }

@@ -27,8 +27,11 @@ import (
 func (fx *fixture) send(topic string, meta *pulsarpb.MessageMetadata, payload []byte) {
 	fx.t.Helper()
 	fx.put(topic, meta, edge.EntryMetadata{
-		Messages: meta.GetNumMessagesInBatch(), Batch: meta.NumMessagesInBatch != nil, Encrypted: len(meta.EncryptionKeys) > 0,
-		DeliverAt: meta.GetDeliverAtTime(), Schema: meta.SchemaVersion,
+		Messages:  meta.GetNumMessagesInBatch(),
+		Batch:     meta.NumMessagesInBatch != nil,
+		Encrypted: len(meta.EncryptionKeys) > 0,
+		DeliverAt: meta.GetDeliverAtTime(),
+		Schema:    meta.SchemaVersion,
 	}, payload)
 }
 
@@ -47,7 +50,8 @@ func (fx *fixture) sendZstd(topic string, meta *pulsarpb.MessageMetadata, payloa
 // addSchema adds a version to the schema of a topic and returns it as clients encode it.
 func (fx *fixture) addSchema(topic string, typ int32, definition string) []byte {
 	fx.t.Helper()
-	version, err := fx.broker.Schemas().Register(fx.context(), fx.topic(topic).Name(), edge.Schema{Type: typ, Data: []byte(definition)}, true)
+	version, err := fx.broker.Schemas().Register(fx.context(), fx.topic(topic).Name(),
+		edge.Schema{Type: typ, Data: []byte(definition)}, true)
 	if err != nil {
 		fx.t.Fatal(err)
 	}
@@ -130,16 +134,37 @@ func TestAlteredMessagesAreMarkedAndCounted(t *testing.T) {
 		altered         string
 		property, value string
 	}{
-		{meta: &pulsarpb.MessageMetadata{PartitionKey: new("k"), SchemaVersion: version, DeliverAtTime: proto.Int64(-1)}},
+		{
+			meta: &pulsarpb.MessageMetadata{
+				PartitionKey:  new("k"),
+				SchemaVersion: version,
+				DeliverAtTime: proto.Int64(-1),
+			},
+		},
 		{meta: &pulsarpb.MessageMetadata{PartitionKey: new("AAE="), PartitionKeyB64Encoded: new(true)}},
 		{meta: &pulsarpb.MessageMetadata{NullPartitionKey: new(true)}},
 		{meta: &pulsarpb.MessageMetadata{PartitionKey: new("")}},
 		{meta: &pulsarpb.MessageMetadata{SchemaVersion: version, DeliverAtTime: proto.Int64(5)}},
-		{meta: &pulsarpb.MessageMetadata{SchemaVersion: []byte("unknown!"), ReplicatedFrom: new("west")}, altered: "schema-version,replicated-from"},
+		{
+			meta:    &pulsarpb.MessageMetadata{SchemaVersion: []byte("unknown!"), ReplicatedFrom: new("west")},
+			altered: "schema-version,replicated-from",
+		},
 		{meta: &pulsarpb.MessageMetadata{EventTime: proto.Uint64(1e15)}},
 		{meta: &pulsarpb.MessageMetadata{DeliverAtTime: proto.Int64(math.MaxInt64)}},
-		{&pulsarpb.MessageMetadata{Properties: []*pulsarpb.KeyValue{local.Property("a", "1"), local.Property("a", "2")}}, "", "a", "2"},
-		{&pulsarpb.MessageMetadata{Properties: []*pulsarpb.KeyValue{local.Property("wayside", "mine")}}, "reserved-property", "wayside.original.wayside", "mine"},
+		{
+			&pulsarpb.MessageMetadata{
+				Properties: []*pulsarpb.KeyValue{local.Property("a", "1"), local.Property("a", "2")},
+			},
+			"",
+			"a",
+			"2",
+		},
+		{
+			&pulsarpb.MessageMetadata{Properties: []*pulsarpb.KeyValue{local.Property("wayside", "mine")}},
+			"reserved-property",
+			"wayside.original.wayside",
+			"mine",
+		},
 	}
 	for _, c := range cases {
 		fx.send("in-a", c.meta, []byte("x"))
@@ -167,7 +192,8 @@ func TestMessageWithReplicationDisabledStaysLocal(t *testing.T) {
 	fx := newFixture(t, nil)
 	fx.publish("in-a", 0, 1)
 	fx.send("in-a", &pulsarpb.MessageMetadata{ReplicateTo: []string{"__local__"}}, []byte("private"))
-	fx.send("in-a", &pulsarpb.MessageMetadata{ReplicateTo: []string{"__local__"}, NumMessagesInBatch: proto.Int32(2)}, []byte("unreadable batch"))
+	fx.send("in-a", &pulsarpb.MessageMetadata{ReplicateTo: []string{"__local__"}, NumMessagesInBatch: proto.Int32(2)},
+		[]byte("unreadable batch"))
 	fx.send("in-a", &pulsarpb.MessageMetadata{ReplicateTo: []string{"eu"}}, []byte("1"))
 	if got := fx.expect("out-a", 2)[1].meta.ReplicateTo; !slices.Equal(got, []string{"eu"}) {
 		t.Errorf("replicate_to is %q, want eu", got)
@@ -207,7 +233,9 @@ func TestEncryptedMessagesAreForwardedAsStored(t *testing.T) {
 		{NumMessagesInBatch: proto.Int32(1)},
 	} {
 		meta.EncryptionParam = []byte{byte(i)}
-		meta.EncryptionKeys = []*pulsarpb.EncryptionKeys{{Key: new("key"), Value: []byte{byte(i)}, Metadata: []*pulsarpb.KeyValue{local.Property("v", "1")}}}
+		meta.EncryptionKeys = []*pulsarpb.EncryptionKeys{
+			{Key: new("key"), Value: []byte{byte(i)}, Metadata: []*pulsarpb.KeyValue{local.Property("v", "1")}},
+		}
 		fx.send("in-a", meta, fmt.Append(nil, "ciphertext", i))
 		sent = append(sent, meta)
 	}
@@ -222,9 +250,11 @@ func TestEncryptedMessagesAreForwardedAsStored(t *testing.T) {
 	}
 	for i, want := range sent {
 		got := frames[i].meta
-		if len(got.EncryptionKeys) != 1 || !proto.Equal(got.EncryptionKeys[0], want.EncryptionKeys[0]) || !bytes.Equal(got.EncryptionParam, want.EncryptionParam) ||
+		if len(got.EncryptionKeys) != 1 || !proto.Equal(got.EncryptionKeys[0], want.EncryptionKeys[0]) ||
+			!bytes.Equal(got.EncryptionParam, want.EncryptionParam) ||
 			got.GetCompression() != want.GetCompression() || got.GetPartitionKey() != want.GetPartitionKey() ||
-			(got.NumMessagesInBatch == nil) != (want.NumMessagesInBatch == nil) || (want.UncompressedSize != nil && got.GetUncompressedSize() != *want.UncompressedSize) {
+			(got.NumMessagesInBatch == nil) != (want.NumMessagesInBatch == nil) ||
+			(want.UncompressedSize != nil && got.GetUncompressedSize() != *want.UncompressedSize) {
 			t.Errorf("the cloud has %v, want %v", got, want)
 		}
 	}
@@ -265,7 +295,8 @@ func TestDeadLettersKeepTheirFieldsForRetry(t *testing.T) {
 	fx.send("in-a", &pulsarpb.MessageMetadata{Properties: long, EncryptionKeys: key}, []byte("ciphertext"))
 	fx.status("in-a", func(s TopicStatus) bool { return s.DeadLetters == 4 && s.Backlog == 0 })
 	letters := fx.list(api.DeadLetterQuery{}).Messages
-	if !strings.Contains(letters[0].Reason, "limits.memory") || letters[1].Size > 2000 || !fx.hasProblem("uplink_dead_letters") {
+	if !strings.Contains(letters[0].Reason, "limits.memory") || letters[1].Size > 2000 ||
+		!fx.hasProblem("uplink_dead_letters") {
 		t.Errorf("the dead letters are %+v", letters)
 	}
 	fx.cloud.set(func() { fx.cloud.maxMessageSize = 1 << 20 })
@@ -275,9 +306,11 @@ func TestDeadLettersKeepTheirFieldsForRetry(t *testing.T) {
 	fx.retryAll()
 	frames := fx.cloud.frames(t, "out-a", 4)
 	got := messagesOf(frames)
-	if len(got[0].payload) != 2<<20 || got[0].key != "large" || len(got[1].payload) != 1<<20 || !got[2].null || len(frames[2].meta.ReplicateTo) != 1 ||
+	if len(got[0].payload) != 2<<20 || got[0].key != "large" || len(got[1].payload) != 1<<20 || !got[2].null ||
+		len(frames[2].meta.ReplicateTo) != 1 ||
 		got[3].payload != "ciphertext" || len(frames[3].meta.EncryptionKeys) != 1 {
-		t.Errorf("payloads have %d and %d bytes, null is %v, the last is %.20q", len(got[0].payload), len(got[1].payload), got[2].null, got[3].payload)
+		t.Errorf("payloads have %d and %d bytes, null is %v, the last is %.20q",
+			len(got[0].payload), len(got[1].payload), got[2].null, got[3].payload)
 	}
 }
 
@@ -310,7 +343,8 @@ func TestRefusedSchemaDeadLettersItsMessages(t *testing.T) {
 		letters := fx.list(api.DeadLetterQuery{}).Messages
 		fx.cloud.set(func() {
 			if s.DeadLetters != 20 || !strings.Contains(letters[0].Reason, refusal) || asked > 3 {
-				t.Errorf("%d dead letters with the reason %q after %d requests", s.DeadLetters, letters[0].Reason, asked)
+				t.Errorf("%d dead letters with the reason %q after %d requests",
+					s.DeadLetters, letters[0].Reason, asked)
 			}
 		})
 	}
@@ -339,7 +373,10 @@ func TestSchemaStorageFailureInTheCloudIsRetried(t *testing.T) {
 func TestSchemasWithEqualTextKeepTheirOwnVersions(t *testing.T) {
 	t.Parallel()
 	fx := newSchemaFixture(t, nil)
-	for i, version := range [][]byte{fx.addSchema("in-a", 1, ""), nil, fx.addSchema("in-a", 8, ""), fx.addSchema("in-a", 2, "same"), fx.addSchema("in-a", 4, "same")} {
+	for i, version := range [][]byte{
+		fx.addSchema("in-a", 1, ""), nil, fx.addSchema("in-a", 8, ""), fx.addSchema("in-a", 2, "same"),
+		fx.addSchema("in-a", 4, "same"),
+	} {
 		fx.send("in-a", &pulsarpb.MessageMetadata{SchemaVersion: version}, fmt.Append(nil, i))
 	}
 	fx.expect("out-a", 5)

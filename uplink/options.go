@@ -61,7 +61,8 @@ type Options struct {
 
 	// MaxBatchBytes is a ceiling for the size of a batch before compression, or 0 for none.
 	MaxBatchBytes int
-	// QueueTime is how much longer than a round trip a receipt may take while batches still grow. They shrink at twice that.
+	// QueueTime is how much longer than a round trip a receipt may take while batches still grow. They shrink at twice
+	// that.
 	QueueTime time.Duration
 	// DownlinkMessages and DownlinkBytes limit the messages in flight on each downlink.
 	DownlinkMessages, DownlinkBytes int
@@ -77,7 +78,8 @@ type Options struct {
 	// ReceiptTimeout is how long a send may make no progress, and how long the link may take to carry batches
 	// before they are sent again in smaller ones.
 	ReceiptTimeout time.Duration
-	// OperationTimeout is the shortest timeout of a connect, a handshake or a request. On a slow link it grows up to six times.
+	// OperationTimeout is the shortest timeout of a connect, a handshake or a request. On a slow link it grows up to
+	// six times.
 	OperationTimeout time.Duration
 	// KeepAlive is the interval between PINGs. A connection that is silent for two intervals is
 	// closed.
@@ -154,9 +156,13 @@ const MinDataCap = datacap.MinMonthly
 // DefaultOptions returns the default settings.
 func DefaultOptions() Options {
 	return Options{
-		Logger:                 slog.New(slog.DiscardHandler),
-		Clock:                  time.Now,
-		Records:                RecordOptions{Every: 15 * time.Minute, MinGap: time.Minute, StopTimeout: 3 * time.Second},
+		Logger: slog.New(slog.DiscardHandler),
+		Clock:  time.Now,
+		Records: RecordOptions{
+			Every:       15 * time.Minute,
+			MinGap:      time.Minute,
+			StopTimeout: 3 * time.Second,
+		},
 		QueueTime:              time.Second,
 		DownlinkMessages:       600,
 		DownlinkBytes:          192 << 10,
@@ -261,9 +267,19 @@ func (o *Options) routeTable(routes []Route) (*route.Table, error) {
 // poolConfig returns the settings of the connection pool. dataCap may be nil.
 func (o *Options) poolConfig(dataCap *datacap.Controller) remote.Config {
 	return remote.Config{
-		URL: o.URL, Listener: o.Listener, Auth: o.Auth, Logger: o.Logger, Clock: o.Clock, DataCap: dataCap,
-		OperationTimeout: o.OperationTimeout, KeepAlive: o.KeepAlive,
-		BackoffMin: o.BackoffMin, BackoffMax: o.BackoffMax, RefusedBackoffMax: o.RefusedBackoffMax, OverloadBackoffMax: o.OverloadBackoffMax,
-		StableAfter: o.StableAfter, ReceiptTimeout: o.ReceiptTimeout,
+		URL:                o.URL,
+		Listener:           o.Listener,
+		Auth:               o.Auth,
+		Logger:             o.Logger,
+		Clock:              o.Clock,
+		DataCap:            dataCap,
+		OperationTimeout:   o.OperationTimeout,
+		KeepAlive:          o.KeepAlive,
+		BackoffMin:         o.BackoffMin,
+		BackoffMax:         o.BackoffMax,
+		RefusedBackoffMax:  o.RefusedBackoffMax,
+		OverloadBackoffMax: o.OverloadBackoffMax,
+		StableAfter:        o.StableAfter,
+		ReceiptTimeout:     o.ReceiptTimeout,
 	}
 }

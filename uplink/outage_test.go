@@ -26,7 +26,10 @@ func newFaultyLinkFixture(t *testing.T, change func(*Options)) (*fixture, *wiret
 	fx := newFixture(t, func(o *Options) {
 		impatient(o)
 		var err error
-		p, err = wiretest.StartProxy(wiretest.ProxyOptions{Target: strings.TrimPrefix(o.URL, "pulsar://"), DropRest: true})
+		p, err = wiretest.StartProxy(wiretest.ProxyOptions{
+			Target:   strings.TrimPrefix(o.URL, "pulsar://"),
+			DropRest: true,
+		})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -57,7 +60,9 @@ func TestRecoversAfterAnyNumberOfFailedAttempts(t *testing.T) {
 			p.ResetAll()
 			before := p.Counts(mode).Accepted
 			fx.publish("in-a", sent, sent+5)
-			fx.cloud.until(t, fmt.Sprint(tries, " attempts"), func() bool { return p.Counts(mode).Accepted-before >= tries })
+			fx.cloud.until(t, fmt.Sprint(tries, " attempts"), func() bool {
+				return p.Counts(mode).Accepted-before >= tries
+			})
 			setMode(t, p, wiretest.Pass)
 			begin := time.Now()
 			sent += 5
@@ -296,8 +301,12 @@ func TestSendsFailWhileReadsAreSlow(t *testing.T) {
 // The connection stays open, but one response is lost.
 func TestOneLostReceipt(t *testing.T) {
 	t.Parallel()
-	for _, kind := range []pulsarpb.BaseCommand_Type{pulsarpb.BaseCommand_SEND_RECEIPT, pulsarpb.BaseCommand_PRODUCER_SUCCESS,
-		pulsarpb.BaseCommand_CONNECTED, pulsarpb.BaseCommand_LOOKUP_RESPONSE} {
+	for _, kind := range []pulsarpb.BaseCommand_Type{
+		pulsarpb.BaseCommand_SEND_RECEIPT,
+		pulsarpb.BaseCommand_PRODUCER_SUCCESS,
+		pulsarpb.BaseCommand_CONNECTED,
+		pulsarpb.BaseCommand_LOOKUP_RESPONSE,
+	} {
 		for _, messages := range []int{1, 100} {
 			t.Run(fmt.Sprint(kind, " ", messages), func(t *testing.T) {
 				t.Parallel()
@@ -345,7 +354,8 @@ func TestBacklogDoesNotBlockOtherTopics(t *testing.T) {
 		sent = fx.status("in-a", func(s TopicStatus) bool { return s.Sent > sent }).Sent
 	}
 	frames := fx.expect("out-a", backlog+live)
-	t.Logf("%.0f msg/s in %d frames, with %d round trips of the other topic", float64(backlog)/time.Since(begin).Seconds(), len(frames), live)
+	t.Logf("%.0f msg/s in %d frames, with %d round trips of the other topic",
+		float64(backlog)/time.Since(begin).Seconds(), len(frames), live)
 	if len(frames) > backlog/10 || live < 5 {
 		t.Error("the backlog was sent unbatched, or blocked the other topic")
 	}

@@ -52,7 +52,8 @@ func TestReconnectTakesFewRequestsPerTopic(t *testing.T) {
 			}
 			fx.cloud.set(func() {
 				r := fx.cloud.requests
-				n := r[pulsarpb.BaseCommand_PARTITIONED_METADATA] + r[pulsarpb.BaseCommand_LOOKUP] + r[pulsarpb.BaseCommand_PRODUCER]
+				n := r[pulsarpb.BaseCommand_PARTITIONED_METADATA] + r[pulsarpb.BaseCommand_LOOKUP] +
+					r[pulsarpb.BaseCommand_PRODUCER]
 				if t.Log(n, "requests"); n > each*topics+1 {
 					t.Errorf("got %v, want at most %d requests", r, each*topics+1)
 				}
@@ -71,7 +72,9 @@ func TestTopicsThatHangDoNotBlockOthers(t *testing.T) {
 	fx.awaitDrained("in-first")
 	fx.cloud.set(func() {
 		clear(fx.cloud.requests)
-		fx.cloud.ignore = func(got *wiretest.Received) bool { return strings.Contains(got.GetProducer().GetTopic(), "hangs") }
+		fx.cloud.ignore = func(got *wiretest.Received) bool {
+			return strings.Contains(got.GetProducer().GetTopic(), "hangs")
+		}
 	})
 	for i := range 6 {
 		fx.publish(fmt.Sprint("in-hangs-", i), 0, 1)
@@ -117,6 +120,7 @@ func TestHighRouteOpensFirstAfterAnOutage(t *testing.T) {
 	normal := rank(route.PriorityNormal, false)
 	failed := rank(route.PriorityNormal, true)
 	if !high.Before(normal) || !normal.Before(failed) {
-		t.Errorf("the ranks are %v, %v and %v, want them in this order", high.Sub(now), normal.Sub(now), failed.Sub(now))
+		t.Errorf("the ranks are %v, %v and %v, want them in this order",
+			high.Sub(now), normal.Sub(now), failed.Sub(now))
 	}
 }

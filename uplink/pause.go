@@ -128,7 +128,8 @@ func (u *Uplink) checkRouteName(route string) error {
 	for _, r := range t.Routes {
 		names = append(names, r.Name)
 	}
-	return api.RequestErrorf("no route %s is configured; configured routes: %s", route, cmp.Or(strings.Join(names, ", "), "none"))
+	return api.RequestErrorf("no route %s is configured; configured routes: %s",
+		route, cmp.Or(strings.Join(names, ", "), "none"))
 }
 
 // putValue durably stores a value, or deletes the key if value is nil.

@@ -32,7 +32,8 @@ func TestPause(t *testing.T) {
 	fx.publish("other-a", 0, 5)
 	fx.expect("other-out-a", 5)
 	s := fx.status("in-a", func(s TopicStatus) bool { return s.State == api.Paused && s.Backlog == 295 })
-	if s.Since.IsZero() || s.Reason != pausedReason || fx.up.Status().Routes[0].PausedSince.IsZero() || !fx.up.Status().Routes[1].PausedSince.IsZero() {
+	if s.Since.IsZero() || s.Reason != pausedReason || fx.up.Status().Routes[0].PausedSince.IsZero() ||
+		!fx.up.Status().Routes[1].PausedSince.IsZero() {
 		t.Errorf("%+v", fx.up.Status())
 	}
 	fx.stop()

@@ -113,7 +113,13 @@ func TestHighRouteDoesNotWaitForOthersUnderRateLimit(t *testing.T) {
 		fx.publish("alarm", i, i+1)
 		fx.expect("out-alarm", i+1)
 	}
-	f := &forwarder{stream: stream{link: &fx.up.link, route: fx.up.routes.Load().Routes[1], limiter: rate.NewLimiter(rate.Inf, 1<<20)}}
+	f := &forwarder{
+		stream: stream{
+			link:    &fx.up.link,
+			route:   fx.up.routes.Load().Routes[1],
+			limiter: rate.NewLimiter(rate.Inf, 1<<20),
+		},
+	}
 	if f.chargeRateLimits(2 * highBurstBytes); f.rateLimitDelay() < time.Hour {
 		t.Errorf("a high backlog waits only %v", f.rateLimitDelay())
 	}

@@ -109,7 +109,10 @@ func (p *fakeProxy) tunnels() []string {
 }
 
 func (p *fakeProxy) options() *Proxy {
-	return &Proxy{URL: "http://" + p.l.Addr().String(), Credentials: func() (string, error) { return proxyCredentials, nil }}
+	return &Proxy{
+		URL:         "http://" + p.l.Addr().String(),
+		Credentials: func() (string, error) { return proxyCredentials, nil },
+	}
 }
 
 // startBroker starts a cloud broker at name:6651 that requires SNI and a client certificate. Its

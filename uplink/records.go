@@ -292,7 +292,11 @@ func (r *recordRun) publish(brokers *remote.BrokerSet, stopping bool) error {
 	var record api.Record
 	err = brokers.Publish(remote.SingleMessage{
 		Topic: to.String(), Key: id, Producer: route.ProducerName(id, r.to.String(), "", "status", 0),
-		Schema: &pulsarpb.Schema{Name: new("wayside.status"), Type: pulsarpb.Schema_Json.Enum(), SchemaData: api.RecordSchema()},
+		Schema: &pulsarpb.Schema{
+			Name:       new("wayside.status"),
+			Type:       pulsarpb.Schema_Json.Enum(),
+			SchemaData: api.RecordSchema(),
+		},
 		Payload: func() []byte {
 			record = r.build()
 			record.Stopped = stopping

@@ -135,7 +135,12 @@ func TestOneRecordFollowsAnOutage(t *testing.T) {
 
 func TestFailingStatusTopicHoldsNoMessagesUp(t *testing.T) {
 	t.Parallel()
-	for name, answer := range map[string]fakeAnswer{"refusal": answerRefusal, "silence": answerLoss, "close": answerClose, "duplicate": answerDuplicate} {
+	for name, answer := range map[string]fakeAnswer{
+		"refusal":   answerRefusal,
+		"silence":   answerLoss,
+		"close":     answerClose,
+		"duplicate": answerDuplicate,
+	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			fx := newFixture(t, func(o *Options) {
@@ -218,7 +223,11 @@ func TestRecordsLeaveTheEndOfTheDataCapToAlarms(t *testing.T) {
 		fx.put("in-a", &pulsarpb.MessageMetadata{}, edge.EntryMetadata{}, make([]byte, 30_000))
 	}
 	fx.status("in-a", func(s TopicStatus) bool { return strings.Contains(s.Reason, "priority: high") })
-	r := recordRun{RecordSender: fx.up.Records(), build: func() api.Record { return api.Record{} }, confirmed: func() {}}
+	r := recordRun{
+		RecordSender: fx.up.Records(),
+		build:        func() api.Record { return api.Record{} },
+		confirmed:    func() {},
+	}
 	sent := 0
 	for ; sent < 1000 && r.send(t.Context(), true) == nil; sent++ {
 		fx.cloud.until(t, "the producers to close", func() bool { return len(fx.cloud.names) == 0 })

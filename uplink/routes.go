@@ -84,7 +84,8 @@ func (u *Uplink) MoveBacklog(from, to string) (moved api.MovedBacklog, err error
 			continue
 		}
 		if r.MQTT == "" && !slices.Contains(t.Match(p.Source), r) {
-			return moved, api.RequestErrorf("route %s does not forward %s; name a route that does, or one with mqtt", to, p.Source)
+			return moved, api.RequestErrorf("route %s does not forward %s; name a route that does, or one with mqtt",
+				to, p.Source)
 		}
 
 		target := t.Target(r, p.Source)
@@ -102,7 +103,8 @@ func (u *Uplink) MoveBacklog(from, to string) (moved api.MovedBacklog, err error
 		}
 	}
 	if moved.Target == "" {
-		return moved, api.RequestErrorf("no mqtt route %s has left a backlog; wayside uplink status says how to send each backlog", from)
+		return moved, api.RequestErrorf(
+			"no mqtt route %s has left a backlog; wayside uplink status says how to send each backlog", from)
 	}
 
 	if _, err := u.applyRoutesLocked(&t, plans); err != nil {
@@ -226,8 +228,9 @@ func Reserves(o Options, name edge.TopicName) bool {
 	return cmp.Or(t, &route.Table{}).IsInternal(name)
 }
 
-// retryAfterSuccess ends the backoff of all refused topics when link.succeeded is signaled, until the uplink stops. It does
-// so at most once per BackoffMax, so that topics which stay refused are not retried for every other topic that recovers.
+// retryAfterSuccess ends the backoff of all refused topics when link.succeeded is signaled, until the uplink stops. It
+// does so at most once per BackoffMax, so that topics which stay refused are not retried for every other topic that
+// recovers.
 func (u *Uplink) retryAfterSuccess() {
 	for {
 		select {
@@ -253,7 +256,8 @@ func (u *Uplink) Unrouted(limit int) api.Unrouted {
 		})
 		routable := name.IsPersistent() && !table.IsDeadLetterTopic(name) && !name.IsRouteQueue()
 		isRead := slices.ContainsFunc(table.Readers(name), func(r *route.Rule) bool {
-			return name != r.Layout.Default || slices.Contains(r.MQTT.All(), "#") // the default topic stands for the other MQTT names
+			// the default topic stands for the other MQTT names
+			return name != r.Layout.Default || slices.Contains(r.MQTT.All(), "#")
 		})
 		if routable && !isDownlink && !isRead && len(table.Match(name)) == 0 {
 			names = append(names, base)
@@ -286,7 +290,9 @@ const (
 // a refusal ends soon after its cause. A success ends the backoff of the other topics.
 func (u *Uplink) probeRefusals() {
 	for rounds := 0; async.Sleep(u.run, u.opts.RefusalProbeInterval); {
-		refused := slices.DeleteFunc(u.forwarders(), func(f *forwarder) bool { return f.reporter.state() != api.Refused })
+		refused := slices.DeleteFunc(u.forwarders(), func(f *forwarder) bool {
+			return f.reporter.state() != api.Refused
+		})
 		rand.Shuffle(len(refused), func(i, j int) { refused[i], refused[j] = refused[j], refused[i] })
 		for _, f := range refused[:min(len(refused), probedTopics)] {
 			f.retryNow()

@@ -145,7 +145,9 @@ func TestReloadWhileUnreachable(t *testing.T) {
 	fx.cloud.set(func() { fx.cloud.refuse = deny(pulsarpb.ServerError_ServiceNotReady) })
 	fx.publish("in-a", 0, 30)
 	for i := range 20 {
-		err := fx.up.Reload([]Route{{From: "in-*", To: fmt.Sprintf("out-%d-{1}", i%2), Provenance: route.ProvenanceNone}}, 0)
+		err := fx.up.Reload([]Route{
+			{From: "in-*", To: fmt.Sprintf("out-%d-{1}", i%2), Provenance: route.ProvenanceNone},
+		}, 0)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -159,7 +161,8 @@ func TestReloadWhileUnreachable(t *testing.T) {
 }
 
 func TestSystemSubscription(t *testing.T) {
-	u, err := New(testOptions("pulsar://c:1", Route{From: "a-*", Name: "a"}, Route{From: "b-*", Name: "b", ApplyTTL: true}))
+	u, err := New(testOptions("pulsar://c:1", Route{From: "a-*", Name: "a"},
+		Route{From: "b-*", Name: "b", ApplyTTL: true}))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -170,7 +173,11 @@ func TestSystemSubscription(t *testing.T) {
 		want         edge.SystemSubscription
 	}{
 		{u, "wayside.uplink.a", edge.SystemSubscription{Protected: true, TrackGaps: true, Active: true}},
-		{u, "wayside.uplink.b", edge.SystemSubscription{Protected: true, AllowExpiry: true, TrackGaps: true, Active: true}},
+		{
+			u,
+			"wayside.uplink.b",
+			edge.SystemSubscription{Protected: true, AllowExpiry: true, TrackGaps: true, Active: true},
+		},
 		{u, "wayside.uplink.former", edge.SystemSubscription{Protected: true, TrackGaps: true}},
 		{u, "wayside.dlq", edge.SystemSubscription{Protected: true}},
 		{u, "archive", edge.SystemSubscription{}},

@@ -109,7 +109,10 @@ func (l *link) loadRouteSchema(r *route.Rule) (_ *schemaState, err error) {
 			return nil, fmt.Errorf("schema_file %w", err)
 		}
 	}
-	return &schemaState{Schema: remote.NewSchema("", int(pulsarpb.Schema_Json), []byte(definition), nil), file: r.SchemaFile}, nil
+	return &schemaState{
+		Schema: remote.NewSchema("", int(pulsarpb.Schema_Json), []byte(definition), nil),
+		file:   r.SchemaFile,
+	}, nil
 }
 
 // conformToJSON prepares a message for a route's schema, or returns the reason why it cannot have it. An empty
@@ -167,7 +170,8 @@ func (f *forwarder) onSchemaRequired(next *head, err error) bool {
 }
 
 // refuseSchema handles the cloud's refusal of a schema, and reports whether its messages wait. They do if the schema
-// only needs to be uploaded, or is that of a route's file, which an edit can correct. Otherwise they become dead letters.
+// only needs to be uploaded, or is that of a route's file, which an edit can correct. Otherwise they become dead
+// letters.
 func (f *forwarder) refuseSchema(schema *schemaState, answer string) (waits bool) {
 	var reason string
 	switch {

@@ -37,7 +37,9 @@ func TestSchemaFileTypesJSONObjectsAndDeadLettersTheRest(t *testing.T) {
 	t.Parallel()
 	fx := newSchemaFixture(t, withSchemaFile)
 	fx.sendTexts(`{"a":1}`, "ON", "[1]", "21.5", `{"a":`, "{\"a\":\"\xff\"}", "")
-	fx.send("in-a", &pulsarpb.MessageMetadata{EncryptionKeys: []*pulsarpb.EncryptionKeys{{Key: new("k"), Value: []byte("v")}}}, []byte("{}"))
+	fx.send("in-a", &pulsarpb.MessageMetadata{
+		EncryptionKeys: []*pulsarpb.EncryptionKeys{{Key: new("k"), Value: []byte("v")}},
+	}, []byte("{}"))
 	fx.send("in-a", &pulsarpb.MessageMetadata{NullValue: new(true)}, nil)
 	fx.sendZstd("in-a", &pulsarpb.MessageMetadata{}, []byte(`{"a":2}`))
 	fx.chunk("in-a", "u", 0, 2, 7, `{"a"`)
@@ -103,11 +105,17 @@ func TestMissingOrRefusedSchemaFileHoldsMessagesBack(t *testing.T) {
 			return "late", nil
 		}
 	})
-	fx.cloud.set(func() { fx.cloud.refuseSchema = func(*pulsarpb.Schema) string { return "IncompatibleSchemaException" } })
+	fx.cloud.set(func() {
+		fx.cloud.refuseSchema = func(*pulsarpb.Schema) string { return "IncompatibleSchemaException" }
+	})
 	fx.sendTexts("{}", "{}")
-	fx.status("in-a", func(s TopicStatus) bool { return s.State == api.Waiting && strings.Contains(s.Reason, "no such file") })
+	fx.status("in-a", func(s TopicStatus) bool {
+		return s.State == api.Waiting && strings.Contains(s.Reason, "no such file")
+	})
 	exists.Store(true)
-	fx.status("in-a", func(s TopicStatus) bool { return s.State == api.Refused && strings.Contains(s.Reason, "reading.avsc") })
+	fx.status("in-a", func(s TopicStatus) bool {
+		return s.State == api.Refused && strings.Contains(s.Reason, "reading.avsc")
+	})
 	fx.cloud.set(func() { fx.cloud.refuseSchema = nil })
 	s := fx.awaitDrained("in-a")
 	if s.DeadLetters != 0 || fx.cloud.schemaOf(fx.cloud.frames(t, "out-a", 2)[0]) != "late" {
@@ -168,7 +176,8 @@ func testSchemaFileEdit(t *testing.T, add, batched bool, answer fakeAnswer) {
 	fx.restart(after)
 	status := fx.awaitDrained("in-a")
 
-	want := slices.Concat(payloads[:stored], slices.DeleteFunc(slices.Clone(payloads[stored:]), func(p string) bool { return p[0] != '{' }))
+	want := slices.Concat(payloads[:stored],
+		slices.DeleteFunc(slices.Clone(payloads[stored:]), func(p string) bool { return p[0] != '{' }))
 	frames := fx.cloud.frames(t, "out-a", len(want))
 	if got := texts(frames); got != strings.Join(want, " ") || int(status.DeadLetters) != len(payloads)-len(want) {
 		t.Fatalf("the cloud has %s, want %s; %d dead letters", got, want, status.DeadLetters)

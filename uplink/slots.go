@@ -49,7 +49,8 @@ func (p *slotPool) request(high bool, interrupt func()) *slot {
 	p.balanceLocked()
 	if len(p.queue) > 0 {
 		p.logged.Do(func() {
-			p.opts.Logger.Info("not all topics can have a producer in the cloud at once, so they take turns; if that lasts, raise limits.memory")
+			p.opts.Logger.Info(
+				"not all topics can have a producer in the cloud at once, so they take turns; if that lasts, raise limits.memory")
 		})
 	}
 	return s

@@ -45,7 +45,9 @@ func TestTopicsShareFewProducers(t *testing.T) {
 		fx.batch(fmt.Sprint("in-", i), 3, 250)
 	}
 	for i := range topics {
-		fx.status(fmt.Sprint("in-", i), func(s TopicStatus) bool { return s.State == api.Refused && s.Backlog == 250 && s.OldestAge > 0 })
+		fx.status(fmt.Sprint("in-", i), func(s TopicStatus) bool {
+			return s.State == api.Refused && s.Backlog == 250 && s.OldestAge > 0
+		})
 	}
 	fx.cloud.set(func() { fx.cloud.deny = "" })
 	for i := range topics {
@@ -336,8 +338,10 @@ func (c *lineCounter) Write(b []byte) (int, error) {
 func TestLongRefusalKeepsLogAndMemoryBounded(t *testing.T) {
 	const each, short, hour = 10, 120 * time.Millisecond, 12 * 120 * time.Millisecond // short represents five minutes
 	reasons := map[string]pulsarpb.ServerError{
-		"forbidden": pulsarpb.ServerError_AuthorizationError, "full": pulsarpb.ServerError_ProducerBlockedQuotaExceededException,
-		"fenced": pulsarpb.ServerError_ProducerFenced, "terminated": pulsarpb.ServerError_TopicTerminatedError,
+		"forbidden":  pulsarpb.ServerError_AuthorizationError,
+		"full":       pulsarpb.ServerError_ProducerBlockedQuotaExceededException,
+		"fenced":     pulsarpb.ServerError_ProducerFenced,
+		"terminated": pulsarpb.ServerError_TopicTerminatedError,
 	}
 	var logged lineCounter
 	fx := newFixture(t, func(o *Options) {

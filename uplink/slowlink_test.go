@@ -177,7 +177,11 @@ func (fx *fixture) publishBacklog(name string, n int, order func(int) string) {
 	var stored sync.WaitGroup
 	defer p.Close(nil)
 	for i := range n {
-		meta := &pulsarpb.MessageMetadata{ProducerName: proto.String("sensor"), SequenceId: proto.Uint64(uint64(i)), PublishTime: proto.Uint64(uint64(time.Now().UnixMilli()))}
+		meta := &pulsarpb.MessageMetadata{
+			ProducerName: proto.String("sensor"),
+			SequenceId:   proto.Uint64(uint64(i)),
+			PublishTime:  proto.Uint64(uint64(time.Now().UnixMilli())),
+		}
 		if key := order(i); key != "" {
 			meta.OrderingKey = []byte(key)
 		}
@@ -190,7 +194,13 @@ func (fx *fixture) publishBacklog(name string, n int, order func(int) string) {
 			fx.t.Fatal(err)
 		}
 		stored.Add(1)
-		entryMeta := edge.EntryMetadata{Producer: "sensor", SequenceID: int64(i), HighestSequenceID: int64(i), Messages: 1, PublishTime: int64(meta.GetPublishTime())}
+		entryMeta := edge.EntryMetadata{
+			Producer:          "sensor",
+			SequenceID:        int64(i),
+			HighestSequenceID: int64(i),
+			Messages:          1,
+			PublishTime:       int64(meta.GetPublishTime()),
+		}
 		p.Publish(edge.Message{Meta: entryMeta, Data: data, Lease: grant}, func(_ edge.Receipt, err error) {
 			if err != nil {
 				fx.t.Error(err)

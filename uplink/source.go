@@ -88,7 +88,8 @@ func (s *source) attach(notify func(closed bool)) (repeated uint64, err error) {
 func (s *source) load(t *topic.Topic) (repeated uint64) {
 	saved, err := progress.Decode(s.consumer.Attachment())
 	if err != nil {
-		s.logger().Error("failed to decode the state of the uplink's cursor; its backlog may reach the cloud twice", "err", err)
+		s.logger().Error("failed to decode the state of the uplink's cursor; its backlog may reach the cloud twice",
+			"err", err)
 	}
 	own := s.progress
 	continuesOwn := own.EdgeID != "" && own.Generation == saved.Generation && own.Acked == saved.Acked
@@ -118,13 +119,15 @@ func (s *source) load(t *topic.Topic) (repeated uint64) {
 	repeated = s.progress.Repeated - saved.Repeated
 	mustSave := saved.Target == "" || rewound || repeated > 0
 	if mustSave {
-		s.progress.Target = cmp.Or(saved.Target, s.target.String()) // this ties the cursor to its target; see package binding
+		// this ties the cursor to its target; see package binding
+		s.progress.Target = cmp.Or(saved.Target, s.target.String())
 		s.save(nil)
 	}
 	return repeated
 }
 
-// hasFormerName reports whether the producer names are not chosen yet, or are those from before an edit of the edge ID or the target.
+// hasFormerName reports whether the producer names are not chosen yet, or are those from before an edit of the edge ID
+// or the target.
 func (s *source) hasFormerName() bool {
 	stored, _ := edge.ParseTopicName(s.progress.Target) // an invalid one is no target
 	target, _ := stored.Partition()
@@ -228,7 +231,11 @@ func (s *source) lingers(r topic.Readable) bool {
 	}
 	if s.lingerUntil.IsZero() {
 		e, err := s.topic().Entry(s.ctx, r.First)
-		age, known := s.link.broker.Clock().Since(clock.Timestamp{Wall: e.Meta.ReceiveTime, Up: e.Meta.ReceiveMono, Boot: e.Meta.Boot})
+		age, known := s.link.broker.Clock().Since(clock.Timestamp{
+			Wall: e.Meta.ReceiveTime,
+			Up:   e.Meta.ReceiveMono,
+			Boot: e.Meta.Boot,
+		})
 		if err != nil || !known || s.isCopierBatch(&e) { // the rest of a backlog is larger than its stored size
 			return false
 		}

@@ -312,7 +312,9 @@ func addToRoute(r *api.RouteStatus, t *TopicStatus) {
 }
 
 func severity(s api.State) int {
-	return slices.Index([]api.State{api.Idle, api.Connected, api.Connecting, api.Paused, api.Waiting, api.BackingOff, api.Refused}, s)
+	return slices.Index([]api.State{
+		api.Idle, api.Connected, api.Connecting, api.Paused, api.Waiting, api.BackingOff, api.Refused,
+	}, s)
 }
 
 // topicStatus returns the status of each topic and route, sorted by route and then by topic.
@@ -337,11 +339,23 @@ func (u *Uplink) topicStatus() []TopicStatus {
 // EdgeID and Credentials.
 func (s *Status) Report(maxTopics int) *api.Status {
 	r := &api.Status{
-		URL: s.URL, Proxy: s.Proxy, State: s.State, Reason: s.Reason, Since: api.NewTime(s.Since),
-		Routes: len(s.Routes), Uncounted: s.Uncounted, Deferred: s.Deferred,
-		Topics: []api.TopicStatus{}, Downlinks: append([]api.DownlinkStatus{}, s.Downlinks...),
-		RateLimit: s.RateLimit, DataCap: s.DataCap, ByRoute: s.Routes, OrphanedRoutes: s.OrphanedRoutes, Missing: s.losses(),
-		AlteredBy: map[string]int64{}, Records: s.Records,
+		URL:            s.URL,
+		Proxy:          s.Proxy,
+		State:          s.State,
+		Reason:         s.Reason,
+		Since:          api.NewTime(s.Since),
+		Routes:         len(s.Routes),
+		Uncounted:      s.Uncounted,
+		Deferred:       s.Deferred,
+		Topics:         []api.TopicStatus{},
+		Downlinks:      append([]api.DownlinkStatus{}, s.Downlinks...),
+		RateLimit:      s.RateLimit,
+		DataCap:        s.DataCap,
+		ByRoute:        s.Routes,
+		OrphanedRoutes: s.OrphanedRoutes,
+		Missing:        s.losses(),
+		AlteredBy:      map[string]int64{},
+		Records:        s.Records,
 	}
 	if !s.LastError.At.IsZero() {
 		r.LastError = s.LastError.Topic + ": " + s.LastError.Reason
@@ -384,7 +398,12 @@ func (s *Status) Report(maxTopics int) *api.Status {
 // Metrics returns the metrics of s. If there are more than maxTopics topics, it leaves out their names, so
 // that they are summed by namespace and route.
 func (s *Status) Metrics(maxTopics int) *api.Metrics {
-	m := &api.Metrics{Cluster: api.Cluster, Deferred: s.Deferred, DataCap: s.DataCap, State: api.StateMetric{State: s.State, Reason: s.ReasonCode(), One: 1}}
+	m := &api.Metrics{
+		Cluster:  api.Cluster,
+		Deferred: s.Deferred,
+		DataCap:  s.DataCap,
+		State:    api.StateMetric{State: s.State, Reason: s.ReasonCode(), One: 1},
+	}
 	m.Records = s.Records
 	type group struct{ namespace, route string }
 	missing := map[group][edge.NumDropReasons]int64{}
@@ -412,11 +431,21 @@ func (s *Status) Metrics(maxTopics int) *api.Metrics {
 	}
 	for g, sums := range missing {
 		for reason, n := range sums {
-			m.Missing = append(m.Missing, api.MissingMetric{Namespace: g.namespace, Route: g.route, Reason: edge.DropReason(reason).String(), Messages: n})
+			m.Missing = append(m.Missing, api.MissingMetric{
+				Namespace: g.namespace,
+				Route:     g.route,
+				Reason:    edge.DropReason(reason).String(),
+				Messages:  n,
+			})
 		}
 	}
 	for _, d := range s.Downlinks[:min(len(s.Downlinks), maxTopics)] {
-		m.Downlinks = append(m.Downlinks, api.DownlinkMetrics{From: d.From, To: d.To, Connected: d.State == api.Connected, Status: &d})
+		m.Downlinks = append(m.Downlinks, api.DownlinkMetrics{
+			From:      d.From,
+			To:        d.To,
+			Connected: d.State == api.Connected,
+			Status:    &d,
+		})
 	}
 	return m
 }

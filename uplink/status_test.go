@@ -30,7 +30,8 @@ func TestBacklogCountsMessagesNotEntries(t *testing.T) {
 		t.Fatal(err)
 	}
 	awaitBacklog(8)
-	err := fx.topic("in-a").Subscriptions().Reset(t.Context(), "wayside.uplink.in-any", edge.SeekTarget{Position: edge.Earliest})
+	err := fx.topic("in-a").Subscriptions().Reset(t.Context(), "wayside.uplink.in-any",
+		edge.SeekTarget{Position: edge.Earliest})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -51,7 +52,8 @@ func TestFailureBeginsWithItsFirstTopic(t *testing.T) {
 		st := fx.up.Status()
 		for _, topic := range st.Topics {
 			if topic.State == st.State && topic.Since.Before(st.Since) {
-				t.Fatalf("the uplink is %s since %v, but topic %s since %v", st.State, st.Since, topic.Topic, topic.Since.Time)
+				t.Fatalf("the uplink is %s since %v, but topic %s since %v",
+					st.State, st.Since, topic.Topic, topic.Since.Time)
 			}
 		}
 	}
@@ -94,7 +96,13 @@ func TestTimeToDrainCountsBytesBeforeCompression(t *testing.T) {
 		{name: "a quarter lingers", compressed: true, sent: 10, sentBytes: 2000, lingering: 250, seconds: 150},
 		{name: "nothing sent yet", compressed: true, seconds: 256},
 		{name: "earlier messages were smaller", compressed: true, sent: 10, sentBytes: 100, seconds: 20},
-		{name: "earlier messages were too large to batch", compressed: true, sent: 1, sentBytes: 1 << 20, seconds: 16_384},
+		{
+			name:       "earlier messages were too large to batch",
+			compressed: true,
+			sent:       1,
+			sentBytes:  1 << 20,
+			seconds:    16_384,
+		},
 	} {
 		topic := TopicStatus{compressed: c.compressed}
 		topic.Backlog = 1000

@@ -11,8 +11,8 @@ import (
 	"wayside/uplink/internal/route"
 )
 
-// CountUnsent returns the messages of a stopped store that wait for the cloud, and its dead letters. After a crash, they
-// can include the last ones that the cloud has confirmed. It blocks while it reads the store.
+// CountUnsent returns the messages of a stopped store that wait for the cloud, and its dead letters. After a crash,
+// they can include the last ones that the cloud has confirmed. It blocks while it reads the store.
 func CountUnsent(store edge.StoreView) (backlog, deadLetters int64, err error) {
 	for _, log := range store.Logs() {
 		cursors, err := store.Cursors(log)
@@ -59,7 +59,8 @@ func CountUnsent(store edge.StoreView) (backlog, deadLetters int64, err error) {
 	return backlog + uncopied, deadLetters, err
 }
 
-// countSentOfBatch returns how many messages the cloud has confirmed of the entry in which a route's cursor has stopped.
+// countSentOfBatch returns how many messages the cloud has confirmed of the entry in which a route's cursor has
+// stopped.
 func countSentOfBatch(store edge.StoreView, log edge.TopicName, cursor *edge.CursorState) (sent int64, err error) {
 	state, _ := progress.Decode(cursor.Attachment) // a damaged one names no entry
 	if state.Next == 0 || !cursor.HasInBacklog(state.At) {

@@ -80,11 +80,19 @@ func New(o Options) (*Uplink, error) {
 		return nil, fmt.Errorf("uplink: %w", err)
 	}
 	u := &Uplink{
-		attaches: make(chan struct{}, concurrentAttaches),
-		rescan:   make(chan struct{}, 1), exclusive: make(chan struct{}, 1),
-		forwardersByKey: map[topicCursorKey]*forwarder{}, totals: map[topicCursorKey]*counters{}, limits: map[string]*rate.Limiter{},
+		attaches:        make(chan struct{}, concurrentAttaches),
+		rescan:          make(chan struct{}, 1),
+		exclusive:       make(chan struct{}, 1),
+		forwardersByKey: map[topicCursorKey]*forwarder{},
+		totals:          map[topicCursorKey]*counters{},
+		limits:          map[string]*rate.Limiter{},
 	}
-	u.link = link{opts: o, wg: newTaskGroup(), readBacks: make(chan struct{}, maxReadBacks), succeeded: make(chan struct{}, 1)}
+	u.link = link{
+		opts:      o,
+		wg:        newTaskGroup(),
+		readBacks: make(chan struct{}, maxReadBacks),
+		succeeded: make(chan struct{}, 1),
+	}
 	u.zstdEncoder = sync.OnceValues(func() (*wire.ZstdEncoder, error) { return wire.NewZstdEncoder(zstdWindow) })
 	u.slots.opts = &u.opts
 	u.routes.Store(t)
@@ -215,8 +223,9 @@ func (u *Uplink) watch() {
 
 // deferredReason describes n deferred topics.
 func deferredReason(n int) string {
-	return fmt.Sprintf("%d routed topic(s) do not fit into limits.memory and are not forwarded; their messages are kept on disk; "+
-		"raise limits.memory, narrow the routes, or delete topics or subscriptions", n)
+	return fmt.Sprintf(
+		"%d routed topic(s) do not fit into limits.memory and are not forwarded; their messages are kept on disk; "+
+			"raise limits.memory, narrow the routes, or delete topics or subscriptions", n)
 }
 
 // fitsMemory reports whether a topic has a forwarder on a route already, or there is memory for one.
@@ -247,7 +256,8 @@ func (u *Uplink) startTopic(t *route.Table, r *route.Rule, key topicCursorKey) b
 	}
 	to, deadLetterTopic, err := t.Resolve(r, key.topic)
 	if err != nil {
-		u.opts.Logger.Error("failed to resolve the cloud topic; the topic is not forwarded", "topic", key.topic.String(), "err", err)
+		u.opts.Logger.Error("failed to resolve the cloud topic; the topic is not forwarded",
+			"topic", key.topic.String(), "err", err)
 		return true
 	}
 	select {

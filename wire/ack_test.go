@@ -71,7 +71,11 @@ func packedAck(words []byte, more ...byte) []byte {
 func TestTxnNeedsBothFields(t *testing.T) {
 	for _, both := range []bool{false, true} {
 		ack := ackOf(nil)
-		send := &pulsarpb.CommandSend{ProducerId: proto.Uint64(1), SequenceId: proto.Uint64(2), TxnidLeastBits: proto.Uint64(3)}
+		send := &pulsarpb.CommandSend{
+			ProducerId:     proto.Uint64(1),
+			SequenceId:     proto.Uint64(2),
+			TxnidLeastBits: proto.Uint64(3),
+		}
 		ack.TxnidLeastBits = proto.Uint64(3)
 		if both {
 			ack.TxnidMostBits = proto.Uint64(0)
@@ -119,7 +123,10 @@ func TestParseAckLimits(t *testing.T) {
 		}
 	}
 	r := wire.Redeliver{IDs: make([]wire.MessageID, 100)}
-	redeliver := &pulsarpb.CommandRedeliverUnacknowledgedMessages{ConsumerId: proto.Uint64(1), MessageIds: ackOf(append(ids, nil)...).MessageId}
+	redeliver := &pulsarpb.CommandRedeliverUnacknowledgedMessages{
+		ConsumerId: proto.Uint64(1),
+		MessageIds: ackOf(append(ids, nil)...).MessageId,
+	}
 	if err := wire.ParseRedeliver(commandBytes(t, redeliver), &r); !errors.Is(err, wire.ErrTooLarge) {
 		t.Errorf("redeliver: %v", err)
 	}

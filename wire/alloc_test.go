@@ -18,14 +18,25 @@ func TestHotPathDoesNotAllocate(t *testing.T) {
 	keyed.PartitionKeyB64Encoded = proto.Bool(true)
 	keyedEntry := build(t, keyed, "x")
 	ackCommand := commandBytes(t, ackOf(set, nil, set))
-	flowCommand := commandBytes(t, &pulsarpb.CommandFlow{ConsumerId: proto.Uint64(1), MessagePermits: proto.Uint32(500)})
+	flowCommand := commandBytes(t, &pulsarpb.CommandFlow{
+		ConsumerId:     proto.Uint64(1),
+		MessagePermits: proto.Uint32(500),
+	})
 	var (
 		s    wire.Send
 		f    wire.Flow
 		a    wire.Ack
 		m    wire.Message
 		out  = make([]byte, 0, 1024)
-		head = wire.MessageCommand{ConsumerID: 1, Ledger: 5, Entry: -1, Partition: -1, RedeliveryCount: 2, AckSet: set, HasEpoch: true}
+		head = wire.MessageCommand{
+			ConsumerID:      1,
+			Ledger:          5,
+			Entry:           -1,
+			Partition:       -1,
+			RedeliveryCount: 2,
+			AckSet:          set,
+			HasEpoch:        true,
+		}
 	)
 	for name, run := range map[string]func() error{
 		"ParseSend":       func() error { return wire.ParseSend(send.CommandBytes, &s) },

@@ -311,12 +311,23 @@ func (br *BatchReader) Keys(data []byte, limit int, visit func(MessageKey)) erro
 		return err
 	}
 	if !m.Batch {
-		visit(MessageKey{Key: m.PartitionKey, HasKey: m.HasPartitionKey, Tombstone: m.isTombstone(), LocalOnly: m.LocalOnly})
+		visit(MessageKey{
+			Key:       m.PartitionKey,
+			HasKey:    m.HasPartitionKey,
+			Tombstone: m.isTombstone(),
+			LocalOnly: m.LocalOnly,
+		})
 		return nil
 	}
 	return br.UnpackParsed(&m, limit, func(s SingleMessage) error {
 		if !s.CompactedOut {
-			visit(MessageKey{Index: s.Index, Key: s.Key, HasKey: s.HasKey, Tombstone: s.NullValue || len(s.Payload) == 0, LocalOnly: m.LocalOnly})
+			visit(MessageKey{
+				Index:     s.Index,
+				Key:       s.Key,
+				HasKey:    s.HasKey,
+				Tombstone: s.NullValue || len(s.Payload) == 0,
+				LocalOnly: m.LocalOnly,
+			})
 		}
 		return nil
 	})
@@ -376,7 +387,9 @@ func (br *BatchReader) FilterBatch(data []byte, limit int, keep func(index int) 
 // SelectBatch returns a batch of the messages for which keep returns true, and their number. That is data itself if it
 // keeps all, and nil if it keeps none. The compression type and all other metadata are preserved. limit and the errors
 // are those of [BatchReader.Unpack].
-func (br *BatchReader) SelectBatch(data []byte, limit int, keep func(*SingleMessage) bool) (batch []byte, n int32, err error) {
+func (br *BatchReader) SelectBatch(
+	data []byte, limit int, keep func(*SingleMessage) bool,
+) (batch []byte, n int32, err error) {
 	var m Message
 	if err := m.ParseStored(data); err != nil {
 		return nil, 0, err

@@ -143,10 +143,12 @@ func checkSingle(t *testing.T, kind pulsarpb.CompressionType, i int, s wire.Sing
 	}
 	if s.Index != i || s.SequenceID != sequence || s.EventTime != int64(100+i) ||
 		string(s.Payload) != strings.Repeat(fmt.Sprint("message ", i), i) ||
-		s.HasKey != odd || s.KeyB64 != odd || s.NullKey != odd || s.NullValue != odd || s.CompactedOut != odd || s.HasOrderingKey != odd {
+		s.HasKey != odd || s.KeyB64 != odd || s.NullKey != odd || s.NullValue != odd || s.CompactedOut != odd ||
+		s.HasOrderingKey != odd {
 		t.Errorf("%s: message %d: %+v", kind, i, s)
 	}
-	if (odd && (len(s.Properties) != 1 || string(s.Properties[0].Key) != "i" || string(s.Properties[0].Value) != fmt.Sprint(i) ||
+	if (odd && (len(s.Properties) != 1 || string(s.Properties[0].Key) != "i" ||
+		string(s.Properties[0].Value) != fmt.Sprint(i) ||
 		string(s.Key) != "key" || string(s.OrderingKey) != "o")) || (!odd && len(s.Properties) > 0) {
 		t.Errorf("%s: message %d: %+v", kind, i, s)
 	}
@@ -158,7 +160,10 @@ func TestUnpackSingleMessage(t *testing.T) {
 			meta := metadata()
 			meta.PartitionKey = proto.String("k")
 			meta.OrderingKey = []byte("o")
-			meta.Properties = []*pulsarpb.KeyValue{{Key: proto.String("a"), Value: proto.String("1")}, {Key: proto.String("a"), Value: proto.String("2")}}
+			meta.Properties = []*pulsarpb.KeyValue{
+				{Key: proto.String("a"), Value: proto.String("1")},
+				{Key: proto.String("a"), Value: proto.String("2")},
+			}
 			compressed := []byte(payload)
 			if kind != pulsarpb.CompressionType_NONE && payload != "" {
 				meta.Compression = &kind
@@ -172,7 +177,8 @@ func TestUnpackSingleMessage(t *testing.T) {
 			visits := 0
 			err := wire.Unpack(build(t, meta, string(compressed)), 1<<20, func(s wire.SingleMessage) error {
 				visits++
-				if string(s.Payload) != payload || string(s.Key) != "k" || !s.HasKey || string(s.OrderingKey) != "o" || s.SequenceID != 3 || len(s.Properties) != 2 || string(s.Properties[1].Value) != "2" {
+				if string(s.Payload) != payload || string(s.Key) != "k" || !s.HasKey || string(s.OrderingKey) != "o" ||
+					s.SequenceID != 3 || len(s.Properties) != 2 || string(s.Properties[1].Value) != "2" {
 					t.Errorf("%s: %+v", kind, s)
 				}
 				return nil
@@ -240,7 +246,10 @@ func TestUnpackRefuses(t *testing.T) {
 		{"truncated payload", batchMetadata(n, 0, 0), plain[:len(plain)-1], wire.ErrMetadata},
 		{"single size beyond", batchMetadata(1, 0, 0), []byte{0, 0, 0, 9, 1}, wire.ErrMetadata},
 		{"no payload size", batchMetadata(1, 0, 0), []byte{0, 0, 0, 2, 0x28, 1}, wire.ErrMetadata},
-		{"negative payload size", batchMetadata(1, 0, 0), unhex(t, "0000000b 18ffffffffffffffffff01"), wire.ErrMetadata},
+		{
+			"negative payload size", batchMetadata(1, 0, 0),
+			unhex(t, "0000000b 18ffffffffffffffffff01"), wire.ErrMetadata,
+		},
 		{"payload size beyond", batchMetadata(1, 0, 0), []byte{0, 0, 0, 2, 0x18, 1}, wire.ErrMetadata},
 		{"single garbage", batchMetadata(1, 0, 0), []byte{0, 0, 0, 1, 0xff}, wire.ErrMetadata},
 		{"half a property", batchMetadata(1, 0, 0), unhex(t, "00000007 1800 0a03 0a0161"), wire.ErrMetadata},
@@ -361,8 +370,12 @@ func keyedBatch(t testing.TB, kind pulsarpb.CompressionType) []byte {
 		}
 	}
 	meta := &pulsarpb.MessageMetadata{
-		ProducerName: proto.String("p"), SequenceId: proto.Uint64(0), PublishTime: proto.Uint64(7),
-		NumMessagesInBatch: proto.Int32(5), Compression: kind.Enum(), UncompressedSize: proto.Uint32(uint32(len(payload))),
+		ProducerName:       proto.String("p"),
+		SequenceId:         proto.Uint64(0),
+		PublishTime:        proto.Uint64(7),
+		NumMessagesInBatch: proto.Int32(5),
+		Compression:        kind.Enum(),
+		UncompressedSize:   proto.Uint32(uint32(len(payload))),
 	}
 	meta.ProtoReflect().SetUnknown([]byte("\xc2\x3e\x02hi")) // field 1000
 	entry, err := wire.Build(meta, compress(t, kind, payload))
@@ -555,7 +568,8 @@ func TestUnpackAcceptsHighestCompressionRatios(t *testing.T) {
 		meta := metadata()
 		meta.Compression = &kind
 		meta.UncompressedSize = proto.Uint32(uint32(len(zeros)))
-		err := wire.Unpack(build(t, meta, string(compress(t, kind, zeros))), len(zeros), func(wire.SingleMessage) error { return nil })
+		err := wire.Unpack(build(t, meta, string(compress(t, kind, zeros))), len(zeros),
+			func(wire.SingleMessage) error { return nil })
 		if err != nil {
 			t.Errorf("%s: %v", kind, err)
 		}
@@ -589,7 +603,8 @@ func TestFilterBatchKeepsCompression(t *testing.T) {
 	var plain []byte
 	for range 2 {
 		var err error
-		plain, err = wire.AppendSingle(plain, &pulsarpb.SingleMessageMetadata{}, []byte(strings.Repeat("reading ", 20_000)))
+		plain, err = wire.AppendSingle(plain, &pulsarpb.SingleMessageMetadata{},
+			[]byte(strings.Repeat("reading ", 20_000)))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -613,11 +628,15 @@ func TestFilterBatchOfEmptyMessages(t *testing.T) {
 	}
 	var br wire.BatchReader
 	defer br.Close()
-	entry := build(t, batchMetadata(6, pulsarpb.CompressionType_ZLIB, int64(len(plain))), string(compress(t, pulsarpb.CompressionType_ZLIB, plain)))
+	entry := build(t, batchMetadata(6, pulsarpb.CompressionType_ZLIB, int64(len(plain))),
+		string(compress(t, pulsarpb.CompressionType_ZLIB, plain)))
 	filtered, err := br.FilterBatch(entry, 1<<20, func(i int) bool { return i == 2 || i == 5 })
 	got := ""
 	if err == nil {
-		err = br.Unpack(filtered, 1<<20, func(s wire.SingleMessage) error { got += string(s.Payload) + ";"; return nil })
+		err = br.Unpack(filtered, 1<<20, func(s wire.SingleMessage) error {
+			got += string(s.Payload) + ";"
+			return nil
+		})
 	}
 	if want := ";;kept;;;also kept;"; err != nil || got != want {
 		t.Errorf("got %q, error %v, want %q", got, err, want)

@@ -116,7 +116,11 @@ func TestLargeBodyBypassesBuffer(t *testing.T) {
 func TestPartialFrameDoesNotHoldBuffer(t *testing.T) {
 	burst := bytes.Repeat([]byte(PingFrame), 1000)
 	for cut := 1; cut < len(PingFrame); cut++ {
-		src := &bursts{t: t, parts: [][]byte{burst[:len(burst)-cut], burst[len(burst)-cut:]}, pool: NewBufferPool(1, 32<<10)}
+		src := &bursts{
+			t:     t,
+			parts: [][]byte{burst[:len(burst)-cut], burst[len(burst)-cut:]},
+			pool:  NewBufferPool(1, 32<<10),
+		}
 		if frames := readAll(t, src); frames != 1000 {
 			t.Errorf("cut %d: %d frames", cut, frames)
 		}

@@ -31,8 +31,14 @@ func TestAppendToMatchesTheProtobufEncoder(t *testing.T) {
 				Properties: []wire.Property{{Key: []byte("p"), Value: []byte(long)}, {Key: []byte("p")}},
 			},
 			&pulsarpb.SingleMessageMetadata{
-				EventTime: new(uint64(1 << 41)), PartitionKey: new("a2V5"), PartitionKeyB64Encoded: new(true), OrderingKey: []byte{0xff},
-				Properties: []*pulsarpb.KeyValue{{Key: new("p"), Value: &long}, {Key: new("p"), Value: new("")}},
+				EventTime:              new(uint64(1 << 41)),
+				PartitionKey:           new("a2V5"),
+				PartitionKeyB64Encoded: new(true),
+				OrderingKey:            []byte{0xff},
+				Properties: []*pulsarpb.KeyValue{
+					{Key: new("p"), Value: &long},
+					{Key: new("p"), Value: new("")},
+				},
 			},
 		},
 	} {

@@ -106,11 +106,25 @@ func TestAppendCommandRefuses(t *testing.T) {
 func TestEncodersMatchGeneratedCode(t *testing.T) {
 	for _, n := range []int64{0, 1, 127, 128, 1 << 14, 1 << 32, -1, 1<<63 - 1} {
 		compareEncoding(t, wire.AppendSendReceipt(nil, uint64(n), n, n, n, n), &pulsarpb.CommandSendReceipt{
-			ProducerId: proto.Uint64(uint64(n)), SequenceId: proto.Uint64(uint64(n)), HighestSequenceId: proto.Uint64(uint64(n)),
-			MessageId: &pulsarpb.MessageIdData{LedgerId: proto.Uint64(uint64(n)), EntryId: proto.Uint64(uint64(n))},
+			ProducerId:        proto.Uint64(uint64(n)),
+			SequenceId:        proto.Uint64(uint64(n)),
+			HighestSequenceId: proto.Uint64(uint64(n)),
+			MessageId: &pulsarpb.MessageIdData{
+				LedgerId: proto.Uint64(uint64(n)),
+				EntryId:  proto.Uint64(uint64(n)),
+			},
 		}, nil)
 		for _, words := range [][]int64{nil, {n}, make([]int64, 200)} {
-			h := wire.MessageCommand{ConsumerID: uint64(n), Ledger: n, Entry: n, Partition: int32(n), RedeliveryCount: uint32(n), AckSet: words, ConsumerEpoch: n, HasEpoch: n != 1}
+			h := wire.MessageCommand{
+				ConsumerID:      uint64(n),
+				Ledger:          n,
+				Entry:           n,
+				Partition:       int32(n),
+				RedeliveryCount: uint32(n),
+				AckSet:          words,
+				ConsumerEpoch:   n,
+				HasEpoch:        n != 1,
+			}
 			entry := make([]byte, n&0xff)
 			compareEncoding(t, append(wire.AppendMessage(nil, &h, len(entry)), entry...), messageOf(&h), entry)
 		}
@@ -128,8 +142,12 @@ func TestEncodersMatchGeneratedCode(t *testing.T) {
 func messageOf(c *wire.MessageCommand) *pulsarpb.CommandMessage {
 	m := &pulsarpb.CommandMessage{
 		ConsumerId: &c.ConsumerID,
-		MessageId:  &pulsarpb.MessageIdData{LedgerId: proto.Uint64(uint64(c.Ledger)), EntryId: proto.Uint64(uint64(c.Entry)), Partition: &c.Partition},
-		AckSet:     c.AckSet,
+		MessageId: &pulsarpb.MessageIdData{
+			LedgerId:  proto.Uint64(uint64(c.Ledger)),
+			EntryId:   proto.Uint64(uint64(c.Entry)),
+			Partition: &c.Partition,
+		},
+		AckSet: c.AckSet,
 	}
 	if c.RedeliveryCount > 0 {
 		m.RedeliveryCount = &c.RedeliveryCount
@@ -153,10 +171,18 @@ func compareEncoding(t *testing.T, got []byte, sub proto.Message, entry []byte) 
 
 func TestParsersRejectMalformedCommands(t *testing.T) {
 	parse := map[pulsarpb.BaseCommand_Type]func([]byte) error{
-		pulsarpb.BaseCommand_SEND:                              func(b []byte) error { return wire.ParseSend(b, new(wire.Send)) },
-		pulsarpb.BaseCommand_ACK:                               func(b []byte) error { return wire.ParseAck(b, new(wire.Ack)) },
-		pulsarpb.BaseCommand_FLOW:                              func(b []byte) error { return wire.ParseFlow(b, new(wire.Flow)) },
-		pulsarpb.BaseCommand_REDELIVER_UNACKNOWLEDGED_MESSAGES: func(b []byte) error { return wire.ParseRedeliver(b, new(wire.Redeliver)) },
+		pulsarpb.BaseCommand_SEND: func(b []byte) error {
+			return wire.ParseSend(b, new(wire.Send))
+		},
+		pulsarpb.BaseCommand_ACK: func(b []byte) error {
+			return wire.ParseAck(b, new(wire.Ack))
+		},
+		pulsarpb.BaseCommand_FLOW: func(b []byte) error {
+			return wire.ParseFlow(b, new(wire.Flow))
+		},
+		pulsarpb.BaseCommand_REDELIVER_UNACKNOWLEDGED_MESSAGES: func(b []byte) error {
+			return wire.ParseRedeliver(b, new(wire.Redeliver))
+		},
 	}
 	good := map[pulsarpb.BaseCommand_Type]string{
 		pulsarpb.BaseCommand_SEND:                              "08011002",
@@ -165,8 +191,13 @@ func TestParsersRejectMalformedCommands(t *testing.T) {
 		pulsarpb.BaseCommand_REDELIVER_UNACKNOWLEDGED_MESSAGES: "0801 120408011002",
 	}
 	bad := map[pulsarpb.BaseCommand_Type][]string{
-		pulsarpb.BaseCommand_SEND:                              {"", "0801", "1002", "080110", "0801 12020202", "08011002 ff"},
-		pulsarpb.BaseCommand_ACK:                               {"", "0801", "1000", "08011000 1a020801", "08011000 1a021001", "08011000 1a03080110", "08011000 1a0708011002 2a01ff"},
+		pulsarpb.BaseCommand_SEND: {
+			"", "0801", "1002", "080110", "0801 12020202", "08011002 ff",
+		},
+		pulsarpb.BaseCommand_ACK: {
+			"", "0801", "1000", "08011000 1a020801", "08011000 1a021001", "08011000 1a03080110",
+			"08011000 1a0708011002 2a01ff",
+		},
 		pulsarpb.BaseCommand_FLOW:                              {"", "0801", "1002", "08ffffffffffffffffffff01"},
 		pulsarpb.BaseCommand_REDELIVER_UNACKNOWLEDGED_MESSAGES: {"", "12020801", "0801 12020801"},
 	}

@@ -22,9 +22,19 @@ func frameOf(t testing.TB, sub proto.Message, entry []byte) []byte {
 func TestDumpOmitsCredentials(t *testing.T) {
 	const token = "eyJhbGciOiJIUzI1NiJ9"
 	for _, sub := range []proto.Message{
-		&pulsarpb.CommandConnect{ClientVersion: proto.String("x"), AuthData: []byte(token), OriginalAuthData: proto.String(token)},
-		&pulsarpb.CommandAuthResponse{Response: &pulsarpb.AuthData{AuthMethodName: proto.String("token"), AuthData: []byte(token)}},
-		&pulsarpb.CommandLookupTopic{Topic: proto.String("x"), RequestId: proto.Uint64(1), OriginalAuthData: proto.String(token)},
+		&pulsarpb.CommandConnect{
+			ClientVersion:    proto.String("x"),
+			AuthData:         []byte(token),
+			OriginalAuthData: proto.String(token),
+		},
+		&pulsarpb.CommandAuthResponse{
+			Response: &pulsarpb.AuthData{AuthMethodName: proto.String("token"), AuthData: []byte(token)},
+		},
+		&pulsarpb.CommandLookupTopic{
+			Topic:            proto.String("x"),
+			RequestId:        proto.Uint64(1),
+			OriginalAuthData: proto.String(token),
+		},
 	} {
 		got := wire.Dump(frameOf(t, sub, nil))
 		if strings.Contains(got, token) || !strings.Contains(got, "auth_data:<20 bytes>") {
@@ -46,15 +56,43 @@ func TestDumpMalformedFrames(t *testing.T) {
 		{"not protobuf", sizes(7, 3, 0xff, 0xff, 0xff), []string{"?", "ffffff"}},
 		{"unknown type", sizes(6, 2, 8, 99), []string{"99 {}"}},
 		{"unknown field", sizes(13, 9, 8, 13, 0x6a, 5, 8, 7, 0x98, 6, 5), []string{"SUCCESS {request_id:7 99:5}"}},
-		{"packed list", framed(packedAck([]byte{5, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 1})), []string{"entryId:2 ack_set:[5, -1]}"}},
+		{
+			"packed list",
+			framed(packedAck([]byte{5, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 1})),
+			[]string{"entryId:2 ack_set:[5, -1]}"},
+		},
 		{"packed garbage", framed(packedAck([]byte{5, 0xff})), []string{"ack_set:[5 ?]"}},
-		{"fixed numbers", sizes(20, 16, 8, 13, 0x6a, 12, 8, 7, 0x99, 6, 0, 0, 0, 0, 0, 0, 0xf0, 0x3f), []string{"SUCCESS {request_id:7 99:1}"}},
+		{
+			"fixed numbers",
+			sizes(20, 16, 8, 13, 0x6a, 12, 8, 7, 0x99, 6, 0, 0, 0, 0, 0, 0, 0xf0, 0x3f),
+			[]string{"SUCCESS {request_id:7 99:1}"},
+		},
 		{"truncated field", sizes(10, 6, 8, 13, 0x6a, 2, 8, 0xff), []string{"SUCCESS {", "malformed"}},
-		{"no metadata", frameOf(t, send, []byte{1, 2}), []string{"SEND {producer_id:1 sequence_id:2} crc=absent ? ", "malformed metadata"}},
-		{"truncated broker entry metadata", frameOf(t, send, []byte{0x0e, 2, 0, 0, 0, 9}), []string{"SEND {", "broker entry metadata"}},
-		{"truncated batch", frameOf(t, send, build(t, batchMetadata(2, 0, 0), "\x00\x00\x00\x02\x18\x01a\x00\x00")), []string{"[0]{payload_size:1} \"a\" ? "}},
-		{"compressed", frameOf(t, send, build(t, batchMetadata(2, pulsarpb.CompressionType_LZ4, 9), "zzz")), []string{"compression:LZ4", "payload=3"}},
-		{"large batch", frameOf(t, send, build(t, batchMetadata(20, 0, 0), string(batch(t, 20)))), []string{"[11]{", " ..."}},
+		{
+			"no metadata",
+			frameOf(t, send, []byte{1, 2}),
+			[]string{"SEND {producer_id:1 sequence_id:2} crc=absent ? ", "malformed metadata"},
+		},
+		{
+			"truncated broker entry metadata",
+			frameOf(t, send, []byte{0x0e, 2, 0, 0, 0, 9}),
+			[]string{"SEND {", "broker entry metadata"},
+		},
+		{
+			"truncated batch",
+			frameOf(t, send, build(t, batchMetadata(2, 0, 0), "\x00\x00\x00\x02\x18\x01a\x00\x00")),
+			[]string{"[0]{payload_size:1} \"a\" ? "},
+		},
+		{
+			"compressed",
+			frameOf(t, send, build(t, batchMetadata(2, pulsarpb.CompressionType_LZ4, 9), "zzz")),
+			[]string{"compression:LZ4", "payload=3"},
+		},
+		{
+			"large batch",
+			frameOf(t, send, build(t, batchMetadata(20, 0, 0), string(batch(t, 20)))),
+			[]string{"[11]{", " ..."},
+		},
 	} {
 		got := wire.Dump(c.frame)
 		for _, want := range c.want {
@@ -80,7 +118,11 @@ func TestDumpLengthIsBounded(t *testing.T) {
 	}
 	lists := []proto.Message{
 		&pulsarpb.CommandGetTopicsOfNamespaceResponse{RequestId: proto.Uint64(1), Topics: topics},
-		&pulsarpb.CommandError{RequestId: proto.Uint64(1), Error: pulsarpb.ServerError_UnknownError.Enum(), Message: proto.String(strings.Repeat("x", 1<<20))},
+		&pulsarpb.CommandError{
+			RequestId: proto.Uint64(1),
+			Error:     pulsarpb.ServerError_UnknownError.Enum(),
+			Message:   proto.String(strings.Repeat("x", 1<<20)),
+		},
 		ackOf(make([]int64, 50_000), make([]int64, 50_000)),
 	}
 	for _, sub := range lists {

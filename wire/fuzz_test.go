@@ -103,7 +103,8 @@ func FuzzDecode(f *testing.F) {
 func FuzzAck(f *testing.F) {
 	for _, a := range []*pulsarpb.CommandAck{ackOf(), ackOf(nil), ackOf([]int64{-1, 2}, nil, []int64{5})} {
 		f.Add(commandBytes(f, a))
-		f.Add(commandBytes(f, &pulsarpb.CommandRedeliverUnacknowledgedMessages{ConsumerId: a.ConsumerId, MessageIds: a.MessageId}))
+		f.Add(commandBytes(f,
+			&pulsarpb.CommandRedeliverUnacknowledgedMessages{ConsumerId: a.ConsumerId, MessageIds: a.MessageId}))
 	}
 	for _, name := range []string{"ack-go", "ack-batch-index", "ack-in-txn", "redeliver", "redeliver-epoch"} {
 		f.Add(goldenFrame(f, name).CommandBytes)
@@ -122,7 +123,8 @@ func FuzzAck(f *testing.F) {
 			t.Fatal(err)
 		}
 		var r wire.Redeliver
-		if err := wire.ParseRedeliver(cmd, &r); err != nil && !errors.Is(err, wire.ErrMalformed) && !errors.Is(err, wire.ErrTooLarge) {
+		if err := wire.ParseRedeliver(cmd, &r); err != nil && !errors.Is(err, wire.ErrMalformed) &&
+			!errors.Is(err, wire.ErrTooLarge) {
 			t.Fatal(err)
 		}
 		compareParsers(t, cmd)

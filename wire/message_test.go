@@ -148,7 +148,10 @@ func TestParseMessageFields(t *testing.T) {
 	m.UncompressedSize = proto.Uint32(1 << 31)
 	m.NumMessagesInBatch = proto.Int32(1)
 	m.EventTime = proto.Uint64(17)
-	m.EncryptionKeys = []*pulsarpb.EncryptionKeys{{Key: proto.String("k"), Value: []byte("v")}, {Key: proto.String("l"), Value: nil}}
+	m.EncryptionKeys = []*pulsarpb.EncryptionKeys{
+		{Key: proto.String("k"), Value: []byte("v")},
+		{Key: proto.String("l"), Value: nil},
+	}
 	m.EncryptionKeys[1].Value = []byte{}
 	m.SchemaVersion = []byte{0, 0, 0, 0, 0, 0, 0, 3}
 	m.PartitionKeyB64Encoded = proto.Bool(true)
@@ -236,7 +239,12 @@ func TestSplitBrokerEntry(t *testing.T) {
 	if meta, same, err := wire.SplitBrokerEntry(entry); meta != nil || len(same) != len(entry) || err != nil {
 		t.Errorf("without broker entry metadata: %x, %v", meta, err)
 	}
-	for _, bad := range [][]byte{{0x0e, 0x02}, {0x0e, 0x02, 0, 0, 0}, {0x0e, 0x02, 0, 0, 0, 2, 1}, {0x0e, 0x02, 255, 255, 255, 255}} {
+	for _, bad := range [][]byte{
+		{0x0e, 0x02},
+		{0x0e, 0x02, 0, 0, 0},
+		{0x0e, 0x02, 0, 0, 0, 2, 1},
+		{0x0e, 0x02, 255, 255, 255, 255},
+	} {
 		if _, _, err := wire.SplitBrokerEntry(bad); !errors.Is(err, wire.ErrMetadata) {
 			t.Errorf("%x: %v", bad, err)
 		}

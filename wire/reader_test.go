@@ -49,7 +49,8 @@ func TestReaderBounds(t *testing.T) {
 		if !errors.Is(err, c.want) {
 			t.Errorf("%s: %v, want %v", c.name, err, c.want)
 		}
-		if err == nil && (h.Total != int(binary.BigEndian.Uint32(c.bytes)) || h.Command != int(binary.BigEndian.Uint32(c.bytes[4:]))) {
+		if err == nil && (h.Total != int(binary.BigEndian.Uint32(c.bytes)) ||
+			h.Command != int(binary.BigEndian.Uint32(c.bytes[4:]))) {
 			t.Errorf("%s: header %+v", c.name, h)
 		}
 	}
@@ -88,7 +89,8 @@ func TestReaderType(t *testing.T) {
 		{[]byte{8, 0x80}, 0},
 		{[]byte{0x32, 0, 8, 6}, 0}, // the type is not first
 	} {
-		r := wire.NewReader(bytes.NewReader(append(sizes(uint32(4+len(c.command)), uint32(len(c.command))), c.command...)), 100)
+		r := wire.NewReader(bytes.NewReader(append(sizes(uint32(4+len(c.command)), uint32(len(c.command))),
+			c.command...)), 100)
 		h, err := r.Next()
 		if err != nil || h.Type != c.want {
 			t.Errorf("%x: type %d, %v, want %d", c.command, h.Type, err, c.want)
@@ -260,7 +262,9 @@ func TestReaderKeepsErrors(t *testing.T) {
 	broken := errors.New("broken")
 	large := append(sizes(4+3000, 2, 8, 6), make([]byte, 2998)...)
 	for name, frame := range map[string][]byte{"buffered": []byte(wire.PingFrame), "straight": large} {
-		r := wire.NewReader(&sequence{[]io.Reader{&dataErrReader{frame, broken}, strings.NewReader(wire.PingFrame)}}, 1<<20)
+		r := wire.NewReader(&sequence{
+			[]io.Reader{&dataErrReader{frame, broken}, strings.NewReader(wire.PingFrame)},
+		}, 1<<20)
 		h, err := r.Next()
 		if err == nil {
 			err = r.ReadBody(make([]byte, h.Body()))

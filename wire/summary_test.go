@@ -25,7 +25,12 @@ func TestSummaryOmitsSecrets(t *testing.T) {
 		}
 		return b
 	}
-	batch, _ := AppendSingle(nil, &pulsarpb.SingleMessageMetadata{Properties: pairs, PartitionKey: new(content), OrderingKey: []byte(content), PayloadSize: new(int32(len(content)))}, []byte(content))
+	batch, _ := AppendSingle(nil, &pulsarpb.SingleMessageMetadata{
+		Properties:   pairs,
+		PartitionKey: new(content),
+		OrderingKey:  []byte(content),
+		PayloadSize:  new(int32(len(content))),
+	}, []byte(content))
 	unknown := &pulsarpb.CommandPing{}
 	unknown.ProtoReflect().SetUnknown([]byte("\x0a\x07" + credential))
 	broken := &pulsarpb.CommandPing{}
@@ -46,8 +51,25 @@ func TestSummaryOmitsSecrets(t *testing.T) {
 		{send, []byte(credential), false},
 		{send, entry(&pulsarpb.MessageMetadata{NumMessagesInBatch: new(int32(1))}, []byte(credential)), false},
 		{send, entry(&pulsarpb.MessageMetadata{NumMessagesInBatch: new(int32(1))}, batch), true},
-		{send, entry(&pulsarpb.MessageMetadata{Properties: pairs, PartitionKey: new(content), OrderingKey: []byte(content)}, []byte(content)), true},
-		{send, entry(&pulsarpb.MessageMetadata{EncryptionParam: []byte(content), EncryptionKeys: []*pulsarpb.EncryptionKeys{{Key: new(content), Value: []byte(content), Metadata: pairs}}}, nil), true},
+		{
+			send,
+			entry(&pulsarpb.MessageMetadata{
+				Properties:   pairs,
+				PartitionKey: new(content),
+				OrderingKey:  []byte(content),
+			}, []byte(content)),
+			true,
+		},
+		{
+			send,
+			entry(&pulsarpb.MessageMetadata{
+				EncryptionParam: []byte(content),
+				EncryptionKeys: []*pulsarpb.EncryptionKeys{
+					{Key: new(content), Value: []byte(content), Metadata: pairs},
+				},
+			}, nil),
+			true,
+		},
 	} {
 		cmd, err := proto.MarshalOptions{AllowPartial: true}.Marshal(Wrap(c.command))
 		if err != nil {
@@ -55,7 +77,8 @@ func TestSummaryOmitsSecrets(t *testing.T) {
 		}
 		for _, payload := range []bool{false, true} {
 			got := fmt.Sprintf("%+v", Summarize(cmd, c.entry, payload))
-			if strings.Contains(got, credential) || strings.Contains(got, fmt.Sprintf("%x", credential)) || strings.Contains(got, content) != (payload && c.hasContent) {
+			if strings.Contains(got, credential) || strings.Contains(got, fmt.Sprintf("%x", credential)) ||
+				strings.Contains(got, content) != (payload && c.hasContent) {
 				t.Errorf("payload %t: %s", payload, got)
 			}
 		}

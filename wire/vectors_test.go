@@ -41,7 +41,12 @@ func TestVectorFrames(t *testing.T) {
 		{"0000000a 00000006 080d6a020807", &pulsarpb.CommandSuccess{RequestId: proto.Uint64(7)}, nil},
 		{
 			"00000024 0000000a 08063206080110001801 0e01 92cd300c 00000007 0a017010001801 68656c6c6f",
-			&pulsarpb.CommandSend{ProducerId: proto.Uint64(1), SequenceId: proto.Uint64(0), NumMessages: proto.Int32(1)}, entry,
+			&pulsarpb.CommandSend{
+				ProducerId:  proto.Uint64(1),
+				SequenceId:  proto.Uint64(0),
+				NumMessages: proto.Int32(1),
+			},
+			entry,
 		},
 	} {
 		got, err := wire.AppendPayloadCommand(nil, wire.Wrap(c.sub), c.entry)
@@ -68,12 +73,41 @@ func TestStickyKey(t *testing.T) {
 		m    wire.Message
 		want string
 	}{
-		{"ordering key first", wire.Message{HasOrderingKey: true, OrderingKey: []byte("o"), HasPartitionKey: true, PartitionKey: []byte("k")}, "o"},
-		{"empty ordering key", wire.Message{HasOrderingKey: true, HasPartitionKey: true, PartitionKey: []byte("k")}, ""},
+		{
+			"ordering key first",
+			wire.Message{
+				HasOrderingKey:  true,
+				OrderingKey:     []byte("o"),
+				HasPartitionKey: true,
+				PartitionKey:    []byte("k"),
+			},
+			"o",
+		},
+		{
+			"empty ordering key",
+			wire.Message{HasOrderingKey: true, HasPartitionKey: true, PartitionKey: []byte("k")},
+			"",
+		},
 		{"partition key", wire.Message{HasPartitionKey: true, PartitionKey: []byte("k")}, "k"},
-		{"base64", wire.Message{HasPartitionKey: true, PartitionKeyB64: true, PartitionKey: []byte(b64([]byte{0xff, 0, 1, 2}))}, "\xff\x00\x01\x02"},
-		{"base64 unpadded", wire.Message{HasPartitionKey: true, PartitionKeyB64: true, PartitionKey: []byte("YQ")}, "a"},
-		{"base64 broken", wire.Message{HasPartitionKey: true, PartitionKeyB64: true, PartitionKey: []byte("?")}, "NONE_KEY"},
+		{
+			"base64",
+			wire.Message{
+				HasPartitionKey: true,
+				PartitionKeyB64: true,
+				PartitionKey:    []byte(b64([]byte{0xff, 0, 1, 2})),
+			},
+			"\xff\x00\x01\x02",
+		},
+		{
+			"base64 unpadded",
+			wire.Message{HasPartitionKey: true, PartitionKeyB64: true, PartitionKey: []byte("YQ")},
+			"a",
+		},
+		{
+			"base64 broken",
+			wire.Message{HasPartitionKey: true, PartitionKeyB64: true, PartitionKey: []byte("?")},
+			"NONE_KEY",
+		},
 		{"none", wire.Message{ProducerName: []byte("standalone-0-3"), SequenceID: 42}, "standalone-0-3-42"},
 		{"none, sequence -1", wire.Message{ProducerName: []byte("p"), SequenceID: -1}, "p--1"},
 	} {

@@ -109,7 +109,8 @@ func (d *Disk) failSync(r *rand.Rand, name string) {
 	before := bytes.Clone(f.synced)
 	dirty := map[int64]bool{}
 	for _, ev := range f.pending {
-		for at := ev.Offset / pageSize * pageSize; ev.Kind == Write && at < ev.Offset+int64(len(ev.Data)); at += pageSize {
+		for at := ev.Offset / pageSize * pageSize; ev.Kind == Write &&
+			at < ev.Offset+int64(len(ev.Data)); at += pageSize {
 			dirty[at] = true
 		}
 	}

@@ -29,7 +29,9 @@ const (
 )
 
 func (k Kind) String() string {
-	return [...]string{"stdout", "send", "write", "truncate", "sync", "directory sync", "create", "rename", "unlink", "fadvise"}[k]
+	return [...]string{
+		"stdout", "send", "write", "truncate", "sync", "directory sync", "create", "rename", "unlink", "fadvise",
+	}[k]
 }
 
 // Event is a recorded system call that changes the data directory or produces output. A write takes
@@ -169,7 +171,11 @@ func (r *recording) callReturned(call, args, result string) {
 	case "rename", "renameat":
 		rest, from := firstText(args)
 		if _, to := firstText(rest); filepath.Dir(string(to)) == r.dir {
-			r.events = append(r.events, Event{Kind: Rename, Name: filepath.Base(string(from)), To: filepath.Base(string(to))})
+			r.events = append(r.events, Event{
+				Kind: Rename,
+				Name: filepath.Base(string(from)),
+				To:   filepath.Base(string(to)),
+			})
 		}
 	}
 }

@@ -56,9 +56,11 @@ func Intercept() (*Host, error) {
 	if err := unix.Prctl(unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0); err != nil {
 		return nil, err
 	}
-	const flags = unix.SECCOMP_FILTER_FLAG_NEW_LISTENER | unix.SECCOMP_FILTER_FLAG_TSYNC | unix.SECCOMP_FILTER_FLAG_TSYNC_ESRCH |
+	const flags = unix.SECCOMP_FILTER_FLAG_NEW_LISTENER | unix.SECCOMP_FILTER_FLAG_TSYNC |
+		unix.SECCOMP_FILTER_FLAG_TSYNC_ESRCH |
 		unix.SECCOMP_FILTER_FLAG_WAIT_KILLABLE_RECV // or a signal would repeat a call that has run
-	listener, _, errno := unix.Syscall(unix.SYS_SECCOMP, unix.SECCOMP_SET_MODE_FILTER, flags, uintptr(unsafe.Pointer(filter())))
+	listener, _, errno := unix.Syscall(unix.SYS_SECCOMP, unix.SECCOMP_SET_MODE_FILTER, flags,
+		uintptr(unsafe.Pointer(filter())))
 	if errno != 0 {
 		return nil, fmt.Errorf("seccomp: %w", errno)
 	}
@@ -72,8 +74,9 @@ func Intercept() (*Host, error) {
 // filter returns the program that selects callKinds, except for own calls and an openat without O_CREAT.
 func filter() *unix.SockFprog {
 	const (
-		load, equal, hasBit = unix.BPF_LD | unix.BPF_W | unix.BPF_ABS, unix.BPF_JMP | unix.BPF_JEQ, unix.BPF_JMP | unix.BPF_JSET
-		number, arg2, arg5  = 0, 32, 56 // offsets in struct seccomp_data
+		load, equal, hasBit = unix.BPF_LD | unix.BPF_W | unix.BPF_ABS, unix.BPF_JMP | unix.BPF_JEQ,
+			unix.BPF_JMP | unix.BPF_JSET
+		number, arg2, arg5 = 0, 32, 56 // offsets in struct seccomp_data
 	)
 	allow := unix.SockFilter{Code: unix.BPF_RET, K: unix.SECCOMP_RET_ALLOW}
 	notify := unix.SockFilter{Code: unix.BPF_RET, K: unix.SECCOMP_RET_USER_NOTIF}
@@ -93,7 +96,8 @@ func filter() *unix.SockFprog {
 func (h *Host) listen(listener uintptr) {
 	for {
 		var c call
-		_, _, errno := unix.Syscall(unix.SYS_IOCTL, listener, unix.SECCOMP_IOCTL_NOTIF_RECV, uintptr(unsafe.Pointer(&c)))
+		_, _, errno := unix.Syscall(unix.SYS_IOCTL, listener, unix.SECCOMP_IOCTL_NOTIF_RECV,
+			uintptr(unsafe.Pointer(&c)))
 		if errno != 0 {
 			continue // a signal has interrupted this thread or the caller
 		}
@@ -102,7 +106,8 @@ func (h *Host) listen(listener uintptr) {
 			r = reply{id: c.id, result: int64(result), errno: -int32(errno)}
 		}
 		for errno := unix.EINTR; errno == unix.EINTR; {
-			_, _, errno = unix.Syscall(unix.SYS_IOCTL, listener, unix.SECCOMP_IOCTL_NOTIF_SEND, uintptr(unsafe.Pointer(&r)))
+			_, _, errno = unix.Syscall(unix.SYS_IOCTL, listener, unix.SECCOMP_IOCTL_NOTIF_SEND,
+				uintptr(unsafe.Pointer(&r)))
 		}
 	}
 }
@@ -110,13 +115,15 @@ func (h *Host) listen(listener uintptr) {
 // run makes the call for the blocked thread, with which the host shares memory and descriptors.
 func (c *call) run() (uintptr, unix.Errno) {
 	a := c.args
-	result, _, errno := unix.Syscall6(uintptr(c.number), uintptr(a[0]), uintptr(a[1]), uintptr(a[2]), uintptr(a[3]), uintptr(a[4]), ownCall)
+	result, _, errno := unix.Syscall6(uintptr(c.number), uintptr(a[0]), uintptr(a[1]), uintptr(a[2]), uintptr(a[3]),
+		uintptr(a[4]), ownCall)
 	return result, errno
 }
 
 // writeDirectly overwrites allocated bytes of f without being intercepted.
 func writeDirectly(f *os.File, b []byte, at int64) {
-	_, _, errno := unix.Syscall6(unix.SYS_PWRITE64, f.Fd(), uintptr(unsafe.Pointer(&b[0])), uintptr(len(b)), uintptr(at), 0, ownCall)
+	_, _, errno := unix.Syscall6(unix.SYS_PWRITE64, f.Fd(), uintptr(unsafe.Pointer(&b[0])), uintptr(len(b)),
+		uintptr(at), 0, ownCall)
 	if errno != 0 {
 		panic(errno)
 	}

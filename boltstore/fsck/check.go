@@ -122,10 +122,18 @@ func (v *verifier) checkVolumes() error {
 		}
 		v.inspection.corrupt[n] = true
 		if strings.Contains(vol.Name, format.SetAsideMark) {
-			v.add(Finding{Problem: "a damaged file is in use as a volume", Subject: vol.Name,
-				Advice: "keep it; its entries are still served, and wayside store check says when it can be deleted", Note: true})
+			v.add(Finding{
+				Problem: "a damaged file is in use as a volume",
+				Subject: vol.Name,
+				Advice:  "keep it; its entries are still served, and wayside store check says when it can be deleted",
+				Note:    true,
+			})
 		} else {
-			v.add(Finding{Problem: "a volume is damaged", Subject: fmt.Sprintf("%s, %v", vol.Name, err), Advice: adviceDataLost})
+			v.add(Finding{
+				Problem: "a volume is damaged",
+				Subject: fmt.Sprintf("%s, %v", vol.Name, err),
+				Advice:  adviceDataLost,
+			})
 		}
 	}
 	return nil
@@ -155,23 +163,36 @@ func (v *verifier) checkTopic(t *index.Topic) {
 			Advice: "start the broker; it rebuilds the list of ledgers and reports any loss"})
 	}
 	for cursor, err := range ts.corrupt {
-		f := Finding{Problem: "the cursor of a subscription is damaged", Subject: fmt.Sprintf("%s, subscription %s", name, cursor),
-			Advice: "no action needed; the subscription restarts at the earliest message"}
+		f := Finding{
+			Problem: "the cursor of a subscription is damaged",
+			Subject: fmt.Sprintf("%s, subscription %s", name, cursor),
+			Advice:  "no action needed; the subscription restarts at the earliest message",
+		}
 		if errors.Is(err, format.ErrPendingLost) {
 			f.Problem = "the pending set of a subscription is damaged"
 			f.Advice = "no action needed; acknowledged parts of batches are redelivered"
 		}
 		v.add(f)
 	}
-	_ = format.EachProducer(ts.bucket, t.Number, func(producer string, _ format.ProducerState, err error) { // corrupt pages have been reported
+	_ = format.EachProducer(ts.bucket, t.Number, func(producer string, _ format.ProducerState, err error) {
+		// corrupt pages have been reported
 		if err != nil {
-			v.add(Finding{Problem: "the deduplication state of a producer is damaged", Subject: fmt.Sprintf("%s, producer %s", name, producer),
-				Advice: "no action needed; messages that the producer resends may be stored twice"})
+			v.add(Finding{
+				Problem: "the deduplication state of a producer is damaged",
+				Subject: fmt.Sprintf("%s, producer %s", name, producer),
+				Advice:  "no action needed; messages that the producer resends may be stored twice",
+			})
 		}
 	})
 	if _, err := format.ReadProperties(ts.bucket, t.Number); err != nil {
-		replaced := string(format.GetValue(format.LookupBucket(ts.bucket, format.BucketProperties), format.KeyValue)) == format.LostProperties
-		v.add(Finding{Problem: "the properties of a topic are damaged", Subject: name, Advice: "set them again", Note: replaced})
+		replaced := string(format.GetValue(format.LookupBucket(ts.bucket, format.BucketProperties),
+			format.KeyValue)) == format.LostProperties
+		v.add(Finding{
+			Problem: "the properties of a topic are damaged",
+			Subject: name,
+			Advice:  "set them again",
+			Note:    replaced,
+		})
 	}
 	view := ts.reader.CurrentView()
 	for n := range view.Ledgers.Len() {
@@ -181,7 +202,8 @@ func (v *verifier) checkTopic(t *index.Topic) {
 		}
 		whole := edge.Range{First: ledger.Start().Next(), Last: ledger.End()}
 		whole.First.Entry = ledger.First
-		reclaimed := format.GetValue(format.LookupBucket(ts.bucket, format.BucketLedgers), format.ReclaimedKey(ledger.Ledger)) != nil
+		reclaimed := format.GetValue(format.LookupBucket(ts.bucket, format.BucketLedgers),
+			format.ReclaimedKey(ledger.Ledger)) != nil
 		for part := range view.SplitAtFlushed(whole) {
 			rc := rangeCheck{v: v, name: name, state: &ts, entries: part, reclaimed: reclaimed, file: view.File(n)}
 			rc.run(view, n)
@@ -232,8 +254,12 @@ func (rc *rangeCheck) gap(upTo edge.Position) {
 		rc.addLost(missing)
 		return
 	}
-	rc.v.add(Finding{Problem: "entries are missing", Subject: rc.describe(missing),
-		Advice: "no action needed; they were deleted after all subscriptions acknowledged them, or were lost earlier", Note: true})
+	rc.v.add(Finding{
+		Problem: "entries are missing",
+		Subject: rc.describe(missing),
+		Advice:  "no action needed; they were deleted after all subscriptions acknowledged them, or were lost earlier",
+		Note:    true,
+	})
 }
 
 func (rc *rangeCheck) checkBlock(blk *format.Block, covers edge.Range) {

@@ -194,39 +194,58 @@ func (i *Inspection) openMain(files []uint64) error {
 		m := metas[at]
 		i.tree = m.State(f)
 		if volume.MayHaveLostState(metas, at) {
-			i.addFinding(Finding{Problem: "one of the last two states of the main file is damaged, so the other is used", Subject: file.Name(),
-				Advice: adviceRepair, Repairable: true})
+			i.addFinding(Finding{
+				Problem:    "one of the last two states of the main file is damaged, so the other is used",
+				Subject:    file.Name(),
+				Advice:     adviceRepair,
+				Repairable: true,
+			})
 		}
 	}
 	if main := i.lastMain; number < main {
-		i.addFinding(Finding{Problem: "the newest data file is missing, so an older one is used", Subject: format.FileName(main),
-			Advice: "restore the file if you have it; otherwise " + adviceRepair, Repairable: true})
+		i.addFinding(Finding{
+			Problem:    "the newest data file is missing, so an older one is used",
+			Subject:    format.FileName(main),
+			Advice:     "restore the file if you have it; otherwise " + adviceRepair,
+			Repairable: true,
+		})
 	}
 	return nil
 }
 
 func (i *Inspection) loadMeta() {
-	i.meta, _ = format.ReadStoreMeta(i.tree.RootBucket().Bucket(format.BucketMeta)) // openMain has reported corrupt pages
+	// openMain has reported corrupt pages
+	i.meta, _ = format.ReadStoreMeta(i.tree.RootBucket().Bucket(format.BucketMeta))
 	for _, n := range i.meta.Corrupt {
 		i.addFinding(Finding{Problem: "the metadata of a volume is damaged", Subject: format.FileName(n),
 			Advice: "no action needed; the broker restores it at startup"})
 	}
 	for _, n := range i.meta.Misplaced {
-		i.addFinding(Finding{Problem: "the key of a volume is damaged", Subject: format.FileName(n), Advice: adviceRepair, Repairable: true})
+		i.addFinding(Finding{
+			Problem:    "the key of a volume is damaged",
+			Subject:    format.FileName(n),
+			Advice:     adviceRepair,
+			Repairable: true,
+		})
 	}
 }
 
 func (i *Inspection) loadTopics() {
 	i.lease = max(i.lease, i.meta.Lease, 1)
-	_ = format.ForEach(i.tree.RootBucket().Bucket(format.BucketTopicMeta), func(k, v []byte) { // openMain has reported corrupt pages
+	_ = format.ForEach(i.tree.RootBucket().Bucket(format.BucketTopicMeta), func(k, v []byte) {
+		// openMain has reported corrupt pages
 		n, ok := format.ParseNumberKey(k)
 		if !ok {
 			return
 		}
 		name, meta, err := format.DecodeTopicMeta(v)
 		if err != nil {
-			i.addFinding(Finding{Problem: "the metadata of a topic is damaged", Subject: fmt.Sprintf("topic number %d", n),
-				Advice: adviceRepair, Repairable: true})
+			i.addFinding(Finding{
+				Problem:    "the metadata of a topic is damaged",
+				Subject:    fmt.Sprintf("topic number %d", n),
+				Advice:     adviceRepair,
+				Repairable: true,
+			})
 			return
 		}
 		i.table.Topics[name] = &index.Topic{Number: n, Name: name, Meta: meta}
@@ -240,8 +259,11 @@ func (i *Inspection) findVolumes(files []uint64) {
 		path := filepath.Join(i.dir, v.Name)
 		st, err := os.Stat(path)
 		if err != nil {
-			i.addFinding(Finding{Problem: "a volume is missing", Subject: fmt.Sprintf("%s with %d ledgers", v.Name, v.Ledgers),
-				Advice: "restore the file if you have it; otherwise its entries are lost"})
+			i.addFinding(Finding{
+				Problem: "a volume is missing",
+				Subject: fmt.Sprintf("%s with %d ledgers", v.Name, v.Ledgers),
+				Advice:  "restore the file if you have it; otherwise its entries are lost",
+			})
 			continue
 		}
 		i.table.Files.Put(volume.NewFile(n, path, st.Size()), false)
@@ -271,23 +293,39 @@ func (i *Inspection) readJournal() error {
 	if i.table.Journal, err = journal.Open(o); err != nil {
 		return err
 	}
-	result, err := i.table.Replay(index.ReplayOptions{Checkpoint: i.meta.Checkpoint, Uptime: i.meta.Uptime, Logger: o.Logger})
+	result, err := i.table.Replay(index.ReplayOptions{
+		Checkpoint: i.meta.Checkpoint,
+		Uptime:     i.meta.Uptime,
+		Logger:     o.Logger,
+	})
 	if err != nil {
 		return err
 	}
 	i.lease = max(i.lease, result.NextLedger)
 	for _, text := range i.table.Journal.Damage() {
-		i.addFinding(Finding{Problem: "the journal is damaged", Subject: text, Advice: adviceDataLost, Repairable: true})
+		i.addFinding(Finding{
+			Problem:    "the journal is damaged",
+			Subject:    text,
+			Advice:     adviceDataLost,
+			Repairable: true,
+		})
 	}
 	for _, gap := range result.Gaps {
-		i.addFinding(Finding{Problem: "the journal is damaged", Subject: fmt.Sprintf("%s are missing", gap), Advice: adviceRepair, Repairable: true})
+		i.addFinding(Finding{
+			Problem:    "the journal is damaged",
+			Subject:    fmt.Sprintf("%s are missing", gap),
+			Advice:     adviceRepair,
+			Repairable: true,
+		})
 	}
 	return nil
 }
 
 // sortedTopics returns the topics, sorted by name.
 func (i *Inspection) sortedTopics() []*index.Topic {
-	return slices.SortedFunc(maps.Values(i.table.Topics), func(a, b *index.Topic) int { return cmp.Compare(a.Name.String(), b.Name.String()) })
+	return slices.SortedFunc(maps.Values(i.table.Topics), func(a, b *index.Topic) int {
+		return cmp.Compare(a.Name.String(), b.Name.String())
+	})
 }
 
 // topicState is the loaded state of a topic.
@@ -316,13 +354,14 @@ func (i *Inspection) loadTopic(t *index.Topic) topicState {
 	ts.reader = new(index.Reader)
 	ts.reader.Init(i.table, t, i.table.AppendDirtyLedgers(closed, t), &t.Meta)
 	var marks []format.CursorMark
-	err = format.EachNewestCursor(ts.bucket, t.Number, i.table.DirtyCursors(t), func(name string, c edge.CursorState, err error) {
-		if err != nil {
-			ts.corrupt[name] = err
-		}
-		ts.cursors[name] = ts.reader.CurrentView().UsableCursor(c, err)
-		marks = append(marks, format.NewCursorMark(name, new(ts.cursors[name]), false))
-	})
+	err = format.EachNewestCursor(ts.bucket, t.Number,
+		i.table.DirtyCursors(t), func(name string, c edge.CursorState, err error) {
+			if err != nil {
+				ts.corrupt[name] = err
+			}
+			ts.cursors[name] = ts.reader.CurrentView().UsableCursor(c, err)
+			marks = append(marks, format.NewCursorMark(name, new(ts.cursors[name]), false))
+		})
 	ts.err = cmp.Or(ts.err, err)
 	t.Meta.Cursors = len(marks)
 	t.Meta.Backlog = format.BacklogOf(marks)

@@ -33,7 +33,13 @@ type PendingSet struct {
 }
 
 func newPendingSet(topic edge.TopicName, subscription string, s edge.CursorState) PendingSet {
-	set := PendingSet{Topic: topic, Subscription: subscription, Ranges: len(s.Delivered), PartialBatches: len(s.AckSets), Redelivered: len(s.RedeliveryCounts)}
+	set := PendingSet{
+		Topic:          topic,
+		Subscription:   subscription,
+		Ranges:         len(s.Delivered),
+		PartialBatches: len(s.AckSets),
+		Redelivered:    len(s.RedeliveryCounts),
+	}
 	for _, r := range s.Delivered {
 		set.Entries += r.Last - r.First + 1
 	}
@@ -65,7 +71,11 @@ func (i *Inspection) Summary() Summary {
 			}
 		}
 		if ts.err != nil {
-			sum.Findings = append(sum.Findings, Finding{Problem: "a topic is partly unreadable", Subject: t.Name.String(), Advice: "run wayside store check"})
+			sum.Findings = append(sum.Findings, Finding{
+				Problem: "a topic is partly unreadable",
+				Subject: t.Name.String(),
+				Advice:  "run wayside store check",
+			})
 		}
 		summary := t.Summary()
 		sum.Topics = append(sum.Topics, summary)

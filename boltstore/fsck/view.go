@@ -41,7 +41,9 @@ func (i *Inspection) Value(key string) ([]byte, error) {
 }
 
 // ReadEach implements [edge.StoreView].
-func (i *Inspection) ReadEach(log edge.TopicName, want func(edge.Position, edge.EntryMetadata) bool, visit func(*edge.Entry)) error {
+func (i *Inspection) ReadEach(
+	log edge.TopicName, want func(edge.Position, edge.EntryMetadata) bool, visit func(*edge.Entry),
+) error {
 	t := i.table.Topics[log]
 	if t == nil {
 		return nil
@@ -49,17 +51,18 @@ func (i *Inspection) ReadEach(log edge.TopicName, want func(edge.Position, edge.
 
 	reader := i.loadTopic(t).reader
 	var readErr error
-	err := reader.Scan(edge.Range{First: edge.Earliest, Last: edge.Latest}, func(p edge.Position, meta edge.EntryMetadata) bool {
-		if !want(p, meta) {
-			return true
-		}
+	err := reader.Scan(edge.Range{First: edge.Earliest, Last: edge.Latest},
+		func(p edge.Position, meta edge.EntryMetadata) bool {
+			if !want(p, meta) {
+				return true
+			}
 
-		var result edge.ReadResult
-		result, _, readErr = reader.ReadEntries([]edge.Range{{First: p, Last: p}}, 1, edge.LargeEntry)
-		if len(result.Entries) > 0 {
-			visit(&result.Entries[0])
-		}
-		return readErr == nil
-	})
+			var result edge.ReadResult
+			result, _, readErr = reader.ReadEntries([]edge.Range{{First: p, Last: p}}, 1, edge.LargeEntry)
+			if len(result.Entries) > 0 {
+				visit(&result.Entries[0])
+			}
+			return readErr == nil
+		})
 	return errors.Join(err, readErr)
 }

@@ -67,9 +67,16 @@ var layers = []struct {
 	{"cmd/wayside/internal/genman", cmd("cli")},
 	{"cmd/wayside/internal/systemtest", nil}, // it has only tests
 	{"cmd/wayside/internal/cli", cmd("command/...", "host", "exit", "tty")},
-	{"cmd/wayside/internal/command", slices.Concat(core, []string{"edge/admin/console", "edge/pattern/..."}, cmd("adminclient", "config", "host", "exit", "tty"))},
-	{"cmd/wayside/internal/command/...", slices.Concat(product, cmd("command", "command/messages", "command/store", "command/uplink",
-		"daemon", "doctor", "bundle", "adminclient", "creds", "passwd", "config", "host", "exit", "tty"))},
+	{
+		"cmd/wayside/internal/command",
+		slices.Concat(core, []string{"edge/admin/console", "edge/pattern/..."},
+			cmd("adminclient", "config", "host", "exit", "tty")),
+	},
+	{
+		"cmd/wayside/internal/command/...",
+		slices.Concat(product, cmd("command", "command/messages", "command/store", "command/uplink",
+			"daemon", "doctor", "bundle", "adminclient", "creds", "passwd", "config", "host", "exit", "tty")),
+	},
 	{"cmd/wayside/internal/daemon", slices.Concat(product, cmd("creds", "config", "host", "exit", "tty"))},
 	{"cmd/wayside/internal/doctor", slices.Concat(product, cmd("adminclient", "creds", "config", "host", "exit"))},
 	{"cmd/wayside/internal/bundle", slices.Concat(product, cmd("adminclient", "config", "host", "exit"))},
@@ -81,9 +88,22 @@ var layers = []struct {
 	// The front ends of the core and the uplink never import each other or the store.
 	{"edge/frontend/pulsar", slices.Concat(core, codec, []string{"edge/frontend/tap", "edge/inproc"})},
 	{"edge/admin/admintest", slices.Concat(codec, []string{"edge/..."})},
-	{"edge/admin/...", slices.Concat(core, codec, []string{"edge/frontend/tap", "edge/admin/...", "edge/activity", "edge/inproc", "edge/pattern/filter", "uplink/api"})},
-	{"uplink/...", slices.Concat(core, codec, []string{"uplink/...", "edge/inproc", "edge/frontend/auth", "edge/pattern/..."})},
-	{"edge/component", slices.Concat(core, []string{"edge/activity", "edge/admin/rest", "edge/frontend/tap", "edge/pattern/...", "wire"})},
+	{
+		"edge/admin/...",
+		slices.Concat(core, codec, []string{
+			"edge/frontend/tap", "edge/admin/...", "edge/activity", "edge/inproc", "edge/pattern/filter", "uplink/api",
+		}),
+	},
+	{
+		"uplink/...",
+		slices.Concat(core, codec, []string{"uplink/...", "edge/inproc", "edge/frontend/auth", "edge/pattern/..."}),
+	},
+	{
+		"edge/component",
+		slices.Concat(core, []string{
+			"edge/activity", "edge/admin/rest", "edge/frontend/tap", "edge/pattern/...", "wire",
+		}),
+	},
 	{"edge/frontend/auth", slices.Concat(core, []string{"edge/pattern/filter"})},
 	{"edge/frontend/tap", slices.Concat(codec, []string{"edge/frontend/clients"})},
 	{"edge/inproc", slices.Concat(core, codec)},
@@ -98,30 +118,39 @@ var layers = []struct {
 	{"edge/edgetest/...", core},
 	{"edge/broker/brokertest", slices.Concat(core, []string{"edge/edgetest", "boltstore"})}, // only tests import it
 	{"edge/...", slices.Concat(core, []string{"edge/internal/...", "edge/schema/..."})},
-	{"boltstore/...", []string{"edge", "edge/async", "edge/catalog", "edge/memory", "edge/frontend/listener", "boltstore/..."}},
+	{
+		"boltstore/...",
+		[]string{"edge", "edge/async", "edge/catalog", "edge/memory", "edge/frontend/listener", "boltstore/..."},
+	},
 	{"wire/...", []string{"wire/..."}},
 }
 
 // libraries lists the only packages that may import a library.
 var libraries = map[string][]string{
-	"flag":                                   {"edge/edgetest", "scripts/..."},
-	"net/http/...":                           {"edge/admin/...", "edge/frontend/http", "edge/frontend/websocket", "edge/frontend/mqtt/...", "cmd/...", "uplink/internal/remote", "scripts/..."},
+	"flag": {"edge/edgetest", "scripts/..."},
+	"net/http/...": {
+		"edge/admin/...", "edge/frontend/http", "edge/frontend/websocket", "edge/frontend/mqtt/...", "cmd/...",
+		"uplink/internal/remote", "scripts/...",
+	},
 	"github.com/coder/websocket":             {"edge/frontend/websocket", "edge/frontend/mqtt/websocket"},
 	"go.etcd.io/bbolt/...":                   {"boltstore/..."},
 	"github.com/apache/pulsar-client-go/...": {"uplink/internal/remote", "cmd/...", "docs/...", "scripts/..."},
 	"github.com/spf13/...":                   {"cmd/..."},
 	"gopkg.in/yaml.v3":                       {"cmd/..."},
-	"google.golang.org/protobuf/...":         {"wire/...", "edge/schema/...", "edge/frontend/pulsar", "uplink/...", "edge/admin/admintest", "edge/frontend/websocket"},
-	"github.com/klauspost/compress/...":      {"wire", "edge/frontend/kafka/internal/record"},
-	"github.com/pierrec/lz4/...":             {"wire", "edge/frontend/kafka/internal/record"},
-	"github.com/twmb/franz-go/pkg/kmsg":      {"edge/frontend/kafka/..."},
-	"github.com/twmb/franz-go/pkg/kgo":       nil, // a client for tests only
-	"github.com/golang-jwt/jwt/...":          {"edge/frontend/auth", "uplink/internal/remote"},
-	"github.com/tg123/go-htpasswd":           {"edge/frontend/auth"},
-	"golang.org/x/crypto/...":                {"edge/frontend/auth"},
-	"github.com/google/btree":                {"edge/frontend/mqtt/kvlog", "edge/activity"},
-	"github.com/expr-lang/expr/...":          {"edge/rules/engine"},
-	"github.com/twmb/avro/...":               nil, // a reference for tests only
+	"google.golang.org/protobuf/...": {
+		"wire/...", "edge/schema/...", "edge/frontend/pulsar", "uplink/...", "edge/admin/admintest",
+		"edge/frontend/websocket",
+	},
+	"github.com/klauspost/compress/...": {"wire", "edge/frontend/kafka/internal/record"},
+	"github.com/pierrec/lz4/...":        {"wire", "edge/frontend/kafka/internal/record"},
+	"github.com/twmb/franz-go/pkg/kmsg": {"edge/frontend/kafka/..."},
+	"github.com/twmb/franz-go/pkg/kgo":  nil, // a client for tests only
+	"github.com/golang-jwt/jwt/...":     {"edge/frontend/auth", "uplink/internal/remote"},
+	"github.com/tg123/go-htpasswd":      {"edge/frontend/auth"},
+	"golang.org/x/crypto/...":           {"edge/frontend/auth"},
+	"github.com/google/btree":           {"edge/frontend/mqtt/kvlog", "edge/activity"},
+	"github.com/expr-lang/expr/...":     {"edge/rules/engine"},
+	"github.com/twmb/avro/...":          nil, // a reference for tests only
 }
 
 func matchesAny(pkg string, patterns ...string) bool {

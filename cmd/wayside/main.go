@@ -18,12 +18,18 @@ func main() {
 	if !strings.Contains(os.Getenv("GODEBUG"), "memprofilerate=") {
 		runtime.MemProfileRate = 0
 	}
-	// The runtime's monitor thread polls during each sync. With this slack it wakes far less often. Only an optimization.
+	// The runtime's monitor thread polls during each sync. With this slack it wakes far less often. Only an
+	// optimization.
 	_, _, _ = syscall.AllThreadsSyscall(syscall.SYS_PRCTL, syscall.PR_SET_TIMERSLACK, uintptr(time.Millisecond), 0)
 	signals := make(chan os.Signal, 2)
 	signal.Notify(signals, syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP)
 	env := command.Env{
-		Stdin: os.Stdin, Stdout: os.Stdout, Stderr: os.Stderr, LookupEnv: os.LookupEnv, Environ: os.Environ(), Signals: signals,
+		Stdin:           os.Stdin,
+		Stdout:          os.Stdout,
+		Stderr:          os.Stderr,
+		LookupEnv:       os.LookupEnv,
+		Environ:         os.Environ(),
+		Signals:         signals,
 		InstalledConfig: command.InstalledConfig,
 	}
 	os.Exit(cli.Run(context.Background(), env, os.Args[1:]))

@@ -71,12 +71,16 @@ func TestNoStoreIsCreatedWhereAVolumeIsMissing(t *testing.T) {
 		}
 		defer func() { must(unix.Unmount("/etc/fstab", 0)) }()
 		serve := func(path string) []string {
-			return []string{"serve", "--data", path, "--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0", "--set", "log.format=json"}
+			return []string{
+				"serve", "--data", path, "--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0",
+				"--set", "log.format=json",
+			}
 		}
 		wantRefusal := func(args ...string) {
 			t.Helper()
 			code, output := runProgram(t, args...)
-			if code == exit.OK || (args[0] == "serve" && code != exit.Failure) || !strings.Contains(output, "is not mounted: "+volume) {
+			if code == exit.OK || (args[0] == "serve" && code != exit.Failure) ||
+				!strings.Contains(output, "is not mounted: "+volume) {
 				t.Errorf("%q: exit %d, want a refusal that names the volume:\n%s", args, code, output)
 			}
 			if files, _ := os.ReadDir(volume); len(files) > 0 {

@@ -94,7 +94,8 @@ func configurationReference() string {
 }
 
 // evidentKind matches the kinds of values that a key's name, default or description shows.
-var evidentKind = regexp.MustCompile(`^(true or false|an integer|a name|a (file|directory) path|HOST:PORT or :PORT|one of .*)$`)
+var evidentKind = regexp.MustCompile(
+	`^(true or false|an integer|a name|a (file|directory) path|HOST:PORT or :PORT|one of .*)$`)
 
 func describeKey(k setting.Key) string {
 	var facts []string
@@ -157,7 +158,9 @@ func findSharedFlags(root *cobra.Command) (sets []sharedFlags) {
 		return flagsOf(c)
 	}
 	for _, set := range [][3]string{
-		{"admin flags", "clock trust", "topics list"}, {"client flags", "produce", "demo"}, {"config flags", "rules test", "serve"},
+		{"admin flags", "clock trust", "topics list"},
+		{"client flags", "produce", "demo"},
+		{"config flags", "rules test", "serve"},
 		{"--json", "version", "topics list"},
 	} {
 		common, _ := splitFlags(find(set[1]), find(set[2]))
@@ -167,7 +170,8 @@ func findSharedFlags(root *cobra.Command) (sets []sharedFlags) {
 	file, _ := splitFlags(find("users list"), find("serve"))
 	yes := new(cobra.Command)
 	command.YesFlag(yes)
-	return append(sets, sharedFlags{"listen flags", listen}, sharedFlags{"-c FILE", file}, sharedFlags{"--yes", yes.Flags()})
+	return append(sets, sharedFlags{"listen flags", listen}, sharedFlags{"-c FILE", file},
+		sharedFlags{"--yes", yes.Flags()})
 }
 
 func cliReference() string {
@@ -259,7 +263,9 @@ func metricSections() []metricSection {
 	}
 	for _, f := range daemon.CoreMetrics() { // The first section with a prefix of its name lists it.
 		i := slices.IndexFunc(sections, func(s metricSection) bool {
-			return slices.ContainsFunc(s.prefixes, func(prefix string) bool { return strings.HasPrefix(f.Name, prefix) })
+			return slices.ContainsFunc(s.prefixes, func(prefix string) bool {
+				return strings.HasPrefix(f.Name, prefix)
+			})
 		})
 		sections[i].families = append(sections[i].families, f)
 	}

@@ -33,7 +33,11 @@ func sense(url string, count int) error {
 	defer client.Close()
 	// Disable the send timeout so that sends survive a broker restart. With topics.deduplication,
 	// a fixed producer name lets the broker discard resent messages.
-	producer, err := client.CreateProducer(pulsar.ProducerOptions{Topic: "temperature", Name: "boiler-go", SendTimeout: -1})
+	producer, err := client.CreateProducer(pulsar.ProducerOptions{
+		Topic:       "temperature",
+		Name:        "boiler-go",
+		SendTimeout: -1,
+	})
 	if err != nil {
 		return err
 	}

@@ -16,7 +16,8 @@ const (
 	MaxSensors = 2000
 	// maxSensorNames limits the bytes of their keys and topic names, so that a snapshot fits in edge.MaxValue.
 	maxSensorNames = 256 << 10
-	// maxSensorValues is the total size of their values beyond which none grows above MaxValueBytes, for the same reason.
+	// maxSensorValues is the total size of their values beyond which none grows above MaxValueBytes, for the same
+	// reason.
 	maxSensorValues = 256 << 10
 	// silentIntervals is the number of intervals without a message after which a sensor is silent.
 	silentIntervals = 3

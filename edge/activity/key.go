@@ -53,7 +53,8 @@ func (v *value) export(buffer []byte) Value {
 	return Value{Prefix: append(buffer[:0], v.data...), Size: int(v.size), Schema: int64(v.schema)}
 }
 
-// overwrite copies data to buffer, or to a new slice if buffer is too small. Unlike append, it does not double the capacity.
+// overwrite copies data to buffer, or to a new slice if buffer is too small. Unlike append, it does not double the
+// capacity.
 func overwrite(buffer, data []byte) []byte {
 	if len(data) > cap(buffer) {
 		buffer = nil

@@ -135,7 +135,8 @@ func (tr *Tracker) eachUnrecorded(selects func(*sensor) bool, visit func(*Key)) 
 	}
 }
 
-// each calls visit, without the lock, for the keys of a scope that have a prefix. The value is valid only during the call.
+// each calls visit, without the lock, for the keys of a scope that have a prefix. The value is valid only during the
+// call.
 func (tr *Tracker) each(s *scope, prefix []byte, visit func(*Key)) {
 	const step = 64 // keys that are copied while the lock is held
 	keys := make([]Key, step)
@@ -162,9 +163,9 @@ func (tr *Tracker) each(s *scope, prefix []byte, visit func(*Key)) {
 	}
 }
 
-// EachName calls visit for each MQTT topic name with a prefix. visit may block, and must not retain the key or its value.
-// A name that is added or evicted meanwhile may be missed. EachName returns the number of evictions of names so far, and
-// whether any name was longer than MaxNameBytes.
+// EachName calls visit for each MQTT topic name with a prefix. visit may block, and must not retain the key or its
+// value. A name that is added or evicted meanwhile may be missed. EachName returns the number of evictions of names so
+// far, and whether any name was longer than MaxNameBytes.
 func (tr *Tracker) EachName(prefix string, visit func(*Key)) (evictions int64, longNames bool) {
 	tr.each(&tr.names, []byte(prefix), visit)
 	tr.eachUnrecorded(func(s *sensor) bool { return s.id.isMQTT() && strings.HasPrefix(s.id.key, prefix) }, visit)

@@ -103,7 +103,12 @@ func NewTracker(now func() time.Duration) *Tracker {
 		}
 		return bytes.Compare(a.name, b.name) < 0
 	}
-	tr := &Tracker{now: now, topics: map[edge.TopicName]*topicRecord{}, keys: btree.NewG(degree, less), limit: initialLimit}
+	tr := &Tracker{
+		now:    now,
+		topics: map[edge.TopicName]*topicRecord{},
+		keys:   btree.NewG(degree, less),
+		limit:  initialLimit,
+	}
 	tr.crowded = &tr.names
 	return tr
 }
@@ -201,7 +206,8 @@ func (tr *Tracker) Observe(name edge.TopicName, messages int32, data []byte, ind
 	t.count(now, messages)
 	t.spent.advance(now)
 	tr.spent.advance(now)
-	affordable := (t.spent.used < topicBudget && tr.spent.used < totalBudget) || (t.spent.used == 0 && tr.spent.used < firstEntryBudget)
+	affordable := (t.spent.used < topicBudget && tr.spent.used < totalBudget) ||
+		(t.spent.used == 0 && tr.spent.used < firstEntryBudget)
 	if inspected := affordable && tr.inspectLocked(t, now, data, indirect); !inspected && !storesMQTT {
 		tr.skipLocked(t, now, indirect)
 	}

@@ -61,7 +61,8 @@ func (f *fixture) single(key, value string) []byte {
 func (f *fixture) batch(compress bool, keys ...string) []byte {
 	var payload []byte
 	for _, key := range keys {
-		payload, _ = wire.AppendSingle(payload, &pulsarpb.SingleMessageMetadata{PartitionKey: &key, Properties: properties}, []byte("v"+key))
+		payload, _ = wire.AppendSingle(payload,
+			&pulsarpb.SingleMessageMetadata{PartitionKey: &key, Properties: properties}, []byte("v"+key))
 	}
 	size := uint32(len(payload))
 	if compress {
@@ -258,7 +259,9 @@ func TestMQTTNamesAreTheKeysOfTheirTopicUnderAnyLoad(t *testing.T) {
 }
 
 func TestNumbersInNamesAreOrderedByValue(t *testing.T) {
-	want := []string{"", "plug", "plug-01", "plug-1", "plug-1/a", "plug-2", "plug-10", "plug-99999999999999999999999", "plug-a"}
+	want := []string{
+		"", "plug", "plug-01", "plug-1", "plug-1/a", "plug-2", "plug-10", "plug-99999999999999999999999", "plug-a",
+	}
 	for i, a := range want {
 		for j, b := range want {
 			if got := CompareNames(a, b); got != min(max(i-j, -1), 1) {

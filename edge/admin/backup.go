@@ -15,10 +15,12 @@ import (
 // Options.RequestTimeout, or the server closes.
 func (s *Server) serveBackup(w http.ResponseWriter, r *http.Request) error {
 	if !rest.IsLocal(r) || s.opts.Backup == nil {
-		return rest.Errorf(http.StatusForbidden, "This endpoint is served only on the local socket; run wayside backup on the device")
+		return rest.Errorf(http.StatusForbidden,
+			"This endpoint is served only on the local socket; run wayside backup on the device")
 	}
 	control := http.NewResponseController(w)
-	defer context.AfterFunc(s.stopping, func() { _ = control.SetWriteDeadline(time.Now()) })() // interrupts a blocked write
+	// interrupts a blocked write
+	defer context.AfterFunc(s.stopping, func() { _ = control.SetWriteDeadline(time.Now()) })()
 	w.Header().Set("Content-Type", "application/x-tar")
 	w.Header().Set("Trailer", console.ErrorTrailer)
 	w.WriteHeader(http.StatusOK)

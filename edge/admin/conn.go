@@ -15,10 +15,17 @@ import (
 )
 
 // serveConn passes a connection to net/http, and waits until that has closed it. HTTP authenticates each
-// request and never a connection, so the connection stays pending until it makes an authorized request to a data endpoint.
+// request and never a connection, so the connection stays pending until it makes an authorized request to a data
+// endpoint.
 func (s *Server) serveConn(c *listener.Conn) {
 	c.ClearDeadline()
-	conn := &httpConn{Conn: c, router: s.router, clients: s.clients, sniffed: c.TLS() != nil, closed: make(chan struct{})}
+	conn := &httpConn{
+		Conn:    c,
+		router:  s.router,
+		clients: s.clients,
+		sniffed: c.TLS() != nil,
+		closed:  make(chan struct{}),
+	}
 	if l := c.Listener(); l == s.opts.DataListener || l == s.opts.DataTLSListener {
 		conn.router = s.dataRouter
 	}
@@ -69,7 +76,8 @@ func (c *httpConn) Read(p []byte) (int, error) {
 		c.sniffed = true
 		if startsMethod := 'A' <= p[0] && p[0] <= 'z'; !startsMethod {
 			c.clients.Refuse(clients.Peer{Address: c.RemoteAddr().String()}, clients.ReasonProtocol, "",
-				"the client does not use plain HTTP, which "+c.LocalAddr().String()+" serves; check its port and its TLS setting")
+				"the client does not use plain HTTP, which "+c.LocalAddr().String()+
+					" serves; check its port and its TLS setting")
 		}
 	}
 	return n, err

@@ -30,7 +30,8 @@ func (s *Server) admitData(w http.ResponseWriter, r *http.Request) error {
 	}
 	w.Header().Set("Connection", "close")
 	if err := s.chargeConn(c, connBytes(r)); err != nil {
-		return rest.Errorf(http.StatusServiceUnavailable, "No memory is left for another connection: retry, or raise limits.memory")
+		return rest.Errorf(http.StatusServiceUnavailable,
+			"No memory is left for another connection: retry, or raise limits.memory")
 	}
 	if s.listener.Admitted() <= maxKeptAlive {
 		w.Header().Del("Connection")

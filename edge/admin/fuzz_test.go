@@ -44,22 +44,42 @@ func FuzzRequest(f *testing.F) {
 func FuzzTopic(f *testing.F) {
 	f.Add("public", "default", "t", "s", "1796025803499", `{"ledgerId":1,"entryId":0}`, uint32(0x5040302))
 	f.Add("public", "default", "ü-partition-3", "a/b", "-5", `"latest"`, uint32(0xc0a0601))
-	f.Add("public", "default", "..", "%", "x", `{"type":"KEY_VALUE","schema":"{\"key\":{},\"value\":1}"}`, uint32(0x13121110))
+	f.Add("public", "default", "..", "%", "x",
+		`{"type":"KEY_VALUE","schema":"{\"key\":{},\"value\":1}"}`, uint32(0x13121110))
 	f.Add("public", "default", "\xff", "\x00", "9223372036854775808", "3", uint32(0x1514070b))
 	const topics, schemas = "/admin/v2/persistent{at}", "/admin/v2/schemas{at}/schema"
 	routes := []struct{ method, path string }{
-		{"PUT", topics + "/partitions"}, {"POST", topics + "/partitions"},
-		{"GET", topics + "/partitions?checkAllowAutoCreation=true"}, {"DELETE", topics + "/partitions"},
-		{"PUT", topics + "/subscription/{sub}"}, {"DELETE", topics + "/subscription/{sub}"},
-		{"POST", topics + "/subscription/{sub}/resetcursor/{n}"}, {"POST", topics + "/subscription/{sub}/resetcursor"},
-		{"POST", topics + "/subscription/{sub}/skip_all"}, {"GET", topics + "/subscriptions"}, {"GET", topics + "/stats"},
-		{"GET", topics + "/internalStats"}, {"GET", topics + "/partitioned-stats"}, {"GET", topics + "/lastMessageId"},
-		{"PUT", topics + "/properties"}, {"GET", topics + "/properties"}, {"PUT", topics + "/unload"},
-		{"POST", topics + "/trim"}, {"POST", topics + "/terminate"},
-		{"POST", schemas}, {"GET", schemas}, {"DELETE", schemas}, {"GET", "/lookup/v2/topic/persistent{at}"}, {"GET", console.StatusPath},
-		{"GET", topics + "/messageid/{n}"}, {"PUT", topics + "/backlogSize"}, {"DELETE", topics + "/truncate"},
-		{"POST", topics + "/subscription/{sub}/analyzeBacklog"}, {"GET", topics + "/subscription/{sub}/position/{n}"},
-		{"PUT", topics + "/subscription/{sub}/properties"}, {"GET", topics + "/subscription/{sub}/properties"},
+		{"PUT", topics + "/partitions"},
+		{"POST", topics + "/partitions"},
+		{"GET", topics + "/partitions?checkAllowAutoCreation=true"},
+		{"DELETE", topics + "/partitions"},
+		{"PUT", topics + "/subscription/{sub}"},
+		{"DELETE", topics + "/subscription/{sub}"},
+		{"POST", topics + "/subscription/{sub}/resetcursor/{n}"},
+		{"POST", topics + "/subscription/{sub}/resetcursor"},
+		{"POST", topics + "/subscription/{sub}/skip_all"},
+		{"GET", topics + "/subscriptions"},
+		{"GET", topics + "/stats"},
+		{"GET", topics + "/internalStats"},
+		{"GET", topics + "/partitioned-stats"},
+		{"GET", topics + "/lastMessageId"},
+		{"PUT", topics + "/properties"},
+		{"GET", topics + "/properties"},
+		{"PUT", topics + "/unload"},
+		{"POST", topics + "/trim"},
+		{"POST", topics + "/terminate"},
+		{"POST", schemas},
+		{"GET", schemas},
+		{"DELETE", schemas},
+		{"GET", "/lookup/v2/topic/persistent{at}"},
+		{"GET", console.StatusPath},
+		{"GET", topics + "/messageid/{n}"},
+		{"PUT", topics + "/backlogSize"},
+		{"DELETE", topics + "/truncate"},
+		{"POST", topics + "/subscription/{sub}/analyzeBacklog"},
+		{"GET", topics + "/subscription/{sub}/position/{n}"},
+		{"PUT", topics + "/subscription/{sub}/properties"},
+		{"GET", topics + "/subscription/{sub}/properties"},
 	}
 	server := newFuzzServer(f)
 	f.Fuzz(func(t *testing.T, tenant, namespace, topic, sub, n, body string, order uint32) {
@@ -84,7 +104,8 @@ func FuzzTopic(f *testing.F) {
 func FuzzPolicy(f *testing.F) {
 	server := newFuzzServer(f)
 	const namespace, topic = admintest.NamespacePath, admintest.TopicPath
-	setter := regexp.MustCompile(`^(POST|PUT) /admin/v2/(namespaces/{tenant}/{namespace}|persistent/{tenant}/{namespace}/{topic})/[\w/]+$`)
+	setter := regexp.MustCompile(
+		`^(POST|PUT) /admin/v2/(namespaces/{tenant}/{namespace}|persistent/{tenant}/{namespace}/{topic})/[\w/]+$`)
 	fill := strings.NewReplacer("{tenant}", "public", "{namespace}", "default", "{topic}", "t")
 	var setters []string
 	for _, r := range server.Router().Routes() {
@@ -93,7 +114,10 @@ func FuzzPolicy(f *testing.F) {
 		}
 	}
 	slices.Sort(setters)
-	bodies := []string{"1", `{"ratePeriodInSecond":0}`, "-1", "true", `"None"`, `["Shared"]`, `{"retentionTimeInMinutes":1,"retentionSizeInMB":1}`}
+	bodies := []string{
+		"1", `{"ratePeriodInSecond":0}`, "-1", "true", `"None"`, `["Shared"]`,
+		`{"retentionTimeInMinutes":1,"retentionSizeInMB":1}`,
+	}
 	if testing.Short() {
 		bodies = bodies[:2]
 	}

@@ -55,7 +55,8 @@ func (s *Server) readiness(*http.Request) (any, error) {
 
 func (s *Server) pulsarReadiness(*http.Request) (any, error) {
 	if h := s.health(); !h.Ready {
-		return rest.WithStatus(http.StatusServiceUnavailable, rest.ErrorBody{Reason: strings.Join(h.Reasons, "; ")}), nil
+		return rest.WithStatus(http.StatusServiceUnavailable,
+			rest.ErrorBody{Reason: strings.Join(h.Reasons, "; ")}), nil
 	}
 	return rest.Text("ok"), nil
 }

@@ -86,8 +86,15 @@ func TestRoutePermissions(t *testing.T) {
 		stub.Handle(pattern, route.Permission, func(*http.Request) (any, error) { return nil, nil })
 		method, path, _ := strings.Cut(pattern, " ")
 		line := ""
-		for _, target := range [][3]string{{"acme", "t", "s"}, {"acme", "t", "reserved"}, {"acme", "none", "__compaction"}, {"none", "t", "s"}, {"acme", "%ff", "s"}} {
-			fill := strings.NewReplacer("{tenant}", target[0], "{namespace}", "plant", "{topic}", target[1], "{subscription}", target[2], "{$}", "")
+		for _, target := range [][3]string{
+			{"acme", "t", "s"},
+			{"acme", "t", "reserved"},
+			{"acme", "none", "__compaction"},
+			{"none", "t", "s"},
+			{"acme", "%ff", "s"},
+		} {
+			fill := strings.NewReplacer("{tenant}", target[0], "{namespace}", "plant", "{topic}", target[1],
+				"{subscription}", target[2], "{$}", "")
 			filled := wildcard.ReplaceAllString(fill.Replace(path), "0")
 			for _, role := range []string{"", "stranger", "producer", "consumer", "admin", "root"} {
 				if status := send(stub, role, method, filled, ""); status < 400 {

@@ -14,7 +14,11 @@ import (
 // referenceGroups are the sections of the generated part of docs/reference/http-api.md. A route belongs to
 // the first section whose prefix it has. Its row names its permission unless that is the usual one of the section.
 var referenceGroups = []struct{ title, prefix, usual string }{
-	{"Subscriptions", "/admin/v2/{domain}/{tenant}/{namespace}/{topic}/subscription/{subscription}", "manage-subscription"},
+	{
+		"Subscriptions",
+		"/admin/v2/{domain}/{tenant}/{namespace}/{topic}/subscription/{subscription}",
+		"manage-subscription",
+	},
 	{"Topics", "/admin/v2/{domain}/{tenant}/{namespace}/{topic}", "tenant-admin"},
 	{"Namespaces", "/admin/v2/namespaces/{tenant}/{namespace}", "tenant-admin"},
 	{"Schemas", "/admin/v2/schemas/{tenant}/{namespace}/{topic}", "lookup"},
@@ -33,7 +37,8 @@ func routeTables(routes []rest.Route) string {
 	for _, r := range routes {
 		method, path, _ := strings.Cut(r.Pattern, " ")
 		key := row{path: strings.TrimSuffix(path, "{$}"), permission: r.Permission.String()}
-		if declared[strings.Replace(r.Pattern, "/non-persistent/", "/persistent/", 1)] == r.Permission && strings.Contains(path, "/non-persistent/") {
+		if declared[strings.Replace(r.Pattern, "/non-persistent/", "/persistent/", 1)] == r.Permission &&
+			strings.Contains(path, "/non-persistent/") {
 			continue // the row of the persistent route covers it
 		}
 		if strings.Contains(path, "/persistent/") {

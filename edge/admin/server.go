@@ -68,17 +68,34 @@ func New(o Options) *Server {
 	s.handover = handover{make(chan net.Conn), make(chan struct{})}
 	s.clients = httpClients
 	routing := rest.Config{
-		Broker: o.Broker, Logger: o.Logger, LogLimiter: &s.logLimiter,
-		Authenticator: o.Authenticator, Sessions: o.Sessions, KnownHost: o.KnownHost, Timeout: o.RequestTimeout, Stopping: s.stopping,
-		MaxBody: o.MaxBody, Origins: o.Origins, AdmitData: s.admitData,
-		HTTPClients: httpClients, WebSocketClients: webSocketClients,
+		Broker:           o.Broker,
+		Logger:           o.Logger,
+		LogLimiter:       &s.logLimiter,
+		Authenticator:    o.Authenticator,
+		Sessions:         o.Sessions,
+		KnownHost:        o.KnownHost,
+		Timeout:          o.RequestTimeout,
+		Stopping:         s.stopping,
+		MaxBody:          o.MaxBody,
+		Origins:          o.Origins,
+		AdmitData:        s.admitData,
+		HTTPClients:      httpClients,
+		WebSocketClients: webSocketClients,
 	}
 	s.router = rest.NewRouter(routing)
 	s.dataRouter = rest.NewRouter(routing)
 	host := rest.Host{
-		Broker: o.Broker, Logger: o.Logger, LogLimiter: &s.logLimiter, Clients: o.Registry, Clock: o.Clock, Aborted: base,
-		MaxMessageSize: o.MaxMessageSize, Timeout: o.RequestTimeout, StallTimeout: o.StallTimeout,
-		Dedicated: o.DataListener != nil || o.DataTLSListener != nil, Connections: s.listener.Admitted,
+		Broker:         o.Broker,
+		Logger:         o.Logger,
+		LogLimiter:     &s.logLimiter,
+		Clients:        o.Registry,
+		Clock:          o.Clock,
+		Aborted:        base,
+		MaxMessageSize: o.MaxMessageSize,
+		Timeout:        o.RequestTimeout,
+		StallTimeout:   o.StallTimeout,
+		Dedicated:      o.DataListener != nil || o.DataTLSListener != nil,
+		Connections:    s.listener.Admitted,
 	}
 	for _, newService := range o.Services {
 		service := newService(host)
@@ -118,9 +135,17 @@ func (s *Server) registerRoutes() {
 	s.healthRoutes(rt)
 	rt.HandleSessions()
 	console.Register(rt, s.backend, console.Options{
-		Version: o.Version, Clock: o.Clock, StatusTopics: o.StatusTopics, History: o.History, ResidentMemory: o.ResidentMemory,
-		Activity: cmp.Or(o.Activity, activity.NewTracker(activity.Uptime())), Progress: o.Progress,
-		Health: s.health, Clients: o.Clients, Sections: o.Sections, Registry: o.Registry,
+		Version:        o.Version,
+		Clock:          o.Clock,
+		StatusTopics:   o.StatusTopics,
+		History:        o.History,
+		ResidentMemory: o.ResidentMemory,
+		Activity:       cmp.Or(o.Activity, activity.NewTracker(activity.Uptime())),
+		Progress:       o.Progress,
+		Health:         s.health,
+		Clients:        o.Clients,
+		Sections:       o.Sections,
+		Registry:       o.Registry,
 	})
 	tenancy.Register(rt, s.backend, o.IgnoreUnsupportedPolicies)
 	topics.Register(rt, s.backend)

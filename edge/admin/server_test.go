@@ -132,9 +132,15 @@ func TestStalledClientsYieldTheirSlots(t *testing.T) {
 			large := rest.Binary{Body: make([]byte, 16<<20)}
 			_, url := serve(t, func(o *admin.Options, _ *broker.Options) {
 				o.ReadTimeout = time.Hour
-				o.Routes = []rest.Route{{Pattern: "GET /admin/large", Permission: rest.Authenticated, Handler: func(*http.Request) (any, error) {
-					return large, nil
-				}}}
+				o.Routes = []rest.Route{
+					{
+						Pattern:    "GET /admin/large",
+						Permission: rest.Authenticated,
+						Handler: func(*http.Request) (any, error) {
+							return large, nil
+						},
+					},
+				}
 			})
 			for range 2 {
 				c, err := net.Dial("tcp", strings.TrimPrefix(url, "http://"))
@@ -296,13 +302,15 @@ func TestEvictionSparesCompleteRequests(t *testing.T) {
 	defer cancel()
 	type request struct{ name, length, body string }
 	const pending = 96 // connections of one host that fit
-	for _, c := range append(slices.Repeat([]request{{"empty", "0", ""}}, pending-2), request{"complete", "2", "{}"}, request{"partial", "2", "{"}, request{"new", "0", ""}) {
+	for _, c := range append(slices.Repeat([]request{{"empty", "0", ""}}, pending-2), request{"complete", "2", "{}"},
+		request{"partial", "2", "{"}, request{"new", "0", ""}) {
 		conn, err := net.Dial("tcp", listener.Addr().String())
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer conn.Close()
-		fmt.Fprintf(conn, "PUT /block/%s HTTP/1.1\r\nHost: localhost\r\nContent-Length: %s\r\n\r\n%s", c.name, c.length, c.body)
+		fmt.Fprintf(conn, "PUT /block/%s HTTP/1.1\r\nHost: localhost\r\nContent-Length: %s\r\n\r\n%s",
+			c.name, c.length, c.body)
 		select {
 		case <-entered:
 		case <-ctx.Done():
@@ -315,17 +323,20 @@ func TestEvictionSparesCompleteRequests(t *testing.T) {
 }
 func TestStoreFailureFailsReadinessButNotLiveness(t *testing.T) {
 	server, store := admintest.NewServer(t)
-	if got := string(admintest.Get(t, server, "/readyz")); got != `{"healthy":true,"ready":true,"problems":[],"reasons":[]}` {
+	if got := string(admintest.Get(t, server,
+		"/readyz")); got != `{"healthy":true,"ready":true,"problems":[],"reasons":[]}` {
 		t.Errorf("unexpected /readyz response %s", got)
 	}
 	topic := admintest.OpenTopic(t, server, "persistent://public/default/t")
 	store.Fail(errors.New("disk is broken"))
-	p, err := topic.AddProducer(t.Context(), edge.ProducerOptions{Name: "p", PeerKey: 1}, inproc.Discard{}, inproc.Peer{})
+	p, err := topic.AddProducer(t.Context(), edge.ProducerOptions{Name: "p", PeerKey: 1},
+		inproc.Discard{}, inproc.Peer{})
 	if err != nil {
 		t.Fatal(err)
 	}
 	failed := make(chan error, 1)
-	p.Publish(edge.Message{Data: []byte("x"), Meta: edge.EntryMetadata{Producer: "p", Messages: 1}}, func(_ edge.Receipt, err error) { failed <- err })
+	p.Publish(edge.Message{Data: []byte("x"), Meta: edge.EntryMetadata{Producer: "p", Messages: 1}},
+		func(_ edge.Receipt, err error) { failed <- err })
 	if err := <-failed; err == nil {
 		t.Fatal("publish succeeded on a failed store")
 	}

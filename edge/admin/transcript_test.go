@@ -50,7 +50,8 @@ type exchange struct {
 var update = flag.Bool("update", false, "update the transcripts, golden files and docs/reference/http-api.md")
 
 func runTranscript(t *testing.T, file string) {
-	server, _ := admintest.NewServer(t, func(_ *admin.Options, bo *broker.Options) { bo.Deduplication = true }) // as in the recorded Pulsar
+	// as in the recorded Pulsar
+	server, _ := admintest.NewServer(t, func(_ *admin.Options, bo *broker.Options) { bo.Deduplication = true })
 	if *update {
 		updateTranscript(t, server, file)
 		return
@@ -109,7 +110,9 @@ func updateTranscript(t *testing.T, server *admintest.Server, file string) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	lines := slices.DeleteFunc(strings.Split(string(raw), "\n"), func(l string) bool { return strings.HasPrefix(l, "= ") })
+	lines := slices.DeleteFunc(strings.Split(string(raw), "\n"), func(l string) bool {
+		return strings.HasPrefix(l, "= ")
+	})
 	if err := os.WriteFile(file, []byte(strings.Join(lines, "\n")), 0o644); err != nil {
 		t.Fatal(err)
 	}

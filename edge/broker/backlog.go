@@ -112,7 +112,9 @@ func (b *Broker) CountBacklog(ctx context.Context, summary *edge.TopicSummary) (
 
 // SystemCursors is topic.SubscriptionSet.SystemCursors for a topic that need not be loaded. It does
 // not load the topic, but may wait for the store. A topic that does not exist has no cursors.
-func (b *Broker) SystemCursors(ctx context.Context, name edge.TopicName, prefix string) (map[string]edge.CursorState, error) {
+func (b *Broker) SystemCursors(
+	ctx context.Context, name edge.TopicName, prefix string,
+) (map[string]edge.CursorState, error) {
 	if !b.topics.hasHandle(name) {
 		all, err := b.store.Cursors(name)
 		maps.DeleteFunc(all, func(name string, _ edge.CursorState) bool { return !strings.HasPrefix(name, prefix) })
@@ -130,7 +132,9 @@ func (b *Broker) SystemCursors(ctx context.Context, name edge.TopicName, prefix 
 
 // EachCursor calls visit for each stored subscription whose name starts with prefix. It loads no topic, but
 // waits for the store. It continues after an error, and returns the first.
-func (b *Broker) EachCursor(ctx context.Context, prefix string, visit func(edge.TopicName, string, *edge.CursorState)) (first error) {
+func (b *Broker) EachCursor(
+	ctx context.Context, prefix string, visit func(edge.TopicName, string, *edge.CursorState),
+) (first error) {
 	for _, s := range b.Summaries() {
 		if s.Subscriptions == 0 {
 			continue

@@ -38,6 +38,9 @@ func (b *Broker) BacklogLimits(name edge.TopicName) (backlog int64, limits []Bac
 		budget.BacklogBytes = min(budget.BacklogBytes, current)
 	}
 	return backlog, append(limits, BacklogLimit{
-		Used: budget.BacklogBytes + unstored, Max: budget.Capacity, Drops: budget.DropsOldest, OutOfSpace: budget.OutOfSpace(),
+		Used:       budget.BacklogBytes + unstored,
+		Max:        budget.Capacity,
+		Drops:      budget.DropsOldest,
+		OutOfSpace: budget.OutOfSpace(),
 	})
 }

@@ -59,13 +59,23 @@ func New(store edge.Store, o Options) (*Broker, error) {
 	}
 	tasks := async.NewGroup()
 	b := &Broker{
-		opts: o, store: store, limiter: o.Memory, pressure: pressure.NewMonitor(o.Memory), tasks: tasks, ctx: tasks.Context(),
+		opts:     o,
+		store:    store,
+		limiter:  o.Memory,
+		pressure: pressure.NewMonitor(o.Memory),
+		tasks:    tasks,
+		ctx:      tasks.Context(),
 	}
 	b.topics = registry{
 		broker: b, known: map[edge.TopicName]*memory.Charge{}, handles: map[edge.TopicName]*topicHandle{},
 		watchers: map[*TopicWatcher]struct{}{},
 	}
-	b.monitor = monitor{broker: b, trimDue: make(chan struct{}, 1), calls: make(chan func()), ttlAppliedUpTo: map[edge.TopicName]edge.Position{}}
+	b.monitor = monitor{
+		broker:         b,
+		trimDue:        make(chan struct{}, 1),
+		calls:          make(chan func()),
+		ttlAppliedUpTo: map[edge.TopicName]edge.Position{},
+	}
 	b.quota = storeQuota{broker: b, checkDue: make(chan struct{}, 1), filling: make(chan struct{}, 1)}
 	b.quota.deadLetters.broker = b
 	b.quota.deadLetters.find()
@@ -139,8 +149,15 @@ func (b *Broker) loadMetadata() error {
 	}
 	st := b.store.Stats()
 	b.txns, err = txn.Load(txn.Config{
-		Enabled: o.Transactions, Store: values, StoreDamaged: len(st.RecoveryNotes)+len(st.Damage.Values) > 0,
-		Topics: txnParticipants{b}, IsSuperuser: b.auth.IsSuperuser, Pressure: b.pressure, Tasks: b.tasks, Now: o.Clock, Logger: o.Logger,
+		Enabled:      o.Transactions,
+		Store:        values,
+		StoreDamaged: len(st.RecoveryNotes)+len(st.Damage.Values) > 0,
+		Topics:       txnParticipants{b},
+		IsSuperuser:  b.auth.IsSuperuser,
+		Pressure:     b.pressure,
+		Tasks:        b.tasks,
+		Now:          o.Clock,
+		Logger:       o.Logger,
 	})
 	if err != nil {
 		return fmt.Errorf("read transactions: %w", err)
@@ -190,12 +207,16 @@ func (b *Broker) Options() Options { return b.opts }
 
 // Summaries returns a summary of every stored topic, loaded or not, except the queues of routes.
 func (b *Broker) Summaries() []edge.TopicSummary {
-	return slices.DeleteFunc(b.SummariesWithQueues(), func(summary edge.TopicSummary) bool { return summary.Name.IsRouteQueue() })
+	return slices.DeleteFunc(b.SummariesWithQueues(), func(summary edge.TopicSummary) bool {
+		return summary.Name.IsRouteQueue()
+	})
 }
 
 // SummariesWithQueues is like Summaries, but includes the queues of routes.
 func (b *Broker) SummariesWithQueues() []edge.TopicSummary {
-	return slices.DeleteFunc(b.store.Summaries(), func(summary edge.TopicSummary) bool { return !summary.Name.IsTopic() })
+	return slices.DeleteFunc(b.store.Summaries(), func(summary edge.TopicSummary) bool {
+		return !summary.Name.IsTopic()
+	})
 }
 
 // Exists reports whether a topic exists, loaded or not.

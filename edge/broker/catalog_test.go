@@ -43,7 +43,8 @@ func TestCatalogSurvivesRestart(t *testing.T) {
 		if got := k.Broker.Names("acme/a"); len(got) != 3 || got[2] != k.TopicName("acme/a/parts-partition-2") {
 			t.Errorf("%s: topics %v", step, got)
 		}
-		if got := k.Broker.Catalog().PartitionedTopics("acme/a"); !slices.Equal(got, []edge.TopicName{k.TopicName("acme/a/parts")}) {
+		if got := k.Broker.Catalog().PartitionedTopics("acme/a"); !slices.Equal(got,
+			[]edge.TopicName{k.TopicName("acme/a/parts")}) {
 			t.Errorf("%s: partitioned topics %v", step, got)
 		}
 	}
@@ -78,23 +79,31 @@ func TestCatalogErrors(t *testing.T) {
 	c := k.Broker.Catalog()
 	brokertest.WantErr(t, "invalid tenant name", c.PutTenant(ctx, "a/b", catalog.Tenant{}), edge.ErrInvalidTopicName)
 	brokertest.WantErr(t, "invalid namespace name", c.CreateNamespace(ctx, "public", nil), edge.ErrInvalidTopicName)
-	brokertest.WantErr(t, "namespace of a missing tenant", c.CreateNamespace(ctx, "nobody/a", nil), edge.ErrTenantNotFound)
+	brokertest.WantErr(t, "namespace of a missing tenant", c.CreateNamespace(ctx, "nobody/a", nil),
+		edge.ErrTenantNotFound)
 	brokertest.WantErr(t, "existing namespace", c.CreateNamespace(ctx, "public/default", nil), edge.ErrExists)
 	brokertest.WantErr(t, "policies", c.CreateNamespace(ctx, "public/big", make([]byte, 1<<20)), edge.ErrLimit)
 	brokertest.WantErr(t, "delete missing tenant", c.DeleteTenant(ctx, "nobody"), edge.ErrTenantNotFound)
 	brokertest.WantErr(t, "delete non-empty tenant", c.DeleteTenant(ctx, "public"), edge.ErrNotEmpty)
-	brokertest.WantErr(t, "delete missing namespace", k.Broker.DeleteNamespace(ctx, "public/nothing"), edge.ErrNamespaceNotFound)
-	brokertest.WantErr(t, "lookup in missing namespace", k.Broker.Lookup(k.TopicName("public/nothing/t")), edge.ErrNamespaceNotFound)
-	brokertest.WantErr(t, "create topic in missing namespace", k.Broker.CreateTopic(ctx, k.TopicName("public/nothing/t")), edge.ErrNamespaceNotFound)
+	brokertest.WantErr(t, "delete missing namespace", k.Broker.DeleteNamespace(ctx, "public/nothing"),
+		edge.ErrNamespaceNotFound)
+	brokertest.WantErr(t, "lookup in missing namespace", k.Broker.Lookup(k.TopicName("public/nothing/t")),
+		edge.ErrNamespaceNotFound)
+	brokertest.WantErr(t, "create topic in missing namespace",
+		k.Broker.CreateTopic(ctx, k.TopicName("public/nothing/t")), edge.ErrNamespaceNotFound)
 	if err := k.Broker.CreateTopic(ctx, k.TopicName("plain")); err != nil {
 		t.Fatal(err)
 	}
 	brokertest.WantErr(t, "existing topic", k.Broker.CreateTopic(ctx, k.TopicName("plain")), edge.ErrExists)
-	brokertest.WantErr(t, "partition a non-partitioned topic", k.Broker.CreatePartitions(ctx, k.TopicName("plain"), 2), edge.ErrExists)
+	brokertest.WantErr(t, "partition a non-partitioned topic",
+		k.Broker.CreatePartitions(ctx, k.TopicName("plain"), 2), edge.ErrExists)
 	brokertest.WantErr(t, "zero partitions", k.Broker.CreatePartitions(ctx, k.TopicName("x"), 0), edge.ErrBadRequest)
-	brokertest.WantErr(t, "partitions of a partition", k.Broker.CreatePartitions(ctx, k.TopicName("x-partition-0"), 2), edge.ErrInvalidTopicName)
-	brokertest.WantErr(t, "add partitions to a non-partitioned topic", k.Broker.UpdatePartitions(ctx, k.TopicName("plain"), 2), edge.ErrNotAllowed)
-	brokertest.WantErr(t, "delete partitions of a non-partitioned topic", k.Broker.DeletePartitions(ctx, k.TopicName("plain"), true), edge.ErrTopicNotFound)
+	brokertest.WantErr(t, "partitions of a partition", k.Broker.CreatePartitions(ctx, k.TopicName("x-partition-0"), 2),
+		edge.ErrInvalidTopicName)
+	brokertest.WantErr(t, "add partitions to a non-partitioned topic",
+		k.Broker.UpdatePartitions(ctx, k.TopicName("plain"), 2), edge.ErrNotAllowed)
+	brokertest.WantErr(t, "delete partitions of a non-partitioned topic",
+		k.Broker.DeletePartitions(ctx, k.TopicName("plain"), true), edge.ErrTopicNotFound)
 	if err := k.Broker.CreatePartitions(ctx, k.TopicName("p"), 2); err != nil {
 		t.Fatal(err)
 	}
@@ -116,8 +125,10 @@ func TestCatalogErrors(t *testing.T) {
 		}
 	}
 	_, clients := k.Producer(k.Topic("p-partition-1"), edge.ProducerOptions{})
-	brokertest.WantErr(t, "deleting partitions in use", k.Broker.DeletePartitions(ctx, k.TopicName("p"), false), edge.ErrTopicInUse)
-	brokertest.WantErr(t, "delete non-empty namespace", k.Broker.DeleteNamespace(ctx, "public/default"), edge.ErrNotEmpty)
+	brokertest.WantErr(t, "deleting partitions in use",
+		k.Broker.DeletePartitions(ctx, k.TopicName("p"), false), edge.ErrTopicInUse)
+	brokertest.WantErr(t, "delete non-empty namespace",
+		k.Broker.DeleteNamespace(ctx, "public/default"), edge.ErrNotEmpty)
 	if err := k.Broker.DeletePartitions(ctx, k.TopicName("p"), true); err != nil {
 		t.Fatal(err)
 	}
@@ -129,8 +140,10 @@ func TestCatalogErrors(t *testing.T) {
 	if err := k.Broker.DeleteNamespace(ctx, "public/default"); err != nil {
 		t.Fatal(err)
 	}
-	if len(k.Broker.Names("")) != 0 || len(k.Broker.Catalog().PartitionedTopics("public/default")) != 0 || clients.CloseErr() == nil {
-		t.Errorf("topics %v and %v remain, producer close error %v; want no topics and an error", k.Broker.Names(""), k.Broker.Catalog().PartitionedTopics("public/default"), clients.CloseErr())
+	if len(k.Broker.Names("")) != 0 || len(k.Broker.Catalog().PartitionedTopics("public/default")) != 0 ||
+		clients.CloseErr() == nil {
+		t.Errorf("topics %v and %v remain, producer close error %v; want no topics and an error",
+			k.Broker.Names(""), k.Broker.Catalog().PartitionedTopics("public/default"), clients.CloseErr())
 	}
 	if err := c.DeleteTenant(ctx, "public"); err != nil {
 		t.Fatal(err)
@@ -154,7 +167,8 @@ func TestIncompatibleClientSchemasAreRejected(t *testing.T) {
 	if p.SchemaVersion() != 0 {
 		t.Errorf("schema version = %d, want 0", p.SchemaVersion())
 	}
-	_, err := topic.AddProducer(t.Context(), edge.ProducerOptions{Schema: other}, &brokertest.ProducerEvents{}, &brokertest.Peer{})
+	_, err := topic.AddProducer(t.Context(), edge.ProducerOptions{Schema: other},
+		&brokertest.ProducerEvents{}, &brokertest.Peer{})
 	brokertest.WantErr(t, "producer with an incompatible schema", err, edge.ErrIncompatibleSchema)
 	o := brokertest.Subscription("s", edge.Shared)
 	o.Schema = other

@@ -82,7 +82,9 @@ func (c *clockCase) reboot(host *fakeHost) {
 }
 
 func TestTTLIgnoresClockSteps(t *testing.T) {
-	for _, by := range []time.Duration{63 * 365 * 24 * time.Hour, 6 * time.Hour, -6 * time.Hour, -63 * 365 * 24 * time.Hour} {
+	for _, by := range []time.Duration{
+		63 * 365 * 24 * time.Hour, 6 * time.Hour, -6 * time.Hour, -63 * 365 * 24 * time.Hour,
+	} {
 		t.Run(fmt.Sprint(by), func(t *testing.T) {
 			c := newClockCase(t, &fakeHost{boot: 1, wall: baseTime})
 			c.publish(3)
@@ -208,7 +210,9 @@ func TestTTLUsesBrokerReceiveTime(t *testing.T) {
 			m.Meta.PublishTime = now.Time().AddDate(1, 0, 0).UnixMilli()
 		}
 		k.PublishAll(p, brokertest.Messages(2_500, ahead)...)
-		k.PublishAll(p, brokertest.Messages(1, func(_ int, m *edge.Message) { m.Meta.ReceiveTime = now.Time().UnixMilli() })...)
+		k.PublishAll(p, brokertest.Messages(1, func(_ int, m *edge.Message) {
+			m.Meta.ReceiveTime = now.Time().UnixMilli()
+		})...)
 		now.Advance(5 * time.Second)
 		k.Broker.RunMaintenance(0)
 		if n := topic.Stats().Subscriptions["s"].Backlog; n != 2_501 {
@@ -234,7 +238,9 @@ func TestRestartDoesNotExtendTTL(t *testing.T) {
 	k.SetPolicies(topic.Name().String(), func(p *catalog.Policies) { p.TTL = new(int64(60)) })
 	k.Subscribe(topic, brokertest.Subscription("s", edge.Shared))
 	p, _ := k.Producer(topic, edge.ProducerOptions{})
-	k.PublishAll(p, brokertest.Messages(10, func(_ int, m *edge.Message) { m.Meta.ReceiveTime = now.Time().UnixMilli() })...)
+	k.PublishAll(p, brokertest.Messages(10, func(_ int, m *edge.Message) {
+		m.Meta.ReceiveTime = now.Time().UnixMilli()
+	})...)
 	now.Advance(30 * time.Second)
 	k.Restart(clock)
 	topic = k.Topic("ttl")

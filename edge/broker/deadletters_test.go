@@ -57,12 +57,17 @@ func TestDeadLettersMakeRoomForOtherBacklogs(t *testing.T) {
 				k.SetQuota(100_000)
 				readings := storeBacklog(k, "readings", 850, "s")
 				k.Broker.RunMaintenance(0)
-				brokertest.Eventually(t, "a tenth of the quota is left to dead letters", func() bool { return deadLetters(k) <= 100 })
-				brokertest.Eventually(t, "the drop is counted", func() bool { return k.Broker.Stats().Dropped == 1000-deadLetters(k) })
+				brokertest.Eventually(t, "a tenth of the quota is left to dead letters", func() bool {
+					return deadLetters(k) <= 100
+				})
+				brokertest.Eventually(t, "the drop is counted", func() bool {
+					return k.Broker.Stats().Dropped == 1000-deadLetters(k)
+				})
 				letters := deadLetters(k)
 				kept := readings.Stats().Subscriptions["s"].Backlog
 				if letters < 99 || kept != 850 {
-					t.Errorf("policy %v: %d dead letters and %d readings are left, want 100 and 850", full, letters, kept)
+					t.Errorf("policy %v: %d dead letters and %d readings are left, want 100 and 850",
+						full, letters, kept)
 				}
 			}
 		})

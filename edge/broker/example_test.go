@@ -42,7 +42,13 @@ func Example() {
 	peer := inproc.Peer{Addr: "example", Role: edge.SystemPrincipal}
 
 	receiver := channelReceiver{deliveries: make(chan edge.Delivery, 1)}
-	options := edge.SubscribeOptions{Name: "logger", Type: edge.Exclusive, Durable: true, AutoSubscribe: true, Epoch: -1}
+	options := edge.SubscribeOptions{
+		Name:          "logger",
+		Type:          edge.Exclusive,
+		Durable:       true,
+		AutoSubscribe: true,
+		Epoch:         -1,
+	}
 	consumer, err := t.Subscribe(ctx, options, receiver, peer)
 	must(err)
 	consumer.Flow(1)

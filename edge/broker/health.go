@@ -18,7 +18,8 @@ func (b *Broker) Health() edge.Problems {
 	var l edge.Problems
 	budget := b.quota.budget()
 	if budget.Failed != nil {
-		l.Add("storage_failed", edge.SeverityCritical, "publishing is refused: %v; check the storage device with wayside doctor", budget.Failed)
+		l.Add("storage_failed", edge.SeverityCritical,
+			"publishing is refused: %v; check the storage device with wayside doctor", budget.Failed)
 	}
 	severity := edge.SeverityCritical
 	effect := "publishing is refused"
@@ -27,14 +28,16 @@ func (b *Broker) Health() edge.Problems {
 		effect = "the oldest messages are dropped"
 	}
 	if budget.AtQuota() {
-		l.Add("quota_exceeded", severity, "the store is full: the backlog of %s has reached storage.quota (%s); "+freeSpace,
+		l.Add("quota_exceeded", severity,
+			"the store is full: the backlog of %s has reached storage.quota (%s); "+freeSpace,
 			edge.HumanBytes(budget.BacklogBytes), edge.HumanBytes(budget.Quota))
 	} else if space.NearlyFull(budget.BacklogBytes, budget.Quota) {
 		l.Add("quota_nearly_full", edge.SeverityWarning, "the backlog uses %d%% of storage.quota; "+freeSpace,
 			budget.BacklogBytes*100/budget.Quota)
 	}
 	if count, first := b.quotaBlockedTopics(); count > 0 {
-		l.Add("backlog_quota_exceeded", edge.SeverityWarning, "a backlog quota refuses producers on %d topic(s), including %s; "+freeSpace,
+		l.Add("backlog_quota_exceeded", edge.SeverityWarning,
+			"a backlog quota refuses producers on %d topic(s), including %s; "+freeSpace,
 			count, first)
 	}
 	remedy := "raise the limit"
@@ -44,7 +47,8 @@ func (b *Broker) Health() edge.Problems {
 	if b.env.DiskFull() {
 		l.Add("disk_full", edge.SeverityCritical, "publishing is refused: %s; %s", noRoom(budget), remedy)
 	} else if b.quota.holdsForSpace(budget) || budget.BacklogFillsDisk() {
-		l.Add("disk_full", severity, "%s on topics with a backlog: %s; restore the consumer or the uplink, or %s", effect, noRoom(budget), remedy)
+		l.Add("disk_full", severity, "%s on topics with a backlog: %s; restore the consumer or the uplink, or %s",
+			effect, noRoom(budget), remedy)
 	}
 	if problem := b.pressure.Problem(); problem != "" {
 		l.Add("memory_full", edge.SeverityWarning, "%s", problem)
@@ -58,7 +62,8 @@ func (b *Broker) Health() edge.Problems {
 		l.Add("clock_untrusted", edge.SeverityInfo, "the system clock is not trusted yet: %s", clock.Reason)
 	}
 	if len(budget.RecoveryNotes) > 0 {
-		l.AddLoss("storage_damaged", edge.SeverityError, 1, "", "the store was damaged at startup: "+strings.Join(budget.RecoveryNotes, "; "))
+		l.AddLoss("storage_damaged", edge.SeverityError, 1, "",
+			"the store was damaged at startup: "+strings.Join(budget.RecoveryNotes, "; "))
 	}
 	budget.Damage.AddProblems(&l)
 	l.AddLoss("backlog_dropped", edge.SeverityError, b.env.Counters().Dropped, "message",

@@ -23,16 +23,20 @@ func TestTopicRefusedForTheirNumberDegradesHealth(t *testing.T) {
 func TestClientRefusedByAPolicyOnTheirNumberDegradesHealth(t *testing.T) {
 	one := new(int64(1))
 	for name, limit := range map[string]catalog.Policies{
-		"maxProducersPerTopic": {Producers: one}, "maxConsumersPerTopic": {Consumers: one},
-		"maxConsumersPerSubscription": {ConsumersPerSubscription: one}, "maxSubscriptionsPerTopic": {Subscriptions: one},
+		"maxProducersPerTopic":        {Producers: one},
+		"maxConsumersPerTopic":        {Consumers: one},
+		"maxConsumersPerSubscription": {ConsumersPerSubscription: one},
+		"maxSubscriptionsPerTopic":    {Subscriptions: one},
 	} {
 		t.Run(name, func(t *testing.T) {
 			k := brokertest.New(t, nil)
 			topic := k.Topic("full")
 			k.SetPolicies(brokertest.DefaultNamespace, func(p *catalog.Policies) { *p = limit })
 			for _, sub := range []string{"a", "a", "b"} { // health shows the refusals
-				_, _ = topic.AddProducer(t.Context(), edge.ProducerOptions{}, &brokertest.ProducerEvents{}, &brokertest.Peer{})
-				_, _ = topic.Subscribe(t.Context(), brokertest.Subscription(sub, edge.Shared), &brokertest.Inbox{}, &brokertest.Peer{})
+				_, _ = topic.AddProducer(t.Context(), edge.ProducerOptions{},
+					&brokertest.ProducerEvents{}, &brokertest.Peer{})
+				_, _ = topic.Subscribe(t.Context(), brokertest.Subscription(sub, edge.Shared),
+					&brokertest.Inbox{}, &brokertest.Peer{})
 			}
 			if got := k.Problem("limit_reached"); !strings.Contains(got, "/full") || !strings.Contains(got, name) {
 				t.Errorf("limit_reached is %q, want it to name the topic and the policy", got)

@@ -116,13 +116,16 @@ func (m *monitor) loadLargestBacklogs(budget *space.Budget) {
 		return
 	}
 	summaries := m.broker.SummariesWithQueues()
-	slices.SortStableFunc(summaries, func(a, b edge.TopicSummary) int { return cmp.Compare(b.BacklogBytes, a.BacklogBytes) })
+	slices.SortStableFunc(summaries, func(a, b edge.TopicSummary) int {
+		return cmp.Compare(b.BacklogBytes, a.BacklogBytes)
+	})
 	for _, s := range summaries[:min(len(summaries), topics)] {
 		if s.BacklogBytes == 0 || m.broker.topics.hasHandle(s.Name) {
 			continue
 		}
 		if _, err := m.broker.Open(m.broker.ctx, s.Name, false); err != nil {
-			m.broker.opts.Logger.Debug("failed to load a topic to name its slowest subscription", "topic", s.Name.String(), "err", err)
+			m.broker.opts.Logger.Debug("failed to load a topic to name its slowest subscription",
+				"topic", s.Name.String(), "err", err)
 		}
 	}
 }

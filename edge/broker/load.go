@@ -63,7 +63,9 @@ func (b *Broker) WithTopic(ctx context.Context, name edge.TopicName, create bool
 // Attach is WithTopic for a function that adds a producer or a consumer. If another client holds the
 // name or exclusive access, Attach blocks to check whether that client is alive. A dead client is
 // disconnected by the check, and add is called again.
-func (b *Broker) Attach(ctx context.Context, name edge.TopicName, create bool, add func(*topic.Topic) error) (err error) {
+func (b *Broker) Attach(
+	ctx context.Context, name edge.TopicName, create bool, add func(*topic.Topic) error,
+) (err error) {
 	for range maxAttempts {
 		if ctx.Err() != nil {
 			return ctx.Err()
@@ -105,7 +107,8 @@ func (b *Broker) create(ctx context.Context, name edge.TopicName, record *memory
 	if !catalog.IsSystemTopic(ctx) {
 		// A topic that gets a system subscription stays loaded, which must leave memory for clients.
 		forwarding := b.limiter.Forwarding()
-		if !forwarding.HasRoomFor(record.Owner(), memory.KindTopics) && b.opts.OnCreate != nil && len(b.opts.OnCreate(name)) > 0 {
+		if !forwarding.HasRoomFor(record.Owner(), memory.KindTopics) && b.opts.OnCreate != nil &&
+			len(b.opts.OnCreate(name)) > 0 {
 			return nil, b.pressure.Refuse(forwarding, "a new topic with an uplink route or another built-in consumer")
 		}
 		if err := b.pressure.Refuse(record.TrySet(recordBytes(name)), "a new topic"); err != nil {

@@ -30,7 +30,8 @@ func TestIdleTopicsAreUnloadedAndNewOnesRefusedAtTheLimit(t *testing.T) {
 	}
 	brokertest.WantMemoryRefusal(t, err)
 	if st := k.Broker.Stats(); st.Open >= st.Topics || st.MemoryRefusals != 1 || listener.CloseErr() != nil {
-		t.Errorf("%d of %d topics are loaded, %d refusals, the producer was closed by %v", st.Open, st.Topics, st.MemoryRefusals, listener.CloseErr())
+		t.Errorf("%d of %d topics are loaded, %d refusals, the producer was closed by %v",
+			st.Open, st.Topics, st.MemoryRefusals, listener.CloseErr())
 	}
 	c, in := k.Subscribe(k.Topic("0"), brokertest.Subscription("s", edge.Shared))
 	c.Flow(1)
@@ -175,7 +176,9 @@ func TestProducerNamesDoNotGrowRoutedTopicsBeyondTheLimit(t *testing.T) {
 	}
 	brokertest.Eventually(t, "the oldest names are dropped", func() bool { return k.ObjectBytes()-before <= 1<<10 })
 	const kept = 6 // in 1 KiB
-	brokertest.Eventually(t, "the dropped names are counted", func() bool { return k.Broker.Stats().EvictedProducerNames == 50-kept })
+	brokertest.Eventually(t, "the dropped names are counted", func() bool {
+		return k.Broker.Stats().EvictedProducerNames == 50-kept
+	})
 	if p, _ := k.Producer(to, edge.ProducerOptions{Name: "49", UserProvided: true}); p.LastSequence() != 0 {
 		t.Errorf("the most recent name has sequence %d, want 0", p.LastSequence())
 	}

@@ -238,7 +238,8 @@ func (m *monitor) loadForTTL() {
 		left--
 		m.ttlAppliedUpTo[summary.Name] = summary.End
 		if t, err := m.broker.Open(m.broker.ctx, summary.Name, false); err != nil {
-			m.broker.opts.Logger.Warn("failed to load a topic to apply its TTL", "topic", summary.Name.String(), "err", err)
+			m.broker.opts.Logger.Warn("failed to load a topic to apply its TTL",
+				"topic", summary.Name.String(), "err", err)
 		} else if m.broker.pressure.High(0) { // it would be unloaded before the next round
 			t.Retention().ApplyTTL()
 		}

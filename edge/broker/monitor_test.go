@@ -57,7 +57,9 @@ func TestMessagesOfUnloadedTopicsExpire(t *testing.T) {
 	topic := k.Topic("quiet")
 	c, _ := k.Subscribe(topic, brokertest.Subscription("s", edge.Shared))
 	p, _ := k.Producer(topic, edge.ProducerOptions{})
-	k.PublishAll(p, brokertest.Messages(3, func(_ int, m *edge.Message) { m.Meta.ReceiveTime = now.Time().UnixMilli() })...)
+	k.PublishAll(p, brokertest.Messages(3, func(_ int, m *edge.Message) {
+		m.Meta.ReceiveTime = now.Time().UnixMilli()
+	})...)
 	p.Close(nil)
 	c.Close()
 	k.Broker.RunMaintenance(3 * time.Minute)
@@ -106,7 +108,9 @@ func TestRetainedEntriesAreTrimmedWhenStoreIsFull(t *testing.T) {
 	c.Flow(5_000)
 	k.PublishAll(p, brokertest.Messages(4_500, brokertest.HundredBytes)...)
 	in.Await(t, 4_500)
-	k.SetPolicies(brokertest.DefaultNamespace, func(p *catalog.Policies) { p.Retention = &catalog.Retention{Minutes: -1, MiB: -1} })
+	k.SetPolicies(brokertest.DefaultNamespace, func(p *catalog.Policies) {
+		p.Retention = &catalog.Retention{Minutes: -1, MiB: -1}
+	})
 	k.Ack(c, in.From(0)...)
 	k.Broker.RunMaintenance(time.Hour)
 	brokertest.Barrier(t, k, topic)
@@ -115,7 +119,10 @@ func TestRetainedEntriesAreTrimmedWhenStoreIsFull(t *testing.T) {
 	}
 	k.SetQuota(400_000)
 	k.Broker.RunMaintenance(0)
-	brokertest.Eventually(t, "half of the ledgers are trimmed", func() bool { n := len(topic.Ledgers().Closed); return n == 2 || n == 1 })
+	brokertest.Eventually(t, "half of the ledgers are trimmed", func() bool {
+		n := len(topic.Ledgers().Closed)
+		return n == 2 || n == 1
+	})
 }
 
 func TestIdleTopicsAreUnloadedAfterSeekGracePeriod(t *testing.T) {
@@ -222,7 +229,8 @@ func TestFullStoreTrimsAcknowledgedEntries(t *testing.T) {
 		}
 		k.Broker.RunMaintenance(0)
 		if kept() == 0 || len(k.Broker.Health()) != 0 {
-			t.Fatalf("before the store is full: %d bytes stored, health %v; want data and no problems", kept(), k.Broker.Health())
+			t.Fatalf("before the store is full: %d bytes stored, health %v; want data and no problems",
+				kept(), k.Broker.Health())
 		}
 		failPublish(k, to, edge.ErrStoreFull)
 		if why := k.Broker.Health(); len(why) != 1 || !strings.Contains(why[0].Message, "no room") {
@@ -232,11 +240,15 @@ func TestFullStoreTrimsAcknowledgedEntries(t *testing.T) {
 		if !errors.Is(err, edge.ErrQuotaHold) {
 			t.Errorf("producer right after the failure: got %v, want ErrQuotaHold", err)
 		}
-		brokertest.Eventually(t, "acknowledged entries are trimmed", func() bool { k.Broker.RunMaintenance(0); return kept() == 0 })
+		brokertest.Eventually(t, "acknowledged entries are trimmed", func() bool {
+			k.Broker.RunMaintenance(0)
+			return kept() == 0
+		})
 		var again *topic.Producer
 		brokertest.Eventually(t, "a producer is admitted again", func() bool {
 			var err error
-			again, err = to.AddProducer(t.Context(), edge.ProducerOptions{}, &brokertest.ProducerEvents{}, &brokertest.Peer{})
+			again, err = to.AddProducer(t.Context(), edge.ProducerOptions{},
+				&brokertest.ProducerEvents{}, &brokertest.Peer{})
 			return err == nil
 		})
 		k.Publish(again, "d")
@@ -260,7 +272,9 @@ func TestTopicWithProtectedBacklogIsLoadedOnce(t *testing.T) {
 	topic := k.Topic("waits")
 	c, _ := k.Subscribe(topic, brokertest.Subscription("up", edge.Exclusive))
 	p, _ := k.Producer(topic, edge.ProducerOptions{})
-	k.PublishAll(p, brokertest.Messages(3, func(_ int, m *edge.Message) { m.Meta.ReceiveTime = now.Time().UnixMilli() })...)
+	k.PublishAll(p, brokertest.Messages(3, func(_ int, m *edge.Message) {
+		m.Meta.ReceiveTime = now.Time().UnixMilli()
+	})...)
 	p.Close(nil)
 	c.Close()
 	now.Advance(time.Hour)
@@ -372,11 +386,14 @@ func TestTrimmingKeepsUpWithPublishers(t *testing.T) {
 	topic := k.Topic("busy")
 	p, _ := k.Producer(topic, edge.ProducerOptions{})
 	for range 8 {
-		k.PublishAll(p, brokertest.Messages(edgetest.MemRollAfter, func(_ int, m *edge.Message) { m.Data = make([]byte, 1000) })...)
-		brokertest.Eventually(t, "the topic exceeds KeepAcked by at most one ledger and one trim interval", func() bool {
-			_, _, bytes := topic.Ledgers().Totals()
-			return bytes <= 1<<20+1<<20+edgetest.MemRollAfter*1000
-		})
+		k.PublishAll(p, brokertest.Messages(edgetest.MemRollAfter, func(_ int, m *edge.Message) {
+			m.Data = make([]byte, 1000)
+		})...)
+		brokertest.Eventually(t, "the topic exceeds KeepAcked by at most one ledger and one trim interval",
+			func() bool {
+				_, _, bytes := topic.Ledgers().Totals()
+				return bytes <= 1<<20+1<<20+edgetest.MemRollAfter*1000
+			})
 	}
 	if topic.Ledgers().Start().Ledger == 0 && topic.Ledgers().Start().Entry == 0 {
 		t.Error("nothing was trimmed")

@@ -39,7 +39,8 @@ type Options struct {
 	AutoCreate           bool // producers and consumers create missing topics
 	AutoPartitions       int  // partitions of such a topic; 0 for non-partitioned
 	AutoCreateNamespaces bool // create missing tenants and namespaces too
-	// WritesTo reports whether a part of the broker, such as a rule, writes to a topic. It must not block, and may be nil.
+	// WritesTo reports whether a part of the broker, such as a rule, writes to a topic. It must not block, and may be
+	// nil.
 	WritesTo func(edge.TopicName) bool
 	// MaxUncompressedSize limits the size of an entry that is decompressed for inspection, in
 	// bytes.

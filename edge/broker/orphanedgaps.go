@@ -42,7 +42,8 @@ func (b *Broker) saveOrphanedGaps(ctx context.Context, t *topic.Topic) {
 			err = async.Wait(ctx, func(done func(error)) { b.store.PutValue(record.key(), value, done) })
 		}
 		if err != nil {
-			b.opts.Logger.Error("failed to save the gaps of a deleted topic; they will not be reported to the cloud", "topic", record.Topic,
+			b.opts.Logger.Error("failed to save the gaps of a deleted topic; they will not be reported to the cloud",
+				"topic", record.Topic,
 				"subscription", subscription, "err", err)
 		}
 	}
@@ -69,7 +70,9 @@ func (b *Broker) DeleteOrphanedGaps(o *OrphanedGaps) { b.store.PutValue(o.key(),
 func (b *Broker) deleteStaleGaps() error {
 	all, err := b.OrphanedGaps()
 	for i := range all {
-		if slices.ContainsFunc(b.store.Summaries(), func(summary edge.TopicSummary) bool { return summary.IncarnationID == all[i].IncarnationID }) {
+		if slices.ContainsFunc(b.store.Summaries(), func(summary edge.TopicSummary) bool {
+			return summary.IncarnationID == all[i].IncarnationID
+		}) {
 			b.DeleteOrphanedGaps(&all[i])
 		}
 	}

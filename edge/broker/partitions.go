@@ -84,7 +84,9 @@ func (b *Broker) UpdatePartitions(ctx context.Context, base edge.TopicName, n in
 		return err
 	}
 	for i := current; i < n; i++ {
-		err := b.WithTopic(ctx, base.WithPartition(i), true, func(t *topic.Topic) error { return ensureSubscriptions(ctx, t, subs) })
+		err := b.WithTopic(ctx, base.WithPartition(i), true, func(t *topic.Topic) error {
+			return ensureSubscriptions(ctx, t, subs)
+		})
 		if err != nil {
 			return err
 		}

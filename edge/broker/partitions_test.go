@@ -26,7 +26,10 @@ func TestTopicIsEitherPartitionedOrPlain(t *testing.T) {
 		name := k.TopicName(fmt.Sprint("race", i))
 		plain := brokertest.GoErr(func() error { _, err := k.Broker.Open(t.Context(), name, true); return err })
 		split := brokertest.GoErr(func() error { return k.Broker.CreatePartitions(t.Context(), name, 2) })
-		asked := brokertest.GoErr(func() error { _, err := k.Broker.PartitionMetadata(t.Context(), name, true); return err })
+		asked := brokertest.GoErr(func() error {
+			_, err := k.Broker.PartitionMetadata(t.Context(), name, true)
+			return err
+		})
 		errPlain := brokertest.Recv(t, plain)
 		errSplit := brokertest.Recv(t, split)
 		if err := brokertest.Recv(t, asked); err != nil {
@@ -118,7 +121,10 @@ func TestCreatePartitionsWaitsForConcurrentOpen(t *testing.T) {
 		}
 	}
 	k.Hooks.Open.Store(&hook)
-	opened := brokertest.GoErr(func() error { _, err := k.Broker.Open(t.Context(), k.TopicName("x"), true); return err })
+	opened := brokertest.GoErr(func() error {
+		_, err := k.Broker.Open(t.Context(), k.TopicName("x"), true)
+		return err
+	})
 	<-opening
 	split := brokertest.GoErr(func() error { return k.Broker.CreatePartitions(t.Context(), k.TopicName("x"), 2) })
 	brokertest.WantBlocked(t, "creating partitions", split)

@@ -48,7 +48,8 @@ func TestNamespaceTopicLimit(t *testing.T) {
 	k := brokertest.New(t, nil)
 	k.SetPolicies(brokertest.DefaultNamespace, func(p *catalog.Policies) { p.Topics = new(int64(3)) })
 	k.Topic("a")
-	brokertest.WantErr(t, "three partitions", k.Broker.CreatePartitions(t.Context(), k.TopicName("p"), 3), edge.ErrLimit)
+	brokertest.WantErr(t, "three partitions",
+		k.Broker.CreatePartitions(t.Context(), k.TopicName("p"), 3), edge.ErrLimit)
 	if err := k.Broker.CreatePartitions(t.Context(), k.TopicName("p"), 2); err != nil {
 		t.Fatal(err)
 	}

@@ -265,10 +265,12 @@ func (q *storeQuota) backlogs() (summaries []edge.TopicSummary, total int64) {
 // dropOldest cuts the largest backlogs down to a common size, so that all add up to target bytes. The
 // queues of front ends count as one backlog of queued bytes, but only their owners drop from them.
 //
-// It spares up to input bytes that the MQTT listener, the rules and the copiers have yet to process. Alarms and commands
-// are among those, and one picture next to them can exceed the share of their topic.
+// It spares up to input bytes that the MQTT listener, the rules and the copiers have yet to process. Alarms and
+// commands are among those, and one picture next to them can exceed the share of their topic.
 func (q *storeQuota) dropOldest(budget *space.Budget, summaries []edge.TopicSummary, queued, target, input int64) {
-	summaries = slices.DeleteFunc(summaries, func(s edge.TopicSummary) bool { return !s.Name.IsTopic() || s.BacklogBytes == 0 })
+	summaries = slices.DeleteFunc(summaries, func(s edge.TopicSummary) bool {
+		return !s.Name.IsTopic() || s.BacklogBytes == 0
+	})
 	sizes := []int64{queued}
 	for i := range summaries {
 		sizes = append(sizes, summaries[i].BacklogBytes)

@@ -68,7 +68,9 @@ func TestBurstStopsAtQuota(t *testing.T) {
 	for range 1 + 1000/64 + 1 { // the last message that fits, plus one check interval
 		brokertest.Recv(t, brokertest.Send(p, brokertest.Messages(1, brokertest.HundredBytes)[0]))
 	}
-	brokertest.Eventually(t, "the producer is closed", func() bool { return errors.Is(e.CloseErr(), edge.ErrQuotaHold) })
+	brokertest.Eventually(t, "the producer is closed", func() bool {
+		return errors.Is(e.CloseErr(), edge.ErrQuotaHold)
+	})
 }
 
 func TestBurstDropsOnlyToLowWatermark(t *testing.T) {
@@ -149,7 +151,9 @@ func TestQuotaReleasesProducersAsBacklogDrains(t *testing.T) {
 	p, events := k.Producer(topic, edge.ProducerOptions{})
 	k.PublishAll(p, brokertest.Messages(20, brokertest.HundredBytes)...)
 	k.Broker.RunMaintenance(0)
-	brokertest.Eventually(t, "the producer is refused", func() bool { return errors.Is(events.CloseErr(), edge.ErrQuotaFail) })
+	brokertest.Eventually(t, "the producer is refused", func() bool {
+		return errors.Is(events.CloseErr(), edge.ErrQuotaFail)
+	})
 	in.Await(t, 20)
 	for n := range 50 { // each acknowledgement makes room for exactly one message
 		k.Ack(c, in.From(n)[0])
@@ -164,7 +168,8 @@ func TestQuotaReleasesProducersAsBacklogDrains(t *testing.T) {
 			return err == nil
 		})
 		in.Await(t, 21+n)
-		_, err := topic.AddProducer(t.Context(), edge.ProducerOptions{}, &brokertest.ProducerEvents{}, &brokertest.Peer{})
+		_, err := topic.AddProducer(t.Context(), edge.ProducerOptions{},
+			&brokertest.ProducerEvents{}, &brokertest.Peer{})
 		if !errors.Is(err, edge.ErrQuotaFail) {
 			t.Fatalf("round %d: got %v, want ErrQuotaFail", n, err)
 		}
@@ -185,7 +190,9 @@ func TestDropOldestKeepsBacklogWithinQuota(t *testing.T) {
 	p, _ := k.Producer(topic, edge.ProducerOptions{})
 	const n = 3_000
 	used := func() (sum int64) {
-		for _, s := range []memory.Pool{memory.PoolPublish, memory.PoolRead, memory.PoolSubscription, memory.PoolCache} {
+		for _, s := range []memory.Pool{
+			memory.PoolPublish, memory.PoolRead, memory.PoolSubscription, memory.PoolCache,
+		} {
 			u, _ := k.Broker.Memory().Usage(s)
 			sum += u
 		}
@@ -217,7 +224,8 @@ func fillHiddenLog(k *brokertest.Kit, name edge.TopicName, size int, cursors ...
 	l, err := k.Store.OpenLog(name, cursors)
 	if err == nil {
 		done := make(chan error, 1)
-		l.Append(edge.Message{Meta: edge.EntryMetadata{Messages: 1}, Data: make([]byte, size)}, func(_ edge.Entry, err error) { done <- err })
+		l.Append(edge.Message{Meta: edge.EntryMetadata{Messages: 1}, Data: make([]byte, size)},
+			func(_ edge.Entry, err error) { done <- err })
 		err = brokertest.Recv(k.T, done)
 	}
 	if err != nil {
@@ -235,11 +243,14 @@ func TestQueuesCountTowardTheQuotaButTablesNotTowardKeepAcked(t *testing.T) {
 	k.Broker.RunMaintenance(0)
 	brokertest.Barrier(t, k, topic)
 	if entries, _, _ := topic.Ledgers().Totals(); entries != 2*edgetest.MemRollAfter || events.CloseErr() != nil {
-		t.Errorf("%d entries are stored and the producer got %v, want no effect of the table", entries, events.CloseErr())
+		t.Errorf("%d entries are stored and the producer got %v, want no effect of the table",
+			entries, events.CloseErr())
 	}
 	k.Subscribe(topic, brokertest.Subscription("s", edge.Exclusive))
 	k.PublishAll(p, brokertest.Messages(5, brokertest.HundredBytes)...)
 	fillHiddenLog(k, edge.QueueLogName("test", "1"), 1000, "c")
 	k.Broker.RunMaintenance(0)
-	brokertest.Eventually(t, "the producer is closed", func() bool { return errors.Is(events.CloseErr(), edge.ErrQuotaHold) })
+	brokertest.Eventually(t, "the producer is closed", func() bool {
+		return errors.Is(events.CloseErr(), edge.ErrQuotaHold)
+	})
 }

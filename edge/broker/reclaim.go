@@ -33,7 +33,8 @@ const evictionTimeout = 3 * time.Second
 
 // Reserve charges n bytes for an object that ends with the connection c. object names it in the
 // error, for example "a producer". Reserve may wait while idle topics are unloaded or evicted connections end,
-// and may evict larger holders. If there is still no room, the error wraps ErrLimit. The caller must release the charge.
+// and may evict larger holders. If there is still no room, the error wraps ErrLimit. The caller must release the
+// charge.
 func (b *Broker) Reserve(c *memory.Client, n int64, object string) (memory.Charge, error) {
 	b.reclaimer.reclaim(n, nil)
 	c.AwaitEvicted(n, evictionTimeout)

@@ -34,7 +34,8 @@ func restartOn(k *brokertest.Kit, prepare func(dir string) string) {
 	k.Start(brokertest.WithCompaction)
 }
 
-// corrupt restarts the broker after overwriting the last byte of every occurrence of text in the files that match pattern.
+// corrupt restarts the broker after overwriting the last byte of every occurrence of text in the files that match
+// pattern.
 func corrupt(k *brokertest.Kit, pattern, text string) {
 	k.Helper()
 	restartOn(k, func(dir string) string {
@@ -120,7 +121,8 @@ var features = map[string]func(k *brokertest.Kit) (verify func()){
 				k.Errorf("%d partitions, want 3", n)
 			}
 			for i := range 3 {
-				wantBodies(k, k.ReadAll(k.Topic(base.WithPartition(i).String()), brokertest.CompactedReader("r")), brokertest.Numbers(i, 1)...)
+				wantBodies(k, k.ReadAll(k.Topic(base.WithPartition(i).String()), brokertest.CompactedReader("r")),
+					brokertest.Numbers(i, 1)...)
 			}
 		}
 	},
@@ -149,8 +151,10 @@ func TestFeaturesSurviveRecovery(t *testing.T) {
 		},
 		"corrupt topic properties":   func(k *brokertest.Kit) { corrupt(k, "*.db", `{"created":`) },
 		"corrupt transaction record": func(k *brokertest.Kit) { corrupt(k, "*.db", `{"timeout":`) },
-		"corrupt compaction cursor":  func(k *brokertest.Kit) { corrupt(k, "*", "\x01compacted {" /* after its length */) },
-		"corrupt partition count":    func(k *brokertest.Kit) { corrupt(k, "*.db", "default/parts\x003") },
+		"corrupt compaction cursor": func(k *brokertest.Kit) {
+			corrupt(k, "*", "\x01compacted {" /* after its length */)
+		},
+		"corrupt partition count": func(k *brokertest.Kit) { corrupt(k, "*.db", "default/parts\x003") },
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -194,7 +198,9 @@ func TestShutdownDuringCompactionSwitch(t *testing.T) {
 	k.Restart(brokertest.WithCompaction)
 	c, in := k.Subscribe(k.Topic("compacted"), brokertest.CompactedReader("r"))
 	c.Flow(10)
-	brokertest.Eventually(t, "the last message is delivered", func() bool { return slices.Contains(in.Bodies(), "c=1") })
+	brokertest.Eventually(t, "the last message is delivered", func() bool {
+		return slices.Contains(in.Bodies(), "c=1")
+	})
 	wantBodies(k, in.Bodies(), "b=1", "a=2", "c=1")
 }
 
@@ -203,7 +209,9 @@ func TestCorruptPolicyRetainsEverything(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		k := newBoltKit(t)
-		k.SetPolicies(brokertest.DefaultNamespace, func(p *catalog.Policies) { p.Retention = &catalog.Retention{Minutes: 60, MiB: -1} })
+		k.SetPolicies(brokertest.DefaultNamespace, func(p *catalog.Policies) {
+			p.Retention = &catalog.Retention{Minutes: 60, MiB: -1}
+		})
 		p, _ := k.Producer(k.Topic("retained"), edge.ProducerOptions{})
 		k.Publish(p, "one")
 		corrupt(k, "*.db", "retentionTimeInMinutes")
@@ -332,8 +340,15 @@ func TestCorruptValuesAreReplacedOnAFullDisk(t *testing.T) {
 	k.PublishIn(p, id, "uncommitted")
 	k.Stop()
 	k.Store = k.Store.Reopen()
-	corrupt := []string{"catalog/tenant/public", "catalog/policies/" + brokertest.DefaultNamespace, "catalog/partitions/" + k.TopicName("parts").String()}
-	k.Must(k.Store.ScanValues("txn/open/", func(key string, _ []byte) bool { corrupt = append(corrupt, key); return true }))
+	corrupt := []string{
+		"catalog/tenant/public",
+		"catalog/policies/" + brokertest.DefaultNamespace,
+		"catalog/partitions/" + k.TopicName("parts").String(),
+	}
+	k.Must(k.Store.ScanValues("txn/open/", func(key string, _ []byte) bool {
+		corrupt = append(corrupt, key)
+		return true
+	}))
 	for _, key := range corrupt { // a store skips corrupt values
 		done := make(chan error, 1)
 		k.Store.PutValue(key, nil, func(err error) { done <- err })

@@ -125,7 +125,9 @@ func (r *registry) close() bool {
 
 // lookupOrReserve returns the handle of a loaded topic, or reserves a new one that the caller must
 // fill, or returns a channel to wait on before retrying.
-func (r *registry) lookupOrReserve(name edge.TopicName, create bool) (handle *topicHandle, reserved bool, wait <-chan struct{}, err error) {
+func (r *registry) lookupOrReserve(
+	name edge.TopicName, create bool,
+) (handle *topicHandle, reserved bool, wait <-chan struct{}, err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.closed {
@@ -179,7 +181,9 @@ func (r *registry) checkCreateLocked(name edge.TopicName, create bool) error {
 		return nil
 	}
 	if len(r.known)-len(r.queues)+r.creating >= r.broker.opts.Topics {
-		return r.broker.pressure.LimitReached("Cannot create %s: the broker has reached its maximum of %d topics; delete some", name, r.broker.opts.Topics)
+		return r.broker.pressure.LimitReached(
+			"Cannot create %s: the broker has reached its maximum of %d topics; delete some",
+			name, r.broker.opts.Topics)
 	}
 	if declared {
 		return nil
@@ -200,7 +204,8 @@ func (r *registry) checkNamespaceLimitLocked(name edge.TopicName, more int) erro
 		}
 	}
 	if total > int(*limit) {
-		return r.broker.pressure.LimitReached("Exceed maximum number of topics in namespace %s, which is %d; delete some, or change its policy",
+		return r.broker.pressure.LimitReached(
+			"Exceed maximum number of topics in namespace %s, which is %d; delete some, or change its policy",
 			name.NamespaceName(), *limit)
 	}
 	return nil

@@ -62,10 +62,11 @@ func (b *Broker) scanAllTopics(visit func(edge.TopicName, edge.Position, *edge.E
 		if err != nil {
 			return err
 		}
-		err = l.Scan(edge.Range{First: edge.Earliest, Last: edge.Latest}, func(p edge.Position, m edge.EntryMetadata) bool {
-			visit(summary.Name, p, &m)
-			return true
-		})
+		err = l.Scan(edge.Range{First: edge.Earliest, Last: edge.Latest},
+			func(p edge.Position, m edge.EntryMetadata) bool {
+				visit(summary.Name, p, &m)
+				return true
+			})
 		if closeErr := async.Wait(b.ctx, l.Close); !errors.Is(closeErr, edge.ErrStoreFull) { // nothing was written
 			err = errors.Join(err, closeErr)
 		}

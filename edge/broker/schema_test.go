@@ -25,7 +25,8 @@ func avro(text string) *edge.Schema { return &edge.Schema{Type: 4, Data: []byte(
 // tryProducer adds and closes a producer with schema s, which may be nil, and returns its schema
 // version.
 func tryProducer(k *brokertest.Kit, topic *topic.Topic, s *edge.Schema) (int64, error) {
-	p, err := topic.AddProducer(k.Context(), edge.ProducerOptions{Schema: s}, &brokertest.ProducerEvents{}, &brokertest.Peer{})
+	p, err := topic.AddProducer(k.Context(), edge.ProducerOptions{Schema: s},
+		&brokertest.ProducerEvents{}, &brokertest.Peer{})
 	if err != nil {
 		return -1, err
 	}
@@ -50,14 +51,31 @@ func TestConsumerSchemaDependsOnEarlierClients(t *testing.T) {
 		err    error
 	}{
 		{"nobody", func(*topic.Topic) error { return nil }, nil},
-		{"a consumer that accepts any schema", func(topic *topic.Topic) error { return tryConsumer(k, topic, "any", nil, true) }, nil},
-		{"a consumer without a schema", func(topic *topic.Topic) error { return tryConsumer(k, topic, "none", nil, false) }, edge.ErrIncompatibleSchema},
+		{
+			"a consumer that accepts any schema",
+			func(topic *topic.Topic) error { return tryConsumer(k, topic, "any", nil, true) },
+			nil,
+		},
+		{
+			"a consumer without a schema",
+			func(topic *topic.Topic) error { return tryConsumer(k, topic, "none", nil, false) },
+			edge.ErrIncompatibleSchema,
+		},
 		{"a producer without a schema", func(topic *topic.Topic) error {
-			_, err := topic.AddProducer(k.Context(), edge.ProducerOptions{}, &brokertest.ProducerEvents{}, &brokertest.Peer{})
+			_, err := topic.AddProducer(k.Context(), edge.ProducerOptions{},
+				&brokertest.ProducerEvents{}, &brokertest.Peer{})
 			return err
 		}, edge.ErrIncompatibleSchema},
-		{"a compatible schema", func(topic *topic.Topic) error { _, err := tryProducer(k, topic, avro(schemaAB)); return err }, nil},
-		{"an incompatible schema", func(topic *topic.Topic) error { _, err := tryProducer(k, topic, avro(schemaS)); return err }, edge.ErrIncompatibleSchema},
+		{
+			"a compatible schema",
+			func(topic *topic.Topic) error { _, err := tryProducer(k, topic, avro(schemaAB)); return err },
+			nil,
+		},
+		{
+			"an incompatible schema",
+			func(topic *topic.Topic) error { _, err := tryProducer(k, topic, avro(schemaS)); return err },
+			edge.ErrIncompatibleSchema,
+		},
 	} {
 		topic := k.Topic("after " + c.name)
 		if err := c.before(topic); err != nil {
@@ -136,13 +154,15 @@ func TestSchemasAreBounded(t *testing.T) {
 	_, err = put(edge.Schema{Type: 0, Data: []byte("one more")})
 	brokertest.WantErr(t, "too many versions", err, edge.ErrLimit)
 	for i := range 3 {
-		_, err = k.Broker.Schemas().Register(k.Context(), k.TopicName("u"), edge.Schema{Type: 0, Data: append(make([]byte, 120<<10), byte(i))}, false)
+		_, err = k.Broker.Schemas().Register(k.Context(), k.TopicName("u"),
+			edge.Schema{Type: 0, Data: append(make([]byte, 120<<10), byte(i))}, false)
 		if err != nil {
 			break
 		}
 	}
 	if err == nil {
-		_, err = k.Broker.Schemas().Register(k.Context(), k.TopicName("u"), edge.Schema{Type: 0, Data: make([]byte, 120<<10)}, false)
+		_, err = k.Broker.Schemas().Register(k.Context(), k.TopicName("u"),
+			edge.Schema{Type: 0, Data: make([]byte, 120<<10)}, false)
 	}
 	brokertest.WantErr(t, "total size of a topic's schemas", err, edge.ErrLimit)
 }

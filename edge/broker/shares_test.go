@@ -18,7 +18,9 @@ func actingAs(k *brokertest.Kit, c *memory.Client) context.Context {
 }
 
 // consumeAs opens or creates a topic and subscribes to it on behalf of c.
-func consumeAs(k *brokertest.Kit, c *memory.Client, name string, o edge.SubscribeOptions) (closeConsumer func(), err error) {
+func consumeAs(
+	k *brokertest.Kit, c *memory.Client, name string, o edge.SubscribeOptions,
+) (closeConsumer func(), err error) {
 	for {
 		topic, err := k.Broker.Open(actingAs(k, c), k.TopicName(name), true)
 		if err != nil {

@@ -42,7 +42,8 @@ func (b *Broker) Stats() Stats {
 	return st
 }
 
-// StoreStats returns the store's statistics, with only the backlog that counts toward the quota. It does not block on the disk.
+// StoreStats returns the store's statistics, with only the backlog that counts toward the quota. It does not block on
+// the disk.
 func (b *Broker) StoreStats() edge.StoreStats { return b.quota.budget().StoreStats }
 
 // Totals returns the counters of a topic without loading it. They are zero for a missing topic.
@@ -71,7 +72,8 @@ func (b *Broker) quotaBlockedTopics() (count int, first string) {
 // refusesProducers reports whether a backlog quota of t refuses producers. A queue that no route fills has none.
 func (b *Broker) refusesProducers(t *topic.Topic) bool {
 	name := t.Name()
-	return t.Retention().QuotaBlocked() && (!name.IsRouteQueue() || slices.Contains(topicHost{b}.Queues(name.Source(), "", false), name))
+	return t.Retention().QuotaBlocked() &&
+		(!name.IsRouteQueue() || slices.Contains(topicHost{b}.Queues(name.Source(), "", false), name))
 }
 
 // OpenTopics returns the topics that are loaded now, in no particular order.

@@ -133,7 +133,8 @@ func (b *Broker) DeleteNamespace(ctx context.Context, ns string) error {
 		return fmt.Errorf("%w: %s", edge.ErrNamespaceNotFound, ns)
 	}
 	if b.catalog.IsStatic(ns) {
-		return edge.WithHint(edge.ErrNotAllowed, "Namespace %s is defined in the configuration file: remove it there first", ns)
+		return edge.WithHint(edge.ErrNotAllowed,
+			"Namespace %s is defined in the configuration file: remove it there first", ns)
 	}
 	if names := b.Names(ns); len(names) > 0 {
 		return fmt.Errorf("%w: namespace %s has %d topics", edge.ErrNotEmpty, ns, len(names))

@@ -34,7 +34,12 @@ type TopicWatcher struct {
 
 // Watch returns the sorted topics of a namespace, and a watcher for all later changes of that list.
 func (b *Broker) Watch(namespace string) ([]edge.TopicName, *TopicWatcher) {
-	w := &TopicWatcher{broker: b, wake: make(chan struct{}, 1), namespace: namespace, memory: b.limiter.Objects().NewCharge()}
+	w := &TopicWatcher{
+		broker:    b,
+		wake:      make(chan struct{}, 1),
+		namespace: namespace,
+		memory:    b.limiter.Objects().NewCharge(),
+	}
 	b.topics.mu.Lock()
 	names := b.topics.namesLocked(namespace)
 	b.topics.watchers[w] = struct{}{}

@@ -117,7 +117,8 @@ func (a *Authorizer) permits(role string, actions []Action, ns string, name edge
 	if access, _ := a.Access(role); access.IsRestricted() {
 		return slices.Contains(access.Topics, name.String())
 	}
-	return a.catalog.isGranted(ns, role, actions) || (name.Local != "" && a.catalog.isGranted(name.String(), role, actions))
+	return a.catalog.isGranted(ns, role, actions) ||
+		(name.Local != "" && a.catalog.isGranted(name.String(), role, actions))
 }
 
 // Allow returns an error unless role is granted one of actions on the topic. operation names the
@@ -171,7 +172,8 @@ func (a *Authorizer) AllowProduce(role, action string, name edge.TopicName) erro
 		return err
 	}
 	if a.IsInternalTopic(name) && (!a.cfg.Enabled || !a.IsTenantAdmin(role, name.Tenant)) {
-		return edge.WithHint(edge.ErrUnauthorized, "Topic %s is reserved for the broker's own records: publish to another topic", name)
+		return edge.WithHint(edge.ErrUnauthorized,
+			"Topic %s is reserved for the broker's own records: publish to another topic", name)
 	}
 	return nil
 }
@@ -183,8 +185,10 @@ func (a *Authorizer) AllowManage(role string, name edge.TopicName, subscription 
 	if err := a.AllowSubscribe(role, name, subscription); err != nil {
 		return err
 	}
-	if (subscription == edge.CompactionSubscription || a.isProtected(name, subscription)) && !a.IsTenantAdmin(role, name.Tenant) {
-		return edge.WithHint(edge.ErrUnauthorized, "Subscription %s is reserved for the broker: only an administrator can change it", subscription)
+	if (subscription == edge.CompactionSubscription || a.isProtected(name, subscription)) &&
+		!a.IsTenantAdmin(role, name.Tenant) {
+		return edge.WithHint(edge.ErrUnauthorized,
+			"Subscription %s is reserved for the broker: only an administrator can change it", subscription)
 	}
 	return nil
 }
@@ -194,7 +198,8 @@ func (a *Authorizer) AllowManage(role string, name edge.TopicName, subscription 
 // acknowledgements leave no gap record. It does not block.
 func (a *Authorizer) AllowConsume(role string, name edge.TopicName, subscription string) error {
 	if a.isProtected(name, subscription) {
-		return edge.WithHint(edge.ErrUnauthorized, "Subscription name %s is reserved for the broker: use another name", subscription)
+		return edge.WithHint(edge.ErrUnauthorized, "Subscription name %s is reserved for the broker: use another name",
+			subscription)
 	}
 	return a.AllowManage(role, name, subscription)
 }

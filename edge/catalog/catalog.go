@@ -304,7 +304,8 @@ func (c *Catalog) UpdateNamespaceData(ctx context.Context, ns string, change fun
 		return err
 	}
 	if len(next) > maxPolicyBytes {
-		return fmt.Errorf("%w: the data of namespace %s is %d bytes, but the maximum is %d", edge.ErrLimit, ns, len(next), maxPolicyBytes)
+		return fmt.Errorf("%w: the data of namespace %s is %d bytes, but the maximum is %d",
+			edge.ErrLimit, ns, len(next), maxPolicyBytes)
 	}
 	return c.put(ctx, keyNamespace+ns, next, func() { c.namespaces[ns] = next })
 }

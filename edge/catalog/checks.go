@@ -87,7 +87,8 @@ func (r *Retention) Covers(inactive time.Duration) bool {
 
 // Applies reports whether the policy deletes a topic once it has no clients. t may be nil.
 func (t *InactiveTopics) Applies(summary *edge.TopicSummary) bool {
-	return t != nil && t.Delete && (summary.Subscriptions == 0 || (t.Mode == InactiveCaughtUp && summary.BacklogBytes == 0))
+	return t != nil && t.Delete &&
+		(summary.Subscriptions == 0 || (t.Mode == InactiveCaughtUp && summary.BacklogBytes == 0))
 }
 
 // Enabled reports whether r sets a limit. r may be nil.

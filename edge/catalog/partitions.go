@@ -53,7 +53,9 @@ func (c *Catalog) PartitionProperties(base edge.TopicName) (properties map[strin
 
 // UpdatePartitionProperties applies change to the properties of a partitioned topic and saves them.
 // If they become too large, it returns an error wrapping edge.ErrLimit and changes nothing.
-func (c *Catalog) UpdatePartitionProperties(ctx context.Context, base edge.TopicName, change func(map[string]string)) error {
+func (c *Catalog) UpdatePartitionProperties(
+	ctx context.Context, base edge.TopicName, change func(map[string]string),
+) error {
 	c.writeMu.Lock()
 	defer c.writeMu.Unlock()
 	if _, ok := c.Partitions(base); !ok {
@@ -69,7 +71,8 @@ func (c *Catalog) UpdatePartitionProperties(ctx context.Context, base edge.Topic
 	change(next)
 	raw, _ := json.Marshal(next) // cannot fail
 	if len(raw) > maxPartitionProperties {
-		return fmt.Errorf("%w: the properties of topic %s are %d bytes, but the maximum is %d", edge.ErrLimit, base, len(raw), maxPartitionProperties)
+		return fmt.Errorf("%w: the properties of topic %s are %d bytes, but the maximum is %d",
+			edge.ErrLimit, base, len(raw), maxPartitionProperties)
 	}
 	return c.put(ctx, keyPartitionProperties+base.String(), raw, func() {})
 }
@@ -109,7 +112,8 @@ func CheckPartitioned(base edge.TopicName, n int) error {
 		return fmt.Errorf("%w: %s is the name of a partition", edge.ErrInvalidTopicName, base)
 	}
 	if len(keyPartitions)+len(base.String()) > edge.MaxValueKey {
-		return fmt.Errorf("%w: a name of %d bytes is too long for a partitioned topic", edge.ErrInvalidTopicName, len(base.String()))
+		return fmt.Errorf("%w: a name of %d bytes is too long for a partitioned topic",
+			edge.ErrInvalidTopicName, len(base.String()))
 	}
 	return nil
 }
@@ -141,11 +145,13 @@ func (c *Catalog) CheckGrowth(base edge.TopicName, n int) (have int, err error) 
 }
 
 func errFewerPartitions(n, have int) error {
-	return fmt.Errorf("%w: Desired partitions %d can't be less than the current partitions %d", edge.ErrBadRequest, n, have)
+	return fmt.Errorf("%w: Desired partitions %d can't be less than the current partitions %d",
+		edge.ErrBadRequest, n, have)
 }
 
 func (c *Catalog) setPartitions(ctx context.Context, base edge.TopicName, n int) error {
-	return c.put(ctx, keyPartitions+base.String(), strconv.AppendInt(nil, int64(n), 10), func() { c.partitionCounts[base] = n })
+	return c.put(ctx, keyPartitions+base.String(), strconv.AppendInt(nil, int64(n), 10),
+		func() { c.partitionCounts[base] = n })
 }
 
 // DeletePartitioned removes the partition count and the properties of a topic. It blocks until that

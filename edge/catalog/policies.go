@@ -18,7 +18,8 @@ type Policies struct {
 	Retention   *Retention    `json:"retention_policies,omitempty"`
 	TTL         *int64        `json:"message_ttl_in_seconds,omitempty"` // 0 disables the TTL
 
-	CompactionThreshold *int64 `json:"compaction_threshold,omitempty"` // uncompacted bytes; 0 means manual compaction only
+	// uncompacted bytes; 0 means manual compaction only
+	CompactionThreshold *int64 `json:"compaction_threshold,omitempty"`
 
 	Deduplication *bool `json:"deduplicationEnabled,omitempty"`
 
@@ -33,15 +34,17 @@ type Policies struct {
 	UnackedPerConsumer     *int64 `json:"max_unacked_messages_per_consumer,omitempty"`
 	UnackedPerSubscription *int64 `json:"max_unacked_messages_per_subscription,omitempty"`
 
-	PublishRate      *PublishRate   `json:"publishMaxMessageRate,omitempty"`
-	DispatchRate     *DispatchRate  `json:"topicDispatchRate,omitempty"`
-	SubscriptionRate *DispatchRate  `json:"subscriptionDispatchRate,omitempty"`
-	ReplicatorRate   *DispatchRate  `json:"replicatorDispatchRate,omitempty"` // replaces SubscriptionRate for the uplink
-	SubscribeRate    *SubscribeRate `json:"clusterSubscribeRate,omitempty"`
+	PublishRate      *PublishRate  `json:"publishMaxMessageRate,omitempty"`
+	DispatchRate     *DispatchRate `json:"topicDispatchRate,omitempty"`
+	SubscriptionRate *DispatchRate `json:"subscriptionDispatchRate,omitempty"`
+	// replaces SubscriptionRate for the uplink
+	ReplicatorRate *DispatchRate  `json:"replicatorDispatchRate,omitempty"`
+	SubscribeRate  *SubscribeRate `json:"clusterSubscribeRate,omitempty"`
 
 	// SubscriptionTypes lists the allowed subscription types by name. Nil allows all.
-	SubscriptionTypes  *[]string        `json:"subscription_types_enabled,omitempty"`
-	MessageSize        *int64           `json:"maxMessageSize,omitempty"`      // bytes per entry, 0 for the broker's limit; topic only
+	SubscriptionTypes *[]string `json:"subscription_types_enabled,omitempty"`
+	// bytes per entry, 0 for the broker's limit; topic only
+	MessageSize        *int64           `json:"maxMessageSize,omitempty"`
 	EncryptionRequired *bool            `json:"encryption_required,omitempty"` // namespace only
 	DelayedDelivery    *DelayedDelivery `json:"delayed_delivery_policies,omitempty"`
 
@@ -53,10 +56,11 @@ type Policies struct {
 	SchemaEnforced           *bool   `json:"schema_validation_enforced,omitempty"`
 
 	// Automatic creation and deletion. AutoTopics and SubscriptionExpiry apply to namespaces only.
-	AutoTopics         *AutoTopics        `json:"autoTopicCreationOverride,omitempty"`
-	AutoSubscriptions  *AutoSubscriptions `json:"autoSubscriptionCreationOverride,omitempty"`
-	InactiveTopics     *InactiveTopics    `json:"inactive_topic_policies,omitempty"`
-	SubscriptionExpiry *int64             `json:"subscription_expiration_time_minutes,omitempty"` // minutes without consumers; 0 means never
+	AutoTopics        *AutoTopics        `json:"autoTopicCreationOverride,omitempty"`
+	AutoSubscriptions *AutoSubscriptions `json:"autoSubscriptionCreationOverride,omitempty"`
+	InactiveTopics    *InactiveTopics    `json:"inactive_topic_policies,omitempty"`
+	// minutes without consumers; 0 means never
+	SubscriptionExpiry *int64 `json:"subscription_expiration_time_minutes,omitempty"`
 
 	// Authorization. A topic's permissions add to those of its namespace.
 	Permissions       *Permissions         `json:"grants,omitempty"`
@@ -128,8 +132,9 @@ type DispatchRate struct {
 
 // AutoTopics controls the automatic creation of topics.
 type AutoTopics struct {
-	Allow      bool   `json:"allowAutoTopicCreation"`
-	Type       string `json:"topicType,omitempty"`            // AutoPartitioned, AutoPlain, or "" for the broker's default
+	Allow bool `json:"allowAutoTopicCreation"`
+	// AutoPartitioned, AutoPlain, or "" for the broker's default
+	Type       string `json:"topicType,omitempty"`
 	Partitions int64  `json:"defaultNumPartitions,omitempty"` // applies only to AutoPartitioned
 }
 
@@ -265,7 +270,9 @@ func (c *Catalog) UpdatePolicies(ctx context.Context, scope string, change func(
 	known := c.policies[scope] != nil
 	c.mu.RUnlock()
 	if (!known && n >= maxPolicyOwners) || len(raw) > maxPolicyBytes {
-		return fmt.Errorf("%w: too many or too large policies: %d namespaces and topics have policies, and these are %d bytes", edge.ErrLimit, n, len(raw))
+		return fmt.Errorf(
+			"%w: too many or too large policies: %d namespaces and topics have policies, and these are %d bytes",
+			edge.ErrLimit, n, len(raw))
 	}
 	return c.put(ctx, keyPolicies+scope, raw, func() { c.policies[scope] = &next })
 }

@@ -65,7 +65,12 @@ type RoleLimits struct{ Topics, Subscriptions int }
 // LoadRoleQuota reads the owners of topics and subscriptions from the store of auth's catalog. It
 // deletes the records of topics for which exists returns false.
 func LoadRoleQuota(auth *Authorizer, limits RoleLimits, exists func(edge.TopicName) bool) (*RoleQuota, error) {
-	q := &RoleQuota{auth: auth, limits: limits, owners: map[edge.TopicName]map[string]string{}, counts: map[quotaKey]int{}}
+	q := &RoleQuota{
+		auth:   auth,
+		limits: limits,
+		owners: map[edge.TopicName]map[string]string{},
+		counts: map[quotaKey]int{},
+	}
 	var stale []string
 	err := auth.catalog.store.ScanValues(keyOwner, func(key string, value []byte) bool {
 		var role, topic string
@@ -111,7 +116,8 @@ func (q *RoleQuota) checkLocked(key quotaKey, more int) error {
 		kind = "subscriptions"
 	}
 	if q.counts[key]+more > limit {
-		return q.auth.catalog.pressure.LimitReached("Role %s has created %d of at most %d %s: delete some, or raise limits.%[4]s_per_role",
+		return q.auth.catalog.pressure.LimitReached(
+			"Role %s has created %d of at most %d %s: delete some, or raise limits.%[4]s_per_role",
 			key.role, q.counts[key], limit, kind)
 	}
 	return nil

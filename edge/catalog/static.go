@@ -59,7 +59,8 @@ func (c *Catalog) withoutStatic(scope string, p Policies) (Policies, error) {
 		restoreShadowed(&p.Deduplication, f.Deduplication, shadowed.Deduplication, "deduplication"),
 	)
 	if key != "" {
-		return p, edge.WithHint(edge.ErrNotAllowed, "The %s of %s is set in the configuration file, under namespaces: change it there", key, scope)
+		return p, edge.WithHint(edge.ErrNotAllowed,
+			"The %s of %s is set in the configuration file, under namespaces: change it there", key, scope)
 	}
 	return p, nil
 }

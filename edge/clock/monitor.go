@@ -95,7 +95,8 @@ func Load(values edge.KV, cfg Config) (*Monitor, error) {
 	m.bootTime = wall - up.Milliseconds()
 	m.evaluateLocked(wall, up, m.synchronized())
 	if !m.status.Trusted {
-		cfg.Logger.Warn("wall clock is not trusted", "reason", m.status.Reason, "time", time.UnixMilli(wall).UTC().Format(time.RFC3339))
+		cfg.Logger.Warn("wall clock is not trusted",
+			"reason", m.status.Reason, "time", time.UnixMilli(wall).UTC().Format(time.RFC3339))
 	}
 	return m, nil
 }
@@ -127,7 +128,8 @@ func (m *Monitor) Check() {
 	if stepped {
 		m.status.Steps++
 		m.status.LastStep = milliseconds(step)
-		m.cfg.Logger.Warn("wall clock was stepped", "by", milliseconds(step).String(), "to", time.UnixMilli(wall).UTC().Format(time.RFC3339))
+		m.cfg.Logger.Warn("wall clock was stepped",
+			"by", milliseconds(step).String(), "to", time.UnixMilli(wall).UTC().Format(time.RFC3339))
 	}
 	if step > behindTolerance || step < -behindTolerance {
 		m.settledAt = up + settleTime
@@ -208,7 +210,8 @@ func (m *Monitor) evaluateLocked(wall int64, up time.Duration, synchronized bool
 	case wall < floor.UnixMilli():
 		st.Reason = "clock is before " + floor.UTC().Format(time.DateOnly) + ": set it or enable NTP"
 	case st.Behind > 0:
-		st.Reason = fmt.Sprintf("clock is %v behind the last known time: set it or enable NTP; if it is correct, run wayside clock trust",
+		st.Reason = fmt.Sprintf(
+			"clock is %v behind the last known time: set it or enable NTP; if it is correct, run wayside clock trust",
 			st.Behind.Round(time.Second))
 	case up < m.settledAt && !synchronized:
 		st.Reason = fmt.Sprintf("clock was recently stepped by %v", st.LastStep.Round(time.Second))

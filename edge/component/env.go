@@ -64,7 +64,8 @@ type Checker interface {
 	Advertised(key, address, advice string)
 	// Note reports a fact to doctor. With advice, it is something that the user may want to change.
 	Note(message, advice string)
-	// Caution is like Note, for a consequence of a key that the user may not expect. wayside config check prints it too.
+	// Caution is like Note, for a consequence of a key that the user may not expect. wayside config check prints it
+	// too.
 	Caution(key, message, advice string)
 }
 
@@ -78,8 +79,8 @@ type Env struct {
 	Store      edge.Store
 	Broker     *broker.Broker // nil until Open has returned
 
-	// QueuesDiscarded is nil unless a restore has asked to discard the messages that are queued for sessions. The component
-	// that has such queues empties them, and calls it before it serves a client. It waits for the disk.
+	// QueuesDiscarded is nil unless a restore has asked to discard the messages that are queued for sessions. The
+	// component that has such queues empties them, and calls it before it serves a client. It waits for the disk.
 	QueuesDiscarded func() error
 
 	Tap      *tap.Hub

@@ -93,7 +93,11 @@ func (l *Lines) converse(c *listener.Conn) error {
 	}
 	identity, err := c.Authenticate(credentials)
 	if err != nil {
-		c.Report(&listener.Error{Reason: clients.ReasonAuthentication, Event: "authentication failed", Detail: err.Error()})
+		c.Report(&listener.Error{
+			Reason: clients.ReasonAuthentication,
+			Event:  "authentication failed",
+			Detail: err.Error(),
+		})
 		return edge.ErrUnauthorized // The client must not learn the details.
 	}
 	if err := c.Admit(identity.Role, nil); err != nil {

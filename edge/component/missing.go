@@ -83,7 +83,8 @@ func (m *Missing) Open(*Env) (Hooks, error) {
 			if !strings.HasPrefix(h.Name, m.Subscriptions.Prefix) {
 				return ""
 			}
-			return DescribeBacklog(h, "A subscription of "+m.Title, "install the full build, or run "+DeleteCommand(h, true))
+			return DescribeBacklog(h, "A subscription of "+m.Title,
+				"install the full build, or run "+DeleteCommand(h, true))
 		},
 	}, nil
 }
@@ -92,7 +93,8 @@ func (m *Missing) Open(*Env) (Hooks, error) {
 func (m *Missing) Start(env *Env) error {
 	m.broker = env.Broker
 	if err := m.Subscriptions.Switch(m.broker, func(edge.TopicName, bool) bool { return true }); err != nil {
-		env.Log.Warn("failed to suspend the subscriptions of a missing component; the next start tries again", "component", m.Section, "err", err)
+		env.Log.Warn("failed to suspend the subscriptions of a missing component; the next start tries again",
+			"component", m.Section, "err", err)
 	}
 	return nil
 }
@@ -100,7 +102,8 @@ func (m *Missing) Start(env *Env) error {
 // Problems implements Component.
 func (m *Missing) Problems(edge.Problems) (problems edge.Problems) {
 	if kept := m.Subscriptions.DescribeSuspended(m.broker, "install the full build", true); kept != "" {
-		problems.Add("component_missing", edge.SeverityInfo, "this is a lean build, so the subscriptions of %s %s", m.Title, kept)
+		problems.Add("component_missing", edge.SeverityInfo, "this is a lean build, so the subscriptions of %s %s",
+			m.Title, kept)
 	}
 	return problems
 }

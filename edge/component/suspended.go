@@ -27,12 +27,15 @@ type Subscriptions struct {
 }
 
 // Each calls visit with each stored subscription. It loads no topic, and blocks on the store.
-func (s *Subscriptions) Each(b *broker.Broker, visit func(name edge.TopicName, subscription string, suspended bool)) error {
-	return b.EachCursor(context.Background(), s.Prefix, func(name edge.TopicName, subscription string, c *edge.CursorState) {
-		if s.Owns == nil || s.Owns(c) {
-			visit(name, subscription, c.Suspended())
-		}
-	})
+func (s *Subscriptions) Each(
+	b *broker.Broker, visit func(name edge.TopicName, subscription string, suspended bool),
+) error {
+	return b.EachCursor(context.Background(),
+		s.Prefix, func(name edge.TopicName, subscription string, c *edge.CursorState) {
+			if s.Owns == nil || s.Owns(c) {
+				visit(name, subscription, c.Suspended())
+			}
+		})
 }
 
 // Switch suspends the subscriptions for which suspend returns true, and resumes the others. It loads only the
@@ -77,12 +80,15 @@ func (s *Subscriptions) DescribeSuspended(b *broker.Broker, remedy string, force
 			s.suspended[t.Name()] = s.first(t)
 		}
 	}
-	maps.DeleteFunc(s.suspended, func(name edge.TopicName, subscription string) bool { return subscription == "" || !b.Exists(name) })
+	maps.DeleteFunc(s.suspended, func(name edge.TopicName, subscription string) bool {
+		return subscription == "" || !b.Exists(name)
+	})
 	if len(s.suspended) == 0 {
 		return ""
 	}
 	first := slices.MinFunc(slices.Collect(maps.Keys(s.suspended)), edge.TopicName.Compare)
-	return fmt.Sprintf("keep their backlog on %s and collect nothing new, including subscription %q of %s; %s, or run %s",
+	return fmt.Sprintf(
+		"keep their backlog on %s and collect nothing new, including subscription %q of %s; %s, or run %s",
 		units.Count(len(s.suspended), "topic"), s.suspended[first], first, remedy,
 		DeleteCommand(broker.Holder{Name: s.suspended[first], Largest: first}, force))
 }

@@ -16,13 +16,27 @@ import (
 // fullMetadata returns entry metadata with every field set.
 func fullMetadata() edge.EntryMetadata {
 	return edge.EntryMetadata{
-		Producer: "sensor", SequenceID: -5, HighestSequenceID: 1 << 40, Messages: 7, Batch: true,
-		KeyHash: 65535, Encrypted: true, Downlink: true,
-		Chunk: edge.Chunk{UUID: "uuid", ID: 2, Total: 3, Sequenced: true}, Marker: 10, Txn: edge.TxnID{Most: 1 << 63, Least: 2}, InTxn: true,
-		PublishTime: 1_700_000_000_000, DeliverAt: 1 << 50,
-		ReceiveTime: 1_600_000_000_000, ReceiveMono: 12345, Boot: 1<<64 - 1, Run: 1<<64 - 2,
-		Schema: []byte{0, 1}, Annotation: bytes.Repeat([]byte{7}, edge.MaxAnnotation),
-		Source: &edge.SourcePosition{Position: edge.Position{Ledger: 3, Entry: 4}, Index: 5},
+		Producer:          "sensor",
+		SequenceID:        -5,
+		HighestSequenceID: 1 << 40,
+		Messages:          7,
+		Batch:             true,
+		KeyHash:           65535,
+		Encrypted:         true,
+		Downlink:          true,
+		Chunk:             edge.Chunk{UUID: "uuid", ID: 2, Total: 3, Sequenced: true},
+		Marker:            10,
+		Txn:               edge.TxnID{Most: 1 << 63, Least: 2},
+		InTxn:             true,
+		PublishTime:       1_700_000_000_000,
+		DeliverAt:         1 << 50,
+		ReceiveTime:       1_600_000_000_000,
+		ReceiveMono:       12345,
+		Boot:              1<<64 - 1,
+		Run:               1<<64 - 2,
+		Schema:            []byte{0, 1},
+		Annotation:        bytes.Repeat([]byte{7}, edge.MaxAnnotation),
+		Source:            &edge.SourcePosition{Position: edge.Position{Ledger: 3, Entry: 4}, Index: 5},
 	}
 }
 
@@ -30,7 +44,10 @@ func testAppend(t *testing.T, f *fixture) {
 	l := f.open("append")
 	start := l.Ledgers().Open.Start()
 	full := edge.Message{Meta: fullMetadata(), Data: []byte("full")}
-	bare := edge.Message{Meta: edge.EntryMetadata{SequenceID: 1, HighestSequenceID: 1, Messages: 1, Schema: []byte{}}, Data: []byte{}}
+	bare := edge.Message{
+		Meta: edge.EntryMetadata{SequenceID: 1, HighestSequenceID: 1, Messages: 1, Schema: []byte{}},
+		Data: []byte{},
+	}
 	entries := f.appendAll(l, full, bare)
 	entries = append(entries, f.fill(l, 0, 40)...)
 	index := uint64(0)
@@ -110,7 +127,9 @@ func testLeases(t *testing.T, f *fixture) {
 		var err error
 		m.Lease, err = limiter.Acquire(context.Background(), memory.PoolPublish, 1000)
 		f.check(err)
-		if err := await(func(done func(error)) { l.Append(m, func(_ edge.Entry, err error) { done(err) }) }); err != nil {
+		if err := await(func(done func(error)) {
+			l.Append(m, func(_ edge.Entry, err error) { done(err) })
+		}); err != nil {
 			t.Logf("refused: %v", err)
 		}
 		if used, _ := limiter.Usage(memory.PoolPublish); used != 0 {
@@ -156,7 +175,9 @@ func testLongAnnotation(t *testing.T, f *fixture) {
 	l := f.open("annotations")
 	m := message(0)
 	m.Meta.Annotation = make([]byte, edge.MaxAnnotation+1)
-	f.want(await(func(done func(error)) { l.Append(m, func(_ edge.Entry, err error) { done(err) }) }), edge.ErrBadRequest)
+	f.want(await(func(done func(error)) {
+		l.Append(m, func(_ edge.Entry, err error) { done(err) })
+	}), edge.ErrBadRequest)
 	m.Meta.Annotation = []byte{}
 	f.appendAll(l, m)
 	if got := f.readAll(l); len(got) != 1 || got[0].Meta.Annotation != nil {

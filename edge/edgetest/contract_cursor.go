@@ -23,13 +23,20 @@ func (f *fixture) save(l edge.Log, name string, s edge.CursorState) {
 
 func fullCursor(p edge.Position) edge.CursorState {
 	return edge.CursorState{
-		MarkDelete:        p,
-		IndividuallyAcked: []edge.EntryRange{{Ledger: p.Ledger, First: p.Entry + 2, Last: p.Entry + 2}, {Ledger: p.Ledger, First: p.Entry + 5, Last: p.Entry + 90}, {Ledger: p.Ledger + 4, First: 0, Last: 3}},
-		AckSets:           []edge.BatchAckSet{{Position: p.Next(), Words: []uint64{1 << 63, 5}}, {Position: edge.Position{Ledger: p.Ledger + 9, Entry: 1}, Words: []uint64{1}}},
-		RedeliveryCounts:  []edge.RedeliveryCount{{Position: p.Next(), Count: 7}},
-		Delivered:         []edge.EntryRange{{Ledger: p.Ledger, First: p.Entry + 1, Last: p.Entry + 1}},
-		Properties:        map[string]string{"a": "b", "": "x"},
-		Attachment:        []byte("plan"),
+		MarkDelete: p,
+		IndividuallyAcked: []edge.EntryRange{
+			{Ledger: p.Ledger, First: p.Entry + 2, Last: p.Entry + 2},
+			{Ledger: p.Ledger, First: p.Entry + 5, Last: p.Entry + 90},
+			{Ledger: p.Ledger + 4, First: 0, Last: 3},
+		},
+		AckSets: []edge.BatchAckSet{
+			{Position: p.Next(), Words: []uint64{1 << 63, 5}},
+			{Position: edge.Position{Ledger: p.Ledger + 9, Entry: 1}, Words: []uint64{1}},
+		},
+		RedeliveryCounts: []edge.RedeliveryCount{{Position: p.Next(), Count: 7}},
+		Delivered:        []edge.EntryRange{{Ledger: p.Ledger, First: p.Entry + 1, Last: p.Entry + 1}},
+		Properties:       map[string]string{"a": "b", "": "x"},
+		Attachment:       []byte("plan"),
 	}
 }
 
@@ -137,23 +144,39 @@ func testCursorLate(t *testing.T, f *fixture) {
 func testLargeCursor(t *testing.T, f *fixture) {
 	l := f.open("large")
 	e := f.fill(l, 0, 1)
-	s := edge.CursorState{MarkDelete: e[0].Position, Properties: map[string]string{"a": "b"}, Attachment: make([]byte, 3000)}
+	s := edge.CursorState{
+		MarkDelete: e[0].Position,
+		Properties: map[string]string{"a": "b"},
+		Attachment: make([]byte, 3000),
+	}
 	for i := range int64(40_000) {
-		s.IndividuallyAcked = append(s.IndividuallyAcked, edge.EntryRange{Ledger: 10 + i/10_000, First: i % 10_000 * 3, Last: i%10_000*3 + i%2})
+		s.IndividuallyAcked = append(s.IndividuallyAcked, edge.EntryRange{
+			Ledger: 10 + i/10_000,
+			First:  i % 10_000 * 3,
+			Last:   i%10_000*3 + i%2,
+		})
 		if i%4 == 0 {
-			s.AckSets = append(s.AckSets, edge.BatchAckSet{Position: edge.Position{Ledger: 20, Entry: i}, Words: []uint64{uint64(i) + 1}})
-			s.RedeliveryCounts = append(s.RedeliveryCounts, edge.RedeliveryCount{Position: edge.Position{Ledger: 20, Entry: i}, Count: uint32(i)})
+			s.AckSets = append(s.AckSets, edge.BatchAckSet{
+				Position: edge.Position{Ledger: 20, Entry: i},
+				Words:    []uint64{uint64(i) + 1},
+			})
+			s.RedeliveryCounts = append(s.RedeliveryCounts, edge.RedeliveryCount{
+				Position: edge.Position{Ledger: 20, Entry: i},
+				Count:    uint32(i),
+			})
 		}
 	}
 	expect := func() {
 		t.Helper()
 		if got := f.cursors(l)["c"]; !reflect.DeepEqual(got, s) {
-			t.Fatalf("saved %d acknowledged ranges, loaded a different state with %d", len(s.IndividuallyAcked), len(got.IndividuallyAcked))
+			t.Fatalf("saved %d acknowledged ranges, loaded a different state with %d",
+				len(s.IndividuallyAcked), len(got.IndividuallyAcked))
 		}
 	}
 	f.save(l, "c", s)
 	expect()
-	s.IndividuallyAcked = append(append([]edge.EntryRange(nil), s.IndividuallyAcked[:20_000]...), s.IndividuallyAcked[20_001:]...)
+	s.IndividuallyAcked = append(append([]edge.EntryRange(nil), s.IndividuallyAcked[:20_000]...),
+		s.IndividuallyAcked[20_001:]...)
 	s.AckSets = s.AckSets[1:]
 	f.save(l, "c", s)
 	expect()

@@ -37,12 +37,20 @@ func testRead(t *testing.T, f *fixture) {
 		ids  []int
 	}{
 		{"one", []edge.Range{between(at(3), at(3))}, []int{3}},
-		{"ranges in the order given", []edge.Range{between(at(30), at(31)), between(at(2), at(3))}, []int{30, 31, 2, 3}},
+		{
+			"ranges in the order given",
+			[]edge.Range{between(at(30), at(31)), between(at(2), at(3))},
+			[]int{30, 31, 2, 3},
+		},
 		{"across ledgers", []edge.Range{between(at(18), at(21))}, []int{18, 19, 20, 21}},
 		{"across two rollovers", []edge.Range{between(at(39), edge.Latest)}, []int{39, 40, 41, 42, 43, 44}},
 		{"from earliest", []edge.Range{between(edge.Earliest, at(1))}, []int{0, 1}},
 		{"beyond the end", []edge.Range{between(at(44).Next(), edge.Latest)}, nil},
-		{"from beyond a ledger's end", []edge.Range{between(edge.Position{Ledger: at(19).Ledger, Entry: 500}, at(20))}, []int{20}},
+		{
+			"from beyond a ledger's end",
+			[]edge.Range{between(edge.Position{Ledger: at(19).Ledger, Entry: 500}, at(20))},
+			[]int{20},
+		},
 		{"empty", []edge.Range{between(at(5), at(4))}, nil},
 		{"none", nil, nil},
 		{"twice", []edge.Range{between(at(7), at(7)), between(at(7), at(7))}, []int{7, 7}},
@@ -109,8 +117,10 @@ func testReadLost(t *testing.T, f *fixture) {
 			for _, i := range c.ids {
 				want = append(want, e[i])
 			}
-			if !reflect.DeepEqual(result.Entries, want) || !reflect.DeepEqual(result.Lost, c.lost) || len(result.Damaged) > 0 {
-				t.Errorf("%s, round %d: read %v, lost %v, want %v, %v", c.name, round, positions(result.Entries), result.Lost, positions(want), c.lost)
+			if !reflect.DeepEqual(result.Entries, want) || !reflect.DeepEqual(result.Lost, c.lost) ||
+				len(result.Damaged) > 0 {
+				t.Errorf("%s, round %d: read %v, lost %v, want %v, %v",
+					c.name, round, positions(result.Entries), result.Lost, positions(want), c.lost)
 			}
 		}
 	}

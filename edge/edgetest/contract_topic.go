@@ -71,7 +71,8 @@ func testLedgerTotals(t *testing.T, f *fixture) {
 		if entries, m, bytes := ledgers.Totals(); entries != int64(n) || m != messages || bytes != size {
 			t.Fatalf("totals %d %d %d, want %d %d %d", entries, m, bytes, n, messages, size)
 		}
-		if ledgers.End() != e[n-1].Position || ledgers.Open.LastTime != e[n-1].Meta.PublishTime || ledgers.Closed[0].LastTime != e[f.h.RollAfter-1].Meta.PublishTime {
+		if ledgers.End() != e[n-1].Position || ledgers.Open.LastTime != e[n-1].Meta.PublishTime ||
+			ledgers.Closed[0].LastTime != e[f.h.RollAfter-1].Meta.PublishTime {
 			t.Fatalf("ends %+v", ledgers)
 		}
 		if got := ledgers.EntriesBetween(e[10].Position, e[n-1].Position); got != int64(n-11) {
@@ -93,9 +94,27 @@ func testSequences(t *testing.T, f *fixture) {
 	send(edge.EntryMetadata{Producer: "", SequenceID: 5, HighestSequenceID: 5, Messages: 1}, true, false)
 	send(edge.EntryMetadata{Producer: "gen", SequenceID: 0, HighestSequenceID: 0, Messages: 1}, true, true)
 	send(edge.EntryMetadata{Producer: "chunks", SequenceID: 3, HighestSequenceID: 3, Messages: 1}, true, false)
-	send(edge.EntryMetadata{Producer: "chunks", SequenceID: 4, HighestSequenceID: 4, Messages: 1, Chunk: edge.Chunk{UUID: "u", ID: 0, Total: 3}}, true, false)
-	send(edge.EntryMetadata{Producer: "chunks", SequenceID: 4, HighestSequenceID: 4, Messages: 1, Chunk: edge.Chunk{UUID: "u", ID: 1, Total: 3}}, true, false)
-	send(edge.EntryMetadata{Producer: "done", SequenceID: 4, HighestSequenceID: 4, Messages: 1, Chunk: edge.Chunk{UUID: "u", ID: 2, Total: 3}}, true, false)
+	send(edge.EntryMetadata{
+		Producer:          "chunks",
+		SequenceID:        4,
+		HighestSequenceID: 4,
+		Messages:          1,
+		Chunk:             edge.Chunk{UUID: "u", ID: 0, Total: 3},
+	}, true, false)
+	send(edge.EntryMetadata{
+		Producer:          "chunks",
+		SequenceID:        4,
+		HighestSequenceID: 4,
+		Messages:          1,
+		Chunk:             edge.Chunk{UUID: "u", ID: 1, Total: 3},
+	}, true, false)
+	send(edge.EntryMetadata{
+		Producer:          "done",
+		SequenceID:        4,
+		HighestSequenceID: 4,
+		Messages:          1,
+		Chunk:             edge.Chunk{UUID: "u", ID: 2, Total: 3},
+	}, true, false)
 	want := map[string]edge.SequenceState{
 		"a": {Highest: 9}, "gen": {Highest: 0, Generated: true},
 		"chunks": {Highest: 3, ChunkUUID: "u", ChunkID: 1}, "done": {Highest: 4},
@@ -219,7 +238,9 @@ func testRecreate(t *testing.T, f *fixture) {
 	for round := range 4 {
 		f.do(func(done func(error)) { f.store.DeleteLog(topicName("reborn"), done) })
 		f.want(await(l.Barrier), edge.ErrClosed)
-		f.want(await(func(done func(error)) { l.Append(message(1), func(_ edge.Entry, err error) { done(err) }) }), edge.ErrClosed)
+		f.want(await(func(done func(error)) {
+			l.Append(message(1), func(_ edge.Entry, err error) { done(err) })
+		}), edge.ErrClosed)
 		if n := len(f.store.Summaries()); n != 0 {
 			t.Fatalf("%d summaries after the deletion, want 0", n)
 		}
@@ -275,7 +296,9 @@ func testStoreClose(t *testing.T, f *fixture) {
 	for i := range n {
 		l.Append(message(i), func(_ edge.Entry, err error) { answers <- err })
 	}
-	l.SaveCursor("c", func() edge.CursorState { return edge.CursorState{MarkDelete: edge.Position{Ledger: 1, Entry: 7}} }, nil)
+	l.SaveCursor("c", func() edge.CursorState {
+		return edge.CursorState{MarkDelete: edge.Position{Ledger: 1, Entry: 7}}
+	}, nil)
 	f.check(f.store.Close())
 	for range n {
 		f.check(<-answers)
@@ -316,12 +339,14 @@ func testSummaries(t *testing.T, f *fixture) {
 			t.Fatalf("summary of the empty topic: %+v", r[0])
 		}
 		got := r[1]
-		if got.Entries != 10 || got.End != e[9].Position || got.NextIndex != e[9].LastIndex()+1 || got.Subscriptions != 2 ||
+		if got.Entries != 10 || got.End != e[9].Position || got.NextIndex != e[9].LastIndex()+1 ||
+			got.Subscriptions != 2 ||
 			got.IncarnationID == "" || got.LastAppend == 0 {
 			t.Fatalf("summary %+v", got)
 		}
 		if got.BacklogBytes <= 0 || got.BacklogBytes >= got.Bytes || f.store.Stats().BacklogBytes != got.BacklogBytes {
-			t.Fatalf("backlog is %d of %d bytes; the store reports %d", got.BacklogBytes, got.Bytes, f.store.Stats().BacklogBytes)
+			t.Fatalf("backlog is %d of %d bytes; the store reports %d",
+				got.BacklogBytes, got.Bytes, f.store.Stats().BacklogBytes)
 		}
 		f.reopen()
 	}
@@ -352,7 +377,8 @@ func testHiddenLogs(t *testing.T, f *fixture) {
 	queue := summaries[0]
 	table := summaries[1]
 	if queue.BacklogBytes != queue.Bytes || table.BacklogBytes != 0 || f.store.Stats().BacklogBytes != queue.Bytes {
-		t.Fatalf("summaries are %+v and the store's backlog is %d, want only the queue to count", summaries, f.store.Stats().BacklogBytes)
+		t.Fatalf("summaries are %+v and the store's backlog is %d, want only the queue to count",
+			summaries, f.store.Stats().BacklogBytes)
 	}
 	for _, summary := range summaries {
 		l, err := f.store.OpenLog(summary.Name, nil)

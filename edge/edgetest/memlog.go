@@ -231,7 +231,8 @@ func (l *memLog) SetProperties(value []byte, done func(error)) {
 	value = slices.Clone(value)
 	l.change(done, func() error {
 		if len(value) > edge.MaxProperties {
-			return fmt.Errorf("%w: properties of %d bytes, at most %d", edge.ErrBadRequest, len(value), edge.MaxProperties)
+			return fmt.Errorf("%w: properties of %d bytes, at most %d",
+				edge.ErrBadRequest, len(value), edge.MaxProperties)
 		}
 		l.topic.properties = value
 		return nil

@@ -87,7 +87,8 @@ func (m *Model) checkKeyOrder(c *modelConsumer, e *modelEntry) {
 		switch {
 		case o == e || o.keyHash != e.keyHash || o.unacked == 0 || o.acking:
 		case o.holder != nil && o.holder != c:
-			m.failf("%s received %v while %s has %v pending with the same key hash", c.name, e.position, o.holder.name, o.position)
+			m.failf("%s received %v while %s has %v pending with the same key hash",
+				c.name, e.position, o.holder.name, o.position)
 		case o.holder == nil && o.due == 0 && o.position.Less(e.position) && !m.relaxed:
 			m.failf("%v overtook %v with the same key hash", e.position, o.position)
 		}
@@ -250,7 +251,8 @@ func (m *modelHashRanges) leave(name string) {
 
 func (m *modelHashRanges) owner(hash uint16) string {
 	for _, r := range m.list {
-		if int(hash) <= r.last && (int(hash) > r.first || (m.sticky && int(hash) == r.first) || (hash == 0 && r.first == 0)) {
+		if int(hash) <= r.last &&
+			(int(hash) > r.first || (m.sticky && int(hash) == r.first) || (hash == 0 && r.first == 0)) {
 			return r.name
 		}
 	}

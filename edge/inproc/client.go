@@ -63,7 +63,9 @@ type Producer struct {
 }
 
 // NewProducer adds a producer to t, which must be a topic of b. The caller must call Close.
-func NewProducer(ctx context.Context, b *broker.Broker, t *topic.Topic, opts edge.ProducerOptions, peer Peer) (*Producer, error) {
+func NewProducer(
+	ctx context.Context, b *broker.Broker, t *topic.Topic, opts edge.ProducerOptions, peer Peer,
+) (*Producer, error) {
 	core, err := t.AddProducer(ctx, opts, Discard{}, peer)
 	if err != nil {
 		return nil, err

@@ -35,7 +35,11 @@ func TestEntryMetadataIgnoresInconsistentChunks(t *testing.T) {
 		{"u", -1, edge.Chunk{}},
 		{strings.Repeat("u", 1025), 0, edge.Chunk{}},
 	} {
-		m, err := wire.ParseMessage(build(t, &pulsarpb.MessageMetadata{Uuid: &c.uuid, ChunkId: &c.id, NumChunksFromMsg: new(int32(3))}))
+		m, err := wire.ParseMessage(build(t, &pulsarpb.MessageMetadata{
+			Uuid:             &c.uuid,
+			ChunkId:          &c.id,
+			NumChunksFromMsg: new(int32(3)),
+		}))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -53,11 +57,17 @@ func TestProducerStoresAndDeduplicates(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer b.Close(t.Context())
-	topic, err := b.Open(t.Context(), edge.TopicName{Domain: edge.Persistent, Tenant: "public", Namespace: "default", Local: "t"}, true)
+	topic, err := b.Open(t.Context(), edge.TopicName{
+		Domain:    edge.Persistent,
+		Tenant:    "public",
+		Namespace: "default",
+		Local:     "t",
+	}, true)
 	if err != nil {
 		t.Fatal(err)
 	}
-	p, err := inproc.NewProducer(t.Context(), b, topic, edge.ProducerOptions{Name: "local", UserProvided: true, Deduplicate: true}, inproc.Peer{})
+	p, err := inproc.NewProducer(t.Context(), b, topic,
+		edge.ProducerOptions{Name: "local", UserProvided: true, Deduplicate: true}, inproc.Peer{})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -68,7 +78,8 @@ func TestProducerStoresAndDeduplicates(t *testing.T) {
 		t.Fatal(err)
 	}
 	meta := m.Meta
-	if meta.Producer != "local" || meta.SequenceID != 7 || meta.Messages != 1 || meta.PublishTime != 1000 || meta.ReceiveTime == 0 {
+	if meta.Producer != "local" || meta.SequenceID != 7 || meta.Messages != 1 || meta.PublishTime != 1000 ||
+		meta.ReceiveTime == 0 {
 		t.Errorf("unexpected metadata %+v", meta)
 	}
 	for _, duplicate := range []bool{false, true} {

@@ -138,7 +138,11 @@ func (c *Charge) Release() { c.Set(0) }
 
 // NewTopicAccount returns the account of one loaded topic, whose limit is Budget.Topic.
 func (l *Limiter) NewTopicAccount() *Account {
-	a := &Account{limiter: l, limit: l.budget.Topic, purpose: "the subscriptions, acknowledgements and producer names of one topic"}
+	a := &Account{
+		limiter: l,
+		limit:   l.budget.Topic,
+		purpose: "the subscriptions, acknowledgements and producer names of one topic",
+	}
 	a.parent.Store(&l.objects)
 	return a
 }

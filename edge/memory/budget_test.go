@@ -101,7 +101,8 @@ func TestNoCapTakesAllTheMemoryThatItShares(t *testing.T) {
 	}
 }
 
-// These caps do not fit into the sixteenth that the reservations leave. The test keeps their sum from growing unnoticed.
+// These caps do not fit into the sixteenth that the reservations leave. The test keeps their sum from growing
+// unnoticed.
 func TestUnchargedCapsAddUpToTheDocumentedShare(t *testing.T) {
 	const documented = "82.5%"
 

@@ -147,7 +147,8 @@ func (c *Client) RecordStall() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if !c.evicted && !c.closed {
-		cause := fmt.Errorf("%w: it was from %s, and did not read its messages; check the client and its network", ErrEvicted, c.describeLocked())
+		cause := fmt.Errorf("%w: it was from %s, and did not read its messages; check the client and its network",
+			ErrEvicted, c.describeLocked())
 		t.history = Evictions{Count: t.history.Count + 1, Last: time.Now(), Cause: cause}
 	}
 }

@@ -58,7 +58,8 @@ func TestLargeConnectionLeavesAReserve(t *testing.T) {
 	for large.grow(1000) {
 	}
 	if small := connect(l, "", "a"); !small.grow(16<<10) || large.cause != nil {
-		t.Fatalf("the newcomer holds %d bytes, and the large connection ended with %v", small.charge.Bytes(), large.cause)
+		t.Fatalf("the newcomer holds %d bytes, and the large connection ended with %v",
+			small.charge.Bytes(), large.cause)
 	}
 }
 
@@ -82,7 +83,8 @@ func TestLargestHolderIsEvictedForANewcomer(t *testing.T) {
 			t.Errorf("%v was refused", newcomer)
 		}
 		if countEvicted(all) != 2 || bystander.cause != nil {
-			t.Errorf("%v evicted %d connections, want 2; the bystander ended with %v", newcomer, countEvicted(all), bystander.cause)
+			t.Errorf("%v evicted %d connections, want 2; the bystander ended with %v",
+				newcomer, countEvicted(all), bystander.cause)
 		}
 	}
 }

@@ -24,7 +24,13 @@ func mustAcquire(t *testing.T, l *Limiter, n int64) Lease {
 
 func TestPoolSizes(t *testing.T) {
 	l := NewLimiter(5600)
-	for s, want := range map[Pool]int64{PoolPublish: 1200, PoolRead: 1200, PoolSubscription: 600, PoolCache: 300, PoolUplink: 900} {
+	for s, want := range map[Pool]int64{
+		PoolPublish:      1200,
+		PoolRead:         1200,
+		PoolSubscription: 600,
+		PoolCache:        300,
+		PoolUplink:       900,
+	} {
 		if used, limit := l.Usage(s); used != 0 || limit != want {
 			t.Errorf("pool %d: %d of %d used, want 0 of %d", s, used, limit, want)
 		}
@@ -255,7 +261,8 @@ func TestLeaseJoin(t *testing.T) {
 		}
 		lease.Release()
 		if used(l) != 0 || l.pools[PoolPublish].large != 0 {
-			t.Errorf("%v: %d bytes used and %d large after all releases, want 0", sizes, used(l), l.pools[PoolPublish].large)
+			t.Errorf("%v: %d bytes used and %d large after all releases, want 0",
+				sizes, used(l), l.pools[PoolPublish].large)
 		}
 	}
 }

@@ -20,7 +20,12 @@ type Overdraft struct {
 
 // NewOverdraft returns an overdraft of the pool.
 func (l *Limiter) NewOverdraft(pool Pool) *Overdraft {
-	return &Overdraft{pool: &l.pools[pool], lock: make(fifoMutex, 1), next: make(fifoMutex, 1), repaid: make(chan struct{}, 1)}
+	return &Overdraft{
+		pool:   &l.pools[pool],
+		lock:   make(fifoMutex, 1),
+		next:   make(fifoMutex, 1),
+		repaid: make(chan struct{}, 1),
+	}
 }
 
 // fifoMutex is a mutex whose waiters are served in order and can give up. Its capacity is one.

@@ -223,7 +223,8 @@ func (st *poolState) grantWaitersLocked() {
 		isNext := eligible && (!*classWaits || st.isTiny(r))
 		switch {
 		case isNext && st.fits(r) && st.tryOvercommitLocked(r):
-		case r.held.n > 0 && st.mayOverdraw(r) && st.tryOvercommitLocked(r): // the others may wait for the memory that it holds
+		case r.held.n > 0 && st.mayOverdraw(r) && st.tryOvercommitLocked(r):
+			// the others may wait for the memory that it holds
 			r.large = true
 		default:
 			*classWaits = *classWaits || eligible

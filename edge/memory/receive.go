@@ -57,7 +57,8 @@ func (t *Transfer) Receive(ctx context.Context, b *Body) (data []byte, lease Lea
 	}
 	defer t.Hold(0)
 	for err == nil && !ended {
-		data, lease, err = t.grow(ctx, b, request{held: lease, client: t.client, transfer: t}, t.nextStage(b, len(received)))
+		data, lease, err = t.grow(ctx, b, request{held: lease, client: t.client, transfer: t},
+			t.nextStage(b, len(received)))
 		if err == nil {
 			received, ended, err = t.fill(b, append(data[b.Headroom:b.Headroom:len(data)], received...))
 			data = data[:b.Headroom+len(received)]

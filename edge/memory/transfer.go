@@ -223,8 +223,10 @@ func (st *poolState) evictForLocked(large bool, now time.Time) (evicted eviction
 	slices.SortFunc(candidates, func(a, b *Transfer) int { return a.due.Compare(b.due) })
 	evict := func(t *Transfer, why string) {
 		if t.client.node.parent != nil {
-			evicted = append(evicted, t.client.evictLocked(fmt.Errorf("%w: it was from %s, held %d KiB of message buffers and %s; "+
-				"check the client and its network, or raise limits.memory", ErrEvicted, t.client.describeLocked(), t.bytes>>10, why)))
+			evicted = append(evicted,
+				t.client.evictLocked(fmt.Errorf("%w: it was from %s, held %d KiB of message buffers and %s; "+
+					"check the client and its network, or raise limits.memory",
+					ErrEvicted, t.client.describeLocked(), t.bytes>>10, why)))
 		}
 	}
 	for _, t := range candidates {

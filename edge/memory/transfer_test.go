@@ -93,7 +93,15 @@ func TestSlowSendersDoNotDelayOthers(t *testing.T) {
 		"stalls near the end":   {4, []sender{{size: 5 << 20, burst: 5<<20 - 100, rate: 1}}, 300_000},
 		"many slow uploads":     {30, []sender{{size: 1 << 20, rate: steady}}, 300_000},
 		"many small stalls":     {300, []sender{{size: 60_000, burst: 50_000, rate: 1}}, 10_000},
-		"all sizes":             {30, []sender{{size: 5 << 20, rate: steady}, {size: 500_000, rate: steady}, {size: 60_000, burst: 5000, rate: 1}}, 10_000},
+		"all sizes": {
+			30,
+			[]sender{
+				{size: 5 << 20, rate: steady},
+				{size: 500_000, rate: steady},
+				{size: 60_000, burst: 5000, rate: 1},
+			},
+			10_000,
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -120,7 +128,8 @@ func TestSlowSendersDoNotDelayOthers(t *testing.T) {
 func TestSlowUploadArrivesAmongStalledOnes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := NewLimiter(32 << 20)
-		defer disturb(t, l, 5, sender{size: 5 << 20, burst: 2 << 20, rate: 1}, sender{size: 1 << 20, burst: 500_000, rate: 1})()
+		defer disturb(t, l, 5, sender{size: 5 << 20, burst: 2 << 20, rate: 1},
+			sender{size: 1 << 20, burst: 500_000, rate: 1})()
 		began := time.Now()
 		err := (sender{host: "camera", size: 3_700_000, rate: 125_000}).upload(t.Context(), l)
 		if err != nil || time.Since(began) > 45*time.Second {
@@ -151,7 +160,9 @@ func TestStalledSenderIsEvictedOnlyIfOthersWait(t *testing.T) {
 func TestCallersThatExtendLeasesDoNotDeadlock(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := NewLimiter(5600)
-		leases := []Lease{mustAcquire(t, l, 400), mustAcquire(t, l, 400), mustAcquire(t, l, 200), mustAcquire(t, l, 200)}
+		leases := []Lease{
+			mustAcquire(t, l, 400), mustAcquire(t, l, 400), mustAcquire(t, l, 200), mustAcquire(t, l, 200),
+		}
 		var wg sync.WaitGroup
 		for _, lease := range leases {
 			wg.Go(func() {
@@ -172,7 +183,12 @@ func TestReceiveReturnsTheBody(t *testing.T) {
 	transfer := l.NewClient("", nil).NewTransfer(PoolPublish)
 	for _, size := range []int{0, 1, headBytes, headBytes + 1, firstStage, 300_000, 2 << 20} {
 		want := bytes.Repeat([]byte("0123456"), size/7+1)[:size]
-		for i, b := range []Body{{Size: size}, {Size: size, Buffered: size}, {Size: size, Buffered: size / 2}, {Size: 3 << 20, Unsized: true}} {
+		for i, b := range []Body{
+			{Size: size},
+			{Size: size, Buffered: size},
+			{Size: size, Buffered: size / 2},
+			{Size: 3 << 20, Unsized: true},
+		} {
 			name := fmt.Sprintf("%d bytes, case %d", size, i)
 			b.From = iotest.HalfReader(bytes.NewReader(want))
 			b.Headroom = 3

@@ -55,11 +55,13 @@ func (l *Layout) Stores(topic edge.TopicName) bool {
 	return topic == l.Default || slices.ContainsFunc(l.Mappings, func(m Mapping) bool { return m.Topic == topic })
 }
 
-// TopicOf returns the one topic that stores all names which match f, or an error if there are several. f must not be empty.
+// TopicOf returns the one topic that stores all names which match f, or an error if there are several. f must not be
+// empty.
 func (l *Layout) TopicOf(f filter.List) (edge.TopicName, error) {
 	topics := l.MappedAll(f)
 	if len(topics) > 1 {
-		return topics[0], fmt.Errorf("mqtt.mappings divides %q between the topics %s and %s; narrow it to one of them", f, topics[0].Local, topics[1].Local)
+		return topics[0], fmt.Errorf("mqtt.mappings divides %q between the topics %s and %s; narrow it to one of them",
+			f, topics[0].Local, topics[1].Local)
 	}
 	return topics[0], nil
 }

@@ -25,13 +25,18 @@ type Pattern struct {
 func Parse(s string) (Pattern, error) {
 	switch {
 	case hasMQTTWildcard(s):
-		return Pattern{}, fmt.Errorf("%q: # and + are MQTT wildcards, but this names topics of the broker, whose wildcard is *", s)
+		return Pattern{},
+			fmt.Errorf("%q: # and + are MQTT wildcards, but this names topics of the broker, whose wildcard is *", s)
 	case strings.ContainsAny(s, "{}"):
 		return Pattern{}, fmt.Errorf("%q: unknown placeholder: write the name, or use * for any text", s)
 	case strings.ContainsAny(s, `?[]|^$\,`) || s != strings.TrimSpace(s) || hasRegexpStar(s):
-		return Pattern{}, fmt.Errorf("%q is not a topic or a pattern: * is the only wildcard, and lists and regular expressions are not supported", s)
+		return Pattern{},
+			fmt.Errorf(
+				"%q is not a topic or a pattern: * is the only wildcard, and lists and regular expressions are not supported",
+				s)
 	case namesPartition(s):
-		return Pattern{}, fmt.Errorf("%q names a partition and never matches: use the name of the topic, which matches all its partitions", s)
+		return Pattern{}, fmt.Errorf(
+			"%q names a partition and never matches: use the name of the topic, which matches all its partitions", s)
 	}
 	full, found := strings.CutPrefix(s, edge.Persistent+"://")
 	if !found && strings.Contains(s, "://") {
@@ -48,7 +53,13 @@ func Parse(s string) (Pattern, error) {
 	if _, err := edge.ParseTopicName(strings.ReplaceAll(strings.Join(part, "/"), "*", "x")); err != nil {
 		return Pattern{}, err
 	}
-	return Pattern{tenant: part[0], namespace: part[1], local: part[2], glob: strings.Join(part, "/"), stars: strings.Count(full, "*")}, nil
+	return Pattern{
+		tenant:    part[0],
+		namespace: part[1],
+		local:     part[2],
+		glob:      strings.Join(part, "/"),
+		stars:     strings.Count(full, "*"),
+	}, nil
 }
 
 // hasMQTTWildcard reports whether s has a # or + other than between two letters or digits.
@@ -197,7 +208,8 @@ func ParseTemplate(s string, from *Pattern) (Template, error) {
 	}
 	text := t.fill(func(string) string { return "x" })
 	if hasMQTTWildcard(text) || strings.ContainsAny(text, "*$") {
-		return t, fmt.Errorf("%q must name one topic, without *, #, + or $; placeholders are written in braces, as {edge}", s)
+		return t, fmt.Errorf(
+			"%q must name one topic, without *, #, + or $; placeholders are written in braces, as {edge}", s)
 	}
 	if strings.Count(text, "/") == 1 { // the error below would quote text, which the user has not written
 		return t, fmt.Errorf("%q is neither topic nor tenant/namespace/topic", s)
@@ -216,7 +228,8 @@ func checkPlaceholder(name string, stars int) error {
 	n, err := strconv.Atoi(name)
 	switch {
 	case err != nil:
-		return fmt.Errorf("unknown placeholder {%s}: use {edge}, {tenant}, {namespace}, {topic} or a capture such as {1}", name)
+		return fmt.Errorf(
+			"unknown placeholder {%s}: use {edge}, {tenant}, {namespace}, {topic} or a capture such as {1}", name)
 	case n < 1 || n > stars:
 		return fmt.Errorf("{%s}: the pattern has %d wildcards", name, stars)
 	}

@@ -51,8 +51,16 @@ func TestGlobsOverlap(t *testing.T) {
 		a, b string
 		want bool
 	}{
-		{"a", "a", true}, {"a", "b", false}, {"*", "x", true}, {"a*", "a", false}, {"a*", "*b", true}, {"a*c", "ab*", true},
-		{"a*c", "b*", false}, {"a/*/c", "a/b/c", true}, {"a/*/c", "a/b/d", false}, {"*-copy", "x", false},
+		{"a", "a", true},
+		{"a", "b", false},
+		{"*", "x", true},
+		{"a*", "a", false},
+		{"a*", "*b", true},
+		{"a*c", "ab*", true},
+		{"a*c", "b*", false},
+		{"a/*/c", "a/b/c", true},
+		{"a/*/c", "a/b/d", false},
+		{"*-copy", "x", false},
 	} {
 		if got := globsOverlap(c.a, c.b); got != c.want || globsOverlap(c.b, c.a) != got {
 			t.Errorf("%s and %s: %t", c.a, c.b, got)

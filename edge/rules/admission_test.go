@@ -79,17 +79,22 @@ func TestFullStoreHoldsOnlyThePublishersThatFeedAFullBacklog(t *testing.T) {
 			h := openFull(t, append(rules, mqttRule("relay", "local/a", "in", "relay/{key}", `"on"`))...)
 			h.m.Start(h.broker)
 			publish := func(key string, size int) error {
-				return h.tryPublish("in", &pulsarpb.MessageMetadata{PartitionKey: &key}, []byte(strings.Repeat("x", size)), nil)
+				return h.tryPublish("in", &pulsarpb.MessageMetadata{PartitionKey: &key},
+					[]byte(strings.Repeat("x", size)), nil)
 			}
 			drained := func() bool { return h.topic("in").Retention().BacklogBytes() == 0 }
-			h.eventually("a held publisher", func() bool { return drained() && errors.Is(publish("feed/a", 10), edge.ErrQuotaHold) })
+			h.eventually("a held publisher", func() bool {
+				return drained() && errors.Is(publish("feed/a", 10), edge.ErrQuotaHold)
+			})
 			for range 16 { // more than the reserve
 				h.eventually("the rules", drained)
 				h.check(publish("feed/b", 16<<10))
 				h.check(publish("local/a", 16<<10))
 			}
 			h.eventually("the commands", func() bool {
-				return slices.ContainsFunc(h.m.Status(), func(s api.Rule) bool { return s.Name == "relay" && s.Out == 16 })
+				return slices.ContainsFunc(h.m.Status(), func(s api.Rule) bool {
+					return s.Name == "relay" && s.Out == 16
+				})
 			})
 			if err := publish("feed/a", 10); !errors.Is(err, edge.ErrQuotaHold) {
 				t.Errorf("got %v, want the quota", err)
@@ -101,7 +106,12 @@ func TestFullStoreHoldsOnlyThePublishersThatFeedAFullBacklog(t *testing.T) {
 func TestQuotaExemptionEndsAtTheAllowance(t *testing.T) {
 	t.Parallel()
 	const inputs, resultBytes = 500, 2000
-	h := openFull(t, engine.Rule{Name: "r", From: "in", To: "out", Select: `"` + strings.Repeat("x", resultBytes) + `"`})
+	h := openFull(t, engine.Rule{
+		Name:   "r",
+		From:   "in",
+		To:     "out",
+		Select: `"` + strings.Repeat("x", resultBytes) + `"`,
+	})
 	h.publish("in", slices.Repeat([]string{"1"}, inputs)...)
 	h.m.Start(h.broker)
 	h.inState(api.Held)
@@ -126,7 +136,8 @@ func TestTopicQuotaDoesNotHoldARule(t *testing.T) {
 			t.Parallel()
 			h := openRouted(t, 1<<28, rule)
 			for range inputs {
-				h.check(h.tryPublish("in", &pulsarpb.MessageMetadata{PartitionKey: new("feed/a")}, []byte(strings.Repeat("x", 16<<10)), nil))
+				h.check(h.tryPublish("in", &pulsarpb.MessageMetadata{PartitionKey: new("feed/a")},
+					[]byte(strings.Repeat("x", 16<<10)), nil))
 			}
 			for _, name := range []string{"in", "full"} {
 				h.setQuota(name, &catalog.BacklogQuota{Size: fullQuota, Policy: catalog.QuotaHold})
@@ -145,7 +156,8 @@ func TestTopicQuotaDoesNotHoldARule(t *testing.T) {
 func (h *harness) fillDisk() {
 	h.store.free.Store(new(int64(fullQuota / 8)))
 	h.eventually("a refusal", func() bool {
-		return errors.Is(h.tryPublish("full", &pulsarpb.MessageMetadata{}, make([]byte, 16<<10), nil), edge.ErrQuotaHold)
+		return errors.Is(h.tryPublish("full", &pulsarpb.MessageMetadata{}, make([]byte, 16<<10), nil),
+			edge.ErrQuotaHold)
 	})
 }
 
@@ -164,7 +176,8 @@ func TestRuleFinishesItsInputOnAFullDisk(t *testing.T) {
 			h.open()
 			h.publish("out", "a backlog")
 			publish := func(key string) error {
-				return h.tryPublish("in", &pulsarpb.MessageMetadata{PartitionKey: &key}, []byte(strings.Repeat("x", 16<<10)), nil)
+				return h.tryPublish("in", &pulsarpb.MessageMetadata{PartitionKey: &key},
+					[]byte(strings.Repeat("x", 16<<10)), nil)
 			}
 			for range c.inputs {
 				h.check(publish("feed/a"))
@@ -194,7 +207,8 @@ func TestExemptionOnAFullDiskIsLimited(t *testing.T) {
 	}
 }
 
-// openNearlyFull returns a harness whose store drops the oldest messages, and has a backlog of three quarters of its quota.
+// openNearlyFull returns a harness whose store drops the oldest messages, and has a backlog of three quarters of its
+// quota.
 func openNearlyFull(t *testing.T) *harness {
 	h := newHarness(t)
 	h.storeOptions.Quota = fullQuota
@@ -218,7 +232,8 @@ func TestRuleDisplacesNoBacklog(t *testing.T) {
 			}
 			publish := func(n int) {
 				for range n {
-					h.check(h.tryPublish("in", &pulsarpb.MessageMetadata{PartitionKey: new("other/a")}, make([]byte, 8<<10), nil))
+					h.check(h.tryPublish("in", &pulsarpb.MessageMetadata{PartitionKey: new("other/a")},
+						make([]byte, 8<<10), nil))
 					if !isNew {
 						h.status("the rule", func(s api.Rule) bool { return s.Backlog == 0 })
 					}
@@ -232,7 +247,8 @@ func TestRuleDisplacesNoBacklog(t *testing.T) {
 				h.inState(api.Held)
 			}
 			if h.broker.Stats().Dropped > 0 || h.topic("in").Retention().BacklogBytes() > fullQuota/4 {
-				t.Errorf("the rule has a backlog of %d bytes, and %d entries were dropped", h.topic("in").Retention().BacklogBytes(), h.broker.Stats().Dropped)
+				t.Errorf("the rule has a backlog of %d bytes, and %d entries were dropped",
+					h.topic("in").Retention().BacklogBytes(), h.broker.Stats().Dropped)
 			}
 		})
 	}

@@ -62,7 +62,8 @@ func (h *harness) attributes(name string) (all []string) {
 	return all
 }
 
-// The cases are the rule columns of the table in docs/concepts/message-fidelity.md. The rules read them after ten seconds.
+// The cases are the rule columns of the table in docs/concepts/message-fidelity.md. The rules read them after ten
+// seconds.
 func TestAttributesThroughRules(t *testing.T) {
 	t.Parallel()
 	at := func(seconds int64) int64 { return start.UnixMilli() + 1000*seconds }
@@ -81,13 +82,27 @@ func TestAttributesThroughRules(t *testing.T) {
 		{"local", &metadata{ReplicateTo: []string{"__local__"}}, nil, "clusters=[__local__]", "clusters=[__local__]"},
 		{"clusters", &metadata{ReplicateTo: []string{"a", "b"}}, nil, "clusters=[a b]", "clusters=[a b]"},
 		{"delay", &metadata{DeliverAtTime: new(at(900))}, nil, "deliver=900", "deliver=900"},
-		{"expiry", &metadata{Properties: properties("mqtt.expiry", "5")}, nil, "mqtt.expiry=5 mqtt.expiry_start=0", "mqtt.expiry=5"},
-		{"expiry after a hop", &metadata{Properties: properties("mqtt.expiry", "5", "mqtt.expiry_start", fmt.Sprint(at(-7)))}, nil,
-			"mqtt.expiry=5 mqtt.expiry_start=-7", "mqtt.expiry=5"},
-		{"expiry in the cloud", &metadata{Properties: properties("mqtt.expiry", "5")}, fromCloud, "mqtt.expiry=5 mqtt.expiry_start=-30", "mqtt.expiry=5"},
+		{
+			"expiry", &metadata{Properties: properties("mqtt.expiry", "5")}, nil,
+			"mqtt.expiry=5 mqtt.expiry_start=0", "mqtt.expiry=5",
+		},
+		{
+			"expiry after a hop",
+			&metadata{Properties: properties("mqtt.expiry", "5", "mqtt.expiry_start", fmt.Sprint(at(-7)))},
+			nil,
+			"mqtt.expiry=5 mqtt.expiry_start=-7",
+			"mqtt.expiry=5",
+		},
+		{
+			"expiry in the cloud", &metadata{Properties: properties("mqtt.expiry", "5")}, fromCloud,
+			"mqtt.expiry=5 mqtt.expiry_start=-30", "mqtt.expiry=5",
+		},
 		{"downlink", &metadata{}, fromCloud, "", ""},
 		{"key", &metadata{PartitionKey: new("k")}, nil, "key=k", "key=k"},
-		{"binary key", &metadata{PartitionKey: new("AAE="), PartitionKeyB64Encoded: new(true)}, nil, "key=AAE= binary", "key=AAE= binary"},
+		{
+			"binary key", &metadata{PartitionKey: new("AAE="), PartitionKeyB64Encoded: new(true)}, nil,
+			"key=AAE= binary", "key=AAE= binary",
+		},
 		{"ordering key", &metadata{OrderingKey: []byte("o")}, nil, "order=o", ""},
 		{"event time", &metadata{EventTime: new(uint64(at(-3)))}, nil, "event=-3", ""},
 		{"headers", &metadata{Properties: properties("z", "1", "a", "2", "z", "3")}, nil, "z=1 a=2 z=3", "a=2 z=3"},
@@ -113,8 +128,13 @@ func TestAttributesThroughRules(t *testing.T) {
 	h.start()
 	h.advance(2 * time.Minute)
 	for i, c := range cases {
-		for path, want := range map[string]string{"filter": c.copied, "deadband": c.copied, "rejected": c.copied, "window": c.window,
-			"select": strings.TrimPrefix(c.copied, "null")} {
+		for path, want := range map[string]string{
+			"filter":   c.copied,
+			"deadband": c.copied,
+			"rejected": c.copied,
+			"window":   c.window,
+			"select":   strings.TrimPrefix(c.copied, "null"),
+		} {
 			name := fmt.Sprint(path, 100+i)
 			h.eventually("a message in "+name, func() bool { return len(h.payloads(name)) > 0 })
 			got := h.attributes(name)[0]
@@ -130,7 +150,12 @@ func TestAttributesThroughRules(t *testing.T) {
 
 func TestLocalMessagesShareNoStateWithOthers(t *testing.T) {
 	t.Parallel()
-	h := startHarness(t, sums, engine.Rule{Name: "d", From: "in", To: "changes", Deadband: &engine.Deadband{Of: "value", Change: 500}})
+	h := startHarness(t, sums, engine.Rule{
+		Name:     "d",
+		From:     "in",
+		To:       "changes",
+		Deadband: &engine.Deadband{Of: "value", Change: 500},
+	})
 	for _, payload := range []string{"100", "1", "200", "2"} {
 		meta := &metadata{PartitionKey: new("k\xff")}
 		if len(payload) > 1 {
@@ -167,12 +192,21 @@ func TestMessagesThatAreNotSelectedAreNotRejected(t *testing.T) {
 	t.Parallel()
 	encrypted := []*pulsarpb.EncryptionKeys{{Key: new("k"), Value: []byte("v")}}
 	conditions := []string{
-		`key startsWith "home/" && value > 0`, `!(key != "home/a" || text == "")`, `key == "home/a" ? 0 < value < 9 : false`,
-		`key == "home/a" && properties.x == nil && (value ?? 0) > 0`, `properties.x == nil && key == "home/a" && value > 0`,
+		`key startsWith "home/" && value > 0`,
+		`!(key != "home/a" || text == "")`,
+		`key == "home/a" ? 0 < value < 9 : false`,
+		`key == "home/a" && properties.x == nil && (value ?? 0) > 0`,
+		`properties.x == nil && key == "home/a" && value > 0`,
 	}
 	var all []engine.Rule
 	for i, where := range conditions {
-		all = append(all, engine.Rule{Name: fmt.Sprint(i), From: "in", To: fmt.Sprint("out", i), Errors: fmt.Sprint("bad", i), Where: where})
+		all = append(all, engine.Rule{
+			Name:   fmt.Sprint(i),
+			From:   "in",
+			To:     fmt.Sprint("out", i),
+			Errors: fmt.Sprint("bad", i),
+			Where:  where,
+		})
 	}
 	h := startHarness(t, all...)
 	for _, m := range []struct {
@@ -187,7 +221,10 @@ func TestMessagesThatAreNotSelectedAreNotRejected(t *testing.T) {
 		{&metadata{EncryptionKeys: encrypted, NumMessagesInBatch: new(int32(1))}, "1"},
 		{&metadata{Uuid: new("u"), ChunkId: new(int32(0)), NumChunksFromMsg: new(int32(2))}, "1"},
 		{&metadata{Compression: pulsarpb.CompressionType_ZSTD.Enum(), UncompressedSize: new(uint32(9))}, "1"},
-		{&metadata{EncryptionKeys: encrypted, NumMessagesInBatch: new(int32(2))}, "the keys of a batch are encrypted too"},
+		{
+			&metadata{EncryptionKeys: encrypted, NumMessagesInBatch: new(int32(2))},
+			"the keys of a batch are encrypted too",
+		},
 	} {
 		m.meta.PartitionKey = new("cam/snapshot")
 		h.check(h.tryPublish("in", m.meta, []byte(m.payload), nil))
@@ -205,15 +242,33 @@ func TestRuleSetsTheRetainFlagOfResultsOnly(t *testing.T) {
 	h := startHarness(t,
 		engine.Rule{Name: "on", From: "in", To: "on", Retain: new(true)},
 		engine.Rule{Name: "off", From: "in", To: "off", Retain: new(false)},
-		engine.Rule{Name: "window", From: "in", To: "window", Retain: new(false), Window: &engine.Window{Every: time.Minute}},
-		engine.Rule{Name: "rejected", From: "in", To: "none", Errors: "rejected", Where: "value.x > 0", Retain: new(false)})
+		engine.Rule{
+			Name:   "window",
+			From:   "in",
+			To:     "window",
+			Retain: new(false),
+			Window: &engine.Window{Every: time.Minute},
+		},
+		engine.Rule{
+			Name:   "rejected",
+			From:   "in",
+			To:     "none",
+			Errors: "rejected",
+			Where:  "value.x > 0",
+			Retain: new(false),
+		})
 	h.check(h.tryPublish("in", &metadata{Properties: properties("mqtt.retain", "1", "a", "b")}, []byte("1"), nil))
 	h.check(h.tryPublish("in", &metadata{}, []byte("2"), nil))
 	h.eventually("the window", func() bool { return h.m.Status()[2].In == 2 })
 	h.advance(2 * time.Minute)
 	for name, want := range map[string]string{
-		"on": `["a=b mqtt.retain=1" "mqtt.retain=1"]`, "off": `["a=b" ""]`, "window": `["event=0 a=b"]`, "rejected": `["mqtt.retain=1 a=b" ""]`,
+		"on":       `["a=b mqtt.retain=1" "mqtt.retain=1"]`,
+		"off":      `["a=b" ""]`,
+		"window":   `["event=0 a=b"]`,
+		"rejected": `["mqtt.retain=1 a=b" ""]`,
 	} {
-		h.eventually(want+" in "+name, func() bool { return len(h.payloads(name)) > 0 && fmt.Sprintf("%q", h.attributes(name)) == want })
+		h.eventually(want+" in "+name, func() bool {
+			return len(h.payloads(name)) > 0 && fmt.Sprintf("%q", h.attributes(name)) == want
+		})
 	}
 }

@@ -99,7 +99,8 @@ func (k *sink) countRepeated(n int64) {
 		return
 	}
 	if k.counters.Load().Repeated == 0 {
-		k.log.Info("a rule continues with the input and the open windows of a restored or repaired store; the original may have sent the same results")
+		k.log.Info(
+			"a rule continues with the input and the open windows of a restored or repaired store; the original may have sent the same results")
 	}
 	k.counters.Update(func(total *api.Rule) { total.Repeated += n })
 }
@@ -109,7 +110,8 @@ var errBadCheckpoint = errors.New("cannot read the checkpoint")
 // skipReplay gives up a replay, if there is one.
 func (k *sink) skipReplay(reason string) error {
 	if k.engine.Replaying() {
-		k.log.Error("a rule cannot replay its input after a crash; outputs since its last checkpoint may be repeated", "reason", reason)
+		k.log.Error("a rule cannot replay its input after a crash; outputs since its last checkpoint may be repeated",
+			"reason", reason)
 	}
 	return k.engine.SkipReplay(k)
 }
@@ -267,7 +269,8 @@ func (k *sink) updateStreaks(at stage, out *engine.Output) {
 func (k *sink) noteRejection(reason string) {
 	k.counters.Update(func(total *api.Rule) { total.LastRejection = reason })
 	k.counters.rejectionLog.Do(func() {
-		k.log.Info("rule rejected a message; further rejections are logged once a minute", "reason", reason, "copied_to", k.Outboxes[rejections].Topic.String())
+		k.log.Info("rule rejected a message; further rejections are logged once a minute",
+			"reason", reason, "copied_to", k.Outboxes[rejections].Topic.String())
 	})
 }
 
@@ -285,7 +288,8 @@ func (w *worker) restore(attachment []byte) error {
 			e, err = engine.Restore(saved, w.rule.program)
 		}
 		if err != nil {
-			return fmt.Errorf("%w: %w; to start the rule anew, remove it, reload, and add it again", errBadCheckpoint, err)
+			return fmt.Errorf("%w: %w; to start the rule anew, remove it, reload, and add it again",
+				errBadCheckpoint, err)
 		}
 	}
 	for s := range numStreams {

@@ -60,7 +60,11 @@ func ruleValue(r *engine.Rule) setting.Value {
 			mqtt. It can contain {key}, the key of the result.`},
 		{Path: "where", Value: expression(&r.Where),
 			Help: `A condition. Messages for which it is false are dropped. Default: all pass.`},
-		{Path: "key", Value: expression(&r.Key), Help: `The key of the state and of the result. Default: the message's key.`},
+		{
+			Path:  "key",
+			Value: expression(&r.Key),
+			Help:  `The key of the state and of the result. Default: the message's key.`,
+		},
 		{Path: "deadband", Value: setting.Optional(&r.Deadband, deadbandValue),
 			Help: `{of, change, heartbeat} passes a key's first message, then each whose number of is at least change
 			away from the last one passed, or that arrives heartbeat after it (default: never). Without change, of can be
@@ -75,8 +79,12 @@ func ruleValue(r *engine.Rule) setting.Value {
 			Help: `true writes a string that select gives as it is, without JSON's quotes.`},
 		{Path: "retain", Value: setting.Optional(&r.Retain, setting.Bool),
 			Help: `The MQTT retain flag of the results. Default: that of the message, or of a window's first message.`},
-		{Path: "max_keys", Value: setting.Int(&r.MaxKeys, 1, engine.MaxKeys), Default: strconv.Itoa(engine.DefaultMaxKeys),
-			Help: `Maximum number of keys with state for each source, at most 10000.`},
+		{
+			Path:    "max_keys",
+			Value:   setting.Int(&r.MaxKeys, 1, engine.MaxKeys),
+			Default: strconv.Itoa(engine.DefaultMaxKeys),
+			Help:    `Maximum number of keys with state for each source, at most 10000.`,
+		},
 		{Path: "errors", Value: setting.NonEmpty(&r.Errors, "a topic template"), Default: DefaultErrors,
 			Help: `The local topic for messages that cannot be evaluated, with the placeholders of to.`},
 	})
@@ -95,7 +103,11 @@ func windowValue(w *engine.Window) setting.Value {
 		{Path: "every", Value: setting.Duration(&w.Every, 0, setting.MaxAge), Required: true},
 		{Path: "of", Value: setting.Map(&w.Of, "a mapping of names to expressions", expression)},
 		{Path: "time", Value: expression(&w.Time)},
-		{Path: "grace", Value: setting.Duration(&w.Grace, 0, setting.MaxAge), Default: units.FormatDuration(engine.DefaultGrace)},
+		{
+			Path:    "grace",
+			Value:   setting.Duration(&w.Grace, 0, setting.MaxAge),
+			Default: units.FormatDuration(engine.DefaultGrace),
+		},
 	})
 }
 
@@ -158,7 +170,8 @@ func (c *Component) describeHolder(h broker.Holder) string {
 		return ""
 	case c.manager.SystemSubscription(h.Largest, h.Name).Active:
 		return component.DescribeBacklog(h, "Rule "+c.manager.Name(id),
-			"see wayside rules list; to discard it, remove the rule, run wayside reload and run "+component.DeleteCommand(h, true))
+			"see wayside rules list; to discard it, remove the rule, run wayside reload and run "+
+				component.DeleteCommand(h, true))
 	}
 	return component.DescribeBacklog(h, "The removed rule "+id, "run "+component.DeleteCommand(h, true))
 }
@@ -250,7 +263,8 @@ func statusProblems(all []api.Rule) (problems edge.Problems) {
 	problems.AddIncident("rule_rejected", edge.SeverityInfo, rejected, "message",
 		"rejected by rules and copied to their error topics, including by rule "+example+"; see wayside rules list")
 	problems.AddLoss("rule_input_lost", edge.SeverityError, dropped, "message",
-		fmt.Sprintf("dropped before a rule had processed the input, including for rule %s; the log has the cause", mostDropped.Name))
+		fmt.Sprintf("dropped before a rule had processed the input, including for rule %s; the log has the cause",
+			mostDropped.Name))
 	problems.AddIncident("rule_results_repeated", edge.SeverityInfo, repeated, "result",
 		"of rules, from the backlog or the open windows of a restored or repaired store, may reach the cloud twice")
 	return problems

@@ -26,7 +26,9 @@ func assignIDs(all, former []*rule) {
 		renamed.Name = r.Name
 		return r.Equal(renamed)
 	}
-	for _, continues := range []func(r, old *rule) bool{func(r, old *rule) bool { return r.Equal(old.Rule) }, sameSteps, sameName} {
+	for _, continues := range []func(r, old *rule) bool{
+		func(r, old *rule) bool { return r.Equal(old.Rule) }, sameSteps, sameName,
+	} {
 		for _, r := range all {
 			for _, old := range former {
 				if r.id == "" && continues(r, old) && !hasID(all, old.id) {
@@ -63,13 +65,19 @@ func (m *Manager) Effects(rules []engine.Rule, topics []edge.TopicName) (effects
 	for _, r := range all {
 		old := withID(former, r.id)
 		if old != nil {
-			note(r.Name != old.Name, "rule %s is now named %s; it keeps its position, its state and the subscription %s", old.Name, r.Name, r.subscription())
+			note(r.Name != old.Name,
+				"rule %s is now named %s; it keeps its position, its state and the subscription %s",
+				old.Name, r.Name, r.subscription())
 			note((old.Window != nil || old.Deadband != nil) && !r.SameState(old.Rule),
 				"rule %s keeps its position, but its open windows close early and its deadbands start again", r.Name)
-			note(r.To != old.To, "rule %s writes the results of its backlog and of new messages to %s; earlier results stay in %s", r.Name, r.To, old.To)
+			note(r.To != old.To,
+				"rule %s writes the results of its backlog and of new messages to %s; earlier results stay in %s",
+				r.Name, r.To, old.To)
 			reshapes := r.Select != old.Select || r.Raw != old.Raw || !reflect.DeepEqual(r.Retain, old.Retain)
-			note(r.MQTT != old.MQTT || r.ToMQTT != old.ToMQTT || r.Where != old.Where || (reshapes && r.SameState(old.Rule)),
-				"rule %s applies its new expressions to its backlog and to new messages, not to those that it has processed", r.Name)
+			note(r.MQTT != old.MQTT || r.ToMQTT != old.ToMQTT || r.Where != old.Where ||
+				(reshapes && r.SameState(old.Rule)),
+				"rule %s applies its new expressions to its backlog and to new messages, not to those that it has processed",
+				r.Name)
 		}
 		gained := sourcesOnlyOf(r, old, topics)
 		note(gained != "", "rule %s starts to read %s, including older stored messages; "+
@@ -92,7 +100,9 @@ func withID(all []*rule, id string) *rule {
 
 // sourcesOnlyOf describes the topics that r reads and other, which may be nil, does not. It returns "" for none.
 func sourcesOnlyOf(r, other *rule, topics []edge.TopicName) string {
-	topics = slices.DeleteFunc(slices.Clone(topics), func(name edge.TopicName) bool { return !r.matches(name) || (other != nil && other.matches(name)) })
+	topics = slices.DeleteFunc(slices.Clone(topics), func(name edge.TopicName) bool {
+		return !r.matches(name) || (other != nil && other.matches(name))
+	})
 	switch {
 	case len(topics) == 0:
 		return ""

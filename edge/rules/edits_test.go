@@ -20,13 +20,19 @@ func with(r engine.Rule, name, from string) engine.Rule {
 }
 
 func (h *harness) ruleSubscriptions(source string) []string {
-	return slices.DeleteFunc(h.topic(source).Subscriptions().Names(), func(name string) bool { return !strings.HasPrefix(name, api.SubscriptionPrefix) })
+	return slices.DeleteFunc(h.topic(source).Subscriptions().Names(), func(name string) bool {
+		return !strings.HasPrefix(name, api.SubscriptionPrefix)
+	})
 }
 
 // eachWayToEdit runs a test with a function that applies rules by a reload, a restart or after a crash.
 // The topic "in" keeps all its messages.
 func eachWayToEdit(t *testing.T, first []engine.Rule, test func(h *harness, edit func(...engine.Rule))) {
-	for name, stop := range map[string]func(*harness){"reload": nil, "restart": (*harness).stop, "crash": (*harness).crash} {
+	for name, stop := range map[string]func(*harness){
+		"reload":  nil,
+		"restart": (*harness).stop,
+		"crash":   (*harness).crash,
+	} {
 		t.Run(name, func(t *testing.T) {
 			h := startHarness(t, first...)
 			h.check(h.topic("in").Subscriptions().Create(t.Context(), "keep", edge.Earliest))
@@ -57,8 +63,12 @@ func TestEditsNeitherRepeatNorSkipInput(t *testing.T) {
 		"split, merge":      {{wide}, {with(copyAll, "r", "in2"), with(copyAll, "s", "in")}, {wide}},
 		"reorder":           {{copyAll, other}, {other, copyAll}, {copyAll}},
 		"swap names":        {{copyAll, other}, {with(copyAll, "o", "in"), with(other, "r", "in")}, {copyAll}},
-		"reuse the name":    {{copyAll}, {with(copyAll, "s", "in"), with(other, "r", "in")}, {with(copyAll, "s", "in")}},
-		"where, select":     {{copyAll}, {positive}, {{Name: "r", From: "in", To: "out", Select: "value"}}},
+		"reuse the name": {
+			{copyAll},
+			{with(copyAll, "s", "in"), with(other, "r", "in")},
+			{with(copyAll, "s", "in")},
+		},
+		"where, select": {{copyAll}, {positive}, {{Name: "r", From: "in", To: "out", Select: "value"}}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -207,11 +217,13 @@ func TestHeldRuleCollectsNothingOnATopicThatItNoLongerReads(t *testing.T) {
 	h.inState(api.Held)
 	h.reload(with(copyAll, "r", "in2"))
 	h.eventually("the suspension", func() bool {
-		return edge.CursorEnd(h.topic("in").Subscriptions().SystemCursors(subscription)[subscription].Properties) != edge.Latest
+		return edge.CursorEnd(h.topic("in").Subscriptions().SystemCursors(subscription)[subscription].Properties) !=
+			edge.Latest
 	})
 	h.publish("in", "2")
 	s := h.inState(api.Held)
-	if s.Sources != 0 || !strings.Contains(s.Reason, "subscriptions delete --force persistent://public/default/in "+subscription) {
+	if s.Sources != 0 ||
+		!strings.Contains(s.Reason, "subscriptions delete --force persistent://public/default/in "+subscription) {
 		t.Errorf("status %+v", s)
 	}
 	h.setFull("out", false)
@@ -253,8 +265,14 @@ func TestEffects(t *testing.T) {
 		{[]engine.Rule{wide}, nil},
 		{[]engine.Rule{with(sums, "s", "i*")}, []string{"rule r is now named s"}},
 		{nil, []string{"rule r no longer reads persistent://public/default/in and 1 more"}},
-		{[]engine.Rule{changed}, []string{"rule r keeps its position", "to other", "rule r no longer reads persistent://public/default/in:"}},
-		{[]engine.Rule{wide, {Name: "n", From: "in2", To: "new"}}, []string{"rule n starts to read persistent://public/default/in2"}},
+		{
+			[]engine.Rule{changed},
+			[]string{"rule r keeps its position", "to other", "rule r no longer reads persistent://public/default/in:"},
+		},
+		{
+			[]engine.Rule{wide, {Name: "n", From: "in2", To: "new"}},
+			[]string{"rule n starts to read persistent://public/default/in2"},
+		},
 	} {
 		got, err := h.m.Effects(c.rules, h.broker.Names(""))
 		if h.check(err); !slices.EqualFunc(got, c.want, strings.Contains) {

@@ -28,7 +28,8 @@ import (
 	"wayside/wire/pulsarpb"
 )
 
-// TestMain runs more tests at once than there are CPUs, because most of their time is spent waiting. -parallel overrides that.
+// TestMain runs more tests at once than there are CPUs, because most of their time is spent waiting. -parallel
+// overrides that.
 func TestMain(m *testing.M) {
 	flag.Set("test.parallel", "8")
 	edgetest.PreferMemoryForTempFiles()
@@ -58,7 +59,12 @@ func newHarness(t *testing.T, rules ...engine.Rule) *harness {
 	h.storeOptions.Path = t.TempDir()
 	h.storeOptions.JournalBytes = 1 << 20
 	h.storeOptions.Quota = 64 << 20 // with the default, each store preallocates 19 MiB
-	h.options = Options{Rules: rules, Logger: slog.New(slog.NewTextHandler(&h.log, nil)), CheckpointInterval: time.Hour, RetryInterval: 20 * time.Millisecond}
+	h.options = Options{
+		Rules:              rules,
+		Logger:             slog.New(slog.NewTextHandler(&h.log, nil)),
+		CheckpointInterval: time.Hour,
+		RetryInterval:      20 * time.Millisecond,
+	}
 	h.up.Store(1000)
 	h.setClock(start)
 	t.Cleanup(func() {
@@ -168,7 +174,9 @@ func (h *harness) topic(name string) *topic.Topic {
 }
 
 // tryPublish stores one entry. adjust may be nil.
-func (h *harness) tryPublish(name string, meta *pulsarpb.MessageMetadata, payload []byte, adjust func(*edge.EntryMetadata)) error {
+func (h *harness) tryPublish(
+	name string, meta *pulsarpb.MessageMetadata, payload []byte, adjust func(*edge.EntryMetadata),
+) error {
 	h.Helper()
 	p, err := inproc.NewProducer(h.Context(), h.broker, h.topic(name), edge.ProducerOptions{}, inproc.Peer{})
 	if err != nil {
@@ -279,7 +287,9 @@ func (h *harness) status(what string, done func(api.Rule) bool) (s api.Rule) {
 // processed waits until the first rule has read n messages since the start, and is idle.
 func (h *harness) processed(n int64) api.Rule {
 	h.Helper()
-	h.status(fmt.Sprint(n, " inputs"), func(s api.Rule) bool { return s.In >= n && s.Backlog == 0 && s.State == api.Running })
+	h.status(fmt.Sprint(n, " inputs"), func(s api.Rule) bool {
+		return s.In >= n && s.Backlog == 0 && s.State == api.Running
+	})
 	return h.m.Status()[0]
 }
 

@@ -22,7 +22,13 @@ import (
 var (
 	copyAll  = engine.Rule{Name: "r", From: "in", To: "out"}
 	positive = engine.Rule{Name: "r", From: "in", To: "out", Where: "value > 0"}
-	sums     = engine.Rule{Name: "r", From: "in", To: "out", Select: "value.x.sum", Window: &engine.Window{Every: time.Minute, Of: map[string]string{"x": "value"}}}
+	sums     = engine.Rule{
+		Name:   "r",
+		From:   "in",
+		To:     "out",
+		Select: "value.x.sum",
+		Window: &engine.Window{Every: time.Minute, Of: map[string]string{"x": "value"}},
+	}
 )
 
 func TestFilterCountsAndCopiesRejections(t *testing.T) {
@@ -32,8 +38,19 @@ func TestFilterCountsAndCopiesRejections(t *testing.T) {
 	h.expect("out", "1", "3")
 	h.expect("wayside.rejected", "oops")
 	want := api.Rule{
-		Name: "r", From: "in", To: "out", Errors: DefaultErrors, State: api.Running, Sources: 1, Steps: "where: " + positive.Where,
-		In: 4, Out: 2, BytesIn: 9, BytesOut: 2, Rejected: 1, LastRejection: "not JSON",
+		Name:          "r",
+		From:          "in",
+		To:            "out",
+		Errors:        DefaultErrors,
+		State:         api.Running,
+		Sources:       1,
+		Steps:         "where: " + positive.Where,
+		In:            4,
+		Out:           2,
+		BytesIn:       9,
+		BytesOut:      2,
+		Rejected:      1,
+		LastRejection: "not JSON",
 	}
 	if got := h.processed(4); got != want {
 		t.Errorf("status %+v, want %+v", got, want)
@@ -49,7 +66,12 @@ func TestFilterCountsAndCopiesRejections(t *testing.T) {
 
 func TestEachMatchingTopicAndPartitionIsASource(t *testing.T) {
 	t.Parallel()
-	h := startHarness(t, engine.Rule{Name: "r", From: "*.in", To: "{1}.out", Deadband: &engine.Deadband{Of: "value", Change: 5}})
+	h := startHarness(t, engine.Rule{
+		Name:     "r",
+		From:     "*.in",
+		To:       "{1}.out",
+		Deadband: &engine.Deadband{Of: "value", Change: 5},
+	})
 	h.check(h.broker.CreatePartitions(t.Context(), h.name("p.in"), 2))
 	h.publish("wayside.in", "1")
 	h.publish("a.in", "1", "2")
@@ -67,8 +89,11 @@ func TestCopiesKeepTheirMetadata(t *testing.T) {
 	t.Parallel()
 	h := startHarness(t, copyAll)
 	h.check(h.tryPublish("in", &pulsarpb.MessageMetadata{
-		PartitionKey: new("AAE="), PartitionKeyB64Encoded: new(true), OrderingKey: []byte{0xff}, EventTime: new(uint64(42)),
-		Properties: []*pulsarpb.KeyValue{{Key: new("unit"), Value: new("\xffC")}},
+		PartitionKey:           new("AAE="),
+		PartitionKeyB64Encoded: new(true),
+		OrderingKey:            []byte{0xff},
+		EventTime:              new(uint64(42)),
+		Properties:             []*pulsarpb.KeyValue{{Key: new("unit"), Value: new("\xffC")}},
 	}, []byte{0, 1}, nil))
 	h.check(h.tryPublish("in", &pulsarpb.MessageMetadata{PartitionKey: new("k"), NullValue: new(true)}, nil, nil))
 	meta, data := batchOf("a", "")
@@ -83,7 +108,8 @@ func TestCopiesKeepTheirMetadata(t *testing.T) {
 	h.expect("out", "\x00\x01", "", "a", "")
 	got := h.read("out")
 	m := got[0]
-	if string(m.Key) != "AAE=" || !m.KeyB64 || string(m.OrderingKey) != "\xff" || m.EventTime != 42 || property(m, "unit") != "\xffC" {
+	if string(m.Key) != "AAE=" || !m.KeyB64 || string(m.OrderingKey) != "\xff" || m.EventTime != 42 ||
+		property(m, "unit") != "\xffC" {
 		t.Errorf("first message %+v", m)
 	}
 	if !got[1].NullValue || string(got[1].Key) != "k" || got[3].NullValue || got[3].HasKey {
@@ -100,7 +126,10 @@ func TestUnreadableAndOversizedMessagesAreRejected(t *testing.T) {
 	h.brokerOptions = func(o *broker.Options) { o.MaxMessageSize = 16 << 10 }
 	h.start()
 	for _, meta := range []*pulsarpb.MessageMetadata{
-		{EncryptionKeys: []*pulsarpb.EncryptionKeys{{Key: new("k"), Value: []byte("v")}}, NumMessagesInBatch: new(int32(3))},
+		{
+			EncryptionKeys:     []*pulsarpb.EncryptionKeys{{Key: new("k"), Value: []byte("v")}},
+			NumMessagesInBatch: new(int32(3)),
+		},
 		{Uuid: new("u"), ChunkId: new(int32(0)), NumChunksFromMsg: new(int32(2))},
 		{Compression: pulsarpb.CompressionType_ZSTD.Enum(), UncompressedSize: new(uint32(9))},
 	} {
@@ -116,8 +145,10 @@ func TestUnreadableAndOversizedMessagesAreRejected(t *testing.T) {
 	for i, m := range got {
 		reason := property(m, engine.ErrorProperty)
 		truncated := property(m, TruncatedProperty) != ""
-		if !strings.HasPrefix(reason, reasons[i]) || truncated != (i >= 3) || len(m.Payload) > 16<<10 || (!truncated && string(m.Payload) != "opaque") {
-			t.Errorf("rejection %d: %q with %d bytes, truncated %t; want %q", i, reason, len(m.Payload), truncated, reasons[i])
+		if !strings.HasPrefix(reason, reasons[i]) || truncated != (i >= 3) || len(m.Payload) > 16<<10 ||
+			(!truncated && string(m.Payload) != "opaque") {
+			t.Errorf("rejection %d: %q with %d bytes, truncated %t; want %q",
+				i, reason, len(m.Payload), truncated, reasons[i])
 		}
 	}
 }

@@ -102,7 +102,12 @@ func New(o Options) (*Manager, error) {
 	o.Logger = cmp.Or(o.Logger, slog.New(slog.DiscardHandler))
 	o.CheckpointInterval = cmp.Or(o.CheckpointInterval, time.Minute)
 	o.RetryInterval = cmp.Or(o.RetryInterval, 5*time.Second)
-	m := &Manager{opts: o, rescan: make(chan struct{}, 1), workers: map[workerKey]*worker{}, counters: map[string]*counters{}}
+	m := &Manager{
+		opts:     o,
+		rescan:   make(chan struct{}, 1),
+		workers:  map[workerKey]*worker{},
+		counters: map[string]*counters{},
+	}
 	all, err := parseAll(o.Rules)
 	if err != nil {
 		return nil, err
@@ -139,7 +144,8 @@ func (m *Manager) loadKnown() error {
 	for _, spec := range specs {
 		r, err := parse(spec.Rule)
 		if err != nil {
-			m.opts.Logger.Warn("a rule of the last run is not valid in this version; if it was removed, delete its subscriptions",
+			m.opts.Logger.Warn(
+				"a rule of the last run is not valid in this version; if it was removed, delete its subscriptions",
 				"rule", spec.Name, "err", err)
 			continue
 		}
@@ -162,7 +168,9 @@ func (m *Manager) replaceLocked(all []*rule) {
 	}
 	assignIDs(all, m.removalsLocked())
 	m.removed = slices.DeleteFunc(m.removed, func(old *removal) bool {
-		return slices.ContainsFunc(all, func(r *rule) bool { return r.id == old.id && r.from == old.from && r.MQTTSources == old.MQTTSources })
+		return slices.ContainsFunc(all, func(r *rule) bool {
+			return r.id == old.id && r.from == old.from && r.MQTTSources == old.MQTTSources
+		})
 	})
 	m.saveKnownLocked(all) // before a subscription can be created
 	m.current.Store(&all)
@@ -197,7 +205,9 @@ func (m *Manager) saveKnownLocked(current []*rule) {
 		err = async.Wait(context.Background(), func(done func(error)) { m.opts.Store.PutValue(keyRules, value, done) })
 	}
 	if err != nil {
-		m.opts.Logger.Warn("failed to save the list of rules; a rule that is removed while the broker is stopped would keep its subscriptions", "err", err)
+		m.opts.Logger.Warn(
+			"failed to save the list of rules; a rule that is removed while the broker is stopped would keep its subscriptions",
+			"err", err)
 		return
 	}
 	m.saved = string(value)
@@ -273,7 +283,8 @@ func (m *Manager) ReactsTo(source edge.TopicName, key string) bool {
 // WritesTo reports whether a rule could write results or rejected messages to a topic. It does not block.
 func (m *Manager) WritesTo(name edge.TopicName) bool {
 	return slices.ContainsFunc(*m.current.Load(), func(r *rule) bool {
-		return r.targets[results].Glob("", &r.from).Contains(name) || r.targets[rejections].Glob("", &r.from).Contains(name)
+		return r.targets[results].Glob("", &r.from).Contains(name) ||
+			r.targets[rejections].Glob("", &r.from).Contains(name)
 	})
 }
 
@@ -284,7 +295,12 @@ func (m *Manager) SystemSubscription(topic edge.TopicName, subscription string) 
 	if !ok {
 		return edge.SystemSubscription{}
 	}
-	return edge.SystemSubscription{Protected: true, TrackGaps: true, Active: m.lookup(workerKey{id, topic}) != nil, Owner: "rule " + m.Name(id)}
+	return edge.SystemSubscription{
+		Protected: true,
+		TrackGaps: true,
+		Active:    m.lookup(workerKey{id, topic}) != nil,
+		Owner:     "rule " + m.Name(id),
+	}
 }
 
 // Name returns the name of the current rule whose subscription ends with id, or else id. It does not block.
@@ -347,7 +363,8 @@ func (m *Manager) retain(deferred []workerKey, known map[workerKey]bool) map[wor
 		case err == nil, errors.Is(err, edge.ErrExists):
 			retained[key] = true
 		case m.run.Err() == nil && !errors.Is(err, edge.ErrUnloaded) && !errors.Is(err, edge.ErrTopicNotFound):
-			m.opts.Logger.Error("failed to create a rule's subscription; retrying", "rule", key.rule, "topic", key.source.String(), "err", err)
+			m.opts.Logger.Error("failed to create a rule's subscription; retrying",
+				"rule", key.rule, "topic", key.source.String(), "err", err)
 		}
 	}
 	return retained

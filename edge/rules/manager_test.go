@@ -124,7 +124,9 @@ func TestRemovedRuleThatIsHeldCanBeDiscarded(t *testing.T) {
 	h.status("advice", func(s api.Rule) bool {
 		return strings.Contains(s.Reason, "subscriptions delete --force persistent://public/default/in "+subscription)
 	})
-	h.eventually("the deletion", func() bool { return h.topic("in").Subscriptions().Delete(t.Context(), subscription, true) == nil })
+	h.eventually("the deletion", func() bool {
+		return h.topic("in").Subscriptions().Delete(t.Context(), subscription, true) == nil
+	})
 	h.logged("its last outputs are lost")
 	h.eventually("no status", func() bool { return len(h.m.Status()) == 0 })
 }
@@ -175,7 +177,9 @@ func TestSourcesWithoutMemoryHaveASubscriptionUntilTheRuleIsRemoved(t *testing.T
 	t.Parallel()
 	h, sources := startWithManySources(t)
 	for _, source := range sources {
-		h.eventually("a subscription in "+source, func() bool { return slices.Contains(h.topic(source).Subscriptions().Names(), subscription) })
+		h.eventually("a subscription in "+source, func() bool {
+			return slices.Contains(h.topic(source).Subscriptions().Names(), subscription)
+		})
 	}
 	h.reload()
 	for _, source := range sources {

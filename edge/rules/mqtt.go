@@ -20,7 +20,8 @@ const keyPlaceholder = "{key}"
 func resolve(r engine.Rule, layout *pattern.Layout) (engine.Rule, error) {
 	switch {
 	case r.From == "" && r.MQTT == "":
-		return r, fieldError("", errors.New("missing from, expected a topic or pattern; or set mqtt to an MQTT topic filter"))
+		return r, fieldError("",
+			errors.New("missing from, expected a topic or pattern; or set mqtt to an MQTT topic filter"))
 	case r.To == "" && r.ToMQTT == "":
 		return r, fieldError("", errors.New("missing to, expected a topic template; or set to_mqtt to an MQTT topic"))
 	case r.From != "" && r.MQTT != "":
@@ -41,7 +42,8 @@ func resolve(r engine.Rule, layout *pattern.Layout) (engine.Rule, error) {
 		return r, nil
 	}
 	if strings.ContainsAny(strings.ReplaceAll(r.ToMQTT, keyPlaceholder, ""), "+#*{}") {
-		return r, fieldError("to_mqtt", fmt.Errorf("%q must be an MQTT topic without wildcards; its only placeholder is {key}", r.ToMQTT))
+		return r, fieldError("to_mqtt",
+			fmt.Errorf("%q must be an MQTT topic without wildcards; its only placeholder is {key}", r.ToMQTT))
 	}
 	to, err := layout.TopicOf(resultNames(&r))
 	if err = cmp.Or(layout.CheckFilters(resultNames(&r)), err); err != nil {

@@ -121,8 +121,12 @@ func (o *outbox) seal() {
 		return
 	}
 	meta := pulsarpb.MessageMetadata{
-		ProducerName: &o.Producer, SequenceId: new(uint64(b.first)), HighestSequenceId: new(uint64(b.last)),
-		PublishTime: new(uint64(o.broker.Clock().Now().Wall)), NumMessagesInBatch: &b.count, UncompressedSize: new(uint32(len(b.data))),
+		ProducerName:       &o.Producer,
+		SequenceId:         new(uint64(b.first)),
+		HighestSequenceId:  new(uint64(b.last)),
+		PublishTime:        new(uint64(o.broker.Clock().Now().Wall)),
+		NumMessagesInBatch: &b.count,
+		UncompressedSize:   new(uint32(len(b.data))),
 	}
 	meta.PartitionKey, meta.PartitionKeyB64Encoded, meta.OrderingKey = b.keys()
 	meta.ReplicateTo = parseClass(b.class).Clusters
@@ -208,14 +212,21 @@ func (o *outbox) connect(ctx context.Context) error {
 	if o.broker.Authorizer().IsInternalTopic(o.Topic) {
 		return errors.New("the topic holds the broker's own records; choose another one")
 	}
-	t, err := o.broker.Open(catalog.WithSystemTopic(ctx), o.Topic, true) // clients that fill the memory must not stop the rule
+	// clients that fill the memory must not stop the rule
+	t, err := o.broker.Open(catalog.WithSystemTopic(ctx), o.Topic, true)
 	if errors.Is(err, edge.ErrNamespaceNotFound) {
 		return fmt.Errorf("%w; list it under namespaces in the configuration", err)
 	} else if err != nil {
 		return err
 	}
 	p := &producer{wake: o.wake}
-	options := edge.ProducerOptions{Name: o.Producer, UserProvided: true, System: true, Deduplicate: true, InputTopic: o.source}
+	options := edge.ProducerOptions{
+		Name:         o.Producer,
+		UserProvided: true,
+		System:       true,
+		Deduplicate:  true,
+		InputTopic:   o.source,
+	}
 	if p.Producer, err = t.AddProducer(ctx, options, p, peer); err == nil {
 		o.producer = p
 	}

@@ -33,7 +33,9 @@ type header struct {
 func newOutput(out *engine.Output, in *input) output {
 	o := inherit(out, in)
 	if out.Retain != nil {
-		o.properties = slices.DeleteFunc(o.properties, func(p *pulsarpb.KeyValue) bool { return p.GetKey() == edge.RetainProperty })
+		o.properties = slices.DeleteFunc(o.properties, func(p *pulsarpb.KeyValue) bool {
+			return p.GetKey() == edge.RetainProperty
+		})
 		if *out.Retain {
 			o.addProperty(edge.RetainProperty, "1")
 		}
@@ -104,7 +106,9 @@ func (o *output) truncate(limit int) {
 		if len(o.class) > limit/4 {
 			o.class = localClass
 		}
-		o.properties = slices.DeleteFunc(o.properties, func(p *pulsarpb.KeyValue) bool { return !describesRejection(p.GetKey()) })
+		o.properties = slices.DeleteFunc(o.properties, func(p *pulsarpb.KeyValue) bool {
+			return !describesRejection(p.GetKey())
+		})
 	}
 	o.addProperty(TruncatedProperty, strconv.Itoa(len(o.payload)))
 	if excess := o.size() - limit; excess > 0 {

@@ -16,7 +16,11 @@ const maxReachable = 1000
 // checkReturns is like [Validate], but also finds loops that lead through the uplink. returns gives the
 // local topics on which the forwarded messages of a topic arrive again. The search starts at the topics
 // in inputs, which are the targets of downlinks, and at one example of each rule's pattern.
-func checkReturns(rules []engine.Rule, inputs []edge.TopicName, returns func(topic edge.TopicName, names filter.List) []edge.TopicName) error {
+func checkReturns(
+	rules []engine.Rule,
+	inputs []edge.TopicName,
+	returns func(topic edge.TopicName, names filter.List) []edge.TopicName,
+) error {
 	all, err := parseAll(rules)
 	if err != nil {
 		return err
@@ -34,8 +38,9 @@ func checkReturns(rules []engine.Rule, inputs []edge.TopicName, returns func(top
 		for _, source := range slices.Concat(inputs, r.mqttSources, []edge.TopicName{exampleTopic(r.From)}) {
 			isGoal := func(f flow) bool { return f.topic == source && r.maySelect(f.names) }
 			if path := findPath(r.targetsOf(flow{topic: source}), isGoal, next, map[flow]bool{}); path != nil {
-				err := fieldError("", fmt.Errorf("the output can return to this rule in a loop through the uplink (%s -> %s): "+
-					"change a target, a route or a downlink", source, strings.Join(path, " -> ")))
+				err := fieldError("",
+					fmt.Errorf("the output can return to this rule in a loop through the uplink (%s -> %s): "+
+						"change a target, a route or a downlink", source, strings.Join(path, " -> ")))
 				err.Rule = i
 				return err
 			}

@@ -69,20 +69,23 @@ func parse(spec engine.Rule) (r *rule, err error) {
 	spec.Errors = cmp.Or(spec.Errors, DefaultErrors)
 	r = &rule{Rule: spec, mqttSources: parseSources(&spec)}
 	if len(r.Name) > maxName || strings.ContainsAny(r.Name, "/ \t\r\n") {
-		return nil, fieldError("name", fmt.Errorf("must have at most %d characters, without white space or slashes", maxName))
+		return nil, fieldError("name", fmt.Errorf("must have at most %d characters, without white space or slashes",
+			maxName))
 	}
 	if r.from, err = pattern.Parse(r.From); err != nil {
 		return nil, fieldError("from", pattern.SuggestKey(err, r.From, "mqtt"))
 	}
 	if r.excludesReserved(r.from.Glob().Local()) {
-		return nil, fieldError("from", fmt.Errorf("a * never matches topics that start with %q: name the topic in full", reservedPrefix))
+		return nil, fieldError("from", fmt.Errorf("a * never matches topics that start with %q: name the topic in full",
+			reservedPrefix))
 	}
 	if namesPartition(r.from.Glob()) {
 		return nil, fieldError("from", fmt.Errorf("%q names a partition; use the name of the topic", r.From))
 	}
 	for s, text := range [numStreams]string{r.To, r.Errors} {
 		if strings.Contains(text, "{edge}") {
-			return nil, fieldError(streamFields[s], errors.New("{edge} is only for cloud topics: use it in the uplink's route"))
+			return nil, fieldError(streamFields[s],
+				errors.New("{edge} is only for cloud topics: use it in the uplink's route"))
 		}
 		if r.targets[s], err = pattern.ParseTemplate(text, &r.from); err != nil {
 			if stream(s) == results {
@@ -91,7 +94,8 @@ func parse(spec engine.Rule) (r *rule, err error) {
 			return nil, fieldError(streamFields[s], err)
 		}
 		if namesPartition(r.targets[s].Glob("", &r.from)) {
-			return nil, fieldError(streamFields[s], fmt.Errorf("%q names a partition; a rule cannot write to a partitioned topic", text))
+			return nil, fieldError(streamFields[s],
+				fmt.Errorf("%q names a partition; a rule cannot write to a partitioned topic", text))
 		}
 	}
 	if r.program, err = engine.Compile(spec); err != nil {
@@ -153,7 +157,8 @@ func checkLoops(all []*rule) error {
 				if r.names(s) != "" {
 					field = "to_mqtt"
 				}
-				err := fieldError(field, fmt.Errorf("the output can return to this rule in a loop (%s -> %s): %s", r.Name, strings.Join(path, " -> "), advice))
+				err := fieldError(field, fmt.Errorf("the output can return to this rule in a loop (%s -> %s): %s",
+					r.Name, strings.Join(path, " -> "), advice))
 				err.Rule = i
 				return err
 			}

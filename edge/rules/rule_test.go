@@ -17,7 +17,9 @@ func TestValidateNamesTheRuleAndField(t *testing.T) {
 		rules       rules
 		field, text string // of the error in the last rule or, for a loop, the first
 	}{
-		"chain":                  {rules: rules{{Name: "a", From: "*-raw", To: "{1}-mid"}, {Name: "b", From: "*-mid", To: "{1}-out"}}},
+		"chain": {
+			rules: rules{{Name: "a", From: "*-raw", To: "{1}-mid"}, {Name: "b", From: "*-mid", To: "{1}-out"}},
+		},
 		"another namespace":      {rules: rules{{Name: "a", From: "*/raw/*", To: "{tenant}/summary/{topic}"}}},
 		"reading rejections":     {rules: rules{ok, {Name: "a", From: "wayside.rejected", To: "b", Errors: "c"}}},
 		"duplicate name":         {rules{ok, ok}, "name", "another rule"},
@@ -31,7 +33,9 @@ func TestValidateNamesTheRuleAndField(t *testing.T) {
 		"expression":             {rules{ok, {Name: "a", From: "a", To: "b", Where: "1 +"}}, "where", ""},
 		"loop through a pattern": {rules{{Name: "a", From: "*", To: "{topic}-1m"}}, "to", "loop (a -> a)"},
 		"loop of two":            {rules{{Name: "a", From: "y", To: "x"}, ok}, "to", "loop (a -> ok -> a)"},
-		"loop through errors":    {rules{ok, {Name: "a", From: "y", To: "z", Errors: "x"}}, "to", "loop (ok -> a -> ok)"},
+		"loop through errors": {
+			rules{ok, {Name: "a", From: "y", To: "z", Errors: "x"}}, "to", "loop (ok -> a -> ok)",
+		},
 		"loop by default errors": {rules{{Name: "a", From: "wayside.rejected", To: "b"}}, "errors", "loop"},
 	} {
 		err := Validate(c.rules)

@@ -167,7 +167,13 @@ func classOf(parsed *wire.Message) string {
 
 func newInput(s *wire.SingleMessage, index uint64, class string) input {
 	in := input{
-		Message:    engine.Message{Key: string(s.Key), Payload: s.Payload, EventTime: s.EventTime, Index: index, Class: class},
+		Message: engine.Message{
+			Key:       string(s.Key),
+			Payload:   s.Payload,
+			EventTime: s.EventTime,
+			Index:     index,
+			Class:     class,
+		},
 		properties: s.Properties, orderingKey: string(s.OrderingKey), binaryKey: s.KeyB64, null: s.NullValue,
 	}
 	if len(s.Properties) > 0 {

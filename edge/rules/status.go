@@ -91,7 +91,13 @@ func (m *Manager) blockedRemovals() (blocked []api.Rule) {
 		listed := slices.ContainsFunc(blocked, sameName) ||
 			slices.ContainsFunc(*m.current.Load(), func(r *rule) bool { return r.id == key.rule || r.Name == key.rule })
 		if p := w.progress.Load(); p.state != api.Running && !listed {
-			blocked = append(blocked, api.Rule{Name: key.rule, From: key.source.String(), Sources: 1, State: p.state, Reason: removalReason(key, p)})
+			blocked = append(blocked, api.Rule{
+				Name:    key.rule,
+				From:    key.source.String(),
+				Sources: 1,
+				State:   p.state,
+				Reason:  removalReason(key, p),
+			})
 		}
 	}
 	slices.SortFunc(blocked, func(a, b api.Rule) int { return cmp.Compare(a.Name, b.Name) })
@@ -100,7 +106,8 @@ func (m *Manager) blockedRemovals() (blocked []api.Rule) {
 
 func removalReason(key workerKey, p *progress) string {
 	return fmt.Sprintf("it was removed from a topic, but cannot store its last outputs: %s; to discard them, run %s",
-		p.reason, edge.CommandLine("wayside subscriptions delete --force", key.source.String(), api.SubscriptionPrefix+key.rule))
+		p.reason, edge.CommandLine("wayside subscriptions delete --force", key.source.String(),
+			api.SubscriptionPrefix+key.rule))
 }
 
 func (m *Manager) status(r *rule) api.Rule {
@@ -168,7 +175,8 @@ func (r *rule) steps() string {
 		add("deadband", fmt.Sprintf("%s changes by %v", d.Of, d.Change))
 	}
 	if w := r.Window; w != nil {
-		add("window", fmt.Sprintf("%s every %s", strings.Join(slices.Sorted(maps.Keys(w.Of)), ", "), units.FormatDuration(w.Every)))
+		add("window", fmt.Sprintf("%s every %s",
+			strings.Join(slices.Sorted(maps.Keys(w.Of)), ", "), units.FormatDuration(w.Every)))
 	}
 	add("select", r.Select)
 	return strings.Join(lines, "\n")

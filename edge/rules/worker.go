@@ -46,9 +46,10 @@ var (
 type phase int
 
 const (
-	phaseActive        phase = iota
-	phaseRemoved             // no current rule with its ID reads the source; it finishes the backlog, unless the rule returns
-	phaseSourceDeleted       // it only has to publish its last outputs
+	phaseActive phase = iota
+	// no current rule with its ID reads the source; it finishes the backlog, unless the rule returns
+	phaseRemoved
+	phaseSourceDeleted // it only has to publish its last outputs
 )
 
 // worker runs one rule on one source: it passes the messages of its subscription to the engine, whose outputs and
@@ -114,7 +115,8 @@ func (w *worker) run() {
 		// Unloading, seeking and deleting close clients. That is no fault if the next attempt succeeds.
 		if errors.Is(err, errPredecessor) { // that rule reports it if it is held
 			w.report(nil)
-		} else if transient := errors.Is(err, edge.ErrUnloaded) || errors.Is(err, edge.ErrClosed); !transient || w.backoff > 4*minBackoff {
+		} else if transient := errors.Is(err, edge.ErrUnloaded) || errors.Is(err, edge.ErrClosed); !transient ||
+			w.backoff > 4*minBackoff {
 			w.report(err)
 		}
 		w.backoff = min(max(2*w.backoff, minBackoff), w.m.opts.RetryInterval)
@@ -362,7 +364,8 @@ func (w *worker) complete(in *input, meta *edge.EntryMetadata, arrival int64) {
 	if meta.DeliverAt != 0 && w.m.broker.Options().RelativeDelays {
 		in.DeliverAt = meta.DueTime(func(*edge.EntryMetadata) int64 { return arrival })
 	}
-	if in.Properties[edge.ExpiryProperty] != "" && in.Properties[edge.ExpiryStartProperty] == "" && !w.m.broker.Clock().Status().Lost {
+	if in.Properties[edge.ExpiryProperty] != "" && in.Properties[edge.ExpiryStartProperty] == "" &&
+		!w.m.broker.Clock().Status().Lost {
 		in.expiryStart = strconv.FormatInt(meta.ExpiryStart(arrival), 10)
 	}
 	if r := w.engine.Program().Rule(); in.binaryKey && r.Window != nil && r.Key == "" {
@@ -420,7 +423,8 @@ func (w *worker) closeWindows(timerDue bool) (err error) {
 	if deadline, open := w.engine.NextDeadline(); poll {
 		w.windowTimer.Reset(spacing)
 	} else if open {
-		w.windowTimer.Reset(max(spacing, time.Duration(min(max(deadline-now, 0), 24*time.Hour.Milliseconds()))*time.Millisecond))
+		w.windowTimer.Reset(max(spacing,
+			time.Duration(min(max(deadline-now, 0), 24*time.Hour.Milliseconds()))*time.Millisecond))
 	}
 	return err
 }
@@ -554,7 +558,8 @@ func (w *worker) unsubscribe() error {
 	if unprocessed > 0 {
 		level = slog.LevelWarn
 	}
-	w.log.Log(context.Background(), level, "deleted the subscription of a removed rule", "unprocessed_messages", unprocessed)
+	w.log.Log(context.Background(), level, "deleted the subscription of a removed rule",
+		"unprocessed_messages", unprocessed)
 	return w.finish()
 }
 

@@ -27,8 +27,23 @@ func TestEachInputCountsOnceAcrossCrashes(t *testing.T) {
 	if os.Getenv("WAYSIDE_RUN") == "full" {
 		rounds = 600
 	}
-	counts := engine.Rule{Name: "r", From: "in", To: "out", Key: "value.k", Select: "value.count", MaxKeys: 4, Window: &engine.Window{Every: time.Minute, Of: map[string]string{"n": "value.n"}}}
-	even := engine.Rule{Name: "even", From: "in", To: "even", Errors: "bad", Where: "value.n % 2 == 0", Select: "value.n"}
+	counts := engine.Rule{
+		Name:    "r",
+		From:    "in",
+		To:      "out",
+		Key:     "value.k",
+		Select:  "value.count",
+		MaxKeys: 4,
+		Window:  &engine.Window{Every: time.Minute, Of: map[string]string{"n": "value.n"}},
+	}
+	even := engine.Rule{
+		Name:   "even",
+		From:   "in",
+		To:     "even",
+		Errors: "bad",
+		Where:  "value.n % 2 == 0",
+		Select: "value.n",
+	}
 	h := newHarness(t, counts, even)
 	random := rand.New(rand.NewPCG(1, 2))
 	var valid int
@@ -42,7 +57,10 @@ func TestEachInputCountsOnceAcrossCrashes(t *testing.T) {
 			case 0, 1:
 				h.advance(time.Duration(random.IntN(90)) * time.Second)
 			case 2:
-				counts.Window = &engine.Window{Every: time.Duration(1+random.IntN(2)) * time.Minute, Of: counts.Window.Of}
+				counts.Window = &engine.Window{
+					Every: time.Duration(1+random.IntN(2)) * time.Minute,
+					Of:    counts.Window.Of,
+				}
 				h.reload(counts, even)
 			case 3:
 				h.setFull("out", random.IntN(3) == 0)
@@ -52,7 +70,8 @@ func TestEachInputCountsOnceAcrossCrashes(t *testing.T) {
 			}
 			junk := fmt.Sprint("junk", valid)
 			key := random.IntN(6)
-			meta, data := batchOf(fmt.Sprintf(`{"k":"%d","n":%d}`, key, valid), junk, fmt.Sprintf(`{"k":"%d","n":%d}`, key/2, valid+1))
+			meta, data := batchOf(fmt.Sprintf(`{"k":"%d","n":%d}`, key, valid), junk,
+				fmt.Sprintf(`{"k":"%d","n":%d}`, key/2, valid+1))
 			if h.tryPublish("in", meta, data, nil) == nil {
 				valid, evens, bad = valid+2, append(evens, strconv.Itoa(valid)), append(bad, junk)
 			}
@@ -234,7 +253,8 @@ func TestDroppedInputIsCountedAndLaterOutputIsKept(t *testing.T) {
 	for name, drop := range map[string]func(h *harness) error{
 		"skip": func(h *harness) error { return h.topic("in").Subscriptions().SkipAll(h.Context(), subscription) },
 		"seek": func(h *harness) error {
-			return h.topic("in").Subscriptions().Reset(h.Context(), subscription, edge.SeekTarget{Position: edge.Latest})
+			return h.topic("in").Subscriptions().Reset(h.Context(), subscription,
+				edge.SeekTarget{Position: edge.Latest})
 		},
 		"quota": func(h *harness) error { h.topic("in").Retention().DropOldest(math.MaxInt32, "dropped"); return nil },
 	} {
@@ -379,7 +399,13 @@ func TestDeletedTargetGetsOnlyNewOutput(t *testing.T) {
 
 func TestStateWaitsForMemory(t *testing.T) {
 	t.Parallel()
-	h := startHarness(t, engine.Rule{Name: "r", From: "in", To: "out", Key: "text", Deadband: &engine.Deadband{Of: "value", Change: 1}})
+	h := startHarness(t, engine.Rule{
+		Name:     "r",
+		From:     "in",
+		To:       "out",
+		Key:      "text",
+		Deadband: &engine.Deadband{Of: "value", Change: 1},
+	})
 	var payloads []string
 	for i := range 500 {
 		payloads = append(payloads, strconv.Itoa(i))
@@ -432,7 +458,8 @@ func TestClientsCannotUseTheProducerNamesOfRules(t *testing.T) {
 	h := newHarness(t)
 	h.brokerOptions = func(o *broker.Options) { o.Deduplication = true }
 	h.start()
-	_, err := inproc.NewProducer(t.Context(), h.broker, h.topic("out"), edge.ProducerOptions{Name: edge.RuleProducerPrefix + "x"}, inproc.Peer{})
+	_, err := inproc.NewProducer(t.Context(), h.broker, h.topic("out"),
+		edge.ProducerOptions{Name: edge.RuleProducerPrefix + "x"}, inproc.Peer{})
 	if !errors.Is(err, edge.ErrNotAllowed) {
 		t.Errorf("got %v", err)
 	}

@@ -56,7 +56,9 @@ func validate(s *edge.Schema) error {
 		return invalid("Schema AUTO_CONSUME is a client-side schema type")
 	case t > 0 && t <= typeLocalDateTime:
 		if len(s.Data) > 0 {
-			return invalid("Invalid schema definition data for primitive schemas :length of schema data should be zero, but %d bytes is found", len(s.Data))
+			return invalid(
+				"Invalid schema definition data for primitive schemas :length of schema data should be zero, but %d bytes is found",
+				len(s.Data))
 		}
 		return nil
 	}

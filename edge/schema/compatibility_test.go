@@ -72,14 +72,27 @@ func TestStrategies(t *testing.T) {
 }
 
 func TestFind(t *testing.T) {
-	versions := []edge.Schema{schemaOf(typeAvro, recA), schemaOf(typeAvro, recAB), schemaOf(typeString, ""), schemaOf(typeKeyValue, "x")}
+	versions := []edge.Schema{
+		schemaOf(typeAvro, recA), schemaOf(typeAvro, recAB), schemaOf(typeString, ""), schemaOf(typeKeyValue, "x"),
+	}
 	for _, c := range []struct {
 		s    edge.Schema
 		want int
 	}{
-		{schemaOf(typeAvro, recAB), 1}, {schemaOf(typeAvro, recADoc), 0}, {schemaOf(typeJSON, recA), -1}, {schemaOf(typeString, ""), 2},
-		{schemaOf(typeString, "null"), -1}, {schemaOf(typeAvro, "garbage"), -1},
-		{edge.Schema{Type: typeKeyValue, Data: []byte("x"), Properties: map[string]string{"key.schema.type": "STRING"}}, 3},
+		{schemaOf(typeAvro, recAB), 1},
+		{schemaOf(typeAvro, recADoc), 0},
+		{schemaOf(typeJSON, recA), -1},
+		{schemaOf(typeString, ""), 2},
+		{schemaOf(typeString, "null"), -1},
+		{schemaOf(typeAvro, "garbage"), -1},
+		{
+			edge.Schema{
+				Type:       typeKeyValue,
+				Data:       []byte("x"),
+				Properties: map[string]string{"key.schema.type": "STRING"},
+			},
+			3,
+		},
 	} {
 		if got := (Checker{}).Find(&c.s, versions); got != c.want {
 			t.Errorf("Find(%d %s) = %d, want %d", c.s.Type, c.s.Data, got, c.want)
@@ -92,13 +105,27 @@ func TestValidate(t *testing.T) {
 		s    edge.Schema
 		good bool
 	}{
-		{schemaOf(typeNone, "anything"), true}, {schemaOf(typeString, ""), true}, {schemaOf(typeString, "null"), true}, {schemaOf(typeString, "x"), false},
-		{schemaOf(8, ""), true}, {schemaOf(8, "x"), false}, {schemaOf(typeLocalDateTime, ""), true}, {schemaOf(typeAutoConsume, ""), false},
-		{schemaOf(99, ""), false}, {schemaOf(-1, ""), false}, {schemaOf(typeAvro, `"int"`), true}, {schemaOf(typeAvro, `["int","string"]`), false},
-		{schemaOf(typeJSON, `["int","string"]`), true}, {schemaOf(typeAvro, `{"type":"object"}`), false},
-		{schemaOf(typeJSON, `{"type":"object","id":"x","properties":{}}`), true}, {schemaOf(typeJSON, `{"nonsense":1}`), false},
-		{schemaOf(typeProtobuf, recA), true}, {schemaOf(typeProtobuf, `{"type":"object"}`), false}, {schemaOf(typeAvro, recA+"{}"), false},
-		{schemaOf(typeKeyValue, ""), false}, {schemaOf(typeProtobufNative, "{}"), false},
+		{schemaOf(typeNone, "anything"), true},
+		{schemaOf(typeString, ""), true},
+		{schemaOf(typeString, "null"), true},
+		{schemaOf(typeString, "x"), false},
+		{schemaOf(8, ""), true},
+		{schemaOf(8, "x"), false},
+		{schemaOf(typeLocalDateTime, ""), true},
+		{schemaOf(typeAutoConsume, ""), false},
+		{schemaOf(99, ""), false},
+		{schemaOf(-1, ""), false},
+		{schemaOf(typeAvro, `"int"`), true},
+		{schemaOf(typeAvro, `["int","string"]`), false},
+		{schemaOf(typeJSON, `["int","string"]`), true},
+		{schemaOf(typeAvro, `{"type":"object"}`), false},
+		{schemaOf(typeJSON, `{"type":"object","id":"x","properties":{}}`), true},
+		{schemaOf(typeJSON, `{"nonsense":1}`), false},
+		{schemaOf(typeProtobuf, recA), true},
+		{schemaOf(typeProtobuf, `{"type":"object"}`), false},
+		{schemaOf(typeAvro, recA+"{}"), false},
+		{schemaOf(typeKeyValue, ""), false},
+		{schemaOf(typeProtobufNative, "{}"), false},
 	} {
 		err := Checker{}.Validate(&c.s)
 		if (err == nil) != c.good || (err != nil && !errors.Is(err, edge.ErrInvalidSchema)) {
@@ -109,7 +136,8 @@ func TestValidate(t *testing.T) {
 
 func TestLegacyJSONSchema(t *testing.T) {
 	old := func(id, property string) edge.Schema {
-		return schemaOf(typeJSON, fmt.Sprintf(`{"type":"object","id":%q,"properties":{%q:{"type":"integer"}}}`, id, property))
+		return schemaOf(typeJSON,
+			fmt.Sprintf(`{"type":"object","id":%q,"properties":{%q:{"type":"integer"}}}`, id, property))
 	}
 	for _, c := range []struct {
 		name      string
@@ -185,7 +213,11 @@ func nativeOf(root, file string, depends ...string) edge.Schema {
 	}
 	f = bytesField(f, fieldFileMessage, string(message))
 	set := base64.StdEncoding.EncodeToString(bytesField(nil, fieldSetFile, string(f)))
-	text, _ := json.Marshal(map[string]string{"fileDescriptorSet": set, "rootMessageTypeName": root, "rootFileDescriptorName": file})
+	text, _ := json.Marshal(map[string]string{
+		"fileDescriptorSet":      set,
+		"rootMessageTypeName":    root,
+		"rootFileDescriptorName": file,
+	})
 	return schemaOf(typeProtobufNative, string(text))
 }
 
@@ -198,7 +230,11 @@ func TestProtobufNative(t *testing.T) {
 		{nativeOf("my.pkg.Other", "a.proto"), false}, {nativeOf("my.pkg.Outer.Other", "a.proto"), false},
 		{nativeOf("my.pkg.Outer", "b.proto"), false}, {nativeOf("my.pkg.Outer", "a.proto", "missing.proto"), false},
 		{nativeOf("", "a.proto"), false}, {schemaOf(typeProtobufNative, `{"fileDescriptorSet":"!"}`), false},
-		{schemaOf(typeProtobufNative, `{"fileDescriptorSet":"////","rootMessageTypeName":"x","rootFileDescriptorName":""}`), false},
+		{
+			schemaOf(typeProtobufNative,
+				`{"fileDescriptorSet":"////","rootMessageTypeName":"x","rootFileDescriptorName":""}`),
+			false,
+		},
 	} {
 		if err := (Checker{}).Validate(&c.s); (err == nil) != c.good {
 			t.Errorf("%s: %v", c.s.Data, err)
@@ -222,7 +258,8 @@ func hostile() map[string]string {
 	const size = 100 << 10
 	var fields, wide []string
 	for i := range 1500 {
-		fields = append(fields, fmt.Sprintf(`{"name":"f%d","type":["null",{"type":"record","name":"N%d","fields":[{"name":"x","type":"R"}]}]}`, i, i))
+		fields = append(fields, fmt.Sprintf(
+			`{"name":"f%d","type":["null",{"type":"record","name":"N%d","fields":[{"name":"x","type":"R"}]}]}`, i, i))
 		wide = append(wide, fmt.Sprintf(`{"type":"record","name":"N%d","fields":[{"name":"x","type":"R"}]}`, i))
 	}
 	return map[string]string{
@@ -232,8 +269,10 @@ func hostile() map[string]string {
 		"arrays, fewer": strings.Repeat(`{"type":"array","items":`, 450) + `"int"` + strings.Repeat("}", 450),
 		"a long string": `"` + strings.Repeat("x", size) + `"`,
 		"many fields":   `{"type":"record","name":"R","fields":[` + strings.Join(fields, ",") + `]}`,
-		"a wide union":  `{"type":"record","name":"R","fields":[{"name":"u","type":[` + strings.Join(wide, ",") + `]}]}`,
-		"numbers":       `{"type":"record","name":"R","fields":[],"p":[` + strings.Repeat("1e99999999,", size/11) + `1]}`,
+		"a wide union": `{"type":"record","name":"R","fields":[{"name":"u","type":[` +
+			strings.Join(wide, ",") + `]}]}`,
+		"numbers": `{"type":"record","name":"R","fields":[],"p":[` +
+			strings.Repeat("1e99999999,", size/11) + `1]}`,
 	}
 }
 
@@ -254,7 +293,10 @@ func TestCraftedDefinitionsTakeBoundedTime(t *testing.T) {
 }
 
 func FuzzChecker(f *testing.F) {
-	for _, text := range []string{recA, recAB, `["int"]`, `{"type":"object"}`, "\x00\x00\x00\x00\x00\x00\x00\x00", `{"type":"enum","name":"E","symbols":["A"]}`} {
+	for _, text := range []string{
+		recA, recAB, `["int"]`, `{"type":"object"}`, "\x00\x00\x00\x00\x00\x00\x00\x00",
+		`{"type":"enum","name":"E","symbols":["A"]}`,
+	} {
 		f.Add(int32(typeAvro), text, recA)
 		f.Add(int32(typeKeyValue), text, text)
 		f.Add(int32(typeProtobufNative), text, text)
@@ -279,7 +321,10 @@ func FuzzChecker(f *testing.F) {
 // Pulsar 4.0.7 accepts an invalid default only in the first version of a topic's schema.
 func TestLaterVersionNeedsValidDefaults(t *testing.T) {
 	const point = `{"type":"record","name":"P","fields":[{"name":"x","type":"int"},{"name":"y","type":"int","default":0}]}`
-	old := edge.Schema{Type: typeAvro, Data: []byte(`{"type":"record","name":"R","fields":[{"name":"a","type":"int"}]}`)}
+	old := edge.Schema{
+		Type: typeAvro,
+		Data: []byte(`{"type":"record","name":"R","fields":[{"name":"a","type":"int"}]}`),
+	}
 	for _, c := range []struct {
 		typ, value string
 		valid      bool
@@ -302,13 +347,19 @@ func TestLaterVersionNeedsValidDefaults(t *testing.T) {
 		{point, `{"y":1}`, false},
 		{`"R"`, `{"a":1}`, false}, // expands infinitely
 	} {
-		next := edge.Schema{Type: typeAvro, Data: []byte(`{"type":"record","name":"R","fields":[{"name":"a","type":"int"},` +
-			`{"name":"b","type":` + c.typ + `,"default":` + c.value + `}]}`)}
+		next := edge.Schema{
+			Type: typeAvro,
+			Data: []byte(`{"type":"record","name":"R","fields":[{"name":"a","type":"int"},` +
+				`{"name":"b","type":` + c.typ + `,"default":` + c.value + `}]}`),
+		}
 		if err := (Checker{}).Validate(&next); err != nil {
 			t.Errorf("%s = %s as the first version: %v", c.typ, c.value, err)
 		}
 		for _, strategy := range []edge.SchemaStrategy{edge.Full, edge.Forward, edge.AlwaysCompatible} {
-			for _, err := range []error{Checker{}.CheckCompatible(&next, []edge.Schema{old}, strategy), Checker{}.CheckCompatible(&old, []edge.Schema{next}, strategy)} {
+			for _, err := range []error{
+				Checker{}.CheckCompatible(&next, []edge.Schema{old}, strategy),
+				Checker{}.CheckCompatible(&old, []edge.Schema{next}, strategy),
+			} {
 				if (c.valid && err != nil) || (!c.valid && !errors.Is(err, edge.ErrIncompatibleSchema)) {
 					t.Errorf("%s = %s, %s: error %v, want valid = %v", c.typ, c.value, strategy, err, c.valid)
 				}

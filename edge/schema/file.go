@@ -36,7 +36,9 @@ func ParseJSONFile(data []byte) (definition string, err error) {
 	case isUpload:
 		return "", fmt.Errorf(`its type is %v, but payloads are not converted, so it must be "JSON"`, top["type"])
 	case top["$schema"] != nil || top["type"] == "object":
-		return "", errors.New("it is in JSON Schema format, but Pulsar describes JSON by an Avro record; write one such as " + recordExample)
+		return "",
+			errors.New("it is in JSON Schema format, but Pulsar describes JSON by an Avro record; write one such as " +
+				recordExample)
 	case top["type"] != "record":
 		return "", errors.New("expected an Avro record such as " + recordExample)
 	}

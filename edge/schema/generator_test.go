@@ -109,7 +109,8 @@ func (g *generator) anyType(depth int) any {
 		return g.extra(object{"type": g.oneOf(primitives...)})
 	case 12:
 		if g.oneIn(10) {
-			return g.oneOf("array", "record", "Unknown", 5, nil, object{}, true, object{"type": []any{"int"}}, object{"type": "array"}, "x.int", "union")
+			return g.oneOf("array", "record", "Unknown", 5, nil, object{}, true, object{"type": []any{"int"}},
+				object{"type": "array"}, "x.int", "union")
 		}
 	}
 	return g.oneOf(primitives...)
@@ -144,7 +145,8 @@ func (g *generator) record(depth int) any {
 			f["aliases"] = []any{g.oneOf("b", "c", "z")}
 		}
 		if g.oneIn(30) {
-			f[g.oneOf("name", "type", "order", "aliases").(string)] = g.oneOf(nil, "a-b", "DESCENDING", "sideways", []any{"q"}, "", 5, "a")
+			f[g.oneOf("name", "type", "order", "aliases").(string)] = g.oneOf(nil, "a-b", "DESCENDING", "sideways",
+				[]any{"q"}, "", 5, "a")
 		}
 		fields = append(fields, f)
 	}
@@ -214,7 +216,8 @@ func (g *generator) extra(obj object) object {
 	case 2:
 		obj["doc"] = "d"
 	case 3:
-		obj[g.oneOf("p", "size", "items", "namespace", "order", "symbols", "default").(string)] = g.oneOf(1, 1.5, "x", nil, []any{"A"})
+		obj[g.oneOf("p", "size", "items", "namespace", "order", "symbols", "default").(string)] = g.oneOf(1, 1.5,
+			"x", nil, []any{"A"})
 	}
 	return obj
 }
@@ -261,7 +264,8 @@ func (g *generator) editObject(obj object) any {
 			return obj
 		}
 	}
-	if obj["type"] != nil && obj["name"] != nil && obj["fields"] == nil && obj["symbols"] == nil && obj["size"] == nil { // a field
+	if obj["type"] != nil && obj["name"] != nil && obj["fields"] == nil && obj["symbols"] == nil && obj["size"] == nil {
+		// a field
 		switch g.pick(6) {
 		case 1:
 			obj["default"] = g.defaultFor(obj["type"])

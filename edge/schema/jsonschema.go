@@ -25,7 +25,14 @@ func legacyJSONID(data []byte) (id string, err error) {
 
 // jsonSchemaTypes are the values of "type" in JSON Schema.
 var jsonSchemaTypes = map[string]bool{
-	"object": true, "array": true, "string": true, "number": true, "integer": true, "boolean": true, "null": true, "any": true,
+	"object":  true,
+	"array":   true,
+	"string":  true,
+	"number":  true,
+	"integer": true,
+	"boolean": true,
+	"null":    true,
+	"any":     true,
 }
 
 // checkLegacyJSON checks next against an existing version that is not in Avro format. An Avro

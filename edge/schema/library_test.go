@@ -31,7 +31,12 @@ func adaptForLibrary(parsed any) {
 		delete(v, "logicalType")
 		kind, _ := v["type"].(string)
 		for attribute, of := range map[string]string{
-			"items": "array", "values": "map", "symbols": "enum", "size": "fixed", "fields": "record error", "namespace": "record error enum fixed",
+			"items":     "array",
+			"values":    "map",
+			"symbols":   "enum",
+			"size":      "fixed",
+			"fields":    "record error",
+			"namespace": "record error enum fixed",
 		} {
 			_, isText := v[attribute].(string)
 			if kind == "" || !strings.Contains(of, kind) || (attribute == "namespace" && !isText) {
@@ -44,8 +49,11 @@ func adaptForLibrary(parsed any) {
 		fields, _ := v["fields"].([]any)
 		for _, f := range fields {
 			if f, ok := f.(object); ok {
-				// The library takes the last five for a definition, even if the field refers to a type named "record" or the like.
-				for _, attribute := range []string{"default", "aliases", "items", "values", "symbols", "size", "fields"} {
+				// The library takes the last five for a definition, even if the field refers to a type named "record"
+				// or the like.
+				for _, attribute := range []string{
+					"default", "aliases", "items", "values", "symbols", "size", "fields",
+				} {
 					delete(f, attribute)
 				}
 				if order, ok := f["order"].(string); ok {
@@ -127,7 +135,8 @@ func compareWithLibrary(t *testing.T, choices []byte) (both, fits bool) {
 		if ourErr != nil || theirErr != nil {
 			return false, false
 		}
-		if library.CheckCompatibility(theirs[i], theirs[i]) != nil { // unlike Java, it prefers an alias to a name in a union
+		if library.CheckCompatibility(theirs[i], theirs[i]) != nil {
+			// unlike Java, it prefers an alias to a name in a union
 			return false, false
 		}
 		if ours[i], ourErr = avro.Parse([]byte(toJSON(parsed))); ourErr != nil {

@@ -74,7 +74,11 @@ func (c *referenceCase) check(t *testing.T, kind int32) {
 	if same := checker.Find(&next, versions) == 0; same != c.Same {
 		t.Errorf("same version = %v, want %v", same, c.Same)
 	}
-	for strategy, want := range map[edge.SchemaStrategy]bool{edge.Backward: c.Backward, edge.Forward: c.Forward, edge.Full: c.Backward && c.Forward} {
+	for strategy, want := range map[edge.SchemaStrategy]bool{
+		edge.Backward: c.Backward,
+		edge.Forward:  c.Forward,
+		edge.Full:     c.Backward && c.Forward,
+	} {
 		if err := compatible(&next, versions, strategy); (err == nil) != want {
 			t.Errorf("%s: error %v, want compatible = %v", strategy, err, want)
 		}
@@ -103,7 +107,11 @@ func TestRandomCasesMatchPulsar(t *testing.T) {
 	var pairs []byte
 	for i := range 10_000 {
 		one, two := (&generator{choices: randomChoices(random)}).pair()
-		line, _ := json.Marshal(map[string]any{"name": strconv.Itoa(i), "old": json.RawMessage(one), "new": json.RawMessage(two)})
+		line, _ := json.Marshal(map[string]any{
+			"name": strconv.Itoa(i),
+			"old":  json.RawMessage(one),
+			"new":  json.RawMessage(two),
+		})
 		pairs = append(append(pairs, line...), '\n')
 	}
 	in := filepath.Join(t.TempDir(), "pairs")
@@ -111,7 +119,8 @@ func TestRandomCasesMatchPulsar(t *testing.T) {
 	if err := os.WriteFile(in, pairs, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	java := exec.Command("java", "-Dlog4j2.level=OFF", "-cp", filepath.Join(lib, "*"), "testdata/Reference.java", in, out)
+	java := exec.Command("java", "-Dlog4j2.level=OFF", "-cp", filepath.Join(lib, "*"),
+		"testdata/Reference.java", in, out)
 	if text, err := java.CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, text)
 	}

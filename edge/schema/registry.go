@@ -101,7 +101,8 @@ func checkSchemaSize(s *edge.Schema) error {
 		size += len(k) + len(v)
 	}
 	if size > edge.MaxSchemaBytes || len(s.Properties) > maxSchemaProperties {
-		return fmt.Errorf("%w: a schema may have at most %d bytes and %d properties", edge.ErrInvalidSchema, edge.MaxSchemaBytes, maxSchemaProperties)
+		return fmt.Errorf("%w: a schema may have at most %d bytes and %d properties",
+			edge.ErrInvalidSchema, edge.MaxSchemaBytes, maxSchemaProperties)
 	}
 	return nil
 }
@@ -163,7 +164,9 @@ func (r *Registry) Get(ctx context.Context, name edge.TopicName, version int64) 
 }
 
 // GetLive is like Get, but hides the versions before the last deletion, as required for clients.
-func (r *Registry) GetLive(ctx context.Context, name edge.TopicName, version int64) (s edge.Schema, at int64, err error) {
+func (r *Registry) GetLive(
+	ctx context.Context, name edge.TopicName, version int64,
+) (s edge.Schema, at int64, err error) {
 	err = r.withVersions(ctx, name, func(list []edge.Schema) error {
 		live, first := liveVersions(list)
 		switch {
@@ -208,7 +211,9 @@ func (r *Registry) Delete(ctx context.Context, base edge.TopicName) (int64, erro
 
 // appendIfUnchanged appends a version if the topic still has the given number of versions, and
 // otherwise returns false.
-func (r *Registry) appendIfUnchanged(ctx context.Context, base edge.TopicName, s edge.Schema, have int) (version int64, ok bool, err error) {
+func (r *Registry) appendIfUnchanged(
+	ctx context.Context, base edge.TopicName, s edge.Schema, have int,
+) (version int64, ok bool, err error) {
 	r.writeMu.Lock()
 	defer r.writeMu.Unlock()
 	list, err := r.readVersions(base)
@@ -220,7 +225,9 @@ func (r *Registry) appendIfUnchanged(ctx context.Context, base edge.TopicName, s
 }
 
 // appendLocked adds a version. The caller must hold r.writeMu.
-func (r *Registry) appendLocked(ctx context.Context, base edge.TopicName, list []edge.Schema, s edge.Schema) (int64, error) {
+func (r *Registry) appendLocked(
+	ctx context.Context, base edge.TopicName, list []edge.Schema, s edge.Schema,
+) (int64, error) {
 	if len(list) >= maxSchemaVersions {
 		return 0, fmt.Errorf("%w: topic %s has %d schema versions", edge.ErrLimit, base, len(list))
 	}
@@ -275,7 +282,9 @@ func (r *Registry) CheckUpload(ctx context.Context, name edge.TopicName, s *edge
 
 // findOrCheck returns the version of an existing schema, or -1 if it is new and may be added. have
 // is the current number of versions.
-func (r *Registry) findOrCheck(ctx context.Context, name edge.TopicName, s *edge.Schema, upload bool) (version int64, have int, err error) {
+func (r *Registry) findOrCheck(
+	ctx context.Context, name edge.TopicName, s *edge.Schema, upload bool,
+) (version int64, have int, err error) {
 	if err := checkSchemaSize(s); err != nil {
 		return -1, 0, err
 	}
@@ -341,7 +350,8 @@ func (r *Registry) CheckConsumer(ctx context.Context, name edge.TopicName, s *ed
 		case add || strategy == edge.AlwaysCompatible:
 			return nil
 		case len(live) == 0:
-			return fmt.Errorf("%w: Failed to add schema to an active topic with empty(BYTES) schema: new schema type %s",
+			return fmt.Errorf(
+				"%w: Failed to add schema to an active topic with empty(BYTES) schema: new schema type %s",
 				edge.ErrIncompatibleSchema, edge.SchemaTypeName(s.Type))
 		}
 		if err := checkSchemaSize(s); err != nil {

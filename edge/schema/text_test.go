@@ -30,7 +30,10 @@ func TestTextIsEncodedAsByTheJavaClient(t *testing.T) {
 		{"AVRO", record, `{"a":null,"b":1}`, "error"},
 		{"AVRO", record, `{}`, "error"},
 		{"AVRO", record, `{"a":null}` + strings.Repeat(" ", 32<<10), "error"},
-		{"AVRO", `{"type":"map","values":{"type":"array","items":"bytes"}}`, `{"k":["\u00ff"]}`, "\x02\x02k\x02\x02\xff\x00\x00"},
+		{
+			"AVRO", `{"type":"map","values":{"type":"array","items":"bytes"}}`, `{"k":["\u00ff"]}`,
+			"\x02\x02k\x02\x02\xff\x00\x00",
+		},
 		{"AVRO", `{"type":"fixed","name":"X","size":2}`, `"a"`, "error"},
 	} {
 		typ, _ := edge.SchemaTypeNumber(c[0])

@@ -96,7 +96,9 @@ func Int(p *int, minimum, maximum int) Value {
 		if err != nil {
 			return 0, fmt.Errorf("%q is not an integer", s)
 		}
-		return int(n), checkRange(n, int64(minimum), int64(maximum), func(n int64) string { return strconv.FormatInt(n, 10) })
+		return int(n), checkRange(n, int64(minimum), int64(maximum), func(n int64) string {
+			return strconv.FormatInt(n, 10)
+		})
 	}
 	return Scalar(p, KindInteger, "an integer", parse, strconv.Itoa)
 }
@@ -110,7 +112,9 @@ func Number(p *float64) Value {
 		}
 		return x, nil
 	}
-	return Scalar(p, KindNumber, "a number", parse, func(x float64) string { return strconv.FormatFloat(x, 'g', -1, 64) })
+	return Scalar(p, KindNumber, "a number", parse, func(x float64) string {
+		return strconv.FormatFloat(x, 'g', -1, 64)
+	})
 }
 
 // Size returns a number of bytes from minimum to maximum.

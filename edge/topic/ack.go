@@ -48,7 +48,9 @@ func (c *Consumer) Ack(parts []edge.AckID, cumulative bool, done func(error)) {
 }
 
 // ackPartsLocked applies all parts that fit into memory. refusal is set if one does not.
-func (s *Subscription) ackPartsLocked(bounds *dispatch.Bounds, parts []edge.AckID, cumulative bool) (changed bool, refusal error) {
+func (s *Subscription) ackPartsLocked(
+	bounds *dispatch.Bounds, parts []edge.AckID, cumulative bool,
+) (changed bool, refusal error) {
 	if !cumulative {
 		for i := range parts {
 			p := parts[i].Position
@@ -72,7 +74,8 @@ func (s *Subscription) ackPartsLocked(bounds *dispatch.Bounds, parts []edge.AckI
 	ackSet := cursor.ClampAckSet(bounds.Ledgers, p, parts[0].AckSet)
 	if len(ackSet) > 0 {
 		if full := s.ackExceedsLocked(bounds, p, ackSet); full != nil {
-			return s.cursor.AckCumulative(bounds.Ledgers, p.Before(), nil), s.topic.env.Pressure.Refuse(full, "an acknowledgement")
+			return s.cursor.AckCumulative(bounds.Ledgers, p.Before(), nil), s.topic.env.Pressure.Refuse(full,
+				"an acknowledgement")
 		}
 	}
 	return s.cursor.AckCumulative(bounds.Ledgers, p, ackSet), nil
@@ -198,7 +201,8 @@ func (s *Subscription) ackExceedsLocked(bounds *dispatch.Bounds, p edge.Position
 // disconnectAfterRefusedAckLocked closes a consumer whose client cannot be told that its
 // acknowledgement was refused. The client reconnects and receives the messages again.
 func (s *Subscription) disconnectAfterRefusedAckLocked(c *Consumer, err error) {
-	s.topic.env.logLimiter.Warn(s.topic.name.String(), "acknowledgement refused; closing the consumer so that its messages are redelivered",
+	s.topic.env.logLimiter.Warn(s.topic.name.String(),
+		"acknowledgement refused; closing the consumer so that its messages are redelivered",
 		"topic", s.topic.name.String(), "subscription", s.name, "peer", c.peer.Address(), "err", err)
 	s.disconnectLocked(c, err)
 }

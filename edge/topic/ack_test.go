@@ -109,7 +109,9 @@ func TestCumulativeAckBeyondEndIsIgnored(t *testing.T) {
 	p, _ := k.Producer(topic, edge.ProducerOptions{})
 	at := k.Publish(p, "a", "b")
 	c, _ := k.Subscribe(topic, brokertest.Subscription("s", edge.Exclusive))
-	for _, beyond := range []edge.Position{{Ledger: at[1].Ledger, Entry: at[1].Entry + 1}, {Ledger: at[1].Ledger + 1}, edge.Latest} {
+	for _, beyond := range []edge.Position{
+		{Ledger: at[1].Ledger, Entry: at[1].Entry + 1}, {Ledger: at[1].Ledger + 1}, edge.Latest,
+	} {
 		done := make(chan error, 1)
 		c.Ack(brokertest.AckIDs(beyond), true, func(err error) { done <- err })
 		if err := brokertest.Recv(t, done); err != nil {

@@ -28,7 +28,8 @@ type heldProducer struct {
 }
 
 // QueuesNearQuota returns the queues that get a copy of a message of size bytes with a key, or of any message if
-// hasKey is false. It returns nil if no quota can refuse the message. It does not block. No lock of the core may be held.
+// hasKey is false. It returns nil if no quota can refuse the message. It does not block. No lock of the core may be
+// held.
 func (p *Producer) QueuesNearQuota(key string, hasKey bool, size int64) []edge.TopicName {
 	t := p.topic
 	policies := t.policies.Load()
@@ -167,7 +168,8 @@ func (ps *producerSet) refuseLocked(cause error, exempt func(*Producer) bool) {
 	}
 }
 
-// closedBy is the error of a message whose producer is closed for a cause. It matches edge.ErrClosed, and reads as the cause.
+// closedBy is the error of a message whose producer is closed for a cause. It matches edge.ErrClosed, and reads as the
+// cause.
 type closedBy struct{ error }
 
 func (e closedBy) Unwrap() []error { return []error{edge.ErrClosed, e.error} }

@@ -12,7 +12,10 @@ import (
 )
 
 func TestFullQueueRefusesOnlyTheProducersOfSelectedMessages(t *testing.T) {
-	for full, want := range map[broker.FullPolicy]error{broker.FullHold: edge.ErrQuotaHold, broker.FullFail: edge.ErrQuotaFail} {
+	for full, want := range map[broker.FullPolicy]error{
+		broker.FullHold: edge.ErrQuotaHold,
+		broker.FullFail: edge.ErrQuotaFail,
+	} {
 		k := brokertest.New(t, func(o *broker.Options) {
 			o.WhenFull = full
 			o.BatchCodec = brokertest.TextCodec{}
@@ -40,8 +43,11 @@ func TestFullQueueRefusesOnlyTheProducersOfSelectedMessages(t *testing.T) {
 			if !errors.Is(err, want) || !errors.Is(err, edge.ErrClosed) {
 				t.Fatalf("%s: got %v, want %v", body, err, want)
 			}
-			brokertest.Eventually(t, "the producer is closed", func() bool { return errors.Is(events.CloseErr(), want) })
-			if _, err := source.AddProducer(t.Context(), named, &brokertest.ProducerEvents{}, &brokertest.Peer{}); !errors.Is(err, want) {
+			brokertest.Eventually(t, "the producer is closed", func() bool {
+				return errors.Is(events.CloseErr(), want)
+			})
+			if _, err := source.AddProducer(t.Context(), named, &brokertest.ProducerEvents{},
+				&brokertest.Peer{}); !errors.Is(err, want) {
 				t.Fatalf("%s: the producer returns with %v, want %v", body, err, want)
 			}
 		}

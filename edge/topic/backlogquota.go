@@ -40,8 +40,8 @@ func (re *Retention) exceedsSize(q *catalog.BacklogQuota) (excess int64, over bo
 	return backlog - space.DropTarget(q.Size), backlog >= q.Size
 }
 
-// SizeQuota returns the backlog including the messages that wait for a sync, the size quota or a negative value if there
-// is none, and whether that quota drops messages. Sizes are in bytes. It does not block.
+// SizeQuota returns the backlog including the messages that wait for a sync, the size quota or a negative value if
+// there is none, and whether that quota drops messages. Sizes are in bytes. It does not block.
 func (re *Retention) SizeQuota() (backlog, quota int64, drops bool) {
 	backlog = re.unstored.Load() + re.BacklogBytes()
 	q := re.topic.policies.Load().BacklogSize
@@ -251,7 +251,9 @@ func (re *Retention) enforceQuota() {
 	re.quotaBlocked.Store(errors.Is(err, edge.ErrQuotaHold) || errors.Is(err, edge.ErrQuotaFail))
 	if err != nil {
 		re.topic.mu.Lock()
-		re.topic.producers.refuseLocked(err, func(p *Producer) bool { return p.opts.Admitted || re.exempts(p.opts.InputTopic) })
+		re.topic.producers.refuseLocked(err, func(p *Producer) bool {
+			return p.opts.Admitted || re.exempts(p.opts.InputTopic)
+		})
 		re.topic.mu.Unlock()
 	}
 }
@@ -291,7 +293,8 @@ func (re *Retention) DropOldest(bytes int64, warning string) {
 	re.dropOldest(re.topic.subs.all(), bytes, warning)
 }
 
-// InputBytes returns the backlog of the MQTT listener, the rules and the copiers, without the entries that are only reread.
+// InputBytes returns the backlog of the MQTT listener, the rules and the copiers, without the entries that are only
+// reread.
 func (re *Retention) InputBytes() int64 {
 	isOther := func(s *Subscription) bool { return !s.isActiveReader() }
 	return re.bytesHeldBy(slices.DeleteFunc(slices.Clone(re.topic.subs.all()), isOther))

@@ -13,7 +13,10 @@ import (
 )
 
 func TestBacklogQuotaBlocksOnlyItsTopic(t *testing.T) {
-	for policy, want := range map[string]error{catalog.QuotaHold: edge.ErrQuotaHold, catalog.QuotaFail: edge.ErrQuotaFail} {
+	for policy, want := range map[string]error{
+		catalog.QuotaHold: edge.ErrQuotaHold,
+		catalog.QuotaFail: edge.ErrQuotaFail,
+	} {
 		k := brokertest.New(t, nil)
 		topic := k.Topic("over")
 		other := k.Topic("other")
@@ -30,7 +33,8 @@ func TestBacklogQuotaBlocksOnlyItsTopic(t *testing.T) {
 		if err := pe.CloseErr(); err != nil {
 			t.Fatalf("closed too early: %v", err)
 		}
-		_, err := topic.AddProducer(t.Context(), edge.ProducerOptions{}, &brokertest.ProducerEvents{}, &brokertest.Peer{})
+		_, err := topic.AddProducer(t.Context(), edge.ProducerOptions{},
+			&brokertest.ProducerEvents{}, &brokertest.Peer{})
 		brokertest.WantErr(t, "a new producer", err, want)
 		k.Broker.RunMaintenance(0)
 		brokertest.Eventually(t, "its producer is closed", func() bool { return errors.Is(pe.CloseErr(), want) })
@@ -56,14 +60,17 @@ func TestBacklogQuotaStopsABurstBetweenMaintenanceRounds(t *testing.T) {
 	k.Store.Hold() // a commit during the burst would count its messages twice for a moment
 	for range 40 {
 		answered.Add(1)
-		p.Publish(edge.Message{Data: make([]byte, size), Meta: edge.EntryMetadata{Messages: 1}}, func(edge.Receipt, error) { answered.Done() })
+		p.Publish(edge.Message{Data: make([]byte, size), Meta: edge.EntryMetadata{Messages: 1}},
+			func(edge.Receipt, error) { answered.Done() })
 	}
 	k.Store.Release()
 	answered.Wait()
 	if got, want := topic.Retention().BacklogBytes(), int64(quota+1<<20); got != want {
 		t.Errorf("backlog = %d bytes, want %d", got, want)
 	}
-	brokertest.Eventually(t, "the producer is closed", func() bool { return errors.Is(events.CloseErr(), edge.ErrQuotaHold) })
+	brokertest.Eventually(t, "the producer is closed", func() bool {
+		return errors.Is(events.CloseErr(), edge.ErrQuotaHold)
+	})
 }
 
 func TestBacklogQuotaEvictsOldest(t *testing.T) {
@@ -94,15 +101,21 @@ func TestBacklogAgeQuota(t *testing.T) {
 	k.PublishAll(p, brokertest.Messages(3, received)...)
 	now.Advance(time.Minute)
 	k.PublishAll(p, brokertest.Messages(2, received)...)
-	k.SetPolicies(brokertest.DefaultNamespace, func(p *catalog.Policies) { p.BacklogAge = &catalog.BacklogQuota{Time: 90, Policy: catalog.QuotaFail} })
+	k.SetPolicies(brokertest.DefaultNamespace, func(p *catalog.Policies) {
+		p.BacklogAge = &catalog.BacklogQuota{Time: 90, Policy: catalog.QuotaFail}
+	})
 	k.Broker.RunMaintenance(0)
 	if err := pe.CloseErr(); err != nil {
 		t.Fatalf("producer closed after one minute: %v", err)
 	}
 	now.Advance(time.Minute)
 	k.Broker.RunMaintenance(0)
-	brokertest.Eventually(t, "the producer is closed at two minutes", func() bool { return errors.Is(pe.CloseErr(), edge.ErrQuotaFail) })
-	k.SetPolicies(brokertest.DefaultNamespace, func(p *catalog.Policies) { p.BacklogAge = &catalog.BacklogQuota{Time: 90, Policy: catalog.QuotaEvict} })
+	brokertest.Eventually(t, "the producer is closed at two minutes", func() bool {
+		return errors.Is(pe.CloseErr(), edge.ErrQuotaFail)
+	})
+	k.SetPolicies(brokertest.DefaultNamespace, func(p *catalog.Policies) {
+		p.BacklogAge = &catalog.BacklogQuota{Time: 90, Policy: catalog.QuotaEvict}
+	})
 	k.Broker.RunMaintenance(0)
 	if n := topic.Stats().Subscriptions["s"].Backlog; n != 2 {
 		t.Errorf("backlog = %d, want 2", n)

@@ -36,7 +36,12 @@ func benchBroker(b testing.TB, store edge.Store) *broker.Broker {
 }
 
 func benchTopic(b testing.TB, broker *broker.Broker, local string) *topic.Topic {
-	t, err := broker.Open(context.Background(), edge.TopicName{Domain: edge.Persistent, Tenant: "public", Namespace: "default", Local: local}, true)
+	t, err := broker.Open(context.Background(), edge.TopicName{
+		Domain:    edge.Persistent,
+		Tenant:    "public",
+		Namespace: "default",
+		Local:     local,
+	}, true)
 	if err != nil {
 		b.Fatal(err)
 	}
@@ -55,7 +60,9 @@ type ackingReceiver struct {
 }
 
 // startAcking subscribes an ackingReceiver. It closes done when left reaches 0.
-func startAcking(b testing.TB, t *topic.Topic, o edge.SubscribeOptions, group int, left *atomic.Int64, done chan struct{}) (stop func()) {
+func startAcking(
+	b testing.TB, t *topic.Topic, o edge.SubscribeOptions, group int, left *atomic.Int64, done chan struct{},
+) (stop func()) {
 	e := &ackingReceiver{
 		left: left, done: done, group: group,
 		parts: make([]edge.AckID, 0, group),
@@ -114,7 +121,10 @@ func publishN(p *topic.Producer, n, window int) {
 	data := make([]byte, 128)
 	for i := range n {
 		slots <- struct{}{}
-		m := edge.Message{Data: data, Meta: edge.EntryMetadata{Producer: p.Name(), SequenceID: int64(i), Messages: 1, KeyHash: uint16(i%100 + 1)}}
+		m := edge.Message{
+			Data: data,
+			Meta: edge.EntryMetadata{Producer: p.Name(), SequenceID: int64(i), Messages: 1, KeyHash: uint16(i%100 + 1)},
+		}
 		p.Publish(m, func(edge.Receipt, error) { <-slots })
 	}
 	for range window {
@@ -127,7 +137,8 @@ func BenchmarkMessage(b *testing.B) {
 	for kind := edge.Exclusive; kind <= edge.KeyShared; kind++ {
 		b.Run(kind.String(), func(b *testing.B) {
 			topic := benchTopic(b, benchBroker(b, edgetest.NewMemStore()), "bench")
-			p, err := topic.AddProducer(context.Background(), edge.ProducerOptions{}, &brokertest.ProducerEvents{}, &brokertest.Peer{})
+			p, err := topic.AddProducer(context.Background(), edge.ProducerOptions{},
+				&brokertest.ProducerEvents{}, &brokertest.Peer{})
 			if err != nil {
 				b.Fatal(err)
 			}
@@ -150,7 +161,8 @@ func BenchmarkMessage(b *testing.B) {
 func BenchmarkFanOut(b *testing.B) {
 	const subs = 100
 	topic := benchTopic(b, benchBroker(b, edgetest.NewMemStore()), "bench")
-	p, err := topic.AddProducer(context.Background(), edge.ProducerOptions{}, &brokertest.ProducerEvents{}, &brokertest.Peer{})
+	p, err := topic.AddProducer(context.Background(), edge.ProducerOptions{},
+		&brokertest.ProducerEvents{}, &brokertest.Peer{})
 	if err != nil {
 		b.Fatal(err)
 	}
@@ -175,7 +187,8 @@ func BenchmarkPublishUnread(b *testing.B) {
 			b.Fatal(err)
 		}
 	}
-	p, err := topic.AddProducer(context.Background(), edge.ProducerOptions{}, &brokertest.ProducerEvents{}, &brokertest.Peer{})
+	p, err := topic.AddProducer(context.Background(), edge.ProducerOptions{},
+		&brokertest.ProducerEvents{}, &brokertest.Peer{})
 	if err != nil {
 		b.Fatal(err)
 	}
@@ -192,12 +205,14 @@ func BenchmarkAck1000(b *testing.B) {
 		for _, order := range []string{"in order", "backwards"} {
 			b.Run(kind.String()+" "+order, func(b *testing.B) {
 				topic := benchTopic(b, benchBroker(b, edgetest.NewMemStore()), "bench")
-				p, err := topic.AddProducer(context.Background(), edge.ProducerOptions{}, &brokertest.ProducerEvents{}, &brokertest.Peer{})
+				p, err := topic.AddProducer(context.Background(), edge.ProducerOptions{},
+					&brokertest.ProducerEvents{}, &brokertest.Peer{})
 				if err != nil {
 					b.Fatal(err)
 				}
 				in := &brokertest.Inbox{Writable: -1}
-				c, err := topic.Subscribe(context.Background(), brokertest.Subscription("s", kind), in, &brokertest.Peer{})
+				c, err := topic.Subscribe(context.Background(), brokertest.Subscription("s", kind),
+					in, &brokertest.Peer{})
 				if err != nil {
 					b.Fatal(err)
 				}
@@ -271,7 +286,9 @@ func TestIdleTopicUsesLittleMemoryAndNoGoroutine(t *testing.T) {
 		}
 	}
 	each := 1 + runtime.GOMAXPROCS(0) // a broker's maintenance goroutine and its idle workers
-	brokertest.Eventually(t, "only the goroutines of four brokers remain", func() bool { return runtime.NumGoroutine() <= before+4*each })
+	brokertest.Eventually(t, "only the goroutines of four brokers remain", func() bool {
+		return runtime.NumGoroutine() <= before+4*each
+	})
 }
 
 // nopClient is a zero-size edge.Receiver and edge.Peer.
@@ -377,11 +394,13 @@ func (nullLog) Close(done func(error)) { go done(nil) }
 // another, which has no permits, almost fill the replay queue.
 func BenchmarkKeySharedWithStalledConsumer(b *testing.B) {
 	topic := benchTopic(b, benchBroker(b, edgetest.NewMemStore()), "bench")
-	p, err := topic.AddProducer(context.Background(), edge.ProducerOptions{}, &brokertest.ProducerEvents{}, &brokertest.Peer{})
+	p, err := topic.AddProducer(context.Background(), edge.ProducerOptions{},
+		&brokertest.ProducerEvents{}, &brokertest.Peer{})
 	if err != nil {
 		b.Fatal(err)
 	}
-	_, err = topic.Subscribe(context.Background(), brokertest.Subscription("s", edge.KeyShared), nopClient{}, nopClient{})
+	_, err = topic.Subscribe(context.Background(), brokertest.Subscription("s", edge.KeyShared),
+		nopClient{}, nopClient{})
 	if err != nil {
 		b.Fatal(err) // this consumer owns the upper hash range and grants no permits
 	}

@@ -41,7 +41,8 @@ type bookmarkState struct {
 // setBookmark moves c to next, and attaches b.
 func setBookmark(c *cursor.Cursor, ledgers edge.LedgerList, next edge.Position, b Bookmark) {
 	c.Reset(ledgers, next, nil)
-	c.SetAttachment(fmt.Appendf(nil, "%s%d %d %s", bookmarkPrefix, b.Index, ledgers.EntriesUpTo(c.MarkDelete()), b.Note))
+	c.SetAttachment(fmt.Appendf(nil, "%s%d %d %s",
+		bookmarkPrefix, b.Index, ledgers.EntriesUpTo(c.MarkDelete()), b.Note))
 }
 
 // HasBookmark reports whether SetBookmark has been used on the subscription with the given state.
@@ -62,7 +63,8 @@ func bookmarkBytes(c *cursor.Cursor) int64 {
 func (s *Subscription) bookmarkLocked() (Bookmark, bool) {
 	text, ok := strings.CutPrefix(string(s.cursor.Attachment()), bookmarkPrefix)
 	fields := strings.SplitN(text, " ", 3)
-	if !ok || len(fields) < 3 || fields[1] != strconv.FormatInt(s.topic.log.Ledgers().EntriesUpTo(s.cursor.MarkDelete()), 10) {
+	if !ok || len(fields) < 3 ||
+		fields[1] != strconv.FormatInt(s.topic.log.Ledgers().EntriesUpTo(s.cursor.MarkDelete()), 10) {
 		return Bookmark{}, false
 	}
 	index, err := strconv.ParseInt(fields[0], 10, 64)
@@ -100,7 +102,9 @@ func (ss *SubscriptionSet) Bookmark(ctx context.Context, name string) (Bookmark,
 // It may read from the store, and blocks until a new subscription is durable. Otherwise it queues the
 // write, and synced blocks until that is durable. A bookmark that is already durable is not written.
 // After edge.ErrUnloaded, the caller must open the topic again.
-func (ss *SubscriptionSet) SetBookmark(ctx context.Context, name string, b Bookmark) (synced func(context.Context) error, err error) {
+func (ss *SubscriptionSet) SetBookmark(
+	ctx context.Context, name string, b Bookmark,
+) (synced func(context.Context) error, err error) {
 	ss.topic.markUsed()
 	ss.KeepAlive(name)
 	done := make(chan error, 1)

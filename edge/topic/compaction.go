@@ -72,7 +72,8 @@ func (t *Topic) loadCompacted() {
 		return
 	}
 	if s == nil {
-		s = newSubscription(t, edge.CompactionSubscription, true, cursor.New(edge.CursorState{MarkDelete: state.Horizon}, t.log.Ledgers()), nil)
+		s = newSubscription(t, edge.CompactionSubscription, true,
+			cursor.New(edge.CursorState{MarkDelete: state.Horizon}, t.log.Ledgers()), nil)
 		t.subs.byName[s.name] = s
 		t.subs.updateSnapshotLocked()
 	}
@@ -143,7 +144,8 @@ func (l *readLoop) readLog(p *plannedRead) (result edge.ReadResult, err error) {
 	if p.compacted == nil {
 		return l.sub.topic.log.Read(p.Ranges, p.MaxEntries, p.MaxBytes())
 	}
-	result.Entries, p.readTo, err = p.compacted.Read(p.Ranges[0].First, &l.sub.compacted.hint, p.MaxEntries, dispatch.MaxReadBytes)
+	result.Entries, p.readTo, err = p.compacted.Read(p.Ranges[0].First, &l.sub.compacted.hint, p.MaxEntries,
+		dispatch.MaxReadBytes)
 	return result, err
 }
 
@@ -158,7 +160,9 @@ type compactedReader struct {
 
 // assignLocked dispatches entries read from the compacted ledger. It reports whether it made
 // progress.
-func (c *compactedReader) assignLocked(bounds *dispatch.Bounds, p *plannedRead, result *edge.ReadResult, lease *memory.Lease) bool {
+func (c *compactedReader) assignLocked(
+	bounds *dispatch.Bounds, p *plannedRead, result *edge.ReadResult, lease *memory.Lease,
+) bool {
 	d, ok := c.sub.dispatcher.(*dispatch.SingleActive)
 	if !ok {
 		return true

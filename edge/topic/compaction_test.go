@@ -56,7 +56,8 @@ func TestCompactionKeepsLatestValuePerKey(t *testing.T) {
 				t.Errorf("uncompacted read = %q", got)
 			}
 			if got := topic.Stats().Subscriptions[edge.CompactionSubscription]; got.MarkDelete != at[len(at)-1] {
-				t.Errorf("mark-delete position of %s = %v, want the last entry", edge.CompactionSubscription, got.MarkDelete)
+				t.Errorf("mark-delete position of %s = %v, want the last entry",
+					edge.CompactionSubscription, got.MarkDelete)
 			}
 		})
 	}
@@ -300,7 +301,8 @@ func TestObsoleteCompactedLedgersAreDeleted(t *testing.T) {
 	if err := topic.Subscriptions().Delete(t.Context(), edge.CompactionSubscription, false); err != nil {
 		t.Fatal(err)
 	}
-	brokertest.Eventually(t, "the compacted ledger is deleted with its subscription", func() bool { return hidden() == 0 })
+	brokertest.Eventually(t, "the compacted ledger is deleted with its subscription",
+		func() bool { return hidden() == 0 })
 	if got := k.ReadAll(topic, brokertest.CompactedReader("r")); len(got) != 6 {
 		t.Errorf("without a compacted ledger: got %q, want 6 entries", got)
 	}
@@ -396,7 +398,9 @@ func TestClosingTopicCancelsCompaction(t *testing.T) {
 	}
 	gone := make(chan error, 1)
 	go func() { gone <- k.Broker.Delete(t.Context(), to.Name(), true) }()
-	brokertest.Eventually(t, "the topic is closing", func() bool { return to.Compact() != nil && !errors.Is(to.Compact(), edge.ErrExists) })
+	brokertest.Eventually(t, "the topic is closing", func() bool {
+		return to.Compact() != nil && !errors.Is(to.Compact(), edge.ErrExists)
+	})
 	k.Hooks.Read.Store(nil)
 	close(release)
 	if err := brokertest.Recv(t, gone); err != nil {
@@ -406,7 +410,9 @@ func TestClosingTopicCancelsCompaction(t *testing.T) {
 		t.Errorf("status = %+v, want a canceled compaction", st)
 	}
 	brokertest.Eventually(t, "no compacted ledger remains", func() bool {
-		return !slices.ContainsFunc(k.Store.Summaries(), func(summary edge.TopicSummary) bool { return summary.Name.Domain != edge.Persistent })
+		return !slices.ContainsFunc(k.Store.Summaries(), func(summary edge.TopicSummary) bool {
+			return summary.Name.Domain != edge.Persistent
+		})
 	})
 }
 
@@ -519,12 +525,13 @@ func damageCopy(k *brokertest.Kit, origin edge.Position) {
 	l, err := k.Store.OpenLog(hidden[0], nil)
 	k.Must(err)
 	found := false
-	k.Must(l.Scan(edge.Range{First: edge.Earliest, Last: edge.Latest}, func(p edge.Position, meta edge.EntryMetadata) bool {
-		if found = meta.Source.Position == origin; found {
-			k.Store.Damage(hidden[0], p)
-		}
-		return !found
-	}))
+	k.Must(l.Scan(edge.Range{First: edge.Earliest, Last: edge.Latest},
+		func(p edge.Position, meta edge.EntryMetadata) bool {
+			if found = meta.Source.Position == origin; found {
+				k.Store.Damage(hidden[0], p)
+			}
+			return !found
+		}))
 	closed := make(chan error, 1)
 	l.Close(func(err error) { closed <- err })
 	k.Must(brokertest.Recv(k.T, closed))

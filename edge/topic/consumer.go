@@ -41,7 +41,9 @@ type Consumer struct {
 // Subscribe adds a consumer to a subscription, which it creates if necessary. It may block on the
 // store. An *edge.InUseError means that another peer, which may still be alive, holds the exclusive
 // subscription. After edge.ErrUnloaded, the caller must open the topic again.
-func (t *Topic) Subscribe(ctx context.Context, o edge.SubscribeOptions, r edge.Receiver, peer edge.Peer) (*Consumer, error) {
+func (t *Topic) Subscribe(
+	ctx context.Context, o edge.SubscribeOptions, r edge.Receiver, peer edge.Peer,
+) (*Consumer, error) {
 	if err := t.subs.checkSubscribe(ctx, &o); err != nil {
 		return nil, err
 	}
@@ -53,7 +55,8 @@ func (t *Topic) Subscribe(ctx context.Context, o edge.SubscribeOptions, r edge.R
 	}
 	if o.System {
 		t.Pin()
-	} else if err := t.admitClient(memory.OwnerFrom(ctx), subscriptionMemory(o.Name, o.Properties), "a consumer"); err != nil {
+	} else if err := t.admitClient(memory.OwnerFrom(ctx), subscriptionMemory(o.Name, o.Properties),
+		"a consumer"); err != nil {
 		return nil, err
 	}
 	c := &Consumer{
@@ -121,7 +124,9 @@ func (ss *SubscriptionSet) trySubscribe(ctx context.Context, c *Consumer) (<-cha
 
 // findOrCreate returns the subscription that o names, creating it if necessary. If the subscription
 // is fenced, it returns a channel to wait on instead.
-func (ss *SubscriptionSet) findOrCreate(ctx context.Context, o *edge.SubscribeOptions) (s *Subscription, created bool, wait <-chan struct{}, err error) {
+func (ss *SubscriptionSet) findOrCreate(
+	ctx context.Context, o *edge.SubscribeOptions,
+) (s *Subscription, created bool, wait <-chan struct{}, err error) {
 	ss.topic.mu.Lock()
 	defer ss.topic.mu.Unlock()
 	if ss.topic.closed != nil {

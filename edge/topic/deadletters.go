@@ -69,5 +69,6 @@ func (re *Retention) DropDeadLetters(ctx context.Context, bytes int64) error {
 // CountDeadLettersWithoutRoom counts and logs messages of this topic that a route has dropped, because the store had
 // no room for their dead letters. It does not block.
 func (re *Retention) CountDeadLettersWithoutRoom(messages int64) {
-	re.countDropped(messages, "the store has no room for a dead letter; dropped it so that the route can continue; free disk space")
+	re.countDropped(messages,
+		"the store has no room for a dead letter; dropped it so that the route can continue; free disk space")
 }

@@ -97,7 +97,8 @@ func (d *deduplicator) enforceSequenceLimitLocked() {
 		return
 	}
 	d.evictSequencesLocked(names)
-	d.topic.env.logLimiter.Warn(d.topic.name.String(), "memory is full; dropped the deduplication state of unused producer names; raise limits.memory",
+	d.topic.env.logLimiter.Warn(d.topic.name.String(),
+		"memory is full; dropped the deduplication state of unused producer names; raise limits.memory",
 		"topic", d.topic.name.String(), "names", len(names))
 }
 
@@ -112,7 +113,8 @@ func (t *Topic) EvictGeneratedNames() {
 		return
 	}
 	t.dedup.evictSequencesLocked(names)
-	t.env.cfg.Logger.Info("memory is low; dropped the deduplication state of old generated producer names", "topic", t.name.String(), "names", len(names))
+	t.env.cfg.Logger.Info("memory is low; dropped the deduplication state of old generated producer names",
+		"topic", t.name.String(), "names", len(names))
 }
 
 // StoredSequence returns the highest sequence ID that is durable under an edge.ProducerKey, or -1.
@@ -166,5 +168,6 @@ func (p *Producer) recordDuplicate(meta *edge.EntryMetadata, mixed bool) {
 	}
 	name := p.topic.name.String()
 	env.logLimiter.Warn(name+" "+p.name, msg,
-		"topic", name, "producer", p.name, "first", meta.SequenceID, "last", max(meta.HighestSequenceID, meta.SequenceID), "last_stored", p.lastSequence)
+		"topic", name, "producer", p.name, "first", meta.SequenceID,
+		"last", max(meta.HighestSequenceID, meta.SequenceID), "last_stored", p.lastSequence)
 }

@@ -111,7 +111,8 @@ func TestFailedAppendFailsPendingAddProducer(t *testing.T) {
 	sent := brokertest.Send(p, brokertest.Message("a"))
 	e := &brokertest.ProducerEvents{}
 	created := brokertest.GoErr(func() error {
-		_, err := topic.AddProducer(context.Background(), edge.ProducerOptions{Access: edge.AccessFence}, e, &brokertest.Peer{})
+		_, err := topic.AddProducer(context.Background(), edge.ProducerOptions{Access: edge.AccessFence},
+			e, &brokertest.Peer{})
 		return err
 	})
 	brokertest.Eventually(t, "the producer is registered", func() bool {
@@ -138,12 +139,14 @@ func TestFencingDuringAddProducerSkipsListener(t *testing.T) {
 	k.Store.Hold()
 	e := &brokertest.ProducerEvents{}
 	created := brokertest.GoErr(func() error {
-		_, err := topic.AddProducer(context.Background(), edge.ProducerOptions{Access: edge.AccessExclusive}, e, &brokertest.Peer{})
+		_, err := topic.AddProducer(context.Background(), edge.ProducerOptions{Access: edge.AccessExclusive},
+			e, &brokertest.Peer{})
 		return err
 	})
 	brokertest.Eventually(t, "the producer is registered", func() bool { return len(topic.Stats().Publishers) == 1 })
 	fenced := brokertest.GoErr(func() error {
-		_, err := topic.AddProducer(context.Background(), edge.ProducerOptions{Access: edge.AccessFence}, &brokertest.ProducerEvents{}, &brokertest.Peer{})
+		_, err := topic.AddProducer(context.Background(), edge.ProducerOptions{Access: edge.AccessFence},
+			&brokertest.ProducerEvents{}, &brokertest.Peer{})
 		return err
 	})
 	brokertest.Eventually(t, "the fencing producer is registered", func() bool {
@@ -254,7 +257,8 @@ func TestProducerThatRestartsItsSequenceIsLogged(t *testing.T) {
 		t.Errorf("Duplicates = %d, want 100", n)
 	}
 	text := log.String()
-	if strings.Count(text, "\n") != 1 || !strings.Contains(text, "producer=meter") || !strings.Contains(text, to.Name().String()) {
+	if strings.Count(text, "\n") != 1 || !strings.Contains(text, "producer=meter") ||
+		!strings.Contains(text, to.Name().String()) {
 		t.Errorf("want one log line with the producer and the topic, got: %s", text)
 	}
 }

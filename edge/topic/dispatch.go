@@ -15,7 +15,10 @@ type dispatchHost struct{ s *Subscription }
 
 func (h dispatchHost) newSingleActive() dispatch.Dispatcher {
 	s := h.s
-	return dispatch.NewSingleActive(h, s.cursor, dispatch.FailoverConfig{Topic: s.topic.name, Delay: s.topic.env.cfg.FailoverDelay})
+	return dispatch.NewSingleActive(h, s.cursor, dispatch.FailoverConfig{
+		Topic: s.topic.name,
+		Delay: s.topic.env.cfg.FailoverDelay,
+	})
 }
 
 func (h dispatchHost) AckSet(p edge.Position) []uint64 {
@@ -29,7 +32,8 @@ func (h dispatchHost) UnackedLimits() (perConsumer, perSubscription int) {
 	}
 	o := &h.s.topic.env.cfg
 	p := h.s.topic.policies.Load()
-	return unackedLimit(p.UnackedPerConsumer, o.UnackedPerConsumer), unackedLimit(p.UnackedPerSubscription, o.UnackedPerSubscription)
+	return unackedLimit(p.UnackedPerConsumer, o.UnackedPerConsumer), unackedLimit(p.UnackedPerSubscription,
+		o.UnackedPerSubscription)
 }
 
 func (h dispatchHost) RewindPosition() edge.Position {
@@ -54,7 +58,9 @@ func (cs consumerSink) WritableBytes() int { return cs.c.receiver.WritableBytes(
 
 func (cs consumerSink) ActiveChanged(active bool) { cs.c.receiver.ActiveChanged(active) }
 
-func (cs consumerSink) Deliver(bounds *dispatch.Bounds, e *edge.Entry, ackSet []uint64, count uint32, lease *memory.Lease) {
+func (cs consumerSink) Deliver(
+	bounds *dispatch.Bounds, e *edge.Entry, ackSet []uint64, count uint32, lease *memory.Lease,
+) {
 	c := cs.c
 	s := cs.c.sub
 	s.countDeliveryLocked(c, dispatch.UnackedMessages(e, ackSet), len(e.Data), count > 0)
@@ -79,7 +85,8 @@ func (cs consumerSink) Deliver(bounds *dispatch.Bounds, e *edge.Entry, ackSet []
 func (cs consumerSink) Blocked() {
 	c := cs.c
 	s := cs.c.sub
-	s.pauses.logLimited(slog.LevelWarn, edge.PausedConsumerUnacked, "consumer", c.opts.Consumer, "peer", c.peer.Address(), "unacknowledged", c.flow.Unacked())
+	s.pauses.logLimited(slog.LevelWarn, edge.PausedConsumerUnacked, "consumer", c.opts.Consumer, "peer",
+		c.peer.Address(), "unacknowledged", c.flow.Unacked())
 }
 
 // applyPolicies applies the current limits on unacknowledged messages.

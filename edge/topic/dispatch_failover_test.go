@@ -23,7 +23,9 @@ func TestNewActiveConsumerIsNotifiedOnce(t *testing.T) {
 	topic := k.Topic("newcomer")
 	_, low := k.Subscribe(topic, consumerOptions(edge.Failover, "low", 1))
 	_, high := k.Subscribe(topic, consumerOptions(edge.Failover, "high", 0))
-	brokertest.Eventually(t, "the active consumer changes", func() bool { return len(high.ActiveChanges()) > 0 && len(low.ActiveChanges()) > 1 })
+	brokertest.Eventually(t, "the active consumer changes", func() bool {
+		return len(high.ActiveChanges()) > 0 && len(low.ActiveChanges()) > 1
+	})
 	if got := high.ActiveChanges(); !slices.Equal(got, []bool{true}) {
 		t.Errorf("new consumer: notifications = %v, want [true]", got)
 	}

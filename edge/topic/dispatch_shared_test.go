@@ -69,7 +69,8 @@ func TestNegativePermitsRecover(t *testing.T) {
 		brokertest.Eventually(t, "all messages are delivered", func() bool {
 			// This worker pauses twice, each time until the others have consumed a fifth of the
 			// messages.
-			sleeper.paused = (got > batches*size/5 && got < batches*size*2/5) || (got > batches*size*3/5 && got < batches*size*4/5)
+			sleeper.paused = (got > batches*size/5 && got < batches*size*2/5) ||
+				(got > batches*size*3/5 && got < batches*size*4/5)
 			for _, w := range workers {
 				got += w.work()
 				if permits := w.Stats().Permits; permits > queue || permits <= queue-size-1 {
@@ -78,10 +79,13 @@ func TestNegativePermitsRecover(t *testing.T) {
 			}
 			return got == batches*size
 		})
-		brokertest.Eventually(t, "the backlog is empty", func() bool { return topic.Stats().Subscriptions["s"].Backlog == 0 })
+		brokertest.Eventually(t, "the backlog is empty", func() bool {
+			return topic.Stats().Subscriptions["s"].Backlog == 0
+		})
 		for i, w := range workers {
 			if st := w.Stats(); st.Permits != queue || st.Unacked != 0 || w.done == 0 {
-				t.Errorf("consumer %d ends with %d permits, %d unacknowledged, after %d batches", i, st.Permits, st.Unacked, w.done)
+				t.Errorf("consumer %d ends with %d permits, %d unacknowledged, after %d batches",
+					i, st.Permits, st.Unacked, w.done)
 			}
 		}
 	})
@@ -116,7 +120,8 @@ func TestNewKeySharedConsumerGetsKeysWithoutPendingEntries(t *testing.T) {
 			}
 			for _, d := range in2.All() {
 				if s := d.Entry.Meta.KeyHash; acked[s] < held/keys {
-					t.Fatalf("after %d acks, the new consumer got %s while the previous owner has its key pending", acks, d.Entry.Data)
+					t.Fatalf("after %d acks, the new consumer got %s while the previous owner has its key pending",
+						acks, d.Entry.Data)
 				}
 			}
 			c1.Close()
@@ -183,7 +188,8 @@ func TestDispatchContinuesAfterConsumerChurn(t *testing.T) {
 				rnd := rand.New(rand.NewPCG(uint64(i), 0))
 				for range each {
 					in := &brokertest.Inbox{Writable: -1}
-					c, err := topic.Subscribe(t.Context(), brokertest.Subscription("s", edge.Shared), in, &brokertest.Peer{})
+					c, err := topic.Subscribe(t.Context(), brokertest.Subscription("s", edge.Shared),
+						in, &brokertest.Peer{})
 					if err != nil {
 						t.Error(err)
 						return
@@ -251,7 +257,10 @@ func TestRedeliveryCountsArePerMessageAndDurable(t *testing.T) {
 	counts(in, nil)
 	for round := uint32(1); round <= 3; round++ {
 		c.Redeliver([]edge.Position{at[1]}, -1)
-		brokertest.Eventually(t, "the message is redelivered", func() bool { all := in.All(); return all[len(all)-1].Redelivered == round })
+		brokertest.Eventually(t, "the message is redelivered", func() bool {
+			all := in.All()
+			return all[len(all)-1].Redelivered == round
+		})
 		successor, successorIn := k.Subscribe(k.Topic("t"), brokertest.Subscription("s", edge.Shared))
 		successor.Flow(100)
 		c.Close() // the consumer fails with the message pending
@@ -283,7 +292,9 @@ func TestUnackedLimitsApplyPerEntryAndRelease(t *testing.T) {
 				k := brokertest.New(t, set)
 				topic := k.Topic("limit")
 				p, _ := k.Producer(topic, edge.ProducerOptions{})
-				k.PublishAll(p, brokertest.Messages(n, func(i int, m *edge.Message) { m.Meta.KeyHash = uint16(1 + i%7) })...)
+				k.PublishAll(p, brokertest.Messages(n, func(i int, m *edge.Message) {
+					m.Meta.KeyHash = uint16(1 + i%7)
+				})...)
 				c, in := k.Subscribe(topic, brokertest.Subscription("s", kind))
 				c.Flow(10 * n)
 				for acked := range n {
@@ -403,7 +414,11 @@ func TestKeyOrderHoldsWhenConsumerBecomesWritable(t *testing.T) {
 	topic := k.Topic("room")
 	p, _ := k.Producer(topic, edge.ProducerOptions{})
 	k.PublishAll(p, brokertest.Messages(4, func(_ int, m *edge.Message) { m.Meta.KeyHash = 7 })...)
-	r := &scriptedReceiver{Inbox: &brokertest.Inbox{Writable: -1}, full: func(asked int32) bool { return asked == 2 || asked == 8 }} // the first offer of each round
+	// the first offer of each round
+	r := &scriptedReceiver{
+		Inbox: &brokertest.Inbox{Writable: -1},
+		full:  func(asked int32) bool { return asked == 2 || asked == 8 },
+	}
 	c, err := topic.Subscribe(t.Context(), brokertest.Subscription("s", edge.KeyShared), r, &brokertest.Peer{})
 	if err != nil {
 		t.Fatal(err)
@@ -430,14 +445,18 @@ func TestUnwritableConsumerDoesNotBlockOthers(t *testing.T) {
 	}
 	a.Flow(10)
 	cb.Flow(10)
-	first := []edge.Position{brokertest.Recv(t, brokertest.Send(p, withKeyHash("a1", slotA))).Position, brokertest.Recv(t, brokertest.Send(p, withKeyHash("b1", slotB))).Position}
+	first := []edge.Position{
+		brokertest.Recv(t, brokertest.Send(p, withKeyHash("a1", slotA))).Position,
+		brokertest.Recv(t, brokertest.Send(p, withKeyHash("b1", slotB))).Position,
+	}
 	inA.Await(t, 1)
 	b.Await(t, 1)
 	// Both consumers are at their limit. The entry for b fills a whole read, and the entry for a
 	// follows it.
 	brokertest.Recv(t, brokertest.Send(p, withKeyHash(strings.Repeat("b", 256<<10), slotB)))
 	brokertest.Recv(t, brokertest.Send(p, withKeyHash("a2", slotA)))
-	b.full = func(asked int32) bool { return asked == 2 || asked >= 5 } // at the first offer, at the second and from then on
+	// at the first offer, at the second and from then on
+	b.full = func(asked int32) bool { return asked == 2 || asked >= 5 }
 	b.calls.Store(0)
 	k.Ack(a, first...)
 	if got := inA.Await(t, 2); got[1] != "a2" {

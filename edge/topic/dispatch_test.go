@@ -100,12 +100,14 @@ func TestExclusiveRejectsSecondConsumer(t *testing.T) {
 	k := brokertest.New(t, nil)
 	topic := k.Topic("seat")
 	k.Subscribe(topic, brokertest.Subscription("s", edge.Exclusive))
-	_, err := topic.Subscribe(t.Context(), brokertest.Subscription("s", edge.Exclusive), &brokertest.Inbox{}, &brokertest.Peer{})
+	_, err := topic.Subscribe(t.Context(), brokertest.Subscription("s", edge.Exclusive),
+		&brokertest.Inbox{}, &brokertest.Peer{})
 	var inUse *edge.InUseError
 	if !errors.As(err, &inUse) || inUse.Holder == nil || !errors.Is(err, edge.ErrConsumerBusy) {
 		t.Fatalf("second consumer: got %v, want ErrConsumerBusy with a holder", err)
 	}
-	_, err = topic.Subscribe(t.Context(), brokertest.Subscription("s", edge.Shared), &brokertest.Inbox{}, &brokertest.Peer{})
+	_, err = topic.Subscribe(t.Context(), brokertest.Subscription("s", edge.Shared),
+		&brokertest.Inbox{}, &brokertest.Peer{})
 	if !errors.Is(err, edge.ErrTypeMismatch) {
 		t.Fatalf("different type: got %v, want ErrTypeMismatch", err)
 	}

@@ -51,7 +51,9 @@ func TestReplicatorRateLimitsOnlyUplink(t *testing.T) {
 			}
 		})
 		topic := k.Topic("t")
-		k.SetPolicies("public/default", func(p *catalog.Policies) { p.ReplicatorRate = &catalog.DispatchRate{Messages: 3, Period: 10} })
+		k.SetPolicies("public/default", func(p *catalog.Policies) {
+			p.ReplicatorRate = &catalog.DispatchRate{Messages: 3, Period: 10}
+		})
 		up, cloud := k.Subscribe(topic, brokertest.Subscription("up", edge.Exclusive))
 		client, here := k.Subscribe(topic, brokertest.Subscription("client", edge.Exclusive))
 		p, _ := k.Producer(topic, edge.ProducerOptions{})

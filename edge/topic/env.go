@@ -149,8 +149,15 @@ type Env struct {
 func NewEnv(cfg Config, services Services) *Env {
 	limiter := services.Pressure.Limiter()
 	env := &Env{
-		Services: services, cfg: cfg, ctx: services.Tasks.Context(), limiter: limiter, started: time.Now(), run: rand.Uint64() | 1,
-		reads: make(async.Semaphore, max(cfg.ConcurrentReads, 1)), sampling: make(async.Semaphore, 1), cache: entrycache.New[*Topic](limiter),
+		Services:   services,
+		cfg:        cfg,
+		ctx:        services.Tasks.Context(),
+		limiter:    limiter,
+		started:    time.Now(),
+		run:        rand.Uint64() | 1,
+		reads:      make(async.Semaphore, max(cfg.ConcurrentReads, 1)),
+		sampling:   make(async.Semaphore, 1),
+		cache:      entrycache.New[*Topic](limiter),
 		logLimiter: listener.LogLimiter{Log: cfg.Logger},
 	}
 	if cfg.RelativeDelays {

@@ -56,7 +56,9 @@ func (s *Subscription) progress() (mark edge.Position, backlog int64, connected 
 	return s.cursor.MarkDelete(), s.cursor.Backlog(s.topic.log.Ledgers()), len(s.consumers) > 0
 }
 
-func (s *Subscription) expireUpTo(ctx context.Context, p edge.Position, found bool, backlog int64, connected bool) error {
+func (s *Subscription) expireUpTo(
+	ctx context.Context, p edge.Position, found bool, backlog int64, connected bool,
+) error {
 	nearlyConsumed := connected && backlog < minExpiryBacklog
 	switch {
 	case backlog == 0 || (nearlyConsumed && !found):
@@ -131,18 +133,21 @@ func (re *Retention) ApplyTTL() {
 
 // lastOlderThan returns the end of the run of entries following after that are older than ms
 // milliseconds. ok is false if the run is empty. It reads from the store.
-func (re *Retention) lastOlderThan(ledgers edge.LedgerList, after edge.Position, now *clock.Snapshot, ms int64) (last edge.Position, ok bool) {
+func (re *Retention) lastOlderThan(
+	ledgers edge.LedgerList, after edge.Position, now *clock.Snapshot, ms int64,
+) (last edge.Position, ok bool) {
 	if after == ledgers.End() {
 		return edge.Position{}, false
 	}
-	err := re.topic.log.Scan(edge.Range{First: after.Next(), Last: ledgers.End()}, func(p edge.Position, meta edge.EntryMetadata) bool {
-		if now.Age(&meta) <= ms {
-			return false
-		}
-		last = p
-		ok = true
-		return true
-	})
+	err := re.topic.log.Scan(edge.Range{First: after.Next(), Last: ledgers.End()},
+		func(p edge.Position, meta edge.EntryMetadata) bool {
+			if now.Age(&meta) <= ms {
+				return false
+			}
+			last = p
+			ok = true
+			return true
+		})
 	if err != nil {
 		re.topic.env.cfg.Logger.Warn("failed to read the backlog age", "topic", re.topic.name.String(), "err", err)
 		return edge.Position{}, false

@@ -114,13 +114,19 @@ func (ss *SubscriptionSet) RecordDrop(ctx context.Context, name string, e *edge.
 
 	env := ss.topic.env
 	env.counts.dropped.Add(int64(e.Meta.Messages))
-	env.logLimiter.Warn(queue.String(), "the quota has no room for stored messages that an edit has selected; dropped them",
+	env.logLimiter.Warn(queue.String(),
+		"the quota has no room for stored messages that an edit has selected; dropped them",
 		"topic", queue.String())
 
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.closed == nil {
-		s.cursor.Gaps.Add(edge.Gap{First: e.Index, Last: e.LastIndex(), Bytes: int64(len(e.Data)), Reason: edge.DropFull})
+		s.cursor.Gaps.Add(edge.Gap{
+			First:  e.Index,
+			Last:   e.LastIndex(),
+			Bytes:  int64(len(e.Data)),
+			Reason: edge.DropFull,
+		})
 		s.cursorChangedLocked(nil)
 	}
 	return s.closed
@@ -181,7 +187,12 @@ func (gt *gapTracker) prepareSeek(ledgers edge.LedgerList, next edge.Position) f
 			c.Gaps.Rewind(to)
 			return
 		}
-		c.Gaps.Add(edge.Gap{First: from, Last: to - 1, Bytes: ledgers.BytesBetween(mark, next.Before()), Reason: edge.DropSeek})
+		c.Gaps.Add(edge.Gap{
+			First:  from,
+			Last:   to - 1,
+			Bytes:  ledgers.BytesBetween(mark, next.Before()),
+			Reason: edge.DropSeek,
+		})
 	}
 }
 
@@ -208,7 +219,12 @@ func (gt *gapTracker) addUnreadableLocked(bounds *dispatch.Bounds, result *edge.
 			from = e.LastIndex() + 1
 		}
 		if from < to {
-			s.cursor.Gaps.Add(edge.Gap{First: from, Last: to - 1, Bytes: bounds.Ledgers.BytesBetween(before, r.Last), Reason: edge.DropDamage})
+			s.cursor.Gaps.Add(edge.Gap{
+				First:  from,
+				Last:   to - 1,
+				Bytes:  bounds.Ledgers.BytesBetween(before, r.Last),
+				Reason: edge.DropDamage,
+			})
 		}
 	}
 }

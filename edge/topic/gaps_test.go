@@ -47,7 +47,10 @@ func TestDroppedEntriesRecordGaps(t *testing.T) {
 	c, in := k.Subscribe(topic, brokertest.Subscription("up", edge.Exclusive))
 	c.Flow(6) // two entries
 	p, _ := k.Producer(topic, edge.ProducerOptions{})
-	at := k.PublishAll(p, brokertest.Messages(20, func(i int, m *edge.Message) { batchOfThree(i, m); m.Meta.ReceiveTime = now.Time().UnixMilli() })...)
+	at := k.PublishAll(p, brokertest.Messages(20, func(i int, m *edge.Message) {
+		batchOfThree(i, m)
+		m.Meta.ReceiveTime = now.Time().UnixMilli()
+	})...)
 	in.Await(t, 2)
 	k.SetQuota(1_500) // 650 of 2,000 bytes must be dropped
 	k.Broker.RunMaintenance(0)
@@ -70,7 +73,10 @@ func TestDroppedEntriesRecordGaps(t *testing.T) {
 	skipped := edge.Gap{First: last + 1, Last: last + 6, Reason: edge.DropSkip}
 	now.Advance(time.Hour)
 	k.SetPolicies(topic.Name().String(), func(p *catalog.Policies) { p.TTL = new(int64(60)) })
-	k.PublishAll(p, brokertest.Messages(5, func(i int, m *edge.Message) { batchOfThree(i, m); m.Meta.ReceiveTime = now.Time().UnixMilli() })...)
+	k.PublishAll(p, brokertest.Messages(5, func(i int, m *edge.Message) {
+		batchOfThree(i, m)
+		m.Meta.ReceiveTime = now.Time().UnixMilli()
+	})...)
 	k.Broker.RunMaintenance(0)
 	old := edge.Gap{First: last + 7, Last: 59, Reason: edge.DropAge}
 	wantGaps(k, c, full, skipped, old)
@@ -129,7 +135,8 @@ func TestSeekRecordsAndRemovesGaps(t *testing.T) {
 	}
 	seek(at[4], edge.Gap{First: 0, Last: 11, Reason: edge.DropSeek})
 	seek(at[2], edge.Gap{First: 0, Last: 5, Reason: edge.DropSeek})
-	seek(edge.Latest, edge.Gap{First: 0, Last: 5, Reason: edge.DropSeek}, edge.Gap{First: 6, Last: 29, Reason: edge.DropSeek})
+	seek(edge.Latest, edge.Gap{First: 0, Last: 5, Reason: edge.DropSeek},
+		edge.Gap{First: 6, Last: 29, Reason: edge.DropSeek})
 	seek(edge.Earliest)
 	if c.Close(); topic.Stats().Subscriptions["up"].Gaps != 0 {
 		t.Error("a gap remains")
@@ -149,6 +156,8 @@ func TestDamagedEntriesRecordGaps(t *testing.T) {
 	c.Flow(100)
 	in.Await(t, 6)
 	damaged := func(first, last uint64) edge.Gap { return edge.Gap{First: first, Last: last, Reason: edge.DropDamage} }
-	brokertest.Eventually(t, "three gaps are recorded", func() bool { return topic.Stats().Subscriptions["up"].Gaps == 3 })
+	brokertest.Eventually(t, "three gaps are recorded", func() bool {
+		return topic.Stats().Subscriptions["up"].Gaps == 3
+	})
 	wantGaps(k, c, damaged(0, 2), damaged(12, 17), damaged(27, 29))
 }

@@ -195,7 +195,9 @@ func boundariesOf(e *edge.Entry) (start, end boundary) {
 }
 
 // probe returns the boundaries of the first readable entry in want.
-func (x *Index) probe(ctx context.Context, ledgers edge.LedgerList, want edge.Range) (start, end boundary, found bool, err error) {
+func (x *Index) probe(
+	ctx context.Context, ledgers edge.LedgerList, want edge.Range,
+) (start, end boundary, found bool, err error) {
 	result, lease, err := x.fetch(ctx, ledgers, want, 1)
 	defer lease.Release()
 	if len(result.Entries) == 0 {
@@ -206,7 +208,9 @@ func (x *Index) probe(ctx context.Context, ledgers edge.LedgerList, want edge.Ra
 }
 
 // fetch returns the first entries in want from the cache, or else from the log.
-func (x *Index) fetch(ctx context.Context, ledgers edge.LedgerList, want edge.Range, maxEntries int) (edge.ReadResult, memory.Lease, error) {
+func (x *Index) fetch(
+	ctx context.Context, ledgers edge.LedgerList, want edge.Range, maxEntries int,
+) (edge.ReadResult, memory.Lease, error) {
 	t := x.topic
 	ranges := []edge.Range{want}
 	if entries, bytes, ok := t.env.cache.Read(t, ranges, maxEntries, dispatch.MaxReadBytes); ok {
@@ -216,13 +220,14 @@ func (x *Index) fetch(ctx context.Context, ledgers edge.LedgerList, want edge.Ra
 		}
 		return edge.ReadResult{Entries: entries}, lease, nil
 	}
-	result, lease, err := t.env.read(ctx, nil, t.estimateRead(ctx, ledgers, ranges, maxEntries), func() (edge.ReadResult, error) {
-		result, err := t.log.Read(ranges, maxEntries, dispatch.MaxReadBytes)
-		if err != nil {
-			err = fmt.Errorf("%w: read %v of topic %s: %w", edge.ErrStorage, want.First, t.name, err)
-		}
-		return result, err
-	})
+	result, lease, err := t.env.read(ctx, nil,
+		t.estimateRead(ctx, ledgers, ranges, maxEntries), func() (edge.ReadResult, error) {
+			result, err := t.log.Read(ranges, maxEntries, dispatch.MaxReadBytes)
+			if err != nil {
+				err = fmt.Errorf("%w: read %v of topic %s: %w", edge.ErrStorage, want.First, t.name, err)
+			}
+			return result, err
+		})
 	if closed := t.closedErr(); closed != nil { // a closed log reports its entries as lost
 		lease.Release()
 		return edge.ReadResult{}, memory.Lease{}, closed
@@ -254,9 +259,11 @@ func (x *Index) Read(ctx context.Context, from, to uint64, visit func(*edge.Entr
 		if uint64(ledger.MessagesBefore) >= to {
 			break
 		}
-		result, lease, err := x.fetch(ctx, ledgers, edge.Range{First: p, Last: ledger.End()}, int(min(to-from, dispatch.MaxReadEntries)))
+		result, lease, err := x.fetch(ctx, ledgers, edge.Range{First: p, Last: ledger.End()},
+			int(min(to-from, dispatch.MaxReadEntries)))
 		if err == nil && max(from, end.index) < firstIndex(t.log.Ledgers()) {
-			err = fmt.Errorf("%w: message %d of topic %s has been trimmed", edge.ErrMessageNotFound, max(from, end.index), t.name)
+			err = fmt.Errorf("%w: message %d of topic %s has been trimmed",
+				edge.ErrMessageNotFound, max(from, end.index), t.name)
 		}
 		if err != nil {
 			lease.Release()
@@ -266,7 +273,8 @@ func (x *Index) Read(ctx context.Context, from, to uint64, visit func(*edge.Entr
 			e := &result.Entries[i]
 			p = e.Position.Next()
 			start, end = boundariesOf(e)
-			skip := e.Index >= to || end.index <= from || e.Meta.Marker != 0 || (e.Meta.InTxn && t.IsAborted(e.Position, &e.Meta))
+			skip := e.Index >= to || end.index <= from || e.Meta.Marker != 0 ||
+				(e.Meta.InTxn && t.IsAborted(e.Position, &e.Meta))
 			more = (skip || visit(e)) && end.index < to
 		}
 		lease.Release()

@@ -119,7 +119,10 @@ func TestSequentialIndexReadsNeedNoSearch(t *testing.T) {
 	reads := countReads(k)
 	end := indexBounds(k, tp).Readable
 	for next := uint64(0); next < end; {
-		err := tp.Index().Read(t.Context(), next, end, func(e *edge.Entry) bool { next = e.LastIndex() + 1; return false })
+		err := tp.Index().Read(t.Context(), next, end, func(e *edge.Entry) bool {
+			next = e.LastIndex() + 1
+			return false
+		})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -193,7 +196,9 @@ func TestIndexReadSkipsLostEntries(t *testing.T) {
 		k.Store.Damage(tp.Name(), receipts[i].Position)
 	}
 	for from := range uint64(24) {
-		want := slices.DeleteFunc(brokertest.Numbers(0, 8)[from/3:], func(s string) bool { return s == "3" || s == "4" || s == "7" })
+		want := slices.DeleteFunc(brokertest.Numbers(0, 8)[from/3:], func(s string) bool {
+			return s == "3" || s == "4" || s == "7"
+		})
 		if got, lost := readIndex(k, tp, from); !slices.Equal(got, want) || lost == 0 || (from == 0 && lost != 3) {
 			t.Errorf("from %d: read %q and lost %d, want %q", from, got, lost, want)
 		}

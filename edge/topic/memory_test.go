@@ -32,7 +32,9 @@ func (r *countingReceiver) Deliver(d edge.Delivery) {
 func ackAsDelivered(k *brokertest.Kit, c *topic.Consumer, in *brokertest.Inbox, n int) {
 	k.Helper()
 	for acked := 0; acked < n; {
-		brokertest.Eventually(k.T, fmt.Sprintf("more than %d of %d entries are delivered", acked, n), func() bool { return in.Count() > acked })
+		brokertest.Eventually(k.T, fmt.Sprintf("more than %d of %d entries are delivered", acked, n), func() bool {
+			return in.Count() > acked
+		})
 		at := in.From(acked)
 		c.Ack(brokertest.AckIDs(at...), false, nil)
 		acked += len(at)
@@ -84,7 +86,9 @@ func TestConsumerThatNeverAcknowledgesDoesNotStopOthers(t *testing.T) {
 	k.PublishAll(p, brokertest.Messages(3_000, nil)...)
 	greedy, _ := k.Subscribe(topic, brokertest.Subscription("greedy", edge.Shared))
 	greedy.Flow(10_000)
-	brokertest.Eventually(t, "the memory is used up", func() bool { return k.Broker.Stats().Paused[edge.PausedPendingMemory] == 1 })
+	brokertest.Eventually(t, "the memory is used up", func() bool {
+		return k.Broker.Stats().Paused[edge.PausedPendingMemory] == 1
+	})
 	if got := greedy.Progress().PausedBy; got != edge.PausedPendingMemory.String() {
 		t.Errorf("the consumer is paused by %q, want the memory limit", got)
 	}
@@ -106,7 +110,8 @@ func TestDrainedSubscriptionsFreeTheirPendingEntries(t *testing.T) {
 	before := liveHeapBytes()
 	for i := range 6 {
 		r := &countingReceiver{Inbox: brokertest.Inbox{Writable: -1}}
-		c, err := topic.Subscribe(t.Context(), brokertest.Subscription(fmt.Sprint(i), edge.Shared), r, &brokertest.Peer{})
+		c, err := topic.Subscribe(t.Context(), brokertest.Subscription(fmt.Sprint(i), edge.Shared),
+			r, &brokertest.Peer{})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -196,7 +201,8 @@ func TestLargeReadsExceedPoolByOneEntry(t *testing.T) {
 	for i := range 12 {
 		h := &leaseHolder{}
 		all = append(all, h)
-		c, err := topic.Subscribe(t.Context(), brokertest.Subscription(fmt.Sprint("s", i), edge.Exclusive), h, &brokertest.Peer{})
+		c, err := topic.Subscribe(t.Context(), brokertest.Subscription(fmt.Sprint("s", i), edge.Exclusive),
+			h, &brokertest.Peer{})
 		if err != nil {
 			t.Fatal(err)
 		}

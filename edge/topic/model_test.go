@@ -106,10 +106,12 @@ func (r *modelRun) start() {
 	r.must(err)
 	r.topic, err = r.broker.Open(r.t.Context(), modelTopic, true)
 	r.must(err)
-	if err := r.topic.Subscriptions().Create(r.t.Context(), r.sub.Name, edge.Earliest); !errors.Is(err, edge.ErrExists) {
+	if err := r.topic.Subscriptions().Create(r.t.Context(), r.sub.Name,
+		edge.Earliest); !errors.Is(err, edge.ErrExists) {
 		r.must(err)
 	}
-	r.producer, err = r.topic.AddProducer(r.t.Context(), edge.ProducerOptions{Name: "p"}, nopProducerListener{}, modelPeer{})
+	r.producer, err = r.topic.AddProducer(r.t.Context(), edge.ProducerOptions{Name: "p"},
+		nopProducerListener{}, modelPeer{})
 	r.must(err)
 }
 

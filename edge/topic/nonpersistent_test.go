@@ -194,7 +194,8 @@ func TestNonPersistentTopicUnderLoad(t *testing.T) {
 	for _, kind := range []edge.SubscriptionType{edge.Exclusive, edge.Shared, edge.Failover, edge.KeyShared} {
 		work.Go(func() {
 			for n := range 50 {
-				c, err := topic.Subscribe(t.Context(), brokertest.Subscription(fmt.Sprint(kind, n%2), kind), &brokertest.Inbox{Writable: -1}, &brokertest.Peer{})
+				c, err := topic.Subscribe(t.Context(), brokertest.Subscription(fmt.Sprint(kind, n%2), kind),
+					&brokertest.Inbox{Writable: -1}, &brokertest.Peer{})
 				if err != nil {
 					continue // the subscription is still busy
 				}

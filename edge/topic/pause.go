@@ -64,5 +64,6 @@ func (p *pauseTracker) logLimited(level slog.Level, reason edge.PauseReason, arg
 	s := p.sub
 	name := p.sub.topic.name.String()
 	args = append([]any{"topic", name, "subscription", s.name, "reason", reason.Label()}, args...)
-	return s.topic.env.logLimiter.LogAt(level, name+" "+s.name, "pause", "delivery is paused: "+reason.String(), args...)
+	return s.topic.env.logLimiter.LogAt(level, name+" "+s.name, "pause",
+		"delivery is paused: "+reason.String(), args...)
 }

@@ -36,7 +36,9 @@ func (l *lockedLog) contains(s string) bool {
 
 func TestEveryPauseIsLoggedAndCounted(t *testing.T) {
 	t.Parallel()
-	consume := func(k *brokertest.Kit, topic *topic.Topic, o edge.SubscribeOptions, list []edge.Message) (*topic.Consumer, *brokertest.Inbox) {
+	consume := func(
+		k *brokertest.Kit, topic *topic.Topic, o edge.SubscribeOptions, list []edge.Message,
+	) (*topic.Consumer, *brokertest.Inbox) {
 		p, _ := k.Producer(topic, edge.ProducerOptions{})
 		k.PublishAll(p, list...)
 		c, in := k.Subscribe(topic, o)
@@ -46,7 +48,10 @@ func TestEveryPauseIsLoggedAndCounted(t *testing.T) {
 	shared := brokertest.Subscription("s", edge.Shared)
 	withPolicies := func(p catalog.Policies) func(*brokertest.Kit, *topic.Topic) {
 		return func(k *brokertest.Kit, topic *topic.Topic) {
-			err := k.Broker.UpdatePolicies(k.Context(), "public/default", func(set *catalog.Policies) error { *set = p; return nil })
+			err := k.Broker.UpdatePolicies(k.Context(), "public/default", func(set *catalog.Policies) error {
+				*set = p
+				return nil
+			})
 			if err != nil {
 				k.Fatal(err)
 			}
@@ -57,7 +62,9 @@ func TestEveryPauseIsLoggedAndCounted(t *testing.T) {
 	for reason, cause := range map[edge.PauseReason]func(*brokertest.Kit, *topic.Topic){
 		edge.PausedConsumerUnacked:     withPolicies(catalog.Policies{UnackedPerConsumer: &ten}),
 		edge.PausedSubscriptionUnacked: withPolicies(catalog.Policies{UnackedPerSubscription: &ten}),
-		edge.PausedDispatchRate:        withPolicies(catalog.Policies{DispatchRate: &catalog.DispatchRate{Messages: 1, Period: 3600}}),
+		edge.PausedDispatchRate: withPolicies(catalog.Policies{
+			DispatchRate: &catalog.DispatchRate{Messages: 1, Period: 3600},
+		}),
 		edge.PausedPendingMemory: func(k *brokertest.Kit, topic *topic.Topic) {
 			consume(k, topic, shared, brokertest.Messages(8_500, nil))
 		},
@@ -96,7 +103,9 @@ func TestEveryPauseIsLoggedAndCounted(t *testing.T) {
 			})
 			topic := k.Topic("t")
 			cause(k, topic)
-			brokertest.Eventually(t, "the subscription is paused", func() bool { return k.Broker.Stats().Paused[reason] == 1 })
+			brokertest.Eventually(t, "the subscription is paused", func() bool {
+				return k.Broker.Stats().Paused[reason] == 1
+			})
 			k.Broker.RunMaintenance(10 * time.Second)
 			got := topic.Stats().Subscriptions["s"].Paused
 			if got != reason.String() || k.Broker.Stats().Pauses[reason] == 0 {

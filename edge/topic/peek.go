@@ -43,7 +43,8 @@ func (ss *SubscriptionSet) Peek(ctx context.Context, name string, n int) (edge.E
 	}
 	p, ok := s.unackedAt(n)
 	if !ok {
-		return edge.Entry{}, fmt.Errorf("%w: subscription %s has fewer than %d unacknowledged entries", edge.ErrMessageNotFound, name, n)
+		return edge.Entry{}, fmt.Errorf("%w: subscription %s has fewer than %d unacknowledged entries",
+			edge.ErrMessageNotFound, name, n)
 	}
 	return ss.topic.Entry(ctx, p)
 }
@@ -76,7 +77,9 @@ func (s *Subscription) unackedAt(n int) (edge.Position, bool) {
 
 // Unacked returns, in order, up to limit unacknowledged positions of a subscription at or after
 // from.
-func (ss *SubscriptionSet) Unacked(ctx context.Context, name string, from edge.Position, limit int) ([]edge.Position, error) {
+func (ss *SubscriptionSet) Unacked(
+	ctx context.Context, name string, from edge.Position, limit int,
+) ([]edge.Position, error) {
 	s, err := ss.get(ctx, name)
 	if err != nil {
 		return nil, err
@@ -183,7 +186,8 @@ func (ss *SubscriptionSet) SetProperties(ctx context.Context, name string, prope
 		return err
 	}
 	if ss.topic.IsProtected(name) {
-		return edge.WithHint(edge.ErrBadRequest, "Subscription %s belongs to the broker, which keeps its state in the properties", name)
+		return edge.WithHint(edge.ErrBadRequest,
+			"Subscription %s belongs to the broker, which keeps its state in the properties", name)
 	}
 	s, err := ss.get(ctx, name)
 	if err != nil {
@@ -222,7 +226,8 @@ func (ss *SubscriptionSet) BacklogMessages(ctx context.Context, subscription str
 	ledgers := ss.topic.log.Ledgers().UpTo(s.cursor.End())
 	entries := s.cursor.Backlog(ledgers)
 	first, ok := s.cursor.FirstUnacked(ledgers)
-	rest := int64(cursor.AckSetLen(s.cursor.AckSet(first))) // unacknowledged messages of a partly acknowledged first entry
+	// unacknowledged messages of a partly acknowledged first entry
+	rest := int64(cursor.AckSetLen(s.cursor.AckSet(first)))
 	s.mu.Unlock()
 	if !ok || entries == 0 {
 		return entries + incoming
@@ -315,7 +320,13 @@ func (s *Subscription) sampleFirst(ctx context.Context, p edge.Position) *entryS
 	if err != nil {
 		return nil
 	}
-	sample := &entrySample{p, e.Index, e.Meta.Messages, clock.Timestamp{Wall: e.Meta.ReceiveTime, Up: e.Meta.ReceiveMono, Boot: e.Meta.Boot}}
+	sample := &entrySample{
+		p, e.Index, e.Meta.Messages, clock.Timestamp{
+			Wall: e.Meta.ReceiveTime,
+			Up:   e.Meta.ReceiveMono,
+			Boot: e.Meta.Boot,
+		},
+	}
 	s.firstUnacked.Store(sample)
 	return sample
 }

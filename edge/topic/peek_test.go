@@ -50,8 +50,12 @@ func TestPeekFindsTheNthUnacked(t *testing.T) {
 		most int
 		want []edge.Position
 	}{
-		{edge.Earliest, 10, []edge.Position{at[1], at[3], at[4], at[5]}}, {edge.Earliest, 3, []edge.Position{at[1], at[3], at[4]}},
-		{at[2], 2, at[3:5]}, {at[5], 9, at[5:]}, {at[5].Next(), 9, nil}, {at[0], 0, nil},
+		{edge.Earliest, 10, []edge.Position{at[1], at[3], at[4], at[5]}},
+		{edge.Earliest, 3, []edge.Position{at[1], at[3], at[4]}},
+		{at[2], 2, at[3:5]},
+		{at[5], 9, at[5:]},
+		{at[5].Next(), 9, nil},
+		{at[0], 0, nil},
 	} {
 		got, err := topic.Subscriptions().Unacked(t.Context(), "s", c.from, c.most)
 		if err != nil || !slices.Equal(got, c.want) {

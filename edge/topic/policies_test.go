@@ -26,12 +26,14 @@ func TestTopicPoliciesOverrideNamespacePolicies(t *testing.T) {
 		for range n {
 			k.Producer(topic, edge.ProducerOptions{})
 		}
-		_, err := topic.AddProducer(t.Context(), edge.ProducerOptions{}, &brokertest.ProducerEvents{}, &brokertest.Peer{})
+		_, err := topic.AddProducer(t.Context(), edge.ProducerOptions{},
+			&brokertest.ProducerEvents{}, &brokertest.Peer{})
 		brokertest.WantErr(t, "producer above the limit", err, edge.ErrProducerBusy)
 	}
 	k.Restart(nil)
 	k.Producer(k.Topic("one"), edge.ProducerOptions{})
-	_, err := k.Topic("one").AddProducer(t.Context(), edge.ProducerOptions{}, &brokertest.ProducerEvents{}, &brokertest.Peer{})
+	_, err := k.Topic("one").AddProducer(t.Context(), edge.ProducerOptions{},
+		&brokertest.ProducerEvents{}, &brokertest.Peer{})
 	brokertest.WantErr(t, "after a restart", err, edge.ErrProducerBusy)
 	k.SetPolicies(brokertest.DefaultNamespace, func(p *catalog.Policies) { *p = catalog.Policies{} })
 	k.Producer(k.Topic("one"), edge.ProducerOptions{})
@@ -55,7 +57,8 @@ func TestConsumerAndSubscriptionLimitPolicies(t *testing.T) {
 		k.Subscribe(topic, brokertest.Subscription("a", edge.Shared))
 	}
 	try := func(name string) error {
-		_, err := topic.Subscribe(t.Context(), brokertest.Subscription(name, edge.Shared), &brokertest.Inbox{}, &brokertest.Peer{})
+		_, err := topic.Subscribe(t.Context(), brokertest.Subscription(name, edge.Shared),
+			&brokertest.Inbox{}, &brokertest.Peer{})
 		return err
 	}
 	brokertest.WantErr(t, "third consumer of a subscription", try("a"), edge.ErrConsumerBusy)
@@ -70,7 +73,8 @@ func TestConsumerAndSubscriptionLimitPolicies(t *testing.T) {
 	if topic.AutoSubscribes() {
 		t.Error("AutoSubscribes = true, want false")
 	}
-	_, err := topic.AddProducer(t.Context(), edge.ProducerOptions{InitialSubscription: "d"}, &brokertest.ProducerEvents{}, &brokertest.Peer{})
+	_, err := topic.AddProducer(t.Context(), edge.ProducerOptions{InitialSubscription: "d"},
+		&brokertest.ProducerEvents{}, &brokertest.Peer{})
 	brokertest.WantErr(t, "an initial subscription", err, edge.ErrNotAllowed)
 	k.Producer(topic, edge.ProducerOptions{InitialSubscription: "a"})
 }
@@ -83,7 +87,9 @@ func TestUnackedLimitPoliciesApplyImmediately(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			k := brokertest.New(t, nil)
 			topic := k.Topic("t")
-			limit := func(n *int64) { k.SetPolicies(brokertest.DefaultNamespace, func(p *catalog.Policies) { rule(p, n) }) }
+			limit := func(n *int64) {
+				k.SetPolicies(brokertest.DefaultNamespace, func(p *catalog.Policies) { rule(p, n) })
+			}
 			limit(new(int64(4)))
 			p, _ := k.Producer(topic, edge.ProducerOptions{})
 			k.PublishAll(p, brokertest.Messages(30, nil)...)
@@ -115,14 +121,32 @@ func TestDisabledSubscriptionTypesAreRejected(t *testing.T) {
 	k := brokertest.New(t, nil)
 	topic := k.Topic("t")
 	old, _ := k.Subscribe(topic, brokertest.Subscription("old", edge.Exclusive))
-	k.SetPolicies(brokertest.DefaultNamespace, func(p *catalog.Policies) { p.SubscriptionTypes = &[]string{"Failover", "Key_Shared"} })
+	k.SetPolicies(brokertest.DefaultNamespace, func(p *catalog.Policies) {
+		p.SubscriptionTypes = &[]string{"Failover", "Key_Shared"}
+	})
 	base := topic.Name().String()
 	for _, x := range []struct {
 		topicTypes *[]string
 		refused    map[edge.SubscriptionType]bool
 	}{
-		{nil, map[edge.SubscriptionType]bool{edge.Exclusive: true, edge.Shared: true, edge.Failover: false, edge.KeyShared: false}},
-		{&[]string{"Shared"}, map[edge.SubscriptionType]bool{edge.Exclusive: true, edge.Shared: false, edge.Failover: true, edge.KeyShared: true}},
+		{
+			nil,
+			map[edge.SubscriptionType]bool{
+				edge.Exclusive: true,
+				edge.Shared:    true,
+				edge.Failover:  false,
+				edge.KeyShared: false,
+			},
+		},
+		{
+			&[]string{"Shared"},
+			map[edge.SubscriptionType]bool{
+				edge.Exclusive: true,
+				edge.Shared:    false,
+				edge.Failover:  true,
+				edge.KeyShared: true,
+			},
+		},
 	} {
 		k.SetPolicies(base, func(p *catalog.Policies) { p.SubscriptionTypes = x.topicTypes })
 		for kind, refused := range x.refused {
@@ -159,24 +183,51 @@ func TestPoliciesRejectMessages(t *testing.T) {
 		want  error
 		text  string
 	}{
-		"unencrypted, encryption required": {catalog.Policies{EncryptionRequired: yes}, nil, edge.ErrBadMessage, "Messages must be encrypted"},
-		"encrypted":                        {catalog.Policies{EncryptionRequired: yes}, func(m *edge.Message) { m.Meta.Encrypted = true }, nil, ""},
+		"unencrypted, encryption required": {
+			catalog.Policies{EncryptionRequired: yes}, nil, edge.ErrBadMessage, "Messages must be encrypted",
+		},
+		"encrypted": {
+			catalog.Policies{EncryptionRequired: yes}, func(m *edge.Message) { m.Meta.Encrypted = true }, nil, "",
+		},
 		"unencrypted, encryption optional": {catalog.Policies{EncryptionRequired: new(false)}, nil, nil, ""},
 		"maximum size":                     {catalog.Policies{MessageSize: new(int64(10))}, nil, nil, ""},
-		"larger":                           {catalog.Policies{MessageSize: new(int64(9))}, nil, edge.ErrNotAllowed, "Exceed maximum message size"},
-		"a large chunk":                    {catalog.Policies{MessageSize: new(int64(9))}, func(m *edge.Message) { m.Meta.Chunk = edge.Chunk{UUID: "u", Total: 2} }, nil, ""},
-		"larger without a limit":           {catalog.Policies{MessageSize: new(int64(0))}, nil, nil, ""},
-		"maximum delay":                    {catalog.Policies{DelayedDelivery: &catalog.DelayedDelivery{Active: true, MaxDelay: 500}}, func(m *edge.Message) { m.Meta.DeliverAt = now + 500 }, nil, ""},
-		"delay too long": {catalog.Policies{DelayedDelivery: &catalog.DelayedDelivery{Active: true, MaxDelay: 500}}, func(m *edge.Message) { m.Meta.DeliverAt = now + 501 },
-			edge.ErrNotAllowed, "Exceeds max allowed delivery delay of 500 milliseconds"},
-		"delays disabled": {catalog.Policies{DelayedDelivery: &catalog.DelayedDelivery{MaxDelay: 500}}, func(m *edge.Message) { m.Meta.DeliverAt = now + 501 }, nil, ""},
+		"larger": {
+			catalog.Policies{MessageSize: new(int64(9))}, nil, edge.ErrNotAllowed, "Exceed maximum message size",
+		},
+		"a large chunk": {
+			catalog.Policies{MessageSize: new(int64(9))},
+			func(m *edge.Message) { m.Meta.Chunk = edge.Chunk{UUID: "u", Total: 2} },
+			nil,
+			"",
+		},
+		"larger without a limit": {catalog.Policies{MessageSize: new(int64(0))}, nil, nil, ""},
+		"maximum delay": {
+			catalog.Policies{DelayedDelivery: &catalog.DelayedDelivery{Active: true, MaxDelay: 500}},
+			func(m *edge.Message) { m.Meta.DeliverAt = now + 500 },
+			nil,
+			"",
+		},
+		"delay too long": {
+			catalog.Policies{DelayedDelivery: &catalog.DelayedDelivery{Active: true, MaxDelay: 500}},
+			func(m *edge.Message) { m.Meta.DeliverAt = now + 501 },
+			edge.ErrNotAllowed,
+			"Exceeds max allowed delivery delay of 500 milliseconds",
+		},
+		"delays disabled": {
+			catalog.Policies{DelayedDelivery: &catalog.DelayedDelivery{MaxDelay: 500}},
+			func(m *edge.Message) { m.Meta.DeliverAt = now + 501 },
+			nil,
+			"",
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			k := brokertest.New(t, nil)
 			topic := k.Topic("t")
 			p, e := k.Producer(topic, edge.ProducerOptions{Encrypted: true})
 			bound, _ := k.Producer(topic, edge.ProducerOptions{System: true, Encrypted: true})
-			k.SetPolicies(brokertest.DefaultNamespace, func(p *catalog.Policies) { p.EncryptionRequired = x.rules.EncryptionRequired })
+			k.SetPolicies(brokertest.DefaultNamespace, func(p *catalog.Policies) {
+				p.EncryptionRequired = x.rules.EncryptionRequired
+			})
 			k.SetPolicies(topic.Name().String(), func(p *catalog.Policies) {
 				p.MessageSize = x.rules.MessageSize
 				p.DelayedDelivery = x.rules.DelayedDelivery
@@ -242,11 +293,15 @@ func TestDelayedDeliveryPolicy(t *testing.T) {
 		}
 		publish(3)
 		wantDelivered(0, "with a delay")
-		k.SetPolicies(topic.Name().String(), func(p *catalog.Policies) { p.DelayedDelivery = &catalog.DelayedDelivery{} })
+		k.SetPolicies(topic.Name().String(), func(p *catalog.Policies) {
+			p.DelayedDelivery = &catalog.DelayedDelivery{}
+		})
 		wantDelivered(3, "after disabling delays")
 		publish(2)
 		wantDelivered(5, "without delays")
-		k.SetPolicies(topic.Name().String(), func(p *catalog.Policies) { p.DelayedDelivery = &catalog.DelayedDelivery{Active: true} })
+		k.SetPolicies(topic.Name().String(), func(p *catalog.Policies) {
+			p.DelayedDelivery = &catalog.DelayedDelivery{Active: true}
+		})
 		publish(2)
 		wantDelivered(5, "with delays again")
 		k.SetPolicies(topic.Name().String(), func(p *catalog.Policies) { p.DelayedDelivery = nil })

@@ -75,9 +75,12 @@ func (p *Producer) Ready() bool {
 // AddProducer adds a producer. It may block until a commit. An *edge.InUseError means that another
 // peer of the role, which may still be alive, holds the name. After edge.ErrUnloaded, the caller must open the
 // topic again.
-func (t *Topic) AddProducer(ctx context.Context, o edge.ProducerOptions, listener edge.ProducerListener, peer edge.Peer) (*Producer, error) {
+func (t *Topic) AddProducer(
+	ctx context.Context, o edge.ProducerOptions, listener edge.ProducerListener, peer edge.Peer,
+) (*Producer, error) {
 	if !o.System && edge.IsInternalProducer(o.Name) {
-		return nil, edge.WithHint(edge.ErrNotAllowed, "Producer name %s is reserved for the broker: use another name", o.Name)
+		return nil, edge.WithHint(edge.ErrNotAllowed, "Producer name %s is reserved for the broker: use another name",
+			o.Name)
 	}
 	if err := t.retention.checkNewProducer(&o); err != nil {
 		return nil, err
@@ -280,7 +283,8 @@ func (p *Producer) checkMessageLocked(m *edge.Message) error {
 	}
 	// A marker is delivered to no subscription, so the uplink would never see it.
 	if m.Meta.Marker != 0 && slices.ContainsFunc(t.subs.all(), (*Subscription).isForUplink) {
-		return fmt.Errorf("%w: a message with marker_type cannot be forwarded from %s; publish it without", edge.ErrNotAllowed, t.name)
+		return fmt.Errorf("%w: a message with marker_type cannot be forwarded from %s; publish it without",
+			edge.ErrNotAllowed, t.name)
 	}
 	if m.Meta.InTxn {
 		return t.txns.checkPublishLocked(m.Meta.Txn)
@@ -310,7 +314,8 @@ func (p *Producer) onStored(e *edge.Entry, seq *dedup.Sequence) (kept bool) {
 		if e.Meta.InTxn {
 			data = nil
 		}
-		derived := edge.IsDerivingProducer(p.name) || strings.HasSuffix(p.topic.name.Local, "-DLQ") || p.topic.env.Auth.IsInternalTopic(p.topic.name)
+		derived := edge.IsDerivingProducer(p.name) || strings.HasSuffix(p.topic.name.Local, "-DLQ") ||
+			p.topic.env.Auth.IsInternalTopic(p.topic.name)
 		observe(p.topic.name, e.Meta.Messages, data, derived)
 	}
 	if seq != nil {
@@ -323,7 +328,9 @@ func (p *Producer) onStored(e *edge.Entry, seq *dedup.Sequence) (kept bool) {
 
 // answerDuplicate responds to a message with a known sequence ID. It reports a duplicate only if
 // the original is durable.
-func (p *Producer) answerDuplicate(seq *dedup.Sequence, meta *edge.EntryMetadata, mixed bool, done func(edge.Receipt, error)) {
+func (p *Producer) answerDuplicate(
+	seq *dedup.Sequence, meta *edge.EntryMetadata, mixed bool, done func(edge.Receipt, error),
+) {
 	p.topic.mu.Lock()
 	ok := seq.IsPersisted(meta)
 	p.topic.mu.Unlock()

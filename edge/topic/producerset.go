@@ -29,7 +29,8 @@ func (ps *producerSet) acquireAccessLocked(p *Producer) error {
 	switch p.opts.Access {
 	case edge.AccessShared:
 		if taken {
-			return edge.WithHint(edge.ErrProducerBusy, "Topic has an existing exclusive producer: %s", ps.exclusiveName())
+			return edge.WithHint(edge.ErrProducerBusy, "Topic has an existing exclusive producer: %s",
+				ps.exclusiveName())
 		}
 		ps.byName[p.key] = p
 		p.epoch = ps.topic.state.Epoch - 1 // Pulsar 4.0.7 also reports it to shared producers
@@ -68,7 +69,8 @@ func (ps *producerSet) exclusiveName() string {
 
 func (ps *producerSet) checkEpochLocked(p *Producer) error {
 	if current := ps.topic.state.Epoch - 1; p.opts.HasTopicEpoch && p.opts.TopicEpoch < current {
-		return fmt.Errorf("%w: Topic epoch has already moved. Current epoch: %d, Producer epoch: %d", edge.ErrFenced, current, p.opts.TopicEpoch)
+		return fmt.Errorf("%w: Topic epoch has already moved. Current epoch: %d, Producer epoch: %d",
+			edge.ErrFenced, current, p.opts.TopicEpoch)
 	}
 	return nil
 }
@@ -154,7 +156,8 @@ func (ps *producerSet) checkOpenLocked() error {
 		return ps.topic.closed
 	case ps.topic.state.Terminated:
 		return fmt.Errorf("%w: %s", edge.ErrTerminated, ps.topic.name)
-	case ps.countLocked() >= catalog.EffectiveLimit(ps.topic.policies.Load().Producers, ps.topic.env.cfg.ProducersPerTopic):
+	case ps.countLocked() >= catalog.EffectiveLimit(ps.topic.policies.Load().Producers,
+		ps.topic.env.cfg.ProducersPerTopic):
 		ps.topic.noteLimit("maxProducersPerTopic")
 		return edge.WithHint(edge.ErrProducerBusy, "Topic '%s' reached max producers limit", ps.topic.name)
 	}
@@ -185,7 +188,9 @@ func (ps *producerSet) ensureInitialSubscription(ctx context.Context, name strin
 		return ps.topic.subs.Ensure(ctx, name)
 	}
 	if _, err := ps.topic.subs.get(ctx, name); err != nil {
-		return fmt.Errorf("%w: Could not create the initial subscription due to the auto subscription creation is not allowed", edge.ErrNotAllowed)
+		return fmt.Errorf(
+			"%w: Could not create the initial subscription due to the auto subscription creation is not allowed",
+			edge.ErrNotAllowed)
 	}
 	return nil
 }

@@ -41,7 +41,8 @@ func TestAddProducerReportsConcurrentUnload(t *testing.T) {
 	topic := k.Topic("becoming")
 	k.Store.Hold()
 	created := brokertest.GoErr(func() error {
-		_, err := topic.AddProducer(context.Background(), edge.ProducerOptions{Access: edge.AccessExclusive}, &brokertest.ProducerEvents{}, &brokertest.Peer{})
+		_, err := topic.AddProducer(context.Background(), edge.ProducerOptions{Access: edge.AccessExclusive},
+			&brokertest.ProducerEvents{}, &brokertest.Peer{})
 		return err
 	})
 	brokertest.Eventually(t, "the producer is registered", func() bool { return len(topic.Stats().Publishers) == 1 })
@@ -61,10 +62,13 @@ func TestAddProducerReportsConcurrentTerminate(t *testing.T) {
 	topic := k.Topic("late")
 	k.Store.Hold()
 	created := brokertest.GoErr(func() error {
-		_, err := topic.AddProducer(context.Background(), edge.ProducerOptions{InitialSubscription: "s"}, &brokertest.ProducerEvents{}, &brokertest.Peer{})
+		_, err := topic.AddProducer(context.Background(), edge.ProducerOptions{InitialSubscription: "s"},
+			&brokertest.ProducerEvents{}, &brokertest.Peer{})
 		return err
 	})
-	brokertest.Eventually(t, "the subscription is being created", func() bool { return len(topic.Stats().Subscriptions) == 1 })
+	brokertest.Eventually(t, "the subscription is being created", func() bool {
+		return len(topic.Stats().Subscriptions) == 1
+	})
 	ended := brokertest.GoErr(func() error {
 		_, err := k.Broker.Terminate(context.Background(), topic.Name())
 		return err
@@ -84,12 +88,14 @@ func TestProducerNamesAreUnique(t *testing.T) {
 	topic := k.Topic("names")
 	key := new(int)
 	p, e := k.Producer(topic, edge.ProducerOptions{Name: "p", PeerKey: key})
-	_, err := topic.AddProducer(t.Context(), edge.ProducerOptions{Name: "p", PeerKey: new(int)}, &brokertest.ProducerEvents{}, &brokertest.Peer{})
+	_, err := topic.AddProducer(t.Context(), edge.ProducerOptions{Name: "p", PeerKey: new(int)},
+		&brokertest.ProducerEvents{}, &brokertest.Peer{})
 	var inUse *edge.InUseError
 	if !errors.As(err, &inUse) || !errors.Is(err, edge.ErrProducerBusy) {
 		t.Fatalf("second producer: got %v, want ErrProducerBusy", err)
 	}
-	if _, err := topic.AddProducer(t.Context(), edge.ProducerOptions{Name: "p", PeerKey: key, Epoch: 1}, &brokertest.ProducerEvents{}, &brokertest.Peer{}); err != nil {
+	if _, err := topic.AddProducer(t.Context(), edge.ProducerOptions{Name: "p", PeerKey: key, Epoch: 1},
+		&brokertest.ProducerEvents{}, &brokertest.Peer{}); err != nil {
 		t.Fatalf("the successor got %v", err)
 	}
 	res := brokertest.Recv(t, brokertest.Send(p, brokertest.Message("old")))
@@ -137,11 +143,18 @@ func TestAccessModes(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	brokertest.Eventually(t, "the owner is fenced", func() bool { return errors.Is(dEvents.CloseErr(), edge.ErrFenced) })
+	brokertest.Eventually(t, "the owner is fenced", func() bool {
+		return errors.Is(dEvents.CloseErr(), edge.ErrFenced)
+	})
 	if epoch, _ := f.TopicEpoch(); epoch != 2 {
 		t.Fatalf("epoch = %d, want 2", epoch)
 	}
-	_, err = to.AddProducer(t.Context(), edge.ProducerOptions{Name: "g", Access: edge.AccessFence, HasTopicEpoch: true, TopicEpoch: 1}, &brokertest.ProducerEvents{}, &brokertest.Peer{})
+	_, err = to.AddProducer(t.Context(), edge.ProducerOptions{
+		Name:          "g",
+		Access:        edge.AccessFence,
+		HasTopicEpoch: true,
+		TopicEpoch:    1,
+	}, &brokertest.ProducerEvents{}, &brokertest.Peer{})
 	if !errors.Is(err, edge.ErrFenced) {
 		t.Fatalf("stale epoch: got %v, want ErrFenced", err)
 	}
@@ -156,9 +169,12 @@ func TestAddProducerWaitsForInitialSubscription(t *testing.T) {
 	created := brokertest.GoErr(func() error {
 		return topic.Subscriptions().Create(context.Background(), "s", edge.Earliest)
 	})
-	brokertest.Eventually(t, "the subscription is being created", func() bool { return len(topic.Stats().Subscriptions) == 1 })
+	brokertest.Eventually(t, "the subscription is being created", func() bool {
+		return len(topic.Stats().Subscriptions) == 1
+	})
 	added := brokertest.GoErr(func() error {
-		_, err := topic.AddProducer(context.Background(), edge.ProducerOptions{InitialSubscription: "s"}, &brokertest.ProducerEvents{}, &brokertest.Peer{})
+		_, err := topic.AddProducer(context.Background(), edge.ProducerOptions{InitialSubscription: "s"},
+			&brokertest.ProducerEvents{}, &brokertest.Peer{})
 		return err
 	})
 	brokertest.WantBlocked(t, "AddProducer", added)

@@ -190,7 +190,8 @@ func (p *Producer) addExcessLocked(n int64) {
 			time.AfterFunc(0, func() { // the caller may hold t.mu
 				t.mu.Lock()
 				defer t.mu.Unlock()
-				t.env.logLimiter.Warn(t.name.String(), "closed a producer that exceeds its topic's publish rate, because others need its memory",
+				t.env.logLimiter.Warn(t.name.String(),
+					"closed a producer that exceeds its topic's publish rate, because others need its memory",
 					"topic", t.name.String())
 				t.producers.disconnectLocked(p, closedBy{cause})
 			})

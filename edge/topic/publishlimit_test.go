@@ -103,7 +103,12 @@ func TestPublishRateLimit(t *testing.T) {
 			map[time.Duration]int64{0: 10, 10 * time.Second: 110}},
 		{"message larger than the rate", catalog.PublishRate{Bytes: 100}, strings.Repeat("b", 500),
 			map[time.Duration]int64{0: 1, 3900 * time.Millisecond: 1, 4100 * time.Millisecond: 2, 10 * time.Second: 3}},
-		{"many", catalog.PublishRate{Messages: 400}, "m", map[time.Duration]int64{0: 400, 125 * time.Millisecond: 450, time.Second: 500}},
+		{
+			"many",
+			catalog.PublishRate{Messages: 400},
+			"m",
+			map[time.Duration]int64{0: 400, 125 * time.Millisecond: 450, time.Second: 500},
+		},
 		{"none", catalog.PublishRate{Messages: -1, Bytes: 0}, "m", map[time.Duration]int64{0: 500}},
 	} {
 		for when, want := range x.after {
@@ -241,7 +246,8 @@ func TestRejectAndCloseWaitForThrottledMessages(t *testing.T) {
 		if a.refused.Load() != 0 || left.Load() {
 			t.Error("a rejection or close overtook the throttled messages")
 		}
-		_, err := k.topic.AddProducer(k.Context(), edge.ProducerOptions{Name: "it"}, &brokertest.ProducerEvents{}, &brokertest.Peer{})
+		_, err := k.topic.AddProducer(k.Context(), edge.ProducerOptions{Name: "it"},
+			&brokertest.ProducerEvents{}, &brokertest.Peer{})
 		brokertest.WantErr(t, "name of the closing producer", err, edge.ErrProducerBusy)
 		advance(time.Second)
 		k.wantStored(a, 15, "in the end")
@@ -275,7 +281,8 @@ func TestThrottledMessagesUseBoundedMemory(t *testing.T) {
 		}
 		used, limit := k.Broker.Memory().Usage(memory.PoolPublish)
 		if used < limit/5 || used > limit/4+100_000 || !other.MayRead() {
-			t.Fatalf("%d of %d bytes are in use, other producer may read: %t; want about a quarter and true", used, limit, other.MayRead())
+			t.Fatalf("%d of %d bytes are in use, other producer may read: %t; want about a quarter and true",
+				used, limit, other.MayRead())
 		}
 		var free atomic.Bool
 		go func() {

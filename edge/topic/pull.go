@@ -40,7 +40,9 @@ func (r *pullReceiver) Closed(error) {
 
 // SubscribePull is like Subscribe for a PullConsumer. notify is called when there may be more to read, and when the
 // broker has closed the consumer. It may be called with any lock held, and must not block.
-func (t *Topic) SubscribePull(ctx context.Context, o edge.SubscribeOptions, notify func(closed bool), peer edge.Peer) (*PullConsumer, error) {
+func (t *Topic) SubscribePull(
+	ctx context.Context, o edge.SubscribeOptions, notify func(closed bool), peer edge.Peer,
+) (*PullConsumer, error) {
 	o.Type = edge.Exclusive
 	r := &pullReceiver{notify: notify}
 	c, err := t.Subscribe(ctx, o, r, peer)
@@ -129,7 +131,8 @@ func (c *PullConsumer) Unread(entries []edge.Delivery, index uint64) {
 }
 
 // Rewind makes Pull continue at the first unacknowledged entry. The messages below the index next are forwarded. Later
-// ones that were dropped after Pull had returned them become a gap, and unsure says whether they may have been forwarded too.
+// ones that were dropped after Pull had returned them become a gap, and unsure says whether they may have been
+// forwarded too.
 func (c *PullConsumer) Rewind(next uint64, unsure bool) {
 	s := c.sub
 	s.mu.Lock()

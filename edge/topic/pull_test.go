@@ -11,7 +11,8 @@ import (
 // pulled returns a consumer that has pulled four entries of three messages each.
 func pulled(t *testing.T, k *brokertest.Kit) (*topic.PullConsumer, []edge.Delivery) {
 	source := k.Topic("pull")
-	c, err := source.SubscribePull(t.Context(), brokertest.Subscription("up", edge.Exclusive), func(bool) {}, &brokertest.Peer{})
+	c, err := source.SubscribePull(t.Context(), brokertest.Subscription("up", edge.Exclusive),
+		func(bool) {}, &brokertest.Peer{})
 	if err != nil {
 		t.Fatal(err)
 	}

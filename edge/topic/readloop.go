@@ -189,7 +189,9 @@ func (l *readLoop) wakeAtLocked(at, now time.Time) {
 
 // assignLocked dispatches the entries of a read, and reports whether the loop should continue. It
 // discards entries read before a seek or rewind, which are then read again.
-func (l *readLoop) assignLocked(bounds *dispatch.Bounds, p *plannedRead, result *edge.ReadResult, generation uint64, lease *memory.Lease) bool {
+func (l *readLoop) assignLocked(
+	bounds *dispatch.Bounds, p *plannedRead, result *edge.ReadResult, generation uint64, lease *memory.Lease,
+) bool {
 	s := l.sub
 	if s.closed != nil || s.fenced != nil {
 		return false
@@ -352,7 +354,10 @@ func (l *readLoop) readFailed(err error) {
 func (l *readLoop) scanDelayed(ledgers []int64) bool {
 	env := l.sub.topic.env
 	for _, ledger := range ledgers {
-		all := edge.Range{First: edge.Position{Ledger: ledger, Entry: 0}, Last: edge.Position{Ledger: ledger, Entry: math.MaxInt64}}
+		all := edge.Range{
+			First: edge.Position{Ledger: ledger, Entry: 0},
+			Last:  edge.Position{Ledger: ledger, Entry: math.MaxInt64},
+		}
 		err := env.withReadSlot(env.ctx, func() error { return l.sub.topic.log.Scan(all, l.restoreDelayed) })
 		if err != nil {
 			l.requestRescan(ledgers)
@@ -391,6 +396,8 @@ func (l *readLoop) requestRescan(ledgers []int64) {
 
 // blockedByTransactionLocked reports whether an open transaction hides stored entries.
 func (l *readLoop) blockedByTransactionLocked(bounds *dispatch.Bounds) (blocked bool) {
-	l.sub.topic.txns.withBuffer(func(buf *txn.Buffer) { blocked = buf.ReadLimit(bounds.Ledgers.End()).Less(bounds.Ledgers.End()) })
+	l.sub.topic.txns.withBuffer(func(buf *txn.Buffer) {
+		blocked = buf.ReadLimit(bounds.Ledgers.End()).Less(bounds.Ledgers.End())
+	})
 	return blocked
 }

@@ -55,7 +55,9 @@ func TestDamagedEntriesAreSkippedByEveryType(t *testing.T) {
 			c.Flow(5)
 			want := map[edge.SubscriptionType]int{edge.Exclusive: 8, edge.Shared: 6, edge.KeyShared: 6}[kind]
 			in.Await(t, want)
-			brokertest.Eventually(t, "the damaged entries are skipped", func() bool { return topic.Stats().Subscriptions["s"].Backlog <= 4 })
+			brokertest.Eventually(t, "the damaged entries are skipped", func() bool {
+				return topic.Stats().Subscriptions["s"].Backlog <= 4
+			})
 			st := topic.Stats().Subscriptions["s"]
 			if st.Replay != 0 || len(in.All()) != want {
 				t.Fatalf("replay %d, delivered %v", st.Replay, in.Bodies())
@@ -223,7 +225,9 @@ func TestMaximumDelayDoesNotBusyLoop(t *testing.T) {
 	brokertest.Recv(t, brokertest.Send(p, m))
 	c, _ := k.Subscribe(topic, brokertest.Subscription("s", edge.Shared))
 	c.Flow(10)
-	brokertest.Eventually(t, "the entry is delayed", func() bool { return topic.Stats().Subscriptions["s"].Delayed == 1 })
+	brokertest.Eventually(t, "the entry is delayed", func() bool {
+		return topic.Stats().Subscriptions["s"].Delayed == 1
+	})
 	before := clock.reads.Load()
 	<-time.After(brokertest.QuietPeriod)
 	if n := clock.reads.Load() - before; n > 5 {
@@ -241,7 +245,9 @@ func TestKeyOrderHoldsWithRedeliveryDuringRead(t *testing.T) {
 	c.Flow(1)
 	at := k.PublishAll(p, brokertest.Messages(2, func(_ int, m *edge.Message) { m.Meta.KeyHash = 7 })...)
 	in.Await(t, 1)
-	brokertest.Eventually(t, "the second entry is queued for replay", func() bool { return topic.Stats().Subscriptions["s"].Replay == 1 })
+	brokertest.Eventually(t, "the second entry is queued for replay", func() bool {
+		return topic.Stats().Subscriptions["s"].Replay == 1
+	})
 	once := false
 	read := func([]edge.Range) error {
 		if !once {
@@ -310,7 +316,8 @@ func TestCaughtUpConsumersReadFromCache(t *testing.T) {
 		in.Await(t, 20)
 		for i, d := range in.All() {
 			e := d.Entry
-			if string(e.Data) != fmt.Sprint(i) || e.Index != uint64(i) || e.Meta.SequenceID != int64(i) || e.Meta.Messages != 1 {
+			if string(e.Data) != fmt.Sprint(i) || e.Index != uint64(i) || e.Meta.SequenceID != int64(i) ||
+				e.Meta.Messages != 1 {
 				t.Fatalf("delivery %d is %+v", i, e)
 			}
 		}

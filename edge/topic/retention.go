@@ -144,7 +144,9 @@ func (re *Retention) appendTrimmable(list []trimmableLedger) []trimmableLedger {
 		if (open && s.Entries() <= 0) || floor.Less(s.End()) {
 			break
 		}
-		if slices.ContainsFunc(held.Kept, func(k edge.Span) bool { return k.After.Less(s.End()) && s.Start().Less(k.UpTo) }) {
+		if slices.ContainsFunc(held.Kept, func(k edge.Span) bool {
+			return k.After.Less(s.End()) && s.Start().Less(k.UpTo)
+		}) {
 			continue
 		}
 		if !re.topic.name.IsRouteQueue() { // no client can reread a queue, so its ledgers go first

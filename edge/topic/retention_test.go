@@ -25,7 +25,9 @@ func TestRetentionKeepsAcknowledgedEntries(t *testing.T) {
 		m.Meta.PublishTime = now.Time().UnixMilli()
 	})...)
 	in.Await(t, 4_500)
-	k.SetPolicies(brokertest.DefaultNamespace, func(p *catalog.Policies) { p.Retention = &catalog.Retention{Minutes: 10, MiB: -1} })
+	k.SetPolicies(brokertest.DefaultNamespace, func(p *catalog.Policies) {
+		p.Retention = &catalog.Retention{Minutes: 10, MiB: -1}
+	})
 	k.Ack(c, in.From(0)...)
 	start := topic.Ledgers().Start()
 	now.Advance(9 * time.Minute)
@@ -109,7 +111,9 @@ func TestTrimNow(t *testing.T) {
 	if n := entries(); n != 0 {
 		t.Fatalf("%d acknowledged entries are stored, want 0", n)
 	}
-	k.SetPolicies(topic.Name().String(), func(p *catalog.Policies) { p.Retention = &catalog.Retention{Minutes: -1, MiB: -1} })
+	k.SetPolicies(topic.Name().String(), func(p *catalog.Policies) {
+		p.Retention = &catalog.Retention{Minutes: -1, MiB: -1}
+	})
 	k.PublishAll(p, brokertest.Messages(5, nil)...)
 	in.Await(t, 15)
 	for _, d := range in.All()[10:] {
@@ -134,7 +138,12 @@ func TestAcknowledgedEntriesCanBeReadAgain(t *testing.T) {
 		k.Broker.RunMaintenance(0)
 		brokertest.Barrier(t, k, topic)
 	}
-	r, got := k.Subscribe(topic, edge.SubscribeOptions{Name: "r", Type: edge.Exclusive, Start: &edge.Earliest, Epoch: -1})
+	r, got := k.Subscribe(topic, edge.SubscribeOptions{
+		Name:  "r",
+		Type:  edge.Exclusive,
+		Start: &edge.Earliest,
+		Epoch: -1,
+	})
 	r.Flow(10)
 	if bodies := got.Await(t, 5); !slices.Equal(bodies, brokertest.Numbers(0, 5)) {
 		t.Errorf("a reader got %v", bodies)

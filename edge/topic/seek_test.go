@@ -69,7 +69,9 @@ func TestSeekByTimeFindsFirstEntryAtOrAfter(t *testing.T) {
 	k := brokertest.New(t, nil)
 	topic := k.Topic("time")
 	p, _ := k.Producer(topic, edge.ProducerOptions{})
-	at := k.PublishAll(p, brokertest.Messages(5, func(i int, m *edge.Message) { m.Meta.PublishTime = int64(100 + 10*i) })...)
+	at := k.PublishAll(p, brokertest.Messages(5, func(i int, m *edge.Message) {
+		m.Meta.PublishTime = int64(100 + 10*i)
+	})...)
 	for time, next := range map[int64]int{0: 0, 100: 0, 101: 1, 125: 3, 140: 4, 141: 5} {
 		if err := topic.Subscriptions().Create(t.Context(), "s", edge.Latest); err != nil {
 			t.Fatal(err)
@@ -91,7 +93,9 @@ func TestSubscribeWithRollbackDuration(t *testing.T) {
 	k := brokertest.New(t, func(o *broker.Options) { o.Clock = func() time.Time { return time.UnixMilli(10_000) } })
 	topic := k.Topic("rollback")
 	p, _ := k.Producer(topic, edge.ProducerOptions{})
-	k.PublishAll(p, brokertest.Messages(5, func(i int, m *edge.Message) { m.Meta.PublishTime = int64(6_000 + 1_000*i) })...)
+	k.PublishAll(p, brokertest.Messages(5, func(i int, m *edge.Message) {
+		m.Meta.PublishTime = int64(6_000 + 1_000*i)
+	})...)
 	o := brokertest.Subscription("s", edge.Exclusive)
 	o.Initial = edge.InitialLatest
 	o.Rollback = 2 * time.Second

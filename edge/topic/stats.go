@@ -67,7 +67,9 @@ func (r *rateState) perSecond(t time.Time, counts [5]int64) (perSecond [5]float6
 }
 
 func (c *counters) rates(t time.Time) [5]float64 {
-	return c.rate.perSecond(t, [5]int64{c.msgIn.Load(), c.bytesIn.Load(), c.msgOut.Load(), c.bytesOut.Load(), c.dropped.Load()})
+	return c.rate.perSecond(t, [5]int64{
+		c.msgIn.Load(), c.bytesIn.Load(), c.msgOut.Load(), c.bytesOut.Load(), c.dropped.Load(),
+	})
 }
 
 // Stats returns a snapshot of the topic.
@@ -153,14 +155,30 @@ func (s *Subscription) stats(now time.Time, ledgers edge.LedgerList) edge.Subscr
 	defer s.mu.Unlock()
 	r := s.counts.rates(now)
 	st := edge.SubscriptionStats{
-		Type: s.subType, Typed: s.typed, Durable: s.durable && s.topic.name.IsPersistent(),
-		Backlog: s.cursor.Backlog(ledgers), BacklogBytes: s.cursor.BacklogBytes(ledgers),
-		MsgOut: s.counts.msgOut.Load(), BytesOut: s.counts.bytesOut.Load(),
-		RateOut: r[2], ThroughputOut: r[3], MarkDelete: s.cursor.MarkDelete(), AckedRanges: s.cursor.AckedRanges(),
-		Properties: s.cursor.Properties(), LastAck: s.lastAck.Load(), LastFlow: s.lastFlow.Load(),
-		LastSent: s.lastSent.Load(), LastMove: s.lastMove.Load(), AckedAt: s.ackedAt,
-		OutOfOrder: s.outOfOrder, Sticky: s.sticky, Paused: s.pauses.currentLocked().String(), Dropped: s.counts.dropped.Load(), DropRate: r[4],
-		Expired: s.expired.Load(), LastExpire: s.lastExpired.Load(),
+		Type:          s.subType,
+		Typed:         s.typed,
+		Durable:       s.durable && s.topic.name.IsPersistent(),
+		Backlog:       s.cursor.Backlog(ledgers),
+		BacklogBytes:  s.cursor.BacklogBytes(ledgers),
+		MsgOut:        s.counts.msgOut.Load(),
+		BytesOut:      s.counts.bytesOut.Load(),
+		RateOut:       r[2],
+		ThroughputOut: r[3],
+		MarkDelete:    s.cursor.MarkDelete(),
+		AckedRanges:   s.cursor.AckedRanges(),
+		Properties:    s.cursor.Properties(),
+		LastAck:       s.lastAck.Load(),
+		LastFlow:      s.lastFlow.Load(),
+		LastSent:      s.lastSent.Load(),
+		LastMove:      s.lastMove.Load(),
+		AckedAt:       s.ackedAt,
+		OutOfOrder:    s.outOfOrder,
+		Sticky:        s.sticky,
+		Paused:        s.pauses.currentLocked().String(),
+		Dropped:       s.counts.dropped.Load(),
+		DropRate:      r[4],
+		Expired:       s.expired.Load(),
+		LastExpire:    s.lastExpired.Load(),
 	}
 	st.Missing = s.gaps.reported
 	st.Gaps = len(s.cursor.Gaps)
@@ -188,7 +206,13 @@ func (c *Consumer) Stats() edge.ConsumerStats {
 // Failover subscriptions count a batch as one unacknowledged message. Readers have none.
 func (c *Consumer) Progress() clients.Consumer {
 	s := c.sub
-	p := clients.Consumer{ID: c.opts.ID, Topic: s.topic.name, Subscription: s.name, Acks: c.lastAck.Load(), Deliveries: c.msgOut.Load()}
+	p := clients.Consumer{
+		ID:           c.opts.ID,
+		Topic:        s.topic.name,
+		Subscription: s.name,
+		Acks:         c.lastAck.Load(),
+		Deliveries:   c.msgOut.Load(),
+	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	single, isSingle := s.dispatcher.(*dispatch.SingleActive)
@@ -219,11 +243,26 @@ func (c *Consumer) Progress() clients.Consumer {
 func (c *Consumer) statsLocked(now time.Time, backlog int64) edge.ConsumerStats {
 	r := c.rate.perSecond(now, [5]int64{c.msgOut.Load(), c.bytesOut.Load(), c.redelivered.Load()})
 	st := edge.ConsumerStats{
-		Name: c.opts.Consumer, Address: c.peer.Address(), Version: c.peer.Version(), Connected: c.connected,
-		Metadata: c.opts.Metadata, Type: c.opts.Type, Permits: int64(c.flow.Permits()), Unacked: int64(c.flow.Unacked()), Blocked: c.flow.Blocked(),
-		MsgOut: c.msgOut.Load(), BytesOut: c.bytesOut.Load(), Redelivered: c.redelivered.Load(),
-		RateOut: r[0], ThroughputOut: r[1], RateRedeliver: r[2], System: c.peer.Principal() == edge.SystemPrincipal,
-		LastAck: c.lastAck.Load(), LastSent: c.lastSent.Load(), LastFlow: c.lastFlow.Load(), Backlog: backlog,
+		Name:          c.opts.Consumer,
+		Address:       c.peer.Address(),
+		Version:       c.peer.Version(),
+		Connected:     c.connected,
+		Metadata:      c.opts.Metadata,
+		Type:          c.opts.Type,
+		Permits:       int64(c.flow.Permits()),
+		Unacked:       int64(c.flow.Unacked()),
+		Blocked:       c.flow.Blocked(),
+		MsgOut:        c.msgOut.Load(),
+		BytesOut:      c.bytesOut.Load(),
+		Redelivered:   c.redelivered.Load(),
+		RateOut:       r[0],
+		ThroughputOut: r[1],
+		RateRedeliver: r[2],
+		System:        c.peer.Principal() == edge.SystemPrincipal,
+		LastAck:       c.lastAck.Load(),
+		LastSent:      c.lastSent.Load(),
+		LastFlow:      c.lastFlow.Load(),
+		Backlog:       backlog,
 	}
 	if d, ok := c.sub.dispatcher.(*dispatch.Shared); ok {
 		st.Ranges = d.HashRanges(c.flow)

@@ -31,7 +31,8 @@ func (s *Subscription) rank(end edge.Position, since time.Time) space.Rank {
 	s.mu.Unlock()
 
 	connected := consumers > 0 || index.isWatched() || index.isTailing() // Kafka's consumers read through the index
-	present := connected || system.Protected                             // the broker's own consumers return for the next message
+	// the broker's own consumers return for the next message
+	present := connected || system.Protected
 	upToDate := present && !ackedAt.IsZero() && !s.markDelete.Load().Less(end)
 	ackedLately := ackedAt.After(since) && time.Since(ackedAt) < ackTimeout
 	routing := system.Owner != "" && !system.TrackGaps && consumers > 0 // it acknowledges only at its checkpoints
@@ -177,7 +178,8 @@ func (re *Retention) ReaderBytes() int64 {
 func (re *Retention) SkipReaders(bytes int64) {
 	ledgers := re.topic.log.Ledgers()
 	subs := re.topic.subs.all()
-	upTo := edge.Min(ledgers.PositionAfterBytes(minMarkDelete(subs, ledgers), bytes), minDurableMarkDelete(subs, ledgers))
+	upTo := edge.Min(ledgers.PositionAfterBytes(minMarkDelete(subs, ledgers), bytes),
+		minDurableMarkDelete(subs, ledgers))
 	var dropped int64
 	for _, s := range subs {
 		if !s.durable {

@@ -13,7 +13,10 @@ import (
 )
 
 func TestQuotaBlocksProducersUntilBacklogDrains(t *testing.T) {
-	for full, want := range map[broker.FullPolicy]error{broker.FullHold: edge.ErrQuotaHold, broker.FullFail: edge.ErrQuotaFail} {
+	for full, want := range map[broker.FullPolicy]error{
+		broker.FullHold: edge.ErrQuotaHold,
+		broker.FullFail: edge.ErrQuotaFail,
+	} {
 		k := brokertest.New(t, func(o *broker.Options) { o.WhenFull = full })
 		topic := k.Topic("full")
 		c, in := k.Subscribe(topic, brokertest.Subscription("s", edge.Exclusive))
@@ -29,7 +32,8 @@ func TestQuotaBlocksProducersUntilBacklogDrains(t *testing.T) {
 		if len(waiterEvents.ReadyEpochs()) != 0 {
 			t.Error("the waiting producer became ready before it was closed")
 		}
-		_, err := topic.AddProducer(t.Context(), edge.ProducerOptions{}, &brokertest.ProducerEvents{}, &brokertest.Peer{})
+		_, err := topic.AddProducer(t.Context(), edge.ProducerOptions{},
+			&brokertest.ProducerEvents{}, &brokertest.Peer{})
 		if !errors.Is(err, want) {
 			t.Fatalf("new producer: got %v, want a quota error", err)
 		}
@@ -135,7 +139,9 @@ func TestEmptyBacklogBlocksNoProducer(t *testing.T) {
 			})...)
 			now.Advance(11 * time.Second)
 			k.Broker.RunMaintenance(0)
-			brokertest.Eventually(t, "the producer is blocked", func() bool { return errors.Is(events.CloseErr(), edge.ErrQuotaHold) })
+			brokertest.Eventually(t, "the producer is blocked", func() bool {
+				return errors.Is(events.CloseErr(), edge.ErrQuotaHold)
+			})
 			in.Await(t, 12)
 			k.Ack(c, in.From(0)...)
 			if n := topic.Stats().BacklogSize; n != 0 {
@@ -143,7 +149,9 @@ func TestEmptyBacklogBlocksNoProducer(t *testing.T) {
 			}
 			for _, name := range []string{"old", "new"} {
 				p, events := k.Producer(topic, edge.ProducerOptions{Name: name, UserProvided: true})
-				k.PublishAll(p, brokertest.Messages(1, func(_ int, m *edge.Message) { m.Meta.ReceiveTime = now.Time().UnixMilli() })...)
+				k.PublishAll(p, brokertest.Messages(1, func(_ int, m *edge.Message) {
+					m.Meta.ReceiveTime = now.Time().UnixMilli()
+				})...)
 				k.Broker.RunMaintenance(0)
 				if err := events.CloseErr(); err != nil {
 					t.Errorf("%s is blocked: %v", name, err)
@@ -173,7 +181,8 @@ func TestRereadEntriesHoldNoProducer(t *testing.T) {
 		t.Errorf("the statistics show %d bytes of a quota of %d", store.BacklogBytes, store.Quota)
 	}
 	for _, topic := range []*topic.Topic{source, unread} {
-		_, err := topic.AddProducer(t.Context(), edge.ProducerOptions{}, &brokertest.ProducerEvents{}, &brokertest.Peer{})
+		_, err := topic.AddProducer(t.Context(), edge.ProducerOptions{},
+			&brokertest.ProducerEvents{}, &brokertest.Peer{})
 		if err != nil {
 			t.Error(err)
 		}

@@ -168,16 +168,22 @@ func (s *Subscription) clientCount() (n int) {
 func (s *Subscription) checkConsumerLocked(o *edge.SubscribeOptions) error {
 	switch {
 	case s.durable != o.Durable:
-		return fmt.Errorf("%w: durability differs from existing subscription %s (durable: %t)", edge.ErrNotAllowed, s.name, s.durable)
+		return fmt.Errorf("%w: durability differs from existing subscription %s (durable: %t)",
+			edge.ErrNotAllowed, s.name, s.durable)
 	case len(s.consumers) == 0:
 		return nil
 	case s.subType != o.Type:
 		return fmt.Errorf("%w: Subscription is of different type: %s is %s", edge.ErrTypeMismatch, s.name, s.subType)
 	case o.Type == edge.Exclusive:
-		return &edge.InUseError{Err: edge.ErrConsumerBusy, Resource: "Exclusive consumer is already connected", Holder: s.consumers[0].peer}
+		return &edge.InUseError{
+			Err:      edge.ErrConsumerBusy,
+			Resource: "Exclusive consumer is already connected",
+			Holder:   s.consumers[0].peer,
+		}
 	case o.Type == edge.KeyShared && (s.sticky != o.Sticky || s.outOfOrder != o.OutOfOrder):
 		return fmt.Errorf("%w: Subscription is of different type: another key-shared mode", edge.ErrTypeMismatch)
-	case len(s.consumers) >= catalog.EffectiveLimit(s.topic.policies.Load().ConsumersPerSubscription, s.topic.env.cfg.ConsumersPerSubscription):
+	case len(s.consumers) >= catalog.EffectiveLimit(s.topic.policies.Load().ConsumersPerSubscription,
+		s.topic.env.cfg.ConsumersPerSubscription):
 		s.topic.noteLimit("maxConsumersPerSubscription")
 		return edge.WithHint(edge.ErrConsumerBusy, "Subscription reached max consumers limit")
 	}

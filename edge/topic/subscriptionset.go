@@ -44,14 +44,18 @@ func (ss *SubscriptionSet) find(name string) *Subscription {
 
 // createLocked adds a new subscription whose cursor is positioned by start. The subscription stays
 // fenced until saveNew returns. Topic.mu is held.
-func (ss *SubscriptionSet) createLocked(ctx context.Context, o *edge.SubscribeOptions, start func(*cursor.Cursor, edge.LedgerList)) (*Subscription, error) {
+func (ss *SubscriptionSet) createLocked(
+	ctx context.Context, o *edge.SubscribeOptions, start func(*cursor.Cursor, edge.LedgerList),
+) (*Subscription, error) {
 	limit := catalog.EffectiveLimit(ss.topic.policies.Load().Subscriptions, ss.topic.env.cfg.SubscriptionsPerTopic)
 	switch {
 	case o.Durable && !o.AutoSubscribe:
-		return nil, edge.WithHint(edge.ErrSubscriptionNotFound, "Subscription does not exist and is not created automatically; create it first")
+		return nil, edge.WithHint(edge.ErrSubscriptionNotFound,
+			"Subscription does not exist and is not created automatically; create it first")
 	case !ss.topic.IsProtected(o.Name) && len(ss.byName) >= limit:
 		ss.topic.noteLimit("maxSubscriptionsPerTopic")
-		return nil, fmt.Errorf("%w: Exceed the maximum number of subscriptions of the topic: %s", edge.ErrNotAllowed, ss.topic.name)
+		return nil, fmt.Errorf("%w: Exceed the maximum number of subscriptions of the topic: %s",
+			edge.ErrNotAllowed, ss.topic.name)
 	}
 	owner := memory.OwnerFrom(ctx)
 	if !o.System {
@@ -162,13 +166,17 @@ func (ss *SubscriptionSet) Create(ctx context.Context, name string, at edge.Posi
 }
 
 // CreateWithProperties is like Create, and also sets the subscription's properties.
-func (ss *SubscriptionSet) CreateWithProperties(ctx context.Context, name string, at edge.Position, properties map[string]string) error {
+func (ss *SubscriptionSet) CreateWithProperties(
+	ctx context.Context, name string, at edge.Position, properties map[string]string,
+) error {
 	o := edge.SubscribeOptions{Name: name, Durable: true, AutoSubscribe: true, Properties: properties}
 	return ss.create(ctx, &o, func(c *cursor.Cursor, l edge.LedgerList) { c.Reset(l, at, nil) })
 }
 
 // create creates and saves a subscription without consumers, whose cursor is positioned by start.
-func (ss *SubscriptionSet) create(ctx context.Context, o *edge.SubscribeOptions, start func(*cursor.Cursor, edge.LedgerList)) error {
+func (ss *SubscriptionSet) create(
+	ctx context.Context, o *edge.SubscribeOptions, start func(*cursor.Cursor, edge.LedgerList),
+) error {
 	if err := ss.checkSubscribe(ctx, o); err != nil {
 		return err
 	}
@@ -213,7 +221,8 @@ func (ss *SubscriptionSet) get(ctx context.Context, name string) (*Subscription,
 	for {
 		s := ss.find(name)
 		if s == nil {
-			return nil, fmt.Errorf("%w: Subscription %s not found for topic %s", edge.ErrSubscriptionNotFound, name, ss.topic.name)
+			return nil, fmt.Errorf("%w: Subscription %s not found for topic %s",
+				edge.ErrSubscriptionNotFound, name, ss.topic.name)
 		}
 		s.mu.Lock()
 		fence := s.fenced

@@ -18,7 +18,9 @@ func TestSubscribeRate(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		k := brokertest.New(t, nil)
 		topic := k.Topic("t")
-		k.SetPolicies("public/default", func(p *catalog.Policies) { p.SubscribeRate = &catalog.SubscribeRate{Times: 2, Period: 30} })
+		k.SetPolicies("public/default", func(p *catalog.Policies) {
+			p.SubscribeRate = &catalog.SubscribeRate{Times: 2, Period: 30}
+		})
 		eager := brokertest.Subscription("s", edge.Shared)
 		other := brokertest.Subscription("s", edge.Shared)
 		other.Consumer = "other"
@@ -42,7 +44,8 @@ func TestSubscriptionRecreatedDuringDeleteSurvives(t *testing.T) {
 	var created <-chan error
 	hook := func(string) {
 		created = brokertest.GoErr(func() error {
-			_, err := topic.Subscribe(context.Background(), brokertest.Subscription("s", edge.Shared), &brokertest.Inbox{}, &brokertest.Peer{})
+			_, err := topic.Subscribe(context.Background(), brokertest.Subscription("s", edge.Shared),
+				&brokertest.Inbox{}, &brokertest.Peer{})
 			return err
 		})
 		ready := time.After(brokertest.QuietPeriod)
@@ -119,10 +122,13 @@ func TestSubscribeReportsConcurrentUnload(t *testing.T) {
 	topic := k.Topic("unloading")
 	k.Store.Hold()
 	created := brokertest.GoErr(func() error {
-		_, err := topic.Subscribe(context.Background(), brokertest.Subscription("s", edge.Shared), &brokertest.Inbox{}, &brokertest.Peer{})
+		_, err := topic.Subscribe(context.Background(), brokertest.Subscription("s", edge.Shared),
+			&brokertest.Inbox{}, &brokertest.Peer{})
 		return err
 	})
-	brokertest.Eventually(t, "the subscription is being created", func() bool { return len(topic.Stats().Subscriptions) == 1 })
+	brokertest.Eventually(t, "the subscription is being created", func() bool {
+		return len(topic.Stats().Subscriptions) == 1
+	})
 	unloaded := brokertest.GoErr(func() error { return k.Broker.Unload(context.Background(), topic.Name()) })
 	brokertest.Eventually(t, "the unload has started", func() bool { return len(k.Broker.OpenTopics()) == 0 })
 	k.Store.Release()
@@ -255,7 +261,8 @@ func TestSubscribeErrors(t *testing.T) {
 	k.Subscribe(topic, brokertest.Subscription("a", edge.Shared))
 	k.Subscribe(topic, brokertest.Subscription("b", edge.Shared))
 	k.Subscribe(topic, brokertest.Subscription("c", edge.Shared))
-	_, err := topic.Subscribe(t.Context(), brokertest.Subscription("d", edge.Shared), &brokertest.Inbox{}, &brokertest.Peer{})
+	_, err := topic.Subscribe(t.Context(), brokertest.Subscription("d", edge.Shared),
+		&brokertest.Inbox{}, &brokertest.Peer{})
 	if !errors.Is(err, edge.ErrNotAllowed) {
 		t.Errorf("too many subscriptions: got %v, want ErrNotAllowed", err)
 	}

@@ -75,7 +75,9 @@ func (t *Topic) ExemptFromTTL(subscription string) bool {
 
 // expirable returns the subscriptions on which messages expire.
 func (re *Retention) expirable() []*Subscription {
-	return slices.DeleteFunc(slices.Clone(re.topic.subs.all()), func(s *Subscription) bool { return re.topic.ExemptFromTTL(s.name) })
+	return slices.DeleteFunc(slices.Clone(re.topic.subs.all()), func(s *Subscription) bool {
+		return re.topic.ExemptFromTTL(s.name)
+	})
 }
 
 // checkForwarded returns an error if the subscription is protected and has a backlog, which
@@ -90,13 +92,16 @@ func (s *Subscription) checkForwarded() error {
 		return nil
 	case r.Owner != "":
 		return edge.WithHint(edge.ErrUnforwardedBacklog,
-			"Topic %s holds messages for %s (subscription %s, backlog %d): try again later, or delete by force", s.topic.name, r.Owner, s.name, n)
+			"Topic %s holds messages for %s (subscription %s, backlog %d): try again later, or delete by force",
+			s.topic.name, r.Owner, s.name, n)
 	case !r.TrackGaps:
 		return edge.WithHint(edge.ErrUnforwardedBacklog,
-			"Topic %s holds dead letters (backlog %d): see wayside uplink dlq list, or delete by force", s.topic.name, n)
+			"Topic %s holds dead letters (backlog %d): see wayside uplink dlq list, or delete by force",
+			s.topic.name, n)
 	default:
-		return edge.WithHint(edge.ErrUnforwardedBacklog, "Topic %s holds messages for the cloud (subscription %s, backlog %d): "+
-			"wait until the uplink has forwarded them, or delete by force", s.topic.name, s.name, n)
+		return edge.WithHint(edge.ErrUnforwardedBacklog,
+			"Topic %s holds messages for the cloud (subscription %s, backlog %d): "+
+				"wait until the uplink has forwarded them, or delete by force", s.topic.name, s.name, n)
 	}
 }
 
@@ -105,7 +110,8 @@ func (s *Subscription) checkForwarded() error {
 func (s *Subscription) checkDeletable(force bool) error {
 	r := s.topic.systemSubscription(s.name)
 	if r.Active && r.Owner != "" {
-		return edge.WithHint(edge.ErrUnforwardedBacklog, "Subscription %s belongs to %s and cannot be deleted while that is enabled", s.name, r.Owner)
+		return edge.WithHint(edge.ErrUnforwardedBacklog,
+			"Subscription %s belongs to %s and cannot be deleted while that is enabled", s.name, r.Owner)
 	}
 	if err := s.checkForwarded(); err != nil && !force {
 		return err
@@ -113,9 +119,11 @@ func (s *Subscription) checkDeletable(force bool) error {
 	switch {
 	case r.Active && r.TrackGaps:
 		return edge.WithHint(edge.ErrUnforwardedBacklog,
-			"Subscription %s belongs to the uplink: remove its route from uplink.routes, reload, and use wayside uplink routes delete", s.name)
+			"Subscription %s belongs to the uplink: remove its route from uplink.routes, reload, and use wayside uplink routes delete",
+			s.name)
 	case r.Active:
-		return edge.WithHint(edge.ErrUnforwardedBacklog, "Subscription %s retains dead letters and cannot be deleted: use wayside uplink dlq drop", s.name)
+		return edge.WithHint(edge.ErrUnforwardedBacklog,
+			"Subscription %s retains dead letters and cannot be deleted: use wayside uplink dlq drop", s.name)
 	}
 	return nil
 }
@@ -178,8 +186,9 @@ func (ss *SubscriptionSet) ResumeAfter(ctx context.Context, name string, upTo ed
 	return ss.Resume(ctx, name)
 }
 
-// Rewind moves one of the broker's own subscriptions to the first entry after a position and replaces its attachment, in
-// one write for which it waits. Unlike a seek, it neither adds nor removes gaps. The subscription must have no consumer.
+// Rewind moves one of the broker's own subscriptions to the first entry after a position and replaces its attachment,
+// in one write for which it waits. Unlike a seek, it neither adds nor removes gaps. The subscription must have no
+// consumer.
 func (ss *SubscriptionSet) Rewind(ctx context.Context, name string, after edge.Position, attachment []byte) error {
 	s, err := ss.get(ctx, name)
 	if err != nil {
@@ -274,7 +283,8 @@ func (ss *SubscriptionSet) PendingGaps() map[string][]edge.Gap {
 func checkPropertyKeys(properties map[string]string) error {
 	for _, key := range []string{cursor.GapsProperty, edge.EndProperty} {
 		if _, ok := properties[key]; ok {
-			return edge.WithHint(edge.ErrBadRequest, "Subscription property %s is reserved for the broker: use another key", key)
+			return edge.WithHint(edge.ErrBadRequest,
+				"Subscription property %s is reserved for the broker: use another key", key)
 		}
 	}
 	return nil

@@ -18,19 +18,28 @@ import (
 // The uplink's backlog must not expire, however long the outage lasts.
 func TestAgePoliciesSkipProtectedSubscriptions(t *testing.T) {
 	for name, rule := range map[string]func(*catalog.Policies){
-		"ttl":   func(p *catalog.Policies) { p.TTL = new(int64(60)) },
-		"evict": func(p *catalog.Policies) { p.BacklogAge = &catalog.BacklogQuota{Time: 60, Policy: catalog.QuotaEvict} },
-		"hold":  func(p *catalog.Policies) { p.BacklogAge = &catalog.BacklogQuota{Time: 60, Policy: catalog.QuotaHold} },
+		"ttl": func(p *catalog.Policies) { p.TTL = new(int64(60)) },
+		"evict": func(p *catalog.Policies) {
+			p.BacklogAge = &catalog.BacklogQuota{Time: 60, Policy: catalog.QuotaEvict}
+		},
+		"hold": func(p *catalog.Policies) {
+			p.BacklogAge = &catalog.BacklogQuota{Time: 60, Policy: catalog.QuotaHold}
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			now := &brokertest.FakeClock{}
-			k := brokertest.New(t, func(o *broker.Options) { o.Clock = now.Time; brokertest.WithSystemSubscriptions(o) })
+			k := brokertest.New(t, func(o *broker.Options) {
+				o.Clock = now.Time
+				brokertest.WithSystemSubscriptions(o)
+			})
 			topic := k.Topic("aged")
 			client, in := k.Subscribe(topic, brokertest.Subscription("client", edge.Exclusive))
 			k.Subscribe(topic, brokertest.Subscription("up", edge.Exclusive))
 			expiring, also := k.Subscribe(topic, brokertest.Subscription("up!", edge.Exclusive))
 			p, _ := k.Producer(topic, edge.ProducerOptions{})
-			k.PublishAll(p, brokertest.Messages(3, func(_ int, m *edge.Message) { m.Meta.ReceiveTime = now.Time().UnixMilli() })...)
+			k.PublishAll(p, brokertest.Messages(3, func(_ int, m *edge.Message) {
+				m.Meta.ReceiveTime = now.Time().UnixMilli()
+			})...)
 			if name == "hold" { // only the protected subscription keeps a backlog
 				client.Flow(3)
 				expiring.Flow(3)
@@ -42,7 +51,8 @@ func TestAgePoliciesSkipProtectedSubscriptions(t *testing.T) {
 			k.SetPolicies(topic.Name().String(), rule)
 			now.Advance(time.Hour)
 			k.Broker.RunMaintenance(0)
-			_, err := topic.AddProducer(t.Context(), edge.ProducerOptions{}, &brokertest.ProducerEvents{}, &brokertest.Peer{})
+			_, err := topic.AddProducer(t.Context(), edge.ProducerOptions{},
+				&brokertest.ProducerEvents{}, &brokertest.Peer{})
 			if err != nil {
 				t.Errorf("AddProducer: %v", err)
 			}
@@ -117,7 +127,8 @@ func TestClientsCannotWriteTransactionMarkers(t *testing.T) {
 	k := brokertest.New(t, nil)
 	p, _ := k.Producer(k.Topic("markers"), edge.ProducerOptions{})
 	answer := make(chan error, 1)
-	p.Publish(edge.Message{Meta: edge.EntryMetadata{Messages: 1, Marker: 21, InTxn: true}, Data: []byte("x")}, func(_ edge.Receipt, err error) { answer <- err })
+	p.Publish(edge.Message{Meta: edge.EntryMetadata{Messages: 1, Marker: 21, InTxn: true}, Data: []byte("x")},
+		func(_ edge.Receipt, err error) { answer <- err })
 	if err := <-answer; !errors.Is(err, edge.ErrNotAllowed) || !strings.Contains(err.Error(), "marker") {
 		t.Errorf("got %v, want the marker refused", err)
 	}
@@ -172,7 +183,8 @@ func TestMQTTProducerNameIsReservedAndNeverEvicted(t *testing.T) {
 	}
 	own, _ := k.Producer(topic, o)
 	if other, _ := k.Producer(topic, client(0)); own.LastSequence() != 7 || other.LastSequence() != -1 {
-		t.Errorf("last sequence IDs are %d and %d, want 7 and an evicted client", own.LastSequence(), other.LastSequence())
+		t.Errorf("last sequence IDs are %d and %d, want 7 and an evicted client",
+			own.LastSequence(), other.LastSequence())
 	}
 }
 
@@ -226,12 +238,14 @@ func TestMessagesBetweenTwoKeptBacklogsAreNoBacklog(t *testing.T) {
 	topic := k.Topic("t")
 	p, _ := k.Producer(topic, edge.ProducerOptions{})
 	for _, name := range []string{"b", "a"} {
-		brokertest.WantErr(t, "create", topic.Subscriptions().Create(t.Context(), name, topic.Ledgers().End().Next()), nil)
+		brokertest.WantErr(t, "create",
+			topic.Subscriptions().Create(t.Context(), name, topic.Ledgers().End().Next()), nil)
 		k.PublishAll(p, brokertest.Messages(10, brokertest.HundredBytes)...)
 		brokertest.WantErr(t, "suspend", topic.Subscriptions().Suspend(t.Context(), name), nil)
 		k.PublishAll(p, brokertest.Messages(30, brokertest.HundredBytes)...)
 		brokertest.WantErr(t, "roll", topic.Subscriptions().Create(t.Context(), "roll", edge.Earliest), nil)
-		brokertest.WantErr(t, "roll", topic.Retention().TrimNow(t.Context(), false), nil) // the subscription prevents the trim
+		// the subscription prevents the trim
+		brokertest.WantErr(t, "roll", topic.Retention().TrimNow(t.Context(), false), nil)
 		brokertest.WantErr(t, "roll", topic.Subscriptions().DeleteSystem(t.Context(), "roll"), nil)
 	}
 	if n := k.Broker.Summaries()[0].BacklogBytes; n != 2000 {

@@ -33,7 +33,8 @@ type Topic struct {
 	lastOpened atomic.Int64    // nanoseconds after Env.started
 
 	policies atomic.Pointer[catalog.Policies] // the effective policies; never nil
-	policyMu sync.Mutex                       // serializes ApplyPolicies, so that older policies never overwrite newer ones
+	// serializes ApplyPolicies, so that older policies never overwrite newer ones
+	policyMu sync.Mutex
 
 	// terminated is set once the topic is terminated and all its entries are durable.
 	terminated atomic.Bool
@@ -135,7 +136,8 @@ func (t *Topic) onAppended(e *edge.Entry) (kept bool) {
 	}
 	t.tail.setLast(e.Position, &e.Meta)
 	t.env.Host.NoteStored(int64(len(e.Data)))
-	if t.index.Load().isTailing() || slices.ContainsFunc(t.subs.all(), func(s *Subscription) bool { return !s.loop.ignoreAppends.Load() }) {
+	if t.index.Load().isTailing() ||
+		slices.ContainsFunc(t.subs.all(), func(s *Subscription) bool { return !s.loop.ignoreAppends.Load() }) {
 		t.env.cache.Put(t, e)
 		kept = true
 	}
@@ -377,20 +379,21 @@ func (t *Topic) saveState(ctx context.Context) error {
 // never committed.
 func (t *Topic) rebuildState() error {
 	var buf txn.Buffer
-	err := t.log.Scan(edge.Range{First: edge.Earliest, Last: edge.Latest}, func(p edge.Position, meta edge.EntryMetadata) bool {
-		switch {
-		case !meta.InTxn:
-		case meta.Marker == 0:
-			buf.Restore(meta.Txn, p)
-		case meta.Marker == txn.MarkerAbort:
-			buf.Abort(meta.Txn)
-			buf.AbortMarkerStored(p)
-			fallthrough
-		default:
-			buf.End(meta.Txn)
-		}
-		return true
-	})
+	err := t.log.Scan(edge.Range{First: edge.Earliest, Last: edge.Latest},
+		func(p edge.Position, meta edge.EntryMetadata) bool {
+			switch {
+			case !meta.InTxn:
+			case meta.Marker == 0:
+				buf.Restore(meta.Txn, p)
+			case meta.Marker == txn.MarkerAbort:
+				buf.Abort(meta.Txn)
+				buf.AbortMarkerStored(p)
+				fallthrough
+			default:
+				buf.End(meta.Txn)
+			}
+			return true
+		})
 	if err != nil {
 		return fmt.Errorf("rebuild topic state: %w", err)
 	}
@@ -398,7 +401,8 @@ func (t *Topic) rebuildState() error {
 		buf.End(part.ID)
 	}
 	for _, id := range buf.OpenIDs() {
-		t.env.cfg.Logger.Error("aborting a transaction whose record is lost", "topic", t.name.String(), "transaction", id.String())
+		t.env.cfg.Logger.Error("aborting a transaction whose record is lost",
+			"topic", t.name.String(), "transaction", id.String())
 		buf.Abort(id)
 	}
 	if buf.AbortedCount() > 0 {
@@ -434,7 +438,8 @@ func (t *Topic) UpdateProperties(ctx context.Context, change func(map[string]str
 	change(next)
 	if size := len((&topicState{Properties: next}).encode()); size > maxTopicProperties {
 		defer t.mu.Unlock()
-		return fmt.Errorf("%w: properties of topic %s take %d bytes; the limit is %d", edge.ErrLimit, t.name, size, maxTopicProperties)
+		return fmt.Errorf("%w: properties of topic %s take %d bytes; the limit is %d",
+			edge.ErrLimit, t.name, size, maxTopicProperties)
 	}
 	growth := storedPropertiesBytes(next) - storedPropertiesBytes(t.state.Properties)
 	if err := t.env.Pressure.Refuse(t.memory.TrySet(t.memory.Bytes()+growth), "topic properties"); err != nil {

@@ -40,7 +40,11 @@ func TestEndOfTopicFollowsInFlightEntries(t *testing.T) {
 	}
 	in.Await(t, 1)
 	k.Ack(c, in.All()[0].Entry.Position)
-	brokertest.Eventually(t, "end of topic is reported", func() bool { in.Mu.Lock(); defer in.Mu.Unlock(); return in.Ended == 1 })
+	brokertest.Eventually(t, "end of topic is reported", func() bool {
+		in.Mu.Lock()
+		defer in.Mu.Unlock()
+		return in.Ended == 1
+	})
 }
 
 func TestFailedTerminateIsRolledBack(t *testing.T) {
@@ -132,7 +136,8 @@ func TestOversizedTopicPropertiesAreRejected(t *testing.T) {
 	if got := topic.Properties()["k"]; got != "v" {
 		t.Fatalf("property = %q, want v", got)
 	}
-	if _, err := topic.AddProducer(t.Context(), edge.ProducerOptions{Access: edge.AccessExclusive}, &brokertest.ProducerEvents{}, &brokertest.Peer{}); err != nil {
+	if _, err := topic.AddProducer(t.Context(), edge.ProducerOptions{Access: edge.AccessExclusive},
+		&brokertest.ProducerEvents{}, &brokertest.Peer{}); err != nil {
 		t.Fatalf("the topic state can no longer be saved: %v", err)
 	}
 }
@@ -164,7 +169,9 @@ func TestTerminateClosesProducersAndNotifiesConsumers(t *testing.T) {
 	if err != nil || last != at[0] {
 		t.Fatalf("Terminate = %v, %v; want the last position", last, err)
 	}
-	brokertest.Eventually(t, "the producer is closed", func() bool { return errors.Is(e.CloseErr(), edge.ErrTerminated) })
+	brokertest.Eventually(t, "the producer is closed", func() bool {
+		return errors.Is(e.CloseErr(), edge.ErrTerminated)
+	})
 	_, err = topic.AddProducer(t.Context(), edge.ProducerOptions{}, &brokertest.ProducerEvents{}, &brokertest.Peer{})
 	if !errors.Is(err, edge.ErrTerminated) {
 		t.Fatalf("new producer: got %v, want ErrTerminated", err)
@@ -173,7 +180,11 @@ func TestTerminateClosesProducersAndNotifiesConsumers(t *testing.T) {
 	c.Flow(10)
 	in.Await(t, 1)
 	k.Ack(c, at...)
-	brokertest.Eventually(t, "end of topic is reported", func() bool { in.Mu.Lock(); defer in.Mu.Unlock(); return in.Ended == 1 })
+	brokertest.Eventually(t, "end of topic is reported", func() bool {
+		in.Mu.Lock()
+		defer in.Mu.Unlock()
+		return in.Ended == 1
+	})
 }
 
 func TestRecreatedTopicDoesNotReuseIDs(t *testing.T) {

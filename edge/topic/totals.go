@@ -118,7 +118,11 @@ func (t *Topic) Totals() Totals {
 		committed: t.txns.committed.Load(), aborted: t.txns.aborted.Load(),
 	}
 	for _, s := range t.subs.all() {
-		one := SubscriptionTotals{MsgOut: s.counts.msgOut.Load(), BytesOut: s.counts.bytesOut.Load(), expired: s.expired.Load()}
+		one := SubscriptionTotals{
+			MsgOut:   s.counts.msgOut.Load(),
+			BytesOut: s.counts.bytesOut.Load(),
+			expired:  s.expired.Load(),
+		}
 		s.mu.Lock()
 		one.Missing = s.gaps.reported
 		gaps := slices.Clone(s.cursor.Gaps)

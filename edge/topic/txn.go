@@ -78,7 +78,8 @@ func (t *txnState) checkPublishLocked(id edge.TxnID) error {
 	locked.mu.Lock()
 	defer locked.mu.Unlock()
 	if !locked.buf.Admits(id) {
-		return fmt.Errorf("%w: topic %s has too many aborted transactions; retry after their entries are consumed and trimmed",
+		return fmt.Errorf(
+			"%w: topic %s has too many aborted transactions; retry after their entries are consumed and trimmed",
 			edge.ErrNotAllowed, t.topic.name)
 	}
 	return nil
@@ -289,12 +290,13 @@ func (t *txnState) loadBuffer() error {
 	if len(open) == 0 {
 		return nil
 	}
-	err := t.topic.log.Scan(edge.Range{First: from.Next(), Last: t.topic.log.Ledgers().End()}, func(p edge.Position, meta edge.EntryMetadata) bool {
-		if open[meta.Txn] && meta.InTxn && meta.Marker == 0 {
-			t.bufferLocked().buf.Restore(meta.Txn, p)
-		}
-		return true
-	})
+	err := t.topic.log.Scan(edge.Range{First: from.Next(), Last: t.topic.log.Ledgers().End()},
+		func(p edge.Position, meta edge.EntryMetadata) bool {
+			if open[meta.Txn] && meta.InTxn && meta.Marker == 0 {
+				t.bufferLocked().buf.Restore(meta.Txn, p)
+			}
+			return true
+		})
 	if err != nil {
 		return fmt.Errorf("scan for open transactions: %w", err)
 	}

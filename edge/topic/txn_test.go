@@ -106,7 +106,8 @@ func TestTransactionRejectsNonMembers(t *testing.T) {
 	}
 	refused("topic not added", brokertest.Recv(t, brokertest.SendIn(q, x, "x")).Err)
 	refused("subscription not added", brokertest.Recv(t, ackIn(c, x, false, at...)))
-	refused("another coordinator's ID", brokertest.Recv(t, brokertest.SendIn(p, edge.TxnID{Most: 1, Least: x.Least}, "x")).Err)
+	refused("another coordinator's ID",
+		brokertest.Recv(t, brokertest.SendIn(p, edge.TxnID{Most: 1, Least: x.Least}, "x")).Err)
 	k.Store.Hold()
 	ended := make(chan error, 1)
 	k.Broker.Coordinator().End(x, true, func(err error) { ended <- err })

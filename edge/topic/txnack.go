@@ -126,7 +126,10 @@ func (a *txnAcks) addLocked(id edge.TxnID, part *edge.AckID, cumulative bool) {
 	bounds := s.boundsLocked()
 	p := part.Position
 	if cumulative {
-		a.pending.SetCumulative(a.pending.Of(id), &edge.AckID{Position: edge.Min(p, bounds.Limit), AckSet: slices.Clone(part.AckSet)})
+		a.pending.SetCumulative(a.pending.Of(id), &edge.AckID{
+			Position: edge.Min(p, bounds.Limit),
+			AckSet:   slices.Clone(part.AckSet),
+		})
 		return
 	}
 	if bounds.Limit.Less(p) || !bounds.Ledgers.Contains(p) {
@@ -263,5 +266,6 @@ func (a *txnAcks) abort(id edge.TxnID, done func(error)) {
 // checkMemoryLocked refuses acknowledgements in a transaction that may not fit into memory.
 func (a *txnAcks) checkMemoryLocked(parts []edge.AckID) error {
 	n := txn.AcksBytes(parts)
-	return a.sub.topic.env.Pressure.Refuse(a.sub.topic.account.ExceededWithGrace(n), "acknowledgements in a transaction")
+	return a.sub.topic.env.Pressure.Refuse(a.sub.topic.account.ExceededWithGrace(n),
+		"acknowledgements in a transaction")
 }

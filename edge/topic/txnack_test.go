@@ -150,7 +150,8 @@ func TestBatchInTransactions(t *testing.T) {
 	y := k.Begin(time.Minute, nil, sub)
 	part := func(id edge.TxnID, rest uint64) error {
 		done := make(chan error, 1)
-		c.AckIn(id, []edge.AckID{{Position: at, AckSet: []uint64{rest}, Size: 4}}, false, func(err error) { done <- err })
+		c.AckIn(id, []edge.AckID{{Position: at, AckSet: []uint64{rest}, Size: 4}}, false,
+			func(err error) { done <- err })
 		return brokertest.Recv(t, done)
 	}
 	if err := errors.Join(part(x, 0b1110), part(y, 0b1101)); err != nil {

@@ -135,7 +135,11 @@ func (b *Buffer) Abort(id edge.TxnID) {
 	switch {
 	case tx == nil || tx.entries.Last.Ledger == 0:
 	case tx.contiguous:
-		b.abortedRanges.AddRange(edge.EntryRange{Ledger: tx.entries.First.Ledger, First: tx.entries.First.Entry, Last: tx.entries.Last.Entry})
+		b.abortedRanges.AddRange(edge.EntryRange{
+			Ledger: tx.entries.First.Ledger,
+			First:  tx.entries.First.Entry,
+			Last:   tx.entries.Last.Entry,
+		})
 	default:
 		if b.abortedIDs == nil {
 			b.abortedIDs = map[edge.TxnID]edge.Range{}
@@ -202,7 +206,9 @@ func (b *Buffer) Encode() string {
 		v = binary.AppendUvarint(v, uint64(r.Len()))
 		last = r.End()
 	}
-	ids := slices.SortedFunc(maps.Keys(b.abortedIDs), func(x, y edge.TxnID) int { return b.abortedIDs[x].First.Compare(b.abortedIDs[y].First) })
+	ids := slices.SortedFunc(maps.Keys(b.abortedIDs), func(x, y edge.TxnID) int {
+		return b.abortedIDs[x].First.Compare(b.abortedIDs[y].First)
+	})
 	last = edge.Position{}
 	for _, id := range ids {
 		v = binary.AppendUvarint(v, id.Most)

@@ -103,7 +103,9 @@ func TestBufferAgainstModel(t *testing.T) {
 				}
 				inFlight[id]--
 				b.AppendFailed(id)
-				some := slices.ContainsFunc(model.entries, func(e bufferEntry) bool { return e.meta.InTxn && e.meta.Txn == id })
+				some := slices.ContainsFunc(model.entries, func(e bufferEntry) bool {
+					return e.meta.InTxn && e.meta.Txn == id
+				})
 				if inFlight[id] == 0 && !some {
 					delete(model.begun, id)
 				}
@@ -189,7 +191,11 @@ func TestAdjacentAbortedTransactionsMerge(t *testing.T) {
 }
 
 func TestDecodeRejectsCorruptInput(t *testing.T) {
-	whole := &Buffer{abortedIDs: map[edge.TxnID]edge.Range{{Most: 1, Least: 2}: {First: edge.Position{Ledger: 3, Entry: 4}, Last: edge.Position{Ledger: 5, Entry: 6}}}}
+	whole := &Buffer{
+		abortedIDs: map[edge.TxnID]edge.Range{
+			{Most: 1, Least: 2}: {First: edge.Position{Ledger: 3, Entry: 4}, Last: edge.Position{Ledger: 5, Entry: 6}},
+		},
+	}
 	whole.abortedRanges.AddRange(edge.EntryRange{Ledger: 1, First: 2, Last: 3})
 	text := whole.Encode()
 	for _, bad := range []string{"!", text[:len(text)-4], "AwAAAA==", "/////w=="} {

@@ -87,7 +87,10 @@ func (c *Coordinator) begin(owner *memory.Owner, timeout time.Duration, done fun
 	if timeout < 0 || timeout > maxTimeout {
 		timeout = maxTimeout
 	}
-	tx := &transaction{id: edge.TxnID{Least: c.next}, record: record{Timeout: timeout.Milliseconds(), Owner: owner.Role()}}
+	tx := &transaction{
+		id:     edge.TxnID{Least: c.next},
+		record: record{Timeout: timeout.Milliseconds(), Owner: owner.Role()},
+	}
 	tx.memory = c.cfg.Pressure.Limiter().Metadata().NewOwnedCharge(owner, memory.KindTransactions)
 	if err := c.cfg.Pressure.Refuse(tx.memory.TrySet(tx.bytes(0, 0)), "a transaction"); err != nil {
 		return err
@@ -247,7 +250,8 @@ func (c *Coordinator) saveMembersLocked(tx *transaction) {
 
 // bytes estimates the memory of tx with more members, whose names total nameBytes.
 func (tx *transaction) bytes(members, nameBytes int) int64 {
-	return int64(txnBytes + len(tx.record.Owner) + (len(tx.members)+members)*txnMemberBytes + 4*(tx.nameBytes+nameBytes))
+	return int64(txnBytes + len(tx.record.Owner) + (len(tx.members)+members)*txnMemberBytes +
+		4*(tx.nameBytes+nameBytes))
 }
 
 // addMembersLocked adds participants to tx, or returns an error if that exceeds a limit.
@@ -256,7 +260,8 @@ func (c *Coordinator) addMembersLocked(tx *transaction, joining []participant) e
 	for _, a := range joining {
 		nameBytes += len(a.Topic) + len(a.Subscription)
 	}
-	if len(tx.members)+len(joining) > maxParticipants || tx.nameBytes+nameBytes > maxNameBytes || c.nameBytes+nameBytes > maxTotalNameBytes {
+	if len(tx.members)+len(joining) > maxParticipants || tx.nameBytes+nameBytes > maxNameBytes ||
+		c.nameBytes+nameBytes > maxTotalNameBytes {
 		return fmt.Errorf("%w: too many topics and subscriptions in open transactions", edge.ErrLimit)
 	}
 	err := c.cfg.Pressure.Refuse(tx.memory.TrySet(tx.bytes(len(joining), nameBytes)), "a transaction's topics")
@@ -271,7 +276,11 @@ func (c *Coordinator) addMembersLocked(tx *transaction, joining []participant) e
 		c.nameBytes += len(a.Topic) + len(a.Subscription)
 		if a.Subscription == "" {
 			tx.addMember(a.Member, len(tx.record.Topics))
-			tx.record.Topics = append(tx.record.Topics, topicRecord{Name: a.Topic, Ledger: a.end.Ledger, Entry: a.end.Entry})
+			tx.record.Topics = append(tx.record.Topics, topicRecord{
+				Name:   a.Topic,
+				Ledger: a.end.Ledger,
+				Entry:  a.end.Entry,
+			})
 		} else {
 			tx.addMember(a.Member, len(tx.record.Subscriptions))
 			tx.record.Subscriptions = append(tx.record.Subscriptions, a.Member)
@@ -302,7 +311,8 @@ func (c *Coordinator) member(id edge.TxnID, m Member) (index int, err error) {
 	defer c.mu.Unlock()
 	tx, err := c.findOpenLocked(id)
 	if err != nil {
-		return 0, fmt.Errorf("%w: Transaction %v has ended or does not exist. Please use a new transaction", edge.ErrNotAllowed, id)
+		return 0, fmt.Errorf("%w: Transaction %v has ended or does not exist. Please use a new transaction",
+			edge.ErrNotAllowed, id)
 	}
 	index, ok := tx.members[m]
 	if !ok {

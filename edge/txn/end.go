@@ -178,7 +178,8 @@ func (c *Coordinator) Resume() {
 		case tx.state != Open:
 			c.cfg.Tasks.Go(func() { c.finish(tx) })
 		case !c.cfg.Enabled:
-			c.cfg.Logger.Warn("aborting an open transaction, because topics.transactions is false", "transaction", tx.id.String(), "role", tx.record.Owner)
+			c.cfg.Logger.Warn("aborting an open transaction, because topics.transactions is false",
+				"transaction", tx.id.String(), "role", tx.record.Owner)
 			tx.timer.Reset(0)
 		}
 	}

@@ -123,7 +123,8 @@ func (c *Coordinator) load(id string, value []byte) error {
 	c.next = max(c.next, least+1)
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	tx.memory = c.cfg.Pressure.Limiter().Metadata().NewOwnedCharge(memory.NewOwner(tx.record.Owner, ""), memory.KindTransactions)
+	tx.memory = c.cfg.Pressure.Limiter().Metadata().NewOwnedCharge(memory.NewOwner(tx.record.Owner, ""),
+		memory.KindTransactions)
 	c.addLocked(tx)
 	tx.restoreMembers()
 	c.nameBytes += tx.nameBytes
@@ -190,7 +191,9 @@ func ParseRecordKey(key string) (edge.TxnID, bool) {
 
 // RebuildRecord returns a replacement for the corrupt record of a transaction. Without a record, its
 // entries would be delivered as if it had committed. scan must visit all entries, topic by topic.
-func RebuildRecord(id edge.TxnID, scan func(visit func(edge.TopicName, edge.Position, *edge.EntryMetadata)) error) ([]byte, error) {
+func RebuildRecord(
+	id edge.TxnID, scan func(visit func(edge.TopicName, edge.Position, *edge.EntryMetadata)) error,
+) ([]byte, error) {
 	r := record{State: Aborting}
 	var last edge.TopicName
 	err := scan(func(topic edge.TopicName, p edge.Position, m *edge.EntryMetadata) {

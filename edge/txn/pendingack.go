@@ -260,7 +260,8 @@ func (a *PendingAcks) CheckCumulativeAck(c *cursor.Cursor, id edge.TxnID, ack *e
 	}
 	for other, set := range a.sets {
 		if set.Cumulative != nil && (other != id || !acksLess(set.Cumulative, ack)) {
-			return fmt.Errorf("%w: position %v is within range of position %v", edge.ErrTxnConflict, p, set.Cumulative.Position)
+			return fmt.Errorf("%w: position %v is within range of position %v",
+				edge.ErrTxnConflict, p, set.Cumulative.Position)
 		}
 	}
 	return nil
@@ -321,7 +322,10 @@ func (a *PendingAcks) Load(id edge.TxnID, key string, raw []byte) error {
 		a.Add(id, edge.Position{Ledger: p.Ledger, Entry: p.Entry}, slices.Clone(p.AckSet))
 	}
 	if v.UpTo != nil {
-		a.SetCumulative(set, &edge.AckID{Position: edge.Position{Ledger: v.UpTo.Ledger, Entry: v.UpTo.Entry}, AckSet: v.UpTo.AckSet})
+		a.SetCumulative(set, &edge.AckID{
+			Position: edge.Position{Ledger: v.UpTo.Ledger, Entry: v.UpTo.Entry},
+			AckSet:   v.UpTo.AckSet,
+		})
 	}
 	return nil
 }

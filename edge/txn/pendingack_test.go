@@ -31,24 +31,70 @@ func TestTxnAckConflicts(t *testing.T) {
 		part edge.AckID
 		ok   bool
 	}{
-		"acknowledged":                                      {x, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 0}}, false},
-		"individually acknowledged":                         {x, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 7}}, false},
-		"acknowledged message of a batch":                   {x, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 8}, AckSet: []uint64{0b1110}, Size: 4}, false},
-		"unacknowledged message of a batch":                 {x, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 8}, AckSet: []uint64{0b1101}, Size: 4}, true},
-		"remainder of a batch":                              {x, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 8}}, true},
-		"free":                                              {y, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 5}}, true},
-		"in another transaction":                            {y, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 1}}, false},
-		"in the same transaction":                           {x, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 1}}, false},
-		"message of a held entry":                           {y, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 1}, AckSet: []uint64{0b10}, Size: 2}, false},
-		"held message of a batch":                           {y, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 2}, AckSet: []uint64{0b1110}, Size: 4}, false},
-		"free message of a batch":                           {y, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 2}, AckSet: []uint64{0b1101}, Size: 4}, true},
-		"held and free messages":                            {y, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 2}, AckSet: []uint64{0b1100}, Size: 4}, false},
-		"whole of a partly held batch":                      {y, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 2}, Size: 4}, false},
-		"no size, repeated message":                         {x, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 2}, AckSet: []uint64{0b1110}}, true},
-		"no size, additional message":                       {y, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 2}, AckSet: []uint64{0b1100}}, true},
-		"no size, remainder of own batch":                   {x, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 2}}, true},
-		"no size, remainder of another transaction's batch": {y, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 2}}, false},
-		"no size, remainder of a shared batch":              {x, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 3}}, false},
+		"acknowledged": {
+			x, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 0}}, false,
+		},
+		"individually acknowledged": {
+			x, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 7}}, false,
+		},
+		"acknowledged message of a batch": {
+			x,
+			edge.AckID{Position: edge.Position{Ledger: 1, Entry: 8}, AckSet: []uint64{0b1110}, Size: 4},
+			false,
+		},
+		"unacknowledged message of a batch": {
+			x,
+			edge.AckID{Position: edge.Position{Ledger: 1, Entry: 8}, AckSet: []uint64{0b1101}, Size: 4},
+			true,
+		},
+		"remainder of a batch": {
+			x, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 8}}, true,
+		},
+		"free": {
+			y, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 5}}, true,
+		},
+		"in another transaction": {
+			y, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 1}}, false,
+		},
+		"in the same transaction": {
+			x, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 1}}, false,
+		},
+		"message of a held entry": {
+			y, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 1}, AckSet: []uint64{0b10}, Size: 2}, false,
+		},
+		"held message of a batch": {
+			y,
+			edge.AckID{Position: edge.Position{Ledger: 1, Entry: 2}, AckSet: []uint64{0b1110}, Size: 4},
+			false,
+		},
+		"free message of a batch": {
+			y,
+			edge.AckID{Position: edge.Position{Ledger: 1, Entry: 2}, AckSet: []uint64{0b1101}, Size: 4},
+			true,
+		},
+		"held and free messages": {
+			y,
+			edge.AckID{Position: edge.Position{Ledger: 1, Entry: 2}, AckSet: []uint64{0b1100}, Size: 4},
+			false,
+		},
+		"whole of a partly held batch": {
+			y, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 2}, Size: 4}, false,
+		},
+		"no size, repeated message": {
+			x, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 2}, AckSet: []uint64{0b1110}}, true,
+		},
+		"no size, additional message": {
+			y, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 2}, AckSet: []uint64{0b1100}}, true,
+		},
+		"no size, remainder of own batch": {
+			x, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 2}}, true,
+		},
+		"no size, remainder of another transaction's batch": {
+			y, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 2}}, false,
+		},
+		"no size, remainder of a shared batch": {
+			x, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 3}}, false,
+		},
 	} {
 		err := a.CheckAck(c, test.id, &test.part)
 		if (err == nil) != test.ok || (err != nil && !errors.Is(err, edge.ErrTxnConflict)) {
@@ -69,10 +115,14 @@ func TestTxnCumulativeConflicts(t *testing.T) {
 		part edge.AckID
 		ok   bool
 	}{
-		"acknowledged":                 {x, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 3}}, false},
-		"less":                         {x, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 8}}, false},
-		"the same":                     {x, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 9}, AckSet: []uint64{0b1100}}, false},
-		"more of the batch":            {x, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 9}, AckSet: []uint64{0b1000}}, true},
+		"acknowledged": {x, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 3}}, false},
+		"less":         {x, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 8}}, false},
+		"the same": {
+			x, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 9}, AckSet: []uint64{0b1100}}, false,
+		},
+		"more of the batch": {
+			x, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 9}, AckSet: []uint64{0b1000}}, true,
+		},
 		"all of the batch":             {x, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 9}}, true},
 		"more":                         {x, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 10}}, true},
 		"more, in another transaction": {y, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 10}}, false},
@@ -158,12 +208,14 @@ func TestPendingAcksAgainstModel(t *testing.T) {
 				a = again
 			}
 			for e := range int64(entries) {
-				left, none := a.Unacked(edge.Position{Ledger: 1, Entry: e}, c.AckSet(edge.Position{Ledger: 1, Entry: e}))
+				left, none := a.Unacked(edge.Position{Ledger: 1, Entry: e},
+					c.AckSet(edge.Position{Ledger: 1, Entry: e}))
 				some := false
 				for i := range size {
 					_, h := held[message{int(e), i}]
 					want := !h && !acked[message{int(e), i}]
-					got := !none && !c.Acked(edge.Position{Ledger: 1, Entry: e}) && (left == nil || word(left, i/64)&(1<<(i%64)) != 0)
+					got := !none && !c.Acked(edge.Position{Ledger: 1, Entry: e}) &&
+						(left == nil || word(left, i/64)&(1<<(i%64)) != 0)
 					some = some || want
 					if got != want {
 						t.Fatalf("seed %d: message %d of entry %d is deliverable: %t, want %t", seed, i, e, got, want)

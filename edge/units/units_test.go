@@ -7,8 +7,10 @@ import (
 
 func TestParseSizeAndDuration(t *testing.T) {
 	for text, want := range map[string]int64{
-		"0": 0, "17": 17, "512B": 512, "512KiB": 512 << 10, "1.5GiB": 3 << 29, "2MB": 2e6, "2kB": 2000, "2KB": 2000, "3 TiB": 3 << 40, "8191PiB": -1,
-		"": -1, "1.2.3MB": -1, "9223372036854775807": 1<<63 - 1, "9223372036854775808": -1, "8388608TiB": -1, "0x10": -1, "1e3": -1, "∞": -1,
+		"0": 0, "17": 17, "512B": 512, "512KiB": 512 << 10, "1.5GiB": 3 << 29, "2MB": 2e6, "2kB": 2000, "2KB": 2000,
+		"3 TiB": 3 << 40, "8191PiB": -1,
+		"": -1, "1.2.3MB": -1, "9223372036854775807": 1<<63 - 1, "9223372036854775808": -1, "8388608TiB": -1,
+		"0x10": -1, "1e3": -1, "∞": -1,
 	} {
 		got, err := ParseSize(text)
 		if err != nil {
@@ -19,8 +21,22 @@ func TestParseSizeAndDuration(t *testing.T) {
 		}
 	}
 	for text, want := range map[string]time.Duration{
-		"0": 0, "0s": 0, "500ms": 500 * time.Millisecond, "90s": 90 * time.Second, "36h": 36 * time.Hour, "7d": 168 * time.Hour,
-		"1h30m": 90 * time.Minute, "1.5s": 1500 * time.Millisecond, "": -1, "5": -1, "s": -1, "1h5": -1, "5us": -1, "106752d": -1, "106751d106751d": -1, "-1s": -1,
+		"0":              0,
+		"0s":             0,
+		"500ms":          500 * time.Millisecond,
+		"90s":            90 * time.Second,
+		"36h":            36 * time.Hour,
+		"7d":             168 * time.Hour,
+		"1h30m":          90 * time.Minute,
+		"1.5s":           1500 * time.Millisecond,
+		"":               -1,
+		"5":              -1,
+		"s":              -1,
+		"1h5":            -1,
+		"5us":            -1,
+		"106752d":        -1,
+		"106751d106751d": -1,
+		"-1s":            -1,
 	} {
 		got, err := ParseDuration(text)
 		if err != nil {

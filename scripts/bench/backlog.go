@@ -104,7 +104,8 @@ func (b *backlogRun) run(shallow *pulsarDriver) error {
 		if err != nil {
 			return fmt.Errorf("%s: %w", step.name, err)
 		}
-		fmt.Printf("%-8s %s; peak anonymous memory %.1f MiB, files %.0f MB\n", step.name, summary, mib(b.peak.Load()), float64(diskUse(b.peer.dir))/1e6)
+		fmt.Printf("%-8s %s; peak anonymous memory %.1f MiB, files %.0f MB\n",
+			step.name, summary, mib(b.peak.Load()), float64(diskUse(b.peer.dir))/1e6)
 	}
 	return nil
 }
@@ -143,7 +144,8 @@ func (b *backlogRun) publish() (string, error) {
 	begin := time.Now()
 	b.count = b.numbered
 	err := fill(b.driver, retainedBacklogTopic(), b.numbered, b.size)
-	return fmt.Sprintf("%d messages of %d bytes, %.0f per second", b.numbered, b.size, float64(b.numbered)/time.Since(begin).Seconds()), err
+	return fmt.Sprintf("%d messages of %d bytes, %.0f per second",
+		b.numbered, b.size, float64(b.numbered)/time.Since(begin).Seconds()), err
 }
 
 // latency compares synchronous publish latency on the large backlog with that on a small one.
@@ -177,7 +179,8 @@ func (b *backlogRun) latency(shallow *pulsarDriver) (string, error) {
 	}
 	n := len(ratios)
 	return fmt.Sprintf("publish p99 %v with the full backlog, %v with %d messages: %.2fx (%.2f-%.2f)",
-		rounds[0][n/2].Round(10*time.Microsecond), rounds[1][n/2].Round(10*time.Microsecond), smallBacklog, ratios[n/2], ratios[n/4], ratios[n*3/4]), nil
+		rounds[0][n/2].Round(10*time.Microsecond), rounds[1][n/2].Round(10*time.Microsecond), smallBacklog, ratios[n/2],
+		ratios[n/4], ratios[n*3/4]), nil
 }
 
 // restart kills the broker, drops the page cache if permitted, and starts the broker again.
@@ -215,7 +218,11 @@ func (b *backlogRun) consume() (string, error) {
 		return "", err
 	}
 	defer c.Close()
-	s, err := c.Subscribe(pulsar.ConsumerOptions{Topic: backlogTopic, SubscriptionName: "keep", ReceiverQueueSize: 1000})
+	s, err := c.Subscribe(pulsar.ConsumerOptions{
+		Topic:             backlogTopic,
+		SubscriptionName:  "keep",
+		ReceiverQueueSize: 1000,
+	})
 	if err != nil {
 		return "", err
 	}
@@ -243,7 +250,8 @@ func (b *backlogRun) consume() (string, error) {
 // trim deletes the consumed messages and waits until their disk space is reclaimed.
 func (b *backlogRun) trim() (string, error) {
 	begin := time.Now()
-	response, err := http.Post(b.driver.admin+"/admin/v2/persistent/public/default/"+backlogTopic+"/trim", "application/json", nil)
+	response, err := http.Post(b.driver.admin+"/admin/v2/persistent/public/default/"+backlogTopic+"/trim",
+		"application/json", nil)
 	if err != nil {
 		return "", err
 	}
@@ -259,7 +267,8 @@ func (b *backlogRun) trim() (string, error) {
 		}
 		time.Sleep(50 * time.Millisecond)
 	}
-	return fmt.Sprintf("took %v, space reclaimed after %v", requestTime.Round(time.Millisecond), time.Since(begin).Round(time.Millisecond)), nil
+	return fmt.Sprintf("took %v, space reclaimed after %v",
+		requestTime.Round(time.Millisecond), time.Since(begin).Round(time.Millisecond)), nil
 }
 
 // diskUse returns the bytes allocated to the files below dir.

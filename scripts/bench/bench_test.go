@@ -90,7 +90,11 @@ func TestWithin(t *testing.T) {
 		path, folder string
 		want         bool
 	}{
-		{"/data/x", "/", true}, {"/data/x", "/data", true}, {"/data", "/data", true}, {"/database", "/data", false}, {"/x", "/data", false},
+		{"/data/x", "/", true},
+		{"/data/x", "/data", true},
+		{"/data", "/data", true},
+		{"/database", "/data", false},
+		{"/x", "/data", false},
 	} {
 		if got := within(c.path, c.folder); got != c.want {
 			t.Errorf("within(%q, %q) = %v", c.path, c.folder, got)

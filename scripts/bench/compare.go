@@ -113,24 +113,30 @@ func parseComparison(args []string) (*comparison, error) {
 	f.StringVar(&c.files.mosquitto, "mosquitto", "", "`path` of mosquitto")
 	f.StringVar(&c.files.pulsar, "pulsar", "", "`path` of scripts/dev/pulsar")
 	f.StringVar(&c.files.kafka, "kafka", "", "`path` of scripts/dev/kafka")
-	f.StringVar(&c.peerNames, "peers", defaultPeers, "`names` of the brokers; the first is compared with the others: "+candidateNames(candidates(c.files, ""))+", or all")
-	chosen := f.String("cells", defaultScenarios, "`names` of the scenarios, or their prefixes before a dash: "+scenarioNames(scenarios())+", or all")
+	f.StringVar(&c.peerNames, "peers", defaultPeers,
+		"`names` of the brokers; the first is compared with the others: "+
+			candidateNames(candidates(c.files, ""))+", or all")
+	chosen := f.String("cells", defaultScenarios,
+		"`names` of the scenarios, or their prefixes before a dash: "+scenarioNames(scenarios())+", or all")
 	f.StringVar(&c.data, "data", "", "`directory` in which to create the temporary data directory")
 	f.StringVar(&c.save, "save", "", "results `file` in which to save the publish scenarios")
 	f.IntVar(&c.reps, "reps", 3, "repetitions")
 	f.IntVar(&c.warm, "warm", 1, "warm-up repetitions, which are not counted")
 	secs := f.Float64("secs", 3, "duration of a publish or fan-out run in seconds")
-	sizes := f.String("sizes", "128,1024", "comma-separated payload sizes of the publish scenarios in `bytes`; the others use 128")
+	sizes := f.String("sizes", "128,1024",
+		"comma-separated payload sizes of the publish scenarios in `bytes`; the others use 128")
 	f.IntVar(&o.drain, "drain", 100_000, "messages in a drain run")
 	f.IntVar(&o.consumers, "consumers", 100, "consumers in a fan-out run")
-	f.Float64Var(&o.rate, "rate", 100, "messages per second in a fan-out run; ten times as many on a shared subscription")
+	f.Float64Var(&o.rate, "rate", 100,
+		"messages per second in a fan-out run; ten times as many on a shared subscription")
 	err := f.Parse(args)
 	if err != nil {
 		return nil, err
 	}
 	o.duration = time.Duration(*secs * float64(time.Second))
 	if f.NArg() > 0 || c.reps < 1 || c.warm < 0 || o.duration <= 0 || o.drain < 1 || o.consumers < 2 || o.rate <= 0 {
-		return nil, fmt.Errorf("want positive numbers, at least 2 consumers and no arguments; got arguments %q", f.Args())
+		return nil, fmt.Errorf("want positive numbers, at least 2 consumers and no arguments; got arguments %q",
+			f.Args())
 	}
 	if c.sizes, err = parseNumbers("-sizes", *sizes); err != nil {
 		return nil, err
@@ -175,7 +181,8 @@ func onInterrupt(cleanup func()) func() {
 // printHeader prints the conditions of the comparison, and the notices about its peers.
 func (c *comparison) printHeader(dir string, notices []string) {
 	o := c.options
-	fmt.Printf("%s; %d cores; %s; %d repetitions of %g s\n", fileSystem(dir), runtime.NumCPU(), runtime.Version(), c.reps, o.duration.Seconds())
+	fmt.Printf("%s; %d cores; %s; %d repetitions of %g s\n",
+		fileSystem(dir), runtime.NumCPU(), runtime.Version(), c.reps, o.duration.Seconds())
 	fmt.Printf("drain: %d messages; fan-out: %g messages/s to each of %d consumers, %g on a shared subscription\n",
 		o.drain, o.rate, o.consumers, o.rate*sharedRate)
 	for _, notice := range notices {
@@ -222,7 +229,13 @@ func (c *comparison) measure(k kind, size int) {
 					results.add(one.name, p.name, r)
 					if k == publish {
 						c.samples = append(c.samples, report.Sample{
-							Scenario: one.name, Size: size, Peer: p.name, Repetition: rep, Rate: r.rate, P50: r.median, P99: r.p99,
+							Scenario:   one.name,
+							Size:       size,
+							Peer:       p.name,
+							Repetition: rep,
+							Rate:       r.rate,
+							P50:        r.median,
+							P99:        r.p99,
 						})
 					}
 				}
@@ -278,7 +291,8 @@ func describeSetup(dir string, f *flag.FlagSet, flags []string, programs ...stri
 	s.Load, _, _ = strings.Cut(firstLine("/proc/loadavg", ""), " ")
 	kilobytes, _ := strconv.ParseFloat(strings.TrimSuffix(firstLine("/proc/meminfo", "MemTotal"), " kB"), 64)
 	s.Machine = fmt.Sprintf("%d cores (%s), %.0f GiB, Linux %s", runtime.NumCPU(),
-		cmp.Or(firstLine("/proc/cpuinfo", "model name"), runtime.GOARCH), kilobytes/(1<<20), firstLine("/proc/sys/kernel/osrelease", ""))
+		cmp.Or(firstLine("/proc/cpuinfo", "model name"), runtime.GOARCH), kilobytes/(1<<20),
+		firstLine("/proc/sys/kernel/osrelease", ""))
 	return s
 }
 

@@ -58,7 +58,8 @@ func devices(args []string) error {
 		return err
 	}
 	if *duration < time.Second || o.size < 1 || o.flags.NArg() > 0 {
-		return fmt.Errorf("want a time of at least 1s, a positive size and no arguments; got arguments %q", o.flags.Args())
+		return fmt.Errorf("want a time of at least 1s, a positive size and no arguments; got arguments %q",
+			o.flags.Args())
 	}
 
 	routes, err := printedRoutes(*readme)
@@ -178,7 +179,11 @@ func (g *gateway) measure(o *siteOptions) (setup report.Setup, err error) {
 		g.group.remove()
 		_ = os.RemoveAll(g.dir)
 	})()
-	program := map[string]string{"": g.files.wayside, "redis": g.files.redis, "mosquitto": g.files.mosquitto}[g.kind.Peer]
+	program := map[string]string{
+		"":          g.files.wayside,
+		"redis":     g.files.redis,
+		"mosquitto": g.files.mosquitto,
+	}[g.kind.Peer]
 	setup = describeSetup(g.dir, o.flags, []string{"size"}, program)
 	g.row.Program = strings.Join(setup.Programs, "")
 	if err := g.run(servers); err != nil {
@@ -204,7 +209,8 @@ func (g *gateway) createPeers() error {
 	g.cloud = peers[0]
 	const defaults = "set_tcp_nodelay false\n"
 	bridge := fmt.Sprintf("connection cloud\naddress %s\ntopic # out 1\nnotifications false\n", g.link.listener.Addr())
-	return errors.Join(appendTo(g.broker.dir+".conf", defaults+bridge), appendTo(g.cloud.dir+".conf", defaults+"sys_interval 1\n"))
+	return errors.Join(appendTo(g.broker.dir+".conf", defaults+bridge),
+		appendTo(g.cloud.dir+".conf", defaults+"sys_interval 1\n"))
 }
 
 func appendTo(file, text string) error {
@@ -221,7 +227,8 @@ func (g *gateway) createWaysides() error {
 	if g.kind.Forwards {
 		address := g.link.listener.Addr().String()
 		cloud, d, err := newWayside([]string{g.files.wayside}, g.scratch, "cloud",
-			"--set", "limits.memory=512MiB", "--set", "topics.deduplication=true", "--set", "listen.advertised="+address,
+			"--set", "limits.memory=512MiB", "--set", "topics.deduplication=true",
+			"--set", "listen.advertised="+address,
 			"--set", "topics.auto_create_namespaces=true")
 		if err != nil {
 			return err
@@ -372,10 +379,11 @@ func (g *gateway) awaitCloud(want int) error {
 	var received atomic.Int64
 	wayside, isWayside := g.cloud.driver.(*pulsarDriver)
 	if !isWayside {
-		c, err := g.cloud.driver.consume(topic{name: "$SYS/broker/publish/messages/received", clean: true}, "", 0, func(text []byte) {
-			n, _ := strconv.ParseInt(string(text), 10, 64)
-			received.Store(n)
-		})
+		c, err := g.cloud.driver.consume(topic{name: "$SYS/broker/publish/messages/received", clean: true}, "",
+			0, func(text []byte) {
+				n, _ := strconv.ParseInt(string(text), 10, 64)
+				received.Store(n)
+			})
 		if err != nil {
 			return err
 		}
@@ -450,8 +458,10 @@ func readings(size int) [][]byte {
 	for i := range all {
 		var text bytes.Buffer
 		for at := int64(1_800_000_000+i) * 1000; text.Len() < size; at += 250 {
-			fmt.Fprintf(&text, `{"ts":%d,"dev":"gw-%03d","temp":%.2f,"hum":%.1f,`, at, r.IntN(40), 20+r.NormFloat64(), 45+3*r.NormFloat64())
-			fmt.Fprintf(&text, `"vib":[%.4f,%.4f,%.4f],"ok":true}`+"\n", r.NormFloat64(), r.NormFloat64(), r.NormFloat64())
+			fmt.Fprintf(&text, `{"ts":%d,"dev":"gw-%03d","temp":%.2f,"hum":%.1f,`, at, r.IntN(40), 20+r.NormFloat64(),
+				45+3*r.NormFloat64())
+			fmt.Fprintf(&text, `"vib":[%.4f,%.4f,%.4f],"ok":true}`+"\n", r.NormFloat64(),
+				r.NormFloat64(), r.NormFloat64())
 		}
 		all[i] = text.Bytes()[:size]
 	}
@@ -472,7 +482,8 @@ func (g *gateway) profileGC() error {
 	duration := min(g.row.Duration, profileTime)
 	time.Sleep(g.row.Duration - duration)
 	// The extra second keeps the encoding of the profile out of the other figures.
-	response, err := http.Get(fmt.Sprintf("%s/admin/v2/wayside/profile/cpu?seconds=%d", g.admin, duration/time.Second+1))
+	response, err := http.Get(fmt.Sprintf("%s/admin/v2/wayside/profile/cpu?seconds=%d", g.admin,
+		duration/time.Second+1))
 	if err != nil {
 		return err
 	}
@@ -482,7 +493,8 @@ func (g *gateway) profileGC() error {
 	if err := errors.Join(err, os.WriteFile(file, profile, 0o600)); err != nil {
 		return err
 	}
-	top, err := exec.Command("go", "tool", "pprof", "-top", "-nodefraction=0", "-focus="+gcFunctions, file).CombinedOutput()
+	top, err := exec.Command("go", "tool", "pprof", "-top", "-nodefraction=0",
+		"-focus="+gcFunctions, file).CombinedOutput()
 	match := regexp.MustCompile(`([\d.]+)% of \S+ total`).FindSubmatch(top)
 	if err != nil || match == nil {
 		return fmt.Errorf("read the CPU profile (status %d): %v: %s", response.StatusCode, err, top)

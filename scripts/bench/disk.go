@@ -89,7 +89,12 @@ func (d device) stats() (deviceStats, error) {
 	if len(fields) < 16 {
 		return deviceStats{}, fmt.Errorf("%s has %d fields, want at least 16 (Linux 5.5)", file, len(fields))
 	}
-	return deviceStats{read: fields[2] * sectorSize, written: fields[6] * sectorSize, inFlight: fields[8], flushes: fields[15]}, nil
+	return deviceStats{
+		read:     fields[2] * sectorSize,
+		written:  fields[6] * sectorSize,
+		inFlight: fields[8],
+		flushes:  fields[15],
+	}, nil
 }
 
 // awaitIdle blocks until the device has done no I/O for a moment. It gives up after five seconds,

@@ -46,7 +46,11 @@ func (s scenario) runFanout(p *peer, o options) (result, error) {
 	if err := p.driver.prepare(t); err != nil {
 		return result{}, fmt.Errorf("prepare topic: %w", err)
 	}
-	g := &consumerGroup{release: make(chan struct{}), consumers: make([]consumer, o.consumers), latencies: make([][]time.Duration, o.consumers)}
+	g := &consumerGroup{
+		release:   make(chan struct{}),
+		consumers: make([]consumer, o.consumers),
+		latencies: make([][]time.Duration, o.consumers),
+	}
 	err := g.connect(s, p, t)
 	var r result
 	if err == nil {

@@ -53,7 +53,8 @@ func (d kafkaDriver) open(t topic, batch int) (publisher, error) {
 		linger = time.Millisecond
 	}
 	c, err := kgo.NewClient(kgo.SeedBrokers(d.address), kgo.DefaultProduceTopic(t.name), kgo.ProducerLinger(linger),
-		kgo.MaxBufferedRecords(window), kgo.ProducerBatchCompression(kgo.NoCompression()), kgo.RecordDeliveryTimeout(time.Minute))
+		kgo.MaxBufferedRecords(window), kgo.ProducerBatchCompression(kgo.NoCompression()),
+		kgo.RecordDeliveryTimeout(time.Minute))
 	return kafkaPublisher{c}, err
 }
 

@@ -84,7 +84,8 @@ func backlogs(wayside, dir string, clients int, millions string) error {
 			return err
 		}
 		have = want
-		fmt.Printf("uplink on, %d clients, backlog of %d million: %s, peak so far %.1f MiB\n", clients, want, p.memory(), mib(peak.Load()))
+		fmt.Printf("uplink on, %d clients, backlog of %d million: %s, peak so far %.1f MiB\n",
+			clients, want, p.memory(), mib(peak.Load()))
 	}
 	if n := failed.Load(); n > 0 {
 		return fmt.Errorf("%d round trips of the active clients failed", n)
@@ -118,7 +119,9 @@ func newWayside(wayside []string, parent, name string, more ...string) (*peer, *
 	}
 	dir := filepath.Join(parent, name)
 	p := &peer{name: name, dir: dir, address: listen,
-		command: slices.Concat(wayside, []string{"serve", "--data", filepath.Join(dir, "data"), "--listen", listen, "--admin", admin}, more)}
+		command: slices.Concat(wayside, []string{
+			"serve", "--data", filepath.Join(dir, "data"), "--listen", listen, "--admin", admin,
+		}, more)}
 	return p, &pulsarDriver{url: "pulsar://" + listen, admin: "http://" + admin}, nil
 }
 

@@ -23,7 +23,8 @@ func (d *natsDriver) connect() (*nats.Conn, jetstream.JetStream, error) {
 	}
 	// The client fails instead of blocking at its limit, so the limit is set above the window that
 	// pipeline enforces.
-	js, err := jetstream.New(c, jetstream.WithDefaultTimeout(natsTimeout), jetstream.WithPublishAsyncMaxPending(window+1))
+	js, err := jetstream.New(c, jetstream.WithDefaultTimeout(natsTimeout),
+		jetstream.WithPublishAsyncMaxPending(window+1))
 	if err != nil {
 		c.Close()
 		return nil, nil, err
@@ -39,12 +40,17 @@ func (d *natsDriver) prepare(t topic) error {
 	defer c.Close()
 	ctx, cancel := context.WithTimeout(context.Background(), natsTimeout)
 	defer cancel()
-	stream, err := js.CreateStream(ctx, jetstream.StreamConfig{Name: t.name, Subjects: []string{t.name}, Storage: jetstream.FileStorage})
+	stream, err := js.CreateStream(ctx, jetstream.StreamConfig{
+		Name:     t.name,
+		Subjects: []string{t.name},
+		Storage:  jetstream.FileStorage,
+	})
 	if err != nil {
 		return err
 	}
 	for _, s := range t.subscriptions {
-		_, err := stream.CreateConsumer(ctx, jetstream.ConsumerConfig{Durable: s, AckPolicy: jetstream.AckExplicitPolicy})
+		_, err := stream.CreateConsumer(ctx,
+			jetstream.ConsumerConfig{Durable: s, AckPolicy: jetstream.AckExplicitPolicy})
 		if err != nil {
 			return err
 		}

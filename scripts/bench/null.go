@@ -72,7 +72,11 @@ type nullSession struct {
 
 func newNullSession(c net.Conn, url string, store storeFunc) *nullSession {
 	return &nullSession{
-		r: bufio.NewReaderSize(c, 256<<10), w: bufio.NewWriterSize(c, 64<<10), url: url, store: store, written: make(chan struct{}, 1),
+		r:       bufio.NewReaderSize(c, 256<<10),
+		w:       bufio.NewWriterSize(c, 64<<10),
+		url:     url,
+		store:   store,
+		written: make(chan struct{}, 1),
 	}
 }
 
@@ -147,12 +151,14 @@ func (s *nullSession) handle(command, rest []byte) {
 	case cmdConnect:
 		s.write(cmdConnected, message{}.text(1, "null").number(2, 21).number(3, 5<<20))
 	case cmdPartitions:
-		s.write(cmdPartitionsResponse, message{}.number(1, 0).number(2, number(part(command, cmdPartitions), 2)).number(3, 0))
+		s.write(cmdPartitionsResponse,
+			message{}.number(1, 0).number(2, number(part(command, cmdPartitions), 2)).number(3, 0))
 	case cmdLookup:
 		s.write(cmdLookupResponse,
 			message{}.text(1, s.url).number(3, 1).number(4, number(part(command, cmdLookup), 2)).number(5, 1))
 	case cmdProducer:
-		s.write(cmdProducerSuccess, message{}.number(1, number(part(command, cmdProducer), 3)).text(2, "null").number(3, ^uint64(0)))
+		s.write(cmdProducerSuccess,
+			message{}.number(1, number(part(command, cmdProducer), 3)).text(2, "null").number(3, ^uint64(0)))
 	case cmdSend:
 		s.entry++
 		send := part(command, cmdSend)

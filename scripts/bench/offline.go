@@ -87,7 +87,8 @@ func (o *siteOptions) measure(flags []string, scenario func(*site, *report.Secti
 	}
 	defer s.link.close()
 	s.broker, s.driver, err = newWayside(group.wrap([]string{binary}), s.dir, "broker", "--set", "storage.quota=16GiB",
-		"--set", "uplink.url=pulsar://"+s.link.listener.Addr().String(), "--set", "uplink.routes=[{from: "+s.topic.name+"}]")
+		"--set", "uplink.url=pulsar://"+s.link.listener.Addr().String(),
+		"--set", "uplink.routes=[{from: "+s.topic.name+"}]")
 	if err != nil {
 		return err
 	}
@@ -131,11 +132,12 @@ func outage(args []string) error {
 	if r.drainTime > 0 && (r.cloud.url == "" || r.cloud.admin == "") {
 		return errors.New("the drain needs -cloud and -cloud-admin; -drain 0 skips it")
 	}
-	return o.measure([]string{"backlog", "drain", "publishers", "cgroup"}, func(s *site, section *report.Section) error {
-		r.site = s
-		section.Outage = &report.Outage{Publishers: r.publishers, Size: int64(o.size), Cgroup: o.cgroup}
-		return r.run(section.Outage)
-	})
+	return o.measure([]string{"backlog", "drain", "publishers", "cgroup"},
+		func(s *site, section *report.Section) error {
+			r.site = s
+			section.Outage = &report.Outage{Publishers: r.publishers, Size: int64(o.size), Cgroup: o.cgroup}
+			return r.run(section.Outage)
+		})
 }
 
 // An outageRun is one run of the outage scenario.
@@ -192,7 +194,9 @@ func (r *outageRun) run(result *report.Outage) (err error) {
 func (r *outageRun) mark() (mark, error) {
 	forwarded, metricErr := r.driver.metric("wayside_uplink_sent_total")
 	stats, err := r.device.stats()
-	return mark{time.Since(r.load.begin), stats, r.load.acknowledged.Load(), int64(forwarded)}, errors.Join(metricErr, err)
+	return mark{
+		time.Since(r.load.begin), stats, r.load.acknowledged.Load(), int64(forwarded),
+	}, errors.Join(metricErr, err)
 }
 
 // drain makes the cloud reachable. It returns when the uplink is less than a second behind the
@@ -203,7 +207,8 @@ func (r *outageRun) drain(start mark) (mark, error) {
 		return mark{}, err
 	}
 	r.link.target.Store(&cloud.Host)
-	response, err := http.Post(r.driver.admin+"/admin/v2/wayside/uplink/retry", "application/json", strings.NewReader("{}"))
+	response, err := http.Post(r.driver.admin+"/admin/v2/wayside/uplink/retry", "application/json",
+		strings.NewReader("{}"))
 	if err != nil {
 		return mark{}, err
 	}
@@ -276,7 +281,11 @@ func sensor(args []string) error {
 		return errors.New("-interval must be positive and at most -time")
 	}
 	return o.measure([]string{"time", "interval"}, func(s *site, section *report.Section) error {
-		section.Sensor = &report.Sensor{Readings: int64(*duration / *interval), Size: int64(o.size), Interval: *interval}
+		section.Sensor = &report.Sensor{
+			Readings: int64(*duration / *interval),
+			Size:     int64(o.size),
+			Interval: *interval,
+		}
 		return s.countWrites(section.Sensor)
 	})
 }

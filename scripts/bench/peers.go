@@ -25,31 +25,56 @@ type candidate struct {
 func candidates(paths programs, self string) []candidate {
 	stream := func(sync string) func(string, string, string) (*peer, error) {
 		return func(dir, address, _ string) (*peer, error) {
-			config := fmt.Sprintf("listen: %q\njetstream { store_dir: %q, sync_interval: %s, max_file_store: 40GB }\n", address, dir, sync)
+			config := fmt.Sprintf("listen: %q\njetstream { store_dir: %q, sync_interval: %s, max_file_store: 40GB }\n",
+				address, dir, sync)
 			return &peer{driver: &natsDriver{url: "nats://" + address}, consumes: true,
 				command: []string{paths.nats, "-c", dir + ".conf"}}, os.WriteFile(dir+".conf", []byte(config), 0o644)
 		}
 	}
 	return []candidate{
 		{"wayside", paths.wayside, func(dir, address, admin string) (*peer, error) {
-			return &peer{driver: &pulsarDriver{url: "pulsar://" + address, admin: "http://" + admin}, batches: true, consumes: true,
-				command: []string{paths.wayside, "serve", "--data", filepath.Join(dir, "data"), "--listen", address, "--admin", admin,
-					"--set", "storage.quota=16GiB"}}, nil
+			return &peer{
+				driver:   &pulsarDriver{url: "pulsar://" + address, admin: "http://" + admin},
+				batches:  true,
+				consumes: true,
+				command: []string{
+					paths.wayside, "serve", "--data", filepath.Join(dir, "data"), "--listen", address, "--admin", admin,
+					"--set", "storage.quota=16GiB",
+				},
+			}, nil
 		}},
 		{"wayside-mqtt", paths.wayside, func(dir, address, admin string) (*peer, error) {
 			unused, err := freeAddress()
-			return &peer{driver: waysideMQTTDriver{&mqttDriver{url: "tcp://" + address}, "http://" + admin}, consumes: true, mqtt: true,
-				command: []string{paths.wayside, "serve", "--data", filepath.Join(dir, "data"), "--listen", unused, "--admin", admin,
-					"--mqtt", address, "--set", "storage.quota=16GiB"}}, err
+			return &peer{
+				driver:   waysideMQTTDriver{&mqttDriver{url: "tcp://" + address}, "http://" + admin},
+				consumes: true,
+				mqtt:     true,
+				command: []string{
+					paths.wayside, "serve", "--data", filepath.Join(dir, "data"), "--listen", unused, "--admin", admin,
+					"--mqtt", address, "--set", "storage.quota=16GiB",
+				},
+			}, err
 		}},
 		{"wayside-kafka", paths.wayside, func(dir, address, admin string) (*peer, error) {
 			pulsar, err := freeAddress()
-			return &peer{driver: waysideKafkaDriver{kafkaDriver{address}, pulsarDriver{url: "pulsar://" + pulsar, admin: "http://" + admin}}, batches: true,
-				command: []string{paths.wayside, "serve", "--data", filepath.Join(dir, "data"), "--listen", pulsar, "--admin", admin,
-					"--kafka", address, "--set", "storage.quota=16GiB"}}, err
+			return &peer{
+				driver: waysideKafkaDriver{
+					kafkaDriver{address},
+					pulsarDriver{url: "pulsar://" + pulsar, admin: "http://" + admin},
+				},
+				batches: true,
+				command: []string{
+					paths.wayside, "serve", "--data", filepath.Join(dir, "data"), "--listen", pulsar, "--admin", admin,
+					"--kafka", address, "--set", "storage.quota=16GiB",
+				},
+			}, err
 		}},
 		{"null", self, func(dir, address, _ string) (*peer, error) {
-			return &peer{driver: &pulsarDriver{url: "pulsar://" + address}, batches: true, command: []string{self, "null", address}}, nil
+			return &peer{
+				driver:  &pulsarDriver{url: "pulsar://" + address},
+				batches: true,
+				command: []string{self, "null", address},
+			}, nil
 		}},
 		{"limit", self, func(dir, address, _ string) (*peer, error) {
 			return &peer{driver: &pulsarDriver{url: "pulsar://" + address}, batches: true,
@@ -80,8 +105,10 @@ func newMosquitto(file string) func(string, string, string) (*peer, error) {
 		}
 		// Disable the queue limits, which would drop messages. Persistence keeps its default
 		// interval.
-		config := fmt.Sprintf("listener %s %s\nallow_anonymous true\nuser root\npersistence true\npersistence_location %s/\n"+
-			"max_queued_messages 0\nmax_queued_bytes 0\nmax_inflight_messages %d\nset_tcp_nodelay true\nlog_type error\n", port, host, dir, window)
+		config := fmt.Sprintf(
+			"listener %s %s\nallow_anonymous true\nuser root\npersistence true\npersistence_location %s/\n"+
+				"max_queued_messages 0\nmax_queued_bytes 0\nmax_inflight_messages %d\nset_tcp_nodelay true\nlog_type error\n",
+			port, host, dir, window)
 		return &peer{driver: &mqttDriver{url: "tcp://" + address}, consumes: true, mqtt: true,
 			command: []string{file, "-c", dir + ".conf"}}, os.WriteFile(dir+".conf", []byte(config), 0o644)
 	}
@@ -94,9 +121,15 @@ func newPulsar(script string) func(string, string, string) (*peer, error) {
 			return nil, err
 		}
 		_, adminPort, err := net.SplitHostPort(admin)
-		return &peer{driver: &pulsarDriver{url: "pulsar://localhost:" + port, admin: "http://" + admin}, batches: true, consumes: true,
+		return &peer{
+			driver:   &pulsarDriver{url: "pulsar://localhost:" + port, admin: "http://" + admin},
+			batches:  true,
+			consumes: true,
 			service: &service{script: script, dir: dir,
-				env: []string{"PULSAR_HOME=" + dir, "PULSAR_PORT=" + port, "PULSAR_ADMIN=" + adminPort, "PULSAR_DEDUP=false"}}}, err
+				env: []string{
+					"PULSAR_HOME=" + dir, "PULSAR_PORT=" + port, "PULSAR_ADMIN=" + adminPort, "PULSAR_DEDUP=false",
+				}},
+		}, err
 	}
 }
 

@@ -48,7 +48,11 @@ func (d *pulsarDriver) prepare(t topic) error {
 }
 
 func (t topic) options(subscription string) pulsar.ConsumerOptions {
-	o := pulsar.ConsumerOptions{Topic: t.name, SubscriptionName: subscription, SubscriptionInitialPosition: pulsar.SubscriptionPositionEarliest}
+	o := pulsar.ConsumerOptions{
+		Topic:                       t.name,
+		SubscriptionName:            subscription,
+		SubscriptionInitialPosition: pulsar.SubscriptionPositionEarliest,
+	}
 	if t.shared {
 		o.Type = pulsar.Shared
 	}
@@ -108,7 +112,12 @@ func (d *pulsarDriver) open(t topic, batch int) (publisher, error) {
 	if err != nil {
 		return nil, err
 	}
-	o := pulsar.ProducerOptions{Topic: t.name, DisableBatching: batch == 0, MaxPendingMessages: window, SendTimeout: time.Minute}
+	o := pulsar.ProducerOptions{
+		Topic:              t.name,
+		DisableBatching:    batch == 0,
+		MaxPendingMessages: window,
+		SendTimeout:        time.Minute,
+	}
 	if batch > 0 {
 		o.BatchingMaxMessages = uint(batch)
 		o.BatchingMaxSize = 1 << 20

@@ -119,7 +119,13 @@ func (d *redisDriver) consume(t topic, subscription string, prefetch int, handle
 	if err != nil {
 		return nil, err
 	}
-	c := &redisConsumer{conn: conn, topic: t.name, group: subscription, name: fmt.Sprintf("c%d", d.names.Add(1)), count: min(prefetch, redisRead)}
+	c := &redisConsumer{
+		conn:  conn,
+		topic: t.name,
+		group: subscription,
+		name:  fmt.Sprintf("c%d", d.names.Add(1)),
+		count: min(prefetch, redisRead),
+	}
 	c.reader.Go(func() { c.failure = c.read(handle) })
 	return c, nil
 }

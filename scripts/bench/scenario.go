@@ -81,7 +81,8 @@ func selectScenarios(names string) ([]scenario, error) {
 			}
 		}
 		if !found {
-			return nil, fmt.Errorf("-cells: unknown name %q; want %s, a prefix before a dash, or all", name, scenarioNames(all))
+			return nil, fmt.Errorf("-cells: unknown name %q; want %s, a prefix before a dash, or all",
+				name, scenarioNames(all))
 		}
 	}
 	return slices.DeleteFunc(all, func(s scenario) bool { return !wanted[s.name] }), nil

@@ -44,7 +44,15 @@ func TestMissingPeersAreSkipped(t *testing.T) {
 
 func TestPhaseHoldsTheMessagesSentInIt(t *testing.T) {
 	const s, ms = time.Second, time.Millisecond
-	sends := []send{{9 * s, 5 * s}, {10 * s, 10 * ms}, {12 * s, 20 * ms}, {13 * s, 30 * ms}, {29 * s, 2 * s}, {34 * s, 40 * ms}, {35 * s, 9 * s}}
+	sends := []send{
+		{9 * s, 5 * s},
+		{10 * s, 10 * ms},
+		{12 * s, 20 * ms},
+		{13 * s, 30 * ms},
+		{29 * s, 2 * s},
+		{34 * s, 40 * ms},
+		{35 * s, 9 * s},
+	}
 	from := mark{at: 10 * s, io: deviceStats{read: 1, written: 100}, published: 1}
 	to := mark{at: 35 * s, io: deviceStats{read: 3, written: 400}, published: 6, forwarded: 4}
 	got, err := summarize(sends, from, to)
@@ -53,7 +61,8 @@ func TestPhaseHoldsTheMessagesSentInIt(t *testing.T) {
 	}
 	got.MaxRate = math.Round(got.MaxRate*10) / 10
 	want := report.Phase{
-		Duration: 25 * s, Messages: 5, MinRate: 0.1, MaxRate: 0.3, P50: 30 * ms, P99: 2 * s, Max: 2 * s, MaxAt: 19 * s, Late: 1,
+		Duration: 25 * s, Messages: 5, MinRate: 0.1, MaxRate: 0.3, P50: 30 * ms, P99: 2 * s, Max: 2 * s,
+		MaxAt: 19 * s, Late: 1,
 		Written: 300, Read: 2, Forwarded: 4, Remaining: 2,
 	}
 	if *got != want {

@@ -49,7 +49,8 @@ func (r results) print(w io.Writer, selected []scenario, peers []*peer, size int
 				runs = r[c.base][p.name]
 			}
 			if len(runs) > 0 {
-				fmt.Fprintf(t, "%s\t%s\t%s\t%s\n", c.name, name, formatRuns(runs), r.formatRatio(c, p, peers[0], runs, size))
+				fmt.Fprintf(t, "%s\t%s\t%s\t%s\n", c.name, name, formatRuns(runs),
+					r.formatRatio(c, p, peers[0], runs, size))
 			}
 		}
 	}

@@ -54,7 +54,8 @@ func TestFailedRunHasNoRatio(t *testing.T) {
 	if !strings.HasSuffix(got, " target 0.9x: 2.00x (2.00–2.00)") {
 		t.Errorf("%q", got)
 	}
-	if got := lineOf(r, scenarios(), peers, 1024, "publish-1", "wayside"); !strings.HasSuffix(got, " 2.00x (2.00–2.00)") || strings.Contains(got, "target") {
+	if got := lineOf(r, scenarios(), peers, 1024, "publish-1",
+		"wayside"); !strings.HasSuffix(got, " 2.00x (2.00–2.00)") || strings.Contains(got, "target") {
 		t.Errorf("got %q, want no target for this size", got)
 	}
 }
@@ -74,7 +75,8 @@ func TestFanOutComparesCost(t *testing.T) {
 		}
 	}
 	for cell, want := range map[string]string{
-		fanoutEach: " 25.0 2.50x (2.50–2.50)", "fanout-each-stopped": " 25.0 p99 4.00x (4.00–4.00) of the unstalled run",
+		fanoutEach:            " 25.0 2.50x (2.50–2.50)",
+		"fanout-each-stopped": " 25.0 p99 4.00x (4.00–4.00) of the unstalled run",
 	} {
 		if got := lineOf(r, fan, peers, 128, cell, "redis"); !strings.HasSuffix(got, want) {
 			t.Errorf("%s: %q does not end with %q", cell, got, want)

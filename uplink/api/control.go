@@ -31,8 +31,9 @@ type Routes struct {
 type MovedBacklog struct {
 	Target   string `json:"target"` // the cloud topic
 	Messages int64  `json:"messages"`
-	Repeated int64  `json:"repeated"`         // an upper bound of the messages that Target also gets from its own routes
-	Unread   int64  `json:"unread,omitempty"` // the part of Messages that is not yet compared with the filter
+	// an upper bound of the messages that Target also gets from its own routes
+	Repeated int64 `json:"repeated"`
+	Unread   int64 `json:"unread,omitempty"` // the part of Messages that is not yet compared with the filter
 }
 
 // Unrouted lists the persistent topics that no route forwards. It excludes dead letter topics and
@@ -54,7 +55,8 @@ type ReloadResult struct {
 	RestartChanges []string `json:"restartChanges,omitempty"`
 	RestartEffects []string `json:"restartEffects,omitempty"`
 
-	// CredentialsRefused says why the cloud refuses the uplink's credential files, or is "". The reload is applied anyway.
+	// CredentialsRefused says why the cloud refuses the uplink's credential files, or is "". The reload is applied
+	// anyway.
 	CredentialsRefused string `json:"credentialsRefused,omitempty"`
 }
 

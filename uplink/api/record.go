@@ -43,15 +43,17 @@ type Record struct {
 	Lost             int64  `json:"lost"`                       // messages, in incidents that degrade health
 	DeadLetters      int64  `json:"deadLetters"`                // likewise
 
-	DataCap           int64   `json:"dataCap,omitempty"`
-	DataCapSpent      int64   `json:"dataCapSpent,omitempty"`
-	CredentialExpires int64   `json:"credentialExpires,omitempty"` // the earliest expiry
-	FlashYears        float64 `json:"flashYears,omitempty"`        // life of a new storage device at the current write rate
+	DataCap           int64 `json:"dataCap,omitempty"`
+	DataCapSpent      int64 `json:"dataCapSpent,omitempty"`
+	CredentialExpires int64 `json:"credentialExpires,omitempty"` // the earliest expiry
+	// life of a new storage device at the current write rate
+	FlashYears float64 `json:"flashYears,omitempty"`
 
 	Process string `json:"process,omitempty"` // a random ID that is new at each start
 
-	Clients             int64  `json:"clients"`                       // connected clients of all protocols
-	LastMessageAge      *int64 `json:"lastMessageSeconds,omitempty"`  // since a client's last message; nil if none is known
+	Clients int64 `json:"clients"` // connected clients of all protocols
+	// since a client's last message; nil if none is known
+	LastMessageAge      *int64 `json:"lastMessageSeconds,omitempty"`
 	SilentSensors       int64  `json:"silentSensors,omitempty"`       // expected sensors that do not report
 	UndeliveredCommands int64  `json:"undeliveredCommands,omitempty"` // commands that matched no subscriber
 }
@@ -93,9 +95,11 @@ func RecordSchema() []byte {
 	var fields []string
 	for field := range reflect.TypeFor[Record]().Fields() {
 		name, _, _ := strings.Cut(field.Tag.Get("json"), ",")
-		fields = append(fields, fmt.Sprintf(`{"name":%q,"type":["null",%s],"default":null}`, name, types[field.Type.Kind()]))
+		fields = append(fields,
+			fmt.Sprintf(`{"name":%q,"type":["null",%s],"default":null}`, name, types[field.Type.Kind()]))
 	}
-	return []byte(`{"type":"record","name":"Status","namespace":"wayside","fields":[` + strings.Join(fields, ",") + "]}")
+	return []byte(`{"type":"record","name":"Status","namespace":"wayside","fields":[` +
+		strings.Join(fields, ",") + "]}")
 }
 
 // RecordStatus describes the sending of status records.

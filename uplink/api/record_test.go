@@ -11,9 +11,16 @@ import (
 
 func TestRecordFitsWithAnyNumberOfProblems(t *testing.T) {
 	r := Record{
-		Edge: strings.Repeat("e", 128), Version: strings.Repeat("<", 500), Config: strings.Repeat("0", 12), Stopped: true, Process: "01234567", Health: "critical",
-		Problems: slices.Repeat([]string{"uplink_possible_duplicates"}, 200), SecondsUntilFull: new(int64(math.MinInt64)), FlashYears: math.MaxFloat64,
-		LastMessageAge: new(int64(math.MinInt64)),
+		Edge:             strings.Repeat("e", 128),
+		Version:          strings.Repeat("<", 500),
+		Config:           strings.Repeat("0", 12),
+		Stopped:          true,
+		Process:          "01234567",
+		Health:           "critical",
+		Problems:         slices.Repeat([]string{"uplink_possible_duplicates"}, 200),
+		SecondsUntilFull: new(int64(math.MinInt64)),
+		FlashYears:       math.MaxFloat64,
+		LastMessageAge:   new(int64(math.MinInt64)),
 	}
 	for _, field := range reflect.ValueOf(&r).Elem().Fields() {
 		if field.Kind() == reflect.Int64 {
@@ -44,7 +51,8 @@ func TestRecordSchemaKeepsItsFields(t *testing.T) {
 	for _, f := range schema.Fields {
 		got = append(got, f.Name+":"+strings.ReplaceAll(string(f.Type[1]), `"`, ""))
 	}
-	want := strings.Fields(`edge:string version:string config:string time:long clockTrusted:boolean uptimeSeconds:long intervalSeconds:long
+	want := strings.Fields(
+		`edge:string version:string config:string time:long clockTrusted:boolean uptimeSeconds:long intervalSeconds:long
 		stopped:boolean health:string problems:{type:array,items:string} omittedProblems:long backlog:long backlogBytes:long oldestSeconds:long
 		secondsUntilFull:long lost:long deadLetters:long dataCap:long dataCapSpent:long credentialExpires:long flashYears:double process:string
 		clients:long lastMessageSeconds:long silentSensors:long undeliveredCommands:long`)

@@ -15,9 +15,10 @@ const (
 	Connecting State = "connecting"  // a producer is being opened, or waits for the first connection attempt
 	Connected  State = "connected"   // messages are being transferred
 	BackingOff State = "backing off" // the cloud is unreachable and a retry is scheduled
-	Refused    State = "refused"     // the cloud rejects the topic or the credentials, or its certificate is not trusted
-	Waiting    State = "waiting"     // a local condition, such as the data cap, blocks sending
-	Paused     State = "paused"      // an operator has paused the route
+	// the cloud rejects the topic or the credentials, or its certificate is not trusted
+	Refused State = "refused"
+	Waiting State = "waiting" // a local condition, such as the data cap, blocks sending
+	Paused  State = "paused"  // an operator has paused the route
 )
 
 // Failing reports whether s means that something other than an operator blocks the transfer.
@@ -68,7 +69,8 @@ type Status struct {
 	Altered      int64            `json:"altered"`
 	AlteredBy    map[string]int64 `json:"alteredBy,omitempty"` // the counts by kind; a message can have several
 
-	Topics    []TopicStatus    `json:"topics"`              // bounded; failing topics and large backlogs take precedence
+	// bounded; failing topics and large backlogs take precedence
+	Topics    []TopicStatus    `json:"topics"`
 	Omitted   int              `json:"omitted"`             // number of topics that Topics omits
 	Uncounted int              `json:"uncounted,omitempty"` // topics whose backlog is not known yet
 	Deferred  int              `json:"deferred,omitempty"`  // uncounted topics that wait for memory
@@ -151,7 +153,8 @@ type DownlinkStatus struct {
 	Own        int64 `json:"own"`        // messages skipped because this device had sent them
 	// DeadLetters counts dead letters. An invalid entry counts once, whatever it claims to hold.
 	DeadLetters int64 `json:"deadLetters" metric:"wayside_downlink_dead_letters_total" help:"Cloud messages and invalid entries that were dead-lettered."`
-	// InvalidCommands counts those of DeadLetters that their sender did not address or form as an MQTT downlink requires.
+	// InvalidCommands counts those of DeadLetters that their sender did not address or form as an MQTT downlink
+	// requires.
 	InvalidCommands int64 `json:"invalidCommands,omitempty"`
 	// DeadLetterReason is the reason of the latest dead letter.
 	DeadLetterReason string `json:"deadLetterReason,omitempty"`
@@ -193,11 +196,12 @@ func (r *RouteStatus) Names() []string { return append([]string{r.Name}, r.Share
 type OrphanedRoute struct {
 	Name       string `json:"name"`
 	Configured bool   `json:"configured,omitempty"` // the route still exists, for other topics
-	Queued     bool   `json:"queued,omitempty"`     // it is in the queue of an MQTT route, and can be moved to another route
-	Topics     int    `json:"topics"`
-	Messages   int64  `json:"messages"`
-	Bytes      int64  `json:"bytes"`
-	Unread     int64  `json:"unread,omitempty"` // the part of Messages that is not yet compared with the filter
+	// it is in the queue of an MQTT route, and can be moved to another route
+	Queued   bool  `json:"queued,omitempty"`
+	Topics   int   `json:"topics"`
+	Messages int64 `json:"messages"`
+	Bytes    int64 `json:"bytes"`
+	Unread   int64 `json:"unread,omitempty"` // the part of Messages that is not yet compared with the filter
 }
 
 // DataCapStatus describes the use of a metered link. Traffic is counted on the wire, in both

@@ -67,13 +67,15 @@ func compareMessages(t *testing.T, ours, theirs protoreflect.MessageDescriptor) 
 			t.Errorf("%s: not in the official client", f.Name())
 			continue
 		}
-		if f.Name() != g.Name() || f.Kind() != g.Kind() || f.Cardinality() != g.Cardinality() || f.IsPacked() != g.IsPacked() {
+		if f.Name() != g.Name() || f.Kind() != g.Kind() || f.Cardinality() != g.Cardinality() ||
+			f.IsPacked() != g.IsPacked() {
 			t.Errorf("ours: %v, theirs: %v", f, g)
 		}
 		if f.HasDefault() != g.HasDefault() || f.Default().String() != g.Default().String() {
 			t.Errorf("%s: default %v, theirs %v", f.Name(), f.Default(), g.Default())
 		}
-		if (f.Message() != nil && f.Message().Name() != g.Message().Name()) || (f.Enum() != nil && f.Enum().Name() != g.Enum().Name()) {
+		if (f.Message() != nil && f.Message().Name() != g.Message().Name()) ||
+			(f.Enum() != nil && f.Enum().Name() != g.Enum().Name()) {
 			t.Errorf("%s: type differs from the official client's", f.Name())
 		}
 	}

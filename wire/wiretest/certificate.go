@@ -38,7 +38,8 @@ func SelfSignedCert(name string, change func(*x509.Certificate)) (tls.Certificat
 	if err != nil {
 		return tls.Certificate{}, nil, err
 	}
-	text := append(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}), pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: keyDER})...)
+	text := append(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}),
+		pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: keyDER})...)
 	pair, err := tls.X509KeyPair(text, text)
 	return pair, text, err
 }

@@ -53,7 +53,8 @@ func SensorPayloads() [][]byte {
 	all := make([][]byte, 1000)
 	for i := range all {
 		for len(all[i]) < 1024 {
-			all[i] = fmt.Appendf(all[i], `{"sensor":"pump-%d","pressure":%.3f,"temperature":%.2f},`, rng.IntN(20), rng.Float64()*9, 20+rng.Float64()*5)
+			all[i] = fmt.Appendf(all[i], `{"sensor":"pump-%d","pressure":%.3f,"temperature":%.2f},`, rng.IntN(20),
+				rng.Float64()*9, 20+rng.Float64()*5)
 		}
 		all[i] = all[i][:1024]
 	}

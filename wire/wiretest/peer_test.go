@@ -123,7 +123,8 @@ func TestReadGolden(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, g := range all {
-		if g.Name == "" || g.Text == "" || g.Origin == "" || len(g.Frame) < 8 || (g.Sender != "client" && g.Sender != "broker") {
+		if g.Name == "" || g.Text == "" || g.Origin == "" || len(g.Frame) < 8 ||
+			(g.Sender != "client" && g.Sender != "broker") {
 			t.Errorf("%+v", g)
 		}
 	}

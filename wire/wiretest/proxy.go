@@ -256,7 +256,9 @@ func (m Mode) String() string {
 	if m < 0 || int(m) >= modes {
 		return fmt.Sprintf("mode %d", int(m))
 	}
-	return [modes]string{"pass", "refuse", "reset", "accept-close", "blackhole", "drop-up", "drop-down", "half-open", "stall"}[m]
+	return [modes]string{
+		"pass", "refuse", "reset", "accept-close", "blackhole", "drop-up", "drop-down", "half-open", "stall",
+	}[m]
 }
 
 // Direction is a direction of data flow through a Proxy.

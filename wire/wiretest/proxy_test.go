@@ -258,7 +258,9 @@ func TestProxyBlackholeHidesClose(t *testing.T) {
 	s.send(late, 5)
 	s.expect(s.accept(), 5) // the server's second connection
 	s.send(blackholed, 2)
-	s.eventually(func() bool { return s.proxy.Counts(wiretest.Pass).Dropped[wiretest.Up] == 1 }, "the frame was not dropped")
+	s.eventually(func() bool {
+		return s.proxy.Counts(wiretest.Pass).Dropped[wiretest.Up] == 1
+	}, "the frame was not dropped")
 }
 
 func TestProxyHalfOpen(t *testing.T) {
@@ -352,10 +354,14 @@ func TestProxyRawDropsRestOfStream(t *testing.T) {
 	s := newFixture(t, true)
 	s.setMode(wiretest.DropUp)
 	s.send(s.client, 1)
-	s.eventually(func() bool { return s.proxy.Counts(wiretest.DropUp).DroppedBytes[wiretest.Up] > 0 }, "nothing was dropped")
+	s.eventually(func() bool {
+		return s.proxy.Counts(wiretest.DropUp).DroppedBytes[wiretest.Up] > 0
+	}, "nothing was dropped")
 	s.setMode(wiretest.Pass)
 	s.send(s.client, 2)
-	s.eventually(func() bool { return s.proxy.Counts(wiretest.Pass).DroppedBytes[wiretest.Up] > 0 }, "later data was not dropped")
+	s.eventually(func() bool {
+		return s.proxy.Counts(wiretest.Pass).DroppedBytes[wiretest.Up] > 0
+	}, "later data was not dropped")
 	s.send(s.server, 2)
 	s.expect(s.client, 2)
 	c := s.dial()
@@ -381,9 +387,12 @@ func TestProxyOnFrame(t *testing.T) {
 	}
 	defer ln.Close()
 	lines := make(chan string, 1)
-	p, err := wiretest.StartProxy(wiretest.ProxyOptions{Target: ln.Addr(), OnFrame: func(d wiretest.Direction, frame []byte) {
-		lines <- fmt.Sprint(d, " ", wire.Dump(frame))
-	}})
+	p, err := wiretest.StartProxy(wiretest.ProxyOptions{
+		Target: ln.Addr(),
+		OnFrame: func(d wiretest.Direction, frame []byte) {
+			lines <- fmt.Sprint(d, " ", wire.Dump(frame))
+		},
+	})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -58,7 +58,10 @@ func (l *link) refuses(frame []byte) bool {
 		return false
 	}
 	reply, err := wire.AppendCommand(nil, wire.Wrap(&pulsarpb.CommandSendError{
-		ProducerId: &send.ProducerID, SequenceId: proto.Uint64(uint64(send.SequenceID)), Error: &r.Code, Message: &r.Message,
+		ProducerId: &send.ProducerID,
+		SequenceId: proto.Uint64(uint64(send.SequenceID)),
+		Error:      &r.Code,
+		Message:    &r.Message,
 	}))
 	if err != nil || !l.forward(Down, reply, l.client) {
 		l.close()

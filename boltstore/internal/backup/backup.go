@@ -121,7 +121,8 @@ const maxBackupVolumes = 1024
 // renames them during the backup.
 func (b *Backup) AddVolumes(volumes map[uint64]*format.VolumeMeta) error {
 	if len(volumes) > maxBackupVolumes {
-		return fmt.Errorf("back up store: %d volumes exceed the limit of %d; compact the store first", len(volumes), maxBackupVolumes)
+		return fmt.Errorf("back up store: %d volumes exceed the limit of %d; compact the store first",
+			len(volumes), maxBackupVolumes)
 	}
 	for _, v := range volumes {
 		f, err := os.Open(filepath.Join(b.Dir, v.Name))

@@ -33,7 +33,8 @@ const (
 
 // IsStoreFile reports whether name is that of a file with a store's data, without a directory.
 func IsStoreFile(name string) bool {
-	is, _ := regexp.MatchString(`^(wayside-\d[\w.-]*\.db|(journal|spare)-\d[\w.-]*\.(seg|damaged)[\w.-]*|wayside\.ids)$`, name)
+	is, _ := regexp.MatchString(
+		`^(wayside-\d[\w.-]*\.db|(journal|spare)-\d[\w.-]*\.(seg|damaged)[\w.-]*|wayside\.ids)$`, name)
 	return is
 }
 
@@ -87,7 +88,9 @@ func Restore(dir string, taken time.Time, source func(Sink) error, hooks Hooks) 
 
 	// After a kill, a start must not create an empty store.
 	old, _ := os.ReadDir(dir) // replaceFiles reports the error
-	isEmpty := !slices.ContainsFunc(old, func(e os.DirEntry) bool { return IsStoreFile(e.Name()) || e.Name() == movingDir })
+	isEmpty := !slices.ContainsFunc(old, func(e os.DirEntry) bool {
+		return IsStoreFile(e.Name()) || e.Name() == movingDir
+	})
 	if isEmpty {
 		if err := os.Mkdir(moving, 0o700); err != nil {
 			return err
@@ -126,7 +129,8 @@ func stage(dir *os.Root, taken time.Time, source func(Sink) error) error {
 	}
 	var owner syscall.Stat_t
 	if syscall.Stat(dir.Name(), &owner) == nil {
-		_ = dir.Lchown(stagingDir, int(owner.Uid), -1) // so that the broker can remove it after a kill; only root may do this
+		// so that the broker can remove it after a kill; only root may do this
+		_ = dir.Lchown(stagingDir, int(owner.Uid), -1)
 	}
 
 	staging, err := dir.OpenRoot(stagingDir)

@@ -65,7 +65,8 @@ func CatchTxFaults(tx *bbolt.Tx, fn func() error) error {
 func ReleasePages(tx *bbolt.Tx) {
 	const kept = 1 << 20
 	if size := tx.Size() - kept; size > 0 {
-		_, _, _ = syscall.RawSyscall(syscall.SYS_MADVISE, tx.DB().Info().Data+kept, uintptr(size), syscall.MADV_DONTNEED)
+		_, _, _ = syscall.RawSyscall(syscall.SYS_MADVISE, tx.DB().Info().Data+kept, uintptr(size),
+			syscall.MADV_DONTNEED)
 	}
 }
 

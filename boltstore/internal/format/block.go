@@ -45,7 +45,9 @@ const (
 
 // AppendBlock appends a block of n entries of the numbered topic to b. The first entry has position
 // p and the given message index.
-func AppendBlock(b []byte, topic uint64, p edge.Position, index uint64, n int, entry func(int) (*edge.EntryMetadata, []byte)) []byte {
+func AppendBlock(
+	b []byte, topic uint64, p edge.Position, index uint64, n int, entry func(int) (*edge.EntryMetadata, []byte),
+) []byte {
 	start := len(b)
 	offsets := start + BlockHeaderSize
 	frames := offsets + (n-1)/blockStride*offsetSize + 4

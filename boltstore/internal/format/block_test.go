@@ -16,11 +16,18 @@ import (
 func TestBlockRoundTrip(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		var entries []edge.Entry
-		p := edge.Position{Ledger: rapid.Int64Min(1).Draw(t, "ledger"), Entry: rapid.Int64Range(0, 1<<40).Draw(t, "entry")}
+		p := edge.Position{
+			Ledger: rapid.Int64Min(1).Draw(t, "ledger"),
+			Entry:  rapid.Int64Range(0, 1<<40).Draw(t, "entry"),
+		}
 		index := rapid.Uint64Max(1<<60).Draw(t, "index")
 		next := index
 		for i := range rapid.IntRange(1, 70).Draw(t, "n") {
-			meta := edge.EntryMetadata{Messages: rapid.Int32Range(1, 1000).Draw(t, "messages"), Producer: "p", PublishTime: int64(i)}
+			meta := edge.EntryMetadata{
+				Messages:    rapid.Int32Range(1, 1000).Draw(t, "messages"),
+				Producer:    "p",
+				PublishTime: int64(i),
+			}
 			if i%7 == 0 {
 				meta = drawEntryMeta(t)
 				meta.Messages = 1
@@ -31,7 +38,9 @@ func TestBlockRoundTrip(t *testing.T) {
 			})
 			next += uint64(meta.Messages)
 		}
-		v := AppendBlock([]byte("before"), 1, p, index, len(entries), func(i int) (*edge.EntryMetadata, []byte) { return &entries[i].Meta, entries[i].Data })[6:]
+		v := AppendBlock([]byte("before"), 1, p, index, len(entries), func(i int) (*edge.EntryMetadata, []byte) {
+			return &entries[i].Meta, entries[i].Data
+		})[6:]
 		blk, err := OpenBlock(p.Ledger, p.Entry, BytesValue(v))
 		if err != nil || blk.LastEntry() != entries[len(entries)-1].Position.Entry || blk.Messages != next-index {
 			t.Fatalf("OpenBlock = %+v, %v", blk, err)
@@ -63,7 +72,8 @@ func TestCorruptBlockLosesOneEntry(t *testing.T) {
 func corruptEachByte(t *testing.T, padding int) {
 	const n = 40
 	entry := func(i int) (*edge.EntryMetadata, []byte) {
-		return &edge.EntryMetadata{Messages: 1, Producer: "p", SequenceID: int64(i)}, fmt.Appendf(nil, "data %d%*s", i, padding, "")
+		return &edge.EntryMetadata{Messages: 1, Producer: "p", SequenceID: int64(i)}, fmt.Appendf(nil, "data %d%*s",
+			i, padding, "")
 	}
 	clean := AppendBlock(nil, 1, edge.Position{Ledger: 3, Entry: 10}, 100, n, entry)
 	head := BlockHeaderSize + 2*offsetSize + 4

@@ -38,7 +38,8 @@ func CheckCRC(b []byte) ([]byte, error) {
 func KeyCRC(topic uint64, key, value []byte) []byte {
 	b := bytes.Clone(value)
 	at := b[len(b)-4:]
-	binary.LittleEndian.PutUint32(at, binary.LittleEndian.Uint32(at)^crc32.Checksum(append(NumberKey(topic), key...), castagnoli))
+	binary.LittleEndian.PutUint32(at,
+		binary.LittleEndian.Uint32(at)^crc32.Checksum(append(NumberKey(topic), key...), castagnoli))
 	return b
 }
 

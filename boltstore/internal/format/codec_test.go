@@ -33,10 +33,17 @@ func drawEntryMeta(t *rapid.T) edge.EntryMetadata {
 		Schema: maybe("schema"),
 	}
 	if rapid.Bool().Draw(t, "chunk") {
-		meta.Chunk = edge.Chunk{UUID: text.Draw(t, "uuid"), ID: rapid.Int32().Draw(t, "id"), Total: rapid.Int32Min(1).Draw(t, "of")}
+		meta.Chunk = edge.Chunk{
+			UUID:  text.Draw(t, "uuid"),
+			ID:    rapid.Int32().Draw(t, "id"),
+			Total: rapid.Int32Min(1).Draw(t, "of"),
+		}
 	}
 	if rapid.Bool().Draw(t, "copy") {
-		meta.Source = &edge.SourcePosition{Position: edge.Position{Ledger: n.Draw(t, "ledger"), Entry: n.Draw(t, "entry")}, Index: rapid.Uint64().Draw(t, "index")}
+		meta.Source = &edge.SourcePosition{
+			Position: edge.Position{Ledger: n.Draw(t, "ledger"), Entry: n.Draw(t, "entry")},
+			Index:    rapid.Uint64().Draw(t, "index"),
+		}
 	}
 	return meta
 }
@@ -74,7 +81,8 @@ func TestEntryMetaEncoding(t *testing.T) {
 func TestCursorPagesAreStable(t *testing.T) {
 	s := edge.CursorState{MarkDelete: edge.Position{Ledger: 1, Entry: 5}}
 	for i := range int64(60_000) {
-		s.IndividuallyAcked = append(s.IndividuallyAcked, edge.EntryRange{Ledger: 7, First: 10 + i*3, Last: 10 + i*3 + i%2})
+		s.IndividuallyAcked = append(s.IndividuallyAcked,
+			edge.EntryRange{Ledger: 7, First: 10 + i*3, Last: 10 + i*3 + i%2})
 	}
 	before := map[string]string{}
 	for _, p := range encodePages(&s, cursorLists) {
@@ -83,7 +91,8 @@ func TestCursorPagesAreStable(t *testing.T) {
 	if len(before) < 4 {
 		t.Fatalf("got %d pages, want at least 4", len(before))
 	}
-	s.IndividuallyAcked = append(append([]edge.EntryRange(nil), s.IndividuallyAcked[:30_000]...), s.IndividuallyAcked[30_002:]...)
+	s.IndividuallyAcked = append(append([]edge.EntryRange(nil), s.IndividuallyAcked[:30_000]...),
+		s.IndividuallyAcked[30_002:]...)
 	changed := 0
 	for _, p := range encodePages(&s, cursorLists) {
 		if before[string(p.key)] != string(p.value) {
@@ -183,8 +192,10 @@ func FuzzDecoders(f *testing.F) {
 	meta := edge.EntryMetadata{Messages: 1, Schema: []byte("s"), Chunk: edge.Chunk{UUID: "u", Total: 2}}
 	f.Add(appendEntryMeta(nil, &meta))
 	v, _ := EncodeCursor(&edge.CursorState{
-		IndividuallyAcked: []edge.EntryRange{{Ledger: 1, First: 2, Last: 3}}, AckSets: []edge.BatchAckSet{{Words: []uint64{1}}},
-		RedeliveryCounts: []edge.RedeliveryCount{{Count: 1}}, Properties: map[string]string{"a": "b"},
+		IndividuallyAcked: []edge.EntryRange{{Ledger: 1, First: 2, Last: 3}},
+		AckSets:           []edge.BatchAckSet{{Words: []uint64{1}}},
+		RedeliveryCounts:  []edge.RedeliveryCount{{Count: 1}},
+		Properties:        map[string]string{"a": "b"},
 	})
 	f.Add(v[:len(v)-4])
 	rec := TopicMeta{}
@@ -192,7 +203,8 @@ func FuzzDecoders(f *testing.F) {
 	f.Add(enc[:len(enc)-4])
 	p := ProducerState{}
 	f.Add(p.Encode())
-	f.Add(append([]byte{3}, AppendBlock(nil, 1, edge.Position{Ledger: 1, Entry: 5}, 0, 3, func(int) (*edge.EntryMetadata, []byte) { return &meta, []byte("d") })...))
+	f.Add(append([]byte{3}, AppendBlock(nil, 1, edge.Position{Ledger: 1, Entry: 5}, 0, 3,
+		func(int) (*edge.EntryMetadata, []byte) { return &meta, []byte("d") })...))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		for _, decode := range decoders {
 			_ = decode(b) // only panics fail the test

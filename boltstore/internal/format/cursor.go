@@ -165,9 +165,17 @@ func (d *decoder) items(kind byte, s *edge.CursorState) {
 		p = d.positionDelta(p)
 		switch kind {
 		case listAcked:
-			s.IndividuallyAcked = append(s.IndividuallyAcked, edge.EntryRange{Ledger: p.Ledger, First: p.Entry, Last: p.Entry + int64(d.Uint())})
+			s.IndividuallyAcked = append(s.IndividuallyAcked, edge.EntryRange{
+				Ledger: p.Ledger,
+				First:  p.Entry,
+				Last:   p.Entry + int64(d.Uint()),
+			})
 		case listDelivered:
-			s.Delivered = append(s.Delivered, edge.EntryRange{Ledger: p.Ledger, First: p.Entry, Last: p.Entry + int64(d.Uint())})
+			s.Delivered = append(s.Delivered, edge.EntryRange{
+				Ledger: p.Ledger,
+				First:  p.Entry,
+				Last:   p.Entry + int64(d.Uint()),
+			})
 		case listAckSets:
 			s.AckSets = append(s.AckSets, edge.BatchAckSet{Position: p, Words: d.words()})
 		case listRedeliveries:
@@ -355,7 +363,8 @@ func PutCursor(b *bbolt.Bucket, topic uint64, name string, s *edge.CursorState) 
 
 // DeleteCursor deletes the cursor and the pending set of a subscription from the bucket of a topic.
 func DeleteCursor(b *bbolt.Bucket, name string) error {
-	return errors.Join(DeleteKey(b.Bucket(BucketCursors), cursorKey(name)), DeleteKey(b.Bucket(BucketPending), cursorKey(name)))
+	return errors.Join(DeleteKey(b.Bucket(BucketCursors), cursorKey(name)),
+		DeleteKey(b.Bucket(BucketPending), cursorKey(name)))
 }
 
 // putPart writes p as a value, or as a bucket if it has pages. It deletes an empty p.
@@ -455,7 +464,9 @@ func readCursor[B BucketReader[B]](b B, topic uint64, key []byte) (s edge.Cursor
 
 // EachNewestCursor is like EachCursor, but prefers the encoded states in newer, which come from
 // the journal. A nil state there marks a deleted cursor.
-func EachNewestCursor[B BucketReader[B]](b B, topic uint64, newer map[string][]byte, visit func(name string, c edge.CursorState, err error)) error {
+func EachNewestCursor[B BucketReader[B]](
+	b B, topic uint64, newer map[string][]byte, visit func(name string, c edge.CursorState, err error),
+) error {
 	for name, value := range newer {
 		if value != nil { // nil marks a deleted cursor
 			c, err := DecodeCursor(value)
@@ -484,7 +495,9 @@ func NewCursorMark(name string, s *edge.CursorState, large bool) CursorMark {
 
 // FindCursorMark searches marks, which must be sorted by name, like slices.BinarySearch.
 func FindCursorMark(marks []CursorMark, name string) (int, bool) {
-	return slices.BinarySearchFunc(marks, name, func(m CursorMark, name string) int { return strings.Compare(m.Name, name) })
+	return slices.BinarySearchFunc(marks, name, func(m CursorMark, name string) int {
+		return strings.Compare(m.Name, name)
+	})
 }
 
 // BacklogOf returns the entries that the cursors hold.

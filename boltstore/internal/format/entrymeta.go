@@ -48,7 +48,8 @@ func appendEntryMeta(b []byte, meta *edge.EntryMetadata) []byte {
 }
 
 func entryFlags(meta *edge.EntryMetadata) uint64 {
-	return bit(meta.Batch, flagBatch) | bit(meta.Encrypted, flagEncrypted) | bit(meta.InTxn, flagInTxn) | bit(meta.Downlink, flagDownlink) |
+	return bit(meta.Batch, flagBatch) | bit(meta.Encrypted, flagEncrypted) | bit(meta.InTxn,
+		flagInTxn) | bit(meta.Downlink, flagDownlink) |
 		bit(meta.Chunk.Sequenced, flagChunkSequenced)
 }
 

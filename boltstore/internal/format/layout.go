@@ -48,7 +48,9 @@ var (
 )
 
 // RootBuckets lists the buckets of every data file.
-var RootBuckets = [][]byte{BucketMeta, BucketCatalog, BucketCatalogMirror, BucketCatalogLarge, BucketTopics, BucketTopicMeta, BucketDeleted}
+var RootBuckets = [][]byte{
+	BucketMeta, BucketCatalog, BucketCatalogMirror, BucketCatalogLarge, BucketTopics, BucketTopicMeta, BucketDeleted,
+}
 
 // Keys in the meta bucket.
 var (

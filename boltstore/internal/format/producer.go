@@ -69,7 +69,8 @@ type NamedProducer struct {
 func ProducersToEvict(all []NamedProducer) []NamedProducer {
 	slices.SortFunc(all, func(a, b NamedProducer) int {
 		return cmp.Or(cmp.Compare(bit(edge.IsInternalProducer(a.Name), 1), bit(edge.IsInternalProducer(b.Name), 1)),
-			cmp.Compare(bit(b.Generated, 1), bit(a.Generated, 1)), cmp.Compare(a.LastUsed, b.LastUsed), strings.Compare(a.Name, b.Name))
+			cmp.Compare(bit(b.Generated, 1), bit(a.Generated, 1)), cmp.Compare(a.LastUsed, b.LastUsed),
+			strings.Compare(a.Name, b.Name))
 	})
 	return all[:min(len(all), len(all)-edge.MaxSequences+evictionBatch)]
 }

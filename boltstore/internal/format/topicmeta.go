@@ -101,7 +101,8 @@ func (m *TopicMeta) Encode(name edge.TopicName) []byte {
 	b = binary.LittleEndian.AppendUint64(b, m.Incarnation)
 	b = appendLedgerMeta(b, &m.Open)
 	for _, v := range []int64{
-		m.TrimmedTotals.Entries, m.TrimmedTotals.Messages, m.TrimmedTotals.Bytes, m.LastTrimmed.Ledger, m.LastTrimmed.Entry,
+		m.TrimmedTotals.Entries, m.TrimmedTotals.Messages, m.TrimmedTotals.Bytes,
+		m.LastTrimmed.Ledger, m.LastTrimmed.Entry,
 		int64(m.ClosedLedgers), m.LastClosed.Ledger, m.LastClosed.Entry, int64(m.Cursors), int64(m.Producers),
 		m.Slowest.Ledger, m.Slowest.Entry, m.BacklogBytes, m.LastAppend, m.FlushedTo.Ledger, m.FlushedTo.Entry,
 	} {
@@ -308,7 +309,8 @@ func PutAmount(b *bbolt.Bucket, topic uint64, key []byte, a Amount) error {
 	if err != nil {
 		return err
 	}
-	return PutKeyed(ledgers, topic, key, AppendCRC(binary.AppendVarint(binary.AppendVarint(nil, a.Entries), a.Messages)))
+	return PutKeyed(ledgers, topic, key,
+		AppendCRC(binary.AppendVarint(binary.AppendVarint(nil, a.Entries), a.Messages)))
 }
 
 // Plus returns a + b.

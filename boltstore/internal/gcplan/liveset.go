@@ -43,9 +43,10 @@ func isAcked(s *edge.CursorState, ledger, first, last int64) bool {
 	if s.MarkDelete.Ledger == ledger {
 		first = max(first, s.MarkDelete.Entry+1)
 	}
-	i, _ := slices.BinarySearchFunc(s.IndividuallyAcked, edge.Position{Ledger: ledger, Entry: first}, func(r edge.EntryRange, p edge.Position) int {
-		return edge.Position{Ledger: r.Ledger, Entry: r.Last}.Compare(p)
-	})
+	i, _ := slices.BinarySearchFunc(s.IndividuallyAcked,
+		edge.Position{Ledger: ledger, Entry: first}, func(r edge.EntryRange, p edge.Position) int {
+			return edge.Position{Ledger: r.Ledger, Entry: r.Last}.Compare(p)
+		})
 	if i == len(s.IndividuallyAcked) {
 		return false
 	}
@@ -74,7 +75,9 @@ func ackedEntries(c *edge.CursorState, info edge.LedgerInfo) (n int64) {
 		first = max(first, min(c.MarkDelete.Entry, info.Last)+1)
 	}
 	n = first - info.First
-	i, _ := slices.BinarySearchFunc(c.IndividuallyAcked, info.Ledger, func(r edge.EntryRange, id int64) int { return cmp.Compare(r.Ledger, id) })
+	i, _ := slices.BinarySearchFunc(c.IndividuallyAcked, info.Ledger, func(r edge.EntryRange, id int64) int {
+		return cmp.Compare(r.Ledger, id)
+	})
 	for ; i < len(c.IndividuallyAcked) && c.IndividuallyAcked[i].Ledger == info.Ledger; i++ {
 		n += max(0, min(c.IndividuallyAcked[i].Last, info.Last)-max(c.IndividuallyAcked[i].First, first)+1)
 	}

@@ -54,7 +54,8 @@ func (fp dirFingerprint) withFallback(other dirFingerprint) dirFingerprint {
 }
 
 func (fp dirFingerprint) encode() []byte {
-	return format.AppendCRC(binary.LittleEndian.AppendUint32(binary.LittleEndian.AppendUint64(nil, uint64(fp.created)), fp.device))
+	return format.AppendCRC(binary.LittleEndian.AppendUint32(binary.LittleEndian.AppendUint64(nil, uint64(fp.created)),
+		fp.device))
 }
 
 // decodeFingerprint returns the zero fingerprint if b is invalid.

@@ -97,7 +97,11 @@ func (tb *Table) DirtyProducers(t *Topic) DirtyState {
 	tb.Mu.RLock()
 	defer tb.Mu.RUnlock()
 	if ds := tb.Dirty[t]; ds != nil {
-		return DirtyState{Producers: maps.Clone(ds.Producers), Dropped: maps.Clone(ds.Dropped), DroppedAll: ds.DroppedAll}
+		return DirtyState{
+			Producers:  maps.Clone(ds.Producers),
+			Dropped:    maps.Clone(ds.Dropped),
+			DroppedAll: ds.DroppedAll,
+		}
 	}
 	return DirtyState{}
 }

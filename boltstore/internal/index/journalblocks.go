@@ -44,8 +44,12 @@ type journalIter struct {
 // ViewJournal runs fn on the unflushed blocks of a ledger. It returns ErrFlushed if one of them is
 // no longer in the journal, and vfs.ErrTransientRead if the results of fn must be discarded.
 func (tb *Table) ViewJournal(refs []JournalRef, id int64, fn func(src volume.BlockIter) error) error {
-	from, _ := slices.BinarySearchFunc(refs, id, func(ref JournalRef, id int64) int { return cmp.Compare(ref.Ledger, id) })
-	to, _ := slices.BinarySearchFunc(refs, id+1, func(ref JournalRef, id int64) int { return cmp.Compare(ref.Ledger, id) })
+	from, _ := slices.BinarySearchFunc(refs, id, func(ref JournalRef, id int64) int {
+		return cmp.Compare(ref.Ledger, id)
+	})
+	to, _ := slices.BinarySearchFunc(refs, id+1, func(ref JournalRef, id int64) int {
+		return cmp.Compare(ref.Ledger, id)
+	})
 	src := &journalIter{refs: refs[from:to], table: tb, reader: tb.Retrier.Tolerant(nil)}
 	defer src.release()
 	err := fn(src)
@@ -63,7 +67,9 @@ func (it *journalIter) release() {
 }
 
 func (it *journalIter) SeekEntry(entry int64) {
-	i, found := slices.BinarySearchFunc(it.refs, entry, func(ref JournalRef, entry int64) int { return cmp.Compare(ref.First, entry) })
+	i, found := slices.BinarySearchFunc(it.refs, entry, func(ref JournalRef, entry int64) int {
+		return cmp.Compare(ref.First, entry)
+	})
 	if !found {
 		i = max(i-1, 0)
 	}

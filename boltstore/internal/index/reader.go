@@ -82,7 +82,9 @@ const readBufferSize = max(format.MaxStrideRead, 136<<10)
 var ErrStop = errors.New("stop")
 
 // ReadEntries is like edge.Reader.Read. It also returns the lost ranges that were not trimmed.
-func (rd *Reader) ReadEntries(want []edge.Range, maxEntries, maxBytes int) (_ edge.ReadResult, missing []edge.Range, _ error) {
+func (rd *Reader) ReadEntries(
+	want []edge.Range, maxEntries, maxBytes int,
+) (_ edge.ReadResult, missing []edge.Range, _ error) {
 	buf := rd.getBuffer()
 	defer rd.table.buffers.Put(buf)
 	for {
@@ -98,7 +100,9 @@ func (rd *Reader) ReadEntries(want []edge.Range, maxEntries, maxBytes int) (_ ed
 		if err != nil {
 			return edge.ReadResult{}, nil, fmt.Errorf("read %s: %w", rd.Topic.Name, err)
 		}
-		if slices.ContainsFunc(r.missing, func(want edge.Range) bool { return r.v.Relocated(rd.view.Load(), want.First.Ledger) }) {
+		if slices.ContainsFunc(r.missing, func(want edge.Range) bool {
+			return r.v.Relocated(rd.view.Load(), want.First.Ledger)
+		}) {
 			continue // the entries were moved during the read, not lost
 		}
 		if len(r.result.Entries) == 0 {
@@ -225,7 +229,8 @@ func (r *readState) readBlock(blk *format.Block, next *edge.Position, last edge.
 		if !ok {
 			continue
 		}
-		extended := append(r.result.Entries, edge.Entry{}) // not in the result until complete, because a page fault can abort the read
+		// not in the result until complete, because a page fault can abort the read
+		extended := append(r.result.Entries, edge.Entry{})
 		e := &extended[len(extended)-1]
 		err := blk.DecodeInto(e, &f)
 		*next = next.Next()
@@ -296,17 +301,20 @@ func (rd *Reader) Scan(want edge.Range, visit func(edge.Position, edge.EntryMeta
 func (rd *Reader) Find(from edge.Position, publish int64) (edge.Position, bool, error) {
 	var found edge.Position
 	ok := false
-	err := rd.scan(edge.Range{First: from, Last: edge.Latest}, publish, func(p edge.Position, meta edge.EntryMetadata) bool {
-		found = p
-		ok = meta.PublishTime >= publish
-		return !ok
-	})
+	err := rd.scan(edge.Range{First: from, Last: edge.Latest},
+		publish, func(p edge.Position, meta edge.EntryMetadata) bool {
+			found = p
+			ok = meta.PublishTime >= publish
+			return !ok
+		})
 	return found, ok, err
 }
 
 // scan is like Scan, but skips ledgers and blocks whose entries were all published before
 // minPublishTime.
-func (rd *Reader) scan(want edge.Range, minPublishTime int64, visit func(edge.Position, edge.EntryMetadata) bool) error {
+func (rd *Reader) scan(
+	want edge.Range, minPublishTime int64, visit func(edge.Position, edge.EntryMetadata) bool,
+) error {
 	next := want.First
 	for !want.Last.Less(next) {
 		batch, after, err := rd.collect(edge.Range{First: next, Last: want.Last}, minPublishTime)
@@ -328,7 +336,9 @@ func (rd *Reader) scan(want edge.Range, minPublishTime int64, visit func(edge.Po
 
 // collect returns one batch of a scan and the position at which to continue, which is zero at the
 // end.
-func (rd *Reader) collect(want edge.Range, minPublishTime int64) (batch []scannedEntry, after edge.Position, err error) {
+func (rd *Reader) collect(
+	want edge.Range, minPublishTime int64,
+) (batch []scannedEntry, after edge.Position, err error) {
 	v := rd.view.Load()
 	for i := range v.Ledgers.Len() {
 		whole, ok := v.clip(i, want)
@@ -353,7 +363,9 @@ func (rd *Reader) collect(want edge.Range, minPublishTime int64) (batch []scanne
 	return nil, edge.Position{}, nil
 }
 
-func (rd *Reader) collectLedger(v *View, i int, part edge.Range, minPublishTime int64) (batch []scannedEntry, err error) {
+func (rd *Reader) collectLedger(
+	v *View, i int, part edge.Range, minPublishTime int64,
+) (batch []scannedEntry, err error) {
 	err = rd.ViewBlocks(v, i, part, func(src volume.BlockIter) error {
 		return volume.EachBlock(src, part, func(blk *format.Block, covers edge.Range) error {
 			if blk.MaxPublishTime < minPublishTime {
@@ -374,8 +386,11 @@ func (rd *Reader) collectLedger(v *View, i int, part edge.Range, minPublishTime 
 // maxMissingRanges bounds the result of FindMissing.
 const maxMissingRanges = 256
 
-// FindMissing returns the first unreadable ranges of ledger i of v that reach from, and the amount in all its unreadable ranges.
-func (rd *Reader) FindMissing(v *View, i int, from edge.Position) (missing []edge.Range, lost format.Amount, err error) {
+// FindMissing returns the first unreadable ranges of ledger i of v that reach from, and the amount in all its
+// unreadable ranges.
+func (rd *Reader) FindMissing(
+	v *View, i int, from edge.Position,
+) (missing []edge.Range, lost format.Amount, err error) {
 	ledger := v.Ledgers.At(i)
 	lost = format.Amount{Entries: ledger.Entries(), Messages: ledger.Messages}
 	next := ledger.Start().Next()

@@ -12,7 +12,9 @@ import (
 
 func TestReadAfterCorruptFrameReportsLostRange(t *testing.T) {
 	at := func(entry int64) edge.Position { return edge.Position{Ledger: 3, Entry: entry} }
-	v := format.AppendBlock(nil, 1, at(0), 0, 40, func(int) (*edge.EntryMetadata, []byte) { return &edge.EntryMetadata{Messages: 1}, []byte("m") })
+	v := format.AppendBlock(nil, 1, at(0), 0, 40, func(int) (*edge.EntryMetadata, []byte) {
+		return &edge.EntryMetadata{Messages: 1}, []byte("m")
+	})
 	blk, err := format.OpenBlock(3, 0, format.BytesValue(v))
 	if err != nil {
 		t.Fatal(err)
@@ -25,7 +27,8 @@ func TestReadAfterCorruptFrameReportsLostRange(t *testing.T) {
 		t.Fatal(err)
 	}
 	res := r.result
-	if !reflect.DeepEqual(res.Lost, []edge.Range{{First: at(7), Last: at(15)}}) || len(res.Entries) != 2 || res.Entries[0].Position != at(16) {
+	if !reflect.DeepEqual(res.Lost, []edge.Range{{First: at(7), Last: at(15)}}) || len(res.Entries) != 2 ||
+		res.Entries[0].Position != at(16) {
 		t.Errorf("got %d entries and lost %v, want entries 16-17 and lost 7-15", len(res.Entries), res.Lost)
 	}
 }
@@ -49,7 +52,8 @@ func TestEntriesDoNotAliasTheReadBuffer(t *testing.T) {
 	}
 	for k, size := range append(sizes, sizes...) {
 		entry := func(i int) (*edge.EntryMetadata, []byte) {
-			return &edge.EntryMetadata{Messages: 1, Producer: "p", Schema: []byte{byte(i)}}, bytes.Repeat([]byte{byte(i)}, size)
+			return &edge.EntryMetadata{Messages: 1, Producer: "p", Schema: []byte{byte(i)}},
+				bytes.Repeat([]byte{byte(i)}, size)
 		}
 		next := edge.Position{Ledger: 3}
 		stored := format.BytesValue(format.AppendBlock(nil, 1, next, 0, 40, entry))

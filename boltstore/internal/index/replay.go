@@ -154,8 +154,12 @@ func (r *replayer) applyBlock(t *Topic, in format.Change, fresh bool, at journal
 		return
 	}
 	l := JournalRef{
-		Ledger: blk.Ledger, First: blk.FirstEntry, Count: int32(blk.Count),
-		Segment: at.Segment, Offset: at.Pos + in.Offset + int64(len(in.Body)-blk.Value.Size()), Length: int32(blk.Value.Size()),
+		Ledger:  blk.Ledger,
+		First:   blk.FirstEntry,
+		Count:   int32(blk.Count),
+		Segment: at.Segment,
+		Offset:  at.Pos + in.Offset + int64(len(in.Body)-blk.Value.Size()),
+		Length:  int32(blk.Value.Size()),
 	}
 	if meta := &t.Meta; !l.Last().Less(meta.FlushedTo) && meta.LastTrimmed.Less(l.Last()) {
 		r.table.AddJournalRefs(t, l)

@@ -116,7 +116,9 @@ func (tb *Table) EachCursor(t *Topic, visit func(name string, c edge.CursorState
 // Topics with adjacent numbers share pages of the main file, so a transaction on them writes fewer.
 func FirstTopics[V any](set map[*Topic]V, limit int, match func(*Topic) bool) (list []*Topic) {
 	for t := range set {
-		i, _ := slices.BinarySearchFunc(list, t.Number, func(t *Topic, n uint64) int { return cmp.Compare(t.Number, n) })
+		i, _ := slices.BinarySearchFunc(list, t.Number, func(t *Topic, n uint64) int {
+			return cmp.Compare(t.Number, n)
+		})
 		if i < limit && match(t) {
 			list = slices.Insert(list[:min(len(list), limit-1)], i, t)
 		}

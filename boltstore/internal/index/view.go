@@ -57,7 +57,9 @@ func (v *View) Index(id int64) (int, bool) {
 	if id == v.Ledgers.Open.Ledger {
 		return len(v.Ledgers.Closed), true
 	}
-	return slices.BinarySearchFunc(v.Ledgers.Closed, id, func(info edge.LedgerInfo, id int64) int { return cmp.Compare(info.Ledger, id) })
+	return slices.BinarySearchFunc(v.Ledgers.Closed, id, func(info edge.LedgerInfo, id int64) int {
+		return cmp.Compare(info.Ledger, id)
+	})
 }
 
 // Relocated reports whether a ledger of v has been trimmed or moved to another file in a newer view.

@@ -41,7 +41,13 @@ type spareFile struct {
 
 // newPreallocator starts a preallocator whose segment numbers follow highest.
 func newPreallocator(o Options, recycled []spareFile, highest uint64) *preallocator {
-	p := &preallocator{opts: o, recycled: recycled, number: highest, wake: make(chan struct{}, 1), done: make(chan struct{})}
+	p := &preallocator{
+		opts:     o,
+		recycled: recycled,
+		number:   highest,
+		wake:     make(chan struct{}, 1),
+		done:     make(chan struct{}),
+	}
 	for _, f := range recycled {
 		if n, ok := parseFileNumber(filepath.Base(f.path), recycledPrefix); ok {
 			p.lastRecycled = max(p.lastRecycled, n)
@@ -82,7 +88,8 @@ func (p *preallocator) prepare() error {
 	if skip {
 		return nil
 	}
-	s, err := p.create(p.opts.SegmentBytes, max(p.opts.SegmentBytes/8, minSegment)) // get creates a smaller one on demand
+	// get creates a smaller one on demand
+	s, err := p.create(p.opts.SegmentBytes, max(p.opts.SegmentBytes/8, minSegment))
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.ready = s
@@ -127,7 +134,14 @@ func (p *preallocator) create(size, minSize int64) (*segment, error) {
 	}
 	p.mu.Lock()
 	p.number++
-	s := &segment{number: p.number, salt: newSalt(), file: f, readAt: p.opts.Read, previous: p.newest, written: spare.written}
+	s := &segment{
+		number:   p.number,
+		salt:     newSalt(),
+		file:     f,
+		readAt:   p.opts.Read,
+		previous: p.newest,
+		written:  spare.written,
+	}
 	p.mu.Unlock()
 	if err := s.activate(p.opts.Dir, spare.path); err != nil {
 		return nil, errors.Join(err, f.Close())

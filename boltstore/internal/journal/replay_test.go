@@ -79,7 +79,8 @@ func checkCorruptReplay(t *testing.T, fx *fixture, dir string, records uint64, w
 	for n := uint64(1); n <= records; n++ {
 		inGap := slices.ContainsFunc(gaps, func(g Gap) bool { return g.First <= n && n <= g.Last })
 		if seen[n] == inGap {
-			t.Fatalf("%s: record %d: replayed %t, in a gap %t; want exactly one (gaps %v)", what, n, seen[n], inGap, gaps)
+			t.Fatalf("%s: record %d: replayed %t, in a gap %t; want exactly one (gaps %v)",
+				what, n, seen[n], inGap, gaps)
 		}
 	}
 	if missing := int(records) - len(seen); missing > 2 {
@@ -168,7 +169,9 @@ func TestCorruptTailIsDistinguishedFromTornWrite(t *testing.T) {
 	second := starts[1]
 	last := starts[2]
 	check("intact", func([]byte) {}, false)
-	check("earlier use of the file", func(b []byte) { copy(b[last+pageSize:], bytes.Repeat([]byte("old"), 3000)) }, false)
+	check("earlier use of the file", func(b []byte) {
+		copy(b[last+pageSize:], bytes.Repeat([]byte("old"), 3000))
+	}, false)
 	for _, offset := range []int{0, 7, 8, 12, 13, 15, 16, 23, 24, 31, 32, 1000, FrameHeaderSize + 2999} {
 		check("flipped bit", func(b []byte) { b[last+offset] ^= 1 << (offset % 8) }, false, Gap{3, 3})
 	}

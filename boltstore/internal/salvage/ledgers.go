@@ -52,7 +52,11 @@ func Start(at format.Totals, found map[int64]*FoundLedger, after int64) format.T
 	for id, f := range found {
 		if id > after && f.begin < at.Messages {
 			share := float64(f.begin) / float64(at.Messages)
-			at = format.Totals{Entries: int64(share * float64(at.Entries)), Messages: f.begin, Bytes: int64(share * float64(at.Bytes))}
+			at = format.Totals{
+				Entries:  int64(share * float64(at.Entries)),
+				Messages: f.begin,
+				Bytes:    int64(share * float64(at.Bytes)),
+			}
 		}
 	}
 	return at
@@ -87,13 +91,17 @@ func CatchUp(listed []format.LedgerMeta, found map[int64]*FoundLedger, hasFile f
 		}
 	}
 	open := list[len(list)-1]
-	return append(slices.DeleteFunc(list[:len(list)-1], func(lm format.LedgerMeta) bool { return lm.Info.Entries() == 0 }), open)
+	return append(slices.DeleteFunc(list[:len(list)-1], func(lm format.LedgerMeta) bool {
+		return lm.Info.Entries() == 0
+	}), open)
 }
 
 // RebuildLedgerList returns a contiguous list of the listed ledgers, the found ones that fit
 // between them, and placeholders. Message indexes are preserved. Entry and byte totals are
 // recomputed, because those of a gap may be estimates.
-func RebuildLedgerList(meta *format.TopicMeta, listed []format.LedgerMeta, found map[int64]*FoundLedger) (list []format.LedgerMeta) {
+func RebuildLedgerList(
+	meta *format.TopicMeta, listed []format.LedgerMeta, found map[int64]*FoundLedger,
+) (list []format.LedgerMeta) {
 	at := meta.TrimmedTotals
 	previous := meta.LastTrimmed.Ledger
 	add := func(lm format.LedgerMeta) {
@@ -111,8 +119,13 @@ func RebuildLedgerList(meta *format.TopicMeta, listed []format.LedgerMeta, found
 		filler := func(id, last, upTo int64, loc format.Location) format.LedgerMeta {
 			share := float64(upTo-at.Messages) / float64(end.Messages-at.Messages)
 			return format.LedgerMeta{Info: edge.LedgerInfo{
-				Ledger: id, Last: last, MessagesBefore: at.Messages, Messages: upTo - at.Messages,
-				Bytes: int64(share * float64(max(end.Bytes-at.Bytes, 0))), Created: next.Info.Created, LastTime: loc.MaxPublishTime,
+				Ledger:         id,
+				Last:           last,
+				MessagesBefore: at.Messages,
+				Messages:       upTo - at.Messages,
+				Bytes:          int64(share * float64(max(end.Bytes-at.Bytes, 0))),
+				Created:        next.Info.Created,
+				LastTime:       loc.MaxPublishTime,
 			}, Location: loc}
 		}
 		// addPlaceholder accounts for the lost messages from at to the index upTo, where the ledger
@@ -125,7 +138,8 @@ func RebuildLedgerList(meta *format.TopicMeta, listed []format.LedgerMeta, found
 			entries := min(max(end.Entries-at.Entries, 1), messages)
 			// The placeholder takes the highest free ID, so that no cursor is past it by accident.
 			if id := following - 1; id > previous {
-				add(filler(id, entries-1, upTo, format.Location{File: format.NoFile, MaxPublishTime: next.Info.Created}))
+				add(filler(id, entries-1, upTo,
+					format.Location{File: format.NoFile, MaxPublishTime: next.Info.Created}))
 			} else if n := len(list); n > 0 {
 				list[n-1].Info.Last += entries
 				list[n-1].Info.Messages += messages

@@ -10,7 +10,14 @@ import (
 func TestLossBeforeARelinkedLedgerGetsAPlaceholder(t *testing.T) {
 	open := format.LedgerMeta{Info: edge.LedgerInfo{Ledger: 9, Last: -1, MessagesBefore: 30, EntriesBefore: 30}}
 	block := func(first int64, count int) format.Block {
-		return format.Block{Ledger: 5, FirstEntry: first, Count: count, FirstIndex: uint64(20 + first), Messages: uint64(count), Value: format.BytesValue(nil)}
+		return format.Block{
+			Ledger:     5,
+			FirstEntry: first,
+			Count:      count,
+			FirstIndex: uint64(20 + first),
+			Messages:   uint64(count),
+			Value:      format.BytesValue(nil),
+		}
 	}
 	for name, blocks := range map[string][]format.Block{
 		"one block":                       {block(0, 10)},
@@ -22,7 +29,8 @@ func TestLossBeforeARelinkedLedgerGetsAPlaceholder(t *testing.T) {
 			_ = found.Add(&blocks[i], edge.Range{})
 		}
 		list := RebuildLedgerList(&format.TopicMeta{}, []format.LedgerMeta{open}, map[int64]*FoundLedger{5: found})
-		if len(list) != 3 || list[0].File != format.NoFile || list[0].Info.Messages != 20 || list[1].Info.Messages != 10 {
+		if len(list) != 3 || list[0].File != format.NoFile || list[0].Info.Messages != 20 ||
+			list[1].Info.Messages != 10 {
 			t.Errorf("%s: ledgers %+v, want a placeholder of 20 messages before the found ledger of 10", name, list)
 		}
 	}

@@ -111,7 +111,8 @@ func (rr *ReadRetrier) Tolerant(from io.ReaderAt) *TolerantReader {
 func (rr *ReadRetrier) deviceResponds() bool {
 	names, failed := os.ReadDir(rr.dir)
 	names = slices.DeleteFunc(names, func(e os.DirEntry) bool {
-		return e.Name() == LockFileName || !strings.HasPrefix(e.Name(), "wayside") // keep the data files and the ID file
+		// keep the data files and the ID file
+		return e.Name() == LockFileName || !strings.HasPrefix(e.Name(), "wayside")
 	})
 	for _, e := range names[max(0, len(names)-probeFiles):] {
 		n, err := rr.probe(e.Name(), syscall.O_DIRECT)

@@ -21,7 +21,10 @@ func checkContents(f io.ReaderAt, m boltfile.MetaPage) error {
 	if err == nil {
 		err = format.CheckVersion(version)
 	}
-	for _, name := range [][]byte{format.BucketTopics, format.BucketTopicMeta, format.BucketCatalog, format.BucketCatalogLarge, format.BucketDeleted} {
+	for _, name := range [][]byte{
+		format.BucketTopics, format.BucketTopicMeta, format.BucketCatalog, format.BucketCatalogLarge,
+		format.BucketDeleted,
+	} {
 		if _, missing := bf.Find(name); err == nil && missing != nil {
 			err = fmt.Errorf("bucket %s: %w", name, missing)
 		}
@@ -67,7 +70,8 @@ func checkBlocks(file *os.File, size int64, rr *vfs.ReadRetrier, m boltfile.Meta
 		ledgers, _, _ := format.ReadLedgers(b, n) // recovery rebuilds the list
 		for _, lm := range append(ledgers, meta.Open) {
 			want := edge.Range{First: lm.Info.Start().Next(), Last: edge.Min(lm.Info.End(), meta.FlushedTo.Before())}
-			if lm.File != number || want.Empty() || b.Bucket(format.BucketLedgers).Get(format.LostKey(lm.Info.Ledger)) != nil {
+			if lm.File != number || want.Empty() ||
+				b.Bucket(format.BucketLedgers).Get(format.LostKey(lm.Info.Ledger)) != nil {
 				continue
 			}
 			err := orphans.view(bf, tr, n, lm.Info.Ledger, true, func(src BlockIter) error {

@@ -126,7 +126,9 @@ func (x *orphanIndex) blocksOf(tr *vfs.TolerantReader, topic uint64) (all []orph
 			}
 		})
 	}
-	slices.SortFunc(all, func(a, b orphan) int { return cmp.Or(cmp.Compare(a.index, b.index), cmp.Compare(a.count, b.count)) })
+	slices.SortFunc(all, func(a, b orphan) int {
+		return cmp.Or(cmp.Compare(a.index, b.index), cmp.Compare(a.count, b.count))
+	})
 	return all
 }
 
@@ -251,7 +253,9 @@ type volumeIter struct {
 }
 
 // view runs fn on the blocks of a ledger.
-func (x *orphanIndex) view(bf *boltfile.File, tr *vfs.TolerantReader, topic uint64, id int64, complete bool, fn func(BlockIter) error) error {
+func (x *orphanIndex) view(
+	bf *boltfile.File, tr *vfs.TolerantReader, topic uint64, id int64, complete bool, fn func(BlockIter) error,
+) error {
 	ledger, err := bf.Find(format.BlocksPath(topic, id)...)
 	v := &volumeIter{preadIter{ledger: ledger}, x, bf, tr, topic, id, complete}
 	if err != nil && len(v.orphans().list) == 0 {

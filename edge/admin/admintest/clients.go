@@ -71,8 +71,13 @@ func Produce(t testing.TB, topic *topic.Topic, name string, batch int32, data ..
 	for i, d := range data {
 		stored := make(chan error, 1)
 		m := edge.Message{Data: []byte(d), Meta: edge.EntryMetadata{
-			Producer: name, SequenceID: int64(i), HighestSequenceID: int64(i), Messages: max(batch, 1), Batch: batch > 0, PublishTime: 1_700_000_000_000 + int64(i),
-			ReceiveTime: time.Now().UnixMilli(),
+			Producer:          name,
+			SequenceID:        int64(i),
+			HighestSequenceID: int64(i),
+			Messages:          max(batch, 1),
+			Batch:             batch > 0,
+			PublishTime:       1_700_000_000_000 + int64(i),
+			ReceiveTime:       time.Now().UnixMilli(),
 		}}
 		p.Publish(m, func(_ edge.Receipt, err error) { stored <- err })
 		if err := <-stored; err != nil {
@@ -107,7 +112,12 @@ func AttachClients(t *testing.T, topic *topic.Topic) {
 	site := map[string]string{"site": "north"}
 	add := func(sub, consumer string, subType edge.SubscriptionType, durable bool, wanted int) {
 		o := edge.SubscribeOptions{
-			Name: sub, Consumer: consumer, Type: subType, Durable: durable, Initial: edge.InitialEarliest, Metadata: site,
+			Name:     sub,
+			Consumer: consumer,
+			Type:     subType,
+			Durable:  durable,
+			Initial:  edge.InitialEarliest,
+			Metadata: site,
 		}
 		if durable {
 			o.Properties = properties

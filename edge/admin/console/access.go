@@ -17,8 +17,9 @@ const LocalLoginPath = "/admin/v2/wayside/local-login"
 
 // LocalLogin lets the local owner connect through the Pulsar protocol.
 type LocalLogin struct {
-	URL         string `json:"url"`                   // the service URL on this machine
-	Token       string `json:"token,omitempty"`       // opens connections for a minute; "" if authentication is disabled
+	URL string `json:"url"` // the service URL on this machine
+	// opens connections for a minute; "" if authentication is disabled
+	Token       string `json:"token,omitempty"`
 	Certificate []byte `json:"certificate,omitempty"` // the server's, in DER, if URL has TLS
 }
 

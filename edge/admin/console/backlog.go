@@ -64,7 +64,12 @@ func (t *listedTopic) backlogMessages(count func(*edge.TopicSummary) (int64, boo
 
 // topicStatus describes a topic without loading it. It may read from the store until ctx ends.
 func (s *service) topicStatus(ctx context.Context, t *listedTopic) TopicStatus {
-	status := TopicStatus{Name: t.Name.String(), Entries: t.Entries, Subscriptions: t.Subscriptions, LastAppend: t.lastAppend()}
+	status := TopicStatus{
+		Name:          t.Name.String(),
+		Entries:       t.Entries,
+		Subscriptions: t.Subscriptions,
+		LastAppend:    t.lastAppend(),
+	}
 	status.BacklogBytes, status.StoredBytes = t.sizes()
 	messages, exact := t.backlogMessages(func(log *edge.TopicSummary) (int64, bool) {
 		if open := s.Broker.Loaded(log.Name); open != nil {

@@ -62,7 +62,8 @@ func (s *service) disconnectClient(r *http.Request) (any, error) {
 	if !ok {
 		return nil, rest.Errorf(http.StatusConflict, "No client has this ID. A client gets a new ID when it reconnects")
 	}
-	s.Log.Info("client disconnected by an administrator", "protocol", c.Protocol, "peer", c.Address, "client", c.Name, "role", c.Role, "by", rest.Role(r))
+	s.Log.Info("client disconnected by an administrator",
+		"protocol", c.Protocol, "peer", c.Address, "client", c.Name, "role", c.Role, "by", rest.Role(r))
 	return c, nil
 }
 
@@ -70,7 +71,8 @@ func (s *service) disconnectClient(r *http.Request) (any, error) {
 func boundedParam(r *http.Request, name string, absent, limit int) (int, error) {
 	n, err := strconv.Atoi(cmp.Or(r.URL.Query().Get(name), strconv.Itoa(absent)))
 	if err != nil || n < 0 || n > limit {
-		return 0, rest.Errorf(http.StatusPreconditionFailed, "Parameter %s must be an integer from 0 to %d", name, limit)
+		return 0, rest.Errorf(http.StatusPreconditionFailed, "Parameter %s must be an integer from 0 to %d",
+			name, limit)
 	}
 	return n, nil
 }

@@ -23,7 +23,8 @@ func TestDashboardMessagesAreBounded(t *testing.T) {
 	server, _ := admintest.NewServer(t)
 	large := admintest.ZlibEntry(t, 3<<20)
 	text := strings.Repeat("\x01", 200<<10)
-	admintest.Produce(t, admintest.OpenTopic(t, server, "persistent://public/default/m"), "maker", 0, large, large, large, large, large,
+	admintest.Produce(t, admintest.OpenTopic(t, server, "persistent://public/default/m"), "maker", 0, large,
+		large, large, large, large,
 		admintest.Entry(t, nil, func(m *pulsarpb.MessageMetadata) {
 			m.PartitionKey = &text
 			m.Properties = []*pulsarpb.KeyValue{admintest.Property("a", text), admintest.Property("b", text)}
@@ -34,7 +35,8 @@ func TestDashboardMessagesAreBounded(t *testing.T) {
 	if list := getRecent(t, server, "m"); len(list) != 4 {
 		t.Errorf("%d entries were decoded, want the 4 that reach 8 MiB", len(list))
 	}
-	admintest.MustDo(t, server, http.MethodGet, "/admin/v2/persistent/public/default/m/examinemessage", "", http.StatusUnprocessableEntity)
+	admintest.MustDo(t, server, http.MethodGet, "/admin/v2/persistent/public/default/m/examinemessage", "",
+		http.StatusUnprocessableEntity)
 }
 
 // maxDashboard bounds the total size of the files in bytes, because a phone loads them from a small
@@ -42,7 +44,8 @@ func TestDashboardMessagesAreBounded(t *testing.T) {
 const maxDashboard = 300 << 10
 
 // unsafeContent matches code that would contact another host or interpret text as HTML or script.
-var unsafeContent = regexp.MustCompile(`https?://|["'(]//|innerHTML|outerHTML|insertAdjacentHTML|document\.write|\beval\b|new Function|@import|<script>| on[a-z]+="| style="`)
+var unsafeContent = regexp.MustCompile(
+	`https?://|["'(]//|innerHTML|outerHTML|insertAdjacentHTML|document\.write|\beval\b|new Function|@import|<script>| on[a-z]+="| style="`)
 
 // inertURLs removes the URLs that are never requested: an XML namespace and a copyright comment.
 var inertURLs = strings.NewReplacer("http://www.w3.org/2000/svg", "", "/*! https://github.com/leeoniya/uPlot", "")
@@ -64,14 +67,21 @@ func TestDashboardFilesAreSelfContained(t *testing.T) {
 		got := admintest.Do(server, http.MethodGet, url, "", "")
 		h := got.Header()
 		if got.Code != http.StatusOK || !bytes.Equal(got.Body.Bytes(), want) {
-			t.Errorf("GET %s: status %d and %d bytes, want 200 and the %d bytes of %s", url, got.Code, got.Body.Len(), len(want), source)
+			t.Errorf("GET %s: status %d and %d bytes, want 200 and the %d bytes of %s",
+				url, got.Code, got.Body.Len(), len(want), source)
 		}
-		kind := map[string]string{".html": "text/html", ".css": "text/css", ".js": "text/javascript", ".svg": "image/svg+xml"}[path.Ext(source)]
+		kind := map[string]string{
+			".html": "text/html",
+			".css":  "text/css",
+			".js":   "text/javascript",
+			".svg":  "image/svg+xml",
+		}[path.Ext(source)]
 		if is, _, _ := strings.Cut(h.Get("Content-Type"), ";"); kind == "" || is != kind {
 			t.Errorf("%s has the unexpected content type %q", url, is)
 		}
 		policy := h.Get("Content-Security-Policy")
-		if !strings.HasPrefix(policy, "default-src 'none';") || strings.Contains(policy, "unsafe") || h.Get("X-Content-Type-Options") != "nosniff" {
+		if !strings.HasPrefix(policy, "default-src 'none';") || strings.Contains(policy, "unsafe") ||
+			h.Get("X-Content-Type-Options") != "nosniff" {
 			t.Errorf("%s: Content-Security-Policy = %q, want a strict policy and nosniff", url, policy)
 		}
 		if at := unsafeContent.FindString(inertURLs.Replace(string(want))); at != "" {
@@ -92,10 +102,12 @@ func TestDashboardFilesAreSelfContained(t *testing.T) {
 func TestTopicPage(t *testing.T) {
 	server, _ := admintest.NewServer(t)
 	for i := range 45 {
-		admintest.MustDo(t, server, http.MethodPut, "/admin/v2/persistent/public/default/line-"+string(rune('A'+i%26))+string(rune('a'+i/26)), "", http.StatusNoContent)
+		admintest.MustDo(t, server, http.MethodPut, "/admin/v2/persistent/public/default/line-"+string(rune('A'+i%26))+
+			string(rune('a'+i/26)), "", http.StatusNoContent)
 	}
 	busy := admintest.OpenTopic(t, server, "persistent://public/default/busy")
-	admintest.MustDo(t, server, http.MethodPut, "/admin/v2/persistent/public/default/busy/subscription/s", "", http.StatusNoContent)
+	admintest.MustDo(t, server, http.MethodPut, "/admin/v2/persistent/public/default/busy/subscription/s", "",
+		http.StatusNoContent)
 	admintest.Produce(t, busy, "p", 0, "some", "more").Close(nil)
 	admintest.OpenTopic(t, server, "non-persistent://public/default/air")
 	for _, test := range []struct {
@@ -121,11 +133,13 @@ func TestTopicPage(t *testing.T) {
 			names = path.Base(page.Topics[0].Name) + " " + path.Base(page.Topics[n-1].Name)
 		}
 		if page.Total != test.total || page.From != test.from || len(page.Topics) != test.rows || names != test.names {
-			t.Errorf("%q: got %d rows at offset %d of %d, with names %s", test.query, len(page.Topics), page.From, page.Total, names)
+			t.Errorf("%q: got %d rows at offset %d of %d, with names %s",
+				test.query, len(page.Topics), page.From, page.Total, names)
 		}
 		if test.query == "?sort=backlog" {
 			row := page.Topics[0]
-			if row.BacklogMessages != 2 || row.BacklogBytes != 8 || row.StoredBytes != 8 || row.Subscriptions != 1 || row.LastAppend == "" {
+			if row.BacklogMessages != 2 || row.BacklogBytes != 8 || row.StoredBytes != 8 || row.Subscriptions != 1 ||
+				row.LastAppend == "" {
 				t.Errorf("row of topic busy = %+v", row)
 			}
 		}
@@ -135,7 +149,8 @@ func TestTopicPage(t *testing.T) {
 func getRecent(t *testing.T, server *admintest.Server, topic string) []console.RecentMessage {
 	t.Helper()
 	var list []console.RecentMessage
-	err := json.Unmarshal(admintest.Get(t, server, "/admin/v2/persistent/public/default/"+topic+"/wayside/messages"), &list)
+	err := json.Unmarshal(admintest.Get(t, server, "/admin/v2/persistent/public/default/"+topic+"/wayside/messages"),
+		&list)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -154,11 +169,13 @@ func TestPublishAndListRecentMessages(t *testing.T) {
 		admintest.MustDo(t, server, http.MethodPost, at, body, http.StatusOK)
 	}
 	list := getRecent(t, server, "t")
-	if len(list) != 2 || string(list[1].Payload) != "first" || list[1].Size != 5 || list[1].Key != "" || list[1].Problem != "" {
+	if len(list) != 2 || string(list[1].Payload) != "first" || list[1].Size != 5 || list[1].Key != "" ||
+		list[1].Problem != "" {
 		t.Fatalf("messages = %+v, want the two published ones", list)
 	}
 	m := list[0]
-	if m.Size != len(long) || len(m.Payload) != console.MaxRecentPayload || m.Key != "k" || m.Published == "" || m.Producer == "" {
+	if m.Size != len(long) || len(m.Payload) != console.MaxRecentPayload || m.Key != "k" ||
+		m.Published == "" || m.Producer == "" {
 		t.Errorf("long message = %+v, want a truncated payload", m)
 	}
 	for range 2 * console.MaxRecentMessages {
@@ -167,19 +184,23 @@ func TestPublishAndListRecentMessages(t *testing.T) {
 	if list := getRecent(t, server, "t"); len(list) != console.MaxRecentMessages {
 		t.Errorf("got %d messages, want %d", len(list), console.MaxRecentMessages)
 	}
-	admintest.Produce(t, admintest.OpenTopic(t, server, "persistent://public/default/broken"), "p", 0, "no message").Close(nil)
+	admintest.Produce(t, admintest.OpenTopic(t, server, "persistent://public/default/broken"), "p", 0,
+		"no message").Close(nil)
 	if list := getRecent(t, server, "broken"); len(list) != 1 || list[0].Problem == "" {
 		t.Errorf("corrupt message = %+v, want one with a problem", list)
 	}
 	admintest.MustDo(t, server, http.MethodPost, at, `{"payload":"x","qos":3}`, http.StatusBadRequest)
 	admintest.MustDo(t, server, http.MethodPost, at, "", http.StatusBadRequest)
-	admintest.MustDo(t, server, http.MethodPost, strings.Replace(at, "/t/", "/none/", 1), `{"payload":"x"}`, http.StatusNotFound)
+	admintest.MustDo(t, server, http.MethodPost, strings.Replace(at, "/t/", "/none/", 1),
+		`{"payload":"x"}`, http.StatusNotFound)
 }
 
 func TestRecentMessagesSplitBatches(t *testing.T) {
 	server, _ := admintest.NewServer(t)
 	topic := admintest.OpenTopic(t, server, "persistent://public/default/t")
-	admintest.Produce(t, topic, "p", 2, admintest.Entry(t, admintest.Batch(t), func(m *pulsarpb.MessageMetadata) { m.NumMessagesInBatch = proto.Int32(2) })).Close(nil)
+	admintest.Produce(t, topic, "p", 2, admintest.Entry(t, admintest.Batch(t), func(m *pulsarpb.MessageMetadata) {
+		m.NumMessagesInBatch = proto.Int32(2)
+	})).Close(nil)
 	admintest.Produce(t, topic, "q", 0, admintest.Entry(t, []byte("secret"), func(m *pulsarpb.MessageMetadata) {
 		m.EncryptionKeys = []*pulsarpb.EncryptionKeys{{Key: proto.String("k"), Value: []byte("v")}}
 	})).Close(nil)

@@ -38,10 +38,11 @@ type KeyPage struct {
 
 // KeyRow describes the last message with a key.
 type KeyRow struct {
-	Key             string  `json:"key"`                     // "" for messages without a key; ends in "…" if truncated
-	Value           string  `json:"value"`                   // the start of the payload as one line of printable text
-	Payload         []byte  `json:"payload"`                 // the start of the payload
-	Size            int     `json:"size"`                    // the size of the whole payload in bytes; -1 if it cannot be read
+	Key     string `json:"key"`     // "" for messages without a key; ends in "…" if truncated
+	Value   string `json:"value"`   // the start of the payload as one line of printable text
+	Payload []byte `json:"payload"` // the start of the payload
+	// the size of the whole payload in bytes; -1 if it cannot be read
+	Size            int     `json:"size"`
 	Schema          *int64  `json:"schemaVersion,omitempty"` // nil without a schema
 	AgeSeconds      float64 `json:"ageSeconds"`
 	IntervalSeconds float64 `json:"intervalSeconds,omitempty"` // the key's expected interval; 0 if it is not expected
@@ -53,13 +54,26 @@ func (s *service) keyPage(r *http.Request, name edge.TopicName) (any, error) {
 	if !s.Broker.Exists(name) {
 		return nil, s.notATopic(name)
 	}
-	keys, total, silent := s.opts.Activity.Keys(name, r.URL.Query().Get("search"), countParameter(r, defaultKeys, MaxKeys))
+	keys, total, silent := s.opts.Activity.Keys(name, r.URL.Query().Get("search"),
+		countParameter(r, defaultKeys, MaxKeys))
 	recent := s.opts.Activity.Topic(name)
-	page := KeyPage{Total: total, Silent: silent, Keys: make([]KeyRow, len(keys)), Sampled: recent.Sampled, Incomplete: recent.Evicted}
+	page := KeyPage{
+		Total:      total,
+		Silent:     silent,
+		Keys:       make([]KeyRow, len(keys)),
+		Sampled:    recent.Sampled,
+		Incomplete: recent.Evicted,
+	}
 	for i, k := range keys {
 		row := KeyRow{
-			Key: k.Label(), Value: valueText(k.Last), Payload: k.Last.Prefix, Size: k.Last.Size,
-			AgeSeconds: float64(k.Age.Milliseconds()) / 1000, IntervalSeconds: k.Interval.Seconds(), Messages: k.Messages, Silent: k.Silent,
+			Key:             k.Label(),
+			Value:           valueText(k.Last),
+			Payload:         k.Last.Prefix,
+			Size:            k.Last.Size,
+			AgeSeconds:      float64(k.Age.Milliseconds()) / 1000,
+			IntervalSeconds: k.Interval.Seconds(),
+			Messages:        k.Messages,
+			Silent:          k.Silent,
 		}
 		if k.Last.Schema >= 0 {
 			row.Schema = new(k.Last.Schema)
@@ -85,7 +99,11 @@ func NewSilentKey(k *activity.Key) SilentKey {
 	case k.Name != "":
 		subject = k.Label() + " on " + subject
 	}
-	return SilentKey{Topic: k.Topic.String(), Key: k.Label(), Message: subject + " has been silent for " + units.Rough(int64(k.Age.Seconds()))}
+	return SilentKey{
+		Topic:   k.Topic.String(),
+		Key:     k.Label(),
+		Message: subject + " has been silent for " + units.Rough(int64(k.Age.Seconds())),
+	}
 }
 
 // ForgetSensorPath is where a POST of a Sensor ends the watch for its silence, until it publishes again.
@@ -100,7 +118,8 @@ type Sensor struct {
 // notATopic returns the error for a name that has no log of its own.
 func (s *service) notATopic(name edge.TopicName) error {
 	if s.IsPartitioned(name) {
-		return rest.Errorf(http.StatusMethodNotAllowed, "Topic %s is partitioned; name one partition, such as %s", name, name.WithPartition(0))
+		return rest.Errorf(http.StatusMethodNotAllowed, "Topic %s is partitioned; name one partition, such as %s",
+			name, name.WithPartition(0))
 	}
 	return edge.ErrTopicNotFound
 }

@@ -57,8 +57,12 @@ type recentQuery struct {
 
 func parseRecentQuery(r *http.Request) (recentQuery, error) {
 	q := recentQuery{
-		count: countParameter(r, maxRecentMessages, maxRequested), after: edge.Earliest, keys: r.URL.Query().Get("mqtt"),
-		maxPayload: maxPlainPayload, maxRead: maxRecentRead, maxEntries: 10 * maxRecentMessages,
+		count:      countParameter(r, maxRecentMessages, maxRequested),
+		after:      edge.Earliest,
+		keys:       r.URL.Query().Get("mqtt"),
+		maxPayload: maxPlainPayload,
+		maxRead:    maxRecentRead,
+		maxEntries: 10 * maxRecentMessages,
 	}
 	if r.URL.Query().Has("whole") {
 		q.count = 1
@@ -117,17 +121,24 @@ func (s *service) recentMessages(r *http.Request, name edge.TopicName) (any, err
 			m, err := wire.ParseMessage(e.Data)
 			if err != nil {
 				if q.keys == "" {
-					list = append(list, RecentMessage{ID: e.Position.String(), Index: e.Index, Problem: "the entry is corrupt"})
+					list = append(list, RecentMessage{
+						ID:      e.Position.String(),
+						Index:   e.Index,
+						Problem: "the entry is corrupt",
+					})
 				}
 				continue
 			}
-			for _, msg := range newestInEntry(&e, &m, s.Broker.Options().MaxUncompressedSize, q.count-len(list), q.maxPayload, q.keys) {
+			for _, msg := range newestInEntry(&e, &m, s.Broker.Options().MaxUncompressedSize, q.count-len(list),
+				q.maxPayload, q.keys) {
 				if room > 0 {
 					list = append(list, msg)
-					room -= len(msg.Payload) + len(msg.Key) + len(msg.Producer) + min(len(msg.Properties), 1)*maxTextField
+					room -= len(msg.Payload) + len(msg.Key) + len(msg.Producer) +
+						min(len(msg.Properties), 1)*maxTextField
 				}
 			}
-			if m.Compression != pulsarpb.CompressionType_NONE && uint64(m.UncompressedSize) <= uint64(s.Broker.Options().MaxUncompressedSize) {
+			if m.Compression != pulsarpb.CompressionType_NONE &&
+				uint64(m.UncompressedSize) <= uint64(s.Broker.Options().MaxUncompressedSize) {
 				read += int(m.UncompressedSize)
 			}
 		}

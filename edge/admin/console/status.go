@@ -283,7 +283,9 @@ func diskStatus(store edge.StoreStats) DiskStatus {
 // memoryStatus reads runtime metrics, which does not stop the world.
 func (s *service) memoryStatus() MemoryStatus {
 	samples := []metrics.Sample{
-		{Name: "/memory/classes/heap/objects:bytes"}, {Name: "/memory/classes/heap/stacks:bytes"}, {Name: "/memory/classes/total:bytes"},
+		{Name: "/memory/classes/heap/objects:bytes"},
+		{Name: "/memory/classes/heap/stacks:bytes"},
+		{Name: "/memory/classes/total:bytes"},
 	}
 	metrics.Read(samples)
 	return MemoryStatus{

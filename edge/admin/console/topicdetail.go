@@ -52,11 +52,17 @@ func (s *service) topicDetail(r *http.Request, name edge.TopicName) (any, error)
 		rows := []TopicRow{s.newTopicRow(s.listedTopic(name), silent)}
 		rows[0].addStats(&stats)
 		s.completeRows(ctx, rest.Role(r), rows)
-		return TopicDetail{TopicRow: rows[0], Producers: len(stats.Publishers), SubscriptionRows: s.subscriptionRows(ctx, t, stats.Subscriptions)}, nil
+		return TopicDetail{
+			TopicRow:         rows[0],
+			Producers:        len(stats.Publishers),
+			SubscriptionRows: s.subscriptionRows(ctx, t, stats.Subscriptions),
+		}, nil
 	})
 }
 
-func (s *service) subscriptionRows(ctx context.Context, t *topic.Topic, all map[string]edge.SubscriptionStats) []SubscriptionRow {
+func (s *service) subscriptionRows(
+	ctx context.Context, t *topic.Topic, all map[string]edge.SubscriptionStats,
+) []SubscriptionRow {
 	names := slices.SortedFunc(maps.Keys(all), func(a, b string) int {
 		return cmp.Or(cmp.Compare(all[b].Backlog, all[a].Backlog), cmp.Compare(a, b))
 	})
@@ -64,8 +70,12 @@ func (s *service) subscriptionRows(ctx context.Context, t *topic.Topic, all map[
 	for _, name := range names[:min(len(names), maxSubscriptionRows)] {
 		sub := all[name]
 		row := SubscriptionRow{
-			Name: name, System: t.IsProtected(name), Backlog: t.Subscriptions().BacklogMessages(ctx, name), BacklogBytes: sub.BacklogBytes,
-			Consumers: len(sub.Consumers), RateOut: sub.RateOut,
+			Name:         name,
+			System:       t.IsProtected(name),
+			Backlog:      t.Subscriptions().BacklogMessages(ctx, name),
+			BacklogBytes: sub.BacklogBytes,
+			Consumers:    len(sub.Consumers),
+			RateOut:      sub.RateOut,
 		}
 		if sub.Typed {
 			row.Type = sub.Type.String()
@@ -80,11 +90,15 @@ func (s *service) subscriptionRows(ctx context.Context, t *topic.Topic, all map[
 }
 
 // stuckFor returns how long a subscription has been stuck, or 0 if it is not.
-func (s *service) stuckFor(ctx context.Context, t *topic.Topic, name string, sub *edge.SubscriptionStats) time.Duration {
+func (s *service) stuckFor(
+	ctx context.Context, t *topic.Topic, name string, sub *edge.SubscriptionStats,
+) time.Duration {
 	if len(sub.Consumers) == 0 || sub.Backlog <= sub.Delayed {
 		return 0
 	}
-	oldest := slices.MinFunc(sub.Consumers, func(a, b edge.ConsumerStats) int { return a.Connected.Compare(b.Connected) })
+	oldest := slices.MinFunc(sub.Consumers, func(a, b edge.ConsumerStats) int {
+		return a.Connected.Compare(b.Connected)
+	})
 	stuck := min(s.opts.Clock().Sub(oldest.Connected), time.Since(sub.AckedAt))
 	if stuck >= clients.StuckAfter { // The only message of a quiet topic may have just arrived.
 		stuck = min(stuck, t.Subscriptions().BacklogAge(ctx, name))

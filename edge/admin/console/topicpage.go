@@ -93,7 +93,9 @@ func (s *service) topicPage(r *http.Request) (any, error) {
 		page.SilentKeys += silent[summary.Name]
 		order[i] = topicRank{summary, summary.Name.String(), s.sortValue(by, summary, open[summary.Name], silent)}
 	}
-	slices.SortFunc(order, func(a, b topicRank) int { return cmp.Or(cmp.Compare(b.value, a.value), cmp.Compare(a.name, b.name)) })
+	slices.SortFunc(order, func(a, b topicRank) int {
+		return cmp.Or(cmp.Compare(b.value, a.value), cmp.Compare(a.name, b.name))
+	})
 	for _, rank := range order[page.From:min(page.From+size, len(order))] {
 		row := s.newTopicRow(rank.summary, silent)
 		if t := open[rank.summary.Name]; t != nil {
@@ -105,7 +107,9 @@ func (s *service) topicPage(r *http.Request) (any, error) {
 	defer cancel()
 	s.completeRows(ctx, rest.Role(r), page.Topics)
 	if by == "backlog" { // the page was selected by estimates
-		slices.SortStableFunc(page.Topics, func(a, b TopicRow) int { return cmp.Compare(b.BacklogMessages, a.BacklogMessages) })
+		slices.SortStableFunc(page.Topics, func(a, b TopicRow) int {
+			return cmp.Compare(b.BacklogMessages, a.BacklogMessages)
+		})
 	}
 	return page, nil
 }
@@ -189,7 +193,9 @@ func (s *service) completeRows(ctx context.Context, role string, rows []TopicRow
 	for i := range rows {
 		row := &rows[i]
 		name := rows[i].summary.Name
-		messages, exact := row.summary.backlogMessages(func(log *edge.TopicSummary) (int64, bool) { return s.Broker.CountBacklog(ctx, log) })
+		messages, exact := row.summary.backlogMessages(func(log *edge.TopicSummary) (int64, bool) {
+			return s.Broker.CountBacklog(ctx, log)
+		})
 		row.BacklogMessages = messages
 		row.BacklogEstimated = !exact
 		progress, routed := forwarded[name]

@@ -43,18 +43,23 @@ func TestBacklogIsCountedInMessagesAndLeavesTheTopicUnloaded(t *testing.T) {
 	}
 	admintest.Produce(t, topic, "p", 100, "small").Close(nil)
 	admintest.Produce(t, topic, "q", 7, strings.Repeat("large", 100), "x").Close(nil)
-	admintest.MustDo(t, server, http.MethodPost, admintest.TopicPath+"/subscription/slow/skip/1", "", http.StatusNoContent)
-	admintest.MustDo(t, server, http.MethodPost, admintest.TopicPath+"/subscription/fast/skip/2", "", http.StatusNoContent)
+	admintest.MustDo(t, server, http.MethodPost, admintest.TopicPath+"/subscription/slow/skip/1", "",
+		http.StatusNoContent)
+	admintest.MustDo(t, server, http.MethodPost, admintest.TopicPath+"/subscription/fast/skip/2", "",
+		http.StatusNoContent)
 	check := func(when string, want int64, loaded int) {
 		t.Helper()
-		for deadline := time.Now().Add(30 * time.Second); ; time.Sleep(time.Millisecond) { // a slow count yields an estimate
+		// a slow count yields an estimate
+		for deadline := time.Now().Add(30 * time.Second); ; time.Sleep(time.Millisecond) {
 			row := getJSON[console.TopicPage](t, server, console.TopicPagePath).Topics[0]
 			status := getJSON[console.Status](t, server, console.StatusPath).Topics
-			if row.BacklogMessages == want && !row.BacklogEstimated && status.Largest[0].BacklogMessages == want && status.Open == loaded {
+			if row.BacklogMessages == want && !row.BacklogEstimated && status.Largest[0].BacklogMessages == want &&
+				status.Open == loaded {
 				return
 			}
 			if time.Now().After(deadline) {
-				t.Fatalf("%s: row %+v and status %+v, want %d messages and %d loaded topics", when, row, status, want, loaded)
+				t.Fatalf("%s: row %+v and status %+v, want %d messages and %d loaded topics",
+					when, row, status, want, loaded)
 			}
 		}
 	}
@@ -86,17 +91,20 @@ func TestSilentKeysAppearInEveryView(t *testing.T) {
 	}
 	page := getJSON[console.TopicPage](t, server, console.TopicPagePath+"?sort=silent&n=1")
 	row := page.Topics[0]
-	if len(page.Topics) != 1 || page.SilentKeys != 1 || row.SilentKeys != 1 || row.LastValue != `{ "n": 19}` || row.Sparkline[activity.Minutes-1] != 1 {
+	if len(page.Topics) != 1 || page.SilentKeys != 1 || row.SilentKeys != 1 || row.LastValue != `{ "n": 19}` ||
+		row.Sparkline[activity.Minutes-1] != 1 {
 		t.Errorf("page = %+v", page)
 	}
 	keys := getJSON[console.KeyPage](t, server, admintest.TopicPath+console.KeysSuffix)
 	k := keys.Keys[0]
-	if keys.Total != 2 || k.Key != "stopped" || !k.Silent || k.AgeSeconds != 600 || k.IntervalSeconds != 60 || k.Value != "(binary, 4 B)" {
+	if keys.Total != 2 || k.Key != "stopped" || !k.Silent || k.AgeSeconds != 600 || k.IntervalSeconds != 60 ||
+		k.Value != "(binary, 4 B)" {
 		t.Errorf("keys = %+v", keys)
 	}
 	named := getJSON[console.Status](t, server, console.StatusPath).Topics.Silent
 	if len(named) != 1 ||
-		!strings.HasPrefix(named[0].Message, "stopped on ") || !strings.HasSuffix(named[0].Message, " has been silent for 10 minutes") {
+		!strings.HasPrefix(named[0].Message, "stopped on ") ||
+		!strings.HasSuffix(named[0].Message, " has been silent for 10 minutes") {
 		t.Errorf("the status names %+v", named)
 	}
 	for _, want := range []int{1, 0} {
@@ -123,7 +131,8 @@ func TestBacklogLeavesOutTheBrokersOwnReadersWhileTheyRun(t *testing.T) {
 	for _, want := range []int64{1, 0} {
 		row := getJSON[console.TopicPage](t, server, console.TopicPagePath).Topics[0]
 		totals := getJSON[console.Status](t, server, console.StatusPath).Topics
-		if row.BacklogMessages != want || min(row.BacklogBytes, 1) != want || totals.BacklogBytes != row.BacklogBytes || totals.Subscriptions != row.Subscriptions {
+		if row.BacklogMessages != want || min(row.BacklogBytes, 1) != want || totals.BacklogBytes != row.BacklogBytes ||
+			totals.Subscriptions != row.Subscriptions {
 			t.Errorf("got row %+v and totals %+v, want a backlog of %d", row, totals, want)
 		}
 		running.Store(true)
@@ -131,8 +140,12 @@ func TestBacklogLeavesOutTheBrokersOwnReadersWhileTheyRun(t *testing.T) {
 }
 
 func TestCloudStates(t *testing.T) {
-	progress := map[string]api.Progress{"synced": {State: api.Idle}, "pending": {Pending: true, State: api.Paused}, "failing": {Pending: true, State: api.Refused},
-		"buffering": {Pending: true, State: api.BackingOff}}
+	progress := map[string]api.Progress{
+		"synced":    {State: api.Idle},
+		"pending":   {Pending: true, State: api.Paused},
+		"failing":   {Pending: true, State: api.Refused},
+		"buffering": {Pending: true, State: api.BackingOff},
+	}
 	server, _ := admintest.NewServer(t, func(o *admin.Options, _ *broker.Options) {
 		o.Progress = func(names []edge.TopicName) map[edge.TopicName]api.Progress {
 			all := map[edge.TopicName]api.Progress{}
@@ -161,7 +174,8 @@ func TestSubscriptionIsStuckOnlyIfAnOldMessageWaits(t *testing.T) {
 		b.Clock = now
 	})
 	topic := admintest.OpenTopic(t, server, topicName)
-	consumer, _ := admintest.Subscribe(t, topic, edge.SubscribeOptions{Name: "s", Type: edge.Exclusive, Durable: true}, 0)
+	consumer, _ := admintest.Subscribe(t, topic,
+		edge.SubscribeOptions{Name: "s", Type: edge.Exclusive, Durable: true}, 0)
 	row := func() console.SubscriptionRow {
 		return getJSON[console.TopicDetail](t, server, admintest.TopicPath+"/wayside/summary").SubscriptionRows[0]
 	}
@@ -201,7 +215,8 @@ func TestTailReturnsOnlyLaterMessages(t *testing.T) {
 	if len(list) != 25 || list[0].Index != 25 || len(topic.Subscriptions().Names()) != 0 {
 		t.Errorf("messages = %+v, want the 25 new ones and no subscription", list)
 	}
-	admintest.MustDo(t, server, http.MethodGet, admintest.TopicPath+"/wayside/messages?after=x", "", http.StatusBadRequest)
+	admintest.MustDo(t, server, http.MethodGet, admintest.TopicPath+"/wayside/messages?after=x", "",
+		http.StatusBadRequest)
 }
 
 func TestClientsOfATopicExcludeTheBrokersOwn(t *testing.T) {

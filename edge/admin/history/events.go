@@ -20,7 +20,10 @@ const (
 
 // The file stores the indexes in these lists.
 var (
-	kinds      = []Kind{KindStart, KindStop, KindCrash, KindOutage, KindRecovered, KindDrop, KindRefusal, KindHealth, KindReload, KindClock}
+	kinds = []Kind{
+		KindStart, KindStop, KindCrash, KindOutage, KindRecovered, KindDrop, KindRefusal, KindHealth,
+		KindReload, KindClock,
+	}
 	severities = []edge.Severity{edge.SeverityInfo, edge.SeverityWarning, edge.SeverityError}
 )
 

@@ -102,7 +102,8 @@ func (h *state) encode() []byte {
 	}
 	put(int64(len(h.events)))
 	for _, e := range h.events {
-		put(e.at, bit(e.old), e.span, int64(slices.Index(kinds, e.kind)), int64(slices.Index(severities, e.severity)), e.count, int64(len(e.text)))
+		put(e.at, bit(e.old), e.span, int64(slices.Index(kinds, e.kind)), int64(slices.Index(severities, e.severity)),
+			e.count, int64(len(e.text)))
 		b = append(b, e.text...)
 	}
 	return b
@@ -128,21 +129,38 @@ func (d *decoder) text() string      { return string(d.Take(d.upTo(maxText))) }
 
 func decode(body []byte) (*state, error) {
 	d := decoder{varint.Decoder{Rest: body}}
-	h := &state{boot: uint64(d.Int()), offset: d.time(), trusted: d.flag(), stopped: d.flag(), oldEnd: d.time(), begin: d.time(), end: d.time()}
+	h := &state{
+		boot:    uint64(d.Int()),
+		offset:  d.time(),
+		trusted: d.flag(),
+		stopped: d.flag(),
+		oldEnd:  d.time(),
+		begin:   d.time(),
+		end:     d.time(),
+	}
 	for i, r := range ranges {
 		var at int64
 		for range d.upTo(r.steps) {
 			at += d.time()
 			h.steps[i] = append(h.steps[i], step{
-				stamp: stamp{at, d.flag()}, in: d.Int(), forwarded: d.Int(), backlog: d.Int(), stored: d.Int(), link: d.upTo(len(links) - 1),
+				stamp:     stamp{at, d.flag()},
+				in:        d.Int(),
+				forwarded: d.Int(),
+				backlog:   d.Int(),
+				stored:    d.Int(),
+				link:      d.upTo(len(links) - 1),
 			})
 		}
 	}
 	perKind := map[Kind]int{}
 	for range d.upTo(len(kinds) * eventsPerKind) {
 		e := event{
-			stamp: stamp{d.time(), d.flag()}, span: d.time(), kind: kinds[d.upTo(len(kinds)-1)], severity: severities[d.upTo(len(severities)-1)],
-			count: d.Int(), text: d.text(),
+			stamp:    stamp{d.time(), d.flag()},
+			span:     d.time(),
+			kind:     kinds[d.upTo(len(kinds)-1)],
+			severity: severities[d.upTo(len(severities)-1)],
+			count:    d.Int(),
+			text:     d.text(),
 		}
 		perKind[e.kind]++
 		if perKind[e.kind] > eventsPerKind {

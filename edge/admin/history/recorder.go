@@ -102,7 +102,8 @@ func Open(o Options) *Recorder {
 	if o.File != nil {
 		var err error
 		if saved, r.sequence, err = load(o.File); err != nil {
-			o.Logger.Warn("failed to read the history file; some or all of the history is lost, but no messages", "err", err)
+			o.Logger.Warn("failed to read the history file; some or all of the history is lost, but no messages",
+				"err", err)
 		}
 	}
 	now := o.Now()
@@ -222,7 +223,8 @@ func (r *Recorder) sampleLocked(now clock.Timestamp) {
 	if by := now.Wall - now.Up - h.offset; by > stepTolerance || by < -stepTolerance {
 		h.shift(by)
 		r.addLocked(now.Up+h.offset, event{kind: KindClock, severity: edge.SeverityInfo,
-			text: fmt.Sprintf("the system clock was stepped by %v; the history since the boot was moved with it", roundedDuration(by))})
+			text: fmt.Sprintf("the system clock was stepped by %v; the history since the boot was moved with it",
+				roundedDuration(by))})
 	}
 	at := max(now.Up+h.offset, h.end)
 	s.Link = cmp.Or(s.Link, r.last.Link)
@@ -232,13 +234,24 @@ func (r *Recorder) sampleLocked(now clock.Timestamp) {
 	// A sum over topics shrinks when one is deleted.
 	in := max(s.In-r.last.In, 0)
 	forwarded := max(s.Forwarded-r.last.Forwarded, 0)
-	h.record(h.end, at, step{in: in, forwarded: forwarded, backlog: s.Backlog, stored: s.StoredBytes, link: slices.Index(links, r.last.Link)})
+	h.record(h.end, at, step{
+		in:        in,
+		forwarded: forwarded,
+		backlog:   s.Backlog,
+		stored:    s.StoredBytes,
+		link:      slices.Index(links, r.last.Link),
+	})
 	h.record(at, at, step{link: slices.Index(links, s.Link)})
 	r.dirty = r.dirty || in > 0 || forwarded > 0 || s.Link != r.last.Link
 	total := r.estimator.last
 	r.estimator.add(point{
-		up: now.Up, in: total.in + in, forwarded: total.forwarded + forwarded, written: s.WrittenBytes, stored: max(s.StoredBytes-s.TransientBytes, 0),
-		saveable: s.SaveableBytes, held: s.Link == LinkDown || s.Link == LinkPaused,
+		up:        now.Up,
+		in:        total.in + in,
+		forwarded: total.forwarded + forwarded,
+		written:   s.WrittenBytes,
+		stored:    max(s.StoredBytes-s.TransientBytes, 0),
+		saveable:  s.SaveableBytes,
+		held:      s.Link == LinkDown || s.Link == LinkPaused,
 	})
 
 	r.trackLinkLocked(at, &s)
@@ -263,12 +276,17 @@ func (r *Recorder) sampleLocked(now clock.Timestamp) {
 func (r *Recorder) trackLinkLocked(at int64, s *Sample) {
 	switch outage := r.state.outage(); {
 	case outage == nil && s.Link == LinkDown:
-		r.addLocked(at, event{kind: KindOutage, severity: edge.SeverityWarning, text: "the uplink is down: " + s.LinkReason})
+		r.addLocked(at, event{
+			kind:     KindOutage,
+			severity: edge.SeverityWarning,
+			text:     "the uplink is down: " + s.LinkReason,
+		})
 	case outage != nil && s.Link == LinkUp:
 		length := roundedDuration(at - r.state.timeOf(outage.stamp))
 		text := fmt.Sprintf("the uplink recovered after %v", length)
 		if s.LinkIdle && s.Forwarded <= r.last.Forwarded { // the backlog was discarded, for example
-			text = fmt.Sprintf("the uplink has nothing left to send after %v; the cloud may still be unreachable", length)
+			text = fmt.Sprintf("the uplink has nothing left to send after %v; the cloud may still be unreachable",
+				length)
 		}
 		r.addLocked(at, event{kind: KindRecovered, severity: edge.SeverityInfo, text: text})
 	case outage != nil && s.Link == LinkOff:
@@ -306,7 +324,12 @@ func (r *Recorder) trackConditionsLocked(at int64, conditions edge.Problems) {
 	for _, p := range r.conditions {
 		if !has(current, p.Code) {
 			finding, _, _ := strings.Cut(p.Message, "; ") // the rest is advice
-			r.addLocked(at, event{kind: KindHealth, severity: edge.SeverityInfo, text: resolved + finding, key: resolved + p.Code})
+			r.addLocked(at, event{
+				kind:     KindHealth,
+				severity: edge.SeverityInfo,
+				text:     resolved + finding,
+				key:      resolved + p.Code,
+			})
 		}
 	}
 	r.conditions = current
@@ -337,11 +360,15 @@ func (r *Recorder) Report(name string) (Report, bool) {
 
 // Route returns the endpoint at Path.
 func (r *Recorder) Route() rest.Route {
-	return rest.Route{Pattern: "GET " + Path, Permission: rest.Superuser, Handler: func(req *http.Request) (any, error) {
-		report, ok := r.Report(cmp.Or(req.URL.Query().Get("range"), ranges[0].name))
-		if !ok {
-			return nil, rest.Errorf(http.StatusPreconditionFailed, "Parameter range must be 1h, 24h or 7d")
-		}
-		return report, nil
-	}}
+	return rest.Route{
+		Pattern:    "GET " + Path,
+		Permission: rest.Superuser,
+		Handler: func(req *http.Request) (any, error) {
+			report, ok := r.Report(cmp.Or(req.URL.Query().Get("range"), ranges[0].name))
+			if !ok {
+				return nil, rest.Errorf(http.StatusPreconditionFailed, "Parameter range must be 1h, 24h or 7d")
+			}
+			return report, nil
+		},
+	}
 }

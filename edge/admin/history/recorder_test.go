@@ -124,7 +124,8 @@ func TestOutageAndDrainAreVisible(t *testing.T) {
 	d.run(2*time.Minute, 31)
 	d.setLink(LinkUp)
 	d.run(time.Minute, 31)
-	d.wantEvents(t, "12:00:07 start", "12:01:07 outage 1 the uplink is down: no route", "12:03:07 recovered 1 the uplink recovered after 2m0s")
+	d.wantEvents(t, "12:00:07 start", "12:01:07 outage 1 the uplink is down: no route",
+		"12:03:07 recovered 1 the uplink recovered after 2m0s")
 	r, _ := d.Report("1h")
 	var links string
 	var peak int64
@@ -151,7 +152,8 @@ func TestOutageContinuesAcrossRestart(t *testing.T) {
 	d.Close()
 	d.sleep(time.Hour)
 	d.start()
-	d.wantEvents(t, "12:00:00 start", "12:00:00 outage", "12:01:00 stop", "13:01:00 start 1 Wayside v started after a gap of 1h0m0s",
+	d.wantEvents(t, "12:00:00 start", "12:00:00 outage", "12:01:00 stop",
+		"13:01:00 start 1 Wayside v started after a gap of 1h0m0s",
 		"13:01:00 recovered 1 the uplink recovered after 1h1m0s")
 }
 
@@ -172,7 +174,8 @@ func TestCrashLeavesAnEventAndAGap(t *testing.T) {
 	d := newDevice(epoch)
 	d.run(15*time.Minute, 1) // saved after 1 and 11 minutes
 	d.reboot(epoch.Add(30*time.Minute), true)
-	d.wantEvents(t, "12:00:00 start", "12:11:00 crash", "12:30:00 start 1 Wayside v started after a gap of at most 19m0s")
+	d.wantEvents(t, "12:00:00 start", "12:11:00 crash",
+		"12:30:00 start 1 Wayside v started after a gap of at most 19m0s")
 	if _, steps := d.received("1h", epoch.Add(12*time.Minute), epoch.Add(30*time.Minute)); steps != 0 {
 		t.Errorf("the gap has %d steps", steps)
 	}
@@ -204,7 +207,11 @@ func TestIdleTimeBeforeACrashIsNoGap(t *testing.T) {
 }
 
 func TestHistoryMovesToTheCorrectedTime(t *testing.T) {
-	for name, wrong := range map[string]time.Time{"1970": time.UnixMilli(5000), "restored": epoch.Add(10 * time.Minute), "ahead": epoch.AddDate(9, 0, 0)} {
+	for name, wrong := range map[string]time.Time{
+		"1970":     time.UnixMilli(5000),
+		"restored": epoch.Add(10 * time.Minute),
+		"ahead":    epoch.AddDate(9, 0, 0),
+	} {
 		t.Run(name, func(t *testing.T) {
 			d := newDevice(epoch)
 			d.run(10*time.Minute, 1)
@@ -218,7 +225,9 @@ func TestHistoryMovesToTheCorrectedTime(t *testing.T) {
 				t.Errorf("with the wrong clock, the last hour has %d messages, want 4040", sum)
 			}
 			d.now.Wall = epoch.Add(130 * time.Minute).UnixMilli()
-			d.wantEvents(t, "12:00:00 start", "12:10:00 stop", "14:00:00 start 1 Wayside v started after a gap of 1h50m0s", "14:05:00 stop", "14:05:00 start", "14:10:00 clock")
+			d.wantEvents(t, "12:00:00 start", "12:10:00 stop",
+				"14:00:00 start 1 Wayside v started after a gap of 1h50m0s", "14:05:00 stop",
+				"14:05:00 start", "14:10:00 clock")
 			before, _ := d.received("24h", epoch.Add(-5*time.Minute), epoch.Add(15*time.Minute))
 			after, _ := d.received("24h", epoch.Add(115*time.Minute), epoch.Add(135*time.Minute))
 			if before != 40 || after != 4000 {
@@ -242,7 +251,9 @@ func TestBootWithoutACorrectClockKeepsItsPlace(t *testing.T) {
 func TestRepetitionsAreCombined(t *testing.T) {
 	d := newDevice(epoch)
 	for i := range int64(100) {
-		d.sample.Counters = []Counter{{Key: "k", Kind: KindDrop, Severity: edge.SeverityError, Text: fmt.Sprint("lost ", i), Total: 3 * (i + 1)}}
+		d.sample.Counters = []Counter{
+			{Key: "k", Kind: KindDrop, Severity: edge.SeverityError, Text: fmt.Sprint("lost ", i), Total: 3 * (i + 1)},
+		}
 		if d.sample.Conditions = nil; i%2 == 1 {
 			d.sample.Conditions.Add("flaps", edge.SeverityWarning, "again")
 		}
@@ -281,7 +292,14 @@ func TestLargestHistoryFitsInASlot(t *testing.T) {
 	for i := range int64(400) {
 		h.record(i*1_800_000, (i+1)*1_800_000, step{})
 		for _, kind := range kinds {
-			h.add(event{stamp: stamp{at: maxTime}, span: maxTime, kind: kind, severity: edge.SeverityError, count: big, text: strings.Repeat("x", 1000)})
+			h.add(event{
+				stamp:    stamp{at: maxTime},
+				span:     maxTime,
+				kind:     kind,
+				severity: edge.SeverityError,
+				count:    big,
+				text:     strings.Repeat("x", 1000),
+			})
 		}
 	}
 	for _, steps := range h.steps {
@@ -396,7 +414,8 @@ func TestDiscardingTheBacklogIsNoRecovery(t *testing.T) {
 	d.sample.Backlog = 0
 	d.sample.LinkIdle = true
 	d.setLink(LinkUp)
-	d.wantEvents(t, "12:00:00 start", "12:00:00 outage", "12:01:00 recovered 1 the uplink has nothing left to send after 1m0s")
+	d.wantEvents(t, "12:00:00 start", "12:00:00 outage",
+		"12:01:00 recovered 1 the uplink has nothing left to send after 1m0s")
 }
 
 func wantAbout(t *testing.T, what string, seconds *int64, want float64) {

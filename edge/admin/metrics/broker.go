@@ -38,8 +38,14 @@ type problemSample struct {
 func sampleBroker(b *backend.Backend, opts *Options) *brokerSample {
 	report := opts.Health()
 	s := &brokerSample{
-		Stats: b.Broker.Stats(), Memory: b.MemoryUsage(), Version: map[string]int{opts.Version: 1}, Healthy: report.Healthy, Ready: report.Ready,
-		Paused: map[string]int{}, Pauses: map[string]int64{}, TopicCounts: map[string]int{},
+		Stats:       b.Broker.Stats(),
+		Memory:      b.MemoryUsage(),
+		Version:     map[string]int{opts.Version: 1},
+		Healthy:     report.Healthy,
+		Ready:       report.Ready,
+		Paused:      map[string]int{},
+		Pauses:      map[string]int64{},
+		TopicCounts: map[string]int{},
 	}
 	for _, p := range report.Problems {
 		s.Problems = append(s.Problems, problemSample{p.Code, p.Severity, true})

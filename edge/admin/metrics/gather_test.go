@@ -45,15 +45,31 @@ func TestTagsDeclareMetrics(t *testing.T) {
 	}
 	server, _ := admintest.NewServer(t, withCollector(func() any {
 		return &snapshot{
-			Name: "n", Up: true, Wait: 1500 * time.Millisecond, Notes: []string{"a", "b"}, ByIndex: [2]uint32{3, 4}, ByKey: map[string]int{"k": 5},
-			ByField: causes{6}, Readers: 7, Queues: []queue{{"a\xff", 1, 1}, {"\x1b[2J", 2, 2}, {"twice", 3, 9}, {"twice", 4, 8}},
+			Name:    "n",
+			Up:      true,
+			Wait:    1500 * time.Millisecond,
+			Notes:   []string{"a", "b"},
+			ByIndex: [2]uint32{3, 4},
+			ByKey:   map[string]int{"k": 5},
+			ByField: causes{6},
+			Readers: 7,
+			Queues:  []queue{{"a\xff", 1, 1}, {"\x1b[2J", 2, 2}, {"twice", 3, 9}, {"twice", 4, 8}},
 		}
-	}), withCollector(func() any { return nil }), withCollector(func() any { return (*snapshot)(nil) }), withCollector(func() any { panic("broken") }))
+	}), withCollector(func() any { return nil }), withCollector(func() any { return (*snapshot)(nil) }),
+		withCollector(func() any { panic("broken") }))
 	families := admintest.Scrape(t, server)
 	for series, want := range map[string]float64{
-		"wayside_up": 1, "wayside_wait_seconds": 1.5, "wayside_notes": 2, "wayside_sent_total qos=1": 4, "wayside_keys key=k": 5,
-		"wayside_drops_total cause=is_full": 6, "wayside_users type=reader": 7,
-		`wayside_length queue="a\xff"`: 1, `wayside_length queue="\x1b[2J"`: 2, "wayside_length queue=twice": 7, "wayside_age queue=twice": 9,
+		"wayside_up":                        1,
+		"wayside_wait_seconds":              1.5,
+		"wayside_notes":                     2,
+		"wayside_sent_total qos=1":          4,
+		"wayside_keys key=k":                5,
+		"wayside_drops_total cause=is_full": 6,
+		"wayside_users type=reader":         7,
+		`wayside_length queue="a\xff"`:      1,
+		`wayside_length queue="\x1b[2J"`:    2,
+		"wayside_length queue=twice":        7,
+		"wayside_age queue=twice":           9,
 	} {
 		parts := strings.Fields(series + " name=n cluster=standalone")
 		if got, _ := admintest.MetricValue(families[parts[0]], parts[1:]...); got != want {
@@ -63,7 +79,9 @@ func TestTagsDeclareMetrics(t *testing.T) {
 	if families["wayside_absent"] != nil || families["wayside_sent_total"].GetMetric()[0].Counter == nil {
 		t.Error("a nil pointer has a series, or a total is not a counter")
 	}
-	for _, name := range []string{"wayside_healthy", "go_goroutines", "go_gc_gomemlimit_bytes", "go_memstats_heap_released_bytes"} {
+	for _, name := range []string{
+		"wayside_healthy", "go_goroutines", "go_gc_gomemlimit_bytes", "go_memstats_heap_released_bytes",
+	} {
 		if families[name] == nil {
 			t.Errorf("%s is missing", name)
 		}
@@ -115,7 +133,9 @@ func TestScrapeMemoryIsBounded(t *testing.T) {
 		for i := range c.topics {
 			admintest.OpenTopic(t, server, fmt.Sprint("persistent://public/default/t", i))
 			for j := range c.subscriptions {
-				admintest.MustDo(t, server, http.MethodPut, fmt.Sprintf("/admin/v2/persistent/public/default/t%d/subscription/s%d", i, j), "", http.StatusNoContent)
+				admintest.MustDo(t, server, http.MethodPut,
+					fmt.Sprintf("/admin/v2/persistent/public/default/t%d/subscription/s%d", i, j), "",
+					http.StatusNoContent)
 			}
 		}
 		before := liveHeap()

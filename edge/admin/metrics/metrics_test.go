@@ -59,7 +59,8 @@ func TestMetricsMatchPulsarNames(t *testing.T) {
 		if strings.HasPrefix(name, "pulsar_") && !known[name] {
 			t.Errorf("%s is not a metric of Pulsar", name)
 		}
-		if !strings.HasPrefix(name, "pulsar_") && !strings.HasPrefix(name, "wayside_") && !strings.HasPrefix(name, "go_") && !strings.HasPrefix(name, "process_") {
+		if !strings.HasPrefix(name, "pulsar_") && !strings.HasPrefix(name, "wayside_") &&
+			!strings.HasPrefix(name, "go_") && !strings.HasPrefix(name, "process_") {
 			t.Errorf("%s has an unknown prefix", name)
 		}
 	}
@@ -149,14 +150,20 @@ func TestScrapeLoadsNoTopic(t *testing.T) {
 	const name = "persistent://public/default/t"
 	topic := admintest.OpenTopic(t, server, name)
 	admintest.Produce(t, topic, "p", 0, "12345", "12345").Close(nil)
-	admintest.MustDo(t, server, http.MethodPut, "/admin/v2/persistent/public/default/t/subscription/s", `"earliest"`, http.StatusNoContent)
-	admintest.MustDo(t, server, http.MethodPut, "/admin/v2/persistent/public/default/t/unload", "", http.StatusNoContent)
+	admintest.MustDo(t, server, http.MethodPut, "/admin/v2/persistent/public/default/t/subscription/s", `"earliest"`,
+		http.StatusNoContent)
+	admintest.MustDo(t, server, http.MethodPut, "/admin/v2/persistent/public/default/t/unload", "",
+		http.StatusNoContent)
 	families := admintest.Scrape(t, server)
 	if got := server.Options.Broker.Stats().Open; got != 0 {
 		t.Errorf("%v topics are open after a scrape", got)
 	}
 	for name, want := range map[string]float64{
-		"pulsar_storage_size": 10, "pulsar_subscriptions_count": 1, "pulsar_msg_backlog": 2, "pulsar_storage_backlog_size": 10, "pulsar_producers_count": 0,
+		"pulsar_storage_size":         10,
+		"pulsar_subscriptions_count":  1,
+		"pulsar_msg_backlog":          2,
+		"pulsar_storage_backlog_size": 10,
+		"pulsar_producers_count":      0,
 	} {
 		if got, ok := admintest.MetricValue(families[name], "topic=persistent://public/default/t"); !ok || got != want {
 			t.Errorf("%s of an unloaded topic is %v, %v, want %v", name, got, ok, want)

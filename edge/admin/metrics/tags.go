@@ -54,7 +54,12 @@ func newLayout(t reflect.Type, outer ...reflect.Type) *layout {
 			l.labels = append(l.labels, field{index: i, name: tag("label")})
 		case tag("metric") != "":
 			l.metrics = append(l.metrics, field{
-				index: i, name: tag("metric"), help: tag("help"), by: tag("by"), as: tag("as"), useMax: tag("merge") == "max",
+				index:  i,
+				name:   tag("metric"),
+				help:   tag("help"),
+				by:     tag("by"),
+				as:     tag("as"),
+				useMax: tag("merge") == "max",
 			})
 		case f.IsExported():
 			if nested := newLayout(f.Type, append(outer, t)...); len(nested.metrics)+len(nested.nested) > 0 {

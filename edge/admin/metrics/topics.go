@@ -59,7 +59,9 @@ type dispatchSample struct {
 }
 
 func (s *brokerSample) addTopics(b *broker.Broker, opts *Options) {
-	summaries := slices.DeleteFunc(b.Summaries(), func(summary edge.TopicSummary) bool { return summary.Name.IsRouteQueue() })
+	summaries := slices.DeleteFunc(b.Summaries(), func(summary edge.TopicSummary) bool {
+		return summary.Name.IsRouteQueue()
+	})
 	perTopic := len(summaries) <= opts.MaxTopics
 	perSubscription := perTopic && s.Stats.Subscriptions <= opts.MaxSubscriptions
 	s.Topics = make([]topicSample, len(summaries))
@@ -93,7 +95,11 @@ func sampleUnloaded(b *broker.Broker, summary *edge.TopicSummary) topicSample {
 	}
 	for _, sub := range totals.Subscriptions {
 		if !edge.IsCopier(sub.Name) {
-			s.Subscriptions = append(s.Subscriptions, subscriptionSample{Name: sub.Name, MsgOut: sub.MsgOut, BytesOut: sub.BytesOut})
+			s.Subscriptions = append(s.Subscriptions, subscriptionSample{
+				Name:     sub.Name,
+				MsgOut:   sub.MsgOut,
+				BytesOut: sub.BytesOut,
+			})
 		}
 	}
 	return s
@@ -101,9 +107,16 @@ func sampleUnloaded(b *broker.Broker, summary *edge.TopicSummary) topicSample {
 
 func sampleLoaded(stats *edge.TopicStats) topicSample {
 	s := topicSample{
-		SubscriptionCount: len(stats.Subscriptions), Producers: len(stats.Publishers),
-		RateIn: stats.RateIn, RateOut: stats.RateOut, ThroughputIn: stats.ThroughputIn, ThroughputOut: stats.ThroughputOut,
-		MsgIn: stats.MsgIn, BytesIn: stats.BytesIn, Stored: stats.StorageSize, BacklogBytes: stats.BacklogSize,
+		SubscriptionCount: len(stats.Subscriptions),
+		Producers:         len(stats.Publishers),
+		RateIn:            stats.RateIn,
+		RateOut:           stats.RateOut,
+		ThroughputIn:      stats.ThroughputIn,
+		ThroughputOut:     stats.ThroughputOut,
+		MsgIn:             stats.MsgIn,
+		BytesIn:           stats.BytesIn,
+		Stored:            stats.StorageSize,
+		BacklogBytes:      stats.BacklogSize,
 	}
 	for name, sub := range stats.Subscriptions {
 		s.Consumers += len(sub.Consumers)
@@ -112,9 +125,19 @@ func sampleLoaded(stats *edge.TopicStats) topicSample {
 			continue
 		}
 		s.Subscriptions = append(s.Subscriptions, subscriptionSample{name, sub.MsgOut, sub.BytesOut, &dispatchSample{
-			Backlog: sub.Backlog, Undelayed: sub.Backlog - sub.Delayed, Delayed: sub.Delayed, Replay: sub.Replay,
-			Unacked: sub.Unacked, Blocked: sub.Blocked, Consumers: len(sub.Consumers), RateOut: sub.RateOut, ThroughputOut: sub.ThroughputOut,
-			LastAck: sub.LastAck, LastSent: sub.LastSent, LastFlow: sub.LastFlow, LastMove: sub.LastMove,
+			Backlog:       sub.Backlog,
+			Undelayed:     sub.Backlog - sub.Delayed,
+			Delayed:       sub.Delayed,
+			Replay:        sub.Replay,
+			Unacked:       sub.Unacked,
+			Blocked:       sub.Blocked,
+			Consumers:     len(sub.Consumers),
+			RateOut:       sub.RateOut,
+			ThroughputOut: sub.ThroughputOut,
+			LastAck:       sub.LastAck,
+			LastSent:      sub.LastSent,
+			LastFlow:      sub.LastFlow,
+			LastMove:      sub.LastMove,
 		}})
 	}
 	return s

@@ -90,7 +90,8 @@ func (rt *Router) GuardMetrics(next http.Handler) http.Handler {
 		} else if err == nil && !rt.cfg.Broker.Authorizer().MayReadMetrics(identity.Role) {
 			r = r.WithContext(OnBehalfOf(r.Context(), r, identity.Role))
 			err = Errorf(http.StatusForbidden,
-				"Role %s may not read the metrics: add a user for them with wayside users add NAME --metrics", identity.Role)
+				"Role %s may not read the metrics: add a user for them with wayside users add NAME --metrics",
+				identity.Role)
 		}
 		if err != nil {
 			rt.WriteError(w, r, err)
@@ -110,5 +111,7 @@ func (rt *Router) checkHost(r *http.Request) error {
 	if rt.pages.IsOwnHost(host) {
 		return nil
 	}
-	return Errorf(http.StatusForbidden, "Host %.100q is not allowed without authentication: use an IP address, or add the name to listen.admin_hosts", host)
+	return Errorf(http.StatusForbidden,
+		"Host %.100q is not allowed without authentication: use an IP address, or add the name to listen.admin_hosts",
+		host)
 }

@@ -105,7 +105,8 @@ const retryAfter = "5"
 
 func (rt *Router) writeDataError(w http.ResponseWriter, r *http.Request, err error) {
 	if errors.Is(err, edge.ErrUnauthorized) && !errors.As(err, new(*edge.HintError)) {
-		err = Reword(err, edge.ErrUnauthorized, "Role %s is not authorized to %s %s", Role(r), dataAction(r), pathTopic(r))
+		err = Reword(err, edge.ErrUnauthorized, "Role %s is not authorized to %s %s",
+			Role(r), dataAction(r), pathTopic(r))
 	}
 	switch Status(err) {
 	case http.StatusTooManyRequests, http.StatusServiceUnavailable, http.StatusInsufficientStorage:

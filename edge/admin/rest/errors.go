@@ -43,7 +43,11 @@ var errorMappings = []errorMapping{
 	{edge.ErrExists, http.StatusConflict, "The resource already exists"},
 	{edge.ErrNotEmpty, http.StatusConflict, "The resource is not empty"},
 	{edge.ErrTopicInUse, http.StatusPreconditionFailed, "Topic has connected producers/consumers"},
-	{edge.ErrUnforwardedBacklog, http.StatusPreconditionFailed, "Topic has messages that are not yet forwarded to the cloud"},
+	{
+		edge.ErrUnforwardedBacklog,
+		http.StatusPreconditionFailed,
+		"Topic has messages that are not yet forwarded to the cloud",
+	},
 	{edge.ErrConsumerBusy, http.StatusPreconditionFailed, "Subscription has active connected consumers"},
 	{edge.ErrProducerBusy, http.StatusConflict, "Producer name is in use"},
 	{edge.ErrTypeMismatch, http.StatusConflict, "Subscription has a different type"},
@@ -56,7 +60,11 @@ var errorMappings = []errorMapping{
 	{edge.ErrLimit, http.StatusPreconditionFailed, "A limit of this broker was reached"},
 	{edge.ErrInvalidSchema, http.StatusUnprocessableEntity, "Schema is invalid"},
 	{edge.ErrIncompatibleSchema, http.StatusConflict, "Schema is incompatible with the topic's schema"},
-	{edge.ErrTooManyGuesses, http.StatusTooManyRequests, "Too many wrong passwords for this user from your address: wait 30 seconds"},
+	{
+		edge.ErrTooManyGuesses,
+		http.StatusTooManyRequests,
+		"Too many wrong passwords for this user from your address: wait 30 seconds",
+	},
 	{edge.ErrUnauthorized, http.StatusForbidden, "Not authorized"},
 
 	{edge.ErrUnloaded, http.StatusServiceUnavailable, "Topic was unloaded during the request; retry"},
@@ -117,7 +125,8 @@ func asError(err error) *Error {
 	m := mappingFor(err)
 	if hint, ok := errors.AsType[*edge.HintError](err); ok {
 		m.reason = hint.Hint
-	} else if slices.Contains([]error{edge.ErrLimit, edge.ErrBadRequest, edge.ErrBadMessage}, m.err) { // the default names no cause
+	} else if slices.Contains([]error{edge.ErrLimit, edge.ErrBadRequest, edge.ErrBadMessage}, m.err) {
+		// the default names no cause
 		if _, cause, ok := strings.Cut(err.Error(), m.err.Error()+": "); ok {
 			m.reason += ": " + cause
 		}

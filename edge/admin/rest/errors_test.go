@@ -82,16 +82,44 @@ func TestAsError(t *testing.T) {
 		status int
 		reason string
 	}{
-		{fmt.Errorf("%w: %w", edge.ErrStorage, secret), http.StatusServiceUnavailable, "The store failed: see the broker's log"},
+		{
+			fmt.Errorf("%w: %w", edge.ErrStorage, secret),
+			http.StatusServiceUnavailable,
+			"The store failed: see the broker's log",
+		},
 		{secret, http.StatusInternalServerError, "Internal error: see the broker's log"},
 		{Errorf(http.StatusTeapot, "no %s", "tea"), http.StatusTeapot, "no tea"},
-		{TopicError(fmt.Errorf("open: %w", edge.ErrTopicNotFound), topic), http.StatusNotFound, "Topic persistent://a/b/c not found"},
+		{
+			TopicError(fmt.Errorf("open: %w", edge.ErrTopicNotFound), topic),
+			http.StatusNotFound,
+			"Topic persistent://a/b/c not found",
+		},
 		{TopicError(Errorf(http.StatusNotFound, "original reason"), topic), http.StatusNotFound, "original reason"},
-		{SubscriptionError(edge.ErrTopicInUse, topic, "s"), http.StatusPreconditionFailed, "Subscription has active connected consumers"},
-		{SubscriptionError(edge.ErrSubscriptionNotFound, topic, "s"), http.StatusNotFound, "Subscription s not found for topic persistent://a/b/c"},
-		{fmt.Errorf("create: %w: at most 3 tenants", edge.ErrLimit), http.StatusPreconditionFailed, "A limit of this broker was reached: at most 3 tenants"},
-		{&edge.InUseError{Err: edge.ErrConsumerBusy, Resource: "s"}, http.StatusPreconditionFailed, "Subscription has active connected consumers"},
-		{fmt.Errorf("wait: %w", context.DeadlineExceeded), http.StatusServiceUnavailable, "The request timed out; it may still take effect"},
+		{
+			SubscriptionError(edge.ErrTopicInUse, topic, "s"),
+			http.StatusPreconditionFailed,
+			"Subscription has active connected consumers",
+		},
+		{
+			SubscriptionError(edge.ErrSubscriptionNotFound, topic, "s"),
+			http.StatusNotFound,
+			"Subscription s not found for topic persistent://a/b/c",
+		},
+		{
+			fmt.Errorf("create: %w: at most 3 tenants", edge.ErrLimit),
+			http.StatusPreconditionFailed,
+			"A limit of this broker was reached: at most 3 tenants",
+		},
+		{
+			&edge.InUseError{Err: edge.ErrConsumerBusy, Resource: "s"},
+			http.StatusPreconditionFailed,
+			"Subscription has active connected consumers",
+		},
+		{
+			fmt.Errorf("wait: %w", context.DeadlineExceeded),
+			http.StatusServiceUnavailable,
+			"The request timed out; it may still take effect",
+		},
 	} {
 		if got := asError(test.err); got.Status != test.status || got.Reason != test.reason {
 			t.Errorf("%v: %d %q, want %d %q", test.err, got.Status, got.Reason, test.status, test.reason)

@@ -23,12 +23,15 @@ type WebPages struct {
 // Origin with every POST and WebSocket request; most other clients send none.
 func (p WebPages) Check(r *http.Request) error {
 	origin := r.Header.Get("Origin")
-	isListed := slices.ContainsFunc(p.Origins, func(allowed string) bool { return allowed == "*" || strings.EqualFold(allowed, origin) })
+	isListed := slices.ContainsFunc(p.Origins, func(allowed string) bool {
+		return allowed == "*" || strings.EqualFold(allowed, origin)
+	})
 	switch {
 	case origin == "" && r.Header.Get("Sec-Fetch-Site") != "cross-site", isListed, p.isOwn(r, origin):
 		return nil
 	case origin == "null": // the configuration cannot list it
-		return errors.New("pages from files or sandboxes are not allowed: serve the page over HTTP, and add its origin to listen.http_origins")
+		return errors.New(
+			"pages from files or sandboxes are not allowed: serve the page over HTTP, and add its origin to listen.http_origins")
 	}
 	return fmt.Errorf("origin %.100q is not allowed: add it to listen.http_origins", origin)
 }

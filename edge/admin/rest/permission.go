@@ -58,8 +58,10 @@ func (rt *Router) authorize(r *http.Request, p Permission) (edge.Identity, error
 		return edge.Identity{}, err
 	}
 	err = p.check(rt.cfg.Broker, identity.Role, r)
-	if errors.Is(err, edge.ErrUnauthorized) && !errors.As(err, new(*edge.HintError)) && !rt.isData(r) { // see writeDataError
-		err = Errorf(http.StatusForbidden, "Role %s is not authorized to %s %s", identity.Role, r.Method, r.URL.EscapedPath())
+	if errors.Is(err, edge.ErrUnauthorized) && !errors.As(err, new(*edge.HintError)) && !rt.isData(r) {
+		// see writeDataError
+		err = Errorf(http.StatusForbidden, "Role %s is not authorized to %s %s",
+			identity.Role, r.Method, r.URL.EscapedPath())
 	}
 	return identity, err
 }

@@ -61,7 +61,8 @@ const maxSubscriptionName = 512
 func SubscriptionName(r *http.Request) (string, error) {
 	name := r.PathValue("subscription")
 	if name == "" || len(name) > maxSubscriptionName || !utf8.ValidString(name) {
-		return "", Errorf(http.StatusPreconditionFailed, "Subscription name must be 1 to %d bytes of UTF-8", maxSubscriptionName)
+		return "", Errorf(http.StatusPreconditionFailed, "Subscription name must be 1 to %d bytes of UTF-8",
+			maxSubscriptionName)
 	}
 	return name, nil
 }
@@ -118,7 +119,8 @@ func DecodeStrict(r *http.Request, value any, allowed ...string) error {
 	}
 	for _, name := range slices.Sorted(maps.Keys(fields)) {
 		if !slices.Contains(allowed, name) {
-			return Errorf(http.StatusBadRequest, "Body has the unknown field %.64q; this endpoint accepts %q", name, allowed)
+			return Errorf(http.StatusBadRequest, "Body has the unknown field %.64q; this endpoint accepts %q",
+				name, allowed)
 		}
 	}
 	return nil
@@ -150,7 +152,8 @@ func UnmarshalKnown(data []byte, value any) error {
 // type and text/plain, which Pulsar also accepts.
 func isJSONType(contentType string) bool {
 	media, _, err := mime.ParseMediaType(cmp.Or(contentType, "application/json"))
-	return err == nil && (slices.Contains([]string{"text/plain", "application/json", "text/json"}, media) || strings.HasSuffix(media, "+json"))
+	return err == nil && (slices.Contains([]string{"text/plain", "application/json", "text/json"}, media) ||
+		strings.HasSuffix(media, "+json"))
 }
 
 // describeJSONError describes err in terms of the JSON document instead of Go types.

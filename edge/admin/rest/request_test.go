@@ -27,8 +27,14 @@ func TestPathNamesAreDecodedOnce(t *testing.T) {
 		"new%0Aline":         "new\nline",
 		"quote%22%3Cb%3E%26": `quote"<b>&`,
 	} {
-		admintest.MustDo(t, server, http.MethodPut, "/admin/v2/persistent/public/default/"+path, "", http.StatusNoContent)
-		if !server.Broker.Exists(edge.TopicName{Domain: edge.Persistent, Tenant: "public", Namespace: "default", Local: name}) {
+		admintest.MustDo(t, server, http.MethodPut, "/admin/v2/persistent/public/default/"+path, "",
+			http.StatusNoContent)
+		if !server.Broker.Exists(edge.TopicName{
+			Domain:    edge.Persistent,
+			Tenant:    "public",
+			Namespace: "default",
+			Local:     name,
+		}) {
 			t.Errorf("%s did not create topic %q", path, name)
 		}
 		sub := "/admin/v2/persistent/public/default/" + path + "/subscription/"
@@ -39,7 +45,11 @@ func TestPathNamesAreDecodedOnce(t *testing.T) {
 		}
 		admintest.MustDo(t, server, http.MethodDelete, sub+"a%2Fb%2F", "", http.StatusNoContent)
 	}
-	for _, path := range []string{"/admin/v2/persistent/public/default/%ff", "/admin/v2/persistent/public/default/x/subscription/%ff", "/admin/v2/persistent/public/default/%20"} {
+	for _, path := range []string{
+		"/admin/v2/persistent/public/default/%ff",
+		"/admin/v2/persistent/public/default/x/subscription/%ff",
+		"/admin/v2/persistent/public/default/%20",
+	} {
 		admintest.MustDo(t, server, http.MethodPut, path, "", http.StatusPreconditionFailed)
 	}
 }
@@ -85,7 +95,8 @@ func TestInvalidBodies(t *testing.T) {
 
 func TestTruncatedBodyIsABadRequest(t *testing.T) {
 	server, _ := admintest.NewServer(t)
-	r, err := http.NewRequest(http.MethodPut, "http://broker.test:8080/admin/v2/tenants/t", io.MultiReader(strings.NewReader("{"), failingReader{}))
+	r, err := http.NewRequest(http.MethodPut, "http://broker.test:8080/admin/v2/tenants/t",
+		io.MultiReader(strings.NewReader("{"), failingReader{}))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -121,10 +132,17 @@ func TestUnknownFieldsAreRejected(t *testing.T) {
 	admintest.MustDo(t, server, http.MethodPut, admintest.TopicPath+"/subscription/s", "", http.StatusNoContent)
 	const publish = admintest.TopicPath + "/wayside/messages"
 	for _, c := range [][2]string{
-		{publish, `{"celsius":21.5}`}, {publish, `{}`}, {publish, `{"payload":null}`}, {publish, `{"key":"k"}`},
-		{publish, `{"payload":"x","properties":{"a":"b"}}`}, {publish, `{"payload":{"celsius":21.5}}`}, {publish, "{\"payload\":\"\xff\"}"},
-		{admintest.NamespacePath + "/retention", `{"minutes":5,"size":5}`}, {admintest.TopicPath + "/publishRate", `{"rate":5}`},
-		{admintest.TopicPath + "/subscription/s/resetcursor", `{"ledger":1,"entry":2}`}, {admintest.TopicPath + "/subscription/s/expireMessages", `{"seconds":5}`},
+		{publish, `{"celsius":21.5}`},
+		{publish, `{}`},
+		{publish, `{"payload":null}`},
+		{publish, `{"key":"k"}`},
+		{publish, `{"payload":"x","properties":{"a":"b"}}`},
+		{publish, `{"payload":{"celsius":21.5}}`},
+		{publish, "{\"payload\":\"\xff\"}"},
+		{admintest.NamespacePath + "/retention", `{"minutes":5,"size":5}`},
+		{admintest.TopicPath + "/publishRate", `{"rate":5}`},
+		{admintest.TopicPath + "/subscription/s/resetcursor", `{"ledger":1,"entry":2}`},
+		{admintest.TopicPath + "/subscription/s/expireMessages", `{"seconds":5}`},
 	} {
 		if got := admintest.Do(server, http.MethodPost, c[0], "", c[1]); got.Code != http.StatusBadRequest {
 			t.Errorf("POST %s %s: %d %s, want 400", c[0], c[1], got.Code, got.Body)
@@ -135,5 +153,6 @@ func TestUnknownFieldsAreRejected(t *testing.T) {
 	}
 	admintest.MustDo(t, server, http.MethodPost, publish, `{"payload":""}`, http.StatusOK)
 	// Newer clients may send more fields than this broker knows.
-	admintest.MustDo(t, server, http.MethodPost, admintest.NamespacePath+"/retention", `{"retentionTimeInMinutes":5,"retentionSizeInMB":5,"new":1}`, http.StatusNoContent)
+	admintest.MustDo(t, server, http.MethodPost, admintest.NamespacePath+"/retention",
+		`{"retentionTimeInMinutes":5,"retentionSizeInMB":5,"new":1}`, http.StatusNoContent)
 }

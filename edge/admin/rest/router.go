@@ -83,7 +83,13 @@ type Router struct {
 // NewRouter returns a Router without routes.
 func NewRouter(cfg Config) *Router {
 	pages := WebPages{Origins: cfg.Origins, KnownHost: cfg.KnownHost}
-	return &Router{cfg: cfg, pages: pages, data: map[string]bool{}, bodies: newRequestSlots(1), reads: newRequestSlots(concurrentReads)}
+	return &Router{
+		cfg:    cfg,
+		pages:  pages,
+		data:   map[string]bool{},
+		bodies: newRequestSlots(1),
+		reads:  newRequestSlots(concurrentReads),
+	}
 }
 
 // Rewrite adds a function that may change the URL of each request before it is routed.
@@ -109,7 +115,8 @@ func (rt *Router) Handle(pattern string, p Permission, h Handler) {
 		case err != nil:
 			rt.WriteError(w, r, err)
 		case !isRead(r):
-			rt.cfg.Logger.Info("admin request", "method", r.Method, "path", r.URL.EscapedPath(), "from", r.RemoteAddr, "role", identity.Role)
+			rt.cfg.Logger.Info("admin request",
+				"method", r.Method, "path", r.URL.EscapedPath(), "from", r.RemoteAddr, "role", identity.Role)
 		}
 	})
 }
@@ -153,26 +160,28 @@ func (rt *Router) HandlePersistentTopic(method, suffix string, p Permission, h T
 }
 
 func (rt *Router) handleTopic(domain, method, suffix string, p Permission, h TopicHandler) {
-	rt.Handle(method+" /admin/v2/"+domain+"/{tenant}/{namespace}/{topic}"+suffix, p, func(r *http.Request) (any, error) {
-		name, err := TopicName(r)
-		if err != nil {
-			return nil, err
-		}
-		value, err := h(r, name)
-		return value, TopicError(err, name)
-	})
+	rt.Handle(method+" /admin/v2/"+domain+"/{tenant}/{namespace}/{topic}"+suffix,
+		p, func(r *http.Request) (any, error) {
+			name, err := TopicName(r)
+			if err != nil {
+				return nil, err
+			}
+			value, err := h(r, name)
+			return value, TopicError(err, name)
+		})
 }
 
 // HandleSubscription is like HandleTopic, with suffix following /subscription/{subscription}.
 func (rt *Router) HandleSubscription(method, suffix string, p Permission, h SubscriptionHandler) {
-	rt.HandleTopic(method, "/subscription/{subscription}"+suffix, p, func(r *http.Request, name edge.TopicName) (any, error) {
-		subscription, err := SubscriptionName(r)
-		if err != nil {
-			return nil, err
-		}
-		value, err := h(r, name, subscription)
-		return value, SubscriptionError(err, name, subscription)
-	})
+	rt.HandleTopic(method, "/subscription/{subscription}"+suffix,
+		p, func(r *http.Request, name edge.TopicName) (any, error) {
+			subscription, err := SubscriptionName(r)
+			if err != nil {
+				return nil, err
+			}
+			value, err := h(r, name, subscription)
+			return value, SubscriptionError(err, name, subscription)
+		})
 }
 
 // ServeHTTP implements http.Handler. Unlike http.ServeMux, it answers 404 and 405 with JSON
@@ -262,15 +271,18 @@ func (rt *Router) logFailure(r *http.Request, status int, err error) {
 		role = ""
 	}
 	args := []any{
-		"method", fmt.Sprintf(longest, r.Method), "path", path, "from", r.RemoteAddr, "role", role, "status", status, "err", fmt.Sprintf(longest, err),
+		"method", fmt.Sprintf(longest, r.Method), "path", path, "from", r.RemoteAddr, "role", role, "status", status,
+		"err", fmt.Sprintf(longest, err),
 	}
 	kind := rt.requestKind(r)
 	message := kind + " refused"
 	readsObject := isRead(r) && !rt.isData(r) && !strings.HasPrefix(path, "/lookup/")
 	switch {
-	case status == http.StatusUnauthorized, errors.Is(err, edge.ErrTooManyGuesses): // authenticate, which knows the cause, has logged it.
+	case status == http.StatusUnauthorized, errors.Is(err, edge.ErrTooManyGuesses):
+		// authenticate, which knows the cause, has logged it.
 		return
-	case status == http.StatusNotFound && readsObject, errors.Is(r.Context().Err(), context.Canceled): // tools probe for objects, and clients disconnect
+	case status == http.StatusNotFound && readsObject, errors.Is(r.Context().Err(), context.Canceled):
+		// tools probe for objects, and clients disconnect
 		rt.cfg.Logger.Debug(message, args...)
 		return
 	case status >= http.StatusInternalServerError:

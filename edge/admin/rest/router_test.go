@@ -51,7 +51,8 @@ func TestMethodsAndPaths(t *testing.T) {
 	} {
 		got := admintest.Do(server, test.method, test.path, "", "")
 		if got.Code != test.status || got.Header().Get("Allow") != test.allow {
-			t.Errorf("%s %.60s: %d with Allow %q, want %d with %q", test.method, test.path, got.Code, got.Header().Get("Allow"), test.status, test.allow)
+			t.Errorf("%s %.60s: %d with Allow %q, want %d with %q",
+				test.method, test.path, got.Code, got.Header().Get("Allow"), test.status, test.allow)
 		}
 		if test.status != 200 && !admintest.IsErrorBody(got.Body.Bytes()) {
 			t.Errorf("%s %.60s: %s", test.method, test.path, got.Body)
@@ -67,7 +68,9 @@ func TestMethodsAndPaths(t *testing.T) {
 }
 
 func TestRequestTimeout(t *testing.T) {
-	server, store := admintest.NewServer(t, func(o *admin.Options, _ *broker.Options) { o.RequestTimeout = time.Millisecond })
+	server, store := admintest.NewServer(t, func(o *admin.Options, _ *broker.Options) {
+		o.RequestTimeout = time.Millisecond
+	})
 	store.Hold()
 	defer store.Release()
 	got := admintest.Do(server, http.MethodPut, "/admin/v2/namespaces/public/slow", "", "")
@@ -96,14 +99,17 @@ func TestLogLevels(t *testing.T) {
 	log := &logRecorder{}
 	server, _ := admintest.NewServer(t, func(o *admin.Options, _ *broker.Options) {
 		o.Logger = slog.New(log)
-		o.Sections = func() console.Sections { return console.Sections{Uplink: &api.Status{Rate: math.NaN()}} } // not encodable
+		// not encodable
+		o.Sections = func() console.Sections { return console.Sections{Uplink: &api.Status{Rate: math.NaN()}} }
 	})
 	admintest.Do(server, http.MethodGet, "/admin/v2/tenants", "", "")
 	admintest.Do(server, http.MethodGet, "/admin/v2/tenants/nobody", "", "")
 	admintest.Do(server, http.MethodPut, "/admin/v2/tenants/t", "", "{broken")
 	admintest.Do(server, http.MethodPut, "/admin/v2/namespaces/public/n", "", "")
 	admintest.Do(server, http.MethodGet, console.StatusPath, "", "")
-	want := []string{"DEBUG admin request refused", "WARN admin request refused", "INFO admin request", "WARN admin request failed"}
+	want := []string{
+		"DEBUG admin request refused", "WARN admin request refused", "INFO admin request", "WARN admin request failed",
+	}
 	if !slices.Equal(log.seen, want) {
 		t.Errorf("logged %v, want %v", log.seen, want)
 	}
@@ -111,7 +117,11 @@ func TestLogLevels(t *testing.T) {
 
 func TestCrossOriginWritesAreRejected(t *testing.T) {
 	server, _ := admintest.NewServer(t)
-	for site, status := range map[string]int{"http://broker.test:8080": http.StatusNoContent, "http://evil.test": http.StatusForbidden, "null": http.StatusForbidden} {
+	for site, status := range map[string]int{
+		"http://broker.test:8080": http.StatusNoContent,
+		"http://evil.test":        http.StatusForbidden,
+		"null":                    http.StatusForbidden,
+	} {
 		r := httptest.NewRequest(http.MethodPut, "http://broker.test:8080/admin/v2/persistent/public/default/t", nil)
 		r.Header.Set("Origin", site)
 		w := httptest.NewRecorder()

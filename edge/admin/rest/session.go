@@ -33,7 +33,8 @@ func (rt *Router) signIn(w http.ResponseWriter, r *http.Request) {
 	identity, err := rt.authorize(r.WithContext(ctx), Authenticated)
 	hasSecret := (identity.Method == "basic" || identity.Method == "token") && !identity.Session
 	if err == nil && (!hasSecret || rt.cfg.Sessions == nil) {
-		err = Errorf(http.StatusBadRequest, "A session requires auth.enabled, and a password or token in the Authorization header")
+		err = Errorf(http.StatusBadRequest,
+			"A session requires auth.enabled, and a password or token in the Authorization header")
 	}
 	if err != nil {
 		rt.WriteError(w, r, err)
@@ -62,7 +63,15 @@ func sessionCookie(r *http.Request, value string, maxAge int) *http.Cookie {
 	if r.TLS != nil {
 		name = "__Host-" + name // Browsers then do not let a page without TLS replace it.
 	}
-	return &http.Cookie{Name: name, Value: value, Path: "/", MaxAge: maxAge, HttpOnly: true, Secure: r.TLS != nil, SameSite: http.SameSiteStrictMode}
+	return &http.Cookie{
+		Name:     name,
+		Value:    value,
+		Path:     "/",
+		MaxAge:   maxAge,
+		HttpOnly: true,
+		Secure:   r.TLS != nil,
+		SameSite: http.SameSiteStrictMode,
+	}
 }
 
 // sessionToken joins the halves that r has.

@@ -76,5 +76,11 @@ func (k *Kit) MustCompact(t *topic.Topic) {
 
 // CompactedReader returns the options of a reader of the compacted topic.
 func CompactedReader(name string) edge.SubscribeOptions {
-	return edge.SubscribeOptions{Name: name, Type: edge.Exclusive, Start: &edge.Earliest, ReadCompacted: true, Epoch: -1}
+	return edge.SubscribeOptions{
+		Name:          name,
+		Type:          edge.Exclusive,
+		Start:         &edge.Earliest,
+		ReadCompacted: true,
+		Epoch:         -1,
+	}
 }

@@ -35,6 +35,9 @@ func (c *FakeClock) Advance(d time.Duration) { c.passed.Add(int64(d)) }
 // allow expiry.
 func WithSystemSubscriptions(o *broker.Options) {
 	o.SystemSubscription = func(_ edge.TopicName, name string) edge.SystemSubscription {
-		return edge.SystemSubscription{Protected: strings.HasPrefix(name, "up"), AllowExpiry: strings.HasSuffix(name, "!")}
+		return edge.SystemSubscription{
+			Protected:   strings.HasPrefix(name, "up"),
+			AllowExpiry: strings.HasSuffix(name, "!"),
+		}
 	}
 }

@@ -42,7 +42,9 @@ const maxPassword = 256
 func (p *Provider) verifyPassword(ctx context.Context, c edge.Credentials) (string, error) {
 	credentials := string(c.Data)
 	if p.cfg.Htpasswd == nil {
-		return "", errors.New("got a password, but auth.basic.htpasswd_file is not set; if the client sends a token, check that it is complete")
+		return "",
+			errors.New(
+				"got a password, but auth.basic.htpasswd_file is not set; if the client sends a token, check that it is complete")
 	}
 	data, err := p.cfg.Htpasswd()
 	if err != nil {
@@ -50,11 +52,15 @@ func (p *Provider) verifyPassword(ctx context.Context, c edge.Credentials) (stri
 	}
 	user, password, ok := strings.Cut(credentials, ":")
 	if !ok || len(password) > maxPassword {
-		return "", fmt.Errorf("basic credentials must be USER:PASSWORD with a password of at most %d bytes", maxPassword)
+		return "", fmt.Errorf("basic credentials must be USER:PASSWORD with a password of at most %d bytes",
+			maxPassword)
 	}
 	hash, exists, digest, accepted := p.passwords.find(data, user, credentials)
 	// The hash is part of the key, so that a new password lifts the limit.
-	try := attempt{sha256.Sum256(fmt.Appendf(nil, "%q %q %q", c.Host, user, hash)), binary.BigEndian.Uint64(digest[:]), exists, accepted}
+	try := attempt{
+		sha256.Sum256(fmt.Appendf(nil, "%q %q %q", c.Host, user, hash)),
+		binary.BigEndian.Uint64(digest[:]), exists, accepted,
+	}
 	if !c.Recheck {
 		if err := p.guesses.begin(try, p.cfg.Clock()); err != nil {
 			return "", err
@@ -103,7 +109,9 @@ func (p *Provider) checkPassword(user, password string) error {
 // find returns the hash of a user, and whether exactly these credentials were accepted before.
 // For a user that does not exist it returns the hash of another, always the same one, so that
 // the time of the check does not reveal which users exist.
-func (c *passwordCache) find(data []byte, user, credentials string) (hash string, exists bool, digest [sha256.Size]byte, accepted bool) {
+func (c *passwordCache) find(
+	data []byte, user, credentials string,
+) (hash string, exists bool, digest [sha256.Size]byte, accepted bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.loadLocked(data)

@@ -23,7 +23,8 @@ func FuzzToken(f *testing.F) {
 	f.Add(`{"alg":"none"}`, `{"sub":"a"}`, "a.b")
 	f.Add(`{"alg":"RS256","kid":"k"}`, `{"keys":[{"kty":"RSA","kid":"k","n":"q83v","e":"AQAB"}]}`, "AAAA")
 	f.Add(`{"alg":"ES256"}`, `{"keys":[{"kty":"EC","crv":"P-256","use":"sig",`+
-		`"x":"axfR8uEsQkf4vOblY6RA8ncDfYEt6zOg9KE5RdiYwpY","y":"T-NC4v4af5uO5-tKfA-eFivOM1drMV7Oy7ZAaDe_UfU"}]}`, "AAAA")
+		`"x":"axfR8uEsQkf4vOblY6RA8ncDfYEt6zOg9KE5RdiYwpY","y":"T-NC4v4af5uO5-tKfA-eFivOM1drMV7Oy7ZAaDe_UfU"}]}`,
+		"AAAA")
 	secret := bytes.Repeat([]byte("k"), minSecret)
 	code := base64.RawURLEncoding.EncodeToString
 	f.Fuzz(func(t *testing.T, head, claims, forged string) {
@@ -36,8 +37,17 @@ func FuzzToken(f *testing.F) {
 			}
 			signature = code(mac)
 		}
-		p := New(Config{Secret: static(secret), JWKS: static([]byte(claims)), Audience: "edge", AnonymousRole: "nobody", Clock: time.Now})
-		identity, err := p.Authenticate(t.Context(), edge.Credentials{Method: "token", Data: []byte(signed + "." + signature)})
+		p := New(Config{
+			Secret:        static(secret),
+			JWKS:          static([]byte(claims)),
+			Audience:      "edge",
+			AnonymousRole: "nobody",
+			Clock:         time.Now,
+		})
+		identity, err := p.Authenticate(t.Context(), edge.Credentials{
+			Method: "token",
+			Data:   []byte(signed + "." + signature),
+		})
 		if (err == nil) != (identity.Role != "") || (err == nil && forged != "") {
 			t.Errorf("%+v, %v", identity, err)
 		}
@@ -59,7 +69,8 @@ func FuzzPasswords(f *testing.F) {
 			}
 		}
 		_ = CheckHtpasswd([]byte(file))
-		identity, err := New(Config{Htpasswd: static([]byte(file))}).Authenticate(t.Context(), edge.Credentials{Method: "basic", Data: []byte(credentials)})
+		identity, err := New(Config{Htpasswd: static([]byte(file))}).Authenticate(t.Context(),
+			edge.Credentials{Method: "basic", Data: []byte(credentials)})
 		listed := slices.ContainsFunc(strings.Split(file, "\n"), func(line string) bool {
 			name, _, _ := strings.Cut(line, ":")
 			return strings.TrimSpace(name) == user

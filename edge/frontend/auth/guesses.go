@@ -42,7 +42,8 @@ type attempt struct {
 }
 
 // begin counts an attempt before its password is checked, so that parallel attempts gain nothing. At the limit it also
-// refuses the right password, whose acceptance would otherwise answer every guess. The error wraps edge.ErrTooManyGuesses.
+// refuses the right password, whose acceptance would otherwise answer every guess. The error wraps
+// edge.ErrTooManyGuesses.
 func (l *guessLimiter) begin(a attempt, now time.Time) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -69,7 +69,11 @@ func (k *jwk) publicKey() crypto.PublicKey {
 			return &rsa.PublicKey{N: n, E: int(e.Int64())}
 		}
 	case "EC":
-		curve := map[string]elliptic.Curve{"P-256": elliptic.P256(), "P-384": elliptic.P384(), "P-521": elliptic.P521()}[k.Crv]
+		curve := map[string]elliptic.Curve{
+			"P-256": elliptic.P256(),
+			"P-384": elliptic.P384(),
+			"P-521": elliptic.P521(),
+		}[k.Crv]
 		if curve == nil {
 			return nil
 		}

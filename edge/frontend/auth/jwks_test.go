@@ -24,7 +24,8 @@ func TestJWKSTokens(t *testing.T) {
 	point, _ := ecKey.PublicKey.Bytes()
 	code := base64.RawURLEncoding.EncodeToString
 	secret := []byte(strings.Repeat("k", 32))
-	set := fmt.Appendf(nil, `{"keys":[{"kty":"OKP"}, {"kty":"oct","k":%q}, {"kty":"EC","kid":"e","crv":"P-384","x":%q,"y":%q},
+	set := fmt.Appendf(nil,
+		`{"keys":[{"kty":"OKP"}, {"kty":"oct","k":%q}, {"kty":"EC","kid":"e","crv":"P-384","x":%q,"y":%q},
 		{"kty":"RSA","kid":"r","use":"sig","n":%q,"e":"AQAB"}, {"kty":"RSA","kid":"enc","use":"enc","n":%[4]q,"e":"AQAB"}]}`,
 		code(secret), code(point[1:49]), code(point[49:]), code(rsaKey.N.Bytes()))
 	missed := false
@@ -54,7 +55,8 @@ func TestJWKSTokens(t *testing.T) {
 		missed = false
 		text, _ := token.SignedString(c.key)
 		identity, err := p.Authenticate(t.Context(), edge.Credentials{Method: "token", Data: []byte(text)})
-		if (identity.Role == "pump") != (c.why == "") || !strings.Contains(fmt.Sprint(err), c.why) || missed != (c.why == "unknown key") {
+		if (identity.Role == "pump") != (c.why == "") || !strings.Contains(fmt.Sprint(err), c.why) ||
+			missed != (c.why == "unknown key") {
 			t.Errorf("%s: role %q, error %v, OnUnknownKey called: %v", name, identity.Role, err, missed)
 		}
 		if name == "RSA" {
@@ -86,10 +88,15 @@ func TestJWKSToleratesNonCanonicalKeys(t *testing.T) {
 		jwk  string
 		want interface{ Equal(crypto.PublicKey) bool }
 	}{
-		"padded modulus":        {fmt.Sprintf(`{"kty":"RSA","n":%q,"e":"AQAB"}`, padded(rsaKey.N.Bytes())), &rsaKey.PublicKey},
-		"malformed certificate": {fmt.Sprintf(`{"kty":"RSA","n":%q,"e":"AQAB","x5c":["?"]}`, raw(rsaKey.N.Bytes())), &rsaKey.PublicKey},
-		"short coordinate":      {fmt.Sprintf(ecFormat, padded(x[1:]), raw(y)), &ecKey.PublicKey},
-		"long coordinate":       {fmt.Sprintf(ecFormat, raw(x), raw(append([]byte{0}, y...))), &ecKey.PublicKey},
+		"padded modulus": {
+			fmt.Sprintf(`{"kty":"RSA","n":%q,"e":"AQAB"}`, padded(rsaKey.N.Bytes())), &rsaKey.PublicKey,
+		},
+		"malformed certificate": {
+			fmt.Sprintf(`{"kty":"RSA","n":%q,"e":"AQAB","x5c":["?"]}`, raw(rsaKey.N.Bytes())),
+			&rsaKey.PublicKey,
+		},
+		"short coordinate": {fmt.Sprintf(ecFormat, padded(x[1:]), raw(y)), &ecKey.PublicKey},
+		"long coordinate":  {fmt.Sprintf(ecFormat, raw(x), raw(append([]byte{0}, y...))), &ecKey.PublicKey},
 	} {
 		keys, err := parseJWKS([]byte(`{"keys":[` + c.jwk + `]}`))
 		if err != nil || len(keys) != 1 || !c.want.Equal(keys[0].key) {

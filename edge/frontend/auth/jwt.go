@@ -58,7 +58,8 @@ func (p *Provider) verifyToken(text string) (identity edge.Identity, err error) 
 	if identity.Expires, err = timeClaim(claims, "exp"); err != nil {
 		return identity, err
 	}
-	problem := listener.ExplainValidity(fmt.Sprintf("token for role %.64q", identity.Role), notBefore, identity.Expires, p.cfg.Clock())
+	problem := listener.ExplainValidity(fmt.Sprintf("token for role %.64q", identity.Role), notBefore,
+		identity.Expires, p.cfg.Clock())
 	if problem != "" {
 		return identity, errors.New(problem)
 	}
@@ -127,7 +128,8 @@ func (p *Provider) tokenKey(symmetric bool) (key any, err error) {
 // CheckSecret returns an error if data is too short for an HMAC key.
 func CheckSecret(data []byte) error {
 	if len(data) < minSecret {
-		return fmt.Errorf("secret has %d bytes, needs at least %d: create one with wayside token keygen", len(data), minSecret)
+		return fmt.Errorf("secret has %d bytes, needs at least %d: create one with wayside token keygen",
+			len(data), minSecret)
 	}
 	return nil
 }
@@ -153,7 +155,11 @@ func publicKey(data []byte) (crypto.PublicKey, error) {
 
 // curveMethod returns the signing method for the curve of key, or nil if there is none.
 func curveMethod(key *ecdsa.PublicKey) jwt.SigningMethod {
-	return map[int]jwt.SigningMethod{256: jwt.SigningMethodES256, 384: jwt.SigningMethodES384, 521: jwt.SigningMethodES512}[key.Params().BitSize]
+	return map[int]jwt.SigningMethod{
+		256: jwt.SigningMethodES256,
+		384: jwt.SigningMethodES384,
+		521: jwt.SigningMethodES512,
+	}[key.Params().BitSize]
 }
 
 // toDER returns the content of the first PEM block in data, or data itself if there is none.

@@ -22,13 +22,24 @@ func TestTokenTimesAreNeverIgnored(t *testing.T) {
 		value any
 		valid bool
 	}{
-		{"exp", 0, false}, {"exp", 0.5, false}, {"exp", -1, false}, {"exp", int64(yearOne), false}, {"exp", -1e300, false},
-		{"exp", nil, false}, {"exp", "0", false}, {"exp", "99999999999", false}, {"exp", false, false}, {"nbf", 1e300, false}, {"nbf", "soon", false},
-		{"exp", 1e300, true}, {"nbf", 0, true},
+		{"exp", 0, false},
+		{"exp", 0.5, false},
+		{"exp", -1, false},
+		{"exp", int64(yearOne), false},
+		{"exp", -1e300, false},
+		{"exp", nil, false},
+		{"exp", "0", false},
+		{"exp", "99999999999", false},
+		{"exp", false, false},
+		{"nbf", 1e300, false},
+		{"nbf", "soon", false},
+		{"exp", 1e300, true},
+		{"nbf", 0, true},
 		{"EXP", 0, true}, // claim names are case-sensitive
 	} {
 		token := signed(t, jwt.SigningMethodHS256, key, "sub", "x", c.claim, c.value)
-		_, err := New(ConfigForKey(key, time.Now)).Authenticate(t.Context(), edge.Credentials{Method: "token", Data: []byte(token)})
+		_, err := New(ConfigForKey(key, time.Now)).Authenticate(t.Context(),
+			edge.Credentials{Method: "token", Data: []byte(token)})
 		if (err == nil) != c.valid {
 			t.Errorf("%s %#v: %v, want valid: %t", c.claim, c.value, err, c.valid)
 		}
@@ -46,7 +57,8 @@ func TestTokenWithCriticalHeaderIsRefused(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	_, err = New(ConfigForKey(der(t, key.Public()), time.Now)).Authenticate(t.Context(), edge.Credentials{Method: "token", Data: []byte(text)})
+	_, err = New(ConfigForKey(der(t, key.Public()), time.Now)).Authenticate(t.Context(),
+		edge.Credentials{Method: "token", Data: []byte(text)})
 	if err == nil {
 		t.Error("a token with an unknown critical extension is accepted")
 	}
@@ -65,7 +77,8 @@ func TestUnknownUserTakesAsLongAsWrongPassword(t *testing.T) {
 			start := time.Now()
 			_, err := p.Authenticate(t.Context(), edge.Credentials{Method: "basic", Data: []byte(credentials)})
 			best = min(best, time.Since(start))
-			if err == nil || (!strings.Contains(err.Error(), "wrong password") && !strings.Contains(err.Error(), "unknown user")) {
+			if err == nil ||
+				(!strings.Contains(err.Error(), "wrong password") && !strings.Contains(err.Error(), "unknown user")) {
 				t.Fatalf("%s: %v", credentials, err)
 			}
 		}

@@ -103,7 +103,8 @@ func (p *Provider) admitsAnonymous(host string) bool {
 // Valid reports whether the identity has not expired and the keys, password or CAs that verified it
 // are unchanged.
 func (p *Provider) Valid(id edge.Identity) bool {
-	return (id.Expires.IsZero() || p.cfg.Clock().Before(id.Expires)) && id.Fingerprint == p.fingerprint(id.Method, id.Role)
+	return (id.Expires.IsZero() || p.cfg.Clock().Before(id.Expires)) &&
+		id.Fingerprint == p.fingerprint(id.Method, id.Role)
 }
 
 // Deleted reports whether the user who has authenticated as role with a method no longer exists: the password
@@ -154,7 +155,8 @@ func (p *Provider) fingerprint(method, user string) [sha256.Size]byte {
 
 func (p *Provider) verifyCertificate(c edge.Credentials) (edge.Identity, error) {
 	if c.TLS == nil || len(c.TLS.VerifiedChains) == 0 || p.cfg.ClientCAs == nil {
-		return edge.Identity{}, errors.New("no client certificate was verified: connect to the TLS port and set tls.client_ca_file")
+		return edge.Identity{},
+			errors.New("no client certificate was verified: connect to the TLS port and set tls.client_ca_file")
 	}
 	leaf := c.TLS.PeerCertificates[0]
 	roots, err := p.cfg.ClientCAs()
@@ -171,7 +173,8 @@ func (p *Provider) verifyCertificate(c edge.Credentials) (edge.Identity, error) 
 	}
 	// Verify again, because the CA may have been removed since the handshake.
 	if _, err := leaf.Verify(trusted); err != nil {
-		return edge.Identity{}, fmt.Errorf("certificate for %s is no longer valid: %w", listener.CertificateName(leaf), err)
+		return edge.Identity{}, fmt.Errorf("certificate for %s is no longer valid: %w",
+			listener.CertificateName(leaf), err)
 	}
 	return edge.Identity{Role: leaf.Subject.CommonName, Expires: leaf.NotAfter}, nil
 }

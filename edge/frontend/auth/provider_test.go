@@ -58,8 +58,16 @@ func TestTokens(t *testing.T) {
 		t.Fatal(err)
 	}
 	public := der(t, &private.PublicKey)
-	cfg := Config{Clock: func() time.Time { return now }, Secret: static(secret), PublicKey: static(public), AnonymousRole: "anonymous"}
-	byRSA := Config{Clock: cfg.Clock, PublicKey: static(pem.EncodeToMemory(&pem.Block{Type: "PUBLIC KEY", Bytes: der(t, &old.PublicKey)}))}
+	cfg := Config{
+		Clock:         func() time.Time { return now },
+		Secret:        static(secret),
+		PublicKey:     static(public),
+		AnonymousRole: "anonymous",
+	}
+	byRSA := Config{
+		Clock:     cfg.Clock,
+		PublicKey: static(pem.EncodeToMemory(&pem.Block{Type: "PUBLIC KEY", Bytes: der(t, &old.PublicKey)})),
+	}
 	hs := jwt.SigningMethodHS256
 	es := jwt.SigningMethodES256
 	for _, test := range []struct {
@@ -72,14 +80,32 @@ func TestTokens(t *testing.T) {
 		{"subject list", signed(t, hs, secret, "sub", []string{"rw", "admin"}), "rw", "", cfg},
 		{"ECDSA", signed(t, es, private, "sub", "rw"), "rw", "", cfg},
 		{"RSA", signed(t, jwt.SigningMethodRS256, old, "sub", "rw"), "rw", "", byRSA},
-		{"wrong key", signed(t, hs, []byte(strings.Repeat("x", 32)), "sub", "rw"), "", "signed with an unknown key", cfg},
+		{
+			"wrong key", signed(t, hs, []byte(strings.Repeat("x", 32)), "sub", "rw"), "",
+			"signed with an unknown key", cfg,
+		},
 		{"wrong key type", signed(t, jwt.SigningMethodRS256, old, "sub", "rw"), "", "signed with an unknown key", cfg},
 		{"public key as HMAC secret", signed(t, hs, public, "sub", "admin"), "", "signed with an unknown key", cfg},
-		{"public key as HMAC secret, no secret configured", signed(t, hs, public, "sub", "admin"), "", "auth.token.secret_key_file is not set", byRSA},
-		{"unsigned", signed(t, jwt.SigningMethodNone, jwt.UnsafeAllowNoneSignatureType, "sub", "rw"), "", "signed with an unknown key", cfg},
-		{"expired", signed(t, hs, secret, "sub", "rw", "exp", now.Add(-time.Hour).Unix()), "",
-			`token for role "rw" expired on ` + listener.FormatTime(now.Add(-time.Hour)) + " and the system time is " + listener.FormatTime(now), cfg},
-		{"not yet valid", signed(t, hs, secret, "sub", "rw", "nbf", now.Add(24*time.Hour).Unix()), "", "is not valid before", cfg},
+		{
+			"public key as HMAC secret, no secret configured", signed(t, hs, public, "sub", "admin"), "",
+			"auth.token.secret_key_file is not set", byRSA,
+		},
+		{
+			"unsigned", signed(t, jwt.SigningMethodNone, jwt.UnsafeAllowNoneSignatureType, "sub", "rw"), "",
+			"signed with an unknown key", cfg,
+		},
+		{
+			"expired",
+			signed(t, hs, secret, "sub", "rw", "exp", now.Add(-time.Hour).Unix()),
+			"",
+			`token for role "rw" expired on ` + listener.FormatTime(now.Add(-time.Hour)) + " and the system time is " +
+				listener.FormatTime(now),
+			cfg,
+		},
+		{
+			"not yet valid", signed(t, hs, secret, "sub", "rw", "nbf", now.Add(24*time.Hour).Unix()), "",
+			"is not valid before", cfg,
+		},
 		{"non-numeric exp", signed(t, hs, secret, "sub", "rw", "exp", "soon"), "", "exp is not a number", cfg},
 		{"no subject", signed(t, hs, secret, "name", "rw"), "", "role has 0 bytes", cfg},
 		{"empty subject", signed(t, hs, secret, "sub", ""), "", "role has 0 bytes", cfg},
@@ -88,11 +114,19 @@ func TestTokens(t *testing.T) {
 		{"Bearer prefix", "Bearer " + signed(t, hs, secret, "sub", "rw"), "", "not a valid JWT", cfg},
 		{"empty", "", "", "not a valid JWT", cfg},
 		{"not a JWT", "hello", "", "not a valid JWT", cfg},
-		{"no keys", signed(t, hs, secret, "sub", "rw"), "", "no auth.token key is set", Config{AnonymousRole: "anonymous"}},
-		{"short secret", signed(t, hs, secret[:8], "sub", "rw"), "", "has 8 bytes, needs at least 32", Config{Secret: static(secret[:8])}},
+		{
+			"no keys", signed(t, hs, secret, "sub", "rw"), "", "no auth.token key is set",
+			Config{AnonymousRole: "anonymous"},
+		},
+		{
+			"short secret", signed(t, hs, secret[:8], "sub", "rw"), "", "has 8 bytes, needs at least 32",
+			Config{Secret: static(secret[:8])},
+		},
 	} {
-		identity, err := New(test.m).Authenticate(t.Context(), edge.Credentials{Method: "token", Data: []byte(test.token)})
-		if identity.Role != test.role || (err == nil) != (test.why == "") || (err != nil && !strings.Contains(err.Error(), test.why)) {
+		identity, err := New(test.m).Authenticate(t.Context(),
+			edge.Credentials{Method: "token", Data: []byte(test.token)})
+		if identity.Role != test.role || (err == nil) != (test.why == "") ||
+			(err != nil && !strings.Contains(err.Error(), test.why)) {
 			t.Errorf("%s: %+v, %v", test.name, identity, err)
 		}
 		if other, err := jwt.Parse(strings.TrimSpace(test.token), func(token *jwt.Token) (any, error) {
@@ -129,12 +163,28 @@ plain:secret
 	cfg := Config{Htpasswd: func() ([]byte, error) { return []byte(lines), nil }}
 	provider := New(cfg)
 	for credentials, good := range map[string]bool{
-		"admin:secret": true, "long:longer than sixteen bytes, by far": true, "letter:a": true, "nothing:": true, "old:secret": true, "sha:secret": true,
-		"new:secret": true, "new:Secret": false, "admin:Secret": false, "admin:": false, "sha:": false, "plain:secret": false, "bob:secret": false,
-		"admin": false, "": false, ":": false, "# users:": false, "broken:": false,
+		"admin:secret":                           true,
+		"long:longer than sixteen bytes, by far": true,
+		"letter:a":                               true,
+		"nothing:":                               true,
+		"old:secret":                             true,
+		"sha:secret":                             true,
+		"new:secret":                             true,
+		"new:Secret":                             false,
+		"admin:Secret":                           false,
+		"admin:":                                 false,
+		"sha:":                                   false,
+		"plain:secret":                           false,
+		"bob:secret":                             false,
+		"admin":                                  false,
+		"":                                       false,
+		":":                                      false,
+		"# users:":                               false,
+		"broken:":                                false,
 	} {
 		for range 2 { // the second attempt uses the cache
-			identity, err := provider.Authenticate(t.Context(), edge.Credentials{Method: "basic", Data: []byte(credentials)})
+			identity, err := provider.Authenticate(t.Context(),
+				edge.Credentials{Method: "basic", Data: []byte(credentials)})
 			user, password, _ := strings.Cut(credentials, ":")
 			if (err == nil) != good || (good && identity.Role != user) {
 				t.Errorf("%q: %+v, %v", credentials, identity, err)
@@ -169,7 +219,10 @@ func TestWaitingPasswordCheckCanBeCanceled(t *testing.T) {
 func TestCertificatesAndAnonymous(t *testing.T) {
 	device, roots := newCert(t, "pump-7", nil)
 	credentials := &tls.ConnectionState{PeerCertificates: []*x509.Certificate{device.Leaf}}
-	verified := &tls.ConnectionState{PeerCertificates: credentials.PeerCertificates, VerifiedChains: [][]*x509.Certificate{credentials.PeerCertificates}}
+	verified := &tls.ConnectionState{
+		PeerCertificates: credentials.PeerCertificates,
+		VerifiedChains:   [][]*x509.Certificate{credentials.PeerCertificates},
+	}
 	for _, test := range []struct {
 		name, anonymous string
 		shown           edge.Credentials
@@ -185,12 +238,17 @@ func TestCertificatesAndAnonymous(t *testing.T) {
 		{"unknown", "any", edge.Credentials{Method: "magic", Data: []byte("abc")}, "any"},
 		{"no credentials, no anonymous role", "", edge.Credentials{}, ""},
 	} {
-		identity, err := New(Config{AnonymousRole: test.anonymous, ClientCAs: static(roots), Clock: time.Now}).Authenticate(t.Context(), test.shown)
+		identity, err := New(Config{
+			AnonymousRole: test.anonymous,
+			ClientCAs:     static(roots),
+			Clock:         time.Now,
+		}).Authenticate(t.Context(), test.shown)
 		if identity.Role != test.role || (err == nil) != (test.role != "") {
 			t.Errorf("%s: %+v, %v", test.name, identity, err)
 		}
 	}
-	identity, _ := New(Config{ClientCAs: static(roots), Clock: time.Now}).Authenticate(t.Context(), edge.Credentials{Method: "tls", TLS: verified})
+	identity, _ := New(Config{ClientCAs: static(roots), Clock: time.Now}).Authenticate(t.Context(),
+		edge.Credentials{Method: "tls", TLS: verified})
 	if !identity.Expires.Equal(device.Leaf.NotAfter) {
 		t.Errorf("Expires = %v, want the certificate's NotAfter", identity.Expires)
 	}
@@ -208,7 +266,9 @@ func TestSignProducesStandardJWTs(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		keys = append(keys, pair{pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: raw}), der(t, private.Public())}, pair{raw, der(t, private.Public())})
+		keys = append(keys, pair{
+			pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: raw}), der(t, private.Public()),
+		}, pair{raw, der(t, private.Public())})
 	}
 	for _, curve := range []elliptic.Curve{elliptic.P256(), elliptic.P384(), elliptic.P521()} {
 		add(ecdsa.GenerateKey(curve, rand.Reader))
@@ -222,11 +282,13 @@ func TestSignProducesStandardJWTs(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		identity, err := New(ConfigForKey(key.checks, time.Now)).Authenticate(t.Context(), edge.Credentials{Method: "token", Data: []byte(token)})
+		identity, err := New(ConfigForKey(key.checks, time.Now)).Authenticate(t.Context(),
+			edge.Credentials{Method: "token", Data: []byte(token)})
 		if err != nil || identity.Role != `pump "7"` || !identity.Expires.Equal(until) {
 			t.Errorf("key %d: %+v, %v", i, identity, err)
 		}
-		if _, err := New(ConfigForKey(keys[(i+2)%len(keys)].checks, time.Now)).Authenticate(t.Context(), edge.Credentials{Method: "token", Data: []byte(token)}); err == nil {
+		if _, err := New(ConfigForKey(keys[(i+2)%len(keys)].checks, time.Now)).Authenticate(t.Context(),
+			edge.Credentials{Method: "token", Data: []byte(token)}); err == nil {
 			t.Errorf("key %d: its token is accepted with a different key", i)
 		}
 		parsed, err := jwt.Parse(token, func(*jwt.Token) (any, error) {
@@ -267,8 +329,15 @@ func TestIdentityIsInvalidatedByChangedCredentials(t *testing.T) {
 	}
 	provider := New(cfg)
 	var identities []edge.Identity
-	credentials := []edge.Credentials{{Method: "token", Data: []byte(token)}, {Method: "basic", Data: []byte("a:secret")},
-		{Method: "tls", TLS: &tls.ConnectionState{PeerCertificates: chain, VerifiedChains: [][]*x509.Certificate{chain}}}, {}}
+	credentials := []edge.Credentials{
+		{Method: "token", Data: []byte(token)},
+		{Method: "basic", Data: []byte("a:secret")},
+		{
+			Method: "tls",
+			TLS:    &tls.ConnectionState{PeerCertificates: chain, VerifiedChains: [][]*x509.Certificate{chain}},
+		},
+		{},
+	}
 	for _, c := range credentials {
 		identity, err := provider.Authenticate(t.Context(), c)
 		if err != nil {

@@ -11,7 +11,8 @@ import (
 	"wayside/edge"
 )
 
-// signInFixture is an authenticator with the users admin and pump, whose password is "right", and a clock that the test sets.
+// signInFixture is an authenticator with the users admin and pump, whose password is "right", and a clock that the test
+// sets.
 type signInFixture struct {
 	*Sessions
 	t        *testing.T
@@ -34,7 +35,11 @@ func newSignInFixture(t *testing.T) *signInFixture {
 }
 
 func (f *signInFixture) try(host, user, password string) (edge.Identity, error) {
-	return f.Authenticate(f.t.Context(), edge.Credentials{Method: "basic", Data: []byte(user + ":" + password), Host: host})
+	return f.Authenticate(f.t.Context(), edge.Credentials{
+		Method: "basic",
+		Data:   []byte(user + ":" + password),
+		Host:   host,
+	})
 }
 
 func (f *signInFixture) accept(host, user, password string) edge.Identity {

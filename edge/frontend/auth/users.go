@@ -32,8 +32,8 @@ type User struct {
 	edge.Access
 }
 
-// ParseUsers yields a result for each line of a password file. The name is empty for a comment, an empty line and a line
-// without a name. The error says why the user cannot log in, contains no hash, and starts with the line's number.
+// ParseUsers yields a result for each line of a password file. The name is empty for a comment, an empty line and a
+// line without a name. The error says why the user cannot log in, contains no hash, and starts with the line's number.
 func ParseUsers(text string) iter.Seq2[User, error] {
 	return func(yield func(User, error) bool) {
 		restrictions := map[string]string{}
@@ -86,7 +86,8 @@ func parseUser(line string, restrictions map[string]string) (u User, err error) 
 			u.Name, err, edge.CommandLine("wayside users remove", u.Name))
 	}
 	if !isSupported(u.Hash) {
-		return u, fmt.Errorf("the hash of user %.64q is not bcrypt, SHA-1, MD5-crypt or Mosquitto's $6$ or $7$: replace it with %s",
+		return u, fmt.Errorf(
+			"the hash of user %.64q is not bcrypt, SHA-1, MD5-crypt or Mosquitto's $6$ or $7$: replace it with %s",
 			u.Name, edge.CommandLine("wayside users passwd", u.Name))
 	}
 	return u, nil
@@ -138,7 +139,8 @@ func GeneratePassword() (password, hash string) {
 	salt := make([]byte, 12)
 	rand.Read(salt)
 	digest := sha512.Sum512(slices.Concat([]byte(password), salt))
-	return password, "$6$" + base64.StdEncoding.EncodeToString(salt) + "$" + base64.StdEncoding.EncodeToString(digest[:])
+	return password, "$6$" + base64.StdEncoding.EncodeToString(salt) + "$" +
+		base64.StdEncoding.EncodeToString(digest[:])
 }
 
 // HashPassword returns the bcrypt hash of a password that a person has chosen. It fails above 72 bytes, and can

@@ -9,7 +9,8 @@ import (
 
 func TestUnreadableRestrictionsDenyEverything(t *testing.T) {
 	for _, field := range []string{
-		`{"mqtt":["a/#"]`, `{"mqtt":[]}`, `{}`, `{"mqqt":["a"]}`, `{"mqtt":["a"],"future":1}`, `{"mqtt":["#/a"]}`, `{"topics":["a/b"]}`,
+		`{"mqtt":["a/#"]`, `{"mqtt":[]}`, `{}`, `{"mqqt":["a"]}`, `{"mqtt":["a"],"future":1}`, `{"mqtt":["#/a"]}`,
+		`{"topics":["a/b"]}`,
 		`{"admin":true,"mqtt":["a"]}`, `{"admin":true} x`, `mqtt=a`, `home/#`,
 	} {
 		p := New(Config{Htpasswd: static([]byte("a:{SHA}W6ph5Mm5Pz8GgiULbPgzG37mj9g=:" + field))})
@@ -69,7 +70,14 @@ func TestAccessFollowsThePasswordFile(t *testing.T) {
 
 func TestAnonymousLoopbackOnly(t *testing.T) {
 	p := New(Config{AnonymousRole: "local", AnonymousLoopbackOnly: true})
-	for host, want := range map[string]bool{"127.0.0.1": true, "::1": true, "::ffff:127.0.0.2": true, "192.0.2.1": false, "fe80::1%lo": false, "": false} {
+	for host, want := range map[string]bool{
+		"127.0.0.1":        true,
+		"::1":              true,
+		"::ffff:127.0.0.2": true,
+		"192.0.2.1":        false,
+		"fe80::1%lo":       false,
+		"":                 false,
+	} {
 		for _, method := range []string{"", "none", "unknown"} {
 			_, err := p.Authenticate(t.Context(), edge.Credentials{Method: method, Host: host})
 			if (err == nil) != want {
@@ -80,7 +88,8 @@ func TestAnonymousLoopbackOnly(t *testing.T) {
 			t.Errorf("the stored session of %s", host)
 		}
 	}
-	earlier, _ := New(Config{AnonymousRole: "local"}).Authenticate(t.Context(), edge.Credentials{Method: "none", Host: "192.0.2.1"})
+	earlier, _ := New(Config{AnonymousRole: "local"}).Authenticate(t.Context(),
+		edge.Credentials{Method: "none", Host: "192.0.2.1"})
 	if p.Valid(earlier) {
 		t.Error("the will of a remote client stays valid")
 	}

@@ -54,7 +54,8 @@ func TestRepeatedRefusalsAreCounted(t *testing.T) {
 	r := NewRegistry(time.Now)
 	for i := range 3 {
 		for _, user := range []string{"pump1", "pump2"} {
-			r.FrontEnd("pulsar").Refuse(Peer{Address: fmt.Sprint("10.0.0.1:", 1000+i)}, ReasonAuthentication, "", fmt.Sprintf("user %q at 10:0%d", user, i))
+			r.FrontEnd("pulsar").Refuse(Peer{Address: fmt.Sprint("10.0.0.1:", 1000+i)}, ReasonAuthentication, "",
+				fmt.Sprintf("user %q at 10:0%d", user, i))
 		}
 	}
 	list := r.Refusals("", MaxRefusals)
@@ -86,7 +87,9 @@ func TestNoisyDeviceEvictsOnlyItsOwnRefusals(t *testing.T) {
 
 func TestTokensAreNeverStored(t *testing.T) {
 	r := NewRegistry(time.Now)
-	for _, text := range []string{token, "Bearer " + token + " x", "id-" + token[:40], strings.Repeat("x", maxName-20) + token} {
+	for _, text := range []string{
+		token, "Bearer " + token + " x", "id-" + token[:40], strings.Repeat("x", maxName-20) + token,
+	} {
 		peer := Peer{Address: "10.0.0.1:1", Name: text, Library: text, Role: text}
 		r.FrontEnd("mqtt").Refuse(peer, ReasonAuthentication, text, text)
 		r.FrontEnd("mqtt").Add(peer, &fakeConn{topics: []string{text}}).Refuse(ReasonPermission, text, text)
@@ -98,7 +101,9 @@ func TestTokensAreNeverStored(t *testing.T) {
 }
 
 func TestCleanBoundsTextAndKeepsOrdinaryWords(t *testing.T) {
-	for _, text := range []string{strings.Repeat("ä", 500), strings.Repeat("eyJ ", 500), strings.Repeat("x", 500) + token, "a\xffb"} {
+	for _, text := range []string{
+		strings.Repeat("ä", 500), strings.Repeat("eyJ ", 500), strings.Repeat("x", 500) + token, "a\xffb",
+	} {
 		if got := Clean(text, 101); len(got) > 101+len("…") || !utf8.ValidString(got) {
 			t.Errorf("Clean(%.20q) = %q", text, got)
 		}
@@ -140,11 +145,14 @@ func TestOnlyConsumersWithoutProgressAreStuck(t *testing.T) {
 		consumer func() Consumer
 		want     string
 	}{
-		"idle":                  {func() Consumer { return Consumer{} }, ""},
-		"acknowledging":         {func() Consumer { return Consumer{Unacked: 5, Acks: next()} }, ""},
-		"slow reader":           {func() Consumer { return Consumer{Starved: true, Deliveries: next()} }, ""},
-		"receiving without ack": {func() Consumer { return Consumer{Unacked: 5, Deliveries: next()} }, "acknowledged nothing for 30s (5 unacknowledged)"},
-		"without permits":       {func() Consumer { return Consumer{Starved: true} }, "accepted no messages for 30s"},
+		"idle":          {func() Consumer { return Consumer{} }, ""},
+		"acknowledging": {func() Consumer { return Consumer{Unacked: 5, Acks: next()} }, ""},
+		"slow reader":   {func() Consumer { return Consumer{Starved: true, Deliveries: next()} }, ""},
+		"receiving without ack": {
+			func() Consumer { return Consumer{Unacked: 5, Deliveries: next()} },
+			"acknowledged nothing for 30s (5 unacknowledged)",
+		},
+		"without permits": {func() Consumer { return Consumer{Starved: true} }, "accepted no messages for 30s"},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			r := run(t)
@@ -195,7 +203,8 @@ func TestListExaminesOnlyItsPage(t *testing.T) {
 	}
 	page := r.List(Query{Protocol: "mqtt", From: 1, N: 2})
 	c := page.Clients[0]
-	if page.Total != 550 || len(page.Clients) != 2 || c.Topics[0] != "t/2/0" || !c.MoreTopics || len(c.Topics) != MaxTopics {
+	if page.Total != 550 || len(page.Clients) != 2 || c.Topics[0] != "t/2/0" || !c.MoreTopics ||
+		len(c.Topics) != MaxTopics {
 		t.Errorf("got %+v", page)
 	}
 	if slices.ContainsFunc(conns[5:], func(c fakeConn) bool { return c.listed > 0 }) {

@@ -60,7 +60,14 @@ func (f FrontEnd) Refuse(p Peer, reason Reason, topic, detail string) {
 
 func (f FrontEnd) record(p Peer, reason Reason, topic, detail string) *Refusal {
 	r := f.registry
-	refusal := &Refusal{Time: r.now(), Protocol: f.protocol, Peer: p, Topic: Clean(topic, maxTopic), Reason: reason, Detail: Clean(detail, maxDetail)}
+	refusal := &Refusal{
+		Time:     r.now(),
+		Protocol: f.protocol,
+		Peer:     p,
+		Topic:    Clean(topic, maxTopic),
+		Reason:   reason,
+		Detail:   Clean(detail, maxDetail),
+	}
 	r.refusals.add(*refusal, time.Since(r.started))
 	return refusal
 }

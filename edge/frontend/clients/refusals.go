@@ -63,7 +63,15 @@ type recordKey struct {
 // add records f, whose text must be clean. uptime is monotonic.
 func (r *recorder) add(f Refusal, uptime time.Duration) {
 	cause := crc32.ChecksumIEEE([]byte(withoutNumbers(f.Detail)))
-	key := recordKey{cause: cause, reason: f.Reason, protocol: f.Protocol, host: f.host(), name: f.Name, topic: f.Topic, role: f.Role}
+	key := recordKey{
+		cause:    cause,
+		reason:   f.Reason,
+		protocol: f.Protocol,
+		host:     f.host(),
+		name:     f.Name,
+		topic:    f.Topic,
+		role:     f.Role,
+	}
 	f.FirstTime = f.Time
 	f.Count = 1
 
@@ -167,7 +175,8 @@ func (r *Registry) Refusals(search string, n int) RefusalList {
 	r.refusals.mu.Unlock()
 	search = strings.ToLower(search)
 	for _, f := range slices.Backward(records) {
-		if len(list.Refusals) < n && (search == "" || f.matches(search, f.Protocol, f.Topic, string(f.Reason), f.Detail)) {
+		if len(list.Refusals) < n &&
+			(search == "" || f.matches(search, f.Protocol, f.Topic, string(f.Reason), f.Detail)) {
 			list.Refusals = append(list.Refusals, f.Refusal)
 		}
 	}

@@ -171,12 +171,16 @@ func (s *stuckCheck) explain() string {
 	waited := s.longest.Round(time.Second)
 	subject := "The subscriber"
 	if c.Subscription != "" {
-		subject = fmt.Sprintf("The consumer of subscription %q on %s", Clean(c.Subscription, maxName), Clean(c.Topic.String(), maxTopic))
+		subject = fmt.Sprintf("The consumer of subscription %q on %s",
+			Clean(c.Subscription, maxName), Clean(c.Topic.String(), maxTopic))
 	}
-	text := fmt.Sprintf("%s has accepted no messages for %v, although some are waiting. Check that the application still receives.", subject, waited)
+	text := fmt.Sprintf(
+		"%s has accepted no messages for %v, although some are waiting. Check that the application still receives.",
+		subject, waited)
 	if c.Unacked > 0 {
-		text = fmt.Sprintf("%s has acknowledged nothing for %v (%d unacknowledged). Check that the application processes "+
-			"and acknowledges its messages.", subject, waited, c.Unacked)
+		text = fmt.Sprintf(
+			"%s has acknowledged nothing for %v (%d unacknowledged). Check that the application processes "+
+				"and acknowledges its messages.", subject, waited, c.Unacked)
 	}
 	if s.stuck > 1 {
 		text += fmt.Sprintf(" In total, %d consumers of this client are stuck.", s.stuck)

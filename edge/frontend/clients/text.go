@@ -87,5 +87,6 @@ func (p *Peer) host() string {
 // matches reports whether p or one of others contains search, which is in lower case.
 func (p *Peer) matches(search string, others ...string) bool {
 	contains := func(text string) bool { return strings.Contains(strings.ToLower(text), search) }
-	return slices.ContainsFunc([]string{p.Address, p.Name, p.Library, p.Role}, contains) || slices.ContainsFunc(others, contains)
+	return slices.ContainsFunc([]string{p.Address, p.Name, p.Library, p.Role}, contains) ||
+		slices.ContainsFunc(others, contains)
 }

@@ -26,14 +26,22 @@ type bodyReader struct {
 
 func newBodyReader(o rest.Host) *bodyReader {
 	limiter := o.Broker.Memory()
-	return &bodyReader{memory: limiter, timeout: o.Timeout, stall: o.StallTimeout, maxCopied: limiter.Budget().HTTPCopiedBody}
+	return &bodyReader{
+		memory:    limiter,
+		timeout:   o.Timeout,
+		stall:     o.StallTimeout,
+		maxCopied: limiter.Budget().HTTPCopiedBody,
+	}
 }
 
 // read returns prefix followed by the body of r, whose declared length the caller has checked, and
 // a lease of cost(data) bytes of publish memory. The caller must release the lease.
-func (b *bodyReader) read(r *request, prefix []byte, cost func(data []byte) int64) (data []byte, lease memory.Lease, err error) {
+func (b *bodyReader) read(
+	r *request, prefix []byte, cost func(data []byte) int64,
+) (data []byte, lease memory.Lease, err error) {
 	if encoding := r.Header.Get("Content-Encoding"); encoding != "" && encoding != "identity" {
-		return nil, lease, rest.Errorf(http.StatusUnsupportedMediaType, "Content-Encoding %.20q is not supported: send the body unencoded", encoding)
+		return nil, lease, rest.Errorf(http.StatusUnsupportedMediaType,
+			"Content-Encoding %.20q is not supported: send the body unencoded", encoding)
 	}
 	u := &upload{bodies: b, request: r, began: time.Now()}
 	u.ctx, u.cancel = context.WithCancelCause(r.ctx)
@@ -43,7 +51,13 @@ func (b *bodyReader) read(r *request, prefix []byte, cost func(data []byte) int6
 	defer client.Close()
 	client.SetRole(rest.Role(r.Request))
 
-	body := memory.Body{From: u, Size: int(r.ContentLength), Headroom: len(prefix), Overhead: entryOverhead, Pause: u.pause}
+	body := memory.Body{
+		From:     u,
+		Size:     int(r.ContentLength),
+		Headroom: len(prefix),
+		Overhead: entryOverhead,
+		Pause:    u.pause,
+	}
 	if r.ContentLength < 0 {
 		// the extra byte reveals a longer body
 		body.Size = int(b.maxCopied) + 1
@@ -54,7 +68,8 @@ func (b *bodyReader) read(r *request, prefix []byte, cost func(data []byte) int6
 	}
 	if body.Unsized && len(data)-len(prefix) == body.Size {
 		lease.Release()
-		return nil, memory.Lease{}, rest.Errorf(http.StatusRequestEntityTooLarge, "A body without Content-Length may have at most %d bytes", b.maxCopied)
+		return nil, memory.Lease{}, rest.Errorf(http.StatusRequestEntityTooLarge,
+			"A body without Content-Length may have at most %d bytes", b.maxCopied)
 	}
 	if body.Unsized {
 		data = bytes.Clone(data) // drop the spare capacity, which the topic's cache would retain
@@ -71,7 +86,8 @@ func (b *bodyReader) read(r *request, prefix []byte, cost func(data []byte) int6
 	return data, lease, nil
 }
 
-var errBusy = rest.Errorf(http.StatusServiceUnavailable, "No memory became free for the body, and nothing was stored: retry later")
+var errBusy = rest.Errorf(http.StatusServiceUnavailable,
+	"No memory became free for the body, and nothing was stored: retry later")
 
 // upload is a body that is arriving.
 type upload struct {
@@ -116,11 +132,16 @@ func (u *upload) abort(cause error) {
 func (u *upload) explain(err error) error {
 	switch cause := context.Cause(u.ctx); {
 	case errors.Is(cause, memory.ErrEvicted):
-		return rest.Errorf(http.StatusRequestTimeout, "The body arrived too slowly while others needed its memory, and nothing was stored")
+		return rest.Errorf(http.StatusRequestTimeout,
+			"The body arrived too slowly while others needed its memory, and nothing was stored")
 	case cause != nil:
 		return errBusy
 	case errors.Is(err, os.ErrDeadlineExceeded):
 		return rest.Errorf(http.StatusRequestTimeout, "The body arrived too slowly, and nothing was stored")
 	}
-	return &rest.Error{Status: http.StatusBadRequest, Reason: "The body is incomplete, and nothing was stored", Cause: err}
+	return &rest.Error{
+		Status: http.StatusBadRequest,
+		Reason: "The body is incomplete, and nothing was stored",
+		Cause:  err,
+	}
 }

@@ -30,7 +30,11 @@ func TestUploadNeedsAMinimumRate(t *testing.T) {
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			b := &bodyReader{memory: memory.NewLimiter(32 << 20), timeout: time.Minute, stall: 5 * time.Second}
-			r := &request{Request: &http.Request{Body: io.NopCloser(c.rate), ContentLength: 15 * int64(c.rate)}, ctx: t.Context(), conn: http.NewResponseController(httptest.NewRecorder())}
+			r := &request{
+				Request: &http.Request{Body: io.NopCloser(c.rate), ContentLength: 15 * int64(c.rate)},
+				ctx:     t.Context(),
+				conn:    http.NewResponseController(httptest.NewRecorder()),
+			}
 			_, lease, err := b.read(r, nil, decodedBytes)
 			lease.Release()
 			if (err != nil) != c.aborted || (err != nil && rest.Status(err) != http.StatusRequestTimeout) {

@@ -250,7 +250,8 @@ func (s *Service) requestSchema(ctx context.Context, name edge.TopicName, req *j
 		stored, _, err := s.broker.Schemas().GetLive(ctx, name, int64(req.SchemaVersion))
 		return stored, err
 	}
-	value, err := parseSchema("valueSchema", cmp.Or(req.ValueSchema, `{"name":"String","type":"STRING","properties":{"__charset":"UTF-8"}}`))
+	value, err := parseSchema("valueSchema",
+		cmp.Or(req.ValueSchema, `{"name":"String","type":"STRING","properties":{"__charset":"UTF-8"}}`))
 	if err == nil && req.KeySchema != "" {
 		var key edge.Schema
 		key, err = parseSchema("keySchema", req.KeySchema)
@@ -272,11 +273,17 @@ func parseSchema(field, encoded string) (edge.Schema, error) {
 		Properties map[string]string
 	}
 	if err := json.Unmarshal([]byte(encoded), &info); err != nil {
-		return edge.Schema{}, badRequest(`%s must have the form {"type": TYPE, "schema": BASE64, "properties": {}}: %v`, field, err)
+		return edge.Schema{}, badRequest(`%s must have the form {"type": TYPE, "schema": BASE64, "properties": {}}: %v`,
+			field, err)
 	}
 	number, ok := edge.SchemaTypeNumber(info.Type)
 	if !ok {
 		return edge.Schema{}, badRequest("%s has the unknown type %.40q", field, info.Type)
 	}
-	return edge.Schema{Name: cmp.Or(info.Name, info.Type), Type: number, Data: info.Schema, Properties: info.Properties}, nil
+	return edge.Schema{
+		Name:       cmp.Or(info.Name, info.Type),
+		Type:       number,
+		Data:       info.Schema,
+		Properties: info.Properties,
+	}, nil
 }

@@ -48,7 +48,8 @@ func (s *Service) publishJSON(r *request) (any, error) {
 		return nil, err
 	}
 	if r.ContentLength > s.bodies.maxCopied {
-		return nil, rest.Errorf(http.StatusRequestEntityTooLarge, "Body is larger than %d bytes: send fewer messages, or use /publish", s.bodies.maxCopied)
+		return nil, rest.Errorf(http.StatusRequestEntityTooLarge,
+			"Body is larger than %d bytes: send fewer messages, or use /publish", s.bodies.maxCopied)
 	}
 	if err := s.broker.StorageFailure(); err != nil {
 		return nil, err
@@ -152,7 +153,11 @@ func (s *Service) awaitAll(ctx context.Context, outcomes []*outcome) ([]jsonResu
 		results[i] = jsonResult{MessageID: id, ErrorCode: codeStored}
 		if err != nil {
 			_, partition := o.topic.Partition() // Pulsar's messageId of a failed message
-			results[i] = jsonResult{MessageID: strconv.Itoa(partition), ErrorCode: codeFailed, ErrorMessage: rest.Reason(explain(err, o.topic))}
+			results[i] = jsonResult{
+				MessageID:    strconv.Itoa(partition),
+				ErrorCode:    codeFailed,
+				ErrorMessage: rest.Reason(explain(err, o.topic)),
+			}
 			errs = append(errs, err)
 		}
 	}

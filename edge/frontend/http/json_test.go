@@ -18,8 +18,10 @@ func TestRESTMessagesCarryTheirSchemaVersion(t *testing.T) {
 	r.post(restPath, `{"messages":[{"payload":"a"}]}`).expect(404, "create it")
 	r.configure("PUT", admintest.TopicPath, "")
 	r.configure("PUT", admintest.NamespacePath+"/schemaCompatibilityStrategy", `"ALWAYS_COMPATIBLE"`)
-	r.post(restPath, `{"messages":[{"payload":21.50,"key":"k","properties":{"a":1},"deliverAfterMs":5}]}`).expect(200, `:0:-1","errorCode":0,"schemaVersion":0}],"schemaVersion":0}`)
-	r.post(restPath, `{"valueSchema":"{\"type\":\"INT16\"}","messages":[{"payload":"258"}]}`).expect(200, `],"schemaVersion":1}`)
+	r.post(restPath, `{"messages":[{"payload":21.50,"key":"k","properties":{"a":1},"deliverAfterMs":5}]}`).expect(200,
+		`:0:-1","errorCode":0,"schemaVersion":0}],"schemaVersion":0}`)
+	r.post(restPath, `{"valueSchema":"{\"type\":\"INT16\"}","messages":[{"payload":"258"}]}`).expect(200,
+		`],"schemaVersion":1}`)
 	r.post(restPath, `{"schemaVersion":1,"messages":[{"payload":"-1"}]}`).expect(200, `],"schemaVersion":1}`)
 	got := r.stored("t", 3)
 	for i, want := range []string{"21.50", "\x01\x02", "\xff\xff"} {
@@ -28,7 +30,8 @@ func TestRESTMessagesCarryTheirSchemaVersion(t *testing.T) {
 		}
 	}
 	m := got[0]
-	if m.GetDeliverAtTime() != int64(m.GetPublishTime())+5 || m.GetPartitionKey() != "k" || m.Properties[0].GetValue() != "1" {
+	if m.GetDeliverAtTime() != int64(m.GetPublishTime())+5 || m.GetPartitionKey() != "k" ||
+		m.Properties[0].GetValue() != "1" {
 		t.Errorf("metadata = %v", m.MessageMetadata)
 	}
 }
@@ -51,7 +54,11 @@ func TestInvalidRESTRequestStoresNothing(t *testing.T) {
 		{`{"messages":[` + good + `{"payload":"","eventTime":"noon"}]}`, 400, "eventTime"},
 		{`{"messages":[` + good + `{"payload":"` + strings.Repeat("x", 101) + `"}]}`, 413, "limits.message_size"},
 		{`{"messages":[` + strings.Repeat(good, 1000) + `{}]}`, 413, "1000 messages"},
-		{`{"messages":[{"payload":"","properties":{` + strings.Repeat(`"a":1,`, 10_000) + `"a":1}}]}`, 413, "10000 properties"},
+		{
+			`{"messages":[{"payload":"","properties":{` + strings.Repeat(`"a":1,`, 10_000) + `"a":1}}]}`,
+			413,
+			"10000 properties",
+		},
 		{`{"valueSchema":"{\"type\":\"INT8\"}","messages":[` + good + `{"payload":"300"}]}`, 400, "8 bits"},
 		{`{"valueSchema":"{\"type\":\"DATE\"}","messages":[]}`, 422, "DATE"},
 		{`{"valueSchema":"{\"type\":\"X\"}","messages":[]}`, 400, "unknown type"},
@@ -65,10 +72,12 @@ func TestInvalidRESTRequestStoresNothing(t *testing.T) {
 func TestRESTReportsEachMessageOfAPartialFailure(t *testing.T) {
 	r := newRig(t)
 	r.configure("PUT", admintest.TopicPath, "")
-	r.configure("POST", admintest.TopicPath+"/delayedDelivery", `{"active":true,"tickTime":1000,"maxDeliveryDelayInMillis":10}`)
+	r.configure("POST", admintest.TopicPath+"/delayedDelivery",
+		`{"active":true,"tickTime":1000,"maxDeliveryDelayInMillis":10}`)
 	const late = `{"payload":"b","deliverAfterMs":11}`
 	r.post(restPath, `{"messages":[`+late+`]}`).expect(400, "delivery delay")
-	r.post(restPath, `{"messages":[{"payload":"a"},`+late+`]}`).expect(200, `milliseconds","messageId":"-1","errorCode":2`)
+	r.post(restPath, `{"messages":[{"payload":"a"},`+late+`]}`).expect(200,
+		`milliseconds","messageId":"-1","errorCode":2`)
 	r.stored("t", 1)
 	if n := r.metric("wayside_http_publish_failures_total"); n != 2 {
 		t.Errorf("wayside_http_publish_failures_total = %d, want 2", n)
@@ -79,8 +88,11 @@ func TestRESTRoutesByKeyAndDeduplicatesByName(t *testing.T) {
 	r := newRig(t, func(_ *admin.Options, bo *broker.Options) { bo.Deduplication = true })
 	r.configure("PUT", admintest.TopicPath+"/partitions", "3")
 	for range 2 {
-		r.post(restPath, `{"producerName":"b","messages":[{"payload":"","key":"a","sequenceId":1},{"payload":"","sequenceId":2}]}`).expect(200, "")
-		r.post(restPath+"/partitions/0", `{"producerName":"b","messages":[{"payload":"","key":"a","sequenceId":0}]}`).expect(200, `:0","errorCode":0`)
+		r.post(restPath,
+			`{"producerName":"b","messages":[{"payload":"","key":"a","sequenceId":1},{"payload":"","sequenceId":2}]}`).
+			expect(200, "")
+		r.post(restPath+"/partitions/0", `{"producerName":"b","messages":[{"payload":"","key":"a","sequenceId":0}]}`).
+			expect(200, `:0","errorCode":0`)
 	}
 	r.post(restPath+"/partitions/3", `{"messages":[]}`).expect(404, "")
 	r.stored("t-partition-0", 2)

@@ -161,7 +161,11 @@ func (r *rig) stored(name string, n int) (all []storedMessage) {
 	if n == 0 {
 		return nil
 	}
-	_, receiver := admintest.Subscribe(r.t, topic, edge.SubscribeOptions{Name: "stored", Durable: true, Initial: edge.InitialEarliest}, n)
+	_, receiver := admintest.Subscribe(r.t, topic, edge.SubscribeOptions{
+		Name:    "stored",
+		Durable: true,
+		Initial: edge.InitialEarliest,
+	}, n)
 	for _, d := range receiver.Deliveries {
 		data := d.Entry.Data
 		if _, err := wire.ParseMessage(data); err != nil {

@@ -47,7 +47,9 @@ func (p *producer) Closed(reason error) { p.closeReason.Store(&reason) }
 
 // addProducer adds a producer to a topic that is not partitioned, or to a partition. name is "" for
 // messages without sequence IDs, and schema may be nil. The caller must call close.
-func (s *Service) addProducer(ctx context.Context, r *request, to edge.TopicName, name string, schema *edge.Schema) (*producer, error) {
+func (s *Service) addProducer(
+	ctx context.Context, r *request, to edge.TopicName, name string, schema *edge.Schema,
+) (*producer, error) {
 	if err := s.broker.StorageFailure(); err != nil {
 		return nil, err
 	}
@@ -142,11 +144,13 @@ func route(name edge.TopicName, partitions int, key *string, producerName string
 func (s *Service) checkSize(name edge.TopicName, metadata, payload int64) error {
 	limit := int64(s.opts.MaxMessageSize)
 	if payload > limit || metadata+payload > limit+maxMetadata {
-		return rest.Errorf(http.StatusRequestEntityTooLarge, "The message is larger than limits.message_size, which is %d bytes", limit)
+		return rest.Errorf(http.StatusRequestEntityTooLarge,
+			"The message is larger than limits.message_size, which is %d bytes", limit)
 	}
 	policy := s.broker.Catalog().Effective(name).MessageSize
 	if policy != nil && *policy > 0 && metadata+payload > *policy {
-		return rest.Errorf(http.StatusRequestEntityTooLarge, "The message is larger than the maximum of %s, which is %d bytes including metadata",
+		return rest.Errorf(http.StatusRequestEntityTooLarge,
+			"The message is larger than the maximum of %s, which is %d bytes including metadata",
 			name, *policy)
 	}
 	return nil

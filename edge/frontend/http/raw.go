@@ -73,7 +73,8 @@ func (s *Service) publishRaw(r *request) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := s.checkSize(r.topic, int64(len(header)), int64(len(entry)-len(header))); err != nil { // the length may have been unknown
+	if err := s.checkSize(r.topic, int64(len(header)), int64(len(entry)-len(header))); err != nil {
+		// the length may have been unknown
 		lease.Release()
 		return nil, err
 	}
@@ -96,7 +97,8 @@ func (s *Service) mqttHint(r *request) string {
 	if !l.On || s.broker.Catalog().HasNamespace(r.topic.NamespaceName()) {
 		return ""
 	}
-	return fmt.Sprintf("to publish to the MQTT topic %s/%s, use /publish/%s?key=%[1]s/%[2]s", r.topic.NamespaceName(), r.topic.Local,
+	return fmt.Sprintf("to publish to the MQTT topic %s/%s, use /publish/%s?key=%[1]s/%[2]s",
+		r.topic.NamespaceName(), r.topic.Local,
 		strings.TrimPrefix(l.Default.NamespaceName()+"/"+l.Default.Local, "public/default/"))
 }
 
@@ -150,8 +152,9 @@ func parseQuery(raw string) (meta *pulsarpb.MessageMetadata, producerName string
 				err = badRequest("Parameter producer must have 1 to %d bytes", maxProducerName)
 			}
 		default:
-			err = badRequest("Parameter %.64q is unknown: use key, property=NAME=VALUE, event_time, producer or sequence, "+
-				"and send the message as the body", name)
+			err = badRequest(
+				"Parameter %.64q is unknown: use key, property=NAME=VALUE, event_time, producer or sequence, "+
+					"and send the message as the body", name)
 		}
 		if err != nil {
 			return nil, "", err

@@ -20,11 +20,13 @@ import (
 func TestBodyAndParametersAreStored(t *testing.T) {
 	r := newRig(t)
 	large := strings.Repeat("\x00\xff", 50_000)
-	r.post("/publish/t?key=a%20b&property=unit=C&property=formula=a%3Db&event_time=5", "21.5").expect(200, `{"topic":"persistent://public/default/t","messageId":"`)
+	r.post("/publish/t?key=a%20b&property=unit=C&property=formula=a%3Db&event_time=5", "21.5").expect(200,
+		`{"topic":"persistent://public/default/t","messageId":"`)
 	r.post("/publish/t", "").expect(200, ":1:-1")
 	r.post("/publish/t", large).expect(200, ":2:-1")
 	for _, body := range []string{"small", large[:4096], large} {
-		r.begin(r.data, "POST", "/publish/t", -1).send(fmt.Sprintf("%x\r\n%s\r\n0\r\n\r\n", len(body), body)).expect(200, "")
+		r.begin(r.data, "POST", "/publish/t", -1).send(fmt.Sprintf("%x\r\n%s\r\n0\r\n\r\n", len(body),
+			body)).expect(200, "")
 	}
 	got := r.stored("t", 6)
 	for i, want := range []string{"21.5", "", large, "small", large[:4096], large} {
@@ -33,7 +35,8 @@ func TestBodyAndParametersAreStored(t *testing.T) {
 		}
 	}
 	m := got[0]
-	if m.GetPartitionKey() != "a b" || m.GetEventTime() != 5 || len(m.Properties) != 2 || m.Properties[1].GetValue() != "a=b" || m.GetPublishTime() == 0 {
+	if m.GetPartitionKey() != "a b" || m.GetEventTime() != 5 || len(m.Properties) != 2 ||
+		m.Properties[1].GetValue() != "a=b" || m.GetPublishTime() == 0 {
 		t.Errorf("metadata = %v", m.MessageMetadata)
 	}
 	if n := r.metric("wayside_http_messages_total"); n != 6 {
@@ -45,16 +48,22 @@ func TestBodyAndParametersAreStored(t *testing.T) {
 func TestEveryFormOfTopicNameWorksOnBothListeners(t *testing.T) {
 	r := newRig(t)
 	for _, address := range []string{r.admin, r.data} {
-		for _, name := range []string{"t", "t/", "public/default/t", "persistent/public/default/t", "persistent://public/default/t", "persistent:%2F%2Fpublic%2Fdefault%2Ft"} {
+		for _, name := range []string{
+			"t", "t/", "public/default/t", "persistent/public/default/t", "persistent://public/default/t",
+			"persistent:%2F%2Fpublic%2Fdefault%2Ft",
+		} {
 			r.begin(address, "POST", "/publish/"+name, 0).expect(200, `"persistent://public/default/t"`)
 		}
-		r.begin(address, "POST", "/publish/non-persistent://public/default/t", 0).expect(200, `"non-persistent://public/default/t"`)
+		r.begin(address, "POST", "/publish/non-persistent://public/default/t", 0).expect(200,
+			`"non-persistent://public/default/t"`)
 	}
 }
 
 func TestDataListenerServesNothingElse(t *testing.T) {
 	r := newRig(t)
-	for _, path := range []string{"/", "/metrics", "/healthz", "/admin/v2/clusters", "/lookup/v2/topic/persistent/public/default/t"} {
+	for _, path := range []string{
+		"/", "/metrics", "/healthz", "/admin/v2/clusters", "/lookup/v2/topic/persistent/public/default/t",
+	} {
 		r.begin(r.data, "GET", path, 0).expect(404, "")
 	}
 	r.begin(r.data, "GET", "/publish/t", 0).expect(405, "")
@@ -79,7 +88,8 @@ func TestRefusalsPrecedeTheBody(t *testing.T) {
 	r.begin(r.admin, "POST", admintest.TopicPath+"-ended/terminate", 0, root).expect(200, "")
 	r.configure("PUT", admintest.TopicPath+"-full/subscription/s", "", root)
 	r.post("/publish/t-full", strings.Repeat("x", 500), root).expect(200, "")
-	r.configure("POST", admintest.TopicPath+"-full/backlogQuota", `{"limitSize":100,"policy":"producer_request_hold"}`, root)
+	r.configure("POST", admintest.TopicPath+"-full/backlogQuota",
+		`{"limitSize":100,"policy":"producer_request_hold"}`, root)
 
 	for _, c := range []struct {
 		path, header string
@@ -234,7 +244,9 @@ func TestStalledBodiesDoNotDelaySmallMessages(t *testing.T) {
 		r.begin(r.data, "POST", "/publish/t", size)
 		r.begin(r.data, "POST", "/publish/t", size).send(strings.Repeat("x", 5000))
 	}
-	r.await("the stalled requests", func() bool { return r.metric("wayside_http_connections") == 20 && r.publishMemory() > 0 })
+	r.await("the stalled requests", func() bool {
+		return r.metric("wayside_http_connections") == 20 && r.publishMemory() > 0
+	})
 	r.post("/publish/t", "small").expect(200, "")
 	if used := r.publishMemory(); used >= 2*size {
 		t.Errorf("the stalled bodies of one host hold %d bytes", used)
@@ -262,7 +274,8 @@ func TestTruncatedOrEndlessBodyIsNotStored(t *testing.T) {
 		c.expect(400, "incomplete")
 	}
 	for size, reason := range map[int]string{10_001: "limits.message_size", 512<<10 + 1: "without Content-Length"} {
-		r.begin(r.data, "POST", "/publish/t", -1).send(fmt.Sprintf("%x\r\n%s\r\n0\r\n\r\n", size, strings.Repeat("x", size))).expect(413, reason)
+		r.begin(r.data, "POST", "/publish/t", -1).send(fmt.Sprintf("%x\r\n%s\r\n0\r\n\r\n", size,
+			strings.Repeat("x", size))).expect(413, reason)
 	}
 	r.stored("t", 0)
 }
@@ -281,7 +294,8 @@ func TestQuotaThatFillsDuringARequestIsReported(t *testing.T) {
 func TestMessageThatTimesOutBehindAPublishRateIsDropped(t *testing.T) {
 	r := newRig(t)
 	r.configure("PUT", admintest.TopicPath, "")
-	r.configure("POST", admintest.TopicPath+"/publishRate", `{"publishThrottlingRateInMsg":-1,"publishThrottlingRateInByte":1}`)
+	r.configure("POST", admintest.TopicPath+"/publishRate",
+		`{"publishThrottlingRateInMsg":-1,"publishThrottlingRateInByte":1}`)
 	r.post("/publish/t", strings.Repeat("x", 1000)).expect(200, "") // uses up the next 1000 seconds
 
 	o := r.Options
@@ -300,11 +314,13 @@ func TestMessageThatTimesOutBehindAPublishRateIsDropped(t *testing.T) {
 func TestPublishRateRefusesRequestsOnceItsQueueIsFull(t *testing.T) {
 	r := newRig(t, func(_ *admin.Options, bo *broker.Options) { bo.Memory = memory.NewLimiter(16 << 20) })
 	r.configure("PUT", admintest.TopicPath, "")
-	r.configure("POST", admintest.TopicPath+"/publishRate", `{"publishThrottlingRateInMsg":-1,"publishThrottlingRateInByte":1}`)
+	r.configure("POST", admintest.TopicPath+"/publishRate",
+		`{"publishThrottlingRateInMsg":-1,"publishThrottlingRateInByte":1}`)
 	r.post("/publish/t", strings.Repeat("x", 1000)).expect(200, "") // uses up the next 1000 seconds
 
 	// The queue may use a quarter of the publish memory.
-	probe, err := admintest.OpenTopic(t, r.Server, "t").AddProducer(t.Context(), edge.ProducerOptions{}, ignoreEvents{}, inproc.Peer{})
+	probe, err := admintest.OpenTopic(t, r.Server, "t").AddProducer(t.Context(), edge.ProducerOptions{},
+		ignoreEvents{}, inproc.Peer{})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -332,7 +348,8 @@ func TestChunkedBodyKeepsOnlyTheMemoryOfItsSize(t *testing.T) {
 	r.post("/publish/t", "").expect(200, "")
 	r.await("memory to be released", func() bool { return r.publishMemory() == 0 })
 	r.store.Hold()
-	c := r.begin(r.data, "POST", "/publish/t", -1).send(fmt.Sprintf("%x\r\n%s\r\n0\r\n\r\n", 5000, strings.Repeat("x", 5000)))
+	c := r.begin(r.data, "POST", "/publish/t", -1).send(fmt.Sprintf("%x\r\n%s\r\n0\r\n\r\n", 5000,
+		strings.Repeat("x", 5000)))
 	func() {
 		defer r.store.Release()
 		r.await("a small lease", func() bool { used := r.publishMemory(); return used > 5000 && used < 10_000 })

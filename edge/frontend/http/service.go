@@ -119,7 +119,8 @@ func explain(err error, name edge.TopicName) error {
 	reason := err.Error()
 	switch {
 	case errors.Is(err, edge.ErrQuotaHold), errors.Is(err, edge.ErrQuotaFail):
-		reason = "The message was not stored, because the backlog quota of " + name.String() + " is exceeded: retry later"
+		reason = "The message was not stored, because the backlog quota of " + name.String() +
+			" is exceeded: retry later"
 	case errors.Is(err, edge.ErrInvalidTopicName):
 		reason += "; to publish to an MQTT topic, use /publish/mqtt?key=NAME"
 	case errors.Is(err, edge.ErrNotAllowed):

@@ -29,7 +29,10 @@ type Component struct {
 
 // NewComponent returns the component with its default configuration, in which Kafka is off.
 func NewComponent() *Component {
-	return &Component{opts: DefaultOptions(), groups: component.Subscriptions{Prefix: api.SubscriptionPrefix, Owns: topic.HasBookmark}}
+	return &Component{
+		opts:   DefaultOptions(),
+		groups: component.Subscriptions{Prefix: api.SubscriptionPrefix, Owns: topic.HasBookmark},
+	}
 }
 
 func (c *Component) Name() string  { return "kafka" }
@@ -166,12 +169,15 @@ func (c *Component) Effects(e *component.Edit, next component.Component) error {
 	on := next.(*Component).enabled()
 	o := &next.(*Component).opts
 	e.Note("listen.kafka", !on && all > suspended,
-		"Kafka is off: its groups keep their offsets and backlog in %s, and collect nothing new", units.Count(all-suspended, "subscription"))
-	e.Note("listen.kafka", on && suspended > 0, "Kafka groups get their backlog, and then those later messages that are still stored")
+		"Kafka is off: its groups keep their offsets and backlog in %s, and collect nothing new",
+		units.Count(all-suspended, "subscription"))
+	e.Note("listen.kafka", on && suspended > 0,
+		"Kafka groups get their backlog, and then those later messages that are still stored")
 	e.Note("kafka.namespace", on && all > 0, "Kafka clients now name the topics of %s; on the former topics, "+
 		"groups keep their offsets and backlog, and collect nothing new until they commit there", o.Namespace)
 	e.Note("kafka.group_expiry", on && all > 0 && o.GroupExpiry > 0,
-		"Kafka groups lose their offsets on the topics that they have not read for %s", units.FormatDuration(o.GroupExpiry))
+		"Kafka groups lose their offsets on the topics that they have not read for %s",
+		units.FormatDuration(o.GroupExpiry))
 	return nil
 }
 
@@ -202,7 +208,9 @@ func (c *Component) Metrics() any {
 // statusProblems returns the problems that st shows. A group without members is usual between
 // two runs of its consumer, so it is a warning only while others report a lack of space.
 func statusProblems(st *api.Status, others edge.Problems) (problems edge.Problems) {
-	idle := slices.DeleteFunc(slices.Clone(st.Groups), func(g api.Group) bool { return len(g.Members) > 0 || g.Lag() == 0 })
+	idle := slices.DeleteFunc(slices.Clone(st.Groups), func(g api.Group) bool {
+		return len(g.Members) > 0 || g.Lag() == 0
+	})
 	if len(idle) > 0 {
 		g := slices.MaxFunc(idle, func(a, b api.Group) int { return cmp.Compare(a.Lag(), b.Lag()) })
 		severity := edge.SeverityInfo

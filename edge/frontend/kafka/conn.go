@@ -92,7 +92,13 @@ func newConn(s *Server, nc *listener.Conn) *conn {
 	address := nc.RemoteAddr().String()
 	holder := nc.Client()
 	c.client = client{
-		srv: s, nc: nc, log: s.log.With("peer", address), address: address, host: nc.Host(), holder: holder, cancel: c.cancel,
+		srv:     s,
+		nc:      nc,
+		log:     s.log.With("peer", address),
+		address: address,
+		host:    nc.Host(),
+		holder:  holder,
+		cancel:  c.cancel,
 	}
 	c.login = login{client: &c.client}
 	c.in = connReader{
@@ -178,7 +184,8 @@ func (c *conn) respond(x *exchange) {
 // recoverPanic must be deferred by both goroutines. It logs a panic and closes only this connection.
 func (c *conn) recoverPanic() {
 	if p := recover(); p != nil {
-		c.client.log.Error("panic in the Kafka front end; connection closed", "panic", fmt.Sprint(p), "stack", string(debug.Stack()))
+		c.client.log.Error("panic in the Kafka front end; connection closed",
+			"panic", fmt.Sprint(p), "stack", string(debug.Stack()))
 		c.cancel(errPanic)
 	}
 }

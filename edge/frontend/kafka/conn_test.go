@@ -22,7 +22,8 @@ import (
 func (f *fixture) expectRefusal(reason clients.Reason, detail string) {
 	f.t.Helper()
 	f.eventually(fmt.Sprintf("a refusal for %s says %q", reason, detail), func() bool {
-		return slices.ContainsFunc(f.clients.Refusals(detail, clients.MaxRefusals).Refusals, func(r clients.Refusal) bool { return r.Reason == reason })
+		return slices.ContainsFunc(f.clients.Refusals(detail, clients.MaxRefusals).Refusals,
+			func(r clients.Refusal) bool { return r.Reason == reason })
 	})
 }
 
@@ -33,7 +34,9 @@ func (f *fixture) leased(pool memory.Pool) int64 {
 
 func (f *fixture) expectNoLeases() {
 	f.t.Helper()
-	f.eventually("all leases are released", func() bool { return f.leased(memory.PoolPublish) == 0 && f.leased(memory.PoolRead) == 0 })
+	f.eventually("all leases are released", func() bool {
+		return f.leased(memory.PoolPublish) == 0 && f.leased(memory.PoolRead) == 0
+	})
 }
 
 // replaceHandler changes how a kind of request is served. There must be no connections.
@@ -53,7 +56,14 @@ func (c *testClient) ping() {
 func oneRecord(acks int16) *kmsg.ProduceRequest {
 	r := kmsg.Record{Value: []byte("v")}
 	r.Length = int32(len(r.AppendTo(nil)) - 1)
-	b := kmsg.RecordBatch{Magic: 2, ProducerID: -1, ProducerEpoch: -1, FirstSequence: -1, NumRecords: 1, Records: r.AppendTo(nil)}
+	b := kmsg.RecordBatch{
+		Magic:         2,
+		ProducerID:    -1,
+		ProducerEpoch: -1,
+		FirstSequence: -1,
+		NumRecords:    1,
+		Records:       r.AppendTo(nil),
+	}
 	b.Length = int32(len(b.AppendTo(nil)) - 12)
 	b.CRC = int32(crc32.Checksum(b.AppendTo(nil)[21:], crc32.MakeTable(crc32.Castagnoli)))
 	return &kmsg.ProduceRequest{Version: 9, Acks: acks, Topics: []kmsg.ProduceRequestTopic{
@@ -140,7 +150,9 @@ func TestBlockedHandlerHoldsNoLeaseAndEndsWithItsConnection(t *testing.T) {
 		t.Errorf("the request has leased %d bytes and is charged %d", leased, charged)
 	}
 	c.Close()
-	f.eventually("the connection has ended", func() bool { return f.server.Status().Connections == 0 && objects.Used() == idle })
+	f.eventually("the connection has ended", func() bool {
+		return f.server.Status().Connections == 0 && objects.Used() == idle
+	})
 
 	f.dial().send(metadataFor(false))
 	<-blocked
@@ -150,7 +162,9 @@ func TestBlockedHandlerHoldsNoLeaseAndEndsWithItsConnection(t *testing.T) {
 func TestPanicClosesOnlyItsConnection(t *testing.T) {
 	t.Parallel()
 	f := serve(t)
-	f.replaceHandler(kmsg.Heartbeat, handle(func(context.Context, *client, *kmsg.HeartbeatRequest) kmsg.Response { panic("in the responder") }))
+	f.replaceHandler(kmsg.Heartbeat, handle(func(context.Context, *client, *kmsg.HeartbeatRequest) kmsg.Response {
+		panic("in the responder")
+	}))
 	f.replaceHandler(kmsg.Produce, handler{read: func(*conn, *exchange) error { panic("in the reader") }})
 	other := f.dial()
 	for _, req := range []kmsg.Request{&kmsg.HeartbeatRequest{}, oneRecord(1)} {
@@ -281,10 +295,15 @@ func TestClientsAreListedAndCanBeDisconnected(t *testing.T) {
 	f := serve(t)
 	name := f.createTopic("t", 2)
 	c := f.dial()
-	call[*kmsg.ApiVersionsResponse](c, &kmsg.ApiVersionsRequest{Version: 3, ClientSoftwareName: "lib", ClientSoftwareVersion: "1.2"})
+	call[*kmsg.ApiVersionsResponse](c, &kmsg.ApiVersionsRequest{
+		Version:               3,
+		ClientSoftwareName:    "lib",
+		ClientSoftwareVersion: "1.2",
+	})
 	call[*kmsg.ProduceResponse](c, oneRecord(1))
 	got := f.clients.List(clients.Query{N: 1}).Clients[0]
-	if got.Name != "test" || got.Library != "lib 1.2" || got.Address != c.LocalAddr().String() || !slices.Equal(got.Topics, []string{name.String()}) {
+	if got.Name != "test" || got.Library != "lib 1.2" || got.Address != c.LocalAddr().String() ||
+		!slices.Equal(got.Topics, []string{name.String()}) {
 		t.Errorf("got %+v", got)
 	}
 	if !slices.Equal(got.Published, got.Topics) || len(got.Subscribed) > 0 {

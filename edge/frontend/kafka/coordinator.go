@@ -88,7 +88,13 @@ func validGroupName(name string) bool {
 // newCoordinator returns a running coordinator, which the caller must close.
 func newCoordinator(s *Server) *coordinator {
 	ctx, cancel := context.WithCancel(context.Background())
-	co := &coordinator{srv: s, loaded: make(chan struct{}), cancel: cancel, groups: map[string]*consumerGroup{}, quota: memory.NewQuota(maxGroups)}
+	co := &coordinator{
+		srv:    s,
+		loaded: make(chan struct{}),
+		cancel: cancel,
+		groups: map[string]*consumerGroup{},
+		quota:  memory.NewQuota(maxGroups),
+	}
 	co.wg.Go(func() { co.run(ctx) })
 	return co
 }
@@ -178,7 +184,8 @@ func (co *coordinator) makeRoomLocked(owner *memory.Owner) error {
 			}
 		}
 	}
-	err := co.srv.broker.Pressure().CheckQuota(co.quota, owner, 1, "Kafka consumer groups", "delete unused ones or lower kafka.group_expiry")
+	err := co.srv.broker.Pressure().CheckQuota(co.quota, owner, 1, "Kafka consumer groups",
+		"delete unused ones or lower kafka.group_expiry")
 	return fmt.Errorf("%w: %w", errTooManyGroups, err)
 }
 
@@ -248,13 +255,16 @@ func (co *coordinator) topics(g *consumerGroup) []edge.TopicName {
 	slices.SortFunc(names, func(a, b edge.TopicName) int {
 		aBase, aIndex := a.Partition()
 		bBase, bIndex := b.Partition()
-		return cmp.Or(cmp.Compare(a.Tenant, b.Tenant), cmp.Compare(a.Namespace, b.Namespace), cmp.Compare(aBase.Local, bBase.Local), aIndex-bIndex)
+		return cmp.Or(cmp.Compare(a.Tenant, b.Tenant), cmp.Compare(a.Namespace, b.Namespace),
+			cmp.Compare(aBase.Local, bBase.Local), aIndex-bIndex)
 	})
 	return names
 }
 
 // withSubscriptions calls broker.Broker.WithTopic for the subscriptions of an existing topic.
-func (co *coordinator) withSubscriptions(ctx context.Context, name edge.TopicName, f func(*topic.SubscriptionSet) error) error {
+func (co *coordinator) withSubscriptions(
+	ctx context.Context, name edge.TopicName, f func(*topic.SubscriptionSet) error,
+) error {
 	return co.srv.broker.WithTopic(ctx, name, false, func(t *topic.Topic) error { return f(t.Subscriptions()) })
 }
 
@@ -275,7 +285,9 @@ func (co *coordinator) delete(ctx context.Context, g *consumerGroup, v groupView
 	}
 	isRelated := func(sub *group.Group) bool { return !slices.Contains(unrelated, sub) }
 	co.update(g, func(time.Time) {
-		hasMembers := slices.ContainsFunc(g.members, func(sub *group.Group) bool { return isRelated(sub) && sub.State() != group.Empty })
+		hasMembers := slices.ContainsFunc(g.members, func(sub *group.Group) bool {
+			return isRelated(sub) && sub.State() != group.Empty
+		})
 		g.deleting = !hasMembers
 		if !g.deleting {
 			err = errGroupInUse
@@ -305,7 +317,9 @@ func (co *coordinator) delete(ctx context.Context, g *consumerGroup, v groupView
 
 // deleteOffset deletes a group's subscription on one topic, and returns the unread messages that it held. It
 // blocks on the store. g.storeMu is held.
-func (co *coordinator) deleteOffset(ctx context.Context, g *consumerGroup, name edge.TopicName) (released int64, err error) {
+func (co *coordinator) deleteOffset(
+	ctx context.Context, g *consumerGroup, name edge.TopicName,
+) (released int64, err error) {
 	err = co.withSubscriptions(ctx, name, func(subs *topic.SubscriptionSet) error {
 		released = subs.BacklogMessages(ctx, g.subscription())
 		return subs.Delete(ctx, g.subscription(), false)
@@ -352,7 +366,12 @@ func (co *coordinator) status() []api.Group {
 				o, ok := g.offsets[name]
 				if end, exists := ends[name]; ok && exists {
 					topic, partition := co.srv.kafkaName(name)
-					d.Offsets = append(d.Offsets, api.Offset{Topic: topic, Partition: partition, Offset: o.offset, Lag: max(0, end-max(0, o.offset))})
+					d.Offsets = append(d.Offsets, api.Offset{
+						Topic:     topic,
+						Partition: partition,
+						Offset:    o.offset,
+						Lag:       max(0, end-max(0, o.offset)),
+					})
 				}
 			}
 			if expiry := co.srv.opts.GroupExpiry; expiry > 0 && g.members.Vacant() {

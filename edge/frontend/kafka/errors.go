@@ -84,7 +84,8 @@ func codeOf(err error) errorCode {
 		return errNotLeaderOrFollower
 	case is(context.DeadlineExceeded):
 		return errRequestTimedOut
-	case is(edge.ErrQuotaFail, edge.ErrLimit, edge.ErrNotAllowed, edge.ErrTerminated, edge.ErrFenced, edge.ErrProducerBusy,
+	case is(edge.ErrQuotaFail, edge.ErrLimit, edge.ErrNotAllowed, edge.ErrTerminated, edge.ErrFenced,
+		edge.ErrProducerBusy,
 		edge.ErrIncompatibleSchema, edge.ErrTopicInUse, edge.ErrUnforwardedBacklog):
 		return errPolicyViolation
 	case is(edge.ErrBadRequest):

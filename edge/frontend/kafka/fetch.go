@@ -107,7 +107,9 @@ func newFetch(c *client, req *kmsg.FetchRequest) *fetch {
 		f.partitions = slices.Grow(f.partitions, len(t.Partitions))
 		for _, p := range t.Partitions {
 			f.partitions = append(f.partitions, fetchPartition{
-				partitionID: partitionID{t.Topic, p.Partition}, offset: p.FetchOffset, maxBytes: int(p.PartitionMaxBytes),
+				partitionID: partitionID{t.Topic, p.Partition},
+				offset:      p.FetchOffset,
+				maxBytes:    int(p.PartitionMaxBytes),
 			})
 		}
 	}
@@ -158,8 +160,9 @@ func (f *fetch) poll(ctx context.Context) bool {
 // update sets the bounds or the error code of p. It opens the topic, again if that was unloaded.
 func (f *fetch) update(ctx context.Context, p *fetchPartition) {
 	if f.version < minFetchVersion {
-		f.client.refuse("consume", p.topic, fmt.Errorf("%w: Fetch version %d is not supported; configure the client for Kafka 0.11 or later",
-			edge.ErrBadRequest, f.version))
+		f.client.refuse("consume", p.topic,
+			fmt.Errorf("%w: Fetch version %d is not supported; configure the client for Kafka 0.11 or later",
+				edge.ErrBadRequest, f.version))
 		p.code = errUnsupportedVersion
 		return
 	}
@@ -193,7 +196,9 @@ func (p *fetchPartition) hasRecords() bool {
 
 // watch opens a partition that the client may consume and watches its index, which the caller must
 // undo. It returns nil after an error.
-func (c *client) watch(ctx context.Context, id partitionID, wake chan<- struct{}) (watched *topic.Topic, code errorCode) {
+func (c *client) watch(
+	ctx context.Context, id partitionID, wake chan<- struct{},
+) (watched *topic.Topic, code errorCode) {
 	name, code := c.resolve(id.topic, id.partition)
 	if code != errNone {
 		return nil, code
@@ -269,7 +274,8 @@ func (f *fetch) convert(ctx context.Context, order []*fetchPartition, limit int,
 	complete = true
 	for i, p := range order {
 		var err error
-		p.converted, err = f.client.srv.fetcher.convert(ctx, p.index, uint64(p.offset), p.bounds.Readable, min(room, p.maxBytes), whole)
+		p.converted, err = f.client.srv.fetcher.convert(ctx, p.index, uint64(p.offset), p.bounds.Readable,
+			min(room, p.maxBytes), whole)
 		if err != nil {
 			p.code = f.client.readFailed(p.topic, err)
 			continue
@@ -312,7 +318,8 @@ func (f *fetch) readOrder() (order []*fetchPartition) {
 		}
 	}
 	slices.SortFunc(order, func(a, b *fetchPartition) int { return a.compare(b.partitionID) })
-	next := max(slices.IndexFunc(order, func(p *fetchPartition) bool { return p.compare(f.client.firstFetched) > 0 }), 0)
+	next := max(slices.IndexFunc(order, func(p *fetchPartition) bool { return p.compare(f.client.firstFetched) > 0 }),
+		0)
 	return slices.Concat(order[next:], order[:next])
 }
 

@@ -37,7 +37,8 @@ func (f *fixture) source(name string) *source {
 	if err != nil {
 		f.t.Fatal(err)
 	}
-	p, err := inproc.NewProducer(f.t.Context(), f.broker, t, edge.ProducerOptions{}, inproc.Peer{Role: edge.SystemPrincipal})
+	p, err := inproc.NewProducer(f.t.Context(), f.broker, t, edge.ProducerOptions{},
+		inproc.Peer{Role: edge.SystemPrincipal})
 	if err != nil {
 		f.t.Fatal(err)
 	}
@@ -56,7 +57,12 @@ func (s *source) batch(change func(*edge.EntryMetadata), values ...string) edge.
 
 func (s *source) chunk(size int) {
 	s.f.t.Helper()
-	s.entry(&pulsarpb.MessageMetadata{Uuid: new("u"), ChunkId: new(int32(0)), NumChunksFromMsg: new(int32(2)), TotalChunkMsgSize: new(int32(2 * size))}, make([]byte, size), nil)
+	s.entry(&pulsarpb.MessageMetadata{
+		Uuid:              new("u"),
+		ChunkId:           new(int32(0)),
+		NumChunksFromMsg:  new(int32(2)),
+		TotalChunkMsgSize: new(int32(2 * size)),
+	}, make([]byte, size), nil)
 }
 
 func (s *source) entry(meta *pulsarpb.MessageMetadata, payload []byte, change func(*edge.EntryMetadata)) edge.Position {
@@ -148,7 +154,8 @@ func (c *testClient) fetchAll(req *kmsg.FetchRequest) []fetched {
 func (p fetched) expect(t testing.TB, next int64, values ...string) {
 	t.Helper()
 	if p.ErrorCode != errNone || p.next != next || !slices.Equal(p.values, values) {
-		t.Fatalf("got error %d, next offset %d and %d values %.8q, want offset %d and %d values %.8q", p.ErrorCode, p.next, len(p.values), p.values, next, len(values), values)
+		t.Fatalf("got error %d, next offset %d and %d values %.8q, want offset %d and %d values %.8q",
+			p.ErrorCode, p.next, len(p.values), p.values, next, len(values), values)
 	}
 }
 
@@ -192,7 +199,8 @@ func TestFetchEncodesEveryVersionAsKmsgDoes(t *testing.T) {
 		got[0].expect(t, 0)
 		got[1].expect(t, 4, "b", "c", "d") // the offset is inside the first batch
 		p := got[1]
-		if p.HighWatermark != 4 || p.LastStableOffset != 4 || (version >= 5 && p.LogStartOffset != 0) || p.PreferredReadReplica != -1 {
+		if p.HighWatermark != 4 || p.LastStableOffset != 4 || (version >= 5 && p.LogStartOffset != 0) ||
+			p.PreferredReadReplica != -1 {
 			t.Errorf("version %d: got %+v", version, p)
 		}
 		if got[2].ErrorCode != errUnknownTopicOrPartition {
@@ -312,7 +320,12 @@ func TestSkippedMessageCountsOnceForAllChunksAndConsumers(t *testing.T) {
 	s := f.source("t")
 	for range 2 {
 		for id := range int32(3) {
-			s.entry(&pulsarpb.MessageMetadata{Uuid: new("u"), ChunkId: &id, NumChunksFromMsg: new(int32(3)), TotalChunkMsgSize: new(int32(3))}, []byte("c"), nil)
+			s.entry(&pulsarpb.MessageMetadata{
+				Uuid:              new("u"),
+				ChunkId:           &id,
+				NumChunksFromMsg:  new(int32(3)),
+				TotalChunkMsgSize: new(int32(3)),
+			}, []byte("c"), nil)
 		}
 		s.batch(nil, "a")
 	}

@@ -56,7 +56,11 @@ type fetcher struct {
 }
 
 func newFetcher(limiter *memory.Limiter, maxUncompressed int) *fetcher {
-	return &fetcher{limiter: limiter, maxUncompressed: maxUncompressed, overdraft: limiter.NewOverdraft(memory.PoolRead)}
+	return &fetcher{
+		limiter:         limiter,
+		maxUncompressed: maxUncompressed,
+		overdraft:       limiter.NewOverdraft(memory.PoolRead),
+	}
 }
 
 // contended reports whether anything waits for the memory that responses hold.
@@ -91,7 +95,9 @@ type converted struct {
 // convert converts the messages from offset from up to but not including to, into at most limit
 // bytes. If whole is set, the first batch may exceed the limit. If all of them are skipped, the result
 // is one batch for that gap, or the client would ask for them forever. The caller must have the turn.
-func (f *fetcher) convert(ctx context.Context, x *topic.Index, from, to uint64, limit int, whole bool) (converted, error) {
+func (f *fetcher) convert(
+	ctx context.Context, x *topic.Index, from, to uint64, limit int, whole bool,
+) (converted, error) {
 	r := converted{next: from}
 	end := to
 	room := max(limit, 0)
@@ -124,7 +130,9 @@ func (f *fetcher) convert(ctx context.Context, x *topic.Index, from, to uint64, 
 	}
 	r.end = end
 	if r.bytes == 0 && from < end {
-		r.segments = []segment{{from: from, to: end, size: record.GapSize, data: record.AppendGap(nil, int64(from), int64(end-1))}}
+		r.segments = []segment{
+			{from: from, to: end, size: record.GapSize, data: record.AppendGap(nil, int64(from), int64(end-1))},
+		}
 		r.bytes = record.GapSize
 	}
 	return r, nil

@@ -182,7 +182,9 @@ func TestConsumerThatKeepsUpDoesNotQueueBehindBacklogs(t *testing.T) {
 	values := s.fill(2000, 10)
 	compressed, _ := wire.AppendSingle(nil, &pulsarpb.SingleMessageMetadata{}, make([]byte, 50_000))
 	f.source("compressed").entry(&pulsarpb.MessageMetadata{
-		NumMessagesInBatch: new(int32(1)), Compression: pulsarpb.CompressionType_SNAPPY.Enum(), UncompressedSize: new(uint32(len(compressed))),
+		NumMessagesInBatch: new(int32(1)),
+		Compression:        pulsarpb.CompressionType_SNAPPY.Enum(),
+		UncompressedSize:   new(uint32(len(compressed))),
 	}, snappy.Encode(nil, compressed), nil)
 
 	fetcher := f.server.fetcher

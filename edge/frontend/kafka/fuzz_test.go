@@ -44,7 +44,8 @@ func FuzzConnection(f *testing.F) {
 		token := []byte("\x00admin\x00" + password)
 		f.Add(slices.Concat(frame(&kmsg.SASLHandshakeRequest{Version: 1, Mechanism: "PLAIN"}, 1),
 			frame(&kmsg.SASLAuthenticateRequest{SASLAuthBytes: token}, 2), session), true)
-		f.Add(slices.Concat(frame(&kmsg.SASLHandshakeRequest{Mechanism: "PLAIN"}, 1), []byte{0, 0, 0, byte(len(token))}, token, session), true)
+		f.Add(slices.Concat(frame(&kmsg.SASLHandshakeRequest{Mechanism: "PLAIN"}, 1), []byte{0, 0, 0, byte(len(token))},
+			token, session), true)
 	}
 
 	fixtures := map[bool]*fixture{false: serve(f), true: serve(f, secured(nil))}
@@ -71,7 +72,8 @@ func FuzzConnection(f *testing.F) {
 		var interrupted bool
 		listenertest.ServeOne(fx.broker.Memory(), fx.server.opts.Options, nc, func(lc *listener.Conn) {
 			c = newConn(fx.server, lc)
-			interrupt := time.AfterFunc(20*time.Millisecond, func() { c.stopReading(listener.ErrServerClosed) }) // a request may ask to wait
+			// a request may ask to wait
+			interrupt := time.AfterFunc(20*time.Millisecond, func() { c.stopReading(listener.ErrServerClosed) })
 			c.serve()
 			interrupted = !interrupt.Stop()
 		})

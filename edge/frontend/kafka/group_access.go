@@ -97,7 +97,9 @@ func (co *coordinator) rosters(g *consumerGroup) (all []roster) {
 	})
 	for i := range all { // the lock is not held, because the metadata can be large
 		for _, m := range members[i] {
-			all[i].claims = append(all[i].claims, claim{m.ID, m.Role, m.Method, co.srv.claimedTopics(m.ProtocolType, m.Protocols)})
+			all[i].claims = append(all[i].claims, claim{
+				m.ID, m.Role, m.Method, co.srv.claimedTopics(m.ProtocolType, m.Protocols),
+			})
 		}
 	}
 	return all
@@ -128,10 +130,12 @@ func (s *Server) authorizeTopics(role, groupName string, names ...edge.TopicName
 		switch {
 		case s.broker.Authorizer().AllowConsume(role, name, subscriptionOf(groupName)) == nil:
 		case name.Local == "":
-			return edge.WithHint(edge.ErrUnauthorized, "role %q names no topic, and may not consume namespace %s; see wayside permissions list",
+			return edge.WithHint(edge.ErrUnauthorized,
+				"role %q names no topic, and may not consume namespace %s; see wayside permissions list",
 				role, name.NamespaceName())
 		default:
-			return edge.WithHint(edge.ErrUnauthorized, "role %q may not consume the group's topic %s; see wayside permissions list, or use another group",
+			return edge.WithHint(edge.ErrUnauthorized,
+				"role %q may not consume the group's topic %s; see wayside permissions list, or use another group",
 				role, name)
 		}
 	}
@@ -173,7 +177,8 @@ func (co *coordinator) place(g *consumerGroup, joiner claim) (*group.Group, erro
 		err := co.srv.checkSharing(g.name, joiner, r)
 		if r.wantsAny(joiner.topics) {
 			if err == nil && wanting != nil {
-				err = edge.WithHint(edge.ErrUnauthorized, "the topics are read by roles that may not consume each other's topics; use another group")
+				err = edge.WithHint(edge.ErrUnauthorized,
+					"the topics are read by roles that may not consume each other's topics; use another group")
 			}
 			if err != nil {
 				return nil, err
@@ -209,7 +214,8 @@ func (co *coordinator) dropRevoked(g *consumerGroup) []roster {
 			}
 			if err != nil {
 				co.update(g, func(now time.Time) { _ = r.sub.Leave(now, c.memberID) }) // it may have timed out
-				s.logLimiter.WarnObject("", "removed a member from a Kafka group", g.name, "group", g.name, "member", c.memberID, "err", err)
+				s.logLimiter.WarnObject("", "removed a member from a Kafka group", g.name, "group", g.name, "member",
+					c.memberID, "err", err)
 			}
 			return err != nil
 		})
@@ -218,7 +224,9 @@ func (co *coordinator) dropRevoked(g *consumerGroup) []roster {
 }
 
 // subgroupOf returns the subgroup of a member, if the client may consume its topics.
-func (co *coordinator) subgroupOf(c *client, g *consumerGroup, rosters []roster, memberID string) (*group.Group, error) {
+func (co *coordinator) subgroupOf(
+	c *client, g *consumerGroup, rosters []roster, memberID string,
+) (*group.Group, error) {
 	for _, r := range rosters {
 		if r.hasMember(memberID) {
 			return r.sub, co.srv.authorizeRoster(c.role, g.name, r)
@@ -229,7 +237,9 @@ func (co *coordinator) subgroupOf(c *client, g *consumerGroup, rosters []roster,
 
 // checkCommit returns an error if the client may not commit offsets on the topics. A client without membership
 // must wait for the members of its role, and for those that consume one of the topics.
-func (co *coordinator) checkCommit(c *client, g *consumerGroup, memberID string, generation int32, topics []edge.TopicName) (err error) {
+func (co *coordinator) checkCommit(
+	c *client, g *consumerGroup, memberID string, generation int32, topics []edge.TopicName,
+) (err error) {
 	if generation >= 0 {
 		err = group.ErrUnknownMember
 	}

@@ -13,7 +13,8 @@ import (
 
 func (c *testClient) heartbeatCode(group, member string, generation int32) errorCode {
 	c.t.Helper()
-	return call[*kmsg.HeartbeatResponse](c, &kmsg.HeartbeatRequest{Group: group, MemberID: member, Generation: generation}).ErrorCode
+	return call[*kmsg.HeartbeatResponse](c,
+		&kmsg.HeartbeatRequest{Group: group, MemberID: member, Generation: generation}).ErrorCode
 }
 
 // serveRoles starts a server on which the roles owner and partner may consume the topic "bills", and the roles
@@ -36,11 +37,15 @@ func TestJoinWithoutATopicNeedsAPermissionOnTheNamespace(t *testing.T) {
 	otherType := joinRequest("g", "own")
 	otherType.ProtocolType = "connect"
 	requests := map[string]*kmsg.JoinGroupRequest{
-		"no topics": joinRequest("g"), "another type": otherType, "an invalid name": joinRequest("g", "?"), "no tenant": joinRequest("g", "a/b/c"),
+		"no topics":       joinRequest("g"),
+		"another type":    otherType,
+		"an invalid name": joinRequest("g", "?"),
+		"no tenant":       joinRequest("g", "a/b/c"),
 	}
 	for what, req := range requests {
 		for _, role := range []string{"nobody", "other"} {
-			wantEqual(t, role+" with "+what, call[*kmsg.JoinGroupResponse](f.loginAs(role), req).ErrorCode, errGroupAuthorizationFailed)
+			wantEqual(t, role+" with "+what, call[*kmsg.JoinGroupResponse](f.loginAs(role), req).ErrorCode,
+				errGroupAuthorizationFailed)
 		}
 	}
 	wantEqual(t, "groups", len(f.server.groups.status()), 0)
@@ -81,8 +86,10 @@ func TestRolesWithSeparateTopicsShareAGroupID(t *testing.T) {
 		wantEqual(t, "pending member", call[*kmsg.JoinGroupResponse](other, pending).ErrorCode, errMemberIDRequired)
 		owner.commitOffset("g", "bills", 0, "without membership")
 		member := owner.joinAlone("g", "bills")
-		described := call[*kmsg.DescribeGroupsResponse](other, &kmsg.DescribeGroupsRequest{Groups: []string{"g"}}).Groups[0]
-		wantEqual(t, "members that other sees", fmt.Sprint(len(described.Members), described.Members[0].MemberID), fmt.Sprint(1, squatter))
+		described := call[*kmsg.DescribeGroupsResponse](other,
+			&kmsg.DescribeGroupsRequest{Groups: []string{"g"}}).Groups[0]
+		wantEqual(t, "members that other sees", fmt.Sprint(len(described.Members), described.Members[0].MemberID),
+			fmt.Sprint(1, squatter))
 		call[*kmsg.LeaveGroupResponse](other, &kmsg.LeaveGroupRequest{Group: "g", MemberID: squatter})
 		wantEqual(t, "delete beside a member", other.deleteGroup("g"), errNone)
 		wantEqual(t, "heartbeat", owner.heartbeatCode("g", member, 1), errNone)
@@ -98,14 +105,17 @@ func TestTopicHasOneRebalancePerGroup(t *testing.T) {
 	member := owner.joinAlone("g", "bills")
 	wantEqual(t, "with a topic that the member may not consume",
 		call[*kmsg.JoinGroupResponse](partner, joinRequest("g", "bills", "own")).ErrorCode, errGroupAuthorizationFailed)
-	wantEqual(t, "commit without membership", partner.commitCode(commitRequest("g", "bills", 0, "")), errUnknownMemberID)
+	wantEqual(t, "commit without membership",
+		partner.commitCode(commitRequest("g", "bills", 0, "")), errUnknownMemberID)
 
 	moving := joinRequest("g", "bills")
 	moving.MemberID = partner.joinAlone("g", "own")
 	wantEqual(t, "change of topics", call[*kmsg.JoinGroupResponse](partner, moving).ErrorCode, errUnknownMemberID)
 	wantEqual(t, "heartbeat", owner.heartbeatCode("g", member, 1), errNone)
 	partner.send(joinRequest("g", "bills"))
-	f.eventually("a common rebalance", func() bool { return owner.heartbeatCode("g", member, 1) == errRebalanceInProgress })
+	f.eventually("a common rebalance", func() bool {
+		return owner.heartbeatCode("g", member, 1) == errRebalanceInProgress
+	})
 }
 
 func TestMemberOfADeletedUserIsRemoved(t *testing.T) {

@@ -22,7 +22,9 @@ import (
 const groupOperations = 1<<kmsg.ACLOperationRead | 1<<kmsg.ACLOperationDelete | 1<<kmsg.ACLOperationDescribe
 
 // describeGroups handles DescribeGroups. An unknown group is "Dead", and a repeated one is described once.
-func (co *coordinator) describeGroups(ctx context.Context, c *client, req *kmsg.DescribeGroupsRequest) (kmsg.Response, memory.Lease) {
+func (co *coordinator) describeGroups(
+	ctx context.Context, c *client, req *kmsg.DescribeGroupsRequest,
+) (kmsg.Response, memory.Lease) {
 	resp := kmsg.NewPtrDescribeGroupsResponse()
 	seen := map[string]bool{}
 	size := int64(0)
@@ -79,7 +81,9 @@ func describeMembers(d *kmsg.DescribeGroupsResponseGroup, g *group.Group) {
 }
 
 // listGroups handles ListGroups. It leaves out the groups that the client may not use.
-func (co *coordinator) listGroups(ctx context.Context, c *client, req *kmsg.ListGroupsRequest) (kmsg.Response, memory.Lease) {
+func (co *coordinator) listGroups(
+	ctx context.Context, c *client, req *kmsg.ListGroupsRequest,
+) (kmsg.Response, memory.Lease) {
 	resp := kmsg.NewPtrListGroupsResponse()
 	if err := co.awaitLoad(ctx); err != nil {
 		resp.ErrorCode = errCoordinatorNotAvailable
@@ -93,7 +97,9 @@ func (co *coordinator) listGroups(ctx context.Context, c *client, req *kmsg.List
 			listed.ProtocolType = v.members.first().ProtocolType()
 			listed.GroupState = v.members.first().State().String()
 		})
-		wanted := len(req.StatesFilter) == 0 || slices.ContainsFunc(req.StatesFilter, func(s string) bool { return strings.EqualFold(s, listed.GroupState) })
+		wanted := len(req.StatesFilter) == 0 || slices.ContainsFunc(req.StatesFilter, func(s string) bool {
+			return strings.EqualFold(s, listed.GroupState)
+		})
 		if wanted && err == nil {
 			resp.Groups = append(resp.Groups, listed)
 			size += len(listed.Group) + len(listed.ProtocolType) + len(listed.GroupState)

@@ -45,15 +45,20 @@ func TestConsumersShareAndTakeOverPartitions(t *testing.T) {
 			member := func() (*kgo.Client, *atomic.Int64) {
 				var owned atomic.Int64
 				count := func(sign int64) func(context.Context, *kgo.Client, map[string][]int32) {
-					return func(_ context.Context, _ *kgo.Client, m map[string][]int32) { owned.Add(sign * int64(len(m["t"]))) }
+					return func(_ context.Context, _ *kgo.Client, m map[string][]int32) {
+						owned.Add(sign * int64(len(m["t"])))
+					}
 				}
-				return f.groupConsumer(kgo.Balancers(balancer), kgo.OnPartitionsAssigned(count(1)), kgo.OnPartitionsRevoked(count(-1))), &owned
+				return f.groupConsumer(kgo.Balancers(balancer), kgo.OnPartitionsAssigned(count(1)),
+					kgo.OnPartitionsRevoked(count(-1))), &owned
 			}
 			f.fillPartition("t", 3, 0, 2)
 			a, ownedByA := member()
 			expectOffsets(t, a, 0, 20)
 			b, ownedByB := member()
-			f.eventually("each owns two partitions", func() bool { return ownedByA.Load() == 2 && ownedByB.Load() == 2 })
+			f.eventually("each owns two partitions", func() bool {
+				return ownedByA.Load() == 2 && ownedByB.Load() == 2
+			})
 			wantEqual(t, "protocol", f.groupStatus("g").Protocol, balancer.ProtocolName())
 			a.Close()
 			f.eventually("the other owns all", func() bool { return ownedByB.Load() == 4 })

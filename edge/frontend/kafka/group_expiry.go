@@ -63,9 +63,12 @@ func (co *coordinator) load(ctx context.Context) {
 		if summary.Subscriptions == 0 || ctx.Err() != nil {
 			continue
 		}
-		err := co.withSubscriptions(ctx, summary.Name, func(subs *topic.SubscriptionSet) error { return co.indexTopic(ctx, summary.Name, subs) })
+		err := co.withSubscriptions(ctx, summary.Name, func(subs *topic.SubscriptionSet) error {
+			return co.indexTopic(ctx, summary.Name, subs)
+		})
 		if err != nil && !isGone(err) && ctx.Err() == nil {
-			co.srv.log.Warn("failed to read the offsets of Kafka groups; they are listed once the topic is loaded", "topic", summary.Name.String(), "err", err)
+			co.srv.log.Warn("failed to read the offsets of Kafka groups; they are listed once the topic is loaded",
+				"topic", summary.Name.String(), "err", err)
 		}
 	}
 }
@@ -86,7 +89,9 @@ func (co *coordinator) indexTopic(ctx context.Context, name edge.TopicName, subs
 
 // index updates what the coordinator knows about a group's subscription on one topic. subs is nil if
 // the topic is not loaded.
-func (co *coordinator) index(ctx context.Context, g *consumerGroup, name edge.TopicName, subs *topic.SubscriptionSet) (err error) {
+func (co *coordinator) index(
+	ctx context.Context, g *consumerGroup, name edge.TopicName, subs *topic.SubscriptionSet,
+) (err error) {
 	g.storeMu.Lock()
 	defer g.storeMu.Unlock()
 	var bookmark topic.Bookmark
@@ -140,7 +145,8 @@ func (co *coordinator) maintain(ctx context.Context) {
 				subs.KeepAlive(g.subscription()) // some clients do not commit while there are no records
 			}
 			if err := co.age(ctx, g, name); err != nil && ctx.Err() == nil {
-				co.srv.logLimiter.WarnObject("", "failed to apply kafka.group_expiry; retrying", g.name, "group", g.name, "err", err)
+				co.srv.logLimiter.WarnObject("", "failed to apply kafka.group_expiry; retrying", g.name,
+					"group", g.name, "err", err)
 			}
 		}
 	})
@@ -241,7 +247,8 @@ func (co *coordinator) expire(ctx context.Context, g *consumerGroup, name edge.T
 			g.idleSince = time.Time{} // release removes it
 		}
 	})
-	co.srv.log.Warn("deleted the offset of a Kafka group that no longer reads a topic; its unread messages are no longer kept for it",
+	co.srv.log.Warn(
+		"deleted the offset of a Kafka group that no longer reads a topic; its unread messages are no longer kept for it",
 		"topic", name.String(), "group", g.name, "unread_messages", released, "kafka.group_expiry", expiry.String())
 	co.srv.stats.Update(func(total *api.Status) { total.ExpiredMessages += released })
 	return nil

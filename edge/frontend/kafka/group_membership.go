@@ -33,7 +33,8 @@ const (
 	rebalancePoll = 250 * time.Millisecond
 )
 
-var errStaticMember = errors.New("static membership is not supported; remove group.instance.id from the client's configuration")
+var errStaticMember = errors.New(
+	"static membership is not supported; remove group.instance.id from the client's configuration")
 
 // groupCode returns the code for an error that concerns a whole group, and records a refusal unless
 // the error is a normal part of the protocol.
@@ -90,7 +91,9 @@ func (co *coordinator) useGroup(ctx context.Context, name string, create bool, f
 }
 
 // useSubgroup is like useGroup for the subgroup of a member, if the client may use that.
-func (co *coordinator) useSubgroup(ctx context.Context, c *client, name, memberID string, f func(*consumerGroup, *group.Group) error) error {
+func (co *coordinator) useSubgroup(
+	ctx context.Context, c *client, name, memberID string, f func(*consumerGroup, *group.Group) error,
+) error {
 	return co.useGroup(ctx, name, false, func(g *consumerGroup) error {
 		sub, err := co.subgroupOf(c, g, co.rosters(g), memberID)
 		if err != nil {
@@ -156,8 +159,9 @@ func (co *coordinator) findCoordinator(_ context.Context, c *client, req *kmsg.F
 	case transactionKey:
 		resp.ErrorCode = errTransactionalIDAuthorizationFailed
 		resp.ErrorMessage = new("transactions are not supported")
-		c.refuse("transaction", "", fmt.Errorf("%w: transactions are not supported; remove transactional.id from the client's configuration",
-			edge.ErrNotAllowed))
+		c.refuse("transaction", "",
+			fmt.Errorf("%w: transactions are not supported; remove transactional.id from the client's configuration",
+				edge.ErrNotAllowed))
 	default:
 		resp.ErrorCode = errInvalidRequest
 	}
@@ -165,7 +169,9 @@ func (co *coordinator) findCoordinator(_ context.Context, c *client, req *kmsg.F
 }
 
 // joinGroup handles JoinGroup. It returns when the first phase of the rebalance has ended.
-func (co *coordinator) joinGroup(ctx context.Context, c *client, req *kmsg.JoinGroupRequest) (kmsg.Response, memory.Lease) {
+func (co *coordinator) joinGroup(
+	ctx context.Context, c *client, req *kmsg.JoinGroupRequest,
+) (kmsg.Response, memory.Lease) {
 	result := group.JoinResult{MemberID: req.MemberID}
 	r := c.newJoinRequest(req)
 	joiner := claim{memberID: r.MemberID, role: c.role, topics: co.srv.claimedTopics(r.ProtocolType, r.Protocols)}
@@ -196,7 +202,8 @@ func (co *coordinator) joinGroup(ctx context.Context, c *client, req *kmsg.JoinG
 		size := 0
 		for _, m := range result.Members {
 			metadata := m.Metadata(result.Protocol)
-			resp.Members = append(resp.Members, kmsg.JoinGroupResponseMember{MemberID: m.ID, ProtocolMetadata: metadata})
+			resp.Members = append(resp.Members,
+				kmsg.JoinGroupResponseMember{MemberID: m.ID, ProtocolMetadata: metadata})
 			size += len(m.ID) + len(metadata)
 		}
 		lease, err = c.leaseResponse(ctx, size)
@@ -215,8 +222,9 @@ func (co *coordinator) joinGroup(ctx context.Context, c *client, req *kmsg.JoinG
 
 func (c *client) newJoinRequest(req *kmsg.JoinGroupRequest) group.JoinRequest {
 	r := group.JoinRequest{
-		MemberID:       req.MemberID,
-		NewID:          strings.ToValidUTF8(c.clientID[:min(len(c.clientID), maxMemberIDPrefix)], "") + "-" + rand.Text(),
+		MemberID: req.MemberID,
+		NewID: strings.ToValidUTF8(c.clientID[:min(len(c.clientID), maxMemberIDPrefix)], "") + "-" +
+			rand.Text(),
 		RequireID:      req.Version >= 4,
 		ClientID:       c.clientID,
 		Host:           c.host,
@@ -235,7 +243,9 @@ func (c *client) newJoinRequest(req *kmsg.JoinGroupRequest) group.JoinRequest {
 }
 
 // startJoin selects the member's subgroup, reserves its memory, and passes r to the state machine.
-func (co *coordinator) startJoin(c *client, g *consumerGroup, joiner claim, r group.JoinRequest) (<-chan group.JoinResult, error) {
+func (co *coordinator) startJoin(
+	c *client, g *consumerGroup, joiner claim, r group.JoinRequest,
+) (<-chan group.JoinResult, error) {
 	g.joinMu.Lock()
 	defer g.joinMu.Unlock()
 	sub, err := co.place(g, joiner)
@@ -264,7 +274,9 @@ func (co *coordinator) startJoin(c *client, g *consumerGroup, joiner claim, r gr
 }
 
 // syncGroup handles SyncGroup. It returns when the leader has sent the assignments.
-func (co *coordinator) syncGroup(ctx context.Context, c *client, req *kmsg.SyncGroupRequest) (kmsg.Response, memory.Lease) {
+func (co *coordinator) syncGroup(
+	ctx context.Context, c *client, req *kmsg.SyncGroupRequest,
+) (kmsg.Response, memory.Lease) {
 	resp := kmsg.NewPtrSyncGroupResponse()
 	var lease memory.Lease
 	err := co.useSubgroup(ctx, c, req.Group, req.MemberID, func(g *consumerGroup, sub *group.Group) error {
@@ -282,7 +294,9 @@ func (co *coordinator) syncGroup(ctx context.Context, c *client, req *kmsg.SyncG
 		co.update(g, func(now time.Time) {
 			resp.ProtocolType = new(sub.ProtocolType())
 			resp.Protocol = new(sub.Protocol())
-			sub.Sync(now, req.MemberID, req.Generation, assignments, func(result group.SyncResult) { replies <- result })
+			sub.Sync(now, req.MemberID, req.Generation, assignments, func(result group.SyncResult) {
+				replies <- result
+			})
 		})
 		room.Release()
 		result, err := awaitReply(ctx, co, g, replies)
@@ -301,33 +315,39 @@ func (co *coordinator) syncGroup(ctx context.Context, c *client, req *kmsg.SyncG
 // heartbeat handles Heartbeat.
 func (co *coordinator) heartbeat(ctx context.Context, c *client, req *kmsg.HeartbeatRequest) kmsg.Response {
 	resp := kmsg.NewPtrHeartbeatResponse()
-	resp.ErrorCode = c.groupCode("heartbeat", req.Group, co.useSubgroup(ctx, c, req.Group, req.MemberID, func(g *consumerGroup, sub *group.Group) (err error) {
-		co.update(g, func(now time.Time) { err = sub.Heartbeat(now, req.MemberID, req.Generation) })
-		return err
-	}))
+	resp.ErrorCode = c.groupCode("heartbeat", req.Group,
+		co.useSubgroup(ctx, c, req.Group, req.MemberID, func(g *consumerGroup, sub *group.Group) (err error) {
+			co.update(g, func(now time.Time) { err = sub.Heartbeat(now, req.MemberID, req.Generation) })
+			return err
+		}))
 	return resp
 }
 
 // leaveGroup handles LeaveGroup. From version 3 it removes several members, each with its own code.
 func (co *coordinator) leaveGroup(ctx context.Context, c *client, req *kmsg.LeaveGroupRequest) kmsg.Response {
 	resp := kmsg.NewPtrLeaveGroupResponse()
-	resp.ErrorCode = c.groupCode("leave group", req.Group, co.useGroup(ctx, req.Group, false, func(g *consumerGroup) error {
-		rosters := co.rosters(g)
-		leave := func(id string) error {
-			sub, err := co.subgroupOf(c, g, rosters, id)
-			if err == nil {
-				co.update(g, func(now time.Time) { err = sub.Leave(now, id) })
+	resp.ErrorCode = c.groupCode("leave group", req.Group,
+		co.useGroup(ctx, req.Group, false, func(g *consumerGroup) error {
+			rosters := co.rosters(g)
+			leave := func(id string) error {
+				sub, err := co.subgroupOf(c, g, rosters, id)
+				if err == nil {
+					co.update(g, func(now time.Time) { err = sub.Leave(now, id) })
+				}
+				return err
 			}
-			return err
-		}
-		if req.Version < 3 {
-			return leave(req.MemberID)
-		}
-		for _, m := range req.Members {
-			code := c.groupCode("leave group", req.Group, leave(m.MemberID))
-			resp.Members = append(resp.Members, kmsg.LeaveGroupResponseMember{MemberID: m.MemberID, InstanceID: m.InstanceID, ErrorCode: code})
-		}
-		return nil
-	}))
+			if req.Version < 3 {
+				return leave(req.MemberID)
+			}
+			for _, m := range req.Members {
+				code := c.groupCode("leave group", req.Group, leave(m.MemberID))
+				resp.Members = append(resp.Members, kmsg.LeaveGroupResponseMember{
+					MemberID:   m.MemberID,
+					InstanceID: m.InstanceID,
+					ErrorCode:  code,
+				})
+			}
+			return nil
+		}))
 	return resp
 }

@@ -59,7 +59,9 @@ func (co *coordinator) offsetCommit(ctx context.Context, c *client, req *kmsg.Of
 				result := &resp.Topics[i].Partitions[j]
 				result.ErrorCode = code
 				if code == errNone {
-					waits = append(waits, func() { result.ErrorCode = c.offsetCode("commit offset", t.Topic, synced(ctx)) })
+					waits = append(waits, func() {
+						result.ErrorCode = c.offsetCode("commit offset", t.Topic, synced(ctx))
+					})
 				}
 			}
 		}
@@ -137,7 +139,9 @@ func (c *client) offsetCode(operation, topic string, err error) errorCode {
 }
 
 // offsetFetch handles OffsetFetch. From version 2, a null list of topics asks for all offsets.
-func (co *coordinator) offsetFetch(ctx context.Context, c *client, req *kmsg.OffsetFetchRequest) (kmsg.Response, memory.Lease) {
+func (co *coordinator) offsetFetch(
+	ctx context.Context, c *client, req *kmsg.OffsetFetchRequest,
+) (kmsg.Response, memory.Lease) {
 	wanted := req.Topics
 	err := co.useGroup(ctx, req.Group, false, func(g *consumerGroup) error {
 		if wanted != nil {
@@ -183,7 +187,11 @@ func (co *coordinator) offsetFetch(ctx context.Context, c *client, req *kmsg.Off
 			}
 			last := &resp.Topics[len(resp.Topics)-1]
 			last.Partitions = append(last.Partitions, kmsg.OffsetFetchResponseTopicPartition{
-				Partition: partition, Offset: bookmark.Index, LeaderEpoch: -1, Metadata: &bookmark.Note, ErrorCode: code,
+				Partition:   partition,
+				Offset:      bookmark.Index,
+				LeaderEpoch: -1,
+				Metadata:    &bookmark.Note,
+				ErrorCode:   code,
 			})
 			size += offsetBytes + len(bookmark.Note)
 		}

@@ -33,7 +33,14 @@ func (f *fixture) fillPartition(topic string, partition int32, from, batches int
 	c := f.dial()
 	defer c.Close()
 	for i := range batches {
-		batch := kmsg.RecordBatch{Magic: 2, LastOffsetDelta: 9, NumRecords: 10, ProducerID: -1, ProducerEpoch: -1, FirstSequence: -1}
+		batch := kmsg.RecordBatch{
+			Magic:           2,
+			LastOffsetDelta: 9,
+			NumRecords:      10,
+			ProducerID:      -1,
+			ProducerEpoch:   -1,
+			FirstSequence:   -1,
+		}
 		for j := range 10 {
 			r := kmsg.Record{OffsetDelta: int32(j), Value: fmt.Append(nil, from+10*i+j)}
 			r.Length = int32(len(r.AppendTo(nil)) - 1)
@@ -43,9 +50,19 @@ func (f *fixture) fillPartition(topic string, partition int32, from, batches int
 		data := batch.AppendTo(nil)
 		batch.Length = int32(len(data) - lengthEnd)
 		batch.CRC = int32(crc32.Checksum(data[crcEnd:], crc32.MakeTable(crc32.Castagnoli)))
-		resp := call[*kmsg.ProduceResponse](c, &kmsg.ProduceRequest{Version: 7, Acks: -1, TimeoutMillis: 30_000, Topics: []kmsg.ProduceRequestTopic{
-			{Topic: topic, Partitions: []kmsg.ProduceRequestTopicPartition{{Partition: partition, Records: batch.AppendTo(nil)}}},
-		}})
+		resp := call[*kmsg.ProduceResponse](c, &kmsg.ProduceRequest{
+			Version:       7,
+			Acks:          -1,
+			TimeoutMillis: 30_000,
+			Topics: []kmsg.ProduceRequestTopic{
+				{
+					Topic: topic,
+					Partitions: []kmsg.ProduceRequestTopicPartition{
+						{Partition: partition, Records: batch.AppendTo(nil)},
+					},
+				},
+			},
+		})
 		if code := resp.Topics[0].Partitions[0].ErrorCode; code != errNone {
 			f.t.Fatalf("produce: error code %d", code)
 		}
@@ -120,8 +137,12 @@ func formatOffsets(resp *kmsg.OffsetFetchResponse) string {
 func joinRequest(group string, topics ...string) *kmsg.JoinGroupRequest {
 	metadata := kmsg.ConsumerMemberMetadata{Topics: topics}
 	return &kmsg.JoinGroupRequest{
-		Version: 3, Group: group, SessionTimeoutMillis: 600_000, RebalanceTimeoutMillis: 600_000, ProtocolType: "consumer",
-		Protocols: []kmsg.JoinGroupRequestProtocol{{Name: "range", Metadata: metadata.AppendTo(nil)}},
+		Version:                3,
+		Group:                  group,
+		SessionTimeoutMillis:   600_000,
+		RebalanceTimeoutMillis: 600_000,
+		ProtocolType:           "consumer",
+		Protocols:              []kmsg.JoinGroupRequestProtocol{{Name: "range", Metadata: metadata.AppendTo(nil)}},
 	}
 }
 
@@ -131,7 +152,9 @@ func (c *testClient) joinAlone(group string, topics ...string) string {
 	joined := call[*kmsg.JoinGroupResponse](c, joinRequest(group, topics...))
 	synced := call[*kmsg.SyncGroupResponse](c, &kmsg.SyncGroupRequest{
 		Group: group, Generation: joined.Generation, MemberID: joined.MemberID,
-		GroupAssignment: []kmsg.SyncGroupRequestGroupAssignment{{MemberID: joined.MemberID, MemberAssignment: []byte("all")}},
+		GroupAssignment: []kmsg.SyncGroupRequestGroupAssignment{
+			{MemberID: joined.MemberID, MemberAssignment: []byte("all")},
+		},
 	})
 	if joined.ErrorCode != errNone || string(synced.MemberAssignment) != "all" {
 		c.t.Fatalf("got %+v and %+v", joined, synced)
@@ -168,7 +191,11 @@ func TestOffsetsAreExactAndSurviveRestarts(t *testing.T) {
 		f.restart()
 		wantEqual(t, "all offsets", f.dial().offsets("g"), fmt.Sprintf("t/0=%d:%s", tc.offset, metadata))
 		wantEqual(t, "backlog", f.subscriptionsOf(name).BacklogMessages(t.Context(), "kafka.g"), tc.backlog)
-		wantEqual(t, "status", f.groupStatus("g").Offsets[0], api.Offset{Topic: "t", Offset: tc.offset, Lag: max(0, 30-tc.offset)})
+		wantEqual(t, "status", f.groupStatus("g").Offsets[0], api.Offset{
+			Topic:  "t",
+			Offset: tc.offset,
+			Lag:    max(0, 30-tc.offset),
+		})
 	}
 }
 
@@ -185,7 +212,8 @@ func TestAdministratorMovesAndDeletesOffsets(t *testing.T) {
 		act  func() error
 		want string
 	}{
-		{func() error { return subs.Reset(ctx, "kafka.g", edge.SeekTarget{Position: edge.Earliest}) }, "t/0=0:"}, // the same batch
+		// the same batch
+		{func() error { return subs.Reset(ctx, "kafka.g", edge.SeekTarget{Position: edge.Earliest}) }, "t/0=0:"},
 		{func() error {
 			return subs.Reset(ctx, "kafka.g", edge.SeekTarget{Position: second, AckSet: []uint64{0x3f8}})
 		}, "t/0=13:"},
@@ -224,7 +252,8 @@ func TestCommitIsAnsweredAfterSyncUnlessUnchanged(t *testing.T) {
 	f.eventually("the commit is queued", func() bool { return other.offsets("g") == "t/0=2:" })
 	f.store.Fail(errors.New("disk failed"))
 	f.store.Release()
-	wantEqual(t, "failed commit", c.receive(changed, id).(*kmsg.OffsetCommitResponse).Topics[0].Partitions[0].ErrorCode, errCoordinatorNotAvailable)
+	wantEqual(t, "failed commit", c.receive(changed, id).(*kmsg.OffsetCommitResponse).Topics[0].Partitions[0].ErrorCode,
+		errCoordinatorNotAvailable)
 	wantEqual(t, "its retry", c.commitCode(changed), errCoordinatorNotAvailable)
 	f.store.Fail(nil)
 	wantEqual(t, "retry on a working disk", c.commitCode(changed), errNone)
@@ -237,7 +266,8 @@ func TestInvalidCommitsChangeNothing(t *testing.T) {
 	c := f.dial()
 	wantEqual(t, "unknown topic", c.commitCode(commitRequest("g", "missing", 1, "")), errUnknownTopicOrPartition)
 	wantEqual(t, "no group ID", c.commitCode(commitRequest("", "t", 1, "")), errInvalidGroupID)
-	wantEqual(t, "long metadata", c.commitCode(commitRequest("g", "t", 1, strings.Repeat("x", maxOffsetMetadata+1))), errOffsetMetadataTooLarge)
+	wantEqual(t, "long metadata", c.commitCode(commitRequest("g", "t", 1, strings.Repeat("x", maxOffsetMetadata+1))),
+		errOffsetMetadataTooLarge)
 	wantEqual(t, "groups", len(c.groupNames()), 0)
 
 	req := commitRequest("g", "t", 1, "")
@@ -260,16 +290,24 @@ func TestGroupIsDescribedListedAndDeleted(t *testing.T) {
 	c := f.dial()
 	c.commitOffset("g", "t", 0, "")
 	member := c.joinAlone("g", "t")
-	described := call[*kmsg.DescribeGroupsResponse](c, &kmsg.DescribeGroupsRequest{Version: 4, Groups: []string{"g", "unknown", "g"}}).Groups
+	described := call[*kmsg.DescribeGroupsResponse](c,
+		&kmsg.DescribeGroupsRequest{Version: 4, Groups: []string{"g", "unknown", "g"}}).Groups
 	g := described[0]
 	m := described[0].Members[0]
-	wantEqual(t, "groups", fmt.Sprintln(len(described), g.State, g.ProtocolType, g.Protocol, described[1].State), "2 Stable consumer range Dead\n")
-	wantEqual(t, "member", fmt.Sprintln(m.MemberID, m.ClientID, m.ClientHost, string(m.MemberAssignment)), member+" test /127.0.0.1 all\n")
+	wantEqual(t, "groups", fmt.Sprintln(len(described), g.State, g.ProtocolType, g.Protocol, described[1].State),
+		"2 Stable consumer range Dead\n")
+	wantEqual(t, "member", fmt.Sprintln(m.MemberID, m.ClientID, m.ClientHost, string(m.MemberAssignment)),
+		member+" test /127.0.0.1 all\n")
 	wantEqual(t, "list", fmt.Sprint(c.groupNames()), "[g]")
 	wantEqual(t, "delete with a member", c.deleteGroup("g"), errNonEmptyGroup)
 
-	left := call[*kmsg.LeaveGroupResponse](c, &kmsg.LeaveGroupRequest{Version: 4, Group: "g", Members: []kmsg.LeaveGroupRequestMember{{MemberID: member}, {MemberID: "x"}}})
-	wantEqual(t, "leave", [2]errorCode{left.Members[0].ErrorCode, left.Members[1].ErrorCode}, [2]errorCode{errNone, errUnknownMemberID})
+	left := call[*kmsg.LeaveGroupResponse](c, &kmsg.LeaveGroupRequest{
+		Version: 4,
+		Group:   "g",
+		Members: []kmsg.LeaveGroupRequestMember{{MemberID: member}, {MemberID: "x"}},
+	})
+	wantEqual(t, "leave", [2]errorCode{left.Members[0].ErrorCode, left.Members[1].ErrorCode},
+		[2]errorCode{errNone, errUnknownMemberID})
 	wantEqual(t, "delete", c.deleteGroup("g"), errNone)
 	wantEqual(t, "delete again", c.deleteGroup("g"), errGroupIDNotFound)
 	wantEqual(t, "subscriptions", len(f.subscriptionsOf(name.WithPartition(0)).Names()), 0)
@@ -278,7 +316,8 @@ func TestGroupIsDescribedListedAndDeleted(t *testing.T) {
 func TestUnsupportedCoordinationIsRefused(t *testing.T) {
 	t.Parallel()
 	c := serve(t).dial()
-	found := call[*kmsg.FindCoordinatorResponse](c, &kmsg.FindCoordinatorRequest{Version: 3, CoordinatorKey: "txn", CoordinatorType: 1})
+	found := call[*kmsg.FindCoordinatorResponse](c,
+		&kmsg.FindCoordinatorRequest{Version: 3, CoordinatorKey: "txn", CoordinatorType: 1})
 	wantEqual(t, "transaction", found.ErrorCode, errTransactionalIDAuthorizationFailed)
 	static := joinRequest("g")
 	static.Version = 5
@@ -363,7 +402,9 @@ func TestIdleGroupExpiresAndReleasesItsBacklog(t *testing.T) {
 	f.eventually("a group expires", func() bool { return f.server.Status().ExpiredMessages > 0 })
 	wantEqual(t, "subscriptions", fmt.Sprint(f.subscriptionsOf(name).Names()), "[kafka.live]")
 	wantEqual(t, "released messages", f.server.Status().ExpiredMessages, 20)
-	f.eventually("the expiry is logged", func() bool { return len(f.log.matching("group=idle unread_messages=20")) == 1 })
+	f.eventually("the expiry is logged", func() bool {
+		return len(f.log.matching("group=idle unread_messages=20")) == 1
+	})
 }
 
 // passIdleTime lets d pass for all offsets, and runs the maintenance.
@@ -450,7 +491,8 @@ func TestGroupNeedsConsumePermissionOnAllItsTopics(t *testing.T) {
 	login := func(user string) *testClient {
 		c := f.dial()
 		call[*kmsg.SASLHandshakeResponse](c, &kmsg.SASLHandshakeRequest{Version: 1, Mechanism: "PLAIN"})
-		call[*kmsg.SASLAuthenticateResponse](c, &kmsg.SASLAuthenticateRequest{SASLAuthBytes: []byte("\x00" + user + "\x00secret")})
+		call[*kmsg.SASLAuthenticateResponse](c,
+			&kmsg.SASLAuthenticateRequest{SASLAuthBytes: []byte("\x00" + user + "\x00secret")})
 		return c
 	}
 	private := f.createTopic("private", 0)
@@ -464,20 +506,27 @@ func TestGroupNeedsConsumePermissionOnAllItsTopics(t *testing.T) {
 
 	for _, g := range []string{"stored", "live"} {
 		for request, code := range map[string]errorCode{
-			"join":     call[*kmsg.JoinGroupResponse](other, joinRequest(g, "private")).ErrorCode,
-			"describe": call[*kmsg.DescribeGroupsResponse](other, &kmsg.DescribeGroupsRequest{Groups: []string{g}}).Groups[0].ErrorCode,
-			"fetch":    call[*kmsg.OffsetFetchResponse](other, &kmsg.OffsetFetchRequest{Version: 7, Group: g}).ErrorCode,
-			"delete":   other.deleteGroup(g),
+			"join": call[*kmsg.JoinGroupResponse](other, joinRequest(g, "private")).ErrorCode,
+			"describe": call[*kmsg.DescribeGroupsResponse](other,
+				&kmsg.DescribeGroupsRequest{Groups: []string{g}}).Groups[0].ErrorCode,
+			"fetch": call[*kmsg.OffsetFetchResponse](other,
+				&kmsg.OffsetFetchRequest{Version: 7, Group: g}).ErrorCode,
+			"delete": other.deleteGroup(g),
 		} {
 			wantEqual(t, request+" "+g, code, errGroupAuthorizationFailed)
 		}
 		wantEqual(t, "commit "+g, other.commitCode(commitRequest(g, "private", 0, "")), errTopicAuthorizationFailed)
 	}
-	wantEqual(t, "sync", call[*kmsg.SyncGroupResponse](other, &kmsg.SyncGroupRequest{Group: "live", MemberID: member, Generation: 1}).ErrorCode, errGroupAuthorizationFailed)
-	wantEqual(t, "leave", call[*kmsg.LeaveGroupResponse](other, &kmsg.LeaveGroupRequest{Group: "live", MemberID: member}).ErrorCode, errGroupAuthorizationFailed)
-	wantEqual(t, "join a new group", call[*kmsg.JoinGroupResponse](other, joinRequest("new", "open", "private")).ErrorCode, errGroupAuthorizationFailed)
-	wantEqual(t, "commit to a new group", other.commitCode(commitRequest("new", "private", 0, "")), errTopicAuthorizationFailed)
-	wantEqual(t, "fetch from a new group", other.offsets("new", "private"), fmt.Sprint("error ", errTopicAuthorizationFailed))
+	wantEqual(t, "sync", call[*kmsg.SyncGroupResponse](other,
+		&kmsg.SyncGroupRequest{Group: "live", MemberID: member, Generation: 1}).ErrorCode, errGroupAuthorizationFailed)
+	wantEqual(t, "leave", call[*kmsg.LeaveGroupResponse](other,
+		&kmsg.LeaveGroupRequest{Group: "live", MemberID: member}).ErrorCode, errGroupAuthorizationFailed)
+	wantEqual(t, "join a new group", call[*kmsg.JoinGroupResponse](other,
+		joinRequest("new", "open", "private")).ErrorCode, errGroupAuthorizationFailed)
+	wantEqual(t, "commit to a new group", other.commitCode(commitRequest("new", "private", 0, "")),
+		errTopicAuthorizationFailed)
+	wantEqual(t, "fetch from a new group", other.offsets("new", "private"),
+		fmt.Sprint("error ", errTopicAuthorizationFailed))
 	other.joinAlone("own", "open")
 	wantEqual(t, "groups of other", fmt.Sprint(other.groupNames()), "[own]")
 	wantEqual(t, "groups of owner", fmt.Sprint(owner.groupNames()), "[live stored]")
@@ -510,7 +559,8 @@ func TestGroupIsNotDeletedWithATopicThatWasAddedMeanwhile(t *testing.T) {
 	})
 	f.store.Release()
 	owner.receive(commit, commitID)
-	wantEqual(t, "delete", other.receive(deletion, deletionID).(*kmsg.DeleteGroupsResponse).Groups[0].ErrorCode, errGroupAuthorizationFailed)
+	wantEqual(t, "delete", other.receive(deletion, deletionID).(*kmsg.DeleteGroupsResponse).Groups[0].ErrorCode,
+		errGroupAuthorizationFailed)
 	wantEqual(t, "offsets", owner.offsets("g"), "private/0=0:")
 }
 

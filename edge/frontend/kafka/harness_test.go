@@ -27,7 +27,8 @@ import (
 	"wayside/edge/memory"
 )
 
-// TestMain runs more tests at once than there are CPUs, because most of their time is spent waiting. -parallel overrides that.
+// TestMain runs more tests at once than there are CPUs, because most of their time is spent waiting. -parallel
+// overrides that.
 func TestMain(m *testing.M) {
 	flag.Set("test.parallel", "8")
 	goleak.VerifyTestMain(m)
@@ -54,7 +55,13 @@ type option func(*Options, *broker.Options)
 // serve starts a fixture, which stops at the end of the test.
 func serve(t testing.TB, opts ...option) *fixture {
 	t.Helper()
-	f := &fixture{t: t, opts: opts, store: edgetest.NewMemStore(), clients: clients.NewRegistry(time.Now), log: &logBuffer{}}
+	f := &fixture{
+		t:       t,
+		opts:    opts,
+		store:   edgetest.NewMemStore(),
+		clients: clients.NewRegistry(time.Now),
+		log:     &logBuffer{},
+	}
 	f.start()
 	t.Cleanup(func() {
 		f.stop()
@@ -150,7 +157,8 @@ func (f *fixture) eventually(what string, done func() bool) {
 // kgo returns a franz-go client, which is closed at the end of the test.
 func (f *fixture) kgo(opts ...kgo.Opt) *kgo.Client {
 	f.t.Helper()
-	cl, err := kgo.NewClient(append([]kgo.Opt{kgo.SeedBrokers(f.addr), kgo.MetadataMinAge(10 * time.Millisecond)}, opts...)...)
+	cl, err := kgo.NewClient(append([]kgo.Opt{kgo.SeedBrokers(f.addr), kgo.MetadataMinAge(10 * time.Millisecond)},
+		opts...)...)
 	if err != nil {
 		f.t.Fatal(err)
 	}

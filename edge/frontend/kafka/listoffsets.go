@@ -36,7 +36,9 @@ func (f *fetcher) listOffsets(ctx context.Context, c *client, req *kmsg.ListOffs
 	return resp
 }
 
-func (f *fetcher) listOffset(ctx context.Context, c *client, id partitionID, timestamp int64) kmsg.ListOffsetsResponseTopicPartition {
+func (f *fetcher) listOffset(
+	ctx context.Context, c *client, id partitionID, timestamp int64,
+) kmsg.ListOffsetsResponseTopicPartition {
 	resp := kmsg.ListOffsetsResponseTopicPartition{Partition: id.partition, Offset: -1, Timestamp: -1, LeaderEpoch: -1}
 	if timestamp < earliestTimestamp { // such values belong to later versions
 		resp.ErrorCode = errUnsupportedVersion
@@ -68,7 +70,9 @@ func (f *fetcher) listOffset(ctx context.Context, c *client, id partitionID, tim
 
 // findTimestamp returns the offset and the timestamp of the first record below offset end that is
 // not older than target, or -1 for both.
-func (f *fetcher) findTimestamp(ctx context.Context, t *topic.Topic, target int64, end uint64) (offset, timestamp int64, err error) {
+func (f *fetcher) findTimestamp(
+	ctx context.Context, t *topic.Topic, target int64, end uint64,
+) (offset, timestamp int64, err error) {
 	offset = -1
 	timestamp = -1
 	p, err := t.FindByTime(target)

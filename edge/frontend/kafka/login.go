@@ -82,7 +82,8 @@ func (l *login) refuseMetadata(req *kmsg.MetadataRequest) kmsg.Response {
 	}
 	resp := kmsg.NewPtrMetadataResponse()
 	for _, t := range req.Topics {
-		resp.Topics = append(resp.Topics, kmsg.MetadataResponseTopic{Topic: t.Topic, ErrorCode: errTopicAuthorizationFailed})
+		resp.Topics = append(resp.Topics,
+			kmsg.MetadataResponseTopic{Topic: t.Topic, ErrorCode: errTopicAuthorizationFailed})
 	}
 	return resp
 }
@@ -106,7 +107,8 @@ func (l *login) authenticate(creds edge.Credentials) error {
 	case err != nil:
 		return closeErrorf(clients.ReasonAuthentication, "authentication failed: %v", err)
 	case identity.Role != c.role && c.started:
-		return closeErrorf(clients.ReasonAuthentication, "a connection cannot change its role to %q; open a new one", identity.Role)
+		return closeErrorf(clients.ReasonAuthentication, "a connection cannot change its role to %q; open a new one",
+			identity.Role)
 	case identity.Role != c.role:
 		c.role = identity.Role
 	}
@@ -138,7 +140,8 @@ func (l *login) saslHandshake(req *kmsg.SASLHandshakeRequest) kmsg.Response {
 	switch {
 	case req.Mechanism != plainMechanism:
 		resp.ErrorCode = errUnsupportedSASLMechanism
-		l.failure = closeErrorf(clients.ReasonAuthentication, "SASL mechanism %.40q is not supported; use PLAIN", req.Mechanism)
+		l.failure = closeErrorf(clients.ReasonAuthentication, "SASL mechanism %.40q is not supported; use PLAIN",
+			req.Mechanism)
 	case req.Version == 0:
 		l.expect = expectBareToken
 	default:
@@ -182,7 +185,8 @@ func (l *login) authenticatePlain(message []byte) error {
 	user := parts[1]
 	password := parts[2]
 	if len(actAs) > 0 && !bytes.Equal(actAs, user) {
-		return closeErrorf(clients.ReasonAuthentication, "authentication failed: the authorization ID must be empty or the user name")
+		return closeErrorf(clients.ReasonAuthentication,
+			"authentication failed: the authorization ID must be empty or the user name")
 	}
 	var creds edge.Credentials
 	creds.SetPassword(string(user), password)

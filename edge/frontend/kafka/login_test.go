@@ -34,7 +34,10 @@ const testPassword = "correct horse"
 func secured(change func(*auth.Config)) option {
 	sum := sha1.Sum([]byte(testPassword))
 	hash := ":{SHA}" + base64.StdEncoding.EncodeToString(sum[:]) + "\n"
-	cfg := auth.Config{Clock: time.Now, Htpasswd: func() ([]byte, error) { return []byte("alice" + hash + "admin" + hash), nil }}
+	cfg := auth.Config{
+		Clock:    time.Now,
+		Htpasswd: func() ([]byte, error) { return []byte("alice" + hash + "admin" + hash), nil },
+	}
 	if change != nil {
 		change(&cfg)
 	}
@@ -48,7 +51,8 @@ func secured(change func(*auth.Config)) option {
 func (c *testClient) saslPlain(message string) *kmsg.SASLAuthenticateResponse {
 	c.t.Helper()
 	call[*kmsg.SASLHandshakeResponse](c, &kmsg.SASLHandshakeRequest{Version: 1, Mechanism: "PLAIN"})
-	return call[*kmsg.SASLAuthenticateResponse](c, &kmsg.SASLAuthenticateRequest{Version: 1, SASLAuthBytes: []byte(message)})
+	return call[*kmsg.SASLAuthenticateResponse](c,
+		&kmsg.SASLAuthenticateRequest{Version: 1, SASLAuthBytes: []byte(message)})
 }
 
 // loginAs opens a connection that has authenticated with testPassword.
@@ -64,7 +68,10 @@ func (f *fixture) loginAs(user string) *testClient {
 // permit replaces the permissions on a namespace or topic.
 func (f *fixture) permit(scope string, permissions catalog.Permissions) {
 	f.t.Helper()
-	err := f.broker.UpdatePolicies(f.t.Context(), scope, func(p *catalog.Policies) error { p.Permissions = &permissions; return nil })
+	err := f.broker.UpdatePolicies(f.t.Context(), scope, func(p *catalog.Policies) error {
+		p.Permissions = &permissions
+		return nil
+	})
 	if err != nil {
 		f.t.Fatal(err)
 	}
@@ -75,7 +82,9 @@ func (f *fixture) expectRole(c *testClient, role string) {
 	f.t.Helper()
 	c.ping()
 	all := f.clients.List(clients.Query{N: clients.MaxPage}).Clients
-	if !slices.ContainsFunc(all, func(got clients.Client) bool { return got.Address == c.LocalAddr().String() && got.Role == role }) {
+	if !slices.ContainsFunc(all, func(got clients.Client) bool {
+		return got.Address == c.LocalAddr().String() && got.Role == role
+	}) {
 		f.t.Errorf("got clients %+v, want role %q", all, role)
 	}
 }
@@ -171,7 +180,8 @@ func TestSASLMustFollowItsSequence(t *testing.T) {
 	c.expectClosed()
 
 	c = f.dial()
-	if resp := call[*kmsg.SASLAuthenticateResponse](c, &kmsg.SASLAuthenticateRequest{}); resp.ErrorCode != errIllegalSASLState {
+	if resp := call[*kmsg.SASLAuthenticateResponse](c,
+		&kmsg.SASLAuthenticateRequest{}); resp.ErrorCode != errIllegalSASLState {
 		t.Errorf("no handshake: got %+v", resp)
 	}
 	c.expectClosed()
@@ -240,7 +250,14 @@ func TestClientCertificateGivesARoleWhileItIsTrusted(t *testing.T) {
 	cas := func() ([]byte, error) { return trusted.Load().([]byte), nil }
 	f := serve(t, secured(func(c *auth.Config) { c.ClientCAs = cas }))
 	f.addr = f.listen(func(l net.Listener) net.Listener {
-		return listener.Endpoint{Listener: l, TLS: &listener.TLS{KeyPair: func() ([]byte, error) { return serverPEM, nil }, ClientCAs: cas, Clock: time.Now}}
+		return listener.Endpoint{
+			Listener: l,
+			TLS: &listener.TLS{
+				KeyPair:   func() ([]byte, error) { return serverPEM, nil },
+				ClientCAs: cas,
+				Clock:     time.Now,
+			},
+		}
 	})
 	dial := func(certs ...tls.Certificate) *testClient {
 		config := &tls.Config{RootCAs: x509.NewCertPool(), ServerName: "127.0.0.1", Certificates: certs}
@@ -288,7 +305,8 @@ func TestClientWithoutCredentialsGetsAnErrorForItsTopics(t *testing.T) {
 	f.createTopic("t", 0)
 	c := f.dial()
 	resp := call[*kmsg.MetadataResponse](c, metadataFor(true, "t", "missing"))
-	if len(resp.Brokers) != 0 || len(resp.Topics) != 2 || resp.Topics[0].ErrorCode != errTopicAuthorizationFailed || resp.Topics[1].ErrorCode != errTopicAuthorizationFailed {
+	if len(resp.Brokers) != 0 || len(resp.Topics) != 2 || resp.Topics[0].ErrorCode != errTopicAuthorizationFailed ||
+		resp.Topics[1].ErrorCode != errTopicAuthorizationFailed {
 		t.Errorf("got %+v", resp)
 	}
 	c.expectClosed()
@@ -300,7 +318,8 @@ func TestClientWithoutCredentialsGetsAnErrorForItsTopics(t *testing.T) {
 	if !errors.Is(err, kerr.TopicAuthorizationFailed) {
 		t.Errorf("the producer got error %v", err)
 	}
-	if err := f.kgo(kgo.ConsumeTopics("t"), kgo.ConsumerGroup("g")).PollFetches(ctx).Err(); !errors.Is(err, kerr.TopicAuthorizationFailed) {
+	if err := f.kgo(kgo.ConsumeTopics("t"), kgo.ConsumerGroup("g")).PollFetches(ctx).Err(); !errors.Is(err,
+		kerr.TopicAuthorizationFailed) {
 		t.Errorf("the consumer got error %v", err)
 	}
 }

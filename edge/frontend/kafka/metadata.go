@@ -63,8 +63,9 @@ func (s *Server) metadata(ctx context.Context, c *client, req *kmsg.MetadataRequ
 		size += metadataTopicBytes + len(t.topic) + t.partitions*metadataPartitionBytes
 	}
 	if total > maxMetadataPartitions {
-		c.refuse("metadata", "", fmt.Errorf("%w: the topics have %d partitions, but a response holds %d; ask for fewer topics",
-			edge.ErrLimit, total, maxMetadataPartitions))
+		c.refuse("metadata", "",
+			fmt.Errorf("%w: the topics have %d partitions, but a response holds %d; ask for fewer topics",
+				edge.ErrLimit, total, maxMetadataPartitions))
 	}
 	lease, err := c.leaseResponse(ctx, size)
 	if err != nil {
@@ -85,7 +86,13 @@ func (s *Server) metadata(ctx context.Context, c *client, req *kmsg.MetadataRequ
 		t.ErrorCode = info.code
 		t.Partitions = make([]kmsg.MetadataResponseTopicPartition, info.partitions)
 		for p := range t.Partitions {
-			t.Partitions[p] = kmsg.MetadataResponseTopicPartition{Partition: int32(p), Leader: nodeID, LeaderEpoch: -1, Replicas: replicas, ISR: replicas}
+			t.Partitions[p] = kmsg.MetadataResponseTopicPartition{
+				Partition:   int32(p),
+				Leader:      nodeID,
+				LeaderEpoch: -1,
+				Replicas:    replicas,
+				ISR:         replicas,
+			}
 		}
 	}
 	return resp, lease

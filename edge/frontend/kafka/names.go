@@ -26,7 +26,8 @@ func (s *Server) parseTopic(topic string) (edge.TopicName, error) {
 	}
 	name, err := edge.NewTopicName(edge.Persistent, tenant, namespace, local)
 	if err == nil && (!validName(local) || name.IsCoordinator()) {
-		err = fmt.Errorf("%w: a Kafka topic has at most %d letters, digits and ._- and does not end in -partition-N", edge.ErrInvalidTopicName, maxTopicName)
+		err = fmt.Errorf("%w: a Kafka topic has at most %d letters, digits and ._- and does not end in -partition-N",
+			edge.ErrInvalidTopicName, maxTopicName)
 	}
 	return name, err
 }
@@ -118,5 +119,6 @@ func ParseAdvertised(address string) (host string, port int32, err error) {
 // advertised returns the address at which this client reaches the broker.
 func (c *client) advertised() (host string, port int32) {
 	local, _ := netip.ParseAddrPort(c.nc.LocalAddr().String()) // zero unless the connection is TCP
-	return cmp.Or(c.srv.advertisedHost, local.Addr().WithZone("").String()), cmp.Or(c.srv.advertisedPort, int32(local.Port()))
+	return cmp.Or(c.srv.advertisedHost,
+		local.Addr().WithZone("").String()), cmp.Or(c.srv.advertisedPort, int32(local.Port()))
 }

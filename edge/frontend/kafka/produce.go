@@ -49,7 +49,11 @@ type produceRequest struct {
 //   - The size limits also apply to the uncompressed records.
 //   - The response has no log start offset.
 func (c *conn) produce(x *exchange) error {
-	r := &produceRequest{frameReader: frameReader{in: &c.in, x: x, left: x.size}, client: &c.client, resp: kmsg.NewPtrProduceResponse()}
+	r := &produceRequest{
+		frameReader: frameReader{in: &c.in, x: x, left: x.size},
+		client:      &c.client,
+		resp:        kmsg.NewPtrProduceResponse(),
+	}
 	r.resp.Version = x.version
 	err := r.readTopics()
 	if err == nil && x.charge.Bytes() == 0 { // connectionBytes covers only the request that is being read
@@ -228,7 +232,8 @@ func (r *produceRequest) produceBatch(topic string, partition int32, data []byte
 	c := r.client
 	switch {
 	case r.x.version < 3:
-		return nil, batchErrorf(errUnsupportedVersion, "Produce version %d is not supported; configure the client for Kafka 0.11 or later", r.x.version)
+		return nil, batchErrorf(errUnsupportedVersion,
+			"Produce version %d is not supported; configure the client for Kafka 0.11 or later", r.x.version)
 	case r.acks < -1 || r.acks > 1:
 		return nil, batchErrorf(errInvalidRequiredAcks, "acks is %d, but must be 0, 1 or -1", r.acks)
 	case r.transactional:
@@ -286,7 +291,12 @@ func (r *produceRequest) observeUnverified(topic string, partition int32, data [
 	if !ok {
 		return
 	}
-	p, err := c.srv.producers.acquire(c.holder, producerKey{topic: topic, partition: partition, role: c.role, id: batch.ProducerID})
+	p, err := c.srv.producers.acquire(c.holder, producerKey{
+		topic:     topic,
+		partition: partition,
+		role:      c.role,
+		id:        batch.ProducerID,
+	})
 	if err != nil {
 		r.stop = err
 		return

@@ -79,7 +79,8 @@ func (c *testClient) wantAnswer(req *kmsg.ProduceRequest, id int32, code errorCo
 		message = *got.ErrorMessage
 	}
 	if got.ErrorCode != code || got.BaseOffset != offset {
-		c.t.Fatalf("got code %d (%s) and offset %d, want code %d and offset %d", got.ErrorCode, message, got.BaseOffset, code, offset)
+		c.t.Fatalf("got code %d (%s) and offset %d, want code %d and offset %d",
+			got.ErrorCode, message, got.BaseOffset, code, offset)
 	}
 	return message
 }
@@ -170,7 +171,8 @@ func (f *fixture) topicProducers(name edge.TopicName) int {
 func (f *fixture) awaitSequence(next int64) {
 	f.t.Helper()
 	f.eventually("the batches are queued", func() bool {
-		p, err := f.server.producers.acquire(f.broker.Memory().NewClient("", func(error) {}), producerKey{topic: "t", id: 1})
+		p, err := f.server.producers.acquire(f.broker.Memory().NewClient("", func(error) {}),
+			producerKey{topic: "t", id: 1})
 		f.succeed(err)
 		defer f.server.producers.release(p)
 		return p.next == next
@@ -190,7 +192,10 @@ func TestFranzGoProducesWithEachCodec(t *testing.T) {
 	f := serve(t)
 	name := f.createTopic("t", 2)
 	var want [2][]string
-	for _, codec := range []kgo.CompressionCodec{kgo.NoCompression(), kgo.GzipCompression(), kgo.SnappyCompression(), kgo.Lz4Compression(), kgo.ZstdCompression()} {
+	for _, codec := range []kgo.CompressionCodec{
+		kgo.NoCompression(), kgo.GzipCompression(), kgo.SnappyCompression(), kgo.Lz4Compression(),
+		kgo.ZstdCompression(),
+	} {
 		var records []*kgo.Record
 		offsets := map[*kgo.Record]int64{}
 		for i := range 200 {
@@ -278,7 +283,8 @@ func TestOversizedBatchIsRefusedAloneAndNotOvertaken(t *testing.T) {
 	req := sequenced(0, "a").spread("t", 2)
 	req.Topics[0].Partitions[0].Records = sequenced(0, strings.Repeat("x", 5<<20)).encode()
 	got := call[*kmsg.ProduceResponse](c, req).Topics[0].Partitions
-	if got[0].ErrorCode != errMessageTooLarge || !strings.Contains(*got[0].ErrorMessage, "batch size") || got[1].ErrorCode != errNone {
+	if got[0].ErrorCode != errMessageTooLarge || !strings.Contains(*got[0].ErrorMessage, "batch size") ||
+		got[1].ErrorCode != errNone {
 		t.Fatalf("got %+v", got)
 	}
 	c.wantCode(sequenced(1, "behind"), errOutOfOrderSequenceNumber)
@@ -392,7 +398,10 @@ func TestProduceRefusesBadInputAndStoresNothingOfIt(t *testing.T) {
 		{records(rawBatch{id: -1, values: []string{"x"}, flags: 1}), errCorruptMessage},
 		{records(rawBatch{id: 1, values: []string{"x"}, flags: 0x10}), errTransactionalIDAuthorizationFailed},
 		{records(rawBatch{id: 1, values: []string{"x"}, flags: 0x20}), errInvalidRecord},
-		{records(rawBatch{id: -1, values: []string{"x", strings.Repeat("x", 64<<10)}, flags: zstdFlag}), errMessageTooLarge},
+		{
+			records(rawBatch{id: -1, values: []string{"x", strings.Repeat("x", 64<<10)}, flags: zstdFlag}),
+			errMessageTooLarge,
+		},
 	} {
 		req := unsequenced("x").to("t")
 		test.change(req)
@@ -594,7 +603,11 @@ func TestRetriesAfterAFailedAppendKeepTheOrder(t *testing.T) {
 
 func TestFullQuotaRefusesNewBatchesButConfirmsStoredOnes(t *testing.T) {
 	t.Parallel()
-	for policy, code := range map[string]errorCode{catalog.QuotaHold: errKafkaStorageError, catalog.QuotaFail: errPolicyViolation, catalog.QuotaEvict: errNone} {
+	for policy, code := range map[string]errorCode{
+		catalog.QuotaHold:  errKafkaStorageError,
+		catalog.QuotaFail:  errPolicyViolation,
+		catalog.QuotaEvict: errNone,
+	} {
 		t.Run(policy, func(t *testing.T) {
 			f := serve(t, noMaintenance)
 			name := f.createTopic("t", 0)
@@ -646,7 +659,8 @@ func TestFranzGoStoresEachRecordOnceAndInOrderThroughFaults(t *testing.T) {
 	f := serve(t, noMaintenance)
 	name := f.createTopic("t", 0)
 	f.holdBacklog(name)
-	cl := f.kgo(kgo.ProducerBatchMaxBytes(512), kgo.StopProducerOnDataLossDetected(), kgo.RetryBackoffFn(func(int) time.Duration { return time.Millisecond }))
+	cl := f.kgo(kgo.ProducerBatchMaxBytes(512), kgo.StopProducerOnDataLossDetected(),
+		kgo.RetryBackoffFn(func(int) time.Duration { return time.Millisecond }))
 	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
 	var want []string
@@ -870,7 +884,10 @@ func TestProducerIDBelongsToItsRole(t *testing.T) {
 
 func TestFullDiskIsAnsweredAsConfigured(t *testing.T) {
 	t.Parallel()
-	for policy, code := range map[broker.FullPolicy]errorCode{broker.FullHold: errKafkaStorageError, broker.FullFail: errPolicyViolation} {
+	for policy, code := range map[broker.FullPolicy]errorCode{
+		broker.FullHold: errKafkaStorageError,
+		broker.FullFail: errPolicyViolation,
+	} {
 		t.Run(fmt.Sprint(code), func(t *testing.T) {
 			f := serve(t, func(_ *Options, o *broker.Options) { o.WhenFull = policy })
 			f.createTopic("t", 0)
@@ -878,7 +895,8 @@ func TestFullDiskIsAnsweredAsConfigured(t *testing.T) {
 			c.wantOffset(sequenced(0, "a"), 0)
 			f.store.Fail(edge.ErrStoreFull)
 			f.eventually("a retry gets the code of the policy", func() bool {
-				return call[*kmsg.ProduceResponse](c, sequenced(1, "b").to("t")).Topics[0].Partitions[0].ErrorCode == code
+				return call[*kmsg.ProduceResponse](c, sequenced(1, "b").to("t")).Topics[0].Partitions[0].ErrorCode ==
+					code
 			})
 			f.store.Fail(nil)
 		})

@@ -128,7 +128,8 @@ func (p *producer) observe(b *record.Batch) error {
 	case b.ProducerEpoch == p.epoch:
 		return nil
 	case b.ProducerEpoch < p.epoch:
-		return batchErrorf(errInvalidProducerEpoch, "producer %d sent epoch %d after epoch %d", p.key.id, b.ProducerEpoch, p.epoch)
+		return batchErrorf(errInvalidProducerEpoch, "producer %d sent epoch %d after epoch %d",
+			p.key.id, b.ProducerEpoch, p.epoch)
 	default:
 		if err := p.disconnect(); err != nil {
 			return err
@@ -177,9 +178,14 @@ func (p *producer) publish(name edge.TopicName, from *client, b *record.Batch, s
 		p.behind--
 		return nil, fmt.Errorf("an earlier batch was refused: %w", p.retryErr)
 	case sequence != p.next && !p.isPartlyStored(sequence):
-		return nil, batchErrorf(errOutOfOrderSequenceNumber, "producer %d sent sequence %d, but %d is next", p.key.id, b.BaseSequence, p.next%sequenceModulus)
+		return nil, batchErrorf(errOutOfOrderSequenceNumber, "producer %d sent sequence %d, but %d is next",
+			p.key.id, b.BaseSequence, p.next%sequenceModulus)
 	}
-	messages, kept, err := p.srv.producers.converter.convert(name, b, record.Origin{Producer: p.name, Sequence: sequence, Stored: p.next - sequence})
+	messages, kept, err := p.srv.producers.converter.convert(name, b, record.Origin{
+		Producer: p.name,
+		Sequence: sequence,
+		Stored:   p.next - sequence,
+	})
 	if err != nil {
 		return nil, err
 	}
@@ -262,7 +268,8 @@ func (p *producer) findOriginal(sequence, end int64) (*batchAppend, error) {
 	case sequence < p.storedFrom.Load() || end > p.next:
 		return nil, nil
 	case end > storedTo:
-		return nil, batchErrorf(errRequestTimedOut, "producer %d repeated a batch that is still being written", p.key.id)
+		return nil, batchErrorf(errRequestTimedOut, "producer %d repeated a batch that is still being written",
+			p.key.id)
 	}
 	a := &batchAppend{done: make(chan struct{}), offset: -1}
 	close(a.done)
@@ -325,7 +332,11 @@ func (p *producer) connect(name edge.TopicName, from *client) error {
 			return err
 		}
 		link := &producerLink{}
-		link.core, err = t.AddProducer(ctx, opts, link, inproc.Peer{Addr: from.address, Role: p.key.role, ClientVersion: "Kafka"})
+		link.core, err = t.AddProducer(ctx, opts, link, inproc.Peer{
+			Addr:          from.address,
+			Role:          p.key.role,
+			ClientVersion: "Kafka",
+		})
 		if err == nil {
 			p.link = link
 		}

@@ -116,7 +116,8 @@ func (t *producerTable) add(key producerKey, charge memory.Charge) (*producer, e
 		charge.Release()
 	case !t.makeRoomLocked():
 		charge.Release()
-		return nil, edge.WithHint(edge.ErrLimit, "%d Kafka producers are writing at once; raise limits.memory", len(t.byKey))
+		return nil, edge.WithHint(edge.ErrLimit, "%d Kafka producers are writing at once; raise limits.memory",
+			len(t.byKey))
 	default:
 		key.topic = strings.Clone(key.topic)
 		p = &producer{srv: t.srv, key: key, charge: charge}
@@ -189,7 +190,9 @@ type converter struct {
 
 // convert returns the messages for a batch, which the policies of the topic name allow. When their
 // appends have ended, the caller must pass kept to c.overdraft.Repay.
-func (c *converter) convert(name edge.TopicName, b *record.Batch, from record.Origin) (messages []edge.Message, kept int64, err error) {
+func (c *converter) convert(
+	name edge.TopicName, b *record.Batch, from record.Origin,
+) (messages []edge.Message, kept int64, err error) {
 	s := c.srv
 	if err := c.overdraft.Begin(s.ctx); err != nil {
 		return nil, 0, err
@@ -198,7 +201,8 @@ func (c *converter) convert(name edge.TopicName, b *record.Batch, from record.Or
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	scratch := s.broker.Memory().ForceAcquire(memory.PoolPublish, 0)
-	// Pulsar consumers accept no more than MaxMessageSize. The uplink, rules and MQTT read no more than MaxUncompressedSize.
+	// Pulsar consumers accept no more than MaxMessageSize. The uplink, rules and MQTT read no more than
+	// MaxUncompressedSize.
 	size := min(s.opts.MaxMessageSize, s.broker.Options().MaxUncompressedSize)
 	limits := record.Limits{Batch: s.maxBatchSize(), Record: size, Entry: size}
 	policies := s.broker.Catalog().Effective(name)
@@ -236,7 +240,8 @@ func (s *Server) maxBatchSize() int {
 // result only after the producer may have published its next batch.
 func checkPolicies(m *edge.Message, policies *catalog.Policies) error {
 	if limit := policies.MessageSize; limit != nil && *limit > 0 && int64(len(m.Data)) > *limit {
-		return fmt.Errorf("%w: it needs %d bytes, and the topic's maximum message size is %d", record.ErrTooLarge, len(m.Data), *limit)
+		return fmt.Errorf("%w: it needs %d bytes, and the topic's maximum message size is %d",
+			record.ErrTooLarge, len(m.Data), *limit)
 	}
 	return policies.CheckMessage(m)
 }

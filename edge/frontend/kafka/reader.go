@@ -61,7 +61,8 @@ func malformed(h header) error {
 }
 
 func tooManyElements(key kmsg.Key, elements, limit int64) error {
-	return closeErrorf(clients.ReasonLimit, "%s has %d topics, partitions and other elements, but the limit is %d; send less in one request",
+	return closeErrorf(clients.ReasonLimit,
+		"%s has %d topics, partitions and other elements, but the limit is %d; send less in one request",
 		keyName(key), elements, limit)
 }
 
@@ -127,7 +128,8 @@ func (c *conn) readBody(x *exchange, t *requestType) (err error) {
 		elementLimit = maxPartitionElements
 	}
 	if x.size > sizeLimit {
-		return closeErrorf(clients.ReasonLimit, "%s has %d bytes, but the limit is %d; send less in one request", keyName(x.key), x.size, sizeLimit)
+		return closeErrorf(clients.ReasonLimit, "%s has %d bytes, but the limit is %d; send less in one request",
+			keyName(x.key), x.size, sizeLimit)
 	}
 	// A lease makes the client wait while memory is short. The handshake takes none, because a client
 	// without credentials must not delay others.
@@ -218,7 +220,8 @@ func (r *connReader) readHeader() (header, error) {
 	case b[0] == 0x16 && b[1] == 0x03: // a TLS handshake record; as a size, it exceeds every limit
 		return header{}, protocolErrorf("received TLS instead of the Kafka protocol; use the port of listen.kafka_tls")
 	case size < headerSize+2:
-		return header{}, protocolErrorf("a frame of %d bytes is not a Kafka request; check the client's protocol and port", size)
+		return header{},
+			protocolErrorf("a frame of %d bytes is not a Kafka request; check the client's protocol and port", size)
 	}
 	if b, err = r.buf.Peek(4 + headerSize); err != nil {
 		return header{}, err
@@ -262,7 +265,8 @@ func (r *connReader) startFrameTimeout(size int) {
 
 func (r *connReader) explainTimeout(err error, size int) error {
 	if errors.Is(err, os.ErrDeadlineExceeded) && r.ctx.Err() == nil {
-		return closeErrorf(clients.ReasonTimeout, "the client did not send a request's %d bytes in time; check its network", size)
+		return closeErrorf(clients.ReasonTimeout,
+			"the client did not send a request's %d bytes in time; check its network", size)
 	}
 	return err
 }
@@ -285,7 +289,8 @@ func (r *connReader) readToken() ([]byte, error) {
 	}
 	size := binary.BigEndian.Uint32(prefix[:])
 	if size > maxHandshakeRequest {
-		return nil, closeErrorf(clients.ReasonLimit, "a SASL token has %d bytes, but the limit is %d", size, maxHandshakeRequest)
+		return nil, closeErrorf(clients.ReasonLimit, "a SASL token has %d bytes, but the limit is %d",
+			size, maxHandshakeRequest)
 	}
 	token := make([]byte, size)
 	return token, r.fill(token)

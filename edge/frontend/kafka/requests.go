@@ -60,11 +60,13 @@ func (s *Server) requestTypes() []requestType {
 func (s *Server) requestType(h header) (*requestType, error) {
 	i := slices.IndexFunc(s.requests, func(t requestType) bool { return t.key == h.key })
 	if i < 0 {
-		return nil, protocolErrorf("%s is not supported; check the client's protocol, port and features", keyName(h.key))
+		return nil, protocolErrorf("%s is not supported; check the client's protocol, port and features",
+			keyName(h.key))
 	}
 	t := &s.requests[i]
 	if h.version < 0 || (h.version > max(t.max, t.unadvertised) && h.key != kmsg.ApiVersions) {
-		return nil, protocolErrorf("%s version %d is not supported, only %d to %d; let the client negotiate versions, or set it to Kafka 2.8",
+		return nil, protocolErrorf(
+			"%s version %d is not supported, only %d to %d; let the client negotiate versions, or set it to Kafka 2.8",
 			keyName(h.key), h.version, t.min, t.max)
 	}
 	return t, nil
@@ -119,7 +121,9 @@ func handleStreamed[T any, R request[T]](f func(context.Context, *client, io.Wri
 	return handler{
 		newRequest: func() kmsg.Request { return R(new(T)) },
 		serve: func(ctx context.Context, c *conn, req kmsg.Request) reply {
-			return reply{stream: func(correlationID int32) error { return f(ctx, &c.client, &c.out, req.(R), correlationID) }}
+			return reply{
+				stream: func(correlationID int32) error { return f(ctx, &c.client, &c.out, req.(R), correlationID) },
+			}
 		},
 	}
 }
@@ -128,7 +132,9 @@ func handleStreamed[T any, R request[T]](f func(context.Context, *client, io.Wri
 func handleLogin[T any, R request[T]](f func(*login, R) kmsg.Response) handler {
 	return handler{
 		newRequest: func() kmsg.Request { return R(new(T)) },
-		serve:      func(_ context.Context, c *conn, req kmsg.Request) reply { return reply{response: f(&c.login, req.(R))} },
+		serve: func(_ context.Context, c *conn, req kmsg.Request) reply {
+			return reply{response: f(&c.login, req.(R))}
+		},
 	}
 }
 
@@ -146,14 +152,20 @@ func (s *Server) apiVersions(_ context.Context, c *client, req *kmsg.ApiVersions
 func (s *Server) unsupportedAPIVersions(context.Context) reply {
 	resp := s.advertisedVersions()
 	resp.ErrorCode = errUnsupportedVersion
-	resp.ApiKeys = slices.DeleteFunc(resp.ApiKeys, func(k kmsg.ApiVersionsResponseApiKey) bool { return k.ApiKey != kmsg.ApiVersions.Int16() })
+	resp.ApiKeys = slices.DeleteFunc(resp.ApiKeys, func(k kmsg.ApiVersionsResponseApiKey) bool {
+		return k.ApiKey != kmsg.ApiVersions.Int16()
+	})
 	return reply{response: resp}
 }
 
 func (s *Server) advertisedVersions() *kmsg.ApiVersionsResponse {
 	resp := kmsg.NewPtrApiVersionsResponse()
 	for _, t := range s.requests {
-		resp.ApiKeys = append(resp.ApiKeys, kmsg.ApiVersionsResponseApiKey{ApiKey: t.key.Int16(), MinVersion: t.min, MaxVersion: t.max})
+		resp.ApiKeys = append(resp.ApiKeys, kmsg.ApiVersionsResponseApiKey{
+			ApiKey:     t.key.Int16(),
+			MinVersion: t.min,
+			MaxVersion: t.max,
+		})
 	}
 	return resp
 }

@@ -94,7 +94,8 @@ func TestTooNewApiVersionsIsAnsweredInVersion0(t *testing.T) {
 	c := serve(t).dial()
 	id := c.send(&kmsg.ApiVersionsRequest{Version: 99})
 	resp := c.receive(&kmsg.ApiVersionsRequest{}, id).(*kmsg.ApiVersionsResponse)
-	if resp.ErrorCode != errUnsupportedVersion || len(resp.ApiKeys) != 1 || resp.ApiKeys[0].ApiKey != 18 || resp.ApiKeys[0].MaxVersion != 4 {
+	if resp.ErrorCode != errUnsupportedVersion || len(resp.ApiKeys) != 1 || resp.ApiKeys[0].ApiKey != 18 ||
+		resp.ApiKeys[0].MaxVersion != 4 {
 		t.Errorf("got %+v, want UNSUPPORTED_VERSION with the versions of ApiVersions", resp)
 	}
 	if resp := call[*kmsg.ApiVersionsResponse](c, &kmsg.ApiVersionsRequest{Version: 4}); resp.ErrorCode != errNone {
@@ -114,11 +115,13 @@ func TestScannerConsumesExactlyWhatKmsgEncodes(t *testing.T) {
 			data := frame(req, 1)[4+headerSize:]
 			clientID, body, _, ok := scan(req, data)
 			if !ok || string(clientID) != "test" || !bytes.Equal(body, req.AppendTo(nil)) {
-				t.Fatalf("%s version %d with arrays of %d: got %q, %x, %t", keyName(rt.key), version, n, clientID, body, ok)
+				t.Fatalf("%s version %d with arrays of %d: got %q, %x, %t",
+					keyName(rt.key), version, n, clientID, body, ok)
 			}
 			for size := range data {
 				if _, _, _, ok := scan(req, data[:size]); ok {
-					t.Fatalf("%s version %d with arrays of %d: accepted %d of %d bytes", keyName(rt.key), version, n, size, len(data))
+					t.Fatalf("%s version %d with arrays of %d: accepted %d of %d bytes",
+						keyName(rt.key), version, n, size, len(data))
 				}
 			}
 		}
@@ -146,7 +149,12 @@ func TestBadRequestsCloseTheConnection(t *testing.T) {
 	for i := range uint32(maxElements) {
 		tagged.UnknownTags.Set(i, nil)
 	}
-	wide := &kmsg.ProduceRequest{Version: 9, Topics: []kmsg.ProduceRequestTopic{{Partitions: make([]kmsg.ProduceRequestTopicPartition, maxPartitionElements)}}}
+	wide := &kmsg.ProduceRequest{
+		Version: 9,
+		Topics: []kmsg.ProduceRequestTopic{
+			{Partitions: make([]kmsg.ProduceRequestTopicPartition, maxPartitionElements)},
+		},
+	}
 	f := serve(t, func(o *Options, _ *broker.Options) { o.MaxMessageSize = 1 << 20 })
 	malformed := int64(0)
 	for _, tc := range []struct {
@@ -163,10 +171,24 @@ func TestBadRequestsCloseTheConnection(t *testing.T) {
 		{"new version", rawRequest(kmsg.Metadata, 12), clients.ReasonProtocol, "version 12 is not supported"},
 		{"negative version", rawRequest(kmsg.ApiVersions, -1), clients.ReasonProtocol, "version -1 is not supported"},
 		{"no body", rawRequest(kmsg.Metadata, 1), clients.ReasonProtocol, "version 1 is malformed"},
-		{"huge array count", rawRequest(kmsg.Metadata, 2, 0x7f, 0xff, 0xff, 0xff), clients.ReasonProtocol, "version 2 is malformed"},
-		{"negative array count", rawRequest(kmsg.Metadata, 3, 0x80, 0, 0, 0), clients.ReasonProtocol, "version 3 is malformed"},
-		{"huge tag count", rawRequest(kmsg.Metadata, 9, 0xff, 0xff, 0xff, 0xff, 0x07), clients.ReasonProtocol, "version 9 is malformed"},
-		{"null for a string", rawRequest(kmsg.SASLHandshake, 1, 0xff, 0xff), clients.ReasonProtocol, "version 1 is malformed"},
+		{
+			"huge array count", rawRequest(kmsg.Metadata, 2, 0x7f, 0xff, 0xff, 0xff), clients.ReasonProtocol,
+			"version 2 is malformed",
+		},
+		{
+			"negative array count", rawRequest(kmsg.Metadata, 3, 0x80, 0, 0, 0), clients.ReasonProtocol,
+			"version 3 is malformed",
+		},
+		{
+			"huge tag count",
+			rawRequest(kmsg.Metadata, 9, 0xff, 0xff, 0xff, 0xff, 0x07),
+			clients.ReasonProtocol,
+			"version 9 is malformed",
+		},
+		{
+			"null for a string", rawRequest(kmsg.SASLHandshake, 1, 0xff, 0xff), clients.ReasonProtocol,
+			"version 1 is malformed",
+		},
 		{"many tags", frame(tagged, 1), clients.ReasonLimit, "but the limit is 4096"},
 		{"many partitions", frame(wide, 1), clients.ReasonLimit, "but the limit is 20000"},
 		{"large handshake", claiming(kmsg.ApiVersions, 0, 17<<10), clients.ReasonLimit, "but the limit is 16384"},
@@ -188,7 +210,9 @@ func TestBadRequestsCloseTheConnection(t *testing.T) {
 	if got := f.server.Status().Malformed; got != malformed {
 		t.Errorf("%d requests were counted as malformed, want %d", got, malformed)
 	}
-	f.eventually("each reason has one log line", func() bool { return len(f.log.matching("Kafka connection closed")) == 2 })
+	f.eventually("each reason has one log line", func() bool {
+		return len(f.log.matching("Kafka connection closed")) == 2
+	})
 	f.expectNoLeases()
 }
 
@@ -196,7 +220,8 @@ func TestBadRequestsCloseTheConnection(t *testing.T) {
 func TestUnknownTagsAndTrailingBytesAreIgnored(t *testing.T) {
 	t.Parallel()
 	c := serve(t).dial()
-	c.write(rawRequest(kmsg.Metadata, 9, 1, 5, 2, 'h', 'i' /* header tag */, 0, 0, 0, 0, 1, 9, 0 /* body tag */, 0, 0, 0))
+	c.write(rawRequest(kmsg.Metadata, 9, 1, 5, 2, 'h', 'i' /* header tag */, 0, 0, 0, 0, 1, 9,
+		0 /* body tag */, 0, 0, 0))
 	c.receive(&kmsg.MetadataRequest{Version: 9}, 1)
 }
 
@@ -210,19 +235,32 @@ func TestVersionsBelowTheAdvertisedOnesAreAnswered(t *testing.T) {
 		req := commitRequest("g", "t", int64(version+1), "")
 		req.Version = version
 		code := call[*kmsg.OffsetCommitResponse](c, req).Topics[0].Partitions[0].ErrorCode
-		fetch := &kmsg.OffsetFetchRequest{Version: version, Group: "g", Topics: []kmsg.OffsetFetchRequestTopic{{Topic: "t", Partitions: []int32{0}}}}
+		fetch := &kmsg.OffsetFetchRequest{
+			Version: version,
+			Group:   "g",
+			Topics:  []kmsg.OffsetFetchRequestTopic{{Topic: "t", Partitions: []int32{0}}},
+		}
 		got := call[*kmsg.OffsetFetchResponse](c, fetch).Topics[0].Partitions[0].Offset
 		if code != errNone || got != int64(version+1) {
 			t.Errorf("OffsetCommit version %d: got code %d, and then offset %d", version, code, got)
 		}
 	}
-	list := &kmsg.ListOffsetsRequest{Topics: []kmsg.ListOffsetsRequestTopic{{Topic: "t", Partitions: []kmsg.ListOffsetsRequestTopicPartition{{Timestamp: latestTimestamp}}}}}
+	list := &kmsg.ListOffsetsRequest{
+		Topics: []kmsg.ListOffsetsRequestTopic{
+			{Topic: "t", Partitions: []kmsg.ListOffsetsRequestTopicPartition{{Timestamp: latestTimestamp}}},
+		},
+	}
 	got := call[*kmsg.ListOffsetsResponse](c, list).Topics[0].Partitions[0].OldStyleOffsets
 	if !slices.Equal(got, []int64{2}) {
 		t.Errorf("ListOffsets version 0: got %v", got)
 	}
-	describe := &kmsg.DescribeConfigsRequest{Resources: []kmsg.DescribeConfigsRequestResource{{ResourceType: kmsg.ConfigResourceTypeTopic, ResourceName: "t"}}}
-	if got := call[*kmsg.DescribeConfigsResponse](c, describe).Resources[0].Configs; len(got) == 0 || !got[0].IsDefault {
+	describe := &kmsg.DescribeConfigsRequest{
+		Resources: []kmsg.DescribeConfigsRequestResource{
+			{ResourceType: kmsg.ConfigResourceTypeTopic, ResourceName: "t"},
+		},
+	}
+	if got := call[*kmsg.DescribeConfigsResponse](c, describe).Resources[0].Configs; len(got) == 0 ||
+		!got[0].IsDefault {
 		t.Errorf("DescribeConfigs version 0: got %+v", got)
 	}
 	for version := range int16(4) {
@@ -243,8 +281,17 @@ func TestRequestsMayNameAllPartitionsOfAMetadataResponse(t *testing.T) {
 	commit.Topics[0].Partitions = slices.Repeat(commit.Topics[0].Partitions, n)
 	for _, req := range []kmsg.Request{
 		unsequenced("a").spread("t", n), fetchFrom("t", make([]int64, n)...), commit,
-		&kmsg.ListOffsetsRequest{Version: 6, Topics: []kmsg.ListOffsetsRequestTopic{{Topic: "t", Partitions: make([]kmsg.ListOffsetsRequestTopicPartition, n)}}},
-		&kmsg.OffsetFetchRequest{Version: 7, Group: "g", Topics: []kmsg.OffsetFetchRequestTopic{{Topic: "t", Partitions: make([]int32, n)}}},
+		&kmsg.ListOffsetsRequest{
+			Version: 6,
+			Topics: []kmsg.ListOffsetsRequestTopic{
+				{Topic: "t", Partitions: make([]kmsg.ListOffsetsRequestTopicPartition, n)},
+			},
+		},
+		&kmsg.OffsetFetchRequest{
+			Version: 7,
+			Group:   "g",
+			Topics:  []kmsg.OffsetFetchRequestTopic{{Topic: "t", Partitions: make([]int32, n)}},
+		},
 	} {
 		c.receive(req, c.send(req))
 	}

@@ -55,7 +55,9 @@ func (s *Server) createTopics(ctx context.Context, c *client, req *kmsg.CreateTo
 	return resp
 }
 
-func (s *Server) createTopic(ctx context.Context, c *client, t *kmsg.CreateTopicsRequestTopic, validateOnly bool) (partitions int, err error) {
+func (s *Server) createTopic(
+	ctx context.Context, c *client, t *kmsg.CreateTopicsRequestTopic, validateOnly bool,
+) (partitions int, err error) {
 	b := s.broker
 	name, err := c.administeredTopic(t.Topic)
 	if err != nil {
@@ -108,14 +110,17 @@ func (s *Server) createTopic(ctx context.Context, c *client, t *kmsg.CreateTopic
 func (c *client) administeredTopic(topic string) (edge.TopicName, error) {
 	name, err := c.srv.parseTopic(topic)
 	if err == nil && !c.srv.broker.Authorizer().IsTenantAdmin(c.role, name.Tenant) {
-		err = edge.WithHint(edge.ErrUnauthorized, "only a superuser or an administrator of tenant %s can create and delete its topics", name.Tenant)
+		err = edge.WithHint(edge.ErrUnauthorized,
+			"only a superuser or an administrator of tenant %s can create and delete its topics", name.Tenant)
 	}
 	return name, err
 }
 
 // parseConfigs returns the policies for a new topic's configurations, or nil for those that are not
 // set. Retention is rounded up to minutes and MiB. If only one of its limits is given, there is no other.
-func parseConfigs(configs []kmsg.CreateTopicsRequestTopicConfig, maxMessageSize int) (retention *catalog.Retention, messageSize *int64, err error) {
+func parseConfigs(
+	configs []kmsg.CreateTopicsRequestTopicConfig, maxMessageSize int,
+) (retention *catalog.Retention, messageSize *int64, err error) {
 	for _, config := range configs {
 		if config.Value == nil {
 			continue
@@ -124,11 +129,13 @@ func parseConfigs(configs []kmsg.CreateTopicsRequestTopicConfig, maxMessageSize 
 		switch config.Name {
 		case configCleanupPolicy:
 			if strings.TrimSpace(*config.Value) != "delete" {
-				return nil, nil, fmt.Errorf("%w: %s must be delete; Kafka clients cannot read compacted topics", errBadConfig, config.Name)
+				return nil, nil, fmt.Errorf("%w: %s must be delete; Kafka clients cannot read compacted topics",
+					errBadConfig, config.Name)
 			}
 		case configMaxMessageBytes:
 			if notNumber != nil || n < 1 || n > int64(maxMessageSize) {
-				return nil, nil, fmt.Errorf("%w: %s must be between 1 and limits.message_size, which is %d", errBadConfig, config.Name, maxMessageSize)
+				return nil, nil, fmt.Errorf("%w: %s must be between 1 and limits.message_size, which is %d",
+					errBadConfig, config.Name, maxMessageSize)
 			}
 			messageSize = &n
 		case configRetentionMs, configRetentionBytes:
@@ -223,7 +230,9 @@ func (s *Server) deleteTopic(ctx context.Context, c *client, topic string) error
 //
 // Deviations: there are few configurations, and no synonyms or documentation. The retention is that of
 // messages which no subscription needs; it is 0 without a policy, although storage.keep_acked may keep them.
-func (s *Server) describeConfigs(ctx context.Context, c *client, req *kmsg.DescribeConfigsRequest) (kmsg.Response, memory.Lease) {
+func (s *Server) describeConfigs(
+	ctx context.Context, c *client, req *kmsg.DescribeConfigsRequest,
+) (kmsg.Response, memory.Lease) {
 	const resourceBytes = 768 // the size of one resource in the response
 	lease, err := c.leaseResponse(ctx, len(req.Resources)*resourceBytes)
 	if err != nil {
@@ -257,7 +266,13 @@ type configValue = kmsg.DescribeConfigsResponseResourceConfig
 
 // newConfigValue returns a configuration. onTopic reports that the topic overrides the default.
 func newConfigValue(name string, value any, onTopic bool) configValue {
-	v := configValue{Name: name, Value: new(fmt.Sprint(value)), ReadOnly: true, IsDefault: !onTopic, Source: kmsg.ConfigSourceDefaultConfig}
+	v := configValue{
+		Name:      name,
+		Value:     new(fmt.Sprint(value)),
+		ReadOnly:  true,
+		IsDefault: !onTopic,
+		Source:    kmsg.ConfigSourceDefaultConfig,
+	}
 	if onTopic {
 		v.Source = kmsg.ConfigSourceDynamicTopicConfig
 	}

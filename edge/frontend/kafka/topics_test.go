@@ -45,7 +45,14 @@ func TestMetadataListsTheTopicsThatKafkaClientsCanUse(t *testing.T) {
 	if err := f.broker.Catalog().EnsureNamespace(t.Context(), "public", "public/other"); err != nil {
 		t.Fatal(err)
 	}
-	for topic, partitions := range map[string]int{"a": 0, "b": 3, "my-partition-test": 0, "with space": 0, "non-persistent://public/default/n": 2, "public/other/c": 2} {
+	for topic, partitions := range map[string]int{
+		"a":                                 0,
+		"b":                                 3,
+		"my-partition-test":                 0,
+		"with space":                        0,
+		"non-persistent://public/default/n": 2,
+		"public/other/c":                    2,
+	} {
 		f.createTopic(topic, partitions)
 	}
 	c := f.dial()
@@ -53,8 +60,12 @@ func TestMetadataListsTheTopicsThatKafkaClientsCanUse(t *testing.T) {
 		c.expectTopics(&kmsg.MetadataRequest{Version: version}, "a:1 b:3 my-partition-test:1")
 	}
 	c.expectTopics(metadataFor(false), "")
-	c.expectTopics(metadataFor(false, "b", "public/other/c", "b", "missing", "public/missing/c"), "b:3 public/other/c:2 missing!3 public/missing/c!3")
-	for _, topic := range []string{"", ".", "..", "with space", "a:b", "a/b", "a/b/c/d", "persistent://public/default/a", "b-partition-0", strings.Repeat("x", 250)} {
+	c.expectTopics(metadataFor(false, "b", "public/other/c", "b", "missing", "public/missing/c"),
+		"b:3 public/other/c:2 missing!3 public/missing/c!3")
+	for _, topic := range []string{
+		"", ".", "..", "with space", "a:b", "a/b", "a/b/c/d", "persistent://public/default/a", "b-partition-0",
+		strings.Repeat("x", 250),
+	} {
 		c.expectTopics(metadataFor(true, topic), topic+"!17")
 	}
 	p := call[*kmsg.MetadataResponse](c, metadataFor(false, "b")).Topics[0].Partitions[2]
@@ -99,14 +110,21 @@ func TestMetadataResponseIsLimited(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	f.dial().expectTopics(&kmsg.MetadataRequest{Version: 9}, "a:1000 b:1000 c:1000 d:1000 e:1000 f:1000 g:1000 h:1000 i:1000 j:1000 k!44")
+	f.dial().expectTopics(&kmsg.MetadataRequest{Version: 9},
+		"a:1000 b:1000 c:1000 d:1000 e:1000 f:1000 g:1000 h:1000 i:1000 j:1000 k!44")
 	f.expectRefusal(clients.ReasonLimit, "ask for fewer topics")
 	f.expectNoLeases()
 }
 
 func TestAdvertisedAddress(t *testing.T) {
 	t.Parallel()
-	for advertised, want := range map[string]string{"": "127.0.0.1:PORT", "pi.local": "pi.local:PORT", "pi:19092": "pi:19092", "::1": "::1:PORT", "[::1]:5": "::1:5"} {
+	for advertised, want := range map[string]string{
+		"":         "127.0.0.1:PORT",
+		"pi.local": "pi.local:PORT",
+		"pi:19092": "pi:19092",
+		"::1":      "::1:PORT",
+		"[::1]:5":  "::1:5",
+	} {
 		f := serve(t, func(o *Options, _ *broker.Options) { o.Advertised = advertised })
 		_, port, _ := net.SplitHostPort(f.addr)
 		b := call[*kmsg.MetadataResponse](f.dial(), metadataFor(false)).Brokers[0]
@@ -154,7 +172,9 @@ func TestCreateTopics(t *testing.T) {
 	assigned := newTopic("assigned", -1)
 	dryRun.ValidateOnly = true
 	assigned.Topics[0].ReplicaAssignment = make([]kmsg.CreateTopicsRequestTopicReplicaAssignment, 2)
-	for _, req := range []*kmsg.CreateTopicsRequest{dryRun, assigned, newTopic("default", -1), newTopic("three", 3, "segment.ms=1")} {
+	for _, req := range []*kmsg.CreateTopicsRequest{
+		dryRun, assigned, newTopic("default", -1), newTopic("three", 3, "segment.ms=1"),
+	} {
 		c.expectCreation(req, errNone)
 	}
 	c.expectCreation(newTopic("three", 1), errTopicAlreadyExists)
@@ -163,7 +183,9 @@ func TestCreateTopics(t *testing.T) {
 	for _, partitions := range []int32{0, -2, 1 << 30} {
 		c.expectCreation(newTopic("t", partitions), errInvalidPartitions)
 	}
-	for _, config := range []string{"cleanup.policy=compact,delete", "retention.ms=soon", "retention.bytes=-2", "max.message.bytes=100000000"} {
+	for _, config := range []string{
+		"cleanup.policy=compact,delete", "retention.ms=soon", "retention.bytes=-2", "max.message.bytes=100000000",
+	} {
 		c.expectCreation(newTopic("t", 1, config), errInvalidConfig)
 	}
 	c.expectTopics(&kmsg.MetadataRequest{Version: 9}, "assigned:2 default:1 three:3")
@@ -171,7 +193,10 @@ func TestCreateTopics(t *testing.T) {
 
 func (c *testClient) describeConfigs(kind kmsg.ConfigResourceType, name string, keys ...string) string {
 	c.t.Helper()
-	req := &kmsg.DescribeConfigsRequest{Version: 2, Resources: []kmsg.DescribeConfigsRequestResource{{ResourceType: kind, ResourceName: name, ConfigNames: keys}}}
+	req := &kmsg.DescribeConfigsRequest{
+		Version:   2,
+		Resources: []kmsg.DescribeConfigsRequestResource{{ResourceType: kind, ResourceName: name, ConfigNames: keys}},
+	}
 	r := call[*kmsg.DescribeConfigsResponse](c, req).Resources[0]
 	got := fmt.Sprint(r.ErrorCode)
 	for _, config := range r.Configs {
@@ -193,7 +218,8 @@ func TestTopicConfigurationsBecomePolicies(t *testing.T) {
 	} {
 		topic := fmt.Sprint("t", i)
 		c.expectCreation(newTopic(topic, 2, strings.Fields(tc.configs)...), errNone)
-		got := c.describeConfigs(kmsg.ConfigResourceTypeTopic, topic, "max.message.bytes", "retention.bytes", "retention.ms")
+		got := c.describeConfigs(kmsg.ConfigResourceTypeTopic, topic, "max.message.bytes",
+			"retention.bytes", "retention.ms")
 		if got != tc.want {
 			t.Errorf("%s: got %q, want %q", tc.configs, got, tc.want)
 		}
@@ -203,7 +229,8 @@ func TestTopicConfigurationsBecomePolicies(t *testing.T) {
 		t.Errorf("got retention %+v", got)
 	}
 	got := []string{
-		c.describeConfigs(kmsg.ConfigResourceTypeTopic, "missing"), c.describeConfigs(kmsg.ConfigResourceTypeBrokerLogger, "0"),
+		c.describeConfigs(kmsg.ConfigResourceTypeTopic, "missing"),
+		c.describeConfigs(kmsg.ConfigResourceTypeBrokerLogger, "0"),
 		c.describeConfigs(kmsg.ConfigResourceTypeBroker, "0"),
 	}
 	if want := []string{"3", "42", "0 true 1 5000 1"}; !slices.Equal(got, want) {

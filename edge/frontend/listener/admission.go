@@ -176,7 +176,8 @@ func (a *Admission) tick() {
 			continue
 		}
 		if c := src.waiting[0]; c.isOverdue() {
-			c.srv.note(&c.srv.handshakeTrouble, "connections from %s have waited for over %v, because too many handshakes are in progress",
+			c.srv.note(&c.srv.handshakeTrouble,
+				"connections from %s have waited for over %v, because too many handshakes are in progress",
 				c.host, c.srv.opts.HandshakeTimeout)
 		}
 		if len(src.pending) == 0 || time.Since(src.active) < stallTime {
@@ -240,7 +241,8 @@ func (a *Admission) resize(c *Conn, received int64) {
 
 // evictLocked closes a waiting or pending connection to make room.
 func (a *Admission) evictLocked(c *Conn) {
-	c.srv.note(&c.srv.handshakeTrouble, "connections from %s are closed because too many have not completed their handshake", c.host)
+	c.srv.note(&c.srv.handshakeTrouble,
+		"connections from %s are closed because too many have not completed their handshake", c.host)
 	c.abort(&Error{clients.ReasonLimit, "too many pending connections from this host",
 		"they have not completed their handshake, and other connections need the room"})
 	a.removeLocked(c)

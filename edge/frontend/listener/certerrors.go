@@ -18,7 +18,8 @@ func FormatTime(t time.Time) string { return t.UTC().Format("2006-01-02 15:04 UT
 func ExplainValidity(subject string, notBefore, notAfter, now time.Time) string {
 	switch {
 	case notBefore.Sub(now) > time.Minute: // tolerate clock skew
-		return fmt.Sprintf("%s is not valid before %s, but the system time is %s: set the clock", subject, FormatTime(notBefore), FormatTime(now))
+		return fmt.Sprintf("%s is not valid before %s, but the system time is %s: set the clock",
+			subject, FormatTime(notBefore), FormatTime(now))
 	case !notAfter.IsZero() && now.After(notAfter):
 		return fmt.Sprintf("%s expired on %s and the system time is %s: renew it, or set the clock if it is wrong",
 			subject, FormatTime(notAfter), FormatTime(now))
@@ -42,7 +43,8 @@ func CertificateName(c *x509.Certificate) string {
 // ExplainVerifyError describes why a peer's certificate was rejected. caKey is the configuration
 // key of the trusted CAs.
 func ExplainVerifyError(e *tls.CertificateVerificationError, now time.Time, caKey string) string {
-	expired := strings.Contains(e.Error(), "expired") // it also says so if it is not yet valid; otherwise an expired extra certificate is harmless
+	// it also says so if it is not yet valid; otherwise an expired extra certificate is harmless
+	expired := strings.Contains(e.Error(), "expired")
 	for _, c := range e.UnverifiedCertificates {
 		text := ExplainValidity("certificate for "+CertificateName(c), c.NotBefore, c.NotAfter, now)
 		if expired && text != "" {
@@ -53,7 +55,8 @@ func ExplainVerifyError(e *tls.CertificateVerificationError, now time.Time, caKe
 	if !errors.As(e, &unknownCA) {
 		return fmt.Sprintf("certificate is not valid: %v", e.Err)
 	}
-	text := fmt.Sprintf("certificate for %s is issued by %s, which is not a trusted CA", CertificateName(unknownCA.Cert), unknownCA.Cert.Issuer)
+	text := fmt.Sprintf("certificate for %s is issued by %s, which is not a trusted CA",
+		CertificateName(unknownCA.Cert), unknownCA.Cert.Issuer)
 	if expired { // a configured CA is outside its validity period
 		return text + " at this time: the system time is " + FormatTime(now)
 	}
@@ -70,5 +73,6 @@ func ExplainDNS(err error) error {
 	case e.IsNotFound:
 		return fmt.Errorf("the host name %s does not exist in DNS", e.Name)
 	}
-	return fmt.Errorf("the host name %s cannot be resolved, because %s is unreachable or failing", e.Name, strings.TrimSpace("the DNS server "+e.Server))
+	return fmt.Errorf("the host name %s cannot be resolved, because %s is unreachable or failing",
+		e.Name, strings.TrimSpace("the DNS server "+e.Server))
 }

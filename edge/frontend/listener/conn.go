@@ -74,7 +74,9 @@ func (c *Conn) run() {
 // begin reports whether the handshakes have succeeded.
 func (c *Conn) begin() bool {
 	s := c.srv
-	c.client = s.limiter.NewClient(c.host, func(cause error) { c.abort(&Error{clients.ReasonLimit, "its memory was needed", cause.Error()}) })
+	c.client = s.limiter.NewClient(c.host, func(cause error) {
+		c.abort(&Error{clients.ReasonLimit, "its memory was needed", cause.Error()})
+	})
 	c.deadline = time.AfterFunc(time.Hour, c.checkDeadline)
 	c.deadline.Reset(s.opts.HandshakeTimeout) // checkDeadline reads the field
 	if err := c.handshake(); err != nil {
@@ -124,7 +126,11 @@ func (c *Conn) checkDeadline() {
 	case c.busy.Load():
 		c.deadline.Reset(timeout)
 	default:
-		c.abort(&Error{clients.ReasonTimeout, "the handshake timed out", fmt.Sprintf("the client did not complete it within %v", timeout)})
+		c.abort(&Error{
+			clients.ReasonTimeout,
+			"the handshake timed out",
+			fmt.Sprintf("the client did not complete it within %v", timeout),
+		})
 	}
 }
 
@@ -150,7 +156,12 @@ func (c *Conn) Report(err error) {
 	}
 	s := c.srv
 	s.mu.Lock()
-	peer := clients.Peer{Address: c.socket.RemoteAddr().String(), Name: c.name, Role: c.role, TLS: c.endpoint.TLS != nil}
+	peer := clients.Peer{
+		Address: c.socket.RemoteAddr().String(),
+		Name:    c.name,
+		Role:    c.role,
+		TLS:     c.endpoint.TLS != nil,
+	}
 	s.mu.Unlock()
 	args := []any{"peer", peer.Address, "protocol", s.name, "listener", c.socket.LocalAddr().String()}
 	for _, attr := range [][2]string{{"client", peer.Name}, {"role", peer.Role}, {"err", e.Detail}} {

@@ -66,7 +66,10 @@ func (c *Conn) Watch(identity edge.Identity, credentials edge.Credentials) {
 	s := c.srv
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	c.login = &login{identity: identity, credentials: edge.Credentials{Method: credentials.Method, Data: bytes.Clone(credentials.Data)}}
+	c.login = &login{
+		identity:    identity,
+		credentials: edge.Credentials{Method: credentials.Method, Data: bytes.Clone(credentials.Data)},
+	}
 	if s.opts.Authenticator != nil && !s.rechecking && s.stopping.Err() == nil {
 		s.rechecking = true
 		s.wg.Go(s.recheckLoop)

@@ -110,7 +110,8 @@ func (s *Server) admitLocked(c, replaces *Conn) error {
 	switch isLocal := c.host == hostOf(c.LocalAddr()); {
 	case fromHost >= s.opts.ConnectionsPerHost && !isLocal:
 		host := s.byHost.group(c.host)
-		err = s.displaceLocked(c, host.largest(), host.largest().yieldsTo(host.group(c.role)), keyPerHost, s.opts.ConnectionsPerHost)
+		err = s.displaceLocked(c, host.largest(), host.largest().yieldsTo(host.group(c.role)), keyPerHost,
+			s.opts.ConnectionsPerHost)
 	case total >= s.opts.Connections:
 		holder, yields := s.rivalLocked(c)
 		err = s.displaceLocked(c, holder, yields, keyConnections, s.opts.Connections)
@@ -156,8 +157,14 @@ func (s *Server) displaceLocked(c *Conn, holder *census, yields bool, key string
 	if key == keyPerHost {
 		s.limitedHost = c.host
 	}
-	s.note(&s.limitTrouble, "connections are refused or closed because %s (%d) is reached, most recently for a client from %s; %s", key, limit, c.host, largest)
-	err := &Error{clients.ReasonLimit, "too many connections", fmt.Sprintf("close some or raise %s, which is %d", key, limit)}
+	s.note(&s.limitTrouble,
+		"connections are refused or closed because %s (%d) is reached, most recently for a client from %s; %s",
+		key, limit, c.host, largest)
+	err := &Error{
+		clients.ReasonLimit,
+		"too many connections",
+		fmt.Sprintf("close some or raise %s, which is %d", key, limit),
+	}
 	if !yields {
 		return err
 	}

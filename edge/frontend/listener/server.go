@@ -89,7 +89,14 @@ func NewServer(name string, limiter *memory.Limiter, o Options, serve func(*Conn
 	if o.Admission == nil {
 		o.Admission = NewAdmission(limiter, math.MaxInt)
 	}
-	s := &Server{name: name, opts: o, limiter: limiter, serve: serve, log: LogLimiter{Log: o.Logger}, conns: map[*Conn]struct{}{}}
+	s := &Server{
+		name:    name,
+		opts:    o,
+		limiter: limiter,
+		serve:   serve,
+		log:     LogLimiter{Log: o.Logger},
+		conns:   map[*Conn]struct{}{},
+	}
 	s.stopping, s.stop = context.WithCancel(context.Background())
 	return s
 }
@@ -121,7 +128,8 @@ func (s *Server) Serve(l net.Listener) error {
 			return fmt.Errorf("accept %s connections: %w", s.name, err)
 		default: // usually the process is out of file descriptors
 			s.log.Warn("", "failed to accept a connection", "protocol", s.name, "err", err)
-			s.opts.Clients.Refuse(clients.Peer{}, clients.ReasonLimit, "", "failed to accept a connection: "+err.Error())
+			s.opts.Clients.Refuse(clients.Peer{}, clients.ReasonLimit, "",
+				"failed to accept a connection: "+err.Error())
 			s.note(&s.acceptTrouble, "connections cannot be accepted: %v", err)
 			if async.Sleep(s.stopping, backoff) {
 				backoff = min(2*backoff, maxBackoff)
@@ -229,7 +237,8 @@ func (s *Server) Problems() (problems edge.Problems) {
 		problems.Add("connections_refused", edge.SeverityWarning, "%s; check that host", t.text)
 	}
 	if t := s.acceptTrouble.Load(); t.isWithin(recently) {
-		problems.Add("connections_refused", edge.SeverityWarning, "%s; check the limit of open files with wayside doctor", t.text)
+		problems.Add("connections_refused", edge.SeverityWarning,
+			"%s; check the limit of open files with wayside doctor", t.text)
 	}
 	return problems
 }

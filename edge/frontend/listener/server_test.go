@@ -172,7 +172,10 @@ func (u *users) Valid(id edge.Identity) bool { return id.Fingerprint[0] == byte(
 
 func TestStalledHandshakesAreBoundedAndDelayNobodyElse(t *testing.T) {
 	for name, c := range map[string]struct{ hosts, perListener, bytes int }{
-		"one host": {1, 130, 0}, "more than may wait": {1, 300, 0}, "several hosts": {7, 130, 0}, "large requests": {1, 20, 150 << 10},
+		"one host":           {1, 130, 0},
+		"more than may wait": {1, 300, 0},
+		"several hosts":      {7, 130, 0},
+		"large requests":     {1, 20, 150 << 10},
 	} {
 		t.Run(name, func(t *testing.T) {
 			runSite(t, nil, func(s *site) {
@@ -313,7 +316,8 @@ func TestCredentialsAreVerifiedAgainAfterAChange(t *testing.T) {
 		u.version.Add(1)
 		time.Sleep(time.Second)
 		if countOpen(kept) != 1 || countOpen(revoked) != 0 || u.checks.Load() != 2 {
-			s.t.Errorf("%d and %d connections are open after %d checks", countOpen(kept), countOpen(revoked), u.checks.Load())
+			s.t.Errorf("%d and %d connections are open after %d checks",
+				countOpen(kept), countOpen(revoked), u.checks.Load())
 		}
 	})
 }

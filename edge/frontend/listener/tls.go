@@ -51,7 +51,11 @@ func (t *TLS) handshake(c *Conn) error {
 	isBrowserRetry := err != nil && socket.offersHTTP2 && strings.HasSuffix(err.Error(), "tls: unknown certificate")
 	if err != nil && !isDisconnect(err) && !isBrowserRetry {
 		address, _, _ := net.SplitHostPort(c.socket.LocalAddr().String())
-		return &Error{clients.ReasonTLS, "TLS handshake failed", t.explain(err, cmp.Or(conn.ConnectionState().ServerName, address))}
+		return &Error{
+			clients.ReasonTLS,
+			"TLS handshake failed",
+			t.explain(err, cmp.Or(conn.ConnectionState().ServerName, address)),
+		}
 	}
 	c.secure = conn
 	return err
@@ -137,7 +141,8 @@ func (t *TLS) configForClient(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 // configError means that the listener's certificate or CA file is unusable.
 type configError struct{ error }
 
-// explain describes why a handshake failed. serverName is the client's SNI, or else the address that it has connected to.
+// explain describes why a handshake failed. serverName is the client's SNI, or else the address that it has connected
+// to.
 func (t *TLS) explain(err error, serverName string) string {
 	var badConfig configError
 	var chain *tls.CertificateVerificationError
@@ -181,6 +186,7 @@ func (t *TLS) explainOwnCert(serverName string) string {
 		return fmt.Sprintf(": %s does not cover %s, which the client has connected to; "+
 			"if wayside init has issued it, run wayside init --renew", what, serverName)
 	}
-	return fmt.Sprintf(": %s is issued by %s and valid until %s, and the system time is %s; check that the client trusts this CA",
+	return fmt.Sprintf(
+		": %s is issued by %s and valid until %s, and the system time is %s; check that the client trusts this CA",
 		what, c.Issuer, FormatTime(c.NotAfter), FormatTime(now))
 }

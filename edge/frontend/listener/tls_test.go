@@ -125,25 +125,88 @@ func TestTLSHandshakeFailuresAreExplained(t *testing.T) {
 		want   []string // nil if the handshake succeeds
 	}{
 		{"good", &TLS{KeyPair: static(brokerPEM)}, good, nil},
-		{"client certificate", &TLS{KeyPair: static(brokerPEM), ClientCAs: static(devicePEM), RequireClientCert: true}, with(device), nil},
-		{"optional client certificate missing", &TLS{KeyPair: static(brokerPEM), ClientCAs: static(devicePEM)}, good, nil},
-		{"none", &TLS{KeyPair: static(brokerPEM), ClientCAs: static(devicePEM), RequireClientCert: true}, good, []string{"the client sent no certificate, but tls.client_ca_file requires one"}},
+		{
+			"client certificate",
+			&TLS{KeyPair: static(brokerPEM), ClientCAs: static(devicePEM), RequireClientCert: true},
+			with(device),
+			nil,
+		},
+		{
+			"optional client certificate missing", &TLS{
+				KeyPair:   static(brokerPEM),
+				ClientCAs: static(devicePEM),
+			}, good, nil,
+		},
+		{
+			"none",
+			&TLS{KeyPair: static(brokerPEM), ClientCAs: static(devicePEM), RequireClientCert: true},
+			good,
+			[]string{"the client sent no certificate, but tls.client_ca_file requires one"},
+		},
 		{"unknown client CA", &TLS{KeyPair: static(brokerPEM), ClientCAs: static(devicePEM)}, with(stranger),
-			[]string{"certificate for stranger.example, 127.0.0.1 is issued by CN=stranger, which is not a trusted CA: check tls.client_ca_file"}},
+			[]string{
+				"certificate for stranger.example, 127.0.0.1 is issued by CN=stranger, which is not a trusted CA: check tls.client_ca_file",
+			}},
 		{"expired", &TLS{KeyPair: static(brokerPEM), ClientCAs: static(latePEM)}, with(late),
-			[]string{"certificate for late.example, 127.0.0.1 expired on " + FormatTime(now.Add(-time.Minute)), "the system time is " + FormatTime(now)[:10]}},
-		{"not yet valid", &TLS{KeyPair: static(brokerPEM), ClientCAs: static(earlyPEM)}, with(early), []string{"certificate for early.example, 127.0.0.1 is not valid before ", "set the clock"}},
-		{"server certificate expired", &TLS{KeyPair: static(oldPEM)}, &tls.Config{RootCAs: poolOf(old), ServerName: "old.example"},
-			[]string{"the client rejected the broker (tls: ", "the broker's certificate for old.example, 127.0.0.1 expired on " + FormatTime(now.Add(-24*time.Hour))}},
-		{"server name mismatch", &TLS{KeyPair: static(brokerPEM)}, &tls.Config{RootCAs: poolOf(broker), ServerName: "gateway.lan"},
-			[]string{"the broker's certificate for broker.example, 127.0.0.1 does not cover gateway.lan, which the client has connected to; if wayside init has issued it, run wayside init --renew"}},
-		{"unknown server CA", &TLS{KeyPair: static(brokerPEM)}, &tls.Config{RootCAs: poolOf(device), ServerName: "broker.example"},
-			[]string{"is issued by CN=broker and valid until " + FormatTime(broker.Leaf.NotAfter), "check that the client trusts this CA"}},
-		{"TLS 1.1", &TLS{KeyPair: static(brokerPEM)}, &tls.Config{RootCAs: poolOf(broker), ServerName: "broker.example", MinVersion: tls.VersionTLS10, MaxVersion: tls.VersionTLS11},
-			[]string{"the client does not support TLS 1.2 or later"}},
-		{"TLS 1.2", &TLS{KeyPair: static(brokerPEM)}, &tls.Config{RootCAs: poolOf(broker), ServerName: "broker.example", MaxVersion: tls.VersionTLS12}, nil},
-		{"server certificate missing", &TLS{KeyPair: func() ([]byte, error) { return nil, errors.New("/etc/x: no such file") }}, good,
-			[]string{"the broker has no usable certificate: /etc/x: no such file"}},
+			[]string{
+				"certificate for late.example, 127.0.0.1 expired on " + FormatTime(now.Add(-time.Minute)),
+				"the system time is " + FormatTime(now)[:10],
+			}},
+		{
+			"not yet valid",
+			&TLS{KeyPair: static(brokerPEM), ClientCAs: static(earlyPEM)},
+			with(early),
+			[]string{"certificate for early.example, 127.0.0.1 is not valid before ", "set the clock"},
+		},
+		{
+			"server certificate expired",
+			&TLS{KeyPair: static(oldPEM)},
+			&tls.Config{RootCAs: poolOf(old), ServerName: "old.example"},
+			[]string{
+				"the client rejected the broker (tls: ",
+				"the broker's certificate for old.example, 127.0.0.1 expired on " + FormatTime(now.Add(-24*time.Hour)),
+			},
+		},
+		{
+			"server name mismatch",
+			&TLS{KeyPair: static(brokerPEM)},
+			&tls.Config{RootCAs: poolOf(broker), ServerName: "gateway.lan"},
+			[]string{
+				"the broker's certificate for broker.example, 127.0.0.1 does not cover gateway.lan, which the client has connected to; if wayside init has issued it, run wayside init --renew",
+			},
+		},
+		{
+			"unknown server CA",
+			&TLS{KeyPair: static(brokerPEM)},
+			&tls.Config{RootCAs: poolOf(device), ServerName: "broker.example"},
+			[]string{
+				"is issued by CN=broker and valid until " + FormatTime(broker.Leaf.NotAfter),
+				"check that the client trusts this CA",
+			},
+		},
+		{
+			"TLS 1.1",
+			&TLS{KeyPair: static(brokerPEM)},
+			&tls.Config{
+				RootCAs:    poolOf(broker),
+				ServerName: "broker.example",
+				MinVersion: tls.VersionTLS10,
+				MaxVersion: tls.VersionTLS11,
+			},
+			[]string{"the client does not support TLS 1.2 or later"},
+		},
+		{
+			"TLS 1.2",
+			&TLS{KeyPair: static(brokerPEM)},
+			&tls.Config{RootCAs: poolOf(broker), ServerName: "broker.example", MaxVersion: tls.VersionTLS12},
+			nil,
+		},
+		{
+			"server certificate missing",
+			&TLS{KeyPair: func() ([]byte, error) { return nil, errors.New("/etc/x: no such file") }},
+			good,
+			[]string{"the broker has no usable certificate: /etc/x: no such file"},
+		},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			addr, log := startEcho(t, test.door)
@@ -206,7 +269,9 @@ func TestTLSLogsPlaintextButNotProbes(t *testing.T) {
 // Silent clients time out, and block others only until then.
 func TestTLSHandshakeTimeout(t *testing.T) {
 	broker, pem := newCert(t, "broker", nil)
-	addr, log := startEcho(t, &TLS{KeyPair: static(pem)}, func(o *Options) { o.HandshakeTimeout = 100 * time.Millisecond })
+	addr, log := startEcho(t, &TLS{KeyPair: static(pem)}, func(o *Options) {
+		o.HandshakeTimeout = 100 * time.Millisecond
+	})
 	for range 100 {
 		conn, err := net.DialTimeout("tcp", addr, testTimeout)
 		if err != nil {

@@ -186,7 +186,8 @@ func (sess *session) denialLocked(l *messageLog, name string) string {
 	case list != nil:
 		return fmt.Sprintf("mqtt.acl_file does not grant that to role %q", sess.role)
 	case l == nil:
-		return fmt.Sprintf("role %q lacks the consume permission on %s", sess.role, sess.srv.logs[bits.TrailingZeros32(sess.srv.logsOf(name))].name)
+		return fmt.Sprintf("role %q lacks the consume permission on %s",
+			sess.role, sess.srv.logs[bits.TrailingZeros32(sess.srv.logsOf(name))].name)
 	case name == deniedAlias:
 		return "the topic of its alias was denied"
 	}
@@ -225,7 +226,8 @@ func IsReserved(name string) bool {
 const bridgeStates = "$SYS/broker/connection/+/state"
 
 // isIgnoredStateLocked reports whether name is the state of a bridge, and the session may not publish it. Bridges send
-// their state by default, as a will and as a message. Both are dropped without a refusal, because no user relies on them.
+// their state by default, as a will and as a message. Both are dropped without a refusal, because no user relies on
+// them.
 func (sess *session) isIgnoredStateLocked(name string) bool {
 	if !filter.Match(bridgeStates, name) {
 		return false
@@ -325,7 +327,11 @@ func (sess *session) revokeLocked(cause string) {
 	sess.countDropLocked(dropSessionEnded, backlog)
 	sess.dropWillLocked()
 	if sess.conn != nil {
-		sess.conn.closeLocked(&refusal{packet.Errorf(packet.NotAuthorized, "the session has ended because %s", cause), clients.ReasonPermission, ""})
+		sess.conn.closeLocked(&refusal{
+			packet.Errorf(packet.NotAuthorized, "the session has ended because %s", cause),
+			clients.ReasonPermission,
+			"",
+		})
 	}
 	sess.endLocked()
 }
@@ -336,8 +342,12 @@ func (sess *session) checkClaimLocked(old *session) (cause string, err error) {
 	granted := sess.hasGrantsLocked()
 	switch {
 	case sess.persistent && !granted:
-		return "", &refusal{packet.Errorf(packet.NotAuthorized,
-			"only a client that may publish or subscribe can keep a session, and %s", sess.denialLocked(nil, "#")), clients.ReasonPermission, ""}
+		return "", &refusal{
+			packet.Errorf(packet.NotAuthorized,
+				"only a client that may publish or subscribe can keep a session, and %s", sess.denialLocked(nil, "#")),
+			clients.ReasonPermission,
+			"",
+		}
 	case old == nil || old.role == sess.role || sess.role == "":
 		return "", nil
 	case !granted: // it displaces no other role
@@ -350,7 +360,8 @@ func (sess *session) checkClaimLocked(old *session) (cause string, err error) {
 	case sess.clientID == sess.role && !sess.anonymous:
 		return "its client ID is the name of another role", nil
 	}
-	return "", packet.Errorf(packet.NotAuthorized, "the client ID belongs to role %q, not %q; use another ID or delete that session", old.role, sess.role)
+	return "", packet.Errorf(packet.NotAuthorized,
+		"the client ID belongs to role %q, not %q; use another ID or delete that session", old.role, sess.role)
 }
 
 // mayPublishWillLocked reports whether the client that has left w could publish that message now. The expiry of

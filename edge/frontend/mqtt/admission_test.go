@@ -57,11 +57,14 @@ func TestFullQueueHoldsOnlyTheSelectedPublishes(t *testing.T) {
 		c.Send(held...)
 		b.eventually("the publishes to be held", func() bool { return b.server.Stats().Held == 2 })
 		c.Ping() // fails on any acknowledgement
-		for _, m := range []Packet{s.message("local", "a", 1), s.message("local", "b", 0), s.message("routed", "live", 0)} {
+		for _, m := range []Packet{
+			s.message("local", "a", 1), s.message("local", "b", 0), s.message("routed", "live", 0),
+		} {
 			other.Publish(m)
 			s.receive(sub, m)
 		}
-		s.require(b.server.Stats().Dropped.NotStored == 1, "%d messages were not stored, want 1", b.server.Stats().Dropped.NotStored)
+		s.require(b.server.Stats().Dropped.NotStored == 1, "%d messages were not stored, want 1",
+			b.server.Stats().Dropped.NotStored)
 		b.check(queue.Subscriptions().DeleteSystem(b.t.Context(), "absent"))
 		held = append(held, withID(s.message("routed", "3", 1), 3))
 		c.Send(held[2])

@@ -18,12 +18,15 @@ const maxStoredBatch = 32 << 20
 
 // CountStoredSessions returns the number of persistent sessions in a stopped store. It blocks on the store.
 func CountStoredSessions(store edge.StoreView) (int, error) {
-	sessions, err := kvlog.ReadStored(store, stateTable, func(key string) bool { return strings.HasPrefix(key, sessionPrefix) })
+	sessions, err := kvlog.ReadStored(store, stateTable, func(key string) bool {
+		return strings.HasPrefix(key, sessionPrefix)
+	})
 	return len(sessions), err
 }
 
 // RetainedCommands returns the payloads of the retained commands in a stopped store, by topic name. A name is that of a
-// command if it matches one of filters, or if a log still has a retained message of a downlink for it. It blocks on the store.
+// command if it matches one of filters, or if a log still has a retained message of a downlink for it. It blocks on the
+// store.
 func RetainedCommands(store edge.StoreView, filters []string) (map[string][]byte, error) {
 	fromDownlink := map[string]bool{}
 	isCommand := func(name string) bool {
@@ -46,7 +49,8 @@ func RetainedCommands(store edge.StoreView, filters []string) (map[string][]byte
 
 		want := func(p edge.Position, meta edge.EntryMetadata) bool { return meta.Downlink || router.HasInBacklog(p) }
 		err = store.ReadEach(log, want, func(e *edge.Entry) {
-			_ = batches.Unpack(e.Data, maxStoredBatch, func(single wire.SingleMessage) error { // an unreadable one is not retained
+			_ = batches.Unpack(e.Data, maxStoredBatch, func(single wire.SingleMessage) error {
+				// an unreadable one is not retained
 				m, err := fromPulsar(&single, "")
 				if err != nil || !m.Retain {
 					return nil

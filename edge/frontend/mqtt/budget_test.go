@@ -24,7 +24,8 @@ func TestRepeatedSysFilterQueuesFewCopies(t *testing.T) {
 	c.Send(Packet{Type: SUBSCRIBE, ID: 1, Filters: slices.Repeat([]Filter{{Topic: "$SYS/#"}}, 4000)})
 	c.Expect(SUBACK)
 	st := b.server.Stats()
-	s.require(st.QueuedMessages < 2500 && st.Dropped.QueueFull > 0, "%d copies wait for the disk, and %d were dropped", st.QueuedMessages, st.Dropped.QueueFull)
+	s.require(st.QueuedMessages < 2500 && st.Dropped.QueueFull > 0, "%d copies wait for the disk, and %d were dropped",
+		st.QueuedMessages, st.Dropped.QueueFull)
 }
 
 func TestRetainedScansWaitForASlowDisk(t *testing.T) {

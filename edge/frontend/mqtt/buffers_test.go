@@ -74,7 +74,9 @@ func TestTopicAtItsQuotaHoldsOnlyItsOwnPublishers(t *testing.T) {
 	}
 	setQuota(&catalog.BacklogQuota{Size: 1000, Policy: catalog.QuotaHold})
 	s.publish(s.message("cam/1", strings.Repeat("x", 2000), 1))
-	b.eventually("the quota to take effect", func() bool { return len(b.log.matching("cannot store MQTT messages")) > 0 })
+	b.eventually("the quota to take effect", func() bool {
+		return len(b.log.matching("cannot store MQTT messages")) > 0
+	})
 
 	camera := s.client()
 	camera.Send(withID(s.message("cam/1", strings.Repeat("x", 2_500_000), 1), 1))
@@ -104,6 +106,8 @@ func TestStalledSubscribersOfOneHostDoNotEachDelayAnother(t *testing.T) {
 	publisher.Publish(m)
 	s.receive(other, m)
 	left := b.server.Stats().Connections
-	s.require(left > stalled/2+1, "only %d connections are left: the message has waited for each stalled subscriber", left)
-	s.require(strings.Contains(b.brokerProblem("memory_full"), "127.0.0.1"), "health does not name the host: %v", b.broker.Health())
+	s.require(left > stalled/2+1, "only %d connections are left: the message has waited for each stalled subscriber",
+		left)
+	s.require(strings.Contains(b.brokerProblem("memory_full"), "127.0.0.1"), "health does not name the host: %v",
+		b.broker.Health())
 }

@@ -147,8 +147,9 @@ func (l *listing) recordCloseLocked(code *packet.Error, err error) {
 func (l *listing) noteTakeoverLocked(previous *listing) {
 	l.tookOverAt = time.Since(l.sock.epoch)
 	if previous.tookOverAt != 0 && l.tookOverAt-previous.tookOverAt < takeoverLoopWindow {
-		previous.refuseLocked(clients.ReasonTakeover, "", fmt.Sprintf("replaced again by a connection from %s with the same client ID; "+
-			"give each device its own ID, or check for an unstable network", l.sock.host))
+		previous.refuseLocked(clients.ReasonTakeover, "",
+			fmt.Sprintf("replaced again by a connection from %s with the same client ID; "+
+				"give each device its own ID, or check for an unstable network", l.sock.host))
 	}
 }
 

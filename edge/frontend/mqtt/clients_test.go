@@ -86,7 +86,10 @@ func TestRetainedMessageReachesEveryKindOfSubscriber(t *testing.T) {
 func TestTopicNamesAreKeysInBothDirections(t *testing.T) {
 	b, s := startScene(t, V311, onDisk(1<<30))
 	var messages []Packet
-	for _, name := range []string{"/a//b", "a/b", "a%2Fb", "a b", "датчик", "persistent://x/y/z", "../../x", "t-partition-1", strings.Repeat("n", 65535)} {
+	for _, name := range []string{
+		"/a//b", "a/b", "a%2Fb", "a b", "датчик", "persistent://x/y/z", "../../x", "t-partition-1",
+		strings.Repeat("n", 65535),
+	} {
 		messages = append(messages, Packet{Topic: name, Payload: "x", QoS: 1})
 	}
 	sub := s.client()
@@ -116,7 +119,8 @@ func TestTakeoverPublishesEachWillOnceAndLogsBothAddresses(t *testing.T) {
 		lines := b.log.matching(s.clean("a").ClientID)
 		s.require(len(lines) > 0 && len(lines) < rounds/2, "%d log lines for %d takeovers", len(lines), rounds)
 		for _, c := range clients[:2] {
-			s.require(strings.Contains(lines[0], c.Conn.LocalAddr().String()), "%q does not name %v", lines[0], c.Conn.LocalAddr())
+			s.require(strings.Contains(lines[0], c.Conn.LocalAddr().String()), "%q does not name %v",
+				lines[0], c.Conn.LocalAddr())
 		}
 		s.require(b.server.Stats().Takeovers == rounds, "stats: %+v", b.server.Stats())
 	})
@@ -239,12 +243,15 @@ func TestTLS12RecordsAreSmall(t *testing.T) {
 	template := &x509.Certificate{NotAfter: time.Now().Add(time.Hour)}
 	der, err := x509.CreateCertificate(rand.Reader, template, template, public, private)
 	b.check(err)
-	l := tls.NewListener(b.listen(), &tls.Config{Certificates: []tls.Certificate{{Certificate: [][]byte{der}, PrivateKey: private}}})
+	l := tls.NewListener(b.listen(), &tls.Config{
+		Certificates: []tls.Certificate{{Certificate: [][]byte{der}, PrivateKey: private}},
+	})
 	b.serve(l)
 	meter := &recordMeter{}
 	meter.Conn, err = net.Dial("tcp", l.Addr().String())
 	b.check(err)
-	c := NewClient(t, NewConn(tls.Client(meter, &tls.Config{InsecureSkipVerify: true, MaxVersion: tls.VersionTLS12}), s.v))
+	c := NewClient(t,
+		NewConn(tls.Client(meter, &tls.Config{InsecureSkipVerify: true, MaxVersion: tls.VersionTLS12}), s.v))
 	c.Connect(s.clean("a"))
 	c.Subscribe(s.topic("a"), 1)
 	m := s.message("a", strings.Repeat("x", 50_000), 1)
@@ -309,7 +316,8 @@ func TestLargeSubscribeGetsEveryRetainedMessage(t *testing.T) {
 				missing[m.Topic] = true
 			}
 			c.Send(p)
-			s.require(slices.Equal(c.ExpectAck(SUBACK, p.ID).Reasons, slices.Repeat([]byte{1}, 500)), "not all filters were granted")
+			s.require(slices.Equal(c.ExpectAck(SUBACK, p.ID).Reasons, slices.Repeat([]byte{1}, 500)),
+				"not all filters were granted")
 		}
 		for len(missing) > 0 {
 			p := c.Receive()

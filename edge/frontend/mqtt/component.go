@@ -72,9 +72,11 @@ func (c *Component) Check(site *component.Site, checker component.Checker) {
 			_, err := c.readACL(site)
 			return err
 		}
-		checker.File("mqtt.acl_file", c.aclFile, load, "install a valid file; a broker that starts without one denies all MQTT topics")
+		checker.File("mqtt.acl_file", c.aclFile, load,
+			"install a valid file; a broker that starts without one denies all MQTT topics")
 	} else if site.AuthEnabled && !site.HasDefaults {
-		checker.Note("without mqtt.acl_file, clients need the produce and consume permissions on "+shortName(c.opts.Topic),
+		checker.Note("without mqtt.acl_file, clients need the produce and consume permissions on "+
+			shortName(c.opts.Topic),
 			"set auth.default_permissions, grant them with wayside permissions, or set mqtt.acl_file")
 	}
 	if !site.UplinkEnabled {
@@ -103,7 +105,8 @@ func (c *Component) Check(site *component.Site, checker component.Checker) {
 		if t.Forwarded {
 			checker.Note(subject+" are forwarded to the cloud", "")
 		} else {
-			checker.Note(subject+" stay on this device", "to forward some, add a route with their mqtt filter to uplink.routes")
+			checker.Note(subject+" stay on this device",
+				"to forward some, add a route with their mqtt filter to uplink.routes")
 		}
 	}
 }
@@ -154,7 +157,8 @@ func (c *Component) Start(env *component.Env) (err error) {
 	env.Handle(c.routes()...)
 	if !c.enabled() {
 		if err := Disable(context.Background(), env.Broker, env.Store); err != nil {
-			env.Log.Warn("failed to delete the subscriptions of the disabled MQTT listener; the next start tries again", "err", err)
+			env.Log.Warn("failed to delete the subscriptions of the disabled MQTT listener; the next start tries again",
+				"err", err)
 		}
 		return nil
 	}
@@ -178,7 +182,12 @@ func (c *Component) Start(env *component.Env) (err error) {
 	wss.Upgrade = upgrader.Upgrade
 	plain := env.Endpoint("listen.mqtt")
 	secure := env.Endpoint("listen.mqtt_tls")
-	c.endpoints = map[string]listener.Endpoint{"listen.mqtt": plain, "listen.mqtt_tls": secure, "listen.mqtt_ws": ws, "listen.mqtt_wss": wss}
+	c.endpoints = map[string]listener.Endpoint{
+		"listen.mqtt":     plain,
+		"listen.mqtt_tls": secure,
+		"listen.mqtt_ws":  ws,
+		"listen.mqtt_wss": wss,
+	}
 	env.Serve(c.server.Serve, plain, secure, ws, wss)
 	return nil
 }
@@ -216,7 +225,10 @@ func (c *Component) PrepareReload(next component.Component) (apply func() (chang
 		before := c.server.Stats().PersistentSessions
 		c.server.EndRevokedSessions()
 		if ended := before - c.server.Stats().PersistentSessions; ended > 0 {
-			effects = []string{"ended " + units.Count(ended, "MQTT session") + " of deleted users or of roles without a grant, with any queued messages"}
+			effects = []string{
+				"ended " + units.Count(ended, "MQTT session") +
+					" of deleted users or of roles without a grant, with any queued messages",
+			}
 		}
 		return changes, effects
 	}, nil
@@ -232,21 +244,26 @@ func (c *Component) Effects(e *component.Edit, to component.Component) error {
 		}
 	}
 	all := c.env.Store.Summaries()
-	retained := slices.IndexFunc(all, func(t edge.TopicSummary) bool { return t.Name.IsTable() && t.Name.Local == RetainedTable })
+	retained := slices.IndexFunc(all, func(t edge.TopicSummary) bool {
+		return t.Name.IsTable() && t.Name.Local == RetainedTable
+	})
 	if retained < 0 { // MQTT has never run
 		return nil
 	}
 	queued := c.env.Store.Stats().QueueBytes
-	e.Note("listen.mqtt", !on, "MQTT is off: its retained messages and its sessions with %s of queued messages are kept, "+
-		"and collect nothing new", units.HumanBytes(queued))
+	e.Note("listen.mqtt", !on,
+		"MQTT is off: its retained messages and its sessions with %s of queued messages are kept, "+
+			"and collect nothing new", units.HumanBytes(queued))
 	if !on {
 		return nil
 	}
-	e.Note("mqtt.topic mqtt.mappings", true, "stored MQTT messages stay in their topics, and only new ones follow the new mappings; "+
-		"sessions, queues and retained messages are kept")
+	e.Note("mqtt.topic mqtt.mappings", true,
+		"stored MQTT messages stay in their topics, and only new ones follow the new mappings; "+
+			"sessions, queues and retained messages are kept")
 	e.Note("mqtt.topic mqtt.mappings", e.AuthEnabled && next.aclFile == "",
 		"MQTT sessions end with their queues if their role has no permission on any of the new topics")
-	e.Note("mqtt.acl_file auth.", e.AuthEnabled, "MQTT sessions end with their queues if their user is gone or their role has no grant")
+	e.Note("mqtt.acl_file auth.", e.AuthEnabled,
+		"MQTT sessions end with their queues if their user is gone or their role has no grant")
 	e.Note("mqtt.queue_quota storage.quota listen.mqtt", queued > o.QueueQuota,
 		"the MQTT queues hold %s and exceed their quota of %s: the largest lose their oldest messages",
 		units.HumanBytes(queued), units.HumanBytes(o.QueueQuota))
@@ -263,15 +280,19 @@ func (c *Component) describeHolder(h broker.Holder) string {
 	isLog := h.Kind == broker.HeldByBacklog && h.Name == Subscription
 	switch {
 	case isLog && c.enabled() && c.opts.stores(h.Largest):
-		return component.DescribeBacklog(h, "The MQTT listener", "it frees the space once it has delivered the messages")
+		return component.DescribeBacklog(h, "The MQTT listener",
+			"it frees the space once it has delivered the messages")
 	case isLog:
-		return component.DescribeBacklog(h, "The subscription of a former MQTT mapping", "run "+component.DeleteCommand(h, true))
+		return component.DescribeBacklog(h, "The subscription of a former MQTT mapping",
+			"run "+component.DeleteCommand(h, true))
 	case h.Kind != broker.HeldByQueue && h.Kind != broker.HeldByTable:
 		return ""
 	case h.Name == RetainedTable && !c.enabled():
-		return "Retained MQTT messages hold " + size + ": set listen.mqtt, restart the broker, and clear each with an empty one"
+		return "Retained MQTT messages hold " + size +
+			": set listen.mqtt, restart the broker, and clear each with an empty one"
 	case h.Name == RetainedTable:
-		return "Retained MQTT messages hold " + size + ": clear each with an empty one, as in mosquitto_pub -r -n -t TOPIC"
+		return "Retained MQTT messages hold " + size +
+			": clear each with an empty one, as in mosquitto_pub -r -n -t TOPIC"
 	case !c.enabled():
 		return "MQTT sessions hold " + size + ", but " + offAdvice
 	case h.Kind == broker.HeldByQueue:
@@ -303,7 +324,11 @@ func (c *Component) Status() any {
 func topics(site *component.Site) (all []api.Topic) {
 	l := site.Layout
 	for _, p := range append(slices.Clip(l.Mappings), pattern.Mapping{Filter: "#", Topic: l.Default}) {
-		all = append(all, api.Topic{Filter: p.Filter, Topic: p.Topic.String(), Forwarded: site.UplinkEnabled && site.Routes.Forwards(p.Topic)})
+		all = append(all, api.Topic{
+			Filter:    p.Filter,
+			Topic:     p.Topic.String(),
+			Forwarded: site.UplinkEnabled && site.Routes.Forwards(p.Topic),
+		})
 	}
 	return all
 }

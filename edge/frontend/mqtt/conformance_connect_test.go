@@ -79,13 +79,27 @@ var formatScenarios = []scenario{
 		}
 	}},
 	{"reserved flags are checked", "2.2.2-1 2.2.2-2", "2.1.3-1", func(s *scene) {
-		for _, p := range []Packet{s.clean("a"), {Type: PUBACK, ID: 1}, {Type: PUBREC, ID: 1}, {Type: PUBCOMP, ID: 1}, {Type: PINGREQ}} {
+		for _, p := range []Packet{
+			s.clean("a"), {Type: PUBACK, ID: 1}, {Type: PUBREC, ID: 1}, {Type: PUBCOMP, ID: 1}, {Type: PINGREQ},
+		} {
 			s.rejectsFlags(p)
 		}
 	}},
-	{"flags of PUBREL are checked", "2.2.2-2 3.6.1-1", "3.6.1-1", func(s *scene) { s.rejectsFlags(Packet{Type: PUBREL, ID: 1}) }},
-	{"flags of SUBSCRIBE are checked", "3.8.1-1", "3.8.1-1", func(s *scene) { s.rejectsFlags(subscribePacket(1, "a", 0)) }},
-	{"flags of UNSUBSCRIBE are checked", "3.10.1-1", "3.10.1-1", func(s *scene) { s.rejectsFlags(unsubscribePacket(1, "a")) }},
+	{
+		"flags of PUBREL are checked", "2.2.2-2 3.6.1-1", "3.6.1-1", func(s *scene) {
+			s.rejectsFlags(Packet{Type: PUBREL, ID: 1})
+		},
+	},
+	{
+		"flags of SUBSCRIBE are checked", "3.8.1-1", "3.8.1-1", func(s *scene) {
+			s.rejectsFlags(subscribePacket(1, "a", 0))
+		},
+	},
+	{
+		"flags of UNSUBSCRIBE are checked", "3.10.1-1", "3.10.1-1", func(s *scene) {
+			s.rejectsFlags(unsubscribePacket(1, "a"))
+		},
+	},
 	{"flags of AUTH are checked", "", "3.15.1-1", func(s *scene) { s.rejectsFlags(Packet{Type: AUTH}) }},
 	{"flags of DISCONNECT are checked", "3.14.1-1", "3.14.1-1", func(s *scene) {
 		sub := s.subscriber("will", 1)
@@ -107,7 +121,8 @@ var formatScenarios = []scenario{
 		id := "\x00\x01" + s.noProperties()
 		s.rejectsBytes(
 			frame(0x00), frame(0xf0), // reserved types, or AUTH without a method
-			frame(0x20, "\x00\x00", s.noProperties()), frame(0x90, id, "\x00"), frame(0xb0, id), frame(0xd0), // a server's packets
+			// a server's packets
+			frame(0x20, "\x00\x00", s.noProperties()), frame(0x90, id, "\x00"), frame(0xb0, id), frame(0xd0),
 			frame(0xc0, "\x00"), frame(0x40, "\x00"), frame(0x30, "\x00\x09a"), frame(0x32, str("a")), // wrong lengths
 			frame(0x82, id, str("a")), frame(0xa2, id, "\x00\x05a"),
 		)
@@ -135,15 +150,21 @@ var formatScenarios = []scenario{
 			Packet{Type: DISCONNECT, Properties: Properties{SessionExpiry.Int(1)}}, // it was 0 in CONNECT
 		)
 		s.refuses(
-			s.clean("a", ReceiveMaximum.Int(0)), s.clean("a", MaximumPacketSize.Int(0)), s.clean("a", TopicAlias.Int(1)),
+			s.clean("a", ReceiveMaximum.Int(0)), s.clean("a", MaximumPacketSize.Int(0)),
+			s.clean("a", TopicAlias.Int(1)),
 			s.clean("a", RequestProblemInformation.Int(2)), s.clean("a", RequestResponseInformation.Int(2)),
 			s.clean("a", SessionExpiry.Int(1), SessionExpiry.Int(1)), s.clean("a", AuthData.Text("x")),
 		)
 	}},
-	{"DISCONNECT has a valid reason and is the last packet", "", "3.14.2-1 3.14.2-2 3.14.4-1 3.14.4-2 4.13.2-1", func(s *scene) {
-		// The decoder checks the reason code and the properties.
-		s.closes(s.connect(s.persistent("a")), frame(0x36, str("a"), "\x00\x01\x00"))
-	}},
+	{
+		"DISCONNECT has a valid reason and is the last packet",
+		"",
+		"3.14.2-1 3.14.2-2 3.14.4-1 3.14.4-2 4.13.2-1",
+		func(s *scene) {
+			// The decoder checks the reason code and the properties.
+			s.closes(s.connect(s.persistent("a")), frame(0x36, str("a"), "\x00\x01\x00"))
+		},
+	},
 	{"answers stay within the maximum packet size", "",
 		"3.2.2-19 3.2.2-20 3.4.2-2 3.4.2-3 3.5.2-2 3.5.2-3 3.6.2-2 3.6.2-3 3.7.2-2 3.7.2-3 3.9.2-1 3.9.2-2 3.11.2-1 3.11.2-2 3.14.2-3 3.14.2-4",
 		func(s *scene) {
@@ -162,9 +183,14 @@ var formatScenarios = []scenario{
 			}
 		}
 	}},
-	{"answers have valid reason codes", "3.9.3-2", "3.2.2-8 3.4.2-1 3.5.2-1 3.6.2-1 3.7.2-1 3.9.3-2 3.11.3-2", func(s *scene) {
-		s.provokeAnswers() // the decoder checks the codes
-	}},
+	{
+		"answers have valid reason codes",
+		"3.9.3-2",
+		"3.2.2-8 3.4.2-1 3.5.2-1 3.6.2-1 3.7.2-1 3.9.3-2 3.11.3-2",
+		func(s *scene) {
+			s.provokeAnswers() // the decoder checks the codes
+		},
+	},
 	{"problem information can be turned off", "", "3.1.2-29", func(s *scene) {
 		for _, p := range s.provokeAnswers(RequestProblemInformation.Int(0)) {
 			s.require(p.Type == CONNACK || p.Type == DISCONNECT || len(p.Properties) == 0, "got %v", p)
@@ -218,8 +244,10 @@ var connectScenarios = []scenario{
 	}},
 	{"another protocol name is refused", "3.1.2-1", "3.1.2-1", func(s *scene) {
 		for _, name := range []string{"MQTX", "mqtt", "", "MQIsdp"} {
-			got := s.lastWords(s.open(), frame(0x10, str(name), string([]byte{byte(s.v), 2, 0, 0}), s.noProperties(), str(s.prefix)))
-			s.require(len(got) == 0 || (len(got) == 1 && got[0].Reason != 0), "protocol %q was answered with %v", name, got)
+			got := s.lastWords(s.open(),
+				frame(0x10, str(name), string([]byte{byte(s.v), 2, 0, 0}), s.noProperties(), str(s.prefix)))
+			s.require(len(got) == 0 || (len(got) == 1 && got[0].Reason != 0), "protocol %q was answered with %v",
+				name, got)
 		}
 	}},
 	{"an unknown protocol level is refused", "3.1.2-2", "3.1.2-2", func(s *scene) {
@@ -243,7 +271,8 @@ var connectScenarios = []scenario{
 		s.refusesBytes(s.rawConnect(0x02, str(s.prefix), str("user")), s.rawConnect(0x82, str(s.prefix)))
 	}},
 	{"the password follows its flag", "3.1.2-20 3.1.2-21", "3.1.2-18 3.1.2-19", func(s *scene) {
-		s.refusesBytes(s.rawConnect(0x82, str(s.prefix), str("user"), str("secret")), s.rawConnect(0xc2, str(s.prefix), str("user")))
+		s.refusesBytes(s.rawConnect(0x82, str(s.prefix), str("user"), str("secret")),
+			s.rawConnect(0xc2, str(s.prefix), str("user")))
 	}},
 	{"a password needs a user name", "3.1.2-22", "", func(s *scene) {
 		s.refusesBytes(s.rawConnect(0x42, str(s.prefix), str("secret")))
@@ -266,7 +295,8 @@ var connectScenarios = []scenario{
 		s.refusesBytes(s.rawConnect(0x82, str(s.prefix), str(illFormed[0])))
 	}},
 	{"alphanumeric client IDs are accepted", "3.1.3-5 3.1.4-4", "3.1.3-5 3.1.4-5", func(s *scene) {
-		for part := range slices.Chunk([]byte("0123456789abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ"), 23-len(s.prefix)) {
+		for part := range slices.Chunk([]byte("0123456789abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ"),
+			23-len(s.prefix)) {
 			s.connect(s.clean(string(part)))
 		}
 		s.connect(Packet{ClientID: string(rune('a' + s.v)), CleanStart: true})
@@ -291,11 +321,16 @@ var connectScenarios = []scenario{
 		reason := s.refusal(s.refusedConnect())
 		s.require(reason == 2, "return code %d, want 2", reason)
 	}},
-	{"a refusal has no session and closes the connection", "3.2.2-4 3.2.2-5", "3.1.4-2 3.2.2-6 3.2.2-7 3.2.2-8 4.13.2-1", func(s *scene) {
-		s.connect(s.persistent("a")).Disconnect()
-		s.refusal(s.refusedConnect()) // the decoder checks Session Present
-		s.resume(s.persistent("a"))
-	}},
+	{
+		"a refusal has no session and closes the connection",
+		"3.2.2-4 3.2.2-5",
+		"3.1.4-2 3.2.2-6 3.2.2-7 3.2.2-8 4.13.2-1",
+		func(s *scene) {
+			s.connect(s.persistent("a")).Disconnect()
+			s.refusal(s.refusedConnect()) // the decoder checks Session Present
+			s.resume(s.persistent("a"))
+		},
+	},
 	{"packets after a refused CONNECT are ignored", "3.1.4-5", "3.1.4-6", func(s *scene) {
 		sub := s.subscriber("a", 1)
 		s.refusal(slices.Concat(s.refusedConnect(), withID(s.message("a", "x", 1), 1).Encode(s.v)))
@@ -316,22 +351,28 @@ var connectScenarios = []scenario{
 			old := s.connect(connect)
 			current := s.connect(connect)
 			got := old.ExpectClosed()
-			s.require(s.v != V5 || (len(got) == 1 && got[0].Reason == 0x8e), "the old connection got %v, want Session taken over", got)
+			s.require(s.v != V5 || (len(got) == 1 && got[0].Reason == 0x8e),
+				"the old connection got %v, want Session taken over", got)
 			s.receiveOnly(current)
 		}
 	}},
-	{"a session is created and resumed", "3.1.2-4 3.1.3-2 3.2.2-2 3.2.2-3 4.1.0-1", "3.1.2-5 3.1.2-6 3.1.2-23 3.1.3-2 3.2.2-3", func(s *scene) {
-		c := s.connect(s.persistent("a"))
-		s.require(!c.Connack.SessionPresent, "Session Present is 1 for a new session")
-		c.Subscribe(s.topic("a"), 1)
-		c.Disconnect()
-		other := s.connect(s.persistent("A"))
-		s.require(!other.Connack.SessionPresent, "Session Present is 1 for another client ID")
-		c = s.resume(s.persistent("a"))
-		s.publish(s.message("a", "x", 1))
-		s.receiveOnly(c, s.message("a", "x", 1))
-		s.receiveOnly(other)
-	}},
+	{
+		"a session is created and resumed",
+		"3.1.2-4 3.1.3-2 3.2.2-2 3.2.2-3 4.1.0-1",
+		"3.1.2-5 3.1.2-6 3.1.2-23 3.1.3-2 3.2.2-3",
+		func(s *scene) {
+			c := s.connect(s.persistent("a"))
+			s.require(!c.Connack.SessionPresent, "Session Present is 1 for a new session")
+			c.Subscribe(s.topic("a"), 1)
+			c.Disconnect()
+			other := s.connect(s.persistent("A"))
+			s.require(!other.Connack.SessionPresent, "Session Present is 1 for another client ID")
+			c = s.resume(s.persistent("a"))
+			s.publish(s.message("a", "x", 1))
+			s.receiveOnly(c, s.message("a", "x", 1))
+			s.receiveOnly(other)
+		},
+	},
 	{"messages are stored for an absent client", "3.1.2-5 4.5.0-1", "3.1.2-23 4.5.0-1", func(s *scene) {
 		for _, name := range []string{"a", "b"} {
 			c := s.connect(s.persistent(name))
@@ -391,7 +432,8 @@ var connectScenarios = []scenario{
 		s.require(!overridden, "the server replaced the keep-alive")
 		c.ExpectClosed()
 		elapsed := time.Since(start) // other servers may count whole seconds
-		s.require(elapsed >= 1500*time.Millisecond || (s.foreign && elapsed >= time.Second), "closed after only %v", elapsed)
+		s.require(elapsed >= 1500*time.Millisecond || (s.foreign && elapsed >= time.Second), "closed after only %v",
+			elapsed)
 		s.receive(sub, *connect.Will)
 	}},
 	{"PINGREQ is answered", "3.12.4-1", "3.12.4-1", func(s *scene) {
@@ -450,7 +492,8 @@ var willScenarios = []scenario{
 		start := time.Now()
 		c.Close()
 		s.receive(sub, *connect.Will)
-		s.require(time.Since(start) >= time.Second, "published after only %v", time.Since(start)) // servers may count whole seconds
+		// servers may count whole seconds
+		s.require(time.Since(start) >= time.Second, "published after only %v", time.Since(start))
 		s.resume(s.persistent("a"))
 	}},
 	{"the end of the session cuts the will delay short", "", "3.1.2-8", func(s *scene) {
@@ -471,7 +514,8 @@ var willScenarios = []scenario{
 		s.receiveOnly(sub)
 	}},
 	{"the will flag needs a topic and a message", "3.1.2-9", "3.1.2-9", func(s *scene) {
-		s.refusesBytes(s.rawConnect(0x06, str(s.prefix)), s.rawConnect(0x06, str(s.prefix), s.noProperties(), str("will")))
+		s.refusesBytes(s.rawConnect(0x06, str(s.prefix)),
+			s.rawConnect(0x06, str(s.prefix), s.noProperties(), str("will")))
 	}},
 	{"the will has its QoS", "3.1.2-9 3.1.2-14", "3.1.2-9 3.1.2-12", func(s *scene) {
 		sub := s.subscriber("will", 2)
@@ -562,7 +606,8 @@ var transportScenarios = []scenario{
 	{"a plain TCP stream is enough", "7.0.0-2 7.1.1-1", "4.2.0-1", func(s *scene) {
 		c := s.open()
 		m := s.message("a", "x", 0)
-		for _, b := range slices.Concat(s.clean("a").Encode(s.v), subscribePacket(1, m.Topic, 0).Encode(s.v), m.Encode(s.v)) {
+		for _, b := range slices.Concat(s.clean("a").Encode(s.v),
+			subscribePacket(1, m.Topic, 0).Encode(s.v), m.Encode(s.v)) {
 			c.Conn.Write([]byte{b})
 		}
 		c.Expect(CONNACK)

@@ -15,8 +15,10 @@ import (
 // are unsorted, repeated, empty and named like Wayside's own.
 func messageProperties() Properties {
 	return Properties{
-		PayloadFormat.Int(1), ContentType.Text("text/plain; ü"), ResponseTopic.Text("reply/to"), CorrelationData.Text("\x00\xff\x01"),
-		User("z", "1"), User("a", "2"), User("z", "3"), User("z", "1"), User("", ""), User("mqtt.qos", "0"), User("mqtt.user.x", "y"),
+		PayloadFormat.Int(1), ContentType.Text("text/plain; ü"), ResponseTopic.Text("reply/to"),
+		CorrelationData.Text("\x00\xff\x01"),
+		User("z", "1"), User("a", "2"), User("z", "3"), User("z", "1"), User("", ""), User("mqtt.qos", "0"),
+		User("mqtt.user.x", "y"),
 		User("wayside", "w"),
 	}
 }
@@ -80,7 +82,11 @@ var publishScenarios = []scenario{
 		s.publish(s.message("a", "\x00\x01x", 0), duplicate(s.message("a", "y", 1)))
 		s.receiveOnly(sub, s.message("a", "\x00\x01x", 0), s.message("a", "y", 0))
 	}},
-	{"DUP with QoS 0 is refused", "3.3.1-2", "3.3.1-2", func(s *scene) { s.rejects(duplicate(s.message("a", "x", 0))) }},
+	{
+		"DUP with QoS 0 is refused", "3.3.1-2", "3.3.1-2", func(s *scene) {
+			s.rejects(duplicate(s.message("a", "x", 0)))
+		},
+	},
 	{"DUP is not forwarded", "3.3.1-3", "3.3.1-3", func(s *scene) {
 		sub := s.subscriber("a", 2)
 		s.absent("a", 2)
@@ -97,17 +103,22 @@ var publishScenarios = []scenario{
 	{"a topic name has no wildcards", "3.3.2-2 4.7.1-1", "3.3.2-2 4.7.0-1", func(s *scene) {
 		s.rejects(s.message("+", "x", 0), s.message("#", "x", 0), s.message("a+b", "x", 0), s.message("a#/b", "x", 0))
 	}},
-	{"each QoS gets its answer", "2.3.1-6 3.3.4-1 4.3.2-2 4.3.3-2", "2.2.1-5 3.3.4-1 4.3.2-4 4.3.3-8 4.3.3-11", func(s *scene) {
-		sub := s.subscriber("a", 2)
-		pub := s.client()
-		for _, id := range []uint16{1, 256, 65535} {
-			for qos := range byte(3) {
-				pub.Publish(withID(s.message("a", "x", qos), id))
-				s.receive(sub, s.message("a", "x", qos))
+	{
+		"each QoS gets its answer",
+		"2.3.1-6 3.3.4-1 4.3.2-2 4.3.3-2",
+		"2.2.1-5 3.3.4-1 4.3.2-4 4.3.3-8 4.3.3-11",
+		func(s *scene) {
+			sub := s.subscriber("a", 2)
+			pub := s.client()
+			for _, id := range []uint16{1, 256, 65535} {
+				for qos := range byte(3) {
+					pub.Publish(withID(s.message("a", "x", qos), id))
+					s.receive(sub, s.message("a", "x", qos))
+				}
 			}
-		}
-		pub.Ping() // fails on any further answer
-	}},
+			pub.Ping() // fails on any further answer
+		},
+	},
 	{"a denied publish is acknowledged or closes the connection", "3.3.5-2", "", func(s *scene) {
 		c := s.client()
 		c.Send(Packet{Type: PUBLISH, Topic: "$SYS/broker/version", Payload: "forged", QoS: 1, ID: 1})
@@ -127,7 +138,11 @@ var publishScenarios = []scenario{
 		}
 		s.sameProperties(s.subscriber("a", 1).Receive(), messageProperties())
 	}},
-	{"an explicit payload format of 0 is forwarded", "", "3.3.2-4", func(s *scene) { s.forwards(PayloadFormat.Int(0)) }},
+	{
+		"an explicit payload format of 0 is forwarded", "", "3.3.2-4", func(s *scene) {
+			s.forwards(PayloadFormat.Int(0))
+		},
+	},
 	{"empty correlation data is forwarded", "", "3.3.2-16", func(s *scene) { s.forwards(CorrelationData.Text("")) }},
 	{"an empty content type is forwarded", "", "3.3.2-20", func(s *scene) { s.forwards(ContentType.Text("")) }},
 	{"the response topic is UTF-8", "", "3.3.2-13", func(s *scene) {
@@ -148,10 +163,12 @@ var publishScenarios = []scenario{
 		lasting := s.message("b", "lasting", 1, MessageExpiry.Int(1000))
 		s.publish(retained(s.message("a", "brief", 1, MessageExpiry.Int(1))), retained(lasting))
 		s.waitSeconds(3)
-		got := append(s.receiveOnly(s.resume(s.persistent("a")), lasting), s.receiveOnly(s.subscriber("+", 1), retained(lasting))...)
+		got := append(s.receiveOnly(s.resume(s.persistent("a")), lasting),
+			s.receiveOnly(s.subscriber("+", 1), retained(lasting))...)
 		for _, p := range got {
 			left, _ := p.Properties.Get(MessageExpiry)
-			s.require(left.Int <= 998 && float64(left.Int) >= 999-time.Since(start).Seconds(), "%d s left after %v", left.Int, time.Since(start))
+			s.require(left.Int <= 998 && float64(left.Int) >= 999-time.Since(start).Seconds(), "%d s left after %v",
+				left.Int, time.Since(start))
 		}
 	}},
 	{"aliases up to the maximum are accepted", "", "3.3.2-12", func(s *scene) {
@@ -176,7 +193,8 @@ var publishScenarios = []scenario{
 		c := s.connect(s.persistent("a"))
 		c.Publish(s.message("a", "x", 1, TopicAlias.Int(1)))
 		c.Disconnect()
-		s.closes(s.resume(s.persistent("a")), Packet{Type: PUBLISH, Properties: Properties{TopicAlias.Int(1)}}.Encode(s.v))
+		s.closes(s.resume(s.persistent("a")),
+			Packet{Type: PUBLISH, Properties: Properties{TopicAlias.Int(1)}}.Encode(s.v))
 	}},
 	{"alias 0 is refused", "", "3.3.2-8", func(s *scene) { s.rejects(s.message("a", "x", 0, TopicAlias.Int(0))) }},
 	{"an alias above the maximum is refused", "", "3.2.2-17 3.3.2-9", func(s *scene) {
@@ -231,7 +249,11 @@ func (s *scene) forwards(p Property) {
 
 var retainScenarios = []scenario{
 	{"the last retained message is stored with its QoS", "3.3.1-5 3.3.1-6 3.3.1-8", "3.3.1-5 3.3.1-9", func(s *scene) {
-		want := []Packet{retained(s.message("r/0", "new", 0)), retained(s.message("r/1", "new", 1)), retained(s.message("r/2/x", "new", 2))}
+		want := []Packet{
+			retained(s.message("r/0", "new", 0)),
+			retained(s.message("r/1", "new", 1)),
+			retained(s.message("r/2/x", "new", 2)),
+		}
 		s.publish(retained(s.message("r/1", "old", 2)), retained(s.message("other", "x", 1)))
 		s.publish(want...)
 		for _, connect := range s.sessionKinds() {
@@ -304,42 +326,52 @@ var retainScenarios = []scenario{
 }
 
 var deliveryScenarios = []scenario{
-	{"messages in flight have distinct identifiers", "2.3.1-4 4.3.2-1 4.3.3-1", "2.2.1-4 4.3.2-1 4.3.2-2 4.3.3-1 4.3.3-2", func(s *scene) {
-		messages := slices.Concat(s.numbered("a", 4, 1), s.numbered("a", 4, 2))
-		for _, connect := range s.sessionKinds() {
-			c := s.connect(connect)
+	{
+		"messages in flight have distinct identifiers",
+		"2.3.1-4 4.3.2-1 4.3.3-1",
+		"2.2.1-4 4.3.2-1 4.3.2-2 4.3.3-1 4.3.3-2",
+		func(s *scene) {
+			messages := slices.Concat(s.numbered("a", 4, 1), s.numbered("a", 4, 2))
+			for _, connect := range s.sessionKinds() {
+				c := s.connect(connect)
+				c.Subscribe(s.topic("a"), 2)
+				s.publish(messages...)
+				used := map[uint16]bool{}
+				for _, p := range s.take(c, messages...) {
+					s.require(!used[p.ID], "identifier %d is used twice", p.ID)
+					used[p.ID] = true
+				}
+			}
+		},
+	},
+	{
+		"unacknowledged messages are resent in order",
+		"2.3.1-4 3.3.1-1 4.3.2-1 4.3.3-1 4.4.0-1 4.6.0-1",
+		"3.3.1-1 4.3.2-3 4.3.3-3 4.4.0-1",
+		func(s *scene) {
+			c := s.connect(s.persistent("a"))
 			c.Subscribe(s.topic("a"), 2)
+			messages := slices.Concat(s.numbered("a", 3, 1), s.numbered("a", 2, 2))
 			s.publish(messages...)
-			used := map[uint16]bool{}
-			for _, p := range s.take(c, messages...) {
-				s.require(!used[p.ID], "identifier %d is used twice", p.ID)
-				used[p.ID] = true
+			open := s.take(c, messages...)
+			c.Acknowledge(open[1])
+			open = slices.Delete(open, 1, 2)
+			for range 2 {
+				s.idle(c)
+				c.Close()
+				c = s.resume(s.persistent("a"))
+				for _, first := range open {
+					again := s.take(c, duplicate(first))[0]
+					s.require(again.ID == first.ID, "resent %v with identifier %d", first, again.ID)
+				}
 			}
-		}
-	}},
-	{"unacknowledged messages are resent in order", "2.3.1-4 3.3.1-1 4.3.2-1 4.3.3-1 4.4.0-1 4.6.0-1", "3.3.1-1 4.3.2-3 4.3.3-3 4.4.0-1", func(s *scene) {
-		c := s.connect(s.persistent("a"))
-		c.Subscribe(s.topic("a"), 2)
-		messages := slices.Concat(s.numbered("a", 3, 1), s.numbered("a", 2, 2))
-		s.publish(messages...)
-		open := s.take(c, messages...)
-		c.Acknowledge(open[1])
-		open = slices.Delete(open, 1, 2)
-		for range 2 {
-			s.idle(c)
-			c.Close()
-			c = s.resume(s.persistent("a"))
-			for _, first := range open {
-				again := s.take(c, duplicate(first))[0]
-				s.require(again.ID == first.ID, "resent %v with identifier %d", first, again.ID)
+			for _, p := range open {
+				c.Acknowledge(p)
 			}
-		}
-		for _, p := range open {
-			c.Acknowledge(p)
-		}
-		c.Disconnect()
-		s.receiveOnly(s.resume(s.persistent("a")))
-	}},
+			c.Disconnect()
+			s.receiveOnly(s.resume(s.persistent("a")))
+		},
+	},
 	{"nothing is resent on the same connection", "", "4.4.0-1", func(s *scene) {
 		c := s.connect(s.persistent("a"))
 		c.Subscribe(s.topic("a"), 1)
@@ -495,7 +527,9 @@ var deliveryScenarios = []scenario{
 		for _, connect := range s.sessionKinds(ReceiveMaximum.Int(2)) {
 			c := s.connect(connect)
 			c.Subscribe(s.topic("a"), 2)
-			messages := []Packet{s.message("a", "1", 2), s.message("a", "2", 1), s.message("a", "3", 1), s.message("a", "4", 2)}
+			messages := []Packet{
+				s.message("a", "1", 2), s.message("a", "2", 1), s.message("a", "3", 1), s.message("a", "4", 2),
+			}
 			s.publish(messages...)
 			open := s.take(c, messages[:2]...)
 			c.Send(Packet{Type: PUBREC, ID: open[0].ID})

@@ -53,17 +53,30 @@ var subscribeScenarios = []scenario{
 			c.ExpectAck(SUBACK, id)
 		}
 	}},
-	{"UNSUBSCRIBE is answered with its identifier", "2.3.1-7 3.10.4-4 3.10.4-5", "2.2.1-6 3.10.4-4 3.10.4-5", func(s *scene) {
-		c := s.subscriber("a", 0)
-		for _, id := range []uint16{65535, 256} { // the second deletes nothing
-			c.Send(unsubscribePacket(id, s.topic("a")))
-			c.ExpectAck(UNSUBACK, id)
-		}
-	}},
+	{
+		"UNSUBSCRIBE is answered with its identifier",
+		"2.3.1-7 3.10.4-4 3.10.4-5",
+		"2.2.1-6 3.10.4-4 3.10.4-5",
+		func(s *scene) {
+			c := s.subscriber("a", 0)
+			for _, id := range []uint16{65535, 256} { // the second deletes nothing
+				c.Send(unsubscribePacket(id, s.topic("a")))
+				c.ExpectAck(UNSUBACK, id)
+			}
+		},
+	},
 	{"filters of SUBSCRIBE are UTF-8", "3.8.3-1", "3.8.3-1", func(s *scene) { s.rejectsFilters(illFormed...) }},
-	{"filters of UNSUBSCRIBE are UTF-8", "3.10.3-1", "3.10.3-1", func(s *scene) { s.rejects(unsubscribePacket(1, illFormed[0])) }},
+	{
+		"filters of UNSUBSCRIBE are UTF-8", "3.10.3-1", "3.10.3-1", func(s *scene) {
+			s.rejects(unsubscribePacket(1, illFormed[0]))
+		},
+	},
 	{"SUBSCRIBE needs a filter", "3.8.3-3", "3.8.3-2", func(s *scene) { s.rejects(Packet{Type: SUBSCRIBE, ID: 1}) }},
-	{"UNSUBSCRIBE needs a filter", "3.10.3-2", "3.10.3-2", func(s *scene) { s.rejects(Packet{Type: UNSUBSCRIBE, ID: 1}) }},
+	{
+		"UNSUBSCRIBE needs a filter", "3.10.3-2", "3.10.3-2", func(s *scene) {
+			s.rejects(Packet{Type: UNSUBSCRIBE, ID: 1})
+		},
+	},
 	{"reserved subscription options are refused", "3.8.3-4", "3.8.3-5", func(s *scene) {
 		options := []byte{0x03, 0x30, 0x40, 0x80}
 		if s.v != V5 {
@@ -104,21 +117,26 @@ var subscribeScenarios = []scenario{
 			s.receiveOnly(c, messages...)
 		}
 	}},
-	{"SUBACK has one code for each filter in order", "3.8.4-4 3.8.4-5 3.9.3-1", "3.8.4-5 3.8.4-6 3.8.4-7 3.9.3-1", func(s *scene) {
-		c := s.client()
-		p := Packet{Type: SUBSCRIBE, ID: 9}
-		want := []byte{2, 0, 1, 1}
-		for i, name := range []string{"a", "b", "c", "a"} {
-			p.Filters = append(p.Filters, Filter{Topic: s.topic(name), Options: want[i]})
-		}
-		c.Send(p)
-		got := c.ExpectAck(SUBACK, 9)
-		s.require(slices.Equal(got.Reasons, want), "got %v, want codes %v", got, want)
-		for _, m := range []Packet{s.message("a", "x", 1), s.message("b", "x", 0), s.message("c", "x", 1)} {
-			s.publish(Packet{Topic: m.Topic, Payload: "x", QoS: 2})
-			s.receiveOnly(c, m)
-		}
-	}},
+	{
+		"SUBACK has one code for each filter in order",
+		"3.8.4-4 3.8.4-5 3.9.3-1",
+		"3.8.4-5 3.8.4-6 3.8.4-7 3.9.3-1",
+		func(s *scene) {
+			c := s.client()
+			p := Packet{Type: SUBSCRIBE, ID: 9}
+			want := []byte{2, 0, 1, 1}
+			for i, name := range []string{"a", "b", "c", "a"} {
+				p.Filters = append(p.Filters, Filter{Topic: s.topic(name), Options: want[i]})
+			}
+			c.Send(p)
+			got := c.ExpectAck(SUBACK, 9)
+			s.require(slices.Equal(got.Reasons, want), "got %v, want codes %v", got, want)
+			for _, m := range []Packet{s.message("a", "x", 1), s.message("b", "x", 0), s.message("c", "x", 1)} {
+				s.publish(Packet{Topic: m.Topic, Payload: "x", QoS: 2})
+				s.receiveOnly(c, m)
+			}
+		},
+	},
 	{"the QoS is the lower of published and granted", "3.8.4-6", "3.8.4-8", func(s *scene) {
 		for _, connect := range s.sessionKinds() {
 			c := s.connect(connect)
@@ -139,7 +157,8 @@ var subscribeScenarios = []scenario{
 			c.Subscribe(s.topic("a/b"), 1)
 			s.publish(s.message("a/b", "x", 2))
 			got := s.drain(c)
-			s.require(slices.ContainsFunc(got, func(p Packet) bool { return p.QoS == 2 }), "got %v, want a copy with QoS 2", got)
+			s.require(slices.ContainsFunc(got, func(p Packet) bool { return p.QoS == 2 }),
+				"got %v, want a copy with QoS 2", got)
 			s.require(len(got) == 1 || s.foreign, "got %v, want one copy", got)
 		}
 	}},
@@ -233,10 +252,13 @@ var subscribeScenarios = []scenario{
 		s.rejects(Packet{Type: PUBLISH, Payload: "x"}, subscribePacket(1, "", 0), unsubscribePacket(1, ""))
 	}},
 	{"names and filters can have 65535 bytes", "4.7.3-3", "4.7.3-3", func(s *scene) {
-		s.matches(strings.Repeat("x", 65535-len(s.topic(""))), []string{strings.Repeat("x", 65535-len(s.topic("")))}, nil)
+		s.matches(strings.Repeat("x", 65535-len(s.topic(""))),
+			[]string{strings.Repeat("x", 65535-len(s.topic("")))}, nil)
 	}},
 	{"names are not normalized", "4.7.3-4", "4.7.3-4", func(s *scene) {
-		s.matches("é a/b", []string{"é a/b"}, []string{"e\u0301 a/b", "É a/b", "é%20a/b", "é a//b", "é a/b/", "é a/./b", "é a/b "})
+		s.matches("é a/b", []string{"é a/b"}, []string{
+			"e\u0301 a/b", "É a/b", "é%20a/b", "é a//b", "é a/b/", "é a/./b", "é a/b ",
+		})
 	}},
 	{"a shared subscription needs a name", "", "4.8.2-1", func(s *scene) { s.rejectsFilters("$share//a", "$share/") }},
 	{"the share name is followed by a filter", "", "4.8.2-2", func(s *scene) {
@@ -269,7 +291,8 @@ var subscribeScenarios = []scenario{
 		seen := map[string]bool{}
 		for range n {
 			d := <-deliveries
-			s.require(d.Type == PUBLISH && d.QoS == d.qos && !d.Retain && !seen[d.Payload], "the member with QoS %d got %v", d.qos, d.Packet)
+			s.require(d.Type == PUBLISH && d.QoS == d.qos && !d.Retain && !seen[d.Payload],
+				"the member with QoS %d got %v", d.qos, d.Packet)
 			seen[d.Payload] = true
 		}
 	}},

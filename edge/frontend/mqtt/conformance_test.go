@@ -101,7 +101,11 @@ func TestEveryStatementIsTestedOrDocumented(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	headings := map[string]string{"Deliberate deviations": "deviation", "Statements that do not apply": "inapplicable", "Statements for clients": "client"}
+	headings := map[string]string{
+		"Deliberate deviations":        "deviation",
+		"Statements that do not apply": "inapplicable",
+		"Statements for clients":       "client",
+	}
 	number := regexp.MustCompile(`MQTT-[0-9.]+-[0-9]+`)
 	for i, v := range []Version{V311, V5} {
 		// Each table of the page has one column of statements for each version.
@@ -319,7 +323,8 @@ func (s *scene) lastWords(c *Client, data []byte) []Packet {
 	for {
 		p, err := c.Conn.Next()
 		if err != nil {
-			s.require(!errors.Is(err, ErrInvalid) && !errors.Is(err, os.ErrDeadlineExceeded), "after % .80x: %v", data, err)
+			s.require(!errors.Is(err, ErrInvalid) && !errors.Is(err, os.ErrDeadlineExceeded), "after % .80x: %v",
+				data, err)
 			return got
 		}
 		got = append(got, p)
@@ -335,7 +340,8 @@ func (s *scene) closes(c *Client, data []byte) (reason byte) {
 	if len(got) == 0 && (s.v != V5 || s.foreign) {
 		return 0
 	}
-	s.require(len(got) == 1 && got[0].Type == DISCONNECT && got[0].Reason >= 0x80, "% .80x was answered with %v", data, got)
+	s.require(len(got) == 1 && got[0].Type == DISCONNECT && got[0].Reason >= 0x80, "% .80x was answered with %v",
+		data, got)
 	return got[0].Reason
 }
 

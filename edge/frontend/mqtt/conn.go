@@ -89,9 +89,18 @@ func newConn(s *Server, nc *listener.Conn) *conn {
 	c.sock = socket{nc: nc, host: nc.Host(), epoch: s.started}
 	c.state.changed.L = &s.mu
 	c.listing = listing{sock: &c.sock, registry: &s.opts.Clients, log: &s.logLimiter}
-	c.in = packetReader{buf: bufio.NewReaderSize(&c.sock, readBufferSize), receiving: holder.NewTransfer(memory.PoolPublish)}
+	c.in = packetReader{
+		buf:       bufio.NewReaderSize(&c.sock, readBufferSize),
+		receiving: holder.NewTransfer(memory.PoolPublish),
+	}
 	c.in.body = memory.Body{From: c.in.buf, Pause: c.pauseForMemory}
-	c.out = connWriter{srv: s, sock: &c.sock, state: &c.state, listing: &c.listing, sending: holder.NewTransfer(memory.PoolRead)}
+	c.out = connWriter{
+		srv:     s,
+		sock:    &c.sock,
+		state:   &c.state,
+		listing: &c.listing,
+		sending: holder.NewTransfer(memory.PoolRead),
+	}
 	return c
 }
 
@@ -163,7 +172,8 @@ func withReasonCode(err error) error {
 func (c *conn) readPackets() (err error) {
 	defer func() {
 		if r := recover(); r != nil {
-			c.srv.opts.Logger.Error("panic while serving an MQTT client", "peer", c.nc.RemoteAddr().String(), "panic", r, "stack", string(debug.Stack()))
+			c.srv.opts.Logger.Error("panic while serving an MQTT client",
+				"peer", c.nc.RemoteAddr().String(), "panic", r, "stack", string(debug.Stack()))
 			err = packet.Errorf(packet.UnspecifiedError, "internal error")
 		}
 	}()
@@ -251,7 +261,9 @@ func (c *conn) handle(h packet.Header, body []byte) error {
 		}
 		return c.apply(err, func() { c.unsubscribeLocked(&p) })
 	case packet.TypePingreq:
-		return c.apply(packet.ParsePingreq(c.sock.version, h), func() { c.out.sendLocked(packet.AppendPingresp(c.out.control)) })
+		return c.apply(packet.ParsePingreq(c.sock.version, h), func() {
+			c.out.sendLocked(packet.AppendPingresp(c.out.control))
+		})
 	case packet.TypeDisconnect:
 		p, err := packet.ParseDisconnect(c.sock.version, h, body)
 		return c.apply(err, func() { c.disconnectLocked(p) })
@@ -269,7 +281,8 @@ func (c *conn) checkAnswerFits(request packet.Type, filters int) error {
 	if c.sock.fits(packet.Header{Length: 3 + filters}.Size()) { // after the packet ID and the property length
 		return nil
 	}
-	return packet.Errorf(packet.PacketTooLarge, "the answer to %v with %d filters would exceed the client's Maximum Packet Size of %d",
+	return packet.Errorf(packet.PacketTooLarge,
+		"the answer to %v with %d filters would exceed the client's Maximum Packet Size of %d",
 		request, filters, c.sock.maxPacketSize)
 }
 
@@ -311,7 +324,8 @@ func (c *conn) disconnectLocked(p packet.Disconnect) {
 	sess := c.session
 	if p.SessionExpiry != nil {
 		if sess.expiry == 0 && *p.SessionExpiry != 0 {
-			c.closeLocked(packet.Errorf(packet.ProtocolError, "DISCONNECT sets a Session Expiry Interval, but CONNECT had none"))
+			c.closeLocked(packet.Errorf(packet.ProtocolError,
+				"DISCONNECT sets a Session Expiry Interval, but CONNECT had none"))
 			return
 		}
 		sess.expiry = min(time.Duration(*p.SessionExpiry)*time.Second, c.srv.opts.SessionExpiry)
@@ -368,7 +382,9 @@ func (c *conn) closeLocked(reason error) {
 		c.state.timer.Stop()
 		s.connected--
 		for _, l := range s.logs {
-			l.releaseHeldLocked(func(p *publish) bool { return p.conn == c }, func(p *publish) { l.failLocked(p, packet.ServerUnavailable, edge.ErrClosed) })
+			l.releaseHeldLocked(func(p *publish) bool {
+				return p.conn == c
+			}, func(p *publish) { l.failLocked(p, packet.ServerUnavailable, edge.ErrClosed) })
 		}
 		c.renewWillLocked()
 		c.session.detachLocked()
@@ -384,7 +400,8 @@ func (c *conn) logCloseLocked(code *packet.Error, reason error) {
 	s := c.srv
 	if code == nil || code.Reason == packet.ServerShuttingDown || code.Reason == packet.SessionTakenOver {
 		if c.session != nil && s.opts.Logger.Enabled(c.ctx, slog.LevelDebug) {
-			s.opts.Logger.Debug("MQTT client disconnected", "peer", c.nc.RemoteAddr().String(), "client", abbreviate(c.session.shownID()), "err", reason)
+			s.opts.Logger.Debug("MQTT client disconnected",
+				"peer", c.nc.RemoteAddr().String(), "client", abbreviate(c.session.shownID()), "err", reason)
 		}
 		return
 	}
@@ -502,7 +519,9 @@ type packetReader struct {
 }
 
 // readBody returns headroom unused bytes and the rest of a packet, with a lease for those and overhead.
-func (r *packetReader) readBody(ctx context.Context, h packet.Header, headroom, overhead int) ([]byte, memory.Lease, error) {
+func (r *packetReader) readBody(
+	ctx context.Context, h packet.Header, headroom, overhead int,
+) ([]byte, memory.Lease, error) {
 	r.body.Size = h.Length
 	r.body.Buffered = r.buf.Buffered()
 	r.body.Headroom = headroom
@@ -515,7 +534,8 @@ func (r *packetReader) readBody(ctx context.Context, h packet.Header, headroom, 
 func (r *packetReader) resolveAlias(p *packet.Publish) error {
 	switch {
 	case p.Alias > maxTopicAliases:
-		return packet.Errorf(packet.TopicAliasInvalid, "topic alias %d exceeds the maximum of %d", p.Alias, maxTopicAliases)
+		return packet.Errorf(packet.TopicAliasInvalid, "topic alias %d exceeds the maximum of %d",
+			p.Alias, maxTopicAliases)
 	case p.Alias == 0 || p.Topic != "":
 	case r.aliases[p.Alias] == "":
 		return packet.Errorf(packet.ProtocolError, "topic alias %d is not set", p.Alias)

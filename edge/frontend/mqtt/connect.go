@@ -81,15 +81,19 @@ func (c *conn) readConnect() (p packet.Connect, err error) {
 	h, err := packet.ReadHeader(c.in.buf)
 	switch {
 	case err == nil && h.Type == packet.TypeConnect && h.Flags == tlsHandshakeFlags:
-		return p, packet.Errorf(packet.MalformedPacket, "the client uses TLS, but this port does not; connect to listen.mqtt_tls or turn TLS off in the client")
+		return p, packet.Errorf(packet.MalformedPacket,
+			"the client uses TLS, but this port does not; connect to listen.mqtt_tls or turn TLS off in the client")
 	case errors.As(err, new(*packet.Error)):
-		return p, packet.Errorf(packet.MalformedPacket, "the client does not use MQTT; check its port and protocol (%v)", err)
+		return p, packet.Errorf(packet.MalformedPacket,
+			"the client does not use MQTT; check its port and protocol (%v)", err)
 	case err != nil:
 		return p, err
 	case h.Type != packet.TypeConnect:
-		return p, packet.Errorf(packet.ProtocolError, "the first packet is not an MQTT CONNECT; check the client's port and its TLS and WebSocket settings")
+		return p, packet.Errorf(packet.ProtocolError,
+			"the first packet is not an MQTT CONNECT; check the client's port and its TLS and WebSocket settings")
 	case h.Size() > maxControlPacket:
-		return p, packet.Errorf(packet.PacketTooLarge, "CONNECT has %d bytes, but the limit is %d", h.Size(), maxControlPacket)
+		return p, packet.Errorf(packet.PacketTooLarge, "CONNECT has %d bytes, but the limit is %d",
+			h.Size(), maxControlPacket)
 	}
 	var buffer bytes.Buffer // it grows only as data arrives, which the listener charges
 	if _, err := io.CopyN(&buffer, c.in.buf, int64(h.Length)); err != nil {
@@ -108,7 +112,8 @@ func (c *conn) authenticate(p *packet.Connect) (identity edge.Identity, err erro
 	needsID := p.Version == packet.V31 || (p.Version == packet.V311 && !p.CleanStart)
 	switch {
 	case p.HasAuthMethod:
-		return identity, packet.Errorf(packet.BadAuthenticationMethod, "enhanced authentication is not supported; send a password or a token")
+		return identity, packet.Errorf(packet.BadAuthenticationMethod,
+			"enhanced authentication is not supported; send a password or a token")
 	case p.ClientID == "" && needsID:
 		return identity, packet.Errorf(packet.ClientIDNotValid, "the client ID is empty")
 	}
@@ -155,7 +160,11 @@ func (c *conn) configure(p *packet.Connect, identity edge.Identity) (err error) 
 // openSession attaches the connection to a new or existing session and sends CONNACK.
 func (c *conn) openSession(p *packet.Connect, identity edge.Identity) error {
 	s := c.srv
-	ack := &packet.Connack{ReceiveMaximum: maxInflight, TopicAliasMaximum: maxTopicAliases, MaxPacketSize: uint32(s.opts.MaxMessageSize)}
+	ack := &packet.Connack{
+		ReceiveMaximum:    maxInflight,
+		TopicAliasMaximum: maxTopicAliases,
+		MaxPacketSize:     uint32(s.opts.MaxMessageSize),
+	}
 	if p.ClientID == "" {
 		p.ClientID = "auto-" + rand.Text()
 		ack.AssignedClientID = p.ClientID
@@ -171,7 +180,8 @@ func (c *conn) openSession(p *packet.Connect, identity edge.Identity) error {
 		ack.TopicAliasMaximum = 0
 		ack.MaxPacketSize = 0
 		if !c.sock.fits(len(packet.AppendConnack(nil, c.sock.version, ack))) {
-			return packet.Errorf(packet.ImplementationSpecificError, "the client's Maximum Packet Size of %d is too small for CONNACK", c.sock.maxPacketSize)
+			return packet.Errorf(packet.ImplementationSpecificError,
+				"the client's Maximum Packet Size of %d is too small for CONNACK", c.sock.maxPacketSize)
 		}
 	}
 	s.mu.Lock()
@@ -222,7 +232,8 @@ func (c *conn) openSession(p *packet.Connect, identity edge.Identity) error {
 	c.listing.entry = s.opts.Clients.Add(c.listing.peerLocked(), c)
 	c.out.sendLocked(packet.AppendConnack(c.out.control, c.sock.version, ack))
 	c.out.offerSharedLocked()
-	s.opts.Logger.Debug("MQTT client connected", "peer", c.nc.RemoteAddr().String(), "client", c.listing.name, "protocol", c.sock.version.String(),
+	s.opts.Logger.Debug("MQTT client connected",
+		"peer", c.nc.RemoteAddr().String(), "client", c.listing.name, "protocol", c.sock.version.String(),
 		"role", sess.role, "persistent", sess.persistent, "session_present", present != nil)
 	return nil
 }
@@ -275,7 +286,8 @@ type sessionRequest struct {
 }
 
 // prepareLocked checks permissions and limits. It changes no session, except that it ends one that has no
-// right to the client ID. It returns the session to use if none is resumed, and the will or nil. Their memory is charged.
+// right to the client ID. It returns the session to use if none is resumed, and the will or nil. Their memory is
+// charged.
 func (r *sessionRequest) prepareLocked() (*session, *will, error) {
 	s := r.srv
 	sess := &session{srv: s, id: newID(), clientID: r.ClientID, memory: r.holder.NewCharge()}
@@ -332,7 +344,12 @@ func (r *sessionRequest) reserveLocked(sess, old *session) error {
 // reserveWill returns the will with its memory charged. Only one that is delayed in a persistent
 // session outlives the connection. old is the session that has the client ID, or nil.
 func (r *sessionRequest) reserveWill(sess, old *session) (*will, error) {
-	w := &will{id: newID(), identity: new(r.identity), delay: time.Duration(r.WillDelay) * time.Second, memory: r.holder.NewCharge()}
+	w := &will{
+		id:       newID(),
+		identity: new(r.identity),
+		delay:    time.Duration(r.WillDelay) * time.Second,
+		memory:   r.holder.NewCharge(),
+	}
 	w.msg = &message{Message: *r.Will, sender: sess.shownID(), owner: r.owner}
 	growth := w.msg.size()
 	if old != nil && old.will != nil {
@@ -376,7 +393,9 @@ func (c *conn) closePredecessorLocked(old *session) {
 	s := c.srv
 	s.counters.Takeovers++
 	c.listing.noteTakeoverLocked(&old.conn.listing)
-	s.logLimiter.WarnObject("", "same MQTT client ID on two connections; closing the older one. If this repeats, give each device its own ID", old.clientID,
+	s.logLimiter.WarnObject("",
+		"same MQTT client ID on two connections; closing the older one. If this repeats, give each device its own ID",
+		old.clientID,
 		"client", c.listing.name, "old", old.address, "new", c.nc.RemoteAddr().String())
 	old.conn.closeLocked(packet.Errorf(packet.SessionTakenOver, "another connection uses the client ID"))
 }

@@ -210,7 +210,8 @@ func TestEarlyDeliveryIsRepeatedAfterAReconnect(t *testing.T) {
 	gate.open()
 
 	again := c.Receive()
-	s.require(again.Dup && again.ID == sent.ID && again.Payload == sent.Payload, "got %v, want %v with DUP", again, sent)
+	s.require(again.Dup && again.ID == sent.ID && again.Payload == sent.Payload, "got %v, want %v with DUP",
+		again, sent)
 	s.receiveOnly(c, messages[2:]...)
 	s.require(b.server.Stats().Dropped.Damaged == 0, "a copy was read before its sync")
 }

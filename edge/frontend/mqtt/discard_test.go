@@ -20,7 +20,9 @@ func TestDiscardedQueuesAreCountedAndReported(t *testing.T) {
 		s.require(discarded == 3, "%d messages count as discarded", discarded)
 
 		for _, reason := range []string{"discarded", "discard_failed"} {
-			isReported := slices.ContainsFunc(b.server.Problems(), func(p edge.Problem) bool { return p.Reason == reason })
+			isReported := slices.ContainsFunc(b.server.Problems(), func(p edge.Problem) bool {
+				return p.Reason == reason
+			})
 			s.require(isReported, "health lacks %s", reason)
 		}
 	})

@@ -60,7 +60,8 @@ func (c *Component) listSessions(r *http.Request) (any, error) {
 	}
 	n, err := strconv.Atoi(cmp.Or(params.Get("n"), strconv.Itoa(defaultSessionPage)))
 	if err != nil || n < 1 || n > api.MaxSessionPage {
-		return nil, rest.Errorf(http.StatusPreconditionFailed, "Parameter n must be an integer from 1 to %d", api.MaxSessionPage)
+		return nil, rest.Errorf(http.StatusPreconditionFailed, "Parameter n must be an integer from 1 to %d",
+			api.MaxSessionPage)
 	}
 	order := cmp.Or(params.Get("sort"), "id")
 	if order != "id" && order != "backlog" {
@@ -74,7 +75,9 @@ func (c *Component) listSessions(r *http.Request) (any, error) {
 func pageOfSessions(all []api.Session, search string, byBacklog bool, from, n int) api.SessionPage {
 	search = strings.ToLower(search)
 	if search != "" {
-		all = slices.DeleteFunc(all, func(s api.Session) bool { return !strings.Contains(strings.ToLower(s.ClientID), search) })
+		all = slices.DeleteFunc(all, func(s api.Session) bool {
+			return !strings.Contains(strings.ToLower(s.ClientID), search)
+		})
 	}
 	slices.SortFunc(all, func(a, b api.Session) int {
 		if byBacklog && a.Backlog != b.Backlog {
@@ -111,7 +114,8 @@ func (c *Component) deleteSession(r *http.Request) (any, error) {
 	}
 	switch selects := req.Selection != (api.Selection{}); {
 	case selects == (req.ClientID != ""), req.DryRun && !selects:
-		return nil, rest.Errorf(http.StatusPreconditionFailed, `Body needs "clientId" alone, or else "match", "role" or "offlineSeconds"`)
+		return nil, rest.Errorf(http.StatusPreconditionFailed,
+			`Body needs "clientId" alone, or else "match", "role" or "offlineSeconds"`)
 	case req.OfflineSeconds < 0:
 		return nil, rest.Errorf(http.StatusPreconditionFailed, `"offlineSeconds" must not be negative`)
 	case c.server == nil && req.Selection == api.Selection{Match: "*"}:
@@ -125,7 +129,8 @@ func (c *Component) deleteSession(r *http.Request) (any, error) {
 	}
 	err := c.server.DeleteSession(req.ClientID)
 	if errors.Is(err, edge.ErrSubscriptionNotFound) {
-		return nil, rest.Errorf(http.StatusConflict, "no MQTT session has this client ID; list them with wayside mqtt sessions")
+		return nil, rest.Errorf(http.StatusConflict,
+			"no MQTT session has this client ID; list them with wayside mqtt sessions")
 	}
 	return nil, err
 }
@@ -145,7 +150,8 @@ func (c *Component) listTopics(r *http.Request) (any, error) {
 	var err error
 	q.N, err = strconv.Atoi(cmp.Or(params.Get("n"), strconv.Itoa(defaultTopicPage)))
 	if err != nil || q.N < 1 || q.N > api.MaxTopicPage {
-		return nil, rest.Errorf(http.StatusPreconditionFailed, "Parameter n must be an integer from 1 to %d", api.MaxTopicPage)
+		return nil, rest.Errorf(http.StatusPreconditionFailed, "Parameter n must be an integer from 1 to %d",
+			api.MaxTopicPage)
 	}
 	if q.Level != "" && !strings.HasSuffix(q.Level, "/") {
 		return nil, rest.Errorf(http.StatusPreconditionFailed, "Parameter level must be empty or end with a slash")
@@ -215,13 +221,20 @@ func (c *Component) listListeners(*http.Request) (any, error) {
 			leaf, all.CA = readChain(e.TLS)
 		}
 		at := e.Addr().(*net.TCPAddr)
-		all.Listeners = append(all.Listeners, api.Listener{Key: key, Port: at.Port, TLS: e.TLS != nil, Loopback: at.IP.IsLoopback(), Hosts: hostsOf(at.IP, leaf)})
+		all.Listeners = append(all.Listeners, api.Listener{
+			Key:      key,
+			Port:     at.Port,
+			TLS:      e.TLS != nil,
+			Loopback: at.IP.IsLoopback(),
+			Hosts:    hostsOf(at.IP, leaf),
+		})
 	}
 	return all, nil
 }
 
-// readChain returns the server's certificate, and the last certificate of its chain in PEM if that is a root CA. Clients
-// that use OpenSSL do not accept an intermediate one. Both are empty if the files are invalid, which health reports.
+// readChain returns the server's certificate, and the last certificate of its chain in PEM if that is a root CA.
+// Clients that use OpenSSL do not accept an intermediate one. Both are empty if the files are invalid, which health
+// reports.
 func readChain(t *listener.TLS) (leaf *x509.Certificate, ca string) {
 	text, _ := t.KeyPair()
 	pair, err := tls.X509KeyPair(text, text)

@@ -16,7 +16,8 @@ import (
 func TestMQTTRoutesExplainThatMQTTIsOff(t *testing.T) {
 	for _, route := range NewComponent().routes() {
 		_, err := route.Handler(httptest.NewRequest("POST", "/", strings.NewReader(`{"clientId":"a"}`)))
-		if route.Permission != rest.Superuser || rest.Status(err) != 409 || !strings.Contains(rest.Reason(err), "MQTT is off") {
+		if route.Permission != rest.Superuser || rest.Status(err) != 409 ||
+			!strings.Contains(rest.Reason(err), "MQTT is off") {
 			t.Errorf("%s: permission %v, error %v", route.Pattern, route.Permission, err)
 		}
 	}
@@ -35,7 +36,11 @@ func TestSessionPagesAreSortedAndFiltered(t *testing.T) {
 		{"", false, 9, 2, "3 3"},
 		{"PLUG", true, 0, 3, "2 0 Plug-b plug-a"},
 	} {
-		page := pageOfSessions([]api.Session{{ClientID: "plug-a"}, {ClientID: "pump", Backlog: 1}, {ClientID: "Plug-b"}}, c.search, c.byBacklog, c.from, c.n)
+		page := pageOfSessions([]api.Session{
+			{ClientID: "plug-a"},
+			{ClientID: "pump", Backlog: 1},
+			{ClientID: "Plug-b"},
+		}, c.search, c.byBacklog, c.from, c.n)
 		got := fmt.Sprint(page.Total, page.From)
 		for _, s := range page.Sessions {
 			got += " " + s.ClientID
@@ -53,7 +58,8 @@ func TestSessionPagesAreBoundedInBytes(t *testing.T) {
 		all[i] = api.Session{ClientID: long, Filters: []string{long}}
 	}
 	page := pageOfSessions(all, "", false, 0, 100)
-	if len(page.Sessions) != 2 || page.Sessions[0].ClientID != long || len(page.Sessions[0].Filters[0]) > 2*maxListedFilter {
+	if len(page.Sessions) != 2 || page.Sessions[0].ClientID != long ||
+		len(page.Sessions[0].Filters[0]) > 2*maxListedFilter {
 		t.Errorf("got %d sessions, want 2 with whole client IDs and short filters", len(page.Sessions))
 	}
 }
@@ -83,7 +89,10 @@ func TestTopicListRefusesInvalidParameters(t *testing.T) {
 }
 
 func TestHostsAreThoseOfTheListenerThatTheCertificateAllows(t *testing.T) {
-	leaf := &x509.Certificate{DNSNames: []string{"gateway.example.com", "192.0.2.1"}, IPAddresses: []net.IP{net.IPv4(192, 0, 2, 1)}}
+	leaf := &x509.Certificate{
+		DNSNames:    []string{"gateway.example.com", "192.0.2.1"},
+		IPAddresses: []net.IP{net.IPv4(192, 0, 2, 1)},
+	}
 	for _, c := range []struct {
 		ip   net.IP
 		leaf *x509.Certificate

@@ -31,11 +31,17 @@ func TestExpiryCountsTheTimeBeforeTheArrival(t *testing.T) {
 		{"from a local producer with a wrong clock", "3600", false, false},
 	} {
 		meta := &pulsarpb.MessageMetadata{
-			ProducerName: new("p"), SequenceId: new(uint64(0)), PublishTime: new(uint64(hourAgo)), PartitionKey: new(s.topic("t")),
-			Properties: []*pulsarpb.KeyValue{{Key: new("mqtt.expiry"), Value: &m.expiry}},
+			ProducerName: new("p"),
+			SequenceId:   new(uint64(0)),
+			PublishTime:  new(uint64(hourAgo)),
+			PartitionKey: new(s.topic("t")),
+			Properties:   []*pulsarpb.KeyValue{{Key: new("mqtt.expiry"), Value: &m.expiry}},
 		}
 		if m.start {
-			meta.Properties = append(meta.Properties, &pulsarpb.KeyValue{Key: new("mqtt.expiry_start"), Value: new(fmt.Sprint(hourAgo))})
+			meta.Properties = append(meta.Properties, &pulsarpb.KeyValue{
+				Key:   new("mqtt.expiry_start"),
+				Value: new(fmt.Sprint(hourAgo)),
+			})
 		}
 		data, err := wire.Build(meta, []byte(m.payload))
 		b.check(err)
@@ -45,7 +51,8 @@ func TestExpiryCountsTheTimeBeforeTheArrival(t *testing.T) {
 		_, err = producer.Publish(t.Context(), entry)
 		b.check(err)
 	}
-	for _, p := range s.receive(c, s.message("t", "an hour is left", 1), s.message("t", "from a local producer with a wrong clock", 1)) {
+	for _, p := range s.receive(c, s.message("t", "an hour is left", 1),
+		s.message("t", "from a local producer with a wrong clock", 1)) {
 		if len(p.Properties) != 1 || p.Properties[0].Int > 3600 || p.Properties[0].Int < 3000 {
 			t.Errorf("%q has the properties %v, want an expiry of an hour", p.Payload, p.Properties)
 		}

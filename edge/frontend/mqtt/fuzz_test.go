@@ -177,9 +177,15 @@ func sessionSeeds(v mqtttest.Version) (first, second []byte) {
 		Type: mqtttest.CONNECT, ClientID: "c", Will: &p{Topic: "a/w", Payload: "w", QoS: 1, Retain: true},
 		Properties: mqtttest.Properties{mqtttest.SessionExpiry.Int(60), mqtttest.ReceiveMaximum.Int(2)},
 	}
-	properties := mqtttest.Properties{mqtttest.TopicAlias.Int(1), mqtttest.User("k", "v"), mqtttest.ContentType.Text("t")}
+	properties := mqtttest.Properties{
+		mqtttest.TopicAlias.Int(1), mqtttest.User("k", "v"), mqtttest.ContentType.Text("t"),
+	}
 	first = encode(connect,
-		p{Type: mqtttest.SUBSCRIBE, ID: 1, Filters: []mqtttest.Filter{{Topic: "a/#", Options: 2}, {Topic: "$share/g/+/b", Options: 1}, {Topic: "+/b"}}},
+		p{
+			Type:    mqtttest.SUBSCRIBE,
+			ID:      1,
+			Filters: []mqtttest.Filter{{Topic: "a/#", Options: 2}, {Topic: "$share/g/+/b", Options: 1}, {Topic: "+/b"}},
+		},
 		p{Type: mqtttest.PUBLISH, ID: 2, QoS: 2, Retain: true, Topic: "a/b", Payload: "x", Properties: properties},
 		p{Type: mqtttest.PUBREC, ID: 1},
 	)

@@ -26,7 +26,8 @@ import (
 	"wayside/wire/wiretest"
 )
 
-// TestMain runs more tests at once than there are CPUs, because most of their time is spent waiting. -parallel overrides that.
+// TestMain runs more tests at once than there are CPUs, because most of their time is spent waiting. -parallel
+// overrides that.
 func TestMain(m *testing.M) {
 	flag.Set("test.parallel", "8")
 	edgetest.PreferMemoryForTempFiles()
@@ -190,7 +191,13 @@ func (b *testBroker) consume() *pulsarConsumer {
 	log, err := b.broker.Open(b.t.Context(), b.settings.mqtt.Topic, true)
 	b.check(err)
 	c := &pulsarConsumer{b: b, deliveries: make(chan edge.Delivery, permits)}
-	o := edge.SubscribeOptions{Name: "test", Durable: true, AutoSubscribe: true, Initial: edge.InitialEarliest, Epoch: -1}
+	o := edge.SubscribeOptions{
+		Name:          "test",
+		Durable:       true,
+		AutoSubscribe: true,
+		Initial:       edge.InitialEarliest,
+		Epoch:         -1,
+	}
 	c.consumer, err = log.Subscribe(b.t.Context(), o, c, inproc.Peer{Addr: "test"})
 	b.check(err)
 	c.consumer.Flow(permits)
@@ -213,7 +220,8 @@ func (c *pulsarConsumer) expect(messages ...Packet) {
 			got, err := wire.ParseMessage(d.Entry.Data)
 			c.b.check(err)
 			if string(got.PartitionKey) != want.Topic || string(got.Payload) != want.Payload {
-				c.b.t.Fatalf("the Pulsar consumer got key %.80q and payload %.40q, want %v", got.PartitionKey, got.Payload, want)
+				c.b.t.Fatalf("the Pulsar consumer got key %.80q and payload %.40q, want %v",
+					got.PartitionKey, got.Payload, want)
 			}
 			c.consumer.Ack([]edge.AckID{{Position: d.Entry.Position}}, true, func(error) {})
 		case <-time.After(DefaultTimeout):

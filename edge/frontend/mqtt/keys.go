@@ -125,7 +125,8 @@ func (c *Component) Validate(site *component.Site, problems *setting.Problems) {
 	}
 	checkLog := func(path string, name edge.TopicName) {
 		if site.Routes.Reserves(name) {
-			problems.Add(path, "%s is reserved for dead letters, gap records or status records; choose another topic", name)
+			problems.Add(path, "%s is reserved for dead letters, gap records or status records; choose another topic",
+				name)
 		}
 	}
 	checkLog("mqtt.topic", o.Topic)
@@ -136,7 +137,8 @@ func (c *Component) Validate(site *component.Site, problems *setting.Problems) {
 	}
 	checkQuota := func(path string, bytes int64) {
 		if bytes > site.StorageQuota {
-			problems.Add(path, "%s exceeds storage.quota (%s)", units.FormatSize(bytes), units.FormatSize(site.StorageQuota))
+			problems.Add(path, "%s exceeds storage.quota (%s)",
+				units.FormatSize(bytes), units.FormatSize(site.StorageQuota))
 		}
 	}
 	checkQuota("mqtt.queue_quota", o.QueueQuota)
@@ -169,8 +171,9 @@ func validateMappings(all []Mapping, problems *setting.Problems) {
 		}
 		for _, earlier := range all[:i] {
 			if m.hasTopic() && earlier.hasTopic() && filter.Covers(earlier.Filter, m.Filter) {
-				problems.Add(fmt.Sprintf("mqtt.mappings[%d]", i), "never applies, because the earlier filter %q matches every topic of %q; "+
-					"put the more specific filter first", earlier.Filter, m.Filter)
+				problems.Add(fmt.Sprintf("mqtt.mappings[%d]", i),
+					"never applies, because the earlier filter %q matches every topic of %q; "+
+						"put the more specific filter first", earlier.Filter, m.Filter)
 				break
 			}
 		}

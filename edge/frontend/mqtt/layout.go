@@ -70,7 +70,8 @@ func Disable(ctx context.Context, b *broker.Broker, store edge.Store) error {
 	}
 	for _, t := range logs {
 		if n := routerBacklog(ctx, t); n > 0 {
-			return fmt.Errorf("topic %s has %d messages that cannot be queued for MQTT subscribers yet; free disk space", t.Name(), n)
+			return fmt.Errorf(
+				"topic %s has %d messages that cannot be queued for MQTT subscribers yet; free disk space", t.Name(), n)
 		}
 	}
 	return replaceLayout(ctx, store, logs, nil)
@@ -78,7 +79,9 @@ func Disable(ctx context.Context, b *broker.Broker, store edge.Store) error {
 
 // DeleteStoredSessions is like [Server.DeleteSessions] for all sessions of a store on which no Server runs.
 // It waits for the disk, and calls must not overlap. The backlog counts each stored message once.
-func DeleteStoredSessions(ctx context.Context, b *broker.Broker, store edge.Store, dryRun bool) (result api.DeleteResult, err error) {
+func DeleteStoredSessions(
+	ctx context.Context, b *broker.Broker, store edge.Store, dryRun bool,
+) (result api.DeleteResult, err error) {
 	logs := []edge.TopicName{edge.TableLogName(stateTable)} // first, because a start deletes queues without a session
 	exists := false
 	for _, summary := range store.Summaries() {
@@ -117,7 +120,8 @@ func DeleteStoredSessions(ctx context.Context, b *broker.Broker, store edge.Stor
 func (o *Options) CheckTopics(b *broker.Broker) error {
 	for _, name := range o.Topics() {
 		if _, partitioned := b.Catalog().Partitions(name); partitioned {
-			return fmt.Errorf("topic %s cannot store MQTT messages, because it is partitioned; choose another one", name)
+			return fmt.Errorf("topic %s cannot store MQTT messages, because it is partitioned; choose another one",
+				name)
 		}
 	}
 	return nil
@@ -139,7 +143,8 @@ func (s *Server) applyLayout() error {
 	for _, t := range logs {
 		if n := routerBacklog(s.ctx, t); n > 0 {
 			s.counters.Dropped.Unroutable += n
-			s.opts.Logger.Error("messages of a topic that MQTT no longer uses could not be queued or retained", "topic", t.Name().String(), "messages", n)
+			s.opts.Logger.Error("messages of a topic that MQTT no longer uses could not be queued or retained",
+				"topic", t.Name().String(), "messages", n)
 		}
 	}
 	return replaceLayout(s.ctx, s.store, logs, wanted)
@@ -151,7 +156,9 @@ func routerBacklog(ctx context.Context, t *topic.Topic) int64 {
 
 // drainFormerLogs reports whether the stored layout differs from wanted. If so, it routes as much of the
 // backlog of its logs as it can, and returns them.
-func drainFormerLogs(ctx context.Context, b *broker.Broker, store edge.Store, wanted []byte) (logs []*topic.Topic, changed bool, err error) {
+func drainFormerLogs(
+	ctx context.Context, b *broker.Broker, store edge.Store, wanted []byte,
+) (logs []*topic.Topic, changed bool, err error) {
 	var stored []byte
 	err = store.ScanValues(layoutKey, func(_ string, value []byte) bool {
 		stored = bytes.Clone(value)

@@ -19,14 +19,18 @@ import (
 func (b *testBroker) requireProblem(part string) {
 	b.t.Helper()
 	b.eventually("a problem about "+part, func() bool {
-		return slices.ContainsFunc(b.server.Problems(), func(p edge.Problem) bool { return strings.Contains(p.Message, part) })
+		return slices.ContainsFunc(b.server.Problems(), func(p edge.Problem) bool {
+			return strings.Contains(p.Message, part)
+		})
 	})
 }
 
 func TestOversizedPacketIsRefusedByItsHeader(t *testing.T) {
 	eachVersion(t, func(_ *testBroker, s *scene) {
 		s.refusesBytes(binary.AppendUvarint([]byte{0x10}, 256<<10+1))
-		for _, header := range [][]byte{binary.AppendUvarint([]byte{0x82}, 256<<10+1), binary.AppendUvarint([]byte{0x30}, 1<<28-1)} {
+		for _, header := range [][]byte{
+			binary.AppendUvarint([]byte{0x82}, 256<<10+1), binary.AppendUvarint([]byte{0x30}, 1<<28-1),
+		} {
 			reason := s.closes(s.client(), header)
 			s.require(reason == s.byVersion(0, 0x95), "reason %#x, want Packet too large", reason)
 		}
@@ -74,7 +78,8 @@ func TestMalformedPacketIsLoggedOnce(t *testing.T) {
 		s.require(reason == s.byVersion(0, 0x81), "reason %#x, want Malformed Packet", reason)
 		b.eventually("the connection to end", func() bool { return b.server.Stats().Connections == 0 })
 		lines := b.log.matching(s.clean("a").ClientID)
-		s.require(len(lines) == 1 && b.server.Stats().ProtocolErrors == 1, "log: %q, stats: %+v", lines, b.server.Stats())
+		s.require(len(lines) == 1 && b.server.Stats().ProtocolErrors == 1, "log: %q, stats: %+v",
+			lines, b.server.Stats())
 	})
 }
 
@@ -158,7 +163,8 @@ func TestQueueQuotaDropsOldestOfLargestQueue(t *testing.T) {
 	s.require(len(got) > 0 && got[0].Payload != messages[0].Payload, "the oldest message was kept")
 	s.same(got[len(got)-1], messages[len(messages)-1])
 	dropped := b.server.Stats().Dropped.QueueFull
-	s.require(len(got)+int(dropped) == len(messages), "%d of %d messages arrived and %d were dropped", len(got), len(messages), dropped)
+	s.require(len(got)+int(dropped) == len(messages), "%d of %d messages arrived and %d were dropped",
+		len(got), len(messages), dropped)
 	s.receive(s.resume(s.persistent("small")), s.message("b", "kept", 1))
 }
 
@@ -207,7 +213,9 @@ func (b *testBroker) fill(s *scene) []Packet {
 	b.t.Helper()
 	m := s.message("filler", strings.Repeat("x", 2<<20), 1)
 	b.produce(m)
-	b.eventually("the quota to take effect", func() bool { return len(b.log.matching("cannot store MQTT messages")) > 0 })
+	b.eventually("the quota to take effect", func() bool {
+		return len(b.log.matching("cannot store MQTT messages")) > 0
+	})
 	return []Packet{m}
 }
 
@@ -271,7 +279,8 @@ func TestConnectionWithTooManyHeldPublishesIsClosed(t *testing.T) {
 	large.Send(s.padded("a", 53, 20<<10)...)
 	for _, c := range []*Client{many, large} {
 		got := c.ExpectClosed()
-		s.require(len(got) == 1 && got[0].Type == DISCONNECT && got[0].Reason == 0x97, "got %v, want Quota exceeded", got)
+		s.require(len(got) == 1 && got[0].Type == DISCONNECT && got[0].Reason == 0x97, "got %v, want Quota exceeded",
+			got)
 	}
 	s.require(len(b.log.matching("no more publishes can wait")) > 0, "the log lacks the reason")
 }

@@ -37,11 +37,12 @@ type messageLog struct {
 	router       router
 	disconnected chan struct{} // signals that the producer or the consumer is missing, or that a queue is full
 
-	producer  *topic.Producer // nil while disconnected
-	refusal   error           // why the topic refuses a producer, or nil if it may accept one later
-	failure   error           // why the last producer has ended, the last attempt to add one has failed, or a queue is full
-	sequence  int64           // the last sequence ID that was used
-	submitted int             // publishes whose callback is outstanding
+	producer *topic.Producer // nil while disconnected
+	refusal  error           // why the topic refuses a producer, or nil if it may accept one later
+	// why the last producer has ended, the last attempt to add one has failed, or a queue is full
+	failure   error
+	sequence  int64 // the last sequence ID that was used
+	submitted int   // publishes whose callback is outstanding
 	// QoS 1 and 2 publishes are held while there is no producer, or no room in a queue of their routes.
 	// Those that the last producer returned precede those that never reached it.
 	returned, held []*publish
@@ -145,7 +146,8 @@ func (l *messageLog) checkQueuesLocked(name string, size int64) error {
 			l.fullQueues[queue] = err
 			l.failure = err
 			async.Signal(l.disconnected)
-			l.srv.logLimiter.Warn(l.key, "cannot store the MQTT messages of a route; retrying", "name", abbreviate(name), "err", err)
+			l.srv.logLimiter.Warn(l.key, "cannot store the MQTT messages of a route; retrying",
+				"name", abbreviate(name), "err", err)
 			return err
 		}
 	}
@@ -238,7 +240,8 @@ func (l *messageLog) newEntry(p *publish) (edge.Message, error) {
 		return edge.Message{}, err
 	}
 	if limit := l.srv.opts.MaxMessageSize; len(data) > limit+metadataAllowance {
-		return edge.Message{}, fmt.Errorf("the message needs %d bytes with its properties, but limits.message_size is %d", len(data), limit)
+		return edge.Message{}, fmt.Errorf(
+			"the message needs %d bytes with its properties, but limits.message_size is %d", len(data), limit)
 	}
 	p.msg.Payload = data[len(data)-len(p.msg.Payload):] // frees the packet's buffer
 	m, err := inproc.NewMessage(Subscription, data, p.msg.received)
@@ -338,7 +341,8 @@ func (l *messageLog) isRefused() bool {
 func (l *messageLog) countNotStoredLocked(p *publish, cause error) {
 	l.srv.counters.Dropped.NotStored++
 	l.srv.notStored = cause
-	l.srv.logLoss("MQTT message was delivered but not stored", "topic", l.name.String(), "name", abbreviate(p.msg.Topic), "err", cause)
+	l.srv.logLoss("MQTT message was delivered but not stored", "topic", l.name.String(), "name",
+		abbreviate(p.msg.Topic), "err", cause)
 }
 
 // releaseHeldLocked removes the held publishes that take selects, and passes them to do in order.
@@ -416,7 +420,8 @@ func (l *messageLog) reconnectLoop() {
 		case <-l.disconnected:
 		}
 		if err := l.connect(); err != nil && ctx.Err() == nil {
-			l.srv.logLimiter.Warn(l.name.String(), "cannot store MQTT messages; retrying", "topic", l.name.String(), "err", err)
+			l.srv.logLimiter.Warn(l.name.String(), "cannot store MQTT messages; retrying",
+				"topic", l.name.String(), "err", err)
 			async.Signal(l.disconnected)
 		}
 		async.Sleep(ctx, reconnectInterval)
@@ -442,7 +447,8 @@ func (l *messageLog) connect() error {
 	}
 	l.refusal = nil
 	l.failure = err
-	isTemporary := errors.Is(err, edge.ErrQuotaHold) || errors.Is(err, edge.ErrStoreFull) || errors.Is(err, edge.ErrUnloaded)
+	isTemporary := errors.Is(err, edge.ErrQuotaHold) || errors.Is(err, edge.ErrStoreFull) ||
+		errors.Is(err, edge.ErrUnloaded)
 	if !isTemporary && s.ctx.Err() == nil {
 		l.refusal = err
 		l.releaseHeldLocked(anyPublish, func(p *publish) { l.failLocked(p, refusalReason(err), err) })
@@ -470,7 +476,13 @@ func (l *messageLog) addProducer(t *topic.Topic) error {
 		return nil
 	}
 	listener := &producerListener{log: l}
-	opts := edge.ProducerOptions{Name: Subscription, UserProvided: true, System: true, Deduplicate: true, ChecksQueues: true}
+	opts := edge.ProducerOptions{
+		Name:         Subscription,
+		UserProvided: true,
+		System:       true,
+		Deduplicate:  true,
+		ChecksQueues: true,
+	}
 	producer, err := t.AddProducer(s.ctx, opts, listener, s.peer())
 	if err != nil {
 		return err

@@ -60,8 +60,8 @@ func (s *Server) fitToStore() {
 	s.state.LimitGarbage(budget.Garbage())
 }
 
-// fitNames charges the last values of the topic names and other keys to the memory for objects. They yield to all other objects, by
-// taking at most a quarter of what those leave free.
+// fitNames charges the last values of the topic names and other keys to the memory for objects. They yield to all other
+// objects, by taking at most a quarter of what those leave free.
 func (s *Server) fitNames() {
 	used, limit := s.broker.Memory().Objects().Usage()
 	free := max(limit-used+s.namesSize.Bytes(), 0)

@@ -68,7 +68,11 @@ func (m *message) remaining(monitor *clock.Monitor) (seconds uint32, expired boo
 		return 0, false
 	}
 	now := monitor.Snapshot()
-	waited := max(now.Age(&edge.EntryMetadata{ReceiveTime: m.received.Wall, ReceiveMono: m.received.Up, Boot: m.received.Boot}), 0) / 1000
+	waited := max(now.Age(&edge.EntryMetadata{
+		ReceiveTime: m.received.Wall,
+		ReceiveMono: m.received.Up,
+		Boot:        m.received.Boot,
+	}), 0) / 1000
 	return uint32(max(int64(m.Expiry)-waited, 0)), waited >= max(int64(m.Expiry), 1)
 }
 

@@ -66,7 +66,13 @@ func TestSessionsSurviveACrashAtEveryWrite(t *testing.T) {
 	}
 	for round := range rounds {
 		for first, crashed := int64(1), true; crashed; first++ {
-			m := &model{t: t, disk: edgetest.NewMemStore(), eager: round%2 == 1, online: modelSubscriber{id: "online"}, offline: modelSubscriber{id: "offline"}}
+			m := &model{
+				t:       t,
+				disk:    edgetest.NewMemStore(),
+				eager:   round%2 == 1,
+				online:  modelSubscriber{id: "online"},
+				offline: modelSubscriber{id: "offline"},
+			}
 			random := rand.New(rand.NewPCG(uint64(round), uint64(first)))
 			crashed = m.run(first, m.exchange)
 			for range 3 {
@@ -187,7 +193,11 @@ func (m *model) subscribe(s *modelSubscriber) error {
 		return err
 	}
 	defer c.Close()
-	if err := c.Send(mqtttest.Packet{Type: mqtttest.SUBSCRIBE, ID: 1, Filters: []mqtttest.Filter{{Topic: "data", Options: 2}}}); err != nil {
+	if err := c.Send(mqtttest.Packet{
+		Type:    mqtttest.SUBSCRIBE,
+		ID:      1,
+		Filters: []mqtttest.Filter{{Topic: "data", Options: 2}},
+	}); err != nil {
 		return err
 	}
 	suback, err := c.Next()
@@ -231,7 +241,10 @@ func (m *model) receive(s *modelSubscriber) error {
 func (m *model) publish() error {
 	m.connections++
 	will := strconv.Itoa(m.connections)
-	c, _, err := m.connect(mqtttest.Packet{ClientID: "publisher", Will: &mqtttest.Packet{Topic: "will", Payload: will, QoS: 1}})
+	c, _, err := m.connect(mqtttest.Packet{
+		ClientID: "publisher",
+		Will:     &mqtttest.Packet{Topic: "will", Payload: will, QoS: 1},
+	})
 	if err != nil {
 		return err
 	}
@@ -244,7 +257,14 @@ func (m *model) publish() error {
 		id := uint16(1 + m.next%modelWindow)
 		find := func(p *mqtttest.Packet) bool { return p.ID == id }
 		if m.next < modelMessages && !slices.ContainsFunc(m.unfinished, find) {
-			p := &mqtttest.Packet{Type: mqtttest.PUBLISH, ID: id, QoS: 2, Retain: true, Topic: "data", Payload: strconv.Itoa(m.next)}
+			p := &mqtttest.Packet{
+				Type:    mqtttest.PUBLISH,
+				ID:      id,
+				QoS:     2,
+				Retain:  true,
+				Topic:   "data",
+				Payload: strconv.Itoa(m.next),
+			}
 			m.next = m.next + 1
 			m.unfinished = append(m.unfinished, p)
 			err = c.Send(*p)
@@ -283,13 +303,18 @@ func (m *model) verify(b *broker.Broker) error {
 		m.t.Errorf("the retained message is %v, want the last one", p)
 	}
 	stored, err := storedByKey(m.t.Context(), b)
-	for who, got := range map[string][]string{"the online subscriber": m.online.got, "the offline subscriber": m.offline.got, "the log": stored["data"]} {
+	for who, got := range map[string][]string{
+		"the online subscriber":  m.online.got,
+		"the offline subscriber": m.offline.got,
+		"the log":                stored["data"],
+	} {
 		if !slices.Equal(got, want) {
 			m.t.Errorf("%s has %q, want %q", who, got, want)
 		}
 	}
 	wills := slices.Sorted(slices.Values(stored["will"]))
-	if len(slices.Compact(slices.Clone(wills))) != len(wills) || slices.ContainsFunc(m.accepted, func(w string) bool { return !slices.Contains(wills, w) }) {
+	if len(slices.Compact(slices.Clone(wills))) != len(wills) ||
+		slices.ContainsFunc(m.accepted, func(w string) bool { return !slices.Contains(wills, w) }) {
 		m.t.Errorf("the log has the wills %q, want each of %q once", wills, m.accepted)
 	}
 	return err
@@ -371,7 +396,8 @@ func TestQoS2MessageSentBeforeACrashIsReleasedAfterItsEviction(t *testing.T) {
 	})
 	m.run(math.MaxInt64, func(*broker.Broker) error {
 		publisher := client("publisher")
-		for deadline := time.Now().Add(mqtttest.DefaultTimeout); m.server.Stats().Dropped.QueueFull == 0 && time.Now().Before(deadline); {
+		for deadline := time.Now().Add(mqtttest.DefaultTimeout); m.server.Stats().Dropped.QueueFull == 0 &&
+			time.Now().Before(deadline); {
 			publisher.Publish(mqtttest.Packet{QoS: 1, Topic: "data", Payload: strings.Repeat("x", 100<<10)})
 		}
 		client("subscriber").ExpectAck(mqtttest.PUBREL, sent.ID)

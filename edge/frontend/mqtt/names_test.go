@@ -22,9 +22,12 @@ func TestNamesListEveryMessageAndKeepRetainedOnesAcrossARestart(t *testing.T) {
 		t.Helper()
 		b.eventually(fmt.Sprint("the names ", want), func() bool {
 			var got []string
-			for _, n := range b.server.Names(namepage.Query{N: 10}, func(name edge.TopicName, _ string) bool { return name.Local == "mqtt" }).Topics {
+			for _, n := range b.server.Names(namepage.Query{N: 10}, func(name edge.TopicName, _ string) bool {
+				return name.Local == "mqtt"
+			}).Topics {
 				l := n.Last
-				got = append(got, fmt.Sprintf("%s=%.4s n=%d retained=%t stored=%t cloud=%t", n.Name, l.Value, l.Messages, l.Retained, l.StoredIn != "", l.Forwarded))
+				got = append(got, fmt.Sprintf("%s=%.4s n=%d retained=%t stored=%t cloud=%t",
+					n.Name, l.Value, l.Messages, l.Retained, l.StoredIn != "", l.Forwarded))
 			}
 			return strings.Join(got, "\n") == strings.Join(want, "\n")
 		})
@@ -43,7 +46,8 @@ func TestNamesListEveryMessageAndKeepRetainedOnesAcrossARestart(t *testing.T) {
 	c.Publish(Packet{Topic: "camera/state", Payload: "on", QoS: 1, Retain: true})
 	c.Disconnect()
 	b.restart()
-	expect("camera/state=on n=0 retained=true stored=true cloud=false", "home/door=open n=0 retained=true stored=true cloud=true", "home/map= n=0 retained=true stored=true cloud=true")
+	expect("camera/state=on n=0 retained=true stored=true cloud=false",
+		"home/door=open n=0 retained=true stored=true cloud=true", "home/map= n=0 retained=true stored=true cloud=true")
 }
 
 func TestNamesAreChargedAndYieldToOtherObjects(t *testing.T) {

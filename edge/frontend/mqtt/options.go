@@ -46,7 +46,8 @@ type Options struct {
 	SystemTopics func() []component.SystemTopic
 	// QueuesDiscarded, unless it is nil, makes New empty the queues of all sessions and then call it.
 	QueuesDiscarded func() error
-	// Activity receives every routed message. The server sets its limit and charges its memory. If it is nil, the server has its own.
+	// Activity receives every routed message. The server sets its limit and charges its memory. If it is nil, the
+	// server has its own.
 	Activity *activity.Tracker
 	// Tap receives the packets of all connections. It may be nil.
 	Tap *tap.Hub
@@ -83,9 +84,14 @@ type Options struct {
 // DefaultOptions returns the options of an empty configuration.
 func DefaultOptions() Options {
 	return Options{
-		Options:          listener.DefaultOptions(),
-		Version:          "Wayside",
-		Topic:            edge.TopicName{Domain: edge.Persistent, Tenant: "public", Namespace: "default", Local: "mqtt"},
+		Options: listener.DefaultOptions(),
+		Version: "Wayside",
+		Topic: edge.TopicName{
+			Domain:    edge.Persistent,
+			Tenant:    "public",
+			Namespace: "default",
+			Local:     "mqtt",
+		},
 		QoS0SyncInterval: 250 * time.Millisecond,
 		Sessions:         5000,
 		SessionExpiry:    30 * 24 * time.Hour,

@@ -60,7 +60,8 @@ func (c *conn) readPublish(h packet.Header) error {
 		admitted := sess.admitted - c.held.count
 		admittedBytes := sess.admittedBytes - c.held.bytes
 		sessionHasRoom := admitted == 0 ||
-			(admitted < maxInflight && admittedBytes+size <= maxAdmittedBytes && admitted*sess.routingSteps < maxAdmittedSteps)
+			(admitted < maxInflight && admittedBytes+size <= maxAdmittedBytes &&
+				admitted*sess.routingSteps < maxAdmittedSteps)
 		return sessionHasRoom && !answersAreFull && !s.closing
 	})
 	s.mu.Unlock()
@@ -103,8 +104,9 @@ func (c *conn) readPublish(h packet.Header) error {
 // would otherwise wait unnoticed until the store has space.
 func (c *conn) closeIfBlockedLocked() {
 	if at := c.held.blockedAt; at != 0 && c.srv.uptime()-at > heldTimeout {
-		c.closeLocked(packet.Errorf(packet.QuotaExceeded, "the store or a topic is full, and no more publishes can wait for space "+
-			"(%d of this client do); wayside status shows what holds the space", c.held.count))
+		c.closeLocked(packet.Errorf(packet.QuotaExceeded,
+			"the store or a topic is full, and no more publishes can wait for space "+
+				"(%d of this client do); wayside status shows what holds the space", c.held.count))
 	}
 }
 
@@ -229,7 +231,8 @@ func (c *conn) expectAnswerLocked(p *publish, dup bool) bool {
 		return false
 	}
 	if exactlyOnce && c.sock.version == packet.V5 && sess.unreleased() >= maxInflight {
-		c.closeLocked(packet.Errorf(packet.ReceiveMaximumExceeded, "more than %d QoS 2 messages are not released", maxInflight))
+		c.closeLocked(packet.Errorf(packet.ReceiveMaximumExceeded, "more than %d QoS 2 messages are not released",
+			maxInflight))
 		return false
 	}
 	if exactlyOnce && len(sess.received) >= maxInflight { // before 5.0, only memory limits their number

@@ -46,9 +46,13 @@ func (b *testBroker) queueLogs() (appended uint64, stored int64) {
 func TestMessageIsQueuedOnceForAllItsSubscribers(t *testing.T) {
 	const sessions, name = 32, "a/b/c/d/e"
 	for kind, filters := range map[string]func(s *scene, i int) []string{
-		"one filter":  func(s *scene, _ int) []string { return []string{s.topic("a/#")} },
-		"overlapping": func(s *scene, i int) []string { return []string{s.topic("a/#"), s.topic("#"), s.topic(fmt.Sprint(i))} },
-		"groups":      func(s *scene, i int) []string { return []string{fmt.Sprint("$share/", i, "/", s.topic("a/#"))} },
+		"one filter": func(s *scene, _ int) []string { return []string{s.topic("a/#")} },
+		"overlapping": func(s *scene, i int) []string {
+			return []string{s.topic("a/#"), s.topic("#"), s.topic(fmt.Sprint(i))}
+		},
+		"groups": func(s *scene, i int) []string {
+			return []string{fmt.Sprint("$share/", i, "/", s.topic("a/#"))}
+		},
 		"distinct": func(s *scene, i int) []string {
 			levels := strings.Split(name, "/")
 			for bit := range levels {
@@ -159,11 +163,15 @@ func TestRetainedMessagesLeaveTheQueuesTheirPartOfASmallDisk(t *testing.T) {
 		m.Retain = true
 		c.Publish(m)
 	}
-	b.eventually("all but 2 MiB to be refused", func() bool { return b.server.Stats().Dropped.NotRetained >= messages-(2<<20)/size-1 })
+	b.eventually("all but 2 MiB to be refused", func() bool {
+		return b.server.Stats().Dropped.NotRetained >= messages-(2<<20)/size-1
+	})
 }
 
 func TestQueuesLoseTheirOldestMessagesOnASmallDisk(t *testing.T) {
-	b, s := startScene(t, V311, func(s *settings) { s.wrap = func(store edge.Store) edge.Store { return smallDisk{store} } })
+	b, s := startScene(t, V311, func(s *settings) {
+		s.wrap = func(store edge.Store) edge.Store { return smallDisk{store} }
+	})
 	s.absent("a", 1)
 	messages := s.padded("a", 100, 20<<10)
 	s.pipeline(s.client(), messages)
@@ -303,7 +311,8 @@ func TestCompactionOfSeveralQueuesTakesLittleSpaceOnAShortDisk(t *testing.T) {
 	s.queue("e", 1)
 	b.eventually("the compaction", func() bool {
 		_, stored := b.queueLogs()
-		s.require(disk.peak.Load() < before+2<<20, "the compaction grew the log from %d to %d bytes", before, disk.peak.Load())
+		s.require(disk.peak.Load() < before+2<<20, "the compaction grew the log from %d to %d bytes",
+			before, disk.peak.Load())
 		return stored < before-2<<20
 	})
 	for name, messages := range want {
@@ -381,10 +390,15 @@ type mediumDisk struct{ edge.Store }
 func (mediumDisk) Stats() edge.StoreStats { return edge.StoreStats{Quota: 1 << 30, Capacity: 6 << 20} }
 
 func TestQueuesGetAThirdOfASmallDisk(t *testing.T) {
-	b, s := startScene(t, V311, func(s *settings) { s.wrap = func(store edge.Store) edge.Store { return mediumDisk{store} } })
+	b, s := startScene(t, V311, func(s *settings) {
+		s.wrap = func(store edge.Store) edge.Store { return mediumDisk{store} }
+	})
 	s.absent("a", 1)
 	s.pipeline(s.client(), s.padded("a", 140, 20<<10))
-	b.eventually("the eviction", func() bool { st := b.server.Stats(); return st.Dropped.QueueFull > 0 && st.QueuedBytes <= 2<<20 })
+	b.eventually("the eviction", func() bool {
+		st := b.server.Stats()
+		return st.Dropped.QueueFull > 0 && st.QueuedBytes <= 2<<20
+	})
 }
 
 // Sessions change their filters, leave and return, while restarts and compactions happen.
@@ -460,7 +474,12 @@ func TestSessionsAreDeletedByPatternRoleOrAge(t *testing.T) {
 	}
 	s.publish(s.message("a", "x", 1))
 	b.eventually("the backlogs", func() bool { return b.server.Stats().QueuedMessages == 3 })
-	for _, selection := range []api.Selection{{Role: "other"}, {OfflineSeconds: 3600}, {Match: "script"}, {Match: "*pump*1"}} {
+	for _, selection := range []api.Selection{
+		{Role: "other"},
+		{OfflineSeconds: 3600},
+		{Match: "script"},
+		{Match: "*pump*1"},
+	} {
 		got, err := b.server.DeleteSessions(selection, false)
 		s.require(err == nil && got.Sessions == 0, "%+v has deleted %+v, %v", selection, got, err)
 	}

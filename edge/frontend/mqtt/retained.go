@@ -61,7 +61,10 @@ const retainedOwnerBytes = 48
 // open loads the stored messages' names.
 func (rs *retainedStore) open() (err error) {
 	s := rs.srv
-	rs.table, err = kvlog.Open(s.store, RetainedTable, kvlog.Options{Account: s.broker.Memory().Retained(), Logger: s.opts.Logger})
+	rs.table, err = kvlog.Open(s.store, RetainedTable, kvlog.Options{
+		Account: s.broker.Memory().Retained(),
+		Logger:  s.opts.Logger,
+	})
 	if err != nil {
 		return err
 	}
@@ -97,7 +100,8 @@ func (rs *retainedStore) hold(name string, o retainedOwner, sign int64) {
 	}
 }
 
-// disownLocked stops counting the message of a topic name, and returns its owner, whose bytes are 0 if there is no message.
+// disownLocked stops counting the message of a topic name, and returns its owner, whose bytes are 0 if there is no
+// message.
 func (rs *retainedStore) disownLocked(name string) retainedOwner {
 	hash := maphash.String(rs.seed, name)
 	o, owned := rs.owners[hash]
@@ -187,7 +191,8 @@ func (rs *retainedStore) admitUnstored(owner *memory.Owner, growth int64) error 
 		return fmt.Errorf("the retained messages with store_qos0: false have used up their %s; raise limits.memory, "+
 			"of which they get an eighth", units.FormatSize(limit))
 	}
-	return rs.srv.broker.Pressure().Refuse(limiter.Retained().Admit(owner, memory.KindRetained, growth), "a retained MQTT message")
+	return rs.srv.broker.Pressure().Refuse(limiter.Retained().Admit(owner, memory.KindRetained, growth),
+		"a retained MQTT message")
 }
 
 // admit returns an error unless a message may replace one that took old bytes of the quota, or none if old is 0.
@@ -201,7 +206,8 @@ func (rs *retainedStore) admit(name string, o retainedOwner, old int64) error {
 	case rs.table.Stats().DirtyBytes > limiter.Budget().RetainedChanges:
 		return errors.New("too many changes wait for the store")
 	case o.bytes > old && !rs.quota.Fits(o.owner, bytes):
-		return fmt.Errorf("the publisher's share of mqtt.retained_quota is used up; clear retained messages or raise it; in bytes, %s",
+		return fmt.Errorf(
+			"the publisher's share of mqtt.retained_quota is used up; clear retained messages or raise it; in bytes, %s",
 			cmp.Or(rs.quota.LargestOwners(), "no owner is known"))
 	case !rs.hasSpace(o.bytes, old):
 		return errors.New("the store is out of space; free some")
@@ -231,7 +237,9 @@ func (rs *retainedStore) previousLocked(name string) *message {
 	if _, ok := rs.table.Size(name); !ok {
 		return nil
 	}
-	if !slices.ContainsFunc(s.subscriptions.AppendMatches(nil, name), func(sub *subscription) bool { return sub.scan != nil && sub.scan.isAhead(name) }) {
+	if !slices.ContainsFunc(s.subscriptions.AppendMatches(nil, name), func(sub *subscription) bool {
+		return sub.scan != nil && sub.scan.isAhead(name)
+	}) {
 		return nil
 	}
 	s.mu.Unlock()
@@ -391,7 +399,8 @@ func (sess *session) nextScan() *retainedScan {
 	// The others wait until the client has been sent the messages of the previous step.
 	isQueued := sess.queue.hasUnsent() && sess.queue.next < sess.scanMark
 	// Unstored messages do not count, because they can keep the outbox of a slow client full.
-	if len(sess.scans) == 0 || isQueued || slices.ContainsFunc(sess.outbox, func(d delivery) bool { return !d.msg.unstored }) {
+	if len(sess.scans) == 0 || isQueued ||
+		slices.ContainsFunc(sess.outbox, func(d delivery) bool { return !d.msg.unstored }) {
 		return nil
 	}
 	return sess.scans[0]

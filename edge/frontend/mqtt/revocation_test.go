@@ -227,7 +227,8 @@ func TestClientIDIsFreeForItsNamesakeAndAfterADeletion(t *testing.T) {
 	}
 	s.require(!s.connect(as("device", named)).Connack.SessionPresent, "the role got the session of another")
 	file.set("device")
-	s.require(!s.connect(as("device", s.persistent("any"))).Connack.SessionPresent, "the role got the session of a deleted user")
+	s.require(!s.connect(as("device", s.persistent("any"))).Connack.SessionPresent,
+		"the role got the session of a deleted user")
 }
 
 func TestSharedSubscriptionIsDividedByAccess(t *testing.T) {
@@ -255,10 +256,11 @@ func TestTopicPoliciesApplyToMQTT(t *testing.T) {
 			p.EncryptionRequired = &encryption
 			return nil
 		}))
-		b.check(b.broker.UpdatePolicies(t.Context(), mqtt.DefaultOptions().Topic.String(), func(p *catalog.Policies) error {
-			p.MessageSize = &size
-			return nil
-		}))
+		b.check(b.broker.UpdatePolicies(t.Context(),
+			mqtt.DefaultOptions().Topic.String(), func(p *catalog.Policies) error {
+				p.MessageSize = &size
+				return nil
+			}))
 	}
 	stored := b.consume()
 	c := s.client()
@@ -273,7 +275,8 @@ func TestTopicPoliciesApplyToMQTT(t *testing.T) {
 	wantRefused("clear text")
 	dying.Close()
 	b.eventually("the dropped will", func() bool { return b.server.Stats().Dropped.Denied == 1 })
-	s.require(b.server.Problems()[len(b.server.Problems())-1].Code == "mqtt_topic_refused", "health: %v", b.server.Problems())
+	s.require(b.server.Problems()[len(b.server.Problems())-1].Code == "mqtt_topic_refused", "health: %v",
+		b.server.Problems())
 	setPolicies(false, 5)
 	wantRefused("too large")
 	c.Publish(s.message("a", "fits", 1))

@@ -433,7 +433,8 @@ func (r *router) countUnroutable(e *edge.Entry, messages int64, err error) {
 	defer s.mu.Unlock()
 	s.counters.Dropped.Unroutable += messages
 	producer, _ := edge.SplitProducerKey(e.Meta.Producer)
-	s.logLoss("message cannot be delivered to MQTT subscribers", "topic", r.log.name.String(), "id", e.Position.String(), "producer", producer, "err", err)
+	s.logLoss("message cannot be delivered to MQTT subscribers", "topic", r.log.name.String(), "id",
+		e.Position.String(), "producer", producer, "err", err)
 }
 
 // subscribe adds the consumer if it is missing.

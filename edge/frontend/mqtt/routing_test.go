@@ -13,7 +13,9 @@ import (
 
 func TestMappingSelectsTheLogAndWhetherQoS0IsStored(t *testing.T) {
 	telemetry := edge.TopicName{Domain: edge.Persistent, Tenant: "public", Namespace: "default", Local: "telemetry"}
-	b, s := startScene(t, V311, func(s *settings) { s.mqtt.Mappings = []mqtt.Mapping{{Filter: "+/tele/#", Topic: telemetry}} })
+	b, s := startScene(t, V311, func(s *settings) {
+		s.mqtt.Mappings = []mqtt.Mapping{{Filter: "+/tele/#", Topic: telemetry}}
+	})
 	c := s.subscriber("#", 1)
 	retained := s.message("tele/c", "retained, but not stored", 0)
 	retained.Retain = true
@@ -137,7 +139,8 @@ func TestDamagedQueueEntryIsSkippedAndCounted(t *testing.T) {
 	}
 	s.receiveOnly(s.resume(s.persistent("a")), messages[0], messages[2])
 	s.require(b.server.Stats().Dropped.Damaged == 1, "the lost message was not counted")
-	s.require(b.store.Stats().Damage.Entries == 1 && len(b.server.Problems()) == 0, "the store alone must report the loss")
+	s.require(b.store.Stats().Damage.Entries == 1 && len(b.server.Problems()) == 0,
+		"the store alone must report the loss")
 }
 
 func TestDrainedQueueFreesItsDiskSpace(t *testing.T) {

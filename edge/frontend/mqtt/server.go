@@ -159,7 +159,9 @@ func (s *Server) start() error {
 	if done := s.opts.QueuesDiscarded; done != nil {
 		// The request ends even after a failure, because the next start would discard newer messages too.
 		if err := errors.Join(s.discardQueued(), done()); err != nil {
-			s.opts.Logger.Error("failed to discard all queued MQTT messages of the restored backup; commands can be repeated", "err", err)
+			s.opts.Logger.Error(
+				"failed to discard all queued MQTT messages of the restored backup; commands can be repeated",
+				"err", err)
 			s.discardErr = err
 		}
 	}
@@ -213,7 +215,8 @@ func (s *Server) restore() (err error) {
 func (s *Server) poll(ctx context.Context, done func() bool) {
 	const noProgressTimeout = 3 * time.Second
 	var routings uint64
-	for last := time.Now(); !done() && ctx.Err() == nil && time.Since(last) < noProgressTimeout; time.Sleep(pollInterval) {
+	for last := time.Now(); !done() && ctx.Err() == nil &&
+		time.Since(last) < noProgressTimeout; time.Sleep(pollInterval) {
 		s.mu.Lock()
 		if s.routings != routings || (s.queues.copies.pendingBytes > 0 && !s.queues.stalled()) {
 			routings = s.routings
@@ -254,7 +257,8 @@ func (s *Server) DeleteSession(clientID string) error {
 	case s.closing:
 		return edge.ErrClosing
 	case sess == nil:
-		return fmt.Errorf("%w: there is no MQTT session for client ID %q", edge.ErrSubscriptionNotFound, abbreviate(clientID))
+		return fmt.Errorf("%w: there is no MQTT session for client ID %q",
+			edge.ErrSubscriptionNotFound, abbreviate(clientID))
 	}
 	sess.deleteLocked()
 	return nil
@@ -326,7 +330,9 @@ func (s *Server) awaitAdmitted(ctx context.Context) {
 	s.poll(ctx, func() bool {
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		return !slices.ContainsFunc(s.logs, func(l *messageLog) bool { return l.submitted > 0 || len(l.router.order) > 0 })
+		return !slices.ContainsFunc(s.logs, func(l *messageLog) bool {
+			return l.submitted > 0 || len(l.router.order) > 0
+		})
 	})
 }
 
@@ -369,7 +375,8 @@ func (s *Server) stop(ctx context.Context) error {
 	for _, table := range []*kvlog.Table{s.state, s.retained.table} {
 		if table != nil {
 			err := table.Close(ctx)
-			if !errors.Is(err, edge.ErrStoreFull) && !errors.Is(err, edge.ErrStorage) { // the checkpoint has reported these
+			if !errors.Is(err, edge.ErrStoreFull) && !errors.Is(err, edge.ErrStorage) {
+				// the checkpoint has reported these
 				errs = append(errs, err)
 			}
 		}

@@ -365,8 +365,8 @@ func (sess *session) conceal(password string) {
 	}
 }
 
-// shownID returns the name of the session in status, logs, commands and its messages. A concealed client ID gets a suffix that
-// tells it from others.
+// shownID returns the name of the session in status, logs, commands and its messages. A concealed client ID gets a
+// suffix that tells it from others.
 func (sess *session) shownID() string {
 	if sess.concealedID == "" {
 		return sess.clientID

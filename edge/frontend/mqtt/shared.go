@@ -111,7 +111,9 @@ func (g *group) pick(accept func(*session) bool) *subscription {
 
 // deliverLocked sends a message to a connected member, unless the group's queue takes it.
 func (g *group) deliverLocked(m *message) {
-	if m.QoS > 0 && slices.ContainsFunc(g.members, func(sub *subscription) bool { return sub.link != nil && sub.session.mayReadLocked(m.Topic) }) {
+	if m.QoS > 0 && slices.ContainsFunc(g.members, func(sub *subscription) bool {
+		return sub.link != nil && sub.session.mayReadLocked(m.Topic)
+	}) {
 		return
 	}
 	sub := g.pick(func(sess *session) bool { return !sess.queue.hasUnsent() && sess.mayReadLocked(m.Topic) })
@@ -129,7 +131,9 @@ func (g *group) dispatchLocked() {
 	for q != nil && len(q.ready) > 0 {
 		m := q.ready[0].msg
 		sub := g.pick(func(sess *session) bool { return sess.conn.out.acceptsShared() && sess.mayReadLocked(m.Topic) })
-		if sub == nil && slices.ContainsFunc(g.members, func(sub *subscription) bool { return sub.session.mayReadLocked(m.Topic) }) {
+		if sub == nil && slices.ContainsFunc(g.members, func(sub *subscription) bool {
+			return sub.session.mayReadLocked(m.Topic)
+		}) {
 			break
 		}
 		sl := q.takeLocked()
@@ -148,7 +152,8 @@ func (g *group) dispatchLocked() {
 
 // acceptsShared reports whether the connection can take another message of a shared subscription.
 func (w *connWriter) acceptsShared() bool {
-	return w.state.mayDeliver() && len(w.assigned) < maxAssigned && len(w.assigned)+len(w.inflight) < w.currentWindow() &&
+	return w.state.mayDeliver() && len(w.assigned) < maxAssigned &&
+		len(w.assigned)+len(w.inflight) < w.currentWindow() &&
 		(len(w.assigned) == 0 || w.assigned[len(w.assigned)-1].msg.size() < minShare)
 }
 

@@ -122,7 +122,8 @@ func TestDelayedWillsOfOneRoleLeaveRoomAlsoAfterRestart(t *testing.T) {
 	fit := int(b.broker.Memory().Pinned().Limit() / 65_000)
 	s.require(n > fit*3/4 && n < fit*19/20, "%d sessions were admitted, of %d that fit", n, fit)
 	problem := b.brokerProblem("memory_full")
-	s.require(strings.Contains(problem, "persistent MQTT sessions") && strings.Contains(problem, `role "device"`), "health says %q", problem)
+	s.require(strings.Contains(problem, "persistent MQTT sessions") && strings.Contains(problem, `role "device"`),
+		"health says %q", problem)
 	s.wantServed(s.connectAs("app"))
 	b.restart(s)
 	n = flood("second")
@@ -159,7 +160,8 @@ func TestAbsentSessionsLeaveRoomForTopicsAndOtherHosts(t *testing.T) {
 		c.Expect(SUBACK) // the last one may be refused
 	})
 	problem := b.brokerProblem("memory_full")
-	s.require(strings.Contains(problem, "persistent MQTT sessions") && strings.Contains(problem, "host 127.0.0.1"), "health says %q", problem)
+	s.require(strings.Contains(problem, "persistent MQTT sessions") && strings.Contains(problem, "host 127.0.0.1"),
+		"health says %q", problem)
 	ctx := memory.WithOwner(t.Context(), memory.NewOwner("", "127.0.0.1"))
 	for i := range 10 {
 		name, err := edge.ParseTopicName(fmt.Sprint("new-", i))
@@ -170,16 +172,23 @@ func TestAbsentSessionsLeaveRoomForTopicsAndOtherHosts(t *testing.T) {
 
 	var err error
 	for i := 0; err == nil; i++ {
-		err = b.broker.CreateTopic(ctx, edge.TopicName{Domain: edge.Persistent, Tenant: "public", Namespace: "default", Local: fmt.Sprint(i)})
+		err = b.broker.CreateTopic(ctx, edge.TopicName{
+			Domain:    edge.Persistent,
+			Tenant:    "public",
+			Namespace: "default",
+			Local:     fmt.Sprint(i),
+		})
 	}
-	s.require(strings.Contains(err.Error(), "persistent MQTT sessions"), "the refusal of a topic does not name the cause: %v", err)
+	s.require(strings.Contains(err.Error(), "persistent MQTT sessions"),
+		"the refusal of a topic does not name the cause: %v", err)
 }
 
 func TestOneHostCannotTakeAllSessions(t *testing.T) {
 	b, s := startScene(t, V5, func(s *settings) { s.mqtt.Sessions = 100 })
 	n := s.leaveSessions(func(name string) Packet { return s.persistent(name) }, func(*Client) {})
 	problem := b.brokerProblem("limit_reached")
-	s.require(n == 97 && strings.Contains(problem, "host 127.0.0.1 has created 97"), "%d sessions were admitted, and health says %q", n, problem)
+	s.require(n == 97 && strings.Contains(problem, "host 127.0.0.1 has created 97"),
+		"%d sessions were admitted, and health says %q", n, problem)
 	s.wantServed(s.connectFrom("127.0.0.2"))
 }
 

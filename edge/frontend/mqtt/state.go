@@ -115,8 +115,12 @@ func (s *Server) commitLazyAppends() { s.state.Flush(func(error) {}) }
 
 func (sess *session) saveLocked() {
 	r := sessionRecord{
-		ClientID: sess.clientID, ConcealedID: sess.concealedID, Role: sess.role, Method: sess.method, Host: sess.memory.Owner().Host(),
-		Expiry: int64(sess.expiry / time.Second),
+		ClientID:    sess.clientID,
+		ConcealedID: sess.concealedID,
+		Role:        sess.role,
+		Method:      sess.method,
+		Host:        sess.memory.Owner().Host(),
+		Expiry:      int64(sess.expiry / time.Second),
 	}
 	if sess.conn == nil {
 		r.DisconnectedAt = sess.disconnectedAt
@@ -156,8 +160,12 @@ func (sub *subscription) saveLocked() {
 func (w *will) saveLocked(sess *session) {
 	id := w.identity
 	sess.srv.putState(willKey(w.id), willRecord{
-		Session: sess.id, ClientID: sess.clientID, ConcealedID: sess.concealedID, Delay: int64(w.delay / time.Second), Message: w.msg.encode(),
-		Identity: identityRecord{id.Role, id.Method, id.Fingerprint[:]},
+		Session:     sess.id,
+		ClientID:    sess.clientID,
+		ConcealedID: sess.concealedID,
+		Delay:       int64(w.delay / time.Second),
+		Message:     w.msg.encode(),
+		Identity:    identityRecord{id.Role, id.Method, id.Fingerprint[:]},
 	})
 }
 
@@ -223,7 +231,12 @@ func (s *Server) restoreSubscriptionLocked(id uint64, key string, r *subscriptio
 		return false
 	}
 	sub := newSubscription(sess, key)
-	sub.subscriptionOptions = subscriptionOptions{id: r.ID, qos: r.QoS, noLocal: r.NoLocal, retainAsPublished: r.RetainAsPublished}
+	sub.subscriptionOptions = subscriptionOptions{
+		id:                r.ID,
+		qos:               r.QoS,
+		noLocal:           r.NoLocal,
+		retainAsPublished: r.RetainAsPublished,
+	}
 	for _, l := range s.logs { // most were made long before the entries that are replayed
 		if r.Since.covers(l, l.router.replayStart) {
 			sub.since = r.Since
@@ -302,7 +315,8 @@ func (s *Server) correctTimersLocked() {
 	}
 }
 
-// restartTimersLocked replaces the timers of a session that has been disconnected for elapsed, or ends it if it has expired.
+// restartTimersLocked replaces the timers of a session that has been disconnected for elapsed, or ends it if it has
+// expired.
 func (sess *session) restartTimersLocked(elapsed time.Duration) {
 	if elapsed >= sess.expiry {
 		sess.expireLocked()

@@ -44,11 +44,24 @@ func dropKinds(d *api.Drops) [dropDamaged + 1]dropKind {
 			"dropped with a session that reached mqtt.session_expiry, was deleted or was revoked"},
 		dropSessionExpired: {&d.SessionExpired, "session_expired", edge.SeverityInfo,
 			"dropped with a session that expired as its client had asked"},
-		dropExpired:        {&d.Expired, "", edge.SeverityInfo, "dropped at the end of the expiry interval"},
-		dropTooLarge:       {&d.TooLarge, "too_large", edge.SeverityWarning, "dropped for a subscriber with a smaller Maximum Packet Size"},
-		dropDenied:         {&d.Denied, "denied", edge.SeverityWarning, "dropped for a client that has lost its permission"},
-		dropUnacknowledged: {&d.Unacknowledged, "unacknowledged", edge.SeverityWarning, "sent but never acknowledged; check the subscriber's buffer size"},
-		dropTooSlow:        {&d.TooSlow, "too_slow", edge.SeverityWarning, "with store_qos0: false dropped for a subscriber that reads too slowly"},
+		dropExpired: {&d.Expired, "", edge.SeverityInfo, "dropped at the end of the expiry interval"},
+		dropTooLarge: {
+			&d.TooLarge, "too_large", edge.SeverityWarning,
+			"dropped for a subscriber with a smaller Maximum Packet Size",
+		},
+		dropDenied: {
+			&d.Denied, "denied", edge.SeverityWarning, "dropped for a client that has lost its permission",
+		},
+		dropUnacknowledged: {
+			&d.Unacknowledged,
+			"unacknowledged",
+			edge.SeverityWarning,
+			"sent but never acknowledged; check the subscriber's buffer size",
+		},
+		dropTooSlow: {
+			&d.TooSlow, "too_slow", edge.SeverityWarning,
+			"with store_qos0: false dropped for a subscriber that reads too slowly",
+		},
 		dropDamaged: {&d.Damaged, "", edge.SeverityError,
 			"lost to storage damage in a queue; check the storage device with wayside doctor"},
 	}
@@ -77,7 +90,8 @@ func (s *Server) countDropLocked(cause dropCause, n int64, key, subscriber strin
 		level = slog.LevelError
 	case edge.SeverityWarning:
 	}
-	s.logLimiter.LogAt(level, abbreviate(subscriber), kind.text, "MQTT messages "+kind.text, key, abbreviate(subscriber), "messages", n)
+	s.logLimiter.LogAt(level, abbreviate(subscriber), kind.text, "MQTT messages "+kind.text, key,
+		abbreviate(subscriber), "messages", n)
 }
 
 // logLoss logs a lost message, at a limited rate.
@@ -161,9 +175,16 @@ func (sess *session) backlogLocked() int64 {
 func (sess *session) statusLocked() api.Session {
 	filters := slices.Sorted(maps.Keys(sess.subscriptions))
 	st := api.Session{
-		ClientID: sess.shownID(), Role: sess.role, Persistent: sess.persistent, Address: sess.address,
-		LastSeen: sess.lastSeen, Subscriptions: len(filters), Filters: append([]string{}, filters[:min(len(filters), api.MaxFilters)]...),
-		Backlog: sess.backlogLocked(), BacklogBytes: sess.queue.diskBytes(), Dropped: sess.dropped,
+		ClientID:      sess.shownID(),
+		Role:          sess.role,
+		Persistent:    sess.persistent,
+		Address:       sess.address,
+		LastSeen:      sess.lastSeen,
+		Subscriptions: len(filters),
+		Filters:       append([]string{}, filters[:min(len(filters), api.MaxFilters)]...),
+		Backlog:       sess.backlogLocked(),
+		BacklogBytes:  sess.queue.diskBytes(),
+		Dropped:       sess.dropped,
 	}
 	for cause, name := range [len(sess.droppedFor)]string{
 		dropQueueFull: "queueFull", dropSessionEnded: "sessionEnded", dropExpired: "expired", dropTooLarge: "tooLarge",
@@ -207,7 +228,9 @@ func (qs *queueSet) describeLargestLocked() string {
 	if len(holders) == 0 {
 		return ""
 	}
-	slices.SortFunc(holders, func(a, b holder) int { return cmp.Or(cmp.Compare(b.bytes, a.bytes), cmp.Compare(a.name, b.name)) })
+	slices.SortFunc(holders, func(a, b holder) int {
+		return cmp.Or(cmp.Compare(b.bytes, a.bytes), cmp.Compare(a.name, b.name))
+	})
 	var names []string
 	for _, h := range holders[:min(len(holders), named)] {
 		names = append(names, fmt.Sprintf("%q (%d KiB)", abbreviate(h.name), (h.bytes+1023)>>10))
@@ -235,7 +258,8 @@ func (qs *queueSet) adviceLocked() string {
 	if largest == 0 {
 		return "see wayside mqtt sessions"
 	}
-	return "see wayside mqtt sessions, and if the client is gone, run " + edge.CommandLine("wayside mqtt delete", clientID)
+	return "see wayside mqtt sessions, and if the client is gone, run " +
+		edge.CommandLine("wayside mqtt delete", clientID)
 }
 
 func (s *Server) freeQueuesAdvice() string {
@@ -254,7 +278,8 @@ func (s *Server) Problems() (problems edge.Problems) {
 		fmt.Sprint("delivered but not stored or forwarded; the last cause: ", s.notStored))
 	problems.AddLoss("mqtt_not_stored/retained", edge.SeverityWarning, drops.NotRetained, unit,
 		fmt.Sprint("delivered but not retained; the last cause: ", s.notRetained))
-	problems.AddLoss("mqtt_not_delivered/unroutable", edge.SeverityWarning, drops.Unroutable, "message", "not delivered to MQTT subscribers; the log has the reason")
+	problems.AddLoss("mqtt_not_delivered/unroutable", edge.SeverityWarning, drops.Unroutable, "message",
+		"not delivered to MQTT subscribers; the log has the reason")
 	problems.AddIncident("commands_undelivered", edge.SeverityInfo, drops.NoSubscriber, "command",
 		"from the cloud matched no MQTT subscriber; see the log for the topics, and check those sensors")
 	for _, kind := range dropKinds(drops) {
@@ -274,13 +299,16 @@ func (s *Server) Problems() (problems edge.Problems) {
 		"discarded by a restore with --discard-queued; send those again that are still needed")
 	if s.discardErr != nil {
 		problems.AddLoss("mqtt_not_delivered/discard_failed", edge.SeverityError, 1, "", fmt.Sprintf(
-			"--discard-queued of the restore has failed, so old commands can be repeated: %v; check the devices", s.discardErr))
+			"--discard-queued of the restore has failed, so old commands can be repeated: %v; check the devices",
+			s.discardErr))
 	}
-	problems.AddLoss("storage_damaged/mqtt", edge.SeverityError, s.queues.undecodable, "queue", // the store counts damaged entries
+	// the store counts damaged entries
+	problems.AddLoss("storage_damaged/mqtt", edge.SeverityError, s.queues.undecodable, "queue",
 		"lost to storage damage, with an unknown number of MQTT messages; check the storage device with wayside doctor")
 	for _, l := range s.logs {
 		if waiting := slices.Concat(l.returned, l.held); len(waiting) > 0 {
-			problems.Add("mqtt_publishes_held", edge.SeverityWarning, "%d MQTT publishes wait unacknowledged, the oldest on %q: %v",
+			problems.Add("mqtt_publishes_held", edge.SeverityWarning,
+				"%d MQTT publishes wait unacknowledged, the oldest on %q: %v",
 				len(waiting), abbreviate(waiting[0].msg.Topic), l.failure)
 		}
 		refusal := l.checkPolicies(&message{})
@@ -289,19 +317,23 @@ func (s *Server) Problems() (problems edge.Problems) {
 		}
 		if refusal != nil {
 			problems.Add("mqtt_topic_refused", edge.SeverityWarning,
-				"MQTT publishes are refused by topic %s: %v; correct the topic, or map them to another one", l.name, refusal)
+				"MQTT publishes are refused by topic %s: %v; correct the topic, or map them to another one",
+				l.name, refusal)
 		}
 		if l.router.blockedTicks >= blockedTicksLimit {
-			problems.Add("mqtt_delivery_delayed", edge.SeverityWarning, "MQTT subscribers wait for an open transaction on topic %s; commit or abort it", l.name)
+			problems.Add("mqtt_delivery_delayed", edge.SeverityWarning,
+				"MQTT subscribers wait for an open transaction on topic %s; commit or abort it", l.name)
 		}
 		if l.router.lagTicks >= blockedTicksLimit && !s.queues.stalled() {
-			problems.Add("mqtt_delivery_delayed", edge.SeverityWarning, "messages of topic %s reach MQTT subscribers at least %s late, because they "+
-				"arrive faster than they are delivered; limit its publish rate, or map the busy MQTT topics to another one",
+			problems.Add("mqtt_delivery_delayed", edge.SeverityWarning,
+				"messages of topic %s reach MQTT subscribers at least %s late, because they "+
+					"arrive faster than they are delivered; limit its publish rate, or map the busy MQTT topics to another one",
 				l.name, time.Duration(l.router.lagTicks)*maintenanceInterval)
 		}
 	}
 	if s.queues.stalled() {
-		problems.Add("mqtt_delivery_delayed", edge.SeverityWarning, "MQTT subscribers wait because their messages cannot be queued; free disk space%s",
+		problems.Add("mqtt_delivery_delayed", edge.SeverityWarning,
+			"MQTT subscribers wait because their messages cannot be queued; free disk space%s",
 			s.queues.describeLargestLocked())
 	}
 	problems = append(problems, s.listener.Problems()...)

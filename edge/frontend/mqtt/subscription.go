@@ -66,7 +66,8 @@ func (sub *subscription) bytes() int64 {
 // reserve charges a new subscription to its session, or returns why it cannot have another.
 func (sub *subscription) reserve() error {
 	if len(sub.session.subscriptions) >= maxSubscriptions {
-		return sub.session.srv.broker.Pressure().LimitReached("MQTT session %q has the maximum of %d topic filters; use wildcards",
+		return sub.session.srv.broker.Pressure().LimitReached(
+			"MQTT session %q has the maximum of %d topic filters; use wildcards",
 			abbreviate(sub.session.shownID()), maxSubscriptions)
 	}
 	return sub.session.reserve(sub.bytes(), "an MQTT subscription")
@@ -140,7 +141,12 @@ func (c *conn) subscribeLocked(p *packet.Subscribe) {
 	c.state.pendingSubacks++
 	c.pendingReplies += len(req.reasons)
 	for i, want := range p.Subscriptions {
-		options := subscriptionOptions{id: p.SubscriptionID, qos: want.QoS, noLocal: want.NoLocal, retainAsPublished: want.RetainAsPublished}
+		options := subscriptionOptions{
+			id:                p.SubscriptionID,
+			qos:               want.QoS,
+			noLocal:           want.NoLocal,
+			retainAsPublished: want.RetainAsPublished,
+		}
 		req.reasons[i] = req.addLocked(i, want, options)
 	}
 	c.session.scheduleScanLocked()
@@ -252,7 +258,9 @@ func (c *conn) unsubscribeLocked(p *packet.Unsubscribe) {
 		}
 	}
 	id := p.ID
-	c.replyWhenDurableLocked(len(reasons), func() []byte { return packet.AppendUnsuback(c.out.control, c.sock.version, id, reasons) })
+	c.replyWhenDurableLocked(len(reasons), func() []byte {
+		return packet.AppendUnsuback(c.out.control, c.sock.version, id, reasons)
+	})
 }
 
 // replyWhenDurableLocked sends the packets that build appends to c.out.control, once the state of a

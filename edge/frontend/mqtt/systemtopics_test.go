@@ -13,7 +13,9 @@ func TestSystemTopicsAreRetainedAndFollowChanges(t *testing.T) {
 	var value atomic.Pointer[string]
 	value.Store(new("0"))
 	_, s := startScene(t, V311, func(s *settings) {
-		s.mqtt.SystemTopics = func() []component.SystemTopic { return []component.SystemTopic{{Name: name, Value: *value.Load()}} }
+		s.mqtt.SystemTopics = func() []component.SystemTopic {
+			return []component.SystemTopic{{Name: name, Value: *value.Load()}}
+		}
 	})
 	c := s.client()
 	c.Subscribe("$SYS/broker/connection/+/state", 1)

@@ -107,7 +107,9 @@ func TestCrashKeepsTheOrderOfStoredAndUnstoredRetainedMessages(t *testing.T) {
 					return store
 				}
 			})
-			set := func(name, payload string, qos byte) Packet { return retained(s.message("camera/"+name, payload, qos)) }
+			set := func(name, payload string, qos byte) Packet {
+				return retained(s.message("camera/"+name, payload, qos))
+			}
 			s.publish(set("a", "old", 0), set("b", "old", 0), set("c", "old", 0), set("d", "old", 0))
 			b.restart(s)
 			s.publish(

@@ -370,7 +370,8 @@ func (w *connWriter) acknowledgeLocked(ack packet.Ack) error {
 	case ack.Type == packet.TypePuback && sl.qos == 1, ack.Type == packet.TypePubcomp && sl.state == slotReleased:
 		w.finishLocked(sl)
 	case ack.Type != packet.TypePubrec || sl.qos != 2:
-		return packet.Errorf(packet.ProtocolError, "unexpected %v for the QoS %d message with packet ID %d", ack.Type, sl.qos, ack.ID)
+		return packet.Errorf(packet.ProtocolError, "unexpected %v for the QoS %d message with packet ID %d",
+			ack.Type, sl.qos, ack.ID)
 	case sl.state == slotReceived: // repeated; PUBREL follows the save
 	case ack.Reason.Failed(): // MQTT-4.3.3-4
 		w.finishLocked(sl)

@@ -59,8 +59,12 @@ func TestEveryAckGetsAResponse(t *testing.T) {
 
 	c.send(lastIDCmd(1, 19), lastIDCmd(2, 20))
 	c.expect(
-		fmt.Sprintf("GET_LAST_MESSAGE_ID_RESPONSE {last_message_id {ledgerId:%d entryId:7 partition:-1 batch_index:69} request_id:19 consumer_mark_delete_position {ledgerId:%d entryId:5}}", l, l),
-		fmt.Sprintf("GET_LAST_MESSAGE_ID_RESPONSE {last_message_id {ledgerId:%d entryId:7 partition:-1 batch_index:69} request_id:20 consumer_mark_delete_position {ledgerId:%d entryId:18446744073709551615}}", l, l),
+		fmt.Sprintf(
+			"GET_LAST_MESSAGE_ID_RESPONSE {last_message_id {ledgerId:%d entryId:7 partition:-1 batch_index:69} request_id:19 consumer_mark_delete_position {ledgerId:%d entryId:5}}",
+			l, l),
+		fmt.Sprintf(
+			"GET_LAST_MESSAGE_ID_RESPONSE {last_message_id {ledgerId:%d entryId:7 partition:-1 batch_index:69} request_id:20 consumer_mark_delete_position {ledgerId:%d entryId:18446744073709551615}}",
+			l, l),
 	)
 	// A new consumer of the Exclusive subscription gets the unacknowledged messages.
 	c.send(closeConsumerCmd(1, 21))
@@ -72,7 +76,11 @@ func TestEveryAckGetsAResponse(t *testing.T) {
 		"MESSAGE {consumer_id:3 message_id {ledgerId:* entryId:7 partition:-1} ack_set:0 ack_set:32} *",
 	)
 	// Redelivery with an epoch resends all of them with that epoch.
-	c.send(&pulsarpb.CommandRedeliverUnacknowledgedMessages{ConsumerId: num(3), MessageIds: []*pulsarpb.MessageIdData{id(l, 7)}, ConsumerEpoch: num(1)})
+	c.send(&pulsarpb.CommandRedeliverUnacknowledgedMessages{
+		ConsumerId:    num(3),
+		MessageIds:    []*pulsarpb.MessageIdData{id(l, 7)},
+		ConsumerEpoch: num(1),
+	})
 	c.expect(
 		"MESSAGE {consumer_id:3 message_id {ledgerId:* entryId:6 partition:-1} ack_set:1008 consumer_epoch:1} *",
 		"MESSAGE {consumer_id:3 message_id {ledgerId:* entryId:7 partition:-1} ack_set:0 ack_set:32 consumer_epoch:1} *",
@@ -88,11 +96,18 @@ func TestAcksAndRedeliveryOnShared(t *testing.T) {
 	c.send(ackCmd(4, 24, id(l, 0)))
 	c.expect("ACK_RESPONSE {consumer_id:4 request_id:24}")
 	// Not held by consumer 4: ignored.
-	c.send(&pulsarpb.CommandRedeliverUnacknowledgedMessages{ConsumerId: num(4), MessageIds: []*pulsarpb.MessageIdData{id(l, 1)}})
+	c.send(&pulsarpb.CommandRedeliverUnacknowledgedMessages{
+		ConsumerId: num(4),
+		MessageIds: []*pulsarpb.MessageIdData{id(l, 1)},
+	})
 	c.sync()
 	c.send(&pulsarpb.CommandConsumerStats{RequestId: num(25), ConsumerId: num(2)})
-	c.expect(`CONSUMER_STATS_RESPONSE {request_id:25 msgRateOut:* msgThroughputOut:* msgRateRedeliver:* consumerName:"" availablePermits:914 unackedMessages:85 blockedConsumerOnUnackedMsgs:false address:"/127.0.0.1:*" connectedSince:"*" type:"Shared" msgRateExpired:0 msgBacklog:7 messageAckRate:0}`)
-	redeliver := &pulsarpb.CommandRedeliverUnacknowledgedMessages{ConsumerId: num(2), MessageIds: []*pulsarpb.MessageIdData{id(l, 1), id(l, 2), id(l, 0)}}
+	c.expect(
+		`CONSUMER_STATS_RESPONSE {request_id:25 msgRateOut:* msgThroughputOut:* msgRateRedeliver:* consumerName:"" availablePermits:914 unackedMessages:85 blockedConsumerOnUnackedMsgs:false address:"/127.0.0.1:*" connectedSince:"*" type:"Shared" msgRateExpired:0 msgBacklog:7 messageAckRate:0}`)
+	redeliver := &pulsarpb.CommandRedeliverUnacknowledgedMessages{
+		ConsumerId: num(2),
+		MessageIds: []*pulsarpb.MessageIdData{id(l, 1), id(l, 2), id(l, 0)},
+	}
 	c.send(redeliver)
 	c.expect(
 		"MESSAGE {consumer_id:2 message_id {ledgerId:* entryId:1 partition:-1} redelivery_count:1} *",
@@ -129,13 +144,15 @@ func TestAckResponseFields(t *testing.T) {
 	answered := func(m *pulsarpb.CommandAck) *pulsarpb.CommandAckResponse {
 		t.Helper()
 		a := c.roundTrip(m).GetAckResponse()
-		if a == nil || a.RequestId == nil || a.GetRequestId() != m.GetRequestId() || a.GetConsumerId() != m.GetConsumerId() {
+		if a == nil || a.RequestId == nil || a.GetRequestId() != m.GetRequestId() ||
+			a.GetConsumerId() != m.GetConsumerId() {
 			t.Fatalf("response to %v = %v", m, a)
 		}
 		return a
 	}
 	for i, m := range []*pulsarpb.CommandAck{
-		ackCmd(1, 0, id(l, 0)), ackCmd(1, 0, id(l, 0)), ackCmd(1, 0), ackCmd(2, 0, id(9, 9)), cumulative(ackCmd(2, 0, id(l, 1))),
+		ackCmd(1, 0, id(l, 0)), ackCmd(1, 0, id(l, 0)), ackCmd(1, 0), ackCmd(2, 0, id(9, 9)),
+		cumulative(ackCmd(2, 0, id(l, 1))),
 		cumulative(ackCmd(1, 0)), ackCmd(2, 0, id(l, 6, 0x3FE)), ackCmd(2, 0, id(l, 1), id(l, 2), id(l, 3)),
 	} {
 		m.RequestId = num(uint64(100 + i))
@@ -156,7 +173,10 @@ func TestAckResponseFields(t *testing.T) {
 func TestRedeliveryCountRisesOnlyOnSharedNacks(t *testing.T) {
 	_, c, l := newAckFixture(t)
 	again := func(consumer uint64) {
-		c.send(&pulsarpb.CommandRedeliverUnacknowledgedMessages{ConsumerId: &consumer, MessageIds: []*pulsarpb.MessageIdData{id(l, 0)}})
+		c.send(&pulsarpb.CommandRedeliverUnacknowledgedMessages{
+			ConsumerId: &consumer,
+			MessageIds: []*pulsarpb.MessageIdData{id(l, 0)},
+		})
 	}
 	again(1)
 	for i := range 8 { // Exclusive redelivers everything
@@ -247,10 +267,13 @@ func TestNackRedeliversOnlyUnackedPartOfBatch(t *testing.T) {
 	// With batch index acknowledgement: 0 to 8 are acknowledged, 9 is not.
 	c.send(ackCmd(1, 2, id(l, 1, lastOfTen)), nackCmd(1, id(l, 1)))
 	c.expectAnyOrder("ACK_RESPONSE {consumer_id:1 request_id:2}",
-		fmt.Sprintf("MESSAGE {consumer_id:1 message_id {ledgerId:%d entryId:1 partition:-1} redelivery_count:1 ack_set:512} *", l))
+		fmt.Sprintf(
+			"MESSAGE {consumer_id:1 message_id {ledgerId:%d entryId:1 partition:-1} redelivery_count:1 ack_set:512} *",
+			l))
 	// Without it, the client acknowledges only complete batches, so the whole batch is redelivered.
 	c.send(nackCmd(1, id(l, 2)))
-	c.expect(fmt.Sprintf("MESSAGE {consumer_id:1 message_id {ledgerId:%d entryId:2 partition:-1} redelivery_count:1} *", l))
+	c.expect(fmt.Sprintf("MESSAGE {consumer_id:1 message_id {ledgerId:%d entryId:2 partition:-1} redelivery_count:1} *",
+		l))
 	c.sync()
 	c.send(ackCmd(1, 3, id(l, 0), id(l, 1, 0), id(l, 2)))
 	c.expect("ACK_RESPONSE {consumer_id:1 request_id:3}")
@@ -294,14 +317,16 @@ func TestLastRedeliveryOfBatchExcludesAckedMessages(t *testing.T) {
 	c.expectEntries(1, 0, 2)
 	for round := 1; round <= 2; round++ {
 		c.send(nackCmd(1, id(l, 1)))
-		c.expect(fmt.Sprintf("MESSAGE {consumer_id:1 message_id {ledgerId:%d entryId:1 partition:-1} redelivery_count:%d} *", l, round))
+		c.expect(fmt.Sprintf(
+			"MESSAGE {consumer_id:1 message_id {ledgerId:%d entryId:1 partition:-1} redelivery_count:%d} *", l, round))
 	}
 	for i := range 9 { // one by one, as applications do
 		c.send(ackCmd(1, 3, id(l, 1, 0x3FF&^(1<<i))))
 		c.expect("ACK_RESPONSE *")
 	}
 	c.send(nackCmd(1, id(l, 1)))
-	c.expect(fmt.Sprintf("MESSAGE {consumer_id:1 message_id {ledgerId:%d entryId:1 partition:-1} redelivery_count:3 ack_set:512} *", l))
+	c.expect(fmt.Sprintf(
+		"MESSAGE {consumer_id:1 message_id {ledgerId:%d entryId:1 partition:-1} redelivery_count:3 ack_set:512} *", l))
 	c.send(ackCmd(1, 4, id(l, 0), id(l, 1), id(l, 2)))
 	c.expect("ACK_RESPONSE *")
 	r.checkBacklog(0)

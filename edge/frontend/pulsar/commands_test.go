@@ -53,7 +53,8 @@ func commandTable(t *testing.T) map[string]string {
 		t.Fatal(err)
 	}
 	table := map[string]string{}
-	for _, m := range regexp.MustCompile(`(?m)^//\t([A-Z_]+) +(?:C|B|CB) +(.*)$`).FindAllStringSubmatch(string(raw), -1) {
+	for _, m := range regexp.MustCompile(`(?m)^//\t([A-Z_]+) +(?:C|B|CB) +(.*)$`).FindAllStringSubmatch(string(raw),
+		-1) {
 		table[m[1]] = m[2]
 	}
 	return table
@@ -170,7 +171,11 @@ func TestBrokerSendsOnlyCommandsThatClientsKnow(t *testing.T) {
 func isClientCommand(message string) bool {
 	same := func(s string) string { return strings.ToLower(strings.ReplaceAll(s, "_", "")) }
 	name := strings.TrimPrefix(message, "Command")
-	for long, short := range map[string]string{"LookupTopic": "Lookup", "PartitionedTopicMetadata": "PartitionedMetadata", "WatchTopicListSuccess": "WatchTopicListSuccess"} {
+	for long, short := range map[string]string{
+		"LookupTopic":              "Lookup",
+		"PartitionedTopicMetadata": "PartitionedMetadata",
+		"WatchTopicListSuccess":    "WatchTopicListSuccess",
+	} {
 		name = strings.Replace(name, long, short, 1)
 	}
 	return slices.ContainsFunc(clientCommands, func(s string) bool { return same(s) == same(name) })

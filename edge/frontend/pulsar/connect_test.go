@@ -31,11 +31,18 @@ func TestConnectNegotiatesProtocolVersion(t *testing.T) {
 		version *int32
 		want    string
 	}{
-		{nil, "0"}, {proto.Int32(0), "0"}, {proto.Int32(5), "5"}, {proto.Int32(19), "19"}, {proto.Int32(21), "21"}, {proto.Int32(99), "21"}, {proto.Int32(-3), "0"},
+		{nil, "0"},
+		{proto.Int32(0), "0"},
+		{proto.Int32(5), "5"},
+		{proto.Int32(19), "19"},
+		{proto.Int32(21), "21"},
+		{proto.Int32(99), "21"},
+		{proto.Int32(-3), "0"},
 	} {
 		c := f.dial()
 		c.send(connectCmd(test.version))
-		c.expect(`CONNECTED {server_version:"Wayside" protocol_version:` + test.want + ` max_message_size:1048576 feature_flags {supports_topic_watchers:true supports_get_partitioned_metadata_without_auto_creation:true}}`)
+		c.expect(`CONNECTED {server_version:"Wayside" protocol_version:` + test.want +
+			` max_message_size:1048576 feature_flags {supports_topic_watchers:true supports_get_partitioned_metadata_without_auto_creation:true}}`)
 	}
 }
 
@@ -43,12 +50,20 @@ func TestConnectIgnoresProxyURLAndUnknownAuthMethod(t *testing.T) {
 	f := serve(t)
 	c := f.dial()
 	c.send(&pulsarpb.CommandConnect{
-		ClientVersion: proto.String("Hand-made-1.0"), ProtocolVersion: proto.Int32(21), ProxyToBrokerUrl: proto.String("elsewhere:6650"),
-		AuthMethodName: proto.String("magic"), AuthData: []byte("abc"),
+		ClientVersion:    proto.String("Hand-made-1.0"),
+		ProtocolVersion:  proto.Int32(21),
+		ProxyToBrokerUrl: proto.String("elsewhere:6650"),
+		AuthMethodName:   proto.String("magic"),
+		AuthData:         []byte("abc"),
 	})
 	c.expect("CONNECTED *")
-	c.send(&pulsarpb.CommandLookupTopic{Topic: proto.String(public + "x"), RequestId: num(1), AdvertisedListenerName: proto.String("nope")})
-	c.expect(`LOOKUP_RESPONSE {brokerServiceUrl:"pulsar://` + f.addr + `" response:Connect request_id:1 authoritative:true proxy_through_service_url:true}`)
+	c.send(&pulsarpb.CommandLookupTopic{
+		Topic:                  proto.String(public + "x"),
+		RequestId:              num(1),
+		AdvertisedListenerName: proto.String("nope"),
+	})
+	c.expect(`LOOKUP_RESPONSE {brokerServiceUrl:"pulsar://` + f.addr +
+		`" response:Connect request_id:1 authoritative:true proxy_through_service_url:true}`)
 }
 
 func TestProtocolErrorsCloseTheConnection(t *testing.T) {
@@ -57,20 +72,34 @@ func TestProtocolErrorsCloseTheConnection(t *testing.T) {
 		after      bool // send the frame after CONNECT
 		frame, why string
 	}{
-		"LOOKUP before CONNECT":         {!connected, "0000000e 0000000a 0817 ba0105 0a0178 1001", "LOOKUP before CONNECT"},
-		"SEND before CONNECT":           {!connected, "00000010 00000008 0806 3204 0800 1000 00000000", "SEND before CONNECT"},
-		"large frame before CONNECT":    {!connected, "00010000 00000005 0812920100", "too large"},
-		"AUTH_RESPONSE before CONNECT":  {!connected, "00000009 00000005 0825 aa0200", "AUTH_RESPONSE before CONNECT"},
-		"CONNECT":                       {connected, "0000000d 00000009 0802 1205 0a0178 2015", "duplicate CONNECT"},
-		"CONNECTED":                     {connected, "0000000b 00000007 0803 1a03 0a0178", "CONNECTED is sent only by brokers"},
-		"SEND_RECEIPT":                  {connected, "0000000c 00000008 0807 3a04 0801 1001", "SEND_RECEIPT is sent only by brokers"},
-		"MESSAGE":                       {connected, "00000010 0000000c 0809 4a08 0801 1204 0801 1001", "MESSAGE is sent only by brokers"},
-		"SUCCESS":                       {connected, "0000000a 00000006 080d 6a02 0807", "SUCCESS is sent only by brokers"},
-		"empty AUTH_RESPONSE":           {connected, "00000009 00000005 0825 aa0200", "without a response"},
-		"type 90":                       {connected, "0000000b 00000007 085a d205020801", "90 is not a known command"},
-		"type 71":                       {connected, "0000000b 00000007 0847 ba04020801", "71 is not a known command"},
-		"type is not the first field":   {connected, "00000009 00000005 920100 0812", "is not a known command"},
-		"conflicting types":             {connected, "00000013 0000000f 0812 920100 0817 ba0105 0a01781001", "PING has a second type LOOKUP"},
+		"LOOKUP before CONNECT": {
+			!connected, "0000000e 0000000a 0817 ba0105 0a0178 1001", "LOOKUP before CONNECT",
+		},
+		"SEND before CONNECT": {
+			!connected, "00000010 00000008 0806 3204 0800 1000 00000000", "SEND before CONNECT",
+		},
+		"large frame before CONNECT":   {!connected, "00010000 00000005 0812920100", "too large"},
+		"AUTH_RESPONSE before CONNECT": {!connected, "00000009 00000005 0825 aa0200", "AUTH_RESPONSE before CONNECT"},
+		"CONNECT":                      {connected, "0000000d 00000009 0802 1205 0a0178 2015", "duplicate CONNECT"},
+		"CONNECTED": {
+			connected, "0000000b 00000007 0803 1a03 0a0178", "CONNECTED is sent only by brokers",
+		},
+		"SEND_RECEIPT": {
+			connected, "0000000c 00000008 0807 3a04 0801 1001", "SEND_RECEIPT is sent only by brokers",
+		},
+		"MESSAGE": {
+			connected, "00000010 0000000c 0809 4a08 0801 1204 0801 1001", "MESSAGE is sent only by brokers",
+		},
+		"SUCCESS": {
+			connected, "0000000a 00000006 080d 6a02 0807", "SUCCESS is sent only by brokers",
+		},
+		"empty AUTH_RESPONSE":         {connected, "00000009 00000005 0825 aa0200", "without a response"},
+		"type 90":                     {connected, "0000000b 00000007 085a d205020801", "90 is not a known command"},
+		"type 71":                     {connected, "0000000b 00000007 0847 ba04020801", "71 is not a known command"},
+		"type is not the first field": {connected, "00000009 00000005 920100 0812", "is not a known command"},
+		"conflicting types": {
+			connected, "00000013 0000000f 0812 920100 0817 ba0105 0a01781001", "PING has a second type LOOKUP",
+		},
 		"FLOW without permits field":    {connected, "0000000a 00000006 080b 5a02 0801", "messagePermits missing"},
 		"FLOW with zero permits":        {connected, "0000000c 00000008 080b 5a04 0801 1000", "FLOW without permits"},
 		"not protobuf":                  {connected, "00000008 00000004 ffffffff", "is not a known command"},
@@ -86,7 +115,9 @@ func TestProtocolErrorsCloseTheConnection(t *testing.T) {
 		"HTTP":                          {connected, hex.EncodeToString([]byte("GET / HTTP/1.1\r\n\r\n")), "too large"},
 		"HTTP as first frame":           {!connected, hex.EncodeToString([]byte("GET / HTTP/1.1\r\n\r\n")), "HTTP"},
 		"TLS as first frame":            {!connected, "160301020001000155", "TLS"},
-		"SEND to an unknown producer":   {connected, "00000011 00000008 0806 3204 0807 1000 0000000000", "SEND for an unknown producer"},
+		"SEND to an unknown producer": {
+			connected, "00000011 00000008 0806 3204 0807 1000 0000000000", "SEND for an unknown producer",
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := serve(t)
@@ -109,7 +140,8 @@ func TestProtocolErrorsCloseTheConnection(t *testing.T) {
 			other.expect("SEND_RECEIPT *")
 			f.stop()
 			lines := f.log.matching("WARN")
-			if len(lines) != 1 || !strings.Contains(lines[0], test.why) || !strings.Contains(lines[0], "peer="+c.Conn().LocalAddr().String()) {
+			if len(lines) != 1 || !strings.Contains(lines[0], test.why) ||
+				!strings.Contains(lines[0], "peer="+c.Conn().LocalAddr().String()) {
 				t.Errorf("want one log line with %q and the peer, got %q", test.why, lines)
 			}
 		})
@@ -183,7 +215,8 @@ func TestHandshakeTimeout(t *testing.T) {
 func TestFrameTimeout(t *testing.T) {
 	f := serve(t, func(o *Options, _ *broker.Options) { o.FrameTimeout = 20 * time.Millisecond })
 	c := f.connect().withProducer("late")
-	frame, err := wire.AppendPayloadCommand(nil, wire.Wrap(&pulsarpb.CommandSend{ProducerId: num(1), SequenceId: num(0)}), entryOf(t, 0, 0, []byte("x")))
+	frame, err := wire.AppendPayloadCommand(nil,
+		wire.Wrap(&pulsarpb.CommandSend{ProducerId: num(1), SequenceId: num(0)}), entryOf(t, 0, 0, []byte("x")))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -314,11 +347,14 @@ func TestExpiredTokensAreChallenged(t *testing.T) {
 					c.expectClosed()
 					return
 				}
-				c.expect(`AUTH_CHALLENGE {server_version:"Wayside" challenge {auth_method_name:"token" auth_data:<17 bytes>} protocol_version:21}`)
+				c.expect(
+					`AUTH_CHALLENGE {server_version:"Wayside" challenge {auth_method_name:"token" auth_data:<17 bytes>} protocol_version:21}`)
 				c.publish(1, 0, "with an expired token")
 				c.expect("SEND_RECEIPT *")
 				if test.answer != "" {
-					c.send(&pulsarpb.CommandAuthResponse{Response: &pulsarpb.AuthData{AuthMethodName: &test.method, AuthData: []byte(test.answer)}})
+					c.send(&pulsarpb.CommandAuthResponse{
+						Response: &pulsarpb.AuthData{AuthMethodName: &test.method, AuthData: []byte(test.answer)},
+					})
 				}
 				if test.want != "" {
 					c.expect(test.want)
@@ -408,7 +444,9 @@ func TestConnectionsUseTCPNoDelay(t *testing.T) {
 		t.Fatal(err)
 	}
 	set := 0
-	e := raw.Control(func(fd uintptr) { set, err = syscall.GetsockoptInt(int(fd), syscall.IPPROTO_TCP, syscall.TCP_NODELAY) })
+	e := raw.Control(func(fd uintptr) {
+		set, err = syscall.GetsockoptInt(int(fd), syscall.IPPROTO_TCP, syscall.TCP_NODELAY)
+	})
 	if e != nil || err != nil {
 		t.Fatal(e, err)
 	}

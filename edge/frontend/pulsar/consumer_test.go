@@ -19,7 +19,8 @@ func TestCloseCommandsAlwaysSucceed(t *testing.T) {
 	closeAll := func(request uint64) {
 		t.Helper()
 		c.send(closeProducerCmd(1, request), closeConsumerCmd(1, request+1))
-		c.expectAnyOrder(fmt.Sprintf("SUCCESS {request_id:%d}", request), fmt.Sprintf("SUCCESS {request_id:%d}", request+1))
+		c.expectAnyOrder(fmt.Sprintf("SUCCESS {request_id:%d}", request),
+			fmt.Sprintf("SUCCESS {request_id:%d}", request+1))
 	}
 	closeAll(10) // unknown IDs
 	c.withProducer("close").withConsumer("close", "s", shared, 1)
@@ -136,7 +137,10 @@ func TestPermitsAndAckSetsCountMessages(t *testing.T) {
 	c.sync()
 	c.send(ackCmd(1, 3, id(l, 0, 0x3FF&^0x0F0))) // six of entry 0 are left
 	c.expect("ACK_RESPONSE {consumer_id:1 request_id:3}")
-	c.send(&pulsarpb.CommandRedeliverUnacknowledgedMessages{ConsumerId: num(1), MessageIds: []*pulsarpb.MessageIdData{id(l, 0)}}, flowCmd(1, 6))
+	c.send(&pulsarpb.CommandRedeliverUnacknowledgedMessages{
+		ConsumerId: num(1),
+		MessageIds: []*pulsarpb.MessageIdData{id(l, 0)},
+	}, flowCmd(1, 6))
 	if m := c.receive().GetMessage(); m.GetMessageId().GetEntryId() != 0 || len(m.AckSet) != 1 || m.AckSet[0] != 0x30F {
 		t.Fatalf("%v", m)
 	}
@@ -194,7 +198,8 @@ func TestCommandsForClosedConsumersAreIgnored(t *testing.T) {
 	c.send(closeConsumerCmd(1, 2))
 	c.expect("SUCCESS {request_id:2}")
 	for _, consumer := range []uint64{1, 9} { // closed and unknown
-		c.send(flowCmd(consumer, 10), ackCmd(consumer, 3, id(1, 1)), &pulsarpb.CommandRedeliverUnacknowledgedMessages{ConsumerId: &consumer})
+		c.send(flowCmd(consumer, 10), ackCmd(consumer, 3, id(1, 1)),
+			&pulsarpb.CommandRedeliverUnacknowledgedMessages{ConsumerId: &consumer})
 		c.sync()
 	}
 }
@@ -212,7 +217,8 @@ func TestUnsubscribe(t *testing.T) {
 	c.withConsumer("seeks", "b", shared, 2)
 	d.withConsumer("seeks", "b", shared, 2)
 	c.send(&pulsarpb.CommandUnsubscribe{ConsumerId: num(2), RequestId: num(8)})
-	c.expect(`ERROR {request_id:8 error:MetadataError message:"Unconnected or shared consumer attempting to unsubscribe"}`)
+	c.expect(
+		`ERROR {request_id:8 error:MetadataError message:"Unconnected or shared consumer attempting to unsubscribe"}`)
 	c.send(&pulsarpb.CommandUnsubscribe{ConsumerId: num(2), RequestId: num(9), Force: proto.Bool(true)})
 	d.expect("CLOSE_CONSUMER {consumer_id:2 request_id:18446744073709551615}")
 	c.expect("SUCCESS {request_id:9}")
@@ -276,7 +282,8 @@ func TestSubscribeValidation(t *testing.T) {
 	}
 	refused(subscribeCmd("odd", "", exclusive, 1, 1), `error:ProducerBusy message:"Empty subscription name"`)
 	for _, reserved := range []string{"pulsar.repl.x", "pulsar.dedup"} {
-		refused(subscribeCmd("odd", reserved, exclusive, 1, 1), `error:ProducerBusy message:"Subscription with reserved subscription name attempted"`)
+		refused(subscribeCmd("odd", reserved, exclusive, 1, 1),
+			`error:ProducerBusy message:"Subscription with reserved subscription name attempted"`)
 	}
 	granted(subscribeCmd("odd", "a/b", exclusive, 1, 1))
 	granted(subscribeCmd("odd", "__compaction", exclusive, 2, 1))
@@ -287,16 +294,21 @@ func TestSubscribeValidation(t *testing.T) {
 
 	compacted := subscribeCmd("odd", "c", shared, 3, 1)
 	compacted.ReadCompacted = proto.Bool(true)
-	refused(compacted, `error:NotAllowedError message:"readCompacted only allowed on failover or exclusive subscriptions"`)
+	refused(compacted,
+		`error:NotAllowedError message:"readCompacted only allowed on failover or exclusive subscriptions"`)
 
 	granted(subscribeCmd("odd", "k", keyShared, 4, 1))
 	sticky := func(ranges ...*pulsarpb.IntRange) *pulsarpb.CommandSubscribe {
 		m := subscribeCmd("odd", "sticky", keyShared, 5, 1)
-		m.KeySharedMeta = &pulsarpb.KeySharedMeta{KeySharedMode: pulsarpb.KeySharedMode_STICKY.Enum(), HashRanges: ranges}
+		m.KeySharedMeta = &pulsarpb.KeySharedMeta{
+			KeySharedMode: pulsarpb.KeySharedMode_STICKY.Enum(),
+			HashRanges:    ranges,
+		}
 		return m
 	}
 	refused(sticky(), `error:ConsumerAssignError message:"Ranges for KeyShared policy must not be empty"`)
-	refused(sticky(&pulsarpb.IntRange{Start: proto.Int32(10), End: proto.Int32(5)}), `error:ConsumerAssignError message:"*"`)
+	refused(sticky(&pulsarpb.IntRange{Start: proto.Int32(10), End: proto.Int32(5)}),
+		`error:ConsumerAssignError message:"*"`)
 
 	granted(subscribeCmd("odd", "durable", shared, 6, 1))
 	reader := subscribeCmd("odd", "durable", shared, 7, 1)
@@ -306,5 +318,6 @@ func TestSubscribeValidation(t *testing.T) {
 	verbose := subscribeCmd("odd", "wordy", shared, 7, 1)
 	verbose.Metadata = []*pulsarpb.KeyValue{{Key: proto.String("k"), Value: proto.String(strings.Repeat("v", 2000))}}
 	refused(verbose, `error:MetadataError message:"metadata has a max size of 1024 bytes"`)
-	refused(subscribeCmd("odd", strings.Repeat("s", maxName+1), shared, 7, 1), `error:NotAllowedError message:"a name is longer *`)
+	refused(subscribeCmd("odd", strings.Repeat("s", maxName+1), shared, 7, 1),
+		`error:NotAllowedError message:"a name is longer *`)
 }

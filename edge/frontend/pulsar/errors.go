@@ -18,7 +18,8 @@ type errorMapping struct {
 	code pulsarpb.ServerError
 	text string
 	// details selects the text that follows the sentinel in the error's message, which the core
-	// writes for clients. Otherwise only text or the hint of an edge.HintError is sent, and internal details go to the log.
+	// writes for clients. Otherwise only text or the hint of an edge.HintError is sent, and internal details go to the
+	// log.
 	details bool
 }
 
@@ -40,15 +41,28 @@ func errorMappings() []errorMapping {
 		{edge.ErrExists, pulsarpb.ServerError_NotAllowedError, "Already exists", true},
 		{edge.ErrNotEmpty, pulsarpb.ServerError_NotAllowedError, "Not empty", true},
 		{edge.ErrTopicInUse, pulsarpb.ServerError_ConsumerBusy, "Topic has connected clients", true},
-		{edge.ErrUnforwardedBacklog, pulsarpb.ServerError_NotAllowedError, "Topic has a backlog that was not forwarded yet", true},
+		{
+			edge.ErrUnforwardedBacklog, pulsarpb.ServerError_NotAllowedError,
+			"Topic has a backlog that was not forwarded yet", true,
+		},
 		{edge.ErrConsumerBusy, pulsarpb.ServerError_ConsumerBusy, "Consumer is already connected", true},
 		{edge.ErrProducerBusy, pulsarpb.ServerError_ProducerBusy, "Producer is already connected", true},
 		{edge.ErrTypeMismatch, pulsarpb.ServerError_ConsumerBusy, "Subscription is of different type", true},
 		{edge.ErrHashRangeConflict, pulsarpb.ServerError_ConsumerAssignError, "Key ranges conflict", true},
 		{edge.ErrFenced, pulsarpb.ServerError_ProducerFenced, "Producer was fenced", true},
 		{edge.ErrTerminated, pulsarpb.ServerError_TopicTerminatedError, "Topic was already terminated", false},
-		{edge.ErrQuotaHold, pulsarpb.ServerError_ProducerBlockedQuotaExceededError, "Cannot create producer on topic with backlog quota exceeded", false},
-		{edge.ErrQuotaFail, pulsarpb.ServerError_ProducerBlockedQuotaExceededException, "Cannot create producer on topic with backlog quota exceeded", false},
+		{
+			edge.ErrQuotaHold,
+			pulsarpb.ServerError_ProducerBlockedQuotaExceededError,
+			"Cannot create producer on topic with backlog quota exceeded",
+			false,
+		},
+		{
+			edge.ErrQuotaFail,
+			pulsarpb.ServerError_ProducerBlockedQuotaExceededException,
+			"Cannot create producer on topic with backlog quota exceeded",
+			false,
+		},
 		{edge.ErrLimit, pulsarpb.ServerError_NotAllowedError, "Limit reached", true},
 		{edge.ErrInvalidSchema, pulsarpb.ServerError_IncompatibleSchema, "Invalid schema", true},
 		{edge.ErrIncompatibleSchema, pulsarpb.ServerError_IncompatibleSchema, "Incompatible schema", true},
@@ -57,9 +71,19 @@ func errorMappings() []errorMapping {
 		{edge.ErrClosing, pulsarpb.ServerError_ServiceNotReady, "The broker is stopping", false},
 		{edge.ErrClosed, pulsarpb.ServerError_ServiceNotReady, "Already closed", false},
 		{edge.ErrTxnNotFound, pulsarpb.ServerError_TransactionNotFound, "The transaction was not found", true},
-		{edge.ErrTxnCoordinator, pulsarpb.ServerError_TransactionCoordinatorNotFound, "The transaction coordinator was not found", true},
+		{
+			edge.ErrTxnCoordinator,
+			pulsarpb.ServerError_TransactionCoordinatorNotFound,
+			"The transaction coordinator was not found",
+			true,
+		},
 		{edge.ErrTxnStatus, pulsarpb.ServerError_InvalidTxnStatus, "Invalid transaction status", true},
-		{edge.ErrTxnConflict, pulsarpb.ServerError_TransactionConflict, "Message is already acknowledged, or is pending in another transaction", true},
+		{
+			edge.ErrTxnConflict,
+			pulsarpb.ServerError_TransactionConflict,
+			"Message is already acknowledged, or is pending in another transaction",
+			true,
+		},
 		{edge.ErrStoreFull, pulsarpb.ServerError_PersistenceError, storage, false},
 		{edge.ErrLogFailed, pulsarpb.ServerError_PersistenceError, storage, false},
 		{edge.ErrStorage, pulsarpb.ServerError_PersistenceError, storage, false},

@@ -62,7 +62,8 @@ func FuzzSession(f *testing.F) {
 		}
 		n := s.slots.used.Load()
 		if len(s.producerCmds.producers.entries)+len(s.consumerCmds.consumers.entries) > 0 || n < 0 {
-			t.Fatalf("left: %d producers, %d consumers, %d slots", len(s.producerCmds.producers.entries), len(s.consumerCmds.consumers.entries), n)
+			t.Fatalf("left: %d producers, %d consumers, %d slots",
+				len(s.producerCmds.producers.entries), len(s.consumerCmds.consumers.entries), n)
 		}
 		if st := r.broker.Stats(); st.Producers > 0 || st.Consumers > 0 {
 			t.Fatalf("left in the core: %d producers, %d consumers", st.Producers, st.Consumers)
@@ -197,7 +198,8 @@ func addSeeds(f *testing.F) {
 		return all
 	}
 	send := func(entry []byte) []byte {
-		b, err := wire.AppendPayloadCommand(nil, wire.Wrap(&pulsarpb.CommandSend{ProducerId: num(1), SequenceId: num(0)}), entry)
+		b, err := wire.AppendPayloadCommand(nil,
+			wire.Wrap(&pulsarpb.CommandSend{ProducerId: num(1), SequenceId: num(0)}), entry)
 		if err != nil {
 			f.Fatal(err)
 		}
@@ -207,11 +209,14 @@ func addSeeds(f *testing.F) {
 	f.Add(append(frames(producerCmd("f", 1, 1)), send(entryOf(f, 0, 3, make([]byte, 40)))...))
 	for _, kind := range []pulsarpb.CommandSubscribe_SubType{exclusive, shared, failover, keyShared} {
 		f.Add(frames(
-			subscribeCmd("f", "s"+kind.String(), kind, 1, 1), flowCmd(1, 100), ackCmd(1, 2, id(1, 0, 5)), cumulative(ackCmd(1, 2, id(1, 1))),
-			&pulsarpb.CommandRedeliverUnacknowledgedMessages{ConsumerId: num(1)}, lastIDCmd(1, 3), seekTo(1, 4, 1, 0), closeConsumerCmd(1, 5),
+			subscribeCmd("f", "s"+kind.String(), kind, 1, 1), flowCmd(1, 100), ackCmd(1, 2, id(1, 0, 5)),
+			cumulative(ackCmd(1, 2, id(1, 1))),
+			&pulsarpb.CommandRedeliverUnacknowledgedMessages{ConsumerId: num(1)}, lastIDCmd(1, 3), seekTo(1, 4, 1, 0),
+			closeConsumerCmd(1, 5),
 		))
 	}
-	f.Add(frames(subscribeCmd("f", "u", shared, 1, 1), &pulsarpb.CommandUnsubscribe{ConsumerId: num(1), RequestId: num(2)}, flowCmd(1, 0)))
+	f.Add(frames(subscribeCmd("f", "u", shared, 1, 1),
+		&pulsarpb.CommandUnsubscribe{ConsumerId: num(1), RequestId: num(2)}, flowCmd(1, 0)))
 	f.Add([]byte("GET / HTTP/1.1\r\n\r\n"))
 	f.Add(binary.BigEndian.AppendUint32(nil, 1<<31))
 }

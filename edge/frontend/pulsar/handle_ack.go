@@ -36,22 +36,30 @@ func (h *consumerHandler) handleAck(cmd []byte) error {
 		}
 	}
 	if m.HasTxn && !h.s.srv.broker.Options().Transactions {
-		h.s.logRefusal(c.operation("acknowledgement"), pulsarpb.ServerError_NotAllowedError, errors.New("transactions are disabled"))
+		h.s.logRefusal(c.operation("acknowledgement"), pulsarpb.ServerError_NotAllowedError,
+			errors.New("transactions are disabled"))
 		if m.HasRequestID {
 			h.replyAck(c.id, m.RequestID, pulsarpb.ServerError_NotAllowedError, "Server don't support transaction ack!")
 		}
 		return nil
 	}
-	if m.HasValidationError && m.ValidationError == pulsarpb.CommandAck_BatchDeSerializeError { // the Go client reports empty messages this way
-		h.s.debug("consumer discarded a message that it could not read", c.operation(""), "err", m.ValidationError.String())
+	if m.HasValidationError && m.ValidationError == pulsarpb.CommandAck_BatchDeSerializeError {
+		// the Go client reports empty messages this way
+		h.s.debug("consumer discarded a message that it could not read", c.operation(""), "err",
+			m.ValidationError.String())
 	} else if m.HasValidationError {
-		h.s.srv.logLimiter.WarnObject(h.s.conn.Host(), "consumer discarded a message that it could not read", c.topic.String(),
+		h.s.srv.logLimiter.WarnObject(h.s.conn.Host(),
+			"consumer discarded a message that it could not read", c.topic.String(),
 			append(h.s.logAttrs(c.operation("")), "err", m.ValidationError.String())...)
 	}
 	a.ids = slices.Grow(a.ids[:0], len(m.IDs))
 	for i := range m.IDs {
 		id := &m.IDs[i]
-		a.ids = append(a.ids, edge.AckID{Position: edge.Position{Ledger: id.Ledger, Entry: id.Entry}, AckSet: copyAckSet(id.AckSet), Size: int(id.BatchSize)})
+		a.ids = append(a.ids, edge.AckID{
+			Position: edge.Position{Ledger: id.Ledger, Entry: id.Entry},
+			AckSet:   copyAckSet(id.AckSet),
+			Size:     int(id.BatchSize),
+		})
 	}
 	if m.HasTxn {
 		c.core.AckIn(edge.TxnID{Most: m.TxnMost, Least: m.TxnLeast}, a.ids, m.Cumulative, h.ackCallback(c, m))

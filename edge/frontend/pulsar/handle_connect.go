@@ -72,7 +72,11 @@ func (s *session) handleConnect(c *pulsarpb.BaseCommand) error {
 
 // rejectConnect sends ERROR instead of CONNECTED.
 func (s *session) rejectConnect(code pulsarpb.ServerError, text string) {
-	s.out.reply(&pulsarpb.CommandError{RequestId: proto.Uint64(noRequest), Error: code.Enum(), Message: proto.String(text)})
+	s.out.reply(&pulsarpb.CommandError{
+		RequestId: proto.Uint64(noRequest),
+		Error:     code.Enum(),
+		Message:   proto.String(text),
+	})
 }
 
 // completeHandshake sends CONNECTED.
@@ -80,7 +84,8 @@ func (s *session) completeHandshake() {
 	s.listed = s.srv.opts.Clients.Add(s.peer(), s)
 	s.debug("client connected", operation{})
 	s.messageSize = s.srv.raised.take(s.srv.opts.MaxMessageSize)
-	s.reader.in.SetLimit(wire.MaxFrame(max(s.srv.opts.MaxMessageSize, min(s.messageSize, s.srv.broker.Options().MaxUncompressedSize))))
+	s.reader.in.SetLimit(wire.MaxFrame(max(s.srv.opts.MaxMessageSize,
+		min(s.messageSize, s.srv.broker.Options().MaxUncompressedSize))))
 	s.out.reply(&pulsarpb.CommandConnected{
 		ServerVersion:   proto.String(s.srv.opts.ServerVersion),
 		ProtocolVersion: proto.Int32(s.protocol),
@@ -114,7 +119,8 @@ func (s *session) authenticateConnect(m *pulsarpb.CommandConnect) error {
 		return s.rejectAuth(err)
 	}
 	if m.GetOriginalPrincipal() != "" {
-		s.reportConnection(clients.ReasonAuthentication, "client refused: proxy authentication (original_principal) is not supported", nil)
+		s.reportConnection(clients.ReasonAuthentication,
+			"client refused: proxy authentication (original_principal) is not supported", nil)
 		s.rejectConnect(pulsarpb.ServerError_AuthorizationError, "Invalid roles.")
 		return errRefused
 	}
@@ -131,7 +137,8 @@ func (s *session) rejectAuth(err error) error {
 		s.rejectConnect(pulsarpb.ServerError_ServiceNotReady, err.Error())
 		return errRefused
 	}
-	s.srv.logLimiter.WarnObject(s.conn.Host(), "client refused: authentication failed", err.Error(), append(s.logAttrs(operation{}), "err", err)...)
+	s.srv.logLimiter.WarnObject(s.conn.Host(), "client refused: authentication failed", err.Error(),
+		append(s.logAttrs(operation{}), "err", err)...)
 	s.refuse(clients.ReasonAuthentication, "", err.Error())
 	s.rejectConnect(pulsarpb.ServerError_AuthenticationError, "Failed to authenticate")
 	return errRefused
@@ -176,7 +183,8 @@ func (s *session) handleAuthResponse(c *pulsarpb.BaseCommand) error {
 	}
 	method := s.auth.method
 	if m.GetAuthMethodName() != method {
-		return s.rejectAuth(fmt.Errorf("connected with method %.64q but responded with %.64q", method, m.GetAuthMethodName()))
+		return s.rejectAuth(fmt.Errorf("connected with method %.64q but responded with %.64q",
+			method, m.GetAuthMethodName()))
 	}
 	identity, err := s.conn.Authenticate(edge.Credentials{Method: method, Data: m.GetAuthData()})
 	switch {

@@ -142,7 +142,8 @@ func (c *consumer) takeNotifications() (dst []byte) {
 		dst = append(dst, encode(&pulsarpb.CommandReachedEndOfTopic{ConsumerId: &c.id})...)
 	}
 	if c.notifyClosed {
-		dst = append(dst, encode(&pulsarpb.CommandCloseConsumer{ConsumerId: &c.id, RequestId: proto.Uint64(noRequest)})...)
+		dst = append(dst,
+			encode(&pulsarpb.CommandCloseConsumer{ConsumerId: &c.id, RequestId: proto.Uint64(noRequest)})...)
 	}
 	c.active = unchanged
 	c.notifyEnd = false

@@ -167,7 +167,9 @@ func (s *session) handlePartitionedMetadata(c *pulsarpb.BaseCommand) error {
 
 // resolvePartitions responds for a topic that does not exist. It blocks if it creates a partitioned
 // topic.
-func (s *session) resolvePartitions(ctx context.Context, m *pulsarpb.CommandPartitionedTopicMetadata, name edge.TopicName) {
+func (s *session) resolvePartitions(
+	ctx context.Context, m *pulsarpb.CommandPartitionedTopicMetadata, name edge.TopicName,
+) {
 	n, err := s.srv.broker.PartitionMetadata(ctx, name, m.GetMetadataAutoCreationEnabled())
 	s.replyPartitions(m, n, err)
 }
@@ -175,8 +177,13 @@ func (s *session) resolvePartitions(ctx context.Context, m *pulsarpb.CommandPart
 func (s *session) replyPartitions(m *pulsarpb.CommandPartitionedTopicMetadata, n int, err error) {
 	if err != nil {
 		code, text := mapLookupError(err)
-		s.logRefusal(operation{name: "partition lookup", topic: m.GetTopic(), probe: !m.GetMetadataAutoCreationEnabled()}, code, err)
-		if errors.Is(err, edge.ErrTopicNotFound) || (errors.Is(err, edge.ErrNamespaceNotFound) && !m.GetMetadataAutoCreationEnabled()) {
+		s.logRefusal(operation{
+			name:  "partition lookup",
+			topic: m.GetTopic(),
+			probe: !m.GetMetadataAutoCreationEnabled(),
+		}, code, err)
+		if errors.Is(err, edge.ErrTopicNotFound) ||
+			(errors.Is(err, edge.ErrNamespaceNotFound) && !m.GetMetadataAutoCreationEnabled()) {
 			text = ""
 		}
 		s.out.reply(&pulsarpb.CommandPartitionedTopicMetadataResponse{

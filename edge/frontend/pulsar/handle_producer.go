@@ -104,7 +104,8 @@ func (h *producerHandler) handleProducer(c *pulsarpb.BaseCommand) error {
 		unanswered = p.unanswered
 		switch p.state.Load() {
 		case stateCreating, stateClosing:
-			h.s.replyError(m.GetRequestId(), pulsarpb.ServerError_ServiceNotReady, "Producer is already present on the connection")
+			h.s.replyError(m.GetRequestId(), pulsarpb.ServerError_ServiceNotReady,
+				"Producer is already present on the connection")
 			return nil
 		case stateReady:
 			h.s.out.replyFunc(func() proto.Message { return p.success(m.GetRequestId(), !p.waiting.Load()) })
@@ -117,10 +118,12 @@ func (h *producerHandler) handleProducer(c *pulsarpb.BaseCommand) error {
 	}
 	var charge memory.Charge
 	if err == nil {
-		charge, err = h.s.reader.reserve(h.s.objectBytes(producerBytes, o.Metadata, o.Name, o.InitialSubscription), "a producer")
+		charge, err = h.s.reader.reserve(h.s.objectBytes(producerBytes, o.Metadata, o.Name, o.InitialSubscription),
+			"a producer")
 	}
 	if err != nil {
-		h.s.failRequest(operation{name: "producer", topic: m.GetTopic(), key: "producer", value: m.GetProducerName()}, m.GetRequestId(), err)
+		h.s.failRequest(operation{name: "producer", topic: m.GetTopic(), key: "producer", value: m.GetProducerName()},
+			m.GetRequestId(), err)
 		return nil
 	}
 	p := &producer{s: h.s, topic: name, name: o.Name, request: m.GetRequestId(), unanswered: unanswered}
@@ -322,7 +325,8 @@ func (p *producer) takeNotifications() (dst []byte) {
 		code, text := mapError(p.closeReason)
 		dst = append(dst, encode(&pulsarpb.CommandError{RequestId: &p.request, Error: &code, Message: &text})...)
 	default:
-		dst = append(dst, encode(&pulsarpb.CommandCloseProducer{ProducerId: &p.id, RequestId: proto.Uint64(noRequest)})...)
+		dst = append(dst,
+			encode(&pulsarpb.CommandCloseProducer{ProducerId: &p.id, RequestId: proto.Uint64(noRequest)})...)
 	}
 	p.closeReason = nil
 	return dst

@@ -57,7 +57,9 @@ func (s *session) getSchema(ctx context.Context, m *pulsarpb.CommandGetSchema) {
 }
 
 // findSchema returns the requested schema, named after its topic.
-func (s *session) findSchema(ctx context.Context, m *pulsarpb.CommandGetSchema) (found edge.Schema, version int64, err error) {
+func (s *session) findSchema(
+	ctx context.Context, m *pulsarpb.CommandGetSchema,
+) (found edge.Schema, version int64, err error) {
 	name, err := s.readableTopic("GetSchema", m.GetTopic())
 	if err != nil {
 		return found, 0, err

@@ -34,7 +34,8 @@ func (h *consumerHandler) handleSeek(cmd *pulsarpb.BaseCommand) error {
 		to.ByTime = true
 		to.Time = int64(m.GetMessagePublishTime())
 	default:
-		h.s.refuseRequest(c.operation("seek"), m.GetRequestId(), pulsarpb.ServerError_MetadataError, "Message id and message publish time were not present")
+		h.s.refuseRequest(c.operation("seek"), m.GetRequestId(), pulsarpb.ServerError_MetadataError,
+			"Message id and message publish time were not present")
 		return nil
 	}
 	err := c.enqueue(func(ctx context.Context) {

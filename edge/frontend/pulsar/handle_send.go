@@ -40,7 +40,8 @@ const txnDisabledMessage = "Transaction buffer disable!"
 //     NotAllowedError. Pulsar stores it, and it blocks the topic forever.
 func (h *producerHandler) handleSend(header wire.Header) error {
 	if header.Command > maxSendCommand {
-		return fmt.Errorf("SEND of %d bytes without its payload, limit %d: %w", header.Command, maxSendCommand, wire.ErrTooLarge)
+		return fmt.Errorf("SEND of %d bytes without its payload, limit %d: %w",
+			header.Command, maxSendCommand, wire.ErrTooLarge)
 	}
 	cmd, err := h.readSend(header.Command)
 	if err != nil {
@@ -247,7 +248,12 @@ func (p *producer) sendCallback(sequence, highest int64, buf *entryBuffer) func(
 }
 
 func (p *producer) sendError(sequence int64, code pulsarpb.ServerError, text string) {
-	p.s.out.reply(&pulsarpb.CommandSendError{ProducerId: &p.id, SequenceId: proto.Uint64(uint64(sequence)), Error: &code, Message: &text})
+	p.s.out.reply(&pulsarpb.CommandSendError{
+		ProducerId: &p.id,
+		SequenceId: proto.Uint64(uint64(sequence)),
+		Error:      &code,
+		Message:    &text,
+	})
 }
 
 // deviceFailed reports whether a write failed because the storage device is failing. Clients close

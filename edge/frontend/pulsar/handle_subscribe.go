@@ -29,7 +29,8 @@ func (h *consumerHandler) handleSubscribe(cmd *pulsarpb.BaseCommand) error {
 	if c, ok := h.consumers.find(m.GetConsumerId()); ok {
 		switch c.state.Load() {
 		case stateCreating:
-			h.s.replyError(m.GetRequestId(), pulsarpb.ServerError_ServiceNotReady, "Consumer is already present on the connection")
+			h.s.replyError(m.GetRequestId(), pulsarpb.ServerError_ServiceNotReady,
+				"Consumer is already present on the connection")
 			return nil
 		case stateReady:
 			h.s.replySuccess(m.GetRequestId())
@@ -42,11 +43,17 @@ func (h *consumerHandler) handleSubscribe(cmd *pulsarpb.BaseCommand) error {
 	}
 	var charge memory.Charge
 	if err == nil {
-		size := h.s.objectBytes(consumerBytes, o.Metadata, o.Name, o.Consumer, m.GetTopic()) + int64(len(o.Ranges))*rangeBytes
+		size := h.s.objectBytes(consumerBytes, o.Metadata, o.Name, o.Consumer, m.GetTopic()) +
+			int64(len(o.Ranges))*rangeBytes
 		charge, err = h.s.reader.reserve(size, "a consumer")
 	}
 	if err != nil {
-		h.s.failRequest(operation{name: "subscription", topic: m.GetTopic(), key: "subscription", value: m.GetSubscription()}, m.GetRequestId(), err)
+		h.s.failRequest(operation{
+			name:  "subscription",
+			topic: m.GetTopic(),
+			key:   "subscription",
+			value: m.GetSubscription(),
+		}, m.GetRequestId(), err)
 		return nil
 	}
 	_, partition := name.Partition()
@@ -106,7 +113,9 @@ func (c *consumer) create(ctx context.Context, request uint64, o edge.SubscribeO
 }
 
 // subscribeOptions validates and authorizes a SUBSCRIBE command.
-func (h *consumerHandler) subscribeOptions(m *pulsarpb.CommandSubscribe) (edge.TopicName, edge.SubscribeOptions, error) {
+func (h *consumerHandler) subscribeOptions(
+	m *pulsarpb.CommandSubscribe,
+) (edge.TopicName, edge.SubscribeOptions, error) {
 	o := edge.SubscribeOptions{
 		ID: m.GetConsumerId(), Name: m.GetSubscription(), Type: edge.SubscriptionType(m.GetSubType()),
 		Durable: m.GetDurable(), Consumer: m.GetConsumerName(), Priority: int(m.GetPriorityLevel()),

@@ -76,7 +76,11 @@ func (h *topicListHandler) handleGetTopics(c *pulsarpb.BaseCommand) error {
 		return h.failList(m.GetNamespace(), m.GetRequestId(), err)
 	}
 	h.s.out.replyLarge(&pulsarpb.CommandGetTopicsOfNamespaceResponse{
-		RequestId: m.RequestId, Topics: slices.Collect(fullNames(names)), Filtered: &filtered, TopicsHash: &hash, Changed: proto.Bool(changed),
+		RequestId:  m.RequestId,
+		Topics:     slices.Collect(fullNames(names)),
+		Filtered:   &filtered,
+		TopicsHash: &hash,
+		Changed:    proto.Bool(changed),
 	}, lease)
 	return nil
 }
@@ -86,7 +90,11 @@ func (h *topicListHandler) handleGetTopics(c *pulsarpb.BaseCommand) error {
 func (h *topicListHandler) replyMQTTTopics(requestID *uint64, name string) {
 	topic, err := edge.ParseTopicName(name)
 	hasNamespace := err == nil && h.s.srv.broker.Catalog().HasNamespace(topic.NamespaceName())
-	response := &pulsarpb.CommandGetTopicsOfNamespaceResponse{RequestId: requestID, Filtered: &hasNamespace, Changed: new(false)}
+	response := &pulsarpb.CommandGetTopicsOfNamespaceResponse{
+		RequestId: requestID,
+		Filtered:  &hasNamespace,
+		Changed:   new(false),
+	}
 	if topicsOf := h.s.srv.opts.MQTTTopics; topicsOf != nil {
 		topics, unstored := topicsOf(name)
 		response.Topics = slices.Collect(fullNames(topics))
@@ -110,7 +118,8 @@ func (h *topicListHandler) authorizeList(action, ns string) error {
 func (h *topicListHandler) acquireListMemory(names []edge.TopicName) (memory.Lease, error) {
 	size := listBytes(names)
 	if size > h.s.srv.opts.MaxMessageSize {
-		return memory.Lease{}, fmt.Errorf("%w: the names of %d topics exceed %d bytes", edge.ErrLimit, len(names), h.s.srv.opts.MaxMessageSize)
+		return memory.Lease{}, fmt.Errorf("%w: the names of %d topics exceed %d bytes",
+			edge.ErrLimit, len(names), h.s.srv.opts.MaxMessageSize)
 	}
 	return h.s.reader.acquireReplyMemory(2 * size)
 }
@@ -187,7 +196,9 @@ func withoutScheme(pattern string) string {
 }
 
 // filterTopics filters names in place by mode and, if it is not nil, by pattern.
-func filterTopics(all []edge.TopicName, mode pulsarpb.CommandGetTopicsOfNamespace_Mode, pattern *regexp.Regexp) []edge.TopicName {
+func filterTopics(
+	all []edge.TopicName, mode pulsarpb.CommandGetTopicsOfNamespace_Mode, pattern *regexp.Regexp,
+) []edge.TopicName {
 	return slices.DeleteFunc(all, func(n edge.TopicName) bool {
 		excludedBy := pulsarpb.CommandGetTopicsOfNamespace_PERSISTENT
 		if n.IsPersistent() {
@@ -262,7 +273,8 @@ func (h *topicListHandler) handleWatch(c *pulsarpb.BaseCommand) error {
 	charge, err := h.s.reader.reserve(watcherBytes, "a watcher")
 	if err != nil {
 		_, text := mapError(err)
-		h.s.failRequest(listOperation(m.GetNamespace()), m.GetRequestId(), fmt.Errorf("%w: %s: %s", edge.ErrLimit, unableToWatch, text))
+		h.s.failRequest(listOperation(m.GetNamespace()), m.GetRequestId(),
+			fmt.Errorf("%w: %s: %s", edge.ErrLimit, unableToWatch, text))
 		return nil
 	}
 	defer charge.Release()
@@ -291,7 +303,14 @@ func (h *topicListHandler) handleWatch(c *pulsarpb.BaseCommand) error {
 	allowed := func() error {
 		return h.s.srv.broker.Authorizer().AllowNamespace(role, "watchTopicList", tenant, namespace)
 	}
-	h.startWatch(&topicWatch{s: h.s, id: m.GetWatcherId(), allowed: allowed, pattern: pattern.String(), watcher: watcher, memory: charge})
+	h.startWatch(&topicWatch{
+		s:       h.s,
+		id:      m.GetWatcherId(),
+		allowed: allowed,
+		pattern: pattern.String(),
+		watcher: watcher,
+		memory:  charge,
+	})
 	charge = memory.Charge{} // now owned by the watcher
 	return nil
 }
@@ -303,7 +322,8 @@ func (h *topicListHandler) checkWatch(m *pulsarpb.CommandWatchTopicList) (*regex
 	if err := h.authorizeList("watchTopicList", m.GetNamespace()); err != nil {
 		return nil, err
 	}
-	text := withoutScheme(m.GetTopicsPattern()) // Pulsar 4.0.7 counts the scheme's length only in GET_TOPICS_OF_NAMESPACE
+	// Pulsar 4.0.7 counts the scheme's length only in GET_TOPICS_OF_NAMESPACE
+	text := withoutScheme(m.GetTopicsPattern())
 	if utf8.RuneCountInString(text) > maxPattern {
 		return nil, fmt.Errorf("%w: %s: Pattern longer than maximum: %d", edge.ErrNotAllowed, unableToWatch, maxPattern)
 	}
@@ -312,12 +332,15 @@ func (h *topicListHandler) checkWatch(m *pulsarpb.CommandWatchTopicList) (*regex
 		return nil, fmt.Errorf("%w: %s: unsupported pattern", edge.ErrNotAllowed, unableToWatch)
 	}
 	if _, replaces := h.watches[m.GetWatcherId()]; !replaces && len(h.watches) >= maxWatchersPerConnection {
-		return nil, fmt.Errorf("%w: %s: at most %d per connection", edge.ErrLimit, unableToWatch, maxWatchersPerConnection)
+		return nil, fmt.Errorf("%w: %s: at most %d per connection",
+			edge.ErrLimit, unableToWatch, maxWatchersPerConnection)
 	}
 	if len(m.GetNamespace()) > maxName {
-		return nil, fmt.Errorf("%w: %s: the namespace is longer than %d bytes", edge.ErrNotAllowed, unableToWatch, maxName)
+		return nil, fmt.Errorf("%w: %s: the namespace is longer than %d bytes",
+			edge.ErrNotAllowed, unableToWatch, maxName)
 	}
-	err = h.s.srv.broker.Pressure().CheckQuota(h.s.srv.watchers, h.s.holder.Owner(), 1, "topic list watchers", "close some pattern consumers")
+	err = h.s.srv.broker.Pressure().CheckQuota(h.s.srv.watchers, h.s.holder.Owner(), 1, "topic list watchers",
+		"close some pattern consumers")
 	if err != nil {
 		return nil, fmt.Errorf("%w: %s: at most %d per broker", edge.ErrLimit, unableToWatch, maxWatchersPerBroker)
 	}
@@ -403,7 +426,8 @@ func (w *topicWatch) sendUpdate(ctx context.Context) {
 		var createdPart, deletedPart []edge.TopicName
 		createdPart, created = cutList(created, limit/2)
 		deletedPart, deleted = cutList(deleted, limit/2)
-		lease, err := w.s.srv.broker.Memory().Acquire(ctx, memory.PoolRead, int64(2*(listBytes(createdPart)+listBytes(deletedPart))))
+		lease, err := w.s.srv.broker.Memory().Acquire(ctx, memory.PoolRead,
+			int64(2*(listBytes(createdPart)+listBytes(deletedPart))))
 		if err != nil {
 			return // canceled
 		}

@@ -29,8 +29,12 @@ type txnHandler struct {
 // Markers are never delivered to clients.
 func Marker(meta *edge.EntryMetadata) []byte {
 	raw, err := wire.Build(&pulsarpb.MessageMetadata{
-		ProducerName: proto.String(""), SequenceId: proto.Uint64(0), PublishTime: proto.Uint64(uint64(meta.PublishTime)),
-		MarkerType: &meta.Marker, TxnidLeastBits: &meta.Txn.Least, TxnidMostBits: &meta.Txn.Most,
+		ProducerName:   proto.String(""),
+		SequenceId:     proto.Uint64(0),
+		PublishTime:    proto.Uint64(uint64(meta.PublishTime)),
+		MarkerType:     &meta.Marker,
+		TxnidLeastBits: &meta.Txn.Least,
+		TxnidMostBits:  &meta.Txn.Most,
 	}, nil)
 	if err != nil { // not expected: all required fields are set
 		return nil
@@ -52,10 +56,12 @@ func (h *txnHandler) spec(handle func(*pulsarpb.BaseCommand) error) commandSpec 
 // other brokers always get this answer.
 func (h *txnHandler) refuse(c *pulsarpb.BaseCommand) error {
 	base := c.ProtoReflect()
-	field := base.Descriptor().Fields().ByNumber(protowire.Number(c.GetType())) // A command's field has its type's number.
+	// A command's field has its type's number.
+	field := base.Descriptor().Fields().ByNumber(protowire.Number(c.GetType()))
 	m := base.Get(field).Message().Interface()
 	request := m.(interface{ GetRequestId() uint64 }).GetRequestId() // Every transaction command has one.
-	h.s.refuseRequest(operation{name: "transaction request"}, request, pulsarpb.ServerError_NotAllowedError, txn.DisabledMessage)
+	h.s.refuseRequest(operation{name: "transaction request"}, request,
+		pulsarpb.ServerError_NotAllowedError, txn.DisabledMessage)
 	return nil
 }
 
@@ -64,7 +70,11 @@ func (h *txnHandler) errorFields(id edge.TxnID, err error) (*pulsarpb.ServerErro
 	if err == nil {
 		return nil, nil
 	}
-	code, text := h.s.reportError(operation{name: "transaction request", key: "transaction", value: fmt.Sprint(id)}, err)
+	code, text := h.s.reportError(operation{
+		name:  "transaction request",
+		key:   "transaction",
+		value: fmt.Sprint(id),
+	}, err)
 	return &code, &text
 }
 
@@ -137,7 +147,11 @@ func (h *txnHandler) handleAddPartitions(c *pulsarpb.BaseCommand) error {
 	m := c.GetAddPartitionToTxn()
 	id := edge.TxnID{Most: m.GetTxnidMostBits(), Least: m.GetTxnidLeastBits()}
 	respond := func(err error) {
-		r := &pulsarpb.CommandAddPartitionToTxnResponse{RequestId: m.RequestId, TxnidMostBits: &id.Most, TxnidLeastBits: &id.Least}
+		r := &pulsarpb.CommandAddPartitionToTxnResponse{
+			RequestId:      m.RequestId,
+			TxnidMostBits:  &id.Most,
+			TxnidLeastBits: &id.Least,
+		}
 		r.Error, r.Message = h.errorFields(id, err)
 		h.s.out.reply(r)
 	}
@@ -157,7 +171,11 @@ func (h *txnHandler) handleAddSubscriptions(c *pulsarpb.BaseCommand) error {
 		subs = append(subs, txn.Member{Topic: sub.GetTopic(), Subscription: sub.GetSubscription()})
 	}
 	respond := func(err error) {
-		r := &pulsarpb.CommandAddSubscriptionToTxnResponse{RequestId: m.RequestId, TxnidMostBits: &id.Most, TxnidLeastBits: &id.Least}
+		r := &pulsarpb.CommandAddSubscriptionToTxnResponse{
+			RequestId:      m.RequestId,
+			TxnidMostBits:  &id.Most,
+			TxnidLeastBits: &id.Least,
+		}
 		r.Error, r.Message = h.errorFields(id, err)
 		h.s.out.reply(r)
 	}

@@ -270,7 +270,8 @@ const public = "persistent://public/default/"
 // publish sends a single message.
 func (c *client) publish(producer, sequence uint64, text string) {
 	c.t.Helper()
-	c.sendEntry(&pulsarpb.CommandSend{ProducerId: &producer, SequenceId: &sequence}, entryOf(c.t, sequence, 0, []byte(text)))
+	c.sendEntry(&pulsarpb.CommandSend{ProducerId: &producer, SequenceId: &sequence},
+		entryOf(c.t, sequence, 0, []byte(text)))
 }
 
 // publishBatch sends a batch of n messages.
@@ -285,7 +286,10 @@ func (c *client) publishBatch(producer, sequence uint64, n int) {
 		}
 	}
 	c.sendEntry(&pulsarpb.CommandSend{
-		ProducerId: &producer, SequenceId: &sequence, NumMessages: proto.Int32(int32(n)), HighestSequenceId: num(sequence + uint64(n) - 1),
+		ProducerId:        &producer,
+		SequenceId:        &sequence,
+		NumMessages:       proto.Int32(int32(n)),
+		HighestSequenceId: num(sequence + uint64(n) - 1),
 	}, entryOf(c.t, sequence, n, payload))
 }
 
@@ -299,7 +303,11 @@ func (c *client) sendEntry(m *pulsarpb.CommandSend, entry []byte) {
 // entryOf builds an entry, which is a batch if n is not 0.
 func entryOf(t testing.TB, sequence uint64, n int, payload []byte) []byte {
 	t.Helper()
-	m := &pulsarpb.MessageMetadata{ProducerName: proto.String("p"), SequenceId: &sequence, PublishTime: num(uint64(time.Now().UnixMilli()))}
+	m := &pulsarpb.MessageMetadata{
+		ProducerName: proto.String("p"),
+		SequenceId:   &sequence,
+		PublishTime:  num(uint64(time.Now().UnixMilli())),
+	}
 	if n > 0 {
 		m.NumMessagesInBatch = proto.Int32(int32(n))
 	}
@@ -453,9 +461,15 @@ func producerCmd(topic string, id, request uint64) *pulsarpb.CommandProducer {
 	return &pulsarpb.CommandProducer{Topic: proto.String(public + topic), ProducerId: &id, RequestId: &request}
 }
 
-func subscribeCmd(topic, sub string, kind pulsarpb.CommandSubscribe_SubType, id, request uint64) *pulsarpb.CommandSubscribe {
+func subscribeCmd(
+	topic, sub string, kind pulsarpb.CommandSubscribe_SubType, id, request uint64,
+) *pulsarpb.CommandSubscribe {
 	return &pulsarpb.CommandSubscribe{
-		Topic: proto.String(public + topic), Subscription: &sub, SubType: kind.Enum(), ConsumerId: &id, RequestId: &request,
+		Topic:           proto.String(public + topic),
+		Subscription:    &sub,
+		SubType:         kind.Enum(),
+		ConsumerId:      &id,
+		RequestId:       &request,
 		InitialPosition: pulsarpb.CommandSubscribe_Earliest.Enum(),
 	}
 }

@@ -77,7 +77,8 @@ func TestNameOfResponsiveProducerIsBusy(t *testing.T) {
 	m.RequestId = num(21)
 	m.Epoch = num(1)
 	c.send(m)
-	c.expect(`ERROR {request_id:21 error:ProducerBusy message:"Producer with name 'same' is already connected to topic 'persistent://public/default/seat'"}`)
+	c.expect(
+		`ERROR {request_id:21 error:ProducerBusy message:"Producer with name 'same' is already connected to topic 'persistent://public/default/seat'"}`)
 }
 
 func TestDisconnectFreesNamesImmediately(t *testing.T) {
@@ -164,7 +165,8 @@ func TestKeepAlive(t *testing.T) {
 		wg.Go(func() {
 			for i := 1; i <= 3; i++ {
 				got, err := responsive.Next()
-				if err != nil || got.GetType() != pulsarpb.BaseCommand_PING || since() != time.Duration(i)*30*time.Second {
+				if err != nil || got.GetType() != pulsarpb.BaseCommand_PING ||
+					since() != time.Duration(i)*30*time.Second {
 					t.Errorf("after %v: %v, %v; want PING", since(), got, err)
 					return
 				}
@@ -245,7 +247,10 @@ func TestPausesWithinAFrame(t *testing.T) {
 				t.Fatal(err)
 			}
 			c.withProducer(test.name)
-			frame, err := wire.AppendPayloadCommand(nil, wire.Wrap(&pulsarpb.CommandSend{ProducerId: num(1), SequenceId: num(0)}), entryOf(t, 0, 0, make([]byte, size)))
+			frame, err := wire.AppendPayloadCommand(nil, wire.Wrap(&pulsarpb.CommandSend{
+				ProducerId: num(1),
+				SequenceId: num(0),
+			}), entryOf(t, 0, 0, make([]byte, size)))
 			if err != nil {
 				t.Fatal(err)
 			}

@@ -31,7 +31,12 @@ func (p *producer) operation(name string) operation {
 // logAttrs returns the client's identity and the objects of op as slog arguments.
 func (s *session) logAttrs(op operation) []any {
 	args := []any{"peer", s.address}
-	for _, pair := range [][2]string{{"client", s.client}, {"role", s.auth.role}, {"topic", op.topic}, {op.key, op.value}} {
+	for _, pair := range [][2]string{
+		{"client", s.client},
+		{"role", s.auth.role},
+		{"topic", op.topic},
+		{op.key, op.value},
+	} {
 		if pair[1] != "" {
 			args = append(args, pair[0], truncate(pair[1]))
 		}
@@ -51,7 +56,8 @@ func (s *session) debug(message string, op operation, args ...any) {
 func (s *session) logRefusal(op operation, code pulsarpb.ServerError, err error) {
 	message := op.name + " refused"
 	cause := truncate(err.Error())
-	clientRetries := edge.IsAny(err, edge.ErrUnloaded, edge.ErrClosing, edge.ErrClosed, edge.ErrConsumerNotFound, context.Canceled)
+	clientRetries := edge.IsAny(err, edge.ErrUnloaded, edge.ErrClosing, edge.ErrClosed,
+		edge.ErrConsumerNotFound, context.Canceled)
 	if clientRetries || (op.probe && edge.IsAny(err, edge.ErrTopicNotFound, edge.ErrSchemaNotFound)) {
 		s.debug(message, op, "code", code.String(), "err", cause)
 		return
@@ -61,5 +67,6 @@ func (s *session) logRefusal(op operation, code pulsarpb.ServerError, err error)
 	if op.key != "producer" { // many clients choose a new producer name for each attempt
 		object += op.value
 	}
-	s.srv.logLimiter.WarnObject(s.conn.Host(), message, object, append(s.logAttrs(op), "code", code.String(), "err", cause)...)
+	s.srv.logLimiter.WarnObject(s.conn.Host(), message, object,
+		append(s.logAttrs(op), "code", code.String(), "err", cause)...)
 }

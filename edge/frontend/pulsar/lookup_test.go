@@ -32,7 +32,13 @@ func TestInvalidTopicNames(t *testing.T) {
 		c.expect("PARTITIONED_METADATA_RESPONSE {request_id:2 response:Failed " + failed)
 		c.send(&pulsarpb.CommandProducer{Topic: topic, ProducerId: num(1), RequestId: num(3)})
 		c.expect("ERROR {request_id:3 " + failed)
-		c.send(&pulsarpb.CommandSubscribe{Topic: topic, Subscription: proto.String("s"), SubType: exclusive.Enum(), ConsumerId: num(1), RequestId: num(4)})
+		c.send(&pulsarpb.CommandSubscribe{
+			Topic:        topic,
+			Subscription: proto.String("s"),
+			SubType:      exclusive.Enum(),
+			ConsumerId:   num(1),
+			RequestId:    num(4),
+		})
 		c.expect("ERROR {request_id:4 " + failed)
 	}
 }
@@ -42,7 +48,11 @@ func TestMetadataOfMissingTopics(t *testing.T) {
 	c := f.connect()
 	ask := func(topic string, create *bool, want string) {
 		t.Helper()
-		c.send(&pulsarpb.CommandPartitionedTopicMetadata{Topic: &topic, RequestId: num(1), MetadataAutoCreationEnabled: create})
+		c.send(&pulsarpb.CommandPartitionedTopicMetadata{
+			Topic:                       &topic,
+			RequestId:                   num(1),
+			MetadataAutoCreationEnabled: create,
+		})
 		c.expect("PARTITIONED_METADATA_RESPONSE {" + want + "}")
 	}
 	const missing = `request_id:1 response:Failed error:TopicNotFound message:""`
@@ -50,7 +60,8 @@ func TestMetadataOfMissingTopics(t *testing.T) {
 	ask("m", nil, "partitions:0 request_id:1 response:Success")
 	ask(public+"m", proto.Bool(false), missing)
 	ask("persistent://public/nowhere/m", proto.Bool(false), missing)
-	ask("persistent://public/nowhere/m", nil, `request_id:1 response:Failed error:TopicNotFound message:"Namespace not found: public/nowhere"`)
+	ask("persistent://public/nowhere/m", nil,
+		`request_id:1 response:Failed error:TopicNotFound message:"Namespace not found: public/nowhere"`)
 	if f.broker.Exists(topicName(t, "m")) {
 		t.Error("PARTITIONED_METADATA created the topic")
 	}
@@ -85,10 +96,15 @@ func TestAutoCreatedPartitionedTopics(t *testing.T) {
 		c.send(&pulsarpb.CommandPartitionedTopicMetadata{Topic: proto.String(public + topic), RequestId: num(2)})
 		c.expect(`PARTITIONED_METADATA_RESPONSE {` + want + ` request_id:2 response:Success}`)
 	}
-	c.send(&pulsarpb.CommandPartitionedTopicMetadata{Topic: proto.String(public + "no"), RequestId: num(3), MetadataAutoCreationEnabled: proto.Bool(false)})
+	c.send(&pulsarpb.CommandPartitionedTopicMetadata{
+		Topic:                       proto.String(public + "no"),
+		RequestId:                   num(3),
+		MetadataAutoCreationEnabled: proto.Bool(false),
+	})
 	c.expect(`PARTITIONED_METADATA_RESPONSE {request_id:3 response:Failed error:TopicNotFound message:""}`)
 	c.send(&pulsarpb.CommandGetTopicsOfNamespace{RequestId: num(4), Namespace: proto.String("public/default")})
-	c.expect(`GET_TOPICS_OF_NAMESPACE_RESPONSE {request_id:4 topics:"` + public + `many-partition-0" topics:"` + public + `many-partition-1" *`)
+	c.expect(`GET_TOPICS_OF_NAMESPACE_RESPONSE {request_id:4 topics:"` + public + `many-partition-0" topics:"` +
+		public + `many-partition-1" *`)
 }
 
 func TestAdvertisedAddresses(t *testing.T) {
@@ -118,7 +134,8 @@ func TestLookupReturnsAdvertisedAddress(t *testing.T) {
 	})
 	c := f.connect()
 	c.send(&pulsarpb.CommandLookupTopic{Topic: proto.String("x"), RequestId: num(1)})
-	c.expect(`LOOKUP_RESPONSE {brokerServiceUrl:"pulsar://edge-7:6650" brokerServiceUrlTls:"pulsar+ssl://edge-7:6651" response:Connect request_id:1 authoritative:true proxy_through_service_url:false}`)
+	c.expect(
+		`LOOKUP_RESPONSE {brokerServiceUrl:"pulsar://edge-7:6650" brokerServiceUrlTls:"pulsar+ssl://edge-7:6651" response:Connect request_id:1 authoritative:true proxy_through_service_url:false}`)
 }
 
 func TestLookupWithoutATCPAddress(t *testing.T) {
@@ -135,12 +152,14 @@ func TestLookupWithoutATCPAddress(t *testing.T) {
 func TestPartitionedMetadataResponseFields(t *testing.T) {
 	c := serve(t).connect()
 	for _, name := range []string{"plain", "x-partition-7"} {
-		m := c.roundTrip(&pulsarpb.CommandPartitionedTopicMetadata{Topic: proto.String(public + name), RequestId: num(1)}).GetPartitionMetadataResponse()
+		m := c.roundTrip(&pulsarpb.CommandPartitionedTopicMetadata{Topic: proto.String(public +
+			name), RequestId: num(1)}).GetPartitionMetadataResponse()
 		if m.Partitions == nil || m.Response == nil {
 			t.Errorf("%s: %v", name, m)
 		}
 	}
-	m := c.roundTrip(&pulsarpb.CommandPartitionedTopicMetadata{Topic: proto.String("a/b"), RequestId: num(1)}).GetPartitionMetadataResponse()
+	m := c.roundTrip(&pulsarpb.CommandPartitionedTopicMetadata{Topic: proto.String("a/b"), RequestId: num(1)}).
+		GetPartitionMetadataResponse()
 	if m.Response == nil {
 		t.Errorf("a bad name: %v", m)
 	}
@@ -153,7 +172,8 @@ func TestLookupResponseFields(t *testing.T) {
 		if m.Response == nil || (failed && (m.Error == nil || m.Message == nil)) {
 			t.Errorf("lookup of %s: %v", topic, m)
 		}
-		p := c.roundTrip(&pulsarpb.CommandPartitionedTopicMetadata{Topic: &topic, RequestId: num(1)}).GetPartitionMetadataResponse()
+		p := c.roundTrip(&pulsarpb.CommandPartitionedTopicMetadata{Topic: &topic, RequestId: num(1)}).
+			GetPartitionMetadataResponse()
 		if failed && (p.Error == nil || p.Message == nil) {
 			t.Errorf("partitions of %s: %v", topic, p)
 		}
@@ -161,7 +181,10 @@ func TestLookupResponseFields(t *testing.T) {
 }
 
 func TestLookupFailuresKeepTheConnection(t *testing.T) {
-	closesConnection := map[pulsarpb.ServerError]bool{pulsarpb.ServerError_ServiceNotReady: true, pulsarpb.ServerError_TooManyRequests: true}
+	closesConnection := map[pulsarpb.ServerError]bool{
+		pulsarpb.ServerError_ServiceNotReady: true,
+		pulsarpb.ServerError_TooManyRequests: true,
+	}
 	for _, f := range errorMappings() {
 		if code, _ := mapLookupError(f.err); closesConnection[code] {
 			t.Errorf("%v maps to %v", f.err, code)
@@ -172,14 +195,16 @@ func TestLookupFailuresKeepTheConnection(t *testing.T) {
 	if err := r.broker.Close(t.Context()); err != nil { // everything fails now
 		t.Fatal(err)
 	}
-	m := c.roundTrip(&pulsarpb.CommandPartitionedTopicMetadata{Topic: proto.String(public + "x"), RequestId: num(1)}).GetPartitionMetadataResponse()
+	m := c.roundTrip(&pulsarpb.CommandPartitionedTopicMetadata{Topic: proto.String(public + "x"), RequestId: num(1)}).
+		GetPartitionMetadataResponse()
 	if m.Error != nil && closesConnection[m.GetError()] {
 		t.Errorf("response of a closed broker = %v", m)
 	}
 }
 
 func TestLookupReturnsURL(t *testing.T) {
-	m := serve(t).connect().roundTrip(&pulsarpb.CommandLookupTopic{Topic: proto.String(public + "x"), RequestId: num(1)}).GetLookupTopicResponse()
+	m := serve(t).connect().roundTrip(&pulsarpb.CommandLookupTopic{Topic: proto.String(public +
+		"x"), RequestId: num(1)}).GetLookupTopicResponse()
 	if !strings.HasPrefix(m.GetBrokerServiceUrl(), "pulsar://") || m.BrokerServiceUrlTls != nil {
 		t.Errorf("%v", m)
 	}
@@ -189,7 +214,11 @@ func TestLookupsDoNotCreateTopics(t *testing.T) {
 	f := serve(t, func(_ *Options, o *broker.Options) { o.AutoPartitions = 2 })
 	c := f.connect()
 	topic := proto.String(public + "phantom")
-	c.roundTrip(&pulsarpb.CommandPartitionedTopicMetadata{Topic: topic, RequestId: num(1), MetadataAutoCreationEnabled: proto.Bool(false)})
+	c.roundTrip(&pulsarpb.CommandPartitionedTopicMetadata{
+		Topic:                       topic,
+		RequestId:                   num(1),
+		MetadataAutoCreationEnabled: proto.Bool(false),
+	})
 	c.roundTrip(&pulsarpb.CommandLookupTopic{Topic: topic, RequestId: num(2)})
 	if names := f.broker.Names(""); len(names) > 0 || len(f.broker.Catalog().PartitionedTopics("public/default")) > 0 {
 		t.Errorf("topics were created: %v", names)
@@ -230,7 +259,8 @@ func TestRequestsWaitForTopicDeletion(t *testing.T) {
 }
 
 func TestLookupKeepsClientsOnDialedAddress(t *testing.T) {
-	m := serve(t).connect().roundTrip(&pulsarpb.CommandLookupTopic{Topic: proto.String(public + "x"), RequestId: num(1)}).GetLookupTopicResponse()
+	m := serve(t).connect().roundTrip(&pulsarpb.CommandLookupTopic{Topic: proto.String(public +
+		"x"), RequestId: num(1)}).GetLookupTopicResponse()
 	if !m.GetProxyThroughServiceUrl() || !m.GetAuthoritative() {
 		t.Errorf("%v", m)
 	}

@@ -52,9 +52,21 @@ func TestUnreadResponsesAreBoundedInBytes(t *testing.T) {
 		m    proto.Message
 		most int64
 	}{
-		"texts":   {&pulsarpb.CommandGetTopicsOfNamespace{RequestId: num(1), Namespace: proto.String(strings.Repeat("\n", 50_000))}, 3 * (maxReplyBytes + 2<<10)},
-		"schemas": {&pulsarpb.CommandGetSchema{RequestId: num(1), Topic: proto.String("hoard")}, 3 * 2 * (schema + 1<<10)},
-		"topics":  {&pulsarpb.CommandGetTopicsOfNamespace{RequestId: num(1), Namespace: proto.String("public/default")}, 3 * 2 * (maxReplyBytes + 50*2048)},
+		"texts": {
+			&pulsarpb.CommandGetTopicsOfNamespace{
+				RequestId: num(1),
+				Namespace: proto.String(strings.Repeat("\n", 50_000)),
+			},
+			3 * (maxReplyBytes + 2<<10),
+		},
+		"schemas": {
+			&pulsarpb.CommandGetSchema{RequestId: num(1), Topic: proto.String("hoard")},
+			3 * 2 * (schema + 1<<10),
+		},
+		"topics": {
+			&pulsarpb.CommandGetTopicsOfNamespace{RequestId: num(1), Namespace: proto.String("public/default")},
+			3 * 2 * (maxReplyBytes + 50*2048),
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T, f *fixture, dial func() *client) {
@@ -65,7 +77,11 @@ func TestUnreadResponsesAreBoundedInBytes(t *testing.T) {
 				c.withProducer("hoard")
 				c.send(&pulsarpb.CommandGetOrCreateSchema{
 					RequestId: num(2), Topic: proto.String("hoard"),
-					Schema: &pulsarpb.Schema{Name: proto.String("s"), SchemaData: make([]byte, schema), Type: pulsarpb.Schema_String.Enum()},
+					Schema: &pulsarpb.Schema{
+						Name:       proto.String("s"),
+						SchemaData: make([]byte, schema),
+						Type:       pulsarpb.Schema_String.Enum(),
+					},
 				})
 				c.expect("GET_OR_CREATE_SCHEMA_RESPONSE *")
 				for i := range 50 {
@@ -93,7 +109,11 @@ func TestOversizedTopicListIsRefused(t *testing.T) {
 	}
 	c.send(&pulsarpb.CommandGetTopicsOfNamespace{RequestId: num(1), Namespace: proto.String("public/default")})
 	c.expect(`ERROR {request_id:1 error:NotAllowedError message:"the names of 33 topics exceed 65536 bytes"}`)
-	c.send(&pulsarpb.CommandGetTopicsOfNamespace{RequestId: num(2), Namespace: proto.String("public/default"), TopicsPattern: proto.String("public/default/00.*")})
+	c.send(&pulsarpb.CommandGetTopicsOfNamespace{
+		RequestId:     num(2),
+		Namespace:     proto.String("public/default"),
+		TopicsPattern: proto.String("public/default/00.*"),
+	})
 	c.expect("GET_TOPICS_OF_NAMESPACE_RESPONSE {request_id:2 *")
 }
 
@@ -137,7 +157,8 @@ func TestClientObjectsAreChargedToTheMemoryLimit(t *testing.T) {
 	m := subscribeCmd("t", "s", keyShared, 2, 2)
 	m.KeySharedMeta = &pulsarpb.KeySharedMeta{KeySharedMode: pulsarpb.KeySharedMode_STICKY.Enum()}
 	for i := range int32(2_000) {
-		m.KeySharedMeta.HashRanges = append(m.KeySharedMeta.HashRanges, &pulsarpb.IntRange{Start: proto.Int32(2 * i), End: proto.Int32(2 * i)})
+		m.KeySharedMeta.HashRanges = append(m.KeySharedMeta.HashRanges,
+			&pulsarpb.IntRange{Start: proto.Int32(2 * i), End: proto.Int32(2 * i)})
 	}
 	d.send(m)
 	d.expect(`ERROR {request_id:2 error:NotAllowedError message:"Not enough memory for a consumer: *`)
@@ -164,7 +185,10 @@ func TestCommandWithTooManyElementsClosesTheConnection(t *testing.T) {
 
 func TestLargeConnectCommandsShareMemory(t *testing.T) {
 	inBubble(t, func(t *testing.T, f *fixture, dial func() *client) {
-		connect, err := wire.AppendCommand(nil, wire.Wrap(&pulsarpb.CommandConnect{ClientVersion: proto.String("x"), AuthData: make([]byte, maxPreAuthFrame-100)}))
+		connect, err := wire.AppendCommand(nil, wire.Wrap(&pulsarpb.CommandConnect{
+			ClientVersion: proto.String("x"),
+			AuthData:      make([]byte, maxPreAuthFrame-100),
+		}))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -172,7 +196,8 @@ func TestLargeConnectCommandsShareMemory(t *testing.T) {
 			go dial().SendFrame(connect[:len(connect)-1]) // it may be closed already
 		}
 		eventually(t, "the excess connections are closed", func() bool {
-			return len(f.log.matching("too many pending connections")) == 1 && f.broker.Memory().Objects().Used() < f.broker.Memory().Limit()/7
+			return len(f.log.matching("too many pending connections")) == 1 &&
+				f.broker.Memory().Objects().Used() < f.broker.Memory().Limit()/7
 		})
 		if _, err := dial().Connect(); err != nil {
 			t.Errorf("a small CONNECT is refused: %v", err)

@@ -145,13 +145,18 @@ func TestThrottledSendsLeaveMemoryForOthers(t *testing.T) {
 	go func() {
 		var err error
 		for i := 0; i < 40 && err == nil; i++ {
-			err = c.SendEntry(&pulsarpb.CommandSend{ProducerId: num(1), SequenceId: num(uint64(i))}, entryOf(t, uint64(i), 0, body))
+			err = c.SendEntry(&pulsarpb.CommandSend{ProducerId: num(1), SequenceId: num(uint64(i))},
+				entryOf(t, uint64(i), 0, body))
 		}
 		sent <- err
 	}()
-	eventually(t, "the throttle's memory quota is used", func() bool { used, _ := f.broker.Memory().Usage(memory.PoolPublish); return used > limit/5 })
+	eventually(t, "the throttle's memory quota is used", func() bool {
+		used, _ := f.broker.Memory().Usage(memory.PoolPublish)
+		return used > limit/5
+	})
 	for i := range 50 {
-		free.sendEntry(&pulsarpb.CommandSend{ProducerId: num(1), SequenceId: num(uint64(i))}, entryOf(t, uint64(i), 0, body))
+		free.sendEntry(&pulsarpb.CommandSend{ProducerId: num(1), SequenceId: num(uint64(i))},
+			entryOf(t, uint64(i), 0, body))
 		free.expect(receiptOf(i))
 	}
 	if used, _ := f.broker.Memory().Usage(memory.PoolPublish); used > limit/4+300<<10 {
@@ -202,14 +207,16 @@ func TestPolicyViolationsAreRefused(t *testing.T) {
 		p.DelayedDelivery = &catalog.DelayedDelivery{Active: true, MaxDelay: 5000}
 	})
 	c.send(subscribeCmd("m", "s", exclusive, 1, 11))
-	c.expect(`ERROR {request_id:11 error:NotAllowedError message:"Topic[{` + public + `m}] doesn't support Exclusive sub type!"}`)
+	c.expect(`ERROR {request_id:11 error:NotAllowedError message:"Topic[{` + public +
+		`m}] doesn't support Exclusive sub type!"}`)
 	c.withConsumer("m", "s", shared, 1)
 	plain := len(entryOf(t, 1, 0, nil))
 	for size, answer := range map[int]string{
 		100: "SEND_RECEIPT {producer_id:1 *",
 		101: `SEND_ERROR {producer_id:1 sequence_id:101 error:NotAllowedError message:"Exceed maximum message size"}`,
 	} {
-		c.sendEntry(&pulsarpb.CommandSend{ProducerId: num(1), SequenceId: num(uint64(size))}, entryOf(t, 1, 0, make([]byte, size-plain)))
+		c.sendEntry(&pulsarpb.CommandSend{ProducerId: num(1), SequenceId: num(uint64(size))},
+			entryOf(t, 1, 0, make([]byte, size-plain)))
 		c.expect(answer)
 	}
 	late, err := wire.Build(&pulsarpb.MessageMetadata{
@@ -219,5 +226,6 @@ func TestPolicyViolationsAreRefused(t *testing.T) {
 		t.Fatal(err)
 	}
 	c.sendEntry(&pulsarpb.CommandSend{ProducerId: num(1), SequenceId: num(102)}, late)
-	c.expect(`SEND_ERROR {producer_id:1 sequence_id:102 error:NotAllowedError message:"Exceeds max allowed delivery delay of 5000 milliseconds"}`)
+	c.expect(
+		`SEND_ERROR {producer_id:1 sequence_id:102 error:NotAllowedError message:"Exceeds max allowed delivery delay of 5000 milliseconds"}`)
 }

@@ -15,7 +15,8 @@ func TestEmptyProducerNameCountsAsNone(t *testing.T) {
 	m.ProducerName = proto.String("")
 	m.InitialSubscriptionName = proto.String("")
 	c.send(m)
-	c.expect(`PRODUCER_SUCCESS {request_id:1 producer_name:"standalone-0-0" last_sequence_id:-1 schema_version:"" producer_ready:true}`)
+	c.expect(
+		`PRODUCER_SUCCESS {request_id:1 producer_name:"standalone-0-0" last_sequence_id:-1 schema_version:"" producer_ready:true}`)
 }
 
 func TestInitialSubscriptionIsCreated(t *testing.T) {
@@ -56,12 +57,14 @@ func TestAccessModes(t *testing.T) {
 	c.send(with(exclusive, 2, 2))
 	c.expect(`ERROR {request_id:2 error:ProducerFenced message:"Topic has existing shared producers"}`)
 	d.send(with(wait, 1, 3))
-	d.expect(`PRODUCER_SUCCESS {request_id:3 producer_name:"*" last_sequence_id:-1 schema_version:"" producer_ready:false}`)
+	d.expect(
+		`PRODUCER_SUCCESS {request_id:3 producer_name:"*" last_sequence_id:-1 schema_version:"" producer_ready:false}`)
 	c.send(with(sharedMode, 3, 4))
 	c.expect(`ERROR {request_id:4 error:ProducerBusy message:"Topic has an existing exclusive producer: null"}`)
 	c.send(closeProducerCmd(1, 5))
 	c.expect("SUCCESS {request_id:5}")
-	d.expect(`PRODUCER_SUCCESS {request_id:3 producer_name:"*" last_sequence_id:-1 schema_version:"" topic_epoch:0 producer_ready:true}`)
+	d.expect(
+		`PRODUCER_SUCCESS {request_id:3 producer_name:"*" last_sequence_id:-1 schema_version:"" topic_epoch:0 producer_ready:true}`)
 	d.publish(1, 0, "owner")
 	d.expect("SEND_RECEIPT *")
 	c.send(with(wait, 6, 8))
@@ -143,9 +146,12 @@ func TestAccessModeConflictCodes(t *testing.T) {
 	}
 	const sharedMode, exclusiveMode = pulsarpb.ProducerAccessMode_Shared, pulsarpb.ProducerAccessMode_Exclusive
 	for want, got := range map[string]string{
-		"Shared after Exclusive: ProducerBusy":      "Shared after Exclusive: " + refusal("a", exclusiveMode, sharedMode),
-		"Exclusive after Shared: ProducerFenced":    "Exclusive after Shared: " + refusal("b", sharedMode, exclusiveMode),
-		"Exclusive after Exclusive: ProducerFenced": "Exclusive after Exclusive: " + refusal("c", exclusiveMode, exclusiveMode),
+		"Shared after Exclusive: ProducerBusy": "Shared after Exclusive: " +
+			refusal("a", exclusiveMode, sharedMode),
+		"Exclusive after Shared: ProducerFenced": "Exclusive after Shared: " +
+			refusal("b", sharedMode, exclusiveMode),
+		"Exclusive after Exclusive: ProducerFenced": "Exclusive after Exclusive: " +
+			refusal("c", exclusiveMode, exclusiveMode),
 	} {
 		if got != want {
 			t.Errorf("got %s, want %s", got, want)

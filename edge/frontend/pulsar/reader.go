@@ -66,7 +66,8 @@ func (r *frameReader) run() (err error) {
 // checkHeader returns an error if the frame must end the session without being read.
 func (r *frameReader) checkHeader(h wire.Header, c commandSpec) error {
 	switch {
-	case c.refusal == refusalUnknown: // keep the client's number out of the log message, which is the rate limiter's key
+	case c.refusal == refusalUnknown:
+		// keep the client's number out of the log message, which is the rate limiter's key
 		return fmt.Errorf("%s %s: %w", h.Type, c.refusal, wire.ErrMalformed)
 	case c.refusal != "":
 		return protocolError(fmt.Sprintf("%s %s", h.Type, c.refusal))

@@ -84,7 +84,8 @@ func TestCloseCancelsCreation(t *testing.T) {
 	f.store.Hold()
 	exclusiveProducer := producerCmd("ids4", 3, 64)
 	exclusiveProducer.ProducerAccessMode = pulsarpb.ProducerAccessMode_Exclusive.Enum() // waits for a commit
-	c.send(exclusiveProducer, closeProducerCmd(3, 65), subscribeCmd("ids4", "s", exclusive, 3, 66), closeConsumerCmd(3, 67))
+	c.send(exclusiveProducer, closeProducerCmd(3, 65), subscribeCmd("ids4", "s", exclusive, 3, 66),
+		closeConsumerCmd(3, 67))
 	c.expect("SUCCESS {request_id:65}", "SUCCESS {request_id:67}")
 	// Reusing the IDs waits until the canceled requests are rolled back.
 	exclusiveProducer.RequestId = num(68)
@@ -118,7 +119,8 @@ func TestSendsAfterTheBrokersCloseAreIgnored(t *testing.T) {
 	c.send(flowCmd(1, 10))
 	c.sync()
 	f.unload("unloaded")
-	c.expectAnyOrder("CLOSE_PRODUCER {producer_id:1 request_id:18446744073709551615}", "CLOSE_CONSUMER {consumer_id:1 request_id:18446744073709551615}")
+	c.expectAnyOrder("CLOSE_PRODUCER {producer_id:1 request_id:18446744073709551615}",
+		"CLOSE_CONSUMER {consumer_id:1 request_id:18446744073709551615}")
 	c.publish(1, 0, "late")
 	c.send(flowCmd(1, 1), ackCmd(1, 3, id(1, 1)))
 	c.sync()
@@ -171,9 +173,13 @@ func TestRequestIDsNeedNotBeUnique(t *testing.T) {
 	const n = 1<<63 - 5
 	p := producerCmd("same", 1, n)
 	p.ProducerAccessMode = pulsarpb.ProducerAccessMode_Exclusive.Enum() // waits for a commit
-	c.send(p, subscribeCmd("same", "s", shared, 1, n), &pulsarpb.CommandLookupTopic{Topic: proto.String(public + "same"), RequestId: num(n)},
+	c.send(p, subscribeCmd("same", "s", shared, 1, n), &pulsarpb.CommandLookupTopic{
+		Topic:     proto.String(public + "same"),
+		RequestId: num(n),
+	},
 		&pulsarpb.CommandPartitionedTopicMetadata{Topic: proto.String(public + "same"), RequestId: num(n)})
-	c.expect("LOOKUP_RESPONSE {*request_id:9223372036854775803 *", "PARTITIONED_METADATA_RESPONSE {*request_id:9223372036854775803 *")
+	c.expect("LOOKUP_RESPONSE {*request_id:9223372036854775803 *",
+		"PARTITIONED_METADATA_RESPONSE {*request_id:9223372036854775803 *")
 	f.store.Release()
 	c.expectAnyOrder("PRODUCER_SUCCESS {request_id:9223372036854775803 *", "SUCCESS {request_id:9223372036854775803}")
 }
@@ -201,7 +207,8 @@ func TestNotificationsWaitUntilIDIsConfirmed(t *testing.T) {
 		if _, err := c.Connect(); err != nil {
 			t.Fatal(err)
 		}
-		const active, closeConsumer = "ACTIVE_CONSUMER_CHANGE {consumer_id:1 is_active:true}", "CLOSE_CONSUMER {consumer_id:* request_id:18446744073709551615}"
+		const active, closeConsumer = "ACTIVE_CONSUMER_CHANGE {consumer_id:1 is_active:true}",
+			"CLOSE_CONSUMER {consumer_id:* request_id:18446744073709551615}"
 		c.withConsumer("known", "a", failover, 1)
 		c.sync()
 		c.send(flowCmd(1, 10))

@@ -26,23 +26,28 @@ func TestSchemas(t *testing.T) {
 		c.send(&pulsarpb.CommandGetOrCreateSchema{RequestId: num(2), Topic: topic, Schema: s})
 		c.expect("GET_OR_CREATE_SCHEMA_RESPONSE {request_id:2 " + want + "}")
 	}
-	get(nil, `error_code:TopicNotFound error_message:"Topic not found or no-schema persistent://public/default/schemas"`)
-	put(schemaOf(pulsarpb.Schema_String, ""), `error_code:TopicNotFound error_message:"Topic not found persistent://public/default/schemas"`)
+	get(nil,
+		`error_code:TopicNotFound error_message:"Topic not found or no-schema persistent://public/default/schemas"`)
+	put(schemaOf(pulsarpb.Schema_String, ""),
+		`error_code:TopicNotFound error_message:"Topic not found persistent://public/default/schemas"`)
 
 	m := producerCmd("schemas", 1, 1)
 	m.Schema = schemaOf(pulsarpb.Schema_Json, `{"type":"record","name":"R","fields":[]}`)
 	c.send(m)
-	c.expect(`PRODUCER_SUCCESS {request_id:1 producer_name:"standalone-0-0" last_sequence_id:-1 schema_version:"\x00\x00\x00\x00\x00\x00\x00\x00" producer_ready:true}`)
+	c.expect(
+		`PRODUCER_SUCCESS {request_id:1 producer_name:"standalone-0-0" last_sequence_id:-1 schema_version:"\x00\x00\x00\x00\x00\x00\x00\x00" producer_ready:true}`)
 	const zero = `schema {name:"public/default/schemas" schema_data:"{\"type\":\"record\",\"name\":\"R\",\"fields\":[]}" type:Json} schema_version:"\x00\x00\x00\x00\x00\x00\x00\x00"`
 	get(nil, zero)
 	get([]byte{0, 0, 0, 0, 0, 0, 0, 0}, zero)
 	get([]byte{}, `error_code:IncompatibleSchema error_message:"Empty schema version"`)
 	get([]byte{0, 0, 0, 0, 0, 0, 0, 7}, `error_code:TopicNotFound error_message:"Topic not found or no-schema *"`)
 	get([]byte{1}, `error_code:TopicNotFound error_message:"*"`)
-	put(schemaOf(pulsarpb.Schema_Json, `{"type":"record","name":"R","fields":[]}`), `schema_version:"\x00\x00\x00\x00\x00\x00\x00\x00"`)
+	put(schemaOf(pulsarpb.Schema_Json, `{"type":"record","name":"R","fields":[]}`),
+		`schema_version:"\x00\x00\x00\x00\x00\x00\x00\x00"`)
 	put(schemaOf(pulsarpb.Schema_None, ""), `schema_version:""`)
 	put(schemaOf(pulsarpb.Schema_String, ""), `error_code:IncompatibleSchema error_message:"*"`)
-	put(schemaOf(pulsarpb.Schema_AutoConsume, ""), `error_code:IncompatibleSchema error_message:"Schema AUTO_CONSUME is a client-side schema type"`)
+	put(schemaOf(pulsarpb.Schema_AutoConsume, ""),
+		`error_code:IncompatibleSchema error_message:"Schema AUTO_CONSUME is a client-side schema type"`)
 
 	m = producerCmd("schemas", 2, 3)
 	m.Schema = schemaOf(pulsarpb.Schema_Int32, "")
@@ -60,17 +65,23 @@ func TestSchemas(t *testing.T) {
 	if _, err := f.broker.Schemas().Delete(t.Context(), topicName(t, "schemas")); err != nil {
 		t.Fatal(err)
 	}
-	get(nil, `schema {name:"public/default/schemas" schema_data:"" type:None} schema_version:"\x00\x00\x00\x00\x00\x00\x00\x01"`)
+	get(nil,
+		`schema {name:"public/default/schemas" schema_data:"" type:None} schema_version:"\x00\x00\x00\x00\x00\x00\x00\x01"`)
 }
 
 func TestSchemaResponseFields(t *testing.T) {
 	c := serve(t).connect().withProducer("schemas")
 	topic := proto.String(public + "schemas")
 	get := func(version []byte) *pulsarpb.CommandGetSchemaResponse {
-		return c.roundTrip(&pulsarpb.CommandGetSchema{RequestId: num(1), Topic: topic, SchemaVersion: version}).GetGetSchemaResponse()
+		return c.roundTrip(&pulsarpb.CommandGetSchema{
+			RequestId:     num(1),
+			Topic:         topic,
+			SchemaVersion: version,
+		}).GetGetSchemaResponse()
 	}
 	create := func(s *pulsarpb.Schema) *pulsarpb.CommandGetOrCreateSchemaResponse {
-		return c.roundTrip(&pulsarpb.CommandGetOrCreateSchema{RequestId: num(2), Topic: topic, Schema: s}).GetGetOrCreateSchemaResponse()
+		return c.roundTrip(&pulsarpb.CommandGetOrCreateSchema{RequestId: num(2), Topic: topic, Schema: s}).
+			GetGetOrCreateSchemaResponse()
 	}
 	missing := func(when string) {
 		t.Helper()
@@ -81,7 +92,8 @@ func TestSchemaResponseFields(t *testing.T) {
 	}
 	missing("without a schema")
 	// The Java client sends this before publishing to a retry or dead letter topic.
-	if m := create(schemaOf(pulsarpb.Schema_None, "")); m.ErrorCode != nil || m.SchemaVersion == nil || len(m.SchemaVersion) != 0 {
+	if m := create(schemaOf(pulsarpb.Schema_None, "")); m.ErrorCode != nil || m.SchemaVersion == nil ||
+		len(m.SchemaVersion) != 0 {
 		t.Errorf("type None: %v", m)
 	}
 	missing("after type None")

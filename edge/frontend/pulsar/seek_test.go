@@ -17,7 +17,11 @@ func newSeekFixture(t *testing.T) (*fixture, *client, int64) {
 	c := f.connect().withProducer("seeks")
 	ledger := int64(0)
 	for i := range 7 {
-		meta := &pulsarpb.MessageMetadata{ProducerName: proto.String("p"), SequenceId: num(uint64(i)), PublishTime: num(uint64(i) * 1000)}
+		meta := &pulsarpb.MessageMetadata{
+			ProducerName: proto.String("p"),
+			SequenceId:   num(uint64(i)),
+			PublishTime:  num(uint64(i) * 1000),
+		}
 		payload := fmt.Appendf(nil, "m%d", i)
 		if i == 5 {
 			meta.NumMessagesInBatch = proto.Int32(4)
@@ -72,15 +76,20 @@ func TestSeekTargets(t *testing.T) {
 			test.seek.ConsumerId = num(consumer)
 			test.seek.RequestId = num(3)
 			c.send(test.seek)
-			c.expect(fmt.Sprintf("CLOSE_CONSUMER {consumer_id:%d request_id:18446744073709551615}", consumer), "SUCCESS {request_id:3}")
+			c.expect(fmt.Sprintf("CLOSE_CONSUMER {consumer_id:%d request_id:18446744073709551615}", consumer),
+				"SUCCESS {request_id:3}")
 			// The Go client's FLOW for the old ID is ignored.
 			c.send(flowCmd(consumer, 1))
 			c.withConsumer("seeks", sub, test.kind, consumer+1)
 			c.send(lastIDCmd(consumer+1, 5))
-			c.expect(fmt.Sprintf("GET_LAST_MESSAGE_ID_RESPONSE {*request_id:5 consumer_mark_delete_position {ledgerId:%d entryId:%d}}", l, uint64(test.mark)))
+			c.expect(
+				fmt.Sprintf(
+					"GET_LAST_MESSAGE_ID_RESPONSE {*request_id:5 consumer_mark_delete_position {ledgerId:%d entryId:%d}}",
+					l, uint64(test.mark)))
 			c.send(flowCmd(consumer+1, 2))
 			for _, next := range test.next {
-				c.expect(fmt.Sprintf("MESSAGE {consumer_id:%d message_id {ledgerId:%d entryId:%s *", consumer+1, l, next))
+				c.expect(fmt.Sprintf("MESSAGE {consumer_id:%d message_id {ledgerId:%d entryId:%s *",
+					consumer+1, l, next))
 			}
 			c.sync()
 			c.send(closeConsumerCmd(consumer+1, 6))
@@ -155,7 +164,8 @@ func TestSubscribeWaitsForSeekOnSameConnection(t *testing.T) {
 	r, c, l := newSeekFixture(t)
 	c.withConsumer("seeks", "s4", exclusive, 7)
 	r.store.Hold()
-	c.send(&pulsarpb.CommandSeek{ConsumerId: num(7), RequestId: num(83), MessageId: id(l, 2)}, subscribeCmd("seeks", "s4", exclusive, 8, 84))
+	c.send(&pulsarpb.CommandSeek{ConsumerId: num(7), RequestId: num(83), MessageId: id(l, 2)},
+		subscribeCmd("seeks", "s4", exclusive, 8, 84))
 	c.expect("CLOSE_CONSUMER {consumer_id:7 *")
 	c.sync()
 	r.store.Release()
@@ -188,7 +198,8 @@ func TestTwoSeeksPipelined(t *testing.T) {
 		&pulsarpb.CommandSeek{ConsumerId: num(9), RequestId: num(87), MessageId: id(l, 3)},
 	)
 	c.expect("CLOSE_CONSUMER {consumer_id:9 *")
-	c.expectAnyOrder("SUCCESS {request_id:86}", `ERROR {request_id:87 error:MetadataError message:"Consumer not found"}`)
+	c.expectAnyOrder("SUCCESS {request_id:86}",
+		`ERROR {request_id:87 error:MetadataError message:"Consumer not found"}`)
 }
 
 func TestQueuedEntriesAreDroppedBySeek(t *testing.T) {
@@ -196,7 +207,11 @@ func TestQueuedEntriesAreDroppedBySeek(t *testing.T) {
 	for round := range 20 {
 		consumer := uint64(100 + round)
 		c.withConsumer("seeks", "fast", shared, consumer)
-		c.send(flowCmd(consumer, 1000), &pulsarpb.CommandSeek{ConsumerId: &consumer, RequestId: num(3), MessageId: id(l, 0)})
+		c.send(flowCmd(consumer, 1000), &pulsarpb.CommandSeek{
+			ConsumerId: &consumer,
+			RequestId:  num(3),
+			MessageId:  id(l, 0),
+		})
 		closed := false
 		for {
 			got := c.receive()
@@ -282,12 +297,14 @@ func TestEmptyTopicHasNoMessageAvailable(t *testing.T) {
 		nothing := func(when string) {
 			t.Helper()
 			m := c.lastID(consumer)
-			if position(m.LastMessageId).Entry != -1 || m.LastMessageId.GetBatchIndex() != -1 || hasMessageAvailable(m) {
+			if position(m.LastMessageId).Entry != -1 || m.LastMessageId.GetBatchIndex() != -1 ||
+				hasMessageAvailable(m) {
 				t.Errorf("start %v, %s: %v", start, when, m)
 			}
 		}
 		nothing("new")
-		c.seek(&pulsarpb.CommandSeek{ConsumerId: &consumer, MessagePublishTime: num(1)}).withReader(topic, "r", consumer, start)
+		c.seek(&pulsarpb.CommandSeek{ConsumerId: &consumer, MessagePublishTime: num(1)}).withReader(topic,
+			"r", consumer, start)
 		nothing("after a seek by time")
 		p := producerCmd(topic, consumer, 3)
 		c.send(p)
@@ -310,7 +327,11 @@ func TestReaderContinuesAfterSeekToMiddle(t *testing.T) {
 			c := f.connect().withProducer("reader")
 			const n = 100
 			for i := range uint64(n) {
-				meta := &pulsarpb.MessageMetadata{ProducerName: proto.String("p"), SequenceId: num(i), PublishTime: num(1000 + 10*i)}
+				meta := &pulsarpb.MessageMetadata{
+					ProducerName: proto.String("p"),
+					SequenceId:   num(i),
+					PublishTime:  num(1000 + 10*i),
+				}
 				if size > 0 {
 					meta.NumMessagesInBatch = proto.Int32(int32(size))
 				}
@@ -324,9 +345,13 @@ func TestReaderContinuesAfterSeekToMiddle(t *testing.T) {
 			c.withReader("reader", "r", 2, earliestID())
 			c.send(flowCmd(2, 1000))
 			c.expectEntries(2, 0, 99)
-			c.seek(&pulsarpb.CommandSeek{ConsumerId: num(2), MessagePublishTime: num(1000 + 10*50)}).withReader("reader", "r", 2, earliestID())
+			c.seek(&pulsarpb.CommandSeek{
+				ConsumerId:         num(2),
+				MessagePublishTime: num(1000 + 10*50),
+			}).withReader("reader", "r", 2, earliestID())
 			m := c.lastID(2)
-			if !hasMessageAvailable(m) || position(m.ConsumerMarkDeletePosition).Entry != 49 || int(m.LastMessageId.GetBatchIndex()) != size-1 {
+			if !hasMessageAvailable(m) || position(m.ConsumerMarkDeletePosition).Entry != 49 ||
+				int(m.LastMessageId.GetBatchIndex()) != size-1 {
 				t.Errorf("after the seek: %v", m)
 			}
 			c.send(flowCmd(2, 1000))

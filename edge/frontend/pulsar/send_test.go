@@ -26,7 +26,8 @@ func TestReceiptsEchoSequenceIDs(t *testing.T) {
 	c.expect("SEND_RECEIPT {producer_id:1 sequence_id:7 message_id {ledgerId:* entryId:0} highest_sequence_id:0}")
 	c.publishBatch(1, 8, 3)
 	c.expect("SEND_RECEIPT {producer_id:1 sequence_id:8 message_id {ledgerId:* entryId:1} highest_sequence_id:10}")
-	c.sendEntry(&pulsarpb.CommandSend{ProducerId: num(1), SequenceId: num(12), HighestSequenceId: num(11)}, entryOf(t, 12, 0, []byte("odd")))
+	c.sendEntry(&pulsarpb.CommandSend{ProducerId: num(1), SequenceId: num(12), HighestSequenceId: num(11)},
+		entryOf(t, 12, 0, []byte("odd")))
 	c.expect("SEND_RECEIPT {producer_id:1 sequence_id:12 message_id {ledgerId:* entryId:2} highest_sequence_id:11}")
 	c.publish(1, 13, "")
 	c.expect("SEND_RECEIPT {producer_id:1 sequence_id:13 *")
@@ -62,7 +63,12 @@ func TestEntriesAreDeliveredUnchanged(t *testing.T) {
 	c := f.connect().withProducer("bytes").withConsumer("bytes", "s", exclusive, 1)
 	c.send(flowCmd(1, 100))
 	for i, size := range []int{0, 1, maxCopiedEntry - 100, maxCopiedEntry, 3 * maxCopiedEntry, 1 << 20} {
-		meta := &pulsarpb.MessageMetadata{ProducerName: proto.String("p"), SequenceId: num(uint64(i)), PublishTime: num(1), PartitionKey: proto.String("k")}
+		meta := &pulsarpb.MessageMetadata{
+			ProducerName: proto.String("p"),
+			SequenceId:   num(uint64(i)),
+			PublishTime:  num(1),
+			PartitionKey: proto.String("k"),
+		}
 		meta.ProtoReflect().SetUnknown([]byte{0xc2, 0x0c, 3, 'n', 'e', 'w'}) // field 200
 		data, err := wire.Build(meta, make([]byte, size))
 		if err != nil {
@@ -86,7 +92,12 @@ func TestRefusedMessages(t *testing.T) {
 	c := f.connect().withProducer("refused").withConsumer("refused", "s", shared, 1)
 	c.send(flowCmd(1, 100))
 	batch := func(count int32, payload []byte, compressed bool, claimed uint32) []byte {
-		m := &pulsarpb.MessageMetadata{ProducerName: proto.String("p"), SequenceId: num(3), PublishTime: num(1), NumMessagesInBatch: &count}
+		m := &pulsarpb.MessageMetadata{
+			ProducerName:       proto.String("p"),
+			SequenceId:         num(3),
+			PublishTime:        num(1),
+			NumMessagesInBatch: &count,
+		}
 		if compressed {
 			m.Compression = pulsarpb.CompressionType_ZLIB.Enum()
 			m.UncompressedSize = &claimed
@@ -108,9 +119,21 @@ func TestRefusedMessages(t *testing.T) {
 		"negative count":             {batch(-1, make([]byte, 10), false, 0), nil, badCount},
 		"count exceeds payload":      {batch(2, make([]byte, 10), false, 0), nil, badCount},
 		"compressed with false size": {batch(math.MaxInt32, make([]byte, 10), true, math.MaxUint32), nil, badCount},
-		"invalid metadata":           {[]byte("\x00\x00\x00\x02\xff\xff"), nil, `SEND_ERROR {producer_id:1 sequence_id:5 error:MetadataError message:"Metadata cannot be read"}`},
-		"empty entry":                {nil, nil, `SEND_ERROR {producer_id:1 sequence_id:5 error:MetadataError message:"Metadata cannot be read"}`},
-		"truncated metadata":         {[]byte("\x00\x00\xff\x02\xff"), nil, `SEND_ERROR {producer_id:1 sequence_id:5 error:MetadataError message:"Metadata cannot be read"}`},
+		"invalid metadata": {
+			[]byte("\x00\x00\x00\x02\xff\xff"),
+			nil,
+			`SEND_ERROR {producer_id:1 sequence_id:5 error:MetadataError message:"Metadata cannot be read"}`,
+		},
+		"empty entry": {
+			nil,
+			nil,
+			`SEND_ERROR {producer_id:1 sequence_id:5 error:MetadataError message:"Metadata cannot be read"}`,
+		},
+		"truncated metadata": {
+			[]byte("\x00\x00\xff\x02\xff"),
+			nil,
+			`SEND_ERROR {producer_id:1 sequence_id:5 error:MetadataError message:"Metadata cannot be read"}`,
+		},
 		"message id": {entryOf(t, 3, 0, nil), func(m *pulsarpb.CommandSend) { m.MessageId = id(1, 1) },
 			`SEND_ERROR {producer_id:1 sequence_id:5 error:NotAllowedError message:"Only shadow topic supports sending messages with messageId"}`},
 	} {
@@ -143,7 +166,8 @@ func TestDuplicatesGetAReceipt(t *testing.T) {
 	c.publish(1, 5, "a")
 	c.expect("SEND_RECEIPT {producer_id:1 sequence_id:5 message_id {ledgerId:* entryId:0} *")
 	c.publish(1, 5, "a")
-	c.expect("SEND_RECEIPT {producer_id:1 sequence_id:5 message_id {ledgerId:18446744073709551615 entryId:18446744073709551615} *")
+	c.expect(
+		"SEND_RECEIPT {producer_id:1 sequence_id:5 message_id {ledgerId:18446744073709551615 entryId:18446744073709551615} *")
 	c.send(closeProducerCmd(1, 2))
 	c.expect("SUCCESS {request_id:2}")
 	m.RequestId = num(3)
@@ -179,7 +203,10 @@ func TestTerminatedTopic(t *testing.T) {
 	f := serve(t)
 	c := f.connect().withProducer("ended").withConsumer("ended", "s", exclusive, 1)
 	java := f.dial()
-	java.send(&pulsarpb.CommandConnect{ClientVersion: proto.String("Pulsar-Java-v4.0.7"), ProtocolVersion: proto.Int32(21)})
+	java.send(&pulsarpb.CommandConnect{
+		ClientVersion:   proto.String("Pulsar-Java-v4.0.7"),
+		ProtocolVersion: proto.Int32(21),
+	})
 	java.expect("CONNECTED *")
 	java.withConsumer("ended", "j", exclusive, 1)
 	c.publish(1, 0, "last")
@@ -255,7 +282,8 @@ func TestErrorsThatCloseTheProducerSendNoSendError(t *testing.T) {
 	s := f.onlySession()
 	p := s.producerCmds.producers.entries[1]
 	for _, err := range []error{
-		edge.ErrClosed, fmt.Errorf("%w: disk", edge.ErrStorage), edge.ErrLogFailed, edge.ErrStoreFull, edge.ErrTerminated, edge.ErrQuotaHold,
+		edge.ErrClosed, fmt.Errorf("%w: disk", edge.ErrStorage), edge.ErrLogFailed, edge.ErrStoreFull,
+		edge.ErrTerminated, edge.ErrQuotaHold,
 	} {
 		if !s.slots.tryAcquire() {
 			t.Fatal("no slot")
@@ -284,7 +312,12 @@ func TestPartlyDuplicateBatchIsDroppedAndLogged(t *testing.T) {
 	c.expect("PRODUCER_SUCCESS *")
 	send := func(first, last uint64, want string) {
 		t.Helper()
-		c.sendEntry(&pulsarpb.CommandSend{ProducerId: num(1), SequenceId: &first, HighestSequenceId: &last, NumMessages: proto.Int32(int32(last - first + 1))},
+		c.sendEntry(&pulsarpb.CommandSend{
+			ProducerId:        num(1),
+			SequenceId:        &first,
+			HighestSequenceId: &last,
+			NumMessages:       proto.Int32(int32(last - first + 1)),
+		},
 			entryOf(t, first, int(last-first+1), make([]byte, 200)))
 		c.expect(fmt.Sprintf("SEND_RECEIPT {producer_id:1 sequence_id:%d message_id {%s} *", first, want))
 	}
@@ -311,7 +344,10 @@ func TestDeliveredFramesFitClientLimit(t *testing.T) {
 	c := f.connect().withProducer("long")
 	batch := func(n, size int) []byte {
 		data, err := wire.Build(&pulsarpb.MessageMetadata{
-			ProducerName: proto.String("p"), SequenceId: num(0), PublishTime: num(1), NumMessagesInBatch: proto.Int32(int32(n)),
+			ProducerName:       proto.String("p"),
+			SequenceId:         num(0),
+			PublishTime:        num(1),
+			NumMessagesInBatch: proto.Int32(int32(n)),
 		}, make([]byte, size))
 		if err != nil {
 			t.Fatal(err)
@@ -341,7 +377,8 @@ func TestDeliveredFramesFitClientLimit(t *testing.T) {
 				continue
 			}
 			stored = true
-			at := id(int64(got.GetSendReceipt().GetMessageId().GetLedgerId()), int64(got.GetSendReceipt().GetMessageId().GetEntryId()))
+			at := id(int64(got.GetSendReceipt().GetMessageId().GetLedgerId()),
+				int64(got.GetSendReceipt().GetMessageId().GetEntryId()))
 			c.send(flowCmd(1<<63, uint32(n)))
 			if !early {
 				c.receive()
@@ -351,10 +388,15 @@ func TestDeliveredFramesFitClientLimit(t *testing.T) {
 			}
 			c.send(ackCmd(1<<63, 3, at))
 			c.expect("ACK_RESPONSE *")
-			c.send(&pulsarpb.CommandRedeliverUnacknowledgedMessages{ConsumerId: num(1 << 63), MessageIds: []*pulsarpb.MessageIdData{at}}, flowCmd(1<<63, uint32(n)))
+			c.send(&pulsarpb.CommandRedeliverUnacknowledgedMessages{
+				ConsumerId: num(1 << 63),
+				MessageIds: []*pulsarpb.MessageIdData{at},
+			}, flowCmd(1<<63, uint32(n)))
 			again := c.receive()
-			if again.Frame == nil || len(again.Frame) > m+10<<10 || (less == 10<<10 && n == 6400 && len(again.GetMessage().GetAckSet()) == 0) {
-				t.Errorf("a batch of %d messages and %d bytes was delivered in a frame of %d", n, room-less, len(again.Frame))
+			if again.Frame == nil || len(again.Frame) > m+10<<10 ||
+				(less == 10<<10 && n == 6400 && len(again.GetMessage().GetAckSet()) == 0) {
+				t.Errorf("a batch of %d messages and %d bytes was delivered in a frame of %d",
+					n, room-less, len(again.Frame))
 			}
 			at.AckSet = nil
 			c.send(ackCmd(1<<63, 4, at))
@@ -494,7 +536,12 @@ func TestSendErrorHasHighestSequenceID(t *testing.T) {
 	c := serve(t).connect().withProducer("batch")
 	data := entryOf(t, 3, 3, make([]byte, 60))
 	data[len(data)-1] ^= 1
-	c.sendEntry(&pulsarpb.CommandSend{ProducerId: num(1), SequenceId: num(3), HighestSequenceId: num(5), NumMessages: proto.Int32(3)}, data)
+	c.sendEntry(&pulsarpb.CommandSend{
+		ProducerId:        num(1),
+		SequenceId:        num(3),
+		HighestSequenceId: num(5),
+		NumMessages:       proto.Int32(3),
+	}, data)
 	c.expect("SEND_ERROR {producer_id:1 sequence_id:5 error:ChecksumError *")
 	c.publish(1, 6, "good")
 	c.expect("SEND_RECEIPT {producer_id:1 sequence_id:6 *")
@@ -573,7 +620,8 @@ func TestSendCannotOvertakeUnansweredSend(t *testing.T) {
 		again.expect("PRODUCER_SUCCESS *")
 		for i := first; i < 8; i++ {
 			again.publish(1, uint64(i), "m")
-			again.expect(fmt.Sprintf("SEND_RECEIPT {producer_id:1 sequence_id:%d message_id {ledgerId:* entryId:%d} *", i, i))
+			again.expect(fmt.Sprintf("SEND_RECEIPT {producer_id:1 sequence_id:%d message_id {ledgerId:* entryId:%d} *",
+				i, i))
 		}
 	}
 }
@@ -596,7 +644,10 @@ func TestRecreatedProducerWaitsForPendingSends(t *testing.T) {
 	late, resume := context.WithCancel(t.Context())
 	defer resume()
 	f.store.Fail(errors.New("no space"))
-	other.Publish(edge.Message{Data: []byte("m"), Meta: edge.EntryMetadata{Messages: 1}}, func(edge.Receipt, error) { close(failed); <-sent })
+	other.Publish(edge.Message{Data: []byte("m"), Meta: edge.EntryMetadata{Messages: 1}}, func(edge.Receipt, error) {
+		close(failed)
+		<-sent
+	})
 	<-failed
 	f.store.Fail(nil)
 	other.Close(func() { <-late.Done() }) // blocks the store between CLOSE_PRODUCER and the SEND's callback
@@ -648,7 +699,8 @@ func TestDeviceFailureIsReportedToPublishers(t *testing.T) {
 	}
 	again := f.connect()
 	again.send(producerCmd("t", 1, 1))
-	if e := again.receive().GetError(); e.GetError() != pulsarpb.ServerError_PersistenceError || e.GetMessage() != want {
+	if e := again.receive().GetError(); e.GetError() != pulsarpb.ServerError_PersistenceError ||
+		e.GetMessage() != want {
 		t.Errorf("want ERROR %q for a new producer:\n%s", want, again.transcript())
 	}
 	f.store.Fail(nil)

@@ -57,7 +57,9 @@ func New(broker *broker.Broker, o Options) (*Server, error) {
 		listLock:     make(async.Semaphore, 1),
 	}
 	s.logLimiter.Log = o.Logger
-	s.listener = listener.NewServer("Pulsar", broker.Memory(), o.Options, func(c *listener.Conn) { newSession(s, c).serve() })
+	s.listener = listener.NewServer("Pulsar", broker.Memory(), o.Options, func(c *listener.Conn) {
+		newSession(s, c).serve()
+	})
 
 	budget := broker.Memory().Budget()
 	s.deliveryBytes = int64(o.DeliveryBytes)

@@ -51,12 +51,14 @@ func TestCloseWritesOutstandingResponses(t *testing.T) {
 
 // Close does not wait for an incomplete frame.
 func TestCloseInTheMiddleOfAFrame(t *testing.T) {
-	send, err := wire.AppendPayloadCommand(nil, wire.Wrap(&pulsarpb.CommandSend{ProducerId: num(1), SequenceId: num(0)}),
+	send, err := wire.AppendPayloadCommand(nil,
+		wire.Wrap(&pulsarpb.CommandSend{ProducerId: num(1), SequenceId: num(0)}),
 		entryOf(t, 0, 0, make([]byte, 1000)))
 	if err != nil {
 		t.Fatal(err)
 	}
-	lookup, err := wire.AppendCommand(nil, wire.Wrap(&pulsarpb.CommandLookupTopic{Topic: proto.String("t"), RequestId: num(1)}))
+	lookup, err := wire.AppendCommand(nil,
+		wire.Wrap(&pulsarpb.CommandLookupTopic{Topic: proto.String("t"), RequestId: num(1)}))
 	if err != nil {
 		t.Fatal(err)
 	}

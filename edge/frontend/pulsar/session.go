@@ -68,7 +68,8 @@ func newSession(srv *Server, conn *listener.Conn) *session {
 		requestSlots: make(async.Semaphore, max(srv.opts.Requests, 1)),
 	}
 	s.ctx, s.cancel = context.WithCancelCause(conn.Context())
-	s.out = newOutbox(srv, conn.Conn, s.slots, s.holder.NewTransfer(memory.PoolRead)) // the wrapper would prevent vectored writes
+	// the wrapper would prevent vectored writes
+	s.out = newOutbox(srv, conn.Conn, s.slots, s.holder.NewTransfer(memory.PoolRead))
 	s.reader.init(s)
 	s.writer.init(s)
 	s.producerCmds = producerHandler{s: s, producers: registry[*producer]{limit: srv.opts.Producers}}
@@ -167,7 +168,8 @@ func (s *session) logClose(err error) {
 	case errors.As(err, new(*listener.Error)): // already logged
 	case errors.As(err, &wrongProtocol):
 		s.warn("connection closed: "+wrongProtocol.Error(), nil)
-		s.refuse(clients.ReasonProtocol, "", fmt.Sprintf("received %s instead of the Pulsar protocol: %s", wrongProtocol.Protocol, wrongProtocol.Hint))
+		s.refuse(clients.ReasonProtocol, "",
+			fmt.Sprintf("received %s instead of the Pulsar protocol: %s", wrongProtocol.Protocol, wrongProtocol.Hint))
 	case errors.As(err, &violation):
 		s.reportConnection(clients.ReasonProtocol, "connection closed: "+string(violation), nil)
 	case errors.Is(err, wire.ErrMalformed), errors.Is(err, wire.ErrTooLarge):
@@ -235,7 +237,8 @@ var errPanic = errors.New("panic")
 // only this connection.
 func (s *session) recoverPanic() {
 	if p := recover(); p != nil {
-		s.srv.opts.Logger.Error("panic in the Pulsar front end; connection closed", "peer", s.address, "panic", fmt.Sprint(p), "stack", string(debug.Stack()))
+		s.srv.opts.Logger.Error("panic in the Pulsar front end; connection closed",
+			"peer", s.address, "panic", fmt.Sprint(p), "stack", string(debug.Stack()))
 		s.fail(errPanic)
 	}
 }

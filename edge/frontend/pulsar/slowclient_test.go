@@ -16,7 +16,9 @@ import (
 
 // withSlowConsumer runs test in a bubble with n entries of the given size in topic "slow". The slow
 // client is consumer 1 of a Shared subscription; it has enough permits but does not read.
-func withSlowConsumer(t *testing.T, n, size int, test func(t *testing.T, f *fixture, slow *client, dial func() *client)) {
+func withSlowConsumer(
+	t *testing.T, n, size int, test func(t *testing.T, f *fixture, slow *client, dial func() *client),
+) {
 	inBubble(t, func(t *testing.T, f *fixture, dial func() *client) {
 		connect := fillTopic(t, dial, "slow", n, size)
 		slow := connect().withConsumer("slow", "s", shared, 1)
@@ -179,7 +181,10 @@ func TestSlowSendersAreClosedUnderContention(t *testing.T) {
 			}
 			return c.withProducer(topic)
 		}
-		frame, err := wire.AppendPayloadCommand(nil, wire.Wrap(&pulsarpb.CommandSend{ProducerId: num(1), SequenceId: num(0)}), entryOf(t, 0, 0, make([]byte, size)))
+		frame, err := wire.AppendPayloadCommand(nil, wire.Wrap(&pulsarpb.CommandSend{
+			ProducerId: num(1),
+			SequenceId: num(0),
+		}), entryOf(t, 0, 0, make([]byte, size)))
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -166,7 +166,11 @@ func (c *randomClient) act(t *testing.T) error {
 	case 5:
 		return c.Send(seekTo(one, request, ledger, entry))
 	case 6:
-		return c.Send(&pulsarpb.CommandUnsubscribe{ConsumerId: &one, RequestId: &request, Force: proto.Bool(c.random.IntN(2) == 0)})
+		return c.Send(&pulsarpb.CommandUnsubscribe{
+			ConsumerId: &one,
+			RequestId:  &request,
+			Force:      proto.Bool(c.random.IntN(2) == 0),
+		})
 	case 7:
 		return c.Send(&pulsarpb.CommandRedeliverUnacknowledgedMessages{ConsumerId: &one})
 	case 8:

@@ -47,7 +47,8 @@ func TestWatcherReportsCreatedAndDeletedTopics(t *testing.T) {
 	np.Domain = edge.NonPersistent
 	must(f.broker.CreateTopic(ctx, np))
 	must(f.broker.CreateTopic(ctx, listsTopic("w2-partition-0")))
-	c.expect(`WATCH_TOPIC_UPDATE {watcher_id:5 new_topics:"persistent://public/lists/w2-partition-0" topics_hash:"1b8fe6d2"}`)
+	c.expect(
+		`WATCH_TOPIC_UPDATE {watcher_id:5 new_topics:"persistent://public/lists/w2-partition-0" topics_hash:"1b8fe6d2"}`)
 	must(f.broker.Delete(ctx, listsTopic("w1"), false))
 	c.expect(`WATCH_TOPIC_UPDATE {watcher_id:5 deleted_topics:"persistent://public/lists/w1" topics_hash:*`)
 
@@ -55,7 +56,8 @@ func TestWatcherReportsCreatedAndDeletedTopics(t *testing.T) {
 	c.expect(`WATCH_TOPIC_LIST_SUCCESS {request_id:18 watcher_id:7 topics_hash:"00000000"}`)
 	again := watchCmd(19, 5, "persistent://public/lists/w.*")
 	c.send(again)
-	c.expect(`WATCH_TOPIC_LIST_SUCCESS {request_id:19 watcher_id:5 topic:"persistent://public/lists/w2-partition-0" topics_hash:*`)
+	c.expect(
+		`WATCH_TOPIC_LIST_SUCCESS {request_id:19 watcher_id:5 topic:"persistent://public/lists/w2-partition-0" topics_hash:*`)
 	none := watchCmd(20, 6, "persistent://public/lists/none.*")
 	none.TopicsHash = proto.String("00000000")
 	c.send(none)
@@ -81,7 +83,8 @@ func TestWatcherEndsWithItsPermission(t *testing.T) {
 			return nil
 		})
 	}
-	err := errors.Join(f.broker.Catalog().CreateNamespace(ctx, "public/lists", nil), permit(catalog.Permissions{"": {catalog.Consume}}))
+	err := errors.Join(f.broker.Catalog().CreateNamespace(ctx, "public/lists", nil),
+		permit(catalog.Permissions{"": {catalog.Consume}}))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -105,7 +108,8 @@ func TestWatchValidationAndLimits(t *testing.T) {
 	c.send(&pulsarpb.CommandWatchTopicListClose{RequestId: num(1), WatcherId: num(1)})
 	c.expect("SUCCESS {request_id:1}")
 	c.send(watchCmd(1, 1, "persistent://public/lists/"+strings.Repeat("a", 40)))
-	c.expect(`ERROR {request_id:1 error:NotAllowedError message:"Unable to create topic list watcher: Pattern longer than maximum: 50"}`)
+	c.expect(
+		`ERROR {request_id:1 error:NotAllowedError message:"Unable to create topic list watcher: Pattern longer than maximum: 50"}`)
 	c.send(watchCmd(2, 1, "persistent://public/lists/(?!a).*"))
 	c.expect(`ERROR {request_id:2 error:NotAllowedError message:"Unable to create topic list watcher: *`)
 	odd := watchCmd(3, 1, ".*")
@@ -122,7 +126,8 @@ func TestWatchValidationAndLimits(t *testing.T) {
 	c.expect("WATCH_TOPIC_LIST_SUCCESS *")
 	f.server.watchers.Add(nil, maxWatchersPerBroker)
 	c.send(watchCmd(6, 0, ".*"))
-	c.expect(`ERROR {request_id:6 error:NotAllowedError message:"Unable to create topic list watcher: at most 1000 per broker"}`)
+	c.expect(
+		`ERROR {request_id:6 error:NotAllowedError message:"Unable to create topic list watcher: at most 1000 per broker"}`)
 	f.server.watchers.Add(nil, -maxWatchersPerBroker)
 }
 
@@ -184,8 +189,13 @@ func TestNonPersistentTopics(t *testing.T) {
 	c.send(&pulsarpb.CommandPing{})
 	c.expect("PONG {}")
 	c.sendEntry(&pulsarpb.CommandSend{ProducerId: num(1), SequenceId: num(1)}, entryOf(t, 1, 0, []byte("given")))
-	c.expectAnyOrder("SEND_RECEIPT {producer_id:1 sequence_id:1 message_id {ledgerId:0 entryId:0}*", `MESSAGE {consumer_id:1 message_id {ledgerId:0 entryId:0 *"given"`)
-	c.send(&pulsarpb.CommandGetTopicsOfNamespace{RequestId: num(3), Namespace: proto.String("public/default"), Mode: pulsarpb.CommandGetTopicsOfNamespace_NON_PERSISTENT.Enum()})
+	c.expectAnyOrder("SEND_RECEIPT {producer_id:1 sequence_id:1 message_id {ledgerId:0 entryId:0}*",
+		`MESSAGE {consumer_id:1 message_id {ledgerId:0 entryId:0 *"given"`)
+	c.send(&pulsarpb.CommandGetTopicsOfNamespace{
+		RequestId: num(3),
+		Namespace: proto.String("public/default"),
+		Mode:      pulsarpb.CommandGetTopicsOfNamespace_NON_PERSISTENT.Enum(),
+	})
 	c.expect(`GET_TOPICS_OF_NAMESPACE_RESPONSE {request_id:3 topics:"` + name + `" *`)
 	ack := ackCmd(1, 5, &pulsarpb.MessageIdData{LedgerId: num(0), EntryId: num(0)})
 	c.send(ack)
@@ -193,7 +203,8 @@ func TestNonPersistentTopics(t *testing.T) {
 	c.send(&pulsarpb.CommandSeek{ConsumerId: num(1), RequestId: num(6), MessagePublishTime: num(1)})
 	c.expect("SUCCESS {request_id:6}")
 	c.send(&pulsarpb.CommandGetLastMessageId{ConsumerId: num(1), RequestId: num(7)})
-	c.expect("GET_LAST_MESSAGE_ID_RESPONSE {last_message_id {ledgerId:18446744073709551615 entryId:18446744073709551615 *request_id:7*")
+	c.expect(
+		"GET_LAST_MESSAGE_ID_RESPONSE {last_message_id {ledgerId:18446744073709551615 entryId:18446744073709551615 *request_id:7*")
 }
 
 func TestGetTopicsOfNamespace(t *testing.T) {
@@ -202,18 +213,29 @@ func TestGetTopicsOfNamespace(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, local := range []string{"a", "ccc"} {
-		err := f.broker.CreateTopic(t.Context(), edge.TopicName{Domain: edge.Persistent, Tenant: "public", Namespace: "lists", Local: local})
+		err := f.broker.CreateTopic(t.Context(), edge.TopicName{
+			Domain:    edge.Persistent,
+			Tenant:    "public",
+			Namespace: "lists",
+			Local:     local,
+		})
 		if err != nil {
 			t.Fatal(err)
 		}
 	}
-	err := f.broker.CreatePartitions(t.Context(), edge.TopicName{Domain: edge.Persistent, Tenant: "public", Namespace: "lists", Local: "b"}, 2)
+	err := f.broker.CreatePartitions(t.Context(), edge.TopicName{
+		Domain:    edge.Persistent,
+		Tenant:    "public",
+		Namespace: "lists",
+		Local:     "b",
+	}, 2)
 	if err != nil {
 		t.Fatal(err)
 	}
 	const (
-		a, b0, b1, ccc = `topics:"persistent://public/lists/a" `, `topics:"persistent://public/lists/b-partition-0" `, `topics:"persistent://public/lists/b-partition-1" `, `topics:"persistent://public/lists/ccc" `
-		all            = a + b0 + b1 + ccc
+		a, b0, b1, ccc = `topics:"persistent://public/lists/a" `, `topics:"persistent://public/lists/b-partition-0" `,
+			`topics:"persistent://public/lists/b-partition-1" `, `topics:"persistent://public/lists/ccc" `
+		all = a + b0 + b1 + ccc
 	)
 	c := f.connect()
 	for _, test := range []struct {
@@ -221,20 +243,67 @@ func TestGetTopicsOfNamespace(t *testing.T) {
 		want string
 	}{
 		{&pulsarpb.CommandGetTopicsOfNamespace{}, all + `filtered:false topics_hash:"554d52f9" changed:true`},
-		{&pulsarpb.CommandGetTopicsOfNamespace{TopicsHash: proto.String("554d52f9")}, `filtered:false topics_hash:"554d52f9" changed:false`},
-		{&pulsarpb.CommandGetTopicsOfNamespace{TopicsHash: proto.String("12345678")}, all + `filtered:false topics_hash:"554d52f9" changed:true`},
-		{&pulsarpb.CommandGetTopicsOfNamespace{Mode: pulsarpb.CommandGetTopicsOfNamespace_NON_PERSISTENT.Enum()}, `filtered:false topics_hash:"00000000" changed:true`},
-		{&pulsarpb.CommandGetTopicsOfNamespace{Mode: pulsarpb.CommandGetTopicsOfNamespace_ALL.Enum()}, all + `filtered:false topics_hash:"554d52f9" changed:true`},
-		{&pulsarpb.CommandGetTopicsOfNamespace{TopicsPattern: proto.String("persistent://public/lists/.*")}, all + `filtered:true topics_hash:"554d52f9" changed:true`},
-		{&pulsarpb.CommandGetTopicsOfNamespace{TopicsPattern: proto.String("public/lists/b.*")}, b0 + b1 + `filtered:true topics_hash:"6a29926f" changed:true`},
-		{&pulsarpb.CommandGetTopicsOfNamespace{TopicsPattern: proto.String("persistent://public/lists/b")}, b0 + b1 + `filtered:true topics_hash:"6a29926f" changed:true`},
-		{&pulsarpb.CommandGetTopicsOfNamespace{TopicsPattern: proto.String("^persistent://public/lists/b$")}, b0 + b1 + `filtered:true topics_hash:"6a29926f" changed:true`},
-		{&pulsarpb.CommandGetTopicsOfNamespace{TopicsPattern: proto.String("persistent://public/lists/c")}, `filtered:true topics_hash:"00000000" changed:true`},
-		{&pulsarpb.CommandGetTopicsOfNamespace{TopicsPattern: proto.String("persistent://public/lists/(")}, all + `filtered:false topics_hash:"554d52f9" changed:true`},
-		{&pulsarpb.CommandGetTopicsOfNamespace{TopicsPattern: proto.String("persistent://public/lists/" + strings.Repeat("a", 40) + ".*")}, all + `filtered:false topics_hash:"554d52f9" changed:true`},
-		{&pulsarpb.CommandGetTopicsOfNamespace{TopicsPattern: proto.String("public/lists/[a-z]{3}")}, `topics:"persistent://public/lists/ccc" filtered:true topics_hash:"` + topicsHash(slices.Values([]string{"persistent://public/lists/ccc"})) + `" changed:true`},
-		{&pulsarpb.CommandGetTopicsOfNamespace{TopicsPattern: proto.String("(?:.*.*.*.*.*.*.*.*.*.*.*.*.*.*){1000}x")}, all + `filtered:false topics_hash:"554d52f9" changed:true`},
-		{&pulsarpb.CommandGetTopicsOfNamespace{Namespace: proto.String("public/nowhere")}, `filtered:false topics_hash:"00000000" changed:true`},
+		{
+			&pulsarpb.CommandGetTopicsOfNamespace{TopicsHash: proto.String("554d52f9")},
+			`filtered:false topics_hash:"554d52f9" changed:false`,
+		},
+		{
+			&pulsarpb.CommandGetTopicsOfNamespace{TopicsHash: proto.String("12345678")},
+			all + `filtered:false topics_hash:"554d52f9" changed:true`,
+		},
+		{
+			&pulsarpb.CommandGetTopicsOfNamespace{Mode: pulsarpb.CommandGetTopicsOfNamespace_NON_PERSISTENT.Enum()},
+			`filtered:false topics_hash:"00000000" changed:true`,
+		},
+		{
+			&pulsarpb.CommandGetTopicsOfNamespace{Mode: pulsarpb.CommandGetTopicsOfNamespace_ALL.Enum()},
+			all + `filtered:false topics_hash:"554d52f9" changed:true`,
+		},
+		{
+			&pulsarpb.CommandGetTopicsOfNamespace{TopicsPattern: proto.String("persistent://public/lists/.*")},
+			all + `filtered:true topics_hash:"554d52f9" changed:true`,
+		},
+		{
+			&pulsarpb.CommandGetTopicsOfNamespace{TopicsPattern: proto.String("public/lists/b.*")},
+			b0 + b1 + `filtered:true topics_hash:"6a29926f" changed:true`,
+		},
+		{
+			&pulsarpb.CommandGetTopicsOfNamespace{TopicsPattern: proto.String("persistent://public/lists/b")},
+			b0 + b1 + `filtered:true topics_hash:"6a29926f" changed:true`,
+		},
+		{
+			&pulsarpb.CommandGetTopicsOfNamespace{TopicsPattern: proto.String("^persistent://public/lists/b$")},
+			b0 + b1 + `filtered:true topics_hash:"6a29926f" changed:true`,
+		},
+		{
+			&pulsarpb.CommandGetTopicsOfNamespace{TopicsPattern: proto.String("persistent://public/lists/c")},
+			`filtered:true topics_hash:"00000000" changed:true`,
+		},
+		{
+			&pulsarpb.CommandGetTopicsOfNamespace{TopicsPattern: proto.String("persistent://public/lists/(")},
+			all + `filtered:false topics_hash:"554d52f9" changed:true`,
+		},
+		{
+			&pulsarpb.CommandGetTopicsOfNamespace{
+				TopicsPattern: proto.String("persistent://public/lists/" + strings.Repeat("a", 40) + ".*"),
+			},
+			all + `filtered:false topics_hash:"554d52f9" changed:true`,
+		},
+		{
+			&pulsarpb.CommandGetTopicsOfNamespace{TopicsPattern: proto.String("public/lists/[a-z]{3}")},
+			`topics:"persistent://public/lists/ccc" filtered:true topics_hash:"` +
+				topicsHash(slices.Values([]string{"persistent://public/lists/ccc"})) + `" changed:true`,
+		},
+		{
+			&pulsarpb.CommandGetTopicsOfNamespace{
+				TopicsPattern: proto.String("(?:.*.*.*.*.*.*.*.*.*.*.*.*.*.*){1000}x"),
+			},
+			all + `filtered:false topics_hash:"554d52f9" changed:true`,
+		},
+		{
+			&pulsarpb.CommandGetTopicsOfNamespace{Namespace: proto.String("public/nowhere")},
+			`filtered:false topics_hash:"00000000" changed:true`,
+		},
 	} {
 		test.m.RequestId = num(4)
 		if test.m.Namespace == nil {
@@ -277,7 +346,10 @@ func TestPartitionsAreListedIndividually(t *testing.T) {
 	if err := f.broker.CreatePartitions(t.Context(), publicTopic("p"), 2); err != nil {
 		t.Fatal(err)
 	}
-	m := f.connect().roundTrip(&pulsarpb.CommandGetTopicsOfNamespace{RequestId: num(1), Namespace: proto.String("public/default")}).GetGetTopicsOfNamespaceResponse()
+	m := f.connect().roundTrip(&pulsarpb.CommandGetTopicsOfNamespace{
+		RequestId: num(1),
+		Namespace: proto.String("public/default"),
+	}).GetGetTopicsOfNamespaceResponse()
 	if got := strings.Join(m.GetTopics(), " "); got != public+"p-partition-0 "+public+"p-partition-1" {
 		t.Errorf("listed: %s", got)
 	}
@@ -299,7 +371,10 @@ func TestTopicsHashMatchesPulsar(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	m := f.connect().roundTrip(&pulsarpb.CommandGetTopicsOfNamespace{RequestId: num(1), Namespace: proto.String("public/lists")}).GetGetTopicsOfNamespaceResponse()
+	m := f.connect().roundTrip(&pulsarpb.CommandGetTopicsOfNamespace{
+		RequestId: num(1),
+		Namespace: proto.String("public/lists"),
+	}).GetGetTopicsOfNamespaceResponse()
 	if m.GetTopicsHash() != "554d52f9" {
 		t.Errorf("hash %s of %v", m.GetTopicsHash(), m.GetTopics())
 	}
@@ -311,7 +386,8 @@ func TestAnchoredPatternsWithSchemeMatch(t *testing.T) {
 		"^public/default/.*$": true, "^persistent://public/default/q$": false,
 	} {
 		re, ok := compilePattern(pattern)
-		names := filterTopics([]edge.TopicName{publicTopic("p-partition-1")}, pulsarpb.CommandGetTopicsOfNamespace_ALL, re)
+		names := filterTopics([]edge.TopicName{publicTopic("p-partition-1")},
+			pulsarpb.CommandGetTopicsOfNamespace_ALL, re)
 		if !ok || (len(names) == 1) != want {
 			t.Errorf("%s matches: %v", pattern, names)
 		}

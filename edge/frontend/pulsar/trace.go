@@ -24,7 +24,10 @@ func (s *session) traceRefused(h wire.Header) {
 			if s.commandFor(h.Type).refusal == refusalUnknown {
 				return wire.SummarizeMalformed(h.Body())
 			}
-			return wire.Summary{Command: h.Type.String(), Text: fmt.Sprintf("%s <%d bytes, not read>", h.Type, h.Body())}
+			return wire.Summary{
+				Command: h.Type.String(),
+				Text:    fmt.Sprintf("%s <%d bytes, not read>", h.Type, h.Body()),
+			}
 		})
 	}
 }
@@ -58,7 +61,9 @@ func (s *session) traceBatch(b *writeBatch) {
 func (s *session) traceState() (state []tap.Record) {
 	for _, p := range s.producerCmds.producers.all() {
 		if p.state.Load() == stateReady {
-			state = append(state, tap.Record{Summary: wire.Summary{Producer: new(p.id), Topic: wire.CutName(p.topic.String())}})
+			state = append(state, tap.Record{
+				Summary: wire.Summary{Producer: new(p.id), Topic: wire.CutName(p.topic.String())},
+			})
 		}
 	}
 	for _, c := range s.consumerCmds.consumers.all() {

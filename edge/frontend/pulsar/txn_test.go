@@ -33,14 +33,24 @@ func TestTransactionOnTheWire(t *testing.T) {
 		}
 		c.send(&pulsarpb.CommandNewTxn{RequestId: num(3), TxnTtlSeconds: num(60_000), TcId: num(0)})
 		c.expect("NEW_TXN_RESPONSE {request_id:3 txnid_least_bits:0 txnid_most_bits:0}")
-		c.send(&pulsarpb.CommandAddPartitionToTxn{RequestId: num(4), TxnidLeastBits: num(0), TxnidMostBits: num(0), Partitions: []string{*topic}})
+		c.send(&pulsarpb.CommandAddPartitionToTxn{
+			RequestId:      num(4),
+			TxnidLeastBits: num(0),
+			TxnidMostBits:  num(0),
+			Partitions:     []string{*topic},
+		})
 		c.expect("ADD_PARTITION_TO_TXN_RESPONSE {request_id:4 txnid_least_bits:0 txnid_most_bits:0}")
 		c.send(&pulsarpb.CommandAddSubscriptionToTxn{
 			RequestId: num(5), TxnidLeastBits: num(0), TxnidMostBits: num(0),
 			Subscription: []*pulsarpb.Subscription{{Topic: topic, Subscription: sub}},
 		})
 		c.expect("ADD_SUBSCRIPTION_TO_TXN_RESPONSE {request_id:5 txnid_least_bits:0 txnid_most_bits:0}")
-		c.sendEntry(&pulsarpb.CommandSend{ProducerId: num(1), SequenceId: num(1), TxnidLeastBits: num(0), TxnidMostBits: num(0)}, entryOf(t, 1, 0, []byte("in")))
+		c.sendEntry(&pulsarpb.CommandSend{
+			ProducerId:     num(1),
+			SequenceId:     num(1),
+			TxnidLeastBits: num(0),
+			TxnidMostBits:  num(0),
+		}, entryOf(t, 1, 0, []byte("in")))
 		c.expect("SEND_RECEIPT {producer_id:1 sequence_id:1 *")
 		c.publish(1, 2, "behind")
 		c.expect("SEND_RECEIPT {producer_id:1 sequence_id:2 *")
@@ -57,15 +67,25 @@ func TestTransactionOnTheWire(t *testing.T) {
 		if commit {
 			action = pulsarpb.TxnAction_COMMIT
 		}
-		end := &pulsarpb.CommandEndTxn{RequestId: num(8), TxnidLeastBits: num(0), TxnidMostBits: num(0), TxnAction: &action}
+		end := &pulsarpb.CommandEndTxn{
+			RequestId:      num(8),
+			TxnidLeastBits: num(0),
+			TxnidMostBits:  num(0),
+			TxnAction:      &action,
+		}
 		c.send(&pulsarpb.CommandEndTxn{RequestId: num(9), TxnidLeastBits: num(0), TxnidMostBits: num(0)})
-		c.expect("END_TXN_RESPONSE {request_id:9 txnid_least_bits:0 txnid_most_bits:0 error:MetadataError message:\"END_TXN has no txn_action\"}")
+		c.expect(
+			"END_TXN_RESPONSE {request_id:9 txnid_least_bits:0 txnid_most_bits:0 error:MetadataError message:\"END_TXN has no txn_action\"}")
 		c.send(end)
-		want := []string{"END_TXN_RESPONSE {request_id:8 txnid_least_bits:0 txnid_most_bits:0}", "MESSAGE {consumer_id:1 message_id {ledgerId:* entryId:2 *"}
+		want := []string{
+			"END_TXN_RESPONSE {request_id:8 txnid_least_bits:0 txnid_most_bits:0}",
+			"MESSAGE {consumer_id:1 message_id {ledgerId:* entryId:2 *",
+		}
 		if commit {
 			want = append(want, "MESSAGE {consumer_id:1 message_id {ledgerId:* entryId:1 *")
 		} else {
-			want = append(want, "MESSAGE {consumer_id:1 message_id {ledgerId:* entryId:0 partition:-1} redelivery_count:1} *")
+			want = append(want,
+				"MESSAGE {consumer_id:1 message_id {ledgerId:* entryId:0 partition:-1} redelivery_count:1} *")
 		}
 		c.expectAnyOrder(want...)
 		c.send(end)
@@ -83,10 +103,22 @@ func TestTxnResponsesCarryRoutingIDs(t *testing.T) {
 
 func checkTxnResponseIDs(t *testing.T, c *client) {
 	for name, m := range map[string]proto.Message{
-		"NEW_TXN":                 &pulsarpb.CommandNewTxn{RequestId: num(3), TcId: num(7)},
-		"ADD_PARTITION_TO_TXN":    &pulsarpb.CommandAddPartitionToTxn{RequestId: num(3), TxnidMostBits: num(7), TxnidLeastBits: num(1)},
-		"ADD_SUBSCRIPTION_TO_TXN": &pulsarpb.CommandAddSubscriptionToTxn{RequestId: num(3), TxnidMostBits: num(7), TxnidLeastBits: num(1)},
-		"END_TXN":                 &pulsarpb.CommandEndTxn{RequestId: num(3), TxnidMostBits: num(7), TxnidLeastBits: num(1)},
+		"NEW_TXN": &pulsarpb.CommandNewTxn{RequestId: num(3), TcId: num(7)},
+		"ADD_PARTITION_TO_TXN": &pulsarpb.CommandAddPartitionToTxn{
+			RequestId:      num(3),
+			TxnidMostBits:  num(7),
+			TxnidLeastBits: num(1),
+		},
+		"ADD_SUBSCRIPTION_TO_TXN": &pulsarpb.CommandAddSubscriptionToTxn{
+			RequestId:      num(3),
+			TxnidMostBits:  num(7),
+			TxnidLeastBits: num(1),
+		},
+		"END_TXN": &pulsarpb.CommandEndTxn{
+			RequestId:      num(3),
+			TxnidMostBits:  num(7),
+			TxnidLeastBits: num(1),
+		},
 	} {
 		type answer interface {
 			GetRequestId() uint64
@@ -140,7 +172,13 @@ func TestDisabledTransactionsAreRefused(t *testing.T) {
 	ack.TxnidLeastBits = least
 	ack.TxnidMostBits = limit
 	c.send(ack)
-	c.expect(`ACK_RESPONSE {consumer_id:1 error:NotAllowedError message:"Server don't support transaction ack!" request_id:13}`)
-	c.sendEntry(&pulsarpb.CommandSend{ProducerId: num(1), SequenceId: num(86), TxnidLeastBits: least, TxnidMostBits: limit}, entryOf(t, 86, 0, []byte("x")))
+	c.expect(
+		`ACK_RESPONSE {consumer_id:1 error:NotAllowedError message:"Server don't support transaction ack!" request_id:13}`)
+	c.sendEntry(&pulsarpb.CommandSend{
+		ProducerId:     num(1),
+		SequenceId:     num(86),
+		TxnidLeastBits: least,
+		TxnidMostBits:  limit,
+	}, entryOf(t, 86, 0, []byte("x")))
 	c.expect(`SEND_ERROR {producer_id:1 sequence_id:86 error:NotAllowedError message:"Transaction buffer disable!"}`)
 }

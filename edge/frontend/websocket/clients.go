@@ -63,7 +63,8 @@ func (c *conn) recordClose(err error) {
 		}
 	}
 	if c.listed == nil { // the handshake has failed
-		c.srv.clients.Refuse(clients.Peer{Address: c.address, Role: c.role}, clients.ReasonProtocol, c.topic.String(), err.Error())
+		c.srv.clients.Refuse(clients.Peer{Address: c.address, Role: c.role}, clients.ReasonProtocol,
+			c.topic.String(), err.Error())
 		return
 	}
 	c.listed.Refuse(reason, c.topic.String(), "connection closed: "+err.Error())

@@ -198,8 +198,11 @@ func closeStatus(err error) (websocket.StatusCode, string) {
 
 // logClosed logs the end of the connection, as a warning unless it is routine.
 func (c *conn) logClosed(err error) {
-	args := []any{"type", c.kind, "topic", c.topic.String(), "peer", c.address, "role", c.role, "err", fmt.Sprintf("%.512s", err)}
-	if isDisconnect(err) || edge.IsAny(err, errUnsubscribed, errDisconnected, edge.ErrClosing, listener.ErrServerClosed) {
+	args := []any{
+		"type", c.kind, "topic", c.topic.String(), "peer", c.address, "role", c.role, "err", fmt.Sprintf("%.512s", err),
+	}
+	if isDisconnect(err) ||
+		edge.IsAny(err, errUnsubscribed, errDisconnected, edge.ErrClosing, listener.ErrServerClosed) {
 		c.srv.opts.Logger.Debug("WebSocket connection closed", args...)
 		return
 	}
@@ -214,7 +217,8 @@ func (c *conn) logClosed(err error) {
 // isDisconnect reports whether err means that either side has closed the connection.
 func isDisconnect(err error) bool {
 	_, network := errors.AsType[*net.OpError](err)
-	return network || websocket.CloseStatus(err) != -1 || edge.IsAny(err, context.Canceled, net.ErrClosed, io.EOF, io.ErrUnexpectedEOF)
+	return network || websocket.CloseStatus(err) != -1 ||
+		edge.IsAny(err, context.Canceled, net.ErrClosed, io.EOF, io.ErrUnexpectedEOF)
 }
 
 func (c *conn) warn(message string, args ...any) {

@@ -214,7 +214,8 @@ func (co *consumer) unpack(e *openEntry) error {
 	case int64(m.UncompressedSize) > int64(limit):
 		err = errors.New("it exceeds limits.message_size when decompressed")
 	default:
-		err := co.conn.srv.broker.Memory().Extend(co.conn.ctx, memory.PoolRead, &e.lease, e.Lease.Bytes()+int64(m.UncompressedSize))
+		err := co.conn.srv.broker.Memory().Extend(co.conn.ctx, memory.PoolRead, &e.lease,
+			e.Lease.Bytes()+int64(m.UncompressedSize))
 		if err != nil {
 			return err
 		}
@@ -223,7 +224,8 @@ func (co *consumer) unpack(e *openEntry) error {
 		e.messages, err = co.conn.srv.batches.Iterate(&m, limit)
 	}
 	if err != nil {
-		return closef(websocket.StatusUnsupportedData, "Message %s needs a Pulsar client or must be skipped: %v", e.Entry.Position, err)
+		return closef(websocket.StatusUnsupportedData, "Message %s needs a Pulsar client or must be skipped: %v",
+			e.Entry.Position, err)
 	}
 	e.messages.Next() // an entry has at least one
 	return nil
@@ -305,7 +307,8 @@ func (co *consumer) handle(cmd command) error {
 	case err != nil:
 		return closef(websocket.StatusInvalidFramePayloadData, "%v", err)
 	case s == nil, id.index >= 0 && (id.index >= id.size || id.size > edge.MaxBatchMessages):
-		return closef(websocket.StatusInvalidFramePayloadData, "Message ID %.40q has an invalid partition or batch index", cmd.MessageID)
+		return closef(websocket.StatusInvalidFramePayloadData,
+			"Message ID %.40q has an invalid partition or batch index", cmd.MessageID)
 	case cmd.Type != "negativeAcknowledge":
 		co.ack(s, id)
 	case co.unacked.has(id):

@@ -63,7 +63,12 @@ func TestOnlyUnacknowledgedMessagesOfBatchAreRedelivered(t *testing.T) {
 }
 
 func TestRedeliveryAfterNackAndTimeout(t *testing.T) {
-	for kind, afterNack := range map[string][]string{"Shared": {"a"}, "Key_Shared": {"a"}, "Exclusive": {"a", "c"}, "Failover": {"a", "c"}} {
+	for kind, afterNack := range map[string][]string{
+		"Shared":     {"a"},
+		"Key_Shared": {"a"},
+		"Exclusive":  {"a", "c"},
+		"Failover":   {"a", "c"},
+	} {
 		t.Run(kind, func(t *testing.T) {
 			run(t, func(t *testing.T, s *site) {
 				c := s.consumer("negativeAckRedeliveryDelay=20000&ackTimeoutMillis=60000&subscriptionType=" + kind)
@@ -193,7 +198,9 @@ func TestPartitionsAreUsedAndDiscovered(t *testing.T) {
 
 func TestNonPersistentTopic(t *testing.T) {
 	run(t, func(t *testing.T, s *site) {
-		receivers := []*client{s.dial("consumer/non-" + topicPath + "/s?receiverQueueSize=2"), s.dial("reader/non-" + topicPath)}
+		receivers := []*client{
+			s.dial("consumer/non-" + topicPath + "/s?receiverQueueSize=2"), s.dial("reader/non-" + topicPath),
+		}
 		p := s.dial("producer/non-" + topicPath)
 		for range 2 {
 			p.publish("a", "b")

@@ -28,7 +28,8 @@ func (co *consumer) deadLetter(e *openEntry) {
 	co.nack(e.id(), deadLetterRetry)
 	if co.conn.ctx.Err() == nil && !errors.Is(err, edge.ErrClosed) { // the topic was unloaded
 		co.conn.warn("failed to dead-letter a message of a WebSocket consumer; retrying",
-			"topic", e.source.topic.String(), "subscription", co.opts.Name, "dead_letter_topic", co.deadLetters.topic.String(), "err", err)
+			"topic", e.source.topic.String(), "subscription", co.opts.Name,
+			"dead_letter_topic", co.deadLetters.topic.String(), "err", err)
 	}
 }
 

@@ -122,7 +122,8 @@ func (s *site) topic() *topic.Topic { return admintest.OpenTopic(s.t, s.Server, 
 // publishEntry stores an entry as a Pulsar client would.
 func (s *site) publishEntry(data string) {
 	s.t.Helper()
-	p, err := inproc.NewProducer(s.t.Context(), s.Broker, s.topic(), edge.ProducerOptions{}, inproc.Peer{Role: edge.SystemPrincipal})
+	p, err := inproc.NewProducer(s.t.Context(), s.Broker, s.topic(), edge.ProducerOptions{},
+		inproc.Peer{Role: edge.SystemPrincipal})
 	must(s.t, err)
 	defer p.Close()
 	m, err := p.NewMessage([]byte(data))
@@ -174,11 +175,15 @@ type client struct {
 func (s *site) tryDial(path string) (*client, int) {
 	s.t.Helper()
 	ours, theirs := net.Pipe()
-	transport := &http.Transport{DisableKeepAlives: true, DialContext: func(context.Context, string, string) (net.Conn, error) {
-		s.listener.conns <- theirs
-		return ours, nil
-	}}
-	ws, response, err := websocket.Dial(s.t.Context(), "ws://localhost/ws/v2/"+path, &websocket.DialOptions{HTTPClient: &http.Client{Transport: transport}})
+	transport := &http.Transport{
+		DisableKeepAlives: true,
+		DialContext: func(context.Context, string, string) (net.Conn, error) {
+			s.listener.conns <- theirs
+			return ours, nil
+		},
+	}
+	ws, response, err := websocket.Dial(s.t.Context(), "ws://localhost/ws/v2/"+path,
+		&websocket.DialOptions{HTTPClient: &http.Client{Transport: transport}})
 	if response == nil {
 		s.t.Fatal(err)
 	}

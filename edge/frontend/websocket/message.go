@@ -30,7 +30,11 @@ type messageID struct {
 
 // String encodes id with the same fields as the Java client's MessageId.toByteArray.
 func (id messageID) String() string {
-	m := &pulsarpb.MessageIdData{LedgerId: new(uint64(id.position.Ledger)), EntryId: new(uint64(id.position.Entry)), BatchSize: &id.size}
+	m := &pulsarpb.MessageIdData{
+		LedgerId:  new(uint64(id.position.Ledger)),
+		EntryId:   new(uint64(id.position.Entry)),
+		BatchSize: &id.size,
+	}
 	if id.partition >= 0 {
 		m.Partition = &id.partition
 	}
@@ -166,7 +170,9 @@ func (a *producerAck) fail(result string, reason any) {
 
 // parseProducerMessage returns the content of a message and its answer. If the message is invalid,
 // the answer has a result and meta is nil. now is the publish time.
-func parseProducerMessage(text []byte, now time.Time) (meta *pulsarpb.MessageMetadata, payload []byte, ack producerAck) {
+func parseProducerMessage(
+	text []byte, now time.Time,
+) (meta *pulsarpb.MessageMetadata, payload []byte, ack producerAck) {
 	var m producerMessage
 	err := json.Unmarshal(text, &m)
 	if err == nil && m.Context != nil && len(*m.Context) > maxContext {
@@ -192,7 +198,10 @@ func (m *producerMessage) decode(now int64) (*pulsarpb.MessageMetadata, []byte, 
 		return nil, nil, fmt.Errorf("payload is not base64: %w", err)
 	}
 	meta := &pulsarpb.MessageMetadata{
-		PublishTime: new(uint64(now)), Properties: m.Properties, PartitionKey: (*string)(m.Key), ReplicateTo: m.ReplicationClusters,
+		PublishTime:  new(uint64(now)),
+		Properties:   m.Properties,
+		PartitionKey: (*string)(m.Key),
+		ReplicateTo:  m.ReplicationClusters,
 	}
 	if m.EventTime != nil {
 		t, err := time.Parse(time.RFC3339, string(*m.EventTime))
@@ -233,7 +242,8 @@ func writeMessage(w io.Writer, id messageID, d *edge.Delivery, m *wire.SingleMes
 		fmt.Fprint(w, ":")
 		writeString(w, p.Value)
 	}
-	fmt.Fprintf(w, `},"publishTime":"%s","redeliveryCount":%d`, rest.FormatMillis(d.Entry.Meta.PublishTime), d.Redelivered)
+	fmt.Fprintf(w, `},"publishTime":"%s","redeliveryCount":%d`,
+		rest.FormatMillis(d.Entry.Meta.PublishTime), d.Redelivered)
 	if m.EventTime != 0 {
 		fmt.Fprintf(w, `,"eventTime":"%s"`, rest.FormatMillis(m.EventTime))
 	}

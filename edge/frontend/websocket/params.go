@@ -39,7 +39,8 @@ func (p *params) invalid(format string, args ...any) {
 // unsupported rejects a feature of Pulsar that is not implemented, if it was requested.
 func (p *params) unsupported(requested bool, feature string) {
 	if requested {
-		p.err = cmp.Or(p.err, rest.Errorf(http.StatusNotImplemented, "The WebSocket API does not support %s: use a Pulsar client", feature))
+		p.err = cmp.Or(p.err, rest.Errorf(http.StatusNotImplemented,
+			"The WebSocket API does not support %s: use a Pulsar client", feature))
 	}
 }
 

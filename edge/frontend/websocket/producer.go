@@ -211,7 +211,8 @@ func (p *producer) answer() error {
 	case s.receipt.Duplicate && p.publisher.initialSequence == nil:
 		// The broker chose the sequence ID, so this is a new message. Another client has used the name
 		// while this producer was detached, or before deduplication was enabled.
-		s.ack.fail(resultFailed, "The message was not stored, because another connection has used its producer name: connect again")
+		s.ack.fail(resultFailed,
+			"The message was not stored, because another connection has used its producer name: connect again")
 	default:
 		_, partition := s.target.topic.Partition()
 		id := messageID{position: s.receipt.Position, partition: int32(partition), index: -1}
@@ -222,7 +223,8 @@ func (p *producer) answer() error {
 		s.ack.MessageID = id.String()
 	}
 	if s.ack.Result != resultOK {
-		p.conn.warn("WebSocket message refused", "topic", p.conn.topic.String(), "peer", p.conn.address, "err", s.ack.ErrorMsg)
+		p.conn.warn("WebSocket message refused",
+			"topic", p.conn.topic.String(), "peer", p.conn.address, "err", s.ack.ErrorMsg)
 		p.conn.listed.Refuse(clients.ReasonFor(s.err), p.conn.topic.String(), "message refused: "+s.ack.ErrorMsg)
 	}
 	return p.conn.out.send(&s.ack)

@@ -26,7 +26,9 @@ func TestMessageFieldsReachConsumer(t *testing.T) {
 		c := s.consumer("")
 		p := s.producer("")
 		long := "x" + strings.Repeat("é\n", 9000) // crosses the boundaries of pieces and fragments
-		p.send(`{"payload":"aGk","key":"k","context":7,"eventTime":"2026-01-02T04:04:05.5+01:00","properties":{"n":1,"long":%q}}`, long)
+		p.send(
+			`{"payload":"aGk","key":"k","context":7,"eventTime":"2026-01-02T04:04:05.5+01:00","properties":{"n":1,"long":%q}}`,
+			long)
 		ack := p.expectResult("ok")
 		got := c.expect("hi")[0]
 		want := reply{
@@ -121,7 +123,8 @@ func exceedQuota(s *site, policy string) (c, p *client) {
 	c = s.consumer("")
 	p = s.producer("")
 	p.publish(strings.Repeat("x", 2000))
-	admintest.MustDo(s.t, s.Server, "POST", admintest.NamespacePath+"/backlogQuota", `{"limitSize":1000,"policy":"`+policy+`"}`, http.StatusNoContent)
+	admintest.MustDo(s.t, s.Server, "POST", admintest.NamespacePath+"/backlogQuota",
+		`{"limitSize":1000,"policy":"`+policy+`"}`, http.StatusNoContent)
 	time.Sleep(2 * time.Minute) // until the quota is enforced
 	return c, p
 }
@@ -208,7 +211,11 @@ func TestFailPolicyRefusesMessages(t *testing.T) {
 func TestSequenceIDsDeduplicate(t *testing.T) {
 	run(t, func(t *testing.T, s *site) {
 		c := s.consumer("")
-		for _, step := range [][2]string{{"&initialSequenceId=4", "five"}, {"&initialSequenceId=4", "five again"}, {"", "six"}} {
+		for _, step := range [][2]string{
+			{"&initialSequenceId=4", "five"},
+			{"&initialSequenceId=4", "five again"},
+			{"", "six"},
+		} {
 			p := s.producer("producerName=p" + step[0])
 			p.publish(step[1])
 			p.ws.Close(websocket.StatusNormalClosure, "")

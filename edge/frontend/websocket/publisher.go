@@ -145,7 +145,8 @@ func (pb *publisher) prepare(meta *pulsarpb.MessageMetadata, payload []byte) (*t
 	}
 	srv := pb.conn.srv
 	if limit := srv.opts.MaxMessageSize; proto.Size(meta)+len(payload) > limit {
-		return nil, edge.Message{}, edge.WithHint(edge.ErrNotAllowed, "The message is larger than %d bytes, which is limits.message_size", limit)
+		return nil, edge.Message{}, edge.WithHint(edge.ErrNotAllowed,
+			"The message is larger than %d bytes, which is limits.message_size", limit)
 	}
 	m, err := inproc.NewMessage(t.opts.Name, data, srv.broker.Clock().Now())
 	if err != nil {

@@ -36,7 +36,12 @@ type Server struct {
 
 // New returns a server without routes.
 func New(h rest.Host) *Server {
-	return &Server{opts: h, broker: h.Broker, clients: h.Clients.FrontEnd(rest.ProtocolWebSocket), conns: map[*conn]struct{}{}}
+	return &Server{
+		opts:    h,
+		broker:  h.Broker,
+		clients: h.Clients.FrontEnd(rest.ProtocolWebSocket),
+		conns:   map[*conn]struct{}{},
+	}
 }
 
 // The kinds of connections, named as in their paths.
@@ -51,7 +56,8 @@ func (s *Server) Register(rt *rest.Router) {
 	for _, domain := range []string{edge.Persistent, edge.NonPersistent} {
 		topic := "/" + domain + "/{tenant}/{namespace}/{topic}"
 		rt.HandleData("GET /ws/v2/producer"+topic, rest.Produce, s.handler(kindProducer, openProducer))
-		rt.HandleData("GET /ws/v2/consumer"+topic+"/{subscription}", rest.Subscribe, s.handler(kindConsumer, openConsumer))
+		rt.HandleData("GET /ws/v2/consumer"+topic+"/{subscription}", rest.Subscribe,
+			s.handler(kindConsumer, openConsumer))
 		rt.HandleData("GET /ws/v2/reader"+topic, rest.Consume, s.handler(kindReader, openReader))
 	}
 }
@@ -72,7 +78,8 @@ func (s *Server) handler(kind string, open func(*conn, *http.Request) (endpoint,
 		if err != nil {
 			return err
 		}
-		if rest.Conn(r) == nil || r.Method != http.MethodGet || !strings.EqualFold(r.Header.Get("Upgrade"), "websocket") {
+		if rest.Conn(r) == nil || r.Method != http.MethodGet ||
+			!strings.EqualFold(r.Header.Get("Upgrade"), "websocket") {
 			return rest.Errorf(http.StatusUpgradeRequired, "This endpoint needs a WebSocket client")
 		}
 		c := newConn(s, r, kind, name)

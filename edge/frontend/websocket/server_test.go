@@ -161,7 +161,9 @@ func TestPermissionsAreCheckedAndRevoked(t *testing.T) {
 				t.Errorf("%s: status %d, want %d", path, got, want)
 			}
 		}
-		clients := []*client{s.producer("token=in-secret"), s.consumer("token=out-secret"), s.reader("token=Bearer+out-secret")}
+		clients := []*client{
+			s.producer("token=in-secret"), s.consumer("token=out-secret"), s.reader("token=Bearer+out-secret"),
+		}
 		s.grant(catalog.Permissions{})
 		for _, c := range clients {
 			c.expectClose(websocket.StatusPolicyViolation)
@@ -191,7 +193,8 @@ func TestRefusalsAreNotLoggedAsAdminOrSystemRequests(t *testing.T) {
 		s.tryDial("producer/" + topicPath)
 		s.tryDial("unknown")
 		log := s.log.String()
-		if !strings.Contains(log, "HTTP request refused: authentication failed") || strings.Contains(log, edge.SystemPrincipal) {
+		if !strings.Contains(log, "HTTP request refused: authentication failed") ||
+			strings.Contains(log, edge.SystemPrincipal) {
 			t.Error("the log has the wrong kind of request or the wrong role")
 		}
 	}, withTokens)

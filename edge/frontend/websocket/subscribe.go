@@ -42,10 +42,12 @@ func openConsumer(c *conn, r *http.Request) (endpoint, error) {
 	q := newParams(r)
 	co := newConsumer(c, q)
 	co.opts = edge.SubscribeOptions{
-		Name: strings.Clone(subscription), Consumer: cmp.Or(q.name("consumerName"), randomName()), Priority: q.count("priorityLevel", 0),
-		Type:    edge.SubscriptionType(q.choice("subscriptionType", "Exclusive", "Shared", "Failover", "Key_Shared")),
-		Initial: edge.InitialPosition(q.choice("subscriptionInitialPosition", "Latest", "Earliest")),
-		Durable: q.choice("subscriptionMode", "Durable", "NonDurable") == 0,
+		Name:     strings.Clone(subscription),
+		Consumer: cmp.Or(q.name("consumerName"), randomName()),
+		Priority: q.count("priorityLevel", 0),
+		Type:     edge.SubscriptionType(q.choice("subscriptionType", "Exclusive", "Shared", "Failover", "Key_Shared")),
+		Initial:  edge.InitialPosition(q.choice("subscriptionInitialPosition", "Latest", "Earliest")),
+		Durable:  q.choice("subscriptionMode", "Durable", "NonDurable") == 0,
 	}
 	co.pull = strings.EqualFold(q.Get("pullMode"), "true")
 	co.nackDelay = q.millis("negativeAckRedeliveryDelay", 60_000)
@@ -62,7 +64,8 @@ func openConsumer(c *conn, r *http.Request) (endpoint, error) {
 		if err != nil {
 			q.invalid("deadLetterTopic: %v", err)
 		} else if q.err == nil && c.srv.broker.Authorizer().AllowProduce(c.role, "Produce", name) != nil {
-			return nil, rest.Errorf(http.StatusForbidden, "Role %s is not authorized to produce to the dead letter topic %s", c.role, name)
+			return nil, rest.Errorf(http.StatusForbidden,
+				"Role %s is not authorized to produce to the dead letter topic %s", c.role, name)
 		}
 		co.deadLetters = publisher{conn: c, topic: name}
 	}
@@ -72,7 +75,10 @@ func openConsumer(c *conn, r *http.Request) (endpoint, error) {
 func openReader(c *conn, r *http.Request) (endpoint, error) {
 	q := newParams(r)
 	co := newConsumer(c, q)
-	co.opts = edge.SubscribeOptions{Name: "reader-" + randomName(), Consumer: cmp.Or(q.name("readerName"), randomName())}
+	co.opts = edge.SubscribeOptions{
+		Name:     "reader-" + randomName(),
+		Consumer: cmp.Or(q.name("readerName"), randomName()),
+	}
 	switch start := strings.ReplaceAll(q.name("messageId"), " ", "+"); start { // an unescaped + arrives as a space
 	case "", "latest":
 	case "earliest":

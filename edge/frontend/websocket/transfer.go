@@ -95,7 +95,8 @@ func (in *input) readSmall() ([]byte, error) {
 // covers its decoding. The caller must release the lease, also after an error.
 func (in *input) receive() ([]byte, memory.Lease, error) {
 	c := in.conn
-	body := memory.Body{From: in, Size: maxText + 2, Unsized: true, Pause: c.paused.Store} // Read fails after one byte too many
+	// Read fails after one byte too many
+	body := memory.Body{From: in, Size: maxText + 2, Unsized: true, Pause: c.paused.Store}
 	text, lease, err := in.transfer.Receive(c.ctx, &body)
 	if err = checkText(text, err); err != nil {
 		return nil, lease, err

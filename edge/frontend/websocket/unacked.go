@@ -34,7 +34,8 @@ type unackedMessage struct {
 
 // makeRoom reports whether another message can be tracked. It charges c for more if necessary.
 func (u *unacked) makeRoom(c *conn) bool {
-	if len(u.messages) >= u.capacity && u.capacity < maxUnacked && c.reserve(unackedStep*unackedBytes, "unacknowledged messages") == nil {
+	if len(u.messages) >= u.capacity && u.capacity < maxUnacked &&
+		c.reserve(unackedStep*unackedBytes, "unacknowledged messages") == nil {
 		u.capacity += unackedStep
 	}
 	return len(u.messages) < min(u.capacity, maxUnacked)

@@ -163,7 +163,8 @@ func (cl *Ledger) deleteLocked() {
 	cl.failed = edge.ErrClosed
 	cl.owner.svc.cfg.Store.DeleteLog(cl.owner.topic.Name().CompactedLogName(cl.state.Side), func(err error) {
 		if err != nil { // The next load of the topic retries.
-			cl.owner.svc.cfg.Logger.Warn("failed to delete old compacted ledger", "topic", cl.owner.topic.Name().String(), "err", err)
+			cl.owner.svc.cfg.Logger.Warn("failed to delete old compacted ledger",
+				"topic", cl.owner.topic.Name().String(), "err", err)
 		}
 		close(cl.deleted)
 	})
@@ -205,7 +206,9 @@ type ReadHint struct {
 // Read returns the copies at or after the topic position from, with their original positions and
 // indexes. Every entry up to passed is either in list or was removed by compaction. Read blocks on
 // I/O. It returns ErrRepairPending instead of skipping damaged copies that may be restored.
-func (cl *Ledger) Read(from edge.Position, hint *ReadHint, maxEntries, maxBytes int) (list []edge.Entry, passed edge.Position, err error) {
+func (cl *Ledger) Read(
+	from edge.Position, hint *ReadHint, maxEntries, maxBytes int,
+) (list []edge.Entry, passed edge.Position, err error) {
 	l, err := cl.pin()
 	if err != nil {
 		return nil, edge.Position{}, err

@@ -34,10 +34,11 @@ func (r *run) repairIfDamaged() error {
 	}
 	defer old.unpin()
 	var intact int64
-	_, err = r.forEach(l, edge.Range{First: l.Ledgers().Start().Next(), Last: l.Ledgers().End()}, func(*edge.Entry) (bool, error) {
-		intact++
-		return true, nil
-	})
+	_, err = r.forEach(l, edge.Range{First: l.Ledgers().Start().Next(), Last: l.Ledgers().End()},
+		func(*edge.Entry) (bool, error) {
+			intact++
+			return true, nil
+		})
 	if err != nil || (intact >= old.state.Entries && !old.damaged.Load()) {
 		return err
 	}
@@ -53,9 +54,11 @@ func (r *run) repairIfDamaged() error {
 	}
 	log := r.c.svc.cfg.Logger.With("topic", r.c.topic.Name().String(), "damaged", old.state.Entries-intact)
 	if lost := old.state.Entries - w.state.Entries; lost > 0 {
-		log.Error("compacted entries are damaged and their originals no longer exist; publish the affected keys again", "lost", lost)
+		log.Error("compacted entries are damaged and their originals no longer exist; publish the affected keys again",
+			"lost", lost)
 	} else {
-		log.Warn("restored damaged compacted entries from their originals; check the storage device with wayside doctor")
+		log.Warn(
+			"restored damaged compacted entries from their originals; check the storage device with wayside doctor")
 	}
 	return nil
 }

@@ -108,7 +108,9 @@ func (r *run) round(target edge.Position) (more bool, err error) {
 
 // forEach visits the entries in a range until visit returns false. It returns the last position
 // that it has passed, including lost entries.
-func (r *run) forEach(l edge.Log, all edge.Range, visit func(*edge.Entry) (bool, error)) (last edge.Position, err error) {
+func (r *run) forEach(
+	l edge.Log, all edge.Range, visit func(*edge.Entry) (bool, error),
+) (last edge.Position, err error) {
 	last = all.First.Before()
 	for !all.Empty() {
 		lease, err := r.c.svc.cfg.Memory.Acquire(r.ctx, memory.PoolRead, readBytes)
@@ -153,10 +155,11 @@ func (r *run) scanChunks(old *Ledger) error {
 	}
 	defer old.unpin()
 	ledgers := l.Ledgers()
-	return l.Scan(edge.Range{First: ledgers.Start().Next(), Last: ledgers.End()}, func(_ edge.Position, meta edge.EntryMetadata) bool {
-		r.trackChunk(&meta)
-		return true
-	})
+	return l.Scan(edge.Range{First: ledgers.Start().Next(), Last: ledgers.End()},
+		func(_ edge.Position, meta edge.EntryMetadata) bool {
+			r.trackChunk(&meta)
+			return true
+		})
 }
 
 // trackChunk updates the set of incomplete chunked messages.
@@ -227,7 +230,9 @@ func (r *run) write(old *Ledger, dirty edge.Range) error {
 		err = r.copyOld(old, w)
 	}
 	if err == nil {
-		_, err = r.forEach(r.c.topic.Log(), dirty, func(e *edge.Entry) (bool, error) { return true, r.copyEntry(w, e, true) })
+		_, err = r.forEach(r.c.topic.Log(), dirty, func(e *edge.Entry) (bool, error) {
+			return true, r.copyEntry(w, e, true)
+		})
 	}
 	return r.commit(w, err)
 }
@@ -252,16 +257,18 @@ func (r *run) copyOld(old *Ledger, w *writer) error {
 	defer old.unpin()
 	ledgers := l.Ledgers()
 	missing := old.state.Entries
-	_, err = r.forEach(l, edge.Range{First: ledgers.Start().Next(), Last: ledgers.End()}, func(e *edge.Entry) (bool, error) {
-		missing--
-		restored := toSourcePositions([]edge.Entry{*e}, edge.Earliest)
-		if len(restored) == 0 {
-			return true, nil
-		}
-		return true, r.copyEntry(w, &restored[0], false)
-	})
+	_, err = r.forEach(l, edge.Range{First: ledgers.Start().Next(), Last: ledgers.End()},
+		func(e *edge.Entry) (bool, error) {
+			missing--
+			restored := toSourcePositions([]edge.Entry{*e}, edge.Earliest)
+			if len(restored) == 0 {
+				return true, nil
+			}
+			return true, r.copyEntry(w, &restored[0], false)
+		})
 	if err == nil && missing > 0 { // entries were lost after repairIfDamaged
-		return fmt.Errorf("%w: %d compacted entries became unreadable; compact again to repair them", edge.ErrStorage, missing)
+		return fmt.Errorf("%w: %d compacted entries became unreadable; compact again to repair them",
+			edge.ErrStorage, missing)
 	}
 	return err
 }

@@ -95,7 +95,9 @@ func (c *Cursor) setMarkDelete(p edge.Position) {
 		c.ackSetWords -= len(c.ackSets.At(at).Words)
 	}
 	c.ackSets.RemoveBefore(end)
-	c.redeliveryCounts.RemoveBefore(c.redeliveryCounts.Search(func(n *edge.RedeliveryCount) bool { return p.Less(n.Position) }))
+	c.redeliveryCounts.RemoveBefore(c.redeliveryCounts.Search(func(n *edge.RedeliveryCount) bool {
+		return p.Less(n.Position)
+	}))
 }
 
 // skipAcked advances the mark-delete position over the individually acknowledged entries that

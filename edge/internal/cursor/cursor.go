@@ -194,7 +194,8 @@ const (
 
 // AckBytes estimates the memory of the acknowledged ranges and ack sets.
 func (c *Cursor) AckBytes() int64 {
-	return int64(c.individuallyAcked.NumRanges())*RangeBytes + int64(c.ackSets.Len())*ackSetBytes + 3*8*int64(c.ackSetWords)
+	return int64(c.individuallyAcked.NumRanges())*RangeBytes + int64(c.ackSets.Len())*ackSetBytes +
+		3*8*int64(c.ackSetWords)
 }
 
 // MemoryBytes is AckBytes plus the memory of the redelivery counts.

@@ -209,7 +209,9 @@ func decodeGaps(props map[string]string) (map[string]string, GapList) {
 	if json.Unmarshal([]byte(text), &l) != nil {
 		l = nil // set by a client; the store's checksums rule out corruption
 	}
-	l = slices.DeleteFunc(l, func(g gap) bool { return g.Last < g.First || g.Reason < 0 || g.Reason >= edge.NumDropReasons })
+	l = slices.DeleteFunc(l, func(g gap) bool {
+		return g.Last < g.First || g.Reason < 0 || g.Reason >= edge.NumDropReasons
+	})
 	for i := range l {
 		l[i].reported = true
 	}

@@ -174,7 +174,8 @@ func checkCursor(r *rapid.T, topic *ledgertest.Model, c *Cursor, model *modelCur
 			r.Fatalf("Acked(%v) = %v", p, c.Acked(p))
 		}
 		ackSet := c.AckSet(p)
-		if (model.ackSets[p] == 0 && ackSet != nil) || (model.ackSets[p] != 0 && !slices.Equal(ackSet, []uint64{model.ackSets[p]})) {
+		if (model.ackSets[p] == 0 && ackSet != nil) ||
+			(model.ackSets[p] != 0 && !slices.Equal(ackSet, []uint64{model.ackSets[p]})) {
 			r.Fatalf("AckSet(%v) = %x, want %x", p, ackSet, model.ackSets[p])
 		}
 		if c.RedeliveryCount(p) != model.counts[p] {

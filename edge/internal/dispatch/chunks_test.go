@@ -16,7 +16,10 @@ func TestChunkDoesNotOvertakeADeferredOne(t *testing.T) {
 	c := NewConsumer(&edge.SubscribeOptions{}, nil, 0, writableSink{})
 	d.insertConsumer(c)
 	chunk := func(id int32) *edge.Entry {
-		return &edge.Entry{Position: edge.Position{Entry: int64(id)}, Meta: edge.EntryMetadata{Chunk: edge.Chunk{UUID: "u", ID: id, Total: 3}}}
+		return &edge.Entry{
+			Position: edge.Position{Entry: int64(id)},
+			Meta:     edge.EntryMetadata{Chunk: edge.Chunk{UUID: "u", ID: id, Total: 3}},
+		}
 	}
 	c.AddPermits(1)
 	if got, _ := d.choose(chunk(0), false); got != c {

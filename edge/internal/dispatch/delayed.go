@@ -50,7 +50,8 @@ func (d *Shared) nextDue(bounds *Bounds) time.Time {
 	if !ok {
 		return time.Time{}
 	}
-	wait := min(max(due-bounds.DueMillis, 1), maxDelayWait.Milliseconds()) // capped because the wall clock may be stepped
+	// capped because the wall clock may be stepped
+	wait := min(max(due-bounds.DueMillis, 1), maxDelayWait.Milliseconds())
 	return bounds.Now.Add(time.Duration(wait) * time.Millisecond)
 }
 

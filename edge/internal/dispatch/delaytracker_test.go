@@ -17,7 +17,13 @@ func TestDelayTrackerReturnsPositionOrder(t *testing.T) {
 	if _, ok := d.nextDue(); ok || d.takeDue(99, 9) != nil || d.ledgersToScan() != nil {
 		t.Error("the zero tracker is not empty")
 	}
-	for p, due := range map[edge.Position]int64{{Ledger: 1, Entry: 4}: 30, {Ledger: 1, Entry: 1}: 50, {Ledger: 2, Entry: 0}: 10, {Ledger: 1, Entry: 7}: 20, {Ledger: 1, Entry: 9}: 20} {
+	for p, due := range map[edge.Position]int64{
+		{Ledger: 1, Entry: 4}: 30,
+		{Ledger: 1, Entry: 1}: 50,
+		{Ledger: 2, Entry: 0}: 10,
+		{Ledger: 1, Entry: 7}: 20,
+		{Ledger: 1, Entry: 9}: 20,
+	} {
 		d.add(p, due)
 	}
 	d.add(edge.Position{Ledger: 1, Entry: 7}, 40) // replaces the due time
@@ -34,7 +40,8 @@ func TestDelayTrackerReturnsPositionOrder(t *testing.T) {
 	if !slices.Equal(got, want) {
 		t.Errorf("takeDue(40, 2) = %v, want %v", got, want)
 	}
-	if got, want := d.takeDue(60, 9), []edge.Position{{Ledger: 1, Entry: 1}, {Ledger: 1, Entry: 7}}; !slices.Equal(got, want) || d.len() != 0 {
+	if got, want := d.takeDue(60, 9),
+		[]edge.Position{{Ledger: 1, Entry: 1}, {Ledger: 1, Entry: 7}}; !slices.Equal(got, want) || d.len() != 0 {
 		t.Errorf("takeDue(60, 9) = %v, want %v", got, want)
 	}
 	d.add(edge.Position{Ledger: 1, Entry: 1}, 5)

@@ -51,7 +51,8 @@ func chooseActive(topic string, partition int, candidates []candidate, current i
 		return chooseByHashRing(topic, candidates, best, current)
 	}
 	slices.SortFunc(best, func(i, j int) int {
-		return cmp.Or(cmp.Compare(candidates[i].name, candidates[j].name), cmp.Compare(candidates[i].joinOrder, candidates[j].joinOrder))
+		return cmp.Or(cmp.Compare(candidates[i].name, candidates[j].name),
+			cmp.Compare(candidates[i].joinOrder, candidates[j].joinOrder))
 	})
 	return best[partition%len(best)]
 }

@@ -42,7 +42,11 @@ func TestAutoSplitHalvesLargestRange(t *testing.T) {
 	join("B")
 	check("with B", map[string]edge.HashRange{"B": {First: 0, Last: 32768}, "A": {First: 32769, Last: 65536}})
 	join("C")
-	check("with C", map[string]edge.HashRange{"C": {First: 0, Last: 16384}, "B": {First: 16385, Last: 32768}, "A": {First: 32769, Last: 65536}})
+	check("with C", map[string]edge.HashRange{
+		"C": {First: 0, Last: 16384},
+		"B": {First: 16385, Last: 32768},
+		"A": {First: 32769, Last: 65536},
+	})
 	o.remove("X")
 	o.remove("A")
 	check("without A", map[string]edge.HashRange{"C": {First: 0, Last: 16384}, "B": {First: 16385, Last: 65536}})
@@ -157,8 +161,12 @@ func TestStickyRanges(t *testing.T) {
 		holder   string
 	}{
 		{"A", nil, "Ranges for KeyShared policy must not be empty.", ""},
-		{"A", []edge.HashRange{{First: 0, Last: 9}, {First: 10, Last: 5}}, "Fixed hash range start > end for range: [10,5]", ""},
-		{"A", []edge.HashRange{{First: 10, Last: 20}, {First: 100, Last: 100}, {First: 15, Last: 30}}, "", ""}, // one consumer's ranges may overlap
+		{
+			"A", []edge.HashRange{{First: 0, Last: 9}, {First: 10, Last: 5}},
+			"Fixed hash range start > end for range: [10,5]", "",
+		},
+		// one consumer's ranges may overlap
+		{"A", []edge.HashRange{{First: 10, Last: 20}, {First: 100, Last: 100}, {First: 15, Last: 30}}, "", ""},
 		{"B", []edge.HashRange{{First: 0, Last: 5}, {First: 30, Last: 40}}, "Range conflict with consumer A", "A"},
 		{"B", []edge.HashRange{{First: 25, Last: 26}}, "Range conflict with consumer A", "A"},
 		{"B", []edge.HashRange{{First: 0, Last: 65535}}, "Range conflict with consumer A", "A"},

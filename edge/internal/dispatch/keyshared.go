@@ -19,7 +19,8 @@ type keySharedState struct {
 	owners        map[uint16]hashOwner     // hashes with pending entries
 	blockedHashes map[uint16]struct{}      // hashes with an undeliverable entry in this round
 	unblocked     bool                     // a hash with queued entries was released since the last Unblocked call
-	allBlocked    bool                     // no queued entry is deliverable until a consumer becomes ready or a hash is released
+	// no queued entry is deliverable until a consumer becomes ready or a hash is released
+	allBlocked bool
 }
 
 type hashOwner struct {

@@ -130,12 +130,20 @@ func (d *SingleActive) Plan(bounds *Bounds) Plan {
 		return Plan{IgnoreAppends: true}
 	}
 	if h := bounds.CompactionHorizon; h != nil && c.opts.ReadCompacted && !h.Less(d.readPos) {
-		return Plan{Compacted: true, Ranges: []edge.Range{{First: d.readPos, Last: *h}}, MaxEntries: bounds.EntriesFor(c.permits)}
+		return Plan{
+			Compacted:  true,
+			Ranges:     []edge.Range{{First: d.readPos, Last: *h}},
+			MaxEntries: bounds.EntriesFor(c.permits),
+		}
 	}
 	if d.pausedByAckMemory(bounds, d.readPos) {
 		return Plan{Paused: edge.PausedAckMemory}
 	}
-	return Plan{Ranges: d.unread(bounds, d.readPos), MaxEntries: bounds.EntriesFor(c.permits), writableBytes: c.sink.WritableBytes()}
+	return Plan{
+		Ranges:        d.unread(bounds, d.readPos),
+		MaxEntries:    bounds.EntriesFor(c.permits),
+		writableBytes: c.sink.WritableBytes(),
+	}
 }
 
 // Offer implements Dispatcher.

@@ -136,7 +136,9 @@ func (c *Cache[K]) removeTopicLocked(topic K) { delete(c.topics, topic) }
 
 // Read is like edge.Reader.Read for cached entries. It stops at the first entry that is not cached,
 // and ok is false if it found none.
-func (c *Cache[K]) Read(topic K, want []edge.Range, maxEntries, maxBytes int) (list []edge.Entry, bytes int64, ok bool) {
+func (c *Cache[K]) Read(
+	topic K, want []edge.Range, maxEntries, maxBytes int,
+) (list []edge.Entry, bytes int64, ok bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	tc := c.topics[topic]

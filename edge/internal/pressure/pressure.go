@@ -123,9 +123,12 @@ const stallAfter = 3 * time.Second
 // It reports recent refusals as well as high usage, because usage can be low after a refusal: the
 // object may have been large, or the topic that was loaded for it may be unloaded again.
 func (m *Monitor) Problem() string {
-	for _, a := range []*memory.Account{m.limiter.Objects(), m.limiter.Pinned(), m.limiter.Metadata(), m.limiter.Forwarding()} {
+	for _, a := range []*memory.Account{
+		m.limiter.Objects(), m.limiter.Pinned(), m.limiter.Metadata(), m.limiter.Forwarding(),
+	} {
 		if used, limit := a.Usage(); used > limit-limit/32 {
-			return fmt.Sprintf("%s have used up their %d KiB of limits.memory%s, so new ones are refused; close or delete some, or raise limits.memory%s",
+			return fmt.Sprintf(
+				"%s have used up their %d KiB of limits.memory%s, so new ones are refused; close or delete some, or raise limits.memory%s",
 				a.Purpose(), limit>>10, prefixed(", of which ", a.LargestUse()), prefixed("; ", a.LargestOwners()))
 		}
 	}
@@ -145,9 +148,11 @@ func (m *Monitor) Problem() string {
 		}
 		cause := "the broker is still storing or forwarding earlier messages; check the disk and the uplink"
 		if w.Holder != "" {
-			cause = fmt.Sprintf("slow transfers of %s hold %d KiB; check that client and its network", w.Holder, w.HolderBytes>>10)
+			cause = fmt.Sprintf("slow transfers of %s hold %d KiB; check that client and its network",
+				w.Holder, w.HolderBytes>>10)
 		}
-		return fmt.Sprintf("a message has waited %s for %d KiB of buffer memory to be %s, because %s, or raise limits.memory",
+		return fmt.Sprintf(
+			"a message has waited %s for %d KiB of buffer memory to be %s, because %s, or raise limits.memory",
 			w.Duration.Round(time.Second), w.Bytes>>10, p.verb, cause)
 	}
 	return ""

@@ -19,7 +19,9 @@ func TestWaitForBuffersIsAProblem(t *testing.T) {
 		uploader.SetRole("camera")
 		other.SetRole("camera")
 		second := l.ForceAcquire(memory.PoolPublish, 5<<20)
-		uploads := []*memory.Transfer{uploader.NewTransfer(memory.PoolPublish), uploader.NewTransfer(memory.PoolPublish)}
+		uploads := []*memory.Transfer{
+			uploader.NewTransfer(memory.PoolPublish), uploader.NewTransfer(memory.PoolPublish),
+		}
 		go func() { _, _ = other.Acquire(t.Context(), memory.PoolPublish, 5<<20) }()
 		for range 5 {
 			for _, u := range uploads {
@@ -29,7 +31,8 @@ func TestWaitForBuffersIsAProblem(t *testing.T) {
 			<-time.After(time.Second)
 		}
 		got := m.Problem()
-		if !strings.Contains(got, "waited 5s for 5120 KiB") || !strings.Contains(got, `role "camera" at 192.0.2.1 hold 10240 KiB`) {
+		if !strings.Contains(got, "waited 5s for 5120 KiB") ||
+			!strings.Contains(got, `role "camera" at 192.0.2.1 hold 10240 KiB`) {
 			t.Errorf("problem %q does not describe the wait", got)
 		}
 		held.Release()

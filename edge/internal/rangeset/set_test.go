@@ -45,7 +45,11 @@ func checkSet(t interface{ Fatalf(string, ...any) }, r *Set, want map[edge.Posit
 
 func drawRange(r *rapid.T, entries int64) edge.EntryRange {
 	first := rapid.Int64Range(0, entries).Draw(r, "first")
-	return edge.EntryRange{Ledger: rapid.Int64Range(1, 3).Draw(r, "ledger"), First: first, Last: first + rapid.Int64Range(-1, entries/2).Draw(r, "more")}
+	return edge.EntryRange{
+		Ledger: rapid.Int64Range(1, 3).Draw(r, "ledger"),
+		First:  first,
+		Last:   first + rapid.Int64Range(-1, entries/2).Draw(r, "more"),
+	}
 }
 
 func TestSetAgainstMap(t *testing.T) {

@@ -16,7 +16,8 @@ const (
 
 // Rule is the status of one rule, summed over its sources. Counters start with the process.
 type Rule struct {
-	// Name, From, To and Errors are as configured, with the default of Errors applied. From and To may be those of MQTT.
+	// Name, From, To and Errors are as configured, with the default of Errors applied. From and To may be those of
+	// MQTT.
 	Name   string `json:"name" label:"rule"`
 	From   string `json:"from"`
 	To     string `json:"to"`

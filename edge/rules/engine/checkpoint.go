@@ -64,7 +64,8 @@ func Restore(checkpoint []byte, current *Program) (*Engine, error) {
 	d := newDecoder(checkpoint)
 	version := d.Int()
 	if !d.Failed() && (version < 1 || version > checkpointVersion) {
-		return nil, fmt.Errorf("the rule's checkpoint has version %d; this release reads only versions up to %d", version, checkpointVersion)
+		return nil, fmt.Errorf("the rule's checkpoint has version %d; this release reads only versions up to %d",
+			version, checkpointVersion)
 	}
 	var rule Rule
 	if json.Unmarshal(d.bytes(), &rule) != nil {
@@ -162,7 +163,13 @@ func (d *decoder) numbers(n int) []float64 {
 }
 
 func (d *decoder) keyState(p *Program, version int64) *keyState {
-	k := &keyState{key: string(d.bytes()), time: d.Int(), start: d.Int(), count: d.Int(), properties: bytes.Clone(d.bytes())}
+	k := &keyState{
+		key:        string(d.bytes()),
+		time:       d.Int(),
+		start:      d.Int(),
+		count:      d.Int(),
+		properties: bytes.Clone(d.bytes()),
+	}
 	if version == 1 {
 		k.key = stateID(k.key, "")
 	}

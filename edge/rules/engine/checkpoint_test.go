@@ -10,7 +10,9 @@ import (
 
 func sampleCheckpoint(t testing.TB, rule Rule) []byte {
 	e := New(mustCompile(t, rule))
-	for i, line := range []string{`10 {"id":"b","cm":1,"volts":230,"amps":1}`, `20 {"id":"a","cm":2,"volts":230,"amps":4}`} {
+	for i, line := range []string{
+		`10 {"id":"b","cm":1,"volts":230,"amps":1}`, `20 {"id":"a","cm":2,"volts":230,"amps":4}`,
+	} {
 		m := parse(line)
 		m.Topic = "t"
 		m.Index = uint64(i)
@@ -22,7 +24,12 @@ func sampleCheckpoint(t testing.TB, rule Rule) []byte {
 
 // Checkpoints of earlier releases must stay readable.
 func TestCheckpointFormatIsStable(t *testing.T) {
-	rule := Rule{Name: "r", Key: "value.id", Window: &Window{Every: time.Minute, Of: map[string]string{"x": "value.cm"}}, Select: "[value.x.sum, properties.p, topic]"}
+	rule := Rule{
+		Name:   "r",
+		Key:    "value.id",
+		Window: &Window{Every: time.Minute, Of: map[string]string{"x": "value.cm"}},
+		Select: "[value.x.sum, properties.p, topic]",
+	}
 	const want = "02cc027b226e616d65223a2272222c2266726f6d223a22222c22746f223a22222c226b6579223a2276616c75652e6964222c2277696e646f77223a7b" +
 		"226576657279223a36303030303030303030302c226f66223a7b2278223a2276616c75652e636d227d2c2274696d65223a22222c226772616365223a" +
 		"307d2c2273656c656374223a225b76616c75652e782e73756d2c2070726f706572746965732e702c20746f7069635d227d0274808008c0b802ffffff" +
@@ -61,7 +68,11 @@ func TestIncompleteOrNewerCheckpointIsRefused(t *testing.T) {
 
 // FuzzCheckpoint checks that whatever Restore accepts can be saved, restored and run.
 func FuzzCheckpoint(f *testing.F) {
-	for _, rule := range []Rule{hot, level, power, changes, {Window: &Window{Every: time.Minute, Of: map[string]string{"x": "value.cm", "y": "value.y"}}}} {
+	for _, rule := range []Rule{
+		hot, level, power, changes, {
+			Window: &Window{Every: time.Minute, Of: map[string]string{"x": "value.cm", "y": "value.y"}},
+		},
+	} {
 		f.Add(sampleCheckpoint(f, rule))
 	}
 	current := mustCompile(f, power)

@@ -14,10 +14,18 @@ import (
 // The examples of docs/guides/rules.md.
 var (
 	hot   = Rule{Name: "hot", Where: "value.f > 190", Key: "value.id", Select: "{c: round((value.f - 32) / 1.8, 1)}"}
-	level = Rule{Name: "level", Key: "value.id", Deadband: &Deadband{Of: "value.cm", Change: 5, Heartbeat: 15 * time.Minute}}
+	level = Rule{
+		Name:     "level",
+		Key:      "value.id",
+		Deadband: &Deadband{Of: "value.cm", Change: 5, Heartbeat: 15 * time.Minute},
+	}
 	power = Rule{
 		Name: "power", Key: "value.id",
-		Window: &Window{Every: time.Minute, Grace: DefaultGrace, Of: map[string]string{"w": "value.volts * value.amps"}},
+		Window: &Window{
+			Every: time.Minute,
+			Grace: DefaultGrace,
+			Of:    map[string]string{"w": "value.volts * value.amps"},
+		},
 		Select: "{t: value.start, n: value.count, avg: value.w.avg, max: value.w.max}",
 	}
 )
@@ -32,7 +40,11 @@ var (
 
 // counting returns a rule that gives [start in seconds, count] for each key and minute.
 func counting(change func(*Rule)) Rule {
-	r := Rule{Key: "value.id", Window: &Window{Every: time.Minute, Grace: DefaultGrace}, Select: "[value.start / 1000, value.count]"}
+	r := Rule{
+		Key:    "value.id",
+		Window: &Window{Every: time.Minute, Grace: DefaultGrace},
+		Select: "[value.start / 1000, value.count]",
+	}
 	if change != nil {
 		change(&r)
 	}
@@ -241,18 +253,36 @@ func TestOutputsKeepPropertiesAndEventTime(t *testing.T) {
 		properties   map[string]string
 	}{
 		{Rule{}, "k", "binary\xff", 7, properties},
-		{Rule{Where: "key == 'k'", Key: "'new'", Select: "[key, topic, arrival, event_time]"}, "new", `["new","t",61000,7]`, 7, properties},
+		{
+			Rule{Where: "key == 'k'", Key: "'new'", Select: "[key, topic, arrival, event_time]"}, "new",
+			`["new","t",61000,7]`, 7, properties,
+		},
 		{Rule{Key: "'new'", Select: "value"}, "k", "binary\xff", 7, rejection("not JSON")},
-		{Rule{Window: window, Select: "[key, topic, properties.site, value.count]"}, "k", `["k","t","north",1]`, 60000, properties},
-		{Rule{Window: window, Select: "value.count / 0"}, "k", `{"count":1,"end":120000,"start":60000}`, 60000, rejection("select: the result is NaN or infinite")},
+		{
+			Rule{Window: window, Select: "[key, topic, properties.site, value.count]"}, "k",
+			`["k","t","north",1]`, 60000, properties,
+		},
+		{
+			Rule{Window: window, Select: "value.count / 0"}, "k", `{"count":1,"end":120000,"start":60000}`, 60000,
+			rejection("select: the result is NaN or infinite"),
+		},
 	} {
 		var r recorder
 		c.rule.Name = "r"
-		m := Message{Topic: "t", Key: "k", Payload: []byte("binary\xff"), Properties: properties, Arrival: 61000, EventTime: 7}
+		m := Message{
+			Topic:      "t",
+			Key:        "k",
+			Payload:    []byte("binary\xff"),
+			Properties: properties,
+			Arrival:    61000,
+			EventTime:  7,
+		}
 		Simulate(mustCompile(t, c.rule), slices.Values([]Message{m}), r.Emit)
 		out := r.outputs[0]
-		if out.Key != c.key || string(out.Payload) != c.payload || out.EventTime != c.eventTime || !maps.Equal(out.Properties, c.properties) {
-			t.Errorf("select %q gave %q, event time %d, properties %q", c.rule.Select, r.lines, out.EventTime, out.Properties)
+		if out.Key != c.key || string(out.Payload) != c.payload || out.EventTime != c.eventTime ||
+			!maps.Equal(out.Properties, c.properties) {
+			t.Errorf("select %q gave %q, event time %d, properties %q",
+				c.rule.Select, r.lines, out.EventTime, out.Properties)
 		}
 	}
 	if len(properties) != 2 {
@@ -376,7 +406,10 @@ func TestMissingValueIsSkippedForItsOwnName(t *testing.T) {
 }
 
 func TestComputationWithAMissingValueIsSkipped(t *testing.T) {
-	for _, b := range []string{"(value.b - 32) / 1.8", "2 * value.b", "-value.b", "value.b % 2", "value.b.c", "value.b[0]", "float(value.b)", "round(value.b, 1)"} {
+	for _, b := range []string{
+		"(value.b - 32) / 1.8", "2 * value.b", "-value.b", "value.b % 2", "value.b.c", "value.b[0]",
+		"float(value.b)", "round(value.b, 1)",
+	} {
 		r := probes
 		r.Window = &Window{Every: time.Minute, Of: map[string]string{"a": "value.a", "b": b}}
 		simulate(t, r, `1 {"a":5} => 60  [1,1,5,0,null]`)

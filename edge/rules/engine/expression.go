@@ -296,7 +296,8 @@ func evaluate[T any](s *scope, x *expression, convert func(any) (T, error)) (res
 		return result, s.loadErr
 	}
 	if located, ok := errors.AsType[*file.Error](err); ok {
-		message := strings.ReplaceAll(located.Message, fmt.Sprintf("%T", hugeNumber{}), "a number above 2^53 (float() rounds it)")
+		message := strings.ReplaceAll(located.Message, fmt.Sprintf("%T", hugeNumber{}),
+			"a number above 2^53 (float() rounds it)")
 		err = fmt.Errorf("%s: %.200s (%d:%d)", x.field, message, located.Line, located.Column+1)
 		if isMissing(located) || describesNil(message) {
 			err = missingError{err}

@@ -99,7 +99,8 @@ func TestCompileLocatesMistakes(t *testing.T) {
 		e, ok := errors.AsType[*Error](err)
 		if !ok {
 			t.Errorf("%+v: got %v, want %q", c.rule, err, c.message)
-		} else if e.Field != c.field || (c.offset != anywhere && e.Offset != c.offset) || !strings.Contains(e.Error(), c.message) || strings.Contains(e.Error(), "\n") {
+		} else if e.Field != c.field || (c.offset != anywhere && e.Offset != c.offset) ||
+			!strings.Contains(e.Error(), c.message) || strings.Contains(e.Error(), "\n") {
 			t.Errorf("got %q at %d, want %s: %q at %d", e, e.Offset, c.field, c.message, c.offset)
 		}
 	}
@@ -109,7 +110,8 @@ func TestCompileLocatesMistakes(t *testing.T) {
 // meaning that encoding/json sees.
 func FuzzPayload(f *testing.F) {
 	for _, seed := range []string{
-		`{"id":"a","f":203.5,"cm":1,"volts":230,"amps":2}`, `{"id":12345678901234567890,"a":[1,"x,y"],"i":1,"s":"\u0000\ud800"}`,
+		`{"id":"a","f":203.5,"cm":1,"volts":230,"amps":2}`,
+		`{"id":12345678901234567890,"a":[1,"x,y"],"i":1,"s":"\u0000\ud800"}`,
 		`{"a":1,"b":null,"s":"2026-01-01T10:00:10.5+01:00"}`,
 		`[1e999,-0,1e-400,"\\\"["]`, `1 2`, `{}]`, "\"\xff\"", "", strings.Repeat("[", 65) + strings.Repeat("]", 65),
 	} {
@@ -117,7 +119,10 @@ func FuzzPayload(f *testing.F) {
 	}
 	identity := mustCompile(f, Rule{Select: "value"})
 	programs := []*Program{identity, mustCompile(f, hot), mustCompile(f, level), mustCompile(f, power),
-		mustCompile(f, Rule{Key: "upper(value.s)", Select: "[split(value.a[value.i], ','), text[value.i:] + string(value), round(sum(value.a[:1]), value.i)]"}),
+		mustCompile(f, Rule{
+			Key:    "upper(value.s)",
+			Select: "[split(value.a[value.i], ','), text[value.i:] + string(value), round(sum(value.a[:1]), value.i)]",
+		}),
 		mustCompile(f, counting(func(r *Rule) { r.Window.Time = "value.f" })),
 		mustCompile(f, probes), mustCompile(f, Rule{Deadband: &Deadband{Of: "value"}}),
 		mustCompile(f, Rule{Where: "timestamp(value.s) > 0"}), mustCompile(f, Rule{Select: "value.s", Raw: true}),
@@ -135,11 +140,13 @@ func FuzzPayload(f *testing.F) {
 					if !bytes.Equal(out.Payload, payload) || len(out.Rejected) > 1024 {
 						t.Fatalf("rejected %q as %q", out.Payload, out.Rejected)
 					}
-				case len(out.Payload) > MaxPayload || len(out.Key) > MaxKeyLength || (!p.rule.Raw && !json.Valid(out.Payload)) || !json.Valid(payload):
+				case len(out.Payload) > MaxPayload || len(out.Key) > MaxKeyLength ||
+					(!p.rule.Raw && !json.Valid(out.Payload)) || !json.Valid(payload):
 					t.Fatalf("%+v gave %q", p.rule, r.lines)
 				case p == identity:
 					var in, got any
-					if json.Unmarshal(payload, &in) == nil && (json.Unmarshal(out.Payload, &got) != nil || !reflect.DeepEqual(in, got)) {
+					if json.Unmarshal(payload, &in) == nil &&
+						(json.Unmarshal(out.Payload, &got) != nil || !reflect.DeepEqual(in, got)) {
 						t.Fatalf("the copy is %s", out.Payload)
 					}
 				}

@@ -25,14 +25,18 @@ type function struct {
 }
 
 var functions = map[string]function{
-	"abs":    {"number", 1, 1, false, onNumber(math.Abs)},
-	"ceil":   {"number", 1, 1, false, onNumber(math.Ceil)},
-	"floor":  {"number", 1, 1, false, onNumber(math.Floor)},
-	"round":  {"number, digits", 1, 2, false, round},
-	"min":    {"numbers or lists", 1, maxNodes, false, onNumbers(slices.Min)},
-	"max":    {"numbers or lists", 1, maxNodes, false, onNumbers(slices.Max)},
-	"sum":    {"numbers or lists", 1, maxNodes, false, sum},
-	"mean":   {"numbers or lists", 1, maxNodes, false, onNumbers(func(x []float64) float64 { return total(x) / float64(len(x)) })},
+	"abs":   {"number", 1, 1, false, onNumber(math.Abs)},
+	"ceil":  {"number", 1, 1, false, onNumber(math.Ceil)},
+	"floor": {"number", 1, 1, false, onNumber(math.Floor)},
+	"round": {"number, digits", 1, 2, false, round},
+	"min":   {"numbers or lists", 1, maxNodes, false, onNumbers(slices.Min)},
+	"max":   {"numbers or lists", 1, maxNodes, false, onNumbers(slices.Max)},
+	"sum":   {"numbers or lists", 1, maxNodes, false, sum},
+	"mean": {
+		"numbers or lists", 1, maxNodes, false, onNumbers(func(x []float64) float64 {
+			return total(x) / float64(len(x))
+		}),
+	},
 	"len":    {"string, list or object", 1, 1, false, length},
 	"lower":  {"string", 1, 1, true, onString(strings.ToLower)},
 	"upper":  {"string", 1, 1, true, onString(strings.ToUpper)},

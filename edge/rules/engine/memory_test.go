@@ -44,8 +44,10 @@ func TestDistinctKeysStayWithinTheReportedSize(t *testing.T) {
 				e.Process(Message{Index: uint64(i), Key: c.prefix + strconv.Itoa(i), Properties: c.properties}, sink)
 			}
 			held := liveHeap() - before
-			t.Logf("%d keys of %d: Size %d, heap %d, checkpoint %d", e.Keys(), keys, e.Size(), held, len(e.Checkpoint()))
-			if held > e.Size()+16<<10 || held < e.Size()/3 || e.Size() > MaxState+16<<10 || len(e.Checkpoint()) > e.Size() {
+			t.Logf("%d keys of %d: Size %d, heap %d, checkpoint %d",
+				e.Keys(), keys, e.Size(), held, len(e.Checkpoint()))
+			if held > e.Size()+16<<10 || held < e.Size()/3 || e.Size() > MaxState+16<<10 ||
+				len(e.Checkpoint()) > e.Size() {
 				t.Errorf("Size is %d for %d bytes of heap", e.Size(), held)
 			}
 			if e.Evictions() != int64(keys-e.Keys()) {
@@ -93,7 +95,8 @@ func TestHostilePayloadsStayWithinTheWorkingMemory(t *testing.T) {
 		if allocated > e.WorkingMemory(m) {
 			t.Errorf("%s: allocated %d bytes, but WorkingMemory is %d", c.name, allocated, e.WorkingMemory(m))
 		}
-		if !strings.Contains(out.Rejected, c.reason) || (c.reason == "") != (out.Rejected == "") || len(out.Rejected) > 256 {
+		if !strings.Contains(out.Rejected, c.reason) || (c.reason == "") != (out.Rejected == "") ||
+			len(out.Rejected) > 256 {
 			t.Errorf("%s: the reason is %q, want %q", c.name, out.Rejected, c.reason)
 		}
 	}
@@ -106,7 +109,8 @@ func BenchmarkWindow(b *testing.B) { benchmark(b, power) }
 func benchmark(b *testing.B, rule Rule) {
 	var payloads [100][]byte
 	for i := range payloads {
-		payloads[i] = fmt.Appendf(nil, `{"id":"sensor-%d","ts":1700000000000,"f":%d.5,"volts":230.1,"amps":1.25,"state":"running"}`, i, 140+i)
+		payloads[i] = fmt.Appendf(nil,
+			`{"id":"sensor-%d","ts":1700000000000,"f":%d.5,"volts":230.1,"amps":1.25,"state":"running"}`, i, 140+i)
 	}
 	e := New(mustCompile(b, rule))
 	sink := volatileSink(func(out Output) {

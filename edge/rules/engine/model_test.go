@@ -128,7 +128,8 @@ func (m *model) changeWorld() {
 	switch n := m.rng.IntN(40); {
 	case n < 16:
 		i := len(m.source)
-		payload := fmt.Sprintf(`{"id":%d,"bit":%d,"ts":%d}`, m.rng.IntN(4), int64(1)<<i, 1e9+int64(i)*2000+m.rng.Int64N(5000))
+		payload := fmt.Sprintf(`{"id":%d,"bit":%d,"ts":%d}`, m.rng.IntN(4), int64(1)<<i,
+			1e9+int64(i)*2000+m.rng.Int64N(5000))
 		if n >= 10 {
 			payload = fmt.Sprintf(`{"maybe":%d,%s`, int64(1)<<i, payload[1:])
 			m.withSome |= 1 << i
@@ -229,7 +230,12 @@ func (m *model) verify() error {
 // crashEverywhere runs each seed once for every step at which it can crash, until the first failure.
 func crashEverywhere(t *testing.T, firstSeed, seeds uint64, unsaved string) error {
 	window := func(every time.Duration, clock string) *Window {
-		return &Window{Every: every, Time: clock, Grace: time.Second, Of: map[string]string{"bits": "value.bit", "some": "value.maybe"}}
+		return &Window{
+			Every: every,
+			Time:  clock,
+			Grace: time.Second,
+			Of:    map[string]string{"bits": "value.bit", "some": "value.maybe"},
+		}
 	}
 	var programs []*Program
 	for _, r := range []Rule{

@@ -147,7 +147,8 @@ func checkSettings(r Rule) error {
 	case d != nil && w != nil:
 		return fail("window", "cannot be combined with deadband; chain two rules instead")
 	case d != nil && d.Of == "":
-		return fail("deadband.of", "is required: the value to watch, such as value.temperature, or text for the whole payload")
+		return fail("deadband.of",
+			"is required: the value to watch, such as value.temperature, or text for the whole payload")
 	case d != nil && (!isFinite(d.Change) || d.Change < 0):
 		return fail("deadband.change", "must be a positive number, or 0 for any change, got %v", d.Change)
 	case d != nil && d.Heartbeat != 0 && d.Heartbeat < time.Millisecond:

@@ -70,7 +70,8 @@ func (e *Engine) applyWindow(s *scope, sink Sink) (err error) {
 	return nil
 }
 
-// addValues adds the value of each field, or NaN if it is missing, to the statistics of k. The caller then raises k.count.
+// addValues adds the value of each field, or NaN if it is missing, to the statistics of k. The caller then raises
+// k.count.
 func (e *Engine) addValues(k *keyState, values []float64) {
 	p := e.program
 	if slices.ContainsFunc(values, math.IsNaN) && len(k.missing(p)) == 0 {

@@ -30,13 +30,43 @@ type Kind struct {
 // kinds lists the rows in the order of the page.
 var kinds = []Kind{
 	{Name: "forward", Title: "Wayside forwarding, Pulsar clients", Forwards: true, devices: []int{250, 500, 1000}},
-	{Name: "forward-cgroup", Title: "The same in a cgroup of 128 MiB", Forwards: true, Cgroup: 128 << 20, devices: []int{1000}},
-	{Name: "forward-mqtt", Title: "Wayside forwarding, MQTT clients", Forwards: true, MQTT: true, devices: []int{250, 500, 1000}},
-	{Name: "baseline-mqtt", Title: "The same with an earlier build", Forwards: true, MQTT: true, Baseline: true, devices: []int{1000}},
-	{Name: "mosquitto", Title: "Mosquitto with a bridge (does not sync)", Peer: "mosquitto", Forwards: true, devices: []int{500, 1000}},
+	{
+		Name:     "forward-cgroup",
+		Title:    "The same in a cgroup of 128 MiB",
+		Forwards: true,
+		Cgroup:   128 << 20,
+		devices:  []int{1000},
+	},
+	{
+		Name:     "forward-mqtt",
+		Title:    "Wayside forwarding, MQTT clients",
+		Forwards: true,
+		MQTT:     true,
+		devices:  []int{250, 500, 1000},
+	},
+	{
+		Name:     "baseline-mqtt",
+		Title:    "The same with an earlier build",
+		Forwards: true,
+		MQTT:     true,
+		Baseline: true,
+		devices:  []int{1000},
+	},
+	{
+		Name:     "mosquitto",
+		Title:    "Mosquitto with a bridge (does not sync)",
+		Peer:     "mosquitto",
+		Forwards: true,
+		devices:  []int{500, 1000},
+	},
 	{Name: "backlog", Title: "Wayside building a backlog, Pulsar clients", devices: []int{250, 500, 1000}},
 	{Name: "backlog-two", Title: "The same with two connections per device", HostName: true, devices: []int{500, 1000}},
-	{Name: "backlog-mqtt", Title: "Wayside building a backlog, MQTT clients", MQTT: true, devices: []int{250, 500, 1000}},
+	{
+		Name:    "backlog-mqtt",
+		Title:   "Wayside building a backlog, MQTT clients",
+		MQTT:    true,
+		devices: []int{250, 500, 1000},
+	},
 	{Name: "redis", Title: "Redis building a backlog, synced", Peer: "redis", devices: []int{500, 1000}},
 }
 
@@ -135,7 +165,8 @@ func (r Results) deviceTargets() [][]target {
 		return func(ours *Row) float64 {
 			for _, theirs := range rows {
 				isComparable := !theirs.Failed && theirs.OtherMachine == ours.OtherMachine
-				if theirs.Name == cmp.Or(name, ours.Name) && theirs.Devices == cmp.Or(devices, ours.Devices) && isComparable {
+				if theirs.Name == cmp.Or(name, ours.Name) &&
+					theirs.Devices == cmp.Or(devices, ours.Devices) && isComparable {
 					return f(ours) / f(theirs)
 				}
 			}
@@ -217,7 +248,9 @@ type bar struct {
 func (r Results) bars(row *Row) []bar {
 	const longest = 130
 	var all []bar
-	for _, f := range []figure{(*Row).Microseconds, (*Row).p99, func(r *Row) float64 { return float64(r.Resident) / (1 << 20) }} {
+	for _, f := range []figure{
+		(*Row).Microseconds, (*Row).p99, func(r *Row) float64 { return float64(r.Resident) / (1 << 20) },
+	} {
 		highest := 0.0
 		for _, other := range r.headline() {
 			if !other.Failed {

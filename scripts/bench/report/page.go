@@ -78,7 +78,12 @@ func rows(samples []Sample) []row {
 				p99 = append(p99, milliseconds(s.P99))
 			}
 		}
-		r := row{cell: c, Rate: spread(rates, number), P50: fmt.Sprintf("%.1f", median(p50)), P99: fmt.Sprintf("%.1f", median(p99))}
+		r := row{
+			cell: c,
+			Rate: spread(rates, number),
+			P50:  fmt.Sprintf("%.1f", median(p50)),
+			P99:  fmt.Sprintf("%.1f", median(p99)),
+		}
 		if c.Peer != "wayside" {
 			r.Ratio = spread(ratios(samples, c), func(v float64) string { return fmt.Sprintf("%.2f", v) })
 		}
@@ -92,7 +97,8 @@ func ratios(samples []Sample, c cell) []float64 {
 	var all []float64
 	for _, ours := range samples {
 		for _, theirs := range samples {
-			if ours.cell() == (cell{c.Scenario, c.Size, "wayside"}) && theirs.cell() == c && ours.Repetition == theirs.Repetition {
+			if ours.cell() == (cell{c.Scenario, c.Size, "wayside"}) && theirs.cell() == c &&
+				ours.Repetition == theirs.Repetition {
 				all = append(all, ours.Rate/theirs.Rate)
 			}
 		}

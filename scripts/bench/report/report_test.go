@@ -22,7 +22,11 @@ func generate(t *testing.T, file, document string) string {
 }
 
 func TestPageIsUpToDate(t *testing.T) {
-	for document, file := range map[string]string{"page": "docs/reference/benchmarks.md", "chart": "docs/images/benchmark-devices.svg", "readme": "README.md"} {
+	for document, file := range map[string]string{
+		"page":   "docs/reference/benchmarks.md",
+		"chart":  "docs/images/benchmark-devices.svg",
+		"readme": "README.md",
+	} {
 		text, err := os.ReadFile("../../../" + file)
 		if err != nil {
 			t.Fatal(err)
@@ -101,7 +105,14 @@ func TestTargetsAreJudgedFromSeparatelySavedSections(t *testing.T) {
 			Sample{Scenario: "publish-1", Size: 200, Peer: "redis", Repetition: i, Rate: rates[1]},
 			Sample{Scenario: "publish-1", Size: 200, Peer: "limit", Repetition: i, Rate: 2 * rates[0]})
 	}
-	backlog := &Phase{Duration: time.Second, Messages: 10, Written: 21_000, P50: time.Millisecond, P99: 4 * time.Millisecond, Max: MaxLatency + 1}
+	backlog := &Phase{
+		Duration: time.Second,
+		Messages: 10,
+		Written:  21_000,
+		P50:      time.Millisecond,
+		P99:      4 * time.Millisecond,
+		Max:      MaxLatency + 1,
+	}
 	file := filepath.Join(t.TempDir(), "results.json")
 	for name, section := range map[string]*Section{
 		"card-publish": {Publish: samples},

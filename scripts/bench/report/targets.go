@@ -66,7 +66,9 @@ func (r Results) targets() []target {
 		restarts = append(restarts, one.FirstAck.Seconds())
 	}
 	ratio := func(name, scenario, peer string, bound float64) target {
-		return target{name, bound, true, "%.2f", ratios(r.section("card-publish").Publish, cell{scenario, targetSize, peer})}
+		return target{
+			name, bound, true, "%.2f", ratios(r.section("card-publish").Publish, cell{scenario, targetSize, peer}),
+		}
 	}
 	all := append(latencyTargets("building a backlog", backlog), latencyTargets("draining it", drain)...)
 	return append(all,

@@ -41,7 +41,12 @@ func run() error {
 		}
 	}}
 	// A small MaxWrite would split the loop device's requests.
-	options.MountOptions = fuse.MountOptions{Name: "slowdisk", DirectMount: true, DisableSplice: true, MaxWrite: 1 << 20}
+	options.MountOptions = fuse.MountOptions{
+		Name:          "slowdisk",
+		DirectMount:   true,
+		DisableSplice: true,
+		MaxWrite:      1 << 20,
+	}
 	server, err := fs.Mount(flag.Arg(1), root, options)
 	if err != nil {
 		return fmt.Errorf("mount %s: %w", flag.Arg(1), err)

@@ -43,7 +43,8 @@ func countArrivals(o options) (*arrivals, error) {
 	a := &arrivals{run: 1 + rand.N(999_999), close: func() {
 		cancel()
 		reading.Wait()
-		// The client blocks if the cloud is gone. The process is about to exit, and the next run reuses the subscription.
+		// The client blocks if the cloud is gone. The process is about to exit, and the next run reuses the
+		// subscription.
 		done := make(chan error, 1)
 		go func() { done <- consumer.Unsubscribe() }()
 		select {
@@ -67,7 +68,8 @@ func (a *arrivals) read(ctx context.Context, consumer pulsar.Consumer) {
 		// After a reconnect the cloud delivers the same entries again. Those are not duplicates.
 		position := []int64{m.ID().LedgerID(), m.ID().EntryID(), int64(m.ID().BatchIdx())}
 		var r reading
-		if slices.Compare(position, positions[m.Topic()]) <= 0 || json.Unmarshal(m.Payload(), &r) != nil || r.Run != a.run {
+		if slices.Compare(position, positions[m.Topic()]) <= 0 ||
+			json.Unmarshal(m.Payload(), &r) != nil || r.Run != a.run {
 			continue
 		}
 		positions[m.Topic()] = position

@@ -46,7 +46,8 @@ func main() {
 	flag.StringVar(&o.hints, "hints", "", "text to print once everything runs")
 	flag.Parse()
 	// Signals stay caught until the exit, so that a second Ctrl-C cannot interrupt the cleanup.
-	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP, syscall.SIGQUIT, syscall.SIGPIPE)
+	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP,
+		syscall.SIGQUIT, syscall.SIGPIPE)
 	err := run(ctx, o)
 	if err != nil && !errors.Is(err, context.Canceled) {
 		fmt.Fprintln(os.Stderr, "playground:", err)
@@ -65,8 +66,10 @@ func run(ctx context.Context, o options) error {
 	ctx, fail := context.WithCancelCause(ctx)
 	defer fail(nil)
 	if o.standIn != "" {
-		stop, err := startBroker(ctx, fail, "cloud", o.standInAdmin, "--data", filepath.Join(stateDir, "cloud"), "--listen", o.standIn,
-			"--set", "edge.id=cloud", "--set", "topics.deduplication=true", "--set", "topics.auto_create_namespaces=true")
+		stop, err := startBroker(ctx, fail, "cloud", o.standInAdmin, "--data", filepath.Join(stateDir, "cloud"),
+			"--listen", o.standIn,
+			"--set", "edge.id=cloud", "--set", "topics.deduplication=true",
+			"--set", "topics.auto_create_namespaces=true")
 		if err != nil {
 			return err
 		}
@@ -74,7 +77,9 @@ func run(ctx context.Context, o options) error {
 	}
 	cloud, err := countArrivals(o)
 	if err != nil {
-		return fmt.Errorf("cannot read the namespace %s at %s: %w\nCheck CLOUD, CLOUD_NAMESPACE, CLOUD_TOKEN_FILE and CLOUD_CA_FILE", o.namespace, o.cloud, err)
+		return fmt.Errorf(
+			"cannot read the namespace %s at %s: %w\nCheck CLOUD, CLOUD_NAMESPACE, CLOUD_TOKEN_FILE and CLOUD_CA_FILE",
+			o.namespace, o.cloud, err)
 	}
 	defer cloud.close()
 	link, err := newLink()
@@ -82,7 +87,8 @@ func run(ctx context.Context, o options) error {
 		return err
 	}
 	defer link.close()
-	stop, err := startBroker(ctx, fail, "broker", o.admin, "-c", "configs/playground.yaml", "--data", "data", "--listen", o.listen, "--mqtt", o.mqtt,
+	stop, err := startBroker(ctx, fail, "broker", o.admin, "-c", "configs/playground.yaml", "--data", "data",
+		"--listen", o.listen, "--mqtt", o.mqtt,
 		"--set", "uplink.url="+o.cloud, "--set", "uplink.proxy.url=http://"+link.listener.Addr().String(),
 		"--set", "uplink.auth.token_file="+o.token, "--set", "uplink.tls.ca_file="+o.cas,
 		"--set", `uplink.routes=[{from: "public/default/*", to: "`+o.namespace+`/{edge}-{topic}", compression: zstd}]`)
@@ -163,7 +169,8 @@ func (s *site) progress() string {
 		state = "up "
 	}
 	arrived := s.cloud.arrived.Load()
-	return fmt.Sprintf("link %s   published %-6d buffered %-6s arrived %d", state, s.sensors.published.Load(), backlog(s.admin), arrived)
+	return fmt.Sprintf("link %s   published %-6d buffered %-6s arrived %d",
+		state, s.sensors.published.Load(), backlog(s.admin), arrived)
 }
 
 // finish lets the backlog drain and prints the totals. It fails if a message is missing or repeated.
@@ -176,10 +183,12 @@ func (s *site) finish() error {
 	}
 	arrived := s.cloud.arrived.Load()
 	repeated := s.cloud.repeated.Load()
-	fmt.Printf("Total: %d published, %d arrived in order, %d missing, %d duplicates.\n", published, arrived, published-arrived, repeated)
+	fmt.Printf("Total: %d published, %d arrived in order, %d missing, %d duplicates.\n",
+		published, arrived, published-arrived, repeated)
 	switch {
 	case arrived != published:
-		return fmt.Errorf("not every message has arrived; the backlog of %s stays in ./data for the next run; see %s", backlog(s.admin), logFile("broker"))
+		return fmt.Errorf("not every message has arrived; the backlog of %s stays in ./data for the next run; see %s",
+			backlog(s.admin), logFile("broker"))
 	case repeated > 0:
 		return errors.New("the cloud stored messages twice; enable deduplication on its namespace")
 	}

@@ -45,7 +45,11 @@ func startSensors(o options, run int, fail func(error)) (*sensors, error) {
 	if err != nil {
 		return nil, err
 	}
-	producer, err := client.CreateProducer(pulsar.ProducerOptions{Topic: pulsarTopic, DisableBatching: true, SendTimeout: timeout / 3})
+	producer, err := client.CreateProducer(pulsar.ProducerOptions{
+		Topic:           pulsarTopic,
+		DisableBatching: true,
+		SendTimeout:     timeout / 3,
+	})
 	if err != nil {
 		return nil, fmt.Errorf("cannot publish to %s: %w", pulsarTopic, err)
 	}
@@ -53,9 +57,16 @@ func startSensors(o options, run int, fail func(error)) (*sensors, error) {
 	var running sync.WaitGroup
 	s := &sensors{stop: func() { cancel(); running.Wait() }}
 	for name, mean := range map[string]float64{
-		"home/kitchen/temperature": 21, "home/kitchen/humidity": 55, "home/bedroom/temperature": 18, "home/bedroom/humidity": 48,
-		"home/boiler/temperature": 62, "home/boiler/pressure": 1.6, "garden/soil/moisture": 34, "garden/pump/power": 410,
-		"freezer": -18, "greenhouse": 26,
+		"home/kitchen/temperature": 21,
+		"home/kitchen/humidity":    55,
+		"home/bedroom/temperature": 18,
+		"home/bedroom/humidity":    48,
+		"home/boiler/temperature":  62,
+		"home/boiler/pressure":     1.6,
+		"garden/soil/moisture":     34,
+		"garden/pump/power":        410,
+		"freezer":                  -18,
+		"greenhouse":               26,
 	} {
 		running.Go(func() {
 			send := func(payload []byte) error {
@@ -107,7 +118,8 @@ func (d *mqttDevice) send(payload []byte) (err error) {
 		if d.conn, err = net.Dial("tcp", d.address); err != nil {
 			return err
 		}
-		body := slices.Concat(mqttString("MQTT"), []byte{level, cleanSession, 0, 0}, mqttString(strings.ReplaceAll(d.topic, "/", "-")))
+		body := slices.Concat(mqttString("MQTT"), []byte{level, cleanSession, 0, 0},
+			mqttString(strings.ReplaceAll(d.topic, "/", "-")))
 		if err := d.exchange(connect, body, []byte{connack, 2, 0, 0}); err != nil {
 			return err
 		}

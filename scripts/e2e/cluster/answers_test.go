@@ -33,7 +33,8 @@ func TestClusterAnswersPassTheProxy(t *testing.T) {
 			mqttAddress := harness.FreeAddr()
 			settings := harness.Set(
 				"edge.id=site", "listen.mqtt="+mqttAddress, "uplink.url=pulsar://"+c.proxy, refusal.token,
-				fmt.Sprintf(`uplink.routes=[{from: meter, to: %s/meter}, {mqtt: "sensors/#", to: %[1]s/sensors}, {from: other, to: %s}]`,
+				fmt.Sprintf(
+					`uplink.routes=[{from: meter, to: %s/meter}, {mqtt: "sensors/#", to: %[1]s/sensors}, {from: other, to: %s}]`,
 					refusal.namespace, otherTopic),
 				fmt.Sprintf(`uplink.downlinks=[{from: %s/commands, to: commands}]`, refusal.namespace),
 				"uplink.status.to="+refusal.namespace+"/wayside.status", "uplink.status.every=5s",
@@ -70,7 +71,8 @@ func TestClusterAnswersPassTheProxy(t *testing.T) {
 	}
 }
 
-// refusesAll reports whether two routes, the downlink and the status records are refused, and health names only that cause.
+// refusesAll reports whether two routes, the downlink and the status records are refused, and health names only that
+// cause.
 func (r *report) refusesAll(cause string) bool {
 	routes := 0
 	for _, topic := range r.Uplink.Topics {
@@ -78,7 +80,8 @@ func (r *report) refusesAll(cause string) bool {
 			routes++
 		}
 	}
-	refused := routes == 2 && r.Uplink.Downlinks[0].State == api.Refused && strings.Contains(r.Uplink.Records.Error, cause)
+	refused := routes == 2 && r.Uplink.Downlinks[0].State == api.Refused &&
+		strings.Contains(r.Uplink.Records.Error, cause)
 
 	problems := r.linkProblems()
 	hasOtherCause := func(p problem) bool { return !strings.Contains(p.Message, cause) }

@@ -110,7 +110,10 @@ func wantNumbers(t *testing.T, client pulsar.Client, topic string, count int64) 
 	t.Helper()
 	var reader pulsar.Reader
 	retry(t, func() (err error) {
-		reader, err = client.CreateReader(pulsar.ReaderOptions{Topic: topic, StartMessageID: pulsar.EarliestMessageID()})
+		reader, err = client.CreateReader(pulsar.ReaderOptions{
+			Topic:          topic,
+			StartMessageID: pulsar.EarliestMessageID(),
+		})
 		return err
 	})
 	defer reader.Close()

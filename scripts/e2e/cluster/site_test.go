@@ -57,7 +57,11 @@ func startSender(t *testing.T, send func(payload []byte) error) *sender {
 func startPulsarSender(t *testing.T, client pulsar.Client, topic string) *sender {
 	var producer pulsar.Producer
 	retry(t, func() (err error) {
-		producer, err = client.CreateProducer(pulsar.ProducerOptions{Topic: topic, SendTimeout: -1, DisableBatching: true})
+		producer, err = client.CreateProducer(pulsar.ProducerOptions{
+			Topic:           topic,
+			SendTimeout:     -1,
+			DisableBatching: true,
+		})
 		return err
 	})
 

@@ -102,5 +102,6 @@ func (j *journal) untested() string {
 func (j *journal) summary() string {
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	return fmt.Sprintf("%d receipts, %d messages read, %d confirmed acknowledgements", j.totals.receipts, j.totals.seen, j.totals.acks)
+	return fmt.Sprintf("%d receipts, %d messages read, %d confirmed acknowledgements",
+		j.totals.receipts, j.totals.seen, j.totals.acks)
 }

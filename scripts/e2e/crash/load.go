@@ -88,8 +88,12 @@ func (l *load) stop() {
 func publish(ctx context.Context, c pulsar.Client, j *journal, r *rand.Rand, topic string, round, batch int) {
 	name := fmt.Sprintf("%s-b%d", topic, batch)
 	p, err := c.CreateProducer(pulsar.ProducerOptions{
-		Topic: topic, Name: fmt.Sprintf("%s-r%d", name, round), DisableBatching: batch == 0,
-		BatchingMaxMessages: uint(max(batch, 1)), BatchingMaxPublishDelay: 2 * time.Millisecond, MaxPendingMessages: 200,
+		Topic:                   topic,
+		Name:                    fmt.Sprintf("%s-r%d", name, round),
+		DisableBatching:         batch == 0,
+		BatchingMaxMessages:     uint(max(batch, 1)),
+		BatchingMaxPublishDelay: 2 * time.Millisecond,
+		MaxPendingMessages:      200,
 	})
 	if err != nil {
 		return

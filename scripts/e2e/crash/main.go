@@ -104,7 +104,8 @@ func runRound(b *broker, j *journal, rnd *rand.Rand, round int, uptime time.Dura
 	}
 	client.Close()
 	if checked := time.Since(begin); checked > 10*time.Second {
-		fmt.Printf("crash: round %d: started in %s, checked in %s\n", round, started.Round(time.Millisecond), checked.Round(time.Millisecond))
+		fmt.Printf("crash: round %d: started in %s, checked in %s\n",
+			round, started.Round(time.Millisecond), checked.Round(time.Millisecond))
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), uptime)
 	defer cancel()
@@ -125,7 +126,11 @@ type broker struct {
 }
 
 func (b *broker) start() (err error) {
-	b.process, err = harness.Start(harness.Config{Command: []string{b.bin}, Dir: b.dir, Args: harness.Set("topics.deduplication=true", "topics.transactions=true")})
+	b.process, err = harness.Start(harness.Config{
+		Command: []string{b.bin},
+		Dir:     b.dir,
+		Args:    harness.Set("topics.deduplication=true", "topics.transactions=true"),
+	})
 	return err
 }
 

@@ -57,19 +57,24 @@ func (j *txnJournal) feed(ctx context.Context, c pulsar.Client, r *rand.Rand, ro
 	if enough {
 		return
 	}
-	p, err := c.CreateProducer(pulsar.ProducerOptions{Topic: txnSource, Name: fmt.Sprintf("feed-r%d", round), DisableBatching: true})
+	p, err := c.CreateProducer(pulsar.ProducerOptions{
+		Topic:           txnSource,
+		Name:            fmt.Sprintf("feed-r%d", round),
+		DisableBatching: true,
+	})
 	if err != nil {
 		return
 	}
 	for n := 0; ctx.Err() == nil; n++ {
 		payload := fmt.Sprintf("%d/%d", round, n)
-		p.SendAsync(ctx, &pulsar.ProducerMessage{Payload: []byte(payload)}, func(_ pulsar.MessageID, _ *pulsar.ProducerMessage, err error) {
-			if err == nil {
-				j.mu.Lock()
-				j.published[payload] = true
-				j.mu.Unlock()
-			}
-		})
+		p.SendAsync(ctx, &pulsar.ProducerMessage{Payload: []byte(payload)},
+			func(_ pulsar.MessageID, _ *pulsar.ProducerMessage, err error) {
+				if err == nil {
+					j.mu.Lock()
+					j.published[payload] = true
+					j.mu.Unlock()
+				}
+			})
 		sleep(ctx, time.Duration(r.IntN(6))*time.Millisecond)
 	}
 }
@@ -78,14 +83,21 @@ func (j *txnJournal) feed(ctx context.Context, c pulsar.Client, r *rand.Rand, ro
 // transactions.
 func (j *txnJournal) transform(ctx context.Context, c pulsar.Client, r *rand.Rand) {
 	s, err := c.Subscribe(pulsar.ConsumerOptions{
-		Topic: txnSource, SubscriptionName: txnSub, Type: pulsar.Shared, SubscriptionInitialPosition: pulsar.SubscriptionPositionEarliest,
+		Topic:                       txnSource,
+		SubscriptionName:            txnSub,
+		Type:                        pulsar.Shared,
+		SubscriptionInitialPosition: pulsar.SubscriptionPositionEarliest,
 	})
 	if err != nil {
 		return
 	}
 	var to []pulsar.Producer
 	for _, t := range txnTargets {
-		p, err := c.CreateProducer(pulsar.ProducerOptions{Topic: t, DisableBatching: r.IntN(2) == 0, BatchingMaxPublishDelay: time.Millisecond})
+		p, err := c.CreateProducer(pulsar.ProducerOptions{
+			Topic:                   t,
+			DisableBatching:         r.IntN(2) == 0,
+			BatchingMaxPublishDelay: time.Millisecond,
+		})
 		if err != nil {
 			return
 		}
@@ -99,7 +111,9 @@ func (j *txnJournal) transform(ctx context.Context, c pulsar.Client, r *rand.Ran
 }
 
 // runTxn runs one transaction. It returns false once the broker is dead.
-func (j *txnJournal) runTxn(ctx context.Context, c pulsar.Client, r *rand.Rand, consumer pulsar.Consumer, to []pulsar.Producer) bool {
+func (j *txnJournal) runTxn(
+	ctx context.Context, c pulsar.Client, r *rand.Rand, consumer pulsar.Consumer, to []pulsar.Producer,
+) bool {
 	txn, err := c.NewTransaction(txnTimeout)
 	if err != nil {
 		return ctx.Err() == nil
@@ -178,7 +192,8 @@ func (j *txnJournal) check(payload string, inSource bool) error {
 	y := j.copies[txnTargets[1]][payload]
 	switch {
 	case x != y || x > 1:
-		return fmt.Errorf("message %s occurs %d times in %s and %d times in %s", payload, x, txnTargets[0], y, txnTargets[1])
+		return fmt.Errorf("message %s occurs %d times in %s and %d times in %s",
+			payload, x, txnTargets[0], y, txnTargets[1])
 	case j.committed[payload] && x == 0:
 		return fmt.Errorf("message %s was committed but is lost", payload)
 	case inSource && x == 1:
@@ -192,7 +207,8 @@ func (j *txnJournal) check(payload string, inSource bool) error {
 func (j *txnJournal) summary() string {
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	return fmt.Sprintf("%d commits, %d aborts, %d messages copied", j.totals.commits, j.totals.aborts, len(j.copies[txnTargets[0]]))
+	return fmt.Sprintf("%d commits, %d aborts, %d messages copied",
+		j.totals.commits, j.totals.aborts, len(j.copies[txnTargets[0]]))
 }
 
 func (j *txnJournal) untested() string {

@@ -149,7 +149,8 @@ func drain(c pulsar.Client, j *journal, topic string) error {
 func (j *topicJournal) ackRedelivered(consumer pulsar.Consumer, m pulsar.Message) error {
 	payload := string(m.Payload())
 	if j.confirmed[payload] {
-		return fmt.Errorf("message %v was redelivered after its acknowledgement was confirmed: %.60s", idOf(m.ID()), payload)
+		return fmt.Errorf("message %v was redelivered after its acknowledgement was confirmed: %.60s",
+			idOf(m.ID()), payload)
 	}
 	delete(j.unacked, payload)
 	return consumer.Ack(m)

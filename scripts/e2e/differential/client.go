@@ -56,8 +56,16 @@ type pendingSend struct {
 // the transcript.
 func (sess *session) dial(name string, raw bool) (*client, error) {
 	c := &client{
-		session: sess, name: name, ended: make(chan struct{}), ready: make(chan struct{}), nextSequence: map[uint64]int64{},
-		owners: map[uint64]string{}, outstanding: map[uint64]bool{}, pendingSends: map[uint64][]*pendingSend{}, txnNames: map[uint64]string{}, framed: !raw,
+		session:      sess,
+		name:         name,
+		ended:        make(chan struct{}),
+		ready:        make(chan struct{}),
+		nextSequence: map[uint64]int64{},
+		owners:       map[uint64]string{},
+		outstanding:  map[uint64]bool{},
+		pendingSends: map[uint64][]*pendingSend{},
+		txnNames:     map[uint64]string{},
+		framed:       !raw,
 	}
 	var err error
 	c.proxy, err = wiretest.StartProxy(wiretest.ProxyOptions{Target: sess.broker.Addr(), Raw: raw, OnFrame: c.watch})

@@ -74,8 +74,13 @@ func TestDifferenceMustMatchTheWholeText(t *testing.T) {
 // awaits the response to request 7 of consumer 1.
 func newTestSession() (*session, *client) {
 	w := newSession(&broker{name: "test"}, "prefix", "public/default", 0)
-	c := &client{session: w, name: "a", owners: map[uint64]string{7: consumerStream(1)}, outstanding: map[uint64]bool{7: true},
-		pendingSends: map[uint64][]*pendingSend{1: {{label: "m"}}}}
+	c := &client{
+		session:      w,
+		name:         "a",
+		owners:       map[uint64]string{7: consumerStream(1)},
+		outstanding:  map[uint64]bool{7: true},
+		pendingSends: map[uint64][]*pendingSend{1: {{label: "m"}}},
+	}
 	w.clients["a"] = c
 	w.entries["bytes"] = []string{"m"}
 	return w, c
@@ -86,30 +91,40 @@ func TestPositionsBecomeLabels(t *testing.T) {
 	at := &pulsarpb.MessageIdData{LedgerId: proto.Uint64(4), EntryId: proto.Uint64(2)}
 	message := func(entry string) *event {
 		return &event{client: c, entry: []byte(entry), cmd: &pulsarpb.BaseCommand{
-			Type: pulsarpb.BaseCommand_MESSAGE.Enum(), Message: &pulsarpb.CommandMessage{ConsumerId: proto.Uint64(1), MessageId: at}}}
+			Type:    pulsarpb.BaseCommand_MESSAGE.Enum(),
+			Message: &pulsarpb.CommandMessage{ConsumerId: proto.Uint64(1), MessageId: at},
+		}}
 	}
 	w.addEvent(message("bytes")) // before its receipt
 	w.addEvent(&event{client: c, cmd: &pulsarpb.BaseCommand{
-		Type:        pulsarpb.BaseCommand_SEND_RECEIPT.Enum(),
-		SendReceipt: &pulsarpb.CommandSendReceipt{ProducerId: proto.Uint64(1), SequenceId: proto.Uint64(0), MessageId: at}}})
+		Type: pulsarpb.BaseCommand_SEND_RECEIPT.Enum(),
+		SendReceipt: &pulsarpb.CommandSendReceipt{
+			ProducerId: proto.Uint64(1),
+			SequenceId: proto.Uint64(0),
+			MessageId:  at,
+		}}})
 	w.addEvent(message("others"))
 	w.addEvent(&event{client: c, cmd: &pulsarpb.BaseCommand{
 		Type: pulsarpb.BaseCommand_SUCCESS.Enum(), Success: &pulsarpb.CommandSuccess{RequestId: proto.Uint64(7)}}})
 	heard := w.rendered()
 	got := heard["a consumer 1"]
 	want := []string{
-		"MESSAGE m {consumer_id:1 message_id:self}", "MESSAGE m altered {consumer_id:1 message_id:self}", "SUCCESS {request_id:7}",
+		"MESSAGE m {consumer_id:1 message_id:self}",
+		"MESSAGE m altered {consumer_id:1 message_id:self}",
+		"SUCCESS {request_id:7}",
 	}
 	if !slices.Equal(got, want) {
 		t.Errorf("consumer: %q", got)
 	}
-	if got, want := heard["a producer 1"], []string{"SEND_RECEIPT of m {producer_id:1 sequence_id:0 message_id:m}"}; !slices.Equal(got, want) {
+	if got, want := heard["a producer 1"],
+		[]string{"SEND_RECEIPT of m {producer_id:1 sequence_id:0 message_id:m}"}; !slices.Equal(got, want) {
 		t.Errorf("producer: %q", got)
 	}
 	if n := w.outstanding(); n != 0 {
 		t.Errorf("%d responses are outstanding, want 0", n)
 	}
-	if got, want := w.expand("{p} {ns} $m $m+3"), "prefix public/default ledgerId:4 entryId:2 ledgerId:4 entryId:5"; got != want {
+	if got, want := w.expand("{p} {ns} $m $m+3"),
+		"prefix public/default ledgerId:4 entryId:2 ledgerId:4 entryId:5"; got != want {
 		t.Errorf("expanded %q", got)
 	}
 }

@@ -75,7 +75,12 @@ func run(o *options) error {
 	if err := prepare(&o.pulsar, instances); err != nil {
 		return err
 	}
-	rn := &runner{options: o, instances: instances, prefix: fmt.Sprintf("d%x", time.Now().Unix()), seen: map[string]int{}}
+	rn := &runner{
+		options:   o,
+		instances: instances,
+		prefix:    fmt.Sprintf("d%x", time.Now().Unix()),
+		seen:      map[string]int{},
+	}
 	return errors.Join(rn.runScripted(), rn.runRandom())
 }
 
@@ -174,7 +179,8 @@ func (rn *runner) runScenario(sc *scenario, table []difference) {
 	if failed {
 		rn.failures++
 		if rn.verbose {
-			fmt.Printf("--- %s on pulsar\n%s\n--- %s on wayside\n%s\n", sc.name, pulsar.transcript(), sc.name, wayside.transcript())
+			fmt.Printf("--- %s on pulsar\n%s\n--- %s on wayside\n%s\n", sc.name, pulsar.transcript(), sc.name,
+				wayside.transcript())
 		}
 	}
 }

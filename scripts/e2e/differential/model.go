@@ -46,7 +46,13 @@ const manyPermits = 100_000 // more than any scenario uses
 
 func newModel(seed uint64, run *pair) *model {
 	r := rand.New(rand.NewPCG(seed, 20))
-	m := &model{rand: r, pair: run, kind: []string{"Exclusive", "Shared", "Key_Shared", "Failover"}[seed%4], topic: "t", fewPermits: r.IntN(3) == 0}
+	m := &model{
+		rand:       r,
+		pair:       run,
+		kind:       []string{"Exclusive", "Shared", "Key_Shared", "Failover"}[seed%4],
+		topic:      "t",
+		fewPermits: r.IntN(3) == 0,
+	}
 	if m.kind == "Key_Shared" {
 		m.fewPermits = false
 	}
@@ -105,7 +111,17 @@ func (m *model) operation() error {
 		weight int
 		do     func() error
 	}
-	all := []weighted{{6, m.publish}, {6, m.acknowledge}, {4, m.redeliver}, {2, m.flow}, {2, m.join}, {2, m.leave}, {1, m.seek}, {2, m.ackBatch}, {2, m.cumulative}}
+	all := []weighted{
+		{6, m.publish},
+		{6, m.acknowledge},
+		{4, m.redeliver},
+		{2, m.flow},
+		{2, m.join},
+		{2, m.leave},
+		{1, m.seek},
+		{2, m.ackBatch},
+		{2, m.cumulative},
+	}
 	n := 0
 	for _, o := range all {
 		n += o.weight
@@ -228,7 +244,8 @@ func (m *model) redeliver() error {
 		return nil
 	}
 	e.redelivered = true
-	if m.kind == "Shared" || len(whole) < len(all) || m.rand.IntN(2) == 0 { // a Shared consumer's other entries differ between the brokers
+	if m.kind == "Shared" || len(whole) < len(all) || m.rand.IntN(2) == 0 {
+		// a Shared consumer's other entries differ between the brokers
 		return m.do(m.onHolder(e, func(c conn) step { return c.redeliver(1, e.label) }))
 	}
 	for _, o := range all {
@@ -279,7 +296,8 @@ func (m *model) subscribe(c *consumer) error {
 }
 
 func (m *model) leave() error {
-	if len(m.consumers) == 0 || (m.kind == "Shared" && m.fewPermits) { // the remaining permits differ between the brokers
+	if len(m.consumers) == 0 || (m.kind == "Shared" && m.fewPermits) {
+		// the remaining permits differ between the brokers
 		return m.publish()
 	}
 	i := m.rand.IntN(len(m.consumers))
@@ -293,8 +311,10 @@ func (m *model) leave() error {
 
 // seek seeks to a random entry and resubscribes the consumers that the broker closes.
 func (m *model) seek() error {
-	anyPartlyAcked := slices.ContainsFunc(m.entries, func(e *entry) bool { return e.partlyAcked }) // ack sets survive a seek on Pulsar 4.0.7
-	if len(m.consumers) == 0 || len(m.entries) == 0 || (m.kind == "Shared" && m.fewPermits) || (m.isShared() && anyPartlyAcked) {
+	// ack sets survive a seek on Pulsar 4.0.7
+	anyPartlyAcked := slices.ContainsFunc(m.entries, func(e *entry) bool { return e.partlyAcked })
+	if len(m.consumers) == 0 || len(m.entries) == 0 || (m.kind == "Shared" && m.fewPermits) ||
+		(m.isShared() && anyPartlyAcked) {
 		return m.publish()
 	}
 	to := m.rand.IntN(len(m.entries))
@@ -339,7 +359,8 @@ func (m *model) end() error {
 	}
 	all = append(all, awaitConsumers(m.topic, 0))
 	m.consumers = nil
-	m.pair.fold = func(*session) map[string][]string { return nil } // redeliveries depend on the order in which the disconnects are noticed
+	// redeliveries depend on the order in which the disconnects are noticed
+	m.pair.fold = func(*session) map[string][]string { return nil }
 	if err := m.do(together(all...)); err != nil {
 		return err
 	}
@@ -391,7 +412,8 @@ func (rn *runner) runRandom() error {
 	}
 	before := rn.failures
 	rn.forEach(rn.random, func(i int) { rn.runSeed(rn.seed + uint64(i)) })
-	fmt.Printf("%d random scenarios run, seeds %d to %d, %d failed\n", rn.random, rn.seed, rn.seed+uint64(rn.random)-1, rn.failures-before)
+	fmt.Printf("%d random scenarios run, seeds %d to %d, %d failed\n",
+		rn.random, rn.seed, rn.seed+uint64(rn.random)-1, rn.failures-before)
 	if rn.failures > before {
 		return fmt.Errorf("%d random scenarios failed", rn.failures-before)
 	}
@@ -419,7 +441,8 @@ func (rn *runner) runSeed(seed uint64) {
 		rn.failures++
 		fmt.Printf("%s, step by step:\n%s\n", sc.name, titles(run.pulsar))
 		if rn.verbose {
-			fmt.Printf("--- %s on pulsar\n%s\n--- %s on wayside\n%s\n", sc.name, pulsar.transcript(), sc.name, wayside.transcript())
+			fmt.Printf("--- %s on pulsar\n%s\n--- %s on wayside\n%s\n", sc.name, pulsar.transcript(), sc.name,
+				wayside.transcript())
 		}
 	}
 }
@@ -448,7 +471,8 @@ func (m *model) fold(sess *session) map[string][]string {
 			key := stream
 			label, isMessage := strings.CutPrefix(line, pulsarpb.BaseCommand_MESSAGE.String()+" ")
 			switch {
-			case strings.HasPrefix(line, pulsarpb.BaseCommand_ACTIVE_CONSUMER_CHANGE.String()), isMessage && m.kind == "Shared":
+			case strings.HasPrefix(line, pulsarpb.BaseCommand_ACTIVE_CONSUMER_CHANGE.String()), isMessage &&
+				m.kind == "Shared":
 				continue
 			case m.kind == "Shared":
 				key = "all consumers"

@@ -67,7 +67,14 @@ func (l *latencyTracker) quietPeriod() time.Duration {
 
 // execute runs all steps of a scenario. The returned pair holds the findings.
 func execute(sc *scenario, table []difference, latency *latencyTracker, pulsar, wayside *session) (*pair, error) {
-	pr := &pair{scenario: sc, table: table, pulsar: pulsar, wayside: wayside, fold: (*session).rendered, latency: latency}
+	pr := &pair{
+		scenario: sc,
+		table:    table,
+		pulsar:   pulsar,
+		wayside:  wayside,
+		fold:     (*session).rendered,
+		latency:  latency,
+	}
 	defer pulsar.close()
 	defer wayside.close()
 	for i := range sc.steps {
@@ -159,5 +166,6 @@ func (f *finding) String() string {
 	if f.known != nil {
 		name = f.known.name
 	}
-	return fmt.Sprintf("%s: %s\n  step     %s\n  stream   %s\n  pulsar   %s\n  wayside  %s\n", f.scenario, name, f.step, f.stream, f.pulsar, f.wayside)
+	return fmt.Sprintf("%s: %s\n  step     %s\n  stream   %s\n  pulsar   %s\n  wayside  %s\n",
+		f.scenario, name, f.step, f.stream, f.pulsar, f.wayside)
 }

@@ -21,10 +21,25 @@ type profile struct {
 func profiles() []profile {
 	return []profile{
 		{name: "", namespace: "public/default"},
-		{name: "dedup", namespace: "public/dedup", policies: [][2]string{{"deduplication", "true"}}, set: []string{"topics.deduplication=true"}},
-		{name: "fixed", namespace: "public/fixed", policies: [][2]string{{"autoTopicCreation", `{"allowAutoTopicCreation":false}`}}, set: []string{"topics.auto_create=false"}},
-		{name: "rest", namespace: "public/rest", policies: [][2]string{{"deduplication", "false"}}}, // Pulsar's REST producer fails with deduplication
-		{name: "trimmed", namespace: "public/trimmed", set: []string{"storage.keep_acked=0", "topics.backlog_check_interval=1s"}},
+		{
+			name:      "dedup",
+			namespace: "public/dedup",
+			policies:  [][2]string{{"deduplication", "true"}},
+			set:       []string{"topics.deduplication=true"},
+		},
+		{
+			name:      "fixed",
+			namespace: "public/fixed",
+			policies:  [][2]string{{"autoTopicCreation", `{"allowAutoTopicCreation":false}`}},
+			set:       []string{"topics.auto_create=false"},
+		},
+		// Pulsar's REST producer fails with deduplication
+		{name: "rest", namespace: "public/rest", policies: [][2]string{{"deduplication", "false"}}},
+		{
+			name:      "trimmed",
+			namespace: "public/trimmed",
+			set:       []string{"storage.keep_acked=0", "topics.backlog_check_interval=1s"},
+		},
 	}
 }
 
@@ -32,7 +47,8 @@ func profiles() []profile {
 func (p *profile) start(bin, dir string) (*harness.Process, error) {
 	return harness.Start(harness.Config{
 		Command: []string{bin}, Dir: filepath.Join(dir, "wayside-"+p.name),
-		Args: harness.Set(append([]string{"limits.memory=128MiB", "log.level=warn", "topics.transactions=true"}, p.set...)...),
+		Args: harness.Set(append([]string{"limits.memory=128MiB", "log.level=warn", "topics.transactions=true"},
+			p.set...)...),
 	})
 }
 
@@ -53,13 +69,15 @@ func prepare(pulsar *broker, instances map[string]*broker) error {
 			}
 		}
 		for i := range 40 {
-			_, _, err := pulsar.Do(http.MethodGet, fmt.Sprintf("/lookup/v2/topic/persistent/%s/any-%d", s.namespace, i), "")
+			_, _, err := pulsar.Do(http.MethodGet,
+				fmt.Sprintf("/lookup/v2/topic/persistent/%s/any-%d", s.namespace, i), "")
 			if err != nil {
 				return err
 			}
 		}
 	}
 	// Pulsar also starts its transaction coordinator only after a lookup.
-	_, _, err := pulsar.Do(http.MethodGet, "/lookup/v2/topic/persistent/pulsar/system/transaction_coordinator_assign-partition-0", "")
+	_, _, err := pulsar.Do(http.MethodGet,
+		"/lookup/v2/topic/persistent/pulsar/system/transaction_coordinator_assign-partition-0", "")
 	return err
 }

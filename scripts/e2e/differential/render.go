@@ -134,7 +134,8 @@ func (r *renderer) value(f protoreflect.FieldDescriptor, v protoreflect.Value) {
 // text renders a string field. For free-form fields it shows only whether they are empty.
 func (r *renderer) text(field, s string) string {
 	switch field {
-	case "server_version", "message", "error_message", "address", "connectedSince", "brokerServiceUrl", "brokerServiceUrlTls":
+	case "server_version", "message", "error_message", "address", "connectedSince", "brokerServiceUrl",
+		"brokerServiceUrlTls":
 		if s == "" {
 			return `""`
 		}

@@ -22,11 +22,16 @@ const (
 func scenarios() []scenario {
 	return slices.Concat(
 		handshakeScenarios(), malformedScenarios(), lookupScenarios(), topicListScenarios(),
-		producerScenarios(), sendScenarios(), invalidSendScenarios(), accessModeScenarios(), topicEpochScenarios(), dedupScenarios(),
-		subscribeScenarios(), invalidSubscribeScenarios(), sharedScenarios(), sharedRedeliveryScenarios(), priorityScenarios(), unackedLimitScenarios(),
-		failoverScenarios(), keySharedScenarios(), stickyScenarios(), ackScenarios(), batchAckScenarios(), redeliveryScenarios(), permitScenarios(),
-		seekScenarios(), seekEdgeScenarios(), readerScenarios(), lastIDScenarios(), unsubscribeScenarios(), consumerStatsScenarios(), schemaScenarios(), adminScenarios(),
-		txnScenarios(), compactionScenarios(), delayScenarios(), watchScenarios(), nonPersistentScenarios(), policyScenarios(), trimScenarios(), priorityLevelScenarios(),
+		producerScenarios(), sendScenarios(), invalidSendScenarios(), accessModeScenarios(),
+		topicEpochScenarios(), dedupScenarios(),
+		subscribeScenarios(), invalidSubscribeScenarios(), sharedScenarios(), sharedRedeliveryScenarios(),
+		priorityScenarios(), unackedLimitScenarios(),
+		failoverScenarios(), keySharedScenarios(), stickyScenarios(), ackScenarios(), batchAckScenarios(),
+		redeliveryScenarios(), permitScenarios(),
+		seekScenarios(), seekEdgeScenarios(), readerScenarios(), lastIDScenarios(), unsubscribeScenarios(),
+		consumerStatsScenarios(), schemaScenarios(), adminScenarios(),
+		txnScenarios(), compactionScenarios(), delayScenarios(), watchScenarios(), nonPersistentScenarios(),
+		policyScenarios(), trimScenarios(), priorityLevelScenarios(),
 		restScenarios(),
 	)
 }

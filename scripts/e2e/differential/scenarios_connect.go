@@ -7,15 +7,26 @@ func handshakeScenarios() []scenario {
 	return []scenario{
 		{name: "connect", steps: []step{
 			a.raw(),
-			a.cmd("CONNECT", `client_version:"x" protocol_version:21 auth_method_name:"none" feature_flags{supports_broker_entry_metadata:true}`),
+			a.cmd("CONNECT",
+				`client_version:"x" protocol_version:21 auth_method_name:"none" feature_flags{supports_broker_entry_metadata:true}`),
 			a.cmd("PING", ""),
 		}},
-		{name: "connect-old-version", steps: []step{a.raw(), a.cmd("CONNECT", `client_version:"x" protocol_version:12`)}},
+		{
+			name:  "connect-old-version",
+			steps: []step{a.raw(), a.cmd("CONNECT", `client_version:"x" protocol_version:12`)},
+		},
 		{name: "connect-without-version", steps: []step{a.raw(), a.cmd("CONNECT", `client_version:"x"`)}},
 		{name: "connect-through-proxy", steps: []step{
-			a.raw(), a.cmd("CONNECT", `client_version:"x" protocol_version:20 proxy_to_broker_url:"elsewhere:6650" auth_method_name:"strange" auth_data:"x"`),
+			a.raw(),
+			a.cmd("CONNECT",
+				`client_version:"x" protocol_version:20 proxy_to_broker_url:"elsewhere:6650" auth_method_name:"strange" auth_data:"x"`),
 		}},
-		{name: "connect-pipelined", steps: []step{a.raw(), together(a.cmd("CONNECT", handshake), a.cmd("LOOKUP", `topic:"{p}-t"`), a.cmd("PING", ""))}},
+		{
+			name: "connect-pipelined",
+			steps: []step{
+				a.raw(), together(a.cmd("CONNECT", handshake), a.cmd("LOOKUP", `topic:"{p}-t"`), a.cmd("PING", "")),
+			},
+		},
 		{name: "connect-twice", steps: []step{
 			a.raw(), a.cmd("CONNECT", handshake), a.cmd("CONNECT", handshake),
 		}},
@@ -55,7 +66,10 @@ func malformedScenarios() []scenario {
 		broken("required-missing", "00000008 00000004 08076a00"),
 		broken("bytes-after-ping", "0000000b 00000005 0812920100 abcd"),
 		{name: "broker-command-connected", steps: []step{a.cmd("CONNECTED", `server_version:"x"`)}},
-		{name: "broker-command-message", steps: []step{a.cmd("MESSAGE", `consumer_id:1 message_id{ledgerId:1 entryId:1}`)}},
+		{
+			name:  "broker-command-message",
+			steps: []step{a.cmd("MESSAGE", `consumer_id:1 message_id{ledgerId:1 entryId:1}`)},
+		},
 		{name: "broker-command-success", steps: []step{a.cmd("SUCCESS", `request_id:1`)}},
 		{name: "broker-command-error", steps: []step{a.cmd("ERROR", `request_id:1 error:UnknownError message:"x"`)}},
 		{name: "broker-command-receipt", steps: []step{a.cmd("SEND_RECEIPT", `producer_id:1 sequence_id:1`)}},
@@ -77,42 +91,76 @@ func lookupScenarios() []scenario {
 			look("a/b"), look("persistent://public/default/"), look("persistent://pub lic/default/x"), look(""),
 			look("strange://public/default/x"),
 		}},
-		{name: "lookup-no-namespace", steps: []step{look("persistent://public/none/x"), look("persistent://none/none/x")}},
-		{name: "lookup-listener", steps: []step{a.cmd("LOOKUP", `topic:"`+fullName("t")+`" advertised_listener_name:"other"`)}},
+		{
+			name:  "lookup-no-namespace",
+			steps: []step{look("persistent://public/none/x"), look("persistent://none/none/x")},
+		},
+		{
+			name:  "lookup-listener",
+			steps: []step{a.cmd("LOOKUP", `topic:"`+fullName("t")+`" advertised_listener_name:"other"`)},
+		},
 		{name: "partitions-plain", steps: []step{
-			parts(fullName("t"), ""), parts(fullName("t"), "metadata_auto_creation_enabled:false"),
-			a.producer(1, "t", ""), parts(fullName("t"), "metadata_auto_creation_enabled:false"),
-			parts(fullName("t-partition-0"), ""), parts(fullName("t-partition-01"), ""), parts(fullName("t-partition-x"), ""),
+			parts(fullName("t"), ""),
+			parts(fullName("t"), "metadata_auto_creation_enabled:false"),
+			a.producer(1, "t", ""),
+			parts(fullName("t"), "metadata_auto_creation_enabled:false"),
+			parts(fullName("t-partition-0"), ""),
+			parts(fullName("t-partition-01"), ""),
+			parts(fullName("t-partition-x"), ""),
 		}},
 		{name: "partitions-made", steps: []step{
 			admin("PUT", "/admin/v2/persistent/{ns}/{p}-t/partitions", "3"),
-			parts(fullName("t"), ""), parts(fullName("t"), "metadata_auto_creation_enabled:false"),
-			parts(fullName("t-partition-1"), ""), parts(fullName("t-partition-3"), ""), parts(fullName("t-partition-01"), ""),
-			a.producer(1, "t-partition-1", ""), a.publish(1, "m0"),
-			a.subscribe(1, "t-partition-1", "s", "Exclusive", earliest), a.flow(1, 5), a.lastID(1),
-			a.producer(2, "t-partition-3", ""), a.subscribe(2, "t-partition-7", "s", "Exclusive", ""),
+			parts(fullName("t"), ""),
+			parts(fullName("t"), "metadata_auto_creation_enabled:false"),
+			parts(fullName("t-partition-1"), ""),
+			parts(fullName("t-partition-3"), ""),
+			parts(fullName("t-partition-01"), ""),
+			a.producer(1, "t-partition-1", ""),
+			a.publish(1, "m0"),
+			a.subscribe(1, "t-partition-1", "s", "Exclusive", earliest),
+			a.flow(1, 5),
+			a.lastID(1),
+			a.producer(2, "t-partition-3", ""),
+			a.subscribe(2, "t-partition-7", "s", "Exclusive", ""),
 			admin("POST", "/admin/v2/persistent/{ns}/{p}-t/partitions", "5"),
-			parts(fullName("t"), ""), a.producer(3, "t-partition-3", ""),
+			parts(fullName("t"), ""),
+			a.producer(3, "t-partition-3", ""),
 		}},
 		{name: "partitioned-base", steps: []step{
 			admin("PUT", "/admin/v2/persistent/{ns}/{p}-t/partitions", "2"),
 			a.producer(1, "t", ""), a.subscribe(1, "t", "s", "Exclusive", ""),
 		}},
-		{name: "partitions-invalid", steps: []step{parts("a/b", ""), parts("persistent://public/none/x", ""), parts("persistent://public/default/", "")}},
+		{
+			name: "partitions-invalid",
+			steps: []step{
+				parts("a/b", ""),
+				parts("persistent://public/none/x", ""),
+				parts("persistent://public/default/", ""),
+			},
+		},
 		{name: "fixed-topics", profile: "fixed", steps: []step{
-			look(fullName("t")), parts(fullName("t"), ""), a.producer(1, "t", ""), a.subscribe(1, "t", "s", "Exclusive", ""),
+			look(fullName("t")),
+			parts(fullName("t"), ""),
+			a.producer(1, "t", ""),
+			a.subscribe(1, "t", "s", "Exclusive", ""),
 			admin("PUT", "/admin/v2/persistent/{ns}/{p}-t", ""),
-			parts(fullName("t"), ""), a.producer(2, "t", ""), a.subscribe(2, "t", "s", "Exclusive", ""),
+			parts(fullName("t"), ""),
+			a.producer(2, "t", ""),
+			a.subscribe(2, "t", "s", "Exclusive", ""),
 		}},
 		{name: "namespace-missing", steps: []step{
-			a.producer(1, "persistent://public/none/x", ""), a.subscribe(1, "persistent://public/none/x", "s", "Exclusive", ""),
+			a.producer(1, "persistent://public/none/x", ""),
+			a.subscribe(1, "persistent://public/none/x", "s", "Exclusive", ""),
 		}},
 		{name: "names-invalid", steps: []step{
-			a.producer(1, "a/b", ""), a.subscribe(1, "a/b", "s", "Exclusive", ""), a.producer(2, "persistent://public/default/", ""),
+			a.producer(1, "a/b", ""),
+			a.subscribe(1, "a/b", "s", "Exclusive", ""),
+			a.producer(2, "persistent://public/default/", ""),
 		}},
 		{name: "names-short", steps: []step{
 			a.producer(1, "persistent://public/default/{p}-t", ""), a.cmd("PRODUCER", `topic:"{p}-t" producer_id:2`),
-			a.cmd("SUBSCRIBE", `topic:"public/default/{p}-t" subscription:"s" subType:Exclusive consumer_id:0 initialPosition:Earliest`),
+			a.cmd("SUBSCRIBE",
+				`topic:"public/default/{p}-t" subscription:"s" subType:Exclusive consumer_id:0 initialPosition:Earliest`),
 			a.flow(0, 9), a.publish(1, "m0"), a.publish(2, "m1"),
 			a.cmd("GET_TOPICS_OF_NAMESPACE", `namespace:"public/default" topics_pattern:"public/default/{p}.*"`),
 		}},
@@ -139,8 +187,14 @@ func topicListScenarios() []scenario {
 			list(`namespace:"{ns}" mode:ALL topics_pattern:"{ns}/{p}.*"`),
 			list(`namespace:"{ns}" mode:NON_PERSISTENT topics_pattern:"{ns}/{p}.*"`),
 		}},
-		{name: "topics-missing-namespace", steps: []step{list(`namespace:"public/none"`), list(`namespace:"none/none" mode:ALL`)}},
-		{name: "topics-bad-pattern", steps: []step{a.producer(1, "a", ""), list(`namespace:"public/fixed" topics_pattern:"public/fixed/{p}[("`)}},
+		{
+			name:  "topics-missing-namespace",
+			steps: []step{list(`namespace:"public/none"`), list(`namespace:"none/none" mode:ALL`)},
+		},
+		{
+			name:  "topics-bad-pattern",
+			steps: []step{a.producer(1, "a", ""), list(`namespace:"public/fixed" topics_pattern:"public/fixed/{p}[("`)},
+		},
 		{name: "topics-bad-namespace", steps: []step{list(`namespace:"x"`)}},
 	}
 }
@@ -159,29 +213,126 @@ func watchScenarios() []scenario {
 	remove := func(topic string) step { return admin("DELETE", path+topic+"?force=true", "") }
 	return fullOnly([]scenario{
 		{name: "watch-empty", steps: []step{watch(b, 1, mine), a.producer(1, "t", ""), b.cmd("PING", "")}},
-		{name: "watch-list", steps: []step{a.producer(1, "t", ""), a.producer(2, "u", ""), create("v"), watch(b, 1, mine), watch(b, 2, `namespace:"{ns}" topics_pattern:"persistent://{ns}/{p}-t"`), watch(b, 3, `namespace:"{ns}" topics_pattern:"{ns}/{p}-[tu]"`)}},
+		{
+			name: "watch-list",
+			steps: []step{
+				a.producer(1, "t", ""),
+				a.producer(2, "u", ""),
+				create("v"),
+				watch(b, 1, mine),
+				watch(b, 2, `namespace:"{ns}" topics_pattern:"persistent://{ns}/{p}-t"`),
+				watch(b, 3, `namespace:"{ns}" topics_pattern:"{ns}/{p}-[tu]"`),
+			},
+		},
 		{name: "watch-changes", steps: []step{
-			watch(b, 1, mine), create("t"), a.producer(1, "u", ""), a.subscribe(1, "v", "s", "Shared", ""), remove("t"), a.closeProducer(1), remove("u"), create("t"), remove("v"),
+			watch(b, 1, mine), create("t"), a.producer(1, "u", ""), a.subscribe(1, "v", "s", "Shared", ""), remove("t"),
+			a.closeProducer(1), remove("u"), create("t"), remove("v"),
 		}},
-		{name: "watch-same", steps: []step{create("t"), watch(b, 1, mine), create("t"), a.producer(1, "t", ""), a.closeProducer(1)}},
-		{name: "watch-hash", steps: []step{watch(b, 1, mine+` topics_hash:"00000000"`), create("t"), b.drop(), watch(b, 1, mine+` topics_hash:"00000000"`), watch(b, 2, mine+` topics_hash:""`), create("u")}},
+		{
+			name:  "watch-same",
+			steps: []step{create("t"), watch(b, 1, mine), create("t"), a.producer(1, "t", ""), a.closeProducer(1)},
+		},
+		{
+			name: "watch-hash",
+			steps: []step{
+				watch(b, 1, mine+` topics_hash:"00000000"`), create("t"), b.drop(),
+				watch(b, 1, mine+` topics_hash:"00000000"`), watch(b, 2, mine+` topics_hash:""`), create("u"),
+			},
+		},
 		{name: "watch-reconnect", steps: []step{
-			watch(b, 1, `namespace:"{ns}" topics_pattern:"{ns}/{p}-none"`), create("t"), b.drop(), create("u"), watch(b, 1, mine), watch(b, 2, `namespace:"{ns}" topics_pattern:"{ns}/{p}-none" topics_hash:"00000000"`),
+			watch(b, 1, `namespace:"{ns}" topics_pattern:"{ns}/{p}-none"`),
+			create("t"),
+			b.drop(),
+			create("u"),
+			watch(b, 1, mine),
+			watch(b, 2, `namespace:"{ns}" topics_pattern:"{ns}/{p}-none" topics_hash:"00000000"`),
 		}},
-		{name: "watch-nothing", steps: []step{create("t"), watch(b, 1, `namespace:"{ns}" topics_pattern:"{ns}/{p}-none"`), create("u"), remove("u"), watch(b, 2, `namespace:"{ns}" topics_pattern:""`)}},
-		{name: "watch-no-namespace", steps: []step{watch(b, 1, `namespace:"public/none" topics_pattern:"public/none/.*"`), watch(b, 2, `namespace:"none/none" topics_pattern:".*x"`), b.cmd("PING", "")}},
-		{name: "watch-bad-namespace", steps: []step{watch(b, 1, `namespace:"x" topics_pattern:"x"`), b.cmd("PING", "")}},
-		{name: "watch-bad-pattern", steps: []step{watch(b, 1, `namespace:"{ns}" topics_pattern:"{ns}/{p}[("`), b.cmd("PING", "")}},
-		{name: "watch-long-pattern", steps: []step{watch(b, 1, `namespace:"{ns}" topics_pattern:"`+sequence("", 30)+`"`), b.cmd("PING", "")}},
-		{name: "watch-close", steps: []step{watch(b, 1, mine), create("t"), closes(b, 1), create("u"), closes(b, 1), closes(b, 9), watch(b, 1, mine), create("v")}},
-		{name: "watch-same-id", steps: []step{watch(b, 1, `namespace:"{ns}" topics_pattern:"{ns}/{p}-t"`), watch(b, 1, `namespace:"{ns}" topics_pattern:"{ns}/{p}-u"`), create("t"), create("u"), closes(b, 1), create("v")}},
-		{name: "watch-two", steps: []step{watch(b, 1, mine), watch(b, 2, mine), watch(c, 1, mine), create("t"), c.drop(), remove("t"), closes(b, 2), create("u")}},
+		{
+			name: "watch-nothing",
+			steps: []step{
+				create("t"), watch(b, 1, `namespace:"{ns}" topics_pattern:"{ns}/{p}-none"`), create("u"), remove("u"),
+				watch(b, 2, `namespace:"{ns}" topics_pattern:""`),
+			},
+		},
+		{
+			name: "watch-no-namespace",
+			steps: []step{
+				watch(b, 1, `namespace:"public/none" topics_pattern:"public/none/.*"`),
+				watch(b, 2, `namespace:"none/none" topics_pattern:".*x"`),
+				b.cmd("PING", ""),
+			},
+		},
+		{
+			name:  "watch-bad-namespace",
+			steps: []step{watch(b, 1, `namespace:"x" topics_pattern:"x"`), b.cmd("PING", "")},
+		},
+		{
+			name:  "watch-bad-pattern",
+			steps: []step{watch(b, 1, `namespace:"{ns}" topics_pattern:"{ns}/{p}[("`), b.cmd("PING", "")},
+		},
+		{
+			name:  "watch-long-pattern",
+			steps: []step{watch(b, 1, `namespace:"{ns}" topics_pattern:"`+sequence("", 30)+`"`), b.cmd("PING", "")},
+		},
+		{
+			name: "watch-close",
+			steps: []step{
+				watch(b, 1, mine), create("t"), closes(b, 1), create("u"), closes(b, 1), closes(b, 9),
+				watch(b, 1, mine), create("v"),
+			},
+		},
+		{
+			name: "watch-same-id",
+			steps: []step{
+				watch(b, 1, `namespace:"{ns}" topics_pattern:"{ns}/{p}-t"`),
+				watch(b, 1, `namespace:"{ns}" topics_pattern:"{ns}/{p}-u"`), create("t"), create("u"),
+				closes(b, 1), create("v"),
+			},
+		},
+		{
+			name: "watch-two",
+			steps: []step{
+				watch(b, 1, mine), watch(b, 2, mine), watch(c, 1, mine), create("t"), c.drop(), remove("t"),
+				closes(b, 2), create("u"),
+			},
+		},
 		{name: "watch-partitions", steps: []step{
-			admin("PUT", path+"t/partitions", "2"), watch(b, 1, mine), a.producer(1, "t-partition-0", ""), admin("PUT", path+"u/partitions", "1"), admin("POST", path+"u/partitions", "2"),
-			admin("PUT", path+"v/partitions", "1"), admin("DELETE", path+"v/partitions?force=true", ""),
+			admin("PUT", path+"t/partitions", "2"),
+			watch(b, 1, mine),
+			a.producer(1, "t-partition-0", ""),
+			admin("PUT", path+"u/partitions", "1"),
+			admin("POST", path+"u/partitions", "2"),
+			admin("PUT", path+"v/partitions", "1"),
+			admin("DELETE", path+"v/partitions?force=true", ""),
 		}},
-		{name: "watch-non-persistent", steps: []step{watch(b, 1, mine), watch(b, 2, `namespace:"{ns}" topics_pattern:"non-persistent://{ns}/{p}-.*"`), a.producer(1, "non-persistent://{ns}/{p}-t", ""), a.closeProducer(1)}},
-		{name: "watch-unload", steps: []step{a.producer(1, "t", ""), watch(b, 1, mine), admin("PUT", path+"t/unload", ""), a.producer(1, "t", "").waitFor(time.Second)}},
-		{name: "watch-named-part", steps: []step{watch(b, 1, `namespace:"{ns}" topics_pattern:"{ns}/{p}-t"`), admin("PUT", path+"t/partitions", "1"), watch(b, 2, `namespace:"{ns}" topics_pattern:"{ns}/{p}-t"`), admin("PUT", path+"u-partition-x/partitions", "1"), create("u-partition-x"), create("u-partition-0")}},
+		{
+			name: "watch-non-persistent",
+			steps: []step{
+				watch(b, 1, mine),
+				watch(b, 2, `namespace:"{ns}" topics_pattern:"non-persistent://{ns}/{p}-.*"`),
+				a.producer(1, "non-persistent://{ns}/{p}-t", ""),
+				a.closeProducer(1),
+			},
+		},
+		{
+			name: "watch-unload",
+			steps: []step{
+				a.producer(1, "t", ""),
+				watch(b, 1, mine),
+				admin("PUT", path+"t/unload", ""),
+				a.producer(1, "t", "").waitFor(time.Second),
+			},
+		},
+		{
+			name: "watch-named-part",
+			steps: []step{
+				watch(b, 1, `namespace:"{ns}" topics_pattern:"{ns}/{p}-t"`),
+				admin("PUT", path+"t/partitions", "1"),
+				watch(b, 2, `namespace:"{ns}" topics_pattern:"{ns}/{p}-t"`),
+				admin("PUT", path+"u-partition-x/partitions", "1"),
+				create("u-partition-x"),
+				create("u-partition-0"),
+			},
+		},
 	}, "watch-changes")
 }

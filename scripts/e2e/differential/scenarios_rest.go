@@ -28,7 +28,8 @@ func restPublish(path, body string) step {
 		}
 		text := fmt.Sprint("REST ", code)
 		if code == http.StatusOK {
-			text += " " + errorTexts.ReplaceAllString(positions.ReplaceAllString(strings.TrimSpace(response), `"L:E:`), `"errorMsg":<text>`)
+			text += " " + errorTexts.ReplaceAllString(positions.ReplaceAllString(strings.TrimSpace(response), `"L:E:`),
+				`"errorMsg":<text>`)
 		}
 		sess.addEvent(&event{stream: "admin", text: text})
 		return nil
@@ -58,7 +59,11 @@ func describeEntry(entry []byte) string {
 
 // restSchema returns a schema in the form of a request's valueSchema.
 func restSchema(typ, definition string) string {
-	info, _ := json.Marshal(map[string]any{"type": typ, "schema": []byte(definition), "properties": map[string]string{}})
+	info, _ := json.Marshal(map[string]any{
+		"type":       typ,
+		"schema":     []byte(definition),
+		"properties": map[string]string{},
+	})
 	return string(info)
 }
 
@@ -89,35 +94,61 @@ func restScenarios() []scenario {
 		return scenario{name: "rest-" + name, profile: "rest", steps: append(steps, b.flow(1, 100))}
 	}
 	typed := func(typ, definition string, payloads ...string) scenario {
-		return published("schema-"+strings.ToLower(strings.ReplaceAll(typ, "_", "-")), restPublish(topic, restBody(restSchema(typ, definition), payloads...)))
+		return published("schema-"+strings.ToLower(strings.ReplaceAll(typ, "_", "-")),
+			restPublish(topic, restBody(restSchema(typ, definition), payloads...)))
 	}
 	keyValue, _ := json.Marshal(map[string]any{
-		"keySchema": restSchema("INT32", ""), "valueSchema": restSchema("STRING", ""), "messages": []any{map[string]string{"key": "7", "payload": "v"}},
+		"keySchema":   restSchema("INT32", ""),
+		"valueSchema": restSchema("STRING", ""),
+		"messages":    []any{map[string]string{"key": "7", "payload": "v"}},
 	})
 	all := []scenario{
 		published("fields",
-			restPublish(topic, one), restPublish(topic, `{"messages":[]}`), restPublish(topic, `{"messages":`), restPublish(topic, `{"messages":[{"payload":{}}]}`),
-			restPublish(topic, `{"producerName":"pump","unknown":1,"messages":[{"payload":21.50,"key":"k","eventTime":5,"sequenceId":"3","properties":{"z":1,"a":"é"}},`+
-				`{"payload":"","eventTime":"6","deliverAt":7,"replicationClusters":["x","y"]},{"payload":"c","key":"","disableReplication":true}]}`),
-			restPublish(topic, `{"schemaVersion":0,"messages":[{"payload":"d"}]}`), a.cmd("GET_SCHEMA", `topic:"`+fullName("t")+`"`)),
+			restPublish(topic, one), restPublish(topic, `{"messages":[]}`), restPublish(topic, `{"messages":`),
+			restPublish(topic, `{"messages":[{"payload":{}}]}`),
+			restPublish(topic,
+				`{"producerName":"pump","unknown":1,"messages":[{"payload":21.50,"key":"k","eventTime":5,"sequenceId":"3","properties":{"z":1,"a":"é"}},`+
+					`{"payload":"","eventTime":"6","deliverAt":7,"replicationClusters":["x","y"]},{"payload":"c","key":"","disableReplication":true}]}`),
+			restPublish(topic, `{"schemaVersion":0,"messages":[{"payload":"d"}]}`),
+			a.cmd("GET_SCHEMA", `topic:"`+fullName("t")+`"`)),
 		published("invalid",
-			restPublish("persistent/{ns}/{p}-missing", one), restPublish(topic, `{}`), restPublish(topic, `{"messages":[{}]}`), restPublish(topic, one),
-			restPublish(topic, `{"schemaVersion":7,"messages":[{"payload":"a"}]}`), restPublish(topic, restBody(restSchema("INT32", ""), "1")), restPublish(topic+"/partitions/0", one)),
+			restPublish("persistent/{ns}/{p}-missing", one), restPublish(topic, `{}`),
+			restPublish(topic, `{"messages":[{}]}`), restPublish(topic, one),
+			restPublish(topic, `{"schemaVersion":7,"messages":[{"payload":"a"}]}`),
+			restPublish(topic, restBody(restSchema("INT32", ""), "1")), restPublish(topic+"/partitions/0", one)),
 		published("unfit-payload", restPublish(topic, restBody(restSchema("INT8", ""), "300"))),
 		published("schema-key-value", restPublish(topic, string(keyValue))),
-		typed("AVRO", record, fmt.Sprintf(value, "null"), fmt.Sprintf(value, `{"string":"s"}`), fmt.Sprintf(value, `{"n.R":`+fmt.Sprintf(value, "null")+`}`)),
-		typed("JSON", `{"type":"record","name":"R","fields":[{"name":"a","type":"int"}]}`, `{ "a": 1, "b": [true, "é"] }`),
+		typed("AVRO", record, fmt.Sprintf(value, "null"), fmt.Sprintf(value, `{"string":"s"}`),
+			fmt.Sprintf(value, `{"n.R":`+fmt.Sprintf(value, "null")+`}`)),
+		typed("JSON", `{"type":"record","name":"R","fields":[{"name":"a","type":"int"}]}`,
+			`{ "a": 1, "b": [true, "é"] }`),
 		{name: "rest-partitions", profile: "rest", steps: []step{
-			admin("PUT", "/admin/v2/"+topic+"/partitions", "3"), b.subscribe(1, "t-partition-1", "s", "Exclusive", ""),
-			restPublish(topic+"/partitions/1", `{"messages":[{"payload":"a","key":"k"},{"payload":"b"}]}`), b.flow(1, 100),
+			admin("PUT", "/admin/v2/"+topic+"/partitions", "3"),
+			b.subscribe(1, "t-partition-1", "s", "Exclusive", ""),
+			restPublish(topic+"/partitions/1", `{"messages":[{"payload":"a","key":"k"},{"payload":"b"}]}`),
+			b.flow(1, 100),
 		}},
-		{name: "rest-non-persistent", profile: "rest", steps: []step{admin("PUT", "/admin/v2/non-"+topic, ""), restPublish("non-"+topic, one)}},
+		{
+			name:    "rest-non-persistent",
+			profile: "rest",
+			steps:   []step{admin("PUT", "/admin/v2/non-"+topic, ""), restPublish("non-"+topic, one)},
+		},
 	}
 	return append(all, fullOnly([]scenario{
-		typed("BYTES", "", "é"), typed("BOOLEAN", "", "true", "FALSE"), typed("INT8", "", "-128"), typed("INT16", "", "258"), typed("INT32", "", "-2"),
-		typed("INT64", "", "9223372036854775807"), typed("FLOAT", "", "21.5", "0.1"), typed("DOUBLE", "", "-1e300"), typed("TIME", "", "1000"),
-		typed("TIMESTAMP", "", "1700000000123"), typed("INSTANT", "", "2026-01-02T03:04:05.006Z"), typed("LOCAL_DATE", "", "2026-01-02", "1969-12-31"),
-		typed("LOCAL_TIME", "", "03:04:05.5"), typed("LOCAL_DATE_TIME", "", "1960-01-02T03:04:05"),
+		typed("BYTES", "", "é"),
+		typed("BOOLEAN", "", "true", "FALSE"),
+		typed("INT8", "", "-128"),
+		typed("INT16", "", "258"),
+		typed("INT32", "", "-2"),
+		typed("INT64", "", "9223372036854775807"),
+		typed("FLOAT", "", "21.5", "0.1"),
+		typed("DOUBLE", "", "-1e300"),
+		typed("TIME", "", "1000"),
+		typed("TIMESTAMP", "", "1700000000123"),
+		typed("INSTANT", "", "2026-01-02T03:04:05.006Z"),
+		typed("LOCAL_DATE", "", "2026-01-02", "1969-12-31"),
+		typed("LOCAL_TIME", "", "03:04:05.5"),
+		typed("LOCAL_DATE_TIME", "", "1960-01-02T03:04:05"),
 	})...)
 }
 

@@ -10,10 +10,16 @@ import (
 func seekScenarios() []scenario {
 	const b1 = 1
 	start := func(kind string) []step {
-		return []step{a.producer(1, "t", ""), b.subscribe(b1, "t", "s", kind, earliest), b.flow(b1, 100), a.publish(1, "m0 m1"), a.batch(1, "b0", 5, "", ""), a.publish(1, "m2 m3")}
+		return []step{
+			a.producer(1, "t", ""), b.subscribe(b1, "t", "s", kind, earliest), b.flow(b1, 100), a.publish(1, "m0 m1"),
+			a.batch(1, "b0", 5, "", ""), a.publish(1, "m2 m3"),
+		}
 	}
 	again := func(kind string) []step {
-		return []step{b.subscribe(b1, "t", "s", kind, ""), b.lastID(b1), b.flow(b1, 100), b.stats(b1), topicStats("t", "subscriptions/s/msgBacklog")}
+		return []step{
+			b.subscribe(b1, "t", "s", kind, ""), b.lastID(b1), b.flow(b1, 100), b.stats(b1),
+			topicStats("t", "subscriptions/s/msgBacklog"),
+		}
 	}
 	with := func(name, kind string, steps ...step) scenario {
 		return scenario{name: "seek-" + name, steps: slices.Concat(start(kind), steps, again(kind))}
@@ -50,7 +56,10 @@ func seekScenarios() []scenario {
 
 // seekEdgeScenarios cover invalid seeks and seeks that race with other commands.
 func seekEdgeScenarios() []scenario {
-	begin := []step{a.producer(1, "t", ""), b.subscribe(1, "t", "s", "Exclusive", earliest), b.flow(1, 100), a.publish(1, "m0 m1 m2")}
+	begin := []step{
+		a.producer(1, "t", ""), b.subscribe(1, "t", "s", "Exclusive", earliest), b.flow(1, 100),
+		a.publish(1, "m0 m1 m2"),
+	}
 	with := func(name string, steps ...step) scenario {
 		return scenario{name: "seek-" + name, steps: append(append([]step{}, begin...), steps...)}
 	}
@@ -65,12 +74,18 @@ func seekEdgeScenarios() []scenario {
 		with("then-drop", b.seek(1, "$m2"), b.drop(), sub, b.flow(1, 9)),
 		with("both", b.cmd("SEEK", "consumer_id:1 message_id{$m1} message_publish_time:1"), sub, b.flow(1, 9)),
 		{name: "seek-shared-all", steps: []step{
-			a.producer(1, "t", ""), b.subscribe(1, "t", "s", "Shared", earliest), c.subscribe(1, "t", "s", "Shared", ""), b.flow(1, 9), a.publish(1, "m0 m1"), c.seek(1, "$m0"),
+			a.producer(1, "t", ""), b.subscribe(1, "t", "s", "Shared", earliest),
+			c.subscribe(1, "t", "s", "Shared", ""), b.flow(1, 9), a.publish(1, "m0 m1"), c.seek(1, "$m0"),
 			b.subscribe(1, "t", "s", "Shared", ""), b.flow(1, 9),
 		}},
 		{name: "seek-empty", steps: []step{
-			a.subscribe(1, "t", "s", "Exclusive", ""), a.seek(1, first), a.subscribe(1, "t", "s", "Exclusive", ""), a.lastID(1), a.cmd("SEEK", "consumer_id:1 message_publish_time:5"),
-			a.subscribe(1, "t", "s", "Exclusive", ""), a.lastID(1),
+			a.subscribe(1, "t", "s", "Exclusive", ""),
+			a.seek(1, first),
+			a.subscribe(1, "t", "s", "Exclusive", ""),
+			a.lastID(1),
+			a.cmd("SEEK", "consumer_id:1 message_publish_time:5"),
+			a.subscribe(1, "t", "s", "Exclusive", ""),
+			a.lastID(1),
 		}},
 	}
 }
@@ -82,7 +97,9 @@ func readerScenarios() []scenario {
 		return scenario{name: "reader-" + name, steps: append(append([]step{}, begin...), steps...)}
 	}
 	read := func(more string) []step {
-		return []step{b.subscribe(1, "t", "r", "Exclusive", reader+" "+more), b.lastID(1), b.flow(1, 100), a.publish(1, "m3")}
+		return []step{
+			b.subscribe(1, "t", "r", "Exclusive", reader+" "+more), b.lastID(1), b.flow(1, 100), a.publish(1, "m3"),
+		}
 	}
 	at := func(position string) []step { return read("start_message_id{" + position + "}") }
 	return []scenario{
@@ -99,14 +116,22 @@ func readerScenarios() []scenario {
 		with("beyond-earliest", read("start_message_id{$m2+7} initialPosition:Earliest")...),
 		with("latest-earliest", read("start_message_id{"+last+"} initialPosition:Earliest")...),
 		with("old-ledger", at("ledgerId:0 entryId:5")...),
-		with("acks", b.subscribe(1, "t", "r", "Exclusive", fromStart), b.flow(1, 3), b.cumulative(1, "m1"), b.lastID(1), b.closeConsumer(1), b.subscribe(1, "t", "r", "Exclusive", fromStart), b.flow(1, 1)),
-		with("seek", b.subscribe(1, "t", "r", "Exclusive", fromStart), b.flow(1, 3), b.seek(1, "$b0"), b.subscribe(1, "t", "r", "Exclusive", fromStart), b.lastID(1), b.flow(1, 9)),
-		with("seek-time", b.subscribe(1, "t", "r", "Exclusive", reader), b.flow(1, 3), b.seekTime(1, 2), b.subscribe(1, "t", "r", "Exclusive", reader), b.lastID(1), b.flow(1, 9)),
-		with("shared", b.subscribe(1, "t", "r", "Shared", fromStart), c.subscribe(1, "t", "r", "Shared", fromStart), b.flow(1, 2), c.flow(1, 100), b.drop(), c.ack(1, "m0")),
-		with("busy", b.subscribe(1, "t", "r", "Exclusive", fromStart), c.subscribe(1, "t", "r", "Exclusive", fromStart)),
-		with("gone", b.subscribe(1, "t", "r", "Exclusive", fromStart), topicStats("t", "subscriptions/r/isDurable"), b.closeConsumer(1), topicStats("t", "subscriptions/r/isDurable")),
-		with("unsubscribe", b.subscribe(1, "t", "r", "Exclusive", fromStart), b.unsubscribe(1, ""), b.flow(1, 1), b.cmd("PING", "")),
-		with("compacted", b.subscribe(1, "t", "r", "Exclusive", fromStart+" read_compacted:true"), b.flow(1, 100), b.lastID(1)),
+		with("acks", b.subscribe(1, "t", "r", "Exclusive", fromStart), b.flow(1, 3), b.cumulative(1, "m1"), b.lastID(1),
+			b.closeConsumer(1), b.subscribe(1, "t", "r", "Exclusive", fromStart), b.flow(1, 1)),
+		with("seek", b.subscribe(1, "t", "r", "Exclusive", fromStart), b.flow(1, 3), b.seek(1, "$b0"),
+			b.subscribe(1, "t", "r", "Exclusive", fromStart), b.lastID(1), b.flow(1, 9)),
+		with("seek-time", b.subscribe(1, "t", "r", "Exclusive", reader), b.flow(1, 3), b.seekTime(1, 2),
+			b.subscribe(1, "t", "r", "Exclusive", reader), b.lastID(1), b.flow(1, 9)),
+		with("shared", b.subscribe(1, "t", "r", "Shared", fromStart), c.subscribe(1, "t", "r", "Shared", fromStart),
+			b.flow(1, 2), c.flow(1, 100), b.drop(), c.ack(1, "m0")),
+		with("busy", b.subscribe(1, "t", "r", "Exclusive", fromStart),
+			c.subscribe(1, "t", "r", "Exclusive", fromStart)),
+		with("gone", b.subscribe(1, "t", "r", "Exclusive", fromStart), topicStats("t", "subscriptions/r/isDurable"),
+			b.closeConsumer(1), topicStats("t", "subscriptions/r/isDurable")),
+		with("unsubscribe", b.subscribe(1, "t", "r", "Exclusive", fromStart), b.unsubscribe(1, ""),
+			b.flow(1, 1), b.cmd("PING", "")),
+		with("compacted", b.subscribe(1, "t", "r", "Exclusive", fromStart+" read_compacted:true"),
+			b.flow(1, 100), b.lastID(1)),
 	}
 }
 
@@ -114,43 +139,98 @@ func readerScenarios() []scenario {
 func lastIDScenarios() []scenario {
 	return []scenario{
 		{name: "last-id", steps: []step{
-			a.producer(1, "t", ""), b.subscribe(1, "t", "s", "Exclusive", ""), b.lastID(1), a.publish(1, "m0"), b.lastID(1), a.batch(1, "b0", 5, "", ""), b.lastID(1), a.batch(1, "b1", 1, "", ""), b.lastID(1),
-			b.flow(1, 9), b.ack(1, "m0"), b.lastID(1), b.cumulative(1, "b0"), b.lastID(1), b.cumulative(1, "b1"), b.lastID(1),
+			a.producer(1, "t", ""), b.subscribe(1, "t", "s", "Exclusive", ""), b.lastID(1), a.publish(1, "m0"),
+			b.lastID(1), a.batch(1, "b0", 5, "", ""), b.lastID(1), a.batch(1, "b1", 1, "", ""), b.lastID(1),
+			b.flow(1, 9), b.ack(1, "m0"), b.lastID(1), b.cumulative(1, "b0"), b.lastID(1),
+			b.cumulative(1, "b1"), b.lastID(1),
 		}},
 		{name: "last-id-unknown-consumer", steps: []step{a.lastID(9)}},
-		{name: "last-id-reader-empty", steps: []step{a.subscribe(1, "t", "r", "Exclusive", fromStart), a.lastID(1), a.closeConsumer(1), a.subscribe(1, "t", "r", "Exclusive", reader), a.lastID(1)}},
-		{name: "last-id-late-subscription", steps: []step{a.producer(1, "t", ""), a.publish(1, "m0 m1"), b.subscribe(1, "t", "s", "Exclusive", ""), b.lastID(1), b.subscribe(2, "t", "u", "Exclusive", earliest), b.lastID(2)}},
+		{
+			name: "last-id-reader-empty",
+			steps: []step{
+				a.subscribe(1, "t", "r", "Exclusive", fromStart), a.lastID(1), a.closeConsumer(1),
+				a.subscribe(1, "t", "r", "Exclusive", reader), a.lastID(1),
+			},
+		},
+		{
+			name: "last-id-late-subscription",
+			steps: []step{
+				a.producer(1, "t", ""), a.publish(1, "m0 m1"), b.subscribe(1, "t", "s", "Exclusive", ""), b.lastID(1),
+				b.subscribe(2, "t", "u", "Exclusive", earliest), b.lastID(2),
+			},
+		},
 		{name: "last-id-unloaded", steps: []step{
-			a.producer(1, "t", ""), a.publish(1, "m0 m1"), b.subscribe(1, "t", "s", "Exclusive", earliest), b.flow(1, 9), b.cumulative(1, "m1"), b.drop(), a.drop(),
-			admin("PUT", "/admin/v2/persistent/{ns}/{p}-t/unload", ""), b.subscribe(1, "t", "s", "Exclusive", "").waitFor(time.Second), b.lastID(1), b.seek(1, first), b.subscribe(1, "t", "s", "Exclusive", ""),
+			a.producer(1, "t", ""), a.publish(1, "m0 m1"), b.subscribe(1, "t", "s", "Exclusive", earliest),
+			b.flow(1, 9), b.cumulative(1, "m1"), b.drop(), a.drop(),
+			admin("PUT", "/admin/v2/persistent/{ns}/{p}-t/unload", ""),
+			b.subscribe(1, "t", "s", "Exclusive", "").waitFor(time.Second), b.lastID(1), b.seek(1, first),
+			b.subscribe(1, "t", "s", "Exclusive", ""),
 			b.lastID(1), b.flow(1, 9),
 		}},
 		{name: "last-id-trimmed", profile: "trimmed", steps: []step{
-			a.producer(1, "t", ""), b.subscribe(1, "t", "s", "Exclusive", earliest), a.publish(1, "m0 m1"), b.flow(1, 9), b.cumulative(1, "m1").waitFor(3 * time.Second), b.drop(), a.drop(),
-			admin("PUT", "/admin/v2/persistent/{ns}/{p}-t/unload", "").waitFor(time.Second), b.subscribe(1, "t", "s", "Exclusive", "").waitFor(time.Second), b.lastID(1),
-			b.seek(1, first), b.subscribe(1, "t", "s", "Exclusive", ""), b.lastID(1), b.flow(1, 9), c.subscribe(1, "t", "r", "Exclusive", fromStart), c.lastID(1), c.flow(1, 9),
+			a.producer(1, "t", ""), b.subscribe(1, "t", "s", "Exclusive", earliest), a.publish(1, "m0 m1"),
+			b.flow(1, 9), b.cumulative(1, "m1").waitFor(3 * time.Second), b.drop(), a.drop(),
+			admin("PUT", "/admin/v2/persistent/{ns}/{p}-t/unload", "").waitFor(time.Second),
+			b.subscribe(1, "t", "s", "Exclusive", "").waitFor(time.Second), b.lastID(1),
+			b.seek(1, first), b.subscribe(1, "t", "s", "Exclusive", ""), b.lastID(1), b.flow(1, 9),
+			c.subscribe(1, "t", "r", "Exclusive", fromStart), c.lastID(1), c.flow(1, 9),
 			a.producer(1, "t", ""), a.publish(1, "m2"), b.lastID(1),
 		}},
-		{name: "last-id-shared", steps: []step{a.producer(1, "t", ""), a.publish(1, "m0 m1 m2"), b.subscribe(1, "t", "s", "Shared", earliest), b.flow(1, 9), b.ack(1, "m1 m2"), b.lastID(1), b.ack(1, "m0"), b.lastID(1)}},
+		{
+			name: "last-id-shared",
+			steps: []step{
+				a.producer(1, "t", ""), a.publish(1, "m0 m1 m2"), b.subscribe(1, "t", "s", "Shared", earliest),
+				b.flow(1, 9), b.ack(1, "m1 m2"), b.lastID(1), b.ack(1, "m0"), b.lastID(1),
+			},
+		},
 	}
 }
 
 // unsubscribeScenarios cover UNSUBSCRIBE.
 func unsubscribeScenarios() []scenario {
 	two := func(kind string) []step {
-		return []step{a.producer(1, "t", ""), b.subscribe(1, "t", "s", kind, earliest+` consumer_name:"one" priority_level:1`), c.subscribe(1, "t", "s", kind, `consumer_name:"two"`).waitFor(failoverDelay)}
+		return []step{
+			a.producer(1, "t", ""),
+			b.subscribe(1, "t", "s", kind, earliest+` consumer_name:"one" priority_level:1`),
+			c.subscribe(1, "t", "s", kind, `consumer_name:"two"`).waitFor(failoverDelay),
+		}
 	}
 	return []scenario{
 		{name: "unsubscribe", steps: []step{
-			a.producer(1, "t", ""), b.subscribe(1, "t", "s", "Exclusive", earliest), b.flow(1, 9), a.publish(1, "m0"), b.unsubscribe(1, ""), topicStats("t", "subscriptions/s/type"), b.closeConsumer(1), b.flow(1, 5),
+			a.producer(1, "t", ""), b.subscribe(1, "t", "s", "Exclusive", earliest), b.flow(1, 9), a.publish(1, "m0"),
+			b.unsubscribe(1, ""), topicStats("t", "subscriptions/s/type"), b.closeConsumer(1), b.flow(1, 5),
 			b.subscribe(1, "t", "s", "Exclusive", ""), b.flow(1, 9), b.closeConsumer(1), b.unsubscribe(1, ""),
 		}},
-		{name: "unsubscribe-shared", steps: append(two("Shared"), b.unsubscribe(1, ""), c.closeConsumer(1), b.unsubscribe(1, ""))},
-		{name: "unsubscribe-failover", steps: append(two("Failover"), b.unsubscribe(1, ""), c.unsubscribe(1, ""), c.closeConsumer(1).waitFor(failoverDelay), b.unsubscribe(1, ""))},
-		{name: "unsubscribe-force", steps: append(two("Shared"), b.unsubscribe(1, "force:true"), topicStats("t", "subscriptions/s/type"), c.subscribe(1, "t", "s", "Shared", ""), b.subscribe(1, "t", "s", "Shared", ""))},
-		{name: "unsubscribe-force-alone", steps: []step{b.subscribe(1, "t", "s", "Exclusive", ""), b.unsubscribe(1, "force:true"), b.unsubscribe(1, "force:true")}},
+		{
+			name:  "unsubscribe-shared",
+			steps: append(two("Shared"), b.unsubscribe(1, ""), c.closeConsumer(1), b.unsubscribe(1, "")),
+		},
+		{
+			name: "unsubscribe-failover",
+			steps: append(two("Failover"), b.unsubscribe(1, ""), c.unsubscribe(1, ""),
+				c.closeConsumer(1).waitFor(failoverDelay), b.unsubscribe(1, "")),
+		},
+		{
+			name: "unsubscribe-force",
+			steps: append(two("Shared"), b.unsubscribe(1, "force:true"), topicStats("t", "subscriptions/s/type"),
+				c.subscribe(1, "t", "s", "Shared", ""), b.subscribe(1, "t", "s", "Shared", "")),
+		},
+		{
+			name: "unsubscribe-force-alone",
+			steps: []step{
+				b.subscribe(1, "t", "s", "Exclusive", ""),
+				b.unsubscribe(1, "force:true"),
+				b.unsubscribe(1, "force:true"),
+			},
+		},
 		{name: "unsubscribe-unknown", steps: []step{a.unsubscribe(9, ""), a.unsubscribe(9, "force:true")}},
-		{name: "unsubscribe-reserved", steps: []step{a.subscribe(1, "t", "s", "Key_Shared", ""), a.unsubscribe(1, ""), a.subscribe(1, "t", "s", "Exclusive", ""), a.lastID(1)}},
+		{
+			name: "unsubscribe-reserved",
+			steps: []step{
+				a.subscribe(1, "t", "s", "Key_Shared", ""), a.unsubscribe(1, ""),
+				a.subscribe(1, "t", "s", "Exclusive", ""), a.lastID(1),
+			},
+		},
 	}
 }
 
@@ -158,7 +238,9 @@ func unsubscribeScenarios() []scenario {
 func consumerStatsScenarios() []scenario {
 	of := func(kind string) scenario {
 		return scenario{name: "stats-of-" + strings.ToLower(strings.ReplaceAll(kind, "_", "-")), steps: []step{
-			a.producer(1, "t", ""), b.subscribe(1, "t", "s", kind, earliest+` consumer_name:"one"`).waitFor(failoverDelay), b.stats(1), b.flow(1, 10), a.publish(1, "m0 m1"), a.batch(1, "b0", 4, "", ""), b.stats(1),
+			a.producer(1, "t", ""), b.subscribe(1, "t", "s", kind,
+				earliest+` consumer_name:"one"`).waitFor(failoverDelay), b.stats(1), b.flow(1, 10),
+			a.publish(1, "m0 m1"), a.batch(1, "b0", 4, "", ""), b.stats(1),
 			b.ack(1, "m0"), b.stats(1), b.redeliver(1, ""), b.stats(1),
 		}}
 	}
@@ -173,19 +255,40 @@ func consumerStatsScenarios() []scenario {
 func trimScenarios() []scenario {
 	const path = "/admin/v2/persistent/{ns}/{p}-t/"
 	// Pulsar deletes a ledger when the topic is reloaded, Wayside at its next periodic check.
-	unload := []step{a.drop(), b.drop(), admin("PUT", path+"unload", "").waitFor(time.Second), a.producer(1, "t", "").waitFor(2 * time.Second)}
-	fill := []step{a.producer(1, "t", ""), b.subscribe(1, "t", "s", "Exclusive", earliest), b.flow(1, 100), a.publish(1, "m0 m1"), a.batch(1, "b0", 5, "", "")}
+	unload := []step{
+		a.drop(), b.drop(), admin("PUT", path+"unload", "").waitFor(time.Second),
+		a.producer(1, "t", "").waitFor(2 * time.Second),
+	}
+	fill := []step{
+		a.producer(1, "t", ""), b.subscribe(1, "t", "s", "Exclusive", earliest), b.flow(1, 100), a.publish(1, "m0 m1"),
+		a.batch(1, "b0", 5, "", ""),
+	}
 	with := func(name string, steps ...step) scenario {
-		return scenario{name: "trim-" + name, profile: "trimmed", steps: slices.Concat(fill, []step{b.cumulative(1, "b0").waitFor(2 * time.Second)}, unload, steps)}
+		return scenario{
+			name:    "trim-" + name,
+			profile: "trimmed",
+			steps:   slices.Concat(fill, []step{b.cumulative(1, "b0").waitFor(2 * time.Second)}, unload, steps),
+		}
 	}
 	return fullOnly([]scenario{
-		with("reader", c.subscribe(1, "t", "r", "Exclusive", fromStart), c.lastID(1), c.flow(1, 9), c.lastID(1), a.publish(1, "m2"), c.lastID(1), c.cumulative(1, "m2"), c.lastID(1)),
-		with("reader-latest", c.subscribe(1, "t", "r", "Exclusive", "durable:false start_message_id{"+last+"}"), c.lastID(1), c.flow(1, 9), a.publish(1, "m2"), c.lastID(1)),
-		with("reader-gone", c.subscribe(1, "t", "r", "Exclusive", "durable:false start_message_id{$m1}"), c.lastID(1), c.flow(1, 9), a.publish(1, "m2"), c.lastID(1)),
-		with("reader-before-more", a.publish(1, "m2 m3"), c.subscribe(1, "t", "r", "Exclusive", "durable:false start_message_id{$m1}"), c.lastID(1), c.flow(1, 9), c.lastID(1), c.subscribe(2, "t", "q", "Exclusive", fromStart), c.lastID(2), c.flow(2, 9)),
-		with("new-subscription", c.subscribe(1, "t", "u", "Exclusive", earliest), c.lastID(1), c.flow(1, 9), c.subscribe(2, "t", "v", "Shared", ""), c.lastID(2), c.flow(2, 9), a.batch(1, "b1", 3, "", ""), c.lastID(1), c.lastID(2)),
-		with("seek", c.subscribe(1, "t", "r", "Exclusive", fromStart), c.seek(1, "$m0"), c.subscribe(1, "t", "r", "Exclusive", fromStart), c.lastID(1), c.flow(1, 9), a.publish(1, "m2"), c.lastID(1), c.seekTime(1, 1), c.subscribe(1, "t", "r", "Exclusive", fromStart), c.lastID(1), c.flow(1, 9)),
-		with("acks-of-gone", b.subscribe(1, "t", "s", "Exclusive", ""), b.ack(1, "m0"), b.cumulative(1, "m1"), b.ackBatch(1, "Individual", "b0", "28"), a.publish(1, "m2"), b.flow(1, 9), b.lastID(1)),
-		with("stats", topicStats("t", "subscriptions/s/msgBacklog", "msgInCounter"), a.publish(1, "m2"), topicStats("t", "subscriptions/s/msgBacklog")),
+		with("reader", c.subscribe(1, "t", "r", "Exclusive", fromStart), c.lastID(1), c.flow(1, 9), c.lastID(1),
+			a.publish(1, "m2"), c.lastID(1), c.cumulative(1, "m2"), c.lastID(1)),
+		with("reader-latest", c.subscribe(1, "t", "r", "Exclusive", "durable:false start_message_id{"+last+"}"),
+			c.lastID(1), c.flow(1, 9), a.publish(1, "m2"), c.lastID(1)),
+		with("reader-gone", c.subscribe(1, "t", "r", "Exclusive", "durable:false start_message_id{$m1}"), c.lastID(1),
+			c.flow(1, 9), a.publish(1, "m2"), c.lastID(1)),
+		with("reader-before-more", a.publish(1, "m2 m3"),
+			c.subscribe(1, "t", "r", "Exclusive", "durable:false start_message_id{$m1}"), c.lastID(1), c.flow(1, 9),
+			c.lastID(1), c.subscribe(2, "t", "q", "Exclusive", fromStart), c.lastID(2), c.flow(2, 9)),
+		with("new-subscription", c.subscribe(1, "t", "u", "Exclusive", earliest), c.lastID(1), c.flow(1, 9),
+			c.subscribe(2, "t", "v", "Shared", ""), c.lastID(2), c.flow(2, 9), a.batch(1, "b1", 3, "", ""),
+			c.lastID(1), c.lastID(2)),
+		with("seek", c.subscribe(1, "t", "r", "Exclusive", fromStart), c.seek(1, "$m0"),
+			c.subscribe(1, "t", "r", "Exclusive", fromStart), c.lastID(1), c.flow(1, 9), a.publish(1, "m2"),
+			c.lastID(1), c.seekTime(1, 1), c.subscribe(1, "t", "r", "Exclusive", fromStart), c.lastID(1), c.flow(1, 9)),
+		with("acks-of-gone", b.subscribe(1, "t", "s", "Exclusive", ""), b.ack(1, "m0"), b.cumulative(1, "m1"),
+			b.ackBatch(1, "Individual", "b0", "28"), a.publish(1, "m2"), b.flow(1, 9), b.lastID(1)),
+		with("stats", topicStats("t", "subscriptions/s/msgBacklog", "msgInCounter"), a.publish(1, "m2"),
+			topicStats("t", "subscriptions/s/msgBacklog")),
 	})
 }

@@ -60,9 +60,20 @@ type event struct {
 
 func newSession(b *broker, prefix, namespace string, clock int64) *session {
 	return &session{
-		broker: b, prefix: prefix, namespace: namespace, start: clock, clock: clock, clients: map[string]*client{}, last: time.Now(),
-		ids: map[id]string{}, labels: map[string]id{}, entries: map[string][]string{}, holders: map[string]string{}, counts: map[string]uint32{},
-		names: map[string]bool{}, txns: map[string]id{},
+		broker:    b,
+		prefix:    prefix,
+		namespace: namespace,
+		start:     clock,
+		clock:     clock,
+		clients:   map[string]*client{},
+		last:      time.Now(),
+		ids:       map[id]string{},
+		labels:    map[string]id{},
+		entries:   map[string][]string{},
+		holders:   map[string]string{},
+		counts:    map[string]uint32{},
+		names:     map[string]bool{},
+		txns:      map[string]id{},
 	}
 }
 

@@ -131,7 +131,9 @@ func (c conn) bytes(text string) step {
 
 // cmd sends a command that is given in prototext. A missing request ID is filled in.
 func (c conn) cmd(name, text string) step {
-	return c.step(name+" {"+text+"}", func(sess *session, cl *client) error { return cl.sendCommand(name, sess.expand(text)) })
+	return c.step(name+" {"+text+"}", func(sess *session, cl *client) error {
+		return cl.sendCommand(name, sess.expand(text))
+	})
 }
 
 // dropWait is how long a broker may take to notice a closed connection.
@@ -269,7 +271,8 @@ func (c *client) entry(id int, send, meta string) (*pulsarpb.CommandSend, *pulsa
 	if s.SequenceId == nil {
 		s.SequenceId = proto.Uint64(uint64(c.nextSequence[producer]))
 	}
-	last := max(int64(s.GetSequenceId()), int64(s.GetHighestSequenceId()), int64(s.GetSequenceId())+int64(s.GetNumMessages())-1)
+	last := max(int64(s.GetSequenceId()), int64(s.GetHighestSequenceId()),
+		int64(s.GetSequenceId())+int64(s.GetNumMessages())-1)
 	c.nextSequence[producer] = max(c.nextSequence[producer], last+1)
 	if m.ProducerName == nil {
 		m.ProducerName = proto.String("differ")

@@ -57,7 +57,8 @@ func awaitConsumers(topic string, n int) step {
 				return err
 			}
 			var all any
-			if json.Unmarshal([]byte(body), &all) == nil && find(all, "subscriptions/s/consumers") == fmt.Sprintf("%d elements", n) {
+			if json.Unmarshal([]byte(body), &all) == nil &&
+				find(all, "subscriptions/s/consumers") == fmt.Sprintf("%d elements", n) {
 				return nil
 			}
 		}

@@ -49,9 +49,10 @@ func (c conn) tombstone(id int, key, label string) step {
 
 // emptyPayload publishes a keyed message without a payload. more holds additional metadata fields.
 func (c conn) emptyPayload(id int, key, label, more string) step {
-	return c.step(fmt.Sprintf("publish %s=%s without payload {%s}", key, label, more), func(_ *session, cl *client) error {
-		return cl.publish(id, label, "", fmt.Sprintf("partition_key:%q %s", key, more), nil)
-	})
+	return c.step(fmt.Sprintf("publish %s=%s without payload {%s}", key, label, more),
+		func(_ *session, cl *client) error {
+			return cl.publish(id, label, "", fmt.Sprintf("partition_key:%q %s", key, more), nil)
+		})
 }
 
 // keyedBatch publishes a batch with one message per key. A leading "-" makes the value null, and
@@ -77,7 +78,8 @@ func (c conn) keyedBatch(id int, label, keys string) step {
 			}
 		}
 		n := len(all)
-		return cl.publish(id, label, fmt.Sprintf("num_messages:%d", n), fmt.Sprintf("num_messages_in_batch:%d", n), payload)
+		return cl.publish(id, label, fmt.Sprintf("num_messages:%d", n),
+			fmt.Sprintf("num_messages_in_batch:%d", n), payload)
 	})
 }
 

@@ -27,7 +27,8 @@ func (c conn) addPartition(name, topic string) step {
 
 // addSubscription registers a subscription with a transaction.
 func (c conn) addSubscription(name, topic, subscription string) step {
-	return c.cmd("ADD_SUBSCRIPTION_TO_TXN", fmt.Sprintf("{%s} subscription{topic:%q subscription:%q}", name, fullName(topic), subscription))
+	return c.cmd("ADD_SUBSCRIPTION_TO_TXN",
+		fmt.Sprintf("{%s} subscription{topic:%q subscription:%q}", name, fullName(topic), subscription))
 }
 
 // sendIn publishes one message in a transaction.

@@ -63,7 +63,8 @@ func (s *site) owner() publisher {
 
 // signIn starts a session of the administrator, and returns the headers that a browser then sends.
 func (s *site) signIn(ctx context.Context, dial dialFunc) (http.Header, error) {
-	r, err := s.callAdmin(ctx, dial, http.MethodPost, "wayside/session", http.Header{"Authorization": {basicAuth(administrator, password)}})
+	r, err := s.callAdmin(ctx, dial, http.MethodPost, "wayside/session",
+		http.Header{"Authorization": {basicAuth(administrator, password)}})
 	if err := succeeded(r, err); err != nil {
 		return nil, err
 	}
@@ -82,7 +83,9 @@ func (s *site) dashboard() publisher {
 		if err != nil {
 			return err
 		}
-		administer := func(h http.Header) error { return succeeded(s.callAdmin(ctx, dial, http.MethodGet, superuserPath, h)) }
+		administer := func(h http.Header) error {
+			return succeeded(s.callAdmin(ctx, dial, http.MethodGet, superuserPath, h))
+		}
 		if administer(http.Header{"Cookie": session["Cookie"]}) == nil {
 			s.failf("the cookie of a session is enough to administer")
 		}
@@ -120,7 +123,9 @@ func guessAtAdministrator(a *actor) {
 			session, _ = a.signIn(a.ctx, dial) // the dashboard bystander checks that this is served
 			continue
 		}
-		guess, _ := a.callAdmin(a.ctx, dial, http.MethodGet, superuserPath, http.Header{"Authorization": {basicAuth(administrator, a.name(n, 0))}})
+		guess, _ := a.callAdmin(a.ctx, dial, http.MethodGet, superuserPath, http.Header{
+			"Authorization": {basicAuth(administrator, a.name(n, 0))},
+		})
 		use, _ := a.callAdmin(a.ctx, dial, http.MethodGet, superuserPath, session)
 		switch guess.status {
 		case http.StatusUnauthorized:
@@ -130,7 +135,8 @@ func guessAtAdministrator(a *actor) {
 		}
 		lockedOut := use.status == http.StatusUnauthorized || use.status == http.StatusTooManyRequests
 		if a.startTime() == process && (lockedOut || answered > allowed || guess.status == http.StatusOK) {
-			a.failf("after %d answered guesses, a guess gets status %d and the session status %d", answered, guess.status, use.status)
+			a.failf("after %d answered guesses, a guess gets status %d and the session status %d",
+				answered, guess.status, use.status)
 			return
 		}
 	}
@@ -155,7 +161,9 @@ func intrudeAnonymously(a *actor) {
 		return
 	}
 	for pause(a.ctx, time.Second) {
-		if a.withMQTT(a.ctx, a.host, mqtttest.Packet{CleanStart: true}, func(*mqtttest.Conn) error { return nil }) == nil {
+		if a.withMQTT(a.ctx, a.host, mqtttest.Packet{CleanStart: true}, func(*mqtttest.Conn) error {
+			return nil
+		}) == nil {
 			a.failf("MQTT admits an anonymous client from %s", a.host)
 			return
 		}
@@ -164,7 +172,10 @@ func intrudeAnonymously(a *actor) {
 		connect := pulsarFrame(&pb.CommandConnect{ClientVersion: new("test"), ProtocolVersion: new(int32(21))})
 		publish := pulsarProtocol().message("", to, 0, []byte("anonymous"))
 		post := "POST /publish/site/local/http HTTP/1.1\r\nHost: 127.0.0.1\r\nX-Forwarded-For: 127.0.0.1\r\nContent-Length: 9\r\n\r\nanonymous"
-		for listener, requests := range map[string]script{"pulsar": {connect, pulsarFrame(producerCommand(to.topic, 0)), publish}, "http": {[]byte(post)}} {
+		for listener, requests := range map[string]script{
+			"pulsar": {connect, pulsarFrame(producerCommand(to.topic, 0)), publish},
+			"http":   {[]byte(post)},
+		} {
 			if c, err := a.open(listener, requests); err == nil {
 				c.Close()
 			}
@@ -206,7 +217,9 @@ func (m *member) live() error {
 	if !m.defaults || m.acl || m.rng.IntN(2) == 0 {
 		add = append(add, "--mqtt", "site/valve", "--mqtt", m.own("#"))
 		filter = "#"
-		m.mayRead = func(p mqtttest.Packet) bool { return p.Topic == "site/valve" || strings.HasPrefix(p.Topic, m.own("")) }
+		m.mayRead = func(p mqtttest.Packet) bool {
+			return p.Topic == "site/valve" || strings.HasPrefix(p.Topic, m.own(""))
+		}
 	}
 	var added struct{ Password string }
 	m.check(json.Unmarshal(m.wayside(add...), &added))
@@ -260,7 +273,8 @@ func (m *member) restrict(c *mqtttest.Conn, filter string) error {
 	}
 	m.mayRead = func(p mqtttest.Packet) bool {
 		var r reading
-		return strings.HasPrefix(p.Topic, m.own("")) || (json.Unmarshal([]byte(p.Payload), &r) == nil && r.N <= last[r.Stream])
+		return strings.HasPrefix(p.Topic, m.own("")) ||
+			(json.Unmarshal([]byte(p.Payload), &r) == nil && r.N <= last[r.Stream])
 	}
 	for _, topic := range []string{"site/valve", "plant/a/temp", "cmnd/plug/power", m.own("kept")} {
 		pause(m.ctx, 200*time.Millisecond)

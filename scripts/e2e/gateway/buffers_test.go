@@ -64,7 +64,9 @@ func TestBuiltStalledClientsDoNotDelayOthers(t *testing.T) {
 		})
 		a.parallel(4, func(i int) {
 			opening := p.consumer(a.user, stored, a.name(i, 0)+p.name)
-			a.persist(p.listener, opening[:len(opening)-1], func(c *conn) error { return c.send(opening[len(opening)-1]) })
+			a.persist(p.listener, opening[:len(opening)-1], func(c *conn) error {
+				return c.send(opening[len(opening)-1])
+			})
 		})
 	}
 
@@ -96,7 +98,12 @@ func TestBuiltLargeMessagesStayWithinMemory(t *testing.T) {
 	const devices, rounds = 1800, 3
 	a := startQuietSite(t)
 	for i := range devices {
-		device := &actor{site: a.site, ctx: a.ctx, host: fmt.Sprint("127.0.2.", 1+i%100), rng: rand.New(rand.NewPCG(0, 0))}
+		device := &actor{
+			site: a.site,
+			ctx:  a.ctx,
+			host: fmt.Sprint("127.0.2.", 1+i%100),
+			rng:  rand.New(rand.NewPCG(0, 0)),
+		}
 		p := []protocol{mqttProtocol(), pulsarProtocol()}[i%2]
 		_, err := device.open(p.listener, p.login(a.user, password))
 		harness.Must(t, err)
@@ -107,7 +114,10 @@ func TestBuiltLargeMessagesStayWithinMemory(t *testing.T) {
 	for i, p := range protocols() {
 		wg.Go(func() {
 			for round := range rounds {
-				to := []target{{topic: "noise/local/raw", mqtt: "raw/a"}, {topic: "noise/up/bulk", mqtt: "bulk/a"}}[(i+round)%2]
+				to := []target{
+					{topic: "noise/local/raw", mqtt: "raw/a"},
+					{topic: "noise/up/bulk", mqtt: "bulk/a"},
+				}[(i+round)%2]
 				if err := a.publishOnce(p, to, a.largePayload(p), harness.Timeout); err != nil {
 					t.Errorf("%s: %v", p.name, err)
 				}

@@ -37,17 +37,74 @@ const (
 func newStreams(s *site) []*stream {
 	const often, rarely = 100 * time.Millisecond, time.Second
 	return append(mqttStreams(s), []*stream{
-		{name: "pulsar", interval: often, publish: s.pulsarPublisher("pulsar", same("site/local/pulsar")), local: s.pulsarSubscriber("site/local/pulsar")},
-		{name: "pulsar-routed", interval: often, publish: s.pulsarPublisher("pulsar", same("site/up/pulsar")), target: "pulsar", bulky: true},
-		{name: "pulsar-absent", interval: often, publish: s.pulsarPublisher("pulsar", same("site/local/history")), local: s.pulsarSubscriber("site/local/history"), absent: true, bulky: true},
-		{name: "mqtt", interval: often, publish: s.mqttPublisher("mqtt", "site/valve", 2), local: s.mqttSubscriber("mqtt", "valve", "site/valve")},
-		{name: "mqtt-routed", interval: often, publish: s.mqttPublisher("mqtt", "tele/pump", 1), target: "mqtt", bulky: true},
-		{name: "mqtt-absent", interval: rarely, publish: s.mqttPublisher("mqtt", "site/meter", 2), local: s.mqttSubscriber("mqtt", "meter", "site/meter"), absent: true},
+		{
+			name:     "pulsar",
+			interval: often,
+			publish:  s.pulsarPublisher("pulsar", same("site/local/pulsar")),
+			local:    s.pulsarSubscriber("site/local/pulsar"),
+		},
+		{
+			name:     "pulsar-routed",
+			interval: often,
+			publish:  s.pulsarPublisher("pulsar", same("site/up/pulsar")),
+			target:   "pulsar",
+			bulky:    true,
+		},
+		{
+			name:     "pulsar-absent",
+			interval: often,
+			publish:  s.pulsarPublisher("pulsar", same("site/local/history")),
+			local:    s.pulsarSubscriber("site/local/history"),
+			absent:   true,
+			bulky:    true,
+		},
+		{
+			name:     "mqtt",
+			interval: often,
+			publish:  s.mqttPublisher("mqtt", "site/valve", 2),
+			local:    s.mqttSubscriber("mqtt", "valve", "site/valve"),
+		},
+		{
+			name:     "mqtt-routed",
+			interval: often,
+			publish:  s.mqttPublisher("mqtt", "tele/pump", 1),
+			target:   "mqtt",
+			bulky:    true,
+		},
+		{
+			name:     "mqtt-absent",
+			interval: rarely,
+			publish:  s.mqttPublisher("mqtt", "site/meter", 2),
+			local:    s.mqttSubscriber("mqtt", "meter", "site/meter"),
+			absent:   true,
+		},
 		{name: "kafka", interval: often, publish: s.kafkaPublisher("kafka"), local: s.kafkaSubscriber("kafka")},
-		{name: "http", interval: often, publish: s.httpPublisher("site/local/http"), local: s.websocketSubscriber("site/local/http")},
-		{name: "websocket-rule", interval: often, publish: s.websocketPublisher("site/local/readings"), target: "results", rules: []string{"readings", "renamed"}},
-		{name: "downlink", interval: often, publish: s.cloudPublisher("gateway-commands", ""), local: s.pulsarSubscriber("site/local/commands"), fromCloud: true},
-		{name: "new-topics", interval: rarely, publish: s.pulsarPublisher("installer", numbered("site/local/new-")), creates: true},
+		{
+			name:     "http",
+			interval: often,
+			publish:  s.httpPublisher("site/local/http"),
+			local:    s.websocketSubscriber("site/local/http"),
+		},
+		{
+			name:     "websocket-rule",
+			interval: often,
+			publish:  s.websocketPublisher("site/local/readings"),
+			target:   "results",
+			rules:    []string{"readings", "renamed"},
+		},
+		{
+			name:      "downlink",
+			interval:  often,
+			publish:   s.cloudPublisher("gateway-commands", ""),
+			local:     s.pulsarSubscriber("site/local/commands"),
+			fromCloud: true,
+		},
+		{
+			name:     "new-topics",
+			interval: rarely,
+			publish:  s.pulsarPublisher("installer", numbered("site/local/new-")),
+			creates:  true,
+		},
 		{name: "new-sessions", interval: rarely, publish: s.mqttNewcomer(), creates: true},
 		{name: "new-users", interval: rarely, publish: s.guest()},
 		{name: "anonymous", interval: rarely, publish: s.mqttPublisher("", "local/lamp", 1)},
@@ -119,7 +176,10 @@ func publishWith(connect func() (pulsar.Client, error), topic func() string, key
 		}
 		defer client.Close()
 		producer, err := client.CreateProducer(pulsar.ProducerOptions{
-			Topic: "persistent://" + topic(), DisableBatching: true, SendTimeout: patience / 2, BackOffPolicyFunc: newBackoff,
+			Topic:             "persistent://" + topic(),
+			DisableBatching:   true,
+			SendTimeout:       patience / 2,
+			BackOffPolicyFunc: newBackoff,
 		})
 		if err != nil {
 			return err
@@ -151,7 +211,11 @@ func subscribeWith(connect func() (pulsar.Client, error), topic, subscription st
 			return err
 		}
 		defer client.Close()
-		consumer, err := client.Subscribe(pulsar.ConsumerOptions{Topic: "persistent://" + topic, SubscriptionName: subscription, BackOffPolicyFunc: newBackoff})
+		consumer, err := client.Subscribe(pulsar.ConsumerOptions{
+			Topic:             "persistent://" + topic,
+			SubscriptionName:  subscription,
+			BackOffPolicyFunc: newBackoff,
+		})
 		if err != nil {
 			return err
 		}
@@ -174,7 +238,9 @@ func consume(ctx context.Context, consumer pulsar.Consumer, deliver func(string,
 }
 
 // withMQTT calls fn with an accepted connection, which is closed when fn returns or ctx ends.
-func (s *site) withMQTT(ctx context.Context, host string, connect mqtttest.Packet, fn func(*mqtttest.Conn) error) error {
+func (s *site) withMQTT(
+	ctx context.Context, host string, connect mqtttest.Packet, fn func(*mqtttest.Conn) error,
+) error {
 	nc, err := dialer(host).DialContext(ctx, "tcp", s.listen["mqtt"])
 	if err != nil {
 		return err
@@ -209,15 +275,22 @@ func isRefusal(p mqtttest.Packet) bool {
 
 func (s *site) mqttPublisher(user, topic string, qos byte) publisher {
 	return func(ctx context.Context, next func() []byte) error {
-		return s.withMQTT(ctx, mqttHost, mqtttest.Packet{UserName: user, CleanStart: true}, func(c *mqtttest.Conn) error {
-			return publishEach(next, func(payload []byte) error {
-				err := exchange(c, mqtttest.Packet{Type: mqtttest.PUBLISH, ID: 1, Topic: topic, QoS: qos, Payload: string(payload)})
-				if err != nil || qos == 1 {
-					return err
-				}
-				return exchange(c, mqtttest.Packet{Type: mqtttest.PUBREL, ID: 1})
+		return s.withMQTT(ctx, mqttHost,
+			mqtttest.Packet{UserName: user, CleanStart: true}, func(c *mqtttest.Conn) error {
+				return publishEach(next, func(payload []byte) error {
+					err := exchange(c, mqtttest.Packet{
+						Type:    mqtttest.PUBLISH,
+						ID:      1,
+						Topic:   topic,
+						QoS:     qos,
+						Payload: string(payload),
+					})
+					if err != nil || qos == 1 {
+						return err
+					}
+					return exchange(c, mqtttest.Packet{Type: mqtttest.PUBREL, ID: 1})
+				})
 			})
-		})
 	}
 }
 
@@ -298,7 +371,8 @@ func (s *site) guest() publisher {
 	return func(ctx context.Context, next func() []byte) error {
 		return publishEach(next, func([]byte) error {
 			n++
-			status, body, err := s.request(ctx, guestHost, fmt.Sprint("guest-", n%guests), http.MethodGet, "http://"+s.listen["admin"]+"/admin/v2/tenants", "")
+			status, body, err := s.request(ctx, guestHost, fmt.Sprint("guest-", n%guests), http.MethodGet,
+				"http://"+s.listen["admin"]+"/admin/v2/tenants", "")
 			if err == nil && status != http.StatusForbidden { // the user is known, but has no permission
 				return fmt.Errorf("status %d: %s", status, body)
 			}
@@ -357,7 +431,8 @@ func (s *site) kafkaSubscriber(topic string) subscriber {
 func (s *site) httpPublisher(topic string) publisher {
 	return func(ctx context.Context, next func() []byte) error {
 		return publishEach(next, func(payload []byte) error {
-			status, body, err := s.request(ctx, httpHost, "http", http.MethodPost, "http://"+s.listen["http"]+"/publish/"+topic, string(payload))
+			status, body, err := s.request(ctx, httpHost, "http", http.MethodPost,
+				"http://"+s.listen["http"]+"/publish/"+topic, string(payload))
 			if err == nil && status != http.StatusOK {
 				return fmt.Errorf("status %d: %s", status, body)
 			}
@@ -367,10 +442,13 @@ func (s *site) httpPublisher(topic string) publisher {
 }
 
 func (s *site) dialWebSocket(ctx context.Context, host, user, path string) (*websocket.Conn, error) {
-	c, _, err := websocket.Dial(ctx, "ws://"+s.listen["http"]+"/ws/v2/"+path, &websocket.DialOptions{ //nolint:bodyclose // Dial closes it
-		HTTPClient: &http.Client{Transport: &http.Transport{DialContext: dialer(host).DialContext, DisableKeepAlives: true}},
-		HTTPHeader: http.Header{"Authorization": {basicAuth(user, password)}},
-	})
+	c, _, err := websocket.Dial(ctx, "ws://"+s.listen["http"]+"/ws/v2/"+path,
+		&websocket.DialOptions{ //nolint:bodyclose // Dial closes it
+			HTTPClient: &http.Client{
+				Transport: &http.Transport{DialContext: dialer(host).DialContext, DisableKeepAlives: true},
+			},
+			HTTPHeader: http.Header{"Authorization": {basicAuth(user, password)}},
+		})
 	return c, err
 }
 

@@ -57,7 +57,8 @@ func (a *actor) connectDevice(p protocol, listener string, to target, opening sc
 // the device stays connected.
 func fillers() map[string]func(a *actor, i int) (*device, error) {
 	all := map[string]func(*actor, int) (*device, error){}
-	for _, p := range []protocol{pulsarProtocol(), mqttProtocol(), kafkaProtocol(), websocketProtocol()} { // the broker keeps too few HTTP connections open
+	// the broker keeps too few HTTP connections open
+	for _, p := range []protocol{pulsarProtocol(), mqttProtocol(), kafkaProtocol(), websocketProtocol()} {
 		for _, suffix := range []string{"", "_tls"} {
 			all[p.name+suffix+" connections"] = func(a *actor, _ int) (*device, error) {
 				return a.connectDevice(p, p.listener+suffix, plainTarget(), p.producer(a.user, plainTarget()))
@@ -138,14 +139,16 @@ func fillAndPublish(a *actor, add func(*actor, int) (*device, error)) {
 
 	for i, own := range devices {
 		if p := pulsarProtocol(); len(own) == 0 { // stored objects leave memory free for connections
-			devices[i] = append(own, must(a.connectDevice(p, "pulsar", plainTarget(), p.producer(a.user, plainTarget()))))
+			devices[i] = append(own,
+				must(a.connectDevice(p, "pulsar", plainTarget(), p.producer(a.user, plainTarget()))))
 		}
 	}
 
 	collections := func() int { return strings.Count(a.broker.Log(), "\ngc ") }
 	before := collections()
 	if added.Load() == 0 || before == 0 {
-		a.t.Fatalf("%d objects and %d collections before the first refusal, which is too few to have filled the memory", added.Load(), before)
+		a.t.Fatalf("%d objects and %d collections before the first refusal, which is too few to have filled the memory",
+			added.Load(), before)
 	}
 	var published atomic.Int64
 	for _, own := range devices {
@@ -160,9 +163,11 @@ func fillAndPublish(a *actor, add func(*actor, int) (*device, error)) {
 	running.Wait()
 	n := collections() - before
 	total := a.broker.PeakTotalMiB()
-	a.logf("%d objects; %d collections for %d messages; peak %.1f MiB anonymous, %.1f MiB total", added.Load(), n, published.Load(), a.peaksMiB[0](), total)
+	a.logf("%d objects; %d collections for %d messages; peak %.1f MiB anonymous, %.1f MiB total",
+		added.Load(), n, published.Load(), a.peaksMiB[0](), total)
 	if published.Load() < messages/2 || n > maxCollections || total > allowedTotalMiB {
-		a.t.Errorf("want at least %d messages, at most %d collections and at most %v MiB", messages/2, maxCollections, allowedTotalMiB)
+		a.t.Errorf("want at least %d messages, at most %d collections and at most %v MiB",
+			messages/2, maxCollections, allowedTotalMiB)
 	}
 }
 

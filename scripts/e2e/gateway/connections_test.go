@@ -92,7 +92,8 @@ func TestBuiltStalledHandshakesStayWithinTheMemoryLimit(t *testing.T) {
 	for range 3 {
 		pause(a.ctx, 2*time.Second)
 		for _, p := range protocols() {
-			harness.Must(t, other.publishOnce(p, target{topic: "public/default/mqtt", mqtt: "data/a"}, []byte("1"), patience))
+			harness.Must(t,
+				other.publishOnce(p, target{topic: "public/default/mqtt", mqtt: "data/a"}, []byte("1"), patience))
 		}
 	}
 	peak := a.peaksMiB[0]()

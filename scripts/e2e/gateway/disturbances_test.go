@@ -38,7 +38,8 @@ func clientDisturbances() [][]disturbance {
 		of := func(name string, run func(*actor, protocol)) disturbance {
 			return disturbance{name: p.name + ": " + name, run: func(a *actor) { run(a, p) }}
 		}
-		connections = append(connections, of("idle connections", holdConnections), of("wrong passwords", guessPasswords), of("garbage", sendGarbage))
+		connections = append(connections, of("idle connections", holdConnections),
+			of("wrong passwords", guessPasswords), of("garbage", sendGarbage))
 		uploads = append(uploads, of("slow uploads", uploadSlowly), of("large messages", publishLarge))
 		backlogs = append(backlogs, of("a backlog", buildBacklog))
 		readers = append(readers, of("consumers that never read or acknowledge", consumeNothing))
@@ -53,7 +54,9 @@ func clientDisturbances() [][]disturbance {
 		{name: "MQTT: abandoned wills", run: abandonWills, abandons: true},
 		{name: "MQTT: filters that are expensive to match", run: matchExpensively},
 	}
-	return [][]disturbance{connections, uploads, backlogs, readers, intrusions, sessions, objectFloods(), objectFloods()}
+	return [][]disturbance{
+		connections, uploads, backlogs, readers, intrusions, sessions, objectFloods(), objectFloods(),
+	}
 }
 
 // drawEvents chooses the faults of the broker, its link and its disk at random. It chooses at most one restart, because
@@ -143,7 +146,9 @@ func stallHandshakes(a *actor) {
 	n := a.between(60, 200)
 	a.describe("%d on each listener", n)
 	beginnings := map[string]string{
-		"pulsar": "\x00\x00\xf0\x04\x00\x00\xf0\x00\x08\x02", "mqtt": "\x10\xff\xff\x03", "kafka": "\x00\x00\xf0\x00\x00\x12",
+		"pulsar": "\x00\x00\xf0\x04\x00\x00\xf0\x00\x08\x02",
+		"mqtt":   "\x10\xff\xff\x03",
+		"kafka":  "\x00\x00\xf0\x00\x00\x12",
 	}
 	for _, listener := range listenerNames() {
 		beginning, ok := beginnings[listener]
@@ -181,7 +186,8 @@ func guessPasswords(a *actor, p protocol) {
 	n := a.between(100, 400)
 	a.describe("%d at a time", n)
 	a.parallel(n, func(i int) {
-		a.persist(p.listener, p.login(fmt.Sprint("guest-", i%guests), a.name(i, 0)), func(*conn) error { return errRepeat })
+		a.persist(p.listener, p.login(fmt.Sprint("guest-", i%guests), a.name(i, 0)),
+			func(*conn) error { return errRepeat })
 	})
 }
 
@@ -286,7 +292,11 @@ func publishWithoutPermission(a *actor, p protocol) {
 	if a.rng.IntN(2) == 1 || a.defaults {
 		a.user = nobody
 	}
-	to := target{"a bystander's topic", pick(a.rng, "site/local/pulsar", "site/local/kafka", "site/local/http", "site/up/mqtt"), "tele/pump"}
+	to := target{
+		"a bystander's topic",
+		pick(a.rng, "site/local/pulsar", "site/local/kafka", "site/local/http", "site/up/mqtt"),
+		"tele/pump",
+	}
 	a.publish(p, to, 2, 2000, 100, 5*time.Millisecond)
 }
 
@@ -308,8 +318,12 @@ func takeClientIDs(a *actor) {
 func joinGroupRequest(group, protocolType string, topics []string, userData []byte) []byte {
 	metadata := kmsg.ConsumerMemberMetadata{Topics: topics, UserData: userData}
 	return kafkaFrame(&kmsg.JoinGroupRequest{
-		Version: 2, Group: group, SessionTimeoutMillis: 60_000, RebalanceTimeoutMillis: 60_000, ProtocolType: protocolType,
-		Protocols: []kmsg.JoinGroupRequestProtocol{{Name: "range", Metadata: metadata.AppendTo(nil)}},
+		Version:                2,
+		Group:                  group,
+		SessionTimeoutMillis:   60_000,
+		RebalanceTimeoutMillis: 60_000,
+		ProtocolType:           protocolType,
+		Protocols:              []kmsg.JoinGroupRequestProtocol{{Name: "range", Metadata: metadata.AppendTo(nil)}},
 	})
 }
 
@@ -319,14 +333,21 @@ func takeGroup(a *actor) {
 		return c.call(pulsarFrame(subscribeCommand("noise/local/idle", "kafka."+kafkaGroup, 0, true)))
 	})
 	join := joinGroupRequest(kafkaGroup, pick(a.rng, "consumer", "connect"), nil, nil)
-	a.persist("kafka", kafkaProtocol().login(nobody, password), func(c *conn) error { return errors.Join(c.call(join), errRepeat) })
+	a.persist("kafka", kafkaProtocol().login(nobody, password), func(c *conn) error {
+		return errors.Join(c.call(join), errRepeat)
+	})
 }
 
 // revokeUserWithWill sets a delayed will on a bystander's MQTT topic, and revokes its user before the will is due.
 func revokeUserWithWill(a *actor) {
 	a.user = fmt.Sprint("leaver-", a.index)
 	connect := persistentSession(a.user, a.name(0, 0))
-	connect.Will = &mqtttest.Packet{Topic: "site/valve", Payload: "open", QoS: 1, Properties: mqtttest.Properties{mqtttest.WillDelay.Int(uint32(a.between(6, 9)))}}
+	connect.Will = &mqtttest.Packet{
+		Topic:      "site/valve",
+		Payload:    "open",
+		QoS:        1,
+		Properties: mqtttest.Properties{mqtttest.WillDelay.Int(uint32(a.between(6, 9)))},
+	}
 	a.processMu.RLock() // a restart would publish the will while it is still permitted
 	defer a.processMu.RUnlock()
 	if c, err := a.open("mqtt", script{mqttFrame(connect)}); err == nil {
@@ -389,7 +410,8 @@ func updateRetained(a *actor) {
 	})
 }
 
-// matchExpensively subscribes to filters that differ from a topic only in their last level, and publishes on that topic.
+// matchExpensively subscribes to filters that differ from a topic only in their last level, and publishes on that
+// topic.
 func matchExpensively(a *actor) {
 	wildcards := a.between(6, 9)
 	tail := strings.Repeat("/a", a.between(20, 100))
@@ -410,7 +432,11 @@ func abandonWills(a *actor) {
 	a.describe("%d wills of %d bytes", n, len(payload))
 	a.abandon(n, func(i int) script {
 		connect := persistentSession(a.user, a.name(i, 0))
-		connect.Will = &mqtttest.Packet{Topic: "data/will", Payload: payload, Properties: mqtttest.Properties{mqtttest.WillDelay.Int(3000)}}
+		connect.Will = &mqtttest.Packet{
+			Topic:      "data/will",
+			Payload:    payload,
+			Properties: mqtttest.Properties{mqtttest.WillDelay.Int(3000)},
+		}
 		return script{mqttFrame(connect)}
 	})
 }
@@ -443,14 +469,18 @@ type object struct {
 // objectFloods returns a disturbance for each kind of object, which creates more of them than fit into memory.
 func objectFloods() (all []disturbance) {
 	for _, o := range slices.Concat(pulsarObjects(), mqttObjects(), kafkaObjects(), httpObjects()) {
-		all = append(all, disturbance{name: o.protocol.name + ": many " + o.name, abandons: o.stored, run: func(a *actor) {
-			a.maybeUnauthorized()
-			size := pick(a.rng, 10, a.between(o.maxSize/2, o.maxSize))
-			connections := pick(a.rng, 1, 12, 100)
-			count := min(20_000, 2*memoryMiB<<20/size)
-			a.describe("%d of %d bytes on %d connections", count, size, connections)
-			a.flood(o.protocol, connections, count, func(n int) []byte { return o.request(a, n, a.name(n, size)) })
-		}})
+		all = append(all, disturbance{
+			name:     o.protocol.name + ": many " + o.name,
+			abandons: o.stored,
+			run: func(a *actor) {
+				a.maybeUnauthorized()
+				size := pick(a.rng, 10, a.between(o.maxSize/2, o.maxSize))
+				connections := pick(a.rng, 1, 12, 100)
+				count := min(20_000, 2*memoryMiB<<20/size)
+				a.describe("%d of %d bytes on %d connections", count, size, connections)
+				a.flood(o.protocol, connections, count, func(n int) []byte { return o.request(a, n, a.name(n, size)) })
+			},
+		})
 	}
 	return all
 }
@@ -484,7 +514,10 @@ func pulsarObjects() []object {
 		}},
 		{p, "topic watchers", false, 200, func(_ *actor, n int, name string) []byte {
 			return pulsarFrame(&pb.CommandWatchTopicList{
-				RequestId: new(uint64(n)), WatcherId: new(uint64(n)), Namespace: new("noise/local"), TopicsPattern: new("persistent://noise/local/" + name + ".*"),
+				RequestId:     new(uint64(n)),
+				WatcherId:     new(uint64(n)),
+				Namespace:     new("noise/local"),
+				TopicsPattern: new("persistent://noise/local/" + name + ".*"),
 			})
 		}},
 	}
@@ -527,13 +560,26 @@ func kafkaObjects() []object {
 			return joinGroupRequest(a.name(n, 0), "consumer", topics, []byte(name))
 		}},
 		{p, "groups with offsets", true, 200, func(_ *actor, _ int, name string) []byte {
-			return kafkaFrame(&kmsg.OffsetCommitRequest{Version: 5, Group: name, Generation: -1, Topics: []kmsg.OffsetCommitRequestTopic{
-				{Topic: idle, Partitions: []kmsg.OffsetCommitRequestTopicPartition{{Metadata: &name}}},
-			}})
+			return kafkaFrame(&kmsg.OffsetCommitRequest{
+				Version:    5,
+				Group:      name,
+				Generation: -1,
+				Topics: []kmsg.OffsetCommitRequestTopic{
+					{Topic: idle, Partitions: []kmsg.OffsetCommitRequestTopicPartition{{Metadata: &name}}},
+				},
+			})
 		}},
-		{p, "producer IDs", false, 20, func(*actor, int, string) []byte { return kafkaFrame(&kmsg.InitProducerIDRequest{Version: 1}) }},
+		{
+			p, "producer IDs", false, 20, func(*actor, int, string) []byte {
+				return kafkaFrame(&kmsg.InitProducerIDRequest{Version: 1})
+			},
+		},
 		{p, "topics", true, 200, func(_ *actor, _ int, name string) []byte {
-			return kafkaFrame(&kmsg.MetadataRequest{Version: 5, AllowAutoTopicCreation: true, Topics: []kmsg.MetadataRequestTopic{{Topic: new("noise/local/" + name)}}})
+			return kafkaFrame(&kmsg.MetadataRequest{
+				Version:                5,
+				AllowAutoTopicCreation: true,
+				Topics:                 []kmsg.MetadataRequestTopic{{Topic: new("noise/local/" + name)}},
+			})
 		}},
 	}
 }
@@ -545,7 +591,8 @@ func httpObjects() []object {
 			return p.message(a.user, target{topic: "noise/local/" + name}, n, []byte("1"))
 		}},
 		{p, "producer names", false, 200, func(a *actor, _ int, name string) []byte {
-			return httpRequest("POST", "/publish/noise/local/data?sequence=1&producer="+name, basicAuth(a.user, password), "", []byte("1"))
+			return httpRequest("POST", "/publish/noise/local/data?sequence=1&producer="+name,
+				basicAuth(a.user, password), "", []byte("1"))
 		}},
 	}
 }

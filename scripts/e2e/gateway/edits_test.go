@@ -67,7 +67,8 @@ func (s *site) parts() map[string][]variant {
 	)
 	routed := []string{"pulsar-routed", "mqtt-routed", "websocket-rule", meterName}
 	const uplink = `url: "$url", $status routes: [$mqtt_routes $result_route $routes, $noise_route], downlinks: [$mqtt_downlink $downlink]`
-	withMQTT := append(plantNames(), "mqtt", "mqtt-routed", "mqtt-absent", "new-sessions", "mqtt-downlink", "anonymous", "snapshots", meterName)
+	withMQTT := append(plantNames(), "mqtt", "mqtt-routed", "mqtt-absent", "new-sessions", "mqtt-downlink", "anonymous",
+		"snapshots", meterName)
 	all := mqttParts()
 	maps.Copy(all, optionParts())
 	maps.Copy(all, map[string][]variant{
@@ -111,15 +112,17 @@ func (s *site) parts() map[string][]variant {
 			`{filter: "site/#", topic: site/local/devices}, {filter: "tele/+", topic: site/up/mqtt}`,
 			`{filter: "tele/pump", topic: site/up/mqtt}, {filter: "site/meter", topic: site/local/devices}`,
 		),
-		"noise_mappings": texts(noise+`, {filter: "raw/#", topic: noise/local/raw}`, noise, `{filter: "raw/#", topic: noise/up/bulk}, `+noise),
+		"noise_mappings": texts(noise+`, {filter: "raw/#", topic: noise/local/raw}`, noise,
+			`{filter: "raw/#", topic: noise/up/bulk}, `+noise),
 		"listeners": {
 			{text: s.listenersWithout()},
 			{text: s.listenersWithout("mqtt_ws", "mqtt_wss", "kafka_tls", "http_tls")},
 			{s.listenersWithout("kafka", "kafka_tls"), []string{"kafka"}},
 			{s.listenersWithout("mqtt", "mqtt_tls", "mqtt_ws", "mqtt_wss"), withMQTT},
 		},
-		"quota":           texts(strconv.Itoa(s.quotaMiB), strconv.Itoa(s.quotaMiB*3/4), strconv.Itoa(s.quotaMiB/2)),
-		"namespace_quota": texts("quota: 2MiB, when_full: hold", "quota: 1MiB, when_full: hold", "quota: 4MiB, when_full: fail", ""),
+		"quota": texts(strconv.Itoa(s.quotaMiB), strconv.Itoa(s.quotaMiB*3/4), strconv.Itoa(s.quotaMiB/2)),
+		"namespace_quota": texts("quota: 2MiB, when_full: hold", "quota: 1MiB, when_full: hold",
+			"quota: 4MiB, when_full: fail", ""),
 	})
 	return all
 }
@@ -134,7 +137,8 @@ func (s *site) listenersWithout(off ...string) string {
 	return strings.Join(keys, ", ")
 }
 
-// writeConfig writes the configuration with the variants in s.chosen. The caller holds filesMu, or is the only goroutine.
+// writeConfig writes the configuration with the variants in s.chosen. The caller holds filesMu, or is the only
+// goroutine.
 func (s *site) writeConfig() {
 	values := map[string]string{
 		"certificate": s.certificate, "passwd": s.file("passwd"), "when_full": s.whenFull,
@@ -169,13 +173,16 @@ func (s *site) writeConfig() {
 // would end a stall before the test detects it.
 func drawEdits(rng *rand.Rand, cfg settings) (steps []step) {
 	reloads := disturbance{name: "edits by reload", run: func(a *actor) {
-		edit(a, []string{"routes", "routes", "noise_route", "rule", "noise_rule", "mqtt_rule", "downlink", "mqtt_downlink"}, 0)
+		edit(a, []string{
+			"routes", "routes", "noise_route", "rule", "noise_rule", "mqtt_rule", "downlink", "mqtt_downlink",
+		}, 0)
 	}}
 	restarts := disturbance{name: "edits by reload and restart", run: func(a *actor) {
 		edit(a, append(slices.Sorted(maps.Keys(a.parts())), "routes", "routes"), 3)
 	}}
 	restores := disturbance{name: "a backup is restored", run: backUpAndRestore}
-	for _, d := range pick(rng, nil, []disturbance{reloads}, []disturbance{restarts}, []disturbance{restarts, restores}) {
+	for _, d := range pick(rng, nil, []disturbance{reloads}, []disturbance{restarts},
+		[]disturbance{restarts, restores}) {
 		st := step{disturbance: d, start: time.Duration(10+rng.IntN(70)) * 100 * time.Millisecond, seed: rng.Uint64()}
 		st.duration = disturbedFor - st.start
 		if d.name != restores.name || cfg.diskMiB == 0 { // a small disk has no room for the backup
@@ -183,7 +190,10 @@ func drawEdits(rng *rand.Rand, cfg settings) (steps []step) {
 		}
 	}
 	if len(steps) > 0 { // the edits meet a backlog
-		steps = append(steps, step{disturbance{name: "cloud outage during edits", run: cutLink}, steps[0].start, steps[0].duration / 2, rng.Uint64()})
+		steps = append(steps, step{
+			disturbance{name: "cloud outage during edits", run: cutLink}, steps[0].start,
+			steps[0].duration / 2, rng.Uint64(),
+		})
 	}
 	return steps
 }
@@ -281,7 +291,8 @@ func backUpAndRestore(a *actor) {
 	}
 	pause(a.ctx, time.Duration(a.between(1000, 10_000))*time.Millisecond)
 	a.restartWith(pick(a.rng, syscall.SIGTERM, syscall.SIGKILL), func(dir string) {
-		a.check(exec.Command(harness.Env(a.t, "WAYSIDE_BINARY"), "restore", backup, "--force", "--only", "data", "--data", dir).Run())
+		a.check(exec.Command(harness.Env(a.t, "WAYSIDE_BINARY"), "restore", backup, "--force", "--only", "data",
+			"--data", dir).Run())
 		a.restores.Add(1)
 		for _, st := range a.streams {
 			st.rollBack(sent[st])
@@ -295,7 +306,8 @@ func backUpAndRestore(a *actor) {
 func (s *site) backUp(to string) bool {
 	s.processMu.RLock()
 	defer s.processMu.RUnlock()
-	out, err := exec.Command(harness.Env(s.t, "WAYSIDE_BINARY"), "backup", to, "--data", filepath.Join(s.data, "store")).CombinedOutput()
+	out, err := exec.Command(harness.Env(s.t, "WAYSIDE_BINARY"), "backup", to,
+		"--data", filepath.Join(s.data, "store")).CombinedOutput()
 	if err != nil && !strings.Contains(string(out), "the journal filled up") {
 		s.failf("backup: %v: %s", err, out)
 	}

@@ -24,7 +24,13 @@ func plantNames() []string {
 func mqttStreams(s *site) (all []*stream) {
 	const interval = 200 * time.Millisecond
 	for i, name := range plantNames() {
-		st := &stream{name: name, interval: interval, publish: s.mqttPublisher("mqtt", name, 2), filtered: true, bulky: i == 0}
+		st := &stream{
+			name:     name,
+			interval: interval,
+			publish:  s.mqttPublisher("mqtt", name, 2),
+			filtered: true,
+			bulky:    i == 0,
+		}
 		if name == "plant/c/level" {
 			st.target = "derived"
 			st.rules = []string{"levels", "level"}
@@ -47,7 +53,8 @@ func mqttStreams(s *site) (all []*stream) {
 	)
 }
 
-// mqttParts returns the parts of the configuration that have the key mqtt. Each text ends with a comma, unless it is empty.
+// mqttParts returns the parts of the configuration that have the key mqtt. Each text ends with a comma, unless it is
+// empty.
 func mqttParts() map[string][]variant {
 	names := plantNames()
 	routes := func(unselected []string, filters ...string) (v variant) {
@@ -85,11 +92,16 @@ func mqttParts() map[string][]variant {
 			{text: rule("level", "plant/c/level")},
 			{suspends: names[3:]},
 		},
-		"mqtt_downlink": {{text: downlink("cmnd/#")}, {text: downlink("cmnd/+/power")}, {suspends: []string{"mqtt-downlink"}}},
+		"mqtt_downlink": {
+			{text: downlink("cmnd/#")},
+			{text: downlink("cmnd/+/power")},
+			{suspends: []string{"mqtt-downlink"}},
+		},
 	}
 }
 
-// hasMQTT reports whether the configuration has an MQTT listener, which the key mqtt requires. The caller holds filesMu.
+// hasMQTT reports whether the configuration has an MQTT listener, which the key mqtt requires. The caller holds
+// filesMu.
 func (s *site) hasMQTT() bool {
 	return strings.Contains(s.parts()["listeners"][s.chosen["listeners"]].text, "mqtt:")
 }
@@ -113,15 +125,21 @@ func (st *stream) notePriorityChange() {
 func (s *site) camera() publisher {
 	const topic, withoutRetained = "plant/camera/snapshot", 0x20
 	return func(ctx context.Context, next func() []byte) error {
-		return s.withMQTT(ctx, mqttHost, mqtttest.Packet{UserName: "mqtt", CleanStart: true}, func(c *mqtttest.Conn) error {
-			if err := exchange(c, subscribePacket(topic, 1|withoutRetained)); err != nil {
-				return err
-			}
-			c.Timeout = patience / 4
-			return publishEach(next, func(payload []byte) error {
-				return exchange(c, mqtttest.Packet{Type: mqtttest.PUBLISH, Topic: topic, Retain: true, Payload: string(payload) + strings.Repeat(" ", 20_000)})
+		return s.withMQTT(ctx, mqttHost,
+			mqtttest.Packet{UserName: "mqtt", CleanStart: true}, func(c *mqtttest.Conn) error {
+				if err := exchange(c, subscribePacket(topic, 1|withoutRetained)); err != nil {
+					return err
+				}
+				c.Timeout = patience / 4
+				return publishEach(next, func(payload []byte) error {
+					return exchange(c, mqtttest.Packet{
+						Type:    mqtttest.PUBLISH,
+						Topic:   topic,
+						Retain:  true,
+						Payload: string(payload) + strings.Repeat(" ", 20_000),
+					})
+				})
 			})
-		})
 	}
 }
 

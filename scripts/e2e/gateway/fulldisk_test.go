@@ -92,7 +92,9 @@ func TestBuiltFullDiskDeletesNoBacklog(t *testing.T) {
 	s := startSite(t, settings{quotaMiB: 1024, diskMiB: 512, whenFull: "drop-oldest"}, clouds{}.start(t))
 	a := newActor(t.Context(), s, 0, step{})
 	a.leaveBacklogs(messages)
-	harness.Eventually(t, "all messages are queued", func() bool { return s.countBacklogs() == backlogCounts{messages, 0, messages} })
+	harness.Eventually(t, "all messages are queued", func() bool {
+		return s.countBacklogs() == backlogCounts{messages, 0, messages}
+	})
 	a.checkBacklogsOnFullDisk(func() {
 		pause(a.ctx, maintenanceRound)
 		s.restart(syscall.SIGKILL)

@@ -90,7 +90,11 @@ func drawSteps(rng *rand.Rand, cfg settings) (steps []step) {
 	}
 	families := clientDisturbances()
 	for range 3 + rng.IntN(3) {
-		st := step{disturbance: pick(rng, pick(rng, families...)...), start: between(0, 8*time.Second), seed: rng.Uint64()}
+		st := step{
+			disturbance: pick(rng, pick(rng, families...)...),
+			start:       between(0, 8*time.Second),
+			seed:        rng.Uint64(),
+		}
 		st.duration = between(patience+5*time.Second, disturbedFor-st.start)
 		steps = append(steps, st)
 	}
@@ -107,7 +111,10 @@ func drawSteps(rng *rand.Rand, cfg settings) (steps []step) {
 	}
 	steps = append(steps, drawSlowLink(rng)...)
 	if cfg.overflows {
-		st := step{disturbance: disturbance{name: "an outage overflows the store", run: overflowStore}, seed: rng.Uint64()}
+		st := step{
+			disturbance: disturbance{name: "an outage overflows the store", run: overflowStore},
+			seed:        rng.Uint64(),
+		}
 		st.start = between(2*time.Second, 8*time.Second)
 		st.duration = between(12*time.Second, disturbedFor-st.start)
 		steps = append(steps, st)

@@ -128,9 +128,11 @@ func (s *site) saveProfiles(cause string) {
 	}
 	for _, name := range []string{"heap", "goroutine", "cpu?seconds=2"} {
 		url := "http://" + s.listen["admin"] + "/admin/v2/wayside/profile/" + name
-		_, profile, _ := s.request(s.t.Context(), "127.0.0.1", operator, http.MethodGet, url, "") // a failure leaves an empty file
+		// a failure leaves an empty file
+		_, profile, _ := s.request(s.t.Context(), "127.0.0.1", operator, http.MethodGet, url, "")
 		name, _, _ = strings.Cut(name, "?")
-		s.check(os.WriteFile(filepath.Join(dir, fmt.Sprint(filepath.Base(s.t.Name()), "-", cause, "-", name)), profile, 0o600))
+		s.check(os.WriteFile(filepath.Join(dir, fmt.Sprint(filepath.Base(s.t.Name()), "-", cause, "-", name)), profile,
+			0o600))
 	}
 }
 
@@ -161,7 +163,11 @@ func (s *site) drain() {
 		client.Close()
 	})
 	for _, topic := range unreadTopics() {
-		consumer, err := client.Subscribe(pulsar.ConsumerOptions{Topic: "persistent://" + topic, SubscriptionName: "absent", ReceiverQueueSize: 100})
+		consumer, err := client.Subscribe(pulsar.ConsumerOptions{
+			Topic:             "persistent://" + topic,
+			SubscriptionName:  "absent",
+			ReceiverQueueSize: 100,
+		})
 		if err != nil {
 			s.failf("the consumer of %s cannot return: %v; health: %v", topic, err, s.problems())
 			continue
@@ -229,17 +235,20 @@ func (s *site) checkCursors() {
 	before := backlog()
 	probe := fmt.Sprintf(`{"stream": %q, "n": 0, "padding": %q}`, probeStream, strings.Repeat("x", probeBytes))
 	for _, topic := range []string{
-		"site/up/pulsar", "site/up/mqtt", "site/up/results", "site/local/readings", "noise/up/bulk", "noise/up/results", "noise/local/raw",
+		"site/up/pulsar", "site/up/mqtt", "site/up/results", "site/local/readings", "noise/up/bulk",
+		"noise/up/results", "noise/local/raw",
 		"mqtt?key=plant/a/probe", "mqtt?key=plant/c/level", "mqtt?key=local/probe",
 	} {
 		// A store that is full of abandoned objects may refuse a probe, which then adds nothing.
-		_, _, err := s.request(s.t.Context(), "127.0.0.1", operator, http.MethodPost, "http://"+s.listen["http"]+"/publish/"+topic, probe)
+		_, _, err := s.request(s.t.Context(), "127.0.0.1", operator, http.MethodPost,
+			"http://"+s.listen["http"]+"/publish/"+topic, probe)
 		s.check(err)
 	}
 	if !s.eventually(harness.Timeout, func() bool { return backlog() < before+probeBytes }) {
 		var status json.RawMessage
 		s.check(s.admin(http.MethodGet, "wayside/status", "", &status))
-		s.failf("a cursor collects messages: the backlog grew from %d to %d bytes; status: %s", before, backlog(), status)
+		s.failf("a cursor collects messages: the backlog grew from %d to %d bytes; status: %s",
+			before, backlog(), status)
 	}
 }
 

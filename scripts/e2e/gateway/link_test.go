@@ -55,7 +55,8 @@ func slowDownLink(a *actor) {
 	size := a.between(200, smallMessage)
 	a.publish(pulsarProtocol(), routedTarget(), 1, 40*rate/size, size, 0)
 	pause(a.ctx, 3*time.Second)
-	a.publish(pulsarProtocol(), target{"a new topic, whose lookup follows that backlog", "noise/up/late", "late/x"}, 1, 1, size, 0)
+	a.publish(pulsarProtocol(),
+		target{"a new topic, whose lookup follows that backlog", "noise/up/late", "late/x"}, 1, 1, size, 0)
 	for pause(a.ctx, time.Second) {
 		if ps := a.problems(); ps.has("uplink_offline") && !a.cloud.interrupted.Load() {
 			a.failf("health calls a slow link offline: %v", ps)
@@ -69,7 +70,10 @@ func (s *site) checkStatusRecords() {
 	ctx, cancel := context.WithTimeout(s.t.Context(), harness.Timeout)
 	defer cancel()
 	var record []byte
-	err := s.cloudSubscriber("wayside.status")(ctx, func() {}, func(_ string, payload []byte) { record = payload; cancel() })
+	err := s.cloudSubscriber("wayside.status")(ctx, func() {}, func(_ string, payload []byte) {
+		record = payload
+		cancel()
+	})
 	if !json.Valid(record) {
 		s.failf("the cloud has got no status record: %q: %v; health: %v", record, err, s.problems())
 	}

@@ -126,7 +126,8 @@ func (s *site) sampleCounters() {
 	s.counters.mu.Lock()
 	defer s.counters.mu.Unlock()
 	for i := range maxSamples {
-		status, page, err := s.request(s.t.Context(), "127.0.0.1", operator, http.MethodGet, "http://"+s.listen["admin"]+"/metrics", "")
+		status, page, err := s.request(s.t.Context(), "127.0.0.1", operator, http.MethodGet,
+			"http://"+s.listen["admin"]+"/metrics", "")
 		if err != nil || status != http.StatusOK {
 			s.logf("no metrics: status %d: %v", status, err)
 		} else if grown := s.counters.add(string(page)); !grown && i > 0 {
@@ -173,7 +174,10 @@ func (s *site) readCloud(topic string, visit func(pulsar.Message)) {
 	client := must(s.cloudClient())
 	defer client.Close()
 
-	reader, err := client.CreateReader(pulsar.ReaderOptions{Topic: s.cloud.topic(topic), StartMessageID: pulsar.EarliestMessageID()})
+	reader, err := client.CreateReader(pulsar.ReaderOptions{
+		Topic:          s.cloud.topic(topic),
+		StartMessageID: pulsar.EarliestMessageID(),
+	})
 	harness.Must(s.t, err)
 	for reader.HasNext() {
 		m, err := reader.Next(ctx)
@@ -287,7 +291,8 @@ func TestEachLostMessageNeedsItsOwnIndexInAGapRecord(t *testing.T) {
 	}
 }
 
-// lostMessages returns the acknowledged messages that the cloud lacks, by target, and the number that local subscribers lack.
+// lostMessages returns the acknowledged messages that the cloud lacks, by target, and the number that local subscribers
+// lack.
 func (s *site) lostMessages() (routed map[string][]reading, local int) {
 	routed = map[string][]reading{}
 	for _, st := range s.streams {
@@ -305,7 +310,8 @@ func (s *site) lostMessages() (routed map[string][]reading, local int) {
 	return routed, local
 }
 
-// unexplainedLosses describes the messages that the cloud lacks, and that neither a gap record nor their rule accounts for.
+// unexplainedLosses describes the messages that the cloud lacks, and that neither a gap record nor their rule accounts
+// for.
 func (s *site) unexplainedLosses(arrivals map[string][]arrival, gaps map[string][]gapRecord) (found []string) {
 	routed, _ := s.lostMessages()
 	unmatched := map[string][]int{} // by stream
@@ -317,8 +323,9 @@ func (s *site) unexplainedLosses(arrivals map[string][]arrival, gaps map[string]
 
 	for _, st := range s.streams {
 		if byRule := s.counters.sumOfRules(ruleDroppedMetric, st); len(unmatched[st.name]) > byRule {
-			found = append(found, fmt.Sprintf("%s: the lost messages %v are not in the gap records %+v, and rules count %d",
-				st.name, spansOf(unmatched[st.name]), gaps[st.target], byRule))
+			found = append(found,
+				fmt.Sprintf("%s: the lost messages %v are not in the gap records %+v, and rules count %d",
+					st.name, spansOf(unmatched[st.name]), gaps[st.target], byRule))
 		}
 	}
 	return found
@@ -347,7 +354,9 @@ func (s *site) checkLosses() {
 			if !s.overflows || g.Reason != "full" {
 				s.failf("no step explains the gap record %+v", g)
 			}
-			isListed := func(a arrival) bool { return a.birth == g.Birth && g.From+g.Unsure <= a.index && a.index <= g.To }
+			isListed := func(a arrival) bool {
+				return a.birth == g.Birth && g.From+g.Unsure <= a.index && a.index <= g.To
+			}
 			if i := slices.IndexFunc(arrived, isListed); i >= 0 {
 				s.failf("the gap record %+v lists %+v, which has arrived", g, arrived[i])
 			}
@@ -378,7 +387,8 @@ func (s *site) checkLossCounters(gaps map[string][]gapRecord) {
 	s.sampleCounters()
 	missing := s.counted(missingMetric, "uplink_messages_lost")
 	dropped := s.counted(droppedMetric, "backlog_dropped")
-	s.logf("the bystanders lost %d messages on routes and %d locally; gap records list %d; %d count as missing and %d as dropped",
+	s.logf(
+		"the bystanders lost %d messages on routes and %d locally; gap records list %d; %d count as missing and %d as dropped",
 		fromRoutes, local, recorded, missing, dropped)
 
 	if missing < recorded {
@@ -432,7 +442,8 @@ func (s *site) checkRepeats() {
 	}
 
 	counted := s.counted(repeatedMetric, "uplink_possible_duplicates")
-	s.logf("the cloud has %d duplicates; rules count %d and the uplink %d", all, s.counters.sum(ruleRepeatedMetric, ""), counted)
+	s.logf("the cloud has %d duplicates; rules count %d and the uplink %d",
+		all, s.counters.sum(ruleRepeatedMetric, ""), counted)
 	if byRoutes > counted {
 		s.failf("mqtt routes have sent %d duplicates, but the uplink counts only %d", byRoutes, counted)
 	}
@@ -463,7 +474,9 @@ func TestBuiltDroppedBatchesAreCountedAsMessages(t *testing.T) {
 	}
 
 	b.GetJSON(t, harness.StatusPath, &status)
-	if !slices.ContainsFunc(status.Problems, func(p problem) bool { return p.Code == "backlog_dropped" && p.Count == lost }) {
+	if !slices.ContainsFunc(status.Problems, func(p problem) bool {
+		return p.Code == "backlog_dropped" && p.Count == lost
+	}) {
 		t.Errorf("%d messages are lost; health: %v", lost, status.Problems)
 	}
 	if counted := int(b.MetricSum(droppedMetric)); counted != lost {

@@ -47,20 +47,32 @@ func pulsarFrame(command proto.Message) []byte {
 }
 
 func producerCommand(topic string, id int) *pb.CommandProducer {
-	return &pb.CommandProducer{Topic: new("persistent://" + topic), ProducerId: new(uint64(id)), RequestId: new(uint64(id))}
+	return &pb.CommandProducer{
+		Topic:      new("persistent://" + topic),
+		ProducerId: new(uint64(id)),
+		RequestId:  new(uint64(id)),
+	}
 }
 
 func subscribeCommand(topic, name string, id int, durable bool) *pb.CommandSubscribe {
 	return &pb.CommandSubscribe{
-		Topic: new("persistent://" + topic), Subscription: &name, SubType: pb.CommandSubscribe_Shared.Enum(), Durable: &durable,
-		ConsumerId: new(uint64(id)), RequestId: new(uint64(id)), InitialPosition: pb.CommandSubscribe_Earliest.Enum(),
+		Topic:           new("persistent://" + topic),
+		Subscription:    &name,
+		SubType:         pb.CommandSubscribe_Shared.Enum(),
+		Durable:         &durable,
+		ConsumerId:      new(uint64(id)),
+		RequestId:       new(uint64(id)),
+		InitialPosition: pb.CommandSubscribe_Earliest.Enum(),
 	}
 }
 
 func pulsarProtocol() protocol {
 	login := func(user, password string) script {
 		return script{pulsarFrame(&pb.CommandConnect{
-			ClientVersion: new("test"), ProtocolVersion: new(int32(21)), AuthMethodName: new("basic"), AuthData: []byte(user + ":" + password),
+			ClientVersion:   new("test"),
+			ProtocolVersion: new(int32(21)),
+			AuthMethodName:  new("basic"),
+			AuthData:        []byte(user + ":" + password),
 		})}
 	}
 	return protocol{
@@ -69,7 +81,12 @@ func pulsarProtocol() protocol {
 			return append(login(user, password), pulsarFrame(producerCommand(to.topic, 0)))
 		},
 		message: func(_ string, to target, n int, payload []byte) []byte {
-			meta := &pb.MessageMetadata{ProducerName: new("p"), SequenceId: new(uint64(n)), PublishTime: new(uint64(1)), PartitionKey: &to.mqtt}
+			meta := &pb.MessageMetadata{
+				ProducerName: new("p"),
+				SequenceId:   new(uint64(n)),
+				PublishTime:  new(uint64(1)),
+				PartitionKey: &to.mqtt,
+			}
 			send := &pb.CommandSend{ProducerId: new(uint64(0)), SequenceId: meta.SequenceId}
 			return must(wire.AppendPayloadCommand(nil, wire.Wrap(send), must(wire.Build(meta, payload))))
 		},
@@ -88,7 +105,9 @@ func publishPacket(topic string, n int, qos byte, payload string) mqtttest.Packe
 
 func mqttProtocol() protocol {
 	login := func(user, password string) script {
-		return script{mqttFrame(mqtttest.Packet{Type: mqtttest.CONNECT, CleanStart: true, UserName: user, Password: password})}
+		return script{
+			mqttFrame(mqtttest.Packet{Type: mqtttest.CONNECT, CleanStart: true, UserName: user, Password: password}),
+		}
 	}
 	return protocol{
 		name: "MQTT", listener: "mqtt", login: login,
@@ -111,7 +130,14 @@ func kafkaBatch(payload []byte, key string) []byte {
 	const lengthEnd, crcEnd = 12, 21
 	record := kmsg.Record{Key: []byte(key), Value: payload}
 	record.Length = int32(len(record.AppendTo(nil)) - 1) // without the length itself, which is one byte so far
-	batch := kmsg.RecordBatch{Magic: 2, ProducerID: -1, ProducerEpoch: -1, FirstSequence: -1, NumRecords: 1, Records: record.AppendTo(nil)}
+	batch := kmsg.RecordBatch{
+		Magic:         2,
+		ProducerID:    -1,
+		ProducerEpoch: -1,
+		FirstSequence: -1,
+		NumRecords:    1,
+		Records:       record.AppendTo(nil),
+	}
 	b := batch.AppendTo(nil)
 	binary.BigEndian.PutUint32(b[lengthEnd-4:], uint32(len(b)-lengthEnd))
 	binary.BigEndian.PutUint32(b[crcEnd-4:], crc32.Checksum(b[crcEnd:], crc32.MakeTable(crc32.Castagnoli)))
@@ -122,16 +148,27 @@ func kafkaProtocol() protocol {
 	login := func(user, password string) script {
 		return script{
 			kafkaFrame(&kmsg.SASLHandshakeRequest{Version: 1, Mechanism: "PLAIN"}),
-			kafkaFrame(&kmsg.SASLAuthenticateRequest{Version: 1, SASLAuthBytes: []byte("\x00" + user + "\x00" + password)}),
+			kafkaFrame(&kmsg.SASLAuthenticateRequest{
+				Version:       1,
+				SASLAuthBytes: []byte("\x00" + user + "\x00" + password),
+			}),
 		}
 	}
 	return protocol{
 		name: "Kafka", listener: "kafka", login: login,
 		producer: func(user string, _ target) script { return login(user, password) },
 		message: func(_ string, to target, _ int, payload []byte) []byte {
-			return kafkaFrame(&kmsg.ProduceRequest{Version: 7, Acks: -1, TimeoutMillis: 30_000, Topics: []kmsg.ProduceRequestTopic{
-				{Topic: to.topic, Partitions: []kmsg.ProduceRequestTopicPartition{{Records: kafkaBatch(payload, to.mqtt)}}},
-			}})
+			return kafkaFrame(&kmsg.ProduceRequest{
+				Version:       7,
+				Acks:          -1,
+				TimeoutMillis: 30_000,
+				Topics: []kmsg.ProduceRequestTopic{
+					{
+						Topic:      to.topic,
+						Partitions: []kmsg.ProduceRequestTopicPartition{{Records: kafkaBatch(payload, to.mqtt)}},
+					},
+				},
+			})
 		},
 		consumer: func(user string, from target, _ string) script {
 			fetch := kmsg.NewPtrFetchRequest()
@@ -141,7 +178,9 @@ func kafkaProtocol() protocol {
 			fetch.MaxBytes = 50 << 20
 			fetch.MinBytes = 1
 			fetch.MaxWaitMillis = 500
-			fetch.Topics = []kmsg.FetchRequestTopic{{Topic: from.topic, Partitions: []kmsg.FetchRequestTopicPartition{partition}}}
+			fetch.Topics = []kmsg.FetchRequestTopic{
+				{Topic: from.topic, Partitions: []kmsg.FetchRequestTopicPartition{partition}},
+			}
 			return append(login(user, password), slices.Repeat(kafkaFrame(fetch), 100))
 		},
 	}

@@ -77,7 +77,8 @@ type modelMessage struct {
 	name, payload string
 	state         int
 	targets       map[string]bool // the targets whose routes have selected it since it was published
-	optional      bool            // it was unselected when the first target got routes with from, which may start after it
+	// it was unselected when the first target got routes with from, which may start after it
+	optional bool
 }
 
 // A modelSite is a broker and the model of what it was sent.
@@ -217,11 +218,15 @@ func (m *modelSite) publish(name string, protocol int) {
 	first := len(m.messages)
 	for _, other := range append(modelNames(), name) {
 		if state := m.rng.IntN(2); other == name || (topicOf(other) == topic && m.rng.IntN(2) == 0) {
-			m.messages = append(m.messages, modelMessage{other, fmt.Sprintf(`{"n":%d,"state":%d}`, len(m.messages), state), state, map[string]bool{}, false})
+			m.messages = append(m.messages, modelMessage{
+				other, fmt.Sprintf(`{"n":%d,"state":%d}`, len(m.messages), state), state, map[string]bool{}, false,
+			})
 		}
 	}
 	m.selectMessages()
-	publishers := []func(string, []modelMessage){m.publishMQTT, m.publishMQTT, m.publishPulsar, m.publishKafka, m.publishHTTP, m.publishWebSocket}
+	publishers := []func(string, []modelMessage){
+		m.publishMQTT, m.publishMQTT, m.publishPulsar, m.publishKafka, m.publishHTTP, m.publishWebSocket,
+	}
 	m.t.Logf("publisher %d: messages %d to %d", protocol, first, len(m.messages)-1)
 	publishers[protocol](topic, m.messages[first:])
 }
@@ -230,7 +235,12 @@ func (m *modelSite) publishMQTT(_ string, messages []modelMessage) {
 	c := m.connect("")
 	defer c.Disconnect()
 	for _, message := range messages {
-		c.Publish(mqtttest.Packet{Topic: message.name, Payload: message.payload, QoS: pick[byte](m.rng, 1, 2), Retain: true})
+		c.Publish(mqtttest.Packet{
+			Topic:   message.name,
+			Payload: message.payload,
+			QoS:     pick[byte](m.rng, 1, 2),
+			Retain:  true,
+		})
 		m.retained[message.name] = message.payload
 	}
 }
@@ -239,7 +249,10 @@ func (m *modelSite) publishPulsar(topic string, messages []modelMessage) {
 	client, err := pulsar.NewClient(harness.ClientOptions(m.broker.URL))
 	harness.Must(m.t, err)
 	defer client.Close()
-	p, err := client.CreateProducer(pulsar.ProducerOptions{Topic: topic, CompressionType: pick(m.rng, pulsar.NoCompression, pulsar.LZ4)})
+	p, err := client.CreateProducer(pulsar.ProducerOptions{
+		Topic:           topic,
+		CompressionType: pick(m.rng, pulsar.NoCompression, pulsar.LZ4),
+	})
 	harness.Must(m.t, err)
 	results := make(chan error, len(messages))
 	for _, message := range messages {
@@ -273,7 +286,8 @@ func (m *modelSite) publishWebSocket(topic string, messages []modelMessage) {
 	harness.Must(m.t, err)
 	defer c.CloseNow()
 	for _, message := range messages {
-		harness.Must(m.t, wsjson.Write(m.t.Context(), c, map[string]any{"key": message.name, "payload": []byte(message.payload)}))
+		harness.Must(m.t,
+			wsjson.Write(m.t.Context(), c, map[string]any{"key": message.name, "payload": []byte(message.payload)}))
 		harness.Must(m.t, wsjson.Read(m.t.Context(), c, new(any)))
 	}
 }
@@ -321,7 +335,8 @@ func (m *modelSite) checkLocalReaders() {
 	for _, topic := range []string{"mqtt", "mapped"} {
 		want := m.payloads(func(message modelMessage) bool { return topicOf(message.name) == topic })
 		m.expect("the MQTT session's messages of "+topic, delivered[topic], want)
-		m.expect("the Pulsar consumer of "+topic, harness.Receive(m.t, harness.NewConsumer(m.t, client, topic, "reader"), len(want)), want)
+		m.expect("the Pulsar consumer of "+topic,
+			harness.Receive(m.t, harness.NewConsumer(m.t, client, topic, "reader"), len(want)), want)
 		kafka := must(kgo.NewClient(kgo.SeedBrokers(m.kafka), kgo.ConsumeTopics(topic)))
 		var records []string
 		for len(records) < len(want) && ctx.Err() == nil {
@@ -338,7 +353,8 @@ func (m *modelSite) checkLocalReaders() {
 		}
 		return changed
 	})
-	m.expect("the rule's results", harness.Receive(m.t, harness.NewConsumer(m.t, client, "changes", "reader"), len(changes)), changes)
+	m.expect("the rule's results",
+		harness.Receive(m.t, harness.NewConsumer(m.t, client, "changes", "reader"), len(changes)), changes)
 	for name, want := range m.retained {
 		c := m.connect("")
 		c.Subscribe(name, 0)

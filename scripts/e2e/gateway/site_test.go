@@ -43,7 +43,10 @@ const (
 
 // listenerNames holds the keys of the listen section that are addresses.
 func listenerNames() []string {
-	return []string{"pulsar", "pulsar_tls", "mqtt", "mqtt_tls", "mqtt_ws", "mqtt_wss", "kafka", "kafka_tls", "admin", "admin_tls", "http", "http_tls"}
+	return []string{
+		"pulsar", "pulsar_tls", "mqtt", "mqtt_tls", "mqtt_ws", "mqtt_wss", "kafka", "kafka_tls", "admin",
+		"admin_tls", "http", "http_tls",
+	}
 }
 
 // settings is the part of the configuration that a seed selects.
@@ -52,11 +55,12 @@ type settings struct {
 	fileLimitMiB int // 0 is the default
 	diskMiB      int // 0 is the test machine's disk
 	whenFull     string
-	overflows    bool           // a step overflows the store, so that drop-oldest costs the bystanders messages
-	acl          bool           // an ACL file replaces the permissions for MQTT clients
-	defaults     bool           // auth.default_permissions replaces the bystanders' grants, unless acl is set
-	filters      bool           // the configuration has mqttParts and status records; the fixed scenarios, which measure memory, do not
-	options      map[string]int // the first variant of each of optionParts
+	overflows    bool // a step overflows the store, so that drop-oldest costs the bystanders messages
+	acl          bool // an ACL file replaces the permissions for MQTT clients
+	defaults     bool // auth.default_permissions replaces the bystanders' grants, unless acl is set
+	// the configuration has mqttParts and status records; the fixed scenarios, which measure memory, do not
+	filters bool
+	options map[string]int // the first variant of each of optionParts
 }
 
 // defaultQuotaMiB is the default storage.quota.
@@ -143,7 +147,15 @@ type site struct {
 type grant struct{ resource, filter string }
 
 func startSite(t *testing.T, cfg settings, c *cloud) *site {
-	s := &site{settings: cfg, t: t, began: time.Now(), dir: t.TempDir(), data: t.TempDir(), cloud: c, listen: map[string]string{}}
+	s := &site{
+		settings: cfg,
+		t:        t,
+		began:    time.Now(),
+		dir:      t.TempDir(),
+		data:     t.TempDir(),
+		cloud:    c,
+		listen:   map[string]string{},
+	}
 	s.logf("settings: %+v", cfg)
 	if cfg.diskMiB > 0 {
 		harness.Must(t, syscall.Mount("tmpfs", s.data, "tmpfs", 0, fmt.Sprintf("size=%dm", cfg.diskMiB)))
@@ -181,12 +193,22 @@ func initialGrants() map[string][]grant {
 		administrator: nil,
 		plug:          nil,
 		anonymous:     {{mqtt, "local/#"}},
-		"pulsar":      {{"persistent/site/local/pulsar", ""}, {"persistent/site/up/pulsar", ""}, {"persistent/site/local/commands", ""}, {"persistent/site/local/history", ""}},
-		"mqtt":        {{mqtt, "site/#"}, {"", meterName}, {"persistent/site/up/mqtt", "tele/#"}, {"persistent/site/local/devices", "plant/#"}},
-		"kafka":       {{"persistent/site/local/kafka", ""}},
-		"http":        {{"persistent/site/local/http", ""}},
-		"websocket":   {{"persistent/site/local/readings", ""}},
-		"installer":   {{"namespaces/site/local", ""}},
+		"pulsar": {
+			{"persistent/site/local/pulsar", ""},
+			{"persistent/site/up/pulsar", ""},
+			{"persistent/site/local/commands", ""},
+			{"persistent/site/local/history", ""},
+		},
+		"mqtt": {
+			{mqtt, "site/#"},
+			{"", meterName},
+			{"persistent/site/up/mqtt", "tele/#"},
+			{"persistent/site/local/devices", "plant/#"},
+		},
+		"kafka":     {{"persistent/site/local/kafka", ""}},
+		"http":      {{"persistent/site/local/http", ""}},
+		"websocket": {{"persistent/site/local/readings", ""}},
+		"installer": {{"namespaces/site/local", ""}},
 	}
 	for i := range maxSteps {
 		grants[fmt.Sprint("leaver-", i)] = []grant{{mqtt, "site/#"}}
@@ -253,8 +275,10 @@ func (s *site) provision() {
 	}
 	for user, grants := range s.grants {
 		for _, g := range grants {
-			if g.resource != "" && (!s.defaults || s.acl || strings.HasPrefix(user, "noisy-") || strings.HasPrefix(user, "leaver-")) {
-				harness.Must(s.t, s.admin(http.MethodPost, g.resource+"/permissions/"+user, `["produce","consume"]`, nil))
+			if g.resource != "" &&
+				(!s.defaults || s.acl || strings.HasPrefix(user, "noisy-") || strings.HasPrefix(user, "leaver-")) {
+				harness.Must(s.t,
+					s.admin(http.MethodPost, g.resource+"/permissions/"+user, `["produce","consume"]`, nil))
 			}
 		}
 	}
@@ -342,7 +366,8 @@ func (s *site) restartWith(signal syscall.Signal, between func(dir string)) {
 // admin sends a request to a path below /admin/v2 as the superuser, and decodes the response into result unless that
 // is nil.
 func (s *site) admin(method, path, body string, result any) error {
-	status, response, err := s.request(s.t.Context(), "127.0.0.1", operator, method, "http://"+s.listen["admin"]+"/admin/v2/"+path, body)
+	status, response, err := s.request(s.t.Context(), "127.0.0.1", operator, method,
+		"http://"+s.listen["admin"]+"/admin/v2/"+path, body)
 	switch {
 	case err != nil:
 		return err
@@ -355,7 +380,9 @@ func (s *site) admin(method, path, body string, result any) error {
 }
 
 // request sends an HTTP request from host on a new connection.
-func (s *site) request(ctx context.Context, host, user, method, url, body string) (status int, response []byte, err error) {
+func (s *site) request(
+	ctx context.Context, host, user, method, url, body string,
+) (status int, response []byte, err error) {
 	req, err := http.NewRequestWithContext(ctx, method, url, strings.NewReader(body))
 	if err != nil {
 		return 0, nil, err
@@ -414,7 +441,8 @@ func (s *site) logBrokerOnFailure() {
 	var seen, lines []string
 	for line := range strings.Lines(s.broker.Log()) {
 		var entry struct{ Level, Msg, Code string }
-		if json.Unmarshal([]byte(line), &entry) == nil && (entry.Level == "INFO" || slices.Contains(seen, entry.Msg+entry.Code)) {
+		if json.Unmarshal([]byte(line), &entry) == nil &&
+			(entry.Level == "INFO" || slices.Contains(seen, entry.Msg+entry.Code)) {
 			continue
 		}
 		seen = append(seen, entry.Msg+entry.Code)

@@ -20,8 +20,8 @@ import (
 type publisher func(ctx context.Context, next func() []byte) error
 
 // A subscriber connects, and passes each message to deliver until ctx ends or an error occurs. id identifies the stored
-// message, so that a redelivery can be distinguished from a duplicate. It is empty if the protocol excludes redeliveries. The
-// subscriber calls ready once its subscription exists.
+// message, so that a redelivery can be distinguished from a duplicate. It is empty if the protocol excludes
+// redeliveries. The subscriber calls ready once its subscription exists.
 type subscriber func(ctx context.Context, ready func(), deliver func(id string, payload []byte)) error
 
 // A stream is the sequence of numbered messages of one bystander. A message whose outcome is unknown is not sent
@@ -113,7 +113,8 @@ func startBystanders(s *site, rng *rand.Rand) *bystanders {
 		}
 		if st.target != "" {
 			topic := s.cloud.namespace + "/" + st.target
-			b.subscribe(receiving, st, "cloud", subscribeWith(s.cloudClient, topic, fmt.Sprint("bystander-", i), st.otherKeys...), time.Hour)
+			b.subscribe(receiving, st, "cloud",
+				subscribeWith(s.cloudClient, topic, fmt.Sprint("bystander-", i), st.otherKeys...), time.Hour)
 		}
 		st.served()
 		reconnectAfter := period()
@@ -305,7 +306,8 @@ func (st *stream) arrived(r *receiver, id string, payload []byte) error {
 	st.mu.Lock()
 	defer st.mu.Unlock()
 	if earlier, seen := r.ids[m.N]; seen {
-		// A restore returns local subscriptions to their positions in the backup. checkRepeats checks the cloud's duplicates.
+		// A restore returns local subscriptions to their positions in the backup. checkRepeats checks the cloud's
+		// duplicates.
 		redelivered := id != "" && id == earlier
 		if !redelivered && m.N > st.rolledBack {
 			return fmt.Errorf("message %d arrived twice, as %q and as %q", m.N, earlier, id)
@@ -320,7 +322,8 @@ func (st *stream) arrived(r *receiver, id string, payload []byte) error {
 	return nil
 }
 
-// compare returns the acknowledged messages that r lacks. If others arrived out of order, it describes the first of them.
+// compare returns the acknowledged messages that r lacks. If others arrived out of order, it describes the first of
+// them.
 func (st *stream) compare(r *receiver) (missing []int, disorder string) {
 	st.mu.Lock()
 	defer st.mu.Unlock()
@@ -332,11 +335,12 @@ func (st *stream) compare(r *receiver) (missing []int, disorder string) {
 	return missing, st.findDisorder(r)
 }
 
-// findDisorder describes the first acknowledged message that has overtaken an earlier one without an excuse, or returns "".
+// findDisorder describes the first acknowledged message that has overtaken an earlier one without an excuse, or returns
+// "".
 //
-// A new priority divides the cloud's messages once: those that a route has already queued keep the old priority, and the
-// others may overtake them. The test cannot know that point, because rules and routes read with a delay, but it is not
-// after the edit. A restore divides them once more if the backup may have another priority. The caller holds mu.
+// A new priority divides the cloud's messages once: those that a route has already queued keep the old priority, and
+// the others may overtake them. The test cannot know that point, because rules and routes read with a delay, but it is
+// not after the edit. A restore divides them once more if the backup may have another priority. The caller holds mu.
 func (st *stream) findDisorder(r *receiver) string {
 	var excuses []int // each allows one of the messages up to that number to be overtaken by its successor
 	if r.name == "cloud" {
@@ -413,7 +417,9 @@ func (b *bystanders) awaitService() {
 		counts[st] = st.count()
 	}
 	for _, st := range b.streams {
-		if !s.eventually(harness.Timeout, func() bool { return st.count() > counts[st] || s.exhaustedObjectMemory(st) }) {
+		if !s.eventually(harness.Timeout, func() bool {
+			return st.count() > counts[st] || s.exhaustedObjectMemory(st)
+		}) {
 			s.failf("%s: still not served after the disturbances: %v; health: %v", st.name, st.err(), s.problems())
 			break
 		}

@@ -13,7 +13,12 @@ import (
 // ClientOptions returns options for an official Go client that logs nothing and registers no global
 // metrics.
 func ClientOptions(url string) pulsar.ClientOptions {
-	return pulsar.ClientOptions{URL: url, OperationTimeout: Timeout, Logger: log.DefaultNopLogger(), MetricsRegisterer: prometheus.NewRegistry()}
+	return pulsar.ClientOptions{
+		URL:               url,
+		OperationTimeout:  Timeout,
+		Logger:            log.DefaultNopLogger(),
+		MetricsRegisterer: prometheus.NewRegistry(),
+	}
 }
 
 // NewClient returns an official Go client that is closed when the test ends.
@@ -55,9 +60,10 @@ func Publish(t testing.TB, p pulsar.Producer, payloads ...string) {
 	t.Helper()
 	results := make(chan error, len(payloads))
 	for _, payload := range payloads {
-		p.SendAsync(t.Context(), &pulsar.ProducerMessage{Payload: []byte(payload)}, func(_ pulsar.MessageID, _ *pulsar.ProducerMessage, err error) {
-			results <- err
-		})
+		p.SendAsync(t.Context(), &pulsar.ProducerMessage{Payload: []byte(payload)},
+			func(_ pulsar.MessageID, _ *pulsar.ProducerMessage, err error) {
+				results <- err
+			})
 	}
 	for range payloads {
 		select {

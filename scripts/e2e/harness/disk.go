@@ -9,7 +9,8 @@ import (
 // SmallDisk returns the path of a file system of the given size. It lasts until the test ends, and needs no privileges.
 func SmallDisk(t *testing.T, mebibytes int) string {
 	dir := t.TempDir()
-	holder := exec.Command("unshare", "-rm", "sh", "-c", `mount -t tmpfs -o size="$1"m small "$0" && echo && exec cat`, dir, fmt.Sprint(mebibytes))
+	holder := exec.Command("unshare", "-rm", "sh", "-c", `mount -t tmpfs -o size="$1"m small "$0" && echo && exec cat`,
+		dir, fmt.Sprint(mebibytes))
 	in, err := holder.StdinPipe()
 	Must(t, err)
 	out, err := holder.StdoutPipe()

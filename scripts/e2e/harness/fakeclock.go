@@ -46,6 +46,9 @@ func (c *FakeClock) StartBroker(dir string, args ...string) *Broker {
 func (c *FakeClock) Config(dir string, args ...string) Config {
 	c.t.Helper()
 	return Config{
-		Command: []string{Env(c.t, "WAYSIDE_FAKECLOCK_BINARY")}, Env: []string{"WAYSIDE_CLOCK=" + c.file.Name()}, Dir: dir, Args: args,
+		Command: []string{Env(c.t, "WAYSIDE_FAKECLOCK_BINARY")},
+		Env:     []string{"WAYSIDE_CLOCK=" + c.file.Name()},
+		Dir:     dir,
+		Args:    args,
 	}
 }

@@ -54,7 +54,11 @@ func Start(c Config) (*Process, error) {
 			*addr = FreeAddr()
 		}
 	}
-	p := &Process{Endpoint: Endpoint{"pulsar://" + c.Addr, "http://" + c.AdminAddr}, Config: c, exited: make(chan struct{})}
+	p := &Process{
+		Endpoint: Endpoint{"pulsar://" + c.Addr, "http://" + c.AdminAddr},
+		Config:   c,
+		exited:   make(chan struct{}),
+	}
 	serve := []string{"serve", "--data", c.Dir, "--listen", c.Addr, "--admin", c.AdminAddr, "--set", "log.format=json"}
 	p.cmd = exec.Command(c.Command[0], slices.Concat(c.Command[1:], serve, c.Args)...)
 	p.cmd.Env = append(os.Environ(), c.Env...)

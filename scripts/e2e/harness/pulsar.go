@@ -27,7 +27,10 @@ type Listener struct{ bind, advertised string }
 // FindPulsar returns the instance that the environment describes.
 func FindPulsar(t testing.TB) *Pulsar {
 	t.Helper()
-	p := &Pulsar{Endpoint: Endpoint{Env(t, "WAYSIDE_PULSAR"), Env(t, "WAYSIDE_PULSAR_ADMIN")}, script: Env(t, "WAYSIDE_PULSAR_RUN")}
+	p := &Pulsar{
+		Endpoint: Endpoint{Env(t, "WAYSIDE_PULSAR"), Env(t, "WAYSIDE_PULSAR_ADMIN")},
+		script:   Env(t, "WAYSIDE_PULSAR_RUN"),
+	}
 	for pair := range strings.FieldsSeq(Env(t, "WAYSIDE_PULSAR_SITES")) {
 		bind, advertised, _ := strings.Cut(pair, "=")
 		p.Listeners = append(p.Listeners, Listener{bind, advertised})

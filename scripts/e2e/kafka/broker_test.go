@@ -40,8 +40,11 @@ func startBroker(t *testing.T, kind string, settings ...string) *broker {
 	t.Helper()
 	b := &broker{kind: kind, dir: t.TempDir(), addr: harness.FreeAddr(), controller: harness.FreeAddr()}
 	b.config = harness.Config{
-		Command: []string{harness.Env(t, "WAYSIDE_BINARY")}, Dir: b.dir, Addr: harness.FreeAddr(), AdminAddr: harness.FreeAddr(),
-		Args: append(harness.Set(settings...), "--kafka", b.addr),
+		Command:   []string{harness.Env(t, "WAYSIDE_BINARY")},
+		Dir:       b.dir,
+		Addr:      harness.FreeAddr(),
+		AdminAddr: harness.FreeAddr(),
+		Args:      append(harness.Set(settings...), "--kafka", b.addr),
 	}
 	b.start(t)
 	return b

@@ -70,7 +70,9 @@ type client struct {
 // clients returns the clients for a kind of broker. Each needs a broker of its own, so only some are
 // run against Apache Kafka, which is slow to start.
 func clients(t *testing.T, kind string) []client {
-	all := []client{kcat(), java(t), franz(), saramaClient("sarama", true), saramaClient("sarama-fixed-versions", false), python(t)}
+	all := []client{
+		kcat(), java(t), franz(), saramaClient("sarama", true), saramaClient("sarama-fixed-versions", false), python(t),
+	}
 	if kind == wayside {
 		all = append(all, kafkaGo(), kafkaJS(), oldSarama())
 	}

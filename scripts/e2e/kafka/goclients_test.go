@@ -23,7 +23,8 @@ func franzProduce(ctx context.Context, to target, records iter.Seq[record]) erro
 		const backoff = 50 * time.Millisecond
 		// The proxy accepts and closes connections while the broker is down, which franz-go would take
 		// for a TLS listener.
-		options = append(options, kgo.AlwaysRetryEOF(), kgo.StopProducerOnDataLossDetected(), kgo.MetadataMinAge(backoff),
+		options = append(options, kgo.AlwaysRetryEOF(), kgo.StopProducerOnDataLossDetected(),
+			kgo.MetadataMinAge(backoff),
 			kgo.RetryBackoffFn(func(int) time.Duration { return backoff }))
 	}
 	c, err := kgo.NewClient(options...)
@@ -80,7 +81,13 @@ func franzConsume(ctx context.Context, addr, topic, group string, m *member) err
 			}
 		}
 		for in := range fetches.RecordsAll() {
-			r := record{key: in.Key, value: in.Value, timestamp: in.Timestamp.UnixMilli(), partition: in.Partition, offset: in.Offset}
+			r := record{
+				key:       in.Key,
+				value:     in.Value,
+				timestamp: in.Timestamp.UnixMilli(),
+				partition: in.Partition,
+				offset:    in.Offset,
+			}
 			for _, h := range in.Headers {
 				r.headers = append(r.headers, header{h.Key, h.Value})
 			}
@@ -172,7 +179,13 @@ func (saramaHandler) Cleanup(sarama.ConsumerGroupSession) error { return nil }
 
 func (h saramaHandler) ConsumeClaim(s sarama.ConsumerGroupSession, claim sarama.ConsumerGroupClaim) error {
 	for in := range claim.Messages() {
-		r := record{key: in.Key, value: in.Value, timestamp: in.Timestamp.UnixMilli(), partition: in.Partition, offset: in.Offset}
+		r := record{
+			key:       in.Key,
+			value:     in.Value,
+			timestamp: in.Timestamp.UnixMilli(),
+			partition: in.Partition,
+			offset:    in.Offset,
+		}
 		for _, h := range in.Headers {
 			r.headers = append(r.headers, header{string(h.Key), h.Value})
 		}

@@ -68,7 +68,11 @@ func testToPulsar(t *testing.T, b *broker, c client) {
 // Chunked messages are skipped at the start, in the middle and at the end of a topic. Each has two chunks, and those
 // in the middle take more responses without a record than librdkafka tolerates, unless they are control batches.
 func testGaps(t *testing.T, b *broker, c client) {
-	p, err := harness.NewClient(t, b.wayside.URL).CreateProducer(pulsar.ProducerOptions{Topic: "gaps", EnableChunking: true, DisableBatching: true})
+	p, err := harness.NewClient(t, b.wayside.URL).CreateProducer(pulsar.ProducerOptions{
+		Topic:           "gaps",
+		EnableChunking:  true,
+		DisableBatching: true,
+	})
 	harness.Must(t, err)
 	defer p.Close()
 	send := func(payloads ...[]byte) {
@@ -98,13 +102,23 @@ func testFromPulsar(t *testing.T, b *broker, c client) {
 	client := harness.NewClient(t, b.wayside.URL)
 	start := time.Now()
 	var want []record
-	for _, compression := range []pulsar.CompressionType{pulsar.NoCompression, pulsar.LZ4, pulsar.ZLib, pulsar.ZSTD, pulsar.SNAPPY} {
+	for _, compression := range []pulsar.CompressionType{
+		pulsar.NoCompression, pulsar.LZ4, pulsar.ZLib, pulsar.ZSTD, pulsar.SNAPPY,
+	} {
 		for _, batching := range []bool{true, false} {
 			p := harness.NewProducer(t, client, pulsar.ProducerOptions{
-				Topic: "from-pulsar", CompressionType: compression, DisableBatching: !batching, BatchingMaxPublishDelay: time.Hour,
+				Topic:                   "from-pulsar",
+				CompressionType:         compression,
+				DisableBatching:         !batching,
+				BatchingMaxPublishDelay: time.Hour,
 			})
 			records := []record{
-				{key: []byte("pump"), value: fmt.Append(nil, compression, batching), timestamp: past, headers: []header{{"unit", []byte("bar")}}},
+				{
+					key:       []byte("pump"),
+					value:     fmt.Append(nil, compression, batching),
+					timestamp: past,
+					headers:   []header{{"unit", []byte("bar")}},
+				},
 				{key: []byte("null value"), timestamp: past - 1},
 				{value: []byte("no key and no event time")},
 			}
@@ -117,7 +131,9 @@ func testFromPulsar(t *testing.T, b *broker, c client) {
 				for _, h := range r.headers {
 					m.Properties[h.name] = string(h.value)
 				}
-				p.SendAsync(t.Context(), m, func(_ pulsar.MessageID, _ *pulsar.ProducerMessage, err error) { results <- err })
+				p.SendAsync(t.Context(), m, func(_ pulsar.MessageID, _ *pulsar.ProducerMessage, err error) {
+					results <- err
+				})
 			}
 			harness.Must(t, p.FlushWithCtx(t.Context()))
 			for range records {
@@ -150,7 +166,8 @@ func testMQTT(t *testing.T, b *broker, c client, addr string) {
 	c.send(t, b, "mqtt", "gzip", commands)
 	for _, r := range commands {
 		p := device.Receive()
-		if p.Topic != string(r.key) || p.Payload != string(r.value) || !slices.Equal(p.Properties.All(mqtttest.UserProperty), unit) {
+		if p.Topic != string(r.key) || p.Payload != string(r.value) ||
+			!slices.Equal(p.Properties.All(mqtttest.UserProperty), unit) {
 			t.Errorf("%v arrived as %v", r, p)
 		}
 	}

@@ -14,14 +14,26 @@ import (
 )
 
 func kafkaGo() client {
-	return client{name: "kafka-go", produce: kafkaGoProduce, consume: kafkaGoConsume, noEmptyFields: true, givesUp: true}
+	return client{
+		name:          "kafka-go",
+		produce:       kafkaGoProduce,
+		consume:       kafkaGoConsume,
+		noEmptyFields: true,
+		givesUp:       true,
+	}
 }
 
 func kafkaGoProduce(ctx context.Context, to target, records iter.Seq[record]) error {
 	// The default transport is shared, and a Writer asks for no acknowledgements by default.
 	transport := &kafkago.Transport{}
 	defer transport.CloseIdleConnections()
-	w := &kafkago.Writer{Addr: kafkago.TCP(to.addr), Topic: to.topic, Transport: transport, AllowAutoTopicCreation: true, RequiredAcks: kafkago.RequireAll}
+	w := &kafkago.Writer{
+		Addr:                   kafkago.TCP(to.addr),
+		Topic:                  to.topic,
+		Transport:              transport,
+		AllowAutoTopicCreation: true,
+		RequiredAcks:           kafkago.RequireAll,
+	}
 	defer w.Close()
 	if err := w.Compression.UnmarshalText([]byte(to.codec)); err != nil {
 		return err
@@ -52,7 +64,12 @@ func kafkaGoConsume(ctx context.Context, addr, topic, group string, m *member) e
 		}
 		m.assign(partitions)
 	}
-	reader := kafkago.NewReader(kafkago.ReaderConfig{Brokers: []string{addr}, Topic: topic, GroupID: group, Logger: kafkago.LoggerFunc(log)})
+	reader := kafkago.NewReader(kafkago.ReaderConfig{
+		Brokers: []string{addr},
+		Topic:   topic,
+		GroupID: group,
+		Logger:  kafkago.LoggerFunc(log),
+	})
 	defer reader.Close()
 	for {
 		in, err := reader.FetchMessage(ctx)
@@ -68,7 +85,13 @@ func kafkaGoConsume(ctx context.Context, addr, topic, group string, m *member) e
 		case err != nil:
 			return err
 		}
-		r := record{key: in.Key, value: in.Value, timestamp: in.Time.UnixMilli(), partition: int32(in.Partition), offset: in.Offset}
+		r := record{
+			key:       in.Key,
+			value:     in.Value,
+			timestamp: in.Time.UnixMilli(),
+			partition: int32(in.Partition),
+			offset:    in.Offset,
+		}
 		for _, h := range in.Headers {
 			r.headers = append(r.headers, header{h.Key, h.Value})
 		}

@@ -48,7 +48,9 @@ func TestCloudIdempotentProducers(t *testing.T) {
 		if round%20 == 2 {
 			harness.Must(t, cloudLink.SetMode(wiretest.Reset))
 			refused := b.wayside.Metric("wayside_kafka_refused_total")
-			harness.Eventually(t, "the quota to refuse batches", func() bool { return b.wayside.Metric("wayside_kafka_refused_total") > refused+10 })
+			harness.Eventually(t, "the quota to refuse batches", func() bool {
+				return b.wayside.Metric("wayside_kafka_refused_total") > refused+10
+			})
 			fullQuotas++
 			if fullQuotas%2 == 0 { // otherwise the broker is killed with a full quota
 				harness.Must(t, cloudLink.SetMode(wiretest.Pass))
@@ -73,7 +75,8 @@ func TestCloudIdempotentProducers(t *testing.T) {
 		link.ResetAll()
 		b.start(t)
 	}
-	t.Logf("%d kills, %d periods of lost responses, %d full quotas, %v resent batches recognized", kills, lostResponses, fullQuotas, duplicates)
+	t.Logf("%d kills, %d periods of lost responses, %d full quotas, %v resent batches recognized",
+		kills, lostResponses, fullQuotas, duplicates)
 	if duplicates == 0 {
 		t.Error("no producer resent a stored batch")
 	}
@@ -91,7 +94,8 @@ func TestCloudIdempotentProducers(t *testing.T) {
 			m := receivePulsar(t, consumer)
 			want := streamRecord(n)
 			if m.Key() != string(want.key) || string(m.Payload()) != string(want.value) {
-				t.Fatalf("%s: message %d in the cloud has the key %q and the payload %.20q", s.topic, n, m.Key(), m.Payload())
+				t.Fatalf("%s: message %d in the cloud has the key %q and the payload %.20q",
+					s.topic, n, m.Key(), m.Payload())
 			}
 		}
 		consumer.Close()

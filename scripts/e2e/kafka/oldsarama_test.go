@@ -12,7 +12,13 @@ import (
 // oldSarama returns Sarama 1.38, which sends the request versions of Kafka 1.0 or earlier without asking.
 // Its types differ from those of the current Sarama, because its module has another path.
 func oldSarama() client {
-	return client{name: "sarama-1.38", produce: oldSaramaProduce, consume: oldSaramaConsume, noCodecs: []string{"zstd"}, givesUp: true}
+	return client{
+		name:     "sarama-1.38",
+		produce:  oldSaramaProduce,
+		consume:  oldSaramaConsume,
+		noCodecs: []string{"zstd"},
+		givesUp:  true,
+	}
 }
 
 func oldSaramaProduce(_ context.Context, to target, records iter.Seq[record]) error {
@@ -80,7 +86,13 @@ func (oldSaramaHandler) Cleanup(sarama.ConsumerGroupSession) error { return nil 
 
 func (h oldSaramaHandler) ConsumeClaim(s sarama.ConsumerGroupSession, claim sarama.ConsumerGroupClaim) error {
 	for in := range claim.Messages() {
-		r := record{key: in.Key, value: in.Value, timestamp: in.Timestamp.UnixMilli(), partition: in.Partition, offset: in.Offset}
+		r := record{
+			key:       in.Key,
+			value:     in.Value,
+			timestamp: in.Timestamp.UnixMilli(),
+			partition: in.Partition,
+			offset:    in.Offset,
+		}
 		for _, h := range in.Headers {
 			r.headers = append(r.headers, header{string(h.Key), h.Value})
 		}

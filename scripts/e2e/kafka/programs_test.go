@@ -19,7 +19,8 @@ import (
 )
 
 func java(t *testing.T) client {
-	return driver("java", "java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn",
+	return driver("java", "java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC",
+		"-Dorg.slf4j.simpleLogger.defaultLogLevel=warn",
 		"-cp", harness.Env(t, "WAYSIDE_CLASSPATH"), "Driver")
 }
 
@@ -85,7 +86,13 @@ func parseRecord(fields []string) record {
 		b, _ := hex.AppendDecode([]byte{}, []byte(field[1:]))
 		return b
 	}
-	r := record{partition: int32(number(fields[0])), offset: number(fields[1]), timestamp: number(fields[2]), key: decode(fields[3]), value: decode(fields[4])}
+	r := record{
+		partition: int32(number(fields[0])),
+		offset:    number(fields[1]),
+		timestamp: number(fields[2]),
+		key:       decode(fields[3]),
+		value:     decode(fields[4]),
+	}
 	for pair := range slices.Chunk(fields[5:], 2) {
 		r.headers = append(r.headers, header{string(decode(pair[0])), decode(pair[1])})
 	}
@@ -222,7 +229,13 @@ func kcatConsume(ctx context.Context, addr, topic, group string, m *member) erro
 		if f[0] != "record" || len(f) != 9 {
 			return
 		}
-		r := record{partition: int32(number(f[1])), offset: number(f[2]), timestamp: number(f[3]), key: nullable(f[4], f[5]), value: nullable(f[6], f[7])}
+		r := record{
+			partition: int32(number(f[1])),
+			offset:    number(f[2]),
+			timestamp: number(f[3]),
+			key:       nullable(f[4], f[5]),
+			value:     nullable(f[6], f[7]),
+		}
 		for pair := range strings.SplitSeq(f[8], ",") {
 			if name, value, ok := strings.Cut(pair, "="); value == "NULL" {
 				r.headers = append(r.headers, header{name, nil})

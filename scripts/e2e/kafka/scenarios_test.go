@@ -60,7 +60,8 @@ func wantRecords(t *testing.T, got, want []record, start time.Time) {
 		}
 		g := got[i]
 		if g.String() != w.String() || g.offset != int64(i) || g.timestamp < earliest || g.timestamp > latest {
-			t.Fatalf("record %d:\n got offset %d, timestamp %d, %.200v\nwant timestamp %d to %d, %.200v", i, g.offset, g.timestamp, g, earliest, latest, w)
+			t.Fatalf("record %d:\n got offset %d, timestamp %d, %.200v\nwant timestamp %d to %d, %.200v",
+				i, g.offset, g.timestamp, g, earliest, latest, w)
 		}
 	}
 }

@@ -92,7 +92,9 @@ func TestBuiltRuleWarnsOnlyWhileItKeepsRejectingAName(t *testing.T) {
 
 	s.publish(slices.Repeat([]message{retained("home/attic", "", 1)}, 5)...)
 	s.publish(text("home/attic", "nan", 1))
-	harness.Eventually(t, "the rejections", func() bool { return s.wayside.MetricSum("wayside_rule_rejected_total") == 6 })
+	harness.Eventually(t, "the rejections", func() bool {
+		return s.wayside.MetricSum("wayside_rule_rejected_total") == 6
+	})
 	s.wantOnlyInfo("rule_rejected")
 
 	breakSensor := func() {
@@ -118,7 +120,8 @@ func TestBuiltRuleWarnsOnlyWhileItKeepsRejectingAName(t *testing.T) {
 
 func TestBuiltRuleThatFailsAtEachOfItsRareResultsWarns(t *testing.T) {
 	t.Parallel()
-	s := startSite(t, homeRoute+"\nrules: [{name: hot, mqtt: home/+, to: alarms, where: value > 80, select: value.typo}]")
+	s := startSite(t,
+		homeRoute+"\nrules: [{name: hot, mqtt: home/+, to: alarms, where: value > 80, select: value.typo}]")
 
 	for range 5 {
 		s.publish(text("home/attic", "90", 1))
@@ -134,7 +137,9 @@ func TestBuiltMistypedCommandRaisesNoAlarm(t *testing.T) {
 
 	producer := harness.NewProducer(t, s.cloud.Client(), pulsar.ProducerOptions{Topic: "commands"})
 	sendPulsar(t, producer, &pulsar.ProducerMessage{Key: "cmd/plug", Payload: []byte("on")})
-	harness.Eventually(t, "the counter", func() bool { return s.wayside.MetricSum("wayside_downlink_dead_letters_total") == 1 })
+	harness.Eventually(t, "the counter", func() bool {
+		return s.wayside.MetricSum("wayside_downlink_dead_letters_total") == 1
+	})
 
 	s.wantOnlyInfo("downlink_dead_letters")
 	want(t, "the dead letter", strings.Contains(s.run("uplink", "dlq", "list"), "cmd/plug"), true)
@@ -145,7 +150,9 @@ func TestBuiltMissedKeepaliveIsALostConnection(t *testing.T) {
 	s := startSite(t, homeRoute)
 
 	mqtttest.Connect(t, s.addr, mqtttest.V311, mqtttest.Packet{ClientID: "freezer", CleanStart: true, KeepAlive: 1})
-	harness.Eventually(t, "the client in the list", func() bool { return strings.Contains(s.run("clients", "refusals"), "freezer") })
+	harness.Eventually(t, "the client in the list", func() bool {
+		return strings.Contains(s.run("clients", "refusals"), "freezer")
+	})
 
 	var status struct{ Clients clientlist.Summary }
 	s.wayside.GetJSON(t, "/admin/v2/wayside/status", &status)
@@ -161,7 +168,11 @@ func TestBuiltStalledSubscribersOfBothProtocolsPauseDelivery(t *testing.T) {
 	s := startSite(t, "routes: []")
 
 	s.wayside.Request(t, "POST", "/admin/v2/namespaces/public/default/maxUnackedMessagesPerConsumer", "2")
-	consumer, err := s.wayside.Client().Subscribe(pulsar.ConsumerOptions{Topic: "mqtt", SubscriptionName: "lazy", Type: pulsar.Shared})
+	consumer, err := s.wayside.Client().Subscribe(pulsar.ConsumerOptions{
+		Topic:            "mqtt",
+		SubscriptionName: "lazy",
+		Type:             pulsar.Shared,
+	})
 	harness.Must(t, err)
 	defer consumer.Close()
 
@@ -198,7 +209,8 @@ func TestBuiltStalledSubscribersOfBothProtocolsPauseDelivery(t *testing.T) {
 
 func TestBuiltRoutesOfOneQueueAreShownAndPausedAsOne(t *testing.T) {
 	t.Parallel()
-	s := startSite(t, routesToOut("a/#", "b/#", "c/#", "d/#", "e/#", "f/#")+"\n  - {mqtt: alarm, to: out, priority: high}")
+	s := startSite(t,
+		routesToOut("a/#", "b/#", "c/#", "d/#", "e/#", "f/#")+"\n  - {mqtt: alarm, to: out, priority: high}")
 
 	const filters = "a/#, b/#, c/#, d/#, e/#, f/#"
 	want(t, "the result of the pause", s.run("uplink", "pause", "c/#"), "routes "+filters+" (one queue): paused\n")

@@ -16,13 +16,16 @@ type bridge struct {
 
 // startBridge starts both brokers and waits until the bridge has subscribed.
 func startBridge(t *testing.T, version string) bridge {
-	remote := startBroker(t, wayside, settings{auth: true}, "auth.anonymous_role=audit", "auth.superuser_roles=[audit]") // for the Pulsar client
+	// for the Pulsar client
+	remote := startBroker(t, wayside, settings{auth: true}, "auth.anonymous_role=audit", "auth.superuser_roles=[audit]")
 	link, err := wiretest.StartProxy(wiretest.ProxyOptions{Target: remote.addr, Raw: true})
 	harness.Must(t, err)
 	t.Cleanup(func() { link.Close() })
 	remote.publish(retained("ready", "1", 1))
-	local := startBroker(t, mosquitto, settings{}, "connection wayside", "address "+link.Addr(), "bridge_protocol_version "+version,
-		"remote_clientid site", "remote_username ops", "remote_password ops-secret", "cleansession false", "restart_timeout 1",
+	local := startBroker(t, mosquitto, settings{}, "connection wayside", "address "+link.Addr(),
+		"bridge_protocol_version "+version,
+		"remote_clientid site", "remote_username ops", "remote_password ops-secret",
+		"cleansession false", "restart_timeout 1",
 		"topic up/# out 2", "topic down/# in 2", "topic both/# both 1", "topic ready in 1")
 	local.subscribe("ready", "ready").take(1)
 	return bridge{local, remote, link}

@@ -120,7 +120,8 @@ func (b *broker) writeCertificate(name string) {
 
 // editPasswords runs mosquitto_passwd on the password file.
 func (b *broker) editPasswords(option string, args ...string) {
-	output, err := exec.Command("mosquitto_passwd", append([]string{option, b.path("passwd")}, args...)...).CombinedOutput()
+	output, err := exec.Command("mosquitto_passwd",
+		append([]string{option, b.path("passwd")}, args...)...).CombinedOutput()
 	if err != nil {
 		b.t.Fatalf("mosquitto_passwd: %v: %s", err, output)
 	}
@@ -147,8 +148,11 @@ func (b *broker) startWayside() {
 	set = appendIf(set, b.auth, "auth.enabled=true", "auth.basic.htpasswd_file="+b.path("passwd"),
 		"auth.token.secret_key_file="+b.path("token.key"), "mqtt.acl_file="+b.path("acl"))
 	process := harness.StartBrokerWith(b.t, harness.Config{
-		Command: []string{harness.Env(b.t, "WAYSIDE_BINARY")}, Dir: b.path("data"), Addr: freeAddr(), AdminAddr: freeAddr(),
-		Args: append(harness.Set(append(set, b.extra...)...), "--mqtt", b.addr),
+		Command:   []string{harness.Env(b.t, "WAYSIDE_BINARY")},
+		Dir:       b.path("data"),
+		Addr:      freeAddr(),
+		AdminAddr: freeAddr(),
+		Args:      append(harness.Set(append(set, b.extra...)...), "--mqtt", b.addr),
 	})
 	b.t.Cleanup(func() { logOnFailure(b.t, wayside, process.Log()) })
 	b.wayside = process
@@ -172,7 +176,8 @@ func (b *broker) startMosquitto() {
 	conf = appendIf(conf, b.scheme != "", listener(b.addr2))
 	conf = appendIf(conf, b.scheme == "ws" || b.scheme == "wss", "protocol websockets")
 	conf = appendIf(conf, b.usesTLS(), "certfile "+b.path("broker.pem"), "keyfile "+b.path("broker.pem"))
-	conf = appendIf(conf, b.certificates, "cafile "+b.path("pump.pem"), "require_certificate true", "use_identity_as_username true")
+	conf = appendIf(conf, b.certificates, "cafile "+b.path("pump.pem"), "require_certificate true",
+		"use_identity_as_username true")
 	b.write("mosquitto.conf", strings.Join(append(conf, b.extra...), "\n")+"\n")
 	b.mosquitto = startProgram(b.t, command("mosquitto", "-c", b.path("mosquitto.conf")))
 	b.mosquitto.waitOutput(" running")

@@ -143,7 +143,12 @@ func clients() []client {
 	all := []int{v31, v311, v5}
 	inProcess := func(f connectFunc) func(*testing.T) connectFunc { return func(*testing.T) connectFunc { return f } }
 	return []client{
-		{name: "mosquitto-clients", versions: all, lacks: []feature{webSocket, sessionPresent, noLocal}, start: inProcess(connectCommands)},
+		{
+			name:     "mosquitto-clients",
+			versions: all,
+			lacks:    []feature{webSocket, sessionPresent, noLocal},
+			start:    inProcess(connectCommands),
+		},
 		{name: "paho.mqtt.golang", versions: []int{v31, v311}, start: inProcess(connectPaho3)},
 		{name: "paho.golang", versions: []int{v5}, start: inProcess(connectPaho5)},
 		{name: "paho-python", versions: all, start: func(t *testing.T) connectFunc {
@@ -154,12 +159,25 @@ func clients() []client {
 		}},
 		{name: "browser", versions: all, lacks: []feature{tcp, clientCertificate}, full: true, start: startBrowser},
 		// The HiveMQ client and Node-RED assign subscription identifiers themselves, and route by them.
-		{name: "hivemq", versions: []int{v311, v5}, lacks: []feature{subscriptionID}, full: true, start: func(t *testing.T) connectFunc {
-			return startDriver(t, "java", "-Xmx256m", "-cp", harness.Env(t, "WAYSIDE_HIVEMQ")+"/*", "java/Driver.java")
-		}},
-		{name: "node-red", versions: all, lacks: []feature{subscriptionID, emptyLevel, repeatedProperty}, full: true, start: func(t *testing.T) connectFunc {
-			return startDriver(t, "node", "nodered/driver.js", harness.Env(t, "WAYSIDE_NODE_RED"), t.TempDir())
-		}},
+		{
+			name:     "hivemq",
+			versions: []int{v311, v5},
+			lacks:    []feature{subscriptionID},
+			full:     true,
+			start: func(t *testing.T) connectFunc {
+				return startDriver(t, "java", "-Xmx256m",
+					"-cp", harness.Env(t, "WAYSIDE_HIVEMQ")+"/*", "java/Driver.java")
+			},
+		},
+		{
+			name:     "node-red",
+			versions: all,
+			lacks:    []feature{subscriptionID, emptyLevel, repeatedProperty},
+			full:     true,
+			start: func(t *testing.T) connectFunc {
+				return startDriver(t, "node", "nodered/driver.js", harness.Env(t, "WAYSIDE_NODE_RED"), t.TempDir())
+			},
+		},
 	}
 }
 

@@ -131,7 +131,8 @@ func TestBuiltRefusalsExplainWhyDevicesDoNotConnect(t *testing.T) {
 		}
 	}
 	o.post(pumpToken, "/publish/persistent/a/b/c/d")
-	websocket.Dial(t.Context(), o.wayside.AdminURL+"/ws/v2/reader/persistent/public/default/t?token="+pumpToken+"x", nil)
+	websocket.Dial(t.Context(),
+		o.wayside.AdminURL+"/ws/v2/reader/persistent/public/default/t?token="+pumpToken+"x", nil)
 
 	for _, want := range []struct {
 		protocol          string
@@ -160,7 +161,8 @@ func TestBuiltRefusalsExplainWhyDevicesDoNotConnect(t *testing.T) {
 			var list clientlist.RefusalList
 			o.get("refusals", &list)
 			return slices.ContainsFunc(list.Refusals, func(f clientlist.Refusal) bool {
-				return f.Protocol == want.protocol && f.Reason == want.reason && f.Name == want.name && f.Role == want.role &&
+				return f.Protocol == want.protocol && f.Reason == want.reason && f.Name == want.name &&
+					f.Role == want.role &&
 					f.Topic == want.topic && strings.Contains(f.Detail, want.detail) && f.Count >= want.count
 			})
 		})
@@ -185,7 +187,8 @@ func TestBuiltClientsOfEveryProtocolAreListedAndDisconnected(t *testing.T) {
 
 	client := o.pulsarClient(pulsar.NewAuthenticationToken(token))
 	harness.NewConsumer(t, client, topic, "lazy")
-	ws, _, err := websocket.Dial(t.Context(), o.wayside.AdminURL+"/ws/v2/consumer/persistent/public/default/t/web?token="+token, nil)
+	ws, _, err := websocket.Dial(t.Context(),
+		o.wayside.AdminURL+"/ws/v2/consumer/persistent/public/default/t/web?token="+token, nil)
 	harness.Must(t, err)
 	defer ws.CloseNow()
 	harness.Publish(t, harness.NewProducer(t, client, pulsar.ProducerOptions{Topic: topic}), "a", "b")
@@ -198,14 +201,38 @@ func TestBuiltClientsOfEveryProtocolAreListedAndDisconnected(t *testing.T) {
 
 	listed := map[string]clientlist.Client{}
 	for _, want := range []clientlist.Client{
-		{Protocol: "pulsar", Peer: clientlist.Peer{Role: "ops", Library: "Pulsar"}, Topics: []string{topic}, MessagesIn: 2, MessagesOut: 3},
-		{Protocol: "websocket", Peer: clientlist.Peer{Role: "ops", Library: "Go-http"}, Topics: []string{topic}, MessagesOut: 3},
-		{Protocol: "http", Peer: clientlist.Peer{Role: "ops", Library: "Go-http"}, Topics: []string{topic}, MessagesIn: 1},
-		{Protocol: "mqtt", Peer: clientlist.Peer{Role: "pump", Library: "MQTT 3.1.1", TLS: true}, Topics: []string{"devices/pump/#", "devices/pump/rpm"}, MessagesIn: 1, MessagesOut: 1},
+		{
+			Protocol:    "pulsar",
+			Peer:        clientlist.Peer{Role: "ops", Library: "Pulsar"},
+			Topics:      []string{topic},
+			MessagesIn:  2,
+			MessagesOut: 3,
+		},
+		{
+			Protocol:    "websocket",
+			Peer:        clientlist.Peer{Role: "ops", Library: "Go-http"},
+			Topics:      []string{topic},
+			MessagesOut: 3,
+		},
+		{
+			Protocol:   "http",
+			Peer:       clientlist.Peer{Role: "ops", Library: "Go-http"},
+			Topics:     []string{topic},
+			MessagesIn: 1,
+		},
+		{
+			Protocol:    "mqtt",
+			Peer:        clientlist.Peer{Role: "pump", Library: "MQTT 3.1.1", TLS: true},
+			Topics:      []string{"devices/pump/#", "devices/pump/rpm"},
+			MessagesIn:  1,
+			MessagesOut: 1,
+		},
 	} {
 		listed[want.Protocol] = o.waitClient("the client of "+want.Protocol, func(c clientlist.Client) bool {
-			return c.Protocol == want.Protocol && c.Role == want.Role && strings.HasPrefix(c.Library, want.Library) && c.TLS == want.TLS &&
-				slices.Equal(c.Topics, want.Topics) && c.MessagesIn == want.MessagesIn && c.MessagesOut == want.MessagesOut
+			return c.Protocol == want.Protocol && c.Role == want.Role &&
+				strings.HasPrefix(c.Library, want.Library) && c.TLS == want.TLS &&
+				slices.Equal(c.Topics, want.Topics) && c.MessagesIn == want.MessagesIn &&
+				c.MessagesOut == want.MessagesOut
 		})
 	}
 	if harness.Full() { // a consumer is stuck after 30 seconds
@@ -223,8 +250,11 @@ func TestBuiltClientsOfEveryProtocolAreListedAndDisconnected(t *testing.T) {
 		t.Errorf("disconnected without confirmation: %+v", result)
 	}
 	for protocol, c := range listed {
-		o.run("clients", "disconnect", c.ID, "--yes").Want(t, harness.ExitOK, "disconnected the "+protocol+" client", harness.Any)
-		harness.Eventually(t, "the end of the connection of "+protocol, func() bool { return !strings.Contains(o.run("clients", "list", "--json").Stdout, `"`+c.ID+`"`) })
+		o.run("clients", "disconnect", c.ID, "--yes").Want(t, harness.ExitOK,
+			"disconnected the "+protocol+" client", harness.Any)
+		harness.Eventually(t, "the end of the connection of "+protocol, func() bool {
+			return !strings.Contains(o.run("clients", "list", "--json").Stdout, `"`+c.ID+`"`)
+		})
 	}
 	harness.Eventually(t, "the MQTT client to notice", func() bool { return !device.IsConnected() })
 	o.run("clients", "refusals").Want(t, harness.ExitOK, "no refusals", "")

@@ -42,7 +42,8 @@ func connectArgs(t *testing.T, r request) []string {
 	args = appendIf(args, r.CA != "", "--cafile", r.CA)
 	args = appendIf(args, r.Cert != "", "--cert", r.Cert, "--key", r.Cert)
 	if w := r.Will; w != nil {
-		args = append(args, "--will-topic", w.Topic, "--will-payload", string(w.Payload), "--will-qos", fmt.Sprint(w.QoS))
+		args = append(args, "--will-topic", w.Topic, "--will-payload", string(w.Payload),
+			"--will-qos", fmt.Sprint(w.QoS))
 		args = appendIf(args, w.Retain, "--will-retain")
 	}
 	return args
@@ -107,8 +108,16 @@ func parseMessage(line string) *message {
 	f := strings.Split(line, "|")
 	payload, _ := hex.DecodeString(f[2])
 	m := &message{
-		Topic: f[1], Payload: payload, QoS: byte(number(f[3])), Retain: f[4] == "1", ContentType: f[5], ResponseTopic: f[6],
-		Correlation: f[7], UTF8: f[8] == "1", Expiry: uint32(number(f[9])), SubscriptionID: number(f[10]),
+		Topic:          f[1],
+		Payload:        payload,
+		QoS:            byte(number(f[3])),
+		Retain:         f[4] == "1",
+		ContentType:    f[5],
+		ResponseTopic:  f[6],
+		Correlation:    f[7],
+		UTF8:           f[8] == "1",
+		Expiry:         uint32(number(f[9])),
+		SubscriptionID: number(f[10]),
 	}
 	for pair := range strings.FieldsSeq(f[11]) {
 		key, value, _ := strings.Cut(pair, ":")
@@ -120,7 +129,8 @@ func parseMessage(line string) *message {
 func mosquittoSub(t *testing.T, r request, report func(event)) func() {
 	args := append(connectArgs(t, r), "-q", fmt.Sprint(r.QoS), "-F", messageFormat)
 	args = appendIf(args, r.RetainAsPublished, "--retain-as-published")
-	args = appendIf(args, r.SubscriptionID != 0, "-D", "subscribe", "subscription-identifier", fmt.Sprint(r.SubscriptionID))
+	args = appendIf(args, r.SubscriptionID != 0, "-D", "subscribe", "subscription-identifier",
+		fmt.Sprint(r.SubscriptionID))
 	for _, filter := range r.Filters {
 		args = append(args, "-t", filter)
 	}

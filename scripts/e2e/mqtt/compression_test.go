@@ -106,7 +106,8 @@ func TestBuiltDrainTimeAndDropsOfACompressedQueueCountMessages(t *testing.T) {
 
 	// The rate depends on the machine. A reading is stored in about 20 bytes, and sent in about 300.
 	if perReading := queue.Drain * queue.Rate / float64(queue.Backlog); perReading < 270 || perReading > 330 {
-		t.Errorf("the time to drain, %.0f s, allows for %.0f bytes per reading, want about 300", queue.Drain, perReading)
+		t.Errorf("the time to drain, %.0f s, allows for %.0f bytes per reading, want about 300",
+			queue.Drain, perReading)
 	}
 
 	// The route stops within a batch, which is then dropped.

@@ -63,7 +63,8 @@ func (c *connection) wait(what string, cond func() bool) {
 	defer c.mu.Unlock()
 	for deadline := time.Now().Add(harness.Timeout); !cond(); {
 		if time.Now().After(deadline) {
-			c.t.Fatalf("client %s timed out waiting for %s; closed: %v, received %d: %.500s", c.id, what, c.closed, len(c.messages), fmt.Sprint(c.messages))
+			c.t.Fatalf("client %s timed out waiting for %s; closed: %v, received %d: %.500s",
+				c.id, what, c.closed, len(c.messages), fmt.Sprint(c.messages))
 		}
 		c.mu.Unlock()
 		time.Sleep(2 * time.Millisecond)

@@ -37,7 +37,9 @@ func TestBuiltCommandReachesItsSensorOrIsCounted(t *testing.T) {
 	s := startSite(t, `downlinks: [{from: commands, mqtt: "cmnd/#"}, {from: settings, start: earliest}]`)
 	cloud := harness.NewProducer(t, s.cloud.Client(), pulsar.ProducerOptions{Topic: "commands"})
 
-	harness.Eventually(t, "the subscription", func() bool { return s.wayside.UplinkStatus().Downlinks[0].State == api.Connected })
+	harness.Eventually(t, "the subscription", func() bool {
+		return s.wayside.UplinkStatus().Downlinks[0].State == api.Connected
+	})
 	s.stop(syscall.SIGTERM)
 	for i := range plugs {
 		sendPulsar(t, cloud, cloudCommand(fmt.Sprint("cmnd/plug", i), "on", nil))
@@ -100,7 +102,8 @@ func TestBuiltCommandWithAnInvalidPropertyIsADeadLetter(t *testing.T) {
 	plug := s.subscribe("plug", "cmnd/#")
 
 	for _, unbatched := range []bool{false, true} {
-		cloud := harness.NewProducer(t, s.cloud.Client(), pulsar.ProducerOptions{Topic: "commands", DisableBatching: unbatched})
+		cloud := harness.NewProducer(t, s.cloud.Client(),
+			pulsar.ProducerOptions{Topic: "commands", DisableBatching: unbatched})
 		sendPulsar(t, cloud,
 			cloudCommand("cmnd/plug", "first", nil),
 			cloudCommand("cmnd/plug", "invalid", map[string]string{"mqtt.correlation": "request-1"}),
@@ -109,8 +112,11 @@ func TestBuiltCommandWithAnInvalidPropertyIsADeadLetter(t *testing.T) {
 		want(t, "the commands", bodies(plug.take(2)), "[first last]")
 	}
 
-	harness.Eventually(t, "4 dead letters", func() bool { return s.wayside.UplinkStatus().Downlinks[0].DeadLetters == 4 })
-	harness.Run(t, "uplink", "dlq", "retry", "--all", "--admin", s.wayside.AdminURL).Want(t, 1, harness.Any, harness.Any)
+	harness.Eventually(t, "4 dead letters", func() bool {
+		return s.wayside.UplinkStatus().Downlinks[0].DeadLetters == 4
+	})
+	harness.Run(t, "uplink", "dlq", "retry", "--all", "--admin", s.wayside.AdminURL).Want(t, 1,
+		harness.Any, harness.Any)
 	want(t, "the property in the reason", strings.Contains(s.run("uplink", "dlq", "list"), "mqtt.correlation"), true)
 	want(t, "dropped messages", s.wayside.MetricSum("wayside_mqtt_dropped_total"), 0)
 }
@@ -123,7 +129,8 @@ func TestBuiltEditsOfFilterListsLoseAndRepeatNothing(t *testing.T) {
 		return fmt.Sprintf(`routes: [{mqtt: %s, to: out}]
   downlinks: [{from: commands, mqtt: %s, start: earliest}]
 rules: [{name: copy, mqtt: %[1]s, to_mqtt: "copy/{key}"}]
-namespaces: {public/default: {retention: 1d}}`, strings.ReplaceAll(filters, "@", "tele"), strings.ReplaceAll(filters, "@", "cmnd"))
+namespaces: {public/default: {retention: 1d}}`,
+			strings.ReplaceAll(filters, "@", "tele"), strings.ReplaceAll(filters, "@", "cmnd"))
 	}
 
 	s := startSite(t, config(`"@/b"`))

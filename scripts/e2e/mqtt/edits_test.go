@@ -166,7 +166,8 @@ func TestBuiltRereadThatCannotWaitDropsOnlyItsOwnMessages(t *testing.T) {
 	want(t, "the former backlog", frameNumbers(arrived, "home/a"), firstNumbers(90))
 	lost := 120 - len(frameNumbers(arrived, "camera/a"))
 	want(t, "the counted losses", s.wayside.UplinkStatus().Missing.Messages["full"], lost)
-	want(t, "a log line with the filters", harness.FindLine(s.wayside.Log(), "dropped", "queue of home/#, camera/#") != "", true)
+	want(t, "a log line with the filters",
+		harness.FindLine(s.wayside.Log(), "dropped", "queue of home/#, camera/#") != "", true)
 }
 
 func TestBuiltBacklogOfARemovedRouteIncludesAWaitingReread(t *testing.T) {
@@ -179,7 +180,9 @@ func TestBuiltBacklogOfARemovedRouteIncludesAWaitingReread(t *testing.T) {
 			s.run("uplink", "pause")
 			s.publishFrames("camera/a", 0, 150)
 			s.edit(routesToOut("home/#", "camera/#") + quota)
-			harness.Eventually(t, "the reread to wait", func() bool { return strings.Contains(s.wayside.Log(), "do not fit the quota") })
+			harness.Eventually(t, "the reread to wait", func() bool {
+				return strings.Contains(s.wayside.Log(), "do not fit the quota")
+			})
 
 			reload := s.edit(`routes: [{mqtt: "shed/#", to: other}]` + quota)
 			health := s.problem("uplink_route_removed").Message
@@ -215,7 +218,8 @@ func startWithBacklog(t *testing.T, routes string) *site {
 
 	harness.Eventually(t, "the MQTT topic to be trimmed", func() bool {
 		var stats struct{ NumberOfEntries int }
-		harness.Must(t, json.Unmarshal([]byte(s.wayside.TopicRequest(t, http.MethodGet, "mqtt/internalStats", "")), &stats))
+		harness.Must(t,
+			json.Unmarshal([]byte(s.wayside.TopicRequest(t, http.MethodGet, "mqtt/internalStats", "")), &stats))
 		return stats.NumberOfEntries == 0 || strings.Contains(routes, "from:")
 	})
 	return s
@@ -249,10 +253,18 @@ func TestBuiltWarningSaysHowToSendABacklogWithoutARoute(t *testing.T) {
 	t.Parallel()
 	const move = "wayside uplink routes move old ROUTE"
 	for name, c := range map[string]struct{ before, after, advice, corrected string }{
-		"mqtt":         {before: `mqtt: "home/#"`, after: `{name: new, mqtt: "home/+", to: out}`, advice: move},
-		"high":         {before: `mqtt: "home/#", priority: high`, after: `{name: new, mqtt: "shed/#", to: out}`, advice: move},
+		"mqtt": {before: `mqtt: "home/#"`, after: `{name: new, mqtt: "home/+", to: out}`, advice: move},
+		"high": {
+			before: `mqtt: "home/#", priority: high`,
+			after:  `{name: new, mqtt: "shed/#", to: out}`,
+			advice: move,
+		},
 		"mqtt to from": {before: `mqtt: "home/#"`, after: `{name: new, from: mqtt, to: out}`, advice: move},
-		"removed from": {before: "from: mqtt", advice: "a route with name: old, the former from", corrected: `{name: old, from: mqtt, to: out}`},
+		"removed from": {
+			before:    "from: mqtt",
+			advice:    "a route with name: old, the former from",
+			corrected: `{name: old, from: mqtt, to: out}`,
+		},
 		"narrowed from": {
 			before: `from: "*"`, after: `{name: old, from: other, to: out}`,
 			advice: "let its from match those topics again", corrected: `{name: old, from: "*", to: out}`,

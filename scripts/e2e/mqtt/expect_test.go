@@ -26,7 +26,9 @@ func (s *site) wantText(text string, parts ...string) {
 
 func (s *site) awaitSilent(n float64) {
 	s.t.Helper()
-	harness.Eventually(s.t, "the number of silent sensors", func() bool { return s.wayside.Metric("wayside_sensors_silent") == n })
+	harness.Eventually(s.t, "the number of silent sensors", func() bool {
+		return s.wayside.Metric("wayside_sensors_silent") == n
+	})
 }
 
 func TestBuiltSilentSensorsSurviveAKillUntilTheyAreForgotten(t *testing.T) {
@@ -39,7 +41,8 @@ expect:
   - {mqtt: typo/#, every: 1s}
   - {from: "meter*", every: 1s}`)
 
-	s.publish(text("tele/freezer/SENSOR", "-18.5", 1), text("cold/room", "4", 1), text("daily", "1", 1), text("press", "1", 1))
+	s.publish(text("tele/freezer/SENSOR", "-18.5", 1), text("cold/room", "4", 1), text("daily", "1", 1),
+		text("press", "1", 1))
 	meters := harness.NewProducer(t, s.wayside.Client(), pulsar.ProducerOptions{Topic: "meters"})
 	sendPulsar(t, meters, &pulsar.ProducerMessage{Key: "m7", Payload: []byte("230 V")})
 	meters.Close()

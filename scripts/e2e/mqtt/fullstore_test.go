@@ -18,7 +18,8 @@ import (
 	"wayside/scripts/e2e/harness"
 )
 
-// controlledSite continues an uplink section with the README's route, an alarm route, a downlink and the guide's relay rule.
+// controlledSite continues an uplink section with the README's route, an alarm route, a downlink and the guide's relay
+// rule.
 const controlledSite = `routes: [{mqtt: "home/#", to: out}, {mqtt: "alarm/#", to: out, priority: high}]
   downlinks: [{from: commands, mqtt: "valve/#", start: earliest}]
 rules:

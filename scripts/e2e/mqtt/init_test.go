@@ -30,8 +30,12 @@ func startInitialized(t *testing.T) *initialized {
 	config := filepath.Join(dir, "wayside.yaml")
 	harness.Run(t, "init", "--dir", dir).Want(t, harness.ExitOK, "Password: ", harness.Any)
 	process := harness.StartBrokerWith(t, harness.Config{
-		Command: []string{harness.Env(t, "WAYSIDE_BINARY")}, Dir: filepath.Join(dir, "data"), Addr: freeAddr(), AdminAddr: freeAddr(),
-		Args: append(harness.Set("listen.mqtt_tls="+addr, "listen.mqtt="+freeAddr(), "listen.admin_tls="+freeAddr()), "-c", config),
+		Command:   []string{harness.Env(t, "WAYSIDE_BINARY")},
+		Dir:       filepath.Join(dir, "data"),
+		Addr:      freeAddr(),
+		AdminAddr: freeAddr(),
+		Args: append(harness.Set("listen.mqtt_tls="+addr, "listen.mqtt="+freeAddr(), "listen.admin_tls="+freeAddr()),
+			"-c", config),
 	})
 	t.Cleanup(func() { logOnFailure(t, wayside, process.Log()) })
 	added := harness.Run(t, "users", "add", initUser, "-c", config)
@@ -45,7 +49,16 @@ func startInitialized(t *testing.T) *initialized {
 
 // request returns the request of a client with TLS and the password.
 func (b *initialized) request(id string, filters ...string) request {
-	return request{URL: "mqtts://localhost:" + b.port, Version: v5, ID: id, User: initUser, Password: b.password, CA: b.ca, QoS: 1, Filters: filters}
+	return request{
+		URL:      "mqtts://localhost:" + b.port,
+		Version:  v5,
+		ID:       id,
+		User:     initUser,
+		Password: b.password,
+		CA:       b.ca,
+		QoS:      1,
+		Filters:  filters,
+	}
 }
 
 func (b *initialized) subscribe(filter string) *connection {
@@ -83,7 +96,8 @@ func TestBuiltInitServesZigbee2MQTT(t *testing.T) {
 	lamp := b.subscribe("zigbee2mqtt/lamp")
 	for _, version := range []int{v311, v5} {
 		dir := t.TempDir()
-		settings := fmt.Sprintf("mqtt: {server: 'mqtts://localhost:%s', ca: %q, user: %s, password: %q, version: %d}\n", b.port, b.ca, initUser, b.password, version)
+		settings := fmt.Sprintf("mqtt: {server: 'mqtts://localhost:%s', ca: %q, user: %s, password: %q, version: %d}\n",
+			b.port, b.ca, initUser, b.password, version)
 		harness.Must(t, os.WriteFile(filepath.Join(dir, "configuration.yaml"), []byte(settings), 0o600))
 		cmd := command("node", "zigbee2mqtt/bridge.js", harness.Env(t, "WAYSIDE_ZIGBEE2MQTT"))
 		cmd.Env = append(os.Environ(), "ZIGBEE2MQTT_DATA="+dir)
@@ -110,7 +124,8 @@ func TestBuiltInitServesHomeAssistant(t *testing.T) {
 	b := startInitialized(t)
 	status := b.subscribe("homeassistant/status")
 	pump := b.subscribe("cmnd/pump/POWER")
-	b.publish(retained("homeassistant/sensor/boiler/config", `{"name":"boiler","state_topic":"tele/boiler/celsius"}`, 1),
+	b.publish(retained("homeassistant/sensor/boiler/config",
+		`{"name":"boiler","state_topic":"tele/boiler/celsius"}`, 1),
 		retained("homeassistant/switch/pump/config", `{"name":"pump","command_topic":"cmnd/pump/POWER"}`, 1),
 		retained("tele/boiler/celsius", "21.5", 1))
 	for _, protocol := range []string{"3.1.1", "5"} {
@@ -140,7 +155,8 @@ func TestBuiltInitLeavesPort8080ToOtherPrograms(t *testing.T) {
 		until test -S "$1/data/admin.sock" && "$0" healthcheck; do kill -0 $!; sleep 0.1; done
 		echo only-for-this-test | "$0" users passwd admin --password-stdin
 		until WAYSIDE_PASSWORD=only-for-this-test "$0" status --json --user admin | grep -F "$1/data"; do kill -0 $!; sleep 1; done`
-	cmd := command("unshare", "-rn", "--pid", "--kill-child", "--mount-proc", "timeout", fmt.Sprint(harness.Timeout.Seconds()),
+	cmd := command("unshare", "-rn", "--pid", "--kill-child", "--mount-proc", "timeout",
+		fmt.Sprint(harness.Timeout.Seconds()),
 		"sh", "-c", script, harness.Env(t, "WAYSIDE_BINARY"), dir, filepath.Join(dir, "wayside.yaml"))
 
 	if out, err := cmd.CombinedOutput(); err != nil {

@@ -30,8 +30,10 @@ func TestBuiltMigrationGuideCopiesRetainedMessages(t *testing.T) {
 	old.publishAll(messages)
 
 	target := startBroker(t, wayside, settings{auth: true})
-	target.write("users.yaml", fmt.Sprintf("auth: {enabled: true, basic: {htpasswd_file: %q}}\n", target.path("passwd")))
-	args := append(strings.Fields(strings.ReplaceAll(string(addUser[1]), "'", "")), "-c", target.path("users.yaml"), "--json")
+	target.write("users.yaml",
+		fmt.Sprintf("auth: {enabled: true, basic: {htpasswd_file: %q}}\n", target.path("passwd")))
+	args := append(strings.Fields(strings.ReplaceAll(string(addUser[1]), "'", "")),
+		"-c", target.path("users.yaml"), "--json")
 	output, err := command(harness.Env(t, "WAYSIDE_BINARY"), args...).CombinedOutput()
 	password := regexp.MustCompile(`"password": *"(\w+)"`).FindSubmatch(output)
 	if err != nil || password == nil {
@@ -39,7 +41,9 @@ func TestBuiltMigrationGuideCopiesRetainedMessages(t *testing.T) {
 	}
 	target.reload()
 	watcher := target.subscribe("watcher", "state/#")
-	old.extra = []string{strings.NewReplacer("127.0.0.1:11883", target.addr, "PASSWORD", string(password[1])).Replace(string(recipe[1]))}
+	old.extra = []string{
+		strings.NewReplacer("127.0.0.1:11883", target.addr, "PASSWORD", string(password[1])).Replace(string(recipe[1])),
+	}
 	old.restart(syscall.SIGTERM)
 	watcher.take(len(messages))
 
@@ -48,5 +52,6 @@ func TestBuiltMigrationGuideCopiesRetainedMessages(t *testing.T) {
 	for i := range messages {
 		messages[i].QoS = 0
 	}
-	want(t, "retained in Wayside", sorted(target.subscribe("late", "state/#").take(len(messages))...), sorted(messages...))
+	want(t, "retained in Wayside",
+		sorted(target.subscribe("late", "state/#").take(len(messages))...), sorted(messages...))
 }

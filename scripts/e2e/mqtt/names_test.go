@@ -28,7 +28,12 @@ func startSite(t *testing.T, config string) *site {
 		Command: []string{harness.Env(t, "WAYSIDE_BINARY")}, Dir: t.TempDir(), Addr: freeAddr(), AdminAddr: freeAddr(),
 		Args: harness.Set("topics.deduplication=true", "namespaces={public/default: {retention: 1d}}"),
 	})
-	s := &site{broker: &broker{t: t, kind: wayside, dir: t.TempDir(), addr: freeAddr()}, cloud: cloud, link: cloud.Proxy(), kafka: freeAddr()}
+	s := &site{
+		broker: &broker{t: t, kind: wayside, dir: t.TempDir(), addr: freeAddr()},
+		cloud:  cloud,
+		link:   cloud.Proxy(),
+		kafka:  freeAddr(),
+	}
 	s.file = s.path("wayside.yaml")
 	s.configure(config)
 	s.start()
@@ -37,13 +42,17 @@ func startSite(t *testing.T, config string) *site {
 
 // configure writes the file. config continues the uplink section.
 func (s *site) configure(config string) {
-	harness.Must(s.t, os.WriteFile(s.file, []byte("edge: {id: pi}\nuplink:\n  url: pulsar://"+s.link.Addr()+"\n  "+config+"\n"), 0o600))
+	harness.Must(s.t, os.WriteFile(s.file,
+		[]byte("edge: {id: pi}\nuplink:\n  url: pulsar://"+s.link.Addr()+"\n  "+config+"\n"), 0o600))
 }
 
 func (s *site) start() {
 	process := harness.StartBrokerWith(s.t, harness.Config{
-		Command: []string{harness.Env(s.t, "WAYSIDE_BINARY")}, Dir: s.path("data"), Addr: freeAddr(), AdminAddr: freeAddr(),
-		Args: []string{"-c", s.file, "--mqtt", s.addr, "--set", "listen.kafka=" + s.kafka},
+		Command:   []string{harness.Env(s.t, "WAYSIDE_BINARY")},
+		Dir:       s.path("data"),
+		Addr:      freeAddr(),
+		AdminAddr: freeAddr(),
+		Args:      []string{"-c", s.file, "--mqtt", s.addr, "--set", "listen.kafka=" + s.kafka},
 	})
 	s.t.Cleanup(func() { logOnFailure(s.t, wayside, process.Log()) })
 	s.wayside = process
@@ -168,7 +177,9 @@ func TestBuiltReloadsDisturbNoPublisherOrSubscriber(t *testing.T) {
 		}
 	}()
 	for range 3 {
-		for _, routes := range []string{`{mqtt: "tele/#", to: t}`, `{mqtt: "tele/#", to: t}, {mqtt: "tele/a/#", to: a}`, ``} {
+		for _, routes := range []string{
+			`{mqtt: "tele/#", to: t}`, `{mqtt: "tele/#", to: t}, {mqtt: "tele/a/#", to: a}`, ``,
+		} {
 			subscriber.wait("more messages", func() bool { return len(subscriber.messages) > 0 })
 			s.edit("routes: [" + everything + ", " + routes + "]")
 		}
@@ -190,7 +201,8 @@ func TestBuiltNestedRoutesRulesAndHTTPShareMQTTNames(t *testing.T) {
 	s := startSite(t, `routes: [{mqtt: "home/#", to: home}, {mqtt: "home/alarm/#", to: alarms}]
 rules: [{name: hot, mqtt: "home/+/temperature", where: value > 30, to_mqtt: home/alarm/heat/on}]`)
 	siren := s.subscribe("siren", "home/alarm/#")
-	s.publish(text("home/hall/note", "not a number", 1), text("shed/temperature", "99", 1), text("home/hall/temperature", "20", 1))
+	s.publish(text("home/hall/note", "not a number", 1), text("shed/temperature", "99", 1),
+		text("home/hall/temperature", "20", 1))
 	s.wayside.Request(t, "POST", "/publish/mqtt?key=home/attic/temperature", "35")
 	want(t, "the siren's message", siren.take(1)[0].Topic, "home/alarm/heat/on")
 	want(t, "the inner route", s.arrived("alarms"), "[home/alarm/heat/on=35]")
@@ -209,8 +221,10 @@ mqtt: {mappings: [{filter: "camera/#", store_qos0: false}]}`)
 	run("pub", "mqtt", "-k", "tele/x", "-m", "1").Want(t, 0, harness.Any, harness.Any)
 	run("pub", "tele/x/y", "-m", "2").Want(t, 0, harness.Any, harness.Any)
 	want(t, "the cloud's messages", s.arrived("mqtt-out"), "[tele/x=1 tele/x/y=2]")
-	want(t, "a note on unstored names", strings.Contains(run("sub", "#", "--from", "earliest", "-n", "1").Stderr, "store_qos0"), true)
-	want(t, "placeholders in the configuration", strings.Contains(harness.Run(t, "config", "show", "-c", s.file, "--mqtt", s.addr).Stdout, "{t"), false)
+	want(t, "a note on unstored names",
+		strings.Contains(run("sub", "#", "--from", "earliest", "-n", "1").Stderr, "store_qos0"), true)
+	want(t, "placeholders in the configuration",
+		strings.Contains(harness.Run(t, "config", "show", "-c", s.file, "--mqtt", s.addr).Stdout, "{t"), false)
 }
 
 func TestBuiltDownlinkPublishesOnlyInsideItsFilter(t *testing.T) {
@@ -230,9 +244,13 @@ namespaces: {public/default: {retention: 1d}}`)
 	if got := device.takeUntil("cmnd/end"); len(got) != 1 || got[0].Topic != "cmnd/a" {
 		t.Errorf("got %v, want only cmnd/a", got)
 	}
-	harness.Eventually(t, "3 dead letters", func() bool { return s.wayside.MetricSum("wayside_downlink_dead_letters_total") == 3 })
-	harness.Run(t, "uplink", "dlq", "retry", "--all", "--admin", s.wayside.AdminURL).Want(t, 1, harness.Any, harness.Any)
-	harness.Run(t, "sub", "cmnd/a", "--from", "earliest", "-n", "1", "--url", s.wayside.URL).Want(t, 0, "on\n", harness.Any)
+	harness.Eventually(t, "3 dead letters", func() bool {
+		return s.wayside.MetricSum("wayside_downlink_dead_letters_total") == 3
+	})
+	harness.Run(t, "uplink", "dlq", "retry", "--all", "--admin", s.wayside.AdminURL).Want(t, 1,
+		harness.Any, harness.Any)
+	harness.Run(t, "sub", "cmnd/a", "--from", "earliest", "-n", "1", "--url", s.wayside.URL).Want(t,
+		0, "on\n", harness.Any)
 	send("relay", "")
 	want(t, "messages before that without a key", len(device.takeUntil("relay/set")), 0)
 	want(t, "messages that have returned to the cloud", s.arrived("up"), "[]")

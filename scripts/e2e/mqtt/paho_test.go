@@ -34,7 +34,8 @@ func (r request) tlsConfig(t *testing.T) *tls.Config {
 // connectPaho3 is the connectFunc of paho.mqtt.golang, which speaks 3.1 and 3.1.1.
 func connectPaho3(t *testing.T, r request, report func(event)) func() {
 	options := paho3.NewClientOptions().AddBroker(r.URL).SetProtocolVersion(uint(r.Version)).SetClientID(r.ID).
-		SetCleanSession(!r.Persistent).SetUsername(r.User).SetPassword(r.Password).SetTLSConfig(r.tlsConfig(t)).SetAutoReconnect(false).
+		SetCleanSession(!r.Persistent).SetUsername(r.User).SetPassword(r.Password).SetTLSConfig(r.tlsConfig(t)).
+		SetAutoReconnect(false).
 		SetConnectionLostHandler(func(paho3.Client, error) { report(event{Closed: true}) }).
 		SetDefaultPublishHandler(func(_ paho3.Client, m paho3.Message) {
 			report(event{Message: &message{Topic: m.Topic(), Payload: m.Payload(), QoS: m.Qos(), Retain: m.Retained()}})
@@ -126,7 +127,11 @@ func connectPaho5(t *testing.T, r request, report func(event)) func() {
 	}
 	disconnect := func() { c.Disconnect(&paho.Disconnect{}) }
 	for _, filter := range r.Filters {
-		subscribe := &paho.Subscribe{Subscriptions: []paho.SubscribeOptions{{Topic: filter, QoS: r.QoS, NoLocal: r.NoLocal, RetainAsPublished: r.RetainAsPublished}}}
+		subscribe := &paho.Subscribe{
+			Subscriptions: []paho.SubscribeOptions{
+				{Topic: filter, QoS: r.QoS, NoLocal: r.NoLocal, RetainAsPublished: r.RetainAsPublished},
+			},
+		}
 		if r.SubscriptionID != 0 {
 			subscribe.Properties = &paho.SubscribeProperties{SubscriptionIdentifier: &r.SubscriptionID}
 		}

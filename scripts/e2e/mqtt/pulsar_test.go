@@ -41,12 +41,27 @@ func sendPulsar(t *testing.T, p pulsar.Producer, messages ...*pulsar.ProducerMes
 // withAllFields returns a message with every field that has a Pulsar property, and these properties.
 func withAllFields() (message, map[string]string) {
 	m := message{
-		Topic: "plant/pump 7/flow", Payload: []byte("21.5"), QoS: 2, Retain: true, ContentType: "text/plain", ResponseTopic: "replies/7",
-		Correlation: "id-7", UTF8: true, Expiry: 3600, User: [][2]string{{"unit", "l/min"}},
+		Topic:         "plant/pump 7/flow",
+		Payload:       []byte("21.5"),
+		QoS:           2,
+		Retain:        true,
+		ContentType:   "text/plain",
+		ResponseTopic: "replies/7",
+		Correlation:   "id-7",
+		UTF8:          true,
+		Expiry:        3600,
+		User:          [][2]string{{"unit", "l/min"}},
 	}
 	return m, map[string]string{
-		"mqtt.qos": "2", "mqtt.retain": "1", "mqtt.client": "operator", "mqtt.expiry": "3600", "mqtt.content_type": "text/plain",
-		"mqtt.response_topic": "replies/7", "mqtt.correlation": "aWQtNw==", "mqtt.utf8": "1", "unit": "l/min",
+		"mqtt.qos":            "2",
+		"mqtt.retain":         "1",
+		"mqtt.client":         "operator",
+		"mqtt.expiry":         "3600",
+		"mqtt.content_type":   "text/plain",
+		"mqtt.response_topic": "replies/7",
+		"mqtt.correlation":    "aWQtNw==",
+		"mqtt.utf8":           "1",
+		"unit":                "l/min",
 	}
 }
 
@@ -63,7 +78,15 @@ func TestBuiltPulsarConsumerReceivesMQTTMessages(t *testing.T) {
 	}{
 		{text("a", "\x00\xff", 0), map[string]string{"mqtt.qos": "0", "mqtt.client": "operator"}},
 		{full, properties},
-		{reserved, map[string]string{"mqtt.qos": "1", "mqtt.client": "operator", "mqtt.user.mqtt.client": "forged", "mqtt.user.wayside-edge": "forged"}},
+		{
+			reserved,
+			map[string]string{
+				"mqtt.qos":               "1",
+				"mqtt.client":            "operator",
+				"mqtt.user.mqtt.client":  "forged",
+				"mqtt.user.wayside-edge": "forged",
+			},
+		},
 	}
 	for _, tt := range tests {
 		start := time.Now().Truncate(time.Millisecond)
@@ -112,17 +135,27 @@ func TestBuiltMQTTSubscriberReceivesPulsarBatches(t *testing.T) {
 	open(t, connectPaho5, sleeper).mustSucceed().disconnect()
 
 	var wanted [2][]message
-	for _, compression := range []pulsar.CompressionType{pulsar.NoCompression, pulsar.LZ4, pulsar.ZLib, pulsar.ZSTD, pulsar.SNAPPY} {
+	for _, compression := range []pulsar.CompressionType{
+		pulsar.NoCompression, pulsar.LZ4, pulsar.ZLib, pulsar.ZSTD, pulsar.SNAPPY,
+	} {
 		for _, batching := range []bool{true, false} {
 			p := harness.NewProducer(t, client, pulsar.ProducerOptions{
-				Topic: "mqtt", CompressionType: compression, DisableBatching: !batching, BatchingMaxPublishDelay: time.Hour,
+				Topic:                   "mqtt",
+				CompressionType:         compression,
+				DisableBatching:         !batching,
+				BatchingMaxPublishDelay: time.Hour,
 			})
 			var batch []*pulsar.ProducerMessage
 			for i := range 10 {
-				m := text(fmt.Sprint([]string{"even/", "odd/"}[i%2], i), strings.Repeat(fmt.Sprint(compression, batching, i), 100), 1)
+				m := text(fmt.Sprint([]string{"even/", "odd/"}[i%2], i),
+					strings.Repeat(fmt.Sprint(compression, batching, i), 100), 1)
 				m.User = [][2]string{{"index", fmt.Sprint(i)}}
 				wanted[i%2] = append(wanted[i%2], m)
-				batch = append(batch, &pulsar.ProducerMessage{Key: m.Topic, Payload: m.Payload, Properties: map[string]string{"index": fmt.Sprint(i)}})
+				batch = append(batch, &pulsar.ProducerMessage{
+					Key:        m.Topic,
+					Payload:    m.Payload,
+					Properties: map[string]string{"index": fmt.Sprint(i)},
+				})
 			}
 			if last := sendPulsar(t, p, batch...); batching && last.BatchIdx() != 9 {
 				t.Fatalf("the last message has the batch index %d, want 9", last.BatchIdx())
@@ -135,7 +168,8 @@ func TestBuiltMQTTSubscriberReceivesPulsarBatches(t *testing.T) {
 
 func TestBuiltMappingConnectsAFilterToATopic(t *testing.T) {
 	t.Parallel()
-	b := startBroker(t, wayside, settings{}, `mqtt.mappings=[{filter: "tele/#", topic: telemetry}, {filter: cmnd/pump, topic: commands}]`)
+	b := startBroker(t, wayside, settings{},
+		`mqtt.mappings=[{filter: "tele/#", topic: telemetry}, {filter: cmnd/pump, topic: commands}]`)
 	client := b.wayside.Client()
 	consumer := harness.NewConsumer(t, client, "telemetry", "all")
 	b.publish(text("other", "1", 1), text("tele/pump", "2", 1))

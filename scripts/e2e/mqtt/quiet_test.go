@@ -58,19 +58,23 @@ func mustRun(t *testing.T, args ...string) string {
 func initialize(t *testing.T, dir, protocols, more string) map[string]string {
 	mustRun(t, "init", "--yes", "--dir", dir, "--name", "pump-7", "--protocols", protocols)
 	addrs := map[string]string{}
-	text := regexp.MustCompile(`(?m)^  \w+: "[\d.]*:\d+"$`).ReplaceAllStringFunc(readFile(t, dir, "wayside.yaml"), func(line string) string {
-		key, _, _ := strings.Cut(strings.TrimSpace(line), ":")
-		addrs[key] = freeAddr()
-		return fmt.Sprintf("  %s: %q", key, addrs[key])
-	})
+	text := regexp.MustCompile(`(?m)^  \w+: "[\d.]*:\d+"$`).ReplaceAllStringFunc(readFile(t, dir, "wayside.yaml"),
+		func(line string) string {
+			key, _, _ := strings.Cut(strings.TrimSpace(line), ":")
+			addrs[key] = freeAddr()
+			return fmt.Sprintf("  %s: %q", key, addrs[key])
+		})
 	harness.Must(t, os.WriteFile(filepath.Join(dir, "wayside.yaml"), []byte(text+more), 0o600))
 	return addrs
 }
 
 func startInDir(t *testing.T, dir string, addrs map[string]string, args ...string) *harness.Broker {
 	return harness.StartBrokerWith(t, harness.Config{
-		Command: []string{harness.Env(t, "WAYSIDE_BINARY")}, Dir: filepath.Join(dir, "data"), Addr: addrs["pulsar"], AdminAddr: addrs["admin"],
-		Args: append(args, "-c", filepath.Join(dir, "wayside.yaml")),
+		Command:   []string{harness.Env(t, "WAYSIDE_BINARY")},
+		Dir:       filepath.Join(dir, "data"),
+		Addr:      addrs["pulsar"],
+		AdminAddr: addrs["admin"],
+		Args:      append(args, "-c", filepath.Join(dir, "wayside.yaml")),
 	})
 }
 
@@ -80,13 +84,16 @@ func startQuietSite(t *testing.T, settings ...string) *quietSite {
 	t.Cleanup(func() { harness.Must(t, os.RemoveAll(root)) })
 	s := &quietSite{t: t, dir: filepath.Join(root, "device"), cloudDir: filepath.Join(root, "cloud")}
 
-	cloudAddrs := initialize(t, s.cloudDir, "pulsar", "topics: {deduplication: true}\nnamespaces: {acme/plant: {retention: 1d}}\n")
+	cloudAddrs := initialize(t, s.cloudDir, "pulsar",
+		"topics: {deduplication: true}\nnamespaces: {acme/plant: {retention: 1d}}\n")
 	s.cloud = startInDir(t, s.cloudDir, cloudAddrs, harness.Set("auth.token.secret_key_file="+s.newKey("token.key"))...)
 
 	blocks := strings.Split(readFile(t, "../../../docs/tutorial.md"), "```yml\n")
 	tutorial, _, _ := strings.Cut(blocks[len(blocks)-1], "```")
-	addrs := initialize(t, s.dir, "mqtt", strings.NewReplacer("localhost:16651", cloudAddrs["pulsar_tls"], "/etc/wayside", s.dir).Replace(tutorial))
-	harness.Must(t, os.WriteFile(filepath.Join(s.dir, "cloud-ca.crt"), []byte(readFile(t, s.cloudDir, "ca.crt")), 0o600))
+	addrs := initialize(t, s.dir, "mqtt",
+		strings.NewReplacer("localhost:16651", cloudAddrs["pulsar_tls"], "/etc/wayside", s.dir).Replace(tutorial))
+	harness.Must(t,
+		os.WriteFile(filepath.Join(s.dir, "cloud-ca.crt"), []byte(readFile(t, s.cloudDir, "ca.crt")), 0o600))
 	s.installToken("token.key")
 	s.mqttAddr = addrs["mqtt_tls"]
 	s.device = startInDir(t, s.dir, addrs, harness.Set(settings...)...)
@@ -130,9 +137,12 @@ func (s *quietSite) startSensors(n int, interval time.Duration) {
 	s.t.Cleanup(sensors.Wait)
 	for i := range n {
 		var connects atomic.Int64
-		c := paho.NewClient(paho.NewClientOptions().SetReconnectingHandler(func(paho.Client, *paho.ClientOptions) { connects.Add(1) }).
+		c := paho.NewClient(paho.NewClientOptions().SetReconnectingHandler(func(paho.Client, *paho.ClientOptions) {
+			connects.Add(1)
+		}).
 			AddBroker("mqtts://" + s.mqttAddr).SetTLSConfig(&tls.Config{RootCAs: roots}).
-			SetClientID(fmt.Sprint("sensor-", i)).SetUsername("boiler").SetPassword(password).SetMaxReconnectInterval(500 * time.Millisecond))
+			SetClientID(fmt.Sprint("sensor-",
+				i)).SetUsername("boiler").SetPassword(password).SetMaxReconnectInterval(500 * time.Millisecond))
 		connected := c.Connect()
 		<-connected.Done()
 		harness.Must(s.t, connected.Error())
@@ -226,17 +236,21 @@ func (s *quietSite) restart(meanwhile func()) {
 // need no broker.
 var (
 	readOnlyCommands = []string{
-		"clients list", "clients refusals", "history", "mqtt sessions", "mqtt topics", "namespaces list", "namespaces show public/default",
-		"permissions list", "rules list", "status", "status --all", "subscriptions list", "topics keys mqtt", "topics list",
+		"clients list", "clients refusals", "history", "mqtt sessions", "mqtt topics", "namespaces list",
+		"namespaces show public/default",
+		"permissions list", "rules list", "status", "status --all", "subscriptions list",
+		"topics keys mqtt", "topics list",
 		"topics peek mqtt", "topics stats mqtt", "uplink dlq list", "uplink status", "users list",
 	}
-	otherCommands = regexp.MustCompile(`^(backup|clock|completion|demo|fleet|init|kafka|outage-test|produce|reload|restore|serve|store|token|trace|version)\b|` +
-		` (acknowledge|add|create|default|delete|disconnect|drop|forget|grant|move|passwd|pause|rate|remove|reset|resume|retry|revoke|set|show|test|wait)$`)
+	otherCommands = regexp.MustCompile(
+		`^(backup|clock|completion|demo|fleet|init|kafka|outage-test|produce|reload|restore|serve|store|token|trace|version)\b|` +
+			` (acknowledge|add|create|default|delete|disconnect|drop|forget|grant|move|passwd|pause|rate|remove|reset|resume|retry|revoke|set|show|test|wait)$`)
 )
 
 func (s *quietSite) runReadOnlyCommands() {
 	plain := []string{
-		"config check", "config check --against-running", "config show", "consume home/# --from earliest -n 3", "healthcheck",
+		"config check", "config check --against-running", "config show",
+		"consume home/# --from earliest -n 3", "healthcheck",
 		"doctor --bundle " + filepath.Join(s.t.TempDir(), "bundle.tar.gz"),
 	}
 	for _, command := range slices.Concat(plain, readOnlyCommands) {
@@ -245,18 +259,21 @@ func (s *quietSite) runReadOnlyCommands() {
 	for _, command := range readOnlyCommands {
 		s.run(strings.Fields(command + " --json")...)
 	}
-	for _, heading := range regexp.MustCompile(`(?m)^##+ wayside (.+)$`).FindAllStringSubmatch(readFile(s.t, "../../../docs/reference/cli.md"), -1) {
+	for _, heading := range regexp.MustCompile(`(?m)^##+ wayside (.+)$`).FindAllStringSubmatch(readFile(s.t,
+		"../../../docs/reference/cli.md"), -1) {
 		covers := func(command string) bool { return strings.HasPrefix(command, heading[1]) }
-		if !otherCommands.MatchString(heading[1]) && heading[1] != "uplink routes" && !slices.ContainsFunc(slices.Concat(plain, readOnlyCommands), covers) {
+		if !otherCommands.MatchString(heading[1]) && heading[1] != "uplink routes" &&
+			!slices.ContainsFunc(slices.Concat(plain, readOnlyCommands), covers) {
 			s.t.Errorf("add wayside %s to readOnlyCommands or otherCommands", heading[1])
 		}
 	}
 }
 
-// sendReadOnlyRequests sends a GET to each endpoint of the reference that has no stream. It skips those with a placeholder
-// that the site has no object for.
+// sendReadOnlyRequests sends a GET to each endpoint of the reference that has no stream. It skips those with a
+// placeholder that the site has no object for.
 func (s *quietSite) sendReadOnlyRequests() {
-	objects := strings.NewReplacer("{domain}", "persistent", "{tenant}", "public", "{namespace}", "default", "{topic}", "mqtt", "{cluster}", "standalone")
+	objects := strings.NewReplacer("{domain}", "persistent", "{tenant}", "public", "{namespace}", "default", "{topic}",
+		"mqtt", "{cluster}", "standalone")
 	prefix := regexp.MustCompile("^`...` stands for `([^`]+)`")
 	row := regexp.MustCompile("^\\| `([^` ]+)`[^|]*\\| [A-Z, ]*GET")
 	base := ""
@@ -278,7 +295,9 @@ func (s *quietSite) sendReadOnlyRequests() {
 			s.t.Errorf("GET %s: %s", path, body)
 		}
 	}
-	for _, path := range []string{"config", "config/preview", "history", "uplink/dlq?n=1", "mqtt/names", "mqtt/sessions"} {
+	for _, path := range []string{
+		"config", "config/preview", "history", "uplink/dlq?n=1", "mqtt/names", "mqtt/sessions",
+	} {
 		s.get("/admin/v2/wayside/" + path)
 	}
 	if sent < 100 {
@@ -296,7 +315,8 @@ func TestBuiltQuietSiteRaisesNoAlarm(t *testing.T) {
 	s.settle("a restart")
 
 	file := filepath.Join(s.dir, "wayside.yaml")
-	harness.Must(t, os.WriteFile(file, []byte(strings.Replace(readFile(t, file), "value > 80", "value > 81", 1)), 0o600))
+	harness.Must(t,
+		os.WriteFile(file, []byte(strings.Replace(readFile(t, file), "value > 80", "value > 81", 1)), 0o600))
 	want(t, "the change in the reload", strings.Contains(s.run("reload"), "value > 81"), true)
 	s.settle("a reload")
 
@@ -324,12 +344,14 @@ func TestBuiltQuietSiteRaisesNoAlarm(t *testing.T) {
 		mustRun(t, "restore", archive, "--dir", s.dir)
 	})
 	s.settle("a restore")
-	want(t, "the restore in the history", strings.Contains(strings.ToLower(s.run("history")), "restored from the backup"), true)
+	want(t, "the restore in the history",
+		strings.Contains(strings.ToLower(s.run("history")), "restored from the backup"), true)
 	s.restart(func() {})
 	s.settle("a restart after the restore")
 
 	arrived := map[string]bool{}
-	for payload := range strings.FieldsSeq(mustRun(t, "consume", "acme/plant/pump-7", "--from", "earliest", "-n", fmt.Sprint(s.acknowledged.Load()-120),
+	for payload := range strings.FieldsSeq(mustRun(t, "consume", "acme/plant/pump-7", "--from", "earliest",
+		"-n", fmt.Sprint(s.acknowledged.Load()-120),
 		"-c", filepath.Join(s.cloudDir, "wayside.yaml"))) {
 		if _, once := s.sentOnce.Load(payload); once && arrived[payload] {
 			t.Errorf("the reading %s is in the cloud twice", payload)
@@ -362,7 +384,8 @@ func TestBuiltChangedCloudTokenIsTriedAtOnce(t *testing.T) {
 	s.installToken("token.key")
 	harness.Eventually(t, "the periodic check", func() bool { return len(s.warnings()) == 0 })
 	want(t, "a reload after the periodic check", s.run("reload"),
-		filepath.Join(s.dir, "wayside.yaml")+": reloaded\nchanged:\n  uplink.auth.token_file: the cloud accepts the new content\n")
+		filepath.Join(s.dir, "wayside.yaml")+
+			": reloaded\nchanged:\n  uplink.auth.token_file: the cloud accepts the new content\n")
 }
 
 func TestBuiltThousandDevicesWithTLSFitTheDefaultMemory(t *testing.T) {

@@ -15,8 +15,11 @@ const restrictedPassword = "a-long-enough-secret"
 
 // addUser adds a user with restrictedPassword to the configuration in dir.
 func addUser(t *testing.T, dir, name string, flags ...string) {
-	args := append([]string{"users", "add", name, "--password-stdin", "-c", filepath.Join(dir, "wayside.yaml")}, flags...)
-	harness.RunWithInput(t, strings.NewReader(restrictedPassword+"\n"), args...).Want(t, harness.ExitOK, "Added", harness.Any)
+	args := append([]string{
+		"users", "add", name, "--password-stdin", "-c", filepath.Join(dir, "wayside.yaml"),
+	}, flags...)
+	harness.RunWithInput(t, strings.NewReader(restrictedPassword+"\n"), args...).Want(t, harness.ExitOK,
+		"Added", harness.Any)
 }
 
 func TestBuiltDefaultBridgeWorksWithARestrictedUser(t *testing.T) {

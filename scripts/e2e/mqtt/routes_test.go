@@ -56,9 +56,12 @@ func TestBuiltRuleReadsStoredMessagesInOrderAfterARouteIsAdded(t *testing.T) {
 	s.edit(homeRoute)
 	s.publish(text(name, "90", 1))
 	s.edit(homeRoute + `
-rules: [{name: heating, mqtt: ` + name + `, to_mqtt: cmnd/boiler/POWER, deadband: {of: value < 55}, select: 'value < 55 ? "on" : "off"', raw: true}]`)
+rules: [{name: heating, mqtt: ` + name +
+		`, to_mqtt: cmnd/boiler/POWER, deadband: {of: value < 55}, select: 'value < 55 ? "on" : "off"', raw: true}]`)
 	s.publish(text(name, "95", 1))
-	harness.Eventually(t, "the rule to read everything", func() bool { return s.wayside.MetricSum("wayside_rule_in_total") == 3002 })
+	harness.Eventually(t, "the rule to read everything", func() bool {
+		return s.wayside.MetricSum("wayside_rule_in_total") == 3002
+	})
 	want(t, "the commands", bodies(relay.take(2)), "[on off]")
 }
 
@@ -79,7 +82,11 @@ func TestBuiltRetainedValueFromTheCloudSurvivesAKill(t *testing.T) {
 	device := s.subscribe("device", "home/#")
 	s.publish(retained("home/set/lamp", "on", 1))
 	sendPulsar(t, harness.NewProducer(t, s.cloud.Client(), pulsar.ProducerOptions{Topic: "commands"}),
-		&pulsar.ProducerMessage{Key: "home/set/lamp", Payload: []byte("off"), Properties: map[string]string{"mqtt.retain": "1"}})
+		&pulsar.ProducerMessage{
+			Key:        "home/set/lamp",
+			Payload:    []byte("off"),
+			Properties: map[string]string{"mqtt.retain": "1"},
+		})
 	device.take(2)
 	for range 3 { // which log was replayed first used to be a race
 		s.stop(syscall.SIGKILL)
@@ -120,7 +127,8 @@ func TestBuiltRouteForwardsPublishersOfEveryProtocol(t *testing.T) {
 	s := startSite(t, `routes: [{mqtt: "home/#", except: [home/+/LWT], to: out}]`)
 	producer := harness.NewProducer(t, s.wayside.Client(), pulsar.ProducerOptions{Topic: "mqtt"})
 	kafka := s.kafkaClient()
-	ws, _, err := websocket.Dial(t.Context(), "ws"+strings.TrimPrefix(s.wayside.AdminURL, "http")+"/ws/v2/producer/persistent/public/default/mqtt", nil) //nolint:bodyclose // Dial closes it
+	ws, _, err := websocket.Dial(t.Context(), "ws"+strings.TrimPrefix(s.wayside.AdminURL, "http")+
+		"/ws/v2/producer/persistent/public/default/mqtt", nil) //nolint:bodyclose // Dial closes it
 	harness.Must(t, err)
 	defer ws.CloseNow()
 	keys := []string{"shed/a", "home/a", "home/a/LWT"}
@@ -137,9 +145,11 @@ func TestBuiltRouteForwardsPublishersOfEveryProtocol(t *testing.T) {
 		harness.Must(t, wsjson.Write(t.Context(), ws, map[string]any{"key": key, "payload": []byte("websocket")}))
 		harness.Must(t, wsjson.Read(t.Context(), ws, new(any)))
 		s.wayside.Request(t, http.MethodPost, "/publish/mqtt?key="+key, "http")
-		s.wayside.Request(t, http.MethodPost, "/topics/persistent/public/default/mqtt", `{"messages": [{"key": "`+key+`", "payload": "rest"}]}`)
+		s.wayside.Request(t, http.MethodPost, "/topics/persistent/public/default/mqtt",
+			`{"messages": [{"key": "`+key+`", "payload": "rest"}]}`)
 	}
-	want(t, "the cloud's messages", s.arrived("out"), "[home/a=pulsar home/a=kafka home/a=mqtt home/a=websocket home/a=http home/a=rest]")
+	want(t, "the cloud's messages", s.arrived("out"),
+		"[home/a=pulsar home/a=kafka home/a=mqtt home/a=websocket home/a=http home/a=rest]")
 }
 
 func TestBuiltNewOrRestoredFilterStartsWithTheStoredMessages(t *testing.T) {
@@ -166,8 +176,10 @@ func TestBuiltNewOrRestoredFilterStartsWithTheStoredMessages(t *testing.T) {
 func TestBuiltPoliciesApplyToRoutedNames(t *testing.T) {
 	t.Parallel()
 	s := startSite(t, homeRoute+"\nstorage: {keep_acked: 0}\ntopics: {backlog_check_interval: 100ms}")
-	s.wayside.TopicRequest(t, http.MethodPost, "mqtt/retention", `{"retentionTimeInMinutes": 60, "retentionSizeInMB": -1}`)
-	s.wayside.TopicRequest(t, http.MethodPost, "mqtt/publishRate", `{"publishThrottlingRateInMsg": 20, "publishThrottlingRateInByte": -1}`)
+	s.wayside.TopicRequest(t, http.MethodPost, "mqtt/retention",
+		`{"retentionTimeInMinutes": 60, "retentionSizeInMB": -1}`)
+	s.wayside.TopicRequest(t, http.MethodPost, "mqtt/publishRate",
+		`{"publishThrottlingRateInMsg": 20, "publishThrottlingRateInByte": -1}`)
 	began := time.Now()
 	sent := numbered("home/a", 1, 0, 61)
 	s.publish(sent...)
@@ -175,13 +187,21 @@ func TestBuiltPoliciesApplyToRoutedNames(t *testing.T) {
 		t.Errorf("%d messages at 20 per second took %v", len(sent), took)
 	}
 	s.run("uplink", "wait")
-	want(t, "the retained history", harness.Receive(t, harness.NewConsumer(t, s.wayside.Client(), "mqtt", "late"), len(sent)), bodies(sent))
+	want(t, "the retained history",
+		harness.Receive(t, harness.NewConsumer(t, s.wayside.Client(), "mqtt", "late"), len(sent)), bodies(sent))
 
 	s.wayside.TopicRequest(t, http.MethodPut, "mqtt/subscription/absent", "")
-	s.wayside.TopicRequest(t, http.MethodPost, "mqtt/backlogQuota", `{"limitSize": 10000, "policy": "producer_exception"}`)
+	s.wayside.TopicRequest(t, http.MethodPost, "mqtt/backlogQuota",
+		`{"limitSize": 10000, "policy": "producer_exception"}`)
 	c := s.connect()
 	harness.Eventually(t, "a refusal", func() bool {
-		c.Send(mqtttest.Packet{Type: mqtttest.PUBLISH, ID: c.NextID(), QoS: 1, Topic: "home/a", Payload: strings.Repeat("x", 5000)})
+		c.Send(mqtttest.Packet{
+			Type:    mqtttest.PUBLISH,
+			ID:      c.NextID(),
+			QoS:     1,
+			Topic:   "home/a",
+			Payload: strings.Repeat("x", 5000),
+		})
 		return c.Next().Reason >= 0x80
 	})
 }
@@ -191,7 +211,8 @@ func TestBuiltRuleHasOneWindowForRoutedAndOtherNames(t *testing.T) {
 	s := startSite(t, routesToOut("meter/main")+`
 rules: [{name: sum, mqtt: meter/+, to_mqtt: total, key: '"all"', window: {every: 1h, time: value.t, of: {w: value.w}}, select: value.w.sum}]`)
 	panel := s.subscribe("panel", "total")
-	s.publish(text("meter/main", `{"t":0,"w":1}`, 1), text("meter/shed", `{"t":1,"w":2}`, 1), text("meter/main", `{"t":86400000,"w":0}`, 1))
+	s.publish(text("meter/main", `{"t":0,"w":1}`, 1), text("meter/shed", `{"t":1,"w":2}`, 1),
+		text("meter/main", `{"t":86400000,"w":0}`, 1))
 	want(t, "the first result", bodies(panel.take(1)), "[3]")
 }
 
@@ -233,7 +254,8 @@ func TestBuiltSplitBacklogGoesOnlyToTargetsThatSelectIt(t *testing.T) {
 	s.edit(`routes: [{mqtt: "site/a/#", to: new-a}, {mqtt: "site/b/#", to: new-b}]`)
 	s.publish(text("site/a/x", "3", 1), text("site/b/x", "4", 1))
 	s.setLink(wiretest.Pass)
-	harness.Run(t, "uplink", "wait", "--admin", s.wayside.AdminURL).Want(t, harness.ExitFailed, "", "route site/# is no longer configured and holds 2")
+	harness.Run(t, "uplink", "wait", "--admin", s.wayside.AdminURL).Want(t, harness.ExitFailed, "",
+		"route site/# is no longer configured and holds 2")
 	s.run("uplink", "routes", "delete", "site/#", "--yes")
 	want(t, "the first target", s.arrived("new-a"), "[site/a/x=1 site/a/x=3]")
 	want(t, "the second target", s.arrived("new-b"), "[site/b/x=2 site/b/x=4]")
@@ -280,8 +302,10 @@ func TestBuiltRuleWithAFullTargetHoldsNoLocalPublisher(t *testing.T) {
 	s.setLink(wiretest.Reset)
 	frame := make([]byte, 50_000)
 	rand.Read(frame)
-	harness.Publish(t, harness.NewProducer(t, s.wayside.Client(), pulsar.ProducerOptions{Topic: "totals"}), string(frame))
-	s.wayside.TopicRequest(t, http.MethodPost, "totals/backlogQuota", `{"limitSize": 50000, "policy": "producer_request_hold"}`)
+	harness.Publish(t, harness.NewProducer(t, s.wayside.Client(), pulsar.ProducerOptions{Topic: "totals"}),
+		string(frame))
+	s.wayside.TopicRequest(t, http.MethodPost, "totals/backlogQuota",
+		`{"limitSize": 50000, "policy": "producer_request_hold"}`)
 	s.publish(text("meter/main", "1", 1))
 	s.edit(config + "\nrules: [{name: copy, mqtt: meter/+, to: totals}]")
 	camera := s.connect()
@@ -294,7 +318,8 @@ func TestBuiltRuleWithAFullTargetHoldsNoLocalPublisher(t *testing.T) {
 
 // fillQuota publishes on home/a as the Pulsar producer "camera" until a quota of 8 MiB holds it, and then closes it.
 func (s *site) fillQuota() {
-	producer := harness.NewProducer(s.t, s.wayside.Client(), pulsar.ProducerOptions{Topic: "mqtt", Name: "camera", DisableBatching: true})
+	producer := harness.NewProducer(s.t, s.wayside.Client(),
+		pulsar.ProducerOptions{Topic: "mqtt", Name: "camera", DisableBatching: true})
 	defer producer.Close()
 	frame := make([]byte, 200_000)
 	rand.Read(frame)
@@ -310,7 +335,8 @@ func (s *site) fillQuota() {
 			return false
 		}
 		return !strings.Contains(s.run("topics", "stats", "mqtt"), "camera") &&
-			strings.Contains(harness.Run(s.t, "status", "--json", "--admin", s.wayside.AdminURL).Stdout, "quota_exceeded")
+			strings.Contains(harness.Run(s.t, "status", "--json", "--admin", s.wayside.AdminURL).Stdout,
+				"quota_exceeded")
 	})
 }
 
@@ -329,20 +355,26 @@ func TestBuiltUsersSeeAQueueUnderItsFilter(t *testing.T) {
 	s.fillQuota()
 	want(t, "the filter in the status", strings.Contains(s.run("uplink", "status"), "home/#"), true)
 	want(t, "the other MQTT topics in the status", strings.Contains(s.run("uplink", "status"), "LOCAL ONLY"), true)
-	want(t, "the routes in the statistics", strings.Contains(s.run("topics", "stats", "mqtt"), "depends on the MQTT filters"), true)
+	want(t, "the routes in the statistics",
+		strings.Contains(s.run("topics", "stats", "mqtt"), "depends on the MQTT filters"), true)
 	want(t, "a routed topic that counts as local", harness.FindLine(s.run("topics", "list"), "mqtt", "local"), "")
-	want(t, "the queue in health", strings.Contains(s.problem("quota_exceeded").Message, "on the uplink queue of home/#"), true)
+	want(t, "the queue in health",
+		strings.Contains(s.problem("quota_exceeded").Message, "on the uplink queue of home/#"), true)
 	shown := map[string]string{}
-	for _, args := range []string{"uplink status", "uplink dlq list", "status --all", "topics list", "topics stats mqtt", "subscriptions list",
-		"mqtt topics", "clients list", "clients refusals"} {
+	for _, args := range []string{
+		"uplink status", "uplink dlq list", "status --all", "topics list", "topics stats mqtt", "subscriptions list",
+		"mqtt topics", "clients list", "clients refusals",
+	} {
 		for _, args := range []string{args, args + " --json"} {
 			r := harness.Run(t, append(strings.Fields(args), "--admin", s.wayside.AdminURL)...)
 			shown[args] = r.Stdout + r.Stderr
 		}
 	}
 	const topic = "/admin/v2/persistent/public/default/mqtt/"
-	for _, path := range []string{"/metrics", "/admin/v2/persistent/public/default", topic + "stats", topic + "internalStats",
-		topic + "subscriptions", topic + "wayside/summary"} {
+	for _, path := range []string{
+		"/metrics", "/admin/v2/persistent/public/default", topic + "stats", topic + "internalStats",
+		topic + "subscriptions", topic + "wayside/summary",
+	} {
 		shown[path] = fmt.Sprint(s.wayside.Request(t, http.MethodGet, path, ""))
 	}
 	s.stop(syscall.SIGTERM)
@@ -382,7 +414,8 @@ func TestBuiltRereadAfterAnEditDropsNothing(t *testing.T) {
 	s := startSite(t, homeRoute+quota)
 	s.setLink(wiretest.Reset)
 	publish := func(key string, n int) {
-		producer := harness.NewProducer(t, s.wayside.Client(), pulsar.ProducerOptions{Topic: "mqtt", DisableBatching: true})
+		producer := harness.NewProducer(t, s.wayside.Client(),
+			pulsar.ProducerOptions{Topic: "mqtt", DisableBatching: true})
 		frame := make([]byte, 100_000)
 		for range n {
 			rand.Read(frame)
@@ -404,15 +437,19 @@ func TestBuiltReloadsOfDownlinksLoseAndRepeatNothing(t *testing.T) {
 	const other = `{from: settings, mqtt: settings, start: earliest}`
 	s := startSite(t, "downlinks: ["+other+"]")
 	device := s.subscribe("device", "cmnd/#", "settings")
-	commands := harness.NewProducer(t, s.cloud.Client(), pulsar.ProducerOptions{Topic: "commands", DisableBatching: true})
+	commands := harness.NewProducer(t, s.cloud.Client(),
+		pulsar.ProducerOptions{Topic: "commands", DisableBatching: true})
 	settings := harness.NewProducer(t, s.cloud.Client(), pulsar.ProducerOptions{Topic: "settings"})
 	harness.Publish(t, settings, "first")
 	device.take(1)
 	var sent []string
-	for _, keys := range []string{"mqtt: cmnd/#", "mqtt: cmnd/+", "", "mqtt: cmnd/+", "mqtt: cmnd/+, subscription: new", "mqtt: cmnd/a"} {
+	for _, keys := range []string{
+		"mqtt: cmnd/#", "mqtt: cmnd/+", "", "mqtt: cmnd/+", "mqtt: cmnd/+, subscription: new", "mqtt: cmnd/a",
+	} {
 		for range 100 {
 			sent = append(sent, fmt.Sprint(len(sent)))
-			commands.SendAsync(t.Context(), &pulsar.ProducerMessage{Key: "cmnd/a", Payload: []byte(sent[len(sent)-1])}, func(pulsar.MessageID, *pulsar.ProducerMessage, error) {})
+			commands.SendAsync(t.Context(), &pulsar.ProducerMessage{Key: "cmnd/a", Payload: []byte(sent[len(sent)-1])},
+				func(pulsar.MessageID, *pulsar.ProducerMessage, error) {})
 		}
 		if keys != "" {
 			s.edit("downlinks: [{from: commands, start: earliest, " + keys + "}, " + other + "]")
@@ -423,7 +460,9 @@ func TestBuiltReloadsOfDownlinksLoseAndRepeatNothing(t *testing.T) {
 	want(t, "the commands", bodies(device.take(len(sent))), sent)
 	harness.Publish(t, settings, "second")
 	want(t, "the next message", bodies(device.take(1)), "[second]")
-	harness.Eventually(t, "the unchanged downlink to keep its count", func() bool { return s.wayside.UplinkStatus().Downlinks[1].Received == 2 })
+	harness.Eventually(t, "the unchanged downlink to keep its count", func() bool {
+		return s.wayside.UplinkStatus().Downlinks[1].Received == 2
+	})
 }
 
 func TestBuiltDownlinkWaitsForMQTTAtTheStart(t *testing.T) {
@@ -431,8 +470,13 @@ func TestBuiltDownlinkWaitsForMQTTAtTheStart(t *testing.T) {
 	s := startSite(t, "downlinks: []")
 	s.stop(syscall.SIGTERM)
 	sendPulsar(t, harness.NewProducer(t, s.cloud.Client(), pulsar.ProducerOptions{Topic: "commands"}),
-		&pulsar.ProducerMessage{Key: "cmnd/lamp", Payload: []byte("on"), Properties: map[string]string{"mqtt.retain": "1"}})
-	var earlier string // MQTT subscribes to these new topics first, which takes longer than the downlink needs to connect
+		&pulsar.ProducerMessage{
+			Key:        "cmnd/lamp",
+			Payload:    []byte("on"),
+			Properties: map[string]string{"mqtt.retain": "1"},
+		})
+	// MQTT subscribes to these new topics first, which takes longer than the downlink needs to connect
+	var earlier string
 	for i := range 12 {
 		earlier += fmt.Sprintf("{filter: other%d, topic: other%d}, ", i, i)
 	}

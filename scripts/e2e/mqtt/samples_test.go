@@ -60,7 +60,9 @@ func TestBuiltNodeREDSample(t *testing.T) {
 
 		// The filters of the two inputs overlap. Each must get a reading once.
 		b.publish(reading(50), reading(61), reading(70))
-		want(t, "commands", commands.take(2), []message{text("commands/boiler/relay", "on", 1), text("commands/boiler/relay", "off", 1)})
+		want(t, "commands", commands.take(2), []message{
+			text("commands/boiler/relay", "on", 1), text("commands/boiler/relay", "off", 1),
+		})
 		nodeRED.waitOutput(`{"celsius":70}`)
 		want(t, "logged copies of a reading", strings.Count(nodeRED.output(), `{"celsius":61}`), 1)
 
@@ -88,7 +90,8 @@ func TestBuiltTelegrafSample(t *testing.T) {
 		// Telegraf holds up to 1,000 messages without acknowledging them, until its output has flushed.
 		telegraf.stop(syscall.SIGTERM)
 		var readings []message
-		for i := range map[string]int{wayside: 2500, mosquitto: 50}[b.kind] { // Mosquitto allows 20 in flight, and queues 1,000
+		// Mosquitto allows 20 in flight, and queues 1,000
+		for i := range map[string]int{wayside: 2500, mosquitto: 50}[b.kind] {
 			readings = append(readings, reading(1000+i))
 		}
 		b.publishAll(readings)

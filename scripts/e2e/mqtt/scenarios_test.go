@@ -65,7 +65,12 @@ func scenarios() []scenario {
 		{name: "wss", run: payloads, needs: []feature{webSocket}, settings: settings{scheme: "wss"}},
 		{name: "passwords", run: passwords, versions: all, settings: auth},
 		{name: "token", run: token, settings: auth},
-		{name: "certificate", run: certificate, needs: []feature{clientCertificate}, settings: settings{scheme: "mqtts", auth: true, certificates: true}},
+		{
+			name:     "certificate",
+			run:      certificate,
+			needs:    []feature{clientCertificate},
+			settings: settings{scheme: "mqtts", auth: true, certificates: true},
+		},
 		{name: "acl", run: accessControl, settings: auth},
 		{name: "denied-will", run: willDenied, settings: auth},
 		{name: "foreign-client-id", run: foreignClientID, settings: auth},
@@ -214,7 +219,12 @@ func payloads(s *stage) {
 		large = large[:10<<10] // Mosquitto 2.0.11 transfers only about 40 KiB per second over WebSocket
 	}
 	rand.NewChaCha8([32]byte{}).Read(large)
-	messages := []message{text("data/température 1", "21.5 °C", 0), text("data/empty", "", 1), text("data/binary", "\x00\xff\r\n", 2), text("data/large", string(large), 1)}
+	messages := []message{
+		text("data/température 1", "21.5 °C", 0),
+		text("data/empty", "", 1),
+		text("data/binary", "\x00\xff\r\n", 2),
+		text("data/large", string(large), 1),
+	}
 	c := s.subscribe("subscriber", 2, "data/#")
 	s.publish(messages...)
 	s.expect(c, messages...)
@@ -252,12 +262,21 @@ func retainedMessages(s *stage) {
 
 func wills(s *stage) {
 	watcher := s.subscribe("watcher", 1, "status/#")
-	s.open(request{ID: "polite", Will: new(text("status/polite", "offline", 1)), Publish: []message{text("other", "1", 1)}}).mustSucceed().disconnect()
+	s.open(request{
+		ID:      "polite",
+		Will:    new(text("status/polite", "offline", 1)),
+		Publish: []message{text("other", "1", 1)},
+	}).mustSucceed().disconnect()
 
 	proxy, err := wiretest.StartProxy(wiretest.ProxyOptions{Target: s.addr(), Raw: true})
 	harness.Must(s, err)
 	defer proxy.Close()
-	s.open(request{URL: s.url(proxy.Addr()), ID: "cut", Will: new(retained("status/cut", "offline", 1)), Filters: []string{"other"}}).mustSucceed()
+	s.open(request{
+		URL:     s.url(proxy.Addr()),
+		ID:      "cut",
+		Will:    new(retained("status/cut", "offline", 1)),
+		Filters: []string{"other"},
+	}).mustSucceed()
 	proxy.Close()
 	s.expect(watcher, text("status/cut", "offline", 1))
 	s.expect(s.subscribe("late", 1, "status/#"), retained("status/cut", "offline", 1))
@@ -266,7 +285,11 @@ func wills(s *stage) {
 func willAfterKill(s *stage) {
 	s.publish(retained("status/pump", "online", 1))
 	s.broker.restart(syscall.SIGTERM) // so that Mosquitto saves the message
-	pump := s.open(request{ID: "pump", Will: new(retained("status/pump", "offline", 1)), Filters: []string{"other"}}).mustSucceed()
+	pump := s.open(request{
+		ID:      "pump",
+		Will:    new(retained("status/pump", "offline", 1)),
+		Filters: []string{"other"},
+	}).mustSucceed()
 	s.broker.stop(syscall.SIGKILL)
 	pump.disconnect()
 	s.broker.start()
@@ -313,7 +336,8 @@ func sessionAfterKill(s *stage) {
 	s.broker.restart(syscall.SIGTERM) // so that Mosquitto saves the session
 	s.publish(numbered("commands/a", 2, 0, 3)...)
 	s.broker.restart(syscall.SIGKILL)
-	s.differ("acknowledged messages after the kill", s.receive(s.resume(), 0), numbered("commands/a", 2, 0, 3), "[]", syncedState)
+	s.differ("acknowledged messages after the kill", s.receive(s.resume(), 0),
+		numbered("commands/a", 2, 0, 3), "[]", syncedState)
 }
 
 func backlog(s *stage) {
@@ -344,8 +368,16 @@ func sharedSubscription(s *stage) {
 
 func properties(s *stage) {
 	m := message{
-		Topic: "request", Payload: []byte("ping"), QoS: 1, Retain: true, ContentType: "text/plain", ResponseTopic: "response/7",
-		Correlation: "id-7", UTF8: true, Expiry: 3600, User: [][2]string{{"unit", "C"}, {"unit", "K"}, {"mqtt.qos", "x"}, {"area", "north"}},
+		Topic:         "request",
+		Payload:       []byte("ping"),
+		QoS:           1,
+		Retain:        true,
+		ContentType:   "text/plain",
+		ResponseTopic: "response/7",
+		Correlation:   "id-7",
+		UTF8:          true,
+		Expiry:        3600,
+		User:          [][2]string{{"unit", "C"}, {"unit", "K"}, {"mqtt.qos", "x"}, {"area", "north"}},
 	}
 	if !s.client.has(repeatedProperty) {
 		m.User = m.User[1:]
@@ -363,7 +395,13 @@ func subscriptionIdentifier(s *stage) {
 }
 
 func noLocalOption(s *stage) {
-	c := s.open(request{ID: "chat", QoS: 1, NoLocal: true, Filters: []string{"room"}, Publish: []message{text("room", "own", 1)}}).mustSucceed()
+	c := s.open(request{
+		ID:      "chat",
+		QoS:     1,
+		NoLocal: true,
+		Filters: []string{"room"},
+		Publish: []message{text("room", "own", 1)},
+	}).mustSucceed()
 	s.publish(text("room", "other", 1))
 	s.expect(c, text("room", "other", 1))
 }
@@ -375,7 +413,12 @@ func noSubscribers(s *stage) {
 // login publishes one message that the user pump may publish, and returns the CONNACK code.
 func (s *stage) login(user, password string) int {
 	s.Helper()
-	c := s.open(request{ID: "login", User: user, Password: password, Publish: []message{text("devices/pump/flow", "1", 1)}})
+	c := s.open(request{
+		ID:       "login",
+		User:     user,
+		Password: password,
+		Publish:  []message{text("devices/pump/flow", "1", 1)},
+	})
 	defer c.disconnect()
 	if c.Connack == 0 {
 		c.mustSucceed()
@@ -410,7 +453,12 @@ func token(s *stage) {
 
 func certificate(s *stage) {
 	// The ACL shows that the common name became the user name.
-	c := s.open(request{ID: "device", Cert: s.broker.path("pump.pem"), QoS: 1, Filters: []string{"devices/#"}}).mustSucceed()
+	c := s.open(request{
+		ID:      "device",
+		Cert:    s.broker.path("pump.pem"),
+		QoS:     1,
+		Filters: []string{"devices/#"},
+	}).mustSucceed()
 	s.broker.publish(text("devices/pump/set", "on", 1), text("devices/fan/set", "on", 1))
 	s.expect(c, text("devices/pump/set", "on", 1))
 
@@ -442,13 +490,24 @@ func accessControl(s *stage) {
 }
 
 func willDenied(s *stage) {
-	c := s.open(request{ID: "pump", User: "pump", Password: "pump-secret", Will: new(text("devices/fan/status", "offline", 1)), Filters: []string{"devices/pump/#"}})
+	c := s.open(request{
+		ID:       "pump",
+		User:     "pump",
+		Password: "pump-secret",
+		Will:     new(text("devices/fan/status", "offline", 1)),
+		Filters:  []string{"devices/pump/#"},
+	})
 	s.differ("CONNACK", c.Connack, s.code(0x87, 5), 0, deniedWill)
 }
 
 func foreignClientID(s *stage) {
 	s.as("panel", "devices/#")
-	c := s.open(request{ID: "panel", User: "pump", Password: "pump-secret", Publish: []message{text("devices/pump/flow", "1", 1)}})
+	c := s.open(request{
+		ID:       "panel",
+		User:     "pump",
+		Password: "pump-secret",
+		Publish:  []message{text("devices/pump/flow", "1", 1)},
+	})
 	s.differ("CONNACK", c.Connack, s.code(0x87, 5), 0, ownedClientID)
 }
 

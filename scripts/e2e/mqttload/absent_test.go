@@ -51,7 +51,13 @@ func measureAbsent(t *testing.T, sessions, messages int) (cost absentCost) {
 	}
 	creating.Wait()
 	message := func(n int) packet {
-		return packet{Type: mqtttest.PUBLISH, ID: uint16(1 + n%window), Topic: fmt.Sprint("data/", n), Payload: numbered("data", n, 90), QoS: 1}
+		return packet{
+			Type:    mqtttest.PUBLISH,
+			ID:      uint16(1 + n%window),
+			Topic:   fmt.Sprint("data/", n),
+			Payload: numbered("data", n, 90),
+			QoS:     1,
+		}
 	}
 	cpuBefore, writtenBefore := b.usage()
 	c := b.connect("")
@@ -91,7 +97,8 @@ func TestBuiltAbsentSessionsCostLittleMoreThanOne(t *testing.T) {
 	cpu := float64(many.cpu) / float64(one.cpu)
 	written := float64(many.written) / float64(one.written)
 	start := float64(many.start) / float64(one.start)
-	t.Logf("4,000 absent sessions against 1: CPU per message %.2f (%v, %v), bytes written per message %.2f (%d, %d), start after a kill %.2f (%v, %v)",
+	t.Logf(
+		"4,000 absent sessions against 1: CPU per message %.2f (%v, %v), bytes written per message %.2f (%d, %d), start after a kill %.2f (%v, %v)",
 		cpu, many.cpu, one.cpu, written, many.written, one.written, start, many.start, one.start)
 	// The start reads each session's records, so its ratio is only reported.
 	if written > 2 || (harness.Full() && cpu > 2) {

@@ -38,7 +38,8 @@ func TestCloudMQTTKillsAndLinkCuts(t *testing.T) {
 	commands := harness.NewProducer(t, cloud, pulsar.ProducerOptions{Topic: name + "-commands"})
 
 	b := startBroker(t, t.TempDir(), nil, "edge.id="+name, "uplink.url=pulsar://"+cloudLink.Addr(),
-		`uplink.routes=[{from: mqtt, to: "{edge}"}]`, fmt.Sprintf("uplink.downlinks=[{from: %s-commands, to: mqtt}]", name))
+		`uplink.routes=[{from: mqtt, to: "{edge}"}]`,
+		fmt.Sprintf("uplink.downlinks=[{from: %s-commands, to: mqtt}]", name))
 	mqttLink, err := wiretest.StartProxy(wiretest.ProxyOptions{Target: b.mqtt, Raw: true})
 	harness.Must(t, err)
 	t.Cleanup(func() { mqttLink.Close() })
@@ -63,8 +64,11 @@ func TestCloudMQTTKillsAndLinkCuts(t *testing.T) {
 	interrupted := 0
 	for round := range kills {
 		online := b.connectDevices(round)
-		_, err := commands.Send(t.Context(), &pulsar.ProducerMessage{Key: "command/pump", Payload: []byte(numbered("command", round, 0)),
-			Properties: map[string]string{"mqtt.qos": "2"}})
+		_, err := commands.Send(t.Context(), &pulsar.ProducerMessage{
+			Key:        "command/pump",
+			Payload:    []byte(numbered("command", round, 0)),
+			Properties: map[string]string{"mqtt.qos": "2"},
+		})
 		harness.Must(t, err)
 		for range rng.IntN(4) {
 			sleepUpTo(rng, 300*time.Millisecond)
@@ -105,7 +109,8 @@ func TestCloudMQTTKillsAndLinkCuts(t *testing.T) {
 	pump.keepConnected(t, b.mqtt)
 	wantCommands := map[string]promise{"command": {count: kills}}
 	t.Logf("%d kills, %d more during a start, %d link cuts", kills, interrupted, cuts)
-	t.Logf("absent device: %+v", checkStreams(t, "absent device", pump.awaitLast(t, numbered("command", kills-1, 0)), wantCommands))
+	t.Logf("absent device: %+v",
+		checkStreams(t, "absent device", pump.awaitLast(t, numbered("command", kills-1, 0)), wantCommands))
 	b.connect("").Publish(packet{Topic: "end", Payload: endOfTest, QoS: 2})
 	t.Logf("cloud: %+v", checkStreams(t, "cloud", inCloud(), want))
 	maps.Copy(want, wantCommands)
@@ -130,7 +135,8 @@ func cut(t *testing.T, rng *rand.Rand, link *wiretest.Proxy) {
 // killDuringStart starts the broker and kills it at about the time of its recovery.
 func (b *broker) killDuringStart(rng *rand.Rand) {
 	c := b.Config
-	cmd := exec.Command(c.Command[0], append([]string{"serve", "--data", c.Dir, "--listen", c.Addr, "--admin", c.AdminAddr}, c.Args...)...)
+	cmd := exec.Command(c.Command[0],
+		append([]string{"serve", "--data", c.Dir, "--listen", c.Addr, "--admin", c.AdminAddr}, c.Args...)...)
 	harness.Must(b.t, cmd.Start())
 	sleepUpTo(rng, 150*time.Millisecond)
 	cmd.Process.Kill()
@@ -141,14 +147,23 @@ func (b *broker) killDuringStart(rng *rand.Rand) {
 
 // status returns a device's retained birth message or will.
 func status(device int, state string, round int) *packet {
-	return &packet{Topic: fmt.Sprint("status/", device), Payload: numbered(fmt.Sprint(state, "-", device), round, 0), QoS: 2, Retain: true}
+	return &packet{
+		Topic:   fmt.Sprint("status/", device),
+		Payload: numbered(fmt.Sprint(state, "-", device), round, 0),
+		QoS:     2,
+		Retain:  true,
+	}
 }
 
 // connectDevices connects clients that announce themselves and leave a will. Every other one has a
 // clean session.
 func (b *broker) connectDevices(round int) (clients []*mqtttest.Client) {
 	for i := range devices {
-		c := mqtttest.Connect(b.t, b.mqtt, mqtttest.V311, packet{ClientID: fmt.Sprint("device-", i), CleanStart: i%2 == 0, Will: status(i, "offline", round)})
+		c := mqtttest.Connect(b.t, b.mqtt, mqtttest.V311, packet{
+			ClientID:   fmt.Sprint("device-", i),
+			CleanStart: i%2 == 0,
+			Will:       status(i, "offline", round),
+		})
 		c.Publish(*status(i, "online", round))
 		clients = append(clients, c)
 	}
@@ -176,8 +191,12 @@ func (quickRetry) Reset()                    {}
 // up to endOfTest. Pulsar redelivers a message whose acknowledgement was lost under the same message
 // ID; only such redeliveries are left out.
 func consume(t *testing.T, client pulsar.Client, topic string) (wait func() []string) {
-	c, err := client.Subscribe(pulsar.ConsumerOptions{Topic: topic, SubscriptionName: "check",
-		SubscriptionInitialPosition: pulsar.SubscriptionPositionEarliest, BackOffPolicyFunc: func() backoff.Policy { return quickRetry{} }})
+	c, err := client.Subscribe(pulsar.ConsumerOptions{
+		Topic:                       topic,
+		SubscriptionName:            "check",
+		SubscriptionInitialPosition: pulsar.SubscriptionPositionEarliest,
+		BackOffPolicyFunc:           func() backoff.Policy { return quickRetry{} },
+	})
 	harness.Must(t, err)
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan struct{})

@@ -50,7 +50,10 @@ func (b *watchedBroker) crash() {
 
 // dial connects client i, from an address of its own.
 func (b *broker) dial(i int, connect packet) (*mqtttest.Conn, packet, error) {
-	from := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 1, byte(i/250), byte(1+i%250))}, Timeout: harness.Timeout}
+	from := net.Dialer{
+		LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 1, byte(i/250), byte(1+i%250))},
+		Timeout:   harness.Timeout,
+	}
 	nc, err := from.Dial("tcp", b.mqtt)
 	if err != nil {
 		return nil, packet{}, err
@@ -154,7 +157,13 @@ func TestBuiltMemoryWithManyConnections(t *testing.T) {
 	for round := range size(2, 20) {
 		payload := numbered("broadcast", round, 200)
 		concurrently(t, n, func(i int) error {
-			_, err := exchange(conns[i], mqtttest.PUBACK, packet{Type: mqtttest.PUBLISH, Topic: fmt.Sprint("sensor/", i), Payload: payload, QoS: 1, ID: 1})
+			_, err := exchange(conns[i], mqtttest.PUBACK, packet{
+				Type:    mqtttest.PUBLISH,
+				Topic:   fmt.Sprint("sensor/", i),
+				Payload: payload,
+				QoS:     1,
+				ID:      1,
+			})
 			return err
 		})
 		harness.Must(t, conns[0].Send(packet{Type: mqtttest.PUBLISH, Topic: "broadcast", Payload: payload}))
@@ -171,7 +180,9 @@ func TestBuiltMemoryWithOfflineBacklog(t *testing.T) {
 	b := startWatched(t)
 	b.createSession("absent", "sensor/#", 1)
 	began := time.Now()
-	b.publishAll(n, func(i int) packet { return packet{Topic: fmt.Sprint("sensor/", i%100), Payload: numbered("s", i, 100)} })
+	b.publishAll(n, func(i int) packet {
+		return packet{Topic: fmt.Sprint("sensor/", i%100), Payload: numbered("s", i, 100)}
+	})
 	b.checkMemory(fmt.Sprintf("%d messages published in %v", n, time.Since(began).Round(time.Millisecond)))
 	b.crash()
 	c := b.connect("absent")
@@ -188,7 +199,11 @@ func TestBuiltMemoryWithRetainedMessagesForASlowClient(t *testing.T) {
 	n := size(3000, 50_000)
 	b := startWatched(t)
 	message := func(i int) packet {
-		return packet{Topic: fmt.Sprintf("homeassistant/sensor/0x%016x/config", i), Payload: numbered("config", i, 300), Retain: true}
+		return packet{
+			Topic:   fmt.Sprintf("homeassistant/sensor/0x%016x/config", i),
+			Payload: numbered("config", i, 300),
+			Retain:  true,
+		}
 	}
 	b.publishAll(n, message)
 	b.checkMemory("published")
@@ -257,7 +272,8 @@ func TestBuiltMemoryWithReconnectStorm(t *testing.T) {
 			return err
 		})
 		slices.Sort(waits)
-		b.checkMemory(fmt.Sprintf("%s: CONNACK after %v, at most %v", when, waits[n/2].Round(time.Millisecond), waits[n-1].Round(time.Millisecond)))
+		b.checkMemory(fmt.Sprintf("%s: CONNACK after %v, at most %v",
+			when, waits[n/2].Round(time.Millisecond), waits[n-1].Round(time.Millisecond)))
 		if harness.Full() && waits[n-1] > connackLimit {
 			t.Errorf("want every CONNACK within %v", connackLimit)
 		}

@@ -147,7 +147,8 @@ func TestCloudRulesCountEachInputOnceThroughKills(t *testing.T) {
 	b.Stop()
 	b.checkLog()
 
-	t.Logf("%d kills, %d changes of the rules, %d valid and %d invalid readings", kills, changes-1, len(valid), len(invalid))
+	t.Logf("%d kills, %d changes of the rules, %d valid and %d invalid readings",
+		kills, changes-1, len(valid), len(invalid))
 	for _, rule := range windowRules {
 		checkWindows(t, rule, outputs[rule].all(), valid)
 	}
@@ -220,8 +221,13 @@ func (b *broker) publishMQTTReadings(publisher string, v mqtttest.Version) (stop
 
 // publishReadings is like publishMQTTReadings for a Pulsar producer that sends compressed batches.
 func (b *broker) publishReadings(publisher string) (stop func() int) {
-	p := harness.NewProducer(b.t, b.Client(), pulsar.ProducerOptions{Topic: "in-pulsar", Name: publisher, SendTimeout: -1,
-		CompressionType: pulsar.LZ4, BackOffPolicyFunc: func() backoff.Policy { return quickRetry{} }})
+	p := harness.NewProducer(b.t, b.Client(), pulsar.ProducerOptions{
+		Topic:             "in-pulsar",
+		Name:              publisher,
+		SendTimeout:       -1,
+		CompressionType:   pulsar.LZ4,
+		BackOffPolicyFunc: func() backoff.Policy { return quickRetry{} },
+	})
 	ctx, cancel := context.WithCancel(b.t.Context())
 	var running sync.WaitGroup
 	var sent int
@@ -259,7 +265,8 @@ func evaluateOffline(t *testing.T, config, rule string, readings []reading) map[
 	}
 	result := harness.RunWithInput(t, strings.NewReader(input.String()), "rules", "test", rule, "-c", config)
 	if result.Code != harness.ExitOK || result.Stdout == "" {
-		t.Fatalf("rules test %s: exit code %d, %d bytes of output: %s", rule, result.Code, len(result.Stdout), result.Stderr)
+		t.Fatalf("rules test %s: exit code %d, %d bytes of output: %s",
+			rule, result.Code, len(result.Stdout), result.Stderr)
 	}
 	payloads := map[string][]string{}
 	for line := range strings.Lines(result.Stdout) {
@@ -318,12 +325,19 @@ func (c *cloudTopic) all() []pulsar.Message {
 }
 
 // checkPayloads checks that each stream has exactly the wanted payloads, in order.
-func checkPayloads(t *testing.T, topic string, messages []pulsar.Message, want map[string][]string, streamOf func(pulsar.Message) string) {
+func checkPayloads(
+	t *testing.T,
+	topic string,
+	messages []pulsar.Message,
+	want map[string][]string,
+	streamOf func(pulsar.Message) string,
+) {
 	next := map[string]int{}
 	for _, m := range messages {
 		stream := streamOf(m)
 		if rest := want[stream][next[stream]:]; len(rest) == 0 || rest[0] != string(m.Payload()) {
-			t.Errorf("%s: message %d of %s is %s, want %q", topic, next[stream], stream, m.Payload(), rest[:min(1, len(rest))])
+			t.Errorf("%s: message %d of %s is %s, want %q",
+				topic, next[stream], stream, m.Payload(), rest[:min(1, len(rest))])
 			return
 		}
 		next[stream]++
@@ -381,7 +395,8 @@ func checkWindows(t *testing.T, rule string, results []pulsar.Message, readings 
 		v := aggregateOf(run, reading.value)
 		n := aggregateOf(run, func(r reading) float64 { return float64(r.n) })
 		if w.V != v || w.N != n || w.At.Min < w.Start || w.At.Max >= w.End {
-			t.Errorf("%s: %s has the result %s, want v %+v, n %+v and times within the period", rule, key, m.Payload(), v, n)
+			t.Errorf("%s: %s has the result %s, want v %+v, n %+v and times within the period",
+				rule, key, m.Payload(), v, n)
 			return
 		}
 		rest[key] = rest[key][w.Count:]

@@ -48,7 +48,10 @@ type outgoing struct {
 
 // newSession returns a persistent session that does nothing.
 func newSession(id string, v mqtttest.Version) *session {
-	connect := packet{ClientID: id, Properties: mqtttest.Properties{mqtttest.SessionExpiry.Int(86400), mqtttest.ReceiveMaximum.Int(50)}}
+	connect := packet{
+		ClientID:   id,
+		Properties: mqtttest.Properties{mqtttest.SessionExpiry.Int(86400), mqtttest.ReceiveMaximum.Int(50)},
+	}
 	return &session{version: v, connect: connect, unreleased: map[uint16]bool{}}
 }
 
@@ -58,7 +61,12 @@ func newPublisher(id string, v mqtttest.Version, qos byte, padding int) *session
 	s := newSession(id, v)
 	s.limit = math.MaxInt
 	s.message = func(n int) packet {
-		return packet{Topic: fmt.Sprint("load/", id, "/", n%10), Payload: numbered(id, n, n%7*padding), QoS: qos, Retain: true}
+		return packet{
+			Topic:   fmt.Sprint("load/", id, "/", n%10),
+			Payload: numbered(id, n, n%7*padding),
+			QoS:     qos,
+			Retain:  true,
+		}
 	}
 	return s
 }
@@ -108,7 +116,11 @@ func (s *session) resume() (out []packet) {
 		out = append(out, p)
 	}
 	if s.filter != "" && !s.subscribed {
-		out = append(out, packet{Type: mqtttest.SUBSCRIBE, ID: window + 1, Filters: []mqtttest.Filter{{Topic: s.filter, Options: 2}}})
+		out = append(out, packet{
+			Type:    mqtttest.SUBSCRIBE,
+			ID:      window + 1,
+			Filters: []mqtttest.Filter{{Topic: s.filter, Options: 2}},
+		})
 	}
 	return out
 }

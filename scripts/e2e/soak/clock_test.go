@@ -34,7 +34,9 @@ func TestBuiltClockStepKeepsIdleClientsConnected(t *testing.T) {
 	p := harness.NewProducer(t, c, pulsar.ProducerOptions{Topic: "t", SendTimeout: harness.Timeout})
 	for i, ahead := range []time.Duration{6 * time.Hour, -6 * time.Hour, 56 * 365 * 24 * time.Hour} {
 		clock.Set(ahead)
-		harness.Eventually(t, "the step to be detected", func() bool { return b.Metric("wayside_clock_steps_total") > float64(i) })
+		harness.Eventually(t, "the step to be detected", func() bool {
+			return b.Metric("wayside_clock_steps_total") > float64(i)
+		})
 		harness.Publish(t, p, "meanwhile")
 		harness.Receive(t, s, 1)
 	}
@@ -56,14 +58,16 @@ func TestBuiltSlowClockIsReported(t *testing.T) {
 	clock := harness.NewFakeClock(t)
 	dir := t.TempDir()
 	secret := bytes.Repeat([]byte("s"), 32)
-	args := harness.Set(frequentChecks, "auth.enabled=true", "auth.authenticate_metrics=false", "auth.token.secret_key_file="+harness.TempFile(t, secret))
+	args := harness.Set(frequentChecks, "auth.enabled=true", "auth.authenticate_metrics=false",
+		"auth.token.secret_key_file="+harness.TempFile(t, secret))
 	clock.Set(tenDays)
 	first := clock.StartBroker(dir, args...)
 	harness.Eventually(t, "the clock is trusted", func() bool { return first.Metric("wayside_clock_trusted") == 1 })
 	awaitTimeSaved(t, first, clock, tenDays)
 	first.Stop()
 	clock.Set(0)
-	token, _ := jwt.NewWithClaims(jwt.SigningMethodHS256, jwt.MapClaims{"sub": "pump", "nbf": time.Now().Add(tenDays - time.Minute).Unix()}).SignedString(secret)
+	token, _ := jwt.NewWithClaims(jwt.SigningMethodHS256,
+		jwt.MapClaims{"sub": "pump", "nbf": time.Now().Add(tenDays - time.Minute).Unix()}).SignedString(secret)
 	b := clock.StartBroker(dir, args...)
 	connect(t, b, token)
 	if line := b.WaitLog("client refused: authentication failed"); !strings.Contains(line, "is not valid before") {
@@ -85,7 +89,9 @@ func TestBuiltSlowClockIsReported(t *testing.T) {
 func awaitTimeSaved(t *testing.T, b *harness.Broker, clock *harness.FakeClock, offset time.Duration) {
 	t.Helper()
 	clock.Set(offset + 10*time.Second)
-	harness.Eventually(t, "the broker has checked its clock", func() bool { return b.Metric("wayside_clock_steps_total") > 0 })
+	harness.Eventually(t, "the broker has checked its clock", func() bool {
+		return b.Metric("wayside_clock_steps_total") > 0
+	})
 }
 
 // A broker that first starts in 1970 accepts messages and reports why it does not forward them.
@@ -96,11 +102,14 @@ func TestBuiltStartsWithoutAClock(t *testing.T) {
 	clock := harness.NewFakeClock(t)
 	consumer := harness.NewConsumer(t, harness.NewClient(t, cloud), "timeless", "s")
 	clock.SetToEpoch()
-	b := clock.StartBroker(t.TempDir(), harness.Set(frequentChecks, "uplink.url="+cloud, "uplink.routes=[{from: timeless}]")...)
+	b := clock.StartBroker(t.TempDir(),
+		harness.Set(frequentChecks, "uplink.url="+cloud, "uplink.routes=[{from: timeless}]")...)
 	b.TopicRequest(t, "PUT", "timeless", "")
 	b.TopicRequest(t, "POST", "timeless/wayside/messages", `{"payload":"early"}`)
 	published := time.Now()
-	harness.Eventually(t, "the reason in the status", func() bool { return strings.Contains(b.Request(t, "GET", harness.StatusPath, ""), "waiting for time") })
+	harness.Eventually(t, "the reason in the status", func() bool {
+		return strings.Contains(b.Request(t, "GET", harness.StatusPath, ""), "waiting for time")
+	})
 	clock.Set(0)
 	var m pulsar.ConsumerMessage
 	select {
@@ -120,7 +129,8 @@ func TestBuiltCorrectedClockCanBeTrusted(t *testing.T) {
 	const years = 10 * 365 * 24 * time.Hour
 	clock := harness.NewFakeClock(t)
 	dir := t.TempDir()
-	args := harness.Set(frequentChecks, "uplink.url="+harness.FindPulsar(t).URL, "uplink.routes=[{from: t, to: corrected}]")
+	args := harness.Set(frequentChecks, "uplink.url="+harness.FindPulsar(t).URL,
+		"uplink.routes=[{from: t, to: corrected}]")
 	clock.Set(years)
 	b := clock.StartBroker(dir, args...)
 	awaitTimeSaved(t, b, clock, years)
@@ -129,10 +139,13 @@ func TestBuiltCorrectedClockCanBeTrusted(t *testing.T) {
 	b = clock.StartBroker(dir, args...)
 	publishN(t, b, 1, 1)
 	if !synchronized() {
-		harness.Run(t, "status", "--all", "--admin", b.AdminURL).Want(t, harness.ExitFailed, "wayside clock trust", harness.Any)
+		harness.Run(t, "status", "--all", "--admin", b.AdminURL).Want(t, harness.ExitFailed,
+			"wayside clock trust", harness.Any)
 	}
 	harness.Run(t, "clock", "trust", "--admin", b.AdminURL).Want(t, harness.ExitOK, "the clock is now trusted", "")
-	harness.Eventually(t, "the message to be forwarded", func() bool { return b.Metric("wayside_uplink_sent_total") == 1 })
+	harness.Eventually(t, "the message to be forwarded", func() bool {
+		return b.Metric("wayside_uplink_sent_total") == 1
+	})
 	b.Stop()
 	if b = clock.StartBroker(dir, args...); b.Metric("wayside_clock_trusted") != 1 {
 		t.Error("the clock is untrusted after a restart")
@@ -180,7 +193,9 @@ func synchronized() bool {
 
 // withBootID returns the prefix of a command that sees the content of a file as the machine's boot ID.
 func withBootID(file string) []string {
-	return []string{"unshare", "-rm", "sh", "-c", `mount --bind "$0" /proc/sys/kernel/random/boot_id && exec "$@"`, file}
+	return []string{
+		"unshare", "-rm", "sh", "-c", `mount --bind "$0" /proc/sys/kernel/random/boot_id && exec "$@"`, file,
+	}
 }
 
 // The gateway boots with the time of its shutdown, and gets the true time only after the broker has started.
@@ -191,7 +206,8 @@ func TestBuiltAbandonedSessionExpiresAfterAReboot(t *testing.T) {
 	addr := harness.FreeAddr()
 
 	// The expiries exceed this machine's uptime, which counts as time since the reboot.
-	b := clock.StartBroker(t.TempDir(), harness.Set(frequentChecks, "listen.mqtt="+addr, "mqtt.session_expiry=3000d")...)
+	b := clock.StartBroker(t.TempDir(),
+		harness.Set(frequentChecks, "listen.mqtt="+addr, "mqtt.session_expiry=3000d")...)
 	for id, expiry := range map[string]time.Duration{"abandoned": 1000 * day, "patient": 3000 * day} {
 		properties := mqtttest.Properties{mqtttest.SessionExpiry.Int(uint32(expiry.Seconds()))}
 		mqtttest.Connect(t, addr, mqtttest.V5, mqtttest.Packet{ClientID: id, Properties: properties}).Disconnect()

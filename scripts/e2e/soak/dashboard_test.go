@@ -18,7 +18,8 @@ func TestBuiltDashboardCost(t *testing.T) {
 	t.Parallel()
 	const topics, workers, maxMiB, maxCPUPercent = 1000, 10, 2, 2
 	duration, strict := harness.Duration(t, 2*time.Second)
-	p := harness.StartBroker(t, t.TempDir(), harness.Set("uplink.url=pulsar://"+harness.FreeAddr(), `uplink.routes=[{from: "in-*"}]`)...)
+	p := harness.StartBroker(t, t.TempDir(),
+		harness.Set("uplink.url=pulsar://"+harness.FreeAddr(), `uplink.routes=[{from: "in-*"}]`)...)
 	var publishers sync.WaitGroup
 	for w := range workers {
 		publishers.Go(func() {
@@ -51,7 +52,9 @@ func TestBuiltDashboardCost(t *testing.T) {
 
 // measurePolling polls as the dashboard's page with the given endpoint does, or not at all if that
 // is "". It returns the median anonymous memory of the broker and its use of one core.
-func measurePolling(t *testing.T, p *harness.Broker, duration time.Duration, endpoint string) (memoryMiB, cpuPercent float64) {
+func measurePolling(
+	t *testing.T, p *harness.Broker, duration time.Duration, endpoint string,
+) (memoryMiB, cpuPercent float64) {
 	const interval, pollsPerCached = 2 * time.Second, 5 // see pollMillis, statusMillis and cacheMillis in the dashboard
 	get := func(path string) { p.Request(t, "GET", "/admin/v2/wayside/"+path, "") }
 	var samples []float64

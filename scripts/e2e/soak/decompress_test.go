@@ -37,7 +37,10 @@ func rawPublisher(t *testing.T, cloud *harness.Broker) func(*pulsarpb.MessageMet
 	id := proto.Uint64(1)
 	sequence := uint64(0)
 	exchange(&pulsarpb.CommandProducer{
-		Topic: proto.String("persistent://public/default/commands"), ProducerId: id, RequestId: id, InitialSubscriptionName: proto.String("keeper"),
+		Topic:                   proto.String("persistent://public/default/commands"),
+		ProducerId:              id,
+		RequestId:               id,
+		InitialSubscriptionName: proto.String("keeper"),
 	}, nil, pulsarpb.BaseCommand_PRODUCER_SUCCESS)
 	return func(meta *pulsarpb.MessageMetadata, payload []byte) {
 		sequence++
@@ -58,7 +61,10 @@ func zlibRepeat(block []byte, n int) (*pulsarpb.MessageMetadata, []byte) {
 		_, _ = w.Write(block) // a bytes.Buffer does not fail
 	}
 	_ = w.Close()
-	return &pulsarpb.MessageMetadata{Compression: pulsarpb.CompressionType_ZLIB.Enum(), UncompressedSize: proto.Uint32(uint32(n * len(block)))}, out.Bytes()
+	return &pulsarpb.MessageMetadata{
+		Compression:      pulsarpb.CompressionType_ZLIB.Enum(),
+		UncompressedSize: proto.Uint32(uint32(n * len(block))),
+	}, out.Bytes()
 }
 
 // The built broker stays within limits.memory plus 25% on the most expensive cloud entries.
@@ -107,7 +113,8 @@ func TestBuiltUplinkStaysWithinMemoryLimit(t *testing.T) {
 	peak := b.WatchMemory()
 	publish := rawPublisher(t, b)
 	batch := func(key *string, payload []byte, n int) {
-		single, _ := wire.AppendSingle(nil, &pulsarpb.SingleMessageMetadata{PartitionKey: key}, payload) // it fails only above 2 GiB
+		// it fails only above 2 GiB
+		single, _ := wire.AppendSingle(nil, &pulsarpb.SingleMessageMetadata{PartitionKey: key}, payload)
 		meta, compressed := zlibRepeat(single, n)
 		meta.NumMessagesInBatch = proto.Int32(int32(n))
 		publish(meta, compressed)

@@ -28,7 +28,8 @@ func measureIdle(t *testing.T, maxMiB float64, cloud string) {
 	p := harness.StartBroker(t, t.TempDir(), args...)
 	harness.Run(t, "produce", "idle", "-m", "one", "--url", p.URL).Want(t, harness.ExitOK, harness.Any, harness.Any)
 	if cloud != "" { // polling the broker would fill its heap with the garbage of the requests
-		harness.Run(t, "consume", "idle", "--from", "earliest", "-n", "1", "--url", cloud).Want(t, harness.ExitOK, harness.Any, harness.Any)
+		harness.Run(t, "consume", "idle", "--from", "earliest", "-n", "1", "--url", cloud).Want(t, harness.ExitOK,
+			harness.Any, harness.Any)
 	}
 	time.Sleep(min(duration/2, 5*time.Minute)) // lets the broker flush the message and unload its topic
 	cpuSeconds := p.CPUSeconds()

@@ -46,7 +46,8 @@ func (l largeBacklog) drain(t *testing.T) {
 		cloudLimit = "1MiB"
 		counter = "wayside_uplink_dead_letters_total"
 	}
-	cloud := harness.StartBroker(t, t.TempDir(), harness.Set("limits.memory=1GiB", "limits.message_size="+cloudLimit)...)
+	cloud := harness.StartBroker(t, t.TempDir(),
+		harness.Set("limits.memory=1GiB", "limits.message_size="+cloudLimit)...)
 	link := cloud.Proxy()
 	harness.Must(t, link.SetMode(wiretest.Reset))
 	var consumer pulsar.Consumer
@@ -67,7 +68,10 @@ func (l largeBacklog) drain(t *testing.T) {
 	_, _ = rand.Read(payload) // it never fails
 	for i := range topics {
 		producer, err := client.CreateProducer(pulsar.ProducerOptions{
-			Topic: fmt.Sprint("in-", i), CompressionType: l.codec, DisableBatching: !l.batched, BatchingMaxSize: 5 << 20,
+			Topic:           fmt.Sprint("in-", i),
+			CompressionType: l.codec,
+			DisableBatching: !l.batched,
+			BatchingMaxSize: 5 << 20,
 		})
 		harness.Must(t, err)
 		for range messages {

@@ -35,7 +35,8 @@ func TestBuiltManyRoutedTopics(t *testing.T) {
 
 // forwardManyTopics publishes messages of size bytes to each topic while the cloud is in the given state.
 func forwardManyTopics(t *testing.T, state string, topics, messages, size int) {
-	cloud := harness.StartBroker(t, t.TempDir(), harness.Set("limits.memory=1GiB", "topics.auto_create_namespaces=false")...)
+	cloud := harness.StartBroker(t, t.TempDir(),
+		harness.Set("limits.memory=1GiB", "topics.auto_create_namespaces=false")...)
 	link := cloud.Proxy()
 	setMode := func(m wiretest.Mode) {
 		harness.Must(t, link.SetMode(m))
@@ -59,7 +60,11 @@ func forwardManyTopics(t *testing.T, state string, topics, messages, size int) {
 	for w := range workers {
 		publishers.Go(func() {
 			for i := w; i < topics; i += workers {
-				producer, err := client.CreateProducer(pulsar.ProducerOptions{Topic: fmt.Sprint("in-", i), SendTimeout: -1, BatchingMaxMessages: 100})
+				producer, err := client.CreateProducer(pulsar.ProducerOptions{
+					Topic:               fmt.Sprint("in-", i),
+					SendTimeout:         -1,
+					BatchingMaxMessages: 100,
+				})
 				if err == nil {
 					for range messages - 1 { // a failure shows as a missing message
 						producer.SendAsync(t.Context(), &pulsar.ProducerMessage{Payload: payload}, nil)
@@ -93,7 +98,8 @@ func forwardManyTopics(t *testing.T, state string, topics, messages, size int) {
 	}
 	for i := range topics {
 		harness.Eventually(t, fmt.Sprint("the messages of topic ", i, " arrive"), func() bool {
-			_, stats, _ := cloud.Do("GET", fmt.Sprintf("/admin/v2/persistent/public/up/in-%d/stats", i), "") // 404 until the topic exists
+			// 404 until the topic exists
+			_, stats, _ := cloud.Do("GET", fmt.Sprintf("/admin/v2/persistent/public/up/in-%d/stats", i), "")
 			return strings.Contains(stats, fmt.Sprintf(`"msgInCounter":%d,`, messages))
 		})
 	}
@@ -128,7 +134,8 @@ func TestBuiltRouteOverTooManyStoredTopics(t *testing.T) {
 	p.Stop()
 
 	cloud := harness.StartBroker(t, t.TempDir())
-	p = harness.StartBroker(t, dir, harness.Set("uplink.url="+cloud.URL, `uplink.routes=[{from: "in-*", to: "out-{1}"}]`)...)
+	p = harness.StartBroker(t, dir,
+		harness.Set("uplink.url="+cloud.URL, `uplink.routes=[{from: "in-*", to: "out-{1}"}]`)...)
 	defer p.Stop()
 	peak := p.WatchMemory()
 	var deferred float64

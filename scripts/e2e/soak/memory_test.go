@@ -44,7 +44,8 @@ type flood struct {
 func startFlood(t *testing.T, args ...string) *flood {
 	pair := harness.CertificateFile(t)
 	f := &flood{t: t, dir: t.TempDir(), tlsAddr: harness.FreeAddr()}
-	f.args = append(harness.Set("listen.pulsar_tls="+f.tlsAddr, "tls.cert_file="+pair, "tls.key_file="+pair, "limits.connections=20000",
+	f.args = append(harness.Set("listen.pulsar_tls="+f.tlsAddr, "tls.cert_file="+pair, "tls.key_file="+pair,
+		"limits.connections=20000",
 		"limits.connections_per_address=20000", "topics.transactions=true"), args...)
 	t.Cleanup(f.disconnect)
 	f.start()
@@ -178,7 +179,11 @@ func (f *flood) roundTrip(topic string) {
 // monitor requests what a dashboard or a Prometheus would, many times at once.
 func (f *flood) monitor() {
 	f.t.Helper()
-	paths := []string{"/admin/v2/wayside/status", "/admin/v2/persistent/" + floodNamespace, "/admin/v2/persistent/" + floodNamespace + "/t/stats"}
+	paths := []string{
+		"/admin/v2/wayside/status",
+		"/admin/v2/persistent/" + floodNamespace,
+		"/admin/v2/persistent/" + floodNamespace + "/t/stats",
+	}
 	err := concurrently(6, func(i int) error {
 		err := f.request("GET", paths[i%len(paths)], "")
 		if err != nil && strings.Contains(err.Error(), "Not enough memory for these statistics") {
@@ -195,7 +200,10 @@ func numbered(prefix string, i int) string { return fmt.Sprint(prefix, i) }
 
 func keyValues(n, valueBytes int) (list []*pb.KeyValue) {
 	for i := range n {
-		list = append(list, &pb.KeyValue{Key: proto.String(numbered("", i)), Value: proto.String(strings.Repeat("v", valueBytes))})
+		list = append(list, &pb.KeyValue{
+			Key:   proto.String(numbered("", i)),
+			Value: proto.String(strings.Repeat("v", valueBytes)),
+		})
 	}
 	return list
 }
@@ -213,7 +221,9 @@ func jsonObject(members int) string {
 // on the same data, and accepts new objects after the old ones are deleted. Floods named
 // full/... are slow variants of others.
 func TestBuiltMemoryLimit(t *testing.T) {
-	for _, floods := range []map[string]func(*flood){clientFloods(), subscriptionFloods(), requestFloods(), adminFloods()} {
+	for _, floods := range []map[string]func(*flood){
+		clientFloods(), subscriptionFloods(), requestFloods(), adminFloods(),
+	} {
 		for name, run := range floods {
 			t.Run(name, func(t *testing.T) {
 				if strings.HasPrefix(name, "full/") && !harness.Full() {
@@ -221,7 +231,11 @@ func TestBuiltMemoryLimit(t *testing.T) {
 				}
 				f := startFlood(t, harness.Set("topics.deduplication=true")...)
 				harness.Must(t, f.request("PUT", "/admin/v2/namespaces/"+floodNamespace, ""))
-				f.client().must(&pb.CommandProducer{Topic: proto.String(floodTopic), ProducerId: proto.Uint64(0), RequestId: proto.Uint64(0)})
+				f.client().must(&pb.CommandProducer{
+					Topic:      proto.String(floodTopic),
+					ProducerId: proto.Uint64(0),
+					RequestId:  proto.Uint64(0),
+				})
 				f.roundTrip("existing")
 				run(f)
 				f.monitor()
@@ -255,7 +269,10 @@ func (f *flood) checkRecovery() {
 		_ = f.request("DELETE", numbered("/admin/v2/namespaces/public/n", i), "") // only some floods create these
 		_ = f.request("DELETE", numbered("/admin/v2/tenants/t", i), "")
 		_, _ = f.client().call(&pb.CommandEndTxn{
-			RequestId: proto.Uint64(1), TxnidMostBits: proto.Uint64(0), TxnidLeastBits: proto.Uint64(uint64(i)), TxnAction: pb.TxnAction_ABORT.Enum(),
+			RequestId:      proto.Uint64(1),
+			TxnidMostBits:  proto.Uint64(0),
+			TxnidLeastBits: proto.Uint64(uint64(i)),
+			TxnAction:      pb.TxnAction_ABORT.Enum(),
 		})
 	}
 	f.roundTrip("new")
@@ -284,7 +301,9 @@ func clientFloods() map[string]func(*flood) {
 		return func(f *flood) {
 			c := f.client()
 			f.untilRefused(memoryRefusal, func(round int) error {
-				return transientProducers(c, func(i int) *pb.CommandProducer { return c.producerCommand(numbered(prefix, round*64+i)) })
+				return transientProducers(c, func(i int) *pb.CommandProducer {
+					return c.producerCommand(numbered(prefix, round*64+i))
+				})
 			})
 		}
 	}
@@ -339,12 +358,18 @@ func clientFloods() map[string]func(*flood) {
 				c.must(producers[i])
 				consumer := stalled[i].subscribeCommand(fewTopics(i), "s", pb.CommandSubscribe_Shared)
 				stalled[i].must(consumer)
-				stalled[i].queue(&pb.CommandFlow{ConsumerId: consumer.ConsumerId, MessagePermits: proto.Uint32(1 << 20)}, nil)
+				stalled[i].queue(&pb.CommandFlow{
+					ConsumerId:     consumer.ConsumerId,
+					MessagePermits: proto.Uint32(1 << 20),
+				}, nil)
 				stalled[i].must(&pb.CommandPing{}) // and never reads again
 			}
-			f.commandsUntilRefused(memoryRefusal, func(c *pipelineClient, i int) proto.Message { return c.producerCommand(fewTopics(i)) })
+			f.commandsUntilRefused(memoryRefusal, func(c *pipelineClient, i int) proto.Message {
+				return c.producerCommand(fewTopics(i))
+			})
 			err := concurrently(len(publishers), func(i int) error {
-				sizes := slices.Concat(slices.Repeat([]int{64 << 10}, 100), []int{1 << 20, 1 << 20}, slices.Repeat([]int{100}, 500))
+				sizes := slices.Concat(slices.Repeat([]int{64 << 10}, 100), []int{1 << 20, 1 << 20},
+					slices.Repeat([]int{100}, 500))
 				for _, size := range sizes {
 					publishers[i].queueSend(producers[i].ProducerId, make([]byte, size), nil)
 				}
@@ -362,7 +387,12 @@ func clientFloods() map[string]func(*flood) {
 					return err
 				}
 				return c.pipeline(50, func(int) proto.Message {
-					return &pb.CommandWatchTopicList{RequestId: c.id(), WatcherId: c.id(), Namespace: proto.String(floodNamespace), TopicsPattern: proto.String("nothing")}
+					return &pb.CommandWatchTopicList{
+						RequestId:     c.id(),
+						WatcherId:     c.id(),
+						Namespace:     proto.String(floodNamespace),
+						TopicsPattern: proto.String("nothing"),
+					}
 				})
 			})
 		},
@@ -394,7 +424,10 @@ func largestMessages(idleProducers, small int) func(*flood) {
 				_, err := publisher.responses(1 + small)
 				return err
 			}, func() (err error) {
-				receiver.queue(&pb.CommandFlow{ConsumerId: consumer.ConsumerId, MessagePermits: proto.Uint32(uint32(1 + small))}, nil)
+				receiver.queue(&pb.CommandFlow{
+					ConsumerId:     consumer.ConsumerId,
+					MessagePermits: proto.Uint32(uint32(1 + small)),
+				}, nil)
 				for receiver.messages = nil; len(receiver.messages) <= small && err == nil; {
 					_, err = receiver.read()
 				}
@@ -402,7 +435,9 @@ func largestMessages(idleProducers, small int) func(*flood) {
 			})
 		}
 		if idleProducers == 0 {
-			f.commandsUntilRefused(memoryRefusal, func(c *pipelineClient, i int) proto.Message { return c.producerCommand(topic(i)) })
+			f.commandsUntilRefused(memoryRefusal, func(c *pipelineClient, i int) proto.Message {
+				return c.producerCommand(topic(i))
+			})
 		}
 		for range idleProducers / 500 {
 			c := f.client()
@@ -441,7 +476,9 @@ func subscriptionFloods() map[string]func(*flood) {
 		}
 	}
 	// acks acknowledges every second entry on one new subscription after the other.
-	acks := func(entries int, payload []byte, edit func(*pb.MessageMetadata), ackSet []int64, inTransaction bool) func(*flood) {
+	acks := func(
+		entries int, payload []byte, edit func(*pb.MessageMetadata), ackSet []int64, inTransaction bool,
+	) func(*flood) {
 		return func(f *flood) {
 			c := f.client()
 			ledger := c.fill(floodTopic, entries, payload, edit)
@@ -452,7 +489,11 @@ func subscriptionFloods() map[string]func(*flood) {
 				}
 				ack := c.ackCommand(consumer.ConsumerId)
 				for entry := 1; entry < entries; entry += 2 {
-					ack.MessageId = append(ack.MessageId, &pb.MessageIdData{LedgerId: ledger, EntryId: proto.Uint64(uint64(entry)), AckSet: ackSet})
+					ack.MessageId = append(ack.MessageId, &pb.MessageIdData{
+						LedgerId: ledger,
+						EntryId:  proto.Uint64(uint64(entry)),
+						AckSet:   ackSet,
+					})
 				}
 				if inTransaction {
 					txn, err := c.begin()
@@ -483,8 +524,9 @@ func subscriptionFloods() map[string]func(*flood) {
 		"full/properties on many topics":     subscriptions(40, true, keyValues(1, 60_000)),
 		"full/small subscription properties": subscriptions(40, true, keyValues(2000, 0)),
 		"acknowledged ranges":                acks(40_000, []byte("x"), nil, nil, false),
-		"batch acknowledgements":             acks(100, make([]byte, 100), largeBatch, slices.Repeat([]int64{1}, 1000), false),
-		"transactional acks":                 acks(10_000, []byte("x"), nil, []int64{1}, true),
+		"batch acknowledgements": acks(100, make([]byte, 100), largeBatch,
+			slices.Repeat([]int64{1}, 1000), false),
+		"transactional acks": acks(10_000, []byte("x"), nil, []int64{1}, true),
 		"oversized ack sets": func(f *flood) {
 			c := f.client()
 			ledger := c.fill(floodTopic, 200, []byte("x"), nil)
@@ -493,7 +535,8 @@ func subscriptionFloods() map[string]func(*flood) {
 			ackSet := make([]int64, 1<<16)
 			ackSet[len(ackSet)-1] = 1
 			for entry := range uint64(200) {
-				c.must(c.ackCommand(consumer.ConsumerId, &pb.MessageIdData{LedgerId: ledger, EntryId: &entry, AckSet: ackSet}))
+				c.must(c.ackCommand(consumer.ConsumerId,
+					&pb.MessageIdData{LedgerId: ledger, EntryId: &entry, AckSet: ackSet}))
 				f.checkMemory(numbered("ack ", int(entry)))
 			}
 		},
@@ -526,7 +569,8 @@ func requestFloods() map[string]func(*flood) {
 		}
 	}
 	schema := func(i, size int) *pb.Schema {
-		text := fmt.Sprintf(`{"type":"record","name":"r","doc":%q,"fields":[{"name":"f%d","type":"int","default":0}]}`, strings.Repeat("d", size), i)
+		text := fmt.Sprintf(`{"type":"record","name":"r","doc":%q,"fields":[{"name":"f%d","type":"int","default":0}]}`,
+			strings.Repeat("d", size), i)
 		return &pb.Schema{Name: proto.String("s"), Type: pb.Schema_Avro.Enum(), SchemaData: []byte(text)}
 	}
 	emptyPairs := slices.Repeat([]*pb.KeyValue{{Key: new(string), Value: new(string)}}, 170_000)
@@ -547,7 +591,11 @@ func requestFloods() map[string]func(*flood) {
 		"schemas": func(f *flood) {
 			c := f.client()
 			f.untilRefused("schemas of topic", func(round int) error {
-				_, err := c.call(&pb.CommandGetOrCreateSchema{RequestId: c.id(), Topic: proto.String(floodTopic), Schema: schema(round, 120_000)})
+				_, err := c.call(&pb.CommandGetOrCreateSchema{
+					RequestId: c.id(),
+					Topic:     proto.String(floodTopic),
+					Schema:    schema(round, 120_000),
+				})
 				return err
 			})
 			for range 6 { // clients that do not read their responses
@@ -598,7 +646,8 @@ func adminFloods() map[string]func(*flood) {
 		"partitions": func(f *flood) {
 			f.untilRefused(memoryRefusal, func(round int) error {
 				return concurrently(16, func(i int) error {
-					return f.request("PUT", fmt.Sprintf("/admin/v2/persistent/%s/%s%d-%d/partitions", floodNamespace, strings.Repeat("n", 800), round, i), "32")
+					return f.request("PUT", fmt.Sprintf("/admin/v2/persistent/%s/%s%d-%d/partitions", floodNamespace,
+						strings.Repeat("n", 800), round, i), "32")
 				})
 			})
 		},
@@ -613,7 +662,8 @@ func adminFloods() map[string]func(*flood) {
 		},
 		"full/tenants": func(f *flood) {
 			f.untilRefused(memoryRefusal, func(round int) error {
-				return f.request("PUT", numbered("/admin/v2/tenants/t", round), `{"allowedClusters":["standalone"],"adminRoles":[`+roleList(20_000)+`]}`)
+				return f.request("PUT", numbered("/admin/v2/tenants/t", round),
+					`{"allowedClusters":["standalone"],"adminRoles":[`+roleList(20_000)+`]}`)
 			})
 		},
 		"topic properties": func(f *flood) {
@@ -622,12 +672,15 @@ func adminFloods() map[string]func(*flood) {
 				if _, err := c.call(c.producerCommand(numbered(floodTopic, round))); err != nil {
 					return err
 				}
-				return f.request("PUT", fmt.Sprintf("/admin/v2/persistent/%s/t%d/properties", floodNamespace, round), jsonObject(2500))
+				return f.request("PUT", fmt.Sprintf("/admin/v2/persistent/%s/t%d/properties", floodNamespace, round),
+					jsonObject(2500))
 			})
 		},
 		"full/large request bodies": func(f *flood) {
 			body := jsonObject(90_000)
-			_ = concurrently(32, func(int) error { return f.request("PUT", "/admin/v2/persistent/"+floodNamespace+"/t/properties", body) })
+			_ = concurrently(32, func(int) error {
+				return f.request("PUT", "/admin/v2/persistent/"+floodNamespace+"/t/properties", body)
+			})
 		},
 	}
 }
@@ -675,7 +728,9 @@ func TestBuiltMemoryOfOrdinaryUse(t *testing.T) {
 	}
 	before := f.MemoryMiB()
 	for round := range 1500/64 + 1 {
-		err := transientProducers(c, func(i int) *pb.CommandProducer { return c.producerCommand(numbered("sensor-", round*64+i)) })
+		err := transientProducers(c, func(i int) *pb.CommandProducer {
+			return c.producerCommand(numbered("sensor-", round*64+i))
+		})
 		harness.Must(t, err)
 	}
 	t.Logf("%.1f MiB with 1,000 devices, peak %.1f MiB", before, f.peakMiB())

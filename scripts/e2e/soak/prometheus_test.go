@@ -31,10 +31,12 @@ func TestBuiltPrometheus(t *testing.T) {
 	pair := harness.CertificateFile(t)
 	cloud := harness.StartBroker(t, t.TempDir(), harness.Set("limits.message_size=64KiB", "storage.quota=8MiB")...)
 	startWithUplink := func(url, topic string, more ...string) *harness.Broker {
-		return harness.StartBroker(t, t.TempDir(), harness.Set(append(more, frequentChecks, "uplink.url="+url, "uplink.routes=[{from: t, to: "+topic+"}]")...)...)
+		return harness.StartBroker(t, t.TempDir(), harness.Set(append(more, frequentChecks, "uplink.url="+url,
+			"uplink.routes=[{from: t, to: "+topic+"}]")...)...)
 	}
 	healthyKafkaAddr := harness.FreeAddr()
-	healthy := startWithUplink(cloud.URL, "healthy", "storage.quota=8MiB", "uplink.data_cap.monthly=1GB", "storage.flash_tbw=60000TB", "listen.mqtt="+harness.FreeAddr(),
+	healthy := startWithUplink(cloud.URL, "healthy", "storage.quota=8MiB", "uplink.data_cap.monthly=1GB",
+		"storage.flash_tbw=60000TB", "listen.mqtt="+harness.FreeAddr(),
 		"listen.kafka="+healthyKafkaAddr)
 	full := startWithUplink("pulsar://127.0.0.1:1", "t", "storage.quota=1MiB", "storage.when_full=fail")
 	refused := startWithUplink(cloud.URL, "no/such/t", "storage.quota=1MiB", "storage.when_full=drop-oldest")
@@ -42,22 +44,29 @@ func TestBuiltPrometheus(t *testing.T) {
 	midMonth := harness.NewFakeClock(t)
 	now := time.Now()
 	midMonth.Set(time.Until(time.Date(now.Year(), now.Month()+1, 15, 0, 0, 0, 0, time.UTC)))
-	metered := midMonth.StartBroker(t.TempDir(), harness.Set(frequentChecks, "uplink.url="+cloud.URL, "uplink.routes=[{from: t, to: metered}]", "uplink.data_cap.monthly=4MiB")...)
-	misconfigured := clock.StartBroker(filepath.Join(dir, "data"), harness.Set("storage.quota=100TiB", "storage.file_limit=100TiB", "storage.flash_tbw=1GiB",
-		"listen.pulsar_tls=127.0.0.1:0", "tls.cert_file="+pair, "tls.key_file="+pair)...)
+	metered := midMonth.StartBroker(t.TempDir(), harness.Set(frequentChecks, "uplink.url="+cloud.URL,
+		"uplink.routes=[{from: t, to: metered}]", "uplink.data_cap.monthly=4MiB")...)
+	misconfigured := clock.StartBroker(filepath.Join(dir, "data"),
+		harness.Set("storage.quota=100TiB", "storage.file_limit=100TiB", "storage.flash_tbw=1GiB",
+			"listen.pulsar_tls=127.0.0.1:0", "tls.cert_file="+pair, "tls.key_file="+pair)...)
 	harness.Must(t, os.Rename(filepath.Join(dir, "data"), filepath.Join(dir, "moved")))
 	mqttAddr := harness.FreeAddr()
-	crowded := harness.StartBroker(t, t.TempDir(), harness.Set("listen.mqtt="+mqttAddr, "mqtt.queue_quota=1MiB", "mqtt.retained_quota=1MiB")...)
+	crowded := harness.StartBroker(t, t.TempDir(),
+		harness.Set("listen.mqtt="+mqttAddr, "mqtt.queue_quota=1MiB", "mqtt.retained_quota=1MiB")...)
 	ruled := harness.StartBroker(t, t.TempDir(), harness.Set(frequentChecks, "topics.auto_create_namespaces=false",
 		"rules=[{name: strict, from: t, to: u, where: value.ok}, {name: lost, from: t, to: no/such/t}]")...)
 	droppingAddr := harness.FreeAddr()
 	expiringAddr := harness.FreeAddr()
-	dropping := harness.StartBroker(t, t.TempDir(), harness.Set("listen.kafka="+droppingAddr, "limits.message_size=64KiB")...)
+	dropping := harness.StartBroker(t, t.TempDir(),
+		harness.Set("listen.kafka="+droppingAddr, "limits.message_size=64KiB")...)
 	expiring := harness.StartBroker(t, t.TempDir(), harness.Set("listen.kafka="+expiringAddr, "kafka.group_expiry=1s",
 		"expect=[{from: absent, every: 1s}]")...)
 	alertsByInstance := map[string]string{
-		"127.0.0.1:1": "Down", healthy.Config.AdminAddr: "", full.Config.AdminAddr: "RefusesPublishers QuotaNearlyUsed BufferFullSoon UplinkDown",
-		refused.Config.AdminAddr: "UplinkRefused MessagesLost Degraded", metered.Config.AdminAddr: "DataCapNearlyUsed DataCapWillBeReached MessagesDeadLettered",
+		"127.0.0.1:1":                  "Down",
+		healthy.Config.AdminAddr:       "",
+		full.Config.AdminAddr:          "RefusesPublishers QuotaNearlyUsed BufferFullSoon UplinkDown",
+		refused.Config.AdminAddr:       "UplinkRefused MessagesLost Degraded",
+		metered.Config.AdminAddr:       "DataCapNearlyUsed DataCapWillBeReached MessagesDeadLettered",
 		misconfigured.Config.AdminAddr: "DiskSmallerThanQuota DataAtRisk FlashWear ClockWrong CertificateExpiring",
 		crowded.Config.AdminAddr:       "MQTTMessagesLost MQTTQueueQuotaNearlyUsed MQTTRetainedQuotaNearlyUsed MQTTClientIDConflict",
 		ruled.Config.AdminAddr:         "RuleBlocked RuleRejectsMessages",
@@ -86,7 +95,8 @@ func TestBuiltPrometheus(t *testing.T) {
 	for instance, alerts := range alertsByInstance {
 		for alert := range strings.FieldsSeq(alerts) {
 			tried[alert] = true
-			if alert != "FlashWear" || misconfigured.Metric("wayside_disk_written_bytes_total") > 0 { // not every file system has block device statistics
+			if alert != "FlashWear" || misconfigured.Metric("wayside_disk_written_bytes_total") > 0 {
+				// not every file system has block device statistics
 				p.Await(fmt.Sprintf(`ALERTS{alertname="Wayside%s",alertstate="firing",instance=%q}`, alert, instance))
 			}
 		}
@@ -124,7 +134,12 @@ func overloadMQTT(t *testing.T, addr string, b *harness.Broker) {
 		if i == 1000 {
 			t.Fatal("the queues do not approach their quota")
 		}
-		c.Publish(mqtttest.Packet{Topic: fmt.Sprint("t/", i), Payload: strings.Repeat("x", 10<<10), QoS: 1, Retain: true})
+		c.Publish(mqtttest.Packet{
+			Topic:   fmt.Sprint("t/", i),
+			Payload: strings.Repeat("x", 10<<10),
+			QoS:     1,
+			Retain:  true,
+		})
 	}
 }
 
@@ -143,7 +158,9 @@ func produceKafka(t *testing.T, addr string, size int, options ...kgo.Opt) *kgo.
 func leaveKafkaBacklog(t *testing.T, addr string) {
 	req := kmsg.NewPtrOffsetCommitRequest()
 	req.Group = "absent"
-	req.Topics = []kmsg.OffsetCommitRequestTopic{{Topic: "k", Partitions: []kmsg.OffsetCommitRequestTopicPartition{{Offset: 0}}}}
+	req.Topics = []kmsg.OffsetCommitRequestTopic{
+		{Topic: "k", Partitions: []kmsg.OffsetCommitRequestTopicPartition{{Offset: 0}}},
+	}
 	resp, err := req.RequestWith(t.Context(), produceKafka(t, addr, 10))
 	harness.Must(t, err)
 	harness.Must(t, kerr.ErrorForCode(resp.Topics[0].Partitions[0].ErrorCode))

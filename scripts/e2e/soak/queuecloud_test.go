@@ -49,7 +49,10 @@ func newQueueCloud(t *testing.T) *queueCloud {
 
 	client := harness.NewClient(t, cloud.URL)
 	read := func(topic string) pulsar.Reader {
-		reader, err := client.CreateReader(pulsar.ReaderOptions{Topic: topic, StartMessageID: pulsar.EarliestMessageID()})
+		reader, err := client.CreateReader(pulsar.ReaderOptions{
+			Topic:          topic,
+			StartMessageID: pulsar.EarliestMessageID(),
+		})
 		harness.Must(t, err)
 		return reader
 	}
@@ -101,7 +104,8 @@ func (s *queueSite) checkArrivals() {
 		}
 	}
 	if len(lost) > 0 {
-		s.t.Fatalf("the cloud lacks %d of %d readings, from %d to %d", len(lost), len(s.sensor.readings), lost[0], slices.Max(lost))
+		s.t.Fatalf("the cloud lacks %d of %d readings, from %d to %d",
+			len(lost), len(s.sensor.readings), lost[0], slices.Max(lost))
 	}
 }
 
@@ -178,7 +182,8 @@ func (s *queueSite) droppedOrigins() map[origin]bool {
 	return dropped
 }
 
-// checkGapRecords checks that the gap records list exactly the dropped readings, apart from those that they call unsure.
+// checkGapRecords checks that the gap records list exactly the dropped readings, apart from those that they call
+// unsure.
 func (s *queueSite) checkGapRecords() {
 	const gapInterval = time.Minute
 	ctx, cancel := context.WithTimeout(s.t.Context(), gapInterval+harness.Timeout)

@@ -188,7 +188,8 @@ func (s *queueSite) overflowRound() {
 	}
 }
 
-// overflowingDrainRound crashes while the link is too slow for the sensor, so that readings are dropped as they are sent.
+// overflowingDrainRound crashes while the link is too slow for the sensor, so that readings are dropped as they are
+// sent.
 func (s *queueSite) overflowingDrainRound() {
 	s.overflow()
 	s.setLink(wiretest.Pass, slowLinkRate/4)
@@ -307,7 +308,8 @@ func (s *queueSite) start(isRecorded bool) {
 		harness.Must(s.t, err)
 
 		// Slow syncs, as on an SD card, let most cuts fall between a write and its sync.
-		wrapper = slices.Concat(wrapper, disktest.Strace(s.traceFile), []string{"-e", "inject=fdatasync:delay_enter=5ms"})
+		wrapper = slices.Concat(wrapper, disktest.Strace(s.traceFile),
+			[]string{"-e", "inject=fdatasync:delay_enter=5ms"})
 	}
 
 	config := s.clock.Config(s.data, "-c", s.configFile, "--set", frequentChecks)

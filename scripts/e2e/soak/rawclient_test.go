@@ -89,12 +89,14 @@ func (c *pipelineClient) responses(n int) (last *pb.BaseCommand, refusal error) 
 			return nil, fmt.Errorf("connection failed: %w", err)
 		}
 		switch command.GetType() {
-		case pb.BaseCommand_PING, pb.BaseCommand_MESSAGE, pb.BaseCommand_WATCH_TOPIC_UPDATE, pb.BaseCommand_ACTIVE_CONSUMER_CHANGE:
+		case pb.BaseCommand_PING, pb.BaseCommand_MESSAGE, pb.BaseCommand_WATCH_TOPIC_UPDATE,
+			pb.BaseCommand_ACTIVE_CONSUMER_CHANGE:
 			continue
 		}
 		last = command
 		n = n - 1
-		reason := command.GetError().GetMessage() + command.GetSendError().GetMessage() + command.GetAckResponse().GetMessage() +
+		reason := command.GetError().GetMessage() + command.GetSendError().GetMessage() +
+			command.GetAckResponse().GetMessage() +
 			command.GetNewTxnResponse().GetMessage() + command.GetAddPartitionToTxnResponse().GetMessage() +
 			command.GetGetOrCreateSchemaResponse().GetErrorMessage()
 		if reason != "" && refusal == nil {
@@ -131,7 +133,9 @@ func (c *pipelineClient) producerCommand(topic string) *pb.CommandProducer {
 	return &pb.CommandProducer{Topic: &topic, ProducerId: c.id(), RequestId: c.id()}
 }
 
-func (c *pipelineClient) subscribeCommand(topic, subscription string, kind pb.CommandSubscribe_SubType) *pb.CommandSubscribe {
+func (c *pipelineClient) subscribeCommand(
+	topic, subscription string, kind pb.CommandSubscribe_SubType,
+) *pb.CommandSubscribe {
 	return &pb.CommandSubscribe{
 		Topic: &topic, Subscription: &subscription, SubType: &kind, ConsumerId: c.id(), RequestId: c.id(),
 		InitialPosition: pb.CommandSubscribe_Earliest.Enum(),
@@ -141,7 +145,11 @@ func (c *pipelineClient) subscribeCommand(topic, subscription string, kind pb.Co
 // queueSend buffers a SEND. edit, if not nil, changes the message's metadata.
 func (c *pipelineClient) queueSend(producer *uint64, payload []byte, edit func(*pb.MessageMetadata)) {
 	sequence := c.id()
-	meta := &pb.MessageMetadata{ProducerName: proto.String("p"), SequenceId: sequence, PublishTime: proto.Uint64(uint64(time.Now().UnixMilli()))}
+	meta := &pb.MessageMetadata{
+		ProducerName: proto.String("p"),
+		SequenceId:   sequence,
+		PublishTime:  proto.Uint64(uint64(time.Now().UnixMilli())),
+	}
 	if edit != nil {
 		edit(meta)
 	}
@@ -194,5 +202,10 @@ func (c *pipelineClient) begin() (*pb.CommandNewTxnResponse, error) {
 }
 
 func (c *pipelineClient) ackCommand(consumer *uint64, ids ...*pb.MessageIdData) *pb.CommandAck {
-	return &pb.CommandAck{ConsumerId: consumer, AckType: pb.CommandAck_Individual.Enum(), MessageId: ids, RequestId: c.id()}
+	return &pb.CommandAck{
+		ConsumerId: consumer,
+		AckType:    pb.CommandAck_Individual.Enum(),
+		MessageId:  ids,
+		RequestId:  c.id(),
+	}
 }

@@ -79,7 +79,8 @@ func TestBuiltMemoryOfRules(t *testing.T) {
 	}
 	finish := func(f *flood, messages int) {
 		for _, r := range f.awaitRules(messages) {
-			f.t.Logf("%s: %d in, %d out, %d rejected, %d keys, %d evictions", r.Name, r.In, r.Out, r.Rejected, r.Keys, r.Evictions)
+			f.t.Logf("%s: %d in, %d out, %d rejected, %d keys, %d evictions",
+				r.Name, r.In, r.Out, r.Rejected, r.Keys, r.Evictions)
 		}
 		f.t.Logf("peak %.1f MiB", f.peakMiB())
 		f.checkMemory("under load")
@@ -106,7 +107,10 @@ func TestBuiltMemoryOfRules(t *testing.T) {
 		const topics, rounds = 8, 10
 		payloads := hostilePayloads()
 		f := startRules(t, filterRule, deadbandRule, windowRule, textRule)
-		for _, o := range []pulsar.ProducerOptions{{DisableBatching: true}, {CompressionType: pulsar.ZSTD, BatchingMaxSize: 4 << 20}} {
+		for _, o := range []pulsar.ProducerOptions{
+			{DisableBatching: true},
+			{CompressionType: pulsar.ZSTD, BatchingMaxSize: 4 << 20},
+		} {
 			f.publishAll(topics, rounds*len(payloads), o, func(_, i int) string { return payloads[i%len(payloads)] })
 		}
 		finish(f, 2*topics*rounds*len(payloads))

@@ -42,7 +42,8 @@ func stopWhileStuck(t *testing.T, request pulsarpb.BaseCommand_Type) {
 	p := harness.StartBroker(t, dir, args...)
 	harness.Run(t, "produce", "in", "-m", "one", "--url", p.URL).Want(t, harness.ExitOK, harness.Any, harness.Any)
 	harness.Eventually(t, "the request is sent", func() bool {
-		return stuck.Load() || (request == pulsarpb.BaseCommand_CLOSE_PRODUCER && p.Metric("wayside_uplink_sent_total") == 1)
+		return stuck.Load() ||
+			(request == pulsarpb.BaseCommand_CLOSE_PRODUCER && p.Metric("wayside_uplink_sent_total") == 1)
 	})
 	begin := time.Now()
 	p.Stop()

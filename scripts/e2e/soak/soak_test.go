@@ -75,8 +75,16 @@ func TestBuiltSoak(t *testing.T) {
 }
 
 func startSoak(t *testing.T) *soak {
-	s := &soak{t: t, rng: rand.New(rand.NewPCG(harness.Seed(t), 0)), clock: harness.NewFakeClock(t), dir: t.TempDir(), config: filepath.Join(t.TempDir(), "config"),
-		cloud: verifier{name: "cloud", once: true}, steady: verifier{name: "steady", once: true}, slow: verifier{name: "tardy"}}
+	s := &soak{
+		t:      t,
+		rng:    rand.New(rand.NewPCG(harness.Seed(t), 0)),
+		clock:  harness.NewFakeClock(t),
+		dir:    t.TempDir(),
+		config: filepath.Join(t.TempDir(), "config"),
+		cloud:  verifier{name: "cloud", once: true},
+		steady: verifier{name: "steady", once: true},
+		slow:   verifier{name: "tardy"},
+	}
 	s.link = harness.FindPulsar(t).Listeners[0].Proxy(t, wiretest.ProxyOptions{Raw: true})
 	s.configure(t, "none")
 	s.Broker = s.clock.StartBroker(s.dir, "-c", s.config)
@@ -87,7 +95,8 @@ func startSoak(t *testing.T) *soak {
 }
 
 func (s *soak) configure(t *testing.T, compression string) {
-	text := fmt.Sprintf("uplink:\n  url: pulsar://%s\n  routes: [{from: soak-*, compression: %s}]\n", s.link.Addr(), compression)
+	text := fmt.Sprintf("uplink:\n  url: pulsar://%s\n  routes: [{from: soak-*, compression: %s}]\n",
+		s.link.Addr(), compression)
 	harness.Must(t, os.WriteFile(s.config, []byte(text), 0o600))
 }
 
@@ -166,7 +175,9 @@ func (s *soak) liveHeapMiB() float64 {
 	s.publishing.Lock()
 	defer s.publishing.Unlock()
 	for _, v := range []*verifier{&s.cloud, &s.steady, &s.slow} {
-		harness.Eventually(s.t, v.name+" to catch up", func() bool { return v.count.Load() == s.sent.Load() || s.t.Failed() })
+		harness.Eventually(s.t, v.name+" to catch up", func() bool {
+			return v.count.Load() == s.sent.Load() || s.t.Failed()
+		})
 	}
 	least := math.Inf(1)
 	for range 5 { // each profile follows a collection, and pools take two to empty
@@ -182,7 +193,11 @@ func (s *soak) startPublishing() (stopPublishing func() int64) {
 	client := s.Client()
 	var producers []pulsar.Producer
 	for i, topic := range soakTopicNames() {
-		producers = append(producers, harness.NewProducer(s.t, client, pulsar.ProducerOptions{Topic: topic, SendTimeout: harness.Timeout, DisableBatching: i > 0}))
+		producers = append(producers, harness.NewProducer(s.t, client, pulsar.ProducerOptions{
+			Topic:           topic,
+			SendTimeout:     harness.Timeout,
+			DisableBatching: i > 0,
+		}))
 	}
 	ctx, stop := context.WithCancel(s.t.Context())
 	var running sync.WaitGroup
@@ -197,15 +212,16 @@ func (s *soak) startPublishing() (stopPublishing func() int64) {
 				body := make([]byte, soakBytes)
 				binary.BigEndian.PutUint64(body, n)
 				running.Add(1)
-				producers[n%soakTopics].SendAsync(context.Background(), &pulsar.ProducerMessage{Payload: body}, func(_ pulsar.MessageID, _ *pulsar.ProducerMessage, err error) {
-					defer running.Done()
-					if err != nil {
-						s.t.Errorf("publish: %v", err)
-						stop()
-						return
-					}
-					s.confirmed.Add(1)
-				})
+				producers[n%soakTopics].SendAsync(context.Background(), &pulsar.ProducerMessage{Payload: body},
+					func(_ pulsar.MessageID, _ *pulsar.ProducerMessage, err error) {
+						defer running.Done()
+						if err != nil {
+							s.t.Errorf("publish: %v", err)
+							stop()
+							return
+						}
+						s.confirmed.Add(1)
+					})
 			}
 			s.publishing.Unlock()
 		}
@@ -277,7 +293,9 @@ func (v *verifier) check(n uint64) error {
 type usage [5]float64
 
 func usageNames() [5]string {
-	return [5]string{"MiB of memory on average", "MiB of live heap", "descriptors", "goroutines", "MiB of files at most"}
+	return [5]string{
+		"MiB of memory on average", "MiB of live heap", "descriptors", "goroutines", "MiB of files at most",
+	}
 }
 
 func (u usage) String() string {
@@ -303,7 +321,8 @@ func checkGrowth(t *testing.T, rounds []usage) {
 		if (slope-margin)*perHour >= soakSlope {
 			report = t.Errorf
 		}
-		report("%s: %.4g to %.4g, %+.2f%% ± %.2f per hour", name, slices.Min(series), slices.Max(series), slope*perHour, margin*perHour)
+		report("%s: %.4g to %.4g, %+.2f%% ± %.2f per hour",
+			name, slices.Min(series), slices.Max(series), slope*perHour, margin*perHour)
 	}
 }
 

@@ -29,7 +29,8 @@ func testInit(t *testing.T, cloud harness.Listener) {
 		t.Error("the first boot has logged the administrator's password")
 	}
 
-	installation := m.run(t, dpkg+"--purge wayside; rm -r /etc/wayside; "+dpkg+"--install /wayside.deb; systemctl is-active wayside")
+	installation := m.run(t,
+		dpkg+"--purge wayside; rm -r /etc/wayside; "+dpkg+"--install /wayside.deb; systemctl is-active wayside")
 	if !strings.Contains(installation, "sudo wayside init") {
 		t.Errorf("the installation does not name the next command:\n%s", installation)
 	}
@@ -48,7 +49,8 @@ func testInit(t *testing.T, cloud harness.Listener) {
 	if m.publishWithTLS(ca, "wrong", "tele/boiler/SENSOR", "refused") == nil {
 		t.Error("a wrong password is accepted")
 	}
-	m.run(t, "if runuser -u wayside cat /etc/wayside/ca.key || runuser -u nobody cat /etc/wayside/server.key; then exit 1; fi")
+	m.run(t,
+		"if runuser -u wayside cat /etc/wayside/ca.key || runuser -u nobody cat /etc/wayside/server.key; then exit 1; fi")
 	if now := edgeID(); now != generated {
 		t.Errorf("the edge ID has changed from %s to %s", generated, now)
 	}
@@ -83,8 +85,12 @@ func find(t *testing.T, pattern, text string) string {
 func (m *machine) publishWithTLS(ca, password, topic, payload string) error {
 	roots := x509.NewCertPool()
 	roots.AppendCertsFromPEM([]byte(ca))
-	c := paho.NewClient(paho.NewClientOptions().AddBroker("mqtts://" + m.mqttTLSAddr).SetConnectTimeout(timeout).SetAutoReconnect(false).
-		SetUsername("boiler").SetPassword(password).SetTLSConfig(&tls.Config{RootCAs: roots, ServerName: "gateway.local"}))
+	c := paho.NewClient(paho.NewClientOptions().AddBroker("mqtts://" +
+		m.mqttTLSAddr).SetConnectTimeout(timeout).SetAutoReconnect(false).
+		SetUsername("boiler").SetPassword(password).SetTLSConfig(&tls.Config{
+		RootCAs:    roots,
+		ServerName: "gateway.local",
+	}))
 	wait := func(token paho.Token) error {
 		if !token.WaitTimeout(timeout) {
 			return errors.New("the broker does not respond")

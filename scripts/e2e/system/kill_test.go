@@ -26,7 +26,9 @@ const (
 func testKills(t *testing.T, s *site, kills int, rng *rand.Rand) {
 	k := &killer{rng: rng, bootTime: 15 * time.Second, startTime: 3 * time.Second}
 	// The first kill interrupts the first start, which creates the data directory.
-	plan := []phase{starting, booting, starting, buffering, buffering, forwarding, forwarding, forwarding, forwarding, forwarding}
+	plan := []phase{
+		starting, booting, starting, buffering, buffering, forwarding, forwarding, forwarding, forwarding, forwarding,
+	}
 	rng.Shuffle(len(plan)-1, func(i, j int) { plan[i+1], plan[j+1] = plan[j+1], plan[i+1] })
 	for i := range kills {
 		p := plan[i%len(plan)]
@@ -42,16 +44,19 @@ func testKills(t *testing.T, s *site, kills int, rng *rand.Rand) {
 	k.awaitRecovery(t, s)
 	s.synchronizeClock(t)
 	s.checkCloud(t)
-	t.Log(s.run(t, "wayside status || true; systemctl stop wayside; runuser -u wayside wayside store check /var/lib/wayside"))
+	t.Log(s.run(t,
+		"wayside status || true; systemctl stop wayside; runuser -u wayside wayside store check /var/lib/wayside"))
 	checkConsole(t, s.console())
 	slices.Sort(k.startTimes)
-	t.Logf("start of the service after a kill: median %v, maximum %v", k.startTimes[len(k.startTimes)/2], slices.Max(k.startTimes))
+	t.Logf("start of the service after a kill: median %v, maximum %v",
+		k.startTimes[len(k.startTimes)/2], slices.Max(k.startTimes))
 }
 
 // A killer chooses the moments of the kills.
 type killer struct {
-	rng                 *rand.Rand
-	bootTime, startTime time.Duration // of the latest complete boot: until the broker runs, and from then until it is ready
+	rng *rand.Rand
+	// of the latest complete boot: until the broker runs, and from then until it is ready
+	bootTime, startTime time.Duration
 	startTimes          []time.Duration
 }
 
@@ -93,7 +98,8 @@ func checkConsole(t *testing.T, console string) {
 	t.Helper()
 	const errorColor = "\x1b[0;1;31m" // journald prints errors in red
 	for line := range strings.Lines(console) {
-		if (strings.Contains(line, "wayside[") && strings.Contains(line, errorColor)) || strings.Contains(line, "wayside.service: Failed") {
+		if (strings.Contains(line, "wayside[") && strings.Contains(line, errorColor)) ||
+			strings.Contains(line, "wayside.service: Failed") {
 			t.Errorf("the console shows: %s", line)
 		}
 	}

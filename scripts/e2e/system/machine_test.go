@@ -42,9 +42,17 @@ type machine struct {
 
 // newMachine returns a machine that has never booted. It is killed when the test ends.
 func newMachine(t *testing.T, image, cloudURL string) *machine {
-	m := &machine{t: t, dir: t.TempDir(), cloudURL: cloudURL,
-		pulsarAddr: harness.FreeAddr(), mqttAddr: harness.FreeAddr(), mqttTLSAddr: harness.FreeAddr(), shellAddr: harness.FreeAddr()}
-	out, err := exec.Command("cp", "--sparse=always", harness.Env(t, "WAYSIDE_GUEST")+"/"+image, m.dir+"/card.img").CombinedOutput()
+	m := &machine{
+		t:           t,
+		dir:         t.TempDir(),
+		cloudURL:    cloudURL,
+		pulsarAddr:  harness.FreeAddr(),
+		mqttAddr:    harness.FreeAddr(),
+		mqttTLSAddr: harness.FreeAddr(),
+		shellAddr:   harness.FreeAddr(),
+	}
+	out, err := exec.Command("cp", "--sparse=always", harness.Env(t, "WAYSIDE_GUEST")+"/"+image,
+		m.dir+"/card.img").CombinedOutput()
 	if err != nil {
 		t.Fatalf("copy the disk image: %v: %s", err, out)
 	}
@@ -78,9 +86,11 @@ func (m *machine) boot() {
 		"-kernel", guest+"/vmlinuz", "-append", strings.Join(kernelArgs, " "),
 		// SIGKILL loses the guest's page cache and the writes that wait in the throttle's queue. Completed writes
 		// are in the host's page cache and survive. The limits are those of an SD card.
-		"-drive", "id=card,if=none,file="+m.dir+"/card.img,format=raw,cache=writeback,throttling.bps-write=10000000,throttling.iops-write=500",
+		"-drive", "id=card,if=none,file="+m.dir+
+			"/card.img,format=raw,cache=writeback,throttling.bps-write=10000000,throttling.iops-write=500",
 		"-device", "nvme,drive=card,serial=card", // the kernel needs no initial RAM disk for NVMe
-		"-netdev", fmt.Sprintf("user,id=lan,ipv6=off,hostfwd=tcp:%s-:6650,hostfwd=tcp:%s-:1883,hostfwd=tcp:%s-:8883,hostfwd=tcp:%s-:2222",
+		"-netdev", fmt.Sprintf(
+			"user,id=lan,ipv6=off,hostfwd=tcp:%s-:6650,hostfwd=tcp:%s-:1883,hostfwd=tcp:%s-:8883,hostfwd=tcp:%s-:2222",
 			m.pulsarAddr, m.mqttAddr, m.mqttTLSAddr, m.shellAddr),
 		"-device", "virtio-net-pci,netdev=lan,romfile=")
 	qemu.Stdout = console

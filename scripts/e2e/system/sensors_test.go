@@ -169,7 +169,10 @@ func (g *sensors) publishMQTT(ctx context.Context, s *sensor, v mqtttest.Version
 		}
 		defer conn.Close()
 		conn.Timeout = connectTimeout
-		_, err = conn.Handshake(mqtttest.Packet{ClientID: s.name, Properties: mqtttest.Properties{mqtttest.SessionExpiry.Int(86400)}})
+		_, err = conn.Handshake(mqtttest.Packet{
+			ClientID:   s.name,
+			Properties: mqtttest.Properties{mqtttest.SessionExpiry.Int(86400)},
+		})
 		if err != nil {
 			return err
 		}
@@ -177,7 +180,14 @@ func (g *sensors) publishMQTT(ctx context.Context, s *sensor, v mqtttest.Version
 		for ctx.Err() == nil && (attempt > 0 || !g.finishing.Load()) {
 			request := mqtttest.Packet{Type: mqtttest.PUBREL, ID: id}
 			if !released {
-				request = mqtttest.Packet{Type: mqtttest.PUBLISH, ID: id, QoS: qos, Dup: attempt > 0, Topic: "sensors/" + s.name, Payload: s.payload(attempt)}
+				request = mqtttest.Packet{
+					Type:    mqtttest.PUBLISH,
+					ID:      id,
+					QoS:     qos,
+					Dup:     attempt > 0,
+					Topic:   "sensors/" + s.name,
+					Payload: s.payload(attempt),
+				}
 				attempt++
 			}
 			if err := conn.Send(request); err != nil {
@@ -188,7 +198,8 @@ func (g *sensors) publishMQTT(ctx context.Context, s *sensor, v mqtttest.Version
 				return err
 			case p.Type == mqtttest.PUBREC && p.Reason < 0x80:
 				released = true
-			case p.Type == mqtttest.PUBACK && p.Reason < 0x80, p.Type == mqtttest.PUBCOMP: // a repeated PUBREL may find no packet identifier
+			case p.Type == mqtttest.PUBACK && p.Reason < 0x80, p.Type == mqtttest.PUBCOMP:
+				// a repeated PUBREL may find no packet identifier
 				attempt = 0
 				released = false
 				s.acknowledged.Add(1)

@@ -72,7 +72,9 @@ func testReloads(t *testing.T, s *site) {
 
 func testSandboxDeniesAccess(t *testing.T, s *site) {
 	status := s.run(t, "cat /proc/"+s.property(t, "MainPID")+"/status")
-	for _, want := range []string{"NoNewPrivs:\t1", "Seccomp:\t2", "CapBnd:\t0000000000000000", "Uid:\t" + s.run(t, "id -u wayside")} {
+	for _, want := range []string{
+		"NoNewPrivs:\t1", "Seccomp:\t2", "CapBnd:\t0000000000000000", "Uid:\t" + s.run(t, "id -u wayside"),
+	} {
 		if !strings.Contains(status, want) {
 			t.Errorf("the broker's process status lacks %q", want)
 		}
@@ -120,8 +122,9 @@ func testCommandsWork(t *testing.T, s *site) {
 	s.awaitSuccess(t, "wayside status")
 	t.Log(s.run(t, "wayside status; wayside history; runuser -u wayside -- wayside doctor -c "+configFile))
 
-	s.run(t, "wayside backup /var/tmp/wayside.tar && wayside restore /var/tmp/wayside.tar --only data --data /var/tmp/restored && "+
-		"runuser -u wayside wayside store check /var/tmp/restored")
+	s.run(t,
+		"wayside backup /var/tmp/wayside.tar && wayside restore /var/tmp/wayside.tar --only data --data /var/tmp/restored && "+
+			"runuser -u wayside wayside store check /var/tmp/restored")
 }
 
 func testStaysStoppedWithInvalidConfiguration(t *testing.T, s *site) {
@@ -187,7 +190,8 @@ func (s *site) signalAndAwaitRestart(t *testing.T, signal string) {
 		until systemctl is-active --quiet wayside || systemctl is-failed --quiet wayside; do sleep 0.2; done
 		systemctl show --value --property SubState wayside`, pid))
 	if state != "running" {
-		t.Fatalf("after SIG%s the service's state is %s, with exit status %s", signal, state, s.property(t, "ExecMainStatus"))
+		t.Fatalf("after SIG%s the service's state is %s, with exit status %s",
+			signal, state, s.property(t, "ExecMainStatus"))
 	}
 	s.sensors.awaitProgress(t, 10)
 }

@@ -72,7 +72,8 @@ func (s *site) checkCloud(t *testing.T) {
 			t.Errorf("%s: %v", sensor.name, err)
 			continue
 		}
-		t.Logf("%s: %d acknowledged messages arrived once and in order, and %d resends by the sensor", sensor.name, sensor.acknowledged.Load(), resent)
+		t.Logf("%s: %d acknowledged messages arrived once and in order, and %d resends by the sensor",
+			sensor.name, sensor.acknowledged.Load(), resent)
 	}
 }
 

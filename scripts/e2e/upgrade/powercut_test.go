@@ -70,7 +70,9 @@ func cutPoints(rng *rand.Rand, events []disktest.Event) (cuts []int) {
 	}
 	rng.Shuffle(len(cuts), func(i, j int) { cuts[i], cuts[j] = cuts[j], cuts[i] })
 	cuts = cuts[:min(len(cuts), cutsPerArchive-1)]
-	i := slices.IndexFunc(events, func(ev disktest.Event) bool { return ev.Kind == disktest.Write && ev.Name == idFile })
+	i := slices.IndexFunc(events, func(ev disktest.Event) bool {
+		return ev.Kind == disktest.Write && ev.Name == idFile
+	})
 	if i >= 0 {
 		cuts = append(cuts, i+1)
 	}

@@ -69,14 +69,17 @@ func TestRecordArchive(t *testing.T) {
 	s.gateway.Stop() // it saves the acknowledgements and the rule's window
 
 	// Without receipts, the sends stay unconfirmed.
-	link.DropFrames(func(_ wiretest.Direction, f wire.Frame) bool { return f.Type == pulsarpb.BaseCommand_SEND_RECEIPT })
+	link.DropFrames(func(_ wiretest.Direction, f wire.Frame) bool {
+		return f.Type == pulsarpb.BaseCommand_SEND_RECEIPT
+	})
 	s.gateway = harness.StartBrokerWith(t, s.gateway.Config)
 	s.publish(forwarded, recorded)
 	awaitInCloud(1)
 	s.gateway.Kill()
 	s.cloud.Stop()
 	archive := fmt.Sprintf("testdata/format%d-%s.tar.gz", s.format(), commit)
-	tar(t, "--create", "--gzip", "--owner=0", "--group=0", "--numeric-owner", "--file", archive, "--directory", s.dir, "gateway", "cloud")
+	tar(t, "--create", "--gzip", "--owner=0", "--group=0", "--numeric-owner", "--file", archive,
+		"--directory", s.dir, "gateway", "cloud")
 }
 
 func TestBuiltBrokerOpensDirectoriesOfEarlierBuilds(t *testing.T) {
@@ -158,15 +161,21 @@ func TestLeanBuildKeepsTheStateOfMissingComponents(t *testing.T) {
 	s := extractSite(t, slices.Max(archives(t)))
 	s.eraseFingerprint()
 	start := func(settings ...string) (*harness.Process, error) {
-		settings = append(settings, "edge.id=gateway", "storage.quota=64MiB", "storage.keep_acked=0", "topics.backlog_check_interval=100ms")
-		return harness.Start(harness.Config{Command: []string{lean}, Dir: s.gatewayDir(), Args: harness.Set(settings...)})
+		settings = append(settings, "edge.id=gateway", "storage.quota=64MiB", "storage.keep_acked=0",
+			"topics.backlog_check_interval=100ms")
+		return harness.Start(harness.Config{
+			Command: []string{lean},
+			Dir:     s.gatewayDir(),
+			Args:    harness.Set(settings...),
+		})
 	}
 	for _, setting := range []string{"listen.kafka=" + s.kafka, "rules=[{name: sum, from: a, to: b}]"} {
 		if _, err := start(setting); harness.FindLine(fmt.Sprint(err), "this is a lean build without") == "" {
 			t.Fatalf("%s: got %v, want a refusal", setting, err)
 		}
 	}
-	p, err := start("listen.kafka=", "rules=[]", "kafka.group_expiry=1s") // as in a default file, these need no component
+	// as in a default file, these need no component
+	p, err := start("listen.kafka=", "rules=[]", "kafka.group_expiry=1s")
 	harness.Must(t, err)
 	defer p.Kill()
 	status := harness.Run(t, "status", "--all", "--admin", p.AdminURL).Stdout
@@ -383,7 +392,8 @@ func (s *site) hasDeadLetters() bool {
 
 // sendCommands publishes messages on the cloud topic of the downlink.
 func (s *site) sendCommands(key string, payloads ...string) {
-	producer := harness.NewProducer(s.t, s.cloud.Client(), pulsar.ProducerOptions{Topic: "commands", DisableBatching: true})
+	producer := harness.NewProducer(s.t, s.cloud.Client(),
+		pulsar.ProducerOptions{Topic: "commands", DisableBatching: true})
 	defer producer.Close()
 
 	for _, payload := range payloads {
@@ -455,7 +465,8 @@ func (s *site) expect(consumer string, from, to int, got []string) {
 func (s *site) publish(from, to int) {
 	s.sendCommands("cmnd/relay", numbers(from, to)...)
 
-	producer := harness.NewProducer(s.t, s.gateway.Client(), pulsar.ProducerOptions{Topic: "readings", DisableBatching: true})
+	producer := harness.NewProducer(s.t, s.gateway.Client(),
+		pulsar.ProducerOptions{Topic: "readings", DisableBatching: true})
 	defer producer.Close()
 	harness.Publish(s.t, producer, numbers(from, to)...)
 	mqtt := s.resume("")
@@ -464,7 +475,8 @@ func (s *site) publish(from, to int) {
 	defer kafka.Close()
 	for _, payload := range numbers(from, to) {
 		mqtt.Publish(mqtttest.Packet{Topic: "data/pump", Payload: payload, QoS: 2, Retain: true})
-		harness.Must(s.t, kafka.ProduceSync(s.t.Context(), &kgo.Record{Topic: "events", Value: []byte(payload)}).FirstErr())
+		harness.Must(s.t,
+			kafka.ProduceSync(s.t.Context(), &kgo.Record{Topic: "events", Value: []byte(payload)}).FirstErr())
 	}
 }
 

@@ -44,10 +44,13 @@ func TestOutageBacklog(t *testing.T) {
 	runPhase(t, b, "filling", func() { fillRoutes(t, b, each) })
 	runPhase(t, b, "reconnecting", func() { restoreLink(t, b, link) })
 	sensor := harness.NewProducer(t, b.Client(), pulsar.ProducerOptions{Topic: "local", DisableBatching: true})
-	control := harness.NewProducer(t, harness.StartBroker(t, t.TempDir()).Client(), pulsar.ProducerOptions{Topic: "local", DisableBatching: true})
+	control := harness.NewProducer(t, harness.StartBroker(t, t.TempDir()).Client(),
+		pulsar.ProducerOptions{Topic: "local", DisableBatching: true})
 	for _, mbit := range []int{10, 100, 0} {
 		link.SetRate(mbit * 1_000_000 / 8)
-		runPhase(t, b, fmt.Sprintf("limited to %d Mbit/s (0 is unlimited)", mbit), func() { compareLatency(t, b, sensor, control) })
+		runPhase(t, b, fmt.Sprintf("limited to %d Mbit/s (0 is unlimited)", mbit), func() {
+			compareLatency(t, b, sensor, control)
+		})
 	}
 	runPhase(t, b, "remaining backlog", func() {
 		for left := 1.0; left > 0; left = b.MetricSum("pulsar_replication_backlog") {
@@ -81,7 +84,8 @@ func runPhase(t *testing.T, b *harness.Broker, what string, do func()) {
 	stop()
 	wg.Wait()
 	t.Logf("%s: %v, %.0f messages sent, anonymous memory %.1f MiB, peak %.1f", what,
-		time.Since(began).Round(time.Second), b.MetricSum("wayside_uplink_sent_total")-sent, harness.Median(memory), slices.Max(memory))
+		time.Since(began).Round(time.Second), b.MetricSum("wayside_uplink_sent_total")-sent,
+		harness.Median(memory), slices.Max(memory))
 	if slices.Max(memory) > memoryMiB {
 		t.Errorf("want at most %d MiB", memoryMiB)
 	}
@@ -97,16 +101,18 @@ func fillRoutes(t *testing.T, b *harness.Broker, each int) {
 	}
 	var wg sync.WaitGroup
 	for i := range backlogRoutes {
-		p := harness.NewProducer(t, client, pulsar.ProducerOptions{Topic: fmt.Sprint("in-", i), BatchingMaxMessages: 100})
+		p := harness.NewProducer(t, client,
+			pulsar.ProducerOptions{Topic: fmt.Sprint("in-", i), BatchingMaxMessages: 100})
 		wg.Go(func() {
 			for n := 0; n < each && !t.Failed(); n++ {
 				wg.Add(1)
-				p.SendAsync(t.Context(), &pulsar.ProducerMessage{Payload: body}, func(_ pulsar.MessageID, _ *pulsar.ProducerMessage, err error) {
-					defer wg.Done()
-					if err != nil {
-						t.Error(err)
-					}
-				})
+				p.SendAsync(t.Context(), &pulsar.ProducerMessage{Payload: body},
+					func(_ pulsar.MessageID, _ *pulsar.ProducerMessage, err error) {
+						defer wg.Done()
+						if err != nil {
+							t.Error(err)
+						}
+					})
 			}
 		})
 	}
@@ -117,7 +123,8 @@ func fillRoutes(t *testing.T, b *harness.Broker, each int) {
 // have receipts.
 func restoreLink(t *testing.T, b *harness.Broker, link *wiretest.Proxy) {
 	cloud := harness.NewClient(t, harness.FindPulsar(t).URL)
-	harness.Publish(t, harness.NewProducer(t, cloud, pulsar.ProducerOptions{Topic: "other"}), "warm-up: Pulsar's first topic takes seconds")
+	harness.Publish(t, harness.NewProducer(t, cloud, pulsar.ProducerOptions{Topic: "other"}),
+		"warm-up: Pulsar's first topic takes seconds")
 	cloud.Close()
 	harness.Must(t, link.SetMode(wiretest.Pass))
 	back := time.Now()
@@ -128,8 +135,11 @@ func restoreLink(t *testing.T, b *harness.Broker, link *wiretest.Proxy) {
 	}
 	harness.Eventually(t, "a connection", func() bool { return link.Counts(wiretest.Pass).Accepted > 0 })
 	found := time.Now()
-	harness.Eventually(t, "receipts on all routes", func() bool { return slices.Min(b.Series("wayside_uplink_sent_total")) > 0 })
-	t.Logf("connected after %v; all routes had receipts %v later", found.Sub(back).Round(time.Millisecond), time.Since(found).Round(time.Millisecond))
+	harness.Eventually(t, "receipts on all routes", func() bool {
+		return slices.Min(b.Series("wayside_uplink_sent_total")) > 0
+	})
+	t.Logf("connected after %v; all routes had receipts %v later",
+		found.Sub(back).Round(time.Millisecond), time.Since(found).Round(time.Millisecond))
 }
 
 // compareLatency compares publish latency with the uplink paused and draining, in alternation. The
@@ -162,7 +172,8 @@ func compareLatency(t *testing.T, b *harness.Broker, sensor, control pulsar.Prod
 	for i, where := range []string{"here", "to the control broker"} {
 		paused := p99(without[i])
 		draining := p99(with[i])
-		t.Logf("p99 of %d publishes %s: %.2f ms paused, %.2f ms draining, %.2fx; medians %.2f and %.2f", len(with[i]), where,
+		t.Logf("p99 of %d publishes %s: %.2f ms paused, %.2f ms draining, %.2fx; medians %.2f and %.2f",
+			len(with[i]), where,
 			paused, draining, draining/paused, harness.Median(without[i]), harness.Median(with[i]))
 	}
 }

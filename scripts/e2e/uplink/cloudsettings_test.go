@@ -37,7 +37,8 @@ func (s *mixedSite) advertise(link *lossyLink, address string) {
 	link.DropFrames(func(_ wiretest.Direction, f wire.Frame) bool {
 		command, _ := wire.Decode(f.CommandBytes)
 		if r := command.GetLookupTopicResponse(); r.GetBrokerServiceUrl() == s.cloud.URL {
-			r.BrokerServiceUrl = new("pulsar://" + address) // the frame keeps its size, because both ports have five digits
+			// the frame keeps its size, because both ports have five digits
+			r.BrokerServiceUrl = new("pulsar://" + address)
 			r.ProxyThroughServiceUrl = new(false)
 			edited, _ := proto.Marshal(command)
 			copy(f.CommandBytes, edited)
@@ -59,8 +60,9 @@ func TestCloudThatAdvertisesTheGatewayIsRefused(t *testing.T) {
 	s.Do(http.MethodPut, "/admin/v2/namespaces/"+s.namespace, "{}") // the gateway would accept the messages
 	s.Stop()
 	doctor := func(listen string) harness.Result {
-		return harness.Run(t, append([]string{"doctor", "--data", t.TempDir(), "--listen", listen, "--admin", "127.0.0.1:0"},
-			s.config.Args...)...)
+		return harness.Run(t,
+			append([]string{"doctor", "--data", t.TempDir(), "--listen", listen, "--admin", "127.0.0.1:0"},
+				s.config.Args...)...)
 	}
 
 	s.start(link.url)
@@ -78,7 +80,9 @@ func TestCloudThatAdvertisesTheGatewayIsRefused(t *testing.T) {
 	// Without a downlink, the routes must find the cause themselves, also through an HTTP proxy.
 	proxy, _ := startTinyproxy(t, "secret", link.url, advertised)
 	credentials := harness.TempFile(t, []byte("pump:secret"))
-	for _, settings := range [][]string{nil, {"uplink.proxy.url=http://" + proxy, "uplink.proxy.credentials_file=" + credentials}} {
+	for _, settings := range [][]string{
+		nil, {"uplink.proxy.url=http://" + proxy, "uplink.proxy.credentials_file=" + credentials},
+	} {
 		s.start(link.url, append(settings, "uplink.downlinks=[]")...)
 		s.awaitRefusedRoutes(cause)
 		s.Stop()
@@ -155,7 +159,8 @@ func TestCloudSchemaThatIsNotUploadedHoldsItsMessages(t *testing.T) {
 	t.Parallel()
 	s := newMixedSite(t, `{"is_allow_auto_update_schema":false}`)
 	s.start(s.cloud.URL)
-	s.Request(t, http.MethodPut, "/admin/v2/namespaces/public/default/schemaCompatibilityStrategy", `"ALWAYS_COMPATIBLE"`)
+	s.Request(t, http.MethodPut, "/admin/v2/namespaces/public/default/schemaCompatibilityStrategy",
+		`"ALWAYS_COMPATIBLE"`)
 
 	s.publish("1", pulsar.NewStringSchema(nil))
 	s.awaitRefusedRoutes("pulsar-admin schemas upload")
@@ -199,7 +204,8 @@ func TestCloudRefusedTokenFailsTheReload(t *testing.T) {
 
 	harness.Must(t, os.WriteFile(file, token[:len(token)-4], 0o600))
 	s.reload().Want(t, harness.ExitFailed, "reloaded", "the cloud does not accept the credentials")
-	harness.Run(t, "reload", "--json", "--admin", s.AdminURL).Want(t, harness.ExitFailed, "credentialsRefused", harness.Any)
+	harness.Run(t, "reload", "--json", "--admin", s.AdminURL).Want(t, harness.ExitFailed,
+		"credentialsRefused", harness.Any)
 
 	harness.Must(t, os.WriteFile(file, token, 0o600))
 	s.reload().Want(t, harness.ExitOK, "the cloud accepts", "")

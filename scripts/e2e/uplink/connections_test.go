@@ -77,7 +77,9 @@ func startCommandedSite(c *statusCloud, settings ...string) commandedSite {
 		fmt.Sprintf(`uplink.routes=[{from: "in-*", to: "%s/{topic}"}]`, c.namespace),
 		fmt.Sprintf(`uplink.downlinks=[{from: %s/commands, to: commands}]`, c.namespace),
 	}, settings...)
-	s := commandedSite{startRemoteSite(c.t, linkShape{kbits: 10_000, rtt: 60 * time.Millisecond}, cloudWithTLS, 0, settings...)}
+	s := commandedSite{
+		startRemoteSite(c.t, linkShape{kbits: 10_000, rtt: 60 * time.Millisecond}, cloudWithTLS, 0, settings...),
+	}
 	s.mayFail = true
 	s.awaitDownlink(0)
 	return s
@@ -101,7 +103,8 @@ func (s commandedSite) reconnect() tlsHandshakes {
 	s.deliver("in-0", readingSize, 2*time.Minute)
 
 	h := s.path.takeHandshakes()
-	s.t.Logf("a reconnect: %d bytes, %d full and %d resumed handshakes", s.path.offeredBytes()-before, h.full, h.resumed)
+	s.t.Logf("a reconnect: %d bytes, %d full and %d resumed handshakes",
+		s.path.offeredBytes()-before, h.full, h.resumed)
 	return h
 }
 
@@ -121,7 +124,9 @@ func TestReferenceSiteReconnectsWithTwoResumedHandshakes(t *testing.T) {
 	s := startCommandedSite(c, c.token(365*24*time.Hour))
 	s.deliver("in-0", readingSize, 2*time.Minute)
 
-	s.awaitReconnect("two handshakes, both resumed", func(h tlsHandshakes) bool { return h.full == 0 && h.resumed == 2 })
+	s.awaitReconnect("two handshakes, both resumed", func(h tlsHandshakes) bool {
+		return h.full == 0 && h.resumed == 2
+	})
 
 	s.await("two idle connections without TCP keepalives", time.Minute, func() bool {
 		var out []byte
@@ -180,7 +185,8 @@ func TestSlowLinkThatBeginsToDropLargePacketsFromTheCloud(t *testing.T) {
 	s := startCommandedSite(c)
 	s.path.change(func(l *linkShape) { l.maxDownPacket = 1420 })
 
-	commands := harness.NewProducer(t, harness.NewClient(t, c.URL), pulsar.ProducerOptions{Topic: c.namespace + "/commands"})
+	commands := harness.NewProducer(t, harness.NewClient(t, c.URL),
+		pulsar.ProducerOptions{Topic: c.namespace + "/commands"})
 	harness.Publish(t, commands, strings.Repeat("x", 5000))
 
 	s.await("the command", 4*time.Minute, func() bool { return s.UplinkStatus().Downlinks[0].Received > 0 })

@@ -70,7 +70,8 @@ func (h *homeSensor) next() (topic, payload string) {
 		return fmt.Sprintf("home/tele/tasmota-%d/SENSOR", h.number), fmt.Sprintf(
 			`{"Time":"%s","ENERGY":{"Total":%.3f,"Yesterday":%.3f,"Today":%.3f,"Power":%.0f,"ApparentPower":%.0f,`+
 				`"Factor":0.95,"Voltage":%.0f,"Current":%.3f}}`,
-			now, h.energy, float64(h.quality)/47, math.Mod(h.energy, 3.21), h.watts, h.watts/0.95, volts, h.watts/0.95/volts)
+			now, h.energy, float64(h.quality)/47, math.Mod(h.energy, 3.21), h.watts, h.watts/0.95,
+			volts, h.watts/0.95/volts)
 	}
 }
 

@@ -60,8 +60,8 @@ func startCostSite(t *testing.T, run *costRun, row costRow, broker string) *cost
 	harness.Must(t, awaitToken(subscriber.Subscribe("home/#", 1, func(paho.Client, paho.Message) {})))
 	harness.Must(t, awaitToken(subscriber.Subscribe(costCommandTopic, 1, countCommand)))
 
-	// A reading would leave an idle Wayside with a producer for some minutes. For Mosquitto, it shows that the bridge has
-	// subscribed to commands.
+	// A reading would leave an idle Wayside with a producer for some minutes. For Mosquitto, it shows that the bridge
+	// has subscribed to commands.
 	if row.name != "idle" || broker == "mosquitto" {
 		s.publishOneReading()
 		s.awaitCloud()
@@ -83,7 +83,8 @@ type documentedConfig struct {
 
 // documented parses the first YAML block of a document that contains text.
 func (s *costSite) documented(document, text string) (config documentedConfig) {
-	for _, block := range regexp.MustCompile("(?s)```ya?ml\n(.*?)```").FindAllStringSubmatch(s.read("../../../"+document), -1) {
+	for _, block := range regexp.MustCompile("(?s)```ya?ml\n(.*?)```").FindAllStringSubmatch(s.read("../../../"+
+		document), -1) {
 		if strings.Contains(block[1], text) {
 			harness.Must(s.t, yaml.Unmarshal([]byte(block[1]), &config))
 			return config
@@ -125,10 +126,12 @@ func (s *costSite) startWayside() {
 
 	s.prepareCloud("fleet", tenant)
 	s.prepareCloud("device", tenant, "pump-7", filepath.Join(s.dir, "cloud.token"))
-	cloud.Request(s.t, http.MethodPost, "/admin/v2/namespaces/"+tenant+"/plant/permissions/pump-7", `["produce", "consume"]`)
+	cloud.Request(s.t, http.MethodPost, "/admin/v2/namespaces/"+tenant+"/plant/permissions/pump-7",
+		`["produce", "consume"]`)
 
 	expand := strings.NewReplacer("acme/", tenant+"/", "{edge}", "pump-7", "{topic}", "mqtt").Replace
-	s.connectToPulsar(expand(config.Uplink.Routes[0]["to"].(string)), expand(config.Uplink.Downlinks[0]["from"].(string)))
+	s.connectToPulsar(expand(config.Uplink.Routes[0]["to"].(string)),
+		expand(config.Uplink.Downlinks[0]["from"].(string)))
 
 	data := filepath.Join(s.dir, "data")
 	if s.row.timed {
@@ -241,7 +244,8 @@ func (s *costSite) waitFor(what string, done func() bool) {
 
 	for began := time.Now(); !done(); time.Sleep(10 * time.Millisecond) {
 		if time.Since(began) > limit {
-			s.t.Fatalf("waited %v for %s; the cloud has %d of %d readings", limit, what, s.arrived.Load(), s.published.Load())
+			s.t.Fatalf("waited %v for %s; the cloud has %d of %d readings",
+				limit, what, s.arrived.Load(), s.published.Load())
 		}
 	}
 }
@@ -254,7 +258,8 @@ func (s *costSite) awaitArrival() {
 // awaitCloud ends a linger, and waits until the cloud has as many readings as were published.
 func (s *costSite) awaitCloud() {
 	if s.gateway != nil {
-		flush := exec.CommandContext(s.t.Context(), harness.Env(s.t, "WAYSIDE_BINARY"), "uplink", "wait", "-c", s.configFile())
+		flush := exec.CommandContext(s.t.Context(), harness.Env(s.t, "WAYSIDE_BINARY"), "uplink", "wait",
+			"-c", s.configFile())
 		harness.Must(s.t, flush.Start())
 		s.t.Cleanup(func() { _ = flush.Wait() }) // the cloud's count decides
 	}

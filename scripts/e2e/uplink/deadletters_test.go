@@ -21,12 +21,17 @@ func TestCloudDeadLettersHoldNoPublisher(t *testing.T) {
 			cloud := harness.FindPulsar(t)
 			dir := t.TempDir()
 			address := harness.FreeAddr()
-			schema := harness.TempFile(t, []byte(`{"type": "record", "name": "Reading", "fields": [{"name": "n", "type": "int"}]}`))
+			schema := harness.TempFile(t,
+				[]byte(`{"type": "record", "name": "Reading", "fields": [{"name": "n", "type": "int"}]}`))
 			b := harness.StartBrokerWith(t, harness.Config{
-				Command: []string{"unshare", "-rm", "sh", "-c", `mount -t tmpfs -o size=48m small "$0" && exec "$@"`, dir, harness.Env(t, "WAYSIDE_BINARY")},
-				Dir:     dir,
+				Command: []string{
+					"unshare", "-rm", "sh", "-c", `mount -t tmpfs -o size=48m small "$0" && exec "$@"`, dir,
+					harness.Env(t, "WAYSIDE_BINARY"),
+				},
+				Dir: dir,
 				Args: harness.Set("listen.mqtt="+address, "storage.quota="+quota, "uplink.url="+cloud.URL,
-					fmt.Sprintf(`uplink.routes=[{mqtt: "tele/#", to: readings-%d, schema_file: %s}]`, time.Now().UnixNano(), schema)),
+					fmt.Sprintf(`uplink.routes=[{mqtt: "tele/#", to: readings-%d, schema_file: %s}]`,
+						time.Now().UnixNano(), schema)),
 			})
 			c := paho.NewClient(paho.NewClientOptions().AddBroker("tcp://" + address))
 			defer c.Disconnect(100)
@@ -43,7 +48,8 @@ func TestCloudDeadLettersHoldNoPublisher(t *testing.T) {
 				await(fmt.Sprint("image ", i), c.Publish("tele/camera", 1, false, image))
 				await(fmt.Sprint("reading ", i), c.Publish("tele/boiler", 1, false, fmt.Sprintf(`{"n": %d}`, i)))
 			}
-			harness.Run(t, "uplink", "wait", "--timeout", "1m", "--admin", b.AdminURL).Want(t, 0, "backlog is empty", "")
+			harness.Run(t, "uplink", "wait", "--timeout", "1m", "--admin", b.AdminURL).Want(t, 0,
+				"backlog is empty", "")
 
 			st := b.UplinkStatus()
 			dropped := b.Metric("wayside_dropped_messages_total")

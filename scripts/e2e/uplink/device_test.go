@@ -45,10 +45,22 @@ func newDevices(t *testing.T) []*device {
 	all := make([]*device, len(cloud.Listeners))
 	stamp := time.Now().UnixMilli()
 	for i, listener := range cloud.Listeners {
-		dev := &device{t: t, name: fmt.Sprintf("device-%d-%d", stamp, i), cloud: cloud.URL,
-			rng: rand.New(rand.NewPCG(harness.Seed(t), uint64(i))), stop: make(chan struct{}), sent: make(chan int, 1), arrived: make(chan time.Time, 1)}
+		dev := &device{
+			t:       t,
+			name:    fmt.Sprintf("device-%d-%d", stamp, i),
+			cloud:   cloud.URL,
+			rng:     rand.New(rand.NewPCG(harness.Seed(t), uint64(i))),
+			stop:    make(chan struct{}),
+			sent:    make(chan int, 1),
+			arrived: make(chan time.Time, 1),
+		}
 		dev.proxy = listener.Proxy(t, wiretest.ProxyOptions{DropRest: true, OnFrame: dev.watch})
-		dev.config = harness.Config{Command: []string{harness.Env(t, "WAYSIDE_BINARY")}, Dir: t.TempDir(), Addr: harness.FreeAddr(), AdminAddr: harness.FreeAddr()}
+		dev.config = harness.Config{
+			Command:   []string{harness.Env(t, "WAYSIDE_BINARY")},
+			Dir:       t.TempDir(),
+			Addr:      harness.FreeAddr(),
+			AdminAddr: harness.FreeAddr(),
+		}
 		dev.setRoute([]string{"", "linger: 200ms, compression: zstd"}[i%2])
 		all[i] = dev
 	}
@@ -57,7 +69,8 @@ func newDevices(t *testing.T) []*device {
 
 // setRoute configures the uplink for the next start. options are more keys of its route, in YAML.
 func (dev *device) setRoute(options string) {
-	dev.config.Args = harness.Set("edge.id="+dev.name, "topics.deduplication=true", "uplink.url=pulsar://"+dev.proxy.Addr(),
+	dev.config.Args = harness.Set("edge.id="+dev.name, "topics.deduplication=true",
+		"uplink.url=pulsar://"+dev.proxy.Addr(),
 		fmt.Sprintf(`uplink.routes=[{from: %s, to: "{edge}", %s}]`, deviceTopic, options))
 	dev.config.Args = append(dev.config.Args, proxySettings()...)
 }
@@ -70,7 +83,11 @@ func (dev *device) start(ctx context.Context, pause time.Duration) error {
 		return err
 	}
 	defer c.Close()
-	held, err := c.Subscribe(pulsar.ConsumerOptions{Topic: dev.name, SubscriptionName: "hold", SubscriptionInitialPosition: pulsar.SubscriptionPositionEarliest})
+	held, err := c.Subscribe(pulsar.ConsumerOptions{
+		Topic:                       dev.name,
+		SubscriptionName:            "hold",
+		SubscriptionInitialPosition: pulsar.SubscriptionPositionEarliest,
+	})
 	if err != nil {
 		return err
 	}
@@ -109,7 +126,13 @@ func (dev *device) publish(ctx context.Context, pause time.Duration) {
 	defer c.Close()
 	var p pulsar.Producer
 	err = harness.Retry(ctx, func() (err error) {
-		p, err = c.CreateProducer(pulsar.ProducerOptions{Topic: deviceTopic, Name: "sensor", SendTimeout: -1, MaxPendingMessages: 2000, DisableBatching: true})
+		p, err = c.CreateProducer(pulsar.ProducerOptions{
+			Topic:              deviceTopic,
+			Name:               "sensor",
+			SendTimeout:        -1,
+			MaxPendingMessages: 2000,
+			DisableBatching:    true,
+		})
 		return err
 	})
 	if err != nil {
@@ -132,12 +155,13 @@ func (dev *device) publish(ctx context.Context, pause time.Duration) {
 		}
 		for range 1 + rng.IntN(20) {
 			confirmed.Add(1)
-			p.SendAsync(ctx, numbered{deviceTopic, n}.message(), func(_ pulsar.MessageID, _ *pulsar.ProducerMessage, err error) {
-				if err != nil && ctx.Err() == nil {
-					dev.t.Errorf("%s: %v", dev.name, err)
-				}
-				confirmed.Done()
-			})
+			p.SendAsync(ctx, numbered{deviceTopic, n}.message(),
+				func(_ pulsar.MessageID, _ *pulsar.ProducerMessage, err error) {
+					if err != nil && ctx.Err() == nil {
+						dev.t.Errorf("%s: %v", dev.name, err)
+					}
+					confirmed.Done()
+				})
 			n++
 		}
 	}

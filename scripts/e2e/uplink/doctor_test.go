@@ -18,8 +18,12 @@ func TestCloudDoctorChecksRetentionSubscriptionsAndDeduplication(t *testing.T) {
 	ns := fmt.Sprint("public/doctor-", time.Now().UnixNano())
 	doctor := func(code int, from string) string {
 		t.Helper()
-		settings := harness.Set("edge.id=pump", "uplink.url="+cloud.URL, fmt.Sprintf(`uplink.routes=[{from: %q, to: "%s/{edge}-{topic}"}]`, from, ns))
-		result := harness.Run(t, append([]string{"doctor", "--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0", "--data", t.TempDir(), "--cloud-admin", cloud.AdminURL}, settings...)...)
+		settings := harness.Set("edge.id=pump", "uplink.url="+cloud.URL,
+			fmt.Sprintf(`uplink.routes=[{from: %q, to: "%s/{edge}-{topic}"}]`, from, ns))
+		result := harness.Run(t, append([]string{
+			"doctor", "--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0", "--data", t.TempDir(),
+			"--cloud-admin", cloud.AdminURL,
+		}, settings...)...)
 		result.Want(t, code, harness.Any, harness.Any)
 		return result.Stdout
 	}

@@ -65,8 +65,11 @@ func (c drainCase) measure(t *testing.T) {
 	createTopic(t, cloud.Endpoint, target, 0)
 	link := []string{"uplink.url=" + cloud.URL}
 	if c.rtt > 0 {
-		link = []string{"uplink.url=" + harness.Env(t, "WAYSIDE_PULSAR_TLS"), "uplink.proxy.url=" + startDelayingProxy(t, c.rtt),
-			"uplink.tls.ca_file=" + filepath.Join(harness.Env(t, "WAYSIDE_PULSAR_KEYS"), "cloud.pem")}
+		link = []string{
+			"uplink.url=" + harness.Env(t, "WAYSIDE_PULSAR_TLS"),
+			"uplink.proxy.url=" + startDelayingProxy(t, c.rtt),
+			"uplink.tls.ca_file=" + filepath.Join(harness.Env(t, "WAYSIDE_PULSAR_KEYS"), "cloud.pem"),
+		}
 	}
 	if c.smallSends {
 		link = append(link, "uplink.batch.size=2KiB")
@@ -101,7 +104,8 @@ func (c drainCase) measure(t *testing.T) {
 	syncs = b.Metric("wayside_store_syncs_total") - syncs
 	var stats struct{ EntriesAddedCounter int }
 	cloud.GetJSON(t, "/admin/v2/persistent/public/default/"+target+"/internalStats", &stats)
-	t.Logf("%s: %.0f messages per second; %.0f in %.1f s, with %d sends, %.0f syncs, %.1f s of CPU and %.1f MiB of anonymous memory",
+	t.Logf(
+		"%s: %.0f messages per second; %.0f in %.1f s, with %d sends, %.0f syncs, %.1f s of CPU and %.1f MiB of anonymous memory",
 		c.name, rate, total, took.Seconds(), stats.EntriesAddedCounter, syncs, b.CPUSeconds(), peak)
 	if rate < c.minRate || peak > memoryMiB {
 		t.Errorf("want at least %.0f messages per second, and at most %d MiB", c.minRate, memoryMiB)
@@ -133,19 +137,26 @@ func (c drainCase) fill(t *testing.T, b *harness.Broker) {
 }
 
 func (c drainCase) publish(ctx context.Context, client pulsar.Client, topic string, payload []byte) error {
-	p, err := client.CreateProducer(pulsar.ProducerOptions{Topic: topic, DisableBatching: !c.batched, BatchingMaxMessages: 100, SendTimeout: -1})
+	p, err := client.CreateProducer(pulsar.ProducerOptions{
+		Topic:               topic,
+		DisableBatching:     !c.batched,
+		BatchingMaxMessages: 100,
+		SendTimeout:         -1,
+	})
 	if err != nil {
 		return err
 	}
 	defer p.Close()
 	for range c.each {
-		p.SendAsync(ctx, &pulsar.ProducerMessage{Payload: payload}, func(pulsar.MessageID, *pulsar.ProducerMessage, error) {}) // a failure shows as a missing message
+		// a failure shows as a missing message
+		p.SendAsync(ctx, &pulsar.ProducerMessage{Payload: payload},
+			func(pulsar.MessageID, *pulsar.ProducerMessage, error) {})
 	}
 	return p.FlushWithCtx(ctx)
 }
 
-// startDelayingProxy returns the URL of an HTTP proxy whose tunnels have the given round trip, and no limit on bandwidth.
-// Unlike a proxy at the service URL, it is not bypassed after a lookup.
+// startDelayingProxy returns the URL of an HTTP proxy whose tunnels have the given round trip, and no limit on
+// bandwidth. Unlike a proxy at the service URL, it is not bypassed after a lookup.
 func startDelayingProxy(t *testing.T, rtt time.Duration) string {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	harness.Must(t, err)

@@ -61,7 +61,9 @@ func partitionNames(topic string, partitions int) (names []string) {
 }
 
 // readTopic returns the first n messages of a topic. It uses no client library, which would hide fields.
-func readTopic(t *testing.T, e harness.Endpoint, topic string, partitions, n int, compacted bool) (messages []storedMessage) {
+func readTopic(
+	t *testing.T, e harness.Endpoint, topic string, partitions, n int, compacted bool,
+) (messages []storedMessage) {
 	t.Helper()
 	const prefix = "persistent://public/default/"
 	check := func(err error) {
@@ -85,8 +87,13 @@ func readTopic(t *testing.T, e harness.Endpoint, topic string, partitions, n int
 	for i, name := range names {
 		id := new(uint64(i))
 		check(consumer.Send(&pulsarpb.CommandSubscribe{
-			Topic: new(prefix + name), Subscription: new(fmt.Sprint("reader-", compacted)), SubType: pulsarpb.CommandSubscribe_Exclusive.Enum(),
-			ConsumerId: id, RequestId: id, InitialPosition: pulsarpb.CommandSubscribe_Earliest.Enum(), ReadCompacted: &compacted,
+			Topic:           new(prefix + name),
+			Subscription:    new(fmt.Sprint("reader-", compacted)),
+			SubType:         pulsarpb.CommandSubscribe_Exclusive.Enum(),
+			ConsumerId:      id,
+			RequestId:       id,
+			InitialPosition: pulsarpb.CommandSubscribe_Earliest.Enum(),
+			ReadCompacted:   &compacted,
 		}))
 		_, err := consumer.Expect(pulsarpb.BaseCommand_SUCCESS)
 		check(err)
@@ -103,7 +110,11 @@ func readTopic(t *testing.T, e harness.Endpoint, topic string, partitions, n int
 		header := &pulsarpb.MessageMetadata{}
 		check(proto.Unmarshal(m.Metadata, header))
 		if _, ok := schemas[string(m.SchemaVersion)]; !ok {
-			check(registry.Send(&pulsarpb.CommandGetSchema{RequestId: proto.Uint64(1), Topic: new(prefix + names[0]), SchemaVersion: m.SchemaVersion}))
+			check(registry.Send(&pulsarpb.CommandGetSchema{
+				RequestId:     proto.Uint64(1),
+				Topic:         new(prefix + names[0]),
+				SchemaVersion: m.SchemaVersion,
+			}))
 			response, err := registry.Expect(pulsarpb.BaseCommand_GET_SCHEMA_RESPONSE)
 			check(err)
 			s := response.GetGetSchemaResponse().GetSchema()
@@ -128,7 +139,8 @@ func readTopic(t *testing.T, e harness.Endpoint, topic string, partitions, n int
 			check(wire.Unpack(frame.Entry, 8<<20, add))
 			continue
 		}
-		common.Encryption = fmt.Sprint(header.EncryptionKeys, header.EncryptionParam, m.Batch, m.NumMessages, m.Compression)
+		common.Encryption = fmt.Sprint(header.EncryptionKeys, header.EncryptionParam, m.Batch,
+			m.NumMessages, m.Compression)
 		if m.Compression != pulsarpb.CompressionType_NONE {
 			common.Encryption += fmt.Sprint(" ", m.UncompressedSize)
 		}
@@ -171,7 +183,8 @@ func afterUplink(m storedMessage, totals *fidelityTotals) (storedMessage, bool) 
 	case slices.Equal(m.ReplicateTo, []string{"__local__"}):
 		totals.localOnly++
 		return m, false
-	case m.Encryption != "" && batch && (m.header.GetNumMessagesInBatch() > 1 || m.header.GetCompression() != pulsarpb.CompressionType_NONE):
+	case m.Encryption != "" && batch &&
+		(m.header.GetNumMessagesInBatch() > 1 || m.header.GetCompression() != pulsarpb.CompressionType_NONE):
 		totals.deadLetters++
 		return m, false
 	}
@@ -205,7 +218,14 @@ func matrixCases() (cases []*matrixCase) {
 				for _, up := range []bool{true, false} {
 					direction := map[bool]string{true: "up", false: "down"}[up]
 					topic := fmt.Sprintf("%s-%s-%s-%dto%d-%d", direction, client, schema, layout[0], layout[1], run)
-					cases = append(cases, &matrixCase{topic: topic, client: client, schema: schema, up: up, from: layout[0], to: layout[1]})
+					cases = append(cases, &matrixCase{
+						topic:  topic,
+						client: client,
+						schema: schema,
+						up:     up,
+						from:   layout[0],
+						to:     layout[1],
+					})
 				}
 			}
 			round++
@@ -235,13 +255,15 @@ func TestCloudFidelityMatrix(t *testing.T) {
 		createTopic(t, source, c.topic, c.from)
 		createTopic(t, target, c.topic, c.to)
 		if c.up {
-			routes = append(routes, fmt.Sprintf("{from: %s, compression: %s}", c.topic, []string{"none", "lz4", "zstd"}[len(routes)%3]))
+			routes = append(routes, fmt.Sprintf("{from: %s, compression: %s}",
+				c.topic, []string{"none", "lz4", "zstd"}[len(routes)%3]))
 		} else {
 			downlinks = append(downlinks, fmt.Sprintf("{from: %s, start: earliest}", c.topic))
 		}
 	}
 	b.Stop()
-	b = harness.StartBroker(t, dir, harness.Set("uplink.url="+cloud.URL, "uplink.routes=["+strings.Join(routes, ",")+"]", "uplink.downlinks=["+strings.Join(downlinks, ",")+"]")...)
+	b = harness.StartBroker(t, dir, harness.Set("uplink.url="+cloud.URL,
+		"uplink.routes=["+strings.Join(routes, ",")+"]", "uplink.downlinks=["+strings.Join(downlinks, ",")+"]")...)
 	local = b.Endpoint
 
 	publicKey := writePublicKey(t)
@@ -371,7 +393,9 @@ func (c *matrixCase) checkInspection(t *testing.T, b *harness.Broker, published 
 		}
 		var recent []struct{ Problem string }
 		b.GetJSON(t, "/admin/v2/persistent/public/default/"+name+"/wayside/messages", &recent)
-		if len(recent) == 0 || slices.ContainsFunc(recent, func(m struct{ Problem string }) bool { return m.Problem != "" }) {
+		if len(recent) == 0 || slices.ContainsFunc(recent, func(m struct{ Problem string }) bool {
+			return m.Problem != ""
+		}) {
 			t.Errorf("the dashboard shows %+v", recent)
 		}
 		local.Compact(t, name)
@@ -393,12 +417,14 @@ func TestCloudSchemaRefusalsDoNotStallTopic(t *testing.T) {
 		return declaredAvro(`{"type":"record","name":"R","fields":[{"name":"a","type":"int"}` + fields + `]}`)
 	}
 	first := record("")
-	b := harness.StartBroker(t, t.TempDir(), harness.Set("uplink.url="+cloud.URL, "schemas.compatibility=ALWAYS_COMPATIBLE", "uplink.routes=[{from: 'schemas-*'}]")...)
+	b := harness.StartBroker(t, t.TempDir(), harness.Set("uplink.url="+cloud.URL,
+		"schemas.compatibility=ALWAYS_COMPATIBLE", "uplink.routes=[{from: 'schemas-*'}]")...)
 	for i, enforced := range []bool{false, true} {
 		topic := fmt.Sprint("schemas-", time.Now().UnixNano())
 		createTopic(t, cloud, topic, 0)
 		if enforced {
-			harness.NewProducer(t, harness.NewClient(t, cloud.URL), pulsar.ProducerOptions{Topic: topic, Schema: first}).Close()
+			harness.NewProducer(t, harness.NewClient(t, cloud.URL),
+				pulsar.ProducerOptions{Topic: topic, Schema: first}).Close()
 			cloud.TopicRequest(t, http.MethodPost, topic+"/schemaValidationEnforced", "true")
 			harness.Eventually(t, "schema enforcement", func() bool {
 				return cloud.TopicRequest(t, http.MethodGet, topic+"/schemaValidationEnforced", "") == "true"

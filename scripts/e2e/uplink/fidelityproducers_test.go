@@ -43,7 +43,8 @@ func writeScript(script *strings.Builder, client, url, topic, schema string) (me
 			fmt.Fprintf(script, "open\t%s\t%s\t%s\t%v\t%s\n", url, topic, codec, batched, schema)
 			send := func(key, ordering, value, option string) {
 				messages++
-				fmt.Fprintf(script, "send\t%s/%v/%d\t%s\t%s\t%s\t%s\n", codec, batched, messages, key, ordering, value, option)
+				fmt.Fprintf(script, "send\t%s/%v/%d\t%s\t%s\t%s\t%s\n", codec, batched, messages, key,
+					ordering, value, option)
 			}
 			for _, kind := range keys {
 				key := fmt.Sprint(kind, codec, batched)
@@ -90,9 +91,11 @@ func runScript(t *testing.T, client, script, publicKey string) {
 	switch client {
 	case "java":
 		cmd = exec.CommandContext(ctx, "java", "-Dfile.encoding=UTF-8", "-Xmx256m", "-XX:TieredStopAtLevel=1",
-			"-cp", filepath.Join(harness.Env(t, "WAYSIDE_JAVA_CLIENT"), "jars", "*"), "testdata/fidelity/Produce.java", publicKey)
+			"-cp", filepath.Join(harness.Env(t, "WAYSIDE_JAVA_CLIENT"), "jars", "*"),
+			"testdata/fidelity/Produce.java", publicKey)
 	case "python":
-		cmd = exec.CommandContext(ctx, filepath.Join(harness.Env(t, "WAYSIDE_PYTHON_CLIENT"), "venv/bin/python"), "testdata/fidelity/produce.py", publicKey)
+		cmd = exec.CommandContext(ctx, filepath.Join(harness.Env(t, "WAYSIDE_PYTHON_CLIENT"), "venv/bin/python"),
+			"testdata/fidelity/produce.py", publicKey)
 	default:
 		runGoScript(ctx, t, script, publicKey)
 		return
@@ -126,19 +129,37 @@ func runGoScript(ctx context.Context, t *testing.T, script, publicKey string) {
 			if clients[f[1]] == nil {
 				clients[f[1]] = harness.NewClient(t, f[1])
 			}
-			o := pulsar.ProducerOptions{Topic: f[2], DisableBatching: f[4] == "false", BatchingMaxPublishDelay: 10 * time.Second, SendTimeout: -1}
-			o.CompressionType = map[string]pulsar.CompressionType{"LZ4": pulsar.LZ4, "ZLIB": pulsar.ZLib, "ZSTD": pulsar.ZSTD, "SNAPPY": pulsar.SNAPPY}[f[3]]
+			o := pulsar.ProducerOptions{
+				Topic:                   f[2],
+				DisableBatching:         f[4] == "false",
+				BatchingMaxPublishDelay: 10 * time.Second,
+				SendTimeout:             -1,
+			}
+			o.CompressionType = map[string]pulsar.CompressionType{
+				"LZ4":    pulsar.LZ4,
+				"ZLIB":   pulsar.ZLib,
+				"ZSTD":   pulsar.ZSTD,
+				"SNAPPY": pulsar.SNAPPY,
+			}[f[3]]
 			switch f[5] {
 			case "string":
 				o.Schema = pulsar.NewStringSchema(nil)
 			case "avro":
 				o.Schema = declaredAvro(`{"type":"record","name":"Reading","fields":[{"name":"text","type":"string"}]}`)
 			case "encrypted":
-				o.Encryption = &pulsar.ProducerEncryptionInfo{KeyReader: crypto.NewFileKeyReader(publicKey, publicKey), Keys: []string{"key"}}
+				o.Encryption = &pulsar.ProducerEncryptionInfo{
+					KeyReader: crypto.NewFileKeyReader(publicKey, publicKey),
+					Keys:      []string{"key"},
+				}
 			}
 			producer = harness.NewProducer(t, clients[f[1]], o)
 		case "send":
-			m := &pulsar.ProducerMessage{Properties: map[string]string{"id": f[1], "ü": ""}, Key: f[2], OrderingKey: f[3], DisableReplication: f[5] == "local"}
+			m := &pulsar.ProducerMessage{
+				Properties:         map[string]string{"id": f[1], "ü": ""},
+				Key:                f[2],
+				OrderingKey:        f[3],
+				DisableReplication: f[5] == "local",
+			}
 			if f[4] != "null" {
 				m.Payload = append([]byte{}, f[4]...)
 			}
@@ -149,7 +170,9 @@ func runGoScript(ctx context.Context, t *testing.T, script, publicKey string) {
 				m.DeliverAt = time.UnixMilli(1_600_000_000_000)
 			}
 			pending++
-			producer.SendAsync(ctx, m, func(_ pulsar.MessageID, _ *pulsar.ProducerMessage, err error) { results <- err })
+			producer.SendAsync(ctx, m, func(_ pulsar.MessageID, _ *pulsar.ProducerMessage, err error) {
+				results <- err
+			})
 		default:
 			harness.Must(t, producer.FlushWithCtx(ctx))
 			for ; pending > 0; pending-- {

@@ -78,8 +78,10 @@ func newSharedFleet(t *testing.T, size int) *sharedFleet {
 	token := "uplink.auth.token_file=" + harness.TempFile(t, signToken(t, "fleet"))
 	route := fmt.Sprintf(`uplink.routes=[{from: "sensor-*", to: %s/readings}]`, namespace)
 	for i := range size {
-		f.devices = append(f.devices, newFleetDevice(t, f.cloud, fmt.Sprintf("device-%03d", i), &f.requests, token, route))
-		f.devices[i].pollInterval = time.Duration(size) * 20 * time.Millisecond // status requests must not use up the CPU
+		f.devices = append(f.devices,
+			newFleetDevice(t, f.cloud, fmt.Sprintf("device-%03d", i), &f.requests, token, route))
+		// status requests must not use up the CPU
+		f.devices[i].pollInterval = time.Duration(size) * 20 * time.Millisecond
 	}
 	return f
 }
@@ -130,7 +132,8 @@ func (f *sharedFleet) measureSingleMessages() {
 		f.each(func(d *fleetDevice) error { return d.forward(1) })
 	}
 	want := len(f.devices) * fleetTopics
-	f.t.Logf("a single message of %d bytes takes %d bytes with its receipt", fleetPayloadBytes, (f.traffic()-before)/int64(rounds*want))
+	f.t.Logf("a single message of %d bytes takes %d bytes with its receipt",
+		fleetPayloadBytes, (f.traffic()-before)/int64(rounds*want))
 	producers := make([]int, fleetPartitions)
 	sum := 0
 	for k := range producers {
@@ -155,7 +158,8 @@ func (f *sharedFleet) cutWithLostReceipts() {
 	var others []pulsar.Producer
 	for k := range fleetPartitions {
 		topic := fmt.Sprint(f.topicName(), "-partition-", k)
-		others = append(others, harness.NewProducer(f.t, client, pulsar.ProducerOptions{Topic: topic, DisableBatching: true}))
+		others = append(others,
+			harness.NewProducer(f.t, client, pulsar.ProducerOptions{Topic: topic, DisableBatching: true}))
 	}
 	f.each((*fleetDevice).loseReceipts)
 	for _, p := range others {
@@ -181,8 +185,10 @@ func (f *sharedFleet) reconnect(cause string, restore func(*fleetDevice) error) 
 		downloads = append(downloads, float64(d.traffic()[wiretest.Down]-before))
 		return nil
 	})
-	report := fmt.Sprintf("after %s: the last send left after %.1f s, with %d bytes per device, of which it downloaded %.0f (median) to %.0f",
-		cause, f.requests.last(pulsarpb.BaseCommand_SEND).Sub(start).Seconds(), (f.traffic()-before)/int64(len(f.devices)), harness.Median(downloads), slices.Max(downloads))
+	report := fmt.Sprintf(
+		"after %s: the last send left after %.1f s, with %d bytes per device, of which it downloaded %.0f (median) to %.0f",
+		cause, f.requests.last(pulsarpb.BaseCommand_SEND).Sub(start).Seconds(),
+		(f.traffic()-before)/int64(len(f.devices)), harness.Median(downloads), slices.Max(downloads))
 	for _, kind := range []pulsarpb.BaseCommand_Type{
 		pulsarpb.BaseCommand_CONNECT, pulsarpb.BaseCommand_PARTITIONED_METADATA, pulsarpb.BaseCommand_LOOKUP,
 		pulsarpb.BaseCommand_PRODUCER, pulsarpb.BaseCommand_SEND,
@@ -206,7 +212,12 @@ func (f *sharedFleet) refuseAndKill() {
 	for round := range 2 {
 		f.each(func(d *fleetDevice) error {
 			rng := rand.New(rand.NewPCG(seed, uint64(2*slices.Index(f.devices, d)+round)))
-			r := &wiretest.Refusal{Code: pulsarpb.ServerError(codes[rng.IntN(len(codes))]), Message: "injected", Corrupt: rng.IntN(5) == 0, LoseReply: round == 1}
+			r := &wiretest.Refusal{
+				Code:      pulsarpb.ServerError(codes[rng.IntN(len(codes))]),
+				Message:   "injected",
+				Corrupt:   rng.IntN(5) == 0,
+				LoseReply: round == 1,
+			}
 			return errors.Join(d.refuse(r), d.drain())
 		})
 	}
@@ -238,7 +249,10 @@ func (f *sharedFleet) verify() {
 	homes := map[string]int{}
 	arrived := 0
 	for k := range fleetPartitions {
-		r, err := client.CreateReader(pulsar.ReaderOptions{Topic: fmt.Sprint(f.topicName(), "-partition-", k), StartMessageID: pulsar.EarliestMessageID()})
+		r, err := client.CreateReader(pulsar.ReaderOptions{
+			Topic:          fmt.Sprint(f.topicName(), "-partition-", k),
+			StartMessageID: pulsar.EarliestMessageID(),
+		})
 		harness.Must(f.t, err)
 		for r.HasNext() {
 			ctx, cancel := context.WithTimeout(f.t.Context(), harness.Timeout)

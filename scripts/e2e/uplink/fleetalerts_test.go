@@ -136,7 +136,8 @@ func startMonitoredFleet(t *testing.T) *monitoredFleet {
 	t.Setenv("TOKEN_LIFETIME", "365d")
 	f.prepareCloud("fleet", f.tenant, f.token("ops"))
 
-	f.listener = startFleetListener(t, f.statusTopic(), "--url", "pulsar://"+f.opsLink.Addr(), "--token-file", f.token("ops"))
+	f.listener = startFleetListener(t, f.statusTopic(), "--url", "pulsar://"+f.opsLink.Addr(),
+		"--token-file", f.token("ops"))
 	f.prometheus = harness.StartPrometheus(t, "fleet-alerts.yaml", "wayside-fleet", f.listener.addr)
 
 	return f
@@ -184,7 +185,8 @@ func (f *monitoredFleet) startGateway(name string) *monitoredGateway {
 		"uplink.auth.token_file="+f.token(name),
 		"uplink.status.to="+f.statusTopic(),
 		fmt.Sprint("uplink.status.every=", recordInterval),
-		fmt.Sprintf(`uplink.routes=[{mqtt: "tele/#", to: %s/plant/readings}, {from: bulk, to: public/default/bulk}]`, f.tenant),
+		fmt.Sprintf(`uplink.routes=[{mqtt: "tele/#", to: %s/plant/readings}, {from: bulk, to: public/default/bulk}]`,
+			f.tenant),
 		fmt.Sprintf(`uplink.downlinks=[{from: %s/commands/all, mqtt: "all/#"}]`, f.tenant),
 	)...)
 
@@ -231,7 +233,8 @@ func (f *monitoredFleet) causeHarmlessEvents(g *monitoredGateway) {
 	c.Publish(mqtttest.Packet{Topic: "tele/freezer/SENSOR", Payload: "nan", QoS: 1})
 
 	// A command to all gateways has a mistyped key.
-	f.runAs("ops", "pub", f.tenant+"/commands/all", "--key", "al/interval", "-m", "60").Want(t, harness.ExitOK, harness.Any, harness.Any)
+	f.runAs("ops", "pub", f.tenant+"/commands/all", "--key", "al/interval", "-m", "60").Want(t, harness.ExitOK,
+		harness.Any, harness.Any)
 
 	// Sensors miss their keepalive.
 	var sleepers []*mqtttest.Client

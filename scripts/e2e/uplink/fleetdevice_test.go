@@ -40,12 +40,18 @@ type fleetDevice struct {
 }
 
 // newFleetDevice returns a device that is not started. It records its requests in log.
-func newFleetDevice(t *testing.T, cloud *harness.Pulsar, name string, log *requestLog, settings ...string) *fleetDevice {
+func newFleetDevice(
+	t *testing.T, cloud *harness.Pulsar, name string, log *requestLog, settings ...string,
+) *fleetDevice {
 	dir, err := os.MkdirTemp("/dev/shm", "wayside-fleet-") // a hundred brokers would wait for one disk
 	harness.Must(t, err)
 	t.Cleanup(func() { os.RemoveAll(dir) })
 	d := &fleetDevice{t: t, name: name, pollInterval: 100 * time.Millisecond}
-	d.proxy, err = wiretest.StartProxy(wiretest.ProxyOptions{Target: cloud.Addr(), Listen: harness.FreeAddr(), OnFrame: log.record})
+	d.proxy, err = wiretest.StartProxy(wiretest.ProxyOptions{
+		Target:  cloud.Addr(),
+		Listen:  harness.FreeAddr(),
+		OnFrame: log.record,
+	})
 	harness.Must(t, err)
 	t.Cleanup(func() { d.proxy.Close() })
 	direct := []byte(cloud.Addr())
@@ -74,7 +80,10 @@ func (d *fleetDevice) start() (err error) {
 	}
 	d.client, err = pulsar.NewClient(harness.ClientOptions(d.broker.URL))
 	for i := 0; i < fleetTopics && err == nil; i++ {
-		d.sensors[i], err = d.client.CreateProducer(pulsar.ProducerOptions{Topic: fmt.Sprint("sensor-", i), DisableBatching: true})
+		d.sensors[i], err = d.client.CreateProducer(pulsar.ProducerOptions{
+			Topic:           fmt.Sprint("sensor-", i),
+			DisableBatching: true,
+		})
 	}
 	return err
 }

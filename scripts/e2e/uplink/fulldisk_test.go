@@ -44,10 +44,12 @@ func TestCloudGetsTheBacklogOfADamagedStoreOnAFullDisk(t *testing.T) {
 			dir := filepath.Join(harness.SmallDisk(t, 128), "data")
 			target := fmt.Sprint("rescued-", time.Now().UnixNano())
 			start := func(url string) *harness.Broker {
-				return harness.StartBroker(t, dir, harness.Set("uplink.url="+url, "uplink.routes=[{from: readings, to: "+target+"}]")...)
+				return harness.StartBroker(t, dir,
+					harness.Set("uplink.url="+url, "uplink.routes=[{from: readings, to: "+target+"}]")...)
 			}
 			newProducer := func(b *harness.Broker) pulsar.Producer {
-				return harness.NewProducer(t, b.Client(), pulsar.ProducerOptions{Topic: "readings", DisableBatching: true})
+				return harness.NewProducer(t, b.Client(),
+					pulsar.ProducerOptions{Topic: "readings", DisableBatching: true})
 			}
 			b := start("pulsar://" + harness.FreeAddr())
 			p := newProducer(b)
@@ -72,7 +74,8 @@ func TestCloudGetsTheBacklogOfADamagedStoreOnAFullDisk(t *testing.T) {
 			if !repair && b.Metric("wayside_store_lost_messages_total") != 1 {
 				t.Errorf("the loss of one message is not reported; log:\n%s", b.Log())
 			}
-			harness.Run(t, "uplink", "wait", "--timeout", "1m", "--admin", b.AdminURL).Want(t, 0, "backlog is empty", "")
+			harness.Run(t, "uplink", "wait", "--timeout", "1m", "--admin", b.AdminURL).Want(t, 0,
+				"backlog is empty", "")
 			harness.Publish(t, newProducer(b), "new")
 			want = append(want, "new")
 			if got := harness.Receive(t, consumer, len(want)); !slices.Equal(got, want) {
@@ -90,7 +93,8 @@ func TestCloudGetsTheBacklogBehindADeadLetterWithoutRoom(t *testing.T) {
 	cloud := harness.FindPulsar(t)
 	dir := filepath.Join(harness.SmallDisk(t, 128), "data")
 	address := harness.FreeAddr()
-	schema := harness.TempFile(t, []byte(`{"type": "record", "name": "Reading", "fields": [{"name": "s", "type": "string"}]}`))
+	schema := harness.TempFile(t,
+		[]byte(`{"type": "record", "name": "Reading", "fields": [{"name": "s", "type": "string"}]}`))
 	routes := fmt.Sprintf(`uplink.routes=[{from: mqtt, to: behind-%d, schema_file: %s}]`, time.Now().UnixNano(), schema)
 	start := func(url string) *harness.Broker {
 		return harness.StartBroker(t, dir, harness.Set("listen.mqtt="+address, "uplink.url="+url, routes,

@@ -24,7 +24,12 @@ type preparedTenant struct {
 }
 
 func newPreparedTenant(t *testing.T) *preparedTenant {
-	p := &preparedTenant{t: t, cloud: harness.FindPulsar(t), name: fmt.Sprint("grants-", time.Now().UnixNano()), dir: t.TempDir()}
+	p := &preparedTenant{
+		t:     t,
+		cloud: harness.FindPulsar(t),
+		name:  fmt.Sprint("grants-", time.Now().UnixNano()),
+		dir:   t.TempDir(),
+	}
 	harness.Must(t, os.Symlink(harness.Env(t, "WAYSIDE_BINARY"), filepath.Join(p.dir, "wayside")))
 
 	p.prepare("", "fleet", p.name, p.token("ops"))
@@ -65,7 +70,9 @@ func (p *preparedTenant) tryPrepare(gatewayRole string, args ...string) ([]byte,
 
 // runAs runs a command of wayside on a topic of the tenant.
 func (p *preparedTenant) runAs(role, command, topic string, args ...string) harness.Result {
-	common := []string{command, "persistent://" + p.name + "/" + topic, "--url", p.cloud.URL, "--token-file", p.token(role)}
+	common := []string{
+		command, "persistent://" + p.name + "/" + topic, "--url", p.cloud.URL, "--token-file", p.token(role),
+	}
 
 	return harness.Run(p.t, slices.Concat(common, args)...)
 }
@@ -81,7 +88,8 @@ func (p *preparedTenant) wantRefused(role, command, topic string, args ...string
 
 func (p *preparedTenant) sendCommand(topic string, args ...string) {
 	p.t.Helper()
-	p.runAs("ops", "pub", "commands/"+topic, append(args, "--key", "cmnd/relay")...).Want(p.t, harness.ExitOK, harness.Any, "")
+	p.runAs("ops", "pub", "commands/"+topic, append(args, "--key", "cmnd/relay")...).Want(p.t,
+		harness.ExitOK, harness.Any, "")
 }
 
 // startGateway starts pump-7 with a downlink from one of its command topics.
@@ -139,7 +147,8 @@ func TestCloudGrantsEndWhenAGatewayIsRevokedOrRetired(t *testing.T) {
 	// Open connections lose their permissions too.
 	p.prepare("", "revoke", p.name, "pump-7")
 	harness.Eventually(t, "the end of the downlink and the producer", func() bool {
-		stats := p.cloud.Request(t, http.MethodGet, "/admin/v2/persistent/"+p.name+"/plant/readings-partition-0/stats", "")
+		stats := p.cloud.Request(t, http.MethodGet,
+			"/admin/v2/persistent/"+p.name+"/plant/readings-partition-0/stats", "")
 		return strings.Contains(stats, `"publishers":[]`) && g.UplinkStatus().Downlinks[0].State != api.Connected
 	})
 	g.Kill()
@@ -153,7 +162,8 @@ func TestCloudGrantsEndWhenAGatewayIsRevokedOrRetired(t *testing.T) {
 	p.prepare("", "device", p.name, "pump-7")
 	for _, topic := range []string{"commands/pump-7", "commands/all"} {
 		p.wantRefused("pump-7", "sub", topic, "-s", "other", "--from", "earliest")
-		p.runAs("replacement", "sub", topic, "-s", "wayside.pump-7", "-n", "1").Want(t, harness.ExitOK, "kept", harness.Any)
+		p.runAs("replacement", "sub", topic, "-s", "wayside.pump-7", "-n", "1").Want(t,
+			harness.ExitOK, "kept", harness.Any)
 	}
 	p.wantRefused("pump-7", "pub", "plant/readings", "2")
 	p.wantRefused("pump-7", "pub", "status/wayside.status", "{}")
@@ -165,14 +175,17 @@ func TestCloudGrantsEndWhenAGatewayIsRevokedOrRetired(t *testing.T) {
 	if isListed() {
 		t.Error("wayside fleet lists the retired gateway")
 	}
-	for _, path := range []string{"namespaces/%s/commands", "persistent/%s/commands", "persistent/%s/commands/all/subscriptions"} {
+	for _, path := range []string{
+		"namespaces/%s/commands", "persistent/%s/commands", "persistent/%s/commands/all/subscriptions",
+	} {
 		left := p.cloud.Request(t, http.MethodGet, "/admin/v2/"+fmt.Sprintf(path, p.name), "")
 		if strings.Contains(left, "pump-7") || !strings.Contains(left, "pump-8") {
 			t.Errorf("want only pump-8 in %s", left)
 		}
 	}
 
-	p.runAs("ops", "pub", "status/wayside.status", "--key", "pump-8", "-m", "").Want(t, harness.ExitOK, "1 confirmed", "")
+	p.runAs("ops", "pub", "status/wayside.status", "--key", "pump-8", "-m", "").Want(t,
+		harness.ExitOK, "1 confirmed", "")
 }
 
 func TestCloudGrantsOnWholeNamespacesCanBeRevokedTwice(t *testing.T) {

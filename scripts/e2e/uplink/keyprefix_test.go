@@ -48,9 +48,10 @@ func TestCloudKeyPrefixKeepsTheValueOfEachSite(t *testing.T) {
 	for _, site := range []string{"north", "south"} {
 		dir := t.TempDir()
 		start := func(url, options string) *harness.Broker {
-			return harness.StartBroker(t, dir, harness.Set("edge.id="+site, "listen.mqtt="+harness.FreeAddr(), "uplink.url="+url,
-				fmt.Sprintf(`uplink.routes=[{%s mqtt: "tele/#", to: %s}]`, options, topic),
-				fmt.Sprintf(`uplink.downlinks=[{from: %s, to: others, start: earliest}]`, topic))...)
+			return harness.StartBroker(t, dir,
+				harness.Set("edge.id="+site, "listen.mqtt="+harness.FreeAddr(), "uplink.url="+url,
+					fmt.Sprintf(`uplink.routes=[{%s mqtt: "tele/#", to: %s}]`, options, topic),
+					fmt.Sprintf(`uplink.downlinks=[{from: %s, to: others, start: earliest}]`, topic))...)
 		}
 
 		// The backlog is older than the prefix.
@@ -60,7 +61,8 @@ func TestCloudKeyPrefixKeepsTheValueOfEachSite(t *testing.T) {
 		b.Stop()
 
 		b = start(cloud.URL, `key_prefix: "{edge}/",`)
-		harness.Run(t, "uplink", "wait", "--timeout", "1m", "--admin", b.AdminURL).Want(t, harness.ExitOK, harness.Any, "")
+		harness.Run(t, "uplink", "wait", "--timeout", "1m", "--admin", b.AdminURL).Want(t,
+			harness.ExitOK, harness.Any, "")
 		if site == "south" {
 			wantKeyedTexts(t, b.URL, "others", "north/tele/boiler=north")
 		}
@@ -97,7 +99,9 @@ func TestCloudKeyPrefixIsAddedOnceToARetriedDeadLetter(t *testing.T) {
 }
 
 // sendWithHeader publishes the payload "v" without the Go client, which has neither binary keys nor KeyValue schemas.
-func sendWithHeader(t *testing.T, b *harness.Broker, topic string, header *pulsarpb.MessageMetadata, schema *pulsarpb.Schema) {
+func sendWithHeader(
+	t *testing.T, b *harness.Broker, topic string, header *pulsarpb.MessageMetadata, schema *pulsarpb.Schema,
+) {
 	t.Helper()
 	p, err := wiretest.Dial(b.Addr(), harness.Timeout)
 	harness.Must(t, err)

@@ -15,14 +15,16 @@ import (
 )
 
 // Six gateways forward full batches of mixed keys to one topic with three Key_Shared consumers of the Java client. Each
-// key stays with one consumer and in order. A message shows its own sequence ID and ordering key, not those of its batch.
+// key stays with one consumer and in order. A message shows its own sequence ID and ordering key, not those of its
+// batch.
 func TestCloudKeySharedConsumersKeepEachKey(t *testing.T) {
 	t.Parallel()
 	const gateways, keys, each = 6, 50, 1000
 	cloud := harness.FindPulsar(t)
 	topic := fmt.Sprint("keys-", time.Now().UnixMilli())
 	java := exec.CommandContext(t.Context(), "java", "-Xmx256m", "-XX:TieredStopAtLevel=1",
-		"-cp", filepath.Join(harness.Env(t, "WAYSIDE_JAVA_CLIENT"), "jars", "*"), "testdata/keyshared/Consume.java", cloud.URL, topic, fmt.Sprint(gateways*each))
+		"-cp", filepath.Join(harness.Env(t, "WAYSIDE_JAVA_CLIENT"), "jars", "*"), "testdata/keyshared/Consume.java",
+		cloud.URL, topic, fmt.Sprint(gateways*each))
 	var stderr strings.Builder
 	java.Stderr = &stderr
 	stdout, err := java.StdoutPipe()
@@ -39,12 +41,19 @@ func TestCloudKeySharedConsumersKeepEachKey(t *testing.T) {
 	orderingKeyOf := func(i int) string { return []string{"", "own"}[i%keys%2] }
 	for g := range gateways {
 		id := fmt.Sprint("gateway-", g)
-		b := harness.StartBroker(t, t.TempDir(), harness.Set("edge.id="+id, "uplink.url="+harness.Env(t, "WAYSIDE_PULSAR_TLS"),
-			"uplink.tls.ca_file="+harness.Env(t, "WAYSIDE_PULSAR_KEYS")+"/cloud.pem", "uplink.routes=[{from: in, to: "+topic+", linger: 1s}]")...)
+		b := harness.StartBroker(t, t.TempDir(),
+			harness.Set("edge.id="+id, "uplink.url="+harness.Env(t, "WAYSIDE_PULSAR_TLS"),
+				"uplink.tls.ca_file="+harness.Env(t, "WAYSIDE_PULSAR_KEYS")+"/cloud.pem",
+				"uplink.routes=[{from: in, to: "+topic+", linger: 1s}]")...)
 		p := harness.NewProducer(t, b.Client(), pulsar.ProducerOptions{Topic: "in", DisableBatching: true})
 		for i := range each {
-			m := &pulsar.ProducerMessage{Payload: fmt.Append(nil, i), Key: fmt.Sprint(id, "/", i%keys), OrderingKey: orderingKeyOf(i)}
-			p.SendAsync(t.Context(), m, func(pulsar.MessageID, *pulsar.ProducerMessage, error) {}) // a failure shows as a missing message
+			m := &pulsar.ProducerMessage{
+				Payload:     fmt.Append(nil, i),
+				Key:         fmt.Sprint(id, "/", i%keys),
+				OrderingKey: orderingKeyOf(i),
+			}
+			// a failure shows as a missing message
+			p.SendAsync(t.Context(), m, func(pulsar.MessageID, *pulsar.ProducerMessage, error) {})
 		}
 		harness.Must(t, p.FlushWithCtx(t.Context()))
 	}
@@ -69,7 +78,8 @@ func TestCloudKeySharedConsumersKeepEachKey(t *testing.T) {
 		case i/keys != counts[key]:
 			t.Fatalf("key %s: got message %d after %d others", key, i, counts[key])
 		case sequenceID != i || strings.TrimPrefix(orderingKey, "-") != orderingKeyOf(i):
-			t.Fatalf("key %s: message %d has the sequence ID %d and the ordering key %s", key, i, sequenceID, orderingKey)
+			t.Fatalf("key %s: message %d has the sequence ID %d and the ordering key %s",
+				key, i, sequenceID, orderingKey)
 		}
 		owners[key] = consumer
 		counts[key]++

@@ -27,7 +27,8 @@ func faultCountsForRun() faultCounts {
 	if harness.Full() {
 		return faultCounts{kills: 500, restarts: 55, reported: 200, silent: 25, limit: time.Hour}
 	}
-	return faultCounts{kills: 12, reported: 1, silent: 1, limit: 3 * time.Minute} // the tests in uplink/ restart Pulsar in the short form
+	// the tests in uplink/ restart Pulsar in the short form
+	return faultCounts{kills: 12, reported: 1, silent: 1, limit: 3 * time.Minute}
 }
 
 // The deadlines for forwarding to resume once the link works again: after a fault that TCP reports,
@@ -49,14 +50,23 @@ func linkFaults() []linkFault {
 		return linkFault{m.String(), silent, func(dev *device) (time.Duration, error) { return dev.cut(m, reset) }}
 	}
 	lose := func(kind pulsarpb.BaseCommand_Type) linkFault {
-		return linkFault{"lost " + kind.String(), true, func(dev *device) (time.Duration, error) { return dev.lose(kind) }}
+		return linkFault{
+			"lost " + kind.String(), true, func(dev *device) (time.Duration, error) { return dev.lose(kind) },
+		}
 	}
 	return []linkFault{
-		cut(wiretest.Reset, false, false), cut(wiretest.Refuse, true, false), cut(wiretest.AcceptClose, true, false),
+		cut(wiretest.Reset, false, false),
+		cut(wiretest.Refuse, true, false),
+		cut(wiretest.AcceptClose, true, false),
 		{"slow", false, (*device).slow},
-		cut(wiretest.Blackhole, false, true), cut(wiretest.HalfOpen, false, true), cut(wiretest.DropUp, false, true), cut(wiretest.DropDown, false, true),
-		lose(pulsarpb.BaseCommand_SEND_RECEIPT), lose(pulsarpb.BaseCommand_PRODUCER_SUCCESS),
-		lose(pulsarpb.BaseCommand_LOOKUP_RESPONSE), lose(pulsarpb.BaseCommand_CONNECTED),
+		cut(wiretest.Blackhole, false, true),
+		cut(wiretest.HalfOpen, false, true),
+		cut(wiretest.DropUp, false, true),
+		cut(wiretest.DropDown, false, true),
+		lose(pulsarpb.BaseCommand_SEND_RECEIPT),
+		lose(pulsarpb.BaseCommand_PRODUCER_SUCCESS),
+		lose(pulsarpb.BaseCommand_LOOKUP_RESPONSE),
+		lose(pulsarpb.BaseCommand_CONNECTED),
 	}
 }
 
@@ -265,6 +275,7 @@ func (r *resumeTimes) log() {
 	for _, name := range slices.Sorted(maps.Keys(r.all)) {
 		took := r.all[name]
 		slices.Sort(took)
-		r.t.Logf("%s: %d times, resumed after %v, at most %v", name, len(took), took[len(took)/2].Round(time.Millisecond), took[len(took)-1].Round(time.Millisecond))
+		r.t.Logf("%s: %d times, resumed after %v, at most %v",
+			name, len(took), took[len(took)/2].Round(time.Millisecond), took[len(took)-1].Round(time.Millisecond))
 	}
 }

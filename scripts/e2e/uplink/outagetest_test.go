@@ -55,7 +55,11 @@ func outagePasses(t *testing.T, s *outageSetup) {
 	if harness.Full() {
 		duration = "2m"
 	}
-	s.env = []string{"WAYSIDE_STORAGE_PATH=" + device.Config.Dir, "WAYSIDE_LISTEN_PULSAR=" + device.Config.Addr, "WAYSIDE_EDGE_ID=pump"}
+	s.env = []string{
+		"WAYSIDE_STORAGE_PATH=" + device.Config.Dir,
+		"WAYSIDE_LISTEN_PULSAR=" + device.Config.Addr,
+		"WAYSIDE_EDGE_ID=pump",
+	}
 	r := s.start("--data", device.Config.Dir, "--duration", duration).report(0)
 	if r.Verdict != "passed" || r.Confirmed < 100 || r.Kills == 0 || r.Cuts == 0 || len(r.Warnings) > 0 {
 		t.Errorf("report = %+v, want a pass with messages, kills and cuts, and no warning", r)
@@ -91,7 +95,11 @@ func outageCopy(t *testing.T, s *outageSetup) {
 		m, err := consumer.Receive(ctx)
 		harness.Must(t, err)
 		if m.Properties()["wayside"] != "" {
-			_, err = producer.Send(ctx, &pulsar.ProducerMessage{Key: m.Key(), Payload: m.Payload(), Properties: m.Properties()})
+			_, err = producer.Send(ctx, &pulsar.ProducerMessage{
+				Key:        m.Key(),
+				Payload:    m.Payload(),
+				Properties: m.Properties(),
+			})
 			harness.Must(t, err)
 			break
 		}
@@ -108,7 +116,8 @@ func outageUnreachable(t *testing.T, s *outageSetup) {
 // Messages that cannot be read must not be reported as lost.
 func outageCloudGoesAway(t *testing.T, s *outageSetup) {
 	if !harness.Full() {
-		t.Skip("too slow for the short run: it waits for the Pulsar client's timeouts; scripts/e2e/uplink/run full runs it")
+		t.Skip(
+			"too slow for the short run: it waits for the Pulsar client's timeouts; scripts/e2e/uplink/run full runs it")
 	}
 	proxy := startReceiptProxy(t, s.cloud.Addr(), false)
 	run := s.start("--cloud-url", proxy.url(), "--wait", "15s")
@@ -138,7 +147,9 @@ func outageParentKilled(t *testing.T, s *outageSetup) {
 	})
 	harness.Eventually(t, "a child", s.childRuns) // the test kills and restarts it at random times
 	harness.Must(t, run.cmd.Process.Kill())
-	harness.Eventually(t, "the child to remove its directory and exit", func() bool { return !s.childRuns() && len(s.testDirs()) == 0 })
+	harness.Eventually(t, "the child to remove its directory and exit", func() bool {
+		return !s.childRuns() && len(s.testDirs()) == 0
+	})
 }
 
 func outageDevice(t *testing.T, s *outageSetup) {
@@ -173,14 +184,22 @@ type outageSetup struct {
 
 func newOutageNamespace(t *testing.T, deduplication bool) string {
 	name := fmt.Sprint("public/outage-", time.Now().UnixNano())
-	harness.FindPulsar(t).Request(t, http.MethodPut, "/admin/v2/namespaces/"+name, fmt.Sprintf(`{"deduplicationEnabled":%t}`, deduplication))
+	harness.FindPulsar(t).Request(t, http.MethodPut, "/admin/v2/namespaces/"+name,
+		fmt.Sprintf(`{"deduplicationEnabled":%t}`, deduplication))
 	return name
 }
 
 func newOutageSetup(t *testing.T, namespace string) *outageSetup {
-	s := &outageSetup{t: t, cloud: harness.FindPulsar(t), dir: t.TempDir(), namespace: namespace, topic: namespace + "/" + filepath.Base(t.Name())}
+	s := &outageSetup{
+		t:         t,
+		cloud:     harness.FindPulsar(t),
+		dir:       t.TempDir(),
+		namespace: namespace,
+		topic:     namespace + "/" + filepath.Base(t.Name()),
+	}
 	harness.Must(t, os.WriteFile(s.dir+"/wayside.yaml", fmt.Appendf(nil,
-		"storage: {path: %s/data}\nuplink: {url: %q, routes: [{from: '*', to: %s/real}]}\n", s.dir, s.cloud.URL, s.namespace), 0o600))
+		"storage: {path: %s/data}\nuplink: {url: %q, routes: [{from: '*', to: %s/real}]}\n",
+		s.dir, s.cloud.URL, s.namespace), 0o600))
 	return s
 }
 
@@ -211,7 +230,8 @@ func (s *outageSetup) wantNothingLeft() {
 	s.t.Helper()
 	subscriptions := s.cloud.Request(s.t, http.MethodGet, "/admin/v2/persistent/"+s.topic+"/subscriptions", "")
 	if s.childRuns() || len(s.testDirs()) > 0 || strings.Contains(subscriptions, "outage-test") {
-		s.t.Errorf("left behind: child %t, directories %q, subscriptions %s", s.childRuns(), s.testDirs(), subscriptions)
+		s.t.Errorf("left behind: child %t, directories %q, subscriptions %s",
+			s.childRuns(), s.testDirs(), subscriptions)
 	}
 }
 
@@ -227,7 +247,9 @@ func (s *outageSetup) start(args ...string) *outageRun {
 	ctx, cancel := context.WithTimeout(s.t.Context(), 5*time.Minute)
 	r := &outageRun{t: s.t, stdout: s.dir + "/stdout", stderr: s.dir + "/stderr"}
 	r.cmd = exec.CommandContext(ctx, harness.Env(s.t, "WAYSIDE_BINARY"),
-		append([]string{"outage-test", "-c", s.dir + "/wayside.yaml", "--cloud-topic", s.topic, "--duration", "3s", "--json"}, args...)...)
+		append([]string{
+			"outage-test", "-c", s.dir + "/wayside.yaml", "--cloud-topic", s.topic, "--duration", "3s", "--json",
+		}, args...)...)
 	r.cmd.Env = append([]string{}, s.env...)
 	r.cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	for name, stream := range map[string]*io.Writer{r.stdout: &r.cmd.Stdout, r.stderr: &r.cmd.Stderr} {
@@ -336,7 +358,8 @@ func (p *receiptProxy) serve(ctx context.Context, client net.Conn, target string
 						time.Sleep(time.Millisecond)
 					}
 					last := p.last.Load()
-					frame = wire.AppendSendReceipt(nil, s.GetProducerId(), int64(s.GetSequenceId()), 0, int64(last.GetLedgerId()), int64(last.GetEntryId())+1)
+					frame = wire.AppendSendReceipt(nil, s.GetProducerId(), int64(s.GetSequenceId()), 0,
+						int64(last.GetLedgerId()), int64(last.GetEntryId())+1)
 					out = from
 					p.invented.Add(int64(s.GetNumMessages()))
 				} else {

@@ -107,8 +107,8 @@ type linkShape struct {
 // TCP itself could not fill it.
 func (l linkShape) queueBytes() int { return max(16<<10, int(l.kbits*1000/8*l.rtt.Seconds())) }
 
-// netPath carries IP packets between a device and the cloud, so that both kernels see the link as it is. At the far end,
-// cloud.test has the ports of Pulsar's listener "far".
+// netPath carries IP packets between a device and the cloud, so that both kernels see the link as it is. At the far
+// end, cloud.test has the ports of Pulsar's listener "far".
 type netPath struct {
 	t             *testing.T
 	device, cloud *netNamespace
@@ -199,7 +199,8 @@ func (p *netPath) carry(from, to *netNamespace) {
 			if free.Before(now) {
 				free = now
 			}
-			passes := !shape.down && (shape.maxPacket == 0 || n <= shape.maxPacket) && free.Sub(now) <= time.Duration(shape.queueBytes()-n)*perByte
+			passes := !shape.down && (shape.maxPacket == 0 || n <= shape.maxPacket) &&
+				free.Sub(now) <= time.Duration(shape.queueBytes()-n)*perByte
 			if from == p.cloud && shape.maxDownPacket > 0 && n > shape.maxDownPacket {
 				passes = false
 			}
@@ -287,7 +288,8 @@ func (p *netPath) serveNames(address string) {
 			reply := append([]byte{query[0], query[1], 0x81, 0x80, 0, 1, 0, 0, 0, 0, 0, 0}, query[headerSize:end]...)
 			if query[end-3] == typeA {
 				reply[7] = 1
-				reply = append(append(reply, 0xc0, headerSize, 0, typeA, 0, 1, 0, 0, 0, 60, 0, 4), net.ParseIP(cloudAddress).To4()...)
+				reply = append(append(reply, 0xc0, headerSize, 0, typeA, 0, 1, 0, 0, 0, 60, 0, 4),
+					net.ParseIP(cloudAddress).To4()...)
 			}
 			_, _ = server.WriteTo(reply, client)
 		}

@@ -26,7 +26,8 @@ func proxySettings() []string {
 	if url == "" {
 		return nil
 	}
-	return harness.Set("uplink.proxy.url="+url, "uplink.proxy.credentials_file="+os.Getenv("WAYSIDE_HTTP_PROXY_CREDENTIALS"))
+	return harness.Set("uplink.proxy.url="+url,
+		"uplink.proxy.credentials_file="+os.Getenv("WAYSIDE_HTTP_PROXY_CREDENTIALS"))
 }
 
 // startTinyproxy starts a proxy for the user "pump" that allows tunnels to the ports of the given
@@ -34,7 +35,8 @@ func proxySettings() []string {
 func startTinyproxy(t *testing.T, password string, urls ...string) (address string, log func() string) {
 	address = harness.FreeAddr()
 	port := func(s string) string { return s[strings.LastIndex(s, ":")+1:] }
-	config := fmt.Sprintf("Listen 127.0.0.1\nPort %s\nTimeout 600\nLogLevel Connect\nBasicAuth pump %s\n", port(address), password)
+	config := fmt.Sprintf("Listen 127.0.0.1\nPort %s\nTimeout 600\nLogLevel Connect\nBasicAuth pump %s\n",
+		port(address), password)
 	for _, url := range urls {
 		config += "ConnectPort " + port(url) + "\n"
 	}
@@ -76,7 +78,8 @@ func TestCloudThroughHTTPProxy(t *testing.T) {
 	settings := harness.Set("edge.id=pump", "uplink.url="+url, "uplink.tls.ca_file="+keys+"/cloud.pem",
 		"uplink.auth.tls.cert_file="+keys+"/device.pem", "uplink.auth.tls.key_file="+keys+"/device.key",
 		"uplink.proxy.url=http://"+proxy, "uplink.proxy.credentials_file="+credentials,
-		"uplink.routes=[{from: up, to: "+ns+"/up}]", "uplink.downlinks=[{from: "+ns+"/down, to: down, start: earliest}]")
+		"uplink.routes=[{from: up, to: "+ns+"/up}]",
+		"uplink.downlinks=[{from: "+ns+"/down, to: down, start: earliest}]")
 
 	b := harness.StartBroker(t, t.TempDir(), settings...)
 	local := b.Client()
@@ -85,7 +88,8 @@ func TestCloudThroughHTTPProxy(t *testing.T) {
 	var status api.Status
 	harness.Eventually(t, "the proxy's refusal in the status", func() bool {
 		status = b.UplinkStatus()
-		return status.State == api.Refused && strings.Contains(status.Reason, "the proxy "+proxy+" does not accept the credentials")
+		return status.State == api.Refused &&
+			strings.Contains(status.Reason, "the proxy "+proxy+" does not accept the credentials")
 	})
 	if status.Proxy != "http://"+proxy || status.Sent != 0 {
 		t.Errorf("status = %+v, want the proxy's URL and nothing sent", status)
@@ -96,7 +100,8 @@ func TestCloudThroughHTTPProxy(t *testing.T) {
 		t.Errorf("the cloud received %q", got)
 	}
 	harness.NewConsumer(t, direct, ns+"/down", "hold")
-	_, err := harness.NewProducer(t, direct, pulsar.ProducerOptions{Topic: ns + "/down"}).Send(context.Background(), &pulsar.ProducerMessage{Payload: []byte("c")})
+	_, err := harness.NewProducer(t, direct, pulsar.ProducerOptions{Topic: ns + "/down"}).Send(context.Background(),
+		&pulsar.ProducerMessage{Payload: []byte("c")})
 	harness.Must(t, err)
 	if got := harness.Receive(t, landed, 1); got[0] != "c" {
 		t.Errorf("the downlink stored %q", got)
@@ -105,7 +110,10 @@ func TestCloudThroughHTTPProxy(t *testing.T) {
 	output := b.Log() + fmt.Sprint(status)
 	doctor := func(code int, changes ...string) string {
 		t.Helper()
-		result := harness.Run(t, slices.Concat([]string{"doctor", "--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0", "--data", t.TempDir(), "--cloud-admin", cloud.AdminURL},
+		result := harness.Run(t, slices.Concat([]string{
+			"doctor", "--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0", "--data", t.TempDir(),
+			"--cloud-admin", cloud.AdminURL,
+		},
 			settings, harness.Set(changes...))...)
 		result.Want(t, code, harness.Any, harness.Any)
 		output += result.Stdout + result.Stderr

@@ -133,7 +133,8 @@ func (s *referenceSite) every(interval time.Duration, step func() error) {
 
 // connectClients connects the relay and the MQTT sensors. The caller must hold s.restarting.
 func (s *referenceSite) connectClients() {
-	relay := s.connect(paho.NewClientOptions().SetClientID("relay").SetCleanSession(false).SetDefaultPublishHandler(s.obey))
+	relay := s.connect(paho.NewClientOptions().SetClientID("relay").SetCleanSession(false).
+		SetDefaultPublishHandler(s.obey))
 	harness.Must(s.t, awaitToken(relay.Subscribe("cmnd/#", 1, nil)))
 
 	for _, sensor := range s.sensors {
@@ -239,7 +240,8 @@ func (s *referenceSite) publish(sensor *siteSensor, value, randomBytes int) erro
 
 func (s *referenceSite) post(topic, payload string) error {
 	client := http.Client{Timeout: localTimeout, Transport: &http.Transport{DisableKeepAlives: true}}
-	address := fmt.Sprintf("http://boiler:%s@%s/publish/%s?key=%s", s.password, s.gateway.Config.AdminAddr, topic, topic)
+	address := fmt.Sprintf("http://boiler:%s@%s/publish/%s?key=%s", s.password,
+		s.gateway.Config.AdminAddr, topic, topic)
 
 	response, err := client.Post(address, "application/octet-stream", strings.NewReader(payload))
 	if err != nil {

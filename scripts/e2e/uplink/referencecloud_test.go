@@ -186,6 +186,7 @@ func (s *referenceSite) verify(countedAsDropped int) {
 		s.t.Error("the test must cause both a gap record and a dead letter")
 	}
 
-	s.t.Logf("of %d readings, %d arrived, %d are dead letters, %d were dropped as such, and the rest is in %d gap records",
+	s.t.Logf(
+		"of %d readings, %d arrived, %d are dead letters, %d were dropped as such, and the rest is in %d gap records",
 		queued, len(s.cloud.readings), len(kept.Messages), dropped, len(s.cloud.gaps))
 }

@@ -170,7 +170,8 @@ func newReferenceSite(t *testing.T, shape linkShape) *referenceSite {
 	s := &referenceSite{t: t, path: newNetPath(t, shape), dir: t.TempDir(), phase: "the start"}
 
 	// Whatever this machine prefers, the gateway has Linux's default congestion control.
-	harness.Must(t, s.path.device.do(exec.Command("ip", "route", "add", cloudAddress, "dev", "tun0", "congctl", "cubic").Run))
+	harness.Must(t,
+		s.path.device.do(exec.Command("ip", "route", "add", cloudAddress, "dev", "tun0", "congctl", "cubic").Run))
 
 	return s
 }

@@ -35,7 +35,9 @@ func TestCloudRefusalsLoseNothing(t *testing.T) {
 	left.Store(faults)
 	var running sync.WaitGroup
 	for i, s := range newDevices(t) {
-		s.setRoute([]string{"compression: lz4", "compression: zstd, provenance: none, linger: 150ms", "", "linger: 150ms"}[i%4])
+		s.setRoute([]string{
+			"compression: lz4", "compression: zstd, provenance: none, linger: 150ms", "", "linger: 150ms",
+		}[i%4])
 		if i%4 == 3 {
 			cloud.TopicRequest(t, http.MethodPut, s.name+"/partitions", "3")
 		}

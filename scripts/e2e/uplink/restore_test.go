@@ -35,7 +35,8 @@ func newBackedUpGateway(t *testing.T, dir, settings string) *backedUpGateway {
 		t: t, dir: dir, config: filepath.Join(dir, "wayside.yaml"), data: filepath.Join(dir, "data"),
 		archive: filepath.Join(t.TempDir(), "backup.tar"), mqtt: harness.FreeAddr(),
 	}
-	putFile(t, g.config, fmt.Sprintf("edge: {id: pump-7}\nstorage: {path: %s}\nlisten: {mqtt: %q}\n%s\n", g.data, g.mqtt, settings))
+	putFile(t, g.config, fmt.Sprintf("edge: {id: pump-7}\nstorage: {path: %s}\nlisten: {mqtt: %q}\n%s\n",
+		g.data, g.mqtt, settings))
 	g.start()
 	return g
 }
@@ -63,8 +64,11 @@ func (g *backedUpGateway) await(token paho.Token) {
 // connect returns an MQTT client with a persistent session, and a function that returns its payloads up to last.
 func (g *backedUpGateway) connect(id string) (c paho.Client, receive func(last string) []string) {
 	received := make(chan string, 10_000)
-	o := paho.NewClientOptions().AddBroker("tcp://" + g.mqtt).SetClientID(id).SetCleanSession(false).SetAutoReconnect(false)
-	c = paho.NewClient(o.SetDefaultPublishHandler(func(_ paho.Client, m paho.Message) { received <- string(m.Payload()) }))
+	o := paho.NewClientOptions().AddBroker("tcp://" +
+		g.mqtt).SetClientID(id).SetCleanSession(false).SetAutoReconnect(false)
+	c = paho.NewClient(o.SetDefaultPublishHandler(func(_ paho.Client, m paho.Message) {
+		received <- string(m.Payload())
+	}))
 	g.await(c.Connect())
 	g.t.Cleanup(func() { c.Disconnect(0) })
 
@@ -146,7 +150,8 @@ func TestCloudRestoreCountsUnsentMessagesAndCanKeepThem(t *testing.T) {
   routes: [{mqtt: "tele/#", to: public/default/readings}, {from: public/default/meter}]`, password))
 	g.backUp()
 
-	harness.Publish(t, harness.NewProducer(t, g.Client(), pulsar.ProducerOptions{Topic: "meter"}), slices.Repeat([]string{"1"}, 77)...)
+	harness.Publish(t, harness.NewProducer(t, g.Client(), pulsar.ProducerOptions{Topic: "meter"}),
+		slices.Repeat([]string{"1"}, 77)...)
 	g.publish("local/switch", "on", "off")
 	g.publish("tele/boiler", slices.Repeat([]string{"60"}, 700)...)
 	g.Kill() // the last readings are not in the route's queue yet
@@ -205,7 +210,8 @@ func TestCloudRestoreWritesOnlyIntoTheNamedDirectories(t *testing.T) {
 	}
 	putFile(t, job, "the operator's")
 	before = treeOf(system)
-	harness.Run(t, advisedArgs(t, misplaced.Stderr, "wayside")...).Want(t, harness.ExitOK, bundle+" differs from the backup", "")
+	harness.Run(t, advisedArgs(t, misplaced.Stderr, "wayside")...).Want(t, harness.ExitOK,
+		bundle+" differs from the backup", "")
 	if !maps.Equal(before, treeOf(system)) {
 		t.Error("the restore has changed files outside its directories")
 	}
@@ -239,7 +245,8 @@ func TestCloudRestoreAfterTheInstallationCorrectsOwners(t *testing.T) {
 	}
 
 	setUser("wayside", 900)
-	putFile(t, root+"/etc/wayside/wayside.yaml", `uplink: {url: "pulsar+ssl://127.0.0.1:1", auth: {token_file: /etc/wayside/keys/token}}`)
+	putFile(t, root+"/etc/wayside/wayside.yaml",
+		`uplink: {url: "pulsar+ssl://127.0.0.1:1", auth: {token_file: /etc/wayside/keys/token}}`)
 	putFile(t, root+"/etc/wayside/keys/token", "secret")
 	harness.Must(t, os.Chmod(root+"/etc/wayside/keys", 0o750))
 	harness.Must(t, os.MkdirAll(root+"/var/lib", 0o755))
@@ -297,11 +304,17 @@ func TestCloudRestoreFetchesOnlyRetainedCommandsAgain(t *testing.T) {
 	batched := harness.NewProducer(t, client, pulsar.ProducerOptions{Topic: topic, BatchingMaxMessages: 4})
 	single := harness.NewProducer(t, client, pulsar.ProducerOptions{Topic: topic, DisableBatching: true})
 	send := func(p pulsar.Producer, payload string, retain bool) {
-		m := &pulsar.ProducerMessage{Key: "cmnd/relay", Payload: []byte(payload), Properties: map[string]string{"mqtt.retain": fmt.Sprint(retain)}}
-		p.SendAsync(t.Context(), m, func(pulsar.MessageID, *pulsar.ProducerMessage, error) {}) // the test waits for its arrival
+		m := &pulsar.ProducerMessage{
+			Key:        "cmnd/relay",
+			Payload:    []byte(payload),
+			Properties: map[string]string{"mqtt.retain": fmt.Sprint(retain)},
+		}
+		// the test waits for its arrival
+		p.SendAsync(t.Context(), m, func(pulsar.MessageID, *pulsar.ProducerMessage, error) {})
 	}
 
-	g := newBackedUpGateway(t, t.TempDir(), fmt.Sprintf(`uplink: {url: %q, downlinks: [{from: %s, mqtt: "cmnd/#"}]}`, cloud.URL, topic))
+	g := newBackedUpGateway(t, t.TempDir(),
+		fmt.Sprintf(`uplink: {url: %q, downlinks: [{from: %s, mqtt: "cmnd/#"}]}`, cloud.URL, topic))
 	g.awaitStored(0)
 	g.addAbsentRelay()
 	harness.NewConsumer(t, g.Client(), "mqtt", "panel").Close()
@@ -387,11 +400,16 @@ func TestCloudRestoreUnderAnotherURLFetchesTheFirstRetainedCommand(t *testing.T)
 	producer := harness.NewProducer(t, harness.NewClient(t, cloud.URL), pulsar.ProducerOptions{Topic: topic})
 	send := func(payload string, retain bool) {
 		properties := map[string]string{"mqtt.retain": fmt.Sprint(retain)}
-		_, err := producer.Send(t.Context(), &pulsar.ProducerMessage{Key: "cmnd/relay", Payload: []byte(payload), Properties: properties})
+		_, err := producer.Send(t.Context(), &pulsar.ProducerMessage{
+			Key:        "cmnd/relay",
+			Payload:    []byte(payload),
+			Properties: properties,
+		})
 		harness.Must(t, err)
 	}
 
-	g := newBackedUpGateway(t, t.TempDir(), fmt.Sprintf(`uplink: {url: %q, downlinks: [{from: %s, mqtt: "cmnd/#"}]}`, cloud.URL, topic))
+	g := newBackedUpGateway(t, t.TempDir(),
+		fmt.Sprintf(`uplink: {url: %q, downlinks: [{from: %s, mqtt: "cmnd/#"}]}`, cloud.URL, topic))
 	g.awaitStored(0)
 	g.addAbsentRelay()
 	g.backUp()

@@ -18,7 +18,8 @@ import (
 // file becomes invalid, incompatible and missing, and no reading is lost or arrives without a schema.
 func TestCloudSchemaFileGivesMQTTReadingsFields(t *testing.T) {
 	t.Parallel()
-	const celsius, room = `{"name": "celsius", "type": "double"}`, `{"name": "room", "type": ["null", "string"], "default": null}`
+	const celsius, room = `{"name": "celsius", "type": "double"}`,
+		`{"name": "room", "type": ["null", "string"], "default": null}`
 	cloud := harness.FindPulsar(t)
 	topic := fmt.Sprint("typed-", time.Now().UnixMilli())
 	cloud.Request(t, "PUT", "/admin/v2/persistent/public/default/"+topic+"/subscription/typed", "")
@@ -26,9 +27,11 @@ func TestCloudSchemaFileGivesMQTTReadingsFields(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "reading.avsc")
 	address := harness.FreeAddr()
 	setFields := func(fields string) {
-		harness.Must(t, os.WriteFile(file, []byte(`{"type": "record", "name": "Reading", "fields": [`+fields+"]}"), 0o600))
+		harness.Must(t,
+			os.WriteFile(file, []byte(`{"type": "record", "name": "Reading", "fields": [`+fields+"]}"), 0o600))
 	}
-	config := harness.TempFile(t, fmt.Appendf(nil, "listen: {mqtt: %q}\nuplink:\n  url: %s\n  routes:\n    - mqtt: tele/#\n      to: %s\n      schema_file: %s\n",
+	config := harness.TempFile(t, fmt.Appendf(nil,
+		"listen: {mqtt: %q}\nuplink:\n  url: %s\n  routes:\n    - mqtt: tele/#\n      to: %s\n      schema_file: %s\n",
 		address, cloud.URL, topic, file))
 	setFields(celsius)
 	b := harness.StartBroker(t, dir, "-c", config)
@@ -78,7 +81,8 @@ func TestCloudSchemaFileGivesMQTTReadingsFields(t *testing.T) {
 	drain()
 
 	java := exec.CommandContext(t.Context(), "java", "-Xmx256m", "-XX:TieredStopAtLevel=1",
-		"-cp", filepath.Join(harness.Env(t, "WAYSIDE_JAVA_CLIENT"), "jars", "*"), "testdata/schema/ReadFields.java", cloud.URL, topic, "4")
+		"-cp", filepath.Join(harness.Env(t, "WAYSIDE_JAVA_CLIENT"), "jars", "*"), "testdata/schema/ReadFields.java",
+		cloud.URL, topic, "4")
 	out, err := java.CombinedOutput()
 	const want = "tele/boiler celsius=21.5\ntele/boiler null\ntele/boiler celsius=22.5 room=cellar\ntele/boiler celsius=23.5 room=attic\n"
 	if err != nil || !strings.Contains(string(out), want) {

@@ -36,18 +36,31 @@ const (
 
 // startRemoteSite starts a site. settings add to its configuration, or replace keys of it.
 func startRemoteSite(t *testing.T, shape linkShape, url string, silentNameServers int, settings ...string) *remoteSite {
-	s := &remoteSite{t: t, path: newNetPath(t, shape), name: fmt.Sprint("far", time.Now().UnixNano()), published: map[string]int{}}
+	s := &remoteSite{
+		t:         t,
+		path:      newNetPath(t, shape),
+		name:      fmt.Sprint("far", time.Now().UnixNano()),
+		published: map[string]int{},
+	}
 	s.command = s.path.command(append(slices.Repeat([]string{silentAddress}, silentNameServers), cloudAddress)...)
 	s.settings = harness.Set("edge.id="+s.name, "uplink.url="+url,
 		`uplink.routes=[{from: "in-*", to: "{edge}-{topic}"}, {from: "alarm*", to: "{edge}-{topic}", priority: high}]`)
 	s.settings = append(s.settings, harness.Set(settings...)...)
 	if url == cloudWithTLS {
-		s.settings = append(s.settings, harness.Set("uplink.tls.ca_file="+harness.Env(t, "WAYSIDE_PULSAR_KEYS")+"/cloud.pem")...)
+		s.settings = append(s.settings,
+			harness.Set("uplink.tls.ca_file="+harness.Env(t, "WAYSIDE_PULSAR_KEYS")+"/cloud.pem")...)
 	}
-	for _, topic := range []string{"in-0", "in-1", "in-2", "alarm1", "alarm2"} { // creating them is not part of any latency
+	// creating them is not part of any latency
+	for _, topic := range []string{"in-0", "in-1", "in-2", "alarm1", "alarm2"} {
 		harness.FindPulsar(t).TopicRequest(t, http.MethodPut, s.name+"-"+topic+"/subscription/keep", "")
 	}
-	c := harness.Config{Command: s.command, Dir: t.TempDir(), Args: s.settings, Addr: harness.FreeAddr(), AdminAddr: harness.FreeAddr()}
+	c := harness.Config{
+		Command:   s.command,
+		Dir:       t.TempDir(),
+		Args:      s.settings,
+		Addr:      harness.FreeAddr(),
+		AdminAddr: harness.FreeAddr(),
+	}
 	s.path.forward(nil, c.Addr, s.path.device, c.Addr)
 	s.path.forward(nil, c.AdminAddr, s.path.device, c.AdminAddr)
 	s.Broker = harness.StartBrokerWith(t, c)
@@ -114,7 +127,8 @@ func (s *remoteSite) deliver(topic string, size int, limit time.Duration) {
 
 func (s *remoteSite) awaitSent(topic string, limit time.Duration) {
 	s.t.Helper()
-	s.t.Logf("%s was confirmed after %v", topic, s.await("forwarding "+topic, limit, func() bool { return s.sent(topic) >= s.published[topic] }))
+	s.t.Logf("%s was confirmed after %v",
+		topic, s.await("forwarding "+topic, limit, func() bool { return s.sent(topic) >= s.published[topic] }))
 }
 
 // verify makes the link fast, and checks that the cloud gets each message once and in order.
@@ -126,7 +140,10 @@ func (s *remoteSite) verify() {
 	s.await("the drain", 3*time.Minute, func() bool { return s.UplinkStatus().Backlog == 0 })
 	cloud := harness.NewClient(s.t, harness.FindPulsar(s.t).URL)
 	for topic, n := range s.published {
-		r, err := cloud.CreateReader(pulsar.ReaderOptions{Topic: s.name + "-" + topic, StartMessageID: pulsar.EarliestMessageID()})
+		r, err := cloud.CreateReader(pulsar.ReaderOptions{
+			Topic:          s.name + "-" + topic,
+			StartMessageID: pulsar.EarliestMessageID(),
+		})
 		harness.Must(s.t, err)
 		i := 0
 		for ; r.HasNext(); i++ {
@@ -144,8 +161,11 @@ func (s *remoteSite) verify() {
 
 // doctor returns the output of wayside doctor on the device, which must reach the cloud.
 func (s *remoteSite) doctor() string {
-	args := slices.Concat(s.command[1:], []string{"doctor", "--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0", "--data", s.t.TempDir()}, s.settings)
-	out, _ := exec.CommandContext(s.t.Context(), s.command[0], args...).CombinedOutput() // other checks may fail on the test's machine
+	args := slices.Concat(s.command[1:], []string{
+		"doctor", "--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0", "--data", s.t.TempDir(),
+	}, s.settings)
+	// other checks may fail on the test's machine
+	out, _ := exec.CommandContext(s.t.Context(), s.command[0], args...).CombinedOutput()
 	wantLine(s.t, string(out), "ok", "the cloud accepted the connection")
 	return string(out)
 }
@@ -158,10 +178,14 @@ func TestSlowLinkConnects(t *testing.T) {
 		silent     int
 		mayTimeOut bool
 	}{
-		"9.6 kbit and 0.7 s":      {shape: linkShape{kbits: 9.6, rtt: 700 * time.Millisecond}},
-		"32 kbit and 2 s":         {shape: linkShape{kbits: 32, rtt: 2 * time.Second}},
-		"a silent name server":    {shape: linkShape{kbits: 1000, rtt: 100 * time.Millisecond}, silent: 1},
-		"two silent name servers": {shape: linkShape{kbits: 1000, rtt: 100 * time.Millisecond}, silent: 2, mayTimeOut: true},
+		"9.6 kbit and 0.7 s":   {shape: linkShape{kbits: 9.6, rtt: 700 * time.Millisecond}},
+		"32 kbit and 2 s":      {shape: linkShape{kbits: 32, rtt: 2 * time.Second}},
+		"a silent name server": {shape: linkShape{kbits: 1000, rtt: 100 * time.Millisecond}, silent: 1},
+		"two silent name servers": {
+			shape:      linkShape{kbits: 1000, rtt: 100 * time.Millisecond},
+			silent:     2,
+			mayTimeOut: true,
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -252,7 +276,8 @@ func TestSlowLinkIsUsedAndSharedByPriority(t *testing.T) {
 			}
 			capacity := kbits * 1000 / 8 * time.Since(began).Seconds()
 			used := float64(s.path.sentBytes()-before) / capacity
-			t.Logf("the link is %.0f%% used, %.0f%% by payloads", 100*used, 100*float64((s.UplinkStatus().Sent-messages)*readingSize)/capacity)
+			t.Logf("the link is %.0f%% used, %.0f%% by payloads",
+				100*used, 100*float64((s.UplinkStatus().Sent-messages)*readingSize)/capacity)
 			if used < 0.85 {
 				t.Error("want 85%")
 			}
@@ -279,7 +304,9 @@ func TestSlowLinkNamesAMessageThatIsTooLargeForIt(t *testing.T) {
 	s.deliver("in-0", 25_000, time.Minute) // it takes longer than the receipt timeout
 	s.publish("in-0", 1, 300_000)
 	s.mayFail = true
-	took := s.await("the report", 2*time.Minute, func() bool { return strings.Contains(s.health(), "is too large for the link") })
+	took := s.await("the report", 2*time.Minute, func() bool {
+		return strings.Contains(s.health(), "is too large for the link")
+	})
 	t.Logf("after %v: %s", took, s.health())
 	s.deliver("alarm1", readingSize, 45*time.Second)
 	s.verify()

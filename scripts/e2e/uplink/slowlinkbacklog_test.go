@@ -67,7 +67,10 @@ func (s *remoteSite) retryOnFastLink() {
 func (s *remoteSite) wantInCloud(topic string, want ...int) {
 	s.t.Helper()
 	cloud := harness.NewClient(s.t, harness.FindPulsar(s.t).URL)
-	r, err := cloud.CreateReader(pulsar.ReaderOptions{Topic: s.name + "-" + topic, StartMessageID: pulsar.EarliestMessageID()})
+	r, err := cloud.CreateReader(pulsar.ReaderOptions{
+		Topic:          s.name + "-" + topic,
+		StartMessageID: pulsar.EarliestMessageID(),
+	})
 	harness.Must(s.t, err)
 	defer r.Close()
 
@@ -91,7 +94,8 @@ func TestSlowLinkKeepsUpBesideQuietTopics(t *testing.T) {
 	s.mayFail = true
 	var meters []pulsar.Producer
 	for i := range 10 {
-		meters = append(meters, harness.NewProducer(t, s.client, pulsar.ProducerOptions{Topic: fmt.Sprint("meter-", i)}))
+		meters = append(meters,
+			harness.NewProducer(t, s.client, pulsar.ProducerOptions{Topic: fmt.Sprint("meter-", i)}))
 		harness.Publish(t, meters[i], "1")
 	}
 	s.await("connecting", 2*time.Minute, func() bool { return s.sent("meter-") == len(meters) })
@@ -115,7 +119,9 @@ func TestSlowLinkKeepsUpBesideQuietTopics(t *testing.T) {
 		t.Error("the uplink does not keep up")
 	}
 
-	s.await("the last reading", 3*time.Minute, func() bool { return int(s.UplinkStatus().Sent)-s.sent("meter-") >= readings })
+	s.await("the last reading", 3*time.Minute, func() bool {
+		return int(s.UplinkStatus().Sent)-s.sent("meter-") >= readings
+	})
 	s.verify()
 }
 
@@ -220,7 +226,8 @@ func TestSlowLinkCarriesALargeCommand(t *testing.T) {
 	s.awaitDownlink()
 
 	cloud := harness.NewClient(t, harness.FindPulsar(t).URL)
-	operator := harness.NewProducer(t, cloud, pulsar.ProducerOptions{Topic: s.name + "-commands", DisableBatching: true})
+	operator := harness.NewProducer(t, cloud,
+		pulsar.ProducerOptions{Topic: s.name + "-commands", DisableBatching: true})
 	commands := []string{strings.Repeat("x", 900_000), "on"}
 	harness.Publish(t, operator, commands...)
 	s.runFor(10 * time.Second)
@@ -238,7 +245,10 @@ func TestSlowLinkOutageCostsNoMoreThanAnIdleLink(t *testing.T) {
 		period     = 3 * time.Minute
 		idlePerDay = 2e6 // bytes; see docs/guides/metered-links.md
 	)
-	for name, downlinks := range map[string]string{"routes": "[]", "routes and downlinks": `[{from: "{edge}-a"}, {from: "{edge}-b"}]`} {
+	for name, downlinks := range map[string]string{
+		"routes":               "[]",
+		"routes and downlinks": `[{from: "{edge}-a"}, {from: "{edge}-b"}]`,
+	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			shape := linkShape{kbits: 1000, rtt: 100 * time.Millisecond, down: true}
@@ -270,8 +280,9 @@ func TestSlowLinkOutageCostsNoMoreThanAnIdleLink(t *testing.T) {
 }
 
 func TestCloudDataCapThatHoldsABacklogIsAWarning(t *testing.T) {
-	b := harness.StartBroker(t, t.TempDir(), harness.Set("uplink.url="+harness.FindPulsar(t).URL, "uplink.data_cap.monthly=2MiB",
-		fmt.Sprintf("uplink.routes=[{from: in, to: capped-%d}]", time.Now().UnixNano()))...)
+	b := harness.StartBroker(t, t.TempDir(),
+		harness.Set("uplink.url="+harness.FindPulsar(t).URL, "uplink.data_cap.monthly=2MiB",
+			fmt.Sprintf("uplink.routes=[{from: in, to: capped-%d}]", time.Now().UnixNano()))...)
 	sensor := harness.NewProducer(t, b.Client(), pulsar.ProducerOptions{Topic: "in"})
 	harness.Publish(t, sensor, slices.Repeat([]string{strings.Repeat("x", 20_000)}, 150)...)
 

@@ -33,7 +33,11 @@ type statusCloud struct {
 
 func newStatusCloud(t *testing.T) *statusCloud {
 	t.Parallel()
-	c := &statusCloud{Pulsar: harness.FindPulsar(t), t: t, namespace: fmt.Sprint("public/status-", time.Now().UnixNano())}
+	c := &statusCloud{
+		Pulsar:    harness.FindPulsar(t),
+		t:         t,
+		namespace: fmt.Sprint("public/status-", time.Now().UnixNano()),
+	}
 	c.topic = c.namespace + "/wayside.status"
 	c.admin("PUT", "namespaces/"+c.namespace, "{}")
 	c.admin("POST", "namespaces/"+c.namespace+"/retention", `{"retentionTimeInMinutes":60,"retentionSizeInMB":10}`)
@@ -51,7 +55,8 @@ func (c *statusCloud) token(life time.Duration) string {
 	key, err := os.ReadFile(filepath.Join(harness.Env(c.t, "WAYSIDE_PULSAR_KEYS"), "secret"))
 	harness.Must(c.t, err)
 	encode := base64.RawURLEncoding.EncodeToString
-	text := encode([]byte(`{"alg":"HS256"}`)) + "." + encode(fmt.Appendf(nil, `{"sub":"device","exp":%d}`, time.Now().Add(life).Unix()))
+	text := encode([]byte(`{"alg":"HS256"}`)) + "." +
+		encode(fmt.Appendf(nil, `{"sub":"device","exp":%d}`, time.Now().Add(life).Unix()))
 	mac := hmac.New(sha256.New, key)
 	mac.Write([]byte(text))
 	return "uplink.auth.token_file=" + harness.TempFile(c.t, []byte(text+"."+encode(mac.Sum(nil))))
@@ -60,7 +65,8 @@ func (c *statusCloud) token(life time.Duration) string {
 // start starts a device. settings replace those with the same key.
 func (c *statusCloud) start(id string, settings ...string) *harness.Broker {
 	for _, s := range []string{
-		"edge.id=" + id, "uplink.url=" + c.URL, c.token(365 * 24 * time.Hour), "uplink.status.to=" + c.topic, fmt.Sprint("uplink.status.every=", recordInterval),
+		"edge.id=" + id, "uplink.url=" + c.URL, c.token(365 * 24 * time.Hour), "uplink.status.to=" + c.topic,
+		fmt.Sprint("uplink.status.every=", recordInterval),
 	} {
 		key, _, _ := strings.Cut(s, "=")
 		if !slices.ContainsFunc(settings, func(own string) bool { return strings.HasPrefix(own, key+"=") }) {
@@ -100,9 +106,14 @@ func TestCloudFleetNamesTheUnhealthyDevices(t *testing.T) {
 	c.start("fine")
 	c.start("expiring", c.token(50*time.Hour))
 	full := c.start("full", "storage.quota=1MiB", `uplink.routes=[{from: in, to: public/missing/out}]`)
-	p := harness.NewProducer(t, full.Client(), pulsar.ProducerOptions{Topic: "in", DisableBatching: true, SendTimeout: time.Second})
+	p := harness.NewProducer(t, full.Client(), pulsar.ProducerOptions{
+		Topic:           "in",
+		DisableBatching: true,
+		SendTimeout:     time.Second,
+	})
 	for range 20 {
-		p.SendAsync(t.Context(), &pulsar.ProducerMessage{Payload: make([]byte, 100<<10)}, func(pulsar.MessageID, *pulsar.ProducerMessage, error) {})
+		p.SendAsync(t.Context(), &pulsar.ProducerMessage{Payload: make([]byte, 100<<10)},
+			func(pulsar.MessageID, *pulsar.ProducerMessage, error) {})
 	}
 	foreign := harness.NewProducer(t, harness.NewClient(t, c.URL), pulsar.ProducerOptions{Topic: c.topic})
 	_, err := foreign.Send(t.Context(), &pulsar.ProducerMessage{Key: "other", Payload: []byte("\x1b[2J")})
@@ -112,13 +123,20 @@ func TestCloudFleetNamesTheUnhealthyDevices(t *testing.T) {
 	stopped.Stop()
 
 	want := [][]string{
-		{"killed", "silent"}, {"full", "critical", "store is full"}, {"expiring", "warning", "credential expires in 2d"},
-		{"stopped ", " stopped"}, {"fine", "ok"}, {"5 devices, 3 unhealthy; ignored 1 other message"}, {"configuration differs"},
+		{"killed", "silent"},
+		{"full", "critical", "store is full"},
+		{"expiring", "warning", "credential expires in 2d"},
+		{"stopped ", " stopped"},
+		{"fine", "ok"},
+		{"5 devices, 3 unhealthy; ignored 1 other message"},
+		{"configuration differs"},
 	}
 	isComplete := func() bool {
 		result := c.fleet()
 		continues := func(line string) bool { return strings.HasPrefix(line, "  ") && len(line) <= 80 }
-		lines := slices.DeleteFunc(strings.Split(result.Stdout, "\n"), func(line string) bool { return line == "" || continues(line) })
+		lines := slices.DeleteFunc(strings.Split(result.Stdout, "\n"), func(line string) bool {
+			return line == "" || continues(line)
+		})
 		complete := result.Code == harness.ExitFailed && len(lines) == len(want)+1 &&
 			slices.EqualFunc(lines[1:], want, func(line string, parts []string) bool {
 				return len(line) <= 80 && harness.FindLine(line, parts...) != ""
@@ -135,7 +153,8 @@ func TestCloudFleetNamesTheUnhealthyDevices(t *testing.T) {
 	c.admin("PUT", "persistent/"+c.topic+"/compaction", "")
 	for i := range 3 {
 		c.await("compaction", func() bool {
-			return strings.Contains(c.admin("GET", fmt.Sprintf("persistent/%s-partition-%d/compaction", c.topic, i), ""), "SUCCESS")
+			return strings.Contains(c.admin("GET",
+				fmt.Sprintf("persistent/%s-partition-%d/compaction", c.topic, i), ""), "SUCCESS")
 		})
 	}
 	c.await("the table after compaction", isComplete)
@@ -147,7 +166,8 @@ func TestCloudGetsOneStatusRecordAfterAnOutage(t *testing.T) {
 	harness.Must(t, err)
 	defer proxy.Close()
 	harness.Must(t, proxy.SetMode(wiretest.Refuse))
-	b := c.start("pump", "uplink.url=pulsar://"+proxy.Addr(), fmt.Sprintf("uplink.routes=[{from: in, to: %s/out}]", c.namespace))
+	b := c.start("pump", "uplink.url=pulsar://"+proxy.Addr(),
+		fmt.Sprintf("uplink.routes=[{from: in, to: %s/out}]", c.namespace))
 	harness.Publish(t, harness.NewProducer(t, b.Client(), pulsar.ProducerOptions{Topic: "in"}), "a", "b")
 	c.await("a failed record", func() bool { return b.UplinkStatus().Records.Failures > 0 })
 	time.Sleep(2 * recordInterval) // the outage continues while more records become due
@@ -163,7 +183,8 @@ func TestCloudGetsOneStatusRecordAfterAnOutage(t *testing.T) {
 	first := records[0]
 	gap := time.Duration(records[1].Time-records[0].Time) * time.Millisecond
 	if first.Time < ended.UnixMilli() || gap < recordInterval*9/10 {
-		t.Errorf("the outage ended at %d, and the records are %+v; want a new one, and the next after an interval", ended.UnixMilli(), records)
+		t.Errorf("the outage ended at %d, and the records are %+v; want a new one, and the next after an interval",
+			ended.UnixMilli(), records)
 	}
 	c.fleet("--json").Want(t, harness.ExitOK, `"edge":"pump"`, "")
 }
@@ -181,7 +202,8 @@ func TestCloudGetsMessagesWhileItRefusesStatusRecords(t *testing.T) {
 		{"typed", "schema", c.start("typed", route)},
 	} {
 		c.await("a refusal", func() bool { return strings.Contains(d.broker.UplinkStatus().Records.Error, d.reason) })
-		harness.Publish(t, harness.NewProducer(t, d.broker.Client(), pulsar.ProducerOptions{Topic: "in"}), "a", "b", "c")
+		harness.Publish(t, harness.NewProducer(t, d.broker.Client(), pulsar.ProducerOptions{Topic: "in"}), "a", "b",
+			"c")
 		got := harness.Receive(t, harness.NewConsumer(t, client, c.namespace+"/"+d.id, "check"), 3)
 		if !slices.Equal(got, []string{"a", "b", "c"}) {
 			t.Errorf("%s: got %q", d.id, got)
@@ -197,7 +219,8 @@ func TestCloudGetsMessagesWhileItRefusesStatusRecords(t *testing.T) {
 // for that, because a broker also counts the connections that other local processes make to its cloud.
 func TestCloudAcceptsStatusRecordsOfSeveralVersions(t *testing.T) {
 	c := newStatusCloud(t)
-	later := strings.TrimSuffix(string(api.RecordSchema()), "]}") + `,{"name":"added","type":["null","long"],"default":null}]}`
+	later := strings.TrimSuffix(string(api.RecordSchema()), "]}") +
+		`,{"name":"added","type":["null","long"],"default":null}]}`
 	upload, err := json.Marshal(map[string]any{"type": "JSON", "schema": later, "properties": map[string]string{}})
 	harness.Must(t, err)
 	c.admin("POST", "schemas/"+c.topic+"/schema", string(upload))
@@ -208,7 +231,8 @@ func TestCloudAcceptsStatusRecordsOfSeveralVersions(t *testing.T) {
 	} {
 		c.awaitRecords(b, 2)
 		st := b.UplinkStatus()
-		t.Logf("%s: %d bytes on the wire for %d records and %d failures", name, st.DataCap.Wire, st.Records.Sent, st.Records.Failures)
+		t.Logf("%s: %d bytes on the wire for %d records and %d failures",
+			name, st.DataCap.Wire, st.Records.Sent, st.Records.Failures)
 	}
 }
 
@@ -217,7 +241,11 @@ func TestCloudWithAnEarlierSchemaAcceptsStatusRecords(t *testing.T) {
 	c := newStatusCloud(t)
 
 	earlier, _, _ := strings.Cut(string(api.RecordSchema()), `,{"name":"clients"`)
-	upload, err := json.Marshal(map[string]any{"type": "JSON", "schema": earlier + "]}", "properties": map[string]string{}})
+	upload, err := json.Marshal(map[string]any{
+		"type":       "JSON",
+		"schema":     earlier + "]}",
+		"properties": map[string]string{},
+	})
 	harness.Must(t, err)
 	c.admin("POST", "schemas/"+c.topic+"/schema", string(upload))
 

@@ -37,7 +37,12 @@ func trafficCases() []trafficCase {
 		{name: "linger 60s, lz4", route: "linger: 60s, compression: lz4"},
 		{name: "linger 60s, zstd", route: zstd, target: 70},
 		{name: "linger 60s, zstd, no provenance", route: zstd + ", provenance: none"},
-		{name: "one-minute windows, linger 10s, zstd", route: "linger: 10s, compression: zstd", windows: true, target: 15},
+		{
+			name:    "one-minute windows, linger 10s, zstd",
+			route:   "linger: 10s, compression: zstd",
+			windows: true,
+			target:  15,
+		},
 		{name: "idle connection"},
 	}
 }
@@ -53,7 +58,8 @@ type trafficRun struct {
 func startTraffic(t *testing.T, c trafficCase, id, url string) *trafficRun {
 	settings := []string{"edge.id=" + id, "uplink.url=" + url}
 	if strings.HasPrefix(url, "pulsar+ssl:") {
-		settings = append(settings, "uplink.tls.ca_file="+filepath.Join(harness.Env(t, "WAYSIDE_PULSAR_KEYS"), "cloud.pem"))
+		settings = append(settings,
+			"uplink.tls.ca_file="+filepath.Join(harness.Env(t, "WAYSIDE_PULSAR_KEYS"), "cloud.pem"))
 	}
 	route := func(from string) string {
 		return fmt.Sprintf(`uplink.routes=[{from: %q, to: "{edge}-{topic}", %s}]`, from, c.route)
@@ -64,7 +70,8 @@ func startTraffic(t *testing.T, c trafficCase, id, url string) *trafficRun {
 	case c.windows:
 		var rules []string
 		for _, topic := range []string{"temperature", "humidity", "vibration"} {
-			rules = append(rules, fmt.Sprintf("{name: %[1]s, from: %[1]s, to: %[1]s-1m, window: {every: 1m, of: {value: value.value}}}", topic))
+			rules = append(rules, fmt.Sprintf(
+				"{name: %[1]s, from: %[1]s, to: %[1]s-1m, window: {every: 1m, of: {value: value.value}}}", topic))
 		}
 		settings = append(settings, route("*-1m"), "rules=["+strings.Join(rules, ", ")+"]")
 	default:

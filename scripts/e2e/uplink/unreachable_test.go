@@ -54,8 +54,11 @@ func (o outage) run(t *testing.T, resolver string) {
 	total, _ := harness.Duration(t, time.Hour)
 	first := min(5*time.Minute, total/3)
 	b := harness.StartBrokerWith(t, harness.Config{
-		Command: []string{"unshare", "--mount", "sh", "-c", `mount --bind "$0" /etc/resolv.conf && exec "$@"`, resolver, harness.Env(t, "WAYSIDE_BINARY")},
-		Dir:     t.TempDir(), Args: append(o.args, harness.Set("uplink.routes=[{from: in-*}]")...),
+		Command: []string{
+			"unshare", "--mount", "sh", "-c", `mount --bind "$0" /etc/resolv.conf && exec "$@"`, resolver,
+			harness.Env(t, "WAYSIDE_BINARY"),
+		},
+		Dir: t.TempDir(), Args: append(o.args, harness.Set("uplink.routes=[{from: in-*}]")...),
 	})
 	connects := traceConnects(t, b)
 	client := b.Client()
@@ -70,8 +73,10 @@ func (o outage) run(t *testing.T, resolver string) {
 	lines := b.LogLines()
 	status := b.UplinkStatus()
 	t.Logf("%d attempts in %v, %d in %v; %d log lines; at first %+v, at last %+v; %+v",
-		attempts, first, connects()/o.connects, total, lines, early, late, fmt.Sprint(status.State, ": ", status.Reason))
-	if attempts == 0 || attempts > maxAttempts || lines > maxLines || late.descriptors > early.descriptors || late.goroutines > early.goroutines+scrapeNoise {
+		attempts, first, connects()/o.connects, total, lines, early, late,
+		fmt.Sprint(status.State, ": ", status.Reason))
+	if attempts == 0 || attempts > maxAttempts || lines > maxLines || late.descriptors > early.descriptors ||
+		late.goroutines > early.goroutines+scrapeNoise {
 		t.Errorf("want 1 to %d attempts, at most %d log lines, and no growth", maxAttempts, maxLines)
 	}
 	if !strings.Contains(status.Reason, o.reason) {
@@ -94,7 +99,8 @@ func sampleResources(t *testing.T, b *harness.Broker, duration time.Duration) re
 // traceConnects counts calls of connect(2) from now on.
 func traceConnects(t *testing.T, b *harness.Broker) (count func() int) {
 	file := filepath.Join(t.TempDir(), "trace")
-	tracer := exec.CommandContext(t.Context(), "strace", "-f", "-e", "trace=connect", "-e", "signal=none", "-o", file, "-p", strconv.Itoa(b.PID))
+	tracer := exec.CommandContext(t.Context(), "strace", "-f", "-e", "trace=connect", "-e", "signal=none", "-o", file,
+		"-p", strconv.Itoa(b.PID))
 	harness.Must(t, tracer.Start())
 	t.Cleanup(func() { _ = tracer.Wait() }) // the test's context kills it
 	harness.Eventually(t, "strace to attach", func() bool { return b.ProcValue("status", "TracerPid") != 0 })

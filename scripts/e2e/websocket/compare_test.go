@@ -23,7 +23,11 @@ func (s *session) publishBatch(compression pulsar.CompressionType, payloads ...s
 	})
 	defer p.Close()
 	for _, payload := range payloads {
-		m := &pulsar.ProducerMessage{Payload: []byte(payload), Key: payload, Properties: map[string]string{"p": payload}}
+		m := &pulsar.ProducerMessage{
+			Payload:    []byte(payload),
+			Key:        payload,
+			Properties: map[string]string{"p": payload},
+		}
 		p.SendAsync(s.t.Context(), m, func(pulsar.MessageID, *pulsar.ProducerMessage, error) {})
 	}
 	harness.Must(s.t, p.FlushWithCtx(s.t.Context()))
@@ -68,18 +72,25 @@ var scenarios = map[string]func(*session){
 		r.take(3)
 	},
 	"invalid messages": func(s *session) {
-		s.dial("producer", "").exchange(`{`, `[]`, `{"payload":"","properties":[]}`, `{"context":"c"}`, `{"payload":"*","context":"c"}`,
-			`{"payload":"","eventTime":"today"}`, `{"payload":"","deliverAt":"soon"}`, `{"payload":""}`, strings.Repeat(" ", 1<<20+1))
+		s.dial("producer", "").exchange(`{`, `[]`, `{"payload":"","properties":[]}`, `{"context":"c"}`,
+			`{"payload":"*","context":"c"}`,
+			`{"payload":"","eventTime":"today"}`, `{"payload":"","deliverAt":"soon"}`, `{"payload":""}`,
+			strings.Repeat(" ", 1<<20+1))
 	},
 	"refusals": func(s *session) {
 		s.dial("consumer", "/s")
 		s.dial("producer", "?producerName=p")
-		for _, query := range []string{"producerName=p", "hashingScheme=x", "messageRoutingMode=x", "initialSequenceId=x", "compressionType=x", "sendTimeoutMillis=x"} {
+		for _, query := range []string{
+			"producerName=p", "hashingScheme=x", "messageRoutingMode=x", "initialSequenceId=x", "compressionType=x",
+			"sendTimeoutMillis=x",
+		} {
 			s.dial("producer", "?"+query)
 		}
 		for _, suffix := range []string{
-			"/s", "/s?subscriptionType=Shared", "/t?subscriptionType=x", "/t?subscriptionMode=x", "/t?subscriptionInitialPosition=x",
-			"/t?ackTimeoutMillis=999", "/t?receiverQueueSize=-1", "/t?priorityLevel=-1", "/t?deadLetterTopic=d", "/t?maxRedeliverCount=0",
+			"/s", "/s?subscriptionType=Shared", "/t?subscriptionType=x", "/t?subscriptionMode=x",
+			"/t?subscriptionInitialPosition=x",
+			"/t?ackTimeoutMillis=999", "/t?receiverQueueSize=-1", "/t?priorityLevel=-1", "/t?deadLetterTopic=d",
+			"/t?maxRedeliverCount=0",
 		} {
 			s.dial("consumer", suffix)
 		}
@@ -152,7 +163,8 @@ var scenarios = map[string]func(*session){
 	"dead letter": func(s *session) {
 		dead := s.dial("consumer", "-s-DLQ/d")
 		c := s.dial("consumer", "/s?subscriptionType=Shared&maxRedeliverCount=1&negativeAckRedeliveryDelay=200")
-		s.dial("producer", "").exchange(`{"payload":"YQ==","key":"k","properties":{"p":"v"},"eventTime":"2026-01-02T03:04:05Z"}`)
+		s.dial("producer",
+			"").exchange(`{"payload":"YQ==","key":"k","properties":{"p":"v"},"eventTime":"2026-01-02T03:04:05Z"}`)
 		c.nack(c.take(1)[0])
 		c.nack(c.take(1)[0])
 		dead.take(1)
@@ -191,13 +203,19 @@ var differences = map[string]struct {
 		p.ws.Write(s.t.Context(), websocket.MessageBinary, []byte("{}"))
 		p.receive(5 * quietTime)
 	}, "nothing", "closed with 1003"},
-	"malformed command": {func(s *session) { s.dial("consumer", "/s").exchange("{") }, "closed with -1", "closed with 1007"},
+	"malformed command": {
+		func(s *session) { s.dial("consumer", "/s").exchange("{") }, "closed with -1", "closed with 1007",
+	},
 	"unsubscribe": {func(s *session) {
 		c := s.dial("consumer", "/s")
 		c.send(`{"type":"unsubscribe"}`)
 		c.receive(5 * quietTime)
 	}, "nothing", "closed with 1000"},
-	"invalid start": {func(s *session) { s.dial("reader", "?messageId=x") }, "reader?messageId=x: status 500", "reader?messageId=x: status 400"},
+	"invalid start": {
+		func(s *session) { s.dial("reader", "?messageId=x") },
+		"reader?messageId=x: status 500",
+		"reader?messageId=x: status 400",
+	},
 }
 
 func TestBuiltWebSocketAPIMatchesPulsar(t *testing.T) {
@@ -220,7 +238,8 @@ func TestBuiltWebSocketAPIMatchesPulsar(t *testing.T) {
 	for name, d := range differences {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			if !slices.Equal(transcript(t, theirs, d.run), []string{d.pulsar}) || !slices.Equal(transcript(t, ours, d.run), []string{d.wayside}) {
+			if !slices.Equal(transcript(t, theirs, d.run), []string{d.pulsar}) ||
+				!slices.Equal(transcript(t, ours, d.run), []string{d.wayside}) {
 				t.Errorf("want %q from Pulsar and %q from Wayside", d.pulsar, d.wayside)
 			}
 		})

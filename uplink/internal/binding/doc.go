@@ -16,8 +16,9 @@
 // its target again or [Set.Delete] deletes it. Each decision depends only on the stored cursors and the
 // current routes, so a start completes an edit that a crash has interrupted.
 //
-// An MQTT route also sends the backlog of a suspended cursor for its target on its source, which a route with From has left.
-// The queue of an MQTT route has one cursor. That is never suspended, because the queue only gets what a route has selected.
+// An MQTT route also sends the backlog of a suspended cursor for its target on its source, which a route with From has
+// left. The queue of an MQTT route has one cursor. That is never suspended, because the queue only gets what a route
+// has selected.
 //
 // A [Set] applies these decisions, and [Preview] describes them.
 package binding

@@ -103,7 +103,9 @@ type matching struct {
 
 // match chooses a cursor for each route of a topic, as the package comment describes. deleted is nil if
 // the topic is not loaded; it matters only for outcomes that need the topic.
-func match(table *route.Table, name edge.TopicName, states map[string]edge.CursorState, deleted map[string]edge.Position) *matching {
+func match(
+	table *route.Table, name edge.TopicName, states map[string]edge.CursorState, deleted map[string]edge.Position,
+) *matching {
 	m := &matching{cursors: decodeCursors(name, states), deleted: deleted, copied: map[string]edge.Position{}}
 	for _, p := range table.Copiers {
 		for _, pass := range p.Passes {
@@ -126,13 +128,18 @@ func match(table *route.Table, name edge.TopicName, states map[string]edge.Curso
 		}
 	}
 	// If several cursors have one target, only the one that has got furthest is kept.
-	m.unserved = slices.SortedStableFunc(slices.Values(m.cursors), func(a, b *cursor) int { return cmp.Compare(b.next, a.next) })
+	m.unserved = slices.SortedStableFunc(slices.Values(m.cursors), func(a, b *cursor) int {
+		return cmp.Compare(b.next, a.next)
+	})
 	for i, c := range m.unserved {
-		c.redundant = c.Target != "" && slices.ContainsFunc(m.unserved[:i], func(ahead *cursor) bool { return ahead.Target == c.Target })
+		c.redundant = c.Target != "" &&
+			slices.ContainsFunc(m.unserved[:i], func(ahead *cursor) bool { return ahead.Target == c.Target })
 	}
 	m.pair(func(w *want, c *cursor) bool { return (c.Target != "" && c.Target == w.target) || name.IsRouteQueue() })
 	drainers := table.Readers(name)
-	m.drain(table, name, drainers, func(w *want, c *cursor) bool { return c.Target == w.target && c.Route == w.route.Name })
+	m.drain(table, name, drainers, func(w *want, c *cursor) bool {
+		return c.Target == w.target && c.Route == w.route.Name
+	})
 	m.drain(table, name, drainers, func(w *want, c *cursor) bool { return c.Target == w.target })
 	m.pair(func(w *want, c *cursor) bool { return c.Route == w.route.Name && m.repeatsNothing(c, w.target) })
 	m.pair(func(w *want, c *cursor) bool {
@@ -141,14 +148,18 @@ func match(table *route.Table, name edge.TopicName, states map[string]edge.Curso
 	})
 	for _, c := range m.unserved {
 		if c.Target == "" { // it has sent nothing, and its route continues an older cursor
-			c.redundant = slices.ContainsFunc(m.wants, func(w want) bool { return w.route.Name == c.Route && w.cursor != nil })
+			c.redundant = slices.ContainsFunc(m.wants, func(w want) bool {
+				return w.route.Name == c.Route && w.cursor != nil
+			})
 		}
 	}
 	return m
 }
 
 // drain gives each unserved cursor that may have a backlog to the first of the routes that suits it.
-func (m *matching) drain(table *route.Table, name edge.TopicName, routes []*route.Rule, suits func(*want, *cursor) bool) {
+func (m *matching) drain(
+	table *route.Table, name edge.TopicName, routes []*route.Rule, suits func(*want, *cursor) bool,
+) {
 	m.unserved = slices.DeleteFunc(m.unserved, func(c *cursor) bool {
 		for _, r := range routes {
 			w := want{r.ForBacklogOnly(), table.Target(r, name).String(), c, true}

@@ -69,7 +69,14 @@ func Preview(ctx context.Context, b *broker.Broker, routes *route.Table, count b
 			}
 			if _, ok := index[k]; !ok {
 				index[k] = len(all)
-				all = append(all, Change{Kind: k.kind, Route: k.route, Former: k.former, Topic: name, From: c.Target, To: to})
+				all = append(all, Change{
+					Kind:   k.kind,
+					Route:  k.route,
+					Former: k.former,
+					Topic:  name,
+					From:   c.Target,
+					To:     to,
+				})
 			}
 			change := &all[index[k]]
 			change.Topics++

@@ -62,7 +62,10 @@ func Topics(b *broker.Broker) []edge.TopicName { return append(b.Names(""), b.Ro
 // Forwarded returns the last entry of a topic that its former cursors for a target have sent, will send, or have
 // discarded. It returns edge.Earliest if there are none.
 func Forwarded(t *topic.Topic, target edge.TopicName) edge.Position {
-	m := matching{cursors: decodeCursors(t.Name(), t.Subscriptions().SystemCursors(route.SubscriptionPrefix)), deleted: deletedTargets(t)}
+	m := matching{
+		cursors: decodeCursors(t.Name(), t.Subscriptions().SystemCursors(route.SubscriptionPrefix)),
+		deleted: deletedTargets(t),
+	}
 	last := m.start(target.String(), nil).Before()
 	for _, c := range m.cursors {
 		if withoutPartition(c.Target) == target.String() && !c.collects() {
@@ -345,14 +348,20 @@ func (s *Set) Orphaned(ctx context.Context) (all []api.OrphanedRoute) {
 		for _, b := range bindings {
 			if r := byName[b.Route]; b.Rule == nil && b.messages+unread > 0 {
 				byName[b.Route] = api.OrphanedRoute{
-					Name: b.Route, Configured: s.Routes().Lookup(b.Route) != nil,
-					Topics: r.Topics + 1, Messages: r.Messages + b.messages + unread, Bytes: r.Bytes + b.bytes + unreadBytes,
-					Unread: r.Unread + unread, Queued: r.Queued || name.IsRouteQueue(),
+					Name:       b.Route,
+					Configured: s.Routes().Lookup(b.Route) != nil,
+					Topics:     r.Topics + 1,
+					Messages:   r.Messages + b.messages + unread,
+					Bytes:      r.Bytes + b.bytes + unreadBytes,
+					Unread:     r.Unread + unread,
+					Queued:     r.Queued || name.IsRouteQueue(),
 				}
 			}
 		}
 	}
-	return slices.SortedFunc(maps.Values(byName), func(a, b api.OrphanedRoute) int { return strings.Compare(a.Name, b.Name) })
+	return slices.SortedFunc(maps.Values(byName), func(a, b api.OrphanedRoute) int {
+		return strings.Compare(a.Name, b.Name)
+	})
 }
 
 // recount returns the current backlogs of the suspended cursors of a topic. It saves them for the time
@@ -398,7 +407,9 @@ func (s *Set) Delete(ctx context.Context, name string) (api.OrphanedRoute, error
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		if last, ok := s.topics[t.Name()]; ok {
-			s.topics[t.Name()] = bound{bindings: slices.DeleteFunc(slices.Clone(last.bindings), func(b Binding) bool { return b.ID == c.id })}
+			s.topics[t.Name()] = bound{
+				bindings: slices.DeleteFunc(slices.Clone(last.bindings), func(b Binding) bool { return b.ID == c.id }),
+			}
 		}
 		return nil
 	})
@@ -406,7 +417,8 @@ func (s *Set) Delete(ctx context.Context, name string) (api.OrphanedRoute, error
 		_ = s.Unpause(ctx, name) // a full store must not fail the deletion, and health names a pause that remains
 	}
 	if err == nil {
-		s.Logger.Info("deleted orphaned uplink route", "route", name, "topics", r.Topics, "messages", r.Messages, "bytes", r.Bytes)
+		s.Logger.Info("deleted orphaned uplink route",
+			"route", name, "topics", r.Topics, "messages", r.Messages, "bytes", r.Bytes)
 	}
 	return r, err
 }
@@ -459,7 +471,9 @@ func (s *Set) recordTargets(ctx context.Context, t *topic.Topic, c *cursor) erro
 
 // eachOrphan calls do for the unserved cursors of a route, and sums their backlog. It repeats a call
 // that fails with edge.ErrTopicInUse.
-func (s *Set) eachOrphan(ctx context.Context, routeName string, do func(*topic.Topic, *cursor) error) (api.OrphanedRoute, error) {
+func (s *Set) eachOrphan(
+	ctx context.Context, routeName string, do func(*topic.Topic, *cursor) error,
+) (api.OrphanedRoute, error) {
 	r := api.OrphanedRoute{Name: routeName, Configured: s.Routes().Lookup(routeName) != nil}
 	for _, name := range Topics(s.Broker) {
 		err := s.visitOrphans(ctx, name, &r, do)
@@ -468,7 +482,8 @@ func (s *Set) eachOrphan(ctx context.Context, routeName string, do func(*topic.T
 			err = s.visitOrphans(ctx, name, &r, do)
 		}
 		if err != nil && !errors.Is(err, edge.ErrTopicNotFound) {
-			return r, fmt.Errorf("route %s on topic %s: %w", routeName, s.Routes().QueueFilters.HideInternalNames(name.String()), err)
+			return r, fmt.Errorf("route %s on topic %s: %w",
+				routeName, s.Routes().QueueFilters.HideInternalNames(name.String()), err)
 		}
 	}
 	switch {
@@ -480,7 +495,9 @@ func (s *Set) eachOrphan(ctx context.Context, routeName string, do func(*topic.T
 	return r, api.RequestErrorf("no orphaned route %s; wayside uplink status lists those with a backlog", routeName)
 }
 
-func (s *Set) visitOrphans(ctx context.Context, name edge.TopicName, sum *api.OrphanedRoute, do func(*topic.Topic, *cursor) error) error {
+func (s *Set) visitOrphans(
+	ctx context.Context, name edge.TopicName, sum *api.OrphanedRoute, do func(*topic.Topic, *cursor) error,
+) error {
 	s.changeMu.Lock()
 	defer s.changeMu.Unlock()
 	states, err := s.Broker.SystemCursors(ctx, name, route.SubscriptionPrefix)
@@ -493,7 +510,8 @@ func (s *Set) visitOrphans(ctx context.Context, name edge.TopicName, sum *api.Or
 			return err
 		}
 
-		_, _ = s.Broker.Open(ctx, name.Source(), broker.MustExist) // a damaged source must not prevent the deletion of its queue
+		// a damaged source must not prevent the deletion of its queue
+		_, _ = s.Broker.Open(ctx, name.Source(), broker.MustExist)
 		unread, unreadBytes := Unread(s.Broker, s.Routes(), name)
 		messages, bytes := backlog(ctx, t, c)
 		if err := do(t, c); err != nil {

@@ -87,7 +87,8 @@ func TestTargetIsRecordedBeforeItsCursorIsDeleted(t *testing.T) {
 	topic, err := s.Broker.Open(t.Context(), topicName(t, "t"), true)
 	if err == nil {
 		properties := map[string]string{labelProperty: (&label{Route: "r", Target: target}).encode()}
-		err = topic.Subscriptions().CreateWithProperties(t.Context(), route.SubscriptionPrefix+"r", edge.Earliest, properties)
+		err = topic.Subscriptions().CreateWithProperties(t.Context(), route.SubscriptionPrefix+"r",
+			edge.Earliest, properties)
 	}
 	if err != nil {
 		t.Fatal(err)

@@ -62,7 +62,8 @@ func (b *batch) accepts(m *edge.Message, header *wire.Message, span time.Duratio
 	return hasSameOrigin && hasSameClock && fits
 }
 
-// add adds a batchable copy, whose compressed size is estimated as expected bytes. It keeps no reference to the arguments.
+// add adds a batchable copy, whose compressed size is estimated as expected bytes. It keeps no reference to the
+// arguments.
 func (b *batch) add(m *edge.Message, header *wire.Message, expected int64) {
 	if b.messages == 0 {
 		b.first = *m

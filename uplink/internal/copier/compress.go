@@ -43,7 +43,8 @@ type backlogPeriod struct {
 // errDuplicateBatch means that the queue has discarded a batch, which may have had new messages.
 var errDuplicateBatch = errors.New("the queue took a batch of new messages for a duplicate")
 
-// Flush makes the copier store the copies of the entries up to a position without waiting for a full batch. It does not block.
+// Flush makes the copier store the copies of the entries up to a position without waiting for a full batch. It does not
+// block.
 func (c *Copier) Flush(upTo edge.Position) { c.flushUpTo.Store(&upTo) }
 
 // store publishes the copy m of an entry or, if mayBatch is set and the queue has a backlog, adds it to the open batch.

@@ -65,7 +65,8 @@ func TestCompressedBatchKeepsTheKeyAndTimeOfEachMessage(t *testing.T) {
 		fx.must(fx.unpacker.Unpack(e.Data, maxUncompressed, func(m wire.SingleMessage) error {
 			meta := e.Meta
 			RestoreTimes(&meta, &m)
-			got = append(got, fmt.Sprintln(string(m.Key), meta.PublishTime, meta.ReceiveTime, meta.ReceiveMono, m.EventTime))
+			got = append(got,
+				fmt.Sprintln(string(m.Key), meta.PublishTime, meta.ReceiveTime, meta.ReceiveMono, m.EventTime))
 
 			return nil
 		}))
@@ -134,7 +135,8 @@ func TestMessageWithAnEventTimeEndsABatchAndKeepsItsPlace(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		fx := newBacklogFixture(t)
 		fx.sendMany("a", 3)
-		fx.publish(fx.entry(&pulsarpb.MessageMetadata{PartitionKey: new("a"), EventTime: new(uint64(5))}, fx.nextPayload()))
+		fx.publish(fx.entry(&pulsarpb.MessageMetadata{PartitionKey: new("a"), EventTime: new(uint64(5))},
+			fx.nextPayload()))
 		fx.sendMany("a", 5)
 
 		fx.flush()

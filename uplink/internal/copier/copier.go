@@ -223,7 +223,8 @@ func (p *Plan) Reached(ctx context.Context, source *topic.Topic, upTo edge.Posit
 	if !source.Subscriptions().Has(p.Subscription()) {
 		return !p.Active()
 	}
-	return p.CurrentPass(source) == p.Last().Number && acknowledged(ctx, source, p.Subscription(), edge.Min(upTo, p.Last().UpTo))
+	return p.CurrentPass(source) == p.Last().Number &&
+		acknowledged(ctx, source, p.Subscription(), edge.Min(upTo, p.Last().UpTo))
 }
 
 // acknowledged reports whether a subscription has no backlog up to a position.

@@ -19,12 +19,13 @@
 // restart it begins at the cursor again, and its queue drops the repeated copies.
 //
 // The quotas have admitted each new message for its queue, but not the stored messages that an edit selects. Their
-// reread therefore waits for room in the normal queue. If it cannot wait, and the quota drops messages, it drops its own
-// copies and records them as gaps.
+// reread therefore waits for room in the normal queue. If it cannot wait, and the quota drops messages, it drops its
+// own copies and records them as gaps.
 //
 // # Compression
 //
-// While the normal queue has a backlog, its writer joins copies into zstd batches. Message indexes do not depend on that.
+// While the normal queue has a backlog, its writer joins copies into zstd batches. Message indexes do not depend on
+// that.
 //
 //  1. A batch is opened only while the backlog exceeds [Compression.Above].
 //  2. Its sequence IDs are those of its first and last copy. A crash moves the boundaries of batches, so a batch never

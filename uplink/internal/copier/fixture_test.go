@@ -148,7 +148,12 @@ func (fx *fixture) start() {
 		Unreadable:          new(atomic.Int64),
 		Repeated:            new(Repeats),
 		UnsyncedBytes:       new(atomic.Int64),
-		Compression:         Compression{Above: compressAbove, Span: batchSpan, Encoder: encoder, Saveable: new(atomic.Int64)},
+		Compression: Compression{
+			Above:    compressAbove,
+			Span:     batchSpan,
+			Encoder:  encoder,
+			Saveable: new(atomic.Int64),
+		},
 	}
 
 	ctx, cancel := context.WithCancel(fx.t.Context())
@@ -285,7 +290,8 @@ func (fx *fixture) sendBatch(names ...string) {
 	for _, name := range names {
 		var err error
 
-		payload, err = wire.AppendSingle(payload, &pulsarpb.SingleMessageMetadata{PartitionKey: &name}, fx.nextPayload())
+		payload, err = wire.AppendSingle(payload,
+			&pulsarpb.SingleMessageMetadata{PartitionKey: &name}, fx.nextPayload())
 		fx.must(err)
 	}
 

@@ -18,7 +18,8 @@ type Filter struct {
 
 // Selects reports whether an MQTT name matches the filter and none of its exceptions.
 func (f Filter) Selects(name string) bool {
-	return filter.Match(f.Match, name) && !slices.ContainsFunc(f.Except, func(e string) bool { return filter.Match(e, name) })
+	return filter.Match(f.Match, name) &&
+		!slices.ContainsFunc(f.Except, func(e string) bool { return filter.Match(e, name) })
 }
 
 // excepts reports whether an exception of f covers an MQTT filter.
@@ -96,7 +97,8 @@ func (s Selection) equal(other Selection) bool {
 
 // Pass copies the entries in (After, UpTo] that its filters select and those of no earlier pass did.
 type Pass struct {
-	// Number increases within a plan. It is 0 for a pass that another plan has made to the same target, or from Discard or Move.
+	// Number increases within a plan. It is 0 for a pass that another plan has made to the same target, or from Discard
+	// or Move.
 	Number  uint64         `json:"number"`
 	Filters Selection      `json:"filters"`
 	Target  edge.TopicName `json:"target"`
@@ -256,7 +258,8 @@ func (p *Plan) Prune(current uint64, start edge.Position) {
 	for i, pass := range p.Passes {
 		replaces := func(later Pass) bool {
 			isFinished := later.Number < current
-			return isFinished && later.Target == pass.Target && !later.UpTo.Less(pass.UpTo) && later.Filters.Covers(pass.Filters...)
+			return isFinished && later.Target == pass.Target && !later.UpTo.Less(pass.UpTo) &&
+				later.Filters.Covers(pass.Filters...)
 		}
 		obsolete := !start.Less(pass.UpTo) || slices.ContainsFunc(p.Passes[i+1:], replaces)
 		if pass.Number >= current || !obsolete || i == len(p.Passes)-1 {

@@ -91,7 +91,8 @@ func (w *writer) measureRoom() room {
 func (w *writer) awaitRoom(ctx context.Context) error {
 	if !w.hasWaited {
 		w.hasWaited = true
-		w.logger().Info("the stored messages that an edit has selected do not fit the quota; they follow as the backlog is sent")
+		w.logger().Info(
+			"the stored messages that an edit has selected do not fit the quota; they follow as the backlog is sent")
 	}
 	w.progress()
 	w.normal.waiting.Store(true)
@@ -110,8 +111,8 @@ func (w *writer) awaitRoom(ctx context.Context) error {
 	return ctx.Err()
 }
 
-// dropRun is the latest range of entries whose copies were all dropped. A writer that starts again at the cursor must not
-// count them again. Earlier drops precede a stored copy, so the queue takes them for duplicates.
+// dropRun is the latest range of entries whose copies were all dropped. A writer that starts again at the cursor must
+// not count them again. Earlier drops precede a stored copy, so the queue takes them for duplicates.
 type dropRun struct {
 	first, end point // end is exclusive
 }

@@ -55,7 +55,8 @@ func (p *Plan) CountUncopied(store edge.StoreView) (n int64, err error) {
 			return after.Less(at) && !pass.UpTo.Less(at) && !meta.Downlink
 		}
 		err := store.ReadEach(p.Source, remains, func(e *edge.Entry) {
-			_ = batches.Unpack(e.Data, maxCountedBatch, func(m wire.SingleMessage) error { // an unreadable key is not copied
+			_ = batches.Unpack(e.Data, maxCountedBatch, func(m wire.SingleMessage) error {
+				// an unreadable key is not copied
 				selected, high := pass.Filters.Selects(string(m.Key))
 				queued := !lastCopied[stream{producerName(pass.Number), high}].Less(e.Position)
 				if selected && !queued && !p.copied(i, string(m.Key), e.Position) {

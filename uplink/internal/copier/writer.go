@@ -373,7 +373,8 @@ func (w *writer) publishSingle(e *edge.Entry, m edge.Message, saveable int64) {
 
 	w.publish(m, func(receipt edge.Receipt, err error) error {
 		if mayRepeat && err == nil && !receipt.Duplicate && w.Repeated.Add(w.Plan.Queue(w.isHigh), messages) {
-			w.logger().Warn("an mqtt route has queued messages of a restored backup; the original may have sent them already")
+			w.logger().
+				Warn("an mqtt route has queued messages of a restored backup; the original may have sent them already")
 		}
 		if err == nil {
 			w.Compression.Saveable.Add(saveable)
@@ -409,7 +410,8 @@ func (w *writer) logger() *slog.Logger {
 	return w.Logger.With("topic", w.Plan.Label(w.isHigh))
 }
 
-// hasMissed reports whether entries were dropped or unreadable, so that later copies have other indexes than the original's.
+// hasMissed reports whether entries were dropped or unreadable, so that later copies have other indexes than the
+// original's.
 func (w *writer) hasMissed() bool {
 	stats := w.source.SubscriptionStats(w.Plan.Subscription())
 	return w.warned.Load() || stats.Gaps > 0 || stats.Missing != [edge.NumDropReasons]int64{}
@@ -421,26 +423,35 @@ func (w *writer) openProducer(ctx context.Context) error {
 	}
 
 	o := edge.ProducerOptions{
-		Name: producerName(w.Plan.Passes[w.pass].Number), UserProvided: true, Deduplicate: true, System: true, Admitted: true,
+		Name:         producerName(w.Plan.Passes[w.pass].Number),
+		UserProvided: true,
+		Deduplicate:  true,
+		System:       true,
+		Admitted:     true,
 	}
-	return w.Broker.WithTopic(catalog.WithSystemTopic(ctx), w.Plan.Queue(w.isHigh), broker.CreateIfMissing, func(queue *topic.Topic) (err error) {
-		w.queue = queue
-		if !w.isHigh { // an earlier writer may have left a ledger of batches
-			open := queue.Ledgers().Open
-			w.period.hasOwnLedger = open.Messages > 2*open.Entries()
-		}
+	return w.Broker.WithTopic(catalog.WithSystemTopic(ctx), w.Plan.Queue(w.isHigh),
+		broker.CreateIfMissing, func(queue *topic.Topic) (err error) {
+			w.queue = queue
+			if !w.isHigh { // an earlier writer may have left a ledger of batches
+				open := queue.Ledgers().Open
+				w.period.hasOwnLedger = open.Messages > 2*open.Entries()
+			}
 
-		w.producer, err = inproc.NewProducer(ctx, w.Broker, queue, o, local.Peer)
-		return err
-	})
+			w.producer, err = inproc.NewProducer(ctx, w.Broker, queue, o, local.Peer)
+			return err
+		})
 }
 
 // entryBits is the part of a sequence ID that holds the entry ID. A ledger has far fewer entries.
 const entryBits = 20
 
-// Original returns the position in the source that an entry of a queue was copied from. For a batch, it is the last one.
+// Original returns the position in the source that an entry of a queue was copied from. For a batch, it is the last
+// one.
 func Original(meta *edge.EntryMetadata) edge.Position {
-	return edge.Position{Ledger: meta.HighestSequenceID >> entryBits, Entry: meta.HighestSequenceID & (1<<entryBits - 1)}
+	return edge.Position{
+		Ledger: meta.HighestSequenceID >> entryBits,
+		Entry:  meta.HighestSequenceID & (1<<entryBits - 1),
+	}
 }
 
 // copyOf returns the messages of an entry that belong into the queue, as one entry. ok is false if there are none.
@@ -465,7 +476,9 @@ func (w *writer) copyOf(e *edge.Entry) (m edge.Message, ok bool) {
 		ok = belongs(parsed.PartitionKey, parsed.PartitionKeyB64)
 	default:
 		limit := max(w.MaxUncompressedSize, len(parsed.Payload))
-		m.Data, m.Meta.Messages, err = w.Entries.SelectBatch(&parsed, e.Data, limit, func(s *wire.SingleMessage) bool { return belongs(s.Key, s.KeyB64) })
+		m.Data, m.Meta.Messages, err = w.Entries.SelectBatch(&parsed, e.Data, limit, func(s *wire.SingleMessage) bool {
+			return belongs(s.Key, s.KeyB64)
+		})
 		ok = err == nil && m.Meta.Messages > 0
 	}
 	if firstQueue := !w.isHigh || !pass.Filters.Has(priority.Normal); err != nil && firstQueue {

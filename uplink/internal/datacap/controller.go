@@ -58,7 +58,12 @@ func New(limits Limits, cfg Config) (*Controller, error) {
 	if err != nil {
 		return nil, err
 	}
-	c := &Controller{cfg: cfg, created: time.Now(), limitsChanged: make(chan struct{}, 1), blockChanged: make(chan struct{})}
+	c := &Controller{
+		cfg:           cfg,
+		created:       time.Now(),
+		limitsChanged: make(chan struct{}, 1),
+		blockChanged:  make(chan struct{}),
+	}
 	if c.usage, err = loadUsage(newMeter(cfg.Descriptors), cfg.Store, parsed); err != nil {
 		return nil, err
 	}
@@ -184,7 +189,9 @@ func (c *Controller) evaluate() time.Duration {
 	if limits.Monthly > 0 && !c.listening { // the kernel reports the sockets of all programs, which costs CPU time
 		c.listening = true
 		if err := c.usage.meter.start(); err != nil {
-			c.cfg.Logger.Warn("cannot subscribe to socket close events; the data cap will estimate the final traffic of closed connections", "err", err)
+			c.cfg.Logger.Warn(
+				"cannot subscribe to socket close events; the data cap will estimate the final traffic of closed connections",
+				"err", err)
 		}
 	}
 	_, ends := limits.month(now)
@@ -197,14 +204,16 @@ func (c *Controller) evaluate() time.Duration {
 	case len(limits.ranges) > 0 && !clock.Trusted:
 		reason = "cannot apply the schedule without a trusted clock: " + clock.Reason
 	case !limits.inSchedule(now):
-		reason = fmt.Sprintf("outside the schedule %s; resumes at %s", limits.Schedule, formatTime(limits.nextOpening(now)))
+		reason = fmt.Sprintf("outside the schedule %s; resumes at %s",
+			limits.Schedule, formatTime(limits.nextOpening(now)))
 	case limits.Monthly > 0 && err != nil:
 		reason = "cannot measure traffic for the data cap: " + err.Error()
 	}
 	c.setBlock(reason, capReached)
 	normalLeft := c.usage.normalLimit() - spent - c.headroom.Load()
 	if limits.Monthly > 0 && normalLeft <= 0 && normalLeft < left {
-		c.setNormalBlock("the rest of the monthly data cap is kept for routes with priority: high; resumes at " + formatTime(ends))
+		c.setNormalBlock("the rest of the monthly data cap is kept for routes with priority: high; resumes at " +
+			formatTime(ends))
 	} else {
 		c.setNormalBlock("")
 	}
@@ -223,7 +232,8 @@ func (c *Controller) evaluate() time.Duration {
 	}
 	speed := float64(spent-c.lastSample.spent) / time.Since(c.lastSample.at).Seconds()
 	c.lastSample = usageSample{spent, time.Now()}
-	return min(max(time.Duration(float64(left)/4/max(speed, 1)*float64(time.Second)), minCheckInterval), maxCheckInterval)
+	return min(max(time.Duration(float64(left)/4/max(speed, 1)*float64(time.Second)), minCheckInterval),
+		maxCheckInterval)
 }
 
 // usageSample is the usage at the previous check.
@@ -262,7 +272,8 @@ func (c *Controller) signalChange() {
 	c.cfg.OnBlock(c.Blocked() != nil)
 }
 
-// Changed returns a channel that is closed when the link next becomes blocked or unblocked, also for normal priority alone.
+// Changed returns a channel that is closed when the link next becomes blocked or unblocked, also for normal priority
+// alone.
 func (c *Controller) Changed() <-chan struct{} {
 	c.mu.Lock()
 	defer c.mu.Unlock()

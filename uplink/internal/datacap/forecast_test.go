@@ -23,7 +23,8 @@ func TestForecastExtrapolatesTheMonth(t *testing.T) {
 	} {
 		s := api.DataCapStatus{Spent: c.spent, Ends: now.Add(20 * day)}
 		if forecast(&s, 3_456_000, c.measured, now); s.Forecast != c.want || s.ExhaustedAt.String() != c.exhausted {
-			t.Errorf("%d bytes in %v: got %d and %q, want %d and %q", c.spent, c.measured, s.Forecast, s.ExhaustedAt, c.want, c.exhausted)
+			t.Errorf("%d bytes in %v: got %d and %q, want %d and %q",
+				c.spent, c.measured, s.Forecast, s.ExhaustedAt, c.want, c.exhausted)
 		}
 	}
 }

@@ -51,7 +51,8 @@ func (l Limits) parse() (*parsedLimits, error) {
 	p.ResetDay = max(l.ResetDay, 1)
 	var errs []error
 	if l.Monthly != 0 && l.Monthly < MinMonthly {
-		errs = append(errs, fmt.Errorf("data cap of %d bytes a month is below the minimum of %d", l.Monthly, MinMonthly))
+		errs = append(errs, fmt.Errorf("data cap of %d bytes a month is below the minimum of %d",
+			l.Monthly, MinMonthly))
 	}
 	if l.ResetDay < 0 || l.ResetDay > 31 {
 		errs = append(errs, fmt.Errorf("reset day %d is not a day of the month", l.ResetDay))

@@ -66,7 +66,9 @@ func TestMonthBoundaries(t *testing.T) {
 
 func TestInvalidLimits(t *testing.T) {
 	_, err := Limits{Monthly: 1000, ResetDay: 32, Schedule: "22-6, 08:00-08:00, 24:00-02:00,"}.parse()
-	for _, want := range []string{"1000 bytes a month", "32 is not a day", `"22-6"`, `"08:00-08:00"`, `"24:00-02:00"`, `""`} {
+	for _, want := range []string{
+		"1000 bytes a month", "32 is not a day", `"22-6"`, `"08:00-08:00"`, `"24:00-02:00"`, `""`,
+	} {
 		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("error = %v, want it to contain %s", err, want)
 		}

@@ -54,7 +54,13 @@ const (
 )
 
 func newMeter(descriptors func(visit func(fd int)) error) *Meter {
-	return &Meter{descriptors: descriptors, conns: map[uint64]*connStats{}, ports: map[int]bool{}, peers: map[peer]bool{}, excluded: map[peer]bool{}}
+	return &Meter{
+		descriptors: descriptors,
+		conns:       map[uint64]*connStats{},
+		ports:       map[int]bool{},
+		peers:       map[peer]bool{},
+		excluded:    map[peer]bool{},
+	}
 }
 
 // start subscribes to the final counters of closed sockets. Without them, the meter counts the most

@@ -33,7 +33,9 @@ func overheadOf(t *testing.T, c net.Conn) int64 {
 		t.Fatal(err)
 	}
 	var info *unix.TCPInfo
-	closed := raw.Control(func(fd uintptr) { info, err = unix.GetsockoptTCPInfo(int(fd), unix.IPPROTO_TCP, unix.TCP_INFO) })
+	closed := raw.Control(func(fd uintptr) {
+		info, err = unix.GetsockoptTCPInfo(int(fd), unix.IPPROTO_TCP, unix.TCP_INFO)
+	})
 	if closed != nil || err != nil {
 		t.Fatal(closed, err)
 	}
@@ -189,7 +191,8 @@ func TestRetransmissionsAreCounted(t *testing.T) {
 		{Code: unix.BPF_RET | unix.BPF_K},
 	}
 	onSocket(t, far, func(fd int) error {
-		return unix.SetsockoptSockFprog(fd, unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, &unix.SockFprog{Len: uint16(len(lossy)), Filter: &lossy[0]})
+		return unix.SetsockoptSockFprog(fd, unix.SOL_SOCKET, unix.SO_ATTACH_FILTER,
+			&unix.SockFprog{Len: uint16(len(lossy)), Filter: &lossy[0]})
 	})
 	go near.Write(make([]byte, payload))
 	_ = far.SetDeadline(time.Now().Add(time.Minute))

@@ -58,7 +58,8 @@ func peerOf(fd int) (p peer, known bool) {
 
 // localPort returns the port of a TCP socket, or 0 if fd is unbound or not a TCP socket.
 func localPort(fd int) int {
-	if kind, err := unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_PROTOCOL); err != nil || (kind != unix.IPPROTO_TCP && kind != unix.IPPROTO_MPTCP) {
+	if kind, err := unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_PROTOCOL); err != nil ||
+		(kind != unix.IPPROTO_TCP && kind != unix.IPPROTO_MPTCP) {
 		return 0
 	}
 	name, err := unix.Getsockname(fd)
@@ -77,7 +78,8 @@ func localPort(fd int) int {
 // listenClosedConns subscribes to the destruction of all TCP sockets on the host. It needs no
 // privileges.
 func listenClosedConns() (*os.File, error) {
-	return netlink.Listen(unix.NETLINK_SOCK_DIAG, 1<<(unix.SKNLGRP_INET_TCP_DESTROY-1)|1<<(unix.SKNLGRP_INET6_TCP_DESTROY-1))
+	return netlink.Listen(unix.NETLINK_SOCK_DIAG,
+		1<<(unix.SKNLGRP_INET_TCP_DESTROY-1)|1<<(unix.SKNLGRP_INET6_TCP_DESTROY-1))
 }
 
 // closedConn holds the final counters of a connection.

@@ -54,7 +54,8 @@ func loadUsage(m *Meter, values edge.KV, limits *parsedLimits) (*usage, error) {
 	a := &usage{meter: m, store: values, limits: limits, resetDay: limits.ResetDay}
 	err := values.ScanValues(usageKey, func(_ string, value []byte) bool {
 		// A field that cannot be parsed keeps its default, as do those after it.
-		_, _ = fmt.Sscan(string(value), &a.month.number, &a.month.spent, &a.resetDay, &a.previous.number, &a.previous.spent)
+		_, _ = fmt.Sscan(string(value), &a.month.number, &a.month.spent, &a.resetDay,
+			&a.previous.number, &a.previous.spent)
 		return false
 	})
 	if err != nil {

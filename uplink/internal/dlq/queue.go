@@ -65,11 +65,12 @@ type Entry struct {
 // is suspended. It reads from the store, and omits the topics for which that fails.
 func collecting(ctx context.Context, b *broker.Broker) (map[edge.TopicName]bool, error) {
 	all := map[edge.TopicName]bool{}
-	err := b.EachCursor(ctx, route.DeadLetterSubscription, func(topic edge.TopicName, name string, c *edge.CursorState) {
-		if name == route.DeadLetterSubscription {
-			all[topic] = !c.Suspended()
-		}
-	})
+	err := b.EachCursor(ctx, route.DeadLetterSubscription,
+		func(topic edge.TopicName, name string, c *edge.CursorState) {
+			if name == route.DeadLetterSubscription {
+				all[topic] = !c.Suspended()
+			}
+		})
 	return all, err
 }
 
@@ -107,8 +108,10 @@ func Effects(ctx context.Context, b *broker.Broker, routes *route.Table) (effect
 			effects = append(effects, describe(topics)+" "+text)
 		}
 	}
-	note(released, "no longer takes dead letters: its dead letters stay in wayside uplink dlq list, and it collects nothing new")
-	note(taken, "is reserved for dead letters: its other messages do not become dead letters, no route forwards it, and clients cannot publish to it")
+	note(released,
+		"no longer takes dead letters: its dead letters stay in wayside uplink dlq list, and it collects nothing new")
+	note(taken,
+		"is reserved for dead letters: its other messages do not become dead letters, no route forwards it, and clients cannot publish to it")
 	return effects
 }
 
@@ -282,7 +285,8 @@ func (q *Queue) find(ctx context.Context, topic string, at edge.Position) (found
 			continue
 		}
 		if found != nil {
-			return nil, api.RequestErrorf("dead letter %s exists on both %s and %s; select one with --topic", at, found.Name(), name)
+			return nil, api.RequestErrorf("dead letter %s exists on both %s and %s; select one with --topic",
+				at, found.Name(), name)
 		}
 		found = t
 	}
@@ -375,9 +379,18 @@ func (e *Entry) notRetryable() string {
 func (e *Entry) summary() api.DeadLetter {
 	published := time.UnixMilli(int64(e.Meta.GetPublishTime()))
 	return api.DeadLetter{
-		ID: e.position.String(), DeadLetterTopic: e.topic.Name().String(), Topic: e.Info["topic"], Target: e.Info["target"], Index: e.Info["index"],
-		Reason: e.Info["reason"], Size: len(e.Payload), Time: api.NewTime(published), AgeSeconds: max(0, time.Since(published).Seconds()),
-		Downlink: e.FromDownlink(), NotRetryable: e.notRetryable(), MQTT: e.Info["mqtt"],
+		ID:              e.position.String(),
+		DeadLetterTopic: e.topic.Name().String(),
+		Topic:           e.Info["topic"],
+		Target:          e.Info["target"],
+		Index:           e.Info["index"],
+		Reason:          e.Info["reason"],
+		Size:            len(e.Payload),
+		Time:            api.NewTime(published),
+		AgeSeconds:      max(0, time.Since(published).Seconds()),
+		Downlink:        e.FromDownlink(),
+		NotRetryable:    e.notRetryable(),
+		MQTT:            e.Info["mqtt"],
 	}
 }
 
@@ -396,7 +409,8 @@ func excerpt(b []byte) (text string, isHex bool) {
 	for i := 0; i < utf8.UTFMax && len(cut) > 0 && !utf8.Valid(cut); i++ {
 		cut = cut[:len(cut)-1] // drop a truncated character
 	}
-	lostBytes := len(cut) < len(b) && (len(cut) == 0 || len(b) < maxExcerpt) // Only a full excerpt can end within a character.
+	// Only a full excerpt can end within a character.
+	lostBytes := len(cut) < len(b) && (len(cut) == 0 || len(b) < maxExcerpt)
 	unprintable := func(r rune) bool { return !unicode.IsPrint(r) && r != '\n' && r != '\t' && r != '\r' }
 	if lostBytes || !utf8.Valid(cut) || strings.ContainsFunc(string(cut), unprintable) {
 		return hex.EncodeToString(b), true
@@ -429,7 +443,8 @@ func (q *Queue) Retry(ctx context.Context, topicName, id string, send func(*Entr
 // Drop removes dead letters. It removes none unless it finds all of them.
 func (q *Queue) Drop(ctx context.Context, topicName string, ids []string) error {
 	if len(ids) > api.MaxDeadLetterPage {
-		return api.RequestErrorf("cannot drop %d dead letters at once; the limit is %d", len(ids), api.MaxDeadLetterPage)
+		return api.RequestErrorf("cannot drop %d dead letters at once; the limit is %d",
+			len(ids), api.MaxDeadLetterPage)
 	}
 	found := map[*topic.Topic][]edge.Position{}
 	for _, id := range ids {
@@ -468,10 +483,16 @@ func (e *Entry) RetryProducerName(edgeID string) string {
 // the subscription exclusively.
 func subscribeQueue(ctx context.Context, t *topic.Topic) (*topic.Consumer, error) {
 	c, err := t.Subscribe(ctx, edge.SubscribeOptions{
-		Name: route.DeadLetterSubscription, Type: edge.Shared, Durable: true, Consumer: "uplink", Epoch: -1, System: true,
+		Name:     route.DeadLetterSubscription,
+		Type:     edge.Shared,
+		Durable:  true,
+		Consumer: "uplink",
+		Epoch:    -1,
+		System:   true,
 	}, inproc.Discard{}, local.Peer)
 	if errors.As(err, new(*edge.InUseError)) || edge.IsAny(err, edge.ErrConsumerBusy, edge.ErrTypeMismatch) {
-		return nil, api.RequestErrorf("a client holds subscription %s of %s exclusively; disconnect it first", route.DeadLetterSubscription, t.Name())
+		return nil, api.RequestErrorf("a client holds subscription %s of %s exclusively; disconnect it first",
+			route.DeadLetterSubscription, t.Name())
 	}
 	return c, err
 }

@@ -26,7 +26,8 @@ func OpenProducer(ctx context.Context, b *broker.Broker, topic edge.TopicName, n
 		return nil, err
 	}
 	if err = t.Subscriptions().Create(ctx, route.DeadLetterSubscription, edge.Latest); errors.Is(err, edge.ErrExists) {
-		err = t.Subscriptions().ResumeAtEnd(ctx, route.DeadLetterSubscription) // it waits if another writer is creating it
+		// it waits if another writer is creating it
+		err = t.Subscriptions().ResumeAtEnd(ctx, route.DeadLetterSubscription)
 	}
 	if err != nil {
 		return nil, err
@@ -66,7 +67,9 @@ type Writer struct {
 
 // Write stores an entry on a dead letter topic, and blocks until it is durable. The topic drops an
 // entry whose sequence ID it already has under this producer name.
-func (w *Writer) Write(ctx context.Context, b *broker.Broker, topic edge.TopicName, producerName string, data []byte) (err error) {
+func (w *Writer) Write(
+	ctx context.Context, b *broker.Broker, topic edge.TopicName, producerName string, data []byte,
+) (err error) {
 	if w.producer == nil {
 		if w.producer, err = OpenProducer(ctx, b, topic, producerName); err != nil {
 			return err

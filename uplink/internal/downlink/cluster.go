@@ -15,8 +15,9 @@ import (
 // The protocol does not identify a cluster. One cluster can have many URLs, and two clusters can use the same message
 // IDs. After an edit of the URL, a downlink therefore looks for an entry that it has received before.
 //
-// Pulsar deletes whole ledgers, oldest first. While it can deliver any stored entry again, it also has the sample, which
-// is from the newest ledger. So without the sample, nothing can be repeated, and the cluster can be treated as new.
+// Pulsar deletes whole ledgers, oldest first. While it can deliver any stored entry again, it also has the sample,
+// which is from the newest ledger. So without the sample, nothing can be repeated, and the cluster can be treated as
+// new.
 
 // sampleBytes is how much of an entry is hashed. That includes its checksum and its publish time.
 const sampleBytes = 1 << 10
@@ -60,7 +61,8 @@ func (s *subscription) identifyCluster(d *route.DownlinkRule, last *route.Opened
 	}
 
 	if last.Subscription != "" && last.Subscription != d.Subscription {
-		s.cfg.Logger.Warn("uplink.url may name another cluster, so a downlink leaves the messages of its former subscription",
+		s.cfg.Logger.Warn(
+			"uplink.url may name another cluster, so a downlink leaves the messages of its former subscription",
 			"from", d.Source.String(), "former", last.Subscription)
 	}
 
@@ -90,8 +92,9 @@ func (s *subscription) hasSample(d *route.DownlinkRule, samples map[int]route.Sa
 			return at.Less(sample.At)
 		})
 		if isUnreadable(err) {
-			s.cfg.Logger.Warn("the cloud does not serve a reader, so a downlink takes the new uplink.url for another cluster; "+
-				"unacknowledged messages may be stored twice", "from", topic.String(), "err", err)
+			s.cfg.Logger.Warn(
+				"the cloud does not serve a reader, so a downlink takes the new uplink.url for another cluster; "+
+					"unacknowledged messages may be stored twice", "from", topic.String(), "err", err)
 			break
 		}
 		if err != nil {

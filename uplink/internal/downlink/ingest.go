@@ -64,7 +64,8 @@ func (in *ingestion) run() (err error) {
 	cfg := in.worker.cfg
 	f := in.frame
 	if f.size > len(f.data) {
-		return in.deadLetter(fmt.Sprintf("the entry has %d bytes and limits.memory allows %d; only its first %d bytes were kept",
+		return in.deadLetter(fmt.Sprintf(
+			"the entry has %d bytes and limits.memory allows %d; only its first %d bytes were kept",
 			f.size, cfg.Entries.MaxEntrySize(), len(f.data)))
 	}
 	m, err := parseCloudEntry(f.data)
@@ -86,7 +87,8 @@ func (in *ingestion) run() (err error) {
 	if w.rule.MQTT != "" && (m.EncryptionKeys > 0 || m.IsChunk()) {
 		return in.deadLetter("MQTT subscribers cannot receive an encrypted or chunked message")
 	}
-	in.partitions, err = cfg.Broker.PartitionMetadata(catalog.WithSystemTopic(cfg.Context), w.rule.Target, broker.CreateIfMissing)
+	in.partitions, err = cfg.Broker.PartitionMetadata(catalog.WithSystemTopic(cfg.Context), w.rule.Target,
+		broker.CreateIfMissing)
 	if err != nil {
 		return err
 	}
@@ -251,10 +253,19 @@ func (in *ingestion) storeMessage(meta *pulsarpb.MessageMetadata, payload []byte
 		return nil
 	}
 
-	meta.Properties = slices.DeleteFunc(meta.Properties, func(p *pulsarpb.KeyValue) bool { return p.GetKey() == SourceProperty })
+	meta.Properties = slices.DeleteFunc(meta.Properties, func(p *pulsarpb.KeyValue) bool {
+		return p.GetKey() == SourceProperty
+	})
 	meta.Properties = append(meta.Properties, local.Property(SourceProperty, in.entry.id.property(batchIndex)))
 	in.markRefused(meta)
-	e := localEntry{topic: in.target(partition), meta: meta, payload: payload, index: max(batchIndex, 0), messages: 1, deadLetter: in.schema.refusal}
+	e := localEntry{
+		topic:      in.target(partition),
+		meta:       meta,
+		payload:    payload,
+		index:      max(batchIndex, 0),
+		messages:   1,
+		deadLetter: in.schema.refusal,
+	}
 	if reason := in.worker.cfg.prepareForMQTT(in.worker.rule.MQTT, meta); reason != "" && e.deadLetter == "" {
 		e.topic = in.worker.rule.DeadLetterTopic
 		e.deadLetter = reason
@@ -272,7 +283,8 @@ func (in *ingestion) storeMessage(meta *pulsarpb.MessageMetadata, payload []byte
 func (in *ingestion) markRefused(meta *pulsarpb.MessageMetadata) {
 	if in.schema.refusal != "" {
 		meta.Properties = append(meta.Properties, in.deadLetterProperties(in.schema.refusal)...)
-		meta.Properties = append(meta.Properties, local.Property(dlq.PropertyPrefix+"schema", hex.EncodeToString(in.schema.cloudVersion)))
+		meta.Properties = append(meta.Properties,
+			local.Property(dlq.PropertyPrefix+"schema", hex.EncodeToString(in.schema.cloudVersion)))
 	}
 }
 
@@ -298,13 +310,20 @@ func (in *ingestion) deadLetter(reason string) error {
 	cfg := in.worker.cfg
 	in.schema = mappedSchema{}
 	meta := &pulsarpb.MessageMetadata{
-		ProducerName: proto.String("wayside"), SequenceId: proto.Uint64(0), PublishTime: proto.Uint64(uint64(cfg.Clock().UnixMilli())),
+		ProducerName: proto.String("wayside"),
+		SequenceId:   proto.Uint64(0),
+		PublishTime:  proto.Uint64(uint64(cfg.Clock().UnixMilli())),
 		Properties: append(in.deadLetterProperties(reason), local.Property(dlq.PropertyPrefix+"whole", "true"),
 			local.Property(SourceProperty, in.entry.id.property(-1))),
 	}
 	// The last index sorts after any of the entry's messages that were dead-lettered singly.
 	return in.publishMessage(localEntry{
-		topic: in.worker.rule.DeadLetterTopic, meta: meta, payload: in.frame.data, index: lastPartIndex, messages: 1, deadLetter: reason,
+		topic:      in.worker.rule.DeadLetterTopic,
+		meta:       meta,
+		payload:    in.frame.data,
+		index:      lastPartIndex,
+		messages:   1,
+		deadLetter: reason,
 	})
 }
 
@@ -347,7 +366,8 @@ func (in *ingestion) publishMessage(e localEntry) error {
 	}
 	n := (len(payload) + size - 1) / size
 	id := in.entry.id
-	e.meta.Uuid = proto.String(fmt.Sprintf("%s-%d-%d", id.producer(in.entry.consumer.stream), id.sequence(e.index), size))
+	e.meta.Uuid = proto.String(fmt.Sprintf("%s-%d-%d", id.producer(in.entry.consumer.stream),
+		id.sequence(e.index), size))
 	e.meta.NumChunksFromMsg = proto.Int32(int32(n))
 	e.meta.TotalChunkMsgSize = proto.Int32(int32(len(payload)))
 	for i := range n {
@@ -420,7 +440,13 @@ func (in *ingestion) publish(e localEntry) error {
 		return err
 	}
 	m.Meta.Chunk.Sequenced = e.sequenced
-	result := publishResult{entry: in.entry, messages: e.messages, bytes: len(m.Data), deadLetter: e.deadLetter, noSchema: in.schema.missing}
+	result := publishResult{
+		entry:      in.entry,
+		messages:   e.messages,
+		bytes:      len(m.Data),
+		deadLetter: e.deadLetter,
+		noSchema:   in.schema.missing,
+	}
 	result.invalidCommand = e.invalidCommand
 	in.entry.refs++
 	w.inFlight++

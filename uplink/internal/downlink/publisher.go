@@ -103,7 +103,9 @@ func (pub *publisher) close() {
 
 // downlinkMessage builds a local entry that is marked as coming from the cloud. The name of p
 // and sequence identify it for deduplication; meta keeps those of the original producer.
-func downlinkMessage(p *inproc.Producer, meta *pulsarpb.MessageMetadata, payload []byte, sequence int64) (edge.Message, error) {
+func downlinkMessage(
+	p *inproc.Producer, meta *pulsarpb.MessageMetadata, payload []byte, sequence int64,
+) (edge.Message, error) {
 	data, err := wire.Build(meta, payload)
 	if err != nil {
 		return edge.Message{}, err

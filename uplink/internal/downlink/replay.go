@@ -16,8 +16,8 @@ import (
 	"wayside/wire/pulsarpb"
 )
 
-// A restored or repaired store can lack entries that are acknowledged in the cloud. A replay reads them again and stores
-// only the retained messages, because those are states. The others are actions, which must not happen twice.
+// A restored or repaired store can lack entries that are acknowledged in the cloud. A replay reads them again and
+// stores only the retained messages, because those are states. The others are actions, which must not happen twice.
 //
 // Such a store has new incarnation IDs. The saved positions keep the former ID of the local topic until the replay is
 // durable, so a replay continues after a crash. It uses a reader, and never moves the subscription.

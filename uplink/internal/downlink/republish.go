@@ -27,7 +27,9 @@ func (c *Config) Republish(ctx context.Context, e *dlq.Entry, downlinks []*route
 		return api.RequestErrorf("invalid target topic: %v", err)
 	}
 	meta := proto.CloneOf(&e.Meta)
-	meta.Properties = slices.DeleteFunc(meta.Properties, func(p *pulsarpb.KeyValue) bool { return strings.HasPrefix(p.GetKey(), dlq.PropertyPrefix) })
+	meta.Properties = slices.DeleteFunc(meta.Properties, func(p *pulsarpb.KeyValue) bool {
+		return strings.HasPrefix(p.GetKey(), dlq.PropertyPrefix)
+	})
 	from, _ := edge.ParseTopicName(e.Info["topic"])
 	base, _ := from.Partition()
 	for _, d := range downlinks {
@@ -58,7 +60,9 @@ func (c *Config) Republish(ctx context.Context, e *dlq.Entry, downlinks []*route
 	return nil
 }
 
-func (c *Config) publishOnce(ctx context.Context, to edge.TopicName, name string, meta *pulsarpb.MessageMetadata, payload []byte) error {
+func (c *Config) publishOnce(
+	ctx context.Context, to edge.TopicName, name string, meta *pulsarpb.MessageMetadata, payload []byte,
+) error {
 	p, err := local.OpenProducer(ctx, c.Broker, to, name)
 	if err != nil {
 		return err

@@ -97,7 +97,8 @@ func (s *schemaMapper) fetch(version []byte) (mappedSchema, error) {
 		s.awaited = schema
 		s.awaitedAt = time.Now()
 		return m, err
-	case errors.Is(err, edge.ErrIncompatibleSchema), errors.Is(err, edge.ErrInvalidSchema), errors.Is(err, edge.ErrLimit), errors.Is(err, edge.ErrBadRequest):
+	case errors.Is(err, edge.ErrIncompatibleSchema), errors.Is(err, edge.ErrInvalidSchema), errors.Is(err,
+		edge.ErrLimit), errors.Is(err, edge.ErrBadRequest):
 		m.refusal = fmt.Sprintf("its schema: %.500s", err)
 	case err != nil:
 		return m, err
@@ -111,7 +112,8 @@ func (s *schemaMapper) fetch(version []byte) (mappedSchema, error) {
 var errNotUploaded = errors.New("the local topic lacks the schema of the next message, and automatic schema " +
 	"updates are off; upload the schema, or set schemas.auto_update")
 
-// register returns the local version of a schema. It returns errNotUploaded if the topic would accept it only as an upload.
+// register returns the local version of a schema. It returns errNotUploaded if the topic would accept it only as an
+// upload.
 func (s *schemaMapper) register(schema *edge.Schema) (version int64, err error) {
 	registry := s.cfg.Broker.Schemas()
 	version, err = registry.Register(s.cfg.Context, s.to, *schema, false)

@@ -41,7 +41,8 @@ const producerNameSpan = 6 * 60 * 60 * 1000
 // whole message ID does not fit into a sequence ID. The name depends only on the entry, so a
 // redelivery is deduplicated.
 func (id sourceID) producer(stream string) string {
-	name := stream + ":" + strconv.FormatInt(id.ledger, 10) + "." + strconv.FormatInt(id.publishTime/producerNameSpan, 10)
+	name := stream + ":" + strconv.FormatInt(id.ledger, 10) + "." +
+		strconv.FormatInt(id.publishTime/producerNameSpan, 10)
 	if high := id.entry >> entryBits; high != 0 {
 		name += "." + strconv.FormatInt(high, 10)
 	}

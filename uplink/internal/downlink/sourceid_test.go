@@ -29,9 +29,10 @@ func TestSequenceIDsKeepEntryOrder(t *testing.T) {
 func TestProducerNameIdentifiesSource(t *testing.T) {
 	seen := map[string]string{}
 	for what, name := range map[string]string{
-		"first":        sourceID{ledger: 7, publishTime: 5}.producer(streamName("pulsar://a:1", "t", "s")),
-		"ledger":       sourceID{ledger: 8, publishTime: 5}.producer(streamName("pulsar://a:1", "t", "s")),
-		"later":        sourceID{ledger: 7, publishTime: producerNameSpan}.producer(streamName("pulsar://a:1", "t", "s")),
+		"first":  sourceID{ledger: 7, publishTime: 5}.producer(streamName("pulsar://a:1", "t", "s")),
+		"ledger": sourceID{ledger: 8, publishTime: 5}.producer(streamName("pulsar://a:1", "t", "s")),
+		"later": sourceID{ledger: 7, publishTime: producerNameSpan}.producer(streamName("pulsar://a:1", "t",
+			"s")),
 		"partition":    sourceID{ledger: 7, publishTime: 5}.producer(streamName("pulsar://a:1", "t-partition-1", "s")),
 		"cloud":        sourceID{ledger: 7, publishTime: 5}.producer(streamName("pulsar://b:1", "t", "s")),
 		"subscription": sourceID{ledger: 7, publishTime: 5}.producer(streamName("pulsar://a:1", "t", "r")),

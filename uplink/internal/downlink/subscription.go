@@ -117,8 +117,8 @@ func (s *subscription) addConsumers(d *route.DownlinkRule, last route.Opened) (e
 
 // open subscribes a consumer and sets its position.
 //
-// Start applies only to the first subscription. Later ones ask for the earliest entry, which has an effect only on a new
-// partition or if the cloud has removed the subscription. They then skip what the downlink has had.
+// Start applies only to the first subscription. Later ones ask for the earliest entry, which has an effect only on a
+// new partition or if the cloud has removed the subscription. They then skip what the downlink has had.
 func (s *subscription) open(c *consumer, d *route.DownlinkRule, last route.Opened) (err error) {
 	position := pulsarpb.CommandSubscribe_Latest
 	skipTo := edge.Earliest
@@ -133,7 +133,8 @@ func (s *subscription) open(c *consumer, d *route.DownlinkRule, last route.Opene
 		mark, end, err := c.peek(former, position)
 		switch {
 		case isRefusal(err):
-			s.cfg.Logger.Warn("the cloud refuses the former subscription of a downlink; the new one does not take over its messages",
+			s.cfg.Logger.Warn(
+				"the cloud refuses the former subscription of a downlink; the new one does not take over its messages",
 				"from", c.topic.String(), "former", former, "err", err)
 		case err != nil:
 			return err
@@ -165,10 +166,17 @@ func isRefusal(err error) bool {
 
 // subscribe opens a subscription, which the cloud creates at position if it does not exist. It returns its mark-delete
 // position and the last entry of the topic.
-func (c *consumer) subscribe(name string, position pulsarpb.CommandSubscribe_InitialPosition) (mark, end edge.Position, err error) {
+func (c *consumer) subscribe(
+	name string, position pulsarpb.CommandSubscribe_InitialPosition,
+) (mark, end edge.Position, err error) {
 	_, err = c.conn.Request(&pulsarpb.CommandSubscribe{
-		Topic: proto.String(c.topic.String()), Subscription: &name, SubType: pulsarpb.CommandSubscribe_Exclusive.Enum(),
-		ConsumerId: &c.id, RequestId: c.conn.RequestID(), ConsumerName: proto.String("wayside"), InitialPosition: &position,
+		Topic:           proto.String(c.topic.String()),
+		Subscription:    &name,
+		SubType:         pulsarpb.CommandSubscribe_Exclusive.Enum(),
+		ConsumerId:      &c.id,
+		RequestId:       c.conn.RequestID(),
+		ConsumerName:    proto.String("wayside"),
+		InitialPosition: &position,
 	}, pulsarpb.BaseCommand_SUCCESS)
 	if err != nil {
 		return mark, end, err
@@ -180,9 +188,12 @@ func (c *consumer) subscribe(name string, position pulsarpb.CommandSubscribe_Ini
 }
 
 // peek is like subscribe, but closes the consumer again.
-func (c *consumer) peek(name string, position pulsarpb.CommandSubscribe_InitialPosition) (mark, end edge.Position, err error) {
+func (c *consumer) peek(
+	name string, position pulsarpb.CommandSubscribe_InitialPosition,
+) (mark, end edge.Position, err error) {
 	if mark, end, err = c.subscribe(name, position); err == nil {
-		_, err = c.conn.Request(&pulsarpb.CommandCloseConsumer{ConsumerId: &c.id, RequestId: c.conn.RequestID()}, pulsarpb.BaseCommand_SUCCESS)
+		_, err = c.conn.Request(&pulsarpb.CommandCloseConsumer{ConsumerId: &c.id, RequestId: c.conn.RequestID()},
+			pulsarpb.BaseCommand_SUCCESS)
 	}
 	return mark, end, err
 }

@@ -53,7 +53,8 @@ func checkMetadata(m *wire.Message) error {
 	case m.ChunkID < 0 || m.ChunkID >= m.NumChunks || m.NumChunks > min(maxChunks, m.TotalChunkSize):
 		return fmt.Errorf("chunk %d of %d in a message of %d bytes", m.ChunkID, m.NumChunks, m.TotalChunkSize)
 	case m.TotalChunkSize > maxChunkedMessageSize || m.UncompressedSize > maxChunkedMessageSize:
-		return fmt.Errorf("chunked message of %d bytes, limit %d", max(uint32(m.TotalChunkSize), m.UncompressedSize), maxChunkedMessageSize)
+		return fmt.Errorf("chunked message of %d bytes, limit %d",
+			max(uint32(m.TotalChunkSize), m.UncompressedSize), maxChunkedMessageSize)
 	}
 	return nil
 }

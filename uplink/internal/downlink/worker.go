@@ -133,7 +133,11 @@ const (
 // NewWorker returns the worker for a downlink, in the state Connecting since now.
 func NewWorker(d *route.DownlinkRule, now time.Time) *Worker {
 	return &Worker{
-		rule: d, wake: make(chan struct{}, 1), retry: make(chan struct{}, 1), corrupt: map[uint64]sourceID{}, lastLogged: map[string]time.Time{},
+		rule:       d,
+		wake:       make(chan struct{}, 1),
+		retry:      make(chan struct{}, 1),
+		corrupt:    map[uint64]sourceID{},
+		lastLogged: map[string]time.Time{},
 		status: api.DownlinkStatus{
 			From: d.Source.String(), To: d.Label(), Subscription: d.Subscription,
 			State: api.Connecting, Since: api.NewTime(now),
@@ -237,7 +241,11 @@ const saveInterval = time.Minute
 
 // savePositions stores the subscription and its positions, if they have changed. The next call repeats a failed write.
 func (w *Worker) savePositions(s *subscription) {
-	now := route.Opened{Subscription: w.rule.Subscription, Positions: map[string]edge.Position{}, Incarnation: w.incarnation}
+	now := route.Opened{
+		Subscription: w.rule.Subscription,
+		Positions:    map[string]edge.Position{},
+		Incarnation:  w.incarnation,
+	}
 	for _, c := range s.consumers {
 		now.Positions[c.topic.String()] = c.done
 		if c.replay != nil {
@@ -337,7 +345,8 @@ func (w *Worker) consume(s *subscription) error {
 	var sensorsReady <-chan struct{}
 	if w.awaitsSensors() {
 		sensorsReady = w.cfg.SensorsReady
-		w.logLimited(slog.LevelInfo, "downlink leaves commands in the cloud while MQTT clients reconnect after the start")
+		w.logLimited(slog.LevelInfo,
+			"downlink leaves commands in the cloud while MQTT clients reconnect after the start")
 	} else {
 		err = w.grantPermits(s)
 	}
@@ -360,7 +369,10 @@ func (w *Worker) consume(s *subscription) error {
 			err = w.grantPermits(s)
 		case <-recount.C:
 			if conn := s.consumers[0].conn; s.partitions > 0 {
-				err = fromCloud(conn.Send(&pulsarpb.CommandPartitionedTopicMetadata{Topic: proto.String(w.rule.Source.String()), RequestId: conn.RequestID()}))
+				err = fromCloud(conn.Send(&pulsarpb.CommandPartitionedTopicMetadata{
+					Topic:     proto.String(w.rule.Source.String()),
+					RequestId: conn.RequestID(),
+				}))
 			}
 		case <-save:
 			w.savePositions(s)
@@ -404,7 +416,8 @@ func (w *Worker) handle(s *subscription, f *frame) error {
 	case pulsarpb.BaseCommand_CLOSE_CONSUMER:
 		return fromCloud(errors.New("the cloud closed the consumer, for example to move the topic to another broker"))
 	case pulsarpb.BaseCommand_TOPIC_MIGRATED:
-		return fromCloud(fmt.Errorf("the topic was migrated to %.100q; update uplink.url", f.cmd.GetTopicMigrated().GetBrokerServiceUrl()))
+		return fromCloud(fmt.Errorf("the topic was migrated to %.100q; update uplink.url",
+			f.cmd.GetTopicMigrated().GetBrokerServiceUrl()))
 	case pulsarpb.BaseCommand_PARTITIONED_METADATA_RESPONSE:
 		if n := f.cmd.GetPartitionMetadataResponse().GetPartitions(); n > uint32(s.partitions) {
 			return errPartitionsChanged
@@ -417,7 +430,11 @@ func (w *Worker) handle(s *subscription, f *frame) error {
 func (w *Worker) receive(s *subscription, f *frame) error {
 	defer f.lease.Release()
 	id := f.cmd.GetMessage().GetMessageId()
-	e := &pendingEntry{consumer: f.consumer, id: sourceID{ledger: int64(id.GetLedgerId()), entry: int64(id.GetEntryId())}, refs: 1}
+	e := &pendingEntry{
+		consumer: f.consumer,
+		id:       sourceID{ledger: int64(id.GetLedgerId()), entry: int64(id.GetEntryId())},
+		refs:     1,
+	}
 	w.takeSample(s, f)
 	in := ingestion{worker: w, sub: s, frame: f, entry: e}
 	if err := in.run(); err != nil {
@@ -514,7 +531,10 @@ func (w *Worker) drainResults(s *subscription) error {
 func (w *Worker) release(e *pendingEntry) {
 	e.refs--
 	if e.refs == 0 {
-		id := &pulsarpb.MessageIdData{LedgerId: proto.Uint64(uint64(e.id.ledger)), EntryId: proto.Uint64(uint64(e.id.entry))}
+		id := &pulsarpb.MessageIdData{
+			LedgerId: proto.Uint64(uint64(e.id.ledger)),
+			EntryId:  proto.Uint64(uint64(e.id.entry)),
+		}
 		e.consumer.acks = append(e.consumer.acks, id)
 	}
 }
@@ -599,9 +619,11 @@ func (w *Worker) record(result *publishResult) {
 		}
 
 		w.logLimited(level, message, "entry", result.entry.id.String(),
-			"reason", result.deadLetter, "dead_letter_topic", w.rule.DeadLetterTopic.String(), "total", w.Status().DeadLetters)
+			"reason", result.deadLetter, "dead_letter_topic", w.rule.DeadLetterTopic.String(), "total",
+			w.Status().DeadLetters)
 	case result.noSchema:
-		w.logLimited(slog.LevelWarn, "downlink stored a message without its schema version, which the cloud does not have",
+		w.logLimited(slog.LevelWarn,
+			"downlink stored a message without its schema version, which the cloud does not have",
 			"entry", result.entry.id.String(), "total", w.Status().WithoutSchema)
 	}
 }
@@ -610,7 +632,8 @@ func (w *Worker) record(result *publishResult) {
 func (w *Worker) recordOwn(messages int) {
 	w.count(func(s *api.DownlinkStatus) { s.Own += int64(messages) })
 	if w.Status().Own == int64(messages) {
-		w.cfg.Logger.Info("downlink skips messages that this device sent to the cloud", "from", w.rule.Source.String(), "to", w.rule.Label())
+		w.cfg.Logger.Info("downlink skips messages that this device sent to the cloud",
+			"from", w.rule.Source.String(), "to", w.rule.Label())
 	}
 }
 

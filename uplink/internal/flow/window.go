@@ -102,7 +102,8 @@ func (w *Window) capacityLocked(c *class) int {
 	return max(limit-w.high.bytes, limit/10)
 }
 
-// fitsLocked reports whether a class that has used bytes in flight may add more. A message that is larger than the window is sent alone.
+// fitsLocked reports whether a class that has used bytes in flight may add more. A message that is larger than the
+// window is sent alone.
 func (w *Window) fitsLocked(c *class, used, more int) bool {
 	return used+more <= w.capacityLocked(c) || (used == 0 && (c == &w.high || w.lateBytes <= w.limit))
 }
@@ -152,7 +153,8 @@ func (w *Window) promptWithinLocked() time.Duration { return w.roundTrip + max(w
 func (w *Window) lateAfterLocked() time.Duration { return w.roundTrip + 2*max(w.slack, w.roundTrip) }
 
 func (w *Window) markLateLocked() {
-	for e := w.prompt.Front(); e != nil && time.Since(e.Value.(*Grant).sentAt) >= w.lateAfterLocked(); e = w.prompt.Front() {
+	for e := w.prompt.Front(); e != nil &&
+		time.Since(e.Value.(*Grant).sentAt) >= w.lateAfterLocked(); e = w.prompt.Front() {
 		g := w.prompt.Remove(e).(*Grant)
 		g.late = true
 		g.class.bytes -= g.Bytes
@@ -160,7 +162,8 @@ func (w *Window) markLateLocked() {
 	}
 }
 
-// Resize sets the grant to the size of the batch that was built. It returns false, and changes nothing, if there is no room for that.
+// Resize sets the grant to the size of the batch that was built. It returns false, and changes nothing, if there is no
+// room for that.
 func (g *Grant) Resize(bytes int) bool {
 	w := g.window
 	w.mu.Lock()

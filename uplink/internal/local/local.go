@@ -21,7 +21,12 @@ func OpenProducer(ctx context.Context, b *broker.Broker, topic edge.TopicName, n
 	if err != nil {
 		return nil, err
 	}
-	return inproc.NewProducer(ctx, b, t, edge.ProducerOptions{Name: name, UserProvided: true, Deduplicate: true, System: true}, Peer)
+	return inproc.NewProducer(ctx, b, t, edge.ProducerOptions{
+		Name:         name,
+		UserProvided: true,
+		Deduplicate:  true,
+		System:       true,
+	}, Peer)
 }
 
 // Property returns a message property.

@@ -285,7 +285,14 @@ func (d *device) backlog() []message {
 // start begins a new process, which has only the disk.
 func (d *device) start() {
 	d.cut()
-	*d = device{world: d.world, disk: d.disk, edgeID: d.edgeID, target: d.target, run: uint64(d.unique()), cursor: d.saved}
+	*d = device{
+		world:  d.world,
+		disk:   d.disk,
+		edgeID: d.edgeID,
+		target: d.target,
+		run:    uint64(d.unique()),
+		cursor: d.saved,
+	}
 }
 
 // detach mirrors forwarder.finish.
@@ -304,7 +311,15 @@ func (d *device) attach() {
 	if err != nil {
 		panic(err)
 	}
-	log := Log{Incarnation: strconv.Itoa(d.incarnation), First: edge.Latest, FirstIndex: d.end, Last: edge.Earliest, End: d.end, Run: d.run, Unsent: !d.hasSent}
+	log := Log{
+		Incarnation: strconv.Itoa(d.incarnation),
+		First:       edge.Latest,
+		FirstIndex:  d.end,
+		Last:        edge.Earliest,
+		End:         d.end,
+		Run:         d.run,
+		Unsent:      !d.hasSent,
+	}
 	if d.mutation == trustOwnRun {
 		log.Run = 0
 		log.Unsent = true
@@ -348,7 +363,8 @@ func (d *device) read() *batch {
 	limit := cmp.Or(d.limit, 1+d.rand.IntN(5))
 	skipped := false
 	for i, m := range backlog {
-		if b.dead != nil || (len(b.messages) > 0 && (len(b.messages) == limit || m.run != d.sessionRun || m.id == d.refusedID)) {
+		if b.dead != nil ||
+			(len(b.messages) > 0 && (len(b.messages) == limit || m.run != d.sessionRun || m.id == d.refusedID)) {
 			break
 		}
 		if m.index > b.next && len(d.cursor.gaps) > 0 {
@@ -661,7 +677,9 @@ func (d *device) disturb() {
 	case fault == restores:
 		d.replaceStore()
 		if w.has(forgetting) { // this store's resends may have lowered the cloud's ID below a tail that it has lost
-			d.excuse(slices.DeleteFunc(slices.Clone(w.backup.log), func(m message) bool { return slices.Contains(d.log, m) }))
+			d.excuse(slices.DeleteFunc(slices.Clone(w.backup.log), func(m message) bool {
+				return slices.Contains(d.log, m)
+			}))
 		}
 		d.disk = *w.backup
 		d.noteCopy(d.oneIn(2))

@@ -36,8 +36,8 @@ type State struct {
 	LastContact clock.Timestamp
 	// Repeated counts the messages that were sent although the cloud may have had them.
 	Repeated uint64
-	// Unproven counts the messages in doubt that were resent only because the cloud did not know their producer. That is
-	// a proof if the cloud turns out to deduplicate. If it does not, they move to Repeated.
+	// Unproven counts the messages in doubt that were resent only because the cloud did not know their producer. That
+	// is a proof if the cloud turns out to deduplicate. If it does not, they move to Repeated.
 	Unproven uint64
 
 	incarnation string // of the local topic; another one means that the store was restored or repaired
@@ -71,7 +71,10 @@ func (s *State) Encode() []byte {
 	for _, text := range []string{s.EdgeID, s.Target, s.incarnation} {
 		b = varint.AppendBytes(b, text)
 	}
-	for _, n := range []uint64{s.Generation, s.Next, s.DoubtEnd, bit(s.Exact), s.Repeated, bit(s.known), s.knownRun, uint64(s.dedup), s.LastContact.Boot} {
+	for _, n := range []uint64{
+		s.Generation, s.Next, s.DoubtEnd, bit(s.Exact), s.Repeated, bit(s.known), s.knownRun,
+		uint64(s.dedup), s.LastContact.Boot,
+	} {
 		b = binary.AppendUvarint(b, n)
 	}
 	for _, p := range []edge.Position{s.At, s.Acked, s.LastEntry} {

@@ -23,8 +23,22 @@ func TestDamagedStateCountsTheBacklogAsRepeated(t *testing.T) {
 
 func TestStateSurvivesEncoding(t *testing.T) {
 	want := State{
-		EdgeID: "e", Target: "t", Generation: 1 << 63, Next: 2, At: position(3), Acked: edge.Earliest, DoubtEnd: 4, Exact: true, LastEntry: position(5),
-		LastContact: clock.Timestamp{Wall: 6, Up: 7, Boot: 8}, Repeated: 9, Unproven: 11, incarnation: "i", known: true, knownRun: 10, dedup: dedupOff,
+		EdgeID:      "e",
+		Target:      "t",
+		Generation:  1 << 63,
+		Next:        2,
+		At:          position(3),
+		Acked:       edge.Earliest,
+		DoubtEnd:    4,
+		Exact:       true,
+		LastEntry:   position(5),
+		LastContact: clock.Timestamp{Wall: 6, Up: 7, Boot: 8},
+		Repeated:    9,
+		Unproven:    11,
+		incarnation: "i",
+		known:       true,
+		knownRun:    10,
+		dedup:       dedupOff,
 	}
 	if got, err := Decode(want.Encode()); err != nil || got != want {
 		t.Errorf("got %+v, error %v", got, err)

@@ -153,7 +153,8 @@ func (t *Tracker) Opened(run, index uint64, highest int64, expired bool) Step {
 	return Proceed
 }
 
-// ShouldBeKnown reports whether a cloud that deduplicates still has an ID for the name of a run. See Opened for expired.
+// ShouldBeKnown reports whether a cloud that deduplicates still has an ID for the name of a run. See Opened for
+// expired.
 func (t *Tracker) ShouldBeKnown(run uint64, expired bool) bool {
 	return t.known && t.knownRun == run && !expired
 }

@@ -139,7 +139,8 @@ func (ap *authProvider) validityHint() string {
 	case info.NotAfter.IsZero():
 		return fmt.Sprintf(": check that %s is signed with the cloud's key", info.Description)
 	}
-	return fmt.Sprintf(": %s is valid until %s, and the local time is %s", info.Description, listener.FormatTime(info.NotAfter), listener.FormatTime(now))
+	return fmt.Sprintf(": %s is valid until %s, and the local time is %s",
+		info.Description, listener.FormatTime(info.NotAfter), listener.FormatTime(now))
 }
 
 func (ap *authProvider) addSecret(secret string) {
@@ -200,7 +201,8 @@ func describeTLSError(err error, clientHint string, now time.Time) string {
 	var alert *net.OpError
 	switch {
 	case errors.As(err, &name):
-		return fmt.Sprintf("the server certificate is for %s, not for %s: check the address, or set uplink.tls.server_name",
+		return fmt.Sprintf(
+			"the server certificate is for %s, not for %s: check the address, or set uplink.tls.server_name",
 			listener.CertificateName(name.Certificate), name.Host)
 	case errors.As(err, &chain):
 		return listener.ExplainVerifyError(chain, now, "uplink.tls.ca_file")
@@ -213,7 +215,8 @@ func describeTLSError(err error, clientHint string, now time.Time) string {
 	case clientHint == "" && strings.Contains(alert.Err.Error(), "certificate"):
 		return fmt.Sprintf("the server requires a client certificate (%v): see uplink.auth.tls", alert.Err)
 	}
-	return fmt.Sprintf("the server rejected the handshake (%v)%s", alert.Err, clientHint) // Java often reports a bad certificate as an internal error
+	// Java often reports a bad certificate as an internal error
+	return fmt.Sprintf("the server rejected the handshake (%v)%s", alert.Err, clientHint)
 }
 
 // inspectJWT returns the subject and validity period of token if it is a JWT. It does not verify

@@ -23,7 +23,8 @@ func TestSecretsAreRedacted(t *testing.T) {
 	const secret = "hunter2-hunter2"
 	issuer := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Content-Type", "application/json") // one document serves as both responses
-		fmt.Fprintf(w, `{"token_endpoint": "http://%s/token", "access_token": "issued-token", "expires_in": 3600}`, r.Host)
+		fmt.Fprintf(w, `{"token_endpoint": "http://%s/token", "access_token": "issued-token", "expires_in": 3600}`,
+			r.Host)
 	}))
 	t.Cleanup(issuer.Close)
 	key := fmt.Appendf(nil, `{"client_id": "pump-7", "client_secret": %q, "issuer_url": %q}`, secret, issuer.URL)
@@ -34,7 +35,9 @@ func TestSecretsAreRedacted(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			cloud := startDenyingBroker(t, func(data string) string { return "no authentication by " + data + ", that is " + secret })
+			cloud := startDenyingBroker(t, func(data string) string {
+				return "no authentication by " + data + ", that is " + secret
+			})
 			var output bytes.Buffer
 			cfg := testConfig(cloud)
 			cfg.Auth = auth
@@ -92,7 +95,12 @@ func startDenyingBroker(t *testing.T, reason func(data string) string) string {
 				defer p.Close()
 				for got, err := p.Next(); err == nil; got, err = p.Next() {
 					text := reason(string(got.GetConnect().GetAuthData()))
-					_ = p.Send(&pulsarpb.CommandError{RequestId: new(uint64(0)), Error: pulsarpb.ServerError_AuthenticationError.Enum(), Message: &text}) // Next fails too
+					// Next fails too
+					_ = p.Send(&pulsarpb.CommandError{
+						RequestId: new(uint64(0)),
+						Error:     pulsarpb.ServerError_AuthenticationError.Enum(),
+						Message:   &text,
+					})
 				}
 			}()
 		}
@@ -103,7 +111,8 @@ func startDenyingBroker(t *testing.T, reason func(data string) string) string {
 func TestOAuth2AcceptsJSONLabeledAsText(t *testing.T) {
 	issuer := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Content-Type", "text/plain") // one document serves as both responses
-		fmt.Fprintf(w, `{"token_endpoint": "http://%s/token", "access_token": "issued-token", "expires_in": 3600}`, r.Host)
+		fmt.Fprintf(w, `{"token_endpoint": "http://%s/token", "access_token": "issued-token", "expires_in": 3600}`,
+			r.Host)
 	}))
 	t.Cleanup(issuer.Close)
 	key := fmt.Appendf(nil, `{"client_id": "pump-7", "client_secret": "secret", "issuer_url": %q}`, issuer.URL)

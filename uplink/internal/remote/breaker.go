@@ -114,7 +114,8 @@ func (cb *CircuitBreaker) Allow(now time.Time) (ok bool, delay time.Duration, ch
 }
 
 // AllowFirst is like Allow for a caller that has not failed itself. Unless the credentials are refused, that caller
-// waits no longer than during an outage, because the others may have failed on one cloud topic or one broker of several.
+// waits no longer than during an outage, because the others may have failed on one cloud topic or one broker of
+// several.
 func (cb *CircuitBreaker) AllowFirst(now time.Time) (ok bool, delay time.Duration, changed <-chan struct{}) {
 	cb.mu.Lock()
 	defer cb.mu.Unlock()
@@ -367,7 +368,8 @@ func readRouteEvents(ctx context.Context, events *os.File, cb *CircuitBreaker) {
 	for b := make([]byte, routeHeaderSize); ; { // longer messages are truncated
 		n, err := events.Read(b)
 		switch {
-		case errors.Is(err, unix.ENOBUFS) || isNewExternalRoute(b[:max(n, 0)]): // a dropped event may have been a new route
+		case errors.Is(err, unix.ENOBUFS) || isNewExternalRoute(b[:max(n, 0)]):
+			// a dropped event may have been a new route
 			cb.onNewRoute(time.Now())
 		case err != nil:
 			return

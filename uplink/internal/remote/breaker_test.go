@@ -224,9 +224,15 @@ func TestNewRouteTriggersOneEarlyRetry(t *testing.T) {
 				cb.onAttemptFailed(now, now, notReached, "no name server")
 			}, want: true,
 		},
-		"not after the early retry was used": {after: func(cb *CircuitBreaker) { cb.Allow(soon); cb.onAttemptFailed(soon, soon, notReached, "silent") }},
-		"not with rejected credentials":      {before: func(cb *CircuitBreaker) { cb.OnFailure(now, now, true, "expired") }},
-		"not just after boot":                {before: func(cb *CircuitBreaker) { cb.DelayAfterBoot(bootWindow/2, now) }},
+		"not after the early retry was used": {
+			after: func(cb *CircuitBreaker) { cb.Allow(soon); cb.onAttemptFailed(soon, soon, notReached, "silent") },
+		},
+		"not with rejected credentials": {
+			before: func(cb *CircuitBreaker) { cb.OnFailure(now, now, true, "expired") },
+		},
+		"not just after boot": {
+			before: func(cb *CircuitBreaker) { cb.DelayAfterBoot(bootWindow/2, now) },
+		},
 	} {
 		cb := trippedBreaker(now)
 		if c.before != nil {

@@ -52,8 +52,8 @@ type Conn struct {
 }
 
 const (
-	// smallSegment is the most data in a TCP segment, in bytes, on a path that drops packets of full size. It is the size to
-	// which Linux falls back (tcp_base_mss). SmallPacketSize adds the headers of IPv6 and TCP.
+	// smallSegment is the most data in a TCP segment, in bytes, on a path that drops packets of full size. It is the
+	// size to which Linux falls back (tcp_base_mss). SmallPacketSize adds the headers of IPv6 and TCP.
 	smallSegment    = 1024
 	SmallPacketSize = smallSegment + 60
 	// paddingSize makes a CONNECT fill a packet. The broker skips paddingField, which the protocol does not define.
@@ -72,14 +72,18 @@ type dialOptions struct {
 	onProgress    func() // if not nil, it is called when the peer answers
 }
 
-// dialBroker connects and authenticates. The connection is closed when ctx is canceled; the caller must call close in any case.
+// dialBroker connects and authenticates. The connection is closed when ctx is canceled; the caller must call close in
+// any case.
 func (p *Pool) dialBroker(ctx context.Context, o dialOptions) (_ *Conn, err error) {
 	began := time.Now()
 	timeout := p.connects.get()
 	defer func() { p.connects.observe(began, timeout, err) }()
 	connect := &pulsarpb.CommandConnect{
-		ClientVersion: &p.ClientName, ProtocolVersion: proto.Int32(protocolVersion), AuthMethodName: proto.String(p.auth.Name()),
-		AuthData: o.authData, FeatureFlags: &pulsarpb.FeatureFlags{SupportsAuthRefresh: proto.Bool(true)},
+		ClientVersion:   &p.ClientName,
+		ProtocolVersion: proto.Int32(protocolVersion),
+		AuthMethodName:  proto.String(p.auth.Name()),
+		AuthData:        o.authData,
+		FeatureFlags:    &pulsarpb.FeatureFlags{SupportsAuthRefresh: proto.Bool(true)},
 	}
 	if o.proxyTo != "" {
 		connect.ProxyToBrokerUrl = &o.proxyTo
@@ -163,7 +167,9 @@ func (p *Pool) dialTCP(ctx context.Context, o dialOptions, timeout time.Duration
 	dialer := &net.Dialer{Control: func(network, address string, socket syscall.RawConn) error {
 		if o.smallPackets || p.smallPackets.Load() {
 			// The option also limits what the peer sends. Without it, the attempt is an ordinary one.
-			_ = socket.Control(func(fd uintptr) { _ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_MAXSEG, smallSegment) })
+			_ = socket.Control(func(fd uintptr) {
+				_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_MAXSEG, smallSegment)
+			})
 		}
 		if o.singleSYN && p.cfg.Auth.Proxy == nil { // a tunnel takes several round trips
 			time.AfterFunc(singleSYNTimeout, cancel) // it starts here to exclude the name lookup
@@ -313,7 +319,8 @@ func (c *Conn) Next() (*pulsarpb.BaseCommand, error) {
 
 // readCommand reads and decodes the command of the frame that h describes.
 func readCommand(frames *wire.Reader, h wire.Header) (*pulsarpb.BaseCommand, error) {
-	mayBeLarge := h.Type == pulsarpb.BaseCommand_GET_SCHEMA_RESPONSE || h.Type == pulsarpb.BaseCommand_GET_TOPICS_OF_NAMESPACE_RESPONSE
+	mayBeLarge := h.Type == pulsarpb.BaseCommand_GET_SCHEMA_RESPONSE ||
+		h.Type == pulsarpb.BaseCommand_GET_TOPICS_OF_NAMESPACE_RESPONSE
 	if h.Command > maxSchemaResponseSize || (h.Command > maxCommandSize && !mayBeLarge) {
 		return nil, fmt.Errorf("%v command of %d bytes: %w", h.Type, h.Command, wire.ErrTooLarge)
 	}
@@ -332,7 +339,10 @@ func (c *Conn) reauthenticate() error {
 	}
 	return c.Send(&pulsarpb.CommandAuthResponse{
 		ClientVersion: proto.String("wayside"), ProtocolVersion: proto.Int32(protocolVersion),
-		Response: &pulsarpb.AuthData{AuthMethodName: proto.String(c.pool.auth.Name()), AuthData: append([]byte{}, data...)},
+		Response: &pulsarpb.AuthData{
+			AuthMethodName: proto.String(c.pool.auth.Name()),
+			AuthData:       append([]byte{}, data...),
+		},
 	})
 }
 
@@ -349,7 +359,9 @@ func (c *Conn) Request(cmd proto.Message, want pulsarpb.BaseCommand_Type) (*puls
 	return reply, err
 }
 
-func (c *Conn) roundTrip(cmd proto.Message, want pulsarpb.BaseCommand_Type, timeout time.Duration) (*pulsarpb.BaseCommand, error) {
+func (c *Conn) roundTrip(
+	cmd proto.Message, want pulsarpb.BaseCommand_Type, timeout time.Duration,
+) (*pulsarpb.BaseCommand, error) {
 	c.deadline = time.Now().Add(timeout)
 	defer func() { c.deadline = time.Time{} }()
 	sendErr := c.Send(cmd) // a broker that has closed the connection may have sent the reason first

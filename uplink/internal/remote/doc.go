@@ -8,8 +8,8 @@
 //
 // A [Producer] is one producer of the official client. It never reconnects or resends: it ends
 // with its connection or its first failure, and the caller decides what to send again. It
-// sends one [Frame] at a time, and waits for its receipt. [Classify] tells the caller whether an error concerns the link, the
-// credentials, the topic or one message.
+// sends one [Frame] at a time, and waits for its receipt. [Classify] tells the caller whether an error concerns the
+// link, the credentials, the topic or one message.
 //
 // Connects and requests have an adaptiveTimeout. A send has a sendWatch instead, which reads the state of its socket.
 //

@@ -66,7 +66,8 @@ func IsTimeout(err error) bool {
 
 // isThrottled reports whether the cloud has refused a request because it gets too many.
 func isThrottled(err error) bool {
-	return strings.Contains(err.Error(), "TooManyRequests") || strings.Contains(err.Error(), describeServerError("TooManyRequests"))
+	return strings.Contains(err.Error(), "TooManyRequests") ||
+		strings.Contains(err.Error(), describeServerError("TooManyRequests"))
 }
 
 // unparsableName reports whether the official client rejected a topic name because it
@@ -83,7 +84,8 @@ func ClassifyServerError(name string) ErrorClass {
 		return ClassCredentials
 	case "AuthorizationError", "TopicNotFound", "TopicTerminatedError", "ProducerBlockedQuotaExceededError",
 		"ProducerBlockedQuotaExceededException", "ProducerFenced", "IncompatibleSchema", "InvalidTopicName",
-		"NotAllowedError", "UnsupportedVersionError", "SubscriptionNotFound", limitReached, subscriptionShared, encryptionRequired:
+		"NotAllowedError", "UnsupportedVersionError", "SubscriptionNotFound", limitReached,
+		subscriptionShared, encryptionRequired:
 		return ClassRefused
 	}
 	return ClassUnreachable // includes ProducerBusy: a dead connection holds the name for a while
@@ -98,12 +100,14 @@ const (
 
 // ParseServerError extracts the name of a ServerError and its message from the text of an error.
 // Pulsar sends ProducerBusy and ConsumerBusy for several causes. They are returned only for a name that
-// another connection holds. It sends MetadataError mostly while a topic moves, so only the message makes that a refusal.
+// another connection holds. It sends MetadataError mostly while a topic moves, so only the message makes that a
+// refusal.
 func ParseServerError(text string) (name, message string) {
 	if _, after, ok := strings.Cut(text, "server error: "); ok {
 		name, message, _ = strings.Cut(after, ": ")
 		switch message = withoutProxyDetails(FirstLine(message)); {
-		case containsAny(message, "namespace not found", "namespace does not exist", "policies not found for", "topic not exist"):
+		case containsAny(message, "namespace not found", "namespace does not exist",
+			"policies not found for", "topic not exist"):
 			name = "TopicNotFound"
 		case containsAny(message, "encryption is required", "must be encrypted"):
 			name = encryptionRequired
@@ -116,7 +120,9 @@ func ParseServerError(text string) (name, message string) {
 		}
 		return name, message
 	}
-	for word := range strings.FieldsFuncSeq(text, func(r rune) bool { return r < 'A' || r > 'z' || (r > 'Z' && r < 'a') }) {
+	for word := range strings.FieldsFuncSeq(text, func(r rune) bool {
+		return r < 'A' || r > 'z' || (r > 'Z' && r < 'a')
+	}) {
 		if ClassifyServerError(word) != ClassUnreachable {
 			return word, ""
 		}
@@ -163,8 +169,10 @@ func DescribeError(err error, hint string) string {
 	if name == encryptionRequired { // the official client never declares a producer as encrypted
 		return "the cloud topic has encryptionRequired, which the uplink cannot satisfy even with encrypted messages; turn it off"
 	}
-	text := describeServerError(cmp.Or(name, err.Error()))                              // the error of a lookup is a bare name
-	if text == "" && errors.Is(err, pulsar.ErrSchema) && Classify(err) == ClassPoison { // the cloud used another error code
+	// the error of a lookup is a bare name
+	text := describeServerError(cmp.Or(name, err.Error()))
+	if text == "" && errors.Is(err, pulsar.ErrSchema) && Classify(err) == ClassPoison {
+		// the cloud used another error code
 		text = describeServerError("IncompatibleSchema")
 	}
 	if text == "" && name != "" {
@@ -252,6 +260,7 @@ func IsSchemaNotUploaded(text string) bool {
 // IsTransientSchemaError reports whether text suggests that registering a schema failed because of
 // the link or the cloud's storage.
 func IsTransientSchemaError(text string) bool {
-	return containsAny(text, "server error", "connection", "timed out", "timeout", "closed", "not ready", "topic not found",
+	return containsAny(text, "server error", "connection", "timed out", "timeout", "closed",
+		"not ready", "topic not found",
 		"bookie", "bookkeeper", "ledger", "metadatastore", "zookeeper")
 }

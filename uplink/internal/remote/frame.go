@@ -14,7 +14,8 @@ import (
 	"wayside/wire/pulsarpb"
 )
 
-// Frame is one send: a batch, or a message that cannot be in one. Its header and payload must not be modified once it is sent.
+// Frame is one send: a batch, or a message that cannot be in one. Its header and payload must not be modified once it
+// is sent.
 type Frame struct {
 	// Header must have a sequence ID. The client sets the producer name, the publish time and the schema version.
 	Header  *pulsarpb.MessageMetadata
@@ -106,7 +107,14 @@ type passthroughSchema struct{ info *pulsar.SchemaInfo }
 
 // NewSchema returns a schema with the given definition. schemaType is Pulsar's number for its type.
 func NewSchema(name string, schemaType int, data []byte, properties map[string]string) Schema {
-	return &passthroughSchema{&pulsar.SchemaInfo{Name: name, Schema: string(data), Type: pulsar.SchemaType(schemaType), Properties: properties}}
+	return &passthroughSchema{
+		&pulsar.SchemaInfo{
+			Name:       name,
+			Schema:     string(data),
+			Type:       pulsar.SchemaType(schemaType),
+			Properties: properties,
+		},
+	}
 }
 
 var errPassthrough = errors.New("payloads pass through unchanged")

@@ -124,8 +124,10 @@ func (p *Pool) handshake(ctx context.Context) (_ *Conn, err error) {
 	switch full, err := p.dialBroker(ctx, largePackets); {
 	case err == nil:
 		full.close()
-	case time.Since(began) > p.cfg.OperationTimeout/2 && !p.smallPackets.Swap(true): // either side may have timed out first
-		p.cfg.Logger.Warn("the path to the cloud drops large packets, so the uplink sends smaller ones; lower the MTU of the network interface",
+	case time.Since(began) > p.cfg.OperationTimeout/2 && !p.smallPackets.Swap(true):
+		// either side may have timed out first
+		p.cfg.Logger.Warn(
+			"the path to the cloud drops large packets, so the uplink sends smaller ones; lower the MTU of the network interface",
 			"packet_size", SmallPacketSize)
 	}
 	return conn, nil
@@ -133,8 +135,8 @@ func (p *Pool) handshake(ctx context.Context) (_ *Conn, err error) {
 
 // dialAny returns the first connection that completes the handshake, and whether it was an attempt with small packets.
 //
-// It starts with the preferred host, and adds an attempt on the next whenever one fails or all are silent. So silent hosts
-// cannot use up the timeout, and a long timeout does not delay the end of an outage. It fails when the first
+// It starts with the preferred host, and adds an attempt on the next whenever one fails or all are silent. So silent
+// hosts cannot use up the timeout, and a long timeout does not delay the end of an outage. It fails when the first
 // attempt on each host has. The second attempt on a host that accepts connections uses small packets.
 // Further attempts on a silent host send one SYN each, so that an outage costs little traffic.
 func (p *Pool) dialAny(ctx context.Context, authData []byte) (_ *Conn, small bool, _ error) {
@@ -405,7 +407,10 @@ func (p *Pool) LookupMQTT(ctx context.Context, name string) (MQTTName, error) {
 	if !conn.isWayside {
 		return MQTTName{}, nil
 	}
-	answer, err := conn.Request(&pulsarpb.CommandGetTopicsOfNamespace{Namespace: new(wire.MQTTNamespace + name), RequestId: conn.RequestID()},
+	answer, err := conn.Request(&pulsarpb.CommandGetTopicsOfNamespace{
+		Namespace: new(wire.MQTTNamespace + name),
+		RequestId: conn.RequestID(),
+	},
 		pulsarpb.BaseCommand_GET_TOPICS_OF_NAMESPACE_RESPONSE)
 	response := answer.GetGetTopicsOfNamespaceResponse()
 	found := MQTTName{HasNamespace: response.GetFiltered(), Unstored: response.GetChanged()}
@@ -437,8 +442,10 @@ func (p *Pool) TopicMissing(ctx context.Context, topic string) (bool, error) {
 		return false, nil
 	}
 
-	answer, err = conn.Request(&pulsarpb.CommandLookupTopic{Topic: &topic, RequestId: conn.RequestID()}, pulsarpb.BaseCommand_LOOKUP_RESPONSE)
-	return err == nil && answer.GetLookupTopicResponse().GetResponse() != pulsarpb.CommandLookupTopicResponse_Failed, err
+	answer, err = conn.Request(&pulsarpb.CommandLookupTopic{Topic: &topic, RequestId: conn.RequestID()},
+		pulsarpb.BaseCommand_LOOKUP_RESPONSE)
+	return err == nil &&
+		answer.GetLookupTopicResponse().GetResponse() != pulsarpb.CommandLookupTopicResponse_Failed, err
 }
 
 // Client is the official client.

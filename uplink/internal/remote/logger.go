@@ -31,7 +31,8 @@ var (
 
 func (l *slogAdapter) with(fields log.Fields) *slogAdapter {
 	attrs := l.attrs
-	if l.pool.cfg.Logger.Enabled(context.Background(), slog.LevelDebug) { // otherwise each producer would keep them unused
+	if l.pool.cfg.Logger.Enabled(context.Background(), slog.LevelDebug) {
+		// otherwise each producer would keep them unused
 		for name, value := range fields {
 			attrs = append(attrs, name, value)
 		}

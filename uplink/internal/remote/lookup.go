@@ -41,7 +41,13 @@ func (p *Pool) OpenBrokerSet(ctx context.Context) (*BrokerSet, error) {
 		return nil, err
 	}
 	host := p.hosts[conn.host]
-	return &BrokerSet{pool: p, ctx: ctx, host: host, service: conn, conns: map[brokerAddress]*Conn{{host: host}: conn}}, nil
+	return &BrokerSet{
+		pool:    p,
+		ctx:     ctx,
+		host:    host,
+		service: conn,
+		conns:   map[brokerAddress]*Conn{{host: host}: conn},
+	}, nil
 }
 
 // FailOver makes the next connection prefer another host of the service URL after a request
@@ -87,7 +93,8 @@ func (s *BrokerSet) Partitions(topic string) (int, error) {
 		return 0, c.pool.newError(r.GetError(), r.GetMessage())
 	case r.GetPartitions() > maxSourcePartitions:
 		return 0, &BrokerError{pulsarpb.ServerError_NotAllowedError,
-			fmt.Sprintf("the topic has %d partitions and a downlink reads at most %d; name a single partition", r.GetPartitions(), maxSourcePartitions)}
+			fmt.Sprintf("the topic has %d partitions and a downlink reads at most %d; name a single partition",
+				r.GetPartitions(), maxSourcePartitions)}
 	}
 	return int(r.GetPartitions()), nil
 }
@@ -97,7 +104,11 @@ func (s *BrokerSet) Lookup(topic string) (*Conn, error) {
 	c := s.service
 	authoritative := false
 	for range maxRedirects {
-		q := &pulsarpb.CommandLookupTopic{Topic: &topic, RequestId: c.RequestID(), Authoritative: proto.Bool(authoritative)}
+		q := &pulsarpb.CommandLookupTopic{
+			Topic:         &topic,
+			RequestId:     c.RequestID(),
+			Authoritative: proto.Bool(authoritative),
+		}
 		if s.pool.cfg.Listener != "" {
 			q.AdvertisedListenerName = &s.pool.cfg.Listener
 		}
@@ -126,7 +137,8 @@ func (p *Pool) advertisedAddress(r *pulsarpb.CommandLookupTopicResponse, service
 	}
 	hosts, err := Hosts(advertised)
 	if err != nil {
-		return brokerAddress{}, fmt.Errorf("lookup returned the broker URL %.100q; check the cloud's advertised listeners", advertised)
+		return brokerAddress{},
+			fmt.Errorf("lookup returned the broker URL %.100q; check the cloud's advertised listeners", advertised)
 	}
 	return brokerAddress{host: hosts[0], proxied: r.GetProxyThroughServiceUrl() && hosts[0] != service}, nil
 }

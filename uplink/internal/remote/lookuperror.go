@@ -113,7 +113,8 @@ func (c *client) observeNotReady(command proto.Message) {
 
 // failedLookup returns the error in a response to either kind of lookup, or nil.
 func (c *client) failedLookup(command proto.Message) *lookupError {
-	if r := convertCommand(command, pulsarpb.BaseCommand_LOOKUP_RESPONSE).GetLookupTopicResponse(); r != nil && r.Error != nil {
+	if r := convertCommand(command, pulsarpb.BaseCommand_LOOKUP_RESPONSE).GetLookupTopicResponse(); r != nil &&
+		r.Error != nil {
 		return &lookupError{*c.pool.newError(r.GetError(), r.GetMessage())}
 	}
 

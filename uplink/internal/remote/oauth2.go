@@ -108,8 +108,12 @@ func (s *oauth2Source) requestToken(key *oauth2KeyFile) (token string, lifetime 
 	if err := getJSON(client, discovery, &discovered); err != nil {
 		return "", 0, s.explain(discovery, err)
 	}
-	if discovered.Endpoint == "" || (strings.HasPrefix(issuer, "https:") && !strings.HasPrefix(discovered.Endpoint, "https:")) {
-		return "", 0, &connectError{fmt.Sprintf("the issuer %s has a missing or insecure token endpoint %q", issuer, discovered.Endpoint), true}
+	if discovered.Endpoint == "" ||
+		(strings.HasPrefix(issuer, "https:") && !strings.HasPrefix(discovered.Endpoint, "https:")) {
+		return "", 0, &connectError{
+			fmt.Sprintf("the issuer %s has a missing or insecure token endpoint %q", issuer, discovered.Endpoint),
+			true,
+		}
 	}
 	config := clientcredentials.Config{
 		ClientID: key.ID, ClientSecret: key.Secret, TokenURL: discovered.Endpoint,
@@ -134,11 +138,15 @@ func (s *oauth2Source) client() (*http.Client, error) {
 	if err != nil {
 		return nil, err
 	}
-	t := &http.Transport{Proxy: http.ProxyFromEnvironment, TLSClientConfig: &tls.Config{MinVersion: tls.VersionTLS12, Time: s.cfg.Clock}}
+	t := &http.Transport{
+		Proxy:           http.ProxyFromEnvironment,
+		TLSClientConfig: &tls.Config{MinVersion: tls.VersionTLS12, Time: s.cfg.Clock},
+	}
 	if proxy := s.cfg.Auth.Proxy; proxy != nil {
 		t.Proxy = nil
 		t.DialContext = func(ctx context.Context, network, address string) (net.Conn, error) {
-			ctx, cancel := context.WithTimeout(ctx, s.timeout.get()) // the transport does not pass on the request's deadline
+			// the transport does not pass on the request's deadline
+			ctx, cancel := context.WithTimeout(ctx, s.timeout.get())
 			defer cancel()
 			return proxy.DialContext(ctx, network, address)
 		}
@@ -193,7 +201,9 @@ func (s *oauth2Source) explain(address string, err error) error {
 			return &connectError{fmt.Sprintf("the issuer %s: %s", address, text), true}
 		}
 		refusal, proxied := errors.AsType[*ProxyError](e.Err)
-		return &connectError{fmt.Sprintf("the issuer %s cannot be reached: %v", address, e.Err), proxied && refusal.refused()}
+		return &connectError{
+			fmt.Sprintf("the issuer %s cannot be reached: %v", address, e.Err), proxied && refusal.refused(),
+		}
 	}
 	text := FirstLine(listener.ExplainDNS(err).Error())
 	permanent := true

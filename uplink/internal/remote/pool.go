@@ -222,7 +222,8 @@ func (c *client) Close() {
 	c.relay.close()
 }
 
-// finishRequest adapts the timeout to the result of a request that began at the given time, and returns the error for its caller.
+// finishRequest adapts the timeout to the result of a request that began at the given time, and returns the error for
+// its caller.
 func (c *client) finishRequest(began time.Time, err error) error {
 	if cause := c.resetCause.Load(); cause != nil && err != nil {
 		return *cause
@@ -331,7 +332,10 @@ func (p *Pool) onClientLog(line string, cause error) {
 			hint = describeServerError("AuthenticationError") + " (" + FirstLine(hint) + ")" + p.auth.validityHint()
 		}
 	case cause != nil && slices.ContainsFunc([]string{
-		"Failed to connect to broker", "Failed to configure TLS", "Failed to perform initial handshake", "Failed to load auth credentials",
+		"Failed to connect to broker",
+		"Failed to configure TLS",
+		"Failed to perform initial handshake",
+		"Failed to load auth credentials",
 	}, startsLine):
 		hint = listener.ExplainDNS(cause).Error()
 		if e := p.explain(cause, "the cloud"); e.refused {

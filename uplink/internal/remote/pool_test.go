@@ -33,10 +33,25 @@ func TestPoolTakesHintsFromClientLog(t *testing.T) {
 		denied bool
 	}{
 		{"Failed to connect to broker.", errors.New("dial tcp: no route to host"), "dial tcp: no route to host", false},
-		{"Failed to connect to broker.", tls.RecordHeaderError{}, "TLS with the cloud: the server does not speak TLS; check that the port is for pulsar+ssl://", true},
-		{"Failed to establish connection with broker: 'Unable to authenticate'", nil, "the cloud does not accept the credentials (Unable to authenticate)", true},
+		{
+			"Failed to connect to broker.",
+			tls.RecordHeaderError{},
+			"TLS with the cloud: the server does not speak TLS; check that the port is for pulsar+ssl://",
+			true,
+		},
+		{
+			"Failed to establish connection with broker: 'Unable to authenticate'",
+			nil,
+			"the cloud does not accept the credentials (Unable to authenticate)",
+			true,
+		},
 		{"Failed to establish connection with broker: 'too many connections'", nil, "too many connections", false},
-		{"Failed to load auth credentials", credentialError("the credentials", errors.New("no such file")), "the credentials cannot be used: no such file", true},
+		{
+			"Failed to load auth credentials",
+			credentialError("the credentials", errors.New("no such file")),
+			"the credentials cannot be used: no such file",
+			true,
+		},
 		{"Detected stale connection to broker", nil, "the connection stopped responding", false},
 	} {
 		pool.onClientLog(c.line, c.cause)

@@ -43,8 +43,8 @@ var (
 	ErrDisconnected = errors.New("the connection was closed")
 	ErrNoReceipt    = errors.New("no receipt")
 	ErrPartitioned  = errors.New("the cloud topic has partitions")
-	// ErrTooMuchInFlight means that the connection was reset, so that the caller can send smaller batches, or that a request
-	// has timed out behind a slow send. It does not mean that the link is down.
+	// ErrTooMuchInFlight means that the connection was reset, so that the caller can send smaller batches, or that a
+	// request has timed out behind a slow send. It does not mean that the link is down.
 	ErrTooMuchInFlight = fmt.Errorf("%w: the link has not carried the messages in time", ErrNoReceipt)
 )
 
@@ -62,14 +62,16 @@ type ProducerOptions struct {
 // OpenProducer creates a producer on a partition, or on a topic without partitions. It blocks until the cloud answers
 // or ctx ends.
 func (p *Pool) OpenProducer(ctx context.Context, opts ProducerOptions) (*Producer, error) {
-	return detach(ctx, p, func(c *client) (*Producer, error) { return c.openProducer(opts) }, func(pr *Producer) { pr.Close() })
+	return detach(ctx, p, func(c *client) (*Producer, error) {
+		return c.openProducer(opts)
+	}, func(pr *Producer) { pr.Close() })
 }
 
 // errSilent is the error of a request that the official client has not ended in time.
 var errSilent = errors.New("request timed out")
 
-// detach runs a request, which cannot be canceled, and returns its result or the error of ctx. It passes a late success to
-// discard. The request must release the client.
+// detach runs a request, which cannot be canceled, and returns its result or the error of ctx. It passes a late success
+// to discard. The request must release the client.
 func detach[T any](ctx context.Context, p *Pool, request func(*client) (T, error), discard func(T)) (T, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -98,8 +100,8 @@ func detach[T any](ctx context.Context, p *Pool, request func(*client) (T, error
 	}
 }
 
-// abandonIfSilent retires the client and cancels a request that begins now, if that outlasts its timeout on a silent link.
-// The client does not apply the timeout to a handshake, for which it waits a whole keepalive interval.
+// abandonIfSilent retires the client and cancels a request that begins now, if that outlasts its timeout on a silent
+// link. The client does not apply the timeout to a handshake, for which it waits a whole keepalive interval.
 func (c *client) abandonIfSilent(cancel context.CancelCauseFunc) (stop func() bool) {
 	began := time.Now()
 	return time.AfterFunc(c.timeout+c.pool.cfg.OperationTimeout/2, func() {
@@ -222,12 +224,22 @@ func (pr *Producer) Send(ctx context.Context, f *Frame) (Receipt, error) {
 	pool := pr.client.pool
 	began := time.Now()
 	defer context.AfterFunc(ctx, func() { pr.cancel(ctx.Err()) })()
-	w := &sendWatch{pr: pr, began: began, progressAt: began, size: int64(len(f.Payload)) + datacap.FrameCost, lone: f.Header.GetNumMessagesInBatch() <= 1}
+	w := &sendWatch{
+		pr:         pr,
+		began:      began,
+		progressAt: began,
+		size:       int64(len(f.Payload)) + datacap.FrameCost,
+		lone:       f.Header.GetNumMessagesInBatch() <= 1,
+	}
 	stopWatch := w.start()
 	pr.hook.next.Store(new(*f)) // the client may still read it after a failed Send has returned
 	f.Payload = nil
 	defer pr.hook.next.Store(nil)
-	id, err := pr.inner.Send(pr.ctx, &pulsar.ProducerMessage{Payload: []byte{}, SequenceID: new(int64(f.Header.GetSequenceId())), Schema: f.Schema})
+	id, err := pr.inner.Send(pr.ctx, &pulsar.ProducerMessage{
+		Payload:    []byte{},
+		SequenceID: new(int64(f.Header.GetSequenceId())),
+		Schema:     f.Schema,
+	})
 	stopWatch()
 	if err != nil {
 		if pr.ctx.Err() != nil {

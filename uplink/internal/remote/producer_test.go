@@ -24,7 +24,16 @@ func TestLostProducersAreClosedLate(t *testing.T) {
 		for _, lost := range []bool{false, true} {
 			wg := new(sync.WaitGroup)
 			p := &closeRecorder{}
-			pr := &Producer{client: &client{pool: NewPool(testConfig("pulsar://c:1"), wg), sendErrors: new(sendErrorRouter), refs: 2}, inner: p, closed: make(chan struct{}), cancel: func(error) {}}
+			pr := &Producer{
+				client: &client{
+					pool:       NewPool(testConfig("pulsar://c:1"), wg),
+					sendErrors: new(sendErrorRouter),
+					refs:       2,
+				},
+				inner:  p,
+				closed: make(chan struct{}),
+				cancel: func(error) {},
+			}
 			pr.lost.Store(lost)
 			begin := time.Now()
 			left := pr.Close()

@@ -61,7 +61,8 @@ func (e *ProxyError) Error() string { return e.Summary() + "; " + e.Advice }
 
 // refused reports whether the proxy's policy denies the tunnel, so that retrying is unlikely to help.
 func (e *ProxyError) refused() bool {
-	return e.Status/100 == 4 && e.Status != http.StatusRequestTimeout && e.Status != http.StatusTooManyRequests && e.Status != http.StatusNotFound
+	return e.Status/100 == 4 && e.Status != http.StatusRequestTimeout && e.Status != http.StatusTooManyRequests &&
+		e.Status != http.StatusNotFound
 }
 
 // DialContext opens a tunnel to target, a host:port that the proxy resolves. It blocks until the
@@ -76,7 +77,12 @@ func (p *Proxy) dial(ctx context.Context, dialer *net.Dialer, target string) (ne
 	if err != nil {
 		return nil, &connectError{"the proxy URL: " + err.Error(), true}
 	}
-	request := &http.Request{Method: http.MethodConnect, URL: &url.URL{Opaque: target}, Host: target, Header: http.Header{"User-Agent": {"wayside"}}}
+	request := &http.Request{
+		Method: http.MethodConnect,
+		URL:    &url.URL{Opaque: target},
+		Host:   target,
+		Header: http.Header{"User-Agent": {"wayside"}},
+	}
 	if p.Credentials != nil {
 		credentials, err := p.Credentials()
 		if err != nil {
@@ -125,7 +131,8 @@ func requestTunnel(conn net.Conn, request *http.Request) (status int, err error)
 // explain sets Problem and Advice from Status, or from err if there was no valid response.
 func (e *ProxyError) explain(err error, sentCredentials bool) {
 	status := strings.TrimSpace(fmt.Sprint(e.Status, " ", http.StatusText(e.Status)))
-	unauthorized := e.Status == http.StatusProxyAuthRequired || e.Status == http.StatusUnauthorized // tinyproxy sends 401 for a wrong password
+	// tinyproxy sends 401 for a wrong password
+	unauthorized := e.Status == http.StatusProxyAuthRequired || e.Status == http.StatusUnauthorized
 	_, port, _ := net.SplitHostPort(e.Target)
 	switch {
 	case errors.Is(err, os.ErrDeadlineExceeded):

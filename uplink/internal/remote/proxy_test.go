@@ -46,12 +46,18 @@ func TestProxyFailuresAreExplained(t *testing.T) {
 		name, response, want string
 		refused              bool
 	}{
-		{"407", "HTTP/1.1 407 s3cret\r\n\r\ns3cret", "does not accept the credentials (407 Proxy Authentication Required)", true},
+		{
+			"407", "HTTP/1.1 407 s3cret\r\n\r\ns3cret",
+			"does not accept the credentials (407 Proxy Authentication Required)", true,
+		},
 		{"403", "HTTP/1.1 403 s3cret\r\n\r\n", "to port 6651, as many proxies allow only port 443", true},
 		{"429", "HTTP/1.1 429 s3cret\r\n\r\n", "cannot connect to cloud.invalid:6651", false},
 		{"502", "HTTP/1.0 502 s3cret\r\n\r\n", "cannot connect to cloud.invalid:6651 (502 Bad Gateway)", false},
 		{"not HTTP", "s3cret\r\n\r\n", "no valid HTTP response", false},
-		{"endless header", "HTTP/1.1 200 OK\r\nX: " + strings.Repeat("x", maxProxyResponseSize), "no valid HTTP response", false},
+		{
+			"endless header", "HTTP/1.1 200 OK\r\nX: " + strings.Repeat("x", maxProxyResponseSize),
+			"no valid HTTP response", false,
+		},
 		{"silence", "", "did not connect to cloud.invalid:6651 in time", false},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
@@ -64,7 +70,8 @@ func TestProxyFailuresAreExplained(t *testing.T) {
 			})
 			_, err := proxy.DialContext(ctx, "tcp", "cloud.invalid:6651")
 			e, ok := errors.AsType[*ProxyError](err)
-			if !ok || !strings.Contains(e.Error(), tc.want) || strings.Contains(e.Error(), "s3cret") || e.refused() != tc.refused {
+			if !ok || !strings.Contains(e.Error(), tc.want) || strings.Contains(e.Error(), "s3cret") ||
+				e.refused() != tc.refused {
 				t.Errorf("error = %v, want %q without the password, refused: %v", err, tc.want, tc.refused)
 			}
 		})
@@ -167,7 +174,8 @@ func TestIdleLocalClientsDoNotBlockRelay(t *testing.T) {
 func TestRelayKeepsSecretFromCloud(t *testing.T) {
 	fx := startRelayFixture(t)
 	client, cloud, connect := fx.open("")
-	response := fx.pass(client, cloud.peer, &pulsarpb.CommandAuthResponse{ClientVersion: proto.String("test" + fx.secret)}).GetAuthResponse()
+	response := fx.pass(client, cloud.peer,
+		&pulsarpb.CommandAuthResponse{ClientVersion: proto.String("test" + fx.secret)}).GetAuthResponse()
 	if connect.GetClientVersion() != "test" || response.GetClientVersion() != "test" {
 		t.Errorf("the cloud received %v and %v", connect, response)
 	}
@@ -186,10 +194,14 @@ func TestRelayFollowsLookups(t *testing.T) {
 		{"pulsar://b2.invalid:7000", true, "cloud.invalid:6650", "b2.invalid:7000"},
 	} {
 		got := fx.pass(service.peer, client, &pulsarpb.CommandLookupTopicResponse{
-			RequestId: proto.Uint64(1), Response: pulsarpb.CommandLookupTopicResponse_Redirect.Enum(), BrokerServiceUrl: &tc.advertised, ProxyThroughServiceUrl: &tc.proxied,
+			RequestId:              proto.Uint64(1),
+			Response:               pulsarpb.CommandLookupTopicResponse_Redirect.Enum(),
+			BrokerServiceUrl:       &tc.advertised,
+			ProxyThroughServiceUrl: &tc.proxied,
 		}).GetLookupTopicResponse()
 		_, broker, connect := fx.open(strings.TrimPrefix(got.GetBrokerServiceUrl(), "pulsar://"))
-		if !got.GetProxyThroughServiceUrl() || broker.target != tc.target || connect.GetProxyToBrokerUrl() != tc.proxyTo {
+		if !got.GetProxyThroughServiceUrl() || broker.target != tc.target ||
+			connect.GetProxyToBrokerUrl() != tc.proxyTo {
 			t.Errorf("%+v: the client received %v, and %s received %v", tc, got, broker.target, connect)
 		}
 	}
@@ -201,14 +213,28 @@ func TestRelayGivesClientNoAddressToDial(t *testing.T) {
 	id := proto.Uint64(1)
 	other := proto.String("pulsar://other.invalid:6650")
 	for _, cmd := range []proto.Message{
-		&pulsarpb.CommandCloseProducer{ProducerId: id, RequestId: id, AssignedBrokerServiceUrl: other, AssignedBrokerServiceUrlTls: other},
-		&pulsarpb.CommandCloseConsumer{ConsumerId: id, RequestId: id, AssignedBrokerServiceUrl: other, AssignedBrokerServiceUrlTls: other},
+		&pulsarpb.CommandCloseProducer{
+			ProducerId:                  id,
+			RequestId:                   id,
+			AssignedBrokerServiceUrl:    other,
+			AssignedBrokerServiceUrlTls: other,
+		},
+		&pulsarpb.CommandCloseConsumer{
+			ConsumerId:                  id,
+			RequestId:                   id,
+			AssignedBrokerServiceUrl:    other,
+			AssignedBrokerServiceUrlTls: other,
+		},
 	} {
 		if got := fx.pass(cloud.peer, client, cmd); strings.Contains(got.String(), "other.invalid") {
 			t.Errorf("the client received %v", got)
 		}
 	}
-	if err := cloud.peer.Send(&pulsarpb.CommandTopicMigrated{ResourceId: id, ResourceType: pulsarpb.CommandTopicMigrated_Producer.Enum(), BrokerServiceUrl: other}); err != nil {
+	if err := cloud.peer.Send(&pulsarpb.CommandTopicMigrated{
+		ResourceId:       id,
+		ResourceType:     pulsarpb.CommandTopicMigrated_Producer.Enum(),
+		BrokerServiceUrl: other,
+	}); err != nil {
 		t.Fatal(err)
 	}
 	got, err := client.Next()

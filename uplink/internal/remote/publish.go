@@ -30,7 +30,11 @@ func (s *BrokerSet) Publish(m SingleMessage) error {
 		return err
 	}
 	reply, err := c.Request(&pulsarpb.CommandProducer{
-		Topic: &m.Topic, ProducerId: proto.Uint64(0), RequestId: c.RequestID(), ProducerName: &m.Producer, Schema: m.Schema,
+		Topic:        &m.Topic,
+		ProducerId:   proto.Uint64(0),
+		RequestId:    c.RequestID(),
+		ProducerName: &m.Producer,
+		Schema:       m.Schema,
 	}, pulsarpb.BaseCommand_PRODUCER_SUCCESS)
 	if err != nil {
 		return err
@@ -38,13 +42,17 @@ func (s *BrokerSet) Publish(m SingleMessage) error {
 	producer := reply.GetProducerSuccess()
 	sequence := proto.Uint64(uint64(producer.GetLastSequenceId() + 1))
 	entry, err := wire.Build(&pulsarpb.MessageMetadata{
-		ProducerName: &m.Producer, SequenceId: sequence, PublishTime: proto.Uint64(uint64(max(s.pool.cfg.Clock().UnixMilli(), 0))),
-		PartitionKey: &m.Key, SchemaVersion: producer.GetSchemaVersion(),
+		ProducerName:  &m.Producer,
+		SequenceId:    sequence,
+		PublishTime:   proto.Uint64(uint64(max(s.pool.cfg.Clock().UnixMilli(), 0))),
+		PartitionKey:  &m.Key,
+		SchemaVersion: producer.GetSchemaVersion(),
 	}, m.Payload())
 	if err != nil {
 		return err
 	}
-	frame, err := wire.AppendPayloadCommand(nil, wire.Wrap(&pulsarpb.CommandSend{ProducerId: proto.Uint64(0), SequenceId: sequence}), entry)
+	frame, err := wire.AppendPayloadCommand(nil,
+		wire.Wrap(&pulsarpb.CommandSend{ProducerId: proto.Uint64(0), SequenceId: sequence}), entry)
 	if err != nil {
 		return err
 	}

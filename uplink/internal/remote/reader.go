@@ -27,7 +27,12 @@ type EntryReader struct {
 
 // NewEntryReader returns a reader that accepts at least messages of maxMessageSize bytes.
 func NewEntryReader(limiter *memory.Limiter, unpacker *wire.BatchReader, maxMessageSize int) *EntryReader {
-	return &EntryReader{memory: limiter, unpacker: unpacker, maxMessageSize: maxMessageSize, decompression: limiter.NewOverdraft(memory.PoolUplink)}
+	return &EntryReader{
+		memory:         limiter,
+		unpacker:       unpacker,
+		maxMessageSize: maxMessageSize,
+		decompression:  limiter.NewOverdraft(memory.PoolUplink),
+	}
 }
 
 // truncatedEntrySize is how many bytes are read of an entry that exceeds MaxEntrySize.
@@ -76,7 +81,9 @@ func (r *EntryReader) Open(m *wire.Message, visit func(wire.SingleMessage) error
 
 // SelectBatch is wire.BatchReader.SelectBatch for the entry data, which m is parsed from. It takes turns with Open, and
 // charges the uncompressed size twice: for the batch and for the selected messages.
-func (r *EntryReader) SelectBatch(m *wire.Message, data []byte, limit int, keep func(*wire.SingleMessage) bool) (batch []byte, n int32, err error) {
+func (r *EntryReader) SelectBatch(
+	m *wire.Message, data []byte, limit int, keep func(*wire.SingleMessage) bool,
+) (batch []byte, n int32, err error) {
 	defer r.charge(m, limit, 2)()
 	return r.unpacker.SelectBatch(data, limit, keep)
 }
@@ -86,7 +93,8 @@ func (r *EntryReader) charge(m *wire.Message, limit int, copies int64) (end func
 	if m.Compression == pulsarpb.CompressionType_NONE || int64(m.UncompressedSize) > int64(limit) {
 		return func() {}
 	}
-	end, _ = r.decompression.Scratch(context.Background(), copies*int64(m.UncompressedSize)) // only the context can make it fail
+	// only the context can make it fail
+	end, _ = r.decompression.Scratch(context.Background(), copies*int64(m.UncompressedSize))
 	return end
 }
 
@@ -100,7 +108,8 @@ const tailPermits = 100
 type Tail struct {
 	Topic string
 	From  edge.Position // inclusive; zero for the earliest entry
-	// Subscription begins the name of the subscription, because the cloud may require a prefix. The default is "wayside".
+	// Subscription begins the name of the subscription, because the cloud may require a prefix. The default is
+	// "wayside".
 	Subscription string
 	// Permits is how many messages are requested ahead, or 0 for the default.
 	Permits uint32
@@ -114,7 +123,9 @@ var ErrReaderIdle = errors.New("the cloud sends a reader no more entries")
 // to the entry that was last when the call began, or until visit returns false. entry
 // is valid only during the call. It uses a non-durable subscription on a separate connection.
 // It returns ErrReaderIdle if no entry begins within two keepalive intervals and the timeout of a request.
-func (p *Pool) ReadTail(ctx context.Context, entries *EntryReader, tail Tail, visit func(at edge.Position, entry []byte) bool) error {
+func (p *Pool) ReadTail(
+	ctx context.Context, entries *EntryReader, tail Tail, visit func(at edge.Position, entry []byte) bool,
+) error {
 	brokers, err := p.OpenBrokerSet(ctx)
 	if err != nil {
 		return err
@@ -175,7 +186,11 @@ func openReader(conn *Conn, tail Tail) (end edge.Position, err error) {
 	name := cmp.Or(tail.Subscription, "wayside") + "-readback-" + rand.Text()
 
 	// With a batch index, the broker starts at the entry itself instead of after it.
-	start := &pulsarpb.MessageIdData{LedgerId: proto.Uint64(uint64(from.Ledger)), EntryId: proto.Uint64(uint64(from.Entry)), BatchIndex: proto.Int32(0)}
+	start := &pulsarpb.MessageIdData{
+		LedgerId:   proto.Uint64(uint64(from.Ledger)),
+		EntryId:    proto.Uint64(uint64(from.Entry)),
+		BatchIndex: proto.Int32(0),
+	}
 	_, err = conn.Request(&pulsarpb.CommandSubscribe{
 		Topic: &tail.Topic, Subscription: &name, SubType: pulsarpb.CommandSubscribe_Exclusive.Enum(),
 		ConsumerId: proto.Uint64(0), RequestId: conn.RequestID(), ConsumerName: proto.String("wayside"),
@@ -184,7 +199,10 @@ func openReader(conn *Conn, tail Tail) (end edge.Position, err error) {
 	if err != nil {
 		return noEntry, err
 	}
-	reply, err := conn.Request(&pulsarpb.CommandGetLastMessageId{ConsumerId: proto.Uint64(0), RequestId: conn.RequestID()},
+	reply, err := conn.Request(&pulsarpb.CommandGetLastMessageId{
+		ConsumerId: proto.Uint64(0),
+		RequestId:  conn.RequestID(),
+	},
 		pulsarpb.BaseCommand_GET_LAST_MESSAGE_ID_RESPONSE)
 	if err != nil {
 		return noEntry, err

@@ -17,8 +17,12 @@ func TestSelectingFromACompressedBatchIsCharged(t *testing.T) {
 	w.Write(plain)
 	w.Close()
 	data, err := wire.Build(&pulsarpb.MessageMetadata{
-		ProducerName: new("p"), SequenceId: new(uint64(0)), PublishTime: new(uint64(1)), NumMessagesInBatch: new(int32(1)),
-		Compression: pulsarpb.CompressionType_ZLIB.Enum(), UncompressedSize: new(uint32(len(plain))),
+		ProducerName:       new("p"),
+		SequenceId:         new(uint64(0)),
+		PublishTime:        new(uint64(1)),
+		NumMessagesInBatch: new(int32(1)),
+		Compression:        pulsarpb.CompressionType_ZLIB.Enum(),
+		UncompressedSize:   new(uint32(len(plain))),
 	}, packed.Bytes())
 	if err != nil {
 		t.Fatal(err)
@@ -29,10 +33,11 @@ func TestSelectingFromACompressedBatchIsCharged(t *testing.T) {
 	}
 	limiter := memory.NewLimiter(64 << 20)
 	var during int64
-	_, n, err := NewEntryReader(limiter, &wire.BatchReader{}, 1<<20).SelectBatch(&m, data, 2<<20, func(*wire.SingleMessage) bool {
-		during, _ = limiter.Usage(memory.PoolUplink)
-		return true
-	})
+	_, n, err := NewEntryReader(limiter, &wire.BatchReader{}, 1<<20).SelectBatch(&m, data,
+		2<<20, func(*wire.SingleMessage) bool {
+			during, _ = limiter.Usage(memory.PoolUplink)
+			return true
+		})
 	if after, _ := limiter.Usage(memory.PoolUplink); err != nil || n != 1 || during < int64(len(plain)) || after != 0 {
 		t.Errorf("selected %d (%v) with %d bytes charged, and %d afterwards", n, err, during, after)
 	}

@@ -93,7 +93,8 @@ func (r *relay) close() {
 	r.include()
 }
 
-// socketFor returns the socket that carries a connection of the client over the link, or nil if that has ended. r may be nil.
+// socketFor returns the socket that carries a connection of the client over the link, or nil if that has ended. r may
+// be nil.
 func (r *relay) socketFor(client net.Conn) *net.TCPConn {
 	if r == nil {
 		return socketOf(client)
@@ -215,7 +216,11 @@ func (r *relay) refuse(ctx context.Context, client net.Conn, host string, cause 
 	}
 	why := r.pool.explain(cause, host)
 	r.pool.setHint(strings.TrimPrefix(why.text, "the cloud cannot be reached: "), why.refused)
-	reply := &pulsarpb.CommandError{RequestId: proto.Uint64(0), Error: pulsarpb.ServerError_ServiceNotReady.Enum(), Message: proto.String(relayFailed)}
+	reply := &pulsarpb.CommandError{
+		RequestId: proto.Uint64(0),
+		Error:     pulsarpb.ServerError_ServiceNotReady.Enum(),
+		Message:   proto.String(relayFailed),
+	}
 	if frame, err := wire.AppendCommand(nil, wire.Wrap(reply)); err == nil {
 		_, _ = client.Write(frame) // the connection is closed next
 	}
@@ -295,7 +300,10 @@ func removeAssignedBroker(cmd *pulsarpb.BaseCommand) error {
 
 // refuseMigration ends the connection, because the client would dial the new cluster (PIP-188) directly.
 func refuseMigration(*pulsarpb.BaseCommand) error {
-	return &connectError{"a topic has migrated to another cluster, which is not followed through uplink.proxy or with small packets; set uplink.url to the new cluster", false}
+	return &connectError{
+		"a topic has migrated to another cluster, which is not followed through uplink.proxy or with small packets; set uplink.url to the new cluster",
+		false,
+	}
 }
 
 // detectOwnBroker makes the relay report a refusal by the local broker, because the client does not know the address.

@@ -53,7 +53,8 @@ type sendErrorRouter struct {
 // receivedCommand is the format of the client's debug line whose first argument is the command.
 const receivedCommand = "Received command: %s -- payload: %v"
 
-// convertCommand converts a command of the client's own BaseCommand type. It returns nil unless that is of the given kind.
+// convertCommand converts a command of the client's own BaseCommand type. It returns nil unless that is of the given
+// kind.
 func convertCommand(command proto.Message, kind pulsarpb.BaseCommand_Type) *pulsarpb.BaseCommand {
 	m := command.ProtoReflect()
 	if field := m.Descriptor().Fields().ByNumber(protoreflect.FieldNumber(kind)); field == nil || !m.Has(field) {

@@ -38,7 +38,8 @@ func (e *TooSlowError) Error() string {
 		"when the connection was closed after %v", e.Size, e.Carried, e.Took.Round(time.Second))
 }
 
-// sendWatch follows one send on its socket, to tell a slow link from a dead one and from a cloud topic that does not answer.
+// sendWatch follows one send on its socket, to tell a slow link from a dead one and from a cloud topic that does not
+// answer.
 type sendWatch struct {
 	pr    *Producer
 	began time.Time
@@ -110,9 +111,11 @@ func (w *sendWatch) check() bool {
 		pool.connects.allowFor(timeout) // the next connection waits behind what a modem has queued
 		pr.resetSocket(ErrTooMuchInFlight)
 	case w.inTransit() && (silence >= timeout || reducible > smallestBatches):
-		cause := ErrTooMuchInFlight // TCP may be in a long backoff after losses; the preflight shows whether the link is down
+		// TCP may be in a long backoff after losses; the preflight shows whether the link is down
+		cause := ErrTooMuchInFlight
 		if w.progressAt.Equal(w.began) {
-			cause = fmt.Errorf("%w, and the link has carried nothing for %v; if the cloud is reachable, the path may drop packets of %d bytes",
+			cause = fmt.Errorf(
+				"%w, and the link has carried nothing for %v; if the cloud is reachable, the path may drop packets of %d bytes",
 				ErrNoReceipt, timeout, state.packetSize)
 		}
 		pool.testPackets.Store(true)
@@ -135,8 +138,8 @@ func (w *sendWatch) check() bool {
 	return false
 }
 
-// onDisconnect returns the error of a send whose connection has ended. Pulsar closes a connection on which no whole frame
-// arrives for one to two of its keepalive intervals.
+// onDisconnect returns the error of a send whose connection has ended. Pulsar closes a connection on which no whole
+// frame arrives for one to two of its keepalive intervals.
 func (w *sendWatch) onDisconnect() error {
 	pool := w.pr.client.pool
 	took := time.Since(w.began)
@@ -205,7 +208,8 @@ func (pr *Producer) bytesInFlight() (total, reducible int64) {
 	return total, reducible - largest
 }
 
-// isHeldUp reports whether one of the client's sends has been in transit for more than d. Its watch then decides whether the link is down.
+// isHeldUp reports whether one of the client's sends has been in transit for more than d. Its watch then decides
+// whether the link is down.
 func (c *client) isHeldUp(d time.Duration) bool {
 	return slices.ContainsFunc(c.sendErrors.all(), func(pr *Producer) bool {
 		w := pr.sending.Load()

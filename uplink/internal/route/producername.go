@@ -39,7 +39,8 @@ func shortEdgeID(edgeID string) string {
 
 // IsOwnProducer reports whether ProducerName generates name for this device.
 func IsOwnProducer(edgeID, name string) bool {
-	if topic, ok := strings.CutPrefix(name, edgeID+":"); ok && (strings.HasPrefix(topic, edge.Persistent+"://") || strings.HasPrefix(topic, "route://")) {
+	if topic, ok := strings.CutPrefix(name, edgeID+":"); ok &&
+		(strings.HasPrefix(topic, edge.Persistent+"://") || strings.HasPrefix(topic, "route://")) {
 		return true
 	}
 	rest, ok := strings.CutPrefix(name, shortEdgeID(edgeID)+":")

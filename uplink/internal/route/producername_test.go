@@ -20,7 +20,8 @@ func TestProducerNames(t *testing.T) {
 		seen[name(changed)] = i
 	}
 	long := ProducerName(strings.Repeat("e", 256), strings.Repeat("t", 2000), "b", "r", 3)
-	if len(long) > maxProducerName || long == ProducerName(strings.Repeat("e", 256), strings.Repeat("t", 2000), "b", "r", 4) {
+	if len(long) > maxProducerName ||
+		long == ProducerName(strings.Repeat("e", 256), strings.Repeat("t", 2000), "b", "r", 4) {
 		t.Errorf("%d bytes: %s", len(long), long)
 	}
 }
@@ -32,9 +33,17 @@ func TestIsOwnProducer(t *testing.T) {
 		own        bool
 	}{
 		{"e", ProducerName("e", "persistent://a/b/c", "b1", "r", 0), true},
-		{"edge-1", ProducerName("edge-1", "persistent://public/default/a-long-name-of-a-topic", "birth-id", "route", 3), true},
+		{
+			"edge-1",
+			ProducerName("edge-1", "persistent://public/default/a-long-name-of-a-topic", "birth-id", "route", 3),
+			true,
+		},
 		{long, ProducerName(long, "persistent://a/b/c", "b1", "r", 0), true},
-		{"edge-1", ProducerName("edge-2", "persistent://public/default/a-long-name-of-a-topic", "birth-id", "route", 3), false},
+		{
+			"edge-1",
+			ProducerName("edge-2", "persistent://public/default/a-long-name-of-a-topic", "birth-id", "route", 3),
+			false,
+		},
 		{"edge", ProducerName("edge-1", "persistent://public/default/t", "b", "r", 3), false},
 		{"edge-1", "edge-1:commands", false},
 		{"edge-1", "standalone-1-7", false},

@@ -69,7 +69,9 @@ func (t *Table) SetCopiers(plans []copier.Plan) {
 
 // SendsQueuesOf reports whether a route with From has the source and the target of a plan, and so sends its queues.
 func (t *Table) SendsQueuesOf(p *copier.Plan) bool {
-	return slices.ContainsFunc(t.Match(p.Source), func(r *Rule) bool { return t.Target(r, p.Source) == p.Last().Target })
+	return slices.ContainsFunc(t.Match(p.Source), func(r *Rule) bool {
+		return t.Target(r, p.Source) == p.Last().Target
+	})
 }
 
 // queueRule returns the rule that forwards a queue, or nil. A queue is sent while any MQTT route has its target, or
@@ -198,8 +200,9 @@ func (t *Table) conflicts() (errs []error) {
 			sameTarget := func(other *Rule) bool { return t.Target(other, source) == target }
 			from := t.Match(source)
 			if k := slices.IndexFunc(from, sameTarget); k >= 0 {
-				errs = append(errs, fmt.Errorf("route %s: route %s already forwards all of %s to %s; remove one, or change its target",
-					r.Name, from[k].Name, source, target))
+				errs = append(errs,
+					fmt.Errorf("route %s: route %s already forwards all of %s to %s; remove one, or change its target",
+						r.Name, from[k].Name, source, target))
 				break
 			}
 			differs := func(other *Rule) bool {
@@ -207,9 +210,10 @@ func (t *Table) conflicts() (errs []error) {
 				return sharesQueue && !slices.Equal(other.queueSettings(), r.queueSettings())
 			}
 			if k := slices.IndexFunc(t.Routes[:i], differs); k >= 0 {
-				errs = append(errs, fmt.Errorf("route %s: it shares a queue with route %s, which has the same target and priority, "+
-					"so their settings must agree; give it another target or priority, or write: %s",
-					r.Name, t.Routes[k].Name, r.lineAgreeingWith(t.Routes[k])))
+				errs = append(errs,
+					fmt.Errorf("route %s: it shares a queue with route %s, which has the same target and priority, "+
+						"so their settings must agree; give it another target or priority, or write: %s",
+						r.Name, t.Routes[k].Name, r.lineAgreeingWith(t.Routes[k])))
 				break
 			}
 

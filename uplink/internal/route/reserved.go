@@ -20,8 +20,8 @@ func (t *Table) isReserved(cloud edge.TopicName) bool {
 	return base.Local == GapTopic || base.Local == "wayside.status" || (t.status != "" && t.status.Contains(base))
 }
 
-// ReserveStatus reserves the cloud topic of status records. to may contain {edge}, or be empty. ReserveStatus returns an
-// error for each route that has only reserved targets. It must be called before t is shared.
+// ReserveStatus reserves the cloud topic of status records. to may contain {edge}, or be empty. ReserveStatus returns
+// an error for each route that has only reserved targets. It must be called before t is shared.
 func (t *Table) ReserveStatus(to string) error {
 	anyDevice := "*"
 	if to == "{edge}" || strings.HasSuffix(to, "/{edge}") { // a wildcard would reserve the whole namespace
@@ -33,8 +33,9 @@ func (t *Table) ReserveStatus(to string) error {
 	var errs []error
 	for _, r := range t.Routes {
 		if target, err := t.SampleTarget(r, standIn); err == nil && t.isReserved(target) {
-			errs = append(errs, fmt.Errorf("route %s: to: %s is reserved for gap or status records; choose another cloud topic",
-				r.Name, strings.ReplaceAll(target.String(), standIn, "*")))
+			errs = append(errs,
+				fmt.Errorf("route %s: to: %s is reserved for gap or status records; choose another cloud topic",
+					r.Name, strings.ReplaceAll(target.String(), standIn, "*")))
 		}
 	}
 	return errors.Join(errs...)
@@ -49,5 +50,6 @@ func (t *Table) IsInternal(name edge.TopicName) bool {
 	if !name.IsPersistent() || name.IsRouteQueue() {
 		return false
 	}
-	return t.IsDeadLetterTopic(name) || slices.ContainsFunc(t.Routes, func(r *Rule) bool { return r.matches(name) && t.isReserved(t.Target(r, name)) })
+	return t.IsDeadLetterTopic(name) ||
+		slices.ContainsFunc(t.Routes, func(r *Rule) bool { return r.matches(name) && t.isReserved(t.Target(r, name)) })
 }

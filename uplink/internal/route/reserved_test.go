@@ -12,9 +12,15 @@ func TestNoRouteForwardsToAReservedTopic(t *testing.T) {
 		status, topic string
 		reserved      bool
 	}{
-		{"", "wayside.gaps", true}, {"", "wayside.status", true}, {"", "wayside.status-partition-1", true}, {"", "health", false},
-		{"a/b/health", "health", true}, {"a/c/health", "health", false}, {"a/b/{edge}.health", "other.health", true},
-		{"a/b/{edge}", "me", true}, {"a/b/{edge}", "temperature", false},
+		{"", "wayside.gaps", true},
+		{"", "wayside.status", true},
+		{"", "wayside.status-partition-1", true},
+		{"", "health", false},
+		{"a/b/health", "health", true},
+		{"a/c/health", "health", false},
+		{"a/b/{edge}.health", "other.health", true},
+		{"a/b/{edge}", "me", true},
+		{"a/b/{edge}", "temperature", false},
 	} {
 		table, err := Parse("me", []Route{{From: "*", To: "a/b/{topic}"}}, nil)
 		if err != nil || table.ReserveStatus(c.status) != nil {

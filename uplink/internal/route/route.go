@@ -20,8 +20,9 @@ type Forward string
 
 // The values of Forward.
 const (
-	ForwardStored       Forward = "stored"       // every stored message
-	ForwardAcknowledged Forward = "acknowledged" // messages up to the first one that Route.Subscription has not acknowledged
+	ForwardStored Forward = "stored" // every stored message
+	// messages up to the first one that Route.Subscription has not acknowledged
+	ForwardAcknowledged Forward = "acknowledged"
 )
 
 // Compression is the compression type for sends to the cloud.
@@ -40,7 +41,8 @@ type Priority string
 // The values of Priority.
 const (
 	PriorityNormal Priority = "normal"
-	PriorityHigh   Priority = "high" // first for the send window and for producers, and alone in the last 5% of the data cap
+	// first for the send window and for producers, and alone in the last 5% of the data cap
+	PriorityHigh Priority = "high"
 )
 
 // Provenance selects the properties that are added to each message.
@@ -49,12 +51,15 @@ type Provenance string
 // The values of Provenance. All property names start with "wayside".
 const (
 	ProvenanceNone Provenance = "none"
-	ProvenanceID   Provenance = "id"   // the incarnation ID and message index, and the edge ID and topic unless the target's name says them
-	ProvenanceFull Provenance = "full" // the same, and the edge ID, topic, position, publish time, producer name and sequence ID
+	// the incarnation ID and message index, and the edge ID and topic unless the target's name says them
+	ProvenanceID Provenance = "id"
+	// the same, and the edge ID, topic, position, publish time, producer name and sequence ID
+	ProvenanceFull Provenance = "full"
 )
 
 // Route maps local topics to cloud topics. Only From or MQTT is required. Parse checks the names and how the fields
-// combine; the range of each field is that of its configuration key. A field that affects sending also belongs in queueSettings.
+// combine; the range of each field is that of its configuration key. A field that affects sending also belongs in
+// queueSettings.
 type Route struct {
 	// Name identifies the route in status and commands. The default is From with "." for "/" and
 	// "any" for "*".
@@ -62,7 +67,8 @@ type Route struct {
 	// From is a topic or a [pattern.Pattern]. It may contain {edge}. All partitions of a topic match.
 	From string
 	// MQTT has valid MQTT filters, and takes the place of From. The route forwards the messages whose keys match from
-	// the topics of Layout, through a queue. It expands its templates for Layout.Default. Its default name is the first filter.
+	// the topics of Layout, through a queue. It expands its templates for Layout.Default. Its default name is the first
+	// filter.
 	MQTT   filter.List
 	Layout *pattern.Layout
 	// Except has valid MQTT filters of names that MQTT does not select. It requires MQTT.
@@ -131,7 +137,8 @@ func parseRoute(r Route, edgeID string) (*Rule, error) {
 		r.From = r.Layout.Default.String()
 		c.sources = r.Layout.MappedAll(r.MQTT)
 	}
-	r.Name = cmp.Or(r.Name, strings.NewReplacer("/", ".", "*", "any").Replace(strings.TrimPrefix(r.From, edge.Persistent+"://")))
+	r.Name = cmp.Or(r.Name,
+		strings.NewReplacer("/", ".", "*", "any").Replace(strings.TrimPrefix(r.From, edge.Persistent+"://")))
 	r.To = cmp.Or(r.To, defaultTarget)
 	r.DeadLetterTopic = cmp.Or(r.DeadLetterTopic, defaultDeadLetterTopic)
 	r.Forward = cmp.Or(r.Forward, ForwardStored)
@@ -240,7 +247,8 @@ type Downlink struct {
 	// To is the local topic, with {edge}, {tenant}, {namespace} and {topic}. Default:
 	// {tenant}/{namespace}/{topic}.
 	To string
-	// MQTT has valid MQTT filters, one of which each key must match. It replaces To by the topic to which Layout maps them.
+	// MQTT has valid MQTT filters, one of which each key must match. It replaces To by the topic to which Layout maps
+	// them.
 	MQTT   filter.List
 	Layout *pattern.Layout
 	// Subscription is the durable subscription in the cloud. It may contain {edge}. The default is
@@ -314,7 +322,8 @@ func (d *DownlinkRule) Label() string { return cmp.Or(d.MQTT.String(), d.Target.
 
 // Equal reports whether o copies the same messages to the same topic.
 func (d *DownlinkRule) Equal(o *DownlinkRule) bool {
-	return d.Source == o.Source && d.Target == o.Target && d.MQTT == o.MQTT && d.Subscription == o.Subscription && d.Start == o.Start
+	return d.Source == o.Source && d.Target == o.Target && d.MQTT == o.MQTT &&
+		d.Subscription == o.Subscription && d.Start == o.Start
 }
 
 func (d *DownlinkRule) parse(edgeID string) error {
@@ -357,7 +366,9 @@ func (d *DownlinkRule) parse(edgeID string) error {
 	}
 	d.Subscription = strings.ReplaceAll(cmp.Or(d.Subscription, defaultSubscription), "{edge}", edgeID)
 	if len(d.Subscription) > maxRouteName || strings.ContainsAny(d.Subscription, "{}/ \t\n") {
-		return fmt.Errorf("subscription: at most %d characters, without white space, slashes or placeholders other than {edge}", maxRouteName)
+		return fmt.Errorf(
+			"subscription: at most %d characters, without white space, slashes or placeholders other than {edge}",
+			maxRouteName)
 	}
 	d.Stream = d.Subscription
 	d.Start = cmp.Or(d.Start, StartLatest)
@@ -377,13 +388,16 @@ func (t *Table) addDownlinks(all []Downlink) error {
 		}
 		key := c.Source.String() + " " + c.Subscription
 		if seen[key] {
-			errs = append(errs, fmt.Errorf("downlink %s: duplicate subscription %s would split the messages between two downlinks", d.From, c.Subscription))
+			errs = append(errs,
+				fmt.Errorf("downlink %s: duplicate subscription %s would split the messages between two downlinks",
+					d.From, c.Subscription))
 		}
 		seen[key] = true
 		if slices.ContainsFunc(t.Downlinks, func(o *DownlinkRule) bool {
 			return o.Source == c.Source && o.Target == c.Target && o.Stream != c.Stream
 		}) {
-			errs = append(errs, fmt.Errorf("downlink %s: another downlink copies it to %s too, which would store each message twice; remove one",
+			errs = append(errs, fmt.Errorf(
+				"downlink %s: another downlink copies it to %s too, which would store each message twice; remove one",
 				d.From, c.Target))
 		}
 		t.Downlinks = append(t.Downlinks, c)

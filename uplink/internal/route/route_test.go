@@ -72,18 +72,42 @@ func TestRouteValidation(t *testing.T) {
 		routes []Route
 		want   []string
 	}{
-		{"target without a namespace", []Route{{From: "a", To: "acme/{edge}"}}, []string{`"acme/{edge}" is neither topic nor`}},
+		{
+			"target without a namespace",
+			[]Route{{From: "a", To: "acme/{edge}"}},
+			[]string{`"acme/{edge}" is neither topic nor`},
+		},
 		{"bad source", []Route{{From: "a/b"}}, []string{`"a/b" is neither topic nor`}},
-		{"non-persistent source", []Route{{From: "non-persistent://a/b/c"}}, []string{"only persistent topics can be used"}},
-		{"non-persistent target", []Route{{From: "a", To: "non-persistent://a/b/c"}}, []string{"only persistent topics can be used"}},
+		{
+			"non-persistent source",
+			[]Route{{From: "non-persistent://a/b/c"}},
+			[]string{"only persistent topics can be used"},
+		},
+		{
+			"non-persistent target",
+			[]Route{{From: "a", To: "non-persistent://a/b/c"}},
+			[]string{"only persistent topics can be used"},
+		},
 		{"unknown placeholder", []Route{{From: "a", To: "{tpoic}"}}, []string{"unknown placeholder {tpoic}"}},
 		{"capture out of range", []Route{{From: "a-*", To: "{2}"}}, []string{"{2}: the pattern has 1 wildcards"}},
 		{"open brace", []Route{{From: "a", To: "b{topic"}}, []string{"{ without }"}},
 		{"closing brace", []Route{{From: "a", To: "b}"}}, []string{"} without {"}},
 		{"target of two parts", []Route{{From: "a", To: "b/{topic}"}}, []string{"to: "}},
-		{"subscription without acknowledged", []Route{{From: "a", Subscription: "w"}}, []string{"subscription requires forward: acknowledged"}},
-		{"missing subscription", []Route{{From: "a", Forward: ForwardAcknowledged}}, []string{"subscription is missing"}},
-		{"reserved subscription", []Route{{From: "a", Forward: ForwardAcknowledged, Subscription: "wayside.uplink.x"}}, []string{"reserved for the uplink"}},
+		{
+			"subscription without acknowledged",
+			[]Route{{From: "a", Subscription: "w"}},
+			[]string{"subscription requires forward: acknowledged"},
+		},
+		{
+			"missing subscription",
+			[]Route{{From: "a", Forward: ForwardAcknowledged}},
+			[]string{"subscription is missing"},
+		},
+		{
+			"reserved subscription",
+			[]Route{{From: "a", Forward: ForwardAcknowledged, Subscription: "wayside.uplink.x"}},
+			[]string{"reserved for the uplink"},
+		},
 		{"duplicate name", []Route{{From: "a"}, {From: "a", To: "b"}}, []string{"route a: duplicate name"}},
 		{"bad dead letter topic", []Route{{From: "a", DeadLetterTopic: "{x}"}}, []string{"dead_letter_topic: "}},
 		{"slash in the name", []Route{{From: "a", Name: "a/b"}}, []string{"name: "}},
@@ -100,7 +124,10 @@ func TestRouteValidation(t *testing.T) {
 }
 
 func TestInitialSubscriptions(t *testing.T) {
-	table, err := Parse("e", []Route{{From: "*/*/*"}, {From: "sensors/*/t", Name: "second", To: "other", DeadLetterTopic: "sensors/{1}/aside"}}, nil)
+	table, err := Parse("e", []Route{
+		{From: "*/*/*"},
+		{From: "sensors/*/t", Name: "second", To: "other", DeadLetterTopic: "sensors/{1}/aside"},
+	}, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -136,17 +163,45 @@ func TestDownlinkValidation(t *testing.T) {
 		want  []string // one fragment per error
 	}{
 		{name: "short", d: []Downlink{{From: "a"}}},
-		{name: "pattern", d: []Downlink{{From: "a*"}}, want: []string{`downlink a*: from: "a*" must be a single topic, not a pattern`}},
+		{
+			name: "pattern",
+			d:    []Downlink{{From: "a*"}},
+			want: []string{`downlink a*: from: "a*" must be a single topic, not a pattern`},
+		},
 		{name: "all at once", d: []Downlink{{From: "a", To: "{x}"}, {From: "c", Subscription: "a/{b}"}},
 			want: []string{"unknown placeholder {x}", "subscription: at most"}},
-		{name: "twice", d: []Downlink{{From: "a"}, {From: "public/default/a", To: "b"}}, want: []string{"duplicate subscription wayside.edge-1"}},
-		{name: "non-persistent", d: []Downlink{{From: "non-persistent://a/b/c"}, {From: "a", To: "non-persistent://a/b/c"}}, want: []string{"from: \"non-persistent", "to: \"non-persistent"}},
+		{
+			name: "twice",
+			d:    []Downlink{{From: "a"}, {From: "public/default/a", To: "b"}},
+			want: []string{"duplicate subscription wayside.edge-1"},
+		},
+		{
+			name: "non-persistent",
+			d:    []Downlink{{From: "non-persistent://a/b/c"}, {From: "a", To: "non-persistent://a/b/c"}},
+			want: []string{"from: \"non-persistent", "to: \"non-persistent"},
+		},
 		{name: "partition", d: []Downlink{{From: "a", To: "b-partition-1"}}, want: []string{"names a partition"}},
 		{name: "both ways", d: []Downlink{{From: "a"}}, route: []Route{{From: "*"}}},
-		{name: "both ways by other names", d: []Downlink{{From: "x/y/edge-1-a", To: "in-a"}}, route: []Route{{From: "in-*", To: "x/y/{edge}-{1}"}}},
-		{name: "MQTT filter", d: []Downlink{{From: "#"}, {From: "a/+/b"}}, want: []string{`"#" must name one topic`, `"a/+/b" must name one topic`}},
-		{name: "placeholder", d: []Downlink{{From: "a-{edge}"}, {From: "{topic}"}}, want: []string{"placeholder other than {edge}"}},
-		{name: "two copies", d: []Downlink{{From: "a"}, {From: "a", Subscription: "s"}}, want: []string{"store each message twice"}},
+		{
+			name:  "both ways by other names",
+			d:     []Downlink{{From: "x/y/edge-1-a", To: "in-a"}},
+			route: []Route{{From: "in-*", To: "x/y/{edge}-{1}"}},
+		},
+		{
+			name: "MQTT filter",
+			d:    []Downlink{{From: "#"}, {From: "a/+/b"}},
+			want: []string{`"#" must name one topic`, `"a/+/b" must name one topic`},
+		},
+		{
+			name: "placeholder",
+			d:    []Downlink{{From: "a-{edge}"}, {From: "{topic}"}},
+			want: []string{"placeholder other than {edge}"},
+		},
+		{
+			name: "two copies",
+			d:    []Downlink{{From: "a"}, {From: "a", Subscription: "s"}},
+			want: []string{"store each message twice"},
+		},
 		{name: "elsewhere", d: []Downlink{{From: "a", To: "b"}}, route: []Route{{From: "b", To: "c"}}},
 	} {
 		table, err := Parse("edge-1", c.route, nil)
@@ -169,7 +224,8 @@ func TestDownlinkValidation(t *testing.T) {
 		t.Fatal(err)
 	}
 	d := table.Downlinks[0]
-	if d.Target.String() != "persistent://public/default/edge-1-a" || d.Subscription != "wayside.edge-1" || d.Start != StartLatest || !table.IsDeadLetterTopic(d.DeadLetterTopic) {
+	if d.Target.String() != "persistent://public/default/edge-1-a" || d.Subscription != "wayside.edge-1" ||
+		d.Start != StartLatest || !table.IsDeadLetterTopic(d.DeadLetterTopic) {
 		t.Errorf("%+v", d)
 	}
 }
@@ -216,7 +272,10 @@ func TestUnchangedTopics(t *testing.T) {
 		{"compression", []Route{a, with(b, func(r *Route) { r.Compression = CompressionLZ4 })}, true, false},
 		{"rate limit only", []Route{with(a, func(r *Route) { r.RateLimit = 9 }), b}, true, true},
 		{"topic no longer matches", []Route{with(a, func(r *Route) { r.From = "x-*" }), b}, false, true},
-		{"topic became a dead letter topic", []Route{a, with(b, func(r *Route) { r.DeadLetterTopic = "a-1" })}, false, false},
+		{
+			"topic became a dead letter topic",
+			[]Route{a, with(b, func(r *Route) { r.DeadLetterTopic = "a-1" })}, false, false,
+		},
 		{"none", nil, false, false},
 	} {
 		after := tableOf(t, x.routes...)
@@ -234,12 +293,32 @@ func TestUnchangedTopics(t *testing.T) {
 
 func TestRoutesThatCannotWorkAreRefused(t *testing.T) {
 	for want, routes := range map[string][]Route{
-		"MQTT wildcards":      {{From: "#"}, {From: "+"}, {From: "sensors/#"}, {From: "home/+/temp"}, {From: "public/default/#"}, {From: "room-+"}},
+		"MQTT wildcards": {
+			{From: "#"},
+			{From: "+"},
+			{From: "sensors/#"},
+			{From: "home/+/temp"},
+			{From: "public/default/#"},
+			{From: "room-+"},
+		},
 		"unknown placeholder": {{From: "{topic}"}, {From: "a", To: "{device}"}},
-		"only wildcard":       {{From: ".*"}, {From: "room-.*"}, {From: "a,b"}, {From: "t?"}, {From: "^a$"}, {From: "t[0-9]"}, {Name: "n", From: "a "}},
-		"names a partition":   {{From: "t-partition-0"}, {From: "t-partition-*"}},
-		"dead-letter topic":   {{From: "wayside.dlq"}, {From: "a", DeadLetterTopic: "a"}},
-		"must name one topic": {{From: "*", To: "*"}, {From: "*", To: "out-$1"}, {From: "a", To: "#"}, {From: "a", To: "${edge}"}},
+		"only wildcard": {
+			{From: ".*"},
+			{From: "room-.*"},
+			{From: "a,b"},
+			{From: "t?"},
+			{From: "^a$"},
+			{From: "t[0-9]"},
+			{Name: "n", From: "a "},
+		},
+		"names a partition": {{From: "t-partition-0"}, {From: "t-partition-*"}},
+		"dead-letter topic": {{From: "wayside.dlq"}, {From: "a", DeadLetterTopic: "a"}},
+		"must name one topic": {
+			{From: "*", To: "*"},
+			{From: "*", To: "out-$1"},
+			{From: "a", To: "#"},
+			{From: "a", To: "${edge}"},
+		},
 	} {
 		for _, r := range routes {
 			if _, err := Parse("edge-1", []Route{r}, nil); err == nil || !strings.Contains(err.Error(), want) {
@@ -256,7 +335,10 @@ func TestRoutesThatCannotWorkAreRefused(t *testing.T) {
 }
 
 func TestHighRouteTakesATopicFromAnEarlierRouteWithItsTarget(t *testing.T) {
-	table, err := Parse("pi", []Route{{From: "*", To: "{topic}"}, {From: "alarms", To: "alarms", Priority: PriorityHigh}}, nil)
+	table, err := Parse("pi", []Route{
+		{From: "*", To: "{topic}"},
+		{From: "alarms", To: "alarms", Priority: PriorityHigh},
+	}, nil)
 	if err != nil {
 		t.Fatal(err)
 	}

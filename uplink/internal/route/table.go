@@ -38,7 +38,8 @@ func Parse(edgeID string, routes []Route, downlinks []Downlink) (*Table, error) 
 			errs = append(errs, err)
 			continue
 		}
-		for first, n := c.Name, 2; r.MQTT != "" && r.Name == "" && seen[c.Name]; n++ { // Several routes may have the same filter.
+		// Several routes may have the same filter.
+		for first, n := c.Name, 2; r.MQTT != "" && r.Name == "" && seen[c.Name]; n++ {
 			c.Name = fmt.Sprint(first, "-", n)
 		}
 		if seen[c.Name] {
@@ -51,7 +52,10 @@ func Parse(edgeID string, routes []Route, downlinks []Downlink) (*Table, error) 
 	for _, r := range t.Routes {
 		name, err := edge.ParseTopicName(string(r.pattern.Glob()))
 		if err == nil && !strings.Contains(r.From, "*") && t.IsDeadLetterTopic(name) {
-			errs = append(errs, fmt.Errorf("route %s: from: %s is a dead-letter topic, which is never forwarded; use wayside uplink dlq retry", r.Name, r.From))
+			errs = append(errs,
+				fmt.Errorf(
+					"route %s: from: %s is a dead-letter topic, which is never forwarded; use wayside uplink dlq retry",
+					r.Name, r.From))
 		}
 	}
 	t.groupRoutes()
@@ -97,7 +101,8 @@ func (t *Table) Unchanged(r *Rule, name edge.TopicName) bool {
 			settings.RateLimit = r.RateLimit
 			settings.ApplyTTL = r.ApplyTTL
 			settings.Layout = r.Layout
-			return reflect.DeepEqual(settings, r.Route) && slices.Equal(now.Names, r.Names) && now.Filters == r.Filters && now.BacklogOnly == r.BacklogOnly
+			return reflect.DeepEqual(settings, r.Route) && slices.Equal(now.Names, r.Names) &&
+				now.Filters == r.Filters && now.BacklogOnly == r.BacklogOnly
 		}
 	}
 	return false
@@ -107,7 +112,8 @@ func (t *Table) Unchanged(r *Rule, name edge.TopicName) bool {
 // which downlinks use, or a route may store dead letters on it.
 func (t *Table) IsDeadLetterTopic(name edge.TopicName) bool {
 	base, _ := name.Partition()
-	return base.Local == DeadLetterSubscription || slices.ContainsFunc(t.Routes, func(r *Rule) bool { return r.deadLetterGlob.Contains(base) })
+	return base.Local == DeadLetterSubscription ||
+		slices.ContainsFunc(t.Routes, func(r *Rule) bool { return r.deadLetterGlob.Contains(base) })
 }
 
 // InitialSubscriptions returns the subscriptions that must be created together with a topic.

@@ -110,22 +110,27 @@ func (c *Client) send(ctx context.Context, method, path string, body io.Reader) 
 		if c.credentials.SocketDenied {
 			advice = "check that it is running, and run the command with sudo"
 		}
-		return nil, exit.New(exit.Unreachable, "broker not reachable", c.URL, fmt.Sprintf("%v; %s", exit.NetCause(err), advice))
+		return nil, exit.New(exit.Unreachable, "broker not reachable", c.URL,
+			fmt.Sprintf("%v; %s", exit.NetCause(err), advice))
 	}
 	if response.StatusCode == http.StatusUnauthorized || response.StatusCode == http.StatusForbidden {
 		response.Body.Close()
-		return nil, exit.New(exit.Failure, "access denied", c.URL, fmt.Sprintf("the broker returned %s; %s", response.Status, c.credentials.Advice()))
+		return nil, exit.New(exit.Failure, "access denied", c.URL,
+			fmt.Sprintf("the broker returned %s; %s", response.Status, c.credentials.Advice()))
 	}
 	return response, nil
 }
 
-// transport returns the transport for one request. It dials with ctx, because its own context lacks the request's deadline.
+// transport returns the transport for one request. It dials with ctx, because its own context lacks the request's
+// deadline.
 func (c *Client) transport(ctx context.Context) (*http.Transport, error) {
 	tlsConfig, err := c.credentials.TLSConfig()
 	transport := &http.Transport{DisableKeepAlives: true, TLSClientConfig: tlsConfig}
 	switch {
 	case c.IsLocal():
-		transport.DialContext = func(context.Context, string, string) (net.Conn, error) { return host.DialSocket(ctx, c.socket) }
+		transport.DialContext = func(context.Context, string, string) (net.Conn, error) {
+			return host.DialSocket(ctx, c.socket)
+		}
 	case c.Proxy != nil:
 		transport.DialContext = func(_ context.Context, network, address string) (net.Conn, error) {
 			return c.Proxy.DialContext(ctx, network, address)
@@ -145,7 +150,8 @@ func (c *Client) Stream(ctx context.Context, path string) (io.ReadCloser, error)
 	}
 	defer response.Body.Close()
 	var rejection Rejection
-	if json.NewDecoder(io.LimitReader(response.Body, maxResponseSize)).Decode(&rejection) != nil || response.StatusCode == http.StatusNotFound {
+	if json.NewDecoder(io.LimitReader(response.Body, maxResponseSize)).Decode(&rejection) != nil ||
+		response.StatusCode == http.StatusNotFound {
 		return nil, unexpectedStatus(c.URL, response.StatusCode)
 	}
 	return nil, exit.New(exit.Failure, "request rejected", c.URL, rejection.Reason)
@@ -216,7 +222,9 @@ func (c *Client) PostUplink(ctx context.Context, path string, request, result an
 
 func unexpectedStatus(url string, status int) error {
 	if status == http.StatusTooManyRequests {
-		return exit.New(exit.Failure, "access denied", url, "too many wrong passwords for this user from this address; wait 30 seconds")
+		return exit.New(exit.Failure, "access denied", url,
+			"too many wrong passwords for this user from this address; wait 30 seconds")
 	}
-	return exit.New(exit.Unreachable, "not a Wayside admin endpoint", url, fmt.Sprintf("the server returned %d %s", status, http.StatusText(status)))
+	return exit.New(exit.Unreachable, "not a Wayside admin endpoint", url,
+		fmt.Sprintf("the server returned %d %s", status, http.StatusText(status)))
 }

@@ -56,8 +56,10 @@ func (c Credentials) ReadToken() (string, error) {
 		return "", exit.New(exit.Usage, "cannot read the token", name, reason)
 	}
 	text := strings.TrimSpace(string(token))
-	if strings.ContainsFunc(text, func(r rune) bool { return r <= ' ' || r > '~' }) { // may be a secret key, which must not be sent
-		return "", exit.New(exit.Usage, "invalid token", c.TokenFile, "if this is a key file, create a token from it with wayside token create")
+	if strings.ContainsFunc(text, func(r rune) bool { return r <= ' ' || r > '~' }) {
+		// may be a secret key, which must not be sent
+		return "", exit.New(exit.Usage, "invalid token", c.TokenFile,
+			"if this is a key file, create a token from it with wayside token create")
 	}
 	return text, nil
 }
@@ -78,7 +80,8 @@ func (c Credentials) TLSConfig() (*tls.Config, error) {
 	}
 	pool := x509.NewCertPool()
 	if !pool.AppendCertsFromPEM(roots) {
-		return nil, exit.New(exit.Usage, "no certificate found", c.CAFile, "specify a file with PEM-encoded CA certificates")
+		return nil, exit.New(exit.Usage, "no certificate found", c.CAFile,
+			"specify a file with PEM-encoded CA certificates")
 	}
 	return &tls.Config{RootCAs: pool}, nil
 }

@@ -175,12 +175,15 @@ func (c *collector) addJournal(ctx context.Context) {
 	const name = "journal.txt"
 	ctx, cancel := context.WithTimeout(ctx, journalTimeout)
 	defer cancel()
-	out, err := exec.CommandContext(ctx, "journalctl", "--unit=wayside", "--lines="+journalLines, "--output=short-iso", "--no-pager", "--quiet").Output()
+	out, err := exec.CommandContext(ctx, "journalctl", "--unit=wayside", "--lines="+journalLines, "--output=short-iso",
+		"--no-pager", "--quiet").Output()
 	switch {
 	case errors.Is(err, exec.ErrNotFound):
 		c.miss(name, errors.New("journalctl is not installed; read and attach the broker's log separately"))
 	case len(out) == 0:
-		c.miss(name, errors.New("the journal has no lines of the unit wayside, or reading them needs root or the group systemd-journal"))
+		c.miss(name,
+			errors.New(
+				"the journal has no lines of the unit wayside, or reading them needs root or the group systemd-journal"))
 	case err != nil:
 		c.miss(name, fmt.Errorf("journalctl: %w", err))
 	default:
@@ -197,7 +200,9 @@ func describeMachine() string {
 		fmt.Fprintf(&b, "Linux %s %s\n", unix.ByteSliceToString(u.Release[:]), unix.ByteSliceToString(u.Machine[:]))
 	}
 	fmt.Fprintf(&b, "CPUs: %d\nUser ID: %d\n", runtime.NumCPU(), os.Geteuid())
-	for _, name := range []string{"/sys/firmware/devicetree/base/model", "/etc/os-release", "/proc/uptime", "/proc/loadavg", "/proc/meminfo"} {
+	for _, name := range []string{
+		"/sys/firmware/devicetree/base/model", "/etc/os-release", "/proc/uptime", "/proc/loadavg", "/proc/meminfo",
+	} {
 		if text, err := os.ReadFile(name); err == nil {
 			fmt.Fprintf(&b, "\n# %s\n%s\n", name, bytes.TrimRight(text, "\x00\n"))
 		}
@@ -210,7 +215,12 @@ func pack(files []file, modified time.Time) ([]byte, error) {
 	compressor := gzip.NewWriter(&b)
 	w := tar.NewWriter(compressor)
 	for _, f := range files {
-		header := &tar.Header{Name: directory + f.name, Mode: 0o600, Size: int64(len(f.text)), ModTime: modified.Truncate(time.Second)}
+		header := &tar.Header{
+			Name:    directory + f.name,
+			Mode:    0o600,
+			Size:    int64(len(f.text)),
+			ModTime: modified.Truncate(time.Second),
+		}
 		if err := w.WriteHeader(header); err != nil {
 			return nil, err
 		}

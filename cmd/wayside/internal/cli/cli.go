@@ -67,14 +67,17 @@ func newRoot(env *command.Env) *cobra.Command {
 	clientCommands := []*cobra.Command{
 		status.Command(env), status.HistoryCommand(env), servecmd.ReloadCommand(env), servecmd.ClockCommand(env),
 		uplink.Command(env), clients.Command(env), trace.Command(env),
-		messages.ProduceCommand(env), messages.ConsumeCommand(env), messages.DemoCommand(env), messages.FleetCommand(env),
-		topics.Command(env), topics.SubscriptionsCommand(env), topics.NamespacesCommand(env), topics.PermissionsCommand(env),
+		messages.ProduceCommand(env), messages.ConsumeCommand(env), messages.DemoCommand(env),
+		messages.FleetCommand(env),
+		topics.Command(env), topics.SubscriptionsCommand(env), topics.NamespacesCommand(env),
+		topics.PermissionsCommand(env),
 	}
 	env.AddAuthFlags(clientCommands...)
 	root.AddCommand(clientCommands...)
 	root.AddCommand(
 		servecmd.Command(env), servecmd.ConfigCommand(env), servecmd.HealthcheckCommand(env), setup.Command(env),
-		doctor.Command(env), store.Command(env), token.Command(env), users.Command(env), outage.Command(env), versionCommand(env),
+		doctor.Command(env), store.Command(env), token.Command(env), users.Command(env),
+		outage.Command(env), versionCommand(env),
 		backup.Command(env), backup.RestoreCommand(env),
 	)
 	for i := range env.Components {

@@ -55,14 +55,34 @@ func TestUsageErrors(t *testing.T) {
 		{"subscribe x", exit.Usage, `wayside: unknown command: subscribe: see wayside --help`},
 		{"config chek", exit.Usage, `wayside: unknown command: config chek: did you mean wayside config check?`},
 		{"serve --lisen :1", exit.Usage, "wayside: invalid usage: unknown flag: --lisen: did you mean --listen?"},
-		{"serve extra", exit.Usage, "wayside: invalid usage: extra: wayside serve takes no arguments; pass a configuration file with -c; see wayside serve --help"},
+		{
+			"serve extra",
+			exit.Usage,
+			"wayside: invalid usage: extra: wayside serve takes no arguments; pass a configuration file with -c; see wayside serve --help",
+		},
 		{"serve -c", exit.Usage, "wayside: invalid usage: flag needs an argument: 'c' in -c: see wayside serve --help"},
 		{"serve --config=", exit.Usage, "wayside: invalid usage: -c: specify a file"},
-		{"serve -c none.yaml", exit.Usage, "wayside: cannot open the configuration: none.yaml: no such file or directory"},
-		{"serve --set storage.quota", exit.Usage, "wayside: invalid usage: --set storage.quota: expected --set KEY=VALUE"},
-		{"serve --set storage.quota=10mb", exit.Usage, `wayside: --set: storage.quota: "10mb" has an unknown unit, did you mean MB or MiB?`},
+		{
+			"serve -c none.yaml",
+			exit.Usage,
+			"wayside: cannot open the configuration: none.yaml: no such file or directory",
+		},
+		{
+			"serve --set storage.quota",
+			exit.Usage,
+			"wayside: invalid usage: --set storage.quota: expected --set KEY=VALUE",
+		},
+		{
+			"serve --set storage.quota=10mb",
+			exit.Usage,
+			`wayside: --set: storage.quota: "10mb" has an unknown unit, did you mean MB or MiB?`,
+		},
 		{"produce", exit.Usage, "wayside: invalid usage: missing TOPIC: see wayside produce --help"},
-		{"produce a b c", exit.Usage, "wayside: invalid usage: b c: quote a message with spaces: wayside produce a 'b c'"},
+		{
+			"produce a b c",
+			exit.Usage,
+			"wayside: invalid usage: b c: quote a message with spaces: wayside produce a 'b c'",
+		},
 		{"consume", exit.Usage, "missing TOPIC"},
 		{"consume a/*/c", exit.Usage, "invalid pattern: a/*/c"},
 		{"consume a/#/c", exit.Usage, "invalid MQTT topic filter: a/#/c"},
@@ -82,7 +102,11 @@ func TestUsageErrors(t *testing.T) {
 		{"permissions grant r", exit.Usage, "missing ACTION"},
 		{"permissions grant r produce,consum", exit.Usage, "action consum: did you mean consume?"},
 		{"permissions grant r produce --topic=", exit.Usage, "invalid topic"},
-		{"produce persistent://a/b/c/d -m x", exit.Usage, "wayside: invalid topic: persistent://a/b/c/d: expected TOPIC, TENANT/NAMESPACE/TOPIC"},
+		{
+			"produce persistent://a/b/c/d -m x",
+			exit.Usage,
+			"wayside: invalid topic: persistent://a/b/c/d: expected TOPIC, TENANT/NAMESPACE/TOPIC",
+		},
 		{"topics stats persistent://t/n!/a", exit.Usage, "wayside: invalid topic: persistent://t/n!/a"},
 		{"pub a/+ -m x", exit.Usage, "must not contain + or #"},
 		{"sub mqtt:", exit.Usage, "invalid MQTT topic filter"},
@@ -91,11 +115,27 @@ func TestUsageErrors(t *testing.T) {
 		{"topics create a/b", exit.Usage, "clients can publish to it without creating it"},
 		{"produce x -p a", exit.Usage, "wayside: invalid usage: -p a: expected -p NAME=VALUE"},
 		{"produce x -n -1", exit.Usage, "wayside: invalid usage: -n and --rate"},
-		{"produce x --url localhost:6650", exit.Usage, "wayside: invalid usage: --url localhost:6650: expected pulsar://HOST:PORT"},
+		{
+			"produce x --url localhost:6650",
+			exit.Usage,
+			"wayside: invalid usage: --url localhost:6650: expected pulsar://HOST:PORT",
+		},
 		{"consume x -s y -t queue", exit.Usage, "wayside: invalid usage: -t queue: expected exclusive"},
-		{"sub -t home/x", exit.Usage, "wayside: invalid usage: -t home/x: -t is the subscription type; for a topic, run wayside sub home/x"},
-		{"pub -t home/x -m a", exit.Usage, "wayside: invalid usage: -t: name the topic without it: wayside produce TOPIC [TEXT] [flags]"},
-		{"routes", exit.Usage, "wayside: unknown command: routes: wayside uplink status lists the routes, and uplink.routes in the configuration defines them"},
+		{
+			"sub -t home/x",
+			exit.Usage,
+			"wayside: invalid usage: -t home/x: -t is the subscription type; for a topic, run wayside sub home/x",
+		},
+		{
+			"pub -t home/x -m a",
+			exit.Usage,
+			"wayside: invalid usage: -t: name the topic without it: wayside produce TOPIC [TEXT] [flags]",
+		},
+		{
+			"routes",
+			exit.Usage,
+			"wayside: unknown command: routes: wayside uplink status lists the routes, and uplink.routes in the configuration defines them",
+		},
 		{"consume x -t shared", exit.Usage, "wayside: invalid usage: -t shared: requires -s"},
 		{"consume x -n -1", exit.Usage, "wayside: invalid usage: -n"},
 		{"demo --sensors 0", exit.Usage, "wayside: invalid usage: --sensors, --rate"},
@@ -117,9 +157,11 @@ func TestEveryCommandHasAnExampleAndJSON(t *testing.T) {
 	t.Parallel()
 	// These print only progress or a confirmation, or their output is a file's content.
 	noData := []string{
-		"serve", "demo", "produce", "clock trust", "config check", "config default", "mqtt delete", "token keygen", "token create",
+		"serve", "demo", "produce", "clock trust", "config check", "config default", "mqtt delete",
+		"token keygen", "token create",
 		"healthcheck", "init", "backup", "restore", "store compact", "store repair",
-		"uplink pause", "uplink resume", "uplink retry", "uplink rate", "uplink wait", "uplink dlq retry", "uplink dlq drop",
+		"uplink pause", "uplink resume", "uplink retry", "uplink rate", "uplink wait",
+		"uplink dlq retry", "uplink dlq drop",
 	}
 	var visit func(*cobra.Command)
 	visit = func(c *cobra.Command) {
@@ -161,7 +203,8 @@ func TestHelpIsGroupedByTask(t *testing.T) {
 		}
 	}
 	help := wantOutput(t, "--help", exit.OK, "Usage:")
-	if strings.Contains(help, "Additional Commands") || !strings.Contains(help, "[command]\n\nEveryday commands:\n  consume ") {
+	if strings.Contains(help, "Additional Commands") ||
+		!strings.Contains(help, "[command]\n\nEveryday commands:\n  consume ") {
 		t.Errorf("the help is not grouped:\n%s", help)
 	}
 	for line := range strings.SplitSeq(help, "\n") {

@@ -7,8 +7,8 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// assignGroups sorts the commands of root into the sections of its help. A command that is not listed here appears under
-// "Additional Commands", which a test rejects. A listed command need not be part of the build.
+// assignGroups sorts the commands of root into the sections of its help. A command that is not listed here appears
+// under "Additional Commands", which a test rejects. A listed command need not be part of the build.
 func assignGroups(root *cobra.Command) {
 	for _, group := range []struct{ title, commands string }{
 		{"Everyday commands:", "init serve status users produce consume mqtt uplink fleet doctor reload"},

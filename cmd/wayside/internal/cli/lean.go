@@ -24,7 +24,8 @@ func optionalComponents() []command.Component {
 
 func missing(name string) command.Component {
 	refuse := func(*cobra.Command, []string) error {
-		return exit.New(exit.Usage, "this is a lean build", "wayside "+name, "install the full build to use this command")
+		return exit.New(exit.Usage, "this is a lean build", "wayside "+name,
+			"install the full build to use this command")
 	}
 	return command.Component{
 		PrintStatus: func(io.Writer, console.Sections) error { return nil },

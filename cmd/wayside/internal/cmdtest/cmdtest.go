@@ -77,14 +77,16 @@ func SelfSignedCert(t *testing.T, subject string) (cert, key []byte) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	return pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}), pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: keyDER})
+	return pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}),
+		pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: keyDER})
 }
 
 // Eventually polls condition until it is true, and fails the test after Timeout. It slows down, because
 // many conditions run a whole command.
 func Eventually(t *testing.T, what string, condition func() bool) {
 	t.Helper()
-	for began := time.Now(); !condition(); time.Sleep(min(5*time.Millisecond+time.Since(began)/10, 50*time.Millisecond)) {
+	for began := time.Now(); !condition(); time.Sleep(min(5*time.Millisecond+time.Since(began)/10,
+		50*time.Millisecond)) {
 		if time.Since(began) > Timeout {
 			t.Fatalf("timed out waiting for: %s", what)
 		}

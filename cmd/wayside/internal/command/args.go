@@ -18,7 +18,12 @@ import (
 
 // Group returns a command that only holds subcommands.
 func Group(name, short string, commands ...*cobra.Command) *cobra.Command {
-	c := &cobra.Command{Use: name, Short: short, Args: Unknown, RunE: func(c *cobra.Command, _ []string) error { return c.Help() }}
+	c := &cobra.Command{
+		Use:   name,
+		Short: short,
+		Args:  Unknown,
+		RunE:  func(c *cobra.Command, _ []string) error { return c.Help() },
+	}
 	c.AddCommand(commands...)
 	return c
 }
@@ -107,7 +112,8 @@ func Exactly(argNames ...string) cobra.PositionalArgs {
 			}
 		}
 		if len(args) > len(argNames) {
-			return UsageError(c, strings.Join(args, " "), c.CommandPath()+" takes exactly one "+strings.Join(argNames, " and one ")+"; ")
+			return UsageError(c, strings.Join(args, " "),
+				c.CommandPath()+" takes exactly one "+strings.Join(argNames, " and one ")+"; ")
 		}
 		return nil
 	}
@@ -168,7 +174,8 @@ func ParseTopic(s string) (edge.TopicName, error) {
 		return name, exit.New(exit.Usage, "invalid topic", s, err.Error())
 	}
 	if err != nil {
-		return name, exit.New(exit.Usage, "invalid topic", s, "expected TOPIC, TENANT/NAMESPACE/TOPIC or persistent://TENANT/NAMESPACE/TOPIC")
+		return name, exit.New(exit.Usage, "invalid topic", s,
+			"expected TOPIC, TENANT/NAMESPACE/TOPIC or persistent://TENANT/NAMESPACE/TOPIC")
 	}
 	return name, nil
 }

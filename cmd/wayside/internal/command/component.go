@@ -28,7 +28,9 @@ type Component struct {
 	// Owner describes the component's system subscriptions.
 	Owner Owner
 	// Groups maps each subscription that stores the offset of a consumer group to that group.
-	Groups func(ctx context.Context, client *adminclient.Client, subscriptions []string) (map[string]ConsumerGroup, error)
+	Groups func(
+		ctx context.Context, client *adminclient.Client, subscriptions []string,
+	) (map[string]ConsumerGroup, error)
 }
 
 // Backup describes a backup that wayside restore is about to put in place.

@@ -20,7 +20,8 @@ const InstalledConfig = "/etc/wayside/wayside.yaml"
 
 // AddConfigFlag adds -c to flags. Pass the value of file to [Env.ConfigFile].
 func AddConfigFlag(flags *pflag.FlagSet, file *string) {
-	flags.StringVarP(file, "config", "c", "", "read the configuration from `FILE` (default: "+InstalledConfig+" if it exists)")
+	flags.StringVarP(file, "config", "c", "",
+		"read the configuration from `FILE` (default: "+InstalledConfig+" if it exists)")
 	BindEnv(flags, "config", config.EnvConfig)
 }
 

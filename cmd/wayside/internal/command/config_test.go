@@ -25,8 +25,10 @@ func TestConfigurationIsFoundByFlagThenVariableThenInstallation(t *testing.T) {
 		variables       map[string]string
 		installed, want string
 	}{
-		"flag":             {[]string{"-c", flag}, map[string]string{"WAYSIDE_CONFIG": variable}, installed, flag},
-		"variable":         {[]string{"--data", dir}, map[string]string{"WAYSIDE_CONFIG": variable}, installed, variable},
+		"flag": {[]string{"-c", flag}, map[string]string{"WAYSIDE_CONFIG": variable}, installed, flag},
+		"variable": {
+			[]string{"--data", dir}, map[string]string{"WAYSIDE_CONFIG": variable}, installed, variable,
+		},
 		"installed":        {nil, nil, installed, installed},
 		"not installed":    {nil, nil, filepath.Join(dir, "absent"), ""},
 		"--data":           {[]string{"--data", dir}, nil, installed, ""},

@@ -33,7 +33,8 @@ func (env *Env) AddAuthFlags(commands ...*cobra.Command) {
 	for _, c := range commands {
 		env.AddTokenFlags(c)
 		flags := c.PersistentFlags()
-		flags.StringVar(&env.Credentials.User, "user", "", "authenticate as `NAME`, with a password from --password-file, $"+config.EnvPassword+" or a prompt")
+		flags.StringVar(&env.Credentials.User, "user", "",
+			"authenticate as `NAME`, with a password from --password-file, $"+config.EnvPassword+" or a prompt")
 		flags.StringVar(&env.passwordFile, "password-file", "", "read the password of --user from `FILE`")
 	}
 }
@@ -42,7 +43,8 @@ func (env *Env) AddAuthFlags(commands ...*cobra.Command) {
 func (env *Env) AddTokenFlags(c *cobra.Command) {
 	flags := c.PersistentFlags()
 	flags.StringVar(&env.Credentials.TokenFile, "token-file", "", "read the authentication token from `FILE`")
-	flags.StringVar(&env.Credentials.CAFile, "ca-file", "", "verify the broker's TLS certificate with the CAs in `FILE` instead of the system roots")
+	flags.StringVar(&env.Credentials.CAFile, "ca-file", "",
+		"verify the broker's TLS certificate with the CAs in `FILE` instead of the system roots")
 	BindEnv(flags, "token-file", config.EnvTokenFile)
 	BindEnv(flags, "ca-file", config.EnvCAFile)
 }
@@ -68,7 +70,8 @@ func (env *Env) ReadPassword(ctx context.Context) (err error) {
 	}
 	c.Password, err = tty.ReadSecret(ctx, env.Stdin, env.Stderr, fmt.Sprintf("Password for %s: ", tty.Escape(c.User)))
 	if err != nil {
-		return exit.New(exit.Usage, "cannot ask for the password", "--user "+c.User, err.Error()+"; pass --password-file or set "+config.EnvPassword)
+		return exit.New(exit.Usage, "cannot ask for the password",
+			"--user "+c.User, err.Error()+"; pass --password-file or set "+config.EnvPassword)
 	}
 	return nil
 }
@@ -110,9 +113,12 @@ func (env *Env) AdminClient(ctx context.Context, url, file string) (*adminclient
 	return NewClient(ctx, "", &cfg.Config, env.Credentials), nil
 }
 
-// NewClient returns a client for the admin listener at url. If url is empty, the broker is the one on this machine that has the
-// configuration c. Without credentials the client then uses the broker's socket if it can, and otherwise an admin listener.
-func NewClient(ctx context.Context, url string, c *config.Config, credentials adminclient.Credentials) *adminclient.Client {
+// NewClient returns a client for the admin listener at url. If url is empty, the broker is the one on this machine that
+// has the configuration c. Without credentials the client then uses the broker's socket if it can, and otherwise an
+// admin listener.
+func NewClient(
+	ctx context.Context, url string, c *config.Config, credentials adminclient.Credentials,
+) *adminclient.Client {
 	if url != "" {
 		return adminclient.New(url, credentials)
 	}
@@ -128,7 +134,8 @@ func NewClient(ctx context.Context, url string, c *config.Config, credentials ad
 	if c.Listen.Admin == "" {
 		trustOwnCertificate(c, &credentials)
 	}
-	return adminclient.New(cmp.Or(c.LocalAdminURL(), config.LocalURL("https", c.Listen.AdminTLS), defaultAdminURL), credentials)
+	return adminclient.New(cmp.Or(c.LocalAdminURL(), config.LocalURL("https", c.Listen.AdminTLS), defaultAdminURL),
+		credentials)
 }
 
 // PulsarURL is like AdminClient for the Pulsar protocol. It returns the service URL, and completes env.Credentials
@@ -146,7 +153,8 @@ func (env *Env) PulsarURL(ctx context.Context, url, file string) (string, error)
 		if cfg.Listen.Pulsar == "" {
 			trustOwnCertificate(&cfg.Config, &env.Credentials)
 		}
-		return cmp.Or(config.LocalURL("pulsar", cfg.Listen.Pulsar), config.LocalURL("pulsar+ssl", cfg.Listen.PulsarTLS), defaultPulsarURL), nil
+		return cmp.Or(config.LocalURL("pulsar", cfg.Listen.Pulsar), config.LocalURL("pulsar+ssl", cfg.Listen.PulsarTLS),
+			defaultPulsarURL), nil
 	}
 	logIn := func(ctx context.Context) (login console.LocalLogin, err error) {
 		err = client.Call(ctx, http.MethodGet, console.LocalLoginPath, nil, &login)
@@ -170,7 +178,8 @@ func trustOwnCertificate(c *config.Config, credentials *adminclient.Credentials)
 	}
 }
 
-// ReadCertificate returns the first certificate of a PEM file, which may also hold a key. It returns nil if there is none.
+// ReadCertificate returns the first certificate of a PEM file, which may also hold a key. It returns nil if there is
+// none.
 func ReadCertificate(path string) *x509.Certificate {
 	content, _ := os.ReadFile(path)
 	for block, rest := pem.Decode(content); block != nil; block, rest = pem.Decode(rest) {

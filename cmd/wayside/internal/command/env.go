@@ -64,7 +64,9 @@ func (env *Env) SignalContext(ctx context.Context) (context.Context, context.Can
 
 // Admin completes c as a command that calls the admin API of a running broker. It adds the
 // flags --admin and -c, and cancels the context of run on SIGINT or SIGTERM.
-func (env *Env) Admin(c *cobra.Command, run func(ctx context.Context, client *adminclient.Client, args []string) error) *cobra.Command {
+func (env *Env) Admin(
+	c *cobra.Command, run func(ctx context.Context, client *adminclient.Client, args []string) error,
+) *cobra.Command {
 	url := c.Flags().String("admin", "", "`URL` of the broker's admin listener (default: the local broker)")
 	BindEnv(c.Flags(), "admin", config.EnvAdminURL)
 	var file string
@@ -82,7 +84,9 @@ func (env *Env) Admin(c *cobra.Command, run func(ctx context.Context, client *ad
 }
 
 // Query is like Admin, for a command with --json. run returns the result, and a function that prints it as text.
-func (env *Env) Query(c *cobra.Command, run func(context.Context, *adminclient.Client, []string) (result any, text func(), err error)) *cobra.Command {
+func (env *Env) Query(
+	c *cobra.Command, run func(context.Context, *adminclient.Client, []string) (result any, text func(), err error),
+) *cobra.Command {
 	asJSON := JSONFlag(c)
 	return env.Admin(c, func(ctx context.Context, client *adminclient.Client, args []string) error {
 		result, text, err := run(ctx, client, args)

@@ -58,7 +58,8 @@ func (env *Env) Confirm(ctx context.Context, yes bool, action string, consequenc
 		return nil
 	}
 	if !tty.IsTerminal(env.Stdin) {
-		return exit.New(exit.Usage, "confirmation required", action, "standard input is not a terminal; pass --yes to proceed")
+		return exit.New(exit.Usage, "confirmation required", action,
+			"standard input is not a terminal; pass --yes to proceed")
 	}
 	fmt.Fprintf(env.Stderr, "Really %s? [y/N] ", tty.Escape(action))
 	answers := make(chan string, 1)
@@ -96,7 +97,8 @@ func (env *Env) Lines(ctx context.Context, limit int) iter.Seq2[[]byte, error] {
 			defer close(lines)
 			for scanner.Scan() {
 				select {
-				case lines <- append([]byte{}, scanner.Bytes()...): // An empty line must not be nil, which is a null value.
+				case lines <- append([]byte{}, scanner.Bytes()...):
+					// An empty line must not be nil, which is a null value.
 				case <-ctx.Done():
 					return
 				}

@@ -42,6 +42,7 @@ func (m missingWebSocket) Start(env *component.Env) error {
 
 func (missingWebSocket) Register(rt *rest.Router) {
 	rt.HandleData("GET /ws/v2/", rest.Authenticated, func(http.ResponseWriter, *http.Request) error {
-		return rest.Errorf(http.StatusNotImplemented, "This is a lean build without the WebSocket API: install the full build")
+		return rest.Errorf(http.StatusNotImplemented,
+			"This is a lean build without the WebSocket API: install the full build")
 	})
 }

@@ -19,7 +19,11 @@ func (t *TLS) keys() []setting.Key {
 			Help: `Server certificate for the TLS listeners, in PEM, followed by its chain. Replace the file in place to
 			renew it without a restart. If it is missing, incomplete or does not match the key, the previous certificate
 			stays in use.`},
-		{Path: "tls.key_file", Value: setting.File(&t.KeyFile), Help: `Private key of tls.cert_file, in unencrypted PEM.`},
+		{
+			Path:  "tls.key_file",
+			Value: setting.File(&t.KeyFile),
+			Help:  `Private key of tls.cert_file, in unencrypted PEM.`,
+		},
 		{Path: "tls.client_ca_file", Value: setting.File(&t.ClientCAFile),
 			Help: `CA certificates that verify client certificates. With auth.enabled, every certificate of these CAs
 			logs in without a password, with its common name as the role. Without it, the TLS listeners require one.
@@ -54,9 +58,12 @@ func (a *Auth) keys() []setting.Key {
 		{Path: "auth.anonymous_loopback_only", Value: setting.Bool(&a.AnonymousLoopbackOnly),
 			Help: `Give auth.anonymous_role only to clients that connect from a loopback address, and let it have
 			auth.default_permissions. All other clients need credentials.`},
-		{Path: "auth.default_permissions", Value: setting.List(&a.DefaultPermissions, "a list of produce and consume", action),
+		{
+			Path:  "auth.default_permissions",
+			Value: setting.List(&a.DefaultPermissions, "a list of produce and consume", action),
 			Help: `What every authenticated role may do on all topics and MQTT names, such as [produce, consume]. It never
-			allows administration. It does not apply to restricted users, or to any role if mqtt.acl_file is set.`},
+			allows administration. It does not apply to restricted users, or to any role if mqtt.acl_file is set.`,
+		},
 		{Path: "auth.token.secret_key_file", Value: setting.File(&a.SecretKeyFile),
 			Help: `Shared secret that verifies JWTs signed with HS256, HS384 or HS512: at least 32 raw bytes. Create it
 			with wayside token keygen, and tokens with wayside token create.`},
@@ -109,8 +116,10 @@ func checkJWKSURL(s string) error {
 // checkAuth checks that some client can authenticate, and that no auth key is silently ignored.
 func (l *Loaded) checkAuth(problems *setting.Problems) {
 	a := &l.Auth
-	if a.Enabled && a.Anonymous+a.SecretKeyFile+a.PublicKeyFile+a.JWKSFile+a.JWKSURL+a.PasswordFile+l.TLS.ClientCAFile == "" {
-		problems.Add("auth.enabled", "requires one of auth.token, auth.basic, tls.client_ca_file or auth.anonymous_role")
+	if a.Enabled &&
+		a.Anonymous+a.SecretKeyFile+a.PublicKeyFile+a.JWKSFile+a.JWKSURL+a.PasswordFile+l.TLS.ClientCAFile == "" {
+		problems.Add("auth.enabled",
+			"requires one of auth.token, auth.basic, tls.client_ca_file or auth.anonymous_role")
 	}
 	if a.AnonymousLoopbackOnly && a.Anonymous == "" {
 		problems.Add("auth.anonymous_loopback_only", "requires auth.anonymous_role, such as local")
@@ -123,9 +132,13 @@ func (l *Loaded) checkAuth(problems *setting.Problems) {
 		problems.Add("auth.default_permissions", "requires auth.enabled: true")
 	}
 	for _, f := range []struct{ path, value string }{
-		{"auth.anonymous_role", a.Anonymous}, {"auth.token.secret_key_file", a.SecretKeyFile}, {"auth.token.public_key_file", a.PublicKeyFile},
-		{"auth.token.jwks_file", a.JWKSFile}, {"auth.token.jwks_url", a.JWKSURL},
-		{"auth.basic.htpasswd_file", a.PasswordFile}, {"auth.superuser_roles", strings.Join(a.Superusers, ",")},
+		{"auth.anonymous_role", a.Anonymous},
+		{"auth.token.secret_key_file", a.SecretKeyFile},
+		{"auth.token.public_key_file", a.PublicKeyFile},
+		{"auth.token.jwks_file", a.JWKSFile},
+		{"auth.token.jwks_url", a.JWKSURL},
+		{"auth.basic.htpasswd_file", a.PasswordFile},
+		{"auth.superuser_roles", strings.Join(a.Superusers, ",")},
 	} {
 		if f.value != "" {
 			problems.Add(f.path, "requires auth.enabled: true")

@@ -46,8 +46,13 @@ func (c *Config) allKeys() []setting.Key {
 		Help: `The device's name in the cloud. It may contain letters, digits and _ - = : . and must be unique in the
 		fleet. If empty, the first start generates one from the host name and eight random hex digits, and stores it.`}}
 	logKeys := []setting.Key{
-		{Path: "log.level", Value: setting.Enum(&c.Log.Level, "debug", "info", "warn", "error"), Default: "info", Reloadable: true,
-			Help: `Minimum log level: debug, info, warn or error.`},
+		{
+			Path:       "log.level",
+			Value:      setting.Enum(&c.Log.Level, "debug", "info", "warn", "error"),
+			Default:    "info",
+			Reloadable: true,
+			Help:       `Minimum log level: debug, info, warn or error.`,
+		},
 		{Path: "log.format", Value: setting.Enum(&c.Log.Format, "text", "json"), Default: "text",
 			Help: `Format of the log on standard error: text or json.`},
 	}
@@ -237,14 +242,22 @@ func (l *Limits) keys() []setting.Key {
 			Help: `Maximum concurrent connections, counted separately for each protocol. Each is
 			charged to limits.memory; see docs/operations/sizing.md. At the limit, the role or host with the most
 			connections loses one to a smaller one.`},
-		{Path: "limits.connections_per_address", Value: setting.Int(&l.PerAddress, 1, maxConnections), Default: connections,
-			Help: `Maximum concurrent connections from one remote address, counted separately for each protocol.`},
+		{
+			Path:    "limits.connections_per_address",
+			Value:   setting.Int(&l.PerAddress, 1, maxConnections),
+			Default: connections,
+			Help:    `Maximum concurrent connections from one remote address, counted separately for each protocol.`,
+		},
 		{Path: "limits.topics_per_role", Value: setting.Int(&l.RoleTopics, 1, maxPerRole), Default: "1000",
 			Help: `Maximum number of existing topics created by one role, counting each partition. It applies only with
 			auth.enabled, and not to superusers.`},
-		{Path: "limits.subscriptions_per_role", Value: setting.Int(&l.RoleSubscriptions, 1, maxPerRole), Default: "5000",
+		{
+			Path:    "limits.subscriptions_per_role",
+			Value:   setting.Int(&l.RoleSubscriptions, 1, maxPerRole),
+			Default: "5000",
 			Help: `Maximum number of existing durable subscriptions created by one role. It applies only with
-			auth.enabled, and not to superusers.`},
+			auth.enabled, and not to superusers.`,
+		},
 	}
 }
 
@@ -275,17 +288,25 @@ func (t *Topics) keys() []setting.Key {
 		{Path: "topics.auto_create_namespaces", Value: setting.Bool(&t.AutoCreateNamespaces),
 			Help: `Also create the missing tenant and namespace of a topic. Otherwise only public/default exists
 			initially.`},
-		{Path: "topics.backlog_check_interval", Value: setting.Duration(&t.BacklogCheckInterval, 100*time.Millisecond, time.Hour), Default: "5s",
-			Help: `Interval at which quotas are enforced, acknowledged data is trimmed and idle topics are unloaded.`},
+		{
+			Path:    "topics.backlog_check_interval",
+			Value:   setting.Duration(&t.BacklogCheckInterval, 100*time.Millisecond, time.Hour),
+			Default: "5s",
+			Help:    `Interval at which quotas are enforced, acknowledged data is trimmed and idle topics are unloaded.`,
+		},
 		{Path: "topics.deduplication", Value: setting.Bool(&t.Deduplication),
 			Help: `Discard resent messages on all topics, by producer name and sequence ID.`},
 		{Path: "topics.transactions", Value: setting.Bool(&t.Transactions),
 			Help: `Allow Pulsar transactions. An open transaction delays all later messages of its topics, on every
 			protocol. If false, the broker aborts the open ones when it starts.`},
-		{Path: "topics.delayed_delivery", Value: setting.Enum(&t.DelayedDelivery, "absolute", "relative"), Default: "absolute",
+		{
+			Path:    "topics.delayed_delivery",
+			Value:   setting.Enum(&t.DelayedDelivery, "absolute", "relative"),
+			Default: "absolute",
 			Help: `When a delayed message is due. absolute: at its delivery time, as in Pulsar. relative: at its arrival
 			time plus the difference between its delivery and publish times, which is correct even if the producer's
-			clock is wrong.`},
+			clock is wrong.`,
+		},
 		{Path: "topics.ignore_unsupported_policies", Value: setting.Bool(&t.IgnoreUnsupportedPolicies),
 			Help: `Store policies for tiered storage and bookie groups, without effect and with a warning, instead of
 			refusing them. This lets a cloud setup script run unchanged.`},
@@ -300,10 +321,14 @@ type Schemas struct {
 
 func (s *Schemas) keys() []setting.Key {
 	return []setting.Key{
-		{Path: "schemas.compatibility", Value: setting.Enum(&s.Compatibility, edge.SchemaStrategyNames()...), Default: "FULL",
+		{
+			Path:    "schemas.compatibility",
+			Value:   setting.Enum(&s.Compatibility, edge.SchemaStrategyNames()...),
+			Default: "FULL",
 			Help: `Default compatibility strategy for new schema versions: FULL, BACKWARD, FORWARD, FULL_TRANSITIVE,
 			BACKWARD_TRANSITIVE, FORWARD_TRANSITIVE, ALWAYS_COMPATIBLE or ALWAYS_INCOMPATIBLE. Namespace and topic
-			policies override it.`},
+			policies override it.`,
+		},
 		{Path: "schemas.auto_update", Value: setting.Bool(&s.AutoUpdate), Default: "true",
 			Help: `Let producers and consumers register new schemas. Otherwise only administrators can.`},
 		{Path: "schemas.required", Value: setting.Bool(&s.Required),

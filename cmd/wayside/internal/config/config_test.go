@@ -16,92 +16,392 @@ import (
 
 func TestLoadReportsErrorsWithPositions(t *testing.T) {
 	for _, c := range []struct{ name, text, want string }{
-		{"unknown key", "storage:\n  qouta: 1GiB\n", "f.yaml:2:3: storage.qouta: unknown key, did you mean storage.quota?"},
+		{
+			"unknown key",
+			"storage:\n  qouta: 1GiB\n",
+			"f.yaml:2:3: storage.qouta: unknown key, did you mean storage.quota?",
+		},
 		{"unknown group", "storrage:\n  quota: 1GiB\n", "f.yaml:1:1: storrage: unknown key, did you mean storage?"},
-		{"key without its group", "commit_delay: 1s\n", "f.yaml:1:1: commit_delay: unknown key, did you mean storage.commit_delay?"},
-		{"key of another group", "listen:\n  memory: 1GiB\n", "f.yaml:2:3: listen.memory: unknown key, did you mean limits.memory?"},
+		{
+			"key without its group",
+			"commit_delay: 1s\n",
+			"f.yaml:1:1: commit_delay: unknown key, did you mean storage.commit_delay?",
+		},
+		{
+			"key of another group",
+			"listen:\n  memory: 1GiB\n",
+			"f.yaml:2:3: listen.memory: unknown key, did you mean limits.memory?",
+		},
 		{"no similar key", "zzzzzzzzz: 1\n", "f.yaml:1:1: zzzzzzzzz: unknown key"},
-		{"TLS without a key", "listen: {pulsar_tls: \":6651\"}\ntls: {cert_file: x}\n", "f.yaml:1:22: listen.pulsar_tls: requires tls.key_file"},
-		{"CA without a TLS listener", "tls: {client_ca_file: x}\n", "f.yaml:1:23: tls.client_ca_file: requires a TLS listener, such as listen.pulsar_tls"},
-		{"auth without a method", "auth: {enabled: true}\n", "f.yaml:1:17: auth.enabled: requires one of auth.token, auth.basic, tls.client_ca_file or auth.anonymous_role"},
-		{"key without auth", "auth: {token: {secret_key_file: x}}\n", "f.yaml:1:33: auth.token.secret_key_file: requires auth.enabled: true"},
-		{"roles", "auth: {enabled: false, superuser_roles: [admin, 7]}\n", "f.yaml:1:49: auth.superuser_roles[1]: expected a role name, got the number 7"},
-		{"JWKS without audience", "auth: {enabled: true, token: {jwks_file: x}}\n", "default: auth.token.audience: is required with a JWKS, to reject tokens issued for other services"},
-		{"JWKS over plain HTTP", "auth: {token: {jwks_url: http://issuer}}\n", "f.yaml:1:26: auth.token.jwks_url: must use https:// unless the host is a loopback address"},
-		{"namespace without tenant", "namespaces: {line: {}}\n", "f.yaml:1:14: namespaces.line: expected TENANT/NAMESPACE, using only letters, digits and '_-=:.'"},
-		{"when_full without quota", "namespaces: {a/b: {when_full: fail}}\n", "f.yaml:1:31: namespaces.a/b.when_full: requires quota"},
-		{"no Pulsar listener", "listen: {pulsar: \"\"}\n", "f.yaml:1:18: listen.pulsar: must be set unless listen.pulsar_tls is set"},
-		{"origin with a path", "listen: {http_origins: [\"http://hmi/\"]}\n", "f.yaml:1:25: listen.http_origins[0]: expected SCHEME://HOST[:PORT] without a path, or \"*\", got the string http://hmi/"},
-		{"shared address", "listen: {pulsar: \":8443\", admin_tls: \":8443\"}\ntls: {cert_file: x, key_file: x}\n", "f.yaml:1:38: listen.admin_tls: :8443 is already used by listen.pulsar"},
-		{"repeated key", "log:\n  level: info\n  level: warn\n", "f.yaml:3:3: log.level: duplicate key, first set on line 2"},
-		{"repeated group", "log: {level: info}\nstorage: {}\nlog: {format: json}\n", "f.yaml:3:1: log: duplicate key, first set on line 1"},
+		{
+			"TLS without a key",
+			"listen: {pulsar_tls: \":6651\"}\ntls: {cert_file: x}\n",
+			"f.yaml:1:22: listen.pulsar_tls: requires tls.key_file",
+		},
+		{
+			"CA without a TLS listener",
+			"tls: {client_ca_file: x}\n",
+			"f.yaml:1:23: tls.client_ca_file: requires a TLS listener, such as listen.pulsar_tls",
+		},
+		{
+			"auth without a method",
+			"auth: {enabled: true}\n",
+			"f.yaml:1:17: auth.enabled: requires one of auth.token, auth.basic, tls.client_ca_file or auth.anonymous_role",
+		},
+		{
+			"key without auth",
+			"auth: {token: {secret_key_file: x}}\n",
+			"f.yaml:1:33: auth.token.secret_key_file: requires auth.enabled: true",
+		},
+		{
+			"roles",
+			"auth: {enabled: false, superuser_roles: [admin, 7]}\n",
+			"f.yaml:1:49: auth.superuser_roles[1]: expected a role name, got the number 7",
+		},
+		{
+			"JWKS without audience",
+			"auth: {enabled: true, token: {jwks_file: x}}\n",
+			"default: auth.token.audience: is required with a JWKS, to reject tokens issued for other services",
+		},
+		{
+			"JWKS over plain HTTP",
+			"auth: {token: {jwks_url: http://issuer}}\n",
+			"f.yaml:1:26: auth.token.jwks_url: must use https:// unless the host is a loopback address",
+		},
+		{
+			"namespace without tenant",
+			"namespaces: {line: {}}\n",
+			"f.yaml:1:14: namespaces.line: expected TENANT/NAMESPACE, using only letters, digits and '_-=:.'",
+		},
+		{
+			"when_full without quota",
+			"namespaces: {a/b: {when_full: fail}}\n",
+			"f.yaml:1:31: namespaces.a/b.when_full: requires quota",
+		},
+		{
+			"no Pulsar listener",
+			"listen: {pulsar: \"\"}\n",
+			"f.yaml:1:18: listen.pulsar: must be set unless listen.pulsar_tls is set",
+		},
+		{
+			"origin with a path",
+			"listen: {http_origins: [\"http://hmi/\"]}\n",
+			"f.yaml:1:25: listen.http_origins[0]: expected SCHEME://HOST[:PORT] without a path, or \"*\", got the string http://hmi/",
+		},
+		{
+			"shared address",
+			"listen: {pulsar: \":8443\", admin_tls: \":8443\"}\ntls: {cert_file: x, key_file: x}\n",
+			"f.yaml:1:38: listen.admin_tls: :8443 is already used by listen.pulsar",
+		},
+		{
+			"repeated key",
+			"log:\n  level: info\n  level: warn\n",
+			"f.yaml:3:3: log.level: duplicate key, first set on line 2",
+		},
+		{
+			"repeated group",
+			"log: {level: info}\nstorage: {}\nlog: {format: json}\n",
+			"f.yaml:3:1: log: duplicate key, first set on line 1",
+		},
 		{"number for string", "edge:\n  id: 12\n", "f.yaml:2:7: edge.id: expected a name, got the number 12"},
-		{"string for boolean", "topics:\n  auto_create: yes\n", "f.yaml:2:16: topics.auto_create: expected true or false, got the string yes"},
-		{"string for number", "limits:\n  connections: \"10\"\n", "f.yaml:2:16: limits.connections: expected an integer, got the string 10"},
-		{"fraction", "limits:\n  connections: 1.5\n", "f.yaml:2:16: limits.connections: expected an integer, got the number 1.5"},
-		{"hexadecimal number", "limits:\n  connections: 0x10\n", "f.yaml:2:16: limits.connections: \"0x10\" is not an integer"},
+		{
+			"string for boolean",
+			"topics:\n  auto_create: yes\n",
+			"f.yaml:2:16: topics.auto_create: expected true or false, got the string yes",
+		},
+		{
+			"string for number",
+			"limits:\n  connections: \"10\"\n",
+			"f.yaml:2:16: limits.connections: expected an integer, got the string 10",
+		},
+		{
+			"fraction",
+			"limits:\n  connections: 1.5\n",
+			"f.yaml:2:16: limits.connections: expected an integer, got the number 1.5",
+		},
+		{
+			"hexadecimal number",
+			"limits:\n  connections: 0x10\n",
+			"f.yaml:2:16: limits.connections: \"0x10\" is not an integer",
+		},
 		{"list for text", "storage:\n  path: [a]\n", "f.yaml:2:9: storage.path: expected a directory path, got a list"},
-		{"group for size", "storage:\n  quota: {a: 1}\n", "f.yaml:2:10: storage.quota: expected a size such as 512KiB, 32MiB or 2GB, got a mapping"},
+		{
+			"group for size",
+			"storage:\n  quota: {a: 1}\n",
+			"f.yaml:2:10: storage.quota: expected a size such as 512KiB, 32MiB or 2GB, got a mapping",
+		},
 		{"text for group", "storage: big\n", "f.yaml:1:10: storage: expected a mapping, got the string big"},
 		{"list at the top", "- a\n", "f.yaml:1:1: expected a mapping, got a list"},
 		{"no value", "storage:\n  path:\n", "f.yaml:2:8: storage.path: missing value, expected a directory path"},
-		{"unit's case", "storage:\n  quota: 10mb\n", "f.yaml:2:10: storage.quota: \"10mb\" has an unknown unit, did you mean MB or MiB?"},
-		{"unknown unit", "storage:\n  quota: 10 parsecs\n", "f.yaml:2:10: storage.quota: \"10 parsecs\" is not a size such as 512KiB, 32MiB or 2GB"},
-		{"no number", "storage:\n  quota: MiB\n", "f.yaml:2:10: storage.quota: \"MiB\" is not a size such as 512KiB, 32MiB or 2GB"},
-		{"negative size", "storage:\n  quota: -1MiB\n", "f.yaml:2:10: storage.quota: \"-1MiB\" is not a size such as 512KiB, 32MiB or 2GB"},
-		{"duration without unit", "storage:\n  commit_delay: 5\n", "f.yaml:2:17: storage.commit_delay: \"5\" is not a duration such as 500ms, 90s, 36h or 7d"},
-		{"duration's case", "storage:\n  commit_delay: 5S\n", "f.yaml:2:17: storage.commit_delay: \"5S\" has an unknown unit, did you mean s?"},
+		{
+			"unit's case",
+			"storage:\n  quota: 10mb\n",
+			"f.yaml:2:10: storage.quota: \"10mb\" has an unknown unit, did you mean MB or MiB?",
+		},
+		{
+			"unknown unit",
+			"storage:\n  quota: 10 parsecs\n",
+			"f.yaml:2:10: storage.quota: \"10 parsecs\" is not a size such as 512KiB, 32MiB or 2GB",
+		},
+		{
+			"no number",
+			"storage:\n  quota: MiB\n",
+			"f.yaml:2:10: storage.quota: \"MiB\" is not a size such as 512KiB, 32MiB or 2GB",
+		},
+		{
+			"negative size",
+			"storage:\n  quota: -1MiB\n",
+			"f.yaml:2:10: storage.quota: \"-1MiB\" is not a size such as 512KiB, 32MiB or 2GB",
+		},
+		{
+			"duration without unit",
+			"storage:\n  commit_delay: 5\n",
+			"f.yaml:2:17: storage.commit_delay: \"5\" is not a duration such as 500ms, 90s, 36h or 7d",
+		},
+		{
+			"duration's case",
+			"storage:\n  commit_delay: 5S\n",
+			"f.yaml:2:17: storage.commit_delay: \"5S\" has an unknown unit, did you mean s?",
+		},
 		{"too small", "limits:\n  memory: 63MiB\n", "f.yaml:2:11: limits.memory: 63MiB is below the minimum of 64MiB"},
-		{"too large", "storage:\n  commit_delay: 1m\n", "f.yaml:2:17: storage.commit_delay: 1m exceeds the maximum of 10s"},
+		{
+			"too large",
+			"storage:\n  commit_delay: 1m\n",
+			"f.yaml:2:17: storage.commit_delay: 1m exceeds the maximum of 10s",
+		},
 		{"overflow", "storage:\n  quota: 99999999999TiB\n", "f.yaml:2:10: storage.quota: 99999999999 is too large"},
 		{"out of range", "limits:\n  connections: 0\n", "f.yaml:2:16: limits.connections: 0 is below the minimum of 1"},
-		{"choice", "storage:\n  when_full: drop_oldest\n", "f.yaml:2:14: storage.when_full: unknown value \"drop_oldest\", did you mean drop-oldest?"},
-		{"choice without a similar value", "log:\n  level: verbose-at-most\n", "f.yaml:2:10: log.level: \"verbose-at-most\" is not one of debug, info, warn, error"},
-		{"address", "listen:\n  pulsar: 6650\n", "f.yaml:2:11: listen.pulsar: expected HOST:PORT or :PORT, got the number 6650"},
-		{"address without port", "listen:\n  pulsar: localhost\n", "f.yaml:2:11: listen.pulsar: \"localhost\" is not HOST:PORT or :PORT"},
-		{"port out of range", "listen:\n  admin: \":99999\"\n", "f.yaml:2:10: listen.admin: \":99999\" has an invalid port, expected 0 to 65535"},
-		{"the same address twice", "listen:\n  admin: \"127.0.0.1:6650\"\n", "f.yaml:2:10: listen.admin: 127.0.0.1:6650 is already used by listen.pulsar"},
-		{"advertised", "listen:\n  advertised: http://me\n", "f.yaml:2:15: listen.advertised: \"http://me\" is not a URL such as pulsar://HOST:PORT"},
+		{
+			"choice",
+			"storage:\n  when_full: drop_oldest\n",
+			"f.yaml:2:14: storage.when_full: unknown value \"drop_oldest\", did you mean drop-oldest?",
+		},
+		{
+			"choice without a similar value",
+			"log:\n  level: verbose-at-most\n",
+			"f.yaml:2:10: log.level: \"verbose-at-most\" is not one of debug, info, warn, error",
+		},
+		{
+			"address",
+			"listen:\n  pulsar: 6650\n",
+			"f.yaml:2:11: listen.pulsar: expected HOST:PORT or :PORT, got the number 6650",
+		},
+		{
+			"address without port",
+			"listen:\n  pulsar: localhost\n",
+			"f.yaml:2:11: listen.pulsar: \"localhost\" is not HOST:PORT or :PORT",
+		},
+		{
+			"port out of range",
+			"listen:\n  admin: \":99999\"\n",
+			"f.yaml:2:10: listen.admin: \":99999\" has an invalid port, expected 0 to 65535",
+		},
+		{
+			"the same address twice",
+			"listen:\n  admin: \"127.0.0.1:6650\"\n",
+			"f.yaml:2:10: listen.admin: 127.0.0.1:6650 is already used by listen.pulsar",
+		},
+		{
+			"advertised",
+			"listen:\n  advertised: http://me\n",
+			"f.yaml:2:15: listen.advertised: \"http://me\" is not a URL such as pulsar://HOST:PORT",
+		},
 		{"edge id", "edge: {id: a/b}\n", "f.yaml:1:12: edge.id: \"a/b\" must contain only letters, digits and '_-=:.'"},
-		{"uplink scheme", "uplink: {url: \"http://c:1\", routes: [{from: a, to: b}]}\n", "f.yaml:1:15: uplink.url: \"http://c:1\" is not a URL such as pulsar://HOST:PORT or pulsar+ssl://HOST:PORT"},
-		{"password in the URL", "uplink: {url: \"pulsar://me:pw@c:1\", routes: [{from: a, to: b}]}\n", "f.yaml:1:15: uplink.url: must not contain a user name or password"},
-		{"routes without URL", "uplink:\n  routes: [{from: a, to: b}]\n", "f.yaml:2:11: uplink.routes: requires uplink.url (set it to \"\" to disable the uplink)"},
-		{"route's key", "uplink:\n  url: pulsar://c:1\n  routes:\n    - {from: a, too: b}\n", "f.yaml:4:17: uplink.routes[0].too: unknown key, did you mean uplink.routes[0].to?"},
-		{"placeholder", "uplink:\n  url: pulsar://c:1\n  routes:\n    - {from: a, to: \"{edje}\"}\n", "f.yaml:4:7: uplink.routes[0]: route a: to: \"{edje}\": unknown placeholder {edje}: use {edge}, {tenant}, {namespace}, {topic} or a capture such as {1}"},
-		{"two routes of one name", "uplink:\n  url: pulsar://c:1\n  routes:\n    - {from: a, to: b}\n    - {from: a, to: c}\n", "f.yaml:4:5: uplink.routes: route a: duplicate name"},
-		{"route without source", "uplink:\n  url: pulsar://c:1\n  routes:\n    - to: a\n", "f.yaml:4:7: uplink.routes[0]: missing from, expected a topic or pattern; or set mqtt to an MQTT topic filter"},
-		{"route without subscription", "uplink:\n  url: pulsar://c:1\n  routes:\n    - {from: a, to: b, forward: acknowledged}\n", "f.yaml:4:7: uplink.routes[0]: missing subscription, which forward: acknowledged requires"},
-		{"route with subscription", "uplink:\n  url: pulsar://c:1\n  routes:\n    - {from: a, to: b, subscription: c}\n", "f.yaml:4:38: uplink.routes[0].subscription: requires forward: acknowledged"},
-		{"route as text", "uplink:\n  url: pulsar://c:1\n  routes: [a]\n", "f.yaml:3:12: uplink.routes[0]: expected a mapping, got the string a"},
-		{"routes as group", "uplink:\n  url: pulsar://c:1\n  routes: {from: a}\n", "f.yaml:3:11: uplink.routes: expected a list of routes, got a mapping"},
-		{"literal secret", "uplink: {auth: {token: abc}}\n", "f.yaml:1:24: uplink.auth.token: literal secrets are not allowed; use a ${NAME} environment reference or a file"},
-		{"unset environment variable", "uplink: {auth: {token: \"${NONE}\"}}\n", "f.yaml:1:24: uplink.auth.token: NONE is not set in the environment"},
-		{"environment elsewhere", "edge: {id: \"${TOKEN}\"}\n", "f.yaml:1:12: edge.id: ${TOKEN}: environment references are allowed only for secrets"},
-		{"token twice", "uplink: {url: \"\", auth: {token: \"${TOKEN}\", token_file: x}}\n", "f.yaml:1:33: uplink.auth.token: cannot be combined with uplink.auth.token_file"},
-		{"two authentication methods", "uplink:\n  url: \"\"\n  auth:\n    token_file: x\n    oauth2: {issuer: \"https://i\", key_file: y}\n", "f.yaml:5:22: uplink.auth.oauth2.issuer: cannot be combined with uplink.auth.token_file"},
-		{"certificate without key", "uplink: {url: \"\", auth: {tls: {cert_file: x}}}\n", "f.yaml:1:43: uplink.auth.tls.cert_file: requires uplink.auth.tls.key_file"},
-		{"key without certificate", "uplink: {url: \"\", auth: {tls: {key_file: x}}}\n", "f.yaml:1:42: uplink.auth.tls.key_file: requires uplink.auth.tls.cert_file"},
-		{"user without password", "uplink: {url: \"\", auth: {basic: {user: x}}}\n", "f.yaml:1:40: uplink.auth.basic.user: requires uplink.auth.basic.password_file"},
-		{"password without user", "uplink: {url: \"\", auth: {basic: {password_file: x}}}\n", "f.yaml:1:49: uplink.auth.basic.password_file: requires uplink.auth.basic.user"},
-		{"literal password", "uplink: {url: \"\", auth: {basic: {user: x, password: abc}}}\n", "f.yaml:1:53: uplink.auth.basic.password: literal secrets are not allowed; use a ${NAME} environment reference or a file"},
-		{"password twice", "uplink: {url: \"\", auth: {basic: {user: x, password: \"${TOKEN}\", password_file: x}}}\n", "f.yaml:1:53: uplink.auth.basic.password: cannot be combined with uplink.auth.basic.password_file"},
-		{"issuer without key", "uplink: {url: \"\", auth: {oauth2: {issuer: \"https://i\"}}}\n", "f.yaml:1:43: uplink.auth.oauth2.issuer: requires uplink.auth.oauth2.key_file"},
-		{"issuer with a secret", "uplink: {url: \"\", auth: {oauth2: {issuer: \"https://a:b@i\", key_file: x}}}\n", "f.yaml:1:43: uplink.auth.oauth2.issuer: expected a URL such as https://HOST/PATH, without a user name or password"},
-		{"certificate without TLS", "uplink:\n  url: pulsar://c:1\n  auth: {tls: {cert_file: x, key_file: y}}\n  routes: [{from: a, to: b}]\n", "f.yaml:3:27: uplink.auth.tls.cert_file: requires a pulsar+ssl:// URL, but uplink.url is pulsar://c:1"},
-		{"server with a port", "uplink: {url: \"\", tls: {server_name: \"a:1\"}}\n", "f.yaml:1:38: uplink.tls.server_name: expected a host name without scheme or port, got \"a:1\""},
-		{"proxy with a password", "uplink: {url: \"\", proxy: {url: \"http://a:b@p:1\"}}\n", "f.yaml:1:32: uplink.proxy.url: must not contain a user name or password; use uplink.proxy.credentials_file"},
-		{"SOCKS proxy", "uplink: {url: \"\", proxy: {url: \"socks5://p:1\"}}\n", "f.yaml:1:32: uplink.proxy.url: expected http://HOST:PORT; HTTPS and SOCKS proxies are not supported"},
-		{"credentials without proxy", "uplink: {url: \"\", proxy: {credentials_file: x}}\n", "f.yaml:1:45: uplink.proxy.credentials_file: requires uplink.proxy.url"},
-		{"CA without TLS", "uplink:\n  url: pulsar://c:1\n  tls: {ca_file: x}\n  routes: [{from: a, to: b}]\n", "f.yaml:3:18: uplink.tls.ca_file: requires a pulsar+ssl:// URL, but uplink.url is pulsar://c:1"},
-		{"file limit under quota", "storage:\n  quota: 1GiB\n  file_limit: 2MiB\n", "f.yaml:3:15: storage.file_limit: 2MiB is less than storage.quota (1GiB)"},
-		{"file limit against the default", "storage:\n  file_limit: 2MiB\n", "f.yaml:2:15: storage.file_limit: 2MiB is less than storage.quota (1GiB)"},
-		{"messages too large for the memory", "limits:\n  memory: 64MiB\n  message_size: 17MiB\n", "f.yaml:3:17: limits.message_size: 17MiB exceeds a quarter of limits.memory (64MiB)"},
-		{"anchor", "log:\n  level: &l info\n  format: json\n", "f.yaml:2:10: log.level: YAML anchors and aliases are not supported"},
-		{"two documents", "log: {level: info}\n---\nlog: {level: warn}\n", "f.yaml:2:1: multiple YAML documents are not supported"},
-		{"tabs", "log:\n\tlevel: info\n\tformat: json\n", "f.yaml:2:1: tab in indentation; use spaces\nf.yaml:3:1: tab in indentation; use spaces"},
-		{"unquoted placeholder", "uplink:\n  routes:\n    - from: a\n      to: {edge}-a\nlog: {}\n", "f.yaml:4:1: invalid YAML: did not find expected key" + syntaxAdvice},
-		{"indentation", "uplink:\n  routes:\n    - from: a\n     to: b\nlog: {}\n", "f.yaml:4:1: invalid YAML: did not find expected '-' indicator" + syntaxAdvice},
-		{"invalid YAML", "log: {level: info\n", "f.yaml:1:1: invalid YAML: did not find expected ',' or '}'" + syntaxAdvice},
+		{
+			"uplink scheme",
+			"uplink: {url: \"http://c:1\", routes: [{from: a, to: b}]}\n",
+			"f.yaml:1:15: uplink.url: \"http://c:1\" is not a URL such as pulsar://HOST:PORT or pulsar+ssl://HOST:PORT",
+		},
+		{
+			"password in the URL",
+			"uplink: {url: \"pulsar://me:pw@c:1\", routes: [{from: a, to: b}]}\n",
+			"f.yaml:1:15: uplink.url: must not contain a user name or password",
+		},
+		{
+			"routes without URL",
+			"uplink:\n  routes: [{from: a, to: b}]\n",
+			"f.yaml:2:11: uplink.routes: requires uplink.url (set it to \"\" to disable the uplink)",
+		},
+		{
+			"route's key",
+			"uplink:\n  url: pulsar://c:1\n  routes:\n    - {from: a, too: b}\n",
+			"f.yaml:4:17: uplink.routes[0].too: unknown key, did you mean uplink.routes[0].to?",
+		},
+		{
+			"placeholder",
+			"uplink:\n  url: pulsar://c:1\n  routes:\n    - {from: a, to: \"{edje}\"}\n",
+			"f.yaml:4:7: uplink.routes[0]: route a: to: \"{edje}\": unknown placeholder {edje}: use {edge}, {tenant}, {namespace}, {topic} or a capture such as {1}",
+		},
+		{
+			"two routes of one name",
+			"uplink:\n  url: pulsar://c:1\n  routes:\n    - {from: a, to: b}\n    - {from: a, to: c}\n",
+			"f.yaml:4:5: uplink.routes: route a: duplicate name",
+		},
+		{
+			"route without source",
+			"uplink:\n  url: pulsar://c:1\n  routes:\n    - to: a\n",
+			"f.yaml:4:7: uplink.routes[0]: missing from, expected a topic or pattern; or set mqtt to an MQTT topic filter",
+		},
+		{
+			"route without subscription",
+			"uplink:\n  url: pulsar://c:1\n  routes:\n    - {from: a, to: b, forward: acknowledged}\n",
+			"f.yaml:4:7: uplink.routes[0]: missing subscription, which forward: acknowledged requires",
+		},
+		{
+			"route with subscription",
+			"uplink:\n  url: pulsar://c:1\n  routes:\n    - {from: a, to: b, subscription: c}\n",
+			"f.yaml:4:38: uplink.routes[0].subscription: requires forward: acknowledged",
+		},
+		{
+			"route as text",
+			"uplink:\n  url: pulsar://c:1\n  routes: [a]\n",
+			"f.yaml:3:12: uplink.routes[0]: expected a mapping, got the string a",
+		},
+		{
+			"routes as group",
+			"uplink:\n  url: pulsar://c:1\n  routes: {from: a}\n",
+			"f.yaml:3:11: uplink.routes: expected a list of routes, got a mapping",
+		},
+		{
+			"literal secret",
+			"uplink: {auth: {token: abc}}\n",
+			"f.yaml:1:24: uplink.auth.token: literal secrets are not allowed; use a ${NAME} environment reference or a file",
+		},
+		{
+			"unset environment variable",
+			"uplink: {auth: {token: \"${NONE}\"}}\n",
+			"f.yaml:1:24: uplink.auth.token: NONE is not set in the environment",
+		},
+		{
+			"environment elsewhere",
+			"edge: {id: \"${TOKEN}\"}\n",
+			"f.yaml:1:12: edge.id: ${TOKEN}: environment references are allowed only for secrets",
+		},
+		{
+			"token twice",
+			"uplink: {url: \"\", auth: {token: \"${TOKEN}\", token_file: x}}\n",
+			"f.yaml:1:33: uplink.auth.token: cannot be combined with uplink.auth.token_file",
+		},
+		{
+			"two authentication methods",
+			"uplink:\n  url: \"\"\n  auth:\n    token_file: x\n    oauth2: {issuer: \"https://i\", key_file: y}\n",
+			"f.yaml:5:22: uplink.auth.oauth2.issuer: cannot be combined with uplink.auth.token_file",
+		},
+		{
+			"certificate without key",
+			"uplink: {url: \"\", auth: {tls: {cert_file: x}}}\n",
+			"f.yaml:1:43: uplink.auth.tls.cert_file: requires uplink.auth.tls.key_file",
+		},
+		{
+			"key without certificate",
+			"uplink: {url: \"\", auth: {tls: {key_file: x}}}\n",
+			"f.yaml:1:42: uplink.auth.tls.key_file: requires uplink.auth.tls.cert_file",
+		},
+		{
+			"user without password",
+			"uplink: {url: \"\", auth: {basic: {user: x}}}\n",
+			"f.yaml:1:40: uplink.auth.basic.user: requires uplink.auth.basic.password_file",
+		},
+		{
+			"password without user",
+			"uplink: {url: \"\", auth: {basic: {password_file: x}}}\n",
+			"f.yaml:1:49: uplink.auth.basic.password_file: requires uplink.auth.basic.user",
+		},
+		{
+			"literal password",
+			"uplink: {url: \"\", auth: {basic: {user: x, password: abc}}}\n",
+			"f.yaml:1:53: uplink.auth.basic.password: literal secrets are not allowed; use a ${NAME} environment reference or a file",
+		},
+		{
+			"password twice",
+			"uplink: {url: \"\", auth: {basic: {user: x, password: \"${TOKEN}\", password_file: x}}}\n",
+			"f.yaml:1:53: uplink.auth.basic.password: cannot be combined with uplink.auth.basic.password_file",
+		},
+		{
+			"issuer without key",
+			"uplink: {url: \"\", auth: {oauth2: {issuer: \"https://i\"}}}\n",
+			"f.yaml:1:43: uplink.auth.oauth2.issuer: requires uplink.auth.oauth2.key_file",
+		},
+		{
+			"issuer with a secret",
+			"uplink: {url: \"\", auth: {oauth2: {issuer: \"https://a:b@i\", key_file: x}}}\n",
+			"f.yaml:1:43: uplink.auth.oauth2.issuer: expected a URL such as https://HOST/PATH, without a user name or password",
+		},
+		{
+			"certificate without TLS",
+			"uplink:\n  url: pulsar://c:1\n  auth: {tls: {cert_file: x, key_file: y}}\n  routes: [{from: a, to: b}]\n",
+			"f.yaml:3:27: uplink.auth.tls.cert_file: requires a pulsar+ssl:// URL, but uplink.url is pulsar://c:1",
+		},
+		{
+			"server with a port",
+			"uplink: {url: \"\", tls: {server_name: \"a:1\"}}\n",
+			"f.yaml:1:38: uplink.tls.server_name: expected a host name without scheme or port, got \"a:1\"",
+		},
+		{
+			"proxy with a password",
+			"uplink: {url: \"\", proxy: {url: \"http://a:b@p:1\"}}\n",
+			"f.yaml:1:32: uplink.proxy.url: must not contain a user name or password; use uplink.proxy.credentials_file",
+		},
+		{
+			"SOCKS proxy",
+			"uplink: {url: \"\", proxy: {url: \"socks5://p:1\"}}\n",
+			"f.yaml:1:32: uplink.proxy.url: expected http://HOST:PORT; HTTPS and SOCKS proxies are not supported",
+		},
+		{
+			"credentials without proxy",
+			"uplink: {url: \"\", proxy: {credentials_file: x}}\n",
+			"f.yaml:1:45: uplink.proxy.credentials_file: requires uplink.proxy.url",
+		},
+		{
+			"CA without TLS",
+			"uplink:\n  url: pulsar://c:1\n  tls: {ca_file: x}\n  routes: [{from: a, to: b}]\n",
+			"f.yaml:3:18: uplink.tls.ca_file: requires a pulsar+ssl:// URL, but uplink.url is pulsar://c:1",
+		},
+		{
+			"file limit under quota",
+			"storage:\n  quota: 1GiB\n  file_limit: 2MiB\n",
+			"f.yaml:3:15: storage.file_limit: 2MiB is less than storage.quota (1GiB)",
+		},
+		{
+			"file limit against the default",
+			"storage:\n  file_limit: 2MiB\n",
+			"f.yaml:2:15: storage.file_limit: 2MiB is less than storage.quota (1GiB)",
+		},
+		{
+			"messages too large for the memory",
+			"limits:\n  memory: 64MiB\n  message_size: 17MiB\n",
+			"f.yaml:3:17: limits.message_size: 17MiB exceeds a quarter of limits.memory (64MiB)",
+		},
+		{
+			"anchor",
+			"log:\n  level: &l info\n  format: json\n",
+			"f.yaml:2:10: log.level: YAML anchors and aliases are not supported",
+		},
+		{
+			"two documents",
+			"log: {level: info}\n---\nlog: {level: warn}\n",
+			"f.yaml:2:1: multiple YAML documents are not supported",
+		},
+		{
+			"tabs",
+			"log:\n\tlevel: info\n\tformat: json\n",
+			"f.yaml:2:1: tab in indentation; use spaces\nf.yaml:3:1: tab in indentation; use spaces",
+		},
+		{
+			"unquoted placeholder",
+			"uplink:\n  routes:\n    - from: a\n      to: {edge}-a\nlog: {}\n",
+			"f.yaml:4:1: invalid YAML: did not find expected key" + syntaxAdvice,
+		},
+		{
+			"indentation",
+			"uplink:\n  routes:\n    - from: a\n     to: b\nlog: {}\n",
+			"f.yaml:4:1: invalid YAML: did not find expected '-' indicator" + syntaxAdvice,
+		},
+		{
+			"invalid YAML",
+			"log: {level: info\n",
+			"f.yaml:1:1: invalid YAML: did not find expected ',' or '}'" + syntaxAdvice,
+		},
 		{
 			"several errors", "storage:\n  qouta: 1GiB\n  quota: 1\n  path: 7\nlog: {level: loud}\n",
 			"f.yaml:2:3: storage.qouta: unknown key, did you mean storage.quota?\n" +
@@ -141,11 +441,22 @@ func TestOverrideErrors(t *testing.T) {
 	for _, c := range []struct{ flag, path, value, want string }{
 		{"--set", "storage.qouta", "1GiB", "--set: storage.qouta: unknown key, did you mean storage.quota?"},
 		{"--set", "storage", "1", "--set: storage: is a section; specify one of its keys"},
-		{"--set", "storage.quota", "10mb", "--set: storage.quota: \"10mb\" has an unknown unit, did you mean MB or MiB?"},
+		{
+			"--set", "storage.quota", "10mb",
+			"--set: storage.quota: \"10mb\" has an unknown unit, did you mean MB or MiB?",
+		},
 		{"--listen", "listen.pulsar", "6650", "--listen: listen.pulsar: \"6650\" is not HOST:PORT or :PORT"},
 		{"--set", "uplink.routes", "[", "--set: uplink.routes: expected a list of routes in YAML syntax"},
-		{"--set", "uplink.routes", "[{form: a}]", "--set: uplink.routes[0].form: unknown key, did you mean uplink.routes[0].from?"},
-		{"--set", "uplink.auth.token", "abc", "--set: uplink.auth.token: literal secrets are not allowed; use a ${NAME} environment reference or a file"},
+		{
+			"--set", "uplink.routes", "[{form: a}]",
+			"--set: uplink.routes[0].form: unknown key, did you mean uplink.routes[0].from?",
+		},
+		{
+			"--set",
+			"uplink.auth.token",
+			"abc",
+			"--set: uplink.auth.token: literal secrets are not allowed; use a ${NAME} environment reference or a file",
+		},
 	} {
 		_, err := Load("", []Override{{c.flag, c.path, c.value}}, cmdtest.Env())
 		cmdtest.WantExitError(t, err, exit.Usage, c.want)
@@ -154,9 +465,11 @@ func TestOverrideErrors(t *testing.T) {
 
 // Flags override the file, which overrides the defaults, and each value records its source.
 func TestConfigPrecedence(t *testing.T) {
-	cmdtest.ChdirWithConfig(t, "storage:\n  quota: 2GiB\n  keep_acked: 0\nlog:\n  level: warn\nuplink:\n  url: pulsar://cloud:6650\n  auth: {token: \"${TOKEN}\"}\n"+
-		"  routes:\n    - {from: a, to: \"x-{edge}\"}\n    - {from: b, to: y, forward: acknowledged, subscription: archive, compression: zstd}\n")
-	cfg, err := Load("f.yaml", []Override{{"--set", "storage.quota", "3GiB"}, {"--data", "storage.path", "12"}}, cmdtest.Env("TOKEN", "s3cret"))
+	cmdtest.ChdirWithConfig(t,
+		"storage:\n  quota: 2GiB\n  keep_acked: 0\nlog:\n  level: warn\nuplink:\n  url: pulsar://cloud:6650\n  auth: {token: \"${TOKEN}\"}\n"+
+			"  routes:\n    - {from: a, to: \"x-{edge}\"}\n    - {from: b, to: y, forward: acknowledged, subscription: archive, compression: zstd}\n")
+	cfg, err := Load("f.yaml", []Override{{"--set", "storage.quota", "3GiB"}, {"--data", "storage.path", "12"}},
+		cmdtest.Env("TOKEN", "s3cret"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -168,14 +481,35 @@ func TestConfigPrecedence(t *testing.T) {
 	want.Uplink.URL = "pulsar://cloud:6650"
 	want.Uplink.Token = "s3cret"
 	want.Uplink.Routes = []uplink.Route{
-		{From: "a", To: "x-{edge}", Forward: "stored", Compression: "none", Provenance: "id", Priority: "normal", DeadLetterTopic: "{tenant}/{namespace}/wayside.dlq"},
-		{From: "b", To: "y", Forward: "acknowledged", Subscription: "archive", Compression: "zstd", Provenance: "id", Priority: "normal", DeadLetterTopic: "{tenant}/{namespace}/wayside.dlq"},
+		{
+			From:            "a",
+			To:              "x-{edge}",
+			Forward:         "stored",
+			Compression:     "none",
+			Provenance:      "id",
+			Priority:        "normal",
+			DeadLetterTopic: "{tenant}/{namespace}/wayside.dlq",
+		},
+		{
+			From:            "b",
+			To:              "y",
+			Forward:         "acknowledged",
+			Subscription:    "archive",
+			Compression:     "zstd",
+			Provenance:      "id",
+			Priority:        "normal",
+			DeadLetterTopic: "{tenant}/{namespace}/wayside.dlq",
+		},
 	}
 	if !reflect.DeepEqual(cfg.Settings(), want.Settings()) {
 		t.Errorf("got %+v\nwant %+v", cfg.Config, want)
 	}
 	for path, from := range map[string]string{
-		"storage.quota": "--set", "storage.path": "--data", "log.level": "f.yaml:5:10", "log.format": "default", "uplink.routes[1]": "f.yaml:11:7",
+		"storage.quota":    "--set",
+		"storage.path":     "--data",
+		"log.level":        "f.yaml:5:10",
+		"log.format":       "default",
+		"uplink.routes[1]": "f.yaml:11:7",
 	} {
 		if got := cfg.position(path, 0).String(); got != from {
 			t.Errorf("origin of %s is %s, want %s", path, got, from)
@@ -241,8 +575,16 @@ func TestShippedConfigsLoad(t *testing.T) {
 func TestSuggest(t *testing.T) {
 	known := []string{"quota", "path", "when_full", "commit_delay"}
 	for name, want := range map[string]string{
-		"quota": "quota", "Quota": "quota", "qouta": "quota", "quotas": "quota", "pth": "path", "whenfull": "when_full", "commit-delay": "commit_delay",
-		"x": "", "": "", "everything": "",
+		"quota":        "quota",
+		"Quota":        "quota",
+		"qouta":        "quota",
+		"quotas":       "quota",
+		"pth":          "path",
+		"whenfull":     "when_full",
+		"commit-delay": "commit_delay",
+		"x":            "",
+		"":             "",
+		"everything":   "",
 	} {
 		if got := setting.Suggest(name, known); got != want {
 			t.Errorf("Suggest(%q) = %q, want %q", name, got, want)
@@ -251,7 +593,8 @@ func TestSuggest(t *testing.T) {
 }
 
 func TestDownlinkConfig(t *testing.T) {
-	cmdtest.ChdirWithConfig(t, "edge: {id: e1}\nuplink:\n  url: pulsar://cloud:6650\n  downlinks:\n    - {from: a}\n    - {from: x/y/b, to: \"n/s/{edge}-{topic}\", subscription: mine, start: earliest}\n")
+	cmdtest.ChdirWithConfig(t,
+		"edge: {id: e1}\nuplink:\n  url: pulsar://cloud:6650\n  downlinks:\n    - {from: a}\n    - {from: x/y/b, to: \"n/s/{edge}-{topic}\", subscription: mine, start: earliest}\n")
 	cfg, err := Load("f.yaml", nil, cmdtest.Env())
 	if err != nil {
 		t.Fatal(err.(*exit.Error).Lines)
@@ -260,7 +603,8 @@ func TestDownlinkConfig(t *testing.T) {
 		{From: "a", To: "{tenant}/{namespace}/{topic}", Subscription: "wayside.{edge}", Start: "latest"},
 		{From: "x/y/b", To: "n/s/{edge}-{topic}", Subscription: "mine", Start: "earliest"},
 	}
-	if !reflect.DeepEqual(cfg.Uplink.Downlinks, want) || cfg.position("uplink.downlinks[1]", 0).String() != "f.yaml:6:7" {
+	if !reflect.DeepEqual(cfg.Uplink.Downlinks, want) ||
+		cfg.position("uplink.downlinks[1]", 0).String() != "f.yaml:6:7" {
 		t.Errorf("%+v at %v", cfg.Uplink.Downlinks, cfg.position("uplink.downlinks[1]", 0))
 	}
 	other := cfg.Config
@@ -276,15 +620,23 @@ func TestDownlinkConfig(t *testing.T) {
 		"{from: a, start: now}":  "uplink.downlinks[0].start:",
 		"{from: a}, {from: a}":   "uplink.downlinks: downlink a: duplicate subscription",
 	} {
-		_, err := Load("", []Override{{"--set", "uplink.url", "pulsar://c:1"}, {"--set", "uplink.downlinks", "[" + text + "]"}}, cmdtest.Env())
+		_, err := Load("", []Override{
+			{"--set", "uplink.url", "pulsar://c:1"},
+			{"--set", "uplink.downlinks", "[" + text + "]"},
+		}, cmdtest.Env())
 		f, ok := err.(*exit.Error)
 		if !ok || !strings.Contains(strings.Join(f.Lines, "\n"), wrong) {
 			t.Errorf("%s: %v", text, err)
 		}
 	}
 	_, err = Load("", []Override{{"--set", "uplink.downlinks", "[{from: a}]"}}, cmdtest.Env())
-	cmdtest.WantExitError(t, err, exit.Usage, "--set: uplink.downlinks: requires uplink.url (set it to \"\" to disable the uplink)")
-	_, err = Load("", []Override{{"--set", "uplink.url", "pulsar://c:1"}, {"--set", "uplink.routes", "[{from: \"*\"}]"}, {"--set", "uplink.downlinks", "[{from: a}]"}}, cmdtest.Env())
+	cmdtest.WantExitError(t, err, exit.Usage,
+		"--set: uplink.downlinks: requires uplink.url (set it to \"\" to disable the uplink)")
+	_, err = Load("", []Override{
+		{"--set", "uplink.url", "pulsar://c:1"},
+		{"--set", "uplink.routes", "[{from: \"*\"}]"},
+		{"--set", "uplink.downlinks", "[{from: a}]"},
+	}, cmdtest.Env())
 	if err != nil {
 		t.Errorf("route and downlink on one topic: %v", err)
 	}
@@ -293,7 +645,10 @@ func TestDownlinkConfig(t *testing.T) {
 func TestSelfAddresses(t *testing.T) {
 	var c Config
 	for listen, want := range map[string]string{
-		"127.0.0.1:6650": "localhost:6650", ":7000": "127.0.0.1:7000", "0.0.0.0:6650": "localhost:6650", "10.1.2.3:6650": "10.1.2.3:6650",
+		"127.0.0.1:6650": "localhost:6650",
+		":7000":          "127.0.0.1:7000",
+		"0.0.0.0:6650":   "localhost:6650",
+		"10.1.2.3:6650":  "10.1.2.3:6650",
 	} {
 		c.Listen.Pulsar = listen
 		c.Listen.Advertised = "broker.plant"
@@ -312,7 +667,13 @@ func TestSelfAddresses(t *testing.T) {
 
 func TestAdvertisedAddressGetsAPort(t *testing.T) {
 	for text, want := range map[string]string{
-		"": "", "pump": "pump:7000", "pump:1": "pump:1", "pulsar://pump": "pulsar://pump", "::1": "[::1]:7000", "[::1]": "[::1]:7000", "[::1]:5": "[::1]:5",
+		"":              "",
+		"pump":          "pump:7000",
+		"pump:1":        "pump:1",
+		"pulsar://pump": "pulsar://pump",
+		"::1":           "[::1]:7000",
+		"[::1]":         "[::1]:7000",
+		"[::1]:5":       "[::1]:5",
 	} {
 		if err := checkAdvertised(text); err != nil {
 			t.Errorf("checkAdvertised(%q) = %v, want nil", text, err)

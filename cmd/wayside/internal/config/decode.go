@@ -167,7 +167,9 @@ func (d *decoder) readValue(n *yaml.Node, path string, k setting.Key) {
 	v := k.Value
 	if v.Reset != nil {
 		v.Reset()
-		maps.DeleteFunc(d.origins, func(p string, _ origin) bool { return strings.HasPrefix(p, path+"[") || strings.HasPrefix(p, path+".") })
+		maps.DeleteFunc(d.origins, func(p string, _ origin) bool {
+			return strings.HasPrefix(p, path+"[") || strings.HasPrefix(p, path+".")
+		})
 	}
 	d.origins[path] = origin{d, n}
 	switch v.Kind {
@@ -291,7 +293,13 @@ func describe(n *yaml.Node) string {
 	case yaml.SequenceNode:
 		return "a list"
 	}
-	names := map[string]string{"!!str": "the string", "!!int": "the number", "!!float": "the number", "!!bool": "the boolean", "!!timestamp": "the date"}
+	names := map[string]string{
+		"!!str":       "the string",
+		"!!int":       "the number",
+		"!!float":     "the number",
+		"!!bool":      "the boolean",
+		"!!timestamp": "the date",
+	}
 	if name, ok := names[n.Tag]; ok {
 		return fmt.Sprintf("%s %s", name, n.Value)
 	}

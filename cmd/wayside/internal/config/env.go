@@ -96,7 +96,9 @@ func EnvWarnings(environ []string) (warnings []string) {
 // than setting.Suggest, because an unknown variable need not be a mistake.
 func suggestEnv(name string, known []string) string {
 	rest := strings.TrimPrefix(name, envPrefix)
-	nearest := slices.MinFunc(known, func(a, b string) int { return setting.EditDistance(name, a) - setting.EditDistance(name, b) })
+	nearest := slices.MinFunc(known, func(a, b string) int {
+		return setting.EditDistance(name, a) - setting.EditDistance(name, b)
+	})
 	if setting.EditDistance(name, nearest) <= min(len(rest)/6+1, 3) {
 		return nearest
 	}

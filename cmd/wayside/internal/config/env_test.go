@@ -10,10 +10,13 @@ import (
 )
 
 func TestVariablesOverrideTheFileAndYieldToFlags(t *testing.T) {
-	cmdtest.ChdirWithConfig(t, "storage: {quota: 2GiB, keep_acked: 1MiB, when_full: fail}\nlisten: {mqtt: ':1883'}\nnamespaces: {a/b: {ttl: 1h}}\n")
+	cmdtest.ChdirWithConfig(t,
+		"storage: {quota: 2GiB, keep_acked: 1MiB, when_full: fail}\nlisten: {mqtt: ':1883'}\nnamespaces: {a/b: {ttl: 1h}}\n")
 	cfg, err := Load("f.yaml", []Override{{"--set", "storage.quota", "4GiB"}}, cmdtest.Env(
-		"WAYSIDE_STORAGE_QUOTA", "3GiB", "WAYSIDE_STORAGE_KEEP_ACKED", "2MiB", "WAYSIDE_LISTEN_MQTT", "", "WAYSIDE_EDGE_ID", "12",
-		"WAYSIDE_NAMESPACES", "{c/d: {ttl: 2h}}", "WAYSIDE_UPLINK_URL", "pulsar://cloud:6650", "WAYSIDE_UPLINK_ROUTES", "- from: x\n- from: y",
+		"WAYSIDE_STORAGE_QUOTA", "3GiB", "WAYSIDE_STORAGE_KEEP_ACKED", "2MiB", "WAYSIDE_LISTEN_MQTT", "",
+		"WAYSIDE_EDGE_ID", "12",
+		"WAYSIDE_NAMESPACES", "{c/d: {ttl: 2h}}", "WAYSIDE_UPLINK_URL", "pulsar://cloud:6650", "WAYSIDE_UPLINK_ROUTES",
+		"- from: x\n- from: y",
 		"WAYSIDE_UPLINK_AUTH_TOKEN", "s3cret"))
 	if err != nil {
 		t.Fatal(err)
@@ -22,14 +25,21 @@ func TestVariablesOverrideTheFileAndYieldToFlags(t *testing.T) {
 	cfg.Print(&shown)
 	text := strings.Join(strings.Fields(shown.String()), " ")
 	for _, want := range []string{
-		"quota: 4GiB # --set", "keep_acked: 2MiB # WAYSIDE_STORAGE_KEEP_ACKED", "when_full: fail # f.yaml:1", "file_limit: 0 # default",
-		`mqtt: "" # WAYSIDE_LISTEN_MQTT`, `id: "12" # WAYSIDE_EDGE_ID`, `token: "***" # WAYSIDE_UPLINK_AUTH_TOKEN`, "} # WAYSIDE_UPLINK_ROUTES",
+		"quota: 4GiB # --set",
+		"keep_acked: 2MiB # WAYSIDE_STORAGE_KEEP_ACKED",
+		"when_full: fail # f.yaml:1",
+		"file_limit: 0 # default",
+		`mqtt: "" # WAYSIDE_LISTEN_MQTT`,
+		`id: "12" # WAYSIDE_EDGE_ID`,
+		`token: "***" # WAYSIDE_UPLINK_AUTH_TOKEN`,
+		"} # WAYSIDE_UPLINK_ROUTES",
 	} {
 		if !strings.Contains(text, want) {
 			t.Errorf("the output lacks %q:\n%s", want, &shown)
 		}
 	}
-	if cfg.Uplink.Token != "s3cret" || len(cfg.Uplink.Routes) != 2 || len(cfg.Namespaces) != 1 || strings.Contains(text, "a/b") {
+	if cfg.Uplink.Token != "s3cret" || len(cfg.Uplink.Routes) != 2 || len(cfg.Namespaces) != 1 ||
+		strings.Contains(text, "a/b") {
 		t.Errorf("token %q, routes %v, namespaces %v", cfg.Uplink.Token, cfg.Uplink.Routes, cfg.Namespaces)
 	}
 }
@@ -38,7 +48,11 @@ func TestErrorsNameTheVariable(t *testing.T) {
 	for _, c := range []struct{ name, value, want string }{
 		{"WAYSIDE_LOG_LEVEL", "debgu", `log.level: unknown value "debgu", did you mean debug?`},
 		{"WAYSIDE_AUTH_ENABLED", "", `auth.enabled: expected true or false, got ""`},
-		{"WAYSIDE_UPLINK_ROUTES", "[{form: x}]", "uplink.routes[0].form: unknown key, did you mean uplink.routes[0].from?"},
+		{
+			"WAYSIDE_UPLINK_ROUTES",
+			"[{form: x}]",
+			"uplink.routes[0].form: unknown key, did you mean uplink.routes[0].from?",
+		},
 		{"WAYSIDE_UPLINK_URL", "pulsar://me:s3cret@cloud:6650", "uplink.url: must not contain a user name or password"},
 		{"WAYSIDE_LISTEN_PULSAR", "", "listen.pulsar: must be set unless listen.pulsar_tls is set"},
 	} {
@@ -67,14 +81,17 @@ func TestMisspelledVariablesGetASuggestion(t *testing.T) {
 		"WAYSIDE_UPLINK_ROUTES_0_FROM": "WAYSIDE_UPLINK_ROUTES",
 	} {
 		got := EnvWarnings([]string{name + "=s3cret"})
-		if !slices.Equal(got, []string{"unknown environment variable " + name + " is ignored, did you mean " + want + "?"}) {
+		if !slices.Equal(got, []string{
+			"unknown environment variable " + name + " is ignored, did you mean " + want + "?",
+		}) {
 			t.Errorf("%s: got %q, want a suggestion of %s", name, got, want)
 		}
 	}
 }
 
 func TestReferencedVariableIsNotReportedAsIgnored(t *testing.T) {
-	cfg, err := Load("", []Override{{"--set", "uplink.auth.token", "${WAYSIDE_UPLINK_TOKEN}"}}, cmdtest.Env("WAYSIDE_UPLINK_TOKEN", "x"))
+	cfg, err := Load("", []Override{{"--set", "uplink.auth.token", "${WAYSIDE_UPLINK_TOKEN}"}},
+		cmdtest.Env("WAYSIDE_UPLINK_TOKEN", "x"))
 	if cfg.CheckEnvironment([]string{"WAYSIDE_UPLINK_TOKEN=x"}); err != nil || len(cfg.Warnings) > 0 {
 		t.Errorf("error %v, warnings %q", err, cfg.Warnings)
 	}

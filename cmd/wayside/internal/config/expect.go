@@ -11,10 +11,14 @@ import (
 )
 
 func expectKey(p *[]activity.Expectation) setting.Key {
-	return setting.Key{Path: "expect", Value: setting.List(p, "a list of expected sensors", expectation), Reloadable: true,
+	return setting.Key{
+		Path:       "expect",
+		Value:      setting.List(p, "a list of expected sensors", expectation),
+		Reloadable: true,
 		Help: `Sensors that must report regularly. A name that has matched once is silent after three intervals without a
 		message from a client, and so is an entry that nothing has matched. Silence is the health warning sensors_silent.
-		Keys of an entry:`}
+		Keys of an entry:`,
+	}
 }
 
 func expectation(e *activity.Expectation) setting.Value {

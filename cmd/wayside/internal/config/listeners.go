@@ -84,7 +84,9 @@ func (c *Config) Listeners() (all []ListenerSpec) {
 
 // ListenerFlags returns the address keys that have a flag, including those of the components that the build lacks.
 func ListenerFlags() []setting.Key {
-	return slices.DeleteFunc(declaredKeys(), func(k setting.Key) bool { return k.Listener == nil || k.Listener.Flag == "" })
+	return slices.DeleteFunc(declaredKeys(), func(k setting.Key) bool {
+		return k.Listener == nil || k.Listener.Flag == ""
+	})
 }
 
 // ComponentProtocols returns the names of the components that have a listener.
@@ -158,7 +160,8 @@ func LocalURL(scheme, address string) string {
 // AuthMode describes how this listener authenticates clients. scope is its host.Scope.
 func (l *ListenerSpec) AuthMode(c *Config, scope string) string {
 	switch {
-	case c.Auth.Enabled && scope != host.ScopeLocal && !c.Auth.AnonymousLoopbackOnly && slices.Contains(c.Auth.Superusers, c.Auth.Anonymous):
+	case c.Auth.Enabled && scope != host.ScopeLocal && !c.Auth.AnonymousLoopbackOnly &&
+		slices.Contains(c.Auth.Superusers, c.Auth.Anonymous):
 		return "off, anonymous clients are superusers"
 	case c.Auth.Enabled:
 		return "on"
@@ -249,7 +252,10 @@ func (l *Loaded) checkListeners(problems *setting.Problems) {
 	if l.Listen.Pulsar == "" && l.Listen.PulsarTLS == "" {
 		problems.Add("listen.pulsar", "must be set unless listen.pulsar_tls is set")
 	}
-	for _, f := range []struct{ path, value string }{{"tls.cert_file", l.TLS.CertFile}, {"tls.key_file", l.TLS.KeyFile}} {
+	for _, f := range []struct{ path, value string }{
+		{"tls.cert_file", l.TLS.CertFile},
+		{"tls.key_file", l.TLS.KeyFile},
+	} {
 		if tlsKey != "" && f.value == "" {
 			problems.Add(tlsKey, "requires %s", f.path)
 		}
@@ -273,7 +279,8 @@ func checkAdvertised(s string) error {
 	case strings.ContainsAny(s, " /@"):
 		return fmt.Errorf("%q is neither a host nor HOST:PORT", s)
 	}
-	if checkAdvertisedURL("pulsar://"+WithPort(s, 1)) != nil || (strings.Count(s, ":") > 1 && net.ParseIP(AdvertisedHost(s)) == nil) {
+	if checkAdvertisedURL("pulsar://"+WithPort(s, 1)) != nil ||
+		(strings.Count(s, ":") > 1 && net.ParseIP(AdvertisedHost(s)) == nil) {
 		return fmt.Errorf("%q is neither a host nor HOST:PORT with a port from 1 to 65535", s)
 	}
 	return nil

@@ -122,7 +122,8 @@ func (d *decoder) readText(to *Config, data []byte) error {
 	err := decoder.Decode(&document)
 	switch {
 	case errors.Is(err, io.EOF):
-		return exit.New(exit.Usage, "configuration file is empty", d.source, "set at least one key, or omit -c to use the defaults")
+		return exit.New(exit.Usage, "configuration file is empty", d.source,
+			"set at least one key, or omit -c to use the defaults")
 	case err != nil:
 		d.errs = syntaxErrors(d.source, string(data), err)
 		return nil
@@ -146,7 +147,8 @@ func readBounded(name string) ([]byte, error) {
 	case err != nil:
 		return nil, exit.New(exit.Usage, "cannot read the configuration", name, exit.OSReason(err))
 	case len(data) > maxConfigFile:
-		return nil, exit.New(exit.Usage, "configuration file is too large", name, "the limit is "+units.FormatSize(maxConfigFile))
+		return nil, exit.New(exit.Usage, "configuration file is too large", name,
+			"the limit is "+units.FormatSize(maxConfigFile))
 	}
 	return data, nil
 }

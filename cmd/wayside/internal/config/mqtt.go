@@ -86,9 +86,12 @@ func checkRouteFilters(layout *pattern.Layout, r *uplink.Route, path string, pro
 		case err != nil:
 			problems.Add(path, "%v", err)
 		case !r.MQTT.Overlaps(except):
-			problems.Add(path, "%q never applies, because it matches no MQTT topic of %q; write the filter in full, or remove it", except, r.MQTT)
+			problems.Add(path,
+				"%q never applies, because it matches no MQTT topic of %q; write the filter in full, or remove it",
+				except, r.MQTT)
 		case covered >= 0:
-			problems.Add(path, "%q leaves out every MQTT topic of %q; narrow it, or remove that filter", except, filters[covered])
+			problems.Add(path, "%q leaves out every MQTT topic of %q; narrow it, or remove that filter",
+				except, filters[covered])
 		}
 	}
 }

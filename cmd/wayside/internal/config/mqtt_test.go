@@ -15,20 +15,68 @@ import (
 func TestMQTTErrorsHavePositions(t *testing.T) {
 	const on = "listen: {mqtt: \":1883\"}\n"
 	for _, c := range []struct{ name, text, want string }{
-		{"non-persistent topic", "mqtt:\n  topic: non-persistent://a/b/c\n", `f.yaml:2:10: mqtt.topic: "non-persistent://a/b/c" is not persistent`},
-		{"partition", "mqtt:\n  topic: t-partition-0\n", `f.yaml:2:10: mqtt.topic: "t-partition-0" is named like a partition`},
-		{"MQTT name as topic", "mqtt:\n  mappings:\n    - {filter: a, topic: a/b}\n", "f.yaml:3:26: mqtt.mappings[0].topic: invalid topic name"},
-		{"wildcard in the middle", "mqtt:\n  mappings:\n    - {filter: a/#/b, topic: t}\n", `f.yaml:3:16: mqtt.mappings[0].filter: "a/#/b" is not an MQTT topic filter`},
-		{"shared filter", "mqtt:\n  mappings:\n    - {filter: $share/g/a, topic: t}\n", `f.yaml:3:16: mqtt.mappings[0].filter: "$share/g/a" is a shared subscription`},
+		{
+			"non-persistent topic",
+			"mqtt:\n  topic: non-persistent://a/b/c\n",
+			`f.yaml:2:10: mqtt.topic: "non-persistent://a/b/c" is not persistent`,
+		},
+		{
+			"partition",
+			"mqtt:\n  topic: t-partition-0\n",
+			`f.yaml:2:10: mqtt.topic: "t-partition-0" is named like a partition`,
+		},
+		{
+			"MQTT name as topic",
+			"mqtt:\n  mappings:\n    - {filter: a, topic: a/b}\n",
+			"f.yaml:3:26: mqtt.mappings[0].topic: invalid topic name",
+		},
+		{
+			"wildcard in the middle",
+			"mqtt:\n  mappings:\n    - {filter: a/#/b, topic: t}\n",
+			`f.yaml:3:16: mqtt.mappings[0].filter: "a/#/b" is not an MQTT topic filter`,
+		},
+		{
+			"shared filter",
+			"mqtt:\n  mappings:\n    - {filter: $share/g/a, topic: t}\n",
+			`f.yaml:3:16: mqtt.mappings[0].filter: "$share/g/a" is a shared subscription`,
+		},
 		{"no filter", "mqtt:\n  mappings:\n    - {topic: t}\n", "f.yaml:3:7: mqtt.mappings[0]: missing filter"},
 		{"no topic", "mqtt:\n  mappings:\n    - {filter: a}\n", "f.yaml:3:7: mqtt.mappings[0]: missing topic"},
-		{"shadowed mapping", "mqtt:\n  mappings:\n    - {filter: a/#, topic: t}\n    - {filter: a/+, topic: u}\n", `f.yaml:4:7: mqtt.mappings[1]: never applies, because the earlier filter "a/#"`},
-		{"too many mappings", "mqtt:\n  mappings: [" + strings.Repeat("{filter: a, topic: t}, ", 17) + "]\n", "f.yaml:2:13: mqtt.mappings: 17 mappings exceed the maximum of 16"},
-		{"ACL without authentication", "mqtt: {acl_file: acl}\n", "f.yaml:1:18: mqtt.acl_file: requires auth.enabled: true"},
-		{"queues above the quota", on + "mqtt: {queue_quota: 2GiB}\n", "f.yaml:2:21: mqtt.queue_quota: 2GiB exceeds storage.quota (1GiB)"},
-		{"retained above the quota", on + "mqtt: {retained_quota: 2GiB}\n", "f.yaml:2:24: mqtt.retained_quota: 2GiB exceeds storage.quota (1GiB)"},
-		{"TLS without a certificate", "listen: {mqtt_wss: \":8084\"}\ntls: {key_file: k}\n", "f.yaml:1:20: listen.mqtt_wss: requires tls.cert_file"},
-		{"shared address", "listen: {mqtt: \":1883\", mqtt_ws: \":1883\"}\n", "f.yaml:1:34: listen.mqtt_ws: :1883 is already used by listen.mqtt"},
+		{
+			"shadowed mapping",
+			"mqtt:\n  mappings:\n    - {filter: a/#, topic: t}\n    - {filter: a/+, topic: u}\n",
+			`f.yaml:4:7: mqtt.mappings[1]: never applies, because the earlier filter "a/#"`,
+		},
+		{
+			"too many mappings",
+			"mqtt:\n  mappings: [" + strings.Repeat("{filter: a, topic: t}, ", 17) + "]\n",
+			"f.yaml:2:13: mqtt.mappings: 17 mappings exceed the maximum of 16",
+		},
+		{
+			"ACL without authentication",
+			"mqtt: {acl_file: acl}\n",
+			"f.yaml:1:18: mqtt.acl_file: requires auth.enabled: true",
+		},
+		{
+			"queues above the quota",
+			on + "mqtt: {queue_quota: 2GiB}\n",
+			"f.yaml:2:21: mqtt.queue_quota: 2GiB exceeds storage.quota (1GiB)",
+		},
+		{
+			"retained above the quota",
+			on + "mqtt: {retained_quota: 2GiB}\n",
+			"f.yaml:2:24: mqtt.retained_quota: 2GiB exceeds storage.quota (1GiB)",
+		},
+		{
+			"TLS without a certificate",
+			"listen: {mqtt_wss: \":8084\"}\ntls: {key_file: k}\n",
+			"f.yaml:1:20: listen.mqtt_wss: requires tls.cert_file",
+		},
+		{
+			"shared address",
+			"listen: {mqtt: \":1883\", mqtt_ws: \":1883\"}\n",
+			"f.yaml:1:34: listen.mqtt_ws: :1883 is already used by listen.mqtt",
+		},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			cmdtest.ChdirWithConfig(t, c.text)
@@ -44,8 +92,9 @@ func TestMQTTErrorsHavePositions(t *testing.T) {
 }
 
 func TestSettingsOfAnotherBuildDifferOnlyInMeaning(t *testing.T) {
-	cmdtest.ChdirWithConfig(t, "mqtt: {topic: a/b/c, mappings: [{filter: f, topic: t}], sessions: 7}\nlisten: {http_origins: [http://a]}\n"+
-		"namespaces: {a/b: {ttl: 1h}}\n")
+	cmdtest.ChdirWithConfig(t,
+		"mqtt: {topic: a/b/c, mappings: [{filter: f, topic: t}], sessions: 7}\nlisten: {http_origins: [http://a]}\n"+
+			"namespaces: {a/b: {ttl: 1h}}\n")
 	l, err := Load("f.yaml", nil, cmdtest.Env())
 	if err != nil {
 		t.Fatal(err)
@@ -76,14 +125,16 @@ func TestMQTTQuotasFollowTheStorageQuota(t *testing.T) {
 			t.Fatal(err)
 		}
 		if o := mqttOptions(&cfg); o.QueueQuota != c.queue || o.RetainedQuota != c.retained {
-			t.Errorf("%q: quotas are %d and %d, want %d and %d", c.text, o.QueueQuota, o.RetainedQuota, c.queue, c.retained)
+			t.Errorf("%q: quotas are %d and %d, want %d and %d",
+				c.text, o.QueueQuota, o.RetainedQuota, c.queue, c.retained)
 		}
 	}
 }
 
 func TestPrintedMQTTSectionLoadsUnchanged(t *testing.T) {
-	cmdtest.ChdirWithConfig(t, "mqtt:\n  mappings:\n    - {filter: \"+/a\", topic: t, store_qos0: false}\n    - {filter: \"#\", topic: a/b/c}\n"+
-		"    - {filter: \"camera/#\", store_qos0: false}\n")
+	cmdtest.ChdirWithConfig(t,
+		"mqtt:\n  mappings:\n    - {filter: \"+/a\", topic: t, store_qos0: false}\n    - {filter: \"#\", topic: a/b/c}\n"+
+			"    - {filter: \"camera/#\", store_qos0: false}\n")
 	cfg, err := Load("f.yaml", nil, cmdtest.Env())
 	if err != nil {
 		t.Fatal(err)
@@ -93,7 +144,8 @@ func TestPrintedMQTTSectionLoadsUnchanged(t *testing.T) {
 	cmdtest.ChdirWithConfig(t, text.String())
 	again, err := Load("f.yaml", nil, cmdtest.Env())
 	o := mqttOptions(&again)
-	if err != nil || len(o.Mappings) != 2 || o.Mappings[0].StoreQoS0 || len(o.Unstored) != 1 || !reflect.DeepEqual(again.Settings(), cfg.Settings()) {
+	if err != nil || len(o.Mappings) != 2 || o.Mappings[0].StoreQoS0 || len(o.Unstored) != 1 ||
+		!reflect.DeepEqual(again.Settings(), cfg.Settings()) {
 		t.Errorf("got %+v, %v from:\n%s", o, err, &text)
 	}
 	cmdtest.ChdirWithConfig(t, strings.Replace(text.String(), "store_qos0: false", "store_qos0: true", 1))
@@ -132,7 +184,13 @@ func TestFiltersOfRoutesMayOverlapInAnyWay(t *testing.T) {
 	if cfg.Site().Routes.Forwards(cfg.Layout().Default) {
 		t.Error("all MQTT messages count as forwarded")
 	}
-	for name, want := range map[string]bool{"home/a/t": true, "home/a/alarm": true, "m/b": true, "home/a/LWT": false, "m/c": false} {
+	for name, want := range map[string]bool{
+		"home/a/t":     true,
+		"home/a/alarm": true,
+		"m/b":          true,
+		"home/a/LWT":   false,
+		"m/c":          false,
+	} {
 		if got := cfg.Site().Routes.Selects(name); got != want {
 			t.Errorf("%s is selected: %t, want %t", name, got, want)
 		}
@@ -157,7 +215,11 @@ func TestErrorsOfTheMQTTKeyGiveAdvice(t *testing.T) {
 		{on + up + `routes: [{mqtt: "a\0b"}]`, "4:19", "null character"},
 		{on + up + "routes: [{mqtt: [a/#, b], except: [b]}]", "4:38", "leaves out every"},
 		{on + up + "downlinks: [{from: c, mqtt: []}]", "4:31", "missing value"},
-		{on + up + "downlinks: [{from: c, mqtt: [a, b]}]\nmqtt: {mappings: [{filter: b, topic: t}]}", "4:31", "narrow it"},
+		{
+			on + up + "downlinks: [{from: c, mqtt: [a, b]}]\nmqtt: {mappings: [{filter: b, topic: t}]}",
+			"4:31",
+			"narrow it",
+		},
 		{on + `rules: [{name: r, mqtt: [a/z, z], to_mqtt: "a/{key}"}]`, "2:", "in a loop"},
 		{on + up + "routes: [{mqtt: a/#/b}]", "4:19", "last level"},
 		{on + up + "routes: [{mqtt: a/#, except: [a/b, a/#/c]}]", "4:38: uplink.routes[0].except[1]", "last level"},
@@ -166,22 +228,36 @@ func TestErrorsOfTheMQTTKeyGiveAdvice(t *testing.T) {
 		{on + up + "routes: [{from: a, except: [a/b]}]", "4:30", "requires mqtt"},
 		{on + up + "downlinks: [{from: c, to: cmnd/#}]", "4:15", `write mqtt: "cmnd/#" instead`},
 		{on + up + "downlinks: [{from: c, to: t, mqtt: a}]", "4:38", "cannot be combined"},
-		{on + up + "downlinks: [{from: c, mqtt: a/#}]\nmqtt: {mappings: [{filter: a/b, topic: t}]}", "4:31", "narrow it"},
+		{
+			on + up + "downlinks: [{from: c, mqtt: a/#}]\nmqtt: {mappings: [{filter: a/b, topic: t}]}",
+			"4:31",
+			"narrow it",
+		},
 		{on + "rules: [{name: r, from: a/+/c, to: t}]", "2:25", `write mqtt: "a/+/c" instead`},
 		{on + "rules: [{name: r, mqtt: a, to: cmnd/relay}]", "2:32", `write to_mqtt: "cmnd/relay" instead`},
 		{on + "rules: [{name: r, mqtt: a/#, to_mqtt: a/b}]", "2:39", "in a loop (r -> r)"},
 		{on + "rules: [{name: r, mqtt: a/+/c, key: value.id, to_mqtt: \"a/{key}\"}]", "2:", "in a loop"},
 		{on + "rules: [{name: r, mqtt: a, to_mqtt: b}, {name: s, mqtt: b, to_mqtt: a}]", "2:37", "(r -> s -> r)"},
 		{on + "rules: [{name: r, mqtt: a, to: mqtt}]", "2:32", "set to_mqtt"},
-		{"uplink:\n  url: pulsar://cloud\n  downlinks: [{from: commands, to: mqtt}]", "3:15", "requires an MQTT listener"},
+		{
+			"uplink:\n  url: pulsar://cloud\n  downlinks: [{from: commands, to: mqtt}]",
+			"3:15",
+			"requires an MQTT listener",
+		},
 		{on + "rules: [{name: r, mqtt: a, to_mqtt: b/#}]", "2:37", "without wildcards"},
-		{on + "rules: [{name: r, mqtt: a, to_mqtt: b}]\n" + up + "routes: [{mqtt: b, to: c}]\n  downlinks: [{from: c, mqtt: a}]", "2:9", "through the uplink"},
+		{
+			on + "rules: [{name: r, mqtt: a, to_mqtt: b}]\n" + up +
+				"routes: [{mqtt: b, to: c}]\n  downlinks: [{from: c, mqtt: a}]",
+			"2:9",
+			"through the uplink",
+		},
 	} {
 		cmdtest.ChdirWithConfig(t, c.text)
 		_, err := Load("f.yaml", nil, cmdtest.Env())
 		if err == nil {
 			t.Errorf("accepted:\n%s", c.text)
-		} else if lines := exit.Lines(err); len(lines) != 1 || !strings.HasPrefix(lines[0], "f.yaml:"+c.at) || !strings.Contains(lines[0], c.advice) {
+		} else if lines := exit.Lines(err); len(lines) != 1 || !strings.HasPrefix(lines[0], "f.yaml:"+c.at) ||
+			!strings.Contains(lines[0], c.advice) {
 			t.Errorf("got %q, want one line at %s with %q", lines, c.at, c.advice)
 		}
 	}

@@ -20,7 +20,9 @@ type Namespace struct {
 
 func namespacesKey(p *map[string]Namespace) setting.Key {
 	age := func(p **time.Duration, minimum time.Duration) setting.Value {
-		return setting.Optional(p, func(p *time.Duration) setting.Value { return setting.Duration(p, minimum, setting.MaxAge) })
+		return setting.Optional(p, func(p *time.Duration) setting.Value {
+			return setting.Duration(p, minimum, setting.MaxAge)
+		})
 	}
 	size := func(p **int64, minimum int64) setting.Value {
 		return setting.Optional(p, func(p *int64) setting.Value { return setting.Size(p, minimum, setting.MaxDisk) })
@@ -29,7 +31,11 @@ func namespacesKey(p *map[string]Namespace) setting.Key {
 		return setting.Group([]setting.Key{
 			{Path: "ttl", Value: age(&n.TTL, 0),
 				Help: `Expire unacknowledged messages after this time, except for the uplink. 0s: never.`},
-			{Path: "retention", Value: age(&n.Retention, time.Minute), Help: `Keep acknowledged messages for this time.`},
+			{
+				Path:  "retention",
+				Value: age(&n.Retention, time.Minute),
+				Help:  `Keep acknowledged messages for this time.`,
+			},
 			{Path: "retention_size", Value: size(&n.RetentionSize, 1<<20),
 				Help: `Keep up to this many bytes of acknowledged messages per topic. It can be set without retention.`},
 			{Path: "quota", Value: size(&n.Quota, 1<<10), Help: `Maximum backlog per topic, within storage.quota.`},
@@ -39,9 +45,12 @@ func namespacesKey(p *map[string]Namespace) setting.Key {
 				Help: `Overrides topics.deduplication.`},
 		})
 	}
-	return setting.Key{Path: "namespaces", Value: setting.Map(p, "a mapping of TENANT/NAMESPACE to policies", namespace),
+	return setting.Key{
+		Path:  "namespaces",
+		Value: setting.Map(p, "a mapping of TENANT/NAMESPACE to policies", namespace),
 		Help: `Namespaces to create at startup, as "tenant/namespace": {key: value}. A policy that is set here cannot be
-		changed through the admin API. A topic's policy overrides that of its namespace. Keys:`}
+		changed through the admin API. A topic's policy overrides that of its namespace. Keys:`,
+	}
 }
 
 func (l *Loaded) checkNamespaces(problems *setting.Problems) {
@@ -67,10 +76,17 @@ func (c *Config) StaticPolicies() map[string]*catalog.Policies {
 			p.TTL = new(inUnits(ns.TTL, time.Second))
 		}
 		if ns.Retention != nil || ns.RetentionSize != nil {
-			p.Retention = &catalog.Retention{Minutes: inUnits(ns.Retention, time.Minute), MiB: inUnits(ns.RetentionSize, 1<<20)}
+			p.Retention = &catalog.Retention{
+				Minutes: inUnits(ns.Retention, time.Minute),
+				MiB:     inUnits(ns.RetentionSize, 1<<20),
+			}
 		}
 		if ns.Quota != nil {
-			p.BacklogSize = &catalog.BacklogQuota{Size: *ns.Quota, Time: -1, Policy: policy[cmp.Or(ns.WhenFull, c.Storage.WhenFull)]}
+			p.BacklogSize = &catalog.BacklogQuota{
+				Size:   *ns.Quota,
+				Time:   -1,
+				Policy: policy[cmp.Or(ns.WhenFull, c.Storage.WhenFull)],
+			}
 		}
 		all[name] = p
 	}

@@ -139,7 +139,8 @@ func (s Settings) Changes(to Settings) (lines []string) {
 		case itemKeys(k.Value) != nil:
 			lines = append(lines, listChanges(k.Path, old, now)...)
 		default:
-			lines = append(lines, fmt.Sprintf("%s: %s -> %s", k.Path, cmp.Or(strings.Join(old, ""), `""`), cmp.Or(now[0], `""`)))
+			lines = append(lines, fmt.Sprintf("%s: %s -> %s",
+				k.Path, cmp.Or(strings.Join(old, ""), `""`), cmp.Or(now[0], `""`)))
 		}
 	}
 	return lines
@@ -191,5 +192,6 @@ func abridge(item, other string) string {
 		tail++
 	}
 	dots := []string{"..."}
-	return strings.Join(slices.Concat(a[:1], dots[:min(head-1, 1)], a[head:len(a)-tail], dots[:min(tail, 1)]), ", ") + "}"
+	return strings.Join(slices.Concat(a[:1], dots[:min(head-1, 1)], a[head:len(a)-tail], dots[:min(tail, 1)]), ", ") +
+		"}"
 }

@@ -21,16 +21,36 @@ func TestRuleErrorsPointAtTheirCause(t *testing.T) {
 		{"continued line", rule + "  where: value.a > 1 &&\n    oops\n", "f.yaml:6:5: rules[0].where: "},
 		{"block", rule + "  select: | # {a\n    {a: 1,\n     b: oops}\n", "f.yaml:7:9: rules[0].select: "},
 		{"aggregate", rule + "  window: {every: 1m, of: {w: 2 * oops}}\n", "f.yaml:5:35: rules[0].window.of.w: "},
-		{"negation taken for a tag", rule + "  where: ! value.ok\n", "f.yaml:5:10: rules[0].where: a value that starts with ! needs quotes"},
-		{"object without quotes", rule + "  select: {a: 1}\n", "f.yaml:5:11: rules[0].select: expected an expression, in quotes"},
-		{"unknown key", rule + "  window: {evry: 1m}\n", "f.yaml:5:12: rules[0].window.evry: unknown key, did you mean rules[0].window.every?"},
+		{
+			"negation taken for a tag",
+			rule + "  where: ! value.ok\n",
+			"f.yaml:5:10: rules[0].where: a value that starts with ! needs quotes",
+		},
+		{
+			"object without quotes",
+			rule + "  select: {a: 1}\n",
+			"f.yaml:5:11: rules[0].select: expected an expression, in quotes",
+		},
+		{
+			"unknown key",
+			rule + "  window: {evry: 1m}\n",
+			"f.yaml:5:12: rules[0].window.evry: unknown key, did you mean rules[0].window.every?",
+		},
 		{"missing key", rule + "  deadband: {change: 1}\n", "f.yaml:5:13: rules[0].deadband: missing of"},
 		{"raw without select", rule + "  raw: true\n", "f.yaml:5:8: rules[0].raw: needs select"},
 		{"missing target", "rules: [{name: r, from: a}]\n", "f.yaml:1:9: rules[0]: missing to"},
-		{"duplicate aggregate", rule + "  window: {every: 1m, of: {w: value.a, w: value.b}}\n", "f.yaml:5:40: rules[0].window.of.w: duplicate key"},
+		{
+			"duplicate aggregate",
+			rule + "  window: {every: 1m, of: {w: value.a, w: value.b}}\n",
+			"f.yaml:5:40: rules[0].window.of.w: duplicate key",
+		},
 		{"duplicate name", rule + "- {name: r, from: c, to: d}\n", "f.yaml:5:10: rules[1].name: "},
 		{"loop", rule + "- {name: s, from: b, to: a}\n", "loop"},
-		{"loop through a downlink", rule + cloud + "  downlinks: [{from: shared, to: a}]\n", "f.yaml:2:3: rules[0]: the output can return to this rule in a loop through the uplink"},
+		{
+			"loop through a downlink",
+			rule + cloud + "  downlinks: [{from: shared, to: a}]\n",
+			"f.yaml:2:3: rules[0]: the output can return to this rule in a loop through the uplink",
+		},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			cmdtest.ChdirWithConfig(t, c.text)
@@ -43,7 +63,9 @@ func TestRuleErrorsPointAtTheirCause(t *testing.T) {
 }
 
 func TestEveryInvalidRuleIsReported(t *testing.T) {
-	_, err := Load("", []Override{{"--set", "rules", "[{name: a, from: a, to: b, key: oops}, {name: b, from: a, to: c, where: '1 +'}]"}}, cmdtest.Env())
+	_, err := Load("", []Override{
+		{"--set", "rules", "[{name: a, from: a, to: b, key: oops}, {name: b, from: a, to: c, where: '1 +'}]"},
+	}, cmdtest.Env())
 	if lines := exit.Lines(err); len(lines) != 2 || !strings.HasPrefix(lines[1], "--set: rules[1].where: ") {
 		t.Errorf("got %q", lines)
 	}

@@ -38,10 +38,13 @@ type Uplink struct {
 }
 
 func (u *Uplink) keys() []setting.Key {
-	address := setting.Key{Path: "uplink.url", Value: setting.Text(&u.URL, "a pulsar:// or pulsar+ssl:// URL", checkUplinkURL),
+	address := setting.Key{
+		Path:  "uplink.url",
+		Value: setting.Text(&u.URL, "a pulsar:// or pulsar+ssl:// URL", checkUplinkURL),
 		Help: `Service URL of the cloud cluster: pulsar://HOST:PORT or pulsar+ssl://HOST:PORT. Empty disables the
 		uplink. Set at most one of the methods in uplink.auth. Their files are read for each connection, so they can be
-		replaced in place. If a file is missing or invalid, the previous credentials stay in use and status reports it.`}
+		replaced in place. If a file is missing or invalid, the previous credentials stay in use and status reports it.`,
+	}
 	listener := setting.Key{Path: "uplink.listener_name", Value: setting.Text(&u.ListenerName, "a name", nil),
 		Help: `Name of one of the cloud's advertisedListeners. Set it if the cloud's brokers advertise an address by
 		default that this gateway cannot use. If empty, the cloud chooses.`}
@@ -62,25 +65,46 @@ func (u *Uplink) keys() []setting.Key {
 		{Path: "uplink.batch.size", Value: setting.SizeOrZero(&u.BatchSize, 1<<10, 1<<20),
 			Help: `Maximum size of a batch before compression, and the size that ends a route's linger time. 0: batches
 			follow the speed of the link up to 1MiB, and 32KiB end a linger time.`},
-		{Path: "uplink.dedup_window", Value: setting.Duration(&u.DedupWindow, time.Minute, 365*24*time.Hour), Default: "5h",
+		{
+			Path:    "uplink.dedup_window",
+			Value:   setting.Duration(&u.DedupWindow, time.Minute, 365*24*time.Hour),
+			Default: "5h",
 			Help: `Time for which the cloud is known to remember the sequence ID of a disconnected producer. Keep it
 			below the cloud's brokerDeduplicationProducerInactivityTimeoutMinutes (6h by default). After a longer
-			outage, the uplink reads the topic back before it resends unconfirmed messages.`},
-		{Path: "uplink.data_cap.monthly", Value: setting.SizeOrZero(&u.DataCap.Monthly, uplink.MinDataCap, setting.MaxDisk), Reloadable: true,
+			outage, the uplink reads the topic back before it resends unconfirmed messages.`,
+		},
+		{
+			Path:       "uplink.data_cap.monthly",
+			Value:      setting.SizeOrZero(&u.DataCap.Monthly, uplink.MinDataCap, setting.MaxDisk),
+			Reloadable: true,
 			Help: `Bytes that the link may carry per month in both directions, counted as a provider does: whole IP
 			packets, including TLS and retransmissions. At the cap all connections close until the next month. 0: no
-			cap. Otherwise at least 1MiB.`},
-		{Path: "uplink.data_cap.reset_day", Value: setting.Int(&u.DataCap.ResetDay, 1, 31), Default: "1", Reloadable: true,
-			Help: `Day of the month on which the data cap resets, 1 to 31. Shorter months use their last day.`},
-		{Path: "uplink.schedule", Value: setting.Text(&u.DataCap.Schedule, "time ranges such as 22:00-06:00", checkSchedule), Reloadable: true,
+			cap. Otherwise at least 1MiB.`,
+		},
+		{
+			Path:       "uplink.data_cap.reset_day",
+			Value:      setting.Int(&u.DataCap.ResetDay, 1, 31),
+			Default:    "1",
+			Reloadable: true,
+			Help:       `Day of the month on which the data cap resets, 1 to 31. Shorter months use their last day.`,
+		},
+		{
+			Path:       "uplink.schedule",
+			Value:      setting.Text(&u.DataCap.Schedule, "time ranges such as 22:00-06:00", checkSchedule),
+			Reloadable: true,
 			Help: `Times of day during which the link may be used, in the machine's time zone: 22:00-06:00, or several
-			ranges separated by commas. Empty: always.`},
+			ranges separated by commas. Empty: always.`,
+		},
 		{Path: "uplink.status.to", Value: setting.Text(&u.Status.To, "a cloud topic", checkStatusTopic),
 			Help: `Cloud topic for this device's status records, which wayside fleet reads, such as acme/plant/wayside.status.
 			It can contain {edge}. Empty: no records are sent.`},
-		{Path: "uplink.status.every", Value: setting.Duration(&u.Status.Every, 5*time.Second, api.MaxRecordInterval), Default: "15m",
+		{
+			Path:    "uplink.status.every",
+			Value:   setting.Duration(&u.Status.Every, 5*time.Second, api.MaxRecordInterval),
+			Default: "15m",
 			Help: `Interval between status records, 5s to 24h. A record is also sent on connect, when health changes and at
-			a clean stop.`},
+			a clean stop.`,
+		},
 		{Path: "uplink.routes", Value: setting.List(&u.Routes, "a list of routes", route), Reloadable: true,
 			Help: `Rules that forward local topics to the cloud. Keys of a route:`},
 		{Path: "uplink.downlinks", Value: setting.List(&u.Downlinks, "a list of downlinks", downlink), Reloadable: true,
@@ -96,12 +120,20 @@ func (u *Uplink) authKeys() []setting.Key {
 		{Path: "uplink.auth.token", Value: secret(&u.Token), Secret: true,
 			Help: `Token for the cloud, as ${NAME} to read it from an environment variable. Do not write the token
 			itself here.`},
-		{Path: "uplink.auth.token_file", Value: setting.File(&u.TokenFile), Help: `File that contains the token for the cloud.`},
+		{
+			Path:  "uplink.auth.token_file",
+			Value: setting.File(&u.TokenFile),
+			Help:  `File that contains the token for the cloud.`,
+		},
 		{Path: "uplink.auth.tls.cert_file", Value: setting.File(&u.CertFile),
 			Help: `Client certificate for the cloud, in PEM, followed by its chain. It requires pulsar+ssl://.`},
 		{Path: "uplink.auth.tls.key_file", Value: setting.File(&u.KeyFile),
 			Help: `Private key of the client certificate, in unencrypted PEM.`},
-		{Path: "uplink.auth.basic.user", Value: anyName(&u.User), Help: `User name for basic authentication with the cloud.`},
+		{
+			Path:  "uplink.auth.basic.user",
+			Value: anyName(&u.User),
+			Help:  `User name for basic authentication with the cloud.`,
+		},
 		{Path: "uplink.auth.basic.password", Value: secret(&u.Password), Secret: true,
 			Help: `Password for basic authentication, as ${NAME} to read it from an environment variable. Do not write
 			the password itself here.`},
@@ -163,8 +195,12 @@ func route(r *uplink.Route) setting.Value {
 		{Path: "schema_file", Value: setting.File(&r.SchemaFile),
 			Help: `File with an Avro record definition. Messages without a schema get it as their JSON schema in the cloud.
 			Those that are not JSON objects become dead letters. A reload reads the file again.`},
-		{Path: "dead_letter_topic", Value: setting.NonEmpty(&r.DeadLetterTopic, "a topic template"), Default: "{tenant}/{namespace}/wayside.dlq",
-			Help: `The local topic for messages that the cloud permanently refuses, with the placeholders of to.`},
+		{
+			Path:    "dead_letter_topic",
+			Value:   setting.NonEmpty(&r.DeadLetterTopic, "a topic template"),
+			Default: "{tenant}/{namespace}/wayside.dlq",
+			Help:    `The local topic for messages that the cloud permanently refuses, with the placeholders of to.`,
+		},
 		{Path: "apply_ttl", Value: setting.Bool(&r.ApplyTTL),
 			Help: `true lets a time to live drop messages that have not been forwarded. Default: false.`},
 		{Path: "rate_limit", Value: rateLimit(&r.RateLimit),

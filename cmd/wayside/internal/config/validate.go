@@ -55,10 +55,12 @@ func (l *Loaded) checkComponents(problems *setting.Problems) {
 func (l *Loaded) checkSizes(problems *setting.Problems) {
 	size := units.FormatSize
 	if l.Storage.FileLimit != 0 && l.Storage.FileLimit < l.Storage.Quota {
-		problems.Add("storage.file_limit", "%s is less than storage.quota (%s)", size(l.Storage.FileLimit), size(l.Storage.Quota))
+		problems.Add("storage.file_limit", "%s is less than storage.quota (%s)",
+			size(l.Storage.FileLimit), size(l.Storage.Quota))
 	}
 	if l.Limits.MessageSize > memory.NewBudget(l.Limits.Memory).Message {
-		problems.Add("limits.message_size", "%s exceeds a quarter of limits.memory (%s)", size(l.Limits.MessageSize), size(l.Limits.Memory))
+		problems.Add("limits.message_size", "%s exceeds a quarter of limits.memory (%s)",
+			size(l.Limits.MessageSize), size(l.Limits.Memory))
 	}
 }
 

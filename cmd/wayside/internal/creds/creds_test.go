@@ -36,7 +36,11 @@ func TestReloadingFileKeepsLastGoodContent(t *testing.T) {
 		t.Errorf("%v", err)
 	}
 	for _, step := range []struct{ text, want, warning string }{
-		{"first\n", "first", ""}, {"second", "second", ""}, {"", "second", "is empty"}, {"", "second", "is empty"}, {"third\r\n", "third", ""},
+		{"first\n", "first", ""},
+		{"second", "second", ""},
+		{"", "second", "is empty"},
+		{"", "second", "is empty"},
+		{"third\r\n", "third", ""},
 	} {
 		cmdtest.WriteFile(t, name, []byte(step.text))
 		if got, err := auth.Token(); err != nil || got != step.want {
@@ -175,7 +179,8 @@ func TestJWKSFetchesAreRateLimited(t *testing.T) {
 		time.Sleep(time.Hour)
 		set, _ := k.read()
 		if !strings.Contains(string(set), "RSA") || k.warning() == "" || issuer.requests.Load() > 15+25 {
-			t.Errorf("after an hour of invalid responses: set %s, warning %q, %d fetches", set, k.warning(), issuer.requests.Load()-15)
+			t.Errorf("after an hour of invalid responses: set %s, warning %q, %d fetches",
+				set, k.warning(), issuer.requests.Load()-15)
 		}
 	})
 }
@@ -184,7 +189,12 @@ func TestWarningFollowsTheFileWithoutAnyClient(t *testing.T) {
 	var c config.Config
 	c.Uplink.TokenFile = filepath.Join(t.TempDir(), "token")
 	_, files := UplinkAuth(&c, slog.New(slog.DiscardHandler))
-	for _, step := range []struct{ text, warning string }{{"", "is empty"}, {"first", ""}, {"", "using the previous"}, {"second", ""}} {
+	for _, step := range []struct{ text, warning string }{
+		{"", "is empty"},
+		{"first", ""},
+		{"", "using the previous"},
+		{"second", ""},
+	} {
 		cmdtest.WriteFile(t, c.Uplink.TokenFile, []byte(step.text))
 		if got := files[0].Warning(); !strings.Contains(got, step.warning) || (step.warning == "" && got != "") {
 			t.Errorf("after %q: %q, want %q", step.text, got, step.warning)

@@ -53,7 +53,13 @@ func NewInbound(c *config.Config, log *slog.Logger) (in Inbound) {
 	if !c.Auth.Enabled {
 		return in
 	}
-	m := auth.Config{AnonymousRole: c.Auth.Anonymous, Audience: c.Auth.Audience, Issuer: c.Auth.Issuer, ClientCAs: in.TLS.ClientCAs, Clock: time.Now}
+	m := auth.Config{
+		AnonymousRole: c.Auth.Anonymous,
+		Audience:      c.Auth.Audience,
+		Issuer:        c.Auth.Issuer,
+		ClientCAs:     in.TLS.ClientCAs,
+		Clock:         time.Now,
+	}
 	m.AnonymousLoopbackOnly = c.Auth.AnonymousLoopbackOnly
 	if c.Auth.SecretKeyFile != "" {
 		m.Secret = reloading("auth.token.secret_key_file", auth.CheckSecret, c.Auth.SecretKeyFile)
@@ -70,7 +76,8 @@ func NewInbound(c *config.Config, log *slog.Logger) (in Inbound) {
 		m.OnUnknownKey = in.JWKS.requestRefresh
 	}
 	if c.Auth.PasswordFile != "" {
-		m.Htpasswd = reloading("auth.basic.htpasswd_file", func([]byte) error { return nil }, c.Auth.PasswordFile) // see SkippedUsers
+		// see SkippedUsers
+		m.Htpasswd = reloading("auth.basic.htpasswd_file", func([]byte) error { return nil }, c.Auth.PasswordFile)
 	}
 	provider := auth.New(m)
 	sessions := auth.NewSessions(provider, time.Now)
@@ -123,11 +130,13 @@ func (in *Inbound) Certificate() *x509.Certificate {
 // yet valid.
 func (in *Inbound) Warnings() (all []string) {
 	if c := in.Certificate(); c != nil {
-		text := listener.ExplainValidity("the server certificate for "+listener.CertificateName(c)+",", c.NotBefore, c.NotAfter, time.Now())
+		text := listener.ExplainValidity("the server certificate for "+listener.CertificateName(c)+",", c.NotBefore,
+			c.NotAfter, time.Now())
 		if text != "" {
 			all = append(all, text)
 		} else if ExpiresSoon(uplink.CredentialInfo{NotBefore: c.NotBefore, NotAfter: c.NotAfter}) {
-			all = append(all, "the server certificate for "+listener.CertificateName(c)+" expires on "+listener.FormatTime(c.NotAfter)+"; renew it")
+			all = append(all, "the server certificate for "+listener.CertificateName(c)+" expires on "+
+				listener.FormatTime(c.NotAfter)+"; renew it")
 		}
 		if text := UncoveredAddress(c, host.Networks()); text != "" {
 			all = append(all, text+"; "+RenewAdvice(in.certFile))
@@ -166,7 +175,9 @@ func UncoveredAddress(c *x509.Certificate, networks []*net.IPNet) string {
 		sameNetwork := func(other *net.IPNet) bool { return n.Contains(other.IP) && covered(other) }
 		replaces := slices.ContainsFunc(former, n.Contains) && !slices.ContainsFunc(networks, sameNetwork)
 		if replaces || !slices.ContainsFunc(networks, covered) {
-			return fmt.Sprintf("the server certificate does not cover this device's address %s, so clients that use it reject the broker", n.IP)
+			return fmt.Sprintf(
+				"the server certificate does not cover this device's address %s, so clients that use it reject the broker",
+				n.IP)
 		}
 	}
 	return ""

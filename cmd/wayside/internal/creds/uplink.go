@@ -72,5 +72,6 @@ const expiryWarning = 30 * 24 * time.Hour
 // known, is in the last quarter of its lifetime.
 func ExpiresSoon(c uplink.CredentialInfo) bool {
 	left := time.Until(c.NotAfter)
-	return !c.NotAfter.IsZero() && left < expiryWarning && (c.NotBefore.IsZero() || left < c.NotAfter.Sub(c.NotBefore)/4)
+	return !c.NotAfter.IsZero() && left < expiryWarning &&
+		(c.NotBefore.IsZero() || left < c.NotAfter.Sub(c.NotBefore)/4)
 }

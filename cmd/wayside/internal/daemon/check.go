@@ -36,7 +36,8 @@ func Check(cfg *config.Loaded) (warnings []string, err error) {
 // certificate that is being replaced must not block the reload of a route.
 func checkNewProblems(running, cfg *config.Loaded) error {
 	known := findProblems(running)
-	_, err := describeProblems(cfg, slices.DeleteFunc(findProblems(cfg), func(p problem) bool { return slices.Contains(known, p) }))
+	_, err := describeProblems(cfg,
+		slices.DeleteFunc(findProblems(cfg), func(p problem) bool { return slices.Contains(known, p) }))
 	return err
 }
 
@@ -82,7 +83,8 @@ func (c *checker) Caution(key, message, advice string) { c.warn(key, message+";"
 
 func (c *checker) Advertised(key, address, _ string) {
 	if net.ParseIP(config.AdvertisedHost(address)).IsUnspecified() {
-		c.warn(key, "other machines cannot connect to an unspecified address; give this machine's name, or leave it empty")
+		c.warn(key,
+			"other machines cannot connect to an unspecified address; give this machine's name, or leave it empty")
 	}
 }
 
@@ -97,7 +99,8 @@ func findProblems(cfg *config.Loaded) []problem {
 	for _, spec := range cfg.Listeners() {
 		name, _, _ := net.SplitHostPort(spec.Address) // validated by config.Load
 		if l, err := net.Listen("tcp", net.JoinHostPort(name, "0")); err != nil {
-			c.report(spec.Key, errors.New("this machine cannot listen on "+spec.Address+": "+exit.NetCause(err).Error()))
+			c.report(spec.Key,
+				errors.New("this machine cannot listen on "+spec.Address+": "+exit.NetCause(err).Error()))
 		} else {
 			_ = l.Close() // it has no connections
 			if spec.IsExposed(&cfg.Config, host.Scope(l.Addr())) {
@@ -135,11 +138,13 @@ func findProblems(cfg *config.Loaded) []problem {
 func (c *checker) findMistakes(cfg *config.Config) {
 	c.Advertised("listen.advertised", cfg.Listen.Advertised, "")
 	if cfg.Storage.SegmentSize > cfg.FileLimit()/4 {
-		c.warn("storage.segment_size", "the journal keeps several segments, so the files will exceed their limit of", units.FormatSize(cfg.FileLimit()))
+		c.warn("storage.segment_size", "the journal keeps several segments, so the files will exceed their limit of",
+			units.FormatSize(cfg.FileLimit()))
 	}
 	for _, name := range slices.Sorted(maps.Keys(cfg.Namespaces)) {
 		if quota := cfg.Namespaces[name].Quota; quota != nil && *quota > cfg.Storage.Quota {
-			c.warn("namespaces."+name+".quota", "never applies, because storage.quota is only", units.FormatSize(cfg.Storage.Quota))
+			c.warn("namespaces."+name+".quota", "never applies, because storage.quota is only",
+				units.FormatSize(cfg.Storage.Quota))
 		}
 	}
 }

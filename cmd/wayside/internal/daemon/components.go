@@ -17,15 +17,23 @@ import (
 // openComponents prepares the components. It runs before openBroker, because the broker needs their hooks.
 func (s *server) openComponents() error {
 	s.componentEnv = component.Env{
-		Site: *s.Site(), Log: s.log, Version: host.ReadBuild().Version, Tap: &s.tap,
-		FirstStart: !s.dataDir.Exists, Restored: s.store.Copied(), Store: s.store,
-		SystemTopics: s.systemTopics,
-		ReactsTo:     s.reactsTo,
-		Previous:     func(path string) string { return s.lastSettings.Text(path) },
-		UserDeleted:  s.inbound.UserDeleted, WebPages: rest.WebPages{Origins: s.Listen.HTTPOrigins, KnownHost: s.knownHosts()},
-		ListenerOptions: s.listenerOptions, Endpoint: s.endpoint, Serve: s.serve,
-		Handle: func(routes ...rest.Route) { s.routes = append(s.routes, routes...) },
-		Mount:  func(newService func(rest.Host) rest.Service) { s.services = append(s.services, newService) },
+		Site:            *s.Site(),
+		Log:             s.log,
+		Version:         host.ReadBuild().Version,
+		Tap:             &s.tap,
+		FirstStart:      !s.dataDir.Exists,
+		Restored:        s.store.Copied(),
+		Store:           s.store,
+		SystemTopics:    s.systemTopics,
+		ReactsTo:        s.reactsTo,
+		Previous:        func(path string) string { return s.lastSettings.Text(path) },
+		UserDeleted:     s.inbound.UserDeleted,
+		WebPages:        rest.WebPages{Origins: s.Listen.HTTPOrigins, KnownHost: s.knownHosts()},
+		ListenerOptions: s.listenerOptions,
+		Endpoint:        s.endpoint,
+		Serve:           s.serve,
+		Handle:          func(routes ...rest.Route) { s.routes = append(s.routes, routes...) },
+		Mount:           func(newService func(rest.Host) rest.Service) { s.services = append(s.services, newService) },
 	}
 	if s.dataDir.DiscardsQueued() {
 		s.componentEnv.QueuesDiscarded = func() error { return s.dataDir.SetDiscardQueued(false) }

@@ -80,7 +80,8 @@ func (s *server) addAuthProblems(problems *edge.Problems) {
 		problems.Add("auth_credentials", edge.SeverityWarning, "auth.basic.htpasswd_file: %s", text)
 	}
 	if len(s.exposed) > 0 {
-		problems.Add("auth_off", edge.SeverityWarning, "other machines have full access through %s without authentication; %s",
+		problems.Add("auth_off", edge.SeverityWarning,
+			"other machines have full access through %s without authentication; %s",
 			strings.Join(s.exposed, ", "), s.ExposureAdvice())
 	}
 }
@@ -108,7 +109,8 @@ func (s *server) uplinkCredentialWarnings(st *uplink.Status) (warnings []string)
 		warnings = append(warnings, *refusal)
 	}
 	if s.Uplink.OAuth2KeyFile == "" && creds.ExpiresSoon(st.Credentials) { // OAuth2 tokens are renewed automatically
-		warnings = append(warnings, fmt.Sprintf("%s expires on %s; renew it", st.Credentials.Description, st.Credentials.NotAfter.UTC().Format(time.DateOnly)))
+		warnings = append(warnings, fmt.Sprintf("%s expires on %s; renew it",
+			st.Credentials.Description, st.Credentials.NotAfter.UTC().Format(time.DateOnly)))
 	}
 	return warnings
 }

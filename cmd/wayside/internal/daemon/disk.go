@@ -20,8 +20,8 @@ const (
 	defaultFullWrites = 250
 	// minUptimeForForecast is the system uptime needed for a meaningful write rate.
 	minUptimeForForecast = 10 * time.Minute
-	// Health warns of wear only if the write rate has been too high in each of the last wearWindows periods of wearWindow.
-	// A system update or a drained backlog is then no reason.
+	// Health warns of wear only if the write rate has been too high in each of the last wearWindows periods of
+	// wearWindow. A system update or a drained backlog is then no reason.
 	wearWindow, wearWindows = 5 * time.Minute, 3
 	// bytesPerSync is about what a sync writes besides its messages.
 	bytesPerSync = 6 << 10
@@ -62,15 +62,18 @@ func (b bufferSpace) addProblems(l *edge.Problems, dir *host.DataDir) {
 	switch crowded := space.NearlyFull(b.used, b.capacity); {
 	case hasProblem(*l, "disk_full"):
 	case b.limit == history.LimitDisk && (crowded || room < dir.Capacity/10):
-		l.Add(code, edge.SeverityWarning, "the disk has only %s free and will be full before storage.quota is reached; free disk space",
+		l.Add(code, edge.SeverityWarning,
+			"the disk has only %s free and will be full before storage.quota is reached; free disk space",
 			units.HumanBytes(dir.Free))
 	case b.limit == history.LimitFile && crowded:
-		l.Add(code, edge.SeverityWarning, "storage.file_limit leaves room for only %s more; restore the consumer or the uplink, or raise the limit",
+		l.Add(code, edge.SeverityWarning,
+			"storage.file_limit leaves room for only %s more; restore the consumer or the uplink, or raise the limit",
 			units.HumanBytes(b.free()))
 	}
 }
 
-// addShortage warns of a disk that is too small for a store whose files take used bytes, unless l has a problem with the disk.
+// addShortage warns of a disk that is too small for a store whose files take used bytes, unless l has a problem with
+// the disk.
 func addShortage(l *edge.Problems, dir *host.DataDir, used int64) {
 	reported := hasProblem(*l, "disk_full") || hasProblem(*l, "disk_nearly_full")
 	if text := dir.Shortage(used); text != "" && !reported {
@@ -84,7 +87,14 @@ func hasProblem(l edge.Problems, code string) bool {
 
 func (s *server) dataDirStatus() console.DataDirStatus {
 	dir := s.currentDataDir()
-	r := console.DataDirStatus{EdgeID: s.edgeID, Path: dir.Path, FileSystem: dir.FileSystem, Free: dir.Free, Volume: dir.Capacity, Warnings: dir.Warnings()}
+	r := console.DataDirStatus{
+		EdgeID:     s.edgeID,
+		Path:       dir.Path,
+		FileSystem: dir.FileSystem,
+		Free:       dir.Free,
+		Volume:     dir.Capacity,
+		Warnings:   dir.Warnings(),
+	}
 	// A configured endurance declares a device to be flash that cannot be recognized.
 	r.Flash = s.Storage.FlashTBW > 0 || host.MediumOf(dir.Path) != host.OtherMedium
 	if r.Flash {
@@ -107,8 +117,8 @@ type wearMeter struct {
 	recent []wearSample // at least wearWindow apart
 }
 
-// forecast adds a sample, and fills in the forecast. That covers the time since the broker's start, or at first the time since
-// the system's.
+// forecast adds a sample, and fills in the forecast. That covers the time since the broker's start, or at first the
+// time since the system's.
 func (m *wearMeter) forecast(d *console.DataDirStatus, now wearSample, tbw int64) {
 	m.mu.Lock()
 	defer m.mu.Unlock()

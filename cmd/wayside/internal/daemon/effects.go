@@ -62,8 +62,10 @@ func (s *server) logEdit(changes, effects []string) {
 func (s *server) effects(old config.Settings, c *config.Config) ([]string, error) {
 	e := &component.Edit{Site: c.Site(), Changed: old.ChangedKeys(c.Settings())}
 	st := s.store.Stats()
-	e.Note("storage.path", true, "no data moves to %s: unless you move %s there while the broker is stopped, its backlog of %s, "+
-		"sessions and generated edge ID stay behind", c.Storage.Path, s.dataDir.Path, units.HumanBytes(st.BacklogBytes))
+	e.Note("storage.path", true,
+		"no data moves to %s: unless you move %s there while the broker is stopped, its backlog of %s, "+
+			"sessions and generated edge ID stay behind",
+		c.Storage.Path, s.dataDir.Path, units.HumanBytes(st.BacklogBytes))
 	if len(e.Effects) > 0 { // the rest would describe another directory
 		return e.Effects, nil
 	}
@@ -97,7 +99,8 @@ func noteStoreEffects(e *component.Edit, old config.Settings, c *config.Config, 
 	e.Note(limits, st.BacklogBytes <= limit && st.FileBytes > c.FileLimit(),
 		"the files take %s and exceed the limit of %s: acknowledged messages are deleted to make room",
 		units.HumanBytes(st.FileBytes), units.HumanBytes(c.FileLimit()))
-	e.Note("limits.message_size", lowered("limits.message_size", c.Limits.MessageSize), "stored messages above the new limit are still delivered and forwarded")
+	e.Note("limits.message_size", lowered("limits.message_size", c.Limits.MessageSize),
+		"stored messages above the new limit are still delivered and forwarded")
 	e.Note("limits.memory", lowered("limits.memory", c.Limits.Memory),
 		"stored objects and messages are kept; routed topics that no longer fit into memory wait, "+
 			"and a compressed batch or chunked message that does not is dead-lettered")
@@ -114,7 +117,9 @@ func noteTopicEffects(e *component.Edit, old config.Settings, c *config.Config, 
 	byNamespace := map[string]usage{}
 	for _, t := range b.Summaries() {
 		u := byNamespace[t.Name.NamespaceName()]
-		byNamespace[t.Name.NamespaceName()] = usage{u.topics + 1, u.backlog + t.BacklogBytes, u.acked + t.Bytes - t.BacklogBytes}
+		byNamespace[t.Name.NamespaceName()] = usage{
+			u.topics + 1, u.backlog + t.BacklogBytes, u.acked + t.Bytes - t.BacklogBytes,
+		}
 	}
 	before := old["namespaces"]
 	now := c.Settings()["namespaces"]

@@ -84,8 +84,16 @@ func (s *server) startAdmin(pulsarServer *pulsar.Server) {
 	o.KnownHost = s.knownHosts()
 	o.AuthenticateMetrics = s.Auth.Metrics
 	o.Routes = slices.Concat(s.controlRoutes(), s.configRoutes(), s.routes)
-	o.Routes = append(o.Routes, rest.Route{Pattern: "GET " + console.LocalLoginPath, Permission: rest.Superuser, Handler: s.localLogin})
-	o.Routes = append(o.Routes, rest.Route{Pattern: "POST " + console.ForgetSensorPath, Permission: rest.Superuser, Handler: s.forgetSensor})
+	o.Routes = append(o.Routes, rest.Route{
+		Pattern:    "GET " + console.LocalLoginPath,
+		Permission: rest.Superuser,
+		Handler:    s.localLogin,
+	})
+	o.Routes = append(o.Routes, rest.Route{
+		Pattern:    "POST " + console.ForgetSensorPath,
+		Permission: rest.Superuser,
+		Handler:    s.forgetSensor,
+	})
 	o.Backup = s.backUp
 	o.Health = s.health
 	o.History = s.history
@@ -94,7 +102,11 @@ func (s *server) startAdmin(pulsarServer *pulsar.Server) {
 	o.Activity = s.activity
 	o.Progress = s.uplink.Progress
 	o.Sections = func() console.Sections {
-		return console.Sections{Data: new(s.dataDirStatus()), Uplink: s.uplinkStatus(), Components: component.Status(s.Components)}
+		return console.Sections{
+			Data:       new(s.dataDirStatus()),
+			Uplink:     s.uplinkStatus(),
+			Components: component.Status(s.Components),
+		}
 	}
 	o.Collectors = s.collectors()
 	server := admin.New(o)

@@ -139,7 +139,12 @@ func (i *incident) problem() edge.Problem {
 	if i.Unit != "" {
 		message = units.Count(i.Count, i.Unit) + " " + message
 	}
-	return edge.Problem{Code: i.Code, Severity: i.severity(), Count: i.Count, Message: fmt.Sprintf("%s (as of %s)", message, i.Last.UTC().Format(time.RFC3339))}
+	return edge.Problem{
+		Code:     i.Code,
+		Severity: i.severity(),
+		Count:    i.Count,
+		Message:  fmt.Sprintf("%s (as of %s)", message, i.Last.UTC().Format(time.RFC3339)),
+	}
 }
 
 // healthMonitor turns the counters of incidents, which start at zero in every process, into
@@ -169,7 +174,14 @@ type healthMonitor struct {
 
 // startHealthMonitor loads the stored incidents and saves new ones until the server stops.
 func (s *server) startHealthMonitor() error {
-	m := &healthMonitor{collect: s.problems, onCheck: s.afterHealthCheck, values: s.store, now: time.Now, wake: s.wakeHealthMonitor, log: s.log}
+	m := &healthMonitor{
+		collect: s.problems,
+		onCheck: s.afterHealthCheck,
+		values:  s.store,
+		now:     time.Now,
+		wake:    s.wakeHealthMonitor,
+		log:     s.log,
+	}
 	m.uptime = func() time.Duration { return time.Since(s.started) }
 	m.sendsRecords = s.sendsRecords()
 	m.load()
@@ -269,7 +281,8 @@ func (m *healthMonitor) recordConfirmed() {
 	}
 }
 
-// check returns the current problems. If an incident is new, it also returns a channel that is closed when that is stored.
+// check returns the current problems. If an incident is new, it also returns a channel that is closed when that is
+// stored.
 func (m *healthMonitor) check() (problems edge.Problems, unsaved <-chan struct{}) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -335,7 +348,15 @@ func (m *healthMonitor) addLocked(p edge.Problem, n int64) {
 		}
 	}
 	old := m.incidents[i]
-	next := incident{Code: p.Code, Reason: p.Reason, Severity: p.Severity, Message: p.Message, Unit: p.Unit, Count: old.Count + n, Last: m.now()}
+	next := incident{
+		Code:     p.Code,
+		Reason:   p.Reason,
+		Severity: p.Severity,
+		Message:  p.Message,
+		Unit:     p.Unit,
+		Count:    old.Count + n,
+		Last:     m.now(),
+	}
 	next.counted = old.counted + n
 	if p.Durable { // the stored count may include the same occurrences
 		next.Count = max(old.Count, next.counted)
@@ -353,7 +374,8 @@ func (m *healthMonitor) ageLocked() {
 	m.incidents = slices.DeleteFunc(m.incidents, func(in incident) bool {
 		ends := in.Remaining > 0 && in.Remaining <= elapsed
 		if ends {
-			m.log.Info("incident cleared after a day without another occurrence", "code", in.Code, "problem", in.problem().Message)
+			m.log.Info("incident cleared after a day without another occurrence",
+				"code", in.Code, "problem", in.problem().Message)
 		}
 		return ends
 	})
@@ -368,7 +390,8 @@ func (m *healthMonitor) ageLocked() {
 		case in.Age < lossAlarmTime && !waitsForRecord:
 			in.Age = min(in.Age+elapsed, lossAlarmTime)
 			if in.Age == lossAlarmTime {
-				m.log.Info("loss no longer degrades health after three days", "code", in.Code, "problem", in.problem().Message)
+				m.log.Info("loss no longer degrades health after three days",
+					"code", in.Code, "problem", in.problem().Message)
 			}
 		}
 	}
@@ -494,7 +517,8 @@ func (c *conditionLog) trackOutage(ongoing bool, now time.Time) {
 		c.outageStart = now
 	// A paused or restarting uplink reports no outage either, but has not reached the cloud.
 	case !ongoing && linkIsUp(&st, backlog):
-		c.log.Info("uplink recovered", "duration", now.Sub(c.outageStart).Round(time.Second).String(), "backlog", backlog, "peak_backlog", c.peakBacklog)
+		c.log.Info("uplink recovered", "duration", now.Sub(c.outageStart).Round(time.Second).String(),
+			"backlog", backlog, "peak_backlog", c.peakBacklog)
 		c.outageStart = time.Time{}
 		c.peakBacklog = 0
 	}
@@ -503,7 +527,9 @@ func (c *conditionLog) trackOutage(ongoing bool, now time.Time) {
 // causeOf removes from a problem's message what changes while its cause does not: the topic that
 // serves as an example, and sizes, ports and durations.
 func causeOf(message string) string {
-	words := slices.DeleteFunc(strings.Fields(message), func(word string) bool { return strings.HasPrefix(word, edge.Persistent+"://") })
+	words := slices.DeleteFunc(strings.Fields(message), func(word string) bool {
+		return strings.HasPrefix(word, edge.Persistent+"://")
+	})
 	return strings.Map(func(r rune) rune {
 		if '0' <= r && r <= '9' {
 			return -1

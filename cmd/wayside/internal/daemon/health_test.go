@@ -23,7 +23,12 @@ func TestOutageHasOneCauseWhicheverTopicIsNamed(t *testing.T) {
 
 // loadMonitor returns a monitor of a new process, which collects *reported.
 func loadMonitor(values edge.KV, reported *edge.Problems) *healthMonitor {
-	m := &healthMonitor{collect: func() edge.Problems { return *reported }, values: values, now: time.Now, log: slog.New(slog.DiscardHandler)}
+	m := &healthMonitor{
+		collect: func() edge.Problems { return *reported },
+		values:  values,
+		now:     time.Now,
+		log:     slog.New(slog.DiscardHandler),
+	}
 	m.uptime = func() time.Duration { return 0 }
 	m.wake = func() { _ = m.save() } // the tests check what is stored
 	m.load()
@@ -38,8 +43,10 @@ func TestReasonsOfOneCodeKeepTheirCountsAcrossRestarts(t *testing.T) {
 	second.AddLoss("mqtt_not_delivered/too_large", edge.SeverityWarning, 1, "message", "too large")
 	second.AddLoss("mqtt_not_delivered/queue_full", edge.SeverityError, 4, "message", "dropped")
 	got := loadMonitor(store, &second).Problems()
-	if len(got) != 1 || got[0].Code != "mqtt_not_delivered" || got[0].Count != 7 || got[0].Severity != edge.SeverityError ||
-		!strings.HasPrefix(got[0].Message, "4 messages dropped") || !strings.Contains(got[0].Message, "3 messages too large") {
+	if len(got) != 1 || got[0].Code != "mqtt_not_delivered" || got[0].Count != 7 ||
+		got[0].Severity != edge.SeverityError ||
+		!strings.HasPrefix(got[0].Message, "4 messages dropped") ||
+		!strings.Contains(got[0].Message, "3 messages too large") {
 		t.Errorf("got %+v", got)
 	}
 }
@@ -97,7 +104,9 @@ func TestOnlyLossesOutlastADayOfRunningTime(t *testing.T) {
 
 func TestLossWithGapRecordsSurvivesRestartsAndCountsOnce(t *testing.T) {
 	store := edgetest.NewMemStore()
-	gaps := edge.Problems{{Code: "uplink_messages_lost", Severity: edge.SeverityError, Count: 5, Durable: true, Loss: true}}
+	gaps := edge.Problems{
+		{Code: "uplink_messages_lost", Severity: edge.SeverityError, Count: 5, Durable: true, Loss: true},
+	}
 	for _, reported := range []edge.Problems{gaps, gaps, nil} { // at last, the cloud has the gap records
 		if got := loadMonitor(store, &reported).Problems(); len(got) != 1 || got[0].Count != 5 {
 			t.Fatalf("got %+v", got)

@@ -35,12 +35,19 @@ func (s *server) findLastRunning() error {
 
 // openHistory starts recording. Without a usable file, the history is kept only in memory.
 func (s *server) openHistory() error {
-	o := history.Options{Sample: s.sample, Now: s.broker.Clock().Now, LastRunning: s.lastRunning, Version: host.ReadBuild().Version, Logger: s.log}
+	o := history.Options{
+		Sample:      s.sample,
+		Now:         s.broker.Clock().Now,
+		LastRunning: s.lastRunning,
+		Version:     host.ReadBuild().Version,
+		Logger:      s.log,
+	}
 	if taken := s.store.RestoredFrom(); !taken.IsZero() {
 		o.Note = "Restored from the backup of " + taken.Format(time.RFC3339)
 		s.log.Info(o.Note)
 	}
-	file, err := os.OpenFile(filepath.Join(s.dataDir.Path, host.HistoryFile), os.O_RDWR|os.O_CREATE|syscall.O_NOFOLLOW, 0o600)
+	file, err := os.OpenFile(filepath.Join(s.dataDir.Path, host.HistoryFile),
+		os.O_RDWR|os.O_CREATE|syscall.O_NOFOLLOW, 0o600)
 	if err != nil {
 		s.log.Warn("failed to open the history file; the history will not survive a restart", "err", err)
 	} else {
@@ -66,13 +73,21 @@ func (s *server) sample() history.Sample {
 	space := measureBuffer(&stats.Store)
 	problems := s.problemsWith(up)
 	sample := history.Sample{
-		In: stats.MsgIn, WrittenBytes: stats.BufferedBytes, StoredBytes: space.used, FreeBytes: space.free(), LimitedBy: space.limit,
-		Link: history.LinkOff, ClockTrusted: stats.Clock.Trusted, Counters: refusalCounters(s.clients),
+		In:           stats.MsgIn,
+		WrittenBytes: stats.BufferedBytes,
+		StoredBytes:  space.used,
+		FreeBytes:    space.free(),
+		LimitedBy:    space.limit,
+		Link:         history.LinkOff,
+		ClockTrusted: stats.Clock.Trusted,
+		Counters:     refusalCounters(s.clients),
 	}
 	if hasProblem(problems, "disk_full") {
 		sample.FreeBytes = 0
 	}
-	ruleIsBlocked := slices.ContainsFunc(problems, func(p edge.Problem) bool { return strings.HasPrefix(p.Code, "rule_") && p.Count == 0 })
+	ruleIsBlocked := slices.ContainsFunc(problems, func(p edge.Problem) bool {
+		return strings.HasPrefix(p.Code, "rule_") && p.Count == 0
+	})
 	summaries := s.broker.WaitingSummaries
 	if ruleIsBlocked { // its input does fill the buffer
 		summaries = s.broker.SummariesWithQueues
@@ -125,7 +140,13 @@ func linkIsUp(st *uplink.Status, backlog int64) bool {
 
 // incidentCounter converts an incident. Every loss or error counts as a drop.
 func incidentCounter(p edge.Problem) history.Counter {
-	c := history.Counter{Key: path.Join(p.Code, p.Reason), Kind: history.KindHealth, Severity: p.Severity, Text: singleLine(p.Message), Total: p.Count}
+	c := history.Counter{
+		Key:      path.Join(p.Code, p.Reason),
+		Kind:     history.KindHealth,
+		Severity: p.Severity,
+		Text:     singleLine(p.Message),
+		Total:    p.Count,
+	}
 	if p.Unit != "" {
 		_, plural, _ := strings.Cut(units.Count(2, p.Unit), " ")
 		c.Text = plural + " " + c.Text

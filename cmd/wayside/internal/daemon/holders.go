@@ -72,7 +72,8 @@ func (s *server) describeHolder(h broker.Holder) string {
 	switch {
 	case route != "" && s.uplink.SystemSubscription(h.Largest, h.Name).Active:
 		who = "Route " + route
-		remedy = "see wayside uplink status; to discard it, remove " + routes + ", run wayside reload and run " + discard
+		remedy = "see wayside uplink status; to discard it, remove " + routes +
+			", run wayside reload and run " + discard
 	case route != "":
 		who = "The removed route " + route
 		remedy = "run " + discard

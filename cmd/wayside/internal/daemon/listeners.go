@@ -41,7 +41,10 @@ func (l listeners) close() {
 func (l listeners) logAddresses(log *slog.Logger, c *config.Config) {
 	for _, spec := range c.Listeners() {
 		at := l[spec.Key].Addr()
-		args := []any{"for", strings.TrimPrefix(spec.Key, "listen."), "address", at.String(), "reach", host.Scope(at), "auth", spec.AuthMode(c, host.Scope(at))}
+		args := []any{
+			"for", strings.TrimPrefix(spec.Key, "listen."), "address", at.String(), "reach", host.Scope(at),
+			"auth", spec.AuthMode(c, host.Scope(at)),
+		}
 		if hint := spec.RemoteHint(c, host.Scope(at)); hint != "" {
 			args = append(args, "hint", hint)
 		}
@@ -104,11 +107,15 @@ func (s *server) advertised() (plain, tls string) {
 // in listen, or in the current TLS certificate.
 func (s *server) knownHosts() func(string) bool {
 	names := slices.Clone(s.Listen.AdminHosts)
-	for _, address := range []string{s.Listen.Advertised, s.Listen.Admin, s.Listen.AdminTLS, s.Listen.HTTP, s.Listen.HTTPTLS} {
+	for _, address := range []string{
+		s.Listen.Advertised, s.Listen.Admin, s.Listen.AdminTLS, s.Listen.HTTP, s.Listen.HTTPTLS,
+	} {
 		names = append(names, config.AdvertisedHost(address))
 	}
 	return func(host string) bool {
-		if slices.ContainsFunc(names, func(name string) bool { return strings.EqualFold(strings.TrimSuffix(name, "."), host) }) {
+		if slices.ContainsFunc(names, func(name string) bool {
+			return strings.EqualFold(strings.TrimSuffix(name, "."), host)
+		}) {
 			return true
 		}
 		certificate := s.inbound.Certificate()

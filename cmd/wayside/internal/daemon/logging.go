@@ -17,7 +17,12 @@ import (
 
 // newLogger returns a rate-limited logger in the given format. It calls onWarning for each warning or error.
 func newLogger(
-	w io.Writer, format string, level *slog.LevelVar, env func(string) (string, bool), onWarning func(), rewrite rewriter,
+	w io.Writer,
+	format string,
+	level *slog.LevelVar,
+	env func(string) (string, bool),
+	onWarning func(),
+	rewrite rewriter,
 ) *slog.Logger {
 	options := &slog.HandlerOptions{Level: level, ReplaceAttr: rewrite.attr}
 	switch {
@@ -72,7 +77,12 @@ type journalWriter struct{ w io.Writer }
 
 func (j journalWriter) Write(line []byte) (int, error) {
 	level, rest, _ := bytes.Cut(line, []byte(" "))
-	priority := map[string]string{"level=DEBUG": "<7>", "level=INFO": "<6>", "level=WARN": "<4>", "level=ERROR": "<3>"}[string(level)]
+	priority := map[string]string{
+		"level=DEBUG": "<7>",
+		"level=INFO":  "<6>",
+		"level=WARN":  "<4>",
+		"level=ERROR": "<3>",
+	}[string(level)]
 	if _, err := j.w.Write(append([]byte(priority), rest...)); err != nil {
 		return 0, err
 	}
@@ -116,7 +126,9 @@ type logBucket struct {
 }
 
 func newLimitedHandler(h slog.Handler, onWarning func()) slog.Handler {
-	return limitedHandler{h, &logLimiter{onWarning: onWarning, seed: maphash.MakeSeed(), buckets: map[uint64]logBucket{}}}
+	return limitedHandler{
+		h, &logLimiter{onWarning: onWarning, seed: maphash.MakeSeed(), buckets: map[uint64]logBucket{}},
+	}
 }
 
 // Handle implements slog.Handler.

@@ -54,7 +54,8 @@ func TestJournalLinesCarryAPriority(t *testing.T) {
 		env := func(string) (string, bool) { return c.stream, true }
 		newLogger(f, "text", &slog.LevelVar{}, env, func() {}, strings.Clone).Warn("slow", "disk", "sda")
 		got, err := os.ReadFile(f.Name())
-		if err != nil || !bytes.HasSuffix(got, []byte(c.want)) || (c.want[0] == '<' && !bytes.Contains(got, []byte(c.want))) {
+		if err != nil || !bytes.HasSuffix(got, []byte(c.want)) ||
+			(c.want[0] == '<' && !bytes.Contains(got, []byte(c.want))) {
 			t.Errorf("%s: got %q, want %q (%v)", c.stream, got, c.want, err)
 		}
 	}

@@ -38,8 +38,8 @@ const (
 	minHeadroom = 3 << 20 // The runtime's limit exceeds the memory in use by at least this much.
 )
 
-// runtimeLimit returns the runtime's memory limit, in bytes. used is the memory that the last collection could not free.
-// The collector always gets enough room that it does not run continuously.
+// runtimeLimit returns the runtime's memory limit, in bytes. used is the memory that the last collection could not
+// free. The collector always gets enough room that it does not run continuously.
 func runtimeLimit(configured, used int64) int64 {
 	least := used + minHeadroom + configured/32 // the runtime keeps 3% of its limit free
 	return max(configured+nonResident, least)

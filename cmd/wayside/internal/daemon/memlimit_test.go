@@ -32,7 +32,13 @@ func TestRuntimeLimitIsUpdatedAfterEachCollection(t *testing.T) {
 }
 
 func TestGCPercentGrowsWithMemory(t *testing.T) {
-	for memory, want := range map[int64]int{64 << 20: 100, 128 << 20: 200, 192 << 20: 300, 256 << 20: 400, 1 << 40: 400} {
+	for memory, want := range map[int64]int{
+		64 << 20:  100,
+		128 << 20: 200,
+		192 << 20: 300,
+		256 << 20: 400,
+		1 << 40:   400,
+	} {
 		if got := gcPercent(memory); got != want {
 			t.Errorf("gcPercent(%s) = %d, want %d", units.FormatSize(memory), got, want)
 		}

@@ -55,7 +55,9 @@ func (s *server) systemTopics() []component.SystemTopic {
 	if s.uplink == nil {
 		return nil
 	}
-	topics := []component.SystemTopic{{Name: "$SYS/broker/connection/" + s.edgeID + "/state", Value: "0", Watcher: s.uplink.Monitor()}}
+	topics := []component.SystemTopic{
+		{Name: "$SYS/broker/connection/" + s.edgeID + "/state", Value: "0", Watcher: s.uplink.Monitor()},
+	}
 	if s.uplink.Records().Connected() {
 		topics[0].Value = "1"
 	}

@@ -24,7 +24,8 @@ func (s *server) reload() (api.ReloadResult, error) {
 		for _, line := range exit.Lines(err) {
 			s.log.Error("failed to reload the configuration", "problem", line)
 		}
-		s.history.Add(history.KindReload, edge.SeverityWarning, "the configuration was not reloaded, because it is invalid; see the log")
+		s.history.Add(history.KindReload, edge.SeverityWarning,
+			"the configuration was not reloaded, because it is invalid; see the log")
 		return r, err
 	}
 	s.saveSettings()
@@ -105,13 +106,20 @@ func (s *server) preview(cfg *config.Loaded) (next *config.Loaded, r api.ReloadR
 	}
 	before := running.Settings()
 	after := next.Settings()
-	r = api.ReloadResult{From: cfg.Source(), Waiting: waiting, Changes: before.Changes(after), RestartChanges: after.Changes(cfg.Settings())}
+	r = api.ReloadResult{
+		From:           cfg.Source(),
+		Waiting:        waiting,
+		Changes:        before.Changes(after),
+		RestartChanges: after.Changes(cfg.Settings()),
+	}
 	if len(r.Changes) > 0 {
 		r.Effects, err = s.effects(before, &next.Config)
 	}
 	if len(waiting) > 0 && err == nil {
 		r.RestartEffects, err = s.effects(after, &cfg.Config)
-		r.RestartEffects = slices.DeleteFunc(r.RestartEffects, func(e string) bool { return slices.Contains(r.Effects, e) })
+		r.RestartEffects = slices.DeleteFunc(r.RestartEffects, func(e string) bool {
+			return slices.Contains(r.Effects, e)
+		})
 	}
 	return next, r, err
 }
@@ -125,7 +133,8 @@ func (s *server) reloadUplink(from *config.Config, schemas schemaFiles) error {
 	if err := s.uplink.Reload(schemas.apply(o.Routes), from.Uplink.RateLimit); err != nil {
 		return err
 	}
-	return cmp.Or(s.uplink.SetDownlinks(o.Downlinks), s.uplink.SetDataCap(from.Uplink.DataCap)) // validated by config.Load
+	// validated by config.Load
+	return cmp.Or(s.uplink.SetDownlinks(o.Downlinks), s.uplink.SetDataCap(from.Uplink.DataCap))
 }
 
 // configRoutes returns the endpoints that show the configuration in effect and preview another.

@@ -17,7 +17,8 @@ import (
 )
 
 const (
-	// stopTimeout bounds the whole graceful shutdown, whose steps may each wait for a slow peer. The systemd unit allows 30 s.
+	// stopTimeout bounds the whole graceful shutdown, whose steps may each wait for a slow peer. The systemd unit
+	// allows 30 s.
 	stopTimeout = 20 * time.Second
 	// abortGrace is how long the shutdown steps may take to return after an abort.
 	abortGrace = 2 * time.Second
@@ -48,8 +49,14 @@ func Run(ctx context.Context, opts Options) error {
 	level := &slog.LevelVar{}
 	level.Set(logLevel(cfg.Log.Level))
 	s := &server{
-		Loaded: cfg, level: level, env: opts.Env, load: opts.Load, healthChanged: make(chan struct{}, 1),
-		listenerErrs: make(chan error, len(cfg.Listeners())), reloads: make(chan chan reloadOutcome), stopping: make(chan struct{}),
+		Loaded:        cfg,
+		level:         level,
+		env:           opts.Env,
+		load:          opts.Load,
+		healthChanged: make(chan struct{}, 1),
+		listenerErrs:  make(chan error, len(cfg.Listeners())),
+		reloads:       make(chan chan reloadOutcome),
+		stopping:      make(chan struct{}),
 	}
 	// Every incident is logged, so this stores a new one at once.
 	s.log = newLogger(opts.Log, cfg.Log.Format, level, opts.Env, s.wakeHealthMonitor, s.hideInternalNames)

@@ -58,7 +58,8 @@ func TestSecondSignalAbortsShutdown(t *testing.T) {
 			<-ctx.Done()
 			return ctx.Err()
 		}, syscall.SIGHUP, syscall.SIGTERM)
-		cmdtest.WantExitError(t, err, exit.Failure, "shutdown aborted: DIR: stop clients: context canceled; all acknowledged messages are on disk")
+		cmdtest.WantExitError(t, err, exit.Failure,
+			"shutdown aborted: DIR: stop clients: context canceled; all acknowledged messages are on disk")
 		if took := time.Since(start); took != 0 {
 			t.Errorf("shutdown took %v, want 0", took)
 		}
@@ -81,7 +82,8 @@ func TestShutdownHasADeadline(t *testing.T) {
 			<-stuck
 			return nil
 		})
-		cmdtest.WantExitError(t, err, exit.Failure, "shutdown aborted: DIR: the disk is not responding; all acknowledged messages are on disk")
+		cmdtest.WantExitError(t, err, exit.Failure,
+			"shutdown aborted: DIR: the disk is not responding; all acknowledged messages are on disk")
 		if took := time.Since(start); took != stopTimeout+abortGrace {
 			t.Errorf("a stuck step was waited for %v", took)
 		}

@@ -101,7 +101,8 @@ func (s *server) start() error {
 	s.processID = rand.Text()[:8]
 	s.current.Store(&s.Loaded)
 	build := host.ReadBuild()
-	s.log.Info("starting", "version", build.Version, "commit", build.Commit, "go", build.GoVersion, "platform", build.Platform)
+	s.log.Info("starting", "version", build.Version, "commit", build.Commit, "go", build.GoVersion,
+		"platform", build.Platform)
 	s.log.Info("configuration", "from", s.Source())
 	for _, warning := range s.Warnings {
 		s.log.Warn("misspelled environment variable", "problem", warning)
@@ -207,7 +208,8 @@ func (s *server) brokerOptions() broker.Options {
 	o.OnStored = s.activity.Observe
 	o.Queues = s.uplink.Queues
 	o.WritesTo = func(name edge.TopicName) bool {
-		return s.uplink.WritesTo(name) || slices.ContainsFunc(s.hooks, func(h component.Hooks) bool { return h.WritesTo != nil && h.WritesTo(name) })
+		return s.uplink.WritesTo(name) ||
+			slices.ContainsFunc(s.hooks, func(h component.Hooks) bool { return h.WritesTo != nil && h.WritesTo(name) })
 	}
 	o.OnDelete = func(name edge.TopicName, totals topic.Totals) {
 		s.uplink.TopicDeleted(name, totals)

@@ -43,15 +43,21 @@ func TestConfigReachesComponentOptions(t *testing.T) {
 	s.Uplink.RateLimit = 41
 
 	store := s.storeOptions()
-	if store.Path != "/data" || store.Quota != 11 || store.FileLimit != 12 || store.CommitDelay != 14*time.Second || store.JournalSegment != 98_304 {
+	if store.Path != "/data" || store.Quota != 11 || store.FileLimit != 12 || store.CommitDelay != 14*time.Second ||
+		store.JournalSegment != 98_304 {
 		t.Errorf("store: %+v", store)
 	}
 	core := s.brokerOptions()
-	if core.KeepAcked != 13 || core.MaxMessageSize != 21 || !core.Deduplication || core.MaintenanceInterval != 31*time.Second ||
+	if core.KeepAcked != 13 || core.MaxMessageSize != 21 || !core.Deduplication ||
+		core.MaintenanceInterval != 31*time.Second ||
 		core.AutoCreate || core.AutoCreateNamespaces {
 		t.Errorf("core: %+v", core)
 	}
-	for name, want := range map[string]broker.FullPolicy{"hold": broker.FullHold, "fail": broker.FullFail, "drop-oldest": broker.FullDropOldest} {
+	for name, want := range map[string]broker.FullPolicy{
+		"hold":        broker.FullHold,
+		"fail":        broker.FullFail,
+		"drop-oldest": broker.FullDropOldest,
+	} {
 		if s.Storage.WhenFull = name; s.brokerOptions().WhenFull != want {
 			t.Errorf("when_full %s becomes %v", name, s.brokerOptions().WhenFull)
 		}
@@ -96,7 +102,11 @@ func TestFlashWearForecast(t *testing.T) {
 	if forecastWear(&r, 1<<30, time.Minute, 0); r.PerDay != 0 {
 		t.Error("got a forecast from the writes during boot, want none")
 	}
-	for tbw, want := range map[int64]string{0: "7.8 TiB, 5.5 years", 365 << 32: "1.4 TiB, 1.0 years", 100 << 40: "100.0 TiB, 70.1 years"} {
+	for tbw, want := range map[int64]string{
+		0:         "7.8 TiB, 5.5 years",
+		365 << 32: "1.4 TiB, 1.0 years",
+		100 << 40: "100.0 TiB, 70.1 years",
+	} {
 		forecastWear(&r, 1<<30, 6*time.Hour, tbw)
 		got := fmt.Sprintf("%s, %.1f years", units.HumanBytes(r.Endurance), r.Years)
 		if got != want || r.PerDay != 4<<30 {
@@ -118,7 +128,12 @@ func TestBufferHasTheTightestLimit(t *testing.T) {
 		{"disk filled by others", 300, 200, 0, true, "disk 300 true"},
 		{"disk filled by the files of a drained backlog", 700, 200, 0, true, "disk 700 false"},
 	} {
-		b := measureBuffer(&edge.StoreStats{Quota: 1000, Capacity: c.capacity, DiskLimited: c.diskLimited, BacklogBytes: c.stored})
+		b := measureBuffer(&edge.StoreStats{
+			Quota:        1000,
+			Capacity:     c.capacity,
+			DiskLimited:  c.diskLimited,
+			BacklogBytes: c.stored,
+		})
 		var l edge.Problems
 		b.addProblems(&l, &host.DataDir{Free: c.diskFree, Capacity: 6000})
 		if got := fmt.Sprint(b.limit, " ", b.free(), hasProblem(l, "disk_nearly_full")); got != c.want {
@@ -133,10 +148,17 @@ func TestOnlyLastingWritesWarnOfFlashWear(t *testing.T) {
 		perMinute func(minute int) (written, syncs int64)
 		want      string
 	}{
-		"a quiet site":    {func(int) (int64, int64) { return gb / 1000, 100 }, ""},
-		"a system update": {func(minute int) (int64, int64) { return int64(max(0, 4-max(minute-22, 22-minute))) * gb, 100 }, ""},
-		"many syncs":      {func(int) (int64, int64) { return 40 * gb / 1440, 4000 }, "about 200 days; raise storage.commit_delay"},
-		"much data":       {func(int) (int64, int64) { return 40 * gb / 1440, 600 }, "about 200 days; use a larger card"},
+		"a quiet site": {func(int) (int64, int64) { return gb / 1000, 100 }, ""},
+		"a system update": {
+			func(minute int) (int64, int64) { return int64(max(0, 4-max(minute-22, 22-minute))) * gb, 100 }, "",
+		},
+		"many syncs": {
+			func(int) (int64, int64) { return 40 * gb / 1440, 4000 },
+			"about 200 days; raise storage.commit_delay",
+		},
+		"much data": {
+			func(int) (int64, int64) { return 40 * gb / 1440, 600 }, "about 200 days; use a larger card",
+		},
 	} {
 		var m wearMeter
 		var problems edge.Problems

@@ -23,7 +23,8 @@ func (s *server) listenSocket() net.Listener {
 	path := host.SocketPath(s.dataDir.Path)
 	socket, err := host.ListenSocket(path)
 	if err != nil {
-		s.log.Warn("failed to create the local socket; commands use listen.admin, and need --user if auth.enabled is set",
+		s.log.Warn(
+			"failed to create the local socket; commands use listen.admin, and need --user if auth.enabled is set",
 			"path", path, "err", exit.NetCause(err))
 		return nil
 	}

@@ -56,7 +56,8 @@ func (s *server) openStoreError(err error) error {
 	case errors.Is(err, boltstore.ErrFormat):
 		return s.dataDir.StoreError("cannot open the data directory", err)
 	case errors.Is(err, os.ErrPermission):
-		return exit.New(exit.Failure, "cannot use the data directory", s.dataDir.Path, err.Error()+"; change the owner of its files to this user")
+		return exit.New(exit.Failure, "cannot use the data directory", s.dataDir.Path,
+			err.Error()+"; change the owner of its files to this user")
 	}
 	return exit.New(exit.Failure, "cannot open the data directory", s.dataDir.Path, err.Error())
 }

@@ -31,7 +31,8 @@ func (s *server) newUplink() (err error) {
 	}
 	o.OnStateChange = s.wakeHealthMonitor
 	o.Auth, s.uplinkFiles = creds.UplinkAuth(&s.Config, s.log)
-	if err := s.loadFiles(s.uplinkFiles, "failed to load an uplink credential file; forwarding waits until it is valid"); err != nil {
+	if err := s.loadFiles(s.uplinkFiles,
+		"failed to load an uplink credential file; forwarding waits until it is valid"); err != nil {
 		return err
 	}
 	if err := s.loadSchemas(); err != nil {
@@ -51,7 +52,12 @@ func (s *server) startUplink() error {
 	defer func() { s.startedCursors.Store(s.cursors) }()
 
 	if s.uplink == nil {
-		o := uplink.Options{Store: s.store, Restored: s.store.Copied(), Logger: s.log, MaxMessageSize: int(s.Limits.MessageSize)}
+		o := uplink.Options{
+			Store:          s.store,
+			Restored:       s.store.Copied(),
+			Logger:         s.log,
+			MaxMessageSize: int(s.Limits.MessageSize),
+		}
 		s.cursors, s.deadLetters = uplink.Suspend(s.broker, o)
 		s.log.Info("uplink", "state", "off", "routes", len(s.Uplink.Routes), "downlinks", len(s.Uplink.Downlinks))
 		return nil
@@ -60,7 +66,10 @@ func (s *server) startUplink() error {
 	s.cursors = s.uplink.Cursors()
 	s.deadLetters = s.uplink.DeadLetters()
 	s.push("uplink", s.stopUplink)
-	attrs := []any{"state", "on", "target", s.Uplink.URL, "routes", len(s.Uplink.Routes), "downlinks", len(s.Uplink.Downlinks), "edge_id", s.edgeID}
+	attrs := []any{
+		"state", "on", "target", s.Uplink.URL, "routes", len(s.Uplink.Routes),
+		"downlinks", len(s.Uplink.Downlinks), "edge_id", s.edgeID,
+	}
 	if s.Uplink.ProxyURL != "" {
 		attrs = append(attrs, "proxy", s.Uplink.ProxyURL)
 	}
@@ -116,8 +125,13 @@ const maxUplinkTopics = 100
 func (s *server) uplinkStatus() *api.Status {
 	if s.uplink == nil {
 		return &api.Status{
-			State: api.Off, EdgeID: s.edgeID, Routes: len(s.Uplink.Routes), Topics: []api.TopicStatus{}, Downlinks: []api.DownlinkStatus{},
-			ByRoute: []api.RouteStatus{}, OrphanedRoutes: s.cursors.Orphaned(context.Background()),
+			State:          api.Off,
+			EdgeID:         s.edgeID,
+			Routes:         len(s.Uplink.Routes),
+			Topics:         []api.TopicStatus{},
+			Downlinks:      []api.DownlinkStatus{},
+			ByRoute:        []api.RouteStatus{},
+			OrphanedRoutes: s.cursors.Orphaned(context.Background()),
 		}
 	}
 	st := s.uplink.Status()
@@ -143,7 +157,8 @@ func DescribeOrphanedRoute(r api.OrphanedRoute) string {
 		where = " that it no longer forwards"
 	}
 
-	send := fmt.Sprintf("configure a route with name: %s, the former from and the cloud topic as to, and reload", r.Name)
+	send := fmt.Sprintf("configure a route with name: %s, the former from and the cloud topic as to, and reload",
+		r.Name)
 	if r.Queued {
 		send = "restore the route, or move it to the cloud topic of another route with " +
 			edge.CommandLine("wayside uplink routes move", r.Name, "ROUTE")
@@ -152,6 +167,7 @@ func DescribeOrphanedRoute(r api.OrphanedRoute) string {
 	}
 
 	return fmt.Sprintf("route %s %s %s (%s) in %s%s; to send that backlog, %s; or discard it with %s",
-		r.Name, state, api.DescribeBacklog(r.Messages, r.Unread), units.HumanBytes(r.Bytes), units.Count(r.Topics, "topic"), where,
+		r.Name, state, api.DescribeBacklog(r.Messages, r.Unread), units.HumanBytes(r.Bytes),
+		units.Count(r.Topics, "topic"), where,
 		send, edge.CommandLine("wayside uplink routes delete", r.Name))
 }

@@ -37,7 +37,8 @@ func TestLostMessagesMetric(t *testing.T) {
 	st := cmdtest.UplinkStatus(3)
 	st.Topics[0].Missing[edge.DropFull] = 3
 	st.Topics[1].Missing[edge.DropFull] = 4
-	if !scrapeLines(t, st)["wayside_uplink_missing_total cluster=standalone namespace=public/b reason=full remote_cluster=cloud route=r 4"] {
+	if !scrapeLines(t,
+		st)["wayside_uplink_missing_total cluster=standalone namespace=public/b reason=full remote_cluster=cloud route=r 4"] {
 		t.Error("the metric is missing")
 	}
 }
@@ -96,7 +97,9 @@ func scrapeLines(t *testing.T, st uplink.Status) map[string]bool {
 
 func TestDownlinkMetrics(t *testing.T) {
 	st := cmdtest.UplinkStatus(2)
-	st.Downlinks = []api.DownlinkStatus{{From: "persistent://a/b/c", To: "persistent://d/e/f", State: api.Connected, Received: 7}}
+	st.Downlinks = []api.DownlinkStatus{
+		{From: "persistent://a/b/c", To: "persistent://d/e/f", State: api.Connected, Received: 7},
+	}
 	all := scrapeLines(t, st)
 	for _, want := range []string{
 		"wayside_downlink_received_total cluster=standalone from=persistent://a/b/c remote_cluster=cloud topic=persistent://d/e/f 7",
@@ -110,7 +113,11 @@ func TestDownlinkMetrics(t *testing.T) {
 
 func TestUplinkStateMetricHasFixedReasons(t *testing.T) {
 	for state, want := range map[api.State]string{
-		api.Connected: "none", api.BackingOff: "unreachable", api.Refused: "refused", api.Waiting: "local", api.Paused: "paused",
+		api.Connected:  "none",
+		api.BackingOff: "unreachable",
+		api.Refused:    "refused",
+		api.Waiting:    "local",
+		api.Paused:     "paused",
 	} {
 		line := "wayside_uplink_state cluster=standalone reason=" + want + " remote_cluster=cloud state="
 		found := false

@@ -24,13 +24,17 @@ func (s *server) controlRoutes() []rest.Route {
 		return rest.Route{Pattern: "GET " + api.Path + path, Permission: rest.Superuser, Handler: h}
 	}
 	post := func(path string, h func(context.Context, *api.Request) (any, error), fields ...string) rest.Route {
-		return rest.Route{Pattern: "POST " + api.Path + path, Permission: rest.Superuser, Handler: func(r *http.Request) (any, error) {
-			var req api.Request
-			if err := rest.DecodeStrict(r, &req, fields...); err != nil {
-				return nil, err
-			}
-			return h(r.Context(), &req)
-		}}
+		return rest.Route{
+			Pattern:    "POST " + api.Path + path,
+			Permission: rest.Superuser,
+			Handler: func(r *http.Request) (any, error) {
+				var req api.Request
+				if err := rest.DecodeStrict(r, &req, fields...); err != nil {
+					return nil, err
+				}
+				return h(r.Context(), &req)
+			},
+		}
 	}
 	c := controlService{s}
 	return []rest.Route{
@@ -87,7 +91,12 @@ func (c controlService) listRoutes(r *http.Request) (any, error) {
 	}
 	return c.withUplink(func(u *uplink.Uplink) (any, error) {
 		st := u.Status()
-		return api.Routes{RateLimit: st.RateLimit, DataCap: st.DataCap, Routes: st.Routes, OrphanedRoutes: st.OrphanedRoutes}, nil
+		return api.Routes{
+			RateLimit:      st.RateLimit,
+			DataCap:        st.DataCap,
+			Routes:         st.Routes,
+			OrphanedRoutes: st.OrphanedRoutes,
+		}, nil
 	})
 }
 
@@ -180,7 +189,13 @@ func (c controlService) listDeadLetters(r *http.Request) (any, error) {
 	if err != nil || limit < 1 {
 		return nil, rest.Errorf(http.StatusPreconditionFailed, "Parameter n must be a positive integer")
 	}
-	q := api.DeadLetterQuery{Topic: params.Get("topic"), At: params.Get("at"), From: params.Get("from"), Limit: limit, Reason: params.Get("reason")}
+	q := api.DeadLetterQuery{
+		Topic:  params.Get("topic"),
+		At:     params.Get("at"),
+		From:   params.Get("from"),
+		Limit:  limit,
+		Reason: params.Get("reason"),
+	}
 	return c.withDeadLetters(func(queue *uplink.DeadLetterQueue) (any, error) { return queue.List(r.Context(), q) })
 }
 
@@ -223,5 +238,7 @@ func (c controlService) dropDeadLetters(ctx context.Context, req *api.Request) (
 	if u := c.server.uplink; u != nil { // It waits for a retry that is in progress.
 		return withConflicts(nil, u.DropDeadLetters(ctx, req.Topic, req.IDs))
 	}
-	return c.withDeadLetters(func(queue *uplink.DeadLetterQueue) (any, error) { return nil, queue.Drop(ctx, req.Topic, req.IDs) })
+	return c.withDeadLetters(func(queue *uplink.DeadLetterQueue) (any, error) {
+		return nil, queue.Drop(ctx, req.Topic, req.IDs)
+	})
 }

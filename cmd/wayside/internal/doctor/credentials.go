@@ -26,7 +26,8 @@ func (d *doctor) checkFiles(files []*creds.ReloadingFile, advice string) {
 		}
 		d.report(OK, "credentials", f.Key+" is valid", "")
 		secret := f.Paths[len(f.Paths)-1] // a key follows its certificate
-		public := strings.HasSuffix(f.Key, "ca_file") || f.Key == "auth.token.public_key_file" || f.Key == "auth.token.jwks_file"
+		public := strings.HasSuffix(f.Key, "ca_file") || f.Key == "auth.token.public_key_file" ||
+			f.Key == "auth.token.jwks_file"
 		if info, err := os.Stat(secret); err == nil && !public && info.Mode()&0o004 != 0 {
 			d.report(Warn, "credentials", secret+" is world-readable", "chmod o-r "+secret)
 		}
@@ -43,14 +44,17 @@ func (d *doctor) checkInboundAuth(ctx context.Context) {
 	d.checkClientCA()
 	if inbound.JWKS != nil {
 		if _, err := inbound.JWKS.Fetch(ctx); err != nil {
-			d.report(Fail, "credentials", "auth.token.jwks_url: "+err.Error(), "check the URL and the network connection")
+			d.report(Fail, "credentials", "auth.token.jwks_url: "+err.Error(),
+				"check the URL and the network connection")
 		} else {
 			d.report(OK, "credentials", "auth.token.jwks_url is valid", "")
 		}
 	}
 	if c := inbound.Certificate(); c != nil {
 		d.checkExpiry("certificate", uplink.CredentialInfo{
-			Description: "this broker's certificate for " + listener.CertificateName(c), NotBefore: c.NotBefore, NotAfter: c.NotAfter,
+			Description: "this broker's certificate for " + listener.CertificateName(c),
+			NotBefore:   c.NotBefore,
+			NotAfter:    c.NotAfter,
 		})
 		d.checkCertificateHost(c)
 		if text := creds.UncoveredAddress(c, host.Networks()); text != "" {
@@ -65,7 +69,9 @@ func (d *doctor) checkClientCA() {
 	switch {
 	case d.TLS.ClientCAFile == "":
 	case !d.Auth.Enabled:
-		d.report(Note, "credentials", "tls.client_ca_file: the TLS listeners admit every certificate of this CA, with full access, and no other client", "")
+		d.report(Note, "credentials",
+			"tls.client_ca_file: the TLS listeners admit every certificate of this CA, with full access, and no other client",
+			"")
 	case d.Auth.PasswordFile != "":
 		d.report(Warn, "credentials", logsIn, "if every client must have a password, remove tls.client_ca_file")
 	default:
@@ -75,7 +81,8 @@ func (d *doctor) checkClientCA() {
 	for block, rest := pem.Decode(bundle); block != nil; block, rest = pem.Decode(rest) {
 		c, err := x509.ParseCertificate(block.Bytes)
 		if err == nil && creds.ExpiresSoon(uplink.CredentialInfo{NotBefore: c.NotBefore, NotAfter: c.NotAfter}) {
-			d.report(Warn, "certificate", fmt.Sprintf("tls.client_ca_file: clients of the CA %s are rejected after %s", c.Subject, listener.FormatTime(c.NotAfter)),
+			d.report(Warn, "certificate", fmt.Sprintf("tls.client_ca_file: clients of the CA %s are rejected after %s",
+				c.Subject, listener.FormatTime(c.NotAfter)),
 				"renew the CA, or remove it if no client uses it")
 		}
 	}
@@ -88,7 +95,8 @@ func (d *doctor) checkCertificateHost(c *x509.Certificate) {
 	}
 	host := config.AdvertisedHost(d.Listen.Advertised)
 	if err := c.VerifyHostname(host); err != nil {
-		d.report(Fail, "certificate", fmt.Sprintf("tls.cert_file does not cover %s, the host of listen.advertised: %v", host, err),
+		d.report(Fail, "certificate",
+			fmt.Sprintf("tls.cert_file does not cover %s, the host of listen.advertised: %v", host, err),
 			"add the host to the certificate's subject alternative names, or change listen.advertised")
 		return
 	}
@@ -104,7 +112,8 @@ func (d *doctor) checkExpiry(check string, c uplink.CredentialInfo) {
 	case dates != "":
 		d.report(Fail, check, dates, "")
 	case creds.ExpiresSoon(c):
-		d.report(Warn, check, fmt.Sprintf("%s is valid until %s, %d days from now", c.Description, until, int(time.Until(c.NotAfter).Hours()/24)), "renew it")
+		d.report(Warn, check, fmt.Sprintf("%s is valid until %s, %d days from now",
+			c.Description, until, int(time.Until(c.NotAfter).Hours()/24)), "renew it")
 	default:
 		d.report(OK, check, fmt.Sprintf("%s is valid until %s", c.Description, until), "")
 	}

@@ -35,7 +35,8 @@ func TestExpiringClientCAIsAWarning(t *testing.T) {
 		t.Fatal(err)
 	}
 	d.checkClientCA()
-	if !strings.Contains(warnings, "CN=expiring") || !strings.Contains(warnings, "CN=expired") || strings.Contains(warnings, "CN=fresh") {
+	if !strings.Contains(warnings, "CN=expiring") || !strings.Contains(warnings, "CN=expired") ||
+		strings.Contains(warnings, "CN=fresh") {
 		t.Errorf("warnings:\n%s", warnings)
 	}
 }

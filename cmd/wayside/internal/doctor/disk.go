@@ -48,7 +48,8 @@ func isUnsafeFileSystem(name string) bool {
 // checkMount checks the file system type and the mount options.
 func (d *doctor) checkMount(at string, dir *host.DataDir) {
 	if isUnsafeFileSystem(dir.FileSystem) {
-		d.report(Warn, "file system", dir.FileSystem+" does not guarantee that synced data survives a power cut", "use ext4 or f2fs")
+		d.report(Warn, "file system",
+			dir.FileSystem+" does not guarantee that synced data survives a power cut", "use ext4 or f2fs")
 	}
 	text, err := os.ReadFile("/proc/self/mountinfo")
 	var st unix.Stat_t
@@ -69,9 +70,11 @@ func (d *doctor) checkMount(at string, dir *host.DataDir) {
 	options = slices.DeleteFunc(options, func(option string) bool { return option == "ro" })
 	switch {
 	case fs.Flags&unix.ST_RDONLY != 0:
-		d.report(Fail, "mount", "read-only", "remount it read-write; if the kernel made it read-only after an error, the device is failing")
+		d.report(Fail, "mount", "read-only",
+			"remount it read-write; if the kernel made it read-only after an error, the device is failing")
 	case slices.Contains(options, "nobarrier") || slices.Contains(options, "barrier=0"):
-		d.report(Fail, "mount", "write barriers are disabled: a power cut can lose acknowledged messages", "mount it without nobarrier")
+		d.report(Fail, "mount", "write barriers are disabled: a power cut can lose acknowledged messages",
+			"mount it without nobarrier")
 	default:
 		d.report(OK, "mount", strings.Join(options, ","), "")
 	}
@@ -99,7 +102,8 @@ func (d *doctor) checkSpace(dir *host.DataDir) {
 		units.HumanBytes(dir.Free), units.HumanBytes(dir.Capacity), units.HumanBytes(used), units.HumanBytes(limit))
 	switch {
 	case dir.Free+used < d.Storage.Quota:
-		d.report(Warn, "space", text, "lower storage.quota or free some space; the disk will be full before the quota is reached")
+		d.report(Warn, "space", text,
+			"lower storage.quota or free some space; the disk will be full before the quota is reached")
 	case dir.Shortage(used) != "":
 		d.report(Warn, "space", text, dir.Shortage(used))
 	case dir.Free+used < limit:
@@ -126,18 +130,21 @@ func (d *doctor) checkSyncLatency(ctx context.Context, at string, dir *host.Data
 		appends, err = measureSyncs(ctx, at, false)
 	}
 	if err != nil {
-		d.report(Fail, "sync", "cannot write and sync a file in "+at+": "+exit.NetCause(err).Error(), "check whether the disk is full or failing")
+		d.report(Fail, "sync", "cannot write and sync a file in "+at+": "+exit.NetCause(err).Error(),
+			"check whether the disk is full or failing")
 		return
 	}
 	median := overwrite[len(overwrite)/2]
 	worst := overwrite[len(overwrite)-1]
-	text := fmt.Sprintf("fsync latency: median %v, max %v", median.Round(time.Microsecond), worst.Round(time.Microsecond))
+	text := fmt.Sprintf("fsync latency: median %v, max %v",
+		median.Round(time.Microsecond), worst.Round(time.Microsecond))
 	switch {
 	case median < minPlausibleSync && !dir.Volatile:
 		d.report(Warn, "sync", text+"; implausibly fast, so acknowledged messages may not be durable",
 			"check that the device or hypervisor honors cache flushes")
 	case worst > slowSync:
-		d.report(Warn, "sync", text, "this adds to publish latency; use faster storage, or set storage.commit_delay to reduce wear")
+		d.report(Warn, "sync", text,
+			"this adds to publish latency; use faster storage, or set storage.commit_delay to reduce wear")
 	default:
 		d.report(OK, "sync", text, "")
 	}
@@ -146,7 +153,9 @@ func (d *doctor) checkSyncLatency(ctx context.Context, at string, dir *host.Data
 			fmt.Sprintf("reusing journal segments is faster than appending, which takes %v",
 				appended.Round(time.Microsecond)), "")
 	} else {
-		d.report(Note, "recycling", fmt.Sprintf("reusing journal segments is no faster than appending, which takes %v; no action needed", appended.Round(time.Microsecond)), "")
+		d.report(Note, "recycling",
+			fmt.Sprintf("reusing journal segments is no faster than appending, which takes %v; no action needed",
+				appended.Round(time.Microsecond)), "")
 	}
 }
 

@@ -10,7 +10,12 @@ func TestMountOptions(t *testing.T) {
 40 22 179:1 / /var/lib/wayside\040x rw,noatime - ext4 /dev/mmcblk0p1 rw,nobarrier
 41 22 0:40 / /ro ro - squashfs /dev/loop0 ro
 `
-	for device, want := range map[string]string{"8:2": "rw,relatime,rw,errors=remount-ro", "179:1": "rw,noatime,rw,nobarrier", "0:40": "ro", "1:1": ""} {
+	for device, want := range map[string]string{
+		"8:2":   "rw,relatime,rw,errors=remount-ro",
+		"179:1": "rw,noatime,rw,nobarrier",
+		"0:40":  "ro",
+		"1:1":   "",
+	} {
 		if got := strings.Join(mountOptions(mounts, device), ","); got != want {
 			t.Errorf("%s: %q, want %q", device, got, want)
 		}

@@ -29,7 +29,8 @@ func (d *doctor) checkLimits(context.Context) {
 	var files unix.Rlimit
 	if err := unix.Getrlimit(unix.RLIMIT_NOFILE, &files); err == nil {
 		if need := uint64(clients) + spare; files.Cur < need {
-			d.report(Fail, "open files", fmt.Sprintf("the limit is %d, but %d connections and the store need %d", files.Cur, clients, need),
+			d.report(Fail, "open files",
+				fmt.Sprintf("the limit is %d, but %d connections and the store need %d", files.Cur, clients, need),
 				"raise LimitNOFILE of the service, or lower limits.connections")
 		} else {
 			d.report(OK, "open files", fmt.Sprintf("the limit is %d", files.Cur), "")
@@ -39,7 +40,8 @@ func (d *doctor) checkLimits(context.Context) {
 	if free == 0 {
 		return
 	}
-	text := fmt.Sprintf("%s is available, limits.memory is %s", units.HumanBytes(free), units.HumanBytes(d.Limits.Memory))
+	text := fmt.Sprintf("%s is available, limits.memory is %s",
+		units.HumanBytes(free), units.HumanBytes(d.Limits.Memory))
 	if free < d.Limits.Memory {
 		d.report(Warn, "memory", text, "free some memory, or lower limits.memory if it is above 64MiB")
 		return
@@ -64,10 +66,12 @@ func (d *doctor) checkClock(context.Context) {
 	timestamp := now.UTC().Format(time.RFC3339)
 	switch {
 	case now.Before(host.EarliestTime()):
-		d.report(Fail, "clock", timestamp+" is in the past: TLS certificates will be rejected and messages will get wrong timestamps",
+		d.report(Fail, "clock",
+			timestamp+" is in the past: TLS certificates will be rejected and messages will get wrong timestamps",
 			"set the clock or enable NTP")
 	case !host.ClockSynchronized():
-		d.report(Note, "clock", timestamp+", not synchronized", "enable NTP if a network is available (systemd-timesyncd, chrony)")
+		d.report(Note, "clock", timestamp+", not synchronized",
+			"enable NTP if a network is available (systemd-timesyncd, chrony)")
 	default:
 		d.report(OK, "clock", timestamp+", synchronized", "")
 	}
@@ -96,7 +100,8 @@ func (d *doctor) checkPorts(context.Context) {
 }
 
 func (d *doctor) checkAdvertised(ctx context.Context) {
-	d.checkAdvertisedHost(ctx, "advertised", d.Listen.Advertised, "correct listen.advertised, or leave it empty so that clients keep the address they dialed")
+	d.checkAdvertisedHost(ctx, "advertised", d.Listen.Advertised,
+		"correct listen.advertised, or leave it empty so that clients keep the address they dialed")
 }
 
 // checkAdvertisedHost checks that an advertised address, unless it is empty, resolves to this machine.
@@ -107,17 +112,20 @@ func (d *doctor) checkAdvertisedHost(ctx context.Context, key, advertised, advic
 	hostName := config.AdvertisedHost(advertised)
 	found, err := net.DefaultResolver.LookupHost(ctx, hostName)
 	if err != nil {
-		d.report(Fail, key, fmt.Sprintf("clients are directed to %s, which does not resolve on this machine: %v", hostName, exit.NetCause(err)), advice)
+		d.report(Fail, key, fmt.Sprintf("clients are directed to %s, which does not resolve on this machine: %v",
+			hostName, exit.NetCause(err)), advice)
 		return
 	}
 	for _, address := range found {
 		if l, err := net.Listen("tcp", net.JoinHostPort(address, "0")); err == nil {
-			d.report(OK, key, "clients are directed to "+hostName+", which is a local address: "+host.Scope(l.Addr()), "")
+			d.report(OK, key, "clients are directed to "+hostName+", which is a local address: "+host.Scope(l.Addr()),
+				"")
 			_ = l.Close() // only a probe
 			return
 		}
 	}
-	d.report(Warn, key, "clients are directed to "+hostName+", which is not a local address; this works only if it forwards to this machine", advice)
+	d.report(Warn, key, "clients are directed to "+hostName+
+		", which is not a local address; this works only if it forwards to this machine", advice)
 }
 
 // brokerRuns reports whether a broker has the data directory open.

@@ -40,7 +40,8 @@ func (d *doctor) checkCloudPolicies(ctx context.Context) {
 	auth, _ := creds.UplinkAuth(&d.Config, slog.New(slog.DiscardHandler))
 	d.proxy = auth.Proxy
 	credentials := &d.CloudCredentials
-	if strings.HasPrefix(d.CloudAdmin, "https://") || strings.HasPrefix(d.Uplink.URL, "pulsar://") { // never downgrade the uplink's token to plain text
+	if strings.HasPrefix(d.CloudAdmin, "https://") || strings.HasPrefix(d.Uplink.URL, "pulsar://") {
+		// never downgrade the uplink's token to plain text
 		credentials.TokenFile = cmp.Or(credentials.TokenFile, d.Uplink.TokenFile)
 	}
 	credentials.CAFile = cmp.Or(credentials.CAFile, d.Uplink.CAFile)
@@ -49,11 +50,16 @@ func (d *doctor) checkCloudPolicies(ctx context.Context) {
 		i := strings.LastIndex(name, "/")
 		t := cloudTarget{name[:i], name[i+1:]}
 		if err := d.checkRetention(ctx, t); err != nil {
-			d.report(Warn, "retention", fmt.Sprintf("%s: not verified (%v); without retention or a subscription the cloud discards what it receives", t, err),
-				fmt.Sprintf("run: pulsar-admin namespaces get-retention %s; pulsar-admin topics subscriptions %s", t.namespace, t.example()))
+			d.report(Warn, "retention",
+				fmt.Sprintf(
+					"%s: not verified (%v); without retention or a subscription the cloud discards what it receives",
+					t, err),
+				fmt.Sprintf("run: pulsar-admin namespaces get-retention %s; pulsar-admin topics subscriptions %s",
+					t.namespace, t.example()))
 		}
 		if err := d.checkDeduplication(ctx, t); err != nil {
-			d.report(Warn, "deduplication", fmt.Sprintf("%s: not verified (%v); without deduplication messages can arrive twice", t, err),
+			d.report(Warn, "deduplication",
+				fmt.Sprintf("%s: not verified (%v); without deduplication messages can arrive twice", t, err),
 				"run: pulsar-admin namespaces get-deduplication "+t.namespace)
 		}
 	}
@@ -70,7 +76,8 @@ func (t cloudTarget) example() string {
 // checkRetention reports a finding, or returns why it cannot.
 func (d *doctor) checkRetention(ctx context.Context, t cloudTarget) error {
 	const check = "retention"
-	advice := fmt.Sprintf("run: pulsar-admin namespaces set-retention %s --time 7d --size 10G, or create a subscription", t.namespace)
+	advice := fmt.Sprintf(
+		"run: pulsar-admin namespaces set-retention %s --time 7d --size 10G, or create a subscription", t.namespace)
 	var policy *struct{ RetentionTimeInMinutes, RetentionSizeInMB int64 }
 	if err := d.cloudPolicy(ctx, t, "retention", "retention", &policy); err != nil {
 		return err
@@ -94,7 +101,8 @@ func (d *doctor) checkRetention(ctx context.Context, t cloudTarget) error {
 		d.report(Warn, check, unsubscribed+" has no subscription and no retention policy: "+
 			"the cloud discards its messages unless it has a default retention, which was not verified", advice)
 	case unsubscribed != "":
-		d.report(Fail, check, unsubscribed+" has neither retention nor a subscription: the cloud discards its messages", advice)
+		d.report(Fail, check, unsubscribed+" has neither retention nor a subscription: the cloud discards its messages",
+			advice)
 	case t.wildcard():
 		d.report(Warn, check, t.String()+" has no retention: existing topics have subscriptions, "+
 			"but the cloud would discard the messages of a new topic", advice)
@@ -109,7 +117,8 @@ func (d *doctor) checkRetention(ctx context.Context, t cloudTarget) error {
 func (d *doctor) unsubscribedTopic(ctx context.Context, t cloudTarget) (string, error) {
 	var plain, partitioned []string
 	path := "persistent/" + t.namespace
-	if err := errors.Join(d.cloudGet(ctx, path, &plain), d.cloudGet(ctx, path+"/partitioned", &partitioned)); err != nil {
+	if err := errors.Join(d.cloudGet(ctx, path, &plain),
+		d.cloudGet(ctx, path+"/partitioned", &partitioned)); err != nil {
 		return "", err
 	}
 	pattern, err := regexp.Compile("^" + strings.ReplaceAll(regexp.QuoteMeta(t.topic), `\*`, ".*") + "$")
@@ -200,7 +209,8 @@ func (d *doctor) cloudGet(ctx context.Context, path string, value any) error {
 	status, raw, err := client.Do(ctx, http.MethodGet, "/admin/v2/"+path, nil)
 	switch {
 	case err != nil:
-		forCloud := strings.NewReplacer("--admin", "--cloud-admin", "; check that it is running and that the address matches listen.admin", "")
+		forCloud := strings.NewReplacer("--admin",
+			"--cloud-admin", "; check that it is running and that the address matches listen.admin", "")
 		return errors.New(forCloud.Replace(err.Error()))
 	case status == http.StatusNotFound:
 		return fmt.Errorf("%s: %w", path, errNotFound)

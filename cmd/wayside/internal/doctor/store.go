@@ -47,7 +47,8 @@ func (d *doctor) checkStore(ctx context.Context) {
 			d.report(Fail, "store", f.Problem+": "+edge.HideInternalNames(f.Subject), f.Advice)
 		}
 		_ = i.Close() // nothing was written
-		d.report(Note, "store", "only the metadata of "+units.HumanBytes(size)+" was verified", "to verify every message, run: wayside store check "+dir.Path)
+		d.report(Note, "store", "only the metadata of "+units.HumanBytes(size)+" was verified",
+			"to verify every message, run: wayside store check "+dir.Path)
 		return
 	}
 	shown := 0
@@ -63,7 +64,8 @@ func (d *doctor) checkStore(ctx context.Context) {
 	case sum.Problems > shown:
 		d.report(Fail, "store", units.Count(sum.Problems-shown, "more finding"), "run: wayside store check "+dir.Path)
 	case sum.Problems == 0:
-		d.report(OK, "store", fmt.Sprintf("%s and %s verified", units.Count(sum.Topics, "topic"), units.Count(sum.Entries, "entry")), "")
+		d.report(OK, "store", fmt.Sprintf("%s and %s verified",
+			units.Count(sum.Topics, "topic"), units.Count(sum.Entries, "entry")), "")
 	}
 }
 
@@ -75,14 +77,17 @@ func (d *doctor) checkRunningBroker(ctx context.Context) {
 	var h health.Report
 	_, raw, err := adminclient.New(d.LocalAdminURL(), adminclient.Credentials{}).Do(ctx, http.MethodGet, "/readyz", nil)
 	if err != nil || json.Unmarshal(raw, &h) != nil || h.Problems == nil {
-		d.report(Note, "store", "not verified: a running broker has it locked, and its health cannot be read at listen.admin", "run: wayside status")
+		d.report(Note, "store",
+			"not verified: a running broker has it locked, and its health cannot be read at listen.admin",
+			"run: wayside status")
 		return
 	}
 	if h.Healthy {
 		d.report(OK, "health", "the running broker is healthy; its store can be verified only while it is stopped", "")
 	}
 	for _, p := range h.Problems {
-		text := p.Code + ": " + strings.TrimPrefix(p.Message, p.Code+": ") // with authentication, the message starts with the code
+		// with authentication, the message starts with the code
+		text := p.Code + ": " + strings.TrimPrefix(p.Message, p.Code+": ")
 		switch p.Severity {
 		case edge.SeverityInfo: // the operator has chosen that state
 		case edge.SeverityWarning:

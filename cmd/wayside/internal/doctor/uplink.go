@@ -54,7 +54,8 @@ func (d *doctor) checkUplink(ctx context.Context) {
 	if reached {
 		d.checkConnection(ctx, auth)
 	} else if len(hosts) > 1 {
-		d.report(Fail, "uplink", "no host in uplink.url is reachable", "check the host names, ports, firewall and network connection")
+		d.report(Fail, "uplink", "no host in uplink.url is reachable",
+			"check the host names, ports, firewall and network connection")
 	}
 }
 
@@ -65,20 +66,24 @@ func (d *doctor) checkHost(ctx context.Context, hostName string, failure Severit
 	start := time.Now()
 	addresses, err := net.DefaultResolver.LookupHost(ctx, name)
 	if err != nil {
-		d.report(failure, "name", exit.NetCause(err).Error(), "check the host name in uplink.url, the network connection and /etc/resolv.conf")
+		d.report(failure, "name", exit.NetCause(err).Error(),
+			"check the host name in uplink.url, the network connection and /etc/resolv.conf")
 		return false
 	}
 	d.lookupTime = max(d.lookupTime, time.Since(start))
-	d.report(OK, "name", fmt.Sprintf("%s resolved to %s in %v", name, strings.Join(addresses, ", "), time.Since(start).Round(time.Millisecond)), "")
+	d.report(OK, "name", fmt.Sprintf("%s resolved to %s in %v",
+		name, strings.Join(addresses, ", "), time.Since(start).Round(time.Millisecond)), "")
 	for i := range addresses { // a second lookup could use up the timeout
 		addresses[i] = net.JoinHostPort(addresses[i], port)
 	}
 	start = time.Now()
 	if err := host.DialAny(ctx, addresses...); err != nil {
-		d.report(failure, "uplink", fmt.Sprintf("%s is not reachable: %v", hostName, exit.NetCause(err)), "check the port, firewall and network connection")
+		d.report(failure, "uplink", fmt.Sprintf("%s is not reachable: %v", hostName, exit.NetCause(err)),
+			"check the port, firewall and network connection")
 		return false
 	}
-	d.report(OK, "uplink", fmt.Sprintf("connected to %s in %v", hostName, time.Since(start).Round(time.Millisecond)), "")
+	d.report(OK, "uplink", fmt.Sprintf("connected to %s in %v", hostName, time.Since(start).Round(time.Millisecond)),
+		"")
 	return true
 }
 
@@ -98,7 +103,8 @@ func (d *doctor) checkTunnel(ctx context.Context, proxy *uplink.Proxy, hostName 
 		return false
 	}
 	conn.Close()
-	d.report(OK, "proxy", fmt.Sprintf("%s opened a tunnel to %s in %v", proxy.URL, hostName, time.Since(start).Round(time.Millisecond)), "")
+	d.report(OK, "proxy", fmt.Sprintf("%s opened a tunnel to %s in %v",
+		proxy.URL, hostName, time.Since(start).Round(time.Millisecond)), "")
 	return true
 }
 
@@ -132,13 +138,18 @@ func (d *doctor) checkConnection(ctx context.Context, auth uplink.Auth) {
 	o.OperationTimeout += d.lookupTime // there is no second attempt with a longer one
 	probe, err := uplink.Probe(ctx, o)
 	if probe.Subject != "" {
-		d.checkExpiry("certificate", uplink.CredentialInfo{Description: "the cloud's certificate for " + probe.Subject, NotAfter: probe.Expires})
+		d.checkExpiry("certificate", uplink.CredentialInfo{
+			Description: "the cloud's certificate for " + probe.Subject,
+			NotAfter:    probe.Expires,
+		})
 	}
 	if probe.Credentials.Description != "" && auth.OAuth2 == nil { // OAuth2 tokens are renewed automatically
 		d.checkExpiry("credentials", probe.Credentials)
 	}
 	if probe.SmallPackets {
-		d.report(Warn, "uplink", fmt.Sprintf("the path to the cloud drops large packets, so the uplink limits them to %d bytes", uplink.SmallPacketSize),
+		d.report(Warn, "uplink",
+			fmt.Sprintf("the path to the cloud drops large packets, so the uplink limits them to %d bytes",
+				uplink.SmallPacketSize),
 			"lower the MTU of the network interface, or let the router clamp the TCP segment size")
 	}
 
@@ -154,7 +165,8 @@ func (d *doctor) checkConnection(ctx context.Context, auth uplink.Auth) {
 		return
 	}
 
-	if len(o.Routes)+len(o.Downlinks) == 0 && probe.Topic != "" { // The role needs no access to the topic of this lookup.
+	if len(o.Routes)+len(o.Downlinks) == 0 && probe.Topic != "" {
+		// The role needs no access to the topic of this lookup.
 		d.report(OK, "uplink", "the cloud accepted the connection; there is no route yet", "")
 		return
 	}

@@ -19,7 +19,12 @@ type Build struct {
 // ReadBuild returns the build information that the go command stamped from Git. Test binaries
 // and builds outside a Git checkout have no version or commit.
 func ReadBuild() Build {
-	b := Build{Version: "unreleased", Commit: "unknown", GoVersion: runtime.Version(), Platform: runtime.GOOS + "/" + runtime.GOARCH}
+	b := Build{
+		Version:   "unreleased",
+		Commit:    "unknown",
+		GoVersion: runtime.Version(),
+		Platform:  runtime.GOOS + "/" + runtime.GOARCH,
+	}
 	info, ok := debug.ReadBuildInfo()
 	if !ok {
 		return b

@@ -92,11 +92,13 @@ func InspectDataDir(path string) (DataDir, error) {
 	case err != nil:
 		return d, exit.New(exit.Failure, "cannot use the data directory", full, exit.OSReason(err))
 	case !info.IsDir():
-		return d, exit.New(exit.Failure, "data directory is a file", full, "specify a directory with --data or storage.path")
+		return d, exit.New(exit.Failure, "data directory is a file", full,
+			"specify a directory with --data or storage.path")
 	}
 	d.Exists = true
 	if err := unix.Access(full, unix.R_OK|unix.W_OK|unix.X_OK); err != nil {
-		return d, exit.New(exit.Failure, "cannot write to the data directory", full, permissionAdvice(err, full, info, "run wayside as that user"))
+		return d, exit.New(exit.Failure, "cannot write to the data directory", full,
+			permissionAdvice(err, full, info, "run wayside as that user"))
 	}
 	d.ForeignOwner = foreignOwner(info)
 	return d, cmp.Or(d.StatFileSystem(full), checkLinks(full))
@@ -108,7 +110,8 @@ func checkLinks(dir string) error {
 	for _, entry := range entries {
 		link, err := entry.Info()
 		if err == nil && link.Mode().Type() == fs.ModeSymlink && os.Geteuid() == 0 && ownerOf(link) != 0 {
-			return exit.New(exit.Failure, "root does not follow another user's symbolic link", filepath.Join(dir, entry.Name()),
+			return exit.New(exit.Failure, "root does not follow another user's symbolic link",
+				filepath.Join(dir, entry.Name()),
 				"remove it, or run wayside as that user")
 		}
 	}
@@ -121,11 +124,13 @@ func (d *DataDir) inspectParent() error {
 	info, err := os.Stat(parent)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
-		return exit.New(exit.Failure, "parent of the data directory is missing", parent, "create it, or mount the missing volume")
+		return exit.New(exit.Failure, "parent of the data directory is missing", parent,
+			"create it, or mount the missing volume")
 	case err != nil:
 		return exit.New(exit.Failure, "cannot use the data directory", d.Path, exit.OSReason(err))
 	case !info.IsDir():
-		return exit.New(exit.Failure, "parent of the data directory is a file", parent, "choose another directory with --data or storage.path")
+		return exit.New(exit.Failure, "parent of the data directory is a file", parent,
+			"choose another directory with --data or storage.path")
 	}
 	if err := unix.Access(parent, unix.W_OK|unix.X_OK); err != nil {
 		return exit.New(exit.Failure, "cannot create the data directory", d.Path,
@@ -145,7 +150,8 @@ func permissionAdvice(err error, directory string, info fs.FileInfo, advice stri
 	if owner == os.Geteuid() {
 		what = "change its mode"
 	}
-	return fmt.Sprintf("%s is owned by user %d with mode %v, but wayside runs as user %d; %s, or choose another directory with --data",
+	return fmt.Sprintf(
+		"%s is owned by user %d with mode %v, but wayside runs as user %d; %s, or choose another directory with --data",
 		directory, owner, info.Mode().Perm(), os.Geteuid(), what)
 }
 
@@ -171,9 +177,12 @@ func (d *DataDir) StatFileSystem(at string) error {
 	if err := unix.Statfs(at, &st); err != nil {
 		return exit.New(exit.Failure, "cannot use the data directory", d.Path, exit.OSReason(err))
 	}
-	d.Free = int64(st.Bavail) * int64(st.Bsize)               //nolint:unconvert // the field type depends on the architecture
-	d.Capacity = int64(st.Blocks) * int64(st.Bsize)           //nolint:unconvert // the field type depends on the architecture
-	d.FileSystem, d.Volatile = fileSystemName(int64(st.Type)) //nolint:unconvert // the field type depends on the architecture
+	d.Free = int64(st.Bavail) * int64(
+		st.Bsize) //nolint:unconvert // the field type depends on the architecture
+	d.Capacity = int64(st.Blocks) * int64(
+		st.Bsize) //nolint:unconvert // the field type depends on the architecture
+	d.FileSystem, d.Volatile = fileSystemName(
+		int64(st.Type)) //nolint:unconvert // the field type depends on the architecture
 	return nil
 }
 
@@ -181,11 +190,22 @@ func (d *DataDir) StatFileSystem(at string) error {
 // contents on reboot.
 func fileSystemName(magic int64) (name string, volatile bool) {
 	names := map[int64]string{
-		unix.EXT4_SUPER_MAGIC: "ext4", unix.BTRFS_SUPER_MAGIC: "btrfs", unix.XFS_SUPER_MAGIC: "xfs", unix.F2FS_SUPER_MAGIC: "f2fs",
-		unix.NFS_SUPER_MAGIC: "nfs", unix.MSDOS_SUPER_MAGIC: "vfat", unix.FUSE_SUPER_MAGIC: "fuse", unix.V9FS_MAGIC: "9p",
-		0x2fc12fc1: "zfs", 0x24051905: "ubifs",
+		unix.EXT4_SUPER_MAGIC:  "ext4",
+		unix.BTRFS_SUPER_MAGIC: "btrfs",
+		unix.XFS_SUPER_MAGIC:   "xfs",
+		unix.F2FS_SUPER_MAGIC:  "f2fs",
+		unix.NFS_SUPER_MAGIC:   "nfs",
+		unix.MSDOS_SUPER_MAGIC: "vfat",
+		unix.FUSE_SUPER_MAGIC:  "fuse",
+		unix.V9FS_MAGIC:        "9p",
+		0x2fc12fc1:             "zfs",
+		0x24051905:             "ubifs",
 	}
-	volatileNames := map[int64]string{unix.TMPFS_MAGIC: "tmpfs", 0x858458f6: "ramfs", unix.OVERLAYFS_SUPER_MAGIC: "overlay"}
+	volatileNames := map[int64]string{
+		unix.TMPFS_MAGIC:           "tmpfs",
+		0x858458f6:                 "ramfs",
+		unix.OVERLAYFS_SUPER_MAGIC: "overlay",
+	}
 	magic &= 0xffffffff // the kernel's type is signed and 32 bits wide on some machines
 	if name, ok := volatileNames[magic]; ok {
 		return name, true
@@ -221,17 +241,22 @@ func (d *DataDir) Warnings() []string {
 func (d *DataDir) Problems() (problems edge.Problems) {
 	const risk, misplaced = "data_dir_risk", "data_dir_misplaced"
 	if d.Volatile {
-		problems.Add(risk, edge.SeverityInfo, "data directory is on %s; its contents can be lost on reboot", d.FileSystem)
+		problems.Add(risk, edge.SeverityInfo, "data directory is on %s; its contents can be lost on reboot",
+			d.FileSystem)
 	}
 	if d.unmounted != "" {
-		problems.Add(misplaced, edge.SeverityWarning, "data directory is not on its volume: %s is in /etc/fstab but not mounted; "+
-			"mounting it hides this store, so stop the broker and move the store to the volume, or first let its backlog drain", d.unmounted)
+		problems.Add(misplaced, edge.SeverityWarning,
+			"data directory is not on its volume: %s is in /etc/fstab but not mounted; "+
+				"mounting it hides this store, so stop the broker and move the store to the volume, or first let its backlog drain",
+			d.unmounted)
 	}
 	if now, _ := os.Stat(d.Path); d.Opened != nil && !os.SameFile(d.Opened, now) {
-		problems.Add(misplaced, edge.SeverityWarning, "data directory was moved, deleted or unmounted; move it back, or the next start will not find its data")
+		problems.Add(misplaced, edge.SeverityWarning,
+			"data directory was moved, deleted or unmounted; move it back, or the next start will not find its data")
 	}
 	if d.ForeignOwner != "" {
-		problems.Add(risk, edge.SeverityInfo, "data directory is owned by user %s, who will not be able to use newly created files", d.ForeignOwner)
+		problems.Add(risk, edge.SeverityInfo,
+			"data directory is owned by user %s, who will not be able to use newly created files", d.ForeignOwner)
 	}
 	if d.CloneWarning != "" {
 		problems.Add(risk, edge.SeverityInfo, "%s", d.CloneWarning)
@@ -313,7 +338,8 @@ func lockOwner(locks string, info fs.FileInfo) string {
 		return ""
 	}
 	inode := strconv.FormatUint(st.Ino, 10)
-	device := fmt.Sprintf("%02x:%02x", unix.Major(uint64(st.Dev)), unix.Minor(uint64(st.Dev))) //nolint:unconvert // the field type depends on the architecture
+	device := fmt.Sprintf("%02x:%02x", unix.Major(uint64(st.Dev)),
+		unix.Minor(uint64(st.Dev))) //nolint:unconvert // the field type depends on the architecture
 	for line := range strings.Lines(locks) {
 		fields := strings.Fields(line)
 		isWriteLock := len(fields) > 5 && fields[1] == "FLOCK" && fields[3] == "WRITE"

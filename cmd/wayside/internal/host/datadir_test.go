@@ -60,9 +60,14 @@ func TestLockHolder(t *testing.T) {
 		t.Fatal(err)
 	}
 	st := info.Sys().(*syscall.Stat_t)
-	line := fmt.Sprintf("7: FLOCK  ADVISORY  WRITE 4321 %02x:%02x:%d 0 EOF\n", unix.Major(uint64(st.Dev)), unix.Minor(uint64(st.Dev)), st.Ino) //nolint:unconvert // the field type depends on the architecture
+	line := fmt.Sprintf("7: FLOCK  ADVISORY  WRITE 4321 %02x:%02x:%d 0 EOF\n", unix.Major(uint64(st.Dev)),
+		unix.Minor(uint64(st.Dev)), st.Ino) //nolint:unconvert // the field type depends on the architecture
 	for text, want := range map[string]string{
-		line: "4321", "": "", "1: POSIX ADVISORY WRITE 1 00:00:1 0 EOF\n" + line: "4321", strings.Replace(line, "WRITE", "READ", 1): "", "1: FLOCK\n": "",
+		line: "4321",
+		"":   "",
+		"1: POSIX ADVISORY WRITE 1 00:00:1 0 EOF\n" + line: "4321",
+		strings.Replace(line, "WRITE", "READ", 1):          "",
+		"1: FLOCK\n": "",
 	} {
 		if got := lockOwner(text, info); got != want {
 			t.Errorf("owner in %q is %q, want %q", text, got, want)
@@ -85,8 +90,16 @@ func TestUnmountedVolumeIsDetected(t *testing.T) {
 		t.Fatal(err)
 	}
 	for path, want := range map[string]string{
-		"/var/w": "", "/old/w": "", "/media/usb/w": "/media/usb", "/media/usb2": "", "/my disk": "/my disk", "/data/w": "",
-		"/data/service": "/data/service", "/bound/w": "", "/self/w": "", link + "/w": "/media/usb",
+		"/var/w":        "",
+		"/old/w":        "",
+		"/media/usb/w":  "/media/usb",
+		"/media/usb2":   "",
+		"/my disk":      "/my disk",
+		"/data/w":       "",
+		"/data/service": "/data/service",
+		"/bound/w":      "",
+		"/self/w":       "",
+		link + "/w":     "/media/usb",
 	} {
 		if got := findUnmounted(path, fstab, mounted); got != want {
 			t.Errorf("%s: %q, want %q", path, got, want)
@@ -130,7 +143,8 @@ func TestDeniedDirectory(t *testing.T) {
 	}
 	want := fmt.Sprintf("%s is owned by user %d with mode -rwx", dir, os.Geteuid())
 	got := permissionAdvice(syscall.EACCES, dir, info, "")
-	if !strings.HasPrefix(got, want) || !strings.HasSuffix(got, "; change its mode, or choose another directory with --data") {
+	if !strings.HasPrefix(got, want) ||
+		!strings.HasSuffix(got, "; change its mode, or choose another directory with --data") {
 		t.Errorf("%q lacks %q", got, want)
 	}
 	if os.Geteuid() == 0 {
@@ -143,7 +157,8 @@ func TestDeniedDirectory(t *testing.T) {
 		t.Fatal(err)
 	}
 	_, err = InspectDataDir(dir)
-	cmdtest.WantExitError(t, err, exit.Failure, "cannot write to the data directory: "+dir+": "+permissionAdvice(syscall.EACCES, dir, info, ""))
+	cmdtest.WantExitError(t, err, exit.Failure,
+		"cannot write to the data directory: "+dir+": "+permissionAdvice(syscall.EACCES, dir, info, ""))
 }
 
 func TestRootRefusesTheLinkOfAnotherUser(t *testing.T) {

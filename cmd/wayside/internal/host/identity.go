@@ -43,7 +43,8 @@ func ResolveEdgeID(values edge.KV, configured string, copied bool, current Machi
 	id := EdgeID{Name: configured}
 	switch {
 	case configured != "" && cloned:
-		id.Warning = "data directory is a copy from another machine; if the original is still running, only one of them may use edge.id " + configured
+		id.Warning = "data directory is a copy from another machine; if the original is still running, only one of them may use edge.id " +
+			configured
 	case configured != "":
 	case stored != "" && !cloned:
 		id.Name = stored

@@ -119,7 +119,9 @@ func MediumOf(path string) Medium {
 
 // virtualDisks are parts of the sysfs paths and models of hypervisors' disks, in lowercase. Many
 // of those claim not to rotate.
-var virtualDisks = []string{"virtual", "virtio", "vmbus", "/vbd-", "qemu", "vbox", "vmware", "amazon", "persistentdisk", "nvme_card"}
+var virtualDisks = []string{
+	"virtual", "virtio", "vmbus", "/vbd-", "qemu", "vbox", "vmware", "amazon", "persistentdisk", "nvme_card",
+}
 
 // mediumOfDevice examines the sysfs directory of a block device.
 func mediumOfDevice(device string) (medium Medium) {

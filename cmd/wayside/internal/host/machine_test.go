@@ -10,10 +10,16 @@ import (
 func TestFlashIsToldFromOtherDisks(t *testing.T) {
 	root := t.TempDir()
 	for path, text := range map[string]string{
-		"mmc/mmcblk0/mmcblk0p2/partition": "2", "pci/nvme0n1/queue/rotational": "0", "ata/sda/queue/rotational": "1",
-		"usb/sdb/queue/rotational": "1", "usb/sdb/removable": "1", "virtio1/vda/queue/rotational": "0",
-		"scsi/sdc/queue/rotational": "0", "scsi/sdc/device/model": "QEMU HARDDISK", "virtual/loop0/queue/rotational": "0",
-		"virtual/dm-0/slaves/.keep": "",
+		"mmc/mmcblk0/mmcblk0p2/partition": "2",
+		"pci/nvme0n1/queue/rotational":    "0",
+		"ata/sda/queue/rotational":        "1",
+		"usb/sdb/queue/rotational":        "1",
+		"usb/sdb/removable":               "1",
+		"virtio1/vda/queue/rotational":    "0",
+		"scsi/sdc/queue/rotational":       "0",
+		"scsi/sdc/device/model":           "QEMU HARDDISK",
+		"virtual/loop0/queue/rotational":  "0",
+		"virtual/dm-0/slaves/.keep":       "",
 	} {
 		path = filepath.Join(root, path)
 		err := errors.Join(os.MkdirAll(filepath.Dir(path), 0o700), os.WriteFile(path, []byte(text), 0o600))

@@ -11,7 +11,8 @@ import (
 )
 
 // CheckVolume returns an error if path holds no store and belongs on a volume that is not mounted. Mounting the volume
-// would hide a store that is created there. The exit code is not that of a configuration error, so a supervisor retries.
+// would hide a store that is created there. The exit code is not that of a configuration error, so a supervisor
+// retries.
 func CheckVolume(path string) error {
 	mountPoint := missingMount(path)
 	if mountPoint == "" {

@@ -21,13 +21,16 @@ func Listen(address, key, flag string) (net.Listener, error) {
 	case err == nil:
 		return l, nil
 	case errors.Is(err, syscall.EADDRINUSE):
-		return nil, exit.New(exit.Failure, "address already in use", address, fmt.Sprintf("stop the process that listens there, or set %s with %s", key, flag))
+		return nil, exit.New(exit.Failure, "address already in use", address,
+			fmt.Sprintf("stop the process that listens there, or set %s with %s", key, flag))
 	case errors.Is(err, syscall.EACCES):
-		return nil, exit.New(exit.Failure, "permission denied", address, "ports below 1024 require CAP_NET_BIND_SERVICE; set "+key+" with "+flag)
+		return nil, exit.New(exit.Failure, "permission denied", address,
+			"ports below 1024 require CAP_NET_BIND_SERVICE; set "+key+" with "+flag)
 	case errors.Is(err, syscall.EADDRNOTAVAIL):
 		return nil, exit.New(exit.Failure, "address not available on this machine", address, "set "+key+" with "+flag)
 	}
-	return nil, exit.New(exit.Failure, "cannot listen", address, fmt.Sprintf("%v; set %s with %s", exit.NetCause(err), key, flag))
+	return nil, exit.New(exit.Failure, "cannot listen", address,
+		fmt.Sprintf("%v; set %s with %s", exit.NetCause(err), key, flag))
 }
 
 // ScopeLocal is the Scope of a loopback address.

@@ -27,7 +27,9 @@ func ListenSocket(path string) (net.Listener, error) {
 		controlErr := c.Control(func(fd uintptr) { err = unix.Fchmod(int(fd), 0o600) })
 		return errors.Join(controlErr, err)
 	}}
-	l, err := withShortPath(path, func(short string) (net.Listener, error) { return config.Listen(context.Background(), "unix", short) })
+	l, err := withShortPath(path, func(short string) (net.Listener, error) {
+		return config.Listen(context.Background(), "unix", short)
+	})
 	if err == nil {
 		l.(*net.UnixListener).SetUnlinkOnClose(false) // The short path is no longer valid.
 	}
@@ -36,7 +38,9 @@ func ListenSocket(path string) (net.Listener, error) {
 
 // DialSocket connects to a Unix socket. If this user may not, the error is fs.ErrPermission.
 func DialSocket(ctx context.Context, path string) (net.Conn, error) {
-	return withShortPath(path, func(short string) (net.Conn, error) { return new(net.Dialer).DialContext(ctx, "unix", short) })
+	return withShortPath(path, func(short string) (net.Conn, error) {
+		return new(net.Dialer).DialContext(ctx, "unix", short)
+	})
 }
 
 // withShortPath calls use with a name for path that fits in a socket address.

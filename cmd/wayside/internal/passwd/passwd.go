@@ -46,7 +46,8 @@ func CheckName(name string) error {
 	switch {
 	case name == "" || len(name) > 255:
 		return fmt.Errorf("the user name has %d bytes, must have 1 to 255", len(name))
-	case !utf8.ValidString(name) || strings.ContainsFunc(name, func(r rune) bool { return r == ':' || !unicode.IsPrint(r) }):
+	case !utf8.ValidString(name) ||
+		strings.ContainsFunc(name, func(r rune) bool { return r == ':' || !unicode.IsPrint(r) }):
 		return fmt.Errorf("user name %q must consist of printable characters other than the colon", name)
 	case name[0] == '#' || name != strings.TrimSpace(name):
 		return fmt.Errorf("user name %q must not start with # or a space, or end with a space", name)
@@ -110,7 +111,8 @@ func find(lines []string, name string) (found User, at int, problem error) {
 
 // put replaces all lines of a user by one entry at an index. It fails if the user could not log in.
 func put(lines []string, at int, u User) ([]string, error) {
-	lines = slices.Concat(without(lines[:at], u.Name), slices.Collect(strings.Lines(u.Line())), without(lines[at:], u.Name))
+	lines = slices.Concat(without(lines[:at], u.Name), slices.Collect(strings.Lines(u.Line())),
+		without(lines[at:], u.Name))
 	_, _, err := find(lines, u.Name)
 	return lines, err
 }

@@ -47,7 +47,8 @@ func TestEditKeepsOtherLinesTheLinkTheOwnerAndTheMode(t *testing.T) {
 	}
 	wantContent(t, path, others+"\n"+`#restrict b:{"mqtt":["b/#"]}`+"\nb:{SHA}4\n")
 	info, _ := os.Stat(path)
-	if owner := info.Sys().(*syscall.Stat_t); info.Mode() != 0o640 || (chowned && (owner.Uid != 12 || owner.Gid != 34)) {
+	if owner := info.Sys().(*syscall.Stat_t); info.Mode() != 0o640 ||
+		(chowned && (owner.Uid != 12 || owner.Gid != 34)) {
 		t.Errorf("mode %v, owner %d:%d", info.Mode(), owner.Uid, owner.Gid)
 	}
 }
@@ -58,7 +59,8 @@ func TestRestrictionsOutlastOtherTools(t *testing.T) {
 		t.Fatal(err)
 	}
 	data, _ := os.ReadFile(path)
-	changed := regexp.MustCompile(`(?m)^b:.*`).ReplaceAllString(string(data), "b:{SHA}2") // as htpasswd and mosquitto_passwd do
+	// as htpasswd and mosquitto_passwd do
+	changed := regexp.MustCompile(`(?m)^b:.*`).ReplaceAllString(string(data), "b:{SHA}2")
 	if u, _, err := find([]string{changed}, "b"); err != nil || u.Hash != "{SHA}2" || !u.IsRestricted() {
 		t.Errorf("got %+v, %v", u, err)
 	}
@@ -85,10 +87,14 @@ func TestRefusedEditLeavesTheFile(t *testing.T) {
 	const content = "a:{SHA}1\nb:{SHA}2:{\"mqtt\":[\"b/\n"
 	path := newFile(t, content)
 	for name, err := range map[string]error{
-		"duplicate":               Add(path, User{Name: "a", Hash: "{SHA}3"}),
-		"two lines":               Add(path, User{Name: "x\ny", Hash: "{SHA}3"}),
-		"comment":                 Add(path, User{Name: "#x", Hash: "{SHA}3"}),
-		"invalid filter":          Add(path, User{Name: "x", Hash: "{SHA}3", Access: edge.Access{MQTT: []string{"#/x"}}}),
+		"duplicate": Add(path, User{Name: "a", Hash: "{SHA}3"}),
+		"two lines": Add(path, User{Name: "x\ny", Hash: "{SHA}3"}),
+		"comment":   Add(path, User{Name: "#x", Hash: "{SHA}3"}),
+		"invalid filter": Add(path, User{
+			Name:   "x",
+			Hash:   "{SHA}3",
+			Access: edge.Access{MQTT: []string{"#/x"}},
+		}),
 		"unknown":                 Remove(path, "x"),
 		"unreadable restrictions": Change(path, "b", func(u *User) { u.Hash = "{SHA}3" }),
 	} {

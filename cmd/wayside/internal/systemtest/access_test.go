@@ -194,7 +194,8 @@ func (s *accessSite) dial(listener string) (conn net.Conn) {
 	switch {
 	case strings.HasPrefix(listener, "mqtt_ws"):
 		var ws *websocket.Conn
-		ws, _, err = websocket.Dial(s.t.Context(), s.base(listener), &websocket.DialOptions{Subprotocols: []string{"mqtt"}, HTTPClient: s.web})
+		ws, _, err = websocket.Dial(s.t.Context(), s.base(listener),
+			&websocket.DialOptions{Subprotocols: []string{"mqtt"}, HTTPClient: s.web})
 		if err == nil {
 			conn = websocket.NetConn(context.Background(), ws, websocket.MessageBinary)
 		}
@@ -236,7 +237,8 @@ var foreignTopics = []string{"secret", "mqtt", "alarms", "wayside.rejected", "wa
 
 func TestNobodyReadsOrWritesBeyondItsRestriction(t *testing.T) {
 	t.Parallel()
-	const defaults, rule = "default_permissions: [produce, consume], ", `rules: [{name: alarms, from: secret, to: alarms}]`
+	const defaults, rule = "default_permissions: [produce, consume], ",
+		`rules: [{name: alarms, from: secret, to: alarms}]`
 	sites := map[string]struct {
 		auth, more string
 		visitors   func(s *accessSite) map[string]visitor
@@ -246,24 +248,34 @@ func TestNobodyReadsOrWritesBeyondItsRestriction(t *testing.T) {
 			s.administer(`POST /admin/v2/namespaces/public/default/permissions/plug ["produce","consume"]`)
 			s.administer(`POST /admin/v2/tenants/public {"adminRoles":["meter"],"allowedClusters":["standalone"]}`)
 			return map[string]visitor{
-				"users --mqtt": s.user("plug").owning("", true), "users --topic": s.user("meter").owning("default/own", false),
-				"token with --mqtt": s.token("plug").owning("", true), "token with --topic": s.token("meter").owning("default/own", false),
-				"anonymous": {},
+				"users --mqtt":       s.user("plug").owning("", true),
+				"users --topic":      s.user("meter").owning("default/own", false),
+				"token with --mqtt":  s.token("plug").owning("", true),
+				"token with --topic": s.token("meter").owning("default/own", false),
+				"anonymous":          {},
 			}
 		}},
-		"ACL": {defaults + "anonymous_role: guest, anonymous_loopback_only: true", rule + "\nmqtt: {acl_file: ACL}", func(s *accessSite) map[string]visitor {
-			s.administer(`POST /admin/v2/persistent/public/default/own/permissions/granted ["produce","consume"]`)
-			return map[string]visitor{
-				"in the ACL": s.user("listed").owning("", true), "token in the ACL": s.token("listed").owning("", true), "not in the ACL": s.token("other"),
-				"topic grant": s.user("granted").owning("default/own", false), "local anonymous": {},
-			}
-		}},
+		"ACL": {
+			defaults + "anonymous_role: guest, anonymous_loopback_only: true",
+			rule + "\nmqtt: {acl_file: ACL}",
+			func(s *accessSite) map[string]visitor {
+				s.administer(`POST /admin/v2/persistent/public/default/own/permissions/granted ["produce","consume"]`)
+				return map[string]visitor{
+					"in the ACL":       s.user("listed").owning("", true),
+					"token in the ACL": s.token("listed").owning("", true),
+					"not in the ACL":   s.token("other"),
+					"topic grant":      s.user("granted").owning("default/own", false),
+					"local anonymous":  {},
+				}
+			},
+		},
 		"grants": {"anonymous_role: guest", rule, func(s *accessSite) map[string]visitor {
 			s.administer(`POST /admin/v2/persistent/public/default/own/permissions/granted ["produce","consume"]`)
 			s.administer(`POST /admin/v2/namespaces/public/own/permissions/other ["produce","consume"]`)
 			s.administer(`PUT /admin/v2/tenants/plant {"adminRoles":["tenant"],"allowedClusters":["standalone"]}`)
 			return map[string]visitor{
-				"topic grant": s.user("granted").owning("default/own", false), "namespace grant": s.token("other").owning("own/own", false),
+				"topic grant":                     s.user("granted").owning("default/own", false),
+				"namespace grant":                 s.token("other").owning("own/own", false),
 				"administrator of another tenant": s.user("tenant"),
 			}
 		}},
@@ -279,7 +291,12 @@ func TestNobodyReadsOrWritesBeyondItsRestriction(t *testing.T) {
 			s.administer("POST /publish/own 1")
 			s.administer(`POST /publish/secret {"secret":1}`)
 			s.administer("PUT /admin/v2/persistent/public/default/secret/subscription/secret")
-			s.mqtt("mqtt", s.admin, mqtttest.Packet{ClientID: "secret"}).Publish(mqtttest.Packet{Topic: "secret/x", Payload: "secret", QoS: 1, Retain: true})
+			s.mqtt("mqtt", s.admin, mqtttest.Packet{ClientID: "secret"}).Publish(mqtttest.Packet{
+				Topic:   "secret/x",
+				Payload: "secret",
+				QoS:     1,
+				Retain:  true,
+			})
 			for kind, v := range site.visitors(s) {
 				for _, listener := range s.listeners {
 					protocol, _, _ := strings.Cut(listener, "_")
@@ -297,12 +314,22 @@ func TestNobodyReadsOrWritesBeyondItsRestriction(t *testing.T) {
 	}
 }
 
-// openEndpoints may answer a confined visitor, without telling it of others. Every other endpoint of the daemon must refuse it.
+// openEndpoints may answer a confined visitor, without telling it of others. Every other endpoint of the daemon must
+// refuse it.
 var openEndpoints = []string{
-	"GET /{$}", "GET /dashboard/{file}", "GET /healthz", "GET /readyz", "GET /admin/v2/brokers/version", "GET /admin/v2/clusters",
-	"GET /admin/v2/wayside/access", "GET /admin/v2/wayside/topics", "POST /admin/v2/wayside/session", "DELETE /admin/v2/wayside/session",
-	"GET /admin/v3/transactions/transactionMetadata/{most}/{least}", // see TestTransactionMetadataShowsOnlyPermittedTopics
-	"POST /admin/v3/transactions/abortTransaction/{most}/{least}",   // the same
+	"GET /{$}",
+	"GET /dashboard/{file}",
+	"GET /healthz",
+	"GET /readyz",
+	"GET /admin/v2/brokers/version",
+	"GET /admin/v2/clusters",
+	"GET /admin/v2/wayside/access",
+	"GET /admin/v2/wayside/topics",
+	"POST /admin/v2/wayside/session",
+	"DELETE /admin/v2/wayside/session",
+	// see TestTransactionMetadataShowsOnlyPermittedTopics
+	"GET /admin/v3/transactions/transactionMetadata/{most}/{least}",
+	"POST /admin/v3/transactions/abortTransaction/{most}/{least}", // the same
 }
 
 var wildcard = regexp.MustCompile(`\{[^}]*\}`)
@@ -314,7 +341,13 @@ func (s *accessSite) tryHTTP(t *testing.T, listener string, v visitor) {
 	if strings.HasPrefix(listener, "admin") {
 		router = s.spy.routers[0]
 	}
-	values := map[string]string{"{$}": "", "{domain}": "persistent", "{tenant}": "public", "{namespace}": "default", "{subscription}": "secret"}
+	values := map[string]string{
+		"{$}":            "",
+		"{domain}":       "persistent",
+		"{tenant}":       "public",
+		"{namespace}":    "default",
+		"{subscription}": "secret",
+	}
 	for _, route := range router.Routes() {
 		topics := foreignTopics[:1]
 		if strings.Contains(route.Pattern, "{topic}") && route.Permission != rest.TenantAdmin && !hasTLS(listener) {
@@ -362,16 +395,35 @@ func (s *accessSite) tryPulsar(t *testing.T, listener string, v visitor) {
 	shared := pulsarpb.CommandSubscribe_Shared.Enum()
 	commands := []proto.Message{
 		&pulsarpb.CommandGetTopicsOfNamespace{RequestId: id(), Namespace: namespace},
-		&pulsarpb.CommandWatchTopicList{RequestId: id(), WatcherId: id(), Namespace: namespace, TopicsPattern: new("persistent://public/default/.*")},
+		&pulsarpb.CommandWatchTopicList{
+			RequestId:     id(),
+			WatcherId:     id(),
+			Namespace:     namespace,
+			TopicsPattern: new("persistent://public/default/.*"),
+		},
 	}
-	for _, name := range append(slices.Clone(foreignTopics), "secret-partition-0", "non-persistent://public/default/own") {
+	for _, name := range append(slices.Clone(foreignTopics), "secret-partition-0",
+		"non-persistent://public/default/own") {
 		schema := &pulsarpb.Schema{Name: new("s"), Type: pulsarpb.Schema_String.Enum(), SchemaData: []byte{}}
 		commands = append(commands,
 			&pulsarpb.CommandLookupTopic{Topic: &name, RequestId: id()},
 			&pulsarpb.CommandPartitionedTopicMetadata{Topic: &name, RequestId: id()},
 			&pulsarpb.CommandProducer{Topic: &name, ProducerId: id(), RequestId: id()},
-			&pulsarpb.CommandSubscribe{Topic: &name, Subscription: new("s"), SubType: shared, ConsumerId: id(), RequestId: id()},
-			&pulsarpb.CommandSubscribe{Topic: &name, Subscription: new("r"), SubType: shared, ConsumerId: id(), RequestId: id(), Durable: new(false)},
+			&pulsarpb.CommandSubscribe{
+				Topic:        &name,
+				Subscription: new("s"),
+				SubType:      shared,
+				ConsumerId:   id(),
+				RequestId:    id(),
+			},
+			&pulsarpb.CommandSubscribe{
+				Topic:        &name,
+				Subscription: new("r"),
+				SubType:      shared,
+				ConsumerId:   id(),
+				RequestId:    id(),
+				Durable:      new(false),
+			},
 			&pulsarpb.CommandGetSchema{Topic: &name, RequestId: id()},
 			&pulsarpb.CommandGetOrCreateSchema{Topic: &name, RequestId: id(), Schema: schema})
 	}
@@ -433,11 +485,20 @@ func (s *accessSite) tryKafka(t *testing.T, listener string, v visitor) {
 		fetch := kmsg.NewPtrFetchRequest()
 		list := kmsg.NewPtrListOffsetsRequest()
 		produce.Topics = []kmsg.ProduceRequestTopic{{Topic: name, Partitions: []kmsg.ProduceRequestTopicPartition{{}}}}
-		fetch.Topics = []kmsg.FetchRequestTopic{{Topic: name, Partitions: []kmsg.FetchRequestTopicPartition{kmsg.NewFetchRequestTopicPartition()}}}
-		list.Topics = []kmsg.ListOffsetsRequestTopic{{Topic: name, Partitions: []kmsg.ListOffsetsRequestTopicPartition{kmsg.NewListOffsetsRequestTopicPartition()}}}
+		fetch.Topics = []kmsg.FetchRequestTopic{
+			{Topic: name, Partitions: []kmsg.FetchRequestTopicPartition{kmsg.NewFetchRequestTopicPartition()}},
+		}
+		list.Topics = []kmsg.ListOffsetsRequestTopic{
+			{
+				Topic:      name,
+				Partitions: []kmsg.ListOffsetsRequestTopicPartition{kmsg.NewListOffsetsRequestTopicPartition()},
+			},
+		}
 		commit := kmsg.NewPtrOffsetCommitRequest()
 		commit.Group = "g"
-		commit.Topics = []kmsg.OffsetCommitRequestTopic{{Topic: name, Partitions: []kmsg.OffsetCommitRequestTopicPartition{{}}}}
+		commit.Topics = []kmsg.OffsetCommitRequestTopic{
+			{Topic: name, Partitions: []kmsg.OffsetCommitRequestTopicPartition{{}}},
+		}
 		for request, code := range map[string]int16{
 			"Produce":      ask(produce).(*kmsg.ProduceResponse).Topics[0].Partitions[0].ErrorCode,
 			"Fetch":        ask(fetch).(*kmsg.FetchResponse).Topics[0].Partitions[0].ErrorCode,
@@ -474,7 +535,12 @@ func TestEveryWebSocketChecksTheOriginAlike(t *testing.T) {
 			if c.origin != "" {
 				header.Set("Origin", c.origin)
 			}
-			o := &websocket.DialOptions{Subprotocols: []string{"mqtt"}, HTTPClient: s.web, HTTPHeader: header, Host: c.host}
+			o := &websocket.DialOptions{
+				Subprotocols: []string{"mqtt"},
+				HTTPClient:   s.web,
+				HTTPHeader:   header,
+				Host:         c.host,
+			}
 			ws, _, err := websocket.Dial(t.Context(), s.base(listener)+path, o)
 			if err == nil {
 				_ = ws.CloseNow()
@@ -513,7 +579,10 @@ func TestSecretsInClientIDsAreShownNowhere(t *testing.T) {
 			t.Errorf("%s shows a secret: %s", where, text)
 		}
 	}
-	for _, path := range []string{"wayside/status", "wayside/clients", "wayside/clients/refusals", "wayside/mqtt/sessions", "persistent/public/default/mqtt/wayside/messages"} {
+	for _, path := range []string{
+		"wayside/status", "wayside/clients", "wayside/clients/refusals", "wayside/mqtt/sessions",
+		"persistent/public/default/mqtt/wayside/messages",
+	} {
 		check(path, s.administer("GET /admin/v2/"+path))
 	}
 	check("the log", s.stderr())
@@ -535,15 +604,26 @@ func TestSecretsInClientIDsAreShownNowhere(t *testing.T) {
 func TestClientsCannotForgeStatusRecords(t *testing.T) {
 	t.Parallel()
 	const uplink = `uplink: {url: "pulsar://127.0.0.1:1", status: {to: "acme/plant/health-{edge}"}, routes: [%s]}`
-	s := serveAccessSite(t, "default_permissions: [produce, consume]", fmt.Sprintf(uplink, `{from: "*", to: "acme/plant/{topic}"}, {from: "public/own/x*", to: "acme/plant/wayside.{1}"}`))
+	s := serveAccessSite(t, "default_permissions: [produce, consume]",
+		fmt.Sprintf(uplink,
+			`{from: "*", to: "acme/plant/{topic}"}, {from: "public/own/x*", to: "acme/plant/wayside.{1}"}`))
 	for topic, want := range map[string]int{
-		"default/t": 200, "default/wayside.status": 403, "default/wayside.gaps": 403, "default/health-pump-8": 403, "own/xstatus": 403, "own/xy": 200,
+		"default/t":              200,
+		"default/wayside.status": 403,
+		"default/wayside.gaps":   403,
+		"default/health-pump-8":  403,
+		"own/xstatus":            403,
+		"own/xy":                 200,
 	} {
 		if got, body := s.call(s.base("http"), s.user("listed"), "POST /publish/public/"+topic+" 1"); got != want {
 			t.Errorf("%s: %d %s", topic, got, body)
 		}
 	}
-	for _, route := range []string{"{from: t, to: acme/plant/health-x}", `{mqtt: "#", to: acme/plant/wayside.status}`, `{from: "*", to: a/b/wayside.gaps}`} {
+	for _, route := range []string{
+		"{from: t, to: acme/plant/health-x}",
+		`{mqtt: "#", to: acme/plant/wayside.status}`,
+		`{from: "*", to: a/b/wayside.gaps}`,
+	} {
 		run(t, "", "config", "check", "-c", configFile(t, fmt.Sprintf(uplink, route)), "--set", "listen.mqtt="+anyPort).
 			want(t, exit.Usage, anything, "is reserved for gap or status records")
 	}

@@ -25,7 +25,8 @@ var testSecret = []byte(strings.Repeat("s", 32))
 
 func tokenFor(t *testing.T, secret []byte, role string, until time.Time) string {
 	t.Helper()
-	text, err := jwt.NewWithClaims(jwt.SigningMethodHS256, jwt.MapClaims{"sub": role, "exp": until.Unix()}).SignedString(secret)
+	text, err := jwt.NewWithClaims(jwt.SigningMethodHS256,
+		jwt.MapClaims{"sub": role, "exp": until.Unix()}).SignedString(secret)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -45,7 +46,8 @@ func serveWithAuth(t *testing.T, args ...string) *authBroker {
 	cmdtest.WriteFile(t, filepath.Join(dir, "secret"), testSecret)
 	b := &authBroker{tokens: map[string]string{"none": ""}}
 	b.testBroker = serve(t, filepath.Join(dir, "data"), append([]string{"--set", "auth.enabled=true",
-		"--set", "auth.token.secret_key_file=" + filepath.Join(dir, "secret"), "--set", "auth.superuser_roles=[root]"}, args...)...)
+		"--set", "auth.token.secret_key_file=" + filepath.Join(dir, "secret"), "--set", "auth.superuser_roles=[root]"},
+		args...)...)
 	t.Cleanup(b.stop)
 	hour := time.Now().Add(time.Hour)
 	for _, role := range []string{"producer", "consumer", "tenantadmin", "root", "other"} {
@@ -54,9 +56,12 @@ func serveWithAuth(t *testing.T, args ...string) *authBroker {
 	b.tokens["wrong"] = tokenFor(t, []byte(strings.Repeat("x", 32)), "root", hour)
 	b.tokens["expired"] = tokenFor(t, testSecret, "root", time.Now().Add(-time.Hour))
 	for _, step := range []string{
-		`PUT /admin/v2/tenants/plant {"adminRoles":["tenantadmin"],"allowedClusters":["standalone"]}`, "PUT /admin/v2/namespaces/plant/line",
-		`POST /admin/v2/namespaces/plant/line/permissions/producer ["produce"]`, `POST /admin/v2/namespaces/plant/line/permissions/consumer ["consume"]`,
-		"PUT /admin/v2/persistent/plant/line/t", `POST /admin/v2/schemas/plant/line/t/schema {"type":"STRING","schema":"","properties":{}}`,
+		`PUT /admin/v2/tenants/plant {"adminRoles":["tenantadmin"],"allowedClusters":["standalone"]}`,
+		"PUT /admin/v2/namespaces/plant/line",
+		`POST /admin/v2/namespaces/plant/line/permissions/producer ["produce"]`,
+		`POST /admin/v2/namespaces/plant/line/permissions/consumer ["consume"]`,
+		"PUT /admin/v2/persistent/plant/line/t",
+		`POST /admin/v2/schemas/plant/line/t/schema {"type":"STRING","schema":"","properties":{}}`,
 		"PUT /admin/v2/persistent/plant/line/t/subscription/s",
 	} {
 		if status, text := b.request("root", step); status >= 300 {
@@ -136,7 +141,13 @@ func TestPulsarPermissionsByRole(t *testing.T) {
 	const topic = "persistent://plant/line/t"
 	id := func(n uint64) *uint64 { return &n }
 	subscribe := func(name string) *pulsarpb.CommandSubscribe {
-		return &pulsarpb.CommandSubscribe{Topic: proto.String(topic), Subscription: &name, SubType: pulsarpb.CommandSubscribe_Shared.Enum(), ConsumerId: id(1), RequestId: id(7)}
+		return &pulsarpb.CommandSubscribe{
+			Topic:        proto.String(topic),
+			Subscription: &name,
+			SubType:      pulsarpb.CommandSubscribe_Shared.Enum(),
+			ConsumerId:   id(1),
+			RequestId:    id(7),
+		}
 	}
 	reader := subscribe("r")
 	reader.Durable = proto.Bool(false)
@@ -146,19 +157,73 @@ func TestPulsarPermissionsByRole(t *testing.T) {
 		name, allowed string
 		command       proto.Message
 	}{
-		{"partitions", "!!!-++++", &pulsarpb.CommandPartitionedTopicMetadata{Topic: proto.String(topic), RequestId: id(7)}},
+		{
+			"partitions",
+			"!!!-++++",
+			&pulsarpb.CommandPartitionedTopicMetadata{Topic: proto.String(topic), RequestId: id(7)},
+		},
 		{"lookup", "!!!-++++", &pulsarpb.CommandLookupTopic{Topic: proto.String(topic), RequestId: id(7)}},
-		{"lookup of a missing namespace", "!!!-----", &pulsarpb.CommandLookupTopic{Topic: proto.String("persistent://plant/none/t"), RequestId: id(7)}},
-		{"produce", "!!!-+-++", &pulsarpb.CommandProducer{Topic: proto.String(topic), ProducerId: id(1), RequestId: id(7)}},
-		{"produce to a new topic", "!!!-+-++", &pulsarpb.CommandProducer{Topic: proto.String("persistent://plant/line/new"), ProducerId: id(2), RequestId: id(7)}},
-		{"produce with an initial subscription", "!!!---++", &pulsarpb.CommandProducer{Topic: proto.String(topic), ProducerId: id(3), RequestId: id(7), InitialSubscriptionName: proto.String("i")}},
-		{"produce in another tenant", "!!!----+", &pulsarpb.CommandProducer{Topic: proto.String("persistent://public/default/t"), ProducerId: id(4), RequestId: id(7)}},
+		{
+			"lookup of a missing namespace",
+			"!!!-----",
+			&pulsarpb.CommandLookupTopic{Topic: proto.String("persistent://plant/none/t"), RequestId: id(7)},
+		},
+		{
+			"produce",
+			"!!!-+-++",
+			&pulsarpb.CommandProducer{Topic: proto.String(topic), ProducerId: id(1), RequestId: id(7)},
+		},
+		{
+			"produce to a new topic",
+			"!!!-+-++",
+			&pulsarpb.CommandProducer{
+				Topic:      proto.String("persistent://plant/line/new"),
+				ProducerId: id(2),
+				RequestId:  id(7),
+			},
+		},
+		{
+			"produce with an initial subscription",
+			"!!!---++",
+			&pulsarpb.CommandProducer{
+				Topic:                   proto.String(topic),
+				ProducerId:              id(3),
+				RequestId:               id(7),
+				InitialSubscriptionName: proto.String("i"),
+			},
+		},
+		{
+			"produce in another tenant",
+			"!!!----+",
+			&pulsarpb.CommandProducer{
+				Topic:      proto.String("persistent://public/default/t"),
+				ProducerId: id(4),
+				RequestId:  id(7),
+			},
+		},
 		{"subscribe", "!!!--+++", subscribe("s")},
 		{"read", "!!!--+++", reader},
-		{"list topics", "!!!-++++", &pulsarpb.CommandGetTopicsOfNamespace{RequestId: id(7), Namespace: proto.String("plant/line")}},
-		{"watch topics", "!!!-++++", &pulsarpb.CommandWatchTopicList{RequestId: id(7), WatcherId: id(1), Namespace: proto.String("plant/line"), TopicsPattern: proto.String("persistent://plant/line/none")}},
+		{
+			"list topics",
+			"!!!-++++",
+			&pulsarpb.CommandGetTopicsOfNamespace{RequestId: id(7), Namespace: proto.String("plant/line")},
+		},
+		{
+			"watch topics",
+			"!!!-++++",
+			&pulsarpb.CommandWatchTopicList{
+				RequestId:     id(7),
+				WatcherId:     id(1),
+				Namespace:     proto.String("plant/line"),
+				TopicsPattern: proto.String("persistent://plant/line/none"),
+			},
+		},
 		{"read a schema", "!!!-++++", &pulsarpb.CommandGetSchema{RequestId: id(7), Topic: proto.String(topic)}},
-		{"register a schema", "!!!-+-++", &pulsarpb.CommandGetOrCreateSchema{RequestId: id(7), Topic: proto.String(topic), Schema: text}},
+		{
+			"register a schema",
+			"!!!-+-++",
+			&pulsarpb.CommandGetOrCreateSchema{RequestId: id(7), Topic: proto.String(topic), Schema: text},
+		},
 	} {
 		for i, role := range roles {
 			p, hello := b.dial(role)
@@ -279,10 +344,20 @@ func TestRevokedPermissionsCloseProducersAndConsumers(t *testing.T) {
 	n := uint64(0)
 	request := func() *uint64 { n++; return &n }
 	produce := func(id uint64) string {
-		return g.roundTrip(p, &pulsarpb.CommandProducer{Topic: proto.String(topic), ProducerId: &id, RequestId: request()})
+		return g.roundTrip(p, &pulsarpb.CommandProducer{
+			Topic:      proto.String(topic),
+			ProducerId: &id,
+			RequestId:  request(),
+		})
 	}
 	subscribe := func(id uint64, name string) string {
-		return g.roundTrip(p, &pulsarpb.CommandSubscribe{Topic: proto.String(topic), Subscription: &name, SubType: pulsarpb.CommandSubscribe_Shared.Enum(), ConsumerId: &id, RequestId: request()})
+		return g.roundTrip(p, &pulsarpb.CommandSubscribe{
+			Topic:        proto.String(topic),
+			Subscription: &name,
+			SubType:      pulsarpb.CommandSubscribe_Shared.Enum(),
+			ConsumerId:   &id,
+			RequestId:    request(),
+		})
 	}
 	want := func(got, text string) {
 		t.Helper()
@@ -332,17 +407,27 @@ func TestPermissionsSurviveRestart(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	cmdtest.WriteFile(t, filepath.Join(dir, "secret"), testSecret)
-	args := []string{"--set", "auth.enabled=true", "--set", "auth.token.secret_key_file=" + filepath.Join(dir, "secret"), "--set", "auth.superuser_roles=[root]"}
+	args := []string{
+		"--set", "auth.enabled=true", "--set", "auth.token.secret_key_file=" + filepath.Join(dir, "secret"),
+		"--set", "auth.superuser_roles=[root]",
+	}
 	g := &authBroker{tokens: map[string]string{"root": tokenFor(t, testSecret, "root", time.Now().Add(time.Hour))}}
 	const ns, topic = "/admin/v2/namespaces/public/default/permissions", "/admin/v2/persistent/public/default/t"
 	for _, run := range [][][2]string{
 		{
-			{`POST ` + ns + `/a ["consume","fly"]`, ""}, {`POST ` + ns + `/subscription/s ["a","b"]`, ""}, {"DELETE " + ns + "/s/b", ""},
-			{"PUT " + topic, ""}, {`POST ` + topic + `/permissions/a ["produce"]`, ""},
+			{`POST ` + ns + `/a ["consume","fly"]`, ""},
+			{`POST ` + ns + `/subscription/s ["a","b"]`, ""},
+			{"DELETE " + ns + "/s/b", ""},
+			{"PUT " + topic, ""},
+			{`POST ` + topic + `/permissions/a ["produce"]`, ""},
 		},
 		{
-			{"GET " + ns, `{"a":["consume"]}`}, {"GET " + ns + "/subscription", `{"s":["a"]}`}, {"GET " + topic + "/permissions", `{"a":["consume","produce"]}`},
-			{"DELETE " + topic, ""}, {"PUT " + topic, ""}, {"GET " + topic + "/permissions", `{"a":["consume"]}`},
+			{"GET " + ns, `{"a":["consume"]}`},
+			{"GET " + ns + "/subscription", `{"s":["a"]}`},
+			{"GET " + topic + "/permissions", `{"a":["consume","produce"]}`},
+			{"DELETE " + topic, ""},
+			{"PUT " + topic, ""},
+			{"GET " + topic + "/permissions", `{"a":["consume"]}`},
 		},
 	} {
 		g.testBroker = serve(t, filepath.Join(dir, "data"), args...)
@@ -376,26 +461,46 @@ func TestOnlyTheOwnerUsesATransaction(t *testing.T) {
 	if strings.Contains(got, "error") {
 		t.Fatal(got)
 	}
-	if got := b.roundTrip(owner, &pulsarpb.CommandNewTxn{RequestId: id(2), TxnTtlSeconds: id(60_000), TcId: id(0)}); strings.Contains(got, "error") {
+	if got := b.roundTrip(owner, &pulsarpb.CommandNewTxn{
+		RequestId:     id(2),
+		TxnTtlSeconds: id(60_000),
+		TcId:          id(0),
+	}); strings.Contains(got, "error") {
 		t.Fatal(got)
 	}
 	add := func(topic string) proto.Message {
-		return &pulsarpb.CommandAddPartitionToTxn{RequestId: id(3), TxnidMostBits: id(0), TxnidLeastBits: id(0), Partitions: []string{topic}}
+		return &pulsarpb.CommandAddPartitionToTxn{
+			RequestId:      id(3),
+			TxnidMostBits:  id(0),
+			TxnidLeastBits: id(0),
+			Partitions:     []string{topic},
+		}
 	}
 	subscribed := &pulsarpb.CommandAddSubscriptionToTxn{RequestId: id(4), TxnidMostBits: id(0), TxnidLeastBits: id(0),
 		Subscription: []*pulsarpb.Subscription{{Topic: proto.String("plant/line/t"), Subscription: proto.String("s")}}}
-	end := &pulsarpb.CommandEndTxn{RequestId: id(5), TxnidMostBits: id(0), TxnidLeastBits: id(0), TxnAction: pulsarpb.TxnAction_ABORT.Enum()}
+	end := &pulsarpb.CommandEndTxn{
+		RequestId:      id(5),
+		TxnidMostBits:  id(0),
+		TxnidLeastBits: id(0),
+		TxnAction:      pulsarpb.TxnAction_ABORT.Enum(),
+	}
 	for _, step := range []struct {
 		role    string
 		command proto.Message
 		allowed bool
 	}{
-		{"tenantadmin", add("plant/line/t"), false}, {"tenantadmin", end, false}, {"other", end, false},
-		{"producer", add("public/default/t"), false}, {"producer", subscribed, false}, {"producer", add("plant/line/t"), true}, {"producer", end, true},
+		{"tenantadmin", add("plant/line/t"), false},
+		{"tenantadmin", end, false},
+		{"other", end, false},
+		{"producer", add("public/default/t"), false},
+		{"producer", subscribed, false},
+		{"producer", add("plant/line/t"), true},
+		{"producer", end, true},
 	} {
 		p, _ := b.dial(step.role)
 		got := b.roundTrip(p, step.command)
-		if strings.Contains(got, "AuthorizationError") == step.allowed || (step.allowed && strings.Contains(got, "error")) {
+		if strings.Contains(got, "AuthorizationError") == step.allowed ||
+			(step.allowed && strings.Contains(got, "error")) {
 			t.Errorf("%s: %s", step.role, got)
 		}
 		_ = p.Close()
@@ -413,15 +518,27 @@ func TestTransactionMetadataShowsOnlyPermittedTopics(t *testing.T) {
 		&pulsarpb.CommandTcClientConnectRequest{RequestId: id(1), TcId: id(0)},
 		&pulsarpb.CommandNewTxn{RequestId: id(2), TxnTtlSeconds: id(60_000), TcId: id(0)},
 		&pulsarpb.CommandProducer{Topic: proto.String("secret"), ProducerId: id(1), RequestId: id(3)},
-		&pulsarpb.CommandAddPartitionToTxn{RequestId: id(4), TxnidMostBits: id(0), TxnidLeastBits: id(0), Partitions: []string{"plant/line/t", "secret"}},
+		&pulsarpb.CommandAddPartitionToTxn{
+			RequestId:      id(4),
+			TxnidMostBits:  id(0),
+			TxnidLeastBits: id(0),
+			Partitions:     []string{"plant/line/t", "secret"},
+		},
 		&pulsarpb.CommandAddSubscriptionToTxn{RequestId: id(5), TxnidMostBits: id(0), TxnidLeastBits: id(0),
-			Subscription: []*pulsarpb.Subscription{{Topic: proto.String("plant/line/t"), Subscription: proto.String("s")}}},
+			Subscription: []*pulsarpb.Subscription{
+				{Topic: proto.String("plant/line/t"), Subscription: proto.String("s")},
+			}},
 	} {
 		if got := b.roundTrip(root, command); strings.Contains(got, "error") {
 			t.Fatal(got)
 		}
 	}
-	for role, want := range map[string][2]int{"root": {2, 1}, "tenantadmin": {2, 0}, "consumer": {2, 0}, "other": {0, 0}} {
+	for role, want := range map[string][2]int{
+		"root":        {2, 1},
+		"tenantadmin": {2, 0},
+		"consumer":    {2, 0},
+		"other":       {0, 0},
+	} {
 		status, text := b.request(role, "GET /admin/v3/transactions/transactionMetadata/0/0")
 		got := [2]int{strings.Count(text, "plant/line/t"), strings.Count(text, "secret")}
 		if status != http.StatusOK || got != want {
@@ -432,7 +549,8 @@ func TestTransactionMetadataShowsOnlyPermittedTopics(t *testing.T) {
 	if status != http.StatusUnauthorized {
 		t.Errorf("without credentials: %d", status)
 	}
-	if status, _ := b.request("tenantadmin", "POST /admin/v3/transactions/abortTransaction/0/0"); status != http.StatusForbidden {
+	if status, _ := b.request("tenantadmin",
+		"POST /admin/v3/transactions/abortTransaction/0/0"); status != http.StatusForbidden {
 		t.Errorf("abort by another role: %d", status)
 	}
 }
@@ -448,15 +566,25 @@ func TestUnknownTenantIsNotFoundForEveryRole(t *testing.T) {
 			&pulsarpb.CommandPartitionedTopicMetadata{Topic: topic, RequestId: id},
 			&pulsarpb.CommandLookupTopic{Topic: topic, RequestId: id},
 			&pulsarpb.CommandProducer{Topic: topic, ProducerId: id, RequestId: id},
-			&pulsarpb.CommandSubscribe{Topic: topic, Subscription: proto.String("s"), SubType: pulsarpb.CommandSubscribe_Shared.Enum(), ConsumerId: id, RequestId: id},
+			&pulsarpb.CommandSubscribe{
+				Topic:        topic,
+				Subscription: proto.String("s"),
+				SubType:      pulsarpb.CommandSubscribe_Shared.Enum(),
+				ConsumerId:   id,
+				RequestId:    id,
+			},
 		} {
 			if got := b.roundTrip(p, command); !strings.Contains(got, "TopicNotFound") {
 				t.Errorf("%s: %s", role, got)
 			}
 		}
 		for _, path := range []string{
-			"/lookup/v2/topic/persistent/nobody/line/t", "/admin/v2/persistent/nobody/line/t/partitions", "/admin/v2/persistent/nobody/line/t/stats",
-			"/admin/v2/persistent/nobody/line", "/admin/v2/namespaces/nobody/line/topics", "/admin/v2/schemas/nobody/line/t/schema",
+			"/lookup/v2/topic/persistent/nobody/line/t",
+			"/admin/v2/persistent/nobody/line/t/partitions",
+			"/admin/v2/persistent/nobody/line/t/stats",
+			"/admin/v2/persistent/nobody/line",
+			"/admin/v2/namespaces/nobody/line/topics",
+			"/admin/v2/schemas/nobody/line/t/schema",
 		} {
 			b.expect(role, "GET "+path, http.StatusNotFound)
 		}
@@ -537,16 +665,27 @@ func (b *authBroker) statusWithHost(role, host, request string) int {
 
 func TestForeignHostIsRefusedWithoutAuthentication(t *testing.T) {
 	t.Parallel()
-	b := &authBroker{serve(t, filepath.Join(t.TempDir(), "data"), setFlags("listen.advertised=edge.example:6650")...), map[string]string{"any": "ignored"}}
+	b := &authBroker{
+		serve(t, filepath.Join(t.TempDir(), "data"), setFlags("listen.advertised=edge.example:6650")...),
+		map[string]string{"any": "ignored"},
+	}
 	t.Cleanup(b.stop)
-	for _, host := range []string{"evil.example:8080", "localhost.evil.example", "127.0.0.1.evil.example", "edge.example.evil.example", "2130706433"} {
-		for _, request := range []string{"GET /", "GET /metrics", "GET /readyz", "GET /admin/v2/tenants", "PUT /admin/v2/persistent/public/default/t", "POST /admin/v2/wayside/backup"} {
+	for _, host := range []string{
+		"evil.example:8080", "localhost.evil.example", "127.0.0.1.evil.example",
+		"edge.example.evil.example", "2130706433",
+	} {
+		for _, request := range []string{
+			"GET /", "GET /metrics", "GET /readyz", "GET /admin/v2/tenants",
+			"PUT /admin/v2/persistent/public/default/t", "POST /admin/v2/wayside/backup",
+		} {
 			if status := b.statusWithHost("any", host, request); status != http.StatusForbidden {
 				t.Errorf("%s with host %s: %d, want 403", request, host, status)
 			}
 		}
 	}
-	for _, host := range []string{"localhost", "LocalHost.:1", "192.0.2.7", "192.0.2.7:8080", "[::1]", "[2001:db8::1]:8080", "Edge.Example:8080"} {
+	for _, host := range []string{
+		"localhost", "LocalHost.:1", "192.0.2.7", "192.0.2.7:8080", "[::1]", "[2001:db8::1]:8080", "Edge.Example:8080",
+	} {
 		if status := b.statusWithHost("", host, "GET /admin/v2/tenants"); status != http.StatusOK {
 			t.Errorf("host %s: %d, want 200", host, status)
 		}

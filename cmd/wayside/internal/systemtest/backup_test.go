@@ -36,7 +36,8 @@ func TestRestoredDeviceHasItsFilesAndStartsQuietly(t *testing.T) {
 	acl := writeInto(t, elsewhere, "acl", "pattern readwrite tele/%u/#\n")
 	writeInto(t, dir, "wayside.yaml", filesIn(dir)["wayside.yaml"]+"mqtt: {acl_file: "+acl+"}\n")
 	startBroker := func() *testBroker {
-		return serveAsConfigured(t, data, "-c", file, "--set", "listen.admin_tls=127.0.0.1:0", "--set", "listen.mqtt_tls=127.0.0.1:0", "--set", "listen.mqtt=")
+		return serveAsConfigured(t, data, "-c", file, "--set", "listen.admin_tls=127.0.0.1:0",
+			"--set", "listen.mqtt_tls=127.0.0.1:0", "--set", "listen.mqtt=")
 	}
 	b := startBroker()
 	run(t, "", "pub", "pump", "one", "-c", file).want(t, exit.OK, anything, anything)
@@ -70,7 +71,8 @@ func TestRestoredDeviceHasItsFilesAndStartsQuietly(t *testing.T) {
 		if err := c.prepare(); err != nil {
 			t.Fatal(err)
 		}
-		run(t, "", append([]string{"restore", archive, "--dir", dir}, c.flags...)...).want(t, exit.OK, "Restored from the backup of ", "")
+		run(t, "", append([]string{"restore", archive, "--dir", dir}, c.flags...)...).want(t, exit.OK,
+			"Restored from the backup of ", "")
 		key, err := os.Stat(filepath.Join(dir, "ca.key"))
 		if err != nil || key.Mode() != 0o600 || !maps.Equal(files, filesIn(dir)) || filesIn(elsewhere)["acl"] == "" {
 			t.Errorf("%s: the files differ: %v", c.name, slices.Sorted(maps.Keys(filesIn(dir))))
@@ -81,7 +83,8 @@ func TestRestoredDeviceHasItsFilesAndStartsQuietly(t *testing.T) {
 		b = startBroker()
 		run(t, "", "consume", "pump", "-n", "1", "--from", "earliest", "-c", file).want(t, exit.OK, "one", anything)
 		history := run(t, "", "history", "-c", file).stdout
-		if !strings.Contains(history, "Restored from the backup of ") || strings.Contains(history, "gap") || strings.Contains(history, "stopped") {
+		if !strings.Contains(history, "Restored from the backup of ") || strings.Contains(history, "gap") ||
+			strings.Contains(history, "stopped") {
 			t.Errorf("%s: history:\n%s", c.name, history)
 		}
 		b.stop()

@@ -24,7 +24,8 @@ func TestClientCommandsReportAnUnreachableBroker(t *testing.T) {
 	l.Close()
 	for _, args := range [][]string{{"produce", "x", "-m", "y"}, {"consume", "x"}, {"demo"}} {
 		run(t, "", append(args, "--url", url)...).
-			want(t, exit.Unreachable, "", "wayside: broker not reachable: "+url+": connect: connection refused; start a broker with wayside serve")
+			want(t, exit.Unreachable, "", "wayside: broker not reachable: "+url+
+				": connect: connection refused; start a broker with wayside serve")
 	}
 }
 
@@ -33,7 +34,8 @@ func TestDemo(t *testing.T) {
 	t.Parallel()
 	b := serve(t, t.TempDir())
 	d := start(t, cmdtest.Env(), "demo", "--url", b.url, "--sensors", "6", "--rate", "50")
-	run(t, "", "consume", "humidity", "-n", "1", "--from", "earliest", "--url", b.url).want(t, exit.OK, `"unit":"%"`, anything)
+	run(t, "", "consume", "humidity", "-n", "1", "--from", "earliest", "--url", b.url).want(t, exit.OK,
+		`"unit":"%"`, anything)
 	d.signals <- syscall.SIGINT
 	if code := d.wait(); code != exit.OK {
 		t.Errorf("exit %d: %s", code, d.stderr())
@@ -50,18 +52,22 @@ func TestServeProduceConsume(t *testing.T) {
 	b := serve(t, dir)
 	run(t, "", "consume", "temperature", "--url", b.url, "-s", "display", "-n", "0", "--from", "elsewhere").
 		want(t, exit.Usage, "", "wayside: invalid usage: --from elsewhere: expected earliest or latest")
-	run(t, "21.5\n21.7\n", "produce", "temperature", "--url", b.url, "-k", "sensor-1", "-p", "unit=C").want(t, exit.OK, "2 confirmed", "")
-	run(t, "", "produce", "public/default/temperature", "--url", b.url, "-m", "a", "-m", "b", "-n", "3").want(t, exit.OK, "3 confirmed", "")
+	run(t, "21.5\n21.7\n", "produce", "temperature", "--url", b.url, "-k", "sensor-1", "-p", "unit=C").want(t,
+		exit.OK, "2 confirmed", "")
+	run(t, "", "produce", "public/default/temperature", "--url", b.url, "-m", "a", "-m", "b", "-n", "3").want(t,
+		exit.OK, "3 confirmed", "")
 	b.stop()
 
 	b = serve(t, dir)
-	res := run(t, "", "consume", "temperature", "--url", b.url, "-s", "display", "--from", "earliest", "-n", "2", "--json")
+	res := run(t, "", "consume", "temperature", "--url", b.url, "-s", "display",
+		"--from", "earliest", "-n", "2", "--json")
 	res.want(t, exit.OK, anything, "")
 	checkMessages(t, res.stdout, "21.5", "21.7")
 	b.stop()
 
 	b = serve(t, dir)
-	run(t, "", "consume", "temperature", "--url", b.url, "-s", "display", "-t", "shared", "-n", "3").want(t, exit.OK, "a\nb\na\n", "")
+	run(t, "", "consume", "temperature", "--url", b.url, "-s", "display", "-t", "shared", "-n", "3").want(t,
+		exit.OK, "a\nb\na\n", "")
 	b.stop()
 }
 
@@ -76,7 +82,8 @@ func checkMessages(t *testing.T, lines string, payloads ...string) {
 		if err := json.Unmarshal([]byte(line), &m); err != nil {
 			t.Fatal(err)
 		}
-		if m.Payload == nil || *m.Payload != payloads[i] || m.Key != "sensor-1" || m.Properties["unit"] != "C" || m.Topic != "persistent://public/default/temperature" {
+		if m.Payload == nil || *m.Payload != payloads[i] || m.Key != "sensor-1" || m.Properties["unit"] != "C" ||
+			m.Topic != "persistent://public/default/temperature" {
 			t.Errorf("message %d is %s", i, line)
 		}
 	}
@@ -104,7 +111,9 @@ func TestConsumeWaitsForAMissingTopicAndCreatesNothing(t *testing.T) {
 	for _, partitions := range []string{"0", "2"} {
 		b := serve(t, t.TempDir(), setFlags("topics.auto_partitions="+partitions)...)
 		c := start(t, cmdtest.Env(), "consume", "temprature", "-n", "1", "--url", b.url)
-		cmdtest.Eventually(t, "consume starts", func() bool { return c.stderr() != "" || b.metric("pulsar_broker_consumers_count") != "0" })
+		cmdtest.Eventually(t, "consume starts", func() bool {
+			return c.stderr() != "" || b.metric("pulsar_broker_consumers_count") != "0"
+		})
 		if code, topics := b.get("/admin/v2/persistent/public/default"); code != http.StatusOK || topics != "[]" {
 			t.Fatalf("reading created topics: %d %s", code, topics)
 		}
@@ -138,7 +147,8 @@ func TestClientErrorsIncludeAdvice(t *testing.T) {
 	} {
 		cmdtest.WriteFile(t, filepath.Join(dir, c.role), []byte(b.tokens[c.role]))
 		for _, verb := range []string{"produce", "consume"} {
-			run(t, "", verb, c.topic, "--url", c.url, "--token-file", filepath.Join(dir, c.role)).want(t, c.code, "", c.want)
+			run(t, "", verb, c.topic, "--url", c.url, "--token-file", filepath.Join(dir, c.role)).want(t, c.code, "",
+				c.want)
 		}
 	}
 	run(t, "", "status", "--admin", b.url).want(t, exit.Usage, "", "expected http://")
@@ -155,7 +165,8 @@ func TestServiceURLWithDeadHosts(t *testing.T) {
 	url := "pulsar://127.0.0.1:1,[::1]:1," + strings.TrimPrefix(cloud.url, "pulsar://")
 	args := setFlags("uplink.url="+url, "uplink.routes=[{from: in}]")
 
-	report := runDoctor(t, exit.OK, append(args, "--data", filepath.Join(t.TempDir(), "d"), "--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0")...)
+	report := runDoctor(t, exit.OK, append(args, "--data", filepath.Join(t.TempDir(), "d"), "--listen", "127.0.0.1:0",
+		"--admin", "127.0.0.1:0")...)
 	wantLine(t, report, "warn", "uplink", "127.0.0.1:1 is not reachable")
 
 	run(t, "", "produce", "in", "-m", "direct", "--url", url).want(t, exit.OK, anything, anything)

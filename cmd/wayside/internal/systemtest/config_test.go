@@ -15,7 +15,8 @@ func TestConfigCommands(t *testing.T) {
 	if res := run(t, "", "config", "default"); res.stdout != config.DefaultFile() || res.code != exit.OK {
 		t.Errorf("exit %d, %q", res.code, res.stdout)
 	}
-	cmdtest.ChdirWithConfig(t, "storage: {quota: 2GiB}\nuplink:\n  url: pulsar+ssl://cloud:6651\n  auth: {token: \"${TOKEN}\"}\n  routes:\n    - {from: \"a/b/*\", to: \"{edge}\", compression: lz4}\n")
+	cmdtest.ChdirWithConfig(t,
+		"storage: {quota: 2GiB}\nuplink:\n  url: pulsar+ssl://cloud:6651\n  auth: {token: \"${TOKEN}\"}\n  routes:\n    - {from: \"a/b/*\", to: \"{edge}\", compression: lz4}\n")
 	res := runWithEnv(t, cmdtest.Env("TOKEN", "s3cret"), "", "config", "show", "-c", "f.yaml", "--listen", ":7000")
 	res.want(t, exit.OK, anything, "")
 	for _, line := range []string{
@@ -37,7 +38,8 @@ func TestConfigCommands(t *testing.T) {
 
 // The output of config show loads as the same configuration.
 func TestShownConfigReadsBack(t *testing.T) {
-	output := run(t, "", "config", "show", "--set", "uplink.url=pulsar://c:1", "--set", "uplink.routes=[{from: 'x*', to: 'y-{1}'}]").stdout
+	output := run(t, "", "config", "show", "--set", "uplink.url=pulsar://c:1",
+		"--set", "uplink.routes=[{from: 'x*', to: 'y-{1}'}]").stdout
 	cmdtest.ChdirWithConfig(t, output)
 	run(t, "", "config", "check", "-c", "f.yaml").want(t, exit.OK, "f.yaml: ok\n", "")
 	again := run(t, "", "config", "show", "-c", "f.yaml").stdout
@@ -57,7 +59,8 @@ func TestShownConfigReadsBack(t *testing.T) {
 // Policies set in the file cannot be changed through the API. Other policies are stored as usual.
 func TestConfiguredNamespacePoliciesAreReadOnly(t *testing.T) {
 	const ns = " /admin/v2/namespaces/plant/line"
-	cmdtest.ChdirWithConfig(t, "namespaces:\n  plant/line: {ttl: 1h, retention: 90s, quota: 1KiB, when_full: fail}\n  plant/bare:\n")
+	cmdtest.ChdirWithConfig(t,
+		"namespaces:\n  plant/line: {ttl: 1h, retention: 90s, quota: 1KiB, when_full: fail}\n  plant/bare:\n")
 	b := serve(t, "data", "-c", "f.yaml")
 	b.wantResponse("GET /admin/v2/namespaces/plant", 200, `["plant/bare","plant/line"]`)
 	b.wantResponse("GET"+ns+"/retention", 200, `{"retentionTimeInMinutes":2,"retentionSizeInMB":-1}`)

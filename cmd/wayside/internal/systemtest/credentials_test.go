@@ -27,16 +27,23 @@ func TestFirstStartFailsWithoutUplinkCredentials(t *testing.T) {
 	root := t.TempDir()
 	missing := filepath.Join(root, "none")
 	for _, keys := range [][]string{
-		{"uplink.auth.token_file"}, {"uplink.tls.ca_file"}, {"uplink.auth.oauth2.key_file"}, {"uplink.auth.basic.password_file", "uplink.auth.basic.user"},
+		{"uplink.auth.token_file"},
+		{"uplink.tls.ca_file"},
+		{"uplink.auth.oauth2.key_file"},
+		{"uplink.auth.basic.password_file", "uplink.auth.basic.user"},
 		{"uplink.auth.tls.cert_file", "uplink.auth.tls.key_file"},
 	} {
-		args := []string{"serve", "--data", filepath.Join(root, "data"), "--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0", "--set", "log.level=error",
-			"--set", "uplink.url=pulsar+ssl://localhost:1", "--set", "uplink.routes=[{from: a, to: b}]"}
+		args := []string{
+			"serve", "--data", filepath.Join(root, "data"), "--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0",
+			"--set", "log.level=error",
+			"--set", "uplink.url=pulsar+ssl://localhost:1", "--set", "uplink.routes=[{from: a, to: b}]",
+		}
 		for _, key := range keys {
 			args = append(args, "--set", key+"="+missing)
 		}
 		named := strings.TrimSuffix(keys[0], ".cert_file")
-		run(t, "", args...).want(t, exit.Usage, "", "wayside: cannot use "+named+": "+missing+": no such file or directory\n")
+		run(t, "", args...).want(t, exit.Usage, "",
+			"wayside: cannot use "+named+": "+missing+": no such file or directory\n")
 	}
 	if got := listDir(t, root); got != "" {
 		t.Errorf("the failed start left files:\n%s", got)
@@ -56,7 +63,8 @@ func TestServesWithoutCredentials(t *testing.T) {
 	if err := os.Mkdir(edge, 0o700); err != nil {
 		t.Fatal(err)
 	}
-	e := serve(t, edge, "--set", "log.level=debug", "--set", "uplink.url="+cloud.url, "--set", "uplink.routes=[{from: a, to: b}]",
+	e := serve(t, edge, "--set", "log.level=debug", "--set", "uplink.url="+cloud.url,
+		"--set", "uplink.routes=[{from: a, to: b}]",
 		"--set", "uplink.auth.basic.user=pump-7", "--set", "uplink.auth.basic.password_file="+password)
 	defer e.stop()
 	output := ""
@@ -95,7 +103,8 @@ func TestServesWithoutCredentials(t *testing.T) {
 func TestJWKSIsCachedAcrossRestarts(t *testing.T) {
 	t.Parallel()
 	key, _ := rsa.GenerateKey(rand.Reader, 2048)
-	set := fmt.Sprintf(`{"keys":[{"kty":"RSA","n":%q,"e":"AQAB"}]}`, base64.RawURLEncoding.EncodeToString(key.N.Bytes()))
+	set := fmt.Sprintf(`{"keys":[{"kty":"RSA","n":%q,"e":"AQAB"}]}`,
+		base64.RawURLEncoding.EncodeToString(key.N.Bytes()))
 	token, _ := jwt.NewWithClaims(jwt.SigningMethodRS256, jwt.MapClaims{"sub": "pump", "aud": "edge"}).SignedString(key)
 	issuer := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, set) }))
 	defer issuer.Close()
@@ -111,7 +120,10 @@ func TestJWKSIsCachedAcrossRestarts(t *testing.T) {
 		{"url=" + issuer.URL + "/other", "failed to fetch the JWKS", "auth_credentials", "ERROR", 401},
 		{"file=" + file, "ready", "", "CONNECTED", 200},
 	} {
-		b := &authBroker{serve(t, dir, setFlags("auth.enabled=true", "auth.token.audience=edge", "auth.token.jwks_"+tc.from)...), map[string]string{"pump": token}}
+		b := &authBroker{
+			serve(t, dir, setFlags("auth.enabled=true", "auth.token.audience=edge", "auth.token.jwks_"+tc.from)...),
+			map[string]string{"pump": token},
+		}
 		b.waitLog(tc.logs)
 		_, answer := b.dial("pump")
 		status, _ := b.request("pump", "GET /admin/v2/clusters")
@@ -146,7 +158,8 @@ func TestSecretsNeverAppearInOutput(t *testing.T) {
 		if r.Method == http.MethodPost {
 			w.WriteHeader(http.StatusUnauthorized)
 		}
-		fmt.Fprintf(w, `{"token_endpoint":"http://%s/","error_description":"%s is wrong"}`, r.Host, r.FormValue("client_secret"))
+		fmt.Fprintf(w, `{"token_endpoint":"http://%s/","error_description":"%s is wrong"}`,
+			r.Host, r.FormValue("client_secret"))
 	}))
 	defer issuer.Close()
 	dir := t.TempDir()
@@ -158,32 +171,55 @@ func TestSecretsNeverAppearInOutput(t *testing.T) {
 	secret := strings.Repeat(secretMarker, 4)
 	password := "pump:" + secretMarker
 	root := tokenFor(t, []byte(secret), "root", time.Now().Add(time.Hour))
-	listenerConfig := []string{"log.level=debug", "auth.enabled=true", "auth.superuser_roles=[root]", "auth.token.secret_key_file=" + file("secret", secret),
-		"auth.basic.htpasswd_file=" + file("users", "pump:{SHA}"+secretMarker), "listen.admin_tls=127.0.0.1:0",
-		"tls.cert_file=" + file("cert", string(cert)), "tls.key_file=" + file("key", string(key))}
+	listenerConfig := []string{
+		"log.level=debug",
+		"auth.enabled=true",
+		"auth.superuser_roles=[root]",
+		"auth.token.secret_key_file=" + file("secret", secret),
+		"auth.basic.htpasswd_file=" + file("users", "pump:{SHA}"+secretMarker),
+		"listen.admin_tls=127.0.0.1:0",
+		"tls.cert_file=" + file("cert", string(cert)),
+		"tls.key_file=" + file("key", string(key)),
+	}
 	cloud := serve(t, t.TempDir(), setFlags(listenerConfig...)...)
 	env := cmdtest.Env("SECRET", secretMarker)
 	for _, credential := range [][]string{
 		{"uplink.auth.token=${SECRET}"}, {"uplink.auth.token_file=" + file("token", root+secretMarker)},
 		{"uplink.auth.basic.user=pump", "uplink.auth.basic.password=${SECRET}"},
-		{"uplink.auth.oauth2.issuer=" + issuer.URL, "uplink.auth.oauth2.key_file=" + file("client", `{"client_id":"pump","client_secret":"`+secretMarker+`"}`)},
+		{
+			"uplink.auth.oauth2.issuer=" + issuer.URL,
+			"uplink.auth.oauth2.key_file=" + file("client", `{"client_id":"pump","client_secret":"`+secretMarker+`"}`),
+		},
 	} {
-		args := serveArgs(t.TempDir(), setFlags(append(append(credential, listenerConfig...), "uplink.url="+cloud.url, "uplink.routes=[{from: t}]")...)...)
+		args := serveArgs(t.TempDir(), setFlags(append(append(credential, listenerConfig...), "uplink.url="+cloud.url,
+			"uplink.routes=[{from: t}]")...)...)
 		b := &authBroker{start(t, env, args...).ready(), map[string]string{"root": root, "wrong": root + secretMarker}}
-		output := fmt.Sprintln(run(t, "", "produce", "t", "-m", "x", "--url", b.url, "--token-file", file("root", root)))
+		output := fmt.Sprintln(run(t, "", "produce", "t", "-m", "x", "--url", b.url,
+			"--token-file", file("root", root)))
 		cmdtest.Eventually(t, "the cloud refuses", func() bool {
 			_, status := b.request("root", "GET "+console.StatusPath)
 			return strings.Contains(status, `"state":"refused"`)
 		})
-		for method, data := range map[string]string{"token": root + secretMarker, "basic": password, "other": secretMarker} {
+		for method, data := range map[string]string{
+			"token": root + secretMarker,
+			"basic": password,
+			"other": secretMarker,
+		} {
 			p, err := wiretest.Dial(b.address("pulsar"), cmdtest.Timeout)
 			if err != nil {
 				t.Fatal(err)
 			}
-			output += b.roundTrip(p, &pulsarpb.CommandConnect{ClientVersion: new("x"), AuthMethodName: &method, AuthData: []byte(data)})
+			output += b.roundTrip(p, &pulsarpb.CommandConnect{
+				ClientVersion:  new("x"),
+				AuthMethodName: &method,
+				AuthData:       []byte(data),
+			})
 			_ = p.Close()
 		}
-		for _, path := range []string{console.StatusPath, "/readyz", "/metrics", "/admin/v2/brokers/configuration/runtime", "/admin/v2/persistent/public/default/t/stats"} {
+		for _, path := range []string{
+			console.StatusPath, "/readyz", "/metrics", "/admin/v2/brokers/configuration/runtime",
+			"/admin/v2/persistent/public/default/t/stats",
+		} {
 			output += fmt.Sprintln(b.request("root", "GET "+path)) + fmt.Sprintln(b.request("wrong", "GET "+path))
 		}
 		for _, words := range [][]string{{"config", "show"}, {"doctor"}} {
@@ -191,14 +227,18 @@ func TestSecretsNeverAppearInOutput(t *testing.T) {
 		}
 		output += fmt.Sprintln(run(t, "", "status", "--all", "--admin", b.admin, "--token-file", file("root", root)))
 		b.stop()
-		wantNoSecret(t, output+b.stderr()+cloud.stderr(), root[len(root)-20:], strings.Split(string(key), "\n")[1], base64.StdEncoding.EncodeToString([]byte(password)))
+		wantNoSecret(t, output+b.stderr()+cloud.stderr(), root[len(root)-20:], strings.Split(string(key), "\n")[1],
+			base64.StdEncoding.EncodeToString([]byte(password)))
 	}
 }
 
 func TestSecretsInTheWrongPlaceAreNotRepeated(t *testing.T) {
 	for _, text := range []string{
-		"uplink: {auth: {token: x%s}}", "uplink: {auth: {basic: {password: %s}}}", `uplink: {url: "pulsar://me:%s%%@cloud"}`,
-		`uplink: {url: "me:%s@cloud"}`, `auth: {token: {jwks_url: "https://me:%s@issuer"}}`,
+		"uplink: {auth: {token: x%s}}",
+		"uplink: {auth: {basic: {password: %s}}}",
+		`uplink: {url: "pulsar://me:%s%%@cloud"}`,
+		`uplink: {url: "me:%s@cloud"}`,
+		`auth: {token: {jwks_url: "https://me:%s@issuer"}}`,
 	} {
 		cmdtest.ChdirWithConfig(t, fmt.Sprintf(text, secretMarker))
 		got := run(t, "", "config", "check", "-c", "f.yaml")

@@ -21,7 +21,12 @@ func TestFullDiskRejectsOnlyProducers(t *testing.T) {
 	edgetest.OnSmallDisk(t, 32<<20, func(t *testing.T, dir string) {
 		b := serve(t, dir, "--set", "topics.backlog_check_interval=100ms", "--set", "storage.when_full=fail")
 		c := b.client()
-		s, err := c.Subscribe(pulsar.ConsumerOptions{Topic: "full", SubscriptionName: "s", ReceiverQueueSize: 10, AckWithResponse: true})
+		s, err := c.Subscribe(pulsar.ConsumerOptions{
+			Topic:             "full",
+			SubscriptionName:  "s",
+			ReceiverQueueSize: 10,
+			AckWithResponse:   true,
+		})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -44,17 +49,26 @@ func TestFullDiskRejectsOnlyProducers(t *testing.T) {
 		receive(t, s, sent)
 		again := &pulsar.ProducerMessage{Payload: []byte(strings.Repeat("y", 10<<10))}
 		if !raceEnabled { // the client library's reconnect has a data race
-			cmdtest.Eventually(t, "the same producer resumes", func() bool { _, err := p.Send(t.Context(), again); return err == nil })
+			cmdtest.Eventually(t, "the same producer resumes", func() bool {
+				_, err := p.Send(t.Context(), again)
+				return err == nil
+			})
 			receive(t, s, 1)
 		}
-		cmdtest.Eventually(t, "a new producer is accepted", func() (ok bool) { p, err = c.CreateProducer(o); return err == nil })
+		cmdtest.Eventually(t, "a new producer is accepted", func() (ok bool) {
+			p, err = c.CreateProducer(o)
+			return err == nil
+		})
 		for range 100 {
 			if _, err := p.Send(t.Context(), again); err != nil {
 				t.Fatal(err)
 			}
 		}
 		receive(t, s, 100)
-		cmdtest.Eventually(t, "the broker is ready", func() bool { status, _ := b.get("/readyz"); return status == http.StatusOK })
+		cmdtest.Eventually(t, "the broker is ready", func() bool {
+			status, _ := b.get("/readyz")
+			return status == http.StatusOK
+		})
 		if n := strings.Count(b.stderr(), "publishing failed"); n != 0 {
 			t.Errorf("%d appends failed, want the producer to be refused before the disk is full", n)
 		}
@@ -125,7 +139,10 @@ func TestStartsOnAFullDisk(t *testing.T) {
 			_, err = p.Send(t.Context(), &pulsar.ProducerMessage{Payload: []byte("new")})
 			return err == nil
 		})
-		cmdtest.Eventually(t, "the broker is ready", func() bool { status, _ := b.get("/readyz"); return status == http.StatusOK })
+		cmdtest.Eventually(t, "the broker is ready", func() bool {
+			status, _ := b.get("/readyz")
+			return status == http.StatusOK
+		})
 		c.Close()
 		after := crashImage(t, dir) // acknowledgements made while the disk was full must be durable
 		b.stop()
@@ -180,7 +197,8 @@ func TestVolatileOrMovedDataDirIsReported(t *testing.T) {
 		}
 		defer os.Rename(dir+".gone", dir)
 		got := run(t, "", "status", "--admin", b.admin)
-		if !strings.Contains(got.stdout, "WARNING data_dir_misplaced: data directory was moved") || b.metricValue("wayside_disk_warnings") != 2 {
+		if !strings.Contains(got.stdout, "WARNING data_dir_misplaced: data directory was moved") ||
+			b.metricValue("wayside_disk_warnings") != 2 {
 			t.Error(got)
 		}
 	})

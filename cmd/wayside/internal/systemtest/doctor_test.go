@@ -39,7 +39,10 @@ func TestDoctorPassesOnAFreshInstallation(t *testing.T) {
 	t.Parallel()
 	dir := filepath.Join(t.TempDir(), "data")
 	text := runDoctor(t, exit.OK, "--data", dir)
-	for _, thing := range []string{"data directory", "mount", "space", "sync", "recycling", "open files", "memory", "clock", "listen.pulsar", "listen.admin", "uplink"} {
+	for _, thing := range []string{
+		"data directory", "mount", "space", "sync", "recycling", "open files", "memory", "clock", "listen.pulsar",
+		"listen.admin", "uplink",
+	} {
 		wantLine(t, text, thing)
 	}
 	if _, err := os.Stat(dir); !os.IsNotExist(err) {
@@ -56,9 +59,12 @@ func TestDoctorWithARunningBroker(t *testing.T) {
 	b := serve(t, dir)
 	defer b.stop()
 	address := strings.TrimPrefix(b.url, "pulsar://")
-	wantLine(t, runDoctor(t, exit.OK, "--data", dir, "--listen", address), "ok", "listen.pulsar", "in use by the running broker")
-	wantLine(t, runDoctor(t, exit.Failure, "--data", filepath.Join(dir, "other"), "--listen", address), "BAD", "listen.pulsar", "address already in use")
-	wantLine(t, runDoctor(t, exit.OK, "--data", dir, "--listen", ":0"), "warn", "all addresses", "without authentication")
+	wantLine(t, runDoctor(t, exit.OK, "--data", dir, "--listen", address), "ok", "listen.pulsar",
+		"in use by the running broker")
+	wantLine(t, runDoctor(t, exit.Failure, "--data", filepath.Join(dir, "other"), "--listen", address), "BAD",
+		"listen.pulsar", "address already in use")
+	wantLine(t, runDoctor(t, exit.OK, "--data", dir, "--listen", ":0"), "warn", "all addresses",
+		"without authentication")
 
 	// The running broker also serves as the cloud.
 	cloud := filepath.Join(dir, "cloud.yaml")
@@ -69,11 +75,14 @@ func TestDoctorWithARunningBroker(t *testing.T) {
 		}
 	}
 	write(b.url)
-	wantLine(t, runDoctor(t, exit.OK, "-c", cloud, "--data", filepath.Join(dir, "other")), "ok", "uplink", "accepted the connection", "public/default/up")
+	wantLine(t, runDoctor(t, exit.OK, "-c", cloud, "--data", filepath.Join(dir, "other")), "ok", "uplink",
+		"accepted the connection", "public/default/up")
 	write("pulsar://localhost:1")
-	wantLine(t, runDoctor(t, exit.Failure, "-c", cloud, "--data", filepath.Join(dir, "other")), "BAD", "uplink", "is not reachable")
+	wantLine(t, runDoctor(t, exit.Failure, "-c", cloud, "--data", filepath.Join(dir, "other")), "BAD",
+		"uplink", "is not reachable")
 	write("pulsar://cloud.invalid:6650")
-	wantLine(t, runDoctor(t, exit.Failure, "-c", cloud, "--data", filepath.Join(dir, "other")), "BAD", "the host name cloud.invalid")
+	wantLine(t, runDoctor(t, exit.Failure, "-c", cloud, "--data", filepath.Join(dir, "other")), "BAD",
+		"the host name cloud.invalid")
 }
 
 // A server that does not speak TLS is distinguished from an unreachable one.
@@ -100,7 +109,8 @@ func TestDoctorDetectsAWrongProtocol(t *testing.T) {
 	if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	wantLine(t, runDoctor(t, exit.Failure, "-c", file, "--data", filepath.Join(dir, "d")), "BAD", "uplink", "TLS with "+l.Addr().String())
+	wantLine(t, runDoctor(t, exit.Failure, "-c", file, "--data", filepath.Join(dir, "d")), "BAD", "uplink",
+		"TLS with "+l.Addr().String())
 }
 
 func TestDoctorOnBadDisks(t *testing.T) {
@@ -110,8 +120,10 @@ func TestDoctorOnBadDisks(t *testing.T) {
 	} else {
 		wantLine(t, text, "BAD", "cannot create the data directory")
 	}
-	wantLine(t, runDoctor(t, exit.Failure, "--data", filepath.Join(t.TempDir(), "no", "parent")), "BAD", "parent of the data directory is missing")
-	wantLine(t, runDoctor(t, exit.OK, "--data", filepath.Join(t.TempDir(), "d"), "--set", "storage.quota=1000TiB"), "warn", "space", "may grow to")
+	wantLine(t, runDoctor(t, exit.Failure, "--data", filepath.Join(t.TempDir(), "no", "parent")), "BAD",
+		"parent of the data directory is missing")
+	wantLine(t, runDoctor(t, exit.OK, "--data", filepath.Join(t.TempDir(), "d"), "--set", "storage.quota=1000TiB"),
+		"warn", "space", "may grow to")
 	edgetest.OnSmallDisk(t, 1<<20, func(t *testing.T, dir string) {
 		text := runDoctor(t, exit.Failure, "--data", dir)
 		wantLine(t, text, "BAD", "tmpfs", "lost on reboot")
@@ -137,13 +149,16 @@ func TestDoctorFindsADamagedStore(t *testing.T) {
 	if err := json.Unmarshal([]byte(runDoctor(t, exit.Failure, "--data", dir, "--json")), &report); err != nil {
 		t.Fatal(err)
 	}
-	if report.OK || !slices.ContainsFunc(report.Findings, func(f struct{ Level, Check, Message string }) bool { return f.Level == "bad" && f.Check == "store" }) {
+	if report.OK || !slices.ContainsFunc(report.Findings, func(f struct{ Level, Check, Message string }) bool {
+		return f.Level == "bad" && f.Check == "store"
+	}) {
 		t.Errorf("--json: %+v", report)
 	}
 
 	// A running broker has the store locked, and is asked instead.
 	b = serve(t, dir)
-	wantLine(t, runDoctor(t, exit.Failure, "--data", dir, "--admin", strings.TrimPrefix(b.admin, "http://")), "BAD", "storage_damaged")
+	wantLine(t, runDoctor(t, exit.Failure, "--data", dir, "--admin", strings.TrimPrefix(b.admin, "http://")),
+		"BAD", "storage_damaged")
 }
 
 func TestDoctorChecksTheAdvertisedHostAgainstTheCertificate(t *testing.T) {
@@ -152,10 +167,13 @@ func TestDoctorChecksTheAdvertisedHostAgainstTheCertificate(t *testing.T) {
 	cert, key := cmdtest.SelfSignedCert(t, "broker") // valid for 127.0.0.1
 	cmdtest.WriteFile(t, filepath.Join(dir, "cert"), cert)
 	cmdtest.WriteFile(t, filepath.Join(dir, "key"), key)
-	args := append(setFlags("listen.pulsar_tls=127.0.0.1:0", "tls.cert_file="+filepath.Join(dir, "cert"), "tls.key_file="+filepath.Join(dir, "key")),
+	args := append(setFlags("listen.pulsar_tls=127.0.0.1:0", "tls.cert_file="+filepath.Join(dir, "cert"),
+		"tls.key_file="+filepath.Join(dir, "key")),
 		"--data", filepath.Join(dir, "data"), "--set")
-	wantLine(t, runDoctor(t, exit.OK, append(args, "listen.advertised=127.0.0.1:7000")...), "ok", "certificate", "covers 127.0.0.1")
-	wantLine(t, runDoctor(t, exit.Failure, append(args, "listen.advertised=localhost")...), "BAD", "certificate", "does not cover localhost")
+	wantLine(t, runDoctor(t, exit.OK, append(args, "listen.advertised=127.0.0.1:7000")...), "ok",
+		"certificate", "covers 127.0.0.1")
+	wantLine(t, runDoctor(t, exit.Failure, append(args, "listen.advertised=localhost")...), "BAD", "certificate",
+		"does not cover localhost")
 }
 
 func TestDoctorReportsUnverifiedCloudPolicies(t *testing.T) {
@@ -175,8 +193,12 @@ func TestDoctorChecksCredentialFiles(t *testing.T) {
 	t.Parallel()
 	root := t.TempDir()
 	token := filepath.Join(root, "token")
-	args := []string{"--data", filepath.Join(root, "data"), "--set", "uplink.url=pulsar://localhost:1", "--set", "uplink.routes=[{from: a, to: b}]", "--set", "uplink.auth.token_file=" + token}
-	wantLine(t, runDoctor(t, exit.Failure, args...), "BAD", "credentials", "uplink.auth.token_file: "+token+": no such file or directory")
+	args := []string{
+		"--data", filepath.Join(root, "data"), "--set", "uplink.url=pulsar://localhost:1",
+		"--set", "uplink.routes=[{from: a, to: b}]", "--set", "uplink.auth.token_file=" + token,
+	}
+	wantLine(t, runDoctor(t, exit.Failure, args...), "BAD", "credentials",
+		"uplink.auth.token_file: "+token+": no such file or directory")
 	cmdtest.WriteFile(t, token, []byte("x"))
 	if err := os.Chmod(token, 0o644); err != nil {
 		t.Fatal(err)

@@ -28,22 +28,26 @@ func TestDownlink(t *testing.T) {
 			"--set", "uplink.downlinks=[{from: settings, to: \"{edge}-{topic}\", start: earliest}]")
 	}
 	run(t, "1\n2\n", "produce", "settings", "--url", cloud.url).want(t, exit.OK, "2 confirmed", "")
-	run(t, "", "consume", "settings", "--url", cloud.url, "-s", "retain", "--from", "earliest", "-n", "1").want(t, exit.OK, "1\n", "")
+	run(t, "", "consume", "settings", "--url", cloud.url, "-s", "retain", "--from", "earliest", "-n", "1").want(t,
+		exit.OK, "1\n", "")
 	e := startEdge()
 	if line := e.waitLog("uplink"); line["downlinks"] != 1.0 || line["routes"] != 0.0 {
 		t.Errorf("start line %v", line)
 	}
-	run(t, "", "consume", "pump-7-settings", "--url", e.url, "-s", "me", "--from", "earliest", "-n", "2").want(t, exit.OK, "1\n2\n", "")
+	run(t, "", "consume", "pump-7-settings", "--url", e.url, "-s", "me", "--from", "earliest", "-n", "2").want(t,
+		exit.OK, "1\n2\n", "")
 	var r api.Status
 	for late := time.Now().Add(cmdtest.Timeout); time.Now().Before(late); { // the counter lags the receipt
 		if statusSection(t, e, "uplink", &r); len(r.Downlinks) == 1 && r.Downlinks[0].Received == 2 {
 			break
 		}
 	}
-	if len(r.Downlinks) != 1 || r.Downlinks[0].Received != 2 || r.Downlinks[0].State != "connected" || r.Downlinks[0].Subscription != "wayside.pump-7" || r.State != "connected" {
+	if len(r.Downlinks) != 1 || r.Downlinks[0].Received != 2 || r.Downlinks[0].State != "connected" ||
+		r.Downlinks[0].Subscription != "wayside.pump-7" || r.State != "connected" {
 		t.Errorf("unexpected status: %+v", r)
 	}
-	run(t, "", "status", "--all", "--admin", e.admin).want(t, exit.OK, " pump-7-settings <- settings: connected, 2 messages received since start", "")
+	run(t, "", "status", "--all", "--admin", e.admin).want(t, exit.OK,
+		" pump-7-settings <- settings: connected, 2 messages received since start", "")
 	e.stop()
 	run(t, "3\n", "produce", "settings", "--url", cloud.url).want(t, exit.OK, "1 confirmed", "")
 	e = startEdge()
@@ -74,7 +78,10 @@ func rawPublisher(t *testing.T, cloud *testBroker) func(*pulsarpb.MessageMetadat
 	id := proto.Uint64(1)
 	sequence := uint64(0)
 	exchange(&pulsarpb.CommandProducer{
-		Topic: proto.String("persistent://public/default/commands"), ProducerId: id, RequestId: id, InitialSubscriptionName: proto.String("retain"),
+		Topic:                   proto.String("persistent://public/default/commands"),
+		ProducerId:              id,
+		RequestId:               id,
+		InitialSubscriptionName: proto.String("retain"),
 	}, nil, pulsarpb.BaseCommand_PRODUCER_SUCCESS)
 	return func(meta *pulsarpb.MessageMetadata, payload []byte) {
 		sequence++
@@ -103,10 +110,13 @@ func TestMalformedCloudEntryIsDeadLetteredAndReported(t *testing.T) {
 	publish(&pulsarpb.MessageMetadata{}, nil)
 	publish(&pulsarpb.MessageMetadata{}, []byte("next"))
 	b := serve(t, t.TempDir(), downlinkFrom(cloud)...)
-	run(t, "", "consume", "commands", "--url", b.url, "--from", "earliest", "-n", "2").want(t, exit.OK, "\nnext\n", anything)
+	run(t, "", "consume", "commands", "--url", b.url, "--from", "earliest", "-n", "2").want(t, exit.OK,
+		"\nnext\n", anything)
 	b.wantHealth("downlink_dead_letters")
-	run(t, "", "consume", "wayside.dlq", "--url", b.url, "--from", "earliest", "-n", "1", "--json").want(t, exit.OK, "invalid entry", "")
-	run(t, "", "status", "--all", "--admin", b.admin).want(t, exit.Failure, "1 message dead-lettered (latest: invalid entry", anything)
+	run(t, "", "consume", "wayside.dlq", "--url", b.url, "--from", "earliest", "-n", "1", "--json").want(t,
+		exit.OK, "invalid entry", "")
+	run(t, "", "status", "--all", "--admin", b.admin).want(t, exit.Failure,
+		"1 message dead-lettered (latest: invalid entry", anything)
 	b.waitLog("downlink dead-lettered a cloud entry")
 	b.stop()
 }
@@ -134,7 +144,8 @@ func TestRenamedDownlinkSubscriptionSkipsNoCommand(t *testing.T) {
 		e = startEdge(id)
 		publish(&pulsarpb.MessageMetadata{}, []byte(id))
 		want += "waiting\n" + id + "\n"
-		run(t, "", "consume", "commands", "--url", e.url, "--from", "earliest", "-n", strconv.Itoa(strings.Count(want, "\n"))).want(t, exit.OK, want, "")
+		run(t, "", "consume", "commands", "--url", e.url, "--from", "earliest",
+			"-n", strconv.Itoa(strings.Count(want, "\n"))).want(t, exit.OK, want, "")
 	}
 	e.stop()
 	cloud.stop()

@@ -26,7 +26,13 @@ func TestConfigCheckRefusesWhatCannotWork(t *testing.T) {
 	cmdtest.ChdirWithConfig(t, "")
 	cert, key := cmdtest.SelfSignedCert(t, "a")
 	_, otherKey := cmdtest.SelfSignedCert(t, "b")
-	for name, data := range map[string][]byte{"cert": cert, "key": key, "other": otherKey, "junk": []byte("junk\n"), "empty": nil} {
+	for name, data := range map[string][]byte{
+		"cert":  cert,
+		"key":   key,
+		"other": otherKey,
+		"junk":  []byte("junk\n"),
+		"empty": nil,
+	} {
 		cmdtest.WriteFile(t, name, data)
 	}
 	const (
@@ -36,10 +42,14 @@ func TestConfigCheckRefusesWhatCannotWork(t *testing.T) {
 		uplink = "uplink:\n  url: pulsar+ssl://cloud\n  routes: [{from: a}]\n"
 	)
 	for text, want := range map[string]string{
-		tls + "  cert_file: none\n  key_file: key":                         "f.yaml:3:14: tls.cert_file: none: no such file",
-		tls + "  cert_file: cert\n  key_file: none":                        "f.yaml:4:13: tls.key_file: none: no such file",
-		tls + "  cert_file: cert\n  key_file: other":                       "f.yaml:3:14: tls.cert_file: cert and other: tls: private key does not match",
-		tls + "  cert_file: cert\n  key_file: key\n  client_ca_file: junk": "f.yaml:5:19: tls.client_ca_file: junk: no certificate",
+		tls +
+			"  cert_file: none\n  key_file: key": "f.yaml:3:14: tls.cert_file: none: no such file",
+		tls +
+			"  cert_file: cert\n  key_file: none": "f.yaml:4:13: tls.key_file: none: no such file",
+		tls +
+			"  cert_file: cert\n  key_file: other": "f.yaml:3:14: tls.cert_file: cert and other: tls: private key does not match",
+		tls +
+			"  cert_file: cert\n  key_file: key\n  client_ca_file: junk": "f.yaml:5:19: tls.client_ca_file: junk: no certificate",
 
 		auth + "  token: {secret_key_file: junk}":                   "f.yaml:4:28: auth.token.secret_key_file: junk: ",
 		auth + "  token: {public_key_file: junk}":                   "auth.token.public_key_file: junk: ",
@@ -47,8 +57,10 @@ func TestConfigCheckRefusesWhatCannotWork(t *testing.T) {
 		auth + "  basic: {htpasswd_file: .}":                        "auth.basic.htpasswd_file: .: is a directory",
 		mqtt + auth + "  anonymous_role: a\nmqtt: {acl_file: junk}": "f.yaml:6:18: mqtt.acl_file: junk: ",
 
-		uplink + "  auth: {token_file: empty}":                          "f.yaml:4:22: uplink.auth.token_file: empty: file is empty",
-		uplink + "  auth: {tls: {cert_file: cert, key_file: none}}":     "f.yaml:4:43: uplink.auth.tls.key_file: none: no such file",
+		uplink +
+			"  auth: {token_file: empty}": "f.yaml:4:22: uplink.auth.token_file: empty: file is empty",
+		uplink +
+			"  auth: {tls: {cert_file: cert, key_file: none}}": "f.yaml:4:43: uplink.auth.tls.key_file: none: no such file",
 		uplink + "  auth: {basic: {user: a, password_file: none}}":      "uplink.auth.basic.password_file: none: ",
 		uplink + "  auth: {oauth2: {key_file: junk}}":                   "uplink.auth.oauth2.key_file: junk: ",
 		uplink + "  tls: {ca_file: none}":                               "uplink.tls.ca_file: none: ",
@@ -65,9 +77,11 @@ func TestConfigCheckRefusesWhatCannotWork(t *testing.T) {
 		"listen: {advertised: ':6650'}":        "listen.advertised: ",
 		"listen: {advertised: 'pulsar://a:0'}": "listen.advertised: ",
 
-		mqtt + "mqtt: {topic: wayside.dlq}":                       "f.yaml:2:15: mqtt.topic: persistent://public/default/wayside.dlq is reserved",
+		mqtt +
+			"mqtt: {topic: wayside.dlq}": "f.yaml:2:15: mqtt.topic: persistent://public/default/wayside.dlq is reserved",
 		mqtt + "mqtt: {mappings: [{filter: $SYS/x/#, topic: a}]}": "never applies",
-		mqtt + "mqtt: {mappings: [{filter: a, topic: b}]}\nuplink: {url: 'pulsar://c', routes: [{from: a, dead_letter_topic: b}]}": "f.yaml:2:38: mqtt.mappings[0].topic: ",
+		mqtt +
+			"mqtt: {mappings: [{filter: a, topic: b}]}\nuplink: {url: 'pulsar://c', routes: [{from: a, dead_letter_topic: b}]}": "f.yaml:2:38: mqtt.mappings[0].topic: ",
 	} {
 		writeConfig(t, text)
 		args := []string{"config", "check", "-c", "f.yaml"}
@@ -78,7 +92,8 @@ func TestConfigCheckRefusesWhatCannotWork(t *testing.T) {
 	}
 
 	writeConfig(t, tls+"  cert_file: cert\n  key_file: key\nnamespaces: {a/b: {quota: 2GiB}}")
-	run(t, "", "config", "check", "-c", "f.yaml", "--data", "data").want(t, exit.OK, "f.yaml: ok\n", "warning: f.yaml:5:27: namespaces.a/b.quota: never applies")
+	run(t, "", "config", "check", "-c", "f.yaml", "--data", "data").want(t, exit.OK, "f.yaml: ok\n",
+		"warning: f.yaml:5:27: namespaces.a/b.quota: never applies")
 	writeConfig(t, "storage: {path: none/data}\n"+uplink+"  tls: {ca_file: none}\n  auth: {token: '${TOKEN}'}")
 	run(t, "", "config", "check", "-c", "f.yaml", "--other-machine").want(t, exit.OK, "f.yaml: ok\n", "")
 	if _, err := os.Stat("data"); err == nil {
@@ -99,7 +114,8 @@ func TestRefusedReloadChangesNothing(t *testing.T) {
 		refused := run(t, "", "reload", "--admin", b.admin)
 		refused.want(t, exit.Usage, "", want)
 		refused.want(t, exit.Usage, "", "nothing was reloaded")
-		run(t, "", "config", "check", "-c", "f.yaml", "--against-running", "--admin", b.admin).want(t, exit.Usage, "", want)
+		run(t, "", "config", "check", "-c", "f.yaml", "--against-running", "--admin", b.admin).want(t,
+			exit.Usage, "", want)
 		b.wantResponse("GET /admin/v2/wayside/config", http.StatusOK, "level: info")
 	}
 }
@@ -107,8 +123,11 @@ func TestRefusedReloadChangesNothing(t *testing.T) {
 func TestPreviewOpensNoFile(t *testing.T) {
 	cmdtest.ChdirWithConfig(t, "log: {level: "+secretMarker+"}")
 	b := serve(t, "data")
-	b.wantResponse(`POST /admin/v2/wayside/config/preview {"file":"f.yaml"}`, http.StatusUnprocessableEntity, "is empty")
-	b.wantResponse(`POST /admin/v2/wayside/config/preview {"yaml":"{listen: {admin_tls: ':0'}, tls: {cert_file: f.yaml, key_file: none}}"}`, http.StatusOK, "tls.key_file")
+	b.wantResponse(`POST /admin/v2/wayside/config/preview {"file":"f.yaml"}`,
+		http.StatusUnprocessableEntity, "is empty")
+	b.wantResponse(
+		`POST /admin/v2/wayside/config/preview {"yaml":"{listen: {admin_tls: ':0'}, tls: {cert_file: f.yaml, key_file: none}}"}`,
+		http.StatusOK, "tls.key_file")
 }
 
 func TestStartLogsWhatAnEditDoesToStoredState(t *testing.T) {
@@ -168,7 +187,8 @@ func TestLoweredLimitsStillDeliverAndForwardStoredMessages(t *testing.T) {
 			t.Fatalf("got %.10q", got)
 		}
 	}
-	_, err := newProducer(t, b.client(), options).Send(t.Context(), &pulsar.ProducerMessage{Payload: make([]byte, 100<<10)})
+	_, err := newProducer(t, b.client(), options).Send(t.Context(),
+		&pulsar.ProducerMessage{Payload: make([]byte, 100<<10)})
 	if err == nil {
 		t.Error("a message above the new limit was accepted")
 	}
@@ -191,7 +211,8 @@ func TestSessionsCanBeDeletedWhileMQTTIsOff(t *testing.T) {
 	b = serve(t, dir, setFlags("storage.quota=1MiB", fastMaintenance)...)
 	status := func() string { return run(t, "", "status", "--all", "--admin", b.admin).stdout }
 	cmdtest.Eventually(t, "status names the queues", func() bool { return strings.Contains(status(), "MQTT is off") })
-	run(t, "", "mqtt", "delete", "--match", "*", "--yes", "--admin", b.admin).want(t, exit.OK, "2 MQTT sessions deleted", anything)
+	run(t, "", "mqtt", "delete", "--match", "*", "--yes", "--admin", b.admin).want(t, exit.OK,
+		"2 MQTT sessions deleted", anything)
 	cmdtest.Eventually(t, "the space is free", func() bool { return !strings.Contains(status(), "MQTT is off") })
 	b.stop()
 	b = serve(t, dir, "--mqtt", anyPort)
@@ -204,8 +225,14 @@ func TestMappingEditsKeepQueuesFlowsAndRetainedMessages(t *testing.T) {
 	dir := t.TempDir()
 	var want []string
 	for i, edit := range []string{
-		"mqtt.mappings=[]", "mqtt.mappings=[{filter: a/#, topic: one}, {filter: b/#, topic: two}]", "mqtt.mappings=[{filter: b/#, topic: two}, {filter: a/#, topic: one}]",
-		"mqtt.mappings=[{filter: a/#, topic: two}]", "listen.mqtt=", "mqtt.topic=x/y/z", "mqtt.mappings=[{filter: a/#, topic: one}]", "mqtt.mappings=[]",
+		"mqtt.mappings=[]",
+		"mqtt.mappings=[{filter: a/#, topic: one}, {filter: b/#, topic: two}]",
+		"mqtt.mappings=[{filter: b/#, topic: two}, {filter: a/#, topic: one}]",
+		"mqtt.mappings=[{filter: a/#, topic: two}]",
+		"listen.mqtt=",
+		"mqtt.topic=x/y/z",
+		"mqtt.mappings=[{filter: a/#, topic: one}]",
+		"mqtt.mappings=[]",
 	} {
 		b := serve(t, dir, "--mqtt", anyPort, "--set", smallSegments, "--set", edit)
 		if edit == "listen.mqtt=" {
@@ -219,7 +246,14 @@ func TestMappingEditsKeepQueuesFlowsAndRetainedMessages(t *testing.T) {
 		}
 		c := b.connectMQTT("sensor", "")
 		if len(want) > 0 { // the sensor has missed the PUBREC
-			c.Send(mqtttest.Packet{Type: mqtttest.PUBLISH, ID: 7, QoS: 2, Dup: true, Topic: "a/b", Payload: want[len(want)-1]})
+			c.Send(mqtttest.Packet{
+				Type:    mqtttest.PUBLISH,
+				ID:      7,
+				QoS:     2,
+				Dup:     true,
+				Topic:   "a/b",
+				Payload: want[len(want)-1],
+			})
 			c.ExpectAck(mqtttest.PUBREC, 7)
 			c.Send(mqtttest.Packet{Type: mqtttest.PUBREL, ID: 7})
 			c.ExpectAck(mqtttest.PUBCOMP, 7)
@@ -230,7 +264,14 @@ func TestMappingEditsKeepQueuesFlowsAndRetainedMessages(t *testing.T) {
 			c.Unsubscribe("a/b")
 		}
 		want = append(want, strconv.Itoa(i))
-		c.Send(mqtttest.Packet{Type: mqtttest.PUBLISH, ID: 7, QoS: 2, Retain: true, Topic: "a/b", Payload: strconv.Itoa(i)})
+		c.Send(mqtttest.Packet{
+			Type:    mqtttest.PUBLISH,
+			ID:      7,
+			QoS:     2,
+			Retain:  true,
+			Topic:   "a/b",
+			Payload: strconv.Itoa(i),
+		})
 		c.ExpectAck(mqtttest.PUBREC, 7)
 		if i%2 == 1 {
 			dir = crashImage(t, dir)
@@ -262,7 +303,8 @@ func TestFileLimitBelowTheBacklogHoldsOnlyItsProducers(t *testing.T) {
 	client.Close()
 	b.stop()
 
-	b = serve(t, dir, setFlags("storage.quota=4MiB", "storage.file_limit=8MiB", "storage.when_full=fail", fastMaintenance)...)
+	b = serve(t, dir,
+		setFlags("storage.quota=4MiB", "storage.file_limit=8MiB", "storage.when_full=fail", fastMaintenance)...)
 	client = b.client()
 	if _, err := client.CreateProducer(producerOptions("t")); err == nil {
 		t.Error("the topic with the backlog accepts a producer")
@@ -291,14 +333,18 @@ func TestSessionKeepsCollectingWhenAuthenticationIsTurnedOn(t *testing.T) {
 	const hash = ":{SHA}W6ph5Mm5Pz8GgiULbPgzG37mj9g=\n"
 	cmdtest.WriteFile(t, "users", []byte("sensor"+hash+"panel"+hash))
 	cmdtest.WriteFile(t, "acl", []byte("user sensor\ntopic write a/#\nuser panel\ntopic read a/open\n"))
-	b = serve(t, "data", setFlags("listen.mqtt="+anyPort, "auth.enabled=true", "auth.authenticate_metrics=false", "auth.basic.htpasswd_file=users", "mqtt.acl_file=acl")...)
+	b = serve(t, "data", setFlags("listen.mqtt="+anyPort, "auth.enabled=true", "auth.authenticate_metrics=false",
+		"auth.basic.htpasswd_file=users", "mqtt.acl_file=acl")...)
 	login := func(id, user string) *mqtttest.Client {
-		return mqtttest.Connect(t, b.address("mqtt"), mqtttest.V5, mqtttest.Packet{ClientID: id, UserName: user, Password: "password"})
+		return mqtttest.Connect(t, b.address("mqtt"), mqtttest.V5,
+			mqtttest.Packet{ClientID: id, UserName: user, Password: "password"})
 	}
 	sensor := login("sensor", "sensor")
 	sensor.Publish(mqtttest.Packet{Topic: "a/secret", QoS: 1, Payload: "denied"})
 	sensor.Publish(mqtttest.Packet{Topic: "a/open", QoS: 1, Payload: "queued"})
-	cmdtest.Eventually(t, "the messages are routed", func() bool { return b.metric("wayside_mqtt_queued_messages") == "2" })
+	cmdtest.Eventually(t, "the messages are routed", func() bool {
+		return b.metric("wayside_mqtt_queued_messages") == "2"
+	})
 	panel := login("away", "panel")
 	sensor.Publish(mqtttest.Packet{Topic: "a/secret", QoS: 1, Payload: "denied"})
 	sensor.Publish(mqtttest.Packet{Topic: "a/open", QoS: 1, Payload: "live"})

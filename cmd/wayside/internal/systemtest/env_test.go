@@ -48,7 +48,8 @@ func TestDoctorDoesNotSendTheBrokersTokenToTheCloud(t *testing.T) {
 	}))
 	defer cloud.Close()
 	cmdtest.ChdirWithConfig(t, "a-token")
-	env := cmdtest.Env("WAYSIDE_TOKEN_FILE", "f.yaml", "WAYSIDE_UPLINK_URL", "pulsar://"+unusedAddress(t), "WAYSIDE_UPLINK_ROUTES", "[{from: t}]")
+	env := cmdtest.Env("WAYSIDE_TOKEN_FILE", "f.yaml", "WAYSIDE_UPLINK_URL", "pulsar://"+unusedAddress(t),
+		"WAYSIDE_UPLINK_ROUTES", "[{from: t}]")
 	res := runWithEnv(t, env, "", "doctor", "--data", t.TempDir(), "--cloud-admin", cloud.URL)
 	if len(requests) == 0 {
 		t.Fatalf("doctor sent no request: %v", res)
@@ -61,13 +62,16 @@ func TestDoctorDoesNotSendTheBrokersTokenToTheCloud(t *testing.T) {
 func TestVariablesOverrideTheFileAfterAReload(t *testing.T) {
 	const text = "storage: {quota: %s}\nlimits: {connections: %d}\n"
 	cmdtest.ChdirWithConfig(t, fmt.Sprintf(text, "2GiB", 10))
-	b := startFunc(t, cmdtest.Env("WAYSIDE_CONFIG", "f.yaml", "WAYSIDE_STORAGE_QUOTA", "64MiB"), func(ctx context.Context, app command.Env) int {
-		app.Environ = []string{"WAYSIDE_LOG_LEVEX=debug"}
-		return cli.Run(ctx, app, serveArgs(t.TempDir()))
-	}).ready()
-	b.waitLog("misspelled environment variable", "problem", "unknown environment variable WAYSIDE_LOG_LEVEX is ignored, did you mean WAYSIDE_LOG_LEVEL?")
+	b := startFunc(t, cmdtest.Env("WAYSIDE_CONFIG", "f.yaml", "WAYSIDE_STORAGE_QUOTA", "64MiB"),
+		func(ctx context.Context, app command.Env) int {
+			app.Environ = []string{"WAYSIDE_LOG_LEVEX=debug"}
+			return cli.Run(ctx, app, serveArgs(t.TempDir()))
+		}).ready()
+	b.waitLog("misspelled environment variable",
+		"problem", "unknown environment variable WAYSIDE_LOG_LEVEX is ignored, did you mean WAYSIDE_LOG_LEVEL?")
 	cmdtest.WriteFile(t, "f.yaml", fmt.Appendf(nil, text, "3GiB", 20))
-	run(t, "", "reload", "--admin", b.admin).want(t, exit.OK, "f.yaml and environment: reloaded\nrestart required to apply: limits.connections\n", "")
+	run(t, "", "reload", "--admin", b.admin).want(t, exit.OK,
+		"f.yaml and environment: reloaded\nrestart required to apply: limits.connections\n", "")
 }
 
 func TestATokenInPlaceOfItsFileIsNotRepeated(t *testing.T) {

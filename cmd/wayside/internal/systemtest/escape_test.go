@@ -32,11 +32,15 @@ func TestUntrustedTextIsEscaped(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	topic := "t" + hostile
-	b := serve(t, dir, setFlags("log.level=debug", "uplink.url=pulsar://"+unusedAddress(t), `uplink.routes=[{from: "*"}]`)...)
+	b := serve(t, dir,
+		setFlags("log.level=debug", "uplink.url=pulsar://"+unusedAddress(t), `uplink.routes=[{from: "*"}]`)...)
 	c := b.client()
 	consumer := newConsumer(t, c, topic, "s"+hostile)
 	p := newProducer(t, c, pulsar.ProducerOptions{Topic: topic, Name: "p" + hostile})
-	_, err := p.Send(t.Context(), &pulsar.ProducerMessage{Payload: []byte(hostile), Properties: map[string]string{hostile: hostile}})
+	_, err := p.Send(t.Context(), &pulsar.ProducerMessage{
+		Payload:    []byte(hostile),
+		Properties: map[string]string{hostile: hostile},
+	})
 	if err != nil {
 		t.Fatal(err)
 	}

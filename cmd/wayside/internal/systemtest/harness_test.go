@@ -130,7 +130,13 @@ func startFunc(t *testing.T, env func(string) (string, bool), run func(context.C
 	r, w := io.Pipe()
 	var reading sync.WaitGroup
 	reading.Go(func() { p.collect(r) })
-	app := command.Env{Stdin: strings.NewReader(""), Stdout: lockedWriter{p}, Stderr: w, LookupEnv: env, Signals: p.signals}
+	app := command.Env{
+		Stdin:     strings.NewReader(""),
+		Stdout:    lockedWriter{p},
+		Stderr:    w,
+		LookupEnv: env,
+		Signals:   p.signals,
+	}
 	go func() {
 		defer close(p.ended)
 		p.code = run(ctx, app)
@@ -181,7 +187,8 @@ func (p *process) waitFor(what string, condition func() bool) {
 	defer p.mu.Unlock()
 	for !condition() {
 		if p.closed {
-			p.t.Fatalf("gave up waiting for %s; standard error:\n%s\nstandard output:\n%s", what, strings.Join(p.lines, "\n"), p.stdout.String())
+			p.t.Fatalf("gave up waiting for %s; standard error:\n%s\nstandard output:\n%s",
+				what, strings.Join(p.lines, "\n"), p.stdout.String())
 		}
 		p.changed.Wait()
 	}
@@ -252,7 +259,9 @@ func serveAsConfigured(t *testing.T, dir string, args ...string) *testBroker {
 
 // serveArgs returns the arguments that serve uses.
 func serveArgs(dir string, args ...string) []string {
-	return append([]string{"serve", "--data", dir, "--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0", "--set", "log.format=json"}, args...)
+	return append([]string{
+		"serve", "--data", dir, "--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0", "--set", "log.format=json",
+	}, args...)
 }
 
 // ready waits until the broker is serving.
@@ -286,7 +295,10 @@ func (b *testBroker) client() pulsar.Client {
 func newClient(t *testing.T, url string) pulsar.Client {
 	t.Helper()
 	c, err := pulsar.NewClient(pulsar.ClientOptions{
-		URL: url, OperationTimeout: cmdtest.Timeout, Logger: pulsarlog.DefaultNopLogger(), MetricsRegisterer: prometheus.NewRegistry(),
+		URL:               url,
+		OperationTimeout:  cmdtest.Timeout,
+		Logger:            pulsarlog.DefaultNopLogger(),
+		MetricsRegisterer: prometheus.NewRegistry(),
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -323,10 +335,11 @@ func publish(t *testing.T, p pulsar.Producer, bodies ...string) (ids []pulsar.Me
 	ids = make([]pulsar.MessageID, len(bodies))
 	done := make(chan error, len(bodies))
 	for i, body := range bodies {
-		p.SendAsync(t.Context(), &pulsar.ProducerMessage{Payload: []byte(body)}, func(id pulsar.MessageID, _ *pulsar.ProducerMessage, err error) {
-			ids[i] = id
-			done <- err
-		})
+		p.SendAsync(t.Context(), &pulsar.ProducerMessage{Payload: []byte(body)},
+			func(id pulsar.MessageID, _ *pulsar.ProducerMessage, err error) {
+				ids[i] = id
+				done <- err
+			})
 	}
 	for range bodies {
 		select {

@@ -94,7 +94,8 @@ func TestOfflineCloudDegradesHealthButNotReadiness(t *testing.T) {
 func TestRefusedUplinkDegradesHealth(t *testing.T) {
 	t.Parallel()
 	cloud := serve(t, t.TempDir())
-	b := serve(t, t.TempDir(), setFlags("uplink.url="+cloud.url, `uplink.routes=[{from: a, to: "public/missing/{topic}"}]`)...)
+	b := serve(t, t.TempDir(),
+		setFlags("uplink.url="+cloud.url, `uplink.routes=[{from: a, to: "public/missing/{topic}"}]`)...)
 	run(t, "", "produce", "a", "-m", "x", "--url", b.url).want(t, exit.OK, anything, "")
 	b.wantHealth("uplink_refused")
 }
@@ -127,7 +128,8 @@ func TestEachNewDeadLetterDegradesHealth(t *testing.T) {
 	for range 2 {
 		run(t, "", "produce", "a", "-m", strings.Repeat("x", 100<<10), "--url", b.url).want(t, exit.OK, anything, "")
 		b.wantHealth("uplink_dead_letters")
-		run(t, "", "status", "acknowledge", "--admin", b.admin).want(t, exit.OK, "uplink_dead_letters: 1 message dead-lettered", "")
+		run(t, "", "status", "acknowledge", "--admin", b.admin).want(t, exit.OK,
+			"uplink_dead_letters: 1 message dead-lettered", "")
 		b.wantHealth()
 	}
 }

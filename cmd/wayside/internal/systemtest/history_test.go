@@ -32,7 +32,8 @@ func TestHistorySurvivesRestartsAndCrashes(t *testing.T) {
 		var s console.Status
 		r, kinds := report(b)
 		b.getJSON(console.StatusPath, &s)
-		return slices.Contains(kinds, history.KindOutage) && *r.Backlog[len(r.Backlog)-1] == 3 && s.Forecast.SecondsUntilFull != nil && s.Memory.RSS > 0
+		return slices.Contains(kinds, history.KindOutage) && *r.Backlog[len(r.Backlog)-1] == 3 &&
+			s.Forecast.SecondsUntilFull != nil && s.Memory.RSS > 0
 	})
 	if out := run(t, "", "status", "--admin", b.admin).stdout; !strings.Contains(out, "buffer   full in ") {
 		t.Errorf("the status has no forecast:\n%s", out)
@@ -43,7 +44,9 @@ func TestHistorySurvivesRestartsAndCrashes(t *testing.T) {
 	b = serve(t, dir, args...)
 	crashed := serve(t, crashImage(t, dir), args...)
 	out := run(t, "", "history", "--admin", crashed.admin).stdout
-	for _, want := range []string{"| 3 messages", "the uplink is down: ", "the broker stopped", "ERROR    crash", "started after a gap of "} {
+	for _, want := range []string{
+		"| 3 messages", "the uplink is down: ", "the broker stopped", "ERROR    crash", "started after a gap of ",
+	} {
 		if !strings.Contains(out, want) {
 			t.Errorf("the history lacks %q:\n%s", want, out)
 		}
@@ -70,7 +73,8 @@ func TestConfigEndpointMasksSecrets(t *testing.T) {
 		}
 		return cmdtest.Env()(name)
 	}
-	b := start(t, env, serveArgs(t.TempDir(), setFlags("uplink.url=pulsar://127.0.0.1:1", "uplink.routes=[{from: t}]", "uplink.auth.token=${CLOUD_TOKEN}")...)...).ready()
+	b := start(t, env, serveArgs(t.TempDir(), setFlags("uplink.url=pulsar://127.0.0.1:1", "uplink.routes=[{from: t}]",
+		"uplink.auth.token=${CLOUD_TOKEN}")...)...).ready()
 	var config console.Config
 	b.getJSON(console.ConfigPath, &config)
 	if !strings.Contains(config.YAML, `token: "***"`) || strings.Contains(config.YAML, "hunter2") {

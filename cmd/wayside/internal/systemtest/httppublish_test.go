@@ -27,12 +27,16 @@ func TestMessagesFromTheHTTPListenersReachAPulsarConsumer(t *testing.T) {
 	}
 	roots := x509.NewCertPool()
 	roots.AppendCertsFromPEM(cert)
-	client := &http.Client{Timeout: cmdtest.Timeout, Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots}, DisableKeepAlives: true}}
+	client := &http.Client{
+		Timeout:   cmdtest.Timeout,
+		Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots}, DisableKeepAlives: true},
+	}
 	for _, c := range [][3]string{
 		{"http", "/publish/t", "21.5"},
 		{"http_tls", "/topics/persistent/public/default/t", `{"messages":[{"payload":"21.6"}]}`},
 	} {
-		url := strings.Replace(c[0], "_tls", "s", 1) + "://" + b.waitLog("listening", "for", c[0])["address"].(string) + c[1]
+		url := strings.Replace(c[0], "_tls", "s", 1) + "://" +
+			b.waitLog("listening", "for", c[0])["address"].(string) + c[1]
 		response, err := client.Post(url, "application/x-www-form-urlencoded", strings.NewReader(c[2]))
 		if err != nil {
 			t.Fatal(err)

@@ -65,8 +65,13 @@ func TestInitMakesASecuredBrokerAndKeepsItsCredentials(t *testing.T) {
 	status := func(hostName, password string, clientTime time.Time) int {
 		t.Helper()
 		client := http.Client{Transport: &http.Transport{DisableKeepAlives: true,
-			TLSClientConfig: &tls.Config{RootCAs: roots, ServerName: hostName, Time: func() time.Time { return clientTime }}}}
-		request, _ := http.NewRequestWithContext(t.Context(), http.MethodGet, "https://"+b.address("admin_tls")+"/admin/v2/wayside/status", nil)
+			TLSClientConfig: &tls.Config{
+				RootCAs:    roots,
+				ServerName: hostName,
+				Time:       func() time.Time { return clientTime },
+			}}}
+		request, _ := http.NewRequestWithContext(t.Context(), http.MethodGet,
+			"https://"+b.address("admin_tls")+"/admin/v2/wayside/status", nil)
 		request.SetBasicAuth("admin", password)
 		response, err := client.Do(request)
 		if err != nil {
@@ -75,7 +80,11 @@ func TestInitMakesASecuredBrokerAndKeepsItsCredentials(t *testing.T) {
 		defer response.Body.Close()
 		return response.StatusCode
 	}
-	for name, clientTime := range map[string]time.Time{"pump-7.local": time.Unix(1, 0), "192.0.2.7": time.Now(), "localhost": time.Unix(1<<31, 0)} {
+	for name, clientTime := range map[string]time.Time{
+		"pump-7.local": time.Unix(1, 0),
+		"192.0.2.7":    time.Now(),
+		"localhost":    time.Unix(1<<31, 0),
+	} {
 		if got := status(name, password[1], clientTime); got != http.StatusOK {
 			t.Errorf("the administrator gets status %d at %s", got, name)
 		}
@@ -97,7 +106,8 @@ func TestInitMakesASecuredBrokerAndKeepsItsCredentials(t *testing.T) {
 	run(t, "", "init", "--dir", dir, "--renew", "--host", "gateway.example.com").want(t, exit.OK, "192.0.2.7", "")
 	wantUnchanged("wayside.yaml", "ca.crt", "ca.key", "server.key", "passwd")
 
-	run(t, "", "init", "--dir", dir, "--force", "--when-full", "fail").want(t, exit.OK, "passwd are unchanged", "wayside.yaml.old")
+	run(t, "", "init", "--dir", dir, "--force", "--when-full", "fail").want(t, exit.OK,
+		"passwd are unchanged", "wayside.yaml.old")
 	wantUnchanged("ca.crt", "ca.key", "server.key", "passwd")
 	now := filesIn(dir)
 	if now["wayside.yaml.old"] != first["wayside.yaml"] || !strings.Contains(now["wayside.yaml"], `id: "pump-7"`) {
@@ -144,15 +154,21 @@ func TestInitAsksAgainAfterAWrongAnswerAndTestsTheCloud(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "new")
 	cloud := serve(t, t.TempDir())
 	keys, terminal, _ := openPty(t)
-	answers := []string{"pump 7", "pump-7", "mqtt, pulsar", "maybe", "y", cloud.url, writeInto(t, t.TempDir(), "token", "secret-token\n"), ""}
+	answers := []string{
+		"pump 7", "pump-7", "mqtt, pulsar", "maybe", "y", cloud.url,
+		writeInto(t, t.TempDir(), "token", "secret-token\n"), "",
+	}
 	if _, err := io.WriteString(keys, strings.Join(answers, "\n")+"\n\x04"); err != nil { // Ctrl-D ends the last read
 		t.Fatal(err)
 	}
 	var out bytes.Buffer
-	code := cli.Run(t.Context(), command.Env{Stdin: terminal, Stdout: &out, Stderr: &out, LookupEnv: cmdtest.Env()}, []string{"init", "--dir", dir})
+	code := cli.Run(t.Context(), command.Env{Stdin: terminal, Stdout: &out, Stderr: &out, LookupEnv: cmdtest.Env()},
+		[]string{"init", "--dir", dir})
 	result{code, out.String(), ""}.want(t, exit.OK, "The cloud accepted the connection.", "")
 	files := filesIn(dir)
-	for _, want := range []string{`id: "pump-7"`, `mqtt: ":`, "pulsar_tls: ", "when_full: drop-oldest", dir + "/cloud.token", dir + "/data"} {
+	for _, want := range []string{
+		`id: "pump-7"`, `mqtt: ":`, "pulsar_tls: ", "when_full: drop-oldest", dir + "/cloud.token", dir + "/data",
+	} {
 		if !strings.Contains(files["wayside.yaml"], want) {
 			t.Errorf("the configuration lacks %s:\n%s", want, files["wayside.yaml"])
 		}
@@ -161,5 +177,6 @@ func TestInitAsksAgainAfterAWrongAnswerAndTestsTheCloud(t *testing.T) {
 		t.Errorf("the token is not copied, or is printed:\n%s", &out)
 	}
 	cloud.stop()
-	run(t, "", "init", "--dir", dir, "--force", "--cloud", cloud.url).want(t, exit.OK, "Start the broker", "the cloud test failed")
+	run(t, "", "init", "--dir", dir, "--force", "--cloud", cloud.url).want(t, exit.OK, "Start the broker",
+		"the cloud test failed")
 }

@@ -23,7 +23,8 @@ import (
 // kafkaClient returns a client of the named listener that produces to the topic readings.
 func (b *testBroker) kafkaClient(listener string, options ...kgo.Opt) *kgo.Client {
 	b.t.Helper()
-	c, err := kgo.NewClient(append(options, kgo.SeedBrokers(b.address(listener)), kgo.AllowAutoTopicCreation(), kgo.DefaultProduceTopic("readings"))...)
+	c, err := kgo.NewClient(append(options, kgo.SeedBrokers(b.address(listener)), kgo.AllowAutoTopicCreation(),
+		kgo.DefaultProduceTopic("readings"))...)
 	if err != nil {
 		b.t.Fatal(err)
 	}
@@ -43,7 +44,8 @@ func produceRecord(t *testing.T, c *kgo.Client, key, value string) {
 func TestBothKafkaListenersStoreInTheKafkaNamespace(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	b, _, _ := serveTLS(t, dir, append(setFlags("listen.kafka_tls="+anyPort, "kafka.namespace=plant/logs"), "--kafka", anyPort)...)
+	b, _, _ := serveTLS(t, dir,
+		append(setFlags("listen.kafka_tls="+anyPort, "kafka.namespace=plant/logs"), "--kafka", anyPort)...)
 	pem, err := os.ReadFile(filepath.Join(dir, "cert"))
 	if err != nil {
 		t.Fatal(err)
@@ -53,8 +55,10 @@ func TestBothKafkaListenersStoreInTheKafkaNamespace(t *testing.T) {
 	produceRecord(t, b.kafkaClient("kafka"), "plain", "1")
 	produceRecord(t, b.kafkaClient("kafka_tls", kgo.DialTLSConfig(config), kgo.ClientID("shipper")), "tls", "2")
 
-	run(t, "", "consume", "plant/logs/readings", "--from", "earliest", "-n", "2", "--keys", "--url", b.url).want(t, exit.OK, "plain 1\ntls 2\n", "")
-	run(t, "", "clients", "list", "--protocol", "kafka", "--search", "shipper", "--admin", b.admin).want(t, exit.OK, "kafka+tls", "")
+	run(t, "", "consume", "plant/logs/readings", "--from", "earliest", "-n", "2", "--keys", "--url", b.url).want(t,
+		exit.OK, "plain 1\ntls 2\n", "")
+	run(t, "", "clients", "list", "--protocol", "kafka", "--search", "shipper", "--admin", b.admin).want(t,
+		exit.OK, "kafka+tls", "")
 	run(t, "", "status", "--all", "--admin", b.admin).want(t, exit.OK, "2 records received", "")
 	b.stop()
 }
@@ -67,7 +71,8 @@ func TestIdleKafkaGroupIsNamedAndKeptWhileTheListenerIsOff(t *testing.T) {
 	produceRecord(t, producer, "a", "1")
 	ctx, cancel := context.WithTimeout(t.Context(), cmdtest.Timeout)
 	defer cancel()
-	member := b.kafkaClient("kafka", kgo.ClientID("panel"), kgo.ConsumerGroup("display"), kgo.ConsumeTopics("readings"), kgo.DisableAutoCommit())
+	member := b.kafkaClient("kafka", kgo.ClientID("panel"), kgo.ConsumerGroup("display"), kgo.ConsumeTopics("readings"),
+		kgo.DisableAutoCommit())
 	fetches := member.PollFetches(ctx)
 	if err := errors.Join(fetches.Err(), member.CommitRecords(ctx, fetches.Records()...)); err != nil {
 		t.Fatal(err)
@@ -86,9 +91,11 @@ func TestIdleKafkaGroupIsNamedAndKeptWhileTheListenerIsOff(t *testing.T) {
 	b.stop()
 
 	b = serve(t, dir)
-	run(t, "", "status", "--all", "--admin", b.admin).want(t, exit.OK, `keep their backlog on 1 topic and collect nothing new, including subscription "kafka.display"`, "")
+	run(t, "", "status", "--all", "--admin", b.admin).want(t, exit.OK,
+		`keep their backlog on 1 topic and collect nothing new, including subscription "kafka.display"`, "")
 	run(t, "", "kafka", "groups", "--admin", b.admin).want(t, exit.Failure, "", "the Kafka listener is off")
-	run(t, "", "subscriptions", "delete", "readings", "kafka.display", "--yes", "--admin", b.admin).want(t, exit.OK, anything, anything)
+	run(t, "", "subscriptions", "delete", "readings", "kafka.display", "--yes", "--admin", b.admin).want(t,
+		exit.OK, anything, anything)
 	if got := status(); strings.Contains(got, "kafka") {
 		t.Errorf("status still mentions Kafka:\n%s", got)
 	}
@@ -105,7 +112,8 @@ func TestSubscriptionCommandsTreatKafkaMembersAsConsumers(t *testing.T) {
 	produceRecord(t, producer, "a", "1")
 	ctx, cancel := context.WithTimeout(t.Context(), cmdtest.Timeout)
 	defer cancel()
-	member := b.kafkaClient("kafka", kgo.ClientID("panel"), kgo.ConsumerGroup("live"), kgo.ConsumeTopics("readings"), kgo.DisableAutoCommit())
+	member := b.kafkaClient("kafka", kgo.ClientID("panel"), kgo.ConsumerGroup("live"), kgo.ConsumeTopics("readings"),
+		kgo.DisableAutoCommit())
 	fetches := member.PollFetches(ctx)
 	if err := errors.Join(fetches.Err(), member.CommitRecords(ctx, fetches.Records()...)); err != nil {
 		t.Fatal(err)
@@ -113,10 +121,13 @@ func TestSubscriptionCommandsTreatKafkaMembersAsConsumers(t *testing.T) {
 	produceRecord(t, producer, "b", "2")
 	producer.Close()
 
-	subscriptions("list", "--abandoned-after", "0s", "--stuck-after", "1h", "--json").want(t, exit.OK, `"state":"ok"`, "")
-	subscriptions("list", "readings", "--abandoned-after", "0s", "--stuck-after", "0s").want(t, exit.OK, "wayside kafka groups live", "")
+	subscriptions("list", "--abandoned-after", "0s", "--stuck-after", "1h", "--json").want(t,
+		exit.OK, `"state":"ok"`, "")
+	subscriptions("list", "readings", "--abandoned-after", "0s", "--stuck-after", "0s").want(t, exit.OK,
+		"wayside kafka groups live", "")
 	subscriptions("reset", "readings", "kafka.live", "earliest").want(t, exit.Failure, "", "stop the group's consumers")
-	subscriptions("delete", "readings", "kafka.live", "--yes").want(t, exit.Failure, "", "has 1 member; stop the group's consumers, or pass --force")
+	subscriptions("delete", "readings", "kafka.live", "--yes").want(t, exit.Failure, "",
+		"has 1 member; stop the group's consumers, or pass --force")
 	subscriptions("delete", "readings", "kafka.live", "--yes", "--force").want(t, exit.OK, "deleted", "next commit")
 
 	if err := member.CommitRecords(ctx, fetches.Records()...); err != nil {
@@ -179,7 +190,8 @@ func testKafkaListenerOff(t *testing.T, reset bool) {
 	consume := func(last string) (keys []string) {
 		ctx, cancel := context.WithTimeout(t.Context(), cmdtest.Timeout)
 		defer cancel()
-		member := b.kafkaClient("kafka", kgo.ConsumerGroup("display"), kgo.ConsumeTopics("readings"), kgo.DisableAutoCommit())
+		member := b.kafkaClient("kafka", kgo.ConsumerGroup("display"), kgo.ConsumeTopics("readings"),
+			kgo.DisableAutoCommit())
 		defer member.Close()
 		for !slices.Contains(keys, last) {
 			fetches := member.PollFetches(ctx)
@@ -213,7 +225,8 @@ func testKafkaListenerOff(t *testing.T, reset bool) {
 
 	b = serve(t, dir, "--kafka", anyPort)
 	produce("new")
-	b.wantResponse("GET /admin/v2/persistent/public/default/readings/subscription/kafka.display/properties", http.StatusOK, "{}")
+	b.wantResponse("GET /admin/v2/persistent/public/default/readings/subscription/kafka.display/properties",
+		http.StatusOK, "{}")
 	if got := consume("new"); !slices.Equal(got, []string{"unread", "new"}) {
 		t.Errorf("the group has read %q", got)
 	}
@@ -227,7 +240,8 @@ func TestKafkaGroupCollectsNothingInTheFormerNamespace(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), cmdtest.Timeout)
 		defer cancel()
 		run(t, "1\n", "produce", "readings", "--url", b.url).want(t, exit.OK, "1 confirmed", "")
-		member := b.kafkaClient("kafka", kgo.ConsumerGroup("display"), kgo.ConsumeTopics(topic), kgo.DisableAutoCommit())
+		member := b.kafkaClient("kafka", kgo.ConsumerGroup("display"), kgo.ConsumeTopics(topic),
+			kgo.DisableAutoCommit())
 		defer member.Close()
 		fetches := member.PollFetches(ctx)
 		if err := errors.Join(fetches.Err(), member.CommitRecords(ctx, fetches.Records()...)); err != nil {
@@ -238,7 +252,8 @@ func TestKafkaGroupCollectsNothingInTheFormerNamespace(t *testing.T) {
 	readOne("readings")
 	for range 2 {
 		b.stop()
-		b = serve(t, dir, "--kafka", anyPort, "--set", "kafka.namespace=public/other", "--set", "namespaces={public/other: {}}")
+		b = serve(t, dir, "--kafka", anyPort, "--set", "kafka.namespace=public/other",
+			"--set", "namespaces={public/other: {}}")
 		b.wantResponse(properties, http.StatusOK, "wayside.end")
 	}
 	readOne("public/default/readings")

@@ -23,7 +23,8 @@ func TestConnectionLimitPerAddress(t *testing.T) {
 	t.Parallel()
 	b := serve(t, t.TempDir(), setFlags("limits.connections_per_address=1")...)
 	from := func(host byte) *wiretest.Peer {
-		conn, err := (&net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 0, host)}}).Dial("tcp", b.address("pulsar"))
+		conn, err := (&net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 0, host)}}).Dial("tcp",
+			b.address("pulsar"))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -38,7 +39,8 @@ func TestConnectionLimitPerAddress(t *testing.T) {
 	if first == nil || from(2) != nil || from(3) == nil || from(1) == nil || from(1) == nil {
 		t.Fatal("want one connection per remote address and no limit for the local one")
 	}
-	b.waitLog("connection refused: too many connections", "err", "close some or raise limits.connections_per_address, which is 1")
+	b.waitLog("connection refused: too many connections",
+		"err", "close some or raise limits.connections_per_address, which is 1")
 	_ = first.Close()
 	cmdtest.Eventually(t, "the slot is released", func() bool { return from(2) != nil })
 }
@@ -58,7 +60,13 @@ func TestTopicAndSubscriptionLimitsPerRole(t *testing.T) {
 		if step.subscription == "" {
 			got = b.roundTrip(p, &pulsarpb.CommandProducer{Topic: topic, ProducerId: id, RequestId: id})
 		} else {
-			got = b.roundTrip(p, &pulsarpb.CommandSubscribe{Topic: topic, Subscription: &step.subscription, SubType: pulsarpb.CommandSubscribe_Shared.Enum(), ConsumerId: id, RequestId: id})
+			got = b.roundTrip(p, &pulsarpb.CommandSubscribe{
+				Topic:        topic,
+				Subscription: &step.subscription,
+				SubType:      pulsarpb.CommandSubscribe_Shared.Enum(),
+				ConsumerId:   id,
+				RequestId:    id,
+			})
 		}
 		if !strings.Contains(got, step.want) {
 			t.Errorf("%+v: %s", step, got)
@@ -143,7 +151,8 @@ func TestStatusIsReachableDespiteUnfinishedRequests(t *testing.T) {
 func TestBacklogQuotaEvictionNamesTheQuota(t *testing.T) {
 	t.Parallel()
 	b := serve(t, t.TempDir(), setFlags(fastMaintenance)...)
-	request, _ := http.NewRequestWithContext(t.Context(), http.MethodPost, "http://"+b.address("admin")+"/admin/v2/namespaces/public/default/backlogQuota",
+	request, _ := http.NewRequestWithContext(t.Context(), http.MethodPost,
+		"http://"+b.address("admin")+"/admin/v2/namespaces/public/default/backlogQuota",
 		strings.NewReader(`{"limitSize":2000,"policy":"consumer_backlog_eviction"}`))
 	request.Header.Set("Content-Type", "application/json")
 	request.Close = true
@@ -231,9 +240,13 @@ func TestStatsReportAnExceededQuota(t *testing.T) {
 	const topic = "/admin/v2/persistent/public/default/"
 	b := serve(t, t.TempDir(), setFlags("topics.backlog_check_interval=1h")...)
 	c := b.client()
-	for name, quota := range map[string]string{"destination_storage": `"limitSize":1000`, "message_age": `"limitTime":1`} {
+	for name, quota := range map[string]string{
+		"destination_storage": `"limitSize":1000`,
+		"message_age":         `"limitTime":1`,
+	} {
 		s := newConsumer(t, c, name, "s")
-		b.wantResponse(fmt.Sprintf(`POST %s%s/backlogQuota?backlogQuotaType=%[2]s {%s,"policy":"producer_exception"}`, topic, name, quota), 204, "")
+		b.wantResponse(fmt.Sprintf(`POST %s%s/backlogQuota?backlogQuotaType=%[2]s {%s,"policy":"producer_exception"}`,
+			topic, name, quota), 204, "")
 		b.wantResponse("GET "+topic+name+"/stats", 200, `"backlogQuotaVerdict":"kept"`)
 		publish(t, newProducer(t, c, producerOptions(name)), strings.Repeat("x", 1000))
 		var stats struct {
@@ -242,7 +255,8 @@ func TestStatsReportAnExceededQuota(t *testing.T) {
 		}
 		cmdtest.Eventually(t, "the stats report the exceeded quota", func() bool {
 			b.getJSON(topic+name+"/stats", &stats)
-			return stats.BacklogQuotaVerdict == name+" exceeded: producer_exception" && stats.OldestBacklogMessageAgeSeconds >= 1
+			return stats.BacklogQuotaVerdict == name+" exceeded: producer_exception" &&
+				stats.OldestBacklogMessageAgeSeconds >= 1
 		})
 		if next := stats.BacklogQuotaNextCheckSeconds; stats.BacklogSize < 1000 || next < 3400 || next >= 3600 {
 			t.Errorf("%+v", stats)

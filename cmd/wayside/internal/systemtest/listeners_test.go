@@ -34,9 +34,13 @@ func serveTLS(t *testing.T, dir string, args ...string) (b *testBroker, url, adm
 	cert, key := cmdtest.SelfSignedCert(t, "broker")
 	cmdtest.WriteFile(t, filepath.Join(dir, "cert"), cert)
 	cmdtest.WriteFile(t, filepath.Join(dir, "key"), key)
-	b = serve(t, filepath.Join(dir, "data"), append([]string{"--set", "listen.pulsar_tls=127.0.0.1:0", "--set", "listen.admin_tls=127.0.0.1:0",
-		"--set", "tls.cert_file=" + filepath.Join(dir, "cert"), "--set", "tls.key_file=" + filepath.Join(dir, "key")}, args...)...)
-	return b, "pulsar+ssl://" + b.waitLog("listening", "for", "pulsar_tls")["address"].(string), "https://" + b.waitLog("listening", "for", "admin_tls")["address"].(string)
+	b = serve(t, filepath.Join(dir, "data"),
+		append([]string{"--set", "listen.pulsar_tls=127.0.0.1:0", "--set", "listen.admin_tls=127.0.0.1:0",
+			"--set", "tls.cert_file=" + filepath.Join(dir, "cert"), "--set", "tls.key_file=" +
+				filepath.Join(dir, "key")},
+			args...)...)
+	return b, "pulsar+ssl://" + b.waitLog("listening", "for", "pulsar_tls")["address"].(string), "https://" +
+		b.waitLog("listening", "for", "admin_tls")["address"].(string)
 }
 
 func newTLSClient(t *testing.T, url, roots string, change func(*pulsar.ClientOptions)) pulsar.Client {
@@ -99,7 +103,9 @@ func TestLookupReturnsPlainAndTLSAddresses(t *testing.T) {
 		}
 		pool := x509.NewCertPool()
 		pool.AppendCertsFromPEM(pem)
-		client := &http.Client{Transport: &http.Transport{DisableKeepAlives: true, TLSClientConfig: &tls.Config{RootCAs: pool}}}
+		client := &http.Client{
+			Transport: &http.Transport{DisableKeepAlives: true, TLSClientConfig: &tls.Config{RootCAs: pool}},
+		}
 		for _, from := range []string{admin, b.admin} {
 			response, err := client.Get(from + "/lookup/v2/topic/persistent/public/default/x")
 			if err != nil {
@@ -117,7 +123,8 @@ func TestLookupReturnsPlainAndTLSAddresses(t *testing.T) {
 			if strings.Contains(advertised, "://") {
 				plain = advertised
 			}
-			if err != nil || got.BrokerURL != plain || got.BrokerURLTLS != secure || (advertised == "" && (got.HTTPURL != b.admin || got.HTTPURLTLS != admin)) {
+			if err != nil || got.BrokerURL != plain || got.BrokerURLTLS != secure ||
+				(advertised == "" && (got.HTTPURL != b.admin || got.HTTPURLTLS != admin)) {
 				t.Errorf("advertised %q, asked %s: %+v, %v", advertised, from, got, err)
 			}
 		}
@@ -129,8 +136,13 @@ func TestMissingCertificateFailsOnlyTheFirstStart(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	none := filepath.Join(dir, "none")
-	args := []string{"--set", "listen.pulsar_tls=127.0.0.1:0", "--set", "tls.cert_file=" + none, "--set", "tls.key_file=" + none}
-	run(t, "", append([]string{"serve", "--data", filepath.Join(dir, "data"), "--listen", "127.0.0.1:0", "--admin", "", "--set", "log.level=error"}, args...)...).
+	args := []string{
+		"--set", "listen.pulsar_tls=127.0.0.1:0", "--set", "tls.cert_file=" + none, "--set", "tls.key_file=" + none,
+	}
+	run(t, "", append([]string{
+		"serve", "--data", filepath.Join(dir, "data"), "--listen", "127.0.0.1:0", "--admin", "",
+		"--set", "log.level=error",
+	}, args...)...).
 		want(t, exit.Usage, "", "wayside: cannot use tls.cert_file: "+none+": no such file or directory\n")
 	if err := os.Mkdir(filepath.Join(dir, "data"), 0o700); err != nil {
 		t.Fatal(err)
@@ -153,15 +165,21 @@ func TestReloadKeepsAuthenticatedConnections(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	b := serveWithAuth(t, "--set", "listen.pulsar_tls=127.0.0.1:0", "--set", "tls.client_ca_file="+filepath.Join(dir, "device"),
+	b := serveWithAuth(t, "--set", "listen.pulsar_tls=127.0.0.1:0",
+		"--set", "tls.client_ca_file="+filepath.Join(dir, "device"),
 		"--set", "tls.cert_file="+filepath.Join(dir, "cert"), "--set", "tls.key_file="+filepath.Join(dir, "key"))
-	conn, err := tls.Dial("tcp", b.waitLog("listening", "for", "pulsar_tls")["address"].(string), &tls.Config{Certificates: []tls.Certificate{pair}, InsecureSkipVerify: true})
+	conn, err := tls.Dial("tcp", b.waitLog("listening", "for", "pulsar_tls")["address"].(string),
+		&tls.Config{Certificates: []tls.Certificate{pair}, InsecureSkipVerify: true})
 	if err != nil {
 		t.Fatal(err)
 	}
 	secure := wiretest.NewPeer(conn, cmdtest.Timeout)
 	t.Cleanup(func() { _ = secure.Close() })
-	hello := &pulsarpb.CommandConnect{ClientVersion: proto.String("x"), ProtocolVersion: proto.Int32(21), AuthMethodName: proto.String("tls")}
+	hello := &pulsarpb.CommandConnect{
+		ClientVersion:   proto.String("x"),
+		ProtocolVersion: proto.Int32(21),
+		AuthMethodName:  proto.String("tls"),
+	}
 	if got := b.roundTrip(secure, hello); !strings.HasPrefix(got, "CONNECTED") {
 		t.Fatal(got)
 	}
@@ -200,7 +218,11 @@ func TestChangedClientCAsCloseOnlyUntrustedConnections(t *testing.T) {
 		p := wiretest.NewPeer(toPulsar, cmdtest.Timeout)
 		t.Cleanup(func() { _ = p.Close() })
 		c.Connect(mqtttest.Packet{CleanStart: true})
-		hello := &pulsarpb.CommandConnect{ClientVersion: new("x"), ProtocolVersion: new(int32(21)), AuthMethodName: new("tls")}
+		hello := &pulsarpb.CommandConnect{
+			ClientVersion:   new("x"),
+			ProtocolVersion: new(int32(21)),
+			AuthMethodName:  new("tls"),
+		}
 		if got := (&authBroker{testBroker: b}).roundTrip(p, hello); !strings.HasPrefix(got, "CONNECTED") {
 			t.Fatal(got)
 		}
@@ -233,7 +255,9 @@ func TestChangedClientCAsCloseOnlyUntrustedConnections(t *testing.T) {
 // port.
 func TestAdvertisedOverHTTP(t *testing.T) {
 	t.Parallel()
-	for _, advertised := range []string{"edge.example", "edge.example:16650", "pulsar://edge.example:16650", "fe80::1", "[fe80::1]:7"} {
+	for _, advertised := range []string{
+		"edge.example", "edge.example:16650", "pulsar://edge.example:16650", "fe80::1", "[fe80::1]:7",
+	} {
 		b := serve(t, filepath.Join(t.TempDir(), "data"), "--set", "listen.advertised="+advertised)
 		port := b.url[strings.LastIndex(b.url, ":")+1:]
 		want := map[string]string{"edge.example": "edge.example:" + port, "fe80::1": "[fe80::1]:" + port}[advertised]
@@ -279,8 +303,13 @@ func TestClientsWorkThroughAForwardedPort(t *testing.T) {
 	if all := b.metricValue("wayside_connections"); all != float64(forward.Open()) {
 		t.Errorf("%d of %v connections go through the forwarded port", forward.Open(), all)
 	}
-	for advertised, want := range map[string]string{"192.0.2.1": "which is not a local address", "no..name": "does not resolve", "pulsar://127.0.0.1:1": "which is a local address"} {
-		got := run(t, "", append([]string{"doctor"}, serveArgs(t.TempDir(), setFlags("listen.advertised="+advertised)...)[1:]...)...)
+	for advertised, want := range map[string]string{
+		"192.0.2.1":            "which is not a local address",
+		"no..name":             "does not resolve",
+		"pulsar://127.0.0.1:1": "which is a local address",
+	} {
+		got := run(t, "",
+			append([]string{"doctor"}, serveArgs(t.TempDir(), setFlags("listen.advertised="+advertised)...)[1:]...)...)
 		if !strings.Contains(got.stdout, want) {
 			t.Errorf("%s: want %q in %s", advertised, want, got.stdout)
 		}
@@ -299,8 +328,12 @@ func TestHalfOpenConnectionReleasesProducerName(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer link.Close()
-	far, err := pulsar.NewClient(pulsar.ClientOptions{URL: "pulsar://" + link.Addr(), KeepAliveInterval: 4 * time.Second,
-		Logger: pulsarlog.DefaultNopLogger(), MetricsRegisterer: prometheus.NewRegistry()})
+	far, err := pulsar.NewClient(pulsar.ClientOptions{
+		URL:               "pulsar://" + link.Addr(),
+		KeepAliveInterval: 4 * time.Second,
+		Logger:            pulsarlog.DefaultNopLogger(),
+		MetricsRegisterer: prometheus.NewRegistry(),
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -312,8 +345,11 @@ func TestHalfOpenConnectionReleasesProducerName(t *testing.T) {
 		t.Fatal(err)
 	}
 	pending := make(chan error, 1)
-	p.SendAsync(t.Context(), &pulsar.ProducerMessage{Payload: []byte("lost")}, func(_ pulsar.MessageID, _ *pulsar.ProducerMessage, err error) { pending <- err })
-	cmdtest.Eventually(t, "the proxy drops the message", func() bool { return link.Counts(wiretest.Blackhole).DroppedBytes[wiretest.Up] > 0 })
+	p.SendAsync(t.Context(), &pulsar.ProducerMessage{Payload: []byte("lost")},
+		func(_ pulsar.MessageID, _ *pulsar.ProducerMessage, err error) { pending <- err })
+	cmdtest.Eventually(t, "the proxy drops the message", func() bool {
+		return link.Counts(wiretest.Blackhole).DroppedBytes[wiretest.Up] > 0
+	})
 	if err := link.SetMode(wiretest.Pass); err != nil { // the old connection stays blackholed
 		t.Fatal(err)
 	}

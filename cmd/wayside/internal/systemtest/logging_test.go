@@ -40,26 +40,51 @@ func TestRefusalsAreLoggedOnceWithIdentityObjectAndCause(t *testing.T) {
 	id := uint64(0)
 	next := func() *uint64 { id++; return proto.Uint64(id) }
 	subscribe := func(kind pulsarpb.CommandSubscribe_SubType) proto.Message {
-		return &pulsarpb.CommandSubscribe{Topic: proto.String(topic), Subscription: proto.String("only-one"), SubType: &kind, ConsumerId: next(), RequestId: next()}
+		return &pulsarpb.CommandSubscribe{
+			Topic:        proto.String(topic),
+			Subscription: proto.String("only-one"),
+			SubType:      &kind,
+			ConsumerId:   next(),
+			RequestId:    next(),
+		}
 	}
 	produce := func(topic string) proto.Message {
-		return &pulsarpb.CommandProducer{Topic: &topic, ProducerName: proto.String("meter"), ProducerId: next(), RequestId: next()}
+		return &pulsarpb.CommandProducer{
+			Topic:        &topic,
+			ProducerName: proto.String("meter"),
+			ProducerId:   next(),
+			RequestId:    next(),
+		}
 	}
 	b.roundTrip(root, subscribe(pulsarpb.CommandSubscribe_Shared))
-	b.roundTrip(root, &pulsarpb.CommandProducer{Topic: proto.String(topic), ProducerAccessMode: pulsarpb.ProducerAccessMode_Exclusive.Enum(), ProducerId: next(), RequestId: next()})
+	b.roundTrip(root, &pulsarpb.CommandProducer{
+		Topic:              proto.String(topic),
+		ProducerAccessMode: pulsarpb.ProducerAccessMode_Exclusive.Enum(),
+		ProducerId:         next(),
+		RequestId:          next(),
+	})
 	for range 3 {
 		b.roundTrip(root, subscribe(pulsarpb.CommandSubscribe_Exclusive))
 		b.roundTrip(root, produce(topic))
 		b.roundTrip(other, produce(topic))
 		b.roundTrip(other, produce(topic+"-second"))
-		b.roundTrip(root, &pulsarpb.CommandLookupTopic{Topic: proto.String("persistent://public/nowhere/t"), RequestId: next()})
-		b.roundTrip(root, &pulsarpb.CommandPartitionedTopicMetadata{Topic: proto.String("persistent://public/elsewhere/t"), RequestId: next()})
+		b.roundTrip(root, &pulsarpb.CommandLookupTopic{
+			Topic:     proto.String("persistent://public/nowhere/t"),
+			RequestId: next(),
+		})
+		b.roundTrip(root, &pulsarpb.CommandPartitionedTopicMetadata{
+			Topic:     proto.String("persistent://public/elsewhere/t"),
+			RequestId: next(),
+		})
 		b.request("other", "DELETE /admin/v2/persistent/public/default/t")
 		b.request("wrong", "GET /admin/v2/tenants")
 		b.request("root", "DELETE /admin/v2/namespaces/public/default")
 	}
 	for i := range 200 {
-		b.roundTrip(other, &pulsarpb.CommandLookupTopic{Topic: proto.String(fmt.Sprint("persistent://public/default/flood-", i)), RequestId: next()})
+		b.roundTrip(other, &pulsarpb.CommandLookupTopic{
+			Topic:     proto.String(fmt.Sprint("persistent://public/default/flood-", i)),
+			RequestId: next(),
+		})
 	}
 	b.stop()
 	for _, want := range [][]string{

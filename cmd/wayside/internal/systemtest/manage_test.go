@@ -45,7 +45,8 @@ func publishBatch(t *testing.T, c pulsar.Client, topic string, payloads ...strin
 	p := newProducer(t, c, pulsar.ProducerOptions{Topic: topic, BatchingMaxPublishDelay: time.Hour})
 	defer p.Close()
 	for _, payload := range payloads {
-		p.SendAsync(t.Context(), &pulsar.ProducerMessage{Payload: []byte(payload)}, func(pulsar.MessageID, *pulsar.ProducerMessage, error) {})
+		p.SendAsync(t.Context(), &pulsar.ProducerMessage{Payload: []byte(payload)},
+			func(pulsar.MessageID, *pulsar.ProducerMessage, error) {})
 	}
 	if err := p.FlushWithCtx(t.Context()); err != nil {
 		t.Fatal(err)
@@ -57,15 +58,18 @@ func TestTopicCommands(t *testing.T) {
 	b := serve(t, t.TempDir())
 	b.command("topics list").want(t, exit.OK, "no topics", "")
 	b.command("topics create temperature").want(t, exit.OK, "topic temperature created\n", "")
-	b.command("topics create temperature").want(t, exit.Failure, "", "cannot create topic: temperature: This topic already exists")
-	b.command("topics create public/defaulx/x").want(t, exit.Failure, "", "namespace not found: public/defaulx: did you mean public/default?")
+	b.command("topics create temperature").want(t, exit.Failure, "",
+		"cannot create topic: temperature: This topic already exists")
+	b.command("topics create public/defaulx/x").want(t, exit.Failure, "",
+		"namespace not found: public/defaulx: did you mean public/default?")
 	b.command("topics create wide -p 25").want(t, exit.OK, "created with 25 partitions", "")
 	if rows := commandJSON[[]console.TopicRow](b, "topics list"); len(rows) != 26 { // more than one page
 		t.Errorf("%d topics", len(rows))
 	}
 	b.command("topics list public/other").want(t, exit.Failure, "", "namespace not found")
 	for _, verb := range []string{"stats", "peek", "delete"} {
-		b.command("topics "+verb+" temprature").want(t, exit.Failure, "", "topic not found: temprature: did you mean temperature?")
+		b.command("topics "+verb+" temprature").want(t, exit.Failure, "",
+			"topic not found: temprature: did you mean temperature?")
 	}
 	b.command("topics stats plant/line/wide").want(t, exit.Failure, "", "did you mean wide?")
 
@@ -85,7 +89,8 @@ func TestTopicCommands(t *testing.T) {
 
 	b.command("topics delete temperature --yes").want(t, exit.Failure, "", "in use by 1 client")
 	consumer.Close()
-	b.command("topics delete temperature").want(t, exit.Usage, "", "discards 3 messages.\nIt also deletes 1 subscription with a backlog of 3 messages.\nwayside: confirmation required")
+	b.command("topics delete temperature").want(t, exit.Usage, "",
+		"discards 3 messages.\nIt also deletes 1 subscription with a backlog of 3 messages.\nwayside: confirmation required")
 	b.command("topics delete temperature --yes").want(t, exit.OK, "deleted, discarding 3 messages", anything)
 	b.command("topics delete wide --yes --json").want(t, exit.OK, `"discardedMessages":2`, anything)
 	b.command("topics list --json").want(t, exit.OK, "[]\n", "")
@@ -123,7 +128,9 @@ func TestSubscriptionCommands(t *testing.T) {
 	publishBatch(t, c, "t", "d", "e")
 	d := commandJSON[[]topics.Message](b, "topics peek t")[3]
 
-	cmdtest.Eventually(t, "delivery", func() bool { return commandJSON[[]topics.Subscription](b, "subscriptions list t")[1].Unacked == 5 })
+	cmdtest.Eventually(t, "delivery", func() bool {
+		return commandJSON[[]topics.Subscription](b, "subscriptions list t")[1].Unacked == 5
+	})
 	res := b.command("subscriptions list --stuck-after 0 --abandoned-after 0")
 	res.want(t, exit.OK, "archive on t is abandoned: it has no consumer", "")
 	res.want(t, exit.OK, "received 5 messages without acknowledging them", "")
@@ -141,7 +148,8 @@ func TestSubscriptionCommands(t *testing.T) {
 	reset(d.Published.Format(time.RFC3339Nano)+" -y").want(t, exit.OK, "3 messages skipped, 2 in the backlog", anything)
 	reset("earliest").want(t, exit.OK, "5 in the backlog", "")
 	reset("999:0 -y").want(t, exit.Failure, "", "message not found: 999:0")
-	b.command("subscriptions reset t archiv latest").want(t, exit.Failure, "", "subscription not found: archiv: did you mean archive?")
+	b.command("subscriptions reset t archiv latest").want(t, exit.Failure, "",
+		"subscription not found: archiv: did you mean archive?")
 
 	b.command("subscriptions delete t display -y").want(t, exit.Failure, "", "in use by 1 client")
 	b.command("subscriptions delete t archive").want(t, exit.Usage, "", "discards 5 messages")
@@ -161,14 +169,20 @@ func TestSubscriptionsListBlamesAnActiveConsumerThatDoesNotAcknowledge(t *testin
 	t.Parallel()
 	b := serve(t, t.TempDir())
 	c := b.client()
-	for topic, kind := range map[string]pulsar.SubscriptionType{"exclusive": pulsar.Exclusive, "failover": pulsar.Failover} {
+	for topic, kind := range map[string]pulsar.SubscriptionType{
+		"exclusive": pulsar.Exclusive,
+		"failover":  pulsar.Failover,
+	} {
 		consumer, err := c.Subscribe(pulsar.ConsumerOptions{Topic: topic, SubscriptionName: "s", Type: kind})
 		if err != nil {
 			t.Fatal(err)
 		}
 		publishBatch(t, c, topic, "a", "b", "c")
-		cmdtest.Eventually(t, "delivery", func() bool { return commandJSON[[]topics.Subscription](b, "subscriptions list", topic)[0].Unacked == 3 })
-		b.command("subscriptions list --stuck-after 0", topic).want(t, exit.OK, "received 3 messages without acknowledging them", "")
+		cmdtest.Eventually(t, "delivery", func() bool {
+			return commandJSON[[]topics.Subscription](b, "subscriptions list", topic)[0].Unacked == 3
+		})
+		b.command("subscriptions list --stuck-after 0", topic).want(t, exit.OK,
+			"received 3 messages without acknowledging them", "")
 		consumer.Close()
 	}
 }
@@ -186,14 +200,20 @@ func TestResetCountsALongBacklog(t *testing.T) {
 	t.Parallel()
 	b := serve(t, t.TempDir())
 	createSubscription(t, b, "t", "s")
-	ids := publish(t, newProducer(t, b.client(), pulsar.ProducerOptions{Topic: "t", DisableBatching: true, SendTimeout: cmdtest.Timeout}), bodies("m", 10_010)...)
+	ids := publish(t, newProducer(t, b.client(), pulsar.ProducerOptions{
+		Topic:           "t",
+		DisableBatching: true,
+		SendTimeout:     cmdtest.Timeout,
+	}), bodies("m", 10_010)...)
 	id := ids[10_005]
-	b.command("subscriptions reset t s -y", fmt.Sprint(id.LedgerID(), ":", id.EntryID())).want(t, exit.OK, "10005 messages skipped, 5 in the backlog", anything)
+	b.command("subscriptions reset t s -y", fmt.Sprint(id.LedgerID(), ":", id.EntryID())).want(t, exit.OK,
+		"10005 messages skipped, 5 in the backlog", anything)
 }
 
 func TestMessagesForTheCloudAreProtected(t *testing.T) {
 	t.Parallel()
-	b := serve(t, t.TempDir(), setFlags("listen.mqtt=127.0.0.1:0", "uplink.url=pulsar://127.0.0.1:1", `uplink.routes=[{name: sensors, from: "plant/line/*"}, {name: typo, from: temprature}]`)...)
+	b := serve(t, t.TempDir(), setFlags("listen.mqtt=127.0.0.1:0", "uplink.url=pulsar://127.0.0.1:1",
+		`uplink.routes=[{name: sensors, from: "plant/line/*"}, {name: typo, from: temprature}]`)...)
 	b.command("namespaces create plant/line").want(t, exit.OK, anything, "")
 	b.command("uplink pause sensor").want(t, exit.Failure, "", "route not found: sensor: did you mean sensors?")
 	b.command("topics create temperature -p 2").want(t, exit.OK, anything, "")
@@ -215,9 +235,11 @@ func TestMessagesForTheCloudAreProtected(t *testing.T) {
 	}
 	b.command("topics delete mqtt -y").want(t, exit.Failure, "", "it stores the messages of MQTT clients")
 	b.command("topics delete plant/line/t -y").want(t, exit.Failure, "", "3 messages that did not reach the cloud")
-	b.command("topics delete plant/line/t --force").want(t, exit.Usage, "", "WARNING: 3 of them did NOT reach the cloud")
+	b.command("topics delete plant/line/t --force").want(t, exit.Usage, "",
+		"WARNING: 3 of them did NOT reach the cloud")
 	b.command("namespaces delete plant/line -y").want(t, exit.Failure, "", "3 still have to reach the cloud")
-	b.command("namespaces delete plant/line --force").want(t, exit.Usage, "", "WARNING: 3 of them did NOT reach the cloud")
+	b.command("namespaces delete plant/line --force").want(t, exit.Usage, "",
+		"WARNING: 3 of them did NOT reach the cloud")
 	b.command("topics stats plant/line/t").want(t, exit.OK, "3 messages pending", "")
 	b.command("topics delete plant/line/t --force -y --json").want(t, exit.OK, `"notInCloud":3`, anything)
 }
@@ -239,7 +261,8 @@ func TestDeleteTopicKeepsMessagesThatArriveDuringTheConfirmation(t *testing.T) {
 	t.Parallel()
 	b := serve(t, t.TempDir(), setFlags("uplink.url=pulsar://127.0.0.1:1", `uplink.routes=[{from: t}]`)...)
 	b.command("topics create t").want(t, exit.OK, anything, "")
-	stderr := &hookedWriter{first: func() { publishBatch(t, b.client(), "t", "a") }} // The first write states the consequences.
+	// The first write states the consequences.
+	stderr := &hookedWriter{first: func() { publishBatch(t, b.client(), "t", "a") }}
 	env := command.Env{Stdout: io.Discard, Stderr: stderr, LookupEnv: cmdtest.Env()}
 	code := cli.Run(t.Context(), env, []string{"topics", "delete", "t", "--yes", "--admin", b.admin})
 	result{code: code, stderr: stderr.text.String()}.want(t, exit.Failure, "", "holds messages for the cloud")
@@ -283,17 +306,22 @@ func TestPermissionCommands(t *testing.T) {
 	b.expect("other", publish, http.StatusForbidden)
 	as("other", "permissions grant other produce").want(t, exit.Failure, "", "access denied")
 
-	as("root", "permissions grant other produce --topic plant/line/x").want(t, exit.OK, "role other may produce on topic plant/line/x\n", "")
+	as("root", "permissions grant other produce --topic plant/line/x").want(t, exit.OK,
+		"role other may produce on topic plant/line/x\n", "")
 	b.expect("other", publish, http.StatusOK)
 	as("root", "permissions grant other consume --topic plant/line/x").want(t, exit.OK, "may consume and produce", "")
-	as("root", "permissions revoke other --namespace plant/line").want(t, exit.Failure, "", "on topic plant/line/x; revoke it there")
+	as("root", "permissions revoke other --namespace plant/line").want(t, exit.Failure, "",
+		"on topic plant/line/x; revoke it there")
 	as("root", "permissions grant other consume --namespace plant/line").want(t, exit.OK, anything, "")
-	as("root", "permissions list --json").want(t, exit.OK, `{"role":"other","actions":["consume"],"namespace":"plant/line"}`, "")
-	as("root", "permissions revoke other produce --topic plant/line/x").want(t, exit.OK, "role other may consume on topic", "remains: role other may consume on namespace")
+	as("root", "permissions list --json").want(t, exit.OK,
+		`{"role":"other","actions":["consume"],"namespace":"plant/line"}`, "")
+	as("root", "permissions revoke other produce --topic plant/line/x").want(t, exit.OK,
+		"role other may consume on topic", "remains: role other may consume on namespace")
 	b.expect("other", publish, http.StatusForbidden)
 	as("root", "permissions revoke other --topic plant/line/x").want(t, exit.OK, "has no permissions", anything)
 	as("root", "permissions revoke othr --namespace plant/line").want(t, exit.Failure, "", "did you mean other?")
-	as("root", "permissions grant other produce --namespace plant/lime").want(t, exit.Failure, "", "did you mean plant/line?")
+	as("root", "permissions grant other produce --namespace plant/lime").want(t, exit.Failure, "",
+		"did you mean plant/line?")
 }
 
 func TestAdminCommandsHandleHostileNames(t *testing.T) {
@@ -309,9 +337,16 @@ func TestAdminCommandsHandleHostileNames(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, args := range [][]string{
-		{"topics list"}, {"topics stats", topic}, {"topics peek", topic}, {"topics stats", topic + "x"}, {"uplink status"},
-		{"subscriptions list --abandoned-after 0"}, {"subscriptions reset", topic, hostile, "latest"}, {"topics delete --force", topic},
-		{"permissions grant", hostile, "produce", "--topic", topic}, {"namespaces show public/default"},
+		{"topics list"},
+		{"topics stats", topic},
+		{"topics peek", topic},
+		{"topics stats", topic + "x"},
+		{"uplink status"},
+		{"subscriptions list --abandoned-after 0"},
+		{"subscriptions reset", topic, hostile, "latest"},
+		{"topics delete --force", topic},
+		{"permissions grant", hostile, "produce", "--topic", topic},
+		{"namespaces show public/default"},
 	} {
 		for _, format := range []string{"", " --json"} {
 			res := b.command(args[0]+format, args[1:]...)
@@ -341,7 +376,8 @@ func TestConsumeSelectsTopicsKeysAndTimes(t *testing.T) {
 	}
 	wantLines := func(args string, want ...string) {
 		t.Helper()
-		res := run(t, "", append([]string{"consume", "--url", b.url, "-n", fmt.Sprint(len(want))}, strings.Fields(args)...)...)
+		res := run(t, "",
+			append([]string{"consume", "--url", b.url, "-n", fmt.Sprint(len(want))}, strings.Fields(args)...)...)
 		got := strings.Split(strings.TrimSpace(res.stdout), "\n")
 		if slices.Sort(got); res.code != exit.OK || !slices.Equal(got, want) {
 			t.Errorf("%s: %+v, want %q", args, res, want)
@@ -368,7 +404,8 @@ func TestConsumeSelectsTopicsKeysAndTimes(t *testing.T) {
 	p.waitFor("the notices", func() bool { return len(p.lines) == 3 })
 	send("new-1", "", "7")
 	code := p.wait()
-	if code != exit.OK || p.stdout.String() != "7\n" || !strings.Contains(p.stderr(), "did you mean temp-a?\nno topic matches") {
+	if code != exit.OK || p.stdout.String() != "7\n" ||
+		!strings.Contains(p.stderr(), "did you mean temp-a?\nno topic matches") {
 		t.Errorf("exit %d: %q, %s", code, &p.stdout, p.stderr())
 	}
 }

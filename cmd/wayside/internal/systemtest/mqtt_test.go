@@ -25,15 +25,20 @@ const anyPort = "127.0.0.1:0"
 // connectMQTT connects an MQTT 5.0 client with a persistent session to the plain listener.
 func (b *testBroker) connectMQTT(clientID, password string) *mqtttest.Client {
 	b.t.Helper()
-	connect := mqtttest.Packet{ClientID: clientID, Password: password, Properties: mqtttest.Properties{mqtttest.SessionExpiry.Int(3600)}}
+	connect := mqtttest.Packet{
+		ClientID:   clientID,
+		Password:   password,
+		Properties: mqtttest.Properties{mqtttest.SessionExpiry.Int(3600)},
+	}
 	return mqtttest.Connect(b.t, b.address("mqtt"), mqtttest.V5, connect)
 }
 
 func TestEveryMQTTListenerStoresKeyedMessages(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	b, _, _ := serveTLS(t, dir, append(setFlags("listen.mqtt_tls="+anyPort, "listen.mqtt_ws="+anyPort, "listen.mqtt_wss="+anyPort,
-		`listen.http_origins=["https://hmi.example"]`), "--mqtt", anyPort)...)
+	b, _, _ := serveTLS(t, dir,
+		append(setFlags("listen.mqtt_tls="+anyPort, "listen.mqtt_ws="+anyPort, "listen.mqtt_wss="+anyPort,
+			`listen.http_origins=["https://hmi.example"]`), "--mqtt", anyPort)...)
 	pem, err := os.ReadFile(filepath.Join(dir, "cert"))
 	if err != nil {
 		t.Fatal(err)
@@ -89,8 +94,11 @@ func TestMQTTMappingsSelectWhatReachesTheCloud(t *testing.T) {
 		t.Errorf("the cloud got %q", got)
 	}
 	// Both owners of system subscriptions are consulted.
-	b.wantResponse("DELETE /admin/v2/persistent/public/default/telemetry/subscription/wayside.mqtt?force=true", http.StatusPreconditionFailed, "MQTT")
-	b.wantResponse("DELETE /admin/v2/persistent/public/default/telemetry/subscription/wayside.uplink.telemetry?force=true", http.StatusPreconditionFailed, "")
+	b.wantResponse("DELETE /admin/v2/persistent/public/default/telemetry/subscription/wayside.mqtt?force=true",
+		http.StatusPreconditionFailed, "MQTT")
+	b.wantResponse(
+		"DELETE /admin/v2/persistent/public/default/telemetry/subscription/wayside.uplink.telemetry?force=true",
+		http.StatusPreconditionFailed, "")
 }
 
 func TestMQTTSessionsAreListedAndDeleted(t *testing.T) {
@@ -113,10 +121,12 @@ func TestMQTTSessionsAreListedAndDeleted(t *testing.T) {
 		statusSection(t, b, "mqtt", &status)
 		return status.QueuedMessages == 1
 	})
-	if status.Sessions != 2 || status.RetainedMessages != 1 || status.Largest[0].ClientID != hostile || status.Largest[0].Backlog != 1 {
+	if status.Sessions != 2 || status.RetainedMessages != 1 || status.Largest[0].ClientID != hostile ||
+		status.Largest[0].Backlog != 1 {
 		t.Errorf("status is %+v", status)
 	}
-	run(t, "", "status", "--all", "--admin", b.admin).want(t, exit.OK, "1 queued, 1 retained\n         0 connections, 2 persistent sessions, 1 subscription", "")
+	run(t, "", "status", "--all", "--admin", b.admin).want(t, exit.OK,
+		"1 queued, 1 retained\n         0 connections, 2 persistent sessions, 1 subscription", "")
 	list := run(t, "", "mqtt", "sessions", "-n", "1", "--admin", b.admin)
 	for _, part := range []string{`../\u202e?a=%  offline`, "cmnd/#", "1 more: continue with --from 1"} {
 		list.want(t, exit.OK, part, "")
@@ -124,7 +134,8 @@ func TestMQTTSessionsAreListedAndDeleted(t *testing.T) {
 	for _, query := range []string{"n=0", "n=201", "from=-1", "sort=size"} {
 		b.wantResponse("GET "+mqttapi.SessionsPath+"?"+query, http.StatusPreconditionFailed, "Parameter")
 	}
-	run(t, "", "mqtt", "delete", hostile, "--admin", b.admin).want(t, exit.Usage, "", `\u202e?a=% discards 1 queued message and 1 subscription`)
+	run(t, "", "mqtt", "delete", hostile, "--admin", b.admin).want(t, exit.Usage, "",
+		`\u202e?a=% discards 1 queued message and 1 subscription`)
 	run(t, "", "mqtt", "delete", hostile+"x", "--admin", b.admin).want(t, exit.Failure, "", "did you mean")
 	run(t, "", "mqtt", "delete", hostile, "--yes", "--admin", b.admin).want(t, exit.OK, "deleted", anything)
 	run(t, "", "mqtt", "delete", hostile, "--admin", b.admin).want(t, exit.Failure, "", "MQTT session not found")
@@ -135,9 +146,11 @@ func TestMQTTSessionsAreListedAndDeleted(t *testing.T) {
 
 func TestMQTTTopicsAreCreatedWhateverTheTopicSettings(t *testing.T) {
 	t.Parallel()
-	b := serve(t, t.TempDir(), setFlags("listen.mqtt="+anyPort, "mqtt.topic=plant/line/mqtt", "topics.auto_create=false", "topics.auto_partitions=4")...)
+	b := serve(t, t.TempDir(), setFlags("listen.mqtt="+anyPort, "mqtt.topic=plant/line/mqtt",
+		"topics.auto_create=false", "topics.auto_partitions=4")...)
 	b.connectMQTT("plug", "").Publish(mqtttest.Packet{Topic: "a", Payload: "stored", QoS: 1})
-	run(t, "", "consume", "plant/line/mqtt", "--from", "earliest", "-n", "1", "--url", b.url).want(t, exit.OK, "stored", "")
+	run(t, "", "consume", "plant/line/mqtt", "--from", "earliest", "-n", "1", "--url", b.url).want(t,
+		exit.OK, "stored", "")
 }
 
 // After a network outage, the broker still has the old connection of each client.
@@ -178,12 +191,17 @@ func TestBrokenACLNeverWidensAccess(t *testing.T) {
 	dir := t.TempDir()
 	file := filepath.Join(dir, "acl")
 	args := serveArgs(filepath.Join(dir, "data"), setFlags("listen.mqtt="+anyPort, "mqtt.acl_file="+file,
-		"auth.enabled=true", "auth.anonymous_role=guest", "auth.basic.htpasswd_file="+filepath.Join(dir, "users"), "auth.superuser_roles=[guest]")...)
+		"auth.enabled=true", "auth.anonymous_role=guest", "auth.basic.htpasswd_file="+filepath.Join(dir, "users"),
+		"auth.superuser_roles=[guest]")...)
 	cmdtest.WriteFile(t, filepath.Join(dir, "users"), []byte("plug:{SHA}W6ph5Mm5Pz8GgiULbPgzG37mj9g=\n"))
 	var b *testBroker
 	wantPublish := func(topic string, reason byte) {
 		t.Helper()
-		c := mqtttest.Connect(t, b.address("mqtt"), mqtttest.V5, mqtttest.Packet{CleanStart: true, UserName: "plug", Password: "password"})
+		c := mqtttest.Connect(t, b.address("mqtt"), mqtttest.V5, mqtttest.Packet{
+			CleanStart: true,
+			UserName:   "plug",
+			Password:   "password",
+		})
 		c.Send(mqtttest.Packet{Type: mqtttest.PUBLISH, ID: 1, QoS: 1, Topic: topic})
 		if got := c.Expect(mqtttest.PUBACK).Reason; got != reason {
 			t.Errorf("publishing to %s: reason %#x, want %#x", topic, got, reason)
@@ -225,10 +243,15 @@ func TestBrokenACLNeverWidensAccess(t *testing.T) {
 func TestDoctorChecksTheACLAndTheRoutesOfMQTTTopics(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	res := run(t, "", append([]string{"doctor", "--data", dir, "--listen", anyPort, "--admin", anyPort, "--mqtt", anyPort}, setFlags(
-		"auth.enabled=true", "auth.anonymous_role=guest", "mqtt.acl_file="+filepath.Join(dir, "none"), "mqtt.mappings=[{filter: a, topic: up}]",
-		"uplink.url=pulsar://"+unusedAddress(t), "uplink.routes=[{from: up}]")...)...)
-	for _, part := range []string{"listen.mqtt ", "none: no such file", "all other MQTT messages stay on this device", `messages of "a" are forwarded`} {
+	res := run(t, "",
+		append([]string{"doctor", "--data", dir, "--listen", anyPort, "--admin", anyPort, "--mqtt", anyPort}, setFlags(
+			"auth.enabled=true", "auth.anonymous_role=guest", "mqtt.acl_file="+filepath.Join(dir, "none"),
+			"mqtt.mappings=[{filter: a, topic: up}]",
+			"uplink.url=pulsar://"+unusedAddress(t), "uplink.routes=[{from: up}]")...)...)
+	for _, part := range []string{
+		"listen.mqtt ", "none: no such file", "all other MQTT messages stay on this device",
+		`messages of "a" are forwarded`,
+	} {
 		res.want(t, exit.Failure, part, anything)
 	}
 }
@@ -238,6 +261,7 @@ func TestDoctorSaysWhatTheClientCAAdmits(t *testing.T) {
 	dir := t.TempDir()
 	res := run(t, "", append([]string{"doctor", "--data", dir, "--listen", anyPort, "--admin", anyPort}, setFlags(
 		"auth.enabled=true", "auth.basic.htpasswd_file="+filepath.Join(dir, "passwd"), "listen.mqtt_tls="+anyPort,
-		"tls.cert_file="+filepath.Join(dir, "cert"), "tls.key_file="+filepath.Join(dir, "key"), "tls.client_ca_file="+filepath.Join(dir, "ca"))...)...)
+		"tls.cert_file="+filepath.Join(dir, "cert"), "tls.key_file="+filepath.Join(dir, "key"),
+		"tls.client_ca_file="+filepath.Join(dir, "ca"))...)...)
 	res.want(t, exit.Failure, "every certificate of this CA logs in without a password", anything)
 }

@@ -16,7 +16,8 @@ import (
 // serveMQTTSite starts a broker that stores home/attic/# and all other MQTT names in different topics.
 func serveMQTTSite(t *testing.T, settings ...string) *testBroker {
 	t.Helper()
-	return serve(t, t.TempDir(), setFlags(append(settings, "listen.mqtt="+anyPort, `mqtt.mappings=[{filter: "home/attic/#", topic: attic}]`)...)...)
+	return serve(t, t.TempDir(), setFlags(append(settings, "listen.mqtt="+anyPort,
+		`mqtt.mappings=[{filter: "home/attic/#", topic: attic}]`)...)...)
 }
 
 // pulsarCommand runs a command that uses the Pulsar protocol.
@@ -50,7 +51,8 @@ func TestCommandsReadMQTTNames(t *testing.T) {
 	b.pulsarCommand("sub home/# --from earliest -n 2").wantSorted(t, "home/attic/fan v2", "home/boiler/temperature v1")
 	b.pulsarCommand("consume garage/door mqtt:hall --from earliest -n 2").wantSorted(t, "v0", "v3")
 	b.pulsarCommand("consume home/boiler/temperature --from earliest -n 1").want(t, exit.OK, "v1\n", "")
-	b.pulsarCommand("consume home/boiler/temperature -s s").want(t, exit.Usage, "", "a subscription receives every message")
+	b.pulsarCommand("consume home/boiler/temperature -s s").want(t, exit.Usage, "",
+		"a subscription receives every message")
 	b.pulsarCommand("consume $SYS/#").want(t, exit.Failure, "", "stores no MQTT messages with this name")
 
 	for _, verb := range []string{"peek", "keys"} {
@@ -73,7 +75,8 @@ func TestCommandsReadMQTTNames(t *testing.T) {
 	b.command("topics stats home/attic/#").want(t, exit.OK, "public/default/attic", "showing a whole topic")
 	b.command("topics stats home/#").want(t, exit.Usage, "", "stored in attic, mqtt")
 	b.command("subscriptions list mqtt:garage/door").want(t, exit.OK, "wayside.mqtt", "showing a whole topic")
-	b.command("topics list").want(t, exit.OK, "Topics that store MQTT messages: attic, mqtt; see wayside mqtt topics\n", "")
+	b.command("topics list").want(t, exit.OK,
+		"Topics that store MQTT messages: attic, mqtt; see wayside mqtt topics\n", "")
 }
 
 func TestProduceReachesMQTTSubscribers(t *testing.T) {
@@ -104,8 +107,11 @@ func TestCommandsNeverChangeMoreThanTheMQTTName(t *testing.T) {
 	b := serveMQTTSite(t)
 	newConsumer(t, b.client(), "attic", "s").Close()
 	for _, args := range []string{
-		"topics delete home/attic/fan --force -y", "topics delete home/attic/# --force -y", "subscriptions delete home/attic/fan s -y",
-		"subscriptions reset home/attic s latest -y", "permissions grant r consume --topic home/attic/fan",
+		"topics delete home/attic/fan --force -y",
+		"topics delete home/attic/# --force -y",
+		"subscriptions delete home/attic/fan s -y",
+		"subscriptions reset home/attic s latest -y",
+		"permissions grant r consume --topic home/attic/fan",
 	} {
 		b.command(args).want(t, exit.Usage, "", "are stored in attic, together with")
 	}
@@ -123,7 +129,9 @@ func TestThreeLevelsAreATopicIfTheNamespaceExists(t *testing.T) {
 	b.command("topics peek plant/line/t").want(t, exit.OK, "again\n", "")
 	b.command("topics peek mqtt:plant/line/t").want(t, exit.OK, "mqtt\n", "")
 	p := start(t, cmdtest.Env(), "consume", "plant/line/other", "--url", b.url)
-	cmdtest.Eventually(t, "consume gives a hint", func() bool { return strings.Contains(p.stderr(), "write mqtt:plant/line/other") })
+	cmdtest.Eventually(t, "consume gives a hint", func() bool {
+		return strings.Contains(p.stderr(), "write mqtt:plant/line/other")
+	})
 }
 
 // A broker without MQTT stands for the cloud, where the MQTT name is only the key.
@@ -142,7 +150,8 @@ func TestUsersWhoCannotReadTheStatusUseMQTTNames(t *testing.T) {
 	t.Parallel()
 	key := filepath.Join(t.TempDir(), "key")
 	cmdtest.WriteFile(t, key, []byte(strings.Repeat("k", 32)))
-	b := serveMQTTSite(t, "auth.enabled=true", "auth.anonymous_role=guest", "auth.token.secret_key_file="+key, "auth.superuser_roles=[root]")
+	b := serveMQTTSite(t, "auth.enabled=true", "auth.anonymous_role=guest", "auth.token.secret_key_file="+key,
+		"auth.superuser_roles=[root]")
 	b.pulsarCommand("produce cmnd/plug/POWER -m on").want(t, exit.Failure, "", "the role lacks permission")
 	token := filepath.Join(t.TempDir(), "token")
 	cmdtest.WriteFile(t, token, []byte(run(t, "", "token", "create", "root", "--key", key).stdout))

@@ -31,7 +31,8 @@ func TestCorruptDataFileIsQuarantinedAndLoggedOnce(t *testing.T) {
 	for name, damage := range map[string]func([]byte) []byte{
 		"zeros": func(b []byte) []byte { return make([]byte, len(b)) },
 		"empty": func([]byte) []byte { return nil },
-		"half":  func(b []byte) []byte { return b[:len(bytes.TrimRight(b, "\x00"))/8192*4096] }, // half of the written part
+		// half of the written part
+		"half": func(b []byte) []byte { return b[:len(bytes.TrimRight(b, "\x00"))/8192*4096] },
 	} {
 		t.Run(name, func(t *testing.T) {
 			dir := crashImage(t, dir)
@@ -46,16 +47,19 @@ func TestCorruptDataFileIsQuarantinedAndLoggedOnce(t *testing.T) {
 				t.Errorf("%d of %d bytes were kept: %v", len(kept), len(damaged), err)
 			}
 			logged := b.errorLines()
-			if len(logged) != 1 || !strings.Contains(logged[0], filepath.Base(quarantined[0])) || (!strings.Contains(logged[0], "lost") && !strings.Contains(logged[0], "starts empty")) {
+			if len(logged) != 1 || !strings.Contains(logged[0], filepath.Base(quarantined[0])) ||
+				(!strings.Contains(logged[0], "lost") && !strings.Contains(logged[0], "starts empty")) {
 				t.Errorf("error lines = %q, want one that names the quarantined file", logged)
 			}
 			var ready health.Report
 			b.getJSON("/readyz", &ready)
-			if !ready.Ready || !strings.Contains(strings.Join(ready.Reasons, "\n"), filepath.Base(quarantined[0])) || b.metric("wayside_store_recovery_notes") == "0" {
+			if !ready.Ready || !strings.Contains(strings.Join(ready.Reasons, "\n"), filepath.Base(quarantined[0])) ||
+				b.metric("wayside_store_recovery_notes") == "0" {
 				t.Errorf("readyz %+v, metric %s", ready, b.metric("wayside_store_recovery_notes"))
 			}
 			run(t, "", "produce", "a", "-m", "after", "--url", b.url).want(t, exit.OK, "1 confirmed", "")
-			run(t, "", "consume", "a", "-s", "new", "--from", "earliest", "-n", "1", "--url", b.url).want(t, exit.OK, anything, "")
+			run(t, "", "consume", "a", "-s", "new", "--from", "earliest", "-n", "1", "--url", b.url).want(t,
+				exit.OK, anything, "")
 			b.stop()
 			b = serve(t, dir, "--set", smallSegments)
 			if logged := b.errorLines(); len(logged) > 0 || b.metric("wayside_store_recovery_notes") != "0" {
@@ -112,7 +116,8 @@ func TestMessageIDsIncreaseAcrossCrashes(t *testing.T) {
 				t.Errorf("received unexpected messages: %q", got)
 			}
 			c.Close()
-			request, err := http.NewRequest(http.MethodDelete, b.admin+"/admin/v2/persistent/public/default/ids?force=true", nil)
+			request, err := http.NewRequest(http.MethodDelete,
+				b.admin+"/admin/v2/persistent/public/default/ids?force=true", nil)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -195,7 +200,8 @@ func TestCorruptRecordLosesOnlyItself(t *testing.T) {
 	// Further readers do not report the loss again.
 	b = serve(t, dir)
 	run(t, "", "status", "acknowledge", "--admin", b.admin).want(t, exit.OK, anything, "")
-	run(t, "", "consume", "two", "--from", "earliest", "-n", "100", "--url", b.url).want(t, exit.OK, "two new", anything)
+	run(t, "", "consume", "two", "--from", "earliest", "-n", "100", "--url", b.url).want(t,
+		exit.OK, "two new", anything)
 	run(t, "", "status", "--admin", b.admin).want(t, exit.OK, anything, "")
 	if lines := b.errorLines(); len(lines) > 0 {
 		t.Errorf("the second run has logged %q", lines)
@@ -263,7 +269,8 @@ func TestDamagedPageAffectsOnlyItsTopic(t *testing.T) {
 	b := serve(t, dir, settings...)
 	for i := range topics {
 		body := fmt.Sprintf("topic %d %01000d", i, 0)
-		run(t, "", "produce", fmt.Sprint("t", i), "-m", body, "-n", fmt.Sprint(perTopic), "--url", b.url).want(t, exit.OK, anything, anything)
+		run(t, "", "produce", fmt.Sprint("t", i), "-m", body, "-n", fmt.Sprint(perTopic), "--url", b.url).want(t,
+			exit.OK, anything, anything)
 	}
 	b.stop()
 	editFiles(t, dir, "wayside-*.db", func(data []byte) []byte {

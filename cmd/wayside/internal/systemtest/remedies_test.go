@@ -72,7 +72,8 @@ func (s *remedySite) offline(routes string) string {
 func (s *remedySite) produce(topic string, n int) {
 	c := s.client()
 	defer c.Close()
-	publish(s.t, newProducer(s.t, c, producerOptions(topic)), slices.Repeat([]string{strings.Repeat("x", 100<<10)}, n)...)
+	publish(s.t, newProducer(s.t, c, producerOptions(topic)),
+		slices.Repeat([]string{strings.Repeat("x", 100<<10)}, n)...)
 }
 
 // overfill publishes to a topic with an absent consumer until that is refused.
@@ -101,7 +102,8 @@ func (s *remedySite) joinKafkaGroup() *kgo.Client {
 	produceRecord(s.t, s.kafkaClient("kafka"), "a", "1")
 	ctx, cancel := context.WithTimeout(s.t.Context(), cmdtest.Timeout)
 	defer cancel()
-	member := s.kafkaClient("kafka", kgo.ConsumerGroup("display"), kgo.ConsumeTopics("readings"), kgo.DisableAutoCommit())
+	member := s.kafkaClient("kafka", kgo.ConsumerGroup("display"), kgo.ConsumeTopics("readings"),
+		kgo.DisableAutoCommit())
 	fetches := member.PollFetches(ctx)
 	if err := errors.Join(fetches.Err(), member.CommitRecords(ctx, fetches.Records()...)); err != nil {
 		s.t.Fatal(err)
@@ -118,7 +120,8 @@ func (s *remedySite) addBacklog(n int) {
 func (s *remedySite) withUsers(lines string) {
 	passwords := filepath.Join(s.t.TempDir(), "passwd")
 	cmdtest.WriteFile(s.t, passwords, []byte("ok:{SHA}W6ph5Mm5Pz8GgiULbPgzG37mj9g=\n"+lines))
-	s.restart("auth: {enabled: true, anonymous_role: root, superuser_roles: [root], basic: {htpasswd_file: " + passwords + "}}\n")
+	s.restart("auth: {enabled: true, anonymous_role: root, superuser_roles: [root], basic: {htpasswd_file: " +
+		passwords + "}}\n")
 }
 
 // changeAddress starts the broker with a certificate that wayside init has issued on another network.
@@ -172,7 +175,10 @@ var remedies = []struct {
 }{
 	{"quota", "quota_exceeded", "Subscription", []string{"daemon: DeleteCommand", "component: subscriptions delete"},
 		func(s *remedySite) { s.overfill(smallStore) }},
-	{"retired sensor", "sensors_silent", awkwardName + " has been silent", []string{"daemon: topics forget"}, (*remedySite).retireSensor},
+	{
+		"retired sensor", "sensors_silent", awkwardName + " has been silent", []string{"daemon: topics forget"},
+		(*remedySite).retireSensor,
+	},
 	{"changed address", "auth_credentials", "does not cover", []string{"creds: init"}, (*remedySite).changeAddress},
 	{"namespace quota", "backlog_quota_exceeded", "Subscription", nil,
 		func(s *remedySite) { s.overfill("namespaces: {public/default: {quota: 256KiB, when_full: fail}}\n") }},
@@ -185,11 +191,17 @@ var remedies = []struct {
 			s.produce("a", 1)
 		}
 	}},
-	{"route", "quota_nearly_full", "Route", []string{"daemon: reload", "daemon: uplink routes delete"}, func(s *remedySite) {
-		s.restart(smallStore + s.offline("{from: 'in-*'}, {from: b}"))
-		s.produce("in-1", 9)
-		s.edit(smallStore + s.offline("{from: b}"))
-	}},
+	{
+		"route",
+		"quota_nearly_full",
+		"Route",
+		[]string{"daemon: reload", "daemon: uplink routes delete"},
+		func(s *remedySite) {
+			s.restart(smallStore + s.offline("{from: 'in-*'}, {from: b}"))
+			s.produce("in-1", 9)
+			s.edit(smallStore + s.offline("{from: b}"))
+		},
+	},
 	{"backlog of a removed route", "quota_nearly_full", "The removed route", nil, func(s *remedySite) {
 		s.restart(smallStore + s.offline("{from: a}"))
 		s.produce("a", 9)
@@ -205,14 +217,22 @@ var remedies = []struct {
 		s.connectMQTT("sensor", "").Publish(sensorMessage("a/b", 0))
 		s.restart(withMQTT + s.offline("{name: ROUTE, mqtt: 'a/c', to: out}")) // the name is the message's placeholder
 	}},
-	{"dead letters", "quota_nearly_full", "The dead-letter queue", []string{"daemon: uplink dlq retry", "daemon: uplink dlq drop"}, func(s *remedySite) {
-		cloud := serve(s.t, s.t.TempDir(), setFlags("limits.message_size=64KiB")...)
-		s.restart(smallStore + "uplink: {url: '" + cloud.url + "', routes: [{from: a}]}\n")
-		s.produce("a", 1)
-		s.command("uplink wait").want(s.t, exit.OK, anything, anything)
-		s.addBacklog(8)
-		cmdtest.Eventually(s.t, "the route frees its space", func() bool { return !strings.Contains(s.messages("quota_nearly_full"), "Route") })
-	}},
+	{
+		"dead letters",
+		"quota_nearly_full",
+		"The dead-letter queue",
+		[]string{"daemon: uplink dlq retry", "daemon: uplink dlq drop"},
+		func(s *remedySite) {
+			cloud := serve(s.t, s.t.TempDir(), setFlags("limits.message_size=64KiB")...)
+			s.restart(smallStore + "uplink: {url: '" + cloud.url + "', routes: [{from: a}]}\n")
+			s.produce("a", 1)
+			s.command("uplink wait").want(s.t, exit.OK, anything, anything)
+			s.addBacklog(8)
+			cmdtest.Eventually(s.t, "the route frees its space", func() bool {
+				return !strings.Contains(s.messages("quota_nearly_full"), "Route")
+			})
+		},
+	},
 	{"data cap", "uplink_restricted", "raise uplink.data_cap.monthly", []string{"uplink: reload"}, func(s *remedySite) {
 		cloud := serve(s.t, s.t.TempDir())
 		capped := func(monthly string) string {
@@ -239,32 +259,56 @@ var remedies = []struct {
 		s.blockRule()
 		s.restart(smallStore)
 	}},
-	{"last outputs of a removed rule", "rule_failing", "was removed", []string{"rules: subscriptions delete"}, func(s *remedySite) {
-		s.blockRule()
-		s.edit(smallStore)
-		s.command("reload").want(s.t, exit.OK, anything, anything)
-	}},
-	{"idle Kafka group", "quota_nearly_full", "start its consumer", []string{"kafka: DeleteCommand"}, func(s *remedySite) {
-		s.restart(smallStore + withKafka)
-		s.joinKafkaGroup().Close()
-		s.produce("readings", 10)
-	}},
+	{
+		"last outputs of a removed rule",
+		"rule_failing",
+		"was removed",
+		[]string{"rules: subscriptions delete"},
+		func(s *remedySite) {
+			s.blockRule()
+			s.edit(smallStore)
+			s.command("reload").want(s.t, exit.OK, anything, anything)
+		},
+	},
+	{
+		"idle Kafka group",
+		"quota_nearly_full",
+		"start its consumer",
+		[]string{"kafka: DeleteCommand"},
+		func(s *remedySite) {
+			s.restart(smallStore + withKafka)
+			s.joinKafkaGroup().Close()
+			s.produce("readings", 10)
+		},
+	},
 	{"live Kafka group", "quota_nearly_full", "its members", []string{"kafka: DeleteCommand"}, func(s *remedySite) {
 		s.restart(smallStore + withKafka)
 		s.joinKafkaGroup().PauseFetchTopics("readings")
 		s.produce("readings", 10)
 	}},
 	// A lean build prints the same commands with --force, as for a removed rule.
-	{"Kafka is off", "kafka_group_idle", "listener is off", []string{"component: DeleteCommand", "component: DeleteCommand"}, func(s *remedySite) {
-		s.restart(withKafka)
-		s.joinKafkaGroup().Close()
-		s.produce("readings", 1)
-		s.restart("")
-	}},
-	{"MQTT queue overflows", "mqtt_not_delivered", "largest queues", []string{"mqtt: mqtt delete"}, func(s *remedySite) {
-		s.restart(withMQTT + "mqtt: {queue_quota: 1MiB}\n")
-		s.queueForAbsentClient(200)
-	}},
+	{
+		"Kafka is off",
+		"kafka_group_idle",
+		"listener is off",
+		[]string{"component: DeleteCommand", "component: DeleteCommand"},
+		func(s *remedySite) {
+			s.restart(withKafka)
+			s.joinKafkaGroup().Close()
+			s.produce("readings", 1)
+			s.restart("")
+		},
+	},
+	{
+		"MQTT queue overflows",
+		"mqtt_not_delivered",
+		"largest queues",
+		[]string{"mqtt: mqtt delete"},
+		func(s *remedySite) {
+			s.restart(withMQTT + "mqtt: {queue_quota: 1MiB}\n")
+			s.queueForAbsentClient(200)
+		},
+	},
 	{"MQTT queue", "quota_nearly_full", "The queues of MQTT", nil, func(s *remedySite) {
 		s.restart(smallStore + withMQTT)
 		s.queueForAbsentClient(12)
@@ -276,20 +320,31 @@ var remedies = []struct {
 		s.restart(smallStore)
 		s.addBacklog(9)
 	}},
-	{"former MQTT mapping", "quota_nearly_full", "former MQTT mapping", []string{"mqtt: DeleteCommand"}, func(s *remedySite) {
-		s.restart(smallStore)
-		createSubscription(s.t, s.testBroker, "former", mqtt.Subscription)
-		s.produce("former", 9)
-	}},
+	{
+		"former MQTT mapping",
+		"quota_nearly_full",
+		"former MQTT mapping",
+		[]string{"mqtt: DeleteCommand"},
+		func(s *remedySite) {
+			s.restart(smallStore)
+			createSubscription(s.t, s.testBroker, "former", mqtt.Subscription)
+			s.produce("former", 9)
+		},
+	},
 	{"ACL", "mqtt_acl", "fix it", []string{"mqtt: reload"}, func(s *remedySite) {
 		acl := filepath.Join(s.t.TempDir(), "acl")
 		cmdtest.WriteFile(s.t, acl, []byte("topic a\n"))
-		s.restart(withMQTT + "auth: {enabled: true, anonymous_role: root, superuser_roles: [root]}\nmqtt: {acl_file: " + acl + "}\n")
+		s.restart(withMQTT + "auth: {enabled: true, anonymous_role: root, superuser_roles: [root]}\nmqtt: {acl_file: " +
+			acl + "}\n")
 		cmdtest.WriteFile(s.t, acl, []byte("topik a\n"))
 		s.command("reload").want(s.t, exit.Usage, "", "line 1")
 		cmdtest.WriteFile(s.t, acl, []byte("topic a\n"))
 	}},
-	{"password hash", "auth_credentials", "hash", []string{"auth: users passwd"}, func(s *remedySite) { s.withUsers("plug:plain\n") }},
+	{
+		"password hash", "auth_credentials", "hash", []string{"auth: users passwd"}, func(s *remedySite) {
+			s.withUsers("plug:plain\n")
+		},
+	},
 	{"restrictions", "auth_credentials", "restrictions", []string{"auth: users remove"},
 		func(s *remedySite) { s.withUsers("plug:{SHA}W6ph5Mm5Pz8GgiULbPgzG37mj9g=:{\"mqtt\":1}\n") }},
 	{"clock", "clock_wrong", "behind", []string{"clock: clock trust"}, func(s *remedySite) {
@@ -367,7 +422,8 @@ func (s *remedySite) runAsPrinted(command string) {
 		flags = append(flags, "--yes")
 	}
 	res := run(s.t, "", slices.Insert(args, end, flags...)...)
-	mayFail := readOnly.MatchString(command) || strings.Contains(command, "dlq retry") // the cloud refuses the message again
+	// the cloud refuses the message again
+	mayFail := readOnly.MatchString(command) || strings.Contains(command, "dlq retry")
 	if res.code == exit.Usage || (res.code != exit.OK && !mayFail) {
 		s.t.Fatalf("wayside %s: %+v", command, res)
 	}
@@ -398,7 +454,9 @@ func TestCommandsInHealthMessagesClearTheirProblems(t *testing.T) {
 				s.command("status").want(t, exit.Failure, "wayside status acknowledge", anything)
 				s.runAsPrinted("status acknowledge")
 			}
-			cmdtest.Eventually(t, "the cause is gone", func() bool { return !strings.Contains(s.messages(c.code), c.says) })
+			cmdtest.Eventually(t, "the cause is gone", func() bool {
+				return !strings.Contains(s.messages(c.code), c.says)
+			})
 			s.runCommands(before) // those for a larger holder of space
 			cmdtest.Eventually(t, c.code+" clears", func() bool { return s.messages(c.code) == "" })
 		})
@@ -407,7 +465,8 @@ func TestCommandsInHealthMessagesClearTheirProblems(t *testing.T) {
 
 var (
 	// readOnly matches the commands that only show something.
-	readOnly = regexp.MustCompile(`^(doctor|status|uplink status|uplink dlq list|subscriptions list|rules list|kafka groups|mqtt sessions)\b`)
+	readOnly = regexp.MustCompile(
+		`^(doctor|status|uplink status|uplink dlq list|subscriptions list|rules list|kafka groups|mqtt sessions)\b`)
 	// commandInSource matches the words of a command in a string literal, and perhaps some that follow it.
 	commandInSource = regexp.MustCompile(`wayside ([a-z]+(?: [a-z]+){0,2})`)
 	// buildsHealth matches the source of a function that produces health messages.
@@ -418,12 +477,16 @@ var (
 // the declarations of their package that they use.
 func printedCommands(t *testing.T, dir string) (found []string) {
 	// The errors and reasons of these functions reach health through another package.
-	indirect := []string{"evaluateLocked", "parseUser", "DescribeSuspended", "reserveLocked", "Warnings", "removalReason"}
+	indirect := []string{
+		"evaluateLocked", "parseUser", "DescribeSuspended", "reserveLocked", "Warnings", "removalReason",
+	}
 	declarations := map[string][]ast.Node{}
 	used := map[ast.Node]bool{}
 	var queue []ast.Node
 	files, _ := filepath.Glob(filepath.Join(dir, "*.go")) // the pattern is valid
-	for _, name := range slices.DeleteFunc(files, func(name string) bool { return strings.HasSuffix(name, "_test.go") }) {
+	for _, name := range slices.DeleteFunc(files, func(name string) bool {
+		return strings.HasSuffix(name, "_test.go")
+	}) {
 		source, err := os.ReadFile(name)
 		if err != nil {
 			t.Fatal(err)

@@ -72,20 +72,24 @@ func TestRulesTestPrintsTheDocumentedExamples(t *testing.T) {
 `, exit.OK},
 	} {
 		if got := run(t, c.in, "rules", "test", c.name, "-c", file); got.code != c.code || got.stdout != c.out {
-			t.Errorf("%s: exit %d with\n%s%s\nwant exit %d with\n%s", c.name, got.code, got.stdout, got.stderr, c.code, c.out)
+			t.Errorf("%s: exit %d with\n%s%s\nwant exit %d with\n%s",
+				c.name, got.code, got.stdout, got.stderr, c.code, c.out)
 		}
 	}
 }
 
 func TestRulesTestShowsRawAndRetainedResults(t *testing.T) {
 	t.Parallel()
-	file := configFile(t, `rules: [{name: r, from: a, to: b, deadband: {of: value < 55}, select: 'value < 55 ? "on" : "off"', raw: true, retain: true}]`)
-	run(t, "0 50\n1 51\n2 60\n", "rules", "test", "r", "-c", file).want(t, exit.OK, "0 - on (retained)\n2 - off (retained)\n", "")
+	file := configFile(t,
+		`rules: [{name: r, from: a, to: b, deadband: {of: value < 55}, select: 'value < 55 ? "on" : "off"', raw: true, retain: true}]`)
+	run(t, "0 50\n1 51\n2 60\n", "rules", "test", "r", "-c", file).want(t, exit.OK,
+		"0 - on (retained)\n2 - off (retained)\n", "")
 }
 
 func TestRulesTestReadsTheMetadataOfJSONInput(t *testing.T) {
 	t.Parallel()
-	file := configFile(t, `rules: [{name: r, from: a, to: b, select: '[topic, properties.unit, arrival, event_time, text]'}]`)
+	file := configFile(t,
+		`rules: [{name: r, from: a, to: b, select: '[topic, properties.unit, arrival, event_time, text]'}]`)
 	in := `{"topic":"t","key":"k","properties":{"unit":"C"},"published":"1970-01-01T00:00:01.25Z","event":"1970-01-01T00:00:00.5Z","payload_base64":"aGk="}`
 	run(t, in, "rules", "test", "r", "-c", file, "--json").want(t, exit.OK, `1.25 k ["t","C",1250,500,"hi"]`+"\n", "")
 }
@@ -96,7 +100,8 @@ func TestRulesTestExplainsWrongUsage(t *testing.T) {
 	run(t, "", "rules", "test", "powr", "-c", file).want(t, exit.Usage, "", "did you mean power?")
 	run(t, "\n{}\n", "rules", "test", "hot", "-c", file).want(t, exit.Usage, "", "line 2: expected SECONDS PAYLOAD")
 	run(t, "NaN {}\n", "rules", "test", "hot", "-c", file).want(t, exit.Usage, "", "line 1: expected SECONDS PAYLOAD")
-	run(t, "{}\n", "rules", "test", "hot", "-c", file, "--json").want(t, exit.Usage, "", "line 1: expected a line of wayside consume --json")
+	run(t, "{}\n", "rules", "test", "hot", "-c", file, "--json").want(t, exit.Usage, "",
+		"line 1: expected a line of wayside consume --json")
 }
 
 func listRules(t *testing.T, b *testBroker) (all []rulesapi.Rule) {
@@ -111,9 +116,12 @@ func listRules(t *testing.T, b *testBroker) (all []rulesapi.Rule) {
 func TestRulesAppearInStatusHealthAndMetrics(t *testing.T) {
 	t.Parallel()
 	b := serve(t, t.TempDir(), "-c", configFile(t, exampleRules))
-	run(t, `{"id":"a","f":180}`+"\noops\n"+`{"id":"a","f":203.5}`+"\n", "produce", "boilers", "--url", b.url).want(t, exit.OK, "3 confirmed", "")
-	run(t, "", "consume", "alarms", "--url", b.url, "--from", "earliest", "-n", "1", "--keys").want(t, exit.OK, `a {"c":95.3}`, anything)
-	run(t, "", "consume", "wayside.rejected", "--url", b.url, "--from", "earliest", "-n", "1").want(t, exit.OK, "oops", anything)
+	run(t, `{"id":"a","f":180}`+"\noops\n"+`{"id":"a","f":203.5}`+"\n", "produce", "boilers", "--url", b.url).want(t,
+		exit.OK, "3 confirmed", "")
+	run(t, "", "consume", "alarms", "--url", b.url, "--from", "earliest", "-n", "1", "--keys").want(t, exit.OK,
+		`a {"c":95.3}`, anything)
+	run(t, "", "consume", "wayside.rejected", "--url", b.url, "--from", "earliest", "-n", "1").want(t,
+		exit.OK, "oops", anything)
 	cmdtest.Eventually(t, "the rule's counters", func() bool {
 		hot := listRules(t, b)[0]
 		return hot.In == 3 && hot.Out == 1 && hot.Rejected == 1
@@ -134,7 +142,8 @@ func TestRulesAppearInStatusHealthAndMetrics(t *testing.T) {
 
 func TestSubscriptionsListShowsNoBacklogForProcessedMessages(t *testing.T) {
 	t.Parallel()
-	b := serve(t, t.TempDir(), "-c", configFile(t, "rules: [{name: copy, from: mqtt, to: copies}]\n"), "--mqtt", "127.0.0.1:0")
+	b := serve(t, t.TempDir(), "-c", configFile(t, "rules: [{name: copy, from: mqtt, to: copies}]\n"),
+		"--mqtt", "127.0.0.1:0")
 	publishBatch(t, b.client(), "mqtt", "1", "2", "3")
 	drained := regexp.MustCompile(`system \((MQTT|rules)\) +0 `)
 	cmdtest.Eventually(t, "no backlog", func() bool {
@@ -146,7 +155,9 @@ func TestInvalidReloadChangesNeitherRulesNorAnythingElse(t *testing.T) {
 	t.Parallel()
 	file := configFile(t, "")
 	write := func(level, routes, rules string) {
-		cmdtest.WriteFile(t, file, fmt.Appendf(nil, "log: {level: %s}\nuplink: {url: \"pulsar://127.0.0.1:1\", routes: [%s]}\nrules: [%s]\n", level, routes, rules))
+		cmdtest.WriteFile(t, file,
+			fmt.Appendf(nil, "log: {level: %s}\nuplink: {url: \"pulsar://127.0.0.1:1\", routes: [%s]}\nrules: [%s]\n",
+				level, routes, rules))
 	}
 	write("info", "{from: x}", "")
 	b := serve(t, t.TempDir(), "-c", file)
@@ -183,7 +194,8 @@ func TestRemovedRuleWithRefusedOutputStaysInHealthUntilItIsDiscarded(t *testing.
 	cmdtest.Eventually(t, "the rule to fail", func() bool { return listRules(t, b)[0].State == rulesapi.Failing })
 	cmdtest.WriteFile(t, file, []byte("rules: []"))
 	run(t, "", "reload", "--admin", b.admin).want(t, exit.OK, "reloaded", "")
-	run(t, "", "status", "--all", "--admin", b.admin).want(t, exit.Failure, "rule_failing: rule lost is failing and retries: it was removed", "degraded")
+	run(t, "", "status", "--all", "--admin", b.admin).want(t, exit.Failure,
+		"rule_failing: rule lost is failing and retries: it was removed", "degraded")
 	cmdtest.Eventually(t, "the deletion, which a retry of the rule can disturb", func() bool {
 		run(t, "", "subscriptions", "delete", "a", "wayside.rule.lost", "--force", "--yes", "--admin", b.admin)
 		run(t, "", "reload", "--admin", b.admin) // ends the rule's backoff
@@ -204,8 +216,9 @@ func TestReloadAndItsPreviewPrintTheChanges(t *testing.T) {
 	preview().want(t, exit.OK, "f.yaml: ok\nnothing would change\n", "")
 	reload().want(t, exit.OK, "f.yaml: reloaded\nnothing changed\n", "")
 
-	writeConfig(t, "rules: [{name: a, from: a, to: x}, {name: g, from: g, to: h}, {name: e, from: e, to: f}]\nlog: {level: debug}\n"+
-		"uplink: {auth: {token: '${TOKEN}'}}\nlimits: {connections: 7}\n")
+	writeConfig(t,
+		"rules: [{name: a, from: a, to: x}, {name: g, from: g, to: h}, {name: e, from: e, to: f}]\nlog: {level: debug}\n"+
+			"uplink: {auth: {token: '${TOKEN}'}}\nlimits: {connections: 7}\n")
 	const applied = `:
   rules: changed {name: a, ..., to: b} -> {name: a, ..., to: x}
   rules: added {name: g, from: g, to: h}

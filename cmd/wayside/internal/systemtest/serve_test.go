@@ -51,7 +51,8 @@ func TestSecondInstanceFailsOnALockedDataDir(t *testing.T) {
 	})
 
 	before := listDir(t, dir)
-	res := run(t, "", "serve", "--data", dir, "--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0", "--set", "log.level=error")
+	res := run(t, "", "serve", "--data", dir, "--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0",
+		"--set", "log.level=error")
 	res.want(t, exit.InUse, "", "wayside: data directory is in use: "+dir+": locked by process ")
 	if !strings.Contains(res.stderr, fmt.Sprintf("locked by process %d;", os.Getpid())) {
 		t.Errorf("the error does not name the process: %s", res.stderr)
@@ -74,9 +75,13 @@ func TestStartFailsIfAPortIsInUse(t *testing.T) {
 	defer l.Close()
 	taken := l.Addr().String()
 	dir := filepath.Join(t.TempDir(), "data")
-	for _, args := range [][]string{{"--listen", taken, "--admin", "127.0.0.1:0"}, {"--listen", "127.0.0.1:0", "--admin", taken}} {
+	for _, args := range [][]string{
+		{"--listen", taken, "--admin", "127.0.0.1:0"},
+		{"--listen", "127.0.0.1:0", "--admin", taken},
+	} {
 		res := run(t, "", append([]string{"serve", "--data", dir, "--set", "log.level=error"}, args...)...)
-		res.want(t, exit.Failure, "", "wayside: address already in use: "+taken+": stop the process that listens there, or set listen.")
+		res.want(t, exit.Failure, "",
+			"wayside: address already in use: "+taken+": stop the process that listens there, or set listen.")
 		if strings.Count(res.stderr, "\n") != 1 {
 			t.Errorf("more than one line: %s", res.stderr)
 		}
@@ -94,13 +99,21 @@ func TestBadDataDirectory(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, c := range []struct{ dir, want string }{
-		{filepath.Join(root, "missing", "data"), "wayside: parent of the data directory is missing: " + filepath.Join(root, "missing") + ": create it, or mount the missing volume\n"},
+		{
+			filepath.Join(root, "missing", "data"),
+			"wayside: parent of the data directory is missing: " + filepath.Join(root, "missing") +
+				": create it, or mount the missing volume\n",
+		},
 		{file, "wayside: data directory is a file: " + file + ": specify a directory with --data or storage.path\n"},
-		{filepath.Join(file, "data"), "wayside: cannot use the data directory: " + filepath.Join(file, "data") + ": not a directory\n"},
+		{
+			filepath.Join(file, "data"),
+			"wayside: cannot use the data directory: " + filepath.Join(file, "data") + ": not a directory\n",
+		},
 		{"/proc/wayside", "wayside: cannot create the data directory: /proc/wayside: "},
 		{"/sys/kernel", "wayside: cannot "},
 	} {
-		res := run(t, "", "serve", "--data", c.dir, "--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0", "--set", "log.level=error")
+		res := run(t, "", "serve", "--data", c.dir, "--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0",
+			"--set", "log.level=error")
 		res.want(t, exit.Failure, "", c.want)
 	}
 	if got := listDir(t, root); strings.Count(got, "\n") != 1 {
@@ -113,9 +126,12 @@ func TestFailedStartRemovesTheDataDir(t *testing.T) {
 	t.Parallel()
 	root := t.TempDir()
 	dir := filepath.Join(root, "data")
-	res := run(t, "", "serve", "--data", dir, "--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0", "--set", "log.level=error",
-		"--set", "uplink.url=pulsar+ssl://cloud:6651", "--set", "uplink.routes=[{from: a, to: b}]", "--set", "uplink.tls.ca_file="+filepath.Join(root, "none.pem"))
-	res.want(t, exit.Usage, "", "wayside: cannot use uplink.tls.ca_file: "+filepath.Join(root, "none.pem")+": no such file or directory")
+	res := run(t, "", "serve", "--data", dir, "--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0",
+		"--set", "log.level=error",
+		"--set", "uplink.url=pulsar+ssl://cloud:6651", "--set", "uplink.routes=[{from: a, to: b}]",
+		"--set", "uplink.tls.ca_file="+filepath.Join(root, "none.pem"))
+	res.want(t, exit.Usage, "",
+		"wayside: cannot use uplink.tls.ca_file: "+filepath.Join(root, "none.pem")+": no such file or directory")
 	if got := listDir(t, root); got != "" {
 		t.Errorf("the failed start left files:\n%s", got)
 	}
@@ -132,7 +148,8 @@ func TestBadConfigurationTouchesNothing(t *testing.T) {
 	for _, name := range []string{"serve", "config check"} {
 		args := append(strings.Fields(name), "-c", file, "--data", dir)
 		run(t, "", args...).want(t, exit.Usage, "",
-			"wayside: "+file+":2:3: storage.qouta: unknown key, did you mean storage.quota?\nwayside: "+file+":4:10: log.level: \"loud\" is not one of debug, info, warn, error\n")
+			"wayside: "+file+":2:3: storage.qouta: unknown key, did you mean storage.quota?\nwayside: "+file+
+				":4:10: log.level: \"loud\" is not one of debug, info, warn, error\n")
 	}
 	if _, err := os.Stat(dir); !os.IsNotExist(err) {
 		t.Errorf("the data directory was created: %v", err)
@@ -241,7 +258,8 @@ func TestReloadRoutes(t *testing.T) {
 	}
 	b.waitLog("configuration reloaded")
 	run(t, "", "produce", "b", "--url", b.url, "-m", "1").want(t, exit.OK, "1 confirmed", "")
-	run(t, "", "consume", "arrived", "--url", cloud.url, "-s", "check", "--from", "earliest", "-n", "1").want(t, exit.OK, "1\n", "")
+	run(t, "", "consume", "arrived", "--url", cloud.url, "-s", "check", "--from", "earliest", "-n", "1").want(t,
+		exit.OK, "1\n", "")
 	var r api.Status
 	if statusSection(t, b, "uplink", &r); r.Routes != 2 {
 		t.Errorf("unexpected status: %+v", r)
@@ -271,7 +289,8 @@ func TestListensOnLoopbackByDefault(t *testing.T) {
 func TestSystemdNotifications(t *testing.T) {
 	t.Parallel()
 	m := cmdtest.ListenNotifySocket(t, "40000")
-	b := start(t, m.Env, "serve", "--data", filepath.Join(t.TempDir(), "data"), "--listen", "127.0.0.1:0", "--admin", "", "--set", "log.format=json")
+	b := start(t, m.Env, "serve", "--data", filepath.Join(t.TempDir(), "data"), "--listen", "127.0.0.1:0",
+		"--admin", "", "--set", "log.format=json")
 	for _, want := range []string{"READY=1", "WATCHDOG=1", "WATCHDOG=1"} {
 		if got := m.Receive(cmdtest.Timeout); got != want {
 			t.Fatalf("got %q, want %s\n%s", got, want, b.stderr())

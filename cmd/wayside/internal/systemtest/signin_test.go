@@ -91,7 +91,10 @@ func TestCommandsWithAnAddressNeedAPassword(t *testing.T) {
 	defer b.stop()
 	password := filepath.Join(t.TempDir(), "password")
 	cmdtest.WriteFile(t, password, []byte("password\n"))
-	for _, args := range [][]string{{"topics", "list", "-c", file, "--admin", b.admin}, {"produce", "t", "-m", "1", "-c", file, "--url", b.url}} {
+	for _, args := range [][]string{
+		{"topics", "list", "-c", file, "--admin", b.admin},
+		{"produce", "t", "-m", "1", "-c", file, "--url", b.url},
+	} {
 		run(t, "", args...).want(t, exit.Failure, "", "--user NAME")
 		args = append(args, "--user", "admin")
 		run(t, "", args...).want(t, exit.Usage, "", "pass --password-file or set WAYSIDE_PASSWORD")
@@ -143,7 +146,8 @@ func TestSessionNeedsItsCookieAndItsHeader(t *testing.T) {
 	want(403, "POST", rest.SessionPath, "Authorization", basic, "Origin", "http://example.com")
 	want(403, "GET", "/admin/v2/wayside/local-login", "Authorization", basic)
 	c := want(200, "POST", rest.SessionPath, "Authorization", basic).Cookies()[0]
-	if !c.HttpOnly || c.SameSite != http.SameSiteStrictMode || !strings.HasSuffix(b.admin, ":"+strings.TrimPrefix(c.Name, "wayside")) {
+	if !c.HttpOnly || c.SameSite != http.SameSiteStrictMode ||
+		!strings.HasSuffix(b.admin, ":"+strings.TrimPrefix(c.Name, "wayside")) {
 		t.Errorf("cookie %v", c)
 	}
 	cookie := c.Name + "=" + c.Value
@@ -167,7 +171,12 @@ func TestCommandsFindTheInstalledBroker(t *testing.T) {
 	defer b.stop()
 	for _, args := range [][]string{{"reload"}, {"config", "check", "--against-running"}, {"produce", "t", "-m", "1"}} {
 		var out strings.Builder
-		code := cli.Run(t.Context(), command.Env{Stdout: &out, Stderr: &out, LookupEnv: cmdtest.Env(), InstalledConfig: file}, args)
+		code := cli.Run(t.Context(), command.Env{
+			Stdout:          &out,
+			Stderr:          &out,
+			LookupEnv:       cmdtest.Env(),
+			InstalledConfig: file,
+		}, args)
 		if code != exit.OK {
 			t.Errorf("%s: exit %d: %s", args, code, &out)
 		}

@@ -17,7 +17,8 @@ import (
 // serveMQTT starts a broker with an MQTT listener and the given settings.
 func serveMQTT(t *testing.T, dir string, settings ...string) *testBroker {
 	t.Helper()
-	return serve(t, dir, setFlags(append(settings, "listen.mqtt="+anyPort, "topics.backlog_check_interval=100ms")...)...)
+	return serve(t, dir,
+		setFlags(append(settings, "listen.mqtt="+anyPort, "topics.backlog_check_interval=100ms")...)...)
 }
 
 // sensorMessage returns the QoS 1 message number i, which has 8 KiB.
@@ -42,13 +43,19 @@ func publishUntilRefused(t *testing.T, c *mqtttest.Client, topic string) int {
 func (b *testBroker) wantInHealth(parts ...string) {
 	b.t.Helper()
 	for _, part := range parts {
-		cmdtest.Eventually(b.t, "health has "+part, func() bool { _, body := b.get("/readyz"); return strings.Contains(body, part) })
+		cmdtest.Eventually(b.t, "health has "+part, func() bool {
+			_, body := b.get("/readyz")
+			return strings.Contains(body, part)
+		})
 	}
 }
 
 func (b *testBroker) wantReady() {
 	b.t.Helper()
-	cmdtest.Eventually(b.t, "the broker is ready", func() bool { status, _ := b.get("/readyz"); return status == http.StatusOK })
+	cmdtest.Eventually(b.t, "the broker is ready", func() bool {
+		status, _ := b.get("/readyz")
+		return status == http.StatusOK
+	})
 }
 
 // wantCommandsDelivered requires that MQTT and Pulsar topics without a backlog work.
@@ -110,7 +117,8 @@ func TestOutageHoldsUpOnlyTheRoutedTopic(t *testing.T) {
 	t.Run("quota", func(t *testing.T) { fillDuringOutage(t, t.TempDir(), "quota_exceeded", "storage.quota=4MiB") })
 	t.Run("file_limit", func(t *testing.T) {
 		skipIfShort(t)
-		fillDuringOutage(t, t.TempDir(), "no room within storage.file_limit", "storage.quota=4MiB", "storage.file_limit=4MiB")
+		fillDuringOutage(t, t.TempDir(), "no room within storage.file_limit", "storage.quota=4MiB",
+			"storage.file_limit=4MiB")
 	})
 }
 
@@ -132,20 +140,27 @@ func TestStoreDrainsOnADiskThatAnotherProgramFilled(t *testing.T) {
 		sensor.Publish(sensorMessage("tele/a", 0))
 		edgetest.FillDisk(t, dir)
 		stored := 1 + publishUntilRefused(t, sensor, "tele/a")
-		b.wantInHealth("no room on the disk", "wayside subscriptions delete persistent://public/default/telemetry archive")
+		b.wantInHealth("no room on the disk",
+			"wayside subscriptions delete persistent://public/default/telemetry archive")
 		b.wantCommandsDelivered()
 		archive := newConsumer(t, c, "telemetry", "archive")
 		receive(t, archive, stored)
 		archive.Close()
 		b.wantReady()
-		cmdtest.Eventually(t, "there is room for a new backlog", func() bool { return publishUntilRefused(t, sensor, "tele/a") >= 100 })
+		cmdtest.Eventually(t, "there is room for a new backlog", func() bool {
+			return publishUntilRefused(t, sensor, "tele/a") >= 100
+		})
 	})
 }
 
 func TestHealthNamesTheCommandThatFreesTheStore(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	settings := []string{"storage.quota=2MiB", "storage.when_full=fail", `mqtt.mappings=[{filter: "tele/#", topic: telemetry}]`}
+	settings := []string{
+		"storage.quota=2MiB",
+		"storage.when_full=fail",
+		`mqtt.mappings=[{filter: "tele/#", topic: telemetry}]`,
+	}
 	b := serveMQTT(t, dir, settings...)
 	c := b.client()
 	newConsumer(t, c, "telemetry", "archive")

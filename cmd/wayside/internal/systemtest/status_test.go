@@ -27,19 +27,35 @@ func TestStatus(t *testing.T) {
 		run(t, "", "status", "--admin", b.admin).want(t, exit.OK, text, "")
 	}
 	b.stop()
-	run(t, "", "status", "--admin", b.admin).want(t, exit.Unreachable, "", "wayside: broker not reachable: "+b.admin+": connect: connection refused")
+	run(t, "", "status", "--admin", b.admin).want(t, exit.Unreachable, "",
+		"wayside: broker not reachable: "+b.admin+": connect: connection refused")
 	run(t, "", "status", "--admin", "http://").want(t, exit.Usage, "", "expected http://HOST:PORT")
 }
 
 // A degraded broker makes status exit with 1 and print the reasons.
 func TestStatusDegraded(t *testing.T) {
 	t.Parallel()
-	refused := api.Status{URL: "pulsar://cloud:6650", EdgeID: "pump-7", State: "refused", Reason: "the token is not accepted", Topics: []api.TopicStatus{
-		{
-			Topic: "persistent://a/b/c", Target: "persistent://a/b/d", State: "refused", Backlog: 3, OldestAge: 7200, Rate: 2048, BacklogBytes: 4096, Drain: 2, RetrySeconds: 12,
-			TopicCounters: api.TopicCounters{DeadLetters: 1},
+	refused := api.Status{
+		URL:    "pulsar://cloud:6650",
+		EdgeID: "pump-7",
+		State:  "refused",
+		Reason: "the token is not accepted",
+		Topics: []api.TopicStatus{
+			{
+				Topic:         "persistent://a/b/c",
+				Target:        "persistent://a/b/d",
+				State:         "refused",
+				Backlog:       3,
+				OldestAge:     7200,
+				Rate:          2048,
+				BacklogBytes:  4096,
+				Drain:         2,
+				RetrySeconds:  12,
+				TopicCounters: api.TopicCounters{DeadLetters: 1},
+			},
 		},
-	}, Omitted: 4}
+		Omitted: 4,
+	}
 	degraded := func(reasons ...string) (s console.Status) {
 		for _, r := range reasons {
 			s.Problems.Add("code", edge.SeverityWarning, "%s", r)
@@ -54,7 +70,12 @@ func TestStatusDegraded(t *testing.T) {
 		uplink         api.Status
 		stdout, stderr string
 	}{
-		{degraded("disk failed", "quota reached"), api.Status{State: "off"}, "health   DEGRADED\n         WARNING code: disk failed\n         WARNING code: quota reached\n", "disk failed; quota reached\n"},
+		{
+			degraded("disk failed", "quota reached"),
+			api.Status{State: "off"},
+			"health   DEGRADED\n         WARNING code: disk failed\n         WARNING code: quota reached\n",
+			"disk failed; quota reached\n",
+		},
 		{
 			degraded("uplink is refused: the token is not accepted"), refused,
 			"a/b/c -> a/b/d: refused, 3 messages in backlog, oldest 2h0m0s, 2.0 KiB/s, time to drain 2s, retry in 12s, 1 message dead-lettered\n         and 4 more; see wayside uplink status\n",
@@ -71,9 +92,12 @@ func TestStatusDegraded(t *testing.T) {
 			w.Write(marshal(t, c.status))
 		}))
 		run(t, "", "status", "--admin", server.URL).want(t, exit.Failure, "health   DEGRADED", server.URL+": code\n")
-		run(t, "", "status", "--all", "--admin", server.URL).want(t, exit.Failure, c.stdout, "wayside: broker is degraded: "+server.URL+": "+c.stderr)
-		run(t, "", "status", "--json", "--admin", server.URL).want(t, exit.Failure, string(marshal(t, c.status))+"\n", c.stderr)
-		run(t, "", "status", "--admin", server.URL+"/elsewhere").want(t, exit.Unreachable, "", "not a Wayside admin endpoint: "+server.URL+"/elsewhere: the server returned 404 Not Found")
+		run(t, "", "status", "--all", "--admin", server.URL).want(t, exit.Failure, c.stdout,
+			"wayside: broker is degraded: "+server.URL+": "+c.stderr)
+		run(t, "", "status", "--json", "--admin", server.URL).want(t, exit.Failure,
+			string(marshal(t, c.status))+"\n", c.stderr)
+		run(t, "", "status", "--admin", server.URL+"/elsewhere").want(t, exit.Unreachable, "",
+			"not a Wayside admin endpoint: "+server.URL+"/elsewhere: the server returned 404 Not Found")
 		server.Close()
 	}
 }
@@ -86,7 +110,8 @@ func TestBacklogsCountMessagesNotBatches(t *testing.T) {
 	p := newProducer(t, c, pulsar.ProducerOptions{Topic: "t", BatchingMaxPublishDelay: time.Hour})
 	for _, size := range []int{100, 10, 1, 1} {
 		for range size {
-			p.SendAsync(t.Context(), &pulsar.ProducerMessage{Payload: []byte("x")}, func(pulsar.MessageID, *pulsar.ProducerMessage, error) {})
+			p.SendAsync(t.Context(), &pulsar.ProducerMessage{Payload: []byte("x")},
+				func(pulsar.MessageID, *pulsar.ProducerMessage, error) {})
 		}
 		if err := p.FlushWithCtx(t.Context()); err != nil {
 			t.Fatal(err)
@@ -121,17 +146,21 @@ func TestStatusDoesNotCountTheUplinkAsAConsumer(t *testing.T) {
 	c := b.client()
 	newConsumer(t, c, "a", "s")
 	publish(t, newProducer(t, c, producerOptions("a")), "x")
-	cmdtest.Eventually(t, "the uplink has forwarded the message", func() bool { return b.metricValue("wayside_uplink_sent_total") == 1 })
+	cmdtest.Eventually(t, "the uplink has forwarded the message", func() bool {
+		return b.metricValue("wayside_uplink_sent_total") == 1
+	})
 	run(t, "", "status", "--admin", b.admin).want(t, exit.OK, "1 producer, 1 consumer\n", anything)
 }
 
 func TestStatusOfABusySiteFitsOneScreen(t *testing.T) {
 	t.Parallel()
-	b := serve(t, t.TempDir(), setFlags("listen.mqtt="+anyPort, "edge.id=pump-7", "uplink.url=pulsar://"+unusedAddress(t),
-		`mqtt.mappings=[{filter: "tele/#", topic: telemetry}, {filter: "cmnd/#", topic: commands}]`,
-		`uplink.routes=[{from: telemetry, to: "acme/plant/{edge}-tele"}, {from: "meter-*", to: "acme/plant/{edge}-{topic}"},
+	b := serve(t, t.TempDir(),
+		setFlags("listen.mqtt="+anyPort, "edge.id=pump-7", "uplink.url=pulsar://"+unusedAddress(t),
+			`mqtt.mappings=[{filter: "tele/#", topic: telemetry}, {filter: "cmnd/#", topic: commands}]`,
+			`uplink.routes=[{from: telemetry, to: "acme/plant/{edge}-tele"}, {from: "meter-*", to: "acme/plant/{edge}-{topic}"},
 			{from: hot, to: "acme/plant/{edge}-hot"}]`,
-		`uplink.downlinks=[{from: "acme/plant/{edge}-commands", to: commands}]`, `rules=[{name: hot, from: telemetry, to: hot, where: "value > 1"}]`)...)
+			`uplink.downlinks=[{from: "acme/plant/{edge}-commands", to: commands}]`,
+			`rules=[{name: hot, from: telemetry, to: hot, where: "value > 1"}]`)...)
 	c := b.client()
 	for i := range 12 {
 		device := b.connectMQTT(fmt.Sprint("tasmota-", i), "")
@@ -142,7 +171,8 @@ func TestStatusOfABusySiteFitsOneScreen(t *testing.T) {
 	var res result
 	cmdtest.Eventually(t, "the outage and all topics are reported", func() bool {
 		res = run(t, "", "status", "--admin", b.admin)
-		return strings.Contains(res.stdout, "uplink_offline") && strings.Contains(res.stdout, "and 11 more; see wayside uplink status")
+		return strings.Contains(res.stdout, "uplink_offline") &&
+			strings.Contains(res.stdout, "and 11 more; see wayside uplink status")
 	})
 	screen := res.stdout + res.stderr
 	t.Log("\n" + screen)
@@ -156,7 +186,9 @@ func TestStatusOfABusySiteFitsOneScreen(t *testing.T) {
 		}
 	}
 	all := run(t, "", "status", "--all", "--admin", b.admin)
-	for _, detail := range []string{"meter-11 -> acme/plant/pump-7-meter-11", "tasmota-", "memory ", "ROUTE ", "REJECTED"} {
+	for _, detail := range []string{
+		"meter-11 -> acme/plant/pump-7-meter-11", "tasmota-", "memory ", "ROUTE ", "REJECTED",
+	} {
 		all.want(t, exit.Failure, detail, "uplink is offline")
 	}
 }

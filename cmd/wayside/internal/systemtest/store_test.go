@@ -20,7 +20,8 @@ func populatedDataDir(t *testing.T) string {
 	dir := filepath.Join(t.TempDir(), "data")
 	b := serve(t, dir, "--set", smallSegments)
 
-	run(t, "", "produce", "pump", "-m", "one", "-m", "two", "-m", "three of them", "--url", b.url).want(t, exit.OK, anything, anything)
+	run(t, "", "produce", "pump", "-m", "one", "-m", "two", "-m", "three of them", "--url", b.url).want(t,
+		exit.OK, anything, anything)
 	b.stop()
 	return dir
 }
@@ -35,9 +36,11 @@ func TestStoreCommandsRejectUnusableDirectories(t *testing.T) {
 		args := []string{"store", name, dir}
 		run(t, "", args...).want(t, exit.InUse, "", "wayside: data directory is in use: "+dir+": locked by process ")
 		args[2] = nothing
-		run(t, "", args...).want(t, exit.Failure, "", "wayside: not a Wayside data directory: "+nothing+": specify the directory")
+		run(t, "", args...).want(t, exit.Failure, "",
+			"wayside: not a Wayside data directory: "+nothing+": specify the directory")
 		args[2] = filepath.Join(nothing, "none")
-		run(t, "", args...).want(t, exit.Failure, "", "wayside: cannot read the data directory: "+args[2]+": no such file or directory")
+		run(t, "", args...).want(t, exit.Failure, "",
+			"wayside: cannot read the data directory: "+args[2]+": no such file or directory")
 	}
 	if names, err := os.ReadDir(nothing); err != nil || len(names) > 0 {
 		t.Errorf("the commands left files: %v", names)
@@ -54,7 +57,8 @@ func TestStoreStatCheckCompact(t *testing.T) {
 	var r store.Report
 	res := run(t, "", "store", "stat", dir, "--json", "-n", "1")
 	err := json.Unmarshal([]byte(res.stdout), &r)
-	if err != nil || r.Entries == 0 || r.Topics != 1 || len(r.Largest) != 1 || r.JournalBytes == 0 || r.Format == 0 || len(r.RecoveryNotes) > 0 {
+	if err != nil || r.Entries == 0 || r.Topics != 1 || len(r.Largest) != 1 || r.JournalBytes == 0 || r.Format == 0 ||
+		len(r.RecoveryNotes) > 0 {
 		t.Errorf("%v: %s", err, res.stdout)
 	}
 	run(t, "", "store", "check", dir).want(t, exit.OK, dir+": ok, 1 topic, ", "")
@@ -62,7 +66,8 @@ func TestStoreStatCheckCompact(t *testing.T) {
 	run(t, "", "store", "compact", dir).want(t, exit.OK, dir+": compacted from ", "")
 	run(t, "", "store", "check", dir).want(t, exit.OK, "ok, 1 topic, ", "")
 	b := serve(t, dir)
-	run(t, "", "consume", "pump", "--from", "earliest", "-n", "3", "--url", b.url).want(t, exit.OK, "three of them", anything)
+	run(t, "", "consume", "pump", "--from", "earliest", "-n", "3", "--url", b.url).want(t, exit.OK,
+		"three of them", anything)
 	b.stop()
 }
 
@@ -87,7 +92,10 @@ func TestStoreRepairQuarantinesADamagedFile(t *testing.T) {
 	if after, err := os.ReadFile(paths[0]); err != nil || !bytes.Equal(raw, after) {
 		t.Error("check modified the file")
 	}
-	for _, args := range [][]string{{"store", "compact", dir}, {"backup", filepath.Join(t.TempDir(), "b"), "--data", dir}} {
+	for _, args := range [][]string{
+		{"store", "compact", dir},
+		{"backup", filepath.Join(t.TempDir(), "b"), "--data", dir},
+	} {
 		run(t, "", args...).want(t, exit.Failure, "", "run wayside store repair first")
 	}
 	run(t, "", "store", "repair", dir).want(t, exit.OK, "was set aside as wayside-000001.damaged-", "")

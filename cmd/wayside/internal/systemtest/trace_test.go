@@ -53,7 +53,9 @@ func TestTraceShowsTLSAndMQTTClientsWithoutSecrets(t *testing.T) {
 	b, url, _ := serveTLS(t, dir, "--mqtt", anyPort)
 	t.Cleanup(b.stop) // after the clients are closed
 	dial := func() pulsar.Client {
-		return newTLSClient(t, url, filepath.Join(dir, "cert"), func(o *pulsar.ClientOptions) { o.Authentication = pulsar.NewAuthenticationToken("hunter2") })
+		return newTLSClient(t, url, filepath.Join(dir, "cert"), func(o *pulsar.ClientOptions) {
+			o.Authentication = pulsar.NewAuthenticationToken("hunter2")
+		})
 	}
 	consumer := newConsumer(t, dial(), "t", "s")
 	plain := start(t, cmdtest.Env(), "trace", "--admin", b.admin, "--write", filepath.Join(dir, "plain"))
@@ -63,18 +65,26 @@ func TestTraceShowsTLSAndMQTTClientsWithoutSecrets(t *testing.T) {
 	b.waitLog("trace started")
 	run(t, "", "trace", "--admin", b.admin).want(t, exit.Failure, "", "two traces are running")
 
-	message := &pulsar.ProducerMessage{Key: "private", Payload: []byte("private"), Properties: map[string]string{"a": "private"}}
+	message := &pulsar.ProducerMessage{
+		Key:        "private",
+		Payload:    []byte("private"),
+		Properties: map[string]string{"a": "private"},
+	}
 	if _, err := newProducer(t, dial(), producerOptions("t")).Send(t.Context(), message); err != nil {
 		t.Fatal(err)
 	}
 	receive(t, consumer, 1)
 	c := mqtttest.Connect(t, b.address("mqtt"), mqtttest.V5, mqtttest.Packet{
-		ClientID: "pump", UserName: "hunter2", Password: "hunter2", Will: &mqtttest.Packet{Topic: "gone", Payload: "hunter2"},
+		ClientID: "pump",
+		UserName: "hunter2",
+		Password: "hunter2",
+		Will:     &mqtttest.Packet{Topic: "gone", Payload: "hunter2"},
 	})
 	c.Subscribe("a/#", 1)
 	c.Publish(mqtttest.Packet{Topic: "a/b", Payload: "private", QoS: 1})
 	c.Receive()
-	waitTrace(plain, "auth_data:<7 bytes>", "< SEND_RECEIPT", "< MESSAGE", "password:<7 bytes>", `filter:"a/#"`, "< SUBACK", "> PUBLISH", "< PUBLISH", "< PUBACK")
+	waitTrace(plain, "auth_data:<7 bytes>", "< SEND_RECEIPT", "< MESSAGE", "password:<7 bytes>", `filter:"a/#"`,
+		"< SUBACK", "> PUBLISH", "< PUBLISH", "< PUBACK")
 	waitTrace(full, `value:"private"`, `payload:<7 bytes> "private"`)
 	stopTrace(t, plain, filepath.Join(dir, "plain"), "hunter2", "private")
 	stopTrace(t, full, filepath.Join(dir, "full"), "hunter2")
@@ -96,7 +106,8 @@ func TestAStalledTraceHoldsNeitherPublishersNorShutdown(t *testing.T) {
 	}
 	c := mqtttest.Connect(t, b.address("mqtt"), mqtttest.V311, mqtttest.Packet{ClientID: "c", CleanStart: true})
 	filters := slices.Repeat([]string{strings.Repeat("<", 200)}, 3) // JSON needs six bytes for each character
-	for range 3000 {                                                // 11 MB of records, which is more than the sockets hold
+	// 11 MB of records, which is more than the sockets hold
+	for range 3000 {
 		c.Unsubscribe(filters...)
 	}
 	c.Publish(mqtttest.Packet{Topic: "a", QoS: 1})
@@ -116,9 +127,11 @@ func TestTraceExitStatus(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "trace")
 	cmdtest.WriteFile(t, file, []byte(`{"kind":"open","protocol":"pulsar"}`+"\n"+`{"kind":"client","command":"FLOW"}`))
 	run(t, "", "trace", "read", file).want(t, exit.OK, "VIOLATION before_connect", "violations: 1")
-	run(t, "", "trace", "read", file, "--strict", "--format", "json").want(t, exit.Failure, `"code":"before_connect"`, "protocol violated")
+	run(t, "", "trace", "read", file, "--strict", "--format", "json").want(t, exit.Failure,
+		`"code":"before_connect"`, "protocol violated")
 	run(t, "", "trace", "read", file, "--write", file).want(t, exit.Usage, "", "file exists")
 	run(t, "", "trace", "read", file, "--command", "sned").want(t, exit.Usage, "", "did you mean SEND?")
-	run(t, "", "trace", "read", file, "--client", "pump").want(t, exit.Usage, "", "a port; see wayside trace read --help")
+	run(t, "", "trace", "read", file, "--client", "pump").want(t, exit.Usage, "",
+		"a port; see wayside trace read --help")
 	run(t, "", "trace", "--admin", unusedAddress(t)).want(t, exit.Unreachable, "", "broker not reachable")
 }

@@ -31,7 +31,8 @@ func TestUplink(t *testing.T) {
 	cloud.stop()
 
 	routes := `[{from: public/default/temperature, to: "{edge}-{topic}", compression: zstd}, {from: "alarm*", to: "{edge}-{topic}", forward: acknowledged, subscription: panel}]`
-	e := serve(t, filepath.Join(root, "edge"), "--set", "edge.id=pump-7", "--set", "uplink.url=pulsar://"+address, "--set", "uplink.routes="+routes)
+	e := serve(t, filepath.Join(root, "edge"), "--set", "edge.id=pump-7", "--set", "uplink.url=pulsar://"+address,
+		"--set", "uplink.routes="+routes)
 	line := e.waitLog("uplink")
 	if line["target"] != "pulsar://"+address || line["routes"] != 2.0 || line["edge_id"] != "pump-7" {
 		t.Errorf("start line %v", line)
@@ -40,11 +41,14 @@ func TestUplink(t *testing.T) {
 	for _, alarm := range []string{"fire", "smoke"} {
 		run(t, "", "produce", "alarms", "--url", e.url, "-m", alarm).want(t, exit.OK, "1 confirmed", "")
 	}
-	run(t, "", "consume", "alarms", "--url", e.url, "-s", "panel", "--from", "earliest", "-n", "1").want(t, exit.OK, "fire\n", "")
+	run(t, "", "consume", "alarms", "--url", e.url, "-s", "panel", "--from", "earliest", "-n", "1").want(t,
+		exit.OK, "fire\n", "")
 
 	cloud = serve(t, filepath.Join(root, "cloud"), "--set", "topics.deduplication=true", "--listen", address)
-	run(t, "", "consume", "pump-7-temperature", "--url", cloud.url, "-s", "check", "--from", "earliest", "-n", "3").want(t, exit.OK, "1\n2\n3\n", "")
-	run(t, "", "consume", "pump-7-alarms", "--url", cloud.url, "-s", "check", "--from", "earliest", "-n", "1").want(t, exit.OK, "fire\n", "")
+	run(t, "", "consume", "pump-7-temperature", "--url", cloud.url, "-s", "check", "--from", "earliest",
+		"-n", "3").want(t, exit.OK, "1\n2\n3\n", "")
+	run(t, "", "consume", "pump-7-alarms", "--url", cloud.url, "-s", "check", "--from", "earliest", "-n", "1").want(t,
+		exit.OK, "fire\n", "")
 	run(t, "", "consume", "alarms", "--url", e.url, "-s", "panel", "-n", "1").want(t, exit.OK, "smoke\n", "")
 	run(t, "", "consume", "pump-7-alarms", "--url", cloud.url, "-s", "check", "-n", "1").want(t, exit.OK, "smoke\n", "")
 	checkReport(t, e)
@@ -71,7 +75,9 @@ func checkReport(t *testing.T, e *testBroker) {
 		t.Fatal(err)
 	}
 	const labels = `{cluster="standalone",namespace="public/default",remote_cluster="cloud",route="public.default.temperature",topic="persistent://public/default/temperature"}`
-	for _, want := range []string{"pulsar_replication_backlog" + labels + " 0\n", "wayside_uplink_sent_total" + labels + " 3\n"} {
+	for _, want := range []string{
+		"pulsar_replication_backlog" + labels + " 0\n", "wayside_uplink_sent_total" + labels + " 3\n",
+	} {
 		if !strings.Contains(string(text), want) {
 			t.Errorf("metrics lack %s", want)
 		}
@@ -87,7 +93,8 @@ func serveOffline(t *testing.T, file, routes string) *testBroker {
 
 func writeUplinkConfig(t *testing.T, file, routes string) {
 	t.Helper()
-	err := os.WriteFile(file, []byte("edge: {id: e1}\nuplink:\n  url: pulsar://127.0.0.1:1\n  routes: "+routes+"\n"), 0o600)
+	err := os.WriteFile(file,
+		[]byte("edge: {id: e1}\nuplink:\n  url: pulsar://127.0.0.1:1\n  routes: "+routes+"\n"), 0o600)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -112,12 +119,14 @@ func TestUplinkControl(t *testing.T) {
 	}
 	up("pause", "a").want(t, exit.OK, "route a: paused\n", "") // before the route has a topic to connect
 	run(t, "", "produce", "in-a", "-m", "x", "--url", b.url).want(t, exit.OK, anything, anything)
-	up("pause", "c").want(t, exit.Failure, "", "wayside: request rejected: "+b.admin+": no route c is configured; configured routes: a, b\n")
+	up("pause", "c").want(t, exit.Failure, "",
+		"wayside: request rejected: "+b.admin+": no route c is configured; configured routes: a, b\n")
 	o := up("status")
 	o.want(t, exit.OK, "ROUTE  STATE   TOPICS  BACKLOG  BYTES", "")
 	lines := routeTable(o)
 	f := strings.Fields(lines[1])
-	if len(lines) != 3 || f[0] != "a" || f[1] != "paused" || f[2] != "1" || f[3] != "1" || !strings.Contains(lines[1], "2.0 KiB/s") || !strings.Contains(lines[1], "Z  in-a") {
+	if len(lines) != 3 || f[0] != "a" || f[1] != "paused" || f[2] != "1" || f[3] != "1" ||
+		!strings.Contains(lines[1], "2.0 KiB/s") || !strings.Contains(lines[1], "Z  in-a") {
 		t.Errorf("routes:\n%s", o.stdout)
 	}
 	run(t, "", "status", "--all", "--admin", b.admin).want(t, exit.OK, "         a      paused ", "")
@@ -130,7 +139,8 @@ func TestUplinkControl(t *testing.T) {
 	up("rate", "64kib").want(t, exit.Usage, "", "did you mean KiB?")
 	up("rate", "0").want(t, exit.Usage, "", "use off to remove the limit")
 	up("rate").want(t, exit.Usage, "", "missing BYTES|off: see wayside uplink rate --help")
-	up("pause", "a", "b").want(t, exit.Usage, "", "a b: wayside uplink pause takes at most one ROUTE; see wayside uplink pause --help")
+	up("pause", "a", "b").want(t, exit.Usage, "",
+		"a b: wayside uplink pause takes at most one ROUTE; see wayside uplink pause --help")
 
 	up("rate", "64KiB").want(t, exit.OK, anything, "")
 	writeUplinkConfig(t, file, "[{name: a, from: in-a}]\nstorage: {keep_acked: 16MiB}")
@@ -143,7 +153,8 @@ func TestUplinkControl(t *testing.T) {
 	writeUplinkConfig(t, file, "[{form: in-a}, {from: x, forward: no}]")
 	o = run(t, "", "reload", "--admin", b.admin)
 	o.want(t, exit.Usage, "", "wayside: request rejected: "+b.admin+": "+file)
-	if strings.Count(o.stderr, "request rejected") != 2 || !strings.Contains(o.stderr, "did you mean uplink.routes[0].from?") {
+	if strings.Count(o.stderr, "request rejected") != 2 ||
+		!strings.Contains(o.stderr, "did you mean uplink.routes[0].from?") {
 		t.Errorf("errors of the file:\n%s", o.stderr)
 	}
 	b.stop()
@@ -155,10 +166,12 @@ func TestControlWithoutUplink(t *testing.T) {
 	t.Parallel()
 	b := serve(t, filepath.Join(t.TempDir(), "data"))
 	for _, args := range []string{"pause", "resume", "rate off"} {
-		run(t, "", append(strings.Fields("uplink "+args), "--admin", b.admin)...).want(t, exit.Failure, "", "the uplink is off: set uplink.url")
+		run(t, "", append(strings.Fields("uplink "+args), "--admin", b.admin)...).want(t, exit.Failure, "",
+			"the uplink is off: set uplink.url")
 	}
 	run(t, "", "reload", "--admin", b.admin).want(t, exit.OK, "built-in defaults: reloaded\n", "")
-	run(t, "", "uplink", "puase").want(t, exit.Usage, "", "unknown command: uplink puase: did you mean wayside uplink pause?")
+	run(t, "", "uplink", "puase").want(t, exit.Usage, "",
+		"unknown command: uplink puase: did you mean wayside uplink pause?")
 }
 
 // Status, health and the route list report a removed route until it is deleted.
@@ -171,7 +184,8 @@ func TestDeleteOrphanedRoute(t *testing.T) {
 	}
 	up("pause").want(t, exit.OK, anything, "")
 	run(t, "", "produce", "in-a", "-m", "x", "--url", b.url).want(t, exit.OK, anything, anything)
-	up("routes", "delete", "a").want(t, exit.Failure, "", "route a is configured; remove it from uplink.routes and reload first\n")
+	up("routes", "delete", "a").want(t, exit.Failure, "",
+		"route a is configured; remove it from uplink.routes and reload first\n")
 	up("routes", "delete").want(t, exit.Usage, "", "missing ROUTE: see wayside uplink routes delete --help")
 	writeUplinkConfig(t, file, "[{name: b, from: in-b}]")
 	run(t, "", "reload", "--admin", b.admin).want(t, exit.OK, anything, "")
@@ -191,9 +205,11 @@ func TestDeleteOrphanedRoute(t *testing.T) {
 	if body, err := io.ReadAll(response.Body); err != nil || !strings.Contains(string(body), text) {
 		t.Errorf("%s, %v", body, err)
 	}
-	b.command("subscriptions delete in-a wayside.uplink.a").want(t, exit.Failure, "", "command that wayside status shows\n")
+	b.command("subscriptions delete in-a wayside.uplink.a").want(t, exit.Failure, "",
+		"command that wayside status shows\n")
 	up("routes", "delete", "a").want(t, exit.Usage, "", "discards 1 message")
-	up("routes", "delete", "a", "--yes").want(t, exit.OK, "backlog of route a deleted, discarding 1 message (", "did NOT reach the cloud")
+	up("routes", "delete", "a", "--yes").want(t, exit.OK, "backlog of route a deleted, discarding 1 message (",
+		"did NOT reach the cloud")
 	up("routes", "delete", "a").want(t, exit.Failure, "", anything)
 	if o := up("status"); strings.Contains(o.stdout, "no longer") {
 		t.Errorf("%s", o.stdout)
@@ -204,7 +220,8 @@ func TestDeleteOrphanedRoute(t *testing.T) {
 func TestDataCapIsShownAndReloaded(t *testing.T) {
 	t.Parallel()
 	file := filepath.Join(t.TempDir(), "w.yaml")
-	b := serveOffline(t, file, "[{name: a, from: in-a}]\n  data_cap: {monthly: 500MB, reset_day: 15}\n  schedule: \"00:00-24:00\"")
+	b := serveOffline(t, file,
+		"[{name: a, from: in-a}]\n  data_cap: {monthly: 500MB, reset_day: 15}\n  schedule: \"00:00-24:00\"")
 	up := func(args ...string) result {
 		return run(t, "", append(append([]string{"uplink"}, args...), "--admin", b.admin)...)
 	}
@@ -236,7 +253,9 @@ func TestUplinkWaitShowsProgress(t *testing.T) {
 		app.Stderr = terminal
 		return cli.Run(ctx, app, []string{"uplink", "wait", "--admin", b.admin})
 	})
-	cmdtest.Eventually(t, "the progress bar", func() bool { return strings.Contains(output.text(), " B left  paused by an operator") })
+	cmdtest.Eventually(t, "the progress bar", func() bool {
+		return strings.Contains(output.text(), " B left  paused by an operator")
+	})
 	run(t, "", "uplink", "resume", "--admin", b.admin).want(t, exit.OK, "resumed", "")
 	if code := drain.wait(); code != exit.OK || cloud.metricValue("wayside_messages_in_total") != 3 {
 		t.Errorf("exit %d with %v messages in the cloud", code, cloud.metricValue("wayside_messages_in_total"))
@@ -277,8 +296,10 @@ func TestUplinkWaitIncludesUncountedTopics(t *testing.T) {
 func TestRouteMistakesAreDiagnosed(t *testing.T) {
 	t.Parallel()
 	cloud := serve(t, t.TempDir())
-	args := serveArgs(t.TempDir(), setFlags("uplink.url="+cloud.url, `uplink.routes=[{from: tmep}, {from: "h*", to: "public/plant/{topic}"}]`)...)
-	run(t, "", append([]string{"doctor"}, args[1:]...)...).want(t, exit.Failure, "public/plant/hwayside: the namespace or topic does not exist", anything)
+	args := serveArgs(t.TempDir(),
+		setFlags("uplink.url="+cloud.url, `uplink.routes=[{from: tmep}, {from: "h*", to: "public/plant/{topic}"}]`)...)
+	run(t, "", append([]string{"doctor"}, args[1:]...)...).want(t, exit.Failure,
+		"public/plant/hwayside: the namespace or topic does not exist", anything)
 	b := start(t, cmdtest.Env(), args...).ready()
 	run(t, "x\n", "produce", "humidity", "--url", b.url).want(t, exit.OK, anything, anything)
 	waited := run(t, "", "uplink", "wait", "--admin", b.admin)
@@ -299,7 +320,8 @@ func TestRouteMistakesAreDiagnosed(t *testing.T) {
 	})
 	cloud.wantResponse("PUT /admin/v2/namespaces/public/plant", 204, "")
 	cmdtest.Eventually(t, "the message is forwarded", func() bool {
-		return strings.Contains(run(t, "", "reload", "--admin", b.admin).stdout, "reloaded") && cloud.metricValue("wayside_messages_in_total") == 1
+		return strings.Contains(run(t, "", "reload", "--admin", b.admin).stdout, "reloaded") &&
+			cloud.metricValue("wayside_messages_in_total") == 1
 	})
 }
 
@@ -312,7 +334,8 @@ func TestBacklogOfRemovedUplinkIsNamedAndCanBeDeleted(t *testing.T) {
 	b := serve(t, dir, "-c", file)
 	run(t, "", "produce", "a", "-m", "x", "--url", b.url).want(t, exit.OK, anything, anything)
 	writeUplinkConfig(t, file, "[]")
-	run(t, "", "reload", "--admin", b.admin).want(t, exit.OK, "route any no longer forwards public/default/a: its backlog of 1 message is kept", "")
+	run(t, "", "reload", "--admin", b.admin).want(t, exit.OK,
+		"route any no longer forwards public/default/a: its backlog of 1 message is kept", "")
 	writeUplinkConfig(t, file, "[{from: a}]")
 	run(t, "", "reload", "--admin", b.admin).want(t, exit.OK, "route a forwards public/default/a again", "")
 	b.stop()
@@ -321,7 +344,8 @@ func TestBacklogOfRemovedUplinkIsNamedAndCanBeDeleted(t *testing.T) {
 	const warning = "route a is no longer configured and holds 1 message ("
 	b.command("status --all").want(t, exit.Failure, warning, anything)
 	b.command("uplink status").want(t, exit.OK, warning, "")
-	run(t, "", "uplink", "routes", "delete", "a", "--yes", "--admin", b.admin).want(t, exit.OK, "route a deleted, discarding 1 message (", anything)
+	run(t, "", "uplink", "routes", "delete", "a", "--yes", "--admin", b.admin).want(t, exit.OK,
+		"route a deleted, discarding 1 message (", anything)
 	if o := run(t, "", "status", "--all", "--admin", b.admin); strings.Contains(o.stdout, "no longer") {
 		t.Errorf("%s", o.stdout)
 	}

@@ -29,7 +29,9 @@ func newUsersConfig(t *testing.T, lines, more string) *usersBroker {
 	t.Helper()
 	b := &usersBroker{file: filepath.Join(t.TempDir(), "passwd"), passwords: map[string]string{}}
 	cmdtest.WriteFile(t, b.file, []byte(lines))
-	b.config = configFile(t, fmt.Sprintf("auth: {enabled: true, default_permissions: [produce, consume], basic: {htpasswd_file: %q}}\n%s", b.file, more))
+	b.config = configFile(t,
+		fmt.Sprintf("auth: {enabled: true, default_permissions: [produce, consume], basic: {htpasswd_file: %q}}\n%s",
+			b.file, more))
 	return b
 }
 
@@ -86,7 +88,8 @@ func TestDefaultPermissionsAllowAllMessagesAndNoAdministration(t *testing.T) {
 	b.users("add", "a+b")
 	b.users("add", "ops", "--admin")
 	c := b.mqtt("a+b", mqtttest.Packet{ClientID: "x#1"})
-	if !mayPublish(c, "home/x") || !mayPublish(c, "$SYS/broker/connection/x/state") || c.Subscribe("$SYS/none/#", 0) != 0 {
+	if !mayPublish(c, "home/x") || !mayPublish(c, "$SYS/broker/connection/x/state") ||
+		c.Subscribe("$SYS/none/#", 0) != 0 {
 		t.Error("denied")
 	}
 	for request, want := range map[string][2]int{
@@ -150,8 +153,11 @@ func TestRestrictedUsersReachNothingElse(t *testing.T) {
 		user, request string
 		want          int
 	}{
-		{"meter", "POST /publish/energy", 200}, {"meter", "POST /publish/mqtt", 403}, {"plug", "POST /publish/mqtt", 403},
-		{"plug", "GET /admin/v2/persistent/public/default/mqtt/stats", 403}, {"meter", "GET /admin/v2/persistent/public/default", 403},
+		{"meter", "POST /publish/energy", 200},
+		{"meter", "POST /publish/mqtt", 403},
+		{"plug", "POST /publish/mqtt", 403},
+		{"plug", "GET /admin/v2/persistent/public/default/mqtt/stats", 403},
+		{"meter", "GET /admin/v2/persistent/public/default", 403},
 	} {
 		if got := b.status(c.user, c.request); got != c.want {
 			t.Errorf("%+v: got %d", c, got)
@@ -173,7 +179,11 @@ func TestEditsOfUsersReachConnectedClientsAndStoredSessions(t *testing.T) {
 	mayPublish(ops, "secret")
 	mayPublish(ops, "app/a")
 	basic, _ := pulsar.NewAuthenticationBasic("app", b.passwords["app"])
-	client, err := pulsar.NewClient(pulsar.ClientOptions{URL: b.url, Authentication: basic, Logger: log.DefaultNopLogger()})
+	client, err := pulsar.NewClient(pulsar.ClientOptions{
+		URL:            b.url,
+		Authentication: basic,
+		Logger:         log.DefaultNopLogger(),
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -183,7 +193,9 @@ func TestEditsOfUsersReachConnectedClientsAndStoredSessions(t *testing.T) {
 
 	b.users("set", "app", "--mqtt", "app/#")
 	cmdtest.Eventually(t, "the denial", func() bool { return !mayPublish(live, "other") })
-	cmdtest.Eventually(t, "the end of the consumer", func() bool { return b.metricValue("pulsar_broker_consumers_count") < consumers })
+	cmdtest.Eventually(t, "the end of the consumer", func() bool {
+		return b.metricValue("pulsar_broker_consumers_count") < consumers
+	})
 	if got := b.mqtt("app", persistent).Receive().Topic; got != "app/a" {
 		t.Errorf("the stored session received %s", got)
 	}
@@ -222,9 +234,15 @@ func TestWrongInputToUsersLeavesTheFile(t *testing.T) {
 	const content = "a:{SHA}x\n"
 	b := newUsersConfig(t, content, "")
 	for args, want := range map[string]string{
-		"add a": "already exists", "add b:c": "colon", "add b --mqtt a/#/b": "--mqtt a/#/b", "add b --topic home/#": "use --mqtt",
-		"add b --admin --topic t": "cannot be restricted", "add b --password-stdin": "0 bytes", "remove b": "not found",
-		"passwd b": "not found", "set a": "--default",
+		"add a":                   "already exists",
+		"add b:c":                 "colon",
+		"add b --mqtt a/#/b":      "--mqtt a/#/b",
+		"add b --topic home/#":    "use --mqtt",
+		"add b --admin --topic t": "cannot be restricted",
+		"add b --password-stdin":  "0 bytes",
+		"remove b":                "not found",
+		"passwd b":                "not found",
+		"set a":                   "--default",
 	} {
 		res := run(t, "", append(strings.Fields("users "+args), "-c", b.config)...)
 		if res.code == exit.OK || !strings.Contains(res.stderr, want) {
@@ -242,7 +260,9 @@ func TestUsersAddPrintsACommandForTheTLSListener(t *testing.T) {
 	pair := filepath.Join(t.TempDir(), "pair.pem")
 	cert, key := cmdtest.SelfSignedCert(t, "localhost")
 	cmdtest.WriteFile(t, pair, append(key, cert...))
-	b := newUsersConfig(t, "", fmt.Sprintf("listen: {mqtt: ':1883', mqtt_tls: '127.0.0.1:8884'}\ntls: {cert_file: %q, key_file: %[1]q}\n", pair))
+	b := newUsersConfig(t, "",
+		fmt.Sprintf("listen: {mqtt: ':1883', mqtt_tls: '127.0.0.1:8884'}\ntls: {cert_file: %q, key_file: %[1]q}\n",
+			pair))
 	run(t, "chosen\n", "users", "add", "o'hara", "--mqtt", "a b/+/#", "--password-stdin", "-c", b.config).
 		want(t, exit.OK, " -p 8884 --cafile "+pair+` -u 'o'\''hara' -P PASSWORD -q 1 -t 'a b/test/test' -m hello`, "")
 }
@@ -254,8 +274,10 @@ func TestListenerWithoutAuthenticationOnTheNetworkIsAWarning(t *testing.T) {
 		keys  []string
 		warns bool
 	}{
-		"off": {nil, true}, "trusted": {[]string{"listen.trusted_network=true"}, false},
-		"anonymous superuser": {superuser, true}, "local superuser": {append(superuser, "auth.anonymous_loopback_only=true"), false},
+		"off":                 {nil, true},
+		"trusted":             {[]string{"listen.trusted_network=true"}, false},
+		"anonymous superuser": {superuser, true},
+		"local superuser":     {append(superuser, "auth.anonymous_loopback_only=true"), false},
 	} {
 		dir := filepath.Join(t.TempDir(), "data")
 		flags := setFlags(append(c.keys, "listen.http=:0")...)
@@ -263,7 +285,8 @@ func TestListenerWithoutAuthenticationOnTheNetworkIsAWarning(t *testing.T) {
 		b := serve(t, dir, flags...)
 		status := run(t, "", "status", "--admin", b.admin)
 		b.stop()
-		if strings.Contains(status.stdout, "auth_off") != c.warns || strings.Contains(check.stderr, "listen.trusted_network") != c.warns {
+		if strings.Contains(status.stdout, "auth_off") != c.warns ||
+			strings.Contains(check.stderr, "listen.trusted_network") != c.warns {
 			t.Errorf("%s:\n%s\n%s", name, status.stdout, check.stderr)
 		}
 	}

@@ -22,7 +22,9 @@ func TestEscape(t *testing.T) {
 func TestProgressLine(t *testing.T) {
 	p := &Progress{label: "backup"}
 	for want, total := range map[string]int64{
-		"backup [     #              ]        1s": 0, "backup [#####               ]  25 %  1s": 40, "backup [####################] 100 %  1s": 9,
+		"backup [     #              ]        1s": 0,
+		"backup [#####               ]  25 %  1s": 40,
+		"backup [####################] 100 %  1s": 9,
 	} {
 		if p.Set(10, total); p.line(time.Second) != want {
 			t.Errorf("got %q, want %q", p.line(time.Second), want)
@@ -31,7 +33,9 @@ func TestProgressLine(t *testing.T) {
 }
 
 func TestSummaryWrapsWithoutLosingText(t *testing.T) {
-	for _, text := range []string{strings.Repeat("wörd ", 60), strings.Repeat("ü", 300), "a " + strings.Repeat("x", 69) + " b"} {
+	for _, text := range []string{
+		strings.Repeat("wörd ", 60), strings.Repeat("ü", 300), "a " + strings.Repeat("x", 69) + " b",
+	} {
 		var out strings.Builder
 		Line(Summary{&out}, "", "%s", text)
 		for line := range strings.SplitSeq(out.String(), "\n") {

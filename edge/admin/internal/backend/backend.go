@@ -69,7 +69,10 @@ func (b *Backend) MemoryUsage() (all []PoolUsage) {
 		name    string
 		account *memory.Account
 	}{
-		{"objects", limiter.Objects()}, {"pinned", limiter.Pinned()}, {"metadata", limiter.Metadata()}, {"forwarding", limiter.Forwarding()},
+		{"objects", limiter.Objects()},
+		{"pinned", limiter.Pinned()},
+		{"metadata", limiter.Metadata()},
+		{"forwarding", limiter.Forwarding()},
 	} {
 		used, limit := a.account.Usage()
 		all = append(all, PoolUsage{a.name, used, limit})

@@ -66,7 +66,8 @@ func (b *Backend) TopicBundle(name edge.TopicName) (string, error) {
 		return "", err
 	}
 	boundaries := all.Boundaries
-	hash := fmt.Sprintf("0x%08x/", crc32.ChecksumIEEE([]byte(name.String()))) // The "/" sorts it after an equal boundary.
+	// The "/" sorts it after an equal boundary.
+	hash := fmt.Sprintf("0x%08x/", crc32.ChecksumIEEE([]byte(name.String())))
 	i, _ := slices.BinarySearch(boundaries[1:len(boundaries)-1], hash)
 	return boundaries[i] + "_" + boundaries[i+1], nil
 }

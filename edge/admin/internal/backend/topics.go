@@ -37,7 +37,9 @@ func (b *Backend) IsPartitioned(name edge.TopicName) bool {
 
 // ForEachPartition calls WithTopic for each name in Expand(name) and stops at the first error,
 // which it rewords for that name, and for the subscription unless that is "".
-func (b *Backend) ForEachPartition(r *http.Request, name edge.TopicName, subscription string, fn func(*topic.Topic) error) error {
+func (b *Backend) ForEachPartition(
+	r *http.Request, name edge.TopicName, subscription string, fn func(*topic.Topic) error,
+) error {
 	for _, n := range b.Expand(name) {
 		switch err := b.WithTopic(r.Context(), n, fn); {
 		case err != nil && subscription == "":
@@ -104,7 +106,9 @@ func NthPosition(ledgers edge.LedgerList, n int64, fromStart bool) (edge.Positio
 }
 
 // Query returns the response that fn computes from an existing topic. See WithTopic.
-func (b *Backend) Query(r *http.Request, name edge.TopicName, fn func(*topic.Topic) (any, error)) (response any, err error) {
+func (b *Backend) Query(
+	r *http.Request, name edge.TopicName, fn func(*topic.Topic) (any, error),
+) (response any, err error) {
 	err = b.WithTopic(r.Context(), name, func(t *topic.Topic) (err error) {
 		response, err = fn(t)
 		return err

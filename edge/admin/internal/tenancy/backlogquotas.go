@@ -67,7 +67,9 @@ func (s *service) changeQuota(r *http.Request, scope string) (_ any, err error) 
 			return nil, err
 		}
 	}
-	return nil, s.updatePolicies(r, scope, func(p *catalog.Policies) error { return setQuota(p, r.URL.Query().Get("backlogQuotaType"), data) })
+	return nil, s.updatePolicies(r, scope, func(p *catalog.Policies) error {
+		return setQuota(p, r.URL.Query().Get("backlogQuotaType"), data)
+	})
 }
 
 // setQuota sets the quota of a type to the JSON value data, or removes it if data is nil.
@@ -97,7 +99,8 @@ func parseQuota(data []byte) (*catalog.BacklogQuota, error) {
 	switch in.Policy {
 	case catalog.QuotaHold, catalog.QuotaFail, catalog.QuotaEvict:
 	default:
-		return nil, rest.Errorf(http.StatusBadRequest, "Backlog quota needs a policy: %s, %s or %s", catalog.QuotaHold, catalog.QuotaFail, catalog.QuotaEvict)
+		return nil, rest.Errorf(http.StatusBadRequest, "Backlog quota needs a policy: %s, %s or %s",
+			catalog.QuotaHold, catalog.QuotaFail, catalog.QuotaEvict)
 	}
 	return &catalog.BacklogQuota{Policy: in.Policy, Size: cmp.Or(in.LimitSize, in.Limit), Time: in.LimitTime}, nil
 }

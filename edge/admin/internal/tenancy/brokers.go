@@ -20,7 +20,8 @@ func (s *service) brokerRoutes(rt *rest.Router) {
 	rt.Handle("GET /admin/v2/brokers/{cluster}", rest.Superuser, s.listBrokers)
 	rt.Handle("GET /admin/v2/brokers/leaderBroker", rest.Superuser, s.leaderBroker)
 	rt.Handle("GET /admin/v2/brokers/configuration/runtime", rest.Superuser, s.runtimeConfiguration)
-	rt.Handle("GET /admin/v2/brokers/configuration", rest.Superuser, constant([]string{autoSubscriptions, sheddingExclusions}))
+	rt.Handle("GET /admin/v2/brokers/configuration", rest.Superuser,
+		constant([]string{autoSubscriptions, sheddingExclusions}))
 	rt.Handle("GET /admin/v2/brokers/configuration/values", rest.Superuser, s.dynamicSettings)
 	rt.Handle("POST /admin/v2/brokers/configuration/{name}/{value}", rest.Superuser, s.updateSetting)
 	rt.Handle("DELETE /admin/v2/brokers/configuration/{name}", rest.Superuser, s.updateSetting)

@@ -32,7 +32,8 @@ func TestLoadSheddingExclusionsAreStored(t *testing.T) {
 	server, _ := admintest.NewServer(t)
 	topic := admintest.OpenTopic(t, server, "persistent://public/default/t")
 	admintest.MustDo(t, server, http.MethodPost, settings+autoSubscriptions+"/false", "", 200)
-	admintest.MustDo(t, server, http.MethodPost, settings+"loadBalancerSheddingExcludedNamespaces/acme%2Fplant", "", 200)
+	admintest.MustDo(t, server, http.MethodPost,
+		settings+"loadBalancerSheddingExcludedNamespaces/acme%2Fplant", "", 200)
 	want := `{"allowAutoSubscriptionCreation":"false","loadBalancerSheddingExcludedNamespaces":"acme/plant"}`
 	if got := string(admintest.Get(t, server, settings+"values")); got != want {
 		t.Errorf("values = %s, want %s", got, want)
@@ -53,7 +54,8 @@ func TestRuntimeConfiguration(t *testing.T) {
 	if err := json.Unmarshal(admintest.Get(t, server, "/admin/v2/brokers/configuration/runtime"), &got); err != nil {
 		t.Fatal(err)
 	}
-	if got["clusterName"] != "gateway" || got["maxMessageSize"] != "1048576" || got["allowAutoTopicCreation"] != "true" {
+	if got["clusterName"] != "gateway" || got["maxMessageSize"] != "1048576" ||
+		got["allowAutoTopicCreation"] != "true" {
 		t.Errorf("%v", got)
 	}
 }

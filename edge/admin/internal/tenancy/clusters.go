@@ -55,7 +55,8 @@ func (s *service) putCluster(r *http.Request) (any, error) {
 	if r.PathValue("cluster") == s.Cluster {
 		return nil, rest.Errorf(http.StatusConflict, "Cluster already exists")
 	}
-	return nil, rest.Errorf(http.StatusPreconditionFailed, "This broker is the only member of cluster %s and supports no other cluster", s.Cluster)
+	return nil, rest.Errorf(http.StatusPreconditionFailed,
+		"This broker is the only member of cluster %s and supports no other cluster", s.Cluster)
 }
 
 // otherClusters returns the elements of clusters that are not this broker's cluster.

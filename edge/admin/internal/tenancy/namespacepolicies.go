@@ -41,7 +41,8 @@ var namespaceDataFields = []string{"replication_clusters", "bundles", "propertie
 // unsupportedFields are the fields of the policies object that request features this broker lacks.
 // As in Pulsar, unknown fields are ignored.
 var unsupportedFields = []string{
-	"allowed_clusters", "antiAffinityGroup", "clusterDispatchRate", "dispatcherPauseOnAckStatePersistentEnabled", "entryFilters",
+	"allowed_clusters", "antiAffinityGroup", "clusterDispatchRate",
+	"dispatcherPauseOnAckStatePersistentEnabled", "entryFilters",
 	"migrated", "offload_deletion_lag_ms", "offload_policies", "offload_threshold", "offload_threshold_in_seconds",
 	"resource_group_name", "subscription_auth_mode",
 }
@@ -58,7 +59,8 @@ func (s *service) decodeNamespace(r *http.Request) ([]byte, *catalog.Policies, e
 	}
 	for _, name := range unsupportedFields {
 		if value, ok := fields[name]; ok && !isDefault(value) {
-			return nil, nil, rest.Errorf(http.StatusPreconditionFailed, "Policy %s cannot be enforced by this broker", name)
+			return nil, nil, rest.Errorf(http.StatusPreconditionFailed, "Policy %s cannot be enforced by this broker",
+				name)
 		}
 	}
 	if err := s.parsePolicies(fields, policies); err != nil {
@@ -117,14 +119,17 @@ func isNonPositive(data []byte) bool {
 // encodeNamespaceData validates and encodes the fields of namespaceData. It deletes all other keys
 // from fields.
 func (s *service) encodeNamespaceData(tenant string, fields map[string]json.RawMessage) ([]byte, error) {
-	maps.DeleteFunc(fields, func(name string, _ json.RawMessage) bool { return !slices.Contains(namespaceDataFields, name) })
+	maps.DeleteFunc(fields, func(name string, _ json.RawMessage) bool {
+		return !slices.Contains(namespaceDataFields, name)
+	})
 	raw, _ := rest.Marshal(fields) // Every field is valid JSON.
 	var nsData namespaceData
 	if err := json.Unmarshal(raw, &nsData); err != nil {
 		return nil, rest.InvalidBody(err)
 	}
 	if others := s.otherClusters(nsData.ReplicationClusters); len(others) > 0 {
-		return nil, rest.Errorf(http.StatusForbidden, "Cluster [%s] is not in the list of allowed clusters list for tenant [%s]", others[0], tenant)
+		return nil, rest.Errorf(http.StatusForbidden,
+			"Cluster [%s] is not in the list of allowed clusters list for tenant [%s]", others[0], tenant)
 	}
 	if nsData.Bundles != nil && (nsData.Bundles.Number < 0 || nsData.Bundles.Number > maxBundles) {
 		return nil, rest.Errorf(http.StatusPreconditionFailed, "Number of bundles must be from 1 to %d", maxBundles)
@@ -166,8 +171,14 @@ func (s *service) policiesObject(ns string) (map[string]any, error) {
 		"replication_clusters":        data.ReplicationClusters,
 
 		// These belong to features that this broker lacks.
-		"allowed_clusters": []string{}, "clusterDispatchRate": struct{}{}, "latency_stats_sample_rate": struct{}{},
-		"deleted": false, "migrated": false, "subscription_auth_mode": "None", "offload_threshold": -1, "offload_threshold_in_seconds": -1,
+		"allowed_clusters":             []string{},
+		"clusterDispatchRate":          struct{}{},
+		"latency_stats_sample_rate":    struct{}{},
+		"deleted":                      false,
+		"migrated":                     false,
+		"subscription_auth_mode":       "None",
+		"offload_threshold":            -1,
+		"offload_threshold_in_seconds": -1,
 	}
 	for _, pol := range s.policyTable() {
 		switch value := pol.get(policies); {

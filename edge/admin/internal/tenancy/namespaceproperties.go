@@ -26,7 +26,9 @@ func (s *service) namespacePropertyRoutes(rt *rest.Router) {
 		return nil, s.updateProperties(r, ns, func(current map[string]string) { clear(current) })
 	})
 	s.handleNamespace(rt, "PUT", "/property/{key}/{value}", func(r *http.Request, ns string) (any, error) {
-		return nil, s.updateProperties(r, ns, func(current map[string]string) { current[r.PathValue("key")] = r.PathValue("value") })
+		return nil, s.updateProperties(r, ns, func(current map[string]string) {
+			current[r.PathValue("key")] = r.PathValue("value")
+		})
 	})
 	s.handleNamespace(rt, "GET", "/property/{key}", s.namespaceProperty)
 	s.handleNamespace(rt, "DELETE", "/property/{key}", s.namespaceProperty)

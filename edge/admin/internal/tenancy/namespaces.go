@@ -18,7 +18,9 @@ import (
 func (s *service) namespaceRoutes(rt *rest.Router) {
 	rt.Handle("GET /admin/v2/namespaces/{tenant}", rest.TenantAdmin, s.listNamespaces)
 	rt.Handle("GET"+namespacePath+"/topics", rest.ListTopics, withScope(s.ExistingNamespace, s.namespaceTopics))
-	s.handleNamespace(rt, "GET", "/bundles", func(_ *http.Request, ns string) (any, error) { return s.NamespaceBundles(ns) })
+	s.handleNamespace(rt, "GET", "/bundles", func(_ *http.Request, ns string) (any, error) {
+		return s.NamespaceBundles(ns)
+	})
 
 	// Each of these has its own answer for a namespace that does not exist.
 	handle := func(method, suffix string, p rest.Permission, h scopeHandler) {
@@ -103,7 +105,9 @@ func (s *service) unloadNamespace(r *http.Request, ns string) (any, error) {
 func (s *service) clearNamespaceBacklog(r *http.Request, ns string) (any, error) {
 	only := r.PathValue("subscription")
 	for _, name := range s.Broker.Names(ns) {
-		err := s.WithTopic(r.Context(), name, func(t *topic.Topic) error { return backend.ClearBacklog(r.Context(), t, only) })
+		err := s.WithTopic(r.Context(), name, func(t *topic.Topic) error {
+			return backend.ClearBacklog(r.Context(), t, only)
+		})
 		if err != nil && !backend.IsGone(err) {
 			return nil, err
 		}

@@ -48,10 +48,13 @@ func (s *service) grant(r *http.Request, scope string) (any, error) {
 	if r.Method == http.MethodPost {
 		present, err := rest.DecodeBody(r, &granted)
 		if err != nil || !present {
-			return nil, rest.Errorf(http.StatusBadRequest, `Body must be a list of actions, such as ["produce","consume"]`)
+			return nil, rest.Errorf(http.StatusBadRequest,
+				`Body must be a list of actions, such as ["produce","consume"]`)
 		}
 	}
-	granted = slices.DeleteFunc(rest.NonNil(granted), func(a catalog.Action) bool { return !slices.Contains(actions, a) })
+	granted = slices.DeleteFunc(rest.NonNil(granted), func(a catalog.Action) bool {
+		return !slices.Contains(actions, a)
+	})
 	return nil, s.Broker.UpdatePolicies(r.Context(), scope, func(p *catalog.Policies) error {
 		p.Permissions = withEntry(p.Permissions, r.PathValue("role"), granted, r.Method == http.MethodDelete)
 		return nil
@@ -89,7 +92,9 @@ func (s *service) grantSubscription(r *http.Request, ns string) (any, error) {
 	}
 	return nil, s.Broker.UpdatePolicies(r.Context(), ns, func(p *catalog.Policies) error {
 		if r.Method == http.MethodDelete {
-			roles = slices.DeleteFunc(slices.Clone(orEmpty(p.SubscriptionRoles)[sub]), func(role string) bool { return role == r.PathValue("role") })
+			roles = slices.DeleteFunc(slices.Clone(orEmpty(p.SubscriptionRoles)[sub]), func(role string) bool {
+				return role == r.PathValue("role")
+			})
 		}
 		p.SubscriptionRoles = withEntry(p.SubscriptionRoles, sub, roles, len(roles) == 0)
 		return nil
@@ -112,7 +117,11 @@ func (s *service) topicPermissions(_ *http.Request, name edge.TopicName) (any, e
 
 func (s *service) authPolicies(ns string) authPolicies {
 	c := s.Broker.Catalog()
-	return authPolicies{orEmpty(c.Policies(ns).Permissions), c.TopicPermissions(ns), orEmpty(c.Policies(ns).SubscriptionRoles)}
+	return authPolicies{
+		orEmpty(c.Policies(ns).Permissions),
+		c.TopicPermissions(ns),
+		orEmpty(c.Policies(ns).SubscriptionRoles),
+	}
 }
 
 // applyAuthPolicies copies the permissions with which a namespace is created to policies.

@@ -98,7 +98,8 @@ func (pol *policy) set(p *catalog.Policies, data []byte) (err error) {
 	return err
 }
 
-// decode returns the JSON value that a request sets, or nil if it unsets the policy. Numbers and booleans may be quoted.
+// decode returns the JSON value that a request sets, or nil if it unsets the policy. Numbers and booleans may be
+// quoted.
 func (pol *policy) decode(r *http.Request) ([]byte, error) {
 	switch text := r.URL.Query().Get(pol.topic); {
 	case r.Method == http.MethodDelete:
@@ -152,9 +153,11 @@ func (s *service) policyRoutes(rt *rest.Router) {
 			s.namespacePolicyRoutes(rt, pol, change)
 		}
 		if pol.topic != "" {
-			rt.HandleTopic("GET", "/"+pol.topic, rest.TenantAdmin, func(r *http.Request, name edge.TopicName) (any, error) {
-				return pol.response(s.topicPolicies(r, name), rest.BoolParam(r, "applied"), pol.noContent), s.checkPolicyTarget(name)
-			})
+			rt.HandleTopic("GET", "/"+pol.topic,
+				rest.TenantAdmin, func(r *http.Request, name edge.TopicName) (any, error) {
+					return pol.response(s.topicPolicies(r, name), rest.BoolParam(r, "applied"),
+						pol.noContent), s.checkPolicyTarget(name)
+				})
 			rt.HandleTopic("POST", "/"+pol.topic, rest.TenantAdmin, s.onTopic(change))
 			rt.HandleTopic("DELETE", "/"+pol.topic, rest.TenantAdmin, s.onTopic(change))
 		}
@@ -204,7 +207,8 @@ func (s *service) updatePolicies(r *http.Request, scope string, change func(*cat
 			return rest.Errorf(http.StatusPreconditionFailed,
 				"Backlog Quota exceeds configured retention quota for namespace. Please increase retention quota and retry")
 		}
-		return rest.Errorf(http.StatusPreconditionFailed, "Retention Quota must exceed configured backlog quota for namespace.")
+		return rest.Errorf(http.StatusPreconditionFailed,
+			"Retention Quota must exceed configured backlog quota for namespace.")
 	})
 }
 

@@ -15,32 +15,62 @@ import (
 func (s *service) policyTable() []*policy {
 	o := s.Broker.Options()
 	return slices.Concat(s.unsupportedPolicies(), s.schemaPolicies(), ratePolicies(), []*policy{
-		{namespace: "retention", topic: "retention", field: "retention_policies", check: typed(checkRetention), defaultValue: catalog.Retention{}},
+		{
+			namespace:    "retention",
+			topic:        "retention",
+			field:        "retention_policies",
+			check:        typed(checkRetention),
+			defaultValue: catalog.Retention{},
+		},
 		{
 			namespace: "messageTTL", topic: "messageTTL", field: "message_ttl_in_seconds", defaultValue: 0,
 			check: notNegative("Invalid value for message TTL, message TTL must >= 0"),
 		},
 		{
-			namespace: "compactionThreshold", topic: "compactionThreshold", field: "compaction_threshold", defaultValue: 0, put: true,
-			check: notNegative("Invalid value for compactionThreshold"),
+			namespace:    "compactionThreshold",
+			topic:        "compactionThreshold",
+			field:        "compaction_threshold",
+			defaultValue: 0,
+			put:          true,
+			check:        notNegative("Invalid value for compactionThreshold"),
 		},
-		{namespace: "deduplication", topic: "deduplicationEnabled", field: "deduplicationEnabled", defaultValue: o.Deduplication},
+		{
+			namespace:    "deduplication",
+			topic:        "deduplicationEnabled",
+			field:        "deduplicationEnabled",
+			defaultValue: o.Deduplication,
+		},
 		limit(0, policy{namespace: "maxProducersPerTopic", topic: "maxProducers", field: "max_producers_per_topic"}),
 		limit(0, policy{namespace: "maxConsumersPerTopic", topic: "maxConsumers", field: "max_consumers_per_topic"}),
 		limit(0, policy{
-			namespace: "maxConsumersPerSubscription", topic: "maxConsumersPerSubscription", field: "max_consumers_per_subscription", noContent: true,
+			namespace: "maxConsumersPerSubscription",
+			topic:     "maxConsumersPerSubscription",
+			field:     "max_consumers_per_subscription",
+			noContent: true,
 		}),
-		limit(0, policy{namespace: "maxSubscriptionsPerTopic", topic: "maxSubscriptionsPerTopic", field: "max_subscriptions_per_topic", noContent: true}),
+		limit(0, policy{
+			namespace: "maxSubscriptionsPerTopic",
+			topic:     "maxSubscriptionsPerTopic",
+			field:     "max_subscriptions_per_topic",
+			noContent: true,
+		}),
 		limit(0, policy{namespace: "maxTopicsPerNamespace", field: "max_topics_per_namespace"}),
 		limit(o.UnackedPerConsumer, policy{
-			namespace: "maxUnackedMessagesPerConsumer", topic: "maxUnackedMessagesOnConsumer", field: "max_unacked_messages_per_consumer",
+			namespace: "maxUnackedMessagesPerConsumer",
+			topic:     "maxUnackedMessagesOnConsumer",
+			field:     "max_unacked_messages_per_consumer",
 		}),
 		limit(o.UnackedPerSubscription, policy{
-			namespace: "maxUnackedMessagesPerSubscription", topic: "maxUnackedMessagesOnSubscription", field: "max_unacked_messages_per_subscription",
+			namespace: "maxUnackedMessagesPerSubscription",
+			topic:     "maxUnackedMessagesOnSubscription",
+			field:     "max_unacked_messages_per_subscription",
 		}),
 		{
-			namespace: "subscriptionTypesEnabled", topic: "subscriptionTypesEnabled", field: "subscription_types_enabled",
-			check: typed(checkSubscriptionTypes), unsetValue: []string{},
+			namespace:  "subscriptionTypesEnabled",
+			topic:      "subscriptionTypesEnabled",
+			field:      "subscription_types_enabled",
+			check:      typed(checkSubscriptionTypes),
+			unsetValue: []string{},
 		},
 		{topic: "maxMessageSize", field: "maxMessageSize", check: typed(s.checkMessageSize), noContent: true},
 		{namespace: "encryptionRequired", field: "encryption_required", unsetValue: false, noDelete: true},
@@ -50,12 +80,17 @@ func (s *service) policyTable() []*policy {
 		},
 		{namespace: "autoTopicCreation", field: "autoTopicCreationOverride", check: typed(checkAutoTopics)},
 		{
-			namespace: "autoSubscriptionCreation", topic: "autoSubscriptionCreation", field: "autoSubscriptionCreationOverride",
+			namespace:    "autoSubscriptionCreation",
+			topic:        "autoSubscriptionCreation",
+			field:        "autoSubscriptionCreationOverride",
 			defaultValue: catalog.AutoSubscriptions{Allow: true},
 		},
 		{
-			namespace: "inactiveTopicPolicies", topic: "inactiveTopicPolicies", field: "inactive_topic_policies",
-			check: typed(checkInactiveTopics), defaultValue: catalog.InactiveTopics{Mode: catalog.InactiveUnsubscribed, Seconds: 60},
+			namespace:    "inactiveTopicPolicies",
+			topic:        "inactiveTopicPolicies",
+			field:        "inactive_topic_policies",
+			check:        typed(checkInactiveTopics),
+			defaultValue: catalog.InactiveTopics{Mode: catalog.InactiveUnsubscribed, Seconds: 60},
 		},
 		{
 			namespace: "subscriptionExpirationTime", field: "subscription_expiration_time_minutes",
@@ -69,8 +104,19 @@ func ratePolicies() []*policy {
 	unlimited := catalog.DispatchRate{Period: 1}
 	all := []*policy{
 		{topic: "dispatchRate", field: "topicDispatchRate", check: dispatch, defaultValue: unlimited},
-		{topic: "subscriptionDispatchRate", field: "subscriptionDispatchRate", check: dispatch, defaultValue: unlimited},
-		{topic: "replicatorDispatchRate", field: "replicatorDispatchRate", check: dispatch, defaultValue: unlimited, emptyUnsets: true},
+		{
+			topic:        "subscriptionDispatchRate",
+			field:        "subscriptionDispatchRate",
+			check:        dispatch,
+			defaultValue: unlimited,
+		},
+		{
+			topic:        "replicatorDispatchRate",
+			field:        "replicatorDispatchRate",
+			check:        dispatch,
+			defaultValue: unlimited,
+			emptyUnsets:  true,
+		},
 		{
 			topic: "subscribeRate", field: "clusterSubscribeRate", check: typed(clampSubscribeRate),
 			defaultValue: catalog.SubscribeRate{Period: 30}, emptyUnsets: true,
@@ -105,7 +151,8 @@ func checkRetention(r *catalog.Retention) error {
 	case r.Minutes < -1 || r.MiB < -1:
 		return rest.Errorf(http.StatusBadRequest, "Invalid retention policy: time limit and size limit must be >= -1")
 	case (r.Minutes == 0) != (r.MiB == 0):
-		return rest.Errorf(http.StatusBadRequest, "Invalid retention policy: either both limits or neither must be 0; use -1 for no limit")
+		return rest.Errorf(http.StatusBadRequest,
+			"Invalid retention policy: either both limits or neither must be 0; use -1 for no limit")
 	}
 	return nil
 }
@@ -113,7 +160,8 @@ func checkRetention(r *catalog.Retention) error {
 func checkInactiveTopics(p *catalog.InactiveTopics) error {
 	switch {
 	case p.Mode != catalog.InactiveUnsubscribed && p.Mode != catalog.InactiveCaughtUp:
-		return rest.Errorf(http.StatusBadRequest, "inactiveTopicDeleteMode must be %s or %s", catalog.InactiveUnsubscribed, catalog.InactiveCaughtUp)
+		return rest.Errorf(http.StatusBadRequest, "inactiveTopicDeleteMode must be %s or %s",
+			catalog.InactiveUnsubscribed, catalog.InactiveCaughtUp)
 	case p.Seconds < 1:
 		return rest.Errorf(http.StatusPreconditionFailed, "maxInactiveDurationSeconds must be 1 or more")
 	}
@@ -134,7 +182,9 @@ func clampSubscribeRate(r *catalog.SubscribeRate) error {
 // types.
 func checkSubscriptionTypes(names *[]string) error {
 	for _, name := range *names {
-		if !slices.Contains([]string{edge.Exclusive.String(), edge.Shared.String(), edge.Failover.String(), edge.KeyShared.String()}, name) {
+		if !slices.Contains([]string{
+			edge.Exclusive.String(), edge.Shared.String(), edge.Failover.String(), edge.KeyShared.String(),
+		}, name) {
 			return rest.Errorf(http.StatusBadRequest, "Unknown subscription type %q", name)
 		}
 	}
@@ -160,11 +210,14 @@ func checkAutoTopics(a *catalog.AutoTopics) error {
 	case a.Type != "" && a.Type != catalog.AutoPartitioned && a.Type != catalog.AutoPlain:
 		return rest.Errorf(http.StatusPreconditionFailed, invalid+"Unknown topic type [%s]", a.Type)
 	case a.Type == catalog.AutoPartitioned && a.Partitions == 0:
-		return rest.Errorf(http.StatusPreconditionFailed, invalid+"[defaultNumPartitions] cannot be null when the type is partitioned.")
+		return rest.Errorf(http.StatusPreconditionFailed,
+			invalid+"[defaultNumPartitions] cannot be null when the type is partitioned.")
 	case a.Partitions < 0:
-		return rest.Errorf(http.StatusPreconditionFailed, invalid+"[defaultNumPartitions] cannot be less than 1 for partition type.")
+		return rest.Errorf(http.StatusPreconditionFailed,
+			invalid+"[defaultNumPartitions] cannot be less than 1 for partition type.")
 	case a.Partitions > maxAutoPartitions:
-		return rest.Errorf(http.StatusPreconditionFailed, invalid+"[defaultNumPartitions] cannot be more than %d", maxAutoPartitions)
+		return rest.Errorf(http.StatusPreconditionFailed, invalid+"[defaultNumPartitions] cannot be more than %d",
+			maxAutoPartitions)
 	}
 	return nil
 }

@@ -19,7 +19,13 @@ func strategyPolicy() *policy {
 }
 
 func enforcedPolicy() *policy {
-	return &policy{namespace: "schemaValidationEnforced", field: "schema_validation_enforced", unsetValue: false, emptyUnsets: true, noDelete: true}
+	return &policy{
+		namespace:   "schemaValidationEnforced",
+		field:       "schema_validation_enforced",
+		unsetValue:  false,
+		emptyUnsets: true,
+		noDelete:    true,
+	}
 }
 
 // schemaPolicies returns the policies of namespaces for schema compatibility, validation and automatic updates.
@@ -57,9 +63,10 @@ func (s *service) topicSchemaPolicyRoutes(rt *rest.Router) {
 	rt.HandleTopic("GET", "/schemaCompatibilityStrategy", rest.TenantAdmin, s.topicStrategy)
 	rt.HandleTopic("PUT", "/schemaCompatibilityStrategy", rest.TenantAdmin, s.changeSchemaPolicy(strategyPolicy()))
 	rt.HandleTopic("DELETE", "/schemaCompatibilityStrategy", rest.TenantAdmin, s.changeSchemaPolicy(strategyPolicy()))
-	rt.HandleTopic("GET", "/schemaValidationEnforced", rest.TenantAdmin, func(_ *http.Request, name edge.TopicName) (any, error) {
-		return enforcedPolicy().response(s.Broker.Catalog().Effective(name), false, false), s.CheckTopicExists(name)
-	})
+	rt.HandleTopic("GET", "/schemaValidationEnforced",
+		rest.TenantAdmin, func(_ *http.Request, name edge.TopicName) (any, error) {
+			return enforcedPolicy().response(s.Broker.Catalog().Effective(name), false, false), s.CheckTopicExists(name)
+		})
 	rt.HandleTopic("POST", "/schemaValidationEnforced", rest.TenantAdmin, s.changeSchemaPolicy(enforcedPolicy()))
 }
 
@@ -87,6 +94,8 @@ func (s *service) changeSchemaPolicy(pol *policy) rest.TopicHandler {
 			return nil, err
 		}
 		base, _ := name.Partition()
-		return nil, s.Broker.UpdatePolicies(r.Context(), base.String(), func(p *catalog.Policies) error { return pol.set(p, data) })
+		return nil, s.Broker.UpdatePolicies(r.Context(), base.String(), func(p *catalog.Policies) error {
+			return pol.set(p, data)
+		})
 	}
 }

@@ -19,14 +19,15 @@ type schemaService struct{ *backend.Backend }
 // Uploading an existing schema returns its version; an incompatible one fails with 409.
 func (s *schemaService) schemaRoutes(rt *rest.Router) {
 	handle := func(method, suffix string, p rest.Permission, h rest.TopicHandler) {
-		rt.Handle(method+" /admin/v2/schemas/{tenant}/{namespace}/{topic}"+suffix, p, func(r *http.Request) (any, error) {
-			name, err := rest.TopicName(r)
-			if err != nil {
-				return nil, err
-			}
-			base, _ := name.Partition()
-			return h(r, base)
-		})
+		rt.Handle(method+" /admin/v2/schemas/{tenant}/{namespace}/{topic}"+suffix,
+			p, func(r *http.Request) (any, error) {
+				name, err := rest.TopicName(r)
+				if err != nil {
+					return nil, err
+				}
+				base, _ := name.Partition()
+				return h(r, base)
+			})
 	}
 	handle("GET", "/schema", rest.Lookup, s.getSchema)
 	handle("GET", "/schema/{version}", rest.Lookup, s.getSchema)
@@ -148,7 +149,8 @@ func decodeSchema(r *http.Request, name edge.TopicName) (edge.Schema, error) {
 	}
 	if up.Type == keyValue {
 		if schema.Data, ok = encodeKeyValue(*up.Schema); !ok {
-			return edge.Schema{}, rest.Errorf(http.StatusUnprocessableEntity, "Invalid schema definition data for %s schema", up.Type)
+			return edge.Schema{}, rest.Errorf(http.StatusUnprocessableEntity,
+				"Invalid schema definition data for %s schema", up.Type)
 		}
 	}
 	return schema, nil

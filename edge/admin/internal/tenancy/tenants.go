@@ -13,7 +13,9 @@ import (
 // tenantRoutes registers the life cycle of tenants: PUT creates and POST updates. Forced deletion
 // is disabled, as it is by default in Pulsar.
 func (s *service) tenantRoutes(rt *rest.Router) {
-	rt.Handle("GET /admin/v2/tenants", rest.Superuser, func(*http.Request) (any, error) { return s.Broker.Catalog().Tenants(), nil })
+	rt.Handle("GET /admin/v2/tenants", rest.Superuser, func(*http.Request) (any, error) {
+		return s.Broker.Catalog().Tenants(), nil
+	})
 	rt.Handle("GET /admin/v2/tenants/{tenant}", rest.TenantAdmin, s.getTenant)
 	rt.Handle("PUT /admin/v2/tenants/{tenant}", rest.Superuser, s.putTenant)
 	rt.Handle("POST /admin/v2/tenants/{tenant}", rest.Superuser, s.postTenant)
@@ -49,7 +51,9 @@ func (s *service) putTenant(r *http.Request) (any, error) {
 	if _, ok := s.Broker.Catalog().Tenant(name); ok {
 		return nil, rest.Errorf(http.StatusConflict, "Tenant already exist")
 	}
-	return nil, s.Broker.RunDetached(r.Context(), func(ctx context.Context) error { return s.Broker.Catalog().PutTenant(ctx, name, t) })
+	return nil, s.Broker.RunDetached(r.Context(), func(ctx context.Context) error {
+		return s.Broker.Catalog().PutTenant(ctx, name, t)
+	})
 }
 
 func (s *service) postTenant(r *http.Request) (any, error) {
@@ -61,7 +65,9 @@ func (s *service) postTenant(r *http.Request) (any, error) {
 	if _, ok := s.Broker.Catalog().Tenant(name); !ok {
 		return nil, rest.Errorf(http.StatusNotFound, "Tenant %s not found", name)
 	}
-	return nil, s.Broker.RunDetached(r.Context(), func(ctx context.Context) error { return s.Broker.UpdateTenant(ctx, name, t) })
+	return nil, s.Broker.RunDetached(r.Context(), func(ctx context.Context) error {
+		return s.Broker.UpdateTenant(ctx, name, t)
+	})
 }
 
 // decodeTenant reads the request body, which must allow this cluster and no other.
@@ -92,7 +98,9 @@ func (s *service) deleteTenant(r *http.Request) (any, error) {
 	if _, ok := s.Broker.Catalog().Tenant(name); ok && rest.BoolParam(r, "force") {
 		return nil, rest.Errorf(http.StatusMethodNotAllowed, "Broker doesn't allow forced deletion of tenants")
 	}
-	err := s.Broker.RunDetached(r.Context(), func(ctx context.Context) error { return s.Broker.Catalog().DeleteTenant(ctx, name) })
+	err := s.Broker.RunDetached(r.Context(), func(ctx context.Context) error {
+		return s.Broker.Catalog().DeleteTenant(ctx, name)
+	})
 	err = rest.Reword(err, edge.ErrTenantNotFound, "Tenant doesn't exist")
 	return nil, rest.Reword(err, edge.ErrNotEmpty, "The tenant still has active namespaces")
 }

@@ -38,7 +38,8 @@ func (s *messageService) messageIDByTime(r *http.Request, name edge.TopicName) (
 // backlogSize returns the number of bytes stored after a message.
 func (s *messageService) backlogSize(r *http.Request, name edge.TopicName) (any, error) {
 	if s.IsPartitioned(name) {
-		return nil, rest.Errorf(http.StatusMethodNotAllowed, "calculate backlog size is not allowed for partitioned-topic")
+		return nil, rest.Errorf(http.StatusMethodNotAllowed,
+			"calculate backlog size is not allowed for partitioned-topic")
 	}
 	at := resetPosition{position: edge.Earliest}
 	if _, err := rest.DecodeBody(r, &at); err != nil {
@@ -70,9 +71,15 @@ func (s *messageService) analyzeBacklog(r *http.Request, name edge.TopicName, su
 		return err
 	})
 	response := map[string]any{
-		"entries": b.Entries, "filterAcceptedEntries": b.Entries, "filterRejectedEntries": 0, "filterRescheduledEntries": 0,
-		"messages": b.Messages, "filterAcceptedMessages": b.Messages, "filterRejectedMessages": 0, "filterRescheduledMessages": 0,
-		"aborted": b.Truncated,
+		"entries":                   b.Entries,
+		"filterAcceptedEntries":     b.Entries,
+		"filterRejectedEntries":     0,
+		"filterRescheduledEntries":  0,
+		"messages":                  b.Messages,
+		"filterAcceptedMessages":    b.Messages,
+		"filterRejectedMessages":    0,
+		"filterRescheduledMessages": 0,
+		"aborted":                   b.Truncated,
 	}
 	if b.Entries > 0 {
 		response["firstMessageId"] = b.First.String()

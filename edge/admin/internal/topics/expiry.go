@@ -28,7 +28,8 @@ func (s *subscriptionService) expire(r *http.Request, name edge.TopicName, subsc
 		return nil, err
 	}
 	return nil, s.ForEachPartition(r, name, subscription, func(t *topic.Topic) error {
-		return expiryError(t.Subscriptions().Expire(r.Context(), subscription, seconds), "timestamp", t.Name(), subscription)
+		return expiryError(t.Subscriptions().Expire(r.Context(), subscription, seconds),
+			"timestamp", t.Name(), subscription)
 	})
 }
 
@@ -50,13 +51,15 @@ func expiryError(err error, by string, name edge.TopicName, subscription string)
 	if by == "position" {
 		detail = "invalid message position provided."
 	}
-	return rest.Errorf(http.StatusConflict, "Expire message by %s not issued on topic %s for subscription %s due to ongoing message expiration"+
-		" not finished or %s", by, name, subscription, detail)
+	return rest.Errorf(http.StatusConflict,
+		"Expire message by %s not issued on topic %s for subscription %s due to ongoing message expiration"+
+			" not finished or %s", by, name, subscription, detail)
 }
 
 func (s *subscriptionService) expireUpTo(r *http.Request, name edge.TopicName, subscription string) (any, error) {
 	if s.IsPartitioned(name) {
-		return nil, rest.Errorf(http.StatusMethodNotAllowed, "Expire message at position is not supported for partitioned-topic")
+		return nil, rest.Errorf(http.StatusMethodNotAllowed,
+			"Expire message at position is not supported for partitioned-topic")
 	}
 	at, err := decodePosition(r)
 	if err != nil {
@@ -79,7 +82,8 @@ func (s *subscriptionService) expireAll(r *http.Request, name edge.TopicName) (a
 	}
 	return nil, s.ForEachPartition(r, name, "", func(t *topic.Topic) (nothingExpired error) {
 		for _, sub := range t.Subscriptions().Names() {
-			if t.ExemptFromTTL(sub) || sub == edge.CompactionSubscription || s.Broker.Authorizer().AllowManage(rest.Role(r), t.Name(), sub) != nil {
+			if t.ExemptFromTTL(sub) || sub == edge.CompactionSubscription ||
+				s.Broker.Authorizer().AllowManage(rest.Role(r), t.Name(), sub) != nil {
 				continue
 			}
 			err := t.Subscriptions().Expire(r.Context(), sub, seconds)

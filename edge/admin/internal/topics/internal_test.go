@@ -51,7 +51,14 @@ func TestRate(t *testing.T) {
 	for _, test := range []struct {
 		rate rate
 		want string
-	}{{0, "0.0"}, {1, "1.0"}, {1.5, "1.5"}, {1e21, "1000000000000000000000.0"}, {rate(zero() / zero()), "0.0"}, {rate(1 / zero()), "0.0"}} {
+	}{
+		{0, "0.0"},
+		{1, "1.0"},
+		{1.5, "1.5"},
+		{1e21, "1000000000000000000000.0"},
+		{rate(zero() / zero()), "0.0"},
+		{rate(1 / zero()), "0.0"},
+	} {
 		if got, err := json.Marshal(test.rate); err != nil || string(got) != test.want {
 			t.Errorf("%v: %s, %v, want %s", float64(test.rate), got, err, test.want)
 		}

@@ -14,20 +14,22 @@ import (
 // their idle values. As in Pulsar, the open ledger appears in Ledgers with 0 entries, and
 // CurrentEntries and CurrentSize describe it.
 type internalStats struct {
-	EntriesAdded      int64                  `json:"entriesAddedCounter"` // EntriesAdded counts since the topic was created.
-	Entries           int64                  `json:"numberOfEntries"`
-	Size              int64                  `json:"totalSize"`
-	CurrentEntries    int64                  `json:"currentLedgerEntries"`
-	CurrentSize       int64                  `json:"currentLedgerSize"`
-	LastLedgerCreated string                 `json:"lastLedgerCreatedTimestamp"`
-	WaitingCursors    int                    `json:"waitingCursorsCount"` // cursors that have consumers and have read everything
-	PendingAdds       int                    `json:"pendingAddEntriesCount"`
-	LastConfirmed     string                 `json:"lastConfirmedEntry"` // "ledger:entry"
-	State             string                 `json:"state"`
-	Ledgers           []ledgerInfo           `json:"ledgers"`
-	Cursors           map[string]cursorStats `json:"cursors"`
-	SchemaLedgers     []ledgerInfo           `json:"schemaLedgers"`
-	CompactedLedger   ledgerInfo             `json:"compactedLedger"`
+	// EntriesAdded counts since the topic was created.
+	EntriesAdded      int64  `json:"entriesAddedCounter"`
+	Entries           int64  `json:"numberOfEntries"`
+	Size              int64  `json:"totalSize"`
+	CurrentEntries    int64  `json:"currentLedgerEntries"`
+	CurrentSize       int64  `json:"currentLedgerSize"`
+	LastLedgerCreated string `json:"lastLedgerCreatedTimestamp"`
+	// cursors that have consumers and have read everything
+	WaitingCursors  int                    `json:"waitingCursorsCount"`
+	PendingAdds     int                    `json:"pendingAddEntriesCount"`
+	LastConfirmed   string                 `json:"lastConfirmedEntry"` // "ledger:entry"
+	State           string                 `json:"state"`
+	Ledgers         []ledgerInfo           `json:"ledgers"`
+	Cursors         map[string]cursorStats `json:"cursors"`
+	SchemaLedgers   []ledgerInfo           `json:"schemaLedgers"`
+	CompactedLedger ledgerInfo             `json:"compactedLedger"`
 }
 
 type ledgerInfo struct {

@@ -33,11 +33,36 @@ func TestLookupUsesDialedOrAdvertisedAddress(t *testing.T) {
 		change func(*admin.Options)
 		want   topics.LookupData
 	}{
-		{"host name", "gateway.lan:8080", nil, topics.LookupData{BrokerURL: "pulsar://gateway.lan:6650", HTTPURL: "http://gateway.lan:8080"}},
-		{"forwarded port", "gateway.lan:9080", nil, topics.LookupData{BrokerURL: "pulsar://gateway.lan:6650", HTTPURL: "http://gateway.lan:9080"}},
-		{"default port", "gateway.lan", nil, topics.LookupData{BrokerURL: "pulsar://gateway.lan:6650", HTTPURL: "http://gateway.lan:8080"}},
-		{"IPv6", "[fe80::1]:8080", nil, topics.LookupData{BrokerURL: "pulsar://[fe80::1]:6650", HTTPURL: "http://[fe80::1]:8080"}},
-		{"IPv6 without port", "[fe80::1]", nil, topics.LookupData{BrokerURL: "pulsar://[fe80::1]:6650", HTTPURL: "http://[fe80::1]:8080"}},
+		{
+			"host name",
+			"gateway.lan:8080",
+			nil,
+			topics.LookupData{BrokerURL: "pulsar://gateway.lan:6650", HTTPURL: "http://gateway.lan:8080"},
+		},
+		{
+			"forwarded port",
+			"gateway.lan:9080",
+			nil,
+			topics.LookupData{BrokerURL: "pulsar://gateway.lan:6650", HTTPURL: "http://gateway.lan:9080"},
+		},
+		{
+			"default port",
+			"gateway.lan",
+			nil,
+			topics.LookupData{BrokerURL: "pulsar://gateway.lan:6650", HTTPURL: "http://gateway.lan:8080"},
+		},
+		{
+			"IPv6", "[fe80::1]:8080", nil, topics.LookupData{
+				BrokerURL: "pulsar://[fe80::1]:6650",
+				HTTPURL:   "http://[fe80::1]:8080",
+			},
+		},
+		{
+			"IPv6 without port",
+			"[fe80::1]",
+			nil,
+			topics.LookupData{BrokerURL: "pulsar://[fe80::1]:6650", HTTPURL: "http://[fe80::1]:8080"},
+		},
 		{"no host", "", nil, topics.LookupData{BrokerURL: "pulsar://10.0.0.9:6650", HTTPURL: "http://10.0.0.9:8080"}},
 		{"advertised host", "gateway.lan:8080", func(o *admin.Options) { o.Advertised = "edge.example" },
 			topics.LookupData{BrokerURL: "pulsar://edge.example:6650", HTTPURL: "http://edge.example:8080"}},
@@ -51,11 +76,19 @@ func TestLookupUsesDialedOrAdvertisedAddress(t *testing.T) {
 			o.PulsarTLSPort = 6651
 			o.Advertised = "edge.example:16650"
 		},
-			topics.LookupData{BrokerURL: "pulsar://edge.example:16650", BrokerURLTLS: "pulsar+ssl://edge.example:6651", HTTPURLTLS: "https://edge.example:8443"}},
+			topics.LookupData{
+				BrokerURL:    "pulsar://edge.example:16650",
+				BrokerURLTLS: "pulsar+ssl://edge.example:6651",
+				HTTPURLTLS:   "https://edge.example:8443",
+			}},
 		{"advertised URL", "gateway.lan:8080", func(o *admin.Options) { o.Advertised = "pulsar://edge.example:16650" },
 			topics.LookupData{BrokerURL: "pulsar://edge.example:16650", HTTPURL: "http://gateway.lan:8080"}},
 		{"TLS", "gateway.lan:8443", func(o *admin.Options) { o.PulsarTLSPort = 6651 },
-			topics.LookupData{BrokerURL: "pulsar://gateway.lan:6650", BrokerURLTLS: "pulsar+ssl://gateway.lan:6651", HTTPURLTLS: "https://gateway.lan:8443"}},
+			topics.LookupData{
+				BrokerURL:    "pulsar://gateway.lan:6650",
+				BrokerURLTLS: "pulsar+ssl://gateway.lan:6651",
+				HTTPURLTLS:   "https://gateway.lan:8443",
+			}},
 		{"only TLS, advertised", "gateway.lan:8443", func(o *admin.Options) {
 			o.PulsarPort = 0
 			o.PulsarTLSPort = 6651
@@ -66,12 +99,22 @@ func TestLookupUsesDialedOrAdvertisedAddress(t *testing.T) {
 			o.PulsarTLSPort = 6651
 			o.TLSListener = fakeListener{8443}
 		},
-			topics.LookupData{BrokerURL: "pulsar://gateway.lan:6650", BrokerURLTLS: "pulsar+ssl://gateway.lan:6651", HTTPURL: "http://gateway.lan:8080", HTTPURLTLS: "https://gateway.lan:8443"}},
+			topics.LookupData{
+				BrokerURL:    "pulsar://gateway.lan:6650",
+				BrokerURLTLS: "pulsar+ssl://gateway.lan:6651",
+				HTTPURL:      "http://gateway.lan:8080",
+				HTTPURLTLS:   "https://gateway.lan:8443",
+			}},
 		{"both, over TLS", "gateway.lan:8443", func(o *admin.Options) {
 			o.PulsarTLSPort = 6651
 			o.Listener = fakeListener{8080}
 		},
-			topics.LookupData{BrokerURL: "pulsar://gateway.lan:6650", BrokerURLTLS: "pulsar+ssl://gateway.lan:6651", HTTPURL: "http://gateway.lan:8080", HTTPURLTLS: "https://gateway.lan:8443"}},
+			topics.LookupData{
+				BrokerURL:    "pulsar://gateway.lan:6650",
+				BrokerURLTLS: "pulsar+ssl://gateway.lan:6651",
+				HTTPURL:      "http://gateway.lan:8080",
+				HTTPURLTLS:   "https://gateway.lan:8443",
+			}},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			server, _ := admintest.NewServer(t, func(o *admin.Options, _ *broker.Options) {
@@ -106,13 +149,34 @@ func TestWithoutAutoCreation(t *testing.T) {
 		status       int
 		answer       string
 	}{
-		{"GET", "/lookup/v2/topic/persistent/public/default/y", 404, `{"reason":"Topic not found persistent://public/default/y"}`},
-		{"GET", "/admin/v2/persistent/public/default/y/partitions?checkAllowAutoCreation=true", 404, `{"reason":"Topic persistent://public/default/y not found"}`},
-		{"PUT", "/admin/v2/persistent/public/default/y/subscription/s", 412, `{"reason":"Topic does not exist and cannot be auto-created"}`},
+		{
+			"GET", "/lookup/v2/topic/persistent/public/default/y", 404,
+			`{"reason":"Topic not found persistent://public/default/y"}`,
+		},
+		{
+			"GET",
+			"/admin/v2/persistent/public/default/y/partitions?checkAllowAutoCreation=true",
+			404,
+			`{"reason":"Topic persistent://public/default/y not found"}`,
+		},
+		{
+			"PUT",
+			"/admin/v2/persistent/public/default/y/subscription/s",
+			412,
+			`{"reason":"Topic does not exist and cannot be auto-created"}`,
+		},
 		{"PUT", "/admin/v2/persistent/public/default/y", 204, ""},
 		{"PUT", "/admin/v2/persistent/public/default/y/subscription/s", 204, ""},
-		{"GET", "/admin/v2/persistent/pulsar/system/transaction_coordinator_assign/partitions?checkAllowAutoCreation=true", 200, `{"partitions":1,"deleted":false}`},
-		{"PUT", "/admin/v2/persistent/public/default/p/partitions", 406, `{"reason":"Number of partitions should be more than 0"}`},
+		{
+			"GET",
+			"/admin/v2/persistent/pulsar/system/transaction_coordinator_assign/partitions?checkAllowAutoCreation=true",
+			200,
+			`{"partitions":1,"deleted":false}`,
+		},
+		{
+			"PUT", "/admin/v2/persistent/public/default/p/partitions", 406,
+			`{"reason":"Number of partitions should be more than 0"}`,
+		},
 	} {
 		got := admintest.Do(server, test.method, test.path, "", "")
 		if got.Code != test.status || got.Body.String() != test.answer {

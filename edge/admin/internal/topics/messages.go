@@ -76,7 +76,8 @@ func (s *messageService) examine(r *http.Request, name edge.TopicName) (any, err
 	return s.serveEntry(r, name, func(t *topic.Topic) (edge.Entry, error) {
 		p, ok := backend.NthPosition(t.Ledgers(), max(n, 1), query.Get("initialPosition") == "earliest")
 		if !ok {
-			return edge.Entry{}, rest.Errorf(http.StatusPreconditionFailed, "Could not examine messages due to the total message is zero")
+			return edge.Entry{}, rest.Errorf(http.StatusPreconditionFailed,
+				"Could not examine messages due to the total message is zero")
 		}
 		return t.Entry(r.Context(), p)
 	})
@@ -90,7 +91,9 @@ const (
 	maxPropertyHeader = 128 << 10
 )
 
-func (s *messageService) serveEntry(r *http.Request, name edge.TopicName, find func(*topic.Topic) (edge.Entry, error)) (any, error) {
+func (s *messageService) serveEntry(
+	r *http.Request, name edge.TopicName, find func(*topic.Topic) (edge.Entry, error),
+) (any, error) {
 	if !name.IsPersistent() {
 		return nil, edge.ErrTopicNotFound
 	}
@@ -121,7 +124,8 @@ func (s *messageService) serveEntry(r *http.Request, name edge.TopicName, find f
 func setTxnHeaders(b *rest.Binary, t *topic.Topic, e *edge.Entry) {
 	aborted := t.IsAborted(e.Position, &e.Meta)
 	b.Header.Set("X-Pulsar-txn-aborted", strconv.FormatBool(aborted))
-	b.Header.Set("X-Pulsar-txn-uncommitted", strconv.FormatBool(!aborted && e.Meta.InTxn && t.ReadLimit().Less(e.Position)))
+	b.Header.Set("X-Pulsar-txn-uncommitted",
+		strconv.FormatBool(!aborted && e.Meta.InTxn && t.ReadLimit().Less(e.Position)))
 	if e.Meta.Marker != 0 {
 		b.Header.Set("X-Pulsar-marker-type", strconv.Itoa(int(e.Meta.Marker)))
 	}
@@ -149,7 +153,8 @@ func decodeEntry(e *edge.Entry, limit int) (rest.Binary, error) {
 		size += len(p.Key) + len(p.Value)
 	}
 	if size > maxPropertyHeader {
-		return rest.Binary{}, rest.Errorf(http.StatusUnprocessableEntity, "Message has more than 128 KiB of properties, which do not fit into a header")
+		return rest.Binary{}, rest.Errorf(http.StatusUnprocessableEntity,
+			"Message has more than 128 KiB of properties, which do not fit into a header")
 	}
 	out.Body = it.Payload
 	setPropertyHeader(&out, it.Message.Properties)

@@ -23,7 +23,9 @@ func TestPeekAndExamineMessages(t *testing.T) {
 	compressed := admintest.Zlib(t, batch)
 	admintest.Produce(t, topic, "maker", 0,
 		admintest.Entry(t, []byte("plain"), func(m *pulsarpb.MessageMetadata) {
-			m.Properties = []*pulsarpb.KeyValue{admintest.Property("color", "blau"), admintest.Property("ü", "\U0001F600\n")}
+			m.Properties = []*pulsarpb.KeyValue{
+				admintest.Property("color", "blau"), admintest.Property("ü", "\U0001F600\n"),
+			}
 			m.PartitionKey = proto.String("k\r\n0")
 			m.EventTime = proto.Uint64(1_600_000_000_000)
 			m.UncompressedSize = proto.Uint32(5)
@@ -42,7 +44,8 @@ func TestPeekAndExamineMessages(t *testing.T) {
 			m.UncompressedSize = proto.Uint32(9)
 		}),
 	).Close(nil)
-	admintest.MustDo(t, server, http.MethodPut, "/admin/v2/persistent/public/default/m/subscription/s", `"earliest"`, http.StatusNoContent)
+	admintest.MustDo(t, server, http.MethodPut, "/admin/v2/persistent/public/default/m/subscription/s", `"earliest"`,
+		http.StatusNoContent)
 	ledger := topic.Ledgers().Open.Ledger
 	for _, test := range []struct {
 		rest   string
@@ -51,12 +54,22 @@ func TestPeekAndExamineMessages(t *testing.T) {
 		header map[string]string
 	}{
 		{"/subscription/s/position/1", 200, "plain", map[string]string{
-			"Message-Id": fmt.Sprint(ledger, ":0"), "Publish-Time": "2023-11-14T22:13:20Z", "Event-Time": "2020-09-13T12:26:40Z",
-			"Producer-Name": "maker", "Sequence-Id": "7", "Is-Encrypted": "false", "Txn-Uncommitted": "false",
-			"Partition-Key": "k  0", "Uncompressed-Size": "5", "PROPERTY": `{"color":"blau","\u00fc":"\ud83d\ude00\n"}`,
+			"Message-Id":        fmt.Sprint(ledger, ":0"),
+			"Publish-Time":      "2023-11-14T22:13:20Z",
+			"Event-Time":        "2020-09-13T12:26:40Z",
+			"Producer-Name":     "maker",
+			"Sequence-Id":       "7",
+			"Is-Encrypted":      "false",
+			"Txn-Uncommitted":   "false",
+			"Partition-Key":     "k  0",
+			"Uncompressed-Size": "5",
+			"PROPERTY":          `{"color":"blau","\u00fc":"\ud83d\ude00\n"}`,
 		}},
 		{"/subscription/s/position/2", 200, string(batch), map[string]string{
-			"Message-Id": fmt.Sprint(ledger, ":1"), "Num-Batch-Message": "2", "Batch-Size": fmt.Sprint(10 + len(compressed)), "PROPERTY": `{"n":"0"}`,
+			"Message-Id":        fmt.Sprint(ledger, ":1"),
+			"Num-Batch-Message": "2",
+			"Batch-Size":        fmt.Sprint(10 + len(compressed)),
+			"PROPERTY":          `{"n":"0"}`,
 		}},
 		{"/subscription/s/position/3", 200, "secret", map[string]string{"Is-Encrypted": "true"}},
 		{"/subscription/s/position/4", 422, `{"reason":"Message cannot be decoded"}`, nil},
@@ -67,7 +80,10 @@ func TestPeekAndExamineMessages(t *testing.T) {
 		{"/subscription/s/position/x", 404, `{"reason":"Message not found"}`, nil},
 		{"/subscription/none/position/1", 200, "plain", nil}, // as if it started at the earliest entry
 		{"/subscription/none/position/7", 404, `{"reason":"Message not found"}`, nil},
-		{fmt.Sprintf("/ledger/%d/entry/0", ledger), 200, "plain", map[string]string{"Message-Id": fmt.Sprint(ledger, ":0")}},
+		{
+			fmt.Sprintf("/ledger/%d/entry/0", ledger), 200, "plain",
+			map[string]string{"Message-Id": fmt.Sprint(ledger, ":0")},
+		},
 		{fmt.Sprintf("/ledger/%d/entry/99", ledger), 404, `{"reason":"Message id not found"}`, nil},
 		{"/ledger/999/entry/0", 404, `{"reason":"Message id not found"}`, nil},
 		{"/ledger/x/entry/0", 404, `{"reason":"Message not found"}`, nil},
@@ -98,8 +114,10 @@ func TestPeekAndExamineMessages(t *testing.T) {
 
 func TestPeekOnPartitionedAndMissingTopics(t *testing.T) {
 	server, _ := admintest.NewServer(t)
-	admintest.MustDo(t, server, http.MethodPut, "/admin/v2/persistent/public/default/p/partitions", "2", http.StatusNoContent)
-	admintest.MustDo(t, server, http.MethodPut, "/admin/v2/persistent/public/default/p/subscription/s", "", http.StatusNoContent)
+	admintest.MustDo(t, server, http.MethodPut, "/admin/v2/persistent/public/default/p/partitions", "2",
+		http.StatusNoContent)
+	admintest.MustDo(t, server, http.MethodPut, "/admin/v2/persistent/public/default/p/subscription/s", "",
+		http.StatusNoContent)
 	for path, want := range map[string]string{
 		"p/subscription/s/position/1":             `405 {"reason":"Peek messages on a partitioned topic is not allowed"}`,
 		"p/examinemessage":                        `405 {"reason":"Examine messages on a partitioned topic is not allowed, please try examine message on specific topic partition"}`,
@@ -118,10 +136,18 @@ func TestPeekOnPartitionedAndMissingTopics(t *testing.T) {
 func TestPeekBeyondEndIsNotFound(t *testing.T) {
 	server, _ := admintest.NewServer(t)
 	topic := admintest.OpenTopic(t, server, "persistent://public/default/t")
-	admintest.MustDo(t, server, http.MethodPut, "/admin/v2/persistent/public/default/t/subscription/s", `"earliest"`, http.StatusNoContent)
-	admintest.Produce(t, topic, "maker", 0, admintest.Entry(t, []byte("one"), nil), admintest.Entry(t, []byte("two"), nil)).Close(nil)
-	for n, want := range map[int]int{1: http.StatusOK, 2: http.StatusOK, 3: http.StatusNotFound, 1000: http.StatusNotFound} {
-		got := admintest.Do(server, http.MethodGet, fmt.Sprintf("/admin/v2/persistent/public/default/t/subscription/s/position/%d", n), "", "")
+	admintest.MustDo(t, server, http.MethodPut, "/admin/v2/persistent/public/default/t/subscription/s", `"earliest"`,
+		http.StatusNoContent)
+	admintest.Produce(t, topic, "maker", 0, admintest.Entry(t, []byte("one"), nil),
+		admintest.Entry(t, []byte("two"), nil)).Close(nil)
+	for n, want := range map[int]int{
+		1:    http.StatusOK,
+		2:    http.StatusOK,
+		3:    http.StatusNotFound,
+		1000: http.StatusNotFound,
+	} {
+		got := admintest.Do(server, http.MethodGet,
+			fmt.Sprintf("/admin/v2/persistent/public/default/t/subscription/s/position/%d", n), "", "")
 		if got.Code != want {
 			t.Errorf("position %d: unexpected status %d", n, got.Code)
 		}
@@ -143,7 +169,8 @@ func (w stalledWriter) Write(b []byte) (int, error) {
 func TestPeekHoldsOneLargeEntryAtATime(t *testing.T) {
 	const size, url = 6_200_000, "http://localhost/admin/v2/persistent/public/default/m/examinemessage"
 	server, _ := admintest.NewServer(t)
-	admintest.Produce(t, admintest.OpenTopic(t, server, "persistent://public/default/m"), "maker", 0, admintest.ZlibEntry(t, size)).Close(nil)
+	admintest.Produce(t, admintest.OpenTopic(t, server, "persistent://public/default/m"), "maker", 0,
+		admintest.ZlibEntry(t, size)).Close(nil)
 	first := stalledWriter{httptest.NewRecorder(), make(chan struct{}), make(chan struct{})}
 	done := make(chan struct{})
 	go func() {
@@ -170,18 +197,28 @@ func TestPeekHoldsOneLargeEntryAtATime(t *testing.T) {
 func TestBacklogEndpoints(t *testing.T) {
 	server, _ := admintest.NewServer(t)
 	topic := admintest.OpenTopic(t, server, "persistent://public/default/i")
-	admintest.Produce(t, topic, "maker", 0, admintest.Entry(t, []byte("one"), nil), admintest.Entry(t, []byte("two"), nil), admintest.Entry(t, []byte("three"), nil)).Close(nil)
+	admintest.Produce(t, topic, "maker", 0, admintest.Entry(t, []byte("one"), nil),
+		admintest.Entry(t, []byte("two"), nil), admintest.Entry(t, []byte("three"), nil)).Close(nil)
 	const at = "/admin/v2/persistent/public/default/i"
-	admintest.MustDo(t, server, http.MethodPut, at+"/subscription/s", `{"ledgerId":-1,"entryId":-1,"properties":{"a":"b"}}`, http.StatusNoContent)
+	admintest.MustDo(t, server, http.MethodPut, at+"/subscription/s",
+		`{"ledgerId":-1,"entryId":-1,"properties":{"a":"b"}}`, http.StatusNoContent)
 	admintest.MustDo(t, server, http.MethodPost, at+"/subscription/s/skip/1", "", http.StatusNoContent)
 	_, _, bytes := topic.Ledgers().Totals()
 	for _, test := range []struct{ method, path, body, want string }{
 		{"GET", "/messageid/0", "", `{"ledgerId":L,"entryId":0,"partitionIndex":-1,"batchIndex":-1,"batchSize":0}`},
-		{"GET", "/messageid/99999999999999", "", `{"ledgerId":L,"entryId":3,"partitionIndex":-1,"batchIndex":-1,"batchSize":0}`},
+		{
+			"GET", "/messageid/99999999999999", "",
+			`{"ledgerId":L,"entryId":3,"partitionIndex":-1,"batchIndex":-1,"batchSize":0}`,
+		},
 		{"PUT", "/backlogSize", `{"ledgerId":-1,"entryId":-1}`, fmt.Sprint(bytes)},
 		{"PUT", "/backlogSize", `{"ledgerId":L,"entryId":2}`, "0"},
-		{"POST", "/subscription/s/analyzeBacklog", "", `{"aborted":false,"entries":2,"filterAcceptedEntries":2,"filterAcceptedMessages":2,"filterRejectedEntries":0,` +
-			`"filterRejectedMessages":0,"filterRescheduledEntries":0,"filterRescheduledMessages":0,"firstMessageId":"L:1","lastMessageId":"L:2","messages":2}`},
+		{
+			"POST",
+			"/subscription/s/analyzeBacklog",
+			"",
+			`{"aborted":false,"entries":2,"filterAcceptedEntries":2,"filterAcceptedMessages":2,"filterRejectedEntries":0,` +
+				`"filterRejectedMessages":0,"filterRescheduledEntries":0,"filterRescheduledMessages":0,"firstMessageId":"L:1","lastMessageId":"L:2","messages":2}`,
+		},
 		{"GET", "/subscription/s/properties", "", `{"a":"b"}`},
 		{"PUT", "/subscription/s/properties", `{"c":"d"}`, ""},
 		{"GET", "/subscription/s/properties", "", `{"c":"d"}`},

@@ -86,7 +86,8 @@ func (s *topicService) createPartitions(r *http.Request, name edge.TopicName) (a
 	}
 	switch {
 	case name.LikePartition():
-		return nil, rest.Errorf(http.StatusPreconditionFailed, "Partitioned Topic Name should not contain '-partition-'")
+		return nil, rest.Errorf(http.StatusPreconditionFailed,
+			"Partitioned Topic Name should not contain '-partition-'")
 	case count.n <= 0:
 		return nil, rest.Errorf(http.StatusNotAcceptable, "Number of partitions should be more than 0")
 	}
@@ -95,7 +96,9 @@ func (s *topicService) createPartitions(r *http.Request, name edge.TopicName) (a
 		return nil, rest.Errorf(http.StatusNotAcceptable, "Number of partitions %d is too large", count.n)
 	}
 	if err == nil && len(count.properties) > 0 {
-		err = s.Broker.Catalog().UpdatePartitionProperties(r.Context(), name, func(current map[string]string) { maps.Copy(current, count.properties) })
+		err = s.Broker.Catalog().UpdatePartitionProperties(r.Context(), name, func(current map[string]string) {
+			maps.Copy(current, count.properties)
+		})
 	}
 	return nil, rest.Reword(err, edge.ErrExists, "This topic already exists")
 }
@@ -115,7 +118,8 @@ func (s *topicService) updatePartitions(r *http.Request, name edge.TopicName) (a
 	}
 	err := s.Broker.UpdatePartitions(r.Context(), name, int(count.n))
 	if errors.Is(err, edge.ErrBadRequest) {
-		return nil, rest.Errorf(http.StatusUnprocessableEntity, "Desired partitions %d exceed the limit or are fewer than the current partitions", count.n)
+		return nil, rest.Errorf(http.StatusUnprocessableEntity,
+			"Desired partitions %d exceed the limit or are fewer than the current partitions", count.n)
 	}
 	return nil, err
 }

@@ -30,7 +30,9 @@ func (s *topicService) subscriptionProperties(r *http.Request, name edge.TopicNa
 }
 
 // putSubscriptionProperties replaces all properties.
-func (s *topicService) putSubscriptionProperties(r *http.Request, name edge.TopicName, subscription string) (any, error) {
+func (s *topicService) putSubscriptionProperties(
+	r *http.Request, name edge.TopicName, subscription string,
+) (any, error) {
 	properties, err := rest.DecodeProperties(r)
 	if err != nil {
 		return nil, err

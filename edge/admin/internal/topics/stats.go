@@ -335,7 +335,9 @@ func newConsumerStats(c edge.ConsumerStats) consumerStats {
 // countMessages replaces the backlogs in view, which count entries as in Pulsar, with numbers of
 // messages, and adds the number of stored messages. It also counts the unacknowledged messages of
 // Exclusive and Failover subscriptions, which Pulsar reports as 0.
-func (s *statsService) countMessages(ctx context.Context, name edge.TopicName, subs map[string]edge.SubscriptionStats, view *topicStats) error {
+func (s *statsService) countMessages(
+	ctx context.Context, name edge.TopicName, subs map[string]edge.SubscriptionStats, view *topicStats,
+) error {
 	return s.WithTopic(ctx, name, func(t *topic.Topic) error {
 		ctx, cancel := context.WithTimeout(ctx, backend.CountTimeout)
 		defer cancel()

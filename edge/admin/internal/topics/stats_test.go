@@ -26,8 +26,10 @@ func TestStatsFieldsMatchPulsar(t *testing.T) {
 	server, _ := admintest.NewServer(t, func(_ *admin.Options, bo *broker.Options) { bo.Deduplication = true })
 	topic := admintest.OpenTopic(t, server, "persistent://public/default/t")
 	admintest.AttachClients(t, topic)
-	checkSameFields(t, "testdata/stats-clients.json", withoutNewerFields(admintest.Get(t, server, "/admin/v2/persistent/public/default/t/stats")))
-	checkSameFields(t, "testdata/internal-clients.json", admintest.Get(t, server, "/admin/v2/persistent/public/default/t/internalStats"))
+	checkSameFields(t, "testdata/stats-clients.json",
+		withoutNewerFields(admintest.Get(t, server, "/admin/v2/persistent/public/default/t/stats")))
+	checkSameFields(t, "testdata/internal-clients.json",
+		admintest.Get(t, server, "/admin/v2/persistent/public/default/t/internalStats"))
 }
 
 // withoutNewerFields removes the fields that Pulsar added after 4.0.
@@ -47,10 +49,14 @@ func TestStatsOfEmptyTopic(t *testing.T) {
 
 func TestPartitionedStats(t *testing.T) {
 	server, _ := admintest.NewServer(t, func(_ *admin.Options, bo *broker.Options) { bo.Deduplication = true })
-	admintest.MustDo(t, server, http.MethodPut, "/admin/v2/persistent/public/default/p/partitions", "2", http.StatusNoContent)
-	admintest.MustDo(t, server, http.MethodPut, "/admin/v2/persistent/public/default/p/subscription/s", "", http.StatusNoContent)
-	admintest.Produce(t, admintest.OpenTopic(t, server, "persistent://public/default/p-partition-0"), "a", 0, "one").Close(nil)
-	admintest.Produce(t, admintest.OpenTopic(t, server, "persistent://public/default/p-partition-1"), "a", 0, "one", "two", "three").Close(nil)
+	admintest.MustDo(t, server, http.MethodPut, "/admin/v2/persistent/public/default/p/partitions", "2",
+		http.StatusNoContent)
+	admintest.MustDo(t, server, http.MethodPut, "/admin/v2/persistent/public/default/p/subscription/s", "",
+		http.StatusNoContent)
+	admintest.Produce(t, admintest.OpenTopic(t, server, "persistent://public/default/p-partition-0"),
+		"a", 0, "one").Close(nil)
+	admintest.Produce(t, admintest.OpenTopic(t, server, "persistent://public/default/p-partition-1"), "a", 0, "one",
+		"two", "three").Close(nil)
 	path := "/admin/v2/persistent/public/default/p/partitioned-stats"
 	got := admintest.Get(t, server, path)
 	checkSameFields(t, "testdata/stats-partitioned.json", withoutNewerFields(got))
@@ -75,11 +81,19 @@ func TestPartitionedStats(t *testing.T) {
 
 func TestPartitionedStatsCountAClientOnce(t *testing.T) {
 	server, _ := admintest.NewServer(t)
-	admintest.MustDo(t, server, http.MethodPut, "/admin/v2/persistent/public/default/p/partitions", "2", http.StatusNoContent)
-	for i, names := range [][]string{{"a", "b", "b"}, {"b", "a"}} { // consumers attach in any order, and not to every partition
+	admintest.MustDo(t, server, http.MethodPut, "/admin/v2/persistent/public/default/p/partitions", "2",
+		http.StatusNoContent)
+	// consumers attach in any order, and not to every partition
+	for i, names := range [][]string{{"a", "b", "b"}, {"b", "a"}} {
 		topic := admintest.OpenTopic(t, server, fmt.Sprintf("persistent://public/default/p-partition-%d", i))
 		for _, name := range names {
-			admintest.Subscribe(t, topic, edge.SubscribeOptions{Name: "s", Consumer: name, Type: edge.Shared, Durable: true, Initial: edge.InitialEarliest}, 0)
+			admintest.Subscribe(t, topic, edge.SubscribeOptions{
+				Name:     "s",
+				Consumer: name,
+				Type:     edge.Shared,
+				Durable:  true,
+				Initial:  edge.InitialEarliest,
+			}, 0)
 		}
 		admintest.Produce(t, topic, fmt.Sprintf("made-%d", i), 0)
 		admintest.Produce(t, topic, fmt.Sprintf("up-%d", i), 0)
@@ -96,7 +110,9 @@ func TestPartitionedStatsCountAClientOnce(t *testing.T) {
 	if want := "a2000 b2000 b1000 "; seen != want || len(got.Publishers) != 2 {
 		t.Errorf("consumers %q, want %q, and %d producers, want 2", seen, want, len(got.Publishers))
 	}
-	for _, member := range []string{"address", "connectedSince", "clientVersion", `"metadata":{}`, "producerName", "accessMode"} {
+	for _, member := range []string{
+		"address", "connectedSince", "clientVersion", `"metadata":{}`, "producerName", "accessMode",
+	} {
 		if strings.Contains(string(response), member) {
 			t.Errorf("the sum contains the per-connection field %q: %s", member, response)
 		}
@@ -107,7 +123,13 @@ func TestStatsValues(t *testing.T) {
 	server, _ := admintest.NewServer(t)
 	topic := admintest.OpenTopic(t, server, "persistent://public/default/v")
 	admintest.Produce(t, topic, "maker", 5, "abcde", "fghij")
-	c, r := admintest.Subscribe(t, topic, edge.SubscribeOptions{Name: "s", Consumer: "c", Type: edge.Shared, Durable: true, Initial: edge.InitialEarliest}, 2)
+	c, r := admintest.Subscribe(t, topic, edge.SubscribeOptions{
+		Name:     "s",
+		Consumer: "c",
+		Type:     edge.Shared,
+		Durable:  true,
+		Initial:  edge.InitialEarliest,
+	}, 2)
 	done := make(chan error, 1)
 	c.Ack([]edge.AckID{{Position: r.Deliveries[1].Entry.Position}}, false, func(err error) { done <- err })
 	if err := <-done; err != nil {
@@ -120,22 +142,27 @@ func TestStatsValues(t *testing.T) {
 	}
 	s := got.Subscriptions["s"]
 	for what, ok := range map[string]bool{
-		"messages in":       got.MessagesIn == 10,
-		"bytes in":          got.BytesIn == 10,
-		"storage":           got.StorageSize == 10,
-		"deduplication":     got.DeduplicationStatus == "Disabled",
-		"publisher":         len(got.Publishers) == 1 && got.Publishers[0].Name == "maker" && got.Publishers[0].Address == "/127.0.0.1:57704" && got.Publishers[0].Metadata["role"] == "sensor",
-		"type":              s.Type == "Shared",
-		"backlog":           s.Backlog == 1,
-		"messages out":      s.MessagesOut == 10,
-		"unacked":           s.Unacked == 5,
-		"holes":             s.AckedRanges == 1 && got.AckedRanges == 1,
-		"last ack":          s.LastAcked > 0,
-		"consumer":          len(s.Consumers) == 1 && s.Consumers[0].Name == "c" && s.Consumers[0].Permits == 990 && s.Consumers[0].Unacked == 5,
-		"consumer's ack":    len(s.Consumers) == 1 && s.Consumers[0].LastAckedTime > "2020",
-		"never acked":       rest.FormatMillis(0) == "1970-01-01T00:00:00Z",
-		"owner":             got.OwnerBroker == "broker.test:8080",
-		"individual ranges": strings.Contains(string(admintest.Get(t, server, "/admin/v2/persistent/public/default/v/internalStats")), fmt.Sprintf(`"individuallyDeletedMessages":"[(%d:0..%d:1]]"`, r.Deliveries[1].Entry.Position.Ledger, r.Deliveries[1].Entry.Position.Ledger)),
+		"messages in":   got.MessagesIn == 10,
+		"bytes in":      got.BytesIn == 10,
+		"storage":       got.StorageSize == 10,
+		"deduplication": got.DeduplicationStatus == "Disabled",
+		"publisher": len(got.Publishers) == 1 && got.Publishers[0].Name == "maker" &&
+			got.Publishers[0].Address == "/127.0.0.1:57704" && got.Publishers[0].Metadata["role"] == "sensor",
+		"type":         s.Type == "Shared",
+		"backlog":      s.Backlog == 1,
+		"messages out": s.MessagesOut == 10,
+		"unacked":      s.Unacked == 5,
+		"holes":        s.AckedRanges == 1 && got.AckedRanges == 1,
+		"last ack":     s.LastAcked > 0,
+		"consumer": len(s.Consumers) == 1 && s.Consumers[0].Name == "c" && s.Consumers[0].Permits == 990 &&
+			s.Consumers[0].Unacked == 5,
+		"consumer's ack": len(s.Consumers) == 1 && s.Consumers[0].LastAckedTime > "2020",
+		"never acked":    rest.FormatMillis(0) == "1970-01-01T00:00:00Z",
+		"owner":          got.OwnerBroker == "broker.test:8080",
+		"individual ranges": strings.Contains(string(admintest.Get(t, server,
+			"/admin/v2/persistent/public/default/v/internalStats")),
+			fmt.Sprintf(`"individuallyDeletedMessages":"[(%d:0..%d:1]]"`, r.Deliveries[1].Entry.Position.Ledger,
+				r.Deliveries[1].Entry.Position.Ledger)),
 	} {
 		if !ok {
 			t.Errorf("%s is wrong", what)
@@ -180,7 +207,12 @@ func checkSameFields(t *testing.T, file string, got []byte) {
 
 // mapFields are the fields whose values are maps, so that their keys are data.
 var mapFields = map[string]bool{
-	"subscriptions": true, "partitions": true, "cursors": true, "metadata": true, "subscriptionProperties": true, "properties": true,
+	"subscriptions":          true,
+	"partitions":             true,
+	"cursors":                true,
+	"metadata":               true,
+	"subscriptionProperties": true,
+	"properties":             true,
 }
 
 // fieldsByPath returns the field names, in order, of every object in a JSON value. The elements of
@@ -254,7 +286,8 @@ func TestCountersSurviveUnloading(t *testing.T) {
 	for round := range 2 {
 		topic := admintest.OpenTopic(t, server, name)
 		admintest.MustDo(t, server, http.MethodPost, admintest.NamespacePath+"/clearBacklog", "", http.StatusNoContent)
-		admintest.MustDo(t, server, http.MethodPut, admintest.TopicPath+"/subscription/s", "", []int{http.StatusNoContent, http.StatusConflict}[round])
+		admintest.MustDo(t, server, http.MethodPut, admintest.TopicPath+"/subscription/s", "",
+			[]int{http.StatusNoContent, http.StatusConflict}[round])
 		admintest.Produce(t, topic, "p", 0, "a", "b").Close(nil)
 		admintest.Subscribe(t, topic, edge.SubscribeOptions{Name: "s", Durable: true}, 2)
 		admintest.MustDo(t, server, http.MethodPut, admintest.TopicPath+"/unload", "", http.StatusNoContent)

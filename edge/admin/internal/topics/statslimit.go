@@ -36,14 +36,16 @@ func (b *statsBudget) charge(t *edge.TopicStats, o statsOptions) error {
 		n += subscriptionStatsBytes + textCopies*(int64(len(name))+memory.PropertiesBytes(sub.Properties))
 		for i := range sub.Consumers {
 			if c := &sub.Consumers[i]; o.consumers {
-				n += consumerStatsBytes + textCopies*(int64(len(c.Name)+len(c.Version)+16*len(c.Ranges))+memory.PropertiesBytes(c.Metadata))
+				n += consumerStatsBytes +
+					textCopies*(int64(len(c.Name)+len(c.Version)+16*len(c.Ranges))+memory.PropertiesBytes(c.Metadata))
 			}
 		}
 	}
 	*b -= statsBudget(n)
 	if *b < 0 {
-		return rest.Errorf(http.StatusPreconditionFailed, "Not enough memory for these statistics: a response may use a fifth of limits.memory; "+
-			"set excludePublishers=true, excludeConsumers=true or perPartition=false, or raise limits.memory")
+		return rest.Errorf(http.StatusPreconditionFailed,
+			"Not enough memory for these statistics: a response may use a fifth of limits.memory; "+
+				"set excludePublishers=true, excludeConsumers=true or perPartition=false, or raise limits.memory")
 	}
 	return nil
 }

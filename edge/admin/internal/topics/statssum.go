@@ -31,7 +31,11 @@ func addConsumers(sum, more []consumerStats) []consumerStats {
 			i = p[0]
 			unmatched[c.Name] = p[1:]
 		} else {
-			sum = append(sum, consumerStats{Name: c.Name, LastAckedTime: rest.FormatMillis(0), LastConsumedTime: rest.FormatMillis(0)})
+			sum = append(sum, consumerStats{
+				Name:             c.Name,
+				LastAckedTime:    rest.FormatMillis(0),
+				LastConsumedTime: rest.FormatMillis(0),
+			})
 		}
 		sum[i].add(&c)
 	}

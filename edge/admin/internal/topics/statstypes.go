@@ -11,22 +11,23 @@ import (
 // are Unix milliseconds, and 0 means never.
 
 type topicStats struct {
-	RateIn              rate                         `json:"msgRateIn"`
-	ThroughputIn        rate                         `json:"msgThroughputIn"`
-	RateOut             rate                         `json:"msgRateOut"`
-	ThroughputOut       rate                         `json:"msgThroughputOut"`
-	BytesIn             int64                        `json:"bytesInCounter"`
-	MessagesIn          int64                        `json:"msgInCounter"`
-	SystemBytesIn       int64                        `json:"systemTopicBytesInCounter"` // unused
-	BytesOut            int64                        `json:"bytesOutCounter"`
-	MessagesOut         int64                        `json:"msgOutCounter"`
-	InternalBytesOut    int64                        `json:"bytesOutInternalCounter"` // unused
-	AverageSize         rate                         `json:"averageMsgSize"`
-	ChunkPublished      bool                         `json:"msgChunkPublished"` // unused
-	StorageSize         int64                        `json:"storageSize"`
-	BacklogSize         int64                        `json:"backlogSize"`
-	QuotaSize           int64                        `json:"backlogQuotaLimitSize"`          // -1 if there is no quota
-	QuotaTime           int64                        `json:"backlogQuotaLimitTime"`          // seconds; -1 if there is no quota
+	RateIn           rate  `json:"msgRateIn"`
+	ThroughputIn     rate  `json:"msgThroughputIn"`
+	RateOut          rate  `json:"msgRateOut"`
+	ThroughputOut    rate  `json:"msgThroughputOut"`
+	BytesIn          int64 `json:"bytesInCounter"`
+	MessagesIn       int64 `json:"msgInCounter"`
+	SystemBytesIn    int64 `json:"systemTopicBytesInCounter"` // unused
+	BytesOut         int64 `json:"bytesOutCounter"`
+	MessagesOut      int64 `json:"msgOutCounter"`
+	InternalBytesOut int64 `json:"bytesOutInternalCounter"` // unused
+	AverageSize      rate  `json:"averageMsgSize"`
+	ChunkPublished   bool  `json:"msgChunkPublished"` // unused
+	StorageSize      int64 `json:"storageSize"`
+	BacklogSize      int64 `json:"backlogSize"`
+	QuotaSize        int64 `json:"backlogQuotaLimitSize"` // -1 if there is no quota
+	// seconds; -1 if there is no quota
+	QuotaTime           int64                        `json:"backlogQuotaLimitTime"`
 	OldestAge           int64                        `json:"oldestBacklogMessageAgeSeconds"` // -1 if there is no quota
 	RateLimited         int64                        `json:"publishRateLimitedTimes"`
 	EarliestTime        int64                        `json:"earliestMsgPublishTimeInBacklogs"` // 0 unless requested
@@ -48,11 +49,13 @@ type topicStats struct {
 	DelayedBytes        int64                        `json:"delayedMessageIndexSizeInBytes"`                   // unused
 	Compaction          compactionStats              `json:"compaction"`
 	OwnerBroker         string                       `json:"ownerBroker,omitempty"`
-	Created             int64                        `json:"topicCreationTimeStamp,omitempty"` // this field and the next are from Pulsar 4.1
-	LastPublish         int64                        `json:"lastPublishTimeStamp,omitempty"`
-	MQTTRoutes          bool                         `json:"waysideMqttRoutes,omitempty"`
-	QuotaVerdict        string                       `json:"backlogQuotaVerdict,omitempty"` // this field and the next are Wayside's; set if there is a quota
-	QuotaCheck          *int64                       `json:"backlogQuotaNextCheckSeconds,omitempty"`
+	// this field and the next are from Pulsar 4.1
+	Created     int64 `json:"topicCreationTimeStamp,omitempty"`
+	LastPublish int64 `json:"lastPublishTimeStamp,omitempty"`
+	MQTTRoutes  bool  `json:"waysideMqttRoutes,omitempty"`
+	// this field and the next are Wayside's; set if there is a quota
+	QuotaVerdict string `json:"backlogQuotaVerdict,omitempty"`
+	QuotaCheck   *int64 `json:"backlogQuotaNextCheckSeconds,omitempty"`
 
 	StoredMessages int64 `json:"waysideStoredMessages,omitempty"` // only with waysideCountMessages
 	DropRate       *rate `json:"msgDropRate,omitempty"`           // non-persistent topics only
@@ -171,8 +174,9 @@ type consumerStats struct {
 	PerEntry      int64  `json:"avgMessagesPerEntry"` // unused
 	Blocked       bool   `json:"blockedConsumerOnUnackedMsgs"`
 	drainingStats
-	DrainingHashes   *[]struct{}       `json:"drainingHashes,omitempty"` // Key_Shared only; always empty
-	Address          string            `json:"address,omitempty"`        // "/ip:port"; a sum omits this field, the next two and Metadata
+	DrainingHashes *[]struct{} `json:"drainingHashes,omitempty"` // Key_Shared only; always empty
+	// "/ip:port"; a sum omits this field, the next two and Metadata
+	Address          string            `json:"address,omitempty"`
 	Connected        string            `json:"connectedSince,omitempty"`
 	ClientVersion    *string           `json:"clientVersion,omitempty"`
 	LastAcked        int64             `json:"lastAckedTimestamp"`

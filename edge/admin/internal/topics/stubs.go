@@ -13,16 +13,18 @@ import (
 // stubRoutes registers endpoints for features that this broker lacks: offloading, shadow topics and
 // replicated subscriptions. They answer as Pulsar does when the feature is not in use.
 func (s *topicService) stubRoutes(rt *rest.Router) {
-	rt.HandlePersistentTopic("GET", "/offload", rest.TenantAdmin, func(_ *http.Request, name edge.TopicName) (any, error) {
-		if !s.Broker.Exists(name) {
-			return nil, edge.ErrTopicNotFound
-		}
-		none := messageID{Ledger: -1, Entry: -1, Partition: -1, BatchIndex: -1}
-		return map[string]any{"status": "NOT_RUN", "lastError": "", "firstUnoffloadedMessage": none}, nil
-	})
-	rt.HandlePersistentTopic("GET", "/shadowSource", rest.TenantAdmin, func(_ *http.Request, name edge.TopicName) (any, error) {
-		return rest.Empty{}, s.CheckTopicExists(name)
-	})
+	rt.HandlePersistentTopic("GET", "/offload",
+		rest.TenantAdmin, func(_ *http.Request, name edge.TopicName) (any, error) {
+			if !s.Broker.Exists(name) {
+				return nil, edge.ErrTopicNotFound
+			}
+			none := messageID{Ledger: -1, Entry: -1, Partition: -1, BatchIndex: -1}
+			return map[string]any{"status": "NOT_RUN", "lastError": "", "firstUnoffloadedMessage": none}, nil
+		})
+	rt.HandlePersistentTopic("GET", "/shadowSource",
+		rest.TenantAdmin, func(_ *http.Request, name edge.TopicName) (any, error) {
+			return rest.Empty{}, s.CheckTopicExists(name)
+		})
 	const replicated = "/replicatedSubscriptionStatus"
 	rt.HandleSubscription("GET", replicated, rest.Subscribe, s.replicationStatus)
 	rt.HandleSubscription("POST", replicated, rest.ManageSubscription, s.setReplicationStatus)
@@ -31,7 +33,8 @@ func (s *topicService) stubRoutes(rt *rest.Router) {
 // replicationStatus reports for each partition that the subscription is not replicated.
 func (s *topicService) replicationStatus(r *http.Request, name edge.TopicName, subscription string) (any, error) {
 	if !name.IsPersistent() {
-		return nil, rest.Errorf(http.StatusMethodNotAllowed, "Cannot get replicated subscriptions on non-persistent topics")
+		return nil, rest.Errorf(http.StatusMethodNotAllowed,
+			"Cannot get replicated subscriptions on non-persistent topics")
 	}
 	status := map[string]bool{}
 	return status, s.ForEachPartition(r, name, subscription, func(t *topic.Topic) error {

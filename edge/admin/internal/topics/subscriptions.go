@@ -97,7 +97,9 @@ func (p resetPosition) firstEntry() edge.Position {
 	return p.position
 }
 
-func (s *subscriptionService) createSubscription(r *http.Request, name edge.TopicName, subscription string) (any, error) {
+func (s *subscriptionService) createSubscription(
+	r *http.Request, name edge.TopicName, subscription string,
+) (any, error) {
 	if err := s.Broker.Authorizer().AllowConsume(rest.Role(r), name, subscription); err != nil {
 		return nil, err
 	}
@@ -124,7 +126,9 @@ func (s *subscriptionService) createSubscription(r *http.Request, name edge.Topi
 	return nil, nil
 }
 
-func (s *subscriptionService) deleteSubscription(r *http.Request, name edge.TopicName, subscription string) (any, error) {
+func (s *subscriptionService) deleteSubscription(
+	r *http.Request, name edge.TopicName, subscription string,
+) (any, error) {
 	partitioned := s.IsPartitioned(name)
 	deleted := false
 	for _, n := range s.Expand(name) {
@@ -154,7 +158,8 @@ func (s *subscriptionService) resetToTime(r *http.Request, name edge.TopicName, 
 
 func (s *subscriptionService) resetToID(r *http.Request, name edge.TopicName, subscription string) (any, error) {
 	if s.IsPartitioned(name) {
-		return nil, rest.Errorf(http.StatusMethodNotAllowed, "Reset-cursor at position is not allowed for partitioned-topic")
+		return nil, rest.Errorf(http.StatusMethodNotAllowed,
+			"Reset-cursor at position is not allowed for partitioned-topic")
 	}
 	to, err := decodePosition(r)
 	if err != nil {
@@ -169,7 +174,9 @@ func (s *subscriptionService) skipAll(r *http.Request, name edge.TopicName, subs
 	})
 }
 
-func (s *subscriptionService) reset(r *http.Request, name edge.TopicName, subscription string, to edge.SeekTarget) error {
+func (s *subscriptionService) reset(
+	r *http.Request, name edge.TopicName, subscription string, to edge.SeekTarget,
+) error {
 	return s.ForEachPartition(r, name, subscription, func(t *topic.Topic) error {
 		return t.Subscriptions().Reset(r.Context(), subscription, to)
 	})

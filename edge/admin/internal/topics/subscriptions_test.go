@@ -19,7 +19,8 @@ func TestSubscriptionLimitIsAConflict(t *testing.T) {
 	const topic = "/admin/v2/persistent/public/default/t"
 	for i, want := range []int{204, 409} {
 		got := admintest.Do(server, "PUT", fmt.Sprintf("%s/subscription/s%d", topic, i), "application/json", "")
-		if got.Code != want || (want == 409 && !strings.Contains(got.Body.String(), "maximum number of subscriptions")) {
+		if got.Code != want ||
+			(want == 409 && !strings.Contains(got.Body.String(), "maximum number of subscriptions")) {
 			t.Errorf("%d: %d %s, want %d", i, got.Code, got.Body, want)
 		}
 	}
@@ -33,9 +34,16 @@ func TestExpiryAndSkips(t *testing.T) {
 	for _, sub := range []string{"s", "read"} {
 		admintest.MustDo(t, server, http.MethodPut, base+"/subscription/"+sub, `"earliest"`, http.StatusNoContent)
 	}
-	admintest.Subscribe(t, topic, edge.SubscribeOptions{Name: "read", Type: edge.Exclusive, Durable: true, Epoch: -1}, 0)
-	admintest.MustDo(t, server, http.MethodPut, "/admin/v2/persistent/public/default/pt/partitions", "2", http.StatusNoContent)
-	admintest.MustDo(t, server, http.MethodPut, "/admin/v2/persistent/public/default/pt/subscription/s", `"earliest"`, http.StatusNoContent)
+	admintest.Subscribe(t, topic, edge.SubscribeOptions{
+		Name:    "read",
+		Type:    edge.Exclusive,
+		Durable: true,
+		Epoch:   -1,
+	}, 0)
+	admintest.MustDo(t, server, http.MethodPut, "/admin/v2/persistent/public/default/pt/partitions", "2",
+		http.StatusNoContent)
+	admintest.MustDo(t, server, http.MethodPut, "/admin/v2/persistent/public/default/pt/subscription/s", `"earliest"`,
+		http.StatusNoContent)
 	ledger := topic.Ledgers().Open.Ledger
 	for _, x := range []struct {
 		path, body string
@@ -51,14 +59,29 @@ func TestExpiryAndSkips(t *testing.T) {
 		{"pt/subscription/s/skip/1", "", 405, "Skip messages on a partitioned topic is not allowed", 4},
 		{"e/subscription/s/expireMessages/3600", "", 204, "", 4}, // s has no consumer
 		{"e/subscription/s/expireMessages/0", "", 204, "", 4},
-		{"e/subscription/read/expireMessages/3600", "", 409, "Expire message by timestamp not issued on topic persistent://public/default/e for subscription read", 6},
+		{
+			"e/subscription/read/expireMessages/3600",
+			"",
+			409,
+			"Expire message by timestamp not issued on topic persistent://public/default/e for subscription read",
+			6,
+		},
 		{"e/subscription/none/expireMessages/1", "", 404, "Subscription none not found", 4},
 		{"none/subscription/s/expireMessages/1", "", 404, "Topic persistent://public/default/none not found", 4},
-		{"pt/subscription/s/expireMessages/1", "", 409, "on topic persistent://public/default/pt-partition-0 for subscription s", 4},
+		{
+			"pt/subscription/s/expireMessages/1", "", 409,
+			"on topic persistent://public/default/pt-partition-0 for subscription s", 4,
+		},
 		{"e/subscription/s/expireMessages", fmt.Sprintf(`{"ledgerId":%d,"entryId":2}`, ledger), 204, "", 3},
-		{"e/subscription/s/expireMessages", fmt.Sprintf(`{"ledgerId":%d,"entryId":4,"isExcluded":true}`, ledger), 204, "", 2},
+		{
+			"e/subscription/s/expireMessages",
+			fmt.Sprintf(`{"ledgerId":%d,"entryId":4,"isExcluded":true}`, ledger), 204, "", 2,
+		},
 		{"e/subscription/s/expireMessages", "", 400, "Body must be a message ID", 2},
-		{"pt/subscription/s/expireMessages", `{"ledgerId":1,"entryId":2}`, 405, "not supported for partitioned-topic", 2},
+		{
+			"pt/subscription/s/expireMessages", `{"ledgerId":1,"entryId":2}`, 405,
+			"not supported for partitioned-topic", 2,
+		},
 		{"e/subscription/s/skip/100", "", 204, "", 0},
 		{"e/subscription/s/expireMessages/1", "", 409, "for subscription s due to", 0},
 		{"e/all_subscription/expireMessages/3600", "", 409, "for subscription read due to", 6},
@@ -67,7 +90,8 @@ func TestExpiryAndSkips(t *testing.T) {
 		{"none/all_subscription/expireMessages/1", "", 404, "not found", 0},
 		{"e/all_subscription/expireMessages/x", "", 404, "", 0},
 	} {
-		got := admintest.Do(server, http.MethodPost, "/admin/v2/persistent/public/default/"+x.path, "application/json", x.body)
+		got := admintest.Do(server, http.MethodPost, "/admin/v2/persistent/public/default/"+x.path,
+			"application/json", x.body)
 		if got.Code != x.status || !strings.Contains(got.Body.String(), x.part) {
 			t.Errorf("%s: %d %q, want %d %q", x.path, got.Code, got.Body, x.status, x.part)
 		}
@@ -122,7 +146,8 @@ func TestUnforwardedBacklogRequiresForcedDeletion(t *testing.T) {
 	const base, parts = "/admin/v2/persistent/public/default/e", "/admin/v2/persistent/public/default/p"
 	admintest.MustDo(t, server, http.MethodPut, parts+"/partitions", "2", http.StatusNoContent)
 	partition := admintest.OpenTopic(t, server, "persistent://public/default/p-partition-1")
-	err := errors.Join(topic.Subscriptions().Create(t.Context(), "up", edge.Earliest), topic.Subscriptions().Create(t.Context(), "parked", edge.Earliest),
+	err := errors.Join(topic.Subscriptions().Create(t.Context(), "up", edge.Earliest),
+		topic.Subscriptions().Create(t.Context(), "parked", edge.Earliest),
 		partition.Subscriptions().Create(t.Context(), "up", edge.Earliest))
 	if err != nil {
 		t.Fatal(err)
@@ -131,8 +156,14 @@ func TestUnforwardedBacklogRequiresForcedDeletion(t *testing.T) {
 	admintest.Produce(t, partition, "p", 0, "0").Close(nil)
 	admintest.MustDo(t, server, http.MethodDelete, base, "", http.StatusPreconditionFailed)
 	for _, c := range []struct{ path, reason string }{
-		{base + "/subscription/parked", "Topic persistent://public/default/e holds dead letters (backlog 2): see wayside uplink dlq list, or delete by force"},
-		{base + "/subscription/up", "Topic persistent://public/default/e holds messages for the cloud (subscription up, backlog 2): wait until the uplink has forwarded them, or delete by force"},
+		{
+			base + "/subscription/parked",
+			"Topic persistent://public/default/e holds dead letters (backlog 2): see wayside uplink dlq list, or delete by force",
+		},
+		{
+			base + "/subscription/up",
+			"Topic persistent://public/default/e holds messages for the cloud (subscription up, backlog 2): wait until the uplink has forwarded them, or delete by force",
+		},
 		{parts + "/partitions", "Topic persistent://public/default/p-partition-1 holds messages for the cloud"},
 	} {
 		got := admintest.Do(server, http.MethodDelete, c.path, "", "")

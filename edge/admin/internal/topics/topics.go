@@ -22,7 +22,9 @@ func (s *topicService) topicRoutes(rt *rest.Router) {
 	for _, domain := range []string{edge.Persistent, edge.NonPersistent} {
 		ns := " /admin/v2/" + domain + "/{tenant}/{namespace}"
 		rt.Handle("GET"+ns, rest.ListTopics, func(r *http.Request) (any, error) { return s.listTopics(r, domain) })
-		rt.Handle("GET"+ns+"/partitioned", rest.ListTopics, func(r *http.Request) (any, error) { return s.listPartitioned(r, domain) })
+		rt.Handle("GET"+ns+"/partitioned", rest.ListTopics, func(r *http.Request) (any, error) {
+			return s.listPartitioned(r, domain)
+		})
 	}
 	rt.HandleTopic("PUT", "", rest.TenantAdmin, s.createTopic)
 	rt.HandleTopic("DELETE", "", rest.TenantAdmin, s.deleteTopic)
@@ -58,7 +60,8 @@ func (s *topicService) lastMessageID(r *http.Request, name edge.TopicName) (any,
 		return nil, edge.ErrTopicNotFound
 	}
 	if !name.IsPersistent() {
-		return nil, rest.Errorf(http.StatusMethodNotAllowed, "GetLastMessageId on a non-persistent topic is not allowed")
+		return nil, rest.Errorf(http.StatusMethodNotAllowed,
+			"GetLastMessageId on a non-persistent topic is not allowed")
 	}
 	return s.Query(r, name, func(t *topic.Topic) (any, error) {
 		last := t.LastID()
@@ -96,7 +99,8 @@ func (s *topicService) createTopic(r *http.Request, name edge.TopicName) (any, e
 		return nil, err
 	}
 	if err := s.Broker.CreateTopic(r.Context(), name); err != nil {
-		if errors.Is(err, edge.ErrLimit) && !errors.As(err, new(*edge.HintError)) { // Pulsar 4.0.7 uses 412 only for partitioned topics
+		if errors.Is(err, edge.ErrLimit) && !errors.As(err, new(*edge.HintError)) {
+			// Pulsar 4.0.7 uses 412 only for partitioned topics
 			return nil, rest.Errorf(http.StatusConflict, "Exceed maximum number of topics in namespace.")
 		}
 		return nil, rest.Reword(err, edge.ErrExists, "This topic already exists")
@@ -118,10 +122,12 @@ func (s *topicService) checkPartitionName(name edge.TopicName) error {
 	switch {
 	case !ok:
 		return rest.Errorf(http.StatusPreconditionFailed,
-			`Can't create topic %s with "-partition-" followed by numeric value if there isn't a partitioned topic %s created.`, name.Local, base.Local)
+			`Can't create topic %s with "-partition-" followed by numeric value if there isn't a partitioned topic %s created.`,
+			name.Local, base.Local)
 	case index >= n:
 		return rest.Errorf(http.StatusPreconditionFailed,
-			`Can't create topic %s with "-partition-" followed by a number smaller than number of partition of partitioned topic %s`, name.Local, base.Local)
+			`Can't create topic %s with "-partition-" followed by a number smaller than number of partition of partitioned topic %s`,
+			name.Local, base.Local)
 	}
 	return nil
 }
@@ -136,7 +142,8 @@ func (s *topicService) deleteTopic(r *http.Request, name edge.TopicName) (any, e
 		return nil, nil // a non-persistent topic disappears with its last client
 	}
 	if errors.Is(err, edge.ErrTopicInUse) {
-		err = rest.Reword(err, edge.ErrTopicInUse, "Topic has %d connected producers/consumers", s.countClients(r.Context(), name))
+		err = rest.Reword(err, edge.ErrTopicInUse, "Topic has %d connected producers/consumers",
+			s.countClients(r.Context(), name))
 	}
 	return nil, err
 }
@@ -200,7 +207,9 @@ func (s *topicService) trimTopic(r *http.Request, name edge.TopicName) (any, err
 	if !name.IsPersistent() {
 		return nil, rest.Errorf(http.StatusMethodNotAllowed, "Trim on a non-persistent topic is not allowed")
 	}
-	return rest.Empty{}, s.ForEachPartition(r, name, "", func(t *topic.Topic) error { return t.Retention().TrimNow(r.Context(), false) })
+	return rest.Empty{}, s.ForEachPartition(r, name, "", func(t *topic.Topic) error {
+		return t.Retention().TrimNow(r.Context(), false)
+	})
 }
 
 // truncateTopic clears the backlog of every subscription except the uplink's, and then deletes all

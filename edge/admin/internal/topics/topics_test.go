@@ -48,7 +48,8 @@ func TestTrim(t *testing.T) {
 	}
 	admintest.MustDo(t, server, http.MethodPost, base+"none/trim", "", http.StatusNotFound)
 	admintest.OpenTopic(t, server, "non-persistent://public/default/fleeting")
-	admintest.MustDo(t, server, http.MethodPost, "/admin/v2/non-persistent/public/default/fleeting/trim", "", http.StatusMethodNotAllowed)
+	admintest.MustDo(t, server, http.MethodPost, "/admin/v2/non-persistent/public/default/fleeting/trim", "",
+		http.StatusMethodNotAllowed)
 }
 
 func TestLastMessageID(t *testing.T) {
@@ -60,7 +61,8 @@ func TestLastMessageID(t *testing.T) {
 		t.Errorf("empty topic: %s", got)
 	}
 	admintest.Produce(t, topic, "single", 0, "a").Close(nil)
-	if got := string(admintest.Get(t, server, path)); !strings.HasSuffix(got, `"entryId":0,"partitionIndex":-1,"batchIndex":-1,"batchSize":0}`) {
+	if got := string(admintest.Get(t, server, path)); !strings.HasSuffix(got,
+		`"entryId":0,"partitionIndex":-1,"batchIndex":-1,"batchSize":0}`) {
 		t.Errorf("single message: %s", got)
 	}
 	admintest.Produce(t, topic, "batch", 5, "b").Close(nil)
@@ -84,10 +86,12 @@ func TestCompaction(t *testing.T) {
 	server, _ := admintest.NewServer(t, func(_ *admin.Options, o *broker.Options) { o.BatchCodec = singleKeyCodec{} })
 	topic := admintest.OpenTopic(t, server, "persistent://public/default/c")
 	admintest.Produce(t, topic, "p", 0, "0", "1", "2").Close(nil)
-	admintest.MustDo(t, server, http.MethodPut, "/admin/v2/persistent/public/default/pt/partitions", "2", http.StatusNoContent)
+	admintest.MustDo(t, server, http.MethodPut, "/admin/v2/persistent/public/default/pt/partitions", "2",
+		http.StatusNoContent)
 	base := "/admin/v2/persistent/public/default/"
 	status := func(name string) string {
-		return strings.TrimSpace(string(admintest.MustDo(t, server, http.MethodGet, base+name+"/compaction", "", http.StatusOK)))
+		return strings.TrimSpace(string(admintest.MustDo(t, server, http.MethodGet,
+			base+name+"/compaction", "", http.StatusOK)))
 	}
 	const never, good = `{"status":"NOT_RUN","lastError":""}`, `{"status":"SUCCESS","lastError":""}`
 	if got := status("c"); got != never {

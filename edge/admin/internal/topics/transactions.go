@@ -26,26 +26,28 @@ func (s *txnService) transactionRoutes(rt *rest.Router) {
 	rt.Handle("GET"+root+"transactionMetadata/{most}/{least}", rest.Authenticated, s.getTransaction)
 	rt.Handle("POST"+root+"abortTransaction/{most}/{least}", rest.TxnOwner, s.abortTransaction)
 	const topicPath = "/{tenant}/{namespace}/{topic}"
-	rt.Handle("GET"+root+"transactionBufferStats"+topicPath, rest.TenantAdmin, s.topicTxnStats(func(t *topic.Topic, _ string) any {
-		stats := t.Stats()
-		return map[string]any{
-			"state": "Ready", "maxReadPosition": t.ReadLimit().String(), "ongoingTxnSize": stats.Transactions,
-			"totalAbortedTransactions": stats.Aborted,
-		}
-	}))
-	rt.Handle("GET"+root+"pendingAckStats"+topicPath+"/{subscription}", rest.TenantAdmin, s.topicTxnStats(func(t *topic.Topic, sub string) any {
-		n := 0
-		for _, info := range s.Broker.Coordinator().All() {
-			if slices.Contains(info.Subscriptions, txn.Member{Topic: t.Name().String(), Subscription: sub}) {
-				n++
+	rt.Handle("GET"+root+"transactionBufferStats"+topicPath, rest.TenantAdmin,
+		s.topicTxnStats(func(t *topic.Topic, _ string) any {
+			stats := t.Stats()
+			return map[string]any{
+				"state": "Ready", "maxReadPosition": t.ReadLimit().String(), "ongoingTxnSize": stats.Transactions,
+				"totalAbortedTransactions": stats.Aborted,
 			}
-		}
-		state := "None" // Pulsar's state before the first transaction
-		if n > 0 {
-			state = "Ready"
-		}
-		return map[string]any{"state": state, "ongoingTxnSize": n}
-	}))
+		}))
+	rt.Handle("GET"+root+"pendingAckStats"+topicPath+"/{subscription}", rest.TenantAdmin,
+		s.topicTxnStats(func(t *topic.Topic, sub string) any {
+			n := 0
+			for _, info := range s.Broker.Coordinator().All() {
+				if slices.Contains(info.Subscriptions, txn.Member{Topic: t.Name().String(), Subscription: sub}) {
+					n++
+				}
+			}
+			state := "None" // Pulsar's state before the first transaction
+			if n > 0 {
+				state = "Ready"
+			}
+			return map[string]any{"state": state, "ongoingTxnSize": n}
+		}))
 }
 
 // topicTxnStats returns a handler that answers with the result of stats for the topic and, if the
@@ -156,7 +158,8 @@ func (s *txnService) getTransaction(r *http.Request) (any, error) {
 	}
 	hidden := func(topic string) bool {
 		name, err := edge.ParseTopicName(topic)
-		return err != nil || s.Broker.Authorizer().Allow(rest.Role(r), "", name, catalog.Produce, catalog.Consume) != nil
+		return err != nil ||
+			s.Broker.Authorizer().Allow(rest.Role(r), "", name, catalog.Produce, catalog.Consume) != nil
 	}
 	state := newTransactionMetadata(&info)
 	maps.DeleteFunc(state.Produced, func(topic string, _ struct{}) bool { return hidden(topic) })
@@ -166,8 +169,12 @@ func (s *txnService) getTransaction(r *http.Request) (any, error) {
 
 func newTransactionMetadata(info *txn.Info) transactionMetadata {
 	state := transactionMetadata{
-		ID: info.ID.String(), Status: info.State.String(), Opened: info.Opened.UnixMilli(), Timeout: info.Timeout.Milliseconds(),
-		Produced: map[string]struct{}{}, Acked: map[string]map[string]struct{}{},
+		ID:       info.ID.String(),
+		Status:   info.State.String(),
+		Opened:   info.Opened.UnixMilli(),
+		Timeout:  info.Timeout.Milliseconds(),
+		Produced: map[string]struct{}{},
+		Acked:    map[string]map[string]struct{}{},
 	}
 	for _, topic := range info.Topics {
 		state.Produced[topic] = struct{}{}

@@ -73,7 +73,10 @@ func parseRule(s string) (rule, error) {
 	case word == "deny":
 		r.access = deny
 	default:
-		return rule{}, fmt.Errorf("unknown access %.100q: expected read, write, readwrite or deny before a topic that contains a space", word)
+		return rule{},
+			fmt.Errorf(
+				"unknown access %.100q: expected read, write, readwrite or deny before a topic that contains a space",
+				word)
 	}
 	// A rule is never a shared subscription, so "$share/#" is as valid here as "share/#".
 	plain := r.filter

@@ -18,6 +18,7 @@ type Listener struct {
 	Port     int    `json:"port"`
 	TLS      bool   `json:"tls"`
 	Loopback bool   `json:"loopback"` // only programs on this machine can connect
-	// Hosts are the listener's addresses. With TLS, they are those that the certificate is valid for, and its DNS names.
+	// Hosts are the listener's addresses. With TLS, they are those that the certificate is valid for, and its DNS
+	// names.
 	Hosts []string `json:"hosts"`
 }

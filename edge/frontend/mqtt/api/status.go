@@ -48,16 +48,23 @@ type Drops struct {
 
 	// The remaining fields count deliveries to one subscriber.
 
-	QueueFull      int64 `json:"queueFull" as:"queue_full"`           // evicted by the queue quota, or QoS 0 with no space to queue it
-	SessionEnded   int64 `json:"sessionEnded" as:"session_ended"`     // queued for a session that the broker or an operator ended
-	SessionExpired int64 `json:"sessionExpired" as:"session_expired"` // queued for a session that expired as its client had asked
-	Expired        int64 `json:"expired" as:"expired"`                // the Message Expiry Interval had passed
-	TooLarge       int64 `json:"tooLarge" as:"too_large"`             // larger than the client's Maximum Packet Size
-	Denied         int64 `json:"denied" as:"denied"`                  // queued or left as a will, but the client has lost its permission
-	Unacknowledged int64 `json:"unacknowledged" as:"unacknowledged"`  // sent, but never acknowledged while later ones were
-	TooSlow        int64 `json:"tooSlow" as:"too_slow"`               // excluded from storage, and the subscriber's buffer was full
-	Damaged        int64 `json:"damaged" as:"damaged"`                // unreadable on disk
-	Discarded      int64 `json:"discarded" as:"discarded"`            // queued in a backup that was restored with --discard-queued
+	// evicted by the queue quota, or QoS 0 with no space to queue it
+	QueueFull int64 `json:"queueFull" as:"queue_full"`
+	// queued for a session that the broker or an operator ended
+	SessionEnded int64 `json:"sessionEnded" as:"session_ended"`
+	// queued for a session that expired as its client had asked
+	SessionExpired int64 `json:"sessionExpired" as:"session_expired"`
+	Expired        int64 `json:"expired" as:"expired"`    // the Message Expiry Interval had passed
+	TooLarge       int64 `json:"tooLarge" as:"too_large"` // larger than the client's Maximum Packet Size
+	// queued or left as a will, but the client has lost its permission
+	Denied int64 `json:"denied" as:"denied"`
+	// sent, but never acknowledged while later ones were
+	Unacknowledged int64 `json:"unacknowledged" as:"unacknowledged"`
+	// excluded from storage, and the subscriber's buffer was full
+	TooSlow int64 `json:"tooSlow" as:"too_slow"`
+	Damaged int64 `json:"damaged" as:"damaged"` // unreadable on disk
+	// queued in a backup that was restored with --discard-queued
+	Discarded int64 `json:"discarded" as:"discarded"`
 }
 
 // Session describes the session of one client ID.

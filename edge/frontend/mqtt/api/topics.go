@@ -47,7 +47,8 @@ type Traffic struct {
 type LastMessage struct {
 	Traffic
 	// Value is the first 128 bytes of the payload, and Size its whole length in bytes. A large retained message is not
-	// read from disk, so it has no Value and an approximate Size. If the filter is one name, Value is all that is known.
+	// read from disk, so it has no Value and an approximate Size. If the filter is one name, Value is all that is
+	// known.
 	Value     []byte `json:"value"`
 	Size      int    `json:"size"`
 	Silent    bool   `json:"silent"`             // the name is expected, and its messages have stopped

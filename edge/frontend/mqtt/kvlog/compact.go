@@ -187,7 +187,9 @@ func (t *Table) nextStep(from string) (step []location, next string, more bool) 
 // readRecords reads the records of a step. Those that are corrupt stay nil.
 func (t *Table) readRecords(step []location) error {
 	var want []edge.Range
-	for _, l := range slices.SortedFunc(slices.Values(step), func(a, b location) int { return a.position.Compare(b.position) }) {
+	for _, l := range slices.SortedFunc(slices.Values(step), func(a, b location) int {
+		return a.position.Compare(b.position)
+	}) {
 		if n := len(want); n > 0 && want[n-1].Last.Next() == l.position {
 			want[n-1].Last = l.position
 		} else {
@@ -200,7 +202,9 @@ func (t *Table) readRecords(step []location) error {
 	}
 	for i := range step {
 		l := &step[i]
-		j, ok := slices.BinarySearchFunc(result.Entries, l.position, func(e edge.Entry, p edge.Position) int { return e.Position.Compare(p) })
+		j, ok := slices.BinarySearchFunc(result.Entries, l.position, func(e edge.Entry, p edge.Position) int {
+			return e.Position.Compare(p)
+		})
 		if ok && holdsValue(result.Entries[j].Data, l.item.key) {
 			l.record = result.Entries[j].Data
 		} else if l.record, err = t.read(l.item, l.position); err != nil {

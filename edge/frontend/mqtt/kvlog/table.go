@@ -359,7 +359,8 @@ func (t *Table) read(it *item, p edge.Position) (record, error) {
 		return result.Entries[0].Data, nil
 	}
 	if t.dropCorrupt(it, p) {
-		t.logger.Error("a record of a table is damaged and lost", "key", fmt.Sprintf("%.200q", it.key), "position", p.String())
+		t.logger.Error("a record of a table is damaged and lost",
+			"key", fmt.Sprintf("%.200q", it.key), "position", p.String())
 	}
 	return nil, nil
 }
@@ -391,7 +392,13 @@ func (t *Table) dropCorrupt(it *item, p edge.Position) bool {
 func (t *Table) Stats() Stats {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return Stats{Keys: t.index.keys, Bytes: t.index.bytes, DirtyBytes: t.dirtyBytes, DeferredBytes: t.deferredBytes, Lost: t.lost}
+	return Stats{
+		Keys:          t.index.keys,
+		Bytes:         t.index.bytes,
+		DirtyBytes:    t.dirtyBytes,
+		DeferredBytes: t.deferredBytes,
+		Lost:          t.lost,
+	}
 }
 
 // Close stops a compaction, flushes the table with its deferred values, closes its log and releases its memory

@@ -56,7 +56,10 @@ func (f *fixture) must(err error) {
 func (f *fixture) open() {
 	f.t.Helper()
 	var err error
-	f.Table, err = Open(f.store, "test", Options{Account: f.account, Logger: slog.New(slog.NewTextHandler(&f.logged, nil))})
+	f.Table, err = Open(f.store, "test", Options{
+		Account: f.account,
+		Logger:  slog.New(slog.NewTextHandler(&f.logged, nil)),
+	})
 	f.must(err)
 }
 
@@ -310,7 +313,9 @@ func TestCorruptRecordIsReportedOnce(t *testing.T) {
 }
 
 func TestMalformedRecordsAreRejected(t *testing.T) {
-	for _, r := range []string{"", "\x01", "\x03\x00", "\x01\x02a", "\x01\x80", "\x01\xff\xff\xff\xff\xff\xff\xff\xff\xff\x01"} {
+	for _, r := range []string{
+		"", "\x01", "\x03\x00", "\x01\x02a", "\x01\x80", "\x01\xff\xff\xff\xff\xff\xff\xff\xff\xff\x01",
+	} {
 		if _, _, ok := record(r).parse(); ok {
 			t.Errorf("record %q was accepted", r)
 		}

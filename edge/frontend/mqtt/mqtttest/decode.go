@@ -193,7 +193,8 @@ func propertyIDs(t Type) []PropertyID {
 		}
 	case PUBLISH:
 		return []PropertyID{
-			PayloadFormat, MessageExpiry, TopicAlias, ResponseTopic, CorrelationData, UserProperty, SubscriptionID, ContentType,
+			PayloadFormat, MessageExpiry, TopicAlias, ResponseTopic, CorrelationData, UserProperty,
+			SubscriptionID, ContentType,
 		}
 	case DISCONNECT:
 		return []PropertyID{ReasonString, UserProperty, ServerReference}

@@ -212,7 +212,8 @@ func (p Packet) String() string {
 		return fmt.Sprintf("PUBLISH{topic %.80q payload %.40q qos %d id %d dup %t retain %t properties %.40v}",
 			p.Topic, p.Payload, p.QoS, p.ID, p.Dup, p.Retain, p.Properties)
 	}
-	return fmt.Sprintf("%v{id %d reason %#x reasons [% x] properties %v}", p.Type, p.ID, p.Reason, p.Reasons, p.Properties)
+	return fmt.Sprintf("%v{id %d reason %#x reasons [% x] properties %v}",
+		p.Type, p.ID, p.Reason, p.Reasons, p.Properties)
 }
 
 // String describes the property for a test failure.

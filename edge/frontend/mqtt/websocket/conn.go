@@ -56,7 +56,11 @@ func (c *Conn) failRead(err error) {
 	case errors.Is(err, io.EOF), websocket.CloseStatus(err) != -1:
 		err = io.EOF
 	case !isNetwork && !errors.Is(err, io.ErrUnexpectedEOF):
-		c.outer.Report(&listener.Error{Reason: clients.ReasonProtocol, Event: "WebSocket protocol error", Detail: err.Error()})
+		c.outer.Report(&listener.Error{
+			Reason: clients.ReasonProtocol,
+			Event:  "WebSocket protocol error",
+			Detail: err.Error(),
+		})
 	}
 	c.readErr = err
 }

@@ -38,7 +38,11 @@ func (o *Options) Upgrade(c *listener.Conn) (net.Conn, error) {
 	case errors.Is(err, io.EOF): // port scanners and health checks close without a request
 		return nil, err
 	}
-	return nil, &listener.Error{Reason: clients.ReasonProtocol, Event: "WebSocket handshake failed", Detail: err.Error()}
+	return nil, &listener.Error{
+		Reason: clients.ReasonProtocol,
+		Event:  "WebSocket handshake failed",
+		Detail: err.Error(),
+	}
 }
 
 // upgrade performs the opening handshake (RFC 6455, section 4.2). It does not use an http.Server,
@@ -59,7 +63,8 @@ func (o *Options) upgrade(c *listener.Conn) (*Conn, error) {
 	r, err := http.ReadRequest(w.rw.Reader)
 	switch {
 	case err != nil && limited.N == 0:
-		return nil, w.reject(http.StatusRequestHeaderFieldsTooLarge, fmt.Errorf("the request is larger than %d bytes", maxRequestBytes))
+		return nil, w.reject(http.StatusRequestHeaderFieldsTooLarge,
+			fmt.Errorf("the request is larger than %d bytes", maxRequestBytes))
 	case err != nil:
 		return nil, fmt.Errorf("failed to read the HTTP request: %.200s", err)
 	}
@@ -69,7 +74,8 @@ func (o *Options) upgrade(c *listener.Conn) (*Conn, error) {
 	}
 	subprotocol := selectSubprotocol(r)
 	if subprotocol == "" {
-		return nil, w.reject(http.StatusBadRequest, errors.New(`this port serves MQTT over WebSocket: the client must offer the subprotocol "mqtt"`))
+		return nil, w.reject(http.StatusBadRequest,
+			errors.New(`this port serves MQTT over WebSocket: the client must offer the subprotocol "mqtt"`))
 	}
 	ws, err := websocket.Accept(w, r, &websocket.AcceptOptions{
 		Subprotocols:       []string{subprotocol},

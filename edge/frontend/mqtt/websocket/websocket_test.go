@@ -88,7 +88,8 @@ func listen(t *testing.T, o Options) net.Listener {
 func listenTLS(t *testing.T) net.Listener {
 	_, pem, err := wiretest.SelfSignedCert("gateway", nil)
 	must(t, err)
-	return listenWith(t, Options{}, &listener.TLS{KeyPair: func() ([]byte, error) { return pem, nil }, Clock: time.Now}, func(*listener.Options) {})
+	return listenWith(t, Options{}, &listener.TLS{KeyPair: func() ([]byte, error) { return pem, nil }, Clock: time.Now},
+		func(*listener.Options) {})
 }
 
 func dial(t *testing.T, l net.Listener) net.Conn {
@@ -112,7 +113,8 @@ const offerMQTT = "Sec-WebSocket-Protocol: mqtt"
 
 // request returns an opening handshake with the key from the example in RFC 6455.
 func request(host string, headers ...string) string {
-	return "GET /any/path HTTP/1.1\r\nHost: " + host + "\r\nConnection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\n" +
+	return "GET /any/path HTTP/1.1\r\nHost: " + host +
+		"\r\nConnection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\n" +
 		"Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n" + strings.Join(append(headers, "\r\n"), "\r\n")
 }
 
@@ -158,7 +160,10 @@ func TestHandshake(t *testing.T) {
 	}{
 		{"mqtt is preferred", request("a", "Sec-WebSocket-Protocol: mqttv3.1, mqtt"), 101, "mqtt"},
 		{"MQTT 3.1", request("a", "Sec-WebSocket-Protocol: chat", "Sec-WebSocket-Protocol: mqttv3.1"), 101, "mqttv3.1"},
-		{"compression is declined", request("a", offerMQTT, "Sec-WebSocket-Extensions: permessage-deflate"), 101, "mqtt"},
+		{
+			"compression is declined",
+			request("a", offerMQTT, "Sec-WebSocket-Extensions: permessage-deflate"), 101, "mqtt",
+		},
 		{"cookies", request("a", offerMQTT, "Cookie: "+strings.Repeat("x", 8<<10)), 101, "mqtt"},
 		{"other subprotocol", request("a", "Sec-WebSocket-Protocol: chat"), 400, ""},
 		{"plain HTTP", "GET / HTTP/1.1\r\nHost: a\r\n\r\n", 400, ""},
@@ -167,10 +172,12 @@ func TestHandshake(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			r := exchange(t, dial(t, listen(t, Options{})), c.request)
-			if r.StatusCode != c.status || r.Header.Get("Sec-WebSocket-Protocol") != c.subprotocol || r.Header.Get("Sec-WebSocket-Extensions") != "" {
+			if r.StatusCode != c.status || r.Header.Get("Sec-WebSocket-Protocol") != c.subprotocol ||
+				r.Header.Get("Sec-WebSocket-Extensions") != "" {
 				t.Errorf("got %s with %v", r.Status, r.Header)
 			}
-			if c.status == 101 && (r.Header.Get("Sec-WebSocket-Accept") != "s3pPLMBiTxaQ9kYGzzhZRbK+xOo=" || r.Header.Get("Content-Length") != "") {
+			if c.status == 101 && (r.Header.Get("Sec-WebSocket-Accept") != "s3pPLMBiTxaQ9kYGzzhZRbK+xOo=" ||
+				r.Header.Get("Content-Length") != "") {
 				t.Errorf("wrong headers: %v", r.Header)
 			}
 		})
@@ -179,7 +186,10 @@ func TestHandshake(t *testing.T) {
 
 func TestForeignPagesAreRejected(t *testing.T) {
 	const browser = "User-Agent: Mozilla/5.0"
-	o := Options{Origins: []string{"https://Panel.example"}, KnownHost: func(host string) bool { return host == "gateway.lan" }}
+	o := Options{
+		Origins:   []string{"https://Panel.example"},
+		KnownHost: func(host string) bool { return host == "gateway.lan" },
+	}
 	for _, c := range []struct {
 		name, host, origin, agent string
 		status                    int
@@ -211,7 +221,9 @@ func TestForeignPagesAreRejected(t *testing.T) {
 
 func TestFailedHandshakesAreLoggedButProbesAreNot(t *testing.T) {
 	var log bytes.Buffer
-	l := listenWith(t, Options{}, nil, func(o *listener.Options) { o.Logger = slog.New(slog.NewTextHandler(&log, nil)) })
+	l := listenWith(t, Options{}, nil, func(o *listener.Options) {
+		o.Logger = slog.New(slog.NewTextHandler(&log, nil))
+	})
 	probe := dial(t, l)
 	probe.(*net.TCPConn).CloseWrite()
 	io.ReadAll(probe)
@@ -225,7 +237,9 @@ func TestFailedHandshakesAreLoggedButProbesAreNot(t *testing.T) {
 }
 
 func TestSilentClientTimesOut(t *testing.T) {
-	conn := dial(t, listenWith(t, Options{}, nil, func(o *listener.Options) { o.HandshakeTimeout = 10 * time.Millisecond }))
+	conn := dial(t, listenWith(t, Options{}, nil, func(o *listener.Options) {
+		o.HandshakeTimeout = 10 * time.Millisecond
+	}))
 	if _, err := conn.Read(make([]byte, 1)); err != io.EOF {
 		t.Errorf("got %v, want EOF", err)
 	}
@@ -253,7 +267,8 @@ func TestFramesFormOneByteStream(t *testing.T) {
 		t.Errorf("remote address %v, TLS state %v", server.RemoteAddr(), server.outer.TLS())
 	}
 	server.SetWriteDeadline(time.Now()) // must not affect the pong
-	io.WriteString(client, frame(0x82, "")+frame(0x02, "c")+frame(0x89, "ping")+frame(0x00, "")+frame(0x80, "de")+frame(0x88, "\x03\xe8"))
+	io.WriteString(client,
+		frame(0x82, "")+frame(0x02, "c")+frame(0x89, "ping")+frame(0x00, "")+frame(0x80, "de")+frame(0x88, "\x03\xe8"))
 	if got, err := io.ReadAll(server); err != nil || string(got) != "abcde" {
 		t.Errorf("read %q, %v", got, err)
 	}
@@ -305,7 +320,9 @@ func TestOnlyProtocolViolationsAreLogged(t *testing.T) {
 		"":                           "",
 	} {
 		var log bytes.Buffer
-		l := listenWith(t, Options{}, nil, func(o *listener.Options) { o.Logger = slog.New(slog.NewTextHandler(&log, nil)) })
+		l := listenWith(t, Options{}, nil, func(o *listener.Options) {
+			o.Logger = slog.New(slog.NewTextHandler(&log, nil))
+		})
 		client := dial(t, l)
 		exchange(t, client, request("gateway", offerMQTT))
 		server := accept(t, l)

@@ -32,7 +32,8 @@ func CheckDefaults(root *Schema) error {
 }
 
 func errDefault(record *Schema, f *field) error {
-	return fmt.Errorf("the default of field %s of record %s does not match its type (for a union: its first branch)", f.name, record.name)
+	return fmt.Errorf("the default of field %s of record %s does not match its type (for a union: its first branch)",
+		f.name, record.name)
 }
 
 // defaultCheck checks default values as Avro 1.11 for Java does, which has two rules. The parser's
@@ -80,7 +81,8 @@ func (c defaultCheck) valid(s *Schema, value any, depth int) bool {
 				return false
 			}
 		}
-		return s.kind == "map" || !slices.ContainsFunc(list, func(item any) bool { return !c.valid(s.item, item, depth+1) })
+		return s.kind == "map" ||
+			!slices.ContainsFunc(list, func(item any) bool { return !c.valid(s.item, item, depth+1) })
 	case "int", "long":
 		if _, isNumber := value.(json.Number); isNumber && !c.strict {
 			return true
@@ -99,7 +101,8 @@ func validScalar(s *Schema, value any) bool {
 		return s.kind == "string" || s.kind == "bytes" || s.kind == "fixed"
 	case json.Number:
 		i, err := strconv.ParseInt(string(v), 10, 64)
-		return s.kind == "float" || s.kind == "double" || (err == nil && (s.kind == "long" || (s.kind == "int" && i == int64(int32(i)))))
+		return s.kind == "float" || s.kind == "double" ||
+			(err == nil && (s.kind == "long" || (s.kind == "int" && i == int64(int32(i)))))
 	}
 	return false
 }

@@ -143,7 +143,9 @@ func (p parser) object(obj map[string]any, namespace string) (result *Schema, er
 			err = undefined(kind)
 		}
 	}
-	for _, name := range []string{"aliases", "doc", "fields", "items", "name", "namespace", "size", "symbols", "type", "values"} {
+	for _, name := range []string{
+		"aliases", "doc", "fields", "items", "name", "namespace", "size", "symbols", "type", "values",
+	} {
 		delete(obj, name)
 	}
 	result.props = obj

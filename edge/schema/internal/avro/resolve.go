@@ -26,7 +26,12 @@ func (b *Budget) CanRead(reader, writer *Schema) error {
 	if Equal(reader, writer) {
 		return nil // even if their aliases conflict
 	}
-	r := resolution{Budget: b, seen: map[pair]error{}, types: map[string]string{}, fields: map[string]map[string]string{}}
+	r := resolution{
+		Budget: b,
+		seen:   map[pair]error{},
+		types:  map[string]string{},
+		fields: map[string]map[string]string{},
+	}
 	r.collectAliases(reader, map[*Schema]bool{})
 	err := r.resolve(reader, writer)
 	return cmp.Or(r.badDefault, err)

@@ -36,7 +36,8 @@ func New(t *testing.T) *Namespace {
 		if i.ns, err = unix.Open("/proc/thread-self/ns/net", unix.O_RDONLY|unix.O_CLOEXEC, 0); err != nil {
 			return err
 		}
-		out, err := exec.Command("ip", strings.Fields("link set dev lo up mtu 1500 gso_max_segs 1 gso_max_size 1500")...).CombinedOutput()
+		out, err := exec.Command("ip",
+			strings.Fields("link set dev lo up mtu 1500 gso_max_segs 1 gso_max_size 1500")...).CombinedOutput()
 		if err != nil {
 			return fmt.Errorf("ip: %w: %s", err, out)
 		}

@@ -58,7 +58,8 @@ func (m *manifest) paths(text []byte) (paths []string) {
 	}
 	cfg := m.load(text)
 	dir := filepath.Dir(m.Config)
-	for _, path := range append(cfg.Files(), filepath.Join(dir, "ca.crt"), filepath.Join(dir, "ca.key")) { // those of wayside init
+	// those of wayside init
+	for _, path := range append(cfg.Files(), filepath.Join(dir, "ca.crt"), filepath.Join(dir, "ca.key")) {
 		if path = m.abs(path); !slices.Contains(paths, path) && path != m.Config {
 			paths = append(paths, path)
 		}
@@ -66,7 +67,8 @@ func (m *manifest) paths(text []byte) (paths []string) {
 	return append(paths, m.Config)
 }
 
-// load returns the valid settings of a configuration. It ignores the environment, so that a restore finds the same paths.
+// load returns the valid settings of a configuration. It ignores the environment, so that a restore finds the same
+// paths.
 func (m *manifest) load(text []byte) config.Loaded {
 	noVariables := func(string) (string, bool) { return "", false }
 	cfg, _ := config.Input{File: m.Config, Text: string(text)}.Load(noVariables) // valid keys are set despite errors
@@ -84,7 +86,8 @@ func (m *manifest) abs(path string) string {
 func trailer(sum [sha256.Size]byte) []byte {
 	var end bytes.Buffer
 	w := tar.NewWriter(&end)
-	_ = w.WriteHeader(&tar.Header{Name: "SHA256", Mode: 0o600, Size: 2*sha256.Size + 1, Format: tar.FormatUSTAR}) // a buffer does not fail
+	// a buffer does not fail
+	_ = w.WriteHeader(&tar.Header{Name: "SHA256", Mode: 0o600, Size: 2*sha256.Size + 1, Format: tar.FormatUSTAR})
 	fmt.Fprintf(w, "%x\n", sum)
 	_ = w.Close()
 	return end.Bytes()

@@ -55,7 +55,9 @@ func Command(env *command.Env) *cobra.Command {
 		} else if err != nil {
 			return err
 		}
-		fmt.Fprintf(env.Stdout, "Wrote %s, %s. It holds secrets: keep it where only you can read it, off this device.\n", args[0], units.HumanBytes(size))
+		fmt.Fprintf(env.Stdout,
+			"Wrote %s, %s. It holds secrets: keep it where only you can read it, off this device.\n",
+			args[0], units.HumanBytes(size))
 		return nil
 	}
 	return c
@@ -153,7 +155,8 @@ func readFiles(env *command.Env, cfg *config.Loaded, m *manifest) ([]file, error
 		f.header.Name = filesPrefix + path
 		f.header.Size = int64(len(f.content))
 		if room -= f.header.Size; room < 0 {
-			return nil, fmt.Errorf("with %s, the files of the configuration exceed %s", path, units.FormatSize(maxFileBytes))
+			return nil, fmt.Errorf("with %s, the files of the configuration exceed %s",
+				path, units.FormatSize(maxFileBytes))
 		}
 		if info, err := os.Stat(filepath.Dir(path)); err == nil {
 			dir, _ := tar.FileInfoHeader(info, "") // it accepts every directory
@@ -164,7 +167,9 @@ func readFiles(env *command.Env, cfg *config.Loaded, m *manifest) ([]file, error
 	}
 	for _, path := range cfg.Files() {
 		if !slices.ContainsFunc(files, func(f file) bool { return f.path == m.abs(path) }) {
-			env.Warn([]string{path + " is not in the backup, because it is missing or only a flag or a variable names it"})
+			env.Warn([]string{
+				path + " is not in the backup, because it is missing or only a flag or a variable names it",
+			})
 		}
 	}
 	return files, nil

@@ -57,7 +57,8 @@ func (r *restore) stageFile(t target) error {
 		return err
 	}
 	removeOnFailure := func(name string) {
-		r.undo = append(r.undo, func() { _ = t.inRoot(func(root *os.Root) error { return root.Remove(name) }) }) // best effort
+		// best effort
+		r.undo = append(r.undo, func() { _ = t.inRoot(func(root *os.Root) error { return root.Remove(name) }) })
 	}
 
 	return t.inRoot(func(root *os.Root) error {

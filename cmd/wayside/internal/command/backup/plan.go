@@ -106,21 +106,25 @@ func (r *restore) plan() error {
 
 	if contents != "" {
 		overwritten = append(overwritten, r.dataDir())
-		fmt.Fprintf(&r.notes, "\nThe replaced store had %s. Messages that are not in the backup were deleted.\n", contents)
+		fmt.Fprintf(&r.notes, "\nThe replaced store had %s. Messages that are not in the backup were deleted.\n",
+			contents)
 	}
 	if len(overwritten) == 0 || r.force {
 		return nil
 	}
 
-	refusal := exit.New(exit.Failure, "the restore would overwrite", strings.Join(overwritten, ", "), "pass --force to do that"+unchanged)
+	refusal := exit.New(exit.Failure, "the restore would overwrite", strings.Join(overwritten, ", "),
+		"pass --force to do that"+unchanged)
 	if contents != "" {
-		refusal.Lines = append(refusal.Lines, "the data directory has "+contents+"; --force deletes all messages that are not in the backup")
+		refusal.Lines = append(refusal.Lines,
+			"the data directory has "+contents+"; --force deletes all messages that are not in the backup")
 	}
 	if contents != "" && r.restoresConfig() {
 		alone := r.forced()
 		alone.only = onlyConfig
 		alone.discardQueued = false
-		refusal.Lines = append(refusal.Lines, "to keep the data and restore only the configuration, run "+alone.commandLine())
+		refusal.Lines = append(refusal.Lines,
+			"to keep the data and restore only the configuration, run "+alone.commandLine())
 	}
 	return refusal
 }
@@ -147,7 +151,8 @@ func (r *restore) checkDirectories() error {
 	}
 
 	if configured := a.abs(a.settings.Storage.Path); r.restoresConfig() && !sameDir(configured, r.dataDir()) {
-		fmt.Fprintf(&r.notes, "\nThe configuration does not name this data directory. Start the broker with %s.\n", edge.ShellLine("--data", r.dataDir()))
+		fmt.Fprintf(&r.notes, "\nThe configuration does not name this data directory. Start the broker with %s.\n",
+			edge.ShellLine("--data", r.dataDir()))
 	}
 	return nil
 }
@@ -198,7 +203,10 @@ func readRegular(path string) ([]byte, error) {
 // locate returns the place of a file in one of the two directories. A file behind a symbolic link has none: the link
 // can lead anywhere, and another program may maintain it.
 func (r *restore) locate(f file) (t target, inside bool) {
-	for _, dir := range []struct{ archived, named string }{{r.archive.DataDir, r.dataDir()}, {filepath.Dir(r.archive.Config), r.dir}} {
+	for _, dir := range []struct{ archived, named string }{
+		{r.archive.DataDir, r.dataDir()},
+		{filepath.Dir(r.archive.Config), r.dir},
+	} {
 		name, err := filepath.Rel(dir.archived, f.path)
 		if err != nil || !filepath.IsLocal(name) {
 			continue
@@ -230,12 +238,15 @@ func (r *restore) checkOutside(files []file) error {
 
 		archived := slices.ContainsFunc(r.archive.files, func(f file) bool { return f.path == path })
 		if _, err := os.Stat(path); err != nil && !archived { // the original ran without it too
-			r.env.Warn([]string{"the configuration names " + path + ", which is neither in the backup nor on this system"})
+			r.env.Warn([]string{
+				"the configuration names " + path + ", which is neither in the backup nor on this system",
+			})
 		}
 	}
 
 	if len(files) > 0 {
-		r.notes.WriteString("\nThese files are outside the configuration and data directories, and were not restored:\n")
+		r.notes.WriteString(
+			"\nThese files are outside the configuration and data directories, and were not restored:\n")
 	}
 	var refusals []error
 	for _, f := range files {

@@ -36,11 +36,13 @@ func RestoreCommand(env *command.Env) *cobra.Command {
 	}
 
 	var o restoreOptions
-	c.Flags().StringVar(&o.dir, "dir", serviceDir(), "restore the configuration into `DIR`; unless it is the default, the data goes to DIR/data")
+	c.Flags().StringVar(&o.dir, "dir", serviceDir(),
+		"restore the configuration into `DIR`; unless it is the default, the data goes to DIR/data")
 	c.Flags().StringVar(&o.data, "data", "", "restore the data into `DIR`")
 	c.Flags().StringVar(&o.only, "only", "", "restore only one `PART`: config or data")
 	c.Flags().BoolVar(&o.force, "force", false, "replace existing data and files")
-	c.Flags().BoolVar(&o.discardQueued, "discard-queued", false, "discard the messages that wait for MQTT sessions, so that no command is repeated")
+	c.Flags().BoolVar(&o.discardQueued, "discard-queued", false,
+		"discard the messages that wait for MQTT sessions, so that no command is repeated")
 
 	c.RunE = func(c *cobra.Command, args []string) error {
 		ctx, cancel := env.SignalContext(c.Context())
@@ -110,8 +112,11 @@ func (r *restore) run(ctx context.Context) error {
 	}
 	if r.unknownOwner != "" {
 		next = "The service cannot read its files yet."
-		r.env.Warn([]string{fmt.Sprintf("the files belong to root, because %s does not exist; install the package, stop the broker and run %s",
-			r.unknownOwner, r.forced().commandLine())})
+		r.env.Warn([]string{
+			fmt.Sprintf(
+				"the files belong to root, because %s does not exist; install the package, stop the broker and run %s",
+				r.unknownOwner, r.forced().commandLine()),
+		})
 	}
 
 	if r.notes.Len() > 0 {
@@ -202,7 +207,8 @@ func describeSubscriptions(w io.Writer, store edge.StoreView) error {
 			err := store.Scan(log, func(p edge.Position, meta edge.EntryMetadata) bool {
 				waits := meta.Downlink && cursor.HasInBacklog(p)
 				if waits {
-					resets = append(resets, edge.CommandLine("wayside subscriptions reset", log.String(), name, "latest"))
+					resets = append(resets,
+						edge.CommandLine("wayside subscriptions reset", log.String(), name, "latest"))
 				}
 				return !waits
 			})
@@ -214,8 +220,9 @@ func describeSubscriptions(w io.Writer, store edge.StoreView) error {
 
 	if len(resets) > 0 {
 		slices.Sort(resets)
-		fmt.Fprintf(w, "\nCommands can be repeated for these subscriptions. To discard their backlog, stop their consumers, "+
-			"start the broker and run:\n  %s\n", strings.Join(resets, "\n  "))
+		fmt.Fprintf(w,
+			"\nCommands can be repeated for these subscriptions. To discard their backlog, stop their consumers, "+
+				"start the broker and run:\n  %s\n", strings.Join(resets, "\n  "))
 	}
 	return nil
 }

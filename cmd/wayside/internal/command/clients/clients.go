@@ -40,8 +40,10 @@ func listCommand(env *command.Env) *cobra.Command {
 		Example: "  wayside clients list --protocol mqtt --search tasmota",
 		Args:    command.NoArgs,
 	}
-	search := c.Flags().String("search", "", "list only clients whose ID, address, name, library, role or topics contain `TEXT`")
-	protocols := append([]string{pulsar.Protocol, rest.ProtocolWebSocket, rest.ProtocolHTTP}, config.ComponentProtocols()...)
+	search := c.Flags().String("search", "",
+		"list only clients whose ID, address, name, library, role or topics contain `TEXT`")
+	protocols := append([]string{pulsar.Protocol, rest.ProtocolWebSocket, rest.ProtocolHTTP},
+		config.ComponentProtocols()...)
 	protocol := c.Flags().String("protocol", "", "list only clients of `PROTOCOL`: "+strings.Join(protocols, ", "))
 	count := c.Flags().IntP("count", "n", 50, "list `N` clients, at most "+strconv.Itoa(clients.MaxPage))
 	from := c.Flags().Uint("from", 0, "skip the first `N` clients")
@@ -52,13 +54,23 @@ func listCommand(env *command.Env) *cobra.Command {
 		if err := command.CheckCount(*count, clients.MaxPage); err != nil {
 			return nil, nil, err
 		}
-		page, err := listClients(ctx, client, clients.Query{Search: *search, Protocol: *protocol, From: int(*from), N: *count})
+		page, err := listClients(ctx, client, clients.Query{
+			Search:   *search,
+			Protocol: *protocol,
+			From:     int(*from),
+			N:        *count,
+		})
 		return page, func() { printClients(env, page) }, err
 	})
 }
 
 func listClients(ctx context.Context, client *adminclient.Client, q clients.Query) (page clients.Page, err error) {
-	query := url.Values{"search": {q.Search}, "protocol": {q.Protocol}, "from": {strconv.Itoa(q.From)}, "n": {strconv.Itoa(q.N)}}
+	query := url.Values{
+		"search":   {q.Search},
+		"protocol": {q.Protocol},
+		"from":     {strconv.Itoa(q.From)},
+		"n":        {strconv.Itoa(q.N)},
+	}
 	err = client.Call(ctx, http.MethodGet, clients.ListPath+"?"+query.Encode(), nil, &page)
 	return page, err
 }
@@ -79,7 +91,8 @@ func printClients(env *command.Env, page clients.Page) {
 			c.Protocol += "+tls"
 		}
 		rows = append(rows, []string{
-			c.ID, c.Protocol, c.Address, cmp.Or(c.Name, "-"), cmp.Or(c.Role, "-"), cmp.Or(fmt.Sprintf("%.32s", c.Library), "-"),
+			c.ID, c.Protocol, c.Address, cmp.Or(c.Name, "-"), cmp.Or(c.Role, "-"),
+			cmp.Or(fmt.Sprintf("%.32s", c.Library), "-"),
 			fmt.Sprintf("%.1f", c.RateIn), fmt.Sprintf("%.1f", c.RateOut), fmt.Sprint(c.Unacked),
 			strings.ReplaceAll(topics, "persistent://public/default/", ""),
 		})
@@ -129,7 +142,8 @@ func printRefusals(env *command.Env, list clients.RefusalList) {
 		fmt.Fprintln(env.Stdout, "no refusals")
 	}
 	for _, f := range list.Refusals {
-		line := fmt.Sprintf("%s  %s  %s", f.Time.Format(time.RFC3339), strings.ToUpper(string(f.Reason)), describePeer(f.Protocol, f.Peer))
+		line := fmt.Sprintf("%s  %s  %s",
+			f.Time.Format(time.RFC3339), strings.ToUpper(string(f.Reason)), describePeer(f.Protocol, f.Peer))
 		if f.Topic != "" {
 			line += ", topic " + f.Topic
 		}
@@ -170,14 +184,16 @@ func disconnectCommand(env *command.Env) *cobra.Command {
 		}
 		consequence := "No stored message is discarded. Unacknowledged messages of a durable subscription are delivered again."
 		if target.Protocol == "mqtt" {
-			consequence = fmt.Sprintf("Its will is published. Unless its session is persistent, the messages queued for it are discarded (%d unacknowledged).",
+			consequence = fmt.Sprintf(
+				"Its will is published. Unless its session is persistent, the messages queued for it are discarded (%d unacknowledged).",
 				target.Unacked)
 		}
 		who := describePeer(target.Protocol, target.Peer)
 		if err := env.Confirm(ctx, *yes, "disconnect the "+who, consequence); err != nil {
 			return nil, nil, err
 		}
-		err = client.Call(ctx, http.MethodPost, clients.DisconnectPath, clients.DisconnectRequest{ID: target.ID}, &target)
+		err = client.Call(ctx, http.MethodPost, clients.DisconnectPath,
+			clients.DisconnectRequest{ID: target.ID}, &target)
 		if err != nil {
 			return nil, nil, err
 		}
@@ -211,5 +227,6 @@ func findClient(ctx context.Context, client *adminclient.Client, name string) (c
 	case 1:
 		return matches[0], nil
 	}
-	return clients.Client{}, exit.New(exit.Failure, "several clients match", name, "use an ID from wayside clients list")
+	return clients.Client{}, exit.New(exit.Failure, "several clients match", name,
+		"use an ID from wayside clients list")
 }

@@ -40,9 +40,11 @@ func Command(env *command.Env) *cobra.Command {
 	f := command.AddServeFlags(c)
 	support.add(c)
 	c.Flags().BoolVar(&asJSON, "json", false, "print the findings as JSON")
-	c.Flags().StringVar(&cloudAdmin, "cloud-admin", "", "`URL` of the cloud's admin API, to verify retention, subscriptions and deduplication")
+	c.Flags().StringVar(&cloudAdmin, "cloud-admin", "",
+		"`URL` of the cloud's admin API, to verify retention, subscriptions and deduplication")
 	// These two have no variables: WAYSIDE_TOKEN_FILE is for the broker and must not be sent to the cloud.
-	c.Flags().StringVar(&env.Credentials.TokenFile, "token-file", "", "`FILE` with a token for --cloud-admin; the default is uplink.auth.token_file")
+	c.Flags().StringVar(&env.Credentials.TokenFile, "token-file", "",
+		"`FILE` with a token for --cloud-admin; the default is uplink.auth.token_file")
 	c.Flags().StringVar(&env.Credentials.CAFile, "ca-file", "",
 		"`FILE` with the CA certificates for --cloud-admin; the default is uplink.tls.ca_file")
 	c.RunE = func(c *cobra.Command, _ []string) error {
@@ -60,7 +62,10 @@ func Command(env *command.Env) *cobra.Command {
 			}
 			out.Stdout = env.Stderr
 		}
-		report, err := runChecks(ctx, &out, cfg, doctor.Options{CloudAdmin: cloudAdmin, CloudCredentials: env.Credentials}, asJSON)
+		report, err := runChecks(ctx, &out, cfg, doctor.Options{
+			CloudAdmin:       cloudAdmin,
+			CloudCredentials: env.Credentials,
+		}, asJSON)
 		if err == nil && support.file != "" {
 			err = writeBundle(ctx, env, &cfg, report, support)
 		}
@@ -91,12 +96,16 @@ type reportFinding struct {
 }
 
 // runChecks runs the checks and prints their findings.
-func runChecks(ctx context.Context, env *command.Env, cfg config.Loaded, opts doctor.Options, asJSON bool) (report doctorReport, err error) {
+func runChecks(
+	ctx context.Context, env *command.Env, cfg config.Loaded, opts doctor.Options, asJSON bool,
+) (report doctorReport, err error) {
 	err = doctor.Run(ctx, cfg, opts, func(f doctor.Finding) {
 		if f.Severity == doctor.Fail {
 			report.failed++
 		}
-		report.Findings = append(report.Findings, reportFinding{strings.ToLower(string(f.Severity)), f.Check, f.Message, f.Advice})
+		report.Findings = append(report.Findings, reportFinding{
+			strings.ToLower(string(f.Severity)), f.Check, f.Message, f.Advice,
+		})
 		if asJSON {
 			return
 		}
@@ -120,9 +129,11 @@ type bundleFlags struct {
 
 func (f *bundleFlags) add(c *cobra.Command) {
 	flags := c.Flags()
-	flags.StringVar(&f.file, "bundle", "", "write a support archive to `FILE`, which must not exist, or with - to standard output")
+	flags.StringVar(&f.file, "bundle", "",
+		"write a support archive to `FILE`, which must not exist, or with - to standard output")
 	flags.StringVar(&f.adminURL, "admin-url", "", "`URL` of the broker for --bundle; the default is the local broker")
-	flags.StringVar(&f.credentials.TokenFile, "admin-token-file", "", "`FILE` with a superuser token of the broker, for --bundle")
+	flags.StringVar(&f.credentials.TokenFile, "admin-token-file", "",
+		"`FILE` with a superuser token of the broker, for --bundle")
 	flags.StringVar(&f.credentials.CAFile, "admin-ca-file", "", "`FILE` with the CA certificates for --admin-url")
 	command.BindEnv(flags, "admin-url", config.EnvAdminURL)
 	command.BindEnv(flags, "admin-token-file", config.EnvTokenFile)
@@ -133,7 +144,8 @@ func (f *bundleFlags) add(c *cobra.Command) {
 func writeBundle(ctx context.Context, env *command.Env, cfg *config.Loaded, report doctorReport, f bundleFlags) error {
 	const storeTopics = 100
 	sources := bundle.Sources{Config: cfg, Findings: report, Store: func() (any, error) {
-		return store.Stat(cfg.Storage.Path, storeTopics, " to include it; status.json describes the store of a running broker")
+		return store.Stat(cfg.Storage.Path, storeTopics,
+			" to include it; status.json describes the store of a running broker")
 	}}
 	sources.Broker = command.NewClient(ctx, f.adminURL, &cfg.Config, f.credentials)
 	sources.Token, _ = f.credentials.ReadToken() // the requests report an unreadable file
@@ -149,7 +161,8 @@ func writeBundle(ctx context.Context, env *command.Env, cfg *config.Loaded, repo
 		err = command.CreatePrivateFile(name, archive)
 	}
 	if err != nil {
-		return exit.New(exit.Failure, "cannot write the support archive", name, exit.OSReason(err)+"; pass another file to --bundle")
+		return exit.New(exit.Failure, "cannot write the support archive", name,
+			exit.OSReason(err)+"; pass another file to --bundle")
 	}
 	fmt.Fprintf(env.Stderr, "wrote the support archive to %s (%s)\n", name, units.HumanBytes(int64(len(archive))))
 	for _, line := range missing {

@@ -18,7 +18,8 @@ func printStatus(w io.Writer, sections console.Sections) error {
 	s, err := console.Section[http.Status](sections, "http")
 	if s != nil {
 		tty.Line(tty.DetailsUnless(s.Messages+s.Failures > 0, w), "http", "%s, %s published, %s",
-			units.Count(s.Connections, "connection"), units.Count(s.Messages, "message"), units.Count(s.Failures, "failed request"))
+			units.Count(s.Connections, "connection"), units.Count(s.Messages, "message"),
+			units.Count(s.Failures, "failed request"))
 	}
 	return err
 }

@@ -83,9 +83,13 @@ func fetchGroups(ctx context.Context, client *adminclient.Client) ([]kafkaapi.Gr
 
 // groupsBySubscription implements command.Component.Groups. It returns no groups if the listener is off or the
 // role may not read the status.
-func groupsBySubscription(ctx context.Context, client *adminclient.Client, subscriptions []string) (map[string]command.ConsumerGroup, error) {
+func groupsBySubscription(
+	ctx context.Context, client *adminclient.Client, subscriptions []string,
+) (map[string]command.ConsumerGroup, error) {
 	found := map[string]command.ConsumerGroup{}
-	if !slices.ContainsFunc(subscriptions, func(name string) bool { return strings.HasPrefix(name, kafkaapi.SubscriptionPrefix) }) {
+	if !slices.ContainsFunc(subscriptions, func(name string) bool {
+		return strings.HasPrefix(name, kafkaapi.SubscriptionPrefix)
+	}) {
 		return found, nil
 	}
 	groups, err := fetchGroups(ctx, client)
@@ -137,7 +141,9 @@ func printGroups(w io.Writer, indent string, groups []kafkaapi.Group) {
 		if g.ExpiresInSeconds > 0 {
 			expires = units.Seconds(float64(g.ExpiresInSeconds))
 		}
-		rows = append(rows, []string{g.Name, g.State, fmt.Sprint(len(g.Members)), fmt.Sprint(len(g.Offsets)), fmt.Sprint(g.Lag()), expires})
+		rows = append(rows, []string{
+			g.Name, g.State, fmt.Sprint(len(g.Members)), fmt.Sprint(len(g.Offsets)), fmt.Sprint(g.Lag()), expires,
+		})
 	}
 	tty.Table(w, indent, rows)
 }

@@ -69,7 +69,8 @@ func (f *clientFlags) connect(ctx context.Context, env *command.Env) (pulsar.Cli
 			advice = "check that --url names the cloud, and that the cloud is running"
 		}
 
-		return nil, exit.New(exit.Unreachable, "broker not reachable", f.url, fmt.Sprintf("%v; %s", exit.NetCause(err), advice))
+		return nil, exit.New(exit.Unreachable, "broker not reachable", f.url,
+			fmt.Sprintf("%v; %s", exit.NetCause(err), advice))
 	}
 	hostURL, err := f.handshake(ctx, credentials)
 	if err != nil {
@@ -157,13 +158,16 @@ func (f *clientFlags) resolve(ctx context.Context, env *command.Env, name comman
 func withAdvice(err error) string {
 	switch text := strings.ReplaceAll(err.Error(), "\n", "; "); { // joined errors have a line each
 	case strings.Contains(text, "AuthorizationError") && !strings.Contains(text, "is reserved"):
-		return text + "; the role lacks permission. In the cloud, check the topic's tenant and namespace, and the token. " +
+		return text +
+			"; the role lacks permission. In the cloud, check the topic's tenant and namespace, and the token. " +
 			"On a Wayside broker, see wayside users list, or grant it with wayside permissions grant. " +
 			"A user's --mqtt filters and mqtt.acl_file admit only MQTT clients such as mosquitto_pub, and this command uses the Pulsar protocol"
 	case strings.Contains(text, "TopicNotFound"):
-		return text + "; check the topic name and that its namespace exists. On a Wayside broker, see wayside namespaces list. " +
+		return text +
+			"; check the topic name and that its namespace exists. On a Wayside broker, see wayside namespaces list. " +
 			"In the cloud, see pulsar-admin namespaces list TENANT; there, an MQTT name is the key of a message"
-	case strings.Contains(text, "Quota"), errors.Is(err, context.DeadlineExceeded), errors.Is(err, pulsar.ErrSendTimeout):
+	case strings.Contains(text, "Quota"), errors.Is(err, context.DeadlineExceeded), errors.Is(err,
+		pulsar.ErrSendTimeout):
 		return text + "; the broker may be full or unable to write: see wayside status"
 	default:
 		return text

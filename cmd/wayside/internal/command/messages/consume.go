@@ -40,7 +40,8 @@ func ConsumeCommand(env *command.Env) *cobra.Command {
 		Use:     "consume TOPIC...",
 		Aliases: []string{"sub"},
 		Short:   "Print the messages of topics or MQTT names (also: sub)",
-		Long: command.NameHelp + "\n\nAn MQTT name or filter selects messages by their key. If topics are named too, as in the cloud, it applies to those. " +
+		Long: command.NameHelp +
+			"\n\nAn MQTT name or filter selects messages by their key. If topics are named too, as in the cloud, it applies to those. " +
 			"A * in the last part of a topic matches any text, also in topics that are created later.\n\n" +
 			"With -s, consume uses a durable subscription and acknowledges each message after printing it. " +
 			"Without -s, it creates nothing, and waits if a topic does not exist yet. On a terminal, control characters are escaped.",
@@ -50,10 +51,12 @@ func ConsumeCommand(env *command.Env) *cobra.Command {
 	f.add(env, c)
 	flags := c.Flags()
 	flags.StringVarP(&f.subscription, "subscription", "s", "", "use the durable subscription `NAME`")
-	flags.StringVarP(&f.subscriptionType, "type", "t", "exclusive", "subscription `TYPE`: exclusive, shared, failover or key_shared")
+	flags.StringVarP(&f.subscriptionType, "type", "t", "exclusive",
+		"subscription `TYPE`: exclusive, shared, failover or key_shared")
 	flags.IntVarP(&f.count, "count", "n", 0, "exit after `COUNT` messages")
 	flags.StringVar(&f.from, "from", "latest", "initial position of a reader or a new subscription: earliest or latest")
-	flags.StringVar(&f.since, "since", "", "start with the stored messages that were published since `TIME`, such as 5m or 2026-03-01T08:00")
+	flags.StringVar(&f.since, "since", "",
+		"start with the stored messages that were published since `TIME`, such as 5m or 2026-03-01T08:00")
 	flags.StringArrayVar(&f.filters, "mqtt", nil, "the same as the argument mqtt:`FILTER` (repeatable)")
 	flags.BoolVar(&f.keys, "keys", false,
 		"print the key or MQTT name, and the topic if there are several (default: on a terminal, and with + or #)")
@@ -64,7 +67,8 @@ func ConsumeCommand(env *command.Env) *cobra.Command {
 			return err
 		}
 		if !c.Flags().Changed("keys") {
-			f.keys = tty.IsTerminal(env.Stdout) || slices.ContainsFunc(f.names, func(n command.Name) bool { return filter.HasWildcard(n.MQTT) })
+			f.keys = tty.IsTerminal(env.Stdout) ||
+				slices.ContainsFunc(f.names, func(n command.Name) bool { return filter.HasWildcard(n.MQTT) })
 		}
 		return consume(c.Context(), env, f, o)
 	}
@@ -74,12 +78,23 @@ func ConsumeCommand(env *command.Env) *cobra.Command {
 // options validates the flags and arguments.
 func (f *consumeFlags) options(c *cobra.Command, args []string) (o tailOptions, err error) {
 	types := map[string]pulsar.SubscriptionType{
-		"exclusive": pulsar.Exclusive, "shared": pulsar.Shared, "failover": pulsar.Failover, "key_shared": pulsar.KeyShared,
+		"exclusive":  pulsar.Exclusive,
+		"shared":     pulsar.Shared,
+		"failover":   pulsar.Failover,
+		"key_shared": pulsar.KeyShared,
 	}
-	o = tailOptions{URL: f.url, Subscription: f.subscription, Type: types[f.subscriptionType], Earliest: f.from == "earliest", Count: f.count}
+	o = tailOptions{
+		URL:          f.url,
+		Subscription: f.subscription,
+		Type:         types[f.subscriptionType],
+		Earliest:     f.from == "earliest",
+		Count:        f.count,
+	}
 	typeErr := command.OneOf("-t", f.subscriptionType, "exclusive", "shared", "failover", "key_shared")
 	if typeErr != nil && (f.subscription == "" || len(args) == 0) { // mosquitto_sub names the topic with -t
-		typeErr = command.Invalid("-t "+f.subscriptionType, "-t is the subscription type; for a topic, run "+edge.ShellLine("wayside", c.CalledAs(), f.subscriptionType))
+		typeErr = command.Invalid("-t "+f.subscriptionType,
+			"-t is the subscription type; for a topic, run "+
+				edge.ShellLine("wayside", c.CalledAs(), f.subscriptionType))
 	}
 	if err := cmp.Or(typeErr, command.OneOf("--from", f.from, "earliest", "latest")); err != nil {
 		return o, err
@@ -120,7 +135,8 @@ func (f *consumeFlags) options(c *cobra.Command, args []string) (o tailOptions, 
 func (f *consumeFlags) resolveSelection(ctx context.Context, env *command.Env) (s selection, err error) {
 	var storedIn []edge.TopicName
 	hasTopic := func() bool { return len(s.Topics)+len(s.Patterns) > 0 }
-	for _, canBeTopic := range []bool{true, false} { // Topics come first, because filters need no lookup if there is one.
+	// Topics come first, because filters need no lookup if there is one.
+	for _, canBeTopic := range []bool{true, false} {
 		for _, name := range f.names {
 			if name.IsTopic() != canBeTopic {
 				continue
@@ -149,7 +165,8 @@ func (f *consumeFlags) resolveSelection(ctx context.Context, env *command.Env) (
 }
 
 func subscriptionWithFilter() error {
-	return command.Invalid("-s with an MQTT name or filter", "a subscription receives every message of its topic; omit -s, or name only topics")
+	return command.Invalid("-s with an MQTT name or filter",
+		"a subscription receives every message of its topic; omit -s, or name only topics")
 }
 
 func consume(ctx context.Context, env *command.Env, f *consumeFlags, o tailOptions) error {
@@ -171,7 +188,8 @@ func consume(ctx context.Context, env *command.Env, f *consumeFlags, o tailOptio
 		env.Note("reading the topic %s; use wayside topics list to see which topics have messages", topics)
 	}
 	if f.unstored {
-		env.Note("store_qos0: false applies to some of these names; to see their QoS 0 messages, use wayside trace or an MQTT client")
+		env.Note(
+			"store_qos0: false applies to some of these names; to see their QoS 0 messages, use wayside trace or an MQTT client")
 	}
 	o.Auth = env.Credentials.PulsarAuth()
 	o.Notices = env.Stderr
@@ -212,8 +230,13 @@ func (f *consumeFlags) print(w io.Writer, message pulsar.Message) error {
 	}
 	id := message.ID()
 	p := JSON{
-		ID: fmt.Sprintf("%d:%d", id.LedgerID(), id.EntryID()), Topic: message.Topic(), Key: message.Key(), Properties: message.Properties(),
-		Published: message.PublishTime().UTC().Format(time.RFC3339Nano), Producer: message.ProducerName(), Redelivered: message.RedeliveryCount(),
+		ID:          fmt.Sprintf("%d:%d", id.LedgerID(), id.EntryID()),
+		Topic:       message.Topic(),
+		Key:         message.Key(),
+		Properties:  message.Properties(),
+		Published:   message.PublishTime().UTC().Format(time.RFC3339Nano),
+		Producer:    message.ProducerName(),
+		Redelivered: message.RedeliveryCount(),
 	}
 	if id.BatchIdx() >= 0 && id.BatchSize() > 0 {
 		p.ID += fmt.Sprintf(":%d", id.BatchIdx())

@@ -64,7 +64,8 @@ func DemoCommand(env *command.Env) *cobra.Command {
 		validSensors := *sensors >= 1 && *sensors <= maxSensors
 		validRate := *perSecond > 0 && *perSecond <= 1000
 		if !validSensors || !validRate {
-			return command.Invalid("--sensors, --rate", fmt.Sprintf("at most %d sensors and 1000 readings per second each", maxSensors))
+			return command.Invalid("--sensors, --rate",
+				fmt.Sprintf("at most %d sensors and 1000 readings per second each", maxSensors))
 		}
 		ctx, cancel := env.SignalContext(c.Context())
 		defer cancel()
@@ -88,7 +89,9 @@ func demo(ctx context.Context, w io.Writer, client pulsar.Client, sensors int, p
 		}
 		publishers = append(publishers, &publisher{producer: producer})
 	}
-	fmt.Fprintf(w, "%d sensors each publish %g readings/s to temperature, humidity and vibration; press Ctrl-C to stop\n", sensors, perSecond)
+	fmt.Fprintf(w,
+		"%d sensors each publish %g readings/s to temperature, humidity and vibration; press Ctrl-C to stop\n",
+		sensors, perSecond)
 	sending, cancel := withGracePeriod(ctx)
 	defer cancel()
 	start := time.Now()
@@ -117,7 +120,9 @@ func runSensor(ctx, sending context.Context, i int, p *publisher, perSecond floa
 		phase := 2*math.Pi*float64(now.UnixMilli())/1000/kind.period + float64(i)
 		value := kind.mean + kind.amplitude*math.Sin(phase) + kind.noise*rand.NormFloat64()
 		// A reading is always encodable.
-		payload, _ := json.Marshal(reading{name, n, math.Round(value*100) / 100, kind.unit, now.UTC().Format(time.RFC3339Nano)})
+		payload, _ := json.Marshal(reading{
+			name, n, math.Round(value*100) / 100, kind.unit, now.UTC().Format(time.RFC3339Nano),
+		})
 		p.send(sending, &pulsar.ProducerMessage{Payload: payload, Key: name, EventTime: now})
 	}
 }

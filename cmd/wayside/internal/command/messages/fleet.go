@@ -95,7 +95,11 @@ func (f *fleetFlags) run(ctx context.Context, env *command.Env, topic edge.Topic
 	case len(report.Devices) == 0:
 		return exit.New(exit.Failure, "no status records", topic.String(), noRecordsAdvice)
 	case report.Unhealthy > 0:
-		return &exit.Error{Code: exit.Failure, Lines: []string{"fleet is degraded: " + report.summary()}, Cause: command.ErrDegraded}
+		return &exit.Error{
+			Code:  exit.Failure,
+			Lines: []string{"fleet is degraded: " + report.summary()},
+			Cause: command.ErrDegraded,
+		}
 	}
 	return nil
 }
@@ -105,7 +109,8 @@ func cloudAdvice(err error, topic edge.TopicName) string {
 	if !strings.Contains(err.Error(), "AuthorizationError") {
 		return err.Error()
 	}
-	return fmt.Sprintf("%v; the namespace must exist, and the role needs: pulsar-admin namespaces grant-permission %s/%s --role ROLE --actions consume",
+	return fmt.Sprintf(
+		"%v; the namespace must exist, and the role needs: pulsar-admin namespaces grant-permission %s/%s --role ROLE --actions consume",
 		err, topic.Tenant, topic.Namespace)
 }
 

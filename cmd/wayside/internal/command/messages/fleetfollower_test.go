@@ -96,7 +96,8 @@ func TestFleetMetricsStayValidWithHostileRecords(t *testing.T) {
 		}
 	}
 
-	if len(f.devices["escapes"].record.Config) > maxFieldText || cap(f.devices["codes"].record.Problems) > 2*maxProblems {
+	if len(f.devices["escapes"].record.Config) > maxFieldText ||
+		cap(f.devices["codes"].record.Problems) > 2*maxProblems {
 		t.Error("a record is kept at its full size")
 	}
 

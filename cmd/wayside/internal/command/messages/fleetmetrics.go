@@ -42,7 +42,12 @@ func (f *fleetFlags) serveMetrics(ctx context.Context, env *command.Env, topic e
 	follower := f.newFollower(env, topic)
 	mux := http.NewServeMux()
 	mux.Handle("GET /metrics", metricsHandler(follower))
-	server := &http.Server{Handler: mux, ReadTimeout: scrapeTimeout, WriteTimeout: scrapeTimeout, MaxHeaderBytes: 16 << 10}
+	server := &http.Server{
+		Handler:        mux,
+		ReadTimeout:    scrapeTimeout,
+		WriteTimeout:   scrapeTimeout,
+		MaxHeaderBytes: 16 << 10,
+	}
 
 	var following sync.WaitGroup
 	defer following.Wait()
@@ -140,7 +145,8 @@ func (r *fleetReport) writeMetrics(w io.Writer, cloudUp bool) {
 	fmt.Fprintln(w, declare("cloud_up", "1 while the status topic can be read."), oneIf(cloudUp))
 	fmt.Fprintln(w, declare("gateways", "Gateways with a status record."), len(r.Devices))
 	fmt.Fprintln(w, declare("ignored_messages", "Messages in the topic that are not status records."), r.Ignored)
-	fmt.Fprintln(w, declare("excess_records", "Records that were ignored because there are too many gateways."), r.Excess)
+	fmt.Fprintln(w, declare("excess_records", "Records that were ignored because there are too many gateways."),
+		r.Excess)
 
 	name := declare("gateway_state", "1 for the state that wayside fleet shows.")
 	for _, d := range r.Devices {

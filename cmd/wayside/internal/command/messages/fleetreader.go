@@ -119,7 +119,9 @@ func (r *fleetReader) openPartition(ctx context.Context, name string) error {
 			MaxPendingChunkedMessage: 1,
 
 			// By default, encrypted messages would stop the reader.
-			Decryption: &pulsar.MessageDecryptionInfo{ConsumerCryptoFailureAction: crypto.ConsumerCryptoFailureActionConsume},
+			Decryption: &pulsar.MessageDecryptionInfo{
+				ConsumerCryptoFailureAction: crypto.ConsumerCryptoFailureActionConsume,
+			},
 		})
 	})
 	if err != nil {

@@ -289,7 +289,8 @@ func (d *device) assess(now, started time.Time, couldReport bool) deviceReport {
 		why = slices.Insert(why, 0, "waiting for a new record")
 	case r.Health == api.HealthOK:
 		row.Healthy = true
-	case r.Health != string(edge.SeverityCritical) && r.Health != string(edge.SeverityError): // also that of a later version
+	case r.Health != string(edge.SeverityCritical) && r.Health != string(edge.SeverityError):
+		// also that of a later version
 		row.State = string(edge.SeverityWarning)
 	}
 	if !d.conflict.IsZero() && now.Sub(d.conflict) < conflictNotice {
@@ -429,7 +430,8 @@ func (r *fleetReport) printRows(w io.Writer, n int) {
 	const whyColumn = 6
 	room := width
 	for column := range whyColumn {
-		room -= 2 + len(slices.MaxFunc(rows, func(a, b []string) int { return len(a[column]) - len(b[column]) })[column])
+		room -= 2 +
+			len(slices.MaxFunc(rows, func(a, b []string) int { return len(a[column]) - len(b[column]) })[column])
 	}
 	for _, row := range rows {
 		reasons := strings.Split(row[whyColumn], ", ")

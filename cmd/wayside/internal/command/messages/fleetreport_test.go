@@ -11,7 +11,15 @@ import (
 
 // addRecord adds a healthy record that was sent at the given time, after change has modified it.
 func addRecord(f *fleet, partition, id string, sent, arrived time.Time, change func(*api.Record)) {
-	r := api.Record{Edge: id, Version: "1.0.0", Config: "0123456789ab", Time: sent.UnixMilli(), ClockTrusted: true, Interval: 900, Health: api.HealthOK}
+	r := api.Record{
+		Edge:         id,
+		Version:      "1.0.0",
+		Config:       "0123456789ab",
+		Time:         sent.UnixMilli(),
+		ClockTrusted: true,
+		Interval:     900,
+		Health:       api.HealthOK,
+	}
 	if change != nil {
 		change(&r)
 	}

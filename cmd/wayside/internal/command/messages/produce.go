@@ -41,14 +41,17 @@ func ProduceCommand(env *command.Env) *cobra.Command {
 		Use:     "produce TOPIC [TEXT]",
 		Aliases: []string{"pub"},
 		Short:   "Publish to a topic or an MQTT name (also: pub)",
-		Long: command.NameHelp + "\n\nTEXT and each -m value, or else each line of standard input, becomes one message. " +
+		Long: command.NameHelp +
+			"\n\nTEXT and each -m value, or else each line of standard input, becomes one message. " +
 			"With -n, the -m values are repeated until COUNT messages are sent, and at most COUNT lines of standard input are read.\n\n" +
 			"A message for an MQTT name reaches MQTT subscribers. To send one through a downlink, name the cloud topic and pass the MQTT name with -k.",
 		Example: "  wayside produce temperature -m 21.5\n  wayside produce cmnd/plug/POWER -m on\n" +
 			"  wayside produce acme/plant/commands -k cmnd/plug/POWER -m on --url pulsar+ssl://pulsar.example.com:6651 --token-file cloud.token",
 		Args: func(c *cobra.Command, args []string) error {
 			if len(args) > 2 {
-				return command.Invalid(strings.Join(args[1:], " "), "quote a message with spaces: "+edge.ShellLine("wayside", c.CalledAs(), args[0], strings.Join(args[1:], " ")))
+				return command.Invalid(strings.Join(args[1:], " "),
+					"quote a message with spaces: "+
+						edge.ShellLine("wayside", c.CalledAs(), args[0], strings.Join(args[1:], " ")))
 			}
 			return command.Exactly("TOPIC")(c, args[:min(len(args), 1)])
 		},
@@ -114,7 +117,9 @@ func produce(ctx context.Context, env *command.Env, topicArg string, f *produceF
 }
 
 // destination returns the topic and the key of the messages for a name.
-func (f *produceFlags) destination(ctx context.Context, env *command.Env, name command.Name) (topic, key string, err error) {
+func (f *produceFlags) destination(
+	ctx context.Context, env *command.Env, name command.Name,
+) (topic, key string, err error) {
 	couldBeTopic := name.IsTopic()
 	name, err = f.resolve(ctx, env, name)
 	if err == nil && couldBeTopic && !name.IsTopic() { // in case the namespace has a typo
@@ -126,7 +131,8 @@ func (f *produceFlags) destination(ctx context.Context, env *command.Env, name c
 	case name.IsTopic():
 		return name.Topic.String(), f.key, nil
 	case f.key != "":
-		return "", "", command.Invalid("-k with the MQTT name "+name.MQTT, "the name is the key; omit -k, or name a topic")
+		return "", "", command.Invalid("-k with the MQTT name "+name.MQTT,
+			"the name is the key; omit -k, or name a topic")
 	}
 	return name.StoredIn[0].String(), name.MQTT, nil
 }
@@ -253,7 +259,8 @@ func (p *publisher) finish(w io.Writer, topic string, took time.Duration, err er
 	defer p.mu.Unlock()
 	fmt.Fprintf(w, "%d confirmed in %v\n", p.confirmed, took.Round(time.Millisecond))
 	if p.failed > 0 {
-		return exit.New(exit.Failure, fmt.Sprintf("%d of %d messages not confirmed", p.failed, p.failed+p.confirmed), topic, withAdvice(p.failure))
+		return exit.New(exit.Failure, fmt.Sprintf("%d of %d messages not confirmed", p.failed, p.failed+p.confirmed),
+			topic, withAdvice(p.failure))
 	}
 	return err
 }

@@ -43,13 +43,17 @@ func (s *selection) add(name edge.TopicName) {
 func (s *selection) several() bool { return len(s.Topics) > 1 || len(s.Patterns) > 0 }
 
 func (s *selection) matchesKey(key string) bool {
-	return len(s.Filters) == 0 || (key != "" && slices.ContainsFunc(s.Filters, func(f string) bool { return filter.Match(f, key) }))
+	return len(s.Filters) == 0 ||
+		(key != "" && slices.ContainsFunc(s.Filters, func(f string) bool { return filter.Match(f, key) }))
 }
 
 // matching returns the topics that match a pattern.
 func matching(pattern edge.TopicName, topics []edge.TopicName) []edge.TopicName {
-	local := regexp.MustCompile("(?s)^" + strings.ReplaceAll(regexp.QuoteMeta(pattern.Local), `\*`, ".*") + "$") // a parsed name is valid UTF-8
-	return slices.DeleteFunc(slices.Clone(topics), func(t edge.TopicName) bool { return t.Domain != pattern.Domain || !local.MatchString(t.Local) })
+	// a parsed name is valid UTF-8
+	local := regexp.MustCompile("(?s)^" + strings.ReplaceAll(regexp.QuoteMeta(pattern.Local), `\*`, ".*") + "$")
+	return slices.DeleteFunc(slices.Clone(topics), func(t edge.TopicName) bool {
+		return t.Domain != pattern.Domain || !local.MatchString(t.Local)
+	})
 }
 
 const (
@@ -138,7 +142,8 @@ func (t *tailer) openTopics(ctx context.Context, first bool) error {
 		case err != nil:
 			return exit.New(exit.Failure, "cannot list topics", pattern.NamespaceName(), withAdvice(err))
 		case len(matches) == 0:
-			fmt.Fprintf(t.Notices, "no topic matches %s yet; waiting for one (press Ctrl-C to stop)\n", tty.Escape(pattern.String()))
+			fmt.Fprintf(t.Notices, "no topic matches %s yet; waiting for one (press Ctrl-C to stop)\n",
+				tty.Escape(pattern.String()))
 		}
 		found = append(found, matches...)
 	}
@@ -251,7 +256,8 @@ func (t *tailer) pump(ctx context.Context, topic string, s *source) error {
 func (t *tailer) deliver(ctx context.Context, s *source, message pulsar.Message) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if ctx.Err() != nil || !t.matchesKey(message.Key()) || message.PublishTime().Before(t.Since.Truncate(time.Millisecond)) {
+	if ctx.Err() != nil || !t.matchesKey(message.Key()) ||
+		message.PublishTime().Before(t.Since.Truncate(time.Millisecond)) {
 		return nil
 	}
 	if err := t.Handle(message); err != nil {

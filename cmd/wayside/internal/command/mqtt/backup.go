@@ -19,7 +19,8 @@ func describeBackup(w io.Writer, b command.Backup) error {
 		return err
 	}
 	if len(commands) > 0 {
-		fmt.Fprintln(w, "\nThese retained commands can be stale until the cloud answers. If the cloud has deleted a newer one, send it again:")
+		fmt.Fprintln(w,
+			"\nThese retained commands can be stale until the cloud answers. If the cloud has deleted a newer one, send it again:")
 	}
 	for _, name := range slices.Sorted(maps.Keys(commands)) {
 		fmt.Fprintf(w, "  %s: %.60q\n", tty.Escape(name), commands[name])

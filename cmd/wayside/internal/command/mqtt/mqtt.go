@@ -30,7 +30,8 @@ import (
 func Component() command.Component {
 	return command.Component{
 		Command: func(env *command.Env) *cobra.Command {
-			c := command.Group("mqtt", "List MQTT names, and manage sessions", topicsCommand(env), sessionsCommand(env), deleteCommand(env))
+			c := command.Group("mqtt", "List MQTT names, and manage sessions", topicsCommand(env),
+				sessionsCommand(env), deleteCommand(env))
 			env.AddAuthFlags(c)
 			return c
 		},
@@ -51,7 +52,8 @@ func Component() command.Component {
 func topicsOf(ctx context.Context, client *adminclient.Client, name string) ([]edge.TopicName, error) {
 	status, _, err := client.Status(ctx)
 	if e, ok := errors.AsType[*exit.Error](err); ok && e.Code == exit.Failure { // The broker has refused.
-		e.Lines = append(e.Lines, "only an administrator can use an MQTT name here; other users can use wayside consume and wayside produce")
+		e.Lines = append(e.Lines,
+			"only an administrator can use an MQTT name here; other users can use wayside consume and wayside produce")
 	}
 	if err != nil {
 		return nil, err
@@ -77,7 +79,12 @@ func sessionsCommand(env *command.Env) *cobra.Command {
 		if err := command.CheckCount(*count, mqttapi.MaxSessionPage); err != nil {
 			return nil, nil, err
 		}
-		query := url.Values{"sort": {"backlog"}, "search": {*search}, "n": {strconv.Itoa(*count)}, "from": {fmt.Sprint(*from)}}
+		query := url.Values{
+			"sort":   {"backlog"},
+			"search": {*search},
+			"n":      {strconv.Itoa(*count)},
+			"from":   {fmt.Sprint(*from)},
+		}
 		var page mqttapi.SessionPage
 		err := client.Call(ctx, http.MethodGet, mqttapi.SessionsPath+"?"+query.Encode(), nil, &page)
 		return page, func() {
@@ -104,9 +111,11 @@ func deleteCommand(env *command.Env) *cobra.Command {
 		Example: "  wayside mqtt delete plug-7\n  wayside mqtt delete --match 'script-*' --offline-for 7d",
 	}
 	var selection mqttapi.Selection
-	c.Flags().StringVar(&selection.Match, "match", "", "select the client IDs that match `PATTERN`, in which * stands for any text")
+	c.Flags().StringVar(&selection.Match, "match", "",
+		"select the client IDs that match `PATTERN`, in which * stands for any text")
 	c.Flags().StringVar(&selection.Role, "role", "", "select the sessions of `ROLE`")
-	offlineFor := c.Flags().String("offline-for", "", "select the sessions whose client has been absent for `DURATION`, such as 7d")
+	offlineFor := c.Flags().String("offline-for", "",
+		"select the sessions whose client has been absent for `DURATION`, such as 7d")
 	c.Args = func(c *cobra.Command, args []string) error {
 		if selection.Match+selection.Role+*offlineFor != "" {
 			return command.NoArgs(c, args)
@@ -118,7 +127,8 @@ func deleteCommand(env *command.Env) *cobra.Command {
 		if *offlineFor != "" {
 			offline, err := units.ParseDuration(*offlineFor)
 			if err != nil || offline < time.Second {
-				return command.Invalid("--offline-for "+*offlineFor, "expected a duration of at least 1s, such as 12h or 7d")
+				return command.Invalid("--offline-for "+*offlineFor,
+					"expected a duration of at least 1s, such as 12h or 7d")
 			}
 			selection.OfflineSeconds = int64(offline / time.Second)
 		}
@@ -137,7 +147,8 @@ func deleteCommand(env *command.Env) *cobra.Command {
 		if err := env.Confirm(ctx, *yes, "delete MQTT session "+s.ClientID, consequences...); err != nil {
 			return err
 		}
-		err = client.Call(ctx, http.MethodPost, mqttapi.DeleteSessionPath, mqttapi.DeleteRequest{ClientID: args[0]}, nil)
+		err = client.Call(ctx, http.MethodPost, mqttapi.DeleteSessionPath,
+			mqttapi.DeleteRequest{ClientID: args[0]}, nil)
 		if err != nil {
 			return err
 		}
@@ -146,7 +157,9 @@ func deleteCommand(env *command.Env) *cobra.Command {
 	})
 }
 
-func deleteSessions(ctx context.Context, env *command.Env, client *adminclient.Client, selection mqttapi.Selection, yes bool) error {
+func deleteSessions(
+	ctx context.Context, env *command.Env, client *adminclient.Client, selection mqttapi.Selection, yes bool,
+) error {
 	call := func(request mqttapi.DeleteRequest) (result mqttapi.DeleteResult, err error) {
 		err = client.Call(ctx, http.MethodPost, mqttapi.DeleteSessionPath, request, &result)
 		return result, err
@@ -186,7 +199,11 @@ func findSession(ctx context.Context, client *adminclient.Client, id string) (*m
 	for _, search := range []string{search, ""} { // all sessions are needed only for a suggestion
 		for from, total := 0, 1; from < total; {
 			var page mqttapi.SessionPage
-			query := url.Values{"search": {search}, "n": {strconv.Itoa(mqttapi.MaxSessionPage)}, "from": {strconv.Itoa(from)}}
+			query := url.Values{
+				"search": {search},
+				"n":      {strconv.Itoa(mqttapi.MaxSessionPage)},
+				"from":   {strconv.Itoa(from)},
+			}
 			err := client.Call(ctx, http.MethodGet, mqttapi.SessionsPath+"?"+query.Encode(), nil, &page)
 			if err != nil {
 				return nil, err
@@ -233,7 +250,8 @@ func sessionRows(sessions []mqttapi.Session) [][]string {
 			filters += fmt.Sprintf(" and %d more", more)
 		}
 		rows = append(rows, []string{
-			id, state, cmp.Or(s.Role, "-"), cmp.Or(s.Address, "-"), strconv.FormatInt(s.Backlog, 10), strconv.FormatInt(s.Dropped, 10), seen, filters,
+			id, state, cmp.Or(s.Role, "-"), cmp.Or(s.Address, "-"), strconv.FormatInt(s.Backlog, 10),
+			strconv.FormatInt(s.Dropped, 10), seen, filters,
 		})
 	}
 	return rows
@@ -249,7 +267,8 @@ func printStatus(w io.Writer, sections console.Sections) error {
 		s.Received[0]+s.Received[1]+s.Received[2], s.Sent[0]+s.Sent[1]+s.Sent[2], s.QueuedMessages, s.RetainedMessages)
 	tty.Line(tty.Details(w), "", "%s, %s, %s", units.Count(s.Connections, "connection"),
 		units.Count(s.PersistentSessions, "persistent session"), units.Count(s.Subscriptions, "subscription"))
-	tty.Line(tty.Details(w), "", "queues: %s of %s; retained: %s of %s", units.HumanBytes(s.QueuedBytes), units.HumanBytes(s.QueueQuota),
+	tty.Line(tty.Details(w), "", "queues: %s of %s; retained: %s of %s",
+		units.HumanBytes(s.QueuedBytes), units.HumanBytes(s.QueueQuota),
 		units.HumanBytes(s.RetainedBytes), units.HumanBytes(s.RetainedQuota))
 	if s.Held > 0 {
 		tty.Line(w, "", "%s held until the store has space", units.Count(s.Held, "message"))

@@ -44,7 +44,9 @@ func topicsCommand(env *command.Env) *cobra.Command {
 }
 
 // fetchTopics joins the pages of a query, up to limit names. 0 means no limit.
-func fetchTopics(ctx context.Context, client *adminclient.Client, query url.Values, limit int) (mqttapi.TopicPage, error) {
+func fetchTopics(
+	ctx context.Context, client *adminclient.Client, query url.Values, limit int,
+) (mqttapi.TopicPage, error) {
 	names := []mqttapi.TopicNode{}
 	for {
 		var page mqttapi.TopicPage
@@ -72,7 +74,9 @@ func printTopics(w io.Writer, page mqttapi.TopicPage) {
 			if m.Silent {
 				age += " (silent)"
 			}
-			rows = append(rows, []string{node.Name, age, fmt.Sprintf("%.2f", m.Rate), yesNo[m.Retained], yesNo[m.Forwarded], describeValue(m)})
+			rows = append(rows, []string{
+				node.Name, age, fmt.Sprintf("%.2f", m.Rate), yesNo[m.Retained], yesNo[m.Forwarded], describeValue(m),
+			})
 		}
 	}
 	if len(rows) == 1 {

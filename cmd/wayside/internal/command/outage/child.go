@@ -94,7 +94,8 @@ func makeDir(parent, data, name string) (dir string, sameFS bool, err error) {
 	if parent != "" {
 		dir = filepath.Join(parent, name)
 		if err := os.Mkdir(dir, 0o700); err != nil {
-			return "", false, exit.New(exit.Failure, "cannot create a directory", dir, exit.OSReason(err)+"; check --dir")
+			return "", false, exit.New(exit.Failure, "cannot create a directory", dir,
+				exit.OSReason(err)+"; check --dir")
 		}
 		return dir, deviceOf(dir) == deviceOf(data), nil
 	}
@@ -104,7 +105,8 @@ func makeDir(parent, data, name string) (dir string, sameFS bool, err error) {
 			return dir, true, nil
 		}
 	}
-	return "", false, exit.New(exit.Failure, "no writable directory on the file system of the data", data, "name one with --dir")
+	return "", false, exit.New(exit.Failure, "no writable directory on the file system of the data", data,
+		"name one with --dir")
 }
 
 // deviceOf identifies the file system of path, or of its closest ancestor that can be examined.

@@ -90,15 +90,24 @@ func (t *test) checkDeduplication(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	var id pulsar.MessageID
-	p, err := t.cloud.CreateProducer(pulsar.ProducerOptions{Topic: t.CloudTopic, Name: t.name + "-probe", DisableBatching: true})
+	p, err := t.cloud.CreateProducer(pulsar.ProducerOptions{
+		Topic:           t.CloudTopic,
+		Name:            t.name + "-probe",
+		DisableBatching: true,
+	})
 	for i := 0; i < 2 && err == nil; i++ {
-		id, err = p.Send(ctx, &pulsar.ProducerMessage{Key: t.name, Payload: []byte(t.name + " probe"), SequenceID: new(int64(1))})
+		id, err = p.Send(ctx, &pulsar.ProducerMessage{
+			Key:        t.name,
+			Payload:    []byte(t.name + " probe"),
+			SequenceID: new(int64(1)),
+		})
 	}
 	switch {
 	case err != nil:
 		t.warn("cannot check whether the cloud topic deduplicates: %v", err)
 	case id.LedgerID() >= 0:
-		t.warn("the cloud topic does not deduplicate, so messages can arrive twice; run: pulsar-admin namespaces set-deduplication NAMESPACE --enable")
+		t.warn(
+			"the cloud topic does not deduplicate, so messages can arrive twice; run: pulsar-admin namespaces set-deduplication NAMESPACE --enable")
 	}
 }
 
@@ -131,7 +140,8 @@ func (t *test) read(ctx context.Context) {
 // openProducer connects to the broker under test.
 func (t *test) openProducer(ctx context.Context, url, topic string, auth uplink.Auth) (err error) {
 	if t.device, err = dial(ctx, url, "", auth); err != nil {
-		reword := strings.NewReplacer("the cloud", "the broker", "in uplink.auth", "with --token-file", "uplink.tls.ca_file", "--ca-file")
+		reword := strings.NewReplacer("the cloud", "the broker", "in uplink.auth", "with --token-file",
+			"uplink.tls.ca_file", "--ca-file")
 		return exit.New(exit.Unreachable, "cannot connect to the broker", url, reword.Replace(err.Error()))
 	}
 	var open atomic.Bool

@@ -37,8 +37,10 @@ func Command(env *command.Env) *cobra.Command {
 	flags.StringVar(&o.CloudTopic, "cloud-topic", "", "the cloud `TOPIC` that receives the test's messages (required)")
 	flags.DurationVar(&o.Duration, "duration", 2*time.Minute, "publish for this `DURATION`")
 	flags.IntVar(&o.Rate, "rate", 50, "publish `N` messages per second")
-	flags.DurationVar(&o.Wait, "wait", time.Minute, "stop waiting for missing messages when nothing has arrived for this `DURATION`")
-	flags.StringVar(&o.Dir, "dir", "", "create the temporary directory in `DIR` (default: on the file system of storage.path)")
+	flags.DurationVar(&o.Wait, "wait", time.Minute,
+		"stop waiting for missing messages when nothing has arrived for this `DURATION`")
+	flags.StringVar(&o.Dir, "dir", "",
+		"create the temporary directory in `DIR` (default: on the file system of storage.path)")
 	flags.StringVar(&o.URL, "url", "", "test the running broker at `URL` instead of starting one")
 	flags.StringVar(&o.Topic, "topic", "", "the `TOPIC` at --url that a route forwards to --cloud-topic")
 	cloudURL := flags.String("cloud-url", "", "service `URL` of the cloud (default: uplink.url)")
@@ -59,7 +61,8 @@ func Command(env *command.Env) *cobra.Command {
 			cfg.Uplink.URL = *cloudURL
 		}
 		if cfg.Uplink.URL == "" {
-			return command.UsageError(c, "no cloud to test", "pass -c with a file that sets uplink.url, or --cloud-url; ")
+			return command.UsageError(c, "no cloud to test",
+				"pass -c with a file that sets uplink.url, or --cloud-url; ")
 		}
 		if _, err := uplink.Hosts(cfg.Uplink.URL); err != nil {
 			return command.UsageError(c, "--cloud-url", err.Error()+"; ")
@@ -83,7 +86,8 @@ func checkOutageFlags(c *cobra.Command, o *Options) error {
 	case o.Duration < time.Second || o.Wait < time.Second:
 		return command.UsageError(c, "--duration and --wait", "each must be at least 1s; ")
 	case o.Rate < 1 || float64(o.Rate)*o.Duration.Seconds() > MaxMessages:
-		return command.UsageError(c, "--rate", fmt.Sprintf("it must be at least 1, and give at most %d messages in --duration; ", MaxMessages))
+		return command.UsageError(c,
+			"--rate", fmt.Sprintf("it must be at least 1, and give at most %d messages in --duration; ", MaxMessages))
 	}
 	if o.URL != "" {
 		if _, err := uplink.Hosts(o.URL); err != nil {
@@ -110,7 +114,8 @@ func outageTest(env *command.Env, c *cobra.Command, o Options, asJSON bool) erro
 	if o.URL == "" {
 		program, err := os.Executable()
 		if err != nil {
-			return exit.New(exit.Failure, "cannot start the test broker", "the path of this program is unknown", err.Error())
+			return exit.New(exit.Failure, "cannot start the test broker",
+				"the path of this program is unknown", err.Error())
 		}
 		o.ChildCommand = []string{program, c.Name(), "--child"}
 	} else {
@@ -132,7 +137,10 @@ func outageTest(env *command.Env, c *cobra.Command, o Options, asJSON bool) erro
 		return err
 	}
 	if report.Verdict != Passed {
-		return &exit.Error{Code: exit.Failure, Lines: []string{"outage test " + string(report.Verdict) + ": " + report.Reason}}
+		return &exit.Error{
+			Code:  exit.Failure,
+			Lines: []string{"outage test " + string(report.Verdict) + ": " + report.Reason},
+		}
 	}
 	return nil
 }

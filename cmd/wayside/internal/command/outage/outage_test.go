@@ -28,24 +28,96 @@ func TestVerdictFollowsReceiptsAndArrivals(t *testing.T) {
 		verdict   Verdict
 		reason    string
 	}{
-		"once and in order":    {confirmed: 3, arrivals: inOrder, faults: faults, verdict: Passed},
-		"retry":                {confirmed: 3, arrivals: []arrival{{0, 0}, {1, 1}, {0, 2}, {1, 3}, {2, 4}}, faults: Counts{Kills: 1, Cuts: 1, Reconnects: 1}, verdict: Passed},
-		"stored twice":         {confirmed: 3, arrivals: []arrival{{0, 0}, {0, 1}, {1, 2}, {2, 3}}, device: true, gap: stallTime, verdict: Failed, reason: "never reconnected"},
-		"number never sent":    {confirmed: 3, arrivals: append([]arrival{{7, 0}, {-1, 0}}, inOrder...), faults: faults, verdict: Passed},
-		"lost":                 {confirmed: 3, arrivals: []arrival{{0, 0}, {2, 2}}, verdict: Failed, reason: "1 lost, 0 duplicated, 0 out"},
-		"duplicate":            {confirmed: 3, arrivals: append([]arrival{{0, 0}}, inOrder...), verdict: Failed, reason: "0 lost, 1 duplicated, 0 out"},
-		"duplicate of a retry": {confirmed: 3, arrivals: []arrival{{0, 0}, {0, 1}, {0, 1}}, verdict: Failed, reason: "1 duplicated"},
-		"copy without index":   {confirmed: 3, arrivals: []arrival{{0, -1}, {0, -1}}, verdict: Failed, reason: "provenance"},
-		"out of order":         {confirmed: 3, arrivals: []arrival{{0, 0}, {2, 2}, {1, 1}}, verdict: Failed, reason: "0 lost, 0 duplicated, 1 out"},
-		"nothing confirmed":    {faults: faults, verdict: Inconclusive, reason: "confirmed no message"},
-		"nothing arrived":      {confirmed: 3, faults: faults, verdict: Inconclusive, reason: "no message reached"},
-		"backlog left":         {confirmed: 3, arrivals: inOrder[:2], faults: faults, verdict: Inconclusive, reason: "backlog"},
-		"receipt missing":      {confirmed: 2, arrivals: inOrder, faults: faults, verdict: Inconclusive},
-		"no kill":              {confirmed: 3, arrivals: inOrder, faults: Counts{Cuts: 1}, verdict: Inconclusive, reason: "--duration"},
-		"no cut":               {confirmed: 3, arrivals: inOrder, faults: Counts{Kills: 1}, verdict: Inconclusive, reason: "--duration"},
-		"device undisturbed":   {confirmed: 3, arrivals: inOrder, device: true, verdict: Inconclusive, reason: "no outage"},
-		"device restarted":     {confirmed: 3, arrivals: inOrder, device: true, faults: Counts{Reconnects: 1}, verdict: Passed},
-		"device's uplink cut":  {confirmed: 3, arrivals: inOrder, device: true, gap: stallTime, verdict: Passed},
+		"once and in order": {confirmed: 3, arrivals: inOrder, faults: faults, verdict: Passed},
+		"retry": {
+			confirmed: 3,
+			arrivals:  []arrival{{0, 0}, {1, 1}, {0, 2}, {1, 3}, {2, 4}},
+			faults:    Counts{Kills: 1, Cuts: 1, Reconnects: 1},
+			verdict:   Passed,
+		},
+		"stored twice": {
+			confirmed: 3,
+			arrivals:  []arrival{{0, 0}, {0, 1}, {1, 2}, {2, 3}},
+			device:    true,
+			gap:       stallTime,
+			verdict:   Failed,
+			reason:    "never reconnected",
+		},
+		"number never sent": {
+			confirmed: 3,
+			arrivals:  append([]arrival{{7, 0}, {-1, 0}}, inOrder...),
+			faults:    faults,
+			verdict:   Passed,
+		},
+		"lost": {
+			confirmed: 3,
+			arrivals:  []arrival{{0, 0}, {2, 2}},
+			verdict:   Failed,
+			reason:    "1 lost, 0 duplicated, 0 out",
+		},
+		"duplicate": {
+			confirmed: 3,
+			arrivals:  append([]arrival{{0, 0}}, inOrder...),
+			verdict:   Failed,
+			reason:    "0 lost, 1 duplicated, 0 out",
+		},
+		"duplicate of a retry": {
+			confirmed: 3,
+			arrivals:  []arrival{{0, 0}, {0, 1}, {0, 1}},
+			verdict:   Failed,
+			reason:    "1 duplicated",
+		},
+		"copy without index": {
+			confirmed: 3,
+			arrivals:  []arrival{{0, -1}, {0, -1}},
+			verdict:   Failed,
+			reason:    "provenance",
+		},
+		"out of order": {
+			confirmed: 3,
+			arrivals:  []arrival{{0, 0}, {2, 2}, {1, 1}},
+			verdict:   Failed,
+			reason:    "0 lost, 0 duplicated, 1 out",
+		},
+		"nothing confirmed": {faults: faults, verdict: Inconclusive, reason: "confirmed no message"},
+		"nothing arrived":   {confirmed: 3, faults: faults, verdict: Inconclusive, reason: "no message reached"},
+		"backlog left": {
+			confirmed: 3,
+			arrivals:  inOrder[:2],
+			faults:    faults,
+			verdict:   Inconclusive,
+			reason:    "backlog",
+		},
+		"receipt missing": {confirmed: 2, arrivals: inOrder, faults: faults, verdict: Inconclusive},
+		"no kill": {
+			confirmed: 3,
+			arrivals:  inOrder,
+			faults:    Counts{Cuts: 1},
+			verdict:   Inconclusive,
+			reason:    "--duration",
+		},
+		"no cut": {
+			confirmed: 3,
+			arrivals:  inOrder,
+			faults:    Counts{Kills: 1},
+			verdict:   Inconclusive,
+			reason:    "--duration",
+		},
+		"device undisturbed": {
+			confirmed: 3,
+			arrivals:  inOrder,
+			device:    true,
+			verdict:   Inconclusive,
+			reason:    "no outage",
+		},
+		"device restarted": {
+			confirmed: 3,
+			arrivals:  inOrder,
+			device:    true,
+			faults:    Counts{Reconnects: 1},
+			verdict:   Passed,
+		},
+		"device's uplink cut": {confirmed: 3, arrivals: inOrder, device: true, gap: stallTime, verdict: Passed},
 	} {
 		tally := newTally(3)
 		now := time.Now()
@@ -118,7 +190,8 @@ func TestChildSharesOnlyTheCloudConnection(t *testing.T) {
 		t.Errorf("listeners %v, edge ID %q, data in %q", l, c.Edge.ID, c.Storage.Path)
 	}
 	u := c.Uplink
-	if u.Token != "secret" || u.DataCap.Schedule != "" || len(u.Downlinks) > 0 || len(u.Routes) != 1 || u.Routes[0].To != "cloud-topic" {
+	if u.Token != "secret" || u.DataCap.Schedule != "" || len(u.Downlinks) > 0 || len(u.Routes) != 1 ||
+		u.Routes[0].To != "cloud-topic" {
 		t.Errorf("uplink = %+v", u)
 	}
 }

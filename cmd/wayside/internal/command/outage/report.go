@@ -45,14 +45,17 @@ func judge(o outcome, child bool) (Verdict, string) {
 	case o.Confirmed == 0:
 		return Inconclusive, "the broker confirmed no message"
 	case o.Arrived == 0:
-		return Inconclusive, "no message reached the cloud topic; check the route, --cloud-topic and the permission to produce in the cloud"
+		return Inconclusive,
+			"no message reached the cloud topic; check the route, --cloud-topic and the permission to produce in the cloud"
 	case !o.drained:
 		return Inconclusive, "the last messages did not reach the cloud in time and may still be in the backlog; " +
 			"restore the device and its link sooner, or raise --wait"
 	case child && (o.Kills == 0 || o.Cuts == 0):
-		return Inconclusive, "the test ended before it had both killed the broker and cut its connections; raise --duration"
+		return Inconclusive,
+			"the test ended before it had both killed the broker and cut its connections; raise --duration"
 	case !child && o.Reconnects+o.Stalls == 0:
-		return Inconclusive, fmt.Sprintf("no outage was seen; cut the device's power, or its network for more than %v, while the test runs",
+		return Inconclusive, fmt.Sprintf(
+			"no outage was seen; cut the device's power, or its network for more than %v, while the test runs",
 			stallTime)
 	}
 	return Passed, "every confirmed message reached the cloud once and in order"
@@ -95,7 +98,8 @@ func (r *Report) Print(w io.Writer) {
 	if r.Kills+r.Cuts > 0 {
 		row("faults", r.Kills+r.Cuts, fmt.Sprintf("kills: %d, cuts of the cloud connections: %d", r.Kills, r.Cuts))
 	} else {
-		row("outages seen", r.Reconnects+r.Stalls, fmt.Sprintf("reconnects: %d, pauses in the cloud: %d", r.Reconnects, r.Stalls))
+		row("outages seen", r.Reconnects+r.Stalls,
+			fmt.Sprintf("reconnects: %d, pauses in the cloud: %d", r.Reconnects, r.Stalls))
 	}
 	for _, warning := range r.Warnings {
 		fmt.Fprintln(w, "warning:", warning)

@@ -82,7 +82,12 @@ type test struct {
 // error is an *exit.Error and means that there is no verdict; its code is exit.Unreachable if the
 // cloud or the broker cannot be reached.
 func Run(ctx context.Context, o Options) (Report, error) {
-	t := &test{Options: o, name: fmt.Sprintf("%s%012x", namePrefix, rand.Uint64()>>16), began: time.Now(), warnings: []string{}}
+	t := &test{
+		Options:  o,
+		name:     fmt.Sprintf("%s%012x", namePrefix, rand.Uint64()>>16),
+		began:    time.Now(),
+		warnings: []string{},
+	}
 	t.messages = int(o.Duration.Seconds() * float64(o.Rate))
 	t.tally = newTally(t.messages + 2)
 	ctx, abort := context.WithCancelCause(ctx)
@@ -157,7 +162,12 @@ func (t *test) startChild(ctx context.Context, onExit func(error)) error {
 	if err != nil {
 		return err
 	}
-	t.child = &child{command: t.ChildCommand, dir: dir, config: childConfig(t.Config, t.name, dir, address, t.CloudTopic), onExit: onExit}
+	t.child = &child{
+		command: t.ChildCommand,
+		dir:     dir,
+		config:  childConfig(t.Config, t.name, dir, address, t.CloudTopic),
+		onExit:  onExit,
+	}
 	if err := checkSpace(dir); err != nil {
 		return err
 	}
@@ -280,7 +290,8 @@ func (t *test) cleanUp() {
 	}
 	if t.consumer != nil {
 		if err := command.Bounded(context.Background(), closeTimeout, t.consumer.Unsubscribe); err != nil {
-			t.warn("cannot remove the test's subscription (%v); run: pulsar-admin topics unsubscribe %s -s %s", err, t.CloudTopic, t.name)
+			t.warn("cannot remove the test's subscription (%v); run: pulsar-admin topics unsubscribe %s -s %s",
+				err, t.CloudTopic, t.name)
 		}
 	}
 	if t.cloud != nil {
@@ -295,8 +306,10 @@ func (t *test) printPlan() {
 	}
 	fmt.Fprintf(t.Progress, "This test publishes about %s of %d bytes in %v to %s.\n",
 		units.Count(t.messages, "message"), messageSize, t.Duration, broker)
-	fmt.Fprintf(t.Progress, "They are forwarded to %s at %s, and read back with the subscription %s.\n", t.CloudTopic, t.Config.Uplink.URL, t.name)
-	fmt.Fprintf(t.Progress, "Expect about %s of traffic to the cloud and as much from it. Other consumers of that topic will see the messages.\n",
+	fmt.Fprintf(t.Progress, "They are forwarded to %s at %s, and read back with the subscription %s.\n",
+		t.CloudTopic, t.Config.Uplink.URL, t.name)
+	fmt.Fprintf(t.Progress,
+		"Expect about %s of traffic to the cloud and as much from it. Other consumers of that topic will see the messages.\n",
 		units.HumanBytes(int64(t.messages)*wireSize))
 	if t.URL == "" && (t.Config.Uplink.DataCap.Monthly > 0 || t.Config.Uplink.DataCap.Schedule != "") {
 		t.warn("the test ignores uplink.data_cap and uplink.schedule, and its traffic does not count toward the cap")

@@ -35,7 +35,8 @@ import (
 func Component() command.Component {
 	return command.Component{
 		Command: func(env *command.Env) *cobra.Command {
-			return command.Group("rules", "List and test the rules that filter and aggregate messages", listCommand(env), testCommand(env))
+			return command.Group("rules", "List and test the rules that filter and aggregate messages",
+				listCommand(env), testCommand(env))
 		},
 		PrintStatus: printStatus,
 		Owner: command.Owner{
@@ -119,7 +120,8 @@ func testCommand(env *command.Env) *cobra.Command {
 		Args: command.Exactly("NAME"),
 	}
 	f := command.AddConfigFlags(c)
-	asJSON := c.Flags().Bool("json", false, "read the lines of wayside consume --json, with the publish time as the arrival time")
+	asJSON := c.Flags().Bool("json", false,
+		"read the lines of wayside consume --json, with the publish time as the arrival time")
 	key := c.Flags().String("key", "", "give the messages the key `KEY`, unless they have one")
 	c.RunE = func(c *cobra.Command, args []string) error {
 		cfg, err := f.Load(env)
@@ -144,7 +146,8 @@ func testCommand(env *command.Env) *cobra.Command {
 		in := samples{parse: parseSample, rule: &all[i], topic: cmp.Or(all[i].From, cfg.Layout().Default.String())}
 		in.key = cmp.Or(*key, strings.NewReplacer("+", "x", "#", "x").Replace(all[i].MQTT.First()))
 		if *key != "" && !rules.Selects(in.rule, *key) {
-			return exit.New(exit.Usage, "the rule would skip the key", *key, fmt.Sprintf("pass an MQTT topic that matches %q", all[i].MQTT))
+			return exit.New(exit.Usage, "the rule would skip the key", *key,
+				fmt.Sprintf("pass an MQTT topic that matches %q", all[i].MQTT))
 		}
 		if name, err := command.ParseTopic(in.topic); err == nil {
 			in.topic = name.String()
@@ -233,7 +236,8 @@ func parseSample(line string) (engine.Message, error) {
 	if seconds, err := strconv.ParseFloat(first, 64); err == nil && 0 <= seconds && seconds < maxSeconds {
 		return engine.Message{Arrival: int64(math.Round(seconds * 1000)), Payload: []byte(payload)}, nil
 	}
-	return engine.Message{}, errors.New(`expected SECONDS PAYLOAD, such as 1.5 {"id":"a"}; for the output of wayside consume --json, pass --json`)
+	return engine.Message{}, errors.New(
+		`expected SECONDS PAYLOAD, such as 1.5 {"id":"a"}; for the output of wayside consume --json, pass --json`)
 }
 
 // parseJSONSample parses a line that wayside consume --json has printed.
@@ -246,7 +250,13 @@ func parseJSONSample(line string) (engine.Message, error) {
 	if err != nil {
 		return engine.Message{}, errors.New(`expected a line of wayside consume --json, with a time in "published"`)
 	}
-	m := engine.Message{Topic: j.Topic, Key: j.Key, Properties: j.Properties, Payload: j.Base64, Arrival: published.UnixMilli()}
+	m := engine.Message{
+		Topic:      j.Topic,
+		Key:        j.Key,
+		Properties: j.Properties,
+		Payload:    j.Base64,
+		Arrival:    published.UnixMilli(),
+	}
 	if j.Payload != nil {
 		m.Payload = []byte(*j.Payload)
 	}

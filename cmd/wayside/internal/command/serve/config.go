@@ -39,14 +39,16 @@ func configCheckCommand(env *command.Env) *cobra.Command {
 			"Files that only the broker's user can read are skipped with a warning. " +
 			"With --against-running it prints what a reload and a restart would change in the running broker and its stored state, " +
 			"and changes nothing. " +
-			"The broker applies its own flags and environment to the file. It is found through --admin, $" + config.EnvAdminURL + " or the configuration.",
+			"The broker applies its own flags and environment to the file. It is found through --admin, $" +
+			config.EnvAdminURL + " or the configuration.",
 		Example: "  wayside config check -c /etc/wayside/wayside.yaml\n  wayside config check -c edited.yaml --against-running",
 		Args:    command.NoArgs,
 	}
 	f := command.AddServeFlags(c)
 	env.AddAuthFlags(c)
 	preview := c.Flags().Bool("against-running", false, "preview the configuration on the running broker")
-	otherMachine := c.Flags().Bool("other-machine", false, "skip the files, directories, addresses and secrets, which exist only on the target machine")
+	otherMachine := c.Flags().Bool("other-machine", false,
+		"skip the files, directories, addresses and secrets, which exist only on the target machine")
 	c.RunE = func(c *cobra.Command, _ []string) error {
 		adminURL, _ := env.LookupEnv(config.EnvAdminURL)
 		if *preview && env.ConfigFile(f.File) == "" {
@@ -88,7 +90,8 @@ func previewConfig(ctx context.Context, env *command.Env, url string, cfg *confi
 		return err
 	}
 	var r api.ReloadResult
-	err := command.NewClient(ctx, url, &cfg.Config, env.Credentials).Call(ctx, http.MethodPost, daemon.PreviewPath, cfg.Input, &r)
+	err := command.NewClient(ctx, url, &cfg.Config, env.Credentials).Call(ctx, http.MethodPost,
+		daemon.PreviewPath, cfg.Input, &r)
 	if err != nil {
 		return err
 	}

@@ -38,7 +38,12 @@ func Command(env *command.Env) *cobra.Command {
 	c.RunE = func(c *cobra.Command, _ []string) error {
 		f.ChooseForServing(env)
 		load := func() (config.Loaded, error) { return f.Load(env) }
-		return daemon.Run(c.Context(), daemon.Options{Load: load, Log: env.Stderr, Env: env.LookupEnv, Signals: env.Signals})
+		return daemon.Run(c.Context(), daemon.Options{
+			Load:    load,
+			Log:     env.Stderr,
+			Env:     env.LookupEnv,
+			Signals: env.Signals,
+		})
 	}
 	return c
 }
@@ -60,7 +65,8 @@ func ReloadCommand(env *command.Env) *cobra.Command {
 		var r api.ReloadResult
 		if err := client.PostUplink(ctx, "reload", api.Request{}, &r); err != nil {
 			if e, ok := errors.AsType[*exit.Error](err); ok && e.Code == exit.Usage {
-				e.Lines = append(e.Lines, "nothing was reloaded; the broker keeps running with its previous configuration")
+				e.Lines = append(e.Lines,
+					"nothing was reloaded; the broker keeps running with its previous configuration")
 			}
 			return err
 		}
@@ -136,7 +142,8 @@ func HealthcheckCommand(env *command.Env) *cobra.Command {
 		}
 		url := cfg.LocalAdminURL()
 		if url == "" {
-			return exit.New(exit.Usage, "cannot check the broker", "listen.admin is disabled", "set it to 127.0.0.1:8080")
+			return exit.New(exit.Usage, "cannot check the broker", "listen.admin is disabled",
+				"set it to 127.0.0.1:8080")
 		}
 		ctx, cancel := context.WithTimeout(c.Context(), adminclient.ReadTimeout)
 		defer cancel()
@@ -145,7 +152,8 @@ func HealthcheckCommand(env *command.Env) *cobra.Command {
 		case err != nil: // Docker defines only status 1 as unhealthy
 			return &exit.Error{Code: exit.Failure, Lines: exit.Lines(err)}
 		case status != http.StatusOK:
-			return exit.New(exit.Failure, "health check failed", url, fmt.Sprintf("the server returned %d %s", status, http.StatusText(status)))
+			return exit.New(exit.Failure, "health check failed", url,
+				fmt.Sprintf("the server returned %d %s", status, http.StatusText(status)))
 		}
 		fmt.Fprintln(env.Stdout, "ok")
 		return nil

@@ -83,14 +83,16 @@ func initialize(ctx context.Context, env *command.Env, o *options, previous *con
 		made = d.addCredentials(o)
 		if old := d.read(configFile); old != nil && string(old) != text && string(old) != config.DefaultFile() {
 			d.add(file{name: configFile + ".old", content: old, access: secret})
-			warnings = append(warnings, "the previous configuration is now "+o.path(configFile)+".old; copy any routes, rules and other keys that you still need")
+			warnings = append(warnings, "the previous configuration is now "+o.path(configFile)+
+				".old; copy any routes, rules and other keys that you still need")
 		}
 		d.add(file{name: configFile, content: []byte(text), access: public, replace: pristine})
 	})
 	if err != nil {
 		return err
 	}
-	fmt.Fprintf(env.Stdout, "Wrote %s, with a buffer of %s in %s.\n", o.path(configFile), units.FormatSize(cfg.Storage.Quota), cfg.Storage.Path)
+	fmt.Fprintf(env.Stdout, "Wrote %s, with a buffer of %s in %s.\n",
+		o.path(configFile), units.FormatSize(cfg.Storage.Quota), cfg.Storage.Path)
 	fmt.Fprintln(env.Stdout, describeWhenFull(cfg.Storage.WhenFull))
 	made.print(env.Stdout, o)
 	env.Warn(append(warnings, testCloud(ctx, env, &cfg)...))
@@ -136,7 +138,8 @@ func testCloud(ctx context.Context, env *command.Env, cfg *config.Loaded) (warni
 		}
 	})
 	if !works {
-		return append(warnings, "the cloud test failed; the broker works without the cloud and keeps trying, and wayside doctor repeats the test")
+		return append(warnings,
+			"the cloud test failed; the broker works without the cloud and keeps trying, and wayside doctor repeats the test")
 	}
 	fmt.Fprintln(env.Stdout, "The cloud accepted the connection.")
 	return warnings
@@ -157,7 +160,9 @@ func printNextSteps(env *command.Env, o *options, cfg *config.Loaded, hosts []st
 		start = sudo + "systemctl restart wayside"
 		second = ""
 	}
-	fmt.Fprintf(env.Stdout, "\nStart the broker:\n  %s\nAdd a user for each device%s:\n  %swayside users add boiler%s\n", start, second, sudo, flag)
+	fmt.Fprintf(env.Stdout,
+		"\nStart the broker:\n  %s\nAdd a user for each device%s:\n  %swayside users add boiler%s\n",
+		start, second, sudo, flag)
 	dashboard := "https://" + hosts[0] + cfg.Listen.AdminTLS
 	isLAN := func(name string) bool { ip := net.ParseIP(name); return ip.To4() != nil && !ip.IsLoopback() }
 	if i := slices.IndexFunc(hosts, isLAN); i > 0 { // a .local name needs mDNS

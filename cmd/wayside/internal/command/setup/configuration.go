@@ -74,7 +74,8 @@ func (o *options) configuration(previous *config.Config) (text string, warnings 
 	}
 	edge := "# The device's name in the cloud is generated from the host name and random digits. To choose it:\n# edge:\n#   id: pump-7\n"
 	if o.name != "" {
-		edge = fmt.Sprintf("edge:\n  # The device's name in the cloud. It must be unique in the fleet.\n  id: %q\n", o.name)
+		edge = fmt.Sprintf("edge:\n  # The device's name in the cloud. It must be unique in the fleet.\n  id: %q\n",
+			o.name)
 	}
 	var running []config.ListenerSpec
 	if data.InUse() {
@@ -82,10 +83,13 @@ func (o *options) configuration(previous *config.Config) (text string, warnings 
 	}
 	listen, warnings := o.listenSection(running)
 	if data.Volatile {
-		warnings = append(warnings, data.Path+" is on "+data.FileSystem+", so a reboot can lose its messages; set storage.path to a directory on a disk")
+		warnings = append(warnings, data.Path+" is on "+data.FileSystem+
+			", so a reboot can lose its messages; set storage.path to a directory on a disk")
 	}
-	text = fmt.Sprintf(layout, edge, data.Path, units.FormatSize(quotaFor(data.Free, data.Size())), cmp.Or(o.whenFull, proposedWhenFull),
-		wearKeys(host.MediumOf(data.Path)), units.FormatSize(memoryFor(totalMemory())), listen, o.path(certFile), o.path(keyFile), o.path(passwordFile),
+	text = fmt.Sprintf(layout, edge, data.Path, units.FormatSize(quotaFor(data.Free, data.Size())),
+		cmp.Or(o.whenFull, proposedWhenFull),
+		wearKeys(host.MediumOf(data.Path)), units.FormatSize(memoryFor(totalMemory())), listen, o.path(certFile),
+		o.path(keyFile), o.path(passwordFile),
 		o.expectedExample(), o.uplinkSection())
 	return text, warnings, nil
 }
@@ -180,8 +184,10 @@ func (o *options) listenSection(running []config.ListenerSpec) (text string, war
 		if strings.HasPrefix(l.key, "mqtt") {
 			advice = "stop it (if it is Mosquitto: sudo systemctl disable --now mosquitto)"
 		}
-		warnings = append(warnings, fmt.Sprintf("another program listens on port %d, so listen.%s has port %d; to use %[1]d, %[4]s and edit that key",
-			l.port, l.key, port, advice))
+		warnings = append(warnings,
+			fmt.Sprintf(
+				"another program listens on port %d, so listen.%s has port %d; to use %[1]d, %[4]s and edit that key",
+				l.port, l.key, port, advice))
 	}
 	return text, warnings
 }

@@ -37,11 +37,13 @@ func (c credentials) print(w io.Writer, o *options) {
 	if c.newCA {
 		state = "is new. Give it to your devices"
 	}
-	fmt.Fprintf(w, "The CA certificate %s %s.\nThe server certificate is valid for %s.\n", o.path(caFile), state, strings.Join(c.hosts, ", "))
+	fmt.Fprintf(w, "The CA certificate %s %s.\nThe server certificate is valid for %s.\n",
+		o.path(caFile), state, strings.Join(c.hosts, ", "))
 	if c.password == "" {
 		fmt.Fprintf(w, "The users in %s are unchanged.\n", o.path(passwordFile))
 	} else {
-		fmt.Fprintf(w, "\nThe administrator's password is shown only this once:\n  User:     admin\n  Password: %s\n", c.password)
+		fmt.Fprintf(w, "\nThe administrator's password is shown only this once:\n  User:     admin\n  Password: %s\n",
+			c.password)
 	}
 }
 
@@ -51,7 +53,8 @@ func (d *directory) addCredentials(o *options) (made credentials) {
 	ca := d.certificate(caFile)
 	old := d.certificate(certFile)
 	if ca != nil && d.read(caKeyFile) == nil {
-		d.fail(exit.New(exit.Failure, "the CA's key is missing", o.path(caKeyFile), "put it back, or delete "+caFile+" to create a CA that no device knows"))
+		d.fail(exit.New(exit.Failure, "the CA's key is missing", o.path(caKeyFile),
+			"put it back, or delete "+caFile+" to create a CA that no device knows"))
 	}
 	caKey := d.key(caKeyFile, private)
 	key := d.key(keyFile, secret)
@@ -69,7 +72,12 @@ func (d *directory) addCredentials(o *options) (made credentials) {
 		return made
 	}
 	ours := old != nil && old.CheckSignatureFrom(ca) == nil
-	d.add(file{name: certFile, content: encode(d.sign(serverTemplate(made.hosts), key, ca, caKey), ca), access: public, replace: o.renew && ours})
+	d.add(file{
+		name:    certFile,
+		content: encode(d.sign(serverTemplate(made.hosts), key, ca, caKey), ca),
+		access:  public,
+		replace: o.renew && ours,
+	})
 	if d.read(passwordFile) == nil {
 		admin := auth.User{Name: "admin", Access: edge.Access{Admin: true}}
 		made.password, admin.Hash = auth.GeneratePassword()
@@ -88,7 +96,11 @@ func (d *directory) key(name string, access fs.FileMode) crypto.Signer {
 	if content == nil {
 		key, _ := rsa.GenerateKey(rand.Reader, 2048) // fails only for other sizes
 		der, _ := x509.MarshalPKCS8PrivateKey(key)   // fails only for other types
-		d.add(file{name: name, content: pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: der}), access: access})
+		d.add(file{
+			name:    name,
+			content: pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: der}),
+			access:  access,
+		})
 		return key
 	}
 	key, _ := x509.ParsePKCS8PrivateKey(decode(content))
@@ -110,12 +122,15 @@ func (d *directory) certificate(name string) *x509.Certificate {
 }
 
 func (d *directory) invalid(name, reason string) {
-	d.fail(exit.New(exit.Failure, "invalid file", filepath.Join(d.path, name), reason+"; restore it, or delete it to have a new one created"))
+	d.fail(exit.New(exit.Failure, "invalid file", filepath.Join(d.path, name),
+		reason+"; restore it, or delete it to have a new one created"))
 }
 
 // sign issues a certificate. Its dates are fixed, because neither this machine nor a sensor may know the time. Apple
 // limits the validity only of certificates that start after June 2019, and 2049 is the last year that UTCTime has.
-func (d *directory) sign(template *x509.Certificate, key crypto.Signer, ca *x509.Certificate, caKey crypto.Signer) *x509.Certificate {
+func (d *directory) sign(
+	template *x509.Certificate, key crypto.Signer, ca *x509.Certificate, caKey crypto.Signer,
+) *x509.Certificate {
 	template.NotBefore = time.Unix(0, 0)
 	template.NotAfter = time.Date(2049, time.December, 31, 0, 0, 0, 0, time.UTC)
 	template.BasicConstraintsValid = true
@@ -124,7 +139,8 @@ func (d *directory) sign(template *x509.Certificate, key crypto.Signer, ca *x509
 		template, err = x509.ParseCertificate(der)
 	}
 	if err != nil {
-		d.fail(exit.New(exit.Failure, "cannot issue a certificate", filepath.Join(d.path, caKeyFile), err.Error()+"; check that it belongs to "+caFile))
+		d.fail(exit.New(exit.Failure, "cannot issue a certificate", filepath.Join(d.path, caKeyFile),
+			err.Error()+"; check that it belongs to "+caFile))
 		return new(x509.Certificate)
 	}
 	return template
@@ -157,7 +173,8 @@ func serverTemplate(hosts []string) *x509.Certificate {
 func hostsFor(o *options, old *x509.Certificate) (hosts []string) {
 	hostName, _ := os.Hostname() // an empty name is skipped
 	short, _, _ := strings.Cut(hostName, ".")
-	all := slices.Concat(o.hosts, []string{short + ".local", hostName, short, o.name + ".local", o.name}, host.NetworkAddresses())
+	all := slices.Concat(o.hosts, []string{short + ".local", hostName, short, o.name + ".local", o.name},
+		host.NetworkAddresses())
 	all = append(all, "localhost", "127.0.0.1", "::1")
 	if old != nil {
 		all = append(all, old.DNSNames...)

@@ -67,7 +67,8 @@ func (d *directory) read(name string) []byte {
 
 func (d *directory) add(f file) {
 	if old := d.read(f.name); old != nil && !bytes.Equal(old, f.content) && !f.replace && !d.force {
-		d.fail(exit.New(exit.Failure, "file exists", filepath.Join(d.path, f.name), "pass --force to replace it; nothing was changed"))
+		d.fail(exit.New(exit.Failure, "file exists", filepath.Join(d.path, f.name),
+			"pass --force to replace it; nothing was changed"))
 	}
 	d.files = append(d.files, f)
 }
@@ -146,7 +147,8 @@ func (d *directory) commit(dir *os.File) error {
 		}
 	}
 	if err = cmp.Or(err, dir.Sync()); err != nil {
-		return exit.New(exit.Failure, "cannot replace the files", d.path, err.Error()+"; correct that and repeat the command with --force")
+		return exit.New(exit.Failure, "cannot replace the files", d.path,
+			err.Error()+"; correct that and repeat the command with --force")
 	}
 	return nil
 }

@@ -46,19 +46,29 @@ func offeredProtocols() []string {
 
 func (o *options) addFlags(c *cobra.Command) {
 	f := c.Flags()
-	f.StringVar(&o.dir, "dir", serviceDir, "write the files to `DIR`; unless it is the default, the data goes to DIR/data")
-	f.StringVar(&o.name, "name", "", "the device's unique `NAME` in the cloud (default: the present one, or the host name with random digits)")
-	f.StringVar(&o.protocols, "protocols", "mqtt", "comma-separated `LIST` of the protocols to serve with TLS: "+strings.Join(offeredProtocols(), ", "))
-	f.BoolVar(&o.plainMQTT, "plain-mqtt", false, "also accept MQTT without TLS from the network, which exposes passwords to it")
+	f.StringVar(&o.dir, "dir", serviceDir,
+		"write the files to `DIR`; unless it is the default, the data goes to DIR/data")
+	f.StringVar(&o.name, "name", "",
+		"the device's unique `NAME` in the cloud (default: the present one, or the host name with random digits)")
+	f.StringVar(&o.protocols, "protocols", "mqtt",
+		"comma-separated `LIST` of the protocols to serve with TLS: "+strings.Join(offeredProtocols(), ", "))
+	f.BoolVar(&o.plainMQTT, "plain-mqtt", false,
+		"also accept MQTT without TLS from the network, which exposes passwords to it")
 	f.StringVar(&o.cloud, "cloud", "", "`URL` of the cloud's Pulsar cluster")
 	f.StringVar(&o.tokenFile, "cloud-token-file", "", "copy the token for the cloud from `FILE`")
-	f.StringVar(&o.cloudCAFile, "cloud-ca-file", "", "copy the cloud's CA certificates from `FILE` (default: use the system's)")
-	f.StringVar(&o.whenFull, "when-full", proposedWhenFull, "`ACTION` when the buffer is full: drop-oldest, hold or fail")
-	f.StringSliceVar(&o.hosts, "host", nil, "a further DNS `NAME` or IP address for the server certificate (repeatable)")
+	f.StringVar(&o.cloudCAFile, "cloud-ca-file", "",
+		"copy the cloud's CA certificates from `FILE` (default: use the system's)")
+	f.StringVar(&o.whenFull, "when-full", proposedWhenFull,
+		"`ACTION` when the buffer is full: drop-oldest, hold or fail")
+	f.StringSliceVar(&o.hosts, "host", nil,
+		"a further DNS `NAME` or IP address for the server certificate (repeatable)")
 	f.BoolVarP(&o.yes, "yes", "y", false, "ask no questions")
 	f.BoolVar(&o.force, "force", false, "replace an existing configuration, and save it as wayside.yaml.old")
-	f.BoolVar(&o.renew, "renew", false, "keep the configuration; issue the server certificate again, and create missing keys")
-	for _, name := range []string{"name", "protocols", "plain-mqtt", "cloud", "cloud-token-file", "cloud-ca-file", "when-full"} {
+	f.BoolVar(&o.renew, "renew", false,
+		"keep the configuration; issue the server certificate again, and create missing keys")
+	for _, name := range []string{
+		"name", "protocols", "plain-mqtt", "cloud", "cloud-token-file", "cloud-ca-file", "when-full",
+	} {
 		c.MarkFlagsMutuallyExclusive("renew", name)
 	}
 }
@@ -100,9 +110,11 @@ func (o *options) checkDir(pristine bool) error {
 	_, err := os.Lstat(o.path(configFile))
 	switch {
 	case host.BelongsToAnother(o.dir):
-		return exit.New(exit.Failure, "permission denied", o.dir, "run this command with sudo, or choose a directory of your own with --dir")
+		return exit.New(exit.Failure, "permission denied", o.dir,
+			"run this command with sudo, or choose a directory of your own with --dir")
 	case o.renew && errors.Is(err, fs.ErrNotExist):
-		return exit.New(exit.Failure, "no configuration", o.path(configFile), "run wayside init without --renew, or choose the directory with --dir")
+		return exit.New(exit.Failure, "no configuration", o.path(configFile),
+			"run wayside init without --renew, or choose the directory with --dir")
 	case err == nil && !o.renew && !o.force && !pristine:
 		return exit.New(exit.Failure, "already configured", o.path(configFile),
 			"edit it, pass --renew for a new certificate, or pass --force to replace it and keep the CA and the users")
@@ -173,10 +185,20 @@ func (o *options) ask(ctx context.Context, env *command.Env, flags *pflag.FlagSe
 	}{
 		{"name", "Name of this device in the cloud, unique in your fleet", "generated", nil},
 		{"protocols", "Protocols of your devices (" + strings.Join(offeredProtocols(), ", ") + ")", "", nil},
-		{"plain-mqtt", "Also accept MQTT without TLS, for sensors that lack it (yes, no)", "no", func() bool { return o.serves("mqtt") }},
+		{
+			"plain-mqtt",
+			"Also accept MQTT without TLS, for sensors that lack it (yes, no)",
+			"no",
+			func() bool { return o.serves("mqtt") },
+		},
 		{"cloud", "URL of the cloud, such as pulsar+ssl://HOST:6651", "none", nil},
 		{"cloud-token-file", "File with the token for the cloud", "none", func() bool { return o.cloud != "" }},
-		{"cloud-ca-file", "File with the cloud's CA certificate", "the system's CAs", func() bool { return strings.HasPrefix(o.cloud, "pulsar+ssl:") }},
+		{
+			"cloud-ca-file",
+			"File with the cloud's CA certificate",
+			"the system's CAs",
+			func() bool { return strings.HasPrefix(o.cloud, "pulsar+ssl:") },
+		},
 		{"when-full", whenFullQuestion, "", nil},
 	} {
 		f := flags.Lookup(q.flag)

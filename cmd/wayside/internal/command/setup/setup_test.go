@@ -64,7 +64,8 @@ func TestFailedWriteReplacesNothing(t *testing.T) {
 func TestLinkOutOfTheDirectoryIsRefused(t *testing.T) {
 	o := options{dir: t.TempDir()}
 	other := filepath.Join(t.TempDir(), "shadow")
-	if err := errors.Join(os.WriteFile(other, []byte("secret"), 0o600), os.Symlink(other, o.path(passwordFile))); err != nil {
+	if err := errors.Join(os.WriteFile(other, []byte("secret"), 0o600),
+		os.Symlink(other, o.path(passwordFile))); err != nil {
 		t.Fatal(err)
 	}
 	err := o.update(t.Context(), func(d *directory) {
@@ -78,7 +79,11 @@ func TestLinkOutOfTheDirectoryIsRefused(t *testing.T) {
 }
 
 func TestCommentedExamplesAreValid(t *testing.T) {
-	for _, o := range []options{{protocols: "mqtt"}, {protocols: "pulsar"}, {protocols: "mqtt", cloud: "pulsar://pulsar.example.com"}} {
+	for _, o := range []options{
+		{protocols: "mqtt"},
+		{protocols: "pulsar"},
+		{protocols: "mqtt", cloud: "pulsar://pulsar.example.com"},
+	} {
 		text := strings.Replace(o.uplinkSection(), "# - {", "- {", 1)
 		if o.cloud == "" {
 			_, text, _ = strings.Cut(strings.ReplaceAll(text, "\n# ", "\n"), "\n")
@@ -91,7 +96,11 @@ func TestCommentedExamplesAreValid(t *testing.T) {
 }
 
 func TestOnlyAnSDCardGetsACommitDelay(t *testing.T) {
-	for medium, want := range map[host.Medium]time.Duration{host.SDCard: 100 * time.Millisecond, host.SSD: 0, host.OtherMedium: 0} {
+	for medium, want := range map[host.Medium]time.Duration{
+		host.SDCard:      100 * time.Millisecond,
+		host.SSD:         0,
+		host.OtherMedium: 0,
+	} {
 		cfg, err := config.Input{File: "f", Text: "storage:\n  quota: 1GiB\n" + wearKeys(medium)}.Load(noVariables)
 		if err != nil || cfg.Storage.CommitDelay != want {
 			t.Errorf("medium %d: got %v, %v; want %v", medium, cfg.Storage.CommitDelay, err, want)

@@ -54,7 +54,9 @@ func Command(env *command.Env) *cobra.Command {
 		w := env.Stdout
 		reasons := s.Reasons
 		if !*all && !*asJSON {
-			causes := slices.DeleteFunc(slices.Clone(s.Problems), func(p edge.Problem) bool { return p.Severity == edge.SeverityInfo })
+			causes := slices.DeleteFunc(slices.Clone(s.Problems), func(p edge.Problem) bool {
+				return p.Severity == edge.SeverityInfo
+			})
 			w = tty.Summary{Writer: w}
 			reasons = []string{cmp.Or(codesOf(causes), strings.Join(reasons, "; "))}
 		}
@@ -146,7 +148,8 @@ func codesOf(problems edge.Problems) string {
 
 func printProblems(w io.Writer, problems edge.Problems) {
 	for _, item := range problems {
-		tty.Line(w, "", "%s %s: %s", strings.ToUpper(string(item.Severity)), item.Code, command.ShortenNames(item.Message))
+		tty.Line(w, "", "%s %s: %s",
+			strings.ToUpper(string(item.Severity)), item.Code, command.ShortenNames(item.Message))
 	}
 }
 
@@ -160,7 +163,8 @@ func printStatus(w io.Writer, components []command.Component, url string, s *con
 	printBacklog(w, t)
 	printDisk(w, s.Disk)
 	printForecast(w, s.Forecast)
-	tty.Line(tty.Details(w), "memory", "%s heap, %s stacks", units.HumanBytes(int64(s.Memory.Heap)), units.HumanBytes(int64(s.Memory.Stacks)))
+	tty.Line(tty.Details(w), "memory", "%s heap, %s stacks",
+		units.HumanBytes(int64(s.Memory.Heap)), units.HumanBytes(int64(s.Memory.Stacks)))
 	if n := s.Memory.EvictedProducerNames; n > 0 {
 		tty.Line(tty.Details(w), "", "%s evicted from deduplication", units.Count(int(n), "unused producer name"))
 	}
@@ -178,7 +182,8 @@ func printDataDir(w io.Writer, d *console.DataDirStatus) {
 	if d == nil {
 		return
 	}
-	tty.Line(tty.DetailsUnless(len(d.Warnings) > 0, w), "data", "%s on %s, %s free", d.Path, d.FileSystem, units.HumanBytes(d.Free))
+	tty.Line(tty.DetailsUnless(len(d.Warnings) > 0, w), "data", "%s on %s, %s free",
+		d.Path, d.FileSystem, units.HumanBytes(d.Free))
 	if d.PerDay > 0 {
 		tty.Line(tty.Details(w), "flash", "%s", describeFlashLife(d))
 	}
@@ -203,7 +208,8 @@ func printBacklog(w io.Writer, t console.TopicTotals) {
 			messages = "about " + messages
 		}
 		tty.Line(w, "", "%10s  %s, %s, %s",
-			units.HumanBytes(topic.BacklogBytes), command.ShortName(topic.Name), units.Count(topic.Subscriptions, "subscription"), messages)
+			units.HumanBytes(topic.BacklogBytes), command.ShortName(topic.Name),
+			units.Count(topic.Subscriptions, "subscription"), messages)
 	}
 	if t.Omitted > 0 {
 		tty.Line(w, "", "%s omitted; see wayside topics list", units.Count(t.Omitted, "topic"))
@@ -213,11 +219,14 @@ func printBacklog(w io.Writer, t console.TopicTotals) {
 func printDisk(w io.Writer, d console.DiskStatus) {
 	quota := ""
 	if d.Quota > 0 {
-		quota = fmt.Sprintf(" of %s quota (%.0f%%)", units.HumanBytes(d.Quota), 100*float64(d.LiveBytes)/float64(d.Quota))
+		quota = fmt.Sprintf(" of %s quota (%.0f%%)",
+			units.HumanBytes(d.Quota), 100*float64(d.LiveBytes)/float64(d.Quota))
 	}
-	tty.Line(w, "disk", "%s unacknowledged%s, %s on disk", units.HumanBytes(d.LiveBytes), quota, units.HumanBytes(d.FileBytes))
+	tty.Line(w, "disk", "%s unacknowledged%s, %s on disk",
+		units.HumanBytes(d.LiveBytes), quota, units.HumanBytes(d.FileBytes))
 	for _, loss := range d.LostByTopic { // A summary has the total among its problems.
-		tty.Line(tty.Details(w), "", "%s of %s lost to storage damage", units.Count(loss.Messages, "message"), command.ShortName(loss.Topic))
+		tty.Line(tty.Details(w), "", "%s of %s lost to storage damage",
+			units.Count(loss.Messages, "message"), command.ShortName(loss.Topic))
 	}
 }
 
@@ -233,7 +242,8 @@ func printForecast(w io.Writer, f history.Forecast) {
 	case f.FreeBytes == 0:
 		tty.Line(w, "buffer", "FULL, limited by %s", limit)
 	case f.SecondsUntilFull != nil:
-		tty.Line(w, "buffer", "full in %s at %s/s; %s", units.Rough(*f.SecondsUntilFull), units.HumanBytes(int64(math.Ceil(f.Growth))), room)
+		tty.Line(w, "buffer", "full in %s at %s/s; %s",
+			units.Rough(*f.SecondsUntilFull), units.HumanBytes(int64(math.Ceil(f.Growth))), room)
 	case f.OfflineSeconds != nil:
 		tty.Line(w, "buffer", "not growing, would last %s offline; %s", units.Rough(*f.OfflineSeconds), room)
 	default:
@@ -262,7 +272,8 @@ func printConnections(w io.Writer, s clients.Summary, t console.TopicTotals) {
 	if len(parts) > 0 {
 		connected += " (" + strings.Join(parts, ", ") + ")"
 	}
-	tty.Line(w, "clients", "%s, %s, %s", connected, units.Count(t.Producers, "producer"), units.Count(t.Consumers, "consumer"))
+	tty.Line(w, "clients", "%s, %s, %s",
+		connected, units.Count(t.Producers, "producer"), units.Count(t.Consumers, "consumer"))
 	if s.Stuck > 0 {
 		tty.Line(w, "", "%s with a stuck consumer; see wayside clients list", units.Count(s.Stuck, "client"))
 	}
@@ -270,7 +281,8 @@ func printConnections(w io.Writer, s clients.Summary, t console.TopicTotals) {
 		tty.Line(w, "", "clients lost their connection %s since the start", units.Count(s.Lost, "time"))
 	}
 	if s.Refused > 0 {
-		tty.Line(tty.DetailsUnless(s.RecentlyRefused > 0, w), "", "%s in 5 minutes, %d in all; see wayside clients refusals",
+		tty.Line(tty.DetailsUnless(s.RecentlyRefused > 0, w), "",
+			"%s in 5 minutes, %d in all; see wayside clients refusals",
 			units.Count(s.RecentlyRefused, "refusal"), s.Refused)
 	}
 }

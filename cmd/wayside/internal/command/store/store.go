@@ -117,8 +117,16 @@ func Stat(path string, n int, alternative string) (*Report, error) {
 
 func newReport(path string, s fsck.Summary, n int, filters edge.QueueFilters) *Report {
 	r := &Report{
-		Path: path, Format: s.Format, Topics: len(s.Topics), Entries: s.Entries, LiveBytes: s.LiveBytes,
-		FileBytes: s.FileBytes, JournalBytes: s.JournalBytes, Volumes: s.Volumes, RecoveryNotes: []string{}, Largest: []topicReport{},
+		Path:          path,
+		Format:        s.Format,
+		Topics:        len(s.Topics),
+		Entries:       s.Entries,
+		LiveBytes:     s.LiveBytes,
+		FileBytes:     s.FileBytes,
+		JournalBytes:  s.JournalBytes,
+		Volumes:       s.Volumes,
+		RecoveryNotes: []string{},
+		Largest:       []topicReport{},
 	}
 	for _, f := range s.Findings {
 		r.RecoveryNotes = append(r.RecoveryNotes, f.String())
@@ -131,12 +139,16 @@ func newReport(path string, s fsck.Summary, n int, filters edge.QueueFilters) *R
 	}
 	pending := map[edge.TopicName][]pendingReport{}
 	for _, p := range s.Pending {
-		pending[p.Topic] = append(pending[p.Topic], pendingReport{edge.HideInternalNames(p.Subscription), p.Entries, p.Ranges, p.PartialBatches, p.Redelivered})
+		pending[p.Topic] = append(pending[p.Topic], pendingReport{
+			edge.HideInternalNames(p.Subscription), p.Entries, p.Ranges, p.PartialBatches, p.Redelivered,
+		})
 	}
 	slices.SortStableFunc(s.Topics, func(a, b edge.TopicSummary) int { return cmp.Compare(b.Bytes, a.Bytes) })
 	for _, t := range s.Topics[:min(n, len(s.Topics))] {
 		name := filters.HideInternalNames(t.Name.String())
-		r.Largest = append(r.Largest, topicReport{name, t.Entries, t.Bytes, t.BacklogBytes, t.Subscriptions, pending[t.Name]})
+		r.Largest = append(r.Largest, topicReport{
+			name, t.Entries, t.Bytes, t.BacklogBytes, t.Subscriptions, pending[t.Name],
+		})
 	}
 	r.Omitted = len(s.Topics) - len(r.Largest)
 	return r
@@ -151,7 +163,8 @@ func (r *Report) print(w io.Writer) {
 	tty.Line(w, "topics", "%s, %s", logs, units.Count(r.Entries, "entry"))
 	for _, t := range r.Largest {
 		tty.Line(w, "", "%10s  %s, %s, %s unacknowledged, %s", units.HumanBytes(t.Bytes), t.Name,
-			units.Count(t.Entries, "entry"), units.HumanBytes(t.LiveBytes), units.Count(t.Subscriptions, "subscription"))
+			units.Count(t.Entries, "entry"), units.HumanBytes(t.LiveBytes),
+			units.Count(t.Subscriptions, "subscription"))
 		for _, p := range t.Pending {
 			entries := units.Count(p.Entries, "entry")
 			if p.Ranges >= edge.MaxDeliveredRanges { // further ranges are not stored
@@ -165,7 +178,8 @@ func (r *Report) print(w io.Writer) {
 		tty.Line(w, "", "%s omitted", units.Count(r.Omitted, "topic"))
 	}
 	tty.Line(w, "disk", "%s unacknowledged, %s on disk (journal %s), %s",
-		units.HumanBytes(r.LiveBytes), units.HumanBytes(r.FileBytes), units.HumanBytes(r.JournalBytes), units.Count(r.Volumes, "volume"))
+		units.HumanBytes(r.LiveBytes), units.HumanBytes(r.FileBytes), units.HumanBytes(r.JournalBytes),
+		units.Count(r.Volumes, "volume"))
 	for _, problem := range r.RecoveryNotes {
 		tty.Line(w, "", "%s", problem)
 	}
@@ -206,7 +220,8 @@ func checkCommand(env *command.Env) *cobra.Command {
 			fmt.Fprintf(env.Stdout, "%s: ok, %s\n", d.Path, read)
 		}
 		if sum.Problems > 0 {
-			return exit.New(exit.Failure, "data directory is damaged", d.Path, fmt.Sprintf("%s, %s", units.Count(sum.Problems, "finding"), read))
+			return exit.New(exit.Failure, "data directory is damaged", d.Path,
+				fmt.Sprintf("%s, %s", units.Count(sum.Problems, "finding"), read))
 		}
 		return err
 	}
@@ -266,7 +281,8 @@ func printRepairResult(w io.Writer, path string, out *boltstore.RepairReport) er
 	} else if len(out.Notes) == 0 {
 		outcome = "nothing to repair"
 	}
-	fmt.Fprintf(w, "%s: %s, %s, %s\n", path, outcome, units.Count(out.Check.Topics, "topic"), units.Count(out.Check.Entries, "entry"))
+	fmt.Fprintf(w, "%s: %s, %s, %s\n",
+		path, outcome, units.Count(out.Check.Topics, "topic"), units.Count(out.Check.Entries, "entry"))
 	return nil
 }
 

@@ -24,7 +24,8 @@ const maxKeyFile = 64 << 10
 
 // Command returns wayside token.
 func Command(env *command.Env) *cobra.Command {
-	c := command.Group("token", "Create and verify authentication tokens (JWT)", keygenCommand(), createCommand(env), verifyCommand(env))
+	c := command.Group("token", "Create and verify authentication tokens (JWT)", keygenCommand(),
+		createCommand(env), verifyCommand(env))
 	c.Long = "Keys and tokens are interchangeable with those of Apache Pulsar."
 	return c
 }
@@ -52,7 +53,8 @@ func createCommand(env *command.Env) *cobra.Command {
 		Args:    command.Exactly("ROLE"),
 	}
 	c.Flags().StringVar(&key, "key", "", "sign with the secret or private key in `FILE`")
-	c.Flags().StringVar(&expires, "expires", "", "token lifetime as a `DURATION`, such as 36h or 365d (default: no expiry)")
+	c.Flags().StringVar(&expires, "expires", "",
+		"token lifetime as a `DURATION`, such as 36h or 365d (default: no expiry)")
 	c.RunE = func(_ *cobra.Command, args []string) error {
 		var until time.Time
 		if expires != "" {
@@ -96,7 +98,8 @@ func verifyCommand(env *command.Env) *cobra.Command {
 		if err != nil {
 			return err
 		}
-		login, err := auth.New(auth.ConfigForKey(secret, time.Now)).Authenticate(c.Context(), edge.Credentials{Method: "token", Data: token})
+		login, err := auth.New(auth.ConfigForKey(secret, time.Now)).Authenticate(c.Context(),
+			edge.Credentials{Method: "token", Data: token})
 		if err != nil {
 			return exit.New(exit.Failure, "invalid token", args[0], err.Error())
 		}
@@ -136,7 +139,8 @@ func readKey(env *command.Env, name, flag string) ([]byte, error) {
 func writeKey(name string, data []byte) error {
 	err := command.CreatePrivateFile(name, data)
 	if errors.Is(err, fs.ErrExist) {
-		return exit.New(exit.Failure, "file already exists", name, "existing tokens may depend on it; choose another name or remove it")
+		return exit.New(exit.Failure, "file already exists", name,
+			"existing tokens may depend on it; choose another name or remove it")
 	}
 	if err != nil {
 		return exit.New(exit.Failure, "cannot write", name, exit.OSReason(err))

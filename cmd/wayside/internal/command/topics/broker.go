@@ -33,14 +33,20 @@ type broker struct {
 
 // brokerCommand completes c as an admin command with --json. run returns the result, and a function that prints
 // it as text.
-func brokerCommand(env *command.Env, c *cobra.Command, run func(context.Context, broker, []string) (any, func(), error)) *cobra.Command {
+func brokerCommand(
+	env *command.Env, c *cobra.Command, run func(context.Context, broker, []string) (any, func(), error),
+) *cobra.Command {
 	return env.Query(c, func(ctx context.Context, client *adminclient.Client, args []string) (any, func(), error) {
 		return run(ctx, broker{env, client}, args)
 	})
 }
 
 // topicCommand is like brokerCommand, for a command that changes the topic in its first argument.
-func topicCommand(env *command.Env, c *cobra.Command, run func(context.Context, broker, edge.TopicName, []string) (any, func(), error)) *cobra.Command {
+func topicCommand(
+	env *command.Env,
+	c *cobra.Command,
+	run func(context.Context, broker, edge.TopicName, []string) (any, func(), error),
+) *cobra.Command {
 	return brokerCommand(env, c, func(ctx context.Context, b broker, args []string) (any, func(), error) {
 		topic, err := b.wholeTopic(ctx, args[0])
 		if err != nil {
@@ -60,7 +66,8 @@ func namespacePath(namespace string) string {
 }
 
 func topicPath(t edge.TopicName) string {
-	return "/admin/v2/" + t.Domain + "/" + adminclient.Segment(t.Tenant) + "/" + adminclient.Segment(t.Namespace) + "/" + adminclient.Segment(t.Local)
+	return "/admin/v2/" + t.Domain + "/" + adminclient.Segment(t.Tenant) + "/" + adminclient.Segment(t.Namespace) +
+		"/" + adminclient.Segment(t.Local)
 }
 
 func subscriptionPath(t edge.TopicName, subscription string) string {

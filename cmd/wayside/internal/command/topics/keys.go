@@ -88,7 +88,9 @@ func forgetCommand(env *command.Env) *cobra.Command {
 
 // matchingKeys returns the part of a page whose keys match an MQTT filter.
 func matchingKeys(page console.KeyPage, pattern string) console.KeyPage {
-	page.Keys = slices.DeleteFunc(page.Keys, func(k console.KeyRow) bool { return k.Key == "" || !filter.Match(pattern, k.Key) })
+	page.Keys = slices.DeleteFunc(page.Keys, func(k console.KeyRow) bool {
+		return k.Key == "" || !filter.Match(pattern, k.Key)
+	})
 	page.Total = len(page.Keys)
 	page.Silent = 0
 	for i := range page.Keys {
@@ -126,7 +128,8 @@ func printKeys(w io.Writer, page console.KeyPage) {
 		tty.Table(w, "", rows)
 	}
 	if page.Sampled {
-		fmt.Fprintln(w, "the broker has not inspected every recent message; ages may be too high, and no further key is marked as silent")
+		fmt.Fprintln(w,
+			"the broker has not inspected every recent message; ages may be too high, and no further key is marked as silent")
 	}
 	if page.Incomplete {
 		fmt.Fprintln(w, "some keys are missing, because the broker tracks and lists a limited number")

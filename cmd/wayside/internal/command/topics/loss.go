@@ -55,12 +55,14 @@ func (t *Topic) loss() Loss {
 func (l *Loss) needsForce() string {
 	switch {
 	case l.NotInCloud > 0:
-		return fmt.Sprintf("it holds %s that did not reach the cloud yet; see wayside uplink status, or pass --force to discard them",
+		return fmt.Sprintf(
+			"it holds %s that did not reach the cloud yet; see wayside uplink status, or pass --force to discard them",
 			units.Count(l.NotInCloud, "message"))
 	case l.user.TopicUse != "":
 		return l.user.TopicUse + "; pass --force to delete it anyway"
 	case l.Clients > 0:
-		return fmt.Sprintf("it is in use by %s; stop them, or pass --force to disconnect them", units.Count(l.Clients, "client"))
+		return fmt.Sprintf("it is in use by %s; stop them, or pass --force to disconnect them",
+			units.Count(l.Clients, "client"))
 	case len(l.group.Members) > 0:
 		return groupInUse(l.group) + ", or pass --force"
 	}
@@ -82,11 +84,13 @@ func (l *Loss) describe(action string) []string {
 	}
 	if l.Clients > 0 {
 		lines = append(lines,
-			fmt.Sprintf("It disconnects %s. A client that reconnects may create what it uses again.", units.Count(l.Clients, "client")))
+			fmt.Sprintf("It disconnects %s. A client that reconnects may create what it uses again.",
+				units.Count(l.Clients, "client")))
 	}
 	if len(l.group.Members) > 0 {
-		lines = append(lines, fmt.Sprintf("Its %s group has %s. The group's next commit creates the subscription again.",
-			l.group.Protocol, units.Count(len(l.group.Members), "member")))
+		lines = append(lines,
+			fmt.Sprintf("Its %s group has %s. The group's next commit creates the subscription again.",
+				l.group.Protocol, units.Count(len(l.group.Members), "member")))
 	}
 	return lines
 }

@@ -12,7 +12,9 @@ import (
 )
 
 // nameCommand is like brokerCommand, for a command whose argument is a topic or an MQTT name or filter.
-func nameCommand(env *command.Env, c *cobra.Command, run func(context.Context, broker, command.Name) (any, func(), error)) *cobra.Command {
+func nameCommand(
+	env *command.Env, c *cobra.Command, run func(context.Context, broker, command.Name) (any, func(), error),
+) *cobra.Command {
 	return brokerCommand(env, c, func(ctx context.Context, b broker, args []string) (any, func(), error) {
 		name, err := b.resolve(ctx, args[0])
 		if err != nil {
@@ -48,7 +50,8 @@ func (b broker) lookup(ctx context.Context, n command.Name) ([]edge.TopicName, b
 func (b broker) wholeTopic(ctx context.Context, arg string) (edge.TopicName, error) {
 	name, err := b.resolve(ctx, arg)
 	if err == nil && !name.IsTopic() {
-		err = exit.New(exit.Usage, "an MQTT name is not a topic", name.MQTT, "this command acts on a whole topic, and "+describeStorage(name))
+		err = exit.New(exit.Usage, "an MQTT name is not a topic", name.MQTT,
+			"this command acts on a whole topic, and "+describeStorage(name))
 	}
 	return name.Topic, err
 }
@@ -65,7 +68,8 @@ func (b broker) examine(ctx context.Context, name command.Name, limits threshold
 }
 
 func describeStorage(name command.Name) string {
-	return fmt.Sprintf("the messages of %s are stored in %s, together with those of any other name that is stored there",
+	return fmt.Sprintf(
+		"the messages of %s are stored in %s, together with those of any other name that is stored there",
 		name.MQTT, command.ShortNames(name.StoredIn))
 }
 

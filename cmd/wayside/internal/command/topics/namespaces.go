@@ -25,7 +25,8 @@ import (
 // NamespacesCommand returns wayside namespaces.
 func NamespacesCommand(env *command.Env) *cobra.Command {
 	return command.Group("namespaces", "List, inspect, create and delete namespaces",
-		namespacesListCommand(env), namespacesShowCommand(env), namespacesCreateCommand(env), namespacesDeleteCommand(env))
+		namespacesListCommand(env), namespacesShowCommand(env), namespacesCreateCommand(env),
+		namespacesDeleteCommand(env))
 }
 
 func namespacesListCommand(env *command.Env) *cobra.Command {
@@ -79,7 +80,8 @@ func namespacesCreateCommand(env *command.Env) *cobra.Command {
 		if newTenant {
 			detail = " in a new tenant"
 		}
-		return map[string]any{"name": args[0], "newTenant": newTenant}, env.Sentence("namespace %s created%s", args[0], detail), err
+		return map[string]any{"name": args[0], "newTenant": newTenant}, env.Sentence("namespace %s created%s",
+			args[0], detail), err
 	})
 }
 
@@ -94,10 +96,12 @@ func namespacesDeleteCommand(env *command.Env) *cobra.Command {
 		SuggestFor: []string{"rm", "remove", "drop"},
 	}
 	yes := command.YesFlag(c)
-	force := c.Flags().Bool("force", false, "also delete its topics, including messages that have not reached the cloud")
+	force := c.Flags().Bool("force", false,
+		"also delete its topics, including messages that have not reached the cloud")
 	return brokerCommand(env, c, func(ctx context.Context, b broker, args []string) (any, func(), error) {
 		loss, err := b.DeleteNamespace(ctx, args[0], *force, *yes)
-		return loss, env.Sentence("namespace %s deleted, discarding %s", args[0], units.Count(loss.Messages, "message")), err
+		return loss, env.Sentence("namespace %s deleted, discarding %s",
+			args[0], units.Count(loss.Messages, "message")), err
 	})
 }
 
@@ -143,7 +147,8 @@ func (b broker) namespaceNames(ctx context.Context) (all []string, err error) {
 
 func (b broker) namespaceNotFound(ctx context.Context, name string) error {
 	known, _ := b.namespaceNames(ctx) // without them, there is only no suggestion
-	return command.NotFound("namespace", name, known, "see wayside namespaces list, or run wayside namespaces create "+name)
+	return command.NotFound("namespace", name, known,
+		"see wayside namespaces list, or run wayside namespaces create "+name)
 }
 
 // checkNamespace returns an error if a namespace does not exist.
@@ -244,7 +249,8 @@ func (b broker) CreateNamespace(ctx context.Context, name string) (newTenant boo
 	}
 	tenant, _, _ := strings.Cut(name, "/")
 	info := map[string][]string{"allowedClusters": clusters}
-	if err := b.client.Request(ctx, http.MethodPut, "/admin/v2/tenants/"+adminclient.Segment(tenant), info, nil); err != nil {
+	if err := b.client.Request(ctx, http.MethodPut, "/admin/v2/tenants/"+adminclient.Segment(tenant),
+		info, nil); err != nil {
 		return false, failed(err, "create tenant", tenant)
 	}
 	return true, failed(b.client.Request(ctx, http.MethodPut, namespacePath(name), nil, nil), "create namespace", name)

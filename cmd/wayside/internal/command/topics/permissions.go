@@ -28,30 +28,36 @@ func PermissionsCommand(env *command.Env) *cobra.Command {
 // scopedCommand is like brokerCommand, for a command with the flags --namespace and --topic.
 // fallback is the namespace that applies without them.
 func scopedCommand(
-	env *command.Env, c *cobra.Command, fallback string, run func(context.Context, broker, Scope, []string) (any, func(), error),
+	env *command.Env,
+	c *cobra.Command,
+	fallback string,
+	run func(context.Context, broker, Scope, []string) (any, func(), error),
 ) *cobra.Command {
-	namespace := c.Flags().String("namespace", "", "use all topics in `TENANT/NAMESPACE` (default: "+cmp.Or(fallback, "all namespaces")+")")
+	namespace := c.Flags().String("namespace", "",
+		"use all topics in `TENANT/NAMESPACE` (default: "+cmp.Or(fallback, "all namespaces")+")")
 	topic := c.Flags().String("topic", "", "use only `TOPIC`, which must exist")
-	return brokerCommand(env, c, func(ctx context.Context, b broker, args []string) (result any, text func(), err error) {
-		scope := Scope{Namespace: fallback}
-		switch { // an empty value is an error, because it must not widen the scope
-		case c.Flags().Changed("topic") && c.Flags().Changed("namespace"):
-			err = command.UsageError(c, "--namespace and --topic", "specify only one, as in --topic TENANT/NAMESPACE/TOPIC; ")
-		case c.Flags().Changed("topic"):
-			scope.Topic, err = b.wholeTopic(ctx, *topic)
-			scope.Namespace = scope.Topic.NamespaceName()
-		case c.Flags().Changed("namespace"):
-			scope.Namespace = *namespace
-			err = checkNamespaceName(*namespace)
-		}
-		if err != nil {
-			return nil, nil, err
-		}
-		if result, text, err = run(ctx, b, scope, args); err == nil && b.IgnoresPermissions(ctx) {
-			fmt.Fprintln(env.Stderr, "note: permissions have no effect until auth.enabled is set")
-		}
-		return result, text, err
-	})
+	return brokerCommand(env,
+		c, func(ctx context.Context, b broker, args []string) (result any, text func(), err error) {
+			scope := Scope{Namespace: fallback}
+			switch { // an empty value is an error, because it must not widen the scope
+			case c.Flags().Changed("topic") && c.Flags().Changed("namespace"):
+				err = command.UsageError(c,
+					"--namespace and --topic", "specify only one, as in --topic TENANT/NAMESPACE/TOPIC; ")
+			case c.Flags().Changed("topic"):
+				scope.Topic, err = b.wholeTopic(ctx, *topic)
+				scope.Namespace = scope.Topic.NamespaceName()
+			case c.Flags().Changed("namespace"):
+				scope.Namespace = *namespace
+				err = checkNamespaceName(*namespace)
+			}
+			if err != nil {
+				return nil, nil, err
+			}
+			if result, text, err = run(ctx, b, scope, args); err == nil && b.IgnoresPermissions(ctx) {
+				fmt.Fprintln(env.Stderr, "note: permissions have no effect until auth.enabled is set")
+			}
+			return result, text, err
+		})
 }
 
 func permissionsListCommand(env *command.Env) *cobra.Command {
@@ -106,10 +112,11 @@ func permissionsGrantCommand(env *command.Env) *cobra.Command {
 		Args:       roleAndActions(1),
 		SuggestFor: []string{"add", "allow", "create"},
 	}
-	return scopedCommand(env, c, command.DefaultNamespace, func(ctx context.Context, b broker, scope Scope, args []string) (any, func(), error) {
-		g, err := b.Grant(ctx, scope, args[0], splitActions(args[1:]))
-		return g, env.Sentence("%s", g), err
-	})
+	return scopedCommand(env, c, command.DefaultNamespace,
+		func(ctx context.Context, b broker, scope Scope, args []string) (any, func(), error) {
+			g, err := b.Grant(ctx, scope, args[0], splitActions(args[1:]))
+			return g, env.Sentence("%s", g), err
+		})
 }
 
 func permissionsRevokeCommand(env *command.Env) *cobra.Command {
@@ -123,16 +130,17 @@ func permissionsRevokeCommand(env *command.Env) *cobra.Command {
 		Args:       roleAndActions(0),
 		SuggestFor: []string{"rm", "remove", "delete", "deny"},
 	}
-	return scopedCommand(env, c, command.DefaultNamespace, func(ctx context.Context, b broker, scope Scope, args []string) (any, func(), error) {
-		g, others, err := b.Revoke(ctx, scope, args[0], splitActions(args[1:]))
-		if err != nil {
-			return nil, nil, err
-		}
-		for _, other := range others {
-			fmt.Fprintln(env.Stderr, "note: another permission remains:", tty.Escape(other.String()))
-		}
-		return g, env.Sentence("%s", g), nil
-	})
+	return scopedCommand(env, c, command.DefaultNamespace,
+		func(ctx context.Context, b broker, scope Scope, args []string) (any, func(), error) {
+			g, others, err := b.Revoke(ctx, scope, args[0], splitActions(args[1:]))
+			if err != nil {
+				return nil, nil, err
+			}
+			for _, other := range others {
+				fmt.Fprintln(env.Stderr, "note: another permission remains:", tty.Escape(other.String()))
+			}
+			return g, env.Sentence("%s", g), nil
+		})
 }
 
 // Scope is a namespace, or a topic in it. The zero value means all namespaces.
@@ -235,7 +243,9 @@ func (b broker) Grant(ctx context.Context, scope Scope, role string, actions []s
 
 // Revoke removes actions, or all if there are none, from those that a role has on a scope. It
 // returns the result, and the role's other permissions that still apply within the scope.
-func (b broker) Revoke(ctx context.Context, scope Scope, role string, actions []string) (g Grant, others []Grant, err error) {
+func (b broker) Revoke(
+	ctx context.Context, scope Scope, role string, actions []string,
+) (g Grant, others []Grant, err error) {
 	grants, err := b.Grants(ctx, scope)
 	if err != nil {
 		return g, nil, err
@@ -249,9 +259,12 @@ func (b broker) Revoke(ctx context.Context, scope Scope, role string, actions []
 		for _, other := range grants {
 			roles = append(roles, other.Role)
 		}
-		return g, nil, command.NotFound("role", role, roles, "it has no permissions on "+g.scope()+"; see wayside permissions list")
+		return g, nil, command.NotFound("role", role, roles,
+			"it has no permissions on "+g.scope()+"; see wayside permissions list")
 	}
-	g.Actions = slices.DeleteFunc(g.Actions, func(a string) bool { return len(actions) == 0 || slices.Contains(actions, a) })
+	g.Actions = slices.DeleteFunc(g.Actions, func(a string) bool {
+		return len(actions) == 0 || slices.Contains(actions, a)
+	})
 	return g, others, b.putGrant(ctx, scope, g)
 }
 
@@ -283,7 +296,8 @@ func (b broker) putGrant(ctx context.Context, scope Scope, g Grant) error {
 		method = http.MethodDelete
 		body = nil
 	}
-	return failed(b.client.Request(ctx, method, path+"/permissions/"+adminclient.Segment(g.Role), body, nil), "change the permissions", g.scope())
+	return failed(b.client.Request(ctx, method, path+"/permissions/"+adminclient.Segment(g.Role), body, nil),
+		"change the permissions", g.scope())
 }
 
 // IgnoresPermissions reports whether the broker is known to run without authorization.

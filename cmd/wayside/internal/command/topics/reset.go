@@ -43,7 +43,9 @@ type resetResult struct {
 
 // Reset moves a subscription on a topic and all its partitions. It asks for confirmation only if that skips
 // messages. It refuses system subscriptions, and those of consumer groups with members.
-func (b broker) Reset(ctx context.Context, topic edge.TopicName, name string, to edge.SeekTarget, yes bool) (r resetResult, err error) {
+func (b broker) Reset(
+	ctx context.Context, topic edge.TopicName, name string, to edge.SeekTarget, yes bool,
+) (r resetResult, err error) {
 	found, err := b.subscription(ctx, topic, name)
 	if err != nil {
 		return r, err
@@ -72,7 +74,8 @@ func (b broker) Reset(ctx context.Context, topic edge.TopicName, name string, to
 	}
 	if r.Skipped > 0 {
 		object := "subscription " + name + " of " + command.ShortName(topic.String())
-		consequence := fmt.Sprintf("Resetting %s discards %s from its backlog. Other subscriptions and the uplink are not affected.",
+		consequence := fmt.Sprintf(
+			"Resetting %s discards %s from its backlog. Other subscriptions and the uplink are not affected.",
 			object, units.Count(r.Skipped, "unacknowledged message"))
 		if err := b.env.Confirm(ctx, yes, "reset "+object, consequence); err != nil {
 			return r, err
@@ -131,7 +134,8 @@ func (b broker) countSkipped(ctx context.Context, s *Subscription, to edge.SeekT
 			Aborted       bool
 			LastMessageID string
 		}
-		path := fmt.Sprintf("%s/analyzeBacklog?waysideFrom=%s&waysideTo=%s", subscriptionPath(s.topic, s.Name), from, to.Position.Before())
+		path := fmt.Sprintf("%s/analyzeBacklog?waysideFrom=%s&waysideTo=%s", subscriptionPath(s.topic, s.Name), from,
+			to.Position.Before())
 		if err := b.client.Request(ctx, http.MethodPost, path, nil, &scan); err != nil {
 			return 0, err
 		}

@@ -106,7 +106,9 @@ func (b broker) addStats(ctx context.Context, t *Topic, name edge.TopicName) err
 	t.RateOut += stats.MsgRateOut
 	t.LastPublish = latest(t.LastPublish, fromMillis(stats.LastPublishTimeStamp))
 	for _, p := range stats.Publishers {
-		t.Producers = append(t.Producers, Producer{name.String(), p.ProducerName, strings.TrimPrefix(p.Address, "/"), p.ClientVersion, p.MsgRateIn})
+		t.Producers = append(t.Producers, Producer{
+			name.String(), p.ProducerName, strings.TrimPrefix(p.Address, "/"), p.ClientVersion, p.MsgRateIn,
+		})
 	}
 	var notInCloud int64 // the subscriptions of several routes hold the same messages
 	for _, subscription := range slices.Sorted(maps.Keys(stats.Subscriptions)) {
@@ -141,14 +143,19 @@ func (t *Topic) print(w io.Writer) {
 	}...))
 	producers := [][]string{{"TOPIC", "PRODUCER", "ADDRESS", "LIBRARY", "IN/S"}}
 	for _, p := range t.Producers {
-		producers = append(producers, []string{command.ShortName(p.Topic), p.Name, p.Address, p.Library, fmt.Sprintf("%.1f", p.RateIn)})
+		producers = append(producers, []string{
+			command.ShortName(p.Topic), p.Name, p.Address, p.Library, fmt.Sprintf("%.1f", p.RateIn),
+		})
 	}
 	consumers := [][]string{{"TOPIC", "SUBSCRIPTION", "CONSUMER", "ADDRESS", "LIBRARY", "UNACKED", "PERMITS"}}
 	for i := range t.Subscriptions {
 		s := &t.Subscriptions[i]
 		for _, c := range s.Consumers {
 			consumers = append(consumers,
-				[]string{command.ShortName(s.Topic), s.Name, c.Name, c.Address, c.Library, fmt.Sprint(c.Unacked), fmt.Sprint(c.Permits)})
+				[]string{
+					command.ShortName(s.Topic), s.Name, c.Name, c.Address, c.Library, fmt.Sprint(c.Unacked),
+					fmt.Sprint(c.Permits),
+				})
 		}
 	}
 	tty.Tables(w, producers, consumers)

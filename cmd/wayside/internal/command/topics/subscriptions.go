@@ -86,16 +86,18 @@ func subscriptionsResetCommand(env *command.Env) *cobra.Command {
 		SuggestFor: []string{"seek", "skip", "rewind", "clear", "reset-cursor"},
 	}
 	yes := command.YesFlag(c)
-	return topicCommand(env, c, func(ctx context.Context, b broker, topic edge.TopicName, args []string) (any, func(), error) {
-		target, ok := parseTarget(args[1], time.Now())
-		if !ok {
-			advice := command.DidYouMean(args[1], []string{"earliest", "latest"},
-				"expected earliest, latest, a message ID such as 12:40, "+command.TimeSyntax)
-			return nil, nil, command.Invalid(args[1], advice)
-		}
-		r, err := b.Reset(ctx, topic, args[0], target, *yes)
-		return r, env.Sentence("subscription %s reset: %s skipped, %d in the backlog", args[0], units.Count(r.Skipped, "message"), r.Backlog), err
-	})
+	return topicCommand(env, c,
+		func(ctx context.Context, b broker, topic edge.TopicName, args []string) (any, func(), error) {
+			target, ok := parseTarget(args[1], time.Now())
+			if !ok {
+				advice := command.DidYouMean(args[1], []string{"earliest", "latest"},
+					"expected earliest, latest, a message ID such as 12:40, "+command.TimeSyntax)
+				return nil, nil, command.Invalid(args[1], advice)
+			}
+			r, err := b.Reset(ctx, topic, args[0], target, *yes)
+			return r, env.Sentence("subscription %s reset: %s skipped, %d in the backlog",
+				args[0], units.Count(r.Skipped, "message"), r.Backlog), err
+		})
 }
 
 func subscriptionsDeleteCommand(env *command.Env) *cobra.Command {
@@ -111,10 +113,12 @@ func subscriptionsDeleteCommand(env *command.Env) *cobra.Command {
 	yes := command.YesFlag(c)
 	force := c.Flags().Bool("force", false,
 		"disconnect consumers, ignore the members of a Kafka group, or delete a system subscription that is no longer in use")
-	return topicCommand(env, c, func(ctx context.Context, b broker, topic edge.TopicName, args []string) (any, func(), error) {
-		loss, err := b.DeleteSubscription(ctx, topic, args[0], *force, *yes)
-		return loss, env.Sentence("subscription %s deleted, discarding %s", args[0], units.Count(loss.Messages, "message")), err
-	})
+	return topicCommand(env, c,
+		func(ctx context.Context, b broker, topic edge.TopicName, args []string) (any, func(), error) {
+			loss, err := b.DeleteSubscription(ctx, topic, args[0], *force, *yes)
+			return loss, env.Sentence("subscription %s deleted, discarding %s",
+				args[0], units.Count(loss.Messages, "message")), err
+		})
 }
 
 // Subscription describes a subscription on one topic or partition.
@@ -162,10 +166,22 @@ const (
 func (b broker) owner(subscription string) command.Owner {
 	owners := []command.Owner{
 		// The advice names no route, because the name of a subscription does not follow a renamed route.
-		{Name: ownerUplink, Subscription: api.SubscriptionPrefix, Purpose: "it holds the messages that a route has yet to forward to the cloud; " +
-			"to discard them, remove the route from uplink.routes, reload, and run the wayside uplink routes delete command that wayside status shows"},
-		{Name: ownerDeadLetters, Subscription: api.DeadLetterSubscription, Purpose: "it retains dead letters; use wayside uplink dlq retry or drop"},
-		{Name: "compaction", Subscription: edge.CompactionSubscription, Purpose: "it marks how far the topic is compacted"},
+		{
+			Name:         ownerUplink,
+			Subscription: api.SubscriptionPrefix,
+			Purpose: "it holds the messages that a route has yet to forward to the cloud; " +
+				"to discard them, remove the route from uplink.routes, reload, and run the wayside uplink routes delete command that wayside status shows",
+		},
+		{
+			Name:         ownerDeadLetters,
+			Subscription: api.DeadLetterSubscription,
+			Purpose:      "it retains dead letters; use wayside uplink dlq retry or drop",
+		},
+		{
+			Name:         "compaction",
+			Subscription: edge.CompactionSubscription,
+			Purpose:      "it marks how far the topic is compacted",
+		},
 	}
 	for i := range b.env.Components {
 		owners = append(owners, b.env.Components[i].Owner)
@@ -180,9 +196,20 @@ func (b broker) owner(subscription string) command.Owner {
 
 func (b broker) newSubscription(topic edge.TopicName, name string, p pulsarSubscription) Subscription {
 	s := Subscription{
-		Topic: topic.String(), Name: name, Type: p.Type, Durable: p.Durable, Backlog: p.MsgBacklog, BacklogBytes: p.BacklogSize,
-		Delayed: p.MsgDelayed, RateOut: p.MsgRateOut, Paused: p.WaysidePaused, Consumers: []Consumer{}, topic: topic,
-		Oldest: fromMillis(p.EarliestMsgPublishTimeInBacklog), LastAck: fromMillis(p.LastAckedTimestamp), Unacked: p.UnackedMessages,
+		Topic:        topic.String(),
+		Name:         name,
+		Type:         p.Type,
+		Durable:      p.Durable,
+		Backlog:      p.MsgBacklog,
+		BacklogBytes: p.BacklogSize,
+		Delayed:      p.MsgDelayed,
+		RateOut:      p.MsgRateOut,
+		Paused:       p.WaysidePaused,
+		Consumers:    []Consumer{},
+		topic:        topic,
+		Oldest:       fromMillis(p.EarliestMsgPublishTimeInBacklog),
+		LastAck:      fromMillis(p.LastAckedTimestamp),
+		Unacked:      p.UnackedMessages,
 	}
 	s.owner = b.owner(name)
 	s.Owner = s.owner.Name
@@ -300,7 +327,8 @@ func (b broker) AllSubscriptions(ctx context.Context, namespace string, limits t
 	if err != nil {
 		return nil, err
 	}
-	sum, err := b.sumStats(ctx, slices.DeleteFunc(rows, func(t console.TopicRow) bool { return t.Subscriptions == 0 }), limits)
+	sum, err := b.sumStats(ctx,
+		slices.DeleteFunc(rows, func(t console.TopicRow) bool { return t.Subscriptions == 0 }), limits)
 	return sum.Subscriptions, err
 }
 
@@ -339,7 +367,8 @@ func printSubscriptions(w io.Writer, subscriptions []Subscription) {
 			state += " (" + s.Owner + ")"
 		case s.Reason != "":
 			state = strings.ToUpper(state)
-			notes = append(notes, fmt.Sprintf("%s on %s is %s: %s", s.Name, command.ShortName(s.Topic), s.State, s.Reason))
+			notes = append(notes, fmt.Sprintf("%s on %s is %s: %s",
+				s.Name, command.ShortName(s.Topic), s.State, s.Reason))
 		}
 		rows = append(rows, []string{command.ShortName(s.Topic), s.Name, state, fmt.Sprint(backlog),
 			strconv.Itoa(len(s.Consumers)), fmt.Sprint(s.Unacked), ago(s.LastAck)})
@@ -365,7 +394,8 @@ func (b broker) subscription(ctx context.Context, topic edge.TopicName, name str
 		}
 	}
 	if found == nil {
-		return nil, command.NotFound("subscription", name, known, "see wayside subscriptions list "+command.ShortName(t.Name))
+		return nil, command.NotFound("subscription", name, known,
+			"see wayside subscriptions list "+command.ShortName(t.Name))
 	}
 	return found, nil
 }
@@ -373,7 +403,9 @@ func (b broker) subscription(ctx context.Context, topic edge.TopicName, name str
 // DeleteSubscription deletes a subscription from a topic and all its partitions, and returns what
 // was discarded. Without force, it refuses a system subscription and one with consumers or group
 // members. Even with force, the broker refuses a system subscription that is in use.
-func (b broker) DeleteSubscription(ctx context.Context, topic edge.TopicName, name string, force, yes bool) (Loss, error) {
+func (b broker) DeleteSubscription(
+	ctx context.Context, topic edge.TopicName, name string, force, yes bool,
+) (Loss, error) {
 	found, err := b.subscription(ctx, topic, name)
 	if err != nil {
 		return Loss{}, err
@@ -382,7 +414,8 @@ func (b broker) DeleteSubscription(ctx context.Context, topic edge.TopicName, na
 	for i := range found {
 		loss.Messages += found[i].Backlog
 		loss.NotInCloud += found[i].notInCloud()
-		loss.Clients = max(loss.Clients, len(found[i].Consumers)-len(found[i].group.Members)) // a consumer connects to every partition
+		// a consumer connects to every partition
+		loss.Clients = max(loss.Clients, len(found[i].Consumers)-len(found[i].group.Members))
 		loss.group = found[i].group
 	}
 	if owner := found[0].owner; owner.Name != "" && !force {
@@ -399,6 +432,7 @@ func (b broker) DeleteSubscription(ctx context.Context, topic edge.TopicName, na
 	if err := b.env.Confirm(ctx, yes, "delete "+object, loss.describe("Deleting "+object)...); err != nil {
 		return Loss{}, err
 	}
-	err = b.client.Request(ctx, http.MethodDelete, subscriptionPath(topic, name)+"?force="+strconv.FormatBool(force), nil, nil)
+	err = b.client.Request(ctx, http.MethodDelete,
+		subscriptionPath(topic, name)+"?force="+strconv.FormatBool(force), nil, nil)
 	return loss, failed(err, "delete subscription", name)
 }

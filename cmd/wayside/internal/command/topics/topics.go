@@ -38,7 +38,8 @@ func Command(env *command.Env) *cobra.Command {
 		createCommand(env),
 		deleteCommand(env),
 	)
-	c.Long = command.NameHelp + "\n\nOne topic stores the messages of many MQTT names. To list those names, use wayside mqtt topics."
+	c.Long = command.NameHelp +
+		"\n\nOne topic stores the messages of many MQTT names. To list those names, use wayside mqtt topics."
 	return c
 }
 
@@ -65,7 +66,8 @@ func listCommand(env *command.Env) *cobra.Command {
 		if len(args) == 1 {
 			q.Namespace = args[0]
 			if name, _ := command.ParseName(q.Namespace); name.MQTT != "" && filter.HasWildcard(name.MQTT) {
-				return nil, nil, command.Invalid(q.Namespace, "to list MQTT names, use wayside mqtt topics '"+name.MQTT+"'")
+				return nil, nil, command.Invalid(q.Namespace,
+					"to list MQTT names, use wayside mqtt topics '"+name.MQTT+"'")
 			}
 			if err := checkNamespaceName(q.Namespace); err != nil {
 				return nil, nil, err
@@ -76,7 +78,8 @@ func listCommand(env *command.Env) *cobra.Command {
 			printTopics(env.Stdout, topics)
 			storing, _ := env.MQTTTopics(ctx, b.client, "#")
 			if len(storing) > 0 && len(args) == 0 { // A failure only omits the hint.
-				fmt.Fprintf(env.Stdout, "Topics that store MQTT messages: %s; see wayside mqtt topics\n", tty.Escape(command.ShortNames(storing)))
+				fmt.Fprintf(env.Stdout, "Topics that store MQTT messages: %s; see wayside mqtt topics\n",
+					tty.Escape(command.ShortNames(storing)))
 			}
 		}, err
 	})
@@ -110,7 +113,8 @@ func peekCommand(env *command.Env) *cobra.Command {
 	count := c.Flags().IntP("count", "n", 10, "show `N` messages, at most "+strconv.Itoa(maxPeek))
 	return nameCommand(env, c, func(ctx context.Context, b broker, name command.Name) (any, func(), error) {
 		if *count < 1 || *count > maxPeek {
-			return nil, nil, command.Invalid(fmt.Sprint("-n ", *count), fmt.Sprintf("expected 1 to %d; use wayside consume for more", maxPeek))
+			return nil, nil, command.Invalid(fmt.Sprint("-n ", *count),
+				fmt.Sprintf("expected 1 to %d; use wayside consume for more", maxPeek))
 		}
 		messages, err := b.Peek(ctx, name, *count)
 		return messages, func() { printMessages(env.Stdout, name, messages) }, err
@@ -147,7 +151,8 @@ func createCommand(env *command.Env) *cobra.Command {
 	return brokerCommand(env, c, func(ctx context.Context, b broker, args []string) (any, func(), error) {
 		name, err := command.ParseName(args[0])
 		if err == nil && !name.IsTopic() {
-			err = exit.New(exit.Usage, "an MQTT name is not a topic", name.MQTT, "clients can publish to it without creating it")
+			err = exit.New(exit.Usage, "an MQTT name is not a topic", name.MQTT,
+				"clients can publish to it without creating it")
 		}
 		if err != nil {
 			return nil, nil, err
@@ -161,7 +166,8 @@ func createCommand(env *command.Env) *cobra.Command {
 			detail = " with " + units.Count(*partitions, "partition")
 		}
 		return map[string]any{"name": topic.String(), "partitions": *partitions},
-			env.Sentence("topic %s created%s", command.ShortName(topic.String()), detail), b.CreateTopic(ctx, topic, *partitions)
+			env.Sentence("topic %s created%s",
+				command.ShortName(topic.String()), detail), b.CreateTopic(ctx, topic, *partitions)
 	})
 }
 
@@ -178,10 +184,12 @@ func deleteCommand(env *command.Env) *cobra.Command {
 	}
 	yes := command.YesFlag(c)
 	force := c.Flags().Bool("force", false, "disconnect clients, and discard messages that have not reached the cloud")
-	return topicCommand(env, c, func(ctx context.Context, b broker, topic edge.TopicName, _ []string) (any, func(), error) {
-		loss, err := b.DeleteTopic(ctx, topic, *force, *yes)
-		return loss, env.Sentence("topic %s deleted, discarding %s", command.ShortName(topic.String()), units.Count(loss.Messages, "message")), err
-	})
+	return topicCommand(env, c,
+		func(ctx context.Context, b broker, topic edge.TopicName, _ []string) (any, func(), error) {
+			loss, err := b.DeleteTopic(ctx, topic, *force, *yes)
+			return loss, env.Sentence("topic %s deleted, discarding %s",
+				command.ShortName(topic.String()), units.Count(loss.Messages, "message")), err
+		})
 }
 
 // topicQuery selects topics. The zero value selects all, ordered by name.
@@ -235,7 +243,9 @@ func printTopics(w io.Writer, topics []console.TopicRow) {
 		fmt.Fprintln(w, "no topics")
 		return
 	}
-	rows := [][]string{{"TOPIC", "IN/S", "OUT/S", "BACKLOG", "STORED", "CLOUD", "SUBSCRIPTIONS", "CLIENTS", "LAST MESSAGE"}}
+	rows := [][]string{
+		{"TOPIC", "IN/S", "OUT/S", "BACKLOG", "STORED", "CLOUD", "SUBSCRIPTIONS", "CLIENTS", "LAST MESSAGE"},
+	}
 	for i := range topics {
 		t := &topics[i]
 		last, _ := time.Parse(time.RFC3339, t.LastAppend) // empty if the topic was never written
@@ -355,7 +365,8 @@ type Message struct {
 // Peek returns the newest n messages of a resolved name, oldest first. n is at most maxPeek.
 func (b broker) Peek(ctx context.Context, name command.Name, n int) ([]Message, error) {
 	if name.IsTopic() && !name.Topic.IsPersistent() {
-		return nil, exit.New(exit.Failure, "cannot peek", name.Topic.String(), "a non-persistent topic stores no messages; use wayside consume")
+		return nil, exit.New(exit.Failure, "cannot peek", name.Topic.String(),
+			"a non-persistent topic stores no messages; use wayside consume")
 	}
 	partitions, err := b.partitionsOf(ctx, name)
 	if err != nil {

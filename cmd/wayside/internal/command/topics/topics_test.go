@@ -15,10 +15,16 @@ func TestParseTarget(t *testing.T) {
 		return edge.SeekTarget{ByTime: true, Time: now.Add(-before).UnixMilli()}
 	}
 	for text, want := range map[string]edge.SeekTarget{
-		"earliest": {Position: edge.Earliest}, "latest": {Position: edge.Latest},
-		"12:40": {Position: edge.Position{Ledger: 12, Entry: 40}}, "12:40:3": {Position: edge.Position{Ledger: 12, Entry: 40}},
-		"5m": at(5 * time.Minute), "2h ago": at(2 * time.Hour), "36500d": {ByTime: true},
-		"2026-03-01 08:00": at(4 * time.Hour), "2026-03-01T08:00:00Z": at(3 * time.Hour), "2026-03-01": at(12 * time.Hour),
+		"earliest":             {Position: edge.Earliest},
+		"latest":               {Position: edge.Latest},
+		"12:40":                {Position: edge.Position{Ledger: 12, Entry: 40}},
+		"12:40:3":              {Position: edge.Position{Ledger: 12, Entry: 40}},
+		"5m":                   at(5 * time.Minute),
+		"2h ago":               at(2 * time.Hour),
+		"36500d":               {ByTime: true},
+		"2026-03-01 08:00":     at(4 * time.Hour),
+		"2026-03-01T08:00:00Z": at(3 * time.Hour),
+		"2026-03-01":           at(12 * time.Hour),
 	} {
 		got, ok := parseTarget(text, now)
 		if !ok || got.Position != want.Position || got.ByTime != want.ByTime || got.Time != want.Time {
@@ -41,11 +47,13 @@ func TestSubscriptionStates(t *testing.T) {
 		s    Subscription
 		want string
 	}{
-		"no backlog":          {Subscription{Consumers: connected, LastAck: old}, "ok"},
-		"no acknowledgement":  {Subscription{Consumers: connected, Backlog: 1, Oldest: old}, "stuck"},
-		"working off":         {Subscription{Consumers: connected, Backlog: 1, Oldest: old, LastAck: recent}, "ok"},
-		"after a quiet time":  {Subscription{Consumers: connected, Backlog: 1, Oldest: recent, LastAck: old}, "ok"},
-		"just connected":      {Subscription{Consumers: []Consumer{{Connected: recent}}, Backlog: 1, Oldest: old}, "ok"},
+		"no backlog":         {Subscription{Consumers: connected, LastAck: old}, "ok"},
+		"no acknowledgement": {Subscription{Consumers: connected, Backlog: 1, Oldest: old}, "stuck"},
+		"working off":        {Subscription{Consumers: connected, Backlog: 1, Oldest: old, LastAck: recent}, "ok"},
+		"after a quiet time": {Subscription{Consumers: connected, Backlog: 1, Oldest: recent, LastAck: old}, "ok"},
+		"just connected": {
+			Subscription{Consumers: []Consumer{{Connected: recent}}, Backlog: 1, Oldest: old}, "ok",
+		},
 		"delayed":             {Subscription{Consumers: connected, Backlog: 1, Delayed: 1, Oldest: old}, "ok"},
 		"briefly offline":     {Subscription{Backlog: 1, Oldest: now.Add(-time.Hour)}, "no consumer"},
 		"long offline":        {Subscription{Backlog: 1, Oldest: old}, "abandoned"},

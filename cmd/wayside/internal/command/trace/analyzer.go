@@ -78,7 +78,12 @@ type event struct {
 }
 
 func newAnalyzer() *analyzer {
-	return &analyzer{conns: map[uint64]*conn{}, reported: map[findingKey]bool{}, deliveries: map[delivery]int{}, shortLived: map[[2]string]int{}}
+	return &analyzer{
+		conns:      map[uint64]*conn{},
+		reported:   map[findingKey]bool{},
+		deliveries: map[delivery]int{},
+		shortLived: map[[2]string]int{},
+	}
 }
 
 func (a *analyzer) apply(r *tap.Record) (e event) {
@@ -179,7 +184,8 @@ func (a *analyzer) applyToRequests(c *conn, r *tap.Record, topic string) {
 	case r.Request == nil:
 	case r.Kind == tap.KindClient:
 		if old, ok := c.requests[c.keyOf(r)]; ok && !c.inexact {
-			a.report(ruleRequestInUse, c, nil, "%s has request ID %d, like a %s that is not answered yet", r.Command, *r.Request, old.command)
+			a.report(ruleRequestInUse, c, nil, "%s has request ID %d, like a %s that is not answered yet",
+				r.Command, *r.Request, old.command)
 		}
 		req := request{command: r.Command, topic: topic, since: a.now}
 		if r.Command == "SUBSCRIBE" && r.Consumer != nil {
@@ -211,7 +217,8 @@ func (a *analyzer) checkTimeouts(c *conn) {
 	}
 	for _, id := range slices.Sorted(maps.Keys(c.producers)) {
 		if p := c.producers[id]; !p.closed && len(p.pending) > 0 && a.now-p.pending[0].since >= noAnswerAfter {
-			a.report(ruleNoAnswer, c, &p.handle, "SEND %d has had no answer for %v", p.pending[0].sequence, noAnswerAfter)
+			a.report(ruleNoAnswer, c, &p.handle, "SEND %d has had no answer for %v",
+				p.pending[0].sequence, noAnswerAfter)
 		}
 	}
 	for _, id := range slices.Sorted(maps.Keys(c.consumers)) {
@@ -226,7 +233,8 @@ func (a *analyzer) checkTimeouts(c *conn) {
 func (a *analyzer) close(c *conn) {
 	delete(a.conns, c.id)
 	if c.sends > 0 && a.countShortLived(c, "", c.sends) {
-		a.report(ruleConnectionChurn, c, nil, "%d connections in a row from this host sent one message each", manyShortLived)
+		a.report(ruleConnectionChurn, c, nil, "%d connections in a row from this host sent one message each",
+			manyShortLived)
 	}
 }
 
@@ -293,7 +301,8 @@ func senderOf(command string) tap.Kind {
 		"END_TXN_ON_PARTITION", "END_TXN_ON_SUBSCRIPTION":
 		return tap.KindClient
 	case "CONNECTED", "AUTH_CHALLENGE", "SUCCESS", "ERROR", "PRODUCER_SUCCESS", "SEND_RECEIPT", "SEND_ERROR", "MESSAGE",
-		"ACTIVE_CONSUMER_CHANGE", "REACHED_END_OF_TOPIC", "WATCH_TOPIC_LIST_SUCCESS", "WATCH_TOPIC_UPDATE", "TOPIC_MIGRATED":
+		"ACTIVE_CONSUMER_CHANGE", "REACHED_END_OF_TOPIC", "WATCH_TOPIC_LIST_SUCCESS",
+		"WATCH_TOPIC_UPDATE", "TOPIC_MIGRATED":
 		return tap.KindBroker
 	}
 	if strings.HasSuffix(command, "_RESPONSE") {

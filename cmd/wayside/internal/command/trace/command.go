@@ -60,7 +60,8 @@ func Command(env *command.Env) *cobra.Command {
 			defer stream.Close()
 			fmt.Fprintf(env.Stderr, "tracing %s; press Ctrl-C to stop\n", client.URL)
 			if err = s.Read(stream); err == nil || errors.Is(err, io.ErrUnexpectedEOF) {
-				return exit.New(exit.Unreachable, "connection lost", client.URL, "the broker has ended the trace; check that it is running")
+				return exit.New(exit.Unreachable, "connection lost", client.URL,
+					"the broker has ended the trace; check that it is running")
 			}
 			return err
 		})
@@ -104,14 +105,17 @@ func (f *traceFlags) check(c *cobra.Command) error {
 	for i, name := range f.Commands {
 		f.Commands[i] = strings.ToUpper(name)
 		if !slices.Contains(Commands(), f.Commands[i]) {
-			return command.Invalid("--command "+name, command.DidYouMean(f.Commands[i], Commands(), "expected a Pulsar command or an MQTT packet"))
+			return command.Invalid("--command "+name,
+				command.DidYouMean(f.Commands[i], Commands(), "expected a Pulsar command or an MQTT packet"))
 		}
 	}
 	return nil
 }
 
 // runTrace prints the records that feed adds to a session, and then the totals.
-func runTrace(ctx context.Context, env *command.Env, c *cobra.Command, f *traceFlags, source string, feed func(*Session) error) error {
+func runTrace(
+	ctx context.Context, env *command.Env, c *cobra.Command, f *traceFlags, source string, feed func(*Session) error,
+) error {
 	if err := f.check(c); err != nil {
 		return err
 	}
@@ -119,7 +123,8 @@ func runTrace(ctx context.Context, env *command.Env, c *cobra.Command, f *traceF
 	if f.write != "" {
 		var err error
 		if file, err = os.OpenFile(f.write, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600); err != nil {
-			return exit.New(exit.Usage, "cannot create the file", f.write, exit.OSReason(err)+"; choose another name for --write")
+			return exit.New(exit.Usage, "cannot create the file", f.write,
+				exit.OSReason(err)+"; choose another name for --write")
 		}
 		defer file.Close()
 		f.Save = file

@@ -37,7 +37,10 @@ type delivery struct {
 
 func newConsumer(r *tap.Record) *consumer {
 	return &consumer{
-		handle:       handle{subject: fmt.Sprintf("consumer %d of %s/%s", *r.Consumer, shortTopic(r.Topic), r.Subscription), topic: r.Topic},
+		handle: handle{
+			subject: fmt.Sprintf("consumer %d of %s/%s", *r.Consumer, shortTopic(r.Topic), r.Subscription),
+			topic:   r.Topic,
+		},
 		subscription: r.Subscription, shared: r.Shared, durable: !r.NonDurable, entries: map[position]int64{},
 	}
 }
@@ -107,7 +110,8 @@ func (a *analyzer) deliver(c *conn, k *consumer, r *tap.Record) {
 		a.deliveries[key]++
 	}
 	if a.deliveries[key] >= manyDeliveries || r.Redeliveries >= manyDeliveries-1 {
-		a.report(ruleRedelivered, c, &k.handle, "message %d:%d was delivered %d times", p.ledger, p.entry, manyDeliveries)
+		a.report(ruleRedelivered, c, &k.handle, "message %d:%d was delivered %d times",
+			p.ledger, p.entry, manyDeliveries)
 	}
 	if !k.awaitsAck {
 		k.awaitsAck = true

@@ -31,7 +31,9 @@ type arrow struct {
 // repeats reports whether the command occurs once per message. Such commands alternate, so a run
 // may consist of several of them.
 func (a arrow) repeats() bool {
-	return slices.Contains([]string{"SEND", "SEND_RECEIPT", "MESSAGE", "ACK", "ACK_RESPONSE", "PUBLISH", "PUBACK", "PUBREC", "PUBREL", "PUBCOMP"},
+	return slices.Contains([]string{
+		"SEND", "SEND_RECEIPT", "MESSAGE", "ACK", "ACK_RESPONSE", "PUBLISH", "PUBACK", "PUBREC", "PUBREL", "PUBCOMP",
+	},
 		a.label)
 }
 

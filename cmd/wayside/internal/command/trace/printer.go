@@ -51,7 +51,8 @@ func (p textPrinter) finding(millis int64, f finding) error {
 	if f.Subject != "" {
 		f.Detail = f.Subject + ": " + f.Detail
 	}
-	return p.line(millis, fmt.Sprintf("c%d ! %s %s: %s; %s", f.Conn, strings.ToUpper(f.Severity), f.Code, f.Detail, f.Advice))
+	return p.line(millis, fmt.Sprintf("c%d ! %s %s: %s; %s",
+		f.Conn, strings.ToUpper(f.Severity), f.Code, f.Detail, f.Advice))
 }
 
 // line escapes text, which has names that clients have chosen.

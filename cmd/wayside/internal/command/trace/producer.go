@@ -36,7 +36,10 @@ type send struct {
 }
 
 func newProducer(r *tap.Record, resumed bool) *producer {
-	return &producer{handle: handle{subject: fmt.Sprintf("producer %d on %s", *r.Producer, shortTopic(r.Topic)), topic: r.Topic}, resumed: resumed}
+	return &producer{
+		handle:  handle{subject: fmt.Sprintf("producer %d on %s", *r.Producer, shortTopic(r.Topic)), topic: r.Topic},
+		resumed: resumed,
+	}
 }
 
 func (a *analyzer) applyToProducer(c *conn, r *tap.Record) {
@@ -51,7 +54,8 @@ func (a *analyzer) applyToProducer(c *conn, r *tap.Record) {
 		a.reportUnknownID(c, r, "producer", *r.Producer)
 	case r.Command == "CLOSE_PRODUCER":
 		if r.Kind == tap.KindClient && !p.closed && a.countShortLived(c, p.topic, p.sends) {
-			a.report(ruleProducerChurn, c, &p.handle, "%d producers in a row from this host sent one message each", manyShortLived)
+			a.report(ruleProducerChurn, c, &p.handle, "%d producers in a row from this host sent one message each",
+				manyShortLived)
 		}
 		p.closed = true
 	case r.Command == "SEND":
@@ -85,9 +89,11 @@ func (a *analyzer) answerSend(c *conn, p *producer, r *tap.Record) {
 		return
 	case i == 0, p.resumed:
 	case len(p.pending) == 0:
-		a.report(ruleReceiptOrder, c, &p.handle, "a receipt for sequence ID %d arrived, but no SEND is pending", r.Sequence)
+		a.report(ruleReceiptOrder, c, &p.handle, "a receipt for sequence ID %d arrived, but no SEND is pending",
+			r.Sequence)
 	default:
-		a.report(ruleReceiptOrder, c, &p.handle, "a receipt for sequence ID %d arrived, but %d is next", r.Sequence, p.pending[0].sequence)
+		a.report(ruleReceiptOrder, c, &p.handle, "a receipt for sequence ID %d arrived, but %d is next",
+			r.Sequence, p.pending[0].sequence)
 	}
 	if i >= 0 {
 		p.pending = p.pending[i+1:]
@@ -99,6 +105,7 @@ func (a *analyzer) answerSend(c *conn, p *producer, r *tap.Record) {
 // Clients may close an ID as a precaution.
 func (a *analyzer) reportUnknownID(c *conn, r *tap.Record, kind string, id uint64) {
 	if !c.joined && !c.inexact && senderOf(r.Command) != "" {
-		a.report(ruleUnknownID, c, &handle{subject: fmt.Sprintf("%s %d", kind, id)}, "%s names it, but it was never opened", r.Command)
+		a.report(ruleUnknownID, c, &handle{subject: fmt.Sprintf("%s %d", kind, id)},
+			"%s names it, but it was never opened", r.Command)
 	}
 }

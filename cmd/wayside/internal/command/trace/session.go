@@ -22,9 +22,10 @@ var ErrDone = errors.New("trace is complete")
 
 // Options configures a Session. Filters select the records to print; all records are analyzed and saved.
 type Options struct {
-	Format   string    // one of Formats
-	Client   string    // see tap.MatchAddress
-	Topic    string    // a Pulsar topic, which includes its partitions, or an MQTT name or filter; see command.ParseName
+	Format string // one of Formats
+	Client string // see tap.MatchAddress
+	// a Pulsar topic, which includes its partitions, or an MQTT name or filter; see command.ParseName
+	Topic    string
 	Commands []string  // They are in upper case. An empty list selects all.
 	Count    int       // frames to print; 0 for no limit
 	Save     io.Writer // receives each record as a line; may be nil
@@ -36,7 +37,8 @@ func Formats() []string { return []string{"text", "json", "mermaid"} }
 // Commands returns the names of the Pulsar commands and MQTT packets.
 func Commands() []string {
 	return append(slices.Sorted(maps.Keys(pulsarpb.BaseCommand_Type_value)),
-		"CONNACK", "PUBLISH", "PUBACK", "PUBREC", "PUBREL", "PUBCOMP", "SUBACK", "UNSUBACK", "PINGREQ", "PINGRESP", "DISCONNECT", "AUTH")
+		"CONNACK", "PUBLISH", "PUBACK", "PUBREC", "PUBREL", "PUBCOMP", "SUBACK", "UNSUBACK", "PINGREQ", "PINGRESP",
+		"DISCONNECT", "AUTH")
 }
 
 // Session analyzes and prints the records of one trace. It is not safe for concurrent use.
@@ -58,7 +60,8 @@ type Totals struct {
 
 // String returns the totals as one line.
 func (t Totals) String() string {
-	s := fmt.Sprintf("frames: %d, missed: %d, violations: %d, warnings: %d", t.Frames, t.Missed, t.Violations, t.Warnings)
+	s := fmt.Sprintf("frames: %d, missed: %d, violations: %d, warnings: %d",
+		t.Frames, t.Missed, t.Violations, t.Warnings)
 	var codes []string
 	for _, code := range slices.Sorted(maps.Keys(t.Findings)) {
 		codes = append(codes, fmt.Sprintf("%s: %d", code, t.Findings[code]))

@@ -119,8 +119,16 @@ func TestEachFindingIsReportedOnceAndOnlyWhenDue(t *testing.T) {
 		{"unknown_id", connect + send0, connect + "missed\n" + send0},
 		{"request_id_in_use", connect + lookup + lookup, connect + lookup + answer + lookup},
 		{"request_id_in_use", connect + strings.Repeat(create9, 2), connect + lookup + create9},
-		{"receipt_order", producing + send0 + send1 + receipt1 + receipt0, producing + send0 + send1 + receipt0 + receipt1},
-		{"cumulative_ack_on_shared", consuming + cumulative, strings.Replace(consuming, "Shared", "Failover", 1) + cumulative},
+		{
+			"receipt_order",
+			producing + send0 + send1 + receipt1 + receipt0,
+			producing + send0 + send1 + receipt0 + receipt1,
+		},
+		{
+			"cumulative_ack_on_shared",
+			consuming + cumulative,
+			strings.Replace(consuming, "Shared", "Failover", 1) + cumulative,
+		},
 		{"no_permits", connect + subscribe + wait30, consuming + wait30},
 		{"no_ack", consuming + message0 + wait30 + message1, consuming + message0 + wait30 + ack0 + message1},
 		{"redelivered", strings.Repeat(consuming+message0+"close\n", 10), consuming + strings.Repeat(message0, 9)},
@@ -141,16 +149,27 @@ func TestEachFindingIsReportedOnceAndOnlyWhenDue(t *testing.T) {
 
 func TestCountsFollowTheFramesUntilSomeAreMissed(t *testing.T) {
 	file := script(t, connect+subscribe+flow+message0+message1+ack0+"missed\n"+flow)
-	out, _ := analyze(t, file, Options{Topic: "persistent://public/default/t", Commands: []string{"FLOW", "MESSAGE", "ACK"}})
+	out, _ := analyze(t, file, Options{
+		Topic:    "persistent://public/default/t",
+		Commands: []string{"FLOW", "MESSAGE", "ACK"},
+	})
 	var got []string
 	for line := range strings.Lines(out) {
 		got = append(got, strings.TrimSpace(line[strings.LastIndex(line, "[")+1:]))
 	}
-	want := []string{"t/s permits 100 unacked 0]", "t/s permits 99 unacked 1]", "t/s permits 98 unacked 2]", "t/s permits 98 unacked 1]", "0.000 7 frames missed", "t/s permits ? unacked ?]"}
+	want := []string{
+		"t/s permits 100 unacked 0]", "t/s permits 99 unacked 1]", "t/s permits 98 unacked 2]",
+		"t/s permits 98 unacked 1]", "0.000 7 frames missed", "t/s permits ? unacked ?]",
+	}
 	if !slices.Equal(got, want) {
 		t.Errorf("got %q, want %q", got, want)
 	}
-	for o, want := range map[*Options]int64{{Topic: "other"}: 0, {Client: "192.0.2.8"}: 0, {Client: "192.0.2.7"}: 9, {Count: 3}: 3} {
+	for o, want := range map[*Options]int64{
+		{Topic: "other"}:      0,
+		{Client: "192.0.2.8"}: 0,
+		{Client: "192.0.2.7"}: 9,
+		{Count: 3}:            3,
+	} {
 		if _, totals := analyze(t, file, *o); totals.Frames != want {
 			t.Errorf("%+v: %d frames, want %d", *o, totals.Frames, want)
 		}
@@ -158,8 +177,10 @@ func TestCountsFollowTheFramesUntilSomeAreMissed(t *testing.T) {
 }
 
 func TestDiagramFoldsRunsAndEnds(t *testing.T) {
-	out, _ := analyze(t, script(t, connect+create+strings.Repeat(send0+receipt0, 200)+strings.Repeat(lookup+answer, 150)), Options{Format: "mermaid"})
-	if !strings.Contains(out, "c1->>broker: SEND × 200\n    broker-->>c1: SEND_RECEIPT × 200\n") || strings.Count(out, ">>") != maxArrows {
+	out, _ := analyze(t, script(t, connect+create+strings.Repeat(send0+receipt0, 200)+
+		strings.Repeat(lookup+answer, 150)), Options{Format: "mermaid"})
+	if !strings.Contains(out, "c1->>broker: SEND × 200\n    broker-->>c1: SEND_RECEIPT × 200\n") ||
+		strings.Count(out, ">>") != maxArrows {
 		t.Errorf("unexpected diagram:\n%s", out)
 	}
 }
@@ -178,8 +199,10 @@ func TestOfficialClientsHaveNoFindings(t *testing.T) {
 }
 
 func FuzzRead(f *testing.F) {
-	f.Add(script(f, connect+create+subscribe+flow+send0+receipt0+message0+ack0+cumulative+wait30+closeIt+"missed\nclose"))
-	f.Add([]byte(`{"kind":"join","protocol":"pulsar"}` + "\n" + `{"kind":"state","consumer":1,"producer":1,"unacked":3}`))
+	f.Add(script(f,
+		connect+create+subscribe+flow+send0+receipt0+message0+ack0+cumulative+wait30+closeIt+"missed\nclose"))
+	f.Add([]byte(`{"kind":"join","protocol":"pulsar"}` + "\n" +
+		`{"kind":"state","consumer":1,"producer":1,"unacked":3}`))
 	f.Fuzz(func(_ *testing.T, file []byte) {
 		for _, format := range Formats() {
 			s := NewSession(io.Discard, Options{Format: format, Save: io.Discard})

@@ -48,7 +48,8 @@ func dlqListCommand(env *command.Env) *cobra.Command {
 		Args:    command.NoArgs,
 	}
 	f.add(c)
-	c.Flags().IntVarP(&f.limit, "count", "n", defaultDLQListSize, "list `N` messages, at most "+strconv.Itoa(api.MaxDeadLetterPage))
+	c.Flags().IntVarP(&f.limit, "count", "n", defaultDLQListSize,
+		"list `N` messages, at most "+strconv.Itoa(api.MaxDeadLetterPage))
 	c.Flags().StringVar(&f.from, "from", "", "start at this message `ID`")
 	c.Flags().StringVar(&f.reason, "reason", "", "select only messages whose reason contains `TEXT`")
 	return env.Query(c, func(ctx context.Context, client *adminclient.Client, _ []string) (any, func(), error) {
@@ -77,15 +78,25 @@ func deadLetterRows(all []api.DeadLetter) [][]string {
 		if d.Downlink {
 			topic = "cloud " + d.Topic
 		}
-		rows = append(rows, []string{d.ID, topic, cmp.Or(d.Index, "-"), units.HumanBytes(int64(d.Size)), units.Seconds(d.AgeSeconds), d.Reason})
+		rows = append(rows, []string{
+			d.ID, topic, cmp.Or(d.Index, "-"), units.HumanBytes(int64(d.Size)), units.Seconds(d.AgeSeconds), d.Reason,
+		})
 	}
 	return rows
 }
 
 // page fetches up to limit dead letters, starting at ID from in the dead-letter topic pageTopic.
-func (f *dlqFlags) page(ctx context.Context, client *adminclient.Client, pageTopic, from string, limit int) (page api.DeadLetterPage, err error) {
+func (f *dlqFlags) page(
+	ctx context.Context, client *adminclient.Client, pageTopic, from string, limit int,
+) (page api.DeadLetterPage, err error) {
 	v := url.Values{}
-	for name, value := range map[string]string{"topic": f.topic, "at": pageTopic, "from": from, "reason": f.reason, "n": strconv.Itoa(limit)} {
+	for name, value := range map[string]string{
+		"topic":  f.topic,
+		"at":     pageTopic,
+		"from":   from,
+		"reason": f.reason,
+		"n":      strconv.Itoa(limit),
+	} {
 		if value != "" {
 			v.Set(name, value)
 		}
@@ -120,8 +131,16 @@ func printDeadLetter(env *command.Env, d *api.DeadLetter) {
 		to = cmp.Or(d.MQTT, d.Target)
 	}
 
-	rows := [][]string{{"id", d.ID}, {"on", d.DeadLetterTopic}, {"from", from}, {"to", to}, {"index", d.Index}, {"key", d.Key},
-		{"reason", d.Reason}, {"since", d.Time.String()}}
+	rows := [][]string{
+		{"id", d.ID},
+		{"on", d.DeadLetterTopic},
+		{"from", from},
+		{"to", to},
+		{"index", d.Index},
+		{"key", d.Key},
+		{"reason", d.Reason},
+		{"since", d.Time.String()},
+	}
 	if d.Downlink {
 		rows = append(rows, []string{"direction", "downlink"})
 	}
@@ -150,26 +169,27 @@ func dlqRetryCommand(env *command.Env) *cobra.Command {
 			"--all stops if the cloud is unreachable.",
 		Example: "  wayside uplink dlq retry 12:0 12:3\n  wayside uplink dlq retry --all --reason 'size limit'",
 	}
-	return dlqBatchCommand(env, c, nil, func(ctx context.Context, client *adminclient.Client, topic string, ids []string) (done int, err error) {
-		var errs []error
-		for _, id := range ids {
-			var r api.RetryResult
-			err := client.PostUplink(ctx, "dlq/retry", api.Request{Topic: topic, IDs: []string{id}}, &r)
-			if err != nil {
-				return done, errors.Join(append(errs, err, errAbort)...)
-			}
-			if r.Reason != "" {
-				errs = append(errs, exit.New(exit.Failure, "retry failed, message kept", id, r.Reason))
-				if r.LinkDown {
-					return done, errors.Join(append(errs, errAbort)...)
+	return dlqBatchCommand(env, c,
+		nil, func(ctx context.Context, client *adminclient.Client, topic string, ids []string) (done int, err error) {
+			var errs []error
+			for _, id := range ids {
+				var r api.RetryResult
+				err := client.PostUplink(ctx, "dlq/retry", api.Request{Topic: topic, IDs: []string{id}}, &r)
+				if err != nil {
+					return done, errors.Join(append(errs, err, errAbort)...)
 				}
-				continue
+				if r.Reason != "" {
+					errs = append(errs, exit.New(exit.Failure, "retry failed, message kept", id, r.Reason))
+					if r.LinkDown {
+						return done, errors.Join(append(errs, errAbort)...)
+					}
+					continue
+				}
+				done++
+				fmt.Fprintf(env.Stdout, "%s: sent to %s\n", id, tty.Escape(r.Target))
 			}
-			done++
-			fmt.Fprintf(env.Stdout, "%s: sent to %s\n", id, tty.Escape(r.Target))
-		}
-		return done, errors.Join(errs...)
-	})
+			return done, errors.Join(errs...)
+		})
 }
 
 func dlqDropCommand(env *command.Env) *cobra.Command {
@@ -186,12 +206,13 @@ func dlqDropCommand(env *command.Env) *cobra.Command {
 			"WARNING: a dead letter did NOT reach the cloud (or this broker, if it came from a downlink), and never will. "+
 				"To resend it, use wayside uplink dlq retry.")
 	}
-	return dlqBatchCommand(env, c, confirm, func(ctx context.Context, client *adminclient.Client, topic string, ids []string) (int, error) {
-		if err := client.PostUplink(ctx, "dlq/drop", api.Request{Topic: topic, IDs: ids}, nil); err != nil {
-			return 0, errors.Join(err, errAbort)
-		}
-		return len(ids), nil
-	})
+	return dlqBatchCommand(env, c,
+		confirm, func(ctx context.Context, client *adminclient.Client, topic string, ids []string) (int, error) {
+			if err := client.PostUplink(ctx, "dlq/drop", api.Request{Topic: topic, IDs: ids}, nil); err != nil {
+				return 0, errors.Join(err, errAbort)
+			}
+			return len(ids), nil
+		})
 }
 
 // errAbort stops a batch whose remaining requests would also fail. It is not printed.
@@ -208,7 +229,9 @@ type dlqAction func(ctx context.Context, client *adminclient.Client, topic strin
 
 // dlqBatchCommand completes c as a command that applies do to the given IDs or to all dead letters.
 // Unless confirm is nil, it must first accept their number, and dead letters that arrive later are left alone.
-func dlqBatchCommand(env *command.Env, c *cobra.Command, confirm func(context.Context, int) error, do dlqAction) *cobra.Command {
+func dlqBatchCommand(
+	env *command.Env, c *cobra.Command, confirm func(context.Context, int) error, do dlqAction,
+) *cobra.Command {
 	var f dlqFlags
 	f.add(c)
 	c.Flags().BoolVar(&f.all, "all", false, "select all current dead letters")
@@ -226,7 +249,9 @@ func dlqBatchCommand(env *command.Env, c *cobra.Command, confirm func(context.Co
 		var errs []error
 		done := 0
 		process := func(groups map[string][]string) bool {
-			n, err := eachGroup(groups, func(topic string, ids []string) (int, error) { return do(ctx, client, topic, ids) })
+			n, err := eachGroup(groups, func(topic string, ids []string) (int, error) {
+				return do(ctx, client, topic, ids)
+			})
 			done += n
 			if err != nil && (len(errs) < maxReportedFailures || errors.Is(err, errAbort)) {
 				errs = append(errs, err)
@@ -254,7 +279,9 @@ func dlqBatchCommand(env *command.Env, c *cobra.Command, confirm func(context.Co
 
 // eachPage calls visit with ids, or for --all with each page of IDs, until it returns false. The IDs
 // are grouped by dead-letter topic.
-func (f *dlqFlags) eachPage(ctx context.Context, client *adminclient.Client, ids []string, visit func(map[string][]string) bool) (err error) {
+func (f *dlqFlags) eachPage(
+	ctx context.Context, client *adminclient.Client, ids []string, visit func(map[string][]string) bool,
+) (err error) {
 	if !f.all {
 		visit(map[string][]string{f.topic: ids})
 		return nil

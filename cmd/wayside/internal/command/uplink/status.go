@@ -59,7 +59,8 @@ func fetchStatus(ctx context.Context, client *adminclient.Client) (*api.Status, 
 		return nil, err
 	}
 	if s.Sections.Uplink == nil {
-		return nil, exit.New(exit.Unreachable, "invalid status response", client.URL, "check that the address matches listen.admin")
+		return nil, exit.New(exit.Unreachable, "invalid status response", client.URL,
+			"check that the address matches listen.admin")
 	}
 	return s.Sections.Uplink, nil
 }
@@ -92,8 +93,10 @@ func printReport(w io.Writer, r report) {
 		} else if reason == "" && t.Lingering > 0 {
 			reason = "lingering"
 		}
-		topics = append(topics, []string{command.ShortName(t.Topic), t.Route, strings.TrimPrefix(t.Target, "persistent://"),
-			string(t.State), fmt.Sprint(t.Backlog), fmt.Sprint(t.Sent), reason})
+		topics = append(topics, []string{
+			command.ShortName(t.Topic), t.Route, strings.TrimPrefix(t.Target, "persistent://"),
+			string(t.State), fmt.Sprint(t.Backlog), fmt.Sprint(t.Sent), reason,
+		})
 	}
 	if r.Omitted > 0 {
 		topics = append(topics, []string{fmt.Sprintf("and %d more", r.Omitted)})
@@ -101,7 +104,9 @@ func printReport(w io.Writer, r report) {
 	downlinks := [][]string{{"DOWNLINK FROM", "TO", "STATE"}}
 	for i := range r.Downlinks {
 		d := &r.Downlinks[i]
-		downlinks = append(downlinks, []string{strings.TrimPrefix(d.From, "persistent://"), command.ShortName(d.To), describeDownlink(d)})
+		downlinks = append(downlinks, []string{
+			strings.TrimPrefix(d.From, "persistent://"), command.ShortName(d.To), describeDownlink(d),
+		})
 	}
 	unrouted := [][]string{{"LOCAL ONLY: no route matches these topics"}}
 	for _, name := range r.Unrouted.Topics {
@@ -116,7 +121,8 @@ func printReport(w io.Writer, r report) {
 	tty.Tables(w, routes, topics, downlinks, unrouted)
 	for _, route := range r.ByRoute {
 		if route.Topics == 0 && r.Uncounted == 0 {
-			text := fmt.Sprintf("route %s matches no topic: from is %s; %s", route.Name, route.From, suggestSource(route.From, r.Unrouted.Topics))
+			text := fmt.Sprintf("route %s matches no topic: from is %s; %s",
+				route.Name, route.From, suggestSource(route.From, r.Unrouted.Topics))
 			fmt.Fprintln(w, "\nWARNING:", tty.Escape(text))
 		}
 	}
@@ -154,7 +160,9 @@ func PrintStatus(w io.Writer, s *api.Status, problems edge.Problems) {
 		return
 	}
 	printReason := func(reason string) {
-		isNew := !slices.ContainsFunc(problems, func(p edge.Problem) bool { return strings.Contains(p.Message, reason) })
+		isNew := !slices.ContainsFunc(problems, func(p edge.Problem) bool {
+			return strings.Contains(p.Message, reason)
+		})
 		tty.Line(tty.DetailsUnless(isNew, w), "", "%s", command.ShortenNames(reason))
 	}
 	printSummary(w, s, printReason)
@@ -325,7 +333,8 @@ func routeRows(all []api.RouteStatus) [][]string {
 			paused = r.PausedSince.String()
 		}
 		rows = append(rows, []string{
-			routeLabel(r), string(r.State), strconv.Itoa(r.Topics), strconv.FormatInt(r.Backlog, 10), units.HumanBytes(r.BacklogBytes),
+			routeLabel(r), string(r.State), strconv.Itoa(r.Topics), strconv.FormatInt(r.Backlog, 10),
+			units.HumanBytes(r.BacklogBytes),
 			units.HumanBytes(int64(r.Rate)) + "/s", limit, paused,
 		})
 	}
@@ -336,14 +345,16 @@ func routeRows(all []api.RouteStatus) [][]string {
 func describeDataCap(c *api.DataCapStatus) (all []string) {
 	if c.Monthly > 0 {
 		day := c.Ends.Format(time.DateOnly)
-		text := fmt.Sprintf("data cap: %s of %s used, resets on %s", units.HumanBytes(c.Spent), units.HumanBytes(c.Monthly), day)
+		text := fmt.Sprintf("data cap: %s of %s used, resets on %s",
+			units.HumanBytes(c.Spent), units.HumanBytes(c.Monthly), day)
 		if c.Later > 0 {
 			text += fmt.Sprintf("; about %s of backlog must wait for the reset", units.HumanBytes(c.Later))
 		}
 		all = append(all, text)
 		if !c.ExhaustedAt.IsZero() {
 			all = append(all,
-				"data cap forecast: reached on "+c.ExhaustedAt.In(c.Ends.Location()).Format("2006-01-02 15:04")+" at the average rate so far")
+				"data cap forecast: reached on "+c.ExhaustedAt.In(c.Ends.Location()).Format("2006-01-02 15:04")+
+					" at the average rate so far")
 		} else if c.Forecast > 0 && c.Forecast <= c.Monthly {
 			all = append(all, "data cap forecast: "+units.HumanBytes(c.Forecast)+" by the reset")
 		}
@@ -399,7 +410,8 @@ func printAltered(w io.Writer, s *api.Status) {
 			units.Count(int(s.Altered), "message"), strings.Join(kinds, ", "))
 	}
 	if s.LocalOnly > 0 {
-		tty.Line(w, "", "%s not forwarded because the producer disabled replication", units.Count(int(s.LocalOnly), "message"))
+		tty.Line(w, "", "%s not forwarded because the producer disabled replication",
+			units.Count(int(s.LocalOnly), "message"))
 	}
 }
 

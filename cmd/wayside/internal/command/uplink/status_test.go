@@ -48,7 +48,13 @@ func TestStatusPrintsUplink(t *testing.T) {
 	st.Since = since
 	st.URL = "pulsar://cloud"
 	st.Topics[0] = uplink.TopicStatus{TopicStatus: api.TopicStatus{
-		Topic: "t", Target: "u", State: api.Connected, Backlog: 10, BacklogBytes: 60 << 10, Rate: 1 << 10, OldestAge: 7200,
+		Topic:         "t",
+		Target:        "u",
+		State:         api.Connected,
+		Backlog:       10,
+		BacklogBytes:  60 << 10,
+		Rate:          1 << 10,
+		OldestAge:     7200,
 		TopicCounters: api.TopicCounters{Sent: 7, Duplicates: 3, DeadLetters: 1},
 	}}
 	st.Topics[1].Reason = "no such namespace"
@@ -80,7 +86,12 @@ func TestStatusPrintsUplink(t *testing.T) {
 }
 
 func TestSuggestedRouteSources(t *testing.T) {
-	for from, want := range map[string]string{"*": "plant/line/*?", "pump": "plant/line/pump?", "plant/lien/*": "plant/line/*?", "plant/#": "only wildcard"} {
+	for from, want := range map[string]string{
+		"*":            "plant/line/*?",
+		"pump":         "plant/line/pump?",
+		"plant/lien/*": "plant/line/*?",
+		"plant/#":      "only wildcard",
+	} {
 		if got := suggestSource(from, []string{"persistent://plant/line/pump"}); !strings.HasSuffix(got, want) {
 			t.Errorf("%s: %s", from, got)
 		}

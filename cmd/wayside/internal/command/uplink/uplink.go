@@ -44,7 +44,8 @@ func Command(env *command.Env) *cobra.Command {
 		Long:    "Without ROUTE, all routes and downlinks are retried. The command does not wait for the result; wayside status shows it.",
 		Example: "  wayside uplink retry && wayside uplink wait --timeout 1m",
 	})
-	routes := command.Group("routes", "Manage the backlog of former routes", routesMoveCommand(env), routesDeleteCommand(env))
+	routes := command.Group("routes", "Manage the backlog of former routes", routesMoveCommand(env),
+		routesDeleteCommand(env))
 	return command.Group("uplink", "Control the uplink of a running broker",
 		statusCommand(env), pause, resume, retry, rateCommand(env), routes, waitCommand(env), dlqCommand(env))
 }
@@ -137,7 +138,8 @@ func routesMoveCommand(env *command.Env) *cobra.Command {
 		}
 
 		err := env.Confirm(ctx, *yes, "move that backlog of route "+kept.Name,
-			"This sends "+describeKept(&kept)+" to the cloud topic of route "+request.To+", whatever that route selects.",
+			"This sends "+describeKept(&kept)+" to the cloud topic of route "+request.To+
+				", whatever that route selects.",
 			"Messages that it has also taken from the store arrive twice.",
 			"The backlogs of former mqtt routes with the same target move too, whatever their priority, so the total can be higher.")
 		if err != nil {
@@ -149,7 +151,8 @@ func routesMoveCommand(env *command.Env) *cobra.Command {
 			return nil, nil, err
 		}
 		return moved, env.Sentence("backlog of %s moved to %s%s",
-			api.DescribeBacklog(moved.Messages, moved.Unread), moved.Target, counted(moved.Repeated, "possibly duplicated")), nil
+			api.DescribeBacklog(moved.Messages, moved.Unread), moved.Target,
+			counted(moved.Repeated, "possibly duplicated")), nil
 	})
 }
 
@@ -228,7 +231,8 @@ func waitCommand(env *command.Env) *cobra.Command {
 		Args:    command.NoArgs,
 	}
 	var limit time.Duration
-	c.Flags().Var((*command.Duration)(&limit), "timeout", "fail after `DURATION`, such as 90s or 2h; 0 waits indefinitely")
+	c.Flags().Var((*command.Duration)(&limit), "timeout",
+		"fail after `DURATION`, such as 90s or 2h; 0 waits indefinitely")
 	return env.Admin(c, func(ctx context.Context, client *adminclient.Client, _ []string) error {
 		if limit > 0 {
 			var cancel context.CancelFunc
@@ -292,13 +296,16 @@ func awaitDrain(ctx context.Context, client *adminclient.Client, bar *tty.Progre
 		r, err := fetchStatus(ctx, client)
 		switch {
 		case errors.Is(ctx.Err(), context.DeadlineExceeded):
-			return nil, exit.New(exit.Failure, "timed out before the backlog was forwarded", client.URL, "see wayside status")
+			return nil, exit.New(exit.Failure, "timed out before the backlog was forwarded", client.URL,
+				"see wayside status")
 		case ctx.Err() != nil:
-			return nil, exit.New(exit.Failure, "interrupted", client.URL, "see wayside status for the remaining backlog")
+			return nil, exit.New(exit.Failure, "interrupted", client.URL,
+				"see wayside status for the remaining backlog")
 		case err != nil:
 			return nil, err
 		case r.State == api.Off:
-			return nil, exit.New(exit.Failure, "the broker has no uplink", client.URL, "set uplink.url and uplink.routes, and restart the broker")
+			return nil, exit.New(exit.Failure, "the broker has no uplink", client.URL,
+				"set uplink.url and uplink.routes, and restart the broker")
 		case r.Backlog == 0 && r.Uncounted == 0:
 			return r, nil
 		case r.Backlog == 0 && r.Uncounted == r.Deferred:
@@ -309,7 +316,8 @@ func awaitDrain(ctx context.Context, client *adminclient.Client, bar *tty.Progre
 		default:
 			refused++
 			if refused == refusedPolls {
-				return nil, exit.New(exit.Failure, "the cloud refused the uplink", refusedObject(r), r.Reason+"; fix the cause, then run wayside reload")
+				return nil, exit.New(exit.Failure, "the cloud refused the uplink", refusedObject(r),
+					r.Reason+"; fix the cause, then run wayside reload")
 			}
 		}
 

@@ -57,7 +57,8 @@ func (e *editor) complete(c *cobra.Command, run func(c *cobra.Command, name stri
 			return err
 		}
 		if e.path = e.cfg.Auth.PasswordFile; e.path == "" {
-			return exit.New(exit.Usage, "no password file is configured", cmp.Or(e.cfg.Input.File, "no configuration file"),
+			return exit.New(exit.Usage, "no password file is configured",
+				cmp.Or(e.cfg.Input.File, "no configuration file"),
 				"run wayside init, or pass -c with a configuration that sets auth.enabled and auth.basic.htpasswd_file")
 		}
 		if !e.cfg.Auth.Enabled {
@@ -74,7 +75,8 @@ func (e *editor) explain(err error, name string) error {
 	case err == nil, errors.As(err, new(*exit.Error)):
 		return err
 	case errors.Is(err, passwd.ErrExists):
-		return exit.New(exit.Failure, "user already exists", name, "change it with wayside users passwd or wayside users set")
+		return exit.New(exit.Failure, "user already exists", name,
+			"change it with wayside users passwd or wayside users set")
 	case errors.Is(err, passwd.ErrNotFound):
 		return exit.New(exit.Failure, "user not found", name, "see wayside users list")
 	case errors.Is(err, fs.ErrPermission):
@@ -85,8 +87,10 @@ func (e *editor) explain(err error, name string) error {
 
 func (e *editor) addAccessFlags(c *cobra.Command) {
 	c.Flags().BoolVar(&e.access.Admin, "admin", false, "let the user administer the broker")
-	c.Flags().StringArrayVar(&e.access.MQTT, "mqtt", nil, "restrict the user to the MQTT topics that match `FILTER` (repeatable)")
-	c.Flags().StringArrayVar(&e.access.Topics, "topic", nil, "restrict the user to `TOPIC` over Pulsar, Kafka, HTTP and WebSocket (repeatable)")
+	c.Flags().StringArrayVar(&e.access.MQTT, "mqtt", nil,
+		"restrict the user to the MQTT topics that match `FILTER` (repeatable)")
+	c.Flags().StringArrayVar(&e.access.Topics, "topic", nil,
+		"restrict the user to `TOPIC` over Pulsar, Kafka, HTTP and WebSocket (repeatable)")
 	c.Flags().BoolVar(&e.access.Metrics, "metrics", false, "restrict the user to reading /metrics, as for Prometheus")
 }
 
@@ -105,13 +109,15 @@ func (e *editor) checkAccess(name string) error {
 			return command.Invalid("--mqtt "+f, err.Error())
 		}
 		if _, _, shared := filter.SplitShared(f); shared {
-			return command.Invalid("--mqtt "+f, "omit $share and the group: a filter also permits its shared subscriptions")
+			return command.Invalid("--mqtt "+f,
+				"omit $share and the group: a filter also permits its shared subscriptions")
 		}
 	}
 	for i, topic := range e.access.Topics {
 		parsed, err := edge.ParseTopicName(topic)
 		if base, _ := parsed.Partition(); err != nil || base != parsed || strings.ContainsAny(topic, "*#+") {
-			return command.Invalid("--topic "+topic, "expected one topic, as NAME or TENANT/NAMESPACE/NAME; for MQTT topics use --mqtt")
+			return command.Invalid("--topic "+topic,
+				"expected one topic, as NAME or TENANT/NAMESPACE/NAME; for MQTT topics use --mqtt")
 		}
 		e.access.Topics[i] = parsed.String()
 	}
@@ -119,7 +125,8 @@ func (e *editor) checkAccess(name string) error {
 }
 
 func (e *editor) addPasswordFlag(c *cobra.Command) {
-	c.Flags().BoolVar(&e.passwordStdin, "password-stdin", false, "read the password from standard input instead of generating one")
+	c.Flags().BoolVar(&e.passwordStdin, "password-stdin", false,
+		"read the password from standard input instead of generating one")
 }
 
 // newPassword returns the hash of a new password, and the password if it is generated.
@@ -188,7 +195,8 @@ func (e *editor) addCommand() *cobra.Command {
 		}
 		data, err := os.Stat(e.cfg.Storage.Path)
 		if missing != nil && err == nil { // let the broker's group read a new file
-			_ = os.Lchown(e.path, -1, int(data.Sys().(*syscall.Stat_t).Gid)) // fails only without root, as for a broker in a home directory
+			// fails only without root, as for a broker in a home directory
+			_ = os.Lchown(e.path, -1, int(data.Sys().(*syscall.Stat_t).Gid))
 		}
 		return e.printLogin(&u, password, e.Sentence("Added user %s. Access: %s.", name, e.describe(name, e.access)))
 	})
@@ -225,10 +233,12 @@ func (e *editor) setCommand() *cobra.Command {
 		Args:    command.Exactly("NAME"),
 	}
 	e.addAccessFlags(c)
-	ordinary := c.Flags().Bool("default", false, "remove the restrictions and --admin, which leaves auth.default_permissions")
+	ordinary := c.Flags().Bool("default", false,
+		"remove the restrictions and --admin, which leaves auth.default_permissions")
 	return e.complete(c, func(c *cobra.Command, name string) error {
 		if *ordinary == (e.access.Admin || e.access.IsRestricted()) {
-			return command.UsageError(c, name, "pass either --default, or --admin, or any of --mqtt, --topic and --metrics; ")
+			return command.UsageError(c, name,
+				"pass either --default, or --admin, or any of --mqtt, --topic and --metrics; ")
 		}
 		if err := e.checkAccess(name); err != nil {
 			return err
@@ -237,7 +247,8 @@ func (e *editor) setCommand() *cobra.Command {
 			return err
 		}
 		access := e.describe(name, e.access)
-		return e.PrintResult(e.asJSON, result{Name: name, Access: e.access}, e.Sentence("Changed user %s. Access: %s.", name, access))
+		return e.PrintResult(e.asJSON, result{Name: name, Access: e.access},
+			e.Sentence("Changed user %s. Access: %s.", name, access))
 	})
 }
 
@@ -267,7 +278,12 @@ type result struct {
 }
 
 func (e *editor) listCommand() *cobra.Command {
-	c := &cobra.Command{Use: "list", Short: "List the users and what they may do", Example: "  sudo wayside users list", Args: command.NoArgs}
+	c := &cobra.Command{
+		Use:     "list",
+		Short:   "List the users and what they may do",
+		Example: "  sudo wayside users list",
+		Args:    command.NoArgs,
+	}
 	return e.complete(c, func(*cobra.Command, string) error {
 		data, err := os.ReadFile(e.path)
 		if err != nil {
@@ -311,7 +327,9 @@ func (e *editor) describe(name string, a edge.Access) string {
 		parts = append(parts, "metrics")
 	}
 
-	hasACL := slices.ContainsFunc(e.cfg.Keys(), func(k setting.Key) bool { return k.Path == "mqtt.acl_file" && k.Value.Get() != "" })
+	hasACL := slices.ContainsFunc(e.cfg.Keys(), func(k setting.Key) bool {
+		return k.Path == "mqtt.acl_file" && k.Value.Get() != ""
+	})
 	switch defaults := e.cfg.Auth.DefaultPermissions; {
 	case a.IsRestricted():
 		return "only " + strings.Join(parts, ", ")

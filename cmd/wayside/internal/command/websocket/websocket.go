@@ -17,8 +17,10 @@ func Component() command.Component { return command.Component{PrintStatus: print
 func printStatus(w io.Writer, sections console.Sections) error {
 	s, err := console.Section[websocket.Status](sections, "websocket")
 	if s != nil {
-		tty.Line(tty.DetailsUnless(s.Producers+s.Consumers+s.Readers > 0, w), "ws", "%s, %s, %s, %d closed after an error",
-			units.Count(s.Producers, "producer"), units.Count(s.Consumers, "consumer"), units.Count(s.Readers, "reader"), s.Dropped)
+		tty.Line(tty.DetailsUnless(s.Producers+s.Consumers+s.Readers > 0, w), "ws",
+			"%s, %s, %s, %d closed after an error",
+			units.Count(s.Producers, "producer"), units.Count(s.Consumers, "consumer"),
+			units.Count(s.Readers, "reader"), s.Dropped)
 	}
 	return err
 }

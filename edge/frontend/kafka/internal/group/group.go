@@ -199,7 +199,8 @@ func (g *Group) checkJoin(m *member, r *JoinRequest) error {
 		return ErrSessionTimeout
 	case r.MemberID == "" && len(g.members)+len(g.pending) >= MaxMembers:
 		return ErrFull
-	case r.MemberID != "" && m == nil && !slices.ContainsFunc(g.pending, func(p pendingMember) bool { return p.ID == r.MemberID }):
+	case r.MemberID != "" && m == nil &&
+		!slices.ContainsFunc(g.pending, func(p pendingMember) bool { return p.ID == r.MemberID }):
 		return ErrUnknownMember
 	case r.ProtocolType == "", len(r.Protocols) > MaxProtocols, others && r.ProtocolType != g.protocolType,
 		!slices.ContainsFunc(r.Protocols, func(p Protocol) bool { return g.supports(p.Name, m) }):
@@ -220,7 +221,9 @@ func (m *member) update(r *JoinRequest) bool {
 	if m.rebalanceTimeout <= 0 {
 		m.rebalanceTimeout = m.sessionTimeout
 	}
-	if slices.EqualFunc(m.Protocols, r.Protocols, func(a, b Protocol) bool { return a.Name == b.Name && bytes.Equal(a.Metadata, b.Metadata) }) {
+	if slices.EqualFunc(m.Protocols, r.Protocols, func(a, b Protocol) bool {
+		return a.Name == b.Name && bytes.Equal(a.Metadata, b.Metadata)
+	}) {
 		return false
 	}
 	m.Protocols = make([]Protocol, len(r.Protocols))
@@ -232,7 +235,9 @@ func (m *member) update(r *JoinRequest) bool {
 
 // Sync asks for a member's assignment. From the leader it also takes the assignments of all members
 // by member ID, which the group copies. reply is called as for Join.
-func (g *Group) Sync(now time.Time, id string, generation int32, assignments map[string][]byte, reply func(SyncResult)) {
+func (g *Group) Sync(
+	now time.Time, id string, generation int32, assignments map[string][]byte, reply func(SyncResult),
+) {
 	m, err := g.hearFrom(now, id, generation)
 	if err == nil && g.state == PreparingRebalance {
 		err = ErrRebalancing
@@ -370,7 +375,8 @@ func (g *Group) enterPhase(now time.Time, state State) {
 // completeJoin begins the next generation if all members have rejoined. Until the deadline it also
 // waits for pending members, which would cause another rebalance at once.
 func (g *Group) completeJoin(now time.Time) {
-	if g.state != PreparingRebalance || slices.ContainsFunc(g.members, func(m *member) bool { return m.joinReply == nil }) {
+	if g.state != PreparingRebalance ||
+		slices.ContainsFunc(g.members, func(m *member) bool { return m.joinReply == nil }) {
 		return
 	}
 	if len(g.members) == 0 {
@@ -483,7 +489,14 @@ func (g *Group) Bytes() int64 {
 // Growth returns an upper bound of the bytes that Join(r) adds to Bytes. It is not positive for a
 // member that rejoins unchanged.
 func (g *Group) Growth(r *JoinRequest) int64 {
-	next := Member{ID: r.MemberID, ClientID: r.ClientID, Host: r.Host, Role: r.Role, ProtocolType: r.ProtocolType, Protocols: r.Protocols}
+	next := Member{
+		ID:           r.MemberID,
+		ClientID:     r.ClientID,
+		Host:         r.Host,
+		Role:         r.Role,
+		ProtocolType: r.ProtocolType,
+		Protocols:    r.Protocols,
+	}
 	if r.MemberID == "" {
 		next.ID = r.NewID
 	}

@@ -148,7 +148,8 @@ func TestLeaderReceivesMetadataAndFollowersReceiveAssignments(t *testing.T) {
 	b.waiting()
 	equal(t, s.heartbeat("a"), ErrRebalancing)
 	leader := s.join("a", "range=A").get()
-	equal(t, fmt.Sprintf("%d %s %s %s", leader.Generation, leader.Leader, leader.Members[0].Metadata("range"), leader.Members[1].Metadata("range")), "2 a A B")
+	equal(t, fmt.Sprintf("%d %s %s %s", leader.Generation, leader.Leader, leader.Members[0].Metadata("range"),
+		leader.Members[1].Metadata("range")), "2 a A B")
 	equal(t, fmt.Sprint(b.get()), "{<nil> b 2 range a []}")
 
 	follower := s.sync("b", "b=ignored")

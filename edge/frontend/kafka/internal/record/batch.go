@@ -28,7 +28,8 @@ var (
 
 // TooLarge returns ErrTooLarge for a batch of more than limit bytes.
 func TooLarge(limit int) error {
-	return fmt.Errorf("%w: more than %d bytes uncompressed; lower the client's batch size or raise limits.memory", ErrTooLarge, limit)
+	return fmt.Errorf("%w: more than %d bytes uncompressed; lower the client's batch size or raise limits.memory",
+		ErrTooLarge, limit)
 }
 
 // The offsets of the fields in the header of a batch.
@@ -97,7 +98,9 @@ func PeekSequence(data []byte) (Batch, bool) {
 func Parse(data []byte) (Batch, error) {
 	be := binary.BigEndian
 	if len(data) > magicAt && data[magicAt] < magic {
-		return Batch{}, fmt.Errorf("%w: message format %d is not supported; configure the client for Kafka 0.11 or later", ErrInvalid, data[magicAt])
+		return Batch{},
+			fmt.Errorf("%w: message format %d is not supported; configure the client for Kafka 0.11 or later",
+				ErrInvalid, data[magicAt])
 	}
 	if len(data) < HeaderSize || data[magicAt] != magic {
 		return Batch{}, fmt.Errorf("%w: %d bytes without a valid header", ErrCorrupt, len(data))
@@ -128,11 +131,14 @@ func Parse(data []byte) (Batch, error) {
 	case b.codec > codecZstd:
 		return Batch{}, fmt.Errorf("%w: unknown compression type %d", ErrCorrupt, b.codec)
 	case b.Count < 1 || b.Count-1 != lastOffsetDelta:
-		return Batch{}, fmt.Errorf("%w: it claims %d records and a last offset delta of %d", ErrCorrupt, b.Count, lastOffsetDelta)
+		return Batch{}, fmt.Errorf("%w: it claims %d records and a last offset delta of %d",
+			ErrCorrupt, b.Count, lastOffsetDelta)
 	case b.Count > edge.MaxBatchMessages:
-		return Batch{}, fmt.Errorf("%w: %d records, and the limit is %d; lower the client's batch size", ErrTooLarge, b.Count, edge.MaxBatchMessages)
+		return Batch{}, fmt.Errorf("%w: %d records, and the limit is %d; lower the client's batch size",
+			ErrTooLarge, b.Count, edge.MaxBatchMessages)
 	case b.ProducerID >= 0 && !sequenced:
-		return Batch{}, fmt.Errorf("%w: producer %d has epoch %d and sequence %d", ErrInvalid, b.ProducerID, b.ProducerEpoch, b.BaseSequence)
+		return Batch{}, fmt.Errorf("%w: producer %d has epoch %d and sequence %d",
+			ErrInvalid, b.ProducerID, b.ProducerEpoch, b.BaseSequence)
 	}
 	return b, nil
 }

@@ -74,11 +74,16 @@ func compressors() []compressor {
 			return zw
 		})
 	}
-	zstdWriter, _ := zstd.NewWriter(nil, zstd.WithEncoderConcurrency(1), zstd.WithEncoderLevel(zstd.SpeedFastest), zstd.WithWindowSize(1<<18))
+	zstdWriter, _ := zstd.NewWriter(nil, zstd.WithEncoderConcurrency(1), zstd.WithEncoderLevel(zstd.SpeedFastest),
+		zstd.WithWindowSize(1<<18))
 	return []compressor{
 		{"none", codecNone, slices.Clone[[]byte]},
 		{"gzip", codecGzip, gzipped},
-		{"gzip with two members", codecGzip, func(b []byte) []byte { return append(gzipped(b[:len(b)-1]), gzipped(b[len(b)-1:])...) }},
+		{
+			"gzip with two members",
+			codecGzip,
+			func(b []byte) []byte { return append(gzipped(b[:len(b)-1]), gzipped(b[len(b)-1:])...) },
+		},
 		{"snappy", codecSnappy, func(b []byte) []byte { return snappy.Encode(nil, b) }},
 		{"snappy-java", codecSnappy, func(b []byte) []byte {
 			out := []byte("\x82SNAPPY\x00\x00\x00\x00\x01\x00\x00\x00\x01")
@@ -90,7 +95,8 @@ func compressors() []compressor {
 		}},
 		{"lz4", codecLZ4, lz4Frame(lz4.BlockSizeOption(lz4.Block64Kb), lz4.ChecksumOption(false))},
 		{"lz4 with all options", codecLZ4, func(b []byte) []byte {
-			return lz4Frame(lz4.BlockSizeOption(lz4.Block256Kb), lz4.BlockChecksumOption(true), lz4.SizeOption(uint64(len(b))))(b)
+			return lz4Frame(lz4.BlockSizeOption(lz4.Block256Kb), lz4.BlockChecksumOption(true),
+				lz4.SizeOption(uint64(len(b))))(b)
 		}},
 		{"zstd", codecZstd, func(b []byte) []byte { return zstdWriter.EncodeAll(b, nil) }},
 		{"zstd without a size", codecZstd, func(b []byte) []byte {
@@ -107,7 +113,13 @@ func compressors() []compressor {
 // encodeRecords encodes records with franz-go, for a base timestamp of 0.
 func encodeRecords(records ...testRecord) (out []byte) {
 	for i, r := range records {
-		k := kmsg.Record{TimestampDelta64: r.Timestamp, OffsetDelta: int32(i), Key: r.Key, Value: r.Value, Headers: r.Headers}
+		k := kmsg.Record{
+			TimestampDelta64: r.Timestamp,
+			OffsetDelta:      int32(i),
+			Key:              r.Key,
+			Value:            r.Value,
+			Headers:          r.Headers,
+		}
 		k.Length = int32(len(k.AppendTo(nil)) - 1)
 		out = k.AppendTo(out)
 	}
@@ -116,7 +128,14 @@ func encodeRecords(records ...testRecord) (out []byte) {
 
 // encodeBatch returns a batch with a correct length and checksum.
 func encodeBatch(c codec, count int, records []byte, changes ...func(*kmsg.RecordBatch)) []byte {
-	b := kmsg.RecordBatch{Magic: 2, Attributes: int16(c), ProducerID: -1, NumRecords: int32(count), LastOffsetDelta: int32(count - 1), Records: records}
+	b := kmsg.RecordBatch{
+		Magic:           2,
+		Attributes:      int16(c),
+		ProducerID:      -1,
+		NumRecords:      int32(count),
+		LastOffsetDelta: int32(count - 1),
+		Records:         records,
+	}
 	for _, change := range changes {
 		change(&b)
 	}
@@ -168,7 +187,8 @@ func fetch(t fataler, data []byte) (records []testRecord) {
 	if err := b.ReadFrom(out); err != nil {
 		t.Fatalf("decode batch: %v", err)
 	}
-	if b.FirstOffset != 1000 || b.LastOffsetDelta != e.Meta.Messages-1 || int(b.Length) != len(out)-12 || b.Magic != 2 || b.ProducerID != -1 ||
+	if b.FirstOffset != 1000 || b.LastOffsetDelta != e.Meta.Messages-1 || int(b.Length) != len(out)-12 ||
+		b.Magic != 2 || b.ProducerID != -1 ||
 		uint32(b.CRC) != crc32.Checksum(out[21:], crc32.MakeTable(crc32.Castagnoli)) {
 		t.Fatalf("wrong header: %x", out[:HeaderSize])
 	}
@@ -182,12 +202,15 @@ func fetch(t fataler, data []byte) (records []testRecord) {
 		if len(r.Headers) == 0 {
 			r.Headers = nil
 		}
-		records = append(records, testRecord{r.OffsetDelta, b.FirstTimestamp + r.TimestampDelta64, r.Key, r.Value, r.Headers})
+		records = append(records, testRecord{
+			r.OffsetDelta, b.FirstTimestamp + r.TimestampDelta64, r.Key, r.Value, r.Headers,
+		})
 		rest = rest[n+int(size):]
 		highest = max(highest, b.FirstTimestamp+r.TimestampDelta64)
 	}
 	if int(b.NumRecords) != len(records) || b.MaxTimestamp != highest {
-		t.Fatalf("the header has %d records up to time %d, the batch %d up to %d", b.NumRecords, b.MaxTimestamp, len(records), highest)
+		t.Fatalf("the header has %d records up to time %d, the batch %d up to %d",
+			b.NumRecords, b.MaxTimestamp, len(records), highest)
 	}
 	return records
 }
@@ -201,7 +224,10 @@ func TestRecordsAreFetchedAsTheyWereProduced(t *testing.T) {
 	)
 	namePart := rapid.SampledFrom([]string{"a", "ü", ";", nullSuffix, base64Suffix, timestampProperty})
 	header := rapid.Custom(func(t *rapid.T) kmsg.Header {
-		return kmsg.Header{Key: strings.Join(rapid.SliceOfN(namePart, 0, 3).Draw(t, "name"), ""), Value: data.Draw(t, "value")}
+		return kmsg.Header{
+			Key:   strings.Join(rapid.SliceOfN(namePart, 0, 3).Draw(t, "name"), ""),
+			Value: data.Draw(t, "value"),
+		}
 	})
 	one := rapid.Custom(func(t *rapid.T) (r testRecord) {
 		r.Timestamp = rapid.Int64().Draw(t, "timestamp")
@@ -219,7 +245,8 @@ func TestRecordsAreFetchedAsTheyWereProduced(t *testing.T) {
 		for i := range want {
 			want[i].Delta = int32(i)
 		}
-		entry, charged, err := convert(&c, encodeBatch(with.codec, len(want), with.compress(encodeRecords(want...))), testLimit)
+		entry, charged, err := convert(&c,
+			encodeBatch(with.codec, len(want), with.compress(encodeRecords(want...))), testLimit)
 		if err != nil {
 			t.Fatalf("%s: %v", with.name, err)
 		}
@@ -230,7 +257,9 @@ func TestRecordsAreFetchedAsTheyWereProduced(t *testing.T) {
 			t.Fatalf("%s:\ngot  %v\nwant %v", with.name, got, want)
 		}
 		wire.Unpack(entry, testLimit, func(s wire.SingleMessage) error {
-			if !utf8.Valid(s.Key) || slices.ContainsFunc(s.Properties, func(p wire.Property) bool { return !utf8.Valid(p.Value) }) {
+			if !utf8.Valid(s.Key) || slices.ContainsFunc(s.Properties, func(p wire.Property) bool {
+				return !utf8.Valid(p.Value)
+			}) {
 				t.Fatalf("a key or property is not UTF-8: %+v", s)
 			}
 			return nil
@@ -243,23 +272,40 @@ func keyValue(key, value string) *pulsarpb.KeyValue {
 }
 
 func TestPulsarClientsSeeKeysTimesAndProperties(t *testing.T) {
-	headers := []kmsg.Header{{Key: "a", Value: []byte("1")}, {Key: "a"}, {Key: "b", Value: []byte{0xff}}, {Key: "c;null", Value: []byte("x")}}
-	records := encodeRecords(testRecord{Timestamp: 500, Key: []byte{0xfe}, Value: []byte("v"), Headers: headers}, testRecord{Timestamp: -1})
+	headers := []kmsg.Header{
+		{Key: "a", Value: []byte("1")},
+		{Key: "a"},
+		{Key: "b", Value: []byte{0xff}},
+		{Key: "c;null", Value: []byte("x")},
+	}
+	records := encodeRecords(testRecord{Timestamp: 500, Key: []byte{0xfe}, Value: []byte("v"), Headers: headers},
+		testRecord{Timestamp: -1})
 	entry, _, err := convert(&Converter{}, encodeBatch(codecNone, 2, records), testLimit)
 	if err != nil {
 		t.Fatal(err)
 	}
 	m, _ := wire.ParseMessage(entry)
-	if string(m.ProducerName) != "p" || m.SequenceID != 7 || m.HighestSequenceID != 8 || m.PublishTime != 500 || string(m.PartitionKey) != "/g==" || !m.PartitionKeyB64 {
+	if string(m.ProducerName) != "p" || m.SequenceID != 7 || m.HighestSequenceID != 8 || m.PublishTime != 500 ||
+		string(m.PartitionKey) != "/g==" || !m.PartitionKeyB64 {
 		t.Errorf("wrong metadata: %+v", m)
 	}
 	rest := m.Payload
 	for _, want := range []*pulsarpb.SingleMessageMetadata{
 		{
-			PayloadSize: new(int32(1)), EventTime: new(uint64(500)), PartitionKey: new("/g=="), PartitionKeyB64Encoded: new(true),
-			Properties: []*pulsarpb.KeyValue{keyValue("a", "1"), keyValue("a;null", ""), keyValue("b;base64", "/w=="), keyValue("c;null;base64", "eA==")},
+			PayloadSize:            new(int32(1)),
+			EventTime:              new(uint64(500)),
+			PartitionKey:           new("/g=="),
+			PartitionKeyB64Encoded: new(true),
+			Properties: []*pulsarpb.KeyValue{
+				keyValue("a", "1"), keyValue("a;null", ""), keyValue("b;base64", "/w=="),
+				keyValue("c;null;base64", "eA=="),
+			},
 		},
-		{PayloadSize: new(int32(0)), NullValue: new(true), Properties: []*pulsarpb.KeyValue{keyValue("kafka.timestamp", "-1")}},
+		{
+			PayloadSize: new(int32(0)),
+			NullValue:   new(true),
+			Properties:  []*pulsarpb.KeyValue{keyValue("kafka.timestamp", "-1")},
+		},
 	} {
 		var got pulsarpb.SingleMessageMetadata
 		end := 4 + binary.BigEndian.Uint32(rest)
@@ -277,7 +323,8 @@ func TestCompressedBatchIsStoredWithLZ4IfThatIsSmaller(t *testing.T) {
 	defer c.Close()
 	for _, with := range compressors() {
 		for _, value := range [][]byte{noise, bytes.Repeat(noise[:300], 1<<10)} {
-			entry, _, err := convert(&c, encodeBatch(with.codec, 1, with.compress(encodeRecords(testRecord{Timestamp: 1, Value: value}))), testLimit)
+			entry, _, err := convert(&c, encodeBatch(with.codec, 1,
+				with.compress(encodeRecords(testRecord{Timestamp: 1, Value: value}))), testLimit)
 			if err != nil {
 				t.Fatalf("%s: %v", with.name, err)
 			}
@@ -334,8 +381,14 @@ func TestBadBatchesAreRefused(t *testing.T) {
 		"negative header count":  {encodeBatch(codecNone, 1, []byte{12, 0, 0, 0, 1, 1, 1}), ErrCorrupt},
 		"bytes after the record": {encodeBatch(codecNone, 1, []byte{14, 0, 0, 0, 1, 1, 0, 0}), ErrCorrupt},
 		"too many records":       {encodeBatch(codecNone, edge.MaxBatchMessages+1, one), ErrTooLarge},
-		"too many headers":       {encodeBatch(codecNone, 1, encodeRecords(testRecord{Headers: make([]kmsg.Header, wire.MaxListItems)})), ErrTooLarge},
-		"too large as an entry":  {encodeBatch(codecNone, 1, encodeRecords(testRecord{Key: bytes.Repeat([]byte{0xff}, testLimit-100)})), ErrTooLarge},
+		"too many headers": {
+			encodeBatch(codecNone, 1, encodeRecords(testRecord{Headers: make([]kmsg.Header, wire.MaxListItems)})),
+			ErrTooLarge,
+		},
+		"too large as an entry": {
+			encodeBatch(codecNone, 1, encodeRecords(testRecord{Key: bytes.Repeat([]byte{0xff}, testLimit-100)})),
+			ErrTooLarge,
+		},
 	}
 	for _, with := range compressors()[1:] {
 		packed := with.compress(one)
@@ -368,7 +421,8 @@ func TestDecompressionStopsAtTheLimit(t *testing.T) {
 			t.Errorf("%s: got %v after charging %d bytes and allocating %d", with.name, err, charged, allocated)
 		}
 		fits := encodeRecords(testRecord{Timestamp: 1, Value: make([]byte, limit-11)})
-		if _, _, err := convert(&c, encodeBatch(with.codec, 1, with.compress(fits)), limit); err != nil || len(fits) != limit {
+		if _, _, err := convert(&c, encodeBatch(with.codec, 1, with.compress(fits)), limit); err != nil ||
+			len(fits) != limit {
 			t.Errorf("%s: %d bytes: %v", with.name, len(fits), err)
 		}
 	}
@@ -377,7 +431,8 @@ func TestDecompressionStopsAtTheLimit(t *testing.T) {
 func TestLargestRecordCountCanBeRead(t *testing.T) {
 	const limit = wire.DefaultMaxMessageSize
 	records := bytes.Repeat(encodeRecords(testRecord{Timestamp: 1, Value: []byte("x")}), edge.MaxBatchMessages)
-	entry, _, err := convert(&Converter{}, encodeBatch(codecSnappy, edge.MaxBatchMessages, snappy.Encode(nil, records)), limit)
+	entry, _, err := convert(&Converter{},
+		encodeBatch(codecSnappy, edge.MaxBatchMessages, snappy.Encode(nil, records)), limit)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -408,19 +463,42 @@ func TestMessagesOfOtherClientsBecomeRecords(t *testing.T) {
 		meta *pulsarpb.MessageMetadata
 		want testRecord
 	}{
-		"plain":               {&pulsarpb.MessageMetadata{}, testRecord{Timestamp: 42, Value: []byte{}}},
-		"null value":          {&pulsarpb.MessageMetadata{NullValue: new(true), EventTime: new(uint64(7))}, testRecord{Timestamp: 7}},
-		"negative event time": {&pulsarpb.MessageMetadata{EventTime: new(uint64(math.MaxUint64 - 5))}, testRecord{Timestamp: 42, Value: []byte{}}},
-		"empty key":           {&pulsarpb.MessageMetadata{PartitionKey: new("")}, testRecord{Timestamp: 42, Key: []byte{}, Value: []byte{}}},
-		"null key":            {&pulsarpb.MessageMetadata{PartitionKey: new("k"), NullPartitionKey: new(true)}, testRecord{Timestamp: 42, Value: []byte{}}},
-		"binary key":          {&pulsarpb.MessageMetadata{PartitionKey: new("/w"), PartitionKeyB64Encoded: new(true)}, testRecord{Timestamp: 42, Key: []byte{0xff}, Value: []byte{}}},
-		"invalid binary key":  {&pulsarpb.MessageMetadata{PartitionKey: new("?"), PartitionKeyB64Encoded: new(true)}, testRecord{Timestamp: 42, Key: []byte("?"), Value: []byte{}}},
+		"plain": {&pulsarpb.MessageMetadata{}, testRecord{Timestamp: 42, Value: []byte{}}},
+		"null value": {
+			&pulsarpb.MessageMetadata{NullValue: new(true), EventTime: new(uint64(7))},
+			testRecord{Timestamp: 7},
+		},
+		"negative event time": {
+			&pulsarpb.MessageMetadata{EventTime: new(uint64(math.MaxUint64 - 5))},
+			testRecord{Timestamp: 42, Value: []byte{}},
+		},
+		"empty key": {
+			&pulsarpb.MessageMetadata{PartitionKey: new("")},
+			testRecord{Timestamp: 42, Key: []byte{}, Value: []byte{}},
+		},
+		"null key": {
+			&pulsarpb.MessageMetadata{PartitionKey: new("k"), NullPartitionKey: new(true)},
+			testRecord{Timestamp: 42, Value: []byte{}},
+		},
+		"binary key": {
+			&pulsarpb.MessageMetadata{PartitionKey: new("/w"), PartitionKeyB64Encoded: new(true)},
+			testRecord{Timestamp: 42, Key: []byte{0xff}, Value: []byte{}},
+		},
+		"invalid binary key": {
+			&pulsarpb.MessageMetadata{PartitionKey: new("?"), PartitionKeyB64Encoded: new(true)},
+			testRecord{Timestamp: 42, Key: []byte("?"), Value: []byte{}},
+		},
 		"properties": {
 			&pulsarpb.MessageMetadata{Properties: []*pulsarpb.KeyValue{
-				keyValue("kafka.timestamp", "soon"), keyValue("mqtt.qos", "1"), keyValue("a;null", "x"), keyValue("a;base64", "?"), keyValue("a;null", ""),
+				keyValue("kafka.timestamp", "soon"), keyValue("mqtt.qos", "1"), keyValue("a;null", "x"),
+				keyValue("a;base64", "?"), keyValue("a;null", ""),
 			}},
 			testRecord{Timestamp: 42, Value: []byte{}, Headers: []kmsg.Header{
-				{Key: "kafka.timestamp", Value: []byte("soon")}, {Key: "mqtt.qos", Value: []byte("1")}, {Key: "a;null", Value: []byte("x")}, {Key: "a;base64", Value: []byte("?")}, {Key: "a"},
+				{Key: "kafka.timestamp", Value: []byte("soon")},
+				{Key: "mqtt.qos", Value: []byte("1")},
+				{Key: "a;null", Value: []byte("x")},
+				{Key: "a;base64", Value: []byte("?")},
+				{Key: "a"},
 			}},
 		},
 	} {
@@ -453,11 +531,18 @@ func TestPulsarCompressionAndCompactionKeepOffsets(t *testing.T) {
 		pulsarpb.CompressionType_ZSTD:   zstd.EncodeTo(nil, payload),
 		pulsarpb.CompressionType_SNAPPY: snappy.Encode(nil, payload),
 	} {
-		single := build(t, &pulsarpb.MessageMetadata{Compression: &kind, UncompressedSize: new(uint32(len(payload)))}, packed)
+		single := build(t, &pulsarpb.MessageMetadata{
+			Compression:      &kind,
+			UncompressedSize: new(uint32(len(payload))),
+		}, packed)
 		if got := fetch(t, single); !reflect.DeepEqual(got, []testRecord{{Timestamp: 42, Value: payload}}) {
 			t.Errorf("%v: got %+v for a single message", kind, got)
 		}
-		batch := build(t, &pulsarpb.MessageMetadata{Compression: &kind, UncompressedSize: new(uint32(len(payload))), NumMessagesInBatch: new(int32(3))}, packed)
+		batch := build(t, &pulsarpb.MessageMetadata{
+			Compression:        &kind,
+			UncompressedSize:   new(uint32(len(payload))),
+			NumMessagesInBatch: new(int32(3)),
+		}, packed)
 		for _, kept := range [][]testRecord{want, want[1:2], nil} {
 			compacted, err := batches.FilterBatch(batch, testLimit, func(i int) bool {
 				return slices.ContainsFunc(kept, func(r testRecord) bool { return int(r.Delta) == i })
@@ -501,7 +586,8 @@ func TestGapHasOneRecordBeforeItsOffsets(t *testing.T) {
 	var b kmsg.RecordBatch
 	out := AppendGap(nil, 5, 9)
 	err := b.ReadFrom(out)
-	if err != nil || len(out) != GapSize || b.FirstOffset != 4 || b.LastOffsetDelta != 5 || b.NumRecords != 1 || uint32(b.CRC) != checksum(out) {
+	if err != nil || len(out) != GapSize || b.FirstOffset != 4 || b.LastOffsetDelta != 5 || b.NumRecords != 1 ||
+		uint32(b.CRC) != checksum(out) {
 		t.Errorf("got %+v and error %v", b, err)
 	}
 	var r kmsg.Record
@@ -516,7 +602,12 @@ func TestGapHasOneRecordBeforeItsOffsets(t *testing.T) {
 func FuzzProducedBatch(f *testing.F) {
 	const limit = 16 << 10
 	records := encodeRecords(
-		testRecord{Timestamp: 5, Key: []byte{0xff}, Value: bytes.Repeat([]byte("ab"), 40), Headers: []kmsg.Header{{Key: "a;null", Value: []byte("x")}, {Key: "b"}}},
+		testRecord{
+			Timestamp: 5,
+			Key:       []byte{0xff},
+			Value:     bytes.Repeat([]byte("ab"), 40),
+			Headers:   []kmsg.Header{{Key: "a;null", Value: []byte("x")}, {Key: "b"}},
+		},
 		testRecord{Key: []byte("k")},
 	)
 	for _, with := range compressors() {
@@ -534,7 +625,9 @@ func FuzzProducedBatch(f *testing.F) {
 			t.Fatalf("charged %d bytes", charged)
 		}
 		if err != nil {
-			if !slices.ContainsFunc([]error{ErrCorrupt, ErrInvalid, ErrTransactional, ErrTooLarge}, func(e error) bool { return errors.Is(err, e) }) {
+			if !slices.ContainsFunc([]error{ErrCorrupt, ErrInvalid, ErrTransactional, ErrTooLarge}, func(e error) bool {
+				return errors.Is(err, e)
+			}) {
 				t.Fatalf("unexpected error: %v", err)
 			}
 			return

@@ -152,7 +152,8 @@ func divide(b *Batch, plain []byte, omit int64, limits Limits) (parts []part, er
 		total += n
 		switch {
 		case n > limits.Record:
-			return fmt.Errorf("%w: a record needs %d bytes, and limits.message_size is %d; send less or raise it", ErrTooLarge, n, limits.Record)
+			return fmt.Errorf("%w: a record needs %d bytes, and limits.message_size is %d; send less or raise it",
+				ErrTooLarge, n, limits.Record)
 		case total > limits.Batch:
 			return TooLarge(limits.Batch)
 		}

@@ -93,7 +93,8 @@ type pager struct {
 // add counts a name that starts with Level, if it matches, and adds it to its node.
 func (p *pager) add(k *activity.Key) {
 	name := k.Name
-	if (p.Filter != "" && !filter.Match(p.Filter, name)) || (p.Search != "" && !strings.Contains(strings.ToLower(name), p.Search)) {
+	if (p.Filter != "" && !filter.Match(p.Filter, name)) ||
+		(p.Search != "" && !strings.Contains(strings.ToLower(name), p.Search)) {
 		return
 	}
 	p.Total++
@@ -108,7 +109,14 @@ func (p *pager) add(k *activity.Key) {
 	topic, forwarded := p.broker.Destination(name, k.Live)
 	traffic := api.Traffic{Messages: k.Messages, AgeMillis: k.Age.Milliseconds(), Rate: k.Rate}
 	last := func() *api.LastMessage {
-		return &api.LastMessage{Traffic: traffic, Value: p.copyValue(k.Last.Prefix), Size: k.Last.Size, Silent: k.Silent, StoredIn: topic, Forwarded: forwarded}
+		return &api.LastMessage{
+			Traffic:   traffic,
+			Value:     p.copyValue(k.Last.Prefix),
+			Size:      k.Last.Size,
+			Silent:    k.Silent,
+			StoredIn:  topic,
+			Forwarded: forwarded,
+		}
 	}
 	switch {
 	case nodeName == name:
@@ -136,7 +144,9 @@ func (p *pager) add(k *activity.Key) {
 
 // node returns the node with a name, which it adds if necessary, or nil if that belongs to another page.
 func (p *pager) node(name string) *api.TopicNode {
-	i, found := slices.BinarySearchFunc(p.Topics, name, func(n api.TopicNode, name string) int { return activity.CompareNames(n.Name, name) })
+	i, found := slices.BinarySearchFunc(p.Topics, name, func(n api.TopicNode, name string) int {
+		return activity.CompareNames(n.Name, name)
+	})
 	if activity.CompareNames(name, p.From) < 0 || i > p.N {
 		return nil
 	}

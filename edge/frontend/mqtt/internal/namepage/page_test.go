@@ -77,7 +77,9 @@ func describe(t *mqttTracker, q Query, b Broker) string {
 
 func TestPagesListLevelsFiltersAndSearchesAtEveryPageSize(t *testing.T) {
 	tracker := newTracker(1<<20, stoppedClock)
-	for i, name := range []string{"home/lamp", "home/lamp 2", "home/lamp/set", "home/Boiler/c", "/a", "home/", "home", "$x/y"} {
+	for i, name := range []string{
+		"home/lamp", "home/lamp 2", "home/lamp/set", "home/Boiler/c", "/a", "home/", "home", "$x/y",
+	} {
 		tracker.See(name, fmt.Append(nil, i), false)
 	}
 	retained := retainedNames{"home/door", "home/lamp", "shed/boiler", strings.Repeat("x", 65535)}
@@ -86,7 +88,10 @@ func TestPagesListLevelsFiltersAndSearchesAtEveryPageSize(t *testing.T) {
 		want string
 	}{
 		{Query{ByLevel: true}, "10 [(1,0) $x(1,0) home=6(6,6) shed(1,0)]"},
-		{Query{ByLevel: true, Level: "home/"}, "6 [home/=5 home/Boiler(1,1) home/door=disk home/lamp=0(1,1) home/lamp 2=1]"},
+		{
+			Query{ByLevel: true, Level: "home/"},
+			"6 [home/=5 home/Boiler(1,1) home/door=disk home/lamp=0(1,1) home/lamp 2=1]",
+		},
 		{Query{ByLevel: true, Level: "/"}, "1 [/a=4]"},
 		{Query{Search: "bOILER"}, "2 [home/Boiler/c=3 shed/boiler=disk]"},
 		{Query{Filter: "home/lamp/#"}, "2 [home/lamp=0 home/lamp/set=2]"},
@@ -153,7 +158,8 @@ func TestMemoryHoldsTenThousandNamesAndThenEvictsTheLeastRecentlyUsed(t *testing
 	page := tracker.Page(Query{N: 2}, retainedNames{})
 	busy := page.Topics[0].Last
 	oldest := page.Topics[1]
-	if int64(page.Total)+page.Evicted != 30_001 || !page.LongNames || busy.Messages != 30_000 || oldest.Name != fmt.Sprintf("site/%075d", page.Evicted) {
+	if int64(page.Total)+page.Evicted != 30_001 || !page.LongNames || busy.Messages != 30_000 ||
+		oldest.Name != fmt.Sprintf("site/%075d", page.Evicted) {
 		t.Errorf("got %+v", page)
 	}
 	if len(oldest.Last.Value) != activity.MaxValueBytes || oldest.Last.Size != len(payload) {

@@ -88,7 +88,8 @@ func (d *decoder) protocol() (v Version, bridge bool) {
 	case name == "MQIsdp" && v == V31, name == "MQTT" && (v == V311 || v == V5):
 		return v, level&bridgeBit != 0
 	case name == "MQIsdp", name == "MQTT": // [MQTT-3.1.2-2]
-		d.failf(UnsupportedProtocolVersion, "protocol %s level %d is not supported; use MQTT 3.1, 3.1.1 or 5.0", name, level)
+		d.failf(UnsupportedProtocolVersion, "protocol %s level %d is not supported; use MQTT 3.1, 3.1.1 or 5.0",
+			name, level)
 	default: // [MQTT-3.1.2-1]
 		d.failf(ProtocolError, "protocol name %.20q is not MQTT", name)
 	}

@@ -11,7 +11,14 @@ func encodePublish(v Version, p *Publish) []byte {
 
 func TestEncodersProduceTheBytesOfTheStandard(t *testing.T) {
 	longID := strings.Repeat("x", 200)
-	connack := Connack{SessionPresent: true, AssignedClientID: longID, SessionExpiry: new(uint32), ReceiveMaximum: 1024, TopicAliasMaximum: 64, MaxPacketSize: 65536}
+	connack := Connack{
+		SessionPresent:    true,
+		AssignedClientID:  longID,
+		SessionExpiry:     new(uint32),
+		ReceiveMaximum:    1024,
+		TopicAliasMaximum: 64,
+		MaxPacketSize:     65536,
+	}
 	publish := Publish{Message: fullMessage, Dup: true, ID: 258, Alias: 3, SubscriptionID: 128}
 	reasons := []Reason{Success, 2, NotAuthorized}
 	for name, c := range map[string]struct {
@@ -21,24 +28,37 @@ func TestEncodersProduceTheBytesOfTheStandard(t *testing.T) {
 		"CONNACK 3.1":   {AppendConnack(nil, V31, &connack), "\x20\x02\x00\x00"},
 		"CONNACK 3.1.1": {AppendConnack(nil, V311, &connack), "\x20\x02\x01\x00"},
 		"CONNACK 5.0": {AppendConnack(nil, V5, &connack),
-			frame(0x20, "\x01\x00", sized("\x11\x00\x00\x00\x00", "\x12"+str(longID), "\x21\x04\x00", "\x22\x00\x40", "\x27\x00\x01\x00\x00"))},
-		"CONNACK 5.0 refusal":     {AppendConnack(nil, V5, &Connack{SessionPresent: true, Reason: NotAuthorized}), "\x20\x03\x00\x87\x00"},
-		"CONNACK unknown version": {AppendConnack(nil, 0, &Connack{Reason: UnsupportedProtocolVersion}), "\x20\x02\x00\x01"},
-		"PUBLISH 3.1.1":           {encodePublish(V311, &publish), frame(0x3D, str("a/b"), "\x01\x02", "\xff\x00")},
+			frame(0x20, "\x01\x00", sized("\x11\x00\x00\x00\x00", "\x12"+str(longID), "\x21\x04\x00", "\x22\x00\x40",
+				"\x27\x00\x01\x00\x00"))},
+		"CONNACK 5.0 refusal": {
+			AppendConnack(nil, V5, &Connack{SessionPresent: true, Reason: NotAuthorized}),
+			"\x20\x03\x00\x87\x00",
+		},
+		"CONNACK unknown version": {
+			AppendConnack(nil, 0, &Connack{Reason: UnsupportedProtocolVersion}), "\x20\x02\x00\x01",
+		},
+		"PUBLISH 3.1.1": {encodePublish(V311, &publish), frame(0x3D, str("a/b"), "\x01\x02", "\xff\x00")},
 		"PUBLISH 5.0": {encodePublish(V5, &publish),
-			frame(0x3D, str("a/b"), "\x01\x02", sized(messageProps, "\x0b\x80\x01", "\x23\x00\x03", userProps), "\xff\x00")},
-		"PUBLISH with QoS 0": {encodePublish(V5, &Publish{Message: Message{Topic: "a"}, Dup: true, ID: 1}), "\x30\x04\x00\x01a\x00"},
+			frame(0x3D, str("a/b"), "\x01\x02",
+				sized(messageProps, "\x0b\x80\x01", "\x23\x00\x03", userProps), "\xff\x00")},
+		"PUBLISH with QoS 0": {
+			encodePublish(V5, &Publish{Message: Message{Topic: "a"}, Dup: true, ID: 1}),
+			"\x30\x04\x00\x01a\x00",
+		},
 		"PUBACK 5.0":         {AppendAck(nil, V5, Ack{TypePuback, 258, Success}), "\x40\x02\x01\x02"},
 		"PUBREC 5.0 refusal": {AppendAck(nil, V5, Ack{TypePubrec, 1, QuotaExceeded}), "\x50\x04\x00\x01\x97\x00"},
 		"PUBREL 3.1":         {AppendAck(nil, V31, Ack{TypePubrel, 1, Success}), "\x62\x02\x00\x01"},
 		"PUBCOMP 3.1.1":      {AppendAck(nil, V311, Ack{TypePubcomp, 1, PacketIDNotFound}), "\x70\x02\x00\x01"},
 		"SUBACK 3.1.1":       {AppendSuback(nil, V311, 1, reasons), "\x90\x05\x00\x01\x00\x02\x80"},
 		"SUBACK 5.0":         {AppendSuback(nil, V5, 1, reasons), "\x90\x06\x00\x01\x00\x00\x02\x87"},
-		"long SUBACK":        {AppendSuback(nil, V5, 1, make([]Reason, 500)), frame(0x90, "\x00\x01\x00", strings.Repeat("\x00", 500))},
-		"UNSUBACK 3.1.1":     {AppendUnsuback(nil, V311, 1, []Reason{NoSubscriptionExisted}), "\xb0\x02\x00\x01"},
-		"UNSUBACK 5.0":       {AppendUnsuback(nil, V5, 1, []Reason{NoSubscriptionExisted}), "\xb0\x04\x00\x01\x00\x11"},
-		"DISCONNECT":         {AppendDisconnect(nil, SessionTakenOver), "\xe0\x01\x8e"},
-		"appended PINGRESP":  {AppendPingresp([]byte("x")), "x\xd0\x00"},
+		"long SUBACK": {
+			AppendSuback(nil, V5, 1, make([]Reason, 500)),
+			frame(0x90, "\x00\x01\x00", strings.Repeat("\x00", 500)),
+		},
+		"UNSUBACK 3.1.1":    {AppendUnsuback(nil, V311, 1, []Reason{NoSubscriptionExisted}), "\xb0\x02\x00\x01"},
+		"UNSUBACK 5.0":      {AppendUnsuback(nil, V5, 1, []Reason{NoSubscriptionExisted}), "\xb0\x04\x00\x01\x00\x11"},
+		"DISCONNECT":        {AppendDisconnect(nil, SessionTakenOver), "\xe0\x01\x8e"},
+		"appended PINGRESP": {AppendPingresp([]byte("x")), "x\xd0\x00"},
 	} {
 		if string(c.got) != c.want {
 			t.Errorf("%s:\n got %x\nwant %x", name, c.got, c.want)
@@ -48,7 +68,12 @@ func TestEncodersProduceTheBytesOfTheStandard(t *testing.T) {
 
 func TestRefusalsMapToReturnCodesOfVersion3(t *testing.T) {
 	for reason, want := range map[Reason]byte{
-		UnsupportedProtocolVersion: 1, ClientIDNotValid: 2, ServerUnavailable: 3, QuotaExceeded: 3, BadUserNameOrPassword: 4, NotAuthorized: 5,
+		UnsupportedProtocolVersion: 1,
+		ClientIDNotValid:           2,
+		ServerUnavailable:          3,
+		QuotaExceeded:              3,
+		BadUserNameOrPassword:      4,
+		NotAuthorized:              5,
 	} {
 		if got := AppendConnack(nil, V311, &Connack{Reason: reason})[3]; got != want {
 			t.Errorf("%v: return code %d, want %d", reason, got, want)

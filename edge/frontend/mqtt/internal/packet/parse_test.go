@@ -90,7 +90,8 @@ func TestEveryConnectFlagCombination(t *testing.T) {
 			}
 			payload += strings.Repeat(str("x"), flags>>6&1+flags>>7)
 			want := Success
-			if (will && qos == 3) || (v != V5 && password && !user) || (v != V31 && (reserved || (!will && (qos != 0 || retain)))) {
+			if (will && qos == 3) || (v != V5 && password && !user) ||
+				(v != V31 && (reserved || (!will && (qos != 0 || retain)))) {
 				want = MalformedPacket
 			}
 			if got := verdict(v, connect(v, byte(flags), payload)); got != want {
@@ -177,9 +178,18 @@ var propertyLists = map[string]struct {
 	allowed string
 	build   func(list string) string
 }{
-	"CONNECT":     {"\x11\x15\x16\x17\x19\x21\x22\x26\x27", func(l string) string { return connect(V5, 0, l, str("c")) }},
-	"will":        {"\x01\x02\x03\x08\x09\x18\x26", func(l string) string { return connect(V5, 4, sized(), str("c"), l, str("w"), str("x")) }},
-	"PUBLISH":     {"\x01\x02\x03\x08\x09\x0b\x23\x26", func(l string) string { return frame(0x30, str("a"), l, "data") }},
+	"CONNECT": {
+		"\x11\x15\x16\x17\x19\x21\x22\x26\x27",
+		func(l string) string { return connect(V5, 0, l, str("c")) },
+	},
+	"will": {
+		"\x01\x02\x03\x08\x09\x18\x26",
+		func(l string) string { return connect(V5, 4, sized(), str("c"), l, str("w"), str("x")) },
+	},
+	"PUBLISH": {
+		"\x01\x02\x03\x08\x09\x0b\x23\x26",
+		func(l string) string { return frame(0x30, str("a"), l, "data") },
+	},
 	"PUBACK":      {"\x1f\x26", func(l string) string { return frame(0x40, "\x00\x01\x00", l) }},
 	"PUBREC":      {"\x1f\x26", func(l string) string { return frame(0x50, "\x00\x01\x00", l) }},
 	"PUBREL":      {"\x1f\x26", func(l string) string { return frame(0x62, "\x00\x01\x00", l) }},

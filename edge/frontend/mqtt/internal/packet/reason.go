@@ -104,7 +104,8 @@ func (r Reason) validIn(t Type) bool {
 		return t == TypePubrel || t == TypePubcomp
 	case NoMatchingSubscribers, PacketIDInUse:
 		return t == TypePuback || t == TypePubrec
-	case UnspecifiedError, ImplementationSpecificError, NotAuthorized, TopicNameInvalid, QuotaExceeded, PayloadFormatInvalid:
+	case UnspecifiedError, ImplementationSpecificError, NotAuthorized, TopicNameInvalid, QuotaExceeded,
+		PayloadFormatInvalid:
 		return t == TypePuback || t == TypePubrec || t == TypeDisconnect
 	case UnsupportedProtocolVersion, ClientIDNotValid, BadUserNameOrPassword, ServerUnavailable, Banned:
 		return false // only in CONNACK

@@ -95,12 +95,21 @@ func bodyOf(wire string) string {
 }
 
 var (
-	messageProps = "\x01\x01" + "\x02\x00\x00\x01\x00" + "\x03" + str("text/plain") + "\x08" + str("reply") + "\x09" + str("\x00\xff")
-	userProps    = "\x26" + str("k") + str("1") + "\x26" + str("") + str("") + "\x26" + str("k") + str("2")
-	fullMessage  = Message{
-		Topic: "a/b", Payload: []byte("\xff\x00"), QoS: 2, Retain: true,
-		UTF8: true, HasExpiry: true, Expiry: 256, ContentType: "text/plain", ResponseTopic: "reply", Correlation: []byte("\x00\xff"),
-		User: []UserProperty{{"k", "1"}, {"", ""}, {"k", "2"}},
+	messageProps = "\x01\x01" + "\x02\x00\x00\x01\x00" + "\x03" + str("text/plain") + "\x08" + str("reply") +
+		"\x09" + str("\x00\xff")
+	userProps   = "\x26" + str("k") + str("1") + "\x26" + str("") + str("") + "\x26" + str("k") + str("2")
+	fullMessage = Message{
+		Topic:         "a/b",
+		Payload:       []byte("\xff\x00"),
+		QoS:           2,
+		Retain:        true,
+		UTF8:          true,
+		HasExpiry:     true,
+		Expiry:        256,
+		ContentType:   "text/plain",
+		ResponseTopic: "reply",
+		Correlation:   []byte("\x00\xff"),
+		User:          []UserProperty{{"k", "1"}, {"", ""}, {"k", "2"}},
 	}
 )
 
@@ -123,12 +132,35 @@ var validPackets = []struct {
 		Connect{Version: V311, KeepAlive: 60, ClientID: "c", HasUserName: true, HasPassword: true, Password: []byte{},
 			Will: &Message{Topic: "w", QoS: 1, Payload: []byte{}}, ReceiveMaximum: 65535}},
 	{"CONNECT 5.0 with only a password", V5, true, connect(V5, 0x40, sized(), str("c"), str("p")),
-		Connect{Version: V5, KeepAlive: 60, ClientID: "c", HasPassword: true, Password: []byte("p"), ReceiveMaximum: 65535}},
+		Connect{
+			Version:        V5,
+			KeepAlive:      60,
+			ClientID:       "c",
+			HasPassword:    true,
+			Password:       []byte("p"),
+			ReceiveMaximum: 65535,
+		}},
 	{"CONNECT 5.0 with everything", V5, true, connect(V5, 0xF6,
-		sized("\x11\xff\xff\xff\xff", "\x21\x00\x14", "\x27\x00\x01\x00\x00", "\x22\x00\x0a", "\x19\x01", "\x17\x00", userProps, "\x16"+str("\xff"), "\x15"+str("SCRAM")),
-		str("c"), sized("\x18\x00\x00\x00\x05", messageProps, userProps), str("a/b"), str("\xff\x00"), str("u"), str("\x00p")),
-		Connect{Version: V5, CleanStart: true, KeepAlive: 60, ClientID: "c", UserName: "u", Password: []byte("\x00p"), HasUserName: true, HasPassword: true,
-			Will: &fullMessage, WillDelay: 5, SessionExpiry: 1<<32 - 1, ReceiveMaximum: 20, MaxPacketSize: 65536, HasAuthMethod: true}},
+		sized("\x11\xff\xff\xff\xff", "\x21\x00\x14", "\x27\x00\x01\x00\x00", "\x22\x00\x0a", "\x19\x01", "\x17\x00",
+			userProps, "\x16"+str("\xff"), "\x15"+str("SCRAM")),
+		str("c"), sized("\x18\x00\x00\x00\x05", messageProps, userProps), str("a/b"), str("\xff\x00"),
+		str("u"), str("\x00p")),
+		Connect{
+			Version:        V5,
+			CleanStart:     true,
+			KeepAlive:      60,
+			ClientID:       "c",
+			UserName:       "u",
+			Password:       []byte("\x00p"),
+			HasUserName:    true,
+			HasPassword:    true,
+			Will:           &fullMessage,
+			WillDelay:      5,
+			SessionExpiry:  1<<32 - 1,
+			ReceiveMaximum: 20,
+			MaxPacketSize:  65536,
+			HasAuthMethod:  true,
+		}},
 
 	{"PUBLISH 3.1 ignores DUP with QoS 0", V31, true, frame(0x38, str("a")),
 		Publish{Message: Message{Topic: "a", Payload: []byte{}}}},
@@ -136,8 +168,13 @@ var validPackets = []struct {
 		Publish{Message: Message{Topic: "a", QoS: 1, Payload: []byte("data")}, Dup: true, ID: 258}},
 	{"PUBLISH 5.0 with only an alias", V5, true, frame(0x30, str(""), sized("\x23\x00\x07", "\x09"+str(""))),
 		Publish{Message: Message{Payload: []byte{}, Correlation: []byte{}}, Alias: 7}},
-	{"PUBLISH 5.0 with everything", V5, false, frame(0x35, str("a/b"), "\x00\x01", sized(userProps, messageProps), "\xff\x00"),
-		Publish{Message: fullMessage, ID: 1}},
+	{
+		"PUBLISH 5.0 with everything",
+		V5,
+		false,
+		frame(0x35, str("a/b"), "\x00\x01", sized(userProps, messageProps), "\xff\x00"),
+		Publish{Message: fullMessage, ID: 1},
+	},
 
 	{"PUBACK 3.1.1", V311, true, "\x40\x02\xff\xff", Ack{Type: TypePuback, ID: 65535}},
 	{"PUBREC 3.1.1", V311, true, "\x50\x02\x00\x01", Ack{Type: TypePubrec, ID: 1}},
@@ -146,7 +183,10 @@ var validPackets = []struct {
 	{"PUBCOMP 3.1.1", V311, true, "\x70\x02\x00\x01", Ack{Type: TypePubcomp, ID: 1}},
 	{"PUBACK 5.0 with properties", V5, false, frame(0x40, "\x00\x01\x10", sized("\x1f"+str("why"), userProps)),
 		Ack{Type: TypePuback, ID: 1, Reason: NoMatchingSubscribers}},
-	{"PUBREC 5.0 with only a reason", V5, false, "\x50\x03\x00\x01\x97", Ack{Type: TypePubrec, ID: 1, Reason: QuotaExceeded}},
+	{
+		"PUBREC 5.0 with only a reason", V5, false, "\x50\x03\x00\x01\x97",
+		Ack{Type: TypePubrec, ID: 1, Reason: QuotaExceeded},
+	},
 	{"PUBREL 5.0 without a reason", V5, true, "\x62\x02\x00\x01", Ack{Type: TypePubrel, ID: 1}},
 	{"PUBCOMP 5.0", V5, false, "\x70\x04\x00\x01\x92\x00", Ack{Type: TypePubcomp, ID: 1, Reason: PacketIDNotFound}},
 
@@ -154,11 +194,24 @@ var validPackets = []struct {
 		Subscribe{ID: 1, Subscriptions: []Subscription{{Filter: "#", QoS: 2}}}},
 	{"SUBSCRIBE 3.1.1", V311, true, frame(0x82, "\x00\x01", str("$share/g/+"), "\x01"),
 		Subscribe{ID: 1, Subscriptions: []Subscription{{Filter: "$share/g/+", QoS: 1}}}},
-	{"SUBSCRIBE 5.0", V5, false, frame(0x82, "\x00\x01", sized("\x0b\xff\xff\xff\x7f", userProps), str("a"), "\x25", str("b"), "\x1a"),
+	{
+		"SUBSCRIBE 5.0",
+		V5,
+		false,
+		frame(0x82, "\x00\x01", sized("\x0b\xff\xff\xff\x7f", userProps), str("a"), "\x25", str("b"), "\x1a"),
 		Subscribe{ID: 1, SubscriptionID: 268435455, Subscriptions: []Subscription{
-			{Filter: "a", QoS: 1, NoLocal: true, RetainHandling: 2}, {Filter: "b", QoS: 2, RetainAsPublished: true, RetainHandling: 1}}}},
-	{"UNSUBSCRIBE 3.1.1", V311, false, frame(0xA2, "\x00\x01", str("a"), str("#")), Unsubscribe{ID: 1, Filters: []string{"a", "#"}}},
-	{"UNSUBSCRIBE 5.0", V5, true, frame(0xA2, "\x00\x01", sized(userProps), str("a")), Unsubscribe{ID: 1, Filters: []string{"a"}}},
+			{Filter: "a", QoS: 1, NoLocal: true, RetainHandling: 2},
+			{Filter: "b", QoS: 2, RetainAsPublished: true, RetainHandling: 1},
+		}},
+	},
+	{
+		"UNSUBSCRIBE 3.1.1", V311, false, frame(0xA2, "\x00\x01", str("a"), str("#")),
+		Unsubscribe{ID: 1, Filters: []string{"a", "#"}},
+	},
+	{
+		"UNSUBSCRIBE 5.0", V5, true, frame(0xA2, "\x00\x01", sized(userProps), str("a")),
+		Unsubscribe{ID: 1, Filters: []string{"a"}},
+	},
 
 	{"PINGREQ 3.1.1", V311, true, "\xc0\x00", nil},
 	{"PINGREQ 5.0", V5, true, "\xc0\x00", nil},

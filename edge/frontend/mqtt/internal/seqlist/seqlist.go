@@ -94,7 +94,15 @@ func (l *List) Add(e Entry) {
 		}
 		before = c.end()
 	}
-	l.chunks = append(l.chunks, chunk{first: e.Seq, last: e.Seq, at: e.At, before: before, Total: Total{1, e.Size}, aligned: true, packed: true})
+	l.chunks = append(l.chunks, chunk{
+		first:   e.Seq,
+		last:    e.Seq,
+		at:      e.At,
+		before:  before,
+		Total:   Total{1, e.Size},
+		aligned: true,
+		packed:  true,
+	})
 }
 
 // search returns the index of the first chunk that ends at or after seq.

@@ -49,7 +49,9 @@ func TestListBehavesLikeASlice(t *testing.T) {
 			if got := slices.Collect(l.From(math.MinInt64)); !slices.Equal(got, want) {
 				t.Fatalf("seed %d: got %v, want %v", seed, got, want)
 			}
-			n := int64(len(slices.DeleteFunc(slices.Clone(want), func(e Entry) bool { return e.Seq < point || e.Seq >= point+700 })))
+			n := int64(len(slices.DeleteFunc(slices.Clone(want), func(e Entry) bool {
+				return e.Seq < point || e.Seq >= point+700
+			})))
 			if got := l.Measure(point, point+700); got != (Total{n, n * 1000}) {
 				t.Fatalf("seed %d: measured %v, want %d entries", seed, got, n)
 			}
