@@ -166,7 +166,10 @@ func newStore(o Options, lock *os.File) *Store {
 		loss:  lossTable{ledgers: map[ledgerID]*ledgerLoss{}, metadata: map[string]bool{}},
 		logs:  map[*index.Topic]*topicLog{}, volumes: map[uint64]*format.VolumeMeta{}, nextTopic: 1,
 	}
-	s.committer.store, s.allocator.store, s.snapshotter.store, s.recovery.store = s, s, s, s
+	s.committer.store = s
+	s.allocator.store = s
+	s.snapshotter.store = s
+	s.recovery.store = s
 	s.capacity.store = s
 	s.closing, s.cancel = context.WithCancelCause(context.Background())
 	s.committer.trimTopics = vfs.StepSize{Min: minTrimTopics, Max: maxBatchTopics}

@@ -73,7 +73,9 @@ func (ll LedgerList) UpTo(p Position) LedgerList {
 	}
 	last := ll.At(i)
 	n := ll.EntriesUpTo(p) - last.EntriesBefore
-	last.Messages, last.Bytes, last.Last = ll.MessagesUpTo(p)-last.MessagesBefore, last.bytesOf(n), last.First+n-1
+	last.Messages = ll.MessagesUpTo(p)-last.MessagesBefore
+	last.Bytes = last.bytesOf(n)
+	last.Last = last.First+n-1
 	return LedgerList{ll.Closed[:i], last}
 }
 

@@ -73,7 +73,10 @@ func (in *Inbox) Closed(reason error) {
 func (in *Inbox) Take() (queue []Queued, closed error) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
-	queue, in.queue, in.bytes, in.leased = in.queue, nil, 0, 0
+	queue = in.queue
+	in.queue = nil
+	in.bytes = 0
+	in.leased = 0
 	return queue, in.closed
 }
 

@@ -5,7 +5,9 @@
 // consumer and producer of the core. It has one goroutine, which sleeps while there is no input:
 //
 //	m, err := rules.New(rules.Options{Rules: list, Store: store})
-//	options.OnCreate, options.SystemSubscription, options.OnClockStep = m.InitialSubscriptions, m.SystemSubscription, m.ClockChanged
+//	options.OnCreate = m.InitialSubscriptions
+//	options.SystemSubscription = m.SystemSubscription
+//	options.OnClockStep = m.ClockChanged
 //	options.Queues = m.Queues(options.Queues)
 //	// open the broker b with options
 //	m.Start(b)

@@ -69,7 +69,11 @@ const seekRetention = time.Minute
 
 func newSubscription(t *Topic, name string, durable bool, c *cursor.Cursor, owner *memory.Owner) *Subscription {
 	s := &Subscription{topic: t, name: name, durable: durable, cursor: c}
-	s.loop.sub, s.pauses.sub, s.gaps.sub, s.compacted.sub, s.txnAcks.sub = s, s, s, s, s
+	s.loop.sub = s
+	s.pauses.sub = s
+	s.gaps.sub = s
+	s.compacted.sub = s
+	s.txnAcks.sub = s
 	s.loop.messagesPerEntry = 1
 	s.memory = t.account.NewOwnedCharge(owner, memory.KindSubscriptions)
 	s.fixedMemory = subscriptionMemory(name, c.Properties())

@@ -66,7 +66,9 @@ func Load(env *Env, name edge.TopicName, log edge.Log) (*Topic, error) {
 	t.tail = logTail{topic: t, visible: log.Ledgers().End()}
 	t.producers = producerSet{topic: t, byName: map[string]*Producer{}}
 	t.subs = SubscriptionSet{topic: t, byName: map[string]*Subscription{}}
-	t.txns.topic, t.retention.topic, t.dedup.topic = t, t, t
+	t.txns.topic = t
+	t.retention.topic = t
+	t.dedup.topic = t
 	t.account = env.limiter.NewTopicAccount()
 	t.memory = t.account.NewOwnedCharge(nil, memory.KindTopics)
 	t.compactor = env.Compaction.NewCompactor(compactionSource{t})

@@ -283,7 +283,8 @@ func (blk *Block) FramesFrom(entry int64) FrameReader {
 func (r *FrameReader) seekStride(stride int) {
 	r.next = min(stride*blockStride, r.Count)
 	r.buffered = nil
-	r.from, r.to = r.strideOffset(stride), r.strideOffset(stride+1)
+	r.from = r.strideOffset(stride)
+	r.to = r.strideOffset(stride+1)
 	if r.from < 0 || r.to < r.from || r.to > r.length {
 		r.from = 0
 		r.to = 0

@@ -170,7 +170,8 @@ func walkBlock(b []byte) error {
 	}
 	blk.offsets = b[1 : 1+offsets]
 	v := append(make([]byte, blk.framesOffset()), b[1+offsets:]...)
-	blk.Value, blk.length = BytesValue(v), len(v)-blk.framesOffset()
+	blk.Value = BytesValue(v)
+	blk.length = len(v)-blk.framesOffset()
 	for frames := blk.FramesFrom(5 + int64(b[1])%int64(blk.Count)); frames.More(); {
 		before := frames.next
 		f, ok := frames.ReadFrame()

@@ -59,7 +59,8 @@ func (ps *publishers) done(r *http.Request, topic edge.TopicName, messages int, 
 		peer := rest.Peer(r, key.role)
 		peer.Address = host
 		p = &publisher{set: ps, key: key}
-		p.entry, ps.byKey[key] = ps.clients.Add(peer, p), p
+		p.entry = ps.clients.Add(peer, p)
+		ps.byKey[key] = p
 	}
 	p.last = time.Now()
 	p.conn = rest.Conn(r)

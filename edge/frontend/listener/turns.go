@@ -68,7 +68,8 @@ func (t *Turns) Done(host string, failed bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if q := t.findLocked(host); q != nil {
-		q.failed, t.queues = failed, append(without(t.queues, q), q)
+		q.failed = failed
+		t.queues = append(without(t.queues, q), q)
 	}
 	t.passLocked()
 }

@@ -221,7 +221,9 @@ func (c *conn) expectAnswerLocked(p *publish, dup bool) bool {
 		if first.conn == c {
 			first.repeats = min(first.repeats+1, maxRepeats)
 		} else {
-			first.conn, first.repeats, c.answers = c, 0, append(c.answers, first)
+			first.conn = c
+			first.repeats = 0
+			c.answers = append(c.answers, first)
 		}
 		return false
 	}

@@ -119,7 +119,9 @@ func newServer(b *broker.Broker, store edge.Store, o Options) *Server {
 	s.fitNames() // Names can arrive before the first maintenance.
 	s.willQuota = memory.NewQuota(space.New(store.Stats()).Wills())
 	s.ctx, s.cancel = context.WithCancel(context.Background())
-	s.logLimiter.Log, s.retained.srv, s.loader.srv = o.Logger, s, s
+	s.logLimiter.Log = o.Logger
+	s.retained.srv = s
+	s.loader.srv = s
 	s.writeBatches.New = func() any { return new(writeBatch) }
 	s.listener = listener.NewServer("MQTT", b.Memory(), o.Options, func(c *listener.Conn) { newConn(s, c).serve() })
 	s.queues.init(s)

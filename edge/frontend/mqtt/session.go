@@ -246,7 +246,9 @@ func (sess *session) noteReceivedLocked(l *messageLog, at edge.Position, packetI
 
 // attachLocked makes c the session's connection.
 func (sess *session) attachLocked(c *conn) {
-	sess.conn, c.session, c.out.session = c, sess, sess
+	sess.conn = c
+	c.session = sess
+	c.out.session = sess
 	sess.address = c.nc.RemoteAddr().String()
 	sess.version = c.sock.version
 	sess.access = accessCache{}

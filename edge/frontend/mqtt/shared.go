@@ -36,7 +36,8 @@ func (s *Server) joinGroupLocked(sub *subscription, id uint64) {
 		s.groups[sub.key] = append(s.groups[sub.key], &group{srv: s, id: id, name: sub.key})
 	}
 	g := s.groups[sub.key][i]
-	sub.group, g.members = g, append(g.members, sub)
+	sub.group = g
+	g.members = append(g.members, sub)
 	g.noteMembersLocked()
 }
 

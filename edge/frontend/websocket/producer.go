@@ -199,7 +199,8 @@ func (p *producer) start(s *send) {
 // may or may not be stored, so it gets no answer.
 func (p *producer) answer() error {
 	s := p.sends[0]
-	p.sends[0], p.sends = nil, p.sends[1:]
+	p.sends[0] = nil
+	p.sends = p.sends[1:]
 	p.bytes -= s.lease.Bytes()
 	s.unref()
 	switch {

@@ -87,7 +87,8 @@ func (e *Engine) addValues(k *keyState, values []float64) {
 			stats[statMin] = x
 			stats[statMax] = x
 		}
-		stats[statMin], stats[statMax] = min(stats[statMin], x), max(stats[statMax], x)
+		stats[statMin] = min(stats[statMin], x)
+		stats[statMax] = max(stats[statMax], x)
 		stats[statSum] += x
 		stats[statLast] = x
 	}

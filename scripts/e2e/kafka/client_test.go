@@ -153,7 +153,8 @@ func take(t *testing.T, n int, members ...*member) (records []record) {
 	for deadline := time.Now().Add(2 * harness.Timeout); len(records) < n; time.Sleep(5 * time.Millisecond) {
 		for _, m := range members {
 			m.mu.Lock()
-			records, m.records = append(records, m.records...), nil
+			records = append(records, m.records...)
+			m.records = nil
 			m.mu.Unlock()
 			select {
 			case <-m.done:

@@ -83,7 +83,8 @@ func (s *session) handle(p packet) (out []packet, err error) {
 		if s.established && !p.SessionPresent && s.version != mqtttest.V31 { // 3.1 has no such flag
 			return nil, fmt.Errorf("%w: the session is lost", errViolation)
 		}
-		s.established, out = true, s.resume()
+		s.established = true
+		out = s.resume()
 	case mqtttest.SUBACK:
 		s.subscribed = true
 	case mqtttest.PUBLISH:

@@ -121,7 +121,8 @@ func (w *Window) grantLocked() {
 			if !w.fitsLocked(c, c.bytes, bytes) {
 				break
 			}
-			c.queue[0], c.queue = nil, c.queue[1:]
+			c.queue[0] = nil
+			c.queue = c.queue[1:]
 			c.bytes += bytes
 			c.granted++
 			g.Bytes = bytes

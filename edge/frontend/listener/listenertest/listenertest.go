@@ -32,7 +32,8 @@ type oneConn struct {
 }
 
 func (l *oneConn) Accept() (socket net.Conn, err error) {
-	socket, l.socket = l.socket, nil
+	socket = l.socket
+	l.socket = nil
 	if socket == nil {
 		err = net.ErrClosed
 	}

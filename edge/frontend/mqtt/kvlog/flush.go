@@ -90,7 +90,8 @@ func (t *Table) onWritten(failures int, p edge.Position, err error) {
 // confirmLocked records that the oldest write in flight is durable at position p.
 func (t *Table) confirmLocked(p edge.Position) {
 	w := t.inFlight[0]
-	t.inFlight[0], t.inFlight = nil, t.inFlight[1:]
+	t.inFlight[0] = nil
+	t.inFlight = t.inFlight[1:]
 	if len(t.inFlight) == 0 {
 		t.inFlight = nil // free the array of a large flush
 	}

@@ -3,7 +3,8 @@
 // A backup is a tar archive of these entries, in this order:
 //
 //	wayside-backup.json  the manifest
-//	files/PATH           the configuration file, and the files that it names, by their absolute paths, each after its directory
+//	files/PATH           the configuration file, and the files that it names, by their absolute paths,
+//	                     each after its directory
 //	data/NAME            the files of the store
 //	SHA256               the checksum of all earlier bytes of the archive
 package backup
