@@ -15,21 +15,26 @@ import (
 // readAbsent reads a whole log and returns the number of absent entries, and of the damaged ones among them.
 func readAbsent(t *testing.T, l edge.Log) (absent, damaged int64) {
 	t.Helper()
+
 	for next := l.Ledgers().Start().Next(); ; {
 		res, err := l.Read([]edge.Range{{First: next, Last: edge.Latest}}, 10, 1<<20)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		if len(res.Entries)+len(res.Lost) == 0 {
 			return absent, damaged
 		}
+
 		for _, e := range res.Entries {
 			next = edge.Max(next, e.Position.Next())
 		}
+
 		for _, r := range res.Lost {
 			next = edge.Max(next, r.Last.Next())
 			absent += r.Last.Entry - r.First.Entry + 1
 		}
+
 		for _, r := range res.Damaged {
 			damaged += r.Last.Entry - r.First.Entry + 1
 		}
@@ -45,6 +50,7 @@ func overwriteText(t *testing.T, dir string, text []byte) {
 		if err == nil {
 			err = os.WriteFile(name, bytes.ReplaceAll(data, text, make([]byte, len(text))), 0o600)
 		}
+
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -59,6 +65,7 @@ func runTwoReaders(t *testing.T, o Options) (absent, damaged, counted int64) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	l := mustOpenLog(t, s, "a")
 	readAbsent(t, l)
 	absent, damaged = readAbsent(t, l)
@@ -66,6 +73,7 @@ func runTwoReaders(t *testing.T, o Options) (absent, damaged, counted int64) {
 	if err := s.Close(); err != nil || report.Uncounted {
 		t.Fatalf("Close() = %v after the report %+v", err, report)
 	}
+
 	return absent, damaged, report.Entries
 }
 
@@ -79,16 +87,19 @@ func TestReadSaysWhyARangeIsAbsent(t *testing.T) {
 	if _, err := Defragment(t.Context(), o.Path, false, discardLogger, func(_, _ int64) {}); err != nil {
 		t.Fatal(err)
 	}
+
 	reclaimed, damaged, counted := runTwoReaders(t, o)
 	if reclaimed == 0 || damaged != 0 || counted != 0 {
 		t.Errorf("%d entries were reclaimed, of which %d are damaged and %d counted as lost",
 			reclaimed, damaged, counted)
 	}
+
 	overwriteText(t, o.Path, kept[105].Data)
 	absent, damaged, counted := runTwoReaders(t, o)
 	if lost := absent - reclaimed; lost == 0 || damaged < lost || counted != lost {
 		t.Errorf("%d entries are newly lost, but %d are damaged and %d counted", lost, damaged, counted)
 	}
+
 	if _, again, counted := runTwoReaders(t, o); again != damaged || counted != 0 {
 		t.Errorf("after a restart, %d of %d entries are damaged, and %d are counted again", again, damaged, counted)
 	}
@@ -105,19 +116,23 @@ func TestManyDamagedRangesOfALedgerAreCountedOnce(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	l := mustOpenLog(t, s, "a", "c")
 	for i := range 2 * ranges {
 		l.Append(edge.Message{Meta: edge.EntryMetadata{Messages: 1}, Data: fmt.Appendf(nil, "remainder %d", i%2)},
 			func(edge.Entry, error) {})
 	}
+
 	fillBytes(t, l, 1)
 	if err := s.Close(); err != nil {
 		t.Fatal(err)
 	}
+
 	_, err = Defragment(t.Context(), o.Path, true, discardLogger, func(_, _ int64) {})
 	if err != nil { // empties the journal
 		t.Fatal(err)
 	}
+
 	overwriteText(t, o.Path, []byte("remainder 1"))
 	if absent, damaged, counted := runTwoReaders(t, o); absent != ranges || damaged != absent || counted != absent {
 		t.Errorf("%d entries are absent, %d damaged and %d counted", absent, damaged, counted)
@@ -144,6 +159,7 @@ func TestRepeatedRelocationCountsReclaimedEntriesOnce(t *testing.T) {
 		err := errors.Join(s.checkpointer.flushAll(), s.allocator.rotate())
 		attempt := func(acked edge.Position) *relocation {
 			live := gcplan.NewLiveSet([]edge.CursorState{{MarkDelete: acked}})
+
 			return &relocation{
 				volume:    volume,
 				topic:     topic,
@@ -157,9 +173,11 @@ func TestRepeatedRelocationCountsReclaimedEntriesOnce(t *testing.T) {
 		if err = errors.Join(err, s.reclaimer.relocateBlocks(interrupted)); interrupted.ledger == 0 {
 			return errors.New("one step has relocated the whole ledger")
 		}
+
 		for rel := attempt(last.Before()); rel.ledger != 0 && err == nil; {
 			err = s.reclaimer.relocateBlocks(rel)
 		}
+
 		return err
 	}))
 	if absent, damaged := readAbsent(t, l); absent == 0 || damaged != 0 {

@@ -59,14 +59,17 @@ func (a *allocator) measure() error {
 	if err != nil {
 		return err
 	}
+
 	a.space.used = tx.Size()
 	boltfile.ReleasePages(tx) // a commit leaves the pages that it has read resident
 	if err := tx.Rollback(); err != nil {
 		return err
 	}
+
 	st := a.store.main.DB.Stats()
 	a.space.free = int64(st.FreePageN+st.PendingPageN) * boltfile.PageSize
 	a.store.capacity.measure()
+
 	return nil
 }
 
@@ -78,9 +81,11 @@ func (a *allocator) mainLimit() int64 {
 		// A salvaged file counts as a volume, but must not make recovery run out of space.
 		limit = a.store.capacity.fileLimit() + a.journalBytes()
 	}
+
 	if is32bit {
 		return min(limit, 512<<20)
 	}
+
 	return limit
 }
 
@@ -90,6 +95,7 @@ func (sp *space) fits(need int64, growable bool) bool {
 	if sp.available()-need < sp.reserve {
 		return false
 	}
+
 	return sp.tail() >= need || (!growable && sp.free >= 2*need)
 }
 
@@ -101,19 +107,23 @@ func (a *allocator) reserve(bytes, topics int64) error {
 	if err := a.rotateIfDue(need); err != nil {
 		return err
 	}
+
 	sp := &a.space
 	if sp.fits(need, true) {
 		return nil
 	}
+
 	want := sp.used + max(need, need+sp.reserve-sp.free) + sp.step
 	limit := a.mainLimit()
 	err := a.growTo(min(want, limit))
 	if sp.fits(need, want <= limit && err == nil) {
 		return nil
 	}
+
 	if err != nil {
 		return err
 	}
+
 	return fmt.Errorf("%w: data files use %d of the %d bytes that the file limit allows",
 		edge.ErrStoreFull, a.fileBytes(), a.store.opts.FileLimit)
 }
@@ -126,6 +136,7 @@ func (a *allocator) tryReserve(bytes int64) {
 	if sp.tail() >= need || sp.free >= sp.reserve+2*need {
 		return
 	}
+
 	if err := a.growTo(min(sp.used+need+sp.step, a.mainLimit())); err != nil {
 		a.store.logger().Debug("failed to grow the main file", "err", err)
 	}
@@ -141,27 +152,33 @@ func (a *allocator) growTo(size int64) error {
 	if size <= sp.size {
 		return nil
 	}
+
 	if time.Now().Before(sp.retryAt) {
 		return fmt.Errorf("%w: the disk is full", edge.ErrStoreFull)
 	}
+
 	st, err := sp.handle.Stat()
 	if err != nil {
 		return fmt.Errorf("grow main file: %w", err)
 	}
+
 	sp.size = max(sp.size, st.Size()/boltfile.PageSize*boltfile.PageSize) // never overwrite existing pages
 	err = a.extend(sp.handle, sp.size, size)
 	if st, serr := sp.handle.Stat(); serr == nil {
 		sp.size = st.Size() / boltfile.PageSize * boltfile.PageSize
 	}
+
 	a.store.main.Size.Store(sp.size)
 	a.store.main.DB.MaxSize = int(sp.size) + boltfile.AllocSize
 	if err == nil {
 		return nil
 	}
+
 	sp.retryAt = time.Now().Add(fullBackoff)
 	if vfs.IsFull(err) {
 		return fmt.Errorf("%w: %w", edge.ErrStoreFull, err)
 	}
+
 	return fmt.Errorf("grow main file: %w", err)
 }
 
@@ -173,10 +190,12 @@ func (a *allocator) shrink(keep int64) bool {
 	if sp.size <= size || sp.handle.Truncate(size) != nil {
 		return false
 	}
+
 	sp.size = size
 	a.store.main.Size.Store(size)
 	a.store.main.DB.MaxSize = int(size) + boltfile.AllocSize
 	sp.retryAt = time.Now().Add(fullBackoff)
+
 	return true
 }
 
@@ -184,6 +203,7 @@ func (a *allocator) extend(f *os.File, from, to int64) error {
 	if grow := a.store.opts.hooks.grow; grow != nil {
 		return grow(f, to)
 	}
+
 	return vfs.Allocate(f, from, to)
 }
 
@@ -194,10 +214,12 @@ func (a *allocator) preallocate() bool {
 	if sp.tail() >= 2*sp.step || sp.free > sp.step || time.Now().Before(sp.retryAt) {
 		return false
 	}
+
 	size := min(sp.size+sp.step, a.mainLimit(), a.store.capacity.volumeTarget()/4*5)
 	if size <= sp.size {
 		return false
 	}
+
 	return a.growTo(size) == nil
 }
 
@@ -213,6 +235,7 @@ func (a *allocator) journalBytes() int64 {
 	if a.store.table.Journal == nil {
 		return 0
 	}
+
 	return a.store.table.Journal.DiskBytes()
 }
 
@@ -231,9 +254,11 @@ func (a *allocator) buildMain(number uint64, fill func(db *bbolt.DB) error) erro
 	if err == nil {
 		err = os.Rename(temp, a.store.path(number))
 	}
+
 	if err != nil {
 		return fmt.Errorf("create main file: %w", errors.Join(err, vfs.RemoveIfExists(temp)))
 	}
+
 	return nil
 }
 
@@ -242,6 +267,7 @@ func (a *allocator) writeMain(temp string, fill func(db *bbolt.DB) error) error 
 	if err != nil {
 		return err
 	}
+
 	// finishMain syncs once at the end
 	db.NoSync = true
 	db.NoGrowSync = true
@@ -251,14 +277,17 @@ func (a *allocator) writeMain(temp string, fill func(db *bbolt.DB) error) error 
 				return err
 			}
 		}
+
 		return format.PutNumber(tx.Bucket(format.BucketMeta), format.KeyFormat, format.Version)
 	})
 	if err == nil {
 		err = fill(db)
 	}
+
 	if err = errors.Join(err, db.Close()); err != nil {
 		return err
 	}
+
 	return a.finishMain(temp)
 }
 
@@ -275,16 +304,19 @@ func (a *allocator) finishMain(temp string) error {
 	if err != nil {
 		return err
 	}
+
 	metas, err := boltfile.ReadMetas(f)
 	if err != nil {
 		return errors.Join(err, f.Close())
 	}
+
 	high := int64(metas[0].HighWater) * boltfile.PageSize
 	sp := a.store.opts.space()
 	err = a.extend(f, high, max(high, minMainBytes)+sp.reserve+sp.step)
 	if err == nil {
 		err = f.Sync()
 	}
+
 	return errors.Join(err, f.Close())
 }
 
@@ -295,28 +327,35 @@ func (a *allocator) openMain(f *volume.File) error {
 			"%s is too large for a 32-bit system (%d bytes, limit %d); run wayside store compact on a 64-bit system",
 			filepath.Base(f.Path), st.Size(), maxMapped)
 	}
+
 	mapSize := max(a.store.opts.FileLimit, 2*a.store.opts.VolumeBytes) // see capacity.fileLimit
 	if is32bit {
 		mapSize = 2 * a.store.opts.VolumeBytes
 	}
+
 	db, err := boltfile.OpenWritable(f.Path, mapSize)
 	if err != nil {
 		return fmt.Errorf("open %s: %w", filepath.Base(f.Path), err)
 	}
+
 	if err := f.SetDB(db); err != nil {
 		return err
 	}
+
 	if err := a.openHandle(f); err != nil {
 		return err
 	}
+
 	a.store.main = f
 	db.MaxSize = int(a.space.size) + boltfile.AllocSize
 	if err := a.growTo(minMainBytes); err != nil && !vfs.IsFull(err) {
 		return err
 	}
+
 	if a.store.committer.lastTxID, err = boltfile.NewestTxID(a.space.handle); err != nil {
 		return err
 	}
+
 	return a.measure()
 }
 
@@ -326,19 +365,23 @@ func (a *allocator) openHandle(f *volume.File) error {
 	if err != nil {
 		return err
 	}
+
 	st, err := handle.Stat()
 	if err != nil {
 		return errors.Join(err, handle.Close())
 	}
+
 	if a.space.handle != nil {
 		if err := a.space.handle.Close(); err != nil {
 			return errors.Join(err, handle.Close())
 		}
 	}
+
 	a.space = a.store.opts.space()
 	a.space.handle = handle
 	a.space.size = st.Size() / boltfile.PageSize * boltfile.PageSize
 	f.Size.Store(st.Size())
+
 	return nil
 }
 

@@ -41,6 +41,7 @@ func backupStopped(ctx context.Context, t testing.TB, dir, target string) error 
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	return errors.Join(restoreTo(ctx, i, target), i.Close())
 }
 
@@ -54,20 +55,25 @@ func TestBackupOfStoppedStore(t *testing.T) {
 		if err := backupStopped(t.Context(), t, o.Path, target); err != nil {
 			t.Fatal(err)
 		}
+
 		if !maps.Equal(before, dirSnapshot(t, o.Path)) {
 			t.Error("the backup modified the original")
 		}
+
 		if sum, found := checkDir(t, target); sum.Problems > 0 || sum.Entries != 123 {
 			t.Errorf("%s: %+v %v", layout, sum, found)
 		}
+
 		s := mustOpen(t, o)
 		b := mustOpen(t, withPath(o, target))
 		if r := b.Stats().RecoveryNotes; len(r) > 0 {
 			t.Errorf("%s: %v", layout, r)
 		}
+
 		if n := verifyEntries(t, b, stored); n != 123 {
 			t.Errorf("%s: got %d entries, want 123", layout, n)
 		}
+
 		for name := range stored {
 			original := mustOpenLog(t, s, name)
 			backedUp := mustOpenLog(t, b, name)
@@ -75,9 +81,11 @@ func TestBackupOfStoppedStore(t *testing.T) {
 				t.Errorf("%s: topic %s with incarnation ID %s has %s in the backup, want a new ID of the same lineage",
 					layout, name, original.IncarnationID(), backedUp.IncarnationID())
 			}
+
 			if err := await(original.Roll); err != nil {
 				t.Fatal(err)
 			}
+
 			x := mustAppend(t, original, "x")[0]
 			y := mustAppend(t, backedUp, "y")[0]
 			if y.Position.Ledger < x.Position.Ledger+identity.MinIDGap/2 || y.Index != x.Index {
@@ -85,6 +93,7 @@ func TestBackupOfStoppedStore(t *testing.T) {
 					"%s: next entry is %v in the original and %v in the backup, want distant ledgers and equal indexes",
 					layout, x, y)
 			}
+
 			states, err := backedUp.Cursors()
 			if err != nil || len(states) != 1 {
 				t.Errorf("%s: Cursors() = %v, %v; want one cursor", layout, states, err)
@@ -101,12 +110,14 @@ func TestFailedRestoreKeepsTheOldStore(t *testing.T) {
 	before := dirSnapshot(t, old.Path)
 	i, err := fsck.Inspect(o.Path)
 	must(t, err)
+
 	for _, failing := range []string{format.FileName(1), identity.FileName} {
 		err := Restore(old.Path, time.Now(), func(sink BackupSink) error {
 			return i.Backup(t.Context(), func(name string, size int64, content io.Reader) error {
 				if name == failing {
 					name = "../" + name
 				}
+
 				return sink(name, size, content)
 			})
 		}, RestoreHooks{})
@@ -114,6 +125,7 @@ func TestFailedRestoreKeepsTheOldStore(t *testing.T) {
 			t.Errorf("the restore changed the directory, or did not fail at %s: %v", failing, err)
 		}
 	}
+
 	must(t, i.Close())
 	edit(t, mainPath(t, o.Path), func(b []byte) []byte { clear(b[:2*boltfile.PageSize]); return b })
 	if err := backupStopped(t.Context(), t, o.Path, old.Path); !errors.Is(err, fsck.ErrNeedsRepair) {
@@ -138,17 +150,21 @@ func TestInterruptedRestoreMustBeRepeated(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	must(t, i.Close())
 
 	if _, err := Open(old); err == nil || !strings.Contains(err.Error(), "a restore was interrupted") {
 		t.Fatal(err)
 	}
+
 	must(t, backupStopped(t.Context(), t, o.Path, old.Path))
+
 	for _, first := range []bool{true, false} {
 		s := mustOpen(t, old)
 		if n := verifyEntries(t, s, stored); n != 123 || s.Copied() != first || s.RestoredFrom().IsZero() == first {
 			t.Errorf("first start %v: %d entries, copied %v, restored from %v", first, n, s.Copied(), s.RestoredFrom())
 		}
+
 		must(t, s.Close())
 	}
 }
@@ -162,13 +178,16 @@ func TestBackupIncludesVolumes(t *testing.T) {
 	if err := s.Close(); err != nil {
 		t.Fatal(err)
 	}
+
 	if n := len(dataFiles(t, o.Path)); n < 3 {
 		t.Fatalf("got %d data files, want at least 3", n)
 	}
+
 	target := filepath.Join(t.TempDir(), "b")
 	if err := backupStopped(t.Context(), t, o.Path, target); err != nil {
 		t.Fatal(err)
 	}
+
 	got := readEntries(t, mustOpenLog(t, mustOpen(t, withPath(o, target)), "a"), entries[0].Position)
 	if !slices.EqualFunc(got, entries, func(a, b edge.Entry) bool {
 		return a.Position == b.Position && string(a.Data) == string(b.Data)
@@ -190,9 +209,11 @@ func TestBackupOfRunningStoreIsConsistent(t *testing.T) {
 		s := mustOpen(t, o)
 		names := []string{"a", "b", "c"}
 		var logs []edge.Log
+
 		for _, name := range names {
 			logs = append(logs, mustOpenLog(t, s, name, "sub"))
 		}
+
 		stop := make(chan struct{})
 		started := make(chan struct{})
 		var writing sync.WaitGroup
@@ -205,17 +226,20 @@ func TestBackupOfRunningStoreIsConsistent(t *testing.T) {
 					return
 				default:
 				}
+
 				l := logs[n%3]
 				e, err := appendWhenRoom(l, fmt.Sprintf("%d %*d", n, 1500+n%7*100, n))
 				if err != nil {
 					t.Errorf("%s: append %d: %v", layout, n, err)
 					return
 				}
+
 				if n%30 < 3 {
 					l.SaveCursor("sub", func() edge.CursorState {
 						return edge.CursorState{MarkDelete: e.Position}
 					}, nil)
 				}
+
 				if n == 600 {
 					close(started)
 				}
@@ -231,10 +255,12 @@ func TestBackupOfRunningStoreIsConsistent(t *testing.T) {
 			for retries := 20; retries > 0 && errors.Is(err, errBackupTooSlow); retries-- {
 				err = restoreTo(t.Context(), s, target)
 			}
+
 			if err != nil {
 				t.Fatalf("%s: %v", layout, err)
 			}
 		}
+
 		close(stop)
 		writing.Wait()
 		last := 0
@@ -244,15 +270,19 @@ func TestBackupOfRunningStoreIsConsistent(t *testing.T) {
 				t.Errorf("%s: backup has %d entries, want at least 600 and between %d and %d",
 					layout, n, last, confirmed)
 			}
+
 			last = n
 		}
+
 		if len(dataFiles(t, o.Path)) == before {
 			t.Errorf("%s: the main file was not rotated", layout)
 		}
+
 		left, err := os.ReadDir(o.Path)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		for _, e := range left {
 			if strings.HasSuffix(e.Name(), format.TempSuffix) {
 				t.Errorf("temporary file %s was not removed", e.Name())
@@ -268,10 +298,12 @@ func verifyPointInTime(t *testing.T, o Options, names []string) (total int) {
 	if sum, found := checkDir(t, o.Path); sum.Problems > 0 {
 		t.Errorf("%+v %v", sum, found)
 	}
+
 	s := mustOpen(t, o)
 	if r := s.Stats().RecoveryNotes; len(r) > 0 {
 		t.Error(r)
 	}
+
 	var counts []int
 	for k, name := range names {
 		l := mustOpenLog(t, s, name)
@@ -281,21 +313,26 @@ func verifyPointInTime(t *testing.T, o Options, names []string) (total int) {
 				t.Fatalf("%s: entry %d is out of order: %.20q", name, i, e.Data)
 			}
 		}
+
 		states, err := l.Cursors()
 		if err != nil || len(states) != 1 {
 			t.Fatal(states, err)
 		}
+
 		if end := all[len(all)-1].Position; end.Less(states["sub"].MarkDelete) {
 			t.Errorf("%s: cursor at %v is ahead of the last entry %v", name, states["sub"].MarkDelete, end)
 		}
+
 		counts = append(counts, len(all))
 		total += len(all)
 	}
+
 	for k := range counts {
 		if want := (total + 2 - k) / 3; counts[k] != want {
 			t.Errorf("entry counts %v are not a point-in-time snapshot", counts)
 		}
 	}
+
 	return total
 }
 
@@ -306,6 +343,7 @@ func TestCanceledBackupLeavesNothing(t *testing.T) {
 	mustAppend(t, mustOpenLog(t, s, "a", "c"), numbered(0, 100)...)
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
+
 	for _, abort := range []func(){cancel, func() { go s.Close() }} {
 		started := make(chan struct{})
 		progress := sync.OnceFunc(func() { close(started) })
@@ -315,6 +353,7 @@ func TestCanceledBackupLeavesNothing(t *testing.T) {
 				for progress(); err == nil; runtime.Gosched() {
 					_, err = content.Read(nil)
 				}
+
 				return err
 			})
 		}()
@@ -322,15 +361,19 @@ func TestCanceledBackupLeavesNothing(t *testing.T) {
 		if err := s.Backup(t.Context(), nil); !errors.Is(err, ErrBackupInProgress) {
 			t.Error(err)
 		}
+
 		abort()
 		if err := <-done; !errors.Is(err, context.Canceled) && !errors.Is(err, edge.ErrClosing) {
 			t.Error(err)
 		}
+
 		ctx = t.Context()
 	}
+
 	if _, err := os.Stat(filepath.Join(o.Path, snapshotFileName)); err == nil {
 		t.Error("the copy of the main file is left")
 	}
+
 	if err := s.Close(); err != nil {
 		t.Error(err)
 	}
@@ -352,15 +395,19 @@ func TestSlowBackupDoesNotBlockTheJournal(t *testing.T) {
 			break
 		}
 	}
+
 	if !failed {
 		t.Error("the backup pins the journal without a limit")
 	}
+
 	if err := b.Release(); err != nil {
 		t.Fatal(err)
 	}
+
 	for range 300 {
 		mustAppend(t, l, strings.Repeat("x", 1000))
 	}
+
 	if err := b.Check(); err != nil {
 		t.Error(err)
 	}
@@ -376,14 +423,17 @@ func TestCopiedDirectoryIsDetected(t *testing.T) {
 		incarnations := func(o Options) (ids map[edge.TopicName]string, end int64, copied bool) {
 			s := mustOpen(t, o)
 			defer s.Close()
+
 			ids = map[edge.TopicName]string{}
 			for _, sum := range s.Summaries() {
 				ids[sum.Name] = sum.IncarnationID
 			}
+
 			end = s.ids.LeaseEnd
 			if n := verifyEntries(t, s, stored); n != 123 {
 				t.Errorf("%s: got %d entries, want 123", layout, n)
 			}
+
 			return ids, end, s.Copied()
 		}
 		first, last, _ := incarnations(o)
@@ -398,6 +448,7 @@ func TestCopiedDirectoryIsDetected(t *testing.T) {
 		if err := os.Rename(o.Path, moved.Path); err != nil {
 			t.Fatal(err)
 		}
+
 		wantOriginal("a rename", moved)
 		wantCopy := func(how string, o Options) {
 			t.Helper()
@@ -408,9 +459,11 @@ func TestCopiedDirectoryIsDetected(t *testing.T) {
 						layout, how, name, id, first[name])
 				}
 			}
+
 			if end < last+identity.MinIDGap {
 				t.Errorf("%s: %s: lease ends at %d, want at least MinIDGap above %d", layout, how, end, last)
 			}
+
 			if _, _, copied := incarnations(o); copied {
 				t.Errorf("%s: %s: detected as a copy again at the second start", layout, how)
 			}
@@ -419,6 +472,7 @@ func TestCopiedDirectoryIsDetected(t *testing.T) {
 		if out, err := exec.Command("cp", "-a", moved.Path, copied.Path).CombinedOutput(); err != nil {
 			t.Fatalf("%v: %s", err, out)
 		}
+
 		wantCopy("cp -a", copied)
 		moved.DeviceID = "cid 2"
 		wantCopy("a cloned device", moved)
@@ -432,9 +486,11 @@ func TestBackupWhenMetadataExceedsTheRotationThreshold(t *testing.T) {
 	o.hooks.maxSnapshotMain = 64 << 10
 	s := mustOpen(t, o)
 	var l edge.Log
+
 	for i := range 40 {
 		l = mustOpenLog(t, s, fmt.Sprint("t", i), "sub")
 	}
+
 	stored := fillBytes(t, l, 30<<10)
 	must(t, onCommitter(s, s.checkpointer.flushAll))
 	target := filepath.Join(t.TempDir(), "b")
@@ -442,6 +498,7 @@ func TestBackupWhenMetadataExceedsTheRotationThreshold(t *testing.T) {
 	if n := s.table.Files.MainFile().Number - 1; n != 1 {
 		t.Errorf("the backup rotated the main file %d times, want once", n)
 	}
+
 	wantEntries(t, mustOpenLog(t, mustOpen(t, withPath(o, target)), "t39"), stored)
 }
 
@@ -485,6 +542,7 @@ func TestRestoreDoesNotWriteThroughLinks(t *testing.T) {
 	root, err := os.OpenRoot(dir)
 	must(t, err)
 	defer root.Close()
+
 	identityErr := identity.InitCopy(root, 1, 1)
 
 	if created, err := os.ReadDir(outside); err != nil || len(created) > 0 {

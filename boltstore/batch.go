@@ -70,12 +70,15 @@ func (cb *commitBatch) run() {
 			cb.store.committer.delay.onCommit(cb.appends, cb.store.queue.queuedAppends(), began, time.Now())
 		}
 	}
+
 	if c := &cb.store.committer; cap(c.payload) > 2*cb.store.opts.BatchBytes {
 		c.payload = nil // it has grown for a large message
 	}
+
 	if err != nil {
 		cb.fail(err)
 	}
+
 	for i, op := range cb.ops {
 		op.finish(cb.errs[i])
 	}
@@ -89,6 +92,7 @@ func (cb *commitBatch) prepare() {
 			cb.addSize(op)
 		}
 	}
+
 	for _, d := range cb.piggybacked {
 		cb.addCursorWrite(cursorWrite{log: d.log, name: d.name, getState: d.state})
 	}
@@ -115,20 +119,26 @@ func (cb *commitBatch) reserveSpace() error {
 	if !cb.needsCommit && len(cb.cursors) == 0 {
 		return nil
 	}
+
 	if err := cb.store.committer.failure(); err != nil {
 		return err
 	}
+
 	if err := cb.store.committer.checkNotUnlinked(); err != nil {
 		return err
 	}
+
 	if cb.journaled {
 		cb.errNoSpace = cb.store.checkpointer.reserveJournal(cb.appendBytes)
 		if cb.errNoSpace != nil {
 			cb.store.reclaimer.expedite()
 		}
+
 		return nil
 	}
+
 	cb.store.allocator.tryReserve(int64(cb.otherBytes))
+
 	return nil
 }
 
@@ -139,6 +149,7 @@ func (cb *commitBatch) propagateFailures() {
 		if cb.errs[i] != nil {
 			continue
 		}
+
 		switch op := op.(type) {
 		case *appendOp:
 			cb.errs[i] = op.topicLog.failed
@@ -150,6 +161,7 @@ func (cb *commitBatch) propagateFailures() {
 			if op.recover {
 				op.topicLog.failed = nil
 			}
+
 			cb.errs[i] = op.topicLog.failed
 		}
 	}
@@ -169,13 +181,16 @@ func (cb *commitBatch) fail(cause error) {
 	default:
 		cause = fmt.Errorf("%w: %w", edge.ErrStorage, cause)
 	}
+
 	for _, undo := range cb.onFailure {
 		undo()
 	}
+
 	for i, op := range cb.ops {
 		if cb.errs[i] != nil {
 			continue
 		}
+
 		switch op := op.(type) {
 		case *appendOp:
 			cb.errs[i] = cause
@@ -192,6 +207,7 @@ func (cb *commitBatch) fail(cause error) {
 			cb.errs[i] = cause
 		}
 	}
+
 	cb.store.queue.requeue(cb.piggybacked)
 }
 
@@ -200,12 +216,15 @@ func (cb *commitBatch) write() error {
 	if !cb.needsCommit && len(cb.cursors) == 0 {
 		return nil
 	}
+
 	if injected := cb.store.opts.hooks.failBatch; injected != nil && injected.Load() != nil {
 		return *injected.Load()
 	}
+
 	if cb.journaled {
 		return cb.writeJournal()
 	}
+
 	for {
 		err := cb.attempt(nil)
 		if err == nil || (!cb.quarantineAndRetry(err) && !cb.growAndRetry(err)) {
@@ -221,12 +240,15 @@ func (cb *commitBatch) growAndRetry(err error) bool {
 	if !errors.Is(err, errNoContiguousSpace) || cb.growRetries >= maxGrowRetries {
 		return false
 	}
+
 	cb.growRetries++
 	size := sp.size + max(sp.step, int64(cb.otherBytes))<<cb.growRetries
 	if err := cb.store.allocator.growTo(min(size, cb.store.allocator.mainLimit())); err != nil || sp.tail() < sp.step {
 		return false
 	}
+
 	cb.reset()
+
 	return true
 }
 
@@ -239,25 +261,31 @@ func (cb *commitBatch) attempt(before func(cb *commitBatch) error) (err error) {
 	if err := cb.store.committer.commitErr; err != nil {
 		return err // bbolt may build on the failed transaction, and overwrite pages of the last confirmed one
 	}
+
 	if cb.tx, err = cb.store.main.DB.Begin(true); err != nil {
 		return fmt.Errorf("begin transaction: %w", err)
 	}
+
 	err = boltfile.CatchTxFaults(cb.tx, func() error {
 		if before != nil {
 			if err := before(cb); err != nil {
 				return err
 			}
 		}
+
 		return cb.apply()
 	})
 	if err != nil || !cb.changed {
 		return errors.Join(cb.store.table.Retrier.Classify(err), boltfile.CatchFaults(cb.tx.Rollback))
 	}
+
 	cb.current = nil
 	if err := cb.store.committer.commit(cb.tx); err != nil {
 		return err
 	}
+
 	cb.publish()
+
 	return nil
 }
 
@@ -267,10 +295,12 @@ func (cb *commitBatch) applyAll() error {
 		if cb.errs[i] != nil {
 			continue
 		}
+
 		if err := op.apply(cb); err != nil {
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -278,17 +308,21 @@ func (cb *commitBatch) apply() error {
 	if err := cb.applyAll(); err != nil {
 		return err
 	}
+
 	for _, t := range cb.deltas {
 		if err := cb.writeDelta(t); err != nil {
 			return err
 		}
 	}
+
 	if err := cb.writeVolumes(); err != nil {
 		return err
 	}
+
 	if cb.changed {
 		return cb.store.committer.writeMeta(cb.tx)
 	}
+
 	return nil
 }
 
@@ -301,14 +335,17 @@ func (cb *commitBatch) publish() {
 		if !t.deleted {
 			s.capacity.count(t.topic.Name, &t.meta, 1)
 		}
+
 		if existed {
 			s.capacity.count(t.topic.Name, &t.topic.Meta, -1)
 		}
+
 		t.topic.Meta = t.meta
 		cb.applyToDirty(t)
 		if t.flushedRefs > 0 {
 			s.table.DropJournalRefs(t.topic, t.flushedRefs)
 		}
+
 		if t.deleted {
 			delete(s.table.Topics, t.topic.Name)
 			s.committer.forgetTopic(t.topic)
@@ -316,14 +353,19 @@ func (cb *commitBatch) publish() {
 			s.table.Topics[t.topic.Name] = t.topic
 		}
 	}
+
 	s.table.Mu.Unlock()
+
 	for _, t := range cb.deltas {
 		t.publishView()
 	}
+
 	s.written.Add(cb.dataBytes)
+
 	for _, fn := range cb.onCommit {
 		fn()
 	}
+
 	if slices.ContainsFunc(cb.deltas, func(td *topicDelta) bool { return td.deleted }) {
 		cb.journalDeletions()
 	}
@@ -353,10 +395,12 @@ func (cb *commitBatch) delta(t *index.Topic) *topicDelta {
 	if td := cb.byTopic[t]; td != nil {
 		return td
 	}
+
 	td := &topicDelta{topic: t, log: cb.store.logs[t], meta: t.Meta}
 	cb.byTopic[t] = td
 	cb.deltas = append(cb.deltas, td)
 	cb.changed = true
+
 	return td
 }
 
@@ -365,6 +409,7 @@ func (cb *commitBatch) meta(t *index.Topic) *format.TopicMeta {
 	if td := cb.byTopic[t]; td != nil {
 		return &td.meta
 	}
+
 	return &t.Meta
 }
 
@@ -374,11 +419,13 @@ func (td *topicDelta) closedLedgers() []format.LedgerMeta {
 	if td.closedChanged {
 		return td.closed
 	}
+
 	v := td.log.CurrentView()
 	list := make([]format.LedgerMeta, len(v.Locations), len(v.Locations)+1)
 	for i := range list {
 		list[i] = v.ClosedLedger(i)
 	}
+
 	return list
 }
 
@@ -392,6 +439,7 @@ func (td *topicDelta) setClosed(list []format.LedgerMeta) {
 	for i := range list {
 		td.meta.Skipped = td.meta.Skipped.Plus(list[i].Skipped)
 	}
+
 	if len(list) > 0 {
 		td.meta.TrimmedTotals = list[0].TotalsBefore()
 		td.meta.LastClosed = list[len(list)-1].Info.End()
@@ -405,6 +453,7 @@ func (td *topicDelta) cursorMarks() []format.CursorMark {
 		td.marks = slices.Clone(td.log.marks)
 		td.marksChanged = true
 	}
+
 	return td.marks
 }
 
@@ -415,6 +464,7 @@ func (cb *commitBatch) bucket(t *index.Topic) (*bbolt.Bucket, error) {
 	if b == nil {
 		return nil, fmt.Errorf("topic %s has no bucket: %w", t.Name, edge.ErrCorrupt)
 	}
+
 	return b, nil
 }
 
@@ -426,6 +476,7 @@ func (cb *commitBatch) roll(td *topicDelta) error {
 	if err != nil {
 		return err
 	}
+
 	list := append(td.closedLedgers(), old)
 	td.meta.Open = old.Next(id, cb.now)
 	td.setClosed(list)
@@ -433,10 +484,12 @@ func (cb *commitBatch) roll(td *topicDelta) error {
 		cb.journalRoll(td, old, id)
 		return nil
 	}
+
 	b, err := cb.bucket(td.topic)
 	if err != nil {
 		return err
 	}
+
 	return format.PutLedger(b, td.topic.Number, &old)
 }
 
@@ -445,11 +498,14 @@ func (cb *commitBatch) writeDelta(td *topicDelta) error {
 	if td.deleted {
 		return nil
 	}
+
 	cb.current = td.topic
 	if err := cb.writeDirtyState(td.topic); err != nil { // the metadata depends on it
 		return err
 	}
+
 	td.meta.BacklogBytes = td.backlogBytes()
+
 	return format.PutTopicMeta(cb.tx, td.topic.Number, td.meta.Encode(td.topic.Name))
 }
 
@@ -459,12 +515,14 @@ func (td *topicDelta) backlogBytes() int64 {
 		td.meta.Cursors = len(td.marks)
 		td.meta.Backlog = format.BacklogOf(td.marks)
 	}
+
 	switch {
 	case td.meta.Cursors == 0:
 		return 0
 	case td.log == nil:
 		return td.meta.BacklogBytes
 	}
+
 	ledgers := edge.LedgerList{Open: td.meta.Open.Info}
 	if td.closedChanged {
 		for i := range td.closed {
@@ -473,6 +531,7 @@ func (td *topicDelta) backlogBytes() int64 {
 	} else {
 		ledgers.Closed = td.log.CurrentView().Ledgers.Closed
 	}
+
 	return td.meta.Backlog.Bytes(ledgers)
 }
 
@@ -481,11 +540,13 @@ func (td *topicDelta) publishView() {
 	if td.log == nil || td.deleted || td.log.store.logs[td.topic] != td.log {
 		return
 	}
+
 	if td.marksChanged {
 		td.log.marks = td.marks
 		td.log.store.queue.setLargeCursors(td.log,
 			slices.ContainsFunc(td.marks, func(m format.CursorMark) bool { return m.Large }))
 	}
+
 	if td.closedChanged {
 		td.log.SetView(td.closed, &td.meta)
 	} else {
@@ -500,13 +561,17 @@ func (cb *commitBatch) quarantineAndRetry(err error) bool {
 	if t == nil || t.QuarantineErr != nil || !errors.Is(err, edge.ErrCorrupt) {
 		return false
 	}
+
 	cb.store.committer.quarantine(t, err)
+
 	for i, op := range cb.ops {
 		if cb.errs[i] == nil && isOnTopic(op, t) {
 			cb.errs[i] = t.QuarantineErr
 		}
 	}
+
 	cb.reset()
+
 	return true
 }
 
@@ -518,7 +583,9 @@ func isOnTopic(op operation, t *index.Topic) bool {
 	case *deleteOp:
 		return op.name == t.Name
 	}
+
 	l := op.log()
+
 	return l != nil && l.Topic == t
 }
 
@@ -527,6 +594,7 @@ func (cb *commitBatch) reset() {
 	for _, undo := range cb.onFailure {
 		undo()
 	}
+
 	cb.onFailure = nil
 	cb.onCommit = nil
 	cb.deltas = nil
@@ -545,13 +613,16 @@ func (cb *commitBatch) loadDelta(t *index.Topic) (*topicDelta, error) {
 	if err := cb.writeDirtyState(t); err != nil {
 		return nil, err
 	}
+
 	if td.log == nil {
 		log, err := cb.loadLog(t)
 		if err != nil {
 			return nil, err
 		}
+
 		td.log = log
 	}
+
 	return td, nil
 }
 
@@ -562,14 +633,17 @@ func (cb *commitBatch) removeFromVolume(lm *format.LedgerMeta) {
 	if v == nil || lm.Info.Entries() == 0 {
 		return
 	}
+
 	if cb.volumes == nil {
 		cb.volumes = map[uint64]*format.VolumeMeta{}
 	}
+
 	after := cb.volumes[lm.File]
 	if after == nil {
 		after = &format.VolumeMeta{Number: v.Number, Name: v.Name, Ledgers: v.Ledgers, Bytes: v.Bytes}
 		cb.volumes[lm.File] = after
 	}
+
 	after.Ledgers--
 	after.Bytes -= lm.Info.Bytes
 }
@@ -586,6 +660,7 @@ func (cb *commitBatch) writeVolumes() error {
 		} else if err := format.PutValue(meta, key, v.Encode()); err != nil {
 			return err
 		}
+
 		cb.onCommit = append(cb.onCommit, func() {
 			cb.store.volumes[number] = v
 			if err := cb.store.reclaimer.dropIfEmpty(v); err != nil {
@@ -593,5 +668,6 @@ func (cb *commitBatch) writeVolumes() error {
 			}
 		})
 	}
+
 	return nil
 }

@@ -43,10 +43,12 @@ func benchAppend(b *testing.B, group, size int, steady bool) {
 	if err != nil {
 		b.Fatal(err)
 	}
+
 	baseline := newRawDisk(b, group*size)
 	if steady {
 		warm(b, l)
 	}
+
 	m := edge.Message{
 		Meta: edge.EntryMetadata{Producer: "bench", Messages: 1, PublishTime: 1},
 		Data: make([]byte, size),
@@ -56,19 +58,23 @@ func benchAppend(b *testing.B, group, size int, steady bool) {
 	var latencies, baselineLatencies []time.Duration
 	b.SetBytes(int64(group * size))
 	b.ResetTimer()
+
 	for n := 0; b.Loop(); n += group * size {
 		if steady && n > 4<<20 {
 			n = 0
 			l.Roll(func(error) {})
 			l.Trim(edge.Latest, func(error) {})
 		}
+
 		start := time.Now()
 		if err := appendTogether(l.(*topicLog), m, group); err != nil {
 			b.Fatal(err)
 		}
+
 		latencies = append(latencies, time.Since(start))
 		baselineLatencies = append(baselineLatencies, baseline.write())
 	}
+
 	commits := float64(s.Stats().Commits - before.Commits)
 	b.ReportMetric(float64(median(baselineLatencies))/float64(median(latencies)), "ratio")
 	b.ReportMetric(float64(s.Stats().Syncs-before.Syncs)/commits, "flushes/commit")
@@ -77,6 +83,7 @@ func benchAppend(b *testing.B, group, size int, steady bool) {
 		now, _ := deviceBytes(b, o.Path)
 		b.ReportMetric(float64(now-written-baseline.written)/float64(b.N*group*size), "device/payload")
 	}
+
 	b.ReportMetric(float64(median(baselineLatencies).Microseconds()), "baseline-µs")
 }
 
@@ -94,19 +101,23 @@ func deviceBytes(b *testing.B, dir string) (n int64, ok bool) {
 	if err := syscall.Stat(dir, &st); err != nil {
 		b.Fatal(err)
 	}
+
 	const loop = 7 // major number
 	if st.Dev>>8 != loop {
 		return 0, false
 	}
+
 	syscall.Sync()
 	raw, err := os.ReadFile(fmt.Sprintf("/sys/dev/block/%d:%d/stat", loop, st.Dev&0xff))
 	if err != nil {
 		b.Skip(err)
 	}
+
 	const written, sector = 6, 512
 	if _, err := fmt.Sscan(strings.Fields(string(raw))[written], &n); err != nil {
 		b.Fatal(err)
 	}
+
 	return n * sector, true
 }
 
@@ -134,9 +145,11 @@ func appendTogether(l *topicLog, m edge.Message, n int) (err error) {
 	for range n {
 		q.putLocked(&appendOp{topicLog: l, msg: m, done: done})
 	}
+
 	q.mu.Unlock()
 	q.signal()
 	<-completed
+
 	return err
 }
 
@@ -157,17 +170,21 @@ func newRawDisk(b *testing.B, size int) *rawDisk {
 	if err != nil {
 		b.Fatal(err)
 	}
+
 	b.Cleanup(func() { f.Close() })
 	if _, err := f.Write(make([]byte, rawDiskSize)); err != nil {
 		b.Fatal(err)
 	}
+
 	if err := f.Sync(); err != nil {
 		b.Fatal(err)
 	}
+
 	data := make([]byte, size)
 	for i := range data {
 		data[i] = byte(i)
 	}
+
 	return &rawDisk{b: b, f: f, data: data}
 }
 
@@ -175,18 +192,22 @@ func (d *rawDisk) write() time.Duration {
 	if d.at+int64(len(d.data)) > rawDiskSize {
 		d.at = 0
 	}
+
 	start := time.Now()
 	if _, err := d.f.WriteAt(d.data, d.at); err != nil {
 		d.b.Fatal(err)
 	}
+
 	if err := syscall.Fdatasync(int(d.f.Fd())); err != nil {
 		d.b.Fatal(err)
 	}
+
 	took := time.Since(start)
 	first := d.at / boltfile.PageSize
 	last := (d.at + int64(len(d.data)) - 1) / boltfile.PageSize
 	d.written += (last - first + 1) * boltfile.PageSize
 	d.at += int64(len(d.data))
+
 	return took
 }
 
@@ -199,14 +220,17 @@ func BenchmarkRead(b *testing.B) {
 	const n = 50_000
 	results := make(chan error, n)
 	m := edge.Message{Meta: edge.EntryMetadata{Producer: "bench", Messages: 1, PublishTime: 1}, Data: make([]byte, 128)}
+
 	for range n {
 		l.Append(m, func(_ edge.Entry, err error) { results <- err })
 	}
+
 	for range n {
 		if err := <-results; err != nil {
 			b.Fatal(err)
 		}
 	}
+
 	next := l.Ledgers().Start()
 	b.ReportAllocs()
 	entries := 0
@@ -215,13 +239,16 @@ func BenchmarkRead(b *testing.B) {
 		if err != nil {
 			b.Fatal(err)
 		}
+
 		if len(batch.Entries) == 0 {
 			next = l.Ledgers().Start()
 			continue
 		}
+
 		entries += len(batch.Entries)
 		next = batch.Entries[len(batch.Entries)-1].Position.Next()
 	}
+
 	b.ReportMetric(float64(b.Elapsed().Nanoseconds())/float64(entries), "ns/entry")
 }
 

@@ -39,19 +39,23 @@ func TestBitRotInPages(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		found := verifyAndAppend(t, s, stored)
 		total += found
 		worst = min(worst, found)
 		if err := s.Close(); err != nil {
 			t.Fatal(err)
 		}
+
 		if s, err = Open(o); err != nil {
 			t.Fatal(err)
 		}
+
 		if err := s.Close(); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	t.Logf("on average %d of %d entries survive, at worst %d", total/rounds, 3*41, worst)
 }
 
@@ -75,6 +79,7 @@ func corruptRandomPages(r *rand.Rand, b []byte) []byte {
 			copy(page, b[(2+r.IntN(used-2))*boltfile.PageSize:][:boltfile.PageSize])
 		}
 	}
+
 	return b
 }
 
@@ -94,14 +99,17 @@ func TestBitRotWhileOpen(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		f, err := os.OpenFile(mainPath(t, o.Path), os.O_RDWR, 0)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		b, err := io.ReadAll(f)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		changed := corruptRandomPages(r, bytes.Clone(b))
 		for i := 2 * boltfile.PageSize; i < len(b); i += boltfile.PageSize {
 			if !bytes.Equal(b[i:i+boltfile.PageSize], changed[i:i+boltfile.PageSize]) {
@@ -110,6 +118,7 @@ func TestBitRotWhileOpen(t *testing.T) {
 				}
 			}
 		}
+
 		f.Close()
 		verifyEntries(t, s, stored)
 		if err := s.Close(); err != nil {
@@ -136,14 +145,17 @@ func TestCorruptTopicIsQuarantined(t *testing.T) {
 	if err != nil || root == 0 {
 		t.Fatalf("got root page %d, %v; want a nonzero page", root, err)
 	}
+
 	f, err := os.OpenFile(mainPath(t, o.Path), os.O_RDWR, 0)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer f.Close()
+
 	if _, err := f.WriteAt(make([]byte, boltfile.PageSize), int64(root)*boltfile.PageSize); err != nil {
 		t.Fatal(err)
 	}
+
 	must(t, onCommitter(s, s.checkpointer.checkpointStep)) // appends alone do not touch the main file
 	q := s.queue
 	done := make(chan error, 4)
@@ -155,26 +167,33 @@ func TestCorruptTopicIsQuarantined(t *testing.T) {
 			done:     func(_ edge.Entry, err error) { done <- err },
 		})
 	}
+
 	q.mu.Unlock()
 	q.signal()
+
 	for i := range 4 {
 		if err := <-done; (err != nil) != (i%2 == 1) {
 			t.Fatalf("append %d: %v", i, err)
 		}
 	}
+
 	wantTexts(t, good, "one", "two", "two")
 	if err := await(bad.Recover); !errors.Is(err, edge.ErrStorage) {
 		t.Fatalf("Recover() = %v, want ErrStorage", err)
 	}
+
 	if err := errors.Join(await(bad.Close), s.Stats().Failed); err != nil {
 		t.Fatal(err)
 	}
+
 	if _, err := s.OpenLog(topicName("bad"), nil); !errors.Is(err, edge.ErrStorage) {
 		t.Fatalf("OpenLog() = %v, want ErrStorage", err)
 	}
+
 	if err := await(func(done func(error)) { s.DeleteLog(topicName("bad"), done) }); err != nil {
 		t.Fatal(err)
 	}
+
 	mustAppend(t, mustOpenLog(t, s, "bad"), "anew")
 	mustAppend(t, good, "three")
 }
@@ -192,9 +211,11 @@ func TestEveryByteOfASmallStore(t *testing.T) {
 	if testing.Short() {
 		step = 9973
 	}
+
 	if os.Getenv("WAYSIDE_ROT_ALL") != "" {
 		step = 1
 	}
+
 	for _, name := range small.names() {
 		b := small.files[name]
 		sum := corruptionStats{}
@@ -203,11 +224,13 @@ func TestEveryByteOfASmallStore(t *testing.T) {
 			bad[at] ^= 1 << (at % 8)
 			sum.runTrial(t, small, name, bad, fmt.Sprintf("byte %d", at))
 		}
+
 		for at := 0; at < len(b); at += boltfile.PageSize {
 			bad := bytes.Clone(b)
 			clear(bad[at:min(at+boltfile.PageSize, len(b))])
 			sum.runTrial(t, small, name, bad, fmt.Sprintf("page %d", at/boltfile.PageSize))
 		}
+
 		t.Logf("%s, %d bytes: %+v of %d entries", name, len(b), sum, small.entries())
 	}
 }
@@ -228,14 +251,17 @@ func (sum *corruptionStats) runTrial(t *testing.T, fixture *storeFixture, name s
 		t.Fatal(err)
 	}
 	defer os.RemoveAll(dir)
+
 	for other, b := range fixture.files {
 		if other == name {
 			b = bad
 		}
+
 		if err := os.WriteFile(filepath.Join(dir, other), b, 0o600); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	start := time.Now()
 	missing, reports, err := fixture.verify(dir)
 	took := time.Since(start)
@@ -243,8 +269,10 @@ func (sum *corruptionStats) runTrial(t *testing.T, fixture *storeFixture, name s
 		if t.Errorf("%s, %s: after %v: %v; reported: %q", name, what, took, err, reports); sum.Failures > maxFailures {
 			t.FailNow()
 		}
+
 		sum.Failures++
 	}
+
 	sum.Trials++
 	sum.Reported += int(boolToInt(len(reports) > 0))
 	sum.WithLoss += int(boolToInt(missing > 0))
@@ -288,6 +316,7 @@ func newSmallStore(t *testing.T) *storeFixture {
 	if err := s.Close(); err != nil {
 		t.Fatal(err)
 	}
+
 	drainJournal(t, o)
 	small.o.JournalBytes = 64 << 10
 	small.o.JournalSegment = 16 << 10
@@ -302,19 +331,23 @@ func newSmallStore(t *testing.T) *storeFixture {
 			// preallocated, with only a header
 			return err
 		}
+
 		b, err := os.ReadFile(path)
 		if path == mainPath(t, o.Path) {
 			b = b[:usedPages(b)*boltfile.PageSize]
 		}
+
 		small.files[d.Name()] = b
 		total += len(b)
 		sizes += fmt.Sprintf(" %s %d", d.Name(), len(b))
+
 		return err
 	})
 	if err != nil || total > smallBytes || len(s.volumes) == 0 {
 		t.Fatalf("fixture has files%s and %d volumes, want at most smallBytes and a volume: %v",
 			sizes, len(s.volumes), err)
 	}
+
 	return small
 }
 
@@ -322,7 +355,9 @@ func (fx *storeFixture) names() (list []string) {
 	for name := range fx.files {
 		list = append(list, name)
 	}
+
 	slices.Sort(list)
+
 	return list
 }
 
@@ -330,6 +365,7 @@ func (fx *storeFixture) entries() (n int) {
 	for _, tf := range fx.topics {
 		n += len(tf.entries)
 	}
+
 	return n
 }
 
@@ -348,6 +384,7 @@ func (fx *storeFixture) fill(t *testing.T, s *Store, part int) {
 		calls++
 		f(func(err error) { done <- err })
 	}
+
 	for _, name := range []string{"a", "b"} {
 		l := mustOpenLog(t, s, name, "c")
 		at := l.Ledgers().End().Next()
@@ -369,21 +406,26 @@ func (fx *storeFixture) fill(t *testing.T, s *Store, part int) {
 				call(l.Roll)
 			}
 		}
+
 		for i, cursor := range crashCursors {
 			state := crashState(name+" "+cursor, stateVersion{n: uint64(100*part + i + 1), at: at})
 			call(func(done func(error)) { l.SaveCursor(cursor, func() edge.CursorState { return state }, done) })
 		}
+
 		if part == 0 {
 			call(func(done func(error)) { l.SetProperties([]byte("of "+name), done) })
 			call(func(done func(error)) { s.PutValue("small "+name, []byte("value of "+name), done) })
 		}
+
 		if part == 0 && name == "a" {
 			call(func(done func(error)) {
 				s.PutValue("large", bytes.Repeat([]byte(name), format.MaxInlineValue+1), done)
 			})
 		}
+
 		call(l.Close)
 	}
+
 	for range calls {
 		if err := <-done; err != nil {
 			t.Fatal(err)
@@ -394,6 +436,7 @@ func (fx *storeFixture) fill(t *testing.T, s *Store, part int) {
 // recordContents records the contents of s as the expected ones.
 func (fx *storeFixture) recordContents(t *testing.T, s *Store) {
 	t.Helper()
+
 	for _, name := range []string{"a", "b"} {
 		l := mustOpenLog(t, s, name)
 		tf := &topicFixture{}
@@ -407,11 +450,13 @@ func (fx *storeFixture) recordContents(t *testing.T, s *Store) {
 			len(tf.props) == 0 || len(tf.sequences) != 2 {
 			t.Fatalf("%+v: %v", tf, err)
 		}
+
 		fx.topics[name] = tf
 		if err := await(l.Close); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	err := s.ScanValues("", func(key string, value []byte) bool {
 		fx.values[key] = value
 		return true
@@ -432,19 +477,24 @@ func (fx *storeFixture) verify(dir string) (missing int, reports []string, err e
 	if err != nil {
 		return 0, nil, err
 	}
+
 	defer func() { err = errors.Join(err, s.Close()) }()
+
 	unreported := fx.changedValues(s)
 	for name, tf := range fx.topics {
 		n, what, err := tf.compare(s, name)
 		if err != nil {
 			return 0, nil, fmt.Errorf("%s: %w", name, err)
 		}
+
 		missing += n
 		unreported = append(unreported, what...)
 	}
+
 	if reports = append(s.Stats().RecoveryNotes, logged.all()...); len(reports) == 0 && len(unreported) > 0 {
 		return 0, nil, fmt.Errorf("missing but not reported: %q", unreported)
 	}
+
 	return missing, reports, fx.verifyAppends(s)
 }
 
@@ -460,6 +510,7 @@ func (fx *storeFixture) changedValues(s *Store) (unreported []string) {
 			unreported = append(unreported, fmt.Sprintf("value %q: %v", key, err))
 		}
 	}
+
 	return unreported
 }
 
@@ -469,25 +520,31 @@ func (tf *topicFixture) compare(s *Store, name string) (missing int, unreported 
 	if !slices.ContainsFunc(s.Summaries(), func(sum edge.TopicSummary) bool { return sum.Name == topicName(name) }) {
 		return len(tf.entries), []string{"topic " + name}, nil
 	}
+
 	l, err := s.OpenLog(topicName(name), nil)
 	if errors.Is(err, edge.ErrStorage) || errors.Is(err, edge.ErrCorrupt) {
 		return len(tf.entries), nil, nil // the error reports the loss
 	} else if err != nil {
 		return 0, nil, err
 	}
+
 	got, lost, err := collectServed(l)
 	if err != nil {
 		return 0, nil, err
 	}
+
 	for _, e := range tf.entries {
 		i := slices.IndexFunc(got, func(g edge.Entry) bool { return g.Position == e.Position })
 		if i >= 0 {
 			if !reflect.DeepEqual(got[i], e) {
 				return 0, nil, fmt.Errorf("got entry %+v, want %+v", got[i], e)
 			}
+
 			got = slices.Delete(got, i, i+1)
+
 			continue
 		}
+
 		missing++
 		if !slices.ContainsFunc(lost, func(r edge.Range) bool {
 			return !e.Position.Less(r.First) && !r.Last.Less(e.Position)
@@ -495,9 +552,11 @@ func (tf *topicFixture) compare(s *Store, name string) (missing int, unreported 
 			unreported = append(unreported, fmt.Sprintf("entry %v", e.Position))
 		}
 	}
+
 	if len(got) > 0 {
 		return 0, nil, fmt.Errorf("entries that were never stored: %v", got)
 	}
+
 	return missing, append(unreported, tf.compareState(l)...), await(l.Close)
 }
 
@@ -508,15 +567,18 @@ func (tf *topicFixture) compareState(l edge.Log) (unreported []string) {
 			unreported = append(unreported, fmt.Sprintf("cursor %s: %v", cursor, states[cursor]))
 		}
 	}
+
 	if props, err := l.Properties(); err == nil && !bytes.Equal(props, tf.props) {
 		unreported = append(unreported, fmt.Sprintf("properties %q", props))
 	}
+
 	sequences, err := l.Sequences()
 	for name, state := range tf.sequences {
 		if err == nil && sequences[name].Highest != state.Highest {
 			unreported = append(unreported, fmt.Sprintf("sequence of %s: %v", name, sequences[name]))
 		}
 	}
+
 	return unreported
 }
 
@@ -527,17 +589,21 @@ func (fx *storeFixture) verifyAppends(s *Store) error {
 		if errors.Is(err, edge.ErrStorage) || errors.Is(err, edge.ErrCorrupt) {
 			continue
 		}
+
 		if err != nil {
 			return err
 		}
+
 		e, err := tryAppend(l, "new")
 		if err != nil {
 			return err
 		}
+
 		if slices.ContainsFunc(tf.entries, func(was edge.Entry) bool { return was.Position == e.Position }) {
 			return fmt.Errorf("%s: position %v was reused", name, e.Position)
 		}
 	}
+
 	return nil
 }
 
@@ -556,6 +622,7 @@ func TestRandomCorruptionOfALargeStore(t *testing.T) {
 		if len(bad) < boltfile.PageSize {
 			continue
 		}
+
 		at := r.IntN(len(bad)/boltfile.PageSize) * boltfile.PageSize
 		page := bad[at:][:boltfile.PageSize]
 		what := fmt.Sprint("page ", at/boltfile.PageSize)
@@ -576,8 +643,10 @@ func TestRandomCorruptionOfALargeStore(t *testing.T) {
 			page[i] ^= 1 << r.IntN(8)
 			what += fmt.Sprint(" byte ", i)
 		}
+
 		sum.runTrial(t, large, name, bad, what)
 	}
+
 	t.Logf("%d files: %+v of %d entries", len(names), sum, large.entries())
 }
 
@@ -596,10 +665,12 @@ func newLargeStore(t *testing.T, mib int) *storeFixture {
 	const entry = 4 << 10
 	names := []string{"a", "b", "c"}
 	logs := []edge.Log{}
+
 	for _, name := range names {
 		large.topics[name] = &topicFixture{}
 		logs = append(logs, mustOpenLog(t, s, name, "c"))
 	}
+
 	for i := range mib * (1 << 20) / entry {
 		name := names[i%3]
 		l := logs[i%3]
@@ -616,10 +687,12 @@ func newLargeStore(t *testing.T, mib int) *storeFixture {
 			t.Fatal(err)
 		}
 	}
+
 	mustAppend(t, mustOpenLog(t, s, "z"), "the last journal record, whose loss may be unreported as a torn tail")
 	if err := s.Close(); err != nil {
 		t.Fatal(err)
 	}
+
 	volumes := 0
 	paths, err := filepath.Glob(filepath.Join(o.Path, "*"))
 	for _, path := range paths {
@@ -627,12 +700,15 @@ func newLargeStore(t *testing.T, mib int) *storeFixture {
 		if rerr != nil {
 			err = rerr
 		}
+
 		large.files[filepath.Base(path)] = b
 		volumes += int(boolToInt(strings.HasSuffix(path, format.FileSuffix)))
 	}
+
 	if err != nil || volumes < 3 {
 		t.Fatalf("got %d data files, %v; want at least 3", volumes, err)
 	}
+
 	return large
 }
 
@@ -640,6 +716,7 @@ func newLargeStore(t *testing.T, mib int) *storeFixture {
 // block, it costs that block.
 func TestDamageInABlockLosesOnlyTheTouchedEntries(t *testing.T) {
 	t.Parallel()
+
 	for _, inVolume := range []bool{false, true} {
 		o := smallOptions(t)
 		s := mustOpen(t, o)
@@ -654,23 +731,29 @@ func TestDamageInABlockLosesOnlyTheTouchedEntries(t *testing.T) {
 				}
 				l.Append(m, func(e edge.Entry, err error) { stored = append(stored, e); done <- err })
 			}
+
 			for range 30 {
 				must(t, <-done)
 			}
+
 			must(t, onCommitter(s, s.checkpointer.flushAll))
 		}
+
 		path := mainPath(t, o.Path)
 		if inVolume {
 			must(t, onCommitter(s, func() error { return forceRotation(s) }))
 		}
+
 		must(t, s.Close())
 		drainJournal(t, o)
 		clean, err := os.ReadFile(path)
 		must(t, err)
+
 		for at := 0; at < usedPages(clean)*boltfile.PageSize; at += boltfile.PageSize {
 			if !bytes.Contains(clean[at:at+boltfile.PageSize], []byte("      ")) {
 				continue
 			}
+
 			for _, size := range []int{boltfile.PageSize, 1} {
 				from := at
 				bad := bytes.Clone(clean)
@@ -678,6 +761,7 @@ func TestDamageInABlockLosesOnlyTheTouchedEntries(t *testing.T) {
 					from += 45 // the index in the header of a block
 					bad[from] ^= 1
 				}
+
 				o := withPath(o, copyDir(t, o.Path))
 				must(t, os.WriteFile(filepath.Join(o.Path, filepath.Base(path)), bad, 0o600))
 				s := mustOpen(t, o)
@@ -690,6 +774,7 @@ func TestDamageInABlockLosesOnlyTheTouchedEntries(t *testing.T) {
 					if i < 0 {
 						lost += int64(e.Meta.Messages)
 					}
+
 					header := bytes.Index(clean,
 						stored[e.Position.Entry/30*30].Data) / boltfile.PageSize * boltfile.PageSize
 					touched := (start-40 < from+size && from < start+len(e.Data)) || at == header
@@ -699,10 +784,12 @@ func TestDamageInABlockLosesOnlyTheTouchedEntries(t *testing.T) {
 							inVolume, size, from, e.Position)
 					}
 				}
+
 				if d := s.Stats().Damage; d.Messages != lost {
 					t.Errorf("volume %v, %d bytes at %d: %d messages are lost, reported %+v",
 						inVolume, size, from, lost, d)
 				}
+
 				must(t, s.Close())
 			}
 		}

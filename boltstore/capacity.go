@@ -67,9 +67,11 @@ func (c *capacity) count(name edge.TopicName, meta *format.TopicMeta, sign int64
 	if name.IsHidden() {
 		c.queued.Add(sign * meta.BacklogBytes)
 	}
+
 	if meta.Open.Info.Entries() > 0 {
 		c.activeTopics.Add(sign)
 	}
+
 	stored := meta.Stored()
 	entries := stored.Entries
 	bytes := stored.Bytes
@@ -77,6 +79,7 @@ func (c *capacity) count(name edge.TopicName, meta *format.TopicMeta, sign int64
 		c.tables.Add(sign * (bytes + entries*entryOverhead))
 		return
 	}
+
 	c.entries.Add(sign * entries)
 	c.bytes.Add(sign * bytes)
 }
@@ -86,9 +89,11 @@ func (c *capacity) recount() {
 	for _, total := range []*atomic.Int64{&c.backlog, &c.queued, &c.entries, &c.bytes, &c.tables, &c.activeTopics} {
 		total.Store(0)
 	}
+
 	for _, t := range c.store.table.Topics {
 		c.count(t.Name, &t.Meta, 1)
 	}
+
 	c.measure()
 
 	if c.exceedsLimit() {
@@ -129,6 +134,7 @@ func (c *capacity) journalTarget() int64 {
 	if room >= o.FileLimit {
 		return o.JournalBytes
 	}
+
 	return min(o.JournalBytes, max(room/journalTargetDivisor, o.JournalSegment))
 }
 
@@ -140,6 +146,7 @@ func (c *capacity) dataSpace() int64 {
 	if room < o.FileLimit { // segments are sized for the limit, but the journal manages with fewer or smaller ones
 		journal = min(journal, max(room/journalReserveDivisor, c.store.allocator.journalBytes()))
 	}
+
 	return max(0, room-journal-mainReserve(room))
 }
 
@@ -157,6 +164,7 @@ func (c *capacity) volumeTarget() int64 {
 	if size < minVolume {
 		size = volumesPerStore * minVolume
 	}
+
 	// Each rotation copies the metadata of all topics.
 	return min(c.store.opts.VolumeBytes, max(size, 4*int64(len(c.store.table.Topics))*bytesPerTopic))
 }
@@ -178,6 +186,7 @@ func (c *capacity) overrun() int64 {
 	if ceiling := c.dataSpace() - c.headroom(); ceiling >= min(used, c.ceiling.Load()) {
 		c.ceiling.Store(ceiling)
 	}
+
 	return max(0, used-c.ceiling.Load())
 }
 
@@ -202,6 +211,7 @@ func (c *capacity) report(st *edge.StoreStats) {
 	if c.store.suspect.Load() {
 		st.FreeBytes = 0
 	}
+
 	st.QueueBytes = c.queued.Load()
 	st.Overrun = c.overrun()
 	st.DiskLimited = c.room.Load() < st.FileLimit

@@ -106,7 +106,9 @@ func (cp *checkpointer) nextCheckpointIn() time.Duration {
 	if cp.dirtyBytes == 0 || cp.store.committer.failure() != nil {
 		return -1
 	}
+
 	_, interval := cp.spacing()
+
 	return max(0, interval-time.Since(cp.dirtySince), time.Until(cp.retryAt))
 }
 
@@ -118,6 +120,7 @@ func (cp *checkpointer) flushDue() bool {
 	if len(s.volumes) > 0 && s.capacity.takesGCReserve() {
 		size += 2 * s.opts.JournalSegment
 	}
+
 	return s.table.Journal.UsedBytes() > size || s.table.JournalBlocks > maxJournalBlocks
 }
 
@@ -154,6 +157,7 @@ func (cp *checkpointer) keepUp() {
 		if !cp.step() || cp.flushDebt <= rest {
 			return
 		}
+
 		if cp.flushDebt == before && steps <= 1 {
 			return
 		}
@@ -165,18 +169,22 @@ func (cp *checkpointer) step() (progressed bool) {
 	if cp.store.committer.failure() != nil {
 		return false
 	}
+
 	// A flush must not take the space that garbage collection needs while that has work.
 	flushIsNext := cp.flushDue() && cp.dirtyMemory < checkpointMemory
 	if r := &cp.store.reclaimer; flushIsNext && r.urgent() && r.work() {
 		return true
 	}
+
 	if time.Now().Before(cp.retryAt) {
 		return false
 	}
+
 	var err error
 	if cp.rotation != nil && !cp.flushBeforeRotation() {
 		progressed, err = cp.flushPartialStep()
 	}
+
 	switch {
 	case progressed || err != nil:
 	case cp.running != nil || cp.checkpointDue():
@@ -185,14 +193,17 @@ func (cp *checkpointer) step() (progressed bool) {
 	case cp.flushDue():
 		progressed, err = cp.flushStep()
 	}
+
 	if err != nil {
 		cp.retryAt = time.Now().Add(checkpointBackoff)
 		if cp.warnedAt.IsZero() || time.Since(cp.warnedAt) >= checkpointWarningInterval {
 			cp.warnedAt = time.Now()
 			cp.store.logger().Warn("checkpoint or flush failed; retrying", "err", err)
 		}
+
 		return false
 	}
+
 	return progressed
 }
 
@@ -207,11 +218,13 @@ func (cp *checkpointer) checkpointAll() {
 	if cp.store.committer.failure() != nil {
 		return
 	}
+
 	for len(cp.store.table.Dirty) > 0 || cp.running != nil {
 		if err := cp.checkpointStep(); err != nil {
 			cp.store.logger().Warn("final checkpoint failed; the next start will replay the journal", "err", err)
 			return
 		}
+
 		if cp.running == nil && cp.store.table.DirtyQuarantined() != nil {
 			return
 		}
@@ -225,13 +238,16 @@ func (cp *checkpointer) prepareSegment(appendBytes int) error {
 	if cp.store.table.Journal.Available() >= int64(appendBytes)+reserve {
 		return nil
 	}
+
 	err := cp.store.table.Journal.Prepare()
 	for i := 0; i < maxStepsWhenDiskFull && vfs.IsFull(err) && cp.freeDiskSpace(); i++ {
 		err = cp.store.table.Journal.Prepare()
 	}
+
 	if vfs.IsFull(err) {
 		return fmt.Errorf("%w: no space for another journal segment: %w", edge.ErrStoreFull, err)
 	}
+
 	return nil
 }
 
@@ -242,7 +258,9 @@ func (cp *checkpointer) freeDiskSpace() bool {
 	if cp.store.allocator.rotating {
 		return false
 	}
+
 	did, err := cp.flushStep()
+
 	return (did && err == nil) || cp.store.allocator.shrink(cp.store.allocator.space.step)
 }
 
@@ -252,6 +270,7 @@ func (cp *checkpointer) refillReserve() {
 	if cp.store.table.Journal.Available() >= cp.store.opts.JournalSegment/16 || time.Now().Before(cp.refillAt) {
 		return
 	}
+
 	if cp.prepareSegment(0) != nil {
 		cp.refillAt = time.Now().Add(fullBackoff)
 	}
@@ -281,30 +300,37 @@ func (cp *checkpointer) reserveJournal(appendBytes int) error {
 		cp.refillReserve()
 		return nil
 	}
+
 	if cp.store.suspect.Load() {
 		return errSuspect
 	}
+
 	cp.store.reclaimer.keepUp()
 	if err := cp.prepareSegment(appendBytes); err != nil {
 		return err
 	}
+
 	limit := cp.journalLimit(appendBytes)
 	for i := 0; i < cp.maxStepsForRoom(limit); i++ {
 		if cp.store.table.Journal.UsedBytes() <= limit {
 			return nil
 		}
+
 		if !cp.step() {
 			break
 		}
 	}
+
 	// Allow more if flushing merely lags, or a reader has pinned the oldest segment.
 	if cp.store.committer.failure() == nil && !time.Now().Before(cp.retryAt) {
 		limit *= 2
 	}
+
 	// A single oversized segment can be released only after an append has started the next.
 	if cp.store.table.Journal.UsedBytes() <= limit || len(cp.store.table.Journal.Segments()) == 1 {
 		return nil
 	}
+
 	return fmt.Errorf("%w: the journal uses %d bytes and cannot be flushed",
 		edge.ErrStoreFull, cp.store.table.Journal.UsedBytes())
 }
@@ -320,11 +346,13 @@ func (cp *checkpointer) onJournalAppend(at journal.Offset, lsn uint64, bytes int
 	if cp.dirtyBytes == 0 {
 		cp.dirtySince = time.Now()
 	}
+
 	cp.dirtyBytes += int64(bytes)
 	cp.lastRecord = bytes
 	if cp.flushDue() && !cp.store.committer.favorsLatency() { // otherwise one step per commit is enough
 		cp.addFlushDebt(bytes + bytes/8) // the excess lets a flush that has fallen behind catch up
 	}
+
 	cp.store.table.LastLSN[at.Segment] = lsn
 }
 
@@ -333,6 +361,7 @@ func (cp *checkpointer) beginCheckpoint(upTo uint64) {
 	if cp.running != nil {
 		return
 	}
+
 	dirty := cp.store.table.Dirty
 	topics := index.FirstTopics(dirty, len(dirty), func(t *index.Topic) bool { return dirty[t].FirstLSN <= upTo })
 	cp.running = &checkpoint{upTo: upTo, topics: topics}
@@ -342,6 +371,7 @@ func (cp *checkpointer) beginCheckpoint(upTo uint64) {
 	if upTo+1 < cp.store.table.Journal.NextLSN() {
 		cp.dirtyBytes = 1 // the newer records still need a periodic checkpoint
 	}
+
 	for _, state := range dirty {
 		if state.FirstLSN > upTo {
 			cp.dirtyMemory += state.Bytes
@@ -363,9 +393,11 @@ func (cp *checkpointer) checkpointStep() error {
 		if cp.store.table.DirtyQuarantined() != nil {
 			running.upTo = cp.lsn // the next start must replay the later records
 		}
+
 		if !last {
 			return nil
 		}
+
 		cb.changed = true
 
 		meta := cb.tx.Bucket(format.BucketMeta)
@@ -380,6 +412,7 @@ func (cp *checkpointer) checkpointStep() error {
 		cp.dirtyBytes = max(cp.dirtyBytes, 1)
 		return fmt.Errorf("checkpoint: %w", err)
 	}
+
 	cp.checkpointTopics.Observe(n, time.Since(began), cp.store.committer.stepTime())
 	running.topics = running.topics[n:]
 	if last {
@@ -388,6 +421,7 @@ func (cp *checkpointer) checkpointStep() error {
 		cp.lastFlushTxID = cp.store.committer.lastTxID
 		cp.store.committer.payload = nil // an idle store must not keep the memory of a burst
 	}
+
 	return nil
 }
 
@@ -397,6 +431,7 @@ func (cb *commitBatch) checkpointTopic(td *topicDelta) error {
 		td.marks = td.log.marks
 		td.marksChanged = true
 	}
+
 	return nil
 }
 
@@ -408,38 +443,47 @@ func (cb *commitBatch) writeDirtyState(t *index.Topic) error {
 	if dirty == nil || cb.checkpointed[t] {
 		return nil
 	}
+
 	b, err := cb.bucket(t)
 	if err != nil {
 		return err
 	}
+
 	td := cb.delta(t)
 	for i := range dirty.Closed {
 		lm := &dirty.Closed[i]
 		if !td.meta.LastTrimmed.Less(lm.Info.End()) {
 			continue // trimmed
 		}
+
 		if err := format.PutLedger(b, t.Number, lm); err != nil {
 			return err
 		}
 	}
+
 	if err := writeDirtyCursors(b, t, dirty); err != nil {
 		return err
 	}
+
 	if cb.checkpointed == nil {
 		cb.checkpointed = map[*index.Topic]bool{}
 	}
+
 	cb.checkpointed[t] = true
 	if err := cb.writeDirtyProducers(td, dirty); err != nil {
 		return err
 	}
+
 	cb.onCommit = append(cb.onCommit, func() {
 		s.table.Mu.Lock()
 		defer s.table.Mu.Unlock()
+
 		delete(s.table.Dirty, t)
 		if cp := &s.checkpointer; cp.running == nil { // otherwise beginCheckpoint may have subtracted it already
 			cp.dirtyMemory = max(0, cp.dirtyMemory-dirty.Bytes)
 		}
 	})
+
 	return nil
 }
 
@@ -450,6 +494,7 @@ func writeDirtyCursors(b *bbolt.Bucket, t *index.Topic, dirty *index.DirtyState)
 	if err != nil {
 		return err
 	}
+
 	for name, value := range dirty.Cursors {
 		var state edge.CursorState
 		if value == nil {
@@ -457,10 +502,12 @@ func writeDirtyCursors(b *bbolt.Bucket, t *index.Topic, dirty *index.DirtyState)
 		} else if state, err = format.DecodeCursor(value); err == nil {
 			err = format.PutCursor(b, t.Number, name, &state)
 		}
+
 		if err != nil {
 			return fmt.Errorf("cursor %q of %s: %w", name, t.Name, err)
 		}
 	}
+
 	return nil
 }
 
@@ -468,31 +515,38 @@ func (cb *commitBatch) writeDirtyProducers(td *topicDelta, dirty *index.DirtySta
 	if !dirty.DroppedAll && len(dirty.Dropped)+len(dirty.Producers) == 0 {
 		return nil
 	}
+
 	if dirty.DroppedAll {
 		if err := cb.dropAllProducers(td); err != nil {
 			return err
 		}
 	}
+
 	b, err := cb.subBucket(td.topic, format.BucketProducers)
 	if err == nil {
 		err = dropProducers(td, b, maps.Keys(dirty.Dropped))
 	}
+
 	if err != nil {
 		return err
 	}
+
 	for name, p := range dirty.Producers {
 		if v := b.Get([]byte(name)); v == nil {
 			td.meta.Producers++
 		} else if old, err := format.DecodeProducer(format.UnkeyCRC(td.topic.Number, []byte(name), v)); err == nil {
 			p.Highest = max(p.Highest, old.Highest)
 		}
+
 		if err := format.PutKeyed(b, td.topic.Number, []byte(name), p.Encode()); err != nil {
 			return fmt.Errorf("write producer sequence of %s: %w", td.topic.Name, err)
 		}
 	}
+
 	if td.meta.Producers > edge.MaxSequences {
 		return cb.evictProducers(td, b)
 	}
+
 	return nil
 }
 
@@ -508,6 +562,7 @@ func (cp *checkpointer) checkpointReplayed() error {
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -518,5 +573,6 @@ func (cp *checkpointer) startJournal() error {
 	if vfs.IsFull(err) && cp.store.allocator.shrink(commitPages*boltfile.PageSize) {
 		err = cp.store.table.Journal.Start()
 	}
+
 	return err
 }

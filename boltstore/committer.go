@@ -75,12 +75,14 @@ func (c *committer) stepTime() time.Duration {
 	if c.favorsLatency() {
 		return lightStepTime
 	}
+
 	return vfs.StepTime
 }
 
 // run is the committer's main loop. It returns when the queue is closed and empty.
 func (c *committer) run() {
 	defer close(c.store.done)
+
 	c.pacer = rate.NewLimiter(rate.Every(c.store.opts.CommitDelay), commitBurst)
 	for {
 		due, closed := c.store.queue.next(c.store.opts.SaveInterval)
@@ -119,13 +121,16 @@ func (c *committer) pacingDelay() time.Duration {
 	if c.store.opts.CommitDelay == 0 {
 		return 0
 	}
+
 	wait := time.Duration((1 - c.pacer.Tokens()) * float64(c.store.opts.CommitDelay))
 	if wait <= 0 {
 		return 0
 	}
+
 	if _, ready := c.store.queue.setWakeThreshold(math.MaxInt, c.store.opts.BatchBytes); ready {
 		return 0
 	}
+
 	return wait
 }
 
@@ -142,6 +147,7 @@ func (c *committer) commitNext() {
 	if c.commitTrims() && c.favorsLatency() {
 		return // appends wait for a trim or for a step, not for both
 	}
+
 	c.batches++
 	if c.batches%backgroundStepInterval == 0 {
 		c.backgroundStep()
@@ -169,16 +175,20 @@ func (c *committer) commitOps(ops []operation, saves []dirtyCursor) (topics int)
 	if len(ops)+len(saves) == 0 {
 		return 0
 	}
+
 	c.inBatch = true
 	defer func() { c.inBatch = false }()
+
 	if len(saves) > 0 && len(ops) > 0 && !isJournaled(ops[0]) {
 		c.newBatch(nil, saves).run() // cursors are journaled, but these operations are not
 		saves = nil
 	}
+
 	cb := c.newBatch(ops, saves)
 	cb.run()
 	clear(ops)        // the queue shares the array and would retain the operations
 	runtime.Gosched() // let connections send their receipts first
+
 	return len(cb.deltas)
 }
 
@@ -193,6 +203,7 @@ func (c *committer) idle(wait time.Duration) {
 			wait = due
 		}
 	}
+
 	c.sleep(wait)
 }
 
@@ -202,8 +213,10 @@ func (c *committer) sleep(timeout time.Duration) {
 		<-c.store.queue.wake
 		return
 	}
+
 	t := time.NewTimer(timeout)
 	defer t.Stop()
+
 	select {
 	case <-c.store.queue.wake:
 	case <-t.C:
@@ -224,6 +237,7 @@ func (c *committer) backgroundStep() bool {
 	case !c.store.reclaimer.purging && c.store.allocator.preallocate():
 		return true
 	}
+
 	return c.store.reclaimer.work()
 }
 
@@ -235,27 +249,34 @@ func (c *committer) commit(tx *bbolt.Tx) error {
 	if hook := c.store.opts.hooks.commit; hook != nil {
 		commit = func() error { return hook(tx) }
 	}
+
 	err := boltfile.CatchFaults(func() error {
 		if err := format.UnshareTopics(tx); err != nil {
 			return err
 		}
+
 		return commit()
 	})
 	if tx.DB() != nil {
 		err = errors.Join(err, boltfile.CatchFaults(tx.Rollback)) // a panic left it open
 	}
+
 	if err == nil {
 		c.lastTxID = uint64(id)
 		c.store.commits.Add(1)
 		c.store.syncs.Add(syncsPerCommit)
 		c.markMetaSaved()
+
 		return c.store.allocator.measure()
 	}
+
 	if errors.Is(err, berrors.ErrMaxSizeReached) {
 		return errors.Join(errNoContiguousSpace, c.store.allocator.measure())
 	}
+
 	c.commitErr = fmt.Errorf("commit: %w", err)
 	c.setFailure(c.commitErr)
+
 	return c.commitErr
 }
 
@@ -279,6 +300,7 @@ func (c *committer) commitEmpty() error {
 	if vfs.IsFull(err) {
 		return nil // the caller is about to free space
 	}
+
 	return err
 }
 
@@ -290,15 +312,18 @@ func (c *committer) writeMeta(tx *bbolt.Tx) error {
 	if err := c.store.recovery.recordRenewal(tx); err != nil {
 		return err
 	}
+
 	b := tx.Bucket(format.BucketMeta)
 	if c.store.ids.LeaseEnd != c.savedLease {
 		if err := format.PutNumber(b, format.KeyLease, c.store.ids.LeaseEnd); err != nil {
 			return err
 		}
 	}
+
 	if up := c.store.uptime(); up >= c.savedUptime+uptimeStep {
 		return format.PutNumber(b, format.KeyUptime, up)
 	}
+
 	return nil
 }
 

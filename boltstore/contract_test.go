@@ -14,8 +14,10 @@ func harness(change func(*Options)) edgetest.Harness {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		return s
 	}
+
 	return edgetest.Harness{
 		Open: func(t *testing.T) edge.Store {
 			o := testOptions(t)

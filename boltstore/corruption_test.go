@@ -31,23 +31,29 @@ func populate(t testing.TB, o Options) map[string][]edge.Entry {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	stored := map[string][]edge.Entry{}
 	for _, name := range []string{"a", "b", "c"} {
 		l := mustOpenLog(t, s, name, "sub")
 		for i := range 40 {
 			stored[name] = append(stored[name], mustAppend(t, l, fmt.Sprintf("%s %d %*s", name, i, i*97%3000, ""))...)
 		}
+
 		if err := await(l.Roll); err != nil {
 			t.Fatal(err)
 		}
+
 		stored[name] = append(stored[name], mustAppend(t, l, name+" last")...)
 	}
+
 	if err := await(func(done func(error)) { s.PutValue("key", []byte("value"), done) }); err != nil {
 		t.Fatal(err)
 	}
+
 	if err := s.Close(); err != nil {
 		t.Fatal(err)
 	}
+
 	return stored
 }
 
@@ -67,11 +73,14 @@ func copyDir(t testing.TB, from string) (dir string) {
 		if errors.Is(rerr, os.ErrNotExist) {
 			continue // an open store has renamed a new segment
 		}
+
 		err = errors.Join(err, rerr, os.WriteFile(filepath.Join(dir, e.Name()), b, 0o600))
 	}
+
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	return dir
 }
 
@@ -82,6 +91,7 @@ func mainPath(t testing.TB, dir string) string {
 	if err != nil || len(paths) == 0 {
 		t.Fatalf("no data file: %v", err)
 	}
+
 	return paths[len(paths)-1]
 }
 
@@ -91,6 +101,7 @@ func edit(t testing.TB, path string, change func(b []byte) []byte) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	if err := os.WriteFile(path, change(b), 0o600); err != nil {
 		t.Fatal(err)
 	}
@@ -108,6 +119,7 @@ func verifyAndAppend(t testing.TB, s *Store, stored map[string][]edge.Entry) (fo
 			t.Fatalf("%s: position %v was reused", name, e.Position)
 		}
 	}
+
 	return found
 }
 
@@ -115,52 +127,64 @@ func verifyAndAppend(t testing.TB, s *Store, stored map[string][]edge.Entry) (fo
 // returns their number. Entries may be missing. It leaves the topics closed.
 func verifyEntries(t testing.TB, s *Store, stored map[string][]edge.Entry) (found int) {
 	t.Helper()
+
 	for name, entries := range stored {
 		l, err := s.OpenLog(topicName(name), nil)
 		if errors.Is(err, edge.ErrCorrupt) {
 			continue // the topic's page was corrupted while the store was open
 		}
+
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		at := map[edge.Position]edge.Entry{}
 		for _, e := range entries {
 			at[e.Position] = e
 		}
+
 		next := l.Ledgers().Start()
 		for {
 			res, err := l.Read([]edge.Range{{First: next, Last: edge.Latest}}, 7, 10_000)
 			if err != nil {
 				t.Fatalf("read %s: %v", name, err)
 			}
+
 			for _, e := range res.Entries {
 				want, ok := at[e.Position]
 				if !ok || !bytes.Equal(want.Data, e.Data) || want.Index != e.Index {
 					t.Fatalf("%s: entry %v with index %d differs from the stored entry", name, e.Position, e.Index)
 				}
+
 				found++
 				next = edge.Max(next, e.Position.Next())
 			}
+
 			for _, r := range res.Lost {
 				next = edge.Max(next, r.Last.Next())
 			}
+
 			if len(res.Entries)+len(res.Lost) == 0 {
 				break
 			}
 		}
+
 		if _, err := l.Cursors(); err != nil && !errors.Is(err, edge.ErrCorrupt) {
 			t.Fatalf("cursors of %s: %v", name, err)
 		}
+
 		err = l.Scan(edge.Range{First: edge.Earliest, Last: edge.Latest}, func(edge.Position, edge.EntryMetadata) bool {
 			return true
 		})
 		if err != nil {
 			t.Fatalf("scan %s: %v", name, err)
 		}
+
 		if err := await(l.Close); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	return found
 }
 
@@ -221,22 +245,27 @@ func TestCorruptMainFileIsRecovered(t *testing.T) {
 			if len(s.Stats().RecoveryNotes) == 0 && c.name != "older meta page torn" {
 				t.Error("got no recovery notes")
 			}
+
 			if found := verifyAndAppend(t, s, stored); found < c.minEntries {
 				t.Errorf("got %d entries, want at least %d", found, c.minEntries)
 			}
+
 			aside, _ := filepath.Glob(filepath.Join(o.Path, "*"+format.SetAsideMark+"*"))
 			if got := len(aside) > 0; got != c.setAside {
 				t.Fatalf("set aside: %v, want %v", got, c.setAside)
 			}
+
 			if c.setAside {
 				if kept, err := os.ReadFile(aside[0]); err != nil || !bytes.Equal(kept, damaged) {
 					t.Errorf("the file set aside was modified: got %d bytes, want %d (%v)",
 						len(kept), len(damaged), err)
 				}
 			}
+
 			if err := s.Close(); err != nil {
 				t.Fatal(err)
 			}
+
 			s = mustOpen(t, o)
 			if r := s.Stats().RecoveryNotes; len(r) > 0 {
 				t.Errorf("second start: got recovery notes %v, want none", r)
@@ -255,6 +284,7 @@ func withFreeList(b []byte) []byte {
 		h.Write(m[:56])
 		binary.NativeEndian.PutUint64(m[56:], h.Sum64())
 	}
+
 	return b
 }
 
@@ -263,6 +293,7 @@ func newerMeta(b []byte) int {
 		b[boltfile.PageSize+boltPageHeader+48:]) {
 		return 0
 	}
+
 	return 1
 }
 
@@ -283,18 +314,22 @@ func TestIncarnationsAreRenewedAfterCorruption(t *testing.T) {
 	s := mustOpen(t, o)
 	before := s.Summaries()
 	ends := map[string]edge.Position{}
+
 	for _, sum := range before {
 		ends[sum.Name.Local] = sum.End
 	}
+
 	if err := s.Close(); err != nil {
 		t.Fatal(err)
 	}
+
 	edit(t, mainPath(t, o.Path), func(b []byte) []byte { b[newerMeta(b)*boltfile.PageSize+40] ^= 1; return b })
 	s = mustOpen(t, o)
 	for i, sum := range s.Summaries() {
 		if sum.IncarnationID == before[i].IncarnationID {
 			t.Errorf("topic %s kept incarnation ID %s", sum.Name.Local, sum.IncarnationID)
 		}
+
 		l := mustOpenLog(t, s, sum.Name.Local)
 		if e := mustAppend(t, l, "x")[0]; e.Position.Ledger <= ends[sum.Name.Local].Ledger {
 			t.Errorf("topic %s appended at %v, want a ledger after %v",
@@ -318,19 +353,23 @@ func TestCorruptEntryIsSkipped(t *testing.T) {
 	if r := s.Stats().RecoveryNotes; len(r) > 0 {
 		t.Errorf("got recovery notes %v, want none", r)
 	}
+
 	l := mustOpenLog(t, s, "b")
 	res, err := l.Read([]edge.Range{{First: edge.Earliest, Last: edge.Latest}}, 100, 1<<20)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	bad := stored["b"][17].Position
 	if len(res.Entries) != 40 || len(res.Lost) != 1 || res.Lost[0] != (edge.Range{First: bad, Last: bad}) {
 		t.Fatalf("got %d entries and lost ranges %v, want 40 entries and only entry 17 lost",
 			len(res.Entries), res.Lost)
 	}
+
 	if err := await(l.Close); err != nil {
 		t.Fatal(err)
 	}
+
 	if found := verifyAndAppend(t, s, stored); found != 3*41-1 {
 		t.Fatalf("got %d entries, want 122", found)
 	}
@@ -357,6 +396,7 @@ func TestUnknownFormatIsRefusedUntouched(t *testing.T) {
 			h.Write(m[:56])
 			binary.NativeEndian.PutUint64(m[56:], h.Sum64())
 		}
+
 		return b
 	})
 	wantFormatError(t, o)
@@ -365,6 +405,7 @@ func TestUnknownFormatIsRefusedUntouched(t *testing.T) {
 // The ID file alone must make a build refuse a newer directory, because the main file keeps the format that created it.
 func TestNewerFormatInTheIDFileIsRefusedUntouched(t *testing.T) {
 	t.Parallel()
+
 	for slot := range 2 {
 		o := smallOptions(t)
 		populate(t, o)
@@ -373,8 +414,10 @@ func TestNewerFormatInTheIDFileIsRefusedUntouched(t *testing.T) {
 			if got := binary.LittleEndian.Uint32(head[4:]); got != format.Version {
 				t.Errorf("the ID file records format %d, want %d", got, format.Version)
 			}
+
 			binary.LittleEndian.PutUint32(head[4:], format.Version+1)
 			format.AppendCRC(head) // it writes into b
+
 			return b
 		})
 		wantFormatError(t, o)
@@ -387,6 +430,7 @@ func wantFormatError(t *testing.T, o Options) {
 	if _, err := Open(o); !errors.Is(err, ErrFormat) {
 		t.Fatalf("Open() = %v, want ErrFormat", err)
 	}
+
 	if !maps.Equal(before, dirSnapshot(t, o.Path)) {
 		t.Fatal("the directory was modified")
 	}
@@ -399,15 +443,18 @@ func TestDirectoryIsLockedWhileOpen(t *testing.T) {
 	if _, err := Open(o); !errors.Is(err, ErrLocked) {
 		t.Fatalf("second Open() = %v, want ErrLocked", err)
 	}
+
 	if err := s.Close(); err != nil {
 		t.Fatal(err)
 	}
+
 	mustOpen(t, o)
 }
 
 // TestLedgerIDsAreNotReusedAfterFileLoss destroys each copy of the ledger ID lease in turn.
 func TestLedgerIDsAreNotReusedAfterFileLoss(t *testing.T) {
 	t.Parallel()
+
 	for name, lose := range map[string]func(dir string) error{
 		"main file": func(dir string) error { return os.Remove(filepath.Join(dir, format.FileName(1))) },
 		"ID file":   func(dir string) error { return os.Remove(filepath.Join(dir, identity.FileName)) },
@@ -416,7 +463,9 @@ func TestLedgerIDsAreNotReusedAfterFileLoss(t *testing.T) {
 			if err != nil {
 				return err
 			}
+
 			_, err = f.WriteAt(binary.LittleEndian.AppendUint64(nil, 1), 16)
+
 			return errors.Join(err, f.Close())
 		},
 	} {
@@ -426,18 +475,22 @@ func TestLedgerIDsAreNotReusedAfterFileLoss(t *testing.T) {
 			for range 4 {
 				s := mustOpen(t, o)
 				l := mustOpenLog(t, s, "a")
+
 				for range identity.LeaseSize / 3 {
 					l.Append(edge.Message{Data: []byte("x")}, func(edge.Entry, error) {})
 					l.Roll(nil)
 				}
+
 				e := mustAppend(t, l, "x")[0]
 				if e.Position.Ledger <= highest {
 					t.Fatalf("got ledger %d, want one above %d", e.Position.Ledger, highest)
 				}
+
 				highest = e.Position.Ledger
 				if err := errors.Join(s.Close(), lose(o.Path)); err != nil {
 					t.Fatal(err)
 				}
+
 				if name == "main file" {
 					lose = func(dir string) error { return os.Remove(mainPath(t, dir)) }
 				}
@@ -450,6 +503,7 @@ func TestLedgerIDsAreNotReusedAfterFileLoss(t *testing.T) {
 // must be enough, because a start would otherwise replace a corrupt main file.
 func TestOlderFormatIsRefusedUntouched(t *testing.T) {
 	t.Parallel()
+
 	for _, state := range []string{"intact", "corrupt main file", "empty ID file"} {
 		t.Run(state, func(t *testing.T) {
 			o := smallOptions(t)
@@ -462,16 +516,20 @@ func TestOlderFormatIsRefusedUntouched(t *testing.T) {
 					_, err := tx.CreateBucket([]byte(name))
 					must(t, err)
 				}
+
 				return format.PutNumber(tx.Bucket([]byte("meta")), []byte("format"), 3)
 			}), db.Close()))
 			ids := make([]byte, 2*boltfile.PageSize)
 			slot := []byte(nil)
+
 			for _, n := range []uint64{0x73646977, 1, 1001, 1} { // magic, write count, lease, main file
 				slot = binary.LittleEndian.AppendUint64(slot, n)
 			}
+
 			if state != "empty ID file" {
 				copy(ids[boltfile.PageSize:], format.AppendCRC(slot))
 			}
+
 			write(identity.FileName, ids)
 			if state == "corrupt main file" {
 				write(format.FileName(1), make([]byte, 4*boltfile.PageSize))
@@ -486,6 +544,7 @@ func TestOlderFormatIsRefusedUntouched(t *testing.T) {
 					t.Errorf("got %v, want ErrFormat with the format number", err)
 				}
 			}
+
 			if !maps.Equal(before, dirSnapshot(t, o.Path)) {
 				t.Error("the directory was modified")
 			}
@@ -495,6 +554,7 @@ func TestOlderFormatIsRefusedUntouched(t *testing.T) {
 
 func TestStateOfAnOlderFormatIsRefusedUntouched(t *testing.T) {
 	t.Parallel()
+
 	for name, write := range map[string]func(*testing.T, *Store){
 		"topics of mqtt routes": func(_ *testing.T, s *Store) {
 			s.PutValue("cmd/mqtt-parts", []byte("[]"), func(error) {})
@@ -519,6 +579,7 @@ func TestStateOfAnOlderFormatIsRefusedUntouched(t *testing.T) {
 			if _, err := Open(o); !errors.Is(err, ErrFormat) || !strings.Contains(err.Error(), name) {
 				t.Errorf("got %v, want ErrFormat with the cause", err)
 			}
+
 			if !maps.Equal(before, dirSnapshot(t, o.Path)) {
 				t.Error("the directory was modified")
 			}
@@ -539,9 +600,11 @@ func editMain(t *testing.T, o Options, change func(tx *bbolt.Tx) error) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	if err := db.Update(change); err != nil {
 		t.Fatal(err)
 	}
+
 	if err := db.Close(); err != nil {
 		t.Fatal(err)
 	}
@@ -552,6 +615,7 @@ func topicBuckets(tx *bbolt.Tx) (list []*bbolt.Bucket) {
 	for n := range uint64(3) {
 		list = append(list, format.TopicBucket(tx, n+1))
 	}
+
 	return list
 }
 
@@ -575,6 +639,7 @@ func TestMisplacedValuesAreRejected(t *testing.T) {
 			Sequenced: true,
 		}
 		l.Append(m, func(edge.Entry, error) {})
+
 		for _, err := range []error{
 			await(func(done func(error)) {
 				l.SaveCursor("sub", func() edge.CursorState { return edge.CursorState{MarkDelete: at} }, done)
@@ -586,9 +651,11 @@ func TestMisplacedValuesAreRejected(t *testing.T) {
 			}
 		}
 	}
+
 	if err := s.Close(); err != nil {
 		t.Fatal(err)
 	}
+
 	// Drain the journal, or recovery would restore the state from it.
 	drainJournal(t, o)
 	editMain(t, o, func(tx *bbolt.Tx) error {
@@ -599,6 +666,7 @@ func TestMisplacedValuesAreRejected(t *testing.T) {
 				return err
 			}
 		}
+
 		return nil
 	})
 	logged := &errorLog{}
@@ -608,12 +676,15 @@ func TestMisplacedValuesAreRejected(t *testing.T) {
 	if states, err := b.Cursors(); err != nil || states["sub"].MarkDelete != b.Ledgers().Start() {
 		t.Errorf("Cursors() = %v, %v; want the cursor reset to the start", states, err)
 	}
+
 	if value, err := b.Properties(); err == nil {
 		t.Errorf("Properties() = %q, want an error", value)
 	}
+
 	if states, err := b.Sequences(); err != nil || len(states) > 0 {
 		t.Errorf("Sequences() = %v, %v; want none", states, err)
 	}
+
 	if n := len(logged.all()); n != 3 || s.Stats().Damage.Metadata != 3 {
 		t.Errorf("got %d logged errors, want 3 logged and counted: %q", n, logged.all())
 	}
@@ -626,21 +697,25 @@ func TestValueInPlaceOfABucketIsRepaired(t *testing.T) {
 	o := smallOptions(t)
 	o.JournalBytes = 4 << 20
 	s := mustOpen(t, o)
+
 	for _, name := range []string{"a", "b"} {
 		mustAppend(t, mustOpenLog(t, s, name, "sub"), "one "+name)
 	}
+
 	o.Path = copyDir(t, o.Path) // as after a crash, so that recovery has state to save
 	editMain(t, o, func(tx *bbolt.Tx) error {
 		b := format.TopicBucket(tx, 1)
 		if err := b.DeleteBucket(format.BucketCursors); err != nil {
 			return err
 		}
+
 		return b.Put(format.BucketCursors, []byte("value"))
 	})
 	s = mustOpen(t, o)
 	if r := s.Stats().RecoveryNotes; len(r) != 1 {
 		t.Errorf("got recovery notes %q, want one", r)
 	}
+
 	b := mustOpenLog(t, s, "b")
 	mustAppend(t, b, "two b")
 	wantTexts(t, b, "one b", "two b")
@@ -657,11 +732,13 @@ func TestUnlistedVolumeIsKept(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	editMain(t, o, func(tx *bbolt.Tx) error { return tx.Bucket(format.BucketMeta).Delete(format.VolumeKey(1)) })
 	missing, reports, err := small.verify(o.Path)
 	if err != nil || missing > 0 || len(reports) == 0 {
 		t.Errorf("got %d missing entries, reports %q, %v; want a report and no loss", missing, reports, err)
 	}
+
 	if r := mustOpen(t, o).Stats().RecoveryNotes; len(r) > 0 {
 		t.Errorf("second start: got recovery notes %q, want none", r)
 	}
@@ -678,6 +755,7 @@ func TestVolumeUnderACorruptKeyIsKept(t *testing.T) {
 		for name, b := range small.files {
 			must(t, os.WriteFile(o.Path+"/"+name, b, 0o600))
 		}
+
 		editMain(t, o, func(tx *bbolt.Tx) error {
 			meta := tx.Bucket(format.BucketMeta)
 			return errors.Join(meta.Put(format.VolumeKey(wrong), bytes.Clone(meta.Get(format.VolumeKey(1)))),
@@ -687,6 +765,7 @@ func TestVolumeUnderACorruptKeyIsKept(t *testing.T) {
 			t.Fatalf("key %d: got %d missing entries, reports %q, %v; want a report and no loss",
 				wrong, missing, reports, err)
 		}
+
 		if r := mustOpen(t, o).Stats().RecoveryNotes; len(r) > 0 {
 			t.Errorf("key %d, second start: got recovery notes %q, want none", wrong, r)
 		}
@@ -732,11 +811,13 @@ func TestLostTopicIsReportedOnce(t *testing.T) {
 			tx.Bucket(format.BucketTopicMeta).Delete(format.NumberKey(1)),
 			format.TopicBucket(tx, 1).Delete(format.KeyTopicMeta))
 	})
+
 	for start := range 3 {
 		s := mustOpen(t, o)
 		if st := s.Stats(); st.Damage.Uncounted != (start == 0) || len(st.RecoveryNotes) > 0 != (start == 0) {
 			t.Errorf("start %d reports %+v and %q", start, st.Damage, st.RecoveryNotes)
 		}
+
 		must(t, s.Close())
 	}
 }
@@ -752,10 +833,13 @@ func TestRecoveryDoesNotReviveDeletedTopics(t *testing.T) {
 		mustAppend(t, l, "old", strings.Repeat("old", 100_000))
 		must(t, await(l.Roll))
 	}
+
 	must(t, onCommitter(s, s.checkpointer.flushAll))
+
 	for _, name := range []string{"again", "gone"} {
 		must(t, await(func(done func(error)) { s.DeleteLog(topicName(name), done) }))
 	}
+
 	must(t, onCommitter(s, func() error { return s.reclaimer.purgeAll(t.Context()) }))
 	s = reopen(t, s, o)
 	l := mustOpenLog(t, s, "again", "sub")
@@ -764,9 +848,11 @@ func TestRecoveryDoesNotReviveDeletedTopics(t *testing.T) {
 		mustAppend(t, l, text)
 		must(t, await(l.Roll))
 	}
+
 	must(t, s.Close())
 	drainJournal(t, o)
 	editMain(t, o, func(tx *bbolt.Tx) error { return format.UnshareTopics(tx) }) // both states share the topic's page
+
 	for name, damage := range map[string]func(o Options){
 		"meta pages": func(o Options) {
 			edit(t, mainPath(t, o.Path), func(b []byte) []byte { clear(b[:2*boltfile.PageSize]); return b })
@@ -783,6 +869,7 @@ func TestRecoveryDoesNotReviveDeletedTopics(t *testing.T) {
 		if st := s.Stats(); len(s.Summaries()) != 1 || st.Damage.Messages > 0 || st.Damage.Uncounted {
 			t.Errorf("%s: got topics %v and damage %+v", name, s.Summaries(), st.Damage)
 		}
+
 		wantTexts(t, mustOpenLog(t, s, "again"), want...)
 	}
 }
@@ -799,6 +886,7 @@ func TestInterruptedRecoveryOfTheMainFileResumes(t *testing.T) {
 				root := binary.NativeEndian.Uint64(b[slot*boltfile.PageSize+boltPageHeader+16:])
 				clear(b[root*boltfile.PageSize:][:boltfile.PageSize])
 			}
+
 			return b
 		},
 	} {
@@ -806,11 +894,13 @@ func TestInterruptedRecoveryOfTheMainFileResumes(t *testing.T) {
 		edit(t, mainPath(t, o.Path), damage)
 		setAside := copyDir(t, o.Path)
 		must(t, os.Rename(mainPath(t, setAside), filepath.Join(setAside, "wayside-000001.damaged-20260101T000000.db")))
+
 		for i, dir := range append(crashesDuringRecovery(t, o), setAside) {
 			s := mustOpen(t, withPath(o, dir))
 			if n := verifyEntries(t, s, stored); n != 3*41 {
 				t.Errorf("%s, crash %d: got %d of %d entries; notes %q", name, i, n, 3*41, s.Stats().RecoveryNotes)
 			}
+
 			must(t, s.Close())
 		}
 	}
@@ -853,6 +943,7 @@ func TestSetAsideVolumeWithCorruptMetadataIsFound(t *testing.T) {
 				meta := tx.Bucket(format.BucketMeta)
 				return errors.Join(meta.Delete(format.VolumeKey(1)), meta.Put(record["key"], record["value"]))
 			})
+
 			for range 2 {
 				s = mustOpen(t, o)
 				wantTexts(t, mustOpenLog(t, s, "a"), "one")
@@ -872,6 +963,7 @@ func TestMissingTopicMetaIsReported(t *testing.T) {
 	if r := s.Stats().RecoveryNotes; len(r) != 1 {
 		t.Errorf("got recovery notes %q, want one", r)
 	}
+
 	mustAppend(t, mustOpenLog(t, s, "d"), "one")
 }
 
@@ -900,10 +992,12 @@ func FuzzCheckedFile(f *testing.F) {
 	if err := errors.Join(await(l.Roll), s.Close()); err != nil {
 		f.Fatal(err)
 	}
+
 	clean, err := os.ReadFile(mainPath(f, o.Path))
 	if err != nil {
 		f.Fatal(err)
 	}
+
 	clean = clean[:usedPages(clean)*boltfile.PageSize]
 	f.Add(uint32(2*boltfile.PageSize), []byte{0})
 	f.Add(uint32(5*boltfile.PageSize+16), []byte{1, 2, 3, 4})
@@ -914,14 +1008,17 @@ func FuzzCheckedFile(f *testing.F) {
 		if err := os.WriteFile(path, b, 0o600); err != nil {
 			t.Fatal(err)
 		}
+
 		metas, err := boltfile.ReadMetas(bytes.NewReader(b))
 		if err != nil || boltfile.CheckState(bytes.NewReader(b), int64(len(b)), metas[0]) != nil {
 			return
 		}
+
 		db, err := boltfile.OpenWritable(path, 0)
 		if err != nil {
 			t.Fatalf("CheckState accepted a file that bbolt rejects: %v", err)
 		}
+
 		if err := db.Close(); err != nil {
 			t.Fatal(err)
 		}
@@ -945,6 +1042,7 @@ func TestRotationSkipsTheNumberOfAFileThatWasSetAside(t *testing.T) {
 	if notes := s.Stats().RecoveryNotes; len(notes) > 0 {
 		t.Errorf("got recovery notes %q, want none", notes)
 	}
+
 	wantTexts(t, mustOpenLog(t, s, "a"), "old")
 	wantTexts(t, mustOpenLog(t, s, "b"), "new")
 }

@@ -40,22 +40,27 @@ func TestCrash(t *testing.T) {
 	r := rand.New(rand.NewPCG(uint64(seed), 0))
 	o := crashOptions(t.TempDir())
 	model := newCrashModel()
+
 	for round := range rounds {
 		crashRound(t, o.Path, model, time.Duration(20+r.IntN(400))*time.Millisecond)
 		s, err := Open(o)
 		if err != nil {
 			t.Fatalf("round %d: %v", round, err)
 		}
+
 		if st := s.Stats(); len(st.RecoveryNotes) > 0 {
 			t.Fatalf("round %d: got recovery notes %v after a kill, want none", round, st.RecoveryNotes)
 		}
+
 		if err := model.verify(s); err != nil {
 			t.Fatalf("round %d: %v", round, err)
 		}
+
 		if err := s.Close(); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	t.Logf("%d rounds, %d entries confirmed", rounds, model.receipts)
 	if model.receipts < rounds {
 		t.Fatalf("only %d entries were confirmed in %d rounds, too few for a meaningful test", model.receipts, rounds)
@@ -72,6 +77,7 @@ func crashOptions(dir string) Options {
 	o.hooks.ignoreCopy = true
 	o.JournalBytes = 256 << 10 // a few small segments
 	o.Logger = slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelWarn}))
+
 	return o
 }
 
@@ -84,9 +90,11 @@ func crashRound(t *testing.T, dir string, model *crashModel, lifetime time.Durat
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
+
 	var kill *time.Timer
 	lines := bufio.NewReader(out)
 	for {
@@ -94,20 +102,25 @@ func crashRound(t *testing.T, dir string, model *crashModel, lifetime time.Durat
 		if err == io.EOF {
 			break // ignore a torn last line
 		}
+
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		if line == "open\n" {
 			kill = time.AfterFunc(lifetime, func() { cmd.Process.Kill() })
 			continue
 		}
+
 		if err := model.apply(line); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	if kill == nil {
 		t.Fatalf("the child did not open the store: %v", cmd.Wait())
 	}
+
 	kill.Stop()
 	if err := cmd.Wait(); err == nil {
 		t.Fatal("the child exited before it was killed")
@@ -123,6 +136,7 @@ func crashLogName(local string) edge.TopicName {
 	if local == "t1" {
 		return edge.QueueLogName("crash", local)
 	}
+
 	return topicName(local)
 }
 
@@ -133,6 +147,7 @@ func crashData(name string, seq int64) string {
 	if name == "t2" {
 		size *= 15
 	}
+
 	return fmt.Sprintf("%s %d %*s", name, seq, size, "")
 }
 
@@ -147,6 +162,7 @@ func TestMain(m *testing.M) {
 	if dir := os.Getenv(crashDirEnv); dir != "" {
 		crashChild(dir)
 	}
+
 	edgetest.PreferMemoryForTempFiles()
 	// it serves until the exit
 	goleak.VerifyTestMain(m, goleak.IgnoreAnyFunction("wayside/boltstore/disktest.(*Host).listen"))
@@ -159,16 +175,20 @@ func crashChild(dir string) {
 	if err != nil {
 		fail(err)
 	}
+
 	fmt.Println("open")
 	if life, err := time.ParseDuration(os.Getenv(crashLifetimeEnv)); err == nil {
 		time.AfterFunc(life, func() { os.Exit(1) })
 	}
+
 	turns := make(chan struct{}, 1)
 	for i := range 3 {
 		go crashWorker(s, fmt.Sprint("t", i), uint64(i), turns)
 	}
+
 	go crashCatalogWorker(s, turns)
 	go crashTableWorker(s)
+
 	select {}
 }
 
@@ -204,7 +224,9 @@ func crashWorker(s *Store, name string, seed uint64, turns chan<- struct{}) {
 	for _, c := range crashCursors {
 		w.cursors[c] = new(atomic.Pointer[stateVersion])
 	}
+
 	w.open()
+
 	for {
 		if w.r.IntN(10) == 0 {
 			select {
@@ -212,6 +234,7 @@ func crashWorker(s *Store, name string, seed uint64, turns chan<- struct{}) {
 			default: // an update is already pending
 			}
 		}
+
 		switch n := w.r.IntN(200); {
 		case n < 135:
 			w.publish(1 + w.r.IntN(20))
@@ -255,6 +278,7 @@ func crashCatalogWorker(s *Store, turns <-chan struct{}) {
 			value = nil
 			op = "unset:"
 		}
+
 		w.report(op+key, edge.Position{}, w.version, 0)
 		w.wait(func(done func(error)) { s.PutValue(key, value, done) })
 		w.report("put-done:"+key, edge.Position{}, w.version, 0)
@@ -281,6 +305,7 @@ func crashTableWorker(s *Store) {
 	if err != nil {
 		fail(err)
 	}
+
 	for {
 		changed := map[string]uint64{}
 		for range 1 + w.r.IntN(4) {
@@ -288,6 +313,7 @@ func crashTableWorker(s *Store) {
 			if w.r.IntN(8) == 0 {
 				key = fmt.Sprint("k", w.r.IntN(12))
 			}
+
 			w.version++
 			changed[key] = w.version
 			if w.r.IntN(4) == 0 {
@@ -298,7 +324,9 @@ func crashTableWorker(s *Store) {
 				table.Put(key, crashValue(crashTableOwner(key), w.version))
 			}
 		}
+
 		w.wait(table.Flush)
+
 		for key, version := range changed {
 			w.report("put-done:"+key, edge.Position{}, version, 0)
 		}
@@ -322,6 +350,7 @@ func (w *worker) open() {
 	if err != nil {
 		fail(err)
 	}
+
 	w.log = log
 	w.incarnation = log.IncarnationID()
 	w.last = log.Ledgers().End()
@@ -329,9 +358,11 @@ func (w *worker) open() {
 	if err != nil {
 		fail(err)
 	}
+
 	if w.seq = 0; states["p"].Highest >= 0 && len(states) > 0 {
 		w.seq = states["p"].Highest + 1
 	}
+
 	w.report("incarnation", edge.Position{}, 0, 0)
 }
 
@@ -339,18 +370,22 @@ func (w *worker) open() {
 func (w *worker) publish(n int) {
 	var all sync.WaitGroup
 	all.Add(n)
+
 	for range n {
 		m := crashMessage(w.name, w.seq)
 		w.seq++
 		w.log.Append(m, func(e edge.Entry, err error) {
 			defer all.Done()
+
 			if err != nil {
 				fail(err)
 			}
+
 			w.report("append", e.Position, e.Index, e.Meta.SequenceID)
 			w.last = e.Position
 		})
 	}
+
 	all.Wait()
 }
 
@@ -363,6 +398,7 @@ func (w *worker) requestCursor(op string, sv stateVersion) (cursor string) {
 	if !sv.deleted { // an earlier save may still read the state
 		w.cursors[cursor].Store(&sv)
 	}
+
 	return cursor
 }
 
@@ -376,6 +412,7 @@ func (w *worker) save(at edge.Position) {
 		w.log.SaveCursor(cursor, state, nil)
 		return
 	}
+
 	w.wait(func(done func(error)) { w.log.SaveCursor(cursor, state, done) })
 	w.report("saved:"+cursor, edge.Position{}, n, 0)
 }

@@ -61,6 +61,7 @@ func (m *crashModel) clone() *crashModel {
 		t.props = ct.props.clone()
 		c.topics[name] = &t
 	}
+
 	return c
 }
 
@@ -73,6 +74,7 @@ func newCrashTopic(incarnation string) *crashTopic {
 	for i, name := range crashCursors {
 		ct.cursors[name] = &stateVersions{[]stateVersion{{deleted: i > 0}}}
 	}
+
 	return ct
 }
 
@@ -87,19 +89,23 @@ func (m *crashModel) apply(line string) error {
 	if _, err := fmt.Sscan(line, &op, &name, &incarnation, &p.Ledger, &p.Entry, &n, &seq); err != nil {
 		return fmt.Errorf("line %q: %v", line, err)
 	}
+
 	op, object, _ := strings.Cut(op, ":")
 	values := m.values
 	if name == crashTable {
 		values = m.table
 	}
+
 	if applyValue(values, op, object, n) {
 		return nil
 	}
+
 	ct := m.topics[name]
 	if ct == nil || (op == "incarnation" && ct.incarnation != incarnation) {
 		ct = newCrashTopic(incarnation)
 		m.topics[name] = ct
 	}
+
 	switch op {
 	case "incarnation":
 	case "append":
@@ -126,6 +132,7 @@ func (m *crashModel) apply(line string) error {
 	default:
 		return fmt.Errorf("unknown operation in line %q", line)
 	}
+
 	return nil
 }
 
@@ -134,6 +141,7 @@ func applyValue(values map[string]*stateVersions, op, key string, n uint64) bool
 	if v == nil {
 		v = &stateVersions{[]stateVersion{{deleted: true}}}
 	}
+
 	switch op {
 	case "put":
 		v.request(stateVersion{n: n})
@@ -144,7 +152,9 @@ func applyValue(values map[string]*stateVersions, op, key string, n uint64) bool
 	default:
 		return false
 	}
+
 	values[key] = v
+
 	return true
 }
 
@@ -154,7 +164,9 @@ func (m *crashModel) use(name string, ct *crashTopic, e edge.Entry) error {
 	if was, ok := m.used[e.Position]; ok && was != content {
 		return fmt.Errorf("position %v was used for both %q and %q", e.Position, was, content)
 	}
+
 	m.used[e.Position] = content
+
 	return nil
 }
 
@@ -165,6 +177,7 @@ func (m *crashModel) verify(s *Store) error {
 			return fmt.Errorf("%s: %w", name, err)
 		}
 	}
+
 	return errors.Join(m.verifyValues(s), m.verifyTable(s))
 }
 
@@ -173,19 +186,24 @@ func (m *crashModel) verifyTable(s *Store) (err error) {
 	if err != nil {
 		return err
 	}
+
 	defer func() { err = errors.Join(err, table.Close(context.Background())) }()
+
 	for key, v := range m.table {
 		value, exists, err := table.Get(key)
 		if err == nil {
 			_, err = v.resolve(crashValueVersion(crashTableOwner(key), value), !exists)
 		}
+
 		if err != nil {
 			return fmt.Errorf("table key %s: %w", key, err)
 		}
 	}
+
 	if lost := table.Stats().Lost; lost > 0 {
 		return fmt.Errorf("the table has lost %d records", lost)
 	}
+
 	return nil
 }
 
@@ -195,16 +213,21 @@ func (m *crashModel) verifyTopic(s *Store, name string, ct *crashTopic) error {
 		if !ct.deleting && ct.incarnation != "" {
 			return fmt.Errorf("the topic is missing")
 		}
+
 		m.topics[name] = newCrashTopic("")
+
 		return nil
 	}
+
 	log, err := s.OpenLog(crashLogName(name), nil)
 	if err != nil {
 		return err
 	}
+
 	if log.IncarnationID() != ct.incarnation {
 		*ct = *newCrashTopic(log.IncarnationID()) // the child was killed before it printed the creation
 	}
+
 	ct.deleting = false
 	for _, step := range []func(edge.Log, string, *crashTopic) error{
 		m.verifyEntries, verifyCursors, verifyProperties, verifySequence,
@@ -213,6 +236,7 @@ func (m *crashModel) verifyTopic(s *Store, name string, ct *crashTopic) error {
 			return err
 		}
 	}
+
 	return await(log.Close)
 }
 
@@ -221,24 +245,29 @@ func (m *crashModel) verifyEntries(log edge.Log, name string, ct *crashTopic) er
 	if err != nil {
 		return err
 	}
+
 	at := map[edge.Position]edge.Entry{}
 	for i, e := range got {
 		if string(e.Data) != crashData(name, e.Meta.SequenceID) {
 			return fmt.Errorf("entry %v has the wrong payload", e.Position)
 		}
+
 		if !bytes.Equal(e.Meta.Annotation, crashAnnotation(e.Meta.SequenceID)) {
 			return fmt.Errorf("entry %v has the wrong annotation", e.Position)
 		}
+
 		if i > 0 && (e.Index != got[i-1].Index+1 || e.Meta.SequenceID != got[i-1].Meta.SequenceID+1) {
 			return fmt.Errorf("entry %v, index %d, sequence %d follows %v, %d, %d",
 				e.Position, e.Index, e.Meta.SequenceID,
 				got[i-1].Position, got[i-1].Index, got[i-1].Meta.SequenceID)
 		}
+
 		at[e.Position] = e
 		if err := m.use(name, ct, e); err != nil {
 			return err
 		}
 	}
+
 	for _, e := range ct.entries {
 		g, ok := at[e.Position]
 		switch {
@@ -249,7 +278,9 @@ func (m *crashModel) verifyEntries(log edge.Log, name string, ct *crashTopic) er
 			return fmt.Errorf("entry %v changed", e.Position)
 		}
 	}
+
 	ct.entries = got
+
 	return nil
 }
 
@@ -260,26 +291,31 @@ func verifyCursors(log edge.Log, name string, ct *crashTopic) error {
 	if err != nil {
 		return err
 	}
+
 	for cursor, v := range ct.cursors {
 		state, exists := states[cursor]
 		sv, err := v.resolve(crashVersion(&state), !exists)
 		if err != nil {
 			return fmt.Errorf("cursor %s: %w", cursor, err)
 		}
+
 		if sv.deleted {
 			continue
 		}
+
 		if sv.n == 0 {
 			sv.at = edge.Position{Ledger: state.MarkDelete.Ledger, Entry: -1} // the topic's start or trim position
 			if floor := log.(*topicLog).CurrentView().LastTrimmed; floor != (edge.Position{}) {
 				sv.at = floor
 			}
 		}
+
 		want := crashState(name+" "+cursor, sv).AdvancedTo(log.(*topicLog).CurrentView().LastTrimmed)
 		if !sameState(state, want) {
 			return fmt.Errorf("cursor %s, version %d: got %v, want %v", cursor, sv.n, state, want)
 		}
 	}
+
 	return nil
 }
 
@@ -288,9 +324,11 @@ func verifyProperties(log edge.Log, name string, ct *crashTopic) error {
 	if err != nil {
 		return err
 	}
+
 	if _, err := ct.props.resolve(crashValueVersion(name, value), value == nil); err != nil {
 		return fmt.Errorf("properties: %w", err)
 	}
+
 	return nil
 }
 
@@ -299,10 +337,12 @@ func verifySequence(log edge.Log, _ string, ct *crashTopic) error {
 	if err != nil {
 		return err
 	}
+
 	if n := len(ct.entries); n > 0 && sequences["p"].Highest != ct.entries[n-1].Meta.SequenceID {
 		return fmt.Errorf("producer sequence ID %d does not match the last entry %+v",
 			sequences["p"].Highest, ct.entries[n-1].Meta)
 	}
+
 	return nil
 }
 
@@ -315,12 +355,14 @@ func (m *crashModel) verifyValues(s *Store) error {
 	if err != nil {
 		return err
 	}
+
 	for key, v := range m.values {
 		value, exists := found[key]
 		if _, err := v.resolve(crashValueVersion(key, value), !exists); err != nil {
 			return fmt.Errorf("value %s: %w", key, err)
 		}
 	}
+
 	return nil
 }
 
@@ -331,11 +373,13 @@ func (m *crashModel) verifyAppends(s *Store) error {
 		if err != nil {
 			return err
 		}
+
 		ct := m.topics[name]
 		if ct == nil || ct.incarnation != log.IncarnationID() {
 			ct = newCrashTopic(log.IncarnationID())
 			m.topics[name] = ct
 		}
+
 		seq := int64(0)
 		if n := len(ct.entries); n > 0 {
 			seq = ct.entries[n-1].Meta.SequenceID + 1
@@ -344,18 +388,22 @@ func (m *crashModel) verifyAppends(s *Store) error {
 		} else if state, ok := states["p"]; ok {
 			seq = state.Highest + 1
 		}
+
 		e, err := appendCrash(log, name, seq)
 		if err != nil {
 			return err
 		}
+
 		if was, ok := m.used[e.Position]; ok {
 			return fmt.Errorf("%s: position %v was already used for %q", name, e.Position, was)
 		}
+
 		ct.entries = append(ct.entries, e)
 		if err := await(log.Close); err != nil {
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -367,6 +415,7 @@ func appendCrash(log edge.Log, name string, seq int64) (edge.Entry, error) {
 	done := make(chan outcome, 1)
 	log.Append(crashMessage(name, seq), func(e edge.Entry, err error) { done <- outcome{e, err} })
 	o := <-done
+
 	return o.e, o.err
 }
 
@@ -395,12 +444,15 @@ func collectEntries(log edge.Log, next edge.Position) (all []edge.Entry, err err
 		if err != nil {
 			return nil, err
 		}
+
 		if len(res.Lost) > 0 {
 			return nil, fmt.Errorf("lost %v", res.Lost)
 		}
+
 		if len(res.Entries) == 0 {
 			return all, nil
 		}
+
 		all = append(all, res.Entries...)
 		next = all[len(all)-1].Position.Next()
 	}
@@ -435,6 +487,7 @@ func (v *stateVersions) resolve(n uint64, deleted bool) (stateVersion, error) {
 			return sv, nil
 		}
 	}
+
 	return stateVersion{}, fmt.Errorf("got version %d (deleted: %t), want one of %v", n, deleted, v.valid)
 }
 
@@ -445,6 +498,7 @@ func cloneVersions(all map[string]*stateVersions) map[string]*stateVersions {
 	for k, v := range all {
 		all[k] = v.clone()
 	}
+
 	return all
 }
 
@@ -458,12 +512,14 @@ func crashState(owner string, sv stateVersion) edge.CursorState {
 	if sv.n == 0 {
 		return s // initial state
 	}
+
 	s.Properties = map[string]string{"of": owner, "v": strconv.FormatUint(sv.n, 10)}
 	r := rand.New(rand.NewPCG(sv.n, 1))
 	ranges := r.IntN(6)
 	if r.IntN(40) == 0 {
 		ranges = 1500
 	}
+
 	at := sv.at.Entry
 	for range ranges {
 		at += 2 + r.Int64N(9)
@@ -474,6 +530,7 @@ func crashState(owner string, sv stateVersion) edge.CursorState {
 		})
 		at = s.IndividuallyAcked[len(s.IndividuallyAcked)-1].Last
 	}
+
 	for range r.IntN(4) {
 		at += 2
 		s.Delivered = append(s.Delivered, edge.EntryRange{Ledger: sv.at.Ledger, First: at, Last: at})
@@ -481,6 +538,7 @@ func crashState(owner string, sv stateVersion) edge.CursorState {
 		s.AckSets = append(s.AckSets, edge.BatchAckSet{Position: p, Words: []uint64{r.Uint64() | 1}})
 		s.RedeliveryCounts = append(s.RedeliveryCounts, edge.RedeliveryCount{Position: p, Count: 1 + r.Uint32N(5)})
 	}
+
 	return s
 }
 
@@ -514,5 +572,6 @@ func crashValueVersion(owner string, value []byte) uint64 {
 	if !ok || err != nil || string(crashValue(owner, n)) != string(value) {
 		return 0
 	}
+
 	return n
 }

@@ -44,6 +44,7 @@ func Defragment(
 	if err != nil {
 		return report, fmt.Errorf("compact store: %w", err)
 	}
+
 	// it is removed below
 	o.JournalBytes = minJournalSegment
 	o.JournalSegment = minJournalSegment
@@ -51,34 +52,42 @@ func Defragment(
 	if err != nil {
 		return report, fmt.Errorf("compact store: %w", err)
 	}
+
 	s.table.Retrier.SetBlocking(true)
 	if !keepAcked && len(s.loss.values) == 0 { // a corrupt value may be a retention policy
 		s.retains, err = catalog.LoadRetention(s)
 	}
+
 	if err == nil {
 		err = s.reclaimer.checkRoom(ctx)
 	}
+
 	if err != nil {
 		return report, fmt.Errorf("compact store: %w", errors.Join(err, s.closeFiles()))
 	}
+
 	err = s.checkpointer.removeJournal()
 	if err == nil {
 		err = s.reclaimer.defragment(ctx, progress)
 	}
+
 	path := s.main.Path
 	high := s.allocator.space.used
 	err = errors.Join(err, s.table.Files.CloseAll())
 	if err == nil {
 		err = vfs.TruncateAndSync(path, high)
 	}
+
 	err = errors.Join(err, s.closeFiles())
 	if i, ierr := fsck.Inspect(dir); ierr == nil {
 		report.After = i.Summary().FileBytes
 		err = errors.Join(err, i.Close())
 	}
+
 	if err != nil {
 		return report, fmt.Errorf("compact store: %w", err)
 	}
+
 	return report, nil
 }
 
@@ -93,6 +102,7 @@ func offlineOptions(dir string, logger *slog.Logger, inspect func(i *fsck.Inspec
 	if err != nil {
 		return o, err
 	}
+
 	names, err := os.ReadDir(dir)
 	err = errors.Join(err, inspect(i))
 	sum := int64(0)
@@ -101,10 +111,12 @@ func offlineOptions(dir string, logger *slog.Logger, inspect func(i *fsck.Inspec
 			sum += info.Size()
 		}
 	}
+
 	o.Quota += sum
 	o.FileLimit = 4 * o.Quota
 	o.JournalBytes = sum + minJournalSegment
 	o.JournalSegment = 4 << 20
+
 	return o, errors.Join(err, i.Close())
 }
 
@@ -113,10 +125,12 @@ func (r *reclaimer) defragment(ctx context.Context, progress func(done, total in
 	if err := r.purgeAll(ctx); err != nil {
 		return err
 	}
+
 	upTo := r.store.main.Number
 	if err := r.rotateIfSparse(ctx, upTo); err != nil {
 		return err
 	}
+
 	var total int64
 	for moved := true; moved; {
 		pass := r.newOfflinePass(upTo)
@@ -124,11 +138,13 @@ func (r *reclaimer) defragment(ctx context.Context, progress func(done, total in
 			if err := ctx.Err(); err != nil {
 				return err
 			}
+
 			var err error
 			r.pass = pass
 			if more, err = r.advance(pass); err != nil {
 				return err
 			}
+
 			moved = pass.relocation != nil
 			if moved && progress != nil {
 				left := r.bytesToRelocate(pass, stepped)
@@ -138,6 +154,7 @@ func (r *reclaimer) defragment(ctx context.Context, progress func(done, total in
 			}
 		}
 	}
+
 	return r.purgeAll(ctx)
 }
 
@@ -152,6 +169,7 @@ func (r *reclaimer) bytesToRelocate(pass *gcPass, done int64) (bytes int64) {
 			bytes += live
 		}
 	}
+
 	return bytes
 }
 
@@ -171,7 +189,9 @@ func (r *reclaimer) surveyAll(ctx context.Context) (pass *gcPass, sparse bool, e
 	for t := r.nextTopic(pass); t != nil && err == nil; t = r.nextTopic(pass) {
 		err = errors.Join(ctx.Err(), r.survey(pass, t))
 	}
+
 	rest := pass.live[main] + pass.live[main]/8 + int64(len(r.store.table.Topics))*bytesPerTopic
+
 	return pass, used-rest >= max(1<<20, used/8), err
 }
 
@@ -182,6 +202,7 @@ func (r *reclaimer) checkRoom(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	s := r.store
 	sp := r.store.allocator.space
 	var taken, need int64                                 // bytes of the disk's free space
@@ -192,6 +213,7 @@ func (r *reclaimer) checkRoom(ctx context.Context) error {
 			taken = taken - slack
 			slack = 0
 		}
+
 		need = max(need, taken)
 	}
 	write(s.table.UnflushedBytes.Load())
@@ -205,17 +227,21 @@ func (r *reclaimer) checkRoom(ctx context.Context) error {
 		need = max(need, taken)
 		pass.live[s.main.Number] += pass.live[format.NoFile]
 	}
+
 	slices.SortFunc(files, func(a, b uint64) int { return cmp.Compare(pass.live[a], pass.live[b]) })
+
 	for _, n := range files {
 		if f := s.table.Files.Get(n); f != nil && pass.worthRelocating(n, pass.live[n], f.Size.Load()) {
 			write(pass.live[n])
 			taken -= f.Size.Load()
 		}
 	}
+
 	if free := vfs.DiskFree(s.opts.Path); free < need {
 		return fmt.Errorf("%w: compaction needs about %d MiB of free disk space, and %d MiB are free",
 			edge.ErrStoreFull, need>>20+1, free>>20)
 	}
+
 	return nil
 }
 
@@ -224,12 +250,15 @@ func (r *reclaimer) rotateIfSparse(ctx context.Context, main uint64) error {
 	if _, sparse, err := r.surveyAll(ctx); err != nil || !sparse {
 		return err
 	}
+
 	if err := r.store.allocator.rotate(); err != nil {
 		return err
 	}
+
 	if r.store.main.Number == main {
 		return fmt.Errorf("%w: no space for a new main file", edge.ErrStoreFull)
 	}
+
 	return nil
 }
 
@@ -240,6 +269,7 @@ func (r *reclaimer) purgeAll(ctx context.Context) error {
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -249,13 +279,17 @@ func (cp *checkpointer) removeJournal() error {
 	if err := cp.checkpointReplayed(); err != nil {
 		return err
 	}
+
 	if err := cp.flushAll(); err != nil {
 		return err
 	}
+
 	if err := cp.store.table.Journal.Remove(); err != nil {
 		return err
 	}
+
 	cp.lsn = 0
+
 	return cp.store.committer.write(deleteCheckpoint)
 }
 

@@ -40,6 +40,7 @@ func Example() {
 		m := edge.Message{Meta: edge.EntryMetadata{Messages: 1}, Data: []byte(r)}
 		topic.Append(m, func(_ edge.Entry, err error) { synced <- err })
 	}
+
 	for range readings {
 		if err := <-synced; err != nil {
 			log.Fatal(err)
@@ -50,9 +51,11 @@ func Example() {
 	if err != nil {
 		log.Fatal(err)
 	}
+
 	for _, e := range result.Entries {
 		fmt.Printf("ledger %d, entry %d: %s\n", e.Position.Ledger, e.Position.Entry, e.Data)
 	}
+
 	// Output:
 	// ledger 1, entry 0: 20.5
 	// ledger 1, entry 1: 20.7
@@ -73,10 +76,12 @@ func Example_pendingSet() {
 	if err != nil {
 		log.Fatal(err)
 	}
+
 	topic, err := store.OpenLog(sensors, nil)
 	if err != nil {
 		log.Fatal(err)
 	}
+
 	for range 10 {
 		topic.Append(edge.Message{Meta: edge.EntryMetadata{Messages: 1}, Data: []byte("20.5")},
 			func(edge.Entry, error) {})
@@ -99,10 +104,12 @@ func Example_pendingSet() {
 		log.Fatal(err)
 	}
 	defer inspection.Close()
+
 	summary := inspection.Summary()
 	for _, p := range summary.Pending {
 		fmt.Printf("%s: %d of %d entries pending\n", p.Subscription, p.Entries, summary.Entries)
 	}
+
 	// Output:
 	// dashboard: 3 of 10 entries pending
 }

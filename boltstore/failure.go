@@ -29,6 +29,7 @@ func (c *committer) failure() error {
 	if f := c.failing.Load(); f != nil {
 		return f.err
 	}
+
 	return nil
 }
 
@@ -46,9 +47,11 @@ func (c *committer) checkNotUnlinked() error {
 	if err != nil {
 		return fmt.Errorf("main file: %w", err)
 	}
+
 	if !removed {
 		return nil
 	}
+
 	return c.failUntilRestart(fmt.Errorf("%s was removed while it was in use", c.store.main.Path))
 }
 
@@ -67,6 +70,7 @@ func (c *committer) retryIn() time.Duration {
 	if f == nil || c.fatal {
 		return -1
 	}
+
 	return max(0, time.Until(f.next))
 }
 
@@ -76,17 +80,21 @@ func (c *committer) repairIfDue() bool {
 	if time.Now().Before(f.next) || c.fatal {
 		return false
 	}
+
 	err := c.repair()
 	if err == nil {
 		c.failing.Store(nil)
 		c.store.logger().Info("store is repaired")
 		return true
 	}
+
 	if f.backoff == minRepairBackoff { // the first attempt
 		c.store.logger().Warn("failed to repair the store; retrying", "err", err)
 	}
+
 	backoff := min(2*f.backoff, maxRepairBackoff)
 	c.failing.Store(&failure{err: f.err, next: time.Now().Add(backoff), backoff: backoff})
+
 	return false
 }
 
@@ -99,17 +107,21 @@ func (c *committer) repair() error {
 			return err
 		}
 	}
+
 	// The file stays open for readers until the device has accepted a write.
 	if err := c.store.main.Revert(c.lastTxID, c.store.logger()); err != nil {
 		return err
 	}
+
 	if err := c.store.allocator.openMain(c.store.main); err != nil {
 		return err
 	}
+
 	c.commitErr = nil
 	if c.store.table.Journal.Failed() != nil {
 		return c.store.checkpointer.startJournal()
 	}
+
 	return nil
 }
 
@@ -133,24 +145,30 @@ func (c *committer) updateTopics(topics []*index.Topic, apply topicUpdate, finis
 			if c.store.table.Topics[at.Name] != at || at.QuarantineErr != nil {
 				continue
 			}
+
 			td, err := cb.loadDelta(at)
 			if err == nil {
 				err = apply(cb, td)
 			}
+
 			if err != nil {
 				return err
 			}
 		}
+
 		at = nil
 		if finish == nil {
 			return nil
 		}
+
 		return finish(cb)
 	})
 	if at == nil || !errors.Is(err, edge.ErrCorrupt) {
 		return err
 	}
+
 	c.quarantine(at, err)
+
 	return c.updateTopics(topics, apply, finish)
 }
 
@@ -167,11 +185,13 @@ func (c *committer) quarantine(t *index.Topic, cause error) {
 			"topic", t.Name.String(), "err", cause)
 		return
 	}
+
 	// Recovery itself has failed on this topic, so another start would not free the journal.
 	c.store.addRecoveryNote(t.QuarantineErr.Error())
 	c.store.loss.addUncounted()
 	c.store.table.Mu.Lock()
 	defer c.store.table.Mu.Unlock()
+
 	delete(c.store.table.Dirty, t)
 	c.store.table.DropJournalRefs(t, len(t.JournalRefs))
 }

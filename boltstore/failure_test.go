@@ -47,6 +47,7 @@ func testFailedSync(t *testing.T, commit func(tx *bbolt.Tx) error, cause error) 
 		if broken.Load() {
 			return commit(tx)
 		}
+
 		return tx.Commit()
 	}
 	s := mustOpen(t, o)
@@ -58,18 +59,22 @@ func testFailedSync(t *testing.T, commit func(tx *bbolt.Tx) error, cause error) 
 	if !errors.Is(err, edge.ErrStorage) || !errors.Is(err, cause) {
 		t.Fatalf("SetProperties() = %v, want ErrStorage wrapping the cause", err)
 	}
+
 	broken.Store(false)
 	if err := onCommitter(s, s.committer.commitEmpty); !errors.Is(err, cause) {
 		t.Fatalf("a further step of background work before the repair: got %v, want the cause", err)
 	}
+
 	for _, l := range []edge.Log{l, other} {
 		if _, err := tryAppend(l, "refused"); !errors.Is(err, edge.ErrStorage) {
 			t.Fatalf("append before the repair: got %v, want ErrStorage", err)
 		}
 	}
+
 	if s.Stats().Failed == nil {
 		t.Fatal("Stats().Failed = nil, want an error")
 	}
+
 	wantTexts(t, l, "one", "two")
 	state := func() edge.CursorState { return edge.CursorState{MarkDelete: first[0].Position} }
 	l.SaveCursor("c", state, nil)
@@ -78,32 +83,40 @@ func testFailedSync(t *testing.T, commit func(tx *bbolt.Tx) error, cause error) 
 	if err := s.Stats().Failed; err != nil {
 		t.Fatalf("Stats().Failed = %v after the backoff, want nil", err)
 	}
+
 	if value, err := l.Properties(); err != nil || value != nil {
 		t.Fatalf("Properties() = %q, %v after the failed commit; want none", value, err)
 	}
+
 	if c, err := l.Cursors(); err != nil || c["c"].MarkDelete != first[0].Position {
 		t.Fatalf("Cursors() = %v, %v; want the state saved during the failure", c, err)
 	}
+
 	if _, err := tryAppend(l, "behind"); !errors.Is(err, edge.ErrLogFailed) {
 		t.Fatalf("append before Recover: got %v, want ErrLogFailed", err)
 	}
+
 	for _, l := range []edge.Log{l, other} {
 		if err := await(l.Recover); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	e := mustAppend(t, l, "three")[0]
 	if e.Position != first[1].Position.Next() || e.Index != first[1].Index+1 {
 		t.Fatalf("appended at %v with index %d, want the entry after %v", e.Position, e.Index, first[1].Position)
 	}
+
 	wantTexts(t, l, "one", "two", "three")
 	if err := s.Close(); err != nil {
 		t.Fatal(err)
 	}
+
 	s = mustOpen(t, o)
 	if r := s.Stats().RecoveryNotes; len(r) > 0 {
 		t.Fatalf("got recovery notes %v, want none", r)
 	}
+
 	wantTexts(t, mustOpenLog(t, s, "a"), "one", "two", "three")
 	wantTexts(t, mustOpenLog(t, s, "b"))
 }
@@ -117,12 +130,14 @@ func TestRepairIsRetriedWithBackoff(t *testing.T) {
 			if fails.Swap(false) {
 				return errors.Join(syscall.EIO, tx.Commit())
 			}
+
 			return tx.Commit()
 		}
 		o.hooks.reopen = func() error {
 			if attempts.Add(1) < 4 {
 				return syscall.EIO
 			}
+
 			return nil
 		}
 		s := mustOpen(t, o)
@@ -132,6 +147,7 @@ func TestRepairIsRetriedWithBackoff(t *testing.T) {
 		if err := await(func(done func(error)) { s.PutValue("key", []byte("value"), done) }); err == nil {
 			t.Fatal("PutValue() = nil, want an error")
 		}
+
 		cause := s.Stats().Failed.Error()
 		for want := int64(1); want < 4; want++ {
 			time.Sleep(minRepairBackoff << (want - 1)) // fake time
@@ -140,16 +156,20 @@ func TestRepairIsRetriedWithBackoff(t *testing.T) {
 				t.Fatalf("got %d repair attempts and failure %v, want one failed attempt per backoff",
 					attempts.Load(), s.Stats().Failed)
 			}
+
 			if got := s.Stats().Failed.Error(); got != cause {
 				t.Errorf("after attempt %d: got failure %q, want %q", want, got, cause)
 			}
+
 			wantTexts(t, l, "one")
 		}
+
 		time.Sleep(minRepairBackoff << 3)
 		synctest.Wait()
 		if err := errors.Join(s.Stats().Failed, await(l.Recover)); err != nil {
 			t.Fatal(err)
 		}
+
 		mustAppend(t, l, "two")
 		wantTexts(t, l, "one", "two")
 	})
@@ -165,6 +185,7 @@ func TestFullDiskRejectsOnlyAppends(t *testing.T) {
 			if full.Load() {
 				return syscall.ENOSPC
 			}
+
 			return f.Truncate(to)
 		}
 		s := mustOpen(t, o)
@@ -176,10 +197,13 @@ func TestFullDiskRejectsOnlyAppends(t *testing.T) {
 		for ; err == nil; stored++ {
 			_, err = tryAppend(l, string(make([]byte, 200<<10)))
 		}
+
 		if !errors.Is(err, edge.ErrStoreFull) {
 			t.Fatalf("append on a full disk: got %v, want ErrStoreFull", err)
 		}
+
 		stored--
+
 		for i := range 50 {
 			at := l.Ledgers().End()
 			at.Entry -= int64(i)
@@ -189,17 +213,21 @@ func TestFullDiskRejectsOnlyAppends(t *testing.T) {
 				t.Fatalf("SaveCursor and Roll on a full disk: %v", err)
 			}
 		}
+
 		if s.Stats().Failed != nil {
 			t.Fatal("a full disk was reported as a storage failure")
 		}
+
 		if n := len(readAllEntries(t, l)); n != stored {
 			t.Fatalf("got %d entries, want %d", n, stored)
 		}
+
 		full.Store(false)
 		time.Sleep(2 * fullBackoff)
 		if err := await(l.Recover); err != nil {
 			t.Fatal(err)
 		}
+
 		mustAppend(t, l, "again")
 		if n := len(readAllEntries(t, l)); n != stored+1 {
 			t.Fatalf("got %d entries, want %d", n, stored+1)
@@ -216,28 +244,35 @@ func TestWritesFailAfterMainFileIsRemoved(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	l := mustOpenLog(t, s, "removed", "c")
 	mustAppend(t, l, "a", "b")
 	if err := os.RemoveAll(dir); err != nil {
 		t.Fatal(err)
 	}
+
 	for range 2 {
 		if _, err := tryAppend(l, "c"); err == nil || !strings.Contains(err.Error(), "was removed") {
 			t.Fatalf("append: got %v, want an error about the removed file", err)
 		}
+
 		if err := await(l.Recover); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	if err := await(func(done func(error)) { s.PutValue("k", []byte("v"), done) }); err == nil {
 		t.Error("a value was saved in a removed file")
 	}
+
 	if got := s.Stats().Failed; got == nil || !strings.Contains(got.Error(), "was removed") {
 		t.Errorf("Stats().Failed = %v, want an error about the removed file", got)
 	}
+
 	if got := texts(t, l); len(got) != 2 {
 		t.Errorf("got entries %q, want 2", got)
 	}
+
 	if err := s.Close(); err != nil {
 		t.Logf("close: %v", err)
 	}
@@ -254,6 +289,7 @@ func testJournalSyncFails(t *testing.T) {
 		if broken.Load() {
 			return syscall.EIO
 		}
+
 		return f.Sync()
 	}
 	s := mustOpen(t, o)
@@ -263,18 +299,22 @@ func testJournalSyncFails(t *testing.T) {
 	if _, err := tryAppend(l, "lost"); !errors.Is(err, edge.ErrStorage) || !errors.Is(err, syscall.EIO) {
 		t.Fatalf("append: got %v, want ErrStorage wrapping EIO", err)
 	}
+
 	if s.Stats().Failed == nil {
 		t.Error("Stats().Failed = nil, want an error")
 	}
+
 	wantTexts(t, l, "one")
 	broken.Store(false)
 	time.Sleep(2 * minRepairBackoff) // fake time
 	if err := s.Stats().Failed; err != nil {
 		t.Fatalf("Stats().Failed = %v after the backoff, want nil", err)
 	}
+
 	if err := await(l.Recover); err != nil {
 		t.Fatal(err)
 	}
+
 	mustAppend(t, l, "two")
 	wantTexts(t, l, "one", "two")
 	s = reopen(t, s, o)
@@ -292,6 +332,7 @@ func TestFailedCheckpointBacksOff(t *testing.T) {
 				attempts.Add(1)
 				return errors.Join(syscall.EIO, tx.Rollback())
 			}
+
 			return tx.Commit()
 		}
 		s := mustOpen(t, o)
@@ -302,11 +343,13 @@ func TestFailedCheckpointBacksOff(t *testing.T) {
 		if n := attempts.Load(); n == 0 || n > 40 {
 			t.Errorf("got %d attempts in 30s, want 1 to 40", n)
 		}
+
 		broken.Store(false)
 		time.Sleep(2 * maxRepairBackoff)
 		if err := s.Stats().Failed; err != nil {
 			t.Error(err)
 		}
+
 		mustAppend(t, l, "two")
 		wantTexts(t, l, "one", "two")
 	})
@@ -319,6 +362,7 @@ func TestTopicWithoutBucketIsRestored(t *testing.T) {
 	for _, name := range []string{"a", "b"} {
 		mustAppend(t, mustOpenLog(t, s, name, "c"), numbered(0, 20)...)
 	}
+
 	o.Path = copyDir(t, o.Path)
 	editMain(t, o, func(tx *bbolt.Tx) error { return tx.Bucket(format.BucketTopics).DeleteBucket(format.NumberKey(1)) })
 	s = mustOpen(t, o)
@@ -326,6 +370,7 @@ func TestTopicWithoutBucketIsRestored(t *testing.T) {
 		t.Errorf("got recovery notes %q and damage %+v, want one note and no lost messages",
 			st.RecoveryNotes, st.Damage)
 	}
+
 	for _, name := range []string{"a", "b"} {
 		l := mustOpenLog(t, s, name)
 		wantTexts(t, l, numbered(0, 20)...)
@@ -348,6 +393,7 @@ func TestCorruptJournalRecordIsSkipped(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	copied := copyDir(t, o.Path)
 	b[bytes.Index(b, []byte("damaged"))] ^= 1
 	o.Path = copied
@@ -355,17 +401,20 @@ func TestCorruptJournalRecordIsSkipped(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(o.Path, filepath.Base(path)), b, 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	damaged := mustOpen(t, o)
 	st := damaged.Stats()
 	if len(st.RecoveryNotes) != 1 || !strings.Contains(st.RecoveryNotes[0], "the journal has lost records") {
 		t.Errorf("got recovery notes %q, want one about lost records", st.RecoveryNotes)
 	}
+
 	d := mustOpenLog(t, damaged, "a")
 	batch, err := d.Read([]edge.Range{{First: d.Ledgers().Start(), Last: edge.Latest}}, 1000, 1<<20)
 	if err != nil || len(batch.Entries) != 99 || len(batch.Lost) != 1 {
 		t.Errorf("got %d entries, lost ranges %v, %v; want 99 entries and one range",
 			len(batch.Entries), batch.Lost, err)
 	}
+
 	s.opts.hooks.failBatch.Store(nil)
 	mustAppend(t, d, "behind")
 }
@@ -390,12 +439,14 @@ func TestPositionsAreNotReusedAfterJournalLoss(t *testing.T) {
 	if st := s.Stats(); len(st.RecoveryNotes) != 1 {
 		t.Errorf("got recovery notes %q, want one", st.RecoveryNotes)
 	}
+
 	wantTexts(t, mustOpenLog(t, s, "a"), "behind it")
 	b = mustOpenLog(t, s, "b")
 	if e := mustAppend(t, b, "new")[0]; e.Position == lost.Position || b.IncarnationID() == incarnation {
 		t.Errorf("appended at %v with incarnation ID %s, want a new position and an ID other than %s",
 			e.Position, b.IncarnationID(), incarnation)
 	}
+
 	wantTexts(t, b, "first of b", "new")
 	if d := s.Stats().Damage; !d.Uncounted {
 		t.Errorf("got damage %+v, want Uncounted", d)
@@ -405,6 +456,7 @@ func TestPositionsAreNotReusedAfterJournalLoss(t *testing.T) {
 func TestDamageToTheLastCommitIsReported(t *testing.T) {
 	o := testOptions(t)
 	mustAppend(t, mustOpenLog(t, mustOpen(t, o), "a"), "first", "last"+strings.Repeat("x", 2000))
+
 	for _, torn := range []bool{false, true} {
 		crashed := o
 		crashed.Path = copyDir(t, o.Path)
@@ -414,6 +466,7 @@ func TestDamageToTheLastCommitIsReported(t *testing.T) {
 			} else {
 				b[at] ^= 1
 			}
+
 			return b
 		})
 		s := mustOpen(t, crashed)
@@ -421,6 +474,7 @@ func TestDamageToTheLastCommitIsReported(t *testing.T) {
 		if st.Damage.TornCommit != torn || st.Damage.Uncounted == torn || (len(st.RecoveryNotes) == 0) != torn {
 			t.Errorf("torn %t: unexpected recovery notes %q or damage %+v", torn, st.RecoveryNotes, st.Damage)
 		}
+
 		must(t, s.Close())
 		if st := mustOpen(t, crashed).Stats(); st.Damage.TornCommit || st.Damage.Uncounted ||
 			len(st.RecoveryNotes) > 0 {
@@ -440,6 +494,7 @@ func TestPulse(t *testing.T) {
 			held = nil
 			<-release
 		}
+
 		return tx.Commit()
 	}
 	s := mustOpen(t, o)
@@ -448,15 +503,18 @@ func TestPulse(t *testing.T) {
 	if err := await(s.Pulse); err != nil || s.Stats().Syncs != syncs {
 		t.Fatalf("Pulse took %d syncs and returned %v, want 0 and nil", s.Stats().Syncs-syncs, err)
 	}
+
 	s.PutValue("k", []byte("v"), func(error) {})
 	<-hanging
 	result := make(chan error, 1)
 	s.Pulse(func(err error) { result <- err })
+
 	select {
 	case err := <-result:
 		t.Fatalf("Pulse returned %v while the disk hangs, want it to block", err)
 	case <-time.After(20 * time.Millisecond):
 	}
+
 	close(release)
 	if err := <-result; err != nil {
 		t.Fatal(err)
@@ -465,9 +523,11 @@ func TestPulse(t *testing.T) {
 	if err := os.Remove(s.main.Path); err != nil {
 		t.Fatal(err)
 	}
+
 	if err := await(func(done func(error)) { s.PutValue("k", []byte("w"), done) }); !errors.Is(err, edge.ErrStorage) {
 		t.Fatalf("PutValue() = %v after the file was removed, want ErrStorage", err)
 	}
+
 	if err := await(s.Pulse); err == nil {
 		t.Error("Pulse returned nil for a store that needs a restart")
 	}

@@ -76,11 +76,13 @@ func TestReplayedCommitSurvivesAPowerCut(t *testing.T) {
 						if file.commit(q) == nil {
 							q.check(errors.New("the interrupted commit was confirmed"))
 						}
+
 						q.kill()
 						q.start(nil)
 						if seed%2 == 1 {
 							q.check(q.publish("t0", 1))
 						}
+
 						q.cut()
 						q.start(nil)
 					})
@@ -102,6 +104,7 @@ func TestStartsOnAFullDiskAfterAKilledFirstStart(t *testing.T) {
 					q.store = s
 					q.check(errors.New("the first start was not killed"))
 				}
+
 				q.start(nil)
 				q.cut()
 				q.setFull(true)
@@ -114,13 +117,16 @@ func TestStartsOnAFullDiskAfterAKilledFirstStart(t *testing.T) {
 // atSyncAfter injects fault into the syncs that follow a selected write.
 func atSyncAfter(selects func(disktest.Event) bool, fault disktest.Fault) func(disktest.Event) disktest.Fault {
 	written := ""
+
 	return func(ev disktest.Event) disktest.Fault {
 		if ev.Kind == disktest.Write && selects(ev) {
 			written = ev.Name
 		}
+
 		if ev.Kind == disktest.Sync && ev.Name == written {
 			return fault
 		}
+
 		return disktest.None
 	}
 }
@@ -132,11 +138,13 @@ func onFaultyDisk(t *testing.T, test func(t *testing.T, host *disktest.Host, dir
 	if raceEnabled {
 		t.Skip("too slow with the race detector; scripts/e2e/crash/run runs it without")
 	}
+
 	edgetest.OnSmallDisk(t, faultyDiskBytes, func(t *testing.T, dir string) {
 		host, err := disktest.Intercept()
 		if err != nil {
 			t.Skip("cannot intercept system calls: ", err)
 		}
+
 		debug.SetGCPercent(800) // the heap is small, and copies of files would keep the collector busy
 		test(t, host, dir)
 	})
@@ -187,6 +195,7 @@ func runSequence(t *testing.T, host *disktest.Host, dir string, seed int, steps 
 			for _, name := range faultTopics {
 				q.model.topics[name] = newCrashTopic("")
 			}
+
 			must(t, os.Mkdir(dir, 0o750))
 			defer func() {
 				q.kill()
@@ -194,6 +203,7 @@ func runSequence(t *testing.T, host *disktest.Host, dir string, seed int, steps 
 				q.setFull(false)
 				must(t, os.RemoveAll(dir))
 			}()
+
 			must(t, host.Boot(dir, rand.New(rand.NewPCG(uint64(seed), 1))))
 			steps(q)
 		})
@@ -210,6 +220,7 @@ func (q *faultSequence) Write(line []byte) (int, error) {
 func (q *faultSequence) note(format string, args ...any) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
+
 	q.history = append(q.history, fmt.Sprintf(format, args...))
 }
 
@@ -219,6 +230,7 @@ func (q *faultSequence) check(err error) {
 	if err != nil {
 		q.mu.Lock()
 		defer q.mu.Unlock()
+
 		q.t.Fatalf("%v\n%s", err, strings.Join(q.history, "\n"))
 	}
 }
@@ -227,9 +239,11 @@ func (q *faultSequence) check(err error) {
 func (q *faultSequence) random() {
 	for range 3 + q.r.IntN(4) {
 		q.start(q.randomFaults())
+
 		for steps := q.r.IntN(1 << q.r.IntN(7)); steps > 0 && q.store != nil && !q.killed.Load(); steps-- {
 			q.step()
 		}
+
 		switch n := q.r.IntN(6); {
 		case n == 0:
 			q.note("close")
@@ -239,10 +253,12 @@ func (q *faultSequence) random() {
 		default:
 			q.cut()
 		}
+
 		if q.r.IntN(4) == 0 && q.created { // a new store needs room
 			q.setFull(!q.full)
 		}
 	}
+
 	q.start(nil)
 	q.resume()
 	q.cut()
@@ -255,11 +271,13 @@ func (q *faultSequence) randomFaults() func(disktest.Event) disktest.Fault {
 	killRate := []float64{0, 0.003, 0.01, 0.04}[r.IntN(4)]
 	failRate := []float64{0, 0, 0.01, 0.05}[r.IntN(4)]
 	failing := false
+
 	return func(ev disktest.Event) disktest.Fault {
 		weight := 0.5
 		if ev.Kind == disktest.Sync || ev.Kind == disktest.SyncDir {
 			weight = 2
 		}
+
 		failing = r.Float64() < failRate*weight || (failing && r.IntN(2) == 0) // errors come in bursts
 		switch {
 		case r.Float64() < killRate*weight:
@@ -272,6 +290,7 @@ func (q *faultSequence) randomFaults() func(disktest.Event) disktest.Fault {
 			q.injected.Store(true)
 			return disktest.Fail
 		}
+
 		return disktest.None
 	}
 }
@@ -289,19 +308,24 @@ func (q *faultSequence) start(faults func(disktest.Event) disktest.Fault) {
 		if !q.injected.Load() {
 			q.check(fmt.Errorf("start: %w", err))
 		}
+
 		return
 	}
+
 	q.store = s
 	q.logs = map[string]edge.Log{}
 	q.host.Inject(nil)
 	defer q.host.Inject(faults)
+
 	if q.killed.Load() {
 		return
 	}
+
 	q.created = true
 	if notes := s.Stats().RecoveryNotes; len(notes) > 0 {
 		q.check(fmt.Errorf("the start reported damage: %q", notes))
 	}
+
 	q.check(q.verify())
 }
 
@@ -312,30 +336,38 @@ func (q *faultSequence) verify() error {
 			return fmt.Errorf("%s: the incarnation ID changed from %s to %s", sum.Name.Local, id, sum.IncarnationID)
 		}
 	}
+
 	for name, ct := range q.model.topics {
 		if err := q.model.verifyTopic(q.store, name, ct); err != nil {
 			return fmt.Errorf("%s: %w", name, err)
 		}
+
 		if ct.incarnation == "" {
 			continue
 		}
+
 		log, err := q.log(name)
 		if err != nil {
 			return err
 		}
+
 		sequences, err := log.Sequences()
 		if err != nil {
 			return err
 		}
+
 		next := int64(0)
 		if state, ok := sequences["p"]; ok {
 			next = state.Highest + 1
 		}
+
 		if next < q.next[name] {
 			return fmt.Errorf("%s: the next sequence ID went back from %d to %d", name, q.next[name], next)
 		}
+
 		q.next[name] = next // a broker drops a resent message below it as a duplicate, and confirms it
 	}
+
 	return q.model.verifyValues(q.store)
 }
 
@@ -343,6 +375,7 @@ func (q *faultSequence) close() {
 	if q.store == nil {
 		return
 	}
+
 	err := q.store.Close()
 	q.store = nil
 	if !q.injected.Load() {
@@ -372,6 +405,7 @@ func (q *faultSequence) setFull(full bool) {
 	q.note("disk full: %t", full)
 	q.full = full
 	q.resize(faultyDiskBytes)
+
 	for full && !q.resize(faultyDiskBytes-vfs.DiskFree(q.opts.Path)) { // the store has just allocated more
 	}
 }
@@ -382,6 +416,7 @@ func (q *faultSequence) resize(size int64) bool {
 	if !errors.Is(err, unix.EINVAL) {
 		must(q.t, err)
 	}
+
 	return err == nil
 }
 
@@ -408,13 +443,16 @@ func (q *faultSequence) step() {
 	case n == 39:
 		q.setFull(true)
 	}
+
 	if err == nil {
 		return
 	}
+
 	q.note("  %v", err)
 	if !q.injected.Load() && (!q.full || !needsSpace) {
 		q.check(fmt.Errorf("an operation failed on a working device: %w", err))
 	}
+
 	if q.r.IntN(2) == 0 {
 		q.wait(2 * time.Second)
 	}
@@ -431,6 +469,7 @@ func (q *faultSequence) wait(d time.Duration) {
 func (q *faultSequence) resume() {
 	q.setFull(false)
 	q.wait(time.Minute)
+
 	for _, name := range faultTopics {
 		if err := q.publish(name, 1); err != nil && !q.injected.Load() {
 			q.check(fmt.Errorf("appends do not resume: %w", err))
@@ -445,9 +484,11 @@ func (q *faultSequence) log(name string) (edge.Log, error) {
 		if err != nil {
 			return nil, err
 		}
+
 		q.logs[name] = log
 		q.model.topics[name].incarnation = log.IncarnationID()
 	}
+
 	return q.logs[name], nil
 }
 
@@ -458,13 +499,16 @@ func (q *faultSequence) publish(name string, n int) error {
 	if err == nil {
 		err = await(log.Recover)
 	}
+
 	if err != nil {
 		return err
 	}
+
 	entries := make([]edge.Entry, n)
 	errs := make([]error, n)
 	var all sync.WaitGroup
 	all.Add(n)
+
 	for i := range n {
 		log.Append(crashMessage(name, q.next[name]+int64(i)), func(e edge.Entry, err error) {
 			entries[i] = e
@@ -472,6 +516,7 @@ func (q *faultSequence) publish(name string, n int) error {
 			all.Done()
 		})
 	}
+
 	all.Wait()
 	ct := q.model.topics[name]
 	for i, e := range entries {
@@ -481,6 +526,7 @@ func (q *faultSequence) publish(name string, n int) error {
 			q.next[name] = e.Meta.SequenceID + 1
 		}
 	}
+
 	return cmp.Or(errs...)
 }
 
@@ -503,6 +549,7 @@ func (q *faultSequence) saveCursor(name string) error {
 	if err == nil {
 		versions.confirm(sv.n)
 	}
+
 	return err
 }
 
@@ -511,6 +558,7 @@ func (q *faultSequence) trim(name string) error {
 	before := q.randomPosition(name)
 	q.note("trim %s before %v", name, before)
 	ct.trimmed = edge.Max(ct.trimmed, before)
+
 	return await(func(done func(error)) { q.logs[name].Trim(before, done) })
 }
 
@@ -523,5 +571,6 @@ func (q *faultSequence) putValue() error {
 	if err == nil {
 		applyValue(q.model.values, "put-done", key, q.version)
 	}
+
 	return err
 }

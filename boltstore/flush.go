@@ -23,32 +23,41 @@ func (cp *checkpointer) flushStep() (bool, error) {
 	if len(segments) < 2 {
 		return false, nil
 	}
+
 	oldest := segments[0]
 	batch := cp.store.table.UnflushedTopics(oldest, cp.flushTopics.Get())
 	if i := slices.IndexFunc(batch, func(t *index.Topic) bool { return t.QuarantineErr != nil }); i >= 0 {
 		return false, cp.store.committer.failOnQuarantined(batch[i])
 	}
+
 	if end := cp.store.table.LastLSN[oldest]; len(batch) == 0 && end > cp.lsn {
 		if t := cp.store.table.DirtyQuarantined(); t != nil {
 			return false, cp.store.committer.failOnQuarantined(t)
 		}
+
 		cp.beginCheckpoint(end)
+
 		return true, cp.checkpointStep()
 	}
+
 	if len(batch) == 0 {
 		if cp.lastFlushTxID == cp.store.committer.lastTxID {
 			if err := cp.store.committer.commitEmpty(); err != nil {
 				return false, err
 			}
 		}
+
 		err := cp.store.table.Journal.Release(oldest + 1)
 		if err != nil || cp.store.table.Journal.Segments()[0] == oldest {
 			return false, err // a reader has pinned the segment
 		}
+
 		delete(cp.store.table.LastLSN, oldest)
 		cp.flushBuf = nil
+
 		return true, nil
 	}
+
 	return true, cp.flushBatch(batch, oldest)
 }
 
@@ -61,21 +70,26 @@ func (cp *checkpointer) flushBatch(batch []*index.Topic, upTo uint64) error {
 			newer += int(ref.Length)
 			return true
 		}
+
 		return ref.Segment <= upTo
 	})
 	defer releaseFlushes(flushes)
+
 	if err != nil {
 		return err
 	}
+
 	if cp.rotation == nil {
 		if err := cp.store.allocator.rotateIfDue(int64(bytes)); err != nil || cp.rotation != nil {
 			return err
 		}
 	}
+
 	if !cp.store.committer.lightlyLoaded() {
 		// Newer blocks release no segment yet. If they repaid the debt in full, the journal could fill up meanwhile.
 		cp.addFlushDebt(newer / 2)
 	}
+
 	return cp.writeFlushes(flushes, bytes)
 }
 
@@ -86,6 +100,7 @@ func (cp *checkpointer) readStep(
 ) (flushes []flush, bytes int, err error) {
 	limit := cp.flushBytes.Get()
 	cp.resetFlushBuf()
+
 	for _, t := range batch {
 		f, err := cp.readBlocks(t, max(limit-bytes, minTopicFlush), wanted)
 		flushes = append(flushes, f)
@@ -94,6 +109,7 @@ func (cp *checkpointer) readStep(
 			return flushes, bytes, err
 		}
 	}
+
 	return flushes, bytes, nil
 }
 
@@ -101,23 +117,28 @@ func (cp *checkpointer) writeFlushes(flushes []flush, bytes int) error {
 	if err := cp.store.allocator.reserve(int64(bytes), int64(len(flushes))); err != nil {
 		return err
 	}
+
 	began := time.Now()
 	topics := make([]*index.Topic, len(flushes))
+
 	for i := range flushes {
 		topics[i] = flushes[i].topic
 	}
+
 	err := cp.store.committer.updateTopics(topics, func(cb *commitBatch, td *topicDelta) error {
 		return cb.flushBlocks(td, &flushes[slices.Index(topics, td.topic)])
 	}, nil)
 	if err != nil {
 		return fmt.Errorf("flush journal: %w", err)
 	}
+
 	cp.addFlushDebt(-bytes)
 	took := time.Since(began)
 	target := cp.store.committer.stepTime()
 	cp.flushBytes.Observe(bytes, took, target)
 	cp.flushTopics.Observe(len(flushes), took, target)
 	cp.lastFlushTxID = cp.store.committer.lastTxID
+
 	return nil
 }
 
@@ -163,17 +184,21 @@ func (cp *checkpointer) mapBlock(f *flush, ref *index.JournalRef) (value []byte,
 	if pin == nil {
 		return nil, false
 	}
+
 	value, unmap, err := pin.Map(ref.Offset, int(ref.Length))
 	if err != nil {
 		pin.Unpin()
 		return nil, false
 	}
+
 	f.unmaps = append(f.unmaps, func() {
 		if err := unmap(); err != nil {
 			cp.store.logger().Warn("failed to unmap a journal segment", "segment", ref.Segment, "err", err)
 		}
+
 		pin.Unpin()
 	})
+
 	return value, true
 }
 
@@ -185,36 +210,43 @@ func (cp *checkpointer) readBlocks(
 	f := flush{topic: t}
 	m := blockMerger{topic: t.Number, buf: cp.flushBuf, entries: make([]edge.Entry, 0, min(len(t.JournalRefs), 256))}
 	defer func() { cp.flushBuf = m.buf }()
+
 	for i := range t.JournalRefs {
 		ref := &t.JournalRefs[i]
 		if !wanted(&f, ref) || (f.refs > 0 && f.bytes+int(ref.Length) > maxBytes) {
 			break
 		}
+
 		f.refs++
 		f.bytes += int(ref.Length)
 		f.last = ref.Last()
 		if !t.Meta.LastTrimmed.Less(ref.Last()) {
 			continue // trimmed
 		}
+
 		err := cp.store.table.ViewJournal(t.JournalRefs[i:i+1], ref.Ledger, func(src volume.BlockIter) error {
 			src.SeekEntry(ref.First)
 			_, value, ok := src.Current()
 			if !ok {
 				return index.ErrFlushed
 			}
+
 			opened, err := format.OpenBlock(ref.Ledger, ref.First, value)
 			if err != nil {
 				return err
 			}
+
 			if ref.Length > memory.Large {
 				if value, ok := cp.mapBlock(&f, ref); ok {
 					m.put(&opened, value)
 					return nil
 				}
 			}
+
 			if ref.Length >= minUnmergedBlock {
 				return m.copy(&opened)
 			}
+
 			return m.add(&opened)
 		})
 		if errors.Is(err, edge.ErrCorrupt) {
@@ -222,12 +254,15 @@ func (cp *checkpointer) readBlocks(
 				"entry", edge.Position{Ledger: ref.Ledger, Entry: ref.First}.String(), "count", ref.Count)
 			continue
 		}
+
 		if err != nil {
 			return f, err
 		}
 	}
+
 	m.flush()
 	f.blocks = m.out
+
 	return f, nil
 }
 
@@ -238,17 +273,21 @@ func (cb *commitBatch) flushBlocks(td *topicDelta, f *flush) error {
 	if err != nil {
 		return err
 	}
+
 	for i := range f.blocks {
 		block := &f.blocks[i]
 		if err := format.PutBlocks(b, block.ledger, []format.RawBlock{block.RawBlock}); err != nil {
 			return err
 		}
+
 		if err := cb.assignFile(td, b, block.ledger, cb.store.main.Number); err != nil {
 			return err
 		}
 	}
+
 	td.meta.FlushedTo = edge.Max(td.meta.FlushedTo, f.last.Next())
 	td.flushedRefs = f.refs
+
 	return nil
 }
 
@@ -258,15 +297,19 @@ func (cb *commitBatch) assignFile(td *topicDelta, b *bbolt.Bucket, ledger int64,
 		if td.meta.Open.File == format.NoFile {
 			td.meta.Open.File = main
 		}
+
 		return nil
 	}
+
 	list := td.closedLedgers()
 	i := slices.IndexFunc(list, func(lm format.LedgerMeta) bool { return lm.Info.Ledger == ledger })
 	if i < 0 || list[i].File != format.NoFile {
 		return nil
 	}
+
 	list[i].File = main
 	td.setClosed(list)
+
 	return format.PutLedger(b, td.topic.Number, &list[i])
 }
 
@@ -283,6 +326,7 @@ func (cp *checkpointer) prepareRotation() {
 	if cp.rotation != nil {
 		return
 	}
+
 	table := cp.store.table
 	remainder := int64(0)
 	for _, t := range table.PartlyFlushed(len(table.Unflushed)) {
@@ -292,6 +336,7 @@ func (cp *checkpointer) prepareRotation() {
 			}
 		}
 	}
+
 	cp.rotation = &pendingRotation{}
 	if remainder > cp.store.opts.JournalSegment {
 		cp.rotation.toRoll = table.UnflushedTopics(math.MaxUint64, math.MaxInt)
@@ -316,20 +361,24 @@ func (cp *checkpointer) flushPartialStep() (bool, error) {
 		err := cp.store.allocator.rotateIfDue(maxStepBytes)
 		return cp.store.main != before, err
 	}
+
 	if i := slices.IndexFunc(batch, func(t *index.Topic) bool { return t.QuarantineErr != nil }); i >= 0 {
 		return false, cp.store.committer.failOnQuarantined(batch[i])
 	}
+
 	if r := cp.rotation; r != nil && len(r.toRoll) > 0 {
 		batch = r.toRoll[:min(cp.checkpointTopics.Get(), len(r.toRoll))] // writes about as much as a checkpoint
 		r.toRoll = r.toRoll[len(batch):]
 		return true, cp.rollLedgers(batch)
 	}
+
 	open := slices.DeleteFunc(slices.Clone(batch), func(t *index.Topic) bool {
 		return t.JournalRefs[0].Ledger != t.Meta.Open.Info.Ledger
 	})
 	if len(open) > 0 {
 		return true, cp.rollLedgers(open)
 	}
+
 	return true, cp.flushLedgers(batch...)
 }
 
@@ -346,9 +395,11 @@ func (cp *checkpointer) flushLedgers(batch ...*index.Topic) error {
 		return ref.Ledger == f.topic.JournalRefs[0].Ledger
 	})
 	defer releaseFlushes(flushes)
+
 	if err != nil {
 		return err
 	}
+
 	return cp.writeFlushes(flushes, bytes)
 }
 
@@ -359,12 +410,15 @@ func (cp *checkpointer) flushAll() error {
 			if _, err := cp.flushPartialStep(); err != nil {
 				return err
 			}
+
 			continue
 		}
+
 		err := cp.flushBatch(cp.store.table.UnflushedTopics(math.MaxUint64, maxFlushTopics), math.MaxUint64)
 		if err != nil {
 			return err
 		}
 	}
+
 	return nil
 }

@@ -30,6 +30,7 @@ func TestReadsDuringFlush(t *testing.T) {
 	l := mustOpenLog(t, s, "a", "c")
 	done := make(chan struct{})
 	failed := make(chan error, 2)
+
 	for range 2 {
 		go func() {
 			var err error
@@ -40,30 +41,38 @@ func TestReadsDuringFlush(t *testing.T) {
 					return
 				default:
 				}
+
 				err = readWhole(l)
 			}
+
 			failed <- err
 		}()
 	}
+
 	text := strings.Repeat("x", 2000)
 	rounds := 60
 	if raceEnabled || testing.Short() {
 		rounds = 20
 	}
+
 	for n := range rounds * 20 {
 		if _, err := appendWhenRoom(l, fmt.Sprint(n, " ", text)); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	close(done)
+
 	for range 2 {
 		if err := <-failed; err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	if s.main.Number == 1 && rounds == 60 {
 		t.Error("the main file was never rotated")
 	}
+
 	if err := readWhole(l); err != nil {
 		t.Fatal(err)
 	}
@@ -79,6 +88,7 @@ func appendWhenRoom(l edge.Log, data string) (edge.Entry, error) {
 			e, err = tryAppend(l, data)
 		}
 	}
+
 	return e, err
 }
 
@@ -92,20 +102,26 @@ func readWhole(l edge.Log) error {
 		if err != nil || len(res.Lost) > 0 {
 			return fmt.Errorf("read from %v: lost %v: %w", next, res.Lost, err)
 		}
+
 		for _, e := range res.Entries {
 			if got, _, _ := strings.Cut(string(e.Data), " "); got != fmt.Sprint(n) {
 				return fmt.Errorf("entry %d has number %s", n, got)
 			}
+
 			n++
 		}
+
 		if len(res.Entries) == 0 {
 			break
 		}
+
 		next = res.Entries[len(res.Entries)-1].Position.Next()
 	}
+
 	if total, _, _ := want.Totals(); int64(n) != total {
 		return fmt.Errorf("got %d entries, want %d", n, total)
 	}
+
 	return nil
 }
 
@@ -115,18 +131,22 @@ func TestTrimmedEntriesAreNeverFlushed(t *testing.T) {
 	s := mustOpen(t, o)
 	l := mustOpenLog(t, s, "a")
 	text := strings.Repeat("x", 1000)
+
 	for range 3000 / 20 {
 		var last edge.Position
 		for range 20 {
 			last = mustAppend(t, l, text)[0].Position
 		}
+
 		if err := await(l.Roll); err != nil {
 			t.Fatal(err)
 		}
+
 		if err := await(func(done func(error)) { l.Trim(last.Next(), done) }); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	s = reopen(t, s, o)
 	found := 0
 	err := s.table.ViewMain(func(tx *bbolt.Tx) error {
@@ -136,9 +156,11 @@ func TestTrimmedEntriesAreNeverFlushed(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	if found > 3 {
 		t.Errorf("got %d ledgers in the main file, want at most 3", found)
 	}
+
 	if st := s.Stats(); st.FileBytes > 9<<20 {
 		t.Errorf("FileBytes = %d, want at most 9 MiB", st.FileBytes)
 	}
@@ -163,14 +185,17 @@ func TestTopicMetaIsWrittenWithItsLedgers(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
+
 			if err := await(func(done func(error)) { change(l, done) }); err != nil {
 				t.Fatal(err)
 			}
+
 			want := texts(t, l)
 			copied := filepath.Join(t.TempDir(), "s")
 			if err := os.CopyFS(copied, os.DirFS(o.Path)); err != nil {
 				t.Fatal(err)
 			}
+
 			o.Path = copied
 			wantTexts(t, mustOpenLog(t, mustOpen(t, o), "a"), want...)
 		})
@@ -186,24 +211,29 @@ func TestDeletedTopicNumbersAreNotReused(t *testing.T) {
 	if err := s.Close(); err != nil {
 		t.Fatal(err)
 	}
+
 	const dead = 5
 	db, err := boltfile.OpenWritable(filepath.Join(o.Path, format.FileName(1)), 0)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	err = db.Update(func(tx *bbolt.Tx) error {
 		if _, err := format.MakeTopicBucket(tx, dead); err != nil {
 			return err
 		}
+
 		return tx.Bucket(format.BucketDeleted).Put(format.NumberKey(dead), format.NumberKey(dead))
 	})
 	if err := errors.Join(err, db.Close()); err != nil {
 		t.Fatal(err)
 	}
+
 	s = mustOpen(t, o)
 	if s.nextTopic <= dead {
 		t.Errorf("next topic number is %d, want one above the deleted topic's", s.nextTopic)
 	}
+
 	for i := range 8 {
 		mustAppend(t, mustOpenLog(t, s, fmt.Sprint("new", i)), "x")
 	}
@@ -219,9 +249,11 @@ func TestLargeEntriesAreCopiedOncePerFile(t *testing.T) {
 	s := mustOpen(t, o)
 	l := mustOpenLog(t, s, "a", "c")
 	var want []string
+
 	for i := range entries {
 		want = append(want, strings.Repeat(string(rune('a'+i))+"12345", size/6))
 	}
+
 	var before, after runtime.MemStats
 	runtime.ReadMemStats(&before)
 	last := mustAppend(t, l, want...)[entries-1].Position // its segment stays in the journal
@@ -231,11 +263,13 @@ func TestLargeEntriesAreCopiedOncePerFile(t *testing.T) {
 			t.Fatal("the entries were not flushed to the main file")
 		}
 	}
+
 	runtime.ReadMemStats(&after)
 	// mustAppend makes one copy too.
 	if copies := float64(after.TotalAlloc-before.TotalAlloc)/(entries*size) - 1; copies > 2.4 {
 		t.Errorf("the store allocated %.1f times the size of the entries, want about 2", copies)
 	}
+
 	if !slices.Equal(texts(t, mustOpenLog(t, reopen(t, s, o), "a")), want) {
 		t.Error("the stored entries differ from those appended")
 	}
@@ -251,9 +285,11 @@ func TestFlushKeepsUpWithLargeCommits(t *testing.T) {
 	o.hooks.sync = func(*os.File) error { return nil }
 	s := mustOpen(t, o)
 	var logs []edge.Log
+
 	for _, name := range []string{"a", "b", "c", "d", "e"} { // a step flushes at least one block
 		logs = append(logs, mustOpenLog(t, s, name, "sub"))
 	}
+
 	var peak int64
 	var appends sync.WaitGroup
 	message := edge.Message{Data: make([]byte, 100<<10)}
@@ -261,12 +297,15 @@ func TestFlushKeepsUpWithLargeCommits(t *testing.T) {
 		appends.Add(1)
 		logs[i%len(logs)].Append(message, func(_ edge.Entry, err error) {
 			defer appends.Done()
+
 			if err != nil {
 				t.Error(err)
 			}
+
 			peak = max(peak, s.table.Journal.UsedBytes())
 		})
 	}
+
 	appends.Wait()
 	if limit := o.JournalBytes + 2*o.JournalSegment; peak > limit {
 		t.Errorf("the journal grew to %d bytes, want at most %d", peak, limit)
@@ -281,6 +320,7 @@ func TestCheckpointKeepsUpWithLargeCommits(t *testing.T) {
 	for i := range topics {
 		mustAppend(t, mustOpenLog(t, s, fmt.Sprint("t", i), "sub"), "x")
 	}
+
 	for _, c := range []struct{ commitBytes, steps int }{{minStepBytes / 2, 1}, {2 * minStepBytes, 4}} {
 		must(t, onCommitter(s, func() error {
 			cp := &s.checkpointer
@@ -293,6 +333,7 @@ func TestCheckpointKeepsUpWithLargeCommits(t *testing.T) {
 				t.Errorf("a commit of %d bytes was followed by %d checkpoint steps, want %d",
 					c.commitBytes, got, c.steps)
 			}
+
 			return nil
 		}))
 	}
@@ -306,9 +347,11 @@ func TestFlushMergesTheBlocksOfTypicalCommits(t *testing.T) {
 	s := mustOpen(t, o)
 	l := mustOpenLog(t, s, "a", "sub").(*topicLog)
 	const commits = 12
+
 	for range commits {
 		must(t, appendTogether(l, edge.Message{Data: make([]byte, 1<<10)}, 32))
 	}
+
 	must(t, onCommitter(s, s.checkpointer.flushAll))
 	blocks := 0
 	id := l.Ledgers().Open.Ledger

@@ -27,16 +27,20 @@ func readDirFiles(t *testing.T, dir string) map[string][]byte {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for _, e := range list {
 		b, err := os.ReadFile(filepath.Join(dir, e.Name()))
 		if errors.Is(err, os.ErrNotExist) {
 			continue // an open store has renamed a new segment
 		}
+
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		files[e.Name()] = b
 	}
+
 	return files
 }
 
@@ -44,6 +48,7 @@ func restoreDirFiles(t *testing.T, dir string, files map[string][]byte) {
 	t.Helper()
 	must(t, os.RemoveAll(dir))
 	must(t, os.Mkdir(dir, 0o750))
+
 	for name, b := range files {
 		must(t, os.WriteFile(filepath.Join(dir, name), b, 0o600))
 	}
@@ -65,6 +70,7 @@ func TestRestartsOnAFullDisk(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		stored := fillBytes(t, mustOpenLog(t, s, "a", "c"), 4<<20)
 		must(t, s.Close())
 		starts := fewerIfShort(50)
@@ -75,10 +81,12 @@ func TestRestartsOnAFullDisk(t *testing.T) {
 			if s, err = Open(o); err != nil {
 				t.Fatalf("start %d: %v", round, err)
 			}
+
 			l, err := s.OpenLog(topicName("a"), nil)
 			if err != nil {
 				t.Fatalf("start %d: %v", round, err)
 			}
+
 			wantEntries(t, l, stored)
 			if e, err := tryAppend(l, strings.Repeat("x", 1000)); err == nil {
 				stored = append(stored, e)
@@ -86,21 +94,25 @@ func TestRestartsOnAFullDisk(t *testing.T) {
 			} else if !errors.Is(err, edge.ErrStoreFull) && !errors.Is(err, edge.ErrStorage) {
 				t.Fatalf("start %d: %v", round, err)
 			}
+
 			mark := edge.CursorState{MarkDelete: stored[round].Position}
 			if await(func(done func(error)) {
 				l.SaveCursor("c", func() edge.CursorState { return mark }, done)
 			}) == nil {
 				acked++
 			}
+
 			if r := s.Stats().RecoveryNotes; len(r) > 0 {
 				t.Fatalf("start %d: %q", round, r)
 			}
+
 			killed := readDirFiles(t, dir)
 			must(t, s.Close())
 			if round%2 == 1 {
 				restoreDirFiles(t, dir, killed)
 			}
 		}
+
 		t.Logf("of %d starts, %d accepted a message and %d an acknowledgment", starts, appended, acked)
 		free := edgetest.FillDisk(t, dir)
 		s = mustOpen(t, o)
@@ -108,18 +120,22 @@ func TestRestartsOnAFullDisk(t *testing.T) {
 		free()
 		retry := time.NewTicker(20 * time.Millisecond)
 		defer retry.Stop()
+
 		for try := 0; ; try++ {
 			e, err := tryAppend(l, "new")
 			if err == nil {
 				stored = append(stored, e)
 				break
 			}
+
 			if try > 500 {
 				t.Fatalf("append after freeing space: %v", err)
 			}
+
 			<-retry.C
 			must(t, await(l.Recover))
 		}
+
 		wantEntries(t, l, stored)
 		must(t, s.Close())
 	})
@@ -136,9 +152,11 @@ func TestRecoveryOnAFullDisk(t *testing.T) {
 		o.JournalSegment = 512 << 10
 		o.LedgerBytes = 256 << 10
 		s := mustOpen(t, o)
+
 		for i := range 300 {
 			mustAppend(t, mustOpenLog(t, s, fmt.Sprint("other", i), "c"), "m")
 		}
+
 		l := mustOpenLog(t, s, "a", "c")
 		stored := fillBytes(t, l, 6<<20)
 		stored = append(stored, mustAppend(t, l, "damaged", "last")...)
@@ -146,11 +164,13 @@ func TestRecoveryOnAFullDisk(t *testing.T) {
 		var files map[string][]byte
 		must(t, onCommitter(s, func() error { files = readDirFiles(t, dir); return nil })) // no flush may tear the copy
 		must(t, s.Close())
+
 		for _, b := range files {
 			if at := bytes.Index(b, []byte("damaged")); at >= 0 {
 				b[at] ^= 1
 			}
 		}
+
 		restoreDirFiles(t, dir, files)
 		free := edgetest.FillDisk(t, dir)
 		for start := range 3 {
@@ -162,6 +182,7 @@ func TestRecoveryOnAFullDisk(t *testing.T) {
 				t.Fatalf("start %d: %d of %d entries are served, %v; reported %+v",
 					start, len(served), len(stored), err, st.Damage)
 			}
+
 			mark := edge.CursorState{MarkDelete: stored[start].Position}
 			must(t, await(func(done func(error)) { l.SaveCursor("c", func() edge.CursorState { return mark }, done) }))
 			must(t, s.Close())
@@ -175,9 +196,11 @@ func TestRecoveryOnAFullDisk(t *testing.T) {
 		if _, scanErr := fmt.Sscanf(text, "%f MiB", &mebibytes); !errors.Is(err, edge.ErrStoreFull) || scanErr != nil {
 			t.Fatalf("start with a damaged main file: got %v, want ErrStoreFull with the amount", err)
 		}
+
 		if _, err := Repair(dir, o.Logger, nil); err == nil {
 			t.Error("Repair succeeded, although a start fails")
 		}
+
 		free()
 		must(t, os.WriteFile(filepath.Join(filepath.Dir(dir), "filler"),
 			make([]byte, vfs.DiskFree(dir)-int64(mebibytes*(1<<20))), 0o600))
@@ -206,11 +229,13 @@ func TestOverrunCountsOnlyTheStoresOwnData(t *testing.T) {
 		if st := s.Stats(); !st.OutOfSpace() || st.Overrun != 0 {
 			t.Fatalf("another program has filled the disk: %+v", st)
 		}
+
 		free()
 		st := s.Stats()
 		for ; !st.OutOfSpace(); st = s.Stats() {
 			fillBytes(t, l, 200<<10)
 		}
+
 		if st.Overrun == 0 {
 			t.Fatalf("the store has reached its file limit: %+v", st)
 		}
@@ -232,17 +257,20 @@ func TestAcknowledgingOnAFullDisk(t *testing.T) {
 		l := mustOpenLog(t, s, "a", "c")
 		stored := fillBytes(t, l, 4<<20)
 		const acks = 30_000 // enough to fill several segments
+
 		for round := range acks {
 			if round%1000 == 0 { // trim periodically, as a broker does
 				edgetest.FillDisk(t, dir)
 				must(t, await(func(done func(error)) { l.Trim(stored[round*len(stored)/acks].Position, done) }))
 			}
+
 			mark := edge.CursorState{MarkDelete: stored[round*len(stored)/acks].Position}
 			err := await(func(done func(error)) { l.SaveCursor("c", func() edge.CursorState { return mark }, done) })
 			if err != nil {
 				t.Fatalf("acknowledgment %d: %v", round, err)
 			}
 		}
+
 		must(t, s.Close())
 	})
 }
@@ -253,6 +281,7 @@ func TestAppendsWaitForASegmentOnAFullDisk(t *testing.T) {
 	if raceEnabled {
 		t.Skip("too slow with the race detector")
 	}
+
 	edgetest.OnSmallDisk(t, 48<<20, func(t *testing.T, dir string) {
 		o := testOptions(t)
 		o.Path = dir
@@ -268,6 +297,7 @@ func TestAppendsWaitForASegmentOnAFullDisk(t *testing.T) {
 		must(t, onCommitter(s, func() error {
 			for s.committer.backgroundStep() { // frees the pages
 			}
+
 			s.checkpointer.flushBytes = vfs.StepSize{Min: minStepBytes, Max: minStepBytes}
 			return nil
 		}))
@@ -276,6 +306,7 @@ func TestAppendsWaitForASegmentOnAFullDisk(t *testing.T) {
 		for next := slices.Max(s.table.Journal.Segments()) + 1; s.table.Journal.Segments()[0] <= next; {
 			stored = append(stored, fillBytes(t, l, 40<<10)...)
 		}
+
 		wantEntries(t, l, stored)
 	})
 }
@@ -299,11 +330,13 @@ func TestDefragmentChecksTheRoomFirst(t *testing.T) {
 		if !errors.Is(err, edge.ErrStoreFull) || scanErr != nil || !slices.Equal(dataFiles(t, dir), files) {
 			t.Fatalf("got %v and files %v, want ErrStoreFull with the amount, and no new file", err, dataFiles(t, dir))
 		}
+
 		leave(need << 20)
 		report, err := Defragment(t.Context(), dir, true, discardLogger, nil)
 		if must(t, err); report.After >= report.Before {
 			t.Errorf("got %+v, want smaller files", report)
 		}
+
 		verifyKept(t, mustOpen(t, o), kept, wanted)
 	})
 }

@@ -91,6 +91,7 @@ func (r *reclaimer) maxLive() float64 {
 	case r.store.capacity.full():
 		return 0.75
 	}
+
 	return 0.5
 }
 
@@ -102,6 +103,7 @@ func (r *reclaimer) nextPassIn() time.Duration {
 	if unchanged || blocked || !r.spaceIsShort() {
 		return -1
 	}
+
 	return max(0, time.Until(r.nextPass))
 }
 
@@ -116,10 +118,12 @@ func (r *reclaimer) work() (progressed bool) {
 	} else {
 		progressed = true
 	}
+
 	c.reclaiming.Store(progressed)
 	if c.free() > free {
 		r.store.checkpointer.retryAt = time.Time{} // a flush may have failed for lack of this space
 	}
+
 	return progressed
 }
 
@@ -132,14 +136,17 @@ func (r *reclaimer) step() bool {
 		if (time.Now().Before(r.nextPass) && !busy) || !r.spaceIsShort() {
 			return false
 		}
+
 		pass = &gcPass{live: map[uint64]int64{}, maxLive: r.maxLive()}
 		r.pass = pass
 		r.startStage(pass)
 	}
+
 	more, err := r.advance(pass)
 	if err != nil && !errors.Is(err, edge.ErrStoreFull) {
 		r.store.logger().Warn("failed to reclaim space", "err", err)
 	}
+
 	if err != nil || !more {
 		r.pass = nil
 		r.nextPass = time.Now()
@@ -149,6 +156,7 @@ func (r *reclaimer) step() bool {
 			r.nextPass = r.nextPass.Add(r.backoff)
 		}
 	}
+
 	return true
 }
 
@@ -169,24 +177,30 @@ func (r *reclaimer) advance(pass *gcPass) (more bool, err error) {
 			r.startStage(pass)
 			return true, nil
 		}
+
 		if rel := pass.relocation; !more && rel.cost > rel.size/8*7 {
 			r.wastedAt = time.Now()
 		}
+
 		pass.freed = true
+
 		return more, err
 	case pass.inPlace:
 		return r.deleteDeadStep(pass)
 	}
+
 	for range surveyTopics {
 		t := r.nextTopic(pass)
 		if t == nil {
 			r.chooseVolume(pass)
 			return pass.relocation != nil || pass.inPlace, nil
 		}
+
 		if err := r.survey(pass, t); err != nil {
 			return false, err
 		}
 	}
+
 	return true, nil
 }
 
@@ -196,6 +210,7 @@ func (r *reclaimer) startStage(pass *gcPass) {
 	for _, t := range r.store.table.Topics {
 		pass.byKey[t.Number] = t
 	}
+
 	pass.keys = slices.Sorted(maps.Keys(pass.byKey))
 }
 
@@ -208,6 +223,7 @@ func (r *reclaimer) nextTopic(pass *gcPass) *index.Topic {
 			return t
 		}
 	}
+
 	return nil
 }
 
@@ -217,9 +233,11 @@ func (r *reclaimer) survey(pass *gcPass, t *index.Topic) error {
 	if errors.Is(err, edge.ErrCorrupt) || errors.Is(err, edge.ErrClosed) {
 		return nil
 	}
+
 	if err != nil {
 		return err
 	}
+
 	live := gcplan.NewLiveSet(states)
 	for _, lm := range append(ledgers, t.Meta.Open) {
 		if (lm.File != r.store.main.Number || pass.lastFile > 0) && lm.Info.Entries() > 0 {
@@ -227,6 +245,7 @@ func (r *reclaimer) survey(pass *gcPass, t *index.Topic) error {
 			pass.live[lm.File] += lm.Info.Bytes*n/lm.Info.Entries() + n*entryOverhead
 		}
 	}
+
 	return nil
 }
 
@@ -240,10 +259,12 @@ func (r *reclaimer) chooseVolume(pass *gcPass) {
 			!pass.worthRelocating(v.Number, pass.live[v.Number], f.Size.Load()) {
 			continue
 		}
+
 		if best == nil || pass.live[v.Number] < pass.live[best.Number] {
 			best = v
 		}
 	}
+
 	r.startStage(pass)
 	online := pass.lastFile == 0
 	if best == nil ||
@@ -252,6 +273,7 @@ func (r *reclaimer) chooseVolume(pass *gcPass) {
 		pass.inPlace = online
 		return
 	}
+
 	pass.relocation = &relocation{volume: best.Number, size: r.store.table.Files.Get(best.Number).Size.Load()}
 }
 
@@ -261,6 +283,7 @@ func (pass *gcPass) worthRelocating(number uint64, live, size int64) bool {
 	if pass.lastFile > 0 {
 		return number <= pass.lastFile && live+live/8 <= size/8*7
 	}
+
 	return float64(live) <= pass.maxLive*float64(size)
 }
 
@@ -273,15 +296,19 @@ func (r *reclaimer) ledgersAndCursors(
 	if err != nil {
 		return nil, nil, err
 	}
+
 	if r.store.retainsAcked(t.Name) {
 		return ledgers, nil, nil
 	}
+
 	err = r.store.table.EachCursor(t, func(_ string, c edge.CursorState, err error) {
 		if err != nil {
 			c = edge.CursorState{} // treat every entry as live
 		}
+
 		states = append(states, c)
 	})
+
 	return ledgers, states, err
 }
 
@@ -306,19 +333,23 @@ func (r *reclaimer) relocateStep(pass *gcPass) (more bool, err error) {
 		if rel.ledger != 0 {
 			return true, r.relocateBlocks(rel)
 		}
+
 		if rel.topic == nil {
 			rel.topic = r.nextTopic(pass)
 			if rel.topic == nil {
 				if r.store.volumes[rel.volume] != nil {
 					r.unrelocatable[rel.volume] = true // its ledger count is wrong, so it cannot be deleted
 				}
+
 				return false, nil
 			}
 		}
+
 		if err := r.pickLedger(rel); err != nil {
 			return false, err
 		}
 	}
+
 	return true, nil
 }
 
@@ -329,10 +360,12 @@ func (r *reclaimer) pickLedger(rel *relocation) error {
 	if t.Meta.Open.File == rel.volume && t.Meta.Open.Info.Entries() > 0 {
 		return r.forceRoll(t)
 	}
+
 	ledgers, states, err := r.ledgersAndCursors(t)
 	if err != nil {
 		return err
 	}
+
 	for _, lm := range ledgers {
 		if lm.File == rel.volume {
 			rel.ledger = lm.Info.Ledger
@@ -341,10 +374,13 @@ func (r *reclaimer) pickLedger(rel *relocation) error {
 			rel.target = r.store.main.Number
 			rel.lastEntry = lm.Info.Last
 			rel.dead = format.Amount{}
+
 			return nil
 		}
 	}
+
 	rel.topic = nil
+
 	return nil
 }
 
@@ -355,6 +391,7 @@ func (r *reclaimer) forceRoll(t *index.Topic) error {
 		if err != nil {
 			return err
 		}
+
 		return cb.roll(td)
 	})
 }
@@ -367,17 +404,21 @@ func (r *reclaimer) relocateBlocks(rel *relocation) error {
 	if err != nil {
 		return err
 	}
+
 	size := 0
 	for _, blk := range blocks {
 		size += len(blk.Value) + boltfile.PageSize
 	}
+
 	if err := r.store.allocator.reserve(int64(size), 1); err != nil {
 		return err
 	}
+
 	if rel.target != r.store.main.Number {
 		rel.ledger = 0 // the main file was rotated: restart the ledger in the new one
 		return nil
 	}
+
 	sp := &r.store.allocator.space
 	filled := sp.used - sp.free
 	err = r.store.committer.update(func(cb *commitBatch) error {
@@ -385,27 +426,33 @@ func (r *reclaimer) relocateBlocks(rel *relocation) error {
 		if err != nil {
 			return err
 		}
+
 		if format.GetValue(b.Bucket(format.BucketLedgers), format.LedgerKey(rel.ledger)) == nil {
 			done = true // trimmed in the meantime
 			return nil
 		}
+
 		if rel.nextEntry == 0 && len(rel.live.States) > 0 {
 			// an interrupted attempt may have copied blocks that are now dead
 			err = format.DeleteKey(b.Bucket(format.BucketBlocks), format.LedgerKey(rel.ledger))
 		}
+
 		if err = errors.Join(err, format.PutBlocks(b, rel.ledger, blocks)); err != nil {
 			return err
 		}
+
 		cb.changed = true
 		if done {
 			return errors.Join(format.AddReclaimed(b, rel.topic.Number, rel.ledger, rel.dead.Plus(dead)),
 				cb.relocate(rel.topic, rel.ledger))
 		}
+
 		return nil
 	})
 	if err != nil {
 		return fmt.Errorf("relocate ledger %d: %w", rel.ledger, err)
 	}
+
 	rel.cost += sp.used - sp.free - filled
 	r.stepBytes.Observe(size, time.Since(began), r.store.committer.stepTime())
 	if done {
@@ -414,6 +461,7 @@ func (r *reclaimer) relocateBlocks(rel *relocation) error {
 		rel.nextEntry = next
 		rel.dead = rel.dead.Plus(dead)
 	}
+
 	return nil
 }
 
@@ -439,24 +487,30 @@ func (r *reclaimer) readLiveBlocks(
 				next = blk.FirstEntry
 				return index.ErrStop
 			}
+
 			v, err := blk.Value.Slice(nil, 0, blk.Value.Size())
 			if err != nil {
 				return err
 			}
+
 			if _, borrowed := blk.Value.(format.BytesValue); borrowed || len(v) <= memory.Large {
 				v = slices.Clone(v) // only a large value that was read has a private buffer
 			}
+
 			parts := []format.RawBlock{{FirstEntry: blk.FirstEntry, Value: v}}
 			last := (edge.Position{Ledger: rel.ledger, Entry: blk.LastEntry()})
 			if !last.Less(rel.topic.Meta.FlushedTo) {
 				// After a salvage, the journal can have the same entries. A damaged copy would hide them from readers.
 				parts, err = intactParts(rel.topic.Number, rel.ledger, parts[0])
 			}
+
 			blocks = append(blocks, parts...)
 			size += len(v) + boltfile.PageSize
+
 			return err
 		})
 	})
+
 	switch {
 	case errors.Is(err, index.ErrStop):
 		return blocks, next, dead, false, nil
@@ -464,6 +518,7 @@ func (r *reclaimer) readLiveBlocks(
 		r.store.logger().Warn("part of a ledger cannot be relocated and is lost", "ledger", rel.ledger, "err", err)
 		err = nil
 	}
+
 	return blocks, 0, dead, true, err
 }
 
@@ -473,23 +528,28 @@ func (cb *commitBatch) relocate(t *index.Topic, id int64) error {
 	if err != nil {
 		return err
 	}
+
 	list := td.closedLedgers()
 	for i := range list {
 		lm := &list[i]
 		if lm.Info.Ledger != id {
 			continue
 		}
+
 		cb.removeFromVolume(lm)
 		lm.File = cb.store.main.Number
 		b, err := cb.bucket(t)
 		if err != nil {
 			return err
 		}
+
 		if err := format.PutLedger(b, t.Number, lm); err != nil {
 			return err
 		}
 	}
+
 	td.setClosed(list)
+
 	return nil
 }
 
@@ -501,15 +561,18 @@ func (r *reclaimer) deleteDeadStep(pass *gcPass) (more bool, err error) {
 		if t == nil {
 			return false, nil
 		}
+
 		if t.Meta.ClosedLedgers == 0 || t.Meta.Cursors == 0 {
 			continue
 		}
+
 		found, err := r.deleteDeadBlocks(t)
 		pass.freed = pass.freed || found
 		if found || err != nil {
 			return true, err
 		}
 	}
+
 	return true, nil
 }
 
@@ -520,28 +583,35 @@ func (r *reclaimer) deleteDeadBlocks(t *index.Topic) (found bool, err error) {
 	if err != nil {
 		return false, err
 	}
+
 	live := gcplan.NewLiveSet(states)
 	for _, lm := range ledgers {
 		if lm.File != r.store.main.Number || len(live.States) == 0 {
 			continue
 		}
+
 		keys, dead, err := r.deadBlocks(t, lm.Info.Ledger, live)
 		if err != nil || len(keys) == 0 {
 			continue
 		}
+
 		return true, r.store.committer.update(func(cb *commitBatch) error {
 			b, err := cb.bucket(t)
 			if err != nil {
 				return err
 			}
+
 			ledger := format.LookupBucket(b, format.BucketBlocks, format.LedgerKey(lm.Info.Ledger))
 			if ledger == nil {
 				return nil
 			}
+
 			cb.changed = true
+
 			return errors.Join(cb.deleteBlocks(ledger, keys), format.AddReclaimed(b, t.Number, lm.Info.Ledger, dead))
 		})
 	}
+
 	return false, nil
 }
 
@@ -555,12 +625,15 @@ func (r *reclaimer) deadBlocks(
 			if !ok {
 				return nil
 			}
+
 			if blk, err := format.OpenBlock(id, first, value); err == nil && live.IsDead(&blk) {
 				keys = append(keys, format.NumberKey(uint64(first)))
 				dead = dead.Plus(blk.Totals())
 			}
 		}
+
 		return nil
 	})
+
 	return keys, dead, err
 }

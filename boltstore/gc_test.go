@@ -20,13 +20,16 @@ func reclaimAll(t *testing.T, o Options, retains func(edge.TopicName) bool) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	if retains != nil {
 		s.Retain(retains)
 	}
+
 	steps := 0
 	for s.committer.backgroundStep() {
 		steps++
 	}
+
 	t.Log(steps, "steps")
 	if err := s.closeFiles(); err != nil {
 		t.Fatal(err)
@@ -49,10 +52,12 @@ func TestGCRespectsRetention(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			n := verifyKept(t, s, kept, wanted)
 			if err := s.Close(); err != nil {
 				t.Fatal(err)
 			}
+
 			t.Log(layout, what, n, len(kept), fileSize(t, o.Path))
 			if all != (n == len(kept)) {
 				t.Errorf("%s: %s: got %d of %d entries", layout, what, n, len(kept))
@@ -77,6 +82,7 @@ func TestDefragmentRespectsRetentionPolicies(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		must(t, b.UpdatePolicies(t.Context(), "public/default", func(p *catalog.Policies) error {
 			p.Retention = &catalog.Retention{Minutes: minutes, MiB: -1}
 			return nil
@@ -86,10 +92,12 @@ func TestDefragmentRespectsRetentionPolicies(t *testing.T) {
 		if _, err := Defragment(t.Context(), o.Path, false, discardLogger, nil); err != nil {
 			t.Fatal(err)
 		}
+
 		s = mustOpen(t, o)
 		if n := verifyKept(t, s, kept, wanted); (n == len(kept)) != (minutes != 0) {
 			t.Errorf("got %d of %d entries with a retention of %d minutes", n, len(kept), minutes)
 		}
+
 		must(t, s.Close())
 	}
 }
@@ -112,6 +120,7 @@ func TestDefragmentRespectsConfiguredRetention(t *testing.T) {
 		if n := verifyKept(t, s, kept, wanted); (n == len(kept)) != (retention != nil) {
 			t.Errorf("got %d of %d entries with a retention of %v", n, len(kept), retention)
 		}
+
 		must(t, s.Close())
 	}
 }
@@ -134,10 +143,12 @@ func TestGCReclaimsQueuesButNotTables(t *testing.T) {
 	queue := open(queueName, "c")
 	table := open(tableName)
 	var records []edge.Entry
+
 	for range 8 {
 		records = append(records, fillBytes(t, table, 64<<10)...)
 		fillBytes(t, queue, 256<<10)
 	}
+
 	acked := edge.CursorState{MarkDelete: queue.Ledgers().End()}
 	must(t, await(func(done func(error)) { queue.SaveCursor("c", func() edge.CursorState { return acked }, done) }))
 	must(t, s.Close())
@@ -149,6 +160,7 @@ func TestGCReclaimsQueuesButNotTables(t *testing.T) {
 	if must(t, err); len(lost) == 0 {
 		t.Errorf("the queue still has all %d entries", len(served))
 	}
+
 	must(t, s.Close())
 	reclaimAll(t, tight, retainNothing)
 	_, err = Defragment(t.Context(), o.Path, false, discardLogger, nil)
@@ -157,6 +169,7 @@ func TestGCReclaimsQueuesButNotTables(t *testing.T) {
 	if must(t, err); report.Check.Problems != 0 || report.Check.Topics != 0 {
 		t.Errorf("the check reports %+v, want no problem and no topic", report)
 	}
+
 	s = mustOpen(t, o)
 	wantEntries(t, open(tableName), records)
 }
@@ -175,6 +188,7 @@ func TestGCHasRoomWithinATinyFileLimit(t *testing.T) {
 	fast := mustOpenLog(t, s, "fast")
 	poll := time.NewTicker(time.Millisecond)
 	defer poll.Stop()
+
 	var kept []edge.Entry
 	for round := range 200 {
 		for deadline := time.Now().Add(20 * time.Second); new(s.Stats()).OutOfSpace(); <-poll.C {
@@ -182,6 +196,7 @@ func TestGCHasRoomWithinATinyFileLimit(t *testing.T) {
 				t.Fatalf("round %d: the store stays full: %+v", round, s.Stats())
 			}
 		}
+
 		kept = append(kept, mustAppend(t, slow, numbered(round, round+1)...)...)
 		fillBytes(t, fast, 100<<10)
 		must(t, await(fast.Roll))
@@ -189,6 +204,7 @@ func TestGCHasRoomWithinATinyFileLimit(t *testing.T) {
 			must(t, await(func(done func(error)) { fast.Trim(closed[len(closed)-12].Start(), done) }))
 		}
 	}
+
 	wantEntries(t, slow, kept)
 }
 
@@ -215,13 +231,16 @@ func TestFloodLeavesGCItsReserve(t *testing.T) {
 				err = fmt.Errorf("round %d: only %d bytes of a headroom of %d are free",
 					round, st.FreeBytes, st.Headroom)
 			}
+
 			if err != nil || round == rounds {
 				result <- err
 				return
 			}
+
 			if closed := fast.Ledgers().Closed; len(closed) > 15 { // more than the journal holds
 				fast.Trim(closed[len(closed)-15].Start(), func(error) {})
 			}
+
 			flood(round + 1)
 		})
 	}
@@ -248,10 +267,13 @@ func TestJournalFillsBeforeAFlushTakesTheReserveOfGC(t *testing.T) {
 		mustAppend(t, slow, string(make([]byte, size/3)))
 		entries = append(entries, mustAppend(t, fast, string(make([]byte, size)))...)
 	}
+
 	if free := s.capacity.free(); free < s.capacity.gcReserve()/4 {
 		t.Fatalf("flushes have left %d bytes of a reserve of %d", free, s.capacity.gcReserve())
 	}
+
 	must(t, await(func(done func(error)) { fast.Trim(entries[len(entries)*3/4].Position, done) }))
+
 	for deadline := time.Now().Add(time.Minute); s.capacity.full(); time.Sleep(10 * time.Millisecond) {
 		if time.Now().After(deadline) {
 			t.Fatalf("the store stays full: %+v", s.Stats())
@@ -270,6 +292,7 @@ func TestGCRelocatesManySmallBlocksInAFullStore(t *testing.T) {
 	kept := mustAppend(t, slow, numbered(0, 300)...)
 	must(t, onCommitter(s, func() error { // as if each entry had been flushed on its own
 		err := errors.Join(s.checkpointer.checkpointStep(), s.checkpointer.flushAll())
+
 		return errors.Join(err, s.committer.update(func(cb *commitBatch) error {
 			cb.changed = true
 			n := slow.(*topicLog).Topic.Number
@@ -283,12 +306,15 @@ func TestGCRelocatesManySmallBlocksInAFullStore(t *testing.T) {
 					return err
 				}
 			}
+
 			return nil
 		}))
 	}))
+
 	for range 26 {
 		fillBytes(t, fast, 100<<10)
 	}
+
 	must(t, await(fast.Roll))
 	must(t, onCommitter(s, func() error { return errors.Join(s.checkpointer.flushAll(), s.allocator.rotate()) }))
 	must(t, await(func(done func(error)) { fast.Trim(fast.Ledgers().Open.Start(), done) }))
@@ -298,6 +324,7 @@ func TestGCRelocatesManySmallBlocksInAFullStore(t *testing.T) {
 	if st := s.Stats(); st.OutOfSpace() {
 		t.Errorf("the store stays full: %+v", st)
 	}
+
 	wantEntries(t, mustOpenLog(t, s, "slow"), kept)
 }
 
@@ -316,6 +343,7 @@ func TestGCOfAFullStoreIsRetriedWithoutACommit(t *testing.T) {
 	if wait := s.reclaimer.nextPassIn(); wait < 0 {
 		t.Error("no further pass is scheduled")
 	}
+
 	must(t, s.closeFiles())
 }
 
@@ -329,6 +357,7 @@ func TestBacklogThatShrinksDuringRecoveryLeavesTheFileLimit(t *testing.T) {
 	if got, want := s.capacity.fileLimit(), s.opts.FileLimit; got != want {
 		t.Errorf("the file limit is %d bytes, want %d", got, want)
 	}
+
 	must(t, s.closeFiles())
 }
 
@@ -347,6 +376,7 @@ func TestGCFreesPinnedVolumesAboveALoweredLimit(t *testing.T) {
 			return errors.Join(s.checkpointer.checkpointStep(), s.checkpointer.flushAll(), s.allocator.rotate())
 		}))
 	}
+
 	must(t, await(pictures.Roll))
 	must(t, await(func(done func(error)) { pictures.Trim(pictures.Ledgers().Open.Start(), done) }))
 	must(t, s.Close())
@@ -358,6 +388,7 @@ func TestGCFreesPinnedVolumesAboveALoweredLimit(t *testing.T) {
 	if st := s.Stats(); st.OutOfSpace() || s.capacity.fileLimit() != o.FileLimit {
 		t.Errorf("the files have not shrunk to the limit: %+v", st)
 	}
+
 	wantEntries(t, mustOpenLog(t, s, "alarms"), kept)
 }
 

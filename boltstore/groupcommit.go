@@ -59,7 +59,9 @@ func (c *groupCommitDelay) wait(queued int, ready bool, now time.Time) time.Dura
 	default:
 		c.backoff = c.backoff * 3 / 4
 	}
+
 	c.waiting = false
 	c.expected = 0
+
 	return 0
 }

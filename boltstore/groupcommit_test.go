@@ -35,6 +35,7 @@ func timedAppend(t *testing.T, l edge.Log) float64 {
 	if _, err := tryAppend(l, "reading"); err != nil {
 		t.Error(err)
 	}
+
 	return float64(time.Since(began)) / float64(syncLatency)
 }
 
@@ -51,10 +52,13 @@ func publishSynchronously(t *testing.T, l edge.Log, publishers, rounds int) (mea
 			}
 		})
 	}
+
 	all.Wait()
+
 	for _, sum := range sums {
 		mean += sum / float64(publishers*rounds)
 	}
+
 	return mean
 }
 
@@ -65,6 +69,7 @@ func TestSynchronousPublishersShareOneSync(t *testing.T) {
 		if took := publishSynchronously(t, l, publishers, rounds); took > 1.1 {
 			t.Errorf("mean latency is %.2f syncs, want at most 1.1", took)
 		}
+
 		if n := s.Stats().Commits - before; n > rounds+2 {
 			t.Errorf("got %d commits for %d rounds, want about one per round", n, rounds)
 		}
@@ -77,6 +82,7 @@ func TestSinglePublisherIsNotDelayed(t *testing.T) {
 		if took := timedAppend(t, l); took > 1.5 {
 			t.Errorf("first latency after the other publishers stopped is %.2f syncs, want at most 1.5", took)
 		}
+
 		for range 20 {
 			if took := publishSynchronously(t, l, 1, 1); took != 1 {
 				t.Fatalf("latency is %.2f syncs, want 1", took)
@@ -96,11 +102,13 @@ func TestIndependentAppendsAreBarelyDelayed(t *testing.T) {
 				time.Sleep(time.Duration(r.ExpFloat64() * float64(interval)))
 				all.Go(func() { times[i] = timedAppend(t, l) })
 			}
+
 			all.Wait()
 			mean := 0.0
 			for _, took := range times {
 				mean += took / float64(len(times))
 			}
+
 			if t.Log(mean); mean > 1.55 {
 				t.Errorf("mean interval %v: mean latency is %.2f syncs, want at most 1.55", interval, mean)
 			}
@@ -114,14 +122,17 @@ func TestFlushedBurstsAreBarelyDelayed(t *testing.T) {
 	onSlowDisk(t, func(t *testing.T, _ *Store, l edge.Log) {
 		const rounds = 200
 		began := time.Now()
+
 		for range rounds {
 			var all sync.WaitGroup
 			for range 20 {
 				time.Sleep(10 * time.Microsecond)
 				all.Go(func() { timedAppend(t, l) })
 			}
+
 			all.Wait()
 		}
+
 		if took := float64(time.Since(began)) / float64(rounds*syncLatency); took > 2.05 {
 			t.Errorf("a round took %.2f syncs, want at most 2.05", took)
 		}
@@ -149,6 +160,7 @@ func TestOtherOperationsEndTheGroupCommitDelay(t *testing.T) {
 func streamLazily(t *testing.T, l edge.Log, n int, interval, linger time.Duration) (longest time.Duration) {
 	var all sync.WaitGroup
 	all.Add(n)
+
 	for range n {
 		began := time.Now()
 		l.Append(edge.Message{Meta: edge.EntryMetadata{Messages: 1}, Data: []byte("reading"), Linger: linger},
@@ -156,12 +168,15 @@ func streamLazily(t *testing.T, l edge.Log, n int, interval, linger time.Duratio
 				if err != nil {
 					t.Error(err)
 				}
+
 				longest = max(longest, time.Since(began))
 				all.Done()
 			})
 		time.Sleep(interval)
 	}
+
 	all.Wait()
+
 	return longest
 }
 
@@ -181,6 +196,7 @@ func TestLazyAppendsDoNotDisturbGroupCommit(t *testing.T) {
 		onSlowDisk(t, func(t *testing.T, s *Store, l edge.Log) {
 			var lazy sync.WaitGroup
 			defer lazy.Wait()
+
 			lazy.Go(func() { streamLazily(t, l, 1000, time.Millisecond, time.Second) })
 			if took := publishSynchronously(t, l, publishers, 50); took > limit+0.001 {
 				t.Errorf("%d publishers: mean latency is %.3f syncs, want at most %.1f", publishers, took, limit)
@@ -217,6 +233,7 @@ func TestCreationsAmongAppendsShareCommits(t *testing.T) {
 			l.Append(edge.Message{Meta: edge.EntryMetadata{Messages: 1}, Data: []byte(text)},
 				func(edge.Entry, error) {})
 		}
+
 		before := s.Stats().Commits
 		close(release)
 		all.Wait()
@@ -238,6 +255,7 @@ func TestOvertakingACreationKeepsCursorOrder(t *testing.T) {
 		for _, name := range []string{"b", "c"} {
 			created.Go(func() { s.OpenLog(topicName(name), nil) })
 		}
+
 		synctest.Wait()
 		l.DeleteCursor("c", func(error) {})
 		l.SaveCursor("c", func() edge.CursorState { return edge.CursorState{Attachment: []byte("new")} }, nil)

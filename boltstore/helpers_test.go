@@ -26,6 +26,7 @@ func testOptions(t testing.TB) Options {
 	o.JournalSegment = 64 << 10
 	o.hooks.failBatch = new(atomic.Pointer[error])
 	o.hooks.ignoreCopy = true
+
 	return o
 }
 
@@ -48,11 +49,13 @@ func mustOpen(t testing.TB, o Options) *Store {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	t.Cleanup(func() {
 		if err := s.Close(); err != nil {
 			t.Error(err)
 		}
 	})
+
 	return s
 }
 
@@ -62,6 +65,7 @@ func (s *Store) failCommits(err error) {
 		s.opts.hooks.failBatch.Store(nil)
 		return
 	}
+
 	s.opts.hooks.failBatch.Store(&err)
 }
 
@@ -84,6 +88,7 @@ func tryAppend(l edge.Log, data string) (edge.Entry, error) {
 		done <- outcome{e, err}
 	})
 	o := <-done
+
 	return o.e, o.err
 }
 
@@ -99,26 +104,32 @@ func mustOpenLog(t testing.TB, s *Store, name string, cursors ...string) edge.Lo
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	return l
 }
 
 func mustAppend(t testing.TB, l edge.Log, data ...string) (entries []edge.Entry) {
 	t.Helper()
+
 	for _, d := range data {
 		e, err := tryAppend(l, d)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		entries = append(entries, e)
 	}
+
 	return entries
 }
 
 func texts(t testing.TB, l edge.Log) (list []string) {
 	t.Helper()
+
 	for _, e := range readAllEntries(t, l) {
 		list = append(list, string(e.Data))
 	}
+
 	return list
 }
 
@@ -128,6 +139,7 @@ func wantTexts(t testing.TB, l edge.Log, want ...string) {
 	if len(got) != len(want) {
 		t.Fatalf("got entries %q, want %q", got, want)
 	}
+
 	for i := range want {
 		if got[i] != want[i] {
 			t.Fatalf("got entries %q, want %q", got, want)
@@ -148,6 +160,7 @@ func reopen(t *testing.T, s *Store, o Options) *Store {
 	if err := s.Close(); err != nil {
 		t.Fatal(err)
 	}
+
 	return mustOpen(t, o)
 }
 
@@ -155,6 +168,7 @@ func numbered(from, to int) (list []string) {
 	for i := from; i < to; i++ {
 		list = append(list, fmt.Sprint(i))
 	}
+
 	return list
 }
 
@@ -166,14 +180,17 @@ func dirSnapshot(t testing.TB, dir string) map[string]string {
 		if err != nil || !e.Type().IsRegular() {
 			return err
 		}
+
 		b, err := os.ReadFile(filepath.Join(dir, name))
 		info, _ := e.Info()
 		all[name] = info.Mode().String() + info.ModTime().String() + string(b)
+
 		return err
 	})
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	return all
 }
 
@@ -204,9 +221,11 @@ func dataFiles(t testing.TB, dir string) (names []string) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for _, p := range paths {
 		names = append(names, filepath.Base(p))
 	}
+
 	return names
 }
 
@@ -222,11 +241,13 @@ func fillBytes(t testing.TB, l edge.Log, bytes int) (entries []edge.Entry) {
 			done <- err
 		})
 	}
+
 	for range n {
 		if err := <-done; err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	return entries
 }
 
@@ -242,13 +263,16 @@ func wantEntries(t testing.TB, l edge.Log, want []edge.Entry) {
 
 func fileSize(t testing.TB, dir string) (n int64) {
 	t.Helper()
+
 	for _, name := range dataFiles(t, dir) {
 		st, err := os.Stat(filepath.Join(dir, name))
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		n += st.Size()
 	}
+
 	return n
 }
 
@@ -262,6 +286,7 @@ func fewerIfShort(n int) int {
 	if testing.Short() {
 		return n / 4
 	}
+
 	return n
 }
 
@@ -279,6 +304,7 @@ func boolToInt(b bool) int64 {
 	if b {
 		return 1
 	}
+
 	return 0
 }
 
@@ -286,6 +312,7 @@ func envNumber(name string, fallback int) int {
 	if n, err := strconv.Atoi(os.Getenv(name)); err == nil {
 		return n
 	}
+
 	return fallback
 }
 
@@ -301,5 +328,6 @@ func readEntries(t testing.TB, log edge.Log, next edge.Position) []edge.Entry {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	return all
 }

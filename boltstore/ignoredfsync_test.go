@@ -46,11 +46,13 @@ func TestIgnoredFsync(t *testing.T) {
 		if total.reliableIDFile {
 			d.Reliable = identity.FileName
 		}
+
 		_, err := replayWithCuts(rand.New(rand.NewPCG(seed, round)), recordChild(t), n, d, total.verify)
 		if err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	t.Logf("%+v", total)
 	if total.Reported == 0 {
 		t.Error("no cut caused detectable corruption")
@@ -70,11 +72,13 @@ func (st *powerCutStats) verify(dir string, model *crashModel) error {
 		return err
 	}
 	defer s.Close()
+
 	missing, err := model.verifyServed(s)
 	reported := logged.damage(s)
 	if err != nil && (reported == nil || !errors.Is(err, errUnreported)) {
 		return errors.Join(err, reported)
 	}
+
 	st.Cuts++
 	st.Reported += int(boolToInt(reported != nil))
 	st.WithLoss += int(boolToInt(missing > 0))
@@ -85,20 +89,25 @@ func (st *powerCutStats) verify(dir string, model *crashModel) error {
 			return fmt.Errorf("%w despite recovery notes %q", reused, notes)
 		}
 	}
+
 	if err := s.Close(); err != nil {
 		return err
 	}
+
 	again, _, err := openPromptly(dir)
 	if err != nil {
 		return fmt.Errorf("second start: %w", err)
 	}
+
 	if now, err := model.verifyServed(again); (err != nil && !errors.Is(err, errUnreported)) || now > missing {
 		return errors.Join(fmt.Errorf("second start: %d entries are missing, previously %d", now, missing), err,
 			again.Close())
 	}
+
 	if notes := withoutPermanentNotes(again.Stats().RecoveryNotes); len(notes) > 0 {
 		return errors.Join(fmt.Errorf("second start: got recovery notes %q, want none", notes), again.Close())
 	}
+
 	return again.Close()
 }
 
@@ -116,6 +125,7 @@ func openPromptly(dir string) (*Store, *errorLog, error) {
 	if took := time.Since(start); err == nil && took > maxStartTime {
 		return nil, nil, errors.Join(fmt.Errorf("Open took %v", took), s.Close())
 	}
+
 	return s, logged, err
 }
 
@@ -131,37 +141,46 @@ func (m *crashModel) verifyServed(s *Store) (missing int, err error) {
 			if err := verifyTableServed(s); err != nil {
 				return 0, err
 			}
+
 			continue
 		}
+
 		exists[name] = true
 		log, err := s.OpenLog(sum.Name, nil)
 		if err != nil {
 			if errors.Is(err, edge.ErrStorage) {
 				continue // the topic is quarantined, which is reported
 			}
+
 			return 0, fmt.Errorf("%s: %w", name, err)
 		}
+
 		n, err := m.verifyTopicServed(log, name)
 		missing += n
 		if errors.Is(err, errUnreported) {
 			unreported = fmt.Errorf("%s: %w", name, err)
 			err = nil
 		}
+
 		if err := errors.Join(err, await(log.Close)); err != nil {
 			return 0, fmt.Errorf("%s: %w", name, err)
 		}
 	}
+
 	for name, ct := range m.topics {
 		if !exists[name] && !ct.deleting {
 			missing += len(ct.entries)
 		}
 	}
+
 	err = errors.Join(err, s.ScanValues("", func(key string, value []byte) bool {
 		if _, ok := m.values[key]; ok && crashValueVersion(key, value) == 0 {
 			err = fmt.Errorf("catalog value %s is invalid or belongs to another key: %.40q", key, value)
 		}
+
 		return err == nil
 	}))
+
 	return missing, errors.Join(err, unreported)
 }
 
@@ -171,13 +190,16 @@ func verifyTableServed(s *Store) error {
 	if err != nil {
 		return err
 	}
+
 	table.Keys("", func(key string, _ int) bool {
 		value, exists, getErr := table.Get(key)
 		if err = getErr; exists && crashValueVersion(crashTableOwner(key), value) == 0 {
 			err = fmt.Errorf("table key %s has a value that is invalid or belongs to another key: %.40q", key, value)
 		}
+
 		return err == nil
 	})
+
 	return errors.Join(err, table.Close(context.Background()))
 }
 
@@ -186,32 +208,39 @@ func (m *crashModel) verifyTopicServed(log edge.Log, name string) (missing int, 
 	if err != nil {
 		return 0, err
 	}
+
 	for _, e := range got {
 		if string(e.Data) != crashData(name, e.Meta.SequenceID) {
 			return 0, fmt.Errorf("entry %v has the wrong payload %.40q, want %q; ledgers %v",
 				e.Position, e.Data, m.used[e.Position], log.Ledgers())
 		}
+
 		was := strings.Fields(m.used[e.Position])
 		if len(was) > 0 && (was[0] != name || was[2] != fmt.Sprint(e.Meta.SequenceID)) {
 			return 0, fmt.Errorf("entry %v has sequence ID %d, want %v", e.Position, e.Meta.SequenceID, was)
 		}
 	}
+
 	var unreported error
 	if ct := m.topics[name]; ct != nil && !ct.deleting {
 		missing, unreported = ct.missing(log, got, lost)
 	}
+
 	states, err := log.Cursors()
 	if err != nil {
 		return missing, err
 	}
+
 	for cursor, state := range states {
 		if of := state.Properties["of"]; of != "" && of != name+" "+cursor {
 			return missing, fmt.Errorf("cursor %s has the state of %s", cursor, of)
 		}
 	}
+
 	if value, err := log.Properties(); err == nil && value != nil && crashValueVersion(name, value) == 0 {
 		return missing, fmt.Errorf("properties are invalid or belong to another topic: %.40q", value)
 	}
+
 	return missing, unreported
 }
 
@@ -222,20 +251,25 @@ func (ct *crashTopic) missing(log edge.Log, got []edge.Entry, lost []edge.Range)
 	for _, e := range got {
 		at[e.Position] = true
 	}
+
 	end := log.Ledgers().End()
 	for _, e := range ct.entries {
 		if at[e.Position] || e.Position.Less(ct.trimmed) {
 			continue
 		}
+
 		n++
 		reported := false
+
 		for _, r := range lost {
 			reported = reported || (!e.Position.Less(r.First) && !r.Last.Less(e.Position))
 		}
+
 		if !reported && !end.Less(e.Position) {
 			err = fmt.Errorf("%w: entry %v, topic end %v, lost ranges %v", errUnreported, e.Position, end, lost)
 		}
 	}
+
 	return n, err
 }
 
@@ -250,18 +284,22 @@ func collectServed(log edge.Log) (all []edge.Entry, lost []edge.Range, err error
 		if err != nil {
 			return nil, nil, err
 		}
+
 		if len(res.Entries)+len(res.Lost) == 0 {
 			return all, lost, nil
 		}
+
 		all = append(all, res.Entries...)
 		lost = append(lost, res.Lost...)
 		before := next
 		for _, e := range res.Entries {
 			next = edge.Max(next, e.Position.Next())
 		}
+
 		for _, r := range res.Lost {
 			next = edge.Max(next, r.Last.Next())
 		}
+
 		if next == before {
 			return nil, nil, fmt.Errorf("read at %v made no progress", next)
 		}
@@ -275,16 +313,20 @@ func (m *crashModel) checkReuse(s *Store) error {
 		if err != nil {
 			continue
 		}
+
 		e, err := appendCrash(log, name, 1<<20)
 		if err == nil {
 			if was, ok := m.used[e.Position]; ok {
 				err = fmt.Errorf("%s: position %v was already used for %q", name, e.Position, was)
 			}
+
 			m.used[e.Position] = fmt.Sprint(name, " ", log.IncarnationID(), " ", int64(1<<20))
 		}
+
 		if err := errors.Join(err, await(log.Close)); err != nil {
 			return err
 		}
 	}
+
 	return nil
 }

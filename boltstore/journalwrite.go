@@ -19,6 +19,7 @@ func isJournaled(op operation) bool {
 	case *appendOp, *barrierOp, *saveCursorOp, *deleteCursorOp, *closeOp, *rollOp, *dropProducersOp:
 		return true
 	}
+
 	return false
 }
 
@@ -32,6 +33,7 @@ func (cb *commitBatch) beginPayload() {
 		memory.MakeRoom(size)
 		c.payload = make([]byte, 0, size)
 	}
+
 	c.payload = format.AppendRecordTime(c.payload[:journal.FrameHeaderSize], cb.now) // the journal fills in the header
 }
 
@@ -46,31 +48,38 @@ func (cb *commitBatch) writeJournal() error {
 	if err := cb.writeLargeCursors(); err != nil {
 		return err
 	}
+
 	cb.beginPayload()
 	if err := cb.applyAll(); err != nil {
 		return err
 	}
+
 	s := cb.store
 	for _, c := range cb.cursors {
 		cb.journalCursor(c)
 	}
+
 	for _, td := range cb.deltas {
 		cb.journalBlocks(td)
 		td.meta.BacklogBytes = td.backlogBytes()
 	}
+
 	if len(s.committer.payload) == payloadHeaderSize {
 		cb.publish() // nothing to write
 		return nil
 	}
+
 	cb.journalTopicHeaders()
 	at, err := s.committer.appendRecord()
 	if err != nil {
 		return err
 	}
+
 	s.commits.Add(1)
 	s.committer.addLoad(cb.appendBytes)
 	cb.setJournalOffset(at)
 	cb.publish()
+
 	return nil
 }
 
@@ -81,11 +90,14 @@ func (c *committer) appendRecord() (journal.Offset, error) {
 		if c.store.table.Journal.Failed() != nil {
 			c.setFailure(err)
 		}
+
 		return at, err
 	}
+
 	c.store.syncs.Add(1)
 	c.store.checkpointer.onJournalAppend(at, lsn, len(c.payload))
 	c.lastSegment = at.Segment
+
 	return at, nil
 }
 
@@ -108,6 +120,7 @@ func (cb *commitBatch) journalBlocks(td *topicDelta) {
 			Offset: int64(at - journal.FrameHeaderSize), Length: int32(len(cb.store.committer.payload) - at),
 		})
 	}
+
 	td.pending = nil
 }
 
@@ -159,30 +172,36 @@ func (cb *commitBatch) writeLargeCursors() error {
 		if c.state == nil {
 			continue
 		}
+
 		if value, fits := format.EncodeCursor(c.state); fits {
 			c.value = value
 		} else {
 			large = append(large, *c)
 		}
 	}
+
 	if len(large) == 0 {
 		return nil
 	}
+
 	cb.store.allocator.tryReserve(int64(len(large)) * largeCursorBytes)
 	err := cb.store.committer.update(func(txBatch *commitBatch) error {
 		for _, c := range large {
 			if _, err := txBatch.loadDelta(c.log.Topic); err != nil {
 				return err
 			}
+
 			if err := txBatch.writeCursor(c); err != nil {
 				return err
 			}
 		}
+
 		return nil
 	})
 	if err != nil {
 		return fmt.Errorf("write large cursor: %w", err)
 	}
+
 	return nil
 }
 
@@ -195,6 +214,7 @@ func (cb *commitBatch) setJournalOffset(at journal.Offset) {
 		if td.hasHeader {
 			td.topic.HeaderSegment = at.Segment
 		}
+
 		for i := range td.journalRefs {
 			td.journalRefs[i].Segment = at.Segment
 			td.journalRefs[i].Offset += at.Pos
@@ -210,15 +230,19 @@ func (cb *commitBatch) applyToDirty(td *topicDelta) {
 	if len(td.dirtyUpdates)+len(td.journalRefs) == 0 {
 		return
 	}
+
 	dirty := s.table.Dirty[td.topic]
 	if dirty == nil {
 		dirty = s.table.DirtyOf(td.topic)
 		dirty.FirstLSN = s.table.Journal.NextLSN() - 1
 	}
+
 	defer func(before int) { s.checkpointer.dirtyMemory += dirty.Bytes - before }(dirty.Bytes)
+
 	for _, update := range td.dirtyUpdates {
 		update(dirty)
 	}
+
 	uptime := s.uptime()
 	for _, op := range td.sequenced { // it excludes appends that precede a drop of their producer
 		dirty.AdvanceProducer(&op.msg.Meta, op.msg.Generated, uptime)
@@ -232,6 +256,7 @@ func flagsOf(op *appendOp) (f byte) {
 			f |= format.FlagGenerated
 		}
 	}
+
 	return f
 }
 
@@ -261,6 +286,7 @@ func (td *topicDelta) appendHeader(b []byte) []byte {
 	if td.log != nil {
 		marks = td.log.marks
 	}
+
 	return format.AppendTopicHeader(b, td.topic.Name, &td.topic.Meta.Open, marks)
 }
 
@@ -271,12 +297,15 @@ func (cb *commitBatch) journalDeletions() {
 	if !s.serving {
 		return
 	}
+
 	cb.beginPayload()
+
 	for _, td := range cb.deltas {
 		if td.deleted {
 			cb.appendChange(format.ChangeDeleteTopic, td, func(b []byte) []byte { return b })
 		}
 	}
+
 	if _, err := s.committer.appendRecord(); err != nil {
 		s.logger().Warn("failed to journal a topic deletion; the topic may reappear if the main file is lost",
 			"err", err)

@@ -26,6 +26,7 @@ func TestTableMatchesModel(t *testing.T) {
 	if os.Getenv("WAYSIDE_RUN") == "full" {
 		steps = 100_000
 	}
+
 	o := testOptions(t)
 	o.VolumeBytes = 1 << 20
 	o.LedgerEntries = 40
@@ -35,14 +36,18 @@ func TestTableMatchesModel(t *testing.T) {
 	}
 	m.open()
 	defer func() { m.close() }()
+
 	for i := range constantKeys {
 		m.table.Put(fmt.Sprint("constant", i), tableValue("constant", uint64(i)))
 	}
+
 	must(t, await(m.table.Flush))
 	m.startReader()
+
 	for range envNumber("WAYSIDE_TABLE_STEPS", steps) {
 		m.step()
 	}
+
 	m.restart(false)
 	must(t, await(m.table.Flush))
 	deadline := time.Now().Add(time.Minute)
@@ -51,6 +56,7 @@ func TestTableMatchesModel(t *testing.T) {
 			t.Fatalf("the log has %d bytes, want at most %d", m.store.Summaries()[0].Bytes, limit)
 		}
 	}
+
 	if sum := m.store.Summaries()[0]; m.failed == 0 || sum.Entries == int64(sum.NextIndex) {
 		t.Errorf("%d flushes failed and the log is %+v, want failures and compactions", m.failed, sum)
 	}
@@ -121,6 +127,7 @@ func (m *tableModel) change(key string, deleted bool) {
 	if m.versions[key] == nil {
 		m.versions[key] = &stateVersions{[]stateVersion{{deleted: true}}}
 	}
+
 	m.versions[key].request(stateVersion{n: m.version, deleted: deleted})
 	m.mu.Unlock()
 	if deleted {
@@ -148,11 +155,14 @@ func (m *tableModel) flush() {
 	m.flushes.Add(1)
 	m.table.Flush(func(err error) {
 		defer m.flushes.Done()
+
 		m.mu.Lock()
 		defer m.mu.Unlock()
+
 		if call != m.reported {
 			m.t.Errorf("flush %d reported in place of flush %d", call, m.reported)
 		}
+
 		m.reported++
 		switch {
 		case err == nil:
@@ -187,6 +197,7 @@ func (m *tableModel) checkAll() {
 	if len(keys) < constantKeys || !slices.Equal(keys[constantKeys:], want) {
 		m.t.Fatalf("keys are %q, want the constant ones and %q", keys, want)
 	}
+
 	if st := m.table.Stats(); st.Keys != len(keys) || st.Bytes != total || st.Lost != 0 {
 		m.t.Fatalf("got %+v, want %d keys with %d bytes and no loss", st, len(keys), total)
 	}
@@ -201,6 +212,7 @@ func (m *tableModel) startReader() {
 				m.t.Errorf("constant key %d is %.20q, %v", i, value, err)
 				return
 			}
+
 			time.Sleep(50 * time.Microsecond) // limits the CPU time
 		}
 	})
@@ -216,6 +228,7 @@ func (m *tableModel) close() error {
 	m.stopReader.Store(true)
 	m.reader.Wait()
 	defer m.flushes.Wait()
+
 	return m.table.Close(m.t.Context())
 }
 
@@ -225,15 +238,18 @@ func (m *tableModel) restart(fail bool) {
 	if m.setFailing(fail); !fail {
 		await(m.table.Flush) // ends a failure that the table has not noticed yet
 	}
+
 	if err := m.close(); err == nil {
 		m.confirm(m.version)
 	} else if !fail {
 		m.t.Fatal(err)
 	}
+
 	m.setFailing(false)
 	m.store = reopen(m.t, m.store, m.store.opts)
 	m.open()
 	clear(m.current)
+
 	for key, v := range m.versions {
 		value, exists, err := m.table.Get(key)
 		must(m.t, err)
@@ -242,11 +258,14 @@ func (m *tableModel) restart(fail bool) {
 			fmt.Sscan(string(value), &n)
 			m.current[key] = n
 		}
+
 		if _, err := v.resolve(n, !exists); err != nil {
 			m.t.Fatalf("%s after a restart: %v", key, err)
 		}
+
 		m.check(key)
 	}
+
 	m.checkAll()
 	m.startReader()
 }

@@ -29,6 +29,7 @@ type topicLog struct {
 func (l *topicLog) IncarnationID() string {
 	l.store.table.Mu.RLock()
 	defer l.store.table.Mu.RUnlock()
+
 	return l.Topic.Meta.IncarnationID()
 }
 

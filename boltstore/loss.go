@@ -59,6 +59,7 @@ const maxLostMetadata = 1000
 func (t *lossTable) addUncounted() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	t.uncounted = true
 }
 
@@ -66,6 +67,7 @@ func (t *lossTable) addUncounted() {
 func (t *lossTable) addMetadata(what string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	if len(t.metadata) < maxLostMetadata {
 		t.metadata[what] = true
 	}
@@ -75,6 +77,7 @@ func (t *lossTable) addMetadata(what string) {
 func (t *lossTable) get(id ledgerID) *ledgerLoss {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	return t.ledgers[id]
 }
 
@@ -83,14 +86,17 @@ func (t *lossTable) get(id ledgerID) *ledgerLoss {
 func (t *lossTable) put(id ledgerID, l ledgerLoss) (grown bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	var old format.Amount
 	if before := t.ledgers[id]; before != nil {
 		old = before.lost
 		l.earlier = before.earlier
 	}
+
 	l.lost = l.lost.Minus(l.earlier)
 	l.lost = format.Amount{Entries: max(l.lost.Entries, old.Entries), Messages: max(l.lost.Messages, old.Messages)}
 	t.ledgers[id] = &l
+
 	return l.lost != old
 }
 
@@ -98,6 +104,7 @@ func (t *lossTable) put(id ledgerID, l ledgerLoss) (grown bool) {
 func (t *lossTable) onTrimmed(id ledgerID) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	if l := t.ledgers[id]; l != nil && l.lost == (format.Amount{}) {
 		delete(t.ledgers, id)
 	} else if l != nil {
@@ -108,6 +115,7 @@ func (t *lossTable) onTrimmed(id ledgerID) {
 func (t *lossTable) report() edge.Damage {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	d := edge.Damage{
 		Uncounted:  t.uncounted,
 		TornCommit: t.tornCommit,
@@ -127,10 +135,12 @@ func (t *lossTable) report() edge.Damage {
 			d.Entries += l.lost.Entries
 		}
 	}
+
 	d.Topics = slices.SortedFunc(maps.Values(topics), func(a, b edge.TopicLoss) int {
 		return cmp.Or(cmp.Compare(b.Messages, a.Messages), strings.Compare(a.Topic, b.Topic))
 	})
 	d.Topics = d.Topics[:min(len(d.Topics), edge.MaxDamageTopics)]
+
 	return d
 }
 
@@ -142,6 +152,7 @@ func (l *topicLog) isDamaged(r edge.Range) bool {
 	if !loss.covers(r) {
 		loss, err = l.auditFrom(r.First)
 	}
+
 	switch _, listed := l.CurrentView().Index(r.First.Ledger); {
 	case loss.covers(r):
 		return loss.damaged
@@ -173,6 +184,7 @@ func (l *topicLog) auditFrom(from edge.Position) (*ledgerLoss, error) {
 		if !ok {
 			return nil, nil // trimmed
 		}
+
 		loss := &ledgerLoss{topic: l.Topic.Name}
 		var err error
 		loss.missing, loss.lost, err = l.FindMissing(v, i, from)
@@ -183,6 +195,7 @@ func (l *topicLog) auditFrom(from edge.Position) (*ledgerLoss, error) {
 				return nil
 			})
 		}
+
 		switch now := l.CurrentView(); {
 		case v.Relocated(now, id) || (errors.Is(err, index.ErrFlushed) && v != now) || reclaimed != reclaimedBefore:
 			continue
@@ -191,6 +204,7 @@ func (l *topicLog) auditFrom(from edge.Position) (*ledgerLoss, error) {
 		case err != nil && !errors.Is(err, edge.ErrCorrupt):
 			return nil, err
 		}
+
 		loss.lost = loss.lost.Minus(reclaimed)
 		loss.damaged = loss.lost != format.Amount{}
 		if s.loss.put(ledgerID{l.Topic.Number, id}, *loss) {
@@ -198,6 +212,7 @@ func (l *topicLog) auditFrom(from edge.Position) (*ledgerLoss, error) {
 			s.logger().Error("stored messages are damaged and lost", "topic", l.Topic.Name.String(), "ledger", id,
 				"messages", loss.lost.Messages, "entries", loss.lost.Entries)
 		}
+
 		return loss, nil
 	}
 }
@@ -208,6 +223,7 @@ func (l *topicLog) stale() bool {
 	s := l.store
 	s.table.Mu.RLock()
 	defer s.table.Mu.RUnlock()
+
 	return s.serving && (s.table.Topics[l.Topic.Name] != l.Topic || s.logs[l.Topic] != l)
 }
 
@@ -232,10 +248,13 @@ func (op *lossOp) apply(cb *commitBatch) error {
 	if cb.find(t.Name) != t || t.QuarantineErr != nil || op.id <= t.Meta.LastTrimmed.Ledger {
 		return nil
 	}
+
 	b, err := cb.bucket(t)
 	if err != nil {
 		return err
 	}
+
 	cb.changed = true
+
 	return format.PutAmount(b, t.Number, format.LostKey(op.id), op.lost)
 }

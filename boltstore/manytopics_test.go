@@ -25,16 +25,19 @@ func reading(round int) edge.Message {
 func appendRound(t *testing.T, logs []edge.Log, round int) {
 	var all sync.WaitGroup
 	all.Add(len(logs))
+
 	for _, l := range logs {
 		l.Append(reading(round), func(e edge.Entry, err error) {
 			if err != nil {
 				t.Error(err)
 			}
+
 			l.SaveCursor("sub", func() edge.CursorState {
 				return edge.CursorState{MarkDelete: e.Position}
 			}, func(error) { all.Done() })
 		})
 	}
+
 	all.Wait()
 }
 
@@ -47,6 +50,7 @@ func openCrashImage(t *testing.T, s *Store, o Options) *Store {
 		// Once the next segment is prepared, no file is renamed during the copy.
 		return errors.Join(s.table.Journal.Prepare(), os.CopyFS(o.Path, os.DirFS(s.opts.Path)))
 	}))
+
 	return mustOpen(t, o)
 }
 
@@ -57,13 +61,16 @@ func wantRounds(t *testing.T, s *Store, topics, rounds int) []edge.Log {
 	for round := range rounds {
 		want = append(want, string(reading(round).Data))
 	}
+
 	logs := openMany(t, s, topics)
 	for _, l := range logs {
 		wantTexts(t, l, want...)
 	}
+
 	if notes := s.Stats().RecoveryNotes; len(notes) > 0 {
 		t.Errorf("got recovery notes %q, want none", notes)
 	}
+
 	return logs
 }
 
@@ -87,14 +94,17 @@ func TestSlowTopicsAreWrittenRarely(t *testing.T) {
 		logs := openMany(t, s, topics)
 		synctest.Wait()
 		pageBytes = 0
+
 		for round := range rounds {
 			appendRound(t, logs, round)
 			time.Sleep(time.Second)
 		}
+
 		synctest.Wait()
 		if n := pageBytes / (topics * rounds); n == 0 || n > 600 {
 			t.Errorf("wrote %d bytes to the main file for each message of 200, want at most 600", n)
 		}
+
 		// Segments were released after checkpoints that left out the topics with newer state.
 		for _, l := range wantRounds(t, openCrashImage(t, s, o), topics, rounds) {
 			if states, err := l.Cursors(); err != nil || states["sub"].MarkDelete != l.Ledgers().End() {
@@ -113,9 +123,11 @@ func TestReleasedSegmentsLeaveNoCursorBehind(t *testing.T) {
 	for round := range 3 {
 		state := edge.CursorState{Attachment: fmt.Append(nil, round)}
 		must(t, await(func(done func(error)) { quiet.SaveCursor("c", func() edge.CursorState { return state }, done) }))
+
 		for range 100 {
 			fillBytes(t, busy, 10<<10)
 		}
+
 		states, err := openCrashImage(t, s, o).Cursors(topicName("quiet"))
 		if err != nil || string(states["c"].Attachment) != fmt.Sprint(round) {
 			t.Fatalf("round %d: got cursors %+v, %v; want the saved state", round, states, err)
@@ -128,9 +140,11 @@ func TestReleasedSegmentsLeaveNoCursorBehind(t *testing.T) {
 func queueTrims(t *testing.T, s *Store, next func(logs []edge.Log, trimmed *int)) []edge.Log {
 	logs := openMany(t, s, 64)
 	appendRound(t, logs, 0)
+
 	for _, l := range logs {
 		must(t, await(l.Roll))
 	}
+
 	var all sync.WaitGroup
 	all.Add(len(logs))
 	trimmed := 0
@@ -139,19 +153,24 @@ func queueTrims(t *testing.T, s *Store, next func(logs []edge.Log, trimmed *int)
 			time.Sleep(vfs.StepTime)
 			return tx.Commit()
 		}
+
 		for _, l := range logs {
 			l.Trim(l.Ledgers().End().Next(), func(err error) {
 				if err != nil {
 					t.Error(err)
 				}
+
 				trimmed++
 				all.Done()
 			})
 		}
+
 		next(logs, &trimmed)
+
 		return nil
 	}))
 	all.Wait()
+
 	return logs
 }
 
@@ -176,6 +195,7 @@ func TestAppendsOvertakeTrimsOfManyTopics(t *testing.T) {
 					t.Errorf("the append waited for %d trims, want at most a step of %d for each earlier batch",
 						n, minTrimTopics)
 				}
+
 				for _, l := range logs {
 					wantTexts(t, l)
 				}
@@ -211,6 +231,7 @@ func TestAppendsDoNotOvertakeATrimThatReachesThem(t *testing.T) {
 		l.Trim(edge.Latest, func(error) {})
 		l.Append(reading(0), func(edge.Entry, error) {})
 		l.Append(reading(1), func(edge.Entry, error) {})
+
 		return nil
 	}))
 	must(t, await(l.Barrier))
@@ -233,20 +254,24 @@ func TestRotationOfManyTopicsCommitsAppends(t *testing.T) {
 				if err := s.checkpointer.flushAll(); err != nil {
 					return err
 				}
+
 				for _, l := range logs {
 					l.Append(reading(1), func(edge.Entry, error) { committed++ })
 					l.SaveCursor("sub", func() edge.CursorState { return state }, nil)
 				}
+
 				s.committer.inBatch = false // as between two batches
 				err := s.allocator.rotate()
 				if committed != topics || s.main.Number != 2 {
 					t.Errorf("got %d appends during the rotation to file %d, want %d and 2",
 						committed, s.main.Number, topics)
 				}
+
 				return err
 			}))
 			image := openCrashImage(t, s, o)
 			must(t, onCommitter(s, s.checkpointer.flushAll))
+
 			for _, s := range []*Store{image, reopen(t, s, o)} {
 				for _, l := range wantRounds(t, s, topics, 2) {
 					if states, err := l.Cursors(); err != nil || len(states["sub"].Attachment) != attachment {

@@ -20,8 +20,10 @@ func (m *blockMerger) add(blk *format.Block) error {
 		if n := len(m.entries); n > 0 && (!format.Follows(&m.entries[n-1], e) || m.bytes >= maxMergedBlock) {
 			m.flush()
 		}
+
 		m.entries = append(m.entries, *e)
 		m.bytes += len(e.Data) + frameOverhead
+
 		return nil
 	})
 }
@@ -35,6 +37,7 @@ func (m *blockMerger) copy(blk *format.Block) error {
 		copy(value, read) // short values are cached, and not read into value
 		m.put(blk, value)
 	}
+
 	return err
 }
 
@@ -55,7 +58,9 @@ func (m *blockMerger) alloc(n int) []byte {
 		memory.MakeRoom(n)
 		return make([]byte, n)
 	}
+
 	m.buf = m.buf[:start+n]
+
 	return m.buf[start : start+n : start+n]
 }
 
@@ -63,6 +68,7 @@ func (m *blockMerger) flush() {
 	if len(m.entries) == 0 {
 		return
 	}
+
 	first := &m.entries[0]
 	start := len(m.buf)
 	value := format.AppendBlock(m.buf, m.topic, first.Position, first.Index,
@@ -72,6 +78,7 @@ func (m *blockMerger) flush() {
 	if cap(value) == cap(m.buf) {
 		m.buf = value
 	}
+
 	value = value[start:len(value):len(value)]
 	m.out = append(m.out, flushedBlock{
 		first.Position.Ledger, format.RawBlock{FirstEntry: first.Position.Entry, Value: value},
@@ -86,11 +93,14 @@ func intactParts(topic uint64, ledger int64, raw format.RawBlock) (parts []forma
 	if err != nil {
 		return nil, err
 	}
+
 	m := blockMerger{topic: topic}
 	err = m.add(&blk)
 	m.flush()
+
 	for _, b := range m.out {
 		parts = append(parts, b.RawBlock)
 	}
+
 	return parts, err
 }

@@ -31,7 +31,9 @@ func Open(o Options) (*Store, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	go s.committer.run()
+
 	return s, nil
 }
 
@@ -42,16 +44,20 @@ func openWithoutCommitter(o Options) (*Store, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	if err := makeDir(o.Path); err != nil {
 		return nil, fmt.Errorf("store: %w", err)
 	}
+
 	lock, err := vfs.LockDir(o.Path)
 	if err != nil {
 		return nil, fmt.Errorf("store: %w", err)
 	}
+
 	if err := backup.CheckFinished(o.Path); err != nil {
 		return nil, errors.Join(err, lock.Close())
 	}
+
 	s := newStore(o, lock)
 	if err := backup.RemoveStaged(o.Path); err != nil {
 		s.logger().Warn("failed to remove the files of an interrupted restore; delete them to free their space",
@@ -61,17 +67,21 @@ func openWithoutCommitter(o Options) (*Store, error) {
 	if err = s.recovery.openFiles(); err == nil {
 		err = s.table.Retrier.Offline()
 	}
+
 	s.recovery.logNotes()
 	if vfs.IsFull(err) {
 		err = s.recovery.spaceError(err)
 	}
+
 	if err != nil {
 		return nil, fmt.Errorf("store: %w", errors.Join(err, s.closeFiles()))
 	}
+
 	s.serving = true
 	s.capacity.recount()
 	s.recovery.finish()
 	s.table.Retrier.SetBlocking(false)
+
 	return s, nil
 }
 
@@ -79,9 +89,11 @@ func makeDir(dir string) error {
 	if _, err := os.Stat(dir); err == nil {
 		return nil
 	}
+
 	if err := os.MkdirAll(dir, 0o750); err != nil {
 		return err
 	}
+
 	return vfs.SyncDir(filepath.Dir(dir))
 }
 
@@ -91,12 +103,15 @@ func (s *Store) closeFiles() error {
 	if s.table.Journal != nil {
 		err = errors.Join(err, s.table.Journal.Close())
 	}
+
 	if s.allocator.space.handle != nil {
 		err = errors.Join(err, s.allocator.space.handle.Close())
 	}
+
 	if s.ids != nil {
 		err = errors.Join(err, s.ids.Close())
 	}
+
 	return errors.Join(err, s.lock.Close())
 }
 
@@ -114,10 +129,12 @@ func (rc *recovery) openFiles() (err error) {
 	if err != nil {
 		return err
 	}
+
 	dir, err := rc.listFiles()
 	if err != nil {
 		return err
 	}
+
 	dir.next = max(dir.next, rc.store.ids.MainFile+1)
 	rc.store.firstUnusedFile = dir.next
 	for _, number := range slices.Backward(dir.files) {
@@ -126,14 +143,17 @@ func (rc *recovery) openFiles() (err error) {
 			return err
 		}
 	}
+
 	if rc.store.ids.MainFile > 0 {
 		rc.noteDamage("no usable data file was found; namespaces, policies and schemas are lost")
 		rc.store.loss.addUncounted()
 	}
+
 	rc.metadataLost = true
 	if err := rc.store.allocator.createMain(dir.next); err != nil {
 		return err
 	}
+
 	return rc.openMain(dir.next)
 }
 
@@ -149,26 +169,31 @@ func (rc *recovery) tryMain(number uint64, dir *directory) (opened bool, err err
 			rc.metadataLost = true // the lost commit may have created a topic
 			rc.olderState = true
 		}
+
 		if number < rc.store.ids.MainFile {
 			rc.noteDamage(fmt.Sprintf("%s is missing or unusable; using the older %s",
 				format.FileName(rc.store.ids.MainFile), format.FileName(number)))
 			rc.metadataLost = true
 			rc.store.loss.addUncounted()
 		}
+
 		return true, rc.openMain(number)
 	case errors.Is(err, format.ErrFormat) || errors.Is(err, fs.ErrPermission) || errors.Is(err, edge.ErrStorage):
 		return false, err
 	case rc.store.table.Retrier.CheckOffline(err) != nil:
 		return false, rc.store.table.Retrier.Offline()
 	}
+
 	rc.noteDamage(fmt.Sprintf("%s is unusable: %v", format.FileName(number), err))
 	name, err := rc.setAside(number)
 	if err != nil {
 		return false, err
 	}
+
 	if rc.formerMain == nil {
 		rc.formerMain = &format.VolumeMeta{Number: number, Name: name}
 	}
+
 	rc.store.ids.MainFile = max(rc.store.ids.MainFile, number) // even if the ID file lags: an older file is incomplete
 	next := dir.next
 	dir.next++
@@ -177,8 +202,10 @@ func (rc *recovery) tryMain(number uint64, dir *directory) (opened bool, err err
 			err = errors.Join(rc.store.table.Retrier.Offline(),
 				os.Rename(filepath.Join(rc.store.opts.Path, name), rc.store.path(number)))
 		}
+
 		return false, err
 	}
+
 	return true, rc.openMain(next)
 }
 
@@ -204,26 +231,33 @@ func (rc *recovery) listFiles() (dir directory, err error) {
 	if err != nil {
 		return dir, err
 	}
+
 	for _, e := range names {
 		if strings.HasPrefix(e.Name(), format.FilePrefix) && strings.HasSuffix(e.Name(), format.TempSuffix) {
 			if err := os.Remove(filepath.Join(rc.store.opts.Path, e.Name())); err != nil {
 				return dir, fmt.Errorf("remove temporary file: %w", err)
 			}
+
 			continue
 		}
+
 		n, aside, ok := format.ParseFileName(e.Name())
 		if ok {
 			dir.next = max(dir.next, n)
 		}
+
 		if ok && !aside {
 			dir.files = append(dir.files, n)
 		}
+
 		if aside && n == rc.store.ids.MainFile {
 			rc.formerMain = &format.VolumeMeta{Number: n, Name: e.Name()}
 		}
 	}
+
 	dir.next++
 	slices.Sort(dir.files)
+
 	return dir, rc.resume(&dir)
 }
 
@@ -235,13 +269,16 @@ func (rc *recovery) resume(dir *directory) error {
 		rc.formerMain = nil
 		return nil
 	}
+
 	if f.Number+1 == dir.next { // it has no successor yet, so start over
 		rc.formerMain = nil
 		dir.files = append(dir.files, f.Number)
 		return os.Rename(filepath.Join(rc.store.opts.Path, f.Name), rc.store.path(f.Number))
 	}
+
 	rc.noteDamage(fmt.Sprintf("the interrupted recovery from %s was resumed", f.Name))
 	rc.metadataLost = true
+
 	return nil
 }
 
@@ -262,16 +299,20 @@ func (rc *recovery) checkFile(number uint64) (older bool, err error) {
 		return false, err
 	}
 	defer f.Close()
+
 	if err := vfs.SyncAndEvict(f, evictedBytes); err != nil {
 		return false, fmt.Errorf("%w: %w", edge.ErrStorage, err)
 	}
+
 	metas, i, err := volume.NewestIntactState(f, rc.store.table.Retrier)
 	if err != nil {
 		return false, err
 	}
+
 	if i > 0 {
 		err = boltfile.InvalidateMeta(f, metas[0].Slot)
 	}
+
 	return volume.MayHaveLostState(metas, i), err
 }
 
@@ -282,7 +323,9 @@ func (rc *recovery) setAside(number uint64) (name string, err error) {
 	if err := os.Rename(rc.store.path(number), filepath.Join(rc.store.opts.Path, name)); err != nil {
 		return "", fmt.Errorf("set %s aside: %w", format.FileName(number), err)
 	}
+
 	rc.store.addRecoveryNote(fmt.Sprintf("%s was set aside as %s", format.FileName(number), name))
+
 	return name, vfs.SyncDir(rc.store.opts.Path)
 }
 
@@ -293,29 +336,37 @@ func (rc *recovery) openMain(number uint64) error {
 	if err := rc.store.allocator.openMain(f); err != nil {
 		return err
 	}
+
 	rc.store.table.Files.Put(f, true)
 	if err := f.View(rc.loadMain); err != nil {
 		return err
 	}
+
 	if err := rc.runSteps(rc.repairTopics, rc.repairCatalog, rc.repairVolumeKeys); err != nil {
 		return err
 	}
+
 	if err := rc.openJournal(); err != nil {
 		return err
 	}
+
 	if err := rc.openVolumes(intact); err != nil {
 		return err
 	}
+
 	rc.reportLostCursors()
 	if err := rc.runSteps(rc.relinkLedgers, rc.recountVolumes, rc.rejoinLedgers, rc.markLostTopics); err != nil {
 		return err
 	}
+
 	if err := rc.renewIdentity(); err != nil {
 		return err
 	}
+
 	if err := rc.auditRecent(number); err != nil {
 		return err
 	}
+
 	return rc.store.ids.SetMainFile(rc.store.main.Number) // recovery may have rotated the file
 }
 
@@ -325,6 +376,7 @@ func (rc *recovery) loadMain(tx *bbolt.Tx) error {
 	if err != nil {
 		return err
 	}
+
 	rc.store.uptimeBase = meta.Uptime
 	rc.store.committer.savedUptime = meta.Uptime
 	rc.store.committer.savedLease = meta.Lease
@@ -336,6 +388,7 @@ func (rc *recovery) loadMain(tx *bbolt.Tx) error {
 	if err := rc.loadDeleted(tx); err != nil {
 		return err
 	}
+
 	return rc.loadTopics(tx)
 }
 
@@ -347,6 +400,7 @@ func (rc *recovery) loadDeleted(tx *bbolt.Tx) error {
 		if n, ok := format.ParseNumberKey(path[:min(len(path), 8)]); ok {
 			rc.store.nextTopic = max(rc.store.nextTopic, n+1)
 		}
+
 		return nil
 	})
 }
@@ -363,32 +417,39 @@ func (rc *recovery) openJournal() error {
 	if rc.store.table.Journal, err = journal.Open(o); err != nil {
 		return err
 	}
+
 	if rc.store.table.Journal.EndLost() {
 		rc.store.loss.addUncounted()
 	}
+
 	marks := map[*index.Topic][]format.CursorMark{}
 	if rc.metadataLost {
 		if err := rc.rebuild(marks); err != nil {
 			return err
 		}
 	}
+
 	if err := rc.replay(marks); err != nil {
 		return err
 	}
+
 	if rc.needsRenewal { // a new segment hides the loss from the next start
 		if err := rc.store.committer.commitEmpty(); err != nil {
 			return err
 		}
 	}
+
 	if rc.store.table.Journal.Torn() {
 		rc.store.loss.tornCommit = true
 		rc.store.logger().Info("discarded an incomplete last commit of the journal, which is normal after a power cut",
 			"commit", rc.store.table.Journal.NextLSN())
 	}
+
 	if err := rc.store.checkpointer.startJournal(); err != nil && !vfs.IsFull(err) {
 		// otherwise the next record retries
 		return err
 	}
+
 	return rc.runSteps(rc.store.checkpointer.checkpointReplayed)
 }
 
@@ -404,16 +465,20 @@ func (rc *recovery) replay(marks map[*index.Topic][]format.CursorMark) error {
 	if err != nil {
 		return err
 	}
+
 	for _, what := range rc.store.table.Journal.Damage() {
 		rc.noteDamage("journal: " + what)
 	}
+
 	for _, gap := range result.Gaps {
 		rc.noteDamage(fmt.Sprintf("the journal has lost %s; the changes are missing", gap))
 		rc.store.loss.addUncounted()
 	}
+
 	if result.NextLedger > 0 {
 		rc.store.ids.SkipTo(result.NextLedger)
 	}
+
 	return nil
 }
 
@@ -425,6 +490,7 @@ func (rc *recovery) openVolumes(intact bool) error {
 	if err != nil {
 		return err
 	}
+
 	unlisted := map[uint64]*format.VolumeMeta{}
 	rc.missingVolumes = map[uint64]string{}
 	for _, f := range files {
@@ -434,6 +500,7 @@ func (rc *recovery) openVolumes(intact bool) error {
 			unlisted[f.Number] = &format.VolumeMeta{Number: f.Number, Name: f.Name}
 		}
 	}
+
 	for number, v := range rc.store.volumes {
 		path := filepath.Join(rc.store.opts.Path, v.Name)
 		st, err := os.Stat(path)
@@ -441,11 +508,15 @@ func (rc *recovery) openVolumes(intact bool) error {
 			if offlineErr := rc.store.table.Retrier.CheckOffline(err); offlineErr != nil {
 				return offlineErr
 			}
+
 			rc.missingVolumes[number] = fmt.Sprintf("volume %s is missing and its ledgers are lost: %v", v.Name, err)
+
 			continue // it stays listed until its last ledger is trimmed
 		}
+
 		rc.store.table.Files.Put(volume.NewFile(number, path, st.Size()), false)
 	}
+
 	return rc.resolveUnlisted(unlisted, intact)
 }
 
@@ -455,6 +526,7 @@ func (rc *recovery) resolveUnlisted(found map[uint64]*format.VolumeMeta, intact 
 	if len(found) > 0 {
 		rc.countLedgers(found)
 	}
+
 	for n, v := range found {
 		path := filepath.Join(rc.store.opts.Path, v.Name)
 		aside := v.Name != format.FileName(n)
@@ -467,19 +539,24 @@ func (rc *recovery) resolveUnlisted(found map[uint64]*format.VolumeMeta, intact 
 			if err := os.Remove(path); err != nil {
 				return fmt.Errorf("remove empty volume: %w", err)
 			}
+
 			continue
 		}
+
 		rc.noteDamage(fmt.Sprintf("%s is missing from the list of volumes, but topics refer to it", v.Name))
 		rc.store.volumes[n] = v
 		st, err := os.Stat(path)
 		if err == nil {
 			err = rc.runSteps(func() error { return rc.saveVolume(n) })
 		}
+
 		if err != nil {
 			return fmt.Errorf("register volume: %w", err)
 		}
+
 		rc.store.table.Files.Put(volume.NewFile(n, path, st.Size()), false)
 	}
+
 	return nil
 }
 
@@ -489,6 +566,7 @@ func (rc *recovery) saveVolume(n uint64) error {
 	if v == nil {
 		return nil
 	}
+
 	return rc.store.committer.write(func(tx *bbolt.Tx) error {
 		return format.PutValue(tx.Bucket(format.BucketMeta), format.VolumeKey(n), v.Encode())
 	})
@@ -502,10 +580,12 @@ func (rc *recovery) countLedgers(files map[uint64]*format.VolumeMeta) {
 		if errors.Is(err, edge.ErrClosed) {
 			err = nil // a topic without a bucket has no closed ledgers
 		}
+
 		for _, v := range files {
 			for _, lm := range append(ledgers, t.Meta.Open) {
 				v.AddLedger(&lm)
 			}
+
 			if err != nil || len(ledgers) < t.Meta.ClosedLedgers {
 				v.Ledgers = format.UnknownLedgers
 			}

@@ -45,7 +45,9 @@ func (op *appendOp) prepare(cb *commitBatch) error {
 	case metaTooLarge || dataSize > format.MaxEntrySize:
 		return fmt.Errorf("append to %s: %w", op.topicLog.Topic.Name, edge.ErrBadRequest)
 	}
+
 	cb.needsCommit = true
+
 	return nil
 }
 
@@ -54,6 +56,7 @@ func (op *appendOp) apply(cb *commitBatch) error {
 	if err := cb.rollIfDue(td, int64(len(op.msg.Data))); err != nil {
 		return err
 	}
+
 	info := &td.meta.Open.Info
 	op.position = info.End().Next()
 	op.index = uint64(info.MessagesBefore + info.Messages)
@@ -62,6 +65,7 @@ func (op *appendOp) apply(cb *commitBatch) error {
 	if info.Entries() == 0 || meta.PublishTime > td.meta.Open.MaxPublishTime {
 		td.meta.Open.MaxPublishTime = meta.PublishTime
 	}
+
 	info.Last++
 	info.Messages += int64(max(meta.Messages, 1))
 	info.Bytes += int64(len(op.msg.Data))
@@ -71,6 +75,7 @@ func (op *appendOp) apply(cb *commitBatch) error {
 	if op.msg.Sequenced && meta.Producer != "" {
 		td.sequenced = append(td.sequenced, op)
 	}
+
 	return nil
 }
 
@@ -91,12 +96,14 @@ func (cb *commitBatch) rollIfDue(td *topicDelta, size int64) error {
 		open.File = format.NoFile
 		return nil
 	}
+
 	full := open.Info.Entries() >= cb.store.opts.LedgerEntries ||
 		open.Info.Bytes+size > cb.store.committer.ledgerBytes()
 	inMain := open.File == cb.store.main.Number && !cb.store.allocator.rotating
 	if !full && (inMain || open.File == format.NoFile) {
 		return nil
 	}
+
 	return cb.roll(td)
 }
 
@@ -124,5 +131,6 @@ func (l *topicLog) checkUsable(step string) error {
 	if l.closed {
 		return fmt.Errorf("%s on %s: %w", step, l.Topic.Name, edge.ErrClosed)
 	}
+
 	return l.Topic.QuarantineErr
 }

@@ -29,7 +29,9 @@ func (op *catalogOp) prepare(cb *commitBatch) error {
 	if op.key == "" || len(op.key) > edge.MaxValueKey || len(op.value) > edge.MaxValue {
 		return fmt.Errorf("value %.40q of %d bytes: %w", op.key, len(op.value), edge.ErrBadRequest)
 	}
+
 	cb.needsCommit = true
+
 	return nil
 }
 
@@ -40,20 +42,24 @@ func (op *catalogOp) apply(cb *commitBatch) error {
 	if err := format.DeleteKey(large, key); err != nil {
 		return err
 	}
+
 	switch {
 	case op.value == nil:
 		return format.PutCatalogValue(cb.tx, key, nil)
 	case len(op.value) <= format.MaxInlineValue:
 		return format.PutCatalogValue(cb.tx, key, format.AppendCRC(append([]byte{format.ValueInline}, op.value...)))
 	}
+
 	b, err := format.EnsureBucket(large, key)
 	if err != nil {
 		return err
 	}
+
 	err = format.PutValue(b, format.KeyValue, format.KeyCRC(0, key, format.AppendCRC(slices.Clone(op.value))))
 	if err != nil {
 		return err
 	}
+
 	return format.PutCatalogValue(cb.tx, key, format.AppendCRC([]byte{format.ValueLarge}))
 }
 
@@ -82,29 +88,35 @@ func (s *Store) ScanValues(prefix string, visit func(key string, value []byte) b
 					more = true
 					return nil
 				}
+
 				from = append(append(from[:0:0], k...), 0)
 				value, err := format.ReadCatalogValue(format.RootBucket(tx), k, v)
 				if err != nil {
 					damaged = append(damaged, string(k))
 					continue
 				}
+
 				page = append(page, pair{string(k), value})
 				size += len(k) + len(value)
 			}
+
 			return nil
 		})
 		if err != nil {
 			return fmt.Errorf("scan values: %w", err)
 		}
+
 		for _, key := range damaged {
 			s.loss.addMetadata("value " + key)
 			s.logger().Error("catalog value is damaged and lost", "key", key)
 		}
+
 		for _, p := range page {
 			if !visit(p.key, p.value) {
 				return nil
 			}
 		}
 	}
+
 	return nil
 }

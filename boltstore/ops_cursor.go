@@ -25,9 +25,11 @@ func (cb *commitBatch) addCursorWrite(c cursorWrite) {
 		cb.cursors[i] = c
 		return
 	}
+
 	if cb.cursorIndex == nil {
 		cb.cursorIndex = map[cursorID]int{}
 	}
+
 	cb.cursorIndex[id] = len(cb.cursors)
 	cb.cursors = append(cb.cursors, c)
 }
@@ -63,6 +65,7 @@ func (l *topicLog) SaveCursor(name string, state func() edge.CursorState, done f
 		l.store.queue.markDirty(l, name, state)
 		return
 	}
+
 	l.store.queue.put(&saveCursorOp{baseOp{l, done}, name, state})
 }
 
@@ -72,7 +75,9 @@ func (op *saveCursorOp) prepare(cb *commitBatch) error {
 	if err := op.topicLog.checkUsable("save cursor"); err != nil {
 		return err
 	}
+
 	cb.addCursorWrite(cursorWrite{log: op.topicLog, name: op.name, getState: op.state})
+
 	return nil
 }
 
@@ -93,7 +98,9 @@ func (op *deleteCursorOp) prepare(cb *commitBatch) error {
 	if err := op.topicLog.checkUsable("delete cursor"); err != nil {
 		return err
 	}
+
 	cb.addCursorWrite(cursorWrite{log: op.topicLog, name: op.name})
+
 	return nil
 }
 
@@ -104,11 +111,13 @@ func (cb *commitBatch) writeCursor(c cursorWrite) error {
 	if err != nil {
 		return err
 	}
+
 	_, fits := format.EncodeCursor(c.state)
 	td.setMark(format.NewCursorMark(c.name, c.state, !fits))
 	if err := format.PutCursor(b, td.topic.Number, c.name, c.state); err != nil {
 		return fmt.Errorf("cursor %q of %s: %w", c.name, td.topic.Name, err)
 	}
+
 	return nil
 }
 
@@ -118,6 +127,7 @@ func (td *topicDelta) setMark(m format.CursorMark) {
 	if !ok {
 		marks = slices.Insert(marks, i, m)
 	}
+
 	marks[i] = m
 	td.marks = marks
 }
@@ -144,6 +154,7 @@ func (s *Store) Cursors(name edge.TopicName) (map[string]edge.CursorState, error
 	if t == nil {
 		return states, nil
 	}
+
 	err := s.table.EachCursor(t, func(name string, c edge.CursorState, err error) {
 		if !errors.Is(err, edge.ErrCorrupt) {
 			states[name] = c
@@ -152,6 +163,7 @@ func (s *Store) Cursors(name edge.TopicName) (map[string]edge.CursorState, error
 	if err != nil {
 		return nil, fmt.Errorf("cursors of %s: %w", name, err)
 	}
+
 	return states, nil
 }
 
@@ -168,13 +180,16 @@ func (l *topicLog) Cursors() (map[string]edge.CursorState, error) {
 	if err != nil {
 		return nil, fmt.Errorf("cursors of %s: %w", l.Topic.Name, err)
 	}
+
 	for name, err := range damaged {
 		l.store.loss.addMetadata(l.Topic.Name.String() + " subscription " + name)
 		text := "subscription state is damaged; delivery restarts at the first message"
 		if errors.Is(err, format.ErrPendingLost) {
 			text = "pending set is corrupt; acknowledged parts of batches will be redelivered"
 		}
+
 		l.store.logger().Error(text, "topic", l.Topic.Name.String(), "subscription", name)
 	}
+
 	return states, nil
 }

@@ -24,6 +24,7 @@ func stateWithAckedRanges(n int64) edge.CursorState {
 	for i := range n {
 		s.IndividuallyAcked = append(s.IndividuallyAcked, edge.EntryRange{Ledger: 2, First: 3 * i, Last: 3 * i})
 	}
+
 	return s
 }
 
@@ -45,6 +46,7 @@ func TestDirtyCursorsArePiggybacked(t *testing.T) {
 					if err != nil {
 						t.Fatal(err)
 					}
+
 					return states["c"].MarkDelete.Entry
 				}
 				state := func(n int64) func() edge.CursorState {
@@ -53,15 +55,18 @@ func TestDirtyCursorsArePiggybacked(t *testing.T) {
 				if err := await(func(done func(error)) { l.SaveCursor("c", state(c.size), done) }); err != nil {
 					t.Fatal(err)
 				}
+
 				l.SaveCursor("c", state(c.size+1), nil)
 				mustAppend(t, other, "x")
 				if n := saved(); n != c.size {
 					t.Fatalf("a commit to another topic wrote state %d", n)
 				}
+
 				mustAppend(t, l, "x")
 				if n := saved(); (n == c.size+1) != c.piggybacked {
 					t.Fatalf("unexpected state %d after a commit to the topic", n)
 				}
+
 				time.Sleep(s.opts.SaveInterval + time.Millisecond) // fake time
 				synctest.Wait()
 				if n := saved(); n != c.size+1 {
@@ -81,9 +86,11 @@ func TestSaveIntervalHoldsUnderLoad(t *testing.T) {
 		busy := mustOpenLog(t, s, "busy")
 		start := time.Now()
 		l.SaveCursor("c", func() edge.CursorState { return stateWithAckedRanges(7) }, nil)
+
 		for time.Since(start) < o.SaveInterval+5*o.CommitDelay {
 			mustAppend(t, busy, "x")
 		}
+
 		if states, err := l.Cursors(); err != nil || states["c"].MarkDelete.Entry != 7 {
 			t.Fatalf("Cursors() = %v, %v; want the saved state", states, err)
 		}
@@ -103,19 +110,23 @@ func TestCommitDelayLimitsOnlyTheAverageRateOfCommits(t *testing.T) {
 		}
 		appendOne := func() { mustAppend(t, l, "x") }
 		burst := 0
+
 		for burst <= commitBurst && took(appendOne) == 0 {
 			burst++
 		}
+
 		if burst < commitBurst*9/10 || burst > commitBurst {
 			t.Fatalf("%d appends were not delayed, want about %d", burst, commitBurst)
 		}
 
 		before := s.Stats().Commits
 		var appends sync.WaitGroup
+
 		for range 100 {
 			appends.Go(appendOne)
 			time.Sleep(o.CommitDelay / 10)
 		}
+
 		appends.Wait()
 		if n := s.Stats().Commits - before; n > 11 {
 			t.Errorf("got %d commits in ten times the delay", n)
@@ -124,9 +135,11 @@ func TestCommitDelayLimitsOnlyTheAverageRateOfCommits(t *testing.T) {
 		if d := took(func() { mustAppend(t, l, strings.Repeat("x", o.BatchBytes)) }); d > 0 {
 			t.Errorf("a full batch has waited %v", d)
 		}
+
 		if d := took(func() { mustOpenLog(t, s, "b") }); d > 0 {
 			t.Errorf("a new topic has waited %v", d)
 		}
+
 		time.Sleep(2 * o.CommitDelay)
 		if d := took(appendOne); d > 0 {
 			t.Errorf("an append after a pause has waited %v", d)
@@ -144,6 +157,7 @@ func TestAppendsDuringASyncShareACommit(t *testing.T) {
 			entered <- struct{}{}
 			<-gate
 		}
+
 		return nil
 	}
 	s := mustOpen(t, o)
@@ -161,19 +175,24 @@ func TestAppendsDuringASyncShareACommit(t *testing.T) {
 	}
 	push(0)
 	<-entered
+
 	for i := range 49 {
 		push(i + 1)
 	}
+
 	held.Store(false)
 	close(gate)
+
 	for range 50 {
 		if err := <-done; err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	if n := s.Stats().Commits - before; n != 2 {
 		t.Errorf("got %d commits, want 2", n)
 	}
+
 	if got := texts(t, l); !slices.Equal(got, order) || len(got) != 50 || got[49] != "49" {
 		t.Errorf("got entries %q, want 50 in callback order %q", got, order)
 	}
@@ -188,6 +207,7 @@ func pendingState(n int64) edge.CursorState {
 	for i := range n {
 		s.Delivered = append(s.Delivered, edge.EntryRange{Ledger: 2, First: 3*i + 1, Last: 3*i + 2})
 	}
+
 	return s
 }
 
@@ -207,8 +227,10 @@ func TestPendingSetIsSavedWithItsCursor(t *testing.T) {
 		if n := s.Stats().Syncs - before; n != 1 {
 			t.Errorf("%d ranges: the save took %d syncs, want 1", ranges, n)
 		}
+
 		killed := copyDir(t, o.Path)
 		must(t, s.Close())
+
 		for _, dir := range []string{killed, o.Path} {
 			i, err := fsck.Inspect(dir)
 			must(t, err)
@@ -223,6 +245,7 @@ func TestPendingSetIsSavedWithItsCursor(t *testing.T) {
 			if got := i.Summary().Pending; !slices.Equal(got, []fsck.PendingSet{set}) {
 				t.Errorf("got pending sets %+v, want %+v", got, set)
 			}
+
 			must(t, i.Close())
 			got, err := mustOpenLog(t, mustOpen(t, withPath(o, dir)), "a").Cursors()
 			if err != nil || !sameState(got["sub"], want) {
@@ -269,6 +292,7 @@ func TestBucketInPlaceOfACursorIsReplaced(t *testing.T) {
 			t.Errorf("got cursors %v, recovery notes %q, %v; want the saved state and no notes",
 				got, s.Stats().RecoveryNotes, err)
 		}
+
 		must(t, await(l.Close))
 	}
 }

@@ -18,6 +18,7 @@ func (cb *commitBatch) subBucket(t *index.Topic, key []byte) (*bbolt.Bucket, err
 	if err != nil {
 		return nil, err
 	}
+
 	return format.EnsureBucket(b, key)
 }
 
@@ -30,19 +31,24 @@ func (cb *commitBatch) evictProducers(td *topicDelta, b *bbolt.Bucket) error {
 			p.LastUsed = 0
 			p.Generated = true
 		}
+
 		all = append(all, format.NamedProducer{Name: string(k), ProducerState: p})
+
 		return nil
 	})
 	if err != nil {
 		return err
 	}
+
 	evicted := format.ProducersToEvict(all)
 	for _, p := range evicted {
 		if err := format.DeleteKey(b, []byte(p.Name)); err != nil {
 			return err
 		}
 	}
+
 	td.meta.Producers = len(all) - len(evicted)
+
 	return nil
 }
 
@@ -57,17 +63,20 @@ func (l *topicLog) Sequences() (map[string]edge.SequenceState, error) {
 				damaged++
 				return
 			}
+
 			stored[name] = p
 		})
 	})
 	if err != nil {
 		return nil, fmt.Errorf("sequences of %s: %w", l.Topic.Name, err)
 	}
+
 	if damaged > 0 {
 		l.store.loss.addMetadata(l.Topic.Name.String() + " producer sequences")
 		l.store.logger().Error("producer sequences are damaged; resent messages may be duplicated",
 			"topic", l.Topic.Name.String(), "count", damaged)
 	}
+
 	newer.ApplyProducers(stored)
 	now := l.store.uptime()
 	states := make(map[string]edge.SequenceState, len(stored))
@@ -75,6 +84,7 @@ func (l *topicLog) Sequences() (map[string]edge.SequenceState, error) {
 		p.Idle = max(0, now-p.LastUsed)
 		states[name] = p.SequenceState
 	}
+
 	return states, nil
 }
 
@@ -100,6 +110,7 @@ func (op *dropProducersOp) apply(cb *commitBatch) error {
 		return op.names == nil || slices.Contains(op.names, a.msg.Meta.Producer)
 	})
 	cb.journalDropProducers(td, op.names)
+
 	return nil
 }
 
@@ -110,6 +121,7 @@ func (cb *commitBatch) dropAllProducers(td *topicDelta) error {
 	if err != nil || b.Bucket(format.BucketProducers) == nil {
 		return err
 	}
+
 	return b.DeleteBucket(format.BucketProducers)
 }
 
@@ -119,10 +131,12 @@ func dropProducers(td *topicDelta, b *bbolt.Bucket, names iter.Seq[string]) erro
 		if b.Get([]byte(name)) == nil {
 			continue
 		}
+
 		td.meta.Producers--
 		if err := format.DeleteKey(b, []byte(name)); err != nil {
 			return err
 		}
 	}
+
 	return nil
 }

@@ -36,6 +36,7 @@ func (s *Store) OpenLog(name edge.TopicName, reserved []string) (edge.Log, error
 	if err := <-op.done; err != nil {
 		return nil, fmt.Errorf("open log %s: %w", name, err)
 	}
+
 	return op.opened, nil
 }
 
@@ -56,24 +57,30 @@ func (op *openOp) apply(cb *commitBatch) error {
 		cb.reject(op, fmt.Errorf("%w: no space for another topic", edge.ErrStoreFull))
 		return nil
 	}
+
 	if t == nil {
 		return cb.create(op)
 	}
+
 	if t.QuarantineErr != nil {
 		cb.reject(op, t.QuarantineErr)
 		return nil
 	}
+
 	if cb.store.isOpen(t) {
 		cb.reject(op, edge.ErrExists)
 		return nil
 	}
+
 	log, err := cb.loadLog(t)
 	if err != nil {
 		cb.reject(op, err)
 		return nil
 	}
+
 	op.opened = log
 	cb.registerLog(t, log)
+
 	return nil
 }
 
@@ -91,6 +98,7 @@ func (cb *commitBatch) find(name edge.TopicName) *index.Topic {
 	if t, ok := cb.created[name]; ok {
 		return t
 	}
+
 	return cb.store.table.Topics[name]
 }
 
@@ -101,14 +109,17 @@ func (cb *commitBatch) create(op *openOp) error {
 	if err != nil {
 		return err
 	}
+
 	t := &index.Topic{Number: s.nextTopic, Name: op.name}
 	s.nextTopic++
 	if format.TopicBucket(cb.tx, t.Number) != nil {
 		return fmt.Errorf("topic number %d is in use: %w", t.Number, edge.ErrCorrupt)
 	}
+
 	if _, err := format.MakeTopicBucket(cb.tx, t.Number); err != nil {
 		return err
 	}
+
 	td := cb.delta(t)
 	td.meta.Incarnation = identity.NewIncarnation()
 	td.meta.Open = format.LedgerMeta{Info: edge.LedgerInfo{Ledger: id, Last: -1, Created: cb.now}}
@@ -117,12 +128,14 @@ func (cb *commitBatch) create(op *openOp) error {
 	op.opened = log
 	cb.created[op.name] = t
 	cb.registerLog(t, log)
+
 	for _, name := range op.reserved {
 		state := edge.CursorState{MarkDelete: td.meta.Open.Info.Start()}
 		if err := cb.writeCursor(cursorWrite{log: log, name: name, state: &state}); err != nil {
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -135,6 +148,7 @@ func (cb *commitBatch) registerLog(t *index.Topic, log *topicLog) {
 	if td := cb.byTopic[t]; td != nil {
 		td.log = log
 	}
+
 	cb.onFailure = append(cb.onFailure, func() {
 		log.closed = true
 		s.table.Mu.Lock()
@@ -151,17 +165,22 @@ func (cb *commitBatch) loadLog(t *index.Topic) (*topicLog, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	if err := cb.writeDirtyState(t); err != nil {
 		return nil, err
 	}
+
 	closed, _, err := format.ReadLedgers(b, t.Number)
 	if err != nil {
 		return nil, err
 	}
+
 	if len(closed) < meta.ClosedLedgers && cb.store.serving {
 		cb.store.reportLostMetadata(t, "ledger list, which the next start rebuilds")
 	}
+
 	log := cb.store.newLog(t, closed, meta)
+
 	return log, format.EachCursor(b, t.Number, log.addMark)
 }
 
@@ -171,7 +190,9 @@ func (s *Store) loadLog(t *index.Topic) (*topicLog, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	log := s.newLog(t, closed, &t.Meta)
+
 	return log, s.table.EachCursor(t, log.addMark)
 }
 
@@ -183,14 +204,18 @@ func (op *openOp) openReadOnly(cause error) error {
 	if t == nil || t.QuarantineErr != nil || s.isOpen(t) {
 		return cause
 	}
+
 	log, err := s.loadLog(t)
 	if err != nil {
 		return errors.Join(cause, err)
 	}
+
 	s.table.Mu.Lock()
 	defer s.table.Mu.Unlock()
+
 	op.opened = log
 	s.logs[t] = log
+
 	return nil
 }
 
@@ -212,6 +237,7 @@ func (op *closeOp) finish(err error) {
 	if s.logs[l.Topic] == l {
 		delete(s.logs, l.Topic) // the topic can now be opened again
 	}
+
 	s.table.Mu.Unlock()
 	op.baseOp.finish(err)
 }
@@ -233,7 +259,9 @@ func (op *deleteOp) prepare(cb *commitBatch) error {
 	if l := cb.store.logs[cb.store.table.Topics[op.name]]; l != nil {
 		l.closed = true
 	}
+
 	cb.needsCommit = true
+
 	return nil
 }
 
@@ -242,6 +270,7 @@ func (op *deleteOp) apply(cb *commitBatch) error {
 	if t == nil {
 		return nil
 	}
+
 	td := cb.delta(t)
 	td.deleted = true
 	cb.created[op.name] = nil
@@ -249,17 +278,21 @@ func (op *deleteOp) apply(cb *commitBatch) error {
 	if err != nil {
 		return err
 	}
+
 	for _, lm := range ledgers {
 		cb.removeFromVolume(&lm)
 	}
+
 	if err := format.DeleteKey(cb.tx.Bucket(format.BucketTopicMeta), format.NumberKey(t.Number)); err != nil {
 		return err
 	}
+
 	if t.QuarantineErr == nil { // without this, recovery could restore the topic
 		if err := format.DeleteKey(format.TopicBucket(cb.tx, t.Number), format.KeyTopicMeta); err != nil {
 			return err
 		}
 	}
+
 	return cb.markDeleted(format.NumberKey(t.Number))
 }
 
@@ -269,11 +302,14 @@ func (cb *commitBatch) allLedgers(td *topicDelta) ([]format.LedgerMeta, error) {
 	if td.topic.QuarantineErr != nil {
 		return nil, nil
 	}
+
 	b, err := cb.bucket(td.topic)
 	if err != nil {
 		return nil, err
 	}
+
 	ledgers, _, err := format.ReadLedgers(b, td.topic.Number)
+
 	return append(ledgers, td.meta.Open), err
 }
 
@@ -311,27 +347,33 @@ func (op *trimOp) apply(cb *commitBatch) error {
 		if v := op.topicLog.CurrentView(); len(v.Locations) == 0 || !v.Ledgers.Closed[0].End().Less(op.before) {
 			return nil
 		}
+
 		td = cb.delta(op.topicLog.Topic)
 	}
+
 	list := td.closedLedgers()
 	n := 0
 	for n < len(list) && list[n].Info.End().Less(op.before) {
 		n++
 	}
+
 	if n == 0 {
 		return nil
 	}
+
 	for i := range list[:n] {
 		if err := cb.dropLedger(td, &list[i]); err != nil {
 			return err
 		}
 	}
+
 	td.meta.LastTrimmed = list[n-1].Info.End()
 	td.meta.FlushedTo = edge.Max(td.meta.FlushedTo, td.meta.LastTrimmed.Next())
 	refs := td.topic.JournalRefs
 	td.flushedRefs = sort.Search(len(refs), func(i int) bool { return td.meta.LastTrimmed.Less(refs[i].Last()) })
 	td.setClosed(list[n:])
 	cb.onCommit = append(cb.onCommit, cb.store.reclaimer.expedite)
+
 	return nil
 }
 
@@ -355,25 +397,31 @@ func (op *trimBetweenOp) apply(cb *commitBatch) error {
 	if !slices.ContainsFunc(op.topicLog.CurrentView().Ledgers.Closed, removable) {
 		return nil
 	}
+
 	if err := cb.writeDirtyState(t); err != nil { // it would otherwise write the ledgers again
 		return err
 	}
+
 	td := cb.delta(t)
 	list := td.closedLedgers()
 	first := slices.IndexFunc(list, func(lm format.LedgerMeta) bool { return removable(lm.Info) })
 	if first < 1 {
 		return nil
 	}
+
 	kept := &list[first-1]
 	end := first
 	for ; end < len(list) && removable(list[end].Info); end++ {
 		if err := cb.dropLedger(td, &list[end]); err != nil {
 			return err
 		}
+
 		kept.Skipped = kept.Skipped.Plus(list[end].TotalsAfter().Minus(list[end].TotalsBefore()))
 	}
+
 	td.setClosed(slices.Delete(list, first, end))
 	cb.onCommit = append(cb.onCommit, cb.store.reclaimer.expedite)
+
 	return format.PutLedger(format.TopicBucket(cb.tx, t.Number), t.Number, kept)
 }
 
@@ -383,6 +431,7 @@ func (cb *commitBatch) dropLedger(td *topicDelta, lm *format.LedgerMeta) error {
 	if err != nil {
 		return err
 	}
+
 	for _, key := range [][]byte{
 		format.LedgerKey(lm.Info.Ledger),
 		format.ReclaimedKey(lm.Info.Ledger),
@@ -392,6 +441,7 @@ func (cb *commitBatch) dropLedger(td *topicDelta, lm *format.LedgerMeta) error {
 			return err
 		}
 	}
+
 	id := ledgerID{td.topic.Number, lm.Info.Ledger}
 	cb.onCommit = append(cb.onCommit, func() { cb.store.loss.onTrimmed(id) })
 	if lm.File != cb.store.main.Number {
@@ -400,6 +450,7 @@ func (cb *commitBatch) dropLedger(td *topicDelta, lm *format.LedgerMeta) error {
 			return nil
 		} // otherwise a relocation has already copied some blocks
 	}
+
 	return cb.markDeleted(append(format.NumberKey(td.topic.Number), format.LedgerKey(lm.Info.Ledger)...))
 }
 
@@ -421,6 +472,7 @@ func (op *rollOp) apply(cb *commitBatch) error {
 	if cb.meta(t).Open.Info.Entries() == 0 {
 		return nil
 	}
+
 	return cb.roll(cb.delta(t))
 }
 
@@ -441,7 +493,9 @@ func (op *propertiesOp) prepare(cb *commitBatch) error {
 	if len(op.value) > edge.MaxProperties {
 		return fmt.Errorf("properties of %s, %d bytes: %w", op.topicLog.Topic.Name, len(op.value), edge.ErrBadRequest)
 	}
+
 	cb.needsCommit = true
+
 	return op.topicLog.checkUsable("set properties")
 }
 
@@ -451,11 +505,13 @@ func (op *propertiesOp) apply(cb *commitBatch) error {
 	if err != nil {
 		return err
 	}
+
 	if k, _ := b.Cursor().First(); k != nil && string(k) != string(format.KeyValue) { // a corrupt key
 		if err := format.DeleteKey(b, k); err != nil {
 			return err
 		}
 	}
+
 	return format.PutKeyed(b, op.topicLog.Topic.Number, format.KeyValue, format.AppendCRC(slices.Clone(op.value)))
 }
 
@@ -468,9 +524,11 @@ func (l *topicLog) Properties() (value []byte, err error) {
 	if err = l.store.table.Retrier.Classify(err); errors.Is(err, edge.ErrCorrupt) {
 		l.store.reportLostMetadata(l.Topic, "properties")
 	}
+
 	if err != nil {
 		return nil, fmt.Errorf("properties of %s: %w", l.Topic.Name, err)
 	}
+
 	return value, nil
 }
 
@@ -485,5 +543,6 @@ func (op *pulseOp) prepare(cb *commitBatch) error {
 	if cb.store.committer.fatal {
 		return cb.store.committer.failure()
 	}
+
 	return nil
 }

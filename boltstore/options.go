@@ -73,6 +73,7 @@ func DefaultOptions() Options {
 	if is32bit {
 		volume = 64 << 20
 	}
+
 	return Options{
 		Clock:         time.Now,
 		Logger:        slog.New(slog.DiscardHandler),
@@ -102,13 +103,17 @@ func (o Options) withLimits() (Options, error) {
 	if o.FileLimit == 0 {
 		o.FileLimit = 2 * o.Quota
 	}
+
 	if o.FileLimit < minFileLimit { // a small disk can lower it
 		return o, fmt.Errorf("store: FileLimit is %d bytes, but must be at least %d", o.FileLimit, minFileLimit)
 	}
+
 	if o.JournalSegment == 0 {
 		o.JournalSegment = min(max(o.JournalBytes/4/boltfile.PageSize*boltfile.PageSize, minJournalSegment), 16<<20)
 	}
+
 	o.SaveInterval += o.CommitDelay // cursors can then piggyback on a delayed batch
+
 	return o, nil
 }
 

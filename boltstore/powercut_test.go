@@ -36,6 +36,7 @@ func TestPowerCut(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		t.Logf("%d cuts in %d events, %d renames", n, len(rec.events), rec.count(disktest.Rename))
 	}
 }
@@ -49,12 +50,15 @@ func recordChild(t *testing.T) *recording {
 	if testing.Short() {
 		t.Skip("slow, and needs strace; scripts/e2e/crash/run runs it")
 	}
+
 	if raceEnabled {
 		t.Skip("too slow with the race detector; scripts/e2e/crash/run runs it without")
 	}
+
 	if _, err := exec.LookPath("strace"); err != nil {
 		t.Skip("strace is not installed")
 	}
+
 	dir := t.TempDir()
 	log := filepath.Join(t.TempDir(), "strace")
 	args := append(disktest.Strace(log), os.Args[0], "-test.run=^$")
@@ -63,10 +67,12 @@ func recordChild(t *testing.T) *recording {
 	if out, err := cmd.CombinedOutput(); err != nil && !bytes.Contains(out, []byte("open\n")) {
 		t.Skipf("strace does not work here: %v: %.200s", err, out)
 	}
+
 	events, err := disktest.Parse(dir, log)
 	if err != nil || len(events) < 100 {
 		t.Fatalf("strace recorded %d calls, want at least 100; error %v", len(events), err)
 	}
+
 	return &recording{events}
 }
 
@@ -89,21 +95,26 @@ func replayWithCuts(
 				}
 			}
 		}
+
 		cuts++
 		dir, err := os.MkdirTemp("", "powercut")
 		if err == nil {
 			err = disk.Cut(r, dir)
 		}
+
 		if err == nil {
 			err = verify(dir, model.clone())
 		}
+
 		if err = errors.Join(err, os.RemoveAll(dir)); err != nil {
 			return cuts, fmt.Errorf("cut at %d of %d: %w", cut, len(rec.events), err)
 		}
 	}
+
 	if model.receipts == 0 {
 		return cuts, errors.New("the recording has no confirmed entries")
 	}
+
 	return cuts, nil
 }
 
@@ -112,6 +123,7 @@ func (rec *recording) count(kind disktest.Kind) (n int) {
 	for _, ev := range rec.events {
 		n += int(boolToInt(ev.Kind == kind))
 	}
+
 	return n
 }
 
@@ -127,10 +139,12 @@ func cutPoints(r *rand.Rand, rec *recording, n int) []int {
 		case ev.Kind == disktest.Rename && strings.HasSuffix(ev.To, format.FileSuffix):
 			mains = append(mains, i)
 		}
+
 		if ev.Kind == disktest.Rename {
 			names = append(names, i)
 		}
 	}
+
 	const soon = 12
 	at := make([]int, n)
 	for i := range at {
@@ -143,7 +157,9 @@ func cutPoints(r *rand.Rand, rec *recording, n int) []int {
 			at[i] = min(list[r.IntN(len(list))]+r.IntN(soon), len(rec.events))
 		}
 	}
+
 	slices.Sort(at)
+
 	return at
 }
 
@@ -160,16 +176,20 @@ func startAfterCut(dir string, model *crashModel) error {
 		return err
 	}
 	defer s.Close()
+
 	if err := errors.Join(logged.damage(s), model.verify(s), model.verifyAppends(s), s.Close()); err != nil {
 		return err
 	}
+
 	again, logged, err := openWithErrorLog(dir)
 	if err != nil {
 		return fmt.Errorf("second start: %w", err)
 	}
+
 	if err := errors.Join(logged.damage(again), model.verify(again), again.Close()); err != nil {
 		return fmt.Errorf("second start: %w", err)
 	}
+
 	return nil
 }
 
@@ -179,6 +199,7 @@ func openWithErrorLog(dir string) (*Store, *errorLog, error) {
 	o := crashOptions(dir)
 	o.Logger = logged.logger()
 	s, err := Open(o)
+
 	return s, logged, err
 }
 
@@ -197,12 +218,14 @@ func (l *errorLog) WithGroup(string) slog.Handler { return l }
 func (l *errorLog) Handle(_ context.Context, r slog.Record) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	text := r.Message
 	r.Attrs(func(a slog.Attr) bool {
 		text += " " + a.String()
 		return true
 	})
 	l.messages = append(l.messages, text)
+
 	return nil
 }
 
@@ -212,6 +235,7 @@ func (l *errorLog) logger() *slog.Logger { return slog.New(l) }
 func (l *errorLog) all() []string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	return slices.Clone(l.messages)
 }
 
@@ -220,6 +244,7 @@ func (l *errorLog) damage(s *Store) error {
 	if reports := append(s.Stats().RecoveryNotes, l.all()...); len(reports) > 0 {
 		return fmt.Errorf("the store reported corruption: %q", reports)
 	}
+
 	return nil
 }
 
@@ -259,11 +284,13 @@ func TestPowerCutDetectsMissingSyncs(t *testing.T) {
 			} else {
 				t.Logf("omitted %d syncs from %d events", n, len(rec.events))
 			}
+
 			seed := uint64(envNumber("WAYSIDE_POWER_SEED", 1))
 			cuts, err := replayWithCuts(rand.New(rand.NewPCG(seed, 3)), broken, 100, disktest.NewDisk(), startAfterCut)
 			if err == nil {
 				t.Fatalf("%d cuts did not detect the missing syncs", cuts)
 			}
+
 			t.Logf("cut %d: %.300s", cuts, err.Error())
 		})
 	}
@@ -277,9 +304,11 @@ func (rec *recording) without(omit func(ev disktest.Event, meta bool) bool) *rec
 		if ev.Kind == disktest.Write {
 			meta[ev.Name] = isMetaWrite(ev)
 		}
+
 		if !omit(ev, meta[ev.Name]) {
 			broken.events = append(broken.events, ev)
 		}
 	}
+
 	return broken
 }

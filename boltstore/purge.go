@@ -40,6 +40,7 @@ func (r *reclaimer) purge() error {
 	if !purged && errors.Is(err, edge.ErrCorrupt) {
 		return errors.Join(err, r.skipDeleted())
 	}
+
 	return err
 }
 
@@ -52,8 +53,10 @@ func (r *reclaimer) skipDeleted() error {
 		if path == nil {
 			return nil
 		}
+
 		cb.changed = true
 		cb.onCommit = append(cb.onCommit, func() { r.purging = true })
+
 		return format.DeleteKey(deleted, bytes.Clone(path))
 	})
 }
@@ -66,6 +69,7 @@ func (cb *commitBatch) purgeStep(budget int) (bool, error) {
 	if path == nil {
 		return false, nil
 	}
+
 	path = bytes.Clone(path)
 	const keyLen = 8
 	topic := format.LookupBucket(cb.tx.Bucket(format.BucketTopics), path[:min(keyLen, len(path))])
@@ -73,6 +77,7 @@ func (cb *commitBatch) purgeStep(budget int) (bool, error) {
 	if topic == nil || !validPath || !format.ValidDeletion(path, value) {
 		return true, format.DeleteKey(deleted, path)
 	}
+
 	var done bool
 	var err error
 	if len(path) == keyLen {
@@ -80,9 +85,11 @@ func (cb *commitBatch) purgeStep(budget int) (bool, error) {
 	} else {
 		_, done, err = cb.purgeLedger(topic.Bucket(format.BucketBlocks), path[keyLen:], budget)
 	}
+
 	if err != nil || !done {
 		return true, err
 	}
+
 	return true, format.DeleteKey(deleted, path)
 }
 
@@ -93,12 +100,15 @@ func (cb *commitBatch) purgeTopic(blocks *bbolt.Bucket, key []byte, budget int) 
 		if k == nil {
 			break
 		}
+
 		left, done, err := cb.purgeLedger(blocks, bytes.Clone(k), budget)
 		if err != nil || !done {
 			return false, err
 		}
+
 		budget = left
 	}
+
 	return true, cb.tx.Bucket(format.BucketTopics).DeleteBucket(key)
 }
 
@@ -110,15 +120,18 @@ func (cb *commitBatch) purgeLedger(blocks *bbolt.Bucket, key []byte, budget int)
 	if ledger == nil {
 		return budget, true, format.DeleteKey(blocks, key)
 	}
+
 	var keys [][]byte
 	c := ledger.Cursor()
 	k, _ := c.First()
 	for ; k != nil && len(keys) < budget; k, _ = c.Next() {
 		keys = append(keys, bytes.Clone(k))
 	}
+
 	if err := cb.deleteBlocks(ledger, keys); err != nil || k != nil {
 		return 0, false, err
 	}
+
 	return budget - len(keys), true, blocks.DeleteBucket(key)
 }
 
@@ -135,6 +148,7 @@ func (cb *commitBatch) deleteBlocks(ledger *bbolt.Bucket, keys [][]byte) error {
 		if (i+1)%(releaseBytes/minEvictedBlock) == 0 {
 			boltfile.ReleasePages(cb.tx)
 		}
+
 		block := ledger.Bucket(key)
 		size := 0
 		_ = boltfile.CatchFaults(func() error { // a damaged block must still be deleted
@@ -147,10 +161,12 @@ func (cb *commitBatch) deleteBlocks(ledger *bbolt.Bucket, keys [][]byte) error {
 				vfs.Evict(cb.store.allocator.space.handle, offset, int64(size)+boltfile.PageSize)
 			})
 		}
+
 		if err := format.DeleteKey(ledger, key); err != nil {
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -159,17 +175,21 @@ func (r *reclaimer) dropIfEmpty(v *format.VolumeMeta) error {
 	if v.Ledgers > 0 {
 		return nil
 	}
+
 	delete(r.store.volumes, v.Number)
 	if r.store.table.Files.Get(v.Number) == nil {
 		return nil
 	}
+
 	if err := r.store.committer.commitEmpty(); err != nil {
 		return err
 	}
+
 	f := r.store.table.Files.Remove(v.Number)
 	err := f.Close()
 	if strings.Contains(v.Name, format.SetAsideMark) {
 		return err
 	}
+
 	return errors.Join(err, vfs.RemoveIfExists(f.Path), r.store.allocator.measure())
 }

@@ -20,11 +20,13 @@ func residentBytes(t *testing.T, path string) (bytes int) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for _, m := range regexp.MustCompile(regexp.QuoteMeta(path)+`\n(?s:.*?)\nRss: +(\d+) kB`).FindAllSubmatch(maps,
 		-1) {
 		kib, _ := strconv.Atoi(string(m[1])) // it consists of digits
 		bytes += kib << 10
 	}
+
 	return bytes
 }
 
@@ -38,28 +40,33 @@ func TestPurgeOfALargeLedgerKeepsFewPagesResident(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer db.Close()
+
 	err = db.Update(func(tx *bbolt.Tx) error {
 		parent, err := tx.CreateBucket(format.BucketBlocks)
 		if err == nil {
 			parent, err = parent.CreateBucket(ledger)
 		}
+
 		for i := uint64(0); i < blocks && err == nil; i++ {
 			var block *bbolt.Bucket
 			if block, err = parent.CreateBucket(binary.BigEndian.AppendUint64(nil, i)); err == nil {
 				err = block.Put(format.KeyValue, make([]byte, blockBytes))
 			}
 		}
+
 		return err
 	})
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	err = db.Update(func(tx *bbolt.Tx) error {
 		cb := commitBatch{tx: tx}
 		_, done, err := cb.purgeLedger(tx.Bucket(format.BucketBlocks), ledger, purgeBlocks)
 		if got := residentBytes(t, path); !done || got == 0 || got > allowed {
 			t.Errorf("done = %v with %d resident bytes, want true with at most %d", done, got, allowed)
 		}
+
 		return err
 	})
 	if err != nil {

@@ -109,6 +109,7 @@ func (q *queue) signal() { async.Signal(q.wake) }
 func (q *queue) put(op operation) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
+
 	if q.closed {
 		go op.finish(edge.ErrClosing) // the caller may hold a lock that the callback needs
 	} else if q.putLocked(op) {
@@ -123,28 +124,34 @@ func (q *queue) putLocked(op operation) (wake bool) {
 		for i := range q.trims {
 			q.trims[i].awaited = q.trims[i].awaited || q.trims[i].op.log() == op.log()
 		}
+
 	case *deleteCursorOp: // it discards the cursor's unwritten changes, and later saves must not overtake it
 		l := op.topicLog
 		delete(l.dirty, op.name)
 		if l.deletes == nil {
 			l.deletes = map[string]uint64{}
 		}
+
 		l.deletes[op.name] = q.taken + uint64(len(q.ops))
 	}
+
 	if isDeferrable(op) {
 		q.trims = append(q.trims, deferredTrim{op: op, after: q.taken + uint64(len(q.ops))})
 		return true
 	}
+
 	q.ops = append(q.ops, op)
 	q.countLocked(op, 1)
 	a, ok := op.(*appendOp)
 	if !ok || !a.lazy() {
 		return q.appends >= q.wakeAppends || q.readyLocked()
 	}
+
 	if deadline := time.Now().Add(a.msg.Linger); q.lazyAppends == 1 || deadline.Before(q.lazyDeadline) {
 		q.lazyDeadline = deadline
 		return true
 	}
+
 	return q.bytes >= edge.MaxLingerBytes
 }
 
@@ -154,6 +161,7 @@ func (q *queue) countLocked(op operation, sign int) {
 	if !ok {
 		return
 	}
+
 	q.bytes += sign * a.size()
 	if a.lazy() {
 		q.lazyAppends += sign
@@ -168,8 +176,10 @@ func (q *queue) countLocked(op operation, sign int) {
 func (q *queue) setWakeThreshold(appends, bytes int) (queued int, ready bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
+
 	q.wakeAppends = appends
 	q.wakeBytes = bytes
+
 	return q.appends, q.readyLocked()
 }
 
@@ -184,6 +194,7 @@ func (q *queue) readyLocked() bool {
 func (q *queue) queuedAppends() int {
 	q.mu.Lock()
 	defer q.mu.Unlock()
+
 	return q.appends
 }
 
@@ -191,12 +202,15 @@ func (q *queue) queuedAppends() int {
 func (q *queue) markDirty(l *topicLog, name string, state func() edge.CursorState) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
+
 	if q.closed {
 		return
 	}
+
 	if l.dirty == nil {
 		l.dirty = map[string]func() edge.CursorState{}
 	}
+
 	l.dirty[name] = state
 	if !l.queuedDirty {
 		l.queuedDirty = true
@@ -211,17 +225,20 @@ func (q *queue) markDirty(l *topicLog, name string, state func() edge.CursorStat
 func (q *queue) take(maxBytes int, interval time.Duration) (ops []operation, saves []dirtyCursor) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
+
 	n := q.selectBatch(maxBytes)
 	ops = q.ops[:n:n]
 	q.ops = q.ops[n:]
 	if len(q.ops) == 0 {
 		q.ops = nil
 	}
+
 	q.taken += uint64(n)
 	q.wakeAppends = 0
 	for _, op := range ops {
 		q.countLocked(op, -1)
 	}
+
 	return ops, q.takeOverdue(interval, q.takePiggybacked(ops))
 }
 
@@ -230,14 +247,18 @@ func (q *queue) take(maxBytes int, interval time.Duration) (ops []operation, sav
 func (q *queue) takeTrims(maxTrims int) (ops []operation, saves []dirtyCursor) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
+
 	q.trims = slices.DeleteFunc(q.trims, func(t deferredTrim) bool {
 		fits := len(ops) < maxTrims || (t.awaited && len(ops) < maxBatchTopics)
 		if !fits || t.after > q.taken {
 			return false
 		}
+
 		ops = append(ops, t.op)
+
 		return true
 	})
+
 	return ops, q.takePiggybacked(ops)
 }
 
@@ -248,10 +269,12 @@ func (q *queue) takePiggybacked(ops []operation) (saves []dirtyCursor) {
 		if l == nil || len(l.dirty) == 0 {
 			continue
 		}
+
 		if cheap := !l.largeCursors && len(l.dirty) <= maxPiggybacked; cheap || flushesCursors(op) {
 			saves = q.takeDirty(l, saves)
 		}
 	}
+
 	return saves
 }
 
@@ -267,33 +290,42 @@ func (q *queue) selectBatch(maxBytes int) (n int) {
 	bytes := 0
 	journaled := len(q.ops) > 0 && isJournaled(q.ops[0])
 	clear(q.seen)
+
 	for i, op := range q.ops {
 		if _, opens := op.(*openOp); journaled && opens {
 			overtaken = append(overtaken, op)
 			continue
 		}
+
 		if _, deletes := op.(*deleteCursorOp); deletes && len(overtaken) > 0 {
 			break
 		}
+
 		if isJournaled(op) != journaled || q.waitsForTrim(op, q.taken+uint64(i)) {
 			break
 		}
+
 		size := op.size()
 		bytes += size
 		if n > 0 && bytes > maxBytes && size > 0 {
 			break
 		}
+
 		if l := op.log(); l != nil && l != last {
 			if !q.seen[l] && len(q.seen) == maxBatchTopics {
 				break
 			}
+
 			last = l
 			q.seen[l] = true
 		}
+
 		q.ops[n] = op
 		n++
 	}
+
 	copy(q.ops[n:], overtaken)
+
 	return n
 }
 
@@ -311,6 +343,7 @@ func (q *queue) waitsForTrim(op operation, index uint64) bool {
 			return t.op.log() == op.log() && t.after <= index
 		})
 	}
+
 	return false
 }
 
@@ -318,6 +351,7 @@ func (q *queue) waitsForTrim(op operation, index uint64) bool {
 func (q *queue) journaledIsNext() bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
+
 	return len(q.ops) > 0 && isJournaled(q.ops[0])
 }
 
@@ -327,6 +361,7 @@ func flushesCursors(op operation) bool {
 	case *closeOp, *trimOp, *trimBetweenOp:
 		return true
 	}
+
 	return false
 }
 
@@ -336,6 +371,7 @@ func (q *queue) takeOverdue(interval time.Duration, saves []dirtyCursor) []dirty
 		if len(l.dirty) > 0 && !q.closed && time.Since(q.dirtyLogs[0].since) < interval {
 			break
 		}
+
 		q.dirtyLogs = q.dirtyLogs[1:]
 		l.queuedDirty = false
 		saves = q.takeDirty(l, saves)
@@ -345,19 +381,23 @@ func (q *queue) takeOverdue(interval time.Duration, saves []dirtyCursor) []dirty
 			break
 		}
 	}
+
 	return saves
 }
 
 // takeDirty moves a log's dirty cursors to saves, except those whose deletion is still queued.
 func (q *queue) takeDirty(l *topicLog, saves []dirtyCursor) []dirtyCursor {
 	maps.DeleteFunc(l.deletes, func(_ string, order uint64) bool { return order < q.taken })
+
 	for name, state := range l.dirty {
 		if _, waits := l.deletes[name]; waits {
 			continue
 		}
+
 		delete(l.dirty, name)
 		saves = append(saves, dirtyCursor{l, name, state})
 	}
+
 	return saves
 }
 
@@ -379,6 +419,7 @@ func (q *queue) requeue(saves []dirtyCursor) {
 func (q *queue) setLargeCursors(l *topicLog, large bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
+
 	l.largeCursors = large
 }
 
@@ -388,18 +429,22 @@ func (q *queue) setLargeCursors(l *topicLog, large bool) {
 func (q *queue) next(interval time.Duration) (due time.Duration, closed bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
+
 	if len(q.ops) > q.lazyAppends || len(q.trims) > 0 || q.bytes >= edge.MaxLingerBytes {
 		return 0, q.closed
 	}
+
 	due = -1
 	if len(q.dirtyLogs) > 0 {
 		due = max(0, interval-time.Since(q.dirtyLogs[0].since))
 	}
+
 	if q.lazyAppends > 0 {
 		if left := max(0, time.Until(q.lazyDeadline)); due < 0 || left < due {
 			due = left
 		}
 	}
+
 	return due, q.closed
 }
 
@@ -407,6 +452,7 @@ func (q *queue) next(interval time.Duration) (due time.Duration, closed bool) {
 func (q *queue) close() {
 	q.mu.Lock()
 	defer q.mu.Unlock()
+
 	q.closed = true
 	q.signal()
 }

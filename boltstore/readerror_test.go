@@ -33,6 +33,7 @@ func (d *flakyDevice) read(f *os.File, b []byte, at int64) (int, error) {
 	if d.after.Add(-1) < 0 && d.fails.Add(-1) >= 0 {
 		return 0, &os.PathError{Op: "read", Path: f.Name(), Err: syscall.EIO}
 	}
+
 	return f.ReadAt(b, at)
 }
 
@@ -47,6 +48,7 @@ func populateOnFlakyDevice(t *testing.T) (Options, *flakyDevice, []edge.Entry) {
 	s := mustOpen(t, o)
 	stored := fillBytes(t, mustOpenLog(t, s, "a", "c"), 2<<20)
 	must(t, s.Close())
+
 	return o, device, stored
 }
 
@@ -59,6 +61,7 @@ func TestTransientReadErrorsLoseNothing(t *testing.T) {
 	s := mustOpen(t, o)
 	l := mustOpenLog(t, s, "a")
 	all := edge.Range{First: stored[0].Position, Last: edge.Latest}
+
 	for name, read := range map[string]func() error{
 		"read": func() error { _, err := collectEntries(l, all.First); return err },
 		"scan": func() error { return l.Scan(all, func(edge.Position, edge.EntryMetadata) bool { return true }) },
@@ -71,11 +74,13 @@ func TestTransientReadErrorsLoseNothing(t *testing.T) {
 				must(t, err)
 				break
 			}
+
 			if !errors.Is(err, vfs.ErrTransientRead) {
 				t.Fatalf("%s with an error after %d reads: got %v, want ErrTransientRead", name, after, err)
 			}
 		}
 	}
+
 	device.set(0, 0)
 	wantEntries(t, l, stored)
 }
@@ -87,10 +92,12 @@ func TestUnreadableBlocksAreNotRelocated(t *testing.T) {
 	must(t, err)
 	a := s.table.Topics[topicName("a")]
 	device.set(0, forever)
+
 	for range 2 * vfs.MinReadFailures {
 		if err := s.checkpointer.flushLedgers(a); !errors.Is(err, vfs.ErrTransientRead) {
 			t.Errorf("flushLedgers() = %v, want ErrTransientRead", err)
 		}
+
 		m := &relocation{
 			volume:    1,
 			topic:     a,
@@ -103,6 +110,7 @@ func TestUnreadableBlocksAreNotRelocated(t *testing.T) {
 			t.Errorf("relocateBlocks() = %v, want ErrTransientRead", err)
 		}
 	}
+
 	device.set(0, 0)
 	must(t, s.closeFiles())
 	wantEntries(t, mustOpenLog(t, mustOpen(t, o), "a"), stored)
@@ -123,6 +131,7 @@ func TestMmapFaultIsTransientAtFirst(t *testing.T) {
 	if err := s.table.ViewLedger(a, 1, stored[0].Position.Ledger, nil); !errors.Is(err, vfs.ErrTransientRead) {
 		t.Errorf("ViewLedger() = %v, want ErrTransientRead", err)
 	}
+
 	change := func() error {
 		return s.committer.updateTopics([]*index.Topic{a}, (*commitBatch).checkpointTopic, nil)
 	}
@@ -130,6 +139,7 @@ func TestMmapFaultIsTransientAtFirst(t *testing.T) {
 		t.Errorf("update returned %v with quarantine error %v, want ErrTransientRead and no quarantine",
 			err, a.QuarantineErr)
 	}
+
 	must(t, os.WriteFile(s.main.Path, whole, 0o600))
 	must(t, change())
 	must(t, s.closeFiles())
@@ -147,9 +157,11 @@ func TestOpenWithDeviceOffline(t *testing.T) {
 			must(t, s.closeFiles())
 			return
 		}
+
 		if !errors.Is(err, vfs.ErrTransientRead) {
 			t.Fatalf("device offline after %d reads: got %v, want ErrTransientRead", after, err)
 		}
+
 		device.set(after, 5)
 		s, err = openWithoutCommitter(o)
 		must(t, err)
@@ -175,18 +187,22 @@ func TestBadSectorIsEventuallySkipped(t *testing.T) {
 			n, _ := f.ReadAt(b[:bad-at], at)
 			return n, &os.PathError{Op: "read", Path: f.Name(), Err: syscall.EIO}
 		}
+
 		if filepath.Base(f.Name()) == format.FileName(1) && len(b) > boltfile.PageSize {
 			return device.read(f, b, at)
 		}
+
 		return f.ReadAt(b, at)
 	}
 	l := mustOpenLog(t, mustOpen(t, o), "a")
 	all := []edge.Range{{First: stored[0].Position, Last: edge.Latest}}
+
 	for range vfs.MinReadFailures - 1 {
 		if _, err := l.Read(all, 1000, 8<<20); !errors.Is(err, vfs.ErrTransientRead) {
 			t.Fatalf("Read() = %v, want ErrTransientRead at first", err)
 		}
 	}
+
 	device.set(30, 1) // a single error elsewhere in the same file
 	res, err := l.Read(all, 1000, 8<<20)
 	if err != nil || len(res.Lost) != 1 || res.Lost[0].First != stored[20].Position ||
@@ -205,14 +221,17 @@ func TestUnreadableFilesDoNotBlockTheStore(t *testing.T) {
 		if strings.HasSuffix(f.Name(), bad) {
 			return 0, syscall.EIO
 		}
+
 		return f.ReadAt(b, at)
 	}
 	s, err := openWithoutCommitter(o)
 	must(t, err)
 	bad = ".seg"
+
 	for range vfs.MinReadFailures {
 		err = s.checkpointer.flushAll()
 	}
+
 	must(t, errors.Join(err, s.closeFiles()))
 }
 
@@ -237,6 +256,7 @@ func testBadSectorInMainFile(t *testing.T, failures int) {
 			n, _ := f.ReadAt(b[:bad-at], at)
 			return n, &os.PathError{Op: "read", Path: f.Name(), Err: syscall.EIO}
 		}
+
 		return f.ReadAt(b, at)
 	}
 	s = mustOpen(t, o)
@@ -247,16 +267,19 @@ func testBadSectorInMainFile(t *testing.T, failures int) {
 	if errno != 0 { // accessing the page now faults
 		t.Fatal(errno)
 	}
+
 	for range failures {
 		_ = s.table.Retrier.Classify(&vfs.ReadError{
 			Page:  page / boltfile.PageSize,
 			Cause: "cannot read a page of the main file",
 		})
 	}
+
 	res, err := l.Read(all, 1000, 8<<20)
 	for try := 0; errors.Is(err, vfs.ErrTransientRead) && try < 2*vfs.MinReadFailures; try++ {
 		res, err = l.Read(all, 1000, 8<<20)
 	}
+
 	if err != nil || len(res.Lost) != 1 || res.Lost[0].First != stored[20].Position ||
 		len(res.Entries) != len(stored)-1 {
 		t.Errorf("got %d of %d entries, lost ranges %v, %v; want only entry 20 lost",
@@ -271,6 +294,7 @@ func TestMetaPagesStayInMemory(t *testing.T) {
 	if err := errors.Join(syscall.Mlock(probe), syscall.Munlock(probe)); err != nil {
 		t.Skip("mlock is not permitted: ", err)
 	}
+
 	s := mustOpen(t, testOptions(t))
 	mustAppend(t, mustOpenLog(t, s, "a"), "reading")
 	_, _, errno := syscall.Syscall(syscall.SYS_MADVISE, s.main.DB.Info().Data, 2*boltfile.PageSize,

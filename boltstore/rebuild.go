@@ -43,16 +43,20 @@ func (r *rebuilder) record(rec journal.Record) error {
 			r.deleted[key] = c.Incarnation
 			delete(r.found, key)
 		}
+
 		if c.Kind != format.ChangeTopicHeader || r.known[key] {
 			return
 		}
+
 		if t := r.found[key]; t != nil && identity.SameLineage(t.Meta.Incarnation, c.Incarnation) {
 			return
 		}
+
 		name, open, marks, ok := c.TopicHeader()
 		if !ok {
 			return
 		}
+
 		// The ledger keeps its totals, so that entries outside the journal are reported as lost.
 		open.File = format.NoFile
 		meta := format.TopicMeta{
@@ -73,23 +77,28 @@ func (rc *recovery) searchFormerMain(r *rebuilder, marks map[*index.Topic][]form
 	if rc.formerMain == nil || (!listLost && len(rc.intactCursors) == 0) {
 		return nil
 	}
+
 	f, err := os.Open(filepath.Join(rc.store.opts.Path, rc.formerMain.Name))
 	if err != nil {
 		return err
 	}
 	defer f.Close()
+
 	st, err := f.Stat()
 	if err != nil {
 		return err
 	}
+
 	pages := boltfile.Pages(rc.store.table.Retrier.Reader(f), st.Size())
 	pages.LimitReads()
+
 	for name, found := range salvage.FindTopics(pages) {
 		t := rc.store.table.Topics[name]
 		other := r.found[found.Number]
 		if t != nil && reflect.DeepEqual(t.Meta, found.Meta) {
 			marks[t] = found.Marks
 		}
+
 		lost := t == nil && listLost && !r.known[found.Number]
 		if lost && (other == nil || other.Meta.Open.Info.Ledger < found.Meta.Open.Info.Ledger) {
 			r.found[found.Number] = &journalTopic{
@@ -98,6 +107,7 @@ func (rc *recovery) searchFormerMain(r *rebuilder, marks map[*index.Topic][]form
 			r.next = max(r.next, found.Number+1)
 		}
 	}
+
 	return rc.store.table.Retrier.Offline()
 }
 
@@ -108,25 +118,30 @@ func (rc *recovery) rebuild(marks map[*index.Topic][]format.CursorMark) error {
 	for _, t := range rc.store.table.Topics {
 		r.known[t.Number] = true
 	}
+
 	// The journal may have lost the deletion of a topic whose pages are still being freed.
 	err := rc.store.main.View(func(tx *bbolt.Tx) error {
 		return tx.Bucket(format.BucketDeleted).ForEach(func(path, value []byte) error {
 			if n, ok := format.ParseNumberKey(path); ok && format.ValidDeletion(path, value) {
 				r.known[n] = true
 			}
+
 			return nil
 		})
 	})
 	if err := errors.Join(err, rc.searchFormerMain(&r, marks)); err != nil {
 		return err
 	}
+
 	if _, err := rc.store.table.Journal.Replay(0, r.record); err != nil {
 		return err
 	}
+
 	rc.store.nextTopic = max(rc.store.nextTopic, r.next)
 	if err := rc.redoDeletions(r.deleted); err != nil {
 		return fmt.Errorf("replay topic deletions: %w", err)
 	}
+
 	var list []*journalTopic
 	for _, key := range slices.Backward(slices.Sorted(maps.Keys(r.found))) { // the newest topic with a given name wins
 		if t := r.found[key]; rc.store.table.Topics[t.Name] == nil {
@@ -136,13 +151,16 @@ func (rc *recovery) rebuild(marks map[*index.Topic][]format.CursorMark) error {
 			list = append(list, t)
 		}
 	}
+
 	if len(list) > 0 {
 		rc.noteDamage(fmt.Sprintf("%d topics were rebuilt from the journal and the remains of the main file",
 			len(list)))
 	}
+
 	if err := updateInChunks(rc.store, list, rc.createFromJournal); err != nil {
 		return fmt.Errorf("rebuild topics from the journal: %w", err)
 	}
+
 	return nil
 }
 
@@ -154,6 +172,7 @@ func (rc *recovery) redoDeletions(deleted map[uint64]uint64) error {
 			list = append(list, t)
 		}
 	}
+
 	return updateInChunks(rc.store, list, func(cb *commitBatch, t *index.Topic) error {
 		return (&deleteOp{name: t.Name}).apply(cb)
 	})
@@ -175,14 +194,17 @@ func (rc *recovery) createFromJournal(cb *commitBatch, t *journalTopic) error {
 				t.Meta.LastClosed = edge.Max(t.Meta.LastClosed, lm.Info.End())
 			}
 		}
+
 		if err != nil {
 			return err
 		}
 	}
+
 	t.Meta.Cursors = len(t.marks)
 	if err := rc.completeTopic(tx, &t.Topic); err != nil {
 		return err
 	}
+
 	for _, m := range t.marks {
 		err := format.PutCursor(format.TopicBucket(tx, t.Number), t.Number, m.Name,
 			&edge.CursorState{MarkDelete: m.MarkDelete})
@@ -190,5 +212,6 @@ func (rc *recovery) createFromJournal(cb *commitBatch, t *journalTopic) error {
 			return err
 		}
 	}
+
 	return deleteCheckpoint(tx) // a crash must not keep the next start from replaying the topic in full
 }

@@ -16,6 +16,7 @@ import (
 // after a clean stop and after a kill. Topics, entries and cursors must be rebuilt.
 func TestRebuildAfterMainFileLoss(t *testing.T) {
 	t.Parallel()
+
 	for _, damage := range []string{"zeros", "missing", "cut"} {
 		t.Run(damage, func(t *testing.T) {
 			o := smallOptions(t)
@@ -35,11 +36,14 @@ func TestRebuildAfterMainFileLoss(t *testing.T) {
 						must(t, await(l.Roll))
 					}
 				}
+
 				incarnations[name] = l.IncarnationID()
 			}
+
 			mustOpenLog(t, s, "empty") // never appears in the journal
 			killed := copyDir(t, o.Path)
 			must(t, s.Close())
+
 			for name, dir := range map[string]string{"stopped": o.Path, "killed": killed} {
 				path := mainPath(t, dir)
 				switch damage {
@@ -50,6 +54,7 @@ func TestRebuildAfterMainFileLoss(t *testing.T) {
 				default:
 					must(t, os.Remove(path))
 				}
+
 				again := o
 				again.Path = dir
 				for range 2 { // the second start must find the same state
@@ -64,6 +69,7 @@ func TestRebuildAfterMainFileLoss(t *testing.T) {
 					if err == nil {
 						t.Fatal("OpenLog succeeded for a topic that is already open")
 					}
+
 					must(t, s.Close())
 				}
 			}
@@ -76,17 +82,20 @@ func verifyRebuilt(t *testing.T, s *Store, what string, stored map[string][]stri
 	if n := len(s.Summaries()); n != len(stored) {
 		t.Fatalf("%s: unexpected topic count %d; recovery notes %q", what, n, s.Stats().RecoveryNotes)
 	}
+
 	for _, name := range slices.Sorted(maps.Keys(stored)) {
 		l := mustOpenLog(t, s, name)
 		wantTexts(t, l, stored[name]...)
 		if l.IncarnationID() == incarnations[name] {
 			t.Errorf("%s: topic %s kept its incarnation ID", what, name)
 		}
+
 		states, err := l.Cursors()
 		must(t, err)
 		if got := slices.Sorted(maps.Keys(states)); !slices.Equal(got, []string{"c", "idle"}) {
 			t.Errorf("%s: topic %s has cursors %v, want c and idle", what, name, got)
 		}
+
 		rest, err := l.Read([]edge.Range{{First: states["c"].MarkDelete.Next(), Last: edge.Latest}}, 100, 1<<20)
 		must(t, err)
 		if len(rest.Entries) != 7 {
@@ -107,6 +116,7 @@ func TestRebuildFromPartialJournal(t *testing.T) {
 	for i := range n {
 		mustAppend(t, l, fmt.Sprint(i, " ", big))
 	}
+
 	killed := copyDir(t, o.Path)
 	must(t, s.Close())
 	must(t, os.Remove(mainPath(t, killed)))
@@ -115,22 +125,26 @@ func TestRebuildFromPartialJournal(t *testing.T) {
 	if notes := fmt.Sprint(s.Stats().RecoveryNotes); !strings.Contains(notes, "1 topics were rebuilt") {
 		t.Errorf("got recovery notes %s, want one about the rebuilt topic", notes)
 	}
+
 	l = mustOpenLog(t, s, "a")
 	all, _, err := collectServed(l)
 	must(t, err)
 	if len(all) < 20 || len(all) == n {
 		t.Fatalf("got %d of %d entries, want at least 20 but not all", len(all), n)
 	}
+
 	for i, e := range all {
 		if want := fmt.Sprint(n-len(all)+i, " "); !strings.HasPrefix(string(e.Data), want) {
 			t.Fatalf("entry %d is %.10q, want %q", i, e.Data, want)
 		}
 	}
+
 	states, err := l.Cursors()
 	must(t, err)
 	if at := states["c"].MarkDelete; all[0].Position.Less(at) {
 		t.Errorf("cursor at %v is ahead of the first entry %v", at, all[0].Position)
 	}
+
 	next := mustAppend(t, l, "next")
 	if !all[len(all)-1].Position.Less(next[0].Position) {
 		t.Errorf("appended at %v, want a position after the last entry", next[0].Position)
@@ -142,47 +156,58 @@ func TestRebuildFromPartialJournal(t *testing.T) {
 // topics becomes the main file.
 func TestRebuildKeepsTopicsDeleted(t *testing.T) {
 	t.Parallel()
+
 	for what, older := range map[string]bool{"no file": false, "an older file": true} {
 		o := testOptions(t)
 		o.JournalBytes = 4 << 20
 		o.BatchBytes = 64 << 10
 		o.VolumeBytes = 1 << 20
 		s := mustOpen(t, o)
+
 		for _, name := range []string{"stays", "gone", "again"} {
 			mustAppend(t, mustOpenLog(t, s, name, "c"), "old")
 		}
+
 		if older {
 			fillBytes(t, mustOpenLog(t, s, "filler", "c"), 8<<20)
 			must(t, onCommitter(s, func() error {
 				for s.checkpointer.rotation != nil && s.checkpointer.step() {
 				}
+
 				return nil
 			}))
 			if len(dataFiles(t, o.Path)) < 2 {
 				t.Fatal("the main file was not rotated")
 			}
 		}
+
 		for _, name := range []string{"gone", "again"} {
 			must(t, await(func(done func(error)) { s.DeleteLog(topicName(name), done) }))
 		}
+
 		killed := copyDir(t, o.Path) // as after a kill right after the deletions
 		mustAppend(t, mustOpenLog(t, s, "again", "c"), "new")
 		must(t, s.Close())
+
 		for _, dir := range []string{killed, o.Path} {
 			must(t, os.Remove(mainPath(t, dir)))
 			opts := o
 			opts.Path = dir
 			s := mustOpen(t, opts)
 			names := map[string]bool{}
+
 			for _, sum := range s.Summaries() {
 				names[sum.Name.Local] = true
 			}
+
 			if names["gone"] || !names["stays"] || names["again"] != (dir == o.Path) {
 				t.Errorf("%s: unexpected set of topics %v", what, names)
 			}
+
 			if names["again"] {
 				wantTexts(t, mustOpenLog(t, s, "again"), "new")
 			}
+
 			must(t, s.Close())
 		}
 	}

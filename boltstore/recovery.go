@@ -75,9 +75,11 @@ func (rc *recovery) loadTopics(tx *bbolt.Tx) error {
 		for _, part := range []*string{&name.Domain, &name.Tenant, &name.Namespace} {
 			*part = unique.Make(*part).Value()
 		}
+
 		rc.store.table.Topics[name] = &index.Topic{Number: n, Name: name, Meta: meta}
 		used = max(used, meta.Open.Info.Ledger+1)
 		recorded[n] = true
+
 		return rc.store.table.Topics[name]
 	}
 	err := tx.Bucket(format.BucketTopicMeta).ForEach(func(k, v []byte) error {
@@ -90,6 +92,7 @@ func (rc *recovery) loadTopics(tx *bbolt.Tx) error {
 		} else {
 			rc.staleKeys = append(rc.staleKeys, bytes.Clone(k))
 		}
+
 		return nil
 	})
 	c := tx.Bucket(format.BucketTopics).Cursor()
@@ -98,6 +101,7 @@ func (rc *recovery) loadTopics(tx *bbolt.Tx) error {
 		if !ok || recorded[n] || isDeleted(tx, n) {
 			continue
 		}
+
 		rc.store.nextTopic = max(rc.store.nextTopic, n+1)
 		name, meta, err := format.ReadTopicMetaCopy(format.TopicBucket(tx, n), n)
 		other := rc.store.table.Topics[name]
@@ -105,22 +109,28 @@ func (rc *recovery) loadTopics(tx *bbolt.Tx) error {
 			if format.GetValue(format.TopicBucket(tx, n), format.KeyTopicLost) == nil {
 				rc.lostTopics = append(rc.lostTopics, n)
 			}
+
 			continue
 		}
+
 		if other != nil { // the same metadata under a corrupt key
 			rc.staleKeys = append(rc.staleKeys, format.NumberKey(other.Number))
 		}
+
 		rc.restored = append(rc.restored, add(n, name, meta))
 	}
+
 	rc.store.ids.SkipTo(used)
 	if len(rc.restored) > 0 {
 		rc.noteDamage(fmt.Sprintf("the metadata of %d topics was restored from copies", len(rc.restored)))
 	}
+
 	if lost := max(len(rc.lostTopics), len(rc.staleKeys)-len(rc.restored)); lost > 0 {
 		rc.noteDamage(fmt.Sprintf("%d topics are lost because their metadata is damaged", lost))
 		rc.store.loss.addUncounted()
 		rc.metadataLost = true
 	}
+
 	return err
 }
 
@@ -134,10 +144,12 @@ func (rc *recovery) markLostTopics() error {
 				// otherwise it was rebuilt
 				err = format.PutNumber(b, format.KeyTopicLost, 1)
 			}
+
 			if err != nil {
 				return err
 			}
 		}
+
 		return nil
 	})
 }
@@ -180,33 +192,42 @@ func (rc *recovery) repairTopics() error {
 			if missing {
 				incomplete++
 			}
+
 			if _, _, err := format.ReadTopicMetaCopy(b, t.Number); missing || err != nil {
 				todo = append(todo, t)
 			}
 		}
+
 		return nil
 	})
 	if incomplete > 0 {
 		rc.noteDamage(fmt.Sprintf("%d topics have damaged metadata", incomplete))
 	}
+
 	if err == nil && len(rc.staleKeys) > 0 {
 		err = rc.store.committer.write(func(tx *bbolt.Tx) (err error) {
 			for _, k := range rc.staleKeys {
 				err = errors.Join(err, format.DeleteKey(tx.Bucket(format.BucketTopicMeta), k))
 			}
+
 			return err
 		})
 	}
+
 	if err != nil {
 		return fmt.Errorf("repair topics: %w", err)
 	}
+
 	rc.staleKeys = nil
+
 	return updateInChunks(rc.store, todo, func(cb *commitBatch, t *index.Topic) error {
 		if rc.store.table.Topics[t.Name] != t {
 			return nil // it was deleted while this step was postponed
 		}
+
 		err := rc.completeTopic(cb.tx, t)
 		cb.delta(t) // also writes the dirty state, on which the metadata depends
+
 		return err
 	})
 }
@@ -217,6 +238,7 @@ func inChunks[T any](s *Store, topics []T, commit func([]T) error) error {
 	for size := topicsPerTx; len(topics) > 0; {
 		size = min(size, len(topics))
 		s.allocator.tryReserve(int64(size) * cursorBytes)
+
 		switch err := commit(topics[:size]); {
 		case err == nil:
 			topics = topics[size:]
@@ -226,6 +248,7 @@ func inChunks[T any](s *Store, topics []T, commit func([]T) error) error {
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -237,6 +260,7 @@ func updateInChunks[T any](s *Store, topics []T, apply func(cb *commitBatch, t T
 			for _, t := range chunk {
 				err = errors.Join(err, apply(cb, t))
 			}
+
 			return err
 		})
 	})
@@ -251,6 +275,7 @@ func (rc *recovery) checkCursors(t *index.Topic, b *bbolt.Bucket) {
 			intact[name] = !errors.Is(err, edge.ErrCorrupt)
 		}) != nil
 	}
+
 	if corrupt || slices.Contains(slices.Collect(maps.Values(intact)), false) || len(intact) < t.Meta.Cursors {
 		rc.intactCursors[t] = intact
 		rc.wantCursors[t] = t.Meta.Cursors
@@ -263,14 +288,17 @@ func (rc *recovery) completeTopic(tx *bbolt.Tx, t *index.Topic) error {
 	if err != nil {
 		return err
 	}
+
 	if b.Bucket(format.BucketProducers) == nil && t.Meta.Producers > 0 {
 		rc.store.reportLostMetadata(t, "producer sequences")
 		t.Meta.Producers = 0
 	}
+
 	propertiesLost := b.Bucket(format.BucketProperties) == nil
 	if _, err := format.MakeTopicBucket(tx, t.Number); err != nil {
 		return err
 	}
+
 	if propertiesLost {
 		// An invalid value makes Properties fail, so that the broker rebuilds the list of
 		// aborted transactions instead of assuming that it is empty.
@@ -279,6 +307,7 @@ func (rc *recovery) completeTopic(tx *bbolt.Tx, t *index.Topic) error {
 			return err
 		}
 	}
+
 	return format.PutTopicMeta(tx, t.Number, t.Meta.Encode(t.Name))
 }
 
@@ -305,17 +334,20 @@ func (rc *recovery) rejoinLedgers() error {
 		if err != nil {
 			return err
 		}
+
 		id := t.JournalRefs[0].Ledger
 		v := l.CurrentView()
 		i, ok := v.Index(id)
 		if !ok || v.File(i) == format.NoFile || v.File(i) == rc.store.main.Number {
 			continue
 		}
+
 		if id == t.Meta.Open.Info.Ledger {
 			if err := rc.store.reclaimer.forceRoll(t); err != nil {
 				return err
 			}
 		}
+
 		rel := &relocation{volume: v.File(i), target: rc.store.main.Number, topic: t, live: &gcplan.LiveSet{}}
 		rel.ledger = id
 		rel.lastEntry = v.Ledgers.At(i).Last
@@ -325,6 +357,7 @@ func (rc *recovery) rejoinLedgers() error {
 			}
 		}
 	}
+
 	return nil
 }
 
@@ -337,10 +370,12 @@ func (rc *recovery) auditRecent(firstMain uint64) error {
 		if t.QuarantineErr != nil || (!damaged && !rc.incomplete[t] && len(rc.missingVolumes) == 0) {
 			continue
 		}
+
 		l, err := rc.store.loadLog(t)
 		if err != nil {
 			return err
 		}
+
 		v := l.CurrentView()
 		for i := range v.Ledgers.Len() {
 			n := v.File(i)
@@ -348,24 +383,29 @@ func (rc *recovery) auditRecent(firstMain uint64) error {
 			wasMain := n >= firstMain || (rc.formerMain != nil && n == rc.formerMain.Number)
 			inJournal := !ledger.End().Less(v.FlushedTo)
 			note, missing := rc.missingVolumes[n]
+
 			switch {
 			case missing, rc.incomplete[t] && inJournal:
 			case damaged && (wasMain || rc.store.table.Files.Get(n) == nil):
 			default:
 				continue
 			}
+
 			before := rc.store.loss.report().Entries
 			if err := l.audit(ledger.Ledger); err != nil {
 				return fmt.Errorf("count lost messages of %s: %w", t.Name, err)
 			}
+
 			if missing && rc.store.loss.report().Entries > before && !slices.Contains(rc.store.recoveryNotes, note) {
 				rc.store.addRecoveryNote(note) // an earlier start has not reported it
 			}
 		}
 	}
+
 	if rc.olderState && rc.store.loss.report().Messages > 0 {
 		rc.store.loss.addUncounted() // the count includes the ledgers that the lost commit has trimmed
 	}
+
 	return nil
 }
 
@@ -379,22 +419,27 @@ func (rc *recovery) repairCatalog() error {
 		if err != nil {
 			return err
 		}
+
 		fixes := salvage.CatalogFixes(values, mirror)
 		for key, stored := range fixes {
 			if !bytes.Equal(values.Get([]byte(key)), stored) && stored != nil {
 				restorable = append(restorable, key)
 			}
+
 			if stored != nil {
 				stored = format.UnkeyCRC(0, []byte(key), bytes.Clone(stored))
 			}
+
 			if err := format.PutCatalogValue(cb.tx, []byte(key), stored); err != nil {
 				return err
 			}
 		}
+
 		cb.changed = len(fixes) > 0
 		if len(restorable) > 0 {
 			rc.noteDamage(fmt.Sprintf("%d values were restored from their copies", len(restorable)))
 		}
+
 		return nil
 	})
 	if !rc.store.serving {
@@ -402,9 +447,11 @@ func (rc *recovery) repairCatalog() error {
 			return rc.noteLostValues(tx, restorable)
 		}))
 	}
+
 	if err != nil {
 		return fmt.Errorf("repair catalog: %w", err)
 	}
+
 	return nil
 }
 
@@ -413,18 +460,22 @@ func (rc *recovery) repairVolumeKeys() error {
 	if len(rc.misplacedVolumes) == 0 {
 		return nil
 	}
+
 	rc.noteDamage(fmt.Sprintf("the keys of %d volumes were restored", len(rc.misplacedVolumes)))
+
 	for _, n := range rc.misplacedVolumes {
 		if err := rc.saveVolume(n); err != nil {
 			return err
 		}
 	}
+
 	return rc.store.committer.write(func(tx *bbolt.Tx) (err error) {
 		for wrong := range rc.misplacedVolumes {
 			if rc.store.volumes[wrong] == nil {
 				err = errors.Join(err, format.DeleteKey(tx.Bucket(format.BucketMeta), format.VolumeKey(wrong)))
 			}
 		}
+
 		return err
 	})
 }
@@ -442,10 +493,12 @@ func (rc *recovery) noteLostValues(tx *bbolt.Tx, restorable []string) error {
 			note(key)
 		}
 	}
+
 	return values.ForEach(func(k, v []byte) error {
 		if _, err := format.ReadCatalogValue(format.RootBucket(tx), k, v); err != nil {
 			note(string(k))
 		}
+
 		return nil
 	})
 }
@@ -458,19 +511,23 @@ func (rc *recovery) salvage(name string, next uint64) (bool, error) {
 		return false, err
 	}
 	defer f.Close()
+
 	bf, newest, err := volume.OpenCorrupt(f, rc.store.table.Retrier)
 	if err != nil {
 		return false, nil // the root page is unreadable
 	}
+
 	bf.LimitReads()
 	rc.olderState = !newest
 	volumes, err := rc.volumeCandidates()
 	if err != nil {
 		return false, err
 	}
+
 	if f, err := volume.ReadVersion(bf); err == nil && format.CheckVersion(f) != nil {
 		return false, nil
 	}
+
 	meta, _ := format.ReadStoreMeta(bf.RootBucket().Bucket(format.BucketMeta)) // best effort
 	rc.store.ids.LeaseEnd = max(rc.store.ids.LeaseEnd, meta.Lease)
 	rc.store.uptimeBase = meta.Uptime
@@ -480,23 +537,29 @@ func (rc *recovery) salvage(name string, next uint64) (bool, error) {
 		if report, err = salvage.Copy(db, bf); err == nil {
 			err = db.Update(func(tx *bbolt.Tx) error { return rc.store.allocator.writeStoreMeta(tx, volumes) })
 		}
+
 		return errors.Join(err, rc.store.table.Retrier.Offline())
 	})
 	if report.LostCatalog {
 		rc.store.addRecoveryNote("an unknown number of namespaces, policies, schemas or transactions is lost")
 		rc.store.loss.addMetadata("values")
 	}
+
 	if report.LostTopics {
 		rc.store.loss.addUncounted()
 	}
+
 	if err != nil {
 		return false, err
 	}
+
 	if report.Topics == 0 {
 		return false, os.Remove(rc.store.path(next))
 	}
+
 	rc.metadataLost = true
 	rc.store.addRecoveryNote(fmt.Sprintf("%d topics were salvaged from %s", report.Topics, name))
+
 	return true, nil
 }
 
@@ -509,5 +572,6 @@ func (rc *recovery) volumeCandidates() ([]*format.VolumeMeta, error) {
 			volumes[n] = &format.VolumeMeta{Number: n, Name: e.Name(), Ledgers: format.UnknownLedgers}
 		}
 	}
+
 	return slices.Collect(maps.Values(volumes)), err
 }

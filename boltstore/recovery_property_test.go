@@ -41,6 +41,7 @@ func TestRecoveryOfRandomlyDamagedStores(t *testing.T) {
 		images = 40
 		perImage = 25
 	}
+
 	seed := uint64(envNumber("WAYSIDE_SEED", 1))
 	var sum recoverySummary
 	for i := range images {
@@ -57,11 +58,13 @@ func TestRecoveryOfRandomlyDamagedStores(t *testing.T) {
 				for range max(1, r.IntN(4)) {
 					faults = append(faults, injectFault(r, files))
 				}
+
 				t.Logf("seed %d, killed %v: %s", seed, image.killed, strings.Join(faults, "; "))
 				image.verifyRecovery(t, files, len(faults) == 1, &sum)
 			})
 		}
 	}
+
 	t.Logf("%+v", sum)
 	if sum.LossCounted == 0 {
 		t.Error("no fault caused a countable loss")
@@ -98,6 +101,7 @@ func (image *storeImage) findBlocks() {
 	for p := range image.entries {
 		starts[format.PositionCRC(p.Ledger, p.Entry, nil)] = p
 	}
+
 	for name, b := range image.files {
 		for at := 0; at+format.BlockHeaderSize < len(b); at++ {
 			end := at + format.BlockSize(b[at:])
@@ -114,6 +118,7 @@ func (image *storeImage) findBlocks() {
 					end = max(end,
 						min(len(b), from+journal.FrameHeaderSize+int(binary.LittleEndian.Uint32(b[from+12:]))))
 				}
+
 				image.blocks = append(image.blocks, storedBlock{name, from, end, edge.Range{First: first, Last: last}})
 			}
 		}
@@ -139,11 +144,13 @@ func (image *storeImage) verifyIntactAreServed(t *testing.T, files map[string][]
 		if _, known := named[e.topic]; !known {
 			named[e.topic] = bytes.Contains(all, []byte("default\x02"+e.topic))
 		}
+
 		if !served[p] && named[e.topic] &&
 			!slices.ContainsFunc(touched, func(b storedBlock) bool { return b.entries.Contains(p) }) {
 			missing = append(missing, p)
 		}
 	}
+
 	if slices.SortFunc(missing, edge.Position.Compare); len(missing) > 0 {
 		t.Errorf("%d intact entries from %v to %v are not served", len(missing), missing[0], missing[len(missing)-1])
 	}
@@ -165,12 +172,14 @@ func (image *storeImage) damageEachPage(t *testing.T, r *rand.Rand) {
 	if testing.Short() {
 		oneIn = 200
 	}
+
 	for _, name := range slices.Sorted(maps.Keys(image.files)) {
 		clean := image.files[name]
 		try := func(what string, always bool, damage func(b []byte) []byte) {
 			if sampled := r.IntN(oneIn) == 0; !always && !sampled && os.Getenv("WAYSIDE_RUN") != "full" {
 				return
 			}
+
 			t.Run(name+" "+what, func(t *testing.T) {
 				files := maps.Clone(image.files)
 				files[name] = damage(bytes.Clone(clean))
@@ -179,12 +188,14 @@ func (image *storeImage) damageEachPage(t *testing.T, r *rand.Rand) {
 		}
 		isData := strings.HasSuffix(name, format.FileSuffix)
 		try("first pages zeroed", isData, func(b []byte) []byte { clear(b[:min(len(b), 2*page)]); return b })
+
 		for at := 0; at < len(clean); at += page {
 			try(fmt.Sprint("truncated at page ", at/page), isData && at/page == len(clean)/page/2,
 				func(b []byte) []byte { return b[:at] })
 			if !isData || (at > page && binary.NativeEndian.Uint64(clean[at:]) != uint64(at/page)) {
 				continue
 			}
+
 			bit := r.IntN(8 * 64)
 			try(fmt.Sprintf("page %d bit %d", at/page, bit), false, func(b []byte) []byte {
 				b[at+bit/8] ^= 1 << (bit % 8)
@@ -222,14 +233,17 @@ func buildImage(t *testing.T, r *rand.Rand, killed, rotate bool) *storeImage {
 	image := &storeImage{options: o, killed: killed, entries: map[edge.Position]storedEntry{}}
 	s := mustOpen(t, o)
 	logs := make([]edge.Log, 2+r.IntN(5))
+
 	for i := range logs {
 		logs[i] = mustOpenLog(t, s, fmt.Sprint("t", i), "sub")
 	}
+
 	const steps = 120
 	for step := range steps {
 		i := r.IntN(len(logs))
 		l := logs[i]
 		image.appendBurst(t, r, fmt.Sprint("t", i), l)
+
 		switch closed := l.Ledgers().Closed; {
 		case rotate && (step == steps/3 || step == 2*steps/3):
 			must(t, onCommitter(s, func() error { return forceRotation(s) }))
@@ -244,14 +258,18 @@ func buildImage(t *testing.T, r *rand.Rand, killed, rotate bool) *storeImage {
 			must(t, await(func(done func(error)) { s.PutValue(fmt.Sprint("key", step), make([]byte, 300), done) }))
 		}
 	}
+
 	if killed {
 		must(t, onCommitter(s, func() error { return errors.Join(s.table.Journal.Prepare(), image.readFiles()) }))
 	}
+
 	must(t, s.Close())
 	if !killed {
 		must(t, image.readFiles())
 	}
+
 	image.findBlocks()
+
 	return image
 }
 
@@ -262,6 +280,7 @@ func forceRotation(s *Store) error {
 			return err
 		}
 	}
+
 	return s.allocator.rotate()
 }
 
@@ -277,6 +296,7 @@ func (image *storeImage) appendBurst(t *testing.T, r *rand.Rand, topic string, l
 				done <- err
 			})
 	}
+
 	for range n {
 		must(t, <-done)
 	}
@@ -289,13 +309,16 @@ func (image *storeImage) readFiles() error {
 		if e.Name() == vfs.LockFileName || strings.HasPrefix(e.Name(), "spare-") {
 			continue
 		}
+
 		b, rerr := os.ReadFile(filepath.Join(image.options.Path, e.Name()))
 		if rerr == nil && strings.HasSuffix(e.Name(), format.FileSuffix) {
 			b = b[:usedPages(b)*boltfile.PageSize] // so that faults hit pages in use
 		}
+
 		image.files[e.Name()] = b
 		err = errors.Join(err, rerr)
 	}
+
 	return err
 }
 
@@ -306,12 +329,14 @@ func injectFault(r *rand.Rand, files map[string][]byte) string {
 	if r.IntN(3) == 0 {
 		name = names[len(names)-2] // usually the main file, which sorts just before the ID file
 	}
+
 	b := bytes.Clone(files[name])
 	kind := r.IntN(16)
 	if kind == 0 || len(b) < boltfile.PageSize {
 		delete(files, name)
 		return name + " deleted"
 	}
+
 	files[name] = b
 	at := r.IntN(len(b)/boltfile.PageSize) * boltfile.PageSize
 	pages := b[at:min(len(b), at+boltfile.PageSize*(1+r.IntN(4)/3*r.IntN(4)))]
@@ -329,12 +354,14 @@ func injectFault(r *rand.Rand, files map[string][]byte) string {
 		for i := range pages {
 			pages[i] = byte(r.Uint32())
 		}
+
 		what = fmt.Sprint(len(pages), " random bytes")
 	default:
 		at += r.IntN([]int{64, 512, boltfile.PageSize}[r.IntN(3)]) // headers and keys are at the start of a page
 		b[at] ^= 1 << r.IntN(8)
 		what = "bit flipped"
 	}
+
 	return fmt.Sprintf("%s at %d: %s", name, at, what)
 }
 
@@ -344,6 +371,7 @@ func (image *storeImage) verifyRecovery(t *testing.T, files map[string][]byte, s
 	for name, b := range files {
 		must(t, os.WriteFile(filepath.Join(o.Path, name), b, 0o600))
 	}
+
 	readable := checkedPositions(t, o.Path)
 	s := mustOpen(t, o)
 	t.Logf("recovery notes: %q", s.Stats().RecoveryNotes)
@@ -360,6 +388,7 @@ func (image *storeImage) verifyRecovery(t *testing.T, files map[string][]byte, s
 			t.Fatalf("entry %v of %s passed the check but is not served", p, image.entries[p].topic)
 		}
 	}
+
 	rootLost := slices.ContainsFunc(s.Stats().RecoveryNotes, func(note string) bool {
 		return strings.Contains(note, "no usable data file")
 	})
@@ -371,6 +400,7 @@ func (image *storeImage) verifyRecovery(t *testing.T, files map[string][]byte, s
 	firstLost := image.commits + 1
 	lastServed := 0
 	damage := s.Stats().Damage
+
 	for p, e := range image.entries {
 		if served[p] {
 			lastServed = max(lastServed, e.commit)
@@ -378,6 +408,7 @@ func (image *storeImage) verifyRecovery(t *testing.T, files map[string][]byte, s
 			lost += int64(e.Meta.Messages)
 		}
 	}
+
 	var tail int64 // messages after the last one that is served, and in its burst
 	for p, e := range image.entries {
 		if !served[p] && e.commit >= lastServed {
@@ -385,6 +416,7 @@ func (image *storeImage) verifyRecovery(t *testing.T, files map[string][]byte, s
 			firstLost = min(firstLost, e.commit)
 		}
 	}
+
 	usedOlderState := slices.ContainsFunc(s.Stats().RecoveryNotes, func(note string) bool {
 		return strings.Contains(note, "last two states") || strings.Contains(note, "were salvaged")
 	})
@@ -404,6 +436,7 @@ func (image *storeImage) verifyRecovery(t *testing.T, files map[string][]byte, s
 		if !image.journalOverwritten(files) {
 			t.Errorf("a flipped bit lost %d messages, reported %+v", lost, damage)
 		}
+
 		if damage.TornCommit {
 			sum.TornTail++
 		} else {
@@ -414,6 +447,7 @@ func (image *storeImage) verifyRecovery(t *testing.T, files map[string][]byte, s
 		t.Errorf("%d messages are lost (the tail from commit %d on has %d), reported %+v",
 			lost, firstLost, tail, damage)
 	}
+
 	sum.Stores++
 	sum.EntriesStored += len(image.entries)
 	sum.EntriesChecked += len(readable)
@@ -425,11 +459,13 @@ func (image *storeImage) verifyRecovery(t *testing.T, files map[string][]byte, s
 			t.Errorf("position %v was reused", e.Position)
 		}
 	}
+
 	must(t, s.Close())
 	s = mustOpen(t, o)
 	if again := image.served(t, s); !maps.Equal(again, served) {
 		t.Errorf("the second start serves %d entries, the first served %d", len(again), len(served))
 	}
+
 	if d := s.Stats().Damage; d.Messages > 0 {
 		t.Errorf("the second start reports the loss again: %+v", d)
 	}
@@ -442,6 +478,7 @@ func (image *storeImage) differs(files map[string][]byte, prefix string) bool {
 			return true
 		}
 	}
+
 	return false
 }
 
@@ -452,10 +489,12 @@ func (image *storeImage) journalOverwritten(files map[string][]byte) bool {
 		for i, c := range files[name] {
 			changed += int(boolToInt(c != b[i]))
 		}
+
 		if strings.HasPrefix(name, "journal-") && changed > 1 {
 			return true
 		}
 	}
+
 	return false
 }
 
@@ -471,17 +510,21 @@ func checkedPositions(t *testing.T, dir string) (readable []edge.Position) {
 	i, err := fsck.Inspect(dir)
 	must(t, err)
 	defer i.Close()
+
 	sum, err := i.Check(func(fsck.Finding) {})
 	must(t, err)
+
 	for _, topic := range i.Summary().Topics {
 		must(t, i.Scan(topic.Name, func(p edge.Position, _ edge.EntryMetadata) bool {
 			readable = append(readable, p)
 			return true
 		}))
 	}
+
 	if int64(len(readable)) != sum.Entries {
 		t.Fatalf("Check counts %d entries, a scan of the same inspection finds %d", sum.Entries, len(readable))
 	}
+
 	return readable
 }
 
@@ -494,30 +537,37 @@ func (image *storeImage) served(t *testing.T, s *Store) map[edge.Position]bool {
 		must(t, err)
 		_, err = l.Cursors()
 		must(t, err)
+
 		for next := l.Ledgers().Start().Next(); ; {
 			res, err := l.Read([]edge.Range{{First: next, Last: edge.Latest}}, 7, 1<<20)
 			must(t, err)
 			if len(res.Entries)+len(res.Lost) == 0 {
 				break
 			}
+
 			for _, e := range res.Entries {
 				if next = e.Position.Next(); string(e.Data) == "new" {
 					continue // appended after the recovery
 				}
+
 				// An entry that is not in the image was trimmed, and was restored with an older
 				// file.
 				want, ok := image.entries[e.Position]
 				if ok && (want.topic != record.Name.Local || want.Index != e.Index || !bytes.Equal(want.Data, e.Data)) {
 					t.Fatalf("entry %v of %s differs from the stored entry", e.Position, record.Name.Local)
 				}
+
 				served[e.Position] = true
 			}
+
 			for _, r := range res.Lost {
 				next = edge.Max(next, r.Last.Next())
 			}
 		}
+
 		must(t, await(l.Close))
 	}
+
 	return served
 }
 
@@ -531,6 +581,7 @@ func TestDamagedBlockDoesNotHideItsEntriesInTheJournal(t *testing.T) {
 		for name, b := range image.files {
 			must(t, os.WriteFile(filepath.Join(o.Path, name), b, 0o600))
 		}
+
 		must(t, os.Truncate(filepath.Join(o.Path, file), int64(size)))
 		s, err := openWithoutCommitter(o)
 		must(t, err)
@@ -540,15 +591,18 @@ func TestDamagedBlockDoesNotHideItsEntriesInTheJournal(t *testing.T) {
 				replayed = replayed || ref.Last() == want
 			}
 		}
+
 		if must(t, s.closeFiles()); !replayed {
 			return
 		}
+
 		overlaps++
 		s = mustOpen(t, o)
 		must(t, onCommitter(s, s.checkpointer.flushAll))
 		if !image.served(t, s)[want] {
 			t.Errorf("entry %v is not served after the flush", want)
 		}
+
 		must(t, s.Close())
 	}
 	for seed := uint64(0); overlaps < 2 && seed < 100; seed++ {
@@ -570,6 +624,7 @@ func TestDamagedBlockDoesNotHideItsEntriesInTheJournal(t *testing.T) {
 			}
 		}
 	}
+
 	if overlaps == 0 {
 		t.Error("no block was both in the main file and in the journal")
 	}

@@ -32,9 +32,11 @@ func spreadStore(t *testing.T) Options {
 	o.LedgerEntries = 40
 	s := mustOpen(t, o)
 	var logs []edge.Log
+
 	for _, name := range []string{"a", "b", "c"} {
 		logs = append(logs, mustOpenLog(t, s, name, "sub"))
 	}
+
 	for i := range 30 {
 		for _, l := range logs {
 			must(t, appendTogether(l.(*topicLog), edge.Message{
@@ -43,17 +45,21 @@ func spreadStore(t *testing.T) Options {
 			}, 4))
 		}
 	}
+
 	must(t, onCommitter(s, func() (err error) {
 		for did := true; did && err == nil && s.checkpointer.flushDue(); {
 			did, err = s.checkpointer.flushStep()
 		}
+
 		if s.table.PartlyFlushed(1) == nil {
 			return errors.New("no ledger is partly flushed")
 		}
+
 		return err
 	}))
 	must(t, await(func(done func(error)) { s.PutValue("key", []byte("value"), done) }))
 	must(t, s.Close())
+
 	return o
 }
 
@@ -68,6 +74,7 @@ func fillPage(t *testing.T, o Options, bucket func(tx *bbolt.Tx) *bbolt.Bucket) 
 	if page == 0 {
 		t.Fatal("the bucket is inline and has no root page")
 	}
+
 	edit(t, mainPath(t, o.Path), func(b []byte) []byte {
 		copy(b[page*boltfile.PageSize:], bytes.Repeat([]byte{0xFF}, boltfile.PageSize))
 		return b
@@ -138,14 +145,17 @@ func TestRecoveryKeepsReadableEntries(t *testing.T) {
 				if must(t, err); len(entries) != 120 {
 					t.Errorf("topic %s has %d of 120 entries", topic, len(entries))
 				}
+
 				if cursors, err := l.Cursors(); err != nil || len(cursors) != 1 {
 					t.Errorf("topic %s has cursors %v: %v", topic, cursors, err)
 				}
 			}
+
 			repaired := !strings.Contains(name, "journal") // the damage precedes the checkpoint, so it needs no repair
 			if d := stats.Damage; d.Entries != 0 || d.Messages != 0 || repaired != (len(stats.RecoveryNotes) > 0) {
 				t.Errorf("nothing is lost, the start reported %+v and %q", d, stats.RecoveryNotes)
 			}
+
 			var value string
 			must(t, s.ScanValues("key", func(_ string, v []byte) bool { value = string(v); return true }))
 			if value != "value" {
@@ -171,6 +181,7 @@ func TestCorruptEntryIsCountedOnce(t *testing.T) {
 			must(t, err)
 		}
 	}
+
 	if d := s.Stats().Damage; d.Entries != 1 || d.Messages != 2 || d.Uncounted || len(d.Topics) != 1 {
 		t.Errorf("got damage %+v, want one entry with two messages", d)
 	}
@@ -215,6 +226,7 @@ func TestMissingJournalTailIsReported(t *testing.T) {
 	s := mustOpen(t, o)
 	mustAppend(t, mustOpenLog(t, s, "a", "sub"), "one", "two")
 	must(t, onCommitter(s, s.table.Journal.Prepare))
+
 	for name, damage := range map[string]func(string) error{
 		"removed":   os.Remove,
 		"truncated": func(path string) error { return os.Truncate(path, boltfile.PageSize+48) },
@@ -253,10 +265,12 @@ func TestQuarantineKeepsJournalEntries(t *testing.T) {
 			break
 		}
 	}
+
 	wantTexts(t, bad, "one", "two")
 	if st := s.Stats(); st.Damage.Quarantined != 1 || st.Failed == nil || await(s.Pulse) == nil {
 		t.Errorf("Stats() = %+v, want one quarantined topic and a failure that requires a restart", st)
 	}
+
 	must(t, s.Close())
 	s = mustOpen(t, o)
 	wantTexts(t, mustOpenLog(t, s, "bad"), "one", "two")
@@ -274,6 +288,7 @@ func TestTopicOpensWhileWritesFail(t *testing.T) {
 		if readOnly.Load() {
 			return syscall.EROFS
 		}
+
 		return nil
 	}
 	s := mustOpen(t, o)
@@ -287,6 +302,7 @@ func TestTopicOpensWhileWritesFail(t *testing.T) {
 	if _, err := tryAppend(b, "refused"); err == nil {
 		t.Fatal("the append succeeded")
 	}
+
 	// A repair that cannot open the main file for writing must leave it readable.
 	path := mainPath(t, o.Path)
 	must(t, os.Rename(path, path+".hidden"))
@@ -299,9 +315,11 @@ func TestTopicOpensWhileWritesFail(t *testing.T) {
 	if cursors, err := a.Cursors(); err != nil || len(cursors) != 1 {
 		t.Errorf("Cursors() = %v, %v; want one cursor", cursors, err)
 	}
+
 	if _, err := s.OpenLog(topicName("new"), nil); !errors.Is(err, edge.ErrStorage) {
 		t.Errorf("creating a topic: got %v, want ErrStorage", err)
 	}
+
 	if slices.ContainsFunc(s.Summaries(), func(sum edge.TopicSummary) bool { return sum.Name.Local == "new" }) {
 		t.Error("the rejected topic exists")
 	}
@@ -315,10 +333,12 @@ func TestCorruptValuesOnAFullDisk(t *testing.T) {
 	for _, key := range []string{"both copies", "key", "one copy"} {
 		must(t, await(func(done func(error)) { s.PutValue(key, []byte("value"), done) }))
 	}
+
 	must(t, onCommitter(s, func() error {
 		return s.committer.update(func(cb *commitBatch) error {
 			cb.changed = true
 			values := cb.tx.Bucket(format.BucketCatalog)
+
 			return errors.Join(
 				corruptValue(values, []byte("one copy")),
 				corruptValue(values, []byte("both copies")),
@@ -332,6 +352,7 @@ func TestCorruptValuesOnAFullDisk(t *testing.T) {
 		if tx.Bucket(format.BucketCatalog).Get([]byte("key")) != nil { // the repair
 			return berrors.ErrMaxSizeReached
 		}
+
 		return tx.Commit()
 	}
 	s = mustOpen(t, o)
@@ -340,6 +361,7 @@ func TestCorruptValuesOnAFullDisk(t *testing.T) {
 	if want := map[string]string{"one copy": "value"}; !maps.Equal(got, want) {
 		t.Errorf("values are %q, want %q", got, want)
 	}
+
 	if got, want := slices.Sorted(slices.Values(s.Stats().Damage.Values)),
 		[]string{"both copies", "key", "kez"}; !slices.Equal(got, want) {
 		t.Errorf("corrupt values are %q, want %q", got, want)
@@ -354,6 +376,7 @@ func TestDamagedIndexPageLosesNoEntries(t *testing.T) {
 	o.hooks.sync = func(*os.File) error { return nil }
 	s := mustOpen(t, o)
 	stored := map[string][]edge.Entry{}
+
 	for _, topic := range []string{"a", "b"} {
 		l := mustOpenLog(t, s, topic, "sub")
 		for i := range 120 { // two leaves below a branch page
@@ -361,6 +384,7 @@ func TestDamagedIndexPageLosesNoEntries(t *testing.T) {
 			must(t, onCommitter(s, s.checkpointer.flushAll)) // one block for each append
 		}
 	}
+
 	must(t, s.Close())
 	drainJournal(t, o)
 	var topicsPage, topicPage, blocksPage, branch uint64
@@ -372,6 +396,7 @@ func TestDamagedIndexPageLosesNoEntries(t *testing.T) {
 		topicPage = uint64(b.Root())
 		blocksPage = uint64(blocks.Root())
 		branch = uint64(blocks.Bucket(firstKey(blocks)).Root())
+
 		return nil
 	})
 	file, err := os.ReadFile(mainPath(t, o.Path))
@@ -382,10 +407,12 @@ func TestDamagedIndexPageLosesNoEntries(t *testing.T) {
 	if flags != 1 || count < 2 {
 		t.Fatalf("the ledger's root has flags %d and %d elements, want a branch page", flags, count)
 	}
+
 	pages := map[string]uint64{"topics": topicsPage, "topic": topicPage, "blocks": blocksPage, "branch": branch}
 	for i := range count {
 		pages[fmt.Sprint("leaf ", i)] = binary.NativeEndian.Uint64(p[boltPageHeader+i*boltElement+8:])
 	}
+
 	unlinkLastBlock := func(t *testing.T, o Options, topic uint64) {
 		editMain(t, o, func(tx *bbolt.Tx) error {
 			blocks := format.TopicBucket(tx, topic).Bucket(format.BucketBlocks)
@@ -408,7 +435,9 @@ func TestDamagedIndexPageLosesNoEntries(t *testing.T) {
 			if name == stale {
 				unlinkLastBlock(t, o, 1)
 			}
+
 			overwrite(t, o, id)
+
 			for range 2 {
 				s := mustOpen(t, o)
 				for topic, want := range stored {
@@ -417,13 +446,16 @@ func TestDamagedIndexPageLosesNoEntries(t *testing.T) {
 						wantEntries(t, l, want[from:])
 					}
 				}
+
 				if d := s.Stats().Damage; d.Messages > 0 || d.Uncounted {
 					t.Errorf("damage %+v, want no lost messages", d)
 				}
+
 				must(t, s.Close())
 			}
 		})
 	}
+
 	t.Run("a read does not depend on earlier reads of another topic", func(t *testing.T) {
 		o := withPath(o, copyDir(t, o.Path))
 		unlinkLastBlock(t, o, 2)
@@ -455,6 +487,7 @@ func TestBlockWithCorruptKeyIsFoundAsOrphan(t *testing.T) {
 		stored = append(stored, mustAppend(t, l, fmt.Sprintf("%1200d", i))...)
 		must(t, onCommitter(s, s.checkpointer.flushAll)) // one block for each append
 	}
+
 	var leaf uint64
 	volumePath := s.main.Path
 	must(t, onCommitter(s, func() error { return forceRotation(s) }))
@@ -473,6 +506,7 @@ func TestBlockWithCorruptKeyIsFoundAsOrphan(t *testing.T) {
 		// the value follows the key, and starts with the page number
 		key[4] = 1
 		key[8+4] = 1
+
 		return b
 	})
 	wantEntries(t, mustOpenLog(t, mustOpen(t, o), "a"), stored[1:])
@@ -496,12 +530,14 @@ func storeWithLostJournal(t *testing.T, orphan bool) (Options, []edge.Entry) {
 	if orphan {
 		must(t, s.checkpointer.flushLedgers(s.table.PartlyFlushed(1)...))
 	}
+
 	must(t, errors.Join(err, s.closeFiles()))
 	edit(t, mainPath(t, o.Path), func(b []byte) []byte { copy(b, before[:2*boltfile.PageSize]); return b })
 	segments, _ := filepath.Glob(filepath.Join(o.Path, "journal-*"))
 	for _, path := range segments {
 		edit(t, path, func(b []byte) []byte { clear(b); return b })
 	}
+
 	return o, stored
 }
 
@@ -520,6 +556,7 @@ func TestLossOfTheJournalIsReportedOnce(t *testing.T) {
 			(len(st.RecoveryNotes) > 0) != first {
 			t.Errorf("start %d: lost %v, reported %+v and %q", start, lost, st.Damage, st.RecoveryNotes)
 		}
+
 		mustAppend(t, l, "new")
 		must(t, errors.Join(onCommitter(s, s.checkpointer.flushAll), s.Close()))
 	}
@@ -533,6 +570,7 @@ func TestMissingVolumeIsReportedOnce(t *testing.T) {
 	volume := mainPath(t, o.Path)
 	must(t, onCommitter(s, func() error { return errors.Join(s.checkpointer.flushAll(), forceRotation(s)) }))
 	must(t, errors.Join(s.Close(), os.Remove(volume)))
+
 	for start := range 3 {
 		s := mustOpen(t, o)
 		st := s.Stats()
@@ -540,6 +578,7 @@ func TestMissingVolumeIsReportedOnce(t *testing.T) {
 		if st.Damage.Messages != want || int64(len(st.RecoveryNotes)) != want {
 			t.Errorf("start %d: reported %+v and %q", start, st.Damage, st.RecoveryNotes)
 		}
+
 		must(t, s.Close())
 	}
 }
@@ -561,6 +600,7 @@ func TestSuspectStoreFinishesRecoveryWhenItHasRoom(t *testing.T) {
 		if !hasRoom.Load() {
 			return berrors.ErrMaxSizeReached
 		}
+
 		return tx.Commit()
 	}
 	s := mustOpen(t, o)
@@ -570,20 +610,25 @@ func TestSuspectStoreFinishesRecoveryWhenItHasRoom(t *testing.T) {
 		t.Fatalf("got %d entries under incarnation ID %s, %v; want 2 and a successor of %s",
 			len(served), renewed, err, former)
 	}
+
 	must(t, await(func(done func(error)) {
 		l.SaveCursor("sub", func() edge.CursorState { return edge.CursorState{MarkDelete: stored[0].Position} }, done)
 	}))
 	if _, err := tryAppend(l, "early"); !errors.Is(err, edge.ErrStoreFull) || !new(s.Stats()).OutOfSpace() {
 		t.Fatalf("append to a suspect store: got %v and %+v, want a full store", err, s.Stats())
 	}
+
 	hasRoom.Store(true)
+
 	for deadline := time.Now().Add(time.Minute); s.suspect.Load() && time.Now().Before(deadline); {
 		time.Sleep(10 * time.Millisecond)
 	}
+
 	must(t, await(l.Recover))
 	if e := mustAppend(t, l, "new")[0]; e.Position.Ledger == stored[0].Position.Ledger || l.IncarnationID() != renewed {
 		t.Errorf("appended at %v under %s, want a new ledger and %s", e.Position, l.IncarnationID(), renewed)
 	}
+
 	s = reopen(t, s, o)
 	if got, notes := mustOpenLog(t, s, "a").IncarnationID(), s.Stats().RecoveryNotes; got != renewed || len(notes) > 0 {
 		t.Errorf("second start: incarnation ID %s and notes %q, want %s and none", got, notes, renewed)
@@ -618,12 +663,14 @@ func TestRecoveryDoesNotAdoptAnotherTopicsLedger(t *testing.T) {
 	o := smallOptions(t)
 	o.LedgerEntries = 4
 	s := mustOpen(t, o)
+
 	for _, topic := range []string{"a", "b"} { // the ledgers of a have lower IDs and would fit into b
 		l := mustOpenLog(t, s, topic, "sub")
 		for range 10 {
 			mustAppend(t, l, topic)
 		}
 	}
+
 	must(t, s.Close())
 	drainJournal(t, o)
 	editMain(t, o, func(tx *bbolt.Tx) error {
@@ -635,11 +682,13 @@ func TestRecoveryDoesNotAdoptAnotherTopicsLedger(t *testing.T) {
 
 	entries, lost, err := collectServed(mustOpenLog(t, mustOpen(t, o), "b"))
 	must(t, err)
+
 	for _, e := range entries {
 		if string(e.Data) != "b" {
 			t.Errorf("topic b serves entry %v of topic %s", e.Position, e.Data)
 		}
 	}
+
 	if len(lost) == 0 && len(entries) != 10 { // its own blocks may survive in free pages
 		t.Error("topic b reports no lost range")
 	}
@@ -657,6 +706,7 @@ func crashesDuringRecovery(t *testing.T, o Options) (dirs []string) {
 	s, err := openWithoutCommitter(o)
 	must(t, err)
 	must(t, s.closeFiles())
+
 	return dirs
 }
 
@@ -669,13 +719,16 @@ func TestRepairedMetadataRenewsIncarnations(t *testing.T) {
 	s := mustOpen(t, clean)
 	var last edge.Entry
 	var incarnation string
+
 	for _, topic := range []string{"a", "b"} {
 		l := mustOpenLog(t, s, topic, "sub")
 		for range 10 {
 			last = mustAppend(t, l, topic)[0]
 		}
+
 		incarnation = l.IncarnationID()
 	}
+
 	must(t, await(func(done func(error)) { s.PutValue("key", []byte("value"), done) }))
 	must(t, s.Close())
 	drainJournal(t, clean)
@@ -697,11 +750,13 @@ func TestRepairedMetadataRenewsIncarnations(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			o := withPath(clean, copyDir(t, clean.Path))
 			editMain(t, o, damage)
+
 			for i, dir := range crashesDuringRecovery(t, o) {
 				if mustOpenLog(t, mustOpen(t, withPath(o, dir)), "b").IncarnationID() == incarnation {
 					t.Errorf("crash after commit %d: the incarnation ID is unchanged", i+1)
 				}
 			}
+
 			s := mustOpen(t, o)
 			l := mustOpenLog(t, s, "b")
 			renewed := l.IncarnationID()
@@ -710,12 +765,14 @@ func TestRepairedMetadataRenewsIncarnations(t *testing.T) {
 				t.Errorf("appended at %v with incarnation ID %s, want a new ledger and ID; notes %q",
 					added.Position, renewed, s.Stats().RecoveryNotes)
 			}
+
 			must(t, s.Close())
 			if got := mustOpenLog(t, mustOpen(t, o), "b").IncarnationID(); got != renewed {
 				t.Errorf("second start: incarnation ID %s, want %s", got, renewed)
 			}
 		})
 	}
+
 	t.Run("a full disk only postpones the renewal", func(t *testing.T) {
 		for fitting := range 5 {
 			o := withPath(clean, copyDir(t, clean.Path))
@@ -728,13 +785,16 @@ func TestRepairedMetadataRenewsIncarnations(t *testing.T) {
 				if commits++; commits > fitting {
 					return berrors.ErrMaxSizeReached
 				}
+
 				return tx.Commit()
 			}
+
 			for range 2 {
 				s := mustOpen(t, full)
 				wantEntries(t, mustOpenLog(t, s, "b"), []edge.Entry{last})
 				_ = s.Close() // its last commit does not fit
 			}
+
 			if mustOpenLog(t, mustOpen(t, o), "b").IncarnationID() == incarnation {
 				t.Errorf("full after %d commits: the incarnation ID is unchanged once there is space", fitting)
 			}
@@ -754,6 +814,7 @@ func TestRecoveryWithStaleTopicMetadata(t *testing.T) {
 		for range n {
 			mustAppend(t, l, "m")
 		}
+
 		must(t, s.Close())
 		drainJournal(t, clean)
 	}

@@ -31,37 +31,45 @@ func (rc *recovery) relinkLedgers() (err error) {
 			err = errors.Join(err, f.Close())
 		}
 	}()
+
 	rc.incomplete = map[*index.Topic]bool{}
 	for _, t := range rc.store.table.Topics {
 		if t.QuarantineErr != nil {
 			continue
 		}
+
 		closed, err := rc.store.table.ClosedLedgers(t)
 		if err != nil {
 			return err
 		}
+
 		open, err := rc.openLedger(t, closed)
 		if err != nil {
 			return err
 		}
+
 		listed := append(closed, open)
 		if journalIncomplete(t, listed) {
 			rc.incomplete[t] = true
 		}
+
 		outdated := rc.formerMain != nil && (rc.incomplete[t] || rc.store.loss.uncounted)
 		if !outdated && open == t.Meta.Open && salvage.Contiguous(t.Meta.TrimmedTotals, listed) {
 			continue
 		}
+
 		if files == nil {
 			rc.noteDamage("damaged ledger lists were rebuilt")
 			if files, err = rc.dataFiles(); err != nil {
 				return err
 			}
 		}
+
 		if err := rc.relink(t, listed, files, outdated); err != nil {
 			return fmt.Errorf("restore the ledgers of %s: %w", t.Name, err)
 		}
 	}
+
 	return nil
 }
 
@@ -73,6 +81,7 @@ func (rc *recovery) relink(t *index.Topic, listed []format.LedgerMeta, files []*
 	if len(t.JournalRefs) > 0 {
 		journal = edge.Position{Ledger: t.JournalRefs[0].Ledger, Entry: t.JournalRefs[0].First}
 	}
+
 	unlisted := func(id int64) bool {
 		return id > meta.LastTrimmed.Ledger &&
 			!slices.ContainsFunc(listed, func(lm format.LedgerMeta) bool { return lm.Info.Ledger == id })
@@ -88,26 +97,32 @@ func (rc *recovery) relink(t *index.Topic, listed []format.LedgerMeta, files []*
 		bounds.After = max(0, meta.Backlog.Start().Ledger-1)
 		bounds.FromIndex = 0
 	}
+
 	found := map[int64]*salvage.FoundLedger{}
 	for _, f := range files {
 		wanted := unlisted
 		if outdated && f.Number == rc.formerMain.Number {
 			wanted = func(id int64) bool { return id > bounds.After && edge.Position{Ledger: id}.Less(journal) }
 		}
+
 		if err := rc.findInFile(t, f, bounds, wanted, found); err != nil {
 			return err
 		}
 	}
+
 	if startUnknown {
 		meta.TrimmedTotals = salvage.Start(meta.TrimmedTotals, found, bounds.After)
 	}
+
 	if outdated {
 		listed = salvage.CatchUp(listed, found, func(n uint64) bool { return rc.store.table.Files.Get(n) != nil })
 		meta.FlushedTo = edge.Max(meta.FlushedTo, edge.Min(journal, listed[len(listed)-1].Info.End().Next()))
 	}
+
 	if err := rc.findInJournal(t, unlisted, found); err != nil {
 		return err
 	}
+
 	return rc.replaceLedgers(t, salvage.RebuildLedgerList(&meta, listed, found), meta.FlushedTo, files)
 }
 
@@ -117,10 +132,12 @@ func (rc *recovery) openLedger(t *index.Topic, closed []format.LedgerMeta) (form
 	if len(closed) == 0 || closed[len(closed)-1].Info.Ledger < t.Meta.Open.Info.Ledger {
 		return t.Meta.Open, nil
 	}
+
 	last := &closed[len(closed)-1]
 	rc.store.loss.addUncounted()
 	rc.store.ids.SkipTo(last.Info.Ledger + 1)
 	id, err := rc.store.ids.Next()
+
 	return last.Next(id, rc.store.opts.Clock().UnixMilli()), err
 }
 
@@ -132,9 +149,11 @@ func journalIncomplete(t *index.Topic, ledgers []format.LedgerMeta) bool {
 			missing += max(0, lm.Info.Last-first.Entry+1)
 		}
 	}
+
 	for _, ref := range t.JournalRefs {
 		missing -= int64(ref.Count)
 	}
+
 	return missing > 0
 }
 
@@ -145,18 +164,22 @@ func (rc *recovery) dataFiles() ([]*volume.File, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	var files []*volume.File
 	for _, e := range list {
 		n, _, ok := format.ParseFileName(e.Name())
 		if listed := rc.store.table.Files.Get(n); !ok || (listed != nil && listed.Name() != e.Name()) {
 			continue
 		}
+
 		f := &volume.File{Number: n, Path: filepath.Join(rc.store.opts.Path, e.Name())}
 		if info, err := e.Info(); err == nil {
 			f.Size.Store(info.Size())
 		}
+
 		files = append(files, f)
 	}
+
 	return files, nil
 }
 
@@ -172,18 +195,21 @@ func (rc *recovery) findInFile(
 		if belongsToOther(tree, t) {
 			return nil
 		}
+
 		return f.EachLedger(tree, tr, t.Number, b, wanted, func(id int64, src volume.BlockIter) error {
 			l := &salvage.FoundLedger{File: f.Number}
 			err := volume.EachBlock(src, wholeLedger(id), func(blk *format.Block, r edge.Range) error {
 				if !blk.BelongsTo(t.Number) { // a stale page can lead to the blocks of another topic
 					return nil
 				}
+
 				return l.Add(blk, r)
 			})
 			// After an interrupted relocation, two files have blocks of the same ledger.
 			if other := found[id]; l.Entries > 0 && (other == nil || other.Entries <= l.Entries) {
 				found[id] = l
 			}
+
 			return err
 		})
 	})
@@ -193,6 +219,7 @@ func (rc *recovery) findInFile(
 	case f.SetAside():
 		return nil // the handle caches the scan for the next topic
 	}
+
 	return f.Close() // the handle caches the file's root, which the next commit may replace
 }
 
@@ -204,9 +231,11 @@ func (rc *recovery) findInJournal(
 		if !unlisted(ref.Ledger) {
 			continue
 		}
+
 		if found[ref.Ledger] == nil {
 			found[ref.Ledger] = &salvage.FoundLedger{File: format.NoFile}
 		}
+
 		err := rc.store.table.ViewJournal(t.JournalRefs[i:i+1], ref.Ledger, func(src volume.BlockIter) error {
 			return volume.EachBlock(src, wholeLedger(ref.Ledger), found[ref.Ledger].Add)
 		})
@@ -214,6 +243,7 @@ func (rc *recovery) findInJournal(
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -229,23 +259,28 @@ func (rc *recovery) replaceLedgers(
 	t *index.Topic, list []format.LedgerMeta, flushedTo edge.Position, files []*volume.File,
 ) error {
 	rc.store.allocator.tryReserve(int64(len(list)) * boltfile.PageSize)
+
 	return rc.store.committer.update(func(cb *commitBatch) error {
 		td, err := cb.loadDelta(t)
 		if err != nil {
 			return err
 		}
+
 		b, err := cb.bucket(t)
 		if err != nil {
 			return err
 		}
+
 		td.meta.Open = list[len(list)-1]
 		td.meta.FlushedTo = flushedTo
 		td.setClosed(list[:len(list)-1])
+
 		for _, lm := range td.closed {
 			if err := format.PutLedger(b, t.Number, &lm); err != nil {
 				return err
 			}
 		}
+
 		cb.volumes = map[uint64]*format.VolumeMeta{}
 		for _, f := range files {
 			if f.Number != rc.store.main.Number &&
@@ -260,6 +295,7 @@ func (rc *recovery) replaceLedgers(
 				}
 			}
 		}
+
 		return nil
 	})
 }
@@ -273,10 +309,13 @@ func (rc *recovery) recountVolumes() error {
 		counted[n] = &format.VolumeMeta{Number: n, Name: v.Name}
 		needed = needed || v.Ledgers > format.UnknownLedgers/2
 	}
+
 	if !needed || len(counted) == 0 {
 		return nil
 	}
+
 	rc.countLedgers(counted)
+
 	for n, v := range counted {
 		inPlace := v.Name == format.FileName(n) && rc.store.table.Files.Get(n) != nil
 		if !rc.store.serving && v.Ledgers == 0 && rc.store.loss.uncounted && inPlace {
@@ -286,6 +325,7 @@ func (rc *recovery) recountVolumes() error {
 			}
 		}
 	}
+
 	return rc.store.committer.update(func(cb *commitBatch) error {
 		cb.changed = true
 		cb.volumes = counted

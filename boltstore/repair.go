@@ -36,11 +36,13 @@ func Repair(dir string, logger *slog.Logger, progress func(done, total int64)) (
 		if !i.MainFileCorrupt() {
 			return nil
 		}
+
 		kept, err := copyJournal(dir)
 		if len(kept) > 0 {
 			out.Notes = append(out.Notes,
 				fmt.Sprintf("%d journal files were copied to *%s*", len(kept), format.SetAsideMark))
 		}
+
 		return err
 	})
 	if err == nil && repairable {
@@ -52,25 +54,30 @@ func Repair(dir string, logger *slog.Logger, progress func(done, total int64)) (
 					"the disk is too full to finish the repair; the broker starts, and finishes it when it has room")
 				out.Postponed = true
 			}
+
 			out.Notes = append(out.Notes, s.recoveryNotes...)
 			for _, loss := range s.loss.report().Topics {
 				out.Notes = append(out.Notes, fmt.Sprintf("%d messages of %s are lost", loss.Messages, loss.Topic))
 			}
 		}
 	}
+
 	if err != nil {
 		return out, fmt.Errorf("repair store: %w", err)
 	}
+
 	i, err := fsck.Inspect(dir)
 	if err != nil {
 		return out, fmt.Errorf("check repaired store: %w", err)
 	}
+
 	i.Progress = progress
 	out.Check, err = i.Check(func(f fsck.Finding) {
 		if !f.Note && len(out.Remaining) < maxRemaining {
 			out.Remaining = append(out.Remaining, f)
 		}
 	})
+
 	return out, errors.Join(err, i.Close())
 }
 
@@ -86,12 +93,15 @@ func copyJournal(dir string) (names []string, err error) {
 		if !strings.HasSuffix(e.Name(), ".seg") {
 			continue
 		}
+
 		name := e.Name() + mark
 		to := filepath.Join(dir, name)
 		if err := vfs.CopyFile(filepath.Join(dir, e.Name()), to); err != nil {
 			return names, errors.Join(fmt.Errorf("keep a copy of the journal: %w", err), vfs.RemoveIfExists(to))
 		}
+
 		names = append(names, name)
 	}
+
 	return names, err
 }

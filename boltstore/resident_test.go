@@ -26,6 +26,7 @@ func mappedKiB(t *testing.T, dir string) (sum int) {
 	if len(mappings) == 0 {
 		t.Fatalf("no file in %s is mapped", dir)
 	}
+
 	for _, mapping := range mappings {
 		var kib int
 		_, rest, _ := strings.Cut(mapping, "\nRss:")
@@ -33,6 +34,7 @@ func mappedKiB(t *testing.T, dir string) (sum int) {
 		must(t, err)
 		sum += kib
 	}
+
 	return sum
 }
 
@@ -72,15 +74,19 @@ func TestRotationReleasesPagesWhileItCopies(t *testing.T) {
 	o.Quota = 1 << 30
 	o.FileLimit = 2 << 30
 	s := mustOpen(t, o)
+
 	for i := range values {
 		must(t, await(func(done func(error)) { s.PutValue(fmt.Sprint(i), make([]byte, valueBytes), done) }))
 	}
+
 	db, err := boltfile.OpenWritable(filepath.Join(t.TempDir(), "copy"), 0)
 	must(t, err)
 	defer db.Close()
+
 	tx, err := db.Begin(true)
 	must(t, err)
 	defer func() { must(t, tx.Rollback()) }()
+
 	to, err := tx.CreateBucket(format.BucketCatalogLarge)
 	must(t, err)
 	must(t, s.main.View(func(old *bbolt.Tx) error {
@@ -88,6 +94,7 @@ func TestRotationReleasesPagesWhileItCopies(t *testing.T) {
 		if kib := mappedKiB(t, o.Path); kib > maxKiB {
 			t.Errorf("%d KiB of the store are resident after the copy, want at most %d", kib, maxKiB)
 		}
+
 		return err
 	}))
 }
@@ -103,6 +110,7 @@ func TestDeletedLargeMessageLeavesThePageCache(t *testing.T) {
 	if must(t, unix.Statfs(o.Path, &fs)); fs.Type == unix.TMPFS_MAGIC {
 		t.Skip("the page cache is the only copy of a file on tmpfs")
 	}
+
 	s := mustOpen(t, o)
 	l := mustOpenLog(t, s, "a", "c")
 	must(t, await(func(done func(error)) {
@@ -118,6 +126,7 @@ func TestDeletedLargeMessageLeavesThePageCache(t *testing.T) {
 		if errno != 0 {
 			return errno
 		}
+
 		return err
 	}))
 	if cached := bytes.Count(pages, []byte{1}) * os.Getpagesize(); cached > size/4 {

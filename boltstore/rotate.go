@@ -37,23 +37,29 @@ func (a *allocator) rotateIfDue(need int64) error {
 	if hasRoom && !a.store.snapshotter.awaitsRotation() {
 		return nil
 	}
+
 	if a.store.table.Files.DiskBytes()-sp.tail()+
 		a.newMainBytes() > a.store.capacity.fileLimit()-a.store.opts.journalReserve() {
 		return nil
 	}
+
 	if c := &a.store.capacity; c.free()-sp.free < c.gcReserve() && !a.store.snapshotter.awaitsRotation() {
 		return nil // the free pages of a volume cannot be used, and garbage collection needs them
 	}
+
 	if pass := a.store.reclaimer.pass; pass != nil && pass.relocation != nil && pass.relocation.nextEntry > 0 {
 		return nil // a ledger must not span two files
 	}
+
 	if a.store.table.PartlyFlushed(1) != nil {
 		a.store.checkpointer.prepareRotation()
 		return nil
 	}
+
 	if err := a.rotate(); err != nil {
 		return fmt.Errorf("rotate main file: %w", err)
 	}
+
 	return nil
 }
 
@@ -71,29 +77,36 @@ func (a *allocator) rotate() error {
 	if errors.Is(err, errCopyIsStale) {
 		err = build(false)
 	}
+
 	if err != nil {
 		if vfs.IsFull(err) {
 			return nil // keep using the old file while it has room
 		}
+
 		return err
 	}
+
 	if c.copied > releaseBytes {
 		debug.FreeOSMemory() // opening the new file makes all of it resident, in addition to the garbage of the copy
 	}
+
 	high := a.space.used
 	f := &volume.File{Number: next, Path: a.store.path(next)}
 	if err = vfs.SyncDir(a.store.opts.Path); err == nil {
 		err = a.openMain(f)
 	}
+
 	if err != nil {
 		return a.abortRotation(f, err)
 	}
+
 	a.store.volumes[old.Number] = &c.volume
 	a.store.reclaimer.purging = false
 	a.store.reclaimer.pass = nil
 	a.store.checkpointer.rotation = nil
 	a.store.table.Files.Put(f, true)
 	a.store.logger().Info("rotated the main file", "volume", format.FileName(old.Number), "main", format.FileName(next))
+
 	return errors.Join(a.closeAsVolume(old, high), a.store.ids.Write(a.store.ids.LeaseEnd, next),
 		a.store.reclaimer.dropIfEmpty(a.store.volumes[old.Number]))
 }
@@ -105,9 +118,11 @@ func (a *allocator) abortRotation(f *volume.File, cause error) error {
 	if err == nil {
 		err = a.openHandle(a.store.main)
 	}
+
 	if err != nil {
 		return a.store.committer.failUntilRestart(errors.Join(cause, err))
 	}
+
 	return cause
 }
 
@@ -117,10 +132,13 @@ func (a *allocator) closeAsVolume(f *volume.File, high int64) error {
 	if err := f.Close(); err != nil {
 		return fmt.Errorf("close volume: %w", err)
 	}
+
 	if err := os.Truncate(f.Path, high); err != nil {
 		return fmt.Errorf("truncate volume: %w", err)
 	}
+
 	f.Size.Store(high)
+
 	return a.measure()
 }
 
@@ -144,20 +162,24 @@ func (a *allocator) yieldToAppends(db *bbolt.DB) error {
 	if err := db.Sync(); err != nil {
 		return err
 	}
+
 	c := &a.store.committer
 	if a.store.table.Journal.UsedBytes() > a.store.checkpointer.journalLimit(0) || !a.store.queue.journaledIsNext() {
 		return nil
 	}
+
 	before := c.lastTxID
 	a.rotating = true
 	c.commitQueued()
 	a.rotating = false
+
 	switch {
 	case c.failure() != nil:
 		return edge.ErrStorage // the cause has been logged
 	case c.lastTxID != before:
 		return errCopyIsStale
 	}
+
 	return nil
 }
 
@@ -166,15 +188,18 @@ func (a *allocator) copyMetadata(c *metadataCopier, db *bbolt.DB) error {
 	if err := c.copyCatalog(db); err != nil {
 		return err
 	}
+
 	keys, err := c.topicKeys()
 	if err != nil {
 		return err
 	}
+
 	for len(keys) > 0 {
 		n := min(len(keys), topicsPerCopy)
 		if err := c.copyTopics(db, keys[:n]); err != nil {
 			return err
 		}
+
 		keys = keys[n:]
 		if c.yield && len(keys) > 0 {
 			if err := a.yieldToAppends(db); err != nil {
@@ -182,7 +207,9 @@ func (a *allocator) copyMetadata(c *metadataCopier, db *bbolt.DB) error {
 			}
 		}
 	}
+
 	list := append(slices.Collect(maps.Values(a.store.volumes)), &c.volume)
+
 	return db.Update(func(tx *bbolt.Tx) error { return a.writeStoreMeta(tx, list) })
 }
 
@@ -193,21 +220,26 @@ func (a *allocator) writeStoreMeta(tx *bbolt.Tx, volumes []*format.VolumeMeta) e
 		if v.Ledgers <= 0 {
 			continue
 		}
+
 		if err := format.PutValue(meta, format.VolumeKey(v.Number), v.Encode()); err != nil {
 			return err
 		}
 	}
+
 	if err := format.PutNumber(meta, format.KeyCeiling, a.store.capacity.ceilingToSave()); err != nil {
 		return err
 	}
+
 	if err := format.PutNumber(meta, format.KeyUptime, a.store.uptime()); err != nil {
 		return err
 	}
+
 	if a.store.checkpointer.lsn > 0 {
 		if err := format.PutNumber(meta, format.KeyCheckpoint, int64(a.store.checkpointer.lsn)); err != nil {
 			return err
 		}
 	}
+
 	return errors.Join(format.PutNumber(meta, format.KeyLease, a.store.ids.LeaseEnd),
 		a.store.recovery.recordRenewal(tx), format.UnshareTopics(tx))
 }
@@ -220,6 +252,7 @@ func (c *metadataCopier) copyCatalog(db *bbolt.DB) error {
 			if err != nil {
 				return err
 			}
+
 			return errors.Join(c.copyBucket(tx.Bucket(format.BucketCatalog), old.Bucket(format.BucketCatalog)),
 				c.copyBucket(tx.Bucket(format.BucketCatalogMirror), old.Bucket(format.BucketCatalog)))
 		})
@@ -233,6 +266,7 @@ func (c *metadataCopier) topicKeys() (keys [][]byte, err error) {
 			return nil
 		})
 	})
+
 	return keys, err
 }
 
@@ -245,6 +279,7 @@ func (c *metadataCopier) copyTopics(db *bbolt.DB, keys [][]byte) error {
 					return err
 				}
 			}
+
 			return nil
 		})
 	})
@@ -259,24 +294,30 @@ func (c *metadataCopier) copyTopic(tx, old *bbolt.Tx, key []byte) error {
 	if err != nil || !ok {
 		return nil
 	}
+
 	from := format.TopicBucket(old, n)
 	if from == nil {
 		return fmt.Errorf("topic without a bucket: %w", edge.ErrCorrupt)
 	}
+
 	to, err := tx.Bucket(format.BucketTopics).CreateBucket(key)
 	if err != nil {
 		return err
 	}
+
 	if err := c.copyTopicBucket(to, from); err != nil {
 		return err
 	}
+
 	ledgers, _, err := format.ReadLedgers(from, n)
 	if err != nil {
 		return err
 	}
+
 	for _, lm := range append(ledgers, meta.Open) {
 		c.volume.AddLedger(&lm)
 	}
+
 	return format.PutTopicMeta(tx, n, bytes.Clone(v))
 }
 
@@ -286,6 +327,7 @@ func (c *metadataCopier) copyTopicBucket(to, from *bbolt.Bucket) error {
 		if bytes.Equal(k, format.BucketBlocks) {
 			return nil
 		}
+
 		return c.copyKey(to, from, k, v)
 	})
 }
@@ -302,12 +344,15 @@ func (c *metadataCopier) copyKey(to, from *bbolt.Bucket, k, v []byte) error {
 		if c.copied/releaseBytes != before/releaseBytes {
 			boltfile.ReleasePages(from.Tx())
 		}
+
 		return to.Put(k, bytes.Clone(v))
 	}
+
 	sub, err := to.CreateBucket(k)
 	if err != nil {
 		return err
 	}
+
 	return c.copyBucket(sub, from.Bucket(k))
 }
 

@@ -19,6 +19,7 @@ func volumeOptions(t testing.TB) Options {
 	o.VolumeBytes = 1 << 20
 	o.BatchBytes = 128 << 10
 	o.LedgerBytes = 256 << 10
+
 	return o
 }
 
@@ -33,44 +34,55 @@ func TestRotation(t *testing.T) {
 	if err := await(func(done func(error)) { s.PutValue("key", make([]byte, 5000), done) }); err != nil {
 		t.Fatal(err)
 	}
+
 	entries := fillBytes(t, l, 6<<20)
 	if n := len(dataFiles(t, o.Path)); n < 4 {
 		t.Fatalf("got %d data files for 6 MiB, want at least 4", n)
 	}
+
 	for round := range 3 {
 		wantEntries(t, l, entries)
 		wantEntries(t, idle, kept)
 		if st := s.Stats(); st.FileBytes > st.FileLimit || len(st.RecoveryNotes) > 0 {
 			t.Fatalf("Stats() = %+v, want files within the limit and no recovery notes", st)
 		}
+
 		if round == 2 {
 			break
 		}
+
 		if err := s.Close(); err != nil {
 			t.Fatal(err)
 		}
+
 		s = mustOpen(t, o)
 		l = mustOpenLog(t, s, "a")
 		idle = mustOpenLog(t, s, "idle")
 		kept = append(kept, mustAppend(t, idle, "more")...)
 		entries = append(entries, fillBytes(t, l, 1<<20)...)
 	}
+
 	if err := await(func(done func(error)) { s.DeleteLog(topicName("idle"), done) }); err != nil {
 		t.Fatal(err)
 	}
+
 	if err := errors.Join(await(l.Roll), await(func(done func(error)) { l.Trim(edge.Latest, done) })); err != nil {
 		t.Fatal(err)
 	}
+
 	if n := dataFiles(t, o.Path); len(n) != 1 {
 		t.Fatalf("got data files %v for an empty store, want only the main file", n)
 	}
+
 	must(t, onCommitter(s, func() error {
 		if err := s.table.Journal.Prepare(); err != nil { // so that the journal's size is stable
 			return err
 		}
+
 		if got, want := s.Stats().FileBytes, fileSize(t, o.Path)+s.table.Journal.DiskBytes(); got != want {
 			return fmt.Errorf("the files take %d bytes, but FileBytes = %d", want, got)
 		}
+
 		return nil
 	}))
 }
@@ -91,6 +103,7 @@ func TestFileLimit(t *testing.T) {
 				if int64(len(stored)*fullEntry) < o.FileLimit/2 {
 					t.Fatalf("round %d: the store is full after only %d entries", round, len(stored))
 				}
+
 				wantEntries(t, l, stored)
 				keep := stored[len(stored)*3/4]
 				at := edge.CursorState{MarkDelete: keep.Position}
@@ -99,6 +112,7 @@ func TestFileLimit(t *testing.T) {
 				if err := errors.Join(await(save), await(l.Roll), await(trim), await(l.Recover)); err != nil {
 					t.Fatalf("round %d: in a full store: %v", round, err)
 				}
+
 				must(t, onCommitter(s, func() error {
 					s.checkpointer.retryAt = time.Time{} // skip the flush backoff
 					return s.reclaimer.purgeAll(t.Context())
@@ -116,14 +130,17 @@ const fullEntry = 40 << 10
 // fillUp appends until the store is full.
 func fillUp(t *testing.T, s *Store, l edge.Log) (stored []edge.Entry) {
 	t.Helper()
+
 	for {
 		e, err := tryAppend(l, fmt.Sprintf("%*d", fullEntry, len(stored)))
 		if errors.Is(err, edge.ErrStoreFull) {
 			return stored
 		}
+
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		stored = append(stored, e)
 		if st := s.Stats(); st.FileBytes > st.FileLimit {
 			t.Fatalf("FileBytes = %d, want at most %d", st.FileBytes, st.FileLimit)
@@ -156,6 +173,7 @@ func openForReclaiming(t *testing.T, fileLimit int64) *Store {
 	o.hooks.gcBackoff = time.Millisecond
 	s := mustOpen(t, o)
 	s.Retain(retainNothing)
+
 	return s
 }
 
@@ -172,6 +190,7 @@ func appendSparsely(t *testing.T, s *Store, bytes int) {
 			if e.Position == entries[7].Position {
 				continue
 			}
+
 			n := len(state.IndividuallyAcked)
 			if n > 0 && state.IndividuallyAcked[n-1].Ledger == e.Position.Ledger &&
 				state.IndividuallyAcked[n-1].Last+1 == e.Position.Entry {
@@ -184,6 +203,7 @@ func appendSparsely(t *testing.T, s *Store, bytes int) {
 				})
 			}
 		}
+
 		saved := state
 		saved.IndividuallyAcked = slices.Clone(state.IndividuallyAcked)
 		err := await(func(done func(error)) { l.SaveCursor("c", func() edge.CursorState { return saved }, done) })
@@ -191,9 +211,11 @@ func appendSparsely(t *testing.T, s *Store, bytes int) {
 			t.Fatal(err)
 		}
 	}
+
 	if st := s.Stats(); st.FileBytes > st.FileLimit {
 		t.Fatalf("FileBytes = %d, want at most %d", st.FileBytes, st.FileLimit)
 	}
+
 	for _, e := range pinned {
 		res, err := l.Read([]edge.Range{{First: e.Position, Last: e.Position}}, 1, 1)
 		if err != nil || len(res.Entries) != 1 || string(res.Entries[0].Data) != string(e.Data) {
@@ -208,20 +230,24 @@ func appendWithRetry(t *testing.T, l edge.Log) (entries []edge.Entry) {
 	t.Helper()
 	retry := time.NewTicker(5 * time.Millisecond)
 	defer retry.Stop()
+
 	for try := 0; len(entries) < 20; {
 		e, err := tryAppend(l, fmt.Sprintf("%10240d", len(entries)))
 		if err == nil {
 			entries = append(entries, e)
 			continue
 		}
+
 		if try++; !errors.Is(err, edge.ErrStoreFull) || try > 2000 {
 			t.Fatalf("attempt %d: %v", try, err)
 		}
+
 		<-retry.C
 		if err := await(l.Recover); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	return entries
 }
 
@@ -232,14 +258,17 @@ func TestMissingVolumeLosesOnlyItsEntries(t *testing.T) {
 	if err := s.Close(); err != nil {
 		t.Fatal(err)
 	}
+
 	files := dataFiles(t, o.Path)
 	if err := os.Remove(filepath.Join(o.Path, files[1])); err != nil {
 		t.Fatal(err)
 	}
+
 	s = mustOpen(t, o)
 	if len(s.Stats().RecoveryNotes) != 1 {
 		t.Errorf("got recovery notes %v, want one", s.Stats().RecoveryNotes)
 	}
+
 	stored := map[string][]edge.Entry{"a": entries}
 	if found := verifyAndAppend(t, s, stored); found == len(entries) || found < len(entries)/2 {
 		t.Errorf("got %d of %d entries, want at least half but not all", found, len(entries))
@@ -256,19 +285,24 @@ func TestNewestVolumeReplacesLostMainFile(t *testing.T) {
 	if err := s.Close(); err != nil {
 		t.Fatal(err)
 	}
+
 	if err := os.Remove(mainPath(t, o.Path)); err != nil {
 		t.Fatal(err)
 	}
+
 	s = mustOpen(t, o)
 	if len(s.Stats().RecoveryNotes) == 0 || s.Summaries()[0].IncarnationID == incarnation {
 		t.Errorf("got recovery notes %v, want at least one and a new incarnation ID", s.Stats().RecoveryNotes)
 	}
+
 	if found := verifyAndAppend(t, s, map[string][]edge.Entry{"a": entries}); found < len(entries)/2 {
 		t.Errorf("got %d of %d entries, want at least half", found, len(entries))
 	}
+
 	if err := s.Close(); err != nil {
 		t.Fatal(err)
 	}
+
 	if s = mustOpen(t, o); len(s.Stats().RecoveryNotes) > 0 {
 		t.Errorf("second start: got recovery notes %v, want none", s.Stats().RecoveryNotes)
 	}
@@ -300,13 +334,16 @@ func TestPendingRotationReleasesSegments(t *testing.T) {
 	o.JournalSegment = 128 << 10
 	s := mustOpen(t, o)
 	var logs []edge.Log
+
 	for i := range 20 {
 		logs = append(logs, mustOpenLog(t, s, fmt.Sprint("t", i), "sub"))
 	}
+
 	stored := make([][]edge.Entry, len(logs))
 	for i := range 8 * len(logs) {
 		stored[i%len(logs)] = append(stored[i%len(logs)], fillBytes(t, logs[i%len(logs)], 20<<10)...)
 	}
+
 	must(t, onCommitter(s, func() error {
 		cp := &s.checkpointer
 		s.opts.JournalBytes /= 2 // as if appends had continued
@@ -316,8 +353,10 @@ func TestPendingRotationReleasesSegments(t *testing.T) {
 				return errors.New("no segment was released while the rotation was pending")
 			}
 		}
+
 		return forceRotation(s)
 	}))
+
 	for i, l := range logs {
 		wantEntries(t, l, stored[i])
 	}
@@ -335,9 +374,11 @@ func TestTrimBetweenFreesLedgersAfterKeptBacklog(t *testing.T) {
 	}
 	must(t, await(func(done func(error)) { l.SaveCursor("c", func() edge.CursorState { return state }, done) }))
 	must(t, await(l.Roll))
+
 	for round := range 3 {
 		later := fillBytes(t, l, 6<<20)
 		must(t, await(func(done func(error)) { l.TrimBetween(kept[1].Position, edge.Latest, done) }))
+
 		for range 2 {
 			_, messages, bytes := l.Ledgers().Totals()
 			summary := s.Summaries()[0]
@@ -347,6 +388,7 @@ func TestTrimBetweenFreesLedgersAfterKeptBacklog(t *testing.T) {
 				t.Fatalf("round %d: %d bytes in the ledgers, %+v, %+v; want few bytes and a backlog of 6",
 					round, bytes, summary, st)
 			}
+
 			first, _ := l.Ledgers().After(kept[1].Position)
 			rest := later[slices.IndexFunc(later, func(e edge.Entry) bool { return e.Position == first }):]
 			wantEntries(t, l, slices.Concat(kept, rest))

@@ -21,6 +21,7 @@ func liveHeap() int64 {
 	runtime.GC()
 	var m runtime.MemStats
 	runtime.ReadMemStats(&m)
+
 	return int64(m.HeapAlloc)
 }
 
@@ -38,12 +39,15 @@ func openMany(t testing.TB, s *Store, n int) []edge.Log {
 			<-sem
 		})
 	}
+
 	all.Wait()
+
 	for _, err := range errs {
 		if err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	return logs
 }
 
@@ -54,10 +58,12 @@ func TestManyTopics(t *testing.T) {
 	if raceEnabled {
 		n = 1000
 	}
+
 	o := DefaultOptions()
 	o.Path = t.TempDir()
 	s := mustOpen(t, o)
 	logs := openMany(t, s, int(n))
+
 	for i, l := range logs {
 		l.Append(edge.Message{Meta: edge.EntryMetadata{Messages: 1}, Data: fmt.Append(nil, i)},
 			func(_ edge.Entry, err error) {
@@ -66,9 +72,11 @@ func TestManyTopics(t *testing.T) {
 				}
 			})
 	}
+
 	if err := s.Close(); err != nil {
 		t.Fatal(err)
 	}
+
 	before := liveHeap()
 	start := time.Now()
 	s = mustOpen(t, o)
@@ -83,13 +91,16 @@ func TestManyTopics(t *testing.T) {
 			t.Fatalf("got summary %+v, want one entry", sum)
 		}
 	}
+
 	if len(summaries) != int(n) {
 		t.Fatalf("got %d summaries, want one per topic", len(summaries))
 	}
+
 	if !raceEnabled && (closed > 700 || open-closed > 1100) {
 		t.Errorf("got %d bytes per closed topic and %d more per open topic, want at most 700 and 1100",
 			closed, open-closed)
 	}
+
 	runtime.KeepAlive(logs)
 }
 
@@ -100,6 +111,7 @@ func appendMany(t testing.TB, l edge.Log, n int) {
 	var all sync.WaitGroup
 	sem := make(chan struct{}, 4000)
 	all.Add(n)
+
 	for i := range n {
 		sem <- struct{}{}
 		m := edge.Message{
@@ -110,10 +122,12 @@ func appendMany(t testing.TB, l edge.Log, n int) {
 			if err != nil {
 				t.Error(err)
 			}
+
 			<-sem
 			all.Done()
 		})
 	}
+
 	all.Wait()
 }
 
@@ -126,9 +140,11 @@ func countEntries(t testing.TB, l edge.Log) (n int) {
 		if err != nil || len(res.Lost) > 0 {
 			t.Fatalf("Read() returned lost ranges %v, %v; want neither", res.Lost, err)
 		}
+
 		if len(res.Entries) == 0 {
 			return n
 		}
+
 		n += len(res.Entries)
 		next = res.Entries[len(res.Entries)-1].Position.Next()
 	}
@@ -140,6 +156,7 @@ func TestMillionEntries(t *testing.T) {
 	if raceEnabled || testing.Short() {
 		n = 50_000
 	}
+
 	o := DefaultOptions()
 	o.Path = t.TempDir()
 	s := mustOpen(t, o)
@@ -147,6 +164,7 @@ func TestMillionEntries(t *testing.T) {
 	if err := s.Close(); err != nil {
 		t.Fatal(err)
 	}
+
 	before := liveHeap()
 	since := time.Now()
 	lap := func() time.Duration {
@@ -159,6 +177,7 @@ func TestMillionEntries(t *testing.T) {
 	if e := mustAppend(t, l, "one more")[0]; e.Index != uint64(n) {
 		t.Fatalf("got index %d, want the number of earlier entries", e.Index)
 	}
+
 	opened := lap()
 	kept := liveHeap() - before
 	lap()
@@ -166,14 +185,17 @@ func TestMillionEntries(t *testing.T) {
 	if err != nil || !ok || l.Ledgers().EntriesUpTo(at) != n/2+1 {
 		t.Fatalf("Find() = %v, %v, %v; want the middle entry", at, ok, err)
 	}
+
 	found := lap()
 	if got := countEntries(t, l); got != int(n)+1 {
 		t.Fatalf("got %d entries, want all that were appended", got)
 	}
+
 	read := lap()
 	if err := errors.Join(await(l.Roll), await(func(done func(error)) { l.Trim(edge.Latest, done) })); err != nil {
 		t.Fatal(err)
 	}
+
 	t.Logf("open and append %v, heap %d bytes; find in the middle %v; read all %v; trim %v",
 		opened, kept, found, read, lap())
 	if kept > 8<<20 {
@@ -189,6 +211,7 @@ func scaledOptions(t *testing.T) Options {
 	o.LedgerBytes = 4 << 20
 	o.JournalBytes = 4 << 20
 	o.JournalSegment = 1 << 20
+
 	return o
 }
 
@@ -202,6 +225,7 @@ func appendAll(t *testing.T, l edge.Log, n, size int) {
 			done <- err
 		})
 	}
+
 	for range n {
 		if err := <-done; err != nil {
 			t.Fatal(err)
@@ -215,43 +239,54 @@ func TestRepeatedOutagesDoNotGrowTheFiles(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow: writes 400 MB")
 	}
+
 	o := scaledOptions(t)
 	o.Quota = 512 << 20 // so that the quota does not limit the files
 	s := mustOpen(t, o)
 	l := mustOpenLog(t, s, "a", "c")
 	var peak [4]int64
+
 	for round := range peak {
 		for range 96 {
 			appendAll(t, l, 100, 10<<10)
 			peak[round] = max(peak[round], s.Stats().FileBytes)
 		}
+
 		if live := s.Stats().BacklogBytes; live < 96_000_000 {
 			t.Errorf("BacklogBytes = %d, want at least 96 MB", live)
 		}
+
 		if err := await(l.Roll); err != nil {
 			t.Fatal(err)
 		}
+
 		end := l.Ledgers().End()
 		save := func() edge.CursorState { return edge.CursorState{MarkDelete: end} }
 		if err := await(func(done func(error)) { l.SaveCursor("c", save, done) }); err != nil {
 			t.Fatal(err)
 		}
+
 		if err := await(func(done func(error)) { l.Trim(end.Next(), done) }); err != nil {
 			t.Fatal(err)
 		}
+
 		if st := s.Stats(); st.BacklogBytes != 0 {
 			t.Errorf("BacklogBytes = %d after the trim, want 0 (FileBytes = %d)", st.BacklogBytes, st.FileBytes)
 		}
 	}
+
 	t.Logf("peak FileBytes per round: %d", peak)
+
 	for _, n := range peak[1:] {
 		if n > peak[0]+peak[0]/10 {
 			t.Errorf("peak FileBytes per round = %d, want at most 10%% above the first", peak)
 		}
 	}
+
 	if err := s.Close(); err != nil {
 		t.Fatal(err)
 	}
+
 	if c, err := Defragment(t.Context(), o.Path, false, discardLogger, nil); err != nil || c.After > 2<<20 {
 		t.Errorf("Defragment() = %+v, %v; want at most 2 MiB left", c, err)
 	}
@@ -268,22 +303,27 @@ func TestOversizedMainFileIsRefusedOn32Bit(t *testing.T) {
 	if limit := s.allocator.mainLimit(); is32bit && limit > 1<<30 {
 		t.Errorf("mainLimit() = %d, want at most 1 GiB", limit)
 	}
+
 	if err := s.Close(); err != nil {
 		t.Fatal(err)
 	}
+
 	if !is32bit {
 		t.Skip("requires a 32-bit platform")
 	}
+
 	path := mainPath(t, o.Path)
 	if err := os.Truncate(path, 3<<30); err != nil {
 		t.Fatal(err)
 	}
+
 	s, err := Open(o)
 	if err == nil {
 		t.Errorf("Open succeeded with recovery notes %q, want an error", s.Stats().RecoveryNotes)
 		s.Close()
 		return
 	}
+
 	t.Log(err)
 	aside, _ := filepath.Glob(filepath.Join(o.Path, "*"+format.SetAsideMark+"*"))
 	if len(aside) > 0 || !strings.Contains(err.Error(), "too large") {
@@ -301,6 +341,7 @@ func TestReadersDoNotBlockFileGrowth(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	stop := make(chan struct{})
 	ended := make(chan int)
 	go func() {
@@ -312,31 +353,38 @@ func TestReadersDoNotBlockFileGrowth(t *testing.T) {
 				return
 			default:
 			}
+
 			res, err := l.Read([]edge.Range{{First: next, Last: edge.Latest}}, 100, 1<<20)
 			if err != nil {
 				t.Error(err)
 			}
+
 			if next = edge.Earliest; len(res.Entries) > 0 {
 				next = res.Entries[len(res.Entries)-1].Position.Next()
 			}
+
 			s.Stats()
 		}
 	}()
 	before := s.Stats().FileBytes
 	var longest time.Duration
+
 	for range 40 {
 		begin := time.Now()
 		appendAll(t, l, 100, 10<<10)
 		longest = max(longest, time.Since(begin))
 	}
+
 	close(stop)
 	t.Logf("%d reads, the longest commit took %s", <-ended, longest)
 	if longest > time.Second {
 		t.Errorf("an append took %s, want at most 1s", longest)
 	}
+
 	if after := s.Stats().FileBytes; after < before+30<<20 {
 		t.Errorf("the files grew from %d to %d bytes, want at least 30 MiB of growth", before, after)
 	}
+
 	if len(held.Entries) != 10 || len(held.Entries[9].Data) != 10<<10 || held.Entries[9].Data[0] != 'x' {
 		t.Error("entries returned by an earlier Read have changed")
 	}

@@ -72,10 +72,12 @@ func Restore(dir string, taken time.Time, source func(BackupSink) error, hooks R
 	if err := makeDir(dir); err != nil {
 		return err
 	}
+
 	lock, err := vfs.LockDir(dir)
 	if err != nil {
 		return err
 	}
+
 	return errors.Join(backup.Restore(dir, taken, source, hooks), lock.Close())
 }
 
@@ -85,24 +87,30 @@ func (s *Store) Backup(ctx context.Context, sink BackupSink) error {
 	if !s.snapshotter.mu.TryLock() {
 		return ErrBackupInProgress
 	}
+
 	defer s.snapshotter.mu.Unlock()
+
 	if s.closing.Err() != nil {
 		return edge.ErrClosing
 	}
+
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	defer context.AfterFunc(s.closing, func() { cancel(edge.ErrClosing) })()
+
 	b := &backup.Backup{Dir: s.opts.Path}
 	s.snapshotter.prefetchMain()
 	err := s.snapshotter.take(ctx, b)
 	if err == nil {
 		err = b.Write(ctx, sink)
 	}
+
 	err = errors.Join(err, b.Release())
 	s.queue.signal() // the pinned segments can now be released
 	if err != nil {
 		return fmt.Errorf("back up store: %w", err)
 	}
+
 	return nil
 }
 
@@ -111,6 +119,7 @@ func (s *Store) Backup(ctx context.Context, sink BackupSink) error {
 func (s *snapshotter) prefetchMain() {
 	if f, err := os.Open(s.store.table.Files.MainFile().Path); err == nil {
 		defer f.Close()
+
 		_, _ = io.CopyN(io.Discard, f, maxUnrotatedMain)
 	}
 }
@@ -120,15 +129,18 @@ func (s *snapshotter) take(ctx context.Context, b *backup.Backup) error {
 	req := &snapshotRequest{b: b, main: s.store.table.Files.MainFile().Number, done: make(chan error, 1)}
 	s.request.Store(req)
 	s.store.queue.signal()
+
 	select {
 	case err := <-req.done:
 		return err
 	case <-ctx.Done():
 	case <-s.store.done:
 	}
+
 	if s.request.CompareAndSwap(req, nil) {
 		return errors.Join(context.Cause(ctx), edge.ErrClosing)
 	}
+
 	return errors.Join(<-req.done, context.Cause(ctx)) // the committer has already taken the request
 }
 
@@ -138,17 +150,22 @@ func (s *snapshotter) step() bool {
 	if req == nil {
 		return false
 	}
+
 	ready, err := s.shrinkMain()
 	if err == nil && !ready {
 		return true
 	}
+
 	if !s.request.CompareAndSwap(req, nil) {
 		return true // canceled in the meantime
 	}
+
 	if err == nil {
 		err = s.pinFiles(req.b)
 	}
+
 	req.done <- err
+
 	return true
 }
 
@@ -164,6 +181,7 @@ func (s *snapshotter) awaitsRotation() bool {
 	if req == nil || s.mainFillsStore() {
 		return false
 	}
+
 	return req.main == s.store.main.Number && s.store.allocator.space.used > s.maxMainBytes()
 }
 
@@ -180,23 +198,28 @@ func (s *snapshotter) shrinkMain() (ready bool, err error) {
 	if !s.awaitsRotation() {
 		return true, nil
 	}
+
 	if pass := s.store.reclaimer.pass; pass != nil && pass.relocation != nil && pass.relocation.nextEntry > 0 {
 		s.store.reclaimer.step() // finish relocating the current ledger first
 		return false, nil
 	}
+
 	if s.store.table.PartlyFlushed(1) != nil {
 		s.store.checkpointer.prepareRotation()
 		_, err := s.store.checkpointer.flushPartialStep()
 		return false, err
 	}
+
 	oldMain := s.store.main.Number
 	if err := s.store.allocator.rotate(); err != nil {
 		return false, err
 	}
+
 	if s.store.main.Number == oldMain {
 		return false, fmt.Errorf("%w: no space for the new main file that a backup needs; free disk space and retry",
 			edge.ErrStoreFull)
 	}
+
 	return true, nil
 }
 
@@ -207,11 +230,14 @@ func (s *snapshotter) pinFiles(b *backup.Backup) (err error) {
 			err = errors.Join(err, b.Release())
 		}
 	}()
+
 	if err := s.copyMain(b); err != nil {
 		return err
 	}
+
 	b.AddJournal(s.store.table.Journal.Snapshot()) // before the volumes, because it blocks segment recycling
 	b.Check = s.journalCheck()
+
 	return b.AddVolumes(s.store.volumes)
 }
 
@@ -224,6 +250,7 @@ func (s *snapshotter) copyMain(b *backup.Backup) error {
 	if err != nil {
 		return err
 	}
+
 	sp := &s.store.allocator.space
 	release := func() error { return errors.Join(f.Close(), os.Remove(path)) }
 	b.AddMain(s.store.main.Number, s.store.ids.LeaseEnd, f, sp.used, release)
@@ -233,6 +260,7 @@ func (s *snapshotter) copyMain(b *backup.Backup) error {
 			"%w: no space for a temporary copy of the main file (%d bytes); free disk space, or stop the broker and retry",
 			edge.ErrStoreFull, sp.used)
 	}
+
 	return err
 }
 
@@ -244,10 +272,12 @@ var errBackupTooSlow = errors.New(
 func (s *snapshotter) journalCheck() func() error {
 	journal := s.store.table.Journal
 	limit := max(s.store.checkpointer.journalLimit(0), journal.UsedBytes())
+
 	return func() error {
 		if journal.UsedBytes() > limit {
 			return errBackupTooSlow
 		}
+
 		return nil
 	}
 }

@@ -73,6 +73,7 @@ func (s *Store) Summaries() []edge.TopicSummary {
 	for _, t := range s.table.Topics {
 		list = append(list, t.Summary())
 	}
+
 	s.table.Mu.RUnlock()
 	slices.SortFunc(list, func(a, b edge.TopicSummary) int {
 		x := a.Name
@@ -80,6 +81,7 @@ func (s *Store) Summaries() []edge.TopicSummary {
 		return cmp.Or(strings.Compare(x.Domain, y.Domain), strings.Compare(x.Tenant, y.Tenant),
 			strings.Compare(x.Namespace, y.Namespace), strings.Compare(x.Local, y.Local))
 	})
+
 	return list
 }
 
@@ -87,9 +89,11 @@ func (s *Store) Summaries() []edge.TopicSummary {
 func (s *Store) BacklogBytes(name edge.TopicName) int64 {
 	s.table.Mu.RLock()
 	defer s.table.Mu.RUnlock()
+
 	if t := s.table.Topics[name]; t != nil {
 		return t.Summary().BacklogBytes
 	}
+
 	return 0
 }
 
@@ -97,6 +101,7 @@ func (s *Store) BacklogBytes(name edge.TopicName) int64 {
 func (s *Store) Retain(keeps func(edge.TopicName) bool) {
 	s.table.Mu.Lock()
 	defer s.table.Mu.Unlock()
+
 	s.retains = keeps
 }
 
@@ -122,6 +127,7 @@ func (s *Store) Stats() edge.StoreStats {
 	}
 	s.capacity.report(&st)
 	st.Damage.Quarantined = int(s.quarantined.Load())
+
 	return st
 }
 
@@ -132,16 +138,20 @@ func (s *Store) Close() error {
 	<-s.done
 	s.snapshotter.mu.Lock() // wait for a running backup; no new one can start
 	defer s.snapshotter.mu.Unlock()
+
 	s.table.Mu.Lock()
 	defer s.table.Mu.Unlock()
+
 	if s.lock == nil {
 		return nil
 	}
+
 	err := s.closeFiles()
 	s.lock = nil
 	if err != nil {
 		return fmt.Errorf("close store: %w", err)
 	}
+
 	return nil
 }
 
@@ -179,6 +189,7 @@ func newStore(o Options, lock *os.File) *Store {
 		store: s, unrelocatable: map[uint64]bool{}, backoff: cmp.Or(o.hooks.gcBackoff, gcBackoff),
 		stepBytes: vfs.StepSize{Min: minStepBytes, Max: maxStepBytes},
 	}
+
 	return s
 }
 

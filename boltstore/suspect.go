@@ -35,6 +35,7 @@ func (rc *recovery) runSteps(steps ...func() error) error {
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -48,6 +49,7 @@ func (rc *recovery) spaceError(cause error) error {
 			need += st.Size()
 		}
 	}
+
 	return fmt.Errorf("%w: a new main file needs up to %s of free disk space; free that much and try again (%w)",
 		edge.ErrStoreFull, edge.HumanBytes(need), cause)
 }
@@ -64,6 +66,7 @@ func (rc *recovery) finish() {
 	case was && !suspect:
 		s.logger().Info("recovery has finished; new messages are accepted again")
 	}
+
 	if !suspect {
 		*rc = recovery{store: s}
 	}
@@ -75,6 +78,7 @@ func (rc *recovery) retryIn() time.Duration {
 	if len(rc.postponed) == 0 || rc.store.committer.failure() != nil {
 		return -1
 	}
+
 	return max(0, time.Until(rc.retryAt))
 }
 
@@ -83,13 +87,16 @@ func (rc *recovery) retryIfDue() bool {
 	if rc.retryIn() != 0 {
 		return false
 	}
+
 	if err := rc.postponed[0](); err != nil {
 		rc.store.logger().Debug("failed to finish recovery; retrying", "err", err)
 		rc.retryAt = time.Now().Add(fullBackoff)
 		return false
 	}
+
 	rc.postponed = rc.postponed[1:]
 	rc.finish()
+
 	return true
 }
 
@@ -99,6 +106,7 @@ func (rc *recovery) recordRenewal(tx *bbolt.Tx) error {
 	if !rc.needsRenewal {
 		return nil
 	}
+
 	return format.RequestRenewal(tx)
 }
 
@@ -111,6 +119,7 @@ func (rc *recovery) renewIdentity() error {
 	if !s.opts.hooks.ignoreCopy {
 		acceptCopy, s.copied = s.ids.DetachCopy()
 	}
+
 	if s.restoredFrom = backup.RestoredFrom(s.opts.Path); !s.restoredFrom.IsZero() {
 		s.copied = true
 		rc.needsRenewal = true
@@ -120,13 +129,16 @@ func (rc *recovery) renewIdentity() error {
 			"data directory is a copy; its topics get new incarnation IDs to distinguish them from the original",
 			"path", s.opts.Path)
 	}
+
 	if !rc.needsRenewal {
 		return nil
 	}
+
 	topics := slices.Collect(maps.Values(s.table.Topics))
 	for _, t := range topics {
 		t.Meta.Incarnation = identity.RenewIncarnation(t.Meta.Incarnation)
 	}
+
 	renew := func() error {
 		err := inChunks(s, topics, func(chunk []*index.Topic) error {
 			return s.committer.updateTopics(chunk, (*commitBatch).renewLedger, nil)
@@ -134,6 +146,7 @@ func (rc *recovery) renewIdentity() error {
 		if err != nil {
 			return fmt.Errorf("renew incarnation IDs: %w", err)
 		}
+
 		rc.needsRenewal = false
 		err = s.committer.write(func(tx *bbolt.Tx) error {
 			return tx.Bucket(format.BucketMeta).Delete(format.KeyRenewIncarnations)
@@ -142,16 +155,20 @@ func (rc *recovery) renewIdentity() error {
 			acceptCopy()
 			err = s.ids.SetMainFile(s.main.Number)
 		}
+
 		if err == nil && !s.restoredFrom.IsZero() {
 			err = backup.ForgetRestore(s.opts.Path)
 		}
+
 		rc.needsRenewal = err != nil
+
 		return err
 	}
 	if len(rc.postponed) > 0 { // the renewal must be the last step
 		rc.postponed = append(rc.postponed, renew)
 		return nil
 	}
+
 	return rc.runSteps(renew)
 }
 
@@ -160,6 +177,8 @@ func (cb *commitBatch) renewLedger(td *topicDelta) (err error) {
 	if td.meta.Open.Info.Entries() > 0 {
 		return cb.roll(td)
 	}
+
 	td.meta.Open.Info.Ledger, err = cb.store.ids.Next()
+
 	return err
 }

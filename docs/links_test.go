@@ -22,6 +22,7 @@ func hasAnchor(page, anchor string) bool {
 			return true
 		}
 	}
+
 	return false
 }
 
@@ -31,6 +32,7 @@ func read(t *testing.T, path string) string {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	return string(data)
 }
 
@@ -49,6 +51,7 @@ func TestLinksResolve(t *testing.T) {
 			if m[1] != "" {
 				target = filepath.Join(filepath.Dir(page), m[1])
 			}
+
 			if _, err := os.Stat(target); err != nil {
 				t.Errorf("%s: broken link: %v", page, err)
 			} else if anchor != "" && !hasAnchor(read(t, target), anchor) {

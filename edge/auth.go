@@ -49,6 +49,7 @@ func (c *Credentials) SetPassword(user string, password []byte) {
 		c.Data = password
 		return
 	}
+
 	c.Method = "basic"
 	c.Data = append([]byte(user+":"), password...)
 }

@@ -17,6 +17,7 @@ func CursorEnd(properties map[string]string) Position {
 			return p
 		}
 	}
+
 	return Latest
 }
 
@@ -43,9 +44,11 @@ func (b *Backlog) Add(mark, end Position) {
 		b.Slowest = Min(b.Slowest, mark)
 		return
 	}
+
 	if !mark.Less(end) {
 		return
 	}
+
 	var kept []Span
 	for _, s := range b.Kept {
 		if s.UpTo.Less(mark) || end.Less(s.After) {
@@ -55,6 +58,7 @@ func (b *Backlog) Add(mark, end Position) {
 			end = Max(end, s.UpTo)
 		}
 	}
+
 	b.Kept = append(kept, Span{mark, end})
 	slices.SortFunc(b.Kept, func(x, y Span) int { return x.After.Compare(y.After) })
 }
@@ -64,6 +68,7 @@ func (b *Backlog) Start() Position {
 	if len(b.Kept) > 0 {
 		return Min(b.Slowest, b.Kept[0].After)
 	}
+
 	return b.Slowest
 }
 
@@ -75,5 +80,6 @@ func (b *Backlog) Bytes(ledgers LedgerList) int64 {
 	for _, s := range b.Kept {
 		n += ledgers.BytesBetween(s.After, Min(s.UpTo, slowest))
 	}
+
 	return n
 }

@@ -13,6 +13,7 @@ type Counters[T any] struct {
 func (c *Counters[T]) Update(change func(*T)) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	change(&c.value)
 }
 
@@ -20,5 +21,6 @@ func (c *Counters[T]) Update(change func(*T)) {
 func (c *Counters[T]) Load() T {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	return c.value
 }

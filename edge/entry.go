@@ -58,7 +58,9 @@ func (m *EntryMetadata) DueTime(arrival func(*EntryMetadata) int64) int64 {
 	if arrival == nil || !hasDelay || m.Downlink {
 		return m.DeliverAt
 	}
+
 	clone := *m // a copy, so that m does not escape to the heap for every entry
+
 	return arrival(&clone) + min(m.DeliverAt-m.PublishTime, math.MaxInt64/2)
 }
 
@@ -78,6 +80,7 @@ func (m *EntryMetadata) ExpiryStart(arrival int64) int64 {
 	if m.Downlink && m.PublishTime > 0 {
 		return min(m.PublishTime, arrival)
 	}
+
 	return arrival
 }
 

@@ -74,10 +74,12 @@ func (d *Delivery) Unacked() int {
 	if d.AckSet == nil {
 		return int(d.Entry.Meta.Messages)
 	}
+
 	n := 0
 	for _, word := range d.AckSet {
 		n += bits.OnesCount64(word)
 	}
+
 	return n
 }
 

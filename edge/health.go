@@ -73,9 +73,11 @@ func CommandLine(command string, args ...string) string {
 	if slices.ContainsFunc(args, func(arg string) bool { return strings.HasPrefix(arg, "-") }) {
 		command += " --"
 	}
+
 	for _, arg := range args {
 		command += " " + ShellLine(arg)
 	}
+
 	return command
 }
 
@@ -87,6 +89,7 @@ func ShellLine(words ...string) string {
 			quoted[i] = "'" + strings.ReplaceAll(word, "'", `'\''`) + "'"
 		}
 	}
+
 	return strings.Join(quoted, " ")
 }
 
@@ -103,9 +106,11 @@ func HumanBytes(n int64) string {
 		value /= 1024
 		i++
 	}
+
 	if i == 0 {
 		return strconv.FormatInt(n, 10) + " B"
 	}
+
 	return strconv.FormatFloat(value, 'f', 1, 64) + " " + names[i]
 }
 
@@ -153,15 +158,18 @@ func (d *Damage) AddProblems(problems *Problems) {
 			fmt.Sprintf("lost to storage damage, including %d of %s; check the storage device with wayside doctor",
 				worst.Messages, worst.Topic))
 	}
+
 	if d.Uncounted {
 		problems.AddLoss("storage_damaged/uncounted", SeverityError, 1, "",
 			"an unknown number of messages may be lost, because the records that count them are damaged; see the log")
 	}
+
 	if d.TornCommit {
 		problems.Add("commit_discarded", SeverityInfo,
 			"an incomplete last commit was discarded at startup; this is normal after a power cut, "+
 				"otherwise check the storage device with wayside doctor")
 	}
+
 	problems.AddLoss("metadata_lost", SeverityError, d.Metadata, "record",
 		"of subscriptions, policies or other metadata lost to storage damage; the log names each one")
 	if d.Quarantined > 0 {

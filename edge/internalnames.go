@@ -49,6 +49,7 @@ func HideInternalNames(text string) string {
 	if end < 0 {
 		end = len(text)
 	}
+
 	return copierName.ReplaceAllLiteralString(text[:end], "(mqtt routes)") + text[end:]
 }
 
@@ -63,5 +64,6 @@ func (q QueueFilters) HideInternalNames(text string) string {
 			text = strings.ReplaceAll(text, queue.String(), queueDescription+q[queue])
 		}
 	}
+
 	return HideInternalNames(text)
 }

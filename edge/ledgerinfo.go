@@ -47,6 +47,7 @@ func (ll LedgerList) At(i int) LedgerInfo {
 	if i == len(ll.Closed) {
 		return ll.Open
 	}
+
 	return ll.Closed[i]
 }
 
@@ -61,6 +62,7 @@ func (ll LedgerList) End() Position {
 			return info.End()
 		}
 	}
+
 	return ll.Open.Start()
 }
 
@@ -71,11 +73,13 @@ func (ll LedgerList) UpTo(p Position) LedgerList {
 	if i == ll.Len() {
 		return ll
 	}
+
 	last := ll.At(i)
 	n := ll.EntriesUpTo(p) - last.EntriesBefore
-	last.Messages = ll.MessagesUpTo(p)-last.MessagesBefore
+	last.Messages = ll.MessagesUpTo(p) - last.MessagesBefore
 	last.Bytes = last.bytesOf(n)
-	last.Last = last.First+n-1
+	last.Last = last.First + n - 1
+
 	return LedgerList{ll.Closed[:i], last}
 }
 
@@ -84,6 +88,7 @@ func (ll LedgerList) Search(ledger int64) int {
 	if ledger >= ll.Open.Ledger { // fast path for the open ledger
 		return len(ll.Closed) + int(min(ledger-ll.Open.Ledger, 1))
 	}
+
 	return sort.Search(ll.Len(), func(i int) bool { return ll.At(i).Ledger >= ledger })
 }
 
@@ -93,7 +98,9 @@ func (ll LedgerList) Contains(p Position) bool {
 	if i == ll.Len() {
 		return false
 	}
+
 	info := ll.At(i)
+
 	return info.Ledger == p.Ledger && p.Entry >= info.First && p.Entry <= info.Last
 }
 
@@ -105,10 +112,12 @@ func (ll LedgerList) AtOrAfter(p Position) (Position, bool) {
 		if info.Ledger == p.Ledger {
 			first = max(first, p.Entry)
 		}
+
 		if first <= info.Last {
 			return Position{info.Ledger, first}, true
 		}
 	}
+
 	return Position{}, false
 }
 
@@ -126,10 +135,12 @@ func (ll LedgerList) AtOrBefore(p Position) (Position, bool) {
 		case info.Ledger == p.Ledger:
 			last = min(last, p.Entry)
 		}
+
 		if last >= info.First {
 			return Position{info.Ledger, last}, true
 		}
 	}
+
 	return Position{}, false
 }
 
@@ -139,10 +150,12 @@ func (ll LedgerList) EntriesUpTo(p Position) int64 {
 	if i == ll.Len() {
 		return ll.Open.EntriesBefore + ll.Open.Entries()
 	}
+
 	info := ll.At(i)
 	if info.Ledger != p.Ledger {
 		return info.EntriesBefore
 	}
+
 	return info.EntriesBefore + max(0, min(p.Entry, info.Last)-info.First+1)
 }
 
@@ -153,11 +166,13 @@ func (ll LedgerList) MessagesUpTo(p Position) int64 {
 	if i == ll.Len() {
 		return ll.Open.MessagesBefore + ll.Open.Messages
 	}
+
 	info := ll.At(i)
 	n := ll.EntriesUpTo(p) - ll.At(i).EntriesBefore
 	if n == 0 || n == info.Entries() {
 		return info.MessagesBefore + info.Messages*min(n, 1)
 	}
+
 	return info.MessagesBefore + int64(float64(info.Messages)*float64(n)/float64(info.Entries()))
 }
 
@@ -168,6 +183,7 @@ func (ll LedgerList) MessagesAfter(p Position, index int64) int64 {
 	if !ok {
 		return 0
 	}
+
 	at := ll.Search(first.Ledger)
 	info := ll.At(at)
 	lowest := info.MessagesBefore + first.Entry - info.First
@@ -175,10 +191,12 @@ func (ll LedgerList) MessagesAfter(p Position, index int64) int64 {
 	if index < lowest || index > highest {
 		index = ll.MessagesUpTo(first.Before())
 	}
+
 	n := info.MessagesBefore - index
 	for i := at; i < ll.Len(); i++ { // Log.TrimBetween may have removed ledgers in between
 		n += ll.At(i).Messages
 	}
+
 	return n
 }
 
@@ -187,6 +205,7 @@ func (l LedgerInfo) bytesOf(n int64) int64 {
 	if n == l.Entries() {
 		return l.Bytes
 	}
+
 	return int64(float64(l.Bytes) * float64(n) / float64(l.Entries()))
 }
 
@@ -196,6 +215,7 @@ func (ll LedgerList) EntriesBetween(after, upTo Position) int64 {
 	for i := ll.Search(after.Ledger); i < ll.Len() && ll.At(i).Ledger <= upTo.Ledger; i++ {
 		n += ll.At(i).between(after, upTo)
 	}
+
 	return n
 }
 
@@ -207,6 +227,7 @@ func (ll LedgerList) BytesBetween(after, upTo Position) int64 {
 		info := ll.At(i)
 		n += info.bytesOf(info.between(after, upTo))
 	}
+
 	return n
 }
 
@@ -217,9 +238,11 @@ func (l LedgerInfo) between(after, upTo Position) int64 {
 	if after.Ledger == l.Ledger {
 		first = max(first, after.Next().Entry)
 	}
+
 	if upTo.Ledger == l.Ledger {
 		last = min(last, upTo.Entry)
 	}
+
 	return max(0, last-first+1)
 }
 
@@ -231,6 +254,7 @@ func (ll LedgerList) Totals() (entries, messages, bytes int64) {
 		messages += info.Messages
 		bytes += info.Bytes
 	}
+
 	return entries, messages, bytes
 }
 
@@ -244,15 +268,18 @@ func (ll LedgerList) PositionAfterBytes(after Position, bytes int64) Position {
 		if info.Ledger == after.Ledger {
 			from = max(from, after.Entry+1)
 		}
+
 		n := info.Last - from + 1
 		if n <= 0 {
 			continue
 		}
+
 		each := max(info.Bytes/info.Entries(), 1)
 		take := min(n, bytes/each+1)
 		at = Position{info.Ledger, from + take - 1}
 		bytes -= take * each
 	}
+
 	return at
 }
 
@@ -264,12 +291,15 @@ func (ll LedgerList) Nth(p Position, n int64) (Position, bool) {
 		if info.Ledger == p.Ledger {
 			first = max(first, p.Entry)
 		}
+
 		if count := info.Last - first + 1; n > max(count, 0) {
 			n -= max(count, 0)
 			continue
 		}
+
 		return Position{info.Ledger, first + n - 1}, true
 	}
+
 	return Position{}, false
 }
 

@@ -26,6 +26,7 @@ func TestPositionSteps(t *testing.T) {
 		if got := c.p.Next(); got != c.next {
 			t.Errorf("%v.Next() = %v, want %v", c.p, got, c.next)
 		}
+
 		if got := c.p.Before(); got != c.before {
 			t.Errorf("%v.Before() = %v, want %v", c.p, got, c.before)
 		}
@@ -39,11 +40,13 @@ func TestPositionOrder(t *testing.T) {
 			if p.Less(q) != (i < j) || (p.Compare(q) == 0) != (i == j) {
 				t.Errorf("%v and %v compare as %d", p, q, p.Compare(q))
 			}
+
 			if edge.Max(p, q) != ascending[max(i, j)] || edge.Min(p, q) != ascending[min(i, j)] {
 				t.Errorf("Max and Min of %v and %v are %v and %v", p, q, edge.Max(p, q), edge.Min(p, q))
 			}
 		}
 	}
+
 	if s := (edge.Position{Ledger: 12, Entry: -1}).String(); s != "12:-1" {
 		t.Errorf("String() = %q", s)
 	}
@@ -62,6 +65,7 @@ func TestRange(t *testing.T) {
 			t.Errorf("%v contains %v: %v", r, p, !want)
 		}
 	}
+
 	if r.Empty() ||
 		!(edge.Range{First: edge.Position{Ledger: 1, Entry: 5}, Last: edge.Position{Ledger: 1, Entry: 4}}).Empty() {
 		t.Error("Empty is wrong")
@@ -75,6 +79,7 @@ func TestLedgerListEnds(t *testing.T) {
 	trimmed.DropLedger(0)
 	headDropped := ledgertest.ModelOf(3, 2, 0)
 	headDropped.DropHead(0, 2)
+
 	for _, c := range []struct {
 		name       string
 		topic      *ledgertest.Model
@@ -106,10 +111,12 @@ func TestLedgerListAgainstModel(t *testing.T) {
 		for range rapid.IntRange(0, 12).Draw(r, "changes") {
 			topic.Mutate(r)
 		}
+
 		s := topic.Ledgers
 		for range 20 {
 			checkLedgersAt(r, topic, topic.DrawPosition(r))
 		}
+
 		p := topic.DrawPosition(r)
 		q := topic.DrawPosition(r)
 		want := 0
@@ -118,12 +125,15 @@ func TestLedgerListAgainstModel(t *testing.T) {
 				want++
 			}
 		}
+
 		if got := s.EntriesBetween(p, q); got != int64(want) {
 			r.Fatalf("EntriesBetween(%v, %v) = %d, want %d", p, q, got, want)
 		}
+
 		if got := s.BytesBetween(p, q); got != 10*int64(want) {
 			r.Fatalf("BytesBetween(%v, %v) = %d, want %d", p, q, got, 10*want)
 		}
+
 		n := int64(len(topic.Stored))
 		if entries, messages, bytes := s.Totals(); entries != n || messages != n || bytes != 10*n {
 			r.Fatalf("Totals() = %d, %d, %d of %d", entries, messages, bytes, n)
@@ -137,16 +147,20 @@ func checkLedgersAt(r *rapid.T, topic *ledgertest.Model, p edge.Position) {
 	if s.Contains(p) != found {
 		r.Fatalf("Contains(%v) = %v", p, !found)
 	}
+
 	if got, ok := s.AtOrAfter(p); ok != (i < len(topic.Stored)) || (ok && got != topic.Stored[i]) {
 		r.Fatalf("AtOrAfter(%v) = %v, %v", p, got, ok)
 	}
+
 	after := i
 	if found {
 		after++
 	}
+
 	if got, ok := s.After(p); ok != (after < len(topic.Stored)) || (ok && got != topic.Stored[after]) {
 		r.Fatalf("After(%v) = %v, %v", p, got, ok)
 	}
+
 	if got, ok := s.AtOrBefore(p); ok != (after > 0) || (ok && got != topic.Stored[after-1]) {
 		r.Fatalf("AtOrBefore(%v) = %v, %v", p, got, ok)
 	}
@@ -155,6 +169,7 @@ func checkLedgersAt(r *rapid.T, topic *ledgertest.Model, p edge.Position) {
 func TestLedgerListCountsUpTo(t *testing.T) {
 	topic := ledgertest.ModelOf(4, 3, 2)
 	topic.DropLedger(0)
+
 	for _, c := range []struct {
 		p       edge.Position
 		entries int64

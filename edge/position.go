@@ -25,6 +25,7 @@ func (p Position) Compare(q Position) int {
 	if c := cmp.Compare(p.Ledger, q.Ledger); c != 0 {
 		return c
 	}
+
 	return cmp.Compare(p.Entry, q.Entry)
 }
 
@@ -58,6 +59,7 @@ func Max(p, q Position) Position {
 	if p.Less(q) {
 		return q
 	}
+
 	return p
 }
 
@@ -66,5 +68,6 @@ func Min(p, q Position) Position {
 	if q.Less(p) {
 		return q
 	}
+
 	return p
 }

@@ -100,7 +100,9 @@ func ProducerKey(role, name string) string {
 	if role == "" || role == SystemPrincipal {
 		return name
 	}
+
 	sum := sha256.Sum256([]byte(role)) // every deduplicated entry stores the key, and a role can be long
+
 	return name + ownerSeparator + base64.RawURLEncoding.EncodeToString(sum[:9])
 }
 
@@ -111,5 +113,6 @@ func SplitProducerKey(key string) (name, owner string) {
 	if i < 0 {
 		return key, ""
 	}
+
 	return key[:i], key[i+1:]
 }

@@ -29,6 +29,7 @@ func SchemaTypeName(number int32) string {
 	if number < 0 || int(number) >= len(schemaTypes) {
 		return schemaTypes[0]
 	}
+
 	return schemaTypes[number]
 }
 
@@ -37,7 +38,9 @@ func SchemaTypeNumber(name string) (int32, bool) {
 	if name == "BYTES" {
 		return 0, true
 	}
+
 	n := slices.Index(schemaTypes, name)
+
 	return int32(max(n, 0)), n >= 0
 }
 
@@ -76,6 +79,7 @@ func (s SchemaStrategy) String() string {
 	if s < 0 || int(s) >= len(strategyNames) {
 		return strategyNames[0]
 	}
+
 	return strategyNames[s]
 }
 

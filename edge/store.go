@@ -54,8 +54,10 @@ func GetValue(kv KV, key string) (value []byte, err error) {
 		if found == key { // the scan also matches longer keys
 			value = bytes.Clone(v)
 		}
+
 		return false
 	})
+
 	return value, err
 }
 
@@ -164,6 +166,7 @@ func (r *ReadResult) Bytes() (n int64) {
 	for i := range r.Entries {
 		n += int64(len(r.Entries[i].Data))
 	}
+
 	return n
 }
 
@@ -196,6 +199,7 @@ func (s SequenceState) Advance(meta *EntryMetadata) SequenceState {
 		s.ChunkUUID = ""
 		s.ChunkID = 0
 	}
+
 	return s
 }
 
@@ -223,19 +227,24 @@ func (s CursorState) AdvancedTo(floor Position) CursorState {
 	if !s.MarkDelete.Less(floor) {
 		return s
 	}
+
 	s.MarkDelete = floor
 	for len(s.IndividuallyAcked) > 0 && !floor.Less(s.IndividuallyAcked[0].End()) {
 		s.IndividuallyAcked = s.IndividuallyAcked[1:]
 	}
+
 	for len(s.Delivered) > 0 && !floor.Less(s.Delivered[0].End()) {
 		s.Delivered = s.Delivered[1:]
 	}
+
 	for len(s.AckSets) > 0 && !floor.Less(s.AckSets[0].Position) {
 		s.AckSets = s.AckSets[1:]
 	}
+
 	for len(s.RedeliveryCounts) > 0 && !floor.Less(s.RedeliveryCounts[0].Position) {
 		s.RedeliveryCounts = s.RedeliveryCounts[1:]
 	}
+
 	return s
 }
 
@@ -317,6 +326,7 @@ func Lineage(id string) string {
 	if len(id) == 16 {
 		return id[:len(id)/2]
 	}
+
 	return id
 }
 

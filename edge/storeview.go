@@ -24,5 +24,6 @@ func (s *CursorState) HasInBacklog(p Position) bool {
 	}
 
 	covers := func(r EntryRange) bool { return !p.Less(r.Start()) && !r.End().Less(p) }
+
 	return !slices.ContainsFunc(s.IndividuallyAcked, covers)
 }

@@ -42,18 +42,22 @@ func ParseTopicName(s string) (TopicName, error) {
 		return TopicName{}, fmt.Errorf("%w: %d bytes long, but the maximum is %d",
 			ErrInvalidTopicName, len(s), maxTopicName)
 	}
+
 	domain, rest, full := strings.Cut(s, "://")
 	if !full {
 		domain = Persistent
 		rest = s
 	}
+
 	parts := strings.Split(rest, "/")
 	if !full && len(parts) == 1 {
 		parts = []string{"public", "default", parts[0]}
 	}
+
 	if len(parts) != 3 {
 		return TopicName{}, fmt.Errorf("%w: %q is not domain://tenant/namespace/topic", ErrInvalidTopicName, s)
 	}
+
 	return NewTopicName(domain, parts[0], parts[1], parts[2])
 }
 
@@ -74,10 +78,12 @@ func NewTopicName(domain, tenant, namespace, local string) (TopicName, error) {
 	case !utf8.ValidString(local): // JSON and metric labels require UTF-8
 		return TopicName{}, fmt.Errorf("%w: topic %q is not UTF-8", ErrInvalidTopicName, local)
 	}
+
 	t := TopicName{domain, tenant, namespace, local}
 	if n := len(t.String()); n > maxTopicName {
 		return TopicName{}, fmt.Errorf("%w: %d bytes long, but the maximum is %d", ErrInvalidTopicName, n, maxTopicName)
 	}
+
 	return t, nil
 }
 
@@ -90,6 +96,7 @@ func ValidPart(s string) bool {
 			return false
 		}
 	}
+
 	return s != ""
 }
 
@@ -120,6 +127,7 @@ func compareParts(a, b string) int {
 	case len(a) < len(b):
 		return cmp.Compare('/', b[n])
 	}
+
 	return cmp.Compare(a[n], '/')
 }
 
@@ -136,13 +144,16 @@ func (t TopicName) Partition() (base TopicName, index int) {
 	if i <= 0 || t.IsRouteQueue() {
 		return t, -1
 	}
+
 	digits := t.Local[i+len(partitionSuffix):]
 	n, err := strconv.ParseInt(digits, 10, 32) // message IDs have a 32-bit partition index
 	if err != nil || n < 0 || strconv.FormatInt(n, 10) != digits {
 		return t, -1
 	}
+
 	base = t
 	base.Local = t.Local[:i]
+
 	return base, int(n)
 }
 
@@ -196,6 +207,7 @@ func (t TopicName) QueueID(owner string) (id string, ok bool) {
 	if t != QueueLogName(owner, t.Local) {
 		return "", false
 	}
+
 	return t.Local, true
 }
 
@@ -226,6 +238,7 @@ func (t TopicName) Source() TopicName {
 		t.Domain = Persistent
 		t.Local, _, _ = strings.Cut(t.Local, "/")
 	}
+
 	return t
 }
 
@@ -234,7 +247,9 @@ func (t TopicName) RouteQueueID() string {
 	if !t.IsRouteQueue() {
 		return ""
 	}
+
 	_, id, _ := strings.Cut(t.Local, "/")
+
 	return id
 }
 
@@ -245,6 +260,7 @@ func ParseStoredName(s string) (TopicName, error) {
 	if parts := strings.SplitN(rest, "/", 3); isQueue && len(parts) == 3 {
 		return TopicName{routeDomain, parts[0], parts[1], parts[2]}, nil
 	}
+
 	return ParseTopicName(s)
 }
 

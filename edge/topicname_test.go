@@ -45,10 +45,12 @@ func TestParseTopicName(t *testing.T) {
 			t.Errorf("ParseTopicName(%q) = %v, %v, want %s", in, got, err, want)
 		}
 	}
+
 	longest := "persistent://t/n/" + strings.Repeat("x", maxTopicName-17)
 	if n, err := ParseTopicName(longest); err != nil || n.String() != longest {
 		t.Errorf("the longest name: %v", err)
 	}
+
 	_, err := NewTopicName(Persistent, "t", "n", strings.Repeat("x", maxTopicName-16))
 	if !errors.Is(err, ErrInvalidTopicName) {
 		t.Errorf("one byte too long: got %v, want ErrInvalidTopicName", err)
@@ -60,9 +62,11 @@ func TestTopicNameParts(t *testing.T) {
 	if err != nil || n.NamespaceName() != "t/n" || n.IsPersistent() {
 		t.Errorf("%v in %s, persistent %v, %v", n, n.NamespaceName(), n.IsPersistent(), err)
 	}
+
 	if n, err := NewTopicName(Persistent, "t", "n", "a/b"); !errors.Is(err, ErrInvalidTopicName) {
 		t.Errorf("a slash in the local name: %v, %v", n, err)
 	}
+
 	if p, _ := ParseTopicName("l"); !p.IsPersistent() {
 		t.Errorf("%v is not persistent", p)
 	}
@@ -91,6 +95,7 @@ func TestPartition(t *testing.T) {
 		if index != want {
 			t.Errorf("%s: partition index %d, want %d", local, index, want)
 		}
+
 		if (index >= 0 && base.WithPartition(index) != n) || (index < 0 && base != n) {
 			t.Errorf("%s: wrong base name %v", local, base)
 		}
@@ -105,6 +110,7 @@ func TestTopicNameRoundTrips(t *testing.T) {
 		if err != nil {
 			return
 		}
+
 		if again, err := ParseTopicName(n.String()); err != nil || again != n {
 			r.Fatalf("%q parses as %q, %v", n, again, err)
 		}
@@ -122,6 +128,7 @@ func TestTopicNameCompareMatchesStringOrder(t *testing.T) {
 			}
 		}
 	}
+
 	for _, x := range names {
 		for _, y := range names {
 			if got, want := x.Compare(y), strings.Compare(x.String(), y.String()); got != want {
@@ -139,9 +146,11 @@ func TestHiddenLogNamesAreNotTopics(t *testing.T) {
 			t.Errorf("%s passes as a topic", name)
 		}
 	}
+
 	if id, ok := queue.QueueID("mqtt"); !ok || id != "7" {
 		t.Errorf("QueueID = %q, %t, want 7", id, ok)
 	}
+
 	for _, name := range []TopicName{
 		table,
 		QueueLogName("other", "7"),

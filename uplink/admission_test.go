@@ -21,6 +21,7 @@ func TestTopicsBeyondTheMemoryLimitWaitWithoutLoss(t *testing.T) {
 	for i := range topics {
 		fx.topic(fmt.Sprint("in-", i))
 	}
+
 	o := fx.up.opts
 	fx.brokerOptions = func(o *broker.Options) { o.Memory = memory.NewLimiter(1 << 20) }
 	fx.restart(o)
@@ -28,6 +29,7 @@ func TestTopicsBeyondTheMemoryLimitWaitWithoutLoss(t *testing.T) {
 	if err := fx.up.Reload(o.Routes, 0); err != nil {
 		t.Fatal(err)
 	}
+
 	var st Status
 	fx.cloud.until(t, "every topic is forwarded or deferred", func() bool {
 		st = fx.up.Status()
@@ -36,6 +38,7 @@ func TestTopicsBeyondTheMemoryLimitWaitWithoutLoss(t *testing.T) {
 	if used, limit := fx.broker.Memory().Forwarding().Usage(); used > limit+limit/32+forwarderBytes {
 		t.Fatalf("forwarders take %d of %d bytes", used, limit)
 	}
+
 	reported := slices.ContainsFunc(st.Problems(), func(p edge.Problem) bool {
 		return p.Code == "uplink_topics_deferred"
 	})
@@ -54,6 +57,7 @@ func TestTopicsBeyondTheMemoryLimitWaitWithoutLoss(t *testing.T) {
 	if err := fx.up.Reload(o.Routes, 0); err != nil {
 		t.Fatal(err)
 	}
+
 	fx.expect("out-"+last, 3)
 	fx.cloud.until(t, "no topic is deferred", func() bool { return fx.up.Status().Deferred == 0 })
 }

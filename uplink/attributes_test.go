@@ -24,6 +24,7 @@ func attributesOf(t *testing.T, entry []byte) (all []string) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	var words []string
 	add := func(present bool, format string, args ...any) {
 		if present {
@@ -42,11 +43,14 @@ func attributesOf(t *testing.T, entry []byte) (all []string) {
 		slices.SortStableFunc(m.Properties, func(a, b wire.Property) int {
 			return strings.Compare(string(a.Key), string(b.Key))
 		})
+
 		for _, p := range m.Properties {
 			add(string(p.Key) != "wayside.down", "%s=%s", p.Key, p.Value)
 		}
+
 		all = append(all, strings.Join(words, " "))
 		words = nil
+
 		return nil
 	}
 	if single, _ := header.AsSingle(); header.EncryptionKeys > 0 {
@@ -54,9 +58,11 @@ func attributesOf(t *testing.T, entry []byte) (all []string) {
 	} else {
 		err = wire.Unpack(entry, 1<<20, describe)
 	}
+
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	return all
 }
 
@@ -65,6 +71,7 @@ func propertyList(text string) (all []*pulsarpb.KeyValue) {
 		name, value, _ := strings.Cut(pair, "=")
 		all = append(all, local.Property(name, value))
 	}
+
 	return all
 }
 
@@ -98,11 +105,13 @@ func payloadFor(meta *metadata) []byte {
 	if meta.GetNullValue() {
 		return nil
 	}
+
 	return []byte("x")
 }
 
 func TestAttributesThroughTheUplink(t *testing.T) {
 	t.Parallel()
+
 	for _, deadLetter := range []bool{false, true} {
 		t.Run(fmt.Sprint("dead letter ", deadLetter), func(t *testing.T) {
 			fx := newFixture(t, nil)
@@ -110,6 +119,7 @@ func TestAttributesThroughTheUplink(t *testing.T) {
 			if deadLetter {
 				fx.cloud.set(func() { fx.cloud.onSend = func(*fakeSend) fakeAnswer { return answerRefusal } })
 			}
+
 			for _, c := range attributeCases {
 				entry := inproc.EntryMetadata(&wire.Message{
 					DeliverAt:      c.meta.GetDeliverAtTime(),
@@ -118,15 +128,18 @@ func TestAttributesThroughTheUplink(t *testing.T) {
 				entry.ReceiveTime = 1_700_000_000_000
 				fx.put("in-a", proto.CloneOf(c.meta), entry, payloadFor(c.meta))
 			}
+
 			if deadLetter {
 				fx.status("in-a", func(s TopicStatus) bool { return s.DeadLetters == int64(n) })
 				fx.cloud.set(func() { fx.cloud.onSend = nil })
 				fx.retryAll()
 			}
+
 			var got []string
 			for _, f := range fx.cloud.frames(t, "out-a", n) {
 				got = append(got, attributesOf(t, f.entry)...)
 			}
+
 			for i, c := range attributeCases {
 				if want := cmp.Or(c.uplink, c.downlink); got[i] != want {
 					t.Errorf("got %q, want %q", got[i], want)
@@ -138,6 +151,7 @@ func TestAttributesThroughTheUplink(t *testing.T) {
 
 func TestAttributesThroughADownlink(t *testing.T) {
 	t.Parallel()
+
 	for _, deadLetter := range []bool{false, true} {
 		t.Run(fmt.Sprint("dead letter ", deadLetter), func(t *testing.T) {
 			f := startFakeSource(t)
@@ -150,11 +164,13 @@ func TestAttributesThroughADownlink(t *testing.T) {
 						}) == nil
 				}
 			})
+
 			for _, c := range attributeCases {
 				meta := proto.CloneOf(c.meta)
 				meta.SchemaVersion = make([]byte, 8)
 				f.publish(cloudEntry(meta, payloadFor(meta)))
 			}
+
 			fx := newDownlinkFixture(t, f.url(), "t", nil)
 			fx.eventually("all acknowledgements", f.allAcked)
 			f.locked(func() { f.intercept = nil })
@@ -166,6 +182,7 @@ func TestAttributesThroughADownlink(t *testing.T) {
 				if got != c.downlink || meta.DeliverAt != c.meta.GetDeliverAtTime() {
 					t.Errorf("got %q with %+v, want %q", got, meta, c.downlink)
 				}
+
 				if !meta.Downlink || meta.ExpiryStart(4e12) != 1_700_000_000_000 {
 					t.Errorf("%s: the entry is not marked with its time in the cloud: %+v", c.downlink, meta)
 				}

@@ -37,6 +37,7 @@ func selfSignedWith(t *testing.T, change func(*x509.Certificate)) (tls.Certifica
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	return pair, pem
 }
 
@@ -50,15 +51,18 @@ func newTLSFixture(t *testing.T, clients bool, change func(*Options, tls.Certifi
 		config.ClientCAs = x509.NewCertPool()
 		config.ClientCAs.AppendCertsFromPEM(roots)
 	}
+
 	l, err := tls.Listen("tcp", "127.0.0.1:0", config)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	fx := &fixture{t: t, cloud: startFakeCloudOn(t, l, "pulsar+ssl"), store: edgetest.NewMemStore()}
 	o := testOptions(fx.cloud.url(), Route{From: "in-*", To: "out-{1}"})
 	change(&o, cert, roots)
 	fx.start(o)
 	t.Cleanup(fx.stop)
+
 	return fx
 }
 
@@ -120,6 +124,7 @@ func TestRejectedCredentialsAreReported(t *testing.T) {
 	if s.Reason != "the cloud does not accept the credentials (Failed to authenticate)" {
 		t.Errorf("%+v", s)
 	}
+
 	fx.cloud.set(func() { fx.cloud.deny = "" })
 	fx.expect("out-a", 1)
 	if got := fx.cloud.logins[len(fx.cloud.logins)-1]; got != "basic me:wrong" {
@@ -135,6 +140,7 @@ func TestUnreadableCredentials(t *testing.T) {
 		if readable.Load() {
 			return nil
 		}
+
 		return errors.New("/etc/x: there is no such file")
 	}
 	for name, change := range map[string]func(*Auth, *tls.Certificate, []byte){
@@ -160,6 +166,7 @@ func TestUnreadableCredentials(t *testing.T) {
 			if s.Reason != name+" cannot be used: /etc/x: there is no such file" {
 				t.Errorf("%+v", s)
 			}
+
 			readable.Store(true)
 			fx.expect("out-a", 1)
 		})
@@ -183,6 +190,7 @@ func TestTrustedCAsAreReloaded(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	fx := &fixture{t: t, cloud: startFakeCloudOn(t, l, "pulsar+ssl"), store: edgetest.NewMemStore()}
 	o := testOptions(fx.cloud.url(), Route{From: "in-*", To: "out-{1}"})
 	impatient(&o)
@@ -219,6 +227,7 @@ func TestReloadEndsBackoff(t *testing.T) {
 	if err := fx.up.Reload(fx.up.opts.Routes, 0); err != nil {
 		t.Fatal(err)
 	}
+
 	fx.expect("out-a", 1)
 }
 
@@ -244,13 +253,16 @@ func startIssuer(t *testing.T) *fakeIssuer {
 func (i *fakeIssuer) set(change func()) {
 	i.mu.Lock()
 	defer i.mu.Unlock()
+
 	change()
 }
 
 func (i *fakeIssuer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	i.mu.Lock()
 	defer i.mu.Unlock()
+
 	w.Header().Set("Content-Type", "application/json")
+
 	switch {
 	case i.down:
 		w.WriteHeader(http.StatusServiceUnavailable)
@@ -268,6 +280,7 @@ func (i *fakeIssuer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		if i.token != nil {
 			made = i.token()
 		}
+
 		fmt.Fprintf(w, `{"access_token": %q, "expires_in": %d}`, made, int(i.life.Seconds()))
 	}
 }
@@ -286,6 +299,7 @@ func (i *fakeIssuer) key(secret string) []byte {
 		"client_secret": secret,
 		"issuer_url":    i.URL + "/realm",
 	})
+
 	return data
 }
 
@@ -341,6 +355,7 @@ func TestOAuth2(t *testing.T) {
 		!strings.Contains(s.Reason, "the local time is") {
 		t.Errorf("%+v", s)
 	}
+
 	fx.cloud.set(func() { fx.cloud.deny = "" })
 	fx.expect("out-a", n+1)
 	is.set(func() {
@@ -364,6 +379,7 @@ func TestOAuth2IssuerFailures(t *testing.T) {
 	if !strings.Contains(s.Reason, "the issuer "+is.URL) || !strings.Contains(s.Reason, "503") {
 		t.Errorf("%+v", s)
 	}
+
 	is.set(func() {
 		is.down = false
 		is.refuse = `{"error": "invalid_client", "error_description": "hunter2 is not its secret"}`
@@ -372,6 +388,7 @@ func TestOAuth2IssuerFailures(t *testing.T) {
 		"returned no token: 401 Unauthorized invalid_client *** is not its secret") {
 		t.Errorf("%+v", s)
 	}
+
 	is.set(func() { is.refuse = "" })
 	fx.expect("out-a", 1)
 }
@@ -467,10 +484,12 @@ func TestCertificateErrorsAreExplained(t *testing.T) {
 			if c.server != nil {
 				c.server(server)
 			}
+
 			l, err := tls.Listen("tcp", "127.0.0.1:0", server)
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			cloud := startFakeCloudOn(t, l, "pulsar+ssl")
 			o := testOptions(cloud.url(), Route{From: "a"})
 			o.Clock = func() time.Time { return now }
@@ -478,10 +497,12 @@ func TestCertificateErrorsAreExplained(t *testing.T) {
 			if c.client != nil {
 				c.client(&o)
 			}
+
 			_, err = Probe(context.Background(), o)
 			if err == nil {
 				t.Fatal("Probe succeeded, want an error")
 			}
+
 			for _, want := range append(c.want, "TLS with "+l.Addr().String()) {
 				if !strings.Contains(err.Error(), want) {
 					t.Errorf("got %v\nwant it to contain %q", err, want)
@@ -499,6 +520,7 @@ func TestWrongPort(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for _, c := range []struct {
 		cloud       *fakeCloud
 		scheme, say string
@@ -531,12 +553,14 @@ func TestServerName(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	o := testOptions(startFakeCloudOn(t, l, "pulsar+ssl").url(), Route{From: "a"})
 	o.Auth.Roots = func() ([]byte, error) { return pem, nil }
 	o.Auth.ServerName = "pulsar.example.com"
 	if _, err := Probe(context.Background(), o); err != nil {
 		t.Fatal(err)
 	}
+
 	for range 2 { // the uplink's handshake and the official client's
 		if name := <-serverNames; name != "pulsar.example.com" {
 			t.Errorf("SNI is %q, want pulsar.example.com", name)

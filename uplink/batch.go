@@ -75,6 +75,7 @@ func (s *source) next(limit int, conn *connection) (*batch, error) {
 	b := &batch{next: s.progress.Next, at: s.progress.At, acked: s.progress.Acked}
 	r := batchBuilder{source: s, b: b, limit: limit, conn: conn}
 	s.forgetHead()
+
 	for read, more := 0, true; more && !r.ended && read < maxReadEntries; {
 		entries := s.consumer.Pull(limit - b.size)
 		read += len(entries)
@@ -82,16 +83,19 @@ func (s *source) next(limit int, conn *connection) (*batch, error) {
 		if more, err = r.addEntries(entries); err != nil {
 			return b, err
 		}
+
 		if r.needMemory > 0 { // the read waits without the entry, whose memory local consumers need
 			b.release()
 			if b.lease, err = s.link.broker.Memory().Acquire(s.ctx, memory.PoolUplink, r.needMemory); err != nil {
 				return b, err
 			}
+
 			r.covered = r.needMemory
 			r.needMemory = 0
 			more = true
 		}
 	}
+
 	switch acked := s.consumer.Acked(); {
 	case s.consumer.Closed(): // the cursor may have moved, so the next consumer reads again
 		b.release()
@@ -102,10 +106,12 @@ func (s *source) next(limit int, conn *connection) (*batch, error) {
 		s.progress.Omitted() // a seek can still discard this save, and the sync then prevents the send
 		s.save(nil)
 	}
+
 	s.head = b.following
 	if b.messages > 0 {
 		_, b.behind = s.consumer.Readable()
 	}
+
 	return b, r.seal()
 }
 
@@ -117,6 +123,7 @@ func (r *batchBuilder) addEntries(entries []edge.Delivery) (more bool, err error
 			entries[i].Lease.Release()
 		}
 	}()
+
 	for i := range entries {
 		e := &entries[i].Entry
 		r.stoppedAt = e.Index
@@ -125,11 +132,13 @@ func (r *batchBuilder) addEntries(entries []edge.Delivery) (more bool, err error
 			r.consumer.Unread(entries[i:], r.stoppedAt)
 			return false, err
 		}
+
 		r.chunks.consumed(e)
 		r.pass(e.Position, e.LastIndex())
 		r.b.acked = edge.Max(r.b.acked, r.chunks.ackLimit(e.Position))
 		r.b.moved = true
 	}
+
 	return len(entries) > 0, nil
 }
 
@@ -150,9 +159,11 @@ func (r *batchBuilder) addEntry(d *edge.Delivery) (whole bool, err error) {
 	if r.ended || (b.messages > 0 && needsOwnBatch) {
 		return false, nil
 	}
+
 	if e.Index > b.next && r.consumer.HasGaps() {
 		r.progress.Omitted()
 	}
+
 	var m wire.Message
 	malformed := m.ParseStored(e.Data)
 	finished := r.progress.Finished(e.Position, e.LastIndex()) // it is read again because of an earlier chunk
@@ -170,14 +181,17 @@ func (r *batchBuilder) addEntry(d *edge.Delivery) (whole bool, err error) {
 		if endsMessage {
 			b.counts.LocalOnly += int64(d.Unacked())
 		}
+
 		return true, nil
 	case !finished && !r.chunks.incomplete() && r.fence.holds(r.stream, e):
 		return false, nil
 	}
+
 	reason := unsendable(e, &m)
 	if reason == "" && e.Meta.Chunk.IsChunk() {
 		reason = r.chunks.add(e, &m, r.link)
 	}
+
 	switch {
 	case finished:
 		return true, nil
@@ -191,6 +205,7 @@ func (r *batchBuilder) addEntry(d *edge.Delivery) (whole bool, err error) {
 	case !r.takeMemory(e, &m):
 		return false, nil
 	}
+
 	return r.addMessages(d, &m)
 }
 
@@ -199,6 +214,7 @@ func (r *batchBuilder) unfinished(e *edge.Entry) int64 {
 	if r.progress.Finished(e.Position, e.Index) {
 		return int64(e.LastIndex() + 1 - r.progress.Next)
 	}
+
 	return int64(e.Meta.Messages)
 }
 
@@ -218,6 +234,7 @@ func unsendable(e *edge.Entry, m *wire.Message) string {
 	case pulsarpb.CompressionType_name[int32(m.Compression)] == "":
 		return fmt.Sprintf("its compression type %d is unknown", m.Compression)
 	}
+
 	return ""
 }
 
@@ -228,6 +245,7 @@ func (r *batchBuilder) takeMemory(e *edge.Entry, m *wire.Message) bool {
 	if e.Meta.Chunk.IsChunk() {
 		size = max(size, int64(m.TotalChunkSize))
 	}
+
 	addedPerMessage := int64(4*messageOverhead + len(r.route.CloudKeyPrefix))
 	cost := 3*size + 2*min(int64(e.Meta.Messages)*addedPerMessage, int64(r.limit))
 	if cost > r.covered {
@@ -236,12 +254,16 @@ func (r *batchBuilder) takeMemory(e *edge.Entry, m *wire.Message) bool {
 			if r.b.messages == 0 {
 				r.needMemory = cost
 			}
+
 			return false
 		}
+
 		r.b.lease.Join(lease)
 		r.covered = cost
 	}
+
 	r.covered -= cost
+
 	return true
 }
 
@@ -252,6 +274,7 @@ func (r *batchBuilder) addMessages(d *edge.Delivery, header *wire.Message) (whol
 	if m.schema, err = r.findSchema(e.Meta.Schema); err != nil {
 		return false, fmt.Errorf("failed to read the schema of the next message; retrying: %w", err)
 	}
+
 	if e.Meta.Chunk.IsChunk() {
 		if header.Payload, err = r.chunks.join(r.source, header); errors.Is(err, edge.ErrMessageNotFound) {
 			return r.rejectEntry(e, "it is a chunk of a message with a missing chunk")
@@ -259,12 +282,14 @@ func (r *batchBuilder) addMessages(d *edge.Delivery, header *wire.Message) (whol
 			return false, fmt.Errorf("failed to read the chunks of the next message; retrying: %w", err)
 		}
 	}
+
 	maxSize := r.link.opts.MaxUncompressedSize
 	tooLarge := header.Compression != 0 && int64(header.UncompressedSize) > int64(max(maxSize, len(header.Payload)))
 	if tooLarge {
 		m.refusal = fmt.Sprintf("its uncompressed size of %d bytes exceeds %d, a quarter of limits.memory",
 			header.UncompressedSize, maxSize)
 	}
+
 	switch {
 	case tooLarge && header.Batch:
 		return r.rejectEntry(e, m.refusal)
@@ -272,13 +297,16 @@ func (r *batchBuilder) addMessages(d *edge.Delivery, header *wire.Message) (whol
 		if err := m.keepAsStored(); err != nil {
 			return r.rejectEntry(e, "its metadata is malformed: "+err.Error())
 		}
+
 		return r.addMessage(&m)
 	}
+
 	// it may have been stored under a higher limit
 	it, err := r.link.unpacker.Iterate(header, max(maxSize, len(header.Payload)))
 	if err != nil {
 		return r.rejectEntry(e, fmt.Sprintf("it cannot be decoded: %v", err))
 	}
+
 	if it.Remaining() != int(e.Meta.Messages) {
 		return r.rejectEntry(e, fmt.Sprintf("it holds %d messages, but its header says %d",
 			it.Remaining(), e.Meta.Messages))
@@ -288,6 +316,7 @@ func (r *batchBuilder) addMessages(d *edge.Delivery, header *wire.Message) (whol
 	if isCopierBatch {
 		m.entry = new(*e) // it gets the times of each message in turn
 	}
+
 	for it.Next() {
 		m.SingleMessage = it.Message
 		if isCopierBatch {
@@ -305,8 +334,10 @@ func (r *batchBuilder) addMessages(d *edge.Delivery, header *wire.Message) (whol
 				return false, err
 			}
 		}
+
 		r.pass(e.Position, index)
 	}
+
 	return true, nil
 }
 
@@ -320,12 +351,14 @@ func (r *batchBuilder) addMessage(m *message) (added bool, err error) {
 	if r.ended {
 		return false, nil
 	}
+
 	b := r.b
 	e := m.entry
 	h := head{entry: e.Position, run: e.Meta.Run, index: m.index(), publishTime: e.Meta.PublishTime, schema: m.schema}
 	if b.messages == 0 {
 		h.inDoubt = r.progress.Reach(h.run, h.index)
 	}
+
 	reason := r.rejection(m, &h)
 	r.properties = r.addProperties(m, r.properties[:0])
 	if reason == "" { // a dead letter gets the prefix when it is retried
@@ -337,6 +370,7 @@ func (r *batchBuilder) addMessage(m *message) (added bool, err error) {
 	if b.messages > 0 && !joinsBatch {
 		return false, nil
 	}
+
 	switch {
 	case reason != "":
 		r.ended = true
@@ -353,6 +387,7 @@ func (r *batchBuilder) addMessage(m *message) (added bool, err error) {
 		b.head = h
 		b.inDoubt = true // the batch is in doubt once it is sent
 	}
+
 	b.label = h.index
 	b.messages++
 	b.size += size
@@ -364,9 +399,11 @@ func (r *batchBuilder) addMessage(m *message) (added bool, err error) {
 		b.frame.Header.DeliverAtTime = m.deliverAt()
 		return true, nil
 	}
+
 	r.recompress = r.recompress || m.isLargeAndCompressed()
 	r.grow(size)
 	b.frame.Payload = m.AppendTo(b.frame.Payload)
+
 	return true, nil
 }
 
@@ -402,6 +439,7 @@ func (r *batchBuilder) rejection(m *message, h *head) string {
 	case m.schema.file != "" && !h.inDoubt: // it may have been sent before the route had the file
 		return conformToJSON(&m.SingleMessage, m.header.EncryptionKeys > 0)
 	}
+
 	return m.schema.currentRefusal()
 }
 
@@ -410,8 +448,10 @@ func (r *batchBuilder) rejectEntry(e *edge.Entry, reason string) (whole bool, er
 	if r.b.messages > 0 {
 		return false, nil
 	}
+
 	r.ended = true
 	r.b.deadLetter, err = r.deadLetterOfEntry(e, reason)
+
 	return err == nil, err
 }
 
@@ -422,14 +462,17 @@ func (r *batchBuilder) seal() (err error) {
 	if b.messages == 0 {
 		return nil
 	}
+
 	if b.frame.Header == nil {
 		b.frame.Header = &pulsarpb.MessageMetadata{
 			SequenceId: new(b.index), HighestSequenceId: new(b.label), NumMessagesInBatch: new(int32(b.messages)),
 			OrderingKey: []byte(r.link.opts.EdgeID + ":" + r.sourceName().Local),
 		}
 	}
+
 	b.frame.Schema = b.schema.remote()
 	err = r.link.compress(&b.frame, r.route.Compression, r.recompress)
 	b.lease.ShrinkTo(min(b.lease.Bytes(), int64(cap(b.frame.Payload)+len(b.frame.Payload))))
+
 	return err
 }

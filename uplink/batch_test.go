@@ -38,9 +38,11 @@ func TestCompressionCostsNoMemoryPerTopic(t *testing.T) {
 			first.wake()
 			fx.cloud.until(t, "the first producer to close", func() bool { return len(fx.cloud.names) == 0 })
 			before := resident()
+
 			for i := range topics {
 				pass(i)
 			}
+
 			fx.cloud.set(func() { clear(fx.cloud.topics) })
 			if perTopic := (resident() - before) / topics; perTopic > limit {
 				t.Errorf("each topic uses %d bytes, above the limit", perTopic)
@@ -60,9 +62,11 @@ func TestBatchHasItsLabelAnOrderingKeyAndTheSequenceIDOfEachMessage(t *testing.T
 	})
 	fx.pause()
 	fx.publish("in-a", 0, 30)
+
 	for i := 30; i < n; i += 70 {
 		fx.batch("in-a", i, i+70)
 	}
+
 	fx.resume()
 	frames := fx.expect("out-a", n)
 	index := int64(0)
@@ -72,16 +76,20 @@ func TestBatchHasItsLabelAnOrderingKeyAndTheSequenceIDOfEachMessage(t *testing.T
 			int(h.GetNumMessagesInBatch()) != size || string(h.OrderingKey) != "edge-1:in-a" || h.PartitionKey != nil {
 			t.Errorf("%d messages from %d have the header %v", size, index, h)
 		}
+
 		if f.meta.GetUncompressedSize() > limit || (size < 50 && i < len(frames)-1) {
 			t.Errorf("batch %d has %d messages and %d bytes", i, size, f.meta.GetUncompressedSize())
 		}
+
 		for _, m := range f.messages {
 			if m.sequence != index || m.event == 0 || (index < 30 && m.key != fmt.Sprint("k", index%3)) {
 				t.Errorf("message %d is %+v", index, m)
 			}
+
 			index++
 		}
 	}
+
 	if s := fx.awaitDrained("in-a"); s.Sent != n || s.Duplicates+s.Reconnects != 0 {
 		t.Errorf("%+v", s)
 	}
@@ -97,6 +105,7 @@ func TestDeliveryTimesAreKept(t *testing.T) {
 	fx.put("in-a", &pulsarpb.MessageMetadata{DeliverAtTime: &at}, edge.EntryMetadata{DeliverAt: at}, []byte("20"))
 	fx.publish("in-a", 21, 40)
 	fx.cloud.set(func() { fx.cloud.refuse = nil })
+
 	for _, f := range fx.expect("out-a", 40) {
 		if f.messages[0].payload == "20" && (f.meta.GetDeliverAtTime() != at || len(f.messages) != 1) {
 			t.Errorf("%v with %d messages", f.meta, len(f.messages))
@@ -124,6 +133,7 @@ func TestHugeBatchIsNotDecodedAtOnce(t *testing.T) {
 	if grown := liveHeap() - before; grown > 8<<20 {
 		t.Errorf("the heap grew by %d MiB", grown>>20)
 	}
+
 	fx.stopWithoutReceipts() // a clean stop would wait for receipts
 	_ = fx.store.Close()
 }
@@ -138,6 +148,7 @@ func TestHugeBatchResumesAfterCrash(t *testing.T) {
 			if first = cmp.Or(first, s.conn); s.conn == first && s.sequence > n/2 {
 				return answerLoss
 			}
+
 			return answerReceipt
 		}
 	})
@@ -164,21 +175,25 @@ func TestLargeEntriesAreDecompressedInTurn(t *testing.T) {
 	})
 	fx.cloud.set(func() { fx.cloud.refuse = deny(pulsarpb.ServerError_AuthorizationError) })
 	before := liveHeap()
+
 	for i := range topics {
 		fx.sendZstd(fmt.Sprint("in-", i), &pulsarpb.MessageMetadata{}, make([]byte, size))
 		if i == 0 {
 			fx.status("in-0", inState(api.Refused))
 		}
 	}
+
 	fx.status("in-1", inState(api.Refused))
 	if grown := liveHeap() - before; grown > 3*size {
 		t.Errorf("the heap grew by %d MiB", grown>>20)
 	}
+
 	fx.cloud.set(func() {
 		fx.cloud.refuse = func(topic string) (pulsarpb.ServerError, bool) {
 			return pulsarpb.ServerError_AuthorizationError, strings.HasSuffix(topic, "out-1")
 		}
 	})
+
 	for _, topic := range []string{"out-0", "out-2", "out-3", "out-4", "out-5"} {
 		if got := messagesOf(fx.cloud.frames(t, topic, 1)); len(got) != 1 || len(got[0].payload) != size {
 			t.Errorf("%s has %d messages", topic, len(got))
@@ -195,10 +210,13 @@ func TestLargeEntriesDrainWithoutTimeouts(t *testing.T) {
 		o.Routes[0].Compression = route.CompressionZstd
 	})
 	fx.pause()
+
 	for i := range 2 * topics {
 		fx.sendZstd(fmt.Sprint("in-", i%topics), &pulsarpb.MessageMetadata{}, make([]byte, size))
 	}
+
 	fx.resume()
+
 	for i := range topics {
 		fx.awaitDrained(fmt.Sprint("in-", i))
 	}

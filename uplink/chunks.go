@@ -49,6 +49,7 @@ func (a *assembler) find(e *edge.Entry) *chunkedMessage {
 			return c
 		}
 	}
+
 	return nil
 }
 
@@ -76,6 +77,7 @@ func (a *assembler) add(e *edge.Entry, m *wire.Message, l *link) (reason string)
 			return fmt.Sprintf("it is a chunk of a message that began while %d others were incomplete",
 				maxChunkedMessages)
 		}
+
 		c = &chunkedMessage{
 			uuid:     e.Meta.Chunk.UUID,
 			total:    total,
@@ -84,6 +86,7 @@ func (a *assembler) add(e *edge.Entry, m *wire.Message, l *link) (reason string)
 		}
 		a.messages = append(a.messages, c)
 	}
+
 	switch {
 	case c == nil:
 		return "it is a chunk of a message whose first chunk is missing"
@@ -101,6 +104,7 @@ func (a *assembler) add(e *edge.Entry, m *wire.Message, l *link) (reason string)
 		a.completed = c
 		a.completedBy = e.Position
 	}
+
 	return ""
 }
 
@@ -114,12 +118,15 @@ func (a *assembler) join(s *source, last *wire.Message) ([]byte, error) {
 		if err != nil {
 			return nil, err
 		}
+
 		var m wire.Message
 		if err := m.ParseStored(chunk.Data); err != nil {
 			return nil, err
 		}
+
 		payload = append(payload, m.Payload...)
 	}
+
 	return append(payload, last.Payload...), nil
 }
 
@@ -130,6 +137,7 @@ func (a *assembler) consumed(e *edge.Entry) {
 	if e.Position == a.completedBy {
 		a.remove(a.completed)
 	}
+
 	a.completed = nil
 }
 
@@ -140,6 +148,7 @@ func (a *assembler) ackLimit(p edge.Position) edge.Position {
 			return edge.Min(p, c.chunks[0].Before())
 		}
 	}
+
 	return p
 }
 
@@ -152,11 +161,13 @@ func (s *source) expiredChunks() *chunkedMessage {
 	if !s.chunks.incomplete() || time.Now().Before(s.chunks.deadline()) {
 		return nil
 	}
+
 	c := s.chunks.messages[0]
 	timeout := s.link.opts.ChunkTimeout
 	if s.progress.Next < nextIndex(s.topic()) && s.chunks.lastReceived-c.received < timeout.Milliseconds() {
 		c.deadline = time.Now().Add(timeout)
 		return nil
 	}
+
 	return c
 }

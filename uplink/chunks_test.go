@@ -37,6 +37,7 @@ func TestChunksAreReassembled(t *testing.T) {
 	if s := fx.status("in-a", func(s TopicStatus) bool { return s.Sent == 1 }); s.Backlog != 5 {
 		t.Errorf("the cursor has passed chunks: %+v", s)
 	}
+
 	fx.chunk("in-a", "u", 2, 3, 9, "six")
 	fx.publish("in-a", 1, 2)
 	fx.chunk("in-a", "v", 1, 2, 8, "half")
@@ -44,9 +45,11 @@ func TestChunksAreReassembled(t *testing.T) {
 	if got := texts(frames); got != "0 onetwosix 1 halfhalf" {
 		t.Errorf("the cloud has %q", got)
 	}
+
 	if m := messagesOf(frames)[1]; m.key != "k" {
 		t.Errorf("%+v", m)
 	}
+
 	if s := fx.awaitDrained("in-a"); s.DeadLetters != 0 {
 		t.Errorf("%+v", s)
 	}
@@ -70,6 +73,7 @@ func TestChunksSurviveCrash(t *testing.T) {
 	if got := texts(fx.cloud.frames(t, "out-a", 62)); got != count(0, 60)+" halfhalf 60" {
 		t.Errorf("the cloud has %q", got)
 	}
+
 	if s := fx.awaitDrained("in-a"); s.NameConflicts != 0 {
 		t.Errorf("%+v", s)
 	}
@@ -109,6 +113,7 @@ func TestUnreadChunksAreNotMissing(t *testing.T) {
 	if s := fx.awaitDrained("in-a"); s.DeadLetters != 0 {
 		t.Fatalf("%d chunks were dead-lettered", s.DeadLetters)
 	}
+
 	if got := texts(fx.cloud.frames(t, "out-a", 201)); got != count(0, 200)+" halfhalf" {
 		t.Errorf("the cloud has %q", got)
 	}
@@ -130,14 +135,18 @@ func TestUnsendableChunksAreDeadLettered(t *testing.T) {
 		if !m.IsChunk() {
 			t.Errorf("%+v", m)
 		}
+
 		reasons[string(m.UUID)]++
 	}
+
 	if reasons["open"] != 2 || reasons["large"] != 1 || reasons["end"] != 1 {
 		t.Errorf("%v", reasons)
 	}
+
 	if s := fx.awaitDrained("in-a"); s.DeadLetters != 4 {
 		t.Errorf("%+v", s)
 	}
+
 	fx.publish("in-a", 3, 4)
 	fx.expect("out-a", 4)
 }

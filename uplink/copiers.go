@@ -65,7 +65,9 @@ func (cs *copierSet) load() error {
 	if cs.plans, ok = decodePlans(value); !ok {
 		cs.opts.Logger.Error("failed to decode the state of the mqtt routes; the stored messages may be sent again")
 	}
+
 	cs.saved = cs.plans
+
 	return nil
 }
 
@@ -75,6 +77,7 @@ func decodePlans(value []byte) (plans []copier.Plan, ok bool) {
 	if value != nil && (json.Unmarshal(value, &plans) != nil || slices.ContainsFunc(plans, isEmpty)) {
 		return nil, false
 	}
+
 	return plans, true
 }
 
@@ -91,11 +94,14 @@ func (cs *copierSet) save(ctx context.Context) error {
 	if reflect.DeepEqual(cs.plans, cs.saved) {
 		return nil
 	}
+
 	value, _ := json.Marshal(cs.plans) // strings and numbers cannot fail
 	if err := cs.opts.putValue(ctx, copiersKey, value); err != nil {
 		return err
 	}
+
 	cs.saved = cs.plans
+
 	return nil
 }
 
@@ -112,15 +118,18 @@ func (cs *copierSet) prepareFrom(ctx context.Context, t *route.Table, plans []co
 		if openErr != nil && !errors.Is(openErr, edge.ErrTopicNotFound) {
 			err = fmt.Errorf("apply the mqtt routes: %w", openErr)
 		}
+
 		return source, openErr == nil
 	}
 	end := func(name edge.TopicName) edge.Position {
 		if source, ok := open(name); ok {
 			return source.Ledgers().End()
 		}
+
 		return edge.Earliest
 	}
 	plans = slices.Clone(plans)
+
 	for i, p := range plans {
 		source, err := cs.broker.Open(ctx, p.Source, broker.MustExist)
 		if err == nil { // after routes delete, a restored route gets only later messages
@@ -141,6 +150,7 @@ func (cs *copierSet) prepareFrom(ctx context.Context, t *route.Table, plans []co
 			added.Last().Number += added.CurrentPass(source)
 		}
 	}
+
 	if cs.opts.Restored && cs.cancel == nil { // the first start
 		for i := range plans {
 			r := copier.Restore{End: end(plans[i].Source)}
@@ -152,10 +162,13 @@ func (cs *copierSet) prepareFrom(ctx context.Context, t *route.Table, plans []co
 					r.HasHigh = cs.broker.Exists(plans[i].Queue(priority.High))
 				}
 			}
+
 			plans[i].Restored = r
 		}
 	}
+
 	t.SetCopiers(plans)
+
 	return err
 }
 
@@ -172,7 +185,9 @@ func (cs *copierSet) apply(ctx context.Context, t *route.Table, cursors *binding
 		if !p.Active() {
 			return nil
 		}
+
 		subs := source.Subscriptions()
+
 		return errors.Join(subs.Ensure(ctx, p.Subscription()), subs.Resume(ctx, p.Subscription()))
 	})
 	publish()
@@ -185,17 +200,20 @@ func (cs *copierSet) apply(ctx context.Context, t *route.Table, cursors *binding
 		if last := p.Last(); p.Active() {
 			last.After = edge.Max(last.After, binding.Forwarded(source, last.Target))
 		}
+
 		var err error
 		// routes delete leaves a queue without a cursor
 		for _, name := range []edge.TopicName{p.Source, p.Queue(priority.Normal), p.Queue(priority.High)} {
 			_, bindErr := cursors.Bindings(ctx, name)
 			err = errors.Join(err, bindErr)
 		}
+
 		subs := source.Subscriptions()
 		if !p.Active() && subs.Has(p.Subscription()) { // suspends it where its last pass ends
 			err = errors.Join(err,
 				subs.SetSystemProperty(ctx, p.Subscription(), edge.EndProperty, p.Last().UpTo.String()))
 		}
+
 		return errors.Join(err, suspendUnknown(ctx, t, source))
 	})
 	_ = cs.save(ctx) // as above
@@ -222,6 +240,7 @@ func suspendUnknown(ctx context.Context, t *route.Table, source *topic.Topic) (e
 			err = errors.Join(err, source.Subscriptions().Suspend(ctx, name))
 		}
 	}
+
 	return err
 }
 
@@ -231,6 +250,7 @@ func (cs *copierSet) start(l *link, routes *route.Table) {
 	if cs.failure.Load() != nil { // the plans are those of an earlier configuration
 		return
 	}
+
 	var all []*runningCopier
 	for _, p := range cs.plans {
 		for _, high := range []bool{priority.Normal, priority.High} {
@@ -239,6 +259,7 @@ func (cs *copierSet) start(l *link, routes *route.Table) {
 				_, _ = cs.broker.Open(catalog.WithSystemTopic(ctx), p.Queue(high), broker.CreateIfMissing)
 			}
 		}
+
 		all = append(all, &runningCopier{Copier: copier.Copier{
 			Plan:                p,
 			Broker:              cs.broker,
@@ -251,24 +272,29 @@ func (cs *copierSet) start(l *link, routes *route.Table) {
 			Repeated:            &cs.repeated,
 		}})
 	}
+
 	cs.running.Store(&all)
 	ctx, cs.cancel = context.WithCancel(ctx)
 	done := make(chan struct{})
 	cs.done = done
 	l.wg.Go(func() {
 		defer close(done)
+
 		for err := cs.save(ctx); err != nil; err = cs.save(ctx) {
 			for _, c := range all {
 				cs.noteFailure(ctx, c, err)
 			}
+
 			if !async.Sleep(ctx, cs.opts.BackoffMin) {
 				return
 			}
 		}
+
 		var copiers sync.WaitGroup
 		for _, c := range all {
 			copiers.Go(func() { cs.run(ctx, c) })
 		}
+
 		copiers.Wait()
 	})
 }
@@ -293,6 +319,7 @@ func (cs *copierSet) compression(l *link, routes []*route.Rule) copier.Compressi
 	if slices.ContainsFunc(routes, func(r *route.Rule) bool { return r.ApplyTTL }) {
 		c.Span = expiringBatchSpan
 	}
+
 	return c
 }
 
@@ -309,6 +336,7 @@ func (cs *copierSet) run(ctx context.Context, c *runningCopier) {
 	watcher := cs.broker.WatchAll()
 	defer watcher.Stop()
 	defer c.failure.Store(nil)
+
 	for ctx.Err() == nil {
 		err := c.Run(ctx, func() { c.failure.Store(nil) })
 		missing := !cs.broker.Exists(c.Plan.Source)
@@ -324,6 +352,7 @@ func (cs *copierSet) run(ctx context.Context, c *runningCopier) {
 			cs.noteFailure(ctx, c, err)
 			retry = time.After(cs.opts.BackoffMin)
 		}
+
 		select {
 		case <-retry:
 		case <-watcher.Wake():
@@ -352,6 +381,7 @@ func (cs *copierSet) all() []*runningCopier {
 	if all := cs.running.Load(); all != nil {
 		return *all
 	}
+
 	return nil
 }
 
@@ -362,6 +392,7 @@ func (cs *copierSet) find(queue edge.TopicName) *runningCopier {
 			return c
 		}
 	}
+
 	return nil
 }
 
@@ -371,13 +402,16 @@ func (c *runningCopier) fills(ctx context.Context, queue edge.TopicName) bool {
 	if p.Feeds(queue) {
 		return true
 	}
+
 	source, err := c.Broker.Open(ctx, p.Source, broker.MustExist)
 	if err != nil {
 		return c.Broker.Exists(p.Source)
 	}
+
 	if p.Active() {
 		return p.CurrentPass(source) != p.Last().Number
 	}
+
 	return !p.Reached(ctx, source, edge.Latest)
 }
 
@@ -426,10 +460,12 @@ func (c *runningCopier) addStatus(t *TopicStatus, queue edge.TopicName, lag copi
 		t.State = api.Waiting
 		t.Reason = *failure
 	}
+
 	source := c.Broker.Loaded(c.Plan.Source)
 	if source == nil {
 		return
 	}
+
 	// The source's losses count once: for the normal queue, unless that has no filter.
 	sub := source.SubscriptionStats(c.Plan.Subscription())
 	if queue == c.Plan.Queue(!c.Plan.Last().Filters.Has(priority.Normal)) {
@@ -454,9 +490,11 @@ func (u *Uplink) sweep() {
 func (u *Uplink) deleteUnused() {
 	u.copiers.editMu.Lock()
 	defer u.copiers.editMu.Unlock()
+
 	if u.copiers.failure.Load() != nil { // it is unknown which queues are in use
 		return
 	}
+
 	for _, name := range u.broker.RouteQueues() {
 		if c := u.copiers.find(name); c == nil || !c.fills(u.run, name) {
 			_ = u.broker.Delete(u.run, name, false) // it is refused while the queue has a backlog
@@ -469,10 +507,12 @@ func (u *Uplink) Queues(source edge.TopicName, key string, hasKey bool) (queues 
 	if u == nil {
 		return nil
 	}
+
 	for _, p := range u.routes.Load().Copiers {
 		if p.Source != source || !p.Active() {
 			continue
 		}
+
 		filters := p.Last().Filters
 		selected, isHigh := filters.Selects(key)
 		for _, high := range []bool{priority.Normal, priority.High} {
@@ -481,6 +521,7 @@ func (u *Uplink) Queues(source edge.TopicName, key string, hasKey bool) (queues 
 			}
 		}
 	}
+
 	return queues
 }
 
@@ -491,6 +532,7 @@ func copierEffects(b *broker.Broker, former []copier.Plan, t *route.Table) (effe
 		if !isNew || !b.Exists(p.Source) {
 			continue
 		}
+
 		for _, r := range t.Readers(p.Source) {
 			for _, f := range r.FiltersOn(p.Source) {
 				known := i < len(former) && former[i].Active() && former[i].Last().Filters.Covers(f)
@@ -502,6 +544,7 @@ func copierEffects(b *broker.Broker, former []copier.Plan, t *route.Table) (effe
 			}
 		}
 	}
+
 	return effects
 }
 
@@ -517,6 +560,7 @@ func priorityEffects(ctx context.Context, b *broker.Broker, former []copier.Plan
 		if i < len(former) && former[i].Active() {
 			before = former[i].Last().Filters
 		}
+
 		now := p.Last().Filters
 
 		var changed copier.Selection
@@ -526,6 +570,7 @@ func priorityEffects(ctx context.Context, b *broker.Broker, former []copier.Plan
 				changed = append(changed, f)
 			}
 		}
+
 		for _, f := range before.Of(priority.High) {
 			becomesNormal := !now.Of(priority.High).Covers(f) && now.Of(priority.Normal).Overlaps(f)
 			if becomesNormal && backlogFilters(ctx, b, former, t, &p, priority.High).Overlaps(f) {
@@ -538,6 +583,7 @@ func priorityEffects(ctx context.Context, b *broker.Broker, former []copier.Plan
 				"new messages can reach the cloud before older ones of the same MQTT topic", changed))
 		}
 	}
+
 	return effects
 }
 
@@ -557,6 +603,7 @@ func backlogFilters(
 	if err == nil && binding.HasLeftover(ctx, t, source, target, high) {
 		all = append(all, copier.Filter{Match: "#"})
 	}
+
 	return all
 }
 
@@ -572,6 +619,7 @@ func queuedMessages(ctx context.Context, b *broker.Broker, name edge.TopicName) 
 	if err != nil {
 		return 0
 	}
+
 	return queue.Subscriptions().BacklogMessages(ctx, QueueSubscription)
 }
 

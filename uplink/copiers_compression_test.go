@@ -25,6 +25,7 @@ func readingTime(n int) int64 { return firstReadingTime + 10*int64(n) }
 // sendReadings stores the numbers in [from, to) as the MQTT listener does, with about 250 bytes each.
 func (fx *mqttFixture) sendReadings(key string, from, to int) {
 	fx.t.Helper()
+
 	for n := from; n < to; n++ {
 		fx.sendReading(key, n, edge.EntryMetadata{ReceiveTime: readingTime(n), ReceiveMono: 1000 + 10*int64(n)})
 	}
@@ -56,6 +57,7 @@ func (fx *mqttFixture) beginBacklog(key string) {
 // closeBatches waits until all messages are in their queues.
 func (fx *mqttFixture) closeBatches() {
 	fx.t.Helper()
+
 	for _, c := range fx.up.copiers.all() {
 		fx.eventually("the copier to catch up", func() bool {
 			fx.up.copiers.catchUp(fx.t.Context())
@@ -89,6 +91,7 @@ func (fx *mqttFixture) cloudMessages(target string, n int) (all []fakeMessage) {
 	for _, frame := range fx.expect(target, n) {
 		all = append(all, frame.messages...)
 	}
+
 	return all
 }
 
@@ -109,11 +112,13 @@ func TestCompressedQueueKeepsPropertiesAndCorrectedTimes(t *testing.T) {
 	fx.restart(fx.opts)
 
 	fx.beginBacklog("a")
+
 	for n := firstCompressed; n < total; n++ {
 		received := edge.EntryMetadata{ReceiveTime: readingTime(n), ReceiveMono: 1000 + 10*int64(n)}
 		if n >= 400 {
 			received.Boot = boot // from here on, the times are corrected
 		}
+
 		if n >= 500 {
 			received.ReceiveTime -= 3000 // a step of the clock
 		}
@@ -125,8 +130,10 @@ func TestCompressedQueueKeepsPropertiesAndCorrectedTimes(t *testing.T) {
 				EventTime:    new(uint64(5)),
 			}
 			fx.put("mqtt", header, received, []byte("600"))
+
 			continue
 		}
+
 		fx.sendReading(keyOf(n), n, received)
 	}
 
@@ -140,6 +147,7 @@ func TestCompressedQueueKeepsPropertiesAndCorrectedTimes(t *testing.T) {
 		if strings.Count(got.properties["wayside.entry"], ":") == 2 {
 			batched++
 		}
+
 		for _, m := range []fakeMessage{got, want} { // each queue has its own incarnation ID and positions
 			_, m.properties[originProperty], _ = strings.Cut(m.properties[originProperty], ":")
 			delete(m.properties, "wayside.entry")
@@ -149,6 +157,7 @@ func TestCompressedQueueKeepsPropertiesAndCorrectedTimes(t *testing.T) {
 			t.Fatalf("message %d is %+v, want %+v", n, got, want)
 		}
 	}
+
 	if batched == 0 {
 		t.Error("no message came from a batch")
 	}
@@ -191,6 +200,7 @@ func TestRefusedMessageOfABatchIsDeadLetteredAlone(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	m, err := wire.ParseMessage(e.Data)
 	if err != nil || string(m.Payload) != strconv.Itoa(refused) || m.EventTime != readingTime(refused) {
 		t.Errorf("the dead letter is %q with the event time %d (%v), want reading %d",
@@ -208,6 +218,7 @@ func TestDamagedBatchIsAGapOfAllItsMessages(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	fx.sendReadings("a", 400, 420)
 	fx.closeBatches()
 
@@ -229,9 +240,11 @@ func TestOpenBatchIsSentWithItsBacklogDespiteALinger(t *testing.T) {
 	fx.beginBacklog("a")
 	var received edge.EntryMetadata
 	fx.broker.Clock().Stamp(&received)
+
 	for n := firstCompressed; n < 500; n++ {
 		fx.sendReading("a", n, received)
 	}
+
 	fx.eventually("the open batch to count as backlog", func() bool {
 		return fx.queue("#").Subscriptions().BacklogMessages(t.Context(), QueueSubscription) == 500
 	})

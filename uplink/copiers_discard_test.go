@@ -4,6 +4,7 @@ import "testing"
 
 func TestDeletedMQTTRouteIsRestoredWithLaterMessagesOnly(t *testing.T) {
 	t.Parallel()
+
 	for _, target := range []string{"out", "other"} {
 		fx := newMQTTFixture(t, Route{MQTT: "a/#", To: "out"})
 		fx.setPaused("", true)
@@ -14,6 +15,7 @@ func TestDeletedMQTTRouteIsRestoredWithLaterMessagesOnly(t *testing.T) {
 		if _, err := fx.up.Cursors().Delete(t.Context(), "a/#"); err != nil {
 			t.Fatal(err)
 		}
+
 		fx.send(3, "a/1")
 		fx.reload(Route{MQTT: "a/#", To: target})
 		fx.setPaused("", false)

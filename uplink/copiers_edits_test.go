@@ -15,10 +15,12 @@ func TestBacklogOfARemovedFilterDoesNotFollowACorrectedTarget(t *testing.T) {
 	fx.setPaused("", true)
 	fx.send(0, "a/1")
 	fx.send(1, "b/1")
+
 	for range 2 { // the second edit prunes the finished passes
 		fx.reload(Route{MQTT: "b/#", To: "one"})
 		fx.up.copiers.catchUp(t.Context())
 	}
+
 	fx.reload(Route{MQTT: "b/#", To: "two"})
 	fx.setPaused("", false)
 	fx.settle()
@@ -66,6 +68,7 @@ func TestBacklogFollowsACorrectedTargetWhoseFiltersSelectIt(t *testing.T) {
 			const perEdit = 50
 			for i, routes := range edits {
 				fx.reload(routes...)
+
 				for n := range perEdit {
 					fx.send(i*perEdit+n, "a/1")
 				}
@@ -98,6 +101,7 @@ func TestBacklogMovesToATargetThatHasItOnlyOnRequest(t *testing.T) {
 			t.Errorf("moving %s to %s succeeded", names[0], names[1])
 		}
 	}
+
 	if moved, err := fx.up.MoveBacklog("a/#", "kept"); err != nil || moved.Repeated != 1 {
 		t.Fatalf("got %+v, %v; want one possible duplicate", moved, err)
 	}
@@ -139,6 +143,7 @@ func TestBacklogThatSeveralWrongTargetsLeaveIsReportedAndCanBeMoved(t *testing.T
 	if _, err := fx.up.MoveBacklog("wide", "a/#"); err != nil {
 		t.Fatal(err)
 	}
+
 	fx.send(1, "a/1")
 	fx.settle()
 	fx.holds("out", "0 1")
@@ -146,6 +151,7 @@ func TestBacklogThatSeveralWrongTargetsLeaveIsReportedAndCanBeMoved(t *testing.T
 
 func TestRoutesContinueAfterTheLossOfTheirPlans(t *testing.T) {
 	t.Parallel()
+
 	for name, value := range map[string][]byte{
 		"lost":           nil,
 		"undecodable":    []byte("[{"),
@@ -162,6 +168,7 @@ func TestRoutesContinueAfterTheLossOfTheirPlans(t *testing.T) {
 			if err := fx.up.opts.putValue(t.Context(), copiersKey, value); err != nil {
 				t.Fatal(err)
 			}
+
 			fx.restart(fx.opts)
 			fx.reload(append(routes, Route{MQTT: "c/#", To: "out"})...) // its pass has the number of a lost one
 			fx.setPaused("", false)
@@ -213,6 +220,7 @@ func TestMessagesThatABackupHadNotQueuedCountAsPossibleDuplicates(t *testing.T) 
 		for _, topic := range fx.up.Status().Topics {
 			shown += topic.Repeated
 		}
+
 		if shown != n {
 			t.Errorf("the topics show %d repeated messages, want %d", shown, n)
 		}
@@ -239,6 +247,7 @@ func restoreUncopied(t *testing.T, beforeBackup func(*mqttFixture)) *mqttFixture
 		o.Restored = restored
 		disk = newDiskFixture(t, dir, o)
 		disk.cloud = cloud
+
 		return &mqttFixture{fixture: disk.fixture}
 	}
 	original := filepath.Join(t.TempDir(), "data")
@@ -259,6 +268,7 @@ func restoreUncopied(t *testing.T, beforeBackup func(*mqttFixture)) *mqttFixture
 	fx = start(original, true)
 	fx.send(4, "a/1")
 	fx.settle()
+
 	return fx
 }
 

@@ -41,6 +41,7 @@ func newMQTTFixture(t *testing.T, routes ...Route) *mqttFixture {
 		o.Logger = slog.New(slog.DiscardHandler)
 		fx.opts = *o
 	})
+
 	return fx
 }
 
@@ -49,6 +50,7 @@ func (fx *mqttFixture) complete(routes []Route) []Route {
 	for i := range routes {
 		routes[i].Layout = fx.layout
 	}
+
 	return routes
 }
 
@@ -80,11 +82,13 @@ func (fx *mqttFixture) send(first int, keys ...string) {
 			[]byte(strconv.Itoa(first)))
 		return
 	}
+
 	var payload []byte
 	for i, key := range keys {
 		payload, _ = wire.AppendSingle(payload, &pulsarpb.SingleMessageMetadata{PartitionKey: &key},
 			[]byte(strconv.Itoa(first+i)))
 	}
+
 	n := int32(len(keys))
 	meta := &pulsarpb.MessageMetadata{NumMessagesInBatch: &n}
 	if first%2 == 0 {
@@ -96,6 +100,7 @@ func (fx *mqttFixture) send(first int, keys ...string) {
 		_ = w.Close()
 		payload = packed.Bytes()
 	}
+
 	fx.put("mqtt", meta, edge.EntryMetadata{Messages: n, Batch: true}, payload)
 }
 
@@ -109,7 +114,9 @@ func (fx *mqttFixture) settle() {
 				return false
 			}
 		}
+
 		st := fx.up.Status()
+
 		return st.Uncounted == 0 && !slices.ContainsFunc(st.Topics, func(t TopicStatus) bool { return t.Backlog > 0 })
 	})
 }
@@ -127,6 +134,7 @@ func (fx *mqttFixture) setPaused(route string, paused bool) {
 	if paused {
 		change = fx.up.Pause
 	}
+
 	if err := change(fx.t.Context(), route); err != nil {
 		fx.t.Fatal(err)
 	}
@@ -149,14 +157,17 @@ func (m *routeModel) apply(routes []Route) {
 				high[r.To] = high[r.To] || r.Priority == route.PriorityHigh
 			}
 		}
+
 		for to, isHigh := range high {
 			if m.selected[to][n] {
 				continue
 			}
+
 			m.selected[to][n] = true
 			if m.priority[[2]string{to, key}] == nil {
 				m.priority[[2]string{to, key}] = map[bool]bool{}
 			}
+
 			m.priority[[2]string{to, key}][isHigh] = true
 		}
 	}
@@ -173,6 +184,7 @@ func TestTargetsHoldExactlyTheSelectedMessagesAcrossEditsAndCrashes(t *testing.T
 	if testing.Short() {
 		seeds = 4
 	}
+
 	for seed := range seeds {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			t.Parallel()
@@ -184,14 +196,18 @@ func TestTargetsHoldExactlyTheSelectedMessagesAcrossEditsAndCrashes(t *testing.T
 					if more := pick(filters); more < r.MQTT.First() {
 						r.MQTT = r.MQTT.With(more)
 					}
+
 					if rng.IntN(3) == 0 {
 						r.Except = []string{pick(filters[1:])}
 					}
+
 					if rng.IntN(4) == 0 {
 						r.Priority = route.PriorityHigh
 					}
+
 					routes = append(routes, r, own(r.To))
 				}
+
 				return routes
 			}
 			routes := randomRoutes()
@@ -238,16 +254,21 @@ func TestTargetsHoldExactlyTheSelectedMessagesAcrossEditsAndCrashes(t *testing.T
 					for rng.IntN(3) == 0 {
 						keys = append(keys, pick(names))
 					}
+
 					fx.send(len(m.keys), keys...)
+
 					for _, key := range keys {
 						m.keys = append(m.keys, cmp.Or(key, "$none")) // no filter selects an empty key
 					}
 				}
+
 				m.apply(routes)
 			}
+
 			fx.reload(own("x"), own("y"), own("z"))
 			fx.setPaused("", false)
 			fx.settle()
+
 			for _, to := range targets {
 				last := map[string]int{}
 				for text := range strings.FieldsSeq(texts(fx.cloud.frames(t, to, 0))) {
@@ -256,12 +277,15 @@ func TestTargetsHoldExactlyTheSelectedMessagesAcrossEditsAndCrashes(t *testing.T
 					if !m.selected[to][n] {
 						t.Errorf("%s has message %d of %s twice, or without a route", to, n, key)
 					}
+
 					if n < last[key] && len(m.priority[[2]string{to, key}]) == 1 {
 						t.Errorf("%s has message %d of %s after %d", to, n, key, last[key])
 					}
+
 					delete(m.selected[to], n)
 					last[key] = n
 				}
+
 				if len(m.selected[to]) > 0 {
 					t.Errorf("%s lacks the messages %v", to, m.selected[to])
 				}
@@ -289,10 +313,12 @@ func TestQueueFollowsACorrectedTargetOnlyIfThatSelectsIt(t *testing.T) {
 	if got := fx.up.Status().OrphanedRoutes; len(got) != 1 || got[0].Name != "a/#" || got[0].Messages != 1 {
 		t.Fatalf("orphaned routes = %+v, want a/# with one message", got)
 	}
+
 	fx.up.deleteUnused()
 	if _, err := fx.up.Cursors().Delete(t.Context(), "a/#"); err != nil {
 		t.Fatal(err)
 	}
+
 	fx.eventually("only the queue of b/# to remain", func() bool {
 		fx.up.deleteUnused() // like the uplink's sweep, which repeats a refused deletion
 		return len(fx.broker.RouteQueues()) == 1
@@ -340,11 +366,14 @@ func TestSwitchBetweenFromAndMQTTSendsTheBacklogFirstAndOnce(t *testing.T) {
 				fx.setPaused("", false)
 				fx.expect("out", n)
 			}
+
 			fx.setPaused("", true) // several switches in one outage
+
 			for _, next := range routes {
 				send()
 				fx.reload(next)
 			}
+
 			send()
 			fx.setPaused("", false)
 			fx.settle()
@@ -364,6 +393,7 @@ func TestPauseOfOneRouteHoldsTheQueueThatItShares(t *testing.T) {
 	if st := fx.up.Status(); st.Topics[0].Topic != "a/#, b/#" {
 		t.Errorf("the shared queue is listed as %q", st.Topics[0].Topic)
 	}
+
 	fx.setPaused("b/#", false)
 	fx.expect("out", 2)
 }
@@ -396,6 +426,7 @@ func TestCopierSkipsDownlinkAndLocalMessagesAndCountsUnreadableKeys(t *testing.T
 	if n := fx.up.Status().incidents.unreadable; n != 2 {
 		t.Errorf("%d unreadable messages, want 2", n)
 	}
+
 	if names := fx.broker.Names(""); len(names) != 1 {
 		t.Errorf("topics = %v, want only the source", names)
 	}
@@ -412,11 +443,14 @@ func TestQueueHasTheTimeToLiveOfItsSourceAndReportsGapsUnderItsName(t *testing.T
 	if err := fx.broker.UpdatePolicies(t.Context(), fx.layout.Default.String(), setTTL); err != nil {
 		t.Fatal(err)
 	}
+
 	fx.cloud.until(t, "expired messages", func() bool {
 		if queue := fx.broker.Loaded(fx.layout.Default.RouteQueue("a/#")); queue != nil {
 			queue.Retention().ApplyTTL()
 		}
+
 		topics := fx.up.Status().Topics
+
 		return len(topics) == 1 && topics[0].Missing[edge.DropAge] > 0
 	})
 	fx.setPaused("", false)
@@ -433,6 +467,7 @@ func TestMessagesFromARunWithoutTheUplinkAreSent(t *testing.T) {
 	if err := fx.up.Close(t.Context()); err != nil {
 		t.Fatal(err)
 	}
+
 	Suspend(fx.broker, fx.up.opts)
 	fx.send(1, "a/1")
 	fx.restart(fx.opts)
@@ -450,6 +485,7 @@ func TestCopierContinuesOnARecreatedSource(t *testing.T) {
 	if err := fx.broker.Delete(t.Context(), fx.layout.Default, true); err != nil {
 		t.Fatal(err)
 	}
+
 	clear(fx.producers)
 	fx.send(2, "a/1")
 	fx.settle()
@@ -486,6 +522,7 @@ func TestChunkedMessageIsCopiedWhole(t *testing.T) {
 		}
 		fx.put("mqtt", meta, edge.EntryMetadata{Chunk: edge.Chunk{UUID: "u", ID: i, Total: 3}}, []byte{'0' + byte(i)})
 	}
+
 	fx.settle()
 	fx.holds("out", "012")
 }

@@ -28,27 +28,33 @@ func TestDataCap(t *testing.T) {
 		o.DataCap = DataCap{Monthly: 2 << 20}
 	})
 	long := strings.Repeat("x", 30_000)
+
 	for range 100 {
 		fx.put("in-a", &pulsarpb.MessageMetadata{}, edge.EntryMetadata{}, []byte(long))
 	}
+
 	s := fx.status("in-a", func(s TopicStatus) bool {
 		return s.State == api.Waiting && strings.Contains(s.Reason, "data cap reached")
 	})
 	if s.Sent < 55 || s.Sent > 70 || s.Reason != "monthly data cap reached; resumes at 2027-01-01 00:00 UTC" {
 		t.Errorf("%+v", s)
 	}
+
 	fx.cloud.until(t, "all connections to close", func() bool { return len(fx.cloud.peers) == 0 })
 	st := fx.up.Status()
 	if st.State != api.Waiting || st.Reason != s.Reason || st.DataCap.Spent > 2<<20 || st.DataCap.Spent < 2<<20*97/100 {
 		t.Errorf("%+v", st)
 	}
+
 	if p := st.Problems(); len(p) != 1 || p[0].Severity != edge.SeverityWarning {
 		t.Errorf("want one warning, got %+v", p)
 	}
+
 	if wait := (100 - s.Sent) * 30_000; st.DataCap.Later < wait*9/10 || st.DataCap.Later > wait*11/10 {
 		t.Errorf("%d bytes are deferred to the next month, want about the size of %d messages",
 			st.DataCap.Later, 100-s.Sent)
 	}
+
 	clock.Store(mustTime("2027-01-01 00:01").Unix())
 	if s := fx.awaitDrained("in-a"); s.Duplicates != 0 || s.Sent != 100 {
 		t.Errorf("%+v", s)
@@ -72,6 +78,7 @@ func TestDataCapHoldsBackLargeMessage(t *testing.T) {
 	if err := fx.up.SetDataCap(DataCap{Monthly: 5 << 20}); err != nil {
 		t.Fatal(err)
 	}
+
 	fx.awaitDrained("in-a")
 	if err := fx.up.SetDataCap(DataCap{Monthly: 5}); err == nil {
 		t.Error("SetDataCap accepted a cap of 5 bytes")
@@ -90,6 +97,7 @@ func TestNoConnectionOutsideSchedule(t *testing.T) {
 	if s.Reason != "outside the schedule 22:00-06:00; resumes at 2026-12-30 22:00 UTC" {
 		t.Errorf("%+v", s)
 	}
+
 	fx.cloud.set(func() {
 		if len(fx.cloud.peers) != 0 || fx.cloud.creations != 0 {
 			t.Errorf("got %d connections and %d producers, want none", len(fx.cloud.peers), fx.cloud.creations)

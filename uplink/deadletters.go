@@ -36,10 +36,13 @@ func (u *Uplink) RetryDeadLetter(ctx context.Context, topicName, id string) (tar
 			if e.FromDownlink() {
 				return u.downlinkConfig.Republish(ctx, e, u.downlinks.rules())
 			}
+
 			linkDown, err = u.resend(ctx, e)
+
 			return err
 		})
 	})
+
 	return target, linkDown, err
 }
 
@@ -57,19 +60,23 @@ func (u *Uplink) runExclusive(ctx context.Context, do func(context.Context) erro
 	case <-ctx.Done():
 		return ctx.Err()
 	}
+
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(u.run, cancel)()
+
 	done := make(chan error, 1)
 	u.mu.Lock()
 	ended := u.ended || u.stopping()
 	if !ended {
 		u.wg.Go(func() { done <- do(ctx) })
 	}
+
 	u.mu.Unlock()
 	if ended {
 		return api.RequestErrorf("the uplink is stopping")
 	}
+
 	return <-done
 }
 
@@ -78,14 +85,17 @@ func (u *Uplink) resend(ctx context.Context, e *dlq.Entry) (linkDown bool, err e
 	if name := e.Info["route"]; u.pausedSince(name) != nil {
 		return false, api.RequestErrorf("the uplink or its route %s is paused; run wayside uplink resume", name)
 	}
+
 	target, err := edge.ParseTopicName(e.Info["target"])
 	if err != nil {
 		return false, api.RequestErrorf("invalid target topic: %v", err)
 	}
+
 	frame, err := u.frameOfDeadLetter(ctx, e)
 	if err != nil {
 		return false, err
 	}
+
 	return u.sendOne(ctx, target, e.RetryProducerName(u.opts.EdgeID), frame)
 }
 
@@ -99,14 +109,17 @@ func (u *Uplink) sendOne(
 	if delay := reserveRate(u.limiter, size, time.Now()); delay > 0 && !async.Sleep(ctx, delay) {
 		return true, api.RequestErrorf("timed out waiting for the rate limit")
 	}
+
 	began := time.Now()
 	partitions, err := u.pool.PartitionCount(ctx, target.String())
 	if err != nil {
 		return u.describeSendFailure(err, began)
 	}
+
 	if partitions > 0 {
 		target = target.WithPartition(wire.JavaStringHash(f.Header.GetPartitionKey()) % partitions)
 	}
+
 	pr, err := u.pool.OpenProducer(ctx, remote.ProducerOptions{
 		Topic:  target.String(),
 		Name:   producer,
@@ -116,6 +129,7 @@ func (u *Uplink) sendOne(
 		return u.describeSendFailure(err, began)
 	}
 	defer pr.Close()
+
 	u.pool.Breaker.OnConnected()
 	pr.Expect(datacap.WireCost(size))
 	_, err = pr.Send(ctx, f)
@@ -132,6 +146,7 @@ func (u *Uplink) sendOne(
 				"the cloud has not confirmed it (%v); the message is kept, and a retry is safe if the cloud has deduplication enabled",
 				err)
 	}
+
 	return u.describeSendFailure(err, began)
 }
 
@@ -148,6 +163,7 @@ func (u *Uplink) frameOfDeadLetter(ctx context.Context, e *dlq.Entry) (*remote.F
 	if err != nil {
 		return nil, api.RequestErrorf("invalid index %q", e.Info["index"])
 	}
+
 	header := proto.CloneOf(&e.Meta)
 	header.ProducerName = nil
 	header.PublishTime = nil
@@ -160,14 +176,17 @@ func (u *Uplink) frameOfDeadLetter(ctx context.Context, e *dlq.Entry) (*remote.F
 		if err != nil {
 			return nil, api.RequestErrorf("invalid delivery time %q", text)
 		}
+
 		header.DeliverAtTime = &at
 	}
+
 	f := &remote.Frame{Header: header, Payload: e.Payload}
 	r := u.routeOf(e)
 	schema, err := u.schemaOfDeadLetter(ctx, e, r, header)
 	if err != nil {
 		return nil, err
 	}
+
 	f.Schema = schema.remote()
 	if r == nil {
 		return f, nil
@@ -190,16 +209,20 @@ func (u *Uplink) schemaOfDeadLetter(
 		if err != nil {
 			return nil, api.RequestErrorf("invalid source topic: %v", err)
 		}
+
 		raw, _ := hex.DecodeString(version) // loadSchema rejects an invalid version by its length
 		schema, err := u.loadSchema(ctx, source, raw)
 		if err != nil {
 			return nil, api.RequestErrorf("failed to load the message's schema: %v", err)
 		}
+
 		return schema, nil
 	}
+
 	if r == nil || r.SchemaFile == "" {
 		return nil, nil
 	}
+
 	m := wire.SingleMessage{Payload: e.Payload, NullValue: header.GetNullValue()}
 	encrypted := len(header.EncryptionKeys) > 0
 	if !encrypted {
@@ -212,17 +235,22 @@ func (u *Uplink) schemaOfDeadLetter(
 		if err != nil {
 			return nil, api.RequestErrorf("it cannot be decoded within a quarter of limits.memory: %v", err)
 		}
+
 		m.Payload = it.Payload
 	}
+
 	if reason := conformToJSON(&m, encrypted); reason != "" {
 		return nil, api.RequestError(reason)
 	}
+
 	if m.NullValue {
 		header.NullValue = new(true)
 	}
+
 	schema, err := u.loadRouteSchema(r)
 	if err != nil {
 		return nil, api.RequestError(err.Error())
 	}
+
 	return schema, nil
 }

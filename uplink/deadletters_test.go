@@ -30,6 +30,7 @@ func (fx *fixture) deadLetters(n int) []wire.Message {
 		fx.t.Fatal(err)
 	}
 	defer c.Close()
+
 	c.Flow(1000)
 	var all []wire.Message
 	for range n {
@@ -39,8 +40,10 @@ func (fx *fixture) deadLetters(n int) []wire.Message {
 		if err != nil {
 			fx.t.Fatal(err)
 		}
+
 		all = append(all, m)
 	}
+
 	return all
 }
 
@@ -49,11 +52,13 @@ func reasonOf(t *testing.T, m *wire.Message) string {
 	if err := proto.Unmarshal(m.Metadata, &meta); err != nil {
 		t.Fatal(err)
 	}
+
 	for _, p := range meta.Properties {
 		if p.GetKey() == "wayside.dlq.reason" {
 			return p.GetValue()
 		}
 	}
+
 	return ""
 }
 
@@ -76,18 +81,22 @@ func TestUndecodableEntriesAreDeadLettered(t *testing.T) {
 	if last := frames[1].meta.GetSequenceId(); last != 5 {
 		t.Errorf("sequence ID is %d, want 5", last)
 	}
+
 	if s := fx.awaitDrained("in-a"); s.DeadLetters != 2 {
 		t.Errorf("%+v", s)
 	}
+
 	all := fx.deadLetters(2)
 	reason := reasonOf(t, &all[0])
 	if !strings.Contains(reason, "encrypted batch") || string(all[0].Payload) != "sealed" ||
 		all[0].EncryptionKeys != 1 {
 		t.Errorf("%q: %+v", reason, all[0])
 	}
+
 	if reason := reasonOf(t, &all[1]); reason == "" || all[1].Batch {
 		t.Errorf("%q: %+v", reason, all[1])
 	}
+
 	inner, err := wire.ParseMessage(all[1].Payload)
 	if err != nil || string(inner.Payload) != "no batch at all" {
 		t.Errorf("%v: %+v", err, inner)
@@ -134,6 +143,7 @@ func createDeadLetters(t *testing.T, fx *fixture) (allow func()) {
 	},
 		edge.EntryMetadata{Encrypted: true, Batch: true}, []byte("sealed"))
 	fx.status("in-a", func(s TopicStatus) bool { return s.DeadLetters == 4 && s.Backlog == 0 })
+
 	return func() { fx.cloud.set(func() { fx.cloud.onSend = nil }) }
 }
 
@@ -142,10 +152,12 @@ func (fx *fixture) list(q api.DeadLetterQuery) api.DeadLetterPage {
 	if q.Limit == 0 {
 		q.Limit = 100
 	}
+
 	page, err := fx.up.DeadLetters().List(fx.context(), q)
 	if err != nil {
 		fx.t.Fatal(err)
 	}
+
 	return page
 }
 
@@ -153,6 +165,7 @@ func idsOf(page api.DeadLetterPage) (ids []string) {
 	for i := range page.Messages {
 		ids = append(ids, page.Messages[i].ID)
 	}
+
 	return ids
 }
 
@@ -165,6 +178,7 @@ func TestListDeadLetters(t *testing.T) {
 	if len(all.Messages) != 4 || all.Next != "" {
 		t.Fatalf("%+v", all)
 	}
+
 	m := all.Messages[1]
 	if m.Index != "5" || m.DeadLetterTopic != "persistent://public/default/dead-a" ||
 		m.Topic != "persistent://public/default/in-a" ||
@@ -173,10 +187,12 @@ func TestListDeadLetters(t *testing.T) {
 		m.NotRetryable != "" || m.Downlink {
 		t.Errorf("%+v", m)
 	}
+
 	s := all.Messages[3]
 	if !strings.Contains(s.Reason, "encrypted batch") || s.NotRetryable != "it is encrypted end to end" || s.Size != 6 {
 		t.Errorf("%+v", s)
 	}
+
 	var paged []string
 	q := api.DeadLetterQuery{Limit: 1}
 	for range 4 {
@@ -185,20 +201,25 @@ func TestListDeadLetters(t *testing.T) {
 		q.At = page.NextTopic
 		q.From = page.Next
 	}
+
 	if !reflect.DeepEqual(paged, idsOf(all)) || q.From != "" {
 		t.Errorf("pages have %v, then %q", paged, q.From)
 	}
+
 	if got := fx.list(api.DeadLetterQuery{From: paged[2]}); !reflect.DeepEqual(idsOf(got), paged[2:]) {
 		t.Errorf("from %s: %v", paged[2], idsOf(got))
 	}
+
 	got := fx.list(api.DeadLetterQuery{Reason: "encrypted", Topic: "dead-a"})
 	if !reflect.DeepEqual(idsOf(got), paged[3:]) {
 		t.Errorf("by reason: %v", idsOf(got))
 	}
+
 	shown, err := fx.up.DeadLetters().Get(fx.context(), "", paged[0])
 	if err != nil || shown.Payload != "2" || shown.Key != "k2" || shown.Properties["wayside.dlq.route"] != "in-any" {
 		t.Errorf("%+v, %v", shown, err)
 	}
+
 	var requestErr api.RequestError
 	for _, id := range []string{"x", "1", "-1:0", "999:0"} {
 		if _, err := fx.up.DeadLetters().Get(fx.context(), "", id); !errors.As(err, &requestErr) {
@@ -222,47 +243,60 @@ func TestRetryDeadLetter(t *testing.T) {
 	if err == nil || err.Error() != "the cloud refused it with NotAllowedError: injected error" {
 		t.Errorf("retry while the cloud refuses: %v", err)
 	}
+
 	if _, err := retry(ids[3]); err == nil || !strings.Contains(err.Error(), "cannot be retried") {
 		t.Errorf("retry of an encrypted batch: %v", err)
 	}
+
 	if err := fx.up.Pause(fx.context(), "in-any"); err != nil {
 		t.Fatal(err)
 	}
+
 	if _, err := retry(ids[0]); err == nil || !strings.Contains(err.Error(), "paused") {
 		t.Errorf("while paused: %v", err)
 	}
+
 	fx.resume()
 	allow()
+
 	for _, id := range []string{ids[2], ids[0]} {
 		if target, err := retry(id); err != nil || target != "persistent://public/default/out-a" {
 			t.Fatalf("%s: %q, %v", id, target, err)
 		}
 	}
+
 	frames := fx.cloud.frames(t, "out-a", 9)
 	if got := texts(frames); got != "0 1 3 4 6 8 9 7 2" {
 		t.Errorf("the cloud has %q", got)
 	}
+
 	last := frames[len(frames)-1]
 	m := last.messages[0]
 	if m.key != "k2" || m.properties["wayside"] != fx.topic("in-a").IncarnationID()+":2" || len(m.properties) != 3 {
 		t.Errorf("%+v", m)
 	}
+
 	if frames[len(frames)-2].producer == last.producer {
 		t.Error("two retries used the same producer name")
 	}
+
 	if got := idsOf(fx.list(api.DeadLetterQuery{})); !reflect.DeepEqual(got, []string{ids[1], ids[3]}) {
 		t.Errorf("remaining dead letters are %v of %v", got, ids)
 	}
+
 	if _, err := retry(ids[0]); err == nil || !strings.Contains(err.Error(), "dead letter "+ids[0]+" not found") {
 		t.Errorf("second retry: %v", err)
 	}
+
 	err = fx.up.DropDeadLetters(fx.context(), "", []string{ids[1], "7777:1"})
 	if err == nil || len(fx.list(api.DeadLetterQuery{}).Messages) != 2 {
 		t.Errorf("drop with one unknown ID: %v", err)
 	}
+
 	if err := fx.up.DropDeadLetters(fx.context(), "", []string{ids[1], ids[3]}); err != nil {
 		t.Fatal(err)
 	}
+
 	if left := fx.list(api.DeadLetterQuery{}); len(left.Messages) != 0 {
 		t.Errorf("remaining dead letters: %+v", left)
 	}
@@ -284,9 +318,11 @@ func TestRetryDeadLetterWithoutReceipt(t *testing.T) {
 	if err == nil || !linkDown || !strings.Contains(err.Error(), "no receipt for") {
 		t.Errorf("%v, %v", linkDown, err)
 	}
+
 	if left := fx.list(api.DeadLetterQuery{}); len(left.Messages) != 4 {
 		t.Errorf("got %d dead letters, want 4", len(left.Messages))
 	}
+
 	fx.cloud.until(t, "the producer of the retry to close", func() bool {
 		return !slices.ContainsFunc(slices.Collect(maps.Keys(fx.cloud.names)), func(name string) bool {
 			return before[name] == nil
@@ -296,9 +332,11 @@ func TestRetryDeadLetterWithoutReceipt(t *testing.T) {
 	if _, _, err := fx.up.RetryDeadLetter(fx.context(), "", ids[0]); err != nil {
 		t.Error(err)
 	}
+
 	if got := texts(fx.cloud.frames(t, "out-a", 8)); got != "0 1 3 4 6 8 9 2" {
 		t.Errorf("the cloud has %q", got)
 	}
+
 	fx.cloud.stop()
 	if _, linkDown, err := fx.up.RetryDeadLetter(fx.context(), "", ids[1]); err == nil || !linkDown ||
 		!strings.Contains(err.Error(), "cannot be reached") {
@@ -323,6 +361,7 @@ func TestLargeCompressedDeadLetterIsRetriedIntact(t *testing.T) {
 	if _, _, err := fx.up.RetryDeadLetter(fx.context(), "", idsOf(fx.list(api.DeadLetterQuery{}))[0]); err != nil {
 		t.Fatal(err)
 	}
+
 	frames := fx.cloud.frames(t, "out-a", 1)
 	got := messagesOf(frames)[0]
 	if got.payload != string(payload) || got.key != "k" || frames[0].meta.EncryptionKeys != nil ||

@@ -25,9 +25,11 @@ func (fx *fixture) wantDeadLettersOn(want ...string) api.DeadLetterPage {
 	for _, m := range page.Messages {
 		got = append(got, mustName(fx.t, m.DeadLetterTopic).Local)
 	}
+
 	if !slices.Equal(got, want) {
 		fx.t.Fatalf("dead letters are on %q, want %q", got, want)
 	}
+
 	return page
 }
 
@@ -45,6 +47,7 @@ func TestExistingTopicKeepsDeadLettersButNotItsOlderMessages(t *testing.T) {
 	if err := fx.broker.CreatePartitions(fx.context(), mustName(t, "parts"), 2); err != nil {
 		t.Fatal(err)
 	}
+
 	r := fx.up.opts.Routes[0]
 	r.DeadLetterTopic = "dead"
 	fx.reloadRoutes(r)
@@ -54,6 +57,7 @@ func TestExistingTopicKeepsDeadLettersButNotItsOlderMessages(t *testing.T) {
 	if err := fx.broker.Delete(fx.context(), mustName(t, "dead"), true); err != nil {
 		t.Fatal(err)
 	}
+
 	fx.sendMalformed(2)
 	fx.wantDeadLettersOn("dead")
 
@@ -74,6 +78,7 @@ func TestExistingTopicKeepsTheDeadLettersOfADownlink(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	closed := make(chan error, 1)
 	log.Close(func(err error) { closed <- err })
 	<-closed
@@ -86,6 +91,7 @@ func TestExistingTopicKeepsTheDeadLettersOfADownlink(t *testing.T) {
 
 func TestDeadLettersOutliveAnEditOfTheirTopic(t *testing.T) {
 	t.Parallel()
+
 	for _, former := range []string{"dead", route.DeadLetterSubscription} {
 		for _, restart := range []bool{false, true} {
 			all := Route{From: "*", To: "out-{1}", DeadLetterTopic: former, Provenance: route.ProvenanceNone}
@@ -99,10 +105,12 @@ func TestDeadLettersOutliveAnEditOfTheirTopic(t *testing.T) {
 			} else {
 				fx.reloadRoutes(o.Routes...)
 			}
+
 			page := fx.wantDeadLettersOn(former)
 			if err := fx.up.DropDeadLetters(fx.context(), "", idsOf(page)); err != nil {
 				t.Error(err)
 			}
+
 			fx.wantDeadLettersOn()
 			if former == "dead" { // it is an ordinary topic again, but its dead letters stay on the device
 				fx.publish(former, 0, 1)
@@ -127,6 +135,7 @@ func TestFormerDeadLetterTopicCollectsNoOtherMessages(t *testing.T) {
 		if err != nil || len(got) != 1 || !strings.Contains(got[0], effect) {
 			t.Errorf("the effects are %q, %v; want %q", got, err, effect)
 		}
+
 		fx.reloadRoutes(o.Routes...)
 	}
 	edit("other", "dead no longer takes dead letters")
@@ -146,12 +155,14 @@ func TestDeadLettersCanBeDroppedWhileTheUplinkIsOff(t *testing.T) {
 	if err := fx.up.Close(fx.context()); err != nil {
 		t.Fatal(err)
 	}
+
 	_, q := Suspend(fx.broker, fx.up.opts)
 	fx.publish("dead", 0, 3)
 	page, err := q.List(fx.context(), api.DeadLetterQuery{Limit: 9})
 	if err != nil || len(page.Messages) != 1 {
 		t.Fatalf("%+v, %v", page, err)
 	}
+
 	if err := q.Drop(fx.context(), "", idsOf(page)); err != nil {
 		t.Error(err)
 	}

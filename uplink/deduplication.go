@@ -26,6 +26,7 @@ func (f *forwarder) checkDeduplication() {
 	if c.producer == nil || c.confirmedEnd == 0 {
 		return
 	}
+
 	isDue := !f.progress.Deduplicates() && time.Since(c.producer.OpenedAt) >= f.link.opts.DedupCheckInterval
 	if !isDue && f.progress.Unproven == 0 {
 		return
@@ -38,6 +39,7 @@ func (f *forwarder) checkDeduplication() {
 		f.closeProducer() // the next message opens one, which gives the same evidence or reports the failure
 		return
 	}
+
 	f.resume(next)
 }
 
@@ -66,6 +68,7 @@ func (s *Status) addDeduplication(problems *edge.Problems) {
 			latest[finding.namespace] = finding
 		}
 	}
+
 	maps.DeleteFunc(latest, func(_ string, finding dedupFinding) bool { return !finding.off })
 
 	namespaces := slices.Sorted(maps.Keys(latest))

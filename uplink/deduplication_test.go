@@ -7,6 +7,7 @@ import (
 
 func TestResendOfAFirstSendIsCountedOnlyWithoutDeduplication(t *testing.T) {
 	t.Parallel()
+
 	for noDedup, want := range map[bool]int64{false: 0, true: 3} {
 		t.Run(fmt.Sprint("noDedup=", noDedup), func(t *testing.T) {
 			t.Parallel()
@@ -38,10 +39,12 @@ func TestDeduplicationWarningFollowsTheCloudWithoutAReconnect(t *testing.T) {
 	})
 
 	fx.cloud.set(func() { fx.cloud.noDedup = true })
+
 	for i := range 2 {
 		fx.batch("in-a", i, i+1)
 		fx.awaitDrained("in-a")
 	}
+
 	fx.eventually("the warning", func() bool { return fx.hasProblem("uplink_no_deduplication") })
 
 	fx.cloud.set(func() { fx.cloud.noDedup = false })

@@ -27,21 +27,25 @@ type deletedLosses struct {
 func (d *deletedLosses) list() []DeletedLosses {
 	d.mu.Lock()
 	defer d.mu.Unlock()
+
 	return slices.Clone(d.all)
 }
 
 func (d *deletedLosses) add(namespace, route string, missing [edge.NumDropReasons]int64) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
+
 	matches := func(l DeletedLosses) bool { return l.Namespace == namespace && l.Route == route }
 	if len(d.all) >= maxDeletedLosses && !slices.ContainsFunc(d.all, matches) {
 		namespace = ""
 	}
+
 	i := slices.IndexFunc(d.all, matches)
 	if i < 0 {
 		i = len(d.all)
 		d.all = append(d.all, DeletedLosses{Namespace: namespace, Route: route})
 	}
+
 	for reason, n := range missing {
 		d.all[i].Missing[reason] += n
 	}
@@ -52,13 +56,16 @@ func (u *Uplink) TopicDeleted(name edge.TopicName, totals topic.Totals) {
 	if u == nil {
 		return
 	}
+
 	defer u.cursors.TopicDeleted(name)
+
 	for _, sub := range totals.Subscriptions {
 		id, ok := lossOwner(sub.Name)
 		missing := sub.Missing
 		if !ok || missing == [edge.NumDropReasons]int64{} {
 			continue
 		}
+
 		route := u.cursors.Lookup(nil, name, id).Route
 		u.forget(name, id) // its losses would count twice
 		u.deleted.add(name.NamespaceName(), route, missing)
@@ -76,18 +83,21 @@ func (u *Uplink) restoreDeletedLosses() {
 	if err != nil {
 		u.opts.Logger.Warn("failed to read the gaps of deleted topics", "err", err)
 	}
+
 	for _, orphan := range all {
 		name, err := edge.ParseStoredName(orphan.Topic)
 		id, ok := lossOwner(orphan.Subscription)
 		if err != nil || !ok {
 			continue
 		}
+
 		var missing [edge.NumDropReasons]int64
 		for _, g := range orphan.Gaps {
 			if g.Reason < edge.NumDropReasons {
 				missing[g.Reason] += g.Messages()
 			}
 		}
+
 		u.deleted.add(name.NamespaceName(), id, missing)
 	}
 }

@@ -53,6 +53,7 @@ func TestDownlinkKeepsNullEmptyAndDelayedMessages(t *testing.T) {
 	if m := storedMeta(t, all[0]); !m.GetNullValue() || !m.GetPartitionKeyB64Encoded() {
 		t.Errorf("null value with a binary key: %v, %+v", m, all[0].Meta)
 	}
+
 	if m := storedMeta(t, all[2]); m.GetDeliverAtTime() != due || all[2].Meta.DeliverAt != due {
 		t.Errorf("delayed message: %v, %+v", m, all[2].Meta)
 	}
@@ -66,11 +67,13 @@ func TestDownlinkComparesWholeDeviceID(t *testing.T) {
 		name := route.ProducerName(device, "persistent://public/default/t", "incarnation", "route", 0)
 		f.publish(cloudEntry(&pulsarpb.MessageMetadata{ProducerName: &name}, []byte(device)))
 	}
+
 	fx := newDownlinkFixture(t, f.url(), "t", func(o *Options) { o.EdgeID = b })
 	fx.eventually("all acknowledgements", f.allAcked)
 	if s := fx.up.Status().Downlinks[0]; s.Own != 1 {
 		t.Fatalf("%d messages skipped as the device's own, want 1", s.Own)
 	}
+
 	fx.wantPayloads("landing", a, b[:32])
 }
 
@@ -85,6 +88,7 @@ func TestReplyWithDownlinkPropertiesIsForwarded(t *testing.T) {
 	if s := fx.status("in-a", func(s TopicStatus) bool { return s.Sent+s.Returned == 2 }); s.Returned != 0 {
 		t.Fatalf("%d messages were not forwarded", s.Returned)
 	}
+
 	fx.expect("out-a", 2)
 }
 
@@ -108,6 +112,7 @@ func TestDownlinkDropsRedeliveredEntries(t *testing.T) {
 		for _, c := range f.seen(pulsarpb.BaseCommand_ACK) {
 			acks += len(c.GetAck().GetMessageId())
 		}
+
 		return acks == 8
 	})
 	f.disconnect()
@@ -115,6 +120,7 @@ func TestDownlinkDropsRedeliveredEntries(t *testing.T) {
 	f.publish(chunkEntry("B", 1, 2, 2000, y[:500]), chunkEntry("A", 2, 3, 6, "A2"), chunkEntry("C", 1, 2, 4, "C1"))
 	fx.downlinkStatus(received(10))
 	fx.wantPayloads("landing", "plain", "b0", "b1", large, "s0", large, "s2", x+y[:500], "A0A1A2", "C0C1")
+
 	for _, e := range fx.entries("landing") {
 		if m, _ := parseEntry(t, &e); len(m.Payload) > 1000 {
 			t.Errorf("entry %v has a payload of %d bytes", e.Position, len(m.Payload))
@@ -160,6 +166,7 @@ func TestDownlinkSplitsBatchOverLocalPartitions(t *testing.T) {
 		p := int(wire.KeyHash([]byte(k))) % 2
 		want[p] = append(want[p], k)
 	}
+
 	f.publish(batchEntry(keys...))
 	fx.downlinkStatus(received(8))
 	fx.wantPayloads("parts-partition-0", want[0]...)
@@ -202,7 +209,9 @@ func TestDownlinkFollowsRedirectThroughProxy(t *testing.T) {
 				if c.GetType() != pulsarpb.BaseCommand_LOOKUP {
 					return false
 				}
+
 				r.RequestId = c.GetLookupTopic().RequestId
+
 				return p.Send(r) == nil
 			}
 		})
@@ -226,6 +235,7 @@ func TestDownlinkFollowsRedirectThroughProxy(t *testing.T) {
 	if !q.GetAuthoritative() || q.GetAdvertisedListenerName() != "outside" {
 		t.Errorf("redirected lookup: %v", q)
 	}
+
 	c := service.seen(pulsarpb.BaseCommand_CONNECT)
 	if c[len(c)-1].GetConnect().GetProxyToBrokerUrl() != "127.0.0.1:2" {
 		t.Errorf("connections to the proxy: %v", c)
@@ -249,6 +259,7 @@ func TestDownlinkAnswersChallengeAndResubscribes(t *testing.T) {
 	if got.GetAuthMethodName() != "token" || string(got.GetAuthData()) != "token-2" {
 		t.Errorf("authentication response: %v", got)
 	}
+
 	f.locked(func() {
 		// likewise
 		_ = f.consumer.Send(&pulsarpb.CommandCloseConsumer{ConsumerId: &f.consumerID, RequestId: proto.Uint64(0)})
@@ -271,6 +282,7 @@ func TestDownlinkReplacesSilentConnection(t *testing.T) {
 				f.intercept = func(p *wiretest.Peer, _ *pulsarpb.BaseCommand) bool { return p == silent }
 			}
 		})
+
 		return connected
 	})
 	f.publish(plainEntry("0"))
@@ -300,6 +312,7 @@ func TestDownlinkDeadLettersMessageWithUnavailableSchema(t *testing.T) {
 
 func TestDownlinkCreatesItsTopicsWhenMemoryIsFull(t *testing.T) {
 	t.Parallel()
+
 	for partitions, target := range []string{"public/new/landing", "public/new/landing-partition-0"} {
 		f := startFakeSource(t)
 		budget := memory.NewLimiter(32 << 20)
@@ -332,6 +345,7 @@ func zlibOf(plain []byte) []byte {
 	w, _ := zlib.NewWriterLevel(&out, zlib.BestSpeed) // the level is valid
 	_, _ = w.Write(plain)                             // a bytes.Buffer does not fail
 	_ = w.Close()
+
 	return out.Bytes()
 }
 
@@ -347,6 +361,7 @@ func invalidEntries() []invalidEntry {
 	zeros := zlibOf(make([]byte, 1<<20))
 	damaged := plainEntry("damaged")
 	damaged[len(damaged)-1] ^= 1
+
 	return []invalidEntry{
 		{name: "batch of one in two bytes", data: batchOf(1, []byte("hi")), reason: "batch claims 1 messages"},
 		{name: "batch with a bad size", data: batchOf(1, []byte("\xff\xff\xff\xffxxxx")), reason: "batched metadata"},
@@ -409,11 +424,13 @@ func checkInvalidEntries(t *testing.T, fx *fixture, cases []invalidEntry, publis
 		publish(c.data, plainEntry(c.name))
 		want = append(want, c.name)
 	}
+
 	n := int64(len(cases))
 	fx.downlinkStatus(func(s api.DownlinkStatus) bool { return s.Received == n && s.DeadLetters == n })
 	if got := fx.storedPayloads("landing"); !slices.Equal(got, want) {
 		t.Errorf("stored %q, want %q", got, want)
 	}
+
 	listed := fx.list(api.DeadLetterQuery{}).Messages
 	for i, payload := range fx.storedPayloads("wayside.dlq") {
 		c := cases[i]
@@ -453,6 +470,7 @@ func FuzzDownlinkEntry(f *testing.F) {
 			f.Add(c.data[len(c.data)-len(m.Payload)-len(m.Metadata)-4:], int64(0))
 		}
 	}
+
 	f.Add(batchEntry("a", strings.Repeat("b", 300), "c")[6:], int64(6))
 	f.Add(chunkEntry("u", 0, 2, 900, strings.Repeat("c", 500))[6:], int64(0))
 	// The inputs have no checksum, which the fuzzer could not keep valid.
@@ -462,6 +480,7 @@ func FuzzDownlinkEntry(f *testing.F) {
 		if ackSet != 0 {
 			e.ackSet = []int64{ackSet}
 		}
+
 		cloud.add(e, sourceEntry{data: plainEntry("next")})
 		fx := newDownlinkFixture(t, cloud.url(), "t", func(o *Options) {
 			o.MaxMessageSize = 256
@@ -472,18 +491,21 @@ func FuzzDownlinkEntry(f *testing.F) {
 		if m, _ := parseEntry(t, &stored[len(stored)-1]); string(m.Payload) != "next" {
 			t.Errorf("the last message is %q", m.Payload)
 		}
+
 		for _, e := range stored {
 			m, _ := parseEntry(t, &e)
 			if len(e.Data) > wire.MaxFrame(256)-1024 || !e.Meta.Downlink ||
 				e.Meta.Messages != m.NumMessages || e.Meta.Marker != 0 {
 				t.Errorf("stored %d bytes with %+v", len(e.Data), e.Meta)
 			}
+
 			if m.EncryptionKeys == 0 && !m.IsChunk() && (m.Batch || m.UncompressedSize > 0) {
 				if err := wire.Unpack(e.Data, 8<<20, func(wire.SingleMessage) error { return nil }); err != nil {
 					t.Errorf("stored an entry that cannot be opened: %v", err)
 				}
 			}
 		}
+
 		fx.eventually("the release of all memory", fx.memoryReleased)
 	})
 }
@@ -502,6 +524,7 @@ func FuzzDownlinkFrames(f *testing.F) {
 		if err != nil {
 			f.Fatal(err)
 		}
+
 		return b
 	}
 	zero := proto.Uint64(0)
@@ -528,6 +551,7 @@ func FuzzDownlinkFrames(f *testing.F) {
 		if bytes.Contains(data, []byte("//")) {
 			t.Skip("a broker URL could send traffic to another machine")
 		}
+
 		cloud := startFakeSource(t)
 		commands := 0
 		cloud.locked(func() {
@@ -535,8 +559,10 @@ func FuzzDownlinkFrames(f *testing.F) {
 				if commands++; commands != int(step%5)+1 {
 					return false
 				}
+
 				_ = p.SendFrame(data) // the downlink may close the connection first
 				p.Close()
+
 				return true
 			}
 		})
@@ -567,13 +593,16 @@ func TestDownlinkMovesToAClusterThatSendsReadersNothing(t *testing.T) {
 			if subscribe := cmd.GetSubscribe(); subscribe != nil {
 				readers[p] = !subscribe.GetDurable()
 			}
+
 			if request := cmd.GetGetLastMessageId(); request != nil && readers[p] {
 				last := &pulsarpb.MessageIdData{LedgerId: proto.Uint64(8), EntryId: proto.Uint64(0)}
+
 				return p.Send(&pulsarpb.CommandGetLastMessageIdResponse{
 					RequestId:     request.RequestId,
 					LastMessageId: last,
 				}) == nil
 			}
+
 			return readers[p] && cmd.GetFlow() != nil
 		}
 	})

@@ -30,6 +30,7 @@ type runningDownlink struct {
 func (s *downlinkSet) workers() []*runningDownlink {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	return s.current
 }
 
@@ -37,6 +38,7 @@ func (s *downlinkSet) rules() (all []*route.DownlinkRule) {
 	for _, w := range s.workers() {
 		all = append(all, w.rule)
 	}
+
 	return all
 }
 
@@ -51,10 +53,12 @@ func (u *Uplink) WritesTo(name edge.TopicName) bool {
 func (s *downlinkSet) incidents() api.DownlinkStatus {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	sum := s.stopped
 	for _, w := range slices.Concat(s.current, s.stopping) {
 		w.addIncidents(&sum)
 	}
+
 	return sum
 }
 
@@ -75,7 +79,9 @@ func (u *Uplink) SetDownlinks(downlinks []Downlink) error {
 	if err != nil {
 		return fmt.Errorf("uplink: %w", err)
 	}
+
 	u.runDownlinks(t)
+
 	return nil
 }
 
@@ -86,12 +92,14 @@ func (u *Uplink) runDownlinks(t *route.Table) {
 	s := &u.downlinks
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	for _, w := range s.current {
 		if !slices.ContainsFunc(t.Downlinks, w.rule.Equal) {
 			w.stop()
 			s.stopping = append(s.stopping, w)
 		}
 	}
+
 	next := make([]*runningDownlink, len(t.Downlinks))
 	for i, d := range t.Downlinks {
 		if j := slices.IndexFunc(s.current, func(w *runningDownlink) bool { return w.rule.Equal(d) }); j >= 0 {
@@ -100,6 +108,7 @@ func (u *Uplink) runDownlinks(t *route.Table) {
 			next[i] = u.startDownlinkLocked(d)
 		}
 	}
+
 	s.current = next
 }
 
@@ -115,22 +124,27 @@ func (u *Uplink) startDownlinkLocked(d *route.DownlinkRule) *runningDownlink {
 	})
 	u.wg.Go(func() {
 		defer close(w.done)
+
 		for _, o := range earlier {
 			<-o.done
 		}
+
 		if ready := u.opts.DownlinksReady; ready != nil {
 			select {
 			case <-ready:
 			case <-cfg.Context.Done():
 			}
 		}
+
 		w.Run(&cfg)
 		s.mu.Lock()
 		defer s.mu.Unlock()
+
 		if i := slices.Index(s.stopping, w); i >= 0 {
 			s.stopping = slices.Delete(s.stopping, i, i+1)
 			w.addIncidents(&s.stopped)
 		}
 	})
+
 	return w
 }

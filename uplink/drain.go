@@ -28,16 +28,19 @@ func (u *Uplink) drainLimit(name edge.TopicName, r *route.Rule, target edge.Topi
 		if other == name || other.Source() != source || (other.IsRouteQueue() && name.IsRouteQueue()) {
 			continue
 		}
+
 		bindings, err := u.cursors.Bindings(u.run, other)
 		if err != nil {
 			return edge.Earliest
 		}
+
 		for _, b := range bindings {
 			if b.Rule != nil && (b.Rule.High() || !r.High()) && u.routes.Load().Target(b.Rule, other) == target {
 				limit = edge.Min(limit, u.oldestUnsent(other, b.ID))
 			}
 		}
 	}
+
 	return limit
 }
 
@@ -62,6 +65,7 @@ func (u *Uplink) copierLimit(c *runningCopier, name edge.TopicName, r *route.Rul
 			return p.Acked(source)
 		}
 	}
+
 	return edge.Latest
 }
 
@@ -79,11 +83,13 @@ func (u *Uplink) oldestUnsent(name edge.TopicName, cursor string) edge.Position 
 	} else if err != nil {
 		return edge.Earliest
 	}
+
 	// a deleted one has none
 	next, _ := t.Subscriptions().Unacked(u.run, route.SubscriptionPrefix+cursor, edge.Earliest, 1)
 	if len(next) == 0 {
 		return edge.Latest
 	}
+
 	first := next[0]
 	if !name.IsRouteQueue() {
 		return first
@@ -93,6 +99,7 @@ func (u *Uplink) oldestUnsent(name edge.TopicName, cursor string) edge.Position 
 	if err != nil {
 		return edge.Earliest
 	}
+
 	return copier.Original(&e.Meta)
 }
 
@@ -122,6 +129,8 @@ func (g *fence) holds(s *stream, e *edge.Entry) bool {
 		g.copiers = copiers
 		g.limit = s.up.drainLimit(s.name, s.route, s.target)
 	}
+
 	g.holding = g.limit.Less(at)
+
 	return g.holding
 }

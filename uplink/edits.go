@@ -45,16 +45,19 @@ func Suspend(b *broker.Broker, o Options) (*Cursors, *DeadLetterQueue) {
 	if err == nil {
 		err = copiers.prepare(context.Background(), none)
 	}
+
 	if err == nil {
 		copiers.apply(context.Background(), none, c, func() {})
 	} else {
 		o.Logger.Error("failed to suspend the mqtt routes", "err", err)
 		c.BindAll(context.Background())
 	}
+
 	o.URL = ""
 	o.saveLastRun(context.Background(), none)
 	q := dlq.NewQueue(b, c.Routes, o.MaxMessageSize, o.Logger)
 	q.Apply(context.Background())
+
 	return c, q
 }
 
@@ -68,17 +71,21 @@ func (u *Uplink) inheritPauses(t *route.Table) error {
 	if len(pauses) == 0 {
 		return nil
 	}
+
 	changes, err := binding.Preview(u.run, u.broker, t, binding.WithoutCounts)
 	changes = pauses.inherited(t, changes)
 	for _, c := range changes {
 		err = cmp.Or(err, u.setPause(u.run, c.Route, new(pauses[c.Former])))
 	}
+
 	for _, c := range changes {
 		if err == nil && t.Lookup(c.Former) == nil {
 			err = u.setPause(u.run, c.Former, nil)
 		}
 	}
+
 	u.applyPauses()
+
 	return err
 }
 
@@ -89,12 +96,14 @@ func (p pauseSet) inherited(t *route.Table, changes []binding.Change) (all []bin
 			all = append(all, c)
 		}
 	}
+
 	for _, former := range slices.Sorted(maps.Keys(p)) {
 		known := slices.ContainsFunc(all, func(c binding.Change) bool { return c.Former == former })
 		if now := t.Successor(former); now != former && !known {
 			all = append(all, binding.Change{Kind: binding.TakenOver, Route: now, Former: former})
 		}
 	}
+
 	return all
 }
 
@@ -134,20 +143,25 @@ func (o *Options) saveLastRun(ctx context.Context, t *route.Table) {
 		now.URL = o.URL
 		now.EdgeID = o.EdgeID
 	}
+
 	for key, d := range last.Downlinks {
 		now.Downlinks[key] = lastDownlink{Source: d.Source, Stream: d.Stream}
 	}
+
 	for _, d := range t.Downlinks {
 		d.Stream = cmp.Or(last.Downlinks[downlinkKey(d)].Stream, d.Stream)
 		now.Downlinks[downlinkKey(d)] = lastDownlink{d.Source.String(), d.Subscription, d.Stream}
 		d.LastOpened = o.loadOpened(ctx, d, &last)
 	}
+
 	if len(now.Downlinks) == 0 {
 		now.Downlinks = nil
 	}
+
 	if reflect.DeepEqual(now, last) {
 		return
 	}
+
 	value, _ := json.Marshal(now) // strings cannot fail
 	if err := o.putValue(ctx, lastRunKey, value); err != nil {
 		o.Logger.Warn("failed to save the uplink's settings; the next start may report their changes again", "err", err)
@@ -169,14 +183,17 @@ func (o *Options) loadOpened(ctx context.Context, d *route.DownlinkRule, last *l
 			key = formerKey
 		}
 	}
+
 	value, _ := edge.GetValue(o.Store, last.openedKey(key))
 	opened := route.DecodeOpened(value)
 	if value != nil && opened.Cluster.URL == "" { // it was saved without its cluster
 		opened.Cluster = route.Cluster{URL: last.FirstURL, Name: last.FirstURL}
 	}
+
 	if key != downlinkKey(d) && value != nil {
 		_ = o.downlinkOpened(ctx, d, opened) // the worker saves it again
 	}
+
 	return opened
 }
 
@@ -194,14 +211,17 @@ func Effects(ctx context.Context, b *broker.Broker, o Options) (effects []string
 			return nil, fmt.Errorf("uplink: %w", err)
 		}
 	}
+
 	pauses, err := loadPauses(o.Store)
 	if err != nil {
 		return nil, fmt.Errorf("uplink: %w", err)
 	}
+
 	copiers := copierSet{opts: &o, broker: b}
 	if err := copiers.load(); err != nil {
 		return nil, fmt.Errorf("uplink: %w", err)
 	}
+
 	_ = copiers.prepare(ctx, t) // the edit itself reports an unreadable source
 	effects = slices.Compact(append(copierEffects(b, copiers.plans, t), priorityEffects(ctx, b, copiers.plans, t)...))
 	// unreadable cursors must not stop an edit, and BindAll reports them
@@ -211,24 +231,29 @@ func Effects(ctx context.Context, b *broker.Broker, o Options) (effects []string
 			(c.Kind == binding.Continued || (c.Kind == binding.Suspended && !wasActive(copiers.plans, c.Topic))) {
 			continue
 		}
+
 		effects = append(effects, describeChange(&c, t.QueueFilters))
 	}
+
 	for _, c := range pauses.inherited(t, changes) {
 		effects = append(effects,
 			fmt.Sprintf("route %s is paused like route %s; resume it with wayside uplink resume %[1]s",
 				c.Route, c.Former))
 	}
+
 	last := o.loadLastRun()
 	if o.URL != "" && last.URL != "" && o.URL != last.URL {
 		effects = append(effects,
 			fmt.Sprintf("the backlog and all new messages go to %s; what %s has confirmed is not sent again",
 				o.URL, last.URL))
 	}
+
 	if o.URL != "" && last.EdgeID != "" && o.EdgeID != last.EdgeID {
 		effects = append(effects,
 			fmt.Sprintf("the routes continue at their positions as device %s; unconfirmed sends finish as %s",
 				o.EdgeID, last.EdgeID))
 	}
+
 	return slices.Concat(effects, dlq.Effects(ctx, b, t), last.downlinkEffects(t)), nil
 }
 
@@ -238,9 +263,11 @@ func describeChange(c *binding.Change, filters edge.QueueFilters) string {
 	if c.Topic.IsRouteQueue() {
 		topics = cmp.Or(filters[c.Topic], c.Topic.RouteQueueID())
 	}
+
 	if c.Topics > 1 {
 		topics += " and " + units.Count(c.Topics-1, "other topic")
 	}
+
 	backlog := "backlog of " + api.DescribeBacklog(c.Messages, c.Unread)
 	switch c.Kind {
 	case binding.Created:
@@ -264,13 +291,16 @@ func describeChange(c *binding.Change, filters edge.QueueFilters) string {
 		return fmt.Sprintf("the cursor of route %s on %s is deleted, because another one serves the same target",
 			c.Route, topics)
 	}
+
 	if c.Topic.IsRouteQueue() { // a route of this name may go on with another target
 		topics += " to " + short(c.From)
 	}
+
 	if c.Messages == 0 {
 		return fmt.Sprintf("route %s no longer forwards %s: it has no backlog there and collects nothing new",
 			c.Route, topics)
 	}
+
 	return fmt.Sprintf(
 		"route %s no longer forwards %s: its %s is kept and collects nothing new; send it as wayside uplink status describes, "+
 			"or discard it with %s", c.Route, topics, backlog,
@@ -299,6 +329,7 @@ func (l *lastRun) downlinkEffects(t *route.Table) (effects []string) {
 					old.Source, t.Downlinks[i].Label()))
 		}
 	}
+
 	for _, d := range t.Downlinks {
 		isRead := func(old lastDownlink) bool {
 			return old.Source == d.Source.String() && old.Subscription == d.Subscription
@@ -316,5 +347,6 @@ func (l *lastRun) downlinkEffects(t *route.Table) (effects []string) {
 					"keep that one until the downlink has connected", d.Source, d.Subscription, old.Subscription))
 		}
 	}
+
 	return effects
 }

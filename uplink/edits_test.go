@@ -62,7 +62,9 @@ func (fx *fixture) awaitCursors(topic, want string) {
 		for name, s := range fx.topic(topic).Stats().Subscriptions {
 			got = append(got, fmt.Sprint(strings.TrimPrefix(name, api.SubscriptionPrefix), "=", s.Backlog))
 		}
+
 		slices.Sort(got)
+
 		return strings.Join(got, " ") == want
 	})
 }
@@ -91,6 +93,7 @@ func TestEditedRouteKeepsCursorAndProducerName(t *testing.T) {
 			if first != last && !restart { // each run has its own name
 				t.Fatalf("the producer name has changed from %s to %s", first, last)
 			}
+
 			fx.awaitCursors("t", "any=0")
 			fx.edit(restart, routes...)
 		}
@@ -103,10 +106,12 @@ func TestUnservedCursorKeepsItsBacklogAndCollectsNothing(t *testing.T) {
 		fx := newEditFixture(t, Route{Name: "r", From: "*"})
 		fx.brokerOptions = func(o *broker.Options) { o.KeepAcked = 0 }
 		fx.edit(true, Route{Name: "r", From: "*"})
+
 		for _, topic := range []string{"kept", "drained"} {
 			fx.publish(topic, 0, 5)
 			fx.awaitCursors(topic, "r=0")
 		}
+
 		fx.setOutage(true)
 		fx.batch("kept", 5, 8)
 		fx.edit(restart, Route{Name: "r", From: "other"})
@@ -118,19 +123,23 @@ func TestUnservedCursorKeepsItsBacklogAndCollectsNothing(t *testing.T) {
 		if len(all) != 1 || all[0].Name != "r" || all[0].Topics != 1 || all[0].Messages != 3 {
 			t.Fatalf("got %+v, want 3 messages of route r on one topic", all)
 		}
+
 		for _, topic := range []string{"kept", "drained"} {
 			if err := fx.topic(topic).Retention().TrimNow(fx.context(), false); err != nil {
 				t.Fatal(err)
 			}
 		}
+
 		fx.setOutage(false)
 		fx.edit(restart, Route{From: "*"})
 		fx.publish("kept", 8, 10)
 		fx.publish("drained", 5, 10)
+
 		for _, topic := range []string{"kept", "drained"} {
 			fx.expect(topic, 10)
 			fx.awaitDrained(topic)
 		}
+
 		if st := fx.up.Status(); len(st.Problems())+len(st.OrphanedRoutes) > 0 {
 			t.Errorf("got %v and %v, want no problems", st.Problems(), st.OrphanedRoutes)
 		}
@@ -169,6 +178,7 @@ func TestChangedTargetGetsTheBacklogAndNothingTwice(t *testing.T) {
 
 func TestSecondCursorForOneTargetIsDeleted(t *testing.T) {
 	t.Parallel()
+
 	for _, from := range []string{"t", "*", "public/*/t"} {
 		fx := newEditFixture(t, Route{From: "*"})
 		fx.publish("t", 0, 5)
@@ -198,14 +208,17 @@ func (fx *fixture) storedCursor(topic, id string, change func(edge.Log)) edge.Cu
 	if err != nil {
 		fx.t.Fatal(err)
 	}
+
 	cursors, _ := log.Cursors()
 	if change != nil {
 		change(log)
 	}
+
 	done := make(chan error, 1)
 	log.Close(func(err error) { done <- err })
 	<-done
 	fx.start(o)
+
 	return cursors[api.SubscriptionPrefix+id]
 }
 
@@ -216,14 +229,17 @@ func TestRenamedRouteStaysPaused(t *testing.T) {
 		if err := fx.up.Pause(fx.context(), "any"); err != nil {
 			t.Fatal(err)
 		}
+
 		fx.publish("t", 0, 3)
 		fx.edit(restart, Route{From: "t"})
 		if r := fx.up.Status().Routes[0]; r.State != api.Paused {
 			t.Fatalf("got %+v, want a paused route", r)
 		}
+
 		if err := fx.up.Resume(fx.context(), "t"); err != nil {
 			t.Fatal(err)
 		}
+
 		fx.expect("t", 3)
 		fx.edit(restart, Route{From: "*"})
 		fx.publish("t", 3, 5)
@@ -240,6 +256,7 @@ func TestRecreatedTopicGetsOneCursorAfterAnEdit(t *testing.T) {
 	if err := fx.broker.Delete(fx.context(), mustName(t, "t"), true); err != nil {
 		t.Fatal(err)
 	}
+
 	clear(fx.producers)
 	fx.publish("t", 3, 6)
 	fx.expect("t", 6)
@@ -268,6 +285,7 @@ func TestRandomEditsDeliverEachMessageOnce(t *testing.T) {
 			if partitioned {
 				fx.cloud.set(func() { fx.cloud.partitions = 2 })
 			}
+
 			n := 0
 			for ; n < 250; n += 10 {
 				fx.setOutage(random.IntN(4) == 0)
@@ -286,17 +304,21 @@ func TestRandomEditsDeliverEachMessageOnce(t *testing.T) {
 					r.Provenance = []route.Provenance{route.ProvenanceNone, route.ProvenanceID}[random.IntN(2)]
 					r.Linger = time.Duration(random.IntN(2)) * time.Millisecond
 				}
+
 				restart := random.IntN(4) == 0
 				if restart {
 					stopped, cancel := context.WithCancel(t.Context())
 					cancel()
 					_ = fx.up.Close(stopped) // it does not wait for receipts
 				}
+
 				fx.edit(restart, routes...)
 			}
+
 			fx.setOutage(false)
 			fx.cloud.set(func() { fx.cloud.onSend = nil })
 			fx.edit(false, layouts[2]...)
+
 			for _, topic := range []string{"a", "b"} {
 				fx.cloud.until(t, "all cursors to drain", func() bool {
 					return fx.topic(topic).Stats().BacklogSize == 0
@@ -309,6 +331,7 @@ func TestRandomEditsDeliverEachMessageOnce(t *testing.T) {
 							got = append(got, strings.Fields(texts(held.frames))...)
 						}
 					}
+
 					return len(got) >= n
 				})
 				if strings.Join(got, " ") != count(0, n) {
@@ -348,6 +371,7 @@ func TestReloadKeepsAnUnchangedDownlinkConnected(t *testing.T) {
 	if fx.up.SetDownlinks([]Downlink{{From: "*"}}) == nil {
 		t.Error("an invalid downlink was accepted")
 	}
+
 	fx.setDownlinks(fx.up.opts.Downlinks...)
 	f.publish(plainEntry("two"))
 	fx.downlinkStatus(received(2))
@@ -385,6 +409,7 @@ func TestRouteSkipsWhatADownlinkHasStored(t *testing.T) {
 	if got != "persistent://public/default/commands-edge-1" {
 		t.Errorf("the downlink reads %s", got)
 	}
+
 	if got := f.seen(pulsarpb.BaseCommand_PRODUCER); len(got) > 0 {
 		t.Errorf("the route has opened %v", got)
 	}
@@ -396,11 +421,13 @@ func TestPauseEndsWithItsRoute(t *testing.T) {
 	if err := fx.up.Pause(fx.context(), "t"); err != nil {
 		t.Fatal(err)
 	}
+
 	fx.publish("t", 0, 3)
 	fx.edit(false)
 	if _, err := fx.up.Cursors().Delete(fx.context(), "t"); err != nil {
 		t.Fatal(err)
 	}
+
 	for _, restart := range []bool{false, true} {
 		fx.edit(restart, Route{From: "t"})
 		if r := fx.up.Status().Routes[0]; r.State == api.Paused {

@@ -19,9 +19,11 @@ func TestEffectsDescribeAnEditAndChangeNothing(t *testing.T) {
 	fx.publish("a", 0, 3)
 	fx.publish("b", 0, 2)
 	fx.awaitCursors("b", "any=2")
+
 	for _, topic := range []string{"a", "b"} {
 		fx.status(topic, func(s TopicStatus) bool { return s.counted && s.State.Failing() })
 	}
+
 	for _, c := range []struct {
 		change func(*Options)
 		want   []string // the start of each sentence
@@ -67,6 +69,7 @@ func TestEffectsDescribeAnEditAndChangeNothing(t *testing.T) {
 		for i := 0; ok && i < len(got); i++ {
 			ok = strings.HasPrefix(got[i], c.want[i])
 		}
+
 		if !ok {
 			t.Errorf("got %q, %v; want %q", got, err, c.want)
 		}
@@ -86,6 +89,7 @@ func TestEffectsAccountForADeletedRoute(t *testing.T) {
 	if _, err := fx.up.Cursors().Delete(fx.context(), "t"); err != nil {
 		t.Fatal(err)
 	}
+
 	fx.edit(false, typo)
 	fx.status("t", func(s TopicStatus) bool {
 		return strings.HasSuffix(s.Target, "typo") && s.counted && s.State.Failing()
@@ -98,6 +102,7 @@ func TestEffectsAccountForADeletedRoute(t *testing.T) {
 		!strings.Contains(got[1], "its backlog of 3 messages is kept") {
 		t.Errorf("got %q, %v", got, err)
 	}
+
 	fx.edit(false, right)
 	fx.awaitCursors("t", "t=3 t~2=0")
 }
@@ -107,20 +112,24 @@ func TestDeleteOrphanedRoute(t *testing.T) {
 	t.Parallel()
 	fx := newEditFixture(t, Route{Name: "r", From: "*"})
 	fx.setOutage(true)
+
 	for _, topic := range []string{"a", "b", "c"} {
 		fx.publish(topic, 0, 3)
 	}
+
 	for name, want := range map[string]string{"r": "route r is configured; remove it", "x": "no orphaned route x"} {
 		_, err := fx.up.Cursors().Delete(fx.context(), name)
 		if !errors.As(err, new(api.RequestError)) || !strings.HasPrefix(err.Error(), want) {
 			t.Errorf("got %v, want %q", err, want)
 		}
 	}
+
 	fx.edit(false, Route{Name: "r", From: "a"})
 	got, err := fx.up.Cursors().Delete(fx.context(), "r")
 	if err != nil || got.Topics != 2 || got.Messages != 6 || !got.Configured {
 		t.Errorf("got %+v, %v; want 6 messages in 2 topics", got, err)
 	}
+
 	fx.awaitCursors("a", "r=3")
 	fx.awaitCursors("b", "")
 	if all := fx.up.Status().OrphanedRoutes; len(all) > 0 {
@@ -138,6 +147,7 @@ func TestRouteThatReturnsAfterItsDeletionRepeatsNothing(t *testing.T) {
 	if _, err := fx.up.Cursors().Delete(fx.context(), "t"); err != nil {
 		t.Fatal(err)
 	}
+
 	fx.edit(true, r)
 	fx.publish("t", 5, 8)
 	fx.awaitCursors("t", "t=0")
@@ -157,18 +167,21 @@ func (s unreadableCursors) Cursors(name edge.TopicName) (map[string]edge.CursorS
 	if name.Local == "bad" {
 		return nil, s.err
 	}
+
 	return s.Store.Cursors(name)
 }
 
 // An error of Effects refuses a start or a reload, so one topic must not cause one.
 func TestEffectsPassOverAnUnreadableTopic(t *testing.T) {
 	t.Parallel()
+
 	for _, cause := range []error{edge.ErrCorrupt, edge.ErrClosed, edge.ErrStorage} {
 		fx := newEditFixture(t, Route{From: "*"})
 		for _, topic := range []string{"bad", "good"} {
 			fx.publish(topic, 0, 1)
 			fx.awaitCursors(topic, "any=0")
 		}
+
 		fx.wrapStore = func(s edge.Store) edge.Store { return unreadableCursors{s, cause} }
 		fx.edit(true, Route{From: "*"})
 		o := fx.up.opts

@@ -38,12 +38,14 @@ func Example() {
 	if err != nil {
 		log.Fatal(err)
 	}
+
 	up.Start(b)
 
 	// Serve clients here. Then close the uplink, the broker and the store, in that order.
 
 	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
 	defer cancel()
+
 	for _, err := range []error{up.Close(ctx), b.Close(ctx), store.Close()} {
 		if err != nil {
 			log.Print(err)

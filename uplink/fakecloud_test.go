@@ -106,6 +106,7 @@ func withholdFrom(sequence int64) func(*fakeSend) fakeAnswer {
 		if s.label < sequence {
 			return answerReceipt
 		}
+
 		return answerNothing
 	}
 }
@@ -114,6 +115,7 @@ func withholdFrom(sequence int64) func(*fakeSend) fakeAnswer {
 func (fc *fakeCloud) answer(t *testing.T, a fakeAnswer) (await func()) {
 	sends := 0
 	fc.set(func() { fc.onSend = func(*fakeSend) fakeAnswer { sends++; return a } })
+
 	return func() {
 		t.Helper()
 		fc.until(t, "a send", func() bool { return sends > 0 })
@@ -125,6 +127,7 @@ func startFakeCloud(t *testing.T) *fakeCloud {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	return startFakeCloudOn(t, l, "pulsar")
 }
 
@@ -140,6 +143,7 @@ func startFakeCloudOn(t *testing.T, l net.Listener, scheme string) *fakeCloud {
 	}
 	fc.running.Go(fc.accept)
 	t.Cleanup(fc.stop)
+
 	return fc
 }
 
@@ -151,6 +155,7 @@ func (fc *fakeCloud) accept() {
 		if err != nil {
 			return
 		}
+
 		p := wiretest.NewPeer(conn, time.Hour)
 		cc := &connCloser{peer: p, starting: map[uint64]bool{}}
 		fc.mu.Lock()
@@ -161,6 +166,7 @@ func (fc *fakeCloud) accept() {
 			fc.serve(p, cc)
 			fc.mu.Lock()
 			defer fc.mu.Unlock()
+
 			delete(fc.peers, p)
 		})
 	}
@@ -176,6 +182,7 @@ func (fc *fakeCloud) stop() {
 func (fc *fakeCloud) disconnect() {
 	fc.mu.Lock()
 	defer fc.mu.Unlock()
+
 	for _, cc := range fc.peers {
 		cc.close()
 	}
@@ -194,11 +201,13 @@ type fakeConn struct {
 func (fc *fakeCloud) serve(p *wiretest.Peer, cc *connCloser) {
 	c := &fakeConn{fakeCloud: fc, p: p, owned: map[uint64][2]string{}}
 	defer c.leave()
+
 	for {
 		got, err := p.Next()
 		if err != nil {
 			return
 		}
+
 		if !cc.discards(got) && c.handle(got) != nil {
 			cc.close()
 		}
@@ -209,10 +218,13 @@ func (c *fakeConn) leave() {
 	c.p.Close()
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	delete(c.peers, c.p)
+
 	for _, o := range c.owned {
 		delete(c.names, o[0]+o[1])
 	}
+
 	c.notifyLocked()
 }
 
@@ -250,9 +262,11 @@ func (c *fakeConn) handle(got *wiretest.Received) error {
 				Message:   &deny,
 			})
 		}
+
 		if largest == 0 {
 			largest = wire.DefaultMaxMessageSize
 		}
+
 		return c.p.Send(&pulsarpb.CommandConnected{
 			ServerVersion:   proto.String("stub"),
 			ProtocolVersion: proto.Int32(20),
@@ -264,6 +278,7 @@ func (c *fakeConn) handle(got *wiretest.Received) error {
 		if strings.Contains(got.GetPartitionMetadata().GetTopic(), "-partition-") {
 			partitions = 0
 		}
+
 		return c.p.Send(&pulsarpb.CommandPartitionedTopicMetadataResponse{
 			Partitions: &partitions, RequestId: got.GetPartitionMetadata().RequestId,
 			Response: pulsarpb.CommandPartitionedTopicMetadataResponse_Success.Enum(),
@@ -276,10 +291,12 @@ func (c *fakeConn) handle(got *wiretest.Received) error {
 			if c.lookupURL != "" {
 				advertised = c.lookupURL
 			}
+
 			if owner, ok := c.owners[got.GetLookupTopic().GetTopic()]; ok {
 				advertised = owner
 			}
 		})
+
 		return c.p.Send(&pulsarpb.CommandLookupTopicResponse{
 			BrokerServiceUrl:       &advertised,
 			BrokerServiceUrlTls:    &advertised,
@@ -297,6 +314,7 @@ func (c *fakeConn) handle(got *wiretest.Received) error {
 		delete(c.owned, got.GetCloseProducer().GetProducerId())
 		c.notifyLocked()
 		c.mu.Unlock()
+
 		return c.p.Send(&pulsarpb.CommandSuccess{RequestId: got.GetCloseProducer().RequestId})
 	case pulsarpb.BaseCommand_SUBSCRIBE, pulsarpb.BaseCommand_GET_LAST_MESSAGE_ID, pulsarpb.BaseCommand_FLOW:
 		return c.read(got)
@@ -305,6 +323,7 @@ func (c *fakeConn) handle(got *wiretest.Received) error {
 	case pulsarpb.BaseCommand_SEND:
 		return c.send(got)
 	}
+
 	return nil
 }
 
@@ -312,6 +331,7 @@ func (c *fakeConn) producer(q *pulsarpb.CommandProducer) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	defer c.notifyLocked()
+
 	c.creations++
 	name := q.GetProducerName()
 	var code pulsarpb.ServerError
@@ -319,20 +339,24 @@ func (c *fakeConn) producer(q *pulsarpb.CommandProducer) error {
 	if c.refuse != nil {
 		code, bad = c.refuse(q.GetTopic())
 	}
+
 	if owner := c.names[q.GetTopic()+name]; !bad && (owner != nil || name == c.busyName) {
 		code = pulsarpb.ServerError_ProducerBusy
 		bad = true
 	}
+
 	if bad {
 		if code == pulsarpb.ServerError_UnknownError {
 			return fmt.Errorf("hang up")
 		}
+
 		return c.p.Send(&pulsarpb.CommandError{
 			RequestId: q.RequestId,
 			Error:     &code,
 			Message:   proto.String(cmp.Or(c.refusal, "injected error")),
 		})
 	}
+
 	c.peers[c.p].confirm(q.GetProducerId())
 	c.names[q.GetTopic()+name] = c.p
 	c.owned[q.GetProducerId()] = [2]string{q.GetTopic(), name}
@@ -342,6 +366,7 @@ func (c *fakeConn) producer(q *pulsarpb.CommandProducer) error {
 			highest = high
 		}
 	}
+
 	return c.p.Send(&pulsarpb.CommandProducerSuccess{
 		RequestId:      q.RequestId,
 		ProducerName:   &name,
@@ -355,6 +380,7 @@ func (c *fakeConn) read(got *wiretest.Received) error {
 	if q := got.GetSubscribe(); q != nil {
 		c.mu.Lock()
 		defer c.mu.Unlock()
+
 		if c.writeOnly || q.GetDurable() {
 			return c.p.Send(&pulsarpb.CommandError{
 				RequestId: q.RequestId,
@@ -362,6 +388,7 @@ func (c *fakeConn) read(got *wiretest.Received) error {
 				Message:   proto.String("injected error"),
 			})
 		}
+
 		if c.failedReads--; c.failedReads >= 0 {
 			return c.p.Send(&pulsarpb.CommandError{
 				RequestId: q.RequestId,
@@ -369,19 +396,24 @@ func (c *fakeConn) read(got *wiretest.Received) error {
 				Message:   proto.String("injected error"),
 			})
 		}
+
 		if t := c.topics[q.GetTopic()]; t != nil {
 			c.readAt = min(max(int64(q.GetStartMessageId().GetEntryId()), 0), int64(len(t.frames)))
 			c.unread = t.frames[c.readAt:]
 		}
+
 		return c.p.Send(&pulsarpb.CommandSuccess{RequestId: q.RequestId})
 	}
+
 	if q := got.GetGetLastMessageId(); q != nil {
 		last := &pulsarpb.MessageIdData{
 			LedgerId: proto.Uint64(1),
 			EntryId:  proto.Uint64(uint64(c.readAt + int64(len(c.unread)) - 1)),
 		}
+
 		return c.p.Send(&pulsarpb.CommandGetLastMessageIdResponse{RequestId: q.RequestId, LastMessageId: last})
 	}
+
 	for ; len(c.unread) > 0; c.unread, c.readAt = c.unread[1:], c.readAt+1 {
 		entry := c.unread[0].entry
 		head := wire.AppendMessage(nil, &wire.MessageCommand{Partition: -1, Ledger: 1, Entry: c.readAt}, len(entry))
@@ -389,12 +421,14 @@ func (c *fakeConn) read(got *wiretest.Received) error {
 			return err
 		}
 	}
+
 	return nil
 }
 
 func (c *fakeConn) schema(q *pulsarpb.CommandGetOrCreateSchema) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	if c.refuseSchema != nil {
 		if text := c.refuseSchema(q.GetSchema()); text != "" {
 			return c.p.Send(&pulsarpb.CommandGetOrCreateSchemaResponse{
@@ -404,7 +438,9 @@ func (c *fakeConn) schema(q *pulsarpb.CommandGetOrCreateSchema) error {
 			})
 		}
 	}
+
 	c.schemas = append(c.schemas, q.GetSchema())
+
 	return c.p.Send(&pulsarpb.CommandGetOrCreateSchemaResponse{
 		RequestId:     q.RequestId,
 		SchemaVersion: []byte{0, 0, 0, 0, 0, 0, 0, byte(len(c.schemas))},
@@ -417,22 +453,27 @@ func (c *fakeConn) send(got *wiretest.Received) error {
 	if err != nil {
 		return err
 	}
+
 	if err := wire.ParseSend(f.CommandBytes, &q); err != nil {
 		return err
 	}
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	defer c.notifyLocked()
+
 	o, ok := c.owned[q.ProducerID]
 	if !ok {
 		return nil
 	}
+
 	c.sends++
 	answer := answerReceipt
 	label := max(q.SequenceID, q.HighestSequenceID)
 	if c.onSend != nil {
 		answer = c.onSend(&fakeSend{o[0], o[1], q.SequenceID, label, c.sends, c})
 	}
+
 	ledger := int64(-1)
 	entry := int64(-1)
 	switch answer {
@@ -460,9 +501,11 @@ func (c *fakeConn) send(got *wiretest.Received) error {
 	case answerClose:
 		return fmt.Errorf("hang up")
 	}
+
 	if answer == answerNothing || answer == answerLoss {
 		return nil
 	}
+
 	return c.p.SendFrame(wire.AppendSendReceipt(nil, q.ProducerID, q.SequenceID, q.HighestSequenceID, ledger, entry))
 }
 
@@ -473,38 +516,48 @@ func (c *fakeConn) storeLocked(topic, producer string, entry []byte, sequence in
 		t = &fakeTopic{highest: map[string]int64{}}
 		c.topics[topic] = t
 	}
+
 	if high, ok := t.highest[producer]; ok && sequence <= high {
 		return false, nil
 	}
+
 	if !c.noDedup {
 		t.highest[producer] = sequence
 	}
+
 	m, err := wire.ParseMessage(entry)
 	if err != nil {
 		return false, err
 	}
+
 	frame := fakeEntry{entry: bytes.Clone(entry), producer: producer, meta: &pulsarpb.MessageMetadata{}}
 	if err := proto.Unmarshal(m.Metadata, frame.meta); err != nil {
 		return false, err
 	}
+
 	if m.EncryptionKeys > 0 { // treat the ciphertext as the payload
 		m.EncryptionKeys = 0
 		m.Batch = false
 		m.Compression = pulsarpb.CompressionType_NONE
 	}
+
 	var unpacker wire.BatchReader
 	defer unpacker.Close()
+
 	err = unpacker.UnpackParsed(&m, 10<<20, func(s wire.SingleMessage) error {
 		properties := map[string]string{}
 		for _, p := range s.Properties {
 			properties[string(p.Key)] = string(p.Value)
 		}
+
 		frame.messages = append(frame.messages, fakeMessage{
 			string(s.Key), string(s.Payload), properties, s.SequenceID, s.EventTime, s.NullValue,
 		})
+
 		return nil
 	})
 	t.frames = append(t.frames, frame)
+
 	return true, err
 }
 
@@ -523,11 +576,14 @@ func (fc *fakeCloud) frames(t *testing.T, topic string, messages int) []fakeEntr
 		if held := fc.topics["persistent://public/default/"+topic]; held != nil {
 			found = held.frames
 		}
+
 		for _, f := range found {
 			n += len(f.messages)
 		}
+
 		return n >= messages
 	})
+
 	return found
 }
 
@@ -539,6 +595,7 @@ func texts(frames []fakeEntry) string {
 			all = append(all, m.payload)
 		}
 	}
+
 	return strings.Join(all, " ")
 }
 
@@ -554,6 +611,7 @@ func (fc *fakeCloud) until(t *testing.T, what string, is func() bool) {
 		if ok {
 			return
 		}
+
 		select {
 		case <-changed:
 		case <-time.After(poll): // the condition may depend on other state
@@ -567,6 +625,7 @@ func (fc *fakeCloud) until(t *testing.T, what string, is func() bool) {
 func (fc *fakeCloud) set(change func()) {
 	fc.mu.Lock()
 	defer fc.mu.Unlock()
+
 	change()
 }
 
@@ -589,6 +648,7 @@ type connCloser struct {
 func (cc *connCloser) confirm(id uint64) {
 	cc.mu.Lock()
 	defer cc.mu.Unlock()
+
 	if raceEnabled {
 		cc.starting[id] = true
 	}
@@ -598,11 +658,13 @@ func (cc *connCloser) confirm(id uint64) {
 func (cc *connCloser) close() {
 	cc.mu.Lock()
 	defer cc.mu.Unlock()
+
 	cc.closing = true
 	if len(cc.starting) == 0 {
 		cc.peer.Close()
 		return
 	}
+
 	time.AfterFunc(time.Second, func() { cc.peer.Close() }) // for a producer with nothing to send
 }
 
@@ -611,6 +673,7 @@ func (cc *connCloser) close() {
 func (cc *connCloser) discards(got *wiretest.Received) bool {
 	cc.mu.Lock()
 	defer cc.mu.Unlock()
+
 	switch got.GetType() {
 	case pulsarpb.BaseCommand_SEND:
 		var send wire.Send
@@ -623,9 +686,11 @@ func (cc *connCloser) discards(got *wiretest.Received) bool {
 	default:
 		return false
 	}
+
 	if cc.closing && len(cc.starting) == 0 {
 		cc.peer.Close()
 	}
+
 	return cc.closing
 }
 
@@ -633,6 +698,7 @@ func (cc *connCloser) discards(got *wiretest.Received) bool {
 func (fc *fakeCloud) usedTopics() string {
 	fc.mu.Lock()
 	defer fc.mu.Unlock()
+
 	return strings.ReplaceAll(strings.Join(slices.Sorted(maps.Keys(fc.topics)), " "),
 		"persistent://public/default/", "")
 }
@@ -643,6 +709,7 @@ func refusing(indexes ...int64) func(*fakeSend) fakeAnswer {
 		if slices.ContainsFunc(indexes, s.covers) {
 			return answerRefusal
 		}
+
 		return answerReceipt
 	}
 }

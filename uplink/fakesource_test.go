@@ -49,6 +49,7 @@ func startFakeSource(t *testing.T) *fakeSource {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	f := &fakeSource{listener: l, acked: map[uint64]bool{}, peers: map[*wiretest.Peer]bool{}}
 	f.running.Go(func() {
 		for {
@@ -56,6 +57,7 @@ func startFakeSource(t *testing.T) *fakeSource {
 			if err != nil {
 				return
 			}
+
 			f.running.Go(func() { f.serve(wiretest.NewPeer(conn, 20*time.Second)) })
 		}
 	})
@@ -64,6 +66,7 @@ func startFakeSource(t *testing.T) *fakeSource {
 		f.disconnect()
 		f.running.Wait()
 	})
+
 	return f
 }
 
@@ -72,6 +75,7 @@ func (f *fakeSource) url() string { return "pulsar://" + f.listener.Addr().Strin
 func (f *fakeSource) locked(do func()) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+
 	do()
 }
 
@@ -105,6 +109,7 @@ func (f *fakeSource) seen(typ pulsarpb.BaseCommand_Type) (all []*pulsarpb.BaseCo
 			}
 		}
 	})
+
 	return all
 }
 
@@ -122,19 +127,23 @@ func (f *fakeSource) serve(p *wiretest.Peer) {
 			f.consumer = nil
 		}
 	})
+
 	for {
 		got, err := p.Next()
 		if err != nil {
 			return
 		}
+
 		f.locked(func() {
 			f.commands = append(f.commands, got.BaseCommand)
 			if f.intercept != nil && f.intercept(p, got.BaseCommand) {
 				return
 			}
+
 			if reply := f.handle(p, got.BaseCommand); reply != nil {
 				_ = p.Send(reply) // the next read fails too
 			}
+
 			f.dispatch()
 		})
 	}
@@ -171,14 +180,17 @@ func (f *fakeSource) handle(p *wiretest.Peer, c *pulsarpb.BaseCommand) proto.Mes
 		f.consumerID = c.GetSubscribe().GetConsumerId()
 		f.permits = 0
 		f.next = 0
+
 		return &pulsarpb.CommandSuccess{RequestId: c.GetSubscribe().RequestId}
 	case pulsarpb.BaseCommand_CLOSE_CONSUMER:
 		if f.consumer == p {
 			f.consumer = nil
 		}
+
 		return &pulsarpb.CommandSuccess{RequestId: c.GetCloseConsumer().RequestId}
 	case pulsarpb.BaseCommand_GET_LAST_MESSAGE_ID: // it reports no backlog
 		id := &pulsarpb.MessageIdData{LedgerId: proto.Uint64(7), EntryId: proto.Uint64(0)}
+
 		return &pulsarpb.CommandGetLastMessageIdResponse{
 			RequestId:                  c.GetGetLastMessageId().RequestId,
 			LastMessageId:              id,
@@ -195,6 +207,7 @@ func (f *fakeSource) handle(p *wiretest.Peer, c *pulsarpb.BaseCommand) proto.Mes
 			}
 		}
 	}
+
 	return nil
 }
 
@@ -206,16 +219,19 @@ func (f *fakeSource) dispatch() {
 		if f.acked[id] {
 			continue
 		}
+
 		var m wire.Message
 		if m.ParseStored(e.data) != nil {
 			m.NumMessages = 1
 		}
+
 		f.permits -= m.NumMessages
 		data := e.data
 		if e.first != nil {
 			data = e.first
 			e.first = nil
 		}
+
 		cmd := &pulsarpb.CommandMessage{
 			ConsumerId: &f.consumerID,
 			AckSet:     e.ackSet,
@@ -236,14 +252,17 @@ func newDownlinkFixture(t *testing.T, url, from string, change func(*Options)) *
 	if change != nil {
 		change(&o)
 	}
+
 	fx.start(o)
 	t.Cleanup(fx.stop)
+
 	return fx
 }
 
 // eventually waits until done returns true.
 func (fx *fixture) eventually(what string, done func() bool) {
 	fx.t.Helper()
+
 	for ctx := fx.context(); !done(); time.Sleep(2 * time.Millisecond) {
 		if ctx.Err() != nil {
 			fx.t.Fatalf("timed out waiting for %s; downlinks: %+v", what, fx.up.Status().Downlinks)
@@ -262,8 +281,10 @@ func (fx *fixture) storedPayloads(topic string) (all []string) {
 			if !e.Meta.Chunk.Last() {
 				continue
 			}
+
 			m.Payload = chunks[string(m.UUID)]
 		}
+
 		var u wire.BatchReader
 		err := u.UnpackParsed(&m, 16<<20, func(s wire.SingleMessage) error {
 			all = append(all, string(s.Payload))
@@ -273,6 +294,7 @@ func (fx *fixture) storedPayloads(topic string) (all []string) {
 			fx.t.Fatalf("entry %v on %s: %v", e.Position, topic, err)
 		}
 	}
+
 	return all
 }
 
@@ -288,6 +310,7 @@ func cloudEntry(meta *pulsarpb.MessageMetadata, payload []byte) []byte {
 	if err != nil {
 		panic(err)
 	}
+
 	return data
 }
 
@@ -302,6 +325,7 @@ func batchEntry(payloads ...string) []byte {
 		// it fails only above 2 GiB
 		body, _ = wire.AppendSingle(body, &pulsarpb.SingleMessageMetadata{PartitionKey: &p}, []byte(p))
 	}
+
 	return cloudEntry(&pulsarpb.MessageMetadata{NumMessagesInBatch: proto.Int32(int32(len(payloads)))}, body)
 }
 
@@ -328,6 +352,7 @@ func (fx *fixture) downlinkStatus(is func(api.DownlinkStatus) bool) api.Downlink
 		if is(s) {
 			return s
 		}
+
 		select {
 		case <-ctx.Done():
 			fx.t.Fatalf("timed out; downlink status is %+v", s)
@@ -352,8 +377,10 @@ func (fx *fixture) entries(topic string) []edge.Entry {
 		if err != nil {
 			fx.t.Fatal(err)
 		}
+
 		all = append(all, e)
 	}
+
 	return all
 }
 
@@ -364,10 +391,12 @@ func parseEntry(t *testing.T, e *edge.Entry) (wire.Message, *pulsarpb.MessageMet
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	meta := &pulsarpb.MessageMetadata{}
 	if err := proto.Unmarshal(m.Metadata, meta); err != nil {
 		t.Fatal(err)
 	}
+
 	return m, meta
 }
 
@@ -377,5 +406,6 @@ func property(meta *pulsarpb.MessageMetadata, key string) string {
 			return p.GetValue()
 		}
 	}
+
 	return ""
 }

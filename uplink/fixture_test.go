@@ -66,6 +66,7 @@ func testOptions(url string, routes ...route.Route) Options {
 	o.IdleTimeout = time.Hour
 	o.GapInterval = 20 * time.Millisecond
 	o.Store = noStore{}
+
 	return o
 }
 
@@ -83,8 +84,10 @@ func newFixture(t *testing.T, change func(*Options)) *fixture {
 	if change != nil {
 		change(&o)
 	}
+
 	fx.start(o)
 	t.Cleanup(fx.stop)
+
 	return fx
 }
 
@@ -94,16 +97,20 @@ func (fx *fixture) start(o Options) {
 	if o.Store != (noStore{}) {
 		o.Store = fx.store
 	}
+
 	if fx.wrapValues != nil {
 		o.Store = fx.wrapValues(o.Store)
 	}
+
 	if o.Logger == nil || testing.Verbose() {
 		o.Logger = slog.New(slog.NewTextHandler(logWriter{fx.t}, nil))
 	}
+
 	up, err := New(o)
 	if err != nil {
 		fx.t.Fatal(err)
 	}
+
 	bo := broker.DefaultOptions()
 	bo.AutoCreateNamespaces = true
 	bo.OnCreate = up.InitialSubscriptions
@@ -113,13 +120,16 @@ func (fx *fixture) start(o Options) {
 	if fx.brokerOptions != nil {
 		fx.brokerOptions(&bo)
 	}
+
 	var disk edge.Store = fx.store
 	if fx.wrapStore != nil {
 		disk = fx.wrapStore(disk)
 	}
+
 	if fx.broker, err = broker.New(disk, bo); err != nil {
 		fx.t.Fatal(err)
 	}
+
 	fx.up = up
 	fx.producers = map[string]*topic.Producer{}
 	fx.next = map[string]int64{}
@@ -145,18 +155,23 @@ func (fx *fixture) stop() {
 	if fx.up == nil {
 		return
 	}
+
 	if err := fx.up.Close(fx.context()); err != nil {
 		fx.t.Error(err)
 	}
+
 	if err := fx.broker.Close(fx.context()); err != nil {
 		fx.t.Error(err)
 	}
+
 	if err := fx.store.Close(); err != nil {
 		fx.t.Error(err)
 	}
+
 	if n, _ := fx.broker.Memory().Usage(memory.PoolUplink); n != 0 {
 		fx.t.Errorf("%d bytes are still held after Close, want 0", n)
 	}
+
 	fx.up = nil
 }
 
@@ -166,6 +181,7 @@ func (fx *fixture) restart(o Options) {
 		fx.stop()
 		fx.store = fx.store.Reopen()
 	}
+
 	fx.start(o)
 }
 
@@ -174,10 +190,12 @@ func (fx *fixture) topic(name string) *topic.Topic {
 	if err != nil {
 		fx.t.Fatal(err)
 	}
+
 	t, err := fx.broker.Open(fx.context(), n, true)
 	if err != nil {
 		fx.t.Fatal(err)
 	}
+
 	return t
 }
 
@@ -193,8 +211,10 @@ func (fx *fixture) put(topic string, meta *pulsarpb.MessageMetadata, entryMeta e
 		if err != nil && (!errors.Is(err, edge.ErrUnloaded) || attempt == 100) {
 			fx.t.Fatal(err)
 		}
+
 		fx.producers[topic] = p
 	}
+
 	sequence := fx.next[topic]
 	fx.next[topic]++
 	meta.ProducerName = proto.String("sensor")
@@ -202,10 +222,12 @@ func (fx *fixture) put(topic string, meta *pulsarpb.MessageMetadata, entryMeta e
 	if meta.PublishTime == nil {
 		meta.PublishTime = proto.Uint64(uint64(time.Now().UnixMilli()))
 	}
+
 	data, err := wire.Build(meta, payload)
 	if err != nil {
 		fx.t.Fatal(err)
 	}
+
 	entryMeta.Producer = "sensor"
 	entryMeta.SequenceID = sequence
 	entryMeta.HighestSequenceID = sequence
@@ -213,13 +235,16 @@ func (fx *fixture) put(topic string, meta *pulsarpb.MessageMetadata, entryMeta e
 	if fx.stamp {
 		fx.broker.Clock().Stamp(&entryMeta)
 	}
+
 	if entryMeta.Messages == 0 {
 		entryMeta.Messages = 1
 	}
+
 	grant, err := fx.broker.Memory().Acquire(fx.context(), memory.PoolPublish, int64(len(data)))
 	if err != nil {
 		fx.t.Fatal(err)
 	}
+
 	done := make(chan error, 1)
 	p.Publish(edge.Message{Meta: entryMeta, Data: data, Lease: grant}, func(_ edge.Receipt, err error) { done <- err })
 	if err := <-done; err != nil {
@@ -230,6 +255,7 @@ func (fx *fixture) put(topic string, meta *pulsarpb.MessageMetadata, entryMeta e
 // publish stores the numbers in [from, to) as single messages.
 func (fx *fixture) publish(topic string, from, to int) {
 	fx.t.Helper()
+
 	for i := from; i < to; i++ {
 		fx.put(topic, &pulsarpb.MessageMetadata{PartitionKey: proto.String(fmt.Sprint("k", i%3))}, edge.EntryMetadata{},
 			[]byte(fmt.Sprint(i)))
@@ -246,12 +272,14 @@ func (fx *fixture) batch(topic string, from, to int) {
 			{Key: proto.String("padding"), Value: proto.String(strings.Repeat("x", fx.padding))},
 		}
 	}
+
 	for i := from; i < to; i++ {
 		var err error
 		if payload, err = wire.AppendSingle(payload, single, []byte(fmt.Sprint(i))); err != nil {
 			fx.t.Fatal(err)
 		}
 	}
+
 	n := int32(to - from)
 	meta := &pulsarpb.MessageMetadata{NumMessagesInBatch: &n}
 	if fx.compressor != nil {
@@ -259,6 +287,7 @@ func (fx *fixture) batch(topic string, from, to int) {
 		meta.UncompressedSize = proto.Uint32(uint32(len(payload)))
 		payload = fx.compressor.EncodeAll(payload, nil)
 	}
+
 	fx.put(topic, meta, edge.EntryMetadata{Messages: n, Batch: true}, payload)
 }
 
@@ -268,6 +297,7 @@ func count(from, to int) string {
 	for i := from; i < to; i++ {
 		numbers = append(numbers, strconv.Itoa(i))
 	}
+
 	return strings.Join(numbers, " ")
 }
 
@@ -278,6 +308,7 @@ func (fx *fixture) expect(topic string, n int) []fakeEntry {
 	if got := texts(frames); got != count(0, n) {
 		fx.t.Fatalf("the cloud has %q, want the numbers in order", got)
 	}
+
 	return frames
 }
 
@@ -292,8 +323,10 @@ func (fx *fixture) status(topic string, is func(TopicStatus) bool) TopicStatus {
 				return is(s)
 			}
 		}
+
 		return false
 	})
+
 	return last
 }
 
@@ -316,6 +349,7 @@ func mustName(t *testing.T, s string) edge.TopicName {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	return n
 }
 
@@ -327,6 +361,7 @@ func visitDescriptors(visit func(fd int)) error {
 			visit(fd)
 		}
 	}
+
 	return err
 }
 
@@ -335,6 +370,7 @@ func mustTime(text string) time.Time {
 	if err != nil {
 		panic(err)
 	}
+
 	return t
 }
 
@@ -358,11 +394,13 @@ func newDiskFixture(t *testing.T, dir string, o Options) *diskFixture {
 	if fx.disk, err = boltstore.Open(so); err != nil {
 		t.Fatal(err)
 	}
+
 	o.Logger = fx.log
 	o.Store = fx.disk
 	if fx.up, err = New(o); err != nil {
 		t.Fatal(err)
 	}
+
 	bo := broker.DefaultOptions()
 	bo.Memory = memory.NewLimiter(32 << 20)
 	bo.OnCreate = fx.up.InitialSubscriptions
@@ -371,10 +409,12 @@ func newDiskFixture(t *testing.T, dir string, o Options) *diskFixture {
 	if fx.broker, err = broker.New(fx.disk, bo); err != nil {
 		t.Fatal(err)
 	}
+
 	fx.producers = map[string]*topic.Producer{}
 	fx.next = map[string]int64{}
 	fx.up.Start(fx.broker)
 	t.Cleanup(fx.close)
+
 	return fx
 }
 
@@ -382,14 +422,17 @@ func (fx *diskFixture) close() {
 	if fx.up == nil {
 		return
 	}
+
 	for _, c := range []func(context.Context) error{fx.up.Close, fx.broker.Close} {
 		if err := c(fx.context()); err != nil {
 			fx.t.Error(err)
 		}
 	}
+
 	if err := fx.disk.Close(); err != nil {
 		fx.t.Error(err)
 	}
+
 	fx.up = nil
 }
 
@@ -403,9 +446,11 @@ func (fx *diskFixture) drained() {
 		for _, s := range status.Topics {
 			left += s.Backlog
 		}
+
 		if left == 0 && status.Uncounted == 0 {
 			return
 		}
+
 		select {
 		case <-time.After(50 * time.Millisecond):
 		case <-deadline:
@@ -421,10 +466,13 @@ func freeAddress(t *testing.T) string {
 		l, err := net.Listen("tcp", "127.0.0.1:"+strconv.Itoa(10000+rand.IntN(5000)))
 		if err == nil {
 			defer l.Close()
+
 			return l.Addr().String()
 		}
 	}
+
 	t.Fatal("no free port between 10000 and 15000")
+
 	return ""
 }
 
@@ -437,23 +485,27 @@ func backUp(t *testing.T, dir string) (target string) {
 		t.Fatal(err)
 	}
 	defer i.Close()
+
 	err = boltstore.Restore(target, time.Now(), func(sink boltstore.BackupSink) error {
 		return i.Backup(t.Context(), sink)
 	}, boltstore.RestoreHooks{})
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	return target
 }
 
 // publishKeyed stores the numbers in [from, to). Two of every three messages have a key.
 func (fx *fixture) publishKeyed(topic string, from, to int) {
 	fx.t.Helper()
+
 	for i := from; i < to; i++ {
 		m := &pulsarpb.MessageMetadata{}
 		if i%3 > 0 {
 			m.PartitionKey = proto.String(keyOf(i))
 		}
+
 		fx.put(topic, m, edge.EntryMetadata{}, []byte(fmt.Sprint(i)))
 	}
 }
@@ -468,11 +520,13 @@ func readFiles(t *testing.T, dir string) map[string][]byte {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for _, e := range names {
 		if files[e.Name()], err = os.ReadFile(filepath.Join(dir, e.Name())); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	return files
 }
 
@@ -480,6 +534,7 @@ func readFiles(t *testing.T, dir string) map[string][]byte {
 // their identity.
 func restoreFiles(t *testing.T, dir string, files map[string][]byte) {
 	t.Helper()
+
 	for name := range readFiles(t, dir) {
 		if files[name] == nil {
 			if err := os.Remove(filepath.Join(dir, name)); err != nil {
@@ -487,6 +542,7 @@ func restoreFiles(t *testing.T, dir string, files map[string][]byte) {
 			}
 		}
 	}
+
 	for name, data := range files {
 		if err := os.WriteFile(filepath.Join(dir, name), data, 0o600); err != nil {
 			t.Fatal(err)
@@ -499,12 +555,14 @@ func sourceTopic(n, k int) string {
 	if n == 0 {
 		return "in-a"
 	}
+
 	return fmt.Sprint("in-a-partition-", k)
 }
 
 // publishToPartitions publishes the numbers in [from, to) round-robin on the n partitions of in-a.
 func (fx *fixture) publishToPartitions(n, from, to int) {
 	fx.t.Helper()
+
 	for i := from; i < to; i++ {
 		fx.publishKeyed(sourceTopic(n, i%max(n, 1)), i, i+1)
 	}
@@ -575,6 +633,7 @@ func (fx *fixture) awaitResting() {
 		return !slices.ContainsFunc(fx.up.forwarders(), func(f *forwarder) bool {
 			f.mu.Lock()
 			defer f.mu.Unlock()
+
 			return f.running
 		})
 	})

@@ -85,6 +85,7 @@ func newForwarder(u *Uplink, r *route.Rule, key topicCursorKey, target, deadLett
 	f.reporter.stream = &f.stream
 	f.retry.backoff = flow.Backoff{Min: u.opts.BackoffMin}
 	f.reporter.setState(api.Idle, "", time.Time{})
+
 	return f
 }
 
@@ -95,6 +96,7 @@ func (f *forwarder) run() {
 			return
 		}
 	}
+
 	f.finish()
 }
 
@@ -104,36 +106,45 @@ func (f *forwarder) step() (busy bool) {
 	if !f.source.attached() {
 		return f.attach()
 	}
+
 	f.checkProducer()
 	f.checkDeduplication()
 	if chunks := f.source.expiredChunks(); chunks != nil && f.unconfirmed == nil {
 		f.deadLetterChunks(chunks)
 		return true
 	}
+
 	if f.unconfirmed == nil && !f.source.due(f.reporter.state().Failing()) {
 		f.behind = false
 		return f.rest()
 	}
+
 	if f.conn.producer != nil {
 		return f.send()
 	}
+
 	next, busy := f.nextMessage()
 	if next == nil {
 		return busy
 	}
+
 	if f.blocked() {
 		return f.rest()
 	}
+
 	if !f.awaitBackoff() {
 		return true
 	}
+
 	if !f.takeSlot() { // thousands of topics can wait here, and no limit covers their stacks
 		f.setTimer(f.recordDoubtWhenDue())
 		return false
 	}
+
 	if f.open(next) {
 		f.resume(next)
 	}
+
 	return true
 }
 
@@ -143,18 +154,24 @@ func (f *forwarder) nextMessage() (next *head, busy bool) {
 	if f.unconfirmed != nil {
 		return &f.unconfirmed.head, true
 	}
+
 	if next := f.source.knownHead(); next != nil {
 		return next, true
 	}
+
 	if f.retry.local && !f.awaitBackoff() {
 		return nil, true
 	}
+
 	b, err := f.source.next(0, nil)
 	defer b.release()
+
 	if busy := f.finishLocally(b, err); b.following == nil {
 		return nil, busy
 	}
+
 	f.reporter.setOldest(b.following.publishTime)
+
 	return b.following, true
 }
 
@@ -164,20 +181,26 @@ func (f *forwarder) send() (busy bool) {
 	if grant == nil {
 		return true
 	}
+
 	defer grant.Done()
+
 	b, err := f.source.next(f.batchLimit(grant), &f.conn)
 	defer b.release()
+
 	if err != nil || b.messages == 0 {
 		if b.following != nil { // the next message needs another producer name or schema
 			f.closeProducer()
 		}
+
 		return f.finishLocally(b, err)
 	}
+
 	f.reporter.setOldest(b.publishTime)
 	if !f.reserve(grant, b) || !f.beginSend(b) {
 		f.source.rewind(notInDoubt)
 		return true
 	}
+
 	grant.Sending()
 	began := time.Now()
 	receipt, err := f.conn.producer.Send(f.link.abort, &b.frame)
@@ -195,6 +218,7 @@ func (f *forwarder) send() (busy bool) {
 		f.onReceipt()
 		f.setUrgent(b.behind)
 	}
+
 	return true
 }
 
@@ -210,10 +234,12 @@ func (f *forwarder) beginSend(b *batch) bool {
 			return false
 		}
 	}
+
 	f.unconfirmed = b
 	f.waitingSince = time.Time{}
 	f.chargeRateLimits(b.size)
 	f.counters.Update(func(total *api.TopicCounters) { total.SubmittedBytes += int64(b.size) })
+
 	return true
 }
 
@@ -222,6 +248,7 @@ func (f *forwarder) finishLocally(b *batch, err error) (busy bool) {
 	if err == nil && b.deadLetter != nil {
 		err = f.storeDeadLetter(b.deadLetter)
 	}
+
 	switch {
 	case err != nil:
 		f.source.rewind(notInDoubt)
@@ -231,9 +258,11 @@ func (f *forwarder) finishLocally(b *batch, err error) (busy bool) {
 	case b.following == nil: // a fence, a dispatch rate or a failed read delays the next entry
 		return f.rest()
 	}
+
 	if err == nil && f.retry.local {
 		f.clearFailure()
 	}
+
 	return true
 }
 
@@ -272,17 +301,21 @@ func (f *forwarder) rest() (busy bool) {
 		f.link.slots.noteUse(f.conn.slot, f.conn.lastUsed)
 		wakeAt = flow.Earlier(wakeAt, f.conn.lastUsed.Add(f.link.opts.IdleTimeout))
 	}
+
 	if f.progress.Next < nextIndex(f.source.topic()) {
 		// also if a followed subscription or a transaction holds the backlog
 		wakeAt = flow.Earlier(wakeAt, f.recordDoubtWhenDue())
 	} else {
 		f.waitingSince = time.Time{}
 	}
+
 	if !f.source.chunks.incomplete() {
 		f.clearFailure() // no attempt follows that would clear it
 	}
+
 	f.reporter.setResting(&f.source, f.blocked())
 	f.setTimer(wakeAt)
+
 	return false
 }
 
@@ -292,14 +325,18 @@ func (f *forwarder) recordDoubtWhenDue() time.Time {
 	if f.progress.Exact || !f.source.attached() {
 		return time.Time{}
 	}
+
 	if f.waitingSince.IsZero() {
 		f.waitingSince = time.Now()
 	}
+
 	if due := f.waitingSince.Add(f.link.opts.RecordDoubtAfter); time.Now().Before(due) {
 		return due
 	}
+
 	f.progress.RecordDoubt()
 	f.source.save(nil)
+
 	return time.Time{}
 }
 
@@ -309,11 +346,13 @@ func (f *forwarder) await(ready <-chan struct{}, until time.Time) bool {
 	if async.IsClosed(ready) {
 		return true
 	}
+
 	for until.IsZero() || time.Now().Before(until) {
 		var timeout <-chan time.Time
 		if at := flow.Earlier(until, f.recordDoubtWhenDue()); !at.IsZero() {
 			timeout = time.After(time.Until(at))
 		}
+
 		select {
 		case <-ready:
 			return true
@@ -324,6 +363,7 @@ func (f *forwarder) await(ready <-chan struct{}, until time.Time) bool {
 			return false
 		}
 	}
+
 	return false
 }
 
@@ -339,6 +379,7 @@ func (f *forwarder) attach() (busy bool) {
 	f.size = batchSize{}
 	repeated, err := f.source.attach(f.notify)
 	f.reporter.setSource(&f.source)
+
 	switch {
 	case err == nil:
 		f.reporter.countRepeated(repeated, "the state of the cursor is damaged")
@@ -351,7 +392,9 @@ func (f *forwarder) attach() (busy bool) {
 	case f.ctx.Err() == nil && !errors.Is(err, edge.ErrUnloaded) && !errors.Is(err, edge.ErrClosing):
 		f.reporter.setState(api.Waiting, err.Error(), time.Time{})
 	}
+
 	f.setTimer(time.Now().Add(attachRetryDelay))
+
 	return f.ctx.Err() != nil
 }
 
@@ -366,8 +409,10 @@ func (f *forwarder) finish() {
 			f.progress.RecordDoubt()
 			f.source.save(nil)
 		}
+
 		f.source.consumer.Close()
 	}
+
 	if !f.link.stopping() {
 		f.conn.previous.AwaitClose(f.link.run)
 		f.up.unregister(f)
@@ -387,6 +432,7 @@ func (f *forwarder) notify(closed bool) {
 func (f *forwarder) wake() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+
 	f.woken = f.running
 	if !f.running {
 		f.running = true
@@ -404,8 +450,10 @@ func (f *forwarder) interrupt() {
 func (f *forwarder) tryIdle() bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+
 	f.running = f.woken
 	f.woken = false
+
 	return !f.running
 }
 

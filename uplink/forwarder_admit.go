@@ -47,17 +47,21 @@ func (f *forwarder) admit() *flow.Grant {
 		f.reporter.shortfall.Store(shortfallNone)
 		return nil
 	}
+
 	if delay := max(f.rateLimitDelay(), time.Until(f.size.heldUntil)); delay > 0 {
 		f.setUrgent(false)
 		f.await(nil, time.Now().Add(delay))
 		return nil
 	}
+
 	grant := f.link.window.Request(f.route.High(), f.behind, f.size.need)
 	if !f.await(grant.Ready, time.Time{}) || f.rateLimitDelay() > 0 { // other topics may have used the rate meanwhile
 		grant.Done()
 		return nil
 	}
+
 	f.behind = true
+
 	return grant
 }
 
@@ -70,6 +74,7 @@ func (f *forwarder) batchLimit(grant *flow.Grant) int {
 	} {
 		limit = min(limit, cmp.Or(bytes, math.MaxInt64))
 	}
+
 	return int(limit)
 }
 
@@ -86,10 +91,12 @@ func (f *forwarder) reserve(grant *flow.Grant, b *batch) bool {
 		f.size.heldUntil = until
 		return false
 	}
+
 	if !grant.Resize(b.size) {
 		f.size.need = b.size
 		return false
 	}
+
 	f.link.slots.noteUse(f.conn.slot, time.Now())
 	cost := datacap.WireCost(b.wireSize())
 	f.reporter.shortfall.Store(shortfallTemporary) // first, so that wakeDataCapWaiters cannot miss it
@@ -105,6 +112,7 @@ func (f *forwarder) reserve(grant *flow.Grant, b *batch) bool {
 	case final:
 		f.reporter.shortfall.Store(shortfallMonth)
 	}
+
 	return granted
 }
 
@@ -132,6 +140,7 @@ func (f *forwarder) rateLimitDelay() time.Duration {
 	if !f.route.High() || f.overHighShare {
 		delay = max(delay, debt(f.link.limiter))
 	}
+
 	return delay
 }
 
@@ -140,5 +149,6 @@ func debt(l *rate.Limiter) time.Duration {
 	if limit == rate.Inf {
 		return 0
 	}
+
 	return time.Duration(max(0, -l.Tokens()) / float64(limit) * float64(time.Second))
 }

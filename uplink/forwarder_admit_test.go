@@ -24,6 +24,7 @@ func newSlowLinkFixture(t *testing.T, l *slowLink, change func(*Options)) *fixtu
 	})
 	fx.cloud.set(func() { fx.cloud.lookupURL = fx.up.opts.URL })
 	fx.pause()
+
 	return fx
 }
 
@@ -37,6 +38,7 @@ func TestManyTopicsShareOneWindow(t *testing.T) {
 	for i := range topics {
 		fx.batch(fmt.Sprint("in-", i), 0, each)
 	}
+
 	await := fx.cloud.answer(t, answerLoss)
 	fx.resume()
 	await()
@@ -45,10 +47,13 @@ func TestManyTopicsShareOneWindow(t *testing.T) {
 	for _, s := range fx.up.Status().Topics {
 		inFlight += s.SubmittedBytes
 	}
+
 	if inFlight > 8<<10 {
 		t.Errorf("%d bytes are in flight before the first receipt", inFlight)
 	}
+
 	fx.cloud.reconnect()
+
 	for i := range topics {
 		fx.expect(fmt.Sprint("out-", i), each)
 	}
@@ -62,10 +67,12 @@ func TestRateLimitCoversAllTopics(t *testing.T) {
 	})
 	begin := time.Now()
 	payload := make([]byte, 4500)
+
 	for range 10 {
 		fx.put("in-a", &pulsarpb.MessageMetadata{}, edge.EntryMetadata{}, payload)
 		fx.put("in-b", &pulsarpb.MessageMetadata{}, edge.EntryMetadata{}, payload)
 	}
+
 	fx.cloud.frames(t, "out-a", 10)
 	fx.cloud.frames(t, "out-b", 10)
 	took := time.Since(begin)
@@ -87,22 +94,27 @@ func TestQuotaReleasesProducersAsUplinkDrains(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for range n { // half a KB each
 		fx.put("in-a", &pulsarpb.MessageMetadata{}, edge.EntryMetadata{}, make([]byte, 450))
 	}
+
 	admitted := func() bool {
 		p, err := fx.topic("in-a").AddProducer(t.Context(), edge.ProducerOptions{}, inproc.Discard{}, local.Peer)
 		if err != nil && !errors.Is(err, edge.ErrQuotaFail) {
 			t.Fatal(err)
 		}
+
 		if err == nil {
 			p.Close(func() {})
 		}
+
 		return err == nil
 	}
 	if admitted() {
 		t.Fatal("the topic is not full")
 	}
+
 	fx.cloud.set(func() { fx.cloud.refuse = nil })
 	s := fx.status("in-a", func(s TopicStatus) bool { return admitted() })
 	if s.Backlog < n/2 || s.Missing[edge.DropFull] != 0 {

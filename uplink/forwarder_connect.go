@@ -36,6 +36,7 @@ func (c *connection) accepts(m *head) bool {
 	if m.run != c.run || m.schema == nil {
 		return m.run == c.run && c.declaredSchema() == nil
 	}
+
 	return c.schema != nil && c.schema.GetSchemaInfo().Type == m.schema.GetSchemaInfo().Type
 }
 
@@ -44,6 +45,7 @@ func (c *connection) declaredSchema() *schemaState {
 	if c.schema != nil && (c.schemaRequired || c.schema.file != "") {
 		return c.schema
 	}
+
 	return nil
 }
 
@@ -61,6 +63,7 @@ func (f *forwarder) open(next *head) bool {
 	if ticket == nil {
 		return false
 	}
+
 	f.setUrgent(!f.reporter.state().Failing())
 	f.reporter.setConnecting()
 	f.conn.run = next.run
@@ -71,17 +74,20 @@ func (f *forwarder) open(next *head) bool {
 	if err == nil {
 		err = f.openProducer()
 	}
+
 	if err != nil {
 		f.onOpenError(next, err, began)
 		ticket.Fail() // last, so that the next topic finds the outcome in the circuit breaker
 		return false
 	}
+
 	f.conn.lastUsed = time.Now()
 	f.link.pool.Breaker.OnProducerOpened()
 	prompt := f.conn.lastUsed.Sub(began) <= f.link.opts.OperationTimeout/2
 	ticket.Done(prompt)
 	f.link.window.NoteRoundTrip(f.conn.lastUsed.Sub(requested) / openRoundTrips)
 	f.onOpened()
+
 	return true
 }
 
@@ -94,6 +100,7 @@ func (f *forwarder) openProducer() (err error) {
 		Schema: f.conn.declaredSchema().remote(),
 		OnLost: f.interrupt,
 	})
+
 	return err
 }
 
@@ -106,8 +113,10 @@ func (f *forwarder) takeSlot() bool {
 	if f.conn.slot == nil {
 		f.conn.slot = f.link.slots.request(f.route.High(), f.interrupt)
 	}
+
 	granted := f.conn.slot.granted.Load()
 	f.reporter.queued.Store(!granted)
+
 	return granted
 }
 
@@ -125,12 +134,14 @@ func (f *forwarder) awaitAttempt() *remote.Ticket {
 	if f.retry.openFailed || f.retry.sendFailed {
 		allow = pool.Breaker.Allow
 	}
+
 	if allowed, delay, changed := allow(now); !allowed {
 		reason, state, until := pool.Breaker.State()
 		f.reporter.setBreakerState(state, reason, until)
 		f.await(changed, now.Add(delay))
 		return nil
 	}
+
 	ticket, err := pool.Gate.Enter(f.ctx, f.openRank(now))
 	switch {
 	case err != nil:
@@ -139,6 +150,7 @@ func (f *forwarder) awaitAttempt() *remote.Ticket {
 		ticket.Fail()
 		return nil
 	}
+
 	return ticket
 }
 
@@ -157,6 +169,7 @@ func (f *forwarder) openRank(now time.Time) time.Time {
 		// on a slow link, the topics with a backlog take minutes to open their producers
 		return now.Add(-headStart)
 	}
+
 	return now
 }
 
@@ -172,12 +185,14 @@ func (f *forwarder) choosePartition(next *head) (err error) {
 	if !next.inDoubt {
 		target = f.target
 	}
+
 	n := 0
 	if k >= 0 || target != f.target || !f.conn.unpartitioned { // otherwise the client's own request is the check
 		if n, err = f.link.pool.PartitionCount(f.ctx, target.String()); err != nil {
 			return err
 		}
 	}
+
 	f.conn.unpartitioned = n == 0 && target == f.target
 	exists := k < n && (k >= 0 || n == 0)
 	_, local := f.name.Partition()
@@ -195,7 +210,9 @@ func (f *forwarder) choosePartition(next *head) (err error) {
 		sum := sha256.Sum256([]byte(f.link.opts.EdgeID))
 		target = target.WithPartition(int(binary.BigEndian.Uint64(sum[:]) % uint64(n)))
 	}
+
 	f.progress.Use(f.link.opts.EdgeID, target.String())
+
 	return nil
 }
 
@@ -221,6 +238,7 @@ func (f *forwarder) closeProducer() {
 		c.previous = c.producer.Close()
 		c.producer = nil
 	}
+
 	if c.slot != nil {
 		f.link.slots.release(c.slot)
 		c.slot = nil

@@ -32,9 +32,11 @@ func TestRefusedTopicWaits(t *testing.T) {
 		s.Backlog != 5 || s.OldestAge < 0 {
 		t.Errorf("%+v", s)
 	}
+
 	if all := fx.up.Status(); all.State != api.Refused || all.Reason != s.Reason {
 		t.Errorf("%+v", all)
 	}
+
 	fx.cloud.set(func() { fx.cloud.refuse = nil })
 	fx.expect("out-a", 5)
 	fx.awaitDrained("in-a")
@@ -49,6 +51,7 @@ func TestTopicsWaitingForFirstAttemptReportConnecting(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer mute.Close()
+
 	fx := newFixture(t, func(o *Options) {
 		o.URL = "pulsar://" + mute.Addr().String()
 		o.OperationTimeout = 2 * time.Second
@@ -56,6 +59,7 @@ func TestTopicsWaitingForFirstAttemptReportConnecting(t *testing.T) {
 	for _, topic := range []string{"in-a", "in-b", "in-c"} {
 		fx.publish(topic, 0, 1)
 	}
+
 	for _, topic := range []string{"in-a", "in-b", "in-c"} {
 		fx.status(topic, inState(api.Connecting))
 	}
@@ -68,15 +72,19 @@ func TestClosedConnectionsAreRetriedWithBackoff(t *testing.T) {
 		o.BackoffMax = 300 * time.Millisecond
 	})
 	fx.cloud.set(func() { fx.cloud.refuse = deny(pulsarpb.ServerError_UnknownError) })
+
 	for i := range 5 {
 		fx.publish(fmt.Sprint("in-", i), 0, 3)
 	}
+
 	begin := time.Now()
 	fx.cloud.until(t, "11 attempts to open a producer", func() bool { return fx.cloud.creations >= 11 })
 	if took := time.Since(begin); took < 900*time.Millisecond { // six attempts wait at least half of BackoffMax
 		t.Errorf("11 attempts took %v, want at least 900ms", took)
 	}
+
 	fx.cloud.set(func() { fx.cloud.refuse = nil })
+
 	for i := range 5 {
 		fx.expect(fmt.Sprint("out-", i), 3)
 	}
@@ -92,11 +100,13 @@ func TestStopWaitsForReceipts(t *testing.T) {
 	fx.cloud.frames(t, "out-a", 1)
 	ctx, cancel := testContext(200 * time.Millisecond)
 	defer cancel()
+
 	begin := time.Now()
 	_ = fx.up.Close(ctx)
 	if took := time.Since(begin); took < 200*time.Millisecond {
 		t.Errorf("closed after %v without the receipt", took)
 	}
+
 	o := fx.up.opts
 	fx.stopWithoutReceipts()
 	fx.cloud.set(func() { fx.cloud.onSend = nil })
@@ -124,26 +134,33 @@ func TestAuthFailuresAreRetriedWithBackoff(t *testing.T) {
 					if untrusted.Load() {
 						return others, nil
 					}
+
 					return roots, nil
 				}
 			})
+
 			for i := range topics {
 				fx.publish(fmt.Sprint("in-", i), 0, 1)
 			}
+
 			for i := range topics {
 				fx.expect(fmt.Sprint("out-", i), 1)
 			}
+
 			before := 0
 			fx.cloud.set(func() {
 				if untrusted.Store(fault == "trust"); fault == "credentials" {
 					fx.cloud.deny = "expired"
 				}
+
 				before = fx.cloud.accepts
 			})
 			fx.cloud.disconnect()
+
 			for i := range topics {
 				fx.publish(fmt.Sprint("in-", i), 1, 2)
 			}
+
 			time.Sleep(3 * time.Second) // observation period
 			fx.cloud.set(func() {
 				if n := fx.cloud.accepts - before; n < 2 || n > 25 {
@@ -166,13 +183,16 @@ func TestSuccessEndsBackoffOfRefusedTopics(t *testing.T) {
 			return pulsarpb.ServerError_AuthorizationError, true
 		}
 	})
+
 	for i := range topics {
 		fx.publish(fmt.Sprint("in-", i), 0, 3)
 		fx.status(fmt.Sprint("in-", i), inState(api.Refused))
 	}
+
 	fx.cloud.set(func() { fx.cloud.refuse = nil })
 	first := fx.up.forwarders()[0] // as if its backoff had elapsed
 	first.retryNow()
+
 	for i := range topics {
 		fx.expect(fmt.Sprint("out-", i), 3)
 	}
@@ -199,7 +219,9 @@ func proxyTo(t *testing.T, host string) *wiretest.Proxy {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	t.Cleanup(func() { p.Close() })
+
 	return p
 }
 
@@ -210,7 +232,9 @@ func silentHost(t *testing.T) string {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	t.Cleanup(func() { l.Close() })
+
 	return l.Addr().String()
 }
 
@@ -256,13 +280,16 @@ func TestFailoverBetweenHosts(t *testing.T) {
 		return hosts[0].Addr() + "," + hosts[1].Addr()
 	})
 	fx.cloud.set(func() { fx.cloud.proxied = true })
+
 	for i, failure := range []wiretest.Mode{wiretest.Reset, wiretest.Reset, wiretest.HalfOpen} {
 		if err := hosts[i%2].SetMode(wiretest.Pass); err != nil {
 			t.Fatal(err)
 		}
+
 		if err := hosts[1-i%2].SetMode(failure); err != nil {
 			t.Fatal(err)
 		}
+
 		fx.publish("in-a", 10*i, 10*i+10)
 		fx.expect("out-a", 10*i+10)
 	}
@@ -275,6 +302,7 @@ func TestHostWithUntrustedCertificateIsSkipped(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		return startFakeCloudOn(t, l, "pulsar+ssl")
 	}
 	trusted, roots := selfSigned(t)
@@ -308,11 +336,13 @@ func TestHostThatCannotServeIsSkipped(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		t.Cleanup(func() { broken.Close() })
 		broken.DropFrames(func(_ wiretest.Direction, f wire.Frame) bool {
 			c, err := wire.Decode(f.CommandBytes)
 			return err == nil && c.GetType() == pulsarpb.BaseCommand_LOOKUP
 		})
+
 		return broken.Addr() + "," + live
 	})
 	fx.publish("in-a", 0, 10)

@@ -38,7 +38,9 @@ func (f *forwarder) storeDeadLetter(d *deadLetter) error {
 	if err := f.writeDeadLetter(d, f.cursorID+".dlq"); err != nil {
 		return fmt.Errorf("failed to dead-letter a message: %w", err)
 	}
+
 	f.progress.Omitted()
+
 	return nil
 }
 
@@ -48,9 +50,11 @@ func (f *forwarder) deadLetterChunks(c *chunkedMessage) {
 	if f.retry.local && !f.awaitBackoff() {
 		return
 	}
+
 	s := &f.source
 	f.deadLetters.writer.Close()
 	defer f.deadLetters.writer.Close()
+
 	reason := fmt.Sprintf("it is a chunk of a message of which only %d chunks arrived within %v",
 		len(c.chunks), f.link.opts.ChunkTimeout)
 	for ; len(c.chunks) > 0; c.chunks = c.chunks[1:] {
@@ -59,14 +63,17 @@ func (f *forwarder) deadLetterChunks(c *chunkedMessage) {
 		if err == nil {
 			d, err = s.deadLetterOfEntry(&e, reason)
 		}
+
 		if err == nil {
 			err = f.writeDeadLetter(d, f.cursorID+".chunks."+c.uuid)
 		}
+
 		if err != nil && !errors.Is(err, edge.ErrMessageNotFound) {
 			f.failLocally("failed to dead-letter the chunks of a message: " + err.Error())
 			return
 		}
 	}
+
 	s.chunks.remove(c)
 	s.progress.Acked = edge.Max(s.progress.Acked, s.chunks.ackLimit(s.chunks.last))
 	s.save(nil)
@@ -85,16 +92,20 @@ func (f *forwarder) writeDeadLetter(d *deadLetter, id string) error {
 	if err == nil {
 		err = f.deadLetters.writer.Write(f.ctx, f.link.broker, f.deadLetterTopic, name, data)
 	}
+
 	if err != nil {
 		f.deadLetters.writer.Close()
 	}
+
 	behind := max(nextIndex(t), d.last+1) - d.last - 1
 	if f.deadLetters.room.shouldDrop(err, behind, f.link.opts.BackoffMax, time.Now()) {
 		t.Retention().CountDeadLettersWithoutRoom(int64(d.last - d.first + 1))
 	} else if err != nil {
 		return fmt.Errorf("write to %s: %w", f.deadLetterTopic, err)
 	}
+
 	f.reporter.countDeadLetter(d)
+
 	return nil
 }
 
@@ -110,12 +121,15 @@ func (s *source) deadLetterOf(m *message, reason string) (*deadLetter, error) {
 	if m.schema != nil { // a retry looks it up by this name
 		source = s.name.Source()
 	}
+
 	if m.schema != nil && m.schema.file == "" {
 		d.addProperty("schema", hex.EncodeToString(m.entry.Meta.Schema))
 	}
+
 	if at := m.deliverAt(); at != nil {
 		d.addProperty("deliver", strconv.FormatInt(*at, 10))
 	}
+
 	s.describe(d, source, m.entry.Position)
 	// uncompressed, it might exceed limits.message_size
 	return d, s.link.compress(&d.Frame, route.CompressionNone, m.isLargeAndCompressed())
@@ -136,11 +150,14 @@ func (s *source) deadLetterOfEntry(e *edge.Entry, reason string) (*deadLetter, e
 		if err := proto.Unmarshal(m.Metadata, d.Header); err != nil {
 			return nil, err
 		}
+
 		d.Header.HighestSequenceId = nil
 		d.Payload = m.Payload
 	}
+
 	s.describe(d, s.sourceName(), e.Position)
 	d.addProperty("whole", "true")
+
 	return d, nil
 }
 
@@ -150,6 +167,7 @@ func (s *source) describe(d *deadLetter, source edge.TopicName, entry edge.Posit
 	if s.hasFormerName() {
 		target = s.target.String()
 	}
+
 	d.addProperty("reason", d.reason)
 	d.addProperty("topic", source.String())
 	d.addProperty("target", target)
@@ -184,13 +202,17 @@ func (w *roomWait) shouldDrop(err error, behind uint64, maxRetryDelay time.Durat
 		*w = roomWait{}
 		return false
 	}
+
 	if now.Sub(w.lastRefusal) > deadLetterPatience+2*maxRetryDelay || w.dropped > behind/10 {
 		*w = roomWait{since: now}
 	}
+
 	w.lastRefusal = now
 	if now.Sub(w.since) < deadLetterPatience {
 		return false
 	}
+
 	w.dropped++
+
 	return true
 }

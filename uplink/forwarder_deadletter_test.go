@@ -51,6 +51,7 @@ func (s syncedCursor) OpenLog(name edge.TopicName, reserved []string) (edge.Log,
 	if err != nil || name.Local != "in-a" {
 		return l, err
 	}
+
 	return syncedCursorLog{l, s.entries}, nil
 }
 
@@ -59,6 +60,7 @@ func (l syncedCursorLog) SaveCursor(name string, state func() edge.CursorState, 
 		l.Log.SaveCursor(name, state, nil)
 		return
 	}
+
 	l.Log.SaveCursor(name, state, func(err error) {
 		l.entries.Store(state().MarkDelete.Entry + 1)
 		done(err)
@@ -80,6 +82,7 @@ func TestCursorIsSyncedPastADeadLetterBeforeTheNextSend(t *testing.T) {
 			if n := synced.Load(); s.sequence > refused && n <= refused {
 				t.Errorf("message %d was sent while the synced cursor had passed only %d messages", s.sequence, n)
 			}
+
 			return refusing(refused)(s)
 		}
 	})

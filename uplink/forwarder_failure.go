@@ -47,10 +47,12 @@ func (f *forwarder) awaitBackoff() bool {
 	if r.skip.Swap(false) {
 		r.at = time.Time{}
 	}
+
 	if now.Before(r.at) {
 		f.await(nil, r.at)
 		return false
 	}
+
 	return true
 }
 
@@ -61,9 +63,11 @@ func (f *forwarder) backOff(state api.State, reason string, maxDelay time.Durati
 	if f.ctx.Err() != nil {
 		return
 	}
+
 	if maxDelay > 0 {
 		f.retry.at = flow.Later(f.retry.at, time.Now().Add(f.retry.backoff.Next(maxDelay)))
 	}
+
 	f.retry.confirmed = false
 	f.retry.local = false
 	_, _, breakerUntil := f.link.pool.Breaker.State()
@@ -136,6 +140,7 @@ func (f *forwarder) onOpenError(next *head, err error, began time.Time) {
 	} else if r.busySince.IsZero() {
 		r.busySince = now
 	}
+
 	switch {
 	case f.ctx.Err() != nil:
 	case errors.Is(err, remote.ErrTooMuchInFlight):
@@ -161,6 +166,7 @@ func (f *forwarder) onOpenError(next *head, err error, began time.Time) {
 		f.backOff(pool.OpenFailed(err, began, now))
 		return
 	}
+
 	pool.Breaker.OnInconclusive()
 }
 
@@ -171,6 +177,7 @@ func (f *forwarder) onSendError(b *batch, err error) {
 		f.onTooSlow(b, slow)
 		return
 	}
+
 	f.retry.tooSlow = nil
 
 	reason, permanent := f.refusal(b, err)
@@ -179,9 +186,11 @@ func (f *forwarder) onSendError(b *batch, err error) {
 		f.fail(err)
 		return
 	}
+
 	f.closeProducer()
 	f.progress.Refused()
 	f.abandonSend(notInDoubt)
+
 	switch {
 	case errors.Is(err, remote.ErrSchema):
 		f.refuseSchema(b.schema, reason)
@@ -201,6 +210,7 @@ func (f *forwarder) refusal(b *batch, err error) (reason string, permanent bool)
 	if isSendError {
 		f.counters.Update(func(total *api.TopicCounters) { total.Refusals++ })
 	}
+
 	switch {
 	case errors.Is(err, remote.ErrSchema):
 		reason = remote.SchemaAnswer(err)
@@ -216,11 +226,14 @@ func (f *forwarder) refusal(b *batch, err error) (reason string, permanent bool)
 	default:
 		reason = describeRefusal(refused)
 	}
+
 	if f.size.refusedIndex != b.index {
 		f.size.refusedIndex = b.index
 		f.retry.refusals = 0
 	}
+
 	f.retry.refusals++
+
 	return reason, f.retry.refusals >= maxRefusals
 }
 
@@ -262,13 +275,16 @@ func (f *forwarder) fail(err error) {
 	case errors.Is(err, remote.ErrDisconnected):
 		reason = err.Error()
 	}
+
 	f.counters.Update(func(total *api.TopicCounters) { total.Reconnects++ })
 	if class != remote.ClassUnreachable {
 		f.backOff(api.Refused, reason, o.RefusedBackoffMax)
 		return
 	}
+
 	if pool.Breaker.SilentSince(openedAt) {
 		pool.Breaker.OnFailure(now, openedAt, remote.ConnectionLost, reason)
 	}
+
 	f.backOff(api.BackingOff, reason, o.BackoffMax)
 }

@@ -56,9 +56,11 @@ func TestTooLargeMessageIsDeadLettered(t *testing.T) {
 	if got := texts(frames); got != count(0, 4)+" "+count(5, 30) {
 		t.Errorf("the cloud has %q", got)
 	}
+
 	if s := fx.awaitDrained("in-a"); s.DeadLetters != 1 {
 		t.Errorf("%+v", s)
 	}
+
 	m := fx.deadLetters(1)[0]
 	reason := reasonOf(t, &m)
 	if reason != "the message exceeds the cloud's size limit" || len(m.Payload) != len(large) ||
@@ -78,11 +80,13 @@ func TestBatchThatIsTooLargeForTheCloudIsHalved(t *testing.T) {
 	for i := range 100 {
 		fx.put("in-a", &pulsarpb.MessageMetadata{}, edge.EntryMetadata{}, fmt.Appendf(nil, "%-*d", sizes[i/10%2], i))
 	}
+
 	fx.cloud.set(func() { fx.cloud.refuse = nil })
 	s := fx.awaitDrained("in-a")
 	if s.Repeated != 0 || s.DeadLetters != 0 {
 		t.Errorf("%+v", s)
 	}
+
 	if got := strings.Fields(texts(fx.cloud.frames(t, "out-a", 100))); strings.Join(got, " ") != count(0, 100) {
 		t.Errorf("the cloud has %v", got)
 	}
@@ -96,9 +100,11 @@ func TestLargeMessagesArriveIntactOrAreDeadLetteredInOrder(t *testing.T) {
 	for _, payload := range [][]byte{accepted, make([]byte, 500<<10), accepted[:16], accepted[1:]} {
 		fx.put("in-a", &pulsarpb.MessageMetadata{}, edge.EntryMetadata{}, payload)
 	}
+
 	if s := fx.awaitDrained("in-a"); s.DeadLetters != 1 || s.Repeated != 0 {
 		t.Errorf("%+v", s)
 	}
+
 	want := fmt.Sprintf("%s %s %s", accepted, accepted[:16], accepted[1:])
 	if got := texts(fx.cloud.frames(t, "out-a", 3)); got != want {
 		t.Errorf("the cloud has %d bytes of text, want %d", len(got), len(want))
@@ -115,9 +121,11 @@ func TestNothingOvertakesARefusedMessageBeforeItsDeadLetter(t *testing.T) {
 			if s.sequence > refused && fx.up.Status().Topics[0].DeadLetters == 0 {
 				t.Errorf("message %d was sent before the dead letter", s.sequence)
 			}
+
 			if s.sequence == refused && s.label == refused {
 				fx.store.Fail(errors.New("the disk is gone"))
 			}
+
 			return refusing(refused)(s)
 		}
 	})
@@ -128,11 +136,14 @@ func TestNothingOvertakesARefusedMessageBeforeItsDeadLetter(t *testing.T) {
 	if s := fx.awaitDrained("in-a"); s.DeadLetters != 1 || s.Repeated+s.NameConflicts != 0 {
 		t.Errorf("%+v", s)
 	}
+
 	if got := texts(fx.cloud.frames(t, "out-a", 29)); got != count(0, refused)+" "+count(refused+1, 30) {
 		t.Errorf("the cloud has %q", got)
 	}
+
 	if m := fx.deadLetters(1)[0]; reasonOf(t, &m) != "the cloud refused a send with NotAllowedError: injected error" {
 		t.Errorf("the reason is %q", reasonOf(t, &m))
 	}
+
 	fx.status("in-a", inState(api.Connected))
 }

@@ -40,7 +40,9 @@ func (h *oversizeHistory) noteFailure(size int64, repeated bool, now time.Time, 
 	default:
 		return false
 	}
+
 	h.givenUpAt = now
+
 	return true
 }
 
@@ -53,6 +55,7 @@ func (h *oversizeHistory) heldUntil(size int64) time.Time {
 	if size < min(h.failedSize, remote.LargeMessage) {
 		return time.Time{}
 	}
+
 	return h.pauseEnd
 }
 

@@ -26,6 +26,7 @@ func TestWhenAMessageIsTooLargeForTheLink(t *testing.T) {
 		if got := history.noteFailure(c.size, c.repeated, now, time.Second); got != c.giveUp {
 			t.Errorf("%s: given up is %t", c.name, got)
 		}
+
 		if !history.heldUntil(100_000).After(now) || history.heldUntil(200).After(now) {
 			t.Errorf("%s: want a pause for large messages only", c.name)
 		}

@@ -11,6 +11,7 @@ import (
 
 func TestPartitionOfALocalPartitionIsItsNumberModuloTheCount(t *testing.T) {
 	t.Parallel()
+
 	for partitions, want := range map[uint32][]string{
 		0: {"out-a", "out-a", "out-a"},
 		1: {"out-a-partition-0", "out-a-partition-0", "out-a-partition-0"},
@@ -19,6 +20,7 @@ func TestPartitionOfALocalPartitionIsItsNumberModuloTheCount(t *testing.T) {
 	} {
 		fx := newFixture(t, nil)
 		fx.cloud.set(func() { fx.cloud.partitions = partitions })
+
 		for k, target := range want {
 			fx.publish(fmt.Sprint("in-a-partition-", k), k, k+1)
 			fx.awaitDrained(fmt.Sprint("in-a-partition-", k))
@@ -94,6 +96,7 @@ func TestSendInDoubtOnAPartitionThatIsGoneIsRepeatedAndCounted(t *testing.T) {
 
 func TestRecreatedTargetIsNoticedAtReconnect(t *testing.T) {
 	t.Parallel()
+
 	for _, c := range []struct {
 		before, after uint32
 		want          string
@@ -136,22 +139,27 @@ func TestPartitionsDrainIndependently(t *testing.T) {
 	in := func(i int) string { return fmt.Sprint("in-a-partition-", i) }
 	out := func(i int) string { return fmt.Sprint("out-a-partition-", i) }
 	const burst = 600
+
 	for i := range 4 {
 		fx.publish(in(i), 0, 10)
 	}
+
 	for n := 10; n < burst; n += 118 {
 		fx.publish(in(2), n, n+118)
 		if n == 128 || n == 364 {
 			fx.cloud.disconnect()
 		}
 	}
+
 	for i, want := range []int{10, 10, burst} {
 		fx.expect(out(i), want)
 		fx.awaitDrained(in(i))
 	}
+
 	if s := fx.status(in(3), inState(api.Refused)); s.Backlog != 10 {
 		t.Errorf("status of the missing partition: %+v", s)
 	}
+
 	fx.cloud.set(func() { fx.cloud.refuse = nil })
 	fx.expect(out(3), 10)
 	fx.awaitDrained(in(3))

@@ -39,9 +39,11 @@ func (f *forwarder) resume(next *head) {
 		f.onNameConflict(foreignSequenceID, next.index)
 		return
 	}
+
 	if !resumed {
 		return
 	}
+
 	if b := f.unconfirmed; b != nil && f.progress.Stored(b.run, b.label) {
 		b.counts.Duplicates += int64(b.messages)
 		f.progress.Confirmed(b.run, f.progress.LastEntry, f.link.broker.Clock().Now())
@@ -49,6 +51,7 @@ func (f *forwarder) resume(next *head) {
 	} else if b == nil && next.inDoubt { // a quota may have dropped messages that were sent before the start
 		f.reporter.unsureBelow.Store(max(f.reporter.unsureBelow.Load(), uint64(highest+1)))
 	}
+
 	f.abandonSend(notInDoubt)
 	f.source.forgetHead()
 	if f.source.hasFormerName() {
@@ -75,10 +78,13 @@ func (f *forwarder) probe(next *head, highest int64) bool {
 			"the cloud has stopped deduplicating, and has stored an empty message of the uplink; turn deduplication on again",
 			"target", f.progress.Target, "entry", receipt.Entry.String())
 		f.abandonName(next.index, "the cloud has stopped deduplicating")
+
 		return false
 	}
+
 	f.progress.Resumed(next.run, highest)
 	f.onReceipt()
+
 	return true
 }
 
@@ -97,11 +103,13 @@ func (f *forwarder) readBack(next *head, expired bool) bool {
 	ctx, cancel := context.WithCancel(f.conn.producer.Context())
 	defer cancel()
 	defer context.AfterFunc(f.ctx, cancel)()
+
 	found, err := f.link.findHighest(ctx, f.progress.Target, f.producerName(next.run), f.progress.LastEntry)
 	if ctx.Err() != nil {
 		f.fail(context.Cause(ctx))
 		return false
 	}
+
 	if err != nil {
 		found.inconclusive = "failed to read the cloud topic: " + f.link.pool.Redact(err.Error())
 		if f.retry.readBacks++; f.retry.readBacks < maxReadBackAttempts {
@@ -109,8 +117,10 @@ func (f *forwarder) readBack(next *head, expired bool) bool {
 			return false
 		}
 	}
+
 	f.retry.readBacks = 0
 	f.progress.Resumed(next.run, found.highest)
+
 	switch {
 	case found.inconclusive == "":
 		f.logger().Info("read back the cloud topic; resending only the unconfirmed messages that are missing",
@@ -121,6 +131,7 @@ func (f *forwarder) readBack(next *head, expired bool) bool {
 	default:
 		f.progress.AssumeLost(max(next.index, uint64(found.highest+1)))
 	}
+
 	return true
 }
 
@@ -133,6 +144,7 @@ func (f *forwarder) giveUp(index uint64, reason string) {
 	if b := f.unconfirmed; b != nil && !f.progress.Stored(b.run, b.label) {
 		f.abandonSend(inDoubt)
 	}
+
 	f.source.forgetHead()
 }
 
@@ -171,8 +183,10 @@ func (l *link) findHighest(ctx context.Context, topic, producer string, start ed
 	case <-ctx.Done():
 		return result, ctx.Err()
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, readBackTimeouts*l.opts.ReceiptTimeout)
 	defer cancel()
+
 	foreignBytes := 0
 	sawStart := false
 	err := l.pool.ReadTail(ctx, l.entries,
@@ -184,7 +198,9 @@ func (l *link) findHighest(ctx context.Context, topic, producer string, start ed
 			case at != start:
 				foreignBytes += entryOverhead + len(entry)
 			}
+
 			sawStart = sawStart || at == start
+
 			return foreignBytes <= maxForeignBytes
 		})
 	switch {
@@ -198,6 +214,7 @@ func (l *link) findHighest(ctx context.Context, topic, producer string, start ed
 	case !sawStart && result.highest < 0:
 		result.inconclusive = "the topic does not hold the last confirmed message; give it a retention policy"
 	}
+
 	return result, nil
 }
 

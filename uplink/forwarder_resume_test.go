@@ -28,6 +28,7 @@ func newDoubtFixture(t *testing.T, answer fakeAnswer, change func(*Options)) *fi
 	await := fx.cloud.answer(t, answer)
 	fx.batch("in-a", 3, 6)
 	await()
+
 	return fx
 }
 
@@ -53,6 +54,7 @@ func TestOnlyTheReceiptOfAProbeMovesTheCursor(t *testing.T) {
 			if sends = append(sends, fmt.Sprint(s.sequence, "-", s.label)); len(sends) == 1 {
 				return answerLoss
 			}
+
 			return answerReceipt
 		}
 	})
@@ -77,6 +79,7 @@ func TestWriteThatFailsAfterItsIDWasReportedIsResent(t *testing.T) {
 			held.frames = held.frames[:1]
 			held.highest[s.producer] = 2
 			fx.cloud.onSend = nil
+
 			return answerClose
 		}
 	})
@@ -103,6 +106,7 @@ func TestProducerIsNamedAfterTheRunThatStoredTheMessages(t *testing.T) {
 				t.Errorf("%s came from %s", texts([]fakeEntry{f}), f.producer)
 			}
 		}
+
 		fx.wantNoIncident()
 	})
 }
@@ -119,6 +123,7 @@ func TestSendInDoubtIsSettledUnderTheFormerEdgeID(t *testing.T) {
 		if frames := fx.expect("out-a", 8); !strings.HasPrefix(frames[len(frames)-1].producer, "edge-2:") {
 			t.Errorf("the last producer is %s", frames[len(frames)-1].producer)
 		}
+
 		fx.wantNoIncident()
 	})
 }
@@ -146,6 +151,7 @@ func TestForgottenNameRepeatsOneSendIfReadingIsDenied(t *testing.T) {
 	if got := texts(fx.cloud.frames(t, "out-a", 43)); got != count(0, 6)+" "+count(3, 40) {
 		t.Errorf("the cloud has %q", got)
 	}
+
 	if s := fx.awaitDrained("in-a"); s.Repeated != 3 || !fx.hasProblem("uplink_possible_duplicates") {
 		t.Errorf("%d repeated, want 3 and a health problem", s.Repeated)
 	}
@@ -162,6 +168,7 @@ func TestReadBackIsRetriedAfterAnErrorOtherThanDenial(t *testing.T) {
 // The cloud has forgotten the name and denies reading, but nothing was in flight.
 func TestForgottenNameIsNoIncidentWithoutASendInDoubt(t *testing.T) {
 	t.Parallel()
+
 	for name, night := range map[string]func(fx *fixture){
 		"idle": func(fx *fixture) {
 			fx.disconnectIdle("in-a")
@@ -224,6 +231,7 @@ func TestBacklogOfAFollowedSubscriptionIsNotInDoubtAfterAPowerCut(t *testing.T) 
 	if err := fx.topic("in-a").Subscriptions().Create(fx.context(), "worker", edge.Latest); err != nil {
 		t.Fatal(err)
 	}
+
 	fx.expect("out-a", 3)
 	fx.awaitDrained("in-a")
 	fx.publish("in-a", 3, 9)
@@ -255,7 +263,9 @@ func TestOnceAndInOrderThroughCutsEditsAndCrashes(t *testing.T) {
 			if random.IntN(5) > 0 {
 				return answerReceipt
 			}
+
 			go s.conn.disconnect()
+
 			return []fakeAnswer{answerNothing, answerLoss}[random.IntN(2)]
 		}
 	})
@@ -265,6 +275,7 @@ func TestOnceAndInOrderThroughCutsEditsAndCrashes(t *testing.T) {
 			fx.publish(topic, 50*round, 50*round+10)
 			fx.batch(topic, 50*round+10, 50*round+50)
 		}
+
 		if o := fx.up.opts; round%2 == 1 {
 			fx.stopWithoutReceipts()
 			fx.restart(o)
@@ -272,15 +283,18 @@ func TestOnceAndInOrderThroughCutsEditsAndCrashes(t *testing.T) {
 			fx.edit(false, Route{From: "in-*", To: "out", Linger: 20 * time.Millisecond})
 		}
 	}
+
 	for _, topic := range topics {
 		if s := fx.awaitDrained(topic); s.Repeated+s.NameConflicts != 0 {
 			t.Errorf("%+v", s)
 		}
 	}
+
 	got := map[string][]string{}
 	for _, m := range messagesOf(fx.cloud.frames(t, fx.cloud.usedTopics(), 600)) {
 		got[m.properties["wayside.topic"]] = append(got[m.properties["wayside.topic"]], m.payload)
 	}
+
 	for _, topic := range topics {
 		if got := strings.Join(got["persistent://public/default/"+topic], " "); got != count(0, 200) {
 			t.Errorf("%s: the cloud has %q", topic, got)
@@ -302,6 +316,7 @@ func TestCopiesOfAStoreLoseAndRepeatNothing(t *testing.T) {
 		patient(&o)
 		fx := newDiskFixture(t, dir, o)
 		fx.cloud = cloud
+
 		return fx
 	}
 	original := filepath.Join(t.TempDir(), "data")
@@ -322,6 +337,7 @@ func TestCopiesOfAStoreLoseAndRepeatNothing(t *testing.T) {
 		if i == 1 {
 			restoreFiles(t, original, image)
 		}
+
 		fx = start(dir)
 		fx.publish("in", 3+i, 4+i)
 		fx.awaitDrained("in")
@@ -329,6 +345,7 @@ func TestCopiesOfAStoreLoseAndRepeatNothing(t *testing.T) {
 		if problems := new(fx.up.Status()).Problems(); len(problems) > 0 {
 			t.Errorf("copy %d: health reports %v", i, problems)
 		}
+
 		fx.close()
 	}
 }
@@ -348,6 +365,7 @@ func TestForeignDuplicateIsNotTreatedAsReceipt(t *testing.T) {
 				lie = false
 				return answerDuplicate
 			}
+
 			return answerReceipt
 		}
 	})
@@ -358,6 +376,7 @@ func TestForeignDuplicateIsNotTreatedAsReceipt(t *testing.T) {
 	if frames[0].producer == frames[len(frames)-1].producer {
 		t.Errorf("producer name is still %s, want a new one", frames[0].producer)
 	}
+
 	if s := fx.awaitDrained("in-a"); s.NameConflicts != 1 {
 		t.Errorf("%+v", s)
 	}
@@ -376,10 +395,12 @@ func TestCursorResetResendsUnderNewName(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	frames := fx.cloud.frames(t, "out-a", 12)
 	if got := texts(frames); got != count(0, 6)+" "+count(0, 6) {
 		t.Errorf("the cloud has %q", got)
 	}
+
 	if last := frames[len(frames)-1]; last.producer == first[0].producer {
 		t.Errorf("producer name is still %s, want a new one", last.producer)
 	}
@@ -395,6 +416,7 @@ func TestRecreatedTopicIsNotDeduplicated(t *testing.T) {
 	if err := fx.broker.Delete(fx.context(), name, true); err != nil {
 		t.Fatal(err)
 	}
+
 	delete(fx.producers, "in-a")
 	fx.publish("in-a", 3, 6)
 	fx.expect("out-a", 6)
@@ -424,15 +446,18 @@ func damageCursorState(t *testing.T, fx *fixture, topic, subscription string) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	all, err := ledger.Cursors()
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	state := all[subscription]
 	state.Attachment = []byte("what is this")
 	saved := make(chan error, 2)
 	ledger.SaveCursor(subscription, func() edge.CursorState { return state }, func(err error) { saved <- err })
 	ledger.Close(func(err error) { saved <- err })
+
 	for range 2 {
 		if err := <-saved; err != nil {
 			t.Fatal(err)
@@ -453,9 +478,11 @@ func TestRewindIntoAGapResendsWhileALaterSendIsInDoubt(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	if err := subscriptions.Skip(fx.context(), "wayside.uplink.in-any", 1); err != nil {
 		t.Fatal(err)
 	}
+
 	fx.cloud.answer(t, answerNothing)
 	fx.batch("in-a", 6, 9)
 	fx.resume()
@@ -464,6 +491,7 @@ func TestRewindIntoAGapResendsWhileALaterSendIsInDoubt(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	fx.cloud.reconnect()
 	fx.awaitDrained("in-a")
 	if got := texts(fx.cloud.frames(t, "out-a", 6)); got != count(0, 3)+" "+count(6, 9)+" "+count(3, 9) {
@@ -488,6 +516,7 @@ func TestReportedIDThatThisProcessNeverSentSkipsNothing(t *testing.T) {
 	if s := fx.awaitDrained("in-a"); s.NameConflicts != 1 {
 		t.Fatalf("%+v", s)
 	}
+
 	fx.expect("out-a", 6)
 }
 
@@ -505,6 +534,7 @@ func TestSkippedMessagesAreNotResentIfTheNextSendFails(t *testing.T) {
 				failed = true
 				return answerDuplicate
 			}
+
 			return answerReceipt
 		}
 	})

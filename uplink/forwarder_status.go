@@ -61,12 +61,14 @@ type snapshot struct {
 func (re *reporter) load() snapshot {
 	re.mu.Lock()
 	defer re.mu.Unlock()
+
 	return re.snapshot
 }
 
 func (re *reporter) update(change func(*snapshot)) {
 	re.mu.Lock()
 	defer re.mu.Unlock()
+
 	change(&re.snapshot)
 }
 
@@ -94,6 +96,7 @@ func (re *reporter) setState(state api.State, reason string, until time.Time) {
 		if old = s.state; old != state {
 			s.since = re.link.opts.Clock()
 		}
+
 		s.state = state
 		s.reason = reason
 		s.until = until
@@ -101,6 +104,7 @@ func (re *reporter) setState(state api.State, reason string, until time.Time) {
 	if state.Failing() {
 		re.behindSince = time.Time{}
 	}
+
 	if state.Failing() || old.Failing() {
 		re.link.stateChanged(state, old, re.label(), reason, "topic", re.label(), "route", re.route.Name,
 			"target", re.target.String(),
@@ -149,6 +153,7 @@ func (re *reporter) setProgress(p *progress.State, behind bool) {
 	if !behind || time.Since(re.behindSince) < re.link.opts.GrowthInterval {
 		return
 	}
+
 	backlog, _ := re.load().consumer.Readable()
 	growing := !re.behindSince.IsZero() && backlog.Bytes > re.behindBy
 	re.update(func(s *snapshot) { s.growing = growing })
@@ -165,6 +170,7 @@ func (re *reporter) countSent(b *batch, began time.Time) {
 	if !b.behind {
 		re.behindSince = time.Time{}
 	}
+
 	re.update(func(s *snapshot) {
 		s.growing = s.growing && b.behind
 		if began.Sub(s.rateAt) >= rateTimeout { // a pause says nothing about the link's speed
@@ -172,6 +178,7 @@ func (re *reporter) countSent(b *batch, began time.Time) {
 			s.rateBytes = 0
 			s.rateAt = began
 		}
+
 		s.rateBytes += int64(b.size)
 		if passed := time.Since(s.rateAt); passed >= time.Second {
 			s.rate = float64(s.rateBytes) / passed.Seconds()
@@ -186,15 +193,18 @@ func (re *reporter) countFinished(b *batch) {
 	if b.counts == (api.TopicCounters{}) {
 		return
 	}
+
 	if b.counts.LocalOnly > 0 && re.counters.Load().LocalOnly == 0 {
 		re.logger().Info("messages with replication disabled are not forwarded")
 	}
+
 	re.counters.Update(func(total *api.TopicCounters) {
 		total.Duplicates += b.counts.Duplicates
 		total.LocalOnly += b.counts.LocalOnly
 		total.Returned += b.counts.Returned
 		total.Altered += b.counts.Altered
 	})
+
 	for a, n := range b.altered {
 		if n > 0 && re.counters.alteredBy[a].Add(n) == n {
 			re.logger().Warn("message could not be forwarded unchanged; it is marked with the property "+
@@ -218,6 +228,7 @@ func (re *reporter) countDeadLetter(d *deadLetter) {
 	if !re.deadLetterLoggedAt.IsZero() && time.Since(re.deadLetterLoggedAt) < time.Minute {
 		return
 	}
+
 	re.deadLetterLoggedAt = time.Now()
 	name := cmp.Or(re.route.MQTTTopic(re.name, d.Header.GetPartitionKey()), re.label())
 	re.link.opts.Logger.Warn("dead-lettered a message that cannot be forwarded", "topic", name, "index", d.first,
@@ -235,6 +246,7 @@ func backlogOf(t *topic.Topic, sub *edge.SubscriptionStats, next uint64) (messag
 	if sub.Backlog == 0 || all <= 0 {
 		return 0, 0
 	}
+
 	return all, sub.BacklogBytes
 }
 
@@ -260,6 +272,7 @@ func (re *reporter) status() TopicStatus {
 	if c != nil {
 		lag = c.Lag(re.name == c.Plan.Queue(priority.High))
 	}
+
 	if snap.topic != nil {
 		sub := snap.topic.SubscriptionStats(re.subscription())
 		t.Backlog, t.BacklogBytes = backlogOf(snap.topic, &sub, snap.next)
@@ -269,6 +282,7 @@ func (re *reporter) status() TopicStatus {
 	} else {
 		t.Missing = re.savedMissing()
 	}
+
 	t.dedup = snap.dedup
 	t.TopicCounters = re.counters.Load()
 	t.Repeated = int64(snap.repeated) // the cursor keeps it across restarts
@@ -276,22 +290,28 @@ func (re *reporter) status() TopicStatus {
 	for a := range t.AlteredBy {
 		t.AlteredBy[a] = re.counters.alteredBy[a].Load()
 	}
+
 	if snap.fenced {
 		t.Reason = cmp.Or(t.Reason, "waits for the backlog from before an edit of the routes")
 	} else if !snap.lingerUntil.IsZero() && t.Backlog > 0 {
 		t.Lingering = t.Backlog
 		t.SendSeconds = secondsUntil(snap.lingerUntil)
 	}
+
 	if snap.oldest > 0 && t.Backlog > 0 {
 		t.OldestAge = max(0, re.link.opts.Clock().Sub(time.UnixMilli(snap.oldest)).Seconds())
 	}
+
 	if time.Since(snap.rateAt) < rateTimeout {
 		t.Rate = snap.rate
 	}
+
 	if c != nil {
 		c.addStatus(&t, re.name, lag)
 	}
+
 	re.describeWait(&t)
+
 	return t
 }
 
@@ -308,10 +328,12 @@ func (re *reporter) describeWait(t *TopicStatus) {
 			t.Reason = "waiting for its turn to open a producer"
 		}
 	}
+
 	reason := re.capReserved()
 	if reason == "" && re.shortfall.Load() == shortfallMonth {
 		reason = "the next message exceeds the remaining monthly data cap"
 	}
+
 	if reason != "" && t.Backlog > 0 {
 		t.State = api.Waiting
 		t.Reason = reason
@@ -327,5 +349,6 @@ func (re *reporter) savedMissing() (missing [edge.NumDropReasons]int64) {
 			return sub.Missing
 		}
 	}
+
 	return missing
 }

@@ -33,6 +33,7 @@ func TestRepeatedDisconnectsLoseNothing(t *testing.T) {
 		fx.publish("in-a", i*30, i*30+30)
 		fx.cloud.disconnect()
 	}
+
 	fx.expect("out-a", 900)
 	fx.awaitDrained("in-a")
 }
@@ -48,9 +49,11 @@ func TestForwardAcknowledged(t *testing.T) {
 	if s := fx.status("in-a", inState(api.Waiting)); !strings.Contains(s.Reason, "worker") {
 		t.Errorf("%+v", s)
 	}
+
 	if err := topic.Subscriptions().Create(fx.context(), "worker", edge.Earliest); err != nil {
 		t.Fatal(err)
 	}
+
 	fx.status("in-a", inState(api.Idle))
 	fx.publish("in-a", 0, 10)
 	got := make(receiver, 100)
@@ -59,7 +62,9 @@ func TestForwardAcknowledged(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	worker.Flow(100)
+
 	for i := range 10 {
 		d := <-got
 		d.Lease.Release()
@@ -67,10 +72,12 @@ func TestForwardAcknowledged(t *testing.T) {
 			worker.Ack([]edge.AckID{{Position: d.Entry.Position}}, true, nil)
 			fx.expect("out-a", 4)
 		}
+
 		if i == 9 {
 			worker.Ack([]edge.AckID{{Position: d.Entry.Position}}, true, nil)
 		}
 	}
+
 	fx.expect("out-a", 10)
 	worker.Close()
 }
@@ -126,6 +133,7 @@ func TestExtremeTimesArriveUnchanged(t *testing.T) {
 // A message names its edge and its topic unless the name of the cloud topic does.
 func TestProvenance(t *testing.T) {
 	t.Parallel()
+
 	for _, c := range []struct {
 		how            route.Provenance
 		to, want, keys string
@@ -152,6 +160,7 @@ func TestProvenance(t *testing.T) {
 		if keys := strings.Join(slices.Sorted(maps.Keys(got)), " "); keys != c.keys {
 			t.Errorf("%s to %s: the properties are %s, want %s", c.how, c.to, keys, c.keys)
 		}
+
 		for key, want := range map[string]string{
 			"own":           "1",
 			"wayside":       fx.topic("in-a").IncarnationID() + ":0",
@@ -177,16 +186,19 @@ func TestSchemasAreForwarded(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	version := make([]byte, 8)
 	for i := range 30 {
 		fx.put("in-a", &pulsarpb.MessageMetadata{SchemaVersion: version}, edge.EntryMetadata{Schema: version},
 			[]byte(fmt.Sprint(i)))
 	}
+
 	for _, f := range fx.expect("out-a", 30) {
 		if len(f.meta.GetSchemaVersion()) == 0 {
 			t.Errorf("no schema version: %v", f.meta)
 		}
 	}
+
 	fx.cloud.set(func() {
 		s := fx.cloud.schemas
 		if len(s) == 0 || string(s[0].GetSchemaData()) != `{"type":"record","name":"r","fields":[]}` ||
@@ -207,6 +219,7 @@ func TestNothingIsSentBeforeTheProducerNameIsDurable(t *testing.T) {
 	if s.Reason != "failed to save the cursor: the disk is gone" {
 		t.Errorf("%+v", s)
 	}
+
 	fx.cloud.set(func() {
 		if held := fx.cloud.topics["persistent://public/default/out-a"]; held != nil {
 			t.Errorf("the cloud has %d entries, want none", len(held.frames))
@@ -228,10 +241,12 @@ func (fx *fixture) beginTxn(topic string) edge.TxnID {
 	if err := <-done; err != nil {
 		fx.t.Fatal(err)
 	}
+
 	co.Join(id, []txn.Member{{Topic: topic}}, func(err error) { done <- err })
 	if err := <-done; err != nil {
 		fx.t.Fatal(err)
 	}
+
 	return id
 }
 
@@ -256,6 +271,7 @@ func TestOnlyCommittedMessagesAreForwarded(t *testing.T) {
 			entryMeta.InTxn = true
 			entryMeta.Txn = *id
 		}
+
 		fx.put("in-a", &pulsarpb.MessageMetadata{}, entryMeta, []byte(fmt.Sprint(n)))
 		n++
 	}
@@ -263,6 +279,7 @@ func TestOnlyCommittedMessagesAreForwarded(t *testing.T) {
 		fx.put("in-a", &pulsarpb.MessageMetadata{}, edge.EntryMetadata{InTxn: true, Txn: *id}, []byte("lost"))
 	}
 	put(nil)
+
 	for round := range 6 {
 		good := fx.beginTxn("in-a")
 		bad := fx.beginTxn("in-a")
@@ -274,9 +291,11 @@ func TestOnlyCommittedMessagesAreForwarded(t *testing.T) {
 		if round == 3 { // open transactions survive the restart
 			fx.restart(fx.up.opts)
 		}
+
 		if got := texts(fx.cloud.frames(t, "out-a", n-3)); got != count(0, n-3) {
 			t.Fatalf("round %d: the cloud has %q while transactions are open", round, got)
 		}
+
 		if round%2 == 0 {
 			fx.endTxn(bad, false)
 			fx.endTxn(good, true)
@@ -284,8 +303,10 @@ func TestOnlyCommittedMessagesAreForwarded(t *testing.T) {
 			fx.endTxn(good, true)
 			fx.endTxn(bad, false)
 		}
+
 		fx.expect("out-a", n)
 	}
+
 	if s := fx.awaitDrained("in-a"); s.DeadLetters != 0 {
 		t.Errorf("%+v", s)
 	}
@@ -299,9 +320,11 @@ func TestIdleTopicsKeepNoProducerAndNoGoroutine(t *testing.T) {
 	for i := range topics {
 		fx.publish(fmt.Sprint("in-", i), 0, 1)
 	}
+
 	for i := range topics {
 		fx.expect(fmt.Sprint("out-", i), 1)
 	}
+
 	fx.cloud.until(t, "the producers to close", func() bool { return len(fx.cloud.names) == 0 })
 	fx.awaitResting()
 	fx.status("in-7", inState(api.Idle))
@@ -331,6 +354,7 @@ func TestDownlinkMessagesAreNotForwarded(t *testing.T) {
 	if s := fx.status("in-b", left); s.State != api.Idle {
 		t.Errorf("%+v", s)
 	}
+
 	fx.publish("in-a", 0, 1)
 	fx.putFromDownlink("in-a", 99)
 	fx.putFromDownlink("in-a", 98)
@@ -338,6 +362,7 @@ func TestDownlinkMessagesAreNotForwarded(t *testing.T) {
 	if s := fx.status("in-a", inState(api.Refused)); s.Backlog != 5 || s.Sent != 0 {
 		t.Errorf("the cursor passed an unsent message: %+v", s)
 	}
+
 	fx.cloud.set(func() { fx.cloud.refuse = nil })
 	fx.expect("out-a", 3)
 	if s := fx.awaitDrained("in-a"); s.Returned != 2 || s.Sent != 3 {
@@ -387,6 +412,7 @@ func (l syncCounterLog) SaveCursor(name string, state func() edge.CursorState, d
 	if done != nil {
 		l.syncs.Add(1)
 	}
+
 	l.Log.SaveCursor(name, state, done)
 }
 
@@ -402,6 +428,7 @@ func TestLiveMessagesShareOneProducerAndNeedNoSync(t *testing.T) {
 		fx.expect("out-a", i+1)
 		first = cmp.Or(first, syncs.Load())
 	}
+
 	fx.cloud.set(func() {
 		if first == 0 || syncs.Load() != first || fx.cloud.creations != 1 {
 			t.Errorf("%d syncs before the first send, %d in all, and %d producers",

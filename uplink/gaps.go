@@ -39,19 +39,23 @@ type gapRecord struct {
 func (u *Uplink) reportGaps() {
 	ticker := time.NewTicker(u.opts.GapInterval)
 	defer ticker.Stop()
+
 	for {
 		select {
 		case <-ticker.C:
 		case <-u.run.Done():
 			return
 		}
+
 		gr := gapReporter{u: u, refused: map[edge.TopicName]bool{}}
 		for _, f := range u.forwarders() {
 			gr.reportForwarder(f)
 		}
+
 		for _, c := range u.copiers.all() {
 			gr.reportCopier(c)
 		}
+
 		gr.reportDeletedTopics()
 	}
 }
@@ -69,6 +73,7 @@ func (gr *gapReporter) reportForwarder(f *forwarder) {
 	if snap.consumer == nil || !snap.consumer.HasGaps() || !gr.canReport(f.route, f.target) {
 		return
 	}
+
 	r := gapRecord{
 		Topic:       f.sourceName().String(),
 		Incarnation: snap.consumer.Topic().IncarnationID(),
@@ -80,6 +85,7 @@ func (gr *gapReporter) reportForwarder(f *forwarder) {
 		if !gr.send(&r, f.target, f.subscription(), &g) {
 			return
 		}
+
 		snap.consumer.AckGap(g, nil)
 	}
 }
@@ -93,6 +99,7 @@ func (gr *gapReporter) reportCopier(c *runningCopier) {
 	if consumer == nil || !consumer.HasGaps() || len(routes) == 0 || !gr.canReport(routes[0], target) {
 		return
 	}
+
 	r := gapRecord{
 		Topic:       c.Plan.Source.String(),
 		Incarnation: consumer.Topic().IncarnationID(),
@@ -103,6 +110,7 @@ func (gr *gapReporter) reportCopier(c *runningCopier) {
 		if !gr.send(&r, target, c.Plan.Subscription(), &g) {
 			return
 		}
+
 		consumer.AckGap(g, nil)
 	}
 }
@@ -114,6 +122,7 @@ func (gr *gapReporter) reportDeletedTopics() {
 	if err != nil {
 		gr.u.opts.Logger.Warn("failed to read the gaps of deleted topics", "err", err)
 	}
+
 	for i := range all {
 		orphan := &all[i]
 		id, _ := binding.ID(orphan.Subscription)
@@ -123,17 +132,20 @@ func (gr *gapReporter) reportDeletedTopics() {
 		if err != nil || len(routes) == 0 {
 			continue
 		}
+
 		route := routes[max(slices.Index(routes, table.Lookup(id)), 0)]
 		to, _, err := table.Resolve(route, topic)
 		if err != nil || !gr.canReport(route, to) {
 			continue
 		}
+
 		r := gapRecord{Topic: topic.Source().String(), Incarnation: orphan.IncarnationID, Target: to.String()}
 		reported := true
 		r.MQTT = route.Filters
 		for _, g := range orphan.Gaps {
 			reported = reported && gr.send(&r, to, orphan.Subscription, &g)
 		}
+
 		if reported {
 			gr.u.broker.DeleteOrphanedGaps(orphan)
 		}
@@ -161,6 +173,7 @@ func (gr *gapReporter) send(r *gapRecord, target edge.TopicName, subscription st
 		gr.linkDown = true
 		return false
 	}
+
 	r.Edge = u.opts.EdgeID
 	r.Reason = g.Reason.String()
 	r.From = g.First
@@ -191,6 +204,7 @@ func (gr *gapReporter) send(r *gapRecord, target edge.TopicName, subscription st
 			"topic", cmp.Or(r.MQTT, r.Topic), "from", r.From, "to", r.To,
 			"messages", r.Messages, "reason", r.Reason, "gap_topic", to.String())
 	}
+
 	return err == nil
 }
 
@@ -210,5 +224,6 @@ func lossOwner(subscription string) (id string, ok bool) {
 	if id, ok = binding.ID(subscription); ok {
 		return id, true
 	}
+
 	return strings.CutPrefix(subscription, edge.CopierPrefix)
 }

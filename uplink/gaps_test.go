@@ -25,14 +25,17 @@ func (fx *fixture) gapRecords() (all []gapRecord) {
 	if held == nil {
 		return nil
 	}
+
 	for _, f := range held.frames {
 		var g gapRecord
 		err := json.Unmarshal([]byte(f.messages[0].payload), &g)
 		if err != nil || g.Incarnation == "" || g.Edge != "edge-1" || g.Bytes <= 0 {
 			fx.t.Fatalf("%+v, %v", g, err)
 		}
+
 		all = append(all, g)
 	}
+
 	return all
 }
 
@@ -53,6 +56,7 @@ func (fx *fixture) awaitAccounted(topic string, n int) (records []gapRecord) {
 				}
 			}
 		}
+
 		records = fx.gapRecords()
 		for _, g := range records {
 			for i := g.From; i <= g.To; i++ {
@@ -61,19 +65,23 @@ func (fx *fixture) awaitAccounted(topic string, n int) (records []gapRecord) {
 				}
 			}
 		}
+
 		for i := range n {
 			if delivered[i]+reported[i] == 0 {
 				return false
 			}
 		}
+
 		return true
 	})
+
 	for i := range n {
 		if delivered[i] > 1 || reported[i] > 1 || delivered[i]+sure[i] > 1 {
 			fx.t.Errorf("message %d was delivered %d times and reported %d times, want once in total",
 				i, delivered[i], reported[i])
 		}
 	}
+
 	return records
 }
 
@@ -93,12 +101,14 @@ func TestEvictedMessagesAreReportedAsGaps(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	const n = 1500
 	fx.publish("in-a", 0, n)
 	s := fx.status("in-a", func(s TopicStatus) bool { return s.Missing[edge.DropFull] > n/2 && s.Gaps > 0 })
 	if s.Sent != 0 || s.Backlog == 0 {
 		t.Errorf("%+v", s)
 	}
+
 	fx.cloud.set(func() { fx.cloud.refuse = nil })
 	records := fx.awaitAccounted("out-a", n)
 	g := records[0]
@@ -106,6 +116,7 @@ func TestEvictedMessagesAreReportedAsGaps(t *testing.T) {
 		g.Target != "persistent://public/default/out-a" || g.Reason != "full" {
 		t.Errorf("%+v", g)
 	}
+
 	fx.status("in-a", func(s TopicStatus) bool {
 		return s.Gaps == 0 && s.Sent > 0 && s.Missing[edge.DropFull] == n-s.Sent
 	})
@@ -115,6 +126,7 @@ func TestEvictedMessagesAreReportedAsGaps(t *testing.T) {
 // is not duplicated when its first messages are dropped locally.
 func TestNoGapIsLostInACrash(t *testing.T) {
 	t.Parallel()
+
 	for _, late := range []bool{false, true} {
 		fx := newFixture(t, func(o *Options) {
 			o.ReceiptTimeout = time.Minute
@@ -131,6 +143,7 @@ func TestNoGapIsLostInACrash(t *testing.T) {
 		if err := fx.topic("in-a").Subscriptions().Skip(t.Context(), "wayside.uplink.in-any", 50); err != nil {
 			t.Fatal(err)
 		}
+
 		o := fx.up.opts
 		o.ReceiptTimeout = 500 * time.Millisecond
 		fx.stopWithoutReceipts()
@@ -141,6 +154,7 @@ func TestNoGapIsLostInACrash(t *testing.T) {
 			fx.stopWithoutReceipts()
 			o.ReceiptTimeout = 500 * time.Millisecond
 		}
+
 		fx.cloud.set(func() { fx.cloud.onSend = nil })
 		fx.restart(o)
 		fx.cloud.frames(t, gapTopic, 1) // All messages may arrive before the record does.
@@ -148,6 +162,7 @@ func TestNoGapIsLostInACrash(t *testing.T) {
 		if len(records) != 1 || records[0].To != 49 || records[0].Unsure != 50 || records[0].Reason != "skipped" {
 			t.Errorf("%+v", records)
 		}
+
 		fx.stop()
 	}
 }
@@ -169,6 +184,7 @@ func TestRefusedGapRecordsDoNotBlockForwarding(t *testing.T) {
 	if err := fx.topic("in-a").Subscriptions().SkipAll(t.Context(), "wayside.uplink.in-any"); err != nil {
 		t.Fatal(err)
 	}
+
 	fx.cloud.reconnect()
 	fx.publish("in-a", n, n+10)
 	fx.cloud.until(t, "the gap error", func() bool { return strings.Contains(fx.up.Status().GapError, gapTopic+": ") })
@@ -191,13 +207,16 @@ func TestDeletedTopicBacklogIsReportedAsGap(t *testing.T) {
 			"holds messages for the cloud (subscription wayside.uplink.in-any, backlog 30): wait until the uplink has forwarded them, or delete by force") {
 		t.Fatalf("%v", err)
 	}
+
 	err = fx.topic("in-a").Subscriptions().Delete(fx.context(), "wayside.uplink.in-any", true)
 	if !errors.Is(err, edge.ErrUnforwardedBacklog) || !strings.Contains(err.Error(), "wayside uplink routes delete") {
 		t.Fatalf("%v", err)
 	}
+
 	if err := fx.broker.Delete(fx.context(), name, true); err != nil {
 		t.Fatal(err)
 	}
+
 	o := fx.up.opts
 	fx.stopWithoutReceipts()
 	fx.cloud.set(func() { fx.cloud.refuse = nil })
@@ -205,10 +224,12 @@ func TestDeletedTopicBacklogIsReportedAsGap(t *testing.T) {
 	if lost := fx.up.Status().Deleted; len(lost) != 1 || lost[0].Missing[edge.DropDeleted] != 30 {
 		t.Errorf("got the losses %+v after a restart, want 30 deleted messages", lost)
 	}
+
 	records := fx.awaitAccounted("out-a", 30)
 	if len(records) != 1 || records[0].Reason != "deleted" || records[0].Target != "persistent://public/default/out-a" {
 		t.Errorf("%+v", records)
 	}
+
 	fx.cloud.until(t, "the saved gaps to be deleted", func() bool {
 		left, err := fx.broker.OrphanedGaps()
 		return err == nil && len(left) == 0
@@ -233,8 +254,10 @@ func TestGapOfMessagesInFlightIsExactAfterTheReconnect(t *testing.T) {
 		if err := fx.topic("in-a").Subscriptions().SkipAll(t.Context(), "wayside.uplink.in-any"); err != nil {
 			t.Fatal(err)
 		}
+
 		fx.cloud.reconnect()
 		fx.batch("in-a", 9, 10)
+
 		for _, g := range fx.awaitAccounted("out-a", 10) {
 			if g.Unsure != 0 {
 				t.Errorf("%+v", g)
@@ -253,6 +276,7 @@ func TestExpiredFirstMessageOfAnOutageIsNotForwarded(t *testing.T) {
 	if err := fx.broker.UpdatePolicies(t.Context(), "public/default", setTTL); err != nil {
 		t.Fatal(err)
 	}
+
 	fx.status("in-a", func(s TopicStatus) bool {
 		fx.topic("in-a").Retention().ApplyTTL()
 		return s.Missing[edge.DropAge] == 1

@@ -32,6 +32,7 @@ func (s fixedIncarnation) OpenLog(name edge.TopicName, reserved []string) (edge.
 	if err != nil {
 		return nil, err
 	}
+
 	return fixedIncarnationLog{l}, nil
 }
 
@@ -40,6 +41,7 @@ func (l fixedIncarnationLog) Read(want []edge.Range, entries, bytes int) (edge.R
 	for i := range result.Entries {
 		result.Entries[i].Meta.Run = goldenRun
 	}
+
 	return result, err
 }
 
@@ -57,6 +59,7 @@ func newGoldenFixture(t *testing.T, edgeID string, rt Route) *fixture {
 	fx.start(o)
 	t.Cleanup(fx.stop)
 	fx.pause()
+
 	return fx
 }
 
@@ -83,6 +86,7 @@ func wantGolden(t *testing.T, frames []fakeEntry, want string) {
 				m.sequence, m.key, m.event, m.payload, m.properties)
 		}
 	}
+
 	if got != want {
 		t.Errorf("the cloud has:%s\nwant:%s", got, want)
 	}
@@ -122,6 +126,7 @@ func TestGoldenBatch(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	meta := &pulsarpb.MessageMetadata{NumMessagesInBatch: proto.Int32(3), PublishTime: proto.Uint64(1_700_000_000_000)}
 	fx.put("a", meta, edge.EntryMetadata{Messages: 3, Batch: true}, payload)
 	fx.restart(fx.up.opts)
@@ -167,15 +172,18 @@ func TestGoldenGapRecord(t *testing.T) {
 	fx := newGoldenFixture(t, "e", Route{Name: "r", From: "a", To: "out"})
 	o := fx.up.opts
 	o.Clock = func() time.Time { return time.UnixMilli(1_800_000_000_000) }
+
 	for i := range 3 {
 		fx.publishFixed("a", "k", fmt.Sprint(i))
 	}
+
 	withoutRoute := o
 	withoutRoute.Routes = nil
 	fx.restart(withoutRoute)
 	if err := fx.topic("a").Subscriptions().SkipAll(t.Context(), "wayside.uplink.r"); err != nil {
 		t.Fatal(err)
 	}
+
 	fx.restart(o)
 	wantGolden(t, fx.cloud.frames(t, "wayside.gaps", 1), `
 producer=e:NPSQ_v-1nhfkx8v-TZIhowl73ck sequence=2 batch=1
@@ -194,6 +202,7 @@ func TestGoldenDeadLetterRetry(t *testing.T) {
 	if _, _, err := fx.up.RetryDeadLetter(fx.context(), "", idsOf(fx.list(api.DeadLetterQuery{}))[0]); err != nil {
 		t.Fatal(err)
 	}
+
 	wantGolden(t, fx.cloud.frames(t, "out", 1), `
 producer=e:-dsqyfRjsIbZR_WWJGgoqMVBzy4 sequence=0 batch=1
   sequence=0 key=k event=1700000000000 payload=0 map[unit:bar wayside:00112233445566a0:0 wayside.edge:e wayside.topic:persistent://public/default/a]
@@ -210,6 +219,7 @@ func TestGoldenDownlinkNames(t *testing.T) {
 	for _, c := range f.seen(pulsarpb.BaseCommand_SUBSCRIBE) {
 		q = c.GetSubscribe()
 	}
+
 	got := fmt.Sprint(q.GetTopic(), " ", q.GetSubscription(), " ", q.GetSubType(), " ",
 		q.GetConsumerName(), " ", q.GetDurable())
 	if want := "persistent://public/default/t wayside.edge-1 Exclusive wayside true"; got != want {

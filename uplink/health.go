@@ -30,6 +30,7 @@ func (u *Uplink) incidentsLocked() (sum incidents) {
 			sum.missing[reason] += n
 		}
 	}
+
 	return sum
 }
 
@@ -42,9 +43,11 @@ func (s *Status) Problems() edge.Problems {
 	if s.Deferred > 0 {
 		problems.Add("uplink_topics_deferred", edge.SeverityWarning, "%s", deferredReason(s.Deferred))
 	}
+
 	if s.unresolved != "" {
 		problems.Add("uplink_stalled", edge.SeverityWarning, "a topic is not forwarded: %s", s.unresolved)
 	}
+
 	if i := slices.IndexFunc(s.Topics, func(t TopicStatus) bool { return t.growing }); i >= 0 {
 		t := &s.Topics[i]
 
@@ -57,9 +60,11 @@ func (s *Status) Problems() edge.Problems {
 			"the backlog of %s grows although the uplink is connected, "+
 				"because messages arrive faster than the link or a rate limit allows; %s", t.Topic, advice)
 	}
+
 	if r := s.Records; r != nil && r.Error != "" && s.State != api.BackingOff { // An outage is reported once.
 		problems.Add("uplink_status_failed", edge.SeverityWarning, "status records do not reach %s: %s", r.To, r.Error)
 	}
+
 	problems.AddIncident("uplink_dead_letters", edge.SeverityError, s.incidents.deadLetters, "message",
 		"dead-lettered instead of forwarded; see wayside uplink dlq list")
 	problems.AddIncident("uplink_messages_altered", edge.SeverityWarning, s.incidents.altered, "message",
@@ -82,6 +87,7 @@ func (s *Status) Problems() edge.Problems {
 		"stored without a schema version, because the cloud does not have the one that the producer named")
 	problems.AddLoss("mqtt_not_stored/restore", edge.SeverityWarning, down.IncompleteReplays, "cloud topic",
 		"not read again in full after the restore, so retained commands can be stale; send the current ones again")
+
 	return problems
 }
 
@@ -99,8 +105,10 @@ func (s *Status) ReasonCode() string {
 			slices.ContainsFunc(s.Topics, func(t TopicStatus) bool { return t.overDataCap }) {
 			return "restricted"
 		}
+
 		return "local"
 	}
+
 	return "none"
 }
 
@@ -117,6 +125,7 @@ func (s *Status) addConditions(problems *edge.Problems) {
 		if previous, ok := last[state]; ok && previous == reason {
 			return
 		}
+
 		last[state] = reason
 		known := slices.ContainsFunc(reasons[state], func(text string) bool {
 			return strings.HasSuffix(withoutNumbers(text), withoutNumbers(reason))
@@ -125,6 +134,7 @@ func (s *Status) addConditions(problems *edge.Problems) {
 			reasons[state] = append(reasons[state], topic+": "+reason)
 		}
 	}
+
 	for i := range s.Topics {
 		switch t := &s.Topics[i]; {
 		case t.overDataCap:
@@ -135,17 +145,21 @@ func (s *Status) addConditions(problems *edge.Problems) {
 			add(t.State, t.Topic, t.Reason)
 		}
 	}
+
 	for i := range s.Downlinks {
 		if d := &s.Downlinks[i]; s.reserved == "" || d.Reason != s.reserved {
 			add(d.State, d.From, d.Reason)
 		}
 	}
+
 	for _, reason := range reasons[api.Refused] {
 		problems.Add("uplink_refused", edge.SeverityWarning, "uplink is refused: %s", reason)
 	}
+
 	for _, reason := range reasons[api.BackingOff] {
 		problems.Add("uplink_offline", edge.SeverityWarning, "uplink is offline, messages are kept on disk: %s", reason)
 	}
+
 	if s.waitsForDataCap() {
 		problems.Add("uplink_restricted", edge.SeverityWarning,
 			"messages are held back: %s; to get them sooner, raise uplink.data_cap.monthly and run wayside reload",
@@ -154,16 +168,20 @@ func (s *Status) addConditions(problems *edge.Problems) {
 		problems.Add("uplink_restricted", edge.SeverityInfo,
 			"uplink is held back by uplink.schedule or uplink.data_cap.monthly: %s", restricted)
 	}
+
 	if s.restricted != "" { // it is the reason of every waiting topic
 		reasons[api.Waiting] = nil
 	}
+
 	for _, reason := range reasons[api.Waiting] {
 		problems.Add("uplink_stalled", edge.SeverityWarning, "uplink is stalled by a local problem: %s", reason)
 	}
+
 	if s.allPaused {
 		problems.Add("uplink_paused", edge.SeverityInfo, "the uplink is paused; resume it with wayside uplink resume")
 		return
 	}
+
 	for i := range s.Routes {
 		if r := &s.Routes[i]; !r.PausedSince.IsZero() {
 			problems.Add("uplink_paused", edge.SeverityInfo, "route %s is paused; resume it with %s",
@@ -189,11 +207,13 @@ func (s *Status) addMissing(problems *edge.Problems) {
 		for i := range s.Deleted {
 			n += s.Deleted[i].Missing[cause]
 		}
+
 		sum += n
 		if n > 0 {
 			causes = append(causes, cause.String())
 		}
 	}
+
 	if sum > 0 {
 		// Gap records stay in the cursor until the cloud has them.
 		*problems = append(*problems, edge.Problem{
@@ -216,6 +236,7 @@ func withoutNumbers(s string) string {
 		if r >= '0' && r <= '9' {
 			return -1
 		}
+
 		return r
 	}, s)
 }

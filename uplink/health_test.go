@@ -25,11 +25,13 @@ func (fx *fixture) awaitProblem(code, text string) {
 
 func (fx *fixture) awaitHealth(is func(edge.Problems) bool) {
 	fx.t.Helper()
+
 	for deadline := time.Now().Add(time.Minute); ; time.Sleep(2 * time.Millisecond) {
 		st := fx.up.Status()
 		if is(st.Problems()) {
 			return
 		}
+
 		if time.Now().After(deadline) {
 			fx.t.Fatalf("problems: %v", st.Problems())
 		}
@@ -40,6 +42,7 @@ func isHealthy(l edge.Problems) bool { return len(l) == 0 }
 
 func TestProducerBusyForAnotherCauseIsNoEdgeIDConflict(t *testing.T) {
 	t.Parallel()
+
 	for message, want := range map[string]string{
 		"Topic 'persistent://public/default/out-a' reached max producers limit": "a limit of the cloud is reached",
 		"Topic has an existing exclusive producer: other":                       "another producer has exclusive access",
@@ -61,6 +64,7 @@ func TestProducerBusyForAnotherCauseIsNoEdgeIDConflict(t *testing.T) {
 
 func TestRefusalEndsSoonAfterItsCause(t *testing.T) {
 	t.Parallel()
+
 	for _, cause := range []string{"topic", "credentials"} {
 		t.Run(cause, func(t *testing.T) {
 			fx := newFixture(t, func(o *Options) {
@@ -95,6 +99,7 @@ func TestCloudThatNeverConfirmsStaysAProblem(t *testing.T) {
 			if states = append(states, fx.up.Status().State); len(states) <= 2 {
 				return answerLoss
 			}
+
 			return answerReceipt
 		}
 	})
@@ -139,10 +144,12 @@ func TestTopicThatWaitsForItsTurnIsNotOffline(t *testing.T) {
 		o.BackoffMax = time.Millisecond
 	})
 	fx.cloud.set(func() { fx.cloud.refuse = deny(pulsarpb.ServerError_ServiceNotReady) })
+
 	for i := range 2 {
 		fx.publish(fmt.Sprint("in-", i), 0, 1)
 		fx.status(fmt.Sprint("in-", i), inState(api.BackingOff))
 	}
+
 	fx.cloud.set(func() {
 		fx.cloud.refuse = nil
 		fx.cloud.onSend = func(*fakeSend) fakeAnswer { return answerNothing }
@@ -178,6 +185,7 @@ func TestIncidentCountsOutliveTheirRoute(t *testing.T) {
 	if err := fx.up.Reload(nil, 0); err != nil {
 		t.Fatal(err)
 	}
+
 	fx.awaitHealth(func(edge.Problems) bool { return len(fx.up.forwarders()) == 0 })
 	fx.awaitProblem("uplink_dead_letters", "")
 }
@@ -194,6 +202,7 @@ func TestLossCountOutlivesItsRoute(t *testing.T) {
 		})
 	}
 	fx.awaitHealth(lost)
+
 	for _, routes := range [][]Route{nil, {{From: "*"}}} {
 		fx.edit(false, routes...)
 		fx.awaitHealth(func(edge.Problems) bool { return len(fx.up.forwarders()) == len(routes) })

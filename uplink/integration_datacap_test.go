@@ -15,14 +15,17 @@ import (
 // awaitOnline waits until done returns true. Health must not call the uplink offline meanwhile.
 func (fx *fixture) awaitOnline(done func(*Status) bool) {
 	fx.t.Helper()
+
 	for late := time.After(3 * time.Minute); ; {
 		s := fx.up.Status()
 		if slices.ContainsFunc(s.Problems(), func(p edge.Problem) bool { return p.Code == "uplink_offline" }) {
 			fx.t.Fatalf("health reports %+v", s.Problems())
 		}
+
 		if done(&s) {
 			return
 		}
+
 		select {
 		case <-time.After(50 * time.Millisecond):
 		case <-late:
@@ -41,6 +44,7 @@ func (fx *fixture) latency(topic string, i int) time.Duration {
 			return t.Topic == "persistent://public/default/"+topic && t.Sent > int64(i)
 		})
 	})
+
 	return time.Since(begin).Round(100 * time.Millisecond)
 }
 

@@ -47,7 +47,9 @@ func (p *realPulsar) client(t *testing.T) pulsar.Client {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	t.Cleanup(c.Close)
+
 	return c
 }
 
@@ -63,11 +65,13 @@ func TestCloudDownlink(t *testing.T) {
 		cuts = 12
 		count = 40_000
 	}
+
 	if n, err := strconv.Atoi(os.Getenv("WAYSIDE_DOWN_KILLS")); err == nil {
 		kills = n
 		cuts = n / 2
 		count = 1500 * n
 	}
+
 	seed := seedOf(t)
 	t.Logf("seed %d", seed)
 	topic := uniqueName("down")
@@ -77,6 +81,7 @@ func TestCloudDownlink(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer log.Close()
+
 	sc := &scenario{t: t, seed: seed, rng: rand.New(rand.NewPCG(seed, 5)), cloud: cloud, log: log, config: childConfig{
 		Data:      filepath.Join(dir, "data"),
 		Listen:    freeAddress(t),
@@ -86,15 +91,18 @@ func TestCloudDownlink(t *testing.T) {
 	}}
 	ctx, cancel := context.WithTimeout(t.Context(), 15*time.Minute)
 	defer cancel()
+
 	sc.startBroker()
 	var faults []func()
 	for range kills {
 		faults = append(faults, func() { sc.kill(); sc.startBroker() })
 	}
+
 	modes := []wiretest.Mode{wiretest.Reset, wiretest.Refuse, wiretest.Blackhole, wiretest.HalfOpen}
 	for i := range cuts {
 		faults = append(faults, func() { sc.cut(modes[i%len(modes)]) })
 	}
+
 	sc.rng.Shuffle(len(faults), func(i, j int) { faults[i], faults[j] = faults[j], faults[i] })
 	// The test's publisher pauses while the cloud restarts, because the official client's producer
 	// does not always recover from that.
@@ -110,13 +118,16 @@ func TestCloudDownlink(t *testing.T) {
 		c := cloud.client(t)
 		published := make(chan error, 1)
 		go func() { published <- l.run(ctx, c) }()
+
 		for _, fault := range faults {
 			select {
 			case <-time.After(time.Duration(sc.rng.IntN(2000)) * time.Millisecond):
 			case <-ctx.Done():
 			}
+
 			fault()
 		}
+
 		if err := <-published; err != nil {
 			t.Fatal(err)
 		}
@@ -125,24 +136,29 @@ func TestCloudDownlink(t *testing.T) {
 	if err := cloud.restart([]string{"stop", "kill"}[sc.rng.IntN(2)]); err != nil {
 		t.Fatal(err)
 	}
+
 	publishDuring(count/2, count-count/2, faults[len(faults)/2:])
 	local, err := quietClient("pulsar://"+sc.config.Listen, true)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer local.Close()
+
 	got, err := compare(ctx, local, "landed-"+topic, topic, count)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	t.Logf("%d messages, %d kills, %d cuts, 1 restart of the cloud: %v", count, kills, cuts, &got)
 	if !got.clean() {
 		sc.showLog()
 		t.Errorf("%v", &got)
 	}
+
 	if err := sc.broker.stop(); err != nil {
 		t.Errorf("the broker did not stop cleanly: %v", err)
 	}
+
 	wantNoBacklog(ctx, t, cloud.client(t), topic, "wayside.edge-under-test")
 }
 
@@ -155,9 +171,11 @@ func wantNoBacklog(ctx context.Context, t *testing.T, c pulsar.Client, topic, su
 		t.Fatal(err)
 	}
 	defer p.Close()
+
 	if _, err := p.Send(ctx, &pulsar.ProducerMessage{Payload: []byte("mark")}); err != nil {
 		t.Fatal(err)
 	}
+
 	var held pulsar.Consumer
 	if err := retry(ctx, func() (err error) {
 		held, err = c.Subscribe(pulsar.ConsumerOptions{Topic: topic, SubscriptionName: subscription})
@@ -165,7 +183,9 @@ func wantNoBacklog(ctx context.Context, t *testing.T, c pulsar.Client, topic, su
 	}); err != nil {
 		t.Fatal(err)
 	}
+
 	defer held.Close()
+
 	m, err := held.Receive(ctx)
 	if err != nil || string(m.Payload()) != "mark" {
 		t.Errorf("still unacknowledged in the cloud: %v, %v", m, err)
@@ -186,18 +206,21 @@ func newCloudDownlinkFixture(t *testing.T, cloud *realPulsar, change func(*Optio
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	bo.OnCreate = up.InitialSubscriptions
 	bo.SystemSubscription = up.SystemSubscription
 	bo.Logger = o.Logger
 	if fx.broker, err = broker.New(fx.store, bo); err != nil {
 		t.Fatal(err)
 	}
+
 	fx.edgeID = o.EdgeID
 	fx.up = up
 	fx.producers = map[string]*topic.Producer{}
 	fx.next = map[string]int64{}
 	up.Start(fx.broker)
 	t.Cleanup(fx.stop)
+
 	return fx
 }
 
@@ -209,6 +232,7 @@ func send(t *testing.T, c pulsar.Client, o pulsar.ProducerOptions, all ...*pulsa
 		t.Fatal(err)
 	}
 	defer p.Close()
+
 	for _, m := range all {
 		if _, err := p.Send(t.Context(), m); err != nil {
 			t.Fatal(err)
@@ -255,9 +279,11 @@ func TestCloudDownlinkDoesNotLoop(t *testing.T) {
 			t.Errorf("%+v", s)
 		}
 	}
+
 	if returned != 1 || st.Downlinks[0].Received != 1 || st.Downlinks[1].Received != 0 {
 		t.Errorf("%d returned, %+v", returned, st.Downlinks)
 	}
+
 	if got := fmt.Sprint(len(fx.entries("x")), " ", len(fx.entries("y"))); got != "4 2" {
 		t.Errorf("x and y have %s entries", got)
 	}
@@ -281,6 +307,7 @@ func TestCloudDownlinkWaitsForFreeSpace(t *testing.T) {
 		!strings.Contains(s.Reason, edge.ErrQuotaHold.Error())) || s.Received != 0 {
 		t.Errorf("%+v", s)
 	}
+
 	fx.store.Fail(nil)
 	fx.downlinkStatus(received(2))
 	if n := len(fx.entries("landing")); n != 2 {
@@ -301,18 +328,22 @@ func TestCloudDownlinkAcknowledgesWhatIsDurable(t *testing.T) {
 	fx.downlinkStatus(received(1))
 	fx.store.Hold()
 	send(t, c, pulsar.ProducerOptions{Topic: topic}, &pulsar.ProducerMessage{Payload: []byte("held")})
+
 	for ctx := fx.context(); ; {
 		if used, _ := fx.broker.Memory().Usage(memory.PoolPublish); used > 0 {
 			break
 		}
+
 		select {
 		case <-ctx.Done():
 			t.Fatal("no message reached the store")
 		case <-time.After(time.Millisecond):
 		}
 	}
+
 	short, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 	defer cancel()
+
 	_ = fx.up.Close(short) // a timeout is irrelevant here
 	var held pulsar.Consumer
 	if err := retry(fx.context(), func() (err error) {
@@ -321,10 +352,12 @@ func TestCloudDownlinkAcknowledgesWhatIsDurable(t *testing.T) {
 	}); err != nil {
 		t.Fatal(err)
 	}
+
 	m, err := held.Receive(fx.context())
 	if err != nil || string(m.Payload()) != "held" {
 		t.Errorf("%v, %v", m, err)
 	}
+
 	held.Close()
 	fx.store.Release()
 }
@@ -336,19 +369,23 @@ func cloudEntries(t *testing.T, url, topic string, n int) (all []wire.Message) {
 		t.Fatal(err)
 	}
 	defer p.Close()
+
 	expect := func(sendErr error, typ pulsarpb.BaseCommand_Type) []byte {
 		if sendErr != nil {
 			t.Fatal(sendErr)
 		}
+
 		got, err := p.Expect(typ)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		return got.Entry
 	}
 	if _, err := p.Connect(); err != nil {
 		t.Fatal(err)
 	}
+
 	id := proto.Uint64(1)
 	expect(p.Send(&pulsarpb.CommandSubscribe{
 		Topic:           proto.String("persistent://public/default/" + topic),
@@ -364,8 +401,10 @@ func cloudEntries(t *testing.T, url, topic string, n int) (all []wire.Message) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		all = append(all, m)
 	}
+
 	return all
 }
 
@@ -376,12 +415,14 @@ func cloudAdmin(t *testing.T, method, path, body string) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	q.Header.Set("Content-Type", "application/json")
 	q.Close = true
 	reply, err := http.DefaultClient.Do(q)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	if reply.Body.Close(); reply.StatusCode/100 != 2 {
 		t.Fatalf("%s %s: %s", method, path, reply.Status)
 	}
@@ -405,6 +446,7 @@ func TestCloudDownlinkStoresEntriesUnchanged(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer p.Close()
+
 		for _, m := range all {
 			p.SendAsync(t.Context(), m, func(_ pulsar.MessageID, _ *pulsar.ProducerMessage, err error) {
 				if err != nil {
@@ -412,13 +454,16 @@ func TestCloudDownlinkStoresEntriesUnchanged(t *testing.T) {
 				}
 			})
 		}
+
 		if err := p.FlushWithCtx(t.Context()); err != nil {
 			t.Fatal(err)
 		}
+
 		total += int64(len(all))
 	}
 	noise := make([]byte, 2500<<10)
 	_, _ = rand.NewChaCha8([32]byte{}).Read(noise) // it never fails
+
 	for _, codec := range []pulsar.CompressionType{
 		pulsar.NoCompression, pulsar.LZ4, pulsar.ZLib, pulsar.ZSTD, pulsar.SNAPPY,
 	} {
@@ -434,11 +479,13 @@ func TestCloudDownlinkStoresEntriesUnchanged(t *testing.T) {
 				&pulsar.ProducerMessage{Key: "null"},
 				&pulsar.ProducerMessage{Payload: []byte{}})
 		}
+
 		// Sent after an open batch, it could overtake it, and the cloud would drop the batch as a
 		// duplicate.
 		produce(pulsar.ProducerOptions{CompressionType: codec},
 			&pulsar.ProducerMessage{Payload: []byte("delayed"), DeliverAfter: time.Hour})
 	}
+
 	produce(pulsar.ProducerOptions{DisableBatching: true, EnableChunking: true, CompressionType: pulsar.LZ4},
 		&pulsar.ProducerMessage{Payload: noise, Key: "chunked"})
 	produce(pulsar.ProducerOptions{CompressionType: pulsar.ZSTD, DisableBatching: true},
@@ -473,10 +520,12 @@ func TestCloudDownlinkStoresEntriesUnchanged(t *testing.T) {
 		if err := proto.Unmarshal(original.Metadata, want); err != nil {
 			t.Fatal(err)
 		}
+
 		if len(want.SchemaVersion) > 0 {
 			typed++
 			want.SchemaVersion = make([]byte, 8)
 		}
+
 		m, got := parseEntry(t, &local[i])
 		got.Properties = slices.DeleteFunc(got.Properties, func(p *pulsarpb.KeyValue) bool {
 			return p.GetKey() == downlink.SourceProperty
@@ -487,6 +536,7 @@ func TestCloudDownlinkStoresEntriesUnchanged(t *testing.T) {
 				i, got, len(m.Payload), want, len(original.Payload))
 		}
 	}
+
 	if s, _, err := fx.broker.Schemas().Get(fx.context(), mustName(t, "landing"), 0); err != nil || typed != 1 ||
 		!strings.Contains(string(s.Data), `"name":"b"`) {
 		t.Errorf("%d entries have a schema; local version 0 is %s, %v", typed, s.Data, err)
@@ -533,6 +583,7 @@ func TestCloudDownlinkContinuesAfterItsSubscriptionIsRemoved(t *testing.T) {
 		o.Store = nil // the fixture sets its own
 	})
 	fx.downlinkStatus(func(s api.DownlinkStatus) bool { return s.State == api.Connected })
+
 	for _, payload := range []string{"first", "second"} {
 		o := fx.up.opts
 		subscription := fx.up.Status().Downlinks[0].Subscription
@@ -546,6 +597,7 @@ func TestCloudDownlinkContinuesAfterItsSubscriptionIsRemoved(t *testing.T) {
 			t.Errorf("%d messages were received again", s.Duplicates)
 		}
 	}
+
 	fx.wantPayloads("landing", "first", "second")
 
 	o := fx.up.opts
@@ -568,6 +620,7 @@ func TestCloudDownlinkAuthenticates(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	key := s.read("secret")
 	roots := s.read("cloud.pem")
 	hour := time.Now().Add(time.Hour)
@@ -576,6 +629,7 @@ func TestCloudDownlinkAuthenticates(t *testing.T) {
 	topic := uniqueName("guarded")
 	send(t, (&realPulsar{url: url}).client(t), pulsar.ProducerOptions{Topic: topic, DisableBatching: true},
 		&pulsar.ProducerMessage{Payload: []byte("x")})
+
 	for role, auth := range map[string]Auth{
 		"by-token":       {Token: func() (string, error) { return token(key, "by-token", hour), nil }},
 		"by-certificate": {Certificate: func() (*tls.Certificate, error) { return &device, nil }},
@@ -595,6 +649,7 @@ func TestCloudDownlinkAuthenticates(t *testing.T) {
 			if !strings.Contains(st.Reason, "consuming from") {
 				t.Errorf("%+v", st)
 			}
+
 			cloudAdmin(t, http.MethodPost, "persistent/public/default/"+topic+"/permissions/"+role, `["consume"]`)
 			fx.downlinkStatus(received(1))
 		})
@@ -607,6 +662,7 @@ func directPulsar(t *testing.T) string {
 	if url == "" {
 		t.Fatal("WAYSIDE_PULSAR is not set; run the integration tests with scripts/e2e/uplink/run")
 	}
+
 	return url
 }
 
@@ -616,12 +672,14 @@ func rawProducer(t *testing.T, url, topic string) func(...[]byte) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	t.Cleanup(func() { p.Close() })
 	exchange := func(cmd proto.Message, entry []byte, want pulsarpb.BaseCommand_Type) {
 		t.Helper()
 		if err := p.SendEntry(cmd, entry); err != nil {
 			t.Fatal(err)
 		}
+
 		if _, err := p.Expect(want); err != nil {
 			t.Fatal(err)
 		}
@@ -629,10 +687,13 @@ func rawProducer(t *testing.T, url, topic string) func(...[]byte) {
 	if _, err := p.Connect(); err != nil {
 		t.Fatal(err)
 	}
+
 	topic = "persistent://public/default/" + topic
 	id := uint64(0)
+
 	return func(entries ...[]byte) {
 		t.Helper()
+
 		for _, entry := range entries { // one producer per entry, so that deduplication drops nothing
 			id++
 			exchange(&pulsarpb.CommandProducer{Topic: &topic, ProducerId: &id, RequestId: &id}, nil,
@@ -657,6 +718,7 @@ func TestCloudDownlinkDeadLettersInvalidEntries(t *testing.T) {
 	for _, v := range versions {
 		publish(cloudEntry(&pulsarpb.MessageMetadata{SchemaVersion: []byte(v)}, []byte("x")))
 	}
+
 	if s := fx.downlinkStatus(received(int64(len(cases) + len(versions)))); s.WithoutSchema != int64(len(versions)) {
 		t.Errorf("%d messages counted as stored without a schema, want %d", s.WithoutSchema, len(versions))
 	}
@@ -695,12 +757,15 @@ func TestCloudDownlinkPreservesFields(t *testing.T) {
 		!strings.HasPrefix(property(meta, downlink.SourceProperty), "cloud:") {
 		t.Errorf("%v %q", meta, m.Payload)
 	}
+
 	if meta := all[0].Meta; meta.KeyHash != wire.KeyHash([]byte("o")) {
 		t.Errorf("%+v", meta)
 	}
+
 	if m, meta := parseEntry(t, &all[1]); len(m.Payload) != 0 || meta.GetPartitionKey() != "gone" {
 		t.Errorf("%v %q", meta, m.Payload)
 	}
+
 	m, meta = parseEntry(t, &all[2])
 	s, _, err := fx.broker.Schemas().Get(fx.context(), mustName(t, "landing"), 0)
 	if err != nil || s.Type != int32(pulsar.JSON) || !strings.Contains(string(s.Data), `"name":"a"`) ||
@@ -724,6 +789,7 @@ func TestCloudDownlinkDeadLetters(t *testing.T) {
 	if _, err := fx.broker.Schemas().Register(fx.context(), mustName(t, "landing"), incompatible, true); err != nil {
 		t.Fatal(err)
 	}
+
 	fx.downlinkStatus(func(s api.DownlinkStatus) bool { return s.State == api.Connected })
 	send(t, c, pulsar.ProducerOptions{Topic: topic, DisableBatching: true},
 		&pulsar.ProducerMessage{Payload: []byte("1")})
@@ -735,33 +801,40 @@ func TestCloudDownlinkDeadLetters(t *testing.T) {
 	if s.Received != 1 || s.State != api.Connected {
 		t.Errorf("%+v", s)
 	}
+
 	all := fx.entries("wayside.dlq")
 	m, meta := parseEntry(t, &all[0])
 	if string(m.Payload) != "2" || !strings.Contains(property(meta, "wayside.dlq.reason"), "incompatible schema") {
 		t.Errorf("%v %q", meta, m.Payload)
 	}
+
 	// A retry succeeds once the local topic accepts the schema.
 	page := fx.list(api.DeadLetterQuery{})
 	if len(page.Messages) != 2 || !page.Messages[0].Downlink || page.Messages[0].NotRetryable != "" {
 		t.Fatalf("%+v", page)
 	}
+
 	_, _, err := fx.up.RetryDeadLetter(fx.context(), "", page.Messages[0].ID)
 	if err == nil || !strings.Contains(err.Error(), "its schema: ") {
 		t.Errorf("retry while the schema is rejected: %v", err)
 	}
+
 	if _, err := fx.broker.Schemas().Delete(fx.context(), mustName(t, "landing")); err != nil {
 		t.Fatal(err)
 	}
+
 	if _, err := fx.broker.Schemas().Register(fx.context(), mustName(t, "landing"),
 		edge.Schema{Name: "s", Type: int32(pulsar.STRING)}, true); err != nil {
 		t.Fatal(err)
 	}
+
 	for _, m := range page.Messages {
 		to, _, err := fx.up.RetryDeadLetter(fx.context(), m.DeadLetterTopic, m.ID)
 		if err != nil || to != mustName(t, "landing").String() {
 			t.Errorf("%q, %v", to, err)
 		}
 	}
+
 	landed := fx.entries("landing")
 	for i, want := range []string{"1", "2", "3"} {
 		m, meta := parseEntry(t, &landed[i])
@@ -770,9 +843,11 @@ func TestCloudDownlinkDeadLetters(t *testing.T) {
 			t.Errorf("%v %q", meta, m.Payload)
 		}
 	}
+
 	if left := fx.list(api.DeadLetterQuery{}); len(left.Messages) != 0 {
 		t.Errorf("remaining dead letters: %+v", left)
 	}
+
 	fx.stop()
 	wantNoBacklog(t.Context(), t, c, topic, "wayside."+fx.edgeID)
 }
@@ -794,6 +869,7 @@ func TestCloudDownlinkChunksAndPartitions(t *testing.T) {
 		for i := from; i < to; i++ {
 			all = append(all, &pulsar.ProducerMessage{Payload: []byte(fmt.Sprint(part, " ", i))})
 		}
+
 		send(t, c, pulsar.ProducerOptions{Topic: fmt.Sprint(topic, "-partition-", part), DisableBatching: true}, all...)
 	}
 	put(0, 0, 50)
@@ -815,14 +891,18 @@ func TestCloudDownlinkChunksAndPartitions(t *testing.T) {
 			if len(e.Data) > 10_000 || !e.Meta.Chunk.IsChunk() {
 				t.Errorf("%d bytes, %+v", len(e.Data), e.Meta.Chunk)
 			}
+
 			continue
 		}
+
 		part, number, _ := strings.Cut(string(m.Payload), " ")
 		if number != fmt.Sprint(next[part]) {
 			t.Errorf("partition %s: got message %s, want %d", part, number, next[part])
 		}
+
 		next[part]++
 	}
+
 	if chunked != strings.Repeat("z", 25_000) {
 		t.Errorf("chunks have %d bytes, want 25000", len(chunked))
 	}
@@ -841,14 +921,17 @@ func TestCloudDownlinkPreservesEncryption(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	public, err := x509.MarshalPKIXPublicKey(&pair.PublicKey)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	file := filepath.Join(dir, "public")
 	if err := os.WriteFile(file, pem.EncodeToMemory(&pem.Block{Type: "PUBLIC KEY", Bytes: public}), 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	seal := &pulsar.ProducerEncryptionInfo{KeyReader: crypto.NewFileKeyReader(file, file), Keys: []string{"mine"}}
 	send(t, c, pulsar.ProducerOptions{Topic: topic, Encryption: seal, DisableBatching: true},
 		&pulsar.ProducerMessage{Payload: []byte("secret"), Key: "k"})
@@ -864,9 +947,11 @@ func TestCloudDownlinkPreservesEncryption(t *testing.T) {
 		len(m.Payload) < len("secret") {
 		t.Errorf("%v %q", meta, m.Payload)
 	}
+
 	if m, _ := parseEntry(t, &all[1]); string(m.Payload) != "plain" {
 		t.Errorf("%q", m.Payload)
 	}
+
 	fx.stop()
 	wantNoBacklog(t.Context(), t, c, topic, "wayside."+fx.edgeID)
 }

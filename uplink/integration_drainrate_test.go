@@ -24,9 +24,11 @@ func (s sendMode) backlog(t *testing.T, url, topic string, n int) *diskFixture {
 	if err := fx.up.Pause(t.Context(), ""); err != nil {
 		t.Fatal(err)
 	}
+
 	for i := range s.topics {
 		fx.publishBacklog(fmt.Sprint("in-", i), n/s.topics, s.order)
 	}
+
 	return fx
 }
 
@@ -36,12 +38,14 @@ func (fx *diskFixture) drain(n int) float64 {
 	if err := fx.up.Resume(fx.t.Context(), ""); err != nil {
 		fx.t.Fatal(err)
 	}
+
 	first := fx.awaitSent(before + n/10)
 	begin := time.Now()
 	rate := float64(fx.awaitSent(before+n)-first) / time.Since(begin).Seconds()
 	if err := fx.up.Pause(fx.t.Context(), ""); err != nil {
 		fx.t.Fatal(err)
 	}
+
 	return rate
 }
 
@@ -53,9 +57,11 @@ func (fx *fixture) awaitSent(limit int) int {
 		for _, f := range fx.up.forwarders() {
 			sent += int(f.counters.Load().Sent + f.counters.Load().Duplicates)
 		}
+
 		if sent >= limit {
 			return sent
 		}
+
 		select {
 		case <-time.After(10 * time.Millisecond):
 		case <-late:
@@ -69,6 +75,7 @@ func repetitions() int {
 	if n, err := strconv.Atoi(os.Getenv("WAYSIDE_REPS")); err == nil {
 		return n
 	}
+
 	return 3
 }
 
@@ -79,6 +86,7 @@ func TestDrainRateOverLinks(t *testing.T) {
 	warm := sendMode{true, route.CompressionNone, 1}.backlog(t, cloud.url, uniqueName("warm"), 200_000)
 	warm.drain(200_000) // warm up the JVM
 	warm.close()
+
 	for i, l := range []*slowLink{
 		{name: "10 Mbit 40 ms", rate: 10_000_000 / 8, delay: 20 * time.Millisecond},
 		{name: "256 kbit 600 ms", rate: 256_000 / 8, delay: 300 * time.Millisecond},
@@ -96,6 +104,7 @@ func TestDrainRateOverLinks(t *testing.T) {
 				if s.compression != route.CompressionNone {
 					n *= 6
 				}
+
 				for range repetitions() {
 					device := s.backlog(t, url, uniqueName(fmt.Sprint("link", i)), n)
 					rate := device.drain(n / s.topics * s.topics)
@@ -124,17 +133,22 @@ func TestDrainRateOfFiveHundredTopics(t *testing.T) {
 	o.Routes = []Route{{From: "in-*", To: uniqueName("many") + "-{1}"}, {From: "refused", To: "nobody/has/this"}}
 	fx := newDiskFixture(t, filepath.Join(t.TempDir(), "data"), o)
 	fx.up.pool.Breaker.RetryNow()
+
 	for round := range 1 + repetitions() {
 		if err := fx.up.Pause(t.Context(), ""); err != nil {
 			t.Fatal(err)
 		}
+
 		fx.publish("refused", round, round+1)
+
 		for i := range topics {
 			fx.publish(fmt.Sprint("in-", i), round*each, (round+1)*each)
 		}
+
 		if err := fx.up.Resume(t.Context(), ""); err != nil {
 			t.Fatal(err)
 		}
+
 		begin := time.Now()
 		fx.awaitSent((round + 1) * topics * each)
 		t.Logf("round %d: drained in %v", round, time.Since(begin).Round(time.Millisecond))

@@ -59,8 +59,10 @@ func workloads() (full, control workload) {
 			restarts: 3,
 			limit:    40 * time.Minute,
 		}
+
 		return full, full
 	}
+
 	full = workload{
 		topics:   4,
 		messages: 12_000,
@@ -70,6 +72,7 @@ func workloads() (full, control workload) {
 		restarts: 1,
 		limit:    4 * time.Minute,
 	}
+
 	return full, workload{topics: 4, messages: 8_000, spread: 20 * time.Second, kills: 8, limit: 4 * time.Minute}
 }
 
@@ -79,8 +82,10 @@ func seedOf(t *testing.T) uint64 {
 		if err != nil {
 			t.Fatalf("WAYSIDE_SEED: %v", err)
 		}
+
 		return seed
 	}
+
 	return uint64(time.Now().UnixNano()) % 1_000_000
 }
 
@@ -124,11 +129,13 @@ func newScenario(t *testing.T, cloud *realPulsar, e workload, fault bool) *scena
 	if fault {
 		sc.shapes = []string{plain}
 	}
+
 	dir := t.TempDir()
 	log, err := os.Create(filepath.Join(dir, "broker.log"))
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	sc.log = log
 	t.Cleanup(func() { log.Close() })
 	sc.config = childConfig{
@@ -141,10 +148,13 @@ func newScenario(t *testing.T, cloud *realPulsar, e workload, fault bool) *scena
 		if shape == high {
 			ro.Priority = route.PriorityHigh
 		}
+
 		sc.config.Routes = append(sc.config.Routes, ro)
 	}
+
 	sc.stamp = stamp
 	t.Logf("seed %d", seed)
+
 	return sc
 }
 
@@ -152,6 +162,7 @@ func newScenario(t *testing.T, cloud *realPulsar, e workload, fault bool) *scena
 func (sc *scenario) startBroker() {
 	sc.mu.Lock()
 	defer sc.mu.Unlock()
+
 	sc.starts++
 	sc.config.Bytes = 2<<10 + sc.rng.IntN(60<<10)
 	for i := range sc.config.Routes {
@@ -160,10 +171,12 @@ func (sc *scenario) startBroker() {
 			r.Linger = time.Duration(50+sc.rng.IntN(500)) * time.Millisecond
 		}
 	}
+
 	life, err := startChild(sc.config, sc.log)
 	if err != nil {
 		sc.t.Fatal(err)
 	}
+
 	sc.broker = life
 }
 
@@ -189,9 +202,11 @@ func (sc *scenario) faults() []injectedFault {
 			all = append(all, injectedFault{name, do})
 		}
 	}
+
 	for _, mode := range []wiretest.Mode{wiretest.Reset, wiretest.Refuse, wiretest.Blackhole, wiretest.HalfOpen} {
 		add(sc.workload.cuts, mode.String(), func(sc *scenario) { sc.cut(mode) })
 	}
+
 	add(sc.workload.cuts, "slow", (*scenario).slow)
 	add(sc.workload.kills, "kill -9", func(sc *scenario) { sc.kill(); sc.startBroker() })
 	add(sc.workload.restarts, "restart of Pulsar", func(sc *scenario) {
@@ -200,6 +215,7 @@ func (sc *scenario) faults() []injectedFault {
 		}
 	})
 	sc.rng.Shuffle(len(all), func(i, j int) { all[i], all[j] = all[j], all[i] })
+
 	return all
 }
 
@@ -208,9 +224,11 @@ func (sc *scenario) cut(mode wiretest.Mode) {
 	if err := sc.cloud.proxy.SetMode(mode); err != nil {
 		sc.t.Error(err)
 	}
+
 	if mode == wiretest.Refuse {
 		sc.cloud.proxy.ResetAll()
 	}
+
 	time.Sleep(time.Duration(sc.rng.IntN(4000)) * time.Millisecond)
 	if err := retry(context.Background(), func() error { return sc.cloud.proxy.SetMode(wiretest.Pass) }); err != nil {
 		sc.t.Error(err)
@@ -236,6 +254,7 @@ func (sc *scenario) injectFaults() {
 		count[x.name]++
 		x.do(sc)
 	}
+
 	sc.t.Logf("%v", count)
 }
 
@@ -246,6 +265,7 @@ func (sc *scenario) publish(ctx context.Context) error {
 		return err
 	}
 	defer c.Close()
+
 	var wg sync.WaitGroup
 	errs := make(chan error, sc.workload.topics)
 	for i := range sc.workload.topics {
@@ -260,12 +280,15 @@ func (sc *scenario) publish(ctx context.Context) error {
 			errs <- l.run(ctx, c)
 		})
 	}
+
 	wg.Wait()
+
 	for range sc.workload.topics {
 		if err := <-errs; err != nil {
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -281,6 +304,7 @@ func (sc *scenario) count() int { return sc.workload.messages / sc.workload.topi
 func (sc *scenario) run() (cloud, local comparison) {
 	ctx, cancel := context.WithTimeout(context.Background(), sc.workload.limit)
 	defer cancel()
+
 	sc.subscribeAll(ctx)
 	sc.startBroker()
 	published := make(chan error, 1)
@@ -290,6 +314,7 @@ func (sc *scenario) run() (cloud, local comparison) {
 	if err := <-published; err != nil {
 		sc.t.Fatal(err)
 	}
+
 	sc.t.Logf("published %d messages in %v with %d broker starts",
 		sc.count()*sc.workload.topics, time.Since(begin).Round(time.Second), sc.starts)
 	cloud = sc.compareAll(ctx, sc.cloud.url, sc.target)
@@ -298,6 +323,7 @@ func (sc *scenario) run() (cloud, local comparison) {
 	if err := sc.broker.stop(); err != nil {
 		sc.t.Errorf("the broker did not stop cleanly: %v", err)
 	}
+
 	return cloud, local
 }
 
@@ -309,10 +335,12 @@ func (sc *scenario) subscribeAll(ctx context.Context) {
 		sc.t.Fatal(err)
 	}
 	defer c.Close()
+
 	for i := range sc.workload.topics {
 		if sc.shape(i) == partitioned {
 			setPartitions(sc.t, http.MethodPut, sc.target(i), 3)
 		}
+
 		err := retry(ctx, func() error {
 			held, err := c.Subscribe(pulsar.ConsumerOptions{
 				Topic:                       sc.target(i),
@@ -322,6 +350,7 @@ func (sc *scenario) subscribeAll(ctx context.Context) {
 			if err == nil {
 				held.Close()
 			}
+
 			return err
 		})
 		if err != nil {
@@ -336,14 +365,17 @@ func (sc *scenario) compareAll(ctx context.Context, service string, topic func(i
 		sc.t.Fatal(err)
 	}
 	defer c.Close()
+
 	var sum comparison
 	for i := range sc.workload.topics {
 		res, err := compare(ctx, c, topic(i), sc.topic(i), sc.count())
 		if err != nil {
 			sc.t.Fatal(err)
 		}
+
 		sum.add(res)
 	}
+
 	return sum
 }
 
@@ -353,6 +385,7 @@ func (sc *scenario) showLog() {
 	if err != nil {
 		return
 	}
+
 	for line := range strings.Lines(string(b)) {
 		for _, word := range []string{
 			"level=ERROR", "local < remote", "dead-lettered", "moved back", "failed to", "damaged", "panic",
@@ -362,6 +395,7 @@ func (sc *scenario) showLog() {
 			}
 		}
 	}
+
 	sc.t.Logf("end of the broker's log:\n%s", b[max(0, len(b)-20_000):])
 }
 
@@ -382,9 +416,11 @@ func TestCloud(t *testing.T) {
 		sc := newScenario(t, pulsar, control, false)
 		sc.shapes = []string{plain}
 		sc.subscribeAll(t.Context())
+
 		for i := range sc.workload.topics {
 			pulsar.deduplicate(t, sc.target(i), 0, false)
 		}
+
 		if cloud, local := sc.run(); !cloud.clean() || !local.clean() {
 			sc.showLog()
 			t.Errorf("cloud: %v; local: %v", &cloud, &local)
@@ -396,6 +432,7 @@ func TestCloud(t *testing.T) {
 		if !local.clean() {
 			t.Errorf("local: %v", &local)
 		}
+
 		if cloud.clean() {
 			t.Errorf("the control run without the names lost and duplicated nothing: %v", &cloud)
 		}
@@ -414,6 +451,7 @@ func TestCloudChunks(t *testing.T) {
 	}, false)
 	ctx, cancel := context.WithTimeout(t.Context(), sc.workload.limit)
 	defer cancel()
+
 	sc.subscribeAll(ctx)
 	sc.startBroker()
 	const pictures = 60
@@ -429,6 +467,7 @@ func TestCloudChunks(t *testing.T) {
 				return err
 			}
 			defer c.Close()
+
 			var p pulsar.Producer
 			err = retry(ctx, func() (err error) {
 				p, err = c.CreateProducer(pulsar.ProducerOptions{
@@ -439,12 +478,15 @@ func TestCloudChunks(t *testing.T) {
 					EnableChunking:      true,
 					ChunkMaxMessageSize: 20_000,
 				})
+
 				return err
 			})
 			if err != nil {
 				return err
 			}
+
 			defer p.Close()
+
 			for i := range pictures {
 				_, err := p.Send(ctx, &pulsar.ProducerMessage{
 					Payload:    picture(i),
@@ -453,37 +495,45 @@ func TestCloudChunks(t *testing.T) {
 				if err != nil {
 					return err
 				}
+
 				time.Sleep(100 * time.Millisecond)
 			}
+
 			return nil
 		}()
 	}()
+
 	for range 6 {
 		sc.cut(wiretest.Reset)
 		sc.kill()
 		sc.startBroker()
 	}
+
 	for range 2 {
 		if err := <-done; err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	c, err := quietClient(cloud.url, true)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer c.Close()
+
 	held, err := c.Subscribe(pulsar.ConsumerOptions{Topic: sc.target(0), SubscriptionName: "hold"})
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer held.Close()
+
 	seen := map[string]int{}
 	for len(seen) < pictures+sc.count() {
 		m, err := held.Receive(ctx)
 		if err != nil {
 			t.Fatalf("after %d of %d messages: %v", len(seen), pictures+sc.count(), err)
 		}
+
 		name := m.Properties()["n"]
 		if text, ok := m.Properties()["picture"]; ok {
 			var i int
@@ -492,10 +542,12 @@ func TestCloudChunks(t *testing.T) {
 				t.Errorf("%s has %d bytes", name, len(m.Payload()))
 			}
 		}
+
 		if seen[name]++; seen[name] > 1 {
 			t.Errorf("%s arrived %d times, want once", name, seen[name])
 		}
 	}
+
 	if err := sc.broker.stop(); err != nil {
 		t.Errorf("the broker did not stop cleanly: %v", err)
 	}
@@ -520,6 +572,7 @@ func (a *gapAudit) addMessage(i int) {
 	default:
 		a.both++
 	}
+
 	a.delivered[i] = true
 	a.last = max(a.last, i)
 }
@@ -533,6 +586,7 @@ func (a *gapAudit) addRecord(g *gapRecord) {
 		case !a.reported[i]:
 			a.unaccounted--
 		}
+
 		a.reported[i] = true
 	}
 }
@@ -550,11 +604,13 @@ func TestCloudGaps(t *testing.T) {
 	sc.config.Quota = 2 << 20
 	ctx, cancel := context.WithTimeout(t.Context(), sc.workload.limit)
 	defer cancel()
+
 	c, err := quietClient(cloud.url, true)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer c.Close()
+
 	inbox := make(chan pulsar.ConsumerMessage, 100)
 	for _, topic := range []string{sc.target(0), gapTopic} {
 		s, err := c.Subscribe(pulsar.ConsumerOptions{
@@ -568,18 +624,22 @@ func TestCloudGaps(t *testing.T) {
 		}
 		defer s.Close()
 	}
+
 	sc.startBroker()
 	published := make(chan error, 1)
 	go func() { published <- sc.publish(ctx) }()
+
 	for range 12 {
 		sc.cut(wiretest.Refuse) // down for up to 4s, then briefly up
 		time.Sleep(time.Duration(sc.rng.IntN(400)) * time.Millisecond)
 		sc.kill()
 		sc.startBroker()
 	}
+
 	if err := <-published; err != nil {
 		t.Fatal(err)
 	}
+
 	n := sc.count()
 	lost := -1
 	a := gapAudit{delivered: make([]bool, n), reported: make([]bool, n), last: -1, unaccounted: n}
@@ -597,10 +657,12 @@ func TestCloudGaps(t *testing.T) {
 				g.Target == "persistent://public/default/"+sc.target(0) {
 				a.addRecord(&g)
 			}
+
 			_ = m.Ack(m)
 		case <-ctx.Done():
 		}
 	}
+
 	for i, from := 0, -1; i <= n; i++ {
 		missing := i < n && !a.delivered[i] && !a.reported[i]
 		if missing && from < 0 {
@@ -610,6 +672,7 @@ func TestCloudGaps(t *testing.T) {
 			from = -1
 		}
 	}
+
 	t.Logf(
 		"of %d messages, %d are unaccounted for, %d duplicated, %d out of order, %d both delivered and reported; %d records, %d broker starts",
 		n, a.unaccounted, a.duplicated, a.reordered, a.both, a.records, sc.starts)
@@ -617,6 +680,7 @@ func TestCloudGaps(t *testing.T) {
 		sc.showLog()
 		t.Error("want no unaccounted, duplicated or reordered messages, and at least one gap record")
 	}
+
 	if err := sc.broker.stop(); err != nil {
 		t.Errorf("the broker did not stop cleanly: %v", err)
 	}
@@ -639,6 +703,7 @@ func TestCloudDeadLetters(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	p.Close()
 
 	child := childConfig{URL: "pulsar://" + cloud.proxy.Addr(), Listener: edgeListener, Bytes: 2 << 10, Routes: []Route{
@@ -654,6 +719,7 @@ func TestCloudDeadLetters(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	version := binary.BigEndian.AppendUint64(nil, uint64(at))
 	fx.put("shaped", &pulsarpb.MessageMetadata{
 		PartitionKey:  proto.String("k"),
@@ -667,11 +733,13 @@ func TestCloudDeadLetters(t *testing.T) {
 	if len(page.Messages) != 2 {
 		t.Fatalf("dead letters are %+v, want 2", page)
 	}
+
 	large := page.Messages[0]
 	odd := page.Messages[1]
 	if large.Index != "3" {
 		large, odd = odd, large
 	}
+
 	t.Logf("%s: %s, %s: %s", large.ID, large.Reason, odd.ID, odd.Reason)
 	retry := func(id string) (bool, error) {
 		_, linkDown, err := fx.up.RetryDeadLetter(fx.context(), "", id)
@@ -680,32 +748,38 @@ func TestCloudDeadLetters(t *testing.T) {
 	if _, err := retry(large.ID); err == nil || err.Error() != "the message exceeds the cloud's size limit" {
 		t.Errorf("retry of the oversized message: %v", err)
 	}
+
 	if _, err := retry(odd.ID); err == nil ||
 		!strings.HasPrefix(err.Error(), "the cloud topic has an incompatible schema") ||
 		!strings.Contains(odd.Reason, "IncompatibleSchema") {
 		t.Errorf("retry with an incompatible schema: %v", err)
 	}
+
 	request, err := http.NewRequest(http.MethodDelete,
 		os.Getenv("WAYSIDE_PULSAR_ADMIN")+"/admin/v2/persistent/public/default/"+shaped+"?force=true&deleteSchema=true",
 		nil)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	answer, err := http.DefaultClient.Do(request)
 	if err != nil || answer.StatusCode >= 300 {
 		t.Fatalf("%v, %v", answer, err)
 	}
+
 	answer.Body.Close()
 	http.DefaultClient.CloseIdleConnections()
 	subscribeTopics(t, c, shaped)
 	if _, err := retry(odd.ID); err != nil {
 		t.Fatalf("retry after the conflicting schema was deleted: %v", err)
 	}
+
 	all := readAll(t, c, shaped)
 	if len(all) != 1 || string(all[0].Payload()) != `{"a":"b"}` || all[0].Key() != "k" ||
 		all[0].EventTime().UnixMilli() != 1234567890123 || len(all[0].SchemaVersion()) != 8 {
 		t.Fatalf("got %d messages: %+v", len(all), all)
 	}
+
 	if got := all[0].Properties(); len(got) != 4 || got["unit"] != "C" || got["wayside.edge"] != o.EdgeID ||
 		got["wayside"] != fx.topic("shaped").IncarnationID()+":0" {
 		t.Errorf("properties %v", got)
@@ -722,20 +796,25 @@ func TestCloudDeadLetters(t *testing.T) {
 			local.Property("wayside.dlq.route", "plain"),
 		}}, edge.EntryMetadata{}, fmt.Append(nil, i))
 	}
+
 	ids := idsOf(fx.list(api.DeadLetterQuery{Reason: "by hand"}))
 	if _, err := retry(ids[2]); err != nil {
 		t.Fatal(err)
 	}
+
 	e, err := fx.up.deadLetters.Load(fx.context(), "", ids[0])
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	if _, err := fx.up.resend(fx.context(), e); err != nil {
 		t.Fatal(err)
 	}
+
 	if _, err := retry(ids[0]); err != nil {
 		t.Fatalf("second retry: %v", err)
 	}
+
 	mode := func(m wiretest.Mode) {
 		if err := cloud.proxy.SetMode(m); err != nil {
 			t.Fatal(err)
@@ -745,24 +824,30 @@ func TestCloudDeadLetters(t *testing.T) {
 	if linkDown, err := retry(ids[1]); err == nil || !linkDown {
 		t.Errorf("without a link: %v, %v", linkDown, err)
 	}
+
 	mode(wiretest.Pass)
 	if len(fx.list(api.DeadLetterQuery{Reason: "by hand"}).Messages) != 1 {
 		t.Errorf("dead letters: %+v", fx.list(api.DeadLetterQuery{}))
 	}
+
 	end := time.Now().Add(time.Minute)
 	for err = errNotYet; err != nil && time.Now().Before(end); {
 		_, err = retry(ids[1])
 	}
+
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	var got []string
 	for _, m := range readAll(t, c, target) {
 		got = append(got, string(m.Payload()))
 	}
+
 	if text := strings.Join(got, " "); text != "0 1 2 9 7 8" {
 		t.Errorf("the cloud has %s", text)
 	}
+
 	if left := fx.list(api.DeadLetterQuery{}); len(left.Messages) != 1 || left.Messages[0].ID != large.ID {
 		t.Errorf("remaining dead letters: %+v", left)
 	}
@@ -772,6 +857,7 @@ func TestCloudDeadLetters(t *testing.T) {
 // name.
 func newCloudFixture(t *testing.T, url string) (fx *fixture, target string) {
 	target = fmt.Sprint("link-", time.Now().UnixNano())
+
 	return newFixture(t, func(o *Options) {
 		o.URL = url
 		o.Routes = []Route{{From: "in-a", To: target}}
@@ -786,6 +872,7 @@ func realPulsarURL(t *testing.T) string {
 	if url == "" {
 		t.Fatal("WAYSIDE_PULSAR is not set; run the integration tests with scripts/e2e/uplink/run")
 	}
+
 	return url
 }
 
@@ -796,6 +883,7 @@ func subscribeInCloud(t *testing.T, topic string) pulsar.Consumer {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	t.Cleanup(client.Close)
 	c, err := client.Subscribe(pulsar.ConsumerOptions{
 		Topic:                       topic,
@@ -805,6 +893,7 @@ func subscribeInCloud(t *testing.T, topic string) pulsar.Consumer {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	return c
 }
 
@@ -814,6 +903,7 @@ func receiveInOrder(t *testing.T, c pulsar.Consumer, local, total int) {
 	t.Helper()
 	ctx, cancel := testContext(time.Minute)
 	defer cancel()
+
 	seen := map[int]bool{}
 	last := map[string]int{}
 	for len(seen) < total {
@@ -821,11 +911,13 @@ func receiveInOrder(t *testing.T, c pulsar.Consumer, local, total int) {
 		if err != nil {
 			t.Fatalf("%d of %d messages arrived: %v", len(seen), total, err)
 		}
+
 		i, _ := strconv.Atoi(string(m.Payload()))
 		stream := fmt.Sprint(i%max(local, 1), m.Key())
 		if seen[i] || (m.Key() != "" && i < last[stream]) {
 			t.Fatalf("message %d arrived twice or out of order", i)
 		}
+
 		seen[i] = true
 		last[stream] = i
 	}
@@ -849,18 +941,22 @@ func TestCloudPartitionCounts(t *testing.T) {
 			switch c.cloud {
 			case missing:
 				fx.publishToPartitions(c.local, 0, c.local)
+
 				for k := range c.local {
 					fx.status(sourceTopic(c.local, k), func(s TopicStatus) bool { return s.Sent == 1 })
 				}
+
 				stats := new(realPulsar).admin(t, http.MethodGet, target+"/stats", "")
 				if !strings.Contains(stats, `"msgInCounter":3,`) {
 					t.Errorf("the cloud topic has not received 3 messages: %s", stats)
 				}
+
 				return
 			case 0:
 			default:
 				setPartitions(t, http.MethodPut, target, c.cloud)
 			}
+
 			consumer := subscribeInCloud(t, target)
 			fx.publishToPartitions(c.local, 0, 60)
 			receiveInOrder(t, consumer, c.local, 60)

@@ -56,21 +56,25 @@ func findPulsar(t *testing.T) *realPulsar {
 	if service == "" {
 		t.Fatal("WAYSIDE_PULSAR is not set; run the integration tests with scripts/e2e/uplink/run")
 	}
+
 	u, err := url.Parse(service)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	// Raw mode preserves TCP semantics: a connection never continues after lost bytes. Otherwise a
 	// later send could be stored first, and the earlier ones deduplicated.
 	proxy, err := wiretest.StartProxy(wiretest.ProxyOptions{Target: u.Host, Listen: address, Raw: true})
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	t.Cleanup(func() { proxy.Close() })
 	p := &realPulsar{url: service, run: os.Getenv("WAYSIDE_PULSAR_RUN"), proxy: proxy}
 	if p.run == "" || address == "" {
 		t.Fatal("WAYSIDE_PULSAR_RUN and WAYSIDE_PULSAR_EDGE are missing")
 	}
+
 	return p
 }
 
@@ -82,6 +86,7 @@ func setPartitions(t *testing.T, method, topic string, n int) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	q.Header.Set("Content-Type", "application/json")
 	answer, err := http.DefaultClient.Do(q)
 	if err != nil {
@@ -89,6 +94,7 @@ func setPartitions(t *testing.T, method, topic string, n int) {
 	}
 	defer http.DefaultClient.CloseIdleConnections()
 	defer answer.Body.Close()
+
 	if text, _ := io.ReadAll(answer.Body); answer.StatusCode/100 != 2 {
 		t.Fatalf("%s: %s %s", method, answer.Status, text)
 	}
@@ -101,6 +107,7 @@ func (p *realPulsar) restart(how string) error {
 			return fmt.Errorf("%s %s: %w: %s", p.run, verb, err, out)
 		}
 	}
+
 	return nil
 }
 
@@ -116,7 +123,9 @@ func startFrameProxy(t *testing.T, addresses string, watch func(wiretest.Directi
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	t.Cleanup(func() { p.Close() })
+
 	return p
 }
 
@@ -130,8 +139,10 @@ func TestMain(m *testing.M) {
 			fmt.Fprintln(os.Stderr, "child:", err)
 			os.Exit(1)
 		}
+
 		return
 	}
+
 	// The official client leaks this goroutine if a consumer is closed right after it connects.
 	goleak.VerifyTestMain(m,
 		goleak.IgnoreTopFunction("github.com/apache/pulsar-client-go/pulsar.(*partitionConsumer).grabConn.func1"))
@@ -160,11 +171,13 @@ func (c *childConfig) now() time.Time {
 	if c.Clock == "" {
 		return time.Now()
 	}
+
 	var t time.Time
 	text, err := os.ReadFile(c.Clock)
 	if err = errors.Join(err, t.UnmarshalText(text)); err != nil {
 		panic(err)
 	}
+
 	return t
 }
 
@@ -180,6 +193,7 @@ func (c *childConfig) options() Options {
 	if c.Token != "" {
 		o.Auth.Token = func() (string, error) { return c.Token, nil }
 	}
+
 	o.MaxBatchBytes = c.Bytes
 	o.ReceiptTimeout = 2 * time.Second
 	o.OperationTimeout = 2 * time.Second
@@ -194,9 +208,11 @@ func (c *childConfig) options() Options {
 	if c.DedupWindow > 0 {
 		o.DedupWindow = c.DedupWindow
 	}
+
 	o.Clock = c.now
 	o.Descriptors = visitDescriptors
 	o.DataCap.Monthly = c.Budget
+
 	return o
 }
 
@@ -206,6 +222,7 @@ func runChild(config string) error {
 	if err := json.Unmarshal([]byte(config), &c); err != nil {
 		return err
 	}
+
 	log := slog.New(slog.NewTextHandler(os.Stderr, nil))
 	o := c.options()
 	o.Logger = log
@@ -218,15 +235,18 @@ func runChild(config string) error {
 		so.Quota = c.Quota
 		so.FileLimit = c.Quota + 64<<20
 	}
+
 	store, err := boltstore.Open(so)
 	if err != nil {
 		return err
 	}
+
 	o.Store = store
 	up, err := New(o)
 	if err != nil {
 		return err
 	}
+
 	bo := broker.DefaultOptions()
 	bo.Logger = log
 	bo.Deduplication = true
@@ -238,24 +258,29 @@ func runChild(config string) error {
 		bo.WhenFull = broker.FullDropOldest
 		bo.MaintenanceInterval = 50 * time.Millisecond
 	}
+
 	var disk edge.Store = store
 	if c.Fault {
 		disk = namelessStore{store}
 	}
+
 	broker, err := broker.New(disk, bo)
 	if err != nil {
 		return err
 	}
+
 	po := frontend.DefaultOptions()
 	po.Logger = log
 	server, err := frontend.New(broker, po)
 	if err != nil {
 		return err
 	}
+
 	listener, err := c.listen()
 	if err != nil {
 		return err
 	}
+
 	served := make(chan error, 1)
 	go func() { served <- server.Serve(listener) }()
 	up.Start(broker)
@@ -263,8 +288,10 @@ func runChild(config string) error {
 	_, _ = io.Copy(io.Discard, os.Stdin)
 	ctx, cancel := context.WithTimeout(context.Background(), 20*time.Second)
 	defer cancel()
+
 	err = errors.Join(server.Close(ctx), up.Close(ctx), broker.Close(ctx), store.Close())
 	<-served
+
 	return err
 }
 
@@ -272,6 +299,7 @@ func (c *childConfig) listen() (net.Listener, error) {
 	if c.Inherits {
 		return net.FileListener(os.NewFile(3, "listener"))
 	}
+
 	return net.Listen("tcp", c.Listen)
 }
 
@@ -288,28 +316,35 @@ func startChild(c childConfig, out *os.File) (*child, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	cmd := exec.Command(os.Args[0], "-test.run=^$")
 	cmd.Env = append(os.Environ(), childVariable+"="+string(config))
 	cmd.Stderr = out
 	if c.Inherits {
 		cmd.ExtraFiles = []*os.File{c.listener}
 	}
+
 	stdin, err := cmd.StdinPipe()
 	if err != nil {
 		return nil, err
 	}
+
 	stdout, err := cmd.StdoutPipe()
 	if err != nil {
 		return nil, err
 	}
+
 	if err := cmd.Start(); err != nil {
 		return nil, err
 	}
+
 	if _, err := io.ReadFull(stdout, make([]byte, len("ready\n"))); err != nil {
 		return nil, fmt.Errorf("child did not come up: %w", errors.Join(err, cmd.Wait()))
 	}
+
 	proc := &child{cmd: cmd, stdin: stdin, ended: make(chan error, 1)}
 	go func() { proc.ended <- cmd.Wait() }()
+
 	return proc, nil
 }
 
@@ -318,7 +353,9 @@ func (proc *child) kill() error {
 	if err := proc.cmd.Process.Kill(); err != nil {
 		return err
 	}
+
 	<-proc.ended
+
 	return nil
 }
 
@@ -338,6 +375,7 @@ func (s namelessStore) OpenLog(name edge.TopicName, reserved []string) (edge.Log
 	if err != nil {
 		return nil, err
 	}
+
 	return namelessLog{l}, nil
 }
 
@@ -350,6 +388,7 @@ func (l namelessLog) Cursors() (map[string]edge.CursorState, error) {
 			cursors[name] = state
 		}
 	}
+
 	return cursors, err
 }
 
@@ -372,18 +411,23 @@ func (n numbered) message() *pulsar.ProducerMessage {
 	if r.IntN(100) == 0 {
 		m.Payload = append(m.Payload, strings.Repeat("y", r.IntN(20_000))...)
 	}
+
 	if r.IntN(3) > 0 {
 		m.Key = fmt.Sprint("key-", r.IntN(20))
 	}
+
 	if r.IntN(5) == 0 {
 		m.OrderingKey = fmt.Sprint("order-", r.IntN(5))
 	}
+
 	if r.IntN(4) == 0 {
 		m.EventTime = time.UnixMilli(1_700_000_000_000 + int64(n.i))
 	}
+
 	for k := range r.IntN(3) {
 		m.Properties[fmt.Sprint("p", k)] = fmt.Sprint(r.IntN(1000))
 	}
+
 	return m
 }
 
@@ -406,6 +450,7 @@ func quietClient(url string, patient bool) (pulsar.Client, error) {
 	if patient {
 		o.OperationTimeout = 30 * time.Second
 	}
+
 	return pulsar.NewClient(o)
 }
 
@@ -417,12 +462,15 @@ func (l *load) run(ctx context.Context, c pulsar.Client) error {
 			Topic: l.topic, Name: "sensor-" + l.topic, SendTimeout: -1, MaxPendingMessages: 500,
 			DisableBatching: !l.batched, BatchingMaxPublishDelay: 5 * time.Millisecond, BatchingMaxMessages: 60,
 		})
+
 		return err
 	})
 	if err != nil {
 		return err
 	}
+
 	defer p.Close()
+
 	rng := rand.New(rand.NewPCG(l.seed, 3))
 	var wg sync.WaitGroup
 	failed := make(chan error, 1)
@@ -437,11 +485,14 @@ func (l *load) run(ctx context.Context, c pulsar.Client) error {
 					default:
 					}
 				}
+
 				wg.Done()
 			})
 		l.pause(ctx, rng, begin, i)
 	}
+
 	wg.Wait()
+
 	select {
 	case err := <-failed:
 		return err
@@ -455,6 +506,7 @@ func (l *load) pause(ctx context.Context, rng *rand.Rand, begin time.Time, i int
 	if rng.IntN(100) > 1 && i%300 < 290 {
 		return
 	}
+
 	due := begin.Add(l.spread * time.Duration(i) / time.Duration(l.count))
 	if wait := time.Until(due); wait > 0 {
 		select {
@@ -471,6 +523,7 @@ func retry(ctx context.Context, try func() error) error {
 		if err == nil {
 			return nil
 		}
+
 		select {
 		case <-time.After(200 * time.Millisecond):
 		case <-ctx.Done():
@@ -521,7 +574,9 @@ func compare(ctx context.Context, c pulsar.Client, topic, name string, count int
 	if err != nil {
 		return res, err
 	}
+
 	defer r.Close()
+
 	seen := make([]int, count)
 	last := -1
 	for last < count-1 || r.HasNext() {
@@ -532,21 +587,25 @@ func compare(ctx context.Context, c pulsar.Client, topic, name string, count int
 			res.addProblem("%s: no message after %d: %v", topic, last, err)
 			break
 		}
+
 		i := -1
 		if _, err := fmt.Sscan(m.Properties()["n"], &i); err != nil || i < 0 || i >= count {
 			return res, fmt.Errorf("%s: message without a number: %v", topic, m.Properties())
 		}
+
 		res.arrived++
 		if seen[i]++; seen[i] == 1 && i <= last {
 			res.reordered++
 			res.addProblem("%s: %d arrived after %d", topic, i, last)
 		}
+
 		last = max(last, i)
 		if err := differs(m, numbered{name, i}.message()); err != nil {
 			res.changed++
 			res.addProblem("%s: message %d: %v", topic, i, err)
 		}
 	}
+
 	for i, n := range seen {
 		switch {
 		case n == 0:
@@ -557,6 +616,7 @@ func compare(ctx context.Context, c pulsar.Client, topic, name string, count int
 			res.addProblem("%s: %d arrived %d times", topic, i, n)
 		}
 	}
+
 	return res, nil
 }
 
@@ -566,6 +626,7 @@ func differs(got pulsar.Message, want *pulsar.ProducerMessage) error {
 	delete(properties, downlink.SourceProperty)
 	delete(properties, "wayside.edge")
 	delete(properties, "wayside.topic")
+
 	switch {
 	case !bytes.Equal(got.Payload(), want.Payload):
 		return fmt.Errorf("payload %.40q", got.Payload())
@@ -578,5 +639,6 @@ func differs(got pulsar.Message, want *pulsar.ProducerMessage) error {
 	case !want.EventTime.IsZero() && !got.EventTime().Equal(want.EventTime):
 		return fmt.Errorf("event time %v, want %v", got.EventTime(), want.EventTime)
 	}
+
 	return nil
 }

@@ -46,10 +46,12 @@ func newMetered(t *testing.T, budget int64) *metered {
 	if service == "" {
 		t.Fatal("WAYSIDE_PULSAR is not set; run the integration tests with scripts/e2e/uplink/run")
 	}
+
 	u, err := url.Parse(service)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	m := &metered{link: netnstest.New(t)}
 	cloud := &realPulsar{url: service}
 	m.link.Do(func() error {
@@ -64,13 +66,16 @@ func newMetered(t *testing.T, budget int64) *metered {
 		t.Fatal(err)
 	}
 	defer listener.Close()
+
 	if m.config.listener, err = listener.(*net.TCPListener).File(); err != nil {
 		t.Fatal(err)
 	}
+
 	t.Cleanup(func() { m.config.listener.Close() })
 	m.config.Inherits = true
 	m.config.Budget = budget
 	m.config.Clock = filepath.Join(t.TempDir(), "clock")
+
 	return m
 }
 
@@ -80,6 +85,7 @@ func (m *metered) set(now time.Time) {
 	if err != nil {
 		m.t.Fatal(err)
 	}
+
 	m.now = now
 }
 
@@ -89,18 +95,22 @@ func (m *metered) start() { m.link.Do(func() error { m.startBroker(); return nil
 // advancing near the end of the month.
 func (m *metered) advanceUntilLogged(ctx context.Context, word string) {
 	m.t.Helper()
+
 	for {
 		text, err := os.ReadFile(m.log.Name())
 		if err != nil {
 			m.t.Fatal(err)
 		}
+
 		if i := bytes.Index(text[m.logOffset:], []byte(word)); i >= 0 {
 			m.logOffset += i + len(word)
 			return
 		}
+
 		if m.now.Day() < 26 {
 			m.set(m.now.AddDate(0, 0, 3))
 		}
+
 		select {
 		case <-time.After(100 * time.Millisecond):
 		case <-ctx.Done():
@@ -131,10 +141,12 @@ func (m *metered) persistedUsage() (bound int64) {
 	if err := os.CopyFS(o.Path, os.DirFS(m.config.Data)); err != nil {
 		m.t.Fatal(err)
 	}
+
 	store, err := boltstore.Open(o)
 	if err != nil {
 		m.t.Fatal(err)
 	}
+
 	var value string
 	err = errors.Join(store.ScanValues("uplink/spent", func(_ string, v []byte) bool {
 		value = string(v)
@@ -143,6 +155,7 @@ func (m *metered) persistedUsage() (bound int64) {
 	if _, scanErr := fmt.Sscan(value, new(int), &bound); err != nil || scanErr != nil {
 		m.t.Fatalf("read the persisted usage %q: %v", value, errors.Join(err, scanErr))
 	}
+
 	return bound
 }
 
@@ -155,21 +168,25 @@ func TestCloudDataCap(t *testing.T) {
 	m := newMetered(t, budget)
 	ctx, cancel := context.WithTimeout(context.Background(), m.workload.limit)
 	defer cancel()
+
 	m.subscribeAll(ctx)
 	if err := m.cloud.proxy.SetMode(wiretest.Reset); err != nil {
 		t.Fatal(err)
 	}
+
 	m.set(time.Date(2026, time.December, 1, 0, 0, 0, 0, time.UTC))
 	m.start()
 	if err := errors.Join(m.publish(ctx), m.broker.stop(), m.cloud.proxy.SetMode(wiretest.Pass)); err != nil {
 		t.Fatal(err)
 	}
+
 	for month := range 2 {
 		before := m.link.Transferred()
 		least := int64(budget * 97 / 100)
 		m.set(time.Date(2027, time.January+time.Month(month), 1, 0, 0, 0, 0, time.UTC))
 		if month == 0 {
 			m.start()
+
 			for cut := range int64(5) {
 				m.await(ctx, before+budget*(cut+1)/8)
 				m.cloud.proxy.ResetAll()
@@ -182,9 +199,11 @@ func TestCloudDataCap(t *testing.T) {
 			if wasted < 0 || wasted > budget/2 {
 				t.Errorf("the persisted usage exceeds the traffic by %d bytes, want 0 to %d", wasted, budget/2)
 			}
+
 			m.start()
 			least -= wasted
 		}
+
 		m.advanceUntilLogged(ctx, usedUp)
 		time.Sleep(300 * time.Millisecond) // count any late traffic
 		spent := m.link.Transferred() - before
@@ -193,15 +212,18 @@ func TestCloudDataCap(t *testing.T) {
 			t.Errorf("month %d: transferred %d bytes, want just under %d", month+1, spent, budget)
 		}
 	}
+
 	m.config.Budget = 0
 	if err := m.broker.stop(); err != nil {
 		t.Error(err)
 	}
+
 	m.start()
 	if cloud := m.compareAll(ctx, m.cloud.url, m.target); !cloud.clean() {
 		m.showLog()
 		t.Errorf("cloud: %v", &cloud)
 	}
+
 	if err := m.broker.stop(); err != nil {
 		t.Error(err)
 	}
@@ -218,6 +240,7 @@ func (s secrets) read(name string) []byte {
 	if err != nil {
 		s.t.Fatal(err)
 	}
+
 	return data
 }
 
@@ -228,6 +251,7 @@ func token(key []byte, subject string, until time.Time) string {
 		encode(fmt.Appendf(nil, `{"sub":%q,"exp":%d}`, subject, until.Unix()))
 	sign := hmac.New(sha256.New, key)
 	sign.Write([]byte(text))
+
 	return text + "." + encode(sign.Sum(nil))
 }
 
@@ -240,11 +264,13 @@ func grant(t *testing.T, namespace, role string) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	request.Header.Set("Content-Type", "application/json")
 	answer, err := http.DefaultClient.Do(request)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	answer.Body.Close()
 	if answer.StatusCode/100 != 2 {
 		t.Fatalf("granting %s: %s", role, answer.Status)
@@ -258,11 +284,13 @@ func TestCloudLogin(t *testing.T) {
 	if cloud == "" {
 		t.Fatal("WAYSIDE_PULSAR_TLS is not set; run the integration tests with scripts/e2e/uplink/run")
 	}
+
 	s := secrets{t, os.Getenv("WAYSIDE_PULSAR_KEYS")}
 	device, err := tls.LoadX509KeyPair(filepath.Join(s.dir, "device.pem"), filepath.Join(s.dir, "device.key"))
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	key := s.read("secret")
 	hour := time.Now().Add(time.Hour)
 	is := startIssuer(t)
@@ -275,6 +303,7 @@ func TestCloudLogin(t *testing.T) {
 		o.RefusedBackoffMax = time.Second
 		o.Auth = a
 		o.Auth.Roots = func() ([]byte, error) { return s.read("cloud.pem"), nil }
+
 		return o
 	}
 	for role, a := range map[string]Auth{
@@ -287,17 +316,20 @@ func TestCloudLogin(t *testing.T) {
 			fx := &fixture{t: t, cloud: startFakeCloud(t), store: edgetest.NewMemStore()}
 			fx.start(options(a))
 			defer fx.stop()
+
 			fx.publish("in-a", 0, 3)
 			st := fx.status("in-a", inState(api.Refused))
 			if !strings.HasPrefix(st.Reason, "the cloud does not allow producing to this topic") {
 				t.Errorf("%+v", st)
 			}
+
 			grant(t, "public/default", role)
 			if st := fx.awaitDrained("in-a"); st.Sent != 3 {
 				t.Errorf("%+v", st)
 			}
 		})
 	}
+
 	for name, c := range map[string]struct {
 		a    Auth
 		want string
@@ -322,6 +354,7 @@ func TestCloudLogin(t *testing.T) {
 			}
 		})
 	}
+
 	untrusted := options(Auth{Certificate: func() (*tls.Certificate, error) { c, _ := selfSigned(t); return &c, nil }})
 	_, err = Probe(context.Background(), untrusted)
 	if err == nil || !strings.Contains(err.Error(), "the client certificate for 127.0.0.1 is valid until") {
@@ -335,6 +368,7 @@ func subscribeTopics(t *testing.T, c pulsar.Client, topics ...string) {
 	t.Helper()
 	ctx, cancel := testContext(time.Minute)
 	defer cancel()
+
 	for _, topic := range topics {
 		err := retry(ctx, func() error {
 			s, err := c.Subscribe(pulsar.ConsumerOptions{
@@ -345,6 +379,7 @@ func subscribeTopics(t *testing.T, c pulsar.Client, topics ...string) {
 			if err == nil {
 				s.Close()
 			}
+
 			return err
 		})
 		if err != nil {
@@ -361,15 +396,19 @@ func readAll(t *testing.T, c pulsar.Client, topic string) (all []pulsar.Message)
 		t.Fatal(err)
 	}
 	defer r.Close()
+
 	ctx, cancel := testContext(time.Minute)
 	defer cancel()
+
 	for r.HasNext() {
 		m, err := r.Next(ctx)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		all = append(all, m)
 	}
+
 	return all
 }
 
@@ -383,6 +422,7 @@ func TestCloudReload(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer c.Close()
+
 	rng := rand.New(rand.NewPCG(seedOf(t), 7))
 	stamp := fmt.Sprintf("reload-%d-", time.Now().UnixNano())
 	targets := []string{stamp + "moving-0", stamp + "moving-1", stamp + "dressed", stamp + "still"}
@@ -403,6 +443,7 @@ func TestCloudReload(t *testing.T) {
 		if i%4 == 3 {
 			all[1].DeadLetterTopic = "elsewhere"
 		}
+
 		return all
 	}
 	dir := filepath.Join(t.TempDir(), "data")
@@ -421,10 +462,12 @@ func TestCloudReload(t *testing.T) {
 				fx.publish(topic, sent, sent+n)
 				continue
 			}
+
 			for i := sent; i < sent+n; i += 10 {
 				fx.batch(topic, i, i+10)
 			}
 		}
+
 		sent += n
 	}
 	const parts = each / 100
@@ -432,19 +475,23 @@ func TestCloudReload(t *testing.T) {
 		published := make(chan struct{}, parts)
 		go func() {
 			defer close(published)
+
 			for range parts {
 				part(each / (2 * parts))
 				published <- struct{}{}
 			}
 		}()
+
 		for i := from; i < to; i++ { // reload at random points during publishing
 			for range 1 + rng.IntN(parts/(reloads/2)) {
 				<-published
 			}
+
 			if err := fx.up.Reload(routes(i), 0); err != nil {
 				t.Error(err)
 			}
 		}
+
 		for range published { // wait for the publisher
 		}
 	}
@@ -452,6 +499,7 @@ func TestCloudReload(t *testing.T) {
 	if err := fx.up.Pause(fx.context(), ""); err != nil {
 		t.Fatal(err)
 	}
+
 	fx.close()
 	child.Routes = routes(reloads / 2)
 	fx = newDiskFixture(t, dir, child.options())
@@ -460,16 +508,20 @@ func TestCloudReload(t *testing.T) {
 	if now := len(readAll(t, c, targets[3])); now != before {
 		t.Errorf("%d messages arrived while paused, want 0", now-before)
 	}
+
 	if err := fx.up.Resume(fx.context(), ""); err != nil {
 		t.Fatal(err)
 	}
+
 	fx.drained()
+
 	for i := range 3 { // reload a few more times while forwarding
 		part(each / 60)
 		if err := fx.up.Reload(routes(i), 0); err != nil {
 			t.Error(err)
 		}
 	}
+
 	fx.drained()
 	seen := map[string]map[string]int{}
 	for i, target := range targets {
@@ -477,6 +529,7 @@ func TestCloudReload(t *testing.T) {
 		if seen[topic] == nil {
 			seen[topic] = map[string]int{}
 		}
+
 		last := -1
 		n := 0
 		for _, m := range readAll(t, c, target) {
@@ -484,25 +537,31 @@ func TestCloudReload(t *testing.T) {
 			if _, err := fmt.Sscan(string(m.Payload()), &k); err != nil {
 				t.Fatal(err)
 			}
+
 			if k <= last {
 				t.Errorf("%s: %d arrived after %d", target, k, last)
 			}
+
 			last = k
 			seen[topic][string(m.Payload())]++
 			n++
 		}
+
 		t.Logf("%s: %d messages", target, n)
 	}
+
 	for topic, numbers := range seen {
 		if len(numbers) != sent {
 			t.Errorf("%s: %d of %d messages", topic, len(numbers), sent)
 		}
+
 		for k, n := range numbers {
 			if n != 1 {
 				t.Errorf("%s: %s arrived %d times, want once", topic, k, n)
 			}
 		}
 	}
+
 	for _, s := range fx.up.Status().Topics {
 		t.Logf("%s: %d sent, %d duplicates, %d conflicts, %d dead letters",
 			s.Topic, s.Sent, s.Duplicates, s.NameConflicts, s.DeadLetters)

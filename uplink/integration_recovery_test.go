@@ -31,6 +31,7 @@ func (p *realPulsar) admin(t *testing.T, method, path, body string) string {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	request.Header.Set("Content-Type", "application/json")
 	answer, err := http.DefaultClient.Do(request)
 	if err != nil {
@@ -38,10 +39,12 @@ func (p *realPulsar) admin(t *testing.T, method, path, body string) string {
 	}
 	defer http.DefaultClient.CloseIdleConnections()
 	defer answer.Body.Close()
+
 	text := new(strings.Builder)
 	if err := answer.Write(text); err != nil || answer.StatusCode >= 300 {
 		t.Fatalf("%s %s: %v: %s", method, path, err, text)
 	}
+
 	return text.String()
 }
 
@@ -58,6 +61,7 @@ func (p *realPulsar) deduplicate(t *testing.T, topic string, partitions int, on 
 	t.Helper()
 	ctx, cancel := testContext(20 * time.Second)
 	defer cancel()
+
 	p.admin(t, http.MethodPost, topic+"/deduplicationEnabled", fmt.Sprint(on))
 	err := retry(ctx, func() error {
 		for i := range max(1, partitions) {
@@ -65,10 +69,12 @@ func (p *realPulsar) deduplicate(t *testing.T, topic string, partitions int, on 
 			if partitions > 0 {
 				name += fmt.Sprint("-partition-", i)
 			}
+
 			if strings.Contains(p.admin(t, http.MethodGet, name+"/internalStats", ""), `"pulsar.dedup"`) != on {
 				return errNotYet
 			}
 		}
+
 		return nil
 	})
 	if err != nil {
@@ -86,6 +92,7 @@ func TestCloudLosesDeduplicationState(t *testing.T) {
 		rounds = 100
 		topics = 4
 	}
+
 	sc := newScenario(t, cloud, workload{
 		topics:   topics,
 		messages: 1600 * rounds,
@@ -94,6 +101,7 @@ func TestCloudLosesDeduplicationState(t *testing.T) {
 	sc.config.DedupWindow = 1
 	ctx, cancel := context.WithTimeout(t.Context(), time.Duration(rounds)*10*time.Second)
 	defer cancel()
+
 	sc.subscribeAll(ctx)
 	sc.startBroker()
 	published := make(chan error, 1)
@@ -110,15 +118,18 @@ func TestCloudLosesDeduplicationState(t *testing.T) {
 			`"entriesAddedCounter":0,`) {
 			return errNotYet
 		}
+
 		return nil
 	}); err != nil {
 		t.Fatal(err)
 	}
+
 	for range rounds {
 		time.Sleep(time.Duration(sc.rng.IntN(500)) * time.Millisecond)
 		if sc.rng.IntN(2) == 0 {
 			cloud.proxy.SetRate(20<<10 + sc.rng.IntN(100<<10))
 		}
+
 		mode(wiretest.DropDown)
 		time.Sleep(time.Duration(sc.rng.IntN(700)) * time.Millisecond)
 		cloud.proxy.ResetAll()
@@ -128,23 +139,29 @@ func TestCloudLosesDeduplicationState(t *testing.T) {
 			sc.kill()
 			sc.startBroker()
 		}
+
 		for i := range sc.workload.topics {
 			partitions := 0
 			if sc.shape(i) == partitioned {
 				partitions = 3
 			}
+
 			cloud.resetDeduplication(t, sc.target(i), partitions)
 		}
+
 		mode(wiretest.Pass)
 	}
+
 	if err := <-published; err != nil {
 		t.Fatal(err)
 	}
+
 	got := sc.compareAll(ctx, cloud.url, sc.target)
 	logged, err := os.ReadFile(sc.log.Name())
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	read := strings.Count(string(logged), "read back the cloud topic")
 	inconclusive := strings.Count(string(logged), "at least once")
 	t.Logf("%v; %d conclusive and %d inconclusive read-backs", &got, read, inconclusive)
@@ -154,6 +171,7 @@ func TestCloudLosesDeduplicationState(t *testing.T) {
 		sc.showLog()
 		t.Error("want a read-back, no loss, and no duplicates unless a read-back was inconclusive")
 	}
+
 	if err := sc.broker.stop(); err != nil {
 		t.Error(err)
 	}
@@ -179,26 +197,31 @@ func TestCloudReadBackWithoutConfirmedMessage(t *testing.T) {
 	if err := p.SetMode(wiretest.Refuse); err != nil {
 		t.Fatal(err)
 	}
+
 	p.ResetAll()
 	p.DropFrames(nil)
 	cloud.resetDeduplication(t, topic, 0)
 	if err := p.SetMode(wiretest.Pass); err != nil {
 		t.Fatal(err)
 	}
+
 	fx.publish("in", 100, 120)
 	fx.drained()
 	if got, _ := payloads(t, cloud.client(t), topic); got != count(0, 120) {
 		t.Errorf("the cloud has %s", got)
 	}
+
 	if s := fx.up.Status().Topics[0]; s.Repeated > 0 || s.Duplicates == 0 {
 		t.Errorf("%+v", s)
 	}
+
 	fx.close()
 }
 
 // replace replaces the cloud by an empty one at the same address.
 func (p *realPulsar) replace(t *testing.T) {
 	t.Helper()
+
 	for _, verb := range []string{"kill", "start"} {
 		cmd := exec.Command(p.run, verb)
 		cmd.Env = append(os.Environ(), "PULSAR_KEEP=0")
@@ -219,6 +242,7 @@ func TestCloudRecreated(t *testing.T) {
 	if os.Getenv("WAYSIDE_RUN") == "full" {
 		recreate["cloud"] = func(string) { cloud.replace(t) }
 	}
+
 	for what, remove := range recreate {
 		for _, memory := range []time.Duration{1, 5 * time.Hour} {
 			t.Run(fmt.Sprint(what, " ", memory), func(t *testing.T) {
@@ -252,6 +276,7 @@ func TestCloudRecreated(t *testing.T) {
 				if got, _ := payloads(t, cloud.client(t), topic); got != count(20, 150) {
 					t.Errorf("topic recreated during an outage has %s", got)
 				}
+
 				if s := fx.up.Status().Topics[0]; s.Repeated == 0 || s.NameConflicts > 0 {
 					t.Errorf("%+v", s)
 				}
@@ -263,6 +288,7 @@ func TestCloudRecreated(t *testing.T) {
 				if got, _ := payloads(t, cloud.client(t), topic); got != count(150, 300) {
 					t.Errorf("topic recreated with an open producer has %s", got)
 				}
+
 				fx.close()
 			})
 		}
@@ -274,11 +300,13 @@ func (fx *diskFixture) cloudHas(cloud *realPulsar, topic string, n int) {
 	fx.t.Helper()
 	ctx, cancel := testContext(20 * time.Second)
 	defer cancel()
+
 	c := cloud.client(fx.t)
 	if err := retry(ctx, func() error {
 		if len(readAll(fx.t, c, topic)) < n {
 			return errNotYet
 		}
+
 		return nil
 	}); err != nil {
 		fx.t.Fatal(err)
@@ -319,6 +347,7 @@ func TestCloudRestoredStore(t *testing.T) {
 			if out, err := exec.Command("cp", "-a", dir, other).CombinedOutput(); err != nil {
 				t.Fatalf("%v: %s", err, out)
 			}
+
 			mode(wiretest.Pass)
 
 			fx = newDiskFixture(t, dir, config.options())
@@ -334,6 +363,7 @@ func TestCloudRestoredStore(t *testing.T) {
 			case "copy":
 				dir = other
 			}
+
 			fx = newDiskFixture(t, dir, config.options())
 			fx.publish("in", 1000, 1090)
 			fx.drained()
@@ -341,9 +371,11 @@ func TestCloudRestoredStore(t *testing.T) {
 			if want := count(0, 180) + " " + count(1000, 1090); got != want || len(twice) > 0 {
 				t.Errorf("the cloud has %s; duplicates: %v", got, twice)
 			}
+
 			if s := fx.up.Status().Topics[0]; s.NameConflicts != 0 || s.Repeated != 0 {
 				t.Errorf("%+v", s)
 			}
+
 			fx.close()
 		})
 	}
@@ -364,19 +396,24 @@ func TestCloudClonedStore(t *testing.T) {
 	if err := os.CopyFS(dir+"-clone", os.DirFS(dir)); err != nil {
 		t.Fatal(err)
 	}
+
 	config.URL = cloud.url
 	twins := []*diskFixture{newDiskFixture(t, dir, config.options()), newDiskFixture(t, dir+"-clone", config.options())}
+
 	for round := range 2 {
 		for i, fx := range twins {
 			fx.publish("in", 100+100*round+50*i, 150+100*round+50*i)
 		}
+
 		for _, fx := range twins {
 			fx.drained()
 		}
 	}
+
 	if got, twice := payloads(t, c, topic); len(strings.Fields(got)) != 300 || len(twice) > 0 {
 		t.Errorf("the cloud has %s; duplicates: %v", got, twice)
 	}
+
 	for _, fx := range twins {
 		fx.close()
 	}
@@ -403,6 +440,7 @@ func TestCloudProducerNameConflict(t *testing.T) {
 	name := readAll(t, c, topic)[2].ProducerName()
 	ctx, cancel := testContext(20 * time.Second)
 	defer cancel()
+
 	var twin pulsar.Producer
 	err := retry(ctx, func() (err error) {
 		twin, err = c.CreateProducer(pulsar.ProducerOptions{
@@ -411,24 +449,29 @@ func TestCloudProducerNameConflict(t *testing.T) {
 			DisableBatching: true,
 			SendTimeout:     -1,
 		})
+
 		return err
 	})
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	defer twin.Close()
+
 	fx.publish("in", 3, 4)
 	sequence := int64(4)
 	_, err = twin.Send(ctx, &pulsar.ProducerMessage{Payload: []byte("of the twin"), SequenceID: &sequence})
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	fx.publish("in", 4, 9)
 	fx.drained()
 	got, _ := payloads(t, c, topic)
 	if want := "0 1 2 of the twin " + count(3, 9); got != want {
 		t.Errorf("the cloud has %s", got)
 	}
+
 	if s := fx.up.Status().Topics[0]; s.NameConflicts != 1 {
 		t.Errorf("%+v", s)
 	}
@@ -447,10 +490,12 @@ func TestCloudTopicSizeLimitDeadLettersOnlyTheLargeMessage(t *testing.T) {
 				if !strings.HasSuffix(cloud.admin(t, http.MethodGet, topic+"/maxMessageSize", ""), "20000") {
 					return errNotYet
 				}
+
 				return nil
 			}); err != nil {
 				t.Fatal(err)
 			}
+
 			r.From = "in"
 			r.To = topic
 			o := DefaultOptions()
@@ -461,6 +506,7 @@ func TestCloudTopicSizeLimitDeadLettersOnlyTheLargeMessage(t *testing.T) {
 			if err := fx.up.Pause(t.Context(), ""); err != nil {
 				t.Fatal(err)
 			}
+
 			large := make([]byte, 25_000)
 			rand.Read(large)
 			fx.publish("in", 0, 150)
@@ -469,16 +515,19 @@ func TestCloudTopicSizeLimitDeadLettersOnlyTheLargeMessage(t *testing.T) {
 			if err := fx.up.Resume(t.Context(), ""); err != nil {
 				t.Fatal(err)
 			}
+
 			begin := time.Now()
 			fx.drained()
 			t.Logf("drained in %v", time.Since(begin).Round(time.Millisecond))
 			if got, _ := payloads(t, c, topic); got != count(0, 150)+" "+count(151, 600) {
 				t.Errorf("the cloud has %s", got)
 			}
+
 			// Without a reconnect there was no backoff and no receipt timeout to wait for.
 			if s := fx.up.Status().Topics[0]; s.DeadLetters != 1 || s.Reconnects+s.Repeated > 0 {
 				t.Errorf("%+v", s)
 			}
+
 			fx.close()
 		})
 	}
@@ -495,6 +544,7 @@ func TestCloudRestoredBackupDoesNotResendWhatTheOriginalSent(t *testing.T) {
 			if partitions > 0 {
 				setPartitions(t, http.MethodPut, topic, partitions)
 			}
+
 			subscribeTopics(t, c, topic)
 			config := childConfig{URL: cloud.url, Routes: []Route{{From: "other", To: "other"}}}
 			fx := newDiskFixture(t, dir, config.options())
@@ -506,16 +556,20 @@ func TestCloudRestoredBackupDoesNotResendWhatTheOriginalSent(t *testing.T) {
 				fx = newDiskFixture(t, dir, config.options())
 				ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 				defer cancel()
+
 				if err := retry(ctx, func() error {
 					if s := fx.up.Status().Topics; len(s) != 1 || s[0].Sent+s[0].Duplicates < 300 {
 						return fmt.Errorf("not drained: %+v", s)
 					}
+
 					return nil
 				}); err != nil {
 					t.Fatal(err)
 				}
+
 				fx.close()
 			}
+
 			if all := readAll(t, c, topic); len(all) != 300 {
 				t.Errorf("the cloud has %d messages, want 300", len(all))
 			}
@@ -534,8 +588,10 @@ func payloads(t *testing.T, c pulsar.Client, topic string) (text string, twice [
 		if seen[p] {
 			twice = append(twice, p)
 		}
+
 		seen[p] = true
 		all = append(all, p)
 	}
+
 	return strings.Join(all, " "), twice
 }

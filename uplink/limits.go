@@ -33,6 +33,7 @@ func limitOf(bytesPerSecond int64) rate.Limit {
 	if bytesPerSecond <= 0 {
 		return rate.Inf
 	}
+
 	return rate.Limit(bytesPerSecond)
 }
 
@@ -40,16 +41,19 @@ func rateOf(l *rate.Limiter) int64 {
 	if l.Limit() == rate.Inf {
 		return 0
 	}
+
 	return int64(l.Limit())
 }
 
 // updateLimitersLocked creates or updates the rate limiter of each route in t, and their shares of the data cap.
 func (u *Uplink) updateLimitersLocked(t *route.Table) {
 	u.dataCap.SetPriority(slices.ContainsFunc(t.Routes, (*route.Rule).High))
+
 	for _, r := range t.Routes {
 		if u.limits[r.Name] == nil {
 			u.limits[r.Name] = rate.NewLimiter(rate.Inf, rateBurstBytes)
 		}
+
 		u.limits[r.Name].SetLimit(limitOf(r.RateLimit))
 	}
 }
@@ -68,6 +72,7 @@ func reserveRate(l *rate.Limiter, bytes int, now time.Time) time.Duration {
 		longest = l.ReserveN(now, n).DelayFrom(now)
 		bytes -= n
 	}
+
 	return longest
 }
 
@@ -76,6 +81,7 @@ func (u *Uplink) SetDataCap(c DataCap) error {
 	if err := u.dataCap.SetLimits(c); err != nil {
 		return fmt.Errorf("uplink: %w", err)
 	}
+
 	return nil
 }
 
@@ -111,6 +117,7 @@ func (s *stream) capReserved() string {
 	if s.route.High() {
 		return ""
 	}
+
 	return s.link.dataCap.NormalBlocked()
 }
 
@@ -135,5 +142,6 @@ func (u *Uplink) dataCapStatus(topics []TopicStatus) api.DataCapStatus {
 	if unsent > stored { // users compare it with the stored size of the backlog
 		status.Later = int64(float64(status.Later) / float64(unsent) * float64(stored))
 	}
+
 	return status
 }

@@ -49,9 +49,11 @@ func (l *link) blockedReason() string {
 	if b := l.dataCap.Blocked(); b != nil {
 		return b.Reason
 	}
+
 	if r := l.broker.Clock().Status(); r.Lost {
 		return "waiting for time: " + r.Reason
 	}
+
 	return ""
 }
 
@@ -65,6 +67,7 @@ func (l *link) publishTime(meta *edge.EntryMetadata) int64 {
 	if skew := meta.PublishTime - meta.ReceiveTime; skew > sameClockTolerance || skew < -sameClockTolerance {
 		return meta.PublishTime
 	}
+
 	return meta.PublishTime + l.broker.Clock().ReceivedAt(meta) - meta.ReceiveTime
 }
 
@@ -74,9 +77,11 @@ func (l *link) stateChanged(state, old api.State, name, reason string, attrs ...
 	if state.Failing() && reason != "" {
 		l.lastError.Store(&LastError{l.opts.Clock(), name, reason})
 	}
+
 	if state == old || (!state.Failing() && !old.Failing()) {
 		return
 	}
+
 	l.opts.Logger.Debug("uplink state changed", append(attrs, "reason", reason, "state", string(state))...)
 	if l.opts.OnStateChange != nil {
 		l.opts.OnStateChange()

@@ -45,6 +45,7 @@ func TestForwardingWaitsForValidClock(t *testing.T) {
 		if publish == 0 {
 			publish = meta.ReceiveTime
 		}
+
 		fx.put("in-a", &pulsarpb.MessageMetadata{PublishTime: proto.Uint64(uint64(publish))}, meta,
 			[]byte(strconv.Itoa(n)))
 		n++
@@ -55,6 +56,7 @@ func TestForwardingWaitsForValidClock(t *testing.T) {
 	if !strings.HasPrefix(s.Reason, "waiting for time: clock is before 2032-05-18") {
 		t.Errorf("reason %q", s.Reason)
 	}
+
 	up.Add(int64(time.Minute))
 	now.Store(realTime.UnixNano())
 	stamped(0)
@@ -65,6 +67,7 @@ func TestForwardingWaitsForValidClock(t *testing.T) {
 			got = append(got, time.UnixMilli(m.event).Sub(realTime))
 		}
 	}
+
 	want := []time.Duration{-time.Minute, 0, 0}
 	for i, d := range got {
 		if near := d - want[i]; near < -time.Second || near > time.Second {
@@ -72,6 +75,7 @@ func TestForwardingWaitsForValidClock(t *testing.T) {
 			break
 		}
 	}
+
 	fx.cloud.set(func() {
 		if fx.cloud.accepts != 2 { // the uplink's handshake and the official client's
 			t.Errorf("got %d connections, want 2", fx.cloud.accepts)
@@ -121,9 +125,11 @@ func TestTaskGroupAllowsGoDuringWait(t *testing.T) {
 			}
 		})
 	}
+
 	for range 1000 {
 		g.Wait()
 	}
+
 	close(stop)
 	both.Wait()
 	ended := false

@@ -37,6 +37,7 @@ func TestFailedLookupReportsTheAnswer(t *testing.T) {
 					if got.GetType() != c.request {
 						return nil
 					}
+
 					return &pulsarpb.CommandLookupTopicResponse{
 						RequestId: new(max(got.GetLookupTopic().GetRequestId(),
 							got.GetPartitionMetadata().GetRequestId())),

@@ -38,6 +38,7 @@ func (m *message) size() int {
 	for _, p := range m.Properties {
 		n += len(p.Key) + len(p.Value) + 6
 	}
+
 	return n
 }
 
@@ -59,10 +60,12 @@ func (m *message) keepAsStored() (err error) {
 	if m.SingleMessage, err = m.header.AsSingle(); err != nil {
 		return err
 	}
+
 	var meta pulsarpb.MessageMetadata
 	if err := proto.Unmarshal(m.header.Metadata, &meta); err != nil {
 		return err
 	}
+
 	m.format = &pulsarpb.MessageMetadata{
 		Compression:        meta.Compression,
 		UncompressedSize:   meta.UncompressedSize,
@@ -71,6 +74,7 @@ func (m *message) keepAsStored() (err error) {
 		EncryptionParam:    meta.EncryptionParam,
 		EncryptionAlgo:     meta.EncryptionAlgo,
 	}
+
 	return nil
 }
 
@@ -81,6 +85,7 @@ func (m *message) unbatchedHeader() *pulsarpb.MessageMetadata {
 	if m.format != nil {
 		proto.Merge(header, m.format)
 	}
+
 	return header
 }
 
@@ -89,6 +94,7 @@ func (m *message) deliverAt() *int64 {
 	if m.entry.Meta.DeliverAt <= 0 {
 		return nil
 	}
+
 	return new(m.entry.Meta.DeliverAt)
 }
 
@@ -163,40 +169,49 @@ func (s *source) addProperties(m *message, buffer []wire.Property) []wire.Proper
 	if m.EventTime == 0 {
 		m.EventTime = max(s.link.publishTime(meta), 0)
 	}
+
 	m.altered = 0
 	m.altered.addIf(m.header.HasReplicatedFrom, AlteredReplicatedFrom)
 	m.altered.addIf(len(meta.Schema) > 0 && (m.schema == nil || m.schema.file != ""), AlteredSchemaVersion)
 	if m.hasProperty(edge.ExpiryProperty) && !m.hasProperty(edge.ExpiryStartProperty) {
 		m.setProperty(edge.ExpiryStartProperty, strconv.FormatInt(s.link.broker.Clock().ReceivedAt(meta), 10))
 	}
+
 	provenance := s.route.Provenance
 	if provenance != route.ProvenanceNone {
 		m.setProperty(originProperty, s.topic().IncarnationID()+":"+strconv.FormatUint(m.index(), 10))
 	}
+
 	if s.route.AddsEdge() {
 		m.setProperty("wayside.edge", s.link.opts.EdgeID)
 	}
+
 	if s.route.AddsTopic() {
 		m.setProperty("wayside.topic", s.sourceName().String())
 	}
+
 	if provenance == route.ProvenanceFull {
 		entry := m.entry.Position.String()
 		if meta.Batch {
 			entry += ":" + strconv.Itoa(m.Index)
 		}
+
 		producer, _ := edge.SplitProducerKey(meta.Producer)
 		if s.name.IsRouteQueue() { // the copier is not the producer
 			producer = string(m.header.ProducerName)
 		}
+
 		m.setProperty("wayside.entry", entry)
 		m.setProperty("wayside.published", strconv.FormatInt(meta.PublishTime, 10))
 		m.setProperty("wayside.producer", producer)
 		m.setProperty("wayside.sequence", strconv.FormatInt(m.SequenceID, 10))
 	}
+
 	if m.altered != 0 {
 		m.altered.addIf(m.hasProperty(alteredProperty), AlteredReservedProperty)
 		m.setProperty(alteredProperty, m.altered.String())
 	}
+
 	return m.Properties
 }
 
@@ -212,6 +227,7 @@ func (m *message) setProperty(name, value string) {
 			m.altered.addIf(true, AlteredReservedProperty)
 		}
 	}
+
 	both := append(append(make([]byte, 0, len(name)+len(value)), name...), value...)
 	m.Properties = append(m.Properties, wire.Property{Key: both[:len(name)], Value: both[len(name):]})
 }
@@ -259,6 +275,7 @@ func (set alterations) String() string {
 			names = append(names, a.String())
 		}
 	}
+
 	return strings.Join(names, ",")
 }
 
@@ -267,6 +284,7 @@ func (m *message) countAlterations(b *batch) {
 	if m.altered == 0 {
 		return
 	}
+
 	b.counts.Altered++
 	for a := range NumAlterations {
 		if m.altered.has(a) {

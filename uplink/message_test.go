@@ -42,6 +42,7 @@ func (fx *fixture) sendZstd(topic string, meta *pulsarpb.MessageMetadata, payloa
 	if err != nil {
 		fx.t.Fatal(err)
 	}
+
 	meta.Compression = pulsarpb.CompressionType_ZSTD.Enum()
 	meta.UncompressedSize = proto.Uint32(uint32(len(payload)))
 	fx.send(topic, meta, encoder.EncodeAll(payload, nil))
@@ -55,6 +56,7 @@ func (fx *fixture) addSchema(topic string, typ int32, definition string) []byte 
 	if err != nil {
 		fx.t.Fatal(err)
 	}
+
 	return binary.BigEndian.AppendUint64(nil, uint64(version))
 }
 
@@ -82,6 +84,7 @@ func messagesOf(frames []fakeEntry) (all []fakeMessage) {
 	for _, f := range frames {
 		all = append(all, f.messages...)
 	}
+
 	return all
 }
 
@@ -93,12 +96,14 @@ func (fx *fixture) hasProblem(code string) bool {
 // retryAll sends all dead letters again.
 func (fx *fixture) retryAll() {
 	fx.t.Helper()
+
 	for _, m := range fx.list(api.DeadLetterQuery{}).Messages {
 		ctx := fx.context()
 		_, linkDown, err := fx.up.RetryDeadLetter(ctx, "", m.ID)
 		for err != nil && linkDown && ctx.Err() == nil { // a loaded machine can exceed the fixture's short timeouts
 			_, linkDown, err = fx.up.RetryDeadLetter(ctx, "", m.ID)
 		}
+
 		if err != nil {
 			fx.t.Fatalf("retry of %q: %v", m.Reason, err)
 		}
@@ -114,12 +119,14 @@ func TestNullAndEmptyValuesStayDistinct(t *testing.T) {
 	for _, single := range []*pulsarpb.SingleMessageMetadata{{NullValue: new(true)}, {CompactedOut: new(true)}, {}} {
 		batch, _ = wire.AppendSingle(batch, single, nil)
 	}
+
 	fx.send("in-a", &pulsarpb.MessageMetadata{NumMessagesInBatch: proto.Int32(3)}, batch)
 	fx.awaitDrained("in-a")
 	var got []bool
 	for _, m := range messagesOf(fx.cloud.frames(t, "out-a", 4)) {
 		got = append(got, m.null)
 	}
+
 	if want := []bool{true, false, true, false}; !slices.Equal(got, want) {
 		t.Errorf("null flags are %v, want %v", got, want)
 	}
@@ -169,18 +176,21 @@ func TestAlteredMessagesAreMarkedAndCounted(t *testing.T) {
 	for _, c := range cases {
 		fx.send("in-a", c.meta, []byte("x"))
 	}
+
 	frames := fx.cloud.frames(t, "out-a", len(cases))
 	for i, m := range messagesOf(frames) {
 		if c := cases[i]; m.properties["wayside.altered"] != c.altered || m.properties[c.property] != c.value {
 			t.Errorf("%v: properties are %v, want the mark %q", c.meta, m.properties, c.altered)
 		}
 	}
+
 	for _, f := range frames {
 		i := f.meta.GetSequenceId()
 		if (f.meta.SchemaVersion != nil) != bytes.Equal(cases[i].meta.SchemaVersion, version) {
 			t.Errorf("message %d has the schema version %x", i, f.meta.SchemaVersion)
 		}
 	}
+
 	s := fx.awaitDrained("in-a")
 	if s.Altered != 2 || s.AlteredBy[AlteredSchemaVersion] != 1 || !fx.hasProblem("uplink_messages_altered") {
 		t.Errorf("status is %+v, want 2 altered messages and a health problem", s)
@@ -198,6 +208,7 @@ func TestMessageWithReplicationDisabledStaysLocal(t *testing.T) {
 	if got := fx.expect("out-a", 2)[1].meta.ReplicateTo; !slices.Equal(got, []string{"eu"}) {
 		t.Errorf("replicate_to is %q, want eu", got)
 	}
+
 	if s := fx.awaitDrained("in-a"); s.LocalOnly != 3 || s.DeadLetters != 0 {
 		t.Errorf("status is %+v, want 3 local messages", s)
 	}
@@ -239,15 +250,18 @@ func TestEncryptedMessagesAreForwardedAsStored(t *testing.T) {
 		fx.send("in-a", meta, fmt.Append(nil, "ciphertext", i))
 		sent = append(sent, meta)
 	}
+
 	compressible := bytes.Repeat([]byte("0"), 200)
 	fx.send("in-a", &pulsarpb.MessageMetadata{}, compressible)
 	if s := fx.awaitDrained("in-a"); s.DeadLetters != 0 {
 		t.Fatalf("status is %+v", s)
 	}
+
 	frames := fx.cloud.frames(t, "out-a", 5)
 	if got := texts(frames); got != "ciphertext0 ciphertext1 ciphertext2 ciphertext3 "+string(compressible) {
 		t.Fatalf("the cloud has %q", got)
 	}
+
 	for i, want := range sent {
 		got := frames[i].meta
 		if len(got.EncryptionKeys) != 1 || !proto.Equal(got.EncryptionKeys[0], want.EncryptionKeys[0]) ||
@@ -258,6 +272,7 @@ func TestEncryptedMessagesAreForwardedAsStored(t *testing.T) {
 			t.Errorf("the cloud has %v, want %v", got, want)
 		}
 	}
+
 	if plain := frames[4].meta; plain.EncryptionKeys != nil || plain.GetCompression() != pulsarpb.CompressionType_LZ4 {
 		t.Errorf("the plain message has the header %v", plain)
 	}
@@ -274,6 +289,7 @@ func TestLargeCompressedMessageIsForwardedCompressed(t *testing.T) {
 	if s := fx.awaitDrained("in-a"); s.DeadLetters+s.Altered != 0 {
 		t.Fatalf("status is %+v", s)
 	}
+
 	frames := fx.cloud.frames(t, "out-a", 3)
 	got := messagesOf(frames)
 	if got[0].payload != string(large) || got[1].payload != string(large[:2<<20]) || frames[2].meta.Compression != nil {
@@ -299,6 +315,7 @@ func TestDeadLettersKeepTheirFieldsForRetry(t *testing.T) {
 		!fx.hasProblem("uplink_dead_letters") {
 		t.Errorf("the dead letters are %+v", letters)
 	}
+
 	fx.cloud.set(func() { fx.cloud.maxMessageSize = 1 << 20 })
 	o := fx.up.opts
 	o.MaxUncompressedSize = 2 << 20
@@ -316,6 +333,7 @@ func TestDeadLettersKeepTheirFieldsForRetry(t *testing.T) {
 
 func TestRefusedSchemaDeadLettersItsMessages(t *testing.T) {
 	t.Parallel()
+
 	for _, refusal := range []string{
 		"org.apache.avro.AvroTypeException: Non-numeric default value for long: null",
 		"java.lang.StackOverflowError",
@@ -329,14 +347,18 @@ func TestRefusedSchemaDeadLettersItsMessages(t *testing.T) {
 				if string(s.SchemaData) == "good" {
 					return ""
 				}
+
 				asked++
+
 				return refusal
 			}
 		})
 		fx.send("in-a", &pulsarpb.MessageMetadata{SchemaVersion: good}, []byte("0"))
+
 		for range 20 {
 			fx.send("in-a", &pulsarpb.MessageMetadata{SchemaVersion: bad}, []byte("refused"))
 		}
+
 		fx.send("in-a", &pulsarpb.MessageMetadata{SchemaVersion: good}, []byte("1"))
 		fx.expect("out-a", 2)
 		s := fx.awaitDrained("in-a")
@@ -359,6 +381,7 @@ func TestSchemaStorageFailureInTheCloudIsRetried(t *testing.T) {
 			if failures--; failures < 0 {
 				return ""
 			}
+
 			return "org.apache.pulsar.broker.service.schema.exceptions.SchemaException: Not enough non-faulty bookies available"
 		}
 	})
@@ -366,6 +389,7 @@ func TestSchemaStorageFailureInTheCloudIsRetried(t *testing.T) {
 	if s := fx.awaitDrained("in-a"); s.DeadLetters != 0 {
 		t.Fatalf("status is %+v", s)
 	}
+
 	fx.expect("out-a", 1)
 }
 
@@ -379,6 +403,7 @@ func TestSchemasWithEqualTextKeepTheirOwnVersions(t *testing.T) {
 	} {
 		fx.send("in-a", &pulsarpb.MessageMetadata{SchemaVersion: version}, fmt.Append(nil, i))
 	}
+
 	fx.expect("out-a", 5)
 	fx.cloud.set(func() {
 		if len(fx.cloud.schemas) != 4 {
@@ -397,6 +422,7 @@ func (v failingValues) ScanValues(from string, visit func(string, []byte) bool) 
 	if v.failing.Load() && strings.Contains(from, "schema") {
 		return errors.New("input/output error")
 	}
+
 	return v.Store.ScanValues(from, visit)
 }
 
@@ -415,9 +441,11 @@ func TestUnreadableSchemaHoldsMessageBack(t *testing.T) {
 	if !strings.Contains(s.Reason, "input/output error") {
 		t.Errorf("status is %+v, want the read error", s)
 	}
+
 	failing.Store(false)
 	if fx.expect("out-a", 2)[1].meta.SchemaVersion == nil {
 		t.Error("the message was forwarded without its schema")
 	}
+
 	fx.status("in-a", inState(api.Connected))
 }

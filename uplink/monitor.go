@@ -25,6 +25,7 @@ func (u *Uplink) Monitor() *LinkMonitor { return &u.monitor }
 func (m *LinkMonitor) SetWatched(watched bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	switch {
 	case watched && m.stop == nil:
 		ctx, stop := context.WithCancel(m.u.run)
@@ -44,10 +45,12 @@ func (m *LinkMonitor) run(ctx context.Context) {
 		if u.records.blocked() {
 			continue
 		}
+
 		since := time.Now()
 		if allowed, _, _ := u.pool.Breaker.Allow(since); !allowed {
 			continue
 		}
+
 		switch err := m.hold(ctx); {
 		case ctx.Err() != nil: // the breaker lets another caller try after its timeout
 		case err != nil:
@@ -62,15 +65,18 @@ func (m *LinkMonitor) run(ctx context.Context) {
 func (m *LinkMonitor) hold(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
+
 	brokers, err := m.u.pool.OpenBrokerSet(ctx)
 	if err != nil {
 		return err
 	}
 	defer brokers.Close()
+
 	m.u.pool.Breaker.OnConnected()
 	m.u.records.setReached(true)
 	m.u.wg.Go(func() {
 		defer cancel()
+
 		for async.Sleep(ctx, m.u.opts.BackoffMin) && !m.u.records.blocked() {
 		}
 	})
@@ -78,6 +84,7 @@ func (m *LinkMonitor) hold(ctx context.Context) error {
 	if ctx.Err() == nil {
 		m.u.records.setReached(false)
 	}
+
 	return nil
 }
 
@@ -87,8 +94,10 @@ func (u *Uplink) TryCredentials(ctx context.Context) (refusal string, err error)
 	if reason := u.blockedReason(); reason != "" {
 		return "", errors.New(reason)
 	}
+
 	if u.pausedSince("") != nil {
 		return "", errors.New("forwarding is " + pausedReason)
 	}
+
 	return u.pool.TryCredentials(ctx)
 }

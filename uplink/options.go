@@ -199,9 +199,11 @@ func (o *Options) validate() error {
 	if _, err := Hosts(o.URL); err != nil {
 		return fmt.Errorf("url: %w", err)
 	}
+
 	if o.EdgeID == "" || len(o.EdgeID) > maxEdgeID {
 		return fmt.Errorf("edge id is %d bytes long, must be 1 to %d", len(o.EdgeID), maxEdgeID)
 	}
+
 	return nil
 }
 
@@ -224,6 +226,7 @@ func DownlinkSources(o Options) (topics []string) {
 	for _, d := range t.Downlinks {
 		topics = append(topics, d.Source.String())
 	}
+
 	return topics
 }
 
@@ -233,6 +236,7 @@ func DownlinkTargets(o Options) (topics []edge.TopicName) {
 	for _, d := range t.Downlinks {
 		topics = append(topics, d.Target)
 	}
+
 	return topics
 }
 
@@ -245,16 +249,19 @@ func ReturnsTo(o Options, topic edge.TopicName, names filter.List) (topics []edg
 		if r.MQTT != "" && names != "" && !slices.ContainsFunc(names.All(), r.MaySelect) {
 			continue
 		}
+
 		to, _, err := t.Resolve(r, topic)
 		if err != nil {
 			continue
 		}
+
 		for _, d := range t.Downlinks {
 			if base, _ := d.Source.Partition(); base == to {
 				topics = append(topics, d.Target)
 			}
 		}
 	}
+
 	return topics
 }
 

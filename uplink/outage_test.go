@@ -33,6 +33,7 @@ func newFaultyLinkFixture(t *testing.T, change func(*Options)) (*fixture, *wiret
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		t.Cleanup(func() { p.Close() })
 		o.URL = "pulsar://" + p.Addr()
 		if change != nil {
@@ -40,6 +41,7 @@ func newFaultyLinkFixture(t *testing.T, change func(*Options)) (*fixture, *wiret
 		}
 	})
 	fx.cloud.set(func() { fx.cloud.lookupURL = "pulsar://" + p.Addr() })
+
 	return fx, p
 }
 
@@ -87,6 +89,7 @@ func TestRetriesSoonAfterLongOutage(t *testing.T) {
 				_, _, until := cb.State()
 				time.Sleep(time.Until(until))
 			}
+
 			if late := time.Since(back); late > 7*time.Second {
 				t.Errorf("after an outage of %v, the retry took %v, want at most 7s", outage, late)
 			}
@@ -107,6 +110,7 @@ func TestFlappingLinkKeepsShortBackoff(t *testing.T) {
 		if pause := until.Sub(now); pause > 7*time.Second {
 			t.Fatalf("backoff is %v after %d disconnects, want at most 7s", pause, i+1)
 		}
+
 		now = until
 	}
 }
@@ -115,6 +119,7 @@ func TestFlappingLinkKeepsShortBackoff(t *testing.T) {
 // regardless of the number of topics. Three seconds represent five minutes.
 func TestBacksOffWhenCloudClosesEveryConnection(t *testing.T) {
 	t.Parallel()
+
 	for _, at := range []string{"producer", "message"} {
 		t.Run(at, func(t *testing.T) {
 			t.Parallel()
@@ -129,20 +134,25 @@ func TestBacksOffWhenCloudClosesEveryConnection(t *testing.T) {
 				if at == "producer" {
 					fx.cloud.refuse = deny(pulsarpb.ServerError_UnknownError)
 				}
+
 				fx.cloud.onSend = func(*fakeSend) fakeAnswer { return answerClose }
 			})
+
 			for i := range 5 {
 				fx.publish(fmt.Sprint("in-", i), 0, 5)
 			}
+
 			time.Sleep(3 * time.Second) // observation period
 			fx.cloud.set(func() {
 				t.Logf("%d connections", fx.cloud.accepts)
 				if n := fx.cloud.accepts; n < 5 || n > 60 {
 					t.Errorf("got %d connections, want 5 to 60", n)
 				}
+
 				fx.cloud.refuse = nil
 				fx.cloud.onSend = nil
 			})
+
 			for i := range 5 {
 				fx.expect(fmt.Sprint("out-", i), 5)
 			}
@@ -164,8 +174,10 @@ func TestFleetReconnectsAreSpreadOut(t *testing.T) {
 			cb.OnFailure(now, now, false, "gone")
 			_, _, now = cb.State()
 		}
+
 		bins[now.Sub(lost).Truncate(time.Second)]++
 	}
+
 	for at, n := range bins {
 		if n > fleet/5 {
 			t.Errorf("%d of %d devices connect in the second after %v, want at most a fifth", n, fleet, at)
@@ -185,13 +197,16 @@ func TestFleetConnectsAreSpreadOutAfterBoot(t *testing.T) {
 		if ok {
 			t.Fatal("the first attempt was not delayed")
 		}
+
 		bins[pause.Truncate(time.Second)]++
 	}
+
 	for at, n := range bins {
 		if n > fleet/5 {
 			t.Errorf("%d of %d devices connect in the second after %v, want at most a fifth", n, fleet, at)
 		}
 	}
+
 	cb := defaultBreaker()
 	cb.DelayAfterBoot(time.Hour, now)
 	if ok, _, _ := cb.Allow(now); !ok {
@@ -205,6 +220,7 @@ func TestFailedAttemptsLeakNoSockets(t *testing.T) {
 		if err != nil {
 			t.Skip("/proc/self/fd is not available")
 		}
+
 		return len(names)
 	}
 	fx, p := newFaultyLinkFixture(t, func(o *Options) {
@@ -224,11 +240,13 @@ func TestFailedAttemptsLeakNoSockets(t *testing.T) {
 			t.Errorf("%v: %d files open before, %d after", mode, before, now)
 		}
 	}
+
 	setMode(t, p, wiretest.Refuse)
 	time.Sleep(200 * time.Millisecond) // a few hundred more attempts
 	if now := open(); now > before+10 {
 		t.Errorf("refused: %d files open before, %d after", before, now)
 	}
+
 	setMode(t, p, wiretest.Pass)
 	fx.cloud.frames(t, "out-a", 2)
 }
@@ -261,6 +279,7 @@ func (d slowDisk) OpenLog(name edge.TopicName, reserved []string) (edge.Log, err
 	if err != nil {
 		return nil, err
 	}
+
 	return slowLog{l}, nil
 }
 
@@ -276,9 +295,11 @@ func TestSendsFailWhileReadsAreSlow(t *testing.T) {
 	const n = 3000
 	fx := newFixture(t, func(o *Options) { o.MaxBatchBytes = 3500 })
 	fx.cloud.set(func() { fx.cloud.refuse = deny(pulsarpb.ServerError_ServiceNotReady) })
+
 	for i := 0; i < n; i += 10 {
 		fx.batch("in-a", i, i+10)
 	}
+
 	o := fx.up.opts
 	fx.stop()
 	fx.store = fx.store.Reopen()
@@ -290,6 +311,7 @@ func TestSendsFailWhileReadsAreSlow(t *testing.T) {
 			if sends++; sends%5 == 0 { // each send is a batch of up to 100
 				return answerClose
 			}
+
 			return answerReceipt
 		}
 	})
@@ -301,6 +323,7 @@ func TestSendsFailWhileReadsAreSlow(t *testing.T) {
 // The connection stays open, but one response is lost.
 func TestOneLostReceipt(t *testing.T) {
 	t.Parallel()
+
 	for _, kind := range []pulsarpb.BaseCommand_Type{
 		pulsarpb.BaseCommand_SEND_RECEIPT,
 		pulsarpb.BaseCommand_PRODUCER_SUCCESS,
@@ -341,18 +364,22 @@ func TestBacklogDoesNotBlockOtherTopics(t *testing.T) {
 	l := &slowLink{delay: 25 * time.Millisecond}
 	fx := newSlowLinkFixture(t, l, func(*Options) {})
 	fx.padding = 1024
+
 	for i := 0; i < backlog; i += 100 {
 		fx.batch("in-a", i, i+100)
 	}
+
 	fx.resume()
 	live := 0
 	begin := time.Now()
+
 	for sent := int64(0); sent < int64(backlog); live++ {
 		fx.publish("in-a", backlog+live, backlog+live+1)
 		fx.publish("in-b", live, live+1)
 		fx.expect("out-b", live+1)
 		sent = fx.status("in-a", func(s TopicStatus) bool { return s.Sent > sent }).Sent
 	}
+
 	frames := fx.expect("out-a", backlog+live)
 	t.Logf("%.0f msg/s in %d frames, with %d round trips of the other topic",
 		float64(backlog)/time.Since(begin).Seconds(), len(frames), live)
@@ -367,10 +394,12 @@ func TestMessagesSentIntoDeadLinkArrive(t *testing.T) {
 	fx.publish("in-a", 0, 1)
 	fx.expect("out-a", 1)
 	setMode(t, p, wiretest.Blackhole)
+
 	for i := 1; i < 60; i++ {
 		fx.publish("in-a", i, i+1)
 		time.Sleep(10 * time.Millisecond) // the receipt timeout expires during this loop
 	}
+
 	fx.cloud.disconnect() // as the cloud's keepalive would
 	setMode(t, p, wiretest.Pass)
 	fx.expect("out-a", 60)

@@ -18,7 +18,9 @@ func (fx *fixture) disconnectIdle(topics ...string) {
 	for _, topic := range topics {
 		before[topic] = fx.awaitDrained(topic).Reconnects
 	}
+
 	fx.cloud.disconnect()
+
 	for _, topic := range topics {
 		fx.status(topic, func(s TopicStatus) bool { return s.Reconnects > before[topic] })
 	}
@@ -40,16 +42,20 @@ func TestReconnectTakesFewRequestsPerTopic(t *testing.T) {
 				names = append(names, fmt.Sprintf("in-%d-partition-0", i)) // a local partition has one producer
 				fx.publish(names[i], 0, 1)
 			}
+
 			fx.disconnectIdle(names...)
 			fx.cloud.set(func() { clear(fx.cloud.requests) })
+
 			for i, name := range names {
 				if fx.publish(name, 1, 2); i == 0 {
 					fx.awaitDrained(name) // after an outage, one topic probes for all
 				}
 			}
+
 			for _, name := range names {
 				fx.awaitDrained(name)
 			}
+
 			fx.cloud.set(func() {
 				r := fx.cloud.requests
 				n := r[pulsarpb.BaseCommand_PARTITIONED_METADATA] + r[pulsarpb.BaseCommand_LOOKUP] +
@@ -76,9 +82,11 @@ func TestTopicsThatHangDoNotBlockOthers(t *testing.T) {
 			return strings.Contains(got.GetProducer().GetTopic(), "hangs")
 		}
 	})
+
 	for i := range 6 {
 		fx.publish(fmt.Sprint("in-hangs-", i), 0, 1)
 	}
+
 	fx.cloud.until(t, "four requests", func() bool { return fx.cloud.requests[pulsarpb.BaseCommand_PRODUCER] >= 4 })
 	fx.publish("in-a", 0, 1)
 	fx.expect("out-a", 1)
@@ -99,6 +107,7 @@ func TestOverloadedCloudIsRetriedLessOften(t *testing.T) {
 	if s := fx.status("in-a", inState(api.BackingOff)); !strings.Contains(s.Reason, "overloaded") {
 		t.Errorf("reason: %s", s.Reason)
 	}
+
 	fx.cloud.set(func() { fx.cloud.refuse = nil })
 	fx.expect("out-a", 3)
 }

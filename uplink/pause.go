@@ -29,6 +29,7 @@ func loadPauses(values edge.KV) (pauseSet, error) {
 	if err != nil {
 		return nil, fmt.Errorf("read paused routes: %w", err)
 	}
+
 	return p, nil
 }
 
@@ -39,6 +40,7 @@ func (p pauseSet) pausedSince(routes ...string) *time.Time {
 			return &since
 		}
 	}
+
 	return nil
 }
 
@@ -48,20 +50,24 @@ func (u *Uplink) Pause(ctx context.Context, route string) error {
 	if err := u.checkRouteName(route); err != nil {
 		return err
 	}
+
 	u.mu.Lock()
 	_, paused := u.pauses[route]
 	u.mu.Unlock()
 	if paused {
 		return nil
 	}
+
 	if err := u.setPause(ctx, route, new(u.opts.Clock())); err != nil {
 		return err
 	}
+
 	u.opts.Logger.Info("uplink paused", "route", cmp.Or(route, "all"))
 	u.applyPauses()
 	if route == "" {
 		u.pool.Disconnect() // stop the keepalives too, once the last producer is closed
 	}
+
 	return nil
 }
 
@@ -80,22 +86,28 @@ func (u *Uplink) Resume(ctx context.Context, route string) error {
 			names = append(names, name)
 		}
 	}
+
 	u.mu.Unlock()
 	if route != "" && all {
 		return api.RequestErrorf("the whole uplink is paused; resume it without naming a route")
 	}
+
 	if len(names) == 0 {
 		if err := u.checkRouteName(route); err != nil {
 			return err
 		}
 	}
+
 	for _, name := range names {
 		if err := u.setPause(ctx, name, nil); err != nil {
 			return err
 		}
+
 		u.opts.Logger.Info("uplink resumed", "route", cmp.Or(name, "all"))
 	}
+
 	u.applyPauses()
+
 	return nil
 }
 
@@ -105,16 +117,20 @@ func (u *Uplink) setPause(ctx context.Context, route string, since *time.Time) e
 	if since != nil {
 		value = []byte(since.UTC().Format(time.RFC3339))
 	}
+
 	if err := u.opts.putValue(ctx, pauseKey+route, value); err != nil {
 		return err
 	}
+
 	u.mu.Lock()
 	defer u.mu.Unlock()
+
 	if since == nil {
 		delete(u.pauses, route)
 	} else {
 		u.pauses[route] = *since
 	}
+
 	return nil
 }
 
@@ -124,10 +140,12 @@ func (u *Uplink) checkRouteName(route string) error {
 	if route == "" || t.Lookup(route) != nil {
 		return nil
 	}
+
 	var names []string
 	for _, r := range t.Routes {
 		names = append(names, r.Name)
 	}
+
 	return api.RequestErrorf("no route %s is configured; configured routes: %s",
 		route, cmp.Or(strings.Join(names, ", "), "none"))
 }
@@ -137,6 +155,7 @@ func (o *Options) putValue(ctx context.Context, key string, value []byte) error 
 	if err := async.Wait(ctx, func(done func(error)) { o.Store.PutValue(key, value, done) }); err != nil {
 		return fmt.Errorf("save uplink state: %w", err)
 	}
+
 	return nil
 }
 
@@ -149,7 +168,9 @@ func (u *Uplink) applyPauses() {
 			changed = append(changed, f)
 		}
 	}
+
 	u.mu.Unlock()
+
 	for _, f := range changed {
 		f.interrupt()
 	}

@@ -27,6 +27,7 @@ func TestPause(t *testing.T) {
 	if err := fx.up.Pause(fx.context(), "a"); err != nil {
 		t.Fatal(err)
 	}
+
 	fx.cloud.until(t, "the producer to close", func() bool { return len(fx.cloud.names) == 0 })
 	fx.publish("in-a", 5, 300)
 	fx.publish("other-a", 0, 5)
@@ -36,6 +37,7 @@ func TestPause(t *testing.T) {
 		!fx.up.Status().Routes[1].PausedSince.IsZero() {
 		t.Errorf("%+v", fx.up.Status())
 	}
+
 	fx.stop()
 	fx.store = fx.store.Reopen()
 	o.Store = fx.store
@@ -44,6 +46,7 @@ func TestPause(t *testing.T) {
 	if again.State != api.Paused || again.Since.Unix() != s.Since.Unix() {
 		t.Errorf("%+v, was %+v", again, s)
 	}
+
 	fx.expect("out-a", 5)
 	fx.cloud.set(func() {
 		if fx.cloud.creations != 2 { // one for each topic
@@ -55,10 +58,12 @@ func TestPause(t *testing.T) {
 	if err := fx.up.Resume(fx.context(), "a"); !errors.As(err, &requestErr) {
 		t.Errorf("resuming one route while all are paused: got %v, want a request error", err)
 	}
+
 	err := fx.up.Pause(fx.context(), "c")
 	if !errors.As(err, &requestErr) || err.Error() != "no route c is configured; configured routes: a, b" {
 		t.Errorf("%v", err)
 	}
+
 	fx.resume()
 	fx.expect("out-a", 300)
 	if s := fx.awaitDrained("in-a"); s.Duplicates != 0 {
@@ -81,11 +86,13 @@ func TestRouteRateLimit(t *testing.T) {
 	if s := fx.status("in-a", func(s TopicStatus) bool { return s.Sent > 0 && s.Backlog < 300 }); s.Sent >= 300 {
 		t.Errorf("%+v", s)
 	}
+
 	slow.RateLimit = 0
 	begin := time.Now()
 	if err := fx.up.Reload([]Route{slow, free}, 0); err != nil {
 		t.Fatal(err)
 	}
+
 	fx.expect("out-a", 300)
 	t.Log("the rest took", time.Since(begin))
 }
@@ -93,6 +100,7 @@ func TestRouteRateLimit(t *testing.T) {
 // With a backoff of many hours, only RetryNow can cause a second attempt.
 func TestRetryNowEndsTheBackoff(t *testing.T) {
 	t.Parallel()
+
 	for name, code := range map[string]pulsarpb.ServerError{
 		"topic":           pulsarpb.ServerError_AuthorizationError,
 		"circuit breaker": pulsarpb.ServerError_AuthenticationError,
@@ -111,16 +119,19 @@ func TestRetryNowEndsTheBackoff(t *testing.T) {
 			if _, _, until := fx.up.pool.Breaker.State(); until.IsZero() != (name == "topic") {
 				t.Fatalf("the circuit breaker is tripped until %v", until)
 			}
+
 			fx.cloud.set(func() { fx.cloud.refuse = nil })
 			if err := fx.up.RetryNow(""); err != nil {
 				t.Fatal(err)
 			}
+
 			fx.expect("out-a", 5)
 
 			var rejected api.RequestError
 			if err := fx.up.RetryNow("unknown"); !errors.As(err, &rejected) {
 				t.Errorf("unknown route: got %v, want a request error", err)
 			}
+
 			fx.pause()
 			if err := fx.up.RetryNow(""); !errors.As(err, &rejected) {
 				t.Errorf("paused: got %v, want a request error", err)

@@ -26,9 +26,11 @@ func TestHighRouteKeepsEndOfDataCap(t *testing.T) {
 		o.DataCap = DataCap{Monthly: monthly}
 		o.Routes = append(o.Routes, Route{From: "alarm", To: "out-alarm", Priority: route.PriorityHigh})
 	})
+
 	for range 80 {
 		fx.put("in-a", &pulsarpb.MessageMetadata{}, edge.EntryMetadata{}, make([]byte, 30_000))
 	}
+
 	fx.status("in-a", func(s TopicStatus) bool {
 		return s.State == api.Waiting && strings.Contains(s.Reason, "priority: high")
 	})
@@ -37,11 +39,13 @@ func TestHighRouteKeepsEndOfDataCap(t *testing.T) {
 	if s.DataCap.Spent > monthly*95/100 || len(s.Problems()) != 1 || s.Problems()[0].Code != "uplink_restricted" {
 		t.Errorf("%d bytes are spent, and health reports %v", s.DataCap.Spent, s.Problems())
 	}
+
 	fx.publish("alarm", 0, 3)
 	fx.expect("out-alarm", 3)
 	if err := fx.up.Reload(fx.up.opts.Routes[:1], 0); err != nil {
 		t.Fatal(err)
 	}
+
 	fx.status("in-a", func(s TopicStatus) bool { return strings.Contains(s.Reason, "data cap reached") })
 }
 
@@ -58,6 +62,7 @@ func TestPriorityChangesWithBacklog(t *testing.T) {
 		if err := fx.up.Reload(routes, 0); err != nil {
 			t.Fatal(err)
 		}
+
 		fx.cloud.set(func() { fx.cloud.onSend = nil })
 		fx.cloud.disconnect()
 		fx.status("in-a", func(s TopicStatus) bool { return s.counted && s.Backlog == 0 })
@@ -74,8 +79,10 @@ func TestTimeoutWhileReceiptsArriveIsNoOutage(t *testing.T) {
 			if got.GetProducer() == nil {
 				return false
 			}
+
 			states = append(states, fx.up.Status().State)
 			fx.up.pool.Breaker.OnReceipt(time.Now()) // of another topic
+
 			return len(states) == 1
 		}
 	})
@@ -109,10 +116,12 @@ func TestHighRouteDoesNotWaitForOthersUnderRateLimit(t *testing.T) {
 		o.Routes = append(o.Routes, Route{From: "alarm", To: "out-alarm", Priority: route.PriorityHigh})
 	})
 	reserveRate(fx.up.limiter, 10<<20, time.Now()) // as many backlogs do
+
 	for i := range 3 {
 		fx.publish("alarm", i, i+1)
 		fx.expect("out-alarm", i+1)
 	}
+
 	f := &forwarder{
 		stream: stream{
 			link:    &fx.up.link,
@@ -143,25 +152,30 @@ func TestDownlinkLeavesEndOfDataCapToHighRoute(t *testing.T) {
 	if err := o.putValue(t.Context(), "uplink/spent", fmt.Appendln(nil, laterMonth, monthly*96/100)); err != nil {
 		t.Fatal(err)
 	}
+
 	fx.start(o)
 	t.Cleanup(fx.stop)
 	fx.downlinkStatus(received(1))
 	if err := fx.up.SetDataCap(DataCap{Monthly: monthly}); err != nil {
 		t.Fatal(err)
 	}
+
 	fx.downlinkStatus(func(s api.DownlinkStatus) bool { return strings.Contains(s.Reason, "priority: high") })
 	s := fx.up.Status()
 	if len(s.Problems()) != 1 || s.Problems()[0].Code != "uplink_restricted" || s.ReasonCode() != "restricted" {
 		t.Errorf("health reports %v, and the reason is %s", s.Problems(), s.ReasonCode())
 	}
+
 	gaps := gapReporter{u: fx.up}
 	high := fx.up.routes.Load().Routes[0]
 	if to := mustName(t, "out"); gaps.canReport(&route.Rule{}, to) || !gaps.canReport(high, to) {
 		t.Error("gap records do not have the priority of their route")
 	}
+
 	f.publish(plainEntry("second"))
 	if err := fx.up.Reload(nil, 0); err != nil {
 		t.Fatal(err)
 	}
+
 	fx.downlinkStatus(received(2))
 }

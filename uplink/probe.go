@@ -17,10 +17,12 @@ func Probe(ctx context.Context, o Options) (ProbeResult, error) {
 	if err := o.validate(); err != nil {
 		return ProbeResult{}, fmt.Errorf("uplink: %w", err)
 	}
+
 	wg := newTaskGroup()
 	pool := remote.NewPool(o.poolConfig(nil), wg)
 	defer wg.Wait()
 	defer pool.Disconnect()
+
 	return pool.Probe(ctx, o.probeTopics())
 }
 
@@ -32,8 +34,10 @@ func Handshake(ctx context.Context, url string, a Auth) (hostURL string, err err
 	if _, err := Hosts(url); err != nil {
 		return "", err
 	}
+
 	pool := defaultPool(url, a)
 	defer pool.Disconnect()
+
 	return pool.FirstHost(ctx)
 }
 
@@ -47,6 +51,7 @@ func Dial(ctx context.Context, o Options) (Client, error) {
 	if _, err := Hosts(o.URL); err != nil {
 		return nil, err
 	}
+
 	return remote.NewPool(o.poolConfig(nil), newTaskGroup()).NewClient(ctx)
 }
 
@@ -68,10 +73,12 @@ func (o *Options) probeTopics() (all []string) {
 			all = append(all, to.String())
 		}
 	}
+
 	all = append(all, DownlinkSources(*o)...)
 	if all == nil {
 		return []string{"persistent://public/default/wayside"}
 	}
+
 	return all
 }
 
@@ -85,6 +92,7 @@ func Hosts(serviceURL string) ([]string, error) { return remote.Hosts(serviceURL
 func TopicMissing(ctx context.Context, url string, a Auth, topic string) (bool, error) {
 	pool := defaultPool(url, a)
 	defer pool.Disconnect()
+
 	return pool.TopicMissing(ctx, topic)
 }
 
@@ -92,6 +100,7 @@ func TopicMissing(ctx context.Context, url string, a Auth, topic string) (bool, 
 func ListTopics(ctx context.Context, url string, a Auth, namespace string) ([]string, error) {
 	pool := defaultPool(url, a)
 	defer pool.Disconnect()
+
 	return pool.ListTopics(ctx, namespace)
 }
 
@@ -102,6 +111,7 @@ type MQTTName = remote.MQTTName
 func LookupMQTT(ctx context.Context, url string, a Auth, name string) (MQTTName, error) {
 	pool := defaultPool(url, a)
 	defer pool.Disconnect()
+
 	return pool.LookupMQTT(ctx, name)
 }
 
@@ -117,5 +127,6 @@ func (o *Options) Targets() (targets []string) {
 			targets = append(targets, target)
 		}
 	}
+
 	return targets
 }

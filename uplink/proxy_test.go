@@ -29,6 +29,7 @@ func proxyOfRun() *Proxy {
 	if url == "" {
 		return nil
 	}
+
 	return &Proxy{URL: url, Credentials: func() (string, error) {
 		line, err := os.ReadFile(os.Getenv("WAYSIDE_HTTP_PROXY_CREDENTIALS"))
 		return strings.TrimSpace(string(line)), err
@@ -52,6 +53,7 @@ func startFakeProxy(t *testing.T) *fakeProxy {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	p := &fakeProxy{l: l, hosts: map[string]string{}}
 	var running sync.WaitGroup
 	running.Go(func() {
@@ -63,19 +65,23 @@ func startFakeProxy(t *testing.T) *fakeProxy {
 		l.Close()
 		running.Wait() // the uplink has closed every tunnel
 	})
+
 	return p
 }
 
 func (p *fakeProxy) serve(conn net.Conn) {
 	defer conn.Close()
+
 	r, err := http.ReadRequest(bufio.NewReader(conn))
 	if err != nil {
 		return
 	}
+
 	if r.Header.Get("Proxy-Authorization") != "Basic "+base64.StdEncoding.EncodeToString([]byte(proxyCredentials)) {
 		fmt.Fprint(conn, "HTTP/1.1 407 No\r\n\r\n")
 		return
 	}
+
 	p.mu.Lock()
 	address := p.hosts[r.RequestURI]
 	p.targets = append(p.targets, r.RequestURI)
@@ -85,9 +91,11 @@ func (p *fakeProxy) serve(conn net.Conn) {
 		fmt.Fprint(conn, "HTTP/1.1 403 No\r\n\r\n")
 		return
 	}
+
 	fmt.Fprint(conn, "HTTP/1.1 200 OK\r\n\r\n")
 	var up sync.WaitGroup
 	defer up.Wait()
+
 	up.Go(func() {
 		io.Copy(target, conn)
 		target.Close()
@@ -99,12 +107,14 @@ func (p *fakeProxy) serve(conn net.Conn) {
 func (p *fakeProxy) allow(host string, to net.Addr) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	p.hosts[host] = to.String()
 }
 
 func (p *fakeProxy) tunnels() []string {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	return slices.Clone(p.targets)
 }
 
@@ -125,15 +135,18 @@ func (p *fakeProxy) startBroker(t *testing.T, name, certName string) (*fakeCloud
 			if hello.ServerName != name {
 				t.Errorf("SNI is %q, want %q", hello.ServerName, name)
 			}
+
 			return &cert, nil
 		},
 	})
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	cloud := startFakeCloudOn(t, l, "pulsar+ssl")
 	cloud.set(func() { cloud.lookupURL = "pulsar+ssl://" + name + ":6651" })
 	p.allow(name+":6651", l.Addr())
+
 	return cloud, cert, pem
 }
 
@@ -148,6 +161,7 @@ func (p *fakeProxy) startUplink(t *testing.T, owner *fakeCloud, cert tls.Certifi
 	}
 	fx.start(o)
 	t.Cleanup(fx.stop)
+
 	return fx
 }
 
@@ -189,6 +203,7 @@ func TestProxyReachesBrokerBehindPulsarProxy(t *testing.T) {
 // The preflight tests only the service URL, so a refusal by the owner comes from the relay.
 func TestProxyKeepsTLSVerification(t *testing.T) {
 	t.Parallel()
+
 	for _, tc := range []struct {
 		name, serviceCert, ownerCert string
 		trustOwner                   bool
@@ -205,6 +220,7 @@ func TestProxyKeepsTLSVerification(t *testing.T) {
 			if tc.trustOwner {
 				roots = append(roots, ownerCA...)
 			}
+
 			service.set(func() { service.lookupURL = "pulsar+ssl://owner.invalid:6651" })
 			fx := p.startUplink(t, owner, cert, roots)
 			fx.publish("in-a", 0, 1)
@@ -280,6 +296,7 @@ func TestDataCapCountsProxiedTrafficOnce(t *testing.T) {
 	for range 100 {
 		fx.put("in-a", &pulsarpb.MessageMetadata{}, edge.EntryMetadata{}, make([]byte, 30_000))
 	}
+
 	s := fx.status("in-a", func(s TopicStatus) bool {
 		return s.State == api.Waiting && strings.Contains(s.Reason, "data cap reached")
 	})

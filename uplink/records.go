@@ -38,10 +38,12 @@ func (o *RecordOptions) Topic(edgeID string) (edge.TopicName, error) {
 	if strings.ContainsAny(to, "*{}") {
 		return edge.TopicName{}, fmt.Errorf("%q must be a single topic, without placeholders other than {edge}", o.To)
 	}
+
 	name, err := edge.ParseTopicName(to)
 	if _, partition := name.Partition(); err == nil && (partition >= 0 || !name.IsPersistent()) {
 		err = fmt.Errorf("%q must be a persistent topic, and not one of its partitions", o.To)
 	}
+
 	return name, err
 }
 
@@ -71,12 +73,14 @@ func (u *Uplink) Records() *RecordSender { return &u.records }
 func (s *RecordSender) SetHealth(key string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	s.health = key
 }
 
 func (s *RecordSender) retryNow() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	s.retry = s.status.Error != ""
 }
 
@@ -85,10 +89,13 @@ func (s *RecordSender) snapshot() *api.RecordStatus {
 	if s.u.opts.Records.To == "" {
 		return nil
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	status := s.status
 	status.To = s.to.String()
+
 	return &status
 }
 
@@ -100,7 +107,9 @@ func (s *RecordSender) Connected() bool {
 	if s.triedAt.After(at) {
 		up = s.reached
 	}
+
 	s.mu.Unlock()
+
 	return up && !s.blocked()
 }
 
@@ -108,6 +117,7 @@ func (s *RecordSender) Connected() bool {
 func (s *RecordSender) setReached(reached bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	s.reached = reached
 	s.triedAt = time.Now()
 }
@@ -125,18 +135,23 @@ func (s *RecordSender) Run(ctx context.Context, build func() api.Record, confirm
 	if o.Records.To == "" {
 		return
 	}
+
 	r := recordRun{RecordSender: s, build: build, confirmed: confirmed, backoff: flow.Backoff{Min: o.BackoffMin}}
 	r.settle(time.Now())
+
 	for async.Sleep(ctx, o.BackoffMin) {
 		if r.isDue(time.Now()) {
 			r.attempt(ctx)
 		}
 	}
+
 	if s.blocked() || (r.offline && !s.Connected()) {
 		return
 	}
+
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), o.Records.StopTimeout)
 	defer cancel()
+
 	if err := r.send(ctx, true); err != nil {
 		o.Logger.Info("failed to send the last status record", "reason", r.describe(err))
 	}
@@ -178,6 +193,7 @@ func (r *recordRun) isDue(now time.Time) bool {
 		r.nextReconnect = now.Add(o.Every)
 		r.settle(now)
 	}
+
 	r.connected = connected
 	r.mu.Lock()
 	changed := r.reconnected || r.health != r.sentHealth
@@ -185,8 +201,10 @@ func (r *recordRun) isDue(now time.Time) bool {
 		r.retry = false
 		r.notBefore = now
 	}
+
 	r.mu.Unlock()
 	wanted := !now.Before(r.next) || (changed && !now.Before(r.nextEarly))
+
 	return wanted && !now.Before(r.notBefore) && !r.blocked()
 }
 
@@ -215,6 +233,7 @@ func (r *recordRun) attempt(ctx context.Context) {
 		if r.offline && remote.Classify(err) == remote.ClassUnreachable {
 			maxDelay = min(maxDelay, o.Records.MinGap)
 		}
+
 		r.notBefore = now.Add(r.backoff.Next(maxDelay))
 		r.setResult(r.describe(err))
 	}
@@ -230,6 +249,7 @@ func (r *recordRun) scheduleNext(now time.Time) {
 	if now.Before(r.next) {
 		r.earlyUntil = flow.Later(r.earlyUntil, now).Add(o.Every)
 	}
+
 	r.nextEarly = flow.Later(now.Add(o.MinGap), r.earlyUntil.Add(-(earlyRecords-1)*o.Every))
 	r.next = now.Add(o.Every*9/10 + rand.N(o.Every/5))
 	r.reconnected = false
@@ -239,6 +259,7 @@ func (r *recordRun) describe(err error) string {
 	if errors.Is(err, errOverDataCap) {
 		return err.Error()
 	}
+
 	return r.u.pool.Redact(remote.DescribeError(err, ""))
 }
 
@@ -248,22 +269,28 @@ func (r *recordRun) send(ctx context.Context, stopping bool) error {
 	if u.dataCap.HighShareHalfSpent() || !r.reserve(ctx, stopping) { // The rest is for alarms.
 		return errOverDataCap
 	}
+
 	defer u.dataCap.Release(recordCost)
+
 	brokers, err := u.pool.OpenBrokerSet(ctx)
 	if ctx.Err() != nil && err != nil {
 		return err
 	}
+
 	wasOffline := r.offline
 	r.offline = err != nil
 	r.setReached(err == nil)
 	if err != nil {
 		return err
 	}
+
 	defer brokers.Close()
 	defer func() { _ = u.dataCap.Meter().Poll() }() // Not every kernel reports the traffic of a closed connection.
+
 	if wasOffline && !stopping {
 		return errOutageEnded
 	}
+
 	return r.publish(brokers, stopping)
 }
 
@@ -286,9 +313,11 @@ func (r *recordRun) publish(brokers *remote.BrokerSet, stopping bool) error {
 	if err != nil {
 		return err
 	}
+
 	if partitions > 0 { // as the official clients route a key
 		to = to.WithPartition(wire.JavaStringHash(id) % partitions)
 	}
+
 	var record api.Record
 	err = brokers.Publish(remote.SingleMessage{
 		Topic: to.String(), Key: id, Producer: route.ProducerName(id, r.to.String(), "", "status", 0),
@@ -308,6 +337,7 @@ func (r *recordRun) publish(brokers *remote.BrokerSet, stopping bool) error {
 		r.sentHealth = record.HealthKey()
 		r.confirmed()
 	}
+
 	return err
 }
 
@@ -322,7 +352,9 @@ func (s *RecordSender) setResult(reason string) {
 	} else {
 		s.status.Failures++
 	}
+
 	s.mu.Unlock()
+
 	switch log := s.u.opts.Logger; {
 	case reason != "" && !wasFailing:
 		log.Warn("failed to send a status record; retrying", "topic", s.to.String(), "reason", reason)

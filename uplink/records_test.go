@@ -31,11 +31,13 @@ func (fx *fixture) runRecords(health *atomic.Pointer[string]) (stop func()) {
 			if health == nil {
 				return api.Record{Health: api.HealthOK}
 			}
+
 			return api.Record{Health: *health.Load()}
 		}, func() {})
 	})
 	stop = func() { cancel(); running.Wait() }
 	fx.t.Cleanup(stop)
+
 	return stop
 }
 
@@ -49,8 +51,10 @@ func (fx *fixture) awaitRecords(topic string, n int64) []api.Record {
 		if err := json.Unmarshal([]byte(f.messages[0].payload), &r); err != nil || f.messages[0].key != "edge-1" {
 			fx.t.Fatalf("%+v: %v", f.messages[0], err)
 		}
+
 		records = append(records, r)
 	}
+
 	return records
 }
 
@@ -66,6 +70,7 @@ func TestRecordsFollowHealthAndSurviveDeduplicationAfterARestart(t *testing.T) {
 	if got := fx.awaitRecords("status", 2); got[1].Health != "warning" {
 		t.Errorf("got %+v after a change of health", got)
 	}
+
 	fx.cloud.until(t, "the producer to close", func() bool { return len(fx.cloud.names) == 0 })
 	stop()
 	fx.restart(fx.up.opts)
@@ -109,6 +114,7 @@ func TestRecordsAreBoundedWhileHealthAndTheLinkFlap(t *testing.T) {
 				r.scheduleNext(now)
 			}
 		}
+
 		if sent < c.from || sent > c.to {
 			t.Errorf("%s: %d records, want %d to %d", name, sent, c.from, c.to)
 		}
@@ -125,16 +131,19 @@ func TestOneRecordFollowsAnOutage(t *testing.T) {
 	if fx.up.Records().Connected() {
 		t.Error("connected during the outage")
 	}
+
 	fx.cloud.set(func() { fx.cloud.deny = "" })
 	fx.expect("out-a", 3)
 	if got := fx.awaitRecords("status", 1); len(got) != 1 || !fx.up.Records().Connected() {
 		t.Errorf("got %+v, want one record and a connected link", got)
 	}
+
 	stop()
 }
 
 func TestFailingStatusTopicHoldsNoMessagesUp(t *testing.T) {
 	t.Parallel()
+
 	for name, answer := range map[string]fakeAnswer{
 		"refusal":   answerRefusal,
 		"silence":   answerLoss,
@@ -154,6 +163,7 @@ func TestFailingStatusTopicHoldsNoMessagesUp(t *testing.T) {
 					if strings.HasSuffix(s.topic, "/status") {
 						return answer
 					}
+
 					return answerReceipt
 				}
 			})
@@ -186,6 +196,7 @@ func TestRecordsObeyTheSchedule(t *testing.T) {
 	if r := (recordRun{RecordSender: fx.up.Records()}); r.isDue(time.Now()) {
 		t.Error("a record is due outside the schedule")
 	}
+
 	fx.cloud.set(func() {
 		if fx.cloud.accepts > 0 {
 			t.Error("connected outside the schedule")
@@ -219,9 +230,11 @@ func TestRecordsLeaveTheEndOfTheDataCapToAlarms(t *testing.T) {
 		o.DataCap = DataCap{Monthly: 3 << 20}
 		o.Routes = append(o.Routes, Route{From: "alarm", To: "out-alarm", Priority: route.PriorityHigh})
 	})
+
 	for range 110 {
 		fx.put("in-a", &pulsarpb.MessageMetadata{}, edge.EntryMetadata{}, make([]byte, 30_000))
 	}
+
 	fx.status("in-a", func(s TopicStatus) bool { return strings.Contains(s.Reason, "priority: high") })
 	r := recordRun{
 		RecordSender: fx.up.Records(),
@@ -232,9 +245,11 @@ func TestRecordsLeaveTheEndOfTheDataCapToAlarms(t *testing.T) {
 	for ; sent < 1000 && r.send(t.Context(), true) == nil; sent++ {
 		fx.cloud.until(t, "the producers to close", func() bool { return len(fx.cloud.names) == 0 })
 	}
+
 	if spent := fx.up.Status().DataCap.Spent; sent == 0 || spent > 3<<20*97/100 {
 		t.Fatalf("%d bytes are spent after %d records", spent, sent)
 	}
+
 	fx.publish("alarm", 0, 3)
 	fx.expect("out-alarm", 3)
 }
@@ -243,11 +258,13 @@ func TestWatchedLinkNoticesAnOutageWhileIdle(t *testing.T) {
 	t.Parallel()
 	fx := newFixture(t, func(*Options) {})
 	fx.up.Monitor().SetWatched(true)
+
 	for _, deny := range []string{"", "closed", ""} {
 		fx.cloud.set(func() { fx.cloud.deny = deny })
 		fx.cloud.disconnect()
 		fx.cloud.until(t, "the state of the link", func() bool { return fx.up.Records().Connected() == (deny == "") })
 	}
+
 	if problems := new(fx.up.Status()).Problems(); len(problems) > 0 {
 		t.Errorf("got %v", problems)
 	}

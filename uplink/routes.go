@@ -27,20 +27,25 @@ func (u *Uplink) Reload(routes []Route, rateLimit int64) error {
 	if err != nil {
 		return fmt.Errorf("uplink: %w", err)
 	}
+
 	u.copiers.editMu.Lock()
 	defer u.copiers.editMu.Unlock()
+
 	stopping, err := u.applyRoutesLocked(t, u.copiers.plans)
 	if err != nil {
 		return fmt.Errorf("uplink: %w", err)
 	}
+
 	u.deadLetters.Apply(u.run)
 	u.SetRateLimit(rateLimit)
 	u.requestRescan()
 	if len(stopping) == 0 { // a stopping forwarder must not start another attempt
 		u.pool.Breaker.RetryNow()
 	}
+
 	u.retryRefused()
 	u.records.retryNow()
+
 	return nil
 }
 
@@ -53,11 +58,13 @@ func (u *Uplink) applyRoutesLocked(t *route.Table, plans []copier.Plan) (stoppin
 	if err := u.copiers.prepareFrom(u.run, t, plans); err != nil {
 		return nil, err
 	}
+
 	if err := u.inheritPauses(t); err != nil {
 		return nil, err
 	}
 
 	u.copiers.apply(u.run, t, &u.cursors, func() { stopping = u.setRoutes(t) })
+
 	return stopping, nil
 }
 
@@ -83,6 +90,7 @@ func (u *Uplink) MoveBacklog(from, to string) (moved api.MovedBacklog, err error
 		if p.Active() || (!isLeft(p.Queue(priority.Normal)) && !isLeft(p.Queue(priority.High))) {
 			continue
 		}
+
 		if r.MQTT == "" && !slices.Contains(t.Match(p.Source), r) {
 			return moved, api.RequestErrorf("route %s does not forward %s; name a route that does, or one with mqtt",
 				to, p.Source)
@@ -102,6 +110,7 @@ func (u *Uplink) MoveBacklog(from, to string) (moved api.MovedBacklog, err error
 			}
 		}
 	}
+
 	if moved.Target == "" {
 		return moved, api.RequestErrorf(
 			"no mqtt route %s has left a backlog; wayside uplink status says how to send each backlog", from)
@@ -110,14 +119,17 @@ func (u *Uplink) MoveBacklog(from, to string) (moved api.MovedBacklog, err error
 	if _, err := u.applyRoutesLocked(&t, plans); err != nil {
 		return moved, fmt.Errorf("move the backlog of route %s: %w", from, err)
 	}
+
 	u.requestRescan()
 
 	for queue, messages := range repeats {
 		u.copiers.repeated.Add(queue, messages)
 		moved.Repeated += messages
 	}
+
 	u.opts.Logger.Info("backlog moved by an operator", "route", from, "target", moved.Target,
 		"messages", moved.Messages, "possible_duplicates", moved.Repeated)
+
 	return moved, nil
 }
 
@@ -130,12 +142,15 @@ func (u *Uplink) setRoutes(t *route.Table) (stopping []*forwarder) {
 			stopping = append(stopping, f)
 		}
 	}
+
 	u.routes.Store(t)
 	u.updateLimitersLocked(t)
 	u.mu.Unlock()
+
 	for _, f := range stopping {
 		f.wake()
 	}
+
 	return stopping
 }
 
@@ -146,25 +161,32 @@ func (u *Uplink) RetryNow(route string) error {
 	if err := u.checkRouteName(route); err != nil {
 		return err
 	}
+
 	if u.pausedSince(route) != nil {
 		return api.RequestError("forwarding is " + pausedReason)
 	}
+
 	if reason := u.blockedReason(); reason != "" {
 		return api.RequestErrorf("the uplink cannot retry now: %s", reason)
 	}
+
 	u.opts.Logger.Info("uplink retry requested", "route", cmp.Or(route, "all"))
 	u.pool.Breaker.RetryNow()
+
 	for _, f := range u.forwarders() {
 		if (route == "" || slices.Contains(f.route.Names, route)) && f.reporter.state().Failing() {
 			f.retryNow()
 		}
 	}
+
 	if route == "" {
 		u.records.retryNow()
+
 		for _, w := range u.downlinks.workers() {
 			w.RetryNow()
 		}
 	}
+
 	return nil
 }
 
@@ -177,6 +199,7 @@ func (u *Uplink) retryRefused() (found bool) {
 			found = true
 		}
 	}
+
 	return found
 }
 
@@ -193,23 +216,28 @@ func (u *Uplink) SystemSubscription(topic edge.TopicName, subscription string) e
 	if subscription == route.DeadLetterSubscription {
 		return edge.SystemSubscription{Protected: true, Active: u != nil && u.routes.Load().IsDeadLetterTopic(topic)}
 	}
+
 	if strings.HasPrefix(subscription, edge.CopierPrefix) {
 		uses := func(p copier.Plan) bool { return p.Uses(topic, subscription) }
 		active := u != nil && slices.ContainsFunc(u.routes.Load().Copiers, uses)
 		return edge.SystemSubscription{Protected: true, TrackGaps: true, Active: active, Owner: "an mqtt route"}
 	}
+
 	id, ok := binding.ID(subscription)
 	if !ok {
 		return edge.SystemSubscription{}
 	}
+
 	policy := edge.SystemSubscription{Protected: true, TrackGaps: true}
 	if u == nil {
 		return policy
 	}
+
 	if r := u.cursors.Lookup(u.routes.Load(), topic, id).Rule; r != nil {
 		policy.AllowExpiry = r.ApplyTTL
 		policy.Active = true
 	}
+
 	return policy
 }
 
@@ -219,6 +247,7 @@ func (u *Uplink) InternalTopic(name edge.TopicName) bool {
 	if u == nil {
 		return new(route.Table).IsInternal(name)
 	}
+
 	return u.routes.Load().IsInternal(name)
 }
 
@@ -263,12 +292,14 @@ func (u *Uplink) Unrouted(limit int) api.Unrouted {
 			names = append(names, base)
 		}
 	}
+
 	slices.SortFunc(names, edge.TopicName.Compare)
 	names = slices.Compact(names)
 	r := api.Unrouted{Topics: []string{}, Omitted: max(len(names)-limit, 0)}
 	for _, name := range names[:len(names)-r.Omitted] {
 		r.Topics = append(r.Topics, name.String())
 	}
+
 	return r
 }
 
@@ -294,22 +325,27 @@ func (u *Uplink) probeRefusals() {
 			return f.reporter.state() != api.Refused
 		})
 		rand.Shuffle(len(refused), func(i, j int) { refused[i], refused[j] = refused[j], refused[i] })
+
 		for _, f := range refused[:min(len(refused), probedTopics)] {
 			f.retryNow()
 		}
+
 		var reconnects []func()
 		if _, state, _ := u.pool.Breaker.State(); state == api.Refused {
 			reconnects = append(reconnects, u.pool.Breaker.RetryNow)
 		}
+
 		for _, w := range u.downlinks.workers() {
 			if w.Status().State == api.Refused {
 				reconnects = append(reconnects, w.RetryNow)
 			}
 		}
+
 		if len(reconnects) == 0 {
 			rounds = 0
 		} else if rounds < connectingRounds {
 			rounds++
+
 			for _, retry := range reconnects {
 				retry()
 			}

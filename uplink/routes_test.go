@@ -18,14 +18,17 @@ func TestInvalidReloadReportsAllErrorsAndChangesNothing(t *testing.T) {
 	fx.expect("out-a", 3)
 	before := fx.up.routes.Load()
 	err := fx.up.Reload([]Route{{From: "x/y"}, {From: "a", To: "{b}"}}, 5000)
+
 	for _, want := range []string{"x/y", "{b}"} {
 		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("got %v, want it to contain %q", err, want)
 		}
 	}
+
 	if fx.up.routes.Load() != before || fx.up.Status().RateLimit != 0 {
 		t.Error("a failed Reload changed the routes or the rate limit")
 	}
+
 	fx.publish("in-a", 3, 5)
 	fx.expect("out-a", 5)
 	fx.cloud.set(func() {
@@ -53,40 +56,49 @@ func TestReload(t *testing.T) {
 	if err := fx.up.Reload([]Route{same, in, other}, 0); err != nil {
 		t.Fatal(err)
 	}
+
 	fx.expect("other-out-a", 5)
 	fx.publish("in-a", 5, 9)
 	if got := texts(fx.cloud.frames(t, "new-a", 4)); got != count(5, 9) {
 		t.Errorf("the new target has %q", got)
 	}
+
 	s := fx.awaitDrained("in-a")
 	if s.Sent != 9 || s.Target != "persistent://public/default/new-a" || s.Duplicates != 0 {
 		t.Errorf("%+v", s)
 	}
+
 	if err := fx.up.Reload([]Route{same, other}, 0); err != nil {
 		t.Fatal(err)
 	}
+
 	fx.cloud.until(t, "the removed route to stop", func() bool { return len(fx.up.forwarders()) == 2 })
 	fx.publish("in-a", 9, 12)
 	if b := fx.topic("in-a").Stats().Subscriptions["wayside.uplink.in"].Backlog; b != 0 {
 		t.Errorf("backlog of the removed route is %d, want 0", b)
 	}
+
 	names := fx.up.InitialSubscriptions(fx.topic("other-b").Name())
 	if len(names) != 1 || names[0] != "wayside.uplink.other" {
 		t.Errorf("InitialSubscriptions = %v", names)
 	}
+
 	fx.publish("same-a", 5, 6)
 	fx.expect("same-out-a", 6)
 	if err := fx.up.Reload([]Route{same, other, in}, 0); err != nil {
 		t.Fatal(err)
 	}
+
 	if got := texts(fx.cloud.frames(t, "new-a", 7)); got != count(5, 12) {
 		t.Errorf("the restored route forwarded %q", got)
 	}
+
 	fx.cloud.set(func() {
 		names := map[string]bool{}
 		for _, f := range fx.cloud.topics["persistent://public/default/same-out-a"].frames {
 			names[f.producer] = true
 		}
+
 		if len(names) != 1 || fx.cloud.creations != 5 {
 			t.Errorf("got %d names and %d producers, want 1 and 5", len(names), fx.cloud.creations)
 		}
@@ -108,6 +120,7 @@ func TestReloadResendsUnconfirmedToOldTarget(t *testing.T) {
 			if mute && s.sequence > 0 {
 				return answerNothing
 			}
+
 			return answerReceipt
 		}
 	})
@@ -120,10 +133,12 @@ func TestReloadResendsUnconfirmedToOldTarget(t *testing.T) {
 	if err := fx.up.Reload([]Route{in}, 0); err != nil {
 		t.Fatal(err)
 	}
+
 	fx.cloud.until(t, "the forwarder to be replaced", func() bool {
 		for _, f := range fx.up.forwarders() {
 			return f.target.Local == "new-a"
 		}
+
 		return false
 	})
 	fx.cloud.set(func() { mute = false })
@@ -131,11 +146,13 @@ func TestReloadResendsUnconfirmedToOldTarget(t *testing.T) {
 	if s.Duplicates != 6 || s.NameConflicts != 0 {
 		t.Errorf("%+v", s)
 	}
+
 	fx.expect("out-a", 7)
 	fx.publish("in-a", 7, 9)
 	if got := texts(fx.cloud.frames(t, "new-a", 2)); got != count(7, 9) {
 		t.Errorf("the new target has %q", got)
 	}
+
 	fx.expect("out-a", 7)
 }
 
@@ -144,6 +161,7 @@ func TestReloadWhileUnreachable(t *testing.T) {
 	fx := newFixture(t, nil)
 	fx.cloud.set(func() { fx.cloud.refuse = deny(pulsarpb.ServerError_ServiceNotReady) })
 	fx.publish("in-a", 0, 30)
+
 	for i := range 20 {
 		err := fx.up.Reload([]Route{
 			{From: "in-*", To: fmt.Sprintf("out-%d-{1}", i%2), Provenance: route.ProvenanceNone},
@@ -151,10 +169,12 @@ func TestReloadWhileUnreachable(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		if i%5 == 0 {
 			fx.status("in-a", inState(api.BackingOff))
 		}
 	}
+
 	fx.cloud.set(func() { fx.cloud.refuse = nil })
 	fx.expect("out-1-a", 30)
 	fx.awaitDrained("in-a")
@@ -166,6 +186,7 @@ func TestSystemSubscription(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	var off *Uplink
 	for _, c := range []struct {
 		u            *Uplink
@@ -195,6 +216,7 @@ func TestOptionsAreChecked(t *testing.T) {
 	if _, err := New(good()); err != nil {
 		t.Fatal(err)
 	}
+
 	for name, c := range map[string]struct {
 		change func(*Options)
 		want   string

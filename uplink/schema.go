@@ -34,6 +34,7 @@ func (s *schemaState) remote() remote.Schema {
 	if s == nil {
 		return nil
 	}
+
 	return s.Schema
 }
 
@@ -45,6 +46,7 @@ func (s *schemaState) currentRefusal() string {
 	if s.refusal == "" || time.Since(s.refusedAt) >= schemaRefusalTTL {
 		return ""
 	}
+
 	return s.refusal
 }
 
@@ -63,21 +65,27 @@ func (s *source) findSchema(version []byte) (schema *schemaState, err error) {
 	if len(version) == 0 && s.route.SchemaFile == "" {
 		return nil, nil
 	}
+
 	if cached, ok := s.schemas[string(version)]; ok {
 		return cached, nil
 	}
+
 	if len(version) == 0 {
 		schema, err = s.link.loadRouteSchema(s.route)
 	} else if schema, err = s.link.loadSchema(s.ctx, s.name, version); errors.Is(err, edge.ErrSchemaNotFound) {
 		schema, err = s.findSchema(nil)
 	}
+
 	if err != nil {
 		return nil, err
 	}
+
 	if s.schemas == nil || len(s.schemas) >= maxSchemas {
 		s.schemas = schemaCache{}
 	}
+
 	s.schemas[string(version)] = schema
+
 	return schema, nil
 }
 
@@ -93,11 +101,13 @@ func (l *link) loadSchema(ctx context.Context, topic edge.TopicName, version []b
 	if len(version) != schemaVersionBytes || version[0]&0x80 != 0 {
 		return nil, edge.ErrSchemaNotFound
 	}
+
 	base, _ := topic.Source().Partition()
 	stored, _, err := l.broker.Schemas().Get(ctx, base, int64(binary.BigEndian.Uint64(version)))
 	if err != nil {
 		return nil, err
 	}
+
 	return &schemaState{Schema: remote.NewSchema(stored.Name, int(stored.Type), stored.Data, stored.Properties)}, nil
 }
 
@@ -109,6 +119,7 @@ func (l *link) loadRouteSchema(r *route.Rule) (_ *schemaState, err error) {
 			return nil, fmt.Errorf("schema_file %w", err)
 		}
 	}
+
 	return &schemaState{
 		Schema: remote.NewSchema("", int(pulsarpb.Schema_Json), []byte(definition), nil),
 		file:   r.SchemaFile,
@@ -129,6 +140,7 @@ func conformToJSON(m *wire.SingleMessage, encrypted bool) (reason string) {
 	case bytes.TrimSpace(m.Payload)[0] != '{':
 		return "its payload is a JSON array or a single value" + requirement
 	}
+
 	return ""
 }
 
@@ -146,6 +158,7 @@ func (u *Uplink) routeOf(e *dlq.Entry) *route.Rule {
 			r = other
 		}
 	}
+
 	return r
 }
 
@@ -165,7 +178,9 @@ func (f *forwarder) onSchemaRequired(next *head, err error) bool {
 	default:
 		return false // no message of the topic can be sent, so it waits for the operator
 	}
+
 	f.abandonSend(inDoubt)
+
 	return true
 }
 
@@ -190,5 +205,6 @@ func (f *forwarder) refuseSchema(schema *schemaState, answer string) (waits bool
 
 	f.retry.sendFailed = true // a producer that connects without the schema does not end the refusal
 	f.backOff(api.Refused, reason, f.link.opts.RefusedBackoffMax)
+
 	return true
 }

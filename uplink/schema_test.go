@@ -20,6 +20,7 @@ func withSchemaFile(o *Options) {
 
 func (fx *fixture) sendTexts(payloads ...string) {
 	fx.t.Helper()
+
 	for _, payload := range payloads {
 		fx.send("in-a", &pulsarpb.MessageMetadata{}, []byte(payload))
 	}
@@ -30,6 +31,7 @@ func (fc *fakeCloud) schemaOf(f fakeEntry) (definition string) {
 	if version := f.meta.SchemaVersion; len(version) > 0 {
 		fc.set(func() { definition = string(fc.schemas[version[7]-1].SchemaData) })
 	}
+
 	return definition
 }
 
@@ -52,6 +54,7 @@ func TestSchemaFileTypesJSONObjectsAndDeadLettersTheRest(t *testing.T) {
 			got = append(got, fmt.Sprint(m.payload, " ", m.null, " ", fx.cloud.schemaOf(f)))
 		}
 	}
+
 	want := []string{
 		`{"a":1} false from the file`, " true from the file", " true from the file",
 		`{"a":2} false from the file`, `{"a":3} false from the file`, "avro false its own",
@@ -65,17 +68,20 @@ func TestSchemaFileTypesJSONObjectsAndDeadLettersTheRest(t *testing.T) {
 	if err := fx.up.Reload(renamed, 0); err != nil {
 		t.Fatal(err)
 	}
+
 	for _, m := range fx.list(api.DeadLetterQuery{}).Messages {
 		_, _, err := fx.up.RetryDeadLetter(fx.context(), "", m.ID)
 		if !strings.Contains(m.Reason, "requires a JSON object") || err == nil || err.Error() != m.Reason {
 			t.Errorf("the retry of %q returned %v", m.Reason, err)
 		}
 	}
+
 	renamed[0].SchemaFile = ""
 	renamed[0].Schema = ""
 	if err := fx.up.Reload(renamed, 0); err != nil {
 		t.Fatal(err)
 	}
+
 	fx.retryAll()
 	fx.cloud.frames(t, "out-a", 12)
 }
@@ -102,6 +108,7 @@ func TestMissingOrRefusedSchemaFileHoldsMessagesBack(t *testing.T) {
 			if !exists.Load() {
 				return "", errors.New("no such file")
 			}
+
 			return "late", nil
 		}
 	})
@@ -127,6 +134,7 @@ func TestMissingOrRefusedSchemaFileHoldsMessagesBack(t *testing.T) {
 // dead letter, and one that is not JSON never gets the schema.
 func TestSchemaFileEditWithSendsInDoubt(t *testing.T) {
 	t.Parallel()
+
 	for i := range 4 {
 		add := i&1 != 0
 		batched := i&2 != 0
@@ -151,9 +159,11 @@ func testSchemaFileEdit(t *testing.T, add, batched bool, answer fakeAnswer) {
 	} else {
 		withSchemaFile(&before)
 	}
+
 	if !batched {
 		before.MaxBatchBytes = 1
 	}
+
 	fx.cloud.set(func() { fx.cloud.refuse = deny(pulsarpb.ServerError_ServiceNotReady) })
 	var payloads []string
 	for i := range 20 {
@@ -161,6 +171,7 @@ func testSchemaFileEdit(t *testing.T, add, batched bool, answer fakeAnswer) {
 			payloads[i] = fmt.Sprint("text-", i)
 		}
 	}
+
 	fx.sendTexts(payloads...)
 	fx.restart(before)
 	firstName := ""
@@ -182,10 +193,12 @@ func testSchemaFileEdit(t *testing.T, add, batched bool, answer fakeAnswer) {
 	if got := texts(frames); got != strings.Join(want, " ") || int(status.DeadLetters) != len(payloads)-len(want) {
 		t.Fatalf("the cloud has %s, want %s; %d dead letters", got, want, status.DeadLetters)
 	}
+
 	for _, f := range frames {
 		if typed := fx.cloud.schemaOf(f) != ""; typed != (add == (stored <= 0)) {
 			t.Errorf("%s has a schema: %v", f.messages[0].payload, typed)
 		}
+
 		stored -= len(f.messages)
 	}
 }

@@ -45,6 +45,7 @@ func (p *slotPool) request(high bool, interrupt func()) *slot {
 	s := &slot{high: high, interrupt: interrupt}
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	p.queue = append(p.queue, s)
 	p.balanceLocked()
 	if len(p.queue) > 0 {
@@ -53,6 +54,7 @@ func (p *slotPool) request(high bool, interrupt func()) *slot {
 				"not all topics can have a producer in the cloud at once, so they take turns; if that lasts, raise limits.memory")
 		})
 	}
+
 	return s
 }
 
@@ -60,6 +62,7 @@ func (p *slotPool) request(high bool, interrupt func()) *slot {
 func (p *slotPool) release(s *slot) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	isOwn := func(other *slot) bool { return other == s }
 	p.holders = slices.DeleteFunc(p.holders, isOwn)
 	p.queue = slices.DeleteFunc(p.queue, isOwn)
@@ -70,6 +73,7 @@ func (p *slotPool) release(s *slot) {
 func (p *slotPool) noteUse(s *slot, now time.Time) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	s.lastUsed = now
 	if s.firstUsed.IsZero() {
 		s.firstUsed = now
@@ -93,22 +97,27 @@ func (p *slotPool) balanceLocked() {
 		} else {
 			p.overtaken++
 		}
+
 		p.queue[i].granted.Store(true)
 		p.queue[i].interrupt()
 		p.holders = append(p.holders, p.queue[i])
 		p.queue = slices.Delete(p.queue, i, i+1)
 	}
+
 	if len(p.queue) == 0 {
 		return
 	}
+
 	needed := len(p.queue)
 	now := time.Now()
 	turn := p.opts.ProducerTurn
+
 	for _, s := range p.holders {
 		if s.yielding.Load() {
 			needed--
 		}
 	}
+
 	for _, s := range p.holders {
 		hadTurn := !s.firstUsed.IsZero() && (now.Sub(s.firstUsed) >= turn || now.Sub(s.lastUsed) >= turn/5)
 		if needed > 0 && hadTurn && !s.yielding.Swap(true) {
@@ -116,10 +125,12 @@ func (p *slotPool) balanceLocked() {
 			needed--
 		}
 	}
+
 	if p.timer == nil {
 		p.timer = time.AfterFunc(turn/20, func() {
 			p.mu.Lock()
 			defer p.mu.Unlock()
+
 			p.timer = nil
 			p.balanceLocked()
 		})

@@ -25,6 +25,7 @@ const fewProducers = 2
 
 func newFewProducersFixture(t *testing.T, change func(*Options)) *fixture {
 	t.Parallel()
+
 	return newFixture(t, func(o *Options) {
 		o.MaxProducers = fewProducers
 		o.ReceiptTimeout = time.Minute
@@ -40,25 +41,31 @@ func TestTopicsShareFewProducers(t *testing.T) {
 	const topics = 20
 	fx := newFewProducersFixture(t, nil)
 	fx.cloud.set(func() { fx.cloud.deny = "not yet" })
+
 	for i := range topics {
 		fx.publish(fmt.Sprint("in-", i), 0, 3)
 		fx.batch(fmt.Sprint("in-", i), 3, 250)
 	}
+
 	for i := range topics {
 		fx.status(fmt.Sprint("in-", i), func(s TopicStatus) bool {
 			return s.State == api.Refused && s.Backlog == 250 && s.OldestAge > 0
 		})
 	}
+
 	fx.cloud.set(func() { fx.cloud.deny = "" })
+
 	for i := range topics {
 		fx.publish(fmt.Sprint("in-", i), 250, 255)
 	}
+
 	for i := range topics {
 		fx.expect(fmt.Sprint("out-", i), 255)
 		if s := fx.awaitDrained(fmt.Sprint("in-", i)); s.Duplicates+s.NameConflicts+s.Repeated != 0 {
 			t.Errorf("%+v", s)
 		}
 	}
+
 	fx.cloud.until(t, "the other producers to close", func() bool { return len(fx.cloud.names) <= fewProducers })
 }
 
@@ -71,6 +78,7 @@ func TestTopicsWithoutBacklogKeepTheirProducers(t *testing.T) {
 			fx.expect(fmt.Sprint("out-", i), round+1)
 		}
 	}
+
 	fx.cloud.set(func() {
 		if fx.cloud.creations != topics {
 			t.Errorf("%d topics opened %d producers", topics, fx.cloud.creations)
@@ -86,11 +94,13 @@ func TestContinuousSendersKeepProducerForTheirTurn(t *testing.T) {
 			fx.publish(fmt.Sprint("in-", i), round, round+1)
 			fx.expect(fmt.Sprint("out-", i), round+1)
 		}
+
 		if round == 1 {
 			fx.publish("in-late", 0, 1)
 			fx.status("in-late", func(s TopicStatus) bool { return s.Queued })
 		}
 	}
+
 	fx.cloud.set(func() {
 		if fx.cloud.creations != holders {
 			t.Errorf("%d topics opened %d producers", holders, fx.cloud.creations)
@@ -109,6 +119,7 @@ func TestQueuedTopicsHaveNoGoroutine(t *testing.T) {
 			fx.status(fmt.Sprint("in-", i), func(s TopicStatus) bool { return s.Queued })
 		}
 	}
+
 	fx.awaitResting()
 }
 
@@ -117,13 +128,16 @@ func TestIdleOpenProducersTakeWhatTheyCountFor(t *testing.T) {
 	if raceEnabled {
 		t.Skip("the race detector enlarges stacks")
 	}
+
 	fx := newFixture(t, func(o *Options) { o.Routes[0].Compression = route.CompressionZstd })
 	for i := range topics {
 		fx.publish(fmt.Sprint("in-", i), 0, 1)
 	}
+
 	for i := range topics {
 		fx.expect(fmt.Sprint("out-", i), 1)
 	}
+
 	fx.awaitResting()
 	fx.cloud.until(t, "every topic to have a producer", func() bool { return len(fx.cloud.names) == topics })
 	open := resident()
@@ -149,14 +163,18 @@ func TestBlockedTopicsHoldNoProducer(t *testing.T) {
 	if err := fx.up.Pause(fx.context(), "paused"); err != nil {
 		t.Fatal(err)
 	}
+
 	for i := range topics {
 		fx.publish(fmt.Sprint("paused-", i), 0, 3)
 	}
+
 	fx.awaitResting()
+
 	for i := range topics {
 		fx.publish(fmt.Sprint("in-refused-", i), 0, 3)
 		fx.status(fmt.Sprint("in-refused-", i), inState(api.Refused))
 	}
+
 	fx.publish("in-healthy", 0, 3)
 	fx.expect("out-healthy", 3)
 
@@ -164,6 +182,7 @@ func TestBlockedTopicsHoldNoProducer(t *testing.T) {
 	if err := fx.up.Resume(fx.context(), "paused"); err != nil {
 		t.Fatal(err)
 	}
+
 	for i := range topics {
 		fx.expect(fmt.Sprint("out-refused-", i), 3)
 		fx.expect(fmt.Sprint("out-paused-", i), 3)
@@ -175,14 +194,18 @@ func TestTopicsThatCannotConnectReleaseTheirSlots(t *testing.T) {
 	fx := newFewProducersFixture(t, func(o *Options) { o.OperationTimeout = 500 * time.Millisecond })
 	owners := map[string]string{}
 	dead := "pulsar://" + freeAddress(t)
+
 	for i := range fewProducers {
 		owners[fmt.Sprint("persistent://public/default/out-down-", i)] = dead
 	}
+
 	fx.cloud.set(func() { fx.cloud.owners = owners })
+
 	for i := range fewProducers {
 		fx.publish(fmt.Sprint("in-down-", i), 0, 3)
 		fx.status(fmt.Sprint("in-down-", i), inState(api.BackingOff))
 	}
+
 	fx.publish("in-healthy", 0, 3)
 	fx.expect("out-healthy", 3)
 }
@@ -196,17 +219,21 @@ func TestWaitingTopicsLeaveMemoryForReads(t *testing.T) {
 		o.OperationTimeout = time.Minute
 	})
 	fx.cloud.set(func() { fx.cloud.deny = "not yet" })
+
 	for i := range topics {
 		fx.put(fmt.Sprint("in-", i), &pulsarpb.MessageMetadata{}, edge.EntryMetadata{}, make([]byte, 300<<10))
 	}
+
 	for i := range topics {
 		fx.status(fmt.Sprint("in-", i), inState(api.Refused))
 	}
+
 	fx.cloud.until(t, "half of the memory for reads to be free", func() bool {
 		used, limit := fx.broker.Memory().Usage(memory.PoolRead)
 		return used < limit/2
 	})
 	fx.cloud.set(func() { fx.cloud.deny = "" })
+
 	for i := range topics {
 		fx.cloud.frames(t, fmt.Sprint("out-", i), 1)
 	}
@@ -225,15 +252,19 @@ func TestRoutedTopicsAreChargedToMemoryLimit(t *testing.T) {
 			if !errors.Is(err, edge.ErrLimit) || !strings.Contains(err.Error(), "uplink route") {
 				t.Fatalf("topic %d: %v", topics, err)
 			}
+
 			break
 		}
+
 		fx.publish(name, 0, 2)
 		fx.expect(fmt.Sprint("out-", topics), 2)
 	}
+
 	fx.publish("not-routed", 0, 1)
 	if err := fx.broker.Delete(fx.context(), mustName(t, "in-0"), true); err != nil {
 		t.Fatal(err)
 	}
+
 	fx.cloud.until(t, "room for a new routed topic", func() bool {
 		_, err := fx.broker.Open(fx.context(), mustName(t, "in-new"), true)
 		return err == nil
@@ -252,6 +283,7 @@ func TestBusyTopicsTakeTurns(t *testing.T) {
 	for i := range topics {
 		fx.batch(fmt.Sprint("in-", i), 0, each)
 	}
+
 	fx.cloud.until(t, "a busy topic to send", func() bool { return len(fx.cloud.topics) > 0 })
 	fx.publish("urgent", 0, 1)
 	fx.expect("urgent", 1)
@@ -261,6 +293,7 @@ func TestBusyTopicsTakeTurns(t *testing.T) {
 	if err := fx.up.Reload(routes, 0); err != nil {
 		t.Fatal(err)
 	}
+
 	for i := range topics {
 		fx.expect(fmt.Sprint("out-", i), each)
 	}
@@ -272,6 +305,7 @@ func resident() int64 {
 	runtime.GC() // collect what finalizers released
 	var m runtime.MemStats
 	runtime.ReadMemStats(&m)
+
 	return int64(m.HeapAlloc + m.StackInuse)
 }
 
@@ -285,6 +319,7 @@ func TestFiveHundredTopics(t *testing.T) {
 	} else if testing.Short() {
 		topics = 150
 	}
+
 	fx := newFixture(t, func(o *Options) {
 		o.Routes = nil
 		o.IdleTimeout = 500 * time.Millisecond
@@ -294,15 +329,19 @@ func TestFiveHundredTopics(t *testing.T) {
 	})
 	empty := resident()
 	fx.cloud.set(func() { fx.cloud.deny = "not yet" })
+
 	for i := range topics {
 		fx.publish(fmt.Sprint("in-", i), 0, each)
 	}
+
 	fx.cloud.set(func() { fx.cloud.deny = "" })
 	begin := time.Now()
 	cpu := cpuTime()
+
 	for i := range topics {
 		fx.expect(fmt.Sprint("out-", i), each)
 	}
+
 	took := time.Since(begin)
 	cpu = cpuTime() - cpu
 	fx.cloud.until(t, "all topics to be idle", func() bool {
@@ -311,6 +350,7 @@ func TestFiveHundredTopics(t *testing.T) {
 				return false
 			}
 		}
+
 		return len(fx.cloud.names) == 0
 	})
 	fx.cloud.set(func() { clear(fx.cloud.topics) })
@@ -320,6 +360,7 @@ func TestFiveHundredTopics(t *testing.T) {
 	if raceEnabled {
 		return
 	}
+
 	if cpu > soon || perTopic > small { // CPU time does not depend on the machine's load
 		t.Errorf("CPU time %v or %d bytes per topic exceeds the limit", cpu, perTopic)
 	}
@@ -361,11 +402,13 @@ func TestLongRefusalKeepsLogAndMemoryBounded(t *testing.T) {
 			return code, bad
 		}
 	})
+
 	for reason := range reasons {
 		for i := range each {
 			fx.publish(fmt.Sprint("in-", reason, "-", i), 0, 20)
 		}
 	}
+
 	fx.publish("in-allowed", 0, 20)
 	fx.expect("out-allowed", 20)
 	time.Sleep(hour / 2) // let the backoff reach its maximum
@@ -374,10 +417,12 @@ func TestLongRefusalKeepsLogAndMemoryBounded(t *testing.T) {
 	time.Sleep(hour)
 	grown := resident() - before
 	more := logged.lines.Load() - lines
+
 	for range 5 { // attempts that are in progress hold memory too, but not in every sample
 		time.Sleep(short / 10)
 		grown = min(grown, resident()-before)
 	}
+
 	fx.cloud.set(func() {
 		limit := int(40 * time.Since(began) / hour) // about ten at first, then one per 2.5 scaled minutes
 		for topic, n := range asked {
@@ -385,15 +430,18 @@ func TestLongRefusalKeepsLogAndMemoryBounded(t *testing.T) {
 				t.Errorf("%s had %d attempts, want at most %d", topic, n, limit)
 			}
 		}
+
 		fx.cloud.refuse = nil
 	})
 	t.Logf("%d log lines at first, %d during the hour; memory grew by %d bytes", lines, more, grown)
 	if lines == 0 {
 		t.Error("the refusals were never reported")
 	}
+
 	if more > 20 || grown > 1<<20 { // the fake cloud's records take some memory too
 		t.Errorf("got %d more log lines and %d more bytes, want at most 20 and 1 MiB", more, grown)
 	}
+
 	for reason := range reasons {
 		fx.expect(fmt.Sprint("out-", reason, "-", 0), 20)
 	}
@@ -411,15 +459,18 @@ func TestHighRoutesGetNineOfTenSlots(t *testing.T) {
 	o.MaxProducers = 1
 	pool := &slotPool{opts: &o, objects: memory.NewLimiter(32 << 20).Objects()}
 	var slots []*slot
+
 	for i := range 14 {
 		slots = append(slots, pool.request(i >= 3, func() {}))
 	}
+
 	var order []int
 	for range slots {
 		holder := pool.holders[0]
 		order = append(order, slices.Index(slots, holder))
 		pool.release(holder)
 	}
+
 	if got := fmt.Sprint(order); got != "[0 3 4 5 6 7 8 9 10 11 1 12 13 2]" {
 		t.Errorf("slots were granted in the order %s", got)
 	}

@@ -48,6 +48,7 @@ func (l *slowLink) transferTime(n int) time.Duration {
 	if l.rate == 0 {
 		return 0
 	}
+
 	return time.Duration(n) * time.Second / time.Duration(l.rate)
 }
 
@@ -55,6 +56,7 @@ func (l *slowLink) transferTime(n int) time.Duration {
 func (l *slowLink) enqueue(frame []byte, d wiretest.Direction) time.Time {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	now := time.Now()
 	l.free[d] = flow.Later(l.free[d], now).Add(l.transferTime(len(frame)))
 	due := l.free[d].Add(l.delay)
@@ -65,6 +67,7 @@ func (l *slowLink) enqueue(frame []byte, d wiretest.Direction) time.Time {
 		l.sends[l.answered].confirmed = due
 		l.answered++
 	}
+
 	return due
 }
 
@@ -74,10 +77,12 @@ func (l *slowLink) enqueue(frame []byte, d wiretest.Direction) time.Time {
 func (l *slowLink) stats() (share float64, ages []time.Duration, travel time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	var all, before, counted int
 	for _, s := range l.sends {
 		all += s.bytes
 	}
+
 	var begin, end time.Time
 	for _, s := range l.sends {
 		switch {
@@ -89,11 +94,14 @@ func (l *slowLink) stats() (share float64, ages []time.Duration, travel time.Dur
 			ages = append(ages, s.confirmed.Sub(s.taken))
 			travel = max(travel, s.sent.Sub(s.taken)+2*l.delay)
 		}
+
 		before += s.bytes
 	}
+
 	l.sends = nil
 	l.answered = 0
 	slices.Sort(ages)
+
 	return float64(l.transferTime(counted)) / float64(end.Sub(begin)), ages, travel
 }
 
@@ -107,22 +115,27 @@ func (l *slowLink) relay(from, to net.Conn, d wiretest.Direction) {
 	var sender sync.WaitGroup
 	defer sender.Wait()
 	defer close(queue)
+
 	sender.Go(func() {
 		for p := range queue {
 			time.Sleep(time.Until(p.due))
 			_, _ = to.Write(p.frame) // the other direction detects a closed connection
 		}
+
 		to.Close()
 	})
+
 	for {
 		frame := make([]byte, 4)
 		if _, err := io.ReadFull(from, frame); err != nil {
 			return
 		}
+
 		frame = append(frame, make([]byte, binary.BigEndian.Uint32(frame))...)
 		if _, err := io.ReadFull(from, frame[4:]); err != nil {
 			return
 		}
+
 		queue <- parcel{frame, l.enqueue(frame, d)}
 	}
 }
@@ -134,6 +147,7 @@ func (l *slowLink) serve(t *testing.T, addresses string) (url string) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	var all sync.WaitGroup
 	all.Go(func() {
 		for {
@@ -141,6 +155,7 @@ func (l *slowLink) serve(t *testing.T, addresses string) (url string) {
 			if err != nil {
 				return
 			}
+
 			all.Go(func() {
 				time.Sleep(2 * l.delay) // the handshake
 				far, err := net.Dial("tcp", target)
@@ -148,12 +163,14 @@ func (l *slowLink) serve(t *testing.T, addresses string) (url string) {
 					near.Close()
 					return
 				}
+
 				all.Go(func() { l.relay(near, far, wiretest.Up) })
 				l.relay(far, near, wiretest.Down)
 			})
 		}
 	})
 	t.Cleanup(func() { listener.Close(); all.Wait() })
+
 	return "pulsar://" + listener.Addr().String()
 }
 
@@ -162,6 +179,7 @@ func (s sendMode) order(i int) string {
 	if !s.singly {
 		return ""
 	}
+
 	return string(rune('a' + i%2))
 }
 
@@ -174,8 +192,10 @@ func (fx *fixture) publishBacklog(name string, n int, order func(int) string) {
 	if err != nil {
 		fx.t.Fatal(err)
 	}
+
 	var stored sync.WaitGroup
 	defer p.Close(nil)
+
 	for i := range n {
 		meta := &pulsarpb.MessageMetadata{
 			ProducerName: proto.String("sensor"),
@@ -185,14 +205,17 @@ func (fx *fixture) publishBacklog(name string, n int, order func(int) string) {
 		if key := order(i); key != "" {
 			meta.OrderingKey = []byte(key)
 		}
+
 		data, err := wire.Build(meta, payloads[i%len(payloads)])
 		if err != nil {
 			fx.t.Fatal(err)
 		}
+
 		grant, err := fx.broker.Memory().Acquire(fx.t.Context(), memory.PoolPublish, int64(len(data)))
 		if err != nil {
 			fx.t.Fatal(err)
 		}
+
 		stored.Add(1)
 		entryMeta := edge.EntryMetadata{
 			Producer:          "sensor",
@@ -205,9 +228,11 @@ func (fx *fixture) publishBacklog(name string, n int, order func(int) string) {
 			if err != nil {
 				fx.t.Error(err)
 			}
+
 			stored.Done()
 		})
 	}
+
 	stored.Wait()
 }
 
@@ -222,5 +247,6 @@ func (s sendMode) String() string {
 	if s.singly {
 		return fmt.Sprint("singles, ", s.compression)
 	}
+
 	return fmt.Sprint("batches, ", s.compression)
 }

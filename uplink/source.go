@@ -62,15 +62,18 @@ func (s *source) attach(notify func(closed bool)) (repeated uint64, err error) {
 	if err != nil {
 		return 0, err
 	}
+
 	bindings, err := s.up.cursors.Bind(s.ctx, s.name)
 	if err != nil {
 		return 0, err
 	}
+
 	isOwn := func(b binding.Binding) bool { return b.ID == s.cursorID && b.Rule != nil && b.Route == s.route.Name }
 	if !slices.ContainsFunc(bindings, isOwn) {
 		s.stop()
 		return 0, edge.ErrUnloaded
 	}
+
 	s.consumer, err = t.SubscribePull(s.ctx, edge.SubscribeOptions{
 		Name: s.subscription(), Durable: true, Consumer: "uplink",
 		Initial: edge.InitialEarliest, AutoSubscribe: true, Epoch: -1, Follow: s.route.Subscription, System: true,
@@ -78,9 +81,11 @@ func (s *source) attach(notify func(closed bool)) (repeated uint64, err error) {
 	if err == nil || errors.Is(err, edge.ErrSubscriptionNotFound) {
 		s.opened = t
 	}
+
 	if err != nil {
 		return 0, err
 	}
+
 	return s.load(t), nil
 }
 
@@ -91,12 +96,14 @@ func (s *source) load(t *topic.Topic) (repeated uint64) {
 		s.logger().Error("failed to decode the state of the uplink's cursor; its backlog may reach the cloud twice",
 			"err", err)
 	}
+
 	own := s.progress
 	continuesOwn := own.EdgeID != "" && own.Generation == saved.Generation && own.Acked == saved.Acked
 	if continuesOwn {
 		own.RecordDoubt() // the broker has closed the last consumer before that could be saved
 		saved = own.State
 	}
+
 	ledgers := t.Ledgers()
 	log := progress.Log{
 		Incarnation: t.IncarnationID(), First: edge.Latest, Last: ledgers.End(), End: nextIndex(t),
@@ -108,10 +115,12 @@ func (s *source) load(t *topic.Topic) (repeated uint64) {
 		log.First = first[0]
 		log.FirstIndex = uint64(ledgers.MessagesUpTo(first[0].Before()))
 	}
+
 	var rewound bool
 	if *s.progress, rewound = progress.Load(saved, log); rewound {
 		s.logger().Warn("cursor was moved back; resending messages under a new producer name", "from", log.FirstIndex)
 	}
+
 	s.refused = nil
 	s.dueUpTo = edge.Earliest
 	s.lingerUntil = time.Time{}
@@ -123,6 +132,7 @@ func (s *source) load(t *topic.Topic) (repeated uint64) {
 		s.progress.Target = cmp.Or(saved.Target, s.target.String())
 		s.save(nil)
 	}
+
 	return repeated
 }
 
@@ -154,6 +164,7 @@ func (s *source) save(synced func(error)) {
 	if s.progress.Acked != edge.Earliest {
 		upTo = &s.progress.Acked
 	}
+
 	s.consumer.SaveAttachment(s.progress.Encode(), s.progress.Next, upTo, synced)
 }
 
@@ -161,6 +172,7 @@ func (s *source) save(synced func(error)) {
 func (s *source) sync() error {
 	result := make(chan error, 1)
 	s.save(func(err error) { result <- err })
+
 	select {
 	case err := <-result:
 		s.progress.Unsynced = err != nil
@@ -188,6 +200,7 @@ func (s *source) knownHead() *head {
 	if readable, _ := s.consumer.Readable(); s.head != nil && readable.First != s.head.entry {
 		s.forgetHead()
 	}
+
 	return s.head
 }
 
@@ -214,11 +227,14 @@ func (s *source) due(failing bool) bool {
 		if mayLinger && s.lingers(readable) {
 			return false
 		}
+
 		s.dueUpTo = readable.Last
 	} else if ok && flush {
 		s.dueUpTo = readable.Last
 	}
+
 	s.lingerUntil = time.Time{}
+
 	return ok
 }
 
@@ -229,6 +245,7 @@ func (s *source) lingers(r topic.Readable) bool {
 	if size >= int64(cmp.Or(s.link.opts.MaxBatchBytes, lingerBytes)) || s.topic().Retention().NearsSizeQuota(size) {
 		return false
 	}
+
 	if s.lingerUntil.IsZero() {
 		e, err := s.topic().Entry(s.ctx, r.First)
 		age, known := s.link.broker.Clock().Since(clock.Timestamp{
@@ -239,8 +256,10 @@ func (s *source) lingers(r topic.Readable) bool {
 		if err != nil || !known || s.isCopierBatch(&e) { // the rest of a backlog is larger than its stored size
 			return false
 		}
+
 		s.lingerUntil = time.Now().Add(s.route.Linger - age)
 	}
+
 	return time.Now().Before(s.lingerUntil)
 }
 
@@ -252,6 +271,7 @@ func (s *source) wakeAt() time.Time {
 	case s.chunks.incomplete():
 		return flow.Later(s.chunks.deadline(), time.Now().Add(fenceInterval)) // it is overdue while a send is in doubt
 	}
+
 	return s.lingerUntil
 }
 
@@ -261,13 +281,16 @@ func (u *Uplink) Flush(route string) error {
 	if err := u.checkRouteName(route); err != nil {
 		return err
 	}
+
 	u.copiers.catchUp(u.run)
+
 	for _, f := range u.forwarders() {
 		if f.route.Linger > 0 && (route == "" || slices.Contains(f.route.Names, route)) {
 			f.source.flush.Store(true)
 			f.wake()
 		}
 	}
+
 	return nil
 }
 

@@ -26,9 +26,11 @@ func newLingerFixture(t *testing.T, change func(*Options)) (*fixture, Options) {
 		if change != nil {
 			change(given)
 		}
+
 		o = *given
 	})
 	fx.stamp = true
+
 	return fx, o
 }
 
@@ -51,6 +53,7 @@ func wantBatchSizes(t *testing.T, frames []fakeEntry, want ...int) {
 	for _, f := range frames {
 		got = append(got, len(f.messages))
 	}
+
 	if !slices.Equal(got, want) {
 		t.Errorf("the cloud has entries of %v messages, want %v", got, want)
 	}
@@ -67,12 +70,14 @@ func TestFlushSendsTheLingeringMessagesInOneBatch(t *testing.T) {
 	if got := frames[0].meta.GetCompression(); got != pulsarpb.CompressionType_ZSTD {
 		t.Errorf("the batch has compression %v, want ZSTD", got)
 	}
+
 	fx.publish("in-a", 23, 24)
 	fx.awaitLingering("in-a", 1)
 }
 
 func TestLingerEndsWhenBatchSizeIsReached(t *testing.T) {
 	t.Parallel()
+
 	for configured, size := range map[int]int{0: lingerBytes, 2500: 2500} {
 		fx, _ := newLingerFixture(t, func(o *Options) { o.MaxBatchBytes = configured })
 		fx.padding = size * 4 / 10
@@ -95,6 +100,7 @@ func TestLingerEndsBeforeABacklogQuotaIsFull(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	fx.padding = 1000
 	fx.batch("in-a", 0, 2)
 	fx.awaitLingering("in-a", 2)
@@ -124,7 +130,9 @@ func TestLingerEndsOnAllTopicsBeforeTheStoreIsFull(t *testing.T) {
 		fx.batch("in-"+name, 0, 1)
 		fx.awaitLingering("in-"+name, 1)
 	}
+
 	fx.batch("in-e", 0, 2)
+
 	for _, name := range names {
 		fx.expect("out-"+name, 1)
 	}
@@ -142,6 +150,7 @@ func TestLingerEndsAfterItsTime(t *testing.T) {
 			t.Errorf("sent after %v, want at least %v", waited, linger)
 		}
 	}
+
 	wantBatchSizes(t, fx.expect("out-a", 6), 3, 3)
 }
 
@@ -160,6 +169,7 @@ func TestLingeringHoldsNoMemoryAndNoProducerAndIsHealthy(t *testing.T) {
 			t.Errorf("got %+v, want about an hour until the send and nothing due", s)
 		}
 	}
+
 	fx.cloud.until(t, "the release of all entries", func() bool {
 		used, _ := fx.broker.Memory().Usage(memory.PoolUplink)
 		return used == 0
@@ -169,6 +179,7 @@ func TestLingeringHoldsNoMemoryAndNoProducerAndIsHealthy(t *testing.T) {
 	if r.Lingering != 12 || r.ByRoute[0].Lingering != 12 || r.OldestAge != 0 || r.Drain != 0 || r.State.Failing() {
 		t.Errorf("got %+v, want 12 lingering messages and no delay", r)
 	}
+
 	if problems := st.Problems(); len(problems) > 0 {
 		t.Errorf("got health problems %v, want none", problems)
 	}
@@ -187,11 +198,13 @@ func TestStopKeepsLingeringMessagesAndTheirAge(t *testing.T) {
 	if s := fx.awaitLingering("in-a", 3); s.SendSeconds > 20*60 {
 		t.Errorf("%.0f s are left after the restart, want at most 20 minutes", s.SendSeconds)
 	}
+
 	shorter := o.Routes[0]
 	shorter.Linger = 30 * time.Minute
 	if err := fx.up.Reload([]Route{shorter}, 0); err != nil {
 		t.Fatal(err)
 	}
+
 	wantBatchSizes(t, fx.expect("out-a", 3), 3)
 }
 
@@ -250,6 +263,7 @@ func TestFlushesDuringPublishingLoseNothing(t *testing.T) {
 		for tick := time.Tick(200 * time.Microsecond); err == nil && !done.Load(); <-tick {
 			err = fx.up.Flush("")
 		}
+
 		flushed <- err
 	}()
 	defer func() {
@@ -258,12 +272,14 @@ func TestFlushesDuringPublishingLoseNothing(t *testing.T) {
 			t.Error(err)
 		}
 	}()
+
 	for i := 0; i < n; i += 3 {
 		fx.batch("in-a", i, i+3)
 		if i%30 == 0 {
 			fx.cloud.frames(t, "out-a", max(i-9, 0))
 		}
 	}
+
 	fx.expect("out-a", n)
 }
 
@@ -295,10 +311,12 @@ func TestReadDuringASeekIsDiscarded(t *testing.T) {
 	o.Routes[0].SchemaFile = "reading.avsc"
 	o.ReadSchema = func(string) (string, error) {
 		close(reading)
+
 		select {
 		case <-moved:
 		case <-t.Context().Done():
 		}
+
 		return "schema", nil
 	}
 	fx.restart(o)
@@ -310,6 +328,7 @@ func TestReadDuringASeekIsDiscarded(t *testing.T) {
 	if err = errors.Join(err, subscriptions.Skip(fx.context(), subscription, 1)); err != nil {
 		t.Fatal(err)
 	}
+
 	fx.batch("in-a", 6, 9)
 	fx.awaitLingering("in-a", 3)
 	fx.flush()
@@ -317,6 +336,7 @@ func TestReadDuringASeekIsDiscarded(t *testing.T) {
 	if err := subscriptions.Reset(fx.context(), subscription, edge.SeekTarget{Position: skipped[0]}); err != nil {
 		t.Fatal(err)
 	}
+
 	fx.flush()
 	close(moved)
 	if s := fx.awaitDrained("in-a"); s.DeadLetters != 6 {

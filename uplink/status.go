@@ -97,6 +97,7 @@ func (t *TopicStatus) DueBytes() int64 {
 	if t.Lingering == 0 {
 		return t.BacklogBytes
 	}
+
 	return int64(float64(t.BacklogBytes) * float64(t.Backlog-t.Lingering) / float64(t.Backlog))
 }
 
@@ -113,7 +114,9 @@ func (t *TopicStatus) toSentBytes(stored int64) int64 {
 	if t.Sent > 0 {
 		perMessage = min(t.SentBytes/t.Sent, copier.MaxBatchedBytes)
 	}
+
 	expansion := float64(t.Backlog*perMessage) / float64(t.BacklogBytes)
+
 	return int64(float64(stored) * max(expansion, 1))
 }
 
@@ -126,6 +129,7 @@ func (u *Uplink) Status() Status {
 	if proxy := u.opts.Auth.Proxy; proxy != nil {
 		st.Proxy = proxy.URL
 	}
+
 	st.Deleted = u.deleted.list()
 	st.Records = u.records.snapshot()
 	block := u.dataCap.Blocked()
@@ -136,17 +140,20 @@ func (u *Uplink) Status() Status {
 		st.restricted = block.Reason
 		st.capReached = block.CapReached
 	}
+
 	if since := u.pausedSince(""); since != nil {
 		st.State = api.Paused
 		st.Reason = pausedReason
 		st.Since = *since
 		st.allPaused = true
 	}
+
 	filters := u.routes.Load().QueueFilters
 	if last := u.lastError.Load(); last != nil {
 		st.LastError = *last
 		st.LastError.Reason = filters.HideInternalNames(last.Reason)
 	}
+
 	st.Topics = u.topicStatus()
 	st.Uncounted = u.uncounted(st.Topics)
 	st.Topics = slices.DeleteFunc(st.Topics, u.isDrained)
@@ -171,27 +178,33 @@ func (u *Uplink) Status() Status {
 			t.RetrySeconds = 0
 			t.Reason = block.Reason
 		}
+
 		for i := range st.Routes {
 			addToRoute(&st.Routes[i], t)
 		}
+
 		t.Reason = filters.HideInternalNames(t.Reason)
 		st.consider(t.State, t.Reason, t.Since.Time)
 	}
+
 	st.downlinkIncidents = u.downlinks.incidents()
 	for _, w := range u.downlinks.workers() {
 		d := w.Status()
 		if d.Reason != "" && d.Reason == u.dataCap.NormalBlocked() {
 			st.reserved = d.Reason
 		}
+
 		st.Downlinks = append(st.Downlinks, d)
 		st.consider(d.State, d.Reason, d.Since.Time)
 	}
+
 	st.Deferred = int(u.deferred.Load())
 	if st.Deferred > 0 && severity(st.State) < severity(api.Paused) {
 		st.State = api.Waiting
 		st.Reason = deferredReason(st.Deferred)
 		st.Since = time.Time{}
 	}
+
 	st.DataCap = u.dataCapStatus(st.Topics)
 	if st.Uncounted > 0 || u.copiers.failure.Load() != nil {
 		st.unresolved = filters.HideInternalNames(u.unresolved())
@@ -199,6 +212,7 @@ func (u *Uplink) Status() Status {
 			st.consider(api.Waiting, st.unresolved, time.Time{})
 		}
 	}
+
 	return st
 }
 
@@ -228,15 +242,18 @@ func (u *Uplink) uncounted(topics []TopicStatus) (n int) {
 	if u.broker == nil { // before Start
 		return 0
 	}
+
 	routes := u.routes.Load()
 	for _, name := range binding.Topics(u.broker) {
 		n += len(routes.Match(name))
 	}
+
 	for i := range topics {
 		if t := &topics[i]; t.counted && (!t.rule.BacklogOnly || t.name.IsRouteQueue()) {
 			n--
 		}
 	}
+
 	return max(n, 0)
 }
 
@@ -245,6 +262,7 @@ func (u *Uplink) unresolved() string {
 	if failure := cmp.Or(u.copiers.failure.Load(), u.bindFailure.Load()); failure != nil {
 		return *failure
 	}
+
 	routes := u.routes.Load()
 	for _, name := range u.broker.Names("") {
 		for _, r := range routes.Match(name) {
@@ -253,6 +271,7 @@ func (u *Uplink) unresolved() string {
 			}
 		}
 	}
+
 	return ""
 }
 
@@ -261,6 +280,7 @@ const pausedReason = "paused by an operator; run wayside uplink resume"
 func (u *Uplink) pausedSince(routes ...string) *time.Time {
 	u.mu.Lock()
 	defer u.mu.Unlock()
+
 	return u.pauses.pausedSince(routes...)
 }
 
@@ -290,8 +310,10 @@ func (u *Uplink) routeStatus() []api.RouteStatus {
 			s.Reason = pausedReason
 			s.PausedSince = api.NewTime(*since)
 		}
+
 		all = append(all, s)
 	}
+
 	return all
 }
 
@@ -300,6 +322,7 @@ func addToRoute(r *api.RouteStatus, t *TopicStatus) {
 	if !slices.Contains(t.rule.Names, r.Name) {
 		return
 	}
+
 	r.Topics++
 	r.Lingering += t.Lingering
 	r.Backlog += t.Backlog
@@ -324,6 +347,7 @@ func (u *Uplink) topicStatus() []TopicStatus {
 	slices.SortFunc(forwarders, func(a, b *forwarder) int {
 		return cmp.Or(strings.Compare(a.route.Name, b.route.Name), a.name.Compare(b.name))
 	})
+
 	for _, f := range forwarders {
 		t := f.reporter.status()
 		all = append(all, t)
@@ -331,6 +355,7 @@ func (u *Uplink) topicStatus() []TopicStatus {
 		f.counters.missing = t.Missing
 		u.mu.Unlock()
 	}
+
 	return all
 }
 
@@ -361,6 +386,7 @@ func (s *Status) Report(maxTopics int) *api.Status {
 		r.LastError = s.LastError.Topic + ": " + s.LastError.Reason
 		r.LastErrorAt = api.NewTime(s.LastError.At)
 	}
+
 	var dueBytes int64
 	for i := range s.Topics {
 		t := s.Topics[i].TopicStatus
@@ -378,12 +404,14 @@ func (s *Status) Report(maxTopics int) *api.Status {
 		r.DeadLetters += t.DeadLetters
 		r.LocalOnly += t.LocalOnly
 		r.Altered += t.Altered
+
 		for kind, n := range s.Topics[i].AlteredBy {
 			if n > 0 {
 				r.AlteredBy[Alteration(kind).String()] += n
 			}
 		}
 	}
+
 	r.Drain = drainSeconds(dueBytes, r.Rate)
 	if len(r.Topics) > maxTopics {
 		urgency := func(s api.State) int { return slices.Index([]api.State{api.BackingOff, api.Refused}, s) }
@@ -392,6 +420,7 @@ func (s *Status) Report(maxTopics int) *api.Status {
 		})
 		r.Topics, r.Omitted = r.Topics[:maxTopics], len(r.Topics)-maxTopics
 	}
+
 	return r
 }
 
@@ -407,9 +436,11 @@ func (s *Status) Metrics(maxTopics int) *api.Metrics {
 	m.Records = s.Records
 	type group struct{ namespace, route string }
 	missing := map[group][edge.NumDropReasons]int64{}
+
 	for _, d := range s.Deleted {
 		missing[group{d.Namespace, d.Route}] = d.Missing
 	}
+
 	for i := range s.Topics {
 		t := &s.Topics[i]
 		topic := api.TopicMetrics{
@@ -419,16 +450,21 @@ func (s *Status) Metrics(maxTopics int) *api.Metrics {
 		if len(s.Topics) <= maxTopics {
 			topic.Topic = t.Topic
 		}
+
 		if due := t.toSentBytes(t.DueBytes()); due > 0 {
 			topic.Drain = float64(due) / t.Rate
 		}
+
 		m.Topics = append(m.Topics, topic)
 		sums := missing[group{topic.Namespace, t.Route}]
+
 		for reason, n := range t.Missing {
 			sums[reason] += n
 		}
+
 		missing[group{topic.Namespace, t.Route}] = sums
 	}
+
 	for g, sums := range missing {
 		for reason, n := range sums {
 			m.Missing = append(m.Missing, api.MissingMetric{
@@ -439,6 +475,7 @@ func (s *Status) Metrics(maxTopics int) *api.Metrics {
 			})
 		}
 	}
+
 	for _, d := range s.Downlinks[:min(len(s.Downlinks), maxTopics)] {
 		m.Downlinks = append(m.Downlinks, api.DownlinkMetrics{
 			From:      d.From,
@@ -447,6 +484,7 @@ func (s *Status) Metrics(maxTopics int) *api.Metrics {
 			Status:    &d,
 		})
 	}
+
 	return m
 }
 
@@ -464,12 +502,15 @@ func (s *Status) losses() *api.Losses {
 		l.Gaps += s.Topics[i].Gaps
 		add(s.Topics[i].Missing)
 	}
+
 	for i := range s.Deleted {
 		add(s.Deleted[i].Missing)
 	}
+
 	if len(l.Messages) == 0 {
 		return nil
 	}
+
 	return l
 }
 
@@ -478,6 +519,7 @@ func drainSeconds(backlogBytes int64, rate float64) float64 {
 	if rate <= 0 {
 		return 0
 	}
+
 	return float64(backlogBytes) / rate
 }
 
@@ -491,6 +533,7 @@ func (u *Uplink) Progress(names []edge.TopicName) map[edge.TopicName]api.Progres
 	if u == nil {
 		return nil
 	}
+
 	all := map[edge.TopicName]api.Progress{}
 	routes := u.routes.Load()
 	for _, name := range names {
@@ -498,6 +541,7 @@ func (u *Uplink) Progress(names []edge.TopicName) map[edge.TopicName]api.Progres
 			all[name] = api.Progress{State: api.Idle}
 		}
 	}
+
 	type topicRoute struct {
 		topic edge.TopicName
 		route string
@@ -510,11 +554,13 @@ func (u *Uplink) Progress(names []edge.TopicName) map[edge.TopicName]api.Progres
 		if !wanted {
 			continue
 		}
+
 		t := f.reporter.status()
 		counted[topicRoute{topic: f.name, route: f.route.Name}] = t.counted
 		if t.counted && t.Backlog == 0 {
 			continue
 		}
+
 		if u.pausedSince(t.rule.Names...) != nil {
 			t.State = api.Paused
 			t.Reason = pausedReason
@@ -522,18 +568,23 @@ func (u *Uplink) Progress(names []edge.TopicName) map[edge.TopicName]api.Progres
 			t.State = api.Waiting
 			t.Reason = block.Reason
 		}
+
 		p.Pending = true
 		if severity(t.State) > severity(p.State) {
 			p.State = t.State
 			p.Reason = t.Reason
 		}
+
 		all[source] = p
 	}
+
 	for name, p := range all {
 		for _, r := range routes.Match(name) {
 			p.Pending = p.Pending || !counted[topicRoute{topic: name, route: r.Name}]
 		}
+
 		all[name] = p
 	}
+
 	return all
 }

@@ -29,12 +29,14 @@ func TestBacklogCountsMessagesNotEntries(t *testing.T) {
 	if err := fx.topic("in-a").Subscriptions().Skip(t.Context(), "wayside.uplink.in-any", 1); err != nil {
 		t.Fatal(err)
 	}
+
 	awaitBacklog(8)
 	err := fx.topic("in-a").Subscriptions().Reset(t.Context(), "wayside.uplink.in-any",
 		edge.SeekTarget{Position: edge.Earliest})
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	fx.batch("in-a", 103, 200)
 	awaitBacklog(200)
 }
@@ -48,6 +50,7 @@ func TestFailureBeginsWithItsFirstTopic(t *testing.T) {
 		fx.publish(topic, 0, 1)
 		fx.status(topic, refused)
 	}
+
 	for range 20 { // the topics are visited in random order
 		st := fx.up.Status()
 		for _, topic := range st.Topics {

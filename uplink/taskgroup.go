@@ -23,6 +23,7 @@ func (g *taskGroup) Go(f func()) {
 	g.mu.Unlock()
 	go func() {
 		defer g.done()
+
 		f()
 	}()
 }
@@ -30,6 +31,7 @@ func (g *taskGroup) Go(f func()) {
 func (g *taskGroup) done() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
+
 	g.n--
 	if g.n == 0 {
 		g.empty.Broadcast()
@@ -40,6 +42,7 @@ func (g *taskGroup) done() {
 func (g *taskGroup) Wait() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
+
 	for g.n > 0 {
 		g.empty.Wait()
 	}

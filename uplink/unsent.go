@@ -26,6 +26,7 @@ func CountUnsent(store edge.StoreView) (backlog, deadLetters int64, err error) {
 				routes = append(routes, state)
 			}
 		}
+
 		kept, hasDeadLetters := cursors[route.DeadLetterSubscription]
 		if len(routes) == 0 && !hasDeadLetters {
 			continue
@@ -40,6 +41,7 @@ func CountUnsent(store edge.StoreView) (backlog, deadLetters int64, err error) {
 			case !meta.Downlink && slices.ContainsFunc(routes, waits):
 				backlog += int64(meta.Messages)
 			}
+
 			return true
 		})
 		if err != nil {
@@ -51,11 +53,13 @@ func CountUnsent(store edge.StoreView) (backlog, deadLetters int64, err error) {
 			if err != nil {
 				return 0, 0, err
 			}
+
 			backlog -= sent
 		}
 	}
 
 	uncopied, err := countUncopied(store)
+
 	return backlog + uncopied, deadLetters, err
 }
 
@@ -73,6 +77,7 @@ func countSentOfBatch(store edge.StoreView, log edge.TopicName, cursor *edge.Cur
 			sent = int64(state.Next - e.Index)
 		}
 	})
+
 	return sent, err
 }
 
@@ -82,6 +87,7 @@ func countUncopied(store edge.StoreView) (total int64, err error) {
 	if err != nil || value == nil {
 		return 0, err
 	}
+
 	var plans []copier.Plan
 	if err := json.Unmarshal(value, &plans); err != nil {
 		return 0, err
@@ -92,7 +98,9 @@ func countUncopied(store edge.StoreView) (total int64, err error) {
 		if err != nil {
 			return 0, err
 		}
+
 		total += n
 	}
+
 	return total, nil
 }

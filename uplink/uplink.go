@@ -75,10 +75,12 @@ func New(o Options) (*Uplink, error) {
 	if err := o.validate(); err != nil {
 		return nil, fmt.Errorf("uplink: %w", err)
 	}
+
 	t, err := o.routeTable(o.Routes)
 	if err != nil {
 		return nil, fmt.Errorf("uplink: %w", err)
 	}
+
 	u := &Uplink{
 		attaches:        make(chan struct{}, concurrentAttaches),
 		rescan:          make(chan struct{}, 1),
@@ -99,18 +101,22 @@ func New(o Options) (*Uplink, error) {
 	if u.pauses, err = loadPauses(o.Store); err != nil {
 		return nil, fmt.Errorf("uplink: %w", err)
 	}
+
 	u.copiers.opts = &u.opts
 	if err := u.copiers.load(); err != nil {
 		return nil, fmt.Errorf("uplink: %w", err)
 	}
+
 	if u.dataCap, err = u.newDataCap(len(t.Downlinks)); err != nil {
 		return nil, fmt.Errorf("uplink: %w", err)
 	}
+
 	if o.Records.To != "" {
 		if u.records.to, err = o.Records.Topic(o.EdgeID); err != nil {
 			return nil, fmt.Errorf("uplink: status topic: %w", err)
 		}
 	}
+
 	u.records.u = u
 	u.monitor.u = u
 	u.cursors.Routes = u.routes.Load
@@ -124,6 +130,7 @@ func New(o Options) (*Uplink, error) {
 	u.SetRateLimit(o.RateLimit)
 	u.updateLimitersLocked(t)
 	u.pool = remote.NewPool(o.poolConfig(u.dataCap), u.wg)
+
 	return u, nil
 }
 
@@ -148,6 +155,7 @@ func (u *Uplink) Start(b *broker.Broker) {
 	if err := u.inheritPauses(t); err != nil {
 		u.opts.Logger.Error("failed to pass the pause of a route on to its successor", "err", err)
 	}
+
 	if failure != nil {
 		u.opts.Logger.Error("the mqtt routes do not run until the next reload", "err", failure)
 		u.copiers.failure.Store(new(failure.Error() + "; reload to try again"))
@@ -156,6 +164,7 @@ func (u *Uplink) Start(b *broker.Broker) {
 		u.copiers.apply(u.run, t, &u.cursors, func() { u.routes.Store(t) })
 		u.copiers.start(&u.link, t)
 	}
+
 	u.deadLetters.Apply(u.run)
 	u.restoreDeletedLosses()
 	u.dataCap.Start(b.Clock) // before anything is sent
@@ -174,6 +183,7 @@ func (u *Uplink) Start(b *broker.Broker) {
 func (u *Uplink) watch() {
 	watcher := u.broker.WatchAll()
 	defer watcher.Stop()
+
 	for {
 		var deferred int
 		var failure *string
@@ -184,9 +194,11 @@ func (u *Uplink) watch() {
 			if u.stopping() {
 				return
 			}
+
 			if err != nil && failure == nil {
 				failure = new(fmt.Sprintf("the routes cannot be applied to %s: %v", name, err))
 			}
+
 			for _, b := range bindings {
 				switch key := (topicCursorKey{cursor: b.ID, topic: name}); {
 				case b.Rule == nil: // No route uses the cursor.
@@ -198,15 +210,18 @@ func (u *Uplink) watch() {
 				}
 			}
 		}
+
 		u.setDeferred(deferred, firstDeferred)
 		before := u.bindFailure.Swap(failure)
 		if failure != nil && before == nil {
 			u.opts.Logger.Error("a topic is not forwarded; retrying", "reason", *failure)
 		}
+
 		var retry <-chan time.Time
 		if deferred > 0 || failure != nil { // nothing signals that memory is free
 			retry = time.After(u.opts.BackoffMax)
 		}
+
 		select {
 		case <-retry:
 		case <-watcher.Wake():
@@ -236,6 +251,7 @@ func (u *Uplink) fitsMemory(key topicCursorKey) bool {
 func (u *Uplink) hasForwarder(key topicCursorKey) bool {
 	u.mu.Lock()
 	defer u.mu.Unlock()
+
 	return u.forwardersByKey[key] != nil
 }
 
@@ -254,28 +270,33 @@ func (u *Uplink) startTopic(t *route.Table, r *route.Rule, key topicCursorKey) b
 	if u.hasForwarder(key) {
 		return !u.stopping()
 	}
+
 	to, deadLetterTopic, err := t.Resolve(r, key.topic)
 	if err != nil {
 		u.opts.Logger.Error("failed to resolve the cloud topic; the topic is not forwarded",
 			"topic", key.topic.String(), "err", err)
 		return true
 	}
+
 	select {
 	case u.attaches <- struct{}{}:
 	case <-u.run.Done():
 		return false
 	}
+
 	f := newForwarder(u, r, key, to, deadLetterTopic)
 	if !u.register(t, f) {
 		f.stop()
 		<-u.attaches
 		return true
 	}
+
 	u.wg.Go(func() {
 		f.attach()
 		<-u.attaches
 		f.run()
 	})
+
 	return true
 }
 
@@ -284,18 +305,22 @@ func (u *Uplink) startTopic(t *route.Table, r *route.Rule, key topicCursorKey) b
 func (u *Uplink) register(t *route.Table, f *forwarder) bool {
 	u.mu.Lock()
 	defer u.mu.Unlock()
+
 	if u.routes.Load() != t {
 		return false
 	}
+
 	key := f.key()
 	if u.totals[key] == nil {
 		u.totals[key] = &counters{}
 	}
+
 	f.counters = u.totals[key]
 	f.limiter = u.limits[f.route.Name]
 	f.paused.Store(u.pauses.pausedSince(f.route.Names...) != nil)
 	f.memory = u.broker.ChargeForwarding(f.memoryBytes())
 	u.forwardersByKey[key] = f
+
 	return true
 }
 
@@ -307,6 +332,7 @@ func (u *Uplink) unregister(f *forwarder) {
 	if f.source.deleted {
 		u.deleteTotalsLocked(f.key())
 	}
+
 	u.mu.Unlock()
 	u.cursors.Invalidate(f.name) // f may have created a subscription since an edit
 	u.requestRescan()
@@ -316,6 +342,7 @@ func (u *Uplink) unregister(f *forwarder) {
 func (u *Uplink) forget(topic edge.TopicName, cursor string) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
+
 	u.deleteTotalsLocked(topicCursorKey{cursor: cursor, topic: topic})
 }
 
@@ -324,6 +351,7 @@ func (u *Uplink) deleteTotalsLocked(key topicCursorKey) {
 	if c := u.totals[key]; c != nil {
 		u.formerRepeats += c.Load().Repeated
 	}
+
 	delete(u.totals, key)
 }
 
@@ -333,6 +361,7 @@ func (u *Uplink) requestRescan() { async.Signal(u.rescan) }
 func (u *Uplink) forwarders() []*forwarder {
 	u.mu.Lock()
 	defer u.mu.Unlock()
+
 	return slices.AppendSeq(make([]*forwarder, 0, len(u.forwardersByKey)), maps.Values(u.forwardersByKey))
 }
 
@@ -345,6 +374,7 @@ func (u *Uplink) Close(ctx context.Context) error {
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
+
 		u.waitAndRelease()
 	}()
 	var err error
@@ -354,7 +384,9 @@ func (u *Uplink) Close(ctx context.Context) error {
 	case <-ctx.Done():
 		err = fmt.Errorf("uplink: close: %w", ctx.Err())
 	}
+
 	u.abortSends()
+
 	select {
 	case <-done:
 		return nil
@@ -378,6 +410,7 @@ func (u *Uplink) waitAndRelease() {
 // newDownlinkConfig returns the configuration of the downlink workers. u.broker must be set.
 func (u *Uplink) newDownlinkConfig() *downlink.Config {
 	o := &u.opts
+
 	return &downlink.Config{
 		Config: o.poolConfig(u.dataCap), Broker: u.broker, Pool: u.pool, Entries: u.entries,
 		Context: u.run, Abort: u.abort.Done(), Blocked: u.blockedReason,

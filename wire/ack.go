@@ -53,10 +53,12 @@ func ParseAck(cmd []byte, a *Ack) error {
 	if err != nil {
 		return err
 	}
+
 	*a = Ack{IDs: a.IDs[:0], words: a.words[:0]}
 	if a.IDs, err = growForIDs(a.IDs, sub, 3, typ); err != nil {
 		return err
 	}
+
 	var has uint32
 	f := scanner{rest: sub}
 	for f.next() {
@@ -64,15 +66,18 @@ func ParseAck(cmd []byte, a *Ack) error {
 			return fmt.Errorf("wire: %s: message_id %d: %w", typ, len(a.IDs), err)
 		}
 	}
+
 	if f.bad {
 		return malformed(typ, "invalid protobuf")
 	}
+
 	a.HasValidationError = has&(1<<4) != 0
 	a.HasTxn = has&(1<<6) != 0 && has&(1<<7) != 0
 	a.HasRequestID = has&(1<<8) != 0
 	if has&(1<<1) == 0 || has&(1<<2) == 0 {
 		return malformed(typ, "consumer_id or ack_type missing")
 	}
+
 	return nil
 }
 
@@ -81,6 +86,7 @@ func (a *Ack) Shrink() {
 	if cap(a.IDs) > retainedAckIDs {
 		a.IDs = nil
 	}
+
 	if cap(a.words) > retainedAckIDs {
 		a.words = nil
 	}
@@ -107,7 +113,9 @@ func (a *Ack) set(f *scanner, has *uint32) (err error) {
 	default:
 		return nil
 	}
+
 	*has |= 1 << f.num
+
 	return err
 }
 
@@ -117,6 +125,7 @@ func growForIDs(ids []MessageID, sub []byte, num protowire.Number, typ pulsarpb.
 	if n > MaxIDs {
 		return ids, fmt.Errorf("wire: %s with %d message IDs, limit %d: %w", typ, n, MaxIDs, ErrTooLarge)
 	}
+
 	return slices.Grow(ids, n), nil
 }
 
@@ -144,12 +153,15 @@ func parseID(b []byte, words []int64) (MessageID, []int64, error) {
 			}
 		}
 	}
+
 	if f.bad || !ledger || !entry {
 		return id, words, ErrMalformed
 	}
+
 	if from < len(words) {
 		id.AckSet = words[from:len(words):len(words)]
 	}
+
 	return id, words, nil
 }
 
@@ -160,6 +172,7 @@ func appendWords(words []int64, f *scanner) ([]int64, error) {
 		if len(words) == MaxAckWords {
 			return words, ErrTooLarge
 		}
+
 		return append(words, int64(f.v)), nil
 	case protowire.BytesType:
 		for b := f.b; len(b) > 0; {
@@ -167,13 +180,16 @@ func appendWords(words []int64, f *scanner) ([]int64, error) {
 			if n < 0 {
 				return words, ErrMalformed
 			}
+
 			if len(words) == MaxAckWords {
 				return words, ErrTooLarge
 			}
+
 			words = append(words, int64(v))
 			b = b[n:]
 		}
 	}
+
 	return words, nil
 }
 
@@ -194,10 +210,12 @@ func ParseRedeliver(cmd []byte, r *Redeliver) error {
 	if err != nil {
 		return err
 	}
+
 	*r = Redeliver{}
 	if r.IDs, err = growForIDs(r.IDs, sub, 2, typ); err != nil {
 		return err
 	}
+
 	var consumer bool
 	var words []int64
 	f := scanner{rest: sub}
@@ -211,17 +229,21 @@ func ParseRedeliver(cmd []byte, r *Redeliver) error {
 			if id, words, err = parseID(f.b, words); err != nil {
 				return fmt.Errorf("wire: %s: message_id %d: %w", typ, len(r.IDs), err)
 			}
+
 			r.IDs = append(r.IDs, id)
 		case f.varint(3):
 			r.ConsumerEpoch = int64(f.v)
 			r.HasConsumerEpoch = true
 		}
 	}
+
 	if f.bad {
 		return malformed(typ, "invalid protobuf")
 	}
+
 	if !consumer {
 		return malformed(typ, "consumer_id missing")
 	}
+
 	return nil
 }

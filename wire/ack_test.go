@@ -20,6 +20,7 @@ func ackOf(sets ...[]int64) *pulsarpb.CommandAck {
 			LedgerId: proto.Uint64(7), EntryId: proto.Uint64(uint64(i)), AckSet: set,
 		})
 	}
+
 	return a
 }
 
@@ -28,16 +29,20 @@ func TestParseAckReuse(t *testing.T) {
 	for i := range many {
 		many[i] = slices.Repeat([]int64{int64(i)}, i%5)
 	}
+
 	var a wire.Ack
 	for _, c := range []*pulsarpb.CommandAck{ackOf(many...), ackOf(), ackOf([]int64{-1}, nil, []int64{1, 2})} {
 		if err := wire.ParseAck(commandBytes(t, c), &a); err != nil {
 			t.Fatal(err)
 		}
+
 		compareIDs(t, a.IDs, c.MessageId)
 	}
+
 	if cap(a.IDs) < 300 {
 		t.Error("the IDs slice was not reused")
 	}
+
 	a.Shrink()
 	if cap(a.IDs) > 8 {
 		t.Errorf("cap(IDs) = %d after Shrink", cap(a.IDs))
@@ -50,14 +55,17 @@ func TestParseAckPacked(t *testing.T) {
 	for _, w := range set {
 		words = protowire.AppendVarint(words, uint64(w))
 	}
+
 	cmd := packedAck(words, 5<<3, 9) // followed by one unpacked word
 	var a wire.Ack
 	if err := wire.ParseAck(cmd, &a); err != nil {
 		t.Fatal(err)
 	}
+
 	if want := append(set, 9); !slices.Equal(a.IDs[0].AckSet, want) {
 		t.Errorf("%v, want %v", a.IDs[0].AckSet, want)
 	}
+
 	compareParsers(t, cmd)
 }
 
@@ -81,6 +89,7 @@ func TestTxnNeedsBothFields(t *testing.T) {
 			ack.TxnidMostBits = proto.Uint64(0)
 			send.TxnidMostBits = proto.Uint64(0)
 		}
+
 		var a wire.Ack
 		var s wire.Send
 		err := errors.Join(wire.ParseAck(commandBytes(t, ack), &a), wire.ParseSend(commandBytes(t, send), &s))
@@ -97,31 +106,38 @@ func TestParseAckLimits(t *testing.T) {
 	if err := wire.ParseAck(commandBytes(t, ackOf(ids...)), &a); err != nil || len(a.IDs) != wire.MaxIDs {
 		t.Errorf("at the limit: %d IDs, error %v", len(a.IDs), err)
 	}
+
 	a = wire.Ack{}
 	tooMany := commandBytes(t, ackOf(append(ids, nil)...))
 	if err := wire.ParseAck(tooMany, &a); !errors.Is(err, wire.ErrTooLarge) || cap(a.IDs) != 0 {
 		t.Errorf("over the limit: error %v, cap(IDs) = %d", err, cap(a.IDs))
 	}
+
 	words := make([]int64, wire.MaxAckWords)
 	if err := wire.ParseAck(commandBytes(t, ackOf(words)), &a); err != nil {
 		t.Errorf("words: %v", err)
 	}
+
 	if err := wire.ParseAck(commandBytes(t, ackOf(words, []int64{1})), &a); !errors.Is(err, wire.ErrTooLarge) {
 		t.Errorf("one word over the limit, in another ID: %v", err)
 	}
+
 	packed := make([]byte, wire.MaxAckWords+1)
 	if err := wire.ParseAck(packedAck(packed[1:]), &a); err != nil || len(a.IDs[0].AckSet) != wire.MaxAckWords {
 		t.Errorf("packed words: %v", err)
 	}
+
 	if err := wire.ParseAck(packedAck(packed), &a); !errors.Is(err, wire.ErrTooLarge) {
 		t.Errorf("one packed word over the limit: %v", err)
 	}
+
 	many := commandBytes(t, ackOf(make([]int64, 1000)))
 	for range wire.MaxAckWords/1000 + 1 { // the limit applies per command
 		if err := wire.ParseAck(many, &a); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	r := wire.Redeliver{IDs: make([]wire.MessageID, 100)}
 	redeliver := &pulsarpb.CommandRedeliverUnacknowledgedMessages{
 		ConsumerId: proto.Uint64(1),

@@ -38,6 +38,7 @@ func TestHotPathDoesNotAllocate(t *testing.T) {
 			HasEpoch:        true,
 		}
 	)
+
 	for name, run := range map[string]func() error{
 		"ParseSend":       func() error { return wire.ParseSend(send.CommandBytes, &s) },
 		"ParseFlow":       func() error { return wire.ParseFlow(flowCommand, &f) },
@@ -49,6 +50,7 @@ func TestHotPathDoesNotAllocate(t *testing.T) {
 			if k.KeyHash() == 0 || m.KeyHash() == 0 {
 				t.Error("KeyHash = 0")
 			}
+
 			return err
 		},
 		"AppendSendReceipt": func() error { out = wire.AppendSendReceipt(out[:0], 1, -1, 0, 5, 6); return nil },
@@ -61,6 +63,7 @@ func TestHotPathDoesNotAllocate(t *testing.T) {
 		if err := run(); err != nil { // the first call may grow slices
 			t.Errorf("%s: %v", name, err)
 		}
+
 		allocated := testing.AllocsPerRun(100, func() {
 			if run() != nil {
 				t.Error(name)
@@ -77,6 +80,7 @@ func TestReaderDoesNotAllocate(t *testing.T) {
 	for _, g := range golden(t) {
 		stream = append(stream, g.Frame...)
 	}
+
 	frames := len(golden(t))
 	src := bytes.NewReader(nil)
 	r := wire.NewReader(src, 1<<20)
@@ -84,11 +88,13 @@ func TestReaderDoesNotAllocate(t *testing.T) {
 	buf := make([]byte, 64<<10)
 	allocated := testing.AllocsPerRun(20, func() {
 		src.Reset(stream)
+
 		for range frames {
 			h, err := r.Next()
 			if err == nil {
 				err = r.ReadBody(buf[:h.Body()])
 			}
+
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -103,6 +109,7 @@ func BenchmarkParseSend(b *testing.B) {
 	f := goldenFrame(b, "send-batch-highest")
 	var s wire.Send
 	b.ReportAllocs()
+
 	for b.Loop() {
 		if err := wire.ParseSend(f.CommandBytes, &s); err != nil {
 			b.Fatal(err)
@@ -113,6 +120,7 @@ func BenchmarkParseSend(b *testing.B) {
 func BenchmarkParseMessage(b *testing.B) {
 	f := goldenFrame(b, "send-with-key-and-properties")
 	b.ReportAllocs()
+
 	for b.Loop() {
 		if _, err := wire.ParseMessage(f.Entry); err != nil {
 			b.Fatal(err)
@@ -124,6 +132,7 @@ func BenchmarkParseAck(b *testing.B) {
 	cmd := commandBytes(b, ackOf(make([][]int64, 1000)...))
 	var a wire.Ack
 	b.ReportAllocs()
+
 	for b.Loop() {
 		if err := wire.ParseAck(cmd, &a); err != nil {
 			b.Fatal(err)
@@ -142,15 +151,18 @@ func BenchmarkReader(b *testing.B) {
 	b.ReportAllocs()
 	b.SetBytes(int64(len(frame)))
 	src.Reset(stream)
+
 	for b.Loop() {
 		if src.Len() == 0 && r.Left() == 0 {
 			src.Reset(stream)
 		}
+
 		h, err := r.Next()
 		if err != nil {
 			src.Reset(stream)
 			continue
 		}
+
 		if err := r.ReadBody(buf[:h.Body()]); err != nil {
 			b.Fatal(err)
 		}
@@ -161,6 +173,7 @@ func BenchmarkAppendMessage(b *testing.B) {
 	head := wire.MessageCommand{ConsumerID: 1, Ledger: 5, Entry: 100000, Partition: -1}
 	out := make([]byte, 0, 256)
 	b.ReportAllocs()
+
 	for b.Loop() {
 		out = wire.AppendMessage(out[:0], &head, 100)
 	}

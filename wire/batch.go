@@ -15,6 +15,7 @@ import (
 func Unpack(data []byte, limit int, visit func(SingleMessage) error) error {
 	var br BatchReader
 	defer br.Close()
+
 	return br.Unpack(data, limit, visit)
 }
 
@@ -29,6 +30,7 @@ func (br *BatchReader) Unpack(data []byte, limit int, visit func(SingleMessage) 
 	if err != nil {
 		return err
 	}
+
 	return br.UnpackParsed(&m, limit, visit)
 }
 
@@ -38,6 +40,7 @@ func (br *BatchReader) UnpackParsed(m *Message, limit int, visit func(SingleMess
 	for err == nil && it.Next() {
 		err = visit(it.Message)
 	}
+
 	return err
 }
 
@@ -48,21 +51,26 @@ func (br *BatchReader) Walk(m *Message, limit int, visit func(key, payload []byt
 	if m.EncryptionKeys > 0 {
 		return ErrEncrypted
 	}
+
 	rest, err := br.decompress(m, limit)
 	if err != nil {
 		return err
 	}
+
 	if !m.Batch {
 		visit(m.PartitionKey, rest)
 		return nil
 	}
+
 	s := SingleMessage{skipProperties: true}
 	for range m.NumMessages {
 		if rest, err = cutSingle(rest, &s); err != nil {
 			return err
 		}
+
 		visit(s.Key, s.Payload)
 	}
+
 	return nil
 }
 
@@ -86,9 +94,11 @@ func (br *BatchReader) Iterate(m *Message, limit int) (it Iterator, err error) {
 	if m.EncryptionKeys > 0 {
 		return Iterator{}, fmt.Errorf("wire: unpack entry: %w", ErrEncrypted)
 	}
+
 	if it.Payload, err = br.decompress(m, limit); err != nil {
 		return Iterator{}, err
 	}
+
 	if m.Batch {
 		it.rest = it.Payload
 		it.count = int(m.NumMessages)
@@ -100,9 +110,11 @@ func (br *BatchReader) Iterate(m *Message, limit int) (it Iterator, err error) {
 		it.Message.Payload = it.Payload
 		it.count = 1
 	}
+
 	if err != nil {
 		return Iterator{}, err
 	}
+
 	return it, nil
 }
 
@@ -114,6 +126,7 @@ func (it *Iterator) Next() bool {
 	if it.next == it.count {
 		return false
 	}
+
 	if s := &it.Message; it.batch {
 		s.Index = it.next
 		it.rest, _ = cutSingle(it.rest, s) // validated by Iterate
@@ -121,7 +134,9 @@ func (it *Iterator) Next() bool {
 			s.SequenceID = it.sequence + int64(it.next)
 		}
 	}
+
 	it.next++
+
 	return true
 }
 
@@ -130,15 +145,18 @@ func (m *Message) checkBatch(payload []byte) (err error) {
 	if m.NumMessages < 1 {
 		return fmt.Errorf("wire: batch claims %d messages: %w", m.NumMessages, ErrCount)
 	}
+
 	var s SingleMessage
 	for i := range int(m.NumMessages) {
 		if payload, err = cutSingle(payload, &s); err != nil {
 			return fmt.Errorf("wire: message %d of %d: %w", i, m.NumMessages, err)
 		}
 	}
+
 	if len(payload) > 0 {
 		return fmt.Errorf("wire: %d bytes after the last of %d messages: %w", len(payload), m.NumMessages, ErrCount)
 	}
+
 	return nil
 }
 
@@ -155,19 +173,24 @@ func (br *BatchReader) decompress(m *Message, limit int) ([]byte, error) {
 	if m.Compression != pulsarpb.CompressionType_NONE {
 		size = uint64(m.UncompressedSize)
 	}
+
 	if size > uint64(max(limit, 0)) {
 		return nil, fmt.Errorf("wire: uncompressed payload of %d bytes, limit %d: %w", size, limit, ErrTooLarge)
 	}
+
 	if m.Compression == pulsarpb.CompressionType_NONE {
 		return m.Payload, nil
 	}
+
 	if size >= collectAbove {
 		runtime.GC()
 	}
+
 	plain, err := br.decode(m.Compression, m.Payload, int(size))
 	if err != nil {
 		return nil, fmt.Errorf("wire: %s: %w: %w", m.Compression, ErrCompression, err)
 	}
+
 	return plain, nil
 }
 
@@ -203,18 +226,23 @@ func cutSingle(b []byte, s *SingleMessage) (rest []byte, err error) {
 	if len(b) < sizeField {
 		return nil, fmt.Errorf("wire: truncated batch: %w", ErrCount)
 	}
+
 	metadata, b, ok := cutSized(b)
 	if !ok {
 		return nil, fmt.Errorf("wire: truncated batched metadata: %w", ErrMetadata)
 	}
+
 	*s = SingleMessage{Index: s.Index, Properties: s.Properties[:0], skipProperties: s.skipProperties}
 	if err := s.scan(metadata); err != nil {
 		return nil, err
 	}
+
 	if s.payloadSize < 0 || int64(s.payloadSize) > int64(len(b)) {
 		return nil, fmt.Errorf("wire: batched payload of %d bytes, %d left: %w", s.payloadSize, len(b), ErrMetadata)
 	}
+
 	s.Payload = b[:s.payloadSize:s.payloadSize]
+
 	return b[s.payloadSize:], nil
 }
 
@@ -227,9 +255,11 @@ func (s *SingleMessage) scan(b []byte) error {
 			return errListItems
 		}
 	}
+
 	if f.bad || !s.hasPayloadSize || s.malformedNested {
 		return fmt.Errorf("wire: batched message: %w", ErrMetadata)
 	}
+
 	return nil
 }
 
@@ -273,6 +303,7 @@ func (m *Message) AsSingle() (SingleMessage, error) {
 	if m.ListItems > MaxListItems {
 		return SingleMessage{}, errListItems
 	}
+
 	s := SingleMessage{
 		Payload:    m.Payload,
 		SequenceID: m.SequenceID, EventTime: m.EventTime,
@@ -283,6 +314,7 @@ func (m *Message) AsSingle() (SingleMessage, error) {
 	if m.ListItems == 0 {
 		return s, nil
 	}
+
 	f := scanner{rest: m.Metadata}
 	for f.next() {
 		if f.bytes(4) {
@@ -290,6 +322,7 @@ func (m *Message) AsSingle() (SingleMessage, error) {
 			s.Properties = append(s.Properties, p)
 		}
 	}
+
 	return s, nil
 }
 
@@ -310,6 +343,7 @@ func (br *BatchReader) Keys(data []byte, limit int, visit func(MessageKey)) erro
 	if err != nil {
 		return err
 	}
+
 	if !m.Batch {
 		visit(MessageKey{
 			Key:       m.PartitionKey,
@@ -317,8 +351,10 @@ func (br *BatchReader) Keys(data []byte, limit int, visit func(MessageKey)) erro
 			Tombstone: m.isTombstone(),
 			LocalOnly: m.LocalOnly,
 		})
+
 		return nil
 	}
+
 	return br.UnpackParsed(&m, limit, func(s SingleMessage) error {
 		if !s.CompactedOut {
 			visit(MessageKey{
@@ -329,6 +365,7 @@ func (br *BatchReader) Keys(data []byte, limit int, visit func(MessageKey)) erro
 				LocalOnly: m.LocalOnly,
 			})
 		}
+
 		return nil
 	})
 }
@@ -339,12 +376,14 @@ func (m *Message) isTombstone() bool {
 	if m.NullValue || len(m.Payload) == 0 {
 		return true
 	}
+
 	f := scanner{rest: m.Metadata}
 	for f.next() {
 		if f.varint(fieldUncompressedSize) {
 			return f.v == 0
 		}
 	}
+
 	return false
 }
 
@@ -363,24 +402,30 @@ func (br *BatchReader) FilterBatch(data []byte, limit int, keep func(index int) 
 	if err != nil {
 		return nil, err
 	}
+
 	if !m.Batch || m.EncryptionKeys > 0 {
 		return nil, fmt.Errorf("wire: can filter only unencrypted batches: %w", ErrEncrypted)
 	}
+
 	payload, err := br.decompress(&m, limit)
 	if err != nil {
 		return nil, err
 	}
+
 	if err := m.checkBatch(payload); err != nil {
 		return nil, err
 	}
+
 	plain, err := m.filter(payload, keep)
 	if err != nil {
 		return nil, err
 	}
+
 	packed, err := Compress(m.Compression, plain)
 	if err != nil {
 		return nil, err
 	}
+
 	return assemble(m.metadataWithSize(len(plain)), packed), nil
 }
 
@@ -394,10 +439,12 @@ func (br *BatchReader) SelectBatch(
 	if err := m.ParseStored(data); err != nil {
 		return nil, 0, err
 	}
+
 	it, err := br.Iterate(&m, limit)
 	if err != nil {
 		return nil, 0, err
 	}
+
 	var plain []byte
 	for before := it.rest; it.Next(); before = it.rest {
 		if !it.Message.CompactedOut && keep(&it.Message) {
@@ -405,18 +452,22 @@ func (br *BatchReader) SelectBatch(
 			n++
 		}
 	}
+
 	switch n {
 	case 0:
 		return nil, 0, nil
 	case m.NumMessages:
 		return data, n, nil
 	}
+
 	packed, err := Compress(m.Compression, plain)
 	if err != nil {
 		return nil, 0, err
 	}
+
 	// Of a repeated field, the last value counts.
 	metadata := protowire.AppendTag(m.metadataWithSize(len(plain)), fieldNumMessages, protowire.VarintType)
+
 	return assemble(protowire.AppendVarint(metadata, uint64(n)), packed), n, nil
 }
 
@@ -429,6 +480,7 @@ func (m *Message) filter(payload []byte, keep func(int) bool) ([]byte, error) {
 	if !inPlace {
 		out = make([]byte, 0, size+len(compactedOut))
 	}
+
 	var s SingleMessage
 	for i := range int(m.NumMessages) {
 		s.Index = i
@@ -436,6 +488,7 @@ func (m *Message) filter(payload []byte, keep func(int) bool) ([]byte, error) {
 		if err != nil {
 			return nil, err
 		}
+
 		if keep(i) && !s.CompactedOut {
 			out = append(out, payload[:len(payload)-len(rest)]...)
 		} else {
@@ -443,10 +496,13 @@ func (m *Message) filter(payload []byte, keep func(int) bool) ([]byte, error) {
 				out = slices.Clone(out)
 				inPlace = false
 			}
+
 			out = append(out, compactedOut...)
 		}
+
 		payload = rest
 	}
+
 	return out, nil
 }
 
@@ -465,12 +521,15 @@ func (m *Message) metadataWithSize(size int) []byte {
 			had = true
 			continue
 		}
+
 		out = append(out, before[:len(before)-len(f.rest)]...)
 	}
+
 	if had {
 		out = protowire.AppendTag(out, fieldUncompressedSize, protowire.VarintType)
 		out = protowire.AppendVarint(out, uint64(size))
 	}
+
 	return out
 }
 
@@ -482,5 +541,6 @@ func assemble(metadata, payload []byte) []byte {
 	out = binary.BigEndian.AppendUint32(out, uint32(len(metadata)))
 	out = append(append(out, metadata...), payload...)
 	UpdateChecksum(out)
+
 	return out
 }

@@ -24,6 +24,7 @@ import (
 // compress compresses b as the official clients do.
 func compress(t testing.TB, kind pulsarpb.CompressionType, b []byte) []byte {
 	t.Helper()
+
 	switch kind {
 	case pulsarpb.CompressionType_LZ4:
 		out := make([]byte, lz4.CompressBlockBound(len(b)))
@@ -32,6 +33,7 @@ func compress(t testing.TB, kind pulsarpb.CompressionType, b []byte) []byte {
 		if err != nil || n == 0 {
 			t.Fatalf("lz4: %d, %v", n, err)
 		}
+
 		return out[:n]
 	case pulsarpb.CompressionType_ZLIB:
 		var out bytes.Buffer
@@ -39,9 +41,11 @@ func compress(t testing.TB, kind pulsarpb.CompressionType, b []byte) []byte {
 		if _, err := w.Write(b); err != nil {
 			t.Fatal(err)
 		}
+
 		if err := w.Close(); err != nil {
 			t.Fatal(err)
 		}
+
 		return out.Bytes()
 	case pulsarpb.CompressionType_ZSTD:
 		e, err := zstd.NewWriter(nil, zstd.WithEncoderConcurrency(1))
@@ -49,10 +53,12 @@ func compress(t testing.TB, kind pulsarpb.CompressionType, b []byte) []byte {
 			t.Fatal(err)
 		}
 		defer e.Close()
+
 		return e.EncodeAll(b, nil)
 	case pulsarpb.CompressionType_SNAPPY:
 		return snappy.Encode(nil, b)
 	}
+
 	return b
 }
 
@@ -64,12 +70,15 @@ func zstdStream(t testing.TB, b []byte) []byte {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	if _, err := io.Copy(e, bytes.NewReader(b)); err != nil {
 		t.Fatal(err)
 	}
+
 	if err := e.Close(); err != nil {
 		t.Fatal(err)
 	}
+
 	return out.Bytes()
 }
 
@@ -94,11 +103,13 @@ func batch(t testing.TB, n int) []byte {
 			meta.NullPartitionKey = proto.Bool(true)
 			meta.CompactedOut = proto.Bool(true)
 		}
+
 		var err error
 		if out, err = wire.AppendSingle(out, meta, []byte(strings.Repeat(fmt.Sprint("message ", i), i))); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	return out
 }
 
@@ -109,6 +120,7 @@ func batchMetadata(n int, kind pulsarpb.CompressionType, size int64) *pulsarpb.M
 		meta.Compression = &kind
 		meta.UncompressedSize = proto.Uint32(uint32(size))
 	}
+
 	return meta
 }
 
@@ -117,6 +129,7 @@ func TestUnpackBatch(t *testing.T) {
 	plain := batch(t, n)
 	var br wire.BatchReader
 	defer br.Close()
+
 	for _, kind := range append(kinds, kinds...) { // the second round reuses the decoders
 		entry := build(t, batchMetadata(n, kind, int64(len(plain))), string(compress(t, kind, plain)))
 		i := 0
@@ -128,6 +141,7 @@ func TestUnpackBatch(t *testing.T) {
 		if err != nil || i != n {
 			t.Errorf("%s: %d messages, %v", kind, i, err)
 		}
+
 		if err := br.Unpack(entry, len(plain)-1, nil); !errors.Is(err, wire.ErrTooLarge) {
 			t.Errorf("%s above the limit: %v", kind, err)
 		}
@@ -141,12 +155,14 @@ func checkSingle(t *testing.T, kind pulsarpb.CompressionType, i int, s wire.Sing
 	if odd {
 		sequence = int64(1000 + i)
 	}
+
 	if s.Index != i || s.SequenceID != sequence || s.EventTime != int64(100+i) ||
 		string(s.Payload) != strings.Repeat(fmt.Sprint("message ", i), i) ||
 		s.HasKey != odd || s.KeyB64 != odd || s.NullKey != odd || s.NullValue != odd || s.CompactedOut != odd ||
 		s.HasOrderingKey != odd {
 		t.Errorf("%s: message %d: %+v", kind, i, s)
 	}
+
 	if (odd && (len(s.Properties) != 1 || string(s.Properties[0].Key) != "i" ||
 		string(s.Properties[0].Value) != fmt.Sprint(i) ||
 		string(s.Key) != "key" || string(s.OrderingKey) != "o")) || (!odd && len(s.Properties) > 0) {
@@ -174,6 +190,7 @@ func TestUnpackSingleMessage(t *testing.T) {
 					compressed = []byte{0x10, 'x'}
 				}
 			}
+
 			visits := 0
 			err := wire.Unpack(build(t, meta, string(compressed)), 1<<20, func(s wire.SingleMessage) error {
 				visits++
@@ -181,6 +198,7 @@ func TestUnpackSingleMessage(t *testing.T) {
 					s.SequenceID != 3 || len(s.Properties) != 2 || string(s.Properties[1].Value) != "2" {
 					t.Errorf("%s: %+v", kind, s)
 				}
+
 				return nil
 			})
 			if err != nil || visits != 1 {
@@ -201,6 +219,7 @@ func TestUnpackEmpty(t *testing.T) {
 				if len(s.Payload) > 0 {
 					t.Errorf("%s: %q", kind, s.Payload)
 				}
+
 				return nil
 			})
 			if err != nil {
@@ -214,6 +233,7 @@ func emptyOf(t *testing.T, kind pulsarpb.CompressionType) []byte {
 	if kind == pulsarpb.CompressionType_LZ4 {
 		return []byte{0} // what the Go client writes
 	}
+
 	return compress(t, kind, nil)
 }
 
@@ -280,6 +300,7 @@ func TestUnpackRefuses(t *testing.T) {
 			}{kind.String() + " " + name, batchMetadata(n, kind, c.size), c.payload, c.want})
 		}
 	}
+
 	for _, c := range cases {
 		err := wire.Unpack(build(t, c.meta, string(c.payload)), 1<<20, func(wire.SingleMessage) error {
 			t.Errorf("%s: visited", c.name)
@@ -298,6 +319,7 @@ func TestUnpackStops(t *testing.T) {
 		if visits++; visits == 2 {
 			return stop
 		}
+
 		return nil
 	})
 	if err != stop || visits != 2 {
@@ -309,6 +331,7 @@ func TestBatchReaderIsConcurrencySafe(t *testing.T) {
 	plain := batch(t, 50)
 	var br wire.BatchReader
 	defer br.Close()
+
 	var all sync.WaitGroup
 	for i := range 8 {
 		all.Go(func() {
@@ -324,6 +347,7 @@ func TestBatchReaderIsConcurrencySafe(t *testing.T) {
 			}
 		})
 	}
+
 	all.Wait()
 }
 
@@ -340,11 +364,13 @@ func TestUnpackBomb(t *testing.T) {
 			if err := br.Unpack(entry, 1<<20, nil); !errors.Is(err, wire.ErrCompression) {
 				t.Errorf("%s: %v", kind, err)
 			}
+
 			runtime.ReadMemStats(&after)
 			if got := after.TotalAlloc - before.TotalAlloc; i == 1 && got > 64<<10 {
 				t.Errorf("%s: %d bytes allocated", kind, got)
 			}
 		}
+
 		br.Close()
 	}
 }
@@ -361,14 +387,17 @@ func keyedBatch(t testing.TB, kind pulsarpb.CompressionType) []byte {
 		if key != "" {
 			s.PartitionKey = proto.String(key)
 		}
+
 		content := fmt.Sprintf("content %d", i)
 		if key == "c" {
 			content = ""
 		}
+
 		if payload, err = wire.AppendSingle(payload, s, []byte(content)); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	meta := &pulsarpb.MessageMetadata{
 		ProducerName:       proto.String("p"),
 		SequenceId:         proto.Uint64(0),
@@ -382,6 +411,7 @@ func keyedBatch(t testing.TB, kind pulsarpb.CompressionType) []byte {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	return entry
 }
 
@@ -389,12 +419,14 @@ func seenKeys(t testing.TB, entry []byte) (all []string) {
 	t.Helper()
 	var br wire.BatchReader
 	defer br.Close()
+
 	err := br.Keys(entry, unpackLimit, func(k wire.MessageKey) {
 		all = append(all, fmt.Sprintf("%d %s has:%t null:%t", k.Index, k.Key, k.HasKey, k.Tombstone))
 	})
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	return all
 }
 
@@ -403,23 +435,28 @@ func TestFilterBatch(t *testing.T) {
 		t.Run(kind.String(), func(t *testing.T) {
 			var br wire.BatchReader
 			defer br.Close()
+
 			entry := keyedBatch(t, kind)
 			want := []string{"0 a has:true null:false", "1  has:false null:false", "2 b has:true null:false",
 				"3 a has:true null:false", "4 c has:true null:true"}
 			if got := seenKeys(t, entry); !slices.Equal(got, want) {
 				t.Fatalf("keys %q, want %q", got, want)
 			}
+
 			filtered, err := br.FilterBatch(entry, unpackLimit, func(i int) bool { return i == 2 || i == 3 })
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			filtered, err = br.FilterBatch(filtered, unpackLimit, func(i int) bool { return i != 3 })
 			if err != nil { // filter a filtered batch
 				t.Fatal(err)
 			}
+
 			if got := seenKeys(t, filtered); !slices.Equal(got, want[2:3]) {
 				t.Errorf("keys of the rest %q, want %q", got, want[2:3])
 			}
+
 			checkFiltered(t, entry, filtered)
 		})
 	}
@@ -432,17 +469,21 @@ func checkFiltered(t *testing.T, entry, filtered []byte) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	after, err := wire.ParseMessage(filtered)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	if after.NumMessages != before.NumMessages || after.Compression != before.Compression || !after.HasChecksum {
 		t.Errorf("header %+v, before %+v", after, before)
 	}
+
 	var m pulsarpb.MessageMetadata
 	if err := proto.Unmarshal(after.Metadata, &m); err != nil || len(m.ProtoReflect().GetUnknown()) == 0 {
 		t.Errorf("the unknown field is gone: %v", err)
 	}
+
 	var got []string
 	err = wire.Unpack(filtered, unpackLimit, func(s wire.SingleMessage) error {
 		got = append(got, fmt.Sprintf("%d %q out:%t", s.Index, s.Payload, s.CompactedOut))
@@ -457,6 +498,7 @@ func checkFiltered(t *testing.T, entry, filtered []byte) {
 func TestKeysOfSingleMessage(t *testing.T) {
 	type meta = pulsarpb.MessageMetadata
 	encryptionKeys := []*pulsarpb.EncryptionKeys{{Key: proto.String("k"), Value: []byte("v")}}
+
 	for _, tc := range []struct {
 		name    string
 		set     func(*meta)
@@ -487,6 +529,7 @@ func TestKeysOfSingleMessage(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			if got := seenKeys(t, entry); !slices.Equal(got, []string{tc.want}) {
 				t.Errorf("got %q, want %q", got, tc.want)
 			}
@@ -497,19 +540,23 @@ func TestKeysOfSingleMessage(t *testing.T) {
 func TestFilterBatchErrors(t *testing.T) {
 	var br wire.BatchReader
 	defer br.Close()
+
 	entry := keyedBatch(t, pulsarpb.CompressionType_LZ4)
 	if _, err := br.FilterBatch(entry, 10, func(int) bool { return true }); !errors.Is(err, wire.ErrTooLarge) {
 		t.Errorf("over the limit: %v", err)
 	}
+
 	if err := br.Keys(entry, 10, func(wire.MessageKey) { t.Error("visited") }); !errors.Is(err, wire.ErrTooLarge) {
 		t.Errorf("Keys over the limit: %v", err)
 	}
+
 	unbatched, err := wire.Build(&pulsarpb.MessageMetadata{
 		ProducerName: proto.String("p"), SequenceId: proto.Uint64(0), PublishTime: proto.Uint64(7),
 	}, []byte("x"))
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	if _, err := br.FilterBatch(unbatched, unpackLimit, func(int) bool { return true }); err == nil {
 		t.Error("FilterBatch accepted a single message")
 	}
@@ -521,6 +568,7 @@ func allocated(fn func()) uint64 {
 	runtime.ReadMemStats(&before)
 	fn()
 	runtime.ReadMemStats(&after)
+
 	return after.TotalAlloc - before.TotalAlloc
 }
 
@@ -533,9 +581,11 @@ func TestUnpackAcceptsUnfinishedZlibStream(t *testing.T) {
 	if _, err := w.Write(plain); err != nil {
 		t.Fatal(err)
 	}
+
 	if err := w.Flush(); err != nil {
 		t.Fatal(err)
 	}
+
 	for extra, want := range map[int]error{0: nil, -1: wire.ErrCompression, 1: wire.ErrCompression} {
 		entry := build(t, batchMetadata(n, pulsarpb.CompressionType_ZLIB, int64(len(plain)+extra)), stream.String())
 		seen := 0
@@ -553,6 +603,7 @@ func TestUnpackDoesNotAllocateForImpossibleSize(t *testing.T) {
 		if kind == pulsarpb.CompressionType_SNAPPY {
 			payload = []byte{0x80, 0x80, 0x80, 0x04, 0, 'x'} // the block's own header repeats the claim
 		}
+
 		entry := build(t, batchMetadata(3, kind, claimed), string(payload))
 		var err error
 		n := allocated(func() { err = wire.Unpack(entry, claimed, nil) })
@@ -581,10 +632,12 @@ func TestUnpackLimitsProperties(t *testing.T) {
 	for i := range properties {
 		properties[i] = &pulsarpb.KeyValue{Key: new(""), Value: new("")}
 	}
+
 	single, err := wire.AppendSingle(nil, &pulsarpb.SingleMessageMetadata{Properties: properties}, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	meta := metadata()
 	meta.Properties = properties
 	for name, entry := range map[string][]byte{
@@ -609,8 +662,10 @@ func TestFilterBatchKeepsCompression(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	var br wire.BatchReader
 	defer br.Close()
+
 	for _, kind := range kinds[1:] {
 		entry := build(t, batchMetadata(2, kind, int64(len(plain))), string(compress(t, kind, plain)))
 		filtered, err := br.FilterBatch(entry, len(plain), func(i int) bool { return i == 1 })
@@ -626,8 +681,10 @@ func TestFilterBatchOfEmptyMessages(t *testing.T) {
 	for _, payload := range []string{"", "", "kept", "", "removed, and long enough", "also kept"} {
 		plain, _ = wire.AppendSingle(plain, &pulsarpb.SingleMessageMetadata{}, []byte(payload))
 	}
+
 	var br wire.BatchReader
 	defer br.Close()
+
 	entry := build(t, batchMetadata(6, pulsarpb.CompressionType_ZLIB, int64(len(plain))),
 		string(compress(t, pulsarpb.CompressionType_ZLIB, plain)))
 	filtered, err := br.FilterBatch(entry, 1<<20, func(i int) bool { return i == 2 || i == 5 })
@@ -638,6 +695,7 @@ func TestFilterBatchOfEmptyMessages(t *testing.T) {
 			return nil
 		})
 	}
+
 	if want := ";;kept;;;also kept;"; err != nil || got != want {
 		t.Errorf("got %q, error %v, want %q", got, err, want)
 	}

@@ -24,17 +24,22 @@ func (b *BufferPool) Get() []byte {
 	if b == nil {
 		return nil
 	}
+
 	b.mu.Lock()
 	defer b.mu.Unlock()
+
 	if n := len(b.free); n > 0 {
 		buf := b.free[n-1]
 		b.free = b.free[:n-1]
 		return buf
 	}
+
 	if b.unallocated <= 0 {
 		return nil
 	}
+
 	b.unallocated--
+
 	return make([]byte, b.size)
 }
 
@@ -42,5 +47,6 @@ func (b *BufferPool) Get() []byte {
 func (b *BufferPool) Put(buf []byte) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
+
 	b.free = append(b.free, buf[:b.size])
 }

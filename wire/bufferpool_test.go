@@ -23,11 +23,13 @@ func (b *bursts) Read(p []byte) (int, error) {
 	if len(b.parts) == 0 {
 		return 0, io.EOF
 	}
+
 	n := copy(p, b.parts[0])
 	b.reads = append(b.reads, n)
 	if b.parts[0] = b.parts[0][n:]; len(b.parts[0]) == 0 {
 		b.parts = b.parts[1:]
 	}
+
 	return n, nil
 }
 
@@ -35,20 +37,25 @@ func readAll(t *testing.T, src *bursts) (frames int) {
 	t.Helper()
 	r := NewReader(src, 1<<20)
 	r.SetBufferPool(src.pool)
+
 	for {
 		h, err := r.Next()
 		if err == io.EOF {
 			if r.pooled() {
 				t.Error("a drained reader keeps a borrowed buffer")
 			}
+
 			return frames
 		}
+
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		if err := r.ReadBody(make([]byte, h.Body())); err != nil {
 			t.Fatal(err)
 		}
+
 		frames++
 	}
 }
@@ -60,9 +67,11 @@ func TestReaderBorrowsBufferForBurst(t *testing.T) {
 	if frames := readAll(t, src); frames != 4000 {
 		t.Errorf("%d frames", frames)
 	}
+
 	if len(src.reads) > 4 {
 		t.Errorf("%d reads for two bursts: %v", len(src.reads), src.reads)
 	}
+
 	if src.borrowed[len(src.borrowed)-1] {
 		t.Error("the last read waited with a borrowed buffer")
 	}
@@ -73,9 +82,11 @@ func TestReaderDoesNotBorrowForSingleFrames(t *testing.T) {
 	for range 100 {
 		src.parts = append(src.parts, []byte(PingFrame))
 	}
+
 	if frames := readAll(t, src); frames != 100 {
 		t.Errorf("%d frames", frames)
 	}
+
 	if src.pool.unallocated != 1 {
 		t.Error("a buffer was allocated for single small frames")
 	}
@@ -90,6 +101,7 @@ func TestReaderWithExhaustedPool(t *testing.T) {
 	if frames := readAll(t, src); frames != 101 {
 		t.Errorf("%d frames", frames)
 	}
+
 	if len(src.reads) > 5 {
 		t.Errorf("%d reads: %v", len(src.reads), src.reads)
 	}
@@ -102,9 +114,11 @@ func TestLargeBodyBypassesBuffer(t *testing.T) {
 	if frames := readAll(t, src); frames != 2 {
 		t.Errorf("%d frames", frames)
 	}
+
 	if len(src.reads) != 3 {
 		t.Errorf("reads of %v", src.reads)
 	}
+
 	for i, borrowed := range src.borrowed {
 		if borrowed {
 			t.Errorf("read %d of %d waited with a borrowed buffer", i, len(src.borrowed))
@@ -124,6 +138,7 @@ func TestPartialFrameDoesNotHoldBuffer(t *testing.T) {
 		if frames := readAll(t, src); frames != 1000 {
 			t.Errorf("cut %d: %d frames", cut, frames)
 		}
+
 		if len(src.reads) != 3 || src.borrowed[2] {
 			t.Errorf("cut %d: reads of %v, lent in %v", cut, src.reads, src.borrowed)
 		}
@@ -139,6 +154,7 @@ func TestMediumBodiesUsePooledBuffer(t *testing.T) {
 	if frames := readAll(t, src); frames != 60 {
 		t.Errorf("%d frames", frames)
 	}
+
 	if len(src.reads) > 6 {
 		t.Errorf("%d reads for 60 KiB: %v", len(src.reads), src.reads)
 	}
@@ -148,18 +164,22 @@ func TestBufferIsReturnedWithLastFrame(t *testing.T) {
 	src := &bursts{t: t, parts: [][]byte{bytes.Repeat([]byte(PingFrame), 1000)}, pool: NewBufferPool(1, 32<<10)}
 	r := NewReader(src, 1<<20)
 	r.SetBufferPool(src.pool)
+
 	for i := range 1000 {
 		h, err := r.Next()
 		if err == nil {
 			err = r.ReadBody(make([]byte, h.Body()))
 		}
+
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		if i == 500 && !r.pooled() {
 			t.Error("no buffer is borrowed during the burst")
 		}
 	}
+
 	if r.pooled() || len(src.pool.free) != 1 {
 		t.Error("the buffer was not returned")
 	}
@@ -172,6 +192,7 @@ func TestBufferPoolIsBounded(t *testing.T) {
 	if len(a) != 4<<10 || len(b) != 4<<10 || pool.Get() != nil {
 		t.Error("want exactly two buffers")
 	}
+
 	pool.Put(a)
 	if again := pool.Get(); again == nil || &again[0] != &a[0] || pool.Get() != nil {
 		t.Error("a returned buffer is not reused")
@@ -184,14 +205,17 @@ func TestReleaseReturnsBuffer(t *testing.T) {
 	src := &bursts{t: t, parts: [][]byte{burst}, pool: pool}
 	r := NewReader(src, 1<<20)
 	r.SetBufferPool(pool)
+
 	for range 100 {
 		if _, err := r.Next(); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	if !r.pooled() {
 		t.Fatal("no buffer is borrowed during the burst")
 	}
+
 	r.Release()
 	if len(pool.free) != 1 {
 		t.Error("Release did not return the buffer")

@@ -19,6 +19,7 @@ func Build(meta *pulsarpb.MessageMetadata, payload []byte) ([]byte, error) {
 	if uint64(size) > math.MaxUint32 {
 		return nil, fmt.Errorf("wire: metadata of %d bytes: %w", size, ErrTooLarge)
 	}
+
 	out := make([]byte, head, head+size+len(payload))
 	binary.BigEndian.PutUint16(out, magicChecksum)
 	binary.BigEndian.PutUint32(out[checksumLength:], uint32(size))
@@ -26,8 +27,10 @@ func Build(meta *pulsarpb.MessageMetadata, payload []byte) ([]byte, error) {
 	if err != nil {
 		return nil, fmt.Errorf("wire: %w: %w", ErrMetadata, err)
 	}
+
 	out = append(out, payload...)
 	UpdateChecksum(out)
+
 	return out, nil
 }
 
@@ -43,12 +46,15 @@ func AppendSingle(dst []byte, meta *pulsarpb.SingleMessageMetadata, payload []by
 	if len(payload) > math.MaxInt32 {
 		return dst, fmt.Errorf("wire: message of %d bytes in a batch: %w", len(payload), ErrTooLarge)
 	}
+
 	meta.PayloadSize = proto.Int32(int32(len(payload)))
 	out, err := proto.Marshal(meta)
 	if err != nil {
 		return dst, fmt.Errorf("wire: %w: %w", ErrMetadata, err)
 	}
+
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(out)))
+
 	return append(append(dst, out...), payload...), nil
 }
 
@@ -65,24 +71,29 @@ func (s *SingleMessage) AppendTo(dst []byte) []byte {
 	}
 	dst = append(dst, 0, 0, 0, 0)
 	start := len(dst)
+
 	for _, p := range s.Properties {
 		size := 2 + protowire.SizeBytes(len(p.Key)) + protowire.SizeBytes(len(p.Value))
 		dst = protowire.AppendVarint(protowire.AppendTag(dst, 1, protowire.BytesType), uint64(size))
 		addBytes(1, p.Key)
 		addBytes(2, p.Value)
 	}
+
 	if s.HasKey {
 		addBytes(2, s.Key)
 	}
+
 	addNumber(3, uint64(len(s.Payload)), true)
 	addNumber(5, uint64(s.EventTime), s.EventTime != 0)
 	addNumber(6, 1, s.KeyB64)
 	if s.HasOrderingKey {
 		addBytes(7, s.OrderingKey)
 	}
+
 	addNumber(8, uint64(s.SequenceID), true)
 	addNumber(9, 1, s.NullValue)
 	addNumber(10, 1, s.NullKey)
 	binary.BigEndian.PutUint32(dst[start-4:], uint32(len(dst)-start))
+
 	return append(dst, s.Payload...)
 }

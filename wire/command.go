@@ -20,9 +20,11 @@ func Decode(cmd []byte) (*pulsarpb.BaseCommand, error) {
 	if err := (proto.UnmarshalOptions{DiscardUnknown: true}).Unmarshal(cmd, &c); err != nil {
 		return nil, fmt.Errorf("wire: command: %w: %w", ErrMalformed, err)
 	}
+
 	if err := checkCommand(&c); err != nil {
 		return nil, err
 	}
+
 	return &c, nil
 }
 
@@ -33,6 +35,7 @@ func Wrap(sub proto.Message) *pulsarpb.BaseCommand {
 	if sub == nil || !sub.ProtoReflect().IsValid() {
 		return &c
 	}
+
 	m := sub.ProtoReflect()
 	want := m.Descriptor().FullName()
 	all := c.ProtoReflect().Descriptor().Fields()
@@ -44,6 +47,7 @@ func Wrap(sub proto.Message) *pulsarpb.BaseCommand {
 			break
 		}
 	}
+
 	return &c
 }
 
@@ -57,15 +61,19 @@ func AppendPayloadCommand(dst []byte, c *pulsarpb.BaseCommand, entry []byte) ([]
 	if err := checkCommand(c); err != nil {
 		return dst, err
 	}
+
 	out, err := proto.MarshalOptions{}.MarshalAppend(append(dst, make([]byte, prefixLength)...), c)
 	if err != nil {
 		return dst, fmt.Errorf("wire: encode %s: %w", c.GetType(), err)
 	}
+
 	command := len(out) - len(dst) - prefixLength
 	if uint64(command)+uint64(len(entry))+sizeField > math.MaxUint32 {
 		return dst, fmt.Errorf("wire: encode %s: %w", c.GetType(), ErrTooLarge)
 	}
+
 	putPrefix(out[len(dst):], command, len(entry))
+
 	return append(out, entry...), nil
 }
 
@@ -84,6 +92,7 @@ func checkCommand(c *pulsarpb.BaseCommand) error {
 	if !knownType || f.Kind() != protoreflect.MessageKind || !m.Has(f) {
 		return malformed(c.GetType(), "unknown type or missing command")
 	}
+
 	return nil
 }
 
@@ -103,24 +112,30 @@ func countElements(b []byte, message protoreflect.MessageDescriptor, depth int) 
 	if depth == 0 {
 		return 0, fmt.Errorf("wire: command nested deeper than %d levels: %w", maxCommandDepth, ErrTooLarge)
 	}
+
 	for len(b) > 0 {
 		number, typ, tagLength := protowire.ConsumeTag(b)
 		if tagLength < 0 {
 			break
 		}
+
 		if typ == protowire.StartGroupType { // skipping nested groups needs a deep stack
 			return 0, fmt.Errorf("wire: command with a protobuf group: %w", ErrMalformed)
 		}
+
 		b = b[tagLength:]
 		length := protowire.ConsumeFieldValue(number, typ, b)
 		if length < 0 {
 			break
 		}
+
 		var value []byte
 		if typ == protowire.BytesType {
 			value, _ = protowire.ConsumeBytes(b)
 		}
+
 		b = b[length:]
+
 		switch field := message.Fields().ByNumber(number); {
 		case field == nil:
 		case field.Message() != nil:
@@ -128,6 +143,7 @@ func countElements(b []byte, message protoreflect.MessageDescriptor, depth int) 
 			if err != nil {
 				return 0, err
 			}
+
 			count += 1 + nested
 		case !field.IsList():
 		case field.Kind() == protoreflect.StringKind || field.Kind() == protoreflect.BytesKind:
@@ -136,6 +152,7 @@ func countElements(b []byte, message protoreflect.MessageDescriptor, depth int) 
 			count += max(len(value), 1)
 		}
 	}
+
 	return count, nil
 }
 

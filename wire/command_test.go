@@ -21,6 +21,7 @@ func TestCommandTable(t *testing.T) {
 	if all.Len() != types.Len()+1 {
 		t.Errorf("%d fields, %d types", all.Len(), types.Len())
 	}
+
 	for i := range types.Len() {
 		typ := types.Get(i)
 		f := all.ByNumber(protoreflect.FieldNumber(typ.Number()))
@@ -28,15 +29,18 @@ func TestCommandTable(t *testing.T) {
 			t.Errorf("%s: no field", typ.Name())
 			continue
 		}
+
 		sub := (&pulsarpb.BaseCommand{}).ProtoReflect().NewField(f).Message()
 		c := wire.Wrap(sub.Interface())
 		if c.GetType() != pulsarpb.BaseCommand_Type(typ.Number()) || !c.ProtoReflect().Has(f) {
 			t.Errorf("%s: wrapped as %v", typ.Name(), c)
 		}
+
 		alone, err := proto.Marshal(&pulsarpb.BaseCommand{Type: c.Type})
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		if _, err := wire.Decode(alone); !errors.Is(err, wire.ErrMalformed) {
 			t.Errorf("%s alone: %v", typ.Name(), err)
 		}
@@ -65,6 +69,7 @@ func TestDecodeRefuses(t *testing.T) {
 			t.Errorf("%s: %v, %v", c.name, got, err)
 		}
 	}
+
 	if _, err := wire.Decode(append([]byte{8, 13}, success...)); err != nil {
 		t.Errorf("valid command: %v", err)
 	}
@@ -78,6 +83,7 @@ func TestDecodeDropsUnknownFields(t *testing.T) {
 	if err != nil || c.GetSuccess().GetRequestId() != 7 {
 		t.Fatalf("%v, %v", c, err)
 	}
+
 	if proto.Size(c) > 10 {
 		t.Errorf("%d bytes kept", proto.Size(c))
 	}
@@ -114,6 +120,7 @@ func TestEncodersMatchGeneratedCode(t *testing.T) {
 				EntryId:  proto.Uint64(uint64(n)),
 			},
 		}, nil)
+
 		for _, words := range [][]int64{nil, {n}, make([]int64, 200)} {
 			h := wire.MessageCommand{
 				ConsumerID:      uint64(n),
@@ -129,12 +136,14 @@ func TestEncodersMatchGeneratedCode(t *testing.T) {
 			compareEncoding(t, append(wire.AppendMessage(nil, &h, len(entry)), entry...), messageOf(&h), entry)
 		}
 	}
+
 	for _, text := range []string{"", "no", strings.Repeat("x", 300)} {
 		want := &pulsarpb.CommandAckResponse{ConsumerId: proto.Uint64(1), RequestId: proto.Uint64(1 << 40)}
 		if text != "" {
 			want.Error = pulsarpb.ServerError_NotAllowedError.Enum()
 			want.Message = &text
 		}
+
 		compareEncoding(t, wire.AppendAckResponse(nil, 1, 1<<40, pulsarpb.ServerError_NotAllowedError, text), want, nil)
 	}
 }
@@ -152,9 +161,11 @@ func messageOf(c *wire.MessageCommand) *pulsarpb.CommandMessage {
 	if c.RedeliveryCount > 0 {
 		m.RedeliveryCount = &c.RedeliveryCount
 	}
+
 	if c.HasEpoch {
 		m.ConsumerEpoch = proto.Uint64(uint64(c.ConsumerEpoch))
 	}
+
 	return m
 }
 
@@ -164,6 +175,7 @@ func compareEncoding(t *testing.T, got []byte, sub proto.Message, entry []byte) 
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	if string(got) != string(want) {
 		t.Errorf("%T\n%x, want\n%x", sub, got, want)
 	}
@@ -210,11 +222,13 @@ func TestParsersRejectMalformedCommands(t *testing.T) {
 		if err := parse(envelope(typ, good[typ])); err != nil {
 			t.Errorf("%s: %v", typ, err)
 		}
+
 		for _, body := range bad[typ] {
 			if err := parse(envelope(typ, body)); !errors.Is(err, wire.ErrMalformed) {
 				t.Errorf("%s %s: %v", typ, body, err)
 			}
 		}
+
 		twice := append(envelope(typ, good[typ]), envelope(typ, good[typ])...)
 		for name, cmd := range map[string][]byte{
 			"other type": envelope(pulsarpb.BaseCommand_PING, good[typ]), "twice": twice,

@@ -28,6 +28,7 @@ func Compress(kind pulsarpb.CompressionType, plain []byte) ([]byte, error) {
 	case pulsarpb.CompressionType_SNAPPY:
 		return snappy.Encode(nil, plain), nil
 	}
+
 	return nil, fmt.Errorf("%w: %w %d", ErrCompression, errUnknownCompression, kind)
 }
 
@@ -37,7 +38,9 @@ func encodeZlib(plain []byte) ([]byte, error) {
 	if _, err := w.Write(plain); err != nil {
 		return nil, err
 	}
+
 	err := w.Close()
+
 	return out.Bytes(), err
 }
 
@@ -49,6 +52,8 @@ func encodeZstd(plain []byte) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	out := w.EncodeAll(plain, nil)
+
 	return out, w.Close()
 }

@@ -30,6 +30,7 @@ type BatchReader struct {
 func (br *BatchReader) Close() {
 	br.mu.Lock()
 	defer br.mu.Unlock()
+
 	if br.zstd != nil {
 		br.zstd.Close()
 		br.zstd = nil
@@ -47,9 +48,11 @@ func (br *BatchReader) decode(kind pulsarpb.CompressionType, src []byte, size in
 	if size == 0 && len(src) == 0 {
 		return nil, nil
 	}
+
 	if uint64(size) > maxDecodedSize(kind, src) {
 		return nil, errSizeMismatch
 	}
+
 	switch kind {
 	case pulsarpb.CompressionType_LZ4:
 		plain = make([]byte, size)
@@ -65,9 +68,11 @@ func (br *BatchReader) decode(kind pulsarpb.CompressionType, src []byte, size in
 	default:
 		err = fmt.Errorf("%w %d", errUnknownCompression, kind)
 	}
+
 	if err == nil && len(plain) != size {
 		err = errSizeMismatch
 	}
+
 	return plain, err
 }
 
@@ -87,11 +92,14 @@ func maxDecodedSize(kind pulsarpb.CompressionType, src []byte) uint64 {
 		if h.Decode(src) != nil {
 			return 0
 		}
+
 		if h.HasFCS { // Pulsar clients write exactly one frame
 			return min(h.FrameContentSize, n<<15)
 		}
+
 		return n << 15 // a block of 128 KiB for four bytes
 	}
+
 	return math.MaxUint64
 }
 
@@ -99,6 +107,7 @@ func decodeSnappy(src []byte, size int) ([]byte, error) {
 	if n, err := snappy.DecodedLen(src); err != nil || n != size {
 		return nil, errors.Join(errSizeMismatch, err)
 	}
+
 	return snappy.Decode(make([]byte, size), src)
 }
 
@@ -111,14 +120,17 @@ func (br *BatchReader) decodeZlib(src []byte, size int) ([]byte, error) {
 		return nil, err
 	}
 	defer br.zlib.Put(r)
+
 	dst := make([]byte, size)
 	if _, err := io.ReadFull(r, dst); err != nil {
 		return nil, err
 	}
+
 	var more [1]byte
 	if _, err := io.ReadFull(r, more[:]); err != io.EOF && err != io.ErrUnexpectedEOF {
 		return nil, errors.Join(errSizeMismatch, err)
 	}
+
 	return dst, nil
 }
 
@@ -126,6 +138,7 @@ func (br *BatchReader) zlibReader(src []byte) (io.ReadCloser, error) {
 	if r, ok := br.zlib.Get().(io.ReadCloser); ok {
 		return r, r.(zlib.Resetter).Reset(bytes.NewReader(src), nil)
 	}
+
 	return zlib.NewReader(bytes.NewReader(src))
 }
 
@@ -134,6 +147,7 @@ func (br *BatchReader) decodeZstd(src []byte, size int) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	return d.DecodeAll(src, make([]byte, 0, size))
 }
 
@@ -142,10 +156,12 @@ func (br *BatchReader) decodeZstd(src []byte, size int) ([]byte, error) {
 func (br *BatchReader) zstdDecoder() (d *zstd.Decoder, err error) {
 	br.mu.Lock()
 	defer br.mu.Unlock()
+
 	if br.zstd == nil {
 		br.zstd, err = zstd.NewReader(nil, zstd.WithDecoderConcurrency(1), zstd.WithDecoderLowmem(true),
 			zstd.WithDecodeAllCapLimit(true))
 	}
+
 	return br.zstd, err
 }
 

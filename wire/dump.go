@@ -30,10 +30,12 @@ func Dump(frame []byte) string {
 	if err != nil {
 		return string(d.appendBroken(nil, frame, err))
 	}
+
 	d.command(f)
 	if f.Payload() > 0 {
 		d.entry(f.Entry)
 	}
+
 	return string(d.out)
 }
 
@@ -41,10 +43,12 @@ func (d *dumper) appendBroken(dst, b []byte, err error) []byte {
 	if d.hideUnparsed {
 		return fmt.Appendf(dst, "? malformed <%d bytes>", len(b))
 	}
+
 	dst = fmt.Appendf(dst, "? %v: %x", err, b[:min(len(b), dumpHex)])
 	if len(b) > dumpHex {
 		dst = append(dst, "..."...)
 	}
+
 	return dst
 }
 
@@ -62,12 +66,14 @@ func (d *dumper) command(f Frame) {
 		d.out = d.appendBroken(d.out, f.CommandBytes, ErrMalformed)
 		return
 	}
+
 	d.out = append(d.out, pulsarpb.BaseCommand_Type(num).String()...)
 	d.out = append(d.out, " {"...)
 	base := (*pulsarpb.BaseCommand)(nil).ProtoReflect().Descriptor()
 	if desc := base.Fields().ByNumber(num); desc != nil && desc.Message() != nil {
 		d.message(desc.Message(), sub)
 	}
+
 	d.out = append(d.out, '}')
 }
 
@@ -83,12 +89,15 @@ func namedCommand(cmd []byte) (num protowire.Number, sub []byte, ok bool) {
 			subs[f.num] = f.b
 		}
 	}
+
 	if f.bad {
 		return 0, nil, false
 	}
+
 	if num > 0 && int(num) < len(subs) {
 		sub = subs[num]
 	}
+
 	return num, sub, num != 0
 }
 
@@ -98,20 +107,24 @@ func (d *dumper) entry(b []byte) {
 	if !ok {
 		return
 	}
+
 	checksum := "absent"
 	if HasChecksum(b) {
 		checksum = "ok"
 		if crc32c(b[checksumLength:]) != binary.BigEndian.Uint32(b[magicLength:]) {
 			checksum = "BAD"
 		}
+
 		b = b[checksumLength:]
 	}
+
 	m, err := ParseMessage(b) // the checksum has been stripped
 	if err != nil {
 		d.out = append(append(d.out, " crc="...), checksum...)
 		d.out = d.appendBroken(append(d.out, ' '), b, err)
 		return
 	}
+
 	d.out = append(d.out, " meta{"...)
 	d.message((*pulsarpb.MessageMetadata)(nil).ProtoReflect().Descriptor(), m.Metadata)
 	d.out = append(append(d.out, "} crc="...), checksum...)
@@ -126,11 +139,13 @@ func (d *dumper) brokerEntry(b []byte) ([]byte, bool) {
 		d.out = d.appendBroken(append(d.out, ' '), b, err)
 		return nil, false
 	}
+
 	if meta != nil {
 		d.out = append(d.out, " entry{"...)
 		d.message((*pulsarpb.BrokerEntryMetadata)(nil).ProtoReflect().Descriptor(), meta)
 		d.out = append(d.out, '}')
 	}
+
 	return rest, true
 }
 
@@ -140,21 +155,25 @@ func (d *dumper) payload(m *Message) {
 	if m.Compression != pulsarpb.CompressionType_NONE || m.EncryptionKeys > 0 {
 		return
 	}
+
 	if !m.Batch {
 		d.preview(m.Payload)
 		return
 	}
+
 	var s SingleMessage
 	for b, i := m.Payload, 0; len(b) > 0; i++ {
 		if i == dumpSingles {
 			d.out = append(d.out, " ..."...)
 			return
 		}
+
 		rest, err := cutSingle(b, &s)
 		if err != nil {
 			d.out = d.appendBroken(append(d.out, ' '), b, err)
 			return
 		}
+
 		d.out = strconv.AppendInt(append(d.out, " ["...), int64(i), 10)
 		d.out = append(d.out, "]{"...)
 		metadata, _, _ := cutSized(b)
@@ -178,12 +197,15 @@ func (d *dumper) message(desc protoreflect.MessageDescriptor, b []byte) {
 		if !first {
 			d.out = append(d.out, ' ')
 		}
+
 		if len(d.out) > dumpLength {
 			d.out = append(d.out, "..."...)
 			return
 		}
+
 		d.field(desc.Fields().ByNumber(f.num), &f)
 	}
+
 	if f.bad {
 		d.out = d.appendBroken(append(d.out, ' '), f.rest, ErrMalformed)
 	}
@@ -196,6 +218,7 @@ func (d *dumper) field(desc protoreflect.FieldDescriptor, f *scanner) {
 	} else {
 		d.out = append(d.out, desc.Name()...)
 	}
+
 	switch f.typ {
 	case protowire.VarintType:
 		d.out = append(d.out, ':')
@@ -214,6 +237,7 @@ func (d *dumper) number(desc protoreflect.FieldDescriptor, v uint64) {
 	if desc != nil {
 		kind = desc.Kind()
 	}
+
 	switch kind {
 	case protoreflect.EnumKind:
 		if e := desc.Enum().Values().ByNumber(protoreflect.EnumNumber(v)); e != nil {
@@ -227,6 +251,7 @@ func (d *dumper) number(desc protoreflect.FieldDescriptor, v uint64) {
 		d.out = strconv.AppendInt(d.out, int64(v), 10)
 		return
 	}
+
 	d.out = strconv.AppendUint(d.out, v, 10)
 }
 
@@ -236,6 +261,7 @@ func (d *dumper) bytes(desc protoreflect.FieldDescriptor, b []byte) {
 	if desc != nil {
 		kind = desc.Kind()
 	}
+
 	switch {
 	case kind == protoreflect.MessageKind:
 		d.out = append(d.out, " {"...)
@@ -256,6 +282,7 @@ func (d *dumper) hides(desc protoreflect.FieldDescriptor) bool {
 	if desc == nil {
 		return d.hideUnparsed
 	}
+
 	switch name := string(desc.Name()); name {
 	case "value", "partition_key", "ordering_key", "encryption_param":
 		return d.hideContent
@@ -274,12 +301,15 @@ func (d *dumper) packed(desc protoreflect.FieldDescriptor, b []byte) {
 			d.out = append(d.out, " ?"...)
 			break
 		}
+
 		if !first {
 			d.out = append(d.out, ", "...)
 		}
+
 		d.number(desc, v)
 		b = b[n:]
 	}
+
 	d.out = append(d.out, ']')
 }
 
@@ -297,9 +327,11 @@ func (d *dumper) quote(dst, b []byte, limit int) {
 			dst = append(dst, c)
 		}
 	}
+
 	dst = append(dst, '"')
 	if len(b) > limit {
 		dst = append(dst, "..."...)
 	}
+
 	d.out = dst
 }

@@ -16,6 +16,7 @@ func frameOf(t testing.TB, sub proto.Message, entry []byte) []byte {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	return b
 }
 
@@ -100,6 +101,7 @@ func TestDumpMalformedFrames(t *testing.T) {
 				t.Errorf("%s: %s, want %s in it", c.name, got, want)
 			}
 		}
+
 		if strings.Contains(got, "\n") || strings.Contains(got, "[12]") {
 			t.Errorf("%s: %s", c.name, got)
 		}
@@ -116,6 +118,7 @@ func TestDumpLengthIsBounded(t *testing.T) {
 	for i := range topics {
 		topics[i] = strings.Repeat("topic", 10)
 	}
+
 	lists := []proto.Message{
 		&pulsarpb.CommandGetTopicsOfNamespaceResponse{RequestId: proto.Uint64(1), Topics: topics},
 		&pulsarpb.CommandError{

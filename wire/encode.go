@@ -27,6 +27,7 @@ func AppendSendReceipt(dst []byte, producer uint64, sequence, highest, ledger, e
 	dst = appendLength(dst, 3, id)
 	dst = appendVarint(dst, 1, uint64(ledger))
 	dst = appendVarint(dst, 2, uint64(entry))
+
 	return appendVarint(dst, 4, uint64(highest))
 }
 
@@ -55,12 +56,15 @@ func AppendMessage(dst []byte, c *MessageCommand, entryLength int) []byte {
 	if c.RedeliveryCount > 0 {
 		dst = appendVarint(dst, 3, uint64(c.RedeliveryCount))
 	}
+
 	for _, w := range c.AckSet {
 		dst = appendVarint(dst, 4, uint64(w))
 	}
+
 	if c.HasEpoch {
 		dst = appendVarint(dst, 5, uint64(c.ConsumerEpoch))
 	}
+
 	return dst
 }
 
@@ -70,12 +74,15 @@ func (c *MessageCommand) size(id int) int {
 	if c.RedeliveryCount > 0 {
 		n += 1 + protowire.SizeVarint(uint64(c.RedeliveryCount))
 	}
+
 	for _, w := range c.AckSet {
 		n += 1 + protowire.SizeVarint(uint64(w))
 	}
+
 	if c.HasEpoch {
 		n += 1 + protowire.SizeVarint(uint64(c.ConsumerEpoch))
 	}
+
 	return n
 }
 
@@ -86,6 +93,7 @@ func AppendAckResponse(dst []byte, consumer, request uint64, code pulsarpb.Serve
 	if text != "" {
 		size += 2 + protowire.SizeVarint(uint64(code)) + protowire.SizeBytes(len(text))
 	}
+
 	dst = appendFrameHeader(dst, pulsarpb.BaseCommand_ACK_RESPONSE, size, 0)
 	dst = appendVarint(dst, 1, consumer)
 	if text != "" {
@@ -93,6 +101,7 @@ func AppendAckResponse(dst []byte, consumer, request uint64, code pulsarpb.Serve
 		dst = appendLength(dst, 5, len(text))
 		dst = append(dst, text...)
 	}
+
 	return appendVarint(dst, 6, request)
 }
 
@@ -105,6 +114,7 @@ func appendFrameHeader(dst []byte, typ pulsarpb.BaseCommand_Type, size, entry in
 	dst = append(dst, 0, 0, 0, 0, 0, 0, 0, 0)
 	putPrefix(dst[at:], command, entry)
 	dst = appendVarint(dst, 1, uint64(typ))
+
 	return appendLength(dst, protowire.Number(typ), size)
 }
 

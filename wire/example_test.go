@@ -24,6 +24,7 @@ func Example() {
 	if err != nil {
 		log.Fatal(err)
 	}
+
 	command := wire.Wrap(&pulsarpb.CommandSend{ProducerId: proto.Uint64(1), SequenceId: proto.Uint64(0)})
 	frame, err := wire.AppendPayloadCommand(nil, command, entry)
 	if err != nil {
@@ -35,18 +36,22 @@ func Example() {
 	if err != nil {
 		log.Fatal(err)
 	}
+
 	body := make([]byte, header.Body()) // Next has checked the size
 	if err := r.ReadBody(body); err != nil {
 		log.Fatal(err)
 	}
+
 	var send wire.Send
 	if err := wire.ParseSend(body[:header.Command], &send); err != nil {
 		log.Fatal(err)
 	}
+
 	m, err := wire.ParseMessage(body[header.Command:])
 	if err != nil {
 		log.Fatal(err)
 	}
+
 	fmt.Printf("%s from producer %d: %s = %s\n", header.Type, send.ProducerID, m.PartitionKey, m.Payload)
 	// Output: SEND from producer 1: pump-7 = 21.5
 }
@@ -59,6 +64,7 @@ func ExampleUnpack() {
 			log.Fatal(err)
 		}
 	}
+
 	entry, err := wire.Build(&pulsarpb.MessageMetadata{
 		ProducerName:       proto.String("sensor"),
 		SequenceId:         proto.Uint64(10),
@@ -76,6 +82,7 @@ func ExampleUnpack() {
 	if err != nil {
 		log.Fatal(err)
 	}
+
 	// Output:
 	// 10: 21.5
 	// 11: 21.7

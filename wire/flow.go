@@ -15,6 +15,7 @@ func ParseFlow(cmd []byte, flow *Flow) error {
 	if err != nil {
 		return err
 	}
+
 	*flow = Flow{}
 	var hasConsumer, hasPermits bool
 	f := scanner{rest: sub}
@@ -28,11 +29,14 @@ func ParseFlow(cmd []byte, flow *Flow) error {
 			hasPermits = true
 		}
 	}
+
 	if f.bad {
 		return malformed(typ, "invalid protobuf")
 	}
+
 	if !hasConsumer || !hasPermits {
 		return malformed(typ, "consumer_id or messagePermits missing")
 	}
+
 	return nil
 }

@@ -48,17 +48,21 @@ func SplitFrame(b []byte) (Frame, error) {
 	if len(b) < prefixLength {
 		return Frame{}, fmt.Errorf("wire: frame of %d bytes: %w", len(b), ErrMalformed)
 	}
+
 	total := binary.BigEndian.Uint32(b)
 	command := binary.BigEndian.Uint32(b[sizeField:])
 	if uint64(total) != uint64(len(b)-sizeField) {
 		return Frame{}, fmt.Errorf("wire: frame declares %d bytes, has %d: %w", total, len(b)-sizeField, ErrMalformed)
 	}
+
 	if err := checkSizes(total, command, len(b)); err != nil {
 		return Frame{}, err
 	}
+
 	end := prefixLength + int(command)
 	f := Frame{CommandBytes: b[prefixLength:end:end], Entry: b[end:]}
 	f.Header = Header{Total: int(total), Command: int(command), Type: peekType(f.CommandBytes)}
+
 	return f, nil
 }
 
@@ -67,9 +71,11 @@ func checkTotal(total uint32, limit int) error {
 	if uint64(total)+sizeField > uint64(max(limit, 0)) {
 		return fmt.Errorf("wire: frame of %d bytes, limit %d: %w", uint64(total)+sizeField, limit, ErrTooLarge)
 	}
+
 	if total < sizeField {
 		return fmt.Errorf("wire: frame too short for a command (totalSize %d): %w", total, ErrMalformed)
 	}
+
 	return nil
 }
 
@@ -77,9 +83,11 @@ func checkSizes(total, command uint32, limit int) error {
 	if err := checkTotal(total, limit); err != nil {
 		return err
 	}
+
 	if command == 0 || command > total-sizeField {
 		return fmt.Errorf("wire: command of %d bytes in a frame of %d: %w", command, total, ErrMalformed)
 	}
+
 	return nil
 }
 
@@ -92,12 +100,15 @@ func peekType(b []byte) pulsarpb.BaseCommand_Type {
 	if len(b) < 2 || b[0] != typeTag {
 		return 0
 	}
+
 	if b[1] < 0x80 {
 		return pulsarpb.BaseCommand_Type(b[1])
 	}
+
 	if len(b) < 3 || b[2] >= 0x80 {
 		return 0
 	}
+
 	return pulsarpb.BaseCommand_Type(int32(b[1]&0x7f) | int32(b[2])<<7)
 }
 

@@ -27,6 +27,7 @@ func compareParsers(t testing.TB, cmd []byte) bool {
 	if err != nil || repeated(cmd) {
 		return false
 	}
+
 	switch c.GetType() {
 	case pulsarpb.BaseCommand_SEND:
 		compareSend(t, cmd, c.GetSend())
@@ -37,6 +38,7 @@ func compareParsers(t testing.TB, cmd []byte) bool {
 		if err := wire.ParseFlow(cmd, &f); err != nil {
 			t.Errorf("flow: %v", err)
 		}
+
 		want := (wire.Flow{ConsumerID: c.GetFlow().GetConsumerId(), Permits: c.GetFlow().GetMessagePermits()})
 		if f != want {
 			t.Errorf("flow: %+v, want %+v", f, want)
@@ -46,6 +48,7 @@ func compareParsers(t testing.TB, cmd []byte) bool {
 	default:
 		return false
 	}
+
 	return true
 }
 
@@ -55,6 +58,7 @@ func repeated(cmd []byte) bool {
 	if proto.Unmarshal(cmd, &c) != nil {
 		return true
 	}
+
 	return proto.Size(&c) < len(cmd)
 }
 
@@ -65,6 +69,7 @@ func compareSend(t testing.TB, cmd []byte, c *pulsarpb.CommandSend) {
 		t.Errorf("send: %v", err)
 		return
 	}
+
 	want := wire.Send{
 		ProducerID: c.GetProducerId(), SequenceID: int64(c.GetSequenceId()),
 		HighestSequenceID: int64(c.GetHighestSequenceId()),
@@ -84,6 +89,7 @@ func compareAck(t testing.TB, cmd []byte, c *pulsarpb.CommandAck) {
 		t.Errorf("ack: %v", err)
 		return
 	}
+
 	compareIDs(t, got.IDs, c.GetMessageId())
 	got.IDs = nil
 	got.Shrink()
@@ -112,6 +118,7 @@ func compareRedeliver(t testing.TB, cmd []byte, c *pulsarpb.CommandRedeliverUnac
 		t.Errorf("redeliver: %v", err)
 		return
 	}
+
 	compareIDs(t, got.IDs, c.GetMessageIds())
 	if got.ConsumerID != c.GetConsumerId() || got.ConsumerEpoch != int64(c.GetConsumerEpoch()) ||
 		got.HasConsumerEpoch != (c.ConsumerEpoch != nil) {
@@ -124,6 +131,7 @@ func compareIDs(t testing.TB, got []wire.MessageID, want []*pulsarpb.MessageIdDa
 	if len(got) != len(want) {
 		t.Fatalf("%d ids, want %d", len(got), len(want))
 	}
+
 	for i, w := range want {
 		g := got[i]
 		if g.Ledger != int64(w.GetLedgerId()) || g.Entry != int64(w.GetEntryId()) ||
@@ -141,6 +149,7 @@ func compareMessage(t testing.TB, m *wire.Message) {
 		t.Errorf("accepted metadata %x: %v", m.Metadata, err)
 		return
 	}
+
 	for _, x := range []struct {
 		name      string
 		got, want any

@@ -23,24 +23,30 @@ func golden(t testing.TB) []wiretest.Golden {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	if len(all) < 80 {
 		t.Fatalf("only %d golden frames", len(all))
 	}
+
 	return all
 }
 
 func goldenFrame(t testing.TB, name string) wire.Frame {
 	t.Helper()
+
 	for _, g := range golden(t) {
 		if g.Name == name {
 			f, err := wire.SplitFrame(g.Frame)
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			return f
 		}
 	}
+
 	t.Fatalf("no golden frame %s", name)
+
 	return wire.Frame{}
 }
 
@@ -51,20 +57,25 @@ func TestGoldenRoundTrip(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			c, err := wire.Decode(f.CommandBytes)
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			if c.GetType() != f.Type {
 				t.Errorf("peeked type %s, command is %s", f.Type, c.GetType())
 			}
+
 			got, err := wire.AppendPayloadCommand([]byte("before"), c, f.Entry)
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			if want := "before" + string(g.Frame); string(got) != want {
 				t.Errorf("encoded\n%x, want\n%x", got, want)
 			}
+
 			if hot := appendByHand(c, f.Entry); hot != nil && !bytes.Equal(hot, g.Frame) {
 				t.Errorf("encoded by hand\n%x, want\n%x", hot, g.Frame)
 			}
@@ -86,6 +97,7 @@ func appendByHand(c *pulsarpb.BaseCommand, entry []byte) []byte {
 		h := messageCommandOf(c.GetMessage())
 		return append(wire.AppendMessage(nil, &h, len(entry)), entry...)
 	}
+
 	return nil
 }
 
@@ -107,6 +119,7 @@ func TestGoldenReader(t *testing.T) {
 	for _, g := range golden(t) {
 		stream = append(stream, g.Frame...)
 	}
+
 	sources := map[string]func() io.Reader{
 		"whole":           func() io.Reader { return bytes.NewReader(stream) },
 		"byte by byte":    func() io.Reader { return iotest.OneByteReader(bytes.NewReader(stream)) },
@@ -117,20 +130,24 @@ func TestGoldenReader(t *testing.T) {
 		for _, pool := range []*wire.BufferPool{nil, wire.NewBufferPool(1, 32<<10), wire.NewBufferPool(0, 32<<10)} {
 			r := wire.NewReader(source(), wire.MaxFrame(1<<20))
 			r.SetBufferPool(pool)
+
 			for _, g := range golden(t) {
 				h, err := r.Next()
 				if err != nil {
 					t.Fatalf("%s: %s: %v", name, g.Name, err)
 				}
+
 				got := h.AppendTo(nil)
 				body := make([]byte, h.Body())
 				if err := errors.Join(r.ReadBody(body[:h.Command]), r.ReadBody(body[h.Command:])); err != nil {
 					t.Fatalf("%s: %s: %v", name, g.Name, err)
 				}
+
 				if got = append(got, body...); !bytes.Equal(got, g.Frame) {
 					t.Fatalf("%s: %s: read %x, want %x", name, g.Name, got, g.Frame)
 				}
 			}
+
 			if _, err := r.Next(); err != io.EOF {
 				t.Errorf("%s: at the end: %v, want EOF", name, err)
 			}
@@ -146,6 +163,7 @@ func TestGoldenDump(t *testing.T) {
 		if len(got) > cut && len(g.Text) >= cut-1 {
 			got = got[:len(g.Text)]
 		}
+
 		if got != g.Text {
 			t.Errorf("%s:\n%s, want\n%s", g.Name, got, g.Text)
 		}
@@ -159,10 +177,12 @@ func TestGoldenParsersMatchGeneratedCode(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		if compareParsers(t, f.CommandBytes) {
 			seen[f.Type]++
 		}
 	}
+
 	for _, typ := range handParsedTypes {
 		if seen[typ] == 0 {
 			t.Errorf("no golden %s", typ)
@@ -177,31 +197,39 @@ func TestGoldenEntries(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		if len(f.Entry) == 0 {
 			continue
 		}
+
 		_, entry, err := wire.SplitBrokerEntry(f.Entry)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		m, err := wire.ParseMessage(entry)
 		if g.Name == "send-bad-crc" {
 			if !errors.Is(err, wire.ErrChecksum) {
 				t.Errorf("%s: %v, want a checksum error", g.Name, err)
 			}
+
 			continue
 		}
+
 		if err != nil {
 			t.Fatalf("%s: %v", g.Name, err)
 		}
+
 		compareMessage(t, &m)
 		if err := m.CheckBatchCount(1000); err != nil {
 			t.Errorf("%s: %v", g.Name, err)
 		}
+
 		payloads := unpack(t, g.Name, entry)
 		if len(payloads) != int(m.NumMessages) {
 			t.Errorf("%s: %d messages, metadata claims %d", g.Name, len(payloads), m.NumMessages)
 		}
+
 		if strings.HasPrefix(g.Name, "send-batch-") && m.NumMessages == 5 {
 			checkCompressionRun(t, g.Name, payloads)
 		}
@@ -214,18 +242,22 @@ func unpack(t *testing.T, name string, entry []byte) (payloads []string) {
 		if s.Index != len(payloads) {
 			t.Errorf("%s: index %d at %d", name, s.Index, len(payloads))
 		}
+
 		payloads = append(payloads, string(s.Payload))
+
 		return nil
 	})
 	if err != nil {
 		t.Fatalf("%s: %v", name, err)
 	}
+
 	return payloads
 }
 
 // checkCompressionRun checks that the payloads are compression-KIND-INDEX.
 func checkCompressionRun(t *testing.T, name string, payloads []string) {
 	t.Helper()
+
 	for i, p := range payloads {
 		if !strings.HasPrefix(p, "compression-") || !strings.HasSuffix(p, "-"+string(rune('0'+i))) {
 			t.Errorf("%s: message %d is %q", name, i, p)

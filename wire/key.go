@@ -29,8 +29,10 @@ func (m *Message) StickyKey(dst []byte) []byte {
 	case m.HasPartitionKey:
 		return append(dst, m.PartitionKey...)
 	}
+
 	dst = append(dst, m.ProducerName...)
 	dst = append(dst, '-')
+
 	return strconv.AppendInt(dst, m.SequenceID, 10)
 }
 
@@ -56,6 +58,7 @@ func appendDecoded(dst, key []byte) []byte {
 	if err != nil {
 		return append(dst[:from], noKey...)
 	}
+
 	return dst[:from+n]
 }
 
@@ -67,5 +70,6 @@ func JavaStringHash(key string) int {
 	for _, unit := range utf16.Encode([]rune(key)) {
 		hash = 31*hash + uint32(unit)
 	}
+
 	return int(hash & math.MaxInt32)
 }

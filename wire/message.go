@@ -89,9 +89,11 @@ func ParseMessage(data []byte) (m Message, err error) {
 	if HasChecksum(data) && crc32c(data[checksumLength:]) != binary.BigEndian.Uint32(data[magicLength:]) {
 		return Message{}, fmt.Errorf("wire: entry of %d bytes: %w", len(data), ErrChecksum)
 	}
+
 	if err := m.ParseStored(data); err != nil {
 		return Message{}, err
 	}
+
 	return m, nil
 }
 
@@ -107,10 +109,12 @@ func (m *Message) ParseStored(data []byte) error {
 	if m.HasChecksum {
 		data = data[checksumLength:]
 	}
+
 	var ok bool
 	if m.Metadata, m.Payload, ok = cutSized(data); !ok {
 		return fmt.Errorf("wire: truncated entry of %d bytes: %w", len(data), ErrMetadata)
 	}
+
 	return m.scan()
 }
 
@@ -121,14 +125,17 @@ func (m *Message) CheckBatchCount(limit int) error {
 	if !m.Batch {
 		return nil
 	}
+
 	size := uint64(len(m.Payload))
 	if m.Compression != pulsarpb.CompressionType_NONE {
 		size = uint64(m.UncompressedSize)
 	}
+
 	maxCount := min(size/batchedOverhead, uint64(max(limit, 0)))
 	if m.NumMessages < 1 || uint64(m.NumMessages) > maxCount {
 		return fmt.Errorf("wire: batch claims %d messages, must be 1 to %d: %w", m.NumMessages, maxCount, ErrCount)
 	}
+
 	return nil
 }
 
@@ -152,21 +159,26 @@ func (m *Message) scan() error {
 		default:
 			continue
 		}
+
 		if !good {
 			return fmt.Errorf("wire: %w: field %d", ErrMetadata, f.num)
 		}
+
 		if f.num < 64 {
 			has |= present(&f)
 		}
 	}
+
 	if f.bad {
 		return fmt.Errorf("wire: %w: invalid protobuf", ErrMetadata)
 	}
+
 	m.setPresence(has)
 	const required = 1<<1 | 1<<2 | 1<<3
 	if has&required != required {
 		return fmt.Errorf("wire: %w: producer_name, sequence_id or publish_time missing", ErrMetadata)
 	}
+
 	return nil
 }
 
@@ -178,6 +190,7 @@ func present(f *scanner) uint64 {
 	if (bit&byteFields != 0) == (f.typ == protowire.BytesType) {
 		return bit
 	}
+
 	return 0
 }
 
@@ -256,6 +269,7 @@ func (m *Message) setBytes(f *scanner) bool {
 	case 26:
 		m.UUID = f.b
 	}
+
 	return true
 }
 
@@ -265,12 +279,14 @@ func (m *Message) ReplicateTo() (clusters []string) {
 	if !m.HasReplicateTo {
 		return nil
 	}
+
 	f := scanner{rest: m.Metadata}
 	for f.next() {
 		if f.bytes(7) {
 			clusters = append(clusters, string(f.b))
 		}
 	}
+
 	return clusters
 }
 
@@ -293,6 +309,7 @@ func parseProperty(b []byte) (p Property, ok bool) {
 			value = true
 		}
 	}
+
 	return p, key && value && !f.bad
 }
 
@@ -306,6 +323,7 @@ func (m *Message) scanEncryptionKey(b []byte) bool {
 			_, ok = parseProperty(f.b)
 		}
 	}
+
 	return ok
 }
 
@@ -316,10 +334,12 @@ func SplitBrokerEntry(b []byte) (meta, entry []byte, err error) {
 	if len(b) < magicLength || binary.BigEndian.Uint16(b) != magicEntry {
 		return nil, b, nil
 	}
+
 	meta, entry, ok := cutSized(b[magicLength:])
 	if !ok {
 		return nil, nil, fmt.Errorf("wire: truncated broker entry metadata: %w", ErrMetadata)
 	}
+
 	return meta, entry, nil
 }
 
@@ -328,6 +348,8 @@ func cutSized(b []byte) (field, rest []byte, ok bool) {
 	if len(b) < sizeField || uint64(binary.BigEndian.Uint32(b)) > uint64(len(b)-sizeField) {
 		return nil, nil, false
 	}
+
 	end := sizeField + int(binary.BigEndian.Uint32(b))
+
 	return b[sizeField:end:end], b[end:], true
 }

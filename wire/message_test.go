@@ -25,6 +25,7 @@ func build(t testing.TB, meta *pulsarpb.MessageMetadata, payload string) []byte 
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	return entry
 }
 
@@ -41,9 +42,11 @@ func TestParseMessageChecksum(t *testing.T) {
 	if m, err := wire.ParseMessage(good); err != nil || !m.HasChecksum || string(m.Payload) != "hello" {
 		t.Errorf("good: %+v, %v", m, err)
 	}
+
 	if m, err := wire.ParseMessage(good[6:]); err != nil || m.HasChecksum || string(m.Payload) != "hello" {
 		t.Errorf("without checksum: %+v, %v", m, err)
 	}
+
 	for i := 2; i < len(good); i++ { // the checksum covers every bit after the magic
 		for bit := range 8 {
 			bad := append([]byte(nil), good...)
@@ -53,6 +56,7 @@ func TestParseMessageChecksum(t *testing.T) {
 			}
 		}
 	}
+
 	for n := 6; n < len(good); n++ {
 		if _, err := wire.ParseMessage(good[:n]); !errors.Is(err, wire.ErrChecksum) {
 			t.Errorf("cut at %d: %v", n, err)
@@ -70,6 +74,7 @@ func TestParseStored(t *testing.T) {
 	if err := errors.Join(err, got.ParseStored(data)); err != nil || !reflect.DeepEqual(got, want) {
 		t.Errorf("%+v, %v", got, err)
 	}
+
 	if err := got.ParseStored(data[:12]); !errors.Is(err, wire.ErrMetadata) {
 		t.Errorf("truncated: %v", err)
 	}
@@ -113,9 +118,11 @@ func TestParseMessageMetadata(t *testing.T) {
 		if c.good != (err == nil) || (!c.good && !errors.Is(err, wire.ErrMetadata)) {
 			t.Errorf("%s: %v", c.name, err)
 		}
+
 		if official := proto.Unmarshal(meta, new(pulsarpb.MessageMetadata)); (official == nil) != c.good {
 			t.Errorf("%s: generated code: %v", c.name, official)
 		}
+
 		if err == nil {
 			compareMessage(t, &m)
 		}
@@ -171,10 +178,12 @@ func TestParseMessageFields(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	compareMessage(t, &got)
 	if !got.IsChunk() || !got.Batch || !got.HasTxn || !got.HasMarker || got.DeliverAt != -5 {
 		t.Errorf("%+v", got)
 	}
+
 	m.TxnidMostBits = nil
 	if got, err = wire.ParseMessage(build(t, m, "")); err != nil || got.HasTxn {
 		t.Errorf("only one transaction field: %+v, %v", got, err)
@@ -209,14 +218,17 @@ func TestCheckBatchCount(t *testing.T) {
 			meta.Compression = pulsarpb.CompressionType_LZ4.Enum()
 			meta.UncompressedSize = &c.compressed
 		}
+
 		m, err := wire.ParseMessage(build(t, meta, string(make([]byte, c.payload))))
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		if err := m.CheckBatchCount(limit); c.good != (err == nil) || (!c.good && !errors.Is(err, wire.ErrCount)) {
 			t.Errorf("%s: %v", c.name, err)
 		}
 	}
+
 	single, err := wire.ParseMessage(build(t, metadata(), ""))
 	if err != nil || single.CheckBatchCount(limit) != nil {
 		t.Errorf("no batch: %v, %v", err, single.CheckBatchCount(limit))
@@ -229,16 +241,20 @@ func TestSplitBrokerEntry(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	var b pulsarpb.BrokerEntryMetadata
 	if err := proto.Unmarshal(meta, &b); err != nil || b.GetIndex() == 0 {
 		t.Errorf("%v, %v", &b, err)
 	}
+
 	if _, err := wire.ParseMessage(entry); err != nil {
 		t.Error(err)
 	}
+
 	if meta, same, err := wire.SplitBrokerEntry(entry); meta != nil || len(same) != len(entry) || err != nil {
 		t.Errorf("without broker entry metadata: %x, %v", meta, err)
 	}
+
 	for _, bad := range [][]byte{
 		{0x0e, 0x02},
 		{0x0e, 0x02, 0, 0, 0},

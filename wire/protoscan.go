@@ -27,11 +27,13 @@ func (f *scanner) next() bool {
 	if len(f.rest) == 0 {
 		return false
 	}
+
 	num, typ, n := protowire.ConsumeTag(f.rest)
 	if n < 0 || num > protowire.MaxValidNumber {
 		f.bad = true
 		return false
 	}
+
 	b := f.rest[n:]
 	f.num = num
 	f.typ = typ
@@ -47,11 +49,14 @@ func (f *scanner) next() bool {
 	default:
 		n = protowire.ConsumeFieldValue(num, typ, b)
 	}
+
 	if n < 0 {
 		f.bad = true
 		return false
 	}
+
 	f.rest = b[n:]
+
 	return true
 }
 
@@ -73,6 +78,7 @@ func countBytes(b []byte, num protowire.Number) (count int) {
 			count++
 		}
 	}
+
 	return count
 }
 
@@ -91,12 +97,15 @@ func subCommand(cmd []byte, want pulsarpb.BaseCommand_Type) ([]byte, error) {
 			found++
 		}
 	}
+
 	if f.bad {
 		return nil, malformed(want, "invalid protobuf")
 	}
+
 	if typ != want || found != 1 {
 		return nil, malformed(want, "type or command missing")
 	}
+
 	return sub, nil
 }
 

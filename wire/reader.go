@@ -64,28 +64,35 @@ func (r *Reader) Next() (Header, error) {
 	if err := r.Skip(); err != nil {
 		return Header{}, err
 	}
+
 	if err := r.buffer(sizeField); err != nil {
 		return Header{}, err
 	}
+
 	total := binary.BigEndian.Uint32(r.buf[r.r:])
 	if err := checkTotal(total, r.limit); err != nil {
 		return Header{}, r.sniff(err)
 	}
+
 	if err := r.buffer(prefixLength); err != nil {
 		return Header{}, err
 	}
+
 	command := binary.BigEndian.Uint32(r.buf[r.r+sizeField:])
 	if err := checkSizes(total, command, r.limit); err != nil {
 		return Header{}, err
 	}
+
 	peek := min(typePeek, int(command))
 	if err := r.buffer(prefixLength + peek); err != nil {
 		return Header{}, err
 	}
+
 	r.r += prefixLength
 	h := Header{Total: int(total), Command: int(command), Type: peekType(r.buf[r.r : r.r+peek])}
 	r.left = h.Body()
 	r.started = true
+
 	return h, nil
 }
 
@@ -96,14 +103,17 @@ func (r *Reader) ReadBody(buf []byte) error {
 	if len(buf) > r.left {
 		return fmt.Errorf("wire: cannot read %d bytes from a frame with %d left", len(buf), r.left)
 	}
+
 	r.left -= len(buf)
 	for len(buf) > 0 {
 		n, err := r.read(buf)
 		if err != nil {
 			return noEOF(err)
 		}
+
 		buf = buf[n:]
 	}
+
 	return nil
 }
 
@@ -121,10 +131,12 @@ func (r *Reader) Skip() error {
 				return noEOF(err)
 			}
 		}
+
 		n := min(r.left, r.w-r.r)
 		r.consume(n)
 		r.left -= n
 	}
+
 	return nil
 }
 
@@ -134,17 +146,21 @@ func (r *Reader) read(p []byte) (int, error) {
 		if r.full && !r.pooled() {
 			r.borrow(nil)
 		}
+
 		if len(p) >= len(r.buf) {
 			r.returnBuffer()
 			r.full = false
 			return r.readSource(p)
 		}
+
 		if err := r.fill(); err != nil {
 			return 0, err
 		}
 	}
+
 	n := copy(p, r.buf[r.r:r.w])
 	r.consume(n)
+
 	return n, nil
 }
 
@@ -155,9 +171,11 @@ func (r *Reader) buffer(n int) error {
 			if r.w > r.r {
 				return noEOF(err)
 			}
+
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -169,6 +187,7 @@ func (r *Reader) fill() error {
 		r.err = nil
 		return err
 	}
+
 	rest := r.buf[r.r:r.w]
 	switch {
 	case r.pooled() && !r.full:
@@ -178,14 +197,17 @@ func (r *Reader) fill() error {
 	default:
 		copy(r.buf, rest)
 	}
+
 	r.r = 0
 	r.w = len(rest)
 	n, err := r.readSource(r.buf[r.w:])
 	if err != nil {
 		return err
 	}
+
 	r.w += n
 	r.full = r.w == len(r.buf)
+
 	return nil
 }
 
@@ -195,16 +217,19 @@ func (r *Reader) readSource(p []byte) (int, error) {
 		r.err = nil
 		return 0, err
 	}
+
 	for range maxEmptyReads {
 		n, err := r.src.Read(p)
 		if n > 0 {
 			r.err = err
 			return n, nil
 		}
+
 		if err != nil {
 			return 0, err
 		}
 	}
+
 	return 0, io.ErrNoProgress
 }
 
@@ -223,8 +248,10 @@ func (r *Reader) borrow(rest []byte) bool {
 	if large == nil {
 		return false
 	}
+
 	copy(large, rest)
 	r.buf = large
+
 	return true
 }
 
@@ -245,5 +272,6 @@ func noEOF(err error) error {
 	if err == io.EOF {
 		return io.ErrUnexpectedEOF
 	}
+
 	return err
 }

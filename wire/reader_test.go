@@ -49,6 +49,7 @@ func TestReaderBounds(t *testing.T) {
 		if !errors.Is(err, c.want) {
 			t.Errorf("%s: %v, want %v", c.name, err, c.want)
 		}
+
 		if err == nil && (h.Total != int(binary.BigEndian.Uint32(c.bytes)) ||
 			h.Command != int(binary.BigEndian.Uint32(c.bytes[4:]))) {
 			t.Errorf("%s: header %+v", c.name, h)
@@ -62,11 +63,13 @@ func TestReaderSetLimit(t *testing.T) {
 	if _, err := r.Next(); !errors.Is(err, wire.ErrTooLarge) {
 		t.Errorf("before SetLimit: %v", err)
 	}
+
 	r = wire.NewReader(bytes.NewReader(frame), 64<<10)
 	r.SetLimit(wire.MaxFrame(1 << 20))
 	if _, err := r.Next(); err != nil {
 		t.Errorf("after SetLimit: %v", err)
 	}
+
 	// With maxMessageSize of 1 MiB, Pulsar accepts 1058812 and rejects 1058813.
 	for total, want := range map[uint32]error{1058812: nil, 1058813: wire.ErrTooLarge} {
 		r = wire.NewReader(bytes.NewReader(sizes(total, 2, 8, 18)), wire.MaxFrame(1<<20))
@@ -106,10 +109,12 @@ func TestReaderEOF(t *testing.T) {
 		if err == nil {
 			err = r.ReadBody(make([]byte, h.Body()))
 		}
+
 		want := io.ErrUnexpectedEOF
 		if cut == 0 {
 			want = io.EOF
 		}
+
 		if err != want {
 			t.Errorf("cut at %d: %v, want %v", cut, err, want)
 		}
@@ -120,20 +125,25 @@ func TestNextSkipsRestOfFrame(t *testing.T) {
 	long := append(sizes(4+3000, 2, 8, 6), make([]byte, 2998)...)
 	stream := append(bytes.Repeat(long, 3), wire.PingFrame...)
 	r := wire.NewReader(bytes.NewReader(stream), 1<<16)
+
 	for i := range 3 {
 		if _, err := r.Next(); err != nil {
 			t.Fatal(err)
 		}
+
 		if err := r.ReadBody(make([]byte, 1000*i)); err != nil {
 			t.Fatal(err)
 		}
+
 		if want := 3000 - 1000*i; r.Left() != want {
 			t.Errorf("left %d, want %d", r.Left(), want)
 		}
 	}
+
 	if h, err := r.Next(); err != nil || h.Type != pulsarpb.BaseCommand_PING {
 		t.Errorf("%+v, %v, want PING", h, err)
 	}
+
 	if err := r.ReadBody(make([]byte, 6)); err == nil {
 		t.Error("ReadBody read past the end of the frame")
 	}
@@ -144,6 +154,7 @@ func TestReaderResumesAfterTimeout(t *testing.T) {
 	for _, b := range []byte(wire.PingFrame + wire.PongFrame) {
 		parts = append(parts, iotest.ErrReader(os.ErrDeadlineExceeded), bytes.NewReader([]byte{b}))
 	}
+
 	r := wire.NewReader(&sequence{parts}, 100)
 	var types []pulsarpb.BaseCommand_Type
 	for range 2 * (len(wire.PingFrame) + len(wire.PongFrame)) {
@@ -151,12 +162,14 @@ func TestReaderResumesAfterTimeout(t *testing.T) {
 		if err == io.EOF {
 			break
 		}
+
 		if err == nil {
 			types = append(types, h.Type)
 		} else if !errors.Is(err, os.ErrDeadlineExceeded) {
 			t.Fatal(err)
 		}
 	}
+
 	if fmt.Sprint(types) != "[PING PONG]" {
 		t.Errorf("got %v", types)
 	}
@@ -169,10 +182,12 @@ func (s *sequence) Read(p []byte) (int, error) {
 	if len(s.parts) == 0 {
 		return 0, io.EOF
 	}
+
 	part := s.parts[0]
 	if g, ok := part.(*dataErrReader); !ok || len(g.b) <= len(p) {
 		s.parts = s.parts[1:]
 	}
+
 	return part.Read(p)
 }
 
@@ -203,10 +218,12 @@ func TestReaderRecognizesOtherProtocols(t *testing.T) {
 		} else if found && !strings.Contains(err.Error(), c.want) {
 			t.Errorf("%s: %q does not name %s", c.name, err, c.want)
 		}
+
 		if !errors.Is(err, wire.ErrTooLarge) {
 			t.Errorf("%s: %v, want it to wrap ErrTooLarge", c.name, err)
 		}
 	}
+
 	// Only the first frame is sniffed.
 	r := wire.NewReader(strings.NewReader(wire.PingFrame+"GET / HTTP/1.1"), 1000)
 	r.Next()
@@ -252,7 +269,9 @@ func (e *endless) Read(p []byte) (int, error) {
 	if e.at < len(e.frame) {
 		copy(p[:n], e.frame[e.at:])
 	}
+
 	e.at = (e.at + n) % total
+
 	return n, nil
 }
 
@@ -269,9 +288,11 @@ func TestReaderKeepsErrors(t *testing.T) {
 		if err == nil {
 			err = r.ReadBody(make([]byte, h.Body()))
 		}
+
 		if err == nil {
 			_, err = r.Next()
 		}
+
 		if err != broken {
 			t.Errorf("%s: %v", name, err)
 		}
@@ -289,6 +310,7 @@ func (r *dataErrReader) Read(p []byte) (int, error) {
 	if r.b = r.b[n:]; len(r.b) > 0 {
 		return n, nil
 	}
+
 	return n, r.err
 }
 

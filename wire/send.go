@@ -22,19 +22,23 @@ func ParseSend(cmd []byte, s *Send) error {
 	if err != nil {
 		return err
 	}
+
 	*s = Send{}
 	var has uint32
 	f := scanner{rest: sub}
 	for f.next() {
 		s.set(&f, &has)
 	}
+
 	if f.bad {
 		return malformed(typ, "not protobuf")
 	}
+
 	s.HasTxn = has&(1<<4) != 0 && has&(1<<5) != 0
 	if has&(1<<1) == 0 || has&(1<<2) == 0 {
 		return malformed(typ, "producer_id or sequence_id missing")
 	}
+
 	return nil
 }
 
@@ -56,5 +60,6 @@ func (s *Send) set(f *scanner, has *uint32) {
 	default:
 		return
 	}
+
 	*has |= 1 << f.num
 }

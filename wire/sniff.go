@@ -26,10 +26,12 @@ func (r *Reader) sniff(err error) error {
 	if r.started {
 		return err
 	}
+
 	protocol, hint := recognize(r.buf[r.r:r.w])
 	if protocol == "" {
 		return err
 	}
+
 	return &WrongProtocolError{Protocol: protocol, Hint: hint, Err: err}
 }
 
@@ -48,6 +50,7 @@ func recognize(b []byte) (protocol, hint string) {
 	case bytes.HasPrefix(b, []byte("AMQP")):
 		return "AMQP", "wrong port"
 	}
+
 	return "", ""
 }
 
@@ -63,13 +66,17 @@ func isMQTT(b []byte) bool {
 	if b[0] != 0x10 {
 		return false
 	}
+
 	rest := b[1:]
 	for len(rest) > 0 && rest[0] >= 0x80 {
 		rest = rest[1:]
 	}
+
 	if len(rest) == 0 {
 		return false
 	}
+
 	rest = rest[1:]
+
 	return bytes.HasPrefix(rest, []byte("\x00\x04MQTT")) || bytes.HasPrefix(rest, []byte("\x00\x06MQIsdp"))
 }

@@ -51,6 +51,7 @@ func SummarizeMalformed(size int) Summary {
 	if size > 0 {
 		s.Text = fmt.Sprintf("? malformed <%d bytes>", size)
 	}
+
 	return s
 }
 
@@ -63,6 +64,7 @@ func Summarize(cmd, entry []byte, payload bool) Summary {
 	if !ok {
 		return SummarizeMalformed(len(cmd) + len(entry))
 	}
+
 	s := Summary{Command: pulsarpb.BaseCommand_Type(num).String()}
 	d := dumper{hideUnparsed: true, hideContent: !payload}
 	d.command(Frame{CommandBytes: cmd})
@@ -70,11 +72,14 @@ func Summarize(cmd, entry []byte, payload bool) Summary {
 	if desc := base.Fields().ByNumber(num); desc != nil && desc.Message() != nil {
 		s.scan(desc.Message(), sub)
 	}
+
 	if len(entry) > 0 && (s.Command == "SEND" || s.Command == "MESSAGE") {
 		d.entry(entry)
 		s.scanEntry(entry)
 	}
+
 	s.Text = string(d.out)
+
 	return s
 }
 
@@ -86,6 +91,7 @@ func (s *Summary) scan(desc protoreflect.MessageDescriptor, b []byte) {
 		if fd == nil {
 			continue
 		}
+
 		seen |= 1 << f.num
 		switch name := fd.Name(); {
 		case f.typ == protowire.VarintType:
@@ -98,6 +104,7 @@ func (s *Summary) scan(desc protoreflect.MessageDescriptor, b []byte) {
 			s.addID(f.b)
 		}
 	}
+
 	s.Malformed = f.bad
 	for i, required := 0, desc.RequiredNumbers(); i < required.Len(); i++ {
 		s.Malformed = s.Malformed || seen&(1<<required.Get(i)) == 0
@@ -144,12 +151,15 @@ func (s *Summary) addID(b []byte) {
 			partial = partial || f.v != 0 || slices.ContainsFunc(f.b, func(c byte) bool { return c != 0 })
 		}
 	}
+
 	if partial && s.Command == "ACK" {
 		if !s.Cumulative {
 			return
 		}
+
 		entry--
 	}
+
 	switch n := len(s.IDs); {
 	case n > 0 && s.IDs[n-1][0] == ledger && s.IDs[n-1][2]+1 == entry:
 		s.IDs[n-1][2] = entry
@@ -167,6 +177,7 @@ func (s *Summary) scanEntry(b []byte) {
 	if err == nil {
 		m, err = ParseMessage(b)
 	}
+
 	s.BadChecksum = errors.Is(err, ErrChecksum)
 	s.Malformed = s.Malformed || (err != nil && !s.BadChecksum)
 	s.Messages = max(int64(m.NumMessages), 1)
@@ -178,7 +189,9 @@ func CutFrame(b []byte) (f Frame, rest []byte, err error) {
 	if end >= sizeField {
 		end = int(min(uint64(end), sizeField+uint64(binary.BigEndian.Uint32(b))))
 	}
+
 	f, err = SplitFrame(b[:end])
+
 	return f, b[end:], err
 }
 

@@ -23,6 +23,7 @@ func TestSummaryOmitsSecrets(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		return b
 	}
 	batch, _ := AppendSingle(nil, &pulsarpb.SingleMessageMetadata{
@@ -35,6 +36,7 @@ func TestSummaryOmitsSecrets(t *testing.T) {
 	unknown.ProtoReflect().SetUnknown([]byte("\x0a\x07" + credential))
 	broken := &pulsarpb.CommandPing{}
 	broken.ProtoReflect().SetUnknown([]byte("\x0a\x70" + credential))
+
 	for _, c := range []struct {
 		command    proto.Message
 		entry      []byte
@@ -75,6 +77,7 @@ func TestSummaryOmitsSecrets(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		for _, payload := range []bool{false, true} {
 			got := fmt.Sprintf("%+v", Summarize(cmd, c.entry, payload))
 			if strings.Contains(got, credential) || strings.Contains(got, fmt.Sprintf("%x", credential)) ||

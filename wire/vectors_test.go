@@ -21,6 +21,7 @@ func unhex(t testing.TB, s string) []byte {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	return b
 }
 
@@ -31,6 +32,7 @@ func TestVectorFrames(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for _, c := range []struct {
 		want  string
 		sub   proto.Message
@@ -114,6 +116,7 @@ func TestStickyKey(t *testing.T) {
 		if got := c.m.StickyKey([]byte("x")); string(got) != "x"+c.want {
 			t.Errorf("%s: %q, want %q", c.name, got[1:], c.want)
 		}
+
 		if got, want := c.m.KeyHash(), wire.KeyHash([]byte(c.want)); got != want {
 			t.Errorf("%s: KeyHash = %d, want %d", c.name, got, want)
 		}
@@ -137,12 +140,14 @@ func TestAckSetVectors(t *testing.T) {
 		if err := wire.ParseAck(cmd, &a); err != nil {
 			t.Fatal(err)
 		}
+
 		var open []int
 		for i := range 64 * len(a.IDs[0].AckSet) {
 			if a.IDs[0].AckSet[i/64]>>(i%64)&1 == 1 {
 				open = append(open, i)
 			}
 		}
+
 		if !slices.Equal(open, c.open) {
 			t.Errorf("%s: unacknowledged %v, want %v", c.name, open, c.open)
 		}
@@ -156,5 +161,6 @@ func commandBytes(t testing.TB, sub proto.Message) []byte {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	return b
 }

@@ -47,14 +47,17 @@ func LoadDisk(dir string) (*Disk, error) {
 		if !f.Type().IsRegular() {
 			continue
 		}
+
 		content, err := os.ReadFile(filepath.Join(dir, f.Name()))
 		if err != nil {
 			return nil, err
 		}
+
 		d.visible[f.Name()] = &diskFile{synced: content}
 	}
 
 	d.Apply(Event{Kind: SyncDir})
+
 	return d, nil
 }
 
@@ -65,6 +68,7 @@ func (d *Disk) HasUnsynced() bool {
 			return true
 		}
 	}
+
 	return false
 }
 
@@ -84,9 +88,11 @@ func (d *Disk) Apply(ev Event) {
 			if ev.Name != d.Reliable {
 				n = max(0, n-d.LieDepth)
 			}
+
 			for _, p := range f.recent[:n] {
 				f.synced = p.applyTo(f.synced)
 			}
+
 			f.recent = slices.Clone(f.recent[n:])
 			f.pending = nil
 		}
@@ -106,6 +112,7 @@ func (d *Disk) failSync(r *rand.Rand, name string) {
 	if f == nil {
 		return
 	}
+
 	before := bytes.Clone(f.synced)
 	dirty := map[int64]bool{}
 	for _, ev := range f.pending {
@@ -114,11 +121,13 @@ func (d *Disk) failSync(r *rand.Rand, name string) {
 			dirty[at] = true
 		}
 	}
+
 	d.Apply(Event{Kind: Sync, Name: name})
 	before = Event{Kind: Truncate, Offset: int64(len(f.synced))}.applyTo(before)
 	if f.stale == nil {
 		f.stale = map[int64][]byte{}
 	}
+
 	rate := r.IntN(4) // in thirds
 	for _, at := range slices.Sorted(maps.Keys(dirty)) {
 		if end := min(at+pageSize, int64(len(before))); at < end && r.IntN(3) < rate {
@@ -147,6 +156,7 @@ func applyToDir(names map[string]*diskFile, ev *Event) {
 			if ev.file == nil {
 				ev.file = &diskFile{}
 			}
+
 			names[ev.Name] = ev.file
 		}
 	case Rename:
@@ -165,6 +175,7 @@ func (d *Disk) Cut(r *rand.Rand, dir string) error {
 	for i := range r.IntN(len(d.pending) + 1) { // a journaling file system preserves their order
 		applyToDir(names, &d.pending[i])
 	}
+
 	present, _ := os.ReadDir(dir) // if this fails, so do the writes
 	for _, e := range present {
 		if names[e.Name()] == nil {
@@ -173,6 +184,7 @@ func (d *Disk) Cut(r *rand.Rand, dir string) error {
 			}
 		}
 	}
+
 	sector := []int64{512, 4096}[r.IntN(2)]
 	for _, name := range slices.Sorted(maps.Keys(names)) {
 		f := names[name]
@@ -180,10 +192,12 @@ func (d *Disk) Cut(r *rand.Rand, dir string) error {
 		for _, i := range r.Perm(len(f.pending)) {
 			b = f.pending[i].applyTorn(r, b, sector)
 		}
+
 		if err := os.WriteFile(filepath.Join(dir, name), b, 0o600); err != nil {
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -196,6 +210,7 @@ func (f *diskFile) syncedContent(r *rand.Rand) []byte {
 	if len(f.recent) > 0 && r.IntN(4) == 0 {
 		from = r.IntN(len(f.recent))
 	}
+
 	for i, ev := range f.recent {
 		switch lost := i >= from || (r.IntN(8) < rate && r.IntN(4) == 0); {
 		case !lost || ev.Kind == Truncate:
@@ -204,6 +219,7 @@ func (f *diskFile) syncedContent(r *rand.Rand) []byte {
 			b = ev.applyTorn(r, b, pageSize)
 		}
 	}
+
 	return b
 }
 
@@ -213,12 +229,16 @@ func (ev Event) applyTo(b []byte) []byte {
 		if int(ev.Offset) <= len(b) {
 			return b[:ev.Offset]
 		}
+
 		return append(b, make([]byte, int(ev.Offset)-len(b))...)
 	}
+
 	if end := int(ev.Offset) + len(ev.Data); end > len(b) {
 		b = append(b, make([]byte, end-len(b))...)
 	}
+
 	copy(b[ev.Offset:], ev.Data)
+
 	return b
 }
 
@@ -230,6 +250,7 @@ func (ev Event) applyTorn(r *rand.Rand, b []byte, sector int64) []byte {
 	case 1:
 		return ev.applyTo(b)
 	}
+
 	for at, end := ev.Offset, ev.Offset+int64(len(ev.Data)); at < end; {
 		next := min((at/sector+1)*sector, end)
 		if r.IntN(2) == 0 {
@@ -238,7 +259,9 @@ func (ev Event) applyTorn(r *rand.Rand, b []byte, sector int64) []byte {
 			part.Data = ev.Data[at-ev.Offset : next-ev.Offset]
 			b = part.applyTo(b)
 		}
+
 		at = next
 	}
+
 	return b
 }

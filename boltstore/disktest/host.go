@@ -44,11 +44,13 @@ func (h *Host) Boot(dir string, r *rand.Rand) error {
 
 	h.mu.Lock()
 	defer h.mu.Unlock()
+
 	h.dir = dir
 	h.disk = disk
 	h.rand = r
 	h.fault = nil
 	h.killed = false
+
 	return nil
 }
 
@@ -57,6 +59,7 @@ func (h *Host) Boot(dir string, r *rand.Rand) error {
 func (h *Host) Inject(fault func(Event) Fault) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
+
 	h.fault = fault
 }
 
@@ -64,6 +67,7 @@ func (h *Host) Inject(fault func(Event) Fault) {
 func (h *Host) Restart() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
+
 	h.killed = false
 }
 
@@ -71,6 +75,7 @@ func (h *Host) Restart() {
 func (h *Host) Kill() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
+
 	h.killed = true
 }
 
@@ -78,6 +83,7 @@ func (h *Host) Kill() {
 func (h *Host) Shutdown() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
+
 	h.dir = ""
 }
 
@@ -88,6 +94,7 @@ func (h *Host) Cut() error {
 	if err := h.disk.Cut(h.rand, dir); err != nil {
 		return err
 	}
+
 	return h.Boot(dir, h.rand)
 }
 
@@ -95,6 +102,7 @@ func (h *Host) Cut() error {
 func (h *Host) serve(c *call) (result uintptr, errno unix.Errno, ok bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
+
 	ev, path := h.decode(c)
 	switch {
 	case h.dir == "":
@@ -104,11 +112,13 @@ func (h *Host) serve(c *call) (result uintptr, errno unix.Errno, ok bool) {
 	case filepath.Dir(path) != h.dir:
 		return 0, 0, false
 	}
+
 	ev.Name = filepath.Base(path)
 	fault := None
 	if h.fault != nil && !h.killed {
 		fault = h.fault(ev)
 	}
+
 	switch {
 	case h.killed || fault == Kill:
 		h.killed = true
@@ -119,9 +129,11 @@ func (h *Host) serve(c *call) (result uintptr, errno unix.Errno, ok bool) {
 	case fault == Fail && ev.Kind != DropCache: // which does not reach the device
 		return 0, unix.EIO, true
 	}
+
 	if result, errno = c.run(); errno == 0 {
 		h.record(c, ev, path, result)
 	}
+
 	return result, errno, true
 }
 
@@ -140,7 +152,9 @@ func (h *Host) decode(c *call) (ev Event, path string) {
 	case ev.Kind == Write:
 		ev.Offset = int64(c.args[3])
 	}
+
 	path, _ = os.Readlink(fmt.Sprint("/proc/self/fd/", c.args[0])) // an invalid descriptor is left to the kernel
+
 	return ev, path
 }
 
@@ -159,8 +173,10 @@ func (h *Host) record(c *call, ev Event, path string, result uintptr) {
 			from := int64(c.args[1])
 			h.dropCache(path, from, from+cmp.Or(int64(c.args[2]), 1<<50))
 		}
+
 		return
 	}
+
 	h.disk.Apply(ev)
 	if ev.Kind == Create && c.args[2]&unix.O_TRUNC != 0 {
 		h.disk.Apply(Event{Kind: Truncate, Name: ev.Name})
@@ -181,11 +197,13 @@ func (h *Host) dropCache(path string, from, to int64) {
 	if f == nil || len(f.stale) == 0 {
 		return
 	}
+
 	file, err := os.OpenFile(path, os.O_WRONLY, 0)
 	if err != nil {
 		panic(err)
 	}
 	defer file.Close()
+
 	for at, page := range f.stale {
 		if at >= from && at+pageSize <= to {
 			writeDirectly(file, f.synced[at:at+int64(len(page))], at)

@@ -75,6 +75,7 @@ func Parse(dir, log string) ([]Event, error) {
 		return nil, err
 	}
 	defer f.Close()
+
 	r := &recording{dir: dir, started: map[string]string{}}
 	lines := bufio.NewReaderSize(f, 1<<20)
 	for {
@@ -82,9 +83,11 @@ func Parse(dir, log string) ([]Event, error) {
 		if err == io.EOF {
 			return r.events, nil
 		}
+
 		if err != nil {
 			return nil, err
 		}
+
 		r.parseLine(strings.TrimSuffix(line, "\n"))
 	}
 }
@@ -97,12 +100,15 @@ func (r *recording) parseLine(line string) {
 			delete(r.started, m[1])
 			r.callReturned(m[2], args, m[3])
 		}
+
 		return
 	}
+
 	m := straceCall.FindStringSubmatch(line)
 	if m == nil {
 		return
 	}
+
 	args, unfinished := strings.CutSuffix(line[len(m[0]):], " <unfinished ...>")
 	r.callStarted(m[2], args)
 	if unfinished {
@@ -127,6 +133,7 @@ func (r *recording) callStarted(call, args string) {
 		if len(fields) < 2 {
 			return
 		}
+
 		offset, err := strconv.ParseInt(strings.TrimRight(strings.Fields(fields[1])[0], ")"), 10, 64)
 		if name, ok := r.fileName(args); ok && err == nil {
 			r.events = append(r.events, Event{Kind: Write, Name: name, Offset: offset, Data: data})
@@ -140,6 +147,7 @@ func (r *recording) callReturned(call, args, result string) {
 	if wasKilled || strings.Contains(result, "= -1 ") {
 		return
 	}
+
 	switch call {
 	case "fdatasync", "fsync":
 		if m := straceFD.FindStringSubmatch(args); m != nil && unescape(m[1]) == r.dir {
@@ -187,7 +195,9 @@ func (r *recording) fileName(args string) (string, bool) {
 	if m == nil {
 		return "", false
 	}
+
 	path := unescape(m[1])
+
 	return filepath.Base(path), filepath.Dir(path) == r.dir
 }
 
@@ -199,6 +209,7 @@ func firstText(args string) (rest string, text []byte) {
 	if err != nil {
 		return rest, nil
 	}
+
 	return rest, text
 }
 
@@ -209,6 +220,7 @@ func allTexts(args string) (all []byte) {
 		args, text = firstText(args)
 		all = append(all, text...)
 	}
+
 	return all
 }
 
@@ -217,8 +229,10 @@ func unescape(s string) string {
 	if !strings.HasPrefix(s, `\x`) {
 		return s
 	}
+
 	if b, err := hex.DecodeString(strings.ReplaceAll(s, `\x`, "")); err == nil {
 		return string(b)
 	}
+
 	return s
 }

@@ -47,15 +47,19 @@ func Intercept() (*Host, error) {
 	if fadviseCall == 0 {
 		return nil, errors.ErrUnsupported
 	}
+
 	memory, err := os.Open("/proc/self/mem")
 	if err != nil {
 		return nil, err
 	}
+
 	runtime.LockOSThread() // the two calls below concern one thread
 	defer runtime.UnlockOSThread()
+
 	if err := unix.Prctl(unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0); err != nil {
 		return nil, err
 	}
+
 	const flags = unix.SECCOMP_FILTER_FLAG_NEW_LISTENER | unix.SECCOMP_FILTER_FLAG_TSYNC |
 		unix.SECCOMP_FILTER_FLAG_TSYNC_ESRCH |
 		unix.SECCOMP_FILTER_FLAG_WAIT_KILLABLE_RECV // or a signal would repeat a call that has run
@@ -64,10 +68,12 @@ func Intercept() (*Host, error) {
 	if errno != 0 {
 		return nil, fmt.Errorf("seccomp: %w", errno)
 	}
+
 	// This makes calls faster since Linux 6.6.
 	_ = unix.IoctlSetInt(int(listener), unix.SECCOMP_IOCTL_NOTIF_SET_FLAGS, unix.SECCOMP_USER_NOTIF_FD_SYNC_WAKE_UP)
 	h := &Host{memory: memory}
 	go h.listen(listener)
+
 	return h, nil
 }
 
@@ -88,7 +94,9 @@ func filter() *unix.SockFprog {
 	for n := range callKinds {
 		p = append(p, unix.SockFilter{Code: equal, K: n, Jf: 1}, notify)
 	}
+
 	p = append(p, allow)
+
 	return &unix.SockFprog{Len: uint16(len(p)), Filter: &p[0]}
 }
 
@@ -101,10 +109,12 @@ func (h *Host) listen(listener uintptr) {
 		if errno != 0 {
 			continue // a signal has interrupted this thread or the caller
 		}
+
 		r := reply{id: c.id, flags: unix.SECCOMP_USER_NOTIF_FLAG_CONTINUE}
 		if result, errno, ok := h.serve(&c); ok {
 			r = reply{id: c.id, result: int64(result), errno: -int32(errno)}
 		}
+
 		for errno := unix.EINTR; errno == unix.EINTR; {
 			_, _, errno = unix.Syscall(unix.SYS_IOCTL, listener, unix.SECCOMP_IOCTL_NOTIF_SEND,
 				uintptr(unsafe.Pointer(&r)))

@@ -49,23 +49,28 @@ func (i *Inspection) Check(report func(Finding)) (CheckReport, error) {
 	for _, f := range i.findings {
 		v.add(f)
 	}
+
 	if i.tree == nil {
 		return v.sum, nil
 	}
+
 	if err := v.checkVolumes(); err != nil {
 		return v.sum, err
 	}
+
 	v.checkCatalog()
 	v.total = i.Summary().Entries
 	for _, t := range i.sortedTopics() {
 		v.checkTopic(t)
 	}
+
 	for _, name := range i.setAside {
 		if !i.isVolume(name) {
 			v.add(Finding{Problem: "a damaged file was set aside", Subject: name,
 				Advice: "delete it unless you want to recover data from it manually", Note: true})
 		}
 	}
+
 	return v.sum, nil
 }
 
@@ -76,6 +81,7 @@ func (i *Inspection) isVolume(name string) bool {
 			return true
 		}
 	}
+
 	return false
 }
 
@@ -99,6 +105,7 @@ func (v *verifier) add(f Finding) {
 	if !f.Note {
 		v.sum.Problems++
 	}
+
 	v.report(f)
 }
 
@@ -110,16 +117,20 @@ func (v *verifier) checkVolumes() error {
 			v.inspection.corrupt[n] = true
 			continue // reported by findVolumes
 		}
+
 		if err != nil {
 			return err
 		}
+
 		_, _, err = volume.NewestIntactState(f, nil)
 		if cerr := f.Close(); cerr != nil {
 			return cerr
 		}
+
 		if err == nil {
 			continue
 		}
+
 		v.inspection.corrupt[n] = true
 		if strings.Contains(vol.Name, format.SetAsideMark) {
 			v.add(Finding{
@@ -136,6 +147,7 @@ func (v *verifier) checkVolumes() error {
 			})
 		}
 	}
+
 	return nil
 }
 
@@ -157,11 +169,13 @@ func (v *verifier) checkTopic(t *index.Topic) {
 		v.sum.Topics++
 		name = "topic " + t.Name.String()
 	}
+
 	ts := v.inspection.loadTopic(t)
 	if ts.err != nil {
 		v.add(Finding{Problem: "a topic is partly unreadable", Subject: fmt.Sprintf("%s, %v", name, ts.err),
 			Advice: "start the broker; it rebuilds the list of ledgers and reports any loss"})
 	}
+
 	for cursor, err := range ts.corrupt {
 		f := Finding{
 			Problem: "the cursor of a subscription is damaged",
@@ -172,8 +186,10 @@ func (v *verifier) checkTopic(t *index.Topic) {
 			f.Problem = "the pending set of a subscription is damaged"
 			f.Advice = "no action needed; acknowledged parts of batches are redelivered"
 		}
+
 		v.add(f)
 	}
+
 	_ = format.EachProducer(ts.bucket, t.Number, func(producer string, _ format.ProducerState, err error) {
 		// corrupt pages have been reported
 		if err != nil {
@@ -194,12 +210,14 @@ func (v *verifier) checkTopic(t *index.Topic) {
 			Note:    replaced,
 		})
 	}
+
 	view := ts.reader.CurrentView()
 	for n := range view.Ledgers.Len() {
 		ledger := view.Ledgers.At(n)
 		if ledger.Entries() == 0 {
 			continue
 		}
+
 		whole := edge.Range{First: ledger.Start().Next(), Last: ledger.End()}
 		whole.First.Entry = ledger.First
 		reclaimed := format.GetValue(format.LookupBucket(ts.bucket, format.BucketLedgers),
@@ -246,6 +264,7 @@ func (rc *rangeCheck) gap(upTo edge.Position) {
 	if !rc.next.Less(upTo) {
 		return
 	}
+
 	missing := edge.Range{First: rc.next, Last: upTo.Before()}
 	rc.next = upTo
 	inJournal := !missing.First.Less(rc.state.reader.CurrentView().FlushedTo)
@@ -254,6 +273,7 @@ func (rc *rangeCheck) gap(upTo edge.Position) {
 		rc.addLost(missing)
 		return
 	}
+
 	rc.v.add(Finding{
 		Problem: "entries are missing",
 		Subject: rc.describe(missing),
@@ -272,14 +292,17 @@ func (rc *rangeCheck) checkBlock(blk *format.Block, covers edge.Range) {
 			rc.next = upTo
 			continue
 		}
+
 		if f.Entry < rc.next.Entry {
 			continue
 		}
+
 		if _, err := blk.Decode(f); err != nil {
 			rc.addLost(edge.Range{First: rc.next, Last: rc.next})
 		} else {
 			rc.v.countEntry()
 		}
+
 		rc.next = rc.next.Next()
 	}
 }
@@ -290,6 +313,7 @@ func (rc *rangeCheck) addLost(r edge.Range) {
 		rc.lost.Last = r.Last
 		return
 	}
+
 	rc.reportLost()
 	rc.lost = r
 }
@@ -298,10 +322,12 @@ func (rc *rangeCheck) reportLost() {
 	if rc.lost.Empty() {
 		return
 	}
+
 	f := Finding{Problem: "entries are damaged", Subject: rc.describe(rc.lost), Advice: adviceSkipped}
 	if rc.v.inspection.NeedsRepair() != nil {
 		f.Advice = "the repair recovers those whose bytes are intact"
 	}
+
 	rc.v.add(f)
 	rc.lost = edge.Range{Last: edge.Earliest}
 }

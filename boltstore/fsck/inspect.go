@@ -54,18 +54,22 @@ func Inspect(dir string) (*Inspection, error) {
 	if _, err := os.Stat(dir); err != nil {
 		return nil, fmt.Errorf("inspect store: %w", err)
 	}
+
 	lock, err := vfs.LockDirShared(dir)
 	if err != nil {
 		return nil, fmt.Errorf("inspect store: %w", err)
 	}
+
 	names, err := os.ReadDir(dir)
 	i := &Inspection{dir: dir, lock: lock, dirEntries: names, corrupt: map[uint64]bool{}, table: index.NewTable(nil)}
 	if err == nil {
 		err = i.open()
 	}
+
 	if err != nil {
 		return nil, fmt.Errorf("inspect store: %w", errors.Join(err, i.Close()))
 	}
+
 	return i, nil
 }
 
@@ -75,9 +79,11 @@ func (i *Inspection) Close() error {
 	if i.table.Journal != nil {
 		err = errors.Join(err, i.table.Journal.Close())
 	}
+
 	if i.lock != nil {
 		err = errors.Join(err, i.lock.Close())
 	}
+
 	return err
 }
 
@@ -90,6 +96,7 @@ func (i *Inspection) Repairable() (list []Finding) {
 			list = append(list, f)
 		}
 	}
+
 	return list
 }
 
@@ -98,6 +105,7 @@ func (i *Inspection) NeedsRepair() error {
 	if list := i.Repairable(); len(list) > 0 {
 		return fmt.Errorf("%w: %s: %s", ErrNeedsRepair, list[0].Problem, list[0].Subject)
 	}
+
 	return nil
 }
 
@@ -113,22 +121,28 @@ func (i *Inspection) open() error {
 		case ok:
 			files = append(files, n)
 		}
+
 		segments = segments || strings.HasSuffix(e.Name(), ".seg")
 	}
+
 	hasIDFile, err := i.readIDs()
 	if err != nil {
 		return err
 	}
+
 	if len(files)+len(i.setAside) == 0 && !segments && !hasIDFile {
 		return ErrNoStore
 	}
+
 	slices.Sort(files)
 	if err := i.openMain(files); err != nil || i.tree == nil {
 		return err
 	}
+
 	i.loadMeta()
 	i.loadTopics()
 	i.findVolumes(files)
+
 	return i.readJournal()
 }
 
@@ -138,10 +152,12 @@ func (i *Inspection) readIDs() (exists bool, err error) {
 	if i.lease, i.lastMain, intact, err = identity.Read(i.dir); errors.Is(err, format.ErrFormat) {
 		return true, err
 	}
+
 	if err == nil && !intact {
 		i.addFinding(Finding{Problem: "the ID file is damaged", Subject: identity.FileName,
 			Advice: "no action needed; the broker rewrites it at startup"})
 	}
+
 	return err == nil, nil
 }
 
@@ -155,6 +171,7 @@ func (i *Inspection) Scan(name edge.TopicName, visit func(edge.Position, edge.En
 	if t == nil {
 		return nil
 	}
+
 	return i.loadTopic(t).reader.Scan(edge.Range{First: edge.Earliest, Last: edge.Latest}, visit)
 }
 
@@ -165,19 +182,23 @@ func (i *Inspection) openMain(files []uint64) error {
 			Advice: "restore it from a backup; otherwise the broker starts with a new main file", Repairable: true})
 		return nil
 	}
+
 	number := files[len(files)-1]
 	f, err := os.Open(filepath.Join(i.dir, format.FileName(number)))
 	if err != nil {
 		return err
 	}
+
 	file := volume.NewFile(number, f.Name(), 0)
 	defer func() { file.Adopt(f, i.tree) }()
+
 	i.main = file
 	i.handle = f
 	i.table.Files.Put(file, true)
 	if st, err := f.Stat(); err == nil {
 		file.Size.Store(st.Size())
 	}
+
 	metas, at, err := volume.NewestIntactState(f, nil)
 	switch {
 	case errors.Is(err, format.ErrFormat):
@@ -189,6 +210,7 @@ func (i *Inspection) openMain(files []uint64) error {
 		if i.tree, _, err = volume.OpenCorrupt(f, nil); err != nil {
 			return nil // the file is entirely unreadable
 		}
+
 		i.tree.LimitReads()
 	default:
 		m := metas[at]
@@ -202,6 +224,7 @@ func (i *Inspection) openMain(files []uint64) error {
 			})
 		}
 	}
+
 	if main := i.lastMain; number < main {
 		i.addFinding(Finding{
 			Problem:    "the newest data file is missing, so an older one is used",
@@ -210,6 +233,7 @@ func (i *Inspection) openMain(files []uint64) error {
 			Repairable: true,
 		})
 	}
+
 	return nil
 }
 
@@ -220,6 +244,7 @@ func (i *Inspection) loadMeta() {
 		i.addFinding(Finding{Problem: "the metadata of a volume is damaged", Subject: format.FileName(n),
 			Advice: "no action needed; the broker restores it at startup"})
 	}
+
 	for _, n := range i.meta.Misplaced {
 		i.addFinding(Finding{
 			Problem:    "the key of a volume is damaged",
@@ -238,6 +263,7 @@ func (i *Inspection) loadTopics() {
 		if !ok {
 			return
 		}
+
 		name, meta, err := format.DecodeTopicMeta(v)
 		if err != nil {
 			i.addFinding(Finding{
@@ -246,8 +272,10 @@ func (i *Inspection) loadTopics() {
 				Advice:     adviceRepair,
 				Repairable: true,
 			})
+
 			return
 		}
+
 		i.table.Topics[name] = &index.Topic{Number: n, Name: name, Meta: meta}
 		i.lease = max(i.lease, meta.Open.Info.Ledger+1)
 	})
@@ -264,10 +292,13 @@ func (i *Inspection) findVolumes(files []uint64) {
 				Subject: fmt.Sprintf("%s with %d ledgers", v.Name, v.Ledgers),
 				Advice:  "restore the file if you have it; otherwise its entries are lost",
 			})
+
 			continue
 		}
+
 		i.table.Files.Put(volume.NewFile(n, path, st.Size()), false)
 	}
+
 	for _, n := range files {
 		if n < i.main.Number && i.meta.Volumes[n] == nil {
 			i.addFinding(Finding{Problem: "a volume is no longer needed", Subject: format.FileName(n),
@@ -283,8 +314,10 @@ func (i *Inspection) readJournal() error {
 			i.addFinding(Finding{Problem: "the journal is missing", Subject: i.dir,
 				Advice: "restore the journal-*.seg files if you have them; otherwise their entries are lost"})
 		}
+
 		return err
 	}
+
 	o := journal.DefaultOptions()
 	o.Dir = i.dir
 	o.Logger = slog.New(slog.DiscardHandler)
@@ -293,6 +326,7 @@ func (i *Inspection) readJournal() error {
 	if i.table.Journal, err = journal.Open(o); err != nil {
 		return err
 	}
+
 	result, err := i.table.Replay(index.ReplayOptions{
 		Checkpoint: i.meta.Checkpoint,
 		Uptime:     i.meta.Uptime,
@@ -301,6 +335,7 @@ func (i *Inspection) readJournal() error {
 	if err != nil {
 		return err
 	}
+
 	i.lease = max(i.lease, result.NextLedger)
 	for _, text := range i.table.Journal.Damage() {
 		i.addFinding(Finding{
@@ -310,6 +345,7 @@ func (i *Inspection) readJournal() error {
 			Repairable: true,
 		})
 	}
+
 	for _, gap := range result.Gaps {
 		i.addFinding(Finding{
 			Problem:    "the journal is damaged",
@@ -318,6 +354,7 @@ func (i *Inspection) readJournal() error {
 			Repairable: true,
 		})
 	}
+
 	return nil
 }
 
@@ -346,11 +383,13 @@ func (i *Inspection) loadTopic(t *index.Topic) topicState {
 			ts.err = fmt.Errorf("list of %s: %w", name, err)
 		}
 	}
+
 	closed, corrupt, err := format.ReadLedgers(ts.bucket, t.Number)
 	ts.err = cmp.Or(ts.err, err)
 	if corrupt > 0 {
 		ts.err = cmp.Or(ts.err, fmt.Errorf("metadata of %d ledgers: %w", corrupt, edge.ErrCorrupt))
 	}
+
 	ts.reader = new(index.Reader)
 	ts.reader.Init(i.table, t, i.table.AppendDirtyLedgers(closed, t), &t.Meta)
 	var marks []format.CursorMark
@@ -359,6 +398,7 @@ func (i *Inspection) loadTopic(t *index.Topic) topicState {
 			if err != nil {
 				ts.corrupt[name] = err
 			}
+
 			ts.cursors[name] = ts.reader.CurrentView().UsableCursor(c, err)
 			marks = append(marks, format.NewCursorMark(name, new(ts.cursors[name]), false))
 		})
@@ -366,5 +406,6 @@ func (i *Inspection) loadTopic(t *index.Topic) topicState {
 	t.Meta.Cursors = len(marks)
 	t.Meta.Backlog = format.BacklogOf(marks)
 	t.Meta.BacklogBytes = t.Meta.Backlog.Bytes(ts.reader.Ledgers())
+
 	return ts
 }

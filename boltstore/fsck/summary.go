@@ -43,6 +43,7 @@ func newPendingSet(topic edge.TopicName, subscription string, s edge.CursorState
 	for _, r := range s.Delivered {
 		set.Entries += r.Last - r.First + 1
 	}
+
 	return set
 }
 
@@ -54,15 +55,18 @@ func (i *Inspection) Summary() Summary {
 		if err != nil {
 			continue
 		}
+
 		_, _, data := format.ParseFileName(e.Name())
 		journal := strings.HasSuffix(e.Name(), ".seg")
 		if data || journal {
 			sum.FileBytes += info.Size()
 		}
+
 		if journal {
 			sum.JournalBytes += info.Size()
 		}
 	}
+
 	for _, t := range i.sortedTopics() {
 		ts := i.loadTopic(t)
 		for _, name := range slices.Sorted(maps.Keys(ts.cursors)) {
@@ -70,6 +74,7 @@ func (i *Inspection) Summary() Summary {
 				sum.Pending = append(sum.Pending, set)
 			}
 		}
+
 		if ts.err != nil {
 			sum.Findings = append(sum.Findings, Finding{
 				Problem: "a topic is partly unreadable",
@@ -77,10 +82,12 @@ func (i *Inspection) Summary() Summary {
 				Advice:  "run wayside store check",
 			})
 		}
+
 		summary := t.Summary()
 		sum.Topics = append(sum.Topics, summary)
 		sum.Entries += summary.Entries
 		sum.LiveBytes += summary.BacklogBytes
 	}
+
 	return sum
 }

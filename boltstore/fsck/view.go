@@ -12,6 +12,7 @@ func (i *Inspection) Logs() (names []edge.TopicName) {
 	for _, t := range i.sortedTopics() {
 		names = append(names, t.Name)
 	}
+
 	return names
 }
 
@@ -23,6 +24,7 @@ func (i *Inspection) Cursors(log edge.TopicName) (map[string]edge.CursorState, e
 	}
 
 	state := i.loadTopic(t)
+
 	return state.cursors, state.err
 }
 
@@ -37,6 +39,7 @@ func (i *Inspection) Value(key string) ([]byte, error) {
 	if stored == nil {
 		return nil, nil
 	}
+
 	return format.ReadCatalogValue(root, []byte(key), stored)
 }
 
@@ -62,7 +65,9 @@ func (i *Inspection) ReadEach(
 			if len(result.Entries) > 0 {
 				visit(&result.Entries[0])
 			}
+
 			return readErr == nil
 		})
+
 	return errors.Join(err, readErr)
 }

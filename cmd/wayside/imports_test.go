@@ -30,11 +30,13 @@ func componentOf(pkg string) (name, folder string) {
 	if matchesAny(pkg, "edge/rules/...") {
 		return "rules", "edge/rules"
 	}
+
 	rest, isFrontEnd := strings.CutPrefix(pkg, "edge/frontend/")
 	name, _, _ = strings.Cut(rest, "/")
 	if !isFrontEnd || slices.Contains([]string{"pulsar", "listener", "auth", "clients", "tap"}, name) {
 		return "", ""
 	}
+
 	return name, "edge/frontend/" + name
 }
 
@@ -45,6 +47,7 @@ func usersOf(name, folder string) []string {
 	case "http", "websocket":
 		return append(users, "edge/admin/admintest")
 	}
+
 	return users
 }
 
@@ -53,6 +56,7 @@ func cmd(names ...string) (paths []string) {
 	for _, name := range names {
 		paths = append(paths, "cmd/wayside/internal/"+name)
 	}
+
 	return paths
 }
 
@@ -166,23 +170,29 @@ func mayImport(pkg, imported string) bool {
 	if name, folder := componentOf(local); isLocal && name != "" {
 		return matchesAny(pkg, usersOf(name, folder)...)
 	}
+
 	if name, _ := componentOf(pkg); isLocal && name != "" && pkg != "edge/rules/engine" {
 		return local == "edge/varint" || matchesAny(local, forComponents...)
 	}
+
 	for _, layer := range layers {
 		if !matchesAny(pkg, layer.pkg) {
 			continue
 		}
+
 		if isLocal {
 			return local == "edge/varint" || matchesAny(local, layer.imports...)
 		}
+
 		for library, users := range libraries {
 			if matchesAny(imported, library) {
 				return matchesAny(pkg, users...)
 			}
 		}
+
 		return true
 	}
+
 	return false
 }
 
@@ -191,10 +201,12 @@ func TestImportsFollowTheLayers(t *testing.T) {
 	if err != nil {
 		t.Fatalf("go list: %v", err)
 	}
+
 	lines := strings.Split(strings.TrimSpace(string(out)), "\n")
 	if len(lines) < 10 {
 		t.Fatalf("go list found only %d packages", len(lines))
 	}
+
 	for _, line := range lines {
 		fields := strings.Fields(line)
 		pkg := strings.TrimPrefix(fields[0], "wayside/")
@@ -239,12 +251,15 @@ func TestLeanBuildLinksOnlyItsListedComponents(t *testing.T) {
 		if err != nil {
 			t.Fatalf("go list: %v", err)
 		}
+
 		for pkg := range strings.FieldsSeq(string(out)) {
 			if name, _ := componentOf(strings.TrimPrefix(pkg, "wayside/")); name != "" {
 				names = append(names, name)
 			}
 		}
+
 		slices.Sort(names)
+
 		return slices.Compact(names)
 	}
 	linked := components("-deps", ".")

@@ -18,6 +18,7 @@ func main() {
 	if !strings.Contains(os.Getenv("GODEBUG"), "memprofilerate=") {
 		runtime.MemProfileRate = 0
 	}
+
 	// The runtime's monitor thread polls during each sync. With this slack it wakes far less often. Only an
 	// optimization.
 	_, _, _ = syscall.AllThreadsSyscall(syscall.SYS_PRCTL, syscall.PR_SET_TIMERSLACK, uintptr(time.Millisecond), 0)

@@ -24,6 +24,7 @@ func TestMain(m *testing.M) {
 	if os.Getenv(asProgram) != "" {
 		main()
 	}
+
 	os.Exit(m.Run())
 }
 
@@ -32,22 +33,27 @@ func runProgram(t *testing.T, args ...string) (code int, output string) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), cmdtest.Timeout)
 	defer cancel()
+
 	cmd := exec.CommandContext(ctx, os.Args[0], args...)
 	cmd.Env = []string{asProgram + "=1"}
 	pipe, err := cmd.StdoutPipe()
 	if cmd.Stderr = cmd.Stdout; err == nil {
 		err = cmd.Start()
 	}
+
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for lines := bufio.NewScanner(pipe); lines.Scan(); {
 		output += lines.Text() + "\n"
 		if strings.Contains(lines.Text(), `"msg":"ready"`) {
 			_ = cmd.Process.Signal(syscall.SIGTERM)
 		}
 	}
+
 	_ = cmd.Wait() // the exit code is returned
+
 	return cmd.ProcessState.ExitCode(), output
 }
 
@@ -69,7 +75,9 @@ func TestNoStoreIsCreatedWhereAVolumeIsMissing(t *testing.T) {
 		if err := unix.Mount(fstab, "/etc/fstab", "", unix.MS_BIND, ""); err != nil {
 			t.Skip("cannot replace /etc/fstab: ", err)
 		}
+
 		defer func() { must(unix.Unmount("/etc/fstab", 0)) }()
+
 		serve := func(path string) []string {
 			return []string{
 				"serve", "--data", path, "--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0",
@@ -83,6 +91,7 @@ func TestNoStoreIsCreatedWhereAVolumeIsMissing(t *testing.T) {
 				!strings.Contains(output, "is not mounted: "+volume) {
 				t.Errorf("%q: exit %d, want a refusal that names the volume:\n%s", args, code, output)
 			}
+
 			if files, _ := os.ReadDir(volume); len(files) > 0 {
 				t.Fatalf("%q has created %v", args, files)
 			}
@@ -98,6 +107,7 @@ func TestNoStoreIsCreatedWhereAVolumeIsMissing(t *testing.T) {
 		for _, path := range []string{volume, below, filepath.Join(below, "data"), link} {
 			wantRefusal(serve(path)...)
 		}
+
 		wantRefusal("init", "--dir", below)
 		wantRefusal("doctor", "--data", below)
 		wantRefusal("config", "check", "--data", below)

@@ -45,6 +45,7 @@ func TestReferenceIsUpToDate(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
+
 		if got, err := os.ReadFile(path); err != nil || string(got) != want {
 			t.Errorf("%s is out of date; run scripts/dev/gen (error: %v)", name, err)
 		}
@@ -88,8 +89,10 @@ func configurationReference() string {
 			text = text + "\n## " + name + "\n"
 			section = name
 		}
+
 		text += describeKey(k)
 	}
+
 	return text
 }
 
@@ -102,18 +105,23 @@ func describeKey(k setting.Key) string {
 	if kind, _, _ := strings.Cut(k.Value.Expected, " such as "); !evidentKind.MatchString(kind) {
 		facts = append(facts, kind)
 	}
+
 	if k.Value.Get != nil && k.Value.Get() != "" {
 		facts = append(facts, "default `"+k.Value.Get()+"`")
 	}
+
 	if k.Reloadable {
 		facts = append(facts, "*reloadable*")
 	}
+
 	title := "**`" + k.Path + "`**"
 	if len(facts) > 0 {
 		title += " (" + strings.Join(facts, "; ") + ")"
 	}
+
 	help := strings.Join(config.Describe(k, 120), "\n") + "\n"
 	help = regexp.MustCompile(`(?m)(^  .*\n)+`).ReplaceAllString(help, "\n```text\n${0}```\n") // the members of a list
+
 	return "\n" + title + "\\\n" + help
 }
 
@@ -148,6 +156,7 @@ func splitFlags(all, other *pflag.FlagSet) (common, rest *pflag.FlagSet) {
 			rest.AddFlag(f)
 		}
 	})
+
 	return common, rest
 }
 
@@ -166,10 +175,12 @@ func findSharedFlags(root *cobra.Command) (sets []sharedFlags) {
 		common, _ := splitFlags(find(set[1]), find(set[2]))
 		sets = append(sets, sharedFlags{set[0], common})
 	}
+
 	_, listen := splitFlags(find("serve"), find("rules test"))
 	file, _ := splitFlags(find("users list"), find("serve"))
 	yes := new(cobra.Command)
 	command.YesFlag(yes)
+
 	return append(sets, sharedFlags{"listen flags", listen}, sharedFlags{"-c FILE", file},
 		sharedFlags{"--yes", yes.Flags()})
 }
@@ -186,12 +197,15 @@ func cliReference() string {
 				links = append(links, fmt.Sprintf("[%s](#wayside-%[1]s)", c.Name()))
 			}
 		}
+
 		text += "- **" + group.Title + "** " + strings.Join(links, ", ") + "\n"
 	}
+
 	text += "\n" + command.NameHelp + "\n\n## Shared flags\n\n```text\n"
 	for _, set := range sets {
 		text += "[" + set.title + "]\n" + set.flags.FlagUsages()
 	}
+
 	text += "```\n"
 	var visit func(*cobra.Command)
 	visit = func(parent *cobra.Command) {
@@ -200,11 +214,13 @@ func cliReference() string {
 				text += "\n## wayside completion\n\n" + c.Short + ".\n"
 				continue
 			}
+
 			text += describeCommand(c, sets)
 			visit(c)
 		}
 	}
 	visit(root)
+
 	return text
 }
 
@@ -214,11 +230,13 @@ func describeCommand(c *cobra.Command, sets []sharedFlags) string {
 	if c.Parent().HasParent() {
 		level = "###"
 	}
+
 	long := strings.TrimSpace(strings.ReplaceAll(c.Long, command.NameHelp, ""))
 	text := fmt.Sprintf("\n%s %s\n\n%s\n", level, c.CommandPath(), strings.TrimSpace(c.Short+". "+long))
 	if c.HasSubCommands() && !c.LocalNonPersistentFlags().HasFlags() {
 		return text
 	}
+
 	usage := c.Parent().CommandPath() + " " + c.Use
 	own := flagsOf(c)
 	for _, set := range sets {
@@ -227,9 +245,11 @@ func describeCommand(c *cobra.Command, sets []sharedFlags) string {
 			_, own = splitFlags(own, set.flags)
 		}
 	}
+
 	if !own.HasFlags() {
 		return text + "\n`" + usage + "`\n"
 	}
+
 	return text + "\n```text\n" + usage + "\n" + own.FlagUsages() + "```\n"
 }
 
@@ -269,11 +289,13 @@ func metricSections() []metricSection {
 		})
 		sections[i].families = append(sections[i].families, f)
 	}
+
 	for _, c := range config.Default().Components {
 		if families := metrics.Families(c.Metrics()); len(families) > 0 {
 			sections = append(sections, metricSection{title: c.Name(), families: families})
 		}
 	}
+
 	return sections
 }
 
@@ -282,10 +304,12 @@ func metricsReference() string {
 	for _, s := range metricSections() {
 		text += "\n## " + s.title + "\n\n| Name | Description |\n|---|---|\n"
 		slices.SortFunc(s.families, func(a, b metrics.Family) int { return strings.Compare(a.Name, b.Name) })
+
 		for _, f := range s.families {
 			text += describeMetric(f)
 		}
 	}
+
 	return text
 }
 
@@ -295,6 +319,7 @@ func describeMetric(f metrics.Family) string {
 	if len(f.Labels) > 0 {
 		name += "{" + strings.Join(f.Labels, ",") + "}"
 	}
+
 	return fmt.Sprintf("| `%s` | %s |\n", name, f.Help)
 }
 
@@ -305,6 +330,7 @@ func TestMetricsAreDeclaredOnceWithHelp(t *testing.T) {
 			if seen[f.Name] || f.Help == "" {
 				t.Errorf("%s is declared twice or has no help text", f.Name)
 			}
+
 			seen[f.Name] = true
 		}
 	}
@@ -321,11 +347,13 @@ func TestDocumentedConfigurationsLoad(t *testing.T) {
 		if strings.HasSuffix(path, ".md") {
 			pages = append(pages, path)
 		}
+
 		return err
 	})
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	file := filepath.Join(t.TempDir(), "block.yaml")
 	blocks := 0
 	anySecret := func(name string) (string, bool) { return "secret", !strings.HasPrefix(name, "WAYSIDE_") }
@@ -334,6 +362,7 @@ func TestDocumentedConfigurationsLoad(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		for _, match := range yamlBlock.FindAllSubmatchIndex(text, -1) {
 			blocks++
 			cmdtest.WriteFile(t, file, text[match[2]:match[3]])
@@ -343,6 +372,7 @@ func TestDocumentedConfigurationsLoad(t *testing.T) {
 			}
 		}
 	}
+
 	if blocks == 0 {
 		t.Error("found no YAML blocks")
 	}

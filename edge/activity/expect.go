@@ -175,6 +175,7 @@ func (w *watchList) report(id sensorID, k *keyRecord, now time.Duration) {
 			if w.overflowed {
 				w.restartEntries(id, now)
 			}
+
 			return
 		}
 
@@ -192,6 +193,7 @@ func (w *watchList) report(id sensorID, k *keyRecord, now time.Duration) {
 	if w.valueBytes >= maxSensorValues {
 		data = data[:min(len(data), max(held, MaxValueBytes))]
 	}
+
 	s.value = value{data: overwrite(s.value.data, data), schema: k.value.schema, size: k.value.size}
 	w.valueBytes += cap(s.value.data) - held
 }
@@ -225,6 +227,7 @@ func (tr *Tracker) Expect(expectations []Expectation) {
 		if i := slices.IndexFunc(old.entries, func(o *entry) bool { return o.String() == x.String() }); i >= 0 {
 			e.since = old.entries[i].since
 		}
+
 		next.entries = append(next.entries, e)
 	}
 
@@ -233,6 +236,7 @@ func (tr *Tracker) Expect(expectations []Expectation) {
 			next.add(s)
 		}
 	}
+
 	tr.watched = next
 
 	for name, t := range tr.topics {
@@ -245,6 +249,7 @@ func (tr *Tracker) Expect(expectations []Expectation) {
 func (tr *Tracker) Forget(topic edge.TopicName, key string) (found bool) {
 	tr.mu.Lock()
 	defer tr.mu.Unlock()
+
 	now := tr.nowLocked()
 
 	id := keyID(topic, string(appendKey(nil, []byte(key))))
@@ -261,6 +266,7 @@ func (tr *Tracker) Forget(topic edge.TopicName, key string) (found bool) {
 		if k := tr.recordOfLocked(s); k != nil {
 			tr.removeLocked(k)
 		}
+
 		tr.watched.remove(s, now)
 		found = true
 	}
@@ -294,6 +300,7 @@ type Sensors struct {
 func (tr *Tracker) Sensors() Sensors {
 	tr.mu.Lock()
 	defer tr.mu.Unlock()
+
 	now := tr.nowLocked()
 
 	result := Sensors{Watched: len(tr.watched.sensors), Overflowed: tr.watched.overflowed}
@@ -318,6 +325,7 @@ func (tr *Tracker) Sensors() Sensors {
 func (tr *Tracker) SilentKeys(limit int) (counts map[edge.TopicName]int, keys []Key) {
 	tr.mu.Lock()
 	defer tr.mu.Unlock()
+
 	now := tr.nowLocked()
 
 	counts = map[edge.TopicName]int{}

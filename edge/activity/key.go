@@ -59,6 +59,7 @@ func overwrite(buffer, data []byte) []byte {
 	if len(data) > cap(buffer) {
 		buffer = nil
 	}
+
 	return append(buffer[:0], data...)
 }
 
@@ -112,8 +113,10 @@ func (k *keyRecord) rate(now time.Duration) float64 {
 	if n <= 0 {
 		return 0
 	}
+
 	span := k.last.at - k.since.at
 	overdue := max(now-k.last.at-span/time.Duration(n), 0)
+
 	return float64(n) / max(span+overdue, time.Second).Seconds()
 }
 
@@ -131,6 +134,7 @@ func (l *keyList) push(k *keyRecord) {
 	} else {
 		l.oldest = k
 	}
+
 	l.newest = k
 	l.size++
 }
@@ -141,10 +145,12 @@ func (l *keyList) remove(k *keyRecord) {
 	} else {
 		l.oldest = k.newer
 	}
+
 	if k.newer != nil {
 		k.newer.older = k.older
 	} else {
 		l.newest = k.older
 	}
+
 	l.size--
 }

@@ -67,11 +67,13 @@ func (k *Key) Label() string {
 func (tr *Tracker) Topic(name edge.TopicName) Topic {
 	tr.mu.Lock()
 	defer tr.mu.Unlock()
+
 	now := tr.nowLocked()
 	t := tr.topics[name]
 	if t == nil {
 		return Topic{Last: Value{Size: -1, Schema: -1}, Evicted: len(tr.topics) >= MaxTopics}
 	}
+
 	result := Topic{
 		Last:    t.value.export(nil),
 		Sampled: t.scope.lastSkip > 0 && now-t.scope.lastSkip < time.Minute,
@@ -85,6 +87,7 @@ func (tr *Tracker) Topic(name edge.TopicName) Topic {
 			result.PerMinute[m-first] = t.perMinute[m%Minutes]
 		}
 	}
+
 	return result
 }
 
@@ -123,6 +126,7 @@ func (tr *Tracker) eachUnrecorded(selects func(*sensor) bool, visit func(*Key)) 
 			sensors = append(sensors, s)
 		}
 	}
+
 	tr.mu.Unlock()
 
 	var key Key
@@ -150,13 +154,16 @@ func (tr *Tracker) each(s *scope, prefix []byte, visit func(*Key)) {
 			if k.scope != s || !bytes.HasPrefix(k.name, prefix) {
 				return false
 			}
+
 			keys[n] = tr.exportLocked(k, now, keys[n].Last.Prefix)
 			last = k.name
 			n++
+
 			return n < step
 		})
 		from.name = append(append(from.name[:0], last...), 0)
 		tr.mu.Unlock()
+
 		for i := range n {
 			visit(&keys[i])
 		}
@@ -172,6 +179,7 @@ func (tr *Tracker) EachName(prefix string, visit func(*Key)) (evictions int64, l
 
 	tr.mu.Lock()
 	defer tr.mu.Unlock()
+
 	return tr.names.evictions, tr.longNames
 }
 
@@ -179,8 +187,10 @@ func (tr *Tracker) EachName(prefix string, visit func(*Key)) (evictions int64, l
 func (tr *Tracker) HasName(name string) bool {
 	tr.mu.Lock()
 	defer tr.mu.Unlock()
+
 	tr.probe.scope = &tr.names
 	tr.probe.name = append(tr.probe.name[:0], name...)
+
 	return tr.keys.Has(&tr.probe) || tr.watched.sensors[sensorID{key: name}] != nil
 }
 
@@ -195,16 +205,19 @@ func (tr *Tracker) Keys(name edge.TopicName, search string, limit int) (keys []K
 		if k.Topic != name || !strings.Contains(k.Name, search) {
 			return
 		}
+
 		total++
 		if k.Silent {
 			silent++
 		}
+
 		keys = insertKey(keys, k, limit)
 	}
 
 	if t != nil {
 		tr.each(t.scope, nil, add)
 	}
+
 	tr.eachUnrecorded(func(s *sensor) bool { return s.topic == name }, add)
 
 	return keys, total, silent
@@ -219,13 +232,16 @@ func insertKey(keys []Key, k *Key, limit int) []Key {
 		case a.Silent:
 			return -1
 		}
+
 		return 1
 	})
 	if i >= limit {
 		return keys
 	}
+
 	keys = slices.Insert(keys[:min(len(keys), limit-1)], i, *k)
 	keys[i].Last.Prefix = slices.Clone(k.Last.Prefix[:min(len(k.Last.Prefix), MaxValueBytes)])
+
 	return keys
 }
 
@@ -247,11 +263,14 @@ func CompareNames(a, b string) int {
 			n := strings.TrimLeft(y[:j], "0")
 			order = cmp.Or(cmp.Compare(len(m), len(n)), strings.Compare(m, n))
 		}
+
 		if order != 0 {
 			return order
 		}
+
 		x = x[i:]
 		y = y[j:]
 	}
+
 	return cmp.Or(cmp.Compare(len(x), len(y)), strings.Compare(a, b))
 }

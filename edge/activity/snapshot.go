@@ -29,6 +29,7 @@ var errSnapshot = errors.New("the content is corrupt or from another version")
 func (tr *Tracker) Revision() int64 {
 	tr.mu.Lock()
 	defer tr.mu.Unlock()
+
 	now := tr.now()
 
 	note := func(d *deadline, silent bool) {
@@ -41,6 +42,7 @@ func (tr *Tracker) Revision() int64 {
 	for _, s := range tr.watched.sensors {
 		note(&s.deadline, s.passed(now))
 	}
+
 	for _, e := range tr.watched.entries {
 		note(&e.deadline, e.silent(now))
 	}
@@ -53,6 +55,7 @@ func (tr *Tracker) Revision() int64 {
 func (tr *Tracker) Snapshot(wall int64) []byte {
 	tr.mu.Lock()
 	defer tr.mu.Unlock()
+
 	now := tr.now()
 
 	if len(tr.watched.entries) == 0 {
@@ -70,6 +73,7 @@ func (tr *Tracker) Snapshot(wall int64) []byte {
 		if s.passed(now) {
 			flags |= flagSilent
 		}
+
 		if s.live {
 			flags |= flagLive
 		}
@@ -104,6 +108,7 @@ func appendInts(b []byte, values ...int64) []byte {
 func (tr *Tracker) Restore(snapshot []byte, wall int64, layout *pattern.Layout) error {
 	tr.mu.Lock()
 	defer tr.mu.Unlock()
+
 	now := tr.now()
 
 	d := varint.Decoder{Rest: snapshot}
@@ -163,6 +168,7 @@ func (s *sensor) locate(topic string, layout *pattern.Layout) (err error) {
 		}
 
 		s.topic = layout.Mapped(s.id.key)[0]
+
 		return nil
 	}
 

@@ -101,6 +101,7 @@ func NewTracker(now func() time.Duration) *Tracker {
 		if a.scope != b.scope {
 			return a.scope.id < b.scope.id
 		}
+
 		return bytes.Compare(a.name, b.name) < 0
 	}
 	tr := &Tracker{
@@ -110,6 +111,7 @@ func NewTracker(now func() time.Duration) *Tracker {
 		limit:  initialLimit,
 	}
 	tr.crowded = &tr.names
+
 	return tr
 }
 
@@ -117,8 +119,10 @@ func NewTracker(now func() time.Duration) *Tracker {
 func (tr *Tracker) Resize(limit int64) int64 {
 	tr.mu.Lock()
 	defer tr.mu.Unlock()
+
 	tr.limit = limit
 	tr.evictLocked(tr.nowLocked())
+
 	return tr.bytes
 }
 
@@ -126,6 +130,7 @@ func (tr *Tracker) Resize(limit int64) int64 {
 func (tr *Tracker) AddMQTTTopic(name edge.TopicName) {
 	tr.mu.Lock()
 	defer tr.mu.Unlock()
+
 	if t := tr.topics[name]; t == nil || t.scope != &tr.names {
 		tr.forgetLocked(t)
 		tr.addTopicLocked(name, &tr.names, tr.nowLocked())
@@ -154,6 +159,7 @@ type Message struct {
 func (tr *Tracker) See(m Message) {
 	tr.mu.Lock()
 	defer tr.mu.Unlock()
+
 	now := tr.nowLocked()
 	t := tr.topics[m.Topic]
 
@@ -173,6 +179,7 @@ func (tr *Tracker) See(m Message) {
 		if !m.Indirect {
 			tr.watched.report(sensorID{key: m.Name}, k, now)
 		}
+
 		tr.putLocked(k, now)
 	}
 }
@@ -183,6 +190,7 @@ func (tr *Tracker) See(m Message) {
 func (tr *Tracker) Observe(name edge.TopicName, messages int32, data []byte, indirect bool) {
 	tr.mu.Lock()
 	defer tr.mu.Unlock()
+
 	now := tr.nowLocked()
 	t := tr.topics[name]
 
@@ -200,9 +208,11 @@ func (tr *Tracker) Observe(name edge.TopicName, messages int32, data []byte, ind
 		if len(tr.topics) >= limit {
 			return
 		}
+
 		tr.scopes++
 		t = tr.addTopicLocked(name, &scope{id: tr.scopes}, now)
 	}
+
 	t.count(now, messages)
 	t.spent.advance(now)
 	tr.spent.advance(now)
@@ -219,6 +229,7 @@ func (t *topicRecord) count(now time.Duration, messages int32) {
 	for m := max(int64(t.lastSeen/time.Minute), minute-Minutes) + 1; m <= minute; m++ {
 		t.perMinute[m%Minutes] = 0
 	}
+
 	t.perMinute[minute%Minutes] += uint32(messages)
 	t.lastSeen = now
 }
@@ -229,18 +240,21 @@ func (tr *Tracker) inspectLocked(t *topicRecord, now time.Duration, data []byte,
 	if data == nil || m.ParseStored(data) != nil || m.NumMessages > topicBudget {
 		return false
 	}
+
 	cost := int64(max(m.NumMessages, 1))
 	limit := len(m.Payload)
 	if m.Compression != pulsarpb.CompressionType_NONE {
 		cost = cost + decompressCost + int64(min(m.UncompressedSize, maxDecompressed)/decompressBytes)
 		limit = maxDecompressed
 	}
+
 	t.spent.used += cost
 	tr.spent.used += cost
 	schema := int32(-1)
 	if len(m.SchemaVersion) == 8 {
 		schema = int32(binary.BigEndian.Uint64(m.SchemaVersion))
 	}
+
 	record := func(key, payload []byte, readable bool) {
 		t.value.set(payload, readable, schema)
 		if t.scope == &tr.names {
@@ -255,16 +269,20 @@ func (tr *Tracker) inspectLocked(t *topicRecord, now time.Duration, data []byte,
 		if t.expected && !indirect {
 			tr.watched.report(keyID(t.name, string(k.name)), k, now)
 		}
+
 		tr.putLocked(k, now)
 	}
 	if !m.IsChunk() && tr.batches.Walk(&m, limit, func(key, payload []byte) { record(key, payload, true) }) == nil {
 		return true
 	}
+
 	if m.Batch {
 		t.value.set(nil, false, schema)
 		return false
 	}
+
 	record(m.PartitionKey, nil, false)
+
 	return true
 }
 
@@ -289,16 +307,19 @@ func (tr *Tracker) takeLocked(t *topicRecord, now time.Duration) *keyRecord {
 		k.topic = t
 		return k
 	}
+
 	k := tr.spare
 	tr.spare = nil
 	if k == nil || cap(k.name) > 2*len(tr.probe.name) {
 		k = new(keyRecord)
 	}
+
 	*k = keyRecord{
 		scope: t.scope, topic: t, name: overwrite(k.name, tr.probe.name), value: k.value,
 		since: mark{now, 1}, next: mark{now, 1},
 	}
 	tr.keys.ReplaceOrInsert(k)
+
 	return k
 }
 
@@ -309,6 +330,7 @@ func (tr *Tracker) putLocked(k *keyRecord, now time.Duration) {
 	if k.scope.keys.size > tr.crowded.keys.size {
 		tr.crowded = k.scope
 	}
+
 	tr.evictLocked(now)
 }
 
@@ -328,6 +350,7 @@ func (tr *Tracker) evictLocked(now time.Duration) {
 				}
 			}
 		}
+
 		victim := tr.crowded.keys.oldest
 		tr.removeLocked(victim)
 		victim.scope.lastEviction = now
@@ -347,16 +370,19 @@ func (tr *Tracker) nowLocked() time.Duration {
 	if now-tr.lastSweep < time.Minute {
 		return now
 	}
+
 	tr.lastSweep = now
 	maxIdle := retention
 	if len(tr.topics) >= MaxTopics {
 		maxIdle = protection
 	}
+
 	for _, t := range tr.topics {
 		if now-t.lastSeen > maxIdle && t.scope != &tr.names {
 			tr.forgetLocked(t)
 		}
 	}
+
 	return now
 }
 
@@ -377,6 +403,7 @@ func (tr *Tracker) forgetLocked(t *topicRecord) {
 func (tr *Tracker) ForgetTopic(name edge.TopicName) {
 	tr.mu.Lock()
 	defer tr.mu.Unlock()
+
 	now := tr.nowLocked()
 	t := tr.topics[name]
 	tr.forgetLocked(t)

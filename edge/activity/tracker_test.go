@@ -45,6 +45,7 @@ func (f *fixture) entry(payload []byte, change func(*pulsarpb.MessageMetadata)) 
 	if err != nil {
 		f.t.Fatal(err)
 	}
+
 	return data
 }
 
@@ -64,10 +65,12 @@ func (f *fixture) batch(compress bool, keys ...string) []byte {
 		payload, _ = wire.AppendSingle(payload,
 			&pulsarpb.SingleMessageMetadata{PartitionKey: &key, Properties: properties}, []byte("v"+key))
 	}
+
 	size := uint32(len(payload))
 	if compress {
 		payload = snappy.Encode(nil, payload)
 	}
+
 	return f.entry(payload, func(m *pulsarpb.MessageMetadata) {
 		if m.NumMessagesInBatch = new(int32(len(keys))); compress {
 			m.Compression = pulsarpb.CompressionType_SNAPPY.Enum()
@@ -93,6 +96,7 @@ func (f *fixture) wantSilent(want ...string) {
 	for _, k := range keys[:n] {
 		got = append(got, k.Name)
 	}
+
 	counts, named := f.SilentKeys(100)
 	if count := counts[sensors]; !slices.Equal(got, want) || count != len(want) || len(named) != count {
 		f.t.Fatalf("silent keys = %q, counted as %d; want %q", got, count, want)
@@ -102,16 +106,20 @@ func (f *fixture) wantSilent(want ...string) {
 func TestSilentKeyOutlastsANightOfUniqueKeys(t *testing.T) {
 	f := newExpectingFixture(t, time.Minute)
 	f.report(10, time.Minute, "dead", "alive")
+
 	for minute := range 600 {
 		for i := range 10 {
 			f.observe(orders, 1, f.single(fmt.Sprint("id", minute, i), "x"))
 		}
+
 		f.report(1, time.Minute, "alive")
 	}
+
 	f.wantSilent("dead")
 	if f.bytes > initialLimit || f.keys.Len() < 2048 || !f.Topic(orders).Evicted {
 		t.Errorf("%d keys take %d bytes, want a full tracker and an eviction", f.keys.Len(), f.bytes)
 	}
+
 	f.time += retention + time.Minute
 	f.wantSilent("alive", "dead")
 	if len(f.topics)+f.keys.Len() != 0 || f.bytes != 0 {
@@ -129,6 +137,7 @@ func TestSkippedEntriesNeitherCauseNorClearSilence(t *testing.T) {
 		f.observe(sensors, topicBudget, flood)
 		f.report(1, 0, "rare") // over the budget
 	}
+
 	f.wantSilent("dead")
 	if keys, _, _ := f.Keys(sensors, "rare", 1); keys[0].Messages != 20 || !f.Topic(sensors).Sampled {
 		t.Errorf("key = %+v, want 20 messages on a sampled topic", keys[0])
@@ -143,9 +152,11 @@ func TestManyTopicsDoNotMultiplyTheBudget(t *testing.T) {
 		name = edge.TopicName{Local: strconv.Itoa(i)}
 		f.observe(name, 1, large)
 	}
+
 	if !f.Topic(name).Sampled {
 		t.Error("10 MiB were decompressed in one second")
 	}
+
 	f.time += time.Second
 	if f.observe(name, 1, large); f.Topic(name).Last.Size < 0 {
 		t.Error("the entry was not inspected in the next second")
@@ -168,10 +179,12 @@ func TestKeysOfEveryKindOfEntry(t *testing.T) {
 	for _, k := range keys {
 		got = append(got, fmt.Sprintf("%.1s %t %.2s %d", k.Name, k.Truncated, k.Last.Prefix, k.Last.Size))
 	}
+
 	want := []string{" false  -1", "a false va 2", "b false vb 2", "c false vc 2", "k true vv 1000", "k true vv 1000"}
 	if !slices.Equal(got, want) {
 		t.Errorf("keys = %q, want %q", got, want)
 	}
+
 	f.ForgetTopic(sensors)
 	if f.keys.Len() != 0 || f.Topic(sensors).PerMinute != nil {
 		t.Error("a deleted topic is remembered")
@@ -198,6 +211,7 @@ func TestMemoryIsBounded(t *testing.T) {
 	for i := range 2 * MaxTopics {
 		f.observe(edge.TopicName{Local: strconv.Itoa(i)}, 1, data)
 	}
+
 	if size := len(f.topics)*int(unsafe.Sizeof(topicRecord{})) + int(f.bytes); size > 1400<<10 {
 		t.Errorf("%d topics and %d keys take %d bytes", len(f.topics), f.keys.Len(), size)
 	}
@@ -216,9 +230,11 @@ func TestObserveDoesNotAllocate(t *testing.T) {
 		f.observe(orders, 1, unique)
 		f.observe(sensors, 2, batch)
 	}
+
 	for range 5000 {
 		observe()
 	}
+
 	if allocs := testing.AllocsPerRun(1000, observe); allocs != 0 || f.Topic(orders).Sampled {
 		t.Errorf("%v allocations per run, want 0", allocs)
 	}
@@ -241,17 +257,21 @@ func TestMQTTNamesAreTheKeysOfTheirTopicUnderAnyLoad(t *testing.T) {
 	f := newFixture(t)
 	f.AddMQTTTopic(sensors)
 	f.Expect([]Expectation{{MQTT: "home/#", Every: time.Minute}})
+
 	for i := range 20 {
 		f.time += time.Minute
 		for _, name := range []string{"home/hall", "home/garage"}[:2-i/10] {
 			f.See(Message{Topic: sensors, Name: name, Payload: []byte("21.5")})
 			f.observe(sensors, 1, f.single(name, "21.5"))
 		}
+
 		f.observe(sensors, 1, nil)
+
 		for j := range 1000 {
 			f.observe(orders, 1, f.single(fmt.Sprint(i, "-", j), "x"))
 		}
 	}
+
 	f.wantSilent("home/garage")
 	if keys, total, _ := f.Keys(sensors, "", 1); total != 2 || keys[0].Messages != 10 {
 		t.Errorf("got %d keys, first %+v; want 2, and each message counted once", total, keys)

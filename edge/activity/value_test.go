@@ -22,6 +22,7 @@ func TestWholeValuesOfSensorsFitInASnapshot(t *testing.T) {
 	if kept := len(tr.watched.sensors[id(0)].value.data); kept != maxWholeBytes {
 		t.Errorf("the first sensor has %d bytes of its value, want %d", kept, maxWholeBytes)
 	}
+
 	if size := len(tr.Snapshot(0)); size > edge.MaxValue {
 		t.Errorf("the snapshot has %d bytes, want at most %d", size, edge.MaxValue)
 	}

@@ -18,9 +18,11 @@ func (s *Server) serveBackup(w http.ResponseWriter, r *http.Request) error {
 		return rest.Errorf(http.StatusForbidden,
 			"This endpoint is served only on the local socket; run wayside backup on the device")
 	}
+
 	control := http.NewResponseController(w)
 	// interrupts a blocked write
 	defer context.AfterFunc(s.stopping, func() { _ = control.SetWriteDeadline(time.Now()) })()
+
 	w.Header().Set("Content-Type", "application/x-tar")
 	w.Header().Set("Trailer", console.ErrorTrailer)
 	w.WriteHeader(http.StatusOK)
@@ -29,6 +31,7 @@ func (s *Server) serveBackup(w http.ResponseWriter, r *http.Request) error {
 		if err := s.stopping.Err(); err != nil {
 			return 0, http.ErrServerClosed
 		}
+
 		return w.Write(p)
 	}))
 	err := s.opts.Backup(r.Context(), func(name string, size int64, content io.Reader) error {
@@ -36,16 +39,20 @@ func (s *Server) serveBackup(w http.ResponseWriter, r *http.Request) error {
 		if err == nil {
 			_, err = io.Copy(out, content)
 		}
+
 		return err
 	})
 	if err == nil {
 		err = out.Close()
 	}
+
 	if err != nil {
 		w.Header().Set(console.ErrorTrailer, err.Error())
 		s.opts.Logger.Warn("backup failed", "err", err)
 		return nil
 	}
+
 	s.opts.Logger.Info("backup completed")
+
 	return nil
 }

@@ -29,6 +29,7 @@ func (s *Server) serveConn(c *listener.Conn) {
 	if l := c.Listener(); l == s.opts.DataListener || l == s.opts.DataTLSListener {
 		conn.router = s.dataRouter
 	}
+
 	select {
 	case s.handover.conns <- conn:
 		<-conn.closed
@@ -80,6 +81,7 @@ func (c *httpConn) Read(p []byte) (int, error) {
 					" serves; check its port and its TLS setting")
 		}
 	}
+
 	return n, err
 }
 
@@ -88,7 +90,9 @@ func (c *httpConn) Close() error {
 	c.closeOnce.Do(func() { close(c.closed) })
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	c.charge.Release()
+
 	return nil
 }
 
@@ -111,17 +115,21 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		s.router.ServeHTTP(w, r)
 		return
 	}
+
 	if c.Crowded() {
 		w.Header().Set("Connection", "close")
 	}
+
 	r.TLS = c.TLS()
 	c.BeginRequest()
 	defer c.EndRequest()
+
 	if r.ContentLength == 0 {
 		c.SetBusy()
 	} else {
 		r.Body = trackedBody{r.Body, c.Conn}
 	}
+
 	c.router.ServeHTTP(w, r)
 	if c.Err() != nil { // net/http would otherwise keep the connection for half a second
 		panic(http.ErrAbortHandler)
@@ -139,5 +147,6 @@ func (b trackedBody) Read(p []byte) (int, error) {
 	if errors.Is(err, io.EOF) {
 		b.conn.SetBusy()
 	}
+
 	return n, err
 }

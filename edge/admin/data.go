@@ -22,20 +22,25 @@ func (s *Server) admitData(w http.ResponseWriter, r *http.Request) error {
 	if !ok {
 		return nil
 	}
+
 	if err := c.Admit(rest.Role(r), nil); err != nil {
 		return rest.Errorf(http.StatusServiceUnavailable, "The connection is refused: %v", err)
 	}
+
 	if r.Method == http.MethodGet { // a WebSocket or a trace, which ends with the connection
 		c.Watch(rest.Identity(r), rest.Credentials(r))
 	}
+
 	w.Header().Set("Connection", "close")
 	if err := s.chargeConn(c, connBytes(r)); err != nil {
 		return rest.Errorf(http.StatusServiceUnavailable,
 			"No memory is left for another connection: retry, or raise limits.memory")
 	}
+
 	if s.listener.Admitted() <= maxKeptAlive {
 		w.Header().Del("Connection")
 	}
+
 	return nil
 }
 
@@ -43,9 +48,11 @@ func (s *Server) admitData(w http.ResponseWriter, r *http.Request) error {
 func (s *Server) chargeConn(c *httpConn, n int64) (err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	if c.charge.Bytes() == 0 {
 		c.charge, err = s.opts.Broker.Reserve(c.Client(), n, "an HTTP connection")
 	}
+
 	return err
 }
 
@@ -56,10 +63,12 @@ func connBytes(r *http.Request) int64 {
 	if r.TLS != nil {
 		n += dataConnTLSBytes
 	}
+
 	for name, values := range r.Header {
 		for _, value := range values {
 			n += fieldBytes + len(name) + len(value)
 		}
 	}
+
 	return int64(n)
 }

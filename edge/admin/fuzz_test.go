@@ -23,18 +23,22 @@ func FuzzRequest(f *testing.F) {
 	if err != nil || len(files) == 0 {
 		f.Fatalf("no transcripts: %v", err)
 	}
+
 	for _, file := range files {
 		for _, x := range readTranscript(f, file) {
 			f.Add(x.method, x.path, x.contentType, x.body)
 		}
 	}
+
 	server := newFuzzServer(f)
 	f.Fuzz(func(t *testing.T, method, path, contentType, body string) {
 		u, err := url.ParseRequestURI(path)
 		if err != nil || !isMethod(method) {
 			return // net/http rejects these itself
 		}
+
 		defer server.begin(t)()
+
 		checkRequest(t, server.Server, method, u, contentType, body)
 	})
 }
@@ -84,16 +88,19 @@ func FuzzTopic(f *testing.F) {
 	server := newFuzzServer(f)
 	f.Fuzz(func(t *testing.T, tenant, namespace, topic, sub, n, body string, order uint32) {
 		defer server.begin(t)()
+
 		fill := strings.NewReplacer("{sub}", url.PathEscape(sub), "{n}", url.PathEscape(n),
 			"{at}", "/"+url.PathEscape(tenant)+"/"+url.PathEscape(namespace)+"/"+url.PathEscape(topic))
 		send := func(method, path string) { checkPath(t, server.Server, method, fill.Replace(path), body) }
 		if order>>31 == 0 {
 			send("PUT", topics)
 		}
+
 		for ; order > 0; order >>= 8 {
 			route := routes[int(order&0xff)%len(routes)]
 			send(route.method, route.path)
 		}
+
 		admintest.Scrape(t, server.Server)
 		send("DELETE", topics+"?force=true")
 	})
@@ -108,11 +115,13 @@ func FuzzPolicy(f *testing.F) {
 		`^(POST|PUT) /admin/v2/(namespaces/{tenant}/{namespace}|persistent/{tenant}/{namespace}/{topic})/[\w/]+$`)
 	fill := strings.NewReplacer("{tenant}", "public", "{namespace}", "default", "{topic}", "t")
 	var setters []string
+
 	for _, r := range server.Router().Routes() {
 		if r.Permission == rest.TenantAdmin && setter.MatchString(r.Pattern) {
 			setters = append(setters, fill.Replace(r.Pattern))
 		}
 	}
+
 	slices.Sort(setters)
 	bodies := []string{
 		"1", `{"ratePeriodInSecond":0}`, "-1", "true", `"None"`, `["Shared"]`,
@@ -121,19 +130,24 @@ func FuzzPolicy(f *testing.F) {
 	if testing.Short() {
 		bodies = bodies[:2]
 	}
+
 	for i := range setters {
 		for _, body := range bodies {
 			f.Add(uint8(i), body)
 		}
 	}
+
 	f.Fuzz(func(t *testing.T, number uint8, body string) {
 		defer server.begin(t)()
+
 		verb, path, _ := strings.Cut(setters[int(number)%len(setters)], " ")
 		admintest.MustDo(t, server.Server, http.MethodPut, topic, "", http.StatusNoContent)
 		checkPath(t, server.Server, verb, path, body)
+
 		for _, path := range []string{path, path + "?applied=true", namespace, topic + "/stats"} {
 			checkPath(t, server.Server, http.MethodGet, path, "")
 		}
+
 		admintest.MustDo(t, server.Server, http.MethodGet, namespace, "", http.StatusOK)
 	})
 }
@@ -154,12 +168,15 @@ func (s fuzzServer) begin(t *testing.T) (end func()) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	s.Broker = broker
 	s.SetBroker(broker)
+
 	return func() {
 		if err := broker.Close(t.Context()); err != nil {
 			t.Error(err)
 		}
+
 		if err := store.Close(); err != nil {
 			t.Error(err)
 		}
@@ -173,6 +190,7 @@ func isMethod(s string) bool {
 			return false
 		}
 	}
+
 	return s != ""
 }
 
@@ -182,6 +200,7 @@ func checkPath(t *testing.T, server *admintest.Server, method, path, body string
 	if err != nil {
 		t.Fatalf("%s: %v", path, err)
 	}
+
 	checkRequest(t, server, method, u, "", body)
 }
 
@@ -194,6 +213,7 @@ func checkRequest(t *testing.T, server *admintest.Server, method string, u *url.
 	r.Header.Set("Content-Type", contentType)
 	w := httptest.NewRecorder()
 	server.ServeHTTP(w, r)
+
 	switch {
 	case w.Code == http.StatusInternalServerError, w.Code >= 300 && w.Code < 400:
 		t.Errorf("%s %s %q: %d %s", method, u, body, w.Code, w.Body)

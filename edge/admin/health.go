@@ -15,10 +15,12 @@ func (s *Server) health() health.Report {
 	if s.opts.Health != nil {
 		source = s.opts.Health.Problems
 	}
+
 	problems := source()
 	if s.closing.Load() {
 		problems.Add("stopping", edge.SeverityCritical, "broker is stopping")
 	}
+
 	return health.NewReport(problems)
 }
 
@@ -45,11 +47,14 @@ func (s *Server) readiness(*http.Request) (any, error) {
 		for i := range h.Problems {
 			h.Problems[i].Message = h.Problems[i].Code + ": a superuser can see the details with wayside status"
 		}
+
 		h = health.NewReport(h.Problems)
 	}
+
 	if h.Ready {
 		return h, nil
 	}
+
 	return rest.WithStatus(http.StatusServiceUnavailable, h), nil
 }
 
@@ -58,5 +63,6 @@ func (s *Server) pulsarReadiness(*http.Request) (any, error) {
 		return rest.WithStatus(http.StatusServiceUnavailable,
 			rest.ErrorBody{Reason: strings.Join(h.Reasons, "; ")}), nil
 	}
+
 	return rest.Text("ok"), nil
 }

@@ -29,6 +29,7 @@ func (tokenIsRole) Authenticate(_ context.Context, c edge.Credentials) (edge.Ide
 	if c.Method == "" {
 		return edge.Identity{}, errors.New("no credentials")
 	}
+
 	return edge.Identity{Method: c.Method, Role: string(c.Data)}, nil
 }
 
@@ -57,8 +58,10 @@ func TestRoutePermissions(t *testing.T) {
 		if role != "" {
 			r.Header.Set("Authorization", "Bearer "+role)
 		}
+
 		w := httptest.NewRecorder()
 		h.ServeHTTP(w, r)
+
 		return w.Code
 	}
 	for _, c := range [][3]string{
@@ -96,6 +99,7 @@ func TestRoutePermissions(t *testing.T) {
 			fill := strings.NewReplacer("{tenant}", target[0], "{namespace}", "plant", "{topic}", target[1],
 				"{subscription}", target[2], "{$}", "")
 			filled := wildcard.ReplaceAllString(fill.Replace(path), "0")
+
 			for _, role := range []string{"", "stranger", "producer", "consumer", "admin", "root"} {
 				if status := send(stub, role, method, filled, ""); status < 400 {
 					line += "+"
@@ -103,10 +107,13 @@ func TestRoutePermissions(t *testing.T) {
 					line += strconv.Itoa(status % 10)
 				}
 			}
+
 			line += " "
 		}
+
 		lines = append(lines, line+pattern+"\n")
 	}
+
 	slices.Sort(lines)
 
 	const golden = "testdata/permissions.golden"
@@ -115,16 +122,19 @@ func TestRoutePermissions(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	data, err := os.ReadFile(golden)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	want := slices.Collect(strings.Lines(strings.TrimPrefix(string(data), permissionsHeader)))
 	for _, line := range lines {
 		if !slices.Contains(want, line) {
 			t.Errorf("not in %s: %s", golden, line)
 		}
 	}
+
 	for _, line := range want {
 		if !slices.Contains(lines, line) {
 			t.Errorf("only in %s: %s", golden, line)

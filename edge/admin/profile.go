@@ -23,5 +23,6 @@ func serveProfile(w http.ResponseWriter, r *http.Request) error {
 	default:
 		return rest.Errorf(http.StatusNotFound, "there is no profile %q; use cpu, goroutine or heap", name)
 	}
+
 	return nil
 }

@@ -30,9 +30,11 @@ var referenceGroups = []struct{ title, prefix, usual string }{
 func routeTables(routes []rest.Route) string {
 	type row struct{ path, permission, note string }
 	declared := map[string]rest.Permission{}
+
 	for _, r := range routes {
 		declared[r.Pattern] = r.Permission
 	}
+
 	methods := map[row][]string{}
 	for _, r := range routes {
 		method, path, _ := strings.Cut(r.Pattern, " ")
@@ -41,12 +43,14 @@ func routeTables(routes []rest.Route) string {
 			strings.Contains(path, "/non-persistent/") {
 			continue // the row of the persistent route covers it
 		}
+
 		if strings.Contains(path, "/persistent/") {
 			key.path = strings.Replace(path, "/persistent/", "/{domain}/", 1)
 			if declared[strings.Replace(r.Pattern, "/persistent/", "/non-persistent/", 1)] != r.Permission {
 				key.note = " (persistent only)"
 			}
 		}
+
 		methods[key] = append(methods[key], method)
 	}
 
@@ -56,6 +60,7 @@ func routeTables(routes []rest.Route) string {
 		if group.prefix != "" {
 			fmt.Fprintf(&out, "`...` stands for `%s`.\n", group.prefix)
 		}
+
 		fmt.Fprintf(&out, "The permission is `%s`, unless a row names another.\n\n", group.usual)
 		var lines []string
 		for key, list := range methods {
@@ -63,22 +68,27 @@ func routeTables(routes []rest.Route) string {
 			if !ok {
 				continue
 			}
+
 			if group.prefix != "" {
 				path = "..." + path
 			}
+
 			slices.Sort(list)
 			allowed := strings.Join(list, ", ")
 			if key.permission != group.usual {
 				allowed += " (`" + key.permission + "`)"
 			}
+
 			lines = append(lines, fmt.Sprintf("| `%s`%s | %s |\n", path, key.note, allowed))
 			delete(methods, key)
 		}
+
 		slices.SortFunc(lines, func(a, b string) int {
 			return strings.Compare(strings.ReplaceAll(a, "`", " "), strings.ReplaceAll(b, "`", " "))
 		})
 		out.WriteString("| Path | Methods |\n|---|---|\n" + strings.Join(lines, ""))
 	}
+
 	return out.String()
 }
 
@@ -91,6 +101,7 @@ func TestHTTPReferenceIsUpToDate(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	server, _ := admintest.NewServer(t)
 	prose, _, _ := strings.Cut(string(data), marker)
 	want := prose + marker + routeTables(server.Router().Routes())

@@ -52,6 +52,7 @@ func New(o Options) *Server {
 	if o.Registry == nil {
 		o.Registry = clients.NewRegistry(o.Clock)
 	}
+
 	s := &Server{opts: o, logLimiter: listener.LogLimiter{Log: o.Logger}}
 	s.backend = backend.New(o.Broker, o.Logger, o.Cluster, backend.Listeners{
 		Listener: o.Listener, TLSListener: o.TLSListener,
@@ -97,12 +98,14 @@ func New(o Options) *Server {
 		Dedicated:      o.DataListener != nil || o.DataTLSListener != nil,
 		Connections:    s.listener.Admitted,
 	}
+
 	for _, newService := range o.Services {
 		service := newService(host)
 		service.Register(s.router)
 		service.Register(s.dataRouter)
 		s.services = append(s.services, service)
 	}
+
 	s.registerRoutes()
 	s.http = &http.Server{
 		Handler:           s,
@@ -114,6 +117,7 @@ func New(o Options) *Server {
 		MaxHeaderBytes:    maxHeader,
 		ErrorLog:          slog.NewLogLogger(o.Logger.Handler(), slog.LevelDebug),
 	}
+
 	return s
 }
 
@@ -130,6 +134,7 @@ func (s *Server) registerRoutes() {
 	if o.AuthenticateMetrics {
 		scrape = rt.GuardMetrics(scrape)
 	}
+
 	rt.HandlePublic("GET /metrics", scrape)
 
 	s.healthRoutes(rt)
@@ -152,6 +157,7 @@ func (s *Server) registerRoutes() {
 	rt.HandleData("GET "+console.BackupPath, rest.Superuser, s.serveBackup)
 	rt.HandleData("GET "+tap.Path, rest.Superuser, s.serveTrace)
 	rt.HandleData("GET "+ProfilePath+"/{name}", rest.Superuser, serveProfile)
+
 	for _, r := range o.Routes {
 		rt.Handle(r.Pattern, r.Permission, r.Handler)
 	}
@@ -165,6 +171,7 @@ func (s *Server) Serve(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(ctx, func() { _ = s.Close(ctx) })()
+
 	for _, l := range s.endpoints() {
 		serving.Go(func() {
 			if err := s.listener.Serve(l); !errors.Is(err, listener.ErrServerClosed) {
@@ -173,9 +180,11 @@ func (s *Server) Serve(ctx context.Context) error {
 			}
 		})
 	}
+
 	_ = s.http.Serve(s.handover) // it ends only with Close
 	serving.Wait()
 	close(failures)
+
 	return <-failures
 }
 
@@ -185,6 +194,7 @@ func (s *Server) endpoints() []listener.Endpoint {
 		{Listener: o.Listener}, {Listener: o.TLSListener, TLS: o.TLS},
 		{Listener: o.DataListener}, {Listener: o.DataTLSListener, TLS: o.TLS}, {Listener: o.Socket},
 	}
+
 	return slices.DeleteFunc(all, func(e listener.Endpoint) bool { return e.Listener == nil })
 }
 
@@ -197,24 +207,31 @@ func (s *Server) Close(ctx context.Context) error {
 	s.closing.Store(true)
 	s.stop()
 	defer s.cancel()
+
 	s.listener.Stop()
+
 	for _, l := range s.endpoints() {
 		_ = l.Close() // Serve may never have been called
 	}
+
 	results := make(chan error, len(s.services)) // net/http does not track hijacked connections
 	for _, service := range s.services {
 		go func() { results <- service.Shutdown(ctx) }()
 	}
+
 	err := s.http.Shutdown(ctx)
 	for range s.services {
 		err = cmp.Or(err, <-results)
 	}
+
 	if err != nil {
 		s.cancel()
 		_ = s.http.Close()
 	}
+
 	if err = cmp.Or(err, s.listener.Close(ctx)); err != nil {
 		return fmt.Errorf("stop admin: %w", err)
 	}
+
 	return nil
 }

@@ -34,19 +34,23 @@ func serve(t *testing.T, change ...func(*admin.Options, *broker.Options)) (*admi
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	server, _ := admintest.NewServer(t, append(change, func(o *admin.Options, _ *broker.Options) { o.Listener = l })...)
 	served := make(chan error, 1)
 	go func() { served <- server.Serve(context.Background()) }()
 	t.Cleanup(func() {
 		ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 		defer cancel()
+
 		if err := server.Close(ctx); err != nil {
 			t.Errorf("close: %v", err)
 		}
+
 		if err := <-served; err != nil {
 			t.Errorf("serve: %v", err)
 		}
 	})
+
 	return server, "http://" + l.Addr().String()
 }
 
@@ -64,6 +68,7 @@ func TestServeAndClose(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer got.Body.Close()
+
 	if body, err := io.ReadAll(got.Body); err != nil || string(body) != `["standalone"]` {
 		t.Errorf("%s, %v", body, err)
 	}
@@ -81,6 +86,7 @@ func TestCPUProfileOutlastsWriteTimeout(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer response.Body.Close()
+
 	profile, err := io.ReadAll(response.Body)
 	if err != nil || response.StatusCode != http.StatusOK || len(profile) == 0 {
 		t.Errorf("status %d, %d bytes, %v", response.StatusCode, len(profile), err)
@@ -100,16 +106,20 @@ func TestAStalledReaderLosesItsTrace(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer response.Body.Close()
+
 	if response.StatusCode != http.StatusOK {
 		t.Fatal(response.Status)
 	}
+
 	conn := hub.Open("pulsar", "192.0.2.7:1", nil)
 	frame := wire.Summary{Text: strings.Repeat("x", 2000)}
 	defer conn.Close()
+
 	for deadline := time.Now().Add(time.Minute); conn.On(); time.Sleep(time.Millisecond) {
 		if time.Now().After(deadline) {
 			t.Fatal("the trace is still running")
 		}
+
 		for range 100 {
 			conn.Frame(tap.KindClient, func(bool) wire.Summary { return frame })
 		}
@@ -142,16 +152,19 @@ func TestStalledClientsYieldTheirSlots(t *testing.T) {
 					},
 				}
 			})
+
 			for range 2 {
 				c, err := net.Dial("tcp", strings.TrimPrefix(url, "http://"))
 				if err != nil {
 					t.Fatal(err)
 				}
 				defer c.Close()
+
 				if _, err := io.WriteString(c, test.stalled); err != nil {
 					t.Fatal(err)
 				}
 			}
+
 			// The stall cannot be observed, so the requests go on for longer than it takes to begin.
 			client := newClient(t)
 			for start := time.Now(); time.Since(start) < time.Second; {
@@ -160,6 +173,7 @@ func TestStalledClientsYieldTheirSlots(t *testing.T) {
 				if err != nil {
 					t.Fatal(err)
 				}
+
 				got.Body.Close()
 				if got.StatusCode >= http.StatusMultipleChoices && got.StatusCode != http.StatusConflict {
 					t.Fatal(got.Status)
@@ -174,13 +188,16 @@ func TestCloseWithoutServe(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	server, _ := admintest.NewServer(t, func(o *admin.Options, _ *broker.Options) { o.Listener = l })
 	if err := server.Close(context.Background()); err != nil {
 		t.Fatal(err)
 	}
+
 	if _, err := l.Accept(); !errors.Is(err, net.ErrClosed) {
 		t.Errorf("listener is open: %v", err)
 	}
+
 	got := admintest.Do(server, http.MethodGet, "/readyz", "", "")
 	if got.Code != http.StatusServiceUnavailable || !strings.Contains(got.Body.String(), "stopping") {
 		t.Errorf("%d %s", got.Code, got.Body)
@@ -192,6 +209,7 @@ func TestServeEndsWithContext(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	server, _ := admintest.NewServer(t, func(o *admin.Options, _ *broker.Options) { o.Listener = l })
 	ctx, cancel := context.WithCancel(context.Background())
 	served := make(chan error, 1)
@@ -207,6 +225,7 @@ func TestCloseAbortsRequestsAtItsDeadline(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	working := make(chan struct{})
 	var armed atomic.Bool
 	server, store := admintest.NewServer(t, func(o *admin.Options, bo *broker.Options) {
@@ -215,6 +234,7 @@ func TestCloseAbortsRequestsAtItsDeadline(t *testing.T) {
 			if armed.CompareAndSwap(true, false) {
 				close(working)
 			}
+
 			return time.Now()
 		}
 	})
@@ -226,6 +246,7 @@ func TestCloseAbortsRequestsAtItsDeadline(t *testing.T) {
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
+
 		url := "http://" + l.Addr().String() + "/admin/v2/schemas/public/default/t/schema"
 		got, err := newClient(t).Post(url, "application/json", strings.NewReader(`{"type":"STRING","schema":""}`))
 		if err == nil {
@@ -235,9 +256,11 @@ func TestCloseAbortsRequestsAtItsDeadline(t *testing.T) {
 	<-working
 	ctx, cancel := context.WithTimeout(context.Background(), time.Millisecond)
 	defer cancel()
+
 	if err := server.Close(ctx); !errors.Is(err, context.DeadlineExceeded) {
 		t.Errorf("close: %v", err)
 	}
+
 	<-done
 	if err := <-served; err != nil {
 		t.Errorf("serve: %v", err)
@@ -251,6 +274,7 @@ func TestIdleConnectionsDoNotBlockNewOnes(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		t.Cleanup(func() { _ = c.Close() })
 		if line := getHealth(t, c); !strings.HasPrefix(line, "HTTP/1.1 200") {
 			t.Fatalf("connection %d: %q", i, line)
@@ -264,12 +288,14 @@ func getHealth(t *testing.T, c net.Conn) string {
 		t.Error(err)
 		return ""
 	}
+
 	_ = c.SetReadDeadline(time.Now().Add(10 * time.Second))
 	buf := make([]byte, 512)
 	n, err := c.Read(buf)
 	if err != nil {
 		t.Error(err)
 	}
+
 	return string(buf[:n])
 }
 
@@ -280,6 +306,7 @@ func TestEvictionSparesCompleteRequests(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	s, _ := admintest.NewServer(t, func(o *admin.Options, bo *broker.Options) {
 		o.Listener = listener
 		o.ReadTimeout = time.Hour
@@ -291,6 +318,7 @@ func TestEvictionSparesCompleteRequests(t *testing.T) {
 		if r.PathValue("name") == "complete" {
 			_, _ = io.Copy(io.Discard, r.Body)
 		}
+
 		entered <- struct{}{}
 		<-r.Context().Done()
 		canceled <- r.PathValue("name")
@@ -300,6 +328,7 @@ func TestEvictionSparesCompleteRequests(t *testing.T) {
 	serving.Go(func() { _ = s.Serve(ctx) })
 	defer serving.Wait()
 	defer cancel()
+
 	type request struct{ name, length, body string }
 	const pending = 96 // connections of one host that fit
 	for _, c := range append(slices.Repeat([]request{{"empty", "0", ""}}, pending-2), request{"complete", "2", "{}"},
@@ -309,14 +338,17 @@ func TestEvictionSparesCompleteRequests(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer conn.Close()
+
 		fmt.Fprintf(conn, "PUT /block/%s HTTP/1.1\r\nHost: localhost\r\nContent-Length: %s\r\n\r\n%s",
 			c.name, c.length, c.body)
+
 		select {
 		case <-entered:
 		case <-ctx.Done():
 			t.Fatalf("request %q was not served", c.name)
 		}
 	}
+
 	if name := <-canceled; name != "partial" || ctx.Err() != nil {
 		t.Errorf("request %q was canceled first (%v), want the partial one", name, ctx.Err())
 	}
@@ -327,6 +359,7 @@ func TestStoreFailureFailsReadinessButNotLiveness(t *testing.T) {
 		"/readyz")); got != `{"healthy":true,"ready":true,"problems":[],"reasons":[]}` {
 		t.Errorf("unexpected /readyz response %s", got)
 	}
+
 	topic := admintest.OpenTopic(t, server, "persistent://public/default/t")
 	store.Fail(errors.New("disk is broken"))
 	p, err := topic.AddProducer(t.Context(), edge.ProducerOptions{Name: "p", PeerKey: 1},
@@ -334,27 +367,32 @@ func TestStoreFailureFailsReadinessButNotLiveness(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	failed := make(chan error, 1)
 	p.Publish(edge.Message{Data: []byte("x"), Meta: edge.EntryMetadata{Producer: "p", Messages: 1}},
 		func(_ edge.Receipt, err error) { failed <- err })
 	if err := <-failed; err == nil {
 		t.Fatal("publish succeeded on a failed store")
 	}
+
 	var ready health.Report
 	got := admintest.Do(server, http.MethodGet, "/readyz", "", "")
 	err = json.Unmarshal(got.Body.Bytes(), &ready)
 	if err != nil || got.Code != http.StatusServiceUnavailable || ready.Ready || len(ready.Reasons) == 0 {
 		t.Errorf("/readyz on a failed store = %d %s, want 503 with reasons", got.Code, got.Body)
 	}
+
 	for _, path := range []string{"/admin/v2/brokers/health", "/admin/v2/brokers/ready"} {
 		got := admintest.Do(server, http.MethodGet, path, "", "")
 		if got.Code != http.StatusServiceUnavailable || !strings.Contains(got.Body.String(), `{"reason":"`) {
 			t.Errorf("%s: %d %s", path, got.Code, got.Body)
 		}
 	}
+
 	if got := string(admintest.Get(t, server, "/healthz")); got != `{"alive":true}` {
 		t.Errorf("unexpected /healthz response %s", got)
 	}
+
 	store.Fail(nil)
 }
 
@@ -374,6 +412,7 @@ func TestCloseDoesNotWaitForPasswordChecks(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	auth := waitingAuthenticator{make(chan struct{})}
 	server, _ := admintest.NewServer(t, func(o *admin.Options, _ *broker.Options) {
 		o.Listener = l
@@ -385,6 +424,7 @@ func TestCloseDoesNotWaitForPasswordChecks(t *testing.T) {
 	go func() { served <- server.Serve(context.Background()) }()
 	go func() {
 		defer close(status)
+
 		if got, err := newClient(t).Get("http://user:password@" + l.Addr().String() + "/admin/v2/tenants"); err == nil {
 			status <- got.StatusCode
 			_ = got.Body.Close()
@@ -393,9 +433,11 @@ func TestCloseDoesNotWaitForPasswordChecks(t *testing.T) {
 	<-auth.waiting
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 	defer cancel()
+
 	if err := errors.Join(server.Close(ctx), <-served); err != nil {
 		t.Error(err)
 	}
+
 	if got := <-status; got != http.StatusServiceUnavailable {
 		t.Errorf("got status %d, want 503", got)
 	}

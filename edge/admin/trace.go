@@ -16,12 +16,14 @@ func (s *Server) serveTrace(w http.ResponseWriter, r *http.Request) error {
 	if r.Header.Get("Origin") != "" { // Options.Origins allows publishing and consuming only
 		return rest.Errorf(http.StatusForbidden, "web pages of other origins cannot start a trace")
 	}
+
 	o := tap.Options{Client: r.URL.Query().Get("client"), Payload: rest.BoolParam(r, "payload")}
 	trace, err := s.opts.Tap.Start(o)
 	if err != nil {
 		return rest.Errorf(http.StatusConflict, "%v", err)
 	}
 	defer trace.Stop()
+
 	log := s.opts.Logger.With("role", rest.Role(r), "from", r.RemoteAddr)
 	log.Info("trace started", "payload", o.Payload)
 	defer log.Info("trace ended")
@@ -31,6 +33,7 @@ func (s *Server) serveTrace(w http.ResponseWriter, r *http.Request) error {
 	var watching sync.WaitGroup
 	defer watching.Wait()
 	defer cancel()
+
 	watching.Go(func() {
 		for s.stopping.Err() == nil && s.router.Authorize(r.WithContext(ctx), rest.Superuser) == nil {
 			select {
@@ -40,6 +43,7 @@ func (s *Server) serveTrace(w http.ResponseWriter, r *http.Request) error {
 			case <-time.After(s.opts.RecheckInterval):
 			}
 		}
+
 		cancel()
 		_ = control.SetWriteDeadline(time.Now()) // interrupts a blocked write
 	})
@@ -52,9 +56,11 @@ func (s *Server) serveTrace(w http.ResponseWriter, r *http.Request) error {
 			_ = control.SetWriteDeadline(time.Now())
 			return 0, err
 		}
+
 		return w.Write(p)
 	})
 	_ = trace.Stream(ctx, out, control.Flush) // an error means that the client has disconnected or stalled
+
 	return nil
 }
 

@@ -36,6 +36,7 @@ func TestTranscripts(t *testing.T) {
 	if err != nil || len(files) == 0 {
 		t.Fatalf("no transcripts: %v", err)
 	}
+
 	for _, file := range files {
 		t.Run(strings.TrimSuffix(filepath.Base(file), ".txt"), func(t *testing.T) { runTranscript(t, file) })
 	}
@@ -56,6 +57,7 @@ func runTranscript(t *testing.T, file string) {
 		updateTranscript(t, server, file)
 		return
 	}
+
 	for _, x := range readTranscript(t, file) {
 		got := admintest.Do(server, x.method, x.path, x.contentType, x.body)
 		name := fmt.Sprintf("%s:%d: %s %s %s", file, x.line, x.method, x.path, x.body)
@@ -63,6 +65,7 @@ func runTranscript(t *testing.T, file string) {
 			t.Errorf("%s\n got %d %s\nwant %s %s", name, got.Code, got.Body, x.status, x.response)
 			continue
 		}
+
 		if diff := diffResponse(x, got); diff != "" {
 			t.Errorf("%s: %s\n got %s\nwant %s", name, diff, got.Body, x.response)
 		}
@@ -78,9 +81,11 @@ func readTranscript(t testing.TB, file string) []exchange {
 		t.Fatal(err)
 	}
 	defer f.Close()
+
 	var all []exchange
 	lines := bufio.NewScanner(f)
 	lines.Buffer(nil, 1<<20)
+
 	for n := 1; lines.Scan(); n++ {
 		line := lines.Text()
 		switch {
@@ -89,15 +94,18 @@ func readTranscript(t testing.TB, file string) []exchange {
 			if m == nil {
 				t.Fatalf("%s:%d: not a request: %s", file, n, line)
 			}
+
 			all = append(all, exchange{line: n, method: m[1], path: m[2], contentType: m[3], body: m[4]})
 		case strings.HasPrefix(line, "< "), strings.HasPrefix(line, "= "):
 			x := &all[len(all)-1]
 			x.status, x.response, _ = strings.Cut(line[2:], " ")
 		}
 	}
+
 	if err := lines.Err(); err != nil {
 		t.Fatal(err)
 	}
+
 	return all
 }
 
@@ -110,12 +118,14 @@ func updateTranscript(t *testing.T, server *admintest.Server, file string) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	lines := slices.DeleteFunc(strings.Split(string(raw), "\n"), func(l string) bool {
 		return strings.HasPrefix(l, "= ")
 	})
 	if err := os.WriteFile(file, []byte(strings.Join(lines, "\n")), 0o644); err != nil {
 		t.Fatal(err)
 	}
+
 	exchanges := readTranscript(t, file)
 	own := map[int]string{}
 	for _, x := range exchanges {
@@ -125,11 +135,13 @@ func updateTranscript(t *testing.T, server *admintest.Server, file string) {
 			own[x.line] = strings.TrimSpace(fmt.Sprintf("= %d %s", got.Code, body))
 		}
 	}
+
 	for _, x := range slices.Backward(exchanges) { // backward, so that the line numbers remain valid
 		if answer, ok := own[x.line]; ok {
 			lines = slices.Insert(lines, x.line+1, answer)
 		}
 	}
+
 	if err := os.WriteFile(file, []byte(strings.Join(lines, "\n")), 0o644); err != nil {
 		t.Fatal(err)
 	}
@@ -145,29 +157,36 @@ func diffResponse(x exchange, got *httptest.ResponseRecorder) string {
 		if body != "" {
 			return "unexpected body"
 		}
+
 		if contentType := got.Header().Get("Content-Type"); contentType != "" {
 			return "a content type without a body: " + contentType
 		}
+
 		return ""
 	case x.response == "(page)":
 		var r map[string]string
 		if json.Unmarshal([]byte(body), &r) != nil || len(r) != 1 || r["reason"] == "" {
 			return "not an error body"
 		}
+
 		return ""
 	case got.Header().Get("Content-Type") != "application/json":
 		return "content type is not JSON: " + got.Header().Get("Content-Type")
 	}
+
 	var want, gotValue any
 	if json.Unmarshal([]byte(x.response), &want) != nil {
 		if body != x.response {
 			return "different text"
 		}
+
 		return ""
 	}
+
 	if err := json.Unmarshal([]byte(body), &gotValue); err != nil {
 		return err.Error()
 	}
+
 	return diffJSON("", want, gotValue)
 }
 
@@ -179,6 +198,7 @@ func sortNames(list []any) {
 		if !okX || !okY {
 			return 0
 		}
+
 		return strings.Compare(x, y)
 	})
 }
@@ -188,43 +208,53 @@ func diffJSON(at string, want, have any) string {
 	if want == "*" {
 		return ""
 	}
+
 	switch want := want.(type) {
 	case map[string]any:
 		gotValue, ok := have.(map[string]any)
 		if !ok {
 			return at + " is not an object"
 		}
+
 		for k := range gotValue {
 			if _, ok := want[k]; !ok && k != "topicCreationTimeStamp" { // added in Pulsar 4.1
 				return at + "." + k + " is unexpected"
 			}
 		}
+
 		for k, v := range want {
 			h, ok := gotValue[k]
 			if !ok {
 				return at + "." + k + " is missing"
 			}
+
 			if diff := diffJSON(at+"."+k, v, h); diff != "" {
 				return diff
 			}
 		}
+
 		return ""
 	case []any:
 		gotValue, ok := have.([]any)
 		if !ok || len(gotValue) != len(want) {
 			return at + " has a different length"
 		}
+
 		sortNames(want)
 		sortNames(gotValue)
+
 		for i := range want {
 			if diff := diffJSON(fmt.Sprintf("%s[%d]", at, i), want[i], gotValue[i]); diff != "" {
 				return diff
 			}
 		}
+
 		return ""
 	}
+
 	if !reflect.DeepEqual(want, have) {
 		return fmt.Sprintf("%s = %v, want %v", at, have, want)
 	}
+
 	return ""
 }

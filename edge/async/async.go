@@ -79,9 +79,11 @@ func (g *Group) Context() context.Context { return g.ctx }
 func (g *Group) Go(fn func()) bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
+
 	if !g.closed {
 		g.wg.Go(fn)
 	}
+
 	return !g.closed
 }
 
@@ -92,6 +94,7 @@ func (g *Group) RunDetached(ctx context.Context, fn func(context.Context) error)
 	if !g.Go(func() { done <- fn(context.WithoutCancel(ctx)) }) {
 		return edge.ErrClosing
 	}
+
 	return Result(ctx, done)
 }
 
@@ -101,6 +104,7 @@ func (g *Group) Close(ctx context.Context) error {
 	g.closed = true
 	g.mu.Unlock()
 	g.cancel()
+
 	return Wait(ctx, func(done func(error)) {
 		go func() { g.wg.Wait(); done(nil) }()
 	})

@@ -19,10 +19,13 @@ func (h *Handoff) Do(fn func()) {
 	if !h.running && h.Mutex.TryLock() {
 		h.mu.Unlock()
 		defer h.Mutex.Unlock()
+
 		fn()
 		return
 	}
+
 	defer h.mu.Unlock()
+
 	h.queue = append(h.queue, fn)
 	if !h.running {
 		h.running = true
@@ -37,9 +40,11 @@ func (h *Handoff) run() {
 		batch := h.queue
 		h.queue = nil
 		h.mu.Unlock()
+
 		for _, fn := range batch {
 			fn()
 		}
+
 		h.Mutex.Unlock()
 		h.mu.Lock()
 		more = len(h.queue) > 0

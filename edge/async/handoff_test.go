@@ -15,11 +15,13 @@ func TestHandoffKeepsOrderWithoutWaitingForTheMutex(t *testing.T) {
 		if held {
 			mu.Lock()
 		}
+
 		h.Do(func() { order = append(order, i) })
 		if held {
 			mu.Unlock()
 		}
 	}
+
 	h.Wait()
 	if len(order) != 1000 || !slices.IsSorted(order) {
 		t.Errorf("the functions ran in the order %v", order)

@@ -17,13 +17,16 @@ type Runner struct {
 func (r *Runner) Wake(fn func()) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	if r.stopped {
 		return
 	}
+
 	r.woken = true
 	if r.running {
 		return
 	}
+
 	r.running = true
 	r.wg.Go(func() {
 		for r.takeWakeup() {
@@ -36,8 +39,10 @@ func (r *Runner) Wake(fn func()) {
 func (r *Runner) takeWakeup() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	r.running = r.woken
 	r.woken = false
+
 	return r.running
 }
 
@@ -45,6 +50,7 @@ func (r *Runner) takeWakeup() bool {
 func (r *Runner) Stop() (idle bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	r.stopped = true
 	return !r.running
 }

@@ -14,12 +14,15 @@ func TestRunnerCoalescesWakeups(t *testing.T) {
 	}
 	r.Wake(fn)
 	<-entered
+
 	for range 5 {
 		r.Wake(fn)
 	}
+
 	if r.Stop() {
 		t.Error("Stop reported an idle runner during a call")
 	}
+
 	close(release)
 	r.StopAndWait()
 	r.Wake(fn)

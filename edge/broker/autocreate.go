@@ -14,6 +14,7 @@ func (b *Broker) AutoCreates(name edge.TopicName) bool {
 	if rule := b.catalog.Effective(name).AutoTopics; rule != nil {
 		return rule.Allow
 	}
+
 	return b.opts.AutoCreate
 }
 
@@ -26,6 +27,7 @@ func (b *Broker) AutoPartitions(name edge.TopicName) int {
 	if _, i := name.Partition(); i >= 0 || holdsFailures || isOwn {
 		return 0
 	}
+
 	n := b.opts.AutoPartitions
 	if rule := b.catalog.Effective(name).AutoTopics; rule != nil && rule.Type != "" {
 		n = 0
@@ -33,6 +35,7 @@ func (b *Broker) AutoPartitions(name edge.TopicName) int {
 			n = int(rule.Partitions)
 		}
 	}
+
 	return n
 }
 
@@ -44,17 +47,22 @@ func (b *Broker) PartitionMetadata(ctx context.Context, name edge.TopicName, cre
 	if known || err != nil {
 		return n, err
 	}
+
 	if !create || !b.AutoCreates(name) {
 		return 0, edge.ErrTopicNotFound
 	}
+
 	n = b.AutoPartitions(name)
 	if n == 0 {
 		return 0, nil
 	}
+
 	if err := b.CreatePartitions(ctx, name, n); !errors.Is(err, edge.ErrExists) {
 		return n, err
 	}
+
 	n, _, err = b.Describe(name) // created concurrently
+
 	return n, err
 }
 
@@ -64,19 +72,24 @@ func (b *Broker) Describe(name edge.TopicName) (partitions int, known bool, err 
 	if name.IsCoordinator() {
 		return 1, true, nil
 	}
+
 	if n, ok := b.catalog.Partitions(name); ok {
 		return n, true, nil
 	}
+
 	if b.Exists(name) {
 		return 0, true, nil
 	}
+
 	if base, i := name.Partition(); i >= 0 {
 		if n, ok := b.catalog.Partitions(base); ok {
 			if i >= n {
 				return 0, false, edge.ErrTopicNotFound
 			}
+
 			return 0, true, nil
 		}
 	}
+
 	return 0, false, b.checkNamespace(name)
 }

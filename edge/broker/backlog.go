@@ -31,6 +31,7 @@ type savedBacklogs struct {
 func (s *savedBacklogs) get(name edge.TopicName) (messages int64, ok bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	messages, ok = s.messages[name]
 	return messages, ok
 }
@@ -39,21 +40,26 @@ func (s *savedBacklogs) get(name edge.TopicName) (messages int64, ok bool) {
 func (s *savedBacklogs) save(ctx context.Context, t *topic.Topic) {
 	ctx, cancel := context.WithTimeout(ctx, countTimeout)
 	defer cancel()
+
 	messages := t.Subscriptions().LargestBacklog(ctx)
 	if messages == 0 || ctx.Err() != nil {
 		return
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	if s.messages == nil || len(s.messages) == maxSavedBacklogs {
 		s.messages = map[edge.TopicName]int64{}
 	}
+
 	s.messages[t.Name()] = messages
 }
 
 func (s *savedBacklogs) remove(name edge.TopicName) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	delete(s.messages, name)
 }
 
@@ -67,6 +73,7 @@ func (b *Broker) WaitingSummaries() []edge.TopicSummary {
 			s.BacklogBytes, s.Subscriptions = t.Subscriptions().Waiting()
 		}
 	}
+
 	return summaries
 }
 
@@ -77,9 +84,11 @@ func (b *Broker) EstimateBacklog(summary *edge.TopicSummary) (messages int64, ex
 	if messages, ok := b.backlogs.get(summary.Name); ok {
 		return messages, true
 	}
+
 	if summary.BacklogBytes <= 0 || summary.Bytes <= 0 {
 		return 0, true
 	}
+
 	return max(int64(float64(summary.Messages)*float64(summary.BacklogBytes)/float64(summary.Bytes)+0.5), 1), false
 }
 
@@ -91,10 +100,12 @@ func (b *Broker) CountBacklog(ctx context.Context, summary *edge.TopicSummary) (
 	if t := b.topics.loaded(name); t != nil {
 		return t.Subscriptions().LargestBacklog(ctx), ctx.Err() == nil
 	}
+
 	messages, exact = b.EstimateBacklog(summary)
 	if exact || ctx.Err() != nil {
 		return messages, exact
 	}
+
 	var counted int64 // not a result: after ctx ends, the detached work may still write it
 	err := b.tasks.RunDetached(ctx, func(ctx context.Context) error {
 		t, err := b.Open(ctx, name, false)
@@ -102,11 +113,13 @@ func (b *Broker) CountBacklog(ctx context.Context, summary *edge.TopicSummary) (
 			counted = t.Subscriptions().LargestBacklog(ctx)
 			b.monitor.unloadIdle(t, time.Now(), -1)
 		}
+
 		return err
 	})
 	if err != nil {
 		return messages, false
 	}
+
 	return counted, true
 }
 
@@ -120,13 +133,16 @@ func (b *Broker) SystemCursors(
 		maps.DeleteFunc(all, func(name string, _ edge.CursorState) bool { return !strings.HasPrefix(name, prefix) })
 		return all, err
 	}
+
 	t, err := b.Open(ctx, name, false)
 	if errors.Is(err, edge.ErrTopicNotFound) {
 		return nil, nil
 	}
+
 	if err != nil {
 		return nil, err
 	}
+
 	return t.Subscriptions().SystemCursors(prefix), nil
 }
 
@@ -139,12 +155,15 @@ func (b *Broker) EachCursor(
 		if s.Subscriptions == 0 {
 			continue
 		}
+
 		cursors, err := b.SystemCursors(ctx, s.Name, prefix)
 		for _, name := range slices.Sorted(maps.Keys(cursors)) {
 			visit(s.Name, name, new(cursors[name]))
 		}
+
 		first = cmp.Or(first, err)
 	}
+
 	return first
 }
 

@@ -37,6 +37,7 @@ func (b *Broker) BacklogLimits(name edge.TopicName) (backlog int64, limits []Bac
 		_, current := b.quota.backlogs()
 		budget.BacklogBytes = min(budget.BacklogBytes, current)
 	}
+
 	return backlog, append(limits, BacklogLimit{
 		Used:       budget.BacklogBytes + unstored,
 		Max:        budget.Capacity,

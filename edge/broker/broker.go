@@ -57,6 +57,7 @@ func New(store edge.Store, o Options) (*Broker, error) {
 	if o.Memory == nil {
 		o.Memory = memory.NewLimiter(64 << 20)
 	}
+
 	tasks := async.NewGroup()
 	b := &Broker{
 		opts:     o,
@@ -85,10 +86,12 @@ func New(store edge.Store, o Options) (*Broker, error) {
 		_ = tasks.Close(context.Background()) // nothing runs yet
 		return nil, err
 	}
+
 	b.txns.Resume()
 	b.monitor.started = time.Now()
 	b.monitor.scheduleTrim(b.quota.measure())
 	b.tasks.Go(b.monitor.loop)
+
 	return b, nil
 }
 
@@ -99,12 +102,15 @@ func (b *Broker) loadMetadata() error {
 	if err != nil {
 		return err
 	}
+
 	if b.catalog, err = catalog.Load(values, b.pressure); err != nil {
 		return fmt.Errorf("read catalog: %w", err)
 	}
+
 	if err := b.catalog.ApplyStatic(b.ctx, o.Namespaces); err != nil { // a full disk must not prevent consuming
 		o.Logger.Error("failed to save the configured namespaces; retrying at the next start", "err", err)
 	}
+
 	b.auth = catalog.NewAuthorizer(b.catalog, catalog.AuthorizerConfig{
 		Enabled: o.Authorize, Superusers: o.Superusers, Users: o.Users,
 		InternalTopic: o.InternalTopic, SystemSubscription: o.SystemSubscription,
@@ -120,22 +126,27 @@ func (b *Broker) loadMetadata() error {
 	if err != nil {
 		return fmt.Errorf("read clock history: %w", err)
 	}
+
 	startCount, err := b.countStart()
 	if errors.Is(err, edge.ErrStoreFull) {
 		startCount = o.Clock().UnixMilli() // a full disk must not prevent consuming; producer names stay unique
 	} else if err != nil {
 		return fmt.Errorf("save start count: %w", err)
 	}
+
 	for _, summary := range b.SummariesWithQueues() {
 		b.topics.addLocked(summary.Name, nil) // nothing else runs yet
 	}
+
 	limits := catalog.RoleLimits{Topics: o.TopicsPerRole, Subscriptions: o.SubscriptionsPerRole}
 	if b.roleQuota, err = catalog.LoadRoleQuota(b.auth, limits, b.Exists); err != nil {
 		return fmt.Errorf("read role quota usage: %w", err)
 	}
+
 	for name, record := range b.topics.known {
 		record.SetOwner(b.roleQuota.Owner(catalog.Resource{Topic: name}))
 	}
+
 	b.env = topic.NewEnv(o.Config, topic.Services{
 		Host: topicHost{b}, Store: b.store, Pressure: b.pressure, Tasks: b.tasks, Clock: b.clock,
 		Catalog: b.catalog, Auth: b.auth, Schemas: b.schemas, RoleQuota: b.roleQuota, StartCount: startCount,
@@ -147,6 +158,7 @@ func (b *Broker) loadMetadata() error {
 	if err = b.deleteStaleGaps(); err != nil {
 		return fmt.Errorf("read gaps of deleted topics: %w", err)
 	}
+
 	st := b.store.Stats()
 	b.txns, err = txn.Load(txn.Config{
 		Enabled:      o.Transactions,
@@ -162,7 +174,9 @@ func (b *Broker) loadMetadata() error {
 	if err != nil {
 		return fmt.Errorf("read transactions: %w", err)
 	}
+
 	b.env.Txns = b.txns
+
 	return nil
 }
 
@@ -173,7 +187,9 @@ func (b *Broker) countStart() (n int64, err error) {
 	if err != nil {
 		return 0, err
 	}
+
 	n, _ = strconv.ParseInt(string(value), 10, 64)
+
 	return n, async.Wait(b.ctx, func(done func(error)) { b.store.PutValue(key, strconv.AppendInt(nil, n+1, 10), done) })
 }
 
@@ -223,6 +239,7 @@ func (b *Broker) SummariesWithQueues() []edge.TopicSummary {
 func (b *Broker) Exists(name edge.TopicName) bool {
 	b.topics.mu.Lock()
 	defer b.topics.mu.Unlock()
+
 	_, ok := b.topics.known[name]
 	return ok
 }
@@ -240,6 +257,7 @@ func (b *Broker) Names(namespace string) []edge.TopicName {
 func (b *Broker) RouteQueues() []edge.TopicName {
 	b.topics.mu.Lock()
 	defer b.topics.mu.Unlock()
+
 	return sortedNames(slices.Clone(b.topics.queues))
 }
 
@@ -249,10 +267,12 @@ func (b *Broker) Close(ctx context.Context) error {
 	if !b.topics.close() {
 		return nil
 	}
+
 	b.txns.Stop()
 	if err := b.tasks.Close(ctx); err != nil {
 		return err
 	}
+
 	var errs []error
 	for _, name := range b.topics.handleNames() {
 		h, err := b.topics.beginClose(ctx, name, false)
@@ -260,9 +280,12 @@ func (b *Broker) Close(ctx context.Context) error {
 			err = h.topic.Close(ctx, edge.ErrClosing)
 			b.topics.release(name, h)
 		}
+
 		errs = append(errs, err)
 	}
+
 	b.env.ClearCache()
+
 	return errors.Join(errs...)
 }
 
@@ -279,6 +302,7 @@ func (b *Broker) TopicStats(ctx context.Context, name edge.TopicName) (edge.Topi
 	if err != nil {
 		return edge.TopicStats{}, err
 	}
+
 	return t.Stats(), nil
 }
 
@@ -289,6 +313,7 @@ func (b *Broker) BeginShutdown() {
 	if !b.env.BeginShutdown() {
 		return
 	}
+
 	for _, t := range b.topics.snapshot() {
 		t.FlushThrottled()
 	}
@@ -307,6 +332,7 @@ func (h topicHost) Queues(source edge.TopicName, key string, hasKey bool) []edge
 	if h.b.opts.Queues == nil {
 		return nil
 	}
+
 	return h.b.opts.Queues(source, key, hasKey)
 }
 
@@ -320,6 +346,7 @@ func (h topicHost) CheckDiskFull() error {
 	if h.b.env.DiskFullBackoff() {
 		return h.b.quota.err(noRoom(space.New(h.b.store.Stats())), false)
 	}
+
 	return nil
 }
 

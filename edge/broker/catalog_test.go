@@ -24,31 +24,39 @@ func TestCatalogSurvivesRestart(t *testing.T) {
 		if got, ok := c.Tenant("acme"); !ok || !reflect.DeepEqual(got, tenant) {
 			t.Errorf("%s: tenant %+v", step, got)
 		}
+
 		if got := c.Tenants(); !slices.Equal(got, []string{"acme", "public"}) {
 			t.Errorf("%s: tenants %v", step, got)
 		}
+
 		if got := c.Namespaces("acme"); !slices.Equal(got, []string{"acme/a", "acme/b"}) {
 			t.Errorf("%s: namespaces %v", step, got)
 		}
+
 		if got, ok := c.NamespaceData("acme/a"); !ok || string(got) != `{"x":1}` {
 			t.Errorf("%s: policies %s", step, got)
 		}
+
 		if n, ok := k.Broker.Catalog().Partitions(k.TopicName("acme/a/parts")); !ok || n != 3 {
 			t.Errorf("%s: %d partitions", step, n)
 		}
+
 		got, version, err := k.Broker.Schemas().Get(ctx, k.TopicName("acme/a/parts-partition-1"), -1)
 		if err != nil || version != 0 || string(got.Data) != schemaA {
 			t.Errorf("%s: schema %+v, version %d, %v", step, got, version, err)
 		}
+
 		if got := k.Broker.Names("acme/a"); len(got) != 3 || got[2] != k.TopicName("acme/a/parts-partition-2") {
 			t.Errorf("%s: topics %v", step, got)
 		}
+
 		if got := k.Broker.Catalog().PartitionedTopics("acme/a"); !slices.Equal(got,
 			[]edge.TopicName{k.TopicName("acme/a/parts")}) {
 			t.Errorf("%s: partitioned topics %v", step, got)
 		}
 	}
 	c := k.Broker.Catalog()
+
 	for _, err := range []error{
 		c.PutTenant(ctx, "acme", tenant),
 		c.CreateNamespace(ctx, "acme/a", []byte(`{"x":1}`)),
@@ -59,9 +67,11 @@ func TestCatalogSurvivesRestart(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	if v, err := k.Broker.Schemas().Register(ctx, k.TopicName("acme/a/parts"), avro, false); v != 0 || err != nil {
 		t.Fatal(v, err)
 	}
+
 	check("before")
 	first := k.Topic("acme/a/parts-partition-0")
 	p, _ := k.Producer(first, edge.ProducerOptions{})
@@ -94,6 +104,7 @@ func TestCatalogErrors(t *testing.T) {
 	if err := k.Broker.CreateTopic(ctx, k.TopicName("plain")); err != nil {
 		t.Fatal(err)
 	}
+
 	brokertest.WantErr(t, "existing topic", k.Broker.CreateTopic(ctx, k.TopicName("plain")), edge.ErrExists)
 	brokertest.WantErr(t, "partition a non-partitioned topic",
 		k.Broker.CreatePartitions(ctx, k.TopicName("plain"), 2), edge.ErrExists)
@@ -107,6 +118,7 @@ func TestCatalogErrors(t *testing.T) {
 	if err := k.Broker.CreatePartitions(ctx, k.TopicName("p"), 2); err != nil {
 		t.Fatal(err)
 	}
+
 	brokertest.WantErr(t, "fewer partitions", k.Broker.UpdatePartitions(ctx, k.TopicName("p"), 1), edge.ErrBadRequest)
 	_, err := k.Broker.Open(ctx, k.TopicName("p"), true)
 	brokertest.WantErr(t, "open the base name", err, edge.ErrNotAllowed)
@@ -116,6 +128,7 @@ func TestCatalogErrors(t *testing.T) {
 	brokertest.WantErr(t, "a missing topic", err, edge.ErrTopicNotFound)
 	_, err = k.Broker.TopicStats(ctx, k.TopicName("missing"))
 	brokertest.WantErr(t, "stats of a missing topic", err, edge.ErrTopicNotFound)
+
 	for name, want := range map[string]int{"p": 2, "plain": 0, "p-partition-1": 0, "p-partition-2": -1, "missing": -1} {
 		n, err := k.Broker.PartitionMetadata(ctx, k.TopicName(name), true)
 		if want < 0 {
@@ -124,6 +137,7 @@ func TestCatalogErrors(t *testing.T) {
 			t.Errorf("PartitionMetadata(%s) = %d, %v", name, n, err)
 		}
 	}
+
 	_, clients := k.Producer(k.Topic("p-partition-1"), edge.ProducerOptions{})
 	brokertest.WantErr(t, "deleting partitions in use",
 		k.Broker.DeletePartitions(ctx, k.TopicName("p"), false), edge.ErrTopicInUse)
@@ -132,19 +146,23 @@ func TestCatalogErrors(t *testing.T) {
 	if err := k.Broker.DeletePartitions(ctx, k.TopicName("p"), true); err != nil {
 		t.Fatal(err)
 	}
+
 	for _, name := range k.Broker.Names("public/default") {
 		if err := k.Broker.Delete(ctx, name, true); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	if err := k.Broker.DeleteNamespace(ctx, "public/default"); err != nil {
 		t.Fatal(err)
 	}
+
 	if len(k.Broker.Names("")) != 0 || len(k.Broker.Catalog().PartitionedTopics("public/default")) != 0 ||
 		clients.CloseErr() == nil {
 		t.Errorf("topics %v and %v remain, producer close error %v; want no topics and an error",
 			k.Broker.Names(""), k.Broker.Catalog().PartitionedTopics("public/default"), clients.CloseErr())
 	}
+
 	if err := c.DeleteTenant(ctx, "public"); err != nil {
 		t.Fatal(err)
 	}
@@ -167,6 +185,7 @@ func TestIncompatibleClientSchemasAreRejected(t *testing.T) {
 	if p.SchemaVersion() != 0 {
 		t.Errorf("schema version = %d, want 0", p.SchemaVersion())
 	}
+
 	_, err := topic.AddProducer(t.Context(), edge.ProducerOptions{Schema: other},
 		&brokertest.ProducerEvents{}, &brokertest.Peer{})
 	brokertest.WantErr(t, "producer with an incompatible schema", err, edge.ErrIncompatibleSchema)
@@ -188,6 +207,7 @@ func TestWatcherWakesOnCreateAndDelete(t *testing.T) {
 	stop := watcher.Stop
 	none := func(desc string) {
 		t.Helper()
+
 		select {
 		case <-wake:
 			t.Errorf("unexpected wakeup after %s", desc)
@@ -203,10 +223,12 @@ func TestWatcherWakesOnCreateAndDelete(t *testing.T) {
 	if err := k.Broker.Unload(t.Context(), k.TopicName("a")); err != nil {
 		t.Fatal(err)
 	}
+
 	none("an unload")
 	if err := k.Broker.Delete(t.Context(), k.TopicName("a"), false); err != nil {
 		t.Fatal(err)
 	}
+
 	brokertest.Recv(t, wake)
 	stop()
 	k.Topic("c")
@@ -219,6 +241,7 @@ func TestNamesAreSortedLexically(t *testing.T) {
 	for _, name := range []string{"a/b/t", "a-b/c/t", "a/b-c/t", "a/b/t-partition-10", "a/b/t-partition-9"} {
 		want = append(want, k.Topic(name).Name().String())
 	}
+
 	slices.Sort(want)
 	if got := fmt.Sprint(k.Broker.Names("")); got != fmt.Sprint(want) {
 		t.Fatalf("got %v\nwant %v", got, want)
@@ -246,6 +269,7 @@ func TestRoleQuotaLimitsTopicsAndSubscriptions(t *testing.T) {
 	want(edge.ErrLimit, k.Broker.CreatePartitions(pump, k.TopicName("p"), 3))
 	want(nil, k.Broker.CreatePartitions(pump, k.TopicName("p"), 2))
 	want(nil, k.Topic("a").Subscriptions().Create(pump, "odd \"\n\xff", edge.Earliest))
+
 	for range 2 {
 		want(edge.ErrLimit, k.Broker.CreateTopic(pump, k.TopicName("b")))
 		want(edge.ErrLimit, k.Broker.CreateTopic(pump, k.TopicName("non-persistent://public/default/b")))
@@ -253,6 +277,7 @@ func TestRoleQuotaLimitsTopicsAndSubscriptions(t *testing.T) {
 		want(edge.ErrLimit, k.Topic("theirs").Subscriptions().Create(pump, "s", edge.Earliest))
 		k.Restart(few)
 	}
+
 	want(nil, k.Broker.CreateTopic(catalog.WithRole(pump, "valve"), k.TopicName("valve")))
 	want(nil, k.Broker.CreatePartitions(catalog.WithRole(pump, "root"), k.TopicName("wide"), 4))
 

@@ -113,6 +113,7 @@ func TestLateClockSyncCorrectsReceiveTimes(t *testing.T) {
 	if r := c.k.Broker.Clock().Status(); r.Trusted || r.Reason == "" {
 		t.Errorf("in 1970: %+v", r)
 	}
+
 	c.m.advance(30 * time.Minute)
 	c.m.synced = true
 	c.m.step(baseTime.Sub(time.Unix(100, 0)))
@@ -121,6 +122,7 @@ func TestLateClockSyncCorrectsReceiveTimes(t *testing.T) {
 	if r := c.k.Broker.Clock().Status(); !r.Trusted {
 		t.Errorf("synchronized: %+v", r)
 	}
+
 	f := edge.EntryMetadata{ReceiveTime: 100_000, ReceiveMono: 1000, Boot: 1}
 	if got := time.UnixMilli(c.k.Broker.Clock().ReceivedAt(&f)); at.Sub(got) != 30*time.Minute {
 		t.Errorf("corrected receive time = %v, want 30 minutes before %v", got, at)
@@ -132,6 +134,7 @@ func TestLateClockSyncCorrectsReceiveTimes(t *testing.T) {
 	if got := time.UnixMilli(c.k.Broker.Clock().ReceivedAt(&f)); at.Sub(got) != 30*time.Minute {
 		t.Errorf("after reboot: corrected receive time = %v, want 30 minutes before %v", got, at)
 	}
+
 	c.m.step(at.Add(10*time.Minute).Sub(time.Unix(100, 0)) - time.Minute)
 	c.m.advance(time.Minute)
 	c.wantBacklog("40 minutes after publishing, shortly after a step", 3)
@@ -143,10 +146,12 @@ func TestLateClockSyncCorrectsReceiveTimes(t *testing.T) {
 func TestClockBehindLastKnownTimeIsNotTrusted(t *testing.T) {
 	c := newClockCase(t, &fakeHost{boot: 1, wall: baseTime})
 	c.wantBacklog("at the start", 0)
+
 	for range 24 * 6 {
 		c.m.advance(10 * time.Minute)
 		c.saveClock()
 	}
+
 	c.publish(3)
 	last := c.k.Broker.Options().Clock()
 
@@ -155,6 +160,7 @@ func TestClockBehindLastKnownTimeIsNotTrusted(t *testing.T) {
 	if r.Trusted || r.Behind.Round(time.Hour) != 240*time.Hour {
 		t.Errorf("ten days behind: %+v", r)
 	}
+
 	c.publish(2)
 	c.m.advance(50 * time.Minute)
 	c.wantBacklog("after 50 minutes with a clock that is behind", 5)
@@ -164,6 +170,7 @@ func TestClockBehindLastKnownTimeIsNotTrusted(t *testing.T) {
 	if r := c.k.Broker.Clock().Status(); !r.Trusted || r.Steps != 1 || r.Behind != 0 {
 		t.Errorf("after synchronization: %+v", r)
 	}
+
 	c.m.advance(11 * time.Minute)
 	c.wantBacklog("61 minutes after the last publish", 0)
 }
@@ -172,20 +179,24 @@ func TestClockIsTrustedAgainAfterWrongForwardStep(t *testing.T) {
 	c := newClockCase(t, &fakeHost{boot: 1, wall: baseTime})
 	c.wantBacklog("at the start", 0)
 	c.m.step(1000 * 24 * time.Hour)
+
 	for range 3 {
 		c.wantBacklog("in the future", 0)
 		c.m.advance(11 * time.Minute)
 	}
+
 	c.m.step(-1000 * 24 * time.Hour)
 	c.wantBacklog("back", 0)
 	if r := c.k.Broker.Clock().Status(); r.Trusted || r.Behind == 0 {
 		t.Errorf("right after the step back: %+v", r)
 	}
+
 	c.m.advance(11 * time.Minute)
 	c.wantBacklog("later", 0)
 	if r := c.k.Broker.Clock().Status(); !r.Trusted || r.Behind != 0 {
 		t.Errorf("11 minutes after the step back: %+v", r)
 	}
+
 	c.saveClock()
 	c.reboot(&fakeHost{boot: 2, wall: baseTime.Add(time.Hour)})
 	if r := c.k.Broker.Clock().Status(); !r.Trusted {
@@ -218,11 +229,13 @@ func TestTTLUsesBrokerReceiveTime(t *testing.T) {
 		if n := topic.Stats().Subscriptions["s"].Backlog; n != 2_501 {
 			t.Errorf("backlog after 5s = %d, want 2501", n)
 		}
+
 		now.Advance(time.Second)
 		k.Broker.RunMaintenance(0)
 		if st := topic.Stats().Subscriptions["s"]; st.Backlog != 0 || st.Expired != 2_501 {
 			t.Errorf("backlog = %d, expired = %d; want 0 and 2501", st.Backlog, st.Expired)
 		}
+
 		brokertest.Eventually(t, "the expired ledgers are trimmed", func() bool {
 			k.Broker.RunMaintenance(0)
 			return topic.Stats().Entries < 1_000
@@ -249,6 +262,7 @@ func TestRestartDoesNotExtendTTL(t *testing.T) {
 	if n := topic.Stats().Subscriptions["s"].Backlog; n != 10 {
 		t.Errorf("backlog after 60s = %d, want 10", n)
 	}
+
 	now.Advance(time.Second)
 	k.Broker.RunMaintenance(0)
 	if n := topic.Stats().Subscriptions["s"].Backlog; n != 0 {
@@ -275,9 +289,11 @@ func TestDelaysFromProducersWithWrongClocks(t *testing.T) {
 			m.Meta.DeliverAt = began.Add(c.clock + delay).UnixMilli()
 			k.Broker.Clock().Stamp(&m.Meta)
 			k.PublishAll(p, m)
+
 			for in.Count() == 0 && time.Since(began) < time.Hour {
 				time.Sleep(100 * time.Millisecond)
 			}
+
 			if late := time.Since(began) - c.due; late < 0 || late > 200*time.Millisecond {
 				t.Errorf("%+v: delivered after %v", c, time.Since(began))
 			}

@@ -34,11 +34,13 @@ func (d *deadLetters) find() {
 		if s.BacklogBytes == 0 {
 			continue
 		}
+
 		cursors, _ := d.broker.store.Cursors(s.Name) // loading the topic reports the error
 		if _, ok := cursors[edge.DeadLetterSubscription]; ok {
 			topics = append(topics, deadLetterTopic{name: s.Name, bytes: s.BacklogBytes})
 		}
 	}
+
 	d.topics.Store(&topics)
 }
 
@@ -50,6 +52,7 @@ func (d *deadLetters) refresh() {
 			topics = append(topics, deadLetterTopic{t.Name(), t, bytes})
 		}
 	}
+
 	loaded := len(topics)
 	for _, t := range *d.topics.Load() {
 		listed := slices.ContainsFunc(topics[:loaded], func(other deadLetterTopic) bool { return other.name == t.name })
@@ -57,6 +60,7 @@ func (d *deadLetters) refresh() {
 			topics = append(topics, deadLetterTopic{name: t.name, bytes: t.size()})
 		}
 	}
+
 	d.topics.Store(&topics)
 }
 
@@ -64,7 +68,9 @@ func (t *deadLetterTopic) size() int64 {
 	if t.loaded == nil {
 		return t.bytes
 	}
+
 	bytes, _ := t.loaded.Retention().DeadLetterBytes()
+
 	return bytes
 }
 
@@ -73,6 +79,7 @@ func (d *deadLetters) size() (bytes int64) {
 	for _, t := range *d.topics.Load() {
 		bytes += t.size()
 	}
+
 	return max(bytes, d.beforeDrop.Load())
 }
 
@@ -89,34 +96,41 @@ func (d *deadLetters) makeRoom() {
 	if budget.Capacity == 0 || budget.BacklogBytes <= limit || budget.ExcessDeadLetters(d.size()) == 0 {
 		return
 	}
+
 	var open []*topic.Topic
 	for _, known := range *d.topics.Load() {
 		if t, err := b.Open(b.ctx, known.name, false); err == nil {
 			open = append(open, t)
 		}
 	}
+
 	sizes := make([]int64, len(open))
 	total := int64(0)
 	for i, t := range open {
 		sizes[i], _ = t.Retention().DeadLetterBytes()
 		total += sizes[i]
 	}
+
 	_, backlog := b.quota.backlogs()
 	excess := min(backlog-limit, budget.ExcessDeadLetters(total))
 	if !budget.AtQuota() && !b.quota.holdsForSpace(budget) {
 		excess = min(excess, published) // another program may have filled the disk, which alone deletes nothing
 	}
+
 	if excess <= 0 {
 		return
 	}
+
 	d.beforeDrop.Store(total)
 	defer d.beforeDrop.Store(0)
+
 	share := space.FairShare(sizes, total-excess)
 	for i, t := range open {
 		if sizes[i] > share {
 			_ = t.Retention().DropDeadLetters(b.ctx, sizes[i]-share) // the store retries a failed commit
 		}
 	}
+
 	d.refresh()
 	async.Signal(b.monitor.trimDue)
 }

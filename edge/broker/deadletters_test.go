@@ -21,12 +21,15 @@ func storeBacklog(k *brokertest.Kit, name string, n int, subscriptions ...string
 			k.Fatal(err)
 		}
 	}
+
 	p, e := k.Producer(t, edge.ProducerOptions{})
 	k.PublishAll(p, brokertest.Messages(n, brokertest.HundredBytes)...)
 	if err := e.CloseErr(); err != nil {
 		k.Fatalf("the producer of %s is closed: %v", name, err)
 	}
+
 	p.Close(nil)
+
 	return t
 }
 
@@ -45,6 +48,7 @@ func TestDeadLettersMakeRoomForOtherBacklogs(t *testing.T) {
 			if err := k.Topic("dlq").Subscriptions().Suspend(k.Context(), edge.DeadLetterSubscription); err != nil {
 				k.Fatal(err)
 			}
+
 			k.Restart(options)
 		},
 	} {
@@ -80,10 +84,12 @@ func TestDeadLettersMayUseFreeQuotaWhateverTheirBacklogQuota(t *testing.T) {
 	k.SetPolicies(brokertest.DefaultNamespace, func(p *catalog.Policies) {
 		p.BacklogSize = &catalog.BacklogQuota{Size: 1_000, Time: -1, Policy: catalog.QuotaFail}
 	})
+
 	for range 2 {
 		storeBacklog(k, "dlq", 400, edge.DeadLetterSubscription)
 		k.Broker.RunMaintenance(0)
 	}
+
 	if n := deadLetters(k); n != 800 {
 		t.Errorf("%d dead letters are left, want 800", n)
 	}

@@ -31,6 +31,7 @@ func Example() {
 	ctx := context.Background()
 	store := edgetest.NewMemStore() // a server uses boltstore.Open
 	defer store.Close()
+
 	b, err := broker.New(store, broker.DefaultOptions())
 	must(err)
 	defer b.Close(ctx)
@@ -76,6 +77,7 @@ func ExampleBroker_UpdatePolicies() {
 	ctx := context.Background()
 	store := edgetest.NewMemStore()
 	defer store.Close()
+
 	b, err := broker.New(store, broker.DefaultOptions())
 	must(err)
 	defer b.Close(ctx)

@@ -21,12 +21,14 @@ func (b *Broker) Health() edge.Problems {
 		l.Add("storage_failed", edge.SeverityCritical,
 			"publishing is refused: %v; check the storage device with wayside doctor", budget.Failed)
 	}
+
 	severity := edge.SeverityCritical
 	effect := "publishing is refused"
 	if budget.DropsMakeRoom() { // publishes are still accepted
 		severity = edge.SeverityWarning
 		effect = "the oldest messages are dropped"
 	}
+
 	if budget.AtQuota() {
 		l.Add("quota_exceeded", severity,
 			"the store is full: the backlog of %s has reached storage.quota (%s); "+freeSpace,
@@ -35,40 +37,49 @@ func (b *Broker) Health() edge.Problems {
 		l.Add("quota_nearly_full", edge.SeverityWarning, "the backlog uses %d%% of storage.quota; "+freeSpace,
 			budget.BacklogBytes*100/budget.Quota)
 	}
+
 	if count, first := b.quotaBlockedTopics(); count > 0 {
 		l.Add("backlog_quota_exceeded", edge.SeverityWarning,
 			"a backlog quota refuses producers on %d topic(s), including %s; "+freeSpace,
 			count, first)
 	}
+
 	remedy := "raise the limit"
 	if budget.DiskLimited {
 		remedy = "free disk space"
 	}
+
 	if b.env.DiskFull() {
 		l.Add("disk_full", edge.SeverityCritical, "publishing is refused: %s; %s", noRoom(budget), remedy)
 	} else if b.quota.holdsForSpace(budget) || budget.BacklogFillsDisk() {
 		l.Add("disk_full", severity, "%s on topics with a backlog: %s; restore the consumer or the uplink, or %s",
 			effect, noRoom(budget), remedy)
 	}
+
 	if problem := b.pressure.Problem(); problem != "" {
 		l.Add("memory_full", edge.SeverityWarning, "%s", problem)
 	}
+
 	if problem := b.pressure.QuotaProblem(); problem != "" {
 		l.Add("limit_reached", edge.SeverityWarning, "%s", problem)
 	}
+
 	if clock := b.clock.Status(); clock.Lost {
 		l.Add("clock_wrong", edge.SeverityWarning, "the system clock is wrong: %s", clock.Reason)
 	} else if !clock.Trusted {
 		l.Add("clock_untrusted", edge.SeverityInfo, "the system clock is not trusted yet: %s", clock.Reason)
 	}
+
 	if len(budget.RecoveryNotes) > 0 {
 		l.AddLoss("storage_damaged", edge.SeverityError, 1, "",
 			"the store was damaged at startup: "+strings.Join(budget.RecoveryNotes, "; "))
 	}
+
 	budget.Damage.AddProblems(&l)
 	l.AddLoss("backlog_dropped", edge.SeverityError, b.env.Counters().Dropped, "message",
 		"dropped by a backlog quota, by storage.when_full: drop-oldest, or as dead letters or for a slow reader in a full store; "+
 			freeSpace+" that the log names")
+
 	return l
 }
 
@@ -79,5 +90,6 @@ func (b *Broker) StorageFailure() error {
 	if err == nil || edge.IsAny(err, edge.ErrStoreFull, syscall.ENOSPC, syscall.EDQUOT) {
 		return nil
 	}
+
 	return fmt.Errorf("%w: %w", edge.ErrStorage, err)
 }

@@ -32,12 +32,14 @@ func TestClientRefusedByAPolicyOnTheirNumberDegradesHealth(t *testing.T) {
 			k := brokertest.New(t, nil)
 			topic := k.Topic("full")
 			k.SetPolicies(brokertest.DefaultNamespace, func(p *catalog.Policies) { *p = limit })
+
 			for _, sub := range []string{"a", "a", "b"} { // health shows the refusals
 				_, _ = topic.AddProducer(t.Context(), edge.ProducerOptions{},
 					&brokertest.ProducerEvents{}, &brokertest.Peer{})
 				_, _ = topic.Subscribe(t.Context(), brokertest.Subscription(sub, edge.Shared),
 					&brokertest.Inbox{}, &brokertest.Peer{})
 			}
+
 			if got := k.Problem("limit_reached"); !strings.Contains(got, "/full") || !strings.Contains(got, name) {
 				t.Errorf("limit_reached is %q, want it to name the topic and the policy", got)
 			}
@@ -60,11 +62,13 @@ func TestHealthReportsTopicWhoseBacklogQuotaRefusesProducers(t *testing.T) {
 		if got := k.Problem("backlog_quota_exceeded"); !strings.Contains(got, "/over") {
 			t.Errorf("backlog_quota_exceeded is %q, want it to name the topic", got)
 		}
+
 		if in.Await(t, 10); remedy == "acknowledge" {
 			k.Ack(c, in.From(0)...)
 		} else {
 			k.SetPolicies(brokertest.DefaultNamespace, func(p *catalog.Policies) { p.BacklogSize = nil })
 		}
+
 		k.Broker.RunMaintenance(0)
 		if got := k.Problem("backlog_quota_exceeded"); got != "" {
 			t.Errorf("%s: backlog_quota_exceeded is %q, want none", remedy, got)

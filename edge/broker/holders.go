@@ -47,6 +47,7 @@ func (b *Broker) Holders(blocked bool) []Holder {
 		if bytes <= 0 {
 			return
 		}
+
 		k := key{kind, name, log.RouteQueueID()}
 		h := holders[k]
 		h.Kind = kind
@@ -57,8 +58,10 @@ func (b *Broker) Holders(blocked bool) []Holder {
 			h.Largest = log
 			h.largestBytes = bytes
 		}
+
 		holders[k] = h
 	}
+
 	for _, s := range b.store.Summaries() {
 		switch t := b.topics.loaded(s.Name); {
 		case blocked && (t == nil || !b.refusesProducers(t)):
@@ -74,10 +77,12 @@ func (b *Broker) Holders(blocked bool) []Holder {
 		default:
 			add(HeldByBacklog, "", s.Name, s.BacklogBytes)
 		}
+
 		if !blocked && s.Name.IsTopic() && b.catalog.Retains(s.Name) {
 			add(HeldByRetention, "", s.Name, s.Bytes-s.BacklogBytes)
 		}
 	}
+
 	return slices.SortedFunc(maps.Values(holders), func(x, y Holder) int {
 		return cmp.Or(cmp.Compare(y.Bytes, x.Bytes), x.Largest.Compare(y.Largest))
 	})
@@ -88,6 +93,7 @@ func (b *Broker) isHeldBySparedInput(t *topic.Topic) bool {
 	if b.opts.WhenFull != FullDropOldest {
 		return false
 	}
+
 	return b.isInput(t, t.Retention().SlowestSubscription()) && t.Retention().InputBytes() <= b.quota.sparedInput()
 }
 
@@ -105,6 +111,7 @@ func (b *Broker) largestExceptInput(t *topic.Topic) (subscription string, bytes 
 			bytes = stats.BacklogBytes
 		}
 	}
+
 	return subscription, bytes
 }
 
@@ -115,14 +122,17 @@ func (m *monitor) loadLargestBacklogs(budget *space.Budget) {
 	if !space.NearlyFull(budget.BacklogBytes, budget.Capacity) && !budget.OutOfSpace() {
 		return
 	}
+
 	summaries := m.broker.SummariesWithQueues()
 	slices.SortStableFunc(summaries, func(a, b edge.TopicSummary) int {
 		return cmp.Compare(b.BacklogBytes, a.BacklogBytes)
 	})
+
 	for _, s := range summaries[:min(len(summaries), topics)] {
 		if s.BacklogBytes == 0 || m.broker.topics.hasHandle(s.Name) {
 			continue
 		}
+
 		if _, err := m.broker.Open(m.broker.ctx, s.Name, false); err != nil {
 			m.broker.opts.Logger.Debug("failed to load a topic to name its slowest subscription",
 				"topic", s.Name.String(), "err", err)

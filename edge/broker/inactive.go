@@ -25,11 +25,13 @@ func (m *monitor) deleteInactive(now time.Time) {
 	if !m.broker.catalog.HasPolicies() {
 		return
 	}
+
 	m.inactive = map[edge.TopicName]*inactivity{}
 	open := map[edge.TopicName]*topic.Topic{}
 	for _, t := range m.broker.topics.snapshot() {
 		open[t.Name()] = t
 	}
+
 	opened := 0
 	for _, summary := range m.broker.Summaries() {
 		policies := m.broker.catalog.Effective(summary.Name)
@@ -37,30 +39,36 @@ func (m *monitor) deleteInactive(now time.Time) {
 		if !expires && !policies.InactiveTopics.Applies(&summary) {
 			continue
 		}
+
 		in := before[summary.Name]
 		t := open[summary.Name]
 		if in == nil {
 			in = &inactivity{topicSince: now}
 		}
+
 		m.inactive[summary.Name] = in
 		if t != nil {
 			in.observe(t, now)
 		}
+
 		p := policies.InactiveTopics
 		idle := now.Sub(in.topicSince)
 		if p.Applies(&summary) && idle >= time.Duration(p.Seconds)*time.Second && !policies.Retention.Covers(idle) {
 			m.logDeletion(m.broker.Delete(m.broker.ctx, summary.Name, false), "topic", summary.Name, "")
 			continue
 		}
+
 		if !expires {
 			continue
 		}
+
 		due := in.expiredSubscriptions(now.Add(-time.Duration(*policies.SubscriptionExpiry) * time.Minute))
 		switch {
 		case t != nil:
 			for _, name := range due {
 				m.logDeletion(t.Subscriptions().Delete(m.broker.ctx, name, false), "subscription", summary.Name, name)
 			}
+
 		case (in.subsSince == nil || len(due) > 0) && opened < maxLoadsPerRound: // the next round observes it
 			opened++
 			_, _ = m.broker.Open(m.broker.ctx, summary.Name, false) // a later round retries after a failure
@@ -75,6 +83,7 @@ func (in *inactivity) observe(t *topic.Topic, now time.Time) {
 	} else if used.After(in.topicSince) {
 		in.topicSince = used
 	}
+
 	before := in.subsSince
 	in.subsSince = map[string]time.Time{}
 	for _, s := range t.Subscriptions().Expirable() {
@@ -85,6 +94,7 @@ func (in *inactivity) observe(t *topic.Topic, now time.Time) {
 		case s.LastLeft.After(since):
 			since = s.LastLeft
 		}
+
 		in.subsSince[s.Name] = since
 	}
 }
@@ -96,6 +106,7 @@ func (in *inactivity) expiredSubscriptions(since time.Time) (names []string) {
 			names = append(names, name)
 		}
 	}
+
 	return names
 }
 

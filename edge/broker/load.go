@@ -33,6 +33,7 @@ func (b *Broker) Open(ctx context.Context, name edge.TopicName, create bool) (*t
 			h.topic.MarkOpened()
 			return h.topic, nil
 		}
+
 		select {
 		case <-wait:
 		case <-ctx.Done():
@@ -54,6 +55,7 @@ func (b *Broker) WithTopic(ctx context.Context, name edge.TopicName, create bool
 		if err == nil {
 			err = fn(t)
 		}
+
 		if !errors.Is(err, edge.ErrUnloaded) || attempt == maxAttempts || ctx.Err() != nil {
 			return err
 		}
@@ -70,12 +72,14 @@ func (b *Broker) Attach(
 		if ctx.Err() != nil {
 			return ctx.Err()
 		}
+
 		err = b.WithTopic(ctx, name, create, add)
 		inUse, ok := errors.AsType[*edge.InUseError](err)
 		if !ok || inUse.Holder == nil || inUse.Holder.Alive(ctx) {
 			break
 		}
 	}
+
 	return err
 }
 
@@ -84,6 +88,7 @@ func (b *Broker) checkNamespace(name edge.TopicName) error {
 	if b.catalog.HasNamespace(name.NamespaceName()) || b.opts.AutoCreateNamespaces {
 		return nil
 	}
+
 	return edge.WithHint(edge.ErrNamespaceNotFound, "Namespace not found: %s", name.NamespaceName())
 }
 
@@ -92,12 +97,14 @@ func (b *Broker) checkNamespace(name edge.TopicName) error {
 func (b *Broker) loadOrCreate(ctx context.Context, name edge.TopicName, h *topicHandle) {
 	record := b.limiter.Metadata().NewOwnedCharge(memory.OwnerFrom(ctx), memory.KindTopics)
 	defer record.Release() // finishLoad makes the permanent charge
+
 	b.backlogs.remove(name)
 	if h.creating {
 		h.topic, h.err = b.create(ctx, name, &record)
 	} else {
 		h.topic, h.err = b.load(b.ctx, name, true)
 	}
+
 	b.topics.finishLoad(name, h, record.Owner())
 }
 
@@ -111,23 +118,29 @@ func (b *Broker) create(ctx context.Context, name edge.TopicName, record *memory
 			len(b.opts.OnCreate(name)) > 0 {
 			return nil, b.pressure.Refuse(forwarding, "a new topic with an uplink route or another built-in consumer")
 		}
+
 		if err := b.pressure.Refuse(record.TrySet(recordBytes(name)), "a new topic"); err != nil {
 			return nil, err
 		}
 	}
+
 	if err := b.roleQuota.Acquire(ctx, catalog.Resource{Topic: name}); err != nil {
 		return nil, err
 	}
+
 	run := b.ctx
 	if catalog.IsSystemTopic(ctx) {
 		run = catalog.WithSystemTopic(run)
 	}
+
 	t, err := b.load(run, name, false)
 	if err != nil {
 		b.roleQuota.Release(catalog.Resource{Topic: name})
 		return nil, err
 	}
+
 	t.MarkCreated()
+
 	return t, nil
 }
 
@@ -138,38 +151,47 @@ func (b *Broker) load(ctx context.Context, name edge.TopicName, exists bool) (*t
 			return nil, fmt.Errorf("create namespace of %s: %w", name, err)
 		}
 	}
+
 	if !name.IsPersistent() {
 		return topic.NewNonPersistent(b.env, name)
 	}
+
 	var subscriptions []string
 	if !exists && b.opts.OnCreate != nil {
 		subscriptions = b.opts.OnCreate(name)
 	}
+
 	log, err := b.store.OpenLog(name, subscriptions)
 	if err != nil {
 		return nil, fmt.Errorf("open topic %s: %w: %w", name, edge.ErrStorage, err)
 	}
+
 	if exists { // its size is unknown until it is read
 		b.loadMu.Lock()
 		defer b.loadMu.Unlock()
+
 		// Small topics share a wait, because it takes a commit whenever clients keep the memory full.
 		if b.loadedBytes >= b.limiter.Budget().LoadsPerReclaim {
 			b.reclaimer.reclaim(topic.BaseBytes, nil)
 			b.loadedBytes = 0
 		}
 	}
+
 	t, err := topic.Load(b.env, name, log)
 	if err != nil {
 		_ = async.Wait(context.Background(), log.Close) // the log must be closed before it is opened again
 		return nil, fmt.Errorf("open topic %s: %w: %w", name, edge.ErrStorage, err)
 	}
+
 	if exists {
 		bytes, _ := t.MemoryUse()
 		b.loadedBytes += bytes
 	}
+
 	if len(subscriptions) > 0 { // the uplink is about to subscribe
 		t.Pin()
 	}
+
 	return t, nil
 }
 
@@ -178,10 +200,13 @@ func (b *Broker) CreateTopic(ctx context.Context, name edge.TopicName) error {
 	if err := b.checkNamespace(name); err != nil {
 		return err
 	}
+
 	if _, ok := b.catalog.Partitions(name); ok || b.Exists(name) {
 		return fmt.Errorf("%w: %s", edge.ErrExists, name)
 	}
+
 	_, err := b.Open(ctx, name, true)
+
 	return err
 }
 
@@ -191,5 +216,6 @@ func (b *Broker) Lookup(name edge.TopicName) error {
 	if name.IsCoordinator() {
 		return nil
 	}
+
 	return b.checkNamespace(name)
 }

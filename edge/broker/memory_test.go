@@ -28,17 +28,20 @@ func TestIdleTopicsAreUnloadedAndNewOnesRefusedAtTheLimit(t *testing.T) {
 			p.Close(nil)
 		}
 	}
+
 	brokertest.WantMemoryRefusal(t, err)
 	if st := k.Broker.Stats(); st.Open >= st.Topics || st.MemoryRefusals != 1 || listener.CloseErr() != nil {
 		t.Errorf("%d of %d topics are loaded, %d refusals, the producer was closed by %v",
 			st.Open, st.Topics, st.MemoryRefusals, listener.CloseErr())
 	}
+
 	c, in := k.Subscribe(k.Topic("0"), brokertest.Subscription("s", edge.Shared))
 	c.Flow(1)
 	in.Await(t, 1)
 	if err := k.Broker.Delete(t.Context(), k.TopicName("100"), false); err != nil {
 		t.Fatal(err)
 	}
+
 	k.Topic("new")
 }
 
@@ -49,6 +52,7 @@ func TestHealthReportsFullForwardingMemory(t *testing.T) {
 	if got := k.Problem("memory_full"); !strings.Contains(got, "topics with an uplink route") {
 		t.Errorf("memory_full is %q, want it to name the routed topics", got)
 	}
+
 	charge.Release()
 	if got := k.Problem("memory_full"); got != "" {
 		t.Errorf("memory_full is %q after the release, want none", got)
@@ -73,6 +77,7 @@ func TestGeneratedProducerNamesDoNotFillTheMemory(t *testing.T) {
 	for _, name := range brokertest.Numbers(0, 10) { // together more names than fit
 		topic := k.Topic(name)
 		k.Subscribe(topic, brokertest.Subscription("keeps it loaded", edge.Shared))
+
 		for i := range 500 {
 			p, _ := k.Producer(topic, edge.ProducerOptions{})
 			p.Close(nil)
@@ -90,6 +95,7 @@ func routedTopic(k *brokertest.Kit, name string) *topic.Topic {
 	o := brokertest.Subscription("up", edge.Exclusive)
 	o.System = true
 	c, _ := k.Subscribe(topic, o)
+
 	return c.Topic()
 }
 
@@ -99,6 +105,7 @@ func connectAndPublish(k *brokertest.Kit, topic string) {
 	connection, err := k.Broker.Reserve(newClient(k, "", ""), 14<<10, "a connection")
 	k.Must(err)
 	defer connection.Release()
+
 	p, _ := k.Producer(k.Topic(topic), edge.ProducerOptions{})
 	k.Publish(p, "reading")
 	p.Close(nil)
@@ -113,18 +120,22 @@ func fillWithSubscriptions(k *brokertest.Kit, topic *topic.Topic) {
 	for i := 0; (err == nil || k.Reopened(&topic, err)) && i < 1000; i++ {
 		err = topic.Subscriptions().CreateWithProperties(k.Context(), fmt.Sprint(i), edge.Latest, largeProperties)
 	}
+
 	brokertest.WantMemoryRefusal(k.T, err)
 }
 
 func TestSubscriptionsOfRoutedTopicsLeaveMemoryForClients(t *testing.T) {
 	k := brokertest.New(t, brokertest.WithMemory(1<<20))
 	k.Topic("local")
+
 	for _, topic := range []*topic.Topic{routedTopic(k, "a"), routedTopic(k, "b"), routedTopic(k, "c")} {
 		fillWithSubscriptions(k, topic)
 	}
+
 	if used, limit := k.Broker.Memory().Objects().Usage(); used > limit/8*7 {
 		t.Errorf("objects take %d of %d bytes without any client", used, limit)
 	}
+
 	connectAndPublish(k, "a")
 	connectAndPublish(k, "local")
 }
@@ -135,10 +146,13 @@ func TestClientsConnectWhenStoredRoutedTopicsExceedTheLimit(t *testing.T) {
 	for _, name := range append(routed, "local") {
 		fillWithSubscriptions(k, k.Topic(name))
 	}
+
 	k.Restart(brokertest.WithMemory(1 << 20))
+
 	for _, name := range routed {
 		routedTopic(k, name)
 	}
+
 	connectAndPublish(k, "0")
 	connectAndPublish(k, "local")
 	c, _ := k.Subscribe(k.Topic("0"), brokertest.Subscription("0", edge.Exclusive))
@@ -152,6 +166,7 @@ func TestClientsConnectWhenStoredRoutedTopicsExceedTheLimit(t *testing.T) {
 	all, err := k.Broker.Reserve(client, limit/8, "connections")
 	k.Must(err)
 	defer all.Release()
+
 	_, err = k.Broker.Reserve(client, 1, "a connection")
 	brokertest.WantMemoryRefusal(t, err)
 }
@@ -164,16 +179,20 @@ func TestProducerNamesDoNotGrowRoutedTopicsBeyondTheLimit(t *testing.T) {
 	to := routedTopic(k, "t")
 	forwarding := k.Broker.ChargeForwarding(1 << 20)
 	defer forwarding.Release()
+
 	before := k.ObjectBytes()
 	var producers []*topic.Producer
 	for _, name := range brokertest.Numbers(0, 50) {
 		p, _ := k.Producer(to, edge.ProducerOptions{Name: name, UserProvided: true})
 		producers = append(producers, p)
 	}
+
 	k.Publish(producers[49], "a")
+
 	for _, p := range producers {
 		p.Close(nil)
 	}
+
 	brokertest.Eventually(t, "the oldest names are dropped", func() bool { return k.ObjectBytes()-before <= 1<<10 })
 	const kept = 6 // in 1 KiB
 	brokertest.Eventually(t, "the dropped names are counted", func() bool {
@@ -199,12 +218,15 @@ func TestTopicsThatWereOnlyOpenedLeaveRoomForAClient(t *testing.T) {
 		for i := range 100 {
 			k.Topic(fmt.Sprint("t", i))
 		}
+
 		k.Restart(brokertest.WithMemory(1 << 20))
 		pinned := k.Broker.ChargeForwarding(k.Broker.Memory().Pinned().Limit() - k.Broker.Memory().Pinned().Used())
 		defer pinned.Release()
+
 		for i := range 100 {
 			k.Topic(fmt.Sprint("t", i))
 		}
+
 		k.Producer(k.Topic("t0"), edge.ProducerOptions{})
 	})
 }

@@ -32,6 +32,7 @@ type monitor struct {
 func (m *monitor) loop() {
 	tick := time.NewTicker(m.broker.opts.MaintenanceInterval)
 	defer tick.Stop()
+
 	for {
 		select {
 		case <-m.broker.ctx.Done():
@@ -80,18 +81,22 @@ func (m *monitor) runMaintenance(now time.Time) {
 	if excess > 0 || full {
 		m.loadForTrim(excess, full)
 	}
+
 	m.loadLargestBacklogs(budget)
 	m.loadForTTL()
 	m.deleteInactive(now)
+
 	for _, t := range open {
 		t.Maintain(now, full)
 		if since, idle := t.IdleSince(); idle && now.Sub(since) > m.broker.opts.IdleUnload {
 			m.unloadIdle(t, now, m.broker.opts.IdleUnload)
 		}
 	}
+
 	m.skipReaders(open, budget, full)
 	topic.TrimOldest(open, excess)
 	m.broker.reclaimer.reclaim(0, nil)
+
 	for _, t := range open {
 		if m.broker.pressure.High(0) {
 			t.EvictGeneratedNames()
@@ -106,10 +111,12 @@ func (m *monitor) unloadIdle(t *topic.Topic, now time.Time, minIdle time.Duratio
 	if err != nil || h == nil {
 		return
 	}
+
 	if !h.topic.SealIdle(now, minIdle) {
 		m.broker.topics.cancelClose(t.Name(), h)
 		return
 	}
+
 	m.broker.backlogs.save(m.broker.ctx, h.topic)
 	m.broker.topics.closeIdle(h)
 }
@@ -128,6 +135,7 @@ func (m *monitor) trim(open []*topic.Topic, budget *space.Budget) {
 			t.Retention().TrimRetained(true)
 		}
 	}
+
 	topic.TrimOldest(open, excess)
 }
 
@@ -140,6 +148,7 @@ func (m *monitor) skipReaders(open []*topic.Topic, budget *space.Budget, full bo
 		m.readers = space.Limit{}
 		return
 	}
+
 	sizes := make([]int64, len(open))
 	total := int64(0)
 	for i, t := range open {
@@ -171,6 +180,7 @@ func (m *monitor) excessAcked(budget *space.Budget) (excess int64, full bool) {
 			kept += summary.Bytes - summary.BacklogBytes
 		}
 	}
+
 	if m.broker.env.DiskFull() {
 		return kept, true // acknowledged data is kept only while there is space
 	}
@@ -192,9 +202,11 @@ func (m *monitor) loadForTrim(excess int64, full bool) {
 		if m.broker.catalog.Retains(summary.Name) {
 			due = due || full
 		}
+
 		return !due || acked(&summary) <= 0 || m.broker.topics.hasHandle(summary.Name)
 	})
 	slices.SortFunc(unloaded, func(a, b edge.TopicSummary) int { return cmp.Compare(acked(&b), acked(&a)) })
+
 	for i := range unloaded[:min(len(unloaded), maxLoadsPerRound)] {
 		name := unloaded[i].Name
 		if t, err := m.broker.Open(m.broker.ctx, name, false); err != nil {
@@ -212,6 +224,7 @@ func (m *monitor) noteStored(bytes int64) {
 	if m.untrimmed.Add(bytes) >= m.trimBytes.Load() {
 		async.Signal(m.trimDue)
 	}
+
 	m.broker.quota.noteStored(bytes)
 }
 
@@ -221,6 +234,7 @@ func (m *monitor) loadForTTL() {
 	if !m.broker.catalog.HasPolicies() {
 		return
 	}
+
 	now := m.broker.opts.Clock().UnixMilli()
 	left := maxLoadsPerRound
 	for _, summary := range m.broker.SummariesWithQueues() {
@@ -228,13 +242,16 @@ func (m *monitor) loadForTTL() {
 			delete(m.ttlAppliedUpTo, summary.Name)
 			continue
 		}
+
 		if left == 0 || m.ttlAppliedUpTo[summary.Name] == summary.End || m.broker.topics.hasHandle(summary.Name) {
 			continue
 		}
+
 		ttl := m.broker.catalog.Effective(summary.Name).TTL
 		if ttl == nil || *ttl <= 0 || summary.LastAppend >= now-*ttl*1000 {
 			continue
 		}
+
 		left--
 		m.ttlAppliedUpTo[summary.Name] = summary.End
 		if t, err := m.broker.Open(m.broker.ctx, summary.Name, false); err != nil {

@@ -34,6 +34,7 @@ func TestUnloadedTopicsAreLoadedForTrimming(t *testing.T) {
 			}
 		}
 	}
+
 	k.Broker.RunMaintenance(0)
 	if n := len(k.Broker.OpenTopics()); n != 12 {
 		t.Fatalf("%d topics are loaded, want 12", n)
@@ -66,6 +67,7 @@ func TestMessagesOfUnloadedTopicsExpire(t *testing.T) {
 	if len(k.Broker.OpenTopics()) != 0 {
 		t.Fatal("the topic is still loaded")
 	}
+
 	now.Advance(time.Hour)
 	k.Broker.RunMaintenance(0)
 	k.Broker.RunMaintenance(0)
@@ -82,6 +84,7 @@ func TestRetainCallbackFollowsPolicies(t *testing.T) {
 	other := k.TopicName("other")
 	check := func(when string, want ...bool) {
 		t.Helper()
+
 		for i, name := range []edge.TopicName{own, wide, other} {
 			if k.Hooks.Retains(name) != want[i] {
 				t.Errorf("%s: unexpected retention for %s: %t", when, name, !want[i])
@@ -117,6 +120,7 @@ func TestRetainedEntriesAreTrimmedWhenStoreIsFull(t *testing.T) {
 	if n := len(topic.Ledgers().Closed); n != 4 {
 		t.Fatalf("got %d closed ledgers, want 4", n)
 	}
+
 	k.SetQuota(400_000)
 	k.Broker.RunMaintenance(0)
 	brokertest.Eventually(t, "half of the ledgers are trimmed", func() bool {
@@ -135,16 +139,19 @@ func TestIdleTopicsAreUnloadedAfterSeekGracePeriod(t *testing.T) {
 	if err := c.Seek(t.Context(), edge.SeekTarget{Position: at[1]}); err != nil {
 		t.Fatal(err)
 	}
+
 	p.Close(nil)
 	k.Broker.RunMaintenance(30 * time.Second)
 	if n := len(k.Broker.OpenTopics()); n != 2 {
 		t.Fatalf("%d topics are loaded, want 2", n)
 	}
+
 	k.Broker.RunMaintenance(3 * time.Minute) // the reader's one-minute grace period is over and the topic is idle
 	k.Broker.RunMaintenance(3 * time.Minute)
 	if n := len(k.Broker.OpenTopics()); n != 0 {
 		t.Fatalf("%d topics are loaded, want 0", n)
 	}
+
 	_, err := topic.AddProducer(t.Context(), edge.ProducerOptions{}, &brokertest.ProducerEvents{}, &brokertest.Peer{})
 	if !errors.Is(err, edge.ErrUnloaded) {
 		t.Fatalf("AddProducer on the unloaded topic: got %v, want ErrUnloaded", err)
@@ -162,6 +169,7 @@ func setDisk(k *brokertest.Kit, capacity, free, overrun int64) {
 		st.DiskLimited = true
 	}
 	k.Hooks.Stats.Store(&hook)
+
 	for range 3 {
 		k.Broker.RunMaintenance(0)
 	}
@@ -191,12 +199,14 @@ type logCounter struct {
 func (l *logCounter) Write(p []byte) (int, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	return l.all.Write(p)
 }
 
 func (l *logCounter) count(text string) int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	return strings.Count(l.all.String(), text)
 }
 
@@ -208,6 +218,7 @@ func failPublish(k *brokertest.Kit, topic *topic.Topic, cause error) {
 	if res := brokertest.Recv(k.T, brokertest.Send(p, brokertest.Message("a"))); res.Err == nil {
 		k.Fatal("a failed write got a receipt")
 	}
+
 	brokertest.Eventually(k.T, "the producer is closed", func() bool { return e.CloseErr() != nil })
 	k.Store.Fail(nil)
 }
@@ -225,6 +236,7 @@ func TestFullStoreTrimsAcknowledgedEntries(t *testing.T) {
 			for _, summary := range k.Broker.Summaries() {
 				n += summary.Bytes
 			}
+
 			return n
 		}
 		k.Broker.RunMaintenance(0)
@@ -232,14 +244,17 @@ func TestFullStoreTrimsAcknowledgedEntries(t *testing.T) {
 			t.Fatalf("before the store is full: %d bytes stored, health %v; want data and no problems",
 				kept(), k.Broker.Health())
 		}
+
 		failPublish(k, to, edge.ErrStoreFull)
 		if why := k.Broker.Health(); len(why) != 1 || !strings.Contains(why[0].Message, "no room") {
 			t.Errorf("health = %v, want one problem about the full store", why)
 		}
+
 		_, err := to.AddProducer(t.Context(), edge.ProducerOptions{}, &brokertest.ProducerEvents{}, &brokertest.Peer{})
 		if !errors.Is(err, edge.ErrQuotaHold) {
 			t.Errorf("producer right after the failure: got %v, want ErrQuotaHold", err)
 		}
+
 		brokertest.Eventually(t, "acknowledged entries are trimmed", func() bool {
 			k.Broker.RunMaintenance(0)
 			return kept() == 0
@@ -255,9 +270,11 @@ func TestFullStoreTrimsAcknowledgedEntries(t *testing.T) {
 		if why := k.Broker.Health(); len(why) != 0 {
 			t.Errorf("health after recovery = %v, want no problems", why)
 		}
+
 		for range 3 {
 			failPublish(k, to, errors.New("a broken disk"))
 		}
+
 		if n := log.count("publishing failed"); n != 2 {
 			t.Errorf("got %d log lines about failures, want 2 (one per kind)", n)
 		}
@@ -279,13 +296,16 @@ func TestTopicWithProtectedBacklogIsLoadedOnce(t *testing.T) {
 	c.Close()
 	now.Advance(time.Hour)
 	k.Broker.RunMaintenance(3 * time.Minute)
+
 	for round, want := range []int{1, 0, 0} {
 		k.Broker.RunMaintenance(0)
 		if n := len(k.Broker.OpenTopics()); n != want {
 			t.Errorf("round %d: %d topics are loaded, want %d", round, n, want)
 		}
+
 		k.Broker.RunMaintenance(3 * time.Minute)
 	}
+
 	if n := k.Topic("waits").Stats().Subscriptions["up"].Backlog; n != 3 {
 		t.Errorf("backlog = %d, want 3", n)
 	}
@@ -316,6 +336,7 @@ func TestNewestAcknowledgedDataIsKept(t *testing.T) {
 	if stored(a) != 2*edgetest.MemRollAfter || stored(b) != edgetest.MemRollAfter {
 		t.Fatalf("%d and %d entries are stored, want none trimmed", stored(a), stored(b))
 	}
+
 	fill(a, 1, 1) // the newest ledger, although its producer's clock went back
 	k.Broker.RunMaintenance(0)
 	brokertest.Barrier(t, k, b)
@@ -324,6 +345,7 @@ func TestNewestAcknowledgedDataIsKept(t *testing.T) {
 	if stored(a) != 3*edgetest.MemRollAfter || stored(b) != 0 {
 		t.Fatalf("%d and %d entries are stored, want only b trimmed", stored(a), stored(b))
 	}
+
 	late, in := k.Subscribe(a, brokertest.Subscription("late", edge.Exclusive))
 	late.Flow(5000)
 	in.Await(t, 3*edgetest.MemRollAfter)
@@ -341,6 +363,7 @@ func TestTopicsThatPublishInTurnAreTrimmedRarely(t *testing.T) {
 		p, _ := k.Producer(list[i], edge.ProducerOptions{})
 		producers = append(producers, p)
 	}
+
 	ledgers := map[[2]int64]bool{}
 	for round := range rounds {
 		for i, p := range producers {
@@ -350,9 +373,11 @@ func TestTopicsThatPublishInTurnAreTrimmedRarely(t *testing.T) {
 			})...)
 			ledgers[[2]int64{int64(i), at[0].Ledger}] = true
 		}
+
 		k.Broker.RunMaintenance(0)
 		brokertest.Barrier(t, k, list[0])
 	}
+
 	if n, limit := len(ledgers), topics*(1+rounds/keptRounds); n <= topics || n > limit {
 		t.Errorf("the topics have had %d ledgers, want between %d and %d", n, topics+1, limit)
 	}
@@ -365,6 +390,7 @@ func TestAcknowledgedDataLeavesRoom(t *testing.T) {
 	topic := k.Topic("a")
 	p, _ := k.Producer(topic, edge.ProducerOptions{})
 	k.PublishAll(p, brokertest.Messages(4*edgetest.MemRollAfter, brokertest.HundredBytes)...)
+
 	for _, ledgers := range []int64{4, 2, 1} {
 		room := ledgers * edgetest.MemRollAfter * entry
 		hook := func(st *edge.StoreStats) {
@@ -395,6 +421,7 @@ func TestTrimmingKeepsUpWithPublishers(t *testing.T) {
 				return bytes <= 1<<20+1<<20+edgetest.MemRollAfter*1000
 			})
 	}
+
 	if topic.Ledgers().Start().Ledger == 0 && topic.Ledgers().Start().Entry == 0 {
 		t.Error("nothing was trimmed")
 	}

@@ -38,9 +38,11 @@ func (b *Broker) saveOrphanedGaps(ctx context.Context, t *topic.Topic) {
 		if len(others) >= maxOrphanedGaps {
 			err = edge.ErrLimit
 		}
+
 		if err == nil {
 			err = async.Wait(ctx, func(done func(error)) { b.store.PutValue(record.key(), value, done) })
 		}
+
 		if err != nil {
 			b.opts.Logger.Error("failed to save the gaps of a deleted topic; they will not be reported to the cloud",
 				"topic", record.Topic,
@@ -56,8 +58,10 @@ func (b *Broker) OrphanedGaps() (all []OrphanedGaps, err error) {
 		if json.Unmarshal(value, &o) == nil {
 			all = append(all, o)
 		}
+
 		return true
 	})
+
 	return all, err
 }
 
@@ -76,5 +80,6 @@ func (b *Broker) deleteStaleGaps() error {
 			b.DeleteOrphanedGaps(&all[i])
 		}
 	}
+
 	return err
 }

@@ -16,22 +16,27 @@ func (b *Broker) CreatePartitions(ctx context.Context, base edge.TopicName, n in
 	if err := catalog.CheckPartitioned(base, n); err != nil {
 		return err
 	}
+
 	if err := b.checkNamespace(base); err != nil {
 		return err
 	}
+
 	if err := cmp.Or(b.roleQuota.CheckTopics(ctx, n), b.checkPartitionMemory(ctx, base, n)); err != nil {
 		return err
 	}
+
 	b.topics.mu.Lock()
 	err := b.topics.checkNamespaceLimitLocked(base, n)
 	b.topics.mu.Unlock()
 	if err != nil {
 		return err
 	}
+
 	err = b.declarePartitioned(ctx, base, n)
 	for i := 0; i < n && err == nil; i++ {
 		_, err = b.Open(ctx, base.WithPartition(i), true)
 	}
+
 	return err
 }
 
@@ -40,9 +45,11 @@ func (b *Broker) checkPartitionMemory(ctx context.Context, base edge.TopicName, 
 	if n == 0 || catalog.IsSystemTopic(ctx) {
 		return nil
 	}
+
 	bytes := int64(n) * recordBytes(base.WithPartition(n)) // without their loaded state, which can be unloaded
 	b.reclaimer.reclaim(bytes, nil)
 	full := b.limiter.Metadata().Admit(memory.OwnerFrom(ctx), memory.KindTopics, bytes)
+
 	return b.pressure.Refuse(full, fmt.Sprintf("%d partitions", n))
 }
 
@@ -53,14 +60,18 @@ func (b *Broker) declarePartitioned(ctx context.Context, base edge.TopicName, n 
 	if err != nil {
 		return err
 	}
+
 	if h.topic != nil {
 		b.topics.cancelClose(base, h)
 		return fmt.Errorf("%w: %s", edge.ErrExists, base)
 	}
+
 	defer b.topics.release(base, h)
+
 	if b.Exists(base) {
 		return fmt.Errorf("%w: %s", edge.ErrExists, base)
 	}
+
 	return b.catalog.AddPartitioned(ctx, base, n)
 }
 
@@ -72,17 +83,21 @@ func (b *Broker) UpdatePartitions(ctx context.Context, base edge.TopicName, n in
 	if err == nil {
 		err = cmp.Or(b.roleQuota.CheckTopics(ctx, n-current), b.checkPartitionMemory(ctx, base, n-current))
 	}
+
 	if err != nil {
 		return err
 	}
+
 	first, err := b.Open(ctx, base.WithPartition(0), true)
 	if err != nil {
 		return err
 	}
+
 	subs := first.Subscriptions().Names()
 	if err := b.catalog.GrowPartitioned(ctx, base, n); err != nil {
 		return err
 	}
+
 	for i := current; i < n; i++ {
 		err := b.WithTopic(ctx, base.WithPartition(i), true, func(t *topic.Topic) error {
 			return ensureSubscriptions(ctx, t, subs)
@@ -91,6 +106,7 @@ func (b *Broker) UpdatePartitions(ctx context.Context, base edge.TopicName, n in
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -100,6 +116,7 @@ func ensureSubscriptions(ctx context.Context, t *topic.Topic, subs []string) err
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -109,15 +126,18 @@ func (b *Broker) DeletePartitions(ctx context.Context, base edge.TopicName, forc
 	if !ok {
 		return fmt.Errorf("%w: Partitioned Topic %s not found", edge.ErrTopicNotFound, base)
 	}
+
 	names := make([]edge.TopicName, n)
 	for i := range names {
 		names[i] = base.WithPartition(i)
 	}
+
 	return b.tasks.RunDetached(ctx, func(ctx context.Context) error {
 		handles, err := b.sealAll(ctx, names, force)
 		if err != nil {
 			return err
 		}
+
 		err = b.catalog.DeletePartitioned(ctx, base)
 		for i, h := range handles {
 			if err == nil {
@@ -126,9 +146,11 @@ func (b *Broker) DeletePartitions(ctx context.Context, base edge.TopicName, forc
 				b.topics.unseal(names[i], h)
 			}
 		}
+
 		if err != nil {
 			return err
 		}
+
 		return b.deleteTopicMetadata(ctx, base)
 	})
 }

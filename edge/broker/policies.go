@@ -16,6 +16,7 @@ func (b *Broker) UpdatePolicies(ctx context.Context, scope string, change func(*
 		if err := b.catalog.UpdatePolicies(ctx, scope, change); err != nil {
 			return err
 		}
+
 		for _, t := range b.topics.snapshot() {
 			name := t.Name().Source()
 			base, _ := name.Partition()
@@ -23,6 +24,7 @@ func (b *Broker) UpdatePolicies(ctx context.Context, scope string, change func(*
 				t.ApplyPolicies()
 			}
 		}
+
 		return nil
 	})
 }
@@ -33,7 +35,9 @@ func (b *Broker) UpdateTenant(ctx context.Context, name string, t catalog.Tenant
 	if err := b.catalog.PutTenant(ctx, name, t); err != nil {
 		return err
 	}
+
 	b.ApplyPermissions()
+
 	return nil
 }
 

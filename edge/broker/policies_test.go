@@ -17,14 +17,17 @@ func TestAutoTopicCreationPolicy(t *testing.T) {
 		return k.Broker.PartitionMetadata(t.Context(), k.TopicName(name), create)
 	}
 	k.Topic("plain")
+
 	for name, want := range map[string]int{"plain": 0, "a": 2, "b-DLQ": 0, "b-RETRY": 0, "c-partition-0": 0} {
 		if n, err := ask(name, true); n != want || err != nil {
 			t.Errorf("%s has %d partitions: %v", name, n, err)
 		}
 	}
+
 	if n, err := ask("a", false); n != 2 || err != nil || !k.Broker.Exists(k.TopicName("a-partition-1")) {
 		t.Errorf("existing topic has %d partitions, error %v; want 2", n, err)
 	}
+
 	for rule, want := range map[catalog.AutoTopics]int{
 		{Allow: true}:                          2,
 		{Allow: true, Type: catalog.AutoPlain}: 0,
@@ -38,6 +41,7 @@ func TestAutoTopicCreationPolicy(t *testing.T) {
 			brokertest.WantErr(t, "not allowed", err, edge.ErrTopicNotFound)
 			continue
 		}
+
 		if n != want || err != nil || !k.Broker.AutoCreates(k.TopicName(name)) {
 			t.Errorf("policy %+v: got %d partitions, error %v", rule, n, err)
 		}
@@ -53,6 +57,7 @@ func TestNamespaceTopicLimit(t *testing.T) {
 	if err := k.Broker.CreatePartitions(t.Context(), k.TopicName("p"), 2); err != nil {
 		t.Fatal(err)
 	}
+
 	_, err := k.Broker.Open(t.Context(), k.TopicName("b"), true)
 	brokertest.WantErr(t, "topic above the limit", err, edge.ErrLimit)
 	k.Topic("a")
@@ -73,16 +78,19 @@ func TestPropertiesOfPartitionedTopics(t *testing.T) {
 		}
 	}
 	brokertest.WantErr(t, "missing topic", note(a, "k", "v"), edge.ErrTopicNotFound)
+
 	for _, name := range []edge.TopicName{a, longer} {
 		if err := k.Broker.CreatePartitions(ctx, name, 1); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	for _, key := range []string{"k", "l"} {
 		if err := note(longer, key, "v"); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	has(a, 0, "at first")
 	brokertest.WantErr(t, "oversized value", note(longer, "m", strings.Repeat("x", 40_000)), edge.ErrLimit)
 	k.Restart(nil)
@@ -90,8 +98,10 @@ func TestPropertiesOfPartitionedTopics(t *testing.T) {
 	if err := k.Broker.DeletePartitions(ctx, longer, false); err != nil {
 		t.Fatal(err)
 	}
+
 	if err := k.Broker.CreatePartitions(ctx, longer, 1); err != nil {
 		t.Fatal(err)
 	}
+
 	has(longer, 0, "after recreation")
 }

@@ -120,6 +120,7 @@ func (q *storeQuota) err(cause string, hold bool) error {
 	if q.broker.opts.WhenFull == FullFail && !hold {
 		sentinel = edge.ErrQuotaFail
 	}
+
 	return edge.WithHint(sentinel, "The store is full, because %s; wayside status shows what holds the space", cause)
 }
 
@@ -130,6 +131,7 @@ func noRoom(budget *space.Budget) string {
 	if budget.DiskLimited {
 		return "there is no room on the disk"
 	}
+
 	return "there is no room within storage.file_limit"
 }
 
@@ -138,10 +140,12 @@ func noRoom(budget *space.Budget) string {
 func (q *storeQuota) noteHeld(need int64, lasting bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
+
 	if lasting {
 		q.heldAt = time.Now()
 		q.heldBelow = need
 	}
+
 	if time.Since(q.trimmedAt) >= trimInterval {
 		q.trimmedAt = time.Now()
 		async.Signal(q.broker.monitor.trimDue)
@@ -152,6 +156,7 @@ func (q *storeQuota) noteHeld(need int64, lasting bool) {
 func (q *storeQuota) holdsForSpace(budget *space.Budget) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
+
 	return time.Since(q.heldAt) < heldTimeout && budget.FreeBytes < q.heldBelow
 }
 
@@ -191,11 +196,13 @@ func (q *storeQuota) enforce() *space.Budget {
 	case budget.Capacity > 0:
 		q.dropExcess(budget)
 	}
+
 	if hold {
 		for _, t := range q.broker.topics.snapshot() {
 			t.Retention().EnforceStoreQuota()
 		}
 	}
+
 	return budget
 }
 
@@ -245,6 +252,7 @@ func (q *storeQuota) dropIfStuck(budget *space.Budget) {
 		q.dropOldest(budget, summaries, 0, max(backlog-budget.QueueBytes-budget.Overrun, 0), 0)
 		stuck = false
 	}
+
 	q.wasStuck = stuck
 }
 
@@ -257,8 +265,10 @@ func (q *storeQuota) backlogs() (summaries []edge.TopicSummary, total int64) {
 		if t := q.broker.topics.loaded(r.Name); t != nil {
 			r.BacklogBytes = min(r.BacklogBytes, t.Retention().BacklogBytes())
 		}
+
 		total += r.BacklogBytes
 	}
+
 	return summaries, total
 }
 
@@ -275,10 +285,12 @@ func (q *storeQuota) dropOldest(budget *space.Budget, summaries []edge.TopicSumm
 	for i := range summaries {
 		sizes = append(sizes, summaries[i].BacklogBytes)
 	}
+
 	share := budget.TopicBacklog(sizes, target)
 
 	// The smallest go first, so that a rule that is stuck does not use up what is spared.
 	slices.SortFunc(summaries, func(a, b edge.TopicSummary) int { return cmp.Compare(a.BacklogBytes, b.BacklogBytes) })
+
 	for _, summary := range summaries {
 		if summary.BacklogBytes <= share {
 			continue

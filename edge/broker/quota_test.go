@@ -25,6 +25,7 @@ func TestDropOldestSparesALimitedInputOfRules(t *testing.T) {
 	if err := topic.Subscriptions().Ensure(t.Context(), rule); err != nil {
 		t.Fatal(err)
 	}
+
 	p, _ := k.Producer(topic, edge.ProducerOptions{})
 	backlog := func(name string) int64 { return topic.SubscriptionStats(name).Backlog }
 
@@ -34,6 +35,7 @@ func TestDropOldestSparesALimitedInputOfRules(t *testing.T) {
 	if backlog(rule) != 100 || backlog("s") > 36 {
 		t.Fatalf("the rule has %d entries and the client %d, want 100 and at most 36", backlog(rule), backlog("s"))
 	}
+
 	if holders := k.Broker.Holders(false); len(holders) == 0 || holders[0].Name != "s" {
 		t.Errorf("the holders are %+v, want the client first", holders)
 	}
@@ -41,6 +43,7 @@ func TestDropOldestSparesALimitedInputOfRules(t *testing.T) {
 	for _, m := range brokertest.Messages(20, func(_ int, m *edge.Message) { m.Data = make([]byte, 1<<20) }) {
 		k.PublishAll(p, m)
 	}
+
 	k.Broker.RunMaintenance(0)
 	if backlog(rule) == 120 {
 		t.Fatal("a rule that does not advance keeps its whole backlog")
@@ -56,6 +59,7 @@ func burstKit(t *testing.T, full broker.FullPolicy) (*brokertest.Kit, *topic.Pro
 	topic := k.Topic("burst")
 	k.Subscribe(topic, brokertest.Subscription("s", edge.Exclusive))
 	p, e := k.Producer(topic, edge.ProducerOptions{})
+
 	return k, p, e
 }
 
@@ -65,9 +69,11 @@ func TestBurstStopsAtQuota(t *testing.T) {
 	if e.CloseErr() != nil {
 		t.Fatalf("producer closed below the quota: %v", e.CloseErr())
 	}
+
 	for range 1 + 1000/64 + 1 { // the last message that fits, plus one check interval
 		brokertest.Recv(t, brokertest.Send(p, brokertest.Messages(1, brokertest.HundredBytes)[0]))
 	}
+
 	brokertest.Eventually(t, "the producer is closed", func() bool {
 		return errors.Is(e.CloseErr(), edge.ErrQuotaHold)
 	})
@@ -114,6 +120,7 @@ func TestDropOldestOnAFilledDiskGivesUpOnlyWhatNewMessagesTake(t *testing.T) {
 	if !errors.Is(err, edge.ErrQuotaHold) {
 		t.Fatalf("new producer: got %v, want it to wait", err)
 	}
+
 	setDisk(k, 2_000, 0, 0)
 	wantDropped(10)
 	setDisk(k, 1<<20, 0, 0) // the capacity says nothing about who took the space
@@ -155,16 +162,19 @@ func TestQuotaReleasesProducersAsBacklogDrains(t *testing.T) {
 		return errors.Is(events.CloseErr(), edge.ErrQuotaFail)
 	})
 	in.Await(t, 20)
+
 	for n := range 50 { // each acknowledgement makes room for exactly one message
 		k.Ack(c, in.From(n)[0])
 		// A quota check that began before the acknowledgement may still close the new producer.
 		brokertest.Eventually(t, "the message is stored", func() bool {
 			p, _ := k.Producer(topic, edge.ProducerOptions{})
 			defer p.Close(nil)
+
 			err := brokertest.Recv(t, brokertest.Send(p, brokertest.Messages(1, brokertest.HundredBytes)[0])).Err
 			if !errors.Is(err, edge.ErrClosed) {
 				k.Must(err)
 			}
+
 			return err == nil
 		})
 		in.Await(t, 21+n)
@@ -174,6 +184,7 @@ func TestQuotaReleasesProducersAsBacklogDrains(t *testing.T) {
 			t.Fatalf("round %d: got %v, want ErrQuotaFail", n, err)
 		}
 	}
+
 	if st := k.Broker.Stats().Store; st.BacklogBytes != st.Quota {
 		t.Errorf("backlog = %d bytes, want %d", st.BacklogBytes, st.Quota)
 	}
@@ -196,6 +207,7 @@ func TestDropOldestKeepsBacklogWithinQuota(t *testing.T) {
 			u, _ := k.Broker.Memory().Usage(s)
 			sum += u
 		}
+
 		return sum
 	}
 	var early int64
@@ -205,13 +217,16 @@ func TestDropOldestKeepsBacklogWithinQuota(t *testing.T) {
 		if live := topic.Stats().BacklogSize; live >= quota {
 			t.Fatalf("backlog = %d bytes after %d messages, want less than the quota", live, i+100)
 		}
+
 		if i == n/3 {
 			early = used()
 		}
 	}
+
 	if late := used(); late > early+early/4+64<<10 {
 		t.Errorf("memory grew from %d to %d bytes", early, late)
 	}
+
 	backlog := topic.Stats().Subscriptions["never"].Backlog
 	if dropped := k.Broker.Stats().Dropped; dropped+backlog != n || dropped == 0 {
 		t.Errorf("%d dropped and %d in the backlog, want some drops and a total of %d", dropped, backlog, n)
@@ -228,6 +243,7 @@ func fillHiddenLog(k *brokertest.Kit, name edge.TopicName, size int, cursors ...
 			func(_ edge.Entry, err error) { done <- err })
 		err = brokertest.Recv(k.T, done)
 	}
+
 	if err != nil {
 		k.Fatal(err)
 	}
@@ -246,6 +262,7 @@ func TestQueuesCountTowardTheQuotaButTablesNotTowardKeepAcked(t *testing.T) {
 		t.Errorf("%d entries are stored and the producer got %v, want no effect of the table",
 			entries, events.CloseErr())
 	}
+
 	k.Subscribe(topic, brokertest.Subscription("s", edge.Exclusive))
 	k.PublishAll(p, brokertest.Messages(5, brokertest.HundredBytes)...)
 	fillHiddenLog(k, edge.QueueLogName("test", "1"), 1000, "c")

@@ -40,6 +40,7 @@ func (b *Broker) Reserve(c *memory.Client, n int64, object string) (memory.Charg
 	c.AwaitEvicted(n, evictionTimeout)
 	charge := c.NewCharge()
 	err := b.Grow(&charge, n, object)
+
 	return charge, err
 }
 
@@ -75,6 +76,7 @@ func (r *reclaimer) reclaim(n int64, keep *topic.Topic) {
 		} else if done := make(chan struct{}); r.pass.CompareAndSwap(nil, &done) {
 			defer close(done)
 			defer r.pass.Store(nil)
+
 			r.runPass(n, keep)
 			return
 		}
@@ -85,6 +87,7 @@ func (r *reclaimer) runPass(n int64, keep *topic.Topic) {
 	if !r.broker.pressure.High(n) || time.Since(r.lastFailed) < r.backoff(n) {
 		return
 	}
+
 	loaded := r.broker.topics.snapshot()
 	r.scanned = len(loaded)
 	idle := slices.DeleteFunc(loaded, func(t *topic.Topic) bool {
@@ -100,6 +103,7 @@ func (r *reclaimer) runPass(n int64, keep *topic.Topic) {
 	for len(idle) > 0 && r.broker.pressure.High(n) {
 		idle = r.unloadBatch(idle)
 	}
+
 	if r.broker.pressure.High(n) {
 		r.lastFailed = time.Now()
 	}
@@ -116,6 +120,7 @@ func (r *reclaimer) backoff(n int64) time.Duration {
 	if limiter := r.broker.limiter; limiter.FitsClients(n + limiter.Budget().LowWater) {
 		return longest
 	}
+
 	return min(longest, time.Duration(r.scanned-cheapScan)*perTopic)
 }
 
@@ -125,15 +130,18 @@ func (r *reclaimer) unloadBatch(idle []*topic.Topic) (rest []*topic.Topic) {
 	goal := r.broker.limiter.Budget().UnloadBatch // bytes
 	var unloading sync.WaitGroup
 	defer unloading.Wait()
+
 	var freed int64
 	for i, t := range idle {
 		if i == maxTopics || freed >= goal {
 			return idle[i:]
 		}
+
 		bytes, _ := t.MemoryUse()
 		freed += bytes
 		unloading.Go(func() { r.broker.topics.evict(t) })
 	}
+
 	return nil
 }
 
@@ -147,6 +155,7 @@ func spareAwaited(idle []*topic.Topic, limit int64) []*topic.Topic {
 			idle = slices.Delete(idle, i, i+1)
 		}
 	}
+
 	return idle
 }
 

@@ -47,9 +47,11 @@ func corrupt(k *brokertest.Kit, pattern, text string) {
 			found = found || bytes.Contains(b, []byte(text))
 			k.Must(os.WriteFile(path, bytes.ReplaceAll(b, []byte(text), []byte(text[:len(text)-1]+"\xff")), 0o600))
 		}
+
 		if !found {
 			k.Fatalf("%q is not in %s", text, pattern)
 		}
+
 		return dir
 	})
 }
@@ -69,6 +71,7 @@ var features = map[string]func(k *brokertest.Kit) (verify func()){
 		k.Put(p, "a=1", "b=1", "a=2")
 		k.MustCompact(topic)
 		k.Must(topic.Retention().TrimNow(k.Context(), false))
+
 		return func() { wantBodies(k, k.ReadAll(k.Topic("compacted"), brokertest.CompactedReader("r")), "b=1", "a=2") }
 	},
 	"transactions": func(k *brokertest.Kit) func() {
@@ -80,8 +83,10 @@ var features = map[string]func(k *brokertest.Kit) (verify func()){
 			k.PublishIn(p, id, body)
 			k.MustEnd(id, body == "committed")
 		}
+
 		open := k.Begin(time.Hour, []string{topic.Name().String()})
 		k.PublishIn(p, open, "open")
+
 		return func() {
 			topic := k.Topic("txn")
 			c, in := k.Subscribe(topic, brokertest.Subscription("s", edge.Exclusive))
@@ -99,6 +104,7 @@ var features = map[string]func(k *brokertest.Kit) (verify func()){
 		m.Meta.DeliverAt = time.Now().Add(time.Hour).UnixMilli()
 		k.Must(brokertest.Recv(k.T, brokertest.Send(p, m)).Err)
 		k.Publish(p, "now")
+
 		return func() {
 			topic := k.Topic("delayed")
 			c, in := k.Subscribe(topic, brokertest.Subscription("s", edge.Shared))
@@ -112,14 +118,17 @@ var features = map[string]func(k *brokertest.Kit) (verify func()){
 	"partitions": func(k *brokertest.Kit) func() {
 		base := k.TopicName("parts")
 		k.Must(k.Broker.CreatePartitions(k.Context(), base, 3))
+
 		for i := range 3 {
 			p, _ := k.Producer(k.Topic(base.WithPartition(i).String()), edge.ProducerOptions{})
 			k.Publish(p, brokertest.Numbers(i, 1)...)
 		}
+
 		return func() {
 			if n, _ := k.Broker.Catalog().Partitions(base); n != 3 {
 				k.Errorf("%d partitions, want 3", n)
 			}
+
 			for i := range 3 {
 				wantBodies(k, k.ReadAll(k.Topic(base.WithPartition(i).String()), brokertest.CompactedReader("r")),
 					brokertest.Numbers(i, 1)...)
@@ -146,6 +155,7 @@ func TestFeaturesSurviveRecovery(t *testing.T) {
 				k.Must(err)
 				_, err = f.WriteAt(make([]byte, 4096), 0)
 				k.Must(errors.Join(err, f.Close()))
+
 				return dir
 			})
 		},
@@ -163,8 +173,10 @@ func TestFeaturesSurviveRecovery(t *testing.T) {
 			for feature, setUp := range features {
 				verify[feature] = setUp(k)
 			}
+
 			event(k)
 			k.Restart(brokertest.WithCompaction) // repairs must be durable
+
 			for feature, check := range verify {
 				t.Log(feature)
 				check()
@@ -218,6 +230,7 @@ func TestCorruptPolicyRetainsEverything(t *testing.T) {
 		if !slices.ContainsFunc(k.Broker.Health(), func(p edge.Problem) bool { return p.Code == "metadata_lost" }) {
 			t.Errorf("health is %v", k.Broker.Health())
 		}
+
 		k.Must(k.Topic("retained").Retention().TrimNow(t.Context(), false))
 		if n := k.Topic("retained").Stats().Entries; n != 1 {
 			t.Errorf("%d entries are left, want 1", n)
@@ -234,6 +247,7 @@ func TestInactiveTopicIsKeptForItsRetentionTime(t *testing.T) {
 	p, _ := k.Producer(k.Topic("t"), edge.ProducerOptions{})
 	k.Publish(p, brokertest.Numbers(0, 10)...)
 	k.Restart(nil)
+
 	for _, minutes := range []time.Duration{0, 1, 59, 61} {
 		k.Broker.RunMaintenance(minutes * time.Minute)
 		if got, want := k.Broker.Exists(k.TopicName("t")), minutes < 60; got != want {
@@ -265,9 +279,11 @@ func TestDeleteWithoutForceSparesLatePublishes(t *testing.T) {
 	if err := brokertest.Recv(t, deleted); !errors.Is(err, edge.ErrTopicInUse) {
 		t.Errorf("delete: %v, want ErrTopicInUse", err)
 	}
+
 	if n, _ := k.Broker.Catalog().Partitions(base); n != 2 || len(k.Broker.Names(brokertest.DefaultNamespace)) != 2 {
 		t.Fatalf("%d partitions and topics %v are left", n, k.Broker.Names(brokertest.DefaultNamespace))
 	}
+
 	k.Publish(p, "later")
 }
 
@@ -283,6 +299,7 @@ func TestDeleteWithoutForceKeepsTopicThatFailsToOpen(t *testing.T) {
 	if err := k.Broker.Delete(t.Context(), k.TopicName("t"), false); err == nil || !k.Broker.Exists(k.TopicName("t")) {
 		t.Fatalf("the topic was deleted: %v", err)
 	}
+
 	k.Must(k.Broker.Delete(t.Context(), k.TopicName("t"), true))
 }
 
@@ -300,6 +317,7 @@ func TestPolicyChangeOutlivesItsCaller(t *testing.T) {
 	if !errors.Is(err, context.Canceled) {
 		t.Fatalf("first change: %v", err)
 	}
+
 	second := make(chan error, 1)
 	var started atomic.Bool
 	go func() {
@@ -328,6 +346,7 @@ func blockedOnMutexIn(function string) bool {
 			return true
 		}
 	}
+
 	return false
 }
 
@@ -349,11 +368,13 @@ func TestCorruptValuesAreReplacedOnAFullDisk(t *testing.T) {
 		corrupt = append(corrupt, key)
 		return true
 	}))
+
 	for _, key := range corrupt { // a store skips corrupt values
 		done := make(chan error, 1)
 		k.Store.PutValue(key, nil, func(err error) { done <- err })
 		k.Must(brokertest.Recv(t, done))
 	}
+
 	k.Hooks.Stats.Store(new(func(st *edge.StoreStats) { st.Damage.Values = corrupt }))
 	k.Store.Fail(edge.ErrStoreFull)
 	k.Start(nil)
@@ -361,6 +382,7 @@ func TestCorruptValuesAreReplacedOnAFullDisk(t *testing.T) {
 	if n, _ := k.Broker.Catalog().Partitions(k.TopicName("parts")); n != 3 || !k.Hooks.Retains(k.TopicName("txn")) {
 		t.Errorf("%d partitions, messages retained: %v; want 3 and true", n, k.Hooks.Retains(k.TopicName("txn")))
 	}
+
 	topic := k.Topic("txn")
 	c, in := k.Subscribe(topic, brokertest.Subscription("s", edge.Exclusive))
 	c.Flow(10)

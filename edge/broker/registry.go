@@ -47,6 +47,7 @@ func (h *topicHandle) openTopicLocked() *topic.Topic {
 	if h.closing || !async.IsClosed(h.ready) {
 		return nil
 	}
+
 	return h.topic
 }
 
@@ -54,9 +55,11 @@ func (h *topicHandle) openTopicLocked() *topic.Topic {
 func (r *registry) loaded(name edge.TopicName) *topic.Topic {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	if h := r.handles[name]; h != nil && async.IsClosed(h.ready) {
 		return h.topic
 	}
+
 	return nil
 }
 
@@ -65,15 +68,18 @@ func (r *registry) loaded(name edge.TopicName) *topic.Topic {
 func (r *registry) finishLoad(name edge.TopicName, h *topicHandle, creator *memory.Owner) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	if h.creating {
 		r.creating--
 	}
+
 	if h.err != nil {
 		delete(r.handles, name)
 	} else {
 		r.addLocked(name, creator)
 		h.topic.Activate(r.known[name].Owner())
 	}
+
 	close(h.ready)
 }
 
@@ -86,6 +92,7 @@ func (r *registry) evict(t *topic.Topic) {
 		r.mu.Unlock()
 		return
 	}
+
 	h.closing = true
 	r.mu.Unlock()
 	r.closeIdle(h)
@@ -97,6 +104,7 @@ func (r *registry) closeIdle(h *topicHandle) {
 	if err := h.topic.Close(context.Background(), edge.ErrUnloaded); err != nil {
 		r.broker.opts.Logger.Error("failed to unload an idle topic", "topic", name.String(), "err", err)
 	}
+
 	r.release(name, h)
 }
 
@@ -104,6 +112,7 @@ func (r *registry) closeIdle(h *topicHandle) {
 func (r *registry) markDeleted(name edge.TopicName) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	r.removeLocked(name)
 }
 
@@ -111,6 +120,7 @@ func (r *registry) markDeleted(name edge.TopicName) {
 func (r *registry) count() int {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	return len(r.known) - len(r.queues)
 }
 
@@ -118,8 +128,10 @@ func (r *registry) count() int {
 func (r *registry) close() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	wasOpen := !r.closed
 	r.closed = true
+
 	return wasOpen
 }
 
@@ -130,9 +142,11 @@ func (r *registry) lookupOrReserve(
 ) (handle *topicHandle, reserved bool, wait <-chan struct{}, err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	if r.closed {
 		return nil, false, nil, edge.ErrClosing
 	}
+
 	if h, ok := r.handles[name]; ok {
 		switch {
 		case h.closing:
@@ -140,19 +154,24 @@ func (r *registry) lookupOrReserve(
 		case !async.IsClosed(h.ready):
 			wait = h.ready
 		}
+
 		return h, false, wait, nil
 	}
+
 	_, known := r.known[name]
 	if !known {
 		if err := r.checkCreateLocked(name, create); err != nil {
 			return nil, false, nil, err
 		}
 	}
+
 	handle = &topicHandle{ready: make(chan struct{}), released: make(chan struct{}), creating: !known}
 	if handle.creating {
 		r.creating++
 	}
+
 	r.handles[name] = handle
+
 	return handle, true, nil, nil
 }
 
@@ -161,33 +180,41 @@ func (r *registry) checkCreateLocked(name edge.TopicName, create bool) error {
 	if err := r.broker.checkNamespace(name); err != nil {
 		return err
 	}
+
 	base, index := name.Partition()
 	declared := false
 	if n, ok := r.broker.catalog.Partitions(base); ok && index >= 0 {
 		if index >= n {
 			return fmt.Errorf("%w: Topic not found %s", edge.ErrTopicNotFound, name)
 		}
+
 		// partitions of a declared topic are created on demand
 		create = true
 		declared = true
 	}
+
 	if _, ok := r.broker.catalog.Partitions(name); ok {
 		return fmt.Errorf("%w: %s is partitioned: use one of its partitions", edge.ErrNotAllowed, name)
 	}
+
 	if !create {
 		return fmt.Errorf("%w: Topic not found %s", edge.ErrTopicNotFound, name)
 	}
+
 	if name.IsRouteQueue() {
 		return nil
 	}
+
 	if len(r.known)-len(r.queues)+r.creating >= r.broker.opts.Topics {
 		return r.broker.pressure.LimitReached(
 			"Cannot create %s: the broker has reached its maximum of %d topics; delete some",
 			name, r.broker.opts.Topics)
 	}
+
 	if declared {
 		return nil
 	}
+
 	return r.checkNamespaceLimitLocked(name, 1)
 }
 
@@ -197,17 +224,20 @@ func (r *registry) checkNamespaceLimitLocked(name edge.TopicName, more int) erro
 	if limit == nil || *limit <= 0 {
 		return nil
 	}
+
 	total := more
 	for n := range r.known {
 		if n.NamespaceName() == name.NamespaceName() && !n.IsRouteQueue() {
 			total++
 		}
 	}
+
 	if total > int(*limit) {
 		return r.broker.pressure.LimitReached(
 			"Exceed maximum number of topics in namespace %s, which is %d; delete some, or change its policy",
 			name.NamespaceName(), *limit)
 	}
+
 	return nil
 }
 
@@ -229,8 +259,10 @@ func (r *registry) beginClose(ctx context.Context, name edge.TopicName, hold boo
 			close(h.ready)
 			r.handles[name] = h
 			r.mu.Unlock()
+
 			return h, nil
 		}
+
 		wait := h.ready
 		if h.closing {
 			wait = h.released
@@ -239,7 +271,9 @@ func (r *registry) beginClose(ctx context.Context, name edge.TopicName, hold boo
 			r.mu.Unlock()
 			return h, nil
 		}
+
 		r.mu.Unlock()
+
 		select {
 		case <-wait:
 		case <-ctx.Done():
@@ -255,6 +289,7 @@ func (r *registry) release(name edge.TopicName, h *topicHandle) {
 	if !name.IsPersistent() {
 		r.removeLocked(name)
 	}
+
 	close(h.released)
 	r.mu.Unlock()
 }
@@ -274,6 +309,7 @@ func (r *registry) unseal(name edge.TopicName, h *topicHandle) {
 		r.release(name, h)
 		return
 	}
+
 	h.topic.Unseal()
 	r.cancelClose(name, h)
 }
@@ -283,12 +319,14 @@ func (r *registry) addLocked(name edge.TopicName, owner *memory.Owner) {
 	if r.known[name] != nil {
 		return
 	}
+
 	record := r.broker.limiter.Metadata().NewOwnedCharge(owner, memory.KindTopics)
 	record.Set(recordBytes(name))
 	r.known[name] = &record
 	if name.IsRouteQueue() {
 		r.queues = append(r.queues, name)
 	}
+
 	for w := range r.watchers {
 		w.notifyLocked(name, true)
 	}
@@ -300,10 +338,12 @@ func (r *registry) removeLocked(name edge.TopicName) {
 	if record == nil {
 		return
 	}
+
 	record.Release()
 	delete(r.known, name)
 	r.queues = slices.DeleteFunc(r.queues, func(queue edge.TopicName) bool { return queue == name })
 	r.broker.roleQuota.Release(catalog.Resource{Topic: name})
+
 	for w := range r.watchers {
 		w.notifyLocked(name, false)
 	}
@@ -313,12 +353,14 @@ func (r *registry) removeLocked(name edge.TopicName) {
 func (r *registry) snapshot() []*topic.Topic {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	ts := make([]*topic.Topic, 0, len(r.handles))
 	for _, h := range r.handles {
 		if t := h.openTopicLocked(); t != nil {
 			ts = append(ts, t)
 		}
 	}
+
 	return ts
 }
 
@@ -326,12 +368,14 @@ func (r *registry) snapshot() []*topic.Topic {
 func (r *registry) handleNames() []edge.TopicName {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	return slices.Collect(maps.Keys(r.handles))
 }
 
 func (r *registry) hasHandle(name edge.TopicName) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	return r.handles[name] != nil
 }
 
@@ -342,6 +386,7 @@ func (r *registry) namesLocked(namespace string) []edge.TopicName {
 			names = append(names, n)
 		}
 	}
+
 	return names
 }
 

@@ -17,12 +17,15 @@ func TestOpenTopicsCountOnceAgainstTheLimit(t *testing.T) {
 	for _, name := range []string{"a", "b", "c"} {
 		k.Topic(name)
 	}
+
 	if _, err := k.Broker.Open(t.Context(), k.TopicName("d"), true); !errors.Is(err, edge.ErrLimit) {
 		t.Fatalf("fourth topic: got %v, want ErrLimit", err)
 	}
+
 	if err := k.Broker.Delete(t.Context(), k.TopicName("a"), false); err != nil {
 		t.Fatal(err)
 	}
+
 	k.Topic("d")
 }
 
@@ -43,9 +46,11 @@ func TestCloseWaitsForOpen(t *testing.T) {
 	if err := brokertest.Recv(t, opened); err != nil {
 		t.Fatal(err)
 	}
+
 	if err := brokertest.Recv(t, closed); err != nil {
 		t.Fatal(err)
 	}
+
 	k.Hooks.Open.Store(nil)
 	if _, err := k.Store.OpenLog(k.TopicName("late"), nil); err != nil {
 		t.Fatalf("the log was left open: %v", err)
@@ -61,6 +66,7 @@ func TestCloseWaitsForUnload(t *testing.T) {
 	closed := brokertest.GoErr(func() error { return k.Broker.Close(context.Background()) })
 	brokertest.WantBlocked(t, "close", closed)
 	k.Store.Release()
+
 	for _, ch := range []<-chan error{closed, unloaded} {
 		if err := brokertest.Recv(t, ch); err != nil {
 			t.Fatal(err)
@@ -81,6 +87,7 @@ func TestUnloadCompletesAfterCancel(t *testing.T) {
 	if err := brokertest.Recv(t, unloaded); !errors.Is(err, context.Canceled) {
 		t.Fatal(err)
 	}
+
 	opened := brokertest.GoErr(func() error {
 		_, err := k.Broker.Open(context.Background(), k.TopicName("slow"), true)
 		return err
@@ -101,6 +108,7 @@ func TestDeleteCompletesAfterCancel(t *testing.T) {
 	if err := k.Broker.Unload(t.Context(), k.TopicName("gone")); err != nil {
 		t.Fatal(err)
 	}
+
 	k.Store.Hold()
 	ctx, cancel := context.WithCancel(t.Context())
 	deleted := brokertest.GoErr(func() error { return k.Broker.Delete(ctx, k.TopicName("gone"), false) })
@@ -109,6 +117,7 @@ func TestDeleteCompletesAfterCancel(t *testing.T) {
 	if err := brokertest.Recv(t, deleted); !errors.Is(err, context.Canceled) {
 		t.Fatal(err)
 	}
+
 	opened := brokertest.GoErr(func() error {
 		_, err := k.Broker.Open(context.Background(), k.TopicName("gone"), true)
 		return err
@@ -118,9 +127,11 @@ func TestDeleteCompletesAfterCancel(t *testing.T) {
 	if err := brokertest.Recv(t, opened); err != nil {
 		t.Fatal(err)
 	}
+
 	if n := created.Load(); n != 2 {
 		t.Fatalf("the topic was created %d times, want 2", n)
 	}
+
 	if got := k.Topic("gone").Subscriptions().Names(); len(got) != 1 {
 		t.Fatalf("subscriptions of the new topic = %v, want one", got)
 	}
@@ -139,6 +150,7 @@ func TestHiddenLogsAreNotTopics(t *testing.T) {
 	if n := len(k.Broker.Names("")) + len(k.Broker.Summaries()) + len(k.Broker.OpenTopics()); n != 0 {
 		t.Errorf("the broker lists %v and has loaded %d topics", k.Broker.Summaries(), len(k.Broker.OpenTopics()))
 	}
+
 	if st := k.Store.Summaries(); len(st) != 2 || st[0].BacklogBytes != 100 || st[1].Bytes != 100 {
 		t.Errorf("the store has %+v, want both logs unchanged", st)
 	}

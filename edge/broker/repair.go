@@ -24,6 +24,7 @@ func (b *Broker) replaceCorruptValues() (edge.KV, error) {
 			value, err = txn.RebuildRecord(id, b.scanAllTopics)
 			action = "the transaction is aborted, unless a topic has already committed it"
 		}
+
 		if err == nil {
 			err = async.Wait(b.ctx, func(done func(error)) { b.store.PutValue(key, value, done) })
 			if errors.Is(err, edge.ErrStoreFull) {
@@ -31,11 +32,14 @@ func (b *Broker) replaceCorruptValues() (edge.KV, error) {
 				err = nil
 			}
 		}
+
 		if err != nil && !errors.Is(err, edge.ErrBadRequest) { // ErrBadRequest: the key itself is corrupt
 			return nil, fmt.Errorf("replace corrupt value %q: %w", key, err)
 		}
+
 		b.opts.Logger.Error("metadata is corrupt and lost", "key", key, "action", action)
 	}
+
 	return overlayKV{b.store, unsaved}, nil
 }
 
@@ -52,6 +56,7 @@ func (o overlayKV) ScanValues(prefix string, visit func(key string, value []byte
 			return nil
 		}
 	}
+
 	return o.KV.ScanValues(prefix, visit)
 }
 
@@ -62,6 +67,7 @@ func (b *Broker) scanAllTopics(visit func(edge.TopicName, edge.Position, *edge.E
 		if err != nil {
 			return err
 		}
+
 		err = l.Scan(edge.Range{First: edge.Earliest, Last: edge.Latest},
 			func(p edge.Position, m edge.EntryMetadata) bool {
 				visit(summary.Name, p, &m)
@@ -70,9 +76,11 @@ func (b *Broker) scanAllTopics(visit func(edge.TopicName, edge.Position, *edge.E
 		if closeErr := async.Wait(b.ctx, l.Close); !errors.Is(closeErr, edge.ErrStoreFull) { // nothing was written
 			err = errors.Join(err, closeErr)
 		}
+
 		if err != nil {
 			return err
 		}
 	}
+
 	return nil
 }

@@ -30,7 +30,9 @@ func tryProducer(k *brokertest.Kit, topic *topic.Topic, s *edge.Schema) (int64, 
 	if err != nil {
 		return -1, err
 	}
+
 	p.Close(nil)
+
 	return p.SchemaVersion(), nil
 }
 
@@ -39,6 +41,7 @@ func tryConsumer(k *brokertest.Kit, topic *topic.Topic, name string, s *edge.Sch
 	o.Schema = s
 	o.AnySchema = anySchema
 	_, err := topic.Subscribe(k.Context(), o, &brokertest.Inbox{}, &brokertest.Peer{})
+
 	return err
 }
 
@@ -81,6 +84,7 @@ func TestConsumerSchemaDependsOnEarlierClients(t *testing.T) {
 		if err := c.before(topic); err != nil {
 			t.Fatal(c.name, err)
 		}
+
 		err := tryConsumer(k, topic, "s", avro(schemaA), false)
 		if !errors.Is(err, c.err) {
 			t.Errorf("after %s: %v", c.name, err)
@@ -105,6 +109,7 @@ func TestSchemaPolicies(t *testing.T) {
 	if v, err := tryProducer(k, topic, avro(schemaA)); v != 0 || err != nil {
 		t.Fatal(v, err)
 	}
+
 	set("public/default", func(p *catalog.Policies) {
 		p.SchemaEnforced = &yes
 		p.SchemaAutoUpdate = &no
@@ -114,23 +119,28 @@ func TestSchemaPolicies(t *testing.T) {
 	if _, err := tryProducer(k, k.Topic("bare"), nil); err != nil {
 		t.Errorf("no schema on a topic without one: %v", err)
 	}
+
 	_, err = tryProducer(k, topic, avro(schemaAB))
 	brokertest.WantErr(t, "new schema with auto-update disabled", err, edge.ErrIncompatibleSchema)
 	if v, err := k.Broker.Schemas().Register(k.Context(), topic.Name(), *avro(schemaAB), true); v != 1 || err != nil {
 		t.Errorf("admin Register = %d, %v; want 1", v, err)
 	}
+
 	if v, err := tryProducer(k, topic, avro(schemaAB)); v != 1 || err != nil {
 		t.Errorf("registered schema: got %d, %v; want 1", v, err)
 	}
+
 	set("public/default", func(p *catalog.Policies) { *p = catalog.Policies{SchemaStrategy: &never} })
 	got := k.Broker.Schemas().Policy(topic.Name())
 	if got != (schema.Policy{Strategy: edge.AlwaysIncompatible, AutoUpdate: true}) {
 		t.Errorf("namespace policy = %+v, want AlwaysIncompatible with AutoUpdate", got)
 	}
+
 	set("public/default", func(p *catalog.Policies) { *p = catalog.Policies{SchemaAutoUpdateStrategy: &older} })
 	if got := k.Broker.Schemas().Policy(topic.Name()).Strategy; got != edge.Forward {
 		t.Errorf("strategy from the legacy namespace policy = %v, want Forward", got)
 	}
+
 	set(topic.Name().String(), func(p *catalog.Policies) { p.SchemaStrategy = &never })
 	if got := k.Broker.Schemas().Policy(topic.Name()).Strategy; got != edge.AlwaysIncompatible {
 		t.Errorf("topic strategy = %v, want AlwaysIncompatible", got)
@@ -146,13 +156,16 @@ func TestSchemasAreBounded(t *testing.T) {
 	brokertest.WantErr(t, "oversized schema", err, edge.ErrInvalidSchema)
 	_, err = put(edge.Schema{Type: 0, Properties: map[string]string{"k": string(make([]byte, 1<<20))}})
 	brokertest.WantErr(t, "oversized property", err, edge.ErrInvalidSchema)
+
 	for i := range 100 {
 		if v, err := put(edge.Schema{Type: 0, Data: []byte{byte(i)}}); v != int64(i) || err != nil {
 			t.Fatal(i, v, err)
 		}
 	}
+
 	_, err = put(edge.Schema{Type: 0, Data: []byte("one more")})
 	brokertest.WantErr(t, "too many versions", err, edge.ErrLimit)
+
 	for i := range 3 {
 		_, err = k.Broker.Schemas().Register(k.Context(), k.TopicName("u"),
 			edge.Schema{Type: 0, Data: append(make([]byte, 120<<10), byte(i))}, false)
@@ -160,10 +173,12 @@ func TestSchemasAreBounded(t *testing.T) {
 			break
 		}
 	}
+
 	if err == nil {
 		_, err = k.Broker.Schemas().Register(k.Context(), k.TopicName("u"),
 			edge.Schema{Type: 0, Data: make([]byte, 120<<10)}, false)
 	}
+
 	brokertest.WantErr(t, "total size of a topic's schemas", err, edge.ErrLimit)
 }
 
@@ -182,7 +197,9 @@ func TestConcurrentSchemaRegistration(t *testing.T) {
 			}
 		})
 	}
+
 	all.Wait()
+
 	for i, v := range versions {
 		if v != versions[i%2] || v < 0 || v > 1 {
 			t.Fatalf("versions %v", versions)
@@ -197,17 +214,21 @@ func TestSchemaVersionsAfterDelete(t *testing.T) {
 	if _, err := tryProducer(k, topic, avro(schemaA)); err != nil {
 		t.Fatal(err)
 	}
+
 	if v, err := c.Delete(k.Context(), topic.Name()); v != 1 || err != nil {
 		t.Fatal(v, err)
 	}
+
 	if s, at, err := c.GetLive(k.Context(), topic.Name(), -1); err != nil || at != 1 || !s.Deleted {
 		t.Errorf("GetLive(latest) = %+v, %d, %v; want the deletion marker at version 1", s, at, err)
 	}
+
 	_, _, err := c.GetLive(k.Context(), topic.Name(), 0)
 	brokertest.WantErr(t, "GetLive of a deleted version", err, edge.ErrSchemaNotFound)
 	if s, _, err := c.Get(k.Context(), topic.Name(), 0); err != nil || string(s.Data) != schemaA {
 		t.Errorf("Get did not return the deleted version: %v", err)
 	}
+
 	if v, err := tryProducer(k, topic, avro(schemaS)); v != 2 || err != nil {
 		t.Errorf("next schema: got %d, %v; want 2", v, err)
 	}

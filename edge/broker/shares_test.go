@@ -26,6 +26,7 @@ func consumeAs(
 		if err != nil {
 			return nil, err
 		}
+
 		consumer, err := topic.Subscribe(actingAs(k, c), o, &brokertest.Inbox{Writable: -1}, &brokertest.Peer{})
 		if !errors.Is(err, edge.ErrUnloaded) {
 			return consumer.Close, err
@@ -40,6 +41,7 @@ func wantServed(k *brokertest.Kit, role, host string) {
 	connection, err := k.Broker.Reserve(c, 14<<10, "a connection")
 	k.Must(err)
 	defer connection.Release()
+
 	closeConsumer, err := consumeAs(k, c, "of-"+role+"-"+host, brokertest.Subscription("s", edge.Shared))
 	k.Must(err)
 	closeConsumer()
@@ -52,6 +54,7 @@ func fill(k *brokertest.Kit, create func(i int) error) {
 	for i := 0; err == nil && i < 10_000; i++ {
 		err = create(i)
 	}
+
 	brokertest.WantMemoryRefusal(k.T, err)
 }
 
@@ -68,6 +71,7 @@ func TestOneConnectionLeavesRoomForTopicsOfOthers(t *testing.T) {
 			if i < 4 {
 				routedTopic(k, name)
 			}
+
 			return k.Topic(name).Subscriptions().CreateWithProperties(ctx, fmt.Sprint(i), edge.Latest, largeProperties)
 		},
 	} {
@@ -78,6 +82,7 @@ func TestOneConnectionLeavesRoomForTopicsOfOthers(t *testing.T) {
 			if got := k.Problem("memory_full"); !strings.Contains(got, `role "greedy"`) {
 				t.Errorf("memory_full is %q, want it to name the role", got)
 			}
+
 			wantServed(k, "greedy", "a")
 			wantServed(k, "greedy", "b")
 			wantServed(k, "other", "a")
@@ -95,6 +100,7 @@ func TestTopicsThatAConnectionKeepsLoadedCountAsItsOwn(t *testing.T) {
 		_, err := consumeAs(k, greedy, fmt.Sprint(i/20), large)
 		return err
 	})
+
 	for i := range 20 { // more than is free
 		charge, err := k.Broker.Reserve(newClient(k, "", "b"), 14<<10, "a connection")
 		if err != nil {
@@ -102,6 +108,7 @@ func TestTopicsThatAConnectionKeepsLoadedCountAsItsOwn(t *testing.T) {
 		}
 		defer charge.Release()
 	}
+
 	if n := k.Broker.Stats().MemoryEvictions; n != 1 {
 		t.Errorf("%d connections were evicted, want 1", n)
 	}
@@ -119,6 +126,7 @@ func TestConnectionsOfOneHostYieldToTheTopicsOfAnother(t *testing.T) {
 	for i := range 50 {
 		k.Must(k.Broker.CreateTopic(ctx, k.TopicName(fmt.Sprint(i))))
 	}
+
 	if got := k.Problem("memory_full"); k.Broker.Stats().MemoryEvictions == 0 || !strings.Contains(got, "host a") {
 		t.Errorf("memory_full is %q after %d evictions", got, k.Broker.Stats().MemoryEvictions)
 	}
@@ -134,11 +142,13 @@ func TestIdleTopicsAreUnloadedBeforeALargeClientIsRefused(t *testing.T) {
 		busy, err := k.Broker.Reserve(c, k.Broker.Memory().Objects().Limit()/8*7+1, "producers")
 		k.Must(err)
 		defer busy.Release()
+
 		for i := range 20 {
 			closeConsumer, err := consumeAs(k, c, fmt.Sprint(i), large)
 			if err != nil {
 				t.Fatalf("topic %d: %v", i, err)
 			}
+
 			closeConsumer()
 		}
 	})
@@ -155,12 +165,15 @@ func TestSchemasOfOneRoleLeaveRoomAlsoAfterRestart(t *testing.T) {
 	}
 	fit := int(k.Broker.Memory().Limit() / 8 / (100 << 10))
 	stored := 0
+
 	for stored <= fit && register(greedy, stored) == nil {
 		stored++
 	}
+
 	if stored < fit*8/10 || stored >= fit {
 		t.Fatalf("stored %d schemas, want a little less than %d", stored, fit)
 	}
+
 	k.Must(register(other, stored))
 
 	k.Restart(nil)
@@ -169,6 +182,7 @@ func TestSchemasOfOneRoleLeaveRoomAlsoAfterRestart(t *testing.T) {
 		stored++
 		err = register(k.Context(), stored)
 	}
+
 	brokertest.WantErr(t, "a schema beyond the total", err, edge.ErrLimit)
 	k.Must(k.Broker.Schemas().Purge(k.Context(), k.TopicName("0")))
 	k.Must(register(k.Context(), stored))

@@ -39,6 +39,7 @@ func (b *Broker) Stats() Stats {
 	for _, summary := range b.Summaries() {
 		st.Subscriptions += summary.Subscriptions
 	}
+
 	return st
 }
 
@@ -51,6 +52,7 @@ func (b *Broker) Totals(name edge.TopicName) topic.Totals {
 	if t := b.topics.loaded(name); t != nil { // a closing topic counts too, because it saves its totals last
 		return t.Totals()
 	}
+
 	return b.env.SavedTotals(name)
 }
 
@@ -61,11 +63,14 @@ func (b *Broker) quotaBlockedTopics() (count int, first string) {
 		if !b.refusesProducers(t) {
 			continue
 		}
+
 		if name := t.Name().String(); count == 0 || name < first {
 			first = name
 		}
+
 		count++
 	}
+
 	return count, first
 }
 

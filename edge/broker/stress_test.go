@@ -34,6 +34,7 @@ var (
 //   - No memory or goroutine leaks.
 func TestStressWithStoreFaults(t *testing.T) {
 	t.Parallel()
+
 	for seed := *stressFirst; seed < *stressFirst+*stressSeeds; seed++ {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) { newStress(t, seed).run() })
 	}
@@ -67,28 +68,35 @@ func newStress(t *testing.T, seed uint64) *stress {
 	for _, name := range []string{"kept", "mortal"} {
 		s.names = append(s.names, s.TopicName(name))
 	}
+
 	for kind := edge.Exclusive; kind <= edge.KeyShared; kind++ {
 		s.subs = append(s.subs, brokertest.Subscription(kind.String(), kind))
 	}
+
 	reader := edge.SubscribeOptions{Name: "reader", Type: edge.Exclusive, Start: &edge.Earliest, Epoch: -1}
 	follower := brokertest.Subscription("follower", edge.Exclusive)
 	follower.Follow = edge.Shared.String()
 	s.subs = append(s.subs, reader, follower)
+
 	return s
 }
 
 func (s *stress) run() {
 	ctx, cancel := context.WithTimeout(s.Context(), 6*brokertest.WaitTimeout)
 	defer cancel()
+
 	stop := make(chan struct{})
 	var faults, clients sync.WaitGroup
 	faults.Go(func() { s.injectFaults(stop) })
+
 	for range 3 {
 		clients.Go(s.client(ctx, (*stressClient).produce))
 	}
+
 	for range 8 {
 		clients.Go(s.client(ctx, (*stressClient).consume))
 	}
+
 	clients.Go(s.client(ctx, (*stressClient).administer))
 	clients.Wait()
 	close(stop)
@@ -96,6 +104,7 @@ func (s *stress) run() {
 	if ctx.Err() != nil {
 		s.Fatal("the clients timed out")
 	}
+
 	for _, name := range s.names {
 		s.drain(name)
 		s.verifyReceipts(name)
@@ -116,6 +125,7 @@ func (s *stress) injectFaults(stop <-chan struct{}) {
 			s.Store.Fail(nil)
 			s.Store.Release()
 		}
+
 		select {
 		case <-time.After(3 * time.Millisecond):
 		case <-stop:
@@ -130,13 +140,16 @@ func (s *stress) injectFaults(stop <-chan struct{}) {
 // source.
 func (s *stress) client(ctx context.Context, do func(*stressClient)) func() {
 	c := &stressClient{stress: s, ctx: ctx, rnd: rand.New(rand.NewPCG(s.rnd.Uint64(), 0))}
+
 	return func() {
 		for range *stressRounds {
 			if ctx.Err() != nil {
 				return
 			}
+
 			do(c)
 		}
+
 		c.leave()
 	}
 }
@@ -147,26 +160,31 @@ func (s *stress) drain(name edge.TopicName) {
 	if err != nil {
 		s.Fatal(err)
 	}
+
 	kinds := map[string]edge.SubscriptionType{}
 	for _, o := range s.subs {
 		kinds[o.Name] = o.Type
 	}
+
 	for _, sub := range topic.Subscriptions().Names() {
 		in := &stressInbox{s: s}
 		c, err := topic.Subscribe(s.Context(), brokertest.Subscription(sub, kinds[sub]), in, &brokertest.Peer{})
 		if err != nil {
 			s.Fatal(err)
 		}
+
 		in.flow(c, 1<<20)
 		brokertest.Eventually(s.T, fmt.Sprintf("%s of %s drains", sub, name), func() bool {
 			if at := in.take(100); len(at) > 0 {
 				c.Ack(brokertest.AckIDs(at...), false, nil)
 			}
+
 			return topic.Stats().Subscriptions[sub].Backlog == 0
 		})
 		if st := topic.Stats().Subscriptions[sub]; st.Unacked != 0 || st.Replay != 0 {
 			s.Errorf("%s of %s: %d unacknowledged, %d to be replayed", sub, name, st.Unacked, st.Replay)
 		}
+
 		c.Close()
 		in.drop()
 	}
@@ -178,21 +196,25 @@ func (s *stress) verifyReceipts(name edge.TopicName) {
 	if err != nil {
 		s.Fatal(err)
 	}
+
 	ledgers := topic.Ledgers()
 	seen := 0
 	s.mu.Lock()
 	receipts := s.receipts[name]
 	s.mu.Unlock()
+
 	for at, body := range receipts {
 		if !ledgers.Start().Less(at) {
 			continue
 		}
+
 		seen++
 		e, err := topic.Entry(s.Context(), at)
 		if err != nil || string(e.Data) != body {
 			s.Fatalf("%v of %s holds %q, %v; its receipt was for %q", at, name, e.Data, err, body)
 		}
 	}
+
 	s.Logf("%s: %d receipts, %d entries looked up", name, len(receipts), seen)
 }
 
@@ -200,13 +222,16 @@ func (s *stress) verifyReceipts(name edge.TopicName) {
 func (s *stress) recordReceipt(name edge.TopicName, at edge.Position, body string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	if !s.last[name].Less(at) {
 		s.Errorf("%v of %s followed %v", at, name, s.last[name])
 	}
+
 	s.last[name] = at
 	if s.receipts[name] == nil {
 		s.receipts[name] = map[edge.Position]string{}
 	}
+
 	s.receipts[name][at] = body
 }
 
@@ -230,10 +255,12 @@ func (c *stressClient) leave() {
 	if c.producer != nil {
 		c.producer.Close(nil)
 	}
+
 	if c.consumer != nil {
 		c.consumer.Close()
 		c.in.drop() // no more deliveries can arrive
 	}
+
 	c.producer = nil
 	c.consumer = nil
 }
@@ -245,17 +272,21 @@ func (c *stressClient) produce() {
 		if err != nil {
 			return
 		}
+
 		o := edge.ProducerOptions{Access: []edge.AccessMode{0, 0, 0, edge.AccessWait, edge.AccessFence}[c.rnd.IntN(5)]}
 		if c.producer, err = topic.AddProducer(c.ctx, o, &brokertest.ProducerEvents{}, &brokertest.Peer{}); err != nil {
 			c.producer = nil
 			return
 		}
+
 		c.topicName = topic.Name()
 		c.sequence = 0
 	}
+
 	for range 1 + c.rnd.IntN(20) {
 		c.publish()
 	}
+
 	if c.rnd.IntN(4) == 0 {
 		c.leave()
 	}
@@ -276,6 +307,7 @@ func (c *stressClient) publish() {
 	case 2:
 		m.Meta.Chunk = edge.Chunk{UUID: fmt.Sprint(c.sequence / 3), ID: int32(c.sequence % 3), Total: 3}
 	}
+
 	c.sequence++
 	m.Lease, _ = c.Broker.Memory().TryAcquire(memory.PoolPublish, int64(len(m.Data)))
 	name := c.topicName
@@ -293,6 +325,7 @@ func (c *stressClient) consume() {
 		c.join()
 		return
 	}
+
 	switch n := c.rnd.IntN(100); {
 	case n < 30:
 		c.in.flow(c.consumer, 1+c.rnd.IntN(30))
@@ -325,6 +358,7 @@ func (c *stressClient) join() {
 	if err != nil {
 		return
 	}
+
 	o := c.subs[c.rnd.IntN(len(c.subs))]
 	o.Consumer = fmt.Sprint(c.rnd.IntN(5))
 	o.Priority = c.rnd.IntN(2)
@@ -342,20 +376,25 @@ func (c *stressClient) ack() {
 	if len(at) == 0 {
 		return
 	}
+
 	cumulative := c.rnd.IntN(4) == 0
 	if cumulative {
 		at = at[len(at)-1:]
 	}
+
 	all := brokertest.AckIDs(at...)
 	if c.rnd.IntN(5) == 0 {
 		all[0].AckSet = []uint64{c.rnd.Uint64()}
 	}
+
 	if c.rnd.IntN(3) > 0 {
 		c.consumer.Ack(all, cumulative, nil)
 		return
 	}
+
 	done := make(chan error, 1)
 	c.consumer.Ack(all, cumulative, func(err error) { done <- err })
+
 	select {
 	case <-done:
 	case <-c.ctx.Done():
@@ -376,6 +415,7 @@ func (c *stressClient) administer() {
 	if err != nil {
 		return
 	}
+
 	name := topic.Name()
 	sub := c.subs[c.rnd.IntN(len(c.subs))].Name
 	switch n := c.rnd.IntN(100); {
@@ -415,6 +455,7 @@ func (in *stressInbox) WritableBytes() int {
 	if in.stalled.Load() {
 		return 0
 	}
+
 	return 1 << 20
 }
 
@@ -424,11 +465,14 @@ func (in *stressInbox) Deliver(d edge.Delivery) {
 	if in.closed.Load() {
 		in.s.Errorf("%v was delivered to a closed consumer", d.Entry.Position)
 	}
+
 	in.mu.Lock()
 	defer in.mu.Unlock()
+
 	if in.permits <= 0 {
 		in.s.Errorf("%v was delivered with %d permits", d.Entry.Position, in.permits)
 	}
+
 	in.permits -= unacked(&d)
 	in.got = append(in.got, d)
 }
@@ -437,12 +481,14 @@ func unacked(d *edge.Delivery) int {
 	if d.AckSet == nil {
 		return int(d.Entry.Meta.Messages)
 	}
+
 	n := 0
 	for _, w := range d.AckSet {
 		for ; w != 0; w &= w - 1 {
 			n++
 		}
 	}
+
 	return min(n, int(d.Entry.Meta.Messages))
 }
 
@@ -463,12 +509,15 @@ func (in *stressInbox) flow(c *topic.Consumer, n int) {
 func (in *stressInbox) take(n int) []edge.Position {
 	in.mu.Lock()
 	defer in.mu.Unlock()
+
 	var at []edge.Position
 	for _, d := range in.got[:min(n, len(in.got))] {
 		d.Lease.Release()
 		at = append(at, d.Entry.Position)
 	}
+
 	in.got = in.got[len(at):]
+
 	return at
 }
 
@@ -481,6 +530,7 @@ func (in *stressInbox) returnUnsent(c *topic.Consumer) {
 	for i := range back {
 		in.permits += unacked(&back[i])
 	}
+
 	in.mu.Unlock()
 	c.Return(back)
 }
@@ -489,8 +539,10 @@ func (in *stressInbox) returnUnsent(c *topic.Consumer) {
 func (in *stressInbox) drop() {
 	in.mu.Lock()
 	defer in.mu.Unlock()
+
 	for _, d := range in.got {
 		d.Lease.Release()
 	}
+
 	in.got = nil
 }

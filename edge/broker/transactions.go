@@ -17,14 +17,17 @@ func (p txnParticipants) LastPosition(name edge.TopicName) edge.Position {
 	if t := b.topics.loaded(name); t != nil {
 		return t.Ledgers().End()
 	}
+
 	if !b.Exists(name) {
 		return edge.Position{}
 	}
+
 	for _, summary := range b.store.Summaries() {
 		if summary.Name == name {
 			return summary.End
 		}
 	}
+
 	return edge.Position{}
 }
 
@@ -37,6 +40,8 @@ func (p txnParticipants) EndTxn(ctx context.Context, name edge.TopicName, part *
 	case errors.Is(err, edge.ErrStorage), errors.Is(err, edge.ErrClosing), ctx.Err() != nil:
 		return err
 	}
+
 	p.b.txns.MarkEnded(part.ID, name) // the topic no longer exists
+
 	return nil
 }

@@ -44,6 +44,7 @@ func (b *Broker) Watch(namespace string) ([]edge.TopicName, *TopicWatcher) {
 	names := b.topics.namesLocked(namespace)
 	b.topics.watchers[w] = struct{}{}
 	b.topics.mu.Unlock()
+
 	return sortedNames(names), w
 }
 
@@ -53,7 +54,9 @@ func (b *Broker) WatchAll() *TopicWatcher {
 	w := &TopicWatcher{broker: b, wake: make(chan struct{}, 1), all: true}
 	b.topics.mu.Lock()
 	defer b.topics.mu.Unlock()
+
 	b.topics.watchers[w] = struct{}{}
+
 	return w
 }
 
@@ -73,7 +76,9 @@ func (w *TopicWatcher) Events() (events []TopicEvent, names []edge.TopicName, mi
 	if len(events) > 0 || missed {
 		names = b.topics.namesLocked(w.namespace)
 	}
+
 	b.topics.mu.Unlock()
+
 	return events, sortedNames(names), missed
 }
 
@@ -81,6 +86,7 @@ func (w *TopicWatcher) Events() (events []TopicEvent, names []edge.TopicName, mi
 func (w *TopicWatcher) Stop() {
 	w.broker.topics.mu.Lock()
 	defer w.broker.topics.mu.Unlock()
+
 	delete(w.broker.topics.watchers, w)
 	w.memory.Release()
 }
@@ -98,5 +104,6 @@ func (w *TopicWatcher) notifyLocked(name edge.TopicName, exists bool) {
 	default:
 		w.events = append(w.events, TopicEvent{name, exists})
 	}
+
 	async.Signal(w.wake)
 }

@@ -66,6 +66,7 @@ func (a *Authorizer) Access(role string) (access *edge.Access, known bool) {
 	if a.cfg.Access == nil {
 		return nil, true
 	}
+
 	return a.cfg.Access(role)
 }
 
@@ -75,9 +76,11 @@ func (a *Authorizer) IsSuperuser(role string) bool {
 	if !a.cfg.Enabled || edge.IsReservedRole(role) {
 		return true
 	}
+
 	if access, _ := a.Access(role); access != nil {
 		return access.Admin
 	}
+
 	return slices.Contains(a.cfg.Superusers, role)
 }
 
@@ -86,8 +89,10 @@ func (a *Authorizer) IsTenantAdmin(role, tenant string) bool {
 	if a.IsSuperuser(role) {
 		return true
 	}
+
 	access, _ := a.Access(role)
 	t, _ := a.catalog.Tenant(tenant)
+
 	return !access.IsRestricted() && slices.Contains(t.AdminRoles, role)
 }
 
@@ -96,6 +101,7 @@ func (a *Authorizer) defaults(role string) []Action {
 	if access, known := a.Access(role); !known || access.IsRestricted() || role == "" || role == a.cfg.NoDefaults {
 		return nil
 	}
+
 	return a.cfg.Defaults
 }
 
@@ -114,9 +120,11 @@ func (a *Authorizer) permits(role string, actions []Action, ns string, name edge
 	if slices.ContainsFunc(a.defaults(role), func(action Action) bool { return slices.Contains(actions, action) }) {
 		return true
 	}
+
 	if access, _ := a.Access(role); access.IsRestricted() {
 		return slices.Contains(access.Topics, name.String())
 	}
+
 	return a.catalog.isGranted(ns, role, actions) ||
 		(name.Local != "" && a.catalog.isGranted(name.String(), role, actions))
 }
@@ -128,9 +136,11 @@ func (a *Authorizer) Allow(role, operation string, name edge.TopicName, actions 
 	if a.IsTenantAdmin(role, name.Tenant) || name.IsCoordinator() {
 		return nil
 	}
+
 	if a.permits(role, actions, name.NamespaceName(), base) {
 		return nil
 	}
+
 	return a.denial(name.Tenant, operation)
 }
 
@@ -140,6 +150,7 @@ func (a *Authorizer) AllowNamespace(role, operation, tenant, ns string) error {
 	if a.IsTenantAdmin(role, tenant) || a.permits(role, []Action{Produce, Consume}, ns, edge.TopicName{}) {
 		return nil
 	}
+
 	return a.denial(tenant, operation)
 }
 
@@ -149,6 +160,7 @@ func (a *Authorizer) denial(tenant, operation string) error {
 	if _, ok := a.catalog.Tenant(tenant); !ok {
 		return edge.WithHint(edge.ErrNamespaceNotFound, "Namespace not found: tenant %s does not exist", tenant)
 	}
+
 	return fmt.Errorf("%w: Client is not authorized to %s", edge.ErrUnauthorized, cmp.Or(operation, "use the topic"))
 }
 
@@ -161,6 +173,7 @@ func (a *Authorizer) AllowSubscribe(role string, name edge.TopicName, subscripti
 			return fmt.Errorf("%w: Client is not authorized to subscribe", edge.ErrUnauthorized)
 		}
 	}
+
 	return a.Allow(role, "subscribe", name, Consume)
 }
 
@@ -171,10 +184,12 @@ func (a *Authorizer) AllowProduce(role, action string, name edge.TopicName) erro
 	if err := a.Allow(role, action, name, Produce); err != nil {
 		return err
 	}
+
 	if a.IsInternalTopic(name) && (!a.cfg.Enabled || !a.IsTenantAdmin(role, name.Tenant)) {
 		return edge.WithHint(edge.ErrUnauthorized,
 			"Topic %s is reserved for the broker's own records: publish to another topic", name)
 	}
+
 	return nil
 }
 
@@ -185,11 +200,13 @@ func (a *Authorizer) AllowManage(role string, name edge.TopicName, subscription 
 	if err := a.AllowSubscribe(role, name, subscription); err != nil {
 		return err
 	}
+
 	if (subscription == edge.CompactionSubscription || a.isProtected(name, subscription)) &&
 		!a.IsTenantAdmin(role, name.Tenant) {
 		return edge.WithHint(edge.ErrUnauthorized,
 			"Subscription %s is reserved for the broker: only an administrator can change it", subscription)
 	}
+
 	return nil
 }
 
@@ -201,6 +218,7 @@ func (a *Authorizer) AllowConsume(role string, name edge.TopicName, subscription
 		return edge.WithHint(edge.ErrUnauthorized, "Subscription name %s is reserved for the broker: use another name",
 			subscription)
 	}
+
 	return a.AllowManage(role, name, subscription)
 }
 
@@ -224,6 +242,7 @@ func (c *Catalog) isGranted(scope, role string, actions []Action) bool {
 func (c *Catalog) TopicPermissions(ns string) map[string]Permissions {
 	c.mu.RLock()
 	defer c.mu.RUnlock()
+
 	all := map[string]Permissions{}
 	for scope, p := range c.policies {
 		name, err := edge.ParseTopicName(scope)
@@ -232,5 +251,6 @@ func (c *Catalog) TopicPermissions(ns string) map[string]Permissions {
 			all[scope] = *p.Permissions
 		}
 	}
+
 	return all
 }

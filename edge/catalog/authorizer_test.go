@@ -14,6 +14,7 @@ func TestSuperusers(t *testing.T) {
 		if got := on.IsSuperuser(role); got != want {
 			t.Errorf("IsSuperuser(%q) = %t, want %t", role, got, want)
 		}
+
 		if !off.IsSuperuser(role) {
 			t.Errorf("%q is no superuser although authorization is off", role)
 		}
@@ -24,6 +25,7 @@ func TestContextWithoutRoleBelongsToTheBroker(t *testing.T) {
 	if got := catalog.RoleFrom(t.Context()); got != edge.SystemPrincipal {
 		t.Errorf("role is %q", got)
 	}
+
 	if got := catalog.RoleFrom(catalog.WithRole(t.Context(), "")); got != "" {
 		t.Errorf("an unauthenticated client has role %q", got)
 	}

@@ -71,13 +71,16 @@ func Load(store edge.KV, mem *pressure.Monitor) (*Catalog, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	if len(c.tenants) == 0 {
 		err = c.EnsureNamespace(context.Background(), "public", "public/default")
 	}
+
 	c.pressure = mem
 	for _, e := range c.entries {
 		c.charge(e, 1)
 	}
+
 	return c, err
 }
 
@@ -86,6 +89,7 @@ func Load(store edge.KV, mem *pressure.Monitor) (*Catalog, error) {
 func entryBytes(key string, value []byte) int64 {
 	const overhead = 500
 	var decoded int
+
 	switch {
 	case value == nil:
 		return 0
@@ -96,6 +100,7 @@ func entryBytes(key string, value []byte) int64 {
 	default:
 		return 0
 	}
+
 	return int64(overhead + 2*len(key) + decoded)
 }
 
@@ -111,6 +116,7 @@ func (c *Catalog) setEntryLocked(key string, e entry) {
 		c.charge(c.entries[key], -1)
 		c.charge(e, 1)
 	}
+
 	c.entries[key] = e
 	if e.bytes == 0 {
 		delete(c.entries, key)
@@ -130,6 +136,7 @@ func (c *Catalog) loadAll(prefix string) (decodeErr error) {
 		decodeErr = c.load(key, value)
 		return decodeErr == nil
 	})
+
 	return cmp.Or(err, decodeErr)
 }
 
@@ -154,9 +161,11 @@ func (c *Catalog) load(key string, value []byte) error {
 			c.policies[key[len(keyPolicies):]] = p
 		}
 	}
+
 	if err != nil {
 		return fmt.Errorf("load catalog key %q: %w", key, err)
 	}
+
 	return nil
 }
 
@@ -173,6 +182,7 @@ func (c *Catalog) put(ctx context.Context, key string, value []byte, apply func(
 			return err
 		}
 	}
+
 	err := async.Wait(ctx, func(done func(error)) {
 		c.store.PutValue(key, value, func(err error) {
 			if err == nil {
@@ -181,12 +191,14 @@ func (c *Catalog) put(ctx context.Context, key string, value []byte, apply func(
 				c.setEntryLocked(key, e)
 				c.mu.Unlock()
 			}
+
 			done(err)
 		})
 	})
 	if err != nil {
 		return fmt.Errorf("%w: save %s: %w", edge.ErrStorage, key, err)
 	}
+
 	return nil
 }
 
@@ -194,6 +206,7 @@ func (c *Catalog) put(ctx context.Context, key string, value []byte, apply func(
 func (c *Catalog) Tenants() []string {
 	c.mu.RLock()
 	defer c.mu.RUnlock()
+
 	return slices.Sorted(maps.Keys(c.tenants))
 }
 
@@ -201,6 +214,7 @@ func (c *Catalog) Tenants() []string {
 func (c *Catalog) Tenant(name string) (Tenant, bool) {
 	c.mu.RLock()
 	defer c.mu.RUnlock()
+
 	t, ok := c.tenants[name]
 	return t, ok
 }
@@ -210,12 +224,16 @@ func (c *Catalog) PutTenant(ctx context.Context, name string, t Tenant) error {
 	if !edge.ValidPart(name) {
 		return fmt.Errorf("%w: tenant %q", edge.ErrInvalidTopicName, name)
 	}
+
 	c.writeMu.Lock()
 	defer c.writeMu.Unlock()
+
 	if _, ok := c.Tenant(name); !ok && len(c.Tenants()) >= maxTenants {
 		return fmt.Errorf("%w: at most %d tenants are allowed", edge.ErrLimit, maxTenants)
 	}
+
 	raw, _ := json.Marshal(t) // cannot fail
+
 	return c.put(ctx, keyTenant+name, raw, func() { c.tenants[name] = t })
 }
 
@@ -223,12 +241,15 @@ func (c *Catalog) PutTenant(ctx context.Context, name string, t Tenant) error {
 func (c *Catalog) DeleteTenant(ctx context.Context, name string) error {
 	c.writeMu.Lock()
 	defer c.writeMu.Unlock()
+
 	if _, ok := c.Tenant(name); !ok {
 		return fmt.Errorf("%w: %s", edge.ErrTenantNotFound, name)
 	}
+
 	if len(c.Namespaces(name)) > 0 {
 		return fmt.Errorf("%w: The tenant still has active namespaces", edge.ErrNotEmpty)
 	}
+
 	return c.put(ctx, keyTenant+name, nil, func() { delete(c.tenants, name) })
 }
 
@@ -236,13 +257,16 @@ func (c *Catalog) DeleteTenant(ctx context.Context, name string) error {
 func (c *Catalog) Namespaces(tenant string) []string {
 	c.mu.RLock()
 	defer c.mu.RUnlock()
+
 	var names []string
 	for ns := range c.namespaces {
 		if strings.HasPrefix(ns, tenant+"/") {
 			names = append(names, ns)
 		}
 	}
+
 	slices.Sort(names)
+
 	return names
 }
 
@@ -256,6 +280,7 @@ func (c *Catalog) HasNamespace(ns string) bool {
 func (c *Catalog) NamespaceData(ns string) ([]byte, bool) {
 	c.mu.RLock()
 	defer c.mu.RUnlock()
+
 	raw, ok := c.namespaces[ns]
 	return raw, ok
 }
@@ -267,26 +292,33 @@ func (c *Catalog) CreateNamespace(ctx context.Context, ns string, policies []byt
 	if !ok || !edge.ValidPart(tenant) || !edge.ValidPart(local) {
 		return fmt.Errorf("%w: namespace %q", edge.ErrInvalidTopicName, ns)
 	}
+
 	if len(policies) > maxNamespaceData {
 		return fmt.Errorf("%w: namespace policies of %d bytes are too large", edge.ErrLimit, len(policies))
 	}
+
 	c.writeMu.Lock()
 	defer c.writeMu.Unlock()
+
 	if _, ok := c.Tenant(tenant); !ok {
 		return fmt.Errorf("%w: %s", edge.ErrTenantNotFound, tenant)
 	}
+
 	if c.HasNamespace(ns) {
 		return fmt.Errorf("%w: namespace %s", edge.ErrExists, ns)
 	}
+
 	c.mu.RLock()
 	n := len(c.namespaces)
 	c.mu.RUnlock()
 	if n >= maxNamespaces {
 		return fmt.Errorf("%w: at most %d namespaces are allowed", edge.ErrLimit, n)
 	}
+
 	if policies == nil {
 		policies = []byte("{}")
 	}
+
 	return c.put(ctx, keyNamespace+ns, policies, func() { c.namespaces[ns] = policies })
 }
 
@@ -295,18 +327,22 @@ func (c *Catalog) CreateNamespace(ctx context.Context, ns string, policies []byt
 func (c *Catalog) UpdateNamespaceData(ctx context.Context, ns string, change func([]byte) ([]byte, error)) error {
 	c.writeMu.Lock()
 	defer c.writeMu.Unlock()
+
 	have, ok := c.NamespaceData(ns)
 	if !ok {
 		return fmt.Errorf("%w: %s", edge.ErrNamespaceNotFound, ns)
 	}
+
 	next, err := change(have)
 	if err != nil {
 		return err
 	}
+
 	if len(next) > maxPolicyBytes {
 		return fmt.Errorf("%w: the data of namespace %s is %d bytes, but the maximum is %d",
 			edge.ErrLimit, ns, len(next), maxPolicyBytes)
 	}
+
 	return c.put(ctx, keyNamespace+ns, next, func() { c.namespaces[ns] = next })
 }
 
@@ -315,6 +351,7 @@ func (c *Catalog) UpdateNamespaceData(ctx context.Context, ns string, change fun
 func (c *Catalog) DeleteNamespace(ctx context.Context, ns string) error {
 	c.writeMu.Lock()
 	defer c.writeMu.Unlock()
+
 	return c.put(ctx, keyNamespace+ns, nil, func() { delete(c.namespaces, ns) })
 }
 
@@ -323,14 +360,17 @@ func (c *Catalog) EnsureNamespace(ctx context.Context, tenant, ns string) error 
 	if c.HasNamespace(ns) {
 		return nil
 	}
+
 	if _, ok := c.Tenant(tenant); !ok {
 		if err := c.PutTenant(ctx, tenant, Tenant{AdminRoles: []string{}, AllowedClusters: []string{}}); err != nil {
 			return err
 		}
 	}
+
 	if err := c.CreateNamespace(ctx, ns, nil); err != nil && !c.HasNamespace(ns) {
 		return err
 	}
+
 	return nil
 }
 
@@ -343,6 +383,7 @@ func ReplaceCorrupt(key string, topics func() []edge.TopicSummary) (value []byte
 			Retention: &Retention{Minutes: -1, MiB: -1}, TTL: new(int64(0)),
 			InactiveTopics: &InactiveTopics{Mode: InactiveUnsubscribed, Seconds: 1},
 		})
+
 		return value, "all messages are retained until you set the policies again"
 	case strings.HasPrefix(key, keyTenant), strings.HasPrefix(key, keyNamespace):
 		return []byte("{}"), "recreated with default settings"
@@ -354,8 +395,10 @@ func ReplaceCorrupt(key string, topics func() []edge.TopicSummary) (value []byte
 				value = strconv.AppendInt(nil, int64(n), 10)
 			}
 		}
+
 		return value, "partition count derived from the existing partitions"
 	}
+
 	return nil, "deleted"
 }
 
@@ -368,6 +411,7 @@ func LoadRetention(values edge.KV) (func(edge.TopicName) bool, error) {
 	if static != nil {
 		staticErr = json.Unmarshal(static, &c.policies)
 	}
+
 	return c.Retains, errors.Join(err, staticErr)
 }
 

@@ -21,6 +21,7 @@ func (p *Policies) CheckProducer(t edge.TopicName, o *edge.ProducerOptions) erro
 	if p.requiresEncryption() && !o.Encrypted && !o.System {
 		return fmt.Errorf("%w: Encryption is required in %s", edge.ErrBadRequest, t)
 	}
+
 	return nil
 }
 
@@ -39,6 +40,7 @@ func (p *Policies) CheckMessage(m *edge.Message) error {
 	case limitsDelay && meta.DeliverAt-meta.PublishTime > d.MaxDelay:
 		return fmt.Errorf("%w: Exceeds max allowed delivery delay of %d milliseconds", edge.ErrNotAllowed, d.MaxDelay)
 	}
+
 	return nil
 }
 
@@ -49,6 +51,7 @@ func (p *Policies) CheckSubscriptionType(t edge.TopicName, o *edge.SubscribeOpti
 		text := fmt.Sprintf("Topic[{%s}] doesn't support %s sub type!", t, o.Type) // Pulsar's wording
 		return fmt.Errorf("%w: %s", edge.ErrNotAllowed, text)
 	}
+
 	return nil
 }
 
@@ -59,9 +62,11 @@ func (p *Policies) BacklogLimits() (size, seconds int64) {
 	if p.BacklogSize != nil && p.BacklogSize.Size >= 0 {
 		size = p.BacklogSize.Size
 	}
+
 	if p.BacklogAge != nil && p.BacklogAge.Time > 0 {
 		seconds = p.BacklogAge.Time
 	}
+
 	return size, seconds
 }
 
@@ -73,6 +78,7 @@ func (q *BacklogQuota) Err() error {
 	case QuotaFail:
 		return fmt.Errorf("%w: backlog quota exceeded", edge.ErrQuotaFail)
 	}
+
 	return nil
 }
 

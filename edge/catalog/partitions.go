@@ -14,6 +14,7 @@ import (
 func (c *Catalog) Partitions(base edge.TopicName) (int, bool) {
 	c.mu.RLock()
 	defer c.mu.RUnlock()
+
 	n, ok := c.partitionCounts[base]
 	return n, ok
 }
@@ -22,13 +23,16 @@ func (c *Catalog) Partitions(base edge.TopicName) (int, bool) {
 func (c *Catalog) PartitionedTopics(namespace string) []edge.TopicName {
 	c.mu.RLock()
 	defer c.mu.RUnlock()
+
 	var names []edge.TopicName
 	for n := range c.partitionCounts {
 		if n.NamespaceName() == namespace {
 			names = append(names, n)
 		}
 	}
+
 	slices.SortFunc(names, edge.TopicName.Compare)
+
 	return names
 }
 
@@ -45,9 +49,11 @@ func (c *Catalog) PartitionProperties(base edge.TopicName) (properties map[strin
 	if value != nil {
 		err = json.Unmarshal(value, &properties)
 	}
+
 	if err != nil {
 		return nil, fmt.Errorf("%w: read properties of %s: %w", edge.ErrStorage, base, err)
 	}
+
 	return properties, nil
 }
 
@@ -58,22 +64,27 @@ func (c *Catalog) UpdatePartitionProperties(
 ) error {
 	c.writeMu.Lock()
 	defer c.writeMu.Unlock()
+
 	if _, ok := c.Partitions(base); !ok {
 		return fmt.Errorf("%w: Partitioned Topic %s not found", edge.ErrTopicNotFound, base)
 	}
+
 	next, err := c.PartitionProperties(base)
 	if err != nil {
 		return err
 	}
+
 	if next == nil {
 		next = map[string]string{}
 	}
+
 	change(next)
 	raw, _ := json.Marshal(next) // cannot fail
 	if len(raw) > maxPartitionProperties {
 		return fmt.Errorf("%w: the properties of topic %s are %d bytes, but the maximum is %d",
 			edge.ErrLimit, base, len(raw), maxPartitionProperties)
 	}
+
 	return c.put(ctx, keyPartitionProperties+base.String(), raw, func() {})
 }
 
@@ -83,6 +94,7 @@ func (c *Catalog) deletePartitionProperties(ctx context.Context, base edge.Topic
 	if have, err := c.PartitionProperties(base); err == nil && have == nil {
 		return nil
 	}
+
 	return c.put(ctx, keyPartitionProperties+base.String(), nil, func() {})
 }
 
@@ -91,15 +103,18 @@ func (c *Catalog) deletePartitionProperties(ctx context.Context, base edge.Topic
 func (c *Catalog) AddPartitioned(ctx context.Context, base edge.TopicName, n int) error {
 	c.writeMu.Lock()
 	defer c.writeMu.Unlock()
+
 	if _, ok := c.Partitions(base); ok {
 		return fmt.Errorf("%w: %s", edge.ErrExists, base)
 	}
+
 	c.mu.RLock()
 	count := len(c.partitionCounts)
 	c.mu.RUnlock()
 	if count >= maxPartitioned {
 		return fmt.Errorf("%w: at most %d partitioned topics are allowed", edge.ErrLimit, count)
 	}
+
 	return c.setPartitions(ctx, base, n)
 }
 
@@ -108,13 +123,16 @@ func CheckPartitioned(base edge.TopicName, n int) error {
 	if n < 1 || n > maxPartitions {
 		return fmt.Errorf("%w: number of partitions must be between 1 and %d", edge.ErrBadRequest, maxPartitions)
 	}
+
 	if _, i := base.Partition(); i >= 0 {
 		return fmt.Errorf("%w: %s is the name of a partition", edge.ErrInvalidTopicName, base)
 	}
+
 	if len(keyPartitions)+len(base.String()) > edge.MaxValueKey {
 		return fmt.Errorf("%w: a name of %d bytes is too long for a partitioned topic",
 			edge.ErrInvalidTopicName, len(base.String()))
 	}
+
 	return nil
 }
 
@@ -122,9 +140,11 @@ func CheckPartitioned(base edge.TopicName, n int) error {
 func (c *Catalog) GrowPartitioned(ctx context.Context, base edge.TopicName, n int) error {
 	c.writeMu.Lock()
 	defer c.writeMu.Unlock()
+
 	if have, _ := c.Partitions(base); n < have {
 		return errFewerPartitions(n, have)
 	}
+
 	return c.setPartitions(ctx, base, n)
 }
 
@@ -132,6 +152,7 @@ func (c *Catalog) GrowPartitioned(ctx context.Context, base edge.TopicName, n in
 func (c *Catalog) CheckGrowth(base edge.TopicName, n int) (have int, err error) {
 	c.writeMu.Lock() // waits for a change that is being committed
 	defer c.writeMu.Unlock()
+
 	have, ok := c.Partitions(base)
 	switch {
 	case !ok:
@@ -141,6 +162,7 @@ func (c *Catalog) CheckGrowth(base edge.TopicName, n int) (have int, err error) 
 	case n > maxPartitions:
 		return 0, fmt.Errorf("%w: at most %d partitions", edge.ErrBadRequest, maxPartitions)
 	}
+
 	return have, nil
 }
 
@@ -159,8 +181,10 @@ func (c *Catalog) setPartitions(ctx context.Context, base edge.TopicName, n int)
 func (c *Catalog) DeletePartitioned(ctx context.Context, base edge.TopicName) error {
 	c.writeMu.Lock()
 	defer c.writeMu.Unlock()
+
 	if err := c.deletePartitionProperties(ctx, base); err != nil {
 		return err
 	}
+
 	return c.put(ctx, keyPartitions+base.String(), nil, func() { delete(c.partitionCounts, base) })
 }

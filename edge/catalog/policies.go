@@ -111,7 +111,9 @@ func (r *PublishRate) UnmarshalJSON(data []byte) error {
 	if err := json.Unmarshal(data, &p); err != nil {
 		return err
 	}
+
 	*r = PublishRate(p)
+
 	return nil
 }
 
@@ -203,6 +205,7 @@ func (p *Policies) inherit(ns *Policies) *Policies {
 	m.AutoSubscriptions = cmp.Or(p.AutoSubscriptions, ns.AutoSubscriptions)
 	m.InactiveTopics = cmp.Or(p.InactiveTopics, ns.InactiveTopics)
 	m.SubscriptionExpiry = ns.SubscriptionExpiry
+
 	return &m
 }
 
@@ -212,6 +215,7 @@ func EffectiveLimit(policy *int64, brokerLimit int) int {
 	if policy == nil || *policy <= 0 {
 		return brokerLimit
 	}
+
 	return int(min(*policy, int64(brokerLimit)))
 }
 
@@ -220,6 +224,7 @@ func EffectiveLimit(policy *int64, brokerLimit int) int {
 func (c *Catalog) Policies(scope string) *Policies {
 	c.mu.RLock()
 	defer c.mu.RUnlock()
+
 	return cmp.Or(c.policies[scope], &emptyPolicies)
 }
 
@@ -233,6 +238,7 @@ func (c *Catalog) Effective(name edge.TopicName) *Policies {
 		source := c.Effective(name.Source())
 		return &Policies{TTL: source.TTL, BacklogSize: source.BacklogSize, BacklogAge: source.BacklogAge}
 	}
+
 	base, _ := name.Partition()
 	ns := c.Policies(name.NamespaceName())
 	topic := c.Policies(base.String())
@@ -240,9 +246,11 @@ func (c *Catalog) Effective(name edge.TopicName) *Policies {
 		ns = new(*ns)
 		ns.Retention = &Retention{Minutes: -1, MiB: 1} // a subscription would collect them until the quota is full
 	}
+
 	if topic == &emptyPolicies {
 		return ns
 	}
+
 	return topic.inherit(ns)
 }
 
@@ -250,21 +258,26 @@ func (c *Catalog) Effective(name edge.TopicName) *Policies {
 func (c *Catalog) UpdatePolicies(ctx context.Context, scope string, change func(*Policies) error) error {
 	c.writeMu.Lock()
 	defer c.writeMu.Unlock()
+
 	next := *c.Policies(scope)
 	if err := change(&next); err != nil {
 		return err
 	}
+
 	if len(keyPolicies)+len(scope) > edge.MaxValueKey {
 		return fmt.Errorf("%w: cannot set policies: a name of %d bytes is too long", edge.ErrBadRequest, len(scope))
 	}
+
 	stored, err := c.withoutStatic(scope, next)
 	if err != nil {
 		return err
 	}
+
 	raw, _ := json.Marshal(&stored) // cannot fail
 	if next == emptyPolicies {
 		return c.put(ctx, keyPolicies+scope, nil, func() { delete(c.policies, scope) })
 	}
+
 	c.mu.RLock()
 	n := len(c.policies)
 	known := c.policies[scope] != nil
@@ -274,6 +287,7 @@ func (c *Catalog) UpdatePolicies(ctx context.Context, scope string, change func(
 			"%w: too many or too large policies: %d namespaces and topics have policies, and these are %d bytes",
 			edge.ErrLimit, n, len(raw))
 	}
+
 	return c.put(ctx, keyPolicies+scope, raw, func() { c.policies[scope] = &next })
 }
 
@@ -282,6 +296,7 @@ func (c *Catalog) DeletePolicies(ctx context.Context, scope string) error {
 	if c.Policies(scope) == &emptyPolicies {
 		return nil
 	}
+
 	return c.UpdatePolicies(ctx, scope, func(p *Policies) error { *p = Policies{}; return nil })
 }
 
@@ -296,5 +311,6 @@ type SubscribeRate struct {
 func (c *Catalog) HasPolicies() bool {
 	c.mu.RLock()
 	defer c.mu.RUnlock()
+
 	return len(c.policies) > 0
 }

@@ -27,6 +27,7 @@ func RoleFrom(ctx context.Context) string {
 	if role, ok := ctx.Value(roleKey{}).(string); ok {
 		return role
 	}
+
 	return edge.SystemPrincipal
 }
 
@@ -79,16 +80,19 @@ func LoadRoleQuota(auth *Authorizer, limits RoleLimits, exists func(edge.TopicNa
 		if err == nil {
 			res.Topic, err = edge.ParseTopicName(topic)
 		}
+
 		if err == nil && exists(res.Topic) {
 			q.addLocked(res, role)
 		} else {
 			stale = append(stale, key)
 		}
+
 		return true
 	})
 	for _, key := range stale {
 		q.save(key, nil)
 	}
+
 	return q, err
 }
 
@@ -103,8 +107,10 @@ func (q *RoleQuota) CheckTopics(ctx context.Context, topics int) error {
 	if q.auth.IsSuperuser(role) {
 		return nil
 	}
+
 	q.mu.Lock()
 	defer q.mu.Unlock()
+
 	return q.checkLocked(quotaKey{role: role}, topics)
 }
 
@@ -115,11 +121,13 @@ func (q *RoleQuota) checkLocked(key quotaKey, more int) error {
 		limit = q.limits.Subscriptions
 		kind = "subscriptions"
 	}
+
 	if q.counts[key]+more > limit {
 		return q.auth.catalog.pressure.LimitReached(
 			"Role %s has created %d of at most %d %s: delete some, or raise limits.%[4]s_per_role",
 			key.role, q.counts[key], limit, kind)
 	}
+
 	return nil
 }
 
@@ -130,16 +138,20 @@ func (q *RoleQuota) Acquire(ctx context.Context, res Resource) error {
 	if q.auth.IsSuperuser(role) {
 		return nil
 	}
+
 	q.mu.Lock()
 	defer q.mu.Unlock()
+
 	q.removeLocked(res) // a crash may have left a stale record
 	if err := q.checkLocked(quotaKey{role, res.Subscription != ""}, 1); err != nil {
 		return err
 	}
+
 	q.addLocked(res, role)
 	if res.Topic.IsPersistent() {
 		q.save(res.key(), fmt.Appendf(nil, "%q %q %q", role, res.Topic.String(), res.Subscription))
 	}
+
 	return nil
 }
 
@@ -147,6 +159,7 @@ func (q *RoleQuota) addLocked(res Resource, role string) {
 	if q.owners[res.Topic] == nil {
 		q.owners[res.Topic] = map[string]string{}
 	}
+
 	q.owners[res.Topic][res.Subscription] = role
 	q.counts[quotaKey{role, res.Subscription != ""}]++
 }
@@ -155,9 +168,11 @@ func (q *RoleQuota) addLocked(res Resource, role string) {
 func (q *RoleQuota) Owner(res Resource) *memory.Owner {
 	q.mu.Lock()
 	defer q.mu.Unlock()
+
 	if role, ok := q.owners[res.Topic][res.Subscription]; ok {
 		return memory.NewOwner(role, "")
 	}
+
 	return nil
 }
 
@@ -166,10 +181,12 @@ func (q *RoleQuota) Owner(res Resource) *memory.Owner {
 func (q *RoleQuota) Release(res Resource) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
+
 	if res.Subscription != "" {
 		q.removeLocked(res)
 		return
 	}
+
 	for subscription := range q.owners[res.Topic] {
 		q.removeLocked(Resource{res.Topic, subscription})
 	}
@@ -180,15 +197,18 @@ func (q *RoleQuota) removeLocked(res Resource) {
 	if !ok {
 		return
 	}
+
 	delete(q.owners[res.Topic], res.Subscription)
 	if len(q.owners[res.Topic]) == 0 {
 		delete(q.owners, res.Topic)
 	}
+
 	key := quotaKey{role, res.Subscription != ""}
 	q.counts[key]--
 	if q.counts[key] == 0 {
 		delete(q.counts, key)
 	}
+
 	if res.Topic.IsPersistent() {
 		q.save(res.key(), nil)
 	}

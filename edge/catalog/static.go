@@ -36,11 +36,13 @@ func (c *Catalog) ApplyStatic(ctx context.Context, namespaces map[string]*Polici
 			retentions[ns] = &Policies{Retention: f.Retention}
 		}
 	}
+
 	encoded, _ := json.Marshal(retentions) // cannot fail
 	stored, _ := edge.GetValue(c.store, keyStaticRetention)
 	if cmp.Or(string(stored), "{}") != string(encoded) {
 		err = errors.Join(err, c.put(ctx, keyStaticRetention, encoded, func() {}))
 	}
+
 	return err
 }
 
@@ -52,6 +54,7 @@ func (c *Catalog) withoutStatic(scope string, p Policies) (Policies, error) {
 	if f == nil {
 		return p, nil
 	}
+
 	key := cmp.Or(
 		restoreShadowed(&p.TTL, f.TTL, shadowed.TTL, "ttl"),
 		restoreShadowed(&p.Retention, f.Retention, shadowed.Retention, "retention"),
@@ -62,6 +65,7 @@ func (c *Catalog) withoutStatic(scope string, p Policies) (Policies, error) {
 		return p, edge.WithHint(edge.ErrNotAllowed,
 			"The %s of %s is set in the configuration file, under namespaces: change it there", key, scope)
 	}
+
 	return p, nil
 }
 
@@ -71,10 +75,13 @@ func restoreShadowed[T comparable](field **T, static, shadowed *T, key string) s
 	if static == nil {
 		return ""
 	}
+
 	if *field == nil || **field != *static {
 		return key
 	}
+
 	*field = shadowed
+
 	return ""
 }
 

@@ -80,16 +80,19 @@ func Load(values edge.KV, cfg Config) (*Monitor, error) {
 		began := cfg.Now()
 		cfg.SinceBoot = func() time.Duration { return cfg.Now().Sub(began) }
 	}
+
 	m := &Monitor{cfg: cfg, store: values}
 	state, err := edge.GetValue(values, keyState)
 	if err != nil {
 		return nil, err
 	}
+
 	if state != nil && !m.decode(state) {
 		cfg.Logger.Warn("stored clock state is corrupt; resetting it", "bytes", len(state))
 		m.lastKnown = 0
 		m.boots = nil
 	}
+
 	m.saved = m.lastKnown
 	wall, up := m.read()
 	m.bootTime = wall - up.Milliseconds()
@@ -98,6 +101,7 @@ func Load(values edge.KV, cfg Config) (*Monitor, error) {
 		cfg.Logger.Warn("wall clock is not trusted",
 			"reason", m.status.Reason, "time", time.UnixMilli(wall).UTC().Format(time.RFC3339))
 	}
+
 	return m, nil
 }
 
@@ -107,6 +111,7 @@ func (m *Monitor) LastRunning() time.Time {
 	if m.saved == 0 {
 		return time.Time{}
 	}
+
 	return time.UnixMilli(m.saved)
 }
 
@@ -131,16 +136,19 @@ func (m *Monitor) Check() {
 		m.cfg.Logger.Warn("wall clock was stepped",
 			"by", milliseconds(step).String(), "to", time.UnixMilli(wall).UTC().Format(time.RFC3339))
 	}
+
 	if step > behindTolerance || step < -behindTolerance {
 		m.settledAt = up + settleTime
 		m.steppedBack = m.steppedBack || step < 0
 	}
+
 	due := m.advanceLocked(wall, up, synchronized)
 	m.evaluateLocked(wall, up, synchronized)
 	m.mu.Unlock()
 	if due {
 		m.save()
 	}
+
 	if stepped && m.cfg.OnStep != nil {
 		m.cfg.OnStep()
 	}
@@ -156,17 +164,21 @@ func (m *Monitor) advanceLocked(wall int64, up time.Duration, synchronized bool)
 		if wall < m.lastKnown {
 			m.savedAt = 0 // replace the stored future time before the next startup reads it
 		}
+
 		m.lastKnown = wall
 		m.steppedBack = false
 	case wall < m.lastKnown-behindTolerance:
 		return false
 	}
+
 	m.lastKnown = max(m.lastKnown, wall)
 	if m.saving || (m.savedAt != 0 && up-m.savedAt < saveInterval) {
 		return false
 	}
+
 	m.saving = true
 	m.savedAt = up
+
 	return true
 }
 
@@ -191,7 +203,9 @@ func (m *Monitor) Snapshot() Snapshot {
 	wall, up := m.read()
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	step := wall - up.Milliseconds() - m.bootTime
+
 	return Snapshot{
 		Wall: wall, uptime: up.Milliseconds(), boot: m.cfg.Boot, floor: m.cfg.EarliestTime.UnixMilli(),
 		trusted: m.status.Trusted && step <= behindTolerance && step >= -behindTolerance,
@@ -205,6 +219,7 @@ func (m *Monitor) evaluateLocked(wall int64, up time.Duration, synchronized bool
 	if behind := m.lastKnown - wall; behind > behindTolerance && !synchronized {
 		st.Behind = milliseconds(behind)
 	}
+
 	floor := m.cfg.EarliestTime
 	switch {
 	case wall < floor.UnixMilli():
@@ -216,6 +231,7 @@ func (m *Monitor) evaluateLocked(wall int64, up time.Duration, synchronized bool
 	case up < m.settledAt && !synchronized:
 		st.Reason = fmt.Sprintf("clock was recently stepped by %v", st.LastStep.Round(time.Second))
 	}
+
 	st.Trusted = st.Reason == ""
 	st.Lost = wall < floor.UnixMilli() || st.Behind > 0
 	m.status = st
@@ -231,10 +247,12 @@ func (m *Monitor) encodeLocked() []byte {
 	if m.cfg.Boot != 0 {
 		boots = append(boots[max(0, len(boots)-maxBoots+1):len(boots):len(boots)], bootRecord{m.cfg.Boot, m.bootTime})
 	}
+
 	for _, rec := range boots {
 		b = binary.LittleEndian.AppendUint64(b, rec.boot)
 		b = binary.AppendVarint(b, rec.time)
 	}
+
 	return b
 }
 
@@ -248,6 +266,7 @@ func (m *Monitor) decode(b []byte) bool {
 			m.boots = append(m.boots, rec)
 		}
 	}
+
 	return !d.Failed()
 }
 
@@ -264,12 +283,15 @@ func (m *Monitor) Stamp(meta *edge.EntryMetadata) {
 func (m *Monitor) ReceivedAt(meta *edge.EntryMetadata) int64 {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	if meta.Boot != m.cfg.Boot || meta.Boot == 0 || meta.ReceiveMono <= 0 {
 		return correctedReceiveTime(m.boots, meta)
 	}
+
 	if m.status.Lost {
 		return meta.ReceiveTime
 	}
+
 	return m.bootTime + meta.ReceiveMono
 }
 
@@ -285,6 +307,7 @@ func (m *Monitor) Trust() Status {
 	if m.cfg.OnStep != nil {
 		m.cfg.OnStep()
 	}
+
 	return m.Status()
 }
 
@@ -292,6 +315,7 @@ func (m *Monitor) Trust() Status {
 func (m *Monitor) Status() Status {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	return m.status
 }
 
@@ -317,7 +341,9 @@ func (m *Monitor) Since(t Timestamp) (time.Duration, bool) {
 		if !m.synchronized() {
 			return 0, false
 		}
+
 		passed = now.Wall - m.ReceivedAt(&edge.EntryMetadata{ReceiveTime: t.Wall, ReceiveMono: t.Up, Boot: t.Boot})
 	}
+
 	return milliseconds(passed), t != Timestamp{} && passed >= 0
 }

@@ -30,14 +30,17 @@ func (s *Snapshot) Age(meta *edge.EntryMetadata) int64 {
 	if stamped && meta.Boot == s.boot {
 		return max(s.uptime-meta.ReceiveMono, 0)
 	}
+
 	minAge := int64(0)
 	if stamped && s.boot != 0 {
 		minAge = s.uptime // the entry predates this boot
 	}
+
 	received := correctedReceiveTime(s.boots, meta)
 	if !s.trusted || received < s.floor || received > s.Wall {
 		return minAge
 	}
+
 	return max(s.Wall-received, minAge)
 }
 
@@ -51,6 +54,7 @@ func correctedReceiveTime(earlier []bootRecord, meta *edge.EntryMetadata) int64 
 			}
 		}
 	}
+
 	return meta.ReceiveTime
 }
 

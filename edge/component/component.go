@@ -68,6 +68,7 @@ func Find[T Component](all []Component) (found T) {
 			return found
 		}
 	}
+
 	return found
 }
 
@@ -79,6 +80,7 @@ func Status(all []Component) map[string]any {
 			sections[c.Name()] = status
 		}
 	}
+
 	return sections
 }
 
@@ -121,6 +123,7 @@ func DescribeBacklog(h broker.Holder, who, remedy string) string {
 	if h.Logs > 1 {
 		where += " and " + units.Count(h.Logs-1, "other topic")
 	}
+
 	return fmt.Sprintf("%s holds %s on %s: %s", who, units.HumanBytes(h.Bytes), where, remedy)
 }
 
@@ -130,6 +133,7 @@ func DeleteCommand(h broker.Holder, force bool) string {
 	if force {
 		command += " --force"
 	}
+
 	return edge.CommandLine(command, h.Largest.String(), h.Name)
 }
 
@@ -139,6 +143,7 @@ func LacksSpace(p edge.Problem) bool {
 	case "quota_nearly_full", "quota_exceeded", "backlog_quota_exceeded", "disk_nearly_full", "disk_full":
 		return true
 	}
+
 	return false
 }
 

@@ -131,11 +131,13 @@ const clientsTimeout = 5 * time.Second
 func CloseClients(ctx context.Context, log *slog.Logger, closeServer func(context.Context) error) error {
 	clientsCtx, cancel := context.WithTimeout(ctx, clientsTimeout)
 	defer cancel()
+
 	err := closeServer(clientsCtx)
 	if err != nil && clientsCtx.Err() != nil && ctx.Err() == nil {
 		log.Warn("disconnected clients that did not read their pending responses", "after", clientsTimeout)
 		return nil
 	}
+
 	return err
 }
 
@@ -153,6 +155,7 @@ func (e *Edit) Changes(prefixes string) bool {
 			return true
 		}
 	}
+
 	return false
 }
 

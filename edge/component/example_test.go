@@ -50,6 +50,7 @@ func (l *Lines) Problems(edge.Problems) edge.Problems { return l.server.Problems
 
 func (l *Lines) Keys() []setting.Key {
 	topicName := setting.Scalar(&l.topic, setting.KindText, "a topic", edge.ParseTopicName, edge.TopicName.String)
+
 	return []setting.Key{
 		{Path: "listen.lines", Value: setting.Address(&l.address),
 			Listener: &setting.Listener{Flag: "--lines", Purpose: "listen for lines of text"},
@@ -64,6 +65,7 @@ func (l *Lines) Start(env *component.Env) error {
 	l.list = options.Clients
 	l.server = listener.NewServer(l.Name(), env.Broker.Memory(), options, l.serve)
 	env.Serve(l.server.Serve, env.Endpoint("listen.lines"))
+
 	return nil
 }
 
@@ -75,6 +77,7 @@ func (l *Lines) Close(ctx context.Context) error {
 func (l *Lines) serve(c *listener.Conn) {
 	stop := context.AfterFunc(c.Stopping(), func() { _ = c.SetReadDeadline(time.Now()) }) // A shutdown ends the input.
 	defer stop()
+
 	if err := l.converse(c); err != nil {
 		c.Report(&listener.Error{Reason: clients.ReasonFor(err), Event: "request failed", Detail: err.Error()})
 		fmt.Fprintln(c, "error:", err)
@@ -87,10 +90,12 @@ func (l *Lines) converse(c *listener.Conn) error {
 	if err != nil {
 		return nil // The client has left, or the server has reported the timeout.
 	}
+
 	var credentials edge.Credentials
 	if token = bytes.TrimSpace(token); len(token) > 0 {
 		credentials = edge.Credentials{Method: "token", Data: token}
 	}
+
 	identity, err := c.Authenticate(credentials)
 	if err != nil {
 		c.Report(&listener.Error{
@@ -98,30 +103,38 @@ func (l *Lines) converse(c *listener.Conn) error {
 			Event:  "authentication failed",
 			Detail: err.Error(),
 		})
+
 		return edge.ErrUnauthorized // The client must not learn the details.
 	}
+
 	if err := c.Admit(identity.Role, nil); err != nil {
 		return err
 	}
+
 	const goroutineBytes = 16 << 10
 	charge, err := l.env.Broker.Reserve(c.Client(), maxLine+goroutineBytes+clients.EntryBytes, "a connection")
 	if err != nil {
 		return err
 	}
 	defer charge.Release()
+
 	entry := l.list.Add(clients.Peer{Address: c.RemoteAddr().String(), Role: identity.Role}, listedConn{c, l.topic})
 	defer entry.Remove()
+
 	for {
 		line, err := input.ReadSlice('\n')
 		if len(line) == 0 {
 			return nil
 		}
+
 		if err != nil {
 			return fmt.Errorf("a line must end with a newline within %d bytes: %w", maxLine, err)
 		}
+
 		if err := l.publish(c, identity.Role, line[:len(line)-1]); err != nil {
 			return err
 		}
+
 		entry.CountIn(1)
 		l.counters.Update(func(s *LinesStatus) { s.Published++ })
 		fmt.Fprintln(c, "ok")
@@ -136,6 +149,7 @@ func (l *Lines) publish(c *listener.Conn, role string, line []byte) error {
 	if err := b.Authorizer().AllowProduce(role, "produce", l.topic); err != nil {
 		return err
 	}
+
 	return b.WithTopic(ctx, l.topic, b.AutoCreates(l.topic), func(t *topic.Topic) error {
 		_, err := inproc.PublishOnce(ctx, b, t, inproc.Peer{Addr: c.RemoteAddr().String(), Role: role}, "", line)
 		return err
@@ -165,9 +179,11 @@ func Example_frontEnd() {
 	}
 	store := edgetest.NewMemStore()
 	defer store.Close()
+
 	b, err := broker.New(store, broker.DefaultOptions())
 	check(err)
 	defer b.Close(context.Background())
+
 	socket, err := net.Listen("tcp", "127.0.0.1:0")
 	check(err)
 	var serving sync.WaitGroup
@@ -188,6 +204,7 @@ func Example_frontEnd() {
 	client, err := net.Dial("tcp", socket.Addr().String())
 	check(err)
 	defer client.Close()
+
 	fmt.Fprint(client, "\n21.5\n")
 	answer, err := bufio.NewReader(client).ReadString('\n')
 	check(err)

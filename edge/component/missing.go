@@ -37,6 +37,7 @@ func (m *Missing) Keys() (keys []setting.Key) {
 	for _, path := range m.Ignored {
 		keys = append(keys, setting.Key{Path: path, Value: ignored})
 	}
+
 	for i, path := range m.Addresses {
 		v := setting.Text(new(string), "HOST:PORT or :PORT", func(address string) error {
 			m.setNeeded(path, address != "")
@@ -46,13 +47,16 @@ func (m *Missing) Keys() (keys []setting.Key) {
 		if i == 0 {
 			key.Listener = &setting.Listener{Flag: "--" + m.Section, Purpose: "listen for " + m.Title + " clients"}
 		}
+
 		keys = append(keys, key)
 	}
+
 	for _, path := range m.Lists {
 		v := setting.Value{Kind: setting.KindList, Expected: "a list", Reset: func() { m.setNeeded(path, false) }}
 		v.New = func(string) (setting.Value, func()) { return ignored, func() { m.setNeeded(path, true) } }
 		keys = append(keys, setting.Key{Path: path, Value: v})
 	}
+
 	return keys
 }
 
@@ -77,12 +81,14 @@ func (m *Missing) Open(*Env) (Hooks, error) {
 			if !strings.HasPrefix(subscription, m.Subscriptions.Prefix) {
 				return edge.SystemSubscription{}
 			}
+
 			return m.System
 		},
 		DescribeHolder: func(h broker.Holder) string {
 			if !strings.HasPrefix(h.Name, m.Subscriptions.Prefix) {
 				return ""
 			}
+
 			return DescribeBacklog(h, "A subscription of "+m.Title,
 				"install the full build, or run "+DeleteCommand(h, true))
 		},
@@ -96,6 +102,7 @@ func (m *Missing) Start(env *Env) error {
 		env.Log.Warn("failed to suspend the subscriptions of a missing component; the next start tries again",
 			"component", m.Section, "err", err)
 	}
+
 	return nil
 }
 
@@ -105,5 +112,6 @@ func (m *Missing) Problems(edge.Problems) (problems edge.Problems) {
 		problems.Add("component_missing", edge.SeverityInfo, "this is a lean build, so the subscriptions of %s %s",
 			m.Title, kept)
 	}
+
 	return problems
 }

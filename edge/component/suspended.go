@@ -51,18 +51,23 @@ func (s *Subscriptions) Switch(b *broker.Broker, suspend func(name edge.TopicNam
 			kept[name] = subscription
 			change = (*topic.SubscriptionSet).Suspend
 		}
+
 		if wanted == suspended {
 			return
 		}
+
 		t, err := b.Open(ctx, name, false)
 		if err == nil {
 			err = change(t.Subscriptions(), ctx, subscription)
 		}
+
 		changeErr = cmp.Or(changeErr, err)
 	})
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	s.suspended = kept
+
 	return cmp.Or(err, changeErr)
 }
 
@@ -72,21 +77,26 @@ func (s *Subscriptions) Switch(b *broker.Broker, suspend func(name edge.TopicNam
 func (s *Subscriptions) DescribeSuspended(b *broker.Broker, remedy string, force bool) string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	if len(s.suspended) == 0 {
 		return ""
 	}
+
 	for _, t := range b.OpenTopics() {
 		if s.suspended[t.Name()] != "" {
 			s.suspended[t.Name()] = s.first(t)
 		}
 	}
+
 	maps.DeleteFunc(s.suspended, func(name edge.TopicName, subscription string) bool {
 		return subscription == "" || !b.Exists(name)
 	})
 	if len(s.suspended) == 0 {
 		return ""
 	}
+
 	first := slices.MinFunc(slices.Collect(maps.Keys(s.suspended)), edge.TopicName.Compare)
+
 	return fmt.Sprintf(
 		"keep their backlog on %s and collect nothing new, including subscription %q of %s; %s, or run %s",
 		units.Count(len(s.suspended), "topic"), s.suspended[first], first, remedy,
@@ -100,5 +110,6 @@ func (s *Subscriptions) first(t *topic.Topic) string {
 			return name
 		}
 	}
+
 	return ""
 }

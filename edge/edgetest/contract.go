@@ -108,6 +108,7 @@ func (f *fixture) reopen() {
 func await(call func(done func(error))) error {
 	answered := make(chan error, 1)
 	call(func(err error) { answered <- err })
+
 	select {
 	case err := <-answered:
 		return err
@@ -144,6 +145,7 @@ func (f *fixture) appendAll(l edge.Log, messages ...edge.Message) []edge.Entry {
 			errs <- err
 		})
 	}
+
 	for range messages {
 		select {
 		case err := <-errs:
@@ -152,6 +154,7 @@ func (f *fixture) appendAll(l edge.Log, messages ...edge.Message) []edge.Entry {
 			f.Fatal("timed out waiting for an append")
 		}
 	}
+
 	return entries
 }
 
@@ -162,6 +165,7 @@ func (f *fixture) fill(l edge.Log, from, n int) []edge.Entry {
 	for i := range messages {
 		messages[i] = message(from + i)
 	}
+
 	return f.appendAll(l, messages...)
 }
 
@@ -178,9 +182,11 @@ func (f *fixture) readAll(l edge.Log) []edge.Entry {
 		if len(result.Lost) > 0 {
 			f.Fatalf("lost %v", result.Lost)
 		}
+
 		if len(result.Entries) == 0 {
 			return entries
 		}
+
 		entries = append(entries, result.Entries...)
 		next.First = entries[len(entries)-1].Position.Next()
 	}

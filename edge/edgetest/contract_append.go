@@ -51,23 +51,29 @@ func testAppend(t *testing.T, f *fixture) {
 	entries := f.appendAll(l, full, bare)
 	entries = append(entries, f.fill(l, 0, 40)...)
 	index := uint64(0)
+
 	for i, e := range entries {
 		if want := (edge.Position{Ledger: start.Ledger, Entry: int64(i)}); e.Position != want {
 			t.Fatalf("entry %d at %v, want %v", i, e.Position, want)
 		}
+
 		if e.Index != index {
 			t.Fatalf("entry %d has index %d, want %d", i, e.Index, index)
 		}
+
 		index += uint64(e.Meta.Messages)
 	}
+
 	for round := range 2 {
 		got := f.readAll(l)
 		if !reflect.DeepEqual(got, entries) {
 			t.Fatalf("round %d: read\n%+v\nwant\n%+v", round, got, entries)
 		}
+
 		f.reopen()
 		l = f.open("append")
 	}
+
 	if e := f.fill(l, 40, 1)[0]; e.Index != index || e.Position.Less(entries[len(entries)-1].Position) {
 		t.Fatalf("after reopening at %v with index %d, want %d", e.Position, e.Index, index)
 	}
@@ -82,6 +88,7 @@ func testBufferReuse(t *testing.T, f *fixture) {
 			for _, part := range [][]byte{full.Data, full.Meta.Schema} {
 				clear(part)
 			}
+
 			done(err)
 		})
 	})
@@ -98,9 +105,11 @@ func testBarrier(t *testing.T, f *fixture) {
 	note := func(i int) {
 		mu.Lock()
 		defer mu.Unlock()
+
 		order = append(order, i)
 	}
 	const n = 60
+
 	for i := range n {
 		switch i % 3 {
 		case 0:
@@ -111,7 +120,9 @@ func testBarrier(t *testing.T, f *fixture) {
 			l.Recover(func(error) { note(i) })
 		}
 	}
+
 	f.do(l.Barrier)
+
 	for i := range n {
 		if order[i] != i {
 			t.Fatalf("callbacks ran in order %v", order)
@@ -132,6 +143,7 @@ func testLeases(t *testing.T, f *fixture) {
 		}); err != nil {
 			t.Logf("refused: %v", err)
 		}
+
 		if used, _ := limiter.Usage(memory.PoolPublish); used != 0 {
 			t.Fatalf("%d bytes are still leased", used)
 		}
@@ -165,6 +177,7 @@ func testFailure(t *testing.T, f *fixture) {
 	if got := f.readAll(l); !reflect.DeepEqual(got, kept) {
 		t.Fatalf("read %v, want %v", got, kept)
 	}
+
 	f.reopen()
 	if got := f.readAll(f.open("failing")); !reflect.DeepEqual(got, kept) {
 		t.Fatalf("after reopening %v, want %v", got, kept)
@@ -207,12 +220,15 @@ func testLazyAppend(t *testing.T, f *fixture) {
 		want := l.Ledgers().End().Next()
 		stored := make(chan edge.Position, 1)
 		l.Append(lazy(time.Hour, 1), func(e edge.Entry, _ error) { stored <- e.Position })
+
 		select {
 		case <-stored:
 			t.Fatalf("the lazy append was committed before %s", c.name)
 		case <-time.After(5 * time.Millisecond):
 		}
+
 		c.cause()
+
 		select {
 		case got := <-stored:
 			if got != want {
@@ -222,6 +238,7 @@ func testLazyAppend(t *testing.T, f *fixture) {
 			t.Fatalf("%s did not commit the lazy append first", c.name)
 		}
 	}
+
 	if got := f.readAll(f.open("lazy")); len(got) != 10 {
 		t.Fatalf("read %d entries, want 10", len(got))
 	}

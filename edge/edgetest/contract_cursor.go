@@ -58,6 +58,7 @@ func testCursors(t *testing.T, f *fixture) {
 	for name, s := range want {
 		f.save(l, name, s)
 	}
+
 	expect()
 	f.do(func(done func(error)) { l.DeleteCursor("other", done) })
 	f.do(func(done func(error)) { l.DeleteCursor("unknown", done) })
@@ -77,6 +78,7 @@ func testCursorOrder(t *testing.T, f *fixture) {
 	big := edge.Message{Meta: edge.EntryMetadata{Messages: 1}, Data: make([]byte, 700<<10)}
 	push := func() { l.Append(big, func(edge.Entry, error) {}) }
 	none := func(error) {}
+
 	for round := range 20 {
 		l.SaveCursor("deleted", at(1), nil)
 		push()
@@ -100,6 +102,7 @@ func testCursorOrder(t *testing.T, f *fixture) {
 		if len(got) != 3 || got["twice"].MarkDelete.Entry != 4 || got["last"].MarkDelete.Entry != 6 {
 			t.Fatalf("round %d: %+v", round, got)
 		}
+
 		f.do(l.Roll)
 		f.do(func(done func(error)) { l.Trim(edge.Latest, done) })
 	}
@@ -111,6 +114,7 @@ func waitFor(t *testing.T, holds func() bool) {
 	deadline := time.After(callbackTimeout)
 	tick := time.NewTicker(5 * time.Millisecond)
 	defer tick.Stop()
+
 	for !holds() {
 		select {
 		case <-tick.C:
@@ -131,6 +135,7 @@ func testCursorLate(t *testing.T, f *fixture) {
 		now.Store(i)
 		l.SaveCursor("c", state, nil)
 	}
+
 	waitFor(t, func() bool { return f.cursors(l)["c"].MarkDelete.Entry == 99 })
 	now.Store(200)
 	l.SaveCursor("c", state, nil)
@@ -149,6 +154,7 @@ func testLargeCursor(t *testing.T, f *fixture) {
 		Properties: map[string]string{"a": "b"},
 		Attachment: make([]byte, 3000),
 	}
+
 	for i := range int64(40_000) {
 		s.IndividuallyAcked = append(s.IndividuallyAcked, edge.EntryRange{
 			Ledger: 10 + i/10_000,
@@ -166,6 +172,7 @@ func testLargeCursor(t *testing.T, f *fixture) {
 			})
 		}
 	}
+
 	expect := func() {
 		t.Helper()
 		if got := f.cursors(l)["c"]; !reflect.DeepEqual(got, s) {

@@ -18,6 +18,7 @@ func positions(entries []edge.Entry) (list []edge.Position) {
 	for _, e := range entries {
 		list = append(list, e.Position)
 	}
+
 	return list
 }
 
@@ -60,6 +61,7 @@ func testRead(t *testing.T, f *fixture) {
 		for _, i := range c.ids {
 			want = append(want, e[i])
 		}
+
 		if !reflect.DeepEqual(result.Entries, want) || len(result.Lost) > 0 {
 			t.Errorf("%s: read %v, lost %v, want %v", c.name, positions(result.Entries), result.Lost, positions(want))
 		}
@@ -72,16 +74,20 @@ func testReadBounds(t *testing.T, f *fixture) {
 	if got := f.read(l, 7, 1<<20, all).Entries; len(got) != 7 {
 		t.Errorf("got %d entries, want 7", len(got))
 	}
+
 	got := f.read(l, 7, 1<<20, between(e[0].Position, e[2].Position), between(e[10].Position, edge.Latest)).Entries
 	if len(got) != 7 || got[3].Position != e[10].Position {
 		t.Errorf("limit across ranges: got %v", positions(got))
 	}
+
 	if got := f.read(l, 0, 1<<20, all).Entries; len(got) != 0 {
 		t.Errorf("got %d entries, want 0", len(got))
 	}
+
 	if got := f.read(l, 30, 1, all).Entries; len(got) != 1 {
 		t.Errorf("got %d entries, want 1 despite the byte limit", len(got))
 	}
+
 	size := len(e[0].Data) + len(e[1].Data)
 	if got := f.read(l, 30, size, all).Entries; len(got) != 2 {
 		t.Errorf("got %d entries, want 2 for a limit of %d bytes", len(got), size)
@@ -117,6 +123,7 @@ func testReadLost(t *testing.T, f *fixture) {
 			for _, i := range c.ids {
 				want = append(want, e[i])
 			}
+
 			if !reflect.DeepEqual(result.Entries, want) || !reflect.DeepEqual(result.Lost, c.lost) ||
 				len(result.Damaged) > 0 {
 				t.Errorf("%s, round %d: read %v, lost %v, want %v, %v",
@@ -140,11 +147,13 @@ func testScan(t *testing.T, f *fixture) {
 	if len(got) != 1298 {
 		t.Fatalf("visited %d entries, want 1298", len(got))
 	}
+
 	for i := range got {
 		if want := e[3+i]; got[i].Position != want.Position || !reflect.DeepEqual(got[i].Meta, want.Meta) {
 			t.Fatalf("visited %v with %+v, want %+v", got[i].Position, got[i].Meta, want)
 		}
 	}
+
 	for _, c := range []struct {
 		from    edge.Position
 		publish int64

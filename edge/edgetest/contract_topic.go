@@ -16,41 +16,49 @@ func testRollTrim(t *testing.T, f *fixture) {
 	if got := l.Ledgers(); got.Len() != 1 || got.Open.Ledger != first {
 		t.Fatalf("an empty ledger was rolled: %+v", got)
 	}
+
 	n := 3*f.h.RollAfter + 1
 	e := f.fill(l, 0, n)
 	ledgers := l.Ledgers()
 	if ledgers.Len() != 4 || ledgers.Open.Entries() != 1 {
 		t.Fatalf("%d entries in %d ledgers, the last with %d", n, ledgers.Len(), ledgers.Open.Entries())
 	}
+
 	for i := range ledgers.Len() - 1 {
 		if !ledgers.At(i).End().Less(ledgers.At(i + 1).End()) {
 			t.Fatalf("ledgers out of order: %+v", ledgers)
 		}
 	}
+
 	trim := func(p edge.Position) { f.do(func(done func(error)) { l.Trim(p, done) }) }
 	trim(e[f.h.RollAfter-1].Position) // the position itself is kept, and so is its ledger
 	if got := l.Ledgers().Len(); got != 4 {
 		t.Fatalf("%d ledgers after a trim inside the first", got)
 	}
+
 	trim(e[2*f.h.RollAfter].Position)
 	if got := l.Ledgers(); got.Len() != 2 || got.At(0).End() != e[3*f.h.RollAfter-1].Position {
 		t.Fatalf("after trim %+v", got)
 	}
+
 	trim(edge.Latest)
 	if got := l.Ledgers(); got.Len() != 1 || got.Open != ledgers.Open {
 		t.Fatalf("Trim changed the open ledger to %+v, want %+v", got.Open, ledgers.Open)
 	}
+
 	f.do(l.Roll)
 	trim(edge.Latest)
 	empty := l.Ledgers()
 	if empty.Len() != 1 || empty.Open.Entries() != 0 || !ledgers.Open.End().Less(empty.Open.Start()) {
 		t.Fatalf("after all was trimmed %+v", empty)
 	}
+
 	f.reopen()
 	l = f.open("roll")
 	if got := l.Ledgers(); !reflect.DeepEqual(got.Open, empty.Open) {
 		t.Fatalf("after reopening %+v, was %+v", got.Open, empty.Open)
 	}
+
 	last := e[n-1]
 	if next := f.fill(l, n, 1)[0]; next.Index != last.LastIndex()+1 || !last.Position.Less(next.Position) {
 		t.Fatalf("entry after %v with index %d is %v with %d", last.Position, last.Index, next.Position, next.Index)
@@ -64,20 +72,25 @@ func testLedgerTotals(t *testing.T, f *fixture) {
 	for range 2 {
 		ledgers := l.Ledgers()
 		var messages, size int64
+
 		for i := range e {
 			messages += int64(e[i].Meta.Messages)
 			size += int64(len(e[i].Data))
 		}
+
 		if entries, m, bytes := ledgers.Totals(); entries != int64(n) || m != messages || bytes != size {
 			t.Fatalf("totals %d %d %d, want %d %d %d", entries, m, bytes, n, messages, size)
 		}
+
 		if ledgers.End() != e[n-1].Position || ledgers.Open.LastTime != e[n-1].Meta.PublishTime ||
 			ledgers.Closed[0].LastTime != e[f.h.RollAfter-1].Meta.PublishTime {
 			t.Fatalf("ends %+v", ledgers)
 		}
+
 		if got := ledgers.EntriesBetween(e[10].Position, e[n-1].Position); got != int64(n-11) {
 			t.Fatalf("%d entries after entry 10, want %d", got, n-11)
 		}
+
 		f.reopen()
 		l = f.open("spans")
 	}
@@ -123,10 +136,12 @@ func testSequences(t *testing.T, f *fixture) {
 		t.Helper()
 		got, err := l.Sequences()
 		f.check(err)
+
 		for name, s := range got {
 			s.Idle = 0
 			got[name] = s
 		}
+
 		if !reflect.DeepEqual(got, want) {
 			t.Fatalf("sequences %+v, want %+v", got, want)
 		}
@@ -152,32 +167,38 @@ func testSequenceBound(t *testing.T, f *fixture) {
 	l := f.open("many")
 	n := edge.MaxSequences + 500
 	messages := make([]edge.Message, n)
+
 	for i := range messages {
 		messages[i] = edge.Message{
 			Meta: edge.EntryMetadata{Producer: fmt.Sprint("p", i), Messages: 1}, Data: []byte("x"),
 			Sequenced: true, Generated: i < 1000,
 		}
 	}
+
 	messages[0].Meta.Producer = edge.MQTTProducer // the oldest, and marked as generated
 	for len(messages) > 0 {
 		step := min(700, len(messages))
 		f.appendAll(l, messages[:step]...)
 		messages = messages[step:]
 	}
+
 	got, err := l.Sequences()
 	f.check(err)
 	if len(got) > edge.MaxSequences || len(got) < edge.MaxSequences-500 {
 		t.Fatalf("%d names are kept", len(got))
 	}
+
 	if _, ok := got[edge.MQTTProducer]; !ok {
 		t.Fatal("the broker's own producer was evicted")
 	}
+
 	named := 0
 	for _, s := range got {
 		if !s.Generated {
 			named++
 		}
 	}
+
 	if named != n-1000 {
 		t.Fatalf("kept %d of %d user-provided names; generated names must be evicted first", named, n-1000)
 	}
@@ -188,6 +209,7 @@ func testSmallState(t *testing.T, f *fixture) {
 	if p, err := l.Properties(); err != nil || len(p) != 0 {
 		t.Fatalf("a new topic has properties %q, %v", p, err)
 	}
+
 	big := bytes.Repeat([]byte("p"), edge.MaxProperties)
 	f.do(func(done func(error)) { l.SetProperties([]byte("one"), done) })
 	f.do(func(done func(error)) { l.SetProperties(big, done) })
@@ -205,6 +227,7 @@ func testSmallState(t *testing.T, f *fixture) {
 	f.want(put("", []byte("x")), edge.ErrBadRequest)
 	f.want(put("k", make([]byte, edge.MaxValue+1)), edge.ErrBadRequest)
 	f.want(put(string(make([]byte, edge.MaxValueKey+1)), nil), edge.ErrBadRequest)
+
 	for range 2 {
 		var got []string
 		f.check(f.store.ScanValues("", func(k string, v []byte) bool {
@@ -214,6 +237,7 @@ func testSmallState(t *testing.T, f *fixture) {
 		if want := []string{"a/1=1", "a/2=0", "a/3=1048576", "b/1=1"}; !reflect.DeepEqual(got, want) {
 			t.Fatalf("values %v, want %v", got, want)
 		}
+
 		got = nil
 		f.check(f.store.ScanValues("a/", func(k string, _ []byte) bool {
 			got = append(got, k)
@@ -222,9 +246,11 @@ func testSmallState(t *testing.T, f *fixture) {
 		if want := []string{"a/1", "a/2"}; !reflect.DeepEqual(got, want) {
 			t.Fatalf("values %v, want %v", got, want)
 		}
+
 		if p, err := l.Properties(); err != nil || !bytes.Equal(p, big) {
 			t.Fatalf("properties of %d bytes, %v", len(p), err)
 		}
+
 		f.reopen()
 		l = f.open("small")
 	}
@@ -244,23 +270,29 @@ func testRecreate(t *testing.T, f *fixture) {
 		if n := len(f.store.Summaries()); n != 0 {
 			t.Fatalf("%d summaries after the deletion, want 0", n)
 		}
+
 		if round%2 == 1 {
 			f.reopen()
 		}
+
 		l = f.open("reborn")
 		if seen[l.IncarnationID()] || l.IncarnationID() == "" {
 			t.Fatalf("incarnation ID %q is empty or reused", l.IncarnationID())
 		}
+
 		seen[l.IncarnationID()] = true
 		if now := l.Ledgers().Open; now.Ledger <= last.Ledger || now.Entries() != 0 || now.MessagesBefore != 0 {
 			t.Fatalf("recreated topic has ledger %+v after %+v", now, last)
 		}
+
 		last = l.Ledgers().Open
 		if c, err := l.Cursors(); err != nil || len(c) != 0 {
 			t.Fatalf("cursors %v, %v", c, err)
 		}
+
 		f.fill(l, 0, 2)
 	}
+
 	f.check(await(func(done func(error)) { f.store.DeleteLog(topicName("unknown"), done) }))
 }
 
@@ -279,11 +311,13 @@ func testLedgerClose(t *testing.T, f *fixture) {
 	if l.IncarnationID() != incarnation {
 		t.Fatalf("incarnation ID = %q, want %q", l.IncarnationID(), incarnation)
 	}
+
 	c, err := l.Cursors()
 	f.check(err)
 	if len(c) != 1 || c["c"].MarkDelete != e[2].Position {
 		t.Fatalf("cursors %v", c)
 	}
+
 	if got := f.readAll(l); !reflect.DeepEqual(got, e) {
 		t.Fatalf("read %v", positions(got))
 	}
@@ -296,13 +330,16 @@ func testStoreClose(t *testing.T, f *fixture) {
 	for i := range n {
 		l.Append(message(i), func(_ edge.Entry, err error) { answers <- err })
 	}
+
 	l.SaveCursor("c", func() edge.CursorState {
 		return edge.CursorState{MarkDelete: edge.Position{Ledger: 1, Entry: 7}}
 	}, nil)
 	f.check(f.store.Close())
+
 	for range n {
 		f.check(<-answers)
 	}
+
 	f.want(await(l.Barrier), edge.ErrClosing)
 	f.want(await(func(done func(error)) { f.store.DeleteLog(topicName("drain"), done) }), edge.ErrClosing)
 	_, err := f.store.OpenLog(topicName("x"), nil)
@@ -313,6 +350,7 @@ func testStoreClose(t *testing.T, f *fixture) {
 	if got := len(f.readAll(l)); got != n {
 		t.Fatalf("%d entries of %d", got, n)
 	}
+
 	c, err := l.Cursors()
 	f.check(err)
 	if c["c"].MarkDelete.Entry != 7 {
@@ -330,31 +368,38 @@ func testSummaries(t *testing.T, f *fixture) {
 	f.do(func(done func(error)) {
 		l.SaveCursor("fast", func() edge.CursorState { return edge.CursorState{MarkDelete: e[9].Position} }, done)
 	})
+
 	for round := range 2 {
 		r := f.store.Summaries()
 		if len(r) != 2 || r[0].Name.Local != "a" || r[1].Name.Local != "b" {
 			t.Fatalf("round %d: summaries %+v", round, r)
 		}
+
 		if r[0].Subscriptions != 1 || r[0].Entries != 0 || r[0].BacklogBytes != 0 {
 			t.Fatalf("summary of the empty topic: %+v", r[0])
 		}
+
 		got := r[1]
 		if got.Entries != 10 || got.End != e[9].Position || got.NextIndex != e[9].LastIndex()+1 ||
 			got.Subscriptions != 2 ||
 			got.IncarnationID == "" || got.LastAppend == 0 {
 			t.Fatalf("summary %+v", got)
 		}
+
 		if got.BacklogBytes <= 0 || got.BacklogBytes >= got.Bytes || f.store.Stats().BacklogBytes != got.BacklogBytes {
 			t.Fatalf("backlog is %d of %d bytes; the store reports %d",
 				got.BacklogBytes, got.Bytes, f.store.Stats().BacklogBytes)
 		}
+
 		f.reopen()
 	}
+
 	l = f.open("b")
 	f.do(func(done func(error)) { l.DeleteCursor("slow", done) })
 	if r := f.store.Summaries()[1]; r.BacklogBytes != 0 {
 		t.Fatalf("summary %+v", r)
 	}
+
 	f.do(func(done func(error)) { l.DeleteCursor("fast", done) })
 	if r := f.store.Summaries()[1]; r.BacklogBytes != 0 || r.Subscriptions != 0 {
 		t.Fatalf("summary %+v", r)
@@ -369,17 +414,20 @@ func testHiddenLogs(t *testing.T, f *fixture) {
 		f.check(err)
 		entries[name] = f.fill(l, 0, 10)
 	}
+
 	f.reopen()
 	summaries := f.store.Summaries()
 	if len(summaries) != 2 {
 		t.Fatalf("summaries are %+v, want the queue and the table", summaries)
 	}
+
 	queue := summaries[0]
 	table := summaries[1]
 	if queue.BacklogBytes != queue.Bytes || table.BacklogBytes != 0 || f.store.Stats().BacklogBytes != queue.Bytes {
 		t.Fatalf("summaries are %+v and the store's backlog is %d, want only the queue to count",
 			summaries, f.store.Stats().BacklogBytes)
 	}
+
 	for _, summary := range summaries {
 		l, err := f.store.OpenLog(summary.Name, nil)
 		f.check(err)

@@ -33,6 +33,7 @@ func testRandomWalk(t *testing.T, f *fixture) {
 	if testing.Short() {
 		steps = 100
 	}
+
 	for step := range steps {
 		name := names[r.IntN(len(names))]
 		w := topics[name]
@@ -40,9 +41,11 @@ func testRandomWalk(t *testing.T, f *fixture) {
 			w = &walkTopic{cursors: map[string]edge.CursorState{}, seen: map[edge.Position]bool{}}
 			topics[name] = w
 		}
+
 		if w.log == nil {
 			w.log = f.open(name)
 		}
+
 		f.walk(r, name, w, topics)
 		if step%20 == 0 {
 			for _, m := range topics {
@@ -55,6 +58,7 @@ func testRandomWalk(t *testing.T, f *fixture) {
 // walk applies one random operation.
 func (f *fixture) walk(r *rand.Rand, name string, w *walkTopic, topics map[string]*walkTopic) {
 	f.Helper()
+
 	switch r.IntN(12) {
 	case 0, 1, 2, 3, 4:
 		f.walkAppend(w, r.IntN(120))
@@ -76,6 +80,7 @@ func (f *fixture) walk(r *rand.Rand, name string, w *walkTopic, topics map[strin
 		w.log = nil
 	case 10:
 		f.reopen()
+
 		for _, m := range topics {
 			m.log = nil
 		}
@@ -96,13 +101,16 @@ func (f *fixture) walkAppend(w *walkTopic, n int) {
 	if len(w.entries) > 0 {
 		next = w.entries[len(w.entries)-1].LastIndex() + 1
 	}
+
 	for _, e := range f.fill(w.log, len(w.entries), n) {
 		if w.seen[e.Position] || (len(w.entries) > 0 && !w.entries[len(w.entries)-1].Position.Less(e.Position)) {
 			f.Fatalf("position %v is reused or out of order", e.Position)
 		}
+
 		if e.Index != next {
 			f.Fatalf("index %d at %v, want %d", e.Index, e.Position, next)
 		}
+
 		next = e.LastIndex() + 1
 		w.seen[e.Position] = true
 		w.entries = append(w.entries, e)
@@ -111,11 +119,13 @@ func (f *fixture) walkAppend(w *walkTopic, n int) {
 
 func (f *fixture) walkTrim(w *walkTopic, before edge.Position) {
 	f.Helper()
+
 	for _, s := range w.log.Ledgers().Closed {
 		if s.End().Less(before) {
 			w.floor = s.End()
 		}
 	}
+
 	f.do(func(done func(error)) { w.log.Trim(before, done) })
 }
 
@@ -124,14 +134,17 @@ func (f *fixture) compare(w *walkTopic) {
 	if w.log == nil {
 		return
 	}
+
 	kept := slices.Clone(w.entries)
 	kept = slices.DeleteFunc(kept, func(e edge.Entry) bool { return !w.floor.Less(e.Position) })
 	if got := f.readAll(w.log); len(got) != len(kept) || (len(kept) > 0 && !reflect.DeepEqual(got, kept)) {
 		f.Fatalf("read %d entries, want %d", len(got), len(kept))
 	}
+
 	for name, s := range w.cursors {
 		w.cursors[name] = s.AdvancedTo(w.floor)
 	}
+
 	if got := f.cursors(w.log); !reflect.DeepEqual(normalize(got), normalize(w.cursors)) {
 		f.Fatalf("cursors %+v, want %+v", got, w.cursors)
 	}
@@ -147,13 +160,17 @@ func normalize(states map[string]edge.CursorState) map[string]edge.CursorState {
 		if len(s.IndividuallyAcked) == 0 {
 			s.IndividuallyAcked = nil
 		}
+
 		if len(s.AckSets) == 0 {
 			s.AckSets = nil
 		}
+
 		if len(s.RedeliveryCounts) == 0 {
 			s.RedeliveryCounts = nil
 		}
+
 		out[name] = s
 	}
+
 	return out
 }

@@ -27,6 +27,7 @@ func (l *memLog) change(done func(error), apply func() error) {
 		case s.fail != nil:
 			return completion(done, s.fail)
 		}
+
 		return completion(done, apply())
 	}, done)
 }
@@ -42,6 +43,7 @@ func (l *memLog) state() error {
 	if l.closed {
 		return edge.ErrClosed
 	}
+
 	return l.failed
 }
 
@@ -56,15 +58,19 @@ func (l *memLog) Append(m edge.Message, done func(edge.Entry, error)) {
 		if len(m.Meta.Annotation) > edge.MaxAnnotation {
 			return func() { refuse(edge.ErrBadRequest) }
 		}
+
 		err := l.state()
 		if err == nil && s.fail != nil {
 			err = fmt.Errorf("append to %s: %w", l.topic.name, s.fail)
 			l.failed = fmt.Errorf("%w: %w", edge.ErrLogFailed, s.fail)
 		}
+
 		if err != nil {
 			return func() { refuse(err) }
 		}
+
 		e := l.topic.append(m, s.disk)
+
 		return func() {
 			m.Lease.Release()
 			done(e, nil)
@@ -92,6 +98,7 @@ func (l *memLog) Recover(done func(error)) {
 func (l *memLog) Read(want []edge.Range, maxEntries, maxBytes int) (edge.ReadResult, error) {
 	l.store.mu.Lock()
 	defer l.store.mu.Unlock()
+
 	var result edge.ReadResult
 	bytes := 0
 	for _, r := range want {
@@ -99,6 +106,7 @@ func (l *memLog) Read(want []edge.Range, maxEntries, maxBytes int) (edge.ReadRes
 			if len(result.Entries) >= maxEntries || (len(result.Entries) > 0 && bytes >= maxBytes) {
 				return result, nil
 			}
+
 			e, ok := l.topic.entry(p)
 			if !ok {
 				result.Lost = addLost(result.Lost, edge.Range{First: p, Last: p})
@@ -107,12 +115,15 @@ func (l *memLog) Read(want []edge.Range, maxEntries, maxBytes int) (edge.ReadRes
 					l.topic.counted[p] = true
 					l.store.stats.Damage.Entries++
 				}
+
 				continue
 			}
+
 			result.Entries = append(result.Entries, e)
 			bytes += len(e.Data)
 		}
 	}
+
 	return result, nil
 }
 
@@ -120,11 +131,13 @@ func (l *memLog) Read(want []edge.Range, maxEntries, maxBytes int) (edge.ReadRes
 func (l *memLog) EntrySize(p edge.Position) int {
 	l.store.mu.Lock()
 	defer l.store.mu.Unlock()
+
 	var lost []edge.Range
 	for p := range l.topic.walk(edge.Range{First: p, Last: p}, &lost) {
 		e, _ := l.topic.entry(p)
 		return len(e.Data)
 	}
+
 	return 0
 }
 
@@ -137,12 +150,15 @@ func (l *memLog) Scan(want edge.Range, visit func(edge.Position, edge.EntryMetad
 			found = append(found, e)
 		}
 	}
+
 	l.store.mu.Unlock()
+
 	for _, e := range found {
 		if !visit(e.Position, e.Meta) {
 			break
 		}
 	}
+
 	return nil
 }
 
@@ -158,6 +174,7 @@ func (l *memLog) Find(from edge.Position, publish int64) (edge.Position, bool, e
 	if !ok {
 		return edge.Position{}, false, err
 	}
+
 	return found, true, err
 }
 
@@ -165,6 +182,7 @@ func (l *memLog) Find(from edge.Position, publish int64) (edge.Position, bool, e
 func (l *memLog) Ledgers() edge.LedgerList {
 	l.store.mu.Lock()
 	defer l.store.mu.Unlock()
+
 	return l.topic.ledgerList()
 }
 
@@ -186,6 +204,7 @@ func (l *memLog) TrimBetween(after, before edge.Position, done func(error)) {
 		l.topic.ledgers = slices.DeleteFunc(l.topic.ledgers, func(ledger *memLedger) bool {
 			return ledger != open && !ledger.Start().Less(after) && ledger.End().Less(before)
 		})
+
 		return nil
 	})
 }
@@ -202,6 +221,7 @@ func (l *memLog) Roll(done func(error)) {
 func (l *memLog) Sequences() (map[string]edge.SequenceState, error) {
 	l.store.mu.Lock()
 	defer l.store.mu.Unlock()
+
 	return maps.Clone(l.topic.sequences), nil
 }
 
@@ -212,9 +232,11 @@ func (l *memLog) DropSequences(names []string, done func(error)) {
 		if names == nil {
 			clear(l.topic.sequences)
 		}
+
 		for _, name := range names {
 			delete(l.topic.sequences, name)
 		}
+
 		return nil
 	})
 }
@@ -223,6 +245,7 @@ func (l *memLog) DropSequences(names []string, done func(error)) {
 func (l *memLog) Properties() ([]byte, error) {
 	l.store.mu.Lock()
 	defer l.store.mu.Unlock()
+
 	return slices.Clone(l.topic.properties), nil
 }
 
@@ -234,7 +257,9 @@ func (l *memLog) SetProperties(value []byte, done func(error)) {
 			return fmt.Errorf("%w: properties of %d bytes, at most %d",
 				edge.ErrBadRequest, len(value), edge.MaxProperties)
 		}
+
 		l.topic.properties = value
+
 		return nil
 	})
 }
@@ -243,10 +268,12 @@ func (l *memLog) SetProperties(value []byte, done func(error)) {
 func (l *memLog) Cursors() (map[string]edge.CursorState, error) {
 	l.store.mu.Lock()
 	defer l.store.mu.Unlock()
+
 	states := make(map[string]edge.CursorState, len(l.topic.cursors))
 	for name, s := range l.topic.cursors {
 		states[name] = s.AdvancedTo(l.topic.floor)
 	}
+
 	return states, nil
 }
 
@@ -257,11 +284,14 @@ func (l *memLog) SaveCursor(name string, state func() edge.CursorState, done fun
 	if done == nil {
 		delay = memSaveInterval
 	}
+
 	s.submitWithin(delay, 0, func() func() {
 		if l.closed {
 			return completion(done, edge.ErrClosed)
 		}
+
 		s.dirty[memCursor{l.topic, name}] = state
+
 		return completion(done, s.fail)
 	}, done)
 }
@@ -281,7 +311,9 @@ func (l *memLog) Close(done func(error)) {
 		if l.closed {
 			return completion(done, nil)
 		}
+
 		l.close()
+
 		return completion(done, l.store.fail)
 	}, done)
 }

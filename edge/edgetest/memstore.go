@@ -74,6 +74,7 @@ func startMemStore(d *memDisk) *MemStore {
 		dirty:   map[memCursor]func() edge.CursorState{},
 	}
 	go s.commitLoop()
+
 	return s
 }
 
@@ -87,6 +88,7 @@ func (s *MemStore) Reopen() *MemStore {
 func (s *MemStore) Hold() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	s.held = true
 }
 
@@ -102,6 +104,7 @@ func (s *MemStore) Release() {
 func (s *MemStore) Fail(err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	s.fail = err
 }
 
@@ -109,6 +112,7 @@ func (s *MemStore) Fail(err error) {
 func (s *MemStore) Damage(name edge.TopicName, p edge.Position) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	if t := s.disk.topics[name]; t != nil {
 		t.damaged[p] = true
 	}
@@ -129,16 +133,20 @@ func (s *MemStore) submit(op memOp, refuse func(error)) { s.submitWithin(0, 0, o
 func (s *MemStore) submitWithin(delay time.Duration, bytes int, op memOp, refuse func(error)) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	if s.closed {
 		if refuse != nil {
 			go refuse(edge.ErrClosing)
 		}
+
 		return
 	}
+
 	s.queue = append(s.queue, op)
 	if s.queuedBytes += bytes; s.queuedBytes >= edge.MaxLingerBytes {
 		delay = 0
 	}
+
 	if due := time.Now().Add(delay); len(s.queue) == 1 || due.Before(s.due) {
 		s.due = due
 		s.signal()
@@ -148,12 +156,14 @@ func (s *MemStore) submitWithin(delay time.Duration, bytes int, op memOp, refuse
 // commitLoop commits until the store is closed and the queue is empty.
 func (s *MemStore) commitLoop() {
 	defer close(s.stopped)
+
 	for {
 		s.mu.Lock()
 		ready := len(s.queue) > 0 && !s.held
 		wait := time.Until(s.due)
 		closed := s.closed
 		s.mu.Unlock()
+
 		switch {
 		case ready && (wait <= 0 || closed):
 			s.commit()
@@ -177,15 +187,19 @@ func (s *MemStore) commit() {
 	s.queuedBytes = 0
 	s.barriers = 0
 	answers := make([]func(), 0, len(ops))
+
 	for _, op := range ops {
 		answers = append(answers, op())
 	}
+
 	if len(ops) > s.barriers { // barriers alone write nothing
 		s.stats.Commits++
 		s.stats.Syncs++
 	}
+
 	s.mu.Unlock()
 	s.saveDirty()
+
 	for _, answer := range answers {
 		answer()
 	}
@@ -199,9 +213,11 @@ func (s *MemStore) saveDirty() {
 		s.mu.Unlock()
 		return
 	}
+
 	saves := s.dirty
 	s.dirty = map[memCursor]func() edge.CursorState{}
 	s.mu.Unlock()
+
 	for c, state := range saves {
 		c.topic.saveCursor(&s.mu, c.name, state())
 	}
@@ -211,11 +227,14 @@ func (s *MemStore) saveDirty() {
 func (s *MemStore) Summaries() []edge.TopicSummary {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	list := make([]edge.TopicSummary, 0, len(s.disk.topics))
 	for _, t := range s.disk.topics {
 		list = append(list, t.summary())
 	}
+
 	slices.SortFunc(list, func(a, b edge.TopicSummary) int { return strings.Compare(a.Name.String(), b.Name.String()) })
+
 	return list
 }
 
@@ -223,9 +242,11 @@ func (s *MemStore) Summaries() []edge.TopicSummary {
 func (s *MemStore) BacklogBytes(name edge.TopicName) int64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	if t := s.disk.topics[name]; t != nil {
 		return t.summary().BacklogBytes
 	}
+
 	return 0
 }
 
@@ -233,9 +254,11 @@ func (s *MemStore) BacklogBytes(name edge.TopicName) int64 {
 func (s *MemStore) Cursors(name edge.TopicName) (map[string]edge.CursorState, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	if t := s.disk.topics[name]; t != nil {
 		return maps.Clone(t.cursors), nil
 	}
+
 	return nil, nil
 }
 
@@ -243,21 +266,26 @@ func (s *MemStore) Cursors(name edge.TopicName) (map[string]edge.CursorState, er
 func (s *MemStore) OpenLog(name edge.TopicName, reserved []string) (edge.Log, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	switch {
 	case s.closed:
 		return nil, edge.ErrClosing
 	case s.logs[name] != nil:
 		return nil, fmt.Errorf("open %s: %w", name, edge.ErrExists)
 	}
+
 	t := s.disk.topics[name]
 	if t == nil {
 		if s.fail != nil {
 			return nil, fmt.Errorf("create %s: %w", name, s.fail)
 		}
+
 		t = s.disk.create(name, reserved)
 	}
+
 	l := &memLog{store: s, topic: t}
 	s.logs[name] = l
+
 	return l, nil
 }
 
@@ -267,10 +295,13 @@ func (s *MemStore) DeleteLog(name edge.TopicName, done func(error)) {
 		if s.fail != nil {
 			return completion(done, s.fail)
 		}
+
 		if l := s.logs[name]; l != nil {
 			l.close()
 		}
+
 		delete(s.disk.topics, name)
+
 		return completion(done, nil)
 	}, done)
 }
@@ -280,11 +311,13 @@ func (s *MemStore) ScanValues(prefix string, visit func(key string, value []byte
 	s.mu.Lock()
 	values := maps.Clone(s.disk.values)
 	s.mu.Unlock()
+
 	for _, key := range slices.Sorted(maps.Keys(values)) {
 		if strings.HasPrefix(key, prefix) && !visit(key, values[key]) {
 			break
 		}
 	}
+
 	return nil
 }
 
@@ -302,6 +335,7 @@ func (s *MemStore) PutValue(key string, value []byte, done func(error)) {
 		default:
 			s.disk.values[key] = value
 		}
+
 		return completion(done, nil)
 	}, done)
 }
@@ -313,6 +347,7 @@ func (s *MemStore) Retain(func(edge.TopicName) bool) {}
 func (s *MemStore) Stats() edge.StoreStats {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	st := s.stats
 	st.Failed = s.fail
 	st.FreeBytes = 1 << 40
@@ -325,6 +360,7 @@ func (s *MemStore) Stats() edge.StoreStats {
 			st.QueueBytes += summary.BacklogBytes
 		}
 	}
+
 	return st
 }
 
@@ -336,6 +372,7 @@ func (s *MemStore) Close() error {
 	s.mu.Unlock()
 	s.signal()
 	<-s.stopped
+
 	return nil
 }
 

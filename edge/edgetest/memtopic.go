@@ -40,10 +40,13 @@ func (d *memDisk) create(name edge.TopicName, reserved []string) *memTopic {
 		sequences:   map[string]edge.SequenceState{},
 	}
 	t.ledgers = []*memLedger{d.newLedger()}
+
 	for _, cursor := range reserved {
 		t.cursors[cursor] = edge.CursorState{MarkDelete: t.ledgerList().Start()}
 	}
+
 	d.topics[name] = t
+
 	return t
 }
 
@@ -58,6 +61,7 @@ func (t *memTopic) append(m edge.Message, d *memDisk) edge.Entry {
 	if t.open().Entries() >= d.rollAfter {
 		t.roll(d)
 	}
+
 	ledger := t.open()
 	e := edge.Entry{
 		Position: ledger.End().Next(),
@@ -78,6 +82,7 @@ func (t *memTopic) append(m edge.Message, d *memDisk) edge.Entry {
 	if m.Sequenced && m.Meta.Producer != "" {
 		t.sequence(&m)
 	}
+
 	return e
 }
 
@@ -86,6 +91,7 @@ func (t *memTopic) sequence(m *edge.Message) {
 	if !ok {
 		state.Highest = -1
 	}
+
 	state = state.Advance(&m.Meta)
 	state.Generated = m.Generated
 	t.sequences[m.Meta.Producer] = state
@@ -101,10 +107,12 @@ func (t *memTopic) evictSequence(keep string) {
 		if name == keep || edge.IsInternalProducer(name) {
 			continue
 		}
+
 		if victim = name; s.Generated {
 			break
 		}
 	}
+
 	delete(t.sequences, victim)
 }
 
@@ -113,6 +121,7 @@ func (t *memTopic) roll(d *memDisk) {
 	if old.Entries() == 0 {
 		return
 	}
+
 	ledger := d.newLedger()
 	ledger.EntriesBefore = old.EntriesBefore + old.Entries()
 	ledger.MessagesBefore = old.MessagesBefore + old.Messages
@@ -132,7 +141,9 @@ func (t *memTopic) ledgerList() edge.LedgerList {
 	for _, closed := range t.ledgers[:len(t.ledgers)-1] {
 		ledgers.Closed = append(ledgers.Closed, closed.LedgerInfo)
 	}
+
 	ledgers.Open = t.open().LedgerInfo
+
 	return ledgers
 }
 
@@ -142,6 +153,7 @@ func (t *memTopic) entry(p edge.Position) (edge.Entry, bool) {
 			return ledger.entries[p.Entry], true
 		}
 	}
+
 	return edge.Entry{}, false
 }
 
@@ -151,6 +163,7 @@ func (t *memTopic) walk(r edge.Range, lost *[]edge.Range) iter.Seq[edge.Position
 	if lost != nil {
 		*lost = append(*lost, t.missing(ledgers, r)...)
 	}
+
 	return func(yield func(edge.Position) bool) {
 		p, ok := ledgers.AtOrAfter(r.First)
 		for ok && r.Contains(p) && yield(p) {
@@ -165,6 +178,7 @@ func (t *memTopic) missing(ledgers edge.LedgerList, r edge.Range) []edge.Range {
 	if !r.First.Less(ledgers.Open.Start()) || r.Empty() || r.First.Ledger < 1 {
 		return nil
 	}
+
 	if r.First.Ledger == r.Last.Ledger {
 		for i := range ledgers.Closed {
 			if ledger := ledgers.Closed[i]; ledger.Ledger == r.First.Ledger {
@@ -172,9 +186,12 @@ func (t *memTopic) missing(ledgers edge.LedgerList, r edge.Range) []edge.Range {
 				return nonEmpty(r)
 			}
 		}
+
 		return nonEmpty(r)
 	}
+
 	r.Last = edge.Min(r.Last, t.floor)
+
 	return nonEmpty(r)
 }
 
@@ -182,6 +199,7 @@ func nonEmpty(r edge.Range) []edge.Range {
 	if r.Empty() {
 		return nil
 	}
+
 	return []edge.Range{r}
 }
 
@@ -191,6 +209,7 @@ func addLost(lost []edge.Range, r edge.Range) []edge.Range {
 		lost[n-1].Last = r.Last
 		return lost
 	}
+
 	return append(lost, r)
 }
 
@@ -198,6 +217,7 @@ func addLost(lost []edge.Range, r edge.Range) []edge.Range {
 func (t *memTopic) saveCursor(mu *sync.Mutex, name string, state edge.CursorState) {
 	mu.Lock()
 	defer mu.Unlock()
+
 	t.cursors[name] = state
 }
 
@@ -216,9 +236,12 @@ func (t *memTopic) summary() edge.TopicSummary {
 		LastAppend:    t.lastAppend,
 	}
 	held := edge.NoBacklog()
+
 	for _, c := range t.cursors {
 		held.Add(c.MarkDelete, edge.CursorEnd(c.Properties))
 	}
+
 	r.BacklogBytes = held.Bytes(ledgers)
+
 	return r
 }

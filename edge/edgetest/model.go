@@ -70,6 +70,7 @@ func NewModel(limit int) *Model {
 func (m *Model) Err() error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	return m.err
 }
 
@@ -84,6 +85,7 @@ func (m *Model) failf(format string, args ...any) {
 func (m *Model) Relax(on bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	m.relaxed = on
 }
 
@@ -91,6 +93,7 @@ func (m *Model) Relax(on bool) {
 func (m *Model) Published(p edge.Position, meta *edge.EntryMetadata) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	m.entry(p, meta)
 }
 
@@ -100,15 +103,19 @@ func (m *Model) entry(p edge.Position, meta *edge.EntryMetadata) *modelEntry {
 	for at > 0 && !m.entries[at-1].position.Less(p) {
 		at--
 	}
+
 	if at < len(m.entries) && m.entries[at].position == p {
 		return m.entries[at]
 	}
+
 	if meta == nil {
 		return nil
 	}
+
 	e := &modelEntry{position: p, keyHash: meta.KeyHash, due: meta.DeliverAt, all: ^uint64(0) >> (64 - meta.Messages)}
 	e.unacked = e.all
 	m.entries = append(m.entries[:at], append([]*modelEntry{e}, m.entries[at:]...)...)
+
 	return e
 }
 
@@ -119,6 +126,7 @@ func (m *Model) shares() bool { return m.kind == edge.Shared || m.kind == edge.K
 func (m *Model) Joined(o *edge.SubscribeOptions) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	c := &modelConsumer{name: o.Consumer}
 	if len(m.consumers) == 0 {
 		m.kind = o.Type
@@ -126,6 +134,7 @@ func (m *Model) Joined(o *edge.SubscribeOptions) {
 		m.ranges = modelHashRanges{sticky: o.Sticky}
 		m.rewind()
 	}
+
 	m.consumers = append(m.consumers, c)
 	m.ranges.join(o)
 	if m.kind == edge.Exclusive {
@@ -148,6 +157,7 @@ func (m *Model) consumer(name string) *modelConsumer {
 			return s
 		}
 	}
+
 	return nil
 }
 
@@ -156,6 +166,7 @@ func (m *Model) consumer(name string) *modelConsumer {
 func (m *Model) Left(name string, unloading bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	c := m.consumer(name)
 	for i, consumer := range m.consumers {
 		if consumer == c {
@@ -163,18 +174,22 @@ func (m *Model) Left(name string, unloading bool) {
 			break
 		}
 	}
+
 	m.ranges.leave(name)
 	if m.active == c {
 		m.active = nil
 	}
+
 	for _, e := range m.entries {
 		if e.holder == c {
 			e.holder = nil
 		}
+
 		if len(m.consumers) == 0 && m.shares() && !unloading {
 			e.count = 0
 		}
 	}
+
 	if len(m.consumers) == 0 {
 		m.rewind()
 	}
@@ -184,6 +199,7 @@ func (m *Model) Left(name string, unloading bool) {
 func (m *Model) ActiveChanged(name string, active bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	if c := m.consumer(name); active && m.active != c {
 		m.active = c
 		m.rewind()
@@ -194,6 +210,7 @@ func (m *Model) ActiveChanged(name string, active bool) {
 func (m *Model) Flowed(name string, permits int) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	m.consumer(name).permits += permits
 }
 
@@ -201,6 +218,7 @@ func (m *Model) Flowed(name string, permits int) {
 func (m *Model) Stalled(name string, on bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	m.consumer(name).stalled = on
 }
 
@@ -220,16 +238,20 @@ func (m *Model) Acked(parts []edge.AckID, cumulative bool, do func()) {
 			}
 		}
 	}
+
 	if cumulative && m.shares() {
 		hit = nil
 	}
+
 	for e := range hit {
 		e.acking = true
 	}
+
 	m.mu.Unlock()
 	do()
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	for e, part := range hit {
 		e.acking = false
 		e.ack(part.AckSet)
@@ -240,6 +262,7 @@ func (e *modelEntry) ack(ackSet []uint64) {
 	if e.unacked == 0 {
 		return
 	}
+
 	switch len(ackSet) {
 	case 0:
 		e.unacked = 0
@@ -247,6 +270,7 @@ func (e *modelEntry) ack(ackSet []uint64) {
 		e.unacked = e.unacked & ackSet[0]
 		e.partly = true
 	}
+
 	if e.unacked == 0 {
 		e.holder = nil
 		e.count = 0
@@ -258,18 +282,22 @@ func (e *modelEntry) ack(ackSet []uint64) {
 func (m *Model) Nacked(name string, ids []edge.Position) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	c := m.consumer(name)
 	if !m.shares() {
 		if m.active == c {
 			m.rewind()
 		}
+
 		return
 	}
+
 	for _, e := range m.entries {
 		named := ids == nil
 		for _, p := range ids {
 			named = named || p == e.position
 		}
+
 		if named && e.holder == c {
 			e.holder = nil
 			e.count++
@@ -281,6 +309,7 @@ func (m *Model) Nacked(name string, ids []edge.Position) {
 func (m *Model) Returned(name string, ds []edge.Delivery) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	c := m.consumer(name)
 	for _, d := range ds {
 		e := m.entry(d.Entry.Position, nil)
@@ -310,6 +339,7 @@ func messagesOf(d *edge.Delivery) int {
 	if d.AckSet == nil {
 		return int(d.Entry.Meta.Messages)
 	}
+
 	return ones(d.AckSet...)
 }
 
@@ -318,6 +348,7 @@ func ones(words ...uint64) int {
 	for _, m := range words {
 		n += bits.OnesCount64(m)
 	}
+
 	return n
 }
 
@@ -327,6 +358,7 @@ func (m *Model) Seek(next edge.Position, ackSet []uint64, do func()) {
 	m.mu.Lock()
 	m.mark = edge.Earliest
 	m.rewind()
+
 	for _, e := range m.entries {
 		e.unacked = e.all
 		e.partly = false
@@ -338,6 +370,7 @@ func (m *Model) Seek(next edge.Position, ackSet []uint64, do func()) {
 			e.ack(ackSet)
 		}
 	}
+
 	m.mu.Unlock()
 	do()
 }

@@ -11,17 +11,21 @@ import (
 func (m *Model) Delivered(name string, d *edge.Delivery, now time.Time) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	c := m.consumer(name)
 	e := m.entry(d.Entry.Position, &d.Entry.Meta)
 	if c == nil {
 		if !m.relaxed {
 			m.failf("%s received %v after leaving", name, e.position)
 		}
+
 		return
 	}
+
 	if c.permits <= 0 {
 		m.failf("%s has %d permits but received %v", name, c.permits, e.position)
 	}
+
 	c.permits -= messagesOf(d)
 	m.checkEntry(e, d)
 	if m.shares() {
@@ -30,6 +34,7 @@ func (m *Model) Delivered(name string, d *edge.Delivery, now time.Time) {
 	} else {
 		m.checkSingleActive(c, e)
 	}
+
 	e.delivered = true
 	m.last = edge.Max(m.last, e.position)
 }
@@ -40,10 +45,12 @@ func (m *Model) checkEntry(e *modelEntry, d *edge.Delivery) {
 	if !m.shares() {
 		count = 0
 	}
+
 	var ackSet []uint64
 	if e.partly {
 		ackSet = []uint64{e.unacked}
 	}
+
 	switch {
 	case e.unacked == 0:
 		m.failf("%v was redelivered after its acknowledgement", e.position)
@@ -80,9 +87,11 @@ func (m *Model) checkKeyOrder(c *modelConsumer, e *modelEntry) {
 	if owner := m.ranges.owner(e.keyHash); !m.relaxed && owner != c.name {
 		m.failf("%s received %v, but key hash %d belongs to %q", c.name, e.position, e.keyHash, owner)
 	}
+
 	if m.unordered {
 		return
 	}
+
 	for _, o := range m.entries {
 		switch {
 		case o == e || o.keyHash != e.keyHash || o.unacked == 0 || o.acking:
@@ -102,11 +111,13 @@ const delayTolerance = 100 * time.Millisecond
 func (m *Model) Trimmed(upTo edge.Position) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	m.entries = slices.DeleteFunc(m.entries, func(e *modelEntry) bool {
 		gone := !upTo.Less(e.position)
 		if gone && e.unacked != 0 {
 			m.failf("%v was trimmed before its acknowledgement", e.position)
 		}
+
 		return gone
 	})
 }
@@ -116,9 +127,11 @@ func (m *Model) Trimmed(upTo edge.Position) {
 func (m *Model) CheckIdle(mark edge.Position, backlog int64, now time.Time) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	if mark.Less(m.mark) {
 		m.failf("mark-delete went from %v back to %v", m.mark, mark)
 	}
+
 	m.mark = mark
 	open := int64(0)
 	for _, e := range m.entries {
@@ -132,9 +145,11 @@ func (m *Model) CheckIdle(mark edge.Position, backlog int64, now time.Time) {
 			m.failf("mark-delete %v is before acknowledged entry %v", mark, e.position)
 		}
 	}
+
 	if open != backlog {
 		m.failf("backlog = %d, want %d", backlog, open)
 	}
+
 	for _, e := range m.entries {
 		if e.unacked != 0 && e.holder == nil && (!m.shares() || e.due <= now.Add(-delayTolerance).UnixMilli()) {
 			m.checkUndelivered(e, now)
@@ -164,6 +179,7 @@ func (m *Model) checkUndelivered(e *modelEntry, now time.Time) {
 	default:
 		receiver = m.active
 	}
+
 	if receiver != nil && m.canReceive(receiver) {
 		m.failf("%v is undelivered although %s can receive it", e.position, receiver.name)
 	}
@@ -175,14 +191,17 @@ func (m *Model) blocked(e *modelEntry, receiver *modelConsumer, now time.Time) b
 	if m.unordered {
 		return false
 	}
+
 	for _, o := range m.entries {
 		if o.keyHash != e.keyHash || o.unacked == 0 || (o.due > now.UnixMilli() && o.holder == nil) {
 			continue
 		}
+
 		if (o.holder != nil && o.holder != receiver) || (o.holder == nil && o.position.Less(e.position)) {
 			return true
 		}
 	}
+
 	return false
 }
 
@@ -194,6 +213,7 @@ func (m *Model) canReceive(consumer *modelConsumer) bool {
 			held += ones(e.unacked)
 		}
 	}
+
 	return consumer.permits > 0 && !consumer.stalled && (m.limit == 0 || held <= m.limit/2)
 }
 
@@ -213,18 +233,22 @@ func (m *modelHashRanges) join(o *edge.SubscribeOptions) {
 		for _, r := range o.Ranges {
 			m.list = append(m.list, modelHashRange{r.First, r.Last, o.Consumer})
 		}
+
 		return
 	}
+
 	if len(m.list) == 0 {
 		m.list = []modelHashRange{{0, 65536, o.Consumer}}
 		return
 	}
+
 	big := 0
 	for i, r := range m.list {
 		if r.last-r.first > m.list[big].last-m.list[big].first {
 			big = i
 		}
 	}
+
 	r := m.list[big]
 	middle := r.last - (r.last-r.first)/2
 	m.list[big].first = middle
@@ -237,6 +261,7 @@ func (m *modelHashRanges) leave(name string) {
 		if r.name != name {
 			continue
 		}
+
 		m.list = slices.Delete(m.list, i, i+1)
 		switch {
 		case m.sticky:
@@ -245,6 +270,7 @@ func (m *modelHashRanges) leave(name string) {
 		case i > 0:
 			m.list[i-1].last = r.last
 		}
+
 		i--
 	}
 }
@@ -256,5 +282,6 @@ func (m *modelHashRanges) owner(hash uint16) string {
 			return r.name
 		}
 	}
+
 	return ""
 }

@@ -26,14 +26,17 @@ func OnSmallDisk(t *testing.T, size int64, test func(t *testing.T, dir string)) 
 		if err := unix.Mount("wayside", dir, "tmpfs", 0, fmt.Sprintf("size=%d", size)); err != nil {
 			t.Skip("cannot mount a tmpfs: ", err)
 		}
+
 		t.Cleanup(func() {
 			if err := unix.Unmount(dir, 0); err != nil {
 				t.Error(err)
 			}
 		})
 		test(t, filepath.Join(dir, "data"))
+
 		return
 	}
+
 	cmd := exec.Command(os.Args[0], "-test.run=^"+t.Name()+"$", "-test.v", "-test.timeout=3m")
 	cmd.Args = append(cmd.Args, fmt.Sprint("-test.short=", testing.Short()))
 	cmd.Env = append(os.Environ(), smallDiskEnv+"="+t.Name())
@@ -44,6 +47,7 @@ func OnSmallDisk(t *testing.T, size int64, test func(t *testing.T, dir string)) 
 		Pdeathsig:   syscall.SIGKILL,
 	}
 	out, err := cmd.CombinedOutput()
+
 	switch ended := (*exec.ExitError)(nil); {
 	case err != nil && !errors.As(err, &ended):
 		t.Skip("user namespaces are unavailable: ", err)
@@ -73,6 +77,7 @@ func FillDisk(t *testing.T, dir string) (free func()) {
 			n /= 2
 		}
 	}
+
 	return func() {
 		if err := os.Remove(path); err != nil {
 			t.Error(err)

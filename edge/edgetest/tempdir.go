@@ -16,6 +16,7 @@ func PreferMemoryForTempFiles() {
 	if os.Getenv("TMPDIR") != "" || flag.Lookup("test.bench").Value.String() != "" {
 		return
 	}
+
 	var fs unix.Statfs_t
 	if unix.Statfs(dir, &fs) == nil && unix.Access(dir, unix.W_OK) == nil && fs.Bavail*uint64(fs.Bsize) >= minFree {
 		os.Setenv("TMPDIR", dir)

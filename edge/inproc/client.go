@@ -70,6 +70,7 @@ func NewProducer(
 	if err != nil {
 		return nil, err
 	}
+
 	return &Producer{broker: b, core: core}, nil
 }
 
@@ -92,12 +93,14 @@ func (p *Producer) Publish(ctx context.Context, m edge.Message) (edge.Receipt, e
 	if m.Lease, err = p.broker.Memory().Acquire(ctx, memory.PoolPublish, int64(len(m.Data))); err != nil {
 		return edge.Receipt{}, err
 	}
+
 	type result struct {
 		receipt edge.Receipt
 		err     error
 	}
 	done := make(chan result, 1)
 	p.core.Publish(m, func(receipt edge.Receipt, err error) { done <- result{receipt, err} })
+
 	select {
 	case r := <-done:
 		return r.receipt, r.err
@@ -143,9 +146,11 @@ func PublishOnce(ctx context.Context, b *broker.Broker, t *topic.Topic, peer Pee
 	if err != nil {
 		return edge.Receipt{}, err
 	}
+
 	m, err := p.NewMessage(data)
 	if err != nil {
 		return edge.Receipt{}, err
 	}
+
 	return p.Publish(ctx, m)
 }

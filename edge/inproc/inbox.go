@@ -41,6 +41,7 @@ func NewInbox(limit int, ready chan struct{}) *Inbox { return &Inbox{limit: limi
 func (in *Inbox) WritableBytes() int {
 	in.mu.Lock()
 	defer in.mu.Unlock()
+
 	return in.limit - in.bytes
 }
 
@@ -53,6 +54,7 @@ func (in *Inbox) DeliverFrom(r edge.Receiver, d edge.Delivery) {
 	q := Queued{d, r}
 	in.mu.Lock()
 	defer in.mu.Unlock()
+
 	in.queue = append(in.queue, q)
 	in.bytes += q.size()
 	in.leased += q.Lease.Bytes()
@@ -65,6 +67,7 @@ func (in *Inbox) Flush() { async.Signal(in.ready) }
 func (in *Inbox) Closed(reason error) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
+
 	in.closed = reason
 	async.Signal(in.ready)
 }
@@ -73,10 +76,12 @@ func (in *Inbox) Closed(reason error) {
 func (in *Inbox) Take() (queue []Queued, closed error) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
+
 	queue = in.queue
 	in.queue = nil
 	in.bytes = 0
 	in.leased = 0
+
 	return queue, in.closed
 }
 
@@ -84,9 +89,11 @@ func (in *Inbox) Take() (queue []Queued, closed error) {
 func (in *Inbox) Peek() (q Queued, ok bool) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
+
 	if len(in.queue) == 0 {
 		return Queued{}, false
 	}
+
 	return in.queue[0], true
 }
 
@@ -94,6 +101,7 @@ func (in *Inbox) Peek() (q Queued, ok bool) {
 func (in *Inbox) Pop() {
 	in.mu.Lock()
 	defer in.mu.Unlock()
+
 	in.bytes -= in.queue[0].size()
 	in.leased -= in.queue[0].Lease.Bytes()
 	in.queue[0] = Queued{}
@@ -107,6 +115,7 @@ func (in *Inbox) Pop() {
 func (in *Inbox) Leased() int64 {
 	in.mu.Lock()
 	defer in.mu.Unlock()
+
 	return in.leased
 }
 

@@ -21,6 +21,7 @@ func build(t *testing.T, meta *pulsarpb.MessageMetadata) []byte {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	return data
 }
 
@@ -43,6 +44,7 @@ func TestEntryMetadataIgnoresInconsistentChunks(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		if got := inproc.EntryMetadata(&m).Chunk; got != c.want {
 			t.Errorf("chunk %d with a UUID of %d bytes: got %+v, want %+v", c.id, len(c.uuid), got, c.want)
 		}
@@ -52,11 +54,13 @@ func TestEntryMetadataIgnoresInconsistentChunks(t *testing.T) {
 func TestProducerStoresAndDeduplicates(t *testing.T) {
 	store := edgetest.NewMemStore()
 	defer store.Close()
+
 	b, err := broker.New(store, broker.DefaultOptions())
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer b.Close(t.Context())
+
 	topic, err := b.Open(t.Context(), edge.TopicName{
 		Domain:    edge.Persistent,
 		Tenant:    "public",
@@ -66,6 +70,7 @@ func TestProducerStoresAndDeduplicates(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	p, err := inproc.NewProducer(t.Context(), b, topic,
 		edge.ProducerOptions{Name: "local", UserProvided: true, Deduplicate: true}, inproc.Peer{})
 	if err != nil {
@@ -77,16 +82,19 @@ func TestProducerStoresAndDeduplicates(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	meta := m.Meta
 	if meta.Producer != "local" || meta.SequenceID != 7 || meta.Messages != 1 || meta.PublishTime != 1000 ||
 		meta.ReceiveTime == 0 {
 		t.Errorf("unexpected metadata %+v", meta)
 	}
+
 	for _, duplicate := range []bool{false, true} {
 		if receipt, err := p.Publish(t.Context(), m); err != nil || receipt.Duplicate != duplicate {
 			t.Errorf("Publish = %+v, %v; want Duplicate = %v", receipt, err, duplicate)
 		}
 	}
+
 	if entries, _, _ := topic.Ledgers().Totals(); entries != 1 {
 		t.Errorf("topic has %d entries, want 1", entries)
 	}

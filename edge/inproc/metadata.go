@@ -19,11 +19,13 @@ func NewMessage(producer string, data []byte, received clock.Timestamp) (edge.Me
 	if err := parsed.ParseStored(data); err != nil {
 		return edge.Message{}, fmt.Errorf("%w: %w", edge.ErrBadMessage, err)
 	}
+
 	m := edge.Message{Meta: EntryMetadata(&parsed), Data: data}
 	m.Meta.Producer = producer
 	m.Meta.ReceiveTime = received.Wall
 	m.Meta.ReceiveMono = received.Up
 	m.Meta.Boot = received.Boot
+
 	return m, nil
 }
 
@@ -46,9 +48,11 @@ func EntryMetadata(m *wire.Message) edge.EntryMetadata {
 	if m.HasSchemaVersion {
 		meta.Schema = m.SchemaVersion
 	}
+
 	consistent := len(m.UUID) <= maxChunkUUID && m.ChunkID >= 0 && m.ChunkID < m.NumChunks
 	if m.IsChunk() && consistent {
 		meta.Chunk = edge.Chunk{UUID: string(m.UUID), ID: m.ChunkID, Total: m.NumChunks}
 	}
+
 	return meta
 }

@@ -48,6 +48,7 @@ func (a *Account) Add(n int64) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	defer a.attributeLocked()
+
 	for ; a != nil; a = a.parent.Load() {
 		a.used.Add(n)
 	}
@@ -60,6 +61,7 @@ func (a *Account) Exceeded(n int64) *Account {
 			return a
 		}
 	}
+
 	return nil
 }
 
@@ -72,6 +74,7 @@ func (a *Account) ExceededWithGrace(n int64) *Account {
 			return a
 		}
 	}
+
 	return nil
 }
 
@@ -104,12 +107,15 @@ func (c *Charge) Set(n int64) {
 	if n == c.bytes {
 		return
 	}
+
 	if c.client != nil {
 		c.client.add(resourceObjects, n-c.bytes)
 	}
+
 	if c.kind != noKind {
 		c.account.limiter.owned.add(c.owner, c.kind, n-c.bytes)
 	}
+
 	c.account.Add(n - c.bytes)
 	c.bytes = n
 }
@@ -127,9 +133,11 @@ func (c *Charge) TrySet(n int64) (full *Account) {
 	default:
 		full = c.account
 	}
+
 	if full == nil {
 		c.Set(n)
 	}
+
 	return full
 }
 
@@ -144,6 +152,7 @@ func (l *Limiter) NewTopicAccount() *Account {
 		purpose: "the subscriptions, acknowledgements and producer names of one topic",
 	}
 	a.parent.Store(&l.objects)
+
 	return a
 }
 
@@ -152,6 +161,7 @@ func (l *Limiter) Pin(a *Account) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	defer a.attributeLocked()
+
 	if a.parent.Swap(&l.pinned) != &l.pinned {
 		l.pinned.used.Add(a.used.Load()) // Objects includes it already
 	}

@@ -57,17 +57,21 @@ func (l *Limiter) makeRoomLocked(node *holder, d demand, evicted *evictions) boo
 	if l.objects.Used()+d.n > capacity+capacity/8 { // evicted clients have not released their memory yet
 		return false
 	}
+
 	if d.large && free() < capacity/reserveDivisor && !t.isSmallLocked(node, resourceObjects, size, capacity) {
 		return false
 	}
+
 	for free() < d.margin {
 		dominant := node.dominantHolder(resourceObjects, size)
 		if dominant == nil {
 			return false
 		}
+
 		victim := dominant.largestClient(resourceObjects)
 		*evicted = append(*evicted, victim.evictLocked(victim.largestShareLocked(resourceObjects)))
 	}
+
 	return true
 }
 
@@ -81,14 +85,18 @@ func (t *holderTree) isSmallLocked(node *holder, r resource, n, capacity int64) 
 func (c *Client) growObjects(n int64) bool {
 	var evicted evictions
 	defer evicted.notify()
+
 	l := c.limiter
 	l.holders.mu.Lock()
 	defer l.holders.mu.Unlock()
+
 	if c.evicted || !l.makeRoomLocked(&c.node, demand{n: n, large: true}, &evicted) {
 		return false
 	}
+
 	c.addLocked(resourceObjects, n)
 	l.objects.Add(n)
+
 	return true
 }
 
@@ -100,6 +108,7 @@ func (c *Client) AwaitEvicted(n int64, timeout time.Duration) {
 		if expired == nil {
 			expired = time.After(timeout)
 		}
+
 		select {
 		case <-closing:
 		case <-expired:
@@ -114,13 +123,16 @@ func (c *Client) pendingEviction(n int64) <-chan struct{} {
 	t := &c.limiter.holders
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	capacity := l.capacity(0)
 	if c.evicted || t.evicted[resourceObjects] <= 0 || l.objects.Used()+n <= capacity+capacity/16 {
 		return nil
 	}
+
 	if t.closing == nil {
 		t.closing = make(chan struct{})
 	}
+
 	return t.closing
 }
 
@@ -131,17 +143,22 @@ func (l *Limiter) makeRoom(o *Owner, d demand) bool {
 	if o == nil || free >= max(d.margin, capacity/reserveDivisor) {
 		return free >= d.margin
 	}
+
 	var evicted evictions
 	defer evicted.notify()
+
 	t := &l.holders
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	if c := o.client; c != nil {
 		return !c.evicted && l.makeRoomLocked(&c.node, d, &evicted)
 	}
+
 	var placeholder holder
 	placeholder.attach(t.root.child(holderKey{name: o.role}).child(holderKey{name: o.host}))
 	defer placeholder.detach()
+
 	return l.makeRoomLocked(&placeholder, d, &evicted)
 }
 
@@ -155,10 +172,12 @@ func (a *Account) Admit(o *Owner, kind Kind, n int64) (full *Account) {
 			return a
 		}
 	}
+
 	weight := max(s.role, s.host, s.own, n) - n
 	if !l.makeRoom(o, demand{n: n, weight: weight, margin: s.margin(a.Used() + n)}) {
 		return a
 	}
+
 	return nil
 }
 
@@ -171,7 +190,9 @@ func (a *Account) leavesMargin(s ownerUsage, n int64) bool {
 	if !a.mixed {
 		s.kind = 0
 	}
+
 	used := a.Used() + n
+
 	return used+s.margin(used) <= a.limit
 }
 
@@ -188,7 +209,9 @@ func (a *Account) AdmitUser(o *Owner) bool {
 			d.large = true
 		}
 	}
+
 	a.mu.Unlock()
+
 	return a.limiter.makeRoom(o, d)
 }
 
@@ -201,21 +224,26 @@ func (a *Account) LargestUse() string {
 	if a != &l.objects && a != &l.pinned {
 		return ""
 	}
+
 	kind, n := l.owned.largestKind()
 	use := kind.String()
 	if forwarding := l.forwarding.Used(); forwarding > n {
 		use = l.forwarding.purpose
 		n = forwarding
 	}
+
 	l.holders.mu.Lock()
 	defer l.holders.mu.Unlock()
+
 	if held := l.holders.root.held[resourceObjects].bytes; a == &l.objects && held > n {
 		use = "connections and their objects"
 		n = held
 	}
+
 	if n == 0 {
 		return ""
 	}
+
 	return use + " hold " + kibibytes(n)
 }
 
@@ -229,9 +257,11 @@ func (a *Account) LargestOwners() string {
 		parts = append(parts, fmt.Sprintf("the connections of role %q hold %s, those from host %s %s", role.key.name,
 			kibibytes(role.held[resourceObjects].bytes), host.key.name, kibibytes(host.held[resourceObjects].bytes)))
 	}
+
 	l.holders.mu.Unlock()
 	if stored := l.owned.describeLargest(kibibytes); stored != "" {
 		parts = append(parts, stored)
 	}
+
 	return strings.Join(parts, "; ")
 }

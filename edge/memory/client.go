@@ -36,8 +36,10 @@ func (l *Limiter) NewClient(host string, evict func(cause error)) *Client {
 	t := &l.holders
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	t.clients++
 	c.node.attach(t.root.child(holderKey{pending: true}).child(holderKey{name: host}))
+
 	return c
 }
 
@@ -47,9 +49,11 @@ func (c *Client) SetRole(role string) {
 	t := &c.limiter.holders
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	if c.owner != nil && c.owner.role == role {
 		return
 	}
+
 	c.owner = NewOwner(role, c.host)
 	if c.node.parent != nil {
 		c.owner.client = c
@@ -63,6 +67,7 @@ func (c *Client) describeLocked() string {
 	if c.owner == nil || c.owner.role == "" {
 		return c.host
 	}
+
 	return fmt.Sprintf("role %q at %s", c.owner.role, c.host)
 }
 
@@ -71,6 +76,7 @@ func (c *Client) Owner() *Owner {
 	t := &c.limiter.holders
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	return c.owner
 }
 
@@ -83,9 +89,11 @@ func (c *Client) Close() {
 	t := &c.limiter.holders
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	if c.closed {
 		return
 	}
+
 	c.closed = true
 	c.evict = nil
 	t.clients--
@@ -93,10 +101,12 @@ func (c *Client) Close() {
 	if c.owner != nil {
 		c.owner.client = nil
 	}
+
 	if c.evicted { // what it still holds will not be released soon
 		for r := range numResources {
 			t.evicted[r] -= c.node.held[r].bytes
 		}
+
 		t.wakeLocked()
 	}
 }
@@ -106,6 +116,7 @@ func (c *Client) add(r resource, n int64) {
 	t := &c.limiter.holders
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	c.addLocked(r, n)
 }
 
@@ -120,6 +131,7 @@ func (c *Client) addLocked(r resource, n int64) {
 func (c *Client) largestShareLocked(r resource) error {
 	host := c.node.parent
 	role := c.node.parent.parent
+
 	return fmt.Errorf("%w: the connection held %d KiB, its host %s %d KiB and its role %q %d KiB, "+
 		"which was the largest share; use fewer objects or raise limits.memory",
 		ErrEvicted, c.node.held[r].bytes>>10, c.host, host.held[r].bytes>>10, role.key.name, role.held[r].bytes>>10)
@@ -133,10 +145,13 @@ func (c *Client) evictLocked(cause error) (notify func()) {
 	*history = Evictions{Count: history.Count + 1, Last: time.Now(), Cause: cause}
 	c.evicted = true
 	c.node.detach()
+
 	for r := range numResources {
 		c.limiter.holders.evicted[r] += c.node.held[r].bytes
 	}
+
 	c.limiter.holders.wakeLocked()
+
 	return func() { evict(cause) }
 }
 
@@ -146,6 +161,7 @@ func (c *Client) RecordStall() {
 	t := &c.limiter.holders
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	if !c.evicted && !c.closed {
 		cause := fmt.Errorf("%w: it was from %s, and did not read its messages; check the client and its network",
 			ErrEvicted, c.describeLocked())
@@ -164,5 +180,6 @@ type Evictions struct {
 func (l *Limiter) Evictions() Evictions {
 	l.holders.mu.Lock()
 	defer l.holders.mu.Unlock()
+
 	return l.holders.history
 }

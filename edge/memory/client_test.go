@@ -25,6 +25,7 @@ func connect(l *Limiter, role, host string) *testClient {
 	})
 	c.SetRole(role)
 	c.charge = c.NewCharge()
+
 	return c
 }
 
@@ -38,8 +39,10 @@ func fill(l *Limiter, role string, host func(i int) string) (all []*testClient) 
 			c.Close()
 			break
 		}
+
 		all = append(all, c)
 	}
+
 	return all
 }
 
@@ -49,14 +52,17 @@ func countEvicted(all []*testClient) (n int) {
 			n++
 		}
 	}
+
 	return n
 }
 
 func TestLargeConnectionLeavesAReserve(t *testing.T) {
 	l := NewLimiter(32 << 20)
 	large := connect(l, "", "a")
+
 	for large.grow(1000) {
 	}
+
 	if small := connect(l, "", "a"); !small.grow(16<<10) || large.cause != nil {
 		t.Fatalf("the newcomer holds %d bytes, and the large connection ended with %v",
 			small.charge.Bytes(), large.cause)
@@ -82,6 +88,7 @@ func TestLargestHolderIsEvictedForANewcomer(t *testing.T) {
 		if !connect(l, newcomer[0], newcomer[1]).grow(32 << 10) {
 			t.Errorf("%v was refused", newcomer)
 		}
+
 		if countEvicted(all) != 2 || bystander.cause != nil {
 			t.Errorf("%v evicted %d connections, want 2; the bystander ended with %v",
 				newcomer, countEvicted(all), bystander.cause)
@@ -94,9 +101,11 @@ func TestHolderTreeTracksTheLargestAndEmpties(t *testing.T) {
 	random := rand.New(rand.NewPCG(1, 2))
 	name := func() string { return strconv.Itoa(random.IntN(4)) }
 	all := make([]*testClient, 60)
+
 	for i := range all {
 		all[i] = connect(l, name(), name())
 	}
+
 	for range 5000 {
 		switch i := random.IntN(len(all)); random.IntN(8) {
 		case 0:
@@ -108,6 +117,7 @@ func TestHolderTreeTracksTheLargestAndEmpties(t *testing.T) {
 		default:
 			all[i].charge.Set(random.Int64N(20))
 		}
+
 		for _, c := range all {
 			for h := &c.node; h.parent != nil; h = h.parent {
 				n := h.held[resourceObjects].bytes
@@ -117,9 +127,11 @@ func TestHolderTreeTracksTheLargestAndEmpties(t *testing.T) {
 			}
 		}
 	}
+
 	for _, c := range all {
 		c.Close()
 	}
+
 	if root := &l.holders.root; len(root.children) != 0 || root.held[resourceObjects].bytes != 0 {
 		t.Errorf("%d roles and %d bytes remain", len(root.children), root.held[resourceObjects].bytes)
 	}
@@ -138,15 +150,19 @@ func TestSharedTopicDoesNotMakeItsUsersLarge(t *testing.T) {
 			t.Fatalf("the oldest of %d users holds %d bytes of the topic, want %d", i+1, held(all[0]), want)
 		}
 	}
+
 	if connect(l, "", "a").grow(16<<10) || countEvicted(all) != 0 {
 		t.Errorf("an equal newcomer was admitted, or %d users were evicted", countEvicted(all))
 	}
+
 	for _, u := range users[:len(users)-1] {
 		u.Remove()
 	}
+
 	if last := all[len(all)-1]; held(all[0]) != 0 || held(last) != 1<<20 {
 		t.Errorf("a former user holds %d bytes, and the only one %d", held(all[0]), held(last))
 	}
+
 	l.Pin(topic)
 	if n := held(all[len(all)-1]); n != 0 {
 		t.Errorf("the user of a pinned topic holds %d bytes of it", n)
@@ -161,6 +177,7 @@ func TestNewcomersWaitUntilAnEvictedClientHasEnded(t *testing.T) {
 		charge := large.NewCharge()
 		for charge.TrySet(charge.Bytes()+1000) == nil {
 		}
+
 		go func() {
 			time.Sleep(time.Second)
 			large.AwaitEvicted(l.Objects().Limit(), time.Hour) // it must not wait for itself
@@ -168,6 +185,7 @@ func TestNewcomersWaitUntilAnEvictedClientHasEnded(t *testing.T) {
 			large.Close()
 		}()
 		start := time.Now()
+
 		for i := range l.Objects().Limit() >> 15 {
 			c := connect(l, "", "a")
 			if c.AwaitEvicted(16<<10, time.Minute); !c.grow(16 << 10) {
@@ -175,9 +193,11 @@ func TestNewcomersWaitUntilAnEvictedClientHasEnded(t *testing.T) {
 				break
 			}
 		}
+
 		if waited := time.Since(start); waited != time.Second {
 			t.Errorf("the newcomers waited for %s, want 1s", waited)
 		}
+
 		time.Sleep(time.Second)
 	})
 }

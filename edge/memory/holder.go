@@ -62,10 +62,12 @@ func (h *holder) child(key holderKey) *holder {
 		if h.children == nil {
 			h.children = map[holderKey]*holder{}
 		}
+
 		c = &holder{key: key}
 		h.children[key] = c
 		c.attach(h)
 	}
+
 	return c
 }
 
@@ -73,6 +75,7 @@ func (h *holder) child(key holderKey) *holder {
 func (h *holder) attach(parent *holder) {
 	h.parent = parent
 	parent.refs++
+
 	for r := range numResources {
 		n := h.held[r].bytes
 		h.held[r].bytes = 0
@@ -86,16 +89,19 @@ func (h *holder) detach() {
 	if parent == nil {
 		return
 	}
+
 	for r := range numResources {
 		n := h.held[r].bytes
 		h.add(r, -n)
 		h.held[r].bytes = n
 	}
+
 	h.parent = nil
 	if h.client == nil {
 		delete(parent.children, h.key)
 		parent.children = ShrinkMap(parent.children, &parent.peak)
 	}
+
 	parent.refs--
 	if parent.refs == 0 {
 		parent.detach()
@@ -111,6 +117,7 @@ func (h *holder) add(r resource, n int64) {
 		if h.parent == nil {
 			return
 		}
+
 		siblings := &h.parent.held[r].holders
 		switch {
 		case before <= 0 && held.bytes > 0:
@@ -129,6 +136,7 @@ func (h *holder) largestChild(r resource) *holder {
 	if len(h.held[r].holders) == 0 {
 		return nil
 	}
+
 	return h.held[r].holders[0]
 }
 
@@ -137,9 +145,11 @@ func (h *holder) largestClient(r resource) *Client {
 	for h != nil && h.client == nil {
 		h = h.largestChild(r)
 	}
+
 	if h == nil {
 		return nil
 	}
+
 	return h.client
 }
 
@@ -151,12 +161,15 @@ func (h *holder) dominantHolder(r resource, n int64) *holder {
 	if h.parent == nil {
 		return nil
 	}
+
 	if outer := h.parent.dominantHolder(r, n); outer != nil {
 		return outer
 	}
+
 	if largest := h.parent.largestChild(r); largest != nil && largest.held[r].bytes > 2*(h.held[r].bytes+n) {
 		return largest
 	}
+
 	return nil
 }
 
@@ -165,6 +178,7 @@ func (h *holder) isBelow(ancestor *holder) bool {
 	for h != nil && h != ancestor {
 		h = h.parent
 	}
+
 	return h != nil
 }
 
@@ -183,15 +197,19 @@ func (q holderHeap) place(r resource, h *holder, i int) {
 	for i > 0 && q[(i-1)/2].held[r].bytes < bytes {
 		moveFrom((i - 1) / 2)
 	}
+
 	for child := 2*i + 1; child < len(q); child = 2*i + 1 {
 		if child+1 < len(q) && q[child+1].held[r].bytes > q[child].held[r].bytes {
 			child++
 		}
+
 		if q[child].held[r].bytes <= bytes {
 			break
 		}
+
 		moveFrom(child)
 	}
+
 	q[i] = h
 	h.held[r].index = i
 }

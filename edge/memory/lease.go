@@ -26,6 +26,7 @@ func (l *Limiter) TryAcquire(pool Pool, n int64) (Lease, bool) {
 	st := &l.pools[pool]
 	st.mu.Lock()
 	defer st.mu.Unlock()
+
 	return st.tryGrantLocked(&request{n: n, cannotWait: true})
 }
 
@@ -44,6 +45,7 @@ func (l *Limiter) Extend(ctx context.Context, pool Pool, lease *Lease, n int64) 
 	if n > lease.n {
 		*lease, err = l.pools[pool].acquire(ctx, request{n: n - lease.n, held: *lease}, nil)
 	}
+
 	return err
 }
 
@@ -55,6 +57,7 @@ func (lease Lease) Release() {
 	if st := lease.pool; st != nil && lease.n > 0 {
 		st.mu.Lock()
 		defer st.mu.Unlock()
+
 		st.replaceLocked(lease, Lease{})
 		st.grantWaitersLocked()
 	}
@@ -67,6 +70,7 @@ func (lease *Lease) Split(n int64) Lease {
 	if st == nil {
 		return Lease{}
 	}
+
 	lease.GrowTo(n)
 	whole := *lease
 	part := Lease{pool: st, n: n}
@@ -74,12 +78,14 @@ func (lease *Lease) Split(n int64) Lease {
 	if whole.large { // a small part must not keep large requests waiting
 		st.mu.Lock()
 		defer st.mu.Unlock()
+
 		lease.large = st.isLarge(lease.n)
 		part.large = st.isLarge(n)
 		st.replaceLocked(whole, *lease)
 		st.replaceLocked(Lease{}, part)
 		st.grantWaitersLocked()
 	}
+
 	return part
 }
 
@@ -97,8 +103,10 @@ func (lease *Lease) GrowTo(n int64) {
 	if st == nil || n <= lease.n {
 		return
 	}
+
 	st.mu.Lock()
 	defer st.mu.Unlock()
+
 	grown := Lease{st, n, lease.large || st.isLarge(n)}
 	st.replaceLocked(*lease, grown)
 	*lease = grown
@@ -112,12 +120,15 @@ func (lease *Lease) Join(o Lease) {
 		*lease = o
 		return
 	}
+
 	joined := Lease{st, lease.n + o.n, lease.large || o.large}
 	if o.pool != nil && lease.large != o.large {
 		st.mu.Lock()
 		defer st.mu.Unlock()
+
 		st.replaceLocked(o, Lease{})
 		st.replaceLocked(*lease, joined)
 	}
+
 	*lease = joined
 }

@@ -56,16 +56,20 @@ func NewLimiter(limit int64) *Limiter {
 	for _, a := range []*Account{&l.objects, &l.pinned, &l.metadata, &l.forwarding, &l.retained, &l.groups} {
 		a.limiter = l
 	}
+
 	l.retained.parent.Store(&l.pinned)
 	l.groups.parent.Store(&l.objects)
 	l.pinned.parent.Store(&l.objects)
 	l.metadata.parent.Store(&l.pinned)
 	l.forwarding.parent.Store(&l.pinned)
+
 	for _, pool := range []Pool{PoolPublish, PoolRead, PoolCache} {
 		l.pools[pool].objects = &l.objects
 	}
+
 	l.pools[PoolPublish].hasReserve = true
 	l.pools[PoolRead].hasReserve = true
+
 	return l
 }
 
@@ -100,10 +104,12 @@ func (st *poolState) borrowed() int64 {
 	if st.objects == nil {
 		return 0
 	}
+
 	used, limit := st.objects.Usage()
 	if used <= limit/3 {
 		return 0
 	}
+
 	return int64(float64(st.limit/8*7) * float64(min(used, limit)-limit/3) / float64(limit-limit/3))
 }
 
@@ -112,6 +118,7 @@ func (l *Limiter) Usage(pool Pool) (used, limit int64) {
 	st := &l.pools[pool]
 	st.mu.Lock()
 	defer st.mu.Unlock()
+
 	return st.used, st.limit
 }
 

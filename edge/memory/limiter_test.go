@@ -19,6 +19,7 @@ func mustAcquire(t *testing.T, l *Limiter, n int64) Lease {
 	if err != nil || lease.Bytes() != n {
 		t.Fatalf("Acquire(%d) = %d bytes, %v", n, lease.Bytes(), err)
 	}
+
 	return lease
 }
 
@@ -35,23 +36,28 @@ func TestPoolSizes(t *testing.T) {
 			t.Errorf("pool %d: %d of %d used, want 0 of %d", s, used, limit, want)
 		}
 	}
+
 	mustAcquire(t, l, 1200).Release()
 	lease := mustAcquire(t, l, 1000)
 	if _, ok := l.TryAcquire(PoolPublish, 301); ok {
 		t.Error("acquired more than is free")
 	}
+
 	if _, ok := l.TryAcquire(PoolRead, 1200); !ok {
 		t.Error("failed to acquire from an unused pool")
 	}
+
 	h, ok := l.TryAcquire(PoolPublish, 200)
 	if !ok || used(l) != 1200 {
 		t.Errorf("acquiring the remainder: %v with %d used, want true with 1200", ok, used(l))
 	}
+
 	lease.Release()
 	h.Release()
 	if used(l) != 0 {
 		t.Errorf("%d bytes used after all releases, want 0", used(l))
 	}
+
 	(Lease{}).Release()
 }
 
@@ -59,6 +65,7 @@ func TestPoolSizes(t *testing.T) {
 func TestLargerLeasesLeaveReserve(t *testing.T) {
 	l := NewLimiter(5600)
 	mustAcquire(t, l, 5000)
+
 	for _, step := range []struct {
 		n    int64
 		want bool
@@ -67,9 +74,11 @@ func TestLargerLeasesLeaveReserve(t *testing.T) {
 			t.Errorf("TryAcquire(%d) = %v, want %v", step.n, ok, step.want)
 		}
 	}
+
 	for range 74 {
 		mustAcquire(t, l, 2)
 	}
+
 	if _, ok := l.TryAcquire(PoolPublish, 1); ok {
 		t.Error("acquired more than the reserve for tiny requests")
 	}
@@ -82,16 +91,19 @@ func TestLeaseSplit(t *testing.T) {
 	if lease.Bytes() != 700 || part.Bytes() != 300 || used(l) != 1000 {
 		t.Errorf("leases of %d and %d bytes, %d used; want 700, 300 and 1000", lease.Bytes(), part.Bytes(), used(l))
 	}
+
 	large := lease.Split(900) // overdraws the pool
 	if lease.Bytes() != 0 || large.Bytes() != 900 || used(l) != 1200 {
 		t.Errorf("leases of %d and %d bytes, %d used; want 0, 900 and 1200", lease.Bytes(), large.Bytes(), used(l))
 	}
+
 	lease.Release()
 	part.Release()
 	large.Release()
 	if used(l) != 0 {
 		t.Errorf("%d bytes used after all releases, want 0", used(l))
 	}
+
 	var none Lease
 	if none.Split(5).Bytes() != 0 {
 		t.Error("splitting the zero lease returned bytes")
@@ -119,13 +131,16 @@ func TestAcquireIsFIFO(t *testing.T) {
 		if synctest.Wait(); len(first)+len(second) > 0 {
 			t.Fatal("a request was granted although the first one does not fit")
 		}
+
 		if _, ok := l.TryAcquire(PoolPublish, 3); ok {
 			t.Fatal("TryAcquire overtook a waiter")
 		}
+
 		tiny, ok := l.TryAcquire(PoolPublish, 2)
 		if !ok {
 			t.Fatal("a tiny request did not overtake the waiters")
 		}
+
 		tiny.Release()
 		held.Release()
 		synctest.Wait()
@@ -156,11 +171,13 @@ func TestAcquireCanceled(t *testing.T) {
 		if err := <-canceled; !errors.Is(err, context.Canceled) {
 			t.Errorf("canceled Acquire returned %v, want context.Canceled", err)
 		}
+
 		if lease := <-next; lease.Bytes() != 200 || used(l) != 1200 {
 			t.Errorf("the next waiter got %d bytes with %d used, want 200 and 1200", lease.Bytes(), used(l))
 		} else {
 			lease.Release()
 		}
+
 		held.Release()
 		if used(l) != 0 {
 			t.Errorf("%d bytes used after all releases, want 0", used(l))
@@ -178,6 +195,7 @@ func TestAcquireCanceledWhileGranted(t *testing.T) {
 			done := make(chan struct{})
 			go func() {
 				defer close(done)
+
 				if lease, err := l.Acquire(ctx, PoolPublish, 1200); err == nil {
 					lease.Release()
 				}
@@ -211,31 +229,38 @@ func TestSmallRequestsOvertakeLarge(t *testing.T) {
 		if len(first)+len(second) > 0 || len(third) != 1 {
 			t.Fatalf("%d, %d and %d served, want the small one", len(first), len(second), len(third))
 		}
+
 		small, ok := l.TryAcquire(PoolPublish, 200)
 		if !ok {
 			t.Fatal("a small TryAcquire failed")
 		}
+
 		if _, ok := l.TryAcquire(PoolPublish, 301); ok {
 			t.Fatal("a large TryAcquire overtook a waiter")
 		}
+
 		fourth := wait(100)
 		if len(fourth) != 0 || !l.Contended(PoolPublish) {
 			t.Fatal("acquired more than is free")
 		}
+
 		small.Release()
 		if synctest.Wait(); len(fourth) != 1 {
 			t.Fatal("released memory was not granted to the small waiter")
 		}
+
 		part := held.Split(301)
 		held.Release()
 		if synctest.Wait(); len(first)+len(second) != 0 {
 			t.Fatal("a large request was granted too early")
 		}
+
 		part.Release()
 		(<-third).Release()
 		if synctest.Wait(); len(first) != 1 || len(second) != 0 {
 			t.Fatalf("%d and %d served, want the first large one", len(first), len(second))
 		}
+
 		(<-first).Release()
 		(<-fourth).Release()
 		(<-second).Release()
@@ -255,10 +280,12 @@ func TestLeaseJoin(t *testing.T) {
 				lease.Join(mustAcquire(t, l, n))
 			}
 		}
+
 		lease.Join(Lease{})
 		if lease.Bytes() != sizes[0]+sizes[1] {
 			t.Errorf("joining %v gives %d bytes", sizes, lease.Bytes())
 		}
+
 		lease.Release()
 		if used(l) != 0 || l.pools[PoolPublish].large != 0 {
 			t.Errorf("%v: %d bytes used and %d large after all releases, want 0",
@@ -275,12 +302,14 @@ func TestObjectsBorrowFromPools(t *testing.T) {
 			if !ok {
 				return n
 			}
+
 			defer lease.Release()
 		}
 	}
 	if got := takeAll(); got != 27 {
 		t.Errorf("%d publishes of 256 KiB fit without objects, want 27", got)
 	}
+
 	l.objects.Add(l.objects.limit)
 	if got := takeAll(); got != 2 {
 		t.Errorf("%d publishes of 256 KiB fit with objects at their limit, want 2, which leave the reserve", got)

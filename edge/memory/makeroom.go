@@ -35,5 +35,6 @@ func fits(n uint64) bool {
 	total := s[1].Value.Uint64()
 	released := s[2].Value.Uint64()
 	free := s[3].Value.Uint64()
+
 	return total-released-free+n <= limit
 }

@@ -9,6 +9,7 @@ import (
 
 func TestMakeRoomCollectsOnlyForLargeAllocationsOverTheLimit(t *testing.T) {
 	defer debug.SetMemoryLimit(debug.SetMemoryLimit(-1))
+
 	for _, c := range []struct {
 		limit int64
 		n     int

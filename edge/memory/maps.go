@@ -8,10 +8,12 @@ func PropertiesBytes(m map[string]string) int64 {
 	if len(m) == 0 {
 		return 0
 	}
+
 	n := int64(max(len(m), 4) * mapEntryBytes)
 	for k, v := range m {
 		n += int64(len(k) + len(v))
 	}
+
 	return n
 }
 
@@ -22,7 +24,9 @@ func ShrinkMap[K comparable, V any](m map[K]V, peak *int) map[K]V {
 	if *peak <= 8 || len(m) > *peak/4 {
 		return m
 	}
+
 	*peak = len(m)
+
 	return CompactMap(m)
 }
 
@@ -31,7 +35,9 @@ func CompactMap[K comparable, V any](m map[K]V) map[K]V {
 	if m == nil {
 		return nil
 	}
+
 	c := make(map[K]V, len(m))
 	maps.Copy(c, m)
+
 	return c
 }

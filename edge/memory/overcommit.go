@@ -34,10 +34,12 @@ func (st *poolState) tryOvercommitLocked(r *request) bool {
 	if !becomesLarge || st.used+r.n <= st.shared() {
 		return true
 	}
+
 	t := st.overcommit
 	now := time.Now()
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	switch {
 	case r.cannotWait:
 	case t.next.excludes(st, now):
@@ -48,8 +50,10 @@ func (st *poolState) tryOvercommitLocked(r *request) bool {
 	default:
 		t.next = claim{}
 	}
+
 	t.holder = claim{st, now.Add(maxOvercommit)}
 	st.overcommitting = true
+
 	return true
 }
 
@@ -58,18 +62,22 @@ func (st *poolState) endOvercommitLocked() {
 	if !st.overcommitting || st.large > Large {
 		return
 	}
+
 	st.overcommitting = false
 	t := st.overcommit
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	if t.holder.pool != st {
 		return
 	}
+
 	t.holder = claim{}
 	if next := t.next.pool; next != nil {
 		time.AfterFunc(0, func() { // pools have no lock order
 			next.mu.Lock()
 			defer next.mu.Unlock()
+
 			next.grantWaitersLocked()
 		})
 	}

@@ -17,6 +17,7 @@ func TestPoolsTakeTurnsAtLargeMessagesWhileMemoryIsShort(t *testing.T) {
 				granted <- lease
 			}()
 			synctest.Wait()
+
 			return granted
 		}
 		published := acquire(PoolPublish, size)
@@ -24,6 +25,7 @@ func TestPoolsTakeTurnsAtLargeMessagesWhileMemoryIsShort(t *testing.T) {
 		if len(published) == 0 || len(read) == 0 {
 			t.Fatal("a message waits although both pools have room")
 		}
+
 		(<-published).Release()
 		(<-read).Release()
 
@@ -34,10 +36,12 @@ func TestPoolsTakeTurnsAtLargeMessagesWhileMemoryIsShort(t *testing.T) {
 		if small := acquire(PoolRead, 1000); len(read) > 0 || len(small) == 0 {
 			t.Fatal("want only the large read to wait for the large publish")
 		}
+
 		first.Release()
 		if synctest.Wait(); len(read) == 0 || len(published) > 0 {
 			t.Fatal("want the read to precede the second publish")
 		}
+
 		began := time.Now()
 		<-published // the read lease is never released
 		if waited := time.Since(began); waited < maxOvercommit || waited > maxOvercommit+reviewInterval {
@@ -53,10 +57,12 @@ func TestLargeLeaseThatWaitsForMoreAdmitsNoOtherLargeOne(t *testing.T) {
 	large := l.ForceAcquire(PoolPublish, 5<<20)
 	st.mu.Lock()
 	defer st.mu.Unlock()
+
 	st.setWaitingLocked(&waiter{request: request{held: large}}, true)
 	if st.mayOverdraw(&request{n: 5 << 20, held: small}) {
 		t.Error("a second large lease is granted before the first one can finish")
 	}
+
 	if !st.mayOverdraw(&request{n: 5 << 20, held: large}) {
 		t.Error("the first large lease cannot finish")
 	}

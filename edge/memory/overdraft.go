@@ -47,15 +47,20 @@ func (g fifoMutex) release() { <-g }
 func (o *Overdraft) Begin(ctx context.Context) error {
 	o.waiting.Add(1)
 	defer o.waiting.Add(-1)
+
 	if err := o.next.acquire(ctx); err != nil {
 		return err
 	}
+
 	defer o.next.release()
+
 	for {
 		if err := o.lock.acquire(ctx); err != nil || !o.Full() {
 			return err
 		}
+
 		o.End()
+
 		select {
 		case <-o.repaid:
 		case <-ctx.Done():
@@ -76,8 +81,10 @@ func (o *Overdraft) Scratch(ctx context.Context, n int64) (end func(), err error
 	if err := o.BeginScratch(ctx); err != nil {
 		return nil, err
 	}
+
 	lease := Lease{pool: o.pool}
 	lease.GrowTo(n)
+
 	return func() {
 		lease.Release()
 		o.End()
@@ -91,10 +98,13 @@ func (o *Overdraft) Keep(n int64) { o.kept.Add(n) }
 func (o *Overdraft) KeepIfOverdrawn(n int64) int64 {
 	o.pool.mu.Lock()
 	defer o.pool.mu.Unlock()
+
 	if o.pool.used <= o.pool.capacity() {
 		return 0
 	}
+
 	o.Keep(n)
+
 	return n
 }
 
@@ -103,7 +113,9 @@ func (o *Overdraft) Repay(n int64) {
 	if n == 0 {
 		return
 	}
+
 	o.kept.Add(-n)
+
 	select {
 	case o.repaid <- struct{}{}:
 	default:

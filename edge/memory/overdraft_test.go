@@ -15,6 +15,7 @@ func TestOverdraftTakesTurnsAndWaitsForKeptResults(t *testing.T) {
 		if used, _ := l.Usage(PoolRead); err != nil || used != size || len(o.lock) == 0 {
 			t.Fatalf("during a turn: %d of %d bytes are leased, error %v; or the lock is free", used, size, err)
 		}
+
 		began := make(chan error, 1)
 		go func() { began <- o.Begin(t.Context()) }()
 		synctest.Wait()
@@ -24,18 +25,22 @@ func TestOverdraftTakesTurnsAndWaitsForKeptResults(t *testing.T) {
 		if len(began) > 0 || o.Waiting() != 1 {
 			t.Fatalf("a turn began while %d bytes were kept", kept)
 		}
+
 		err = o.BeginScratch(t.Context())
 		if err != nil { // synctest reports a deadlock if it waits for the kept results
 			t.Fatal(err)
 		}
+
 		if n := o.KeepIfOverdrawn(1); n != 0 {
 			t.Errorf("%d bytes are kept although the pool has room", n)
 		}
+
 		o.End()
 		o.Repay(kept)
 		if err := <-began; err != nil {
 			t.Fatal(err)
 		}
+
 		ctx, cancel := context.WithCancel(t.Context())
 		cancel()
 		if o.Begin(ctx) == nil {

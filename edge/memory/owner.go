@@ -22,6 +22,7 @@ func (o *Owner) Role() string {
 	if o == nil {
 		return ""
 	}
+
 	return o.role
 }
 
@@ -30,6 +31,7 @@ func (o *Owner) Host() string {
 	if o == nil {
 		return ""
 	}
+
 	return o.host
 }
 
@@ -97,9 +99,11 @@ func (t *tally[K]) add(key K, n int64) {
 	if key == none {
 		return
 	}
+
 	if t.amounts == nil {
 		t.amounts = map[K]int64{}
 	}
+
 	t.amounts[key] += n
 	switch amount := t.amounts[key]; {
 	case amount == 0:
@@ -113,6 +117,7 @@ func (t *tally[K]) add(key K, n int64) {
 func (h *usageTable) add(o *Owner, kind Kind, n int64) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
+
 	h.kinds[kind] += n
 	if o != nil {
 		h.roles.add(o.role, n)
@@ -129,19 +134,24 @@ type ownerUsage struct{ kind, role, host, own int64 }
 func (h *usageTable) usageWith(o *Owner, kind Kind, n int64) (s ownerUsage) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
+
 	if kind != noKind {
 		s.kind = h.kinds[kind] + n
 	}
+
 	if o == nil {
 		return s
 	}
+
 	s.own = h.owners.amounts[o] + n
 	if o.role != "" {
 		s.role = h.roles.amounts[o.role] + n
 	}
+
 	if o.host != "" {
 		s.host = h.hosts.amounts[o.host] + n
 	}
+
 	return s
 }
 
@@ -154,6 +164,7 @@ func (s ownerUsage) margin(used int64) int64 {
 	for _, held := range []int64{s.kind, s.role, s.host, s.own} {
 		sum += math.Sqrt(float64(max(min(held, used), 0)) * float64(used))
 	}
+
 	return int64(sum) / marginDivisor
 }
 
@@ -161,12 +172,14 @@ func (s ownerUsage) margin(used int64) int64 {
 func (h *usageTable) largestKind() (kind Kind, n int64) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
+
 	for k, amount := range h.kinds {
 		if amount > n {
 			kind = Kind(k)
 			n = amount
 		}
 	}
+
 	return kind, n
 }
 
@@ -174,6 +187,7 @@ func (h *usageTable) largestKind() (kind Kind, n int64) {
 func (h *usageTable) describeLargest(format func(int64) string) string {
 	h.mu.Lock()
 	defer h.mu.Unlock()
+
 	role := h.roles.largest
 	host := h.hosts.largest
 	ofRole := h.roles.amounts[role]
@@ -186,6 +200,7 @@ func (h *usageTable) describeLargest(format func(int64) string) string {
 	case ofHost > 0:
 		return fmt.Sprintf("host %s has created %s", host, format(ofHost))
 	}
+
 	return ""
 }
 
@@ -205,6 +220,7 @@ func NewQuota(limit int64) *Quota { return &Quota{limit: limit} }
 func (q *Quota) SetLimit(limit int64) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
+
 	q.limit = limit
 }
 
@@ -212,6 +228,7 @@ func (q *Quota) SetLimit(limit int64) {
 func (q *Quota) Fits(o *Owner, n int64) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
+
 	used := q.used + n
 	return used+q.held.usageWith(o, noKind, n).margin(used) <= q.limit
 }
@@ -220,6 +237,7 @@ func (q *Quota) Fits(o *Owner, n int64) bool {
 func (q *Quota) Add(o *Owner, n int64) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
+
 	q.used += n
 	q.held.add(o, noKind, n)
 }
@@ -228,6 +246,7 @@ func (q *Quota) Add(o *Owner, n int64) {
 func (q *Quota) Usage() (used, limit int64) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
+
 	return q.used, q.limit
 }
 

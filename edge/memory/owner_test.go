@@ -10,6 +10,7 @@ func TestThreeLargeOwnersLeaveRoomForANewcomer(t *testing.T) {
 		for charge.TrySet((n+1)<<10) == nil {
 			n++
 		}
+
 		return n
 	}
 	large := []int64{createAll("first"), createAll("second"), createAll("third")}

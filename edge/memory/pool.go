@@ -70,6 +70,7 @@ func (st *poolState) acquire(ctx context.Context, r request, pause func(bool)) (
 		st.mu.Unlock()
 		return lease, nil
 	}
+
 	w := &waiter{request: r, since: time.Now(), ready: make(chan struct{})}
 	st.enqueueLocked(w)
 	st.mu.Unlock()
@@ -77,20 +78,25 @@ func (st *poolState) acquire(ctx context.Context, r request, pause func(bool)) (
 		pause(true)
 		defer pause(false)
 	}
+
 	select {
 	case <-w.ready:
 		return w.lease, nil
 	case <-ctx.Done():
 	}
+
 	st.mu.Lock()
 	defer st.mu.Unlock()
+
 	if i := slices.Index(st.waiters, w); i >= 0 {
 		st.waiters = slices.Delete(st.waiters, i, i+1)
 		st.setWaitingLocked(w, false)
 	} else {
 		st.replaceLocked(w.lease, r.held)
 	}
+
 	st.grantWaitersLocked()
+
 	return r.held, fmt.Errorf("wait for memory: %w", ctx.Err())
 }
 
@@ -100,14 +106,17 @@ func (st *poolState) tryGrantLocked(r *request) (Lease, bool) {
 	if len(st.waiters) > 0 || !st.fitsShared(r) {
 		st.rankLocked(r)
 	}
+
 	precedes := func(w *waiter) bool { return w.large == r.large && w.rank <= r.rank && st.isEligible(&w.request) }
 	if !st.isEligible(r) || !st.fits(r) {
 		return Lease{}, false
 	}
+
 	mustQueue := !st.isTiny(r) && slices.ContainsFunc(st.waiters, precedes)
 	if mustQueue || !st.tryOvercommitLocked(r) {
 		return Lease{}, false
 	}
+
 	return st.grantLocked(r), true
 }
 
@@ -118,6 +127,7 @@ func (st *poolState) enqueueLocked(w *waiter) {
 	if w.held.n > 0 {
 		st.grantWaitersLocked()
 	}
+
 	if st.timer == nil {
 		st.timer = time.AfterFunc(reviewInterval, st.review)
 	}
@@ -130,6 +140,7 @@ func (st *poolState) setWaitingLocked(w *waiter, waiting bool) {
 	case w.held.large:
 		st.extending -= w.held.n
 	}
+
 	if w.transfer != nil {
 		w.transfer.paused = waiting
 	}
@@ -151,14 +162,17 @@ func (st *poolState) fits(r *request) bool {
 	case r.large:
 		return st.used+r.n <= st.shared() || st.mayOverdraw(r)
 	}
+
 	capacity := st.capacity()
 	used := st.used
 	if st.hasReserve { // large leases do not take the reserve, also where transfers hold the rest
 		used -= min(st.large, max(max(st.large, st.transferring)-st.shared(), 0))
 	}
+
 	if st.isTiny(r) {
 		capacity += capacity / 8
 	}
+
 	return used+r.n <= capacity
 }
 
@@ -169,6 +183,7 @@ func (st *poolState) mayOverdraw(r *request) bool {
 	if r.held.large { // otherwise r waits for those leases, or each owner would get a large one before any has finished
 		inUse -= st.extending
 	}
+
 	return st.hasReserve && inUse <= st.capacity()/8
 }
 
@@ -178,13 +193,16 @@ func (st *poolState) passable(r *request) int64 {
 	if r.client == nil {
 		return st.slow
 	}
+
 	var limit int64
 	if r.large {
 		limit = st.shared()
 	}
+
 	if t := st.largestSlow; t != nil && t.slow && st.isLarge(t.bytes) {
 		limit = max(limit, t.bytes)
 	}
+
 	return min(st.slow, limit)
 }
 
@@ -195,6 +213,7 @@ func (st *poolState) grantLocked(r *request) Lease {
 		t.setLocked(0) // the wait does not count against the client
 		t.setLocked(lease.n)
 	}
+
 	return lease
 }
 
@@ -204,6 +223,7 @@ func (st *poolState) replaceLocked(old, next Lease) {
 	if old.large {
 		st.large -= old.n
 	}
+
 	if next.large {
 		st.large += next.n
 	}
@@ -219,6 +239,7 @@ func (st *poolState) grantWaitersLocked() {
 		if r.large {
 			classWaits = &largeWaits
 		}
+
 		eligible := st.isEligible(r)
 		isNext := eligible && (!*classWaits || st.isTiny(r))
 		switch {
@@ -230,9 +251,11 @@ func (st *poolState) grantWaitersLocked() {
 			*classWaits = *classWaits || eligible
 			return false
 		}
+
 		st.setWaitingLocked(w, false)
 		w.lease = st.grantLocked(r)
 		close(w.ready)
+
 		return true
 	})
 }
@@ -243,6 +266,7 @@ func (l *Limiter) Contended(pool Pool) bool {
 	st := &l.pools[pool]
 	st.mu.Lock()
 	defer st.mu.Unlock()
+
 	return len(st.waiters) > 0
 }
 
@@ -261,17 +285,21 @@ func (l *Limiter) LongestWait(pool Pool) (longest Wait) {
 	st := &l.pools[pool]
 	st.mu.Lock()
 	defer st.mu.Unlock()
+
 	for _, w := range st.waiters {
 		if d := time.Since(w.since); d > longest.Duration {
 			longest = Wait{Bytes: w.n, Duration: d}
 		}
 	}
+
 	l.holders.mu.Lock()
 	defer l.holders.mu.Unlock()
+
 	c := l.holders.root.largestClient(resource(pool))
 	if c != nil && longest.Duration > 0 && st.slow > st.capacity()/8 {
 		longest.Holder = c.describeLocked()
 		longest.HolderBytes = c.node.parent.held[pool].bytes
 	}
+
 	return longest
 }

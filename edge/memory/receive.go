@@ -44,18 +44,24 @@ func (t *Transfer) Receive(ctx context.Context, b *Body) (data []byte, lease Lea
 		if err == nil {
 			_, err = io.ReadFull(b.From, data[b.Headroom:])
 		}
+
 		return finish(data, lease, err)
 	}
+
 	if b.Buffered < headBytes {
 		received, ended, err = t.fill(b, make([]byte, 0, min(b.Size, headBytes)))
 	}
+
 	if err == nil && ended {
 		if data, lease, err = t.grow(ctx, b, request{}, len(received)); err == nil {
 			copy(data[b.Headroom:], received)
 		}
+
 		return finish(data, lease, err)
 	}
+
 	defer t.Hold(0)
+
 	for err == nil && !ended {
 		data, lease, err = t.grow(ctx, b, request{held: lease, client: t.client, transfer: t},
 			t.nextStage(b, len(received)))
@@ -64,6 +70,7 @@ func (t *Transfer) Receive(ctx context.Context, b *Body) (data []byte, lease Lea
 			data = data[:b.Headroom+len(received)]
 		}
 	}
+
 	return finish(data, lease, err)
 }
 
@@ -72,6 +79,7 @@ func finish(data []byte, lease Lease, err error) ([]byte, Lease, error) {
 		lease.Release()
 		return nil, Lease{}, err
 	}
+
 	return data, lease, nil
 }
 
@@ -83,11 +91,14 @@ func (t *Transfer) nextStage(b *Body, n int) int {
 	if b.Unsized {
 		return min(next, b.Size)
 	}
+
 	st.mu.Lock()
 	defer st.mu.Unlock()
+
 	if next > b.Size/stageFactor || st.isLarge(max(st.transferring-st.large, 0)+int64(next)) {
 		return b.Size
 	}
+
 	return next
 }
 
@@ -102,7 +113,9 @@ func (t *Transfer) grow(ctx context.Context, b *Body, r request, size int) ([]by
 	case b.Alloc != nil && size == b.Size:
 		return b.Alloc(n), lease, nil
 	}
+
 	MakeRoom(n)
+
 	return make([]byte, n), lease, nil
 }
 
@@ -114,11 +127,13 @@ func (t *Transfer) fill(b *Body, buf []byte) (filled []byte, ended bool, err err
 		buf = buf[:len(buf)+n]
 		t.Advance(n)
 	}
+
 	switch {
 	case err != io.EOF:
 		return buf, len(buf) == b.Size, err
 	case b.Unsized || len(buf) == b.Size:
 		return buf, true, nil
 	}
+
 	return buf, false, io.ErrUnexpectedEOF
 }

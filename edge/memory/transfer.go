@@ -52,12 +52,15 @@ func (t *Transfer) Hold(n int64) (window int64) {
 	st := t.pool
 	st.mu.Lock()
 	defer st.mu.Unlock()
+
 	fewer := n < t.bytes
 	t.setLocked(n)
 	if fewer {
 		st.grantWaitersLocked()
 	}
+
 	half := (st.capacity() - min(st.large, st.shared())) / 2
+
 	return max(half-max(st.transferring-n-st.large, 0), half/int64(len(st.transfers)+1), 1)
 }
 
@@ -65,9 +68,11 @@ func (t *Transfer) Hold(n int64) (window int64) {
 func (t *Transfer) Advance(n int) {
 	t.pool.mu.Lock()
 	defer t.pool.mu.Unlock()
+
 	if t.bytes == 0 {
 		return
 	}
+
 	now := time.Now()
 	lead := max(t.due.Sub(now), -2*maxLag) + time.Duration(n)*time.Second/MinRate
 	t.due = now.Add(min(lead, maxLead))
@@ -100,6 +105,7 @@ func (t *Transfer) setLocked(n int64) {
 	case t.slow:
 		st.slow += n - t.bytes
 	}
+
 	st.transferring += n - t.bytes
 	t.client.add(resource(st.id), n-t.bytes)
 	t.bytes = n
@@ -112,6 +118,7 @@ func (t *Transfer) setSlowLocked(slow bool) {
 	case t.slow && !slow:
 		t.pool.slow -= t.bytes
 	}
+
 	t.slow = slow
 }
 
@@ -131,8 +138,10 @@ func (st *poolState) rankLocked(r *request) {
 	if r.client == nil {
 		return
 	}
+
 	st.holders.mu.Lock()
 	defer st.holders.mu.Unlock()
+
 	switch dominant := r.client.node.dominantHolder(resource(st.id), r.n); {
 	case dominant == nil:
 		r.rank = rankLargest
@@ -155,10 +164,12 @@ func (st *poolState) review() {
 		if !t.paused && now.Sub(t.since) >= slowAfter {
 			t.setSlowLocked(true)
 		}
+
 		if t.slow && (st.largestSlow == nil || t.bytes > st.largestSlow.bytes) {
 			st.largestSlow = t
 		}
 	}
+
 	st.sortWaitersLocked()
 	st.grantWaitersLocked()
 	evicted := append(st.evictForLocked(false, now), st.evictForLocked(true, now)...)
@@ -167,6 +178,7 @@ func (st *poolState) review() {
 	} else {
 		st.timer = nil
 	}
+
 	st.mu.Unlock()
 	evicted.notify()
 }
@@ -177,6 +189,7 @@ func (st *poolState) sortWaitersLocked() {
 	for _, w := range st.waiters {
 		st.rankLocked(&w.request)
 	}
+
 	byRank := st.slow > st.capacity()/4
 	slices.SortStableFunc(st.waiters, func(a, b *waiter) int {
 		switch {
@@ -185,6 +198,7 @@ func (st *poolState) sortWaitersLocked() {
 		case byRank && a.rank == rankConnection && a.n != b.n:
 			return cmp.Compare(a.n, b.n)
 		}
+
 		return a.since.Compare(b.since)
 	})
 }
@@ -200,9 +214,11 @@ func (st *poolState) evictForLocked(large bool, now time.Time) (evicted eviction
 			wanted = wanted + w.n
 		}
 	}
+
 	if first == nil {
 		return nil
 	}
+
 	r := resource(st.id)
 	tree := st.holders
 	// excess is how much transfers must release for the first waiter, and goal how much for all of them.
@@ -214,11 +230,14 @@ func (st *poolState) evictForLocked(large bool, now time.Time) (evicted eviction
 		excess = st.slow - st.passable(&first.request) - minBytes
 		goal = st.slow
 	}
+
 	if excess <= 0 {
 		return nil
 	}
+
 	tree.mu.Lock()
 	defer tree.mu.Unlock()
+
 	candidates := slices.DeleteFunc(slices.Clone(st.transfers), func(t *Transfer) bool { return t.bytes <= minBytes })
 	slices.SortFunc(candidates, func(a, b *Transfer) int { return a.due.Compare(b.due) })
 	evict := func(t *Transfer, why string) {
@@ -234,9 +253,11 @@ func (st *poolState) evictForLocked(large bool, now time.Time) (evicted eviction
 			evict(t, fmt.Sprintf("transferred less than %d KiB per second", MinRate>>10))
 		}
 	}
+
 	if first.client == nil || first.rank > rankHost || tree.evicted[r] > 0 {
 		return evicted
 	}
+
 	// A small request has the reserve, so no large transfer is evicted for it. A large one passes the largest.
 	dominant := first.client.node.dominantHolder(r, first.n)
 	for _, t := range candidates {
@@ -245,5 +266,6 @@ func (st *poolState) evictForLocked(large bool, now time.Time) (evicted eviction
 			evict(t, "was slow, and its role or host held the largest share")
 		}
 	}
+
 	return evicted
 }

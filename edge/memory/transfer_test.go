@@ -30,6 +30,7 @@ func (b *pacedBody) Read(p []byte) (int, error) {
 		b.burst -= n
 		return n, nil
 	}
+
 	n := min(len(p), b.rate)
 	select {
 	case <-time.After(time.Duration(n) * time.Second / time.Duration(b.rate)):
@@ -43,14 +44,17 @@ func (b *pacedBody) Read(p []byte) (int, error) {
 func (s sender) upload(ctx context.Context, l *Limiter) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
+
 	c := l.NewClient(s.host, cancel)
 	defer c.Close()
+
 	c.SetRole(s.role)
 	_, lease, err := c.NewTransfer(PoolPublish).Receive(ctx, &Body{From: &pacedBody{s, ctx}, Size: s.size})
 	lease.Release()
 	if err != nil {
 		return context.Cause(ctx)
 	}
+
 	return nil
 }
 
@@ -68,8 +72,10 @@ func disturb(t *testing.T, l *Limiter, n int, kinds ...sender) (stop func()) {
 				}
 			})
 		}
+
 		time.Sleep(100 * time.Millisecond)
 	}
+
 	return func() {
 		cancel()
 		wg.Wait()
@@ -107,12 +113,15 @@ func TestSlowSendersDoNotDelayOthers(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				l := NewLimiter(32 << 20)
 				defer disturb(t, l, c.n, c.kinds...)()
+
 				time.Sleep(10 * time.Second)
+
 				for _, size := range []int{100, 10_000, 300_000, 2 << 20, 5 << 20} {
 					for _, host := range []string{"", "other"} {
 						if size > c.sameMax && (host == "" || size > 300_000) {
 							continue
 						}
+
 						began := time.Now()
 						err := fastSender(host, size).upload(t.Context(), l)
 						if err != nil || time.Since(began) > time.Second {
@@ -130,6 +139,7 @@ func TestSlowUploadArrivesAmongStalledOnes(t *testing.T) {
 		l := NewLimiter(32 << 20)
 		defer disturb(t, l, 5, sender{size: 5 << 20, burst: 2 << 20, rate: 1},
 			sender{size: 1 << 20, burst: 500_000, rate: 1})()
+
 		began := time.Now()
 		err := (sender{host: "camera", size: 3_700_000, rate: 125_000}).upload(t.Context(), l)
 		if err != nil || time.Since(began) > 45*time.Second {
@@ -148,9 +158,11 @@ func TestStalledSenderIsEvictedOnlyIfOthersWait(t *testing.T) {
 		if time.Sleep(time.Minute); len(ended) > 0 {
 			t.Fatalf("evicted without a waiter: %v", <-ended)
 		}
+
 		if err := fastSender("", 5<<20).upload(t.Context(), l); err != nil {
 			t.Error(err)
 		}
+
 		if err := <-ended; !errors.Is(err, ErrEvicted) {
 			t.Errorf("the stalled upload ended with %v, want ErrEvicted", err)
 		}
@@ -169,11 +181,13 @@ func TestCallersThatExtendLeasesDoNotDeadlock(t *testing.T) {
 				if err := l.Extend(t.Context(), PoolPublish, &lease, lease.Bytes()*3/2); err != nil || used(l) > 1400 {
 					t.Errorf("error %v with %d bytes in use", err, used(l))
 				}
+
 				time.Sleep(time.Second)
 				lease.Release()
 			})
 			synctest.Wait()
 		}
+
 		wg.Wait()
 	})
 }
@@ -197,8 +211,10 @@ func TestReceiveReturnsTheBody(t *testing.T) {
 			if err != nil || !bytes.Equal(got[3:], want) || lease.Bytes() != int64(cap(got)+100) {
 				t.Fatalf("%s: got %d bytes with a lease of %d; error %v", name, len(got), lease.Bytes(), err)
 			}
+
 			lease.Release()
 		}
+
 		_, _, err := transfer.Receive(t.Context(), &Body{From: bytes.NewReader(want), Size: size + 1})
 		if !errors.Is(err, io.ErrUnexpectedEOF) || used(l) != 0 {
 			t.Errorf("a body that ends after %d bytes: error %v with %d bytes in use", size, err, used(l))

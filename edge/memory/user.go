@@ -24,19 +24,24 @@ func (a *Account) AddUser(o *Owner) User {
 	if o == nil {
 		return User{}
 	}
+
 	a.limiter.holders.mu.Lock()
 	c := o.client
 	a.limiter.holders.mu.Unlock()
 	if c == nil {
 		return User{}
 	}
+
 	a.mu.Lock()
 	defer a.mu.Unlock()
+
 	if a.users == nil {
 		a.users = &userList{}
 	}
+
 	u := User{a, a.users.all.PushBack(c)}
 	a.countUserLocked(c, 1)
+
 	return u
 }
 
@@ -45,6 +50,7 @@ func (u User) Remove() {
 	if a := u.account; a != nil {
 		a.mu.Lock()
 		defer a.mu.Unlock()
+
 		a.countUserLocked(a.users.all.Remove(u.element).(*Client), -1)
 	}
 }
@@ -55,6 +61,7 @@ func (a *Account) countUserLocked(c *Client, delta int64) {
 	if c == users.oldest {
 		users.ofOldest += delta
 	}
+
 	if users.ofOldest == 0 {
 		a.attributeLocked() // nothing remains with the previous one
 		users.oldest = nil
@@ -62,11 +69,13 @@ func (a *Account) countUserLocked(c *Client, delta int64) {
 			if users.oldest == nil {
 				users.oldest = e.Value.(*Client)
 			}
+
 			if e.Value == users.oldest {
 				users.ofOldest++
 			}
 		}
 	}
+
 	a.attributeLocked()
 	if users.oldest == nil {
 		a.users = nil
@@ -79,10 +88,12 @@ func (a *Account) attributeLocked() {
 	if users == nil {
 		return
 	}
+
 	var bytes int64
 	if users.ofOldest > 0 && !a.limiter.IsPinned(a) {
 		bytes = a.Used() * users.ofOldest / int64(users.all.Len())
 	}
+
 	if bytes != users.attributed {
 		users.oldest.add(resourceObjects, bytes-users.attributed)
 		users.attributed = bytes

@@ -30,10 +30,12 @@ func (l *Layout) Mapped(f string) (topics []edge.TopicName) {
 		if filter.Overlaps(m.Filter, f) && !slices.Contains(topics, m.Topic) {
 			topics = append(topics, m.Topic)
 		}
+
 		if filter.Covers(m.Filter, f) {
 			break
 		}
 	}
+
 	return topics
 }
 
@@ -63,6 +65,7 @@ func (l *Layout) TopicOf(f filter.List) (edge.TopicName, error) {
 		return topics[0], fmt.Errorf("mqtt.mappings divides %q between the topics %s and %s; narrow it to one of them",
 			f, topics[0].Local, topics[1].Local)
 	}
+
 	return topics[0], nil
 }
 
@@ -89,9 +92,11 @@ func (l *Layout) CheckFilter(f string) error {
 	case strings.Contains(f, "{edge}"):
 		return fmt.Errorf("%q: {edge} is only for cloud topics", f)
 	}
+
 	if err := filter.ValidateFilter(f); err != nil {
 		return fmt.Errorf("%q: the %w", f, err)
 	}
+
 	return nil
 }
 
@@ -102,5 +107,6 @@ func SuggestKey(err error, s, key string) error {
 	if err != nil && !strings.Contains(s, "://") && (hasMQTTWildcard(s) || levels == 2 || levels > 3) {
 		return fmt.Errorf("%w; for MQTT topics, write %s: %q instead", err, key, s)
 	}
+
 	return err
 }

@@ -38,21 +38,26 @@ func Parse(s string) (Pattern, error) {
 		return Pattern{}, fmt.Errorf(
 			"%q names a partition and never matches: use the name of the topic, which matches all its partitions", s)
 	}
+
 	full, found := strings.CutPrefix(s, edge.Persistent+"://")
 	if !found && strings.Contains(s, "://") {
 		return Pattern{}, fmt.Errorf("%q: only persistent topics can be used", s)
 	}
+
 	part := strings.Split(full, "/")
 	if len(part) == 1 && !found {
 		part = []string{"public", "default", full}
 	}
+
 	if len(part) != 3 {
 		return Pattern{}, fmt.Errorf("%q is neither topic nor tenant/namespace/topic", s)
 	}
+
 	// The pattern must be a valid name when its wildcards are replaced.
 	if _, err := edge.ParseTopicName(strings.ReplaceAll(strings.Join(part, "/"), "*", "x")); err != nil {
 		return Pattern{}, err
 	}
+
 	return Pattern{
 		tenant:    part[0],
 		namespace: part[1],
@@ -73,6 +78,7 @@ func hasMQTTWildcard(s string) bool {
 			return true
 		}
 	}
+
 	return false
 }
 
@@ -97,7 +103,9 @@ func (p *Pattern) Match(name edge.TopicName) ([]string, bool) {
 	if name.IsRouteQueue() {
 		return nil, false
 	}
+
 	base, _ := name.Partition()
+
 	return Glob(p.glob).match(base)
 }
 
@@ -119,6 +127,7 @@ func (g Glob) match(name edge.TopicName) (captured []string, ok bool) {
 			return nil, false
 		}
 	}
+
 	return captured, true
 }
 
@@ -138,20 +147,24 @@ func matchGlob(captured []string, glob, text string) (_ []string, ok bool) {
 	if text, ok = strings.CutPrefix(text, literal); !ok {
 		return nil, false
 	}
+
 	for star {
 		literal, glob, star = strings.Cut(glob, "*")
 		find := strings.Index
 		if !star {
 			find = strings.LastIndex
 		}
+
 		_, first := utf8.DecodeRuneInString(text)
 		i := find(text[first:], literal)
 		if first == 0 || i < 0 {
 			return nil, false
 		}
+
 		captured = append(captured, text[:first+i])
 		text = text[first+i+len(literal):]
 	}
+
 	return captured, text == ""
 }
 
@@ -160,13 +173,16 @@ func globsOverlap(a, b string) bool {
 	if !strings.Contains(a, "*") {
 		a, b = b, a
 	}
+
 	if !strings.Contains(b, "*") {
 		_, ok := matchGlob(nil, a, b)
 		return ok
 	}
+
 	// The stars of each absorb the middle of the other, so only the ends can conflict.
 	head := min(strings.Index(a, "*"), strings.Index(b, "*"))
 	tail := min(len(a)-strings.LastIndex(a, "*"), len(b)-strings.LastIndex(b, "*")) - 1
+
 	return a[:head] == b[:head] && a[len(a)-tail:] == b[len(b)-tail:]
 }
 
@@ -190,34 +206,43 @@ func ParseTemplate(s string, from *Pattern) (Template, error) {
 		if strings.Contains(text, "}") {
 			return t, fmt.Errorf("%q: } without {", s)
 		}
+
 		if text != "" {
 			t.tokens = append(t.tokens, token{text: text})
 		}
+
 		if !found {
 			break
 		}
+
 		name, end, closed := strings.Cut(after, "}")
 		if !closed {
 			return t, fmt.Errorf("%q: { without }", s)
 		}
+
 		if err := checkPlaceholder(name, from.stars); err != nil {
 			return t, fmt.Errorf("%q: %w", s, err)
 		}
+
 		t.tokens = append(t.tokens, token{name: name})
 		rest = end
 	}
+
 	text := t.fill(func(string) string { return "x" })
 	if hasMQTTWildcard(text) || strings.ContainsAny(text, "*$") {
 		return t, fmt.Errorf(
 			"%q must name one topic, without *, #, + or $; placeholders are written in braces, as {edge}", s)
 	}
+
 	if strings.Count(text, "/") == 1 { // the error below would quote text, which the user has not written
 		return t, fmt.Errorf("%q is neither topic nor tenant/namespace/topic", s)
 	}
+
 	sample, err := edge.ParseTopicName(text)
 	if err == nil && !sample.IsPersistent() {
 		err = fmt.Errorf("%q: only persistent topics can be used", s)
 	}
+
 	return t, err
 }
 
@@ -225,6 +250,7 @@ func checkPlaceholder(name string, stars int) error {
 	if slices.Contains([]string{"edge", "tenant", "namespace", "topic"}, name) {
 		return nil
 	}
+
 	n, err := strconv.Atoi(name)
 	switch {
 	case err != nil:
@@ -233,6 +259,7 @@ func checkPlaceholder(name string, stars int) error {
 	case n < 1 || n > stars:
 		return fmt.Errorf("{%s}: the pattern has %d wildcards", name, stars)
 	}
+
 	return nil
 }
 
@@ -242,8 +269,10 @@ func (t *Template) fill(value func(name string) string) string {
 		if p.name != "" {
 			b.WriteString(value(p.name))
 		}
+
 		b.WriteString(p.text)
 	}
+
 	return b.String()
 }
 
@@ -263,16 +292,19 @@ func (t *Template) Expand(edgeID string, source edge.TopicName, captured []strin
 		case "topic":
 			return base.Local
 		}
+
 		n, _ := strconv.Atoi(name)
 		if n > len(captured) {
 			complete = false
 			return ""
 		}
+
 		return captured[n-1]
 	})
 	if !complete {
 		return edge.TopicName{}, fmt.Errorf("%s does not match the pattern", source)
 	}
+
 	return edge.ParseTopicName(text)
 }
 
@@ -289,11 +321,13 @@ func (t *Template) Glob(edgeID string, from *Pattern) Glob {
 		case "topic":
 			return from.local
 		}
+
 		return "*"
 	})
 	s = strings.TrimPrefix(s, edge.Persistent+"://")
 	if !strings.Contains(s, "/") {
 		s = "public/default/" + s
 	}
+
 	return Glob(s)
 }

@@ -19,10 +19,12 @@ func TestPatternCapturesLikeLazyRegexp(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		name, err := edge.ParseTopicName(topic)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		want := regexp.MustCompile("^" + strings.ReplaceAll(from, "*", "([^/]+?)") + "$").FindStringSubmatch(topic)
 		if got, ok := p.Match(name); ok != (want != nil) || (ok && !slices.Equal(got, want[1:])) {
 			t.Fatalf("captures = %q, %t; regexp finds %q", got, ok, want)

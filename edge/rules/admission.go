@@ -28,6 +28,7 @@ func (m *Manager) Queues(routes broker.QueuesFunc) broker.QueuesFunc {
 				}
 			}
 		}
+
 		return queues
 	}
 }
@@ -55,6 +56,7 @@ func (r *rule) appendDestinations(all []destination, from destination, hasKey bo
 		if s == rejections && latest == nil {
 			continue
 		}
+
 		target, err := r.target(s, from.topic)
 		to := destination{topic: target}
 		switch {
@@ -66,10 +68,12 @@ func (r *rule) appendDestinations(all []destination, from destination, hasKey bo
 		default:
 			to.key = ResultKey(&r.Rule, from.key)
 		}
+
 		if err == nil && !slices.Contains(all, to) {
 			all = append(all, to)
 		}
 	}
+
 	return all
 }
 

@@ -50,11 +50,13 @@ func openRouted(t *testing.T, storeQuota int64, rules ...engine.Rule) *harness {
 			if source == in && (!hasKey || strings.HasPrefix(key, "cloud/")) {
 				return []edge.TopicName{full}
 			}
+
 			return nil
 		})
 	}
 	h.open()
 	h.publish("full", strings.Repeat("x", fullQuota))
+
 	return h
 }
 
@@ -86,11 +88,13 @@ func TestFullStoreHoldsOnlyThePublishersThatFeedAFullBacklog(t *testing.T) {
 			h.eventually("a held publisher", func() bool {
 				return drained() && errors.Is(publish("feed/a", 10), edge.ErrQuotaHold)
 			})
+
 			for range 16 { // more than the reserve
 				h.eventually("the rules", drained)
 				h.check(publish("feed/b", 16<<10))
 				h.check(publish("local/a", 16<<10))
 			}
+
 			h.eventually("the commands", func() bool {
 				return slices.ContainsFunc(h.m.Status(), func(s api.Rule) bool {
 					return s.Name == "relay" && s.Out == 16
@@ -120,6 +124,7 @@ func TestQuotaExemptionEndsAtTheAllowance(t *testing.T) {
 	if got < reserve*3/4 || got > reserve+batchBytes {
 		t.Errorf("the results take %d bytes, want about %d", got, reserve)
 	}
+
 	h.check(h.topic("full").Subscriptions().SkipAll(t.Context(), "test"))
 	h.status("all results", func(s api.Rule) bool { return s.Out == inputs })
 }
@@ -139,9 +144,11 @@ func TestTopicQuotaDoesNotHoldARule(t *testing.T) {
 				h.check(h.tryPublish("in", &pulsarpb.MessageMetadata{PartitionKey: new("feed/a")},
 					[]byte(strings.Repeat("x", 16<<10)), nil))
 			}
+
 			for _, name := range []string{"in", "full"} {
 				h.setQuota(name, &catalog.BacklogQuota{Size: fullQuota, Policy: catalog.QuotaHold})
 			}
+
 			h.m.Start(h.broker)
 			h.status("all results", func(s api.Rule) bool { return s.Out == inputs })
 			err := h.tryPublish("full", &pulsarpb.MessageMetadata{}, []byte("1"), nil)
@@ -163,6 +170,7 @@ func (h *harness) fillDisk() {
 
 func TestRuleFinishesItsInputOnAFullDisk(t *testing.T) {
 	t.Parallel()
+
 	for name, c := range map[string]struct {
 		rule   engine.Rule
 		inputs int
@@ -182,6 +190,7 @@ func TestRuleFinishesItsInputOnAFullDisk(t *testing.T) {
 			for range c.inputs {
 				h.check(publish("feed/a"))
 			}
+
 			h.fillDisk()
 			h.m.Start(h.broker)
 			h.status("all results", func(s api.Rule) bool { return s.Out == int64(c.inputs) })
@@ -201,6 +210,7 @@ func TestExemptionOnAFullDiskIsLimited(t *testing.T) {
 	if got := h.topic("out").Retention().BacklogBytes(); got > fullQuota/4+2*batchBytes {
 		t.Errorf("the results take %d bytes, want about %d", got, fullQuota/4)
 	}
+
 	status := h.m.Status()[0]
 	if !strings.Contains(fmt.Sprint(status), "no room on the disk") || strings.Contains(fmt.Sprint(status), "closed") {
 		t.Errorf("the status is %v, want the full disk as the cause", status)
@@ -216,6 +226,7 @@ func openNearlyFull(t *testing.T) *harness {
 	h.brokerOptions = func(o *broker.Options) { o.WhenFull = broker.FullDropOldest }
 	h.open()
 	h.publish("full", slices.Repeat([]string{strings.Repeat("x", fullQuota/16)}, 12)...)
+
 	return h
 }
 
@@ -230,6 +241,7 @@ func TestRuleDisplacesNoBacklog(t *testing.T) {
 			if !isNew {
 				h.reload(rule)
 			}
+
 			publish := func(n int) {
 				for range n {
 					h.check(h.tryPublish("in", &pulsarpb.MessageMetadata{PartitionKey: new("other/a")},
@@ -246,6 +258,7 @@ func TestRuleDisplacesNoBacklog(t *testing.T) {
 				h.reload(rule)
 				h.inState(api.Held)
 			}
+
 			if h.broker.Stats().Dropped > 0 || h.topic("in").Retention().BacklogBytes() > fullQuota/4 {
 				t.Errorf("the rule has a backlog of %d bytes, and %d entries were dropped",
 					h.topic("in").Retention().BacklogBytes(), h.broker.Stats().Dropped)

@@ -20,6 +20,7 @@ func properties(pairs ...string) (all []*pulsarpb.KeyValue) {
 	for i := 0; i < len(pairs); i += 2 {
 		all = append(all, &pulsarpb.KeyValue{Key: &pairs[i], Value: &pairs[i+1]})
 	}
+
 	return all
 }
 
@@ -49,16 +50,21 @@ func (h *harness) attributes(name string) (all []string) {
 			add(m.HasOrderingKey, "order=%s", m.OrderingKey)
 			add(m.EventTime != 0, "event=%d", (m.EventTime-start.UnixMilli())/1000)
 			add(m.NullValue, "null")
+
 			for _, p := range m.Properties {
 				if n, err := strconv.ParseInt(string(p.Value), 10, 64); err == nil && n > 1e12 {
 					p.Value = fmt.Append(nil, (n-start.UnixMilli())/1000)
 				}
+
 				add(!strings.HasPrefix(string(p.Key), "wayside."), "%s=%s", p.Key, p.Value)
 			}
+
 			all = append(all, strings.Join(words, " "))
+
 			return nil
 		}))
 	}
+
 	return all
 }
 
@@ -118,15 +124,18 @@ func TestAttributesThroughRules(t *testing.T) {
 		engine.Rule{Name: "rejected", From: "in*", To: "none", Errors: "rejected{1}", Where: "value > 0"},
 		engine.Rule{Name: "window", From: "in*", To: "window{1}", Window: &engine.Window{Every: time.Minute}})
 	h.open()
+
 	for i, c := range cases {
 		h.check(h.tryPublish(fmt.Sprint("in", 100+i), c.meta, nil, c.adjust))
 	}
+
 	h.advance(10 * time.Second)
 	h.m.Start(h.broker)
 	h.eventually("the windows", func() bool { return h.m.Status()[4].In == int64(len(cases)) })
 	h.stop() // open windows keep their attributes
 	h.start()
 	h.advance(2 * time.Minute)
+
 	for i, c := range cases {
 		for path, want := range map[string]string{
 			"filter":   c.copied,
@@ -141,6 +150,7 @@ func TestAttributesThroughRules(t *testing.T) {
 			if path == "window" {
 				got = strings.Join(strings.Fields(strings.Replace(got, "event=0", "", 1)), " ")
 			}
+
 			if got != want {
 				t.Errorf("%s through %s: got %q, want %q", c.name, path, got, want)
 			}
@@ -161,8 +171,10 @@ func TestLocalMessagesShareNoStateWithOthers(t *testing.T) {
 		if len(payload) > 1 {
 			meta.ReplicateTo = []string{"__local__"}
 		}
+
 		h.check(h.tryPublish("in", meta, []byte(payload), nil))
 	}
+
 	h.processed(4)
 	h.stop()
 	h.start()
@@ -199,6 +211,7 @@ func TestMessagesThatAreNotSelectedAreNotRejected(t *testing.T) {
 		`properties.x == nil && key == "home/a" && value > 0`,
 	}
 	var all []engine.Rule
+
 	for i, where := range conditions {
 		all = append(all, engine.Rule{
 			Name:   fmt.Sprint(i),
@@ -208,6 +221,7 @@ func TestMessagesThatAreNotSelectedAreNotRejected(t *testing.T) {
 			Where:  where,
 		})
 	}
+
 	h := startHarness(t, all...)
 	for _, m := range []struct {
 		meta    *metadata
@@ -229,8 +243,10 @@ func TestMessagesThatAreNotSelectedAreNotRejected(t *testing.T) {
 		m.meta.PartitionKey = new("cam/snapshot")
 		h.check(h.tryPublish("in", m.meta, []byte(m.payload), nil))
 	}
+
 	h.check(h.tryPublish("in", &metadata{PartitionKey: new("home/a"), EncryptionKeys: encrypted}, []byte("2"), nil))
 	h.check(h.tryPublish("in", &metadata{PartitionKey: new("home/a")}, []byte("3"), nil))
+
 	for i := range conditions {
 		h.expect(fmt.Sprint("out", i), "3")
 		h.expect(fmt.Sprint("bad", i), "the keys of a batch are encrypted too", "2")
@@ -261,6 +277,7 @@ func TestRuleSetsTheRetainFlagOfResultsOnly(t *testing.T) {
 	h.check(h.tryPublish("in", &metadata{}, []byte("2"), nil))
 	h.eventually("the window", func() bool { return h.m.Status()[2].In == 2 })
 	h.advance(2 * time.Minute)
+
 	for name, want := range map[string]string{
 		"on":       `["a=b mqtt.retain=1" "mqtt.retain=1"]`,
 		"off":      `["a=b" ""]`,

@@ -46,6 +46,7 @@ func (s *state) done() edge.Position {
 	if s.Partial {
 		return s.At.Before()
 	}
+
 	return s.At
 }
 
@@ -98,10 +99,12 @@ func (k *sink) countRepeated(n int64) {
 	if n <= 0 || k.RestoredEnd == nil {
 		return
 	}
+
 	if k.counters.Load().Repeated == 0 {
 		k.log.Info(
 			"a rule continues with the input and the open windows of a restored or repaired store; the original may have sent the same results")
 	}
+
 	k.counters.Update(func(total *api.Rule) { total.Repeated += n })
 }
 
@@ -113,6 +116,7 @@ func (k *sink) skipReplay(reason string) error {
 		k.log.Error("a rule cannot replay its input after a crash; outputs since its last checkpoint may be repeated",
 			"reason", reason)
 	}
+
 	return k.engine.SkipReplay(k)
 }
 
@@ -124,6 +128,7 @@ func (k *sink) Emit(out engine.Output) {
 		o.key = ResultKey(&r, o.key)
 		o.binaryKey = false
 	}
+
 	if o.size() > k.m.maxOutput || len(o.properties) > wire.MaxListItems {
 		if out.Rejected == "" {
 			out.Rejected = fmt.Sprintf("the output is larger than %d bytes", k.m.maxOutput)
@@ -131,8 +136,10 @@ func (k *sink) Emit(out engine.Output) {
 			o.addProperty(engine.ErrorProperty, out.Rejected)
 			o.addProperty(engine.RuleProperty, k.engine.Program().Rule().Name)
 		}
+
 		o.truncate(k.m.maxOutput)
 	}
+
 	k.updateStreaks(at, &out)
 
 	s := results
@@ -140,6 +147,7 @@ func (k *sink) Emit(out engine.Output) {
 		s = rejections
 		k.noteRejection(out.Rejected)
 	}
+
 	k.Outboxes[s].add(&o, k.m.maxOutput)
 	k.buffered += o.size() + outputOverhead
 	if k.buffered >= outboxBytes {
@@ -152,6 +160,7 @@ func (k *sink) publish() {
 	if k.err != nil || k.unsaved || k.buffered == 0 {
 		return
 	}
+
 	// Rejections go first. The engine skips a result that Emit has rejected once a later one is stored.
 	for _, s := range []stream{rejections, results} {
 		o := &k.Outboxes[s]
@@ -164,6 +173,7 @@ func (k *sink) publish() {
 		} else {
 			k.counters.Update(func(total *api.Rule) { total.Rejected += messages })
 		}
+
 		k.since.published = k.since.published || messages > 0
 		k.countRepeated(messages)
 		if err != nil {
@@ -171,6 +181,7 @@ func (k *sink) publish() {
 			return
 		}
 	}
+
 	k.buffered = 0
 }
 
@@ -179,13 +190,16 @@ func (k *sink) publish() {
 // sets k.err and k.unsaved: nothing is then published until a later checkpoint is durable.
 func (k *sink) Save(engineState []byte) error {
 	k.publish()
+
 	for s := range k.Outboxes {
 		k.Outboxes[s].seal()
 	}
+
 	if k.cursor == nil {
 		k.unsaved = false // nothing can be replayed
 		return nil
 	}
+
 	header, err := json.Marshal(&k.state)
 	if err == nil {
 		attachment := bytes.Join([][]byte{header, engineState}, []byte{'\n'})
@@ -194,13 +208,16 @@ func (k *sink) Save(engineState []byte) error {
 			k.cursor.SaveAttachment(attachment, k.Next, new(k.done()), done)
 		})
 	}
+
 	k.unsaved = err != nil
 	if k.unsaved {
 		k.err = cmp.Or(k.err, fmt.Errorf("save the checkpoint: %w", err))
 		return nil
 	}
+
 	k.since = changes{}
 	k.timer.Stop()
+
 	return nil
 }
 
@@ -243,6 +260,7 @@ func stageOf(out *engine.Output) stage {
 	if out.Rejected == "" || out.Window || strings.HasPrefix(out.Rejected, "select") {
 		return stageResult
 	}
+
 	return stageInput
 }
 
@@ -287,11 +305,13 @@ func (w *worker) restore(attachment []byte) error {
 		if err == nil {
 			e, err = engine.Restore(saved, w.rule.program)
 		}
+
 		if err != nil {
 			return fmt.Errorf("%w: %w; to start the rule anew, remove it, reload, and add it again",
 				errBadCheckpoint, err)
 		}
 	}
+
 	for s := range numStreams {
 		o := &k.Outboxes[s]
 		o.broker = w.m.broker
@@ -305,15 +325,18 @@ func (w *worker) restore(attachment []byte) error {
 				return fmt.Errorf("%s: %w", streamFields[s], err)
 			}
 		}
+
 		if err := o.readStored(w.m.run); err != nil {
 			return err
 		}
 	}
+
 	if attachment == nil {
 		if err := w.inheritPosition(); err != nil {
 			return err
 		}
 	}
+
 	w.engine = e
 	k.engine = e
 	w.memory.granted = e.Size()
@@ -323,6 +346,7 @@ func (w *worker) restore(attachment []byte) error {
 	if attachment != nil && (k.buffered > 0 || !bytes.Equal(e.Checkpoint(), saved)) {
 		k.markDirty()
 	}
+
 	end, restored := w.m.restored[w.key.source]
 	newerThanBackup := attachment == nil && w.m.opts.Copied && restored
 	if k.Incarnation != incarnation || newerThanBackup {
@@ -330,6 +354,7 @@ func (w *worker) restore(attachment []byte) error {
 		k.RestoredEnd = &end
 		k.unsaved = true
 	}
+
 	return nil
 }
 
@@ -340,9 +365,12 @@ func (w *worker) endRestoredInput() error {
 	if w.sink.err != nil {
 		return w.sink.err
 	}
+
 	if w.engine.Program().Rule().Window != nil {
 		w.sink.countRepeated(int64(w.engine.Keys()))
 	}
+
 	w.sink.RestoredEnd = nil
+
 	return cmp.Or(w.sink.skipReplay("the store was repaired"), w.sink.checkpoint())
 }

@@ -127,6 +127,7 @@ func (c *Component) Validate(site *component.Site, problems *setting.Problems) {
 		c.resolved[i], err = resolve(c.Rules[i], site.Layout)
 		valid = report(problems, i, err) && report(problems, i, Validate(c.resolved[i:i+1])) && valid
 	}
+
 	if valid && len(c.Rules) > 0 && report(problems, 0, Validate(c.resolved)) {
 		report(problems, 0, checkReturns(c.resolved, site.Routes.DownlinkTargets(), site.Routes.ReturnsTo))
 	}
@@ -137,6 +138,7 @@ func (c *Component) specs() []engine.Rule {
 	if c.resolved == nil {
 		return c.Rules
 	}
+
 	return c.resolved
 }
 
@@ -148,6 +150,7 @@ func report(problems *setting.Problems, first int, err error) (ok bool) {
 	} else if err != nil {
 		problems.Add("rules", "%v", err)
 	}
+
 	return err == nil
 }
 
@@ -156,6 +159,7 @@ func (c *Component) Open(env *component.Env) (component.Hooks, error) {
 	c.env = env
 	c.manager = m
 	c.site.Store(&env.Site)
+
 	return component.Hooks{
 		InitialSubscriptions: m.InitialSubscriptions, SystemSubscription: m.SystemSubscription,
 		ClockChanged: m.ClockChanged, DescribeHolder: c.describeHolder, Queues: m.Queues, WritesTo: m.WritesTo,
@@ -173,6 +177,7 @@ func (c *Component) describeHolder(h broker.Holder) string {
 			"see wayside rules list; to discard it, remove the rule, run wayside reload and run "+
 				component.DeleteCommand(h, true))
 	}
+
 	return component.DescribeBacklog(h, "The removed rule "+id, "run "+component.DeleteCommand(h, true))
 }
 
@@ -181,6 +186,7 @@ func (c *Component) Start(env *component.Env) error {
 	if len(c.Rules) > 0 {
 		env.Log.Info("rules", "count", len(c.Rules))
 	}
+
 	return nil
 }
 
@@ -189,9 +195,11 @@ func (c *Component) Start(env *component.Env) error {
 func (c *Component) Close(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
+
 	if c.manager.Close(ctx) != nil {
 		c.env.Log.Info("stopped waiting for the rules; the next start continues from their previous checkpoints")
 	}
+
 	return nil
 }
 
@@ -203,6 +211,7 @@ func (c *Component) Effects(e *component.Edit, next component.Component) error {
 
 func (c *Component) PrepareReload(next component.Component) (apply func() (changes, effects []string), err error) {
 	all, err := parseAll(next.(*Component).specs())
+
 	return func() (_, _ []string) {
 		c.manager.replace(all)
 		c.site.Store(next.(*Component).site.Load())
@@ -214,6 +223,7 @@ func (c *Component) Status() any {
 	if all := c.manager.Status(); len(all) > 0 {
 		return all
 	}
+
 	return nil
 }
 
@@ -223,6 +233,7 @@ func (c *Component) Metrics() any {
 	if c.manager == nil {
 		return []api.Rule(nil)
 	}
+
 	return c.manager.Status()
 }
 
@@ -250,16 +261,20 @@ func statusProblems(all []api.Rule) (problems edge.Problems) {
 		if r.Rejected > mostRejected.Rejected {
 			mostRejected = r
 		}
+
 		dropped += r.Dropped
 		if r.Dropped > mostDropped.Dropped {
 			mostDropped = r
 		}
+
 		repeated += r.Repeated
 	}
+
 	example := mostRejected.Name
 	if mostRejected.LastRejection != "" { // the reason does not survive a restart
 		example += " (" + mostRejected.LastRejection + ")"
 	}
+
 	problems.AddIncident("rule_rejected", edge.SeverityInfo, rejected, "message",
 		"rejected by rules and copied to their error topics, including by rule "+example+"; see wayside rules list")
 	problems.AddLoss("rule_input_lost", edge.SeverityError, dropped, "message",
@@ -267,5 +282,6 @@ func statusProblems(all []api.Rule) (problems edge.Problems) {
 			mostDropped.Name))
 	problems.AddIncident("rule_results_repeated", edge.SeverityInfo, repeated, "result",
 		"of rules, from the backlog or the open windows of a restored or repaired store, may reach the cloud twice")
+
 	return problems
 }

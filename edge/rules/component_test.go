@@ -19,6 +19,7 @@ func TestRuleStatesAndLossesBecomeHealthProblems(t *testing.T) {
 	}) {
 		got = append(got, fmt.Sprintf("%s %s %d", p.Code, p.Severity, p.Count))
 	}
+
 	want := []string{
 		"rule_rejected warning 0",
 		"rule_held info 0", "rule_held warning 0", "rule_held warning 0", "rule_failing warning 0",

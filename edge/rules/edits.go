@@ -37,6 +37,7 @@ func assignIDs(all, former []*rule) {
 			}
 		}
 	}
+
 	for _, r := range all {
 		for id := r.Name; r.id == ""; id += "+" {
 			if !hasID(all, id) && !hasID(former, id) {
@@ -54,6 +55,7 @@ func (m *Manager) Effects(rules []engine.Rule, topics []edge.TopicName) (effects
 	if err != nil {
 		return nil, err
 	}
+
 	former := *cmp.Or(m.lastRun.Load(), m.current.Load())
 	assignIDs(all, former)
 	topics = slices.SortedFunc(slices.Values(topics), edge.TopicName.Compare)
@@ -79,15 +81,18 @@ func (m *Manager) Effects(rules []engine.Rule, topics []edge.TopicName) (effects
 				"rule %s applies its new expressions to its backlog and to new messages, not to those that it has processed",
 				r.Name)
 		}
+
 		gained := sourcesOnlyOf(r, old, topics)
 		note(gained != "", "rule %s starts to read %s, including older stored messages; "+
 			"it skips those that an earlier rule processed for this target", r.Name, gained)
 	}
+
 	for _, old := range former {
 		lost := sourcesOnlyOf(old, withID(all, old.id), topics)
 		note(lost != "", "rule %s no longer reads %s: it processes its backlog, closes its windows "+
 			"and collects nothing new; its position is remembered", old.Name, lost)
 	}
+
 	return effects, nil
 }
 
@@ -95,6 +100,7 @@ func withID(all []*rule, id string) *rule {
 	if i := slices.IndexFunc(all, func(r *rule) bool { return r.id == id }); i >= 0 {
 		return all[i]
 	}
+
 	return nil
 }
 
@@ -111,6 +117,7 @@ func sourcesOnlyOf(r, other *rule, topics []edge.TopicName) string {
 	case len(topics) == 1:
 		return topics[0].String()
 	}
+
 	return fmt.Sprintf("%s and %d more", topics[0], len(topics)-1)
 }
 
@@ -133,6 +140,7 @@ func (w *worker) leaveTarget() error {
 	if w.engine == nil || w.sink.Next == 0 || w.phase == phaseSourceDeleted {
 		return nil
 	}
+
 	return w.savePosition(w.rule.Name, &w.sink.position)
 }
 
@@ -143,6 +151,7 @@ func (w *worker) savePosition(name string, p *position) error {
 	if err := async.Wait(w.m.finish, func(done func(error)) { w.m.opts.Store.PutValue(key, value, done) }); err != nil {
 		return fmt.Errorf("save the position: %w", err)
 	}
+
 	return nil
 }
 
@@ -162,6 +171,7 @@ func (w *worker) inheritPosition() error {
 			return errPredecessor
 		}
 	}
+
 	own := positionKey(w.sourceName, target.String(), w.rule.Name)
 	unnamed := positionKey(w.sourceName, target.String(), "")
 	var chosen string
@@ -171,23 +181,28 @@ func (w *worker) inheritPosition() error {
 		if json.Unmarshal(value, &p) != nil || !p.isOn(w.sink.Incarnation) {
 			return true
 		}
+
 		p.Incarnation = w.sink.Incarnation
 		if p.Next > latest.Next {
 			latest = p
 		}
+
 		if key == own || (chosen != own && p.Next > w.sink.Next) {
 			chosen = key
 			w.sink.position = p
 		}
+
 		return true
 	})
 	if err != nil || chosen == "" || chosen == unnamed {
 		return err
 	}
+
 	// This worker goes on from there, so a rule that returns under that name must take the latest position.
 	if err = w.savePosition("", &latest); err == nil {
 		w.m.opts.Store.PutValue(chosen, nil, func(error) {})
 	}
+
 	return err
 }
 
@@ -203,6 +218,7 @@ func (m *Manager) prunePositions(topics []edge.TopicSummary) {
 		if !hasMessages || json.Unmarshal(value, &p) != nil || !p.isOn(topics[i].IncarnationID) {
 			obsolete = append(obsolete, key)
 		}
+
 		return true
 	})
 	for _, key := range obsolete {

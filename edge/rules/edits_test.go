@@ -41,6 +41,7 @@ func eachWayToEdit(t *testing.T, first []engine.Rule, test func(h *harness, edit
 					h.reload(rules...)
 					return
 				}
+
 				stop(h)
 				h.options.Rules = rules
 				h.start()
@@ -54,6 +55,7 @@ func TestEditsNeitherRepeatNorSkipInput(t *testing.T) {
 	type list = []engine.Rule
 	other := engine.Rule{Name: "o", From: "in", To: "other"}
 	wide := with(copyAll, "r", "i*")
+
 	for name, steps := range map[string][]list{
 		"rename":            {{copyAll}, {with(copyAll, "s", "in")}, {copyAll}},
 		"rename and change": {{copyAll}, {with(positive, "s", "i*")}, {copyAll}},
@@ -87,6 +89,7 @@ func TestEditsNeitherRepeatNorSkipInput(t *testing.T) {
 				if steps[1] == nil {
 					h.unsubscribed("in", "r")
 				}
+
 				h.eventually("the backlog", func() bool { return len(h.payloads("out")) >= 3 })
 				edit(steps[2]...)
 				h.publish("in", "5")
@@ -226,6 +229,7 @@ func TestHeldRuleCollectsNothingOnATopicThatItNoLongerReads(t *testing.T) {
 		!strings.Contains(s.Reason, "subscriptions delete --force persistent://public/default/in "+subscription) {
 		t.Errorf("status %+v", s)
 	}
+
 	h.setFull("out", false)
 	h.unsubscribed("in", "r")
 	h.expect("out", "1")
@@ -279,12 +283,14 @@ func TestEffects(t *testing.T) {
 			t.Errorf("got %q, want %q", got, c.want)
 		}
 	}
+
 	h.stop()
 	h.options.Rules = nil
 	h.open()
 	if got, _ := h.m.Effects(nil, h.broker.Names("")); len(got) != 1 {
 		t.Errorf("before the start: got %q", got)
 	}
+
 	h.m.Start(h.broker)
 }
 
@@ -303,6 +309,7 @@ func (h *harness) backUp() (restore func()) {
 	h.check(boltstore.Restore(to, time.Now(), func(sink boltstore.BackupSink) error {
 		return h.store.Store.(*boltstore.Store).Backup(h.Context(), sink)
 	}, boltstore.RestoreHooks{}))
+
 	return func() {
 		h.stop()
 		h.storeOptions.Path = to
@@ -324,6 +331,7 @@ func TestRestoredBackupRepeatsNoStoredResult(t *testing.T) {
 	if s := h.m.Status()[0]; s.Repeated != 0 {
 		t.Errorf("status %+v", s)
 	}
+
 	h.crash()
 	h.start()
 	h.publish("in", "6")
@@ -334,6 +342,7 @@ func TestRestoredBackupRepeatsNoStoredResult(t *testing.T) {
 // The original may have closed a window, and forwarded its result, after the backup.
 func TestWindowThatIsOpenInABackupCountsAsRepeated(t *testing.T) {
 	t.Parallel()
+
 	for _, moreInput := range []bool{false, true} {
 		h := startHarness(t, sums)
 		h.publish("in", "1")
@@ -347,6 +356,7 @@ func TestWindowThatIsOpenInABackupCountsAsRepeated(t *testing.T) {
 			h.publish("in", "300")
 			want = "320"
 		}
+
 		h.advance(2 * time.Minute)
 		h.expect("out", "1", want)
 		h.publish("in", "4000")

@@ -71,10 +71,12 @@ func newHarness(t *testing.T, rules ...engine.Rule) *harness {
 		if h.m != nil {
 			h.stop()
 		}
+
 		if t.Failed() {
 			t.Log(h.log.String())
 		}
 	})
+
 	return h
 }
 
@@ -114,6 +116,7 @@ func (h *harness) open() {
 		if strings.HasPrefix(name.Local, "in") {
 			return m.InitialSubscriptions(name)
 		}
+
 		return append(m.InitialSubscriptions(name), "test") // retains the outputs
 	}
 	h.brokerOptions(&o)
@@ -133,6 +136,7 @@ func (h *harness) stop() {
 	if used := h.broker.Memory().Forwarding().Used(); used != 0 {
 		h.Errorf("%d bytes are still charged after Close", used)
 	}
+
 	h.check(h.broker.Close(context.Background()))
 	h.check(h.store.Close())
 	h.m = nil
@@ -183,6 +187,7 @@ func (h *harness) tryPublish(
 		return err
 	}
 	defer p.Close()
+
 	meta.ProducerName = new("test")
 	meta.SequenceId = new(uint64(0))
 	meta.PublishTime = new(uint64(1))
@@ -193,7 +198,9 @@ func (h *harness) tryPublish(
 	if adjust != nil {
 		adjust(&m.Meta)
 	}
+
 	_, err = p.Publish(h.Context(), m)
+
 	return err
 }
 
@@ -202,6 +209,7 @@ func batchOf(payloads ...string) (meta *pulsarpb.MessageMetadata, data []byte) {
 	for _, payload := range payloads {
 		data, _ = wire.AppendSingle(data, &pulsarpb.SingleMessageMetadata{}, []byte(payload))
 	}
+
 	return &pulsarpb.MessageMetadata{NumMessagesInBatch: new(int32(len(payloads)))}, data
 }
 
@@ -218,6 +226,7 @@ func (h *harness) read(name string) (all []wire.SingleMessage) {
 	if !h.broker.Exists(h.name(name)) {
 		return nil
 	}
+
 	t := h.topic(name)
 	ledgers := t.Ledgers()
 	for p, ok := ledgers.After(edge.Earliest); ok; p, ok = ledgers.After(p) {
@@ -229,14 +238,17 @@ func (h *harness) read(name string) (all []wire.SingleMessage) {
 			return nil
 		}))
 	}
+
 	return all
 }
 
 func (h *harness) payloads(name string) (all []string) {
 	h.Helper()
+
 	for _, m := range h.read(name) {
 		all = append(all, string(m.Payload))
 	}
+
 	return all
 }
 
@@ -246,11 +258,13 @@ func property(m wire.SingleMessage, name string) string {
 			return string(p.Value)
 		}
 	}
+
 	return ""
 }
 
 func (h *harness) eventually(what string, done func() bool) {
 	h.Helper()
+
 	for deadline := time.Now().Add(time.Minute); !done(); time.Sleep(2 * time.Millisecond) {
 		if time.Now().After(deadline) {
 			h.Fatalf("timed out waiting for %s; status %+v", what, h.m.Status())
@@ -279,8 +293,10 @@ func (h *harness) status(what string, done func(api.Rule) bool) (s api.Rule) {
 		if len(all) > 0 {
 			s = all[0]
 		}
+
 		return len(all) > 0 && done(s)
 	})
+
 	return s
 }
 
@@ -290,6 +306,7 @@ func (h *harness) processed(n int64) api.Rule {
 	h.status(fmt.Sprint(n, " inputs"), func(s api.Rule) bool {
 		return s.In >= n && s.Backlog == 0 && s.State == api.Running
 	})
+
 	return h.m.Status()[0]
 }
 
@@ -317,6 +334,7 @@ func (h *harness) setFull(name string, full bool) {
 	if full {
 		quota = &catalog.BacklogQuota{Policy: catalog.QuotaHold}
 	}
+
 	h.setQuota(name, quota)
 }
 
@@ -339,12 +357,14 @@ type logBuffer struct {
 func (b *logBuffer) Write(p []byte) (int, error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
+
 	return b.buf.Write(p)
 }
 
 func (b *logBuffer) String() string {
 	b.mu.Lock()
 	defer b.mu.Unlock()
+
 	return b.buf.String()
 }
 
@@ -368,6 +388,7 @@ func (s *faultyStore) Stats() edge.StoreStats {
 		st.Headroom = fullQuota
 		st.DiskLimited = true
 	}
+
 	return st
 }
 
@@ -386,9 +407,11 @@ func (l *faultyLog) fails(always bool, done func(error)) bool {
 	if l.store.left.Add(-1) >= 0 && !always {
 		return false
 	}
+
 	if done != nil {
 		l.Barrier(func(error) { done(errInjected) })
 	}
+
 	return true
 }
 
@@ -397,6 +420,7 @@ func (l *faultyLog) Append(m edge.Message, done func(edge.Entry, error)) {
 		m.Lease.Release()
 		return
 	}
+
 	l.Log.Append(m, done)
 }
 
@@ -408,8 +432,10 @@ func (l *faultyLog) Read(want []edge.Range, maxEntries, maxBytes int) (edge.Read
 			result.Lost = append(result.Lost, edge.Range{First: e.Position, Last: e.Position})
 			result.Damaged = result.Lost
 		}
+
 		return lost
 	})
+
 	return result, err
 }
 
@@ -438,5 +464,6 @@ func reloadManager(m *Manager, rules []engine.Rule) error {
 	if err == nil {
 		apply()
 	}
+
 	return err
 }

@@ -55,10 +55,12 @@ func TestFilterCountsAndCopiesRejections(t *testing.T) {
 	if got := h.processed(4); got != want {
 		t.Errorf("status %+v, want %+v", got, want)
 	}
+
 	m := h.read("wayside.rejected")[0]
 	if property(m, engine.RuleProperty) != "r" || property(m, engine.ErrorProperty) != "not JSON" {
 		t.Errorf("properties %q", m.Properties)
 	}
+
 	if entries, _, _ := h.topic("out").Ledgers().Totals(); entries != 1 {
 		t.Errorf("the outputs take %d entries, want one batch", entries)
 	}
@@ -112,9 +114,11 @@ func TestCopiesKeepTheirMetadata(t *testing.T) {
 		property(m, "unit") != "\xffC" {
 		t.Errorf("first message %+v", m)
 	}
+
 	if !got[1].NullValue || string(got[1].Key) != "k" || got[3].NullValue || got[3].HasKey {
 		t.Errorf("null message %+v, empty message %+v", got[1], got[3])
 	}
+
 	if entries, _, _ := h.topic("out").Ledgers().Totals(); entries != 3 {
 		t.Errorf("%d entries, want one for each key", entries)
 	}
@@ -125,6 +129,7 @@ func TestUnreadableAndOversizedMessagesAreRejected(t *testing.T) {
 	h := newHarness(t, engine.Rule{Name: "r", From: "in", To: "out", Select: "text + text"})
 	h.brokerOptions = func(o *broker.Options) { o.MaxMessageSize = 16 << 10 }
 	h.start()
+
 	for _, meta := range []*pulsarpb.MessageMetadata{
 		{
 			EncryptionKeys:     []*pulsarpb.EncryptionKeys{{Key: new("k"), Value: []byte("v")}},
@@ -135,6 +140,7 @@ func TestUnreadableAndOversizedMessagesAreRejected(t *testing.T) {
 	} {
 		h.check(h.tryPublish("in", meta, []byte("opaque"), nil))
 	}
+
 	h.publish("in", strings.Repeat("x", 10<<10), strings.Repeat("x", 100<<10), "ok")
 	h.expect("out", `"okok"`)
 	got := h.read("wayside.rejected")
@@ -142,6 +148,7 @@ func TestUnreadableAndOversizedMessagesAreRejected(t *testing.T) {
 	if len(got) != len(reasons) {
 		t.Fatalf("%d rejections, want %d", len(got), len(reasons))
 	}
+
 	for i, m := range got {
 		reason := property(m, engine.ErrorProperty)
 		truncated := property(m, TruncatedProperty) != ""
@@ -173,6 +180,7 @@ func TestOnlyCommittedTransactionsAreInput(t *testing.T) {
 		h.publish("in", "300")
 		h.check(async.Wait(t.Context(), func(done func(error)) { coordinator.End(id, commit, done) }))
 	}
+
 	h.advance(2 * time.Minute)
 	h.expect("out", "601")
 	if s := h.processed(3); s.Dropped != 0 {
@@ -196,10 +204,12 @@ func TestBacklogGivesTheSameWindowsAsLiveInput(t *testing.T) {
 	t.Parallel()
 	h := newHarness(t, sums)
 	h.open()
+
 	for _, payload := range []string{"1", "2", "10", "20", "100"} {
 		h.publish("in", payload)
 		h.advance(30 * time.Second)
 	}
+
 	h.advance(time.Hour)
 	h.m.Start(h.broker)
 	h.expect("out", "3", "30", "100")
@@ -217,6 +227,7 @@ func TestWindowsWaitForTimeAndUseTheCorrectedArrival(t *testing.T) {
 	if s := h.inState(api.WaitingForTime); s.In != 0 {
 		t.Errorf("status %+v", s)
 	}
+
 	h.setClock(start)
 	h.broker.Clock().Check()
 	h.publish("in", "30")
@@ -237,9 +248,11 @@ func TestRejectionWithTheMostPropertiesIsReadable(t *testing.T) {
 	t.Parallel()
 	h := startHarness(t, copyAll)
 	meta := &pulsarpb.MessageMetadata{}
+
 	for i := range wire.MaxListItems {
 		meta.Properties = append(meta.Properties, &pulsarpb.KeyValue{Key: new(strconv.Itoa(i)), Value: new("")})
 	}
+
 	h.check(h.tryPublish("in", meta, []byte("1"), nil))
 	h.expect("wayside.rejected", "1")
 	m := h.read("wayside.rejected")[0]

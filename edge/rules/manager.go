@@ -112,9 +112,11 @@ func New(o Options) (*Manager, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	if err := m.loadKnown(); err != nil {
 		return nil, fmt.Errorf("rules: read the rules of the last run: %w", err)
 	}
+
 	m.replaceLocked(all)
 	topics := o.Store.Summaries()
 	m.prunePositions(topics)
@@ -124,8 +126,10 @@ func New(o Options) (*Manager, error) {
 			m.restored[t.Name] = t.NextIndex
 		}
 	}
+
 	m.finish, m.abort = context.WithCancel(context.Background())
 	m.run, m.stop = context.WithCancel(m.finish)
+
 	return m, nil
 }
 
@@ -141,6 +145,7 @@ func (m *Manager) loadKnown() error {
 	if err == nil {
 		err = json.Unmarshal([]byte(m.saved), &specs)
 	}
+
 	for _, spec := range specs {
 		r, err := parse(spec.Rule)
 		if err != nil {
@@ -149,6 +154,7 @@ func (m *Manager) loadKnown() error {
 				"rule", spec.Name, "err", err)
 			continue
 		}
+
 		r.id = cmp.Or(spec.ID, spec.Name)
 		if spec.Removed {
 			m.removed = append(m.removed, &removal{rule: r, visited: map[edge.TopicName]bool{}})
@@ -156,8 +162,10 @@ func (m *Manager) loadKnown() error {
 			known = append(known, r)
 		}
 	}
+
 	m.current.Store(&known)
 	m.lastRun.Store(&known)
+
 	return err
 }
 
@@ -166,6 +174,7 @@ func (m *Manager) replaceLocked(all []*rule) {
 	for _, r := range slices.Backward(*m.current.Load()) { // first, so that assignIDs prefers them
 		m.removed = slices.Insert(m.removed, 0, &removal{rule: r, visited: map[edge.TopicName]bool{}})
 	}
+
 	assignIDs(all, m.removalsLocked())
 	m.removed = slices.DeleteFunc(m.removed, func(old *removal) bool {
 		return slices.ContainsFunc(all, func(r *rule) bool {
@@ -180,6 +189,7 @@ func (m *Manager) replaceLocked(all []*rule) {
 func (m *Manager) removals() []*rule {
 	m.reloadMu.Lock()
 	defer m.reloadMu.Unlock()
+
 	return m.removalsLocked()
 }
 
@@ -187,6 +197,7 @@ func (m *Manager) removalsLocked() (all []*rule) {
 	for _, r := range m.removed {
 		all = append(all, r.rule)
 	}
+
 	return all
 }
 
@@ -197,19 +208,23 @@ func (m *Manager) saveKnownLocked(current []*rule) {
 	for _, r := range current {
 		specs = append(specs, knownRule{r.Rule, r.id, false})
 	}
+
 	for _, r := range m.removed {
 		specs = append(specs, knownRule{r.Rule, r.id, true})
 	}
+
 	value, err := json.Marshal(specs)
 	if err == nil && string(value) != m.saved {
 		err = async.Wait(context.Background(), func(done func(error)) { m.opts.Store.PutValue(keyRules, value, done) })
 	}
+
 	if err != nil {
 		m.opts.Logger.Warn(
 			"failed to save the list of rules; a rule that is removed while the broker is stopped would keep its subscriptions",
 			"err", err)
 		return
 	}
+
 	m.saved = string(value)
 }
 
@@ -256,6 +271,7 @@ func (m *Manager) ClockChanged() { m.wakeWorkers() }
 func (m *Manager) wakeWorkers() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	for _, w := range m.workers {
 		async.Signal(w.changed)
 	}
@@ -269,6 +285,7 @@ func (m *Manager) InitialSubscriptions(name edge.TopicName) (subscriptions []str
 			subscriptions = append(subscriptions, r.subscription())
 		}
 	}
+
 	return subscriptions
 }
 
@@ -295,6 +312,7 @@ func (m *Manager) SystemSubscription(topic edge.TopicName, subscription string) 
 	if !ok {
 		return edge.SystemSubscription{}
 	}
+
 	return edge.SystemSubscription{
 		Protected: true,
 		TrackGaps: true,
@@ -308,6 +326,7 @@ func (m *Manager) Name(id string) string {
 	if r := withID(*m.current.Load(), id); r != nil {
 		return r.Name
 	}
+
 	return id
 }
 
@@ -318,6 +337,7 @@ func (m *Manager) lookup(key workerKey) *rule {
 			return r
 		}
 	}
+
 	return nil
 }
 
@@ -325,6 +345,7 @@ func (m *Manager) lookup(key workerKey) *rule {
 func (m *Manager) watch() {
 	watcher := m.broker.WatchAll()
 	defer watcher.Stop()
+
 	var retained map[workerKey]bool
 	for {
 		var retry <-chan time.Time
@@ -333,6 +354,7 @@ func (m *Manager) watch() {
 		if !complete { // nothing signals that memory is free
 			retry = time.After(m.opts.RetryInterval)
 		}
+
 		select {
 		case <-retry:
 		case <-watcher.Wake():
@@ -352,13 +374,16 @@ func (m *Manager) retain(deferred []workerKey, known map[workerKey]bool) map[wor
 			retained[key] = true
 			continue
 		}
+
 		if m.run.Err() != nil || m.lookup(key) == nil {
 			continue
 		}
+
 		t, err := m.broker.Open(m.run, key.source, false)
 		if err == nil {
 			err = t.Subscriptions().Create(m.run, api.SubscriptionPrefix+key.rule, edge.Earliest)
 		}
+
 		switch {
 		case err == nil, errors.Is(err, edge.ErrExists):
 			retained[key] = true
@@ -367,6 +392,7 @@ func (m *Manager) retain(deferred []workerKey, known map[workerKey]bool) map[wor
 				"rule", key.rule, "topic", key.source.String(), "err", err)
 		}
 	}
+
 	return retained
 }
 
@@ -382,17 +408,22 @@ func (m *Manager) fits(n int64) bool {
 func (m *Manager) scan() (deferred []workerKey, complete bool) {
 	m.reloadMu.Lock()
 	defer m.reloadMu.Unlock()
+
 	current := *m.current.Load()
 	if len(current)+len(m.removed) == 0 {
 		return nil, true
 	}
+
 	defer m.saveKnownLocked(current)
+
 	names := m.broker.Names("")
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	if m.run.Err() != nil {
 		return nil, true // a worker that is gone may have been stopped before it finished a removal
 	}
+
 	m.deferred = map[string]int{}
 	for _, r := range current {
 		for _, name := range names {
@@ -402,21 +433,26 @@ func (m *Manager) scan() (deferred []workerKey, complete bool) {
 			}
 		}
 	}
+
 	complete = len(deferred) == 0
 	busy := map[string]bool{} // IDs of the rules that have a worker to finish
+
 	for _, r := range m.removed {
 		r.started = r.started || m.startRemovalLocked(r, names)
 		complete = complete && r.started
 	}
+
 	for key := range m.workers {
 		busy[key.rule] = busy[key.rule] || m.lookup(key) == nil
 	}
+
 	m.removed = slices.DeleteFunc(m.removed, func(r *removal) bool { return r.started && !busy[r.id] })
 	for id := range m.counters {
 		if _, found := busy[id]; !found && withID(current, id) == nil {
 			delete(m.counters, id)
 		}
 	}
+
 	return deferred, complete
 }
 
@@ -427,11 +463,14 @@ func (m *Manager) startRemovalLocked(r *removal, names []edge.TopicName) bool {
 		if r.visited[name] || !r.matches(name) {
 			continue
 		}
+
 		if !m.startLocked(r.rule, name, 0) {
 			return false
 		}
+
 		r.visited[name] = true
 	}
+
 	return true
 }
 
@@ -442,9 +481,11 @@ func (m *Manager) startLocked(r *rule, source edge.TopicName, needs int64) bool 
 	if m.workers[key] != nil {
 		return true
 	}
+
 	if !m.fits(needs) {
 		return false
 	}
+
 	m.counters[r.id] = cmp.Or(m.counters[r.id], &counters{rejectionLog: rate.Sometimes{Interval: time.Minute}})
 	w := newWorker(m, key, r, m.counters[r.id])
 	m.workers[key] = w
@@ -452,14 +493,18 @@ func (m *Manager) startLocked(r *rule, source edge.TopicName, needs int64) bool 
 		w.run()
 		m.mu.Lock()
 		defer m.mu.Unlock()
+
 		delete(m.workers, key)
+
 		for other, w := range m.workers {
 			if other.source == key.source { // it may wait for this one; see errPredecessor
 				async.Signal(w.changed)
 			}
 		}
+
 		async.Signal(m.rescan) // the topic or the rule may exist again
 	})
+
 	return true
 }
 
@@ -468,6 +513,7 @@ func (m *Manager) startLocked(r *rule, source edge.TopicName, needs int64) bool 
 // since the previous checkpoints. The broker must still be open.
 func (m *Manager) Close(ctx context.Context) error {
 	defer m.abort()
+
 	inTime := context.AfterFunc(ctx, m.abort)
 	m.stop()
 	m.wg.Wait()
@@ -475,5 +521,6 @@ func (m *Manager) Close(ctx context.Context) error {
 	if !inTime() {
 		return fmt.Errorf("rules: close: %w", ctx.Err())
 	}
+
 	return nil
 }

@@ -21,6 +21,7 @@ func TestChangedRuleKeepsOnlyCompatibleState(t *testing.T) {
 	if err := reloadManager(h.m, []engine.Rule{{Name: "r", From: "in", To: "in"}}); err == nil {
 		t.Fatal("a loop was accepted")
 	}
+
 	changed := sums
 	changed.Where = "value < 100"
 	h.reload(changed)
@@ -58,6 +59,7 @@ func TestReloadReplacesAnUnusableTarget(t *testing.T) {
 	if s := h.inState(api.Failing); !strings.Contains(s.Reason, "partitioned") {
 		t.Errorf("reason %q", s.Reason)
 	}
+
 	h.reload(engine.Rule{Name: "r", From: "in", To: "other"})
 	h.expect("other", "1")
 	h.processed(1)
@@ -108,6 +110,7 @@ func TestRemovedRuleClosesItsWindowsAndLeavesNothing(t *testing.T) {
 					known = strings.Contains(string(value), `"in"`)
 					return false
 				}))
+
 				return !known && h.topic("out").StoredSequence(producer) < 0
 			})
 		})
@@ -157,12 +160,15 @@ func startWithManySources(t *testing.T) (h *harness, sources []string) {
 		o.MaxMessageSize = 64 << 10
 	}
 	h.start()
+
 	for i := range h.broker.Memory().Forwarding().Limit()/workerBytes + 10 {
 		sources = append(sources, fmt.Sprintf("in%03d", i))
 		h.topic(sources[i])
 	}
+
 	h.reload(engine.Rule{Name: "r", From: "in*", To: "out"})
 	h.inState(api.WaitingForMemory)
+
 	return h, sources
 }
 
@@ -181,13 +187,17 @@ func TestSourcesWithoutMemoryHaveASubscriptionUntilTheRuleIsRemoved(t *testing.T
 			return slices.Contains(h.topic(source).Subscriptions().Names(), subscription)
 		})
 	}
+
 	h.reload()
+
 	for _, source := range sources {
 		h.unsubscribed(source, "r")
 	}
+
 	h.eventually("the removal to end", func() bool {
 		h.m.reloadMu.Lock()
 		defer h.m.reloadMu.Unlock()
+
 		return len(h.m.removed) == 0
 	})
 }

@@ -29,27 +29,34 @@ func resolve(r engine.Rule, layout *pattern.Layout) (engine.Rule, error) {
 	case r.To != "" && r.ToMQTT != "":
 		return r, fieldError("to_mqtt", errors.New("cannot be combined with to; remove one"))
 	}
+
 	if r.MQTT != "" {
 		if err := layout.CheckFilters(r.MQTT); err != nil {
 			return r, fieldError("mqtt", err)
 		}
+
 		r.From = layout.Default.String()
 		for _, name := range layout.MappedAll(r.MQTT) {
 			r.MQTTSources += name.String() + "\n"
 		}
 	}
+
 	if r.ToMQTT == "" {
 		return r, nil
 	}
+
 	if strings.ContainsAny(strings.ReplaceAll(r.ToMQTT, keyPlaceholder, ""), "+#*{}") {
 		return r, fieldError("to_mqtt",
 			fmt.Errorf("%q must be an MQTT topic without wildcards; its only placeholder is {key}", r.ToMQTT))
 	}
+
 	to, err := layout.TopicOf(resultNames(&r))
 	if err = cmp.Or(layout.CheckFilters(resultNames(&r)), err); err != nil {
 		return r, fieldError("to_mqtt", err)
 	}
+
 	r.To = to.String()
+
 	return r, nil
 }
 
@@ -84,6 +91,7 @@ func resultFilter(r *engine.Rule, keys string) string {
 		if strings.Contains(level, "#") {
 			return strings.Join(append(levels[:i], "#"), "/")
 		}
+
 		if strings.Contains(level, "+") {
 			levels[i] = "+"
 		}
@@ -110,6 +118,7 @@ func (r *rule) names(s stream) filter.List {
 	if s != results {
 		return ""
 	}
+
 	return resultNames(&r.Rule)
 }
 
@@ -119,6 +128,7 @@ func parseSources(r *engine.Rule) (topics []edge.TopicName) {
 		name, _ := edge.ParseTopicName(strings.TrimSuffix(line, "\n")) // resolve has written it
 		topics = append(topics, name)
 	}
+
 	return topics
 }
 
@@ -127,5 +137,6 @@ func (r *rule) reads(g pattern.Glob) bool {
 	if r.MQTT != "" {
 		return slices.ContainsFunc(r.mqttSources, g.Contains)
 	}
+
 	return g.Overlaps(r.from.Glob()) && !r.excludesReserved(g.Local())
 }

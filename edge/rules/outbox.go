@@ -92,22 +92,27 @@ func (o *outbox) add(out *output, limit int) {
 	if out.sequence <= o.stored {
 		return
 	}
+
 	b := &o.open
 	if b.header != out.header || len(b.data)+out.size() > min(limit, batchBytes) {
 		o.seal()
 	}
+
 	if b.count == 0 {
 		b.header = out.header
 		b.first = out.sequence
 	}
+
 	meta := pulsarpb.SingleMessageMetadata{SequenceId: new(uint64(out.sequence)), Properties: out.properties}
 	meta.PartitionKey, meta.PartitionKeyB64Encoded, meta.OrderingKey = b.keys()
 	if out.null {
 		meta.NullValue = &out.null
 	}
+
 	if out.eventTime != 0 {
 		meta.EventTime = new(uint64(out.eventTime))
 	}
+
 	b.data, _ = wire.AppendSingle(b.data, &meta, out.payload) // cannot fail: the required fields are set
 	b.last = out.sequence
 	b.count = b.count + 1
@@ -120,6 +125,7 @@ func (o *outbox) seal() {
 	if b.count == 0 {
 		return
 	}
+
 	meta := pulsarpb.MessageMetadata{
 		ProducerName:       &o.Producer,
 		SequenceId:         new(uint64(b.first)),
@@ -133,6 +139,7 @@ func (o *outbox) seal() {
 	if b.deliverAt != 0 {
 		meta.DeliverAtTime = &b.deliverAt
 	}
+
 	data, _ := wire.Build(&meta, b.data) // cannot fail: the required fields are set
 	o.Entries = append(o.Entries, outEntry{data, b.payloadBytes, b.key})
 	*b = batch{}
@@ -144,6 +151,7 @@ func (o *outbox) size() int {
 	for i := range o.Entries {
 		size += len(o.Entries[i].Data)
 	}
+
 	return size
 }
 
@@ -154,9 +162,11 @@ func (o *outbox) publish(ctx context.Context) (messages, bytes int64, err error)
 	if len(o.Entries) == 0 {
 		return 0, 0, nil
 	}
+
 	if err := o.connect(ctx); err != nil {
 		return 0, 0, err
 	}
+
 	type result struct {
 		messages int32 // 0 for a duplicate
 		err      error
@@ -167,18 +177,22 @@ func (o *outbox) publish(ctx context.Context) (messages, bytes int64, err error)
 		if err != nil {
 			return 0, 0, err
 		}
+
 		if o.producer.ExceedsQuota(e.key, int64(len(e.Data))) {
 			o.overQuota = new(e.key)
 		}
+
 		m.Lease = o.broker.Memory().ForceAcquire(memory.PoolPublish, int64(len(e.Data)))
 		count := m.Meta.Messages
 		o.producer.Publish(m, func(receipt edge.Receipt, err error) {
 			if receipt.Duplicate {
 				count = 0
 			}
+
 			done <- result{count, err}
 		})
 	}
+
 	for len(o.Entries) > 0 {
 		var r result
 		select {
@@ -186,18 +200,23 @@ func (o *outbox) publish(ctx context.Context) (messages, bytes int64, err error)
 		case <-ctx.Done():
 			r.err = ctx.Err()
 		}
+
 		if r.err != nil {
 			o.disconnect()
 			return messages, bytes, r.err
 		}
+
 		if r.messages > 0 {
 			messages = messages + int64(r.messages)
 			bytes = bytes + o.Entries[0].PayloadBytes
 		}
+
 		o.Entries[0] = outEntry{}
 		o.Entries = o.Entries[1:]
 	}
+
 	o.Entries = nil
+
 	return messages, bytes, nil
 }
 
@@ -206,12 +225,15 @@ func (o *outbox) connect(ctx context.Context) error {
 	if !o.wasClosed() && o.producer != nil {
 		return nil
 	}
+
 	if partitions, _, _ := o.broker.Describe(o.Topic); partitions > 0 {
 		return errors.New("the topic is partitioned; a rule can write only to a topic without partitions")
 	}
+
 	if o.broker.Authorizer().IsInternalTopic(o.Topic) {
 		return errors.New("the topic holds the broker's own records; choose another one")
 	}
+
 	// clients that fill the memory must not stop the rule
 	t, err := o.broker.Open(catalog.WithSystemTopic(ctx), o.Topic, true)
 	if errors.Is(err, edge.ErrNamespaceNotFound) {
@@ -219,6 +241,7 @@ func (o *outbox) connect(ctx context.Context) error {
 	} else if err != nil {
 		return err
 	}
+
 	p := &producer{wake: o.wake}
 	options := edge.ProducerOptions{
 		Name:         o.Producer,
@@ -230,6 +253,7 @@ func (o *outbox) connect(ctx context.Context) error {
 	if p.Producer, err = t.AddProducer(ctx, options, p, peer); err == nil {
 		o.producer = p
 	}
+
 	return err
 }
 
@@ -238,7 +262,9 @@ func (o *outbox) wasClosed() bool {
 	if o.producer == nil || !o.producer.closed.Load() {
 		return false
 	}
+
 	o.producer = nil
+
 	return true
 }
 
@@ -255,11 +281,14 @@ func (o *outbox) readStored(ctx context.Context) error {
 	if !o.broker.Exists(o.Topic) {
 		return nil
 	}
+
 	t, err := o.broker.Open(ctx, o.Topic, false)
 	if err != nil {
 		return fmt.Errorf("open %s: %w", o.Topic, err)
 	}
+
 	o.stored = t.StoredSequence(o.Producer)
+
 	return nil
 }
 

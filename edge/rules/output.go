@@ -40,6 +40,7 @@ func newOutput(out *engine.Output, in *input) output {
 			o.addProperty(edge.RetainProperty, "1")
 		}
 	}
+
 	return o
 }
 
@@ -56,25 +57,31 @@ func inherit(out *engine.Output, in *input) output {
 				o.addProperty(name, out.Properties[name])
 			}
 		}
+
 		return o
 	}
+
 	if out.Key == in.Key {
 		o.binaryKey = in.binaryKey
 		o.orderingKey = in.orderingKey
 	}
+
 	o.null = in.null && len(out.Payload) == 0
 	for _, p := range in.properties {
 		if name := string(p.Key); out.Rejected == "" || !describesRejection(name) {
 			o.addProperty(name, string(p.Value))
 		}
 	}
+
 	if in.expiryStart != "" {
 		o.addProperty(edge.ExpiryStartProperty, in.expiryStart)
 	}
+
 	if out.Rejected != "" {
 		o.addProperty(engine.ErrorProperty, out.Rejected)
 		o.addProperty(engine.RuleProperty, out.Properties[engine.RuleProperty])
 	}
+
 	return o
 }
 
@@ -93,6 +100,7 @@ func (o *output) size() int {
 	for _, p := range o.properties {
 		size += len(p.GetKey()) + len(p.GetValue()) + propertyOverhead
 	}
+
 	return size
 }
 
@@ -106,10 +114,12 @@ func (o *output) truncate(limit int) {
 		if len(o.class) > limit/4 {
 			o.class = localClass
 		}
+
 		o.properties = slices.DeleteFunc(o.properties, func(p *pulsarpb.KeyValue) bool {
 			return !describesRejection(p.GetKey())
 		})
 	}
+
 	o.addProperty(TruncatedProperty, strconv.Itoa(len(o.payload)))
 	if excess := o.size() - limit; excess > 0 {
 		o.payload = o.payload[:max(len(o.payload)-excess, 0)]
@@ -121,11 +131,14 @@ func (h *header) keys() (key *string, binary *bool, orderingKey []byte) {
 	if h.key != "" {
 		key = &h.key
 	}
+
 	if h.binaryKey {
 		binary = &h.binaryKey
 	}
+
 	if h.orderingKey != "" {
 		orderingKey = []byte(h.orderingKey)
 	}
+
 	return key, binary, orderingKey
 }

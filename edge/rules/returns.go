@@ -25,13 +25,16 @@ func checkReturns(
 	if err != nil {
 		return err
 	}
+
 	next := func(source flow) (flows []flow) {
 		for _, name := range returns(source.topic, source.names) {
 			flows = append(flows, flow{topic: name})
 		}
+
 		for _, r := range all {
 			flows = append(flows, r.targetsOf(source)...)
 		}
+
 		return flows
 	}
 	for i, r := range all {
@@ -42,10 +45,12 @@ func checkReturns(
 					fmt.Errorf("the output can return to this rule in a loop through the uplink (%s -> %s): "+
 						"change a target, a route or a downlink", source, strings.Join(path, " -> ")))
 				err.Rule = i
+
 				return err
 			}
 		}
 	}
+
 	return nil
 }
 
@@ -60,11 +65,13 @@ func (r *rule) targetsOf(source flow) (flows []flow) {
 	if !r.matches(source.topic) || !r.maySelect(source.names) {
 		return nil
 	}
+
 	for s := range numStreams {
 		if name, err := r.target(s, source.topic); err == nil {
 			flows = append(flows, flow{name, r.names(s)})
 		}
 	}
+
 	return flows
 }
 
@@ -74,13 +81,16 @@ func findPath(starts []flow, isGoal func(flow) bool, next func(flow) []flow, see
 		if isGoal(f) {
 			return []string{f.topic.String()}
 		}
+
 		if seen[f] || len(seen) == maxReachable {
 			continue
 		}
+
 		seen[f] = true
 		if path := findPath(next(f), isGoal, next, seen); path != nil {
 			return append([]string{f.topic.String()}, path...)
 		}
 	}
+
 	return nil
 }

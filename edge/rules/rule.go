@@ -50,14 +50,18 @@ func parseAll(rules []engine.Rule) ([]*rule, error) {
 		if err == nil && slices.ContainsFunc(all, func(other *rule) bool { return other.Name == r.Name }) {
 			err = fieldError("name", fmt.Errorf("another rule is named %s", r.Name))
 		}
+
 		if err != nil {
 			if e, ok := errors.AsType[*engine.Error](err); ok {
 				e.Rule = i
 			}
+
 			return nil, err
 		}
+
 		all = append(all, parsed)
 	}
+
 	return all, checkLoops(all)
 }
 
@@ -72,35 +76,44 @@ func parse(spec engine.Rule) (r *rule, err error) {
 		return nil, fieldError("name", fmt.Errorf("must have at most %d characters, without white space or slashes",
 			maxName))
 	}
+
 	if r.from, err = pattern.Parse(r.From); err != nil {
 		return nil, fieldError("from", pattern.SuggestKey(err, r.From, "mqtt"))
 	}
+
 	if r.excludesReserved(r.from.Glob().Local()) {
 		return nil, fieldError("from", fmt.Errorf("a * never matches topics that start with %q: name the topic in full",
 			reservedPrefix))
 	}
+
 	if namesPartition(r.from.Glob()) {
 		return nil, fieldError("from", fmt.Errorf("%q names a partition; use the name of the topic", r.From))
 	}
+
 	for s, text := range [numStreams]string{r.To, r.Errors} {
 		if strings.Contains(text, "{edge}") {
 			return nil, fieldError(streamFields[s],
 				errors.New("{edge} is only for cloud topics: use it in the uplink's route"))
 		}
+
 		if r.targets[s], err = pattern.ParseTemplate(text, &r.from); err != nil {
 			if stream(s) == results {
 				err = pattern.SuggestKey(err, text, "to_mqtt")
 			}
+
 			return nil, fieldError(streamFields[s], err)
 		}
+
 		if namesPartition(r.targets[s].Glob("", &r.from)) {
 			return nil, fieldError(streamFields[s],
 				fmt.Errorf("%q names a partition; a rule cannot write to a partitioned topic", text))
 		}
 	}
+
 	if r.program, err = engine.Compile(spec); err != nil {
 		return nil, err
 	}
+
 	return r, nil
 }
 
@@ -121,7 +134,9 @@ func (r *rule) matches(name edge.TopicName) bool {
 	if r.MQTT != "" {
 		return slices.Contains(r.mqttSources, name)
 	}
+
 	_, ok := r.from.Match(name)
+
 	return ok && name.IsPersistent() && !r.excludesReserved(name.Local)
 }
 
@@ -130,11 +145,13 @@ func (r *rule) target(s stream, source edge.TopicName) (edge.TopicName, error) {
 	if r.MQTT != "" {
 		source, _ = edge.ParseTopicName(r.From) // resolve has written it
 	}
+
 	captured, _ := r.from.Match(source)
 	name, err := r.targets[s].Expand("", source, captured)
 	if _, i := name.Partition(); err == nil && i >= 0 { // checkLoops relies on this
 		err = fmt.Errorf("%s is a partition; a rule cannot write to a partitioned topic", name)
 	}
+
 	return name, err
 }
 
@@ -154,16 +171,20 @@ func checkLoops(all []*rule) error {
 				if r.MQTT != "" {
 					advice = "set to_mqtt to a topic that its mqtt filter cannot match; a {key} that the rule computes counts as #"
 				}
+
 				if r.names(s) != "" {
 					field = "to_mqtt"
 				}
+
 				err := fieldError(field, fmt.Errorf("the output can return to this rule in a loop (%s -> %s): %s",
 					r.Name, strings.Join(path, " -> "), advice))
 				err.Rule = i
+
 				return err
 			}
 		}
 	}
+
 	return nil
 }
 
@@ -173,9 +194,11 @@ func pathTo(goal *rule, all []*rule, r *rule, s stream, seen map[*rule]bool) []s
 		if seen[next] || !r.feeds(s, next) {
 			continue
 		}
+
 		if next == goal {
 			return []string{next.Name}
 		}
+
 		seen[next] = true
 		for s := range numStreams {
 			if path := pathTo(goal, all, next, s, seen); path != nil {
@@ -183,5 +206,6 @@ func pathTo(goal *rule, all []*rule, r *rule, s stream, seen map[*rule]bool) []s
 			}
 		}
 	}
+
 	return nil
 }

@@ -13,6 +13,7 @@ func TestValidateNamesTheRuleAndField(t *testing.T) {
 	t.Parallel()
 	type rules = []engine.Rule
 	ok := engine.Rule{Name: "ok", From: "x", To: "y"}
+
 	for name, c := range map[string]struct {
 		rules       rules
 		field, text string // of the error in the last rule or, for a loop, the first
@@ -43,12 +44,15 @@ func TestValidateNamesTheRuleAndField(t *testing.T) {
 			if err != nil {
 				t.Errorf("%s: %v", name, err)
 			}
+
 			continue
 		}
+
 		index := len(c.rules) - 1
 		if strings.HasPrefix(name, "loop") {
 			index = 0
 		}
+
 		e, found := errors.AsType[*engine.Error](err)
 		if !found || e.Rule != index || e.Field != c.field || !strings.Contains(e.Error(), c.text) {
 			t.Errorf("%s: got %v, want %q in field %s of rule %d", name, err, c.text, c.field, index)

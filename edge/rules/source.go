@@ -36,6 +36,7 @@ func (s *sourceReader) open(t *topic.Topic, consumerName string, create bool) er
 	if create {
 		t.Retention().ExpectReread(s.name)
 	}
+
 	inbox := inproc.NewInbox(inboxBytes, s.wake)
 	consumer, err := t.Subscribe(s.ctx, edge.SubscribeOptions{
 		Name: s.name, Type: edge.Exclusive, Durable: true, Initial: edge.InitialEarliest,
@@ -45,6 +46,7 @@ func (s *sourceReader) open(t *topic.Topic, consumerName string, create bool) er
 		s.consumer = consumer
 		s.inbox = inbox
 	}
+
 	return err
 }
 
@@ -66,6 +68,7 @@ func (s *sourceReader) setCollecting(on bool) error {
 	if on {
 		return s.consumer.Topic().Subscriptions().Resume(s.ctx, s.name)
 	}
+
 	return s.consumer.Topic().Subscriptions().Suspend(s.ctx, s.name)
 }
 
@@ -101,7 +104,9 @@ func (c class) String() string {
 	if c.Clusters == nil && !c.BinaryKey {
 		return ""
 	}
+
 	text, _ := json.Marshal(c) // cannot fail for these types
+
 	return string(text)
 }
 
@@ -109,6 +114,7 @@ func parseClass(text string) (c class) {
 	if text != "" {
 		_ = json.Unmarshal([]byte(text), &c) // it is a result of String
 	}
+
 	return c
 }
 
@@ -124,6 +130,7 @@ func (m *Manager) messages(ctx context.Context, e *edge.Entry, first uint64) ite
 			yield(in, nil)
 			return
 		}
+
 		switch {
 		case parsed.EncryptionKeys > 0:
 			yield(unreadable(e, &parsed, "encrypted"), nil)
@@ -132,6 +139,7 @@ func (m *Manager) messages(ctx context.Context, e *edge.Entry, first uint64) ite
 			yield(unreadable(e, &parsed, "chunked"), nil)
 			return
 		}
+
 		limit := m.broker.Options().MaxUncompressedSize
 		size := int64(parsed.UncompressedSize)
 		if parsed.Compression != pulsarpb.CompressionType_NONE && size <= int64(limit) {
@@ -142,11 +150,13 @@ func (m *Manager) messages(ctx context.Context, e *edge.Entry, first uint64) ite
 			}
 			defer lease.Release()
 		}
+
 		it, err := m.batches.Iterate(&parsed, max(limit, len(parsed.Payload)))
 		if err != nil {
 			yield(unreadable(e, &parsed, fmt.Sprintf("not decodable: %v", err)), nil)
 			return
 		}
+
 		class := classOf(&parsed)
 		for it.Next() {
 			index := e.Index + uint64(it.Message.Index)
@@ -162,6 +172,7 @@ func classOf(parsed *wire.Message) string {
 	if parsed.LocalOnly || (parsed.HasReplicateTo && parsed.ListItems > wire.MaxListItems) {
 		return localClass
 	}
+
 	return class{Clusters: parsed.ReplicateTo()}.String()
 }
 
@@ -182,6 +193,7 @@ func newInput(s *wire.SingleMessage, index uint64, class string) input {
 			in.Properties[string(p.Key)] = string(p.Value)
 		}
 	}
+
 	return in
 }
 
@@ -191,9 +203,11 @@ func unreadable(e *edge.Entry, parsed *wire.Message, reason string) input {
 	if err != nil { // the message has too many properties
 		s = wire.SingleMessage{Payload: parsed.Payload}
 	}
+
 	in := newInput(&s, e.LastIndex(), classOf(parsed))
 	// a header describes only the first message
 	in.Unreadable = reason
 	in.Opaque = err != nil || parsed.NumMessages > 1
+
 	return in
 }

@@ -46,18 +46,22 @@ func (w *worker) report(err error) {
 	case errors.Is(err, edge.ErrQuotaHold), errors.Is(err, edge.ErrQuotaFail):
 		p.state = api.Held
 	}
+
 	if err != nil {
 		p.reason = err.Error()
 	}
+
 	if w.source.consumer != nil && w.phase != phaseSourceDeleted {
 		p.source = w.source.consumer.Topic()
 	}
+
 	if w.engine != nil {
 		p.keys = w.engine.Keys()
 		w.counters.Update(func(total *api.Rule) { total.Evictions += w.engine.Evictions() - w.evictions })
 		w.evictions = w.engine.Evictions()
 		_ = w.chargeMemory() // this charges the outputs that wait
 	}
+
 	switch former := w.progress.Swap(p); {
 	case former.state == p.state:
 	case err == nil:
@@ -74,10 +78,12 @@ func (m *Manager) Status() []api.Rule {
 	for _, r := range *m.current.Load() {
 		all = append(all, m.status(r))
 	}
+
 	all = append(all, m.blockedRemovals()...)
 	for i := range all {
 		all[i].Blocked = all[i].State != api.Running
 	}
+
 	return all
 }
 
@@ -86,6 +92,7 @@ func (m *Manager) Status() []api.Rule {
 func (m *Manager) blockedRemovals() (blocked []api.Rule) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	for key, w := range m.workers {
 		sameName := func(r api.Rule) bool { return r.Name == key.rule }
 		listed := slices.ContainsFunc(blocked, sameName) ||
@@ -100,7 +107,9 @@ func (m *Manager) blockedRemovals() (blocked []api.Rule) {
 			})
 		}
 	}
+
 	slices.SortFunc(blocked, func(a, b api.Rule) int { return cmp.Compare(a.Name, b.Name) })
+
 	return blocked
 }
 
@@ -123,6 +132,7 @@ func (m *Manager) status(r *rule) api.Rule {
 			reason = removalReason(key, p)
 		}
 	}
+
 	c := cmp.Or(m.counters[r.id], &counters{})
 	deferred := m.deferred[r.id]
 	m.mu.Unlock()
@@ -142,7 +152,9 @@ func (m *Manager) status(r *rule) api.Rule {
 		s.State = api.WaitingForMemory
 		s.Reason = fmt.Sprintf("no memory to read %d of the source topics; raise limits.memory", deferred)
 	}
+
 	slices.SortFunc(workers, func(a, b *worker) int { return a.key.source.Compare(b.key.source) })
+
 	for _, w := range workers {
 		p := w.progress.Load()
 		s.Keys += p.keys
@@ -150,14 +162,17 @@ func (m *Manager) status(r *rule) api.Rule {
 			s.State = p.state
 			s.Reason = fmt.Sprintf("%s: %s", w.key.source, p.reason)
 		}
+
 		if p.source == nil {
 			continue
 		}
+
 		// The first figure includes transaction markers, the second input since the checkpoint.
 		if unread := int64(endIndex(p.source)) - int64(p.next); unread > 0 {
 			s.Backlog += min(unread, p.source.Subscriptions().BacklogMessages(m.run, r.subscription()))
 		}
 	}
+
 	return s
 }
 
@@ -174,11 +189,14 @@ func (r *rule) steps() string {
 	if d := r.Deadband; d != nil {
 		add("deadband", fmt.Sprintf("%s changes by %v", d.Of, d.Change))
 	}
+
 	if w := r.Window; w != nil {
 		add("window", fmt.Sprintf("%s every %s",
 			strings.Join(slices.Sorted(maps.Keys(w.Of)), ", "), units.FormatDuration(w.Every)))
 	}
+
 	add("select", r.Select)
+
 	return strings.Join(lines, "\n")
 }
 

@@ -24,6 +24,7 @@ func (c *Component) Check(site *component.Site, checker component.Checker) {
 	for _, from := range site.Routes.Patterns() {
 		topics = append(topics, exampleTopic(from))
 	}
+
 	for _, r := range all {
 		topics = append(topics, exampleTopic(r.From))
 		topics = append(topics, r.mqttSources...)
@@ -125,6 +126,7 @@ func exampleName(a, b string) string {
 			if i == len(levels) {
 				levels = append(levels, "x")
 			}
+
 			if !filter.HasWildcard(level) {
 				levels[i] = level
 			}

@@ -45,6 +45,7 @@ func (s *streak) length(now time.Time) int {
 	if now.Sub(s.last) >= maxStreakGap {
 		return 0
 	}
+
 	return s.rejections
 }
 
@@ -63,6 +64,7 @@ func (s *streak) succeed() (ended bool) {
 	}
 
 	*s = streak{}
+
 	return true
 }
 
@@ -110,6 +112,7 @@ func (s *streaks) makeRoomLocked() {
 	if s.byKey == nil {
 		s.byKey = map[streakID]*streak{}
 	}
+
 	if len(s.byKey) < maxStreaks {
 		return
 	}

@@ -14,12 +14,14 @@ func TestRejectionsOfEverNewKeysAreAStreakForADay(t *testing.T) {
 		if got := s.example(now); got != "" {
 			t.Fatalf("a streak after %d rejections: %s", i, got)
 		}
+
 		s.reject(stageInput, strconv.Itoa(i), "not JSON", now)
 	}
 
 	if got := s.example(now); got == "" || len(s.byKey) > maxStreaks {
 		t.Errorf("got the example %q and %d keys", got, len(s.byKey))
 	}
+
 	if got := s.example(now.Add(streakLifetime)); got != "" {
 		t.Errorf("a streak after a day: %s", got)
 	}
@@ -30,6 +32,7 @@ func TestOnlyFrequentRejectionsAreAStreak(t *testing.T) {
 		var s streaks
 		for range ruleStreakLimit {
 			s.reject(stageInput, "a", "not JSON", time.Now())
+
 			for range successes {
 				s.succeed(stageInput, "a")
 			}
@@ -53,6 +56,7 @@ func TestDailyRejectionsAreAStreak(t *testing.T) {
 	if s.example(now) == "" {
 		t.Error("no streak, although every daily message was rejected")
 	}
+
 	if got := s.example(now.Add(streakLifetime)); got != "" {
 		t.Errorf("a streak a day after the last rejection: %s", got)
 	}

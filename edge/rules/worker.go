@@ -90,6 +90,7 @@ func newWorker(m *Manager, key workerKey, r *rule, c *counters) *worker {
 	}
 	m.charged.Add(workerBytes)
 	w.progress.Store(&progress{state: api.Running})
+
 	return w
 }
 
@@ -101,17 +102,21 @@ func (w *worker) run() {
 		w.windowTimer.Stop()
 		w.memory.release()
 	}()
+
 	for {
 		err := w.attempt()
 		if errors.Is(err, errFinished) {
 			return
 		}
+
 		if w.m.run.Err() != nil {
 			if w.phase == phaseSourceDeleted {
 				w.log.Error("the last outputs for a deleted topic are lost", "err", err)
 			}
+
 			return
 		}
+
 		// Unloading, seeking and deleting close clients. That is no fault if the next attempt succeeds.
 		if errors.Is(err, errPredecessor) { // that rule reports it if it is held
 			w.report(nil)
@@ -119,6 +124,7 @@ func (w *worker) run() {
 			w.backoff > 4*minBackoff {
 			w.report(err)
 		}
+
 		w.backoff = min(max(2*w.backoff, minBackoff), w.m.opts.RetryInterval)
 		select {
 		case <-time.After(w.backoff):
@@ -141,7 +147,9 @@ func (w *worker) attempt() error {
 	} else if err != nil {
 		return err
 	}
+
 	defer w.source.close()
+
 	attachment := w.source.consumer.Attachment()
 	if w.engine == nil {
 		if err := w.restore(attachment); err != nil {
@@ -149,14 +157,17 @@ func (w *worker) attempt() error {
 			if hasNoState && w.m.lookup(w.key) == nil {
 				return w.unsubscribe()
 			}
+
 			return err
 		}
 	}
+
 	w.sink.unsaved = w.sink.unsaved || attachment == nil
 	err := w.consume()
 	if w.sink.since.any() && !errors.Is(err, errFinished) {
 		_ = w.sink.checkpoint() // the next attempt or a replay makes up for a failure
 	}
+
 	return err
 }
 
@@ -170,6 +181,7 @@ func (w *worker) subscribe() error {
 	} else if err != nil {
 		return err
 	}
+
 	// In this order, a subscription that is deleted after its rule was removed is never created again.
 	missing := !t.Subscriptions().Has(w.source.name)
 	r := w.m.lookup(w.key)
@@ -178,10 +190,13 @@ func (w *worker) subscribe() error {
 		if w.sink.buffered > 0 {
 			w.log.Error("the subscription of a removed rule was deleted; its last outputs are lost")
 		}
+
 		return errFinished
 	}
+
 	err = w.source.open(t, "rule "+w.key.rule, missing)
 	w.sink.cursor = w.source.consumer
+
 	return err
 }
 
@@ -191,20 +206,26 @@ func (w *worker) consume() error {
 	if w.sink.unsaved && w.sink.checkpoint() != nil {
 		return w.sink.err
 	}
+
 	if err := w.prepare(); err != nil { // this precedes the first read
 		return err
 	}
+
 	if w.progress.Load().source == nil {
 		w.report(nil) // the backlog is known now
 	}
+
 	w.source.consumer.Flow(inboxMessages)
+
 	for timerDue := true; ; {
 		if err := w.step(timerDue); err != nil {
 			return err
 		}
+
 		w.backoff = 0
 		timerDue = false
 		w.report(nil)
+
 		select {
 		case <-w.source.wake:
 		case <-w.changed:
@@ -226,18 +247,22 @@ func (w *worker) prepare() error {
 	if err := w.applyRule(); err != nil {
 		return err
 	}
+
 	w.sink.publish()
 	if w.sink.err != nil {
 		return w.sink.err
 	}
+
 	if w.engine.Program().Rule().Window != nil && !w.engine.Replaying() {
 		if clock := w.m.broker.Clock().Status(); clock.Lost {
 			return fmt.Errorf("%w: %s", errNoTime, clock.Reason)
 		}
 	}
+
 	if err := w.chargeMemory(); err != nil && !w.caughtUp() { // timers go on, because they free memory
 		return err
 	}
+
 	return nil
 }
 
@@ -246,22 +271,27 @@ func (w *worker) step(timerDue bool) error {
 	if err := w.processQueue(); err != nil {
 		return err
 	}
+
 	if w.engine.Replaying() && w.caughtUp() {
 		if err := w.sink.skipReplay("the input was dropped"); err != nil {
 			return err
 		}
 	}
+
 	if err := w.prepare(); err != nil { // a removed rule may have finished its input
 		return err
 	}
+
 	if err := w.closeWindows(timerDue); err != nil {
 		return err
 	}
+
 	w.sink.publish()
 	w.noteOverQuota()
 	if w.sink.isCheckpointDue() || (w.sink.since.processed && w.blocksProducers()) {
 		return w.sink.checkpoint()
 	}
+
 	return w.sink.err
 }
 
@@ -272,6 +302,7 @@ func (w *worker) blocksProducers() bool {
 	if retention.NearsSizeQuota(int64(w.sink.since.inputBytes)) {
 		return true
 	}
+
 	return (w.m.broker.StoreFull() || retention.QuotaBlocked()) && w.caughtUp()
 }
 
@@ -281,30 +312,37 @@ func (w *worker) caughtUp() bool { return w.source.endsAt(w.sink.done()) }
 func (w *worker) processQueue() error {
 	queue, closed := w.source.inbox.Take()
 	defer inproc.Release(queue)
+
 	if closed != nil {
 		return closed
 	}
+
 	if err := w.prepare(); err != nil { // this follows Take, so that a reload applies to all later messages
 		return err
 	}
+
 	permits := 0
 	for i := range queue {
 		permits += int(queue[i].Entry.Meta.Messages)
 	}
+
 	if permits > 0 { // read the next entries meanwhile
 		w.source.consumer.Flow(permits)
 		w.source.consumer.Wake()
 	}
+
 	for i := range queue {
 		replaying := w.engine.Replaying()
 		err := w.processEntry(&queue[i].Entry)
 		if err == nil && replaying && !w.engine.Replaying() {
 			err = w.prepare()
 		}
+
 		if err != nil {
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -317,25 +355,31 @@ func (w *worker) processEntry(e *edge.Entry) error {
 		if !w.sink.since.processed && !w.rewound {
 			w.log.Warn("a rule skips messages that it has already processed")
 		}
+
 		w.rewound = true
 		w.sink.markDirty() // the checkpoint moves the cursor back
+
 		return nil
 	case e.Index > w.sink.Next:
 		w.countDropped()
 	}
+
 	w.rewound = false
 	if w.sink.RestoredEnd != nil && e.Index >= *w.sink.RestoredEnd {
 		if err := w.endRestoredInput(); err != nil {
 			return err
 		}
+
 		if err := w.prepare(); err != nil { // a replay may have ended
 			return err
 		}
 	}
+
 	arrival := w.arrival(&e.Meta)
 	if w.sink.err != nil {
 		return w.sink.err
 	}
+
 	w.sink.markDirty()
 	w.sink.At = e.Position
 	w.sink.Partial = true
@@ -344,15 +388,19 @@ func (w *worker) processEntry(e *edge.Entry) error {
 		if err = cmp.Or(err, w.sink.err); err != nil {
 			return err
 		}
+
 		if r := w.engine.Program().Rule(); !Selects(&r, in.Key) {
 			continue
 		}
+
 		w.complete(&in, &e.Meta, arrival)
 		w.process(&in)
 	}
+
 	w.sink.Partial = false
 	w.sink.Next = e.LastIndex() + 1
 	w.sink.since.inputBytes += len(e.Data)
+
 	return cmp.Or(w.sink.err, w.chargeMemory())
 }
 
@@ -364,10 +412,12 @@ func (w *worker) complete(in *input, meta *edge.EntryMetadata, arrival int64) {
 	if meta.DeliverAt != 0 && w.m.broker.Options().RelativeDelays {
 		in.DeliverAt = meta.DueTime(func(*edge.EntryMetadata) int64 { return arrival })
 	}
+
 	if in.Properties[edge.ExpiryProperty] != "" && in.Properties[edge.ExpiryStartProperty] == "" &&
 		!w.m.broker.Clock().Status().Lost {
 		in.expiryStart = strconv.FormatInt(meta.ExpiryStart(arrival), 10)
 	}
+
 	if r := w.engine.Program().Rule(); in.binaryKey && r.Window != nil && r.Key == "" {
 		in.Class = class{parseClass(in.Class).Clusters, true}.String()
 	}
@@ -382,6 +432,7 @@ func (w *worker) process(in *input) {
 		}
 		defer end()
 	}
+
 	w.sink.process(in)
 	w.counters.Update(func(total *api.Rule) {
 		total.In++
@@ -398,8 +449,10 @@ func (w *worker) arrival(meta *edge.EntryMetadata) int64 {
 		if max(correction, -correction) <= clockTolerance {
 			w.sink.Correction = 0
 		}
+
 		_ = w.sink.checkpoint() // the caller checks w.sink.err
 	}
+
 	return meta.ReceiveTime + w.sink.Correction
 }
 
@@ -410,6 +463,7 @@ func (w *worker) closeWindows(timerDue bool) (err error) {
 	if _, open := w.engine.NextDeadline(); !open && !poll {
 		return nil
 	}
+
 	var stamp edge.EntryMetadata
 	w.m.broker.Clock().Stamp(&stamp)
 	now := w.m.broker.Clock().ReceivedAt(&stamp) // this must precede caughtUp
@@ -419,6 +473,7 @@ func (w *worker) closeWindows(timerDue bool) (err error) {
 			err = w.engine.Advance(now, &w.sink)
 		}
 	}
+
 	spacing := timerSpacing - time.Since(w.lastTimer)
 	if deadline, open := w.engine.NextDeadline(); poll {
 		w.windowTimer.Reset(spacing)
@@ -426,6 +481,7 @@ func (w *worker) closeWindows(timerDue bool) (err error) {
 		w.windowTimer.Reset(max(spacing,
 			time.Duration(min(max(deadline-now, 0), 24*time.Hour.Milliseconds()))*time.Millisecond))
 	}
+
 	return err
 }
 
@@ -440,10 +496,12 @@ func (w *worker) countDropped() {
 	if !w.source.consumer.HasGaps() {
 		return
 	}
+
 	_ = w.sink.checkpoint()
 	if w.sink.unsaved {
 		return
 	}
+
 	for _, gap := range w.source.consumer.Gaps() {
 		if n := int64(gap.Last+1) - int64(max(gap.First, w.sink.Next)); n > 0 {
 			w.counters.Update(func(total *api.Rule) { total.Dropped += n })
@@ -451,8 +509,10 @@ func (w *worker) countDropped() {
 			if w.engine.Replaying() {
 				message = "messages were dropped before a rule had replayed them after a crash; its results for that time may be repeated or incomplete"
 			}
+
 			w.log.Error(message, "messages", n, "reason", gap.Reason.String())
 		}
+
 		w.source.consumer.AckGap(gap, nil)
 	}
 }
@@ -468,11 +528,13 @@ func (w *worker) applyRule() error {
 		w.phase = phaseRemoved
 		w.applied = nil
 	}
+
 	if r == nil || r != w.applied {
 		if err := w.source.setCollecting(r != nil); err != nil {
 			return err
 		}
 	}
+
 	takesInput := state != api.WaitingForTime && state != api.WaitingForMemory
 	switch {
 	case r == w.applied && r != nil:
@@ -481,6 +543,7 @@ func (w *worker) applyRule() error {
 		if r != nil && stuck { // a target that is being replaced may be what holds the replay
 			return w.retarget(r)
 		}
+
 		return nil
 	case r == nil && takesInput && !w.caughtUp():
 		return nil // the input from before the removal comes first
@@ -488,17 +551,22 @@ func (w *worker) applyRule() error {
 		if err := w.flush(); err != nil {
 			return err
 		}
+
 		return w.unsubscribe()
 	}
+
 	if err := w.engine.SetProgram(r.program, &w.sink); err != nil {
 		return err
 	}
+
 	if err := w.retarget(r); err != nil {
 		return err
 	}
+
 	w.rule = r
 	w.applied = r
 	w.memory.granted = w.engine.Size() // a lower max_keys needs input to take effect
+
 	return nil
 }
 
@@ -511,17 +579,21 @@ func (w *worker) retarget(r *rule) error {
 		if err != nil {
 			return fmt.Errorf("%s: %w", streamFields[s], err)
 		}
+
 		if name == former {
 			continue
 		}
+
 		if w.sink.unsaved { // the former topic has not been offered its outputs yet
 			return w.sink.err
 		}
+
 		if s == results {
 			if err := w.leaveTarget(); err != nil {
 				return err
 			}
 		}
+
 		w.sink.publish()
 		o.disconnect()
 		o.Topic = name
@@ -530,8 +602,10 @@ func (w *worker) retarget(r *rule) error {
 		if err := w.sink.checkpoint(); err != nil {
 			return err
 		}
+
 		o.forget(w.m.run, former)
 	}
+
 	return nil
 }
 
@@ -547,19 +621,24 @@ func (w *worker) unsubscribe() error {
 	if w.sink.since.processed && w.sink.checkpoint() != nil { // the backlog is then only what is not processed
 		return w.sink.err
 	}
+
 	if err := w.leaveTarget(); err != nil {
 		return err
 	}
+
 	unprocessed, err := w.source.delete()
 	if err != nil {
 		return fmt.Errorf("delete the subscription: %w", err)
 	}
+
 	level := slog.LevelInfo
 	if unprocessed > 0 {
 		level = slog.LevelWarn
 	}
+
 	w.log.Log(context.Background(), level, "deleted the subscription of a removed rule",
 		"unprocessed_messages", unprocessed)
+
 	return w.finish()
 }
 
@@ -568,6 +647,7 @@ func (w *worker) finishDeleted() error {
 	if w.engine == nil {
 		return errFinished
 	}
+
 	w.phase = phaseSourceDeleted
 	w.sink.cursor = nil
 	w.sink.unsaved = false
@@ -577,12 +657,15 @@ func (w *worker) finishDeleted() error {
 			return err
 		}
 	}
+
 	if err := w.sink.skipReplay("the topic was deleted"); err != nil {
 		return err
 	}
+
 	if err := w.flush(); err != nil {
 		return err
 	}
+
 	return w.finish()
 }
 
@@ -592,6 +675,7 @@ func (w *worker) finish() error {
 			o.forget(w.m.run, o.Topic)
 		}
 	}
+
 	return errFinished
 }
 
@@ -611,7 +695,9 @@ func (c *stateCharge) update(state, sink int) error {
 	if state > max(c.granted, freeStateBytes) && !c.m.fits(0) {
 		return errNoMemory
 	}
+
 	c.granted = max(state, min(c.granted, 2*state))
+
 	return nil
 }
 

@@ -27,6 +27,7 @@ func TestEachInputCountsOnceAcrossCrashes(t *testing.T) {
 	if os.Getenv("WAYSIDE_RUN") == "full" {
 		rounds = 600
 	}
+
 	counts := engine.Rule{
 		Name:    "r",
 		From:    "in",
@@ -52,6 +53,7 @@ func TestEachInputCountsOnceAcrossCrashes(t *testing.T) {
 		h.options.CheckpointInterval = []time.Duration{time.Millisecond, time.Hour}[random.IntN(2)]
 		h.start()
 		h.store.left.Store(random.Int64N(60))
+
 		for h.store.left.Load() > 0 {
 			switch random.IntN(8) {
 			case 0, 1:
@@ -68,6 +70,7 @@ func TestEachInputCountsOnceAcrossCrashes(t *testing.T) {
 				h.bootTime.Add(random.Int64N(600_000) - 200_000)
 				h.broker.Clock().Check()
 			}
+
 			junk := fmt.Sprint("junk", valid)
 			key := random.IntN(6)
 			meta, data := batchOf(fmt.Sprintf(`{"k":"%d","n":%d}`, key, valid), junk,
@@ -76,8 +79,10 @@ func TestEachInputCountsOnceAcrossCrashes(t *testing.T) {
 				valid, evens, bad = valid+2, append(evens, strconv.Itoa(valid)), append(bad, junk)
 			}
 		}
+
 		h.crash()
 	}
+
 	h.start()
 	h.setFull("out", false)
 	h.advance(24 * time.Hour)
@@ -94,6 +99,7 @@ func TestEachInputCountsOnceAcrossCrashes(t *testing.T) {
 		h.check(err)
 		total += n
 	}
+
 	if total != valid || strings.Contains(h.log.String(), "level=ERROR") {
 		t.Errorf("the windows count %d of %d inputs, or an error was logged", total, valid)
 	}
@@ -140,10 +146,12 @@ func TestCheckpointsFollowTimeAndSizeButNotMessages(t *testing.T) {
 		h.publish("in", "1")
 		h.advance(time.Hour)
 	}
+
 	h.processed(11)
 	if n := h.store.cursorSaves.Load() - saves; n != 0 || acknowledged() {
 		t.Errorf("%d checkpoints for 10 small messages", n)
 	}
+
 	h.publish("in", strings.Repeat("x", checkpointBytes))
 	h.eventually("a checkpoint by size", acknowledged)
 	h.stop()
@@ -168,9 +176,11 @@ func TestFullTargetHoldsTheRuleAcrossACrash(t *testing.T) {
 	if s := h.inState(api.Held); !strings.Contains(s.Reason, "public/default/out") {
 		t.Errorf("reason %q", s.Reason)
 	}
+
 	if n := h.topic("in").Retention().BacklogBytes(); n != 0 {
 		t.Errorf("%d bytes of processed input are not acknowledged while the rule waits", n)
 	}
+
 	h.publish("in", "3")
 	h.status("a backlog", func(s api.Rule) bool { return s.Backlog == 1 })
 	h.crash()
@@ -189,10 +199,12 @@ func TestHoldInsideALargeBatchResumesThere(t *testing.T) {
 	for i := range 5000 {
 		payloads = append(payloads, strconv.Itoa(i))
 	}
+
 	h.publish("in", payloads...)
 	if s := h.inState(api.Held); s.In == 5000 {
 		t.Error("the rule buffered all outputs of the batch")
 	}
+
 	h.stop()
 	h.start()
 	h.setFull("out", false)
@@ -226,6 +238,7 @@ func TestQuotaFilledByTheSourceRecovers(t *testing.T) {
 		if err == nil {
 			want = append(want, "1")
 		}
+
 		return err
 	}
 	h.eventually("the quota", func() bool { return errors.Is(publish(), edge.ErrQuotaHold) })
@@ -242,6 +255,7 @@ func TestProcessedInputDoesNotFillABacklogQuota(t *testing.T) {
 		p.BacklogSize = &catalog.BacklogQuota{Size: 10_000, Policy: catalog.QuotaFail}
 		return nil
 	}))
+
 	for range 3 {
 		h.publish("in", strings.Repeat("x", 6000))
 		h.eventually("the acknowledgement", func() bool { return in.Retention().BacklogBytes() == 0 })
@@ -250,6 +264,7 @@ func TestProcessedInputDoesNotFillABacklogQuota(t *testing.T) {
 
 func TestDroppedInputIsCountedAndLaterOutputIsKept(t *testing.T) {
 	t.Parallel()
+
 	for name, drop := range map[string]func(h *harness) error{
 		"skip": func(h *harness) error { return h.topic("in").Subscriptions().SkipAll(h.Context(), subscription) },
 		"seek": func(h *harness) error {
@@ -372,6 +387,7 @@ func TestBacklogOfADeletedSourceIsCounted(t *testing.T) {
 	if err := h.broker.Delete(t.Context(), h.name("in"), false); !errors.Is(err, edge.ErrUnforwardedBacklog) {
 		t.Fatalf("deleting without force: %v", err)
 	}
+
 	h.check(h.broker.Delete(t.Context(), h.name("in"), true))
 	h.status("dropped input", func(s api.Rule) bool { return s.Dropped >= 2 })
 	h.setFull("out", false)
@@ -407,15 +423,18 @@ func TestStateWaitsForMemory(t *testing.T) {
 		Deadband: &engine.Deadband{Of: "value", Change: 1},
 	})
 	var payloads []string
+
 	for i := range 500 {
 		payloads = append(payloads, strconv.Itoa(i))
 	}
+
 	h.publish("in", payloads...)
 	h.processed(500)
 	account := h.broker.Memory().Forwarding()
 	if used := account.Used(); used < workerBytes+500*50 {
 		t.Errorf("%d bytes are charged for 500 keys", used)
 	}
+
 	other := h.broker.ChargeForwarding(2 * account.Limit())
 	h.publish("in", "0") // a known key
 	h.processed(501)
@@ -436,6 +455,7 @@ func TestTargetIsCreatedAlthoughTopicsHaveFilledTheMemory(t *testing.T) {
 	h.processed(1)
 	topics := h.broker.Memory().Metadata().NewCharge()
 	defer topics.Release()
+
 	topics.Set(h.broker.Memory().Metadata().Limit())
 	h.publish("in", "1")
 	h.expect("out", "1")

@@ -18,6 +18,7 @@ func validateAvro(s *edge.Schema) error {
 	case s.Type == typeAvro && parsed.IsUnion():
 		return invalid("Avro schema typed [UNION] is not supported")
 	}
+
 	return nil
 }
 
@@ -26,6 +27,7 @@ func checkAvro(budget *avro.Budget, old, next *edge.Schema, strategy edge.Schema
 	if err != nil {
 		return checkLegacyJSON(old, next)
 	}
+
 	after, err := avro.Parse(next.Data)
 	switch {
 	case err != nil && next.Type == typeJSON:
@@ -33,15 +35,19 @@ func checkAvro(budget *avro.Budget, old, next *edge.Schema, strategy edge.Schema
 	case err != nil:
 		return incompatible("%w", err)
 	}
+
 	if strategy.Backward() {
 		err = budget.CanRead(after, before)
 	}
+
 	if err == nil && strategy.Forward() {
 		err = budget.CanRead(before, after)
 	}
+
 	if err != nil {
 		return incompatible("Error during schema compatibility check with strategy %s: %w", strategy, err)
 	}
+
 	return nil
 }
 
@@ -52,9 +58,11 @@ func checkDefaults(s *edge.Schema) error {
 	if !usesAvro(s.Type) {
 		return nil
 	}
+
 	root, err := avro.Parse(s.Data)
 	if err != nil {
 		return nil // the old JSON format has no defaults
 	}
+
 	return avro.CheckDefaults(root)
 }

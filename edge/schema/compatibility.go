@@ -44,6 +44,7 @@ func validate(s *edge.Schema) error {
 		if len(s.Data) > 0 && string(s.Data) != "null" { // the Python client sends "null"
 			return invalid("Invalid schema definition data for string schema : '%.40s'", s.Data)
 		}
+
 		return nil
 	case usesAvro(t):
 		return validateAvro(s)
@@ -60,8 +61,10 @@ func validate(s *edge.Schema) error {
 				"Invalid schema definition data for primitive schemas :length of schema data should be zero, but %d bytes is found",
 				len(s.Data))
 		}
+
 		return nil
 	}
+
 	return invalid("Unknown schema type : %d", s.Type)
 }
 
@@ -77,21 +80,26 @@ func (c Checker) Find(s *edge.Schema, versions []edge.Schema) int {
 			return i
 		}
 	}
+
 	if !usesAvro(s.Type) {
 		return -1
 	}
+
 	parsed, err := avro.Parse(s.Data)
 	if err != nil {
 		return -1
 	}
+
 	for i := range versions {
 		if versions[i].Type != s.Type {
 			continue
 		}
+
 		if other, err := avro.Parse(versions[i].Data); err == nil && avro.Equal(parsed, other) {
 			return i
 		}
 	}
+
 	return -1
 }
 
@@ -100,14 +108,17 @@ func (c Checker) CheckCompatible(s *edge.Schema, versions []edge.Schema, strateg
 	if len(versions) == 0 {
 		return nil
 	}
+
 	if err := checkDefaults(s); err != nil {
 		return incompatible("%w", err)
 	}
+
 	for i := range versions {
 		if err := checkDefaults(&versions[i]); err != nil && usesAvro(s.Type) {
 			return incompatible("an existing version is invalid, delete the topic's schema: %w", err)
 		}
 	}
+
 	return compatible(s, versions, strategy)
 }
 
@@ -116,13 +127,16 @@ func compatible(s *edge.Schema, versions []edge.Schema, strategy edge.SchemaStra
 	if strategy == edge.AlwaysCompatible || len(versions) == 0 {
 		return nil
 	}
+
 	if !strategy.Transitive() {
 		last := &versions[len(versions)-1]
 		if last.Type == s.Type && bytes.Equal(last.Data, s.Data) {
 			return nil
 		}
+
 		versions = versions[len(versions)-1:]
 	}
+
 	return checkAll(s, versions, strategy)
 }
 
@@ -147,12 +161,14 @@ func checkAll(s *edge.Schema, versions []edge.Schema, strategy edge.SchemaStrate
 				edge.SchemaTypeName(versions[i].Type), edge.SchemaTypeName(s.Type))
 		}
 	}
+
 	budget := avro.NewBudget()
 	for i := len(versions) - 1; i >= 0; i-- {
 		if err := checkVersion(budget, &versions[i], s, strategy); err != nil {
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -161,6 +177,7 @@ func checkVersion(budget *avro.Budget, old, next *edge.Schema, strategy edge.Sch
 	if strategy == edge.AlwaysIncompatible {
 		return incompatible("Schema compatibility strategy is ALWAYS_INCOMPATIBLE")
 	}
+
 	switch {
 	case usesAvro(next.Type):
 		return checkAvro(budget, old, next, strategy)
@@ -169,5 +186,6 @@ func checkVersion(budget *avro.Budget, old, next *edge.Schema, strategy edge.Sch
 	case next.Type == typeProtobufNative:
 		return checkProtobufNative(old, next)
 	}
+
 	return nil // primitive types have no definition
 }

@@ -59,6 +59,7 @@ func TestStrategies(t *testing.T) {
 				if wants = strings.ReplaceAll(wants, " ", ""); wants != "" && (err == nil) != (wants[i] == '+') {
 					t.Errorf("%s %s under %s: %v", c.name, what, strategy, err)
 				}
+
 				if err != nil && !errors.Is(err, edge.ErrIncompatibleSchema) {
 					t.Errorf("%s %s under %s: got %v, want ErrIncompatibleSchema", c.name, what, strategy, err)
 				}
@@ -158,6 +159,7 @@ func TestLegacyJSONSchema(t *testing.T) {
 func keyValueOf(keyType, key, valueType, value string) edge.Schema {
 	data := binary.BigEndian.AppendUint32(nil, uint32(len(key)))
 	data = binary.BigEndian.AppendUint32(append(data, key...), uint32(len(value)))
+
 	return edge.Schema{Type: typeKeyValue, Data: append(data, value...), Properties: map[string]string{
 		"key.schema.type": keyType, "value.schema.type": valueType, "kv.encoding.type": "SEPARATED",
 	}}
@@ -179,10 +181,12 @@ func TestKeyValue(t *testing.T) {
 				t.Errorf("%s: %v", c.name, err)
 			}
 		}
+
 		if err := (Checker{}).CheckCompatible(&c.next, []edge.Schema{c.had}, edge.Full); (err == nil) != c.good {
 			t.Errorf("%s: %v", c.name, err)
 		}
 	}
+
 	bare := keyValueOf("STRING", "anything", "JSON", "nonsense")
 	bare.Properties = nil
 	for _, c := range []struct {
@@ -211,6 +215,7 @@ func nativeOf(root, file string, depends ...string) edge.Schema {
 	for _, d := range depends {
 		f = bytesField(f, fieldFileDependency, d)
 	}
+
 	f = bytesField(f, fieldFileMessage, string(message))
 	set := base64.StdEncoding.EncodeToString(bytesField(nil, fieldSetFile, string(f)))
 	text, _ := json.Marshal(map[string]string{
@@ -218,6 +223,7 @@ func nativeOf(root, file string, depends ...string) edge.Schema {
 		"rootMessageTypeName":    root,
 		"rootFileDescriptorName": file,
 	})
+
 	return schemaOf(typeProtobufNative, string(text))
 }
 
@@ -240,6 +246,7 @@ func TestProtobufNative(t *testing.T) {
 			t.Errorf("%s: %v", c.s.Data, err)
 		}
 	}
+
 	outer := nativeOf("my.pkg.Outer", "a.proto")
 	inner := nativeOf("my.pkg.Outer.Inner", "a.proto")
 	again := outer
@@ -247,6 +254,7 @@ func TestProtobufNative(t *testing.T) {
 	if err := (Checker{}).CheckCompatible(&again, []edge.Schema{outer}, edge.Full); err != nil {
 		t.Error(err)
 	}
+
 	err := (Checker{}).CheckCompatible(&inner, []edge.Schema{outer}, edge.Full)
 	if !errors.Is(err, edge.ErrIncompatibleSchema) {
 		t.Errorf("changed root message: got %v, want ErrIncompatibleSchema", err)
@@ -257,11 +265,13 @@ func TestProtobufNative(t *testing.T) {
 func hostile() map[string]string {
 	const size = 100 << 10
 	var fields, wide []string
+
 	for i := range 1500 {
 		fields = append(fields, fmt.Sprintf(
 			`{"name":"f%d","type":["null",{"type":"record","name":"N%d","fields":[{"name":"x","type":"R"}]}]}`, i, i))
 		wide = append(wide, fmt.Sprintf(`{"type":"record","name":"N%d","fields":[{"name":"x","type":"R"}]}`, i))
 	}
+
 	return map[string]string{
 		"brackets":      strings.Repeat("[", size),
 		"objects":       strings.Repeat(`{"type":`, size/8),
@@ -301,15 +311,18 @@ func FuzzChecker(f *testing.F) {
 		f.Add(int32(typeKeyValue), text, text)
 		f.Add(int32(typeProtobufNative), text, text)
 	}
+
 	f.Fuzz(func(t *testing.T, kind int32, one, two string) {
 		a := schemaOf(kind, one)
 		b := schemaOf(kind, two)
 		if (Checker{}).Validate(&a) != nil || (Checker{}).Validate(&b) != nil {
 			return
 		}
+
 		if (Checker{}).Find(&a, []edge.Schema{a}) != 0 {
 			t.Error("Find does not match a definition with itself")
 		}
+
 		same := (Checker{}).Find(&a, []edge.Schema{b}) == 0
 		err := (Checker{}).CheckCompatible(&a, []edge.Schema{b}, edge.Full)
 		if same && err != nil && usesAvro(kind) && !errors.Is(err, avro.ErrTooComplex) {
@@ -355,6 +368,7 @@ func TestLaterVersionNeedsValidDefaults(t *testing.T) {
 		if err := (Checker{}).Validate(&next); err != nil {
 			t.Errorf("%s = %s as the first version: %v", c.typ, c.value, err)
 		}
+
 		for _, strategy := range []edge.SchemaStrategy{edge.Full, edge.Forward, edge.AlwaysCompatible} {
 			for _, err := range []error{
 				Checker{}.CheckCompatible(&next, []edge.Schema{old}, strategy),

@@ -19,6 +19,7 @@ func ParseJSONFile(data []byte) (definition string, err error) {
 	if len(data) > edge.MaxSchemaBytes {
 		return "", fmt.Errorf("it is larger than %d bytes", edge.MaxSchemaBytes)
 	}
+
 	data = bytes.TrimPrefix(data, []byte("\ufeff")) // the byte order mark of some editors
 	var top map[string]any
 	if syntax, ok := errors.AsType[*json.SyntaxError](json.Unmarshal(data, &top)); ok {
@@ -27,11 +28,13 @@ func ParseJSONFile(data []byte) (definition string, err error) {
 		column := len(before) - bytes.LastIndexByte(before, '\n')
 		return "", fmt.Errorf("invalid JSON at line %d, column %d: %w", line, column, syntax)
 	}
+
 	switch inner, isUpload := top["schema"].(string); {
 	case isUpload && top["type"] == "JSON":
 		if definition, err = ParseJSONFile([]byte(inner)); err != nil {
 			err = fmt.Errorf(`in the value of "schema": %w`, err)
 		}
+
 		return definition, err
 	case isUpload:
 		return "", fmt.Errorf(`its type is %v, but payloads are not converted, so it must be "JSON"`, top["type"])
@@ -42,13 +45,17 @@ func ParseJSONFile(data []byte) (definition string, err error) {
 	case top["type"] != "record":
 		return "", errors.New("expected an Avro record such as " + recordExample)
 	}
+
 	parsed, err := avro.Parse(data)
 	if err == nil {
 		err = avro.CheckDefaults(parsed) // the cloud would refuse every later version
 	}
+
 	if err != nil {
 		return "", fmt.Errorf("invalid Avro record: %w", err)
 	}
+
 	compact, err := encodeJSON(string(data))
+
 	return string(compact), err
 }

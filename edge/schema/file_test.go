@@ -26,6 +26,7 @@ func TestParseJSONFile(t *testing.T) {
 		if err != nil {
 			got = fmt.Sprint(err)
 		}
+
 		if !strings.HasPrefix(got, want) {
 			t.Errorf("%s: got %s, want %s", file, got, want)
 		}

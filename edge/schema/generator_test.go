@@ -20,6 +20,7 @@ func randomChoices(random *rand.Rand) []byte {
 	for i := range choices {
 		choices[i] = byte(random.Uint32())
 	}
+
 	return choices
 }
 
@@ -28,8 +29,10 @@ func (g *generator) pick(n int) int {
 	if len(g.choices) == 0 {
 		return 0
 	}
+
 	c := g.choices[0]
 	g.choices = g.choices[1:]
+
 	return int(c) % n
 }
 
@@ -47,12 +50,15 @@ func (g *generator) pair() (one, two string) {
 	if g.oneIn(8) {
 		parsed = g.anyType(0)
 	}
+
 	one = toJSON(parsed)
 	var copied any
 	_ = json.Unmarshal([]byte(one), &copied)
+
 	for range 1 + g.pick(3) {
 		copied = g.edit(copied)
 	}
+
 	return one, toJSON(copied)
 }
 
@@ -66,6 +72,7 @@ func (g *generator) anyType(depth int) any {
 	if depth > 5 {
 		return g.oneOf(primitives...)
 	}
+
 	switch g.pick(14) {
 	case 1:
 		return g.record(depth)
@@ -74,16 +81,19 @@ func (g *generator) anyType(depth int) any {
 		if g.oneIn(20) {
 			symbols = append(symbols, g.oneOf("A", "b-c", "ß", 5, "ⅷ"))
 		}
+
 		e := g.name(object{"type": "enum", "symbols": symbols})
 		if g.oneIn(4) {
 			e["default"] = g.oneOf("A", "B", 7)
 		}
+
 		return e
 	case 3:
 		f := g.name(object{"type": "fixed", "size": g.oneOf(4, 4, 4, 8, 16, 12)})
 		if g.oneIn(20) {
 			f["size"] = g.oneOf(-1, "4", 4.5, 1<<31, nil, 0)
 		}
+
 		return g.extra(f)
 	case 4:
 		return g.extra(object{"type": "array", "items": g.anyType(depth + 1)})
@@ -96,10 +106,12 @@ func (g *generator) anyType(depth int) any {
 			if _, isUnion := k.([]any); isUnion && !g.oneIn(20) {
 				continue
 			}
+
 			if !slices.ContainsFunc(union, func(u any) bool { return toJSON(u) == toJSON(k) }) || g.oneIn(20) {
 				union = append(union, k)
 			}
 		}
+
 		return union
 	case 9, 10:
 		if len(g.named) > 0 {
@@ -113,6 +125,7 @@ func (g *generator) anyType(depth int) any {
 				object{"type": "array"}, "x.int", "union")
 		}
 	}
+
 	return g.oneOf(primitives...)
 }
 
@@ -130,6 +143,7 @@ func (g *generator) reference() any {
 	case 6:
 		return []any{"null", name}
 	}
+
 	return name
 }
 
@@ -141,19 +155,24 @@ func (g *generator) record(depth int) any {
 		if g.oneIn(3) {
 			f["default"] = g.defaultFor(f["type"])
 		}
+
 		if g.oneIn(6) {
 			f["aliases"] = []any{g.oneOf("b", "c", "z")}
 		}
+
 		if g.oneIn(30) {
 			f[g.oneOf("name", "type", "order", "aliases").(string)] = g.oneOf(nil, "a-b", "DESCENDING", "sideways",
 				[]any{"q"}, "", 5, "a")
 		}
+
 		fields = append(fields, f)
 	}
+
 	r["fields"] = fields
 	if g.oneIn(50) {
 		r["fields"] = g.oneOf(nil, object{}, []any{5}, []any{"int"})
 	}
+
 	return r
 }
 
@@ -162,6 +181,7 @@ func (g *generator) defaultFor(kind any) any {
 	if g.oneIn(10) {
 		return g.oneOf(nil, 1, "x", []any{}, 1.5, "2.5", object{}, true)
 	}
+
 	switch k := kind.(type) {
 	case []any:
 		if len(k) > 0 {
@@ -171,12 +191,16 @@ func (g *generator) defaultFor(kind any) any {
 		if symbols, ok := k["symbols"].([]any); ok && len(symbols) > 0 {
 			return symbols[0]
 		}
+
 		if size, ok := k["size"].(int); ok && size > 0 && size < 20 {
 			return strings.Repeat("x", size)
 		}
+
 		return g.defaultFor(k["type"])
 	}
+
 	name, _ := kind.(string)
+
 	return map[string]any{
 		"int": 1, "long": 1, "float": "2.5", "double": 1.0, "string": "x", "bytes": "x", "boolean": true,
 		"array": []any{}, "map": object{}, "record": object{},
@@ -190,21 +214,26 @@ func (g *generator) name(obj object) object {
 	for i := 0; slices.Contains(g.named, name) && !g.oneIn(30); i++ {
 		name = fmt.Sprintf("%s%d", strings.TrimRight(name, "0123456789"), i)
 	}
+
 	if g.oneIn(60) {
 		name = g.oneOf("int", "", "x.", ".Q", "a-b", "5", "ä", "record").(string)
 	}
+
 	obj["name"] = name
 	g.named = append(g.named, name)
 	if namespace != nil {
 		obj["namespace"] = namespace
 		g.named = append(g.named, strings.TrimPrefix(fmt.Sprint(namespace, ".", name), "."))
 	}
+
 	if g.oneIn(6) {
 		obj["aliases"] = []any{g.oneOf("R", "S", "x.T", "y.R", "Old")}
 	}
+
 	if g.oneIn(60) {
 		obj["aliases"] = g.oneOf(nil, "Old", []any{5}, []any{"a-b"})
 	}
+
 	return obj
 }
 
@@ -219,6 +248,7 @@ func (g *generator) extra(obj object) object {
 		obj[g.oneOf("p", "size", "items", "namespace", "order", "symbols", "default").(string)] = g.oneOf(1, 1.5,
 			"x", nil, []any{"A"})
 	}
+
 	return obj
 }
 
@@ -231,6 +261,7 @@ func (g *generator) edit(parsed any) any {
 			v[i] = g.edit(v[i])
 			return v
 		}
+
 		switch g.pick(4) {
 		case 1:
 			return slices.DeleteFunc(v, func(any) bool { return g.oneIn(2) })
@@ -238,10 +269,12 @@ func (g *generator) edit(parsed any) any {
 			slices.Reverse(v)
 			return v
 		}
+
 		return append(v, g.anyType(3))
 	case object:
 		return g.editObject(v)
 	}
+
 	switch g.pick(4) {
 	case 1:
 		return []any{"null", parsed}
@@ -250,6 +283,7 @@ func (g *generator) edit(parsed any) any {
 	case 3:
 		return g.anyType(3)
 	}
+
 	return g.oneOf(primitives...)
 }
 
@@ -261,9 +295,11 @@ func (g *generator) editObject(obj object) any {
 			} else if obj[in] = g.edit(obj[in]); in == "fields" {
 				return obj
 			}
+
 			return obj
 		}
 	}
+
 	if obj["type"] != nil && obj["name"] != nil && obj["fields"] == nil && obj["symbols"] == nil && obj["size"] == nil {
 		// a field
 		switch g.pick(6) {
@@ -277,8 +313,10 @@ func (g *generator) editObject(obj object) any {
 		default:
 			obj["type"] = g.edit(obj["type"])
 		}
+
 		return obj
 	}
+
 	switch g.pick(7) {
 	case 1:
 		if obj["name"] != nil {
@@ -304,6 +342,7 @@ func (g *generator) editObject(obj object) any {
 	default:
 		return g.extra(obj)
 	}
+
 	return obj
 }
 
@@ -312,10 +351,12 @@ func (g *generator) editFields(list []any) []any {
 		i := g.pick(len(list))
 		return slices.Delete(list, i, i+1)
 	}
+
 	f := object{"name": g.oneOf("a", "n", "o"), "type": g.anyType(3)}
 	if !g.oneIn(3) {
 		f["default"] = g.defaultFor(f["type"])
 	}
+
 	return append(list, f)
 }
 

@@ -13,6 +13,7 @@ func legacyJSONID(data []byte) (id string, err error) {
 	if avro.TooDeep(data) {
 		return "", invalid("Invalid schema definition data for JSON schema: nested too deeply")
 	}
+
 	var old struct {
 		ID   string `json:"id"`
 		Type string `json:"type"`
@@ -20,6 +21,7 @@ func legacyJSONID(data []byte) (id string, err error) {
 	if err := json.Unmarshal(data, &old); err != nil || !jsonSchemaTypes[old.Type] {
 		return "", invalid("Invalid schema definition data for JSON schema")
 	}
+
 	return old.ID, nil
 }
 
@@ -42,11 +44,14 @@ func checkLegacyJSON(old, next *edge.Schema) error {
 	if err != nil || old.Type != typeJSON {
 		return nil // an unreadable version may be replaced
 	}
+
 	if _, err := avro.Parse(next.Data); err == nil {
 		return nil
 	}
+
 	if after, err := legacyJSONID(next.Data); err != nil || after != before {
 		return incompatible("Incompatible schema: id must be %.200q", before)
 	}
+
 	return nil
 }

@@ -22,15 +22,18 @@ func splitKeyValue(s *edge.Schema) (key, value edge.Schema, err error) {
 		if part.of.Data, data, ok = cutPart(data); !ok {
 			return key, value, invalid("Invalid schema definition data for KEY_VALUE schema")
 		}
+
 		if name := s.Properties[part.in]; name != "" {
 			if part.of.Type, ok = edge.SchemaTypeNumber(name); !ok {
 				return key, value, invalid("Unknown schema type : %.40s", name)
 			}
 		}
+
 		if part.of.Type == typeKeyValue {
 			return key, value, invalid("KEY_VALUE schemas cannot be nested")
 		}
 	}
+
 	return key, value, nil
 }
 
@@ -38,11 +41,13 @@ func cutPart(data []byte) (part, rest []byte, ok bool) {
 	if len(data) < 4 {
 		return nil, nil, false
 	}
+
 	n := uint64(binary.BigEndian.Uint32(data))
 	data = data[4:]
 	if n > uint64(len(data)) {
 		return nil, nil, false
 	}
+
 	return data[:n], data[n:], true
 }
 
@@ -51,9 +56,11 @@ func validateKeyValue(s *edge.Schema) error {
 	if err == nil {
 		err = validate(&key)
 	}
+
 	if err == nil {
 		err = validate(&value)
 	}
+
 	return err
 }
 
@@ -62,18 +69,22 @@ func checkKeyValue(budget *avro.Budget, old, next *edge.Schema, strategy edge.Sc
 	if err != nil {
 		return incompatible("%w", err)
 	}
+
 	key, value, err := splitKeyValue(next)
 	if err != nil {
 		return incompatible("%w", err)
 	}
+
 	if oldKey.Type != key.Type || oldValue.Type != value.Type {
 		return incompatible("Key schema type %s and value schema type %s do not match %s and %s",
 			edge.SchemaTypeName(key.Type), edge.SchemaTypeName(value.Type),
 			edge.SchemaTypeName(oldKey.Type), edge.SchemaTypeName(oldValue.Type))
 	}
+
 	if err := checkVersion(budget, &oldKey, &key, strategy); err != nil {
 		return err
 	}
+
 	return checkVersion(budget, &oldValue, &value, strategy)
 }
 
@@ -88,14 +99,17 @@ func JoinKeyValue(key, value *edge.Schema) edge.Schema {
 		if part.Type != typeNone {
 			typeName = edge.SchemaTypeName(part.Type)
 		}
+
 		if len(part.Properties) > 0 {
 			properties, _ = json.Marshal(part.Properties) // strings are always encodable
 		}
+
 		s.Properties[prefix+"name"] = part.Name
 		s.Properties[prefix+"type"] = typeName
 		s.Properties[prefix+"properties"] = string(properties)
 	}
 	add("key.schema.", key)
 	add("value.schema.", value)
+
 	return s
 }

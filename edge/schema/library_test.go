@@ -43,9 +43,11 @@ func adaptForLibrary(parsed any) {
 				delete(v, attribute)
 			}
 		}
+
 		if _, isText := v["default"].(string); !isText {
 			delete(v, "default")
 		}
+
 		fields, _ := v["fields"].([]any)
 		for _, f := range fields {
 			if f, ok := f.(object); ok {
@@ -56,11 +58,13 @@ func adaptForLibrary(parsed any) {
 				} {
 					delete(f, attribute)
 				}
+
 				if order, ok := f["order"].(string); ok {
 					f["order"] = strings.ToLower(order)
 				}
 			}
 		}
+
 		for _, e := range v {
 			adaptForLibrary(e)
 		}
@@ -98,6 +102,7 @@ func isKnown(err error, table map[string]string) bool {
 			return true
 		}
 	}
+
 	return false
 }
 
@@ -110,6 +115,7 @@ func unexpectedDifference(ours, theirs error, onlyTheirs, onlyOurs map[string]st
 	case ours == nil && theirs != nil:
 		return !isKnown(theirs, onlyOurs)
 	}
+
 	return false
 }
 
@@ -120,11 +126,13 @@ func compareWithLibrary(t *testing.T, choices []byte) (both, fits bool) {
 	var ours [2]*avro.Schema
 	var theirs [2]*library.Schema
 	one, two := m.pair()
+
 	for i, text := range []string{one, two} {
 		var parsed any
 		if err := json.Unmarshal([]byte(text), &parsed); err != nil {
 			t.Fatal(err)
 		}
+
 		adaptForLibrary(parsed)
 		_, ourErr := avro.Parse([]byte(text))
 		var theirErr error
@@ -132,22 +140,27 @@ func compareWithLibrary(t *testing.T, choices []byte) (both, fits bool) {
 		if unexpectedDifference(ourErr, theirErr, parsesOnlyInLibrary, parsesOnlyHere) {
 			t.Errorf("%s:\nours %v\ntheirs %v", text, ourErr, theirErr)
 		}
+
 		if ourErr != nil || theirErr != nil {
 			return false, false
 		}
+
 		if library.CheckCompatibility(theirs[i], theirs[i]) != nil {
 			// unlike Java, it prefers an alias to a name in a union
 			return false, false
 		}
+
 		if ours[i], ourErr = avro.Parse([]byte(toJSON(parsed))); ourErr != nil {
 			t.Fatalf("%s: %v", toJSON(parsed), ourErr)
 		}
 	}
+
 	ourErr := avro.NewBudget().CanRead(ours[1], ours[0])
 	theirErr := library.CheckCompatibility(theirs[0], theirs[1])
 	if unexpectedDifference(ourErr, theirErr, compatibleOnlyInLibrary, compatibleOnlyHere) {
 		t.Errorf("%s\nread as %s:\nours %v\ntheirs %v", one, two, ourErr, theirErr)
 	}
+
 	return true, ourErr == nil && theirErr == nil
 }
 
@@ -160,10 +173,12 @@ func TestRandomCasesMatchGoLibrary(t *testing.T) {
 		if valid {
 			both++
 		}
+
 		if fits {
 			fit++
 		}
 	}
+
 	if both < 1500 || fit < 500 || both-fit < 500 {
 		t.Errorf("parsed %d pairs, %d of them compatible: too few for a meaningful comparison", both, fit)
 	}

@@ -43,12 +43,15 @@ func (r *Registry) Policy(name edge.TopicName) Policy {
 	} else if p.SchemaAutoUpdateStrategy != nil {
 		policy.Strategy = autoUpdateStrategies[*p.SchemaAutoUpdateStrategy]
 	}
+
 	policy.Strategy = cmp.Or(policy.Strategy, r.cfg.Defaults.Strategy, edge.Full)
 	if p.SchemaAutoUpdate != nil {
 		policy.AutoUpdate = *p.SchemaAutoUpdate
 	}
+
 	if p.SchemaEnforced != nil {
 		policy.Enforced = policy.Enforced || *p.SchemaEnforced
 	}
+
 	return policy
 }

@@ -38,18 +38,22 @@ func rootMessage(data []byte) (string, error) {
 	if err := json.Unmarshal(data, &d); err != nil {
 		return "", invalid("deserialize ProtobufNative Schema failed: %w", err)
 	}
+
 	files := map[string][]byte{}
 	eachBytesField(d.Set, fieldSetFile, func(file []byte) { files[stringField(file, fieldFileName)] = file })
 	root, ok := files[d.File]
 	if !ok {
 		return "", invalid("deserialize ProtobufNative Schema failed: file %.80q is not in the descriptor set", d.File)
 	}
+
 	for _, file := range files {
 		eachBytesField(file, fieldFileDependency, func(name []byte) { ok = ok && files[string(name)] != nil })
 	}
+
 	if !ok {
 		return "", invalid("deserialize ProtobufNative Schema failed: a dependency is not in the descriptor set")
 	}
+
 	path := strings.TrimPrefix(strings.TrimPrefix(d.Type, stringField(root, fieldFilePackage)), ".")
 	message := root
 	number := protowire.Number(fieldFileMessage)
@@ -58,8 +62,10 @@ func rootMessage(data []byte) (string, error) {
 		if message == nil {
 			return "", invalid("protobuf root message descriptor is null: %.80q is not in file %.80q", d.Type, d.File)
 		}
+
 		number = fieldMessageNested
 	}
+
 	return d.Type, nil
 }
 
@@ -68,13 +74,16 @@ func checkProtobufNative(old, next *edge.Schema) error {
 	if err != nil {
 		return incompatible("%w", err)
 	}
+
 	after, err := rootMessage(next.Data)
 	if err != nil {
 		return incompatible("%w", err)
 	}
+
 	if before != after {
 		return incompatible("Protobuf root message isn't allow change!")
 	}
+
 	return nil
 }
 
@@ -86,14 +95,17 @@ func eachBytesField(message []byte, want protowire.Number, visit func([]byte)) {
 		if n < 0 {
 			return
 		}
+
 		size := protowire.ConsumeFieldValue(number, kind, message[n:])
 		if size < 0 {
 			return
 		}
+
 		if number == want && kind == protowire.BytesType {
 			value, _ := protowire.ConsumeBytes(message[n:])
 			visit(value)
 		}
+
 		message = message[n+size:]
 	}
 }
@@ -110,5 +122,6 @@ func findMessage(message []byte, number protowire.Number, name string) (found []
 			found = b
 		}
 	})
+
 	return found
 }

@@ -32,17 +32,22 @@ func loadCases(t *testing.T, file string) (all []referenceCase) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	defer func() { _ = f.Close() }()
+
 	for lines := bufio.NewScanner(f); lines.Scan(); {
 		var v referenceCase
 		if err := json.Unmarshal(lines.Bytes(), &v); err != nil {
 			t.Fatal(err)
 		}
+
 		all = append(all, v)
 	}
+
 	if len(all) == 0 {
 		t.Fatalf("%s is empty", file)
 	}
+
 	return all
 }
 
@@ -61,19 +66,24 @@ func (c *referenceCase) check(t *testing.T, kind int32) {
 	if err := checker.Validate(&old); (err != nil) != c.Invalid {
 		t.Fatalf("Validate(old) = %v", err)
 	}
+
 	if c.Invalid {
 		return
 	}
+
 	if err := checker.Validate(&next); (err != nil) != (c.NewInvalid > 0) {
 		t.Fatalf("Validate(new) = %v", err)
 	}
+
 	if c.NewInvalid > 0 {
 		return
 	}
+
 	versions := []edge.Schema{old}
 	if same := checker.Find(&next, versions) == 0; same != c.Same {
 		t.Errorf("same version = %v, want %v", same, c.Same)
 	}
+
 	for strategy, want := range map[edge.SchemaStrategy]bool{
 		edge.Backward: c.Backward,
 		edge.Forward:  c.Forward,
@@ -98,10 +108,12 @@ func TestRandomCasesMatchPulsar(t *testing.T) {
 	if lib == "" {
 		t.Skip("set WAYSIDE_PULSAR_LIB to the lib directory of Pulsar 4.0.7, as scripts/ci/nightly does")
 	}
+
 	seed, err := strconv.ParseUint(os.Getenv("WAYSIDE_SEED"), 10, 64)
 	if err != nil {
 		seed = rand.Uint64()
 	}
+
 	t.Logf("seed %d", seed)
 	random := rand.New(rand.NewPCG(seed, 0))
 	var pairs []byte
@@ -114,28 +126,34 @@ func TestRandomCasesMatchPulsar(t *testing.T) {
 		})
 		pairs = append(append(pairs, line...), '\n')
 	}
+
 	in := filepath.Join(t.TempDir(), "pairs")
 	out := filepath.Join(t.TempDir(), "verdicts")
 	if err := os.WriteFile(in, pairs, 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	java := exec.Command("java", "-Dlog4j2.level=OFF", "-cp", filepath.Join(lib, "*"),
 		"testdata/Reference.java", in, out)
 	if text, err := java.CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, text)
 	}
+
 	judged := 0
 	for _, v := range loadCases(t, out) {
 		if v.Broke {
 			continue // an invalid default, an infinitely recursive record or conflicting aliases
 		}
+
 		if !v.Invalid && v.NewInvalid == 0 {
 			judged++
 		}
+
 		v.check(t, typeAvro)
 		if t.Failed() {
 			t.Fatalf("old: %s\nnew: %s", v.Old, v.New)
 		}
 	}
+
 	t.Logf("compared %d valid pairs", judged)
 }

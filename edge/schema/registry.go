@@ -53,6 +53,7 @@ func NewRegistry(cfg Config) *Registry {
 	if cfg.Checker == nil {
 		cfg.Checker = Checker{}
 	}
+
 	// The store copies all its metadata in one transaction when it rotates, so the total depends on the memory.
 	quota := memory.NewQuota(max(cfg.Pressure.Limiter().Budget().Schemas, 2*maxStoredBytes))
 	r := &Registry{cfg: cfg, readSem: make(async.Semaphore, 1), quota: quota, stored: map[string]storedValue{}}
@@ -61,6 +62,7 @@ func NewRegistry(cfg Config) *Registry {
 		r.accountLocked(key, storedValue{bytes: int64(len(value))})
 		return true
 	})
+
 	return r
 }
 
@@ -72,8 +74,10 @@ func (r *Registry) putLocked(ctx context.Context, key string, value []byte) erro
 		if ctx.Err() == nil { // otherwise the store still writes the value
 			r.accountLocked(key, previous)
 		}
+
 		return fmt.Errorf("%w: save %s: %w", edge.ErrStorage, key, err)
 	}
+
 	return nil
 }
 
@@ -100,10 +104,12 @@ func checkSchemaSize(s *edge.Schema) error {
 	for k, v := range s.Properties {
 		size += len(k) + len(v)
 	}
+
 	if size > edge.MaxSchemaBytes || len(s.Properties) > maxSchemaProperties {
 		return fmt.Errorf("%w: a schema may have at most %d bytes and %d properties",
 			edge.ErrInvalidSchema, edge.MaxSchemaBytes, maxSchemaProperties)
 	}
+
 	return nil
 }
 
@@ -113,12 +119,15 @@ func (r *Registry) withVersions(ctx context.Context, name edge.TopicName, fn fun
 	if r.readSem.Acquire(ctx) != nil {
 		return fmt.Errorf("wait to read schemas of %s: %w", name, ctx.Err())
 	}
+
 	defer r.readSem.Release()
+
 	base, _ := name.Partition()
 	list, err := r.readVersions(base)
 	if err != nil {
 		return err
 	}
+
 	return fn(list)
 }
 
@@ -128,9 +137,11 @@ func (r *Registry) readVersions(base edge.TopicName) (list []edge.Schema, err er
 	if value != nil {
 		err = json.Unmarshal(value, &list)
 	}
+
 	if err != nil {
 		return nil, fmt.Errorf("%w: read schemas of %s: %w", edge.ErrStorage, base, err)
 	}
+
 	return list, nil
 }
 
@@ -140,6 +151,7 @@ func liveVersions(list []edge.Schema) (live []edge.Schema, first int64) {
 	for n > 0 && !list[n-1].Deleted {
 		n--
 	}
+
 	return list[n:], int64(n)
 }
 
@@ -153,13 +165,17 @@ func (r *Registry) Get(ctx context.Context, name edge.TopicName, version int64) 
 		if version < 0 {
 			at = latest
 		}
+
 		exists := at >= 0 && at <= latest
 		if !exists || (version >= 0 && list[at].Deleted) {
 			return fmt.Errorf("%w: %s", edge.ErrSchemaNotFound, name)
 		}
+
 		s = list[at]
+
 		return nil
 	})
+
 	return s, at, err
 }
 
@@ -179,8 +195,10 @@ func (r *Registry) GetLive(
 		default:
 			return fmt.Errorf("%w: %s", edge.ErrSchemaNotFound, name)
 		}
+
 		return nil
 	})
+
 	return s, at, err
 }
 
@@ -190,6 +208,7 @@ func (r *Registry) History(ctx context.Context, name edge.TopicName) (live []edg
 		live, first = liveVersions(list)
 		return nil
 	})
+
 	return live, first, err
 }
 
@@ -199,13 +218,16 @@ func (r *Registry) Delete(ctx context.Context, base edge.TopicName) (int64, erro
 	base, _ = base.Partition()
 	r.writeMu.Lock()
 	defer r.writeMu.Unlock()
+
 	list, err := r.readVersions(base)
 	if err != nil {
 		return 0, err
 	}
+
 	if n := len(list); n > 0 && list[n-1].Deleted {
 		return int64(n) - 1, nil
 	}
+
 	return r.appendLocked(ctx, base, list, edge.Schema{Deleted: true})
 }
 
@@ -216,11 +238,14 @@ func (r *Registry) appendIfUnchanged(
 ) (version int64, ok bool, err error) {
 	r.writeMu.Lock()
 	defer r.writeMu.Unlock()
+
 	list, err := r.readVersions(base)
 	if err != nil || len(list) != have {
 		return 0, false, err
 	}
+
 	version, err = r.appendLocked(ctx, base, list, s)
+
 	return version, true, err
 }
 
@@ -231,11 +256,13 @@ func (r *Registry) appendLocked(
 	if len(list) >= maxSchemaVersions {
 		return 0, fmt.Errorf("%w: topic %s has %d schema versions", edge.ErrLimit, base, len(list))
 	}
+
 	s.Created = r.cfg.Now().UnixMilli()
 	raw, _ := json.Marshal(append(list, s)) // cannot fail
 	if len(raw) > maxStoredBytes {
 		return 0, fmt.Errorf("%w: the schemas of topic %s are too large (%d bytes)", edge.ErrLimit, base, len(raw))
 	}
+
 	key := keySchema + base.String()
 	if growth := int64(len(raw)) - r.stored[key].bytes; !s.Deleted {
 		const remedy = "delete unused topics or schemas, or raise limits.memory"
@@ -244,6 +271,7 @@ func (r *Registry) appendLocked(
 			return 0, err
 		}
 	}
+
 	return int64(len(list)), r.putLocked(ctx, key, raw)
 }
 
@@ -252,9 +280,11 @@ func (r *Registry) Purge(ctx context.Context, base edge.TopicName) error {
 	base, _ = base.Partition()
 	r.writeMu.Lock()
 	defer r.writeMu.Unlock()
+
 	if list, err := r.readVersions(base); err == nil && len(list) == 0 {
 		return nil
 	}
+
 	return r.putLocked(ctx, keySchema+base.String(), nil)
 }
 
@@ -268,6 +298,7 @@ func (r *Registry) Register(ctx context.Context, name edge.TopicName, s edge.Sch
 		if err != nil || version >= 0 {
 			return version, err
 		}
+
 		if v, ok, err := r.appendIfUnchanged(ctx, base, s, have); ok || err != nil {
 			return v, err
 		}
@@ -288,6 +319,7 @@ func (r *Registry) findOrCheck(
 	if err := checkSchemaSize(s); err != nil {
 		return -1, 0, err
 	}
+
 	policy := r.Policy(name)
 	version = int64(-1)
 	err = r.withVersions(ctx, name, func(list []edge.Schema) error {
@@ -297,14 +329,18 @@ func (r *Registry) findOrCheck(
 			version = first + int64(i)
 			return nil
 		}
+
 		if err := r.cfg.Checker.Validate(s); err != nil {
 			return err
 		}
+
 		if !policy.AutoUpdate && !upload {
 			return fmt.Errorf("%w: Schema not found and schema auto updating is disabled", edge.ErrIncompatibleSchema)
 		}
+
 		return r.cfg.Checker.CheckCompatible(s, live, policy.Strategy)
 	})
+
 	return version, have, err
 }
 
@@ -316,8 +352,10 @@ func (r *Registry) Version(ctx context.Context, name edge.TopicName, s *edge.Sch
 		if i := r.cfg.Checker.Find(s, live); i >= 0 {
 			version = first + int64(i)
 		}
+
 		return nil
 	})
+
 	return version, err
 }
 
@@ -327,14 +365,17 @@ func (r *Registry) RegisterProducer(ctx context.Context, name edge.TopicName, s 
 	if s != nil {
 		return r.Register(ctx, name, *s, false)
 	}
+
 	if !r.Policy(name).Enforced {
 		return -1, nil
 	}
+
 	live, _, err := r.History(ctx, name)
 	if err == nil && len(live) > 0 {
 		err = fmt.Errorf("%w: Producers cannot connect or send message without a schema to topics with a schema when "+
 			"SchemaValidationEnforced is enabled", edge.ErrIncompatibleSchema)
 	}
+
 	return -1, err
 }
 
@@ -354,13 +395,16 @@ func (r *Registry) CheckConsumer(ctx context.Context, name edge.TopicName, s *ed
 				"%w: Failed to add schema to an active topic with empty(BYTES) schema: new schema type %s",
 				edge.ErrIncompatibleSchema, edge.SchemaTypeName(s.Type))
 		}
+
 		if err := checkSchemaSize(s); err != nil {
 			return err
 		}
+
 		return r.cfg.Checker.CheckReadable(s, live, strategy)
 	})
 	if err == nil && add {
 		_, err = r.Register(ctx, name, *s, false)
 	}
+
 	return err
 }

@@ -26,21 +26,26 @@ func NewTextEncoder(s *edge.Schema) (*TextEncoder, error) {
 	if err := checkSchemaSize(s); err != nil {
 		return nil, invalid("The schema is larger than %d bytes", edge.MaxSchemaBytes)
 	}
+
 	if s.Type != typeKeyValue {
 		value, err := encoderFor(s)
 		return &TextEncoder{value: value}, err
 	}
+
 	if s.Properties["kv.encoding.type"] != "SEPARATED" {
 		return nil, invalid("A KEY_VALUE schema must have the encoding SEPARATED to be published as text")
 	}
+
 	key, value, err := splitKeyValue(s)
 	e := &TextEncoder{}
 	if err == nil {
 		e.key, err = encoderFor(&key)
 	}
+
 	if err == nil {
 		e.value, err = encoderFor(&value)
 	}
+
 	return e, err
 }
 
@@ -60,6 +65,7 @@ func encoderFor(s *edge.Schema) (encodeFunc, error) {
 		if charset := s.Properties["__charset"]; charset != "" && !strings.EqualFold(charset, "UTF-8") {
 			return nil, invalid("Character set %.40q is not supported: use UTF-8", charset)
 		}
+
 		fallthrough
 	case "NONE":
 		return func(text string) ([]byte, error) { return []byte(text), nil }, nil
@@ -89,8 +95,10 @@ func encoderFor(s *edge.Schema) (encodeFunc, error) {
 		if err != nil {
 			return nil, invalid("Invalid schema definition data for AVRO schema: %w", err)
 		}
+
 		return parsed.EncodeJSON, nil
 	}
+
 	return nil, invalid("Values of schema type %s cannot be published as text", name)
 }
 
@@ -101,6 +109,7 @@ func encodeBool(text string) ([]byte, error) {
 	case strings.EqualFold(text, "false"):
 		return []byte{0}, nil
 	}
+
 	return nil, fmt.Errorf("%.40q is not true or false", text)
 }
 
@@ -110,6 +119,7 @@ func intEncoder(bits int) encodeFunc {
 		if err != nil {
 			return nil, fmt.Errorf("%.40q is not an integer of %d bits", text, bits)
 		}
+
 		return binary.BigEndian.AppendUint64(nil, uint64(n))[8-bits/8:], nil
 	}
 }
@@ -119,6 +129,7 @@ func encodeFloat(text string) ([]byte, error) {
 	if err != nil {
 		return nil, fmt.Errorf("%.40q is not a FLOAT", text)
 	}
+
 	return binary.BigEndian.AppendUint32(nil, math.Float32bits(float32(f))), nil
 }
 
@@ -127,6 +138,7 @@ func encodeDouble(text string) ([]byte, error) {
 	if err != nil {
 		return nil, fmt.Errorf("%.40q is not a DOUBLE", text)
 	}
+
 	return binary.BigEndian.AppendUint64(nil, math.Float64bits(f)), nil
 }
 
@@ -136,6 +148,7 @@ func encodeJSON(text string) ([]byte, error) {
 	if err := json.Compact(&compact, []byte(text)); err != nil {
 		return nil, fmt.Errorf("not JSON: %w", err)
 	}
+
 	return compact.Bytes(), nil
 }
 
@@ -146,9 +159,11 @@ func timeEncoder(layout string, parts ...func([]byte, time.Time) []byte) encodeF
 		if err != nil {
 			return nil, fmt.Errorf("%.40q is not a time of the form %s", text, layout)
 		}
+
 		for _, appendPart := range parts {
 			data = appendPart(data, t)
 		}
+
 		return data, nil
 	}
 }

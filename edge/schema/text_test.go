@@ -41,10 +41,12 @@ func TestTextIsEncodedAsByTheJavaClient(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		got, err := encoder.Value(c[2])
 		if err != nil {
 			got = []byte("error")
 		}
+
 		if string(got) != c[3] {
 			t.Errorf("%s %.40s = %q, %v, want %q", c[0], c[2], got, err, c[3])
 		}

@@ -16,6 +16,7 @@ func MQTTFilters(p *filter.List) Value {
 			for _, f := range p.All() {
 				all = append(all, Key{Value: listedFilter(&f)})
 			}
+
 			return all
 		},
 		New: func(string) (Value, func()) {
@@ -33,6 +34,7 @@ func listedFilter(p *string) Value {
 		case strings.ContainsRune(s, 0):
 			return errors.New("must not contain a null character")
 		}
+
 		return nil
 	})
 }

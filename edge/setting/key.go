@@ -91,6 +91,7 @@ func unshare(v reflect.Value) {
 	if !v.CanSet() || v.IsZero() {
 		return
 	}
+
 	deepCopy := func(from reflect.Value) reflect.Value {
 		to := reflect.New(from.Type()).Elem()
 		to.Set(from)
@@ -109,12 +110,14 @@ func unshare(v reflect.Value) {
 		for i := range v.Len() {
 			list.Index(i).Set(deepCopy(v.Index(i)))
 		}
+
 		v.Set(list)
 	case reflect.Map:
 		all := reflect.MakeMap(v.Type())
 		for key, element := range v.Seq2() {
 			all.SetMapIndex(key, deepCopy(element))
 		}
+
 		v.Set(all)
 	}
 }
@@ -125,6 +128,7 @@ func SetDefaults(keys []Key) {
 		if k.Default == "" {
 			continue
 		}
+
 		if err := k.Value.Set(k.Default); err != nil {
 			panic(fmt.Sprintf("default of %s: %v", k.Path, err))
 		}
@@ -143,6 +147,7 @@ func withDefaults[T any](bind func(*T) Value) (*T, Value) {
 	if v.Kind == KindGroup {
 		SetDefaults(v.Members())
 	}
+
 	return p, v
 }
 
@@ -155,6 +160,7 @@ func List[T any](p *[]T, expected string, element func(*T) Value) Value {
 			for i := range *p {
 				all = append(all, Key{Value: element(&(*p)[i])})
 			}
+
 			return all
 		},
 		New: func(string) (Value, func()) {
@@ -173,6 +179,7 @@ func Map[T any](p *map[string]T, expected string, element func(*T) Value) Value 
 			for _, name := range slices.Sorted(maps.Keys(*p)) {
 				all = append(all, Key{Path: name, Value: element(new((*p)[name]))})
 			}
+
 			return all
 		},
 		New: func(name string) (Value, func()) {
@@ -192,7 +199,9 @@ func Optional[T any](p **T, bind func(*T) Value) (v Value) {
 		v.Absent = true
 		v.Reset = func() { *p = fresh }
 	}
+
 	v.variable = p
+
 	return v
 }
 

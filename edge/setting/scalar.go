@@ -31,6 +31,7 @@ func Scalar[T any](p *T, kind Kind, expected string, parse func(string) (T, erro
 			if err == nil {
 				*p = v
 			}
+
 			return err
 		},
 	}
@@ -42,8 +43,10 @@ func Text[S ~string](p *S, expected string, check func(string) error) Value {
 		if check == nil {
 			return S(s), nil
 		}
+
 		return S(s), check(s)
 	}
+
 	return Scalar(p, KindText, expected, parse, func(s S) string { return string(s) })
 }
 
@@ -53,6 +56,7 @@ func NonEmpty(p *string, expected string) Value {
 		if s == "" {
 			return errors.New("must not be empty")
 		}
+
 		return nil
 	})
 }
@@ -67,13 +71,16 @@ func File(p *string) Value {
 // Enum returns one of the choices.
 func Enum[S ~string](p *S, choices ...string) Value {
 	expected := "one of " + strings.Join(choices, ", ")
+
 	return Text(p, expected, func(s string) error {
 		if slices.Contains(choices, s) {
 			return nil
 		}
+
 		if near := Suggest(s, choices); near != "" {
 			return fmt.Errorf("unknown value %q, did you mean %s?", s, near)
 		}
+
 		return fmt.Errorf("%q is not %s", s, expected)
 	})
 }
@@ -84,8 +91,10 @@ func Bool(p *bool) Value {
 		if s != "true" && s != "false" {
 			return false, fmt.Errorf("expected true or false, got %q", s)
 		}
+
 		return s == "true", nil
 	}
+
 	return Scalar(p, KindBool, "true or false", parse, strconv.FormatBool)
 }
 
@@ -96,10 +105,12 @@ func Int(p *int, minimum, maximum int) Value {
 		if err != nil {
 			return 0, fmt.Errorf("%q is not an integer", s)
 		}
+
 		return int(n), checkRange(n, int64(minimum), int64(maximum), func(n int64) string {
 			return strconv.FormatInt(n, 10)
 		})
 	}
+
 	return Scalar(p, KindInteger, "an integer", parse, strconv.Itoa)
 }
 
@@ -110,8 +121,10 @@ func Number(p *float64) Value {
 		if err != nil || math.IsNaN(x) || math.IsInf(x, 0) {
 			return 0, fmt.Errorf("%q is not a finite decimal number", s)
 		}
+
 		return x, nil
 	}
+
 	return Scalar(p, KindNumber, "a number", parse, func(x float64) string {
 		return strconv.FormatFloat(x, 'g', -1, 64)
 	})
@@ -129,8 +142,10 @@ func size(p *int64, minimum, maximum int64, orZero bool) Value {
 		if err != nil || (n == 0 && orZero) {
 			return n, err
 		}
+
 		return n, checkRange(n, minimum, maximum, units.FormatSize)
 	}
+
 	return Scalar(p, KindQuantity, "a size such as 512KiB, 32MiB or 2GB", parse, units.FormatSize)
 }
 
@@ -141,8 +156,10 @@ func Duration(p *time.Duration, minimum, maximum time.Duration) Value {
 		if err != nil {
 			return 0, err
 		}
+
 		return d, checkRange(d, minimum, maximum, units.FormatDuration)
 	}
+
 	return Scalar(p, KindQuantity, "a duration such as 500ms, 90s, 36h or 7d", parse, units.FormatDuration)
 }
 
@@ -153,6 +170,7 @@ func checkRange[N ~int64](n, minimum, maximum N, format func(N) string) error {
 	case n > maximum:
 		return fmt.Errorf("%s exceeds the maximum of %s", format(n), format(maximum))
 	}
+
 	return nil
 }
 
@@ -162,16 +180,20 @@ func Address(p *string) Value {
 		if s == "" {
 			return nil
 		}
+
 		host, port, err := net.SplitHostPort(s)
 		if err != nil {
 			return fmt.Errorf("%q is not HOST:PORT or :PORT", s)
 		}
+
 		if _, err := strconv.ParseUint(port, 10, 16); err != nil {
 			return fmt.Errorf("%q has an invalid port, expected 0 to 65535", s)
 		}
+
 		if strings.ContainsAny(host, " /@") {
 			return fmt.Errorf("%q has an invalid host", s)
 		}
+
 		return nil
 	})
 }
@@ -185,8 +207,10 @@ func Origins(p *[]string) Value {
 		if s == "*" || (hasHost && strings.EqualFold(s, u.Scheme+"://"+u.Host)) {
 			return nil
 		}
+
 		return fmt.Errorf("expected %s, got the string %s", expected, s)
 	}
+
 	return List(p, "a list of web origins", func(p *string) Value { return Text(p, expected, check) })
 }
 
@@ -195,6 +219,7 @@ func CheckNamespace(s string) error {
 	if tenant, local, _ := strings.Cut(s, "/"); !edge.ValidPart(tenant) || !edge.ValidPart(local) {
 		return fmt.Errorf("%q is not TENANT/NAMESPACE, using only letters, digits and '_-=:.'", s)
 	}
+
 	return nil
 }
 
@@ -204,5 +229,6 @@ func CheckNoUserInfo(s string) error {
 	if strings.Contains(s, "@") {
 		return errors.New("must not contain a user name or password")
 	}
+
 	return nil
 }

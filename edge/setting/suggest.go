@@ -13,6 +13,7 @@ func Suggest(name string, known []string) string {
 			minimum = d
 		}
 	}
+
 	return best
 }
 
@@ -22,9 +23,11 @@ func EditDistance(a, b string) int {
 	before := make([]int, len(b)+1)
 	last := make([]int, len(b)+1)
 	row := make([]int, len(b)+1)
+
 	for j := range last {
 		last[j] = j
 	}
+
 	for i := 1; i <= len(a); i++ {
 		row[0] = i
 		for j := 1; j <= len(b); j++ {
@@ -32,13 +35,16 @@ func EditDistance(a, b string) int {
 			if a[i-1] == b[j-1] {
 				cost = 0
 			}
+
 			row[j] = min(last[j]+1, row[j-1]+1, last[j-1]+cost)
 			transposed := i > 1 && j > 1 && a[i-1] == b[j-2] && a[i-2] == b[j-1]
 			if transposed {
 				row[j] = min(row[j], before[j-2]+1)
 			}
 		}
+
 		before, last, row = last, row, before
 	}
+
 	return last[len(b)]
 }

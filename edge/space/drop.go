@@ -26,6 +26,7 @@ func (l *Limit) Update(size, room int64) int64 {
 	// Consumption lowers the limit.
 	l.kept = min(max(l.kept, allowed), size+limitTolerance.of(size))
 	l.limit = max(room, l.kept, 1)
+
 	return l.limit
 }
 
@@ -37,7 +38,9 @@ func FairShare(sizes []int64, total int64) int64 {
 		if share := left / int64(len(sizes)-i); size > share {
 			return share
 		}
+
 		left -= size
 	}
+
 	return total
 }

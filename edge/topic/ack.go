@@ -25,8 +25,10 @@ func (c *Consumer) Ack(parts []edge.AckID, cumulative bool, done func(error)) {
 		if done != nil {
 			done(edge.ErrClosed)
 		}
+
 		return
 	}
+
 	bounds := s.boundsLocked()
 	changed := s.compacted.ackLocked(&bounds, parts, cumulative)
 	acked, refusal := s.ackPartsLocked(&bounds, parts, cumulative)
@@ -40,6 +42,7 @@ func (c *Consumer) Ack(parts []edge.AckID, cumulative bool, done func(error)) {
 	case changed || done != nil:
 		s.cursorChangedLocked(done)
 	}
+
 	wake := s.afterAckLocked(&bounds, changed) || refusal != nil
 	s.mu.Unlock()
 	if wake {
@@ -59,17 +62,22 @@ func (s *Subscription) ackPartsLocked(
 				if refusal == nil {
 					refusal = s.topic.env.Pressure.Refuse(full, "an acknowledgement")
 				}
+
 				continue
 			}
+
 			changed = s.ackLocked(bounds, p, ackSet) || changed
 			s.chargeLocked()
 		}
+
 		return changed, refusal
 	}
+
 	// A position beyond the read limit would acknowledge entries that were never delivered.
 	if len(parts) != 1 || s.subType.IsShared() || bounds.Limit.Less(parts[0].Position) {
 		return false, nil
 	}
+
 	p := parts[0].Position
 	ackSet := cursor.ClampAckSet(bounds.Ledgers, p, parts[0].AckSet)
 	if len(ackSet) > 0 {
@@ -78,6 +86,7 @@ func (s *Subscription) ackPartsLocked(
 				"an acknowledgement")
 		}
 	}
+
 	return s.cursor.AckCumulative(bounds.Ledgers, p, ackSet), nil
 }
 
@@ -87,18 +96,22 @@ func (s *Subscription) ackLocked(bounds *dispatch.Bounds, p edge.Position, ackSe
 	if bounds.Limit.Less(p) {
 		return false
 	}
+
 	var before []uint64
 	if s.txnAcks.pending != nil {
 		before, _ = s.txnAcks.deliverableLocked(p)
 	}
+
 	result := s.cursor.Ack(bounds.Ledgers, p, ackSet)
 	changed := result.Changed
 	if s.txnAcks.pending != nil && changed {
 		s.txnAcks.adjustResultLocked(p, before, &result)
 	}
+
 	if changed {
 		s.dispatcher.Acked(p, result)
 	}
+
 	return changed
 }
 
@@ -108,9 +121,11 @@ func (s *Subscription) afterAckLocked(bounds *dispatch.Bounds, changed bool) boo
 	if !changed {
 		return false
 	}
+
 	if s.topic.terminated.Load() {
 		s.notifyEndOfTopicLocked(bounds)
 	}
+
 	return s.pauses.reason.EndsWithAck() || s.dispatcher.Unblocked()
 }
 
@@ -118,6 +133,7 @@ func (s *Subscription) afterAckLocked(bounds *dispatch.Bounds, changed bool) boo
 func (c *Consumer) Attachment() []byte {
 	c.sub.mu.Lock()
 	defer c.sub.mu.Unlock()
+
 	return c.sub.cursor.Attachment()
 }
 
@@ -133,8 +149,10 @@ func (c *Consumer) SaveAttachment(attachment []byte, next uint64, upTo *edge.Pos
 		if done != nil {
 			done(edge.ErrClosed)
 		}
+
 		return
 	}
+
 	s.cursor.SetAttachment(attachment)
 	s.gaps.forwarded = next
 	s.cursor.Gaps.MarkForwarded(next)
@@ -177,7 +195,9 @@ func (s *Subscription) starvesClientsLocked(parts int64) bool {
 	if s.cursor.MemoryBytes() <= largeAckBytes {
 		return false
 	}
+
 	limiter := s.topic.env.limiter
+
 	return low(limiter.Objects()) || (s.topic.isPinned() && low(limiter.Pinned()))
 }
 
@@ -189,12 +209,15 @@ func (s *Subscription) ackExceedsLocked(bounds *dispatch.Bounds, p edge.Position
 	if full == nil && s.starvesClientsLocked(refuseBelowParts) {
 		full = s.topic.env.limiter.Objects()
 	}
+
 	if full == nil || !s.cursor.AckGrowsState(bounds.Ledgers, p, ackSet) {
 		return nil
 	}
+
 	if d, ok := s.dispatcher.(*dispatch.Shared); ok && len(ackSet) == 0 && d.IsPending(p) {
 		return nil
 	}
+
 	return full
 }
 
@@ -218,10 +241,12 @@ func (c *Consumer) Redeliver(ids []edge.Position, epoch int64) {
 		s.mu.Unlock()
 		return
 	}
+
 	c.epoch = max(c.epoch, epoch)
 	if s.dispatcher.Redeliver(c.flow, ids) {
 		s.cursorChangedLocked(nil)
 	}
+
 	s.mu.Unlock()
 	s.wake()
 }
@@ -230,17 +255,21 @@ func (c *Consumer) Redeliver(ids []edge.Position, epoch int64) {
 // their leases and leaves their redelivery counts unchanged.
 func (c *Consumer) Return(ds []edge.Delivery) {
 	s := c.sub
+
 	for i := range ds {
 		ds[i].Lease.Release()
 	}
+
 	s.mu.Lock()
 	if c.removed || s.closed != nil {
 		s.mu.Unlock()
 		return
 	}
+
 	for i := range ds {
 		s.returnLocked(c, &ds[i])
 	}
+
 	s.mu.Unlock()
 	s.wake()
 }
@@ -251,5 +280,6 @@ func (s *Subscription) returnLocked(c *Consumer, d *edge.Delivery) {
 		s.counts.dropped.Add(int64(d.Entry.Meta.Messages))
 		s.topic.counts.dropped.Add(int64(d.Entry.Meta.Messages))
 	}
+
 	s.dispatcher.Return(c.flow, d.Entry.Position)
 }

@@ -22,6 +22,7 @@ func oddPositions(at []edge.Position) (odd []edge.Position) {
 	for i := 1; i < len(at); i += 2 {
 		odd = append(odd, at[i])
 	}
+
 	return odd
 }
 
@@ -34,12 +35,15 @@ func TestOversizedAckSetIsShortenedAndAcknowledgesNothing(t *testing.T) {
 	rest := make([]uint64, 1<<16)
 	rest[len(rest)-1] = 1
 	before := liveHeapBytes()
+
 	for _, position := range at {
 		c.Ack([]edge.AckID{{Position: position, AckSet: rest}}, false, nil)
 	}
+
 	if grown := liveHeapBytes() - before; grown > 1<<20 {
 		t.Errorf("the heap grew by %d KiB", grown>>10)
 	}
+
 	if backlog := topic.Stats().Subscriptions["s"].Backlog; backlog != 50 {
 		t.Errorf("the backlog is %d, want 50", backlog)
 	}
@@ -83,6 +87,7 @@ func TestOnlyDurableAcksAreConfirmed(t *testing.T) {
 	k.Ack(c, at[:40]...)
 	broken := errors.New("read-only file system")
 	k.Store.Fail(broken)
+
 	for _, p := range at[40:] {
 		done := make(chan error, 1)
 		c.Ack(brokertest.AckIDs(p), false, func(err error) { done <- err })
@@ -90,6 +95,7 @@ func TestOnlyDurableAcksAreConfirmed(t *testing.T) {
 			t.Fatalf("the acknowledgement of %v was confirmed", p)
 		}
 	}
+
 	// Simulate a crash. Both Close calls may fail because the store rejects writes.
 	_ = k.Store.Close()
 	_ = k.Broker.Close(context.Background())
@@ -100,6 +106,7 @@ func TestOnlyDurableAcksAreConfirmed(t *testing.T) {
 	if got := in.Await(t, 60); !slices.Equal(got, brokertest.Numbers(40, 60)) {
 		t.Errorf("after the crash: got %v, want 40 to 99", got)
 	}
+
 	after.Stop()
 }
 
@@ -117,6 +124,7 @@ func TestCumulativeAckBeyondEndIsIgnored(t *testing.T) {
 		if err := brokertest.Recv(t, done); err != nil {
 			t.Fatal(err)
 		}
+
 		if n := topic.Stats().Subscriptions["s"].Backlog; n != 2 {
 			t.Fatalf("backlog after acknowledging %v = %d, want 2", beyond, n)
 		}
@@ -136,10 +144,12 @@ func TestFailedAckIsSavedLater(t *testing.T) {
 	if err := brokertest.Recv(t, done); err == nil {
 		t.Fatal("a failed write was confirmed")
 	}
+
 	k.Hooks.Save.Store(nil)
 	if err := k.Broker.Unload(t.Context(), topic.Name()); err != nil {
 		t.Fatal(err)
 	}
+
 	if n := k.Topic("later").Stats().Subscriptions["s"].Backlog; n != 1 {
 		t.Fatalf("backlog after reload = %d, want 1", n)
 	}
@@ -156,6 +166,7 @@ func TestAttachmentIsSavedWithAck(t *testing.T) {
 	if c.Attachment() != nil || c.Topic() != topic {
 		t.Fatalf("unexpected attachment %q or topic %v", c.Attachment(), c.Topic().Name())
 	}
+
 	done := make(chan error, 1)
 	beyond := edge.Position{Ledger: at[3].Ledger + 1}
 	for i, upTo := range []*edge.Position{&at[1], nil, &beyond} {
@@ -164,25 +175,30 @@ func TestAttachmentIsSavedWithAck(t *testing.T) {
 		if err := brokertest.Recv(t, done); err != nil {
 			t.Fatal(err)
 		}
+
 		attachment[0] = 99 // the caller still owns the slice
 		if got := c.Attachment(); !slices.Equal(got, []byte{byte(i)}) {
 			t.Fatalf("unexpected attachment %v", got)
 		}
+
 		if n, want := topic.Stats().Subscriptions["s"].Backlog, []int64{2, 2, 0}[i]; n != want {
 			t.Fatalf("backlog %d, want %d", n, want)
 		}
 	}
+
 	k.Restart(nil)
 	topic = k.Topic("plan")
 	c, _ = k.Subscribe(topic, brokertest.Subscription("s", edge.Exclusive))
 	if got := c.Attachment(); !slices.Equal(got, []byte{2}) {
 		t.Fatalf("attachment after restart = %v, want [2]", got)
 	}
+
 	c.Close()
 	c.SaveAttachment(nil, 0, nil, func(err error) { done <- err })
 	if err := brokertest.Recv(t, done); !errors.Is(err, edge.ErrClosed) {
 		t.Fatalf("SaveAttachment after Close: got %v, want ErrClosed", err)
 	}
+
 	c.Ack(brokertest.AckIDs(at[0]), false, func(err error) { done <- err })
 	if err := brokertest.Recv(t, done); !errors.Is(err, edge.ErrClosed) {
 		t.Fatalf("Ack after Close: got %v, want ErrClosed", err)

@@ -36,6 +36,7 @@ func (p *Producer) QueuesNearQuota(key string, hasKey bool, size int64) []edge.T
 	if policies.BacklogSize == nil && policies.BacklogAge == nil && t.env.Host.StoreHasRoom(size) {
 		return nil
 	}
+
 	return t.env.Host.Queues(t.name, key, hasKey)
 }
 
@@ -64,6 +65,7 @@ func (env *Env) checkQueue(name edge.TopicName, size int64, input edge.TopicName
 	if queue == nil { // the copy loads it, and its producer keeps it loaded
 		return nil
 	}
+
 	re := &queue.retention
 	policies := queue.policies.Load()
 	var err error
@@ -72,12 +74,15 @@ func (env *Env) checkQueue(name edge.TopicName, size int64, input edge.TopicName
 	} else if policies.BacklogAge != nil && re.QuotaBlocked() {
 		err = policies.BacklogAge.Err()
 	}
+
 	if re.exempts(input) {
 		err = nil
 	}
+
 	if err != nil || env.Host.StoreHasRoom(size) {
 		return err
 	}
+
 	return re.checkStoreQuota(size, input)
 }
 
@@ -87,15 +92,18 @@ func (p *Producer) checkQueues(messages []edge.Message, size int64) (edge.TopicN
 	if p.opts.Admitted || p.opts.ChecksQueues || len(messages) == 0 || messages[0].Meta.Downlink {
 		return edge.TopicName{}, nil
 	}
+
 	for _, queue := range p.QueuesNearQuota("", false, size) {
 		goesThere := func(m edge.Message) bool { return p.topic.mayCopy(&m, queue) }
 		if p.usesReserve() && !slices.ContainsFunc(messages, goesThere) { // the check would use up its reserve
 			continue
 		}
+
 		if err := p.CheckQueue(queue, size); err != nil && slices.ContainsFunc(messages, goesThere) {
 			return queue, err
 		}
 	}
+
 	return edge.TopicName{}, nil
 }
 
@@ -105,13 +113,16 @@ func (t *Topic) mayCopy(m *edge.Message, queue edge.TopicName) (selected bool) {
 	if codec == nil {
 		return true
 	}
+
 	if m.Meta.Batch {
 		t.env.decodeMu.Lock()
 		defer t.env.decodeMu.Unlock()
 	}
+
 	err := codec.Keys(m.Data, func(k edge.MessageKey) {
 		selected = selected || (!k.LocalOnly && slices.Contains(t.env.Host.Queues(t.name, string(k.Key), true), queue))
 	})
+
 	return selected || err != nil
 }
 
@@ -121,10 +132,12 @@ func (ps *producerSet) holdLocked(p *Producer, queue edge.TopicName, size int64,
 	if p.opts.Unsequenced { // it returns under another name, with a message that it has not sent yet
 		return
 	}
+
 	maps.DeleteFunc(ps.held, func(_ string, h heldProducer) bool { return time.Since(h.at) >= heldMemory })
 	if ps.held == nil {
 		ps.held = map[string]heldProducer{}
 	}
+
 	if len(ps.held) < maxHeldNames {
 		ps.held[p.key] = heldProducer{queue, size, time.Now()}
 	}
@@ -138,6 +151,7 @@ func (ps *producerSet) checkHeld(p *Producer) error {
 	if !found || time.Since(h.at) >= heldMemory {
 		return nil
 	}
+
 	return p.CheckQueue(h.queue, h.size)
 }
 
@@ -146,6 +160,7 @@ func (ps *producerSet) checkHeld(p *Producer) error {
 func (t *Topic) RoutesChanged() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	t.producers.held = nil
 }
 
@@ -161,6 +176,7 @@ func (ps *producerSet) refuseLocked(cause error, exempt func(*Producer) bool) {
 		ps.disconnectAllLocked(cause)
 		return
 	}
+
 	for _, p := range all {
 		if !exempt(p) {
 			ps.disconnectLocked(p, cause)

@@ -23,7 +23,9 @@ func TestFullQueueRefusesOnlyTheProducersOfSelectedMessages(t *testing.T) {
 				if source.Local != "source" || (hasKey && key != "routed") {
 					return nil
 				}
+
 				source.Local = "queue"
+
 				return []edge.TopicName{source}
 			}
 		})
@@ -43,6 +45,7 @@ func TestFullQueueRefusesOnlyTheProducersOfSelectedMessages(t *testing.T) {
 			if !errors.Is(err, want) || !errors.Is(err, edge.ErrClosed) {
 				t.Fatalf("%s: got %v, want %v", body, err, want)
 			}
+
 			brokertest.Eventually(t, "the producer is closed", func() bool {
 				return errors.Is(events.CloseErr(), want)
 			})
@@ -51,6 +54,7 @@ func TestFullQueueRefusesOnlyTheProducersOfSelectedMessages(t *testing.T) {
 				t.Fatalf("%s: the producer returns with %v, want %v", body, err, want)
 			}
 		}
+
 		downlink := brokertest.Message("routed=1")
 		downlink.Meta.Downlink = true
 		k.PublishAll(local, brokertest.Message("local=1"), brokertest.Message("local=2 other=3"), downlink)
@@ -75,6 +79,7 @@ func TestHealthReportsAQueueOverItsBacklogQuotaOnlyWhileARouteFillsIt(t *testing
 				if !routed {
 					return nil
 				}
+
 				return []edge.TopicName{source.RouteQueue("a/#")}
 			}
 		})

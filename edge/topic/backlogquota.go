@@ -24,6 +24,7 @@ func minDurableMarkDelete(subs []*Subscription, ledgers edge.LedgerList) edge.Po
 			at = edge.Min(at, *s.markDelete.Load())
 		}
 	}
+
 	return at
 }
 
@@ -33,10 +34,12 @@ func (re *Retention) exceedsSize(q *catalog.BacklogQuota) (excess int64, over bo
 	if q == nil || q.Size < 0 {
 		return 0, false
 	}
+
 	backlog := re.growingBytes()
 	if q.Policy == catalog.QuotaEvict {
 		backlog = re.BacklogBytes()
 	}
+
 	return backlog - space.DropTarget(q.Size), backlog >= q.Size
 }
 
@@ -48,6 +51,7 @@ func (re *Retention) SizeQuota() (backlog, quota int64, drops bool) {
 	if q == nil {
 		return backlog, -1, false
 	}
+
 	return backlog, q.Size, q.Policy == catalog.QuotaEvict
 }
 
@@ -79,6 +83,7 @@ func backlogOf(subs []*Subscription, ends *rereads) edge.Backlog {
 			held.Add(s.backlogStart(ends), edge.Latest)
 		}
 	}
+
 	return held
 }
 
@@ -88,14 +93,17 @@ func (re *Retention) ExpectReread(subscription string) {
 	t := re.topic
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	if t.closed != nil {
 		return
 	}
+
 	ledgers := t.log.Ledgers()
 	ends := rereads{}
 	if former := re.rereads.Load(); former != nil {
 		ends = maps.Clone(*former)
 	}
+
 	maps.DeleteFunc(ends, func(_ string, end edge.Position) bool { return !ledgers.Start().Less(end) })
 	ends[subscription] = ledgers.End()
 	re.rereads.Store(&ends)
@@ -109,6 +117,7 @@ func (env *Env) RereadBytes() (bytes int64) {
 		t := key.(*Topic)
 		bytes += max(env.Store.BacklogBytes(t.name)-t.retention.BacklogBytes(), 0)
 	}
+
 	return bytes
 }
 
@@ -132,6 +141,7 @@ func (re *Retention) bytesHeldBy(subs []*Subscription) int64 {
 			from = edge.Min(from, s.backlogStart(re.rereads.Load()))
 		}
 	}
+
 	return ledgers.BytesBetween(from, ledgers.End())
 }
 
@@ -141,9 +151,11 @@ func (s *Subscription) backlogStart(ends *rereads) edge.Position {
 	if ends == nil {
 		return mark
 	}
+
 	if end, ok := (*ends)[s.name]; ok {
 		return edge.Max(mark, end)
 	}
+
 	return mark
 }
 
@@ -153,7 +165,9 @@ func (re *Retention) exceedsAge(q *catalog.BacklogQuota) (over bool, err error) 
 	if q == nil || q.Time <= 0 {
 		return false, nil
 	}
+
 	age, err := re.backlogAge()
+
 	return age > q.Time*1000, err
 }
 
@@ -165,11 +179,13 @@ func (re *Retention) backlogAge() (ms int64, err error) {
 	if !ok {
 		return 0, nil
 	}
+
 	now := re.topic.env.Clock.Snapshot()
 	err = re.topic.log.Scan(edge.Range{First: p, Last: p}, func(_ edge.Position, meta edge.EntryMetadata) bool {
 		ms = now.Age(&meta)
 		return false
 	})
+
 	return ms, err
 }
 
@@ -190,6 +206,7 @@ func (re *Retention) QuotaStatus() (QuotaStatus, error) {
 	} else if _, seconds := policies.BacklogLimits(); seconds > 0 && age > seconds*1000 {
 		r.Verdict = "message_age exceeded: " + policies.BacklogAge.Policy
 	}
+
 	return r, err
 }
 
@@ -198,12 +215,14 @@ func (re *Retention) checkQuota() error {
 	if re.collectsDeadLetters() {
 		return nil
 	}
+
 	policies := re.topic.policies.Load()
 	if _, over := re.exceedsSize(policies.BacklogSize); over {
 		if err := policies.BacklogSize.Err(); err != nil {
 			return err
 		}
 	}
+
 	over, err := re.exceedsAge(policies.BacklogAge)
 	switch {
 	case err != nil:
@@ -211,6 +230,7 @@ func (re *Retention) checkQuota() error {
 	case over:
 		return policies.BacklogAge.Err()
 	}
+
 	return nil
 }
 
@@ -226,8 +246,10 @@ func (re *Retention) checkOvershoot() error {
 	if q == nil || q.Size < 0 || re.growingBytes()+re.unstored.Load()-maxOvershoot < q.Size {
 		return nil
 	}
+
 	err := q.Err()
 	re.quotaBlocked.Store(err != nil)
+
 	return err
 }
 
@@ -239,14 +261,17 @@ func (re *Retention) enforceQuota() {
 		re.quotaBlocked.Store(false)
 		return
 	}
+
 	if q := policies.BacklogSize; q != nil && q.Policy == catalog.QuotaEvict {
 		if excess, over := re.exceedsSize(q); over {
 			re.DropOldest(excess, "backlog quota exceeded; dropped the oldest messages")
 		}
 	}
+
 	if q := policies.BacklogAge; q != nil && q.Policy == catalog.QuotaEvict && q.Time > 0 {
 		re.dropOlderThan(q.Time * 1000)
 	}
+
 	err := re.checkQuota()
 	re.quotaBlocked.Store(errors.Is(err, edge.ErrQuotaHold) || errors.Is(err, edge.ErrQuotaFail))
 	if err != nil {
@@ -273,6 +298,7 @@ func (re *Retention) dropOlderThan(ms int64) {
 	for _, s := range subs {
 		dropped += s.dropMessages(upTo, edge.DropAge, nil)
 	}
+
 	re.countDropped(dropped, "backlog quota by age exceeded; dropped the oldest messages")
 }
 
@@ -317,9 +343,11 @@ func (re *Retention) dropOldest(subs []*Subscription, bytes int64, warning strin
 	from := edge.Min(held.Start(), ledgers.End())
 	upTo := ledgers.PositionAfterBytes(from, bytes)
 	var dropped int64
+
 	for _, s := range subs {
 		dropped += s.dropMessages(upTo, edge.DropFull, nil)
 	}
+
 	re.countDropped(dropped, warning)
 }
 

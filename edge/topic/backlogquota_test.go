@@ -33,6 +33,7 @@ func TestBacklogQuotaBlocksOnlyItsTopic(t *testing.T) {
 		if err := pe.CloseErr(); err != nil {
 			t.Fatalf("closed too early: %v", err)
 		}
+
 		_, err := topic.AddProducer(t.Context(), edge.ProducerOptions{},
 			&brokertest.ProducerEvents{}, &brokertest.Peer{})
 		brokertest.WantErr(t, "a new producer", err, want)
@@ -41,6 +42,7 @@ func TestBacklogQuotaBlocksOnlyItsTopic(t *testing.T) {
 		if err := oe.CloseErr(); err != nil {
 			t.Fatalf("the producer of another topic was closed with %v", err)
 		}
+
 		in.Await(t, 10)
 		k.Ack(c, in.From(0)[:2]...)
 		k.Producer(topic, edge.ProducerOptions{})
@@ -58,16 +60,19 @@ func TestBacklogQuotaStopsABurstBetweenMaintenanceRounds(t *testing.T) {
 	p, events := k.Producer(topic, edge.ProducerOptions{})
 	var answered sync.WaitGroup
 	k.Store.Hold() // a commit during the burst would count its messages twice for a moment
+
 	for range 40 {
 		answered.Add(1)
 		p.Publish(edge.Message{Data: make([]byte, size), Meta: edge.EntryMetadata{Messages: 1}},
 			func(edge.Receipt, error) { answered.Done() })
 	}
+
 	k.Store.Release()
 	answered.Wait()
 	if got, want := topic.Retention().BacklogBytes(), int64(quota+1<<20); got != want {
 		t.Errorf("backlog = %d bytes, want %d", got, want)
 	}
+
 	brokertest.Eventually(t, "the producer is closed", func() bool {
 		return errors.Is(events.CloseErr(), edge.ErrQuotaHold)
 	})
@@ -88,6 +93,7 @@ func TestBacklogQuotaEvictsOldest(t *testing.T) {
 	if got := in.From(0)[0]; got.Less(at[12]) || at[13].Less(got) {
 		t.Errorf("first delivery = %v, want entry 12 or 13", got)
 	}
+
 	k.PublishAll(p, brokertest.Messages(1, nil)...)
 }
 
@@ -108,6 +114,7 @@ func TestBacklogAgeQuota(t *testing.T) {
 	if err := pe.CloseErr(); err != nil {
 		t.Fatalf("producer closed after one minute: %v", err)
 	}
+
 	now.Advance(time.Minute)
 	k.Broker.RunMaintenance(0)
 	brokertest.Eventually(t, "the producer is closed at two minutes", func() bool {
@@ -120,6 +127,7 @@ func TestBacklogAgeQuota(t *testing.T) {
 	if n := topic.Stats().Subscriptions["s"].Backlog; n != 2 {
 		t.Errorf("backlog = %d, want 2", n)
 	}
+
 	if n := k.Broker.Stats().Dropped; n != 3 {
 		t.Errorf("%d messages count as dropped, want 3", n)
 	}

@@ -24,14 +24,17 @@ func benchBroker(b testing.TB, store edge.Store) *broker.Broker {
 	if err != nil {
 		b.Fatal(err)
 	}
+
 	b.Cleanup(func() {
 		if err := broker.Close(context.Background()); err != nil {
 			b.Error(err)
 		}
+
 		if err := store.Close(); err != nil {
 			b.Error(err)
 		}
 	})
+
 	return broker
 }
 
@@ -45,6 +48,7 @@ func benchTopic(b testing.TB, broker *broker.Broker, local string) *topic.Topic 
 	if err != nil {
 		b.Fatal(err)
 	}
+
 	return t
 }
 
@@ -72,6 +76,7 @@ func startAcking(
 	if e.c, err = t.Subscribe(context.Background(), o, e, &brokertest.Peer{}); err != nil {
 		b.Fatal(err)
 	}
+
 	var wg sync.WaitGroup
 	wg.Go(func() {
 		for parts := range e.full {
@@ -81,6 +86,7 @@ func startAcking(
 		}
 	})
 	e.c.Flow(1000)
+
 	return func() {
 		close(e.full)
 		wg.Wait()
@@ -98,12 +104,14 @@ func (r *ackingReceiver) Deliver(d edge.Delivery) {
 	left := r.left.Add(-1)
 	if len(r.parts) == r.group || left == 0 {
 		r.full <- r.parts
+
 		select {
 		case r.parts = <-r.free:
 		default:
 			r.parts = make([]edge.AckID, 0, r.group)
 		}
 	}
+
 	if left == 0 {
 		close(r.done)
 	}
@@ -127,6 +135,7 @@ func publishN(p *topic.Producer, n, window int) {
 		}
 		p.Publish(m, func(edge.Receipt, error) { <-slots })
 	}
+
 	for range window {
 		slots <- struct{}{}
 	}
@@ -142,6 +151,7 @@ func BenchmarkMessage(b *testing.B) {
 			if err != nil {
 				b.Fatal(err)
 			}
+
 			var left atomic.Int64
 			left.Store(int64(b.N))
 			done := make(chan struct{})
@@ -166,12 +176,14 @@ func BenchmarkFanOut(b *testing.B) {
 	if err != nil {
 		b.Fatal(err)
 	}
+
 	var left atomic.Int64
 	left.Store(int64(b.N) * subs)
 	done := make(chan struct{})
 	for i := range subs {
 		defer startAcking(b, topic, brokertest.Subscription(fmt.Sprint("s", i), edge.Exclusive), 100, &left, done)()
 	}
+
 	b.ReportAllocs()
 	b.ResetTimer()
 	publishN(p, b.N, 1000)
@@ -187,11 +199,13 @@ func BenchmarkPublishUnread(b *testing.B) {
 			b.Fatal(err)
 		}
 	}
+
 	p, err := topic.AddProducer(context.Background(), edge.ProducerOptions{},
 		&brokertest.ProducerEvents{}, &brokertest.Peer{})
 	if err != nil {
 		b.Fatal(err)
 	}
+
 	b.ReportAllocs()
 	b.ResetTimer()
 	publishN(p, b.N, 1000)
@@ -210,30 +224,36 @@ func BenchmarkAck1000(b *testing.B) {
 				if err != nil {
 					b.Fatal(err)
 				}
+
 				in := &brokertest.Inbox{Writable: -1}
 				c, err := topic.Subscribe(context.Background(), brokertest.Subscription("s", kind),
 					in, &brokertest.Peer{})
 				if err != nil {
 					b.Fatal(err)
 				}
+
 				c.Flow(1 << 29)
 				b.ReportAllocs()
 				b.ResetTimer()
+
 				for range b.N {
 					b.StopTimer()
 					in.Mu.Lock()
 					in.Got = nil
 					in.Mu.Unlock()
 					publishN(p, n, n)
+
 					for in.Count() < n {
 						runtime.Gosched()
 					}
+
 					all := brokertest.AckIDs(in.From(0)...)
 					if order == "backwards" {
 						for i, j := 0, n-1; i < j; i, j = i+1, j-1 {
 							all[i], all[j] = all[j], all[i]
 						}
 					}
+
 					b.StartTimer()
 					c.Ack(all, false, nil)
 				}
@@ -247,16 +267,20 @@ func BenchmarkAck1000(b *testing.B) {
 func bytesPerTopic(t testing.TB, kind edge.SubscriptionType, n int) int {
 	broker := benchBroker(t, nullStore{})
 	before := heapAlloc()
+
 	for i := range n {
 		topic := benchTopic(t, broker, fmt.Sprint("topic", i))
 		c, err := topic.Subscribe(context.Background(), brokertest.Subscription("sub", kind), nopClient{}, nopClient{})
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		c.Flow(1000)
 	}
+
 	bytes := int(heapAlloc()-before) / n
 	runtime.KeepAlive(broker)
+
 	return bytes
 }
 
@@ -265,6 +289,7 @@ func heapAlloc() uint64 {
 	runtime.GC() // collect the objects finalized by the first cycle
 	var m runtime.MemStats
 	runtime.ReadMemStats(&m)
+
 	return m.HeapAlloc
 }
 
@@ -280,11 +305,13 @@ func BenchmarkIdleTopic(b *testing.B) {
 
 func TestIdleTopicUsesLittleMemoryAndNoGoroutine(t *testing.T) {
 	before := runtime.NumGoroutine()
+
 	for kind := edge.Exclusive; kind <= edge.KeyShared; kind++ {
 		if got := bytesPerTopic(t, kind, 500); got > 6<<10 {
 			t.Errorf("idle %v topic uses %d bytes, want at most 6 KiB", kind, got)
 		}
 	}
+
 	each := 1 + runtime.GOMAXPROCS(0) // a broker's maintenance goroutine and its idle workers
 	brokertest.Eventually(t, "only the goroutines of four brokers remain", func() bool {
 		return runtime.NumGoroutine() <= before+4*each
@@ -399,11 +426,13 @@ func BenchmarkKeySharedWithStalledConsumer(b *testing.B) {
 	if err != nil {
 		b.Fatal(err)
 	}
+
 	_, err = topic.Subscribe(context.Background(), brokertest.Subscription("s", edge.KeyShared),
 		nopClient{}, nopClient{})
 	if err != nil {
 		b.Fatal(err) // this consumer owns the upper hash range and grants no permits
 	}
+
 	const waiting = 3_900
 	var left atomic.Int64
 	left.Store(int64(b.N))

@@ -55,6 +55,7 @@ func bookmarkBytes(c *cursor.Cursor) int64 {
 	if !bytes.HasPrefix(c.Attachment(), []byte(bookmarkPrefix)) {
 		return 0
 	}
+
 	return int64(len(c.Attachment()))
 }
 
@@ -67,7 +68,9 @@ func (s *Subscription) bookmarkLocked() (Bookmark, bool) {
 		fields[1] != strconv.FormatInt(s.topic.log.Ledgers().EntriesUpTo(s.cursor.MarkDelete()), 10) {
 		return Bookmark{}, false
 	}
+
 	index, err := strconv.ParseInt(fields[0], 10, 64)
+
 	return Bookmark{index, fields[2]}, err == nil
 }
 
@@ -79,6 +82,7 @@ func (ss *SubscriptionSet) Bookmark(ctx context.Context, name string) (Bookmark,
 	if err = cmp.Or(ss.topic.closedErr(), err); err != nil {
 		return Bookmark{}, err
 	}
+
 	s.mu.Lock()
 	b, ok := s.bookmarkLocked()
 	mark := s.cursor.MarkDelete()
@@ -88,10 +92,12 @@ func (ss *SubscriptionSet) Bookmark(ctx context.Context, name string) (Bookmark,
 	if ok {
 		return b, nil
 	}
+
 	index, err := ss.topic.Index().After(ctx, mark)
 	if i := slices.IndexFunc(ackSet, func(word uint64) bool { return word != 0 }); i >= 0 {
 		index += uint64(64*i + bits.TrailingZeros64(ackSet[i]))
 	}
+
 	return Bookmark{Index: int64(index)}, err
 }
 
@@ -115,10 +121,12 @@ func (ss *SubscriptionSet) SetBookmark(
 			return nil, fmt.Errorf("resume subscription %s: %w", name, err)
 		}
 	}
+
 	if s != nil && s.isDurableBookmark(b) {
 		done <- nil
 		return synced, nil
 	}
+
 	next, err := ss.topic.Index().Position(ctx, uint64(max(b.Index, 0)))
 	switch {
 	case err != nil:
@@ -130,11 +138,14 @@ func (ss *SubscriptionSet) SetBookmark(
 		if errors.Is(err, edge.ErrExists) && ctx.Err() == nil { // created meanwhile
 			return ss.SetBookmark(ctx, name, b)
 		}
+
 		done <- nil
 	}
+
 	if err != nil {
 		return nil, fmt.Errorf("set the position of subscription %s: %w", name, cmp.Or(ctx.Err(), err))
 	}
+
 	return synced, nil
 }
 
@@ -142,6 +153,7 @@ func (ss *SubscriptionSet) SetBookmark(
 func (s *Subscription) isDurableBookmark(b Bookmark) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	current, ok := s.bookmarkLocked()
 	return ok && current == b && s.closed == nil && s.bookmark.synced.Load() == s.bookmark.queued
 }
@@ -150,6 +162,7 @@ func (s *Subscription) isDurableBookmark(b Bookmark) bool {
 func (s *Subscription) moveBookmark(next edge.Position, b Bookmark, done func(error)) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	switch {
 	case s.closed != nil:
 		return s.closed
@@ -158,11 +171,13 @@ func (s *Subscription) moveBookmark(next edge.Position, b Bookmark, done func(er
 	case len(s.consumers) > 0 || !s.durable:
 		return fmt.Errorf("%w: the subscription has connected consumers", edge.ErrConsumerBusy)
 	}
+
 	if growth := int64(len(b.Note)) - bookmarkBytes(s.cursor); growth > 0 {
 		if err := s.topic.admitGrowth(s.memory.Owner(), growth, "a subscription's note"); err != nil {
 			return err
 		}
 	}
+
 	setBookmark(s.cursor, s.topic.log.Ledgers(), next, b)
 	s.compacted.cursor = nil // it would replace the attachment
 	s.noteTime(&s.lastAck)
@@ -174,8 +189,10 @@ func (s *Subscription) moveBookmark(next edge.Position, b Bookmark, done func(er
 			done(fmt.Errorf("%w: save subscription %s: %w", edge.ErrStorage, s.name, err))
 			return
 		}
+
 		s.bookmark.synced.Store(write)
 		done(nil)
 	})
+
 	return nil
 }

@@ -27,6 +27,7 @@ func (t *Topic) compactIfDue(now time.Time) {
 	if !enabled || !t.compactor.CanAutoStart(now) {
 		return
 	}
+
 	t.mu.Lock()
 	s := t.subs.byName[edge.CompactionSubscription]
 	closed := t.closed
@@ -34,13 +35,16 @@ func (t *Topic) compactIfDue(now time.Time) {
 	if closed != nil {
 		return
 	}
+
 	if s == nil {
 		err := t.subs.Ensure(t.env.ctx, edge.CompactionSubscription)
 		if err != nil && !errors.Is(err, edge.ErrUnloaded) {
 			t.env.cfg.Logger.Warn("failed to create the compaction subscription", "topic", t.name.String(), "err", err)
 		}
+
 		return // the next maintenance round continues
 	}
+
 	ledgers := t.log.Ledgers()
 	if ledgers.BytesBetween(*s.markDelete.Load(), ledgers.End()) > *threshold {
 		_ = t.Compact() // fails only if the topic is closing or already compacting
@@ -62,23 +66,28 @@ func (t *Topic) loadCompacted() {
 			s.cursor.SetAttachment(nil)
 		}
 	}
+
 	var attachment []byte
 	s := t.subs.byName[edge.CompactionSubscription]
 	if s != nil {
 		attachment = s.cursor.Attachment()
 	}
+
 	state := t.compactor.Load(attachment)
 	if state == nil {
 		return
 	}
+
 	if s == nil {
 		s = newSubscription(t, edge.CompactionSubscription, true,
 			cursor.New(edge.CursorState{MarkDelete: state.Horizon}, t.log.Ledgers()), nil)
 		t.subs.byName[s.name] = s
 		t.subs.updateSnapshotLocked()
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	s.switchCompactedLocked(*state, nil)
 }
 
@@ -101,20 +110,25 @@ func (c compactionSource) OpenCursor(ctx context.Context) (compaction.SaveFunc, 
 	if err := c.t.subs.Ensure(ctx, edge.CompactionSubscription); err != nil {
 		return nil, err
 	}
+
 	s, err := c.t.subs.get(ctx, edge.CompactionSubscription)
 	if err != nil {
 		return nil, err
 	}
+
 	return func(state compaction.State, done func(error)) error {
 		s.mu.Lock()
 		defer s.mu.Unlock()
+
 		if s.closed != nil {
 			return s.closed
 		}
+
 		// Pulsar's compactor does the same
 		s.subType = edge.Exclusive
 		s.typed = s.typed || len(s.consumers) == 0
 		s.switchCompactedLocked(state, done)
+
 		return nil
 	}, nil
 }
@@ -122,9 +136,11 @@ func (c compactionSource) OpenCursor(ctx context.Context) (compaction.SaveFunc, 
 func (c compactionSource) IfOpen(fn func() error) error {
 	c.t.mu.Lock()
 	defer c.t.mu.Unlock()
+
 	if c.t.closed != nil {
 		return c.t.closed
 	}
+
 	return fn()
 }
 
@@ -144,8 +160,10 @@ func (l *readLoop) readLog(p *plannedRead) (result edge.ReadResult, err error) {
 	if p.compacted == nil {
 		return l.sub.topic.log.Read(p.Ranges, p.MaxEntries, p.MaxBytes())
 	}
+
 	result.Entries, p.readTo, err = p.compacted.Read(p.Ranges[0].First, &l.sub.compacted.hint, p.MaxEntries,
 		dispatch.MaxReadBytes)
+
 	return result, err
 }
 
@@ -167,10 +185,13 @@ func (c *compactedReader) assignLocked(
 	if !ok {
 		return true
 	}
+
 	defer c.sub.cursorChangedLocked(nil)
+
 	for i := range result.Entries {
 		e := &result.Entries[i]
 		c.ackCompactedAwayLocked(bounds, d.ReadPosition(), e.Position)
+
 		switch {
 		case c.isAckedLocked(bounds, e.Position):
 			d.Skip(&p.Plan, e.Position)
@@ -180,12 +201,15 @@ func (c *compactedReader) assignLocked(
 			c.cursor.MarkDelivered(e.Position)
 		}
 	}
+
 	next := p.readTo.Next()
 	c.ackCompactedAwayLocked(bounds, d.ReadPosition(), next)
 	if d.ReadPosition().Less(next) {
 		d.Skip(&p.Plan, p.readTo)
 	}
+
 	c.releaseCursorLocked(bounds)
+
 	return true
 }
 
@@ -207,6 +231,7 @@ func (c *compactedReader) isAckedLocked(bounds *dispatch.Bounds, p edge.Position
 	if c.cursor != nil && !bounds.Ledgers.Start().Less(p) {
 		return c.cursor.Acked(p)
 	}
+
 	return c.sub.cursor.Acked(p)
 }
 
@@ -217,9 +242,11 @@ func (t *Topic) compactedCursorAt(next edge.Position) *compaction.Cursor {
 	if compacted == nil || compacted.State().Entries == 0 || t.log.Ledgers().Start().Less(next) {
 		return nil
 	}
+
 	if next != edge.Earliest {
 		next = next.Before()
 	}
+
 	return compaction.NewCursor(next)
 }
 
@@ -233,6 +260,7 @@ func (t *Topic) initialCompactedCursor(o *edge.SubscribeOptions) *compaction.Cur
 	case o.Initial == edge.InitialEarliest:
 		return t.compactedCursorAt(edge.Earliest)
 	}
+
 	return nil
 }
 
@@ -242,6 +270,7 @@ func (c *compactedReader) ackLocked(bounds *dispatch.Bounds, parts []edge.AckID,
 	if c.cursor == nil {
 		return false
 	}
+
 	for i := range parts {
 		p := parts[i].Position
 		wholeTrimmedEntry := !bounds.Ledgers.Start().Less(p) && parts[i].AckSet == nil
@@ -250,7 +279,9 @@ func (c *compactedReader) ackLocked(bounds *dispatch.Bounds, parts []edge.AckID,
 			acked = true
 		}
 	}
+
 	c.releaseCursorLocked(bounds)
+
 	return acked
 }
 
@@ -266,6 +297,7 @@ func (c *compactedReader) readPositionLocked() edge.Position {
 	if d, ok := c.sub.dispatcher.(*dispatch.SingleActive); ok {
 		return d.ReadPosition()
 	}
+
 	return edge.Earliest
 }
 
@@ -276,6 +308,7 @@ func (c *compactedReader) adjustLastIDLocked(id *edge.LastID) {
 	if compacted == nil {
 		return
 	}
+
 	st := compacted.State()
 	if id.Last == edge.Earliest || !st.Horizon.Less(id.Last) {
 		*id = edge.LastID{Last: edge.Earliest, MarkDelete: id.MarkDelete}
@@ -285,6 +318,7 @@ func (c *compactedReader) adjustLastIDLocked(id *edge.LastID) {
 			id.Messages = int32(st.LastIndex) + 1
 		}
 	}
+
 	if c.cursor != nil {
 		id.MarkDelete = c.cursor.MarkDelete()
 		if id.MarkDelete == edge.Earliest {

@@ -45,16 +45,19 @@ func TestCompactionKeepsLatestValuePerKey(t *testing.T) {
 			if got := k.ReadAll(topic, o); !slices.Equal(got, tc.want) {
 				t.Errorf("compacted read = %q, want %q", got, tc.want)
 			}
+
 			c, _ := k.Subscribe(topic, o)
 			id := c.LastID()
 			if (id.Batch && id.Messages != tc.lastIndex) || (tc.want == nil) != (id.Last == edge.Earliest) {
 				t.Errorf("unexpected LastID %+v", id)
 			}
+
 			c.Close()
 			o.ReadCompacted = false
 			if got := k.ReadAll(topic, o); !slices.Equal(got, tc.in) {
 				t.Errorf("uncompacted read = %q", got)
 			}
+
 			if got := topic.Stats().Subscriptions[edge.CompactionSubscription]; got.MarkDelete != at[len(at)-1] {
 				t.Errorf("mark-delete position of %s = %v, want the last entry",
 					edge.CompactionSubscription, got.MarkDelete)
@@ -78,6 +81,7 @@ func TestCompactedReaderContinuesPastHorizon(t *testing.T) {
 	if got := in.Await(t, 5); !slices.Equal(got, want) {
 		t.Fatalf("got %q, want %q", got, want)
 	}
+
 	k.MustCompact(topic) // while the reader is connected
 	k.Put(p, "c=1")
 	if got := in.Await(t, 6); !slices.Equal(got, append(want, "c=1")) {
@@ -101,6 +105,7 @@ func TestBacklogExcludesEntriesRemovedByCompaction(t *testing.T) {
 	if got := in.Await(t, 3); got[2] != "a=3" {
 		t.Fatalf("redelivered %q, want a=3", got[2])
 	}
+
 	k.Ack(c, in.All()[1].Entry.Position)
 	if n := topic.Stats().Subscriptions["s"].Backlog; n != 0 {
 		t.Fatalf("backlog = %d, want 0", n)
@@ -136,6 +141,7 @@ func TestCompactedLedgerSurvivesTrimming(t *testing.T) {
 	if mark := c.LastID().MarkDelete; mark != at[0] {
 		t.Errorf("mark-delete position = %v, want the position before %v", mark, at[1])
 	}
+
 	c.Flow(100)
 	in.Await(t, 3)
 	k.Ack(c, at[1], at[3])
@@ -148,15 +154,18 @@ func TestCompactedLedgerSurvivesTrimming(t *testing.T) {
 	if got := in.Await(t, 4); !slices.Equal(got, []string{"a=2", "c=1", "d=1", "d=2"}) {
 		t.Fatalf("after restart: got %q", got)
 	}
+
 	done := make(chan error, 1)
 	c.Ack(brokertest.AckIDs(in.All()[3].Entry.Position), true, func(err error) { done <- err })
 	if err := brokertest.Recv(t, done); err != nil {
 		t.Fatal(err)
 	}
+
 	k.MustCompact(topic)
 	if got := k.ReadAll(topic, brokertest.CompactedReader("r")); !slices.Equal(got, append(want, "d=2")) {
 		t.Fatalf("after the second compaction: got %q", got)
 	}
+
 	c.Close()
 	c, _ = k.Subscribe(topic, o)
 	c.Flow(100)
@@ -173,6 +182,7 @@ func TestSeekIntoCompactedLedger(t *testing.T) {
 	k.MustCompact(topic)
 	awaitTrim(k, topic)
 	k.Put(p, "d=1")
+
 	for _, tc := range []struct {
 		name string
 		to   edge.SeekTarget
@@ -188,18 +198,22 @@ func TestSeekIntoCompactedLedger(t *testing.T) {
 			if err := c.Seek(t.Context(), tc.to); err != nil {
 				t.Fatal(err)
 			}
+
 			c.Close()
 			c, in := k.Subscribe(topic, brokertest.CompactedReader("s"))
 			defer c.Close()
+
 			c.Flow(100)
 			if got := in.Await(t, len(tc.want)); !slices.Equal(got, tc.want) {
 				t.Errorf("got %q, want %q", got, tc.want)
 			}
+
 			done := make(chan error, 1)
 			c.Ack(brokertest.AckIDs(in.All()[len(tc.want)-1].Entry.Position), true, func(err error) { done <- err })
 			if err := brokertest.Recv(t, done); err != nil {
 				t.Fatal(err)
 			}
+
 			brokertest.Eventually(t, "the reader's subscription is removed", func() bool {
 				c.Close()
 				k.Broker.RunMaintenance(time.Hour)
@@ -220,19 +234,23 @@ func TestCompactionWithMoreKeysThanOneRound(t *testing.T) {
 			for i := range each {
 				fmt.Fprintf(&b, " k%d=%d", e*each+i, pass)
 			}
+
 			k.Put(p, b.String()[1:])
 		}
 	}
+
 	k.MustCompact(topic)
 	got := k.ReadAll(topic, brokertest.CompactedReader("r"))
 	if len(got) != entries {
 		t.Fatalf("got %d entries, want %d", len(got), entries)
 	}
+
 	for i, e := range got {
 		if strings.Contains(e, "=0") || strings.Contains(e, "-") || !strings.HasPrefix(e, fmt.Sprintf("k%d=", i*each)) {
 			t.Fatalf("entry %d begins with %.40q", i, e)
 		}
 	}
+
 	if st := topic.Compaction(); st.Removed < entries*each {
 		t.Errorf("%d messages removed, want %d or more", st.Removed, entries*each)
 	}
@@ -262,12 +280,14 @@ func TestCompactionKeepsChunkedMessagesWhole(t *testing.T) {
 	if got := k.ReadAll(topic, brokertest.CompactedReader("r")); !slices.Equal(got, want) {
 		t.Fatalf("before the last chunk: got %q, want %q", got, want)
 	}
+
 	publishChunk(k, p, "a=new2", "u2", 2, 3)
 	k.MustCompact(topic)
 	want = []string{"a=new0", "a=new1", "b=1", "a=new2"}
 	if got := k.ReadAll(topic, brokertest.CompactedReader("r")); !slices.Equal(got, want) {
 		t.Fatalf("after the last chunk: got %q, want %q", got, want)
 	}
+
 	k.Put(p, "a=")
 	k.MustCompact(topic)
 	if got := k.ReadAll(topic, brokertest.CompactedReader("r")); !slices.Equal(got, []string{"b=1"}) {
@@ -285,6 +305,7 @@ func TestObsoleteCompactedLedgersAreDeleted(t *testing.T) {
 				n++
 			}
 		}
+
 		return n
 	}
 	for range 3 {
@@ -292,24 +313,30 @@ func TestObsoleteCompactedLedgersAreDeleted(t *testing.T) {
 		k.MustCompact(topic)
 		brokertest.Eventually(t, "one compacted ledger remains", func() bool { return hidden() == 1 })
 	}
+
 	if n := len(k.Broker.Summaries()); n != 1 {
 		t.Errorf("got %d summaries, want 1", n)
 	}
+
 	if names := k.Broker.Names(""); len(names) != 1 {
 		t.Errorf("topics = %v, want one", names)
 	}
+
 	if err := topic.Subscriptions().Delete(t.Context(), edge.CompactionSubscription, false); err != nil {
 		t.Fatal(err)
 	}
+
 	brokertest.Eventually(t, "the compacted ledger is deleted with its subscription",
 		func() bool { return hidden() == 0 })
 	if got := k.ReadAll(topic, brokertest.CompactedReader("r")); len(got) != 6 {
 		t.Errorf("without a compacted ledger: got %q, want 6 entries", got)
 	}
+
 	k.MustCompact(topic)
 	if err := k.Broker.Delete(t.Context(), topic.Name(), true); err != nil {
 		t.Fatal(err)
 	}
+
 	brokertest.Eventually(t, "the compacted ledger is deleted with its topic", func() bool { return hidden() == 0 })
 }
 
@@ -325,10 +352,12 @@ func TestFailedCompactionKeepsPreviousLedger(t *testing.T) {
 	if st := k.Compact(topic); st.Err == nil || st.Failed == 0 {
 		t.Fatalf("status = %+v, want a failure", st)
 	}
+
 	k.Hooks.RejectAppend.Store(nil)
 	if got := k.ReadAll(topic, brokertest.CompactedReader("r")); !slices.Equal(got, []string{"a=1", "b=1", "a=2"}) {
 		t.Fatalf("after the failure: got %q", got)
 	}
+
 	k.Restart(brokertest.WithCompaction) // the failed compaction may have left an orphaned ledger
 	topic = k.Topic("fails")
 	k.MustCompact(topic)
@@ -355,11 +384,13 @@ func TestCompactionByThreshold(t *testing.T) {
 	if subs := topic.Subscriptions().Names(); !slices.Equal(subs, []string{edge.CompactionSubscription}) {
 		t.Fatalf("subscriptions = %v, want only the compaction subscription", subs)
 	}
+
 	k.Put(p, "a=1", "a=2", "a=3")
 	k.Broker.RunMaintenance(0)
 	if st := topic.Compaction(); st.Running || st.Ran {
 		t.Fatalf("below the threshold: %+v", st)
 	}
+
 	k.Put(p, "a=4", "a=5", "a=6", "a=7")
 	k.Broker.RunMaintenance(0)
 	brokertest.Eventually(t, "the topic is compacted", func() bool { return topic.Compaction().Ran })
@@ -376,6 +407,7 @@ func TestClosingTopicCancelsCompaction(t *testing.T) {
 		p, _ := k.Producer(at, edge.ProducerOptions{})
 		k.Put(p, "a=1", "a=2")
 	}
+
 	blocked := make(chan struct{}, 8)
 	release := make(chan struct{})
 	hook := func([]edge.Range) error {
@@ -384,18 +416,22 @@ func TestClosingTopicCancelsCompaction(t *testing.T) {
 		return nil
 	}
 	k.Hooks.Read.Store(&hook)
+
 	for _, at := range []*topic.Topic{to, waits} {
 		if err := at.Compact(); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	brokertest.Recv(t, blocked)
 	if err := to.Compact(); !errors.Is(err, edge.ErrExists) {
 		t.Errorf("second Compact: got %v, want ErrExists", err)
 	}
+
 	if err := k.Broker.Unload(t.Context(), waits.Name()); err != nil {
 		t.Fatal(err) // Unload must not wait for the other topic's compaction
 	}
+
 	gone := make(chan error, 1)
 	go func() { gone <- k.Broker.Delete(t.Context(), to.Name(), true) }()
 	brokertest.Eventually(t, "the topic is closing", func() bool {
@@ -406,9 +442,11 @@ func TestClosingTopicCancelsCompaction(t *testing.T) {
 	if err := brokertest.Recv(t, gone); err != nil {
 		t.Fatal(err)
 	}
+
 	if st := to.Compaction(); st.Running || st.Err == nil {
 		t.Errorf("status = %+v, want a canceled compaction", st)
 	}
+
 	brokertest.Eventually(t, "no compacted ledger remains", func() bool {
 		return !slices.ContainsFunc(k.Store.Summaries(), func(summary edge.TopicSummary) bool {
 			return summary.Name.Domain != edge.Persistent
@@ -432,6 +470,7 @@ func TestCompactionAgainstModel(t *testing.T) {
 	word := func() string {
 		n++
 		key := fmt.Sprintf("k%d", rnd.IntN(12))
+
 		switch rnd.IntN(8) {
 		case 0:
 			newest[key] = 0
@@ -439,9 +478,12 @@ func TestCompactionAgainstModel(t *testing.T) {
 		case 1:
 			return "none"
 		}
+
 		newest[key] = n
+
 		return fmt.Sprintf("%s=%d", key, n)
 	}
+
 	for range brokertest.Rounds(300) {
 		switch rnd.IntN(12) {
 		case 0:
@@ -462,9 +504,11 @@ func TestCompactionAgainstModel(t *testing.T) {
 			for range rnd.IntN(4) {
 				e += " " + word()
 			}
+
 			k.Put(p, e)
 			tail = append(tail, e)
 		}
+
 		checkModel(t, k.ReadAll(topic, brokertest.CompactedReader("r")), newest, tail)
 	}
 }
@@ -475,6 +519,7 @@ func checkModel(t *testing.T, got []string, newest map[string]int, tail []string
 	if len(got) < len(tail) || !slices.Equal(got[len(got)-len(tail):], tail) {
 		t.Fatalf("got %q, want the suffix %q", got, tail)
 	}
+
 	have := map[string]int{}
 	last := 0
 	for i, e := range got {
@@ -484,24 +529,31 @@ func checkModel(t *testing.T, got []string, newest map[string]int, tail []string
 				if w != "-" && i < len(got)-len(tail) {
 					t.Fatalf("keyless message %q survived compaction", w)
 				}
+
 				continue
 			}
+
 			v := 0
 			if value != "" {
 				if _, err := fmt.Sscan(value, &v); err != nil {
 					t.Fatal(err)
 				}
+
 				if v <= last {
 					t.Fatalf("%q follows value %d", w, last)
 				}
+
 				last = v
 			}
+
 			if _, twice := have[key]; twice && i < len(got)-len(tail) {
 				t.Fatalf("key %s occurs twice: %q", key, got)
 			}
+
 			have[key] = v
 		}
 	}
+
 	for key, v := range newest {
 		if have[key] != v {
 			t.Fatalf("key %s is %d, want %d: %q", key, have[key], v, got)
@@ -520,6 +572,7 @@ func damageCopy(k *brokertest.Kit, origin edge.Position) {
 				hidden = append(hidden, summary.Name)
 			}
 		}
+
 		return len(hidden) == 1
 	})
 	l, err := k.Store.OpenLog(hidden[0], nil)
@@ -530,6 +583,7 @@ func damageCopy(k *brokertest.Kit, origin edge.Position) {
 			if found = meta.Source.Position == origin; found {
 				k.Store.Damage(hidden[0], p)
 			}
+
 			return !found
 		}))
 	closed := make(chan error, 1)
@@ -561,22 +615,27 @@ func TestDamagedCompactedLedgerIsRepairedFromOriginals(t *testing.T) {
 			k.MustCompact(topic)
 			k.Put(p, "f=1", "f=2")
 			k.Restart(brokertest.WithCompaction)
+
 			for _, i := range c.copies {
 				damageCopy(k, at[i])
 			}
+
 			for _, i := range c.originals {
 				k.Store.Damage(k.TopicName("t"), at[i])
 			}
+
 			topic = k.Topic("t")
 			want := append(slices.Clone(want), "f=1", "f=2")
 			if c.compact {
 				k.MustCompact(topic)
 				want = slices.Delete(want, 5, 6)
 			}
+
 			for range 2 {
 				if got := k.ReadAll(topic, brokertest.CompactedReader("r")); !slices.Equal(got, want) {
 					t.Fatalf("got %q, want %q", got, want)
 				}
+
 				k.Restart(brokertest.WithCompaction)
 				topic = k.Topic("t")
 			}
@@ -606,6 +665,7 @@ func TestCompactedRepairKeepsCopiesOfTrimmedEntries(t *testing.T) {
 	if !slices.Equal(got, want) {
 		t.Errorf("got %q, want %q", got, want)
 	}
+
 	if lost := k.Store.Stats().Damage.Entries; lost != 2 {
 		t.Errorf("%d losses counted, want each damaged copy once", lost)
 	}
@@ -622,8 +682,10 @@ func TestCompactedRepairWithMoreKeysThanTheIndexHolds(t *testing.T) {
 		for j := range batch {
 			batch[j] = fmt.Sprintf("%d.%d=1", i, j)
 		}
+
 		k.Put(p, strings.Join(batch, " "))
 	}
+
 	last := k.Put(p, "gone=", "last=1")[1]
 	k.MustCompact(topic)
 	want := k.ReadAll(topic, brokertest.CompactedReader("r"))
@@ -653,6 +715,7 @@ func TestCompactedReaderSkipsDamageThatCannotBeRepaired(t *testing.T) {
 	if !slices.Equal(got, []string{"b=1"}) || k.Store.Stats().Damage.Entries != 1 {
 		t.Errorf("got %q with %d losses counted", got, k.Store.Stats().Damage.Entries)
 	}
+
 	k.Hooks.RejectAppend.Store(nil)
 	k.MustCompact(topic)
 	if got := k.ReadAll(topic, brokertest.CompactedReader("r")); !slices.Equal(got, []string{"a=1", "b=1"}) {
@@ -668,6 +731,7 @@ func TestCompactionDoesNotCopyAnnotations(t *testing.T) {
 	m.Meta.Annotation = []byte("origin")
 	k.PublishAll(p, m)
 	k.MustCompact(topic)
+
 	for compacted, want := range map[bool]string{false: "origin", true: ""} {
 		o := brokertest.CompactedReader(fmt.Sprint(compacted))
 		o.ReadCompacted = compacted

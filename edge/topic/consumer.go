@@ -47,18 +47,22 @@ func (t *Topic) Subscribe(
 	if err := t.subs.checkSubscribe(ctx, &o); err != nil {
 		return nil, err
 	}
+
 	if err := t.policies.Load().CheckSubscriptionType(t.name, &o); err != nil {
 		return nil, err
 	}
+
 	if err := t.subs.checkSubscribeRate(&o, peer); err != nil {
 		return nil, err
 	}
+
 	if o.System {
 		t.Pin()
 	} else if err := t.admitClient(memory.OwnerFrom(ctx), subscriptionMemory(o.Name, o.Properties),
 		"a consumer"); err != nil {
 		return nil, err
 	}
+
 	c := &Consumer{
 		opts: o, receiver: r, peer: peer, epoch: o.Epoch,
 		connected: t.env.cfg.Clock(),
@@ -73,8 +77,10 @@ func (t *Topic) Subscribe(
 			if !o.System { // the subscription has a reader again
 				_ = t.subs.Resume(ctx, o.Name) // it fails only if the subscription has closed the consumer too
 			}
+
 			return c, nil
 		}
+
 		select {
 		case <-wait:
 		case <-ctx.Done():
@@ -98,12 +104,15 @@ func (ss *SubscriptionSet) checkSubscribe(ctx context.Context, o *edge.Subscribe
 	case o.Type == edge.KeyShared && o.Sticky && len(o.Ranges) == 0:
 		return fmt.Errorf("%w: Ranges for KeyShared policy must not be empty", edge.ErrHashRangeConflict)
 	}
+
 	if err := checkPropertyKeys(o.Properties); err != nil || ss.topic.env.Auth.IsInternalTopic(ss.topic.name) {
 		return err // a consumer must not give an internal topic a schema
 	}
+
 	if o.Schema == nil {
 		return nil
 	}
+
 	return ss.topic.env.Schemas.CheckConsumer(ctx, ss.topic.name, o.Schema, ss.topic.inUse())
 }
 
@@ -114,11 +123,13 @@ func (ss *SubscriptionSet) trySubscribe(ctx context.Context, c *Consumer) (<-cha
 	if s == nil {
 		return wait, err
 	}
+
 	if created {
 		if err := s.saveNew(ctx, &c.opts); err != nil {
 			return nil, err
 		}
 	}
+
 	return s.addConsumer(c, memory.OwnerFrom(ctx))
 }
 
@@ -129,9 +140,11 @@ func (ss *SubscriptionSet) findOrCreate(
 ) (s *Subscription, created bool, wait <-chan struct{}, err error) {
 	ss.topic.mu.Lock()
 	defer ss.topic.mu.Unlock()
+
 	if ss.topic.closed != nil {
 		return nil, false, nil, ss.topic.closed
 	}
+
 	ss.topic.lastUsed = time.Now()
 	limit := ss.topic.policies.Load().Consumers
 	limited := !o.System && limit != nil && *limit > 0
@@ -139,27 +152,35 @@ func (ss *SubscriptionSet) findOrCreate(
 		ss.topic.noteLimit("maxConsumersPerTopic")
 		return nil, false, nil, edge.WithHint(edge.ErrConsumerBusy, "Topic reached max consumers limit")
 	}
+
 	other, err := ss.followedLocked(o.Follow)
 	if err != nil {
 		return nil, false, nil, err
 	}
+
 	s = ss.byName[o.Name]
 	if s == nil {
 		s, err = ss.createLocked(ctx, o, func(c *cursor.Cursor, l edge.LedgerList) { placeCursor(o, c, l) })
 		if err != nil {
 			return nil, false, nil, err
 		}
+
 		created = true
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	if s.fenced != nil && !created {
 		return nil, false, s.fenced, nil
 	}
+
 	if err := s.checkConsumerLocked(o); err != nil {
 		return nil, false, nil, err
 	}
+
 	s.followLocked(other)
+
 	return s, created, nil, nil
 }
 
@@ -168,6 +189,7 @@ func (ss *SubscriptionSet) findOrCreate(
 func (s *Subscription) addConsumer(c *Consumer, owner *memory.Owner) (wait <-chan struct{}, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	switch {
 	case s.closed == edge.ErrClosed || (s.follow != nil && s.follow.removed.Load()):
 		retry := make(chan struct{})
@@ -178,22 +200,27 @@ func (s *Subscription) addConsumer(c *Consumer, owner *memory.Owner) (wait <-cha
 	case s.fenced != nil:
 		return s.fenced, nil
 	}
+
 	err = s.checkConsumerLocked(&c.opts)
 	if err == nil {
 		err = s.authorize(c)
 	}
+
 	if err != nil {
 		return nil, err
 	}
+
 	c.sub = s
 	if err := s.addConsumerLocked(c); err != nil {
 		return nil, err
 	}
+
 	c.user = s.topic.account.AddUser(owner)
 	// no longer needed, and not charged
 	c.opts.Schema = nil
 	c.opts.Properties = nil
 	s.wake()
+
 	return nil, nil
 }
 
@@ -201,9 +228,11 @@ func (ss *SubscriptionSet) followedLocked(name string) (*Subscription, error) {
 	if name == "" {
 		return nil, nil
 	}
+
 	if s := ss.byName[name]; s != nil && s.durable {
 		return s, nil
 	}
+
 	return nil, fmt.Errorf("%w: cannot follow subscription %s", edge.ErrSubscriptionNotFound, name)
 }
 
@@ -218,6 +247,7 @@ func (c *Consumer) Flow(permits int) {
 		s.mu.Unlock()
 		return
 	}
+
 	resumed := c.flow.AddPermits(permits)
 	blocked := c.flow.Blocked() && s.pauses.reason == edge.NotPaused // the next plan records the pause
 	s.mu.Unlock()
@@ -248,6 +278,7 @@ func (c *Consumer) Close() {
 		// The read loop would only do this, and a mass disconnect would start thousands of them.
 		s.loop.ignoreAppends.Store(true)
 	}
+
 	s.mu.Unlock()
 	if last {
 		s.topic.subs.removeIfAbandoned(s, time.Now())
@@ -267,9 +298,11 @@ func (t *Topic) markUsed() {
 func (t *Topic) inUse() bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	if entries, _, _ := t.log.Ledgers().Totals(); entries > 0 || t.producers.countLocked() > 0 {
 		return true
 	}
+
 	return slices.ContainsFunc(t.subs.all(), (*Subscription).hasTypedConsumer)
 }
 
@@ -277,5 +310,6 @@ func (t *Topic) inUse() bool {
 func (s *Subscription) hasTypedConsumer() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	return slices.ContainsFunc(s.consumers, func(c *Consumer) bool { return !c.opts.AnySchema })
 }

@@ -14,6 +14,7 @@ func (re *Retention) deadLetters() *Subscription {
 			return s
 		}
 	}
+
 	return nil
 }
 
@@ -31,15 +32,18 @@ func (re *Retention) DeadLetterBytes() (bytes int64, ok bool) {
 	if letters == nil {
 		return 0, false
 	}
+
 	ledgers := re.topic.log.Ledgers()
 	mark := *letters.markDelete.Load()
 	if ledgers.BytesBetween(minDurableMarkDelete(re.topic.subs.all(), ledgers), mark) > 0 {
 		return 0, true
 	}
+
 	end := ledgers.End()
 	if suspendedAt := letters.end.Load(); suspendedAt != nil {
 		end = *suspendedAt
 	}
+
 	return ledgers.BytesBetween(mark, end), true
 }
 
@@ -50,19 +54,23 @@ func (re *Retention) DropDeadLetters(ctx context.Context, bytes int64) error {
 	if letters == nil {
 		return nil
 	}
+
 	mark := *letters.markDelete.Load()
 	upTo := re.topic.log.Ledgers().PositionAfterBytes(mark, bytes)
 	if end := letters.end.Load(); end != nil {
 		upTo = edge.Min(upTo, *end)
 	}
+
 	for _, s := range re.topic.subs.all() {
 		if s.collects() && s != letters && !re.topic.IsProtected(s.name) {
 			s.drop(upTo, edge.DropFull, nil)
 		}
 	}
+
 	var dropped int64
 	err := async.Wait(ctx, func(done func(error)) { dropped = letters.dropMessages(upTo, edge.DropFull, done) })
 	re.countDropped(dropped, "the store is nearly full; dropped the oldest dead letters; see wayside uplink dlq list")
+
 	return err
 }
 

@@ -22,7 +22,9 @@ func (d *deduplicator) load() error {
 	if err != nil {
 		return fmt.Errorf("read sequences: %w", err)
 	}
+
 	d.table = dedup.NewTable(states)
+
 	return nil
 }
 
@@ -37,9 +39,11 @@ func (d *deduplicator) initSequenceLocked(p *Producer) {
 	if off || p.opts.Name == "" {
 		d.dropSequencesLocked(d.table.Sources(p.key))
 	}
+
 	if off {
 		return
 	}
+
 	d.acquireSequenceLocked(p)
 	p.lastSequence = p.seq.LastPushed()
 }
@@ -51,6 +55,7 @@ func (d *deduplicator) acquireSequenceLocked(p *Producer) {
 		d.evictSequencesLocked(d.table.Overflow(d.topic.env.limiter.Budget().ProducerNames))
 		d.table.SetFrozen(d.pinnedMemoryFull())
 	}
+
 	p.seq = d.table.Acquire(p.key, p.generated())
 	d.topic.chargeLocked()
 }
@@ -60,6 +65,7 @@ func (d *deduplicator) acquireSequenceLocked(p *Producer) {
 func (d *deduplicator) applyPolicy() {
 	d.topic.mu.Lock()
 	defer d.topic.mu.Unlock()
+
 	on := d.enabled() && d.topic.name.IsPersistent()
 	for _, p := range d.topic.producers.allLocked() {
 		switch {
@@ -77,6 +83,7 @@ func (d *deduplicator) enabled() bool {
 	if policy := d.topic.policies.Load().Deduplication; policy != nil {
 		return *policy
 	}
+
 	return d.topic.env.cfg.Deduplication
 }
 
@@ -92,10 +99,12 @@ func (d *deduplicator) enforceSequenceLimitLocked() {
 	if d.topic.closed != nil || !d.pinnedMemoryFull() {
 		return
 	}
+
 	names := d.table.Excess()
 	if len(names) == 0 {
 		return
 	}
+
 	d.evictSequencesLocked(names)
 	d.topic.env.logLimiter.Warn(d.topic.name.String(),
 		"memory is full; dropped the deduplication state of unused producer names; raise limits.memory",
@@ -108,10 +117,12 @@ func (d *deduplicator) enforceSequenceLimitLocked() {
 func (t *Topic) EvictGeneratedNames() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	names := t.dedup.table.StaleGenerated()
 	if t.closed != nil || len(names) == 0 {
 		return
 	}
+
 	t.dedup.evictSequencesLocked(names)
 	t.env.cfg.Logger.Info("memory is low; dropped the deduplication state of old generated producer names",
 		"topic", t.name.String(), "names", len(names))
@@ -122,6 +133,7 @@ func (t *Topic) EvictGeneratedNames() {
 func (t *Topic) StoredSequence(key string) int64 {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	return t.dedup.table.Persisted(key)
 }
 
@@ -130,6 +142,7 @@ func (t *Topic) StoredSequence(key string) int64 {
 func (t *Topic) ForgetProducer(name string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	if t.closed == nil && t.dedup.table.Has(name) && t.producers.byName[name] == nil {
 		t.dedup.dropSequencesLocked([]string{name})
 	}
@@ -145,6 +158,7 @@ func (d *deduplicator) dropSequencesLocked(names []string) {
 	if len(names) == 0 {
 		return
 	}
+
 	d.table.Remove(names)
 	d.topic.chargeLocked()
 	d.topic.log.DropSequences(names, func(error) {})
@@ -162,10 +176,12 @@ func (p *Producer) recordDuplicate(meta *edge.EntryMetadata, mixed bool) {
 	if p.opts.Deduplicate || (p.opts.Epoch > 0 && !mixed) {
 		return
 	}
+
 	msg := "dropped messages with duplicate sequence IDs from a new producer"
 	if mixed {
 		msg = "dropped a batch with new messages because it starts with duplicate sequence IDs"
 	}
+
 	name := p.topic.name.String()
 	env.logLimiter.Warn(name+" "+p.name, msg,
 		"topic", name, "producer", p.name, "first", meta.SequenceID,

@@ -32,6 +32,7 @@ func mustSend(k *brokertest.Kit, p *topic.Producer, m edge.Message) edge.Receipt
 	if res.Err != nil {
 		k.Fatal(res.Err)
 	}
+
 	return res.Receipt
 }
 
@@ -39,6 +40,7 @@ func TestGeneratedProducerNamesAreEvictedFirst(t *testing.T) {
 	if testing.Short() {
 		t.Skip("fills the table of producer names twice")
 	}
+
 	k := brokertest.New(t, func(o *broker.Options) { o.Deduplication = true })
 	to := k.Topic("names")
 	named := func(name string) *topic.Producer {
@@ -50,18 +52,21 @@ func TestGeneratedProducerNamesAreEvictedFirst(t *testing.T) {
 		mustSend(k, p, numbered(5))
 		p.Close(nil)
 	}
+
 	fill := func(n int, o edge.ProducerOptions) {
 		prefix := o.Name
 		for i := range n {
 			if o.UserProvided {
 				o.Name = fmt.Sprint(prefix, i)
 			}
+
 			p, _ := k.Producer(to, o)
 			m := numbered(0)
 			m.Meta.Producer = p.Name()
 			p.Publish(m, func(edge.Receipt, error) {})
 			p.Close(nil)
 		}
+
 		brokertest.Barrier(t, k, to)
 	}
 	fill(edge.MaxSequences+3_000, edge.ProducerOptions{})
@@ -69,6 +74,7 @@ func TestGeneratedProducerNamesAreEvictedFirst(t *testing.T) {
 	if idle.LastSequence() != 5 {
 		t.Fatalf("generated names evicted a user-provided name: last sequence = %d, want 5", idle.LastSequence())
 	}
+
 	idle.Close(nil)
 	fill(edge.MaxSequences/2, edge.ProducerOptions{Name: "x", UserProvided: true})
 	named("idle").Close(nil)
@@ -76,6 +82,7 @@ func TestGeneratedProducerNamesAreEvictedFirst(t *testing.T) {
 	if p := named("idle"); p.LastSequence() != 5 {
 		t.Fatalf("the most recently used name was evicted: last sequence = %d, want 5", p.LastSequence())
 	}
+
 	if p := named("kept"); p.LastSequence() != -1 {
 		t.Fatalf("the oldest name was not evicted: last sequence = %d, want -1", p.LastSequence())
 	}
@@ -97,6 +104,7 @@ func TestPublishWithoutDeduplicationResetsSequence(t *testing.T) {
 	if p.LastSequence() != -1 {
 		t.Errorf("last sequence = %d, want -1", p.LastSequence())
 	}
+
 	if r := mustSend(k, p, numbered(1)); r.Duplicate {
 		t.Fatal("a new message was dropped as a duplicate")
 	}
@@ -123,12 +131,15 @@ func TestFailedAppendFailsPendingAddProducer(t *testing.T) {
 	if err := brokertest.Recv(t, created); !errors.Is(err, edge.ErrStorage) {
 		t.Fatalf("AddProducer: got %v, want ErrStorage", err)
 	}
+
 	if a := brokertest.Recv(t, sent); a.Err == nil {
 		t.Fatal("a failed write got a receipt")
 	}
+
 	if reason := e.CloseErr(); reason != nil {
 		t.Errorf("the listener of a rejected producer was closed with %v", reason)
 	}
+
 	k.Store.Fail(nil)
 }
 
@@ -157,9 +168,11 @@ func TestFencingDuringAddProducerSkipsListener(t *testing.T) {
 	if err := brokertest.Recv(t, created); !errors.Is(err, edge.ErrFenced) {
 		t.Errorf("first AddProducer: got %v, want ErrFenced", err)
 	}
+
 	if err := brokertest.Recv(t, fenced); err != nil {
 		t.Fatal(err)
 	}
+
 	if reason := e.CloseErr(); reason != nil {
 		t.Errorf("the listener was closed with %v, want no call", reason)
 	}
@@ -177,6 +190,7 @@ func TestResentMessageWaitsForFirstOutcome(t *testing.T) {
 			m.Meta.Producer = p.Name()
 			p.Publish(m, func(r edge.Receipt, err error) { answers <- brokertest.PublishResult{Receipt: r, Err: err} })
 		}
+
 		return answers
 	}
 	k.Store.Hold() // simulate a slow commit
@@ -189,15 +203,19 @@ func TestResentMessageWaitsForFirstOutcome(t *testing.T) {
 		t.Fatalf("the resend was answered before the original was stored: %+v", a)
 	default:
 	}
+
 	k.Store.Release()
+
 	for i := range n {
 		if a := brokertest.Recv(t, first); a.Err != nil || a.Duplicate {
 			t.Fatalf("message %d: %+v, %v", i, a, a.Err)
 		}
+
 		if a := brokertest.Recv(t, second); a.Err != nil || !a.Duplicate {
 			t.Fatalf("resend of message %d: %+v, %v", i, a, a.Err)
 		}
 	}
+
 	if stored := to.Stats().Entries; stored != n {
 		t.Errorf("%d entries are stored, want one per message", stored)
 	}
@@ -210,6 +228,7 @@ func TestResentMessageGetsNoReceiptIfItsFirstWriteFails(t *testing.T) {
 	k.Store.Hold()
 	k.Store.Fail(errors.New("input/output error"))
 	defer k.Store.Fail(nil)
+
 	original := brokertest.Send(p, numbered(0))
 	resent := brokertest.Send(p, numbered(0))
 	k.Store.Release()
@@ -217,6 +236,7 @@ func TestResentMessageGetsNoReceiptIfItsFirstWriteFails(t *testing.T) {
 	if a := brokertest.Recv(t, original); !errors.Is(a.Err, edge.ErrStorage) {
 		t.Fatalf("the original: got %v, want ErrStorage", a.Err)
 	}
+
 	if a := brokertest.Recv(t, resent); a.Err == nil {
 		t.Errorf("the resend got the receipt %+v, but nothing is stored", a.Receipt)
 	}
@@ -234,28 +254,35 @@ func TestProducerThatRestartsItsSequenceIsLogged(t *testing.T) {
 	run := func(from func(p *topic.Producer) int64) (duplicates int) {
 		p := meterProducer(k, to)
 		defer p.Close(nil)
+
 		for i := range int64(100) {
 			if mustSend(k, p, numbered(from(p)+i)).Duplicate {
 				duplicates++
 			}
 		}
+
 		return duplicates
 	}
 	next := func(p *topic.Producer) int64 { return p.LastSequence() + 1 }
+
 	for range 2 { // client libraries continue from the last sequence ID
 		if n := run(next); n != 0 {
 			t.Errorf("%d new messages were dropped, want 0", n)
 		}
 	}
+
 	if log.Len() > 0 || k.Broker.Stats().Duplicates != 0 {
 		t.Errorf("%d duplicates, log: %s", k.Broker.Stats().Duplicates, log.String())
 	}
+
 	if n := run(func(*topic.Producer) int64 { return 0 }); n != 100 {
 		t.Errorf("%d messages were dropped after the sequence restarted, want 100", n)
 	}
+
 	if n := k.Broker.Stats().Duplicates; n != 100 {
 		t.Errorf("Duplicates = %d, want 100", n)
 	}
+
 	text := log.String()
 	if strings.Count(text, "\n") != 1 || !strings.Contains(text, "producer=meter") ||
 		!strings.Contains(text, to.Name().String()) {
@@ -276,19 +303,23 @@ func TestDeduplicationPolicyAppliesToConnectedProducers(t *testing.T) {
 		if res.Err != nil {
 			t.Fatal(res.Err)
 		}
+
 		return res.Duplicate
 	}
 	if first, second := same(), same(); first || second {
 		t.Fatal("duplicate dropped with deduplication off")
 	}
+
 	k.SetPolicies(brokertest.DefaultNamespace, func(p *catalog.Policies) { p.Deduplication = new(true) })
 	if first, second := same(), same(); first || !second {
 		t.Error("want only the second message dropped with deduplication on")
 	}
+
 	k.SetPolicies(topic.Name().String(), func(p *catalog.Policies) { p.Deduplication = new(false) })
 	if first, second := same(), same(); first || second {
 		t.Error("duplicate dropped although the topic policy disables deduplication")
 	}
+
 	k.SetPolicies(brokertest.DefaultNamespace, func(p *catalog.Policies) { *p = catalog.Policies{} })
 }
 
@@ -300,6 +331,7 @@ func producerAs(k *brokertest.Kit, role, name string, deduplicate bool) *topic.P
 	if err != nil {
 		k.Fatal(err)
 	}
+
 	return p
 }
 
@@ -314,6 +346,7 @@ func wantStores(k *brokertest.Kit, p *topic.Producer, sequence int64, want bool)
 		if err == nil && r.Duplicate == want {
 			err = fmt.Errorf("sequence ID %d: duplicate is %v", sequence, r.Duplicate)
 		}
+
 		done <- err
 	})
 	if err := brokertest.Recv(k.T, done); err != nil {
@@ -326,9 +359,11 @@ func TestProducerNameBelongsToItsRole(t *testing.T) {
 	wantStores(k, producerAs(k, "other", "pump", true), 1000, true)
 	wantStores(k, producerAs(k, "owner", "pump", true), 1, true)
 	k.Restart(nil)
+
 	for _, name := range []string{"pump", edge.ProducerKey("owner", "pump")} {
 		producerAs(k, "other", name, false) // without deduplication, a producer drops the sequence of its name
 	}
+
 	owner := producerAs(k, "owner", "pump", true)
 	wantStores(k, owner, 1, false)
 	wantStores(k, owner, 2, true)
@@ -349,9 +384,11 @@ func TestRoleWithManyProducerNamesLosesItsOwn(t *testing.T) {
 	owner := producerAs(k, "owner", "pump", true)
 	wantStores(k, owner, 1, true)
 	owner.Close(nil)
+
 	for i := range edge.MaxSequences {
 		producerAs(k, "other", fmt.Sprint(i), true).Close(nil)
 	}
+
 	wantStores(k, producerAs(k, "owner", "pump", true), 1, false)
 }
 
@@ -364,6 +401,7 @@ func TestDuplicateOfInFlightMessageIsDetected(t *testing.T) {
 		m.Meta.Producer = "p"
 		m.Meta.SequenceID = s
 		m.Meta.HighestSequenceID = h
+
 		return m
 	}
 	k.Store.Hold()
@@ -374,16 +412,20 @@ func TestDuplicateOfInFlightMessageIsDetected(t *testing.T) {
 	if a := brokertest.Recv(t, first); a.Err != nil || a.Duplicate {
 		t.Fatalf("first: %+v", a)
 	}
+
 	if a := brokertest.Recv(t, again); a.Err != nil || !a.Duplicate {
 		t.Fatalf("within the first batch: got %+v, want a duplicate", a)
 	}
+
 	if a := brokertest.Recv(t, next); a.Err != nil || a.Duplicate {
 		t.Fatalf("next: %+v", a)
 	}
+
 	p.Close(nil)
 	if err := k.Broker.Unload(t.Context(), topic.Name()); err != nil {
 		t.Fatal(err)
 	}
+
 	p, _ = k.Producer(k.Topic("dedup"), edge.ProducerOptions{Name: "p"})
 	if p.LastSequence() != 8 {
 		t.Fatalf("last sequence after reload = %d, want 8", p.LastSequence())
@@ -399,13 +441,16 @@ func TestChunksShareASequence(t *testing.T) {
 		m.Meta.SequenceID = 3
 		m.Meta.HighestSequenceID = 3
 		m.Meta.Chunk = edge.Chunk{UUID: "u", ID: id, Total: 3}
+
 		return brokertest.Recv(t, brokertest.Send(p, m))
 	}
+
 	for id := range int32(3) {
 		if a := chunk(id); a.Err != nil || a.Duplicate {
 			t.Fatalf("chunk %d: %+v", id, a)
 		}
 	}
+
 	for id := range int32(3) {
 		if a := chunk(id); !a.Duplicate {
 			t.Errorf("chunk %d was stored again", id)

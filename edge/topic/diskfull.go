@@ -34,6 +34,7 @@ func (ps *producerSet) logFailureLocked(producers int, cause error) {
 		env.diskFullAt.Store(new(time.Now()))
 		source = ""
 	}
+
 	env.logLimiter.LogAt(slog.LevelError, source, "append", "publishing failed; disconnecting the topic's producers",
 		"topic", name, "producers", producers, "err", cause)
 }

@@ -15,6 +15,7 @@ type dispatchHost struct{ s *Subscription }
 
 func (h dispatchHost) newSingleActive() dispatch.Dispatcher {
 	s := h.s
+
 	return dispatch.NewSingleActive(h, s.cursor, dispatch.FailoverConfig{
 		Topic: s.topic.name,
 		Delay: s.topic.env.cfg.FailoverDelay,
@@ -30,8 +31,10 @@ func (h dispatchHost) UnackedLimits() (perConsumer, perSubscription int) {
 	if !h.s.durable {
 		return 0, 0
 	}
+
 	o := &h.s.topic.env.cfg
 	p := h.s.topic.policies.Load()
+
 	return unackedLimit(p.UnackedPerConsumer, o.UnackedPerConsumer), unackedLimit(p.UnackedPerSubscription,
 		o.UnackedPerSubscription)
 }
@@ -40,6 +43,7 @@ func (h dispatchHost) RewindPosition() edge.Position {
 	if h.s.compacted.cursor != nil {
 		return h.s.compacted.cursor.MarkDelete().Next()
 	}
+
 	return h.s.cursor.MarkDelete()
 }
 
@@ -71,6 +75,7 @@ func (cs consumerSink) Deliver(
 	if !c.opts.System { // small entries take more in a client's queue than their data
 		size = max(size, queuedEntryBytes)
 	}
+
 	c.receiver.Deliver(edge.Delivery{
 		Entry: *e, Redelivered: count, AckSet: ackSet, Epoch: c.deliveredEpoch(),
 		Lease: lease.Split(size),
@@ -93,6 +98,7 @@ func (cs consumerSink) Blocked() {
 func (s *Subscription) applyPolicies() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	if d, ok := s.dispatcher.(*dispatch.Shared); ok {
 		d.ApplyLimits()
 	}
@@ -104,6 +110,7 @@ func unackedLimit(policy *int64, fallback int) int {
 	if policy == nil {
 		return fallback
 	}
+
 	return int(min(*policy, math.MaxInt32))
 }
 
@@ -121,6 +128,7 @@ func (s *Subscription) countDeliveryLocked(c *Consumer, messages, bytes int, red
 		messages -= m
 		bytes -= b
 	}
+
 	c.msgOut.Add(int64(messages))
 	c.bytesOut.Add(int64(bytes))
 	s.counts.addOut(int64(messages), int64(bytes))
@@ -135,5 +143,6 @@ func (c *Consumer) deliveredEpoch() int64 {
 	if c.opts.Type.IsShared() {
 		return -1
 	}
+
 	return c.epoch
 }

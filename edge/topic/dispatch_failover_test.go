@@ -29,6 +29,7 @@ func TestNewActiveConsumerIsNotifiedOnce(t *testing.T) {
 	if got := high.ActiveChanges(); !slices.Equal(got, []bool{true}) {
 		t.Errorf("new consumer: notifications = %v, want [true]", got)
 	}
+
 	if got := low.ActiveChanges(); !slices.Equal(got, []bool{true, false}) {
 		t.Errorf("previous consumer: notifications = %v, want [true false]", got)
 	}
@@ -42,6 +43,7 @@ func TestSupersededConsumerIsNotifiedInactive(t *testing.T) {
 	if got := middle.ActiveChanges(); len(got) > 0 {
 		t.Fatalf("pending consumer: notifications = %v, want none", got)
 	}
+
 	k.Subscribe(topic, consumerOptions(edge.Failover, "high", 0))
 	if got := middle.ActiveChanges(); !slices.Equal(got, []bool{false}) {
 		t.Errorf("superseded consumer: notifications = %v, want [false]", got)
@@ -61,17 +63,21 @@ func TestSeekDelaysFailover(t *testing.T) {
 	if err := standby.Seek(t.Context(), edge.SeekTarget{Position: at[1]}); err != nil {
 		t.Fatal(err)
 	}
+
 	if in.CloseErr() == nil {
 		t.Fatal("the active consumer was not closed")
 	}
+
 	if got := other.ActiveChanges(); !slices.Equal(got, []bool{false}) {
 		t.Fatalf("standby: notifications = %v, want [false]", got)
 	}
+
 	c, in = k.Subscribe(topic, consumerOptions(edge.Failover, "active", 0))
 	c.Flow(100)
 	if got := in.Await(t, 2); !slices.Equal(got, brokertest.Numbers(1, 2)) {
 		t.Fatalf("got %v", got)
 	}
+
 	if other.Count() > 0 {
 		t.Fatalf("the standby got %v, want nothing", other.Bodies())
 	}
@@ -88,6 +94,7 @@ func TestStandbyTakesOverAfterSeekAndDelay(t *testing.T) {
 	if err := c.Seek(t.Context(), edge.SeekTarget{Position: at[2]}); err != nil {
 		t.Fatal(err)
 	}
+
 	if got := other.Await(t, 1); !slices.Equal(got, []string{"2"}) {
 		t.Fatalf("got %v", got)
 	}

@@ -32,15 +32,18 @@ type worker struct {
 func (w *worker) work() (messages int) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
+
 	if w.paused {
 		return 0
 	}
+
 	for _, d := range w.in.All()[w.done:] {
 		w.Ack(brokertest.AckIDs(d.Entry.Position), false, nil)
 		w.Flow(int(d.Entry.Meta.Messages))
 		messages += int(d.Entry.Meta.Messages)
 		w.done++
 	}
+
 	return messages
 }
 
@@ -53,17 +56,21 @@ func TestNegativePermitsRecover(t *testing.T) {
 		topic := k.Topic("t")
 		p, _ := k.Producer(topic, edge.ProducerOptions{})
 		var workers []*worker
+
 		for range 3 {
 			c, in := k.Subscribe(topic, brokertest.Subscription("s", edge.Shared))
 			workers = append(workers, &worker{Consumer: c, in: in})
 		}
+
 		k.PublishAll(p, brokertest.Messages(batches, func(_ int, m *edge.Message) {
 			m.Meta.Messages = size
 			m.Meta.Batch = true
 		})...)
+
 		for _, w := range workers {
 			w.Flow(queue)
 		}
+
 		sleeper := workers[0]
 		got := 0
 		brokertest.Eventually(t, "all messages are delivered", func() bool {
@@ -77,11 +84,13 @@ func TestNegativePermitsRecover(t *testing.T) {
 					t.Fatalf("a consumer with a queue of %d has %d permits", queue, permits)
 				}
 			}
+
 			return got == batches*size
 		})
 		brokertest.Eventually(t, "the backlog is empty", func() bool {
 			return topic.Stats().Subscriptions["s"].Backlog == 0
 		})
+
 		for i, w := range workers {
 			if st := w.Stats(); st.Permits != queue || st.Unacked != 0 || w.done == 0 {
 				t.Errorf("consumer %d ends with %d permits, %d unacknowledged, after %d batches",
@@ -113,17 +122,20 @@ func TestNewKeySharedConsumerGetsKeysWithoutPendingEntries(t *testing.T) {
 				k.Ack(c1, in1.From(i)[0])
 				acked[slot(i)]++
 			}
+
 			for _, n := range acked {
 				if n == held/keys { // this key has no pending entries
 					in2.Await(t, 1)
 				}
 			}
+
 			for _, d := range in2.All() {
 				if s := d.Entry.Meta.KeyHash; acked[s] < held/keys {
 					t.Fatalf("after %d acks, the new consumer got %s while the previous owner has its key pending",
 						acks, d.Entry.Data)
 				}
 			}
+
 			c1.Close()
 			in2.Await(t, held+more-acks) // all unacknowledged messages
 			wantKeyOrder(t, in2)
@@ -141,6 +153,7 @@ func wantKeyOrder(t *testing.T, in *brokertest.Inbox) {
 		if before, ok := last[s]; ok && !before.Less(d.Entry.Position) {
 			t.Fatalf("key hash %d: %v followed %v", s, d.Entry.Position, before)
 		}
+
 		last[s] = d.Entry.Position
 	}
 }
@@ -156,6 +169,7 @@ func TestUnackedLimitIsReported(t *testing.T) {
 	topic := k.Topic("t")
 	p, _ := k.Producer(topic, edge.ProducerOptions{})
 	k.PublishAll(p, brokertest.Messages(4*limit, nil)...)
+
 	for round := range 3 { // a closed consumer's entries no longer count against the limit
 		c, in := k.Subscribe(topic, brokertest.Subscription("s", edge.Shared))
 		c.Flow(10 * limit)
@@ -163,10 +177,12 @@ func TestUnackedLimitIsReported(t *testing.T) {
 		if st := c.Stats(); !st.Blocked || st.Unacked != limit || in.Count() != limit {
 			t.Fatalf("round %d: blocked %t with %d unacknowledged of %d", round, st.Blocked, st.Unacked, in.Count())
 		}
+
 		k.Ack(c, in.From(0)[:limit/2]...)
 		in.Await(t, limit+limit/2)
 		c.Close()
 	}
+
 	k.Stop()
 	if n := strings.Count(log.String(), "a consumer has reached its limit of unacknowledged messages"); n != 1 {
 		t.Errorf("the limit was logged %d times, want once:\n%s", n, log.String())
@@ -194,20 +210,26 @@ func TestDispatchContinuesAfterConsumerChurn(t *testing.T) {
 						t.Error(err)
 						return
 					}
+
 					c.Flow(1 + rnd.IntN(20))
+
 					for range rnd.IntN(3) {
 						p.Publish(brokertest.Message("x"), func(edge.Receipt, error) {})
 					}
+
 					if got := in.All(); len(got) > 0 && rnd.IntN(2) == 0 {
 						c.Ack(brokertest.AckIDs(got[0].Entry.Position), false, nil)
 					}
+
 					if i == 0 {
 						k.Broker.RunMaintenance(0) // expires messages
 					}
+
 					c.Close()
 				}
 			})
 		}
+
 		clients.Wait()
 		k.Publish(p, "last")
 		stay := []*worker{{}, {}}
@@ -215,16 +237,19 @@ func TestDispatchContinuesAfterConsumerChurn(t *testing.T) {
 			w.Consumer, w.in = k.Subscribe(topic, brokertest.Subscription("s", edge.Shared))
 			w.Flow(10)
 		}
+
 		brokertest.Eventually(t, "the backlog is empty", func() bool {
 			for _, w := range stay {
 				w.work()
 			}
+
 			return topic.Stats().Subscriptions["s"].Backlog == 0
 		})
 		// From here on, only the message or its permit wakes the dispatcher.
 		for _, w := range stay {
 			w.Close()
 		}
+
 		c, in := k.Subscribe(topic, brokertest.Subscription("s", edge.Shared))
 		for n := range brokertest.Rounds(1000) {
 			published := brokertest.Send(p, brokertest.Message("x"))
@@ -242,6 +267,7 @@ func TestRedeliveryCountsArePerMessageAndDurable(t *testing.T) {
 	k := brokertest.New(t, nil)
 	counts := func(in *brokertest.Inbox, want map[string]uint32) {
 		t.Helper()
+
 		for _, d := range in.All()[in.Count()-4:] {
 			if d.Redelivered != want[string(d.Entry.Data)] {
 				t.Errorf("%s has redelivery count %d, want %d", d.Entry.Data, d.Redelivered, want[string(d.Entry.Data)])
@@ -255,6 +281,7 @@ func TestRedeliveryCountsArePerMessageAndDurable(t *testing.T) {
 	c.Flow(100)
 	in.Await(t, 4)
 	counts(in, nil)
+
 	for round := uint32(1); round <= 3; round++ {
 		c.Redeliver([]edge.Position{at[1]}, -1)
 		brokertest.Eventually(t, "the message is redelivered", func() bool {
@@ -276,6 +303,7 @@ func TestRedeliveryCountsArePerMessageAndDurable(t *testing.T) {
 			counts(in, map[string]uint32{"poison": round})
 		}
 	}
+
 	if got := in.Bodies(); !slices.Contains(got, "poison") {
 		t.Error(fmt.Sprint(got))
 	}
@@ -297,11 +325,13 @@ func TestUnackedLimitsApplyPerEntryAndRelease(t *testing.T) {
 				})...)
 				c, in := k.Subscribe(topic, brokertest.Subscription("s", kind))
 				c.Flow(10 * n)
+
 				for acked := range n {
 					brokertest.Eventually(t, "another entry is delivered", func() bool { return in.Count() > acked })
 					if held := in.Count() - acked; held > limit {
 						t.Fatalf("%d are unacknowledged after %d acks", held, acked)
 					}
+
 					k.Ack(c, in.From(acked)[0])
 				}
 			})
@@ -352,9 +382,11 @@ func TestKeyOrderHoldsWhenOwnerLeavesDuringRead(t *testing.T) {
 		topic := k.Topic("amid")
 		p, _ := k.Producer(topic, edge.ProducerOptions{})
 		var all []edge.Message
+
 		for i := range 40 {
 			all = append(all, withKeyHash(fmt.Sprint(i), uint16(1+i%2*60_000)))
 		}
+
 		a, inA := k.Subscribe(topic, brokertest.Subscription("s", edge.KeyShared))
 		a.Flow(5 + rnd.IntN(20))
 		k.PublishAll(p, all[:20]...)
@@ -366,6 +398,7 @@ func TestKeyOrderHoldsWhenOwnerLeavesDuringRead(t *testing.T) {
 			if reads.Add(1)-1 == at {
 				a.Close()
 			}
+
 			return nil
 		}
 		topic.ClearCache()
@@ -378,6 +411,7 @@ func TestKeyOrderHoldsWhenOwnerLeavesDuringRead(t *testing.T) {
 		for _, d := range inB.All() {
 			byKey[d.Entry.Meta.KeyHash] = append(byKey[d.Entry.Meta.KeyHash], string(d.Entry.Data))
 		}
+
 		for slot, got := range byKey {
 			var want []string
 			for i, m := range all {
@@ -385,10 +419,12 @@ func TestKeyOrderHoldsWhenOwnerLeavesDuringRead(t *testing.T) {
 					want = append(want, fmt.Sprint(i))
 				}
 			}
+
 			if !slices.Equal(got, want) {
 				t.Fatalf("seed %d, slot %d: %v", seed, slot, got)
 			}
 		}
+
 		k.Stop()
 	}
 }
@@ -404,6 +440,7 @@ func (r *scriptedReceiver) WritableBytes() int {
 	if r.full(r.calls.Add(1)) {
 		return 0
 	}
+
 	return 1 << 20
 }
 
@@ -423,6 +460,7 @@ func TestKeyOrderHoldsWhenConsumerBecomesWritable(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	c.Flow(10)
 	brokertest.Eventually(t, "both rounds are over", func() bool { return r.calls.Load() >= 8 })
 	c.Wake()
@@ -443,6 +481,7 @@ func TestUnwritableConsumerDoesNotBlockOthers(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	a.Flow(10)
 	cb.Flow(10)
 	first := []edge.Position{

@@ -25,6 +25,7 @@ func TestOrderedDeliveryAndRedeliveryOfUnacked(t *testing.T) {
 	if got := in.Await(t, 4); !slices.Equal(got, brokertest.Numbers(0, 4)) {
 		t.Fatalf("got %v", got)
 	}
+
 	c.Flow(100)
 	in.Await(t, 10)
 	k.Ack(c, at[0], at[1], at[2], at[5])
@@ -34,6 +35,7 @@ func TestOrderedDeliveryAndRedeliveryOfUnacked(t *testing.T) {
 	if got := in.Await(t, 6); !slices.Equal(got, []string{"3", "4", "6", "7", "8", "9"}) {
 		t.Fatalf("after reconnecting: got %v", got)
 	}
+
 	for _, d := range in.All() {
 		if d.Redelivered != 0 {
 			t.Errorf("%s has redelivery count %d after a reconnect, want 0", d.Entry.Data, d.Redelivered)
@@ -45,18 +47,21 @@ func TestPermitsAreCountedInMessages(t *testing.T) {
 	k := brokertest.New(t, nil)
 	topic := k.Topic("permits")
 	p, _ := k.Producer(topic, edge.ProducerOptions{})
+
 	for range 4 {
 		m := brokertest.Message("batch")
 		m.Meta.Messages = 10
 		m.Meta.Batch = true
 		brokertest.Recv(t, brokertest.Send(p, m))
 	}
+
 	c, in := k.Subscribe(topic, brokertest.Subscription("s", edge.Shared))
 	c.Flow(15)
 	in.Await(t, 2)
 	if got := c.Stats().Permits; got != -5 {
 		t.Fatalf("permits = %d, want -5", got)
 	}
+
 	c.Flow(5) // brings the permits to 0
 	c.Flow(1)
 	in.Await(t, 3)
@@ -81,9 +86,11 @@ func TestAckedBatchIndexesCostNoPermits(t *testing.T) {
 	if err := brokertest.Recv(t, done); err != nil {
 		t.Fatal(err)
 	}
+
 	if u := c.Stats().Unacked; u != 7 {
 		t.Fatalf("unacked = %d, want 7", u)
 	}
+
 	c.Redeliver([]edge.Position{at}, -1)
 	c.Flow(7)
 	in.Await(t, 2)
@@ -91,6 +98,7 @@ func TestAckedBatchIndexesCostNoPermits(t *testing.T) {
 	if d.Redelivered != 1 || !slices.Equal(d.AckSet, []uint64{0x3DC}) {
 		t.Fatalf("redelivered with count %d and ack set %x, want 1 and [3dc]", d.Redelivered, d.AckSet)
 	}
+
 	if got := c.Stats().Permits; got != 0 {
 		t.Fatalf("permits = %d, want 0", got)
 	}
@@ -106,6 +114,7 @@ func TestExclusiveRejectsSecondConsumer(t *testing.T) {
 	if !errors.As(err, &inUse) || inUse.Holder == nil || !errors.Is(err, edge.ErrConsumerBusy) {
 		t.Fatalf("second consumer: got %v, want ErrConsumerBusy with a holder", err)
 	}
+
 	_, err = topic.Subscribe(t.Context(), brokertest.Subscription("s", edge.Shared),
 		&brokertest.Inbox{}, &brokertest.Peer{})
 	if !errors.Is(err, edge.ErrTypeMismatch) {
@@ -133,6 +142,7 @@ func TestFailoverRedeliversUnackedToNextConsumer(t *testing.T) {
 	if got := inB.Await(t, 3); !slices.Equal(got, brokertest.Numbers(2, 3)) {
 		t.Fatalf("the second consumer got %v, want [2 3 4]", got)
 	}
+
 	if !slices.Equal(inA.Active, []bool{true}) || !slices.Equal(inB.Active, []bool{false, true}) {
 		t.Fatalf("active notifications: a got %v, b got %v; want [true] and [false true]", inA.Active, inB.Active)
 	}
@@ -151,6 +161,7 @@ func TestSharedRedeliversEntriesOfClosedConsumer(t *testing.T) {
 	if len(inA.All()) == 0 || len(inB.All()) == 0 {
 		t.Fatalf("the consumers got %d and %d messages, want some for each", len(inA.All()), len(inB.All()))
 	}
+
 	held := inA.Bodies()
 	before := len(inB.All())
 	a.Close()
@@ -158,6 +169,7 @@ func TestSharedRedeliversEntriesOfClosedConsumer(t *testing.T) {
 	if !slices.Equal(got, held) {
 		t.Fatalf("the closed consumer held %v, but the other got %v", held, got)
 	}
+
 	for _, d := range inB.All() {
 		if d.Redelivered != 0 {
 			t.Errorf("%s has redelivery count %d, want 0", d.Entry.Data, d.Redelivered)
@@ -178,15 +190,19 @@ func TestRedeliveryCountSurvivesUnload(t *testing.T) {
 	if d := in.All()[2]; string(d.Entry.Data) != "b" || d.Redelivered != 1 {
 		t.Fatalf("got %s with redelivery count %d, want b with 1", d.Entry.Data, d.Redelivered)
 	}
+
 	if n := c.Stats().Redelivered; n != 1 {
 		t.Errorf("the consumer counts %d redeliveries, want 1", n)
 	}
+
 	if err := k.Broker.Unload(t.Context(), topic.Name()); err != nil {
 		t.Fatal(err)
 	}
+
 	if !errors.Is(in.CloseErr(), edge.ErrUnloaded) {
 		t.Fatalf("consumer closed with %v, want ErrUnloaded", in.CloseErr())
 	}
+
 	topic = k.Topic("nack")
 	c, in = k.Subscribe(topic, brokertest.Subscription("s", edge.Shared))
 	c.Flow(100)
@@ -208,6 +224,7 @@ func TestUnackedLimitUnblocksAtHalf(t *testing.T) {
 	if st := c.Stats(); !st.Blocked || st.Unacked != 6 || len(in.All()) != 10 {
 		t.Fatalf("blocked %t, unacked %d, delivered %d; want true, 6, 10", st.Blocked, st.Unacked, len(in.All()))
 	}
+
 	k.Ack(c, at[4])
 	in.Await(t, 15)
 	if st := c.Stats(); st.Unacked != 10 {
@@ -229,9 +246,11 @@ func TestReturnKeepsRedeliveryCount(t *testing.T) {
 			if got := in.Await(t, 5)[3:]; !slices.Equal(got, []string{"1", "2"}) {
 				t.Fatalf("redelivered %v, want [1 2]", got)
 			}
+
 			if st := c.Stats(); st.Permits != 0 {
 				t.Fatalf("permits = %d, want 0", st.Permits)
 			}
+
 			if d := in.All()[4]; d.Redelivered != 0 {
 				t.Fatalf("redelivery count = %d, want 0", d.Redelivered)
 			}
@@ -249,12 +268,14 @@ func TestUnwritableConsumerPausesDispatchUntilWake(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	c.Flow(100)
 	in.Await(t, 2)
 	in.Mu.Lock()
 	if len(in.Got) != 2 {
 		t.Errorf("got %d deliveries, want 2", len(in.Got))
 	}
+
 	in.Writable = -1
 	in.Mu.Unlock()
 	c.Wake()
@@ -275,6 +296,7 @@ func TestDelayedEntryDoesNotBlockLaterEntries(t *testing.T) {
 	if got := in.Await(t, 1); got[0] != "now" {
 		t.Fatalf("got %v, want the immediate message first", got)
 	}
+
 	in.Await(t, 2)
 	if time.Now().UnixMilli() < due.UnixMilli() {
 		t.Fatal("the delayed message was delivered early")
@@ -293,6 +315,7 @@ func TestDelayRoundsUpToMillisecond(t *testing.T) {
 		due := time.Now().Add(time.Second + 900*time.Microsecond)
 		m.Meta.DeliverAt = due.UnixMilli()
 		brokertest.Recv(t, brokertest.Send(p, m))
+
 		for want, at := range []time.Time{due.Add(-time.Microsecond), due.Add(time.Millisecond)} {
 			time.Sleep(time.Until(at))
 			if synctest.Wait(); in.Count() != want {
@@ -324,10 +347,12 @@ func TestKeyOrderSurvivesConsumerChanges(t *testing.T) {
 	if n := len(inB.All()); n != 0 {
 		t.Fatalf("the new owner got %v while the previous owner has the key pending", inB.Bodies())
 	}
+
 	k.Ack(a, inA.All()[0].Entry.Position)
 	if got := inB.Await(t, 1); got[0] != "1b" {
 		t.Fatalf("after the ack: got %v, want [1b]", got)
 	}
+
 	b.Close()
 	if got := inA.Await(t, 4)[3]; got != "1b" {
 		t.Fatalf("after the close: got %s, want 1b", got)
@@ -342,11 +367,13 @@ func TestManyDelayedEntriesAreAllDelivered(t *testing.T) {
 		const n = 12_000 // more than are tracked individually
 		due := time.Now().Add(300 * time.Millisecond).UnixMilli()
 		var last <-chan brokertest.PublishResult
+
 		for i := range n {
 			m := brokertest.Message("x")
 			m.Meta.DeliverAt = due + int64(i%50)
 			last = brokertest.Send(p, m)
 		}
+
 		brokertest.Recv(t, last)
 		c, in := k.Subscribe(topic, brokertest.Subscription("s", edge.Shared))
 		c.Flow(2 * n)
@@ -359,6 +386,7 @@ func TestManyDelayedEntriesAreAllDelivered(t *testing.T) {
 
 func TestDelayedEntriesBeyondTrackerLimitAreDelivered(t *testing.T) {
 	t.Parallel()
+
 	for _, kind := range []edge.SubscriptionType{edge.Shared, edge.KeyShared} {
 		for _, apart := range []int64{0, 1} {
 			t.Run(fmt.Sprint(kind, " ", apart, " ms apart"), func(t *testing.T) {
@@ -407,6 +435,7 @@ func TestChunkAwaitingItsConsumerDoesNotBlockOthers(t *testing.T) {
 		if got := inB.Await(t, 2); !slices.Equal(got, []string{"x", "y"}) {
 			t.Fatalf("the other consumer got %v, want [x y]", got)
 		}
+
 		return k, a, b, inA, inB
 	}
 	t.Run("owner grants a permit", func(t *testing.T) {
@@ -450,6 +479,7 @@ func TestRoundRobinCountsMessages(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	var reads atomic.Int32
 	gate := make(chan struct{})
 	read := func([]edge.Range) error { reads.Add(1); <-gate; return nil }
@@ -488,6 +518,7 @@ func TestUnackedLimitOfOneUnblocks(t *testing.T) {
 	k.Publish(p, brokertest.Numbers(0, 3)...)
 	c, in := k.Subscribe(topic, brokertest.Subscription("s", edge.Shared))
 	c.Flow(1)
+
 	for n := range 3 {
 		in.Await(t, n+1)
 		k.Ack(c, in.From(n)...)

@@ -16,14 +16,17 @@ func absoluteRate(r *catalog.DispatchRate, published *counters, now time.Time) *
 	if !r.Relative {
 		return r
 	}
+
 	in := published.rates(now)
 	sum := *r
 	if r.Messages > 0 {
 		sum.Messages += int64(in[0]) * r.Period
 	}
+
 	if r.Bytes > 0 {
 		sum.Bytes += int64(in[1]) * r.Period
 	}
+
 	return &sum
 }
 
@@ -36,6 +39,7 @@ func (l *readLoop) limitRateLocked(bounds *dispatch.Bounds, p *plannedRead) bool
 	if (!policies.DispatchRate.Enabled() && !own.Enabled()) || s.isForFrontEnd() {
 		return true
 	}
+
 	for _, limit := range []struct {
 		rate    *catalog.DispatchRate
 		limiter *ratelimit.DispatchLimiter
@@ -43,6 +47,7 @@ func (l *readLoop) limitRateLocked(bounds *dispatch.Bounds, p *plannedRead) bool
 		if !limit.rate.Enabled() {
 			continue
 		}
+
 		n, until := limit.limiter.Available(absoluteRate(limit.rate, &s.topic.counts, bounds.Now), bounds.Now)
 		if n == 0 {
 			s.pauses.reason = edge.PausedDispatchRate
@@ -50,8 +55,10 @@ func (l *readLoop) limitRateLocked(bounds *dispatch.Bounds, p *plannedRead) bool
 			p.WakeAt = until
 			return false
 		}
+
 		p.MaxEntries = min(p.MaxEntries, bounds.EntriesFor(int(min(n, dispatch.MaxReadEntries))))
 	}
+
 	return true
 }
 
@@ -60,6 +67,7 @@ func (l *readLoop) dispatchRate(policies *catalog.Policies) *catalog.DispatchRat
 	if policies.ReplicatorRate != nil && l.sub.topic.systemSubscription(l.sub.name).TrackGaps {
 		return policies.ReplicatorRate
 	}
+
 	return policies.SubscriptionRate
 }
 
@@ -69,6 +77,7 @@ func (l *readLoop) consumeRateLocked(messages, bytes int) {
 	if policies.DispatchRate.Enabled() && !l.sub.isForFrontEnd() {
 		l.sub.topic.dispatchLimiter.Consume(int64(messages), int64(bytes))
 	}
+
 	if l.dispatchRate(policies).Enabled() {
 		l.dispatchLimiter.Consume(int64(messages), int64(bytes))
 	}
@@ -80,11 +89,14 @@ func (ss *SubscriptionSet) checkSubscribeRate(o *edge.SubscribeOptions, peer edg
 	if rate == nil || rate.Times <= 0 || ss.topic.IsProtected(o.Name) {
 		return nil
 	}
+
 	host, _, _ := net.SplitHostPort(peer.Address())
 	ss.topic.mu.Lock()
 	defer ss.topic.mu.Unlock()
+
 	if !ss.subscribeLimiter.Allow(rate, host+"\n"+o.Name+"\n"+o.Consumer, time.Now()) {
 		return fmt.Errorf("%w: Subscribe limited by subscribe rate limit per consumer", edge.ErrNotAllowed)
 	}
+
 	return nil
 }

@@ -18,6 +18,7 @@ func TestRelativeDispatchRateAddsPublishRate(t *testing.T) {
 	if got := *absoluteRate(r, &published, now); got != *r {
 		t.Errorf("absolute rate: got %+v, want it unchanged", got)
 	}
+
 	r.Relative = true
 	if got := absoluteRate(r, &published, now); got.Messages != 205 || got.Bytes != 3000 {
 		t.Errorf("relative rate: got %+v, want 205 messages and 3000 bytes", got)

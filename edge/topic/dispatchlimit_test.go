@@ -24,13 +24,16 @@ func TestDispatchRateLimit(t *testing.T) {
 		c, in := k.Subscribe(topic, brokertest.Subscription("s", edge.Shared))
 		c.Flow(100)
 		synctest.Wait()
+
 		for _, want := range []int{5, 8, 13, 16} {
 			if n := in.Count(); n != want {
 				t.Fatalf("got %d deliveries, want %d", n, want)
 			}
+
 			time.Sleep(time.Second)
 			synctest.Wait()
 		}
+
 		k.SetPolicies(brokertest.DefaultNamespace, func(p *catalog.Policies) {
 			p.DispatchRate = nil
 			p.SubscriptionRate = nil
@@ -39,6 +42,7 @@ func TestDispatchRateLimit(t *testing.T) {
 		if n := in.Count(); n != 20 {
 			t.Errorf("got %d deliveries without a rate limit, want 20", n)
 		}
+
 		k.Stop()
 	})
 }

@@ -163,7 +163,9 @@ func NewEnv(cfg Config, services Services) *Env {
 	if cfg.RelativeDelays {
 		env.arrival = services.Clock.ReceivedAt
 	}
+
 	env.throttleQuota.limiter = limiter
+
 	return env
 }
 

@@ -23,6 +23,7 @@ func (ss *SubscriptionSet) Expire(ctx context.Context, name string, seconds int6
 	if err != nil {
 		return err
 	}
+
 	mark, backlog, connected := s.progress()
 	ledgers := ss.topic.log.Ledgers()
 	upTo := edge.Position{}
@@ -31,6 +32,7 @@ func (ss *SubscriptionSet) Expire(ctx context.Context, name string, seconds int6
 		now := ss.topic.env.Clock.Snapshot()
 		upTo, found = ss.topic.retention.lastOlderThan(ledgers, mark, &now, min(seconds, math.MaxInt64/1000)*1000)
 	}
+
 	return s.expireUpTo(ctx, upTo, found, backlog, connected)
 }
 
@@ -41,10 +43,12 @@ func (ss *SubscriptionSet) ExpireUpTo(ctx context.Context, name string, p edge.P
 	if err != nil {
 		return err
 	}
+
 	mark, backlog, connected := s.progress()
 	if ss.topic.log.Ledgers().End().Less(p) {
 		backlog = 0
 	}
+
 	return s.expireUpTo(ctx, p, mark.Less(p), backlog, connected)
 }
 
@@ -53,6 +57,7 @@ func (ss *SubscriptionSet) ExpireUpTo(ctx context.Context, name string, p edge.P
 func (s *Subscription) progress() (mark edge.Position, backlog int64, connected bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	return s.cursor.MarkDelete(), s.cursor.Backlog(s.topic.log.Ledgers()), len(s.consumers) > 0
 }
 
@@ -66,11 +71,13 @@ func (s *Subscription) expireUpTo(
 	case !found:
 		return nil
 	}
+
 	n, err := s.skipUpTo(ctx, p)
 	if n > 0 {
 		s.expired.Add(n)
 		s.lastExpired.Store(s.topic.env.cfg.Clock().UnixMilli())
 	}
+
 	return err
 }
 
@@ -80,11 +87,14 @@ func (ss *SubscriptionSet) Skip(ctx context.Context, name string, n int) error {
 	if err != nil || n < 1 {
 		return err
 	}
+
 	p, ok := s.unackedAt(n)
 	if !ok {
 		p = edge.Latest
 	}
+
 	_, err = s.skipUpTo(ctx, p)
+
 	return err
 }
 
@@ -94,7 +104,9 @@ func (ss *SubscriptionSet) SkipAll(ctx context.Context, name string) error {
 	if err != nil {
 		return err
 	}
+
 	_, err = s.skipUpTo(ctx, edge.Latest)
+
 	return err
 }
 
@@ -114,6 +126,7 @@ func (re *Retention) ApplyTTL() {
 	if ttl == nil || *ttl <= 0 || !re.topic.name.IsPersistent() {
 		return
 	}
+
 	ledgers := re.topic.log.Ledgers()
 	now := re.topic.env.Clock.Snapshot()
 	subs := slices.DeleteFunc(re.expirable(), func(s *Subscription) bool {
@@ -123,6 +136,7 @@ func (re *Retention) ApplyTTL() {
 	if !ok {
 		return
 	}
+
 	for _, s := range subs {
 		if n := s.drop(upTo, edge.DropAge, nil); n > 0 {
 			s.expired.Add(n)
@@ -139,18 +153,22 @@ func (re *Retention) lastOlderThan(
 	if after == ledgers.End() {
 		return edge.Position{}, false
 	}
+
 	err := re.topic.log.Scan(edge.Range{First: after.Next(), Last: ledgers.End()},
 		func(p edge.Position, meta edge.EntryMetadata) bool {
 			if now.Age(&meta) <= ms {
 				return false
 			}
+
 			last = p
 			ok = true
+
 			return true
 		})
 	if err != nil {
 		re.topic.env.cfg.Logger.Warn("failed to read the backlog age", "topic", re.topic.name.String(), "err", err)
 		return edge.Position{}, false
 	}
+
 	return last, ok
 }

@@ -29,6 +29,7 @@ func TestMessagesExpire(t *testing.T) {
 	if n := topic.Stats().Subscriptions["s"].Backlog; n != 4 {
 		t.Fatalf("backlog after exactly one minute = %d, want 4", n)
 	}
+
 	now.Advance(time.Second)
 	k.Broker.RunMaintenance(0)
 	st := topic.Stats()
@@ -37,6 +38,7 @@ func TestMessagesExpire(t *testing.T) {
 			t.Errorf("%s: backlog = %d, expired = %d; want 1 and 3", name, sub.Backlog, sub.Expired)
 		}
 	}
+
 	c.Flow(10)
 	if got := in.Await(t, 2); !slices.Equal(got[1:], []string{"0"}) {
 		t.Errorf("after expiry: got %q, want [0 0]", got)

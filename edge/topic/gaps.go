@@ -15,20 +15,25 @@ import (
 // drop requests a commit and done runs after it. It may read from the store.
 func (s *Subscription) drop(upTo edge.Position, reason edge.DropReason, done func(error)) (dropped int64) {
 	defer s.wake() // the dropped entries may have blocked dispatch
+
 	ledgers := s.topic.log.Ledgers()
 	upTo = edge.Min(upTo, ledgers.End())
 	if end := s.end.Load(); end != nil {
 		upTo = edge.Min(upTo, *end)
 	}
+
 	gap, hasGap := s.gaps.gapUpTo(ledgers, upTo)
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	if s.closed != nil {
 		if done != nil {
 			done(s.closed)
 		}
+
 		return 0
 	}
+
 	before := s.cursor.Backlog(ledgers)
 	mark := s.cursor.MarkDelete()
 	if s.cursor.AckCumulative(ledgers, upTo, nil) {
@@ -42,7 +47,9 @@ func (s *Subscription) drop(upTo edge.Position, reason edge.DropReason, done fun
 	} else if done == nil {
 		return 0
 	}
+
 	s.cursorChangedLocked(done)
+
 	return dropped
 }
 
@@ -76,16 +83,19 @@ func (s *Subscription) forwardedOfFirst(ctx context.Context, ledgers edge.Ledger
 	if !ok || forwarded == 0 {
 		return 0
 	}
+
 	if ledger := ledgers.At(ledgers.Search(first.Ledger)); ledger.Messages == ledger.Entries() {
 		return 0
 	}
 
 	ctx, cancel := context.WithTimeout(ctx, indexReadTimeout)
 	defer cancel()
+
 	e := s.sampleFirst(ctx, first)
 	if e == nil || forwarded < e.index || forwarded >= e.index+uint64(e.messages) {
 		return 0
 	}
+
 	return int64(forwarded - e.index)
 }
 
@@ -101,6 +111,7 @@ func (t *Topic) messagesAfter(ledgers edge.LedgerList, p edge.Position) int64 {
 		first, _ := t.messageIndexes(ledgers, next)
 		index = int64(first)
 	}
+
 	return ledgers.MessagesAfter(p, index)
 }
 
@@ -120,6 +131,7 @@ func (ss *SubscriptionSet) RecordDrop(ctx context.Context, name string, e *edge.
 
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	if s.closed == nil {
 		s.cursor.Gaps.Add(edge.Gap{
 			First:  e.Index,
@@ -129,6 +141,7 @@ func (ss *SubscriptionSet) RecordDrop(ctx context.Context, name string, e *edge.
 		})
 		s.cursorChangedLocked(nil)
 	}
+
 	return s.closed
 }
 
@@ -149,6 +162,7 @@ func (gt *gapTracker) gapUpTo(ledgers edge.LedgerList, upTo edge.Position) (gap 
 	if !s.topic.systemSubscription(s.name).TrackGaps {
 		return gap, false
 	}
+
 	s.mu.Lock()
 	first, ok := s.cursor.FirstUnacked(ledgers)
 	s.mu.Unlock()
@@ -156,8 +170,10 @@ func (gt *gapTracker) gapUpTo(ledgers edge.LedgerList, upTo edge.Position) (gap 
 	if !ok || last.Less(first) {
 		return gap, false
 	}
+
 	gap.First, _ = s.topic.messageIndexes(ledgers, first)
 	_, gap.Last = s.topic.messageIndexes(ledgers, last)
+
 	return gap, true
 }
 
@@ -168,12 +184,15 @@ func (gt *gapTracker) prepareSeek(ledgers edge.LedgerList, next edge.Position) f
 	if !s.topic.systemSubscription(s.name).TrackGaps {
 		return func(*cursor.Cursor) {}
 	}
+
 	end := uint64(ledgers.MessagesUpTo(ledgers.End()))
 	index := func(p edge.Position, ok bool) uint64 {
 		if !ok {
 			return end
 		}
+
 		first, _ := s.topic.messageIndexes(ledgers, p)
+
 		return first
 	}
 	s.mu.Lock()
@@ -182,11 +201,13 @@ func (gt *gapTracker) prepareSeek(ledgers edge.LedgerList, next edge.Position) f
 	s.mu.Unlock()
 	from := index(was, found)
 	to := index(ledgers.AtOrAfter(next))
+
 	return func(c *cursor.Cursor) {
 		if to <= from {
 			c.Gaps.Rewind(to)
 			return
 		}
+
 		c.Gaps.Add(edge.Gap{
 			First:  from,
 			Last:   to - 1,
@@ -203,6 +224,7 @@ func (gt *gapTracker) addUnreadableLocked(bounds *dispatch.Bounds, result *edge.
 	if !s.topic.systemSubscription(s.name).TrackGaps {
 		return
 	}
+
 	for _, r := range result.Damaged {
 		before := r.First.Before()
 		from := uint64(bounds.Ledgers.MessagesUpTo(before))
@@ -210,14 +232,17 @@ func (gt *gapTracker) addUnreadableLocked(bounds *dispatch.Bounds, result *edge.
 		if d, ok := s.dispatcher.(*dispatch.SingleActive); ok && d.DeliveredEnd() > 0 {
 			from = d.DeliveredEnd()
 		}
+
 		for i := range result.Entries {
 			e := &result.Entries[i]
 			if r.Last.Less(e.Position) {
 				to = e.Index
 				break
 			}
+
 			from = e.LastIndex() + 1
 		}
+
 		if from < to {
 			s.cursor.Gaps.Add(edge.Gap{
 				First:  from,
@@ -237,10 +262,13 @@ const indexReadTimeout = 5 * time.Second
 func (t *Topic) messageIndexes(ledgers edge.LedgerList, p edge.Position) (first, last uint64) {
 	ctx, cancel := context.WithTimeout(t.env.ctx, indexReadTimeout)
 	defer cancel()
+
 	if e, err := t.Entry(ctx, p); err == nil {
 		return e.Index, e.LastIndex()
 	}
+
 	first = uint64(ledgers.MessagesUpTo(p.Before()))
+
 	return first, max(first+1, uint64(ledgers.MessagesUpTo(p))) - 1
 }
 
@@ -251,6 +279,7 @@ func (gt *gapTracker) addLocked(gap edge.Gap) {
 		s.cursor.Gaps.AddInFlight(gap, d.DeliveredEnd(), gt.forwarded)
 		return
 	}
+
 	s.cursor.Gaps.Add(gap)
 }
 
@@ -258,6 +287,7 @@ func (gt *gapTracker) addLocked(gap edge.Gap) {
 func (c *Consumer) HasGaps() bool {
 	c.sub.mu.Lock()
 	defer c.sub.mu.Unlock()
+
 	return len(c.sub.cursor.Gaps) > 0
 }
 
@@ -266,6 +296,7 @@ func (c *Consumer) HasGaps() bool {
 func (c *Consumer) Gaps() []edge.Gap {
 	c.sub.mu.Lock()
 	defer c.sub.mu.Unlock()
+
 	return c.sub.cursor.Gaps.Report()
 }
 
@@ -274,6 +305,7 @@ func (c *Consumer) AckGap(gap edge.Gap, done func(error)) {
 	s := c.sub
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	s.cursor.Gaps.Remove(gap)
 	s.gaps.reported[gap.Reason] += gap.Messages()
 	s.cursorChangedLocked(done)

@@ -17,6 +17,7 @@ func comparableGaps(list []edge.Gap) (all []edge.Gap) {
 	for _, g := range list {
 		all = append(all, edge.Gap{First: g.First, Last: g.Last, Reason: g.Reason, UnsureEnd: g.UnsureEnd})
 	}
+
 	return all
 }
 
@@ -60,6 +61,7 @@ func TestDroppedEntriesRecordGaps(t *testing.T) {
 	if st.Gaps != 1 || st.Missing[edge.DropFull] != 3*(20-st.Backlog)-6 {
 		t.Errorf("%d gaps, missing %v", st.Gaps, st.Missing)
 	}
+
 	last := uint64(3*(20-st.Backlog) - 1)
 	c.SaveAttachment(nil, 3, &at[0], nil)
 	wantGaps(k, c)
@@ -70,6 +72,7 @@ func TestDroppedEntriesRecordGaps(t *testing.T) {
 	if err := topic.Subscriptions().Skip(t.Context(), "up", 2); err != nil {
 		t.Fatal(err)
 	}
+
 	skipped := edge.Gap{First: last + 1, Last: last + 6, Reason: edge.DropSkip}
 	now.Advance(time.Hour)
 	k.SetPolicies(topic.Name().String(), func(p *catalog.Policies) { p.TTL = new(int64(60)) })
@@ -86,6 +89,7 @@ func TestDroppedEntriesRecordGaps(t *testing.T) {
 	if err := brokertest.Recv(t, done); err != nil {
 		t.Fatal(err)
 	}
+
 	k.Restart(brokertest.WithGapTracking)
 	topic = k.Topic("gaps")
 	c, _ = k.Subscribe(topic, brokertest.Subscription("up", edge.Exclusive))
@@ -108,6 +112,7 @@ func TestGapIncludesUnconfirmedInFlightEntries(t *testing.T) {
 	if err := topic.Subscriptions().Skip(t.Context(), "up", 8); err != nil {
 		t.Fatal(err)
 	}
+
 	c.SaveAttachment(nil, 2, &at[1], nil)
 	wantGaps(k, c)
 	want := edge.Gap{First: 2, Last: 7, Reason: edge.DropSkip, UnsureEnd: 5} // three were in flight
@@ -130,6 +135,7 @@ func TestSeekRecordsAndRemovesGaps(t *testing.T) {
 		if err := topic.Subscriptions().Reset(t.Context(), "up", edge.SeekTarget{Position: to}); err != nil {
 			t.Fatal(err)
 		}
+
 		c, _ = k.Subscribe(topic, brokertest.Subscription("up", edge.Exclusive))
 		wantGaps(k, c, want...)
 	}
@@ -151,6 +157,7 @@ func TestDamagedEntriesRecordGaps(t *testing.T) {
 	for _, i := range []int{0, 4, 5, 9} {
 		k.Store.Damage(topic.Name(), at[i])
 	}
+
 	topic.ClearCache()
 	c, in := k.Subscribe(topic, brokertest.Subscription("up", edge.Exclusive))
 	c.Flow(100)

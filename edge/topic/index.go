@@ -51,10 +51,13 @@ func (t *Topic) Index() *Index {
 	if x := t.index.Load(); x != nil {
 		return x
 	}
+
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	t.index.CompareAndSwap(nil, &Index{topic: t})
 	t.chargeLocked()
+
 	return t.index.Load()
 }
 
@@ -72,6 +75,7 @@ func (x *Index) Bounds(ctx context.Context) (IndexBounds, error) {
 	if err != nil {
 		return IndexBounds{}, err
 	}
+
 	return IndexBounds{First: firstIndex(ledgers), Readable: readable, Stored: endIndex(ledgers.Open)}, nil
 }
 
@@ -89,20 +93,25 @@ func (x *Index) after(ctx context.Context, ledgers edge.LedgerList, p edge.Posit
 	if err := x.topic.closedErr(); err != nil {
 		return 0, err
 	}
+
 	next, ok := ledgers.After(p)
 	if !ok {
 		return endIndex(ledgers.Open), nil
 	}
+
 	ledger := ledgers.At(ledgers.Search(next.Ledger))
 	lo, hi := x.bracket(ledger, func(b boundary) bool { return !next.Less(b.position) })
 	if lo.position == next || unbatched(lo, hi) {
 		return lo.index + uint64(next.Entry-lo.position.Entry), nil
 	}
+
 	start, _, found, err := x.probe(ctx, ledgers, edge.Range{First: next, Last: hi.position.Before()})
 	if !found {
 		return hi.index, err
 	}
+
 	x.remember(start)
+
 	return start.index, nil
 }
 
@@ -117,17 +126,20 @@ func (x *Index) position(ctx context.Context, ledgers edge.LedgerList, index uin
 	if err := x.topic.closedErr(); err != nil {
 		return edge.Position{}, err
 	}
+
 	index = max(index, firstIndex(ledgers))
 	i := sort.Search(ledgers.Len(), func(i int) bool { return endIndex(ledgers.At(i)) > index })
 	if i == ledgers.Len() {
 		return ledgers.End().Next(), nil
 	}
+
 	lo, hi := x.bracket(ledgers.At(i), func(b boundary) bool { return b.index <= index })
 	for step := 0; ; step++ {
 		entries := hi.position.Entry - lo.position.Entry
 		if entries <= 1 || index <= lo.index {
 			return lo.position, nil
 		}
+
 		guess := lo.position
 		switch {
 		case unbatched(lo, hi):
@@ -138,6 +150,7 @@ func (x *Index) position(ctx context.Context, ledgers edge.LedgerList, index uin
 		default:
 			guess.Entry += entries / 2
 		}
+
 		start, end, found, err := x.probe(ctx, ledgers, edge.Range{First: guess, Last: hi.position.Before()})
 		switch {
 		case err != nil:
@@ -167,6 +180,7 @@ func (x *Index) bracket(l edge.LedgerInfo, below func(boundary) bool) (lo, hi bo
 	hi = boundary{l.End().Next(), endIndex(l)}
 	x.mu.Lock()
 	defer x.mu.Unlock()
+
 	for _, b := range &x.hints {
 		switch {
 		case !lo.position.Less(b.position) || !b.position.Less(hi.position):
@@ -176,12 +190,14 @@ func (x *Index) bracket(l edge.LedgerInfo, below func(boundary) bool) (lo, hi bo
 			hi = b
 		}
 	}
+
 	return lo, hi
 }
 
 func (x *Index) remember(boundaries ...boundary) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
+
 	for _, b := range boundaries {
 		if !slices.Contains(x.hints[:], b) {
 			x.hints[x.nextHint] = b
@@ -200,10 +216,13 @@ func (x *Index) probe(
 ) (start, end boundary, found bool, err error) {
 	result, lease, err := x.fetch(ctx, ledgers, want, 1)
 	defer lease.Release()
+
 	if len(result.Entries) == 0 {
 		return start, end, false, err
 	}
+
 	start, end = boundariesOf(&result.Entries[0])
+
 	return start, end, true, nil
 }
 
@@ -218,20 +237,24 @@ func (x *Index) fetch(
 		if err != nil {
 			return edge.ReadResult{}, lease, err
 		}
+
 		return edge.ReadResult{Entries: entries}, lease, nil
 	}
+
 	result, lease, err := t.env.read(ctx, nil,
 		t.estimateRead(ctx, ledgers, ranges, maxEntries), func() (edge.ReadResult, error) {
 			result, err := t.log.Read(ranges, maxEntries, dispatch.MaxReadBytes)
 			if err != nil {
 				err = fmt.Errorf("%w: read %v of topic %s: %w", edge.ErrStorage, want.First, t.name, err)
 			}
+
 			return result, err
 		})
 	if closed := t.closedErr(); closed != nil { // a closed log reports its entries as lost
 		lease.Release()
 		return edge.ReadResult{}, memory.Lease{}, closed
 	}
+
 	return result, lease, err
 }
 
@@ -248,27 +271,33 @@ func (x *Index) Read(ctx context.Context, from, to uint64, visit func(*edge.Entr
 	if err != nil {
 		return err
 	}
+
 	var start, end boundary // they enclose the last entry that was read
 	defer func() { x.remember(start, end) }()
+
 	for more := from < to; more; {
 		p, ok := ledgers.AtOrAfter(next)
 		if !ok {
 			break
 		}
+
 		ledger := ledgers.At(ledgers.Search(p.Ledger))
 		if uint64(ledger.MessagesBefore) >= to {
 			break
 		}
+
 		result, lease, err := x.fetch(ctx, ledgers, edge.Range{First: p, Last: ledger.End()},
 			int(min(to-from, dispatch.MaxReadEntries)))
 		if err == nil && max(from, end.index) < firstIndex(t.log.Ledgers()) {
 			err = fmt.Errorf("%w: message %d of topic %s has been trimmed",
 				edge.ErrMessageNotFound, max(from, end.index), t.name)
 		}
+
 		if err != nil {
 			lease.Release()
 			return err
 		}
+
 		for i := 0; more && i < len(result.Entries); i++ {
 			e := &result.Entries[i]
 			p = e.Position.Next()
@@ -277,16 +306,20 @@ func (x *Index) Read(ctx context.Context, from, to uint64, visit func(*edge.Entr
 				(e.Meta.InTxn && t.IsAborted(e.Position, &e.Meta))
 			more = (skip || visit(e)) && end.index < to
 		}
+
 		lease.Release()
 		if len(result.Entries) == 0 {
 			next = ledger.End().Next()
 			if n := len(result.Lost); n > 0 {
 				next = edge.Max(p, result.Lost[n-1].Last).Next()
 			}
+
 			continue
 		}
+
 		next = p
 	}
+
 	return nil
 }
 
@@ -300,6 +333,7 @@ func (x *Index) EstimateBytes(from, to uint64) (bytes int64) {
 			bytes += int64(float64(l.Bytes) * float64(end-first) / float64(l.Messages))
 		}
 	}
+
 	return bytes
 }
 
@@ -308,6 +342,7 @@ func (x *Index) EstimateBytes(from, to uint64) (bytes int64) {
 func (x *Index) NoteGap(from, to uint64) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
+
 	x.gapFrom = from
 	x.gapTo = to
 }
@@ -316,9 +351,11 @@ func (x *Index) NoteGap(from, to uint64) {
 func (x *Index) PassGap(index uint64) uint64 {
 	x.mu.Lock()
 	defer x.mu.Unlock()
+
 	if index < x.gapFrom {
 		return index
 	}
+
 	return max(index, x.gapTo)
 }
 
@@ -345,15 +382,20 @@ func (x *Index) Watch(c chan<- struct{}, owner *memory.Owner) error {
 	if err := t.admitClient(owner, 0, "a reader"); err != nil {
 		return err
 	}
+
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	if t.closed != nil {
 		return t.closed
 	}
+
 	x.mu.Lock()
 	defer x.mu.Unlock()
+
 	x.watchers = append(x.watchers, indexWatcher{c, t.account.AddUser(owner)})
 	x.tailing.Store(true)
+
 	return nil
 }
 
@@ -362,10 +404,12 @@ func (x *Index) Unwatch(c chan<- struct{}) {
 	x.topic.markUsed()
 	x.mu.Lock()
 	defer x.mu.Unlock()
+
 	if i := slices.IndexFunc(x.watchers, func(w indexWatcher) bool { return w.wake == c }); i >= 0 {
 		x.watchers[i].user.Remove()
 		x.watchers = slices.Delete(x.watchers, i, i+1)
 	}
+
 	if len(x.watchers) == 0 {
 		x.watchers = nil
 	}
@@ -378,8 +422,10 @@ func (x *Index) notify() {
 	if x == nil {
 		return
 	}
+
 	x.mu.Lock()
 	defer x.mu.Unlock()
+
 	for _, w := range x.watchers {
 		async.Signal(w.wake)
 	}
@@ -389,8 +435,10 @@ func (x *Index) isWatched() bool {
 	if x == nil {
 		return false
 	}
+
 	x.mu.Lock()
 	defer x.mu.Unlock()
+
 	return len(x.watchers) > 0
 }
 
@@ -401,8 +449,10 @@ func (x *Index) maintain() {
 	if x == nil {
 		return
 	}
+
 	x.mu.Lock()
 	defer x.mu.Unlock()
+
 	x.tailing.Store(len(x.watchers) > 0)
 }
 
@@ -410,5 +460,6 @@ func (x *Index) maintain() {
 func (t *Topic) closedErr() error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	return t.closed
 }

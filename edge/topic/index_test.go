@@ -22,6 +22,7 @@ func indexBounds(k *brokertest.Kit, t *topic.Topic) topic.IndexBounds {
 	if err != nil {
 		k.Fatal(err)
 	}
+
 	return b
 }
 
@@ -35,6 +36,7 @@ func readIndex(k *brokertest.Kit, t *topic.Topic, from uint64) (bodies []string,
 	if err != nil {
 		k.Fatal(err)
 	}
+
 	return bodies, k.Store.Stats().Damage.Entries
 }
 
@@ -43,6 +45,7 @@ func publishBatches(k *brokertest.Kit, t *topic.Topic, sizes ...int32) (receipts
 	k.Helper()
 	p, _ := k.Producer(t, edge.ProducerOptions{})
 	defer p.Close(nil)
+
 	var results []<-chan brokertest.PublishResult
 	for i, body := range brokertest.Numbers(0, len(sizes)) {
 		m := brokertest.Message(body)
@@ -50,13 +53,16 @@ func publishBatches(k *brokertest.Kit, t *topic.Topic, sizes ...int32) (receipts
 		m.Meta.Batch = true
 		results = append(results, brokertest.Send(p, m))
 	}
+
 	for _, ch := range results {
 		r := brokertest.Recv(k.T, ch)
 		if r.Err != nil {
 			k.Fatal(r.Err)
 		}
+
 		receipts = append(receipts, r.Receipt)
 	}
+
 	return receipts
 }
 
@@ -66,6 +72,7 @@ func unevenSizes(n int) []int32 {
 	for i := range sizes {
 		sizes[i] = 1 << random.IntN(9)
 	}
+
 	return sizes
 }
 
@@ -91,19 +98,23 @@ func TestIndexesAndPositionsCorrespond(t *testing.T) {
 				if p, err := x.Position(t.Context(), index); p != r.Position || err != nil || reads.Load() > 22 {
 					t.Fatalf("Position(%d) = %v, %v after %d reads, want %v", index, p, err, reads.Load(), r.Position)
 				}
+
 				r = receipts[n-1-i]
 				if index, err := x.After(t.Context(), r.Position.Before()); index != r.Index || err != nil {
 					t.Fatalf("After(%v) = %d, %v, want %d", r.Position.Before(), index, err, r.Index)
 				}
 			}
+
 			last := receipts[n-1]
 			end := last.Index + uint64(sizes[n-1])
 			if p, _ := x.Position(t.Context(), end); p != last.Position.Next() {
 				t.Errorf("Position of the end = %v, want %v", p, last.Position.Next())
 			}
+
 			if got, want := indexBounds(k, k.Topic("t")), (topic.IndexBounds{Readable: end, Stored: end}); got != want {
 				t.Errorf("bounds = %+v, want %+v", got, want)
 			}
+
 			got, _ := readIndex(k, k.Topic("t"), receipts[8].Index-1)
 			if !slices.Equal(got, brokertest.Numbers(7, n-7)) {
 				t.Errorf("read %d entries from the end of entry 7, want the %d from that entry on", len(got), n-7)
@@ -118,6 +129,7 @@ func TestSequentialIndexReadsNeedNoSearch(t *testing.T) {
 	publishBatches(k, tp, unevenSizes(50)...)
 	reads := countReads(k)
 	end := indexBounds(k, tp).Readable
+
 	for next := uint64(0); next < end; {
 		err := tp.Index().Read(t.Context(), next, end, func(e *edge.Entry) bool {
 			next = e.LastIndex() + 1
@@ -127,6 +139,7 @@ func TestSequentialIndexReadsNeedNoSearch(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	if reads.Load() != 50 {
 		t.Errorf("50 entries took %d reads, want one each", reads.Load())
 	}
@@ -141,6 +154,7 @@ func TestWatchedTopicsSignalAndCacheNewEntries(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	reads := countReads(k)
 	for _, tp := range topics {
 		publishBatches(k, tp, 3)
@@ -149,9 +163,11 @@ func TestWatchedTopicsSignalAndCacheNewEntries(t *testing.T) {
 			t.Fatalf("read %q with %d reads of the store, want the entry from the cache", got, reads.Load())
 		}
 	}
+
 	if err := k.Broker.Delete(t.Context(), k.TopicName("a"), false); err != nil {
 		t.Fatal(err)
 	}
+
 	brokertest.Recv(t, wake)
 	if _, err := topics[0].Index().Bounds(t.Context()); !errors.Is(err, edge.ErrUnloaded) {
 		t.Errorf("Bounds of a deleted topic: %v, want ErrUnloaded", err)
@@ -171,18 +187,23 @@ func TestIndexReadStopsAtOpenTransactionsAndSkipsAbortedOnes(t *testing.T) {
 	if got, want := indexBounds(k, tp), (topic.IndexBounds{Readable: 7, Stored: 9}); got != want {
 		t.Fatalf("bounds = %+v, want %+v", got, want)
 	}
+
 	if got, _ := readIndex(k, tp, 0); !slices.Equal(got, []string{"0", "1"}) {
 		t.Fatalf("read %q while the transactions are open", got)
 	}
+
 	wake := make(chan struct{}, 1)
 	if err := tp.Index().Watch(wake, nil); err != nil {
 		t.Fatal(err)
 	}
+
 	k.MustEnd(aborted, false)
 	k.MustEnd(committed, true)
+
 	for brokertest.Recv(t, wake); indexBounds(k, tp).Readable < 11; {
 		brokertest.Recv(t, wake)
 	}
+
 	if got, lost := readIndex(k, tp, 5); !slices.Equal(got, []string{"1", "committed"}) || lost != 0 {
 		t.Errorf("read %q and lost %d, want neither markers nor aborted entries", got, lost)
 	}
@@ -195,6 +216,7 @@ func TestIndexReadSkipsLostEntries(t *testing.T) {
 	for _, i := range []int{3, 4, 7} {
 		k.Store.Damage(tp.Name(), receipts[i].Position)
 	}
+
 	for from := range uint64(24) {
 		want := slices.DeleteFunc(brokertest.Numbers(0, 8)[from/3:], func(s string) bool {
 			return s == "3" || s == "4" || s == "7"
@@ -230,12 +252,15 @@ func TestTopicWithoutSubscriptionsKeepsItsNewestData(t *testing.T) {
 	if got != want {
 		t.Fatalf("bounds = %+v, want %+v", got, want)
 	}
+
 	if got, lost := readIndex(k, tp, ledger); len(got) != 2*ledger || lost != 0 {
 		t.Errorf("read %d entries and lost %d, want %d and 0", len(got), lost, 2*ledger)
 	}
+
 	if got := tp.Index().EstimateBytes(2*ledger-5, 2*ledger+5); got != 1000 {
 		t.Errorf("EstimateBytes of 10 messages = %d, want 1000", got)
 	}
+
 	if err := tp.Index().Read(t.Context(), ledger-1, 3*ledger, nil); !errors.Is(err, edge.ErrMessageNotFound) {
 		t.Errorf("Read of a trimmed message: %v, want ErrMessageNotFound", err)
 	}
@@ -251,6 +276,7 @@ func TestWatchedTopicIsNeitherUnloadedNorDeletedAsInactive(t *testing.T) {
 	if err := tp.Index().Watch(wake, nil); err != nil {
 		t.Fatal(err)
 	}
+
 	k.Broker.RunMaintenance(0)
 	k.Broker.RunMaintenance(time.Hour)
 	indexBounds(k, tp) // fails if the topic was closed

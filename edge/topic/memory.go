@@ -28,6 +28,7 @@ func (t *Topic) admitClient(o *memory.Owner, n int64, object string) error {
 	if t.account.AdmitUser(o) {
 		return nil
 	}
+
 	return t.env.Pressure.Refuse(t.env.limiter.Objects(), object)
 }
 
@@ -44,10 +45,12 @@ func (t *Topic) chargeLocked() {
 	if t.closed != nil {
 		return
 	}
+
 	n := BaseBytes + int64(len(t.name.Local)) + storedPropertiesBytes(t.state.Properties) + t.dedup.table.Bytes()
 	if t.index.Load() != nil {
 		n += indexBytes
 	}
+
 	t.memory.Set(n)
 }
 
@@ -57,6 +60,7 @@ func (s *Subscription) chargeLocked() {
 		s.memory.Release()
 		return
 	}
+
 	before := s.memory.Bytes()
 	s.memory.Set(s.fixedMemory + s.cursor.MemoryBytes() + bookmarkBytes(s.cursor) + s.txnAcks.pending.Bytes())
 	if s.memory.Bytes() > before {

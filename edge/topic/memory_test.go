@@ -31,6 +31,7 @@ func (r *countingReceiver) Deliver(d edge.Delivery) {
 // ackAsDelivered acknowledges deliveries until there have been n.
 func ackAsDelivered(k *brokertest.Kit, c *topic.Consumer, in *brokertest.Inbox, n int) {
 	k.Helper()
+
 	for acked := 0; acked < n; {
 		brokertest.Eventually(k.T, fmt.Sprintf("more than %d of %d entries are delivered", acked, n), func() bool {
 			return in.Count() > acked
@@ -47,6 +48,7 @@ func alternatelyDelayed(n int) []edge.Message {
 	for i := 0; i < n; i += 2 {
 		list[i].Meta.DeliverAt = time.Now().Add(time.Hour).UnixMilli()
 	}
+
 	return list
 }
 
@@ -70,9 +72,11 @@ func TestDelayedMessagesLeaveMemoryForOtherDeliveries(t *testing.T) {
 	topic := k.Topic("t")
 	p, _ := k.Producer(topic, edge.ProducerOptions{})
 	list := brokertest.Messages(3_500, nil)
+
 	for i := range 3_000 {
 		list[i].Meta.DeliverAt = time.Now().Add(time.Hour).UnixMilli()
 	}
+
 	k.PublishAll(p, list...)
 	c, in := k.Subscribe(topic, brokertest.Subscription("s", edge.Shared))
 	c.Flow(1000)
@@ -92,6 +96,7 @@ func TestConsumerThatNeverAcknowledgesDoesNotStopOthers(t *testing.T) {
 	if got := greedy.Progress().PausedBy; got != edge.PausedPendingMemory.String() {
 		t.Errorf("the consumer is paused by %q, want the memory limit", got)
 	}
+
 	c, in := k.Subscribe(topic, brokertest.Subscription("modest", edge.Shared))
 	c.Flow(100)
 	ackAsDelivered(k, c, in, 100)
@@ -108,6 +113,7 @@ func TestDrainedSubscriptionsFreeTheirPendingEntries(t *testing.T) {
 	in.Await(t, entries)
 	all := brokertest.AckIDs(in.From(0)...)
 	before := liveHeapBytes()
+
 	for i := range 6 {
 		r := &countingReceiver{Inbox: brokertest.Inbox{Writable: -1}}
 		c, err := topic.Subscribe(t.Context(), brokertest.Subscription(fmt.Sprint(i), edge.Shared),
@@ -115,13 +121,16 @@ func TestDrainedSubscriptionsFreeTheirPendingEntries(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		c.Flow(entries)
 		brokertest.Eventually(t, "all are delivered", func() bool { return r.delivered.Load() == entries })
 		c.Ack(all[i%2:], false, nil) // half of them keep one entry pending
 	}
+
 	if grown := liveHeapBytes() - before; grown > 1<<20 {
 		t.Errorf("the heap grew by %d KiB", grown>>10)
 	}
+
 	runtime.KeepAlive(all)
 }
 
@@ -132,12 +141,14 @@ func TestSubscriptionPropertiesAreChargedAlsoAfterRestart(t *testing.T) {
 		return k.Topic(topic).Subscriptions().CreateWithProperties(t.Context(), fmt.Sprint(i), edge.Latest, large)
 	}
 	const fit = 8 // into the 960 KiB of one topic
+
 	for _, topic := range brokertest.Numbers(0, 6) {
 		for i := range fit {
 			if err := create(topic, i); err != nil {
 				t.Fatal(err)
 			}
 		}
+
 		brokertest.WantMemoryRefusal(t, create(topic, fit))
 	}
 
@@ -148,10 +159,12 @@ func TestSubscriptionPropertiesAreChargedAlsoAfterRestart(t *testing.T) {
 		if used := k.ObjectBytes(); used > limit {
 			t.Fatalf("objects take %d of %d bytes", used, limit)
 		}
+
 		brokertest.WantMemoryRefusal(t, create(name, fit))
 		if err := c.Unsubscribe(t.Context(), false); err != nil {
 			t.Fatal(err)
 		}
+
 		if err := create(name, fit); err != nil {
 			t.Fatal(err)
 		}
@@ -171,20 +184,24 @@ func (*leaseHolder) Flush() {}
 func (h *leaseHolder) Deliver(d edge.Delivery) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
+
 	if h.released {
 		d.Lease.Release()
 		return
 	}
+
 	h.leases = append(h.leases, d.Lease)
 }
 
 func (h *leaseHolder) release() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
+
 	h.released = true
 	for _, g := range h.leases {
 		g.Release()
 	}
+
 	h.leases = nil
 }
 
@@ -206,15 +223,19 @@ func TestLargeReadsExceedPoolByOneEntry(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		c.Flow(10)
 	}
+
 	brokertest.Eventually(t, "a read waits for memory", func() bool { return limiter.Contended(memory.PoolRead) })
 	if used, limit := limiter.Usage(memory.PoolRead); used > limit+size {
 		t.Errorf("%d bytes are in use with a limit of %d", used, limit)
 	}
+
 	for _, h := range all {
 		h.release()
 	}
+
 	brokertest.Eventually(t, "the read pool is empty", func() bool {
 		used, _ := limiter.Usage(memory.PoolRead)
 		return used == 0 && !limiter.Contended(memory.PoolRead)

@@ -35,6 +35,7 @@ func TestSubscriptionAgainstModel(t *testing.T) {
 	if testing.Short() {
 		seeds = min(seeds, 15)
 	}
+
 	for seed := *modelFirstSeed; seed < *modelFirstSeed+seeds; seed++ {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) { newModelRun(t, seed).run(150) })
@@ -80,11 +81,13 @@ func newModelRun(t *testing.T, seed uint64) *modelRun {
 		limit = []int{0, 0, 10}[rnd.IntN(3)]
 		r.delays = rnd.IntN(2) == 0
 	}
+
 	r.opts.UnackedPerConsumer = limit
 	r.opts.FailoverDelay = []time.Duration{0, time.Second}[rnd.IntN(2)]
 	r.slow.latency.Store(int64(rnd.IntN(3)) * int64(10*time.Millisecond))
 	r.model = edgetest.NewModel(limit)
 	r.start()
+
 	return r
 }
 
@@ -110,6 +113,7 @@ func (r *modelRun) start() {
 		edge.Earliest); !errors.Is(err, edge.ErrExists) {
 		r.must(err)
 	}
+
 	r.producer, err = r.topic.AddProducer(r.t.Context(), edge.ProducerOptions{Name: "p"},
 		nopProducerListener{}, modelPeer{})
 	r.must(err)
@@ -124,9 +128,11 @@ func (r *modelRun) run(steps int) {
 			_ = r.store.Close()
 		}
 	}()
+
 	for range steps {
 		r.step()
 	}
+
 	r.drain()
 	r.stop()
 }
@@ -146,13 +152,16 @@ func (r *modelRun) step() {
 		if r.rnd.IntN(3) == 0 {
 			r.store.Hold()
 		}
+
 		for range 1 + r.rnd.IntN(8) {
 			r.randomOp(concurrent)
 		}
+
 		r.store.Release()
 	default:
 		r.randomOp(whileIdle)
 	}
+
 	r.settle()
 	r.model.Relax(false)
 }
@@ -208,14 +217,17 @@ func (r *modelRun) randomClientOp(c *modelClient, n int, when timing) {
 // settle waits until dispatch is idle and checks the state against the model.
 func (r *modelRun) settle() {
 	r.t.Helper()
+
 	for rounds, before := 0, int64(-1); before != r.slow.reads.Load(); rounds++ {
 		if rounds == 100 {
 			r.t.Fatalf("dispatch does not become idle\n%s", strings.Join(r.log, "\n"))
 		}
+
 		before = r.slow.reads.Load()
 		time.Sleep(1100 * time.Millisecond)
 		synctest.Wait()
 	}
+
 	st := r.topic.Stats().Subscriptions[r.sub.Name]
 	r.model.Trimmed(r.topic.Ledgers().Start())
 	r.model.CheckIdle(st.MarkDelete, st.Backlog, time.Now())
@@ -232,9 +244,11 @@ func (r *modelRun) publish(n int) {
 			f.Batch = true
 			f.Messages = int32(1 + r.rnd.IntN(9))
 		}
+
 		if r.delays && r.rnd.IntN(4) == 0 {
 			f.DeliverAt = time.Now().UnixMilli() + r.rnd.Int64N(8000)
 		}
+
 		r.sequence++
 		g, _ := r.broker.Memory().TryAcquire(memory.PoolPublish, 10)
 		r.producer.Publish(edge.Message{Meta: f, Data: make([]byte, 10), Lease: g}, func(got edge.Receipt, err error) {
@@ -242,9 +256,11 @@ func (r *modelRun) publish(n int) {
 				r.t.Errorf("publish: %v", err)
 				return
 			}
+
 			r.model.Published(got.Position, &f)
 		})
 	}
+
 	r.logf("publish %d", n)
 }
 
@@ -253,13 +269,16 @@ func (r *modelRun) join() {
 	for _, name := range modelConsumers {
 		free[name] = true
 	}
+
 	for _, c := range r.clients {
 		delete(free, c.name)
 	}
+
 	name := modelConsumers[r.rnd.IntN(len(modelConsumers))]
 	if !free[name] || (r.sub.Type == edge.Exclusive && len(r.clients) > 0) {
 		return
 	}
+
 	r.joinAs(name)
 }
 
@@ -273,6 +292,7 @@ func (r *modelRun) joinAs(name string) {
 			o.Ranges = []edge.HashRange{{First: i * 16384, Last: i*16384 + 16383}}
 		}
 	}
+
 	r.logf("join %s", name)
 	r.model.Joined(&o)
 	var err error
@@ -285,6 +305,7 @@ func (r *modelRun) seek() {
 	if len(r.clients) == 0 {
 		return
 	}
+
 	to := edge.SeekTarget{Position: edge.Earliest}
 	c := r.clients[r.rnd.IntN(len(r.clients))]
 	seen := c.received()
@@ -295,12 +316,14 @@ func (r *modelRun) seek() {
 		if len(seen) == 0 {
 			break
 		}
+
 		d := seen[r.rnd.IntN(len(seen))]
 		to.Position = d.Entry.Position
 		if r.rnd.IntN(2) == 0 {
 			to.AckSet = r.randomAckSet(&d)
 		}
 	}
+
 	r.logf("seek %s to %v %x", c.name, to.Position, to.AckSet)
 	r.model.Seek(to.Position, to.AckSet, func() { r.must(c.c.Seek(r.t.Context(), to)) })
 	r.dropClosed()
@@ -312,6 +335,7 @@ func (r *modelRun) randomAckSet(d *edge.Delivery) []uint64 {
 	if rest := r.rnd.Uint64() & all; rest != 0 {
 		return []uint64{rest}
 	}
+
 	return []uint64{all}
 }
 
@@ -324,12 +348,14 @@ func (r *modelRun) restart() {
 	if r.rnd.IntN(2) == 0 {
 		l, err := r.store.OpenLog(modelTopic, nil)
 		r.must(err)
+
 		for _, change := range []func(func(error)){l.Roll, l.Close} {
 			done := make(chan error, 1)
 			change(func(err error) { done <- err })
 			r.must(<-done)
 		}
 	}
+
 	r.start()
 }
 
@@ -340,6 +366,7 @@ func (r *modelRun) stop() {
 	r.restarting.Store(false)
 	r.dropClosed()
 	r.must(r.store.Close())
+
 	for _, pool := range []memory.Pool{memory.PoolPublish, memory.PoolRead, memory.PoolSubscription} {
 		if used, _ := r.broker.Memory().Usage(pool); used != 0 {
 			r.t.Errorf("%d bytes of pool %d were not released", used, pool)
@@ -355,41 +382,53 @@ func (r *modelRun) dropClosed() {
 			c.receive()
 			continue
 		}
+
 		open = append(open, c)
 	}
+
 	r.clients = open
 }
 
 // drain consumes and acknowledges the whole backlog.
 func (r *modelRun) drain() {
 	r.model.Relax(true) // a closing consumer's entries may go to the next one while it closes
+
 	for len(r.clients) > 0 {
 		r.clients[0].leave()
 	}
+
 	r.settle()
 	r.model.Relax(false)
+
 	for range 200 {
 		if r.topic.Stats().Subscriptions[r.sub.Name].Backlog == 0 {
 			return
 		}
+
 		for _, name := range modelConsumers {
 			here := slices.ContainsFunc(r.clients, func(c *modelClient) bool { return c.name == name })
 			if !here && (len(r.clients) == 0 || r.sub.Type != edge.Exclusive) {
 				r.joinAs(name)
 			}
 		}
+
 		for _, c := range r.clients {
 			c.flow(50)
 		}
+
 		r.settle()
+
 		for _, c := range r.clients {
 			c.receive()
+
 			for _, d := range c.received() {
 				c.sendAcks([]edge.AckID{{Position: d.Entry.Position}}, false)
 			}
 		}
+
 		r.settle()
 	}
+
 	r.t.Fatalf("the backlog does not drain\n%s", strings.Join(r.log, "\n"))
 }
 
@@ -411,6 +450,7 @@ func (c *modelClient) WritableBytes() int {
 	if c.stalled.Load() {
 		return 0
 	}
+
 	return 1 << 20
 }
 
@@ -420,6 +460,7 @@ func (c *modelClient) Deliver(d edge.Delivery) {
 	c.r.model.Delivered(c.name, &d, time.Now())
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	c.unseen = append(c.unseen, d)
 }
 
@@ -436,9 +477,11 @@ func (c *modelClient) Closed(error) {
 func (c *modelClient) receive() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	for _, d := range c.unseen {
 		d.Lease.Release()
 	}
+
 	c.seen = append(c.seen, c.unseen...)
 	c.seen = c.seen[max(0, len(c.seen)-100):]
 	c.unseen = nil
@@ -447,6 +490,7 @@ func (c *modelClient) receive() {
 func (c *modelClient) received() []edge.Delivery {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	return append([]edge.Delivery{}, c.seen...)
 }
 
@@ -473,6 +517,7 @@ func (c *modelClient) ack() {
 	if len(seen) == 0 {
 		return
 	}
+
 	var parts []edge.AckID
 	cumulative := rnd.IntN(4) == 0
 	for range 1 + rnd.IntN(5) {
@@ -481,19 +526,23 @@ func (c *modelClient) ack() {
 		if d.Entry.Meta.Batch && rnd.IntN(2) == 0 {
 			part.AckSet = c.r.randomAckSet(&d)
 		}
+
 		if !cumulative && rnd.IntN(20) == 0 {
 			part.Position.Ledger += 100
 		}
+
 		parts = append(parts, part)
 		if cumulative {
 			break
 		}
 	}
+
 	c.sendAcks(parts, cumulative)
 }
 
 func (c *modelClient) sendAcks(parts []edge.AckID, cumulative bool) {
 	c.r.logf("ack %s %v %v", c.name, parts, cumulative)
+
 	for _, part := range parts { // one at a time, because an ID may occur twice
 		c.r.model.Acked([]edge.AckID{part}, cumulative, func() { c.c.Ack([]edge.AckID{part}, cumulative, nil) })
 	}
@@ -507,6 +556,7 @@ func (c *modelClient) nack() {
 			ids = append(ids, seen[c.r.rnd.IntN(len(seen))].Entry.Position)
 		}
 	}
+
 	c.r.logf("nack %s %v", c.name, ids)
 	c.r.model.Nacked(c.name, ids)
 	c.c.Redeliver(ids, -1)
@@ -519,6 +569,7 @@ func (c *modelClient) returnUnsent() {
 	if len(c.unseen) > 0 {
 		from = c.r.rnd.IntN(len(c.unseen))
 	}
+
 	back := c.unseen[from:]
 	c.unseen = c.unseen[:from:from]
 	c.mu.Unlock()
@@ -577,5 +628,6 @@ func (l slowLog) Read(want []edge.Range, entries, bytes int) (edge.ReadResult, e
 	half := time.Duration(l.slow.latency.Load() / 2)
 	time.Sleep(half)
 	defer time.Sleep(half)
+
 	return l.Log.Read(want, entries, bytes)
 }

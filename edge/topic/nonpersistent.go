@@ -82,6 +82,7 @@ func (t *Topic) deliverNonPersistent(e *edge.Entry) {
 	if e.Meta.Marker != 0 {
 		return
 	}
+
 	for _, s := range t.subs.all() {
 		if !s.deliverNonPersistent(e) {
 			t.counts.dropped.Add(int64(e.Meta.Messages))
@@ -96,7 +97,9 @@ func (s *Subscription) deliverNonPersistent(e *edge.Entry) bool {
 		s.counts.dropped.Add(int64(e.Meta.Messages))
 		return false
 	}
+
 	receiver.Flush()
+
 	return true
 }
 
@@ -104,21 +107,26 @@ func (s *Subscription) deliverNonPersistent(e *edge.Entry) bool {
 func (s *Subscription) tryDeliver(e *edge.Entry) edge.Receiver {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	if s.closed != nil || s.fenced != nil || len(s.consumers) == 0 {
 		return nil
 	}
+
 	c := s.dispatcher.SelectConsumer(e)
 	if c == nil {
 		return nil
 	}
+
 	lease, ok := s.topic.env.limiter.TryAcquire(memory.PoolRead, int64(len(e.Data)))
 	if !ok {
 		return nil
 	}
+
 	v := dispatch.Bounds{WallMillis: s.topic.env.cfg.Clock().UnixMilli()}
 	c.Sink().Deliver(&v, e, nil, 0, &lease)
 	receiver := s.loop.unflushed[0] // the caller flushes it
 	s.loop.unflushed = slices.Delete(s.loop.unflushed, 0, 1)
 	lease.Release()
+
 	return receiver
 }

@@ -24,6 +24,7 @@ func (p *pauseTracker) updateLocked(previous edge.PauseReason, now time.Time) {
 	if p.reason == previous || p.reason == edge.NotPaused {
 		return
 	}
+
 	p.since = now
 	p.logged = false
 	p.sub.topic.env.pauses[p.reason].Add(1)
@@ -34,6 +35,7 @@ func (p *pauseTracker) updateLocked(previous edge.PauseReason, now time.Time) {
 func (p *pauseTracker) log(now time.Time) {
 	p.sub.mu.Lock()
 	defer p.sub.mu.Unlock()
+
 	p.logLocked(now)
 }
 
@@ -44,10 +46,12 @@ func (p *pauseTracker) logLocked(now time.Time) {
 	if reason == edge.NotPaused || p.logged || inGracePeriod {
 		return
 	}
+
 	level := slog.LevelWarn
 	if reason == edge.PausedDispatchRate { // configured on purpose
 		level = slog.LevelInfo
 	}
+
 	p.logged = p.logLimited(level, reason)
 }
 
@@ -55,6 +59,7 @@ func (p *pauseTracker) currentLocked() edge.PauseReason {
 	if len(p.sub.consumers) == 0 {
 		return edge.NotPaused
 	}
+
 	return p.reason
 }
 
@@ -64,6 +69,7 @@ func (p *pauseTracker) logLimited(level slog.Level, reason edge.PauseReason, arg
 	s := p.sub
 	name := p.sub.topic.name.String()
 	args = append([]any{"topic", name, "subscription", s.name, "reason", reason.Label()}, args...)
+
 	return s.topic.env.logLimiter.LogAt(level, name+" "+s.name, "pause",
 		"delivery is paused: "+reason.String(), args...)
 }

@@ -25,12 +25,14 @@ type lockedLog struct {
 func (l *lockedLog) Write(p []byte) (int, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	return l.text.Write(p)
 }
 
 func (l *lockedLog) contains(s string) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	return strings.Contains(l.text.String(), s)
 }
 
@@ -43,6 +45,7 @@ func TestEveryPauseIsLoggedAndCounted(t *testing.T) {
 		k.PublishAll(p, list...)
 		c, in := k.Subscribe(topic, o)
 		c.Flow(100_000)
+
 		return c, in
 	}
 	shared := brokertest.Subscription("s", edge.Shared)
@@ -55,6 +58,7 @@ func TestEveryPauseIsLoggedAndCounted(t *testing.T) {
 			if err != nil {
 				k.Fatal(err)
 			}
+
 			consume(k, topic, shared, brokertest.Messages(20, nil))
 		}
 	}
@@ -92,6 +96,7 @@ func TestEveryPauseIsLoggedAndCounted(t *testing.T) {
 			if err := brokertest.Recv(k.T, joined); err != nil {
 				k.Fatal(err)
 			}
+
 			consume(k, topic, shared, list)
 		},
 	} {
@@ -111,6 +116,7 @@ func TestEveryPauseIsLoggedAndCounted(t *testing.T) {
 			if got != reason.String() || k.Broker.Stats().Pauses[reason] == 0 {
 				t.Errorf("stats say %q after %d pauses, want %q", got, k.Broker.Stats().Pauses[reason], reason)
 			}
+
 			if !log.contains("reason=" + reason.Label()) {
 				t.Error("the pause is not logged")
 			}

@@ -20,18 +20,22 @@ func (t *Topic) Entry(ctx context.Context, p edge.Position) (edge.Entry, error) 
 	if !t.log.Ledgers().Contains(p) {
 		return edge.Entry{}, fmt.Errorf("%w: %v of topic %s", edge.ErrMessageNotFound, p, t.name)
 	}
+
 	lease, err := t.env.limiter.Acquire(ctx, memory.PoolRead, int64(t.log.EntrySize(p)))
 	if err != nil {
 		return edge.Entry{}, err
 	}
 	defer lease.Release()
+
 	result, err := t.log.Read([]edge.Range{{First: p, Last: p}}, 1, dispatch.MaxReadBytes)
 	if err != nil {
 		return edge.Entry{}, fmt.Errorf("%w: read %v of topic %s: %w", edge.ErrStorage, p, t.name, err)
 	}
+
 	if len(result.Entries) == 0 {
 		return edge.Entry{}, fmt.Errorf("%w: %v of topic %s is damaged", edge.ErrMessageNotFound, p, t.name)
 	}
+
 	return result.Entries[0], nil
 }
 
@@ -41,11 +45,13 @@ func (ss *SubscriptionSet) Peek(ctx context.Context, name string, n int) (edge.E
 	if err != nil {
 		return edge.Entry{}, err
 	}
+
 	p, ok := s.unackedAt(n)
 	if !ok {
 		return edge.Entry{}, fmt.Errorf("%w: subscription %s has fewer than %d unacknowledged entries",
 			edge.ErrMessageNotFound, name, n)
 	}
+
 	return ss.topic.Entry(ctx, p)
 }
 
@@ -54,8 +60,10 @@ func (s *Subscription) unackedAt(n int) (edge.Position, bool) {
 	if n < 1 {
 		return edge.Position{}, false
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	ledgers := s.topic.log.Ledgers()
 	from := s.cursor.MarkDelete()
 	left := int64(n)
@@ -64,13 +72,16 @@ func (s *Subscription) unackedAt(n int) (edge.Position, bool) {
 		if len(ranges) == 0 {
 			return edge.Position{}, false
 		}
+
 		for _, r := range ranges {
 			count := ledgers.EntriesBetween(edge.Position{Ledger: r.First.Ledger, Entry: r.First.Entry - 1}, r.Last)
 			if left <= count {
 				return ledgers.Nth(r.First, left)
 			}
+
 			left -= count
 		}
+
 		from = ranges[len(ranges)-1].Last.Next()
 	}
 }
@@ -84,8 +95,10 @@ func (ss *SubscriptionSet) Unacked(
 	if err != nil {
 		return nil, err
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	var all []edge.Position
 	ledgers := ss.topic.log.Ledgers()
 	for len(all) < limit {
@@ -93,13 +106,16 @@ func (ss *SubscriptionSet) Unacked(
 		if len(ranges) == 0 {
 			break
 		}
+
 		for _, r := range ranges {
 			for p, ok := r.First, true; ok && !r.Last.Less(p) && len(all) < limit; p, ok = ledgers.After(p) {
 				all = append(all, p)
 			}
 		}
+
 		from = ranges[len(ranges)-1].Last.Next()
 	}
+
 	return all, nil
 }
 
@@ -119,6 +135,7 @@ func (ss *SubscriptionSet) Analyze(ctx context.Context, name string, within edge
 	if err != nil {
 		return b, err
 	}
+
 	for from, done := within.First, false; ; from = b.Last.Next() {
 		s.mu.Lock()
 		ranges := s.cursor.Unacked(ss.topic.log.Ledgers(), from, dispatch.MaxReadRanges)
@@ -126,30 +143,37 @@ func (ss *SubscriptionSet) Analyze(ctx context.Context, name string, within edge
 		if len(ranges) == 0 {
 			return b, ctx.Err()
 		}
+
 		for _, r := range ranges {
 			err := ss.topic.log.Scan(r, func(p edge.Position, meta edge.EntryMetadata) bool {
 				done = within.Last.Less(p)
 				if done {
 					return false
 				}
+
 				b.Truncated = b.Entries == maxAnalyzed || ctx.Err() != nil
 				if b.Truncated {
 					return false
 				}
+
 				if b.Entries == 0 {
 					b.First = p
 				}
+
 				b.Last = p
 				b.Entries++
 				b.Messages += int64(meta.Messages)
+
 				return true
 			})
 			if err != nil {
 				return b, fmt.Errorf("%w: read the backlog of %s on %s: %w", edge.ErrStorage, name, ss.topic.name, err)
 			}
+
 			if done || b.Truncated {
 				return b, ctx.Err()
 			}
+
 			b.Last = r.Last
 		}
 	}
@@ -163,9 +187,11 @@ func (t *Topic) FindByTime(ms int64) (edge.Position, error) {
 	if err != nil {
 		return p, fmt.Errorf("%w: search %s by publish time: %w", edge.ErrStorage, t.name, err)
 	}
+
 	if !ok {
 		return ledgers.End().Next(), nil
 	}
+
 	return p, nil
 }
 
@@ -175,8 +201,10 @@ func (ss *SubscriptionSet) Properties(ctx context.Context, name string) (map[str
 	if err != nil {
 		return nil, err
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	return s.cursor.Properties(), nil
 }
 
@@ -185,18 +213,23 @@ func (ss *SubscriptionSet) SetProperties(ctx context.Context, name string, prope
 	if err := checkPropertyKeys(properties); err != nil {
 		return err
 	}
+
 	if ss.topic.IsProtected(name) {
 		return edge.WithHint(edge.ErrBadRequest,
 			"Subscription %s belongs to the broker, which keeps its state in the properties", name)
 	}
+
 	s, err := ss.get(ctx, name)
 	if err != nil {
 		return err
 	}
+
 	properties = maps.Clone(properties)
+
 	return async.Wait(ctx, func(done func(error)) {
 		s.mu.Lock()
 		defer s.mu.Unlock()
+
 		size := subscriptionMemory(s.name, properties)
 		if growth := size - s.fixedMemory; growth > 0 {
 			if err := ss.topic.admitGrowth(s.memory.Owner(), growth, "subscription properties"); err != nil {
@@ -204,6 +237,7 @@ func (ss *SubscriptionSet) SetProperties(ctx context.Context, name string, prope
 				return
 			}
 		}
+
 		s.fixedMemory = size
 		s.cursor.SetProperties(properties)
 		s.publishEndLocked()
@@ -221,6 +255,7 @@ func (ss *SubscriptionSet) BacklogMessages(ctx context.Context, subscription str
 	if s == nil {
 		return 0
 	}
+
 	incoming := ss.incoming.Load() // first, because these messages move into the log
 	s.mu.Lock()
 	ledgers := ss.topic.log.Ledgers().UpTo(s.cursor.End())
@@ -232,6 +267,7 @@ func (ss *SubscriptionSet) BacklogMessages(ctx context.Context, subscription str
 	if !ok || entries == 0 {
 		return entries + incoming
 	}
+
 	// unknown
 	index := int64(-1)
 	acked := int64(0)
@@ -244,10 +280,12 @@ func (ss *SubscriptionSet) BacklogMessages(ctx context.Context, subscription str
 			}
 		}
 	}
+
 	messages := ledgers.MessagesAfter(first.Before(), index) - max(acked, s.forwardedOfFirst(ctx, ledgers))
 	if all := ledgers.EntriesBetween(first.Before(), ledgers.End()); entries < all {
 		messages = int64(float64(messages) * float64(entries) / float64(all))
 	}
+
 	return max(messages, entries) + incoming
 }
 
@@ -266,9 +304,11 @@ func (ss *SubscriptionSet) LargestBacklog(ctx context.Context) int64 {
 			most = entries
 		}
 	}
+
 	if most == 0 {
 		return 0
 	}
+
 	return ss.BacklogMessages(ctx, slowest)
 }
 
@@ -279,16 +319,20 @@ func (ss *SubscriptionSet) BacklogAge(ctx context.Context, subscription string) 
 	if err != nil {
 		return 0
 	}
+
 	first, ok := s.unackedAt(1)
 	if !ok {
 		return 0
 	}
+
 	e := s.sampleFirst(ctx, first)
 	if e == nil {
 		return 0
 	}
+
 	now := ss.topic.env.Clock.Snapshot()
 	age := now.Age(&edge.EntryMetadata{ReceiveTime: e.received.Wall, ReceiveMono: e.received.Up, Boot: e.received.Boot})
+
 	return time.Duration(age) * time.Millisecond
 }
 
@@ -307,19 +351,23 @@ func (s *Subscription) sampleFirst(ctx context.Context, p edge.Position) *entryS
 	if known := s.firstUnacked.Load(); known != nil && known.position == p {
 		return known
 	}
+
 	env := s.topic.env
 	if env.sampling.Acquire(ctx) != nil {
 		return nil
 	}
+
 	var e edge.Entry
 	err := env.Tasks.RunDetached(ctx, func(context.Context) (err error) {
 		defer env.sampling.Release()
+
 		e, err = s.topic.Entry(ctx, p)
 		return err
 	})
 	if err != nil {
 		return nil
 	}
+
 	sample := &entrySample{
 		p, e.Index, e.Meta.Messages, clock.Timestamp{
 			Wall: e.Meta.ReceiveTime,
@@ -328,5 +376,6 @@ func (s *Subscription) sampleFirst(ctx context.Context, p edge.Position) *entryS
 		},
 	}
 	s.firstUnacked.Store(sample)
+
 	return sample
 }

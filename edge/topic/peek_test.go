@@ -16,6 +16,7 @@ func TestLastIDOfEveryState(t *testing.T) {
 	if id := c.LastID(); id.Last != edge.Earliest || id.MarkDelete.Entry != -1 {
 		t.Fatalf("empty topic: %+v", id)
 	}
+
 	p, _ := k.Producer(topic, edge.ProducerOptions{})
 	m := brokertest.Message("batch")
 	m.Meta.Messages = 4
@@ -35,16 +36,19 @@ func TestPeekFindsTheNthUnacked(t *testing.T) {
 	c.Flow(10)
 	in.Await(t, 6)
 	k.Ack(c, at[0], at[2])
+
 	for n, want := range map[int]string{1: "1", 2: "3", 4: "5"} {
 		if e, err := topic.Subscriptions().Peek(t.Context(), "s", n); err != nil || string(e.Data) != want {
 			t.Errorf("Peek(%d) = %q, %v; want %s", n, e.Data, err, want)
 		}
 	}
+
 	for _, n := range []int{5, 0, -1} {
 		if _, err := topic.Subscriptions().Peek(t.Context(), "s", n); !errors.Is(err, edge.ErrMessageNotFound) {
 			t.Errorf("Peek(%d): got %v, want ErrMessageNotFound", n, err)
 		}
 	}
+
 	for _, c := range []struct {
 		from edge.Position
 		most int
@@ -62,10 +66,12 @@ func TestPeekFindsTheNthUnacked(t *testing.T) {
 			t.Errorf("%d from %v: %v, %v; want %v", c.most, c.from, got, err, c.want)
 		}
 	}
+
 	_, err := topic.Subscriptions().Unacked(t.Context(), "none", edge.Earliest, 1)
 	if !errors.Is(err, edge.ErrSubscriptionNotFound) {
 		t.Errorf("missing subscription: got %v, want ErrSubscriptionNotFound", err)
 	}
+
 	if e, err := topic.Entry(t.Context(), at[2]); err != nil || string(e.Data) != "2" {
 		t.Errorf("Entry = %q, %v; want 2", e.Data, err)
 	}

@@ -11,13 +11,16 @@ func (t *Topic) ApplyPermissions() {
 	if !t.env.Auth.Enabled() {
 		return
 	}
+
 	t.mu.Lock()
 	for _, p := range t.producers.allLocked() {
 		if err := t.producers.authorize(p); err != nil {
 			t.producers.disconnectLocked(p, err)
 		}
 	}
+
 	t.mu.Unlock()
+
 	for _, s := range t.subs.all() {
 		s.applyPermissions()
 	}
@@ -27,6 +30,7 @@ func (ps *producerSet) authorize(p *Producer) error {
 	if p.opts.System {
 		return nil
 	}
+
 	return ps.topic.env.Auth.AllowProduce(p.peer.Principal(), "Produce", ps.topic.name)
 }
 
@@ -38,11 +42,13 @@ func (s *Subscription) applyPermissions() {
 			s.disconnectLocked(c, err)
 		}
 	}
+
 	left := len(s.consumers)
 	s.mu.Unlock()
 	if had > 0 && left == 0 {
 		s.topic.subs.removeIfAbandoned(s, time.Now())
 	}
+
 	if left < had {
 		s.wake() // redeliver their entries to the remaining consumers
 	}
@@ -56,11 +62,13 @@ func (s *Subscription) authorize(c *Consumer) error {
 func (t *Topic) ApplyPolicies() {
 	t.policyMu.Lock()
 	defer t.policyMu.Unlock()
+
 	t.policies.Store(t.env.Catalog.Effective(t.name))
 	t.dedup.applyPolicy()
 	t.applyPublishRate()
 	t.producers.applyEncryptionPolicy()
 	t.ApplyPermissions()
+
 	for _, s := range t.subs.all() {
 		s.applyPolicies()
 		s.wake() // a dispatch rate may have been lifted
@@ -72,6 +80,7 @@ func (t *Topic) ApplyPolicies() {
 func (ps *producerSet) applyEncryptionPolicy() {
 	ps.topic.mu.Lock()
 	defer ps.topic.mu.Unlock()
+
 	policies := ps.topic.policies.Load()
 	for _, p := range ps.allLocked() {
 		if err := policies.CheckProducer(ps.topic.name, &p.opts); err != nil {

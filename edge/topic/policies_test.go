@@ -19,17 +19,21 @@ func TestTopicPoliciesOverrideNamespacePolicies(t *testing.T) {
 	if err := k.Broker.CreatePartitions(t.Context(), k.TopicName("p"), 2); err != nil {
 		t.Fatal(err)
 	}
+
 	k.SetPolicies(brokertest.DefaultNamespace, func(p *catalog.Policies) { p.Producers = new(int64(1)) })
 	k.SetPolicies(k.TopicName("two").String(), func(p *catalog.Policies) { p.Producers = new(int64(2)) })
 	k.SetPolicies(k.TopicName("p").String(), func(p *catalog.Policies) { p.Producers = new(int64(3)) })
+
 	for n, topic := range map[int]*topic.Topic{1: one, 2: two, 3: k.Topic("p-partition-1")} {
 		for range n {
 			k.Producer(topic, edge.ProducerOptions{})
 		}
+
 		_, err := topic.AddProducer(t.Context(), edge.ProducerOptions{},
 			&brokertest.ProducerEvents{}, &brokertest.Peer{})
 		brokertest.WantErr(t, "producer above the limit", err, edge.ErrProducerBusy)
 	}
+
 	k.Restart(nil)
 	k.Producer(k.Topic("one"), edge.ProducerOptions{})
 	_, err := k.Topic("one").AddProducer(t.Context(), edge.ProducerOptions{},
@@ -40,6 +44,7 @@ func TestTopicPoliciesOverrideNamespacePolicies(t *testing.T) {
 	if err := k.Broker.Delete(t.Context(), k.TopicName("two"), true); err != nil {
 		t.Fatal(err)
 	}
+
 	if p := k.Broker.Catalog().Effective(k.TopicName("two")); p.Producers != nil {
 		t.Error("the topic's policies survived its deletion")
 	}
@@ -53,9 +58,11 @@ func TestConsumerAndSubscriptionLimitPolicies(t *testing.T) {
 		p.ConsumersPerSubscription = new(int64(2))
 		p.Subscriptions = new(int64(2))
 	})
+
 	for range 2 {
 		k.Subscribe(topic, brokertest.Subscription("a", edge.Shared))
 	}
+
 	try := func(name string) error {
 		_, err := topic.Subscribe(t.Context(), brokertest.Subscription(name, edge.Shared),
 			&brokertest.Inbox{}, &brokertest.Peer{})
@@ -73,6 +80,7 @@ func TestConsumerAndSubscriptionLimitPolicies(t *testing.T) {
 	if topic.AutoSubscribes() {
 		t.Error("AutoSubscribes = true, want false")
 	}
+
 	_, err := topic.AddProducer(t.Context(), edge.ProducerOptions{InitialSubscription: "d"},
 		&brokertest.ProducerEvents{}, &brokertest.Peer{})
 	brokertest.WantErr(t, "an initial subscription", err, edge.ErrNotAllowed)
@@ -149,6 +157,7 @@ func TestDisabledSubscriptionTypesAreRejected(t *testing.T) {
 		},
 	} {
 		k.SetPolicies(base, func(p *catalog.Policies) { p.SubscriptionTypes = x.topicTypes })
+
 		for kind, refused := range x.refused {
 			o := brokertest.Subscription("of "+kind.String(), kind)
 			c, err := topic.Subscribe(t.Context(), o, &brokertest.Inbox{Writable: -1}, &brokertest.Peer{})
@@ -156,18 +165,23 @@ func TestDisabledSubscriptionTypesAreRejected(t *testing.T) {
 				if err != nil {
 					t.Fatal(err)
 				}
+
 				c.Close()
+
 				continue
 			}
+
 			brokertest.WantErr(t, kind.String(), err, edge.ErrNotAllowed)
 			if !strings.Contains(err.Error(), "Topic[{"+base+"}] doesn't support "+kind.String()+" sub type!") {
 				t.Errorf("unexpected error text %q", err)
 			}
 		}
 	}
+
 	if err := topic.Subscriptions().Create(t.Context(), "admin created", edge.Latest); err != nil {
 		t.Error(err)
 	}
+
 	own := brokertest.Subscription("system subscription", edge.Exclusive)
 	own.System = true
 	k.Subscribe(topic, own)
@@ -237,11 +251,13 @@ func TestPoliciesRejectMessages(t *testing.T) {
 			if x.m != nil {
 				x.m(&m)
 			}
+
 			a := brokertest.Recv(t, brokertest.Send(p, m))
 			brokertest.WantErr(t, "publish result", a.Err, x.want)
 			if (a.Err != nil && !strings.HasSuffix(a.Err.Error(), ": "+x.text)) || e.CloseErr() != nil {
 				t.Errorf("unexpected publish error %q or close error %v", a.Err, e.CloseErr())
 			}
+
 			if res := brokertest.Recv(t, brokertest.Send(bound, m)); res.Err != nil {
 				t.Errorf("system producer: got %v, want nil", res.Err)
 			}
@@ -260,11 +276,13 @@ func TestRequiredEncryptionClosesAndRejectsProducers(t *testing.T) {
 	if closed.CloseErr() != nil {
 		t.Errorf("the encrypting producer was closed with %v", closed.CloseErr())
 	}
+
 	_, err := topic.AddProducer(t.Context(), edge.ProducerOptions{}, &brokertest.ProducerEvents{}, &brokertest.Peer{})
 	brokertest.WantErr(t, "new unencrypted producer", err, edge.ErrBadRequest)
 	if !strings.HasSuffix(err.Error(), ": Encryption is required in "+topic.Name().String()) {
 		t.Errorf("unexpected error text %q", err)
 	}
+
 	k.SetPolicies(brokertest.DefaultNamespace, func(p *catalog.Policies) { p.EncryptionRequired = nil })
 	k.Producer(topic, edge.ProducerOptions{})
 }

@@ -58,6 +58,7 @@ func (p *Producer) SchemaVersion() int64 { return p.schemaVersion }
 func (p *Producer) TopicEpoch() (int64, bool) {
 	p.topic.mu.Lock()
 	defer p.topic.mu.Unlock()
+
 	return p.epoch, p.epoch >= 0
 }
 
@@ -67,8 +68,10 @@ func (p *Producer) Ready() bool {
 	if p.opts.Access == edge.AccessShared {
 		return true
 	}
+
 	p.topic.mu.Lock()
 	defer p.topic.mu.Unlock()
+
 	return p.topic.producers.exclusive == p && !p.epochPending
 }
 
@@ -82,14 +85,17 @@ func (t *Topic) AddProducer(
 		return nil, edge.WithHint(edge.ErrNotAllowed, "Producer name %s is reserved for the broker: use another name",
 			o.Name)
 	}
+
 	if err := t.retention.checkNewProducer(&o); err != nil {
 		return nil, err
 	}
+
 	if o.System {
 		t.Pin()
 	} else if err := t.admitClient(memory.OwnerFrom(ctx), 0, "a producer"); err != nil {
 		return nil, err
 	}
+
 	p := &Producer{
 		topic: t, opts: o, name: o.Name, listener: listener, peer: peer, connected: t.env.cfg.Clock(),
 		schemaVersion: -1, epoch: -1, lastSequence: -1,
@@ -97,25 +103,31 @@ func (t *Topic) AddProducer(
 	if p.name == "" {
 		p.name = t.env.producerName()
 	}
+
 	p.key = edge.ProducerKey(peer.Principal(), p.name)
 	if err := t.producers.checkHeld(p); err != nil {
 		return nil, fmt.Errorf("cannot create producer on topic %s: %w", t.name, err)
 	}
+
 	t.mu.Lock()
 	err := t.producers.checkOpenLocked()
 	t.mu.Unlock()
 	if err == nil {
 		err = t.policies.Load().CheckProducer(t.name, &o)
 	}
+
 	if err == nil {
 		err = t.producers.prepare(ctx, p)
 	}
+
 	if err == nil {
 		err = t.producers.add(ctx, p)
 	}
+
 	if err != nil {
 		return nil, err
 	}
+
 	return p, nil
 }
 
@@ -134,26 +146,34 @@ func (p *Producer) Publish(m edge.Message, done func(edge.Receipt, error)) {
 func (p *Producer) PublishAll(messages []edge.Message, done func(edge.Receipt, error)) {
 	t := p.topic
 	var demand int64
+
 	for i := range messages {
 		demand += int64(len(messages[i].Data))
 	}
+
 	queue, refusal := p.checkQueues(messages, demand)
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	if refusal != nil && !p.closed {
 		if p.throttled > 0 { // the responses to its throttled messages come first
 			t.publishLimiter.Load().dropProducer(p)
 		}
+
 		for _, m := range messages {
 			t.answerInOrder(m.Lease, func() { done(edge.Receipt{}, closedBy{refusal}) })
 		}
+
 		t.producers.holdLocked(p, queue, demand, refusal)
+
 		return
 	}
+
 	for _, m := range messages {
 		if limiter := t.publishLimiter.Load(); limiter == nil || !limiter.throttle(p, m, done) {
 			p.publishLocked(m, demand, done)
 		}
+
 		demand = admitted
 	}
 }
@@ -168,6 +188,7 @@ func (p *Producer) publishLocked(m edge.Message, demand int64, done func(edge.Re
 		t.answerInOrder(m.Lease, func() { done(edge.Receipt{}, err) })
 		return
 	}
+
 	size := int64(len(m.Data))
 	if demand != admitted && !p.opts.Admitted {
 		if err := t.retention.admitLocked(p, demand); err != nil {
@@ -176,6 +197,7 @@ func (p *Producer) publishLocked(m edge.Message, demand int64, done func(edge.Re
 			return
 		}
 	}
+
 	seq := p.seq
 	if seq != nil && t.dedup.table.Admit(seq, &m.Meta) {
 		meta := m.Meta
@@ -183,27 +205,33 @@ func (p *Producer) publishLocked(m edge.Message, demand int64, done func(edge.Re
 		t.answerInOrder(m.Lease, func() { p.answerDuplicate(seq, &meta, mixed, done) })
 		return
 	}
+
 	if seq != nil && m.Meta.Chunk.IsChunk() {
 		t.chargeLocked() // the sequence may now hold the chunk ID
 	}
+
 	m.Sequenced = seq != nil
 	m.Generated = p.generated()
 	if !m.KeepsRun {
 		m.Meta.Run = t.env.run
 	}
+
 	if m.Sequenced {
 		m.Meta.Producer = p.key
 	}
+
 	last := max(m.Meta.HighestSequenceID, m.Meta.SequenceID)
 	txn := m.Meta.Txn
 	inTxn := m.Meta.InTxn
 	if inTxn {
 		t.txns.beginAppendLocked(txn)
 	}
+
 	var unstored int64
 	if t.retention.keepsBacklog() {
 		unstored = size
 	}
+
 	t.retention.addUnstored(unstored)
 
 	var watched func(edge.Position, error)
@@ -215,7 +243,9 @@ func (p *Producer) publishLocked(m edge.Message, demand int64, done func(edge.Re
 		if watched != nil {
 			watched(e.Position, err)
 		}
+
 		t.retention.addUnstored(-unstored)
+
 		switch {
 		case err == nil:
 			kept := p.onStored(&e, seq)
@@ -226,12 +256,14 @@ func (p *Producer) publishLocked(m edge.Message, demand int64, done func(edge.Re
 			if inTxn {
 				t.txns.onAppendFailed(txn)
 			}
+
 			done(edge.Receipt{}, err)
 		default:
 			t.producers.onAppendFailed(err)
 			if inTxn {
 				t.txns.onAppendFailed(txn)
 			}
+
 			done(edge.Receipt{}, fmt.Errorf("%w: %w", edge.ErrStorage, err))
 		}
 	})
@@ -246,6 +278,7 @@ type AppendWatcher func(m edge.Message) (done func(edge.Position, error))
 func (t *Topic) WatchAppends(w AppendWatcher) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	t.watcher = w
 }
 
@@ -255,8 +288,10 @@ func (p *Producer) onRejected(seq *dedup.Sequence, last int64) {
 	if seq == nil {
 		return
 	}
+
 	p.topic.mu.Lock()
 	defer p.topic.mu.Unlock()
+
 	if seq.LastPushed() == last {
 		seq.Rollback()
 	}
@@ -273,22 +308,27 @@ func (p *Producer) checkMessageLocked(m *edge.Message) error {
 	case p.opts.Access != edge.AccessShared && (t.producers.exclusive != p || p.epochPending):
 		return edge.ErrClosed
 	}
+
 	if !p.opts.System {
 		if err := t.policies.Load().CheckMessage(m); err != nil {
 			return err
 		}
 	}
+
 	if m.Meta.InTxn && m.Meta.Marker != 0 {
 		return fmt.Errorf("%w: Only the broker writes transaction markers", edge.ErrNotAllowed)
 	}
+
 	// A marker is delivered to no subscription, so the uplink would never see it.
 	if m.Meta.Marker != 0 && slices.ContainsFunc(t.subs.all(), (*Subscription).isForUplink) {
 		return fmt.Errorf("%w: a message with marker_type cannot be forwarded from %s; publish it without",
 			edge.ErrNotAllowed, t.name)
 	}
+
 	if m.Meta.InTxn {
 		return t.txns.checkPublishLocked(m.Meta.Txn)
 	}
+
 	return nil
 }
 
@@ -303,26 +343,32 @@ func (p *Producer) onStored(e *edge.Entry, seq *dedup.Sequence) (kept bool) {
 	if !isCopy {
 		p.topic.env.counts.addIn(n, int64(len(e.Data)))
 	}
+
 	if slices.ContainsFunc(p.topic.subs.all(), (*Subscription).buffers) {
 		p.topic.env.buffered.Add(int64(len(e.Data)))
 	}
+
 	if p.topic.env.diskFullAt.Load() != nil {
 		p.topic.env.diskFullAt.Store(nil)
 	}
+
 	if observe := p.topic.env.cfg.OnStored; observe != nil && e.Meta.Marker == 0 && !isCopy {
 		data := e.Data
 		if e.Meta.InTxn {
 			data = nil
 		}
+
 		derived := edge.IsDerivingProducer(p.name) || strings.HasSuffix(p.topic.name.Local, "-DLQ") ||
 			p.topic.env.Auth.IsInternalTopic(p.topic.name)
 		observe(p.topic.name, e.Meta.Messages, data, derived)
 	}
+
 	if seq != nil {
 		p.topic.mu.Lock()
 		seq.MarkPersisted(&e.Meta)
 		p.topic.mu.Unlock()
 	}
+
 	return p.topic.onAppended(e)
 }
 
@@ -338,6 +384,7 @@ func (p *Producer) answerDuplicate(
 		done(edge.Receipt{}, edge.ErrClosed) // the original's append failed, which closed the producer
 		return
 	}
+
 	p.recordDuplicate(meta, mixed)
 	done(edge.Receipt{Duplicate: true}, nil)
 }
@@ -359,11 +406,13 @@ func (p *Producer) Reject(m edge.Message, err error, done func(edge.Receipt, err
 	if t.publishLimiter.Load() != nil {
 		t.mu.Lock()
 		defer t.mu.Unlock()
+
 		if p.throttled > 0 && !p.closing {
 			t.publishLimiter.Load().enqueue(throttledSend{p: p, done: done, refusal: err})
 			return
 		}
 	}
+
 	t.log.Barrier(func(error) { done(edge.Receipt{}, err) })
 }
 
@@ -374,11 +423,13 @@ func (p *Producer) Close(done func()) {
 	t := p.topic
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	if done != nil && p.throttled > 0 && !p.closing {
 		p.closing = true
 		t.publishLimiter.Load().enqueue(throttledSend{p: p, onClosed: done})
 		return
 	}
+
 	p.closeLocked(done)
 }
 
@@ -388,5 +439,6 @@ func (p *Producer) closeLocked(done func()) {
 	if done == nil {
 		done = func() {}
 	}
+
 	t.log.Barrier(func(error) { done() })
 }

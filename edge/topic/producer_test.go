@@ -27,6 +27,7 @@ func TestReceiptPrecedesDeliveryToAnIdleConsumer(t *testing.T) {
 		if n := brokertest.Recv(t, delivered); n != 0 {
 			t.Errorf("%d messages were delivered before the receipt, want 0", n)
 		}
+
 		in.Await(t, 1)
 	})
 }
@@ -40,6 +41,7 @@ func TestFailedAppendClosesProducersAndNothingOvertakes(t *testing.T) {
 		m.Meta.Producer = "p"
 		m.Meta.SequenceID = s
 		m.Meta.HighestSequenceID = s
+
 		return m
 	}
 	k.Store.Hold()
@@ -47,17 +49,20 @@ func TestFailedAppendClosesProducersAndNothingOvertakes(t *testing.T) {
 	one := brokertest.Send(p, numbered(1))
 	two := brokertest.Send(p, numbered(2))
 	k.Store.Release()
+
 	for _, ch := range []<-chan brokertest.PublishResult{one, two} {
 		if res := brokertest.Recv(t, ch); res.Err == nil {
 			t.Fatal("a failed write got a receipt")
 		}
 	}
+
 	brokertest.Eventually(t, "the producer is closed", func() bool { return e.CloseErr() != nil })
 	k.Store.Fail(nil)
 	p, _ = k.Producer(topic, edge.ProducerOptions{Name: "p"})
 	if p.LastSequence() != -1 {
 		t.Fatalf("last sequence after a failed write = %d, want -1", p.LastSequence())
 	}
+
 	if res := brokertest.Recv(t, brokertest.Send(p, numbered(1))); res.Err != nil || res.Duplicate {
 		t.Fatalf("the resend: %+v: %v", res, res.Err)
 	}
@@ -75,9 +80,11 @@ func TestRejectedAppendKeepsProducerOpen(t *testing.T) {
 	if !errors.Is(res.Err, edge.ErrBadRequest) || errors.Is(res.Err, edge.ErrStorage) {
 		t.Fatalf("got %v, want ErrBadRequest without ErrStorage", res.Err)
 	}
+
 	if r := mustSend(k, p, numbered(0)); r.Duplicate {
 		t.Fatal("the rejected message counts for deduplication")
 	}
+
 	if e.CloseErr() != nil {
 		t.Fatalf("the producer was closed: %v", e.CloseErr())
 	}
@@ -92,6 +99,7 @@ func TestRejectIsOrderedAfterEarlierPublishes(t *testing.T) {
 	lease, _ := k.Broker.Memory().TryAcquire(memory.PoolPublish, 100)
 	p.Reject(edge.Message{Lease: lease}, edge.ErrChecksum, func(_ edge.Receipt, err error) { answers <- err.Error() })
 	k.Store.Release()
+
 	for _, want := range []string{"stored", edge.ErrChecksum.Error()} {
 		if got := brokertest.Recv(t, answers); got != want {
 			t.Errorf("got %s, want %s", got, want)

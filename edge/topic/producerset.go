@@ -32,13 +32,16 @@ func (ps *producerSet) acquireAccessLocked(p *Producer) error {
 			return edge.WithHint(edge.ErrProducerBusy, "Topic has an existing exclusive producer: %s",
 				ps.exclusiveName())
 		}
+
 		ps.byName[p.key] = p
 		p.epoch = ps.topic.state.Epoch - 1 // Pulsar 4.0.7 also reports it to shared producers
+
 		return nil
 	case edge.AccessExclusive:
 		if taken {
 			return fmt.Errorf("%w: Topic has an existing exclusive producer: %s", edge.ErrFenced, ps.exclusiveName())
 		}
+
 		if len(ps.byName) > 0 {
 			return fmt.Errorf("%w: Topic has existing shared producers", edge.ErrFenced)
 		}
@@ -51,10 +54,12 @@ func (ps *producerSet) acquireAccessLocked(p *Producer) error {
 		if err := ps.checkEpochLocked(p); err != nil {
 			return err
 		}
+
 		ps.disconnectAllLocked(fmt.Errorf("%w: Fenced out", edge.ErrFenced))
 	default:
 		return fmt.Errorf("%w: unknown access mode %d", edge.ErrBadRequest, int(p.opts.Access))
 	}
+
 	return ps.makeExclusiveLocked(p)
 }
 
@@ -64,6 +69,7 @@ func (ps *producerSet) exclusiveName() string {
 	if ps.exclusive == nil {
 		return "null"
 	}
+
 	return ps.exclusive.name
 }
 
@@ -72,6 +78,7 @@ func (ps *producerSet) checkEpochLocked(p *Producer) error {
 		return fmt.Errorf("%w: Topic epoch has already moved. Current epoch: %d, Producer epoch: %d",
 			edge.ErrFenced, current, p.opts.TopicEpoch)
 	}
+
 	return nil
 }
 
@@ -80,15 +87,18 @@ func (ps *producerSet) makeExclusiveLocked(p *Producer) error {
 	if err := ps.checkEpochLocked(p); err != nil {
 		return err
 	}
+
 	if p.opts.HasTopicEpoch {
 		ps.topic.state.Epoch = p.opts.TopicEpoch + 1
 	} else {
 		ps.topic.state.Epoch++
 	}
+
 	p.epoch = ps.topic.state.Epoch - 1
 	p.epochPending = true
 	ps.exclusive = p
 	ps.byName[p.key] = p
+
 	return nil
 }
 
@@ -97,14 +107,17 @@ func (ps *producerSet) persistEpoch(ctx context.Context, p *Producer) error {
 	err := ps.topic.saveState(ctx)
 	ps.topic.mu.Lock()
 	defer ps.topic.mu.Unlock()
+
 	p.epochPending = false
 	p.creating = false
 	if p.closeReason != nil {
 		return p.closeReason
 	}
+
 	if err != nil {
 		ps.removeLocked(p)
 	}
+
 	return err
 }
 
@@ -115,6 +128,7 @@ func (ps *producerSet) promoteWaitingLocked() {
 	if taken || ps.topic.closed != nil || ps.topic.state.Terminated {
 		return
 	}
+
 	for len(ps.waiting) > 0 {
 		p := ps.waiting[0]
 		ps.waiting = ps.waiting[1:]
@@ -122,16 +136,20 @@ func (ps *producerSet) promoteWaitingLocked() {
 			ps.disconnectLocked(p, err)
 			continue
 		}
+
 		if !ps.topic.name.IsPersistent() {
 			// There is no epoch to save, and this log would run the callback with Topic.mu held.
 			ps.onEpochPersistedLocked(p, nil)
 			return
 		}
+
 		ps.topic.log.SetProperties(ps.topic.state.encode(), func(err error) {
 			ps.topic.mu.Lock()
 			defer ps.topic.mu.Unlock()
+
 			ps.onEpochPersistedLocked(p, err)
 		})
+
 		return
 	}
 }
@@ -161,6 +179,7 @@ func (ps *producerSet) checkOpenLocked() error {
 		ps.topic.noteLimit("maxProducersPerTopic")
 		return edge.WithHint(edge.ErrProducerBusy, "Topic '%s' reached max producers limit", ps.topic.name)
 	}
+
 	return nil
 }
 
@@ -175,10 +194,12 @@ func (ps *producerSet) prepare(ctx context.Context, p *Producer) error {
 	if p.schemaVersion, err = ps.topic.env.Schemas.RegisterProducer(ctx, ps.topic.name, p.opts.Schema); err != nil {
 		return err
 	}
+
 	p.opts.Schema = nil // no longer needed, and not charged
 	if sub := p.opts.InitialSubscription; sub != "" && ps.topic.name.IsPersistent() {
 		return ps.ensureInitialSubscription(ctx, sub)
 	}
+
 	return nil
 }
 
@@ -187,11 +208,13 @@ func (ps *producerSet) ensureInitialSubscription(ctx context.Context, name strin
 	if ps.topic.AutoSubscribes() {
 		return ps.topic.subs.Ensure(ctx, name)
 	}
+
 	if _, err := ps.topic.subs.get(ctx, name); err != nil {
 		return fmt.Errorf(
 			"%w: Could not create the initial subscription due to the auto subscription creation is not allowed",
 			edge.ErrNotAllowed)
 	}
+
 	return nil
 }
 
@@ -202,27 +225,33 @@ func (ps *producerSet) add(ctx context.Context, p *Producer) error {
 	if err == nil {
 		err = ps.topic.policies.Load().CheckProducer(ps.topic.name, &p.opts) // the policies may have changed
 	}
+
 	if err == nil {
 		err = ps.authorize(p)
 	}
+
 	if err == nil {
 		err = ps.claimNameLocked(p)
 	}
+
 	if err != nil {
 		ps.topic.mu.Unlock()
 		return err
 	}
+
 	ps.topic.lastUsed = time.Now()
 	if err = ps.acquireAccessLocked(p); err == nil {
 		ps.topic.dedup.initSequenceLocked(p)
 		p.user = ps.topic.account.AddUser(memory.OwnerFrom(ctx))
 	}
+
 	p.creating = p.epochPending
 	exclusive := p.epochPending
 	ps.topic.mu.Unlock()
 	if err != nil || !exclusive {
 		return err
 	}
+
 	return ps.persistEpoch(ctx, p)
 }
 
@@ -235,13 +264,16 @@ func (ps *producerSet) claimNameLocked(p *Producer) error {
 			old = q
 		}
 	}
+
 	if old == nil {
 		return nil
 	}
+
 	if old.opts.PeerKey != nil && old.opts.PeerKey == p.opts.PeerKey && p.opts.Epoch > old.opts.Epoch {
 		ps.removeLocked(old)
 		return nil
 	}
+
 	return &edge.InUseError{
 		Err:      edge.ErrProducerBusy,
 		Resource: fmt.Sprintf("Producer with name '%s' is already connected to topic '%s'", p.name, ps.topic.name),
@@ -254,9 +286,11 @@ func (ps *producerSet) claimNameLocked(p *Producer) error {
 func (ps *producerSet) onAppendFailed(cause error) {
 	ps.topic.mu.Lock()
 	defer ps.topic.mu.Unlock()
+
 	if ps.failing {
 		return
 	}
+
 	ps.failing = true
 	ps.topic.tail.setVisible(edge.Latest) // some of the failed entries may have been stored
 	ps.topic.log.Recover(func(error) {
@@ -275,6 +309,7 @@ func (ps *producerSet) disconnectLocked(p *Producer, reason error) {
 	if p.closed {
 		return
 	}
+
 	p.closeReason = reason
 	ps.removeLocked(p)
 	if !p.creating {
@@ -297,24 +332,29 @@ func (ps *producerSet) removeLocked(p *Producer) {
 	if p.closed {
 		return
 	}
+
 	p.closed = true
 	p.user.Remove()
 	ps.topic.lastUsed = time.Now()
 	if p.throttled > 0 {
 		ps.topic.publishLimiter.Load().dropProducer(p)
 	}
+
 	if p.seq != nil {
 		p.seq.Release()
 		ps.topic.dedup.enforceSequenceLimitLocked()
 	}
+
 	if ps.byName[p.key] == p {
 		delete(ps.byName, p.key)
 		ps.byName = memory.ShrinkMap(ps.byName, &ps.topic.peaks.producers)
 	}
+
 	ps.waiting = slices.DeleteFunc(ps.waiting, func(q *Producer) bool { return q == p })
 	if ps.exclusive == p {
 		ps.exclusive = nil
 	}
+
 	ps.promoteWaitingLocked()
 }
 

@@ -17,11 +17,14 @@ func TestSharedProducerGetsCurrentTopicEpoch(t *testing.T) {
 	if epoch, ok := p.TopicEpoch(); ok {
 		t.Errorf("got epoch %d, want none before the first exclusive producer", epoch)
 	}
+
 	closeProducer(k, p)
+
 	for range 2 {
 		p, _ = k.Producer(topic, edge.ProducerOptions{Access: edge.AccessExclusive})
 		closeProducer(k, p)
 	}
+
 	p, _ = k.Producer(topic, edge.ProducerOptions{})
 	if epoch, ok := p.TopicEpoch(); !ok || epoch != 1 {
 		t.Errorf("TopicEpoch = %d, %v; want 1, true", epoch, ok)
@@ -52,6 +55,7 @@ func TestAddProducerReportsConcurrentUnload(t *testing.T) {
 	if err := brokertest.Recv(t, created); !errors.Is(err, edge.ErrUnloaded) {
 		t.Fatalf("AddProducer: got %v, want ErrUnloaded", err)
 	}
+
 	if err := brokertest.Recv(t, unloaded); err != nil {
 		t.Fatal(err)
 	}
@@ -78,6 +82,7 @@ func TestAddProducerReportsConcurrentTerminate(t *testing.T) {
 	if err := brokertest.Recv(t, created); !errors.Is(err, edge.ErrTerminated) {
 		t.Fatalf("AddProducer: got %v, want ErrTerminated", err)
 	}
+
 	if err := brokertest.Recv(t, ended); err != nil {
 		t.Fatal(err)
 	}
@@ -94,14 +99,17 @@ func TestProducerNamesAreUnique(t *testing.T) {
 	if !errors.As(err, &inUse) || !errors.Is(err, edge.ErrProducerBusy) {
 		t.Fatalf("second producer: got %v, want ErrProducerBusy", err)
 	}
+
 	if _, err := topic.AddProducer(t.Context(), edge.ProducerOptions{Name: "p", PeerKey: key, Epoch: 1},
 		&brokertest.ProducerEvents{}, &brokertest.Peer{}); err != nil {
 		t.Fatalf("the successor got %v", err)
 	}
+
 	res := brokertest.Recv(t, brokertest.Send(p, brokertest.Message("old")))
 	if !errors.Is(res.Err, edge.ErrClosed) || e.CloseErr() != nil {
 		t.Fatalf("replaced producer: publish error %v, close error %v; want ErrClosed and nil", res.Err, e.CloseErr())
 	}
+
 	q, _ := k.Producer(topic, edge.ProducerOptions{})
 	r, _ := k.Producer(topic, edge.ProducerOptions{})
 	if q.Name() == r.Name() {
@@ -121,34 +129,42 @@ func TestAccessModes(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	if epoch, ok := a.TopicEpoch(); !ok || epoch != 0 {
 		t.Fatalf("TopicEpoch = %d, %t; want 0, true", epoch, ok)
 	}
+
 	if _, _, err := add("b", edge.AccessExclusive); !errors.Is(err, edge.ErrFenced) {
 		t.Fatalf("second exclusive producer: got %v, want ErrFenced", err)
 	}
+
 	if _, _, err := add("c", edge.AccessShared); !errors.Is(err, edge.ErrProducerBusy) {
 		t.Fatalf("shared producer: got %v, want ErrProducerBusy", err)
 	}
+
 	d, dEvents, err := add("d", edge.AccessWait)
 	if err != nil || d.Ready() {
 		t.Fatalf("waiting producer: error %v, ready %t; want nil and false", err, d.Ready())
 	}
+
 	a.Close(nil)
 	brokertest.Eventually(t, "the waiting producer is ready", func() bool { return len(dEvents.ReadyEpochs()) == 1 })
 	if a := brokertest.Recv(t, brokertest.Send(d, brokertest.Message("x"))); a.Err != nil {
 		t.Fatal(a.Err)
 	}
+
 	f, _, err := add("f", edge.AccessFence)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	brokertest.Eventually(t, "the owner is fenced", func() bool {
 		return errors.Is(dEvents.CloseErr(), edge.ErrFenced)
 	})
 	if epoch, _ := f.TopicEpoch(); epoch != 2 {
 		t.Fatalf("epoch = %d, want 2", epoch)
 	}
+
 	_, err = to.AddProducer(t.Context(), edge.ProducerOptions{
 		Name:          "g",
 		Access:        edge.AccessFence,
@@ -179,6 +195,7 @@ func TestAddProducerWaitsForInitialSubscription(t *testing.T) {
 	})
 	brokertest.WantBlocked(t, "AddProducer", added)
 	k.Store.Release()
+
 	for _, ch := range []<-chan error{created, added} {
 		if err := brokertest.Recv(t, ch); err != nil {
 			t.Fatal(err)

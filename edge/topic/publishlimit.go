@@ -51,6 +51,7 @@ func (l *publishLimiter) throttle(p *Producer, m edge.Message, done func(edge.Re
 		l.release(true) // preserve the order
 		return false
 	}
+
 	switch {
 	case p.closed:
 		return false
@@ -58,15 +59,19 @@ func (l *publishLimiter) throttle(p *Producer, m edge.Message, done func(edge.Re
 		l.t.answerInOrder(m.Lease, func() { done(edge.Receipt{}, edge.ErrClosed) })
 		return true
 	}
+
 	if len(l.queue) == 0 {
 		l.bucket.Refill(time.Now())
 		if l.bucket.Delay() == 0 {
 			l.bucket.Consume(&m)
 			return false
 		}
+
 		l.timesLimited++
 	}
+
 	l.enqueue(throttledSend{p: p, m: m, done: done})
+
 	return true
 }
 
@@ -75,6 +80,7 @@ func (l *publishLimiter) enqueue(send throttledSend) {
 	if send.isExcess {
 		send.p.addExcessLocked(send.cost())
 	}
+
 	l.queue = append(l.queue, send)
 	l.queued.Store(int64(len(l.queue)))
 	send.p.throttled++
@@ -91,6 +97,7 @@ func (l *publishLimiter) resetTimer() {
 		l.timer.Stop()
 		l.timer = nil
 	}
+
 	if len(l.queue) > 0 {
 		l.timer = time.AfterFunc(max(l.bucket.Delay(), minThrottleDelay), l.onTimer)
 	}
@@ -99,6 +106,7 @@ func (l *publishLimiter) resetTimer() {
 func (l *publishLimiter) onTimer() {
 	l.t.mu.Lock()
 	defer l.t.mu.Unlock()
+
 	l.release(false)
 }
 
@@ -111,14 +119,17 @@ func (l *publishLimiter) release(all bool) {
 		if !all && send.isMessage() && l.bucket.Delay() > 0 {
 			break
 		}
+
 		l.queue[0] = throttledSend{}
 		l.queue = l.queue[1:]
 		l.uncount(&send)
 		if send.isMessage() {
 			l.bucket.Consume(&send.m)
 		}
+
 		send.resume()
 	}
+
 	l.afterDequeue(n)
 }
 
@@ -147,10 +158,12 @@ func (l *publishLimiter) dropProducer(p *Producer) {
 			rest = append(rest, send)
 			continue
 		}
+
 		l.uncount(&send)
 		send.m.Lease.Release()
 		dropped = append(dropped, send)
 	}
+
 	clear(l.queue[len(rest):])
 	l.queue = rest
 	l.t.log.Barrier(func(error) {
@@ -190,6 +203,7 @@ func (p *Producer) addExcessLocked(n int64) {
 			time.AfterFunc(0, func() { // the caller may hold t.mu
 				t.mu.Lock()
 				defer t.mu.Unlock()
+
 				t.env.logLimiter.Warn(t.name.String(),
 					"closed a producer that exceeds its topic's publish rate, because others need its memory",
 					"topic", t.name.String())
@@ -199,6 +213,7 @@ func (p *Producer) addExcessLocked(n int64) {
 		client.SetRole(p.peer.Principal())
 		p.excess = &throttledExcess{client: client, transfer: client.NewTransfer(memory.PoolPublish)}
 	}
+
 	p.excess.bytes += n
 	p.excess.transfer.Hold(p.excess.bytes)
 	if p.excess.bytes == 0 {
@@ -213,6 +228,7 @@ func (l *publishLimiter) afterDequeue(n int) {
 	if len(l.queue) == 0 {
 		l.queue = nil
 	}
+
 	l.resetTimer()
 	if n > 0 {
 		l.t.env.throttleQuota.notify()
@@ -223,6 +239,7 @@ func (l *publishLimiter) afterDequeue(n int) {
 func (t *Topic) applyPublishRate() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	limiter := t.publishLimiter.Load()
 	rate := t.policies.Load().PublishRate
 	switch {
@@ -243,6 +260,7 @@ func (t *Topic) applyPublishRate() {
 func (t *Topic) FlushThrottled() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	if limiter := t.publishLimiter.Load(); limiter != nil {
 		limiter.release(true)
 	}
@@ -264,6 +282,7 @@ type throttleQuota struct {
 func (q *throttleQuota) add(n int64) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
+
 	q.used += n
 	return q.used < q.limiter.Capacity(memory.PoolPublish)/4
 }
@@ -274,9 +293,11 @@ func (q *throttleQuota) available() bool { return q.add(0) }
 func (q *throttleQuota) watch() <-chan struct{} {
 	q.mu.Lock()
 	defer q.mu.Unlock()
+
 	if q.freed == nil {
 		q.freed = make(chan struct{})
 	}
+
 	return q.freed
 }
 
@@ -284,6 +305,7 @@ func (q *throttleQuota) watch() <-chan struct{} {
 func (q *throttleQuota) notify() {
 	q.mu.Lock()
 	defer q.mu.Unlock()
+
 	if q.freed != nil {
 		close(q.freed)
 		q.freed = nil
@@ -306,6 +328,7 @@ func (p *Producer) WaitMayRead(ctx context.Context) error {
 		if p.MayRead() || p.isClosed() {
 			return nil
 		}
+
 		select {
 		case <-freed:
 		case <-ctx.Done():
@@ -317,6 +340,7 @@ func (p *Producer) WaitMayRead(ctx context.Context) error {
 func (p *Producer) isClosed() bool {
 	p.topic.mu.Lock()
 	defer p.topic.mu.Unlock()
+
 	return p.closed
 }
 

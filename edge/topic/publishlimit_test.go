@@ -56,6 +56,7 @@ func (c *publishCounts) callback(n int64) func(edge.Receipt, error) {
 		default:
 			c.refused.Add(1)
 		}
+
 		if c.last.Swap(n) != n-1 {
 			c.outOfOrder.Store(true)
 		}
@@ -65,17 +66,20 @@ func (c *publishCounts) callback(n int64) func(edge.Receipt, error) {
 // send publishes n messages that hold memory leases, with sequence IDs starting at from.
 func (th throttled) send(p *topic.Producer, counts *publishCounts, from, n int, body string) {
 	th.Helper()
+
 	for i := range n {
 		m := brokertest.Message(body)
 		var ok bool
 		if m.Lease, ok = th.Broker.Memory().TryAcquire(memory.PoolPublish, int64(len(m.Data))); !ok {
 			th.Fatal("the publish pool is exhausted")
 		}
+
 		m.Meta.Producer = p.Name()
 		m.Meta.SequenceID = int64(from + i)
 		m.Meta.HighestSequenceID = int64(from + i)
 		p.Publish(m, counts.callback(int64(from+i)))
 	}
+
 	synctest.Wait()
 }
 
@@ -226,6 +230,7 @@ func TestThrottledMessagesWhenProducerEnds(t *testing.T) {
 				if n := a.dropped.Load(); n != x.gone || !errors.Is(e.CloseErr(), x.closed) {
 					t.Errorf("got %d dropped messages and close error %v", n, e.CloseErr())
 				}
+
 				advance(time.Minute)
 				k.wantStored(a, x.stored, "a minute after the event")
 			})
@@ -246,6 +251,7 @@ func TestRejectAndCloseWaitForThrottledMessages(t *testing.T) {
 		if a.refused.Load() != 0 || left.Load() {
 			t.Error("a rejection or close overtook the throttled messages")
 		}
+
 		_, err := k.topic.AddProducer(k.Context(), edge.ProducerOptions{Name: "it"},
 			&brokertest.ProducerEvents{}, &brokertest.Peer{})
 		brokertest.WantErr(t, "name of the closing producer", err, edge.ErrProducerBusy)
@@ -254,6 +260,7 @@ func TestRejectAndCloseWaitForThrottledMessages(t *testing.T) {
 		if a.refused.Load() != 1 || !left.Load() {
 			t.Error("the rejection or the close did not complete")
 		}
+
 		q, _ := k.Producer(k.topic, edge.ProducerOptions{Name: "it"})
 		k.send(q, a, 17, 30, "m")
 		q.Close(func() { left.Store(false) })
@@ -272,6 +279,7 @@ func TestThrottledMessagesUseBoundedMemory(t *testing.T) {
 		if err := k.Broker.Catalog().CreateNamespace(k.Context(), "public/other", nil); err != nil {
 			k.Fatal(err)
 		}
+
 		other, _ := k.Producer(k.Kit.Topic("persistent://public/other/free"), edge.ProducerOptions{})
 		a := &publishCounts{}
 		n := 0
@@ -279,11 +287,13 @@ func TestThrottledMessagesUseBoundedMemory(t *testing.T) {
 			n++
 			k.send(p, a, n, 1, strings.Repeat("m", 100_000))
 		}
+
 		used, limit := k.Broker.Memory().Usage(memory.PoolPublish)
 		if used < limit/5 || used > limit/4+100_000 || !other.MayRead() {
 			t.Fatalf("%d of %d bytes are in use, other producer may read: %t; want about a quarter and true",
 				used, limit, other.MayRead())
 		}
+
 		var free atomic.Bool
 		go func() {
 			err := p.WaitMayRead(k.Context())
@@ -293,10 +303,12 @@ func TestThrottledMessagesUseBoundedMemory(t *testing.T) {
 		if free.Load() {
 			t.Fatal("WaitMayRead returned before memory was released")
 		}
+
 		advance(200 * time.Millisecond)
 		if !free.Load() {
 			t.Fatal("WaitMayRead did not return after memory was released")
 		}
+
 		p.Close(nil)
 	})
 }

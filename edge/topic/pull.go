@@ -49,6 +49,7 @@ func (t *Topic) SubscribePull(
 	if err != nil {
 		return nil, err
 	}
+
 	return &PullConsumer{c, r}, nil
 }
 
@@ -59,6 +60,7 @@ func (c *PullConsumer) Closed() bool { return c.receiver.closed.Load() }
 func (c *PullConsumer) Acked() edge.Position {
 	c.sub.mu.Lock()
 	defer c.sub.mu.Unlock()
+
 	return c.sub.cursor.MarkDelete()
 }
 
@@ -73,19 +75,23 @@ func (c *PullConsumer) Readable() (r Readable, ok bool) {
 	s := c.sub
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	if !s.acceptsLocked(c.Consumer) {
 		return r, false
 	}
+
 	s.loop.ignoreAppends.Store(false) // first, so that an append after boundsLocked notifies
 	bounds := s.boundsLocked()
 	unread := s.cursor.Unacked(bounds.Ledgers, s.dispatcher.(*dispatch.SingleActive).ReadPosition(), 1)
 	if len(unread) == 0 || bounds.Limit.Less(unread[0].First) {
 		return r, false
 	}
+
 	r.First = unread[0].First
 	r.Last = bounds.Limit
 	r.Messages = bounds.Ledgers.MessagesUpTo(r.Last) - bounds.Ledgers.MessagesUpTo(r.First.Before())
 	r.Bytes = bounds.Ledgers.BytesBetween(r.First.Before(), r.Last)
+
 	return r, true
 }
 
@@ -106,11 +112,14 @@ func (c *PullConsumer) Pull(maxBytes int) []edge.Delivery {
 	var bounds dispatch.Bounds
 	for s.loop.step(&bounds, &p, r) && len(r.entries) == 0 {
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	entries := r.entries
 	r.entries = nil
 	r.room = 0
+
 	return entries
 }
 
@@ -120,13 +129,16 @@ func (c *PullConsumer) Unread(entries []edge.Delivery, index uint64) {
 	s := c.sub
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	if !s.acceptsLocked(c.Consumer) {
 		return
 	}
+
 	for i := range entries {
 		c.counted.messages += entries[i].Unacked()
 		c.counted.bytes += len(entries[i].Entry.Data)
 	}
+
 	c.readFromLocked(entries[0].Entry.Position, index)
 }
 
@@ -137,12 +149,15 @@ func (c *PullConsumer) Rewind(next uint64, unsure bool) {
 	s := c.sub
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	if !s.acceptsLocked(c.Consumer) {
 		return
 	}
+
 	if unsure {
 		s.cursor.Gaps.AbandonInFlight()
 	}
+
 	s.gaps.forwarded = next
 	c.counted.messages = 0
 	c.counted.bytes = 0

@@ -16,6 +16,7 @@ func pulled(t *testing.T, k *brokertest.Kit) (*topic.PullConsumer, []edge.Delive
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	p, _ := k.Producer(source, edge.ProducerOptions{})
 	k.PublishAll(p, brokertest.Messages(4, batchOfThree)...)
 	var entries []edge.Delivery
@@ -23,6 +24,7 @@ func pulled(t *testing.T, k *brokertest.Kit) (*topic.PullConsumer, []edge.Delive
 		entries = append(entries, pull(c)...)
 		return len(entries) == 4
 	})
+
 	return c, entries
 }
 
@@ -31,6 +33,7 @@ func pull(c *topic.PullConsumer) []edge.Delivery {
 	for i := range entries {
 		entries[i].Lease.Release()
 	}
+
 	return entries
 }
 
@@ -39,13 +42,16 @@ func TestPullReturnsUnreadAndRewoundEntriesAgain(t *testing.T) {
 	if r, ok := c.Readable(); ok {
 		t.Fatalf("%+v is readable after the last entry", r)
 	}
+
 	c.Unread(entries[2:], 7)
 	if r, _ := c.Readable(); r.First != entries[2].Entry.Position || r.Messages != 6 {
 		t.Errorf("%+v is readable", r)
 	}
+
 	if again := pull(c); len(again) == 0 || again[0].Entry.Index != 6 {
 		t.Errorf("pulled %+v after Unread", again)
 	}
+
 	c.SaveAttachment(nil, 3, &entries[0].Entry.Position, nil)
 	c.Rewind(3, false)
 	if again := pull(c); len(again) == 0 || again[0].Entry.Index != 3 || c.Acked() != entries[0].Entry.Position {
@@ -69,12 +75,15 @@ func TestPulledMessagesBecomeAGapUnlessTheyAreForwarded(t *testing.T) {
 				if unreadFirst {
 					consumer.Unread(entries[2:], 7)
 				}
+
 				if err := consumer.Topic().Subscriptions().Skip(t.Context(), "up", 4); err != nil {
 					t.Fatal(err)
 				}
+
 				if !unreadFirst {
 					consumer.Unread(entries[2:], 7)
 				}
+
 				wantGaps(k, consumer.Consumer)
 				c.finish(consumer)
 				c.want.Last = 11

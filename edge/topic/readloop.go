@@ -60,6 +60,7 @@ func (s *Subscription) wake() {
 		r.notify(false)
 		return
 	}
+
 	s.loop.runner.Wake(s.loop.runFunc)
 }
 
@@ -81,6 +82,7 @@ func (l *readLoop) step(bounds *dispatch.Bounds, p *plannedRead, puller *pullRec
 		s.mu.Unlock()
 		return false
 	}
+
 	l.ignoreAppends.Store(false) // first, so that an append after boundsLocked wakes the loop
 	*bounds = l.boundsLocked()
 	ok := l.planLocked(bounds, p)
@@ -89,21 +91,26 @@ func (l *readLoop) step(bounds *dispatch.Bounds, p *plannedRead, puller *pullRec
 	if ok {
 		p.client = s.clientLocked()
 	}
+
 	s.mu.Unlock()
 	if len(p.ScanLedgers) > 0 {
 		return l.scanDelayed(p.ScanLedgers)
 	}
+
 	if !ok {
 		return false
 	}
+
 	batch, lease, err := l.fetch(bounds, p)
 	if p.compacted != nil && (errors.Is(err, edge.ErrClosed) || errors.Is(err, compaction.ErrLedgerGone)) {
 		return true
 	}
+
 	if err != nil {
 		l.readFailed(err)
 		return false
 	}
+
 	s.mu.Lock()
 	*bounds = l.boundsLocked()
 	more := l.assignLocked(bounds, p, &batch, generation, &lease)
@@ -111,9 +118,11 @@ func (l *readLoop) step(bounds *dispatch.Bounds, p *plannedRead, puller *pullRec
 	l.unflushed = nil
 	s.mu.Unlock()
 	lease.Release()
+
 	for _, r := range receivers {
 		r.Flush()
 	}
+
 	return more
 }
 
@@ -128,6 +137,7 @@ func (l *readLoop) boundsLocked() dispatch.Bounds {
 	if !s.topic.policies.Load().DelaysDelivery() {
 		bounds.DueMillis = math.MaxInt64
 	}
+
 	return bounds
 }
 
@@ -138,6 +148,7 @@ func (s *Subscription) boundsLocked() dispatch.Bounds {
 	if s.follow != nil {
 		v.Limit = edge.Min(v.Limit, *s.follow.markDelete.Load())
 	}
+
 	return v
 }
 
@@ -148,30 +159,36 @@ func (l *readLoop) planLocked(bounds *dispatch.Bounds, p *plannedRead) bool {
 		p.IgnoreAppends = true
 		return false
 	}
+
 	previous := s.pauses.reason
 	s.notifyEndOfTopicLocked(bounds)
 	compacted := s.topic.compactor.Ledger()
 	if compacted != nil {
 		bounds.CompactionHorizon = &compacted.State().Horizon
 	}
+
 	p.Plan = s.dispatcher.Plan(bounds)
 	if p.Compacted {
 		p.compacted = compacted
 	}
+
 	s.pauses.reason = p.Paused
 	shouldRead := len(p.Ranges) > 0 && p.MaxEntries > 0 && l.limitRateLocked(bounds, p)
 	starved := len(p.Ranges) == 0 && p.MaxEntries > 0
 	if s.pauses.reason == edge.NotPaused && starved && l.blockedByTransactionLocked(bounds) {
 		s.pauses.reason = edge.PausedTransaction
 	}
+
 	needsMemory := s.pauses.reason == edge.PausedPendingMemory || s.pauses.reason == edge.PausedAckMemory
 	if needsMemory { // other subscriptions may free memory
 		if at := bounds.Now.Add(memoryRetry); p.WakeAt.IsZero() || at.Before(p.WakeAt) {
 			p.WakeAt = at
 		}
 	}
+
 	s.pauses.updateLocked(previous, bounds.Now)
 	l.wakeAtLocked(p.WakeAt, bounds.Now)
+
 	return shouldRead
 }
 
@@ -196,17 +213,21 @@ func (l *readLoop) assignLocked(
 	if s.closed != nil || s.fenced != nil {
 		return false
 	}
+
 	if s.readGeneration != generation {
 		return true
 	}
+
 	if p.compacted != nil {
 		return s.compacted.assignLocked(bounds, p, result, lease)
 	}
+
 	if len(result.Lost) > 0 {
 		s.gaps.addUnreadableLocked(bounds, result)
 		l.skipLostLocked(bounds, result.Lost)
 		p.Progressed = true
 	}
+
 	for i := range result.Entries {
 		e := &result.Entries[i]
 		switch {
@@ -221,6 +242,7 @@ func (l *readLoop) assignLocked(
 			if s.subType == edge.KeyShared {
 				s.txnAcks.pending.SetKeyHash(e.Position, e.Meta.KeyHash)
 			}
+
 			s.dispatcher.Skip(&p.Plan, e.Position)
 		default:
 			l.messagesPerEntry += (float64(e.Meta.Messages) - l.messagesPerEntry) / averagedEntries
@@ -229,6 +251,7 @@ func (l *readLoop) assignLocked(
 			}
 		}
 	}
+
 	return p.Progressed // without progress, wait for the next wake
 }
 
@@ -236,9 +259,11 @@ func (l *readLoop) assignLocked(
 func (l *readLoop) skipLostLocked(bounds *dispatch.Bounds, lost []edge.Range) {
 	s := l.sub
 	s.cursor.AckLost(bounds.Ledgers, lost)
+
 	for _, r := range lost {
 		s.dispatcher.Drop(r)
 	}
+
 	s.cursorChangedLocked(nil)
 }
 
@@ -248,6 +273,7 @@ func (s *Subscription) notifyEndOfTopicLocked(bounds *dispatch.Bounds) {
 	if !s.topic.terminated.Load() || s.cursor.Backlog(bounds.Ledgers) > 0 {
 		return
 	}
+
 	for _, c := range s.consumers {
 		if !c.endNotified {
 			c.endNotified = true
@@ -264,6 +290,7 @@ func (s *Subscription) clientLocked() *memory.Client {
 			return peer.MemoryClient()
 		}
 	}
+
 	return nil
 }
 
@@ -277,8 +304,10 @@ func (l *readLoop) fetch(bounds *dispatch.Bounds, p *plannedRead) (edge.ReadResu
 			lease, err := env.acquireRead(env.ctx, p.client, bytes)
 			return edge.ReadResult{Entries: entries}, lease, err
 		}
+
 		bytes = t.estimateRead(env.ctx, bounds.Ledgers, p.Ranges, p.MaxEntries)
 	}
+
 	return env.read(env.ctx, p.client, bytes, func() (edge.ReadResult, error) { return l.readLog(p) })
 }
 
@@ -293,7 +322,9 @@ func (t *Topic) estimateRead(ctx context.Context, ledgers edge.LedgerList, want 
 	if first >= dispatch.MaxReadBytes || (first > 0 && maxEntries == 1) {
 		return first
 	}
+
 	rest := ledgers.BytesBetween(want[0].First, want[len(want)-1].Last)
+
 	return max(first+min(rest, dispatch.MaxReadBytes), queuedEntryBytes)
 }
 
@@ -302,6 +333,7 @@ func (env *Env) acquireRead(ctx context.Context, client *memory.Client, n int64)
 	if client == nil {
 		return env.limiter.Acquire(ctx, memory.PoolRead, n)
 	}
+
 	return client.Acquire(ctx, memory.PoolRead, n)
 }
 
@@ -313,6 +345,7 @@ func (env *Env) read(
 	if lease, err = env.acquireRead(ctx, client, bytes); err != nil {
 		return result, lease, err
 	}
+
 	err = env.withReadSlot(ctx, func() error {
 		result, err = readLog()
 		return err
@@ -321,7 +354,9 @@ func (env *Env) read(
 		lease.Release()
 		return edge.ReadResult{}, memory.Lease{}, err
 	}
+
 	lease.GrowTo(result.Bytes())
+
 	return result, lease, nil
 }
 
@@ -330,7 +365,9 @@ func (env *Env) withReadSlot(ctx context.Context, do func() error) error {
 	if env.reads.Acquire(ctx) != nil {
 		return ctx.Err()
 	}
+
 	defer env.reads.Release()
+
 	return do()
 }
 
@@ -340,12 +377,15 @@ func (l *readLoop) readFailed(err error) {
 	if s.topic.env.ctx.Err() != nil {
 		return
 	}
+
 	if !errors.Is(err, compaction.ErrRepairPending) { // the repair logs its outcome
 		s.topic.env.cfg.Logger.Error("failed to read a topic; retrying",
 			"topic", s.topic.name.String(), "subscription", s.name, "err", err)
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	l.wakeAtLocked(time.Now().Add(readRetry), time.Now())
 }
 
@@ -365,6 +405,7 @@ func (l *readLoop) scanDelayed(ledgers []int64) bool {
 			return false
 		}
 	}
+
 	return true
 }
 
@@ -374,13 +415,16 @@ func (l *readLoop) restoreDelayed(p edge.Position, meta edge.EntryMetadata) bool
 	if meta.DeliverAt == 0 {
 		return true
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	d, ok := s.dispatcher.(*dispatch.Shared)
 	if ok {
 		meta.DeliverAt = meta.DueTime(s.topic.env.arrival)
 		d.RestoreDelayed(p, &meta)
 	}
+
 	return ok && s.closed == nil
 }
 
@@ -389,6 +433,7 @@ func (l *readLoop) requestRescan(ledgers []int64) {
 	s := l.sub
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	if d, ok := s.dispatcher.(*dispatch.Shared); ok {
 		d.Rescan(ledgers, s.topic.env.cfg.Clock().UnixMilli())
 	}

@@ -32,6 +32,7 @@ func TestFollowerReadsUpToLeaderMarkDelete(t *testing.T) {
 	if got := in.Await(t, 2); !slices.Equal(got, []string{"0", "1"}) {
 		t.Fatalf("got %v", got)
 	}
+
 	k.Ack(lead, at[3]) // leaves entry 2 unacknowledged
 	k.Ack(lead, at[2])
 	if got := in.Await(t, 4); !slices.Equal(got, brokertest.Numbers(0, 4)) {
@@ -85,10 +86,12 @@ func TestEntryDamagedBeforeRedeliveryIsSkippedOnce(t *testing.T) {
 			if got := in.Await(t, 5)[3:]; !slices.Equal(got, []string{"0", "2"}) {
 				t.Fatalf("redelivered %v, want [0 2]", got)
 			}
+
 			<-time.After(brokertest.QuietPeriod)
 			if n := reads.Load(); n > 3 {
 				t.Fatalf("got %d reads, want at most 3", n)
 			}
+
 			st := topic.Stats().Subscriptions["s"]
 			if st.Backlog != 2 || st.Replay != 0 {
 				t.Fatalf("backlog = %d, replay = %d; want 2 and 0", st.Backlog, st.Replay)
@@ -101,6 +104,7 @@ func TestEntryDamagedBeforeRedeliveryIsSkippedOnce(t *testing.T) {
 // them to a new consumer.
 func TestManyAckRangesDoNotStallSubscription(t *testing.T) {
 	t.Parallel()
+
 	for _, kind := range []edge.SubscriptionType{edge.Exclusive, edge.Shared} {
 		t.Run(kind.String(), func(t *testing.T) {
 			k := brokertest.New(t, nil)
@@ -109,9 +113,11 @@ func TestManyAckRangesDoNotStallSubscription(t *testing.T) {
 			c, _ := k.Subscribe(topic, brokertest.Subscription("s", kind))
 			at := k.PublishAll(p, brokertest.Messages(20_050, nil)...)
 			var even []edge.Position
+
 			for i := 1; i < 20_004; i += 2 {
 				even = append(even, at[i])
 			}
+
 			k.Ack(c, even...)
 			c.Close()
 			c, in := k.Subscribe(topic, brokertest.Subscription("s", kind))
@@ -123,6 +129,7 @@ func TestManyAckRangesDoNotStallSubscription(t *testing.T) {
 				seen += len(next)
 				k.Ack(c, next...)
 			}
+
 			if n := topic.Stats().Subscriptions["s"].Backlog; n != 0 {
 				t.Fatalf("backlog = %d, want 0", n)
 			}
@@ -133,6 +140,7 @@ func TestManyAckRangesDoNotStallSubscription(t *testing.T) {
 func TestIdleConsumersTakeNoMemory(t *testing.T) {
 	limiter := memory.NewLimiter(1 << 20) // enough for 2,300 unacknowledged entries in total
 	k := brokertest.New(t, func(o *broker.Options) { o.Memory = limiter })
+
 	for i := range 50 {
 		topic := k.Topic(fmt.Sprint("idle", i))
 		c, in := k.Subscribe(topic, brokertest.Subscription("s", edge.Shared))
@@ -142,6 +150,7 @@ func TestIdleConsumersTakeNoMemory(t *testing.T) {
 		in.Await(t, 1)
 		k.Ack(c, at...)
 	}
+
 	brokertest.Eventually(t, "the subscription pool is empty", func() bool {
 		used, _ := limiter.Usage(memory.PoolSubscription)
 		return used == 0
@@ -198,6 +207,7 @@ func TestFailedScanOfDelayedEntriesIsRetried(t *testing.T) {
 		if failed.Add(1) == 1 {
 			return errors.New("scan failed")
 		}
+
 		return nil
 	}
 	k.Hooks.Scan.Store(&scan)
@@ -254,6 +264,7 @@ func TestKeyOrderHoldsWithRedeliveryDuringRead(t *testing.T) {
 			once = true
 			c.Redeliver(at[:1], -1)
 		}
+
 		return nil
 	}
 	topic.ClearCache()
@@ -285,10 +296,12 @@ func TestBlockedReadsDoNotDelayCachedReads(t *testing.T) {
 	k.Publish(p, "x")
 	slow.ClearCache()
 	k.Hooks.Read.Store(&stuck)
+
 	for i := range 64 {
 		c, _ := k.Subscribe(slow, brokertest.Subscription(fmt.Sprint("s", i), edge.Shared))
 		c.Flow(1)
 	}
+
 	for i := range 100 {
 		k.Publish(q, fmt.Sprint(i))
 		in.Await(t, i+2)
@@ -306,14 +319,17 @@ func TestCaughtUpConsumersReadFromCache(t *testing.T) {
 		c.Flow(100)
 		ins = append(ins, in)
 	}
+
 	broken := func([]edge.Range) error { return errors.New("unexpected read") }
 	k.Hooks.Read.Store(&broken)
 	k.PublishAll(p, brokertest.Messages(20, func(i int, m *edge.Message) {
 		m.Meta.Producer = "p"
 		m.Meta.SequenceID = int64(i)
 	})...)
+
 	for _, in := range ins {
 		in.Await(t, 20)
+
 		for i, d := range in.All() {
 			e := d.Entry
 			if string(e.Data) != fmt.Sprint(i) || e.Index != uint64(i) || e.Meta.SequenceID != int64(i) ||
@@ -337,26 +353,32 @@ func TestCacheStaysWithinPoolAndEvictsIdleEntries(t *testing.T) {
 				c.Flow(10_000)
 				ins[i] = in
 			}
+
 			size := 1 << (round % 18)
 			k.PublishAll(p, brokertest.Messages(10, func(_ int, m *edge.Message) { m.Data = make([]byte, size) })...)
 			if used, _ := k.Broker.Memory().Usage(memory.PoolCache); used > limit {
 				t.Fatalf("the cache uses %d bytes, want at most %d", used, limit)
 			}
+
 			p.Close(nil)
 		}
 	}
+
 	for _, in := range ins {
 		in.Await(t, 400)
+
 		for i, d := range in.All() {
 			if want := 1 << (i / 10 % 18); len(d.Entry.Data) != want || d.Entry.Index != uint64(i) {
 				t.Fatalf("entry %d has %d bytes and index %d", i, len(d.Entry.Data), d.Entry.Index)
 			}
 		}
 	}
+
 	k.Publish(mustProduce(k, topics[0]), "x")
 	if used, _ := k.Broker.Memory().Usage(memory.PoolCache); used == 0 {
 		t.Error("the cache is empty")
 	}
+
 	k.Broker.RunMaintenance(0)
 	k.Broker.RunMaintenance(0)
 	if used, _ := k.Broker.Memory().Usage(memory.PoolCache); used != 0 {

@@ -38,14 +38,17 @@ func (re *Retention) trimPosition(ledgers edge.LedgerList, full bool) edge.Posit
 	if !r.Enabled() {
 		return floor
 	}
+
 	_, _, left := ledgers.Totals()
 	limit := int64(math.MaxInt64)
 	if r.MiB >= 0 {
 		limit = r.MiB << 20
 	}
+
 	if full {
 		limit = min(limit, left/2)
 	}
+
 	kept := ledgers.Start()
 	now := re.topic.env.Clock.Snapshot()
 	for i := range ledgers.Closed {
@@ -54,9 +57,11 @@ func (re *Retention) trimPosition(ledgers edge.LedgerList, full bool) edge.Posit
 		if !old && left-ledger.Bytes < limit {
 			break
 		}
+
 		left -= ledger.Bytes
 		kept = ledger.End()
 	}
+
 	return edge.Min(floor, kept)
 }
 
@@ -66,11 +71,13 @@ func (re *Retention) ledgerOlderThan(ledger *edge.LedgerInfo, now *clock.Snapsho
 	if passed := now.Wall - ledger.LastTime; passed >= 0 && passed <= ms {
 		return false
 	}
+
 	end := ledger.End()
 	err := re.topic.log.Scan(edge.Range{First: end, Last: end}, func(_ edge.Position, meta edge.EntryMetadata) bool {
 		old = now.Age(&meta) > ms
 		return false
 	})
+
 	return old && err == nil
 }
 
@@ -89,6 +96,7 @@ type trimmableLedger struct {
 func compareForTrim(a, b trimmableLedger) int {
 	const minute = 60_000
 	sameMinute := a.lastPublishTime/minute == b.lastPublishTime/minute
+
 	switch {
 	case sameMinute && a.open && b.open:
 		return cmp.Compare(b.bytes, a.bytes)
@@ -97,6 +105,7 @@ func compareForTrim(a, b trimmableLedger) int {
 	case sameMinute && b.open:
 		return -1
 	}
+
 	return cmp.Compare(a.lastPublishTime, b.lastPublishTime)
 }
 
@@ -106,10 +115,12 @@ func TrimOldest(topics []*Topic, excess int64) {
 	if excess <= 0 {
 		return
 	}
+
 	var candidates []trimmableLedger
 	for _, t := range topics {
 		candidates = t.retention.appendTrimmable(candidates)
 	}
+
 	slices.SortStableFunc(candidates, compareForTrim)
 	upTo := map[*Topic]edge.Position{}
 	for i := range candidates {
@@ -117,6 +128,7 @@ func TrimOldest(topics []*Topic, excess int64) {
 		if l.bytes > excess {
 			break // deleting it would trim too much
 		}
+
 		excess -= l.bytes
 		if l.open {
 			l.topic.log.Roll(func(error) {})
@@ -124,6 +136,7 @@ func TrimOldest(topics []*Topic, excess int64) {
 			upTo[l.topic] = l.end
 		}
 	}
+
 	for t, end := range upTo {
 		t.retention.trim(end, func(error) {})
 	}
@@ -134,6 +147,7 @@ func (re *Retention) appendTrimmable(list []trimmableLedger) []trimmableLedger {
 	if re.topic.policies.Load().Retention.Enabled() {
 		return list
 	}
+
 	ledgers := re.topic.log.Ledgers()
 	floor := minMarkDelete(re.topic.subs.all(), ledgers)
 	held := re.backlog()
@@ -144,16 +158,20 @@ func (re *Retention) appendTrimmable(list []trimmableLedger) []trimmableLedger {
 		if (open && s.Entries() <= 0) || floor.Less(s.End()) {
 			break
 		}
+
 		if slices.ContainsFunc(held.Kept, func(k edge.Span) bool {
 			return k.After.Less(s.End()) && s.Start().Less(k.UpTo)
 		}) {
 			continue
 		}
+
 		if !re.topic.name.IsRouteQueue() { // no client can reread a queue, so its ledgers go first
 			last = max(last, s.LastTime)
 		}
+
 		list = append(list, trimmableLedger{re.topic, s.End(), s.Bytes, open, last})
 	}
+
 	return list
 }
 
@@ -163,6 +181,7 @@ func (re *Retention) TrimRetained(full bool) {
 	if !re.topic.policies.Load().Retention.Enabled() {
 		return
 	}
+
 	if ledgers := re.topic.log.Ledgers(); len(ledgers.Closed) > 0 {
 		re.trim(re.trimPosition(ledgers, full), func(error) {})
 	}
@@ -178,10 +197,12 @@ func (re *Retention) TrimNow(ctx context.Context, all bool) error {
 	if err := async.Wait(ctx, re.topic.log.Roll); err != nil {
 		return fmt.Errorf("roll over the ledger of %s: %w", re.topic.name, err)
 	}
+
 	upTo := re.trimPosition(re.topic.log.Ledgers(), all)
 	if err := async.Wait(ctx, func(done func(error)) { re.trim(upTo, done) }); err != nil {
 		return fmt.Errorf("trim %s: %w", re.topic.name, err)
 	}
+
 	return nil
 }
 
@@ -196,6 +217,7 @@ func (re *Retention) trim(upTo edge.Position, done func(error)) {
 			upTo = kept.After
 		}
 	}
+
 	re.topic.log.Trim(upTo.Next(), func(err error) {
 		re.onTrimmed(err)
 		done(err)
@@ -211,6 +233,7 @@ func minMarkDelete(subs []*Subscription, ledgers edge.LedgerList) edge.Position 
 			floor = edge.Min(floor, *s.markDelete.Load())
 		}
 	}
+
 	return floor
 }
 
@@ -219,6 +242,7 @@ func (re *Retention) onTrimmed(err error) {
 	if err != nil {
 		return // the next maintenance round retries
 	}
+
 	ledgers := re.topic.log.Ledgers()
 	for _, s := range re.topic.subs.all() {
 		s.mu.Lock()

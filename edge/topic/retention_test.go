@@ -36,6 +36,7 @@ func TestRetentionKeepsAcknowledgedEntries(t *testing.T) {
 	if topic.Ledgers().Start() != start {
 		t.Fatal("entries were trimmed within the retention time")
 	}
+
 	now.Advance(2 * time.Minute)
 	k.Broker.RunMaintenance(0)
 	brokertest.Eventually(t, "all closed ledgers are trimmed", func() bool { return len(topic.Ledgers().Closed) == 0 })
@@ -57,6 +58,7 @@ func TestConnectedReaderPreventsTrimming(t *testing.T) {
 	if topic.Ledgers().Start() != start {
 		t.Fatal("entries were trimmed before a connected reader read them")
 	}
+
 	reader.Flow(3_000)
 	brokertest.Eventually(t, "the reader has received all entries", func() bool { return inReader.Count() == 2_500 })
 	k.Ack(reader, inReader.From(0)...)
@@ -72,15 +74,18 @@ func TestUnacknowledgedDataIsNotTrimmed(t *testing.T) {
 	k.PublishAll(p, brokertest.Messages(2*edgetest.MemRollAfter+10, nil)...)
 	c.Flow(edgetest.MemRollAfter + 1)
 	in.Await(t, edgetest.MemRollAfter+1)
+
 	for i, d := range in.All() {
 		if i < edgetest.MemRollAfter {
 			k.Ack(c, d.Entry.Position)
 		}
 	}
+
 	for range 3 {
 		k.Broker.RunMaintenance(0)
 		brokertest.Barrier(t, k, topic)
 	}
+
 	if entries, _, _ := topic.Ledgers().Totals(); entries != edgetest.MemRollAfter+10 {
 		t.Fatalf("%d entries are stored, want one ledger plus 10", entries)
 	}
@@ -99,26 +104,33 @@ func TestTrimNow(t *testing.T) {
 		if err := topic.Retention().TrimNow(t.Context(), false); err != nil {
 			t.Fatal(err)
 		}
+
 		n, _, _ = topic.Ledgers().Totals()
+
 		return n
 	}
 	if n := entries(); n != 10 {
 		t.Fatalf("%d unacknowledged entries are stored, want 10", n)
 	}
+
 	for _, d := range in.All() {
 		k.Ack(c, d.Entry.Position)
 	}
+
 	if n := entries(); n != 0 {
 		t.Fatalf("%d acknowledged entries are stored, want 0", n)
 	}
+
 	k.SetPolicies(topic.Name().String(), func(p *catalog.Policies) {
 		p.Retention = &catalog.Retention{Minutes: -1, MiB: -1}
 	})
 	k.PublishAll(p, brokertest.Messages(5, nil)...)
 	in.Await(t, 15)
+
 	for _, d := range in.All()[10:] {
 		k.Ack(c, d.Entry.Position)
 	}
+
 	if n := entries(); n != 5 {
 		t.Fatalf("%d retained entries are stored, want 5", n)
 	}
@@ -134,10 +146,12 @@ func TestAcknowledgedEntriesCanBeReadAgain(t *testing.T) {
 	c.Flow(10)
 	in.Await(t, 5)
 	k.Ack(c, at...)
+
 	for range 3 { // a ledger closed in one round would be trimmed in the next
 		k.Broker.RunMaintenance(0)
 		brokertest.Barrier(t, k, topic)
 	}
+
 	r, got := k.Subscribe(topic, edge.SubscribeOptions{
 		Name:  "r",
 		Type:  edge.Exclusive,
@@ -148,9 +162,11 @@ func TestAcknowledgedEntriesCanBeReadAgain(t *testing.T) {
 	if bodies := got.Await(t, 5); !slices.Equal(bodies, brokertest.Numbers(0, 5)) {
 		t.Errorf("a reader got %v", bodies)
 	}
+
 	if err := c.Seek(t.Context(), edge.SeekTarget{Position: edge.Earliest}); err != nil {
 		t.Fatal(err)
 	}
+
 	c, in = k.Subscribe(topic, brokertest.Subscription("s", edge.Exclusive))
 	c.Flow(10)
 	if bodies := in.Await(t, 5); !slices.Equal(bodies, brokertest.Numbers(0, 5)) {

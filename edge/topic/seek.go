@@ -23,32 +23,40 @@ func (s *Subscription) seek(ctx context.Context, to edge.SeekTarget, by *Consume
 	switch {
 	case s.closed != nil:
 		defer s.mu.Unlock()
+
 		return s.closed
 	case s.fenced != nil:
 		defer s.mu.Unlock()
+
 		return fmt.Errorf("%w: subscription %s is being reset", edge.ErrBadRequest, s.name)
 	case by != nil && by.removed:
 		defer s.mu.Unlock()
+
 		return edge.ErrConsumerNotFound
 	case !s.topic.name.IsPersistent(): // Pulsar 4.0.7 also reports success
 		defer s.mu.Unlock()
+
 		return nil
 	}
+
 	s.fenced = make(chan struct{})
 	for _, c := range s.consumersToDisconnectLocked() {
 		s.disconnectLocked(c, edge.ErrUnloaded)
 	}
+
 	s.mu.Unlock()
 
 	next, err := s.resolveSeek(to, by != nil && by.opts.ReadCompacted)
 	if err == nil {
 		err = async.Wait(ctx, func(done func(error)) { s.reset(next, to.AckSet, done) })
 	}
+
 	s.unfence()
 	s.wake()
 	if err != nil {
 		return fmt.Errorf("seek subscription %s: %w", s.name, err)
 	}
+
 	return nil
 }
 
@@ -64,6 +72,7 @@ func (s *Subscription) resolveSeek(to edge.SeekTarget, readCompacted bool) (edge
 	if !to.ByTime {
 		return to.Position, nil
 	}
+
 	ledgers := s.topic.log.Ledgers()
 	if compacted := s.topic.compactor.Ledger(); compacted != nil && readCompacted {
 		p, ok, err := compacted.FindByTime(to.Time)
@@ -71,13 +80,16 @@ func (s *Subscription) resolveSeek(to edge.SeekTarget, readCompacted bool) (edge
 			return p, nil
 		}
 	}
+
 	p, ok, err := s.topic.log.Find(ledgers.Start(), to.Time)
 	if err != nil {
 		return edge.Position{}, fmt.Errorf("search by publish time: %w", err)
 	}
+
 	if !ok {
 		return edge.Latest, nil
 	}
+
 	return p, nil
 }
 
@@ -87,15 +99,18 @@ func (s *Subscription) reset(next edge.Position, ackSet []uint64, done func(erro
 	updateGaps := s.gaps.prepareSeek(ledgers, next)
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	if s.closed != nil {
 		done(s.closed)
 		return
 	}
+
 	s.cursor.Reset(s.topic.log.Ledgers(), next, cursor.ClampAckSet(ledgers, next, ackSet))
 	if bookmarkBytes(s.cursor) > 0 {
 		// The bookmark may be inside the batch, so drop it even if the cursor stays. HasBookmark needs the prefix.
 		s.cursor.SetAttachment([]byte(bookmarkPrefix))
 	}
+
 	updateGaps(s.cursor)
 	s.compacted.cursor = s.topic.compactedCursorAt(next)
 	s.dispatcher.Reset()
@@ -103,9 +118,11 @@ func (s *Subscription) reset(next edge.Position, ackSet []uint64, done func(erro
 	for _, c := range s.consumers {
 		c.endNotified = false
 	}
+
 	if !s.durable {
 		s.keptUntil = time.Now().Add(seekRetention)
 	}
+
 	s.cursorChangedLocked(done)
 }
 
@@ -114,15 +131,18 @@ func (c *Consumer) LastID() edge.LastID {
 	s := c.sub
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	id := edge.LastID{Last: edge.Earliest, MarkDelete: s.cursor.MarkDelete()}
 	if last, ok := s.topic.tail.lastVisible(); ok {
 		id.Last = last.Position
 		id.Messages = last.Messages
 		id.Batch = last.Batch
 	}
+
 	if c.opts.ReadCompacted {
 		s.compacted.adjustLastIDLocked(&id)
 	}
+
 	return id
 }
 
@@ -132,5 +152,6 @@ func (ss *SubscriptionSet) Reset(ctx context.Context, name string, to edge.SeekT
 	if err != nil {
 		return err
 	}
+
 	return s.seek(ctx, to, nil)
 }

@@ -24,13 +24,16 @@ func TestSeekClosesConsumerAndMovesCursor(t *testing.T) {
 			if err := c.Seek(t.Context(), edge.SeekTarget{Position: at[4]}); err != nil {
 				t.Fatal(err)
 			}
+
 			if in.CloseErr() == nil {
 				t.Fatal("the consumer was not closed")
 			}
+
 			c, in = k.Subscribe(topic, brokertest.Subscription("s", kind))
 			if got := c.LastID().MarkDelete; got != at[3] {
 				t.Fatalf("mark-delete is %v, want %v", got, at[3])
 			}
+
 			c.Flow(100)
 			if got := in.Await(t, 2); !slices.Equal(got, brokertest.Numbers(4, 2)) {
 				t.Fatalf("got %v", got)
@@ -51,12 +54,14 @@ func TestReaderKeepsSeekPositionAcrossReconnect(t *testing.T) {
 	if err := c.Seek(t.Context(), edge.SeekTarget{Position: at[5]}); err != nil {
 		t.Fatal(err)
 	}
+
 	c.Close() // as a front end does when the client disconnects
 	c, in = k.Subscribe(topic, o)
 	c.Flow(100)
 	if got := in.Await(t, 1); !slices.Equal(got, []string{"5"}) {
 		t.Fatalf("got %v", got)
 	}
+
 	c.Close()
 	c, in = k.Subscribe(topic, o)
 	c.Flow(100)
@@ -76,13 +81,16 @@ func TestSeekByTimeFindsFirstEntryAtOrAfter(t *testing.T) {
 		if err := topic.Subscriptions().Create(t.Context(), "s", edge.Latest); err != nil {
 			t.Fatal(err)
 		}
+
 		if err := topic.Subscriptions().Reset(t.Context(), "s", edge.SeekTarget{ByTime: true, Time: time}); err != nil {
 			t.Fatal(err)
 		}
+
 		want := edge.Position{Ledger: at[0].Ledger, Entry: at[0].Entry + int64(next) - 1}
 		if got := topic.Stats().Subscriptions["s"].MarkDelete; got != want {
 			t.Errorf("time %d: mark-delete is %v, want %v", time, got, want)
 		}
+
 		if err := topic.Subscriptions().Delete(t.Context(), "s", false); err != nil {
 			t.Fatal(err)
 		}
@@ -127,12 +135,15 @@ func TestNonDurableStartPosition(t *testing.T) {
 		{"beyond the end, earliest", &beyond, edge.InitialEarliest, brokertest.Numbers(0, 5)},
 	}
 	ins := make([]*brokertest.Inbox, len(cases))
+
 	for i, c := range cases {
 		r, in := k.Subscribe(topic, edge.SubscribeOptions{Name: c.name, Start: c.start, Initial: c.initial, Epoch: -1})
 		r.Flow(100)
 		ins[i] = in
 	}
+
 	k.Publish(p, "4")
+
 	for i, c := range cases {
 		if got := ins[i].Await(t, len(c.want)); !slices.Equal(got, c.want) {
 			t.Errorf("%s: got %v, want %v", c.name, got, c.want)

@@ -46,23 +46,27 @@ func (r *rateMeter) perSecond(t time.Time, counts [5]int64) (perSecond [5]float6
 	if r.state.Load() == nil {
 		r.state.CompareAndSwap(nil, &rateState{currentAt: t, previousAt: t, current: counts, previous: counts})
 	}
+
 	return r.state.Load().perSecond(t, counts)
 }
 
 func (r *rateState) perSecond(t time.Time, counts [5]int64) (perSecond [5]float64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	if t.Sub(r.currentAt) >= rateWindow {
 		r.previousAt = r.currentAt
 		r.previous = r.current
 		r.currentAt = t
 		r.current = counts
 	}
+
 	if d := t.Sub(r.previousAt).Seconds(); d >= 1 {
 		for i := range counts {
 			perSecond[i] = float64(counts[i]-r.previous[i]) / d
 		}
 	}
+
 	return perSecond
 }
 
@@ -93,6 +97,7 @@ func (t *Topic) Stats() edge.TopicStats {
 		st.CompactedEntries = compacted.State().Entries
 		st.CompactedBytes = compacted.Bytes()
 	}
+
 	t.tail.mu.Lock()
 	st.LastPublish = t.tail.lastPublishTime
 	t.tail.mu.Unlock()
@@ -107,11 +112,13 @@ func (t *Topic) Stats() edge.TopicStats {
 	if limiter := t.publishLimiter.Load(); limiter != nil {
 		st.RateLimited = limiter.timesLimited
 	}
+
 	t.mu.Unlock()
 	st.Publishers = slices.Grow(st.Publishers, len(producers))
 	for _, p := range producers {
 		st.Publishers = append(st.Publishers, p.stats(now))
 	}
+
 	for _, s := range subs {
 		ss := s.stats(now, ledgers)
 		st.BacklogSize = max(st.BacklogSize, ss.BacklogBytes)
@@ -121,6 +128,7 @@ func (t *Topic) Stats() edge.TopicStats {
 			st.Subscriptions[s.name] = ss
 		}
 	}
+
 	return st
 }
 
@@ -132,6 +140,7 @@ func (t *Topic) SubscriptionStats(name string) edge.SubscriptionStats {
 			return s.stats(time.Now(), t.log.Ledgers())
 		}
 	}
+
 	return edge.SubscriptionStats{}
 }
 
@@ -143,6 +152,7 @@ func (t *Topic) Rates() (in, out float64) {
 
 func (p *Producer) stats(now time.Time) edge.ProducerStats {
 	r := p.rate.perSecond(now, [5]int64{p.msgIn.Load(), p.bytesIn.Load()})
+
 	return edge.ProducerStats{
 		ID: p.opts.ID, Name: p.name, Address: p.peer.Address(), Version: p.peer.Version(), Connected: p.connected,
 		Metadata: p.opts.Metadata, Access: p.opts.Access, System: p.peer.Principal() == edge.SystemPrincipal,
@@ -153,6 +163,7 @@ func (p *Producer) stats(now time.Time) edge.ProducerStats {
 func (s *Subscription) stats(now time.Time, ledgers edge.LedgerList) edge.SubscriptionStats {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	r := s.counts.rates(now)
 	st := edge.SubscriptionStats{
 		Type:          s.subType,
@@ -185,12 +196,14 @@ func (s *Subscription) stats(now time.Time, ledgers edge.LedgerList) edge.Subscr
 	if st.Gaps > 0 {
 		st.GapsEnd = s.cursor.Gaps[st.Gaps-1].Last + 1
 	}
+
 	s.cursor.Gaps.Count(&st.Missing)
 	s.dispatcher.FillStats(&st)
 	st.Consumers = slices.Grow(st.Consumers, len(s.consumers))
 	for _, c := range s.consumers {
 		st.Consumers = append(st.Consumers, c.statsLocked(now, st.Backlog))
 	}
+
 	return st
 }
 
@@ -199,6 +212,7 @@ func (c *Consumer) Stats() edge.ConsumerStats {
 	s := c.sub
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	return c.statsLocked(time.Now(), s.cursor.Backlog(s.topic.log.Ledgers()))
 }
 
@@ -215,11 +229,13 @@ func (c *Consumer) Progress() clients.Consumer {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	single, isSingle := s.dispatcher.(*dispatch.SingleActive)
 	standby := isSingle && single.Active() != c.flow
 	if c.removed || !s.topic.name.IsPersistent() || standby {
 		return p
 	}
+
 	ledgers := s.topic.log.Ledgers()
 	backlog := s.cursor.Backlog(ledgers)
 	unread := min(backlog, ledgers.EntriesBetween(s.dispatcher.ReadPosition().Before(), ledgers.End()))
@@ -237,6 +253,7 @@ func (c *Consumer) Progress() clients.Consumer {
 	default:
 		p.Unacked = int64(c.flow.Unacked())
 	}
+
 	return p
 }
 
@@ -267,6 +284,7 @@ func (c *Consumer) statsLocked(now time.Time, backlog int64) edge.ConsumerStats 
 	if d, ok := c.sub.dispatcher.(*dispatch.Shared); ok {
 		st.Ranges = d.HashRanges(c.flow)
 	}
+
 	return st
 }
 
@@ -293,6 +311,7 @@ func (env *Env) Counters() Counters {
 	for reason := range sum.Pauses {
 		sum.Pauses[reason] = env.pauses[reason].Load()
 	}
+
 	return sum
 }
 
@@ -324,7 +343,9 @@ func Measure(topics []*Topic) Gauges {
 				g.SystemProducers++
 			}
 		}
+
 		t.mu.Unlock()
+
 		for _, s := range t.subs.all() {
 			s.mu.Lock()
 			n := len(s.consumers)
@@ -333,11 +354,13 @@ func Measure(topics []*Topic) Gauges {
 			if reason != edge.NotPaused {
 				g.Paused[reason]++
 			}
+
 			g.Consumers += n
 			if n > 0 && t.IsProtected(s.name) {
 				g.SystemConsumers += n
 			}
 		}
 	}
+
 	return g
 }

@@ -16,18 +16,21 @@ func TestProgressBlamesOnlyTheConsumerThatHoldsMessages(t *testing.T) {
 		if got := c.Progress(); got.Unacked != 0 || got.Starved {
 			t.Errorf("%v, empty topic: %+v", kind, got)
 		}
+
 		at := k.Publish(p, brokertest.Numbers(0, 3)...)
 		c.Flow(2)
 		in.Await(t, 2)
 		if got := c.Progress(); got.Unacked != 2 || !got.Starved {
 			t.Errorf("%v, without permits: %+v", kind, got)
 		}
+
 		if kind == edge.Failover {
 			standby, _ := k.Subscribe(topic, consumerOptions(kind, "standby", 1))
 			if got := standby.Progress(); got.Unacked != 0 || got.Starved {
 				t.Errorf("standby: %+v", got)
 			}
 		}
+
 		c.Flow(1)
 		in.Await(t, 3)
 		k.Ack(c, at...)

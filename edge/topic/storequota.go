@@ -94,14 +94,17 @@ func (re *Retention) admitLocked(p *Producer, size int64) error {
 	if err := re.checkOvershoot(); err != nil && !re.exempts(p.opts.InputTopic) {
 		return err
 	}
+
 	if re.topic.env.Host.StoreHasRoom(size) {
 		return nil
 	}
+
 	err := re.checkStoreQuota(size, p.opts.InputTopic)
 	if err != nil {
 		re.refusedSize = size
 		re.refusedAt = time.Now()
 	}
+
 	return err
 }
 
@@ -123,20 +126,25 @@ func (re *Retention) checkNewProducer(o *edge.ProducerOptions) error {
 	if time.Since(re.refusedAt) < refusalMemory {
 		size = re.refusedSize
 	}
+
 	t.mu.Unlock()
 	var err error
 	if !o.Admitted {
 		err = re.checkStoreQuota(size, o.InputTopic)
 	}
+
 	if err == nil && t.name.IsPersistent() {
 		err = t.env.Host.CheckDiskFull()
 	}
+
 	if err == nil && !o.Admitted && !re.exempts(o.InputTopic) {
 		err = re.checkQuota()
 	}
+
 	if err != nil {
 		return fmt.Errorf("cannot create producer on topic %s: %w", t.name, err)
 	}
+
 	return nil
 }
 
@@ -145,6 +153,7 @@ func (re *Retention) EnforceStoreQuota() {
 	t := re.topic
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	if err := re.checkStoreQuota(0, edge.TopicName{}); err != nil {
 		t.producers.refuseLocked(err, (*Producer).usesReserve)
 	}
@@ -162,6 +171,7 @@ func (re *Retention) SlowestSubscription() (name string) {
 			most = bytes
 		}
 	}
+
 	return name
 }
 
@@ -181,10 +191,12 @@ func (re *Retention) SkipReaders(bytes int64) {
 	upTo := edge.Min(ledgers.PositionAfterBytes(minMarkDelete(subs, ledgers), bytes),
 		minDurableMarkDelete(subs, ledgers))
 	var dropped int64
+
 	for _, s := range subs {
 		if !s.durable {
 			dropped += s.dropMessages(upTo, edge.DropFull, nil)
 		}
 	}
+
 	re.countDropped(dropped, "the store is out of space; a slow reader skips the oldest messages")
 }

@@ -26,17 +26,21 @@ func TestQuotaBlocksProducersUntilBacklogDrains(t *testing.T) {
 		k.PublishAll(owner, brokertest.Messages(10, brokertest.HundredBytes)...)
 		k.SetQuota(1_000)
 		k.Broker.RunMaintenance(0)
+
 		for _, e := range []*brokertest.ProducerEvents{ownerEvents, waiterEvents} {
 			brokertest.Eventually(t, "a producer is closed", func() bool { return errors.Is(e.CloseErr(), want) })
 		}
+
 		if len(waiterEvents.ReadyEpochs()) != 0 {
 			t.Error("the waiting producer became ready before it was closed")
 		}
+
 		_, err := topic.AddProducer(t.Context(), edge.ProducerOptions{},
 			&brokertest.ProducerEvents{}, &brokertest.Peer{})
 		if !errors.Is(err, want) {
 			t.Fatalf("new producer: got %v, want a quota error", err)
 		}
+
 		in.Await(t, 10)
 		k.Ack(c, in.From(0)...)
 		p, _ := k.Producer(topic, edge.ProducerOptions{})
@@ -86,6 +90,7 @@ func TestDropOldestUnblocksConsumer(t *testing.T) {
 	if got := in.From(10)[0]; got.Less(at[12]) {
 		t.Fatalf("next delivery = %v, want entry 12 or later", got)
 	}
+
 	if n := k.Broker.Stats().Dropped; n < 12 || n > 14 {
 		t.Fatalf("dropped = %d, want 12 to 14", n)
 	}
@@ -103,6 +108,7 @@ func TestDropOldestStartsAtSlowestDurableCursor(t *testing.T) {
 	if err := brokertest.Recv(t, done); err != nil {
 		t.Fatal(err)
 	}
+
 	k.Subscribe(topic, edge.SubscribeOptions{Name: "r", Start: &edge.Earliest, Epoch: -1})
 	k.SetQuota(4_000)
 	k.Broker.RunMaintenance(0)
@@ -128,6 +134,7 @@ func TestEmptyBacklogBlocksNoProducer(t *testing.T) {
 			if err := k.Broker.CreatePartitions(t.Context(), k.TopicName("t"), 2); err != nil {
 				t.Fatal(err)
 			}
+
 			topic := k.Topic("t-partition-0")
 			k.SetPolicies(brokertest.DefaultNamespace, rule)
 			c, in := k.Subscribe(topic, brokertest.Subscription("s", edge.KeyShared))
@@ -147,6 +154,7 @@ func TestEmptyBacklogBlocksNoProducer(t *testing.T) {
 			if n := topic.Stats().BacklogSize; n != 0 {
 				t.Errorf("backlog = %d bytes, want 0", n)
 			}
+
 			for _, name := range []string{"old", "new"} {
 				p, events := k.Producer(topic, edge.ProducerOptions{Name: name, UserProvided: true})
 				k.PublishAll(p, brokertest.Messages(1, func(_ int, m *edge.Message) {
@@ -176,10 +184,12 @@ func TestRereadEntriesHoldNoProducer(t *testing.T) {
 	if err := source.Subscriptions().Ensure(t.Context(), edge.CopierPrefix+"a"); err != nil {
 		t.Fatal(err)
 	}
+
 	k.Broker.RunMaintenance(0)
 	if store := k.Broker.Stats().Store; store.BacklogBytes >= store.Quota {
 		t.Errorf("the statistics show %d bytes of a quota of %d", store.BacklogBytes, store.Quota)
 	}
+
 	for _, topic := range []*topic.Topic{source, unread} {
 		_, err := topic.AddProducer(t.Context(), edge.ProducerOptions{},
 			&brokertest.ProducerEvents{}, &brokertest.Peer{})

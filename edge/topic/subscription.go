@@ -82,6 +82,7 @@ func newSubscription(t *Topic, name string, durable bool, c *cursor.Cursor, owne
 	s.dispatcher = dispatchHost{s}.newSingleActive()
 	s.publishMarkDeleteLocked()
 	s.publishEndLocked()
+
 	return s
 }
 
@@ -89,11 +90,13 @@ func newSubscription(t *Topic, name string, durable bool, c *cursor.Cursor, owne
 func (s *Subscription) snapshot() edge.CursorState {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	state := s.cursor.State()
 	state.Delivered = s.dispatcher.Delivered(s.topic.log.Ledgers())
 	if s.compacted.cursor != nil {
 		state.Attachment = s.compacted.cursor.Encode()
 	}
+
 	return state
 }
 
@@ -103,10 +106,12 @@ func (s *Subscription) publishMarkDeleteLocked() {
 	if old != nil && *old == mark {
 		return
 	}
+
 	s.markDelete.Store(&mark)
 	if old != nil { // the initial position is not a move
 		s.noteTime(&s.lastMove)
 	}
+
 	if list := s.followers.Load(); list != nil {
 		for _, f := range *list {
 			f.wake()
@@ -123,6 +128,7 @@ func (s *Subscription) cursorChangedLocked(done func(error)) {
 	if onlyReader := len(s.topic.subs.all()) == 1 && !s.topic.index.Load().isTailing(); onlyReader {
 		s.topic.env.cache.RemoveConsumed(s.topic, s.cursor.MarkDelete())
 	}
+
 	switch {
 	case s.closed != nil:
 		if done != nil {
@@ -143,8 +149,10 @@ func (s *Subscription) onSaved(err error) {
 	if err == nil {
 		return
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	if s.closed == nil {
 		s.topic.log.SaveCursor(s.name, s.save, nil)
 	}
@@ -153,6 +161,7 @@ func (s *Subscription) onSaved(err error) {
 func (s *Subscription) consumerCount() int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	return len(s.consumers)
 }
 
@@ -160,11 +169,13 @@ func (s *Subscription) consumerCount() int {
 func (s *Subscription) clientCount() (n int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	for _, c := range s.consumers {
 		if !c.opts.System {
 			n++
 		}
 	}
+
 	return n
 }
 
@@ -191,6 +202,7 @@ func (s *Subscription) checkConsumerLocked(o *edge.SubscribeOptions) error {
 		s.topic.noteLimit("maxConsumersPerSubscription")
 		return edge.WithHint(edge.ErrConsumerBusy, "Subscription reached max consumers limit")
 	}
+
 	return nil
 }
 
@@ -199,14 +211,17 @@ func (s *Subscription) addConsumerLocked(c *Consumer) error {
 	if len(s.consumers) == 0 {
 		s.resetDispatcherLocked(&c.opts)
 	}
+
 	if err := s.dispatcher.AddConsumer(c.flow); err != nil {
 		return err
 	}
+
 	i, _ := slices.BinarySearchFunc(s.consumers, c, func(a, b *Consumer) int { return a.flow.Compare(b.flow) })
 	s.consumers = slices.Insert(s.consumers, i, c)
 	s.keptUntil = time.Time{}
 	puller, _ := c.receiver.(*pullReceiver)
 	s.loop.puller.Store(puller)
+
 	return nil
 }
 
@@ -223,6 +238,7 @@ func (s *Subscription) resetDispatcherLocked(o *edge.SubscribeOptions) {
 	} else {
 		s.dispatcher = dispatchHost{s}.newSingleActive()
 	}
+
 	s.readGeneration++
 }
 
@@ -234,6 +250,7 @@ func (s *Subscription) removeConsumerLocked(c *Consumer) {
 	if c.removed || i < 0 {
 		return
 	}
+
 	c.removed = true
 	c.user.Remove()
 	s.loop.puller.Store(nil)
@@ -267,6 +284,7 @@ func (s *Subscription) acceptsLocked(c *Consumer) bool {
 func (s *Subscription) close(reason error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	s.closeLocked(reason, nil)
 }
 
@@ -280,6 +298,7 @@ func (s *Subscription) closeLocked(reason error, except *Consumer) {
 	all := s.consumers
 	s.consumers = nil
 	s.dispatcher = dispatchHost{s}.newSingleActive()
+
 	for _, c := range all {
 		c.removed = true
 		c.user.Remove()
@@ -287,6 +306,7 @@ func (s *Subscription) closeLocked(reason error, except *Consumer) {
 			c.receiver.Closed(reason)
 		}
 	}
+
 	if s.loop.timer != nil {
 		s.loop.timer.Stop()
 	}
@@ -298,9 +318,11 @@ func (s *Subscription) followLocked(other *Subscription) {
 	if s.follow == other {
 		return
 	}
+
 	if s.follow != nil {
 		s.follow.setFollower(s, false)
 	}
+
 	s.follow = other
 	if other != nil {
 		other.setFollower(s, true)
@@ -313,8 +335,10 @@ func (s *Subscription) setFollower(f *Subscription, add bool) {
 	if old := s.followers.Load(); old != nil {
 		list = slices.DeleteFunc(slices.Clone(*old), func(x *Subscription) bool { return x == f })
 	}
+
 	if add {
 		list = append(list, f)
 	}
+
 	s.followers.Store(&list)
 }

@@ -16,17 +16,21 @@ func restartAndReadCursor(k *brokertest.Kit, topicName, name string) edge.Cursor
 	k.Stop()
 	k.Store = k.Store.Reopen()
 	defer k.Start(nil)
+
 	log, err := k.Store.OpenLog(k.TopicName(topicName), nil)
 	if err != nil {
 		k.Fatal(err)
 	}
+
 	cursors, err := log.Cursors()
 	if err != nil {
 		k.Fatal(err)
 	}
+
 	if err := async.Wait(k.Context(), log.Close); err != nil {
 		k.Fatal(err)
 	}
+
 	return cursors[name]
 }
 
@@ -55,6 +59,7 @@ func TestSavedCursorHasThePendingSet(t *testing.T) {
 						pending.Add(pos)
 					}
 				}
+
 				k.Ack(c, acked...)
 
 				want := pending.All()
@@ -67,6 +72,7 @@ func TestSavedCursorHasThePendingSet(t *testing.T) {
 				c, in = k.Subscribe(k.Topic("t"), brokertest.Subscription("s", kind))
 				c.Flow(tc.published)
 				in.Await(t, tc.published-len(acked))
+
 				for _, d := range in.All() {
 					if d.Redelivered != 0 || slices.Contains(acked, d.Entry.Position) {
 						t.Fatalf("got %v with redelivery count %d", d.Entry.Position, d.Redelivered)

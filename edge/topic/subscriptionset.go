@@ -39,6 +39,7 @@ func (ss *SubscriptionSet) all() []*Subscription { return *ss.snapshot.Load() }
 func (ss *SubscriptionSet) find(name string) *Subscription {
 	ss.topic.mu.Lock()
 	defer ss.topic.mu.Unlock()
+
 	return ss.byName[name]
 }
 
@@ -57,12 +58,14 @@ func (ss *SubscriptionSet) createLocked(
 		return nil, fmt.Errorf("%w: Exceed the maximum number of subscriptions of the topic: %s",
 			edge.ErrNotAllowed, ss.topic.name)
 	}
+
 	owner := memory.OwnerFrom(ctx)
 	if !o.System {
 		if err := ss.topic.admitGrowth(owner, subscriptionMemory(o.Name, o.Properties), "a subscription"); err != nil {
 			return nil, err
 		}
 	}
+
 	ledgers := ss.topic.log.Ledgers()
 	c := cursor.New(edge.CursorState{MarkDelete: ledgers.End()}, ledgers)
 	c.SetProperties(o.Properties)
@@ -73,6 +76,7 @@ func (ss *SubscriptionSet) createLocked(
 	s.fenced = make(chan struct{})
 	ss.byName[o.Name] = s
 	ss.updateSnapshotLocked()
+
 	return s, nil
 }
 
@@ -95,24 +99,30 @@ func (s *Subscription) saveNew(ctx context.Context, o *edge.SubscribeOptions) er
 	if s.durable {
 		refused = s.topic.env.RoleQuota.Acquire(ctx, catalog.Resource{Topic: s.topic.name, Subscription: s.name})
 	}
+
 	err := refused
 	if err == nil && o.Rollback > 0 {
 		err = s.rollBack(o.Rollback)
 	}
+
 	if err == nil && s.durable {
 		err = async.Wait(ctx, func(done func(error)) { s.topic.log.SaveCursor(s.name, s.save, done) })
 	}
+
 	s.mu.Lock()
 	closed := s.closed
 	failed := err != nil && closed == nil
 	if failed {
 		s.closeLocked(edge.ErrClosed, nil)
 	}
+
 	s.mu.Unlock()
 	if failed {
 		s.topic.subs.undoCreate(s, s.durable && refused == nil)
 	}
+
 	s.unfence()
+
 	switch {
 	case closed != nil:
 		return closed // closed with the topic; the next load finds whatever was stored
@@ -121,6 +131,7 @@ func (s *Subscription) saveNew(ctx context.Context, o *edge.SubscribeOptions) er
 	case err != nil:
 		return fmt.Errorf("%w: create subscription %s: %w", edge.ErrStorage, s.name, err)
 	}
+
 	return nil
 }
 
@@ -139,9 +150,12 @@ func (s *Subscription) rollBack(by time.Duration) error {
 	if err != nil {
 		return err
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	s.cursor.Reset(s.topic.log.Ledgers(), p, nil)
+
 	return nil
 }
 
@@ -152,7 +166,9 @@ func (ss *SubscriptionSet) Names() (names []string) {
 			names = append(names, s.name)
 		}
 	}
+
 	slices.Sort(names)
+
 	return names
 }
 
@@ -180,23 +196,29 @@ func (ss *SubscriptionSet) create(
 	if err := ss.checkSubscribe(ctx, o); err != nil {
 		return err
 	}
+
 	ss.topic.env.Host.Reclaim(subscriptionMemory(o.Name, o.Properties), ss.topic)
 	o.System = ss.topic.IsProtected(o.Name)
 	ss.topic.mu.Lock()
 	if ss.topic.closed != nil {
 		defer ss.topic.mu.Unlock()
+
 		return ss.topic.closed
 	}
+
 	ss.topic.lastUsed = time.Now() // set even if the subscription exists, so that reclaim does not wait for this caller
 	if ss.byName[o.Name] != nil {
 		defer ss.topic.mu.Unlock()
+
 		return fmt.Errorf("%w: Subscription already exists for topic", edge.ErrExists)
 	}
+
 	s, err := ss.createLocked(ctx, o, start)
 	ss.topic.mu.Unlock()
 	if err != nil {
 		return err
 	}
+
 	return s.saveNew(ctx, o)
 }
 
@@ -213,6 +235,7 @@ func (ss *SubscriptionSet) Ensure(ctx context.Context, name string) error {
 	if errors.Is(err, edge.ErrExists) {
 		_, err = ss.get(ctx, name)
 	}
+
 	return err
 }
 
@@ -224,12 +247,14 @@ func (ss *SubscriptionSet) get(ctx context.Context, name string) (*Subscription,
 			return nil, fmt.Errorf("%w: Subscription %s not found for topic %s",
 				edge.ErrSubscriptionNotFound, name, ss.topic.name)
 		}
+
 		s.mu.Lock()
 		fence := s.fenced
 		s.mu.Unlock()
 		if fence == nil {
 			return s, nil
 		}
+
 		select {
 		case <-fence:
 		case <-ctx.Done():
@@ -256,6 +281,7 @@ func (ss *SubscriptionSet) Expirable() (list []SubscriptionUse) {
 			s.mu.Unlock()
 		}
 	}
+
 	return list
 }
 
@@ -277,14 +303,18 @@ func (ss *SubscriptionSet) Delete(ctx context.Context, name string, force bool) 
 	if err == nil {
 		err = s.checkDeletable(force)
 	}
+
 	if err != nil {
 		return err
 	}
+
 	_, backlog, _ := s.progress()
 	if err := ss.deleteAndWait(ctx, s, nil, force); err != nil {
 		return err
 	}
+
 	s.logDiscarded(ctx, backlog)
+
 	return nil
 }
 
@@ -295,9 +325,11 @@ func (c *Consumer) Unsubscribe(ctx context.Context, force bool) error {
 		c.Close()
 		return nil
 	}
+
 	if err := c.sub.checkDeletable(force); err != nil {
 		return err
 	}
+
 	return c.sub.topic.subs.deleteAndWait(ctx, c.sub, c, force)
 }
 
@@ -308,9 +340,11 @@ func (ss *SubscriptionSet) deleteAndWait(ctx context.Context, s *Subscription, b
 	if err != nil {
 		return fmt.Errorf("delete subscription %s: %w", s.name, err)
 	}
+
 	if s.name == edge.CompactionSubscription {
 		ss.topic.compactor.DeleteLedger()
 	}
+
 	return nil
 }
 
@@ -319,26 +353,31 @@ func (ss *SubscriptionSet) deleteAndWait(ctx context.Context, s *Subscription, b
 func (ss *SubscriptionSet) beginDelete(s *Subscription, by *Consumer, force bool, done func(error)) {
 	ss.topic.mu.Lock()
 	defer ss.topic.mu.Unlock()
+
 	s.mu.Lock()
 	err := s.checkRemoveLocked(by, force)
 	if err == nil {
 		s.closeLocked(edge.ErrClosed, by)
 		s.followLocked(nil)
 	}
+
 	s.mu.Unlock()
 	if err != nil {
 		done(err)
 		return
 	}
+
 	ss.removeLocked(s)
 	if !s.durable {
 		done(nil)
 		return
 	}
+
 	ss.topic.log.DeleteCursor(s.name, func(err error) {
 		if err != nil {
 			err = fmt.Errorf("%w: %w", edge.ErrStorage, err)
 		}
+
 		done(err)
 	})
 }
@@ -349,6 +388,7 @@ func (s *Subscription) checkRemoveLocked(by *Consumer, force bool) error {
 	if by != nil {
 		others--
 	}
+
 	switch {
 	case s.closed != nil:
 		return s.closed
@@ -357,6 +397,7 @@ func (s *Subscription) checkRemoveLocked(by *Consumer, force bool) error {
 	case others > 0 && !force:
 		return fmt.Errorf("%w: Subscription has active connected consumers", edge.ErrTopicInUse)
 	}
+
 	return nil
 }
 
@@ -366,6 +407,7 @@ func (ss *SubscriptionSet) removeLocked(s *Subscription) {
 	if ss.byName[s.name] != s {
 		return
 	}
+
 	delete(ss.byName, s.name)
 	ss.byName = memory.ShrinkMap(ss.byName, &ss.topic.peaks.subs)
 	ss.topic.env.RoleQuota.Release(catalog.Resource{Topic: ss.topic.name, Subscription: s.name})
@@ -383,6 +425,7 @@ func (ss *SubscriptionSet) removeLocked(s *Subscription) {
 func (s *Subscription) disconnectConsumers(reason error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	for _, c := range slices.Clone(s.consumers) {
 		s.disconnectLocked(c, reason)
 	}
@@ -393,9 +436,11 @@ func (s *Subscription) disconnectConsumers(reason error) {
 func (ss *SubscriptionSet) undoCreate(s *Subscription, saved bool) {
 	ss.topic.mu.Lock()
 	defer ss.topic.mu.Unlock()
+
 	if ss.byName[s.name] != s {
 		return
 	}
+
 	ss.removeLocked(s)
 	s.mu.Lock()
 	s.followLocked(nil)
@@ -410,14 +455,17 @@ func (ss *SubscriptionSet) removeIfAbandoned(s *Subscription, now time.Time) {
 	if s.durable {
 		return
 	}
+
 	ss.topic.mu.Lock()
 	defer ss.topic.mu.Unlock()
+
 	s.mu.Lock()
 	done := len(s.consumers) == 0 && s.fenced == nil && !now.Before(s.keptUntil) && s.closed == nil
 	if done {
 		s.closeLocked(edge.ErrClosed, nil)
 		s.followLocked(nil)
 	}
+
 	s.mu.Unlock()
 	if done {
 		ss.removeLocked(s)
@@ -434,5 +482,6 @@ func (ss *SubscriptionSet) consumerCountLocked() (n int) {
 	for _, s := range ss.byName {
 		n += s.consumerCount()
 	}
+
 	return n
 }

@@ -31,6 +31,7 @@ func TestSubscribeRate(t *testing.T) {
 			if !errors.Is(err, edge.ErrNotAllowed) {
 				t.Errorf("third subscribe: got %v, want ErrNotAllowed", err)
 			}
+
 			k.Subscribe(topic, other)
 			time.Sleep(30 * time.Second)
 		}
@@ -61,13 +62,16 @@ func TestSubscriptionRecreatedDuringDeleteSurvives(t *testing.T) {
 	if err := topic.Subscriptions().Delete(t.Context(), "s", true); err != nil {
 		t.Fatal(err)
 	}
+
 	if err := brokertest.Recv(t, created); err != nil {
 		t.Fatal(err)
 	}
+
 	k.Hooks.DeleteCursor.Store(nil)
 	if err := k.Broker.Unload(t.Context(), topic.Name()); err != nil {
 		t.Fatal(err)
 	}
+
 	if got := k.Topic("again").Subscriptions().Names(); !slices.Equal(got, []string{"s"}) {
 		t.Fatalf("subscriptions after reload = %v, want [s]", got)
 	}
@@ -91,12 +95,15 @@ func TestSeekDoesNotRestoreDeletedSubscription(t *testing.T) {
 	if err := a.Seek(t.Context(), edge.SeekTarget{ByTime: true, Time: 1}); !errors.Is(err, edge.ErrClosed) {
 		t.Fatalf("Seek on a removed subscription: got %v, want ErrClosed", err)
 	}
+
 	if err := topic.Subscriptions().SkipAll(t.Context(), "s"); !errors.Is(err, edge.ErrSubscriptionNotFound) {
 		t.Fatalf("SkipAll: got %v, want ErrSubscriptionNotFound", err)
 	}
+
 	if err := k.Broker.Unload(t.Context(), topic.Name()); err != nil {
 		t.Fatal(err)
 	}
+
 	if got := k.Topic("ghost").Subscriptions().Names(); len(got) != 0 {
 		t.Fatalf("subscriptions after reload = %v, want none", got)
 	}
@@ -109,9 +116,11 @@ func TestClosedConsumerCannotUnsubscribe(t *testing.T) {
 	if err := c.Seek(t.Context(), edge.SeekTarget{Position: edge.Earliest}); err != nil {
 		t.Fatal(err)
 	}
+
 	if err := c.Unsubscribe(t.Context(), false); !errors.Is(err, edge.ErrConsumerNotFound) {
 		t.Fatalf("got %v, want ErrConsumerNotFound", err)
 	}
+
 	if got := topic.Subscriptions().Names(); len(got) != 1 {
 		t.Fatalf("subscriptions = %v, want one", got)
 	}
@@ -135,6 +144,7 @@ func TestSubscribeReportsConcurrentUnload(t *testing.T) {
 	if err := brokertest.Recv(t, unloaded); err != nil {
 		t.Fatal(err)
 	}
+
 	if err := brokertest.Recv(t, created); !errors.Is(err, edge.ErrUnloaded) {
 		t.Fatalf("Subscribe: got %v, want ErrUnloaded", err)
 	}
@@ -152,13 +162,16 @@ func TestDeletingLeaderClosesFollower(t *testing.T) {
 	if err := lead.Unsubscribe(t.Context(), false); err != nil {
 		t.Fatal(err)
 	}
+
 	if err := in.CloseErr(); !errors.Is(err, edge.ErrUnloaded) {
 		t.Fatalf("follower closed with %v, want ErrUnloaded", err)
 	}
+
 	_, err := topic.Subscribe(t.Context(), o, &brokertest.Inbox{}, &brokertest.Peer{})
 	if !errors.Is(err, edge.ErrSubscriptionNotFound) {
 		t.Fatalf("missing leader: got %v, want ErrSubscriptionNotFound", err)
 	}
+
 	lead, _ = k.Subscribe(topic, brokertest.Subscription("lead", edge.Shared))
 	c, in := k.Subscribe(topic, o)
 	c.Flow(10)
@@ -183,6 +196,7 @@ func TestRedeliveryCountsSurviveShutdown(t *testing.T) {
 	if err := k.Broker.Unload(t.Context(), topic.Name()); err != nil {
 		t.Fatal(err)
 	}
+
 	c, in = k.Subscribe(k.Topic("stop"), brokertest.Subscription("s", edge.Shared))
 	c.Flow(10)
 	in.Await(t, 1)
@@ -203,9 +217,11 @@ func TestDeletingLeaderKeepsFormerFollowerOpen(t *testing.T) {
 	if err := lead.Unsubscribe(t.Context(), false); err != nil {
 		t.Fatal(err)
 	}
+
 	if err := in.CloseErr(); err != nil {
 		t.Fatalf("the consumer was closed with %v", err)
 	}
+
 	p, _ := k.Producer(topic, edge.ProducerOptions{})
 	k.Publish(p, "a")
 }
@@ -258,6 +274,7 @@ func TestSubscribeErrors(t *testing.T) {
 			t.Errorf("%s: got %v, want %v", desc, err, c.want)
 		}
 	}
+
 	k.Subscribe(topic, brokertest.Subscription("a", edge.Shared))
 	k.Subscribe(topic, brokertest.Subscription("b", edge.Shared))
 	k.Subscribe(topic, brokertest.Subscription("c", edge.Shared))
@@ -266,6 +283,7 @@ func TestSubscribeErrors(t *testing.T) {
 	if !errors.Is(err, edge.ErrNotAllowed) {
 		t.Errorf("too many subscriptions: got %v, want ErrNotAllowed", err)
 	}
+
 	if err := topic.Subscriptions().Create(t.Context(), "a", edge.Latest); !errors.Is(err, edge.ErrExists) {
 		t.Errorf("existing subscription: got %v, want ErrExists", err)
 	}

@@ -19,6 +19,7 @@ func (t *Topic) systemSubscription(subscription string) edge.SystemSubscription 
 	if describe := t.env.cfg.SystemSubscription; describe != nil {
 		return describe(t.name, subscription)
 	}
+
 	return edge.SystemSubscription{}
 }
 
@@ -60,10 +61,12 @@ func (ss *SubscriptionSet) Waiting() (bytes int64, subscriptions int) {
 		if !edge.IsCopier(s.name) {
 			subscriptions++
 		}
+
 		if end := cmp.Or(s.end.Load(), &edge.Latest); s.durable && !s.isActiveReader() {
 			held.Add(*s.markDelete.Load(), *end)
 		}
 	}
+
 	return held.Bytes(ss.topic.log.Ledgers()), subscriptions
 }
 
@@ -87,6 +90,7 @@ func (s *Subscription) checkForwarded() error {
 	if !r.Protected {
 		return nil
 	}
+
 	switch _, n, _ := s.progress(); {
 	case n == 0:
 		return nil
@@ -113,9 +117,11 @@ func (s *Subscription) checkDeletable(force bool) error {
 		return edge.WithHint(edge.ErrUnforwardedBacklog,
 			"Subscription %s belongs to %s and cannot be deleted while that is enabled", s.name, r.Owner)
 	}
+
 	if err := s.checkForwarded(); err != nil && !force {
 		return err
 	}
+
 	switch {
 	case r.Active && r.TrackGaps:
 		return edge.WithHint(edge.ErrUnforwardedBacklog,
@@ -125,6 +131,7 @@ func (s *Subscription) checkDeletable(force bool) error {
 		return edge.WithHint(edge.ErrUnforwardedBacklog,
 			"Subscription %s retains dead letters and cannot be deleted: use wayside uplink dlq drop", s.name)
 	}
+
 	return nil
 }
 
@@ -142,6 +149,7 @@ func (ss *SubscriptionSet) DeleteSystem(ctx context.Context, name string) error 
 	if err != nil {
 		return err
 	}
+
 	return ss.deleteAndWait(ctx, s, nil, false)
 }
 
@@ -153,10 +161,12 @@ func (ss *SubscriptionSet) Suspend(ctx context.Context, name string) error {
 	if err != nil || s.suspended() {
 		return err
 	}
+
 	end := ss.topic.log.Ledgers().End()
 	if s.markDelete.Load().Less(end) {
 		ss.topic.log.Roll(func(error) {}) // the backlog would otherwise keep the rest of its ledger
 	}
+
 	return ss.SetSystemProperty(ctx, name, edge.EndProperty, end.String())
 }
 
@@ -177,12 +187,15 @@ func (ss *SubscriptionSet) ResumeAfter(ctx context.Context, name string, upTo ed
 	if err != nil || !s.suspended() {
 		return err
 	}
+
 	s.mu.Lock()
 	ledgers := ss.topic.log.Ledgers()
 	if upTo = edge.Min(upTo, ledgers.End()); s.cursor.End().Less(upTo) {
 		s.cursor.AckLost(ledgers, []edge.Range{{First: s.cursor.End().Next(), Last: upTo}})
 	}
+
 	s.mu.Unlock()
+
 	return ss.Resume(ctx, name)
 }
 
@@ -194,13 +207,16 @@ func (ss *SubscriptionSet) Rewind(ctx context.Context, name string, after edge.P
 	if err != nil {
 		return err
 	}
+
 	return async.Wait(ctx, func(done func(error)) {
 		s.mu.Lock()
 		defer s.mu.Unlock()
+
 		if s.closed != nil {
 			done(s.closed)
 			return
 		}
+
 		s.cursor.Reset(ss.topic.log.Ledgers(), after.Next(), nil)
 		s.cursor.SetAttachment(attachment)
 		s.gaps.forwarded = 0
@@ -218,21 +234,26 @@ func (ss *SubscriptionSet) SetSystemProperty(ctx context.Context, name, key, val
 		return err
 	}
 	defer s.wake()
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	if s.closed != nil || s.cursor.Properties()[key] == value {
 		return s.closed
 	}
+
 	properties := map[string]string{}
 	maps.Copy(properties, s.cursor.Properties())
 	properties[key] = value
 	if value == "" {
 		delete(properties, key)
 	}
+
 	s.cursor.SetProperties(properties)
 	s.fixedMemory = subscriptionMemory(name, properties)
 	s.publishEndLocked()
 	s.cursorChangedLocked(nil)
+
 	return nil
 }
 
@@ -254,6 +275,7 @@ func (ss *SubscriptionSet) SystemCursors(prefix string) map[string]edge.CursorSt
 			all[s.name] = s.snapshot()
 		}
 	}
+
 	return all
 }
 
@@ -276,6 +298,7 @@ func (ss *SubscriptionSet) PendingGaps() map[string][]edge.Gap {
 			all[s.name] = gaps.All()
 		}
 	}
+
 	return all
 }
 
@@ -287,5 +310,6 @@ func checkPropertyKeys(properties map[string]string) error {
 				"Subscription property %s is reserved for the broker: use another key", key)
 		}
 	}
+
 	return nil
 }

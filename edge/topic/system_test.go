@@ -48,6 +48,7 @@ func TestAgePoliciesSkipProtectedSubscriptions(t *testing.T) {
 				k.Ack(client, in.From(0)...)
 				k.Ack(expiring, also.From(0)...)
 			}
+
 			k.SetPolicies(topic.Name().String(), rule)
 			now.Advance(time.Hour)
 			k.Broker.RunMaintenance(0)
@@ -56,6 +57,7 @@ func TestAgePoliciesSkipProtectedSubscriptions(t *testing.T) {
 			if err != nil {
 				t.Errorf("AddProducer: %v", err)
 			}
+
 			for sub, want := range map[string]int64{"client": 0, "up": 3, "up!": 0} {
 				if n := topic.Stats().Subscriptions[sub].Backlog; n != want {
 					t.Errorf("%s: backlog = %d, want %d", sub, n, want)
@@ -74,6 +76,7 @@ func TestUnsubscribeWithUnforwardedBacklogNeedsForce(t *testing.T) {
 	if err := c.Unsubscribe(t.Context(), false); !errors.Is(err, edge.ErrUnforwardedBacklog) {
 		t.Errorf("%v", err)
 	}
+
 	if err := c.Unsubscribe(t.Context(), true); err != nil {
 		t.Error(err)
 	}
@@ -147,6 +150,7 @@ func TestSubscriptionOfAnotherOwnerIsNotDescribedAsTheUplink(t *testing.T) {
 	errs := []error{c.Unsubscribe(t.Context(), false), c.Unsubscribe(t.Context(), true)}
 	c.Close()
 	p.Close(nil)
+
 	for _, err := range append(errs, k.Broker.Delete(t.Context(), topic.Name(), false)) {
 		if text := fmt.Sprint(err); !strings.Contains(text, "the test listener") || strings.Contains(text, "uplink") {
 			t.Errorf("got %v, want a refusal that names only the owner", err)
@@ -165,6 +169,7 @@ func TestMQTTProducerNameIsReservedAndNeverEvicted(t *testing.T) {
 	if !errors.Is(err, edge.ErrNotAllowed) {
 		t.Errorf("a client got %v, want ErrNotAllowed", err)
 	}
+
 	o.System = true
 	client := func(i int) edge.ProducerOptions {
 		return edge.ProducerOptions{Name: fmt.Sprintf("%01000d", i), UserProvided: true}
@@ -177,10 +182,12 @@ func TestMQTTProducerNameIsReservedAndNeverEvicted(t *testing.T) {
 		})...)
 		p.Close(nil)
 	}
+
 	for i := range 1000 {
 		p, _ := k.Producer(topic, client(i+1))
 		p.Close(nil)
 	}
+
 	own, _ := k.Producer(topic, o)
 	if other, _ := k.Producer(topic, client(0)); own.LastSequence() != 7 || other.LastSequence() != -1 {
 		t.Errorf("last sequence IDs are %d and %d, want 7 and an evicted client",
@@ -202,6 +209,7 @@ func TestSuspendedSubscriptionKeepsItsBacklogAndCollectsNothing(t *testing.T) {
 	kept := k.PublishAll(p, brokertest.Messages(10, brokertest.HundredBytes)...)
 	brokertest.WantErr(t, "suspend", topic.Subscriptions().Suspend(t.Context(), "up"), nil)
 	k.SetQuota(500) // even the kept backlog exceeds it
+
 	for range 2 {
 		k.Broker.RunMaintenance(0)
 		p, _ = k.Producer(topic, edge.ProducerOptions{})
@@ -214,9 +222,11 @@ func TestSuspendedSubscriptionKeepsItsBacklogAndCollectsNothing(t *testing.T) {
 		if s.Backlog != 10 || s.BacklogBytes != 1000 || topic.Subscriptions().BacklogMessages(t.Context(), "up") != 10 {
 			t.Fatalf("got %+v, want a backlog of 10", s)
 		}
+
 		k.Restart(options)
 		topic = k.Topic("t")
 	}
+
 	k.SetQuota(1 << 20)
 	brokertest.WantErr(t, "resume", topic.Subscriptions().Resume(t.Context(), "up"), nil)
 	p, _ = k.Producer(topic, edge.ProducerOptions{})
@@ -224,6 +234,7 @@ func TestSuspendedSubscriptionKeepsItsBacklogAndCollectsNothing(t *testing.T) {
 	if n := topic.Subscriptions().BacklogMessages(t.Context(), "up"); n != 11 {
 		t.Errorf("backlog is %d, want 11", n)
 	}
+
 	c, in := k.Subscribe(topic, brokertest.Subscription("up", edge.Exclusive))
 	c.Flow(100)
 	in.Await(t, 11)
@@ -237,6 +248,7 @@ func TestMessagesBetweenTwoKeptBacklogsAreNoBacklog(t *testing.T) {
 	k := brokertest.NewOn(t, brokertest.NewMemStore(), func(o *broker.Options) { o.KeepAcked = 1 << 20 })
 	topic := k.Topic("t")
 	p, _ := k.Producer(topic, edge.ProducerOptions{})
+
 	for _, name := range []string{"b", "a"} {
 		brokertest.WantErr(t, "create",
 			topic.Subscriptions().Create(t.Context(), name, topic.Ledgers().End().Next()), nil)
@@ -248,9 +260,11 @@ func TestMessagesBetweenTwoKeptBacklogsAreNoBacklog(t *testing.T) {
 		brokertest.WantErr(t, "roll", topic.Retention().TrimNow(t.Context(), false), nil)
 		brokertest.WantErr(t, "roll", topic.Subscriptions().DeleteSystem(t.Context(), "roll"), nil)
 	}
+
 	if n := k.Broker.Summaries()[0].BacklogBytes; n != 2000 {
 		t.Errorf("the backlog is %d bytes, want 2000", n)
 	}
+
 	k.Restart(options)
 	topic = k.Topic("t")
 	brokertest.WantErr(t, "trim", topic.Retention().TrimNow(t.Context(), false), nil)

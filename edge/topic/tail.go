@@ -39,6 +39,7 @@ func (l *logTail) setVisible(p edge.Position) {
 func (l *logTail) lastEntry() txn.EntryInfo {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	return l.last
 }
 
@@ -51,6 +52,7 @@ func (l *logTail) lastVisible() (txn.EntryInfo, bool) {
 			last = held
 		}
 	})
+
 	return last, l.topic.log.Ledgers().Contains(last.Position)
 }
 
@@ -60,6 +62,7 @@ func (l *logTail) load() error {
 	if err == nil && last.Position.Ledger != 0 {
 		l.last = last
 	}
+
 	return err
 }
 
@@ -74,13 +77,16 @@ func (l *logTail) findLast(upTo edge.Position) (last txn.EntryInfo, err error) {
 			if meta.Marker == 0 && !l.topic.IsAborted(p, &meta) {
 				last = txn.EntryInfo{Position: p, Messages: meta.Messages, Batch: meta.Batch}
 			}
+
 			return true
 		})
 		if err != nil {
 			return txn.EntryInfo{}, fmt.Errorf("find the last entry: %w", err)
 		}
+
 		p, ok = ledgers.AtOrBefore(edge.Position{Ledger: from.Ledger, Entry: from.Entry - 1})
 	}
+
 	return last, nil
 }
 
@@ -97,11 +103,13 @@ func (l *logTail) repairLast() error {
 		if !ok {
 			return nil
 		}
+
 		seen[aborted] = true
 		valid, err := l.findLast(aborted)
 		if err != nil {
 			return err
 		}
+
 		x.mu.Lock()
 		x.buf.ReplaceLast(aborted, valid)
 		x.mu.Unlock()
@@ -109,6 +117,7 @@ func (l *logTail) repairLast() error {
 		if l.last.Position == aborted {
 			l.last = valid
 		}
+
 		l.mu.Unlock()
 	}
 }
@@ -120,6 +129,7 @@ func (l *logTail) readLimit(ledgers edge.LedgerList) edge.Position {
 	end := edge.Min(ledgers.End(), l.visible)
 	l.mu.Unlock()
 	l.topic.txns.withBuffer(func(buf *txn.Buffer) { end = buf.ReadLimit(end) })
+
 	return end
 }
 
@@ -134,5 +144,6 @@ func (t *Topic) LastID() edge.LastID {
 	if !ok {
 		return edge.LastID{Last: t.log.Ledgers().End()}
 	}
+
 	return edge.LastID{Last: last.Position, Messages: last.Messages, Batch: last.Batch}
 }

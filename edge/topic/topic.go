@@ -75,35 +75,45 @@ func Load(env *Env, name edge.TopicName, log edge.Log) (*Topic, error) {
 	if err := t.loadState(); err != nil {
 		return nil, err
 	}
+
 	if err := t.dedup.load(); err != nil {
 		return nil, err
 	}
+
 	if err := t.txns.loadBuffer(); err != nil {
 		return nil, err
 	}
+
 	if err := t.tail.load(); err != nil {
 		return nil, err
 	}
+
 	states, err := log.Cursors()
 	if err != nil {
 		return nil, fmt.Errorf("read cursors: %w", err)
 	}
+
 	for sub, state := range states {
 		owner := env.RoleQuota.Owner(catalog.Resource{Topic: name, Subscription: sub})
 		t.subs.byName[sub] = newSubscription(t, sub, true, cursor.New(state, log.Ledgers()), owner)
 	}
+
 	t.subs.updateSnapshotLocked()
 	t.restoreTotals()
 	if err := t.txns.loadAcks(); err != nil {
 		return nil, err
 	}
+
 	t.loadCompacted()
 	t.MarkOpened()
 	t.chargeLocked()
+
 	for _, s := range t.subs.byName {
 		s.chargeLocked()
 	}
+
 	env.Pressure.RequestReclaim()
+
 	return t, nil
 }
 
@@ -133,9 +143,11 @@ func (t *Topic) onAppended(e *edge.Entry) (kept bool) {
 		t.deliverNonPersistent(&own)
 		return true
 	}
+
 	if e.Meta.InTxn && e.Meta.Marker == 0 {
 		t.txns.onAppended(e)
 	}
+
 	t.tail.setLast(e.Position, &e.Meta)
 	t.env.Host.NoteStored(int64(len(e.Data)))
 	if t.index.Load().isTailing() ||
@@ -143,7 +155,9 @@ func (t *Topic) onAppended(e *edge.Entry) (kept bool) {
 		t.env.cache.Put(t, e)
 		kept = true
 	}
+
 	t.tail.setVisible(e.Position)
+
 	return kept
 }
 
@@ -152,11 +166,13 @@ func (t *Topic) wakeReaders() {
 	if !t.name.IsPersistent() {
 		return
 	}
+
 	for _, s := range t.subs.all() {
 		if !s.loop.ignoreAppends.Load() {
 			s.wake()
 		}
 	}
+
 	t.index.Load().notify()
 }
 
@@ -165,12 +181,15 @@ func (t *Topic) wakeReaders() {
 func (t *Topic) Seal(force bool) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	if !force {
 		if err := t.checkDeletableLocked(); err != nil {
 			return err
 		}
 	}
+
 	t.closed = edge.ErrUnloaded
+
 	return nil
 }
 
@@ -181,14 +200,17 @@ func (t *Topic) checkDeletableLocked() error {
 	for _, s := range t.subs.byName {
 		n += s.clientCount()
 	}
+
 	if n > 0 {
 		return fmt.Errorf("%w: topic %s has %d connected producers/consumers", edge.ErrTopicInUse, t.name, n)
 	}
+
 	for _, s := range t.subs.byName {
 		if err := s.checkForwarded(); err != nil {
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -196,10 +218,13 @@ func (t *Topic) checkDeletableLocked() error {
 func (t *Topic) SealIdle(now time.Time, minIdle time.Duration) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	if !t.idleLocked() || now.Sub(t.lastUsed) <= minIdle {
 		return false
 	}
+
 	t.closed = edge.ErrUnloaded
+
 	return true
 }
 
@@ -213,23 +238,28 @@ func (t *Topic) Close(ctx context.Context, reason error) error {
 	for _, s := range t.subs.all() {
 		s.close(reason)
 	}
+
 	t.producers.disconnectAllLocked(reason)
 	t.mu.Unlock()
 	t.index.Load().notify()
 	stopped := t.compactor.Stop(ctx)
+
 	for _, s := range subs {
 		s.loop.runner.StopAndWait()
 	}
+
 	err := errors.Join(stopped, async.Wait(ctx, t.log.Close))
 	if compacted := t.compactor.Ledger(); compacted != nil {
 		err = errors.Join(err, async.Wait(ctx, compacted.Close))
 	}
+
 	t.env.reread.Delete(t)
 	t.env.cache.RemoveTopic(t)
 	t.env.archive.save(t)
 	if err != nil {
 		return fmt.Errorf("close topic %s: %w", t.name, err)
 	}
+
 	return nil
 }
 
@@ -238,13 +268,16 @@ func (t *Topic) Terminate(ctx context.Context) (edge.Position, error) {
 	t.mu.Lock()
 	if t.closed != nil {
 		defer t.mu.Unlock()
+
 		return edge.Position{}, t.closed
 	}
+
 	was := t.state.Terminated
 	if !was {
 		t.state.Terminated = true
 		t.producers.disconnectAllLocked(edge.ErrTerminated)
 	}
+
 	t.mu.Unlock()
 	if err := t.saveState(ctx); err != nil {
 		t.mu.Lock()
@@ -252,12 +285,14 @@ func (t *Topic) Terminate(ctx context.Context) (edge.Position, error) {
 		t.mu.Unlock()
 		return edge.Position{}, err
 	}
+
 	err := async.Wait(ctx, t.log.Barrier) // wait for the appends in flight
 	t.terminated.Store(true)
 	t.subs.wakeAll()
 	if err != nil {
 		return edge.Position{}, fmt.Errorf("terminate topic %s: %w", t.name, err)
 	}
+
 	return t.log.Ledgers().End(), nil
 }
 
@@ -265,6 +300,7 @@ func (t *Topic) Terminate(ctx context.Context) (edge.Position, error) {
 func (t *Topic) IdleSince() (since time.Time, idle bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	return t.lastUsed, t.idleLocked()
 }
 
@@ -273,11 +309,13 @@ func (t *Topic) idleLocked() bool {
 	if t.closed != nil || hasClients || t.compactor.Status().Running {
 		return false
 	}
+
 	for _, s := range t.subs.byName {
 		if !s.durable { // its reader is expected to reconnect after a seek
 			return false
 		}
 	}
+
 	return true
 }
 
@@ -285,6 +323,7 @@ func (t *Topic) idleLocked() bool {
 func (t *Topic) Unseal() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	t.closed = nil
 }
 
@@ -296,6 +335,7 @@ func (t *Topic) Activate(creator *memory.Owner) {
 	t.applyPublishRate()
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	t.memory.SetOwner(creator)
 }
 
@@ -307,6 +347,7 @@ func (t *Topic) Maintain(now time.Time, storeFull bool) {
 		t.subs.removeIfAbandoned(s, now)
 		s.pauses.log(now)
 	}
+
 	t.retention.ApplyTTL()
 	t.compactIfDue(now)
 	t.retention.enforceQuota()
@@ -341,16 +382,21 @@ func (t *Topic) loadState() error {
 	if errors.Is(err, edge.ErrCorrupt) {
 		return t.rebuildState()
 	}
+
 	if err != nil {
 		return fmt.Errorf("read topic state: %w", err)
 	}
+
 	if len(raw) == 0 {
 		return nil
 	}
+
 	if err := json.Unmarshal(raw, &t.state); err != nil {
 		return fmt.Errorf("read topic state: %w", err)
 	}
+
 	t.terminated.Store(t.state.Terminated)
+
 	return nil
 }
 
@@ -359,6 +405,7 @@ func (t *Topic) loadState() error {
 func (t *Topic) MarkCreated() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	t.state.Created = t.env.cfg.Clock().UnixMilli()
 	t.log.SetProperties(t.state.encode(), func(error) {})
 }
@@ -368,11 +415,13 @@ func (t *Topic) saveState(ctx context.Context) error {
 	err := async.Wait(ctx, func(done func(error)) {
 		t.mu.Lock()
 		defer t.mu.Unlock()
+
 		t.log.SetProperties(t.state.encode(), done)
 	})
 	if err != nil {
 		return fmt.Errorf("%w: save state of %s: %w", edge.ErrStorage, t.name, err)
 	}
+
 	return nil
 }
 
@@ -394,23 +443,29 @@ func (t *Topic) rebuildState() error {
 			default:
 				buf.End(meta.Txn)
 			}
+
 			return true
 		})
 	if err != nil {
 		return fmt.Errorf("rebuild topic state: %w", err)
 	}
+
 	for _, part := range t.env.Txns.PartsOf(t.name) {
 		buf.End(part.ID)
 	}
+
 	for _, id := range buf.OpenIDs() {
 		t.env.cfg.Logger.Error("aborting a transaction whose record is lost",
 			"topic", t.name.String(), "transaction", id.String())
 		buf.Abort(id)
 	}
+
 	if buf.AbortedCount() > 0 {
 		t.state.Txns = &bufferSnapshot{Aborted: buf.Encode()}
 	}
+
 	t.log.SetProperties(t.state.encode(), func(error) {}) // after a failure, the next load rebuilds it again
+
 	return nil
 }
 
@@ -422,6 +477,7 @@ const maxTopicProperties = edge.MaxProperties / 2
 func (t *Topic) Properties() map[string]string {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	return maps.Clone(t.state.Properties)
 }
 
@@ -431,24 +487,31 @@ func (t *Topic) UpdateProperties(ctx context.Context, change func(map[string]str
 	t.mu.Lock()
 	if t.closed != nil {
 		defer t.mu.Unlock()
+
 		return t.closed
 	}
+
 	next := maps.Clone(t.state.Properties)
 	if next == nil {
 		next = map[string]string{}
 	}
+
 	change(next)
 	if size := len((&topicState{Properties: next}).encode()); size > maxTopicProperties {
 		defer t.mu.Unlock()
+
 		return fmt.Errorf("%w: properties of topic %s take %d bytes; the limit is %d",
 			edge.ErrLimit, t.name, size, maxTopicProperties)
 	}
+
 	growth := storedPropertiesBytes(next) - storedPropertiesBytes(t.state.Properties)
 	if err := t.env.Pressure.Refuse(t.memory.TrySet(t.memory.Bytes()+growth), "topic properties"); err != nil {
 		t.mu.Unlock()
 		return err
 	}
+
 	t.state.Properties = next
 	t.mu.Unlock()
+
 	return t.saveState(ctx)
 }

@@ -30,19 +30,23 @@ func TestEndOfTopicFollowsInFlightEntries(t *testing.T) {
 	if in.Ended != 0 {
 		t.Error("end of topic was reported with an entry in flight")
 	}
+
 	in.Mu.Unlock()
 	k.Store.Release()
 	if a := brokertest.Recv(t, sent); a.Err != nil {
 		t.Fatal(a.Err)
 	}
+
 	if err := brokertest.Recv(t, ended); err != nil {
 		t.Fatal(err)
 	}
+
 	in.Await(t, 1)
 	k.Ack(c, in.All()[0].Entry.Position)
 	brokertest.Eventually(t, "end of topic is reported", func() bool {
 		in.Mu.Lock()
 		defer in.Mu.Unlock()
+
 		return in.Ended == 1
 	})
 }
@@ -54,6 +58,7 @@ func TestFailedTerminateIsRolledBack(t *testing.T) {
 	if _, err := k.Broker.Terminate(t.Context(), topic.Name()); err == nil {
 		t.Fatal("Terminate succeeded although the write failed")
 	}
+
 	k.Store.Fail(nil)
 	p, _ := k.Producer(topic, edge.ProducerOptions{})
 	k.Publish(p, "a")
@@ -70,13 +75,16 @@ func TestUnloadDoesNotActivateStandbyConsumers(t *testing.T) {
 		_, in := k.Subscribe(topic, o)
 		all = append(all, in)
 	}
+
 	if err := k.Broker.Unload(t.Context(), topic.Name()); err != nil {
 		t.Fatal(err)
 	}
+
 	for i, in := range all {
 		if !errors.Is(in.CloseErr(), edge.ErrUnloaded) {
 			t.Errorf("consumer %d closed with %v, want ErrUnloaded", i, in.CloseErr())
 		}
+
 		if len(in.Active) != 1 {
 			t.Errorf("consumer %d got active notifications %v, want only one", i, in.Active)
 		}
@@ -95,17 +103,21 @@ func TestCloseWaitsForReadOfClosedReader(t *testing.T) {
 	read := func([]edge.Range) error {
 		inRead.Store(true)
 		defer inRead.Store(false)
+
 		close(reading)
+
 		select {
 		case <-closing:
 		case <-time.After(brokertest.QuietPeriod):
 		}
+
 		return nil
 	}
 	closed := func(edge.TopicName) {
 		if inRead.Load() {
 			t.Error("the log was closed during a read")
 		}
+
 		close(closing)
 	}
 	topic.ClearCache()
@@ -129,13 +141,16 @@ func TestOversizedTopicPropertiesAreRejected(t *testing.T) {
 	if err := set("v"); err != nil {
 		t.Fatal(err)
 	}
+
 	err := set(strings.Repeat("\x00", 12<<10))
 	if !errors.Is(err, edge.ErrLimit) { // JSON escapes each NUL as six bytes
 		t.Fatalf("got %v, want ErrLimit", err)
 	}
+
 	if got := topic.Properties()["k"]; got != "v" {
 		t.Fatalf("property = %q, want v", got)
 	}
+
 	if _, err := topic.AddProducer(t.Context(), edge.ProducerOptions{Access: edge.AccessExclusive},
 		&brokertest.ProducerEvents{}, &brokertest.Peer{}); err != nil {
 		t.Fatalf("the topic state can no longer be saved: %v", err)
@@ -148,7 +163,9 @@ func TestEndOfTopicIsReportedOncePerConsumer(t *testing.T) {
 	if _, err := k.Broker.Terminate(t.Context(), topic.Name()); err != nil {
 		t.Fatal(err)
 	}
+
 	notified := func(in *brokertest.Inbox) func() bool {
+
 		return func() bool { in.Mu.Lock(); defer in.Mu.Unlock(); return in.Ended > 0 }
 	}
 	_, first := k.Subscribe(topic, brokertest.Subscription("s", edge.Shared))
@@ -169,6 +186,7 @@ func TestTerminateClosesProducersAndNotifiesConsumers(t *testing.T) {
 	if err != nil || last != at[0] {
 		t.Fatalf("Terminate = %v, %v; want the last position", last, err)
 	}
+
 	brokertest.Eventually(t, "the producer is closed", func() bool {
 		return errors.Is(e.CloseErr(), edge.ErrTerminated)
 	})
@@ -176,6 +194,7 @@ func TestTerminateClosesProducersAndNotifiesConsumers(t *testing.T) {
 	if !errors.Is(err, edge.ErrTerminated) {
 		t.Fatalf("new producer: got %v, want ErrTerminated", err)
 	}
+
 	c, in := k.Subscribe(topic, brokertest.Subscription("s", edge.Exclusive))
 	c.Flow(10)
 	in.Await(t, 1)
@@ -183,6 +202,7 @@ func TestTerminateClosesProducersAndNotifiesConsumers(t *testing.T) {
 	brokertest.Eventually(t, "end of topic is reported", func() bool {
 		in.Mu.Lock()
 		defer in.Mu.Unlock()
+
 		return in.Ended == 1
 	})
 }
@@ -196,13 +216,16 @@ func TestRecreatedTopicDoesNotReuseIDs(t *testing.T) {
 	if err := k.Broker.Delete(t.Context(), topic.Name(), false); !errors.Is(err, edge.ErrTopicInUse) {
 		t.Fatalf("deleting a topic in use: got %v, want ErrTopicInUse", err)
 	}
+
 	if err := k.Broker.Delete(t.Context(), topic.Name(), true); err != nil {
 		t.Fatal(err)
 	}
+
 	topic = k.Topic("ids")
 	if topic.IncarnationID() == incarnation {
 		t.Fatal("the recreated topic has the old incarnation ID")
 	}
+
 	p, _ = k.Producer(topic, edge.ProducerOptions{})
 	if after := k.Publish(p, "b")[0]; !before.Less(after) {
 		t.Fatalf("got position %v, want one after %v", after, before)

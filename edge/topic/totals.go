@@ -53,15 +53,18 @@ type savedTotals struct {
 func (a *totalsArchive) get(name edge.TopicName) Totals {
 	a.mu.Lock()
 	defer a.mu.Unlock()
+
 	if saved := a.topics[name]; saved != nil {
 		return saved.Totals
 	}
+
 	return Totals{}
 }
 
 func (a *totalsArchive) remove(name edge.TopicName) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
+
 	a.removeLocked(name)
 }
 
@@ -81,13 +84,16 @@ func (a *totalsArchive) save(t *Topic) {
 	if !t.name.IsPersistent() || (saved.MsgIn+saved.MsgOut+saved.committed+saved.aborted == 0 && len(all) == 0) {
 		return
 	}
+
 	a.mu.Lock()
 	defer a.mu.Unlock()
+
 	a.removeLocked(t.name)
 	metadata := t.env.limiter.Metadata()
 	if !metadata.HasRoomFor(t.memory.Owner(), memory.KindTopics) {
 		return
 	}
+
 	saved.Subscriptions = nil
 	bytes := topicTotalsBytes
 	for _, s := range all {
@@ -96,17 +102,21 @@ func (a *totalsArchive) save(t *Topic) {
 			if a.clientBytes+size > maxSavedSubscriptionBytes {
 				continue
 			}
+
 			a.clientBytes += size
 			saved.clientBytes += size
 		}
+
 		saved.Subscriptions = append(saved.Subscriptions, s)
 		bytes += size
 	}
+
 	saved.memory = metadata.NewOwnedCharge(t.memory.Owner(), memory.KindTopics)
 	saved.memory.Set(int64(bytes))
 	if a.topics == nil {
 		a.topics = map[edge.TopicName]*savedTotals{}
 	}
+
 	a.topics[t.name] = saved
 }
 
@@ -129,6 +139,7 @@ func (t *Topic) Totals() Totals {
 		if s.closed != nil {
 			gaps.AbandonInFlight() // the consumer can no longer deliver the messages that it held
 		}
+
 		gaps.Count(&one.Missing)
 		s.mu.Unlock()
 		if s.durable && one != (SubscriptionTotals{}) {
@@ -136,6 +147,7 @@ func (t *Topic) Totals() Totals {
 			all.Subscriptions = append(all.Subscriptions, one)
 		}
 	}
+
 	return all
 }
 
@@ -146,15 +158,18 @@ func (t *Topic) restoreTotals() {
 	t.counts.addOut(all.MsgOut, all.BytesOut)
 	t.txns.committed.Store(all.committed)
 	t.txns.aborted.Store(all.aborted)
+
 	for _, one := range all.Subscriptions {
 		s := t.subs.byName[one.Name]
 		if s == nil {
 			continue
 		}
+
 		s.counts.addOut(one.MsgOut, one.BytesOut)
 		s.expired.Store(one.expired)
 		var pending [edge.NumDropReasons]int64 // still in the cursor, and counted from there
 		s.cursor.Gaps.Count(&pending)
+
 		for reason := range s.gaps.reported {
 			s.gaps.reported[reason] = max(one.Missing[reason]-pending[reason], 0)
 		}

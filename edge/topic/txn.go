@@ -45,6 +45,7 @@ func (t *txnState) withBuffer(fn func(*txn.Buffer)) {
 	if locked := t.buffer.Load(); locked != nil {
 		locked.mu.Lock()
 		defer locked.mu.Unlock()
+
 		fn(&locked.buf)
 	}
 }
@@ -63,6 +64,7 @@ func (t *txnState) bufferLocked() *lockedBuffer {
 		locked = &lockedBuffer{}
 		t.buffer.Store(locked)
 	}
+
 	return locked
 }
 
@@ -71,17 +73,21 @@ func (t *txnState) checkPublishLocked(id edge.TxnID) error {
 	if !t.topic.name.IsPersistent() {
 		return fmt.Errorf("%w: transactions are not supported on non-persistent topics", edge.ErrNotAllowed)
 	}
+
 	if err := t.topic.env.Txns.CheckPublish(id, t.topic.name); err != nil {
 		return err
 	}
+
 	locked := t.bufferLocked()
 	locked.mu.Lock()
 	defer locked.mu.Unlock()
+
 	if !locked.buf.Admits(id) {
 		return fmt.Errorf(
 			"%w: topic %s has too many aborted transactions; retry after their entries are consumed and trimmed",
 			edge.ErrNotAllowed, t.topic.name)
 	}
+
 	return nil
 }
 
@@ -94,6 +100,7 @@ func (t *txnState) trimAborted() {
 		buf.Trim(ledgers.Start())
 		crowded = buf.Crowded()
 	})
+
 	switch {
 	case !crowded:
 	case len(ledgers.Closed) > 0:
@@ -110,6 +117,7 @@ func (t *txnState) beginAppendLocked(id edge.TxnID) {
 	locked := t.bufferLocked()
 	locked.mu.Lock()
 	defer locked.mu.Unlock()
+
 	locked.buf.BeginAppend(id, end, last)
 }
 
@@ -129,6 +137,7 @@ func (ss *SubscriptionSet) wakeAll() {
 	for _, s := range ss.all() {
 		s.wake()
 	}
+
 	ss.topic.index.Load().notify()
 }
 
@@ -140,23 +149,30 @@ func (t *Topic) EndTxn(ctx context.Context, part *txn.Part) error {
 		if part.Commit {
 			end = t.txns.commitEntries
 		}
+
 		if err := end(ctx, part.ID); err != nil {
 			return err
 		}
+
 		t.subs.wakeAll()
 	}
+
 	for i := range part.Acks {
 		err := async.Wait(ctx, func(done func(error)) { t.txns.endAcks(part, part.Acks[i].Subscription, done) })
 		if err != nil {
 			return err
 		}
 	}
+
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	if t.closed != nil { // the topic may have been reloaded without this outcome
 		return t.closed
 	}
+
 	t.env.Txns.MarkEnded(part.ID, t.name)
+
 	return nil
 }
 
@@ -176,10 +192,12 @@ func (t *txnState) commitEntries(ctx context.Context, id edge.TxnID) error {
 	if err := async.Wait(ctx, func(done func(error)) { t.appendMarker(id, txn.MarkerCommit, done) }); err != nil {
 		return err
 	}
+
 	t.withBuffer(func(buf *txn.Buffer) {
 		buf.End(id)
 		t.committed.Add(1)
 	})
+
 	return nil
 }
 
@@ -189,19 +207,24 @@ func (t *txnState) abortEntries(ctx context.Context, id edge.TxnID) error {
 	if errors.Is(err, edge.ErrClosing) || ctx.Err() != nil {
 		return err
 	}
+
 	if err := async.Wait(ctx, func(done func(error)) { t.saveAborted(id, done) }); err != nil {
 		return err
 	}
+
 	if err := async.Wait(ctx, func(done func(error)) { t.appendMarker(id, txn.MarkerAbort, done) }); err != nil {
 		return err
 	}
+
 	if err := t.topic.tail.repairLast(); err != nil {
 		return err
 	}
+
 	t.withBuffer(func(buf *txn.Buffer) {
 		buf.End(id)
 		t.aborted.Add(1)
 	})
+
 	return nil
 }
 
@@ -209,10 +232,12 @@ func (t *txnState) abortEntries(ctx context.Context, id edge.TxnID) error {
 func (t *txnState) saveAborted(id edge.TxnID, done func(error)) {
 	t.topic.mu.Lock()
 	defer t.topic.mu.Unlock()
+
 	if t.topic.closed != nil {
 		done(t.topic.closed)
 		return
 	}
+
 	locked := t.bufferLocked()
 	locked.mu.Lock()
 	locked.buf.Trim(t.topic.log.Ledgers().Start())
@@ -228,6 +253,7 @@ func (t *txnState) saveAborted(id edge.TxnID, done func(error)) {
 func (t *txnState) appendMarker(id edge.TxnID, marker int32, done func(error)) {
 	t.topic.mu.Lock()
 	defer t.topic.mu.Unlock()
+
 	switch {
 	case t.topic.closed != nil:
 		done(t.topic.closed)
@@ -236,12 +262,14 @@ func (t *txnState) appendMarker(id edge.TxnID, marker int32, done func(error)) {
 		t.topic.log.Barrier(func(error) { done(nil) })
 		return
 	}
+
 	t.topic.log.Append(t.newMarker(id, marker), func(e edge.Entry, err error) {
 		switch {
 		case err == nil:
 			if marker == txn.MarkerAbort {
 				t.withBuffer(func(buf *txn.Buffer) { buf.AbortMarkerStored(e.Position) })
 			}
+
 			t.topic.onAppended(&e)
 			t.topic.wakeReaders()
 		case errors.Is(err, edge.ErrClosing):
@@ -250,6 +278,7 @@ func (t *txnState) appendMarker(id edge.TxnID, marker int32, done func(error)) {
 		default:
 			t.topic.producers.onAppendFailed(err)
 		}
+
 		done(nil)
 	})
 }
@@ -262,6 +291,7 @@ func (t *txnState) newMarker(id edge.TxnID, marker int32) edge.Message {
 	if o.Marker != nil {
 		m.Data = o.Marker(&m.Meta)
 	}
+
 	return m
 }
 
@@ -271,11 +301,13 @@ func (t *txnState) loadBuffer() error {
 	if !t.topic.name.IsPersistent() {
 		return nil
 	}
+
 	if saved := t.topic.state.Txns; saved != nil && saved.Aborted != "" {
 		if err := t.bufferLocked().buf.Decode(saved.Aborted); err != nil {
 			return fmt.Errorf("read topic state: %w", err)
 		}
 	}
+
 	parts := t.topic.env.Txns.PartsOf(t.topic.name)
 	var from edge.Position
 	open := map[edge.TxnID]bool{}
@@ -284,25 +316,31 @@ func (t *txnState) loadBuffer() error {
 			if len(open) == 0 || p.After.Less(from) {
 				from = p.After
 			}
+
 			open[p.ID] = true
 		}
 	}
+
 	if len(open) == 0 {
 		return nil
 	}
+
 	err := t.topic.log.Scan(edge.Range{First: from.Next(), Last: t.topic.log.Ledgers().End()},
 		func(p edge.Position, meta edge.EntryMetadata) bool {
 			if open[meta.Txn] && meta.InTxn && meta.Marker == 0 {
 				t.bufferLocked().buf.Restore(meta.Txn, p)
 			}
+
 			return true
 		})
 	if err != nil {
 		return fmt.Errorf("scan for open transactions: %w", err)
 	}
+
 	if locked := t.buffer.Load(); locked != nil {
 		return locked.buf.FinishRestore(t.topic.tail.findLast)
 	}
+
 	return nil
 }
 
@@ -314,20 +352,25 @@ func (t *txnState) loadAcks() error {
 			if s == nil {
 				continue
 			}
+
 			raw, err := t.topic.env.Txns.ReadAcks(acks.Key)
 			if err != nil {
 				return err
 			}
+
 			if raw == nil {
 				continue
 			}
+
 			if s.txnAcks.pending == nil {
 				s.txnAcks.pending = &txn.PendingAcks{}
 			}
+
 			if err := s.txnAcks.pending.Load(part.ID, acks.Key, raw); err != nil {
 				return err
 			}
 		}
 	}
+
 	return nil
 }

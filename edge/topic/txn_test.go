@@ -34,22 +34,27 @@ func TestOpenTransactionLimitsReads(t *testing.T) {
 		if last := c.LastID().Last; last != a[0] || top.ReadLimit() != a[0] {
 			t.Errorf("last ID = %v, read limit = %v; want %v", last, top.ReadLimit(), a[0])
 		}
+
 		k.MustEnd(x, commit)
 		want := []string{"a", "x1", "b"}
 		if !commit {
 			want = []string{"a", "b"}
 		}
+
 		if got := in.Await(t, len(want)); !slices.Equal(got, want) {
 			t.Errorf("commit %t: %q, want %q", commit, got, want)
 		}
+
 		if last := c.LastID().Last; last != b[0] {
 			t.Errorf("last ID = %v, want %v", last, b[0])
 		}
+
 		k.MustEnd(y, commit)
 		want = []string{"a", "x1", "b", "y1", "x2", "c"}
 		if !commit {
 			want = []string{"a", "b", "c"}
 		}
+
 		k.WantOnly(top, p, in, want...)
 		if err := k.End(x, commit); !errors.Is(err, edge.ErrTxnNotFound) {
 			t.Errorf("second End: got %v, want ErrTxnNotFound", err)
@@ -71,14 +76,17 @@ func TestLastIDSkipsAbortedEntriesAndMarkers(t *testing.T) {
 	if got := newest(); got != a {
 		t.Errorf("last ID = %v, want %v", got, a)
 	}
+
 	k.MustEnd(y, false)
 	if got := newest(); got != a {
 		t.Errorf("last ID = %v, want %v", got, a)
 	}
+
 	k.Restart(nil)
 	if got := newest(); got != a {
 		t.Errorf("last ID after restart = %v, want %v", got, a)
 	}
+
 	c, in := k.Subscribe(k.Topic("t"), brokertest.Subscription("s", edge.Exclusive))
 	c.Flow(10)
 	p, _ = k.Producer(k.Topic("t"), edge.ProducerOptions{Name: "p"})
@@ -117,11 +125,13 @@ func TestTransactionRejectsNonMembers(t *testing.T) {
 	if err := brokertest.Recv(t, opposite); !errors.Is(err, edge.ErrTxnStatus) {
 		t.Errorf("abort during commit: got %v, want ErrTxnStatus", err)
 	}
+
 	k.Store.Release()
 	refused("late", brokertest.Recv(t, late).Err)
 	if err := brokertest.Recv(t, ended); err != nil {
 		t.Error(err)
 	}
+
 	k.Publish(q, "x") // the transaction must not block the other topic
 	if other.ReadLimit() != other.Ledgers().End() {
 		t.Error("the other topic's read limit is before its end")
@@ -143,6 +153,7 @@ func TestTransactionExpires(t *testing.T) {
 			t.Fatal(a.Err)
 		}
 	}
+
 	k.WantOnly(top, p, in)
 	err := k.End(x, true)
 	if !errors.Is(err, edge.ErrTxnNotFound) && !errors.Is(err, edge.ErrTxnStatus) { // the status may still be ABORTING
@@ -164,6 +175,7 @@ func TestOpenTransactionSurvivesRestartAndUnload(t *testing.T) {
 		if err := k.Broker.Unload(t.Context(), k.TopicName("t")); err != nil {
 			t.Fatal(err)
 		}
+
 		c, in := k.Subscribe(k.Topic("t"), brokertest.Subscription("s", edge.Shared))
 		c.Flow(10)
 		in.Await(t, 1)
@@ -175,6 +187,7 @@ func TestOpenTransactionSurvivesRestartAndUnload(t *testing.T) {
 		if !commit {
 			want = []string{"a", "y1", "b"}
 		}
+
 		k.WantOnly(k.Topic("t"), p, in, want...)
 		if z := k.Begin(time.Minute, nil); z.Least <= y.Least {
 			t.Errorf("transaction ID %v was reused", z)
@@ -221,17 +234,21 @@ func TestAbortedTransactionsAreForgottenOnceConsumed(t *testing.T) {
 				k.MustEnd(x, false)
 				last = k.Publish(p, "plain")[0]
 			}
+
 			k.Broker.RunMaintenance(0)
 			c.Flow(each)
+
 			for _, got := range in.Await(t, round*each) {
 				if got != "plain" {
 					t.Fatalf("got %q, want only plain messages", got)
 				}
 			}
+
 			x := k.Begin(time.Minute, nil, txn.Member{Topic: "t", Subscription: "s"})
 			if err := brokertest.Recv(t, ackIn(c, x, true, last)); err != nil {
 				t.Fatal(err)
 			}
+
 			k.MustEnd(x, true)
 			k.Broker.RunMaintenance(0)
 		}

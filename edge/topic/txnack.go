@@ -29,7 +29,9 @@ func (a *txnAcks) coversEntryLocked(p edge.Position) bool {
 	if a.pending == nil {
 		return false
 	}
+
 	_, none := a.deliverableLocked(p)
+
 	return none
 }
 
@@ -40,6 +42,7 @@ func (a *txnAcks) adjustResultLocked(p edge.Position, before []uint64, result *c
 	if before == nil || result.Complete {
 		return
 	}
+
 	after, none := a.deliverableLocked(p)
 	result.Remaining = cursor.AckSetLen(after)
 	result.Freed = cursor.AckSetLen(before) - result.Remaining
@@ -56,6 +59,7 @@ func (c *Consumer) AckIn(id edge.TxnID, parts []edge.AckID, cumulative bool, don
 	if done == nil {
 		done = func(error) {}
 	}
+
 	s.mu.Lock()
 	s.ackedAt = time.Now()
 	set, err := s.txnAcks.joinLocked(c, id, parts, cumulative)
@@ -64,14 +68,17 @@ func (c *Consumer) AckIn(id edge.TxnID, parts []edge.AckID, cumulative bool, don
 		done(err)
 		return
 	}
+
 	for i := range parts {
 		s.txnAcks.addLocked(id, &parts[i], cumulative)
 	}
+
 	s.chargeLocked()
 	set.Waiters = append(set.Waiters, done)
 	if !set.Writing {
 		s.txnAcks.saveLocked(id, set)
 	}
+
 	wake := s.dispatcher.Unblocked()
 	s.mu.Unlock()
 	if wake {
@@ -92,6 +99,7 @@ func (a *txnAcks) joinLocked(c *Consumer, id edge.TxnID, parts []edge.AckID, cum
 	case len(parts) == 0 || ignoredCumulative:
 		return nil, nil
 	}
+
 	ledgers := s.topic.log.Ledgers()
 	for i := range parts {
 		parts[i].AckSet = cursor.ClampAckSet(ledgers, parts[i].Position, parts[i].AckSet)
@@ -99,14 +107,17 @@ func (a *txnAcks) joinLocked(c *Consumer, id edge.TxnID, parts []edge.AckID, cum
 		if cumulative {
 			err = a.pending.CheckCumulativeAck(s.cursor, id, &parts[i])
 		}
+
 		if err != nil {
 			return nil, err
 		}
 	}
+
 	key, err := s.topic.env.Txns.CheckAck(id, s.topic.name, s.name)
 	if err == nil {
 		err = a.checkMemoryLocked(parts)
 	}
+
 	switch {
 	case err != nil:
 		return nil, err
@@ -115,8 +126,10 @@ func (a *txnAcks) joinLocked(c *Consumer, id edge.TxnID, parts []edge.AckID, cum
 	case a.pending.Full():
 		return nil, fmt.Errorf("%w: too many pending acknowledgements in open transactions", edge.ErrNotAllowed)
 	}
+
 	set := a.pending.Of(id)
 	set.Key = key
+
 	return set, nil
 }
 
@@ -130,30 +143,37 @@ func (a *txnAcks) addLocked(id edge.TxnID, part *edge.AckID, cumulative bool) {
 			Position: edge.Min(p, bounds.Limit),
 			AckSet:   slices.Clone(part.AckSet),
 		})
+
 		return
 	}
+
 	if bounds.Limit.Less(p) || !bounds.Ledgers.Contains(p) {
 		return
 	}
+
 	if a.pending.CheckAck(s.cursor, id, part) != nil {
 		return // covered by an earlier part of the same command
 	}
+
 	before, _ := a.deliverableLocked(p)
 	if d, ok := s.dispatcher.(*dispatch.Shared); ok {
 		if hash, ok := d.KeyHash(p); ok {
 			a.pending.SetKeyHash(p, hash)
 		}
 	}
+
 	ackSet := part.AckSet
 	if part.Size == 0 && len(ackSet) > 0 {
 		ackSet = txn.Narrow(ackSet, before)
 	}
+
 	a.pending.Add(id, p, ackSet)
 	after, none := a.deliverableLocked(p)
 	out := cursor.AckResult{Changed: true, Freed: -1, Remaining: cursor.AckSetLen(after), Complete: none}
 	if before != nil {
 		out.Freed = cursor.AckSetLen(before) - out.Remaining
 	}
+
 	s.dispatcher.Acked(p, out)
 }
 
@@ -168,6 +188,7 @@ func (a *txnAcks) saveLocked(id edge.TxnID, set *txn.AckSet) {
 		if err != nil {
 			err = fmt.Errorf("%w: %w", edge.ErrStorage, err)
 		}
+
 		s.mu.Lock()
 		set.Writing = false
 		switch {
@@ -178,7 +199,9 @@ func (a *txnAcks) saveLocked(id edge.TxnID, set *txn.AckSet) {
 			dones = append(dones, set.Waiters...)
 			set.Waiters = nil
 		}
+
 		s.mu.Unlock()
+
 		for _, done := range dones {
 			done(err)
 		}
@@ -196,9 +219,12 @@ func (a *txnAcks) commit(id edge.TxnID, done func(error)) {
 		if err == edge.ErrClosed { // deleted, along with its cursor
 			err = nil
 		}
+
 		done(err)
+
 		return
 	}
+
 	bounds := s.boundsLocked()
 	changed := false
 	if set := a.pending.Remove(id); set != nil {
@@ -207,18 +233,23 @@ func (a *txnAcks) commit(id edge.TxnID, done func(error)) {
 				changed = s.ackLocked(&bounds, p, nil) || changed
 			}
 		}
+
 		for p, ackSet := range set.Batches { // addLocked has already released them from their consumer
 			result := s.cursor.Ack(bounds.Ledgers, p, ackSet)
 			if result.Complete {
 				s.dispatcher.Acked(p, result)
 			}
+
 			changed = result.Changed || changed
 		}
+
 		if up := set.Cumulative; up != nil {
 			changed = s.cursor.AckCumulative(bounds.Ledgers, edge.Min(up.Position, bounds.Limit), up.AckSet) || changed
 		}
+
 		a.pending.DropKeyHashes()
 	}
+
 	s.cursorChangedLocked(done)
 	wake := s.afterAckLocked(&bounds, changed)
 	s.mu.Unlock()
@@ -240,6 +271,7 @@ func (a *txnAcks) abort(id edge.TxnID, done func(error)) {
 		done(nil)
 		return
 	}
+
 	switch d := s.dispatcher.(type) {
 	case *dispatch.Shared:
 		for run := range set.Whole.From(edge.Position{}) {
@@ -247,15 +279,18 @@ func (a *txnAcks) abort(id edge.TxnID, done func(error)) {
 				d.RedeliverAborted(p, a.pending.KeyHash(p))
 			}
 		}
+
 		for p := range set.Batches {
 			d.RedeliverAborted(p, a.pending.KeyHash(p))
 		}
+
 		d.UpdateBlocked()
 	case *dispatch.SingleActive:
 		if d.Active() != nil && set.Cumulative == nil {
 			d.Rewind()
 		}
 	}
+
 	a.pending.DropKeyHashes()
 	s.cursorChangedLocked(nil)
 	s.mu.Unlock()

@@ -16,10 +16,13 @@ import (
 func ackIn(c *topic.Consumer, id edge.TxnID, cumulative bool, at ...edge.Position) <-chan error {
 	done := make(chan error, 1)
 	parts := make([]edge.AckID, len(at))
+
 	for i, p := range at {
 		parts[i].Position = p
 	}
+
 	c.AckIn(id, parts, cumulative, func(err error) { done <- err })
+
 	return done
 }
 
@@ -44,16 +47,20 @@ func TestTransactionalAcksApplyOnCommit(t *testing.T) {
 		if err := brokertest.Recv(t, ackIn(c, x, false, at[1], at[0])); !errors.Is(err, edge.ErrTxnConflict) {
 			t.Errorf("%v: %v", kind, err)
 		}
+
 		if c.LastID().MarkDelete == at[0] {
 			t.Errorf("%v: acknowledged before the commit", kind)
 		}
+
 		k.MustEnd(x, true)
 		if got := c.LastID().MarkDelete; got != at[0] {
 			t.Errorf("%v: mark-delete %v, want %v", kind, got, at[0])
 		}
+
 		if n := c.Stats().Unacked; kind.String() == "Shared" && n != 1 {
 			t.Errorf("%v: unacked = %d, want 1", kind, n)
 		}
+
 		k.Restart(nil)
 		c, in = k.Subscribe(k.Topic("t"), brokertest.Subscription("s", kind))
 		c.Flow(100)
@@ -89,22 +96,27 @@ func TestTransactionalAcksAreRedeliveredOnAbort(t *testing.T) {
 					k.Restart(nil)
 					top = k.Topic("t")
 				}
+
 				c, in = k.Subscribe(top, brokertest.Subscription("s", kind))
 				c.Flow(100)
 				want = []string{"a", "c"}
 			}
+
 			if got := in.Await(t, len(want)); !slices.Equal(got, want) {
 				t.Errorf("%s: before the abort got %q, want %q", name, got, want)
 			}
+
 			before := len(want)
 			k.MustEnd(x, false)
 			want = append(want, "b")
 			if kind == edge.Exclusive || kind == edge.Failover {
 				want = append(want[:before:before], "a", "b", "c")
 			}
+
 			if got := in.Await(t, len(want)); !slices.Equal(got, want) {
 				t.Errorf("%s: got %q, want %q", name, got, want)
 			}
+
 			if b := in.All()[before]; (kind == edge.Shared || kind == edge.KeyShared) && b.Redelivered != 1 {
 				t.Errorf("%s: redelivery count = %d, want 1", name, b.Redelivered)
 			}
@@ -125,6 +137,7 @@ func TestCumulativeAbortIsSilent(t *testing.T) {
 	if err := brokertest.Recv(t, ackIn(c, x, true, at[1])); err != nil {
 		t.Fatal(err)
 	}
+
 	k.MustEnd(x, false)
 	k.WantOnly(top, p, in, "a", "b", "c")
 	c.Redeliver(nil, -1)
@@ -157,6 +170,7 @@ func TestBatchInTransactions(t *testing.T) {
 	if err := errors.Join(part(x, 0b1110), part(y, 0b1101)); err != nil {
 		t.Fatal(err)
 	}
+
 	unacked := func(want int64) {
 		t.Helper()
 		if n := c.Stats().Unacked; n != want {
@@ -177,12 +191,15 @@ func TestBatchInTransactions(t *testing.T) {
 	for _, d := range in.All() {
 		rests = append(rests, d.AckSet)
 	}
+
 	if fmt.Sprint(rests) != "[[] [12] [10]]" {
 		t.Errorf("ack sets = %v, want [[] [12] [10]]", rests)
 	}
+
 	if err := part(k.Begin(time.Minute, nil, sub), 0b0101); err != nil {
 		t.Error(err)
 	}
+
 	unacked(0)
 }
 
@@ -199,12 +216,14 @@ func TestCumulativeAckInTransaction(t *testing.T) {
 		if err := brokertest.Recv(t, ackIn(c, x, true, at[1])); err != nil {
 			t.Fatal(err)
 		}
+
 		k.Restart(nil)
 		k.MustEnd(x, commit)
 		want := []string{"c"}
 		if !commit {
 			want = []string{"a", "b", "c"}
 		}
+
 		c, in = k.Subscribe(k.Topic("t"), brokertest.Subscription("s", edge.Exclusive))
 		c.Flow(100)
 		if got := in.Await(t, len(want)); !slices.Equal(got, want) {

@@ -54,12 +54,14 @@ func (b *Buffer) BeginAppend(id edge.TxnID, end edge.Position, last EntryInfo) {
 		if b.open == nil {
 			b.open = map[edge.TxnID]*openTxn{}
 		}
+
 		tx = &openTxn{after: end, before: last}
 		b.open[id] = tx
 		if b.oldest == nil { // otherwise an earlier transaction is open
 			b.oldest = tx
 		}
 	}
+
 	tx.inFlight++
 }
 
@@ -69,6 +71,7 @@ func (b *Buffer) Appended(id edge.TxnID, p edge.Position, last EntryInfo) {
 	if tx == nil {
 		return
 	}
+
 	tx.inFlight--
 	tx.add(p, last)
 	b.updateOldest()
@@ -83,6 +86,7 @@ func (t *openTxn) add(p edge.Position, last EntryInfo) {
 	} else if t.entries.Last.Next() != p {
 		t.contiguous = false
 	}
+
 	t.entries.Last = p
 }
 
@@ -92,6 +96,7 @@ func (b *Buffer) AppendFailed(id edge.TxnID) {
 	if tx == nil {
 		return
 	}
+
 	tx.inFlight--
 	if tx.inFlight == 0 && tx.entries.Last.Ledger == 0 {
 		b.End(id)
@@ -118,6 +123,7 @@ func (b *Buffer) ReadLimit(end edge.Position) edge.Position {
 	if b.oldest == nil {
 		return end
 	}
+
 	return edge.Min(end, b.oldest.after)
 }
 
@@ -126,6 +132,7 @@ func (b *Buffer) LastVisible() (EntryInfo, bool) {
 	if b.oldest == nil {
 		return EntryInfo{}, false
 	}
+
 	return b.oldest.before, true
 }
 
@@ -144,6 +151,7 @@ func (b *Buffer) Abort(id edge.TxnID) {
 		if b.abortedIDs == nil {
 			b.abortedIDs = map[edge.TxnID]edge.Range{}
 		}
+
 		b.abortedIDs[id] = tx.entries
 	}
 }
@@ -160,7 +168,9 @@ func (b *Buffer) IsAborted(p edge.Position, meta *edge.EntryMetadata) bool {
 	if b.abortedRanges.Contains(p) {
 		return true
 	}
+
 	_, ok := b.abortedIDs[meta.Txn]
+
 	return ok && meta.InTxn
 }
 
@@ -170,11 +180,13 @@ func (b *Buffer) FindStaleLast(last edge.Position, seen map[edge.Position]bool) 
 	if !seen[last] && b.mayBeAborted(last) {
 		return last, true
 	}
+
 	for _, tx := range b.open {
 		if p := tx.before.Position; !seen[p] && b.mayBeAborted(p) {
 			return p, true
 		}
 	}
+
 	return edge.Position{}, false
 }
 
@@ -182,11 +194,13 @@ func (b *Buffer) mayBeAborted(p edge.Position) bool {
 	if b.abortedRanges.Contains(p) {
 		return true
 	}
+
 	for _, r := range b.abortedIDs {
 		if r.Contains(p) {
 			return true
 		}
 	}
+
 	return false
 }
 
@@ -206,6 +220,7 @@ func (b *Buffer) Encode() string {
 		v = binary.AppendUvarint(v, uint64(r.Len()))
 		last = r.End()
 	}
+
 	ids := slices.SortedFunc(maps.Keys(b.abortedIDs), func(x, y edge.TxnID) int {
 		return b.abortedIDs[x].First.Compare(b.abortedIDs[y].First)
 	})
@@ -217,6 +232,7 @@ func (b *Buffer) Encode() string {
 		v = appendDelta(v, b.abortedIDs[id].First, b.abortedIDs[id].Last)
 		last = b.abortedIDs[id].First
 	}
+
 	return base64.StdEncoding.EncodeToString(v)
 }
 
@@ -226,6 +242,7 @@ func appendDelta(v []byte, from, to edge.Position) []byte {
 	if to.Ledger == from.Ledger {
 		return binary.AppendVarint(v, to.Entry-from.Entry)
 	}
+
 	return binary.AppendVarint(v, to.Entry)
 }
 
@@ -237,6 +254,7 @@ func (b *Buffer) Decode(text string) error {
 	if err != nil {
 		return errCorruptAborted
 	}
+
 	d := varint.Decoder{Rest: raw}
 	var last edge.Position
 	for n := d.Uint(); n > 0 && !d.Failed(); n-- {
@@ -246,8 +264,10 @@ func (b *Buffer) Decode(text string) error {
 		if length <= 0 || last.Entry < first.Entry {
 			return errCorruptAborted
 		}
+
 		b.abortedRanges.AddRange(edge.EntryRange{Ledger: first.Ledger, First: first.Entry, Last: last.Entry})
 	}
+
 	last = edge.Position{}
 	for len(d.Rest) > 0 {
 		id := edge.TxnID{Most: d.Uint(), Least: d.Uint()}
@@ -255,12 +275,15 @@ func (b *Buffer) Decode(text string) error {
 		if b.abortedIDs == nil {
 			b.abortedIDs = map[edge.TxnID]edge.Range{}
 		}
+
 		b.abortedIDs[id] = edge.Range{First: first, Last: readDelta(&d, first)}
 		last = first
 	}
+
 	if d.Failed() {
 		return errCorruptAborted
 	}
+
 	return nil
 }
 
@@ -271,6 +294,7 @@ func readDelta(d *varint.Decoder, from edge.Position) edge.Position {
 	if ledger == from.Ledger {
 		entry += from.Entry
 	}
+
 	return edge.Position{Ledger: ledger, Entry: entry}
 }
 
@@ -292,9 +316,11 @@ func (b *Buffer) Restore(id edge.TxnID, p edge.Position) {
 	if b.open == nil {
 		b.open = map[edge.TxnID]*openTxn{}
 	}
+
 	if b.open[id] == nil {
 		b.open[id] = &openTxn{}
 	}
+
 	b.open[id].add(p, EntryInfo{})
 }
 
@@ -306,7 +332,9 @@ func (b *Buffer) FinishRestore(lastUpTo func(edge.Position) (EntryInfo, error)) 
 			return err
 		}
 	}
+
 	b.updateOldest()
+
 	return nil
 }
 

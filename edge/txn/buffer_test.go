@@ -26,6 +26,7 @@ func (m *bufferModel) end() edge.Position {
 	for _, e := range m.entries {
 		end = e.at
 	}
+
 	return end
 }
 
@@ -35,6 +36,7 @@ func (m *bufferModel) last(upTo edge.Position) (last EntryInfo) {
 			last.Position = e.at
 		}
 	}
+
 	return last
 }
 
@@ -48,8 +50,10 @@ func (m *bufferModel) limit() edge.Position {
 				break
 			}
 		}
+
 		limit = edge.Min(limit, end)
 	}
+
 	return limit
 }
 
@@ -67,17 +71,22 @@ func TestBufferAgainstModel(t *testing.T) {
 				ledger = ledger + 1 + rnd.Int64N(3)
 				entry = -1
 			}
+
 			entry++
 			p := edge.Position{Ledger: ledger, Entry: entry}
 			model.entries = append(model.entries, bufferEntry{at: p, meta: meta})
+
 			return p
 		}
+
 		for range 120 {
 			var ids []edge.TxnID
 			for id := range model.begun {
 				ids = append(ids, id)
 			}
+
 			slices.SortFunc(ids, func(x, y edge.TxnID) int { return int(x.Least) - int(y.Least) })
+
 			switch op := rnd.IntN(10); {
 			case op < 2: // a plain entry
 				index(edge.EntryMetadata{})
@@ -93,6 +102,7 @@ func TestBufferAgainstModel(t *testing.T) {
 					b.BeginAppend(id, model.end(), model.last(model.end()))
 					inFlight[id]++
 				}
+
 				inFlight[id]--
 				last := model.last(model.end())
 				b.Appended(id, index(edge.EntryMetadata{InTxn: true, Txn: id}), last)
@@ -101,6 +111,7 @@ func TestBufferAgainstModel(t *testing.T) {
 				if inFlight[id] == 0 {
 					continue
 				}
+
 				inFlight[id]--
 				b.AppendFailed(id)
 				some := slices.ContainsFunc(model.entries, func(e bufferEntry) bool {
@@ -109,27 +120,33 @@ func TestBufferAgainstModel(t *testing.T) {
 				if inFlight[id] == 0 && !some {
 					delete(model.begun, id)
 				}
+
 			default: // a transaction ends
 				id := ids[rnd.IntN(len(ids))]
 				if inFlight[id] > 0 {
 					continue
 				}
+
 				if rnd.IntN(2) == 0 {
 					b.Abort(id)
 					model.aborted[id] = true
 					b.AbortMarkerStored(index(edge.EntryMetadata{InTxn: true, Txn: id, Marker: MarkerAbort}))
 				}
+
 				b.End(id)
 				delete(model.begun, id)
 			}
+
 			if rnd.IntN(20) == 0 { // simulate a restart
 				again := &Buffer{}
 				if err := again.Decode(b.Encode()); err != nil {
 					t.Fatalf("seed %d: %v", seed, err)
 				}
+
 				b.abortedRanges = again.abortedRanges
 				b.abortedIDs = again.abortedIDs
 			}
+
 			model.check(t, seed, b)
 		}
 	}
@@ -140,9 +157,11 @@ func (m *bufferModel) check(t *testing.T, seed uint64, b *Buffer) {
 	if got, want := b.ReadLimit(m.end()), m.limit(); got != want {
 		t.Fatalf("seed %d: ReadLimit() = %v, want %v", seed, got, want)
 	}
+
 	if got, ok := b.LastVisible(); ok && got.Position != m.last(m.limit()).Position {
 		t.Fatalf("seed %d: LastVisible() = %v, want %v", seed, got.Position, m.last(m.limit()).Position)
 	}
+
 	for _, e := range m.entries {
 		want := e.meta.InTxn && e.meta.Marker == 0 && m.aborted[e.meta.Txn]
 		if got := b.IsAborted(e.at, &e.meta); got != want && e.meta.Marker == 0 {
@@ -167,9 +186,11 @@ func TestAdjacentAbortedTransactionsMerge(t *testing.T) {
 		at++
 		b.End(edge.TxnID{Least: i})
 	}
+
 	if n := b.abortedRanges.NumRanges() + len(b.abortedIDs); n != 1 || b.full() {
 		t.Errorf("%d records, full = %t; want 1, false", n, b.full())
 	}
+
 	for i := range uint64(maxAborted) - 1 { // interleaved with plain entries
 		id := edge.TxnID{Least: 10_000 + i}
 		entry(id)
@@ -178,12 +199,15 @@ func TestAdjacentAbortedTransactionsMerge(t *testing.T) {
 		b.Abort(id)
 		b.End(id)
 	}
+
 	if !b.full() {
 		t.Errorf("not full with %d ranges and %d IDs", b.abortedRanges.NumRanges(), len(b.abortedIDs))
 	}
+
 	if n := len(b.Encode()); n > edge.MaxProperties/2-1024 {
 		t.Errorf("the encoded state is too large: %d bytes", n)
 	}
+
 	b.Trim(edge.Position{Ledger: 1, Entry: at})
 	if b.abortedRanges.NumRanges()+len(b.abortedIDs) != 0 || b.full() {
 		t.Error("records remain after Trim")
@@ -203,6 +227,7 @@ func TestDecodeRejectsCorruptInput(t *testing.T) {
 			t.Errorf("Decode(%q) succeeded, want an error", bad)
 		}
 	}
+
 	if err := new(Buffer).Decode(text); err != nil {
 		t.Error(err)
 	}

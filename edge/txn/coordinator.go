@@ -81,12 +81,15 @@ func (c *Coordinator) Begin(owner *memory.Owner, timeout time.Duration, done fun
 func (c *Coordinator) begin(owner *memory.Owner, timeout time.Duration, done func(edge.TxnID, error)) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	if err := c.checkBeginLocked(owner); err != nil {
 		return err
 	}
+
 	if timeout < 0 || timeout > maxTimeout {
 		timeout = maxTimeout
 	}
+
 	tx := &transaction{
 		id:     edge.TxnID{Least: c.next},
 		record: record{Timeout: timeout.Milliseconds(), Owner: owner.Role()},
@@ -95,6 +98,7 @@ func (c *Coordinator) begin(owner *memory.Owner, timeout time.Duration, done fun
 	if err := c.cfg.Pressure.Refuse(tx.memory.TrySet(tx.bytes(0, 0)), "a transaction"); err != nil {
 		return err
 	}
+
 	c.next++
 	c.leaseLocked()
 	c.addLocked(tx)
@@ -102,8 +106,10 @@ func (c *Coordinator) begin(owner *memory.Owner, timeout time.Duration, done fun
 		if err != nil {
 			c.discard(tx)
 		}
+
 		done(tx.id, err)
 	})
+
 	return nil
 }
 
@@ -117,6 +123,7 @@ func (c *Coordinator) checkBeginLocked(owner *memory.Owner) error {
 	case !c.cfg.Enabled:
 		return fmt.Errorf("%w: %s", edge.ErrNotAllowed, DisabledMessage)
 	}
+
 	return c.cfg.Pressure.CheckQuota(c.quota, owner, 1, "open transactions", "commit or abort some")
 }
 
@@ -145,8 +152,10 @@ func (c *Coordinator) expire(tx *transaction) {
 		if err == nil {
 			return
 		}
+
 		c.mu.Lock()
 		defer c.mu.Unlock()
+
 		if tx.state == Open && c.open[tx.id.Least] == tx && !c.closed {
 			c.armLocked(tx, expireRetry)
 		}
@@ -172,6 +181,7 @@ func (c *Coordinator) findOpenLocked(id edge.TxnID) (*transaction, error) {
 	if err == nil && tx.state != Open {
 		return nil, fmt.Errorf("%w: transaction %v is %v", edge.ErrTxnStatus, id, tx.state)
 	}
+
 	return tx, err
 }
 
@@ -184,6 +194,7 @@ func (c *Coordinator) Allow(role string, id edge.TxnID) error {
 	if err != nil || tx.record.Owner == role || c.cfg.IsSuperuser(role) {
 		return nil
 	}
+
 	return fmt.Errorf("%w: Client is not authorized to change transaction %v", edge.ErrUnauthorized, id)
 }
 
@@ -209,23 +220,28 @@ func (c *Coordinator) add(id edge.TxnID, members []Member, done func(error)) err
 		if err != nil {
 			return err
 		}
+
 		joining[i] = participant{Member: m, name: name}
 		if m.Subscription == "" {
 			joining[i].end = c.cfg.Topics.LastPosition(name)
 		}
 	}
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	tx, err := c.findOpenLocked(id)
 	if err == nil {
 		err = c.addMembersLocked(tx, joining)
 	}
+
 	if err == nil {
 		tx.pendingJoins = append(tx.pendingJoins, done)
 		if !tx.saving {
 			c.saveMembersLocked(tx)
 		}
 	}
+
 	return err
 }
 
@@ -241,7 +257,9 @@ func (c *Coordinator) saveMembersLocked(tx *transaction) {
 		if len(tx.pendingJoins) > 0 {
 			c.saveMembersLocked(tx)
 		}
+
 		c.mu.Unlock()
+
 		for _, done := range waiting {
 			done(err)
 		}
@@ -260,19 +278,24 @@ func (c *Coordinator) addMembersLocked(tx *transaction, joining []participant) e
 	for _, a := range joining {
 		nameBytes += len(a.Topic) + len(a.Subscription)
 	}
+
 	if len(tx.members)+len(joining) > maxParticipants || tx.nameBytes+nameBytes > maxNameBytes ||
 		c.nameBytes+nameBytes > maxTotalNameBytes {
 		return fmt.Errorf("%w: too many topics and subscriptions in open transactions", edge.ErrLimit)
 	}
+
 	err := c.cfg.Pressure.Refuse(tx.memory.TrySet(tx.bytes(len(joining), nameBytes)), "a transaction's topics")
 	if err != nil {
 		return err
 	}
+
 	defer func() { tx.memory.Set(tx.bytes(0, 0)) }() // some may be members already
+
 	for _, a := range joining {
 		if _, ok := tx.members[Member{a.name.String(), a.Subscription}]; ok {
 			continue
 		}
+
 		c.nameBytes += len(a.Topic) + len(a.Subscription)
 		if a.Subscription == "" {
 			tx.addMember(a.Member, len(tx.record.Topics))
@@ -286,6 +309,7 @@ func (c *Coordinator) addMembersLocked(tx *transaction, joining []participant) e
 			tx.record.Subscriptions = append(tx.record.Subscriptions, a.Member)
 		}
 	}
+
 	return nil
 }
 
@@ -307,17 +331,21 @@ func (c *Coordinator) member(id edge.TxnID, m Member) (index int, err error) {
 	if !c.cfg.Enabled {
 		return 0, fmt.Errorf("%w: %s", edge.ErrNotAllowed, DisabledMessage)
 	}
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	tx, err := c.findOpenLocked(id)
 	if err != nil {
 		return 0, fmt.Errorf("%w: Transaction %v has ended or does not exist. Please use a new transaction",
 			edge.ErrNotAllowed, id)
 	}
+
 	index, ok := tx.members[m]
 	if !ok {
 		return 0, fmt.Errorf("%w: %s was not added to transaction %v", edge.ErrNotAllowed, m.Topic, id)
 	}
+
 	return index, nil
 }
 
@@ -325,10 +353,12 @@ func (c *Coordinator) member(id edge.TxnID, m Member) (index int, err error) {
 func (c *Coordinator) Info(id edge.TxnID) (Info, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	tx, err := c.findLocked(id)
 	if err != nil {
 		return Info{}, err
 	}
+
 	return tx.info(), nil
 }
 
@@ -336,10 +366,12 @@ func (c *Coordinator) Info(id edge.TxnID) (Info, error) {
 func (c *Coordinator) All() []Info {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	all := make([]Info, 0, len(c.open))
 	for _, tx := range c.open {
 		all = append(all, tx.info())
 	}
+
 	return all
 }
 
@@ -352,5 +384,6 @@ func (tx *transaction) info() Info {
 	for _, t := range tx.record.Topics {
 		info.Topics = append(info.Topics, t.Name)
 	}
+
 	return info
 }

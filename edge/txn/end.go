@@ -22,11 +22,13 @@ func (c *Coordinator) End(id edge.TxnID, commit bool, done func(error)) {
 func (c *Coordinator) end(id edge.TxnID, commit bool, done func(error)) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	tx, err := c.findLocked(id)
 	want := Aborting
 	if commit {
 		want = Committing
 	}
+
 	switch {
 	case err != nil:
 		return err
@@ -36,6 +38,7 @@ func (c *Coordinator) end(id edge.TxnID, commit bool, done func(error)) error {
 	case tx.state != Open:
 		return fmt.Errorf("%w: transaction %v is %v", edge.ErrTxnStatus, id, tx.state)
 	}
+
 	tx.timer.Stop()
 	// no participant can join from here on
 	tx.state = want
@@ -50,9 +53,11 @@ func (c *Coordinator) end(id edge.TxnID, commit bool, done func(error)) error {
 			for _, done := range joining {
 				done(err)
 			}
+
 			c.onDecisionSaved(tx, err)
 		})
 	}
+
 	return nil
 }
 
@@ -62,9 +67,11 @@ func (c *Coordinator) onDecisionSaved(tx *transaction, err error) {
 	if err == nil && c.cfg.Tasks.Go(func() { c.finish(tx) }) {
 		return
 	}
+
 	if err == nil {
 		err = edge.ErrClosing
 	}
+
 	c.mu.Lock()
 	waiting := tx.endWaiters
 	tx.endWaiters = nil
@@ -73,7 +80,9 @@ func (c *Coordinator) onDecisionSaved(tx *transaction, err error) {
 		tx.record.State = Open
 		c.armLocked(tx, time.Duration(tx.record.Timeout)*time.Millisecond)
 	}
+
 	c.mu.Unlock()
+
 	for _, done := range waiting {
 		done(err)
 	}
@@ -91,6 +100,7 @@ func (c *Coordinator) finish(tx *transaction) {
 			topics[name] = tx.part(m.Topic)
 		}
 	}
+
 	c.mu.Unlock()
 	var wg sync.WaitGroup
 	sem := make(chan struct{}, maxConcurrentEnds)
@@ -101,11 +111,13 @@ func (c *Coordinator) finish(tx *transaction) {
 			<-sem
 		})
 	}
+
 	wg.Wait()
 	err := error(nil)
 	if c.cfg.Tasks.Context().Err() != nil {
 		err = edge.ErrClosing
 	}
+
 	c.mu.Lock()
 	waiting := tx.endWaiters
 	tx.endWaiters = nil
@@ -113,7 +125,9 @@ func (c *Coordinator) finish(tx *transaction) {
 		c.removeLocked(tx)
 		c.deleteRecordsLocked(tx)
 	}
+
 	c.mu.Unlock()
+
 	for _, done := range waiting {
 		done(err)
 	}
@@ -132,6 +146,7 @@ func (c *Coordinator) removeLocked(tx *transaction) {
 func (c *Coordinator) discard(tx *transaction) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	tx.timer.Stop()
 	c.removeLocked(tx)
 }
@@ -153,6 +168,7 @@ func (c *Coordinator) finishOn(name edge.TopicName, part *Part) {
 			c.cfg.Logger.Error("failed to end transaction on topic; retrying",
 				"transaction", part.ID.String(), "topic", name.String(), "err", err)
 		}
+
 		if !async.Sleep(c.cfg.Tasks.Context(), finishRetry) {
 			return
 		}
@@ -163,6 +179,7 @@ func (c *Coordinator) finishOn(name edge.TopicName, part *Part) {
 func (c *Coordinator) MarkEnded(id edge.TxnID, name edge.TopicName) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	if tx := c.open[id.Least]; tx != nil {
 		tx.ended[name] = true
 	}
@@ -173,6 +190,7 @@ func (c *Coordinator) MarkEnded(id edge.TxnID, name edge.TopicName) {
 func (c *Coordinator) Resume() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	for _, tx := range c.open {
 		switch {
 		case tx.state != Open:
@@ -190,6 +208,7 @@ func (c *Coordinator) Resume() {
 func (c *Coordinator) Stop() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	c.closed = true
 	for _, tx := range c.open {
 		if tx.timer != nil {

@@ -48,6 +48,7 @@ func (c *Coordinator) leaseLocked() {
 	if c.next <= c.leased {
 		return
 	}
+
 	c.leased = c.next + leaseStep
 	c.cfg.Store.PutValue(keyTxnNext, strconv.AppendUint(nil, c.leased, 10), func(error) {})
 }
@@ -59,6 +60,7 @@ func (c *Coordinator) saveLocked(tx *transaction, done func(error)) {
 		if err != nil {
 			err = fmt.Errorf("%w: save transaction %v: %w", edge.ErrStorage, tx.id, err)
 		}
+
 		done(err)
 	})
 }
@@ -68,6 +70,7 @@ func (c *Coordinator) deleteRecordsLocked(tx *transaction) {
 	for i := range tx.record.Subscriptions {
 		c.cfg.Store.PutValue(acksKey(tx.id, i), nil, func(error) {})
 	}
+
 	c.cfg.Store.PutValue(recordKey(tx.id), nil, func(error) {})
 }
 
@@ -89,24 +92,30 @@ func Load(cfg Config) (*Coordinator, error) {
 		case strings.HasPrefix(key, keyTxnAcks):
 			acks[key] = true
 		}
+
 		return loadErr == nil
 	})
 	if err = cmp.Or(err, loadErr); err != nil {
 		return nil, err
 	}
+
 	for _, tx := range c.open {
 		for i := range tx.record.Subscriptions {
 			delete(acks, acksKey(tx.id, i))
 		}
 	}
+
 	for key := range acks { // left by transactions that have ended
 		c.cfg.Store.PutValue(key, nil, func(error) {})
 	}
+
 	if cfg.StoreDamaged {
 		// The lease may be lost. A reused ID could be on a topic's list of aborted transactions.
 		c.next = max(c.next, uint64(max(c.cfg.Now().UnixMicro(), 0)))
 	}
+
 	c.leased = c.next
+
 	return c, nil
 }
 
@@ -116,19 +125,23 @@ func (c *Coordinator) load(id string, value []byte) error {
 	if err == nil {
 		err = json.Unmarshal(value, &tx.record)
 	}
+
 	if err != nil {
 		return fmt.Errorf("load transaction %s: %w", id, err)
 	}
+
 	tx.state = min(max(tx.record.State, Open), Aborting)
 	c.next = max(c.next, least+1)
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	tx.memory = c.cfg.Pressure.Limiter().Metadata().NewOwnedCharge(memory.NewOwner(tx.record.Owner, ""),
 		memory.KindTransactions)
 	c.addLocked(tx)
 	tx.restoreMembers()
 	c.nameBytes += tx.nameBytes
 	tx.memory.Set(tx.bytes(0, 0))
+
 	return nil
 }
 
@@ -137,6 +150,7 @@ func (tx *transaction) restoreMembers() {
 	for i, t := range tx.record.Topics {
 		tx.addMember(Member{Topic: t.Name}, i)
 	}
+
 	for i, s := range tx.record.Subscriptions {
 		tx.addMember(s, i)
 	}
@@ -153,15 +167,18 @@ func (tx *transaction) addMember(m Member, index int) {
 func (c *Coordinator) PartsOf(topic edge.TopicName) (parts []Part) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	if len(c.open) == 0 {
 		return nil
 	}
+
 	full := topic.String()
 	for _, tx := range c.open {
 		if p := tx.part(full); !tx.ended[topic] && (p.Published || len(p.Acks) > 0) {
 			parts = append(parts, p)
 		}
 	}
+
 	return parts
 }
 
@@ -179,6 +196,7 @@ func (tx *transaction) part(topic string) Part {
 			p.Acks = append(p.Acks, AckParticipant{m.Subscription, acksKey(tx.id, index)})
 		}
 	}
+
 	return p
 }
 
@@ -200,10 +218,12 @@ func RebuildRecord(
 		if !m.InTxn || m.Txn != id {
 			return
 		}
+
 		if topic != last {
 			last = topic
 			r.Topics = append(r.Topics, topicRecord{topic.String(), p.Ledger, p.Entry - 1})
 		}
+
 		if m.Marker == MarkerCommit {
 			r.State = Committing
 		}
@@ -211,5 +231,6 @@ func RebuildRecord(
 	if err != nil {
 		return nil, err
 	}
+
 	return json.Marshal(r)
 }

@@ -41,9 +41,11 @@ func (a *PendingAcks) Of(id edge.TxnID) *AckSet {
 		if a.sets == nil {
 			a.sets = map[edge.TxnID]*AckSet{}
 		}
+
 		set = &AckSet{}
 		a.sets[id] = set
 	}
+
 	return set
 }
 
@@ -56,14 +58,18 @@ func (a *PendingAcks) Unacked(p edge.Position, ackSet []uint64) (left []uint64, 
 	if a == nil {
 		return ackSet, false
 	}
+
 	if a.whole.Contains(p) {
 		return nil, true
 	}
+
 	part, ok := a.batches[p]
 	if !ok {
 		return ackSet, false
 	}
+
 	left = cursor.IntersectAckSets(ackSet, part)
+
 	return left, len(left) == 0
 }
 
@@ -74,6 +80,7 @@ func (a *PendingAcks) Add(id edge.TxnID, p edge.Position, ackSet []uint64) {
 	if len(ackSet) > 0 {
 		ackSet = cursor.IntersectAckSets(set.Batches[p], ackSet)
 	}
+
 	a.count(set.Batches[p], -1)
 	a.count(ackSet, 1)
 	if len(ackSet) == 0 {
@@ -81,11 +88,14 @@ func (a *PendingAcks) Add(id edge.TxnID, p edge.Position, ackSet []uint64) {
 		set.Whole.Add(p)
 		a.whole.Add(p)
 		a.setBatch(p, nil)
+
 		return
 	}
+
 	if set.Batches == nil {
 		set.Batches = map[edge.Position][]uint64{}
 	}
+
 	set.Batches[p] = ackSet
 	a.setBatch(p, cursor.IntersectAckSets(a.batches[p], ackSet))
 }
@@ -103,6 +113,7 @@ func (a *PendingAcks) SetCumulative(set *AckSet, upTo *edge.AckID) {
 	if set.Cumulative != nil {
 		a.count(set.Cumulative.AckSet, -1)
 	}
+
 	set.Cumulative = upTo
 	a.count(upTo.AckSet, 1)
 }
@@ -114,9 +125,11 @@ func (a *PendingAcks) setBatch(p edge.Position, words []uint64) {
 		delete(a.batches, p)
 		return
 	}
+
 	if a.batches == nil {
 		a.batches = map[edge.Position][]uint64{}
 	}
+
 	a.batches[p] = words
 	a.words += len(words)
 }
@@ -127,23 +140,29 @@ func (a *PendingAcks) Remove(id edge.TxnID) *AckSet {
 	if a == nil || a.sets[id] == nil {
 		return nil
 	}
+
 	set := a.sets[id]
 	delete(a.sets, id)
+
 	for rng := range set.Whole.From(edge.Position{}) {
 		a.whole.RemoveRange(rng.Range())
 	}
+
 	for p, ackSet := range set.Batches {
 		a.count(ackSet, -1)
 		a.setBatch(p, a.mergeBatches(p))
 	}
+
 	if set.Cumulative != nil {
 		a.count(set.Cumulative.AckSet, -1)
 	}
+
 	if len(a.sets) == 0 {
 		// frees their buckets
 		a.sets = nil
 		a.batches = nil
 	}
+
 	return set
 }
 
@@ -158,6 +177,7 @@ func (a *PendingAcks) mergeBatches(p edge.Position) (words []uint64) {
 			}
 		}
 	}
+
 	return words
 }
 
@@ -171,9 +191,11 @@ func (a *PendingAcks) CheckAck(c *cursor.Cursor, id edge.TxnID, ack *edge.AckID)
 	if c.Acked(p) || (len(ackSet) > 0 && overlap(c.AckSet(p), ackSet, ack.Size)) {
 		return fmt.Errorf("%w: message %v is already acknowledged", edge.ErrTxnConflict, p)
 	}
+
 	if a == nil {
 		return nil
 	}
+
 	held, ok := a.batches[p]
 	switch {
 	case a.whole.Contains(p):
@@ -184,6 +206,7 @@ func (a *PendingAcks) CheckAck(c *cursor.Cursor, id edge.TxnID, ack *edge.AckID)
 	default:
 		return nil
 	}
+
 	return fmt.Errorf("%w: message %v is in pending ack status", edge.ErrTxnConflict, p)
 }
 
@@ -194,6 +217,7 @@ func (a *PendingAcks) heldOnlyBy(id edge.TxnID, p edge.Position) bool {
 			return false
 		}
 	}
+
 	return true
 }
 
@@ -203,15 +227,18 @@ func overlap(old, ackSet []uint64, size int) bool {
 	if old == nil {
 		return false
 	}
+
 	for i := range (size + 63) / 64 {
 		out := ^word(old, i) &^ word(ackSet, i)
 		if n := size - 64*i; n < 64 {
 			out &= 1<<n - 1
 		}
+
 		if out != 0 {
 			return true
 		}
 	}
+
 	return false
 }
 
@@ -219,6 +246,7 @@ func word(words []uint64, i int) uint64 {
 	if i < len(words) {
 		return words[i]
 	}
+
 	return 0
 }
 
@@ -228,6 +256,7 @@ func Narrow(ackSet, left []uint64) []uint64 {
 	if left == nil {
 		return ackSet
 	}
+
 	last := max(bitLen(ackSet), bitLen(left))
 	out := make([]uint64, (last+63)/64)
 	for i := range out {
@@ -236,6 +265,7 @@ func Narrow(ackSet, left []uint64) []uint64 {
 			out[i] &= 1<<n - 1
 		}
 	}
+
 	return out
 }
 
@@ -245,6 +275,7 @@ func bitLen(words []uint64) int {
 	if len(words) == 0 {
 		return 0
 	}
+
 	return 64*(len(words)-1) + bits.Len64(words[len(words)-1])
 }
 
@@ -255,15 +286,18 @@ func (a *PendingAcks) CheckCumulativeAck(c *cursor.Cursor, id edge.TxnID, ack *e
 	if !c.MarkDelete().Less(p) {
 		return fmt.Errorf("%w: position %v is already acknowledged", edge.ErrTxnConflict, p)
 	}
+
 	if a == nil {
 		return nil
 	}
+
 	for other, set := range a.sets {
 		if set.Cumulative != nil && (other != id || !acksLess(set.Cumulative, ack)) {
 			return fmt.Errorf("%w: position %v is within range of position %v",
 				edge.ErrTxnConflict, p, set.Cumulative.Position)
 		}
 	}
+
 	return nil
 }
 
@@ -272,6 +306,7 @@ func acksLess(p, o *edge.AckID) bool {
 	if p.Position != o.Position {
 		return p.Position.Less(o.Position)
 	}
+
 	return len(p.AckSet) > 0 && (len(o.AckSet) == 0 || cursor.AckSetLen(o.AckSet) < cursor.AckSetLen(p.AckSet))
 }
 
@@ -294,13 +329,17 @@ func (s *AckSet) Encode() []byte {
 	for rng := range s.Whole.From(edge.Position{}) {
 		v.Whole = append(v.Whole, [3]int64{rng.Ledger, rng.First, rng.Last})
 	}
+
 	for p, ackSet := range s.Batches {
 		v.Parts = append(v.Parts, batchAckRecord{p.Ledger, p.Entry, ackSet})
 	}
+
 	if s.Cumulative != nil {
 		v.UpTo = &batchAckRecord{s.Cumulative.Position.Ledger, s.Cumulative.Position.Entry, s.Cumulative.AckSet}
 	}
+
 	raw, _ := json.Marshal(v)
+
 	return raw
 }
 
@@ -311,6 +350,7 @@ func (a *PendingAcks) Load(id edge.TxnID, key string, raw []byte) error {
 	if err := json.Unmarshal(raw, &v); err != nil {
 		return fmt.Errorf("decode acknowledgements of transaction %v: %w", id, err)
 	}
+
 	set := a.Of(id)
 	set.Key = key
 	for _, r := range v.Whole {
@@ -318,15 +358,18 @@ func (a *PendingAcks) Load(id edge.TxnID, key string, raw []byte) error {
 		set.Whole.AddRange(rng)
 		a.whole.AddRange(rng)
 	}
+
 	for _, p := range v.Parts {
 		a.Add(id, edge.Position{Ledger: p.Ledger, Entry: p.Entry}, slices.Clone(p.AckSet))
 	}
+
 	if v.UpTo != nil {
 		a.SetCumulative(set, &edge.AckID{
 			Position: edge.Position{Ledger: v.UpTo.Ledger, Entry: v.UpTo.Entry},
 			AckSet:   v.UpTo.AckSet,
 		})
 	}
+
 	return nil
 }
 
@@ -346,6 +389,7 @@ func AcksBytes(acks []edge.AckID) int64 {
 			n += txnAckBytes
 		}
 	}
+
 	return n
 }
 
@@ -354,6 +398,7 @@ func (a *PendingAcks) Bytes() int64 {
 	if a == nil || len(a.sets) == 0 {
 		return 0
 	}
+
 	return int64(len(a.sets))*txnBytes + int64(a.whole.NumRanges()+len(a.keyHashes))*txnAckBytes +
 		int64(a.numAckSets)*txnAckSetBytes + int64(a.ackSetWords)*txnAckWordBytes
 }
@@ -371,6 +416,7 @@ func (a *PendingAcks) SetKeyHash(p edge.Position, keyHash uint16) {
 	if a.keyHashes == nil {
 		a.keyHashes = map[edge.Position]uint16{}
 	}
+
 	a.keyHashes[p] = keyHash
 }
 
@@ -381,6 +427,7 @@ func (a *PendingAcks) DropKeyHashes() {
 			delete(a.keyHashes, p)
 		}
 	}
+
 	if len(a.keyHashes) == 0 {
 		a.keyHashes = nil
 	}

@@ -26,6 +26,7 @@ func TestTxnAckConflicts(t *testing.T) {
 	a.Add(x, edge.Position{Ledger: 1, Entry: 2}, []uint64{0b1110})
 	a.Add(y, edge.Position{Ledger: 1, Entry: 3}, []uint64{0b1011})
 	a.Add(x, edge.Position{Ledger: 1, Entry: 3}, []uint64{0b0111})
+
 	for name, test := range map[string]struct {
 		id   edge.TxnID
 		part edge.AckID
@@ -110,6 +111,7 @@ func TestTxnCumulativeConflicts(t *testing.T) {
 	c := cursor.New(edge.CursorState{MarkDelete: edge.Position{Ledger: 1, Entry: 3}}, ledgers)
 	a := &PendingAcks{}
 	a.Of(x).Cumulative = &edge.AckID{Position: edge.Position{Ledger: 1, Entry: 9}, AckSet: []uint64{0b1100}}
+
 	for name, test := range map[string]struct {
 		id   edge.TxnID
 		part edge.AckID
@@ -140,6 +142,7 @@ func TestPendingAcksAgainstModel(t *testing.T) {
 	const entries, size = 12, 70
 	type message struct{ entry, index int }
 	ledgers := singleLedger(entries)
+
 	for seed := range uint64(200) {
 		rnd := rand.New(rand.NewPCG(seed, 3))
 		a := &PendingAcks{}
@@ -158,18 +161,22 @@ func TestPendingAcksAgainstModel(t *testing.T) {
 							c.Ack(ledgers, p, nil)
 						}
 					}
+
 					for p, ackSet := range set.Batches {
 						c.Ack(ledgers, p, ackSet)
 					}
 				}
+
 				for m, by := range held {
 					if by == id {
 						delete(held, m)
 						acked[m] = acked[m] || commit
 					}
 				}
+
 				continue
 			}
+
 			part := edge.AckID{Position: p, Size: size}
 			whole := rnd.IntN(3) == 0
 			ackSet := []uint64{^uint64(0), 1<<(size-64) - 1}
@@ -180,24 +187,31 @@ func TestPendingAcksAgainstModel(t *testing.T) {
 					ackSet[i/64] &^= 1 << (i % 64)
 				}
 			}
+
 			if !whole {
 				part.AckSet = ackSet
 			}
+
 			free := len(of) > 0
 			for _, m := range of {
 				_, h := held[m]
 				free = free && !h && (!acked[m] || (whole && !c.Acked(p)))
 			}
+
 			if err := a.CheckAck(c, id, &part); (err == nil) != free && len(of) > 0 {
 				t.Fatalf("seed %d: %v, want free: %t", seed, err, free)
 			}
+
 			if !free {
 				continue
 			}
+
 			a.Add(id, p, part.AckSet)
+
 			for _, m := range of {
 				held[m] = id
 			}
+
 			if rnd.IntN(10) == 0 {
 				again := &PendingAcks{}
 				for id, x := range a.sets {
@@ -205,8 +219,10 @@ func TestPendingAcksAgainstModel(t *testing.T) {
 						t.Fatal(err)
 					}
 				}
+
 				a = again
 			}
+
 			for e := range int64(entries) {
 				left, none := a.Unacked(edge.Position{Ledger: 1, Entry: e},
 					c.AckSet(edge.Position{Ledger: 1, Entry: e}))
@@ -221,6 +237,7 @@ func TestPendingAcksAgainstModel(t *testing.T) {
 						t.Fatalf("seed %d: message %d of entry %d is deliverable: %t, want %t", seed, i, e, got, want)
 					}
 				}
+
 				if !some && !none && !c.Acked(edge.Position{Ledger: 1, Entry: e}) {
 					t.Fatalf("seed %d: entry %d has no deliverable message, but Unacked does not report that", seed, e)
 				}

@@ -37,10 +37,12 @@ func ParseSize(s string) (int64, error) {
 	if name == "" && number != "" {
 		return scale(number, 1)
 	}
+
 	u, ok := findUnit(sizeUnits(), name)
 	if number == "" || !ok {
 		return 0, quantityError(s, number, name, sizeUnits(), "a size such as 512KiB, 32MiB or 2GB")
 	}
+
 	return scale(number, u.size)
 }
 
@@ -51,6 +53,7 @@ func ParseDuration(s string) (time.Duration, error) {
 	if s == "0" {
 		return 0, nil
 	}
+
 	var sum int64
 	for rest := s; ; {
 		number, tail := splitQuantity(rest)
@@ -59,10 +62,12 @@ func ParseDuration(s string) (time.Duration, error) {
 		if number == "" || !ok {
 			return 0, quantityError(s, number, name, durationUnits(), expected)
 		}
+
 		n, err := scale(number, u.size)
 		if err != nil || sum > math.MaxInt64-n {
 			return 0, fmt.Errorf("%q is too large", s)
 		}
+
 		sum += n
 		rest = tail[len(name):]
 		if rest == "" {
@@ -77,6 +82,7 @@ func splitQuantity(s string) (number, rest string) {
 	if i < 0 {
 		return s, ""
 	}
+
 	return s[:i], strings.TrimPrefix(s[i:], " ")
 }
 
@@ -85,6 +91,7 @@ func unitNameLen(s string) int {
 	if n < 0 {
 		return len(s)
 	}
+
 	return n
 }
 
@@ -94,6 +101,7 @@ func findUnit(units []unit, name string) (unit, bool) {
 			return u, true
 		}
 	}
+
 	return unit{}, false
 }
 
@@ -103,15 +111,19 @@ func scale(number string, by int64) (int64, error) {
 		if n > math.MaxInt64/by {
 			return 0, fmt.Errorf("%s is too large", number)
 		}
+
 		return n * by, nil
 	}
+
 	f, err := strconv.ParseFloat(number, 64)
 	if err != nil {
 		return 0, fmt.Errorf("%q is not a number", number)
 	}
+
 	if f*float64(by) >= math.MaxInt64 {
 		return 0, fmt.Errorf("%s is too large", number)
 	}
+
 	return int64(f * float64(by)), nil
 }
 
@@ -120,6 +132,7 @@ func quantityError(s, number, name string, units []unit, expected string) error 
 	if number == "" || name == "" {
 		return fmt.Errorf("%q is not %s", s, expected)
 	}
+
 	var candidates []string
 	for _, u := range units {
 		full := strings.ToLower(u.name)
@@ -129,9 +142,11 @@ func quantityError(s, number, name string, units []unit, expected string) error 
 			candidates = append(candidates, u.name)
 		}
 	}
+
 	if len(candidates) == 0 {
 		return fmt.Errorf("%q is not %s", s, expected)
 	}
+
 	return fmt.Errorf("%q has an unknown unit, did you mean %s?", s, strings.Join(candidates, " or "))
 }
 
@@ -147,6 +162,7 @@ func FormatSize(n int64) string {
 			}
 		}
 	}
+
 	return strconv.FormatInt(n, 10)
 }
 
@@ -158,9 +174,11 @@ func FormatDuration(d time.Duration) string {
 			return strconv.FormatInt(int64(d)/u.size, 10) + u.name
 		}
 	}
+
 	if d == 0 {
 		return "0s"
 	}
+
 	return d.String()
 }
 
@@ -172,9 +190,11 @@ func Count[N int | int64](n N, noun string) string {
 	if n == 1 {
 		return "1 " + noun
 	}
+
 	if stem, ok := strings.CutSuffix(noun, "ry"); ok {
 		noun = stem + "rie"
 	}
+
 	return fmt.Sprintf("%d %ss", n, noun)
 }
 
@@ -196,5 +216,6 @@ func Rough(seconds int64) string {
 	case seconds >= 2*minute:
 		return Count(seconds/minute, "minute")
 	}
+
 	return Count(seconds, "second")
 }

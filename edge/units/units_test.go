@@ -16,10 +16,12 @@ func TestParseSizeAndDuration(t *testing.T) {
 		if err != nil {
 			got = -1
 		}
+
 		if got != want {
 			t.Errorf("ParseSize(%q) = %d, want %d", text, got, want)
 		}
 	}
+
 	for text, want := range map[string]time.Duration{
 		"0":              0,
 		"0s":             0,
@@ -42,6 +44,7 @@ func TestParseSizeAndDuration(t *testing.T) {
 		if err != nil {
 			got = -1
 		}
+
 		if got != want {
 			t.Errorf("ParseDuration(%q) = %v, want %v", text, got, want)
 		}
@@ -54,6 +57,7 @@ func TestFormatRoundTrips(t *testing.T) {
 			t.Errorf("%d formats as %q, which parses as %d, %v", n, FormatSize(n), got, err)
 		}
 	}
+
 	for _, d := range []time.Duration{0, time.Millisecond, 90 * time.Second, 36 * time.Hour, 48 * time.Hour} {
 		if got, err := ParseDuration(FormatDuration(d)); err != nil || got != d {
 			t.Errorf("%v formats as %q, which parses as %v, %v", d, FormatDuration(d), got, err)

@@ -36,7 +36,9 @@ func (d *Decoder) Uint() uint64 {
 		d.Fail()
 		return 0
 	}
+
 	d.Rest = d.Rest[n:]
+
 	return v
 }
 
@@ -53,6 +55,7 @@ func (d *Decoder) UintUpTo(high uint64) uint64 {
 		d.Fail()
 		return 0
 	}
+
 	return v
 }
 
@@ -63,6 +66,7 @@ func (d *Decoder) IntBetween(low, high int64) int64 {
 		d.Fail()
 		return 0
 	}
+
 	return v
 }
 
@@ -74,6 +78,7 @@ func (d *Decoder) Count(size int) int {
 		d.Fail()
 		return 0
 	}
+
 	return int(n)
 }
 
@@ -83,8 +88,10 @@ func (d *Decoder) Take(n int) []byte {
 		d.Fail()
 		return nil
 	}
+
 	b := d.Rest[:n]
 	d.Rest = d.Rest[n:]
+
 	return b
 }
 
@@ -100,5 +107,6 @@ func (d *Decoder) Fixed64() uint64 {
 	if b == nil {
 		return 0
 	}
+
 	return binary.LittleEndian.Uint64(b)
 }

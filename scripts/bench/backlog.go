@@ -51,11 +51,13 @@ func backlog(args []string) error {
 	if err := f.Parse(args); err != nil {
 		return err
 	}
+
 	dir, cleanup, err := dataDir(*data)
 	if err != nil {
 		return err
 	}
 	defer cleanup()
+
 	group, err := newCgroup(*limit)
 	if err != nil {
 		fmt.Printf("cannot create a memory cgroup; the limit is not enforced: %v\n", err)
@@ -63,6 +65,7 @@ func backlog(args []string) error {
 		fmt.Printf("memory cgroup of %.0f MiB\n", mib(*limit))
 	}
 	defer group.remove()
+
 	fmt.Println(fileSystem(dir))
 	// The broker must leave part of the default cgroup to the page cache.
 	settings := []string{"--set", "storage.quota=64GiB"}
@@ -71,20 +74,24 @@ func backlog(args []string) error {
 		return err
 	}
 	defer p.stop()
+
 	shallow, sd, err := startWayside([]string{*wayside}, dir, "shallow", settings...)
 	if err != nil {
 		return err
 	}
 	defer shallow.stop()
+
 	ctx, cancel := context.WithCancel(context.Background())
 	var watching sync.WaitGroup
 	defer watching.Wait()
 	defer cancel()
+
 	b := &backlogRun{peer: p, driver: d, size: *size, numbered: int(*gigabytes * 1e9 / float64(*size))}
 	b.peak = watchPeak(ctx, &watching, p)
 	if err := fill(sd, retainedBacklogTopic(), smallBacklog, b.size); err != nil {
 		return err
 	}
+
 	return b.run(sd)
 }
 
@@ -104,9 +111,11 @@ func (b *backlogRun) run(shallow *pulsarDriver) error {
 		if err != nil {
 			return fmt.Errorf("%s: %w", step.name, err)
 		}
+
 		fmt.Printf("%-8s %s; peak anonymous memory %.1f MiB, files %.0f MB\n",
 			step.name, summary, mib(b.peak.Load()), float64(diskUse(b.peer.dir))/1e6)
 	}
+
 	return nil
 }
 
@@ -115,11 +124,13 @@ func fill(d *pulsarDriver, t topic, count, size int) error {
 	if err := d.prepare(t); err != nil {
 		return err
 	}
+
 	p, err := d.open(t, 100)
 	if err != nil {
 		return err
 	}
 	defer p.close()
+
 	text := payloads(size)
 	var failed atomic.Int64
 	for i := range count {
@@ -131,12 +142,15 @@ func fill(d *pulsarDriver, t topic, count, size int) error {
 			}
 		})
 	}
+
 	if err := p.flush(); err != nil {
 		return err
 	}
+
 	if n := failed.Load(); n > 0 {
 		return fmt.Errorf("%d of %d messages were rejected", n, count)
 	}
+
 	return nil
 }
 
@@ -144,6 +158,7 @@ func (b *backlogRun) publish() (string, error) {
 	begin := time.Now()
 	b.count = b.numbered
 	err := fill(b.driver, retainedBacklogTopic(), b.numbered, b.size)
+
 	return fmt.Sprintf("%d messages of %d bytes, %.0f per second",
 		b.numbered, b.size, float64(b.numbered)/time.Since(begin).Seconds()), err
 }
@@ -159,25 +174,33 @@ func (b *backlogRun) latency(shallow *pulsarDriver) (string, error) {
 			if err != nil {
 				return "", err
 			}
+
 			took, err := publishSync([]publisher{p}, b.size, time.Second)
 			p.close()
 			if err != nil {
 				return "", err
 			}
+
 			if i == 0 {
 				b.count += len(took)
 			}
+
 			slices.Sort(took)
 			p99[i] = took[len(took)*99/100]
 			rounds[i] = append(rounds[i], p99[i])
 		}
+
 		ratios = append(ratios, float64(p99[0])/float64(p99[1]))
 	}
+
 	slices.Sort(ratios)
+
 	for i := range rounds {
 		slices.Sort(rounds[i])
 	}
+
 	n := len(ratios)
+
 	return fmt.Sprintf("publish p99 %v with the full backlog, %v with %d messages: %.2fx (%.2f-%.2f)",
 		rounds[0][n/2].Round(10*time.Microsecond), rounds[1][n/2].Round(10*time.Microsecond), smallBacklog, ratios[n/2],
 		ratios[n/4], ratios[n*3/4]), nil
@@ -188,25 +211,30 @@ func (b *backlogRun) restart() (string, error) {
 	if err := b.peer.kill(); err != nil {
 		return "", err
 	}
+
 	syscall.Sync()
 	files := "cold"
 	if err := dropCaches(); err != nil {
 		files = "warm"
 	}
+
 	begin := time.Now()
 	if err := b.peer.start(); err != nil {
 		return "", err
 	}
+
 	listens := time.Since(begin)
 	p, err := b.driver.open(retainedBacklogTopic(), 0)
 	if err != nil {
 		return "", err
 	}
 	defer p.close()
+
 	b.count++
 	if err := p.publish(make([]byte, b.size)); err != nil {
 		return "", err
 	}
+
 	return fmt.Sprintf("killed and restarted with a %s page cache: listening after %v, first receipt after %v", files,
 		listens.Round(time.Millisecond), time.Since(begin).Round(time.Millisecond)), nil
 }
@@ -218,6 +246,7 @@ func (b *backlogRun) consume() (string, error) {
 		return "", err
 	}
 	defer c.Close()
+
 	s, err := c.Subscribe(pulsar.ConsumerOptions{
 		Topic:             backlogTopic,
 		SubscriptionName:  "keep",
@@ -227,23 +256,28 @@ func (b *backlogRun) consume() (string, error) {
 		return "", err
 	}
 	defer s.Close()
+
 	begin := time.Now()
 	ctx, cancel := context.WithTimeout(context.Background(), time.Hour)
 	defer cancel()
+
 	for i := range b.count {
 		m, err := s.Receive(ctx)
 		if err != nil {
 			return "", fmt.Errorf("message %d of %d: %w", i, b.count, err)
 		}
+
 		if n := binary.BigEndian.Uint64(m.Payload()); i < b.numbered && n != uint64(i) {
 			return "", fmt.Errorf("got message %d, want %d", n, i)
 		}
+
 		if i%1000 == 999 || i == b.count-1 {
 			if err := s.AckCumulative(m); err != nil {
 				return "", err
 			}
 		}
 	}
+
 	return fmt.Sprintf("all %d in order, %.0f per second", b.count, float64(b.count)/time.Since(begin).Seconds()), nil
 }
 
@@ -255,18 +289,22 @@ func (b *backlogRun) trim() (string, error) {
 	if err != nil {
 		return "", err
 	}
+
 	response.Body.Close()
 	if response.StatusCode != http.StatusOK {
 		return "", fmt.Errorf("status %d", response.StatusCode)
 	}
+
 	requestTime := time.Since(begin)
 	maxBytes := int64(b.size)*int64(b.numbered)/10 + emptyStore
 	for diskUse(b.peer.dir) > maxBytes {
 		if time.Since(begin) > reclaimTimeout {
 			return "", errors.New("disk space was not reclaimed")
 		}
+
 		time.Sleep(50 * time.Millisecond)
 	}
+
 	return fmt.Sprintf("took %v, space reclaimed after %v",
 		requestTime.Round(time.Millisecond), time.Since(begin).Round(time.Millisecond)), nil
 }
@@ -277,12 +315,15 @@ func diskUse(dir string) (n int64) {
 		if err != nil || e.IsDir() {
 			return nil
 		}
+
 		if info, err := e.Info(); err == nil {
 			if st, ok := info.Sys().(*syscall.Stat_t); ok {
 				n += st.Blocks * 512
 			}
 		}
+
 		return nil
 	})
+
 	return n
 }

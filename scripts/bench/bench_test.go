@@ -13,30 +13,37 @@ func TestNullBrokerAcknowledgesEveryPublishMode(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	go serveNull(address, nil)
+
 	for end := time.Now().Add(10 * time.Second); ; {
 		c, err := net.Dial("tcp", address)
 		if err == nil {
 			c.Close()
 			break
 		}
+
 		if time.Now().After(end) {
 			t.Fatal(err)
 		}
 	}
+
 	d := &pulsarDriver{url: "pulsar://" + address}
 	for _, c := range scenarios() {
 		if c.kind != publish {
 			continue
 		}
+
 		publishers, err := c.open(&peer{driver: d}, retainedTopic(), 100)
 		if err != nil {
 			t.Fatalf("%s: %v", c.name, err)
 		}
+
 		latencies, err := publishAsync(publishers[0], 100, 10*time.Millisecond)
 		if err != nil || len(latencies) == 0 {
 			t.Errorf("%s: got %d receipts, error %v", c.name, len(latencies), err)
 		}
+
 		closeAll(publishers)
 	}
 }
@@ -54,9 +61,11 @@ func TestNullBrokerRejectsMalformedFrames(t *testing.T) {
 		if _, err := near.Write([]byte(frame)); err != nil {
 			t.Fatal(err)
 		}
+
 		if err := <-failed; err == nil {
 			t.Errorf("%s: got no error", name)
 		}
+
 		near.Close()
 	}
 }
@@ -72,6 +81,7 @@ func (p *stallingPublisher) publish([]byte) error {
 		time.Sleep(p.stalls[0])
 		p.stalls = p.stalls[1:]
 	}
+
 	return nil
 }
 

@@ -21,14 +21,17 @@ func newCgroup(limit int64) (*cgroup, error) {
 		dir = filepath.Join(root, "memory", name)
 		file = "memory.limit_in_bytes"
 	}
+
 	if err := os.Mkdir(dir, 0o755); err != nil {
 		return nil, err
 	}
+
 	c := &cgroup{dir: dir}
 	if err := os.WriteFile(filepath.Join(dir, file), []byte(strconv.FormatInt(limit, 10)), 0o644); err != nil {
 		c.remove()
 		return nil, err
 	}
+
 	return c, nil
 }
 
@@ -37,6 +40,7 @@ func (c *cgroup) wrap(command []string) []string {
 	if c == nil {
 		return command
 	}
+
 	return append([]string{"sh", "-c", `echo $$ >"$0" && exec "$@"`, filepath.Join(c.dir, "cgroup.procs")}, command...)
 }
 

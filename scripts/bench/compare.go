@@ -47,34 +47,41 @@ func compare(args []string) error {
 	if err != nil {
 		return err
 	}
+
 	dir, err := os.MkdirTemp(c.data, "bench")
 	if err != nil {
 		return err
 	}
 	defer os.RemoveAll(dir)
+
 	if dir, err = filepath.Abs(dir); err != nil {
 		return err
 	}
+
 	var notices []string
 	if c.peers, notices, err = newPeers(c.peerNames, c.files, dir); err != nil {
 		return err
 	}
+
 	defer stopAll(c.peers)
 	defer onInterrupt(func() {
 		stopAll(c.peers)
 		_ = os.RemoveAll(dir)
 	})()
+
 	if cardTimingFile(dir) != "" { // other devices are shared, and may never be idle
 		if c.device, err = deviceOf(dir); err != nil {
 			return err
 		}
 	}
+
 	setup := describeSetup(dir, c.flags, []string{"reps", "warm", "secs"}, c.files.wayside, c.files.redis, c.files.nats)
 	for _, p := range c.peers {
 		if err := p.start(); err != nil {
 			return err
 		}
 	}
+
 	c.printHeader(dir, notices)
 	printMemory := watchMemory(c.peers)
 	err = c.measureAll()
@@ -82,6 +89,7 @@ func compare(args []string) error {
 	if err != nil {
 		return err
 	}
+
 	return saveSection(c.save, "publish", &report.Section{Setup: setup, Publish: c.samples})
 }
 
@@ -93,9 +101,11 @@ func watchMemory(peers []*peer) (stop func()) {
 	for i, p := range peers {
 		peaks[i] = watchPeak(ctx, &wg, p)
 	}
+
 	return func() {
 		cancel()
 		wg.Wait()
+
 		for i, p := range peers {
 			fmt.Printf("%s: peak anonymous memory %.1f MiB\n", p.name, mib(peaks[i].Load()))
 		}
@@ -133,17 +143,21 @@ func parseComparison(args []string) (*comparison, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	o.duration = time.Duration(*secs * float64(time.Second))
 	if f.NArg() > 0 || c.reps < 1 || c.warm < 0 || o.duration <= 0 || o.drain < 1 || o.consumers < 2 || o.rate <= 0 {
 		return nil, fmt.Errorf("want positive numbers, at least 2 consumers and no arguments; got arguments %q",
 			f.Args())
 	}
+
 	if c.sizes, err = parseNumbers("-sizes", *sizes); err != nil {
 		return nil, err
 	}
+
 	if c.scenarios, err = selectScenarios(*chosen); err != nil {
 		return nil, err
 	}
+
 	return c, nil
 }
 
@@ -154,8 +168,10 @@ func parseNumbers(flag, text string) ([]int, error) {
 		if err != nil || n < 1 {
 			return nil, fmt.Errorf("%s: %q is not a positive number", flag, s)
 		}
+
 		numbers = append(numbers, n)
 	}
+
 	return numbers, nil
 }
 
@@ -172,6 +188,7 @@ func onInterrupt(cleanup func()) func() {
 		case <-done:
 		}
 	}()
+
 	return func() {
 		signal.Stop(signals)
 		close(done)
@@ -185,9 +202,11 @@ func (c *comparison) printHeader(dir string, notices []string) {
 		fileSystem(dir), runtime.NumCPU(), runtime.Version(), c.reps, o.duration.Seconds())
 	fmt.Printf("drain: %d messages; fan-out: %g messages/s to each of %d consumers, %g on a shared subscription\n",
 		o.drain, o.rate, o.consumers, o.rate*sharedRate)
+
 	for _, notice := range notices {
 		fmt.Println(notice)
 	}
+
 	fmt.Println()
 }
 
@@ -198,13 +217,16 @@ func (c *comparison) measureAll() error {
 		if k == publish {
 			sizes = c.sizes
 		}
+
 		for _, size := range sizes {
 			c.measure(k, size)
 		}
 	}
+
 	if c.failed > 0 {
 		return fmt.Errorf("%d runs failed, see above", c.failed)
 	}
+
 	return nil
 }
 
@@ -215,6 +237,7 @@ func (c *comparison) measure(k kind, size int) {
 	if len(selected) == 0 {
 		return
 	}
+
 	o := c.options
 	o.size = size
 	results := newResults()
@@ -224,6 +247,7 @@ func (c *comparison) measure(k kind, size int) {
 				if !one.applies(p) {
 					continue
 				}
+
 				if r, ok := c.try(one, p, o); ok && rep >= 0 {
 					r.repetition = rep
 					results.add(one.name, p.name, r)
@@ -241,8 +265,10 @@ func (c *comparison) measure(k kind, size int) {
 				}
 			}
 		}
+
 		fmt.Fprintf(os.Stderr, "bench: %s, %d B: %d of %d repetitions\n", k, size, rep+1, c.reps)
 	}
+
 	results.print(os.Stdout, selected, c.peers, size)
 }
 
@@ -253,6 +279,7 @@ func (c *comparison) try(one scenario, p *peer, o options) (result, bool) {
 		fmt.Fprintf(os.Stderr, "bench: %s, %s: %v\n", p.name, one.name, err)
 		c.failed++
 	}
+
 	return r, err == nil
 }
 
@@ -261,7 +288,9 @@ func dataDir(given string) (string, func(), error) {
 		dir, err := filepath.Abs(given)
 		return dir, func() {}, err
 	}
+
 	dir, err := os.MkdirTemp("", "bench")
+
 	return dir, func() { _ = os.RemoveAll(dir) }, err
 }
 
@@ -270,29 +299,35 @@ func dataDir(given string) (string, func(), error) {
 func describeSetup(dir string, f *flag.FlagSet, flags []string, programs ...string) report.Setup {
 	s := report.Setup{Start: time.Now().UTC().Truncate(time.Second), FileSystem: fileSystem(dir)}
 	var settings []string
+
 	for _, name := range flags {
 		settings = append(settings, "-"+name, f.Lookup(name).Value.String())
 	}
+
 	s.Flags = strings.Join(settings, " ")
 	for _, program := range programs {
 		option := "--version"
 		if filepath.Base(program) == "mosquitto" {
 			option = "-h" // prints the version first, and exits with an error
 		}
+
 		if version, _ := exec.Command(program, option).Output(); len(version) > 0 {
 			text, _, _ := strings.Cut(string(version), "\n\n")
 			text, _, _ = strings.Cut(text, " sha=") // Redis appends build details
 			s.Programs = append(s.Programs, strings.Join(strings.Fields(text), " "))
 		}
 	}
+
 	if file := cardTimingFile(dir); file != "" {
 		s.Card = firstLine(file, "")
 	}
+
 	s.Load, _, _ = strings.Cut(firstLine("/proc/loadavg", ""), " ")
 	kilobytes, _ := strconv.ParseFloat(strings.TrimSuffix(firstLine("/proc/meminfo", "MemTotal"), " kB"), 64)
 	s.Machine = fmt.Sprintf("%d cores (%s), %.0f GiB, Linux %s", runtime.NumCPU(),
 		cmp.Or(firstLine("/proc/cpuinfo", "model name"), runtime.GOARCH), kilobytes/(1<<20),
 		firstLine("/proc/sys/kernel/osrelease", ""))
+
 	return s
 }
 
@@ -305,6 +340,7 @@ func firstLine(file, key string) string {
 			return strings.Trim(value, ": \t\n")
 		}
 	}
+
 	return ""
 }
 
@@ -314,8 +350,10 @@ func saveSection(file, scenario string, section *report.Section) error {
 	if file == "" {
 		return nil
 	}
+
 	if section.Setup.Card != "" {
 		return report.Save(file, "card-"+scenario, section)
 	}
+
 	return report.Save(file, "disk-"+scenario, section)
 }

@@ -48,15 +48,18 @@ func devices(args []string) error {
 	if err := o.flags.Parse(args); err != nil {
 		return err
 	}
+
 	files.wayside = o.wayside
 	counts, err := parseNumbers("-devices", *countList)
 	if err != nil {
 		return err
 	}
+
 	rows, err := report.SelectRows(*names, counts)
 	if err != nil {
 		return err
 	}
+
 	if *duration < time.Second || o.size < 1 || o.flags.NArg() > 0 {
 		return fmt.Errorf("want a time of at least 1s, a positive size and no arguments; got arguments %q",
 			o.flags.Args())
@@ -84,12 +87,14 @@ func devices(args []string) error {
 		if section.Setup, err = g.measure(o); err != nil {
 			return fmt.Errorf("%s with %d devices: %w", row.Name, row.Devices, err)
 		}
+
 		fmt.Fprintf(os.Stderr, "bench: finished %s with %d devices\n", row.Name, row.Devices)
 		section.Rows = append(section.Rows, row)
 		if err := saveSection(o.save, "devices", section); err != nil {
 			return err
 		}
 	}
+
 	return section.WriteTable(os.Stdout)
 }
 
@@ -139,46 +144,60 @@ func (g *gateway) measure(o *siteOptions) (setup report.Setup, err error) {
 	if g.dir, err = os.MkdirTemp(o.data, "bench"); err != nil {
 		return setup, err
 	}
+
 	defer os.RemoveAll(g.dir)
+
 	if g.scratch, err = os.MkdirTemp("", "bench"); err != nil {
 		return setup, err
 	}
+
 	defer os.RemoveAll(g.scratch)
+
 	if g.dir, err = filepath.Abs(g.dir); err != nil {
 		return setup, err
 	}
+
 	if g.device, err = deviceOf(g.dir); err != nil {
 		return setup, err
 	}
+
 	if g.link, err = newLink(linkDelay, linkByteTime); err != nil {
 		return setup, err
 	}
+
 	defer g.link.close()
+
 	if g.kind.Cgroup > 0 {
 		if g.group, err = newCgroup(g.kind.Cgroup); err != nil {
 			return setup, fmt.Errorf("create a memory cgroup, which needs root: %w", err)
 		}
+
 		defer g.group.remove()
 	}
+
 	create := g.createWaysides
 	if g.kind.Peer != "" {
 		create = g.createPeers
 	}
+
 	if err := create(); err != nil {
 		return setup, err
 	}
+
 	g.broker.dir = g.scratch // the log must not be written to the measured device
 	servers := []*peer{g.broker}
 	if g.cloud != nil {
 		servers = append(servers, g.cloud)
 		g.link.target.Store(&g.cloud.address)
 	}
+
 	defer stopAll(servers)
 	defer onInterrupt(func() {
 		stopAll(servers)
 		g.group.remove()
 		_ = os.RemoveAll(g.dir)
 	})()
+
 	program := map[string]string{
 		"":          g.files.wayside,
 		"redis":     g.files.redis,
@@ -191,6 +210,7 @@ func (g *gateway) measure(o *siteOptions) (setup report.Setup, err error) {
 		fmt.Fprintf(os.Stderr, "bench: %s failed: %v; the broker's last log line: %s\n", g.row.Name, err,
 			lastLine(filepath.Join(g.broker.dir, "log")))
 	}
+
 	return setup, nil
 }
 
@@ -200,15 +220,19 @@ func (g *gateway) createPeers() error {
 	if err != nil {
 		return err
 	}
+
 	if g.broker = peers[0]; !g.kind.Forwards {
 		return nil
 	}
+
 	if peers, _, err = newPeers(g.kind.Peer, g.files, g.scratch); err != nil {
 		return err
 	}
+
 	g.cloud = peers[0]
 	const defaults = "set_tcp_nodelay false\n"
 	bridge := fmt.Sprintf("connection cloud\naddress %s\ntopic # out 1\nnotifications false\n", g.link.listener.Addr())
+
 	return errors.Join(appendTo(g.broker.dir+".conf", defaults+bridge),
 		appendTo(g.cloud.dir+".conf", defaults+"sys_interval 1\n"))
 }
@@ -218,6 +242,7 @@ func appendTo(file, text string) error {
 	if err != nil {
 		return err
 	}
+
 	return os.WriteFile(file, append(old, text...), 0o644)
 }
 
@@ -233,6 +258,7 @@ func (g *gateway) createWaysides() error {
 		if err != nil {
 			return err
 		}
+
 		g.cloud = cloud
 		cloud.driver = d
 
@@ -243,6 +269,7 @@ func (g *gateway) createWaysides() error {
 
 		settings = append(settings, "--set", "uplink.url=pulsar://"+address, "--set", "uplink.routes="+routes)
 	}
+
 	binary := g.files.wayside
 	if g.group != nil {
 		binary = filepath.Join(g.dir, "wayside")
@@ -250,10 +277,12 @@ func (g *gateway) createWaysides() error {
 			return err
 		}
 	}
+
 	broker, d, err := newWayside(g.group.wrap([]string{binary}), g.dir, "", settings...)
 	if err != nil {
 		return err
 	}
+
 	g.broker = broker
 	g.admin = d.admin
 	broker.name = "broker"
@@ -261,11 +290,13 @@ func (g *gateway) createWaysides() error {
 	if g.kind.HostName {
 		d.url = strings.Replace(d.url, "127.0.0.1", "localhost", 1)
 	}
+
 	if g.kind.MQTT {
 		broker.address, err = freeAddress()
 		broker.command = append(broker.command, "--mqtt", broker.address)
 		broker.driver = &mqttDriver{url: "tcp://" + broker.address}
 	}
+
 	return err
 }
 
@@ -275,11 +306,13 @@ func copyUncached(from, to string) error {
 	if err := copyProgram(from, to); err != nil {
 		return err
 	}
+
 	f, err := os.Open(to)
 	if err != nil {
 		return err
 	}
 	defer f.Close()
+
 	return errors.Join(f.Sync(), unix.Fadvise(int(f.Fd()), 0, 0, unix.FADV_DONTNEED))
 }
 
@@ -287,23 +320,28 @@ func copyUncached(from, to string) error {
 func (g *gateway) run(servers []*peer) error {
 	publishers := make([]publisher, g.row.Devices)
 	defer closeAll(publishers)
+
 	err := atFullSpeed(g.dir, func() error {
 		for _, p := range slices.Backward(servers) {
 			if err := p.start(); err != nil {
 				return err
 			}
 		}
+
 		if err := g.connect(publishers); err != nil {
 			return err
 		}
+
 		return g.awaitCloud(len(publishers))
 	})
 	if err != nil {
 		return err
 	}
+
 	g.device.awaitIdle()
 	profiled := make(chan error, 1)
 	go func() { profiled <- g.profileGC() }()
+
 	return errors.Join(g.measureLoad(publishers), <-profiled)
 }
 
@@ -313,18 +351,22 @@ func (g *gateway) measureLoad(publishers []publisher) error {
 	if err != nil {
 		return err
 	}
+
 	cpu := g.broker.cpu()
 	linkBytes := g.link.carried.Load()
 	defer g.watchMemory()()
+
 	latencies, err := sendEvenly(publishers, g.data, int(g.row.Duration/time.Second))
 	if err != nil {
 		return err
 	}
+
 	// The counters run until the cloud has every message, so that deferred forwarding is not free.
 	acknowledged := time.Now()
 	if err := g.awaitCloud(len(publishers) + len(latencies)); err != nil {
 		return err
 	}
+
 	r := g.row
 	r.Lag = time.Since(acknowledged)
 	r.CPU = g.broker.cpu() - cpu
@@ -336,6 +378,7 @@ func (g *gateway) measureLoad(publishers []publisher) error {
 	r.P50 = all.median
 	r.P99 = all.p99
 	r.Max = slices.Max(latencies)
+
 	return err
 }
 
@@ -344,29 +387,37 @@ func (g *gateway) measureLoad(publishers []publisher) error {
 func (g *gateway) connect(publishers []publisher) error {
 	ctx, fail := context.WithCancelCause(context.Background())
 	defer fail(nil)
+
 	_ = connectAll(len(publishers), func(i int) (err error) {
 		if ctx.Err() != nil {
 			return nil
 		}
+
 		t := topic{name: fmt.Sprintf("greenhouse-north-sensor-%04d-state", i)}
 		if _, isMQTT := g.broker.driver.(*mqttDriver); isMQTT && g.kind.Forwards {
 			t.name = "home/" + t.name // for the README's route
 		}
+
 		if !g.kind.Forwards {
 			t.subscriptions = []string{"keep"}
 			err = g.broker.driver.prepare(t)
 		}
+
 		if err == nil {
 			publishers[i], err = g.broker.driver.open(t, 0)
 		}
+
 		if err == nil {
 			err = publishers[i].publish(g.data[0])
 		}
+
 		if err != nil {
 			fail(fmt.Errorf("connect device %d: %w", i, err))
 		}
+
 		return nil
 	})
+
 	return context.Cause(ctx)
 }
 
@@ -376,6 +427,7 @@ func (g *gateway) awaitCloud(want int) error {
 	if g.cloud == nil {
 		return nil
 	}
+
 	var received atomic.Int64
 	wayside, isWayside := g.cloud.driver.(*pulsarDriver)
 	if !isWayside {
@@ -389,6 +441,7 @@ func (g *gateway) awaitCloud(want int) error {
 		}
 		defer c.close()
 	}
+
 	for end := time.Now().Add(maxLag); received.Load() < int64(want) && time.Now().Before(end); {
 		time.Sleep(100 * time.Millisecond)
 		if isWayside {
@@ -396,12 +449,15 @@ func (g *gateway) awaitCloud(want int) error {
 			if err != nil {
 				return err
 			}
+
 			received.Store(int64(n))
 		}
 	}
+
 	if n := received.Load(); n != int64(want) {
 		return fmt.Errorf("the cloud received %d messages, want %d", n, want)
 	}
+
 	return nil
 }
 
@@ -415,6 +471,7 @@ func (g *gateway) watchMemory() (stop func()) {
 			r.Resident = max(r.Resident, g.broker.status("VmRSS:"))
 		}
 	})
+
 	return func() {
 		stopped.Store(true)
 		wg.Wait()
@@ -427,6 +484,7 @@ func (g *gateway) watchMemory() (stop func()) {
 func sendEvenly(publishers []publisher, data [][]byte, seconds int) ([]time.Duration, error) {
 	ctx, fail := context.WithCancelCause(context.Background())
 	defer fail(nil)
+
 	n := len(publishers)
 	begin := time.Now()
 	latencies := make([]time.Duration, n*seconds)
@@ -446,7 +504,9 @@ func sendEvenly(publishers []publisher, data [][]byte, seconds int) ([]time.Dura
 			}
 		})
 	}
+
 	wg.Wait()
+
 	return latencies, context.Cause(ctx)
 }
 
@@ -463,8 +523,10 @@ func readings(size int) [][]byte {
 			fmt.Fprintf(&text, `"vib":[%.4f,%.4f,%.4f],"ok":true}`+"\n", r.NormFloat64(),
 				r.NormFloat64(), r.NormFloat64())
 		}
+
 		all[i] = text.Bytes()[:size]
 	}
+
 	return all
 }
 
@@ -479,6 +541,7 @@ func (g *gateway) profileGC() error {
 	if g.kind.Peer != "" {
 		return nil
 	}
+
 	duration := min(g.row.Duration, profileTime)
 	time.Sleep(g.row.Duration - duration)
 	// The extra second keeps the encoding of the profile out of the other figures.
@@ -488,17 +551,21 @@ func (g *gateway) profileGC() error {
 		return err
 	}
 	defer response.Body.Close()
+
 	profile, err := io.ReadAll(response.Body)
 	file := filepath.Join(g.scratch, "profile")
 	if err := errors.Join(err, os.WriteFile(file, profile, 0o600)); err != nil {
 		return err
 	}
+
 	top, err := exec.Command("go", "tool", "pprof", "-top", "-nodefraction=0",
 		"-focus="+gcFunctions, file).CombinedOutput()
 	match := regexp.MustCompile(`([\d.]+)% of \S+ total`).FindSubmatch(top)
 	if err != nil || match == nil {
 		return fmt.Errorf("read the CPU profile (status %d): %v: %s", response.StatusCode, err, top)
 	}
+
 	g.row.GCPercent, err = strconv.ParseFloat(string(match[1]), 64)
+
 	return err
 }

@@ -19,6 +19,7 @@ func fileSystem(dir string) string {
 	if kind != "ext4" {
 		return kind + " on " + device
 	}
+
 	task, err := os.ReadFile("/sys/fs/ext4/" + filepath.Base(device) + "/journal_task")
 	switch {
 	case err != nil:
@@ -26,6 +27,7 @@ func fileSystem(dir string) string {
 	case strings.TrimSpace(string(task)) == "<none>":
 		return "ext4 without a journal on " + device
 	}
+
 	return "ext4 with a journal on " + device
 }
 
@@ -40,10 +42,12 @@ func mountOf(dir string) (device, kind string) {
 		if len(f) < 3 || len(f[1]) < len(longest) || !within(dir, f[1]) {
 			continue
 		}
+
 		device = f[0]
 		longest = f[1]
 		kind = f[2]
 	}
+
 	return device, kind
 }
 
@@ -61,10 +65,12 @@ func deviceOf(dir string) (device, error) {
 	if err := unix.Stat(dir, &stat); err != nil {
 		return "", fmt.Errorf("stat %s: %w", dir, err)
 	}
+
 	path, err := filepath.EvalSymlinks(fmt.Sprintf("/sys/dev/block/%d:%d", unix.Major(stat.Dev), unix.Minor(stat.Dev)))
 	if err != nil {
 		return "", fmt.Errorf("%s is not on a block device; choose another directory with -data: %w", dir, err)
 	}
+
 	return device(path), nil
 }
 
@@ -79,16 +85,20 @@ func (d device) stats() (deviceStats, error) {
 	const sectorSize = 512
 	file := string(d) + "/stat"
 	var fields []int64
+
 	for text := range strings.FieldsSeq(firstLine(file, "")) {
 		n, err := strconv.ParseInt(text, 10, 64)
 		if err != nil {
 			return deviceStats{}, fmt.Errorf("parse %s: %w", file, err)
 		}
+
 		fields = append(fields, n)
 	}
+
 	if len(fields) < 16 {
 		return deviceStats{}, fmt.Errorf("%s has %d fields, want at least 16 (Linux 5.5)", file, len(fields))
 	}
+
 	return deviceStats{
 		read:     fields[2] * sectorSize,
 		written:  fields[6] * sectorSize,
@@ -107,6 +117,7 @@ func (d device) awaitIdle() {
 		if err != nil || (current == previous && current.inFlight == 0) {
 			return
 		}
+
 		previous = current
 	}
 }
@@ -118,6 +129,7 @@ func syncFileSystem(dir string) error {
 		return err
 	}
 	defer f.Close()
+
 	return os.NewSyscallError("syncfs", unix.Syncfs(int(f.Fd())))
 }
 
@@ -131,6 +143,7 @@ func cardTimingFile(dir string) string {
 	if d, err := deviceOf(dir); err != nil || filepath.Base(string(d)) != os.Getenv("SDCARD_DEV") {
 		return ""
 	}
+
 	return os.Getenv("SDCARD_TIMING")
 }
 
@@ -140,8 +153,10 @@ func atFullSpeed(dir string, prepare func() error) error {
 	if file == "" {
 		return prepare()
 	}
+
 	if err := os.WriteFile(file, []byte("off"), 0o600); err != nil {
 		return err
 	}
+
 	return errors.Join(prepare(), syncFileSystem(dir), os.WriteFile(file, []byte("on"), 0o600))
 }

@@ -15,9 +15,11 @@ func (s scenario) runDrain(p *peer, o options) (result, error) {
 	if err := p.driver.prepare(t); err != nil {
 		return result{}, fmt.Errorf("prepare topic: %w", err)
 	}
+
 	if err := s.fill(p, t, o); err != nil {
 		return result{}, fmt.Errorf("publish backlog: %w", err)
 	}
+
 	var got atomic.Int64
 	all := make(chan struct{})
 	before := p.cpu()
@@ -30,18 +32,22 @@ func (s scenario) runDrain(p *peer, o options) (result, error) {
 	if err != nil {
 		return result{}, err
 	}
+
 	select {
 	case <-all:
 	case <-time.After(drainTimeout):
 	}
+
 	took := time.Since(begin)
 	used := p.cpu() - before
 	if err := consumer.close(); err != nil {
 		return result{}, err
 	}
+
 	if n := got.Load(); n != int64(o.drain) {
 		return result{}, fmt.Errorf("received %d messages, want %d", n, o.drain)
 	}
+
 	return newResult(o.drain, took, used, nil), p.driver.drop(t)
 }
 
@@ -52,6 +58,7 @@ func (s scenario) fill(p *peer, t topic, o options) error {
 		return err
 	}
 	defer publisher.close()
+
 	data := payloads(o.size)
 	var sendErr atomic.Pointer[error]
 	for i := range o.drain {
@@ -61,9 +68,11 @@ func (s scenario) fill(p *peer, t topic, o options) error {
 			}
 		})
 	}
+
 	err = publisher.flush()
 	if r := sendErr.Load(); r != nil {
 		err = errors.Join(err, *r)
 	}
+
 	return err
 }

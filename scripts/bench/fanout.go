@@ -37,15 +37,18 @@ func (s scenario) runFanout(p *peer, o options) (result, error) {
 		for i := range t.subscriptions {
 			t.subscriptions[i] = fmt.Sprintf("s%03d", i)
 		}
+
 		rate = o.rate
 		copies = o.consumers
 		if s.stopped {
 			copies--
 		}
 	}
+
 	if err := p.driver.prepare(t); err != nil {
 		return result{}, fmt.Errorf("prepare topic: %w", err)
 	}
+
 	g := &consumerGroup{
 		release:   make(chan struct{}),
 		consumers: make([]consumer, o.consumers),
@@ -56,13 +59,16 @@ func (s scenario) runFanout(p *peer, o options) (result, error) {
 	if err == nil {
 		r, err = g.measure(s, p, t, o, rate, copies)
 	}
+
 	if err = errors.Join(err, g.close()); err != nil {
 		return result{}, err
 	}
+
 	latencies := slices.Concat(g.latencies...)
 	slices.Sort(latencies)
 	r.median = latencies[len(latencies)/2]
 	r.p99 = latencies[len(latencies)*99/100]
+
 	return r, p.driver.drop(t)
 }
 
@@ -74,10 +80,12 @@ func (g *consumerGroup) connect(s scenario, p *peer, t topic) error {
 			got = func([]byte) { <-g.release }
 			prefetch = stalledPrefetch
 		}
+
 		one, err := p.driver.consume(t, t.subscriptions[i%len(t.subscriptions)], prefetch, got)
 		if err == nil {
 			g.consumers[i] = one
 		}
+
 		return err
 	})
 }
@@ -96,6 +104,7 @@ func stamp(payload []byte) int64 {
 	if len(payload) < stampSize {
 		return 0
 	}
+
 	return int64(binary.LittleEndian.Uint64(payload))
 }
 
@@ -104,36 +113,43 @@ func stamp(payload []byte) int64 {
 func (g *consumerGroup) measure(s scenario, p *peer, t topic, o options, rate float64, copies int) (result, error) {
 	publishers, err := scenario{}.open(p, t, max(o.size, stampSize))
 	defer closeAll(publishers)
+
 	if err != nil {
 		return result{}, err
 	}
+
 	count := max(int(rate*o.duration.Seconds()), 1)
 	before := p.cpu()
 	begin := time.Now()
 	if err := g.publish(publishers[0], o, count, rate); err != nil {
 		return result{}, err
 	}
+
 	want := int64(count * copies)
 	g.last.CompareAndSwap(0, time.Now().UnixNano())
 	quiet := fanoutIdleTimeout
 	if s.stopped && s.shared {
 		quiet = time.Second
 	}
+
 	for tick := time.NewTicker(5 * time.Millisecond); g.delivered.Load() < want; <-tick.C {
 		if time.Since(time.Unix(0, g.last.Load())) > quiet {
 			tick.Stop()
 			break
 		}
 	}
+
 	took := time.Unix(0, g.last.Load()).Sub(begin)
 	used := p.cpu() - before
 	n := g.delivered.Load()
+
 	switch {
 	case n == 0 || (n < want && !(s.stopped && s.shared)):
 		return result{}, fmt.Errorf("got %d deliveries, want %d", n, want)
 	case want-n > window:
 		return result{}, fmt.Errorf("the stalled consumer holds %d of %d messages", want-n, want)
 	}
+
 	return newResult(int(n), took, used, nil), nil
 }
 
@@ -152,10 +168,12 @@ func (g *consumerGroup) publish(to publisher, o options, count int, rate float64
 			}
 		})
 	}
+
 	err := to.flush()
 	if r := sendErr.Load(); r != nil {
 		err = errors.Join(err, *r)
 	}
+
 	return err
 }
 
@@ -169,6 +187,8 @@ func (g *consumerGroup) close() error {
 			wg.Go(func() { failures[i] = c.close() })
 		}
 	}
+
 	wg.Wait()
+
 	return errors.Join(failures...)
 }

@@ -21,8 +21,10 @@ func (d kafkaDriver) request(req kmsg.Request) (kmsg.Response, error) {
 		return nil, err
 	}
 	defer c.Close()
+
 	ctx, cancel := context.WithTimeout(context.Background(), startTimeout)
 	defer cancel()
+
 	return c.Request(ctx, req)
 }
 
@@ -33,6 +35,7 @@ func (d kafkaDriver) prepare(t topic) error {
 	if err != nil {
 		return err
 	}
+
 	return kerr.ErrorForCode(resp.(*kmsg.CreateTopicsResponse).Topics[0].ErrorCode)
 }
 
@@ -44,6 +47,7 @@ func (d kafkaDriver) drop(t topic) error {
 	if err != nil {
 		return err
 	}
+
 	return kerr.ErrorForCode(resp.(*kmsg.DeleteTopicsResponse).Topics[0].ErrorCode)
 }
 
@@ -52,9 +56,11 @@ func (d kafkaDriver) open(t topic, batch int) (publisher, error) {
 	if batch > 0 {
 		linger = time.Millisecond
 	}
+
 	c, err := kgo.NewClient(kgo.SeedBrokers(d.address), kgo.DefaultProduceTopic(t.name), kgo.ProducerLinger(linger),
 		kgo.MaxBufferedRecords(window), kgo.ProducerBatchCompression(kgo.NoCompression()),
 		kgo.RecordDeliveryTimeout(time.Minute))
+
 	return kafkaPublisher{c}, err
 }
 

@@ -18,28 +18,36 @@ func serveLimit(address, file string) error {
 		return err
 	}
 	defer f.Close()
+
 	for at := int64(0); at < ringBytes; at += 1 << 20 {
 		if _, err := f.WriteAt(make([]byte, 1<<20), at); err != nil {
 			return err
 		}
 	}
+
 	if err := f.Sync(); err != nil {
 		return err
 	}
+
 	var buf []byte
 	at := int64(0)
+
 	return serveGroups(address, maxGroup, func(group []pendingEntry) error {
 		buf = buf[:0]
 		for _, e := range group {
 			buf = append(buf, e.body...)
 		}
+
 		if at+int64(len(buf)) > ringBytes {
 			at = 0
 		}
+
 		if _, err := f.WriteAt(buf, at); err != nil {
 			return err
 		}
+
 		at += int64(len(buf))
+
 		return syscall.Fdatasync(int(f.Fd()))
 	})
 }
@@ -61,6 +69,7 @@ func serveGroups(address string, limit int, store func([]pendingEntry) error) er
 		failed <- serveNull(address, func(body []byte, done func()) { queue <- pendingEntry{body, done} })
 	}()
 	go func() { failed <- storeAll(queue, limit, store) }()
+
 	return <-failed // the process then exits
 }
 
@@ -71,12 +80,15 @@ func storeAll(queue <-chan pendingEntry, limit int, store func([]pendingEntry) e
 		for len(group) < limit && len(queue) > 0 {
 			group = append(group, <-queue)
 		}
+
 		if err := store(group); err != nil {
 			return fmt.Errorf("storing %d entries: %w", len(group), err)
 		}
+
 		for _, e := range group {
 			e.done()
 		}
 	}
+
 	return nil
 }

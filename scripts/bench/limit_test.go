@@ -17,14 +17,17 @@ func TestStoreAllConfirmsInOrderAfterStoring(t *testing.T) {
 			}
 		}}
 	}
+
 	close(queue)
 	err := storeAll(queue, limit, func(group []pendingEntry) error {
 		if len(group) > limit {
 			t.Errorf("got a group of %d entries, want at most %d", len(group), limit)
 		}
+
 		for _, e := range group {
 			stored = append(stored, e.body...)
 		}
+
 		return nil
 	})
 	if err != nil || !slices.Equal(stored, want) {

@@ -37,16 +37,19 @@ func run(args []string) error {
 	if len(args) > 0 {
 		mode = args[0]
 	}
+
 	switch mode {
 	case "null":
 		if len(args) != 2 {
 			return errors.New("usage: bench null HOST:PORT")
 		}
+
 		return serveNull(args[1], nil)
 	case "limit":
 		if len(args) != 3 {
 			return errors.New("usage: bench limit HOST:PORT FILE")
 		}
+
 		return serveLimit(args[1], args[2])
 	case "memory":
 		return memory(args[1:])
@@ -66,11 +69,14 @@ func run(args []string) error {
 		if len(args) != 2 {
 			return errors.New("usage: bench page|chart|readme RESULTS")
 		}
+
 		results, err := report.Load(args[1])
 		if err != nil {
 			return err
 		}
+
 		return results.Write(os.Stdout, mode)
 	}
+
 	return compare(args)
 }

@@ -36,15 +36,18 @@ func memory(args []string) error {
 	if err := f.Parse(args); err != nil {
 		return err
 	}
+
 	dir, cleanup, err := dataDir(*data)
 	if err != nil {
 		return err
 	}
 	defer cleanup()
+
 	fmt.Println(fileSystem(dir))
 	if err := backlogs(*wayside, dir, *clients, *millions); err != nil {
 		return err
 	}
+
 	return idleTopics(*wayside, dir, *topics)
 }
 
@@ -54,23 +57,28 @@ func backlogs(wayside, dir string, clients int, millions string) error {
 	if err := os.WriteFile(config, []byte(uplinkConfig), 0o600); err != nil {
 		return err
 	}
+
 	p, d, err := startWayside([]string{wayside}, dir, "backlog", "-c", config)
 	if err != nil {
 		return err
 	}
 	defer p.stop()
+
 	ctx, cancel := context.WithCancel(context.Background())
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	defer cancel()
+
 	var failed atomic.Int64
 	for i := range clients {
 		t, err := newActiveClient(ctx, d, i)
 		if err != nil {
 			return err
 		}
+
 		wg.Go(func() { t.run(ctx, &failed) })
 	}
+
 	peak := watchPeak(ctx, &wg, p)
 	fmt.Printf("uplink on, %d clients, no backlog: %s\n", clients, p.memory())
 	have := 0
@@ -79,17 +87,21 @@ func backlogs(wayside, dir string, clients int, millions string) error {
 		if err != nil {
 			return fmt.Errorf("-millions: %q is not a number", m)
 		}
+
 		err = fill(d, topic{name: "memory-backlog", subscriptions: []string{"keep"}}, (want-have)*1_000_000, 128)
 		if err != nil {
 			return err
 		}
+
 		have = want
 		fmt.Printf("uplink on, %d clients, backlog of %d million: %s, peak so far %.1f MiB\n",
 			clients, want, p.memory(), mib(peak.Load()))
 	}
+
 	if n := failed.Load(); n > 0 {
 		return fmt.Errorf("%d round trips of the active clients failed", n)
 	}
+
 	return nil
 }
 
@@ -100,10 +112,12 @@ func startWayside(wayside []string, parent, name string, more ...string) (*peer,
 	if err != nil {
 		return nil, nil, err
 	}
+
 	if err := p.start(); err != nil {
 		p.stop()
 		return nil, nil, err
 	}
+
 	return p, d, nil
 }
 
@@ -113,15 +127,18 @@ func newWayside(wayside []string, parent, name string, more ...string) (*peer, *
 	if err != nil {
 		return nil, nil, err
 	}
+
 	admin, err := freeAddress()
 	if err != nil {
 		return nil, nil, err
 	}
+
 	dir := filepath.Join(parent, name)
 	p := &peer{name: name, dir: dir, address: listen,
 		command: slices.Concat(wayside, []string{
 			"serve", "--data", filepath.Join(dir, "data"), "--listen", listen, "--admin", admin,
 		}, more)}
+
 	return p, &pulsarDriver{url: "pulsar://" + listen, admin: "http://" + admin}, nil
 }
 
@@ -138,6 +155,7 @@ func newActiveClient(ctx context.Context, d *pulsarDriver, i int) (*activeClient
 	if err != nil {
 		return nil, err
 	}
+
 	active := &activeClient{client: c}
 	topic := fmt.Sprintf("memory-chat-%d", i)
 	active.consumer, err = c.Subscribe(pulsar.ConsumerOptions{Topic: topic, SubscriptionName: "s", Type: pulsar.Shared})
@@ -147,10 +165,12 @@ func newActiveClient(ctx context.Context, d *pulsarDriver, i int) (*activeClient
 			err = active.roundTrip(ctx)
 		}
 	}
+
 	if err != nil {
 		c.Close()
 		return nil, fmt.Errorf("client %d: %w", i, err)
 	}
+
 	return active, nil
 }
 
@@ -158,16 +178,19 @@ func (c *activeClient) roundTrip(ctx context.Context) error {
 	if _, err := c.producer.Send(ctx, &pulsar.ProducerMessage{Payload: make([]byte, 128)}); err != nil {
 		return err
 	}
+
 	m, err := c.consumer.Receive(ctx)
 	if err != nil {
 		return err
 	}
+
 	return c.consumer.Ack(m)
 }
 
 // run does one round trip per second until ctx is done, and counts the failures.
 func (c *activeClient) run(ctx context.Context, failed *atomic.Int64) {
 	defer c.client.Close()
+
 	for tick := time.NewTicker(time.Second); ; {
 		select {
 		case <-ctx.Done():
@@ -175,6 +198,7 @@ func (c *activeClient) run(ctx context.Context, failed *atomic.Int64) {
 			return
 		case <-tick.C:
 		}
+
 		if err := c.roundTrip(ctx); err != nil && ctx.Err() == nil {
 			failed.Add(1)
 		}
@@ -192,9 +216,11 @@ func watchPeak(ctx context.Context, wg *sync.WaitGroup, p *peer) *atomic.Int64 {
 				return
 			case <-tick.C:
 			}
+
 			peak.Store(max(peak.Load(), p.anonymous()))
 		}
 	})
+
 	return &peak
 }
 
@@ -205,15 +231,18 @@ func idleTopics(wayside, dir string, n int) error {
 		return err
 	}
 	defer p.stop()
+
 	const topicsPerClient = 500
 	before := p.anonymous()
 	goroutinesBefore := goroutines(d)
+
 	for from := 0; from < n; from += topicsPerClient {
 		c, err := d.client()
 		if err != nil {
 			return err
 		}
 		defer c.Close()
+
 		for i := from; i < min(from+topicsPerClient, n); i++ {
 			if _, err := c.Subscribe(pulsar.ConsumerOptions{
 				Topic: fmt.Sprintf("idle-%d", i), SubscriptionName: "s", ReceiverQueueSize: 1,
@@ -222,10 +251,12 @@ func idleTopics(wayside, dir string, n int) error {
 			}
 		}
 	}
+
 	after := p.anonymous()
 	goroutinesAfter := goroutines(d)
 	fmt.Printf("%d topics with an idle consumer each: %s, %.2f KiB per topic, %d additional goroutines\n",
 		n, p.memory(), float64(after-before)/1024/float64(n), goroutinesAfter-goroutinesBefore)
+
 	return nil
 }
 
@@ -248,12 +279,14 @@ func (p *peer) status(field string) int64 {
 	if err != nil {
 		return 0
 	}
+
 	for line := range strings.Lines(string(b)) {
 		if v, ok := strings.CutPrefix(line, field); ok {
 			n, _ := strconv.ParseInt(strings.TrimSuffix(strings.TrimSpace(v), " kB"), 10, 64)
 			return n << 10
 		}
 	}
+
 	return 0
 }
 

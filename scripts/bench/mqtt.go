@@ -30,6 +30,7 @@ func (d waysideMQTTDriver) prepare(t topic) error {
 	if t.unread {
 		return adminRequest(http.MethodPut, d.admin+keepSubscription)
 	}
+
 	return d.mqttDriver.prepare(t)
 }
 
@@ -37,6 +38,7 @@ func (d waysideMQTTDriver) drop(t topic) error {
 	if t.unread {
 		return adminRequest(http.MethodDelete, d.admin+keepSubscription)
 	}
+
 	return d.mqttDriver.drop(t)
 }
 
@@ -44,6 +46,7 @@ func (t topic) qos() byte {
 	if t.qos0 {
 		return 0
 	}
+
 	return 1
 }
 
@@ -57,7 +60,9 @@ func (d *mqttDriver) connect(name string, clean bool, handle func([]byte)) (mqtt
 	if handle != nil {
 		o.SetDefaultPublishHandler(func(_ mqtt.Client, m mqtt.Message) { handle(m.Payload()) })
 	}
+
 	c := mqtt.NewClient(o)
+
 	return c, mqttWait(c.Connect())
 }
 
@@ -65,6 +70,7 @@ func mqttWait(t mqtt.Token) error {
 	if !t.WaitTimeout(mqttTimeout) {
 		return errors.New("timed out")
 	}
+
 	return t.Error()
 }
 
@@ -74,17 +80,20 @@ func (d *mqttDriver) prepare(t topic) error {
 	if t.shared || t.clean {
 		return nil
 	}
+
 	for _, s := range t.subscriptions {
 		c, err := d.connect(t.name+s, false, nil)
 		if err != nil {
 			return err
 		}
+
 		err = mqttWait(c.Subscribe(t.name, 1, nil))
 		mqttDisconnect(c)
 		if err != nil {
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -93,13 +102,16 @@ func (d *mqttDriver) drop(t topic) error {
 	if t.shared || t.clean {
 		return nil
 	}
+
 	for _, s := range t.subscriptions {
 		c, err := d.connect(t.name+s, true, nil)
 		if err != nil {
 			return err
 		}
+
 		mqttDisconnect(c)
 	}
+
 	return nil
 }
 
@@ -108,6 +120,7 @@ func (d *mqttDriver) open(t topic, _ int) (publisher, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	return &mqttPublisher{client: c, topic: t.name, qos: t.qos(), pipeline: newPipeline()}, nil
 }
 
@@ -143,18 +156,22 @@ func (d *mqttDriver) consume(t topic, subscription string, _ int, handle func([]
 		c, err := d.connect(t.name+subscription, false, handle)
 		return mqttConsumer{c}, err
 	}
+
 	c, err := d.connect(fmt.Sprintf("%s-%d", t.name, d.names.Add(1)), true, handle)
 	if err != nil {
 		return nil, err
 	}
+
 	filter := t.name
 	if t.shared {
 		filter = "$share/" + subscription + "/" + t.name
 	}
+
 	if err := mqttWait(c.Subscribe(filter, t.qos(), nil)); err != nil {
 		mqttDisconnect(c)
 		return nil, err
 	}
+
 	return mqttConsumer{c}, nil
 }
 

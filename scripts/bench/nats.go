@@ -21,6 +21,7 @@ func (d *natsDriver) connect() (*nats.Conn, jetstream.JetStream, error) {
 	if err != nil {
 		return nil, nil, err
 	}
+
 	// The client fails instead of blocking at its limit, so the limit is set above the window that
 	// pipeline enforces.
 	js, err := jetstream.New(c, jetstream.WithDefaultTimeout(natsTimeout),
@@ -29,6 +30,7 @@ func (d *natsDriver) connect() (*nats.Conn, jetstream.JetStream, error) {
 		c.Close()
 		return nil, nil, err
 	}
+
 	return c, js, nil
 }
 
@@ -38,8 +40,10 @@ func (d *natsDriver) prepare(t topic) error {
 		return err
 	}
 	defer c.Close()
+
 	ctx, cancel := context.WithTimeout(context.Background(), natsTimeout)
 	defer cancel()
+
 	stream, err := js.CreateStream(ctx, jetstream.StreamConfig{
 		Name:     t.name,
 		Subjects: []string{t.name},
@@ -48,6 +52,7 @@ func (d *natsDriver) prepare(t topic) error {
 	if err != nil {
 		return err
 	}
+
 	for _, s := range t.subscriptions {
 		_, err := stream.CreateConsumer(ctx,
 			jetstream.ConsumerConfig{Durable: s, AckPolicy: jetstream.AckExplicitPolicy})
@@ -55,6 +60,7 @@ func (d *natsDriver) prepare(t topic) error {
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -64,8 +70,10 @@ func (d *natsDriver) drop(t topic) error {
 		return err
 	}
 	defer c.Close()
+
 	ctx, cancel := context.WithTimeout(context.Background(), natsTimeout)
 	defer cancel()
+
 	return js.DeleteStream(ctx, t.name)
 }
 
@@ -74,6 +82,7 @@ func (d *natsDriver) open(t topic, _ int) (publisher, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	return &natsPublisher{conn: c, js: js, topic: t.name, pipeline: newPipeline()}, nil
 }
 
@@ -87,6 +96,7 @@ type natsPublisher struct {
 func (p *natsPublisher) publish(payload []byte) error {
 	ctx, cancel := context.WithTimeout(context.Background(), natsTimeout)
 	defer cancel()
+
 	_, err := p.js.Publish(ctx, p.topic, payload)
 	return err
 }
@@ -98,6 +108,7 @@ func (p *natsPublisher) send(payload []byte, done func(error)) {
 		if err != nil {
 			return err
 		}
+
 		select {
 		case <-future.Ok():
 			return nil
@@ -122,20 +133,25 @@ func (d *natsDriver) consume(t topic, subscription string, prefetch int, handle 
 	if err != nil {
 		return nil, err
 	}
+
 	ctx, cancel := context.WithTimeout(context.Background(), natsTimeout)
 	defer cancel()
+
 	durable, err := js.Consumer(ctx, t.name, subscription)
 	if err != nil {
 		conn.Close()
 		return nil, err
 	}
+
 	messages, err := durable.Messages(jetstream.PullMaxMessages(prefetch))
 	if err != nil {
 		conn.Close()
 		return nil, err
 	}
+
 	c := &natsConsumer{conn: conn, messages: messages}
 	c.reader.Go(func() { c.failure = c.read(handle) })
+
 	return c, nil
 }
 
@@ -152,9 +168,11 @@ func (c *natsConsumer) read(handle func([]byte)) error {
 		if errors.Is(err, jetstream.ErrMsgIteratorClosed) {
 			return nil
 		}
+
 		if err != nil {
 			return err
 		}
+
 		handle(m.Data())
 		if err := m.Ack(); err != nil {
 			return err

@@ -45,13 +45,16 @@ func serveNull(address string, store storeFunc) error {
 	if err != nil {
 		return err
 	}
+
 	for {
 		c, err := l.Accept()
 		if err != nil {
 			return err
 		}
+
 		go func() {
 			defer c.Close()
+
 			s := newNullSession(c, "pulsar://"+address, store)
 			_ = s.run() // fails when the client disconnects
 		}()
@@ -90,16 +93,19 @@ func (s *nullSession) run() error {
 		defer flusher.Wait()
 		defer close(ended)
 	}
+
 	for {
 		if s.r.Buffered() == 0 {
 			if err := s.flush(); err != nil {
 				return err
 			}
 		}
+
 		command, rest, err := s.next()
 		if err != nil {
 			return err
 		}
+
 		s.handle(command, rest)
 	}
 }
@@ -107,6 +113,7 @@ func (s *nullSession) run() error {
 func (s *nullSession) flush() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	return s.w.Flush()
 }
 
@@ -118,6 +125,7 @@ func (s *nullSession) flushStored(ended <-chan struct{}) {
 			return
 		case <-s.written:
 		}
+
 		_ = s.flush() // run gets the same error
 	}
 }
@@ -128,21 +136,26 @@ func (s *nullSession) next() (command, rest []byte, err error) {
 	if _, err := io.ReadFull(s.r, head[:]); err != nil {
 		return nil, nil, err
 	}
+
 	size := binary.BigEndian.Uint32(head[:])
 	if size < 4 || size > maxFrame {
 		return nil, nil, fmt.Errorf("frame of %d bytes", size)
 	}
+
 	if int(size) > cap(s.frame) {
 		s.frame = make([]byte, size)
 	}
+
 	frame := s.frame[:size]
 	if _, err := io.ReadFull(s.r, frame); err != nil {
 		return nil, nil, err
 	}
+
 	length := binary.BigEndian.Uint32(frame)
 	if length > size-4 {
 		return nil, nil, fmt.Errorf("command of %d bytes in a frame of %d", length, size)
 	}
+
 	return frame[4 : 4+length], frame[4+length:], nil
 }
 
@@ -168,8 +181,10 @@ func (s *nullSession) handle(command, rest []byte) {
 			s.write(cmdSendReceipt, receipt)
 			return
 		}
+
 		s.store(bytes.Clone(rest), func() {
 			s.write(cmdSendReceipt, receipt)
+
 			select {
 			case s.written <- struct{}{}:
 			default:
@@ -189,6 +204,7 @@ func (s *nullSession) write(kind protowire.Number, m message) {
 	head = binary.BigEndian.AppendUint32(head, uint32(len(command)))
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	_, _ = s.w.Write(head)
 	_, _ = s.w.Write(command)
 }
@@ -224,14 +240,18 @@ func value(m []byte, field protowire.Number, kind protowire.Type) []byte {
 		if n < 0 {
 			return nil
 		}
+
 		m = m[n:]
 		if f == field && t == kind {
 			return m
 		}
+
 		if n = protowire.ConsumeFieldValue(f, t, m); n < 0 {
 			return nil
 		}
+
 		m = m[n:]
 	}
+
 	return nil
 }

@@ -37,6 +37,7 @@ func newSiteOptions(scenario string, size int) *siteOptions {
 	o.flags.StringVar(&o.data, "data", "", "`directory` in which to create the temporary data directory")
 	o.flags.StringVar(&o.save, "save", "", "results `file` in which to save the scenario")
 	o.flags.IntVar(&o.size, "size", size, "payload size in `bytes`")
+
 	return o
 }
 
@@ -59,33 +60,42 @@ func (o *siteOptions) measure(flags []string, scenario func(*site, *report.Secti
 	if o.flags.NArg() > 0 || o.size < minSize {
 		return fmt.Errorf("want a size of at least %d and no arguments; got arguments %q", minSize, o.flags.Args())
 	}
+
 	dir, err := os.MkdirTemp(o.data, "bench")
 	if err != nil {
 		return err
 	}
 	defer os.RemoveAll(dir)
+
 	s := &site{topic: newTopic(nil, false), size: o.size}
 	if s.dir, err = filepath.Abs(dir); err != nil {
 		return err
 	}
+
 	if s.device, err = deviceOf(dir); err != nil {
 		return err
 	}
+
 	binary := filepath.Join(s.dir, "wayside")
 	if err := atFullSpeed(dir, func() error { return copyProgram(o.wayside, binary) }); err != nil {
 		return err
 	}
+
 	var group *cgroup
 	if o.cgroup > 0 {
 		if group, err = newCgroup(o.cgroup); err != nil {
 			return fmt.Errorf("create a memory cgroup (run as root, or pass -cgroup 0): %w", err)
 		}
+
 		defer group.remove()
 	}
+
 	if s.link, err = newLink(0, 0); err != nil {
 		return err
 	}
+
 	defer s.link.close()
+
 	s.broker, s.driver, err = newWayside(group.wrap([]string{binary}), s.dir, "broker", "--set", "storage.quota=16GiB",
 		"--set", "uplink.url=pulsar://"+s.link.listener.Addr().String(),
 		"--set", "uplink.routes=[{from: "+s.topic.name+"}]")
@@ -98,10 +108,12 @@ func (o *siteOptions) measure(flags []string, scenario func(*site, *report.Secti
 		group.remove()
 		_ = os.RemoveAll(dir)
 	})()
+
 	section := &report.Section{Setup: describeSetup(s.dir, o.flags, append(flags, "size"), o.wayside)}
 	if err := scenario(s, section); err != nil {
 		return fmt.Errorf("%w; the broker's last log line: %s", err, lastLine(filepath.Join(s.broker.dir, "log")))
 	}
+
 	return errors.Join(section.WriteTable(os.Stdout), saveSection(o.save, o.flags.Name(), section))
 }
 
@@ -110,6 +122,7 @@ func copyProgram(from, to string) error {
 	if err != nil {
 		return err
 	}
+
 	return os.WriteFile(to, program, 0o755)
 }
 
@@ -126,12 +139,15 @@ func outage(args []string) error {
 	if err := o.flags.Parse(args); err != nil {
 		return err
 	}
+
 	if r.backlogTime <= 0 || r.publishers < 1 {
 		return errors.New("-backlog and -publishers must be positive")
 	}
+
 	if r.drainTime > 0 && (r.cloud.url == "" || r.cloud.admin == "") {
 		return errors.New("the drain needs -cloud and -cloud-admin; -drain 0 skips it")
 	}
+
 	return o.measure([]string{"backlog", "drain", "publishers", "cgroup"},
 		func(s *site, section *report.Section) error {
 			r.site = s
@@ -162,18 +178,22 @@ func (r *outageRun) run(result *report.Outage) (err error) {
 		if err := r.cloud.prepare(topic{name: r.topic.name, subscriptions: []string{"keep"}}); err != nil {
 			return fmt.Errorf("subscribe in the cloud: %w", err)
 		}
+
 		defer func() {
 			r.broker.stop() // or the uplink would create the topic again
 			err = errors.Join(err, r.cloud.drop(r.topic))
 		}()
 	}
+
 	var start mark
 	if start.io, err = r.device.stats(); err != nil {
 		return err
 	}
+
 	if err := r.broker.start(); err != nil {
 		return err
 	}
+
 	r.load = r.startLoad(r.publishers)
 	time.Sleep(r.backlogTime)
 	built, err := r.mark()
@@ -181,19 +201,23 @@ func (r *outageRun) run(result *report.Outage) (err error) {
 	if err == nil && r.drainTime > 0 {
 		drained, err = r.drain(built)
 	}
+
 	sends, loadErr := r.load.stop()
 	if err := errors.Join(err, loadErr); err != nil {
 		return err
 	}
+
 	if result.Backlog, err = summarize(sends, start, built); err == nil && r.drainTime > 0 {
 		result.Drain, err = summarize(sends, built, drained)
 	}
+
 	return err
 }
 
 func (r *outageRun) mark() (mark, error) {
 	forwarded, metricErr := r.driver.metric("wayside_uplink_sent_total")
 	stats, err := r.device.stats()
+
 	return mark{
 		time.Since(r.load.begin), stats, r.load.acknowledged.Load(), int64(forwarded),
 	}, errors.Join(metricErr, err)
@@ -206,28 +230,34 @@ func (r *outageRun) drain(start mark) (mark, error) {
 	if err != nil {
 		return mark{}, err
 	}
+
 	r.link.target.Store(&cloud.Host)
 	response, err := http.Post(r.driver.admin+"/admin/v2/wayside/uplink/retry", "application/json",
 		strings.NewReader("{}"))
 	if err != nil {
 		return mark{}, err
 	}
+
 	response.Body.Close()
 	if response.StatusCode >= http.StatusMultipleChoices {
 		return mark{}, fmt.Errorf("end the uplink's backoff: status %d", response.StatusCode)
 	}
+
 	for previous := start; ; {
 		time.Sleep(time.Second)
 		current, err := r.mark()
 		if err != nil || current.forwarded >= previous.published {
 			return current, err
 		}
+
 		if current.at-start.at >= r.drainTime {
 			if current.forwarded == 0 {
 				return mark{}, errors.New("no message reached the cloud")
 			}
+
 			return current, nil
 		}
+
 		previous = current
 	}
 }
@@ -245,27 +275,33 @@ func summarize(sends []send, from, to mark) (*report.Phase, error) {
 		if s.at < from.at || s.at >= to.at {
 			continue
 		}
+
 		latencies = append(latencies, s.latency)
 		if s.latency > p.Max {
 			p.Max = s.latency
 			p.MaxAt = s.at - from.at
 		}
+
 		if s.latency > report.MaxLatency {
 			p.Late++
 		}
+
 		if i := int((s.at - from.at) / window); i < len(rates) {
 			rates[i] += 1 / window.Seconds()
 		}
 	}
+
 	if len(latencies) == 0 {
 		return nil, fmt.Errorf("no message was sent between %v and %v", from.at, to.at)
 	}
+
 	all := newResult(len(latencies), p.Duration, 0, latencies)
 	p.Messages = int64(len(latencies))
 	p.P50 = all.median
 	p.P99 = all.p99
 	p.MinRate = slices.Min(rates)
 	p.MaxRate = slices.Max(rates)
+
 	return p, nil
 }
 
@@ -277,15 +313,18 @@ func sensor(args []string) error {
 	if err := o.flags.Parse(args); err != nil {
 		return err
 	}
+
 	if *interval <= 0 || *duration < *interval {
 		return errors.New("-interval must be positive and at most -time")
 	}
+
 	return o.measure([]string{"time", "interval"}, func(s *site, section *report.Section) error {
 		section.Sensor = &report.Sensor{
 			Readings: int64(*duration / *interval),
 			Size:     int64(o.size),
 			Interval: *interval,
 		}
+
 		return s.countWrites(section.Sensor)
 	})
 }
@@ -295,34 +334,41 @@ func (s *site) countWrites(result *report.Sensor) error {
 	if err := s.broker.start(); err != nil {
 		return err
 	}
+
 	p, err := s.driver.open(s.topic, 0)
 	if err != nil {
 		return err
 	}
 	defer p.close()
+
 	data := payloads(s.size)
 	publish := func(readings int64) (deviceStats, error) {
 		ticker := time.NewTicker(result.Interval)
 		defer ticker.Stop()
+
 		for i := range readings {
 			<-ticker.C
 			if err := p.publish(data[i%int64(len(data))]); err != nil {
 				return deviceStats{}, err
 			}
 		}
+
 		s.device.awaitIdle()
 		if err := syncFileSystem(s.dir); err != nil {
 			return deviceStats{}, err
 		}
+
 		return s.device.stats()
 	}
 	before, err := publish(1) // creates the files and the topic
 	if err != nil {
 		return err
 	}
+
 	after, err := publish(result.Readings)
 	result.Written = after.written - before.written
 	result.Flushes = after.flushes - before.flushes
+
 	return err
 }
 
@@ -336,21 +382,26 @@ func restart(args []string) error {
 	if err := o.flags.Parse(args); err != nil {
 		return err
 	}
+
 	if *gigabytes < 0 || *reps < 1 || *publishers < 1 {
 		return errors.New("-gb must not be negative, and -reps and -publishers must be positive")
 	}
+
 	return o.measure([]string{"gb", "reps", "load", "publishers"}, func(s *site, section *report.Section) error {
 		count := int(*gigabytes * 1e9 / float64(s.size))
 		err := atFullSpeed(s.dir, func() error {
 			defer s.device.awaitIdle()
+
 			if err := s.broker.start(); err != nil {
 				return err
 			}
+
 			return fill(s.driver, s.topic, count, s.size)
 		})
 		if err != nil {
 			return fmt.Errorf("build the backlog: %w", err)
 		}
+
 		for range *reps {
 			l := s.startLoad(*publishers)
 			time.Sleep(*loadTime)
@@ -359,13 +410,16 @@ func restart(args []string) error {
 			if err := errors.Join(killErr, err); err != nil {
 				return err
 			}
+
 			count += len(sends)
 			result, err := s.startCold(int64(count) * int64(s.size))
 			if err != nil {
 				return err
 			}
+
 			section.Restarts = append(section.Restarts, result)
 		}
+
 		return nil
 	})
 }
@@ -377,34 +431,41 @@ func (s *site) startCold(backlog int64) (report.Restart, error) {
 	if err := errors.Join(syncFileSystem(s.dir), dropCaches()); err != nil {
 		return result, fmt.Errorf("drop the page cache, which needs root: %w", err)
 	}
+
 	before, err := s.device.stats()
 	if err != nil {
 		return result, err
 	}
+
 	begin := time.Now()
 	if err := s.broker.start(); err != nil {
 		return result, err
 	}
+
 	result.Listening = time.Since(begin)
 	p, err := s.driver.open(s.topic, 0)
 	if err != nil {
 		return result, err
 	}
 	defer p.close()
+
 	if err := p.publish(make([]byte, s.size)); err != nil {
 		return result, err
 	}
+
 	result.FirstAck = time.Since(begin)
 	after, err := s.device.stats()
 	if err != nil {
 		return result, err
 	}
+
 	result.Read = after.read - before.read
 	for end := time.Now().Add(startTimeout); ; time.Sleep(100 * time.Millisecond) {
 		stored, err := s.driver.metric("wayside_uplink_backlog_bytes")
 		if err != nil || int64(stored) >= backlog {
 			return result, err
 		}
+
 		if time.Now().After(end) {
 			return result, fmt.Errorf("the backlog has %.0f bytes after the restart, want at least %d", stored, backlog)
 		}
@@ -435,6 +496,7 @@ func (s *site) startLoad(n int) *load {
 	for i := range n {
 		l.publishers.Go(func() { l.failures[i] = l.publish(ctx, s, i, data) })
 	}
+
 	return l
 }
 
@@ -444,10 +506,12 @@ func (l *load) publish(ctx context.Context, s *site, i int, data [][]byte) error
 		return err
 	}
 	defer p.close()
+
 	receipts := make(chan error, 1)
 	for k := i; ctx.Err() == nil; k++ {
 		at := time.Since(l.begin)
 		p.send(data[k%len(data)], func(err error) { receipts <- err })
+
 		select {
 		case err = <-receipts:
 		case <-ctx.Done():
@@ -455,14 +519,18 @@ func (l *load) publish(ctx context.Context, s *site, i int, data [][]byte) error
 			if s.broker.pid() == 0 {
 				return nil
 			}
+
 			err = <-receipts
 		}
+
 		if err != nil {
 			return err
 		}
+
 		l.sends[i] = append(l.sends[i], send{at, time.Since(l.begin) - at})
 		l.acknowledged.Add(1)
 	}
+
 	return nil
 }
 
@@ -491,6 +559,7 @@ func newLink(delay, byteTime time.Duration) (*link, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	l := &link{listener: listener, delay: delay, byteTime: byteTime}
 	l.running.Go(func() {
 		for {
@@ -498,24 +567,30 @@ func newLink(delay, byteTime time.Duration) (*link, error) {
 			if err != nil {
 				return
 			}
+
 			l.running.Go(func() { l.forward(client) })
 		}
 	})
+
 	return l, nil
 }
 
 func (l *link) forward(client net.Conn) {
 	defer client.Close()
+
 	target := l.target.Load()
 	if target == nil {
 		return
 	}
+
 	cloud, err := net.Dial("tcp", *target)
 	if err != nil {
 		return
 	}
+
 	l.running.Go(func() {
 		defer cloud.Close()
+
 		l.carry(cloud, client, 0)
 	})
 	l.carry(client, cloud, 1)
@@ -527,6 +602,7 @@ func (l *link) carry(to, from net.Conn, direction int) {
 		_, _ = io.Copy(to, from)
 		return
 	}
+
 	type packet struct {
 		data []byte
 		sent time.Time
@@ -534,11 +610,13 @@ func (l *link) carry(to, from net.Conn, direction int) {
 	inFlight := make(chan packet, 1024)
 	l.running.Go(func() {
 		defer close(inFlight)
+
 		for buffer := make([]byte, 4096); ; {
 			n, err := from.Read(buffer)
 			if err != nil {
 				return
 			}
+
 			l.carried.Add(int64(n))
 			l.mu.Lock()
 			sent := time.Now().Add(max(time.Until(l.idleAt[direction]), 0) + time.Duration(n)*l.byteTime)
@@ -548,6 +626,7 @@ func (l *link) carry(to, from net.Conn, direction int) {
 			time.Sleep(time.Until(sent) - 2*l.delay) // the link buffers one round trip
 		}
 	})
+
 	for p := range inFlight {
 		time.Sleep(time.Until(p.sent) + l.delay)
 		_, _ = to.Write(p.data)

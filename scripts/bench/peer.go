@@ -43,6 +43,7 @@ func freeAddress() (string, error) {
 		return "", err
 	}
 	defer l.Close()
+
 	// Leave a connection in TIME_WAIT, so that the kernel does not hand out the port again before
 	// the server binds it.
 	from, err := net.Dial("tcp", l.Addr().String())
@@ -50,10 +51,12 @@ func freeAddress() (string, error) {
 		return "", err
 	}
 	defer from.Close()
+
 	to, err := l.Accept()
 	if err != nil {
 		return "", err
 	}
+
 	return l.Addr().String(), to.Close()
 }
 
@@ -61,17 +64,21 @@ func freeAddress() (string, error) {
 func (p *peer) start() error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	if err := os.MkdirAll(p.dir, 0o755); err != nil {
 		return err
 	}
+
 	if p.service != nil {
 		return p.service.start()
 	}
+
 	log, err := os.Create(filepath.Join(p.dir, "log"))
 	if err != nil {
 		return err
 	}
 	defer log.Close()
+
 	p.process = exec.Command(p.command[0], p.command[1:]...)
 	p.process.Stdout = log
 	p.process.Stderr = log
@@ -79,12 +86,15 @@ func (p *peer) start() error {
 		p.process = nil
 		return fmt.Errorf("start %s: %w", p.name, err)
 	}
+
 	p.ended = make(chan error, 1)
 	go func() { p.ended <- p.process.Wait() }()
+
 	for end := time.Now().Add(startTimeout); time.Now().Before(end); {
 		if c, err := net.DialTimeout("tcp", p.address, time.Second); err == nil {
 			return c.Close()
 		}
+
 		select {
 		case err := <-p.ended:
 			p.process = nil
@@ -92,6 +102,7 @@ func (p *peer) start() error {
 		case <-time.After(10 * time.Millisecond):
 		}
 	}
+
 	return fmt.Errorf("%s is not listening on %s: %s", p.name, p.address, lastLine(log.Name()))
 }
 
@@ -105,13 +116,16 @@ func lastLine(file string) string {
 func (p *peer) stop() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	if p.service != nil {
 		p.service.stop()
 		return
 	}
+
 	if p.process == nil {
 		return
 	}
+
 	_ = p.process.Process.Signal(syscall.SIGTERM)
 	select {
 	case <-p.ended:
@@ -119,6 +133,7 @@ func (p *peer) stop() {
 		_ = p.process.Process.Kill()
 		<-p.ended
 	}
+
 	p.process = nil
 }
 
@@ -126,11 +141,14 @@ func (p *peer) stop() {
 func (p *peer) kill() error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	if err := p.process.Process.Kill(); err != nil {
 		return fmt.Errorf("kill %s: %w", p.name, err)
 	}
+
 	<-p.ended
 	p.process = nil
+
 	return nil
 }
 
@@ -144,12 +162,14 @@ func stopAll(peers []*peer) {
 func (p *peer) pid() int {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	switch {
 	case p.service != nil:
 		return p.service.pid
 	case p.process != nil:
 		return p.process.Process.Pid
 	}
+
 	return 0
 }
 
@@ -159,10 +179,12 @@ func (p *peer) cpu() time.Duration {
 	if err != nil {
 		return 0
 	}
+
 	used, err := parseCPU(string(b))
 	if err != nil {
 		return 0
 	}
+
 	return used
 }
 
@@ -173,13 +195,16 @@ func parseCPU(stat string) (time.Duration, error) {
 	if len(f) < 13 {
 		return 0, errors.New("too few fields")
 	}
+
 	ticks := 0
 	for _, s := range f[11:13] {
 		n, err := strconv.Atoi(s)
 		if err != nil {
 			return 0, err
 		}
+
 		ticks += n
 	}
+
 	return time.Duration(ticks) * 10 * time.Millisecond, nil // a tick is 1/100 s on every Linux port
 }

@@ -17,6 +17,7 @@ func TestParseCPU(t *testing.T) {
 			t.Errorf("parseCPU(%q) = %v, %v; want %v", stat, got, err, want)
 		}
 	}
+
 	for _, stat := range []string{"", "42 (a)", "42 (a) S 1 2 3 4 5 6 7 8 9 10 x y"} {
 		if got, err := parseCPU(stat); err == nil {
 			t.Errorf("%q: %v", stat, got)
@@ -29,9 +30,11 @@ func TestLastLine(t *testing.T) {
 	if err := os.WriteFile(file, []byte("first\nthe cause\n\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	if got := lastLine(file); got != "the cause" {
 		t.Errorf("%q", got)
 	}
+
 	if got := lastLine(file + "x"); got != "" {
 		t.Errorf("got %q for a missing file", got)
 	}

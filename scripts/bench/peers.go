@@ -31,6 +31,7 @@ func candidates(paths programs, self string) []candidate {
 				command: []string{paths.nats, "-c", dir + ".conf"}}, os.WriteFile(dir+".conf", []byte(config), 0o644)
 		}
 	}
+
 	return []candidate{
 		{"wayside", paths.wayside, func(dir, address, admin string) (*peer, error) {
 			return &peer{
@@ -45,6 +46,7 @@ func candidates(paths programs, self string) []candidate {
 		}},
 		{"wayside-mqtt", paths.wayside, func(dir, address, admin string) (*peer, error) {
 			unused, err := freeAddress()
+
 			return &peer{
 				driver:   waysideMQTTDriver{&mqttDriver{url: "tcp://" + address}, "http://" + admin},
 				consumes: true,
@@ -57,6 +59,7 @@ func candidates(paths programs, self string) []candidate {
 		}},
 		{"wayside-kafka", paths.wayside, func(dir, address, admin string) (*peer, error) {
 			pulsar, err := freeAddress()
+
 			return &peer{
 				driver: waysideKafkaDriver{
 					kafkaDriver{address},
@@ -103,12 +106,14 @@ func newMosquitto(file string) func(string, string, string) (*peer, error) {
 		if err != nil {
 			return nil, err
 		}
+
 		// Disable the queue limits, which would drop messages. Persistence keeps its default
 		// interval.
 		config := fmt.Sprintf(
 			"listener %s %s\nallow_anonymous true\nuser root\npersistence true\npersistence_location %s/\n"+
 				"max_queued_messages 0\nmax_queued_bytes 0\nmax_inflight_messages %d\nset_tcp_nodelay true\nlog_type error\n",
 			port, host, dir, window)
+
 		return &peer{driver: &mqttDriver{url: "tcp://" + address}, consumes: true, mqtt: true,
 			command: []string{file, "-c", dir + ".conf"}}, os.WriteFile(dir+".conf", []byte(config), 0o644)
 	}
@@ -120,7 +125,9 @@ func newPulsar(script string) func(string, string, string) (*peer, error) {
 		if err != nil {
 			return nil, err
 		}
+
 		_, adminPort, err := net.SplitHostPort(admin)
+
 		return &peer{
 			driver:   &pulsarDriver{url: "pulsar://localhost:" + port, admin: "http://" + admin},
 			batches:  true,
@@ -140,6 +147,7 @@ func newPeers(names string, paths programs, dir string) (peers []*peer, notices 
 	if err != nil {
 		return nil, nil, err
 	}
+
 	all := candidates(paths, self)
 	chosen := all
 	if names != "all" {
@@ -149,23 +157,29 @@ func newPeers(names string, paths programs, dir string) (peers []*peer, notices 
 			if i < 0 {
 				return nil, nil, fmt.Errorf("-peers: unknown name %q; want %s, or all", name, candidateNames(all))
 			}
+
 			chosen = append(chosen, all[i])
 		}
 	}
+
 	for _, c := range chosen {
 		if c.program == "" {
 			notices = append(notices, fmt.Sprintf("%s is skipped: it is not installed", c.name))
 			continue
 		}
+
 		p, err := newPeer(c, filepath.Join(dir, c.name))
 		if err != nil {
 			return nil, nil, fmt.Errorf("%s: %w", c.name, err)
 		}
+
 		peers = append(peers, p)
 	}
+
 	if len(peers) == 0 {
 		return nil, nil, fmt.Errorf("-peers %s: none is installed", names)
 	}
+
 	return peers, notices, nil
 }
 
@@ -174,20 +188,25 @@ func newPeer(c candidate, dir string) (*peer, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	second, err := freeAddress()
 	if err != nil {
 		return nil, err
 	}
+
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return nil, err
 	}
+
 	p, err := c.make(dir, address, second)
 	if err != nil {
 		return nil, err
 	}
+
 	p.name = c.name
 	p.dir = dir
 	p.address = address
+
 	return p, nil
 }
 
@@ -196,5 +215,6 @@ func candidateNames(all []candidate) string {
 	for i, c := range all {
 		names[i] = c.name
 	}
+
 	return strings.Join(names, ", ")
 }

@@ -23,6 +23,7 @@ func newPipeline() *pipeline {
 			<-p.slots
 		}
 	})
+
 	return p
 }
 
@@ -36,6 +37,7 @@ func (p *pipeline) flush() {
 	for range window {
 		p.slots <- struct{}{}
 	}
+
 	for range window {
 		<-p.slots
 	}

@@ -19,15 +19,18 @@ func (s scenario) runPublish(p *peer, o options) (result, error) {
 	if err := p.driver.prepare(t); err != nil {
 		return result{}, fmt.Errorf("prepare topic: %w", err)
 	}
+
 	publishers, err := s.open(p, t, o.size)
 	var r result
 	if err == nil {
 		r, err = s.publishWith(p, publishers, o)
 	}
+
 	closeAll(publishers) // before the drop, or they would reconnect and recreate the topic
 	if err != nil {
 		return result{}, err
 	}
+
 	return r, p.driver.drop(t)
 }
 
@@ -40,26 +43,32 @@ func (s scenario) publishWith(p *peer, publishers []publisher, o options) (_ res
 	} else {
 		latencies, err = publishAsync(publishers[0], o.size, o.duration)
 	}
+
 	took := time.Since(begin)
 	used := p.cpu() - before
 	if err != nil {
 		return result{}, err
 	}
+
 	if len(latencies) == 0 {
 		return result{}, errors.New("no message got a receipt")
 	}
+
 	return newResult(len(latencies), took, used, latencies), nil
 }
 
 // open creates the publishers and sends one message with each, so that connecting is not timed.
 func (s scenario) open(p *peer, t topic, size int) ([]publisher, error) {
 	publishers := make([]publisher, max(s.publishers, 1))
+
 	return publishers, connectAll(len(publishers), func(i int) error {
 		pub, err := p.driver.open(t, s.batch)
 		if err != nil {
 			return err
 		}
+
 		publishers[i] = pub
+
 		return pub.publish(make([]byte, size))
 	})
 }
@@ -74,10 +83,13 @@ func connectAll(n int, connect func(i int) error) error {
 		sem <- struct{}{}
 		wg.Go(func() {
 			defer func() { <-sem }()
+
 			failures[i] = connect(i)
 		})
 	}
+
 	wg.Wait()
+
 	return errors.Join(failures...)
 }
 
@@ -88,6 +100,7 @@ func closeAll(publishers []publisher) {
 			wg.Go(p.close)
 		}
 	}
+
 	wg.Wait()
 }
 
@@ -102,6 +115,7 @@ func payloads(size int) [][]byte {
 			all[i][j] = letters[r.IntN(len(letters))]
 		}
 	}
+
 	return all
 }
 
@@ -118,11 +132,14 @@ func publishSync(publishers []publisher, size int, duration time.Duration) ([]ti
 				if failures[i] = p.publish(data[k%len(data)]); failures[i] != nil {
 					return
 				}
+
 				latencies[i] = append(latencies[i], time.Since(begin))
 			}
 		})
 	}
+
 	wg.Wait()
+
 	return slices.Concat(latencies...), errors.Join(failures...)
 }
 
@@ -138,15 +155,19 @@ func publishAsync(p publisher, size int, duration time.Duration) ([]time.Duratio
 			took := time.Since(begin)
 			mu.Lock()
 			defer mu.Unlock()
+
 			if err != nil {
 				failure = err
 				return
 			}
+
 			latencies = append(latencies, took)
 		})
 	}
+
 	err := p.flush()
 	mu.Lock()
 	defer mu.Unlock()
+
 	return latencies, errors.Join(err, failure)
 }

@@ -32,18 +32,22 @@ func (d *pulsarDriver) prepare(t topic) error {
 	if d.admin == "" {
 		return nil
 	}
+
 	c, err := d.client()
 	if err != nil {
 		return err
 	}
 	defer c.Close()
+
 	for _, s := range t.subscriptions {
 		consumer, err := c.Subscribe(t.options(s))
 		if err != nil {
 			return err
 		}
+
 		consumer.Close()
 	}
+
 	return nil
 }
 
@@ -56,6 +60,7 @@ func (t topic) options(subscription string) pulsar.ConsumerOptions {
 	if t.shared {
 		o.Type = pulsar.Shared
 	}
+
 	return o
 }
 
@@ -63,6 +68,7 @@ func (d *pulsarDriver) drop(t topic) error {
 	if d.admin == "" {
 		return nil
 	}
+
 	return adminRequest(http.MethodDelete, d.admin+"/admin/v2/persistent/public/default/"+t.name+"?force=true")
 }
 
@@ -72,14 +78,17 @@ func adminRequest(method, url string) error {
 	if err != nil {
 		return err
 	}
+
 	response, err := http.DefaultClient.Do(request)
 	if err != nil {
 		return err
 	}
 	defer response.Body.Close()
+
 	if response.StatusCode != http.StatusNoContent {
 		return fmt.Errorf("%s %s: status %d", method, url, response.StatusCode)
 	}
+
 	return nil
 }
 
@@ -90,10 +99,12 @@ func (d *pulsarDriver) metric(name string) (float64, error) {
 		return 0, err
 	}
 	defer response.Body.Close()
+
 	text, err := io.ReadAll(response.Body)
 	if err != nil {
 		return 0, err
 	}
+
 	sum := 0.0
 	for line := range strings.Lines(string(text)) {
 		if strings.HasPrefix(line, name+" ") || strings.HasPrefix(line, name+"{") {
@@ -101,9 +112,11 @@ func (d *pulsarDriver) metric(name string) (float64, error) {
 			if err != nil {
 				return 0, fmt.Errorf("metric %s: %w", name, err)
 			}
+
 			sum += value
 		}
 	}
+
 	return sum, nil
 }
 
@@ -112,6 +125,7 @@ func (d *pulsarDriver) open(t topic, batch int) (publisher, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	o := pulsar.ProducerOptions{
 		Topic:              t.name,
 		DisableBatching:    batch == 0,
@@ -123,11 +137,13 @@ func (d *pulsarDriver) open(t topic, batch int) (publisher, error) {
 		o.BatchingMaxSize = 1 << 20
 		o.BatchingMaxPublishDelay = time.Millisecond
 	}
+
 	p, err := c.CreateProducer(o)
 	if err != nil {
 		c.Close()
 		return nil, err
 	}
+
 	return &pulsarPublisher{c, p}, nil
 }
 
@@ -158,6 +174,7 @@ func (d *pulsarDriver) consume(t topic, subscription string, prefetch int, handl
 	if err != nil {
 		return nil, err
 	}
+
 	o := t.options(subscription)
 	o.ReceiverQueueSize = prefetch
 	one, err := client.Subscribe(o)
@@ -165,9 +182,11 @@ func (d *pulsarDriver) consume(t topic, subscription string, prefetch int, handl
 		client.Close()
 		return nil, err
 	}
+
 	ctx, cancel := context.WithCancel(context.Background())
 	c := &pulsarConsumer{client: client, consumer: one, cancel: cancel}
 	c.reader.Go(func() { c.failure = c.read(ctx, handle) })
+
 	return c, nil
 }
 
@@ -185,9 +204,11 @@ func (c *pulsarConsumer) read(ctx context.Context, handle func([]byte)) error {
 		if errors.Is(err, context.Canceled) {
 			return nil
 		}
+
 		if err != nil {
 			return err
 		}
+
 		handle(m.Payload())
 		if err := c.consumer.Ack(m); err != nil {
 			return err
@@ -200,5 +221,6 @@ func (c *pulsarConsumer) close() error {
 	c.reader.Wait()
 	c.consumer.Close()
 	c.client.Close()
+
 	return c.failure
 }

@@ -34,11 +34,13 @@ func (d *redisDriver) prepare(t topic) error {
 		return err
 	}
 	defer c.Close()
+
 	for _, s := range t.subscriptions {
 		if _, err := c.Do("XGROUP", "CREATE", t.name, s, "0", "MKSTREAM"); err != nil {
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -48,7 +50,9 @@ func (d *redisDriver) drop(t topic) error {
 		return err
 	}
 	defer c.Close()
+
 	_, err = c.Do("DEL", t.name)
+
 	return err
 }
 
@@ -57,8 +61,10 @@ func (d *redisDriver) open(t topic, _ int) (publisher, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	p := &redisPublisher{conn: c, topic: t.name, pipeline: newPipeline(), queue: make(chan redisSend, window)}
 	p.writer.Go(p.write)
+
 	return p, nil
 }
 
@@ -92,11 +98,14 @@ func (p *redisPublisher) write() {
 		if err == nil && len(p.queue) == 0 {
 			err = p.conn.Flush()
 		}
+
 		p.pipeline.add(func() error {
 			if err != nil {
 				return err
 			}
+
 			_, err := p.conn.Receive()
+
 			return err
 		}, s.done)
 	}
@@ -119,6 +128,7 @@ func (d *redisDriver) consume(t topic, subscription string, prefetch int, handle
 	if err != nil {
 		return nil, err
 	}
+
 	c := &redisConsumer{
 		conn:  conn,
 		topic: t.name,
@@ -127,6 +137,7 @@ func (d *redisDriver) consume(t topic, subscription string, prefetch int, handle
 		count: min(prefetch, redisRead),
 	}
 	c.reader.Go(func() { c.failure = c.read(handle) })
+
 	return c, nil
 }
 
@@ -147,22 +158,27 @@ func (c *redisConsumer) read(handle func([]byte)) error {
 		if errors.Is(err, redis.ErrNil) {
 			continue
 		}
+
 		if err != nil {
 			return err
 		}
+
 		entries, err := redisEntries(response)
 		if err != nil {
 			return err
 		}
+
 		ack := redis.Args{c.topic, c.group}
 		for _, e := range entries {
 			handle(e.payload)
 			ack = append(ack, e.id)
 		}
+
 		if _, err := c.conn.Do("XACK", ack...); err != nil {
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -180,29 +196,36 @@ func redisEntries(response []any) ([]redisEntry, error) {
 	if len(response) != 1 {
 		return nil, fmt.Errorf("reply has %d streams, want 1", len(response))
 	}
+
 	stream, err := redis.Values(response[0], nil)
 	if err != nil || len(stream) != 2 {
 		return nil, fmt.Errorf("stream has %d elements, want 2: %v", len(stream), err)
 	}
+
 	list, err := redis.Values(stream[1], nil)
 	if err != nil {
 		return nil, err
 	}
+
 	entries := make([]redisEntry, len(list))
 	for i, one := range list {
 		entry, err := redis.Values(one, nil)
 		if err != nil || len(entry) != 2 {
 			return nil, fmt.Errorf("entry has %d elements, want 2: %v", len(entry), err)
 		}
+
 		fields, err := redis.ByteSlices(entry[1], nil)
 		if err != nil || len(fields) != 2 {
 			return nil, fmt.Errorf("entry has %d fields and values, want 2: %v", len(fields), err)
 		}
+
 		id, err := redis.Bytes(entry[0], nil)
 		if err != nil {
 			return nil, err
 		}
+
 		entries[i] = redisEntry{id, fields[1]}
 	}
+
 	return entries, nil
 }

@@ -12,6 +12,7 @@ func TestRedisEntries(t *testing.T) {
 	if err != nil || len(got) != 2 || string(got[1].id) != "2-0" || string(got[1].payload) != "two" {
 		t.Errorf("%q, %v", got, err)
 	}
+
 	for name, bad := range map[string][]any{
 		"no stream":           {},
 		"name only":           {[]any{b("topic")}},

@@ -80,11 +80,13 @@ func selectScenarios(names string) ([]scenario, error) {
 				}
 			}
 		}
+
 		if !found {
 			return nil, fmt.Errorf("-cells: unknown name %q; want %s, a prefix before a dash, or all",
 				name, scenarioNames(all))
 		}
 	}
+
 	return slices.DeleteFunc(all, func(s scenario) bool { return !wanted[s.name] }), nil
 }
 
@@ -93,6 +95,7 @@ func scenarioNames(all []scenario) string {
 	for i, c := range all {
 		names[i] = c.name
 	}
+
 	return strings.Join(names, ", ")
 }
 
@@ -123,6 +126,7 @@ func (s scenario) run(p *peer, o options) (result, error) {
 		o.consumers = 1
 		return s.runFanout(p, o)
 	}
+
 	return s.runPublish(p, o)
 }
 
@@ -147,5 +151,6 @@ func newResult(n int, took, used time.Duration, latencies []time.Duration) resul
 		r.median = latencies[count/2]
 		r.p99 = latencies[count*99/100]
 	}
+
 	return r
 }

@@ -22,6 +22,7 @@ func TestSelectScenarios(t *testing.T) {
 			t.Errorf("selectScenarios(%q) = %s, %v; want %s", names, got, err, want)
 		}
 	}
+
 	for _, names := range []string{"", "publish-", "publish-2", "drain,"} {
 		if chosen, err := selectScenarios(names); err == nil {
 			t.Errorf("%q: %s", names, scenarioNames(chosen))
@@ -34,9 +35,11 @@ func TestMissingPeersAreSkipped(t *testing.T) {
 	if err != nil || len(peers) != 2 || peers[0].name != "null" || peers[1].name != "limit" || len(out) != 1 {
 		t.Errorf("%v, %q, %v", peers, out, err)
 	}
+
 	if _, _, err := newPeers("null,nobody", programs{}, t.TempDir()); err == nil {
 		t.Error("got no error for an unknown peer")
 	}
+
 	if _, _, err := newPeers("redis", programs{}, t.TempDir()); err == nil {
 		t.Error("got no error although no peer is available")
 	}
@@ -59,6 +62,7 @@ func TestPhaseHoldsTheMessagesSentInIt(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	got.MaxRate = math.Round(got.MaxRate*10) / 10
 	want := report.Phase{
 		Duration: 25 * s, Messages: 5, MinRate: 0.1, MaxRate: 0.3, P50: 30 * ms, P99: 2 * s, Max: 2 * s,

@@ -24,11 +24,14 @@ func (s *service) start() error {
 	if err := s.run("start"); err != nil {
 		return err
 	}
+
 	b, err := os.ReadFile(filepath.Join(s.dir, "pid"))
 	if err != nil {
 		return err
 	}
+
 	s.pid, err = strconv.Atoi(strings.TrimSpace(string(b)))
+
 	return err
 }
 
@@ -38,6 +41,7 @@ func (s *service) stop() {
 			fmt.Fprintf(os.Stderr, "bench: %v\n", err)
 		}
 	}
+
 	s.started = false
 	s.pid = 0
 }
@@ -50,5 +54,6 @@ func (s *service) run(what string) error {
 	if err := c.Run(); err != nil {
 		return fmt.Errorf("%s %s: %w", s.script, what, err)
 	}
+
 	return nil
 }

@@ -17,6 +17,7 @@ func (r results) add(cell, peer string, one result) {
 	if r[cell] == nil {
 		r[cell] = map[string][]result{}
 	}
+
 	r[cell][peer] = append(r[cell][peer], one)
 }
 
@@ -27,6 +28,7 @@ func (r results) print(w io.Writer, selected []scenario, peers []*peer, size int
 	if len(selected) == 0 {
 		return
 	}
+
 	unit := "messages/s"
 	compared := peers[0].name + " / peer"
 	switch selected[0].kind {
@@ -37,8 +39,10 @@ func (r results) print(w io.Writer, selected []scenario, peers []*peer, size int
 		unit = "deliveries/s"
 		compared = "median ms, peer / " + peers[0].name
 	}
+
 	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
 	fmt.Fprintf(t, "%d B\tbroker\t%s\t(spread)\tmedian ms\tp99 ms\tserver µs/message\t%s\n", size, unit, compared)
+
 	for _, c := range selected {
 		for _, p := range peers {
 			name := p.name
@@ -48,12 +52,14 @@ func (r results) print(w io.Writer, selected []scenario, peers []*peer, size int
 				name = p.name + ", " + c.base
 				runs = r[c.base][p.name]
 			}
+
 			if len(runs) > 0 {
 				fmt.Fprintf(t, "%s\t%s\t%s\t%s\n", c.name, name, formatRuns(runs),
 					r.formatRatio(c, p, peers[0], runs, size))
 			}
 		}
 	}
+
 	t.Flush()
 	fmt.Fprintln(w)
 }
@@ -65,9 +71,11 @@ func formatRuns(runs []result) string {
 		if v == 0 {
 			return ""
 		}
+
 		return fmt.Sprintf("%.2f", v)
 	}
 	rates := pluck(runs, func(r result) float64 { return r.rate })
+
 	return fmt.Sprintf("%.0f\t(%.0f–%.0f)\t%s\t%s\t%.1f", median(rates), slices.Min(rates), slices.Max(rates),
 		ms(func(r result) time.Duration { return r.median }), ms(func(r result) time.Duration { return r.p99 }),
 		median(pluck(runs, func(r result) float64 { return r.cpu.Seconds() * 1e6 })))
@@ -80,8 +88,10 @@ func (r results) formatRatio(s scenario, p, first *peer, runs []result, size int
 		if v := ratios(runs, r[s.base][p.name], p99Of); len(v) > 0 {
 			return "p99 " + spread(v) + " of the unstalled run"
 		}
+
 		return ""
 	}
+
 	of := r[s.name][first.name]
 	to := runs
 	what := rateOf
@@ -91,18 +101,22 @@ func (r results) formatRatio(s scenario, p, first *peer, runs []result, size int
 	case latency:
 		of, to, what = to, of, medianOf
 	}
+
 	v := ratios(of, to, what)
 	if p == first || len(v) == 0 {
 		return ""
 	}
+
 	want := targetRatio(first.name, s.name, p.name, size)
 	if want == 0 {
 		return spread(v)
 	}
+
 	verdict := ""
 	if median(v) < want {
 		verdict = ", missed"
 	}
+
 	return fmt.Sprintf("target %.3gx: %s%s", want, spread(v), verdict)
 }
 
@@ -122,6 +136,7 @@ func ratios(of, to []result, what func(result) float64) []float64 {
 			}
 		}
 	}
+
 	return out
 }
 
@@ -130,6 +145,7 @@ func pluck(runs []result, f func(result) float64) []float64 {
 	for i, r := range runs {
 		out[i] = f(r)
 	}
+
 	return out
 }
 

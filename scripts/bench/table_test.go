@@ -15,12 +15,14 @@ import (
 func lineOf(r results, selected []scenario, peers []*peer, size int, cell, peer string) string {
 	var out bytes.Buffer
 	r.print(&out, selected, peers, size)
+
 	for line := range strings.Lines(out.String()) {
 		line = strings.Join(strings.Fields(line), " ")
 		if strings.HasPrefix(line, cell+" "+peer+" ") {
 			return line
 		}
 	}
+
 	return ""
 }
 
@@ -31,6 +33,7 @@ func TestRatiosAreTakenWithinARepetition(t *testing.T) {
 		r.add(batched, "wayside", result{repetition: i, rate: 20 * rate})
 		r.add(pipelined, "jetstream", result{repetition: i, rate: rate})
 	}
+
 	peers := []*peer{{name: "wayside", batches: true}, {name: "jetstream"}}
 	for _, want := range []struct{ cell, peer, end string }{
 		{pipelined, "wayside", " 500 (200–800) 0.0"},
@@ -54,6 +57,7 @@ func TestFailedRunHasNoRatio(t *testing.T) {
 	if !strings.HasSuffix(got, " target 0.9x: 2.00x (2.00–2.00)") {
 		t.Errorf("%q", got)
 	}
+
 	if got := lineOf(r, scenarios(), peers, 1024, "publish-1",
 		"wayside"); !strings.HasSuffix(got, " 2.00x (2.00–2.00)") || strings.Contains(got, "target") {
 		t.Errorf("got %q, want no target for this size", got)
@@ -69,11 +73,13 @@ func TestFanOutComparesCost(t *testing.T) {
 	r.add("fanout-each-stopped", "redis", result{rate: 10, cpu: 25 * time.Microsecond, p99: 12 * time.Millisecond})
 	peers := []*peer{{name: "wayside", consumes: true}, {name: "redis", consumes: true}}
 	fan := []scenario{}
+
 	for _, sc := range scenarios() {
 		if sc.kind == fanout {
 			fan = append(fan, sc)
 		}
 	}
+
 	for cell, want := range map[string]string{
 		fanoutEach:            " 25.0 2.50x (2.50–2.50)",
 		"fanout-each-stopped": " 25.0 p99 4.00x (4.00–4.00) of the unstalled run",
@@ -101,6 +107,7 @@ func TestEveryTargetNamesAScenarioAndAPeer(t *testing.T) {
 		if _, err := selectScenarios(want.scenario); err != nil {
 			t.Error(err)
 		}
+
 		if names := candidateNames(peers); !regexp.MustCompile(`\b` + want.peer + `(,|$)`).MatchString(names) {
 			t.Errorf("peer %s is missing from %s", want.peer, names)
 		}
@@ -112,6 +119,7 @@ func TestNewResult(t *testing.T) {
 	for i := range latencies {
 		latencies[i] = time.Duration(200-i) * time.Millisecond
 	}
+
 	got := newResult(200, 2*time.Second, time.Second, latencies)
 	want := result{rate: 100, median: 101 * time.Millisecond, p99: 199 * time.Millisecond, cpu: 5 * time.Millisecond}
 	if got != want {

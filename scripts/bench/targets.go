@@ -33,5 +33,6 @@ func targetRatio(first, scenario, peer string, size int) float64 {
 			return t.ratio
 		}
 	}
+
 	return 0
 }

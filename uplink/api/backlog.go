@@ -8,5 +8,6 @@ func DescribeBacklog(messages, unread int64) string {
 	if unread > 0 {
 		return "up to " + units.Count(messages, "message")
 	}
+
 	return units.Count(messages, "message")
 }

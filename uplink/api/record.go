@@ -67,6 +67,7 @@ func (r Record) Encode() []byte {
 		if len(data) <= MaxRecordSize || len(r.Problems) == 0 {
 			return data
 		}
+
 		r.Problems = r.Problems[:len(r.Problems)-1]
 		r.OmittedProblems = r.OmittedProblems + 1
 	}
@@ -77,6 +78,7 @@ func singleByte(c rune) rune {
 	if c < ' ' || c > '~' || strings.ContainsRune(`"\<>&`, c) {
 		return '?'
 	}
+
 	return c
 }
 
@@ -98,6 +100,7 @@ func RecordSchema() []byte {
 		fields = append(fields,
 			fmt.Sprintf(`{"name":%q,"type":["null",%s],"default":null}`, name, types[field.Type.Kind()]))
 	}
+
 	return []byte(`{"type":"record","name":"Status","namespace":"wayside","fields":[` +
 		strings.Join(fields, ",") + "]}")
 }

@@ -27,6 +27,7 @@ func TestRecordFitsWithAnyNumberOfProblems(t *testing.T) {
 			field.SetInt(math.MaxInt64)
 		}
 	}
+
 	r.OmittedProblems = 0
 	var got Record
 	data := r.Encode()
@@ -47,10 +48,12 @@ func TestRecordSchemaKeepsItsFields(t *testing.T) {
 	if err := json.Unmarshal(RecordSchema(), &schema); err != nil {
 		t.Fatal(err)
 	}
+
 	var got []string
 	for _, f := range schema.Fields {
 		got = append(got, f.Name+":"+strings.ReplaceAll(string(f.Type[1]), `"`, ""))
 	}
+
 	want := strings.Fields(
 		`edge:string version:string config:string time:long clockTrusted:boolean uptimeSeconds:long intervalSeconds:long
 		stopped:boolean health:string problems:{type:array,items:string} omittedProblems:long backlog:long backlogBytes:long oldestSeconds:long

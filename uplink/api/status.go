@@ -35,6 +35,7 @@ func (t Time) String() string {
 	if t.IsZero() {
 		return ""
 	}
+
 	return t.UTC().Format(time.RFC3339)
 }
 

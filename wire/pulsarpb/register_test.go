@@ -18,12 +18,14 @@ import (
 func TestSameAsOfficial(t *testing.T) {
 	ours := pulsarpb.File_wayside_wire_pulsar_proto
 	messages := ours.Messages()
+
 	for i := range messages.Len() {
 		m := messages.Get(i)
 		t.Run(string(m.Name()), func(t *testing.T) {
 			compareMessages(t, m, official(t, m.Name()).(protoreflect.MessageDescriptor))
 		})
 	}
+
 	enums := ours.Enums()
 	for i := range enums.Len() {
 		e := enums.Get(i)
@@ -53,6 +55,7 @@ func official(t *testing.T, name protoreflect.Name) protoreflect.Descriptor {
 	if err != nil {
 		t.Fatalf("%s: %v", name, err)
 	}
+
 	return d
 }
 
@@ -63,28 +66,34 @@ func compareMessages(t *testing.T, ours, theirs protoreflect.MessageDescriptor) 
 		if isNewer(f) {
 			continue
 		}
+
 		if g == nil {
 			t.Errorf("%s: not in the official client", f.Name())
 			continue
 		}
+
 		if f.Name() != g.Name() || f.Kind() != g.Kind() || f.Cardinality() != g.Cardinality() ||
 			f.IsPacked() != g.IsPacked() {
 			t.Errorf("ours: %v, theirs: %v", f, g)
 		}
+
 		if f.HasDefault() != g.HasDefault() || f.Default().String() != g.Default().String() {
 			t.Errorf("%s: default %v, theirs %v", f.Name(), f.Default(), g.Default())
 		}
+
 		if (f.Message() != nil && f.Message().Name() != g.Message().Name()) ||
 			(f.Enum() != nil && f.Enum().Name() != g.Enum().Name()) {
 			t.Errorf("%s: type differs from the official client's", f.Name())
 		}
 	}
+
 	for i := range theirs.Fields().Len() {
 		g := theirs.Fields().Get(i)
 		if ours.Fields().ByNumber(g.Number()) == nil && g.Cardinality() == protoreflect.Required {
 			t.Errorf("%s: required by the official client, not in ours", g.Name())
 		}
 	}
+
 	for i := range ours.Enums().Len() {
 		e := ours.Enums().Get(i)
 		compareEnums(t, e, theirs.Enums().ByName(e.Name()))
@@ -96,12 +105,14 @@ func compareEnums(t *testing.T, ours, theirs protoreflect.EnumDescriptor) {
 	if theirs == nil {
 		t.Fatalf("%s: not in the official client", ours.Name())
 	}
+
 	for i := range ours.Values().Len() {
 		v := ours.Values().Get(i)
 		w := theirs.Values().ByNumber(v.Number())
 		if isNewer(v) {
 			continue
 		}
+
 		if w == nil || w.Name() != v.Name() {
 			t.Errorf("%s.%s = %d: theirs is %v", ours.Name(), v.Name(), v.Number(), w)
 		}

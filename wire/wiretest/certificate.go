@@ -21,6 +21,7 @@ func SelfSignedCert(name string, change func(*x509.Certificate)) (tls.Certificat
 	if err != nil {
 		return tls.Certificate{}, nil, err
 	}
+
 	template := &x509.Certificate{
 		SerialNumber: big.NewInt(1), Subject: pkix.Name{CommonName: name}, IsCA: true, BasicConstraintsValid: true,
 		NotBefore: time.Now().Add(-time.Hour), NotAfter: time.Now().Add(time.Hour),
@@ -30,16 +31,20 @@ func SelfSignedCert(name string, change func(*x509.Certificate)) (tls.Certificat
 	if change != nil {
 		change(template)
 	}
+
 	der, err := x509.CreateCertificate(rand.Reader, template, template, &key.PublicKey, key)
 	if err != nil {
 		return tls.Certificate{}, nil, err
 	}
+
 	keyDER, err := x509.MarshalPKCS8PrivateKey(key)
 	if err != nil {
 		return tls.Certificate{}, nil, err
 	}
+
 	text := append(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}),
 		pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: keyDER})...)
 	pair, err := tls.X509KeyPair(text, text)
+
 	return pair, text, err
 }

@@ -24,6 +24,7 @@ func ReadGolden(path string) ([]Golden, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	var all []Golden
 	var text string
 	for i, line := range strings.Split(string(b), "\n") {
@@ -31,19 +32,24 @@ func ReadGolden(path string) ([]Golden, error) {
 			text = after
 			continue
 		}
+
 		if line == "" {
 			continue
 		}
+
 		columns := strings.Split(line, "\t")
 		if len(columns) != 4 {
 			return nil, fmt.Errorf("%s:%d: %d columns, want 4", path, i+1, len(columns))
 		}
+
 		frame, err := hex.DecodeString(columns[3])
 		if err != nil {
 			return nil, fmt.Errorf("%s:%d: %w", path, i+1, err)
 		}
+
 		all = append(all, Golden{Name: columns[0], Sender: columns[1], Origin: columns[2], Text: text, Frame: frame})
 	}
+
 	return all, nil
 }
 
@@ -56,7 +62,9 @@ func SensorPayloads() [][]byte {
 			all[i] = fmt.Appendf(all[i], `{"sensor":"pump-%d","pressure":%.3f,"temperature":%.2f},`, rng.IntN(20),
 				rng.Float64()*9, 20+rng.Float64()*5)
 		}
+
 		all[i] = all[i][:1024]
 	}
+
 	return all
 }

@@ -45,23 +45,28 @@ func newLink(p *Proxy, client net.Conn) *link {
 func (l *link) run() {
 	defer l.proxy.remove(l)
 	defer l.close()
+
 	mode := l.waitWhile(func(m Mode) bool { return m == Stall })
 	if mode == Blackhole || mode == HalfOpen {
 		l.sever() // never connects to the server
 	}
+
 	server, err := l.dial()
 	if l.ctx.Err() != nil {
 		return
 	}
+
 	if err != nil {
 		l.proxy.countUnreachable()
 		return
 	}
+
 	var both sync.WaitGroup
 	both.Go(func() { l.pump(Up, l.client, server) })
 	if server != nil {
 		both.Go(func() { l.pump(Down, server, l.client) })
 	}
+
 	both.Wait()
 }
 
@@ -70,22 +75,28 @@ func (l *link) dial() (net.Conn, error) {
 	if severed, _ := l.state(Up); severed {
 		return nil, nil
 	}
+
 	d := net.Dialer{Timeout: dialTimeout}
 	conn, err := d.DialContext(l.ctx, "tcp", l.proxy.options.Target)
 	if err != nil {
 		return nil, err
 	}
+
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	if l.ended {
 		conn.Close()
 		return nil, net.ErrClosed
 	}
+
 	if l.severed {
 		conn.Close()
 		return nil, nil
 	}
+
 	l.server = conn
+
 	return conn, nil
 }
 
@@ -98,6 +109,7 @@ func (l *link) pump(d Direction, from, to net.Conn) {
 			l.close()
 			return
 		}
+
 		if err != nil {
 			l.propagateClose(d, err, to)
 			return
@@ -110,22 +122,27 @@ func (l *link) pump(d Direction, from, to net.Conn) {
 func (l *link) source(from net.Conn) func() ([]byte, error) {
 	if l.proxy.options.Raw {
 		buf := make([]byte, rawRead)
+
 		return func() ([]byte, error) {
 			n, err := from.Read(buf)
 			return buf[:n], err
 		}
 	}
+
 	var buf []byte
 	r := wire.NewReader(from, peerLimit)
+
 	return func() ([]byte, error) {
 		h, err := r.Next()
 		if err != nil {
 			return nil, err
 		}
+
 		buf, err = readFrame(r, h, buf)
 		if err != nil {
 			return nil, err
 		}
+
 		return buf, nil
 	}
 }
@@ -140,8 +157,10 @@ func (l *link) forward(d Direction, frame []byte, to net.Conn) bool {
 		if o := &l.proxy.options; cut && (o.Raw || o.DropRest) {
 			l.dropRest(d)
 		}
+
 		return true
 	}
+
 	l.writing[d].Lock()
 	err := l.write(to, frame)
 	l.writing[d].Unlock()
@@ -151,10 +170,12 @@ func (l *link) forward(d Direction, frame []byte, to net.Conn) bool {
 		severed, reverseDropped := l.state(1 - d)
 		return severed || reverseDropped
 	}
+
 	l.proxy.countFrame(d, len(frame), false)
 	if watch := l.proxy.options.OnFrame; watch != nil && !l.proxy.options.Raw {
 		watch(d, frame)
 	}
+
 	return true
 }
 
@@ -166,6 +187,7 @@ func (l *link) propagateClose(d Direction, err error, to net.Conn) {
 		l.waitWhile(func(m Mode) bool { return m == Stall || m.drops(d) })
 		severed, dropping = l.state(d)
 	}
+
 	switch {
 	case severed && d == Up:
 		l.close()
@@ -186,6 +208,7 @@ func (l *link) waitWhile(blocks func(Mode) bool) Mode {
 		if !blocks(mode) {
 			return mode
 		}
+
 		select {
 		case <-changed:
 		case <-l.ctx.Done():
@@ -204,9 +227,11 @@ func (l *link) write(to net.Conn, b []byte) error {
 		if rate > 0 {
 			n = min(n, max(rate/writesPerSecond, 1))
 		}
+
 		if _, err := to.Write(b[:n]); err != nil {
 			return err
 		}
+
 		b = b[n:]
 		if rate > 0 {
 			select {
@@ -216,6 +241,7 @@ func (l *link) write(to net.Conn, b []byte) error {
 			}
 		}
 	}
+
 	return nil
 }
 
@@ -233,6 +259,7 @@ func (l *link) applyMode(m Mode) {
 func (l *link) sever() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	l.severed = true
 	if l.server != nil {
 		l.server.Close()
@@ -243,12 +270,14 @@ func (l *link) sever() {
 func (l *link) dropRest(d Direction) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	l.dropping[d] = true
 }
 
 func (l *link) state(d Direction) (severed, dropping bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	return l.severed, l.dropping[d]
 }
 
@@ -259,10 +288,12 @@ func (l *link) reset() { l.end(reset) }
 func (l *link) end(how func(net.Conn) error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	l.cancel()
 	if l.ended {
 		return
 	}
+
 	l.ended = true
 	how(l.client)
 	if l.server != nil && !l.severed {

@@ -46,6 +46,7 @@ func Dial(addr string, timeout time.Duration) (*Peer, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	return NewPeer(conn, timeout), nil
 }
 
@@ -74,6 +75,7 @@ func (p *Peer) SendEntry(sub proto.Message, entry []byte) error {
 	if err != nil {
 		return err
 	}
+
 	return p.SendFrame(frame)
 }
 
@@ -81,11 +83,14 @@ func (p *Peer) SendEntry(sub proto.Message, entry []byte) error {
 func (p *Peer) SendFrame(b []byte) error {
 	p.writing.Lock()
 	defer p.writing.Unlock()
+
 	p.record("> ", b)
 	if err := p.conn.SetWriteDeadline(time.Now().Add(p.timeout)); err != nil {
 		return err
 	}
+
 	_, err := p.conn.Write(b)
+
 	return err
 }
 
@@ -100,9 +105,11 @@ func (p *Peer) Expect(typ pulsarpb.BaseCommand_Type) (*Received, error) {
 		if err != nil {
 			return nil, fmt.Errorf("expect %s: %w", typ, err)
 		}
+
 		if got.GetType() == typ {
 			return got, nil
 		}
+
 		switch got.GetType() {
 		case pulsarpb.BaseCommand_PING:
 			if err := p.pong(); err != nil {
@@ -123,9 +130,11 @@ func (p *Peer) ExpectQuiet(wait time.Duration) error {
 		if errors.Is(err, os.ErrDeadlineExceeded) {
 			return nil
 		}
+
 		if err != nil {
 			return fmt.Errorf("expect nothing: %w", err)
 		}
+
 		switch got.GetType() {
 		case pulsarpb.BaseCommand_PING:
 			if err := p.pong(); err != nil {
@@ -144,9 +153,11 @@ func (p *Peer) ExpectClose() error {
 	if err == nil {
 		return fmt.Errorf("expect close: got %s", wire.Dump(got.Frame))
 	}
+
 	if errors.Is(err, os.ErrDeadlineExceeded) {
 		return fmt.Errorf("expect close: %w", err)
 	}
+
 	return nil
 }
 
@@ -160,10 +171,12 @@ func (p *Peer) Connect() (*pulsarpb.CommandConnected, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	got, err := p.Expect(pulsarpb.BaseCommand_CONNECTED)
 	if err != nil {
 		return nil, err
 	}
+
 	return got.GetConnected(), nil
 }
 
@@ -173,6 +186,7 @@ func (p *Peer) Accept() (*pulsarpb.CommandConnect, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	return got.GetConnect(), p.Send(&pulsarpb.CommandConnected{
 		ServerVersion:   proto.String("wiretest"),
 		ProtocolVersion: proto.Int32(min(21, got.GetConnect().GetProtocolVersion())),
@@ -185,6 +199,7 @@ func (p *Peer) Accept() (*pulsarpb.CommandConnect, error) {
 func (p *Peer) Transcript() string {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	return strings.Join(p.lines, "\n")
 }
 
@@ -194,9 +209,11 @@ const maxTranscriptLines = 200
 func (p *Peer) record(direction string, frame []byte) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	if len(p.lines) >= maxTranscriptLines {
 		p.lines = append(p.lines[:0], p.lines[maxTranscriptLines/2:]...)
 	}
+
 	p.lines = append(p.lines, direction+wire.Dump(frame))
 }
 
@@ -204,6 +221,7 @@ func (p *Peer) pong() error {
 	if p.IgnorePings {
 		return nil
 	}
+
 	return p.SendFrame([]byte(wire.PongFrame))
 }
 
@@ -211,23 +229,28 @@ func (p *Peer) next(wait time.Duration) (*Received, error) {
 	if err := p.conn.SetReadDeadline(time.Now().Add(wait)); err != nil {
 		return nil, err
 	}
+
 	h, err := p.reader.Next()
 	if err != nil {
 		return nil, err
 	}
+
 	frame, err := readFrame(p.reader, h, nil)
 	if err != nil {
 		return nil, err
 	}
+
 	f, err := wire.SplitFrame(frame)
 	if err != nil {
 		return nil, err
 	}
+
 	p.record("< ", frame)
 	c, err := wire.Decode(f.CommandBytes)
 	if err != nil {
 		return nil, err
 	}
+
 	return &Received{BaseCommand: c, Entry: f.Entry, Frame: frame}, nil
 }
 
@@ -247,6 +270,7 @@ func reset(c net.Conn) error {
 			return err
 		}
 	}
+
 	return c.Close()
 }
 
@@ -262,6 +286,7 @@ func Listen(timeout time.Duration) (*Listener, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	return &Listener{ln: ln, timeout: timeout}, nil
 }
 
@@ -273,10 +298,12 @@ func (l *Listener) Accept() (*Peer, error) {
 	if err := l.ln.(*net.TCPListener).SetDeadline(time.Now().Add(l.timeout)); err != nil {
 		return nil, err
 	}
+
 	conn, err := l.ln.Accept()
 	if err != nil {
 		return nil, err
 	}
+
 	return NewPeer(conn, l.timeout), nil
 }
 

@@ -55,10 +55,12 @@ func StartProxy(o ProxyOptions) (*Proxy, error) {
 	if o.Listen == "" {
 		o.Listen = "127.0.0.1:0"
 	}
+
 	ln, err := net.Listen("tcp", o.Listen)
 	if err != nil {
 		return nil, err
 	}
+
 	p := &Proxy{
 		options: o, addr: ln.Addr().String(),
 		changed: make(chan struct{}), links: map[*link]struct{}{},
@@ -66,7 +68,9 @@ func StartProxy(o ProxyOptions) (*Proxy, error) {
 	p.ctx, p.cancel = context.WithCancel(context.Background())
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	p.listenLocked(ln)
+
 	return p, nil
 }
 
@@ -77,9 +81,11 @@ func (p *Proxy) Addr() string { return p.addr }
 func (p *Proxy) SetMode(m Mode) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	if p.ctx.Err() != nil {
 		return net.ErrClosed
 	}
+
 	if m == Refuse && p.ln != nil {
 		err := p.ln.Close()
 		p.ln = nil
@@ -87,19 +93,23 @@ func (p *Proxy) SetMode(m Mode) error {
 			return err
 		}
 	}
+
 	if m != Refuse && p.ln == nil {
 		ln, err := net.Listen("tcp", p.addr)
 		if err != nil {
 			return err
 		}
+
 		p.listenLocked(ln)
 	}
+
 	p.mode = m
 	close(p.changed)
 	p.changed = make(chan struct{})
 	for l := range p.links {
 		l.applyMode(m)
 	}
+
 	return nil
 }
 
@@ -113,6 +123,7 @@ func (p *Proxy) Mode() Mode {
 func (p *Proxy) SetRate(bytesPerSecond int) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	p.rate = bytesPerSecond
 }
 
@@ -122,6 +133,7 @@ func (p *Proxy) SetRate(bytesPerSecond int) {
 func (p *Proxy) DropFrames(drop func(Direction, wire.Frame) bool) {
 	p.filterMu.Lock()
 	defer p.filterMu.Unlock()
+
 	p.drop = drop
 }
 
@@ -129,9 +141,11 @@ func (p *Proxy) DropFrames(drop func(Direction, wire.Frame) bool) {
 func (p *Proxy) ResetAll() int {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	for l := range p.links {
 		l.reset()
 	}
+
 	return len(p.links)
 }
 
@@ -139,6 +153,7 @@ func (p *Proxy) ResetAll() int {
 func (p *Proxy) Open() int {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	return len(p.links)
 }
 
@@ -151,11 +166,14 @@ func (p *Proxy) Close() error {
 		err = p.ln.Close()
 		p.ln = nil
 	}
+
 	for l := range p.links {
 		l.close()
 	}
+
 	p.mu.Unlock()
 	p.running.Wait()
+
 	return err
 }
 
@@ -170,6 +188,7 @@ func (p *Proxy) accept(ln net.Listener) {
 		if errors.Is(err, net.ErrClosed) {
 			return
 		}
+
 		if err != nil { // aborted by the client, or out of file descriptors
 			select {
 			case <-time.After(10 * time.Millisecond):
@@ -178,6 +197,7 @@ func (p *Proxy) accept(ln net.Listener) {
 				return
 			}
 		}
+
 		p.admit(conn)
 	}
 }
@@ -186,6 +206,7 @@ func (p *Proxy) accept(ln net.Listener) {
 func (p *Proxy) admit(conn net.Conn) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	p.counts[p.mode].Accepted++
 	switch {
 	case p.ctx.Err() != nil, p.mode == AcceptClose:
@@ -203,12 +224,14 @@ func (p *Proxy) admit(conn net.Conn) {
 func (p *Proxy) state() (Mode, <-chan struct{}) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	return p.mode, p.changed
 }
 
 func (p *Proxy) remove(l *link) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	delete(p.links, l)
 }
 
@@ -216,10 +239,13 @@ func (p *Proxy) remove(l *link) {
 func (p *Proxy) filtered(d Direction, frame []byte) bool {
 	p.filterMu.Lock()
 	defer p.filterMu.Unlock()
+
 	if p.drop == nil || p.options.Raw {
 		return false
 	}
+
 	f, err := wire.SplitFrame(frame)
+
 	return err == nil && p.drop(d, f)
 }
 
@@ -256,6 +282,7 @@ func (m Mode) String() string {
 	if m < 0 || int(m) >= modes {
 		return fmt.Sprintf("mode %d", int(m))
 	}
+
 	return [modes]string{
 		"pass", "refuse", "reset", "accept-close", "blackhole", "drop-up", "drop-down", "half-open", "stall",
 	}[m]
@@ -274,6 +301,7 @@ func (d Direction) String() string {
 	if d == Up {
 		return "up"
 	}
+
 	return "down"
 }
 
@@ -287,6 +315,7 @@ func (m Mode) drops(d Direction) bool {
 	case DropDown:
 		return d == Down
 	}
+
 	return false
 }
 
@@ -303,18 +332,21 @@ type Counts struct {
 func (p *Proxy) Counts(m Mode) Counts {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	return p.counts[m]
 }
 
 func (p *Proxy) countFrame(d Direction, bytes int, dropped bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	c := &p.counts[p.mode]
 	if dropped {
 		c.Dropped[d]++
 		c.DroppedBytes[d] += int64(bytes)
 		return
 	}
+
 	c.Frames[d]++
 	c.Bytes[d] += int64(bytes)
 }
@@ -322,6 +354,7 @@ func (p *Proxy) countFrame(d Direction, bytes int, dropped bool) {
 func (p *Proxy) countUnreachable() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	p.counts[p.mode].Unreachable++
 }
 
@@ -329,6 +362,7 @@ func (p *Proxy) countUnreachable() {
 func NextOf(n int, typ pulsarpb.BaseCommand_Type) func(Direction, wire.Frame) bool {
 	var left atomic.Int64
 	left.Store(int64(n))
+
 	return func(_ Direction, f wire.Frame) bool {
 		return f.Type == typ && left.Add(-1) >= 0
 	}

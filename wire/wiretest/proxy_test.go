@@ -38,10 +38,12 @@ func newFixture(t *testing.T, raw bool) *fixture {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	p, err := wiretest.StartProxy(wiretest.ProxyOptions{Target: ln.Addr(), Raw: raw})
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	s := &fixture{t: t, proxy: p, listener: ln}
 	t.Cleanup(func() {
 		p.Close()
@@ -49,6 +51,7 @@ func newFixture(t *testing.T, raw bool) *fixture {
 	})
 	s.client = s.dial()
 	s.server = s.accept()
+
 	return s
 }
 
@@ -58,7 +61,9 @@ func (f *fixture) dial() *wiretest.Peer {
 	if err != nil {
 		f.t.Fatal(err)
 	}
+
 	f.t.Cleanup(func() { c.Close() })
+
 	return c
 }
 
@@ -68,7 +73,9 @@ func (f *fixture) accept() *wiretest.Peer {
 	if err != nil {
 		f.t.Fatal(err)
 	}
+
 	f.t.Cleanup(func() { c.Close() })
+
 	return c
 }
 
@@ -93,6 +100,7 @@ func (f *fixture) expect(p *wiretest.Peer, n uint64) {
 	if err != nil {
 		f.t.Fatalf("expect %d: %v", n, err)
 	}
+
 	if got.GetSuccess().GetRequestId() != n {
 		f.t.Fatalf("got %d, want %d", got.GetSuccess().GetRequestId(), n)
 	}
@@ -108,6 +116,7 @@ func (f *fixture) eventually(cond func() bool, format string, args ...any) {
 	f.t.Helper()
 	tick := time.NewTicker(time.Millisecond)
 	defer tick.Stop()
+
 	for end := time.Now().Add(testTimeout); !cond(); <-tick.C {
 		if time.Now().After(end) {
 			f.t.Fatalf(format, args...)
@@ -126,6 +135,7 @@ func TestProxyPass(t *testing.T) {
 			s.expect(s.server, i)
 			s.expect(s.client, i)
 		}
+
 		s.eventually(func() bool { // a frame is counted after it is forwarded
 			c := s.proxy.Counts(wiretest.Pass)
 			return (raw || c.Frames == [2]int64{100, 100}) && c.Bytes[0] == c.Bytes[1] && c.Accepted == 1
@@ -134,15 +144,18 @@ func TestProxyPass(t *testing.T) {
 		if err := s.client.Conn().(*net.TCPConn).CloseWrite(); err != nil {
 			t.Fatal(err)
 		}
+
 		if err := s.server.ExpectClose(); err != nil {
 			t.Error(err)
 		}
+
 		s.send(s.server, 7)
 		s.expect(s.client, 7)
 		s.server.Close()
 		if err := s.client.ExpectClose(); err != nil {
 			t.Error(err)
 		}
+
 		s.eventually(func() bool { return s.proxy.Open() == 0 }, "the link is still open")
 	}
 }
@@ -153,6 +166,7 @@ func TestProxyRefuse(t *testing.T) {
 	if c, err := net.Dial("tcp", s.proxy.Addr()); !errors.Is(err, syscall.ECONNREFUSED) {
 		t.Errorf("%v, %v", c, err)
 	}
+
 	s.send(s.client, 1)
 	s.expect(s.server, 1)
 	s.setMode(wiretest.Pass)
@@ -166,29 +180,37 @@ func TestProxyReset(t *testing.T) {
 	s.send(s.client, 1)
 	s.expect(s.server, 1)
 	s.setMode(wiretest.Reset)
+
 	for name, p := range map[string]*wiretest.Peer{"client": s.client, "server": s.server} {
 		if _, err := p.Next(); !errors.Is(err, syscall.ECONNRESET) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
+
 	late, err := wiretest.Dial(s.proxy.Addr(), testTimeout)
 	if err == nil { // otherwise it was reset while connecting
 		defer late.Close()
+
 		_, err = late.Next()
 	}
+
 	if !errors.Is(err, syscall.ECONNRESET) {
 		t.Errorf("new connection: %v", err)
 	}
+
 	s.setMode(wiretest.Pass)
 	c := s.dial()
 	s.send(c, 2)
 	s.expect(s.accept(), 2)
+
 	for end := time.Now().Add(testTimeout); s.proxy.Open() > 1 && time.Now().Before(end); {
 		runtime.Gosched() // wait until the reset links are removed
 	}
+
 	if n := s.proxy.ResetAll(); n != 1 {
 		t.Errorf("%d connections reset", n)
 	}
+
 	if _, err := c.Next(); !errors.Is(err, syscall.ECONNRESET) {
 		t.Errorf("ResetAll: %v", err)
 	}
@@ -200,6 +222,7 @@ func TestProxyAcceptClose(t *testing.T) {
 	if _, err := s.dial().Next(); err != io.EOF && !errors.Is(err, syscall.ECONNRESET) {
 		t.Errorf("new connection: %v", err)
 	}
+
 	s.send(s.client, 1)
 	s.expect(s.server, 1)
 	if c := s.proxy.Counts(wiretest.AcceptClose); c.Accepted != 1 {
@@ -222,9 +245,11 @@ func TestProxyDroppingModes(t *testing.T) {
 		if !c.up {
 			s.expect(s.server, 1)
 		}
+
 		if !c.down {
 			s.expect(s.client, 1)
 		}
+
 		count := map[bool]int64{true: 1}
 		s.waitDropped(c.mode, count[c.up], count[c.down])
 		s.setMode(wiretest.Pass)
@@ -247,6 +272,7 @@ func TestProxyBlackholeHidesClose(t *testing.T) {
 	if err := s.server.ExpectQuiet(50 * time.Millisecond); err != nil {
 		t.Error(err)
 	}
+
 	blackholed := s.dial() // never reaches the server
 	s.send(blackholed, 1)
 	s.waitDropped(wiretest.Blackhole, 2, 1)
@@ -254,6 +280,7 @@ func TestProxyBlackholeHidesClose(t *testing.T) {
 	if err := s.server.ExpectClose(); err != nil {
 		t.Error(err)
 	}
+
 	late := s.dial()
 	s.send(late, 5)
 	s.expect(s.accept(), 5) // the server's second connection
@@ -269,6 +296,7 @@ func TestProxyHalfOpen(t *testing.T) {
 	if err := s.server.ExpectClose(); err != nil {
 		t.Error(err)
 	}
+
 	s.send(s.client, 1)
 	s.waitDropped(wiretest.HalfOpen, 1, 0)
 	s.setMode(wiretest.Pass)
@@ -277,6 +305,7 @@ func TestProxyHalfOpen(t *testing.T) {
 	if err := s.client.ExpectQuiet(50 * time.Millisecond); err != nil {
 		t.Error(err)
 	}
+
 	s.client.Close()
 	s.eventually(func() bool { return s.proxy.Open() == 0 }, "the link is still open")
 }
@@ -291,6 +320,7 @@ func TestProxyStall(t *testing.T) {
 	if err := s.server.ExpectQuiet(50 * time.Millisecond); err != nil {
 		t.Error(err)
 	}
+
 	s.setMode(wiretest.Pass)
 	s.expect(s.server, 1)
 	s.expect(s.client, 1)
@@ -306,12 +336,15 @@ func TestProxyRateLimit(t *testing.T) {
 	if err := s.client.Send(long); err != nil {
 		t.Fatal(err)
 	}
+
 	if _, err := s.server.Expect(pulsarpb.BaseCommand_ERROR); err != nil {
 		t.Fatal(err)
 	}
+
 	if took := time.Since(start); took < 150*time.Millisecond {
 		t.Errorf("4000 bytes at 20,000 per second took %s", took)
 	}
+
 	s.proxy.SetRate(1) // would take an hour; Close interrupts it
 	if err := s.client.Send(long); err != nil {
 		t.Fatal(err)
@@ -336,6 +369,7 @@ func TestProxyDropFrames(t *testing.T) {
 	if err != nil || got.GetSendReceipt().GetSequenceId() != 2 {
 		t.Errorf("%v, %v", got, err)
 	}
+
 	s.waitDropped(wiretest.Pass, 0, 2)
 	s.proxy.DropFrames(func(d wiretest.Direction, f wire.Frame) bool {
 		return d == wiretest.Up && f.Type == pulsarpb.BaseCommand_SUCCESS
@@ -375,6 +409,7 @@ func TestProxyUnreachable(t *testing.T) {
 	if err := s.dial().ExpectClose(); err != nil {
 		t.Error(err)
 	}
+
 	if c := s.proxy.Counts(wiretest.Pass); c.Unreachable != 1 {
 		t.Errorf("%+v", c)
 	}
@@ -386,6 +421,7 @@ func TestProxyOnFrame(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer ln.Close()
+
 	lines := make(chan string, 1)
 	p, err := wiretest.StartProxy(wiretest.ProxyOptions{
 		Target: ln.Addr(),
@@ -397,14 +433,17 @@ func TestProxyOnFrame(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer p.Close()
+
 	c, err := wiretest.Dial(p.Addr(), testTimeout)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer c.Close()
+
 	if err := c.SendFrame([]byte(wire.PingFrame)); err != nil {
 		t.Fatal(err)
 	}
+
 	if got := <-lines; got != "up PING {}" {
 		t.Error(got)
 	}
@@ -417,12 +456,15 @@ func TestProxyClosed(t *testing.T) {
 	if err := s.proxy.Close(); err != nil {
 		t.Error(err)
 	}
+
 	if err := s.client.ExpectClose(); err != nil {
 		t.Error(err)
 	}
+
 	if err := s.proxy.SetMode(wiretest.Pass); err == nil {
 		t.Error("SetMode succeeded on a closed proxy")
 	}
+
 	if _, err := net.Dial("tcp", s.proxy.Addr()); err == nil {
 		t.Error("a closed proxy accepts connections")
 	}
@@ -436,16 +478,20 @@ func TestProxyRandomModeChanges(t *testing.T) {
 	var all sync.WaitGroup
 	done := make(chan struct{})
 	all.Go(func() { serveCounting(t, s.listener) })
+
 	for range 4 {
 		all.Go(func() { sendCounting(s.proxy.Addr(), done) })
 	}
+
 	for range 300 {
 		m := wiretest.Mode(random.IntN(9))
 		if err := s.proxy.SetMode(m); err != nil {
 			t.Fatalf("%s: %v", m, err)
 		}
+
 		s.proxy.Open()
 	}
+
 	s.setMode(wiretest.Pass)
 	close(done)
 	s.listener.Close()
@@ -461,14 +507,17 @@ func sendCounting(addr string, done <-chan struct{}) {
 			return
 		default:
 		}
+
 		c, err := wiretest.Dial(addr, 100*time.Millisecond)
 		if err != nil {
 			continue
 		}
+
 		for err == nil && n%50 > 0 {
 			err = c.Send(&pulsarpb.CommandSuccess{RequestId: &n})
 			n++
 		}
+
 		n++
 		c.Close()
 	}
@@ -478,18 +527,22 @@ func sendCounting(addr string, done <-chan struct{}) {
 func serveCounting(t *testing.T, ln *wiretest.Listener) {
 	var all sync.WaitGroup
 	defer all.Wait()
+
 	for {
 		p, err := ln.Accept()
 		if err != nil {
 			return
 		}
+
 		all.Go(func() {
 			defer p.Close()
+
 			for last := uint64(0); ; {
 				got, err := p.Next()
 				if err != nil {
 					return
 				}
+
 				if n := got.GetSuccess().GetRequestId(); n <= last {
 					t.Errorf("got %d after %d", n, last)
 				} else {

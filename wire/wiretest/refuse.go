@@ -26,6 +26,7 @@ type Refusal struct {
 func (p *Proxy) RefuseSends(decide func(wire.Send) *Refusal) {
 	p.filterMu.Lock()
 	defer p.filterMu.Unlock()
+
 	p.refuse = decide
 }
 
@@ -33,13 +34,16 @@ func (p *Proxy) RefuseSends(decide func(wire.Send) *Refusal) {
 func (p *Proxy) refusal(frame []byte) (send wire.Send, r *Refusal) {
 	p.filterMu.Lock()
 	defer p.filterMu.Unlock()
+
 	if p.refuse == nil || p.options.Raw {
 		return send, nil
 	}
+
 	f, err := wire.SplitFrame(frame)
 	if err != nil || f.Type != pulsarpb.BaseCommand_SEND || wire.ParseSend(f.CommandBytes, &send) != nil {
 		return send, nil
 	}
+
 	return send, p.refuse(send)
 }
 
@@ -50,13 +54,16 @@ func (l *link) refuses(frame []byte) bool {
 	if r == nil {
 		return false
 	}
+
 	if r.LoseReply {
 		l.dropRest(Down)
 	}
+
 	if r.Corrupt {
 		frame[len(frame)-1] ^= 0xff
 		return false
 	}
+
 	reply, err := wire.AppendCommand(nil, wire.Wrap(&pulsarpb.CommandSendError{
 		ProducerId: &send.ProducerID,
 		SequenceId: proto.Uint64(uint64(send.SequenceID)),
@@ -66,5 +73,6 @@ func (l *link) refuses(frame []byte) bool {
 	if err != nil || !l.forward(Down, reply, l.client) {
 		l.close()
 	}
+
 	return true
 }

@@ -41,9 +41,11 @@ type part struct {
 // Write passes all added files to sink and releases them.
 func (b *Backup) Write(ctx context.Context, sink Sink) (err error) {
 	defer func() { err = errors.Join(err, b.Release()) }()
+
 	if err := verifyMain(b.main); err != nil {
 		return fmt.Errorf("verify the main file: %w", err)
 	}
+
 	for i := range b.parts {
 		p := &b.parts[i]
 		content := io.NewSectionReader(p.from, 0, p.bytes)
@@ -52,22 +54,27 @@ func (b *Backup) Write(ctx context.Context, sink Sink) (err error) {
 			if err == nil && b.Check != nil && !p.volume {
 				err = b.Check()
 			}
+
 			if err != nil {
 				return 0, err
 			}
+
 			return content.Read(buf)
 		}))
 		if read, _ := content.Seek(0, io.SeekCurrent); err == nil && read < p.bytes {
 			err = fmt.Errorf("read %s: %w", p.name, io.ErrUnexpectedEOF)
 		}
+
 		if p.release != nil {
 			err = errors.Join(err, p.release())
 			p.release = nil
 		}
+
 		if err != nil {
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -82,7 +89,9 @@ func (b *Backup) Release() (err error) {
 			err = errors.Join(err, p.release())
 		}
 	}
+
 	b.parts = nil
+
 	return err
 }
 
@@ -92,6 +101,7 @@ func verifyMain(f *os.File) error {
 	if err == nil && metas[i].TxID != metas[0].TxID {
 		err = edge.ErrCorrupt
 	}
+
 	return err
 }
 
@@ -124,19 +134,24 @@ func (b *Backup) AddVolumes(volumes map[uint64]*format.VolumeMeta) error {
 		return fmt.Errorf("back up store: %d volumes exceed the limit of %d; compact the store first",
 			len(volumes), maxBackupVolumes)
 	}
+
 	for _, v := range volumes {
 		f, err := os.Open(filepath.Join(b.Dir, v.Name))
 		if errors.Is(err, os.ErrNotExist) {
 			continue // the volume was already lost
 		}
+
 		if err != nil {
 			return err
 		}
+
 		st, err := f.Stat()
 		if err != nil {
 			return errors.Join(err, f.Close())
 		}
+
 		b.parts = append(b.parts, part{name: v.Name, from: f, bytes: st.Size(), volume: true, release: f.Close})
 	}
+
 	return nil
 }

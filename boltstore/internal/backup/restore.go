@@ -43,6 +43,7 @@ func CheckFinished(dir string) error {
 	if _, err := os.Lstat(filepath.Join(dir, movingDir)); err == nil {
 		return errors.New("a restore was interrupted; repeat wayside restore with --force")
 	}
+
 	return nil
 }
 
@@ -58,6 +59,7 @@ func ForgetRestore(dir string) error {
 	if err := os.Remove(filepath.Join(dir, TimeFile)); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return err
 	}
+
 	return vfs.SyncDir(dir)
 }
 
@@ -101,24 +103,29 @@ func Restore(dir string, taken time.Time, source func(Sink) error, hooks Hooks) 
 	if err == nil && hooks.Staged != nil {
 		err = hooks.Staged(staging)
 	}
+
 	if err != nil {
 		if isEmpty {
 			err = errors.Join(err, os.Remove(moving))
 		}
+
 		return err
 	}
 
 	if err := errors.Join(os.MkdirAll(moving, 0o700), vfs.SyncDir(dir)); err != nil {
 		return err
 	}
+
 	if err := replaceFiles(root); err != nil {
 		return err
 	}
+
 	if hooks.Replaced != nil {
 		if err := hooks.Replaced(); err != nil {
 			return err
 		}
 	}
+
 	return errors.Join(os.Remove(moving), vfs.SyncDir(dir))
 }
 
@@ -127,6 +134,7 @@ func stage(dir *os.Root, taken time.Time, source func(Sink) error) error {
 	if err := errors.Join(dir.RemoveAll(stagingDir), dir.Mkdir(stagingDir, 0o700)); err != nil {
 		return err
 	}
+
 	var owner syscall.Stat_t
 	if syscall.Stat(dir.Name(), &owner) == nil {
 		// so that the broker can remove it after a kill; only root may do this
@@ -143,6 +151,7 @@ func stage(dir *os.Root, taken time.Time, source func(Sink) error) error {
 		if !IsStoreFile(name) {
 			return fmt.Errorf("%q is not a file of a store", name)
 		}
+
 		return vfs.CreateFileWith(staging.OpenFile, name, content)
 	})
 	if err != nil {
@@ -152,6 +161,7 @@ func stage(dir *os.Root, taken time.Time, source func(Sink) error) error {
 	if err := assignIdentity(staging); err != nil {
 		return err
 	}
+
 	return vfs.CreateFileWith(staging.OpenFile, TimeFile, bytes.NewBufferString(taken.UTC().Format(time.RFC3339)))
 }
 
@@ -163,12 +173,14 @@ func replaceFiles(dir *os.Root) error {
 			err = dir.Remove(e.Name())
 		}
 	}
+
 	files, listErr := fs.ReadDir(dir.FS(), stagingDir)
 	for _, e := range files {
 		if (IsStoreFile(e.Name()) || e.Name() == TimeFile) && err == nil {
 			err = dir.Rename(filepath.Join(stagingDir, e.Name()), e.Name())
 		}
 	}
+
 	return errors.Join(err, listErr, vfs.SyncDir(dir.Name()))
 }
 
@@ -179,15 +191,18 @@ func assignIdentity(dir *os.Root) error {
 	if err != nil {
 		return err
 	}
+
 	lease += identity.RandomIDGap()
 	path := format.FileName(main)
 	if _, err := dir.Stat(path); err != nil {
 		return err
 	}
+
 	db, err := boltfile.OpenWritableWith(dir.OpenFile, path, 0)
 	if err != nil {
 		return err
 	}
+
 	high := int64(0)
 	err = db.Update(func(tx *bbolt.Tx) error {
 		meta := tx.Bucket(format.BucketMeta)
@@ -206,6 +221,7 @@ func assignIdentity(dir *os.Root) error {
 			return nil
 		})
 	}
+
 	if err = errors.Join(err, db.Close()); err != nil {
 		return err
 	}
@@ -214,8 +230,10 @@ func assignIdentity(dir *os.Root) error {
 	if err != nil {
 		return err
 	}
+
 	if err := vfs.TruncateAndClose(f, high); err != nil {
 		return err
 	}
+
 	return identity.InitCopy(dir, lease, main)
 }

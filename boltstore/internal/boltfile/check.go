@@ -27,10 +27,13 @@ func CheckState(f io.ReaderAt, size int64, m MetaPage) error {
 	if m.HighWater > uint64(size/PageSize) {
 		return fmt.Errorf("file of %d bytes ends before page %d: %w", size, m.HighWater, edge.ErrCorrupt)
 	}
+
 	if m.freelist != noFreeList {
 		return fmt.Errorf("state precedes the initialization of the file: %w", edge.ErrCorrupt)
 	}
+
 	c := checker{f: f, highWater: m.HighWater, visited: make([]uint64, m.HighWater/64+1)}
+
 	return c.page(m.Root, nil, nil, 0)
 }
 
@@ -40,8 +43,10 @@ func (c *checker) visit(p *page) error {
 		if c.visited[id/64]&(1<<(id%64)) != 0 {
 			return p.corrupt("is referenced twice")
 		}
+
 		c.visited[id/64] |= 1 << (id % 64)
 	}
+
 	return nil
 }
 
@@ -50,29 +55,36 @@ func (c *checker) page(id uint64, low, high []byte, depth int) error {
 	if depth >= maxDepth {
 		return fmt.Errorf("page %d is nested too deeply: %w", id, edge.ErrCorrupt)
 	}
+
 	if depth == len(c.buffers) {
 		c.buffers = append(c.buffers, make([]byte, PageSize))
 	}
+
 	p, err := readPage(c.f, id, c.highWater, c.buffers[depth])
 	if err != nil {
 		return err
 	}
+
 	if err := c.visit(&p); err != nil {
 		return err
 	}
+
 	if err := p.checkOrder(low, high); err != nil {
 		return err
 	}
+
 	for i := range p.count {
 		if p.flags == flagBranch {
 			err = c.branch(&p, i, high, depth)
 		} else {
 			err = c.leaf(&p, i, depth)
 		}
+
 		if err != nil {
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -81,6 +93,7 @@ func (p *page) checkOrder(low, high []byte) error {
 	if p.flags == flagBranch && p.count == 0 {
 		return p.corrupt("is an empty branch")
 	}
+
 	before := low
 	for i := range p.count {
 		key := p.key(i)
@@ -89,8 +102,10 @@ func (p *page) checkOrder(low, high []byte) error {
 		if !ascending || (high != nil && bytes.Compare(key, high) >= 0) {
 			return p.corrupt("has keys out of order")
 		}
+
 		before = key
 	}
+
 	return nil
 }
 
@@ -99,6 +114,7 @@ func (c *checker) branch(p *page, i int, high []byte, depth int) error {
 	if i+1 < p.count {
 		high = p.key(i + 1)
 	}
+
 	return c.page(child, p.b[from:to], high, depth+1)
 }
 
@@ -108,18 +124,23 @@ func (c *checker) leaf(p *page, i, depth int) error {
 	if flags&flagBucket == 0 {
 		return nil
 	}
+
 	if end-value < bucketHeader {
 		return p.corrupt("has a bucket without a header")
 	}
+
 	if root := native.Uint64(p.b[value:]); root != 0 {
 		return c.page(root, nil, nil, depth+1)
 	}
+
 	if end > uint64(len(p.b)) {
 		return p.corrupt("has an inline bucket without a page")
 	}
+
 	in, err := inlinePage(p.b[value+bucketHeader : end])
 	if err != nil {
 		return fmt.Errorf("page %d: %w", p.id, err)
 	}
+
 	return in.checkOrder(nil, nil)
 }

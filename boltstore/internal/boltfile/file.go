@@ -42,12 +42,14 @@ func Open(f io.ReaderAt) (*File, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	for _, m := range metas {
 		bf := m.State(f)
 		if _, err = bf.load(Bucket{page: bf.root}); err == nil {
 			return bf, nil
 		}
 	}
+
 	return nil, err
 }
 
@@ -55,6 +57,7 @@ func (bf *File) load(b Bucket) (page, error) {
 	if b.page == 0 {
 		return inlinePage(b.inline)
 	}
+
 	return readPage(bf.f, b.page, bf.highWater, make([]byte, PageSize))
 }
 
@@ -78,14 +81,17 @@ func (b *Bucket) Seek(key []byte) *Cursor {
 	if b == nil {
 		return &Cursor{}
 	}
+
 	bf := b.file
 	c := &Cursor{file: bf, budget: bf.pageBudget}
 	if c.budget == nil {
 		c.budget = new(bf.highWater)
 	}
+
 	if c.descend(*b, key) {
 		c.advanceToElement()
 	}
+
 	return c
 }
 
@@ -96,6 +102,7 @@ func (c *Cursor) descend(b Bucket, key []byte) bool {
 			c.skipErr = fmt.Errorf("tree is too large: %w", edge.ErrCorrupt)
 			return len(c.stack) > 0
 		}
+
 		*c.budget--
 		p, err := c.file.load(b)
 		if err != nil {
@@ -103,11 +110,13 @@ func (c *Cursor) descend(b Bucket, key []byte) bool {
 			c.file.skipped = true
 			return len(c.stack) > 0
 		}
+
 		i := sort.Search(p.count, func(i int) bool { return bytes.Compare(p.key(i), key) > 0 })
 		c.stack = append(c.stack, cursorLevel{p, max(0, i-1)})
 		if p.flags == flagLeaf || p.count == 0 {
 			return true
 		}
+
 		_, _, _, _, child := p.element(max(0, i-1))
 		b = Bucket{page: child}
 	}
@@ -121,18 +130,22 @@ func (c *Cursor) advanceToElement() {
 		if top.flags == flagLeaf && top.i < top.count {
 			return
 		}
+
 		if top.flags == flagBranch {
 			top.i++
 		}
+
 		if top.flags == flagLeaf || top.i >= top.count {
 			c.stack = c.stack[:len(c.stack)-1]
 			continue
 		}
+
 		_, _, _, _, child := top.element(top.i)
 		if *c.budget == 0 {
 			c.stack = nil
 			return
 		}
+
 		c.descend(Bucket{page: child}, nil)
 	}
 }
@@ -180,15 +193,18 @@ func (c *Cursor) ReadValueAt(buf []byte, offset, n int) ([]byte, error) {
 	if offset < 0 || n < 0 || uint64(offset)+uint64(n) > to-from {
 		return nil, top.corrupt("has a value that is too short")
 	}
+
 	from += uint64(offset)
 	b := vfs.ReadBuffer(buf, n)
 	if from+uint64(n) <= uint64(len(top.b)) {
 		copy(b, top.b[from:])
 		return b, nil
 	}
+
 	if _, err := c.file.f.ReadAt(b, int64(top.id)*PageSize+int64(from)); err != nil {
 		return nil, fmt.Errorf("page %d: %w", top.id, err)
 	}
+
 	return b, nil
 }
 
@@ -198,6 +214,7 @@ func (c *Cursor) Value(limit int) ([]byte, error) {
 	if n > limit {
 		return nil, fmt.Errorf("value of %d bytes: %w", n, edge.ErrCorrupt)
 	}
+
 	return c.ReadValueAt(nil, 0, n)
 }
 
@@ -207,10 +224,12 @@ func (c *Cursor) Bucket() (*Bucket, error) {
 	if !c.IsBucket() || n < bucketHeader || n > bucketHeader+PageSize {
 		return nil, fmt.Errorf("bucket: %w", edge.ErrCorrupt)
 	}
+
 	v, err := c.ReadValueAt(nil, 0, n)
 	if err != nil {
 		return nil, err
 	}
+
 	return &Bucket{file: c.file, page: native.Uint64(v), inline: v[bucketHeader:], Sequence: native.Uint64(v[8:])}, nil
 }
 
@@ -225,11 +244,13 @@ func (bf *File) Find(path ...[]byte) (*Bucket, error) {
 		if !c.At(key) {
 			return nil, cmp.Or(c.skipErr, errNoBucket)
 		}
+
 		var err error
 		if b, err = c.Bucket(); err != nil {
 			return nil, err
 		}
 	}
+
 	return b, nil
 }
 
@@ -252,7 +273,9 @@ func (b *Bucket) Get(key []byte) []byte {
 	if !c.At(key) || c.IsBucket() {
 		return nil
 	}
+
 	v, _ := c.Value(MaxValueSize)
+
 	return v
 }
 
@@ -262,7 +285,9 @@ func (b *Bucket) Bucket(key []byte) *Bucket {
 	if !c.At(key) {
 		return nil
 	}
+
 	nested, _ := c.Bucket()
+
 	return nested
 }
 
@@ -279,10 +304,12 @@ func (b *Bucket) ForEach(fn func(k, v []byte) error) error {
 				v = []byte{}
 			}
 		}
+
 		if err := fn(c.Key(), v); err != nil {
 			return err
 		}
 	}
+
 	return c.skipErr
 }
 
@@ -327,6 +354,7 @@ func (bf *File) Leaves() iter.Seq[*Bucket] {
 			if err == nil && p.flags == flagLeaf && !yield(bf.BucketAt(id)) {
 				return
 			}
+
 			id++
 			if err == nil {
 				id += uint64(p.size/PageSize - 1) // overflow pages hold the bytes of clients

@@ -36,9 +36,11 @@ func CatchFaults(fn func() error) (err error) {
 			err = fmt.Errorf("%w: %v", edge.ErrCorrupt, p)
 		}
 	}()
+
 	if err = fn(); errors.Is(err, berrors.ErrIncompatibleValue) { // a value in place of a bucket, or vice versa
 		err = fmt.Errorf("%w: %w", edge.ErrCorrupt, err)
 	}
+
 	return err
 }
 
@@ -51,10 +53,12 @@ func CatchTxFaults(tx *bbolt.Tx, fn func() error) error {
 	if err == nil {
 		return nil
 	}
+
 	r, ok := errors.AsType[*vfs.ReadError](err)
 	if ok && r.Page-tx.DB().Info().Data/PageSize >= uintptr(tx.Size()/PageSize) {
 		return fmt.Errorf("a page reference points outside the main file: %w", edge.ErrCorrupt)
 	}
+
 	return err
 }
 
@@ -90,15 +94,18 @@ func OpenWritableWith(open vfs.OpenFunc, path string, mapSize int64) (*bbolt.DB,
 				InitialMmapSize: int(mapSize),
 				OpenFile:        open,
 			})
+
 			return err
 		})
 		if err == nil {
 			db.AllocSize = AllocSize
 			return db, nil
 		}
+
 		if !errors.Is(err, syscall.ENOMEM) || mapSize == 0 {
 			return nil, err
 		}
+
 		mapSize /= 2
 		if mapSize < 1<<20 {
 			mapSize = 0

@@ -67,12 +67,14 @@ func readMeta(f io.ReaderAt, slot int64) (MetaPage, error) {
 	if _, err := f.ReadAt(m.raw[:], slot*PageSize); err != nil {
 		return m, fmt.Errorf("meta page %d: %w", slot, err)
 	}
+
 	b := m.raw[pageHeader:]
 	h := fnv.New64a()
 	h.Write(b[:metaSize-8])
 	if native.Uint32(b) != metaMagic || native.Uint64(b[56:]) != h.Sum64() {
 		return m, fmt.Errorf("meta page %d: %w", slot, edge.ErrCorrupt)
 	}
+
 	m.version = native.Uint32(b[4:])
 	m.pageSize = native.Uint32(b[8:])
 	m.Root = native.Uint64(b[16:])
@@ -82,6 +84,7 @@ func readMeta(f io.ReaderAt, slot int64) (MetaPage, error) {
 	if m.version != metaVersion || m.pageSize != PageSize {
 		return m, fmt.Errorf("meta page %d: %w", slot, ErrUnsupportedVersion)
 	}
+
 	return m, nil
 }
 
@@ -104,9 +107,11 @@ func readPage(f io.ReaderAt, id, high uint64, buf []byte) (page, error) {
 	if id < 2 || id >= high {
 		return p, p.corrupt("is out of range")
 	}
+
 	if _, err := f.ReadAt(p.b, int64(id)*PageSize); err != nil {
 		return p, fmt.Errorf("page %d: %w", id, err)
 	}
+
 	p.flags = native.Uint16(p.b[8:])
 	p.count = int(native.Uint16(p.b[10:]))
 	overflow := uint64(native.Uint32(p.b[12:]))
@@ -118,14 +123,17 @@ func readPage(f io.ReaderAt, id, high uint64, buf []byte) (page, error) {
 	case overflow >= high-id || (overflow+1)*PageSize > maxPage:
 		return p, p.corrupt("extends past the end of the file")
 	}
+
 	p.size = int(overflow+1) * PageSize
 	if err := p.extend(f, pageHeader+p.count*pageElement); err != nil {
 		return p, err
 	}
+
 	end, err := p.keysEnd()
 	if err != nil {
 		return p, err
 	}
+
 	return p, p.extend(f, end)
 }
 
@@ -135,12 +143,15 @@ func inlinePage(b []byte) (page, error) {
 	if len(b) < pageHeader {
 		return p, p.corrupt("is too short for a bucket")
 	}
+
 	p.flags = native.Uint16(b[8:])
 	p.count = int(native.Uint16(b[10:]))
 	if p.flags != flagLeaf || pageHeader+p.count*pageElement > len(b) {
 		return p, p.corrupt("is not a valid leaf")
 	}
+
 	_, err := p.keysEnd()
+
 	return p, err
 }
 
@@ -153,14 +164,18 @@ func (p *page) extend(f io.ReaderAt, end int) error {
 	if end > p.size {
 		return p.corrupt("is too small for its elements")
 	}
+
 	if end <= len(p.b) {
 		return nil
 	}
+
 	b := make([]byte, end)
 	if _, err := f.ReadAt(b, int64(p.id)*PageSize); err != nil {
 		return fmt.Errorf("page %d: %w", p.id, err)
 	}
+
 	p.b = b
+
 	return nil
 }
 
@@ -174,8 +189,10 @@ func (p *page) element(i int) (key, value, end uint64, flags uint32, child uint6
 		value = key + uint64(native.Uint32(e[4:]))
 		return key, value, value, 0, native.Uint64(e[8:])
 	}
+
 	key = at + uint64(native.Uint32(e[4:]))
 	value = key + uint64(native.Uint32(e[8:]))
+
 	return key, value, value + uint64(native.Uint32(e[12:])), native.Uint32(e), 0
 }
 
@@ -188,11 +205,13 @@ func (p *page) keysEnd() (int, error) {
 		if end > uint64(p.size) || value == key || key < uint64(pageHeader+p.count*pageElement) {
 			return 0, p.corrupt("has an element that is out of bounds")
 		}
+
 		last = max(last, value)
 		if flags&flagBucket != 0 {
 			last = max(last, min(end, value+bucketHeader+PageSize))
 		}
 	}
+
 	return int(last), nil
 }
 
@@ -203,13 +222,16 @@ func ReadMetas(f io.ReaderAt) (metas []MetaPage, err error) {
 		if errors.Is(err, ErrUnsupportedVersion) {
 			return nil, err
 		}
+
 		if err == nil {
 			metas = append(metas, m)
 		} else if slot == 1 && len(metas) == 0 {
 			return nil, fmt.Errorf("neither meta page is readable: %w", err)
 		}
 	}
+
 	slices.SortFunc(metas, func(a, b MetaPage) int { return cmp.Compare(b.TxID, a.TxID) })
+
 	return metas, nil
 }
 
@@ -219,6 +241,7 @@ func NewestTxID(f *os.File) (uint64, error) {
 	if err != nil {
 		return 0, err
 	}
+
 	return metas[0].TxID, nil
 }
 
@@ -227,9 +250,11 @@ func InvalidateMeta(f *os.File, slot int64) error {
 	if _, err := f.WriteAt(make([]byte, pageHeader+metaSize), slot*PageSize); err != nil {
 		return fmt.Errorf("invalidate meta page %d: %w", slot, err)
 	}
+
 	if err := f.Sync(); err != nil {
 		return fmt.Errorf("invalidate meta page %d: %w", slot, err)
 	}
+
 	return nil
 }
 
@@ -241,21 +266,26 @@ func RevertTo(path string, txid uint64) error {
 		return err
 	}
 	defer f.Close()
+
 	st, err := f.Stat()
 	if err != nil {
 		return err
 	}
+
 	good, err := readMeta(f, int64(txid%2)) // bbolt alternates between the slots
 	if err != nil || good.TxID != txid {
 		return fmt.Errorf("%s has lost its last confirmed state: %w", filepath.Base(path), edge.ErrCorrupt)
 	}
+
 	other := 1 - good.Slot
 	native.PutUint64(good.raw[:], uint64(other)) // the page ID
 	if _, err := f.WriteAt(good.raw[:], other*PageSize); err != nil {
 		return err
 	}
+
 	if err := f.Sync(); err != nil {
 		return err
 	}
+
 	return CheckState(f, st.Size(), good)
 }

@@ -58,11 +58,13 @@ func AppendBlock(
 		if i > 0 && i%blockStride == 0 {
 			binary.LittleEndian.PutUint32(b[offsets+(i/blockStride-1)*offsetSize:], uint32(len(b)-frames))
 		}
+
 		meta, data := entry(i)
 		b = appendFrame(b, edge.Position{Ledger: p.Ledger, Entry: p.Entry + int64(i)}, messages, meta, data)
 		messages += uint64(max(meta.Messages, 1))
 		maxPublishTime = max(maxPublishTime, meta.PublishTime)
 	}
+
 	head := b[start:]
 	binary.LittleEndian.PutUint32(head, TopicTag(topic)<<8|blockVersion)
 	binary.LittleEndian.PutUint32(head[4:], uint32(n))
@@ -72,6 +74,7 @@ func AppendBlock(
 	binary.LittleEndian.PutUint32(head[32:], uint32(len(b)-frames))
 	sum := PositionCRC(p.Ledger, p.Entry, b[start:frames-4])
 	binary.LittleEndian.PutUint32(b[frames-4:], sum)
+
 	return b
 }
 
@@ -84,6 +87,7 @@ func appendFrame(b []byte, p edge.Position, index uint64, meta *edge.EntryMetada
 	body := b[start+frameHeader:]
 	binary.LittleEndian.PutUint32(b[start:], uint32(len(body)))
 	binary.LittleEndian.PutUint32(b[start+4:], PositionCRC(p.Ledger, p.Entry, body))
+
 	return b
 }
 
@@ -97,6 +101,7 @@ func appendSizedEntryMeta(b []byte, meta *edge.EntryMetadata) []byte {
 		b[start] = byte(n)
 		return b
 	}
+
 	return varint.AppendBytes(b[:start], append([]byte(nil), b[start+1:]...))
 }
 
@@ -111,6 +116,7 @@ func PositionCRC(ledger, entry int64, b []byte) uint32 {
 			n = n >> 8
 		}
 	}
+
 	return crc32.Update(^sum, castagnoli, b)
 }
 
@@ -133,9 +139,11 @@ func (v BytesValue) Slice(buf []byte, offset, n int) ([]byte, error) {
 	if n < 0 || offset < 0 || offset+n > len(v) {
 		return nil, edge.ErrCorrupt
 	}
+
 	if n <= min(len(buf), MaxStrideRead) { // one sequential copy of a stride is much faster than a cache miss per frame
 		return append(buf[:0], v[offset:offset+n]...), nil
 	}
+
 	return v[offset : offset+n], nil
 }
 
@@ -161,8 +169,10 @@ func OpenBlock(ledger, first int64, value BlockValue) (Block, error) {
 	if n := len(head) - 4; err != nil || PositionCRC(ledger, first, head[:n]) != binary.LittleEndian.Uint32(head[n:]) {
 		return Block{}, fmt.Errorf("block %d:%d: %w", ledger, first, errors.Join(edge.ErrCorrupt, err))
 	}
+
 	blk.Ledger = ledger
 	blk.FirstEntry = first
+
 	return blk, nil
 }
 
@@ -173,7 +183,9 @@ func PeekBlock(value BlockValue) (blk Block, position uint32, ok bool) {
 	if err != nil {
 		return Block{}, 0, false
 	}
+
 	n := len(head) - 4
+
 	return blk, undoCRC(binary.LittleEndian.Uint32(head[n:]), head[:n]), true
 }
 
@@ -185,6 +197,7 @@ func BlockSize(head []byte) int {
 	if head[0] != blockVersion || count-1 >= MaxBlockEntries || length > 2*MaxEntrySize {
 		return 0
 	}
+
 	return (&Block{Count: int(count)}).framesOffset() + int(length)
 }
 
@@ -212,6 +225,7 @@ func readBlockHeader(value BlockValue) (Block, []byte, error) {
 	if err != nil {
 		return Block{}, nil, err
 	}
+
 	blk := Block{
 		Value:          value,
 		TopicTag:       binary.LittleEndian.Uint32(head) >> 8,
@@ -224,10 +238,13 @@ func readBlockHeader(value BlockValue) (Block, []byte, error) {
 	if value.Size() != BlockSize(head) {
 		return Block{}, nil, edge.ErrCorrupt
 	}
+
 	if head, err = value.Slice(nil, 0, blk.framesOffset()); err != nil {
 		return Block{}, nil, err
 	}
+
 	blk.offsets = head[BlockHeaderSize : len(head)-4]
+
 	return blk, head, nil
 }
 
@@ -273,9 +290,11 @@ type FrameReader struct {
 func (blk *Block) FramesFrom(entry int64) FrameReader {
 	r := FrameReader{Block: blk}
 	r.seekStride(int(entry-blk.FirstEntry) / blockStride)
+
 	for r.More() && r.FirstEntry+int64(r.next) < entry {
 		r.skip(r.FrameSize())
 	}
+
 	return r
 }
 
@@ -284,11 +303,12 @@ func (r *FrameReader) seekStride(stride int) {
 	r.next = min(stride*blockStride, r.Count)
 	r.buffered = nil
 	r.from = r.strideOffset(stride)
-	r.to = r.strideOffset(stride+1)
+	r.to = r.strideOffset(stride + 1)
 	if r.from < 0 || r.to < r.from || r.to > r.length {
 		r.from = 0
 		r.to = 0
 	}
+
 	r.perFrame = r.to-r.from > MaxStrideRead
 }
 
@@ -300,6 +320,7 @@ func (r *FrameReader) strideOffset(i int) int {
 	case i*blockStride >= r.Count:
 		return r.length
 	}
+
 	return int(binary.LittleEndian.Uint32(r.offsets[(i-1)*offsetSize:]))
 }
 
@@ -321,7 +342,9 @@ func (r *FrameReader) ReadFrame() (f Frame, ok bool) {
 	} else {
 		n = 0
 	}
+
 	r.skip(n)
+
 	return f, ok
 }
 
@@ -330,10 +353,12 @@ func (r *FrameReader) FrameSize() int {
 	if r.to-r.from < frameHeader || !r.fetch(frameHeader) {
 		return 0
 	}
+
 	n := binary.LittleEndian.Uint32(r.buffered)
 	if n < minFrameBody || uint64(n) > uint64(r.to-r.from-frameHeader) {
 		return 0
 	}
+
 	return frameHeader + int(n)
 }
 
@@ -342,12 +367,15 @@ func (r *FrameReader) fetch(n int) bool {
 	if len(r.buffered) >= n {
 		return true
 	}
+
 	want := r.to - r.from
 	if r.perFrame {
 		want = min(want, n+frameHeader) // include the next frame's header
 	}
+
 	var err error
 	r.buffered, err = r.Value.Slice(r.Buffer, r.framesOffset()+r.from, want)
+
 	return err == nil
 }
 
@@ -358,6 +386,7 @@ func (r *FrameReader) skip(n int) {
 	if n == 0 && r.resync(stride-1) {
 		return
 	}
+
 	r.from = r.from + n
 	r.buffered = r.buffered[min(n, len(r.buffered)):]
 	r.next++
@@ -377,6 +406,7 @@ func (r *FrameReader) resync(stride int) bool {
 	if err != nil {
 		return false
 	}
+
 	last := r.FirstEntry + int64(min((stride+1)*blockStride, r.Count)) - 1
 	for at, f := range carveFrames(data, r.Ledger) {
 		if r.NextEntry() <= f.Entry && f.Entry <= last && start+at != r.from {
@@ -386,6 +416,7 @@ func (r *FrameReader) resync(stride int) bool {
 			return true
 		}
 	}
+
 	return false
 }
 
@@ -399,12 +430,14 @@ func carveFrames(data []byte, ledger int64) iter.Seq2[int, Frame] {
 			if n < minFrameBody || uint64(n) > uint64(len(data)-at-frameHeader) {
 				continue
 			}
+
 			f := Frame{crc: binary.LittleEndian.Uint32(data[at+4:]), Body: data[at+frameHeader:][:n]}
 			d := newDecoder(f.Body)
 			d.Uint() // the message index
 			if decodeEntryMeta(new(edge.EntryMetadata), d.bytes()) != nil {
 				continue
 			}
+
 			budget -= len(f.Body)
 			f.Entry = EntryOfCRC(ledger, undoCRC(f.crc, f.Body))
 			if !yield(at, f) {
@@ -435,7 +468,9 @@ func (blk *Block) DecodeInto(e *edge.Entry, f *Frame) error {
 	if d.Failed() || PositionCRC(blk.Ledger, f.Entry, f.Body) != f.crc {
 		return fmt.Errorf("entry %v: %w", e.Position, edge.ErrCorrupt)
 	}
+
 	e.Data = d.Rest
+
 	return decodeEntryMeta(&e.Meta, meta)
 }
 
@@ -450,8 +485,10 @@ func undoCRC(sum uint32, b []byte) uint32 {
 			bit := sum >> 31
 			sum = (sum^crc32.Castagnoli&-bit)<<1 | bit
 		}
+
 		sum ^= uint32(c)
 	}
+
 	return ^sum
 }
 
@@ -464,14 +501,17 @@ func (blk *Block) EachEntry(covers edge.Range, visit func(*edge.Entry) error) er
 		if f.Entry > covers.Last.Entry {
 			break
 		}
+
 		e = edge.Entry{}
 		if !ok || f.Entry < covers.First.Entry || blk.DecodeInto(&e, &f) != nil {
 			continue
 		}
+
 		if err := visit(&e); err != nil {
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -491,17 +531,20 @@ func PutBlocks(topic *bbolt.Bucket, id int64, blocks []RawBlock) error {
 	if err != nil {
 		return err
 	}
+
 	ledger.FillPercent = appendFill
 	for _, blk := range blocks {
 		b, err := EnsureBucket(ledger, NumberKey(uint64(blk.FirstEntry)))
 		if err != nil {
 			return err
 		}
+
 		b.FillPercent = appendFill
 		memory.MakeRoom(len(blk.Value)) // the commit copies it into pages
 		if err := PutValue(b, KeyValue, blk.Value); err != nil {
 			return err
 		}
 	}
+
 	return nil
 }

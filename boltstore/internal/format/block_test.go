@@ -32,12 +32,14 @@ func TestBlockRoundTrip(t *testing.T) {
 				meta = drawEntryMeta(t)
 				meta.Messages = 1
 			}
+
 			entries = append(entries, edge.Entry{
 				Position: edge.Position{Ledger: p.Ledger, Entry: p.Entry + int64(i)}, Index: next, Meta: meta,
 				Data: rapid.SliceOfN(rapid.Byte(), 0, 100).Draw(t, "data"),
 			})
 			next += uint64(meta.Messages)
 		}
+
 		v := AppendBlock([]byte("before"), 1, p, index, len(entries), func(i int) (*edge.EntryMetadata, []byte) {
 			return &entries[i].Meta, entries[i].Data
 		})[6:]
@@ -45,6 +47,7 @@ func TestBlockRoundTrip(t *testing.T) {
 		if err != nil || blk.LastEntry() != entries[len(entries)-1].Position.Entry || blk.Messages != next-index {
 			t.Fatalf("OpenBlock = %+v, %v", blk, err)
 		}
+
 		from := rapid.IntRange(0, len(entries)-1).Draw(t, "from")
 		frames := blk.FramesFrom(p.Entry + int64(from))
 		for _, want := range entries[from:] {
@@ -54,9 +57,11 @@ func TestBlockRoundTrip(t *testing.T) {
 				t.Fatalf("entry %+v decoded as %+v, %v", want, got, err)
 			}
 		}
+
 		if frames.More() {
 			t.Fatal("More = true after the last entry")
 		}
+
 		if _, err := OpenBlock(p.Ledger, p.Entry+1, BytesValue(v)); err == nil {
 			t.Fatal("OpenBlock accepted a block at the wrong position")
 		}
@@ -81,30 +86,36 @@ func corruptEachByte(t *testing.T, padding int) {
 		if bytes.HasPrefix(clean[i:], []byte("   ")) { // test only the end of the padding
 			continue
 		}
+
 		v := bytes.Clone(clean)
 		v[i] ^= 0xff
 		blk, err := OpenBlock(3, 10, BytesValue(v))
 		if (err != nil) != (i < head) {
 			t.Fatalf("byte %d: OpenBlock error = %v, want an error only for header bytes", i, err)
 		}
+
 		if err != nil {
 			continue
 		}
+
 		good := 0
 		for frames := blk.FramesFrom(10); frames.More(); {
 			f, ok := frames.ReadFrame()
 			if !ok {
 				continue
 			}
+
 			if e, err := blk.Decode(f); err == nil {
 				k := int(e.Position.Entry - 10)
 				want, data := entry(k)
 				if e.Index != uint64(100+k) || e.Meta.SequenceID != want.SequenceID || !bytes.Equal(e.Data, data) {
 					t.Fatalf("byte %d: entry %d decoded as %+v", i, k, e)
 				}
+
 				good++
 			}
 		}
+
 		if good != n-1 {
 			t.Fatalf("byte %d: %d of %d entries are readable", i, good, n)
 		}
@@ -134,6 +145,7 @@ func TestLargeEntryIsReadWithoutNeighbors(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		frames := blk.FramesFrom(int64(i))
 		f, _ := frames.ReadFrame()
 		e, err := blk.Decode(f)

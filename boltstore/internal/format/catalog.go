@@ -24,12 +24,15 @@ func ReadCatalogValue[B BucketReader[B]](root B, key, v []byte) ([]byte, error) 
 	if err != nil {
 		raw, err = CheckCRC(UnkeyCRC(0, key, GetValue(root.Bucket(BucketCatalogMirror), key)))
 	}
+
 	if err != nil || len(raw) == 0 {
 		return nil, edge.ErrCorrupt
 	}
+
 	if raw[0] == ValueLarge {
 		return CheckCRC(UnkeyCRC(0, key, GetValue(LookupBucket(root, BucketCatalogLarge, key), KeyValue)))
 	}
+
 	return raw[1:], nil
 }
 
@@ -43,16 +46,19 @@ func PutCatalogValue(tx *bbolt.Tx, key, value []byte) error {
 	if err != nil {
 		return err
 	}
+
 	for _, b := range []*bbolt.Bucket{tx.Bucket(BucketCatalog), mirror} {
 		if value == nil {
 			err = DeleteKey(b, key)
 		} else {
 			err = PutKeyed(b, 0, key, value)
 		}
+
 		if err != nil {
 			return err
 		}
 	}
+
 	return nil
 }
 

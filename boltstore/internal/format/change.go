@@ -63,6 +63,7 @@ func AppendChange(b []byte, kind byte, topic, incarnation uint64, body func(b []
 	at := len(b)
 	b = body(append(b, 0, 0, 0, 0))
 	binary.LittleEndian.PutUint32(b[at:], uint32(len(b)-at-4))
+
 	return b
 }
 
@@ -74,8 +75,10 @@ func parseChange(data []byte, at int) (c Change, ok bool) {
 	if d.Failed() {
 		return c, false
 	}
+
 	c.Offset = int64(len(data) - len(d.Rest))
 	c.Body = d.Take(int(binary.LittleEndian.Uint32(n) & math.MaxInt32))
+
 	return c, !d.Failed()
 }
 
@@ -85,13 +88,16 @@ func EachChange(payload []byte, visit func(Change)) error {
 		if at > len(payload) {
 			return edge.ErrCorrupt
 		}
+
 		c, ok := parseChange(payload, at)
 		if !ok {
 			return edge.ErrCorrupt
 		}
+
 		visit(c)
 		at = int(c.Offset) + len(c.Body)
 	}
+
 	return nil
 }
 
@@ -105,9 +111,11 @@ func AppendBlockPrefix(b []byte, first edge.Position, n int, flags func(i int) b
 			for j := range n {
 				b = append(b, flags(j))
 			}
+
 			return b
 		}
 	}
+
 	return append(b, flags(0))
 }
 
@@ -120,10 +128,13 @@ func (c Change) Block() (b Block, flags []byte, err error) {
 	if !d.Failed() && flags[0] == mixedFlags {
 		flags = d.bytes()
 	}
+
 	if d.Failed() || len(flags) == 0 {
 		return Block{}, nil, edge.ErrCorrupt
 	}
+
 	b, err = OpenBlock(first.Ledger, first.Entry, BytesValue(d.Rest))
+
 	return b, flags, err
 }
 
@@ -147,6 +158,7 @@ func AppendCursorChange(b []byte, name string, state []byte) []byte {
 	if state != nil {
 		b = varint.AppendBytes(b, state)
 	}
+
 	return b
 }
 
@@ -157,6 +169,7 @@ func (c Change) Cursor() (name string, state []byte, ok bool) {
 	if c.Kind == ChangeCursor {
 		state = bytes.Clone(d.bytes())
 	}
+
 	return name, state, !d.Failed()
 }
 
@@ -165,6 +178,7 @@ func AppendProducers(b []byte, names []string) []byte {
 	for _, name := range names {
 		b = varint.AppendBytes(b, name)
 	}
+
 	return b
 }
 
@@ -173,6 +187,7 @@ func (c Change) Producers() (names []string) {
 	for d := newDecoder(c.Body); len(d.Rest) > 0; {
 		names = append(names, string(d.bytes()))
 	}
+
 	return names
 }
 
@@ -185,8 +200,10 @@ func AppendTopicHeader(b []byte, name edge.TopicName, open *LedgerMeta, marks []
 		if len(b) > limit {
 			break
 		}
+
 		b = appendPosition(varint.AppendBytes(b, m.Name), m.MarkDelete)
 	}
+
 	return b
 }
 
@@ -198,5 +215,6 @@ func (c Change) TopicHeader() (name edge.TopicName, open LedgerMeta, marks []Cur
 	for len(d.Rest) > 0 {
 		marks = append(marks, CursorMark{Name: string(d.bytes()), MarkDelete: d.position()})
 	}
+
 	return name, open, marks, !d.Failed()
 }

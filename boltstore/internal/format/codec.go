@@ -29,6 +29,7 @@ func CheckCRC(b []byte) ([]byte, error) {
 	if n < 0 || binary.LittleEndian.Uint32(b[n:]) != crc32.Checksum(b[:n], castagnoli) {
 		return nil, edge.ErrCorrupt
 	}
+
 	return b[:n], nil
 }
 
@@ -40,6 +41,7 @@ func KeyCRC(topic uint64, key, value []byte) []byte {
 	at := b[len(b)-4:]
 	binary.LittleEndian.PutUint32(at,
 		binary.LittleEndian.Uint32(at)^crc32.Checksum(append(NumberKey(topic), key...), castagnoli))
+
 	return b
 }
 
@@ -55,12 +57,14 @@ func TopicOfKeyed(key, v []byte) uint64 {
 	if n < 0 {
 		return 0
 	}
+
 	sum := binary.LittleEndian.Uint32(v[n:]) ^ crc32.Checksum(v[:n], castagnoli)
 	zero := make([]byte, 4)
 	topic := bits.ReverseBytes32(undoCRC(undoCRC(sum, key), zero) ^ crc32.Checksum(zero, castagnoli))
 	if topic < 1<<20 {
 		return uint64(topic)
 	}
+
 	return 0
 }
 
@@ -70,6 +74,7 @@ func UnkeyCRC(topic uint64, key, v []byte) []byte {
 	if len(v) < 4 {
 		return v
 	}
+
 	return KeyCRC(topic, key, v)
 }
 
@@ -86,5 +91,6 @@ func (d *decoder) err() error {
 	if !d.Done() {
 		return edge.ErrCorrupt
 	}
+
 	return nil
 }

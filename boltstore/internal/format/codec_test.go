@@ -19,6 +19,7 @@ func drawEntryMeta(t *rapid.T) edge.EntryMetadata {
 		if rapid.Bool().Draw(t, name) {
 			return raw.Draw(t, name)
 		}
+
 		return nil
 	}
 	n := rapid.Int64()
@@ -39,12 +40,14 @@ func drawEntryMeta(t *rapid.T) edge.EntryMetadata {
 			Total: rapid.Int32Min(1).Draw(t, "of"),
 		}
 	}
+
 	if rapid.Bool().Draw(t, "copy") {
 		meta.Source = &edge.SourcePosition{
 			Position: edge.Position{Ledger: n.Draw(t, "ledger"), Entry: n.Draw(t, "entry")},
 			Index:    rapid.Uint64().Draw(t, "index"),
 		}
 	}
+
 	return meta
 }
 
@@ -56,6 +59,7 @@ func TestEntryMetaRoundTrip(t *testing.T) {
 		if err := decodeEntryMeta(&got, b); err != nil || !reflect.DeepEqual(got, meta) {
 			t.Fatalf("%+v\ndecoded as %+v, %v", meta, got, err)
 		}
+
 		if again := appendEntryMeta(nil, &got); !bytes.Equal(again, b) {
 			t.Fatalf("re-encoded as %x, want %x", again, b)
 		}
@@ -84,13 +88,16 @@ func TestCursorPagesAreStable(t *testing.T) {
 		s.IndividuallyAcked = append(s.IndividuallyAcked,
 			edge.EntryRange{Ledger: 7, First: 10 + i*3, Last: 10 + i*3 + i%2})
 	}
+
 	before := map[string]string{}
 	for _, p := range encodePages(&s, cursorLists) {
 		before[string(p.key)] = string(p.value)
 	}
+
 	if len(before) < 4 {
 		t.Fatalf("got %d pages, want at least 4", len(before))
 	}
+
 	s.IndividuallyAcked = append(append([]edge.EntryRange(nil), s.IndividuallyAcked[:30_000]...),
 		s.IndividuallyAcked[30_002:]...)
 	changed := 0
@@ -99,6 +106,7 @@ func TestCursorPagesAreStable(t *testing.T) {
 			changed++
 		}
 	}
+
 	if changed == 0 || changed > 2 {
 		t.Fatalf("removing two ranges changed %d of %d pages, want 1 or 2", changed, len(before))
 	}
@@ -112,7 +120,9 @@ var decoders = map[string]func(b []byte) error{
 		if err := decodeEntryMeta(&f, b); err != nil {
 			return err
 		}
+
 		err := decodeEntryMeta(&g, appendEntryMeta(nil, &f))
+
 		return mustEqual(f, g, err)
 	},
 	"cursor": func(b []byte) error {
@@ -120,11 +130,14 @@ var decoders = map[string]func(b []byte) error{
 		if err != nil {
 			return err
 		}
+
 		v, fits := EncodeCursor(&s)
 		if !fits {
 			return nil
 		}
+
 		u, err := DecodeCursor(v)
+
 		return mustEqual(s, u, err)
 	},
 	"head": func(b []byte) error {
@@ -143,6 +156,7 @@ func mustEqual(a, b any, err error) error {
 	if err != nil || !reflect.DeepEqual(a, b) {
 		panic(fmt.Sprintf("%+v decoded as %+v, %v", a, b, err))
 	}
+
 	return nil
 }
 
@@ -150,9 +164,11 @@ func decodePage(b []byte) error {
 	if len(b) == 0 {
 		return edge.ErrCorrupt
 	}
+
 	s := edge.CursorState{}
 	d := newDecoder(b[1:])
 	d.items(b[0], &s)
+
 	return d.err()
 }
 
@@ -162,30 +178,35 @@ func walkBlock(b []byte) error {
 	if len(b) < 2 {
 		return edge.ErrCorrupt
 	}
+
 	blk.Count = 1 + int(b[0])
 	offsets := min((blk.Count-1)/blockStride*offsetSize, len(b)-1)
 	if offsets < (blk.Count-1)/blockStride*offsetSize {
 		_, err := OpenBlock(1, 5, BytesValue(b))
 		return err
 	}
+
 	blk.offsets = b[1 : 1+offsets]
 	v := append(make([]byte, blk.framesOffset()), b[1+offsets:]...)
 	blk.Value = BytesValue(v)
-	blk.length = len(v)-blk.framesOffset()
+	blk.length = len(v) - blk.framesOffset()
 	for frames := blk.FramesFrom(5 + int64(b[1])%int64(blk.Count)); frames.More(); {
 		before := frames.next
 		f, ok := frames.ReadFrame()
 		if !ok && frames.next == before { // the search has found the entry at another offset
 			f, ok = frames.ReadFrame()
 		}
+
 		if ok {
 			f.crc = PositionCRC(1, f.Entry, f.Body)
 			_, _ = blk.Decode(f)
 		}
+
 		if frames.next <= before {
 			panic("ReadFrame made no progress")
 		}
 	}
+
 	return nil
 }
 

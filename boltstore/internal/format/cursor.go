@@ -50,6 +50,7 @@ func appendCursorHeader(b []byte, s *edge.CursorState) []byte {
 	for _, k := range slices.Sorted(maps.Keys(s.Properties)) {
 		b = varint.AppendBytes(varint.AppendBytes(b, k), s.Properties[k])
 	}
+
 	return varint.AppendBytes(b, s.Attachment)
 }
 
@@ -62,6 +63,7 @@ func (d *decoder) cursorHeader(s *edge.CursorState) {
 			s.Properties[k] = string(d.bytes())
 		}
 	}
+
 	if attachment := d.bytes(); len(attachment) > 0 {
 		s.Attachment = slices.Clone(attachment)
 	}
@@ -81,6 +83,7 @@ func appendPositionDelta(b []byte, from, to edge.Position) []byte {
 	if to.Ledger != from.Ledger {
 		from.Entry = 0
 	}
+
 	return binary.AppendVarint(b, to.Entry-from.Entry)
 }
 
@@ -89,7 +92,9 @@ func (d *decoder) positionDelta(from edge.Position) edge.Position {
 	if to.Ledger == from.Ledger {
 		to.Entry = from.Entry
 	}
+
 	to.Entry += d.Int()
+
 	return to
 }
 
@@ -115,9 +120,11 @@ func itemsOf(s *edge.CursorState, kind byte) cursorItems {
 				for _, w := range s.AckSets[i].Words {
 					b = binary.LittleEndian.AppendUint64(b, w)
 				}
+
 				return b
 			}}
 	}
+
 	return cursorItems{len(s.RedeliveryCounts),
 		func(i int) edge.Position { return s.RedeliveryCounts[i].Position },
 		func(b []byte, i int) []byte { return binary.AppendUvarint(b, uint64(s.RedeliveryCounts[i].Count)) }}
@@ -137,8 +144,10 @@ func appendLists(b []byte, s *edge.CursorState, kinds []byte, limit int) (_ []by
 		if len(b)+c.n*minItem > limit {
 			return b, false
 		}
+
 		b = c.appendItems(b, 0, c.n)
 	}
+
 	return b, len(b) <= limit
 }
 
@@ -151,6 +160,7 @@ func (c *cursorItems) appendItems(b []byte, from, to int) []byte {
 		b = c.put(appendPositionDelta(b, last, p), i)
 		last = p
 	}
+
 	return b
 }
 
@@ -181,6 +191,7 @@ func (d *decoder) items(kind byte, s *edge.CursorState) {
 		case listRedeliveries:
 			s.RedeliveryCounts = append(s.RedeliveryCounts, edge.RedeliveryCount{Position: p, Count: uint32(d.Uint())})
 		}
+
 		if d.Failed() {
 			return
 		}
@@ -192,6 +203,7 @@ func (d *decoder) words() []uint64 {
 	for i := range words {
 		words[i] = d.Fixed64()
 	}
+
 	return words
 }
 
@@ -204,9 +216,11 @@ func EncodeCursor(s *edge.CursorState) (value []byte, fits bool) {
 	if fits {
 		b, fits = appendLists(b, s, []byte{listDelivered}, len(b)+maxJournalDelivered)
 	}
+
 	if !fits {
 		return nil, false
 	}
+
 	return AppendCRC(b), true
 }
 
@@ -217,14 +231,18 @@ func DecodeCursor(v []byte) (edge.CursorState, error) {
 	if err != nil || len(b) == 0 || b[0] != cursorInlineKind {
 		return s, fmt.Errorf("cursor: %w", edge.ErrCorrupt)
 	}
+
 	d := newDecoder(b[1:])
 	d.cursorHeader(&s)
+
 	for _, kind := range []byte{listAcked, listAckSets, listRedeliveries, listDelivered} {
 		d.items(kind, &s)
 	}
+
 	if err := d.err(); err != nil {
 		return edge.CursorState{}, fmt.Errorf("cursor: %w", err)
 	}
+
 	return s, nil
 }
 
@@ -249,6 +267,7 @@ func encodePages(s *edge.CursorState, kinds []byte) (pages []cursorPage) {
 					break
 				}
 			}
+
 			p := c.at(from)
 			key := binary.BigEndian.AppendUint64([]byte{kind}, uint64(p.Ledger))
 			key = binary.BigEndian.AppendUint64(key, uint64(p.Entry))
@@ -256,6 +275,7 @@ func encodePages(s *edge.CursorState, kinds []byte) (pages []cursorPage) {
 			from = to
 		}
 	}
+
 	return pages
 }
 
@@ -282,8 +302,10 @@ func encodePart(head []byte, s *edge.CursorState, kinds []byte) cursorPart {
 	if b, fits := appendLists(append([]byte{cursorInlineKind}, head...), s, kinds, MaxInlineCursor); fits {
 		return cursorPart{value: AppendCRC(b)}
 	}
+
 	pages := encodePages(s, kinds)
 	b := binary.AppendUvarint(append([]byte{cursorPagedKind}, head...), uint64(len(pages)))
+
 	return cursorPart{AppendCRC(binary.LittleEndian.AppendUint64(b, sumPages(pages))), pages}
 }
 
@@ -292,6 +314,7 @@ func (p cursorPart) fingerprint() uint64 {
 	if len(p.value) < 4 {
 		return 0
 	}
+
 	return 1 + uint64(binary.LittleEndian.Uint32(p.value[len(p.value)-4:]))
 }
 
@@ -299,6 +322,7 @@ func sumPages(pages []cursorPage) (sum uint64) {
 	for _, p := range pages {
 		sum += uint64(binary.LittleEndian.Uint32(p.value[len(p.value)-4:]))
 	}
+
 	return sum
 }
 
@@ -308,28 +332,34 @@ func (p cursorPart) decode(s *edge.CursorState, kinds []byte, readHead func(*dec
 	if err != nil || len(b) == 0 || !slices.Contains([]byte{cursorInlineKind, cursorPagedKind}, b[0]) {
 		return edge.ErrCorrupt
 	}
+
 	d := newDecoder(b[1:])
 	readHead(&d)
 	if b[0] == cursorInlineKind {
 		for _, kind := range kinds {
 			d.items(kind, s)
 		}
+
 		return d.err()
 	}
+
 	if n, sum := d.Uint(), d.Fixed64(); d.err() != nil || n != uint64(len(p.pages)) || sum != sumPages(p.pages) {
 		return edge.ErrCorrupt
 	}
+
 	for _, page := range p.pages {
 		v, err := CheckCRC(page.value)
 		if err != nil || len(page.key) == 0 || !slices.Contains(kinds, page.key[0]) {
 			return edge.ErrCorrupt
 		}
+
 		d := newDecoder(v)
 		d.items(page.key[0], s)
 		if d.err() != nil {
 			return edge.ErrCorrupt
 		}
 	}
+
 	return nil
 }
 
@@ -344,6 +374,7 @@ func cursorKey(name string) []byte {
 	if name == "" || name[0] == 0 {
 		name = "\x00" + name
 	}
+
 	return []byte(name)
 }
 
@@ -354,10 +385,12 @@ func PutCursor(b *bbolt.Bucket, topic uint64, name string, s *edge.CursorState) 
 	if len(s.Delivered)+len(s.AckSets)+len(s.RedeliveryCounts) > 0 {
 		pending = encodePart(nil, s, pendingLists)
 	}
+
 	cursor := encodePart(binary.AppendUvarint(appendCursorHeader(nil, s), pending.fingerprint()), s, cursorLists)
 	if err := putPart(b, topic, BucketPending, cursorKey(name), pending); err != nil {
 		return err
 	}
+
 	return putPart(b, topic, BucketCursors, cursorKey(name), cursor)
 }
 
@@ -373,18 +406,23 @@ func putPart(b *bbolt.Bucket, topic uint64, bucket, key []byte, p cursorPart) er
 	if err != nil {
 		return err
 	}
+
 	if p.pages == nil {
 		if err := DeleteKey(b, key); err != nil || p.value == nil {
 			return err
 		}
+
 		return PutValue(b, key, KeyCRC(topic, slices.Concat(bucket, key), p.value))
 	}
+
 	if b, err = EnsureBucket(b, key); err != nil {
 		return err
 	}
+
 	if err := putPages(b, p.pages); err != nil {
 		return err
 	}
+
 	return PutValue(b, keyHead, KeyCRC(topic, slices.Concat(bucket, key), p.value))
 }
 
@@ -395,24 +433,29 @@ func putPages(b *bbolt.Bucket, pages []cursorPage) error {
 	if err := b.ForEachBucket(func(k []byte) error { obsolete[string(k)] = true; return nil }); err != nil {
 		return err
 	}
+
 	for _, p := range pages {
 		delete(obsolete, string(p.key))
 		if bytes.Equal(GetValue(b.Bucket(p.key), KeyValue), p.value) {
 			continue
 		}
+
 		page, err := EnsureBucket(b, p.key)
 		if err != nil {
 			return err
 		}
+
 		if err := PutValue(page, KeyValue, p.value); err != nil {
 			return err
 		}
 	}
+
 	for key := range obsolete {
 		if err := b.DeleteBucket([]byte(key)); err != nil {
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -429,7 +472,9 @@ func readPart[B BucketReader[B]](b B, topic uint64, bucket, key []byte) (p curso
 			}
 		})
 	}
+
 	p.value = UnkeyCRC(topic, slices.Concat(bucket, key), p.value)
+
 	return p
 }
 
@@ -451,14 +496,17 @@ func readCursor[B BucketReader[B]](b B, topic uint64, key []byte) (s edge.Cursor
 	if err != nil {
 		return edge.CursorState{}, fmt.Errorf("cursor: %w", err)
 	}
+
 	if fingerprint == 0 {
 		return s, nil
 	}
+
 	whole := s
 	pending := readPart(b, topic, BucketPending, key)
 	if pending.fingerprint() != fingerprint || pending.decode(&whole, pendingLists, func(*decoder) {}) != nil {
 		return s, ErrPendingLost
 	}
+
 	return whole, nil
 }
 
@@ -473,6 +521,7 @@ func EachNewestCursor[B BucketReader[B]](
 			visit(name, c, err)
 		}
 	}
+
 	return EachCursor(b, topic, func(name string, c edge.CursorState, err error) {
 		if _, ok := newer[name]; !ok {
 			visit(name, c, err)
@@ -506,5 +555,6 @@ func BacklogOf(marks []CursorMark) edge.Backlog {
 	for i := range marks {
 		held.Add(marks[i].MarkDelete, marks[i].End)
 	}
+
 	return held
 }

@@ -44,6 +44,7 @@ func appendEntryMeta(b []byte, meta *edge.EntryMetadata) []byte {
 	b = binary.AppendVarint(b, meta.ReceiveTime-meta.PublishTime)
 	b = binary.AppendVarint(b, meta.ReceiveMono)
 	b = binary.LittleEndian.AppendUint64(b, meta.Boot)
+
 	return appendTagged(b, meta)
 }
 
@@ -57,6 +58,7 @@ func bit(set bool, mask uint64) uint64 {
 	if set {
 		return mask
 	}
+
 	return 0
 }
 
@@ -67,29 +69,37 @@ func appendTagged(b []byte, meta *edge.EntryMetadata) []byte {
 		v = binary.AppendVarint(v, int64(meta.Chunk.Total))
 		b = appendTag(b, tagChunk, append(v, meta.Chunk.UUID...))
 	}
+
 	if meta.Marker != 0 {
 		b = appendTag(b, tagMarker, binary.AppendVarint(field[:0], int64(meta.Marker)))
 	}
+
 	if meta.InTxn || meta.Txn != (edge.TxnID{}) {
 		v := binary.LittleEndian.AppendUint64(field[:0], meta.Txn.Most)
 		b = appendTag(b, tagTxn, binary.LittleEndian.AppendUint64(v, meta.Txn.Least))
 	}
+
 	if meta.DeliverAt != 0 {
 		b = appendTag(b, tagDeliverAt, binary.AppendVarint(field[:0], meta.DeliverAt))
 	}
+
 	if meta.Schema != nil {
 		b = appendTag(b, tagSchema, meta.Schema)
 	}
+
 	if meta.Source != nil {
 		v := appendPosition(field[:0], meta.Source.Position)
 		b = appendTag(b, tagSource, binary.AppendUvarint(v, meta.Source.Index))
 	}
+
 	if len(meta.Annotation) > 0 {
 		b = appendTag(b, tagAnnotation, meta.Annotation)
 	}
+
 	if meta.Run != 0 {
 		b = appendTag(b, tagRun, binary.LittleEndian.AppendUint64(field[:0], meta.Run))
 	}
+
 	return b
 }
 
@@ -118,12 +128,15 @@ func decodeEntryMeta(meta *edge.EntryMetadata, b []byte) error {
 	for len(d.Rest) > 0 {
 		d.tagged(meta)
 	}
+
 	if meta.Messages < 1 {
 		d.Fail()
 	}
+
 	if err := d.err(); err != nil {
 		return fmt.Errorf("entry metadata: %w", err)
 	}
+
 	return nil
 }
 
@@ -134,6 +147,7 @@ func (d *decoder) tagged(meta *edge.EntryMetadata) {
 	if d.Failed() {
 		return
 	}
+
 	switch tag {
 	case tagChunk:
 		meta.Chunk.ID = int32(v.Int())
@@ -155,6 +169,7 @@ func (d *decoder) tagged(meta *edge.EntryMetadata) {
 	case tagRun:
 		meta.Run = v.Fixed64()
 	}
+
 	if v.Failed() {
 		d.Fail()
 	}

@@ -30,6 +30,7 @@ func CheckVersion(v int64) error {
 	if v >= oldestVersion && v <= Version {
 		return nil
 	}
+
 	return fmt.Errorf("%w: found format %d, but this build has format %d", ErrFormat, v, Version)
 }
 
@@ -119,6 +120,7 @@ func ParseNumberKey(key []byte) (uint64, bool) {
 	if len(key) != 8 {
 		return 0, false
 	}
+
 	return binary.BigEndian.Uint64(key), true
 }
 
@@ -139,6 +141,7 @@ func LookupBucket[B BucketReader[B]](b B, path ...[]byte) B {
 			b = b.Bucket(key)
 		}
 	}
+
 	return b
 }
 
@@ -148,6 +151,7 @@ func GetValue[B BucketReader[B]](b B, key []byte) []byte {
 	if b == none {
 		return nil
 	}
+
 	return b.Get(key)
 }
 
@@ -157,6 +161,7 @@ func ForEach[B BucketReader[B]](b B, fn func(k, v []byte)) error {
 	if b == none {
 		return nil
 	}
+
 	return b.ForEach(func(k, v []byte) error {
 		fn(k, v)
 		return nil
@@ -181,11 +186,14 @@ func EnsureBucket(b *bbolt.Bucket, path ...[]byte) (*bbolt.Bucket, error) {
 				next, err = b.CreateBucket(key)
 			}
 		}
+
 		if err != nil {
 			return nil, err
 		}
+
 		b = next
 	}
+
 	return b, nil
 }
 
@@ -197,6 +205,7 @@ func PutValue(b *bbolt.Bucket, key, value []byte) error {
 			err = b.Put(key, value)
 		}
 	}
+
 	return err
 }
 
@@ -208,6 +217,7 @@ func DeleteKey(b *bbolt.Bucket, key []byte) error {
 	case b.Bucket(key) != nil:
 		return b.DeleteBucket(key)
 	}
+
 	return b.Delete(key)
 }
 
@@ -219,6 +229,7 @@ func MakeTopicBucket(tx *bbolt.Tx, n uint64) (*bbolt.Bucket, error) {
 			_, err = EnsureBucket(b, key)
 		}
 	}
+
 	return b, err
 }
 
@@ -230,6 +241,7 @@ func UnshareTopics(tx *bbolt.Tx) error {
 	if b == nil {
 		return fmt.Errorf("no topics bucket: %w", edge.ErrCorrupt)
 	}
+
 	return b.SetSequence(uint64(tx.ID()))
 }
 
@@ -258,7 +270,9 @@ func ParseFileName(name string) (number uint64, aside, ok bool) {
 	if !hasPrefix || !hasSuffix {
 		return 0, false, false
 	}
+
 	digits, _, aside = strings.Cut(digits, SetAsideMark)
 	n, err := strconv.ParseUint(digits, 10, 63)
+
 	return n, aside, err == nil && n > 0
 }

@@ -13,6 +13,7 @@ func TestEveryEarlierFormatIsSupportedAndHasAStoredDirectory(t *testing.T) {
 		if err := CheckVersion(v); err != nil {
 			t.Error(err)
 		}
+
 		pattern := fmt.Sprintf("../../../scripts/e2e/upgrade/testdata/format%d-*.tar.gz", v)
 		if found, _ := filepath.Glob(pattern); len(found) == 0 {
 			t.Errorf("format %d has no stored directory; run scripts/e2e/upgrade/run record with its last commit", v)

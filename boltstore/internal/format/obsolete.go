@@ -31,6 +31,7 @@ func CheckObsolete[B BucketReader[B]](root B) error {
 			if !bytes.HasPrefix(cursor, []byte("wayside.uplink.")) {
 				return
 			}
+
 			state, _ := readCursor(topic, number, cursor)
 			if bytes.HasPrefix(state.Attachment, []byte{sendPlanVersion}) {
 				found = "the position of a route"
@@ -41,5 +42,6 @@ func CheckObsolete[B BucketReader[B]](root B) error {
 	if found == "" {
 		return nil
 	}
+
 	return fmt.Errorf("%w: found %s in format 6 or older", ErrFormat, found)
 }

@@ -30,6 +30,7 @@ func (p *ProducerState) Encode() []byte {
 	b = binary.AppendVarint(b, p.Highest)
 	b = binary.AppendVarint(b, p.LastUsed)
 	b = varint.AppendBytes(b, p.ChunkUUID)
+
 	return AppendCRC(binary.AppendVarint(b, int64(p.ChunkID)))
 }
 
@@ -39,6 +40,7 @@ func DecodeProducer(v []byte) (ProducerState, error) {
 	if err != nil || len(b) == 0 {
 		return ProducerState{}, fmt.Errorf("producer state: %w", edge.ErrCorrupt)
 	}
+
 	d := newDecoder(b[1:])
 	p := ProducerState{}
 	p.Generated = b[0]&producerGenerated != 0
@@ -46,6 +48,7 @@ func DecodeProducer(v []byte) (ProducerState, error) {
 	p.LastUsed = d.Int()
 	p.ChunkUUID = string(d.bytes())
 	p.ChunkID = int32(d.Int())
+
 	return p, d.err()
 }
 
@@ -72,5 +75,6 @@ func ProducersToEvict(all []NamedProducer) []NamedProducer {
 			cmp.Compare(bit(b.Generated, 1), bit(a.Generated, 1)), cmp.Compare(a.LastUsed, b.LastUsed),
 			strings.Compare(a.Name, b.Name))
 	})
+
 	return all[:min(len(all), len(all)-edge.MaxSequences+evictionBatch)]
 }

@@ -33,8 +33,10 @@ func decodeVolume(number uint64, value []byte) (VolumeMeta, error) {
 	if err != nil {
 		return VolumeMeta{}, fmt.Errorf("volume %d: %w", number, err)
 	}
+
 	d := newDecoder(b)
 	v := VolumeMeta{Number: number, Ledgers: d.Int(), Bytes: d.Int(), Name: string(d.bytes())}
+
 	return v, d.err()
 }
 
@@ -57,8 +59,10 @@ func DecodeNumber(v []byte) (int64, error) {
 	if err != nil {
 		return 0, err
 	}
+
 	d := newDecoder(b)
 	n := d.Int()
+
 	return n, d.err()
 }
 
@@ -68,6 +72,7 @@ func getNumber[B BucketReader[B]](b B, key []byte) int64 {
 	if err != nil {
 		return 0
 	}
+
 	return n
 }
 
@@ -108,17 +113,21 @@ func ReadStoreMeta[B BucketReader[B]](b B) (StoreMeta, error) {
 		if !isVolume || !ok {
 			return
 		}
+
 		v, err := decodeVolume(n, value)
 		if err != nil {
 			v = VolumeMeta{Number: n, Ledgers: UnknownLedgers, Name: FileName(n)}
 			m.Corrupt = append(m.Corrupt, n)
 		}
+
 		if named, _, ok := ParseFileName(v.Name); ok && named != n { // the name has a checksum, the key has none
 			v.Number = named
 			v.Ledgers = UnknownLedgers
 			m.Misplaced[n] = named
 		}
+
 		m.Volumes[v.Number] = &v
 	})
+
 	return m, err
 }

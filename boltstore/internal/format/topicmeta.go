@@ -82,6 +82,7 @@ func (lm *LedgerMeta) TotalsAfter() Totals {
 // Next returns the metadata of an empty ledger that follows lm.
 func (lm *LedgerMeta) Next(id, created int64) LedgerMeta {
 	b := lm.TotalsAfter()
+
 	return LedgerMeta{
 		Info: edge.LedgerInfo{
 			Ledger: id, Last: -1, Created: created,
@@ -108,12 +109,15 @@ func (m *TopicMeta) Encode(name edge.TopicName) []byte {
 	} {
 		b = binary.AppendVarint(b, v)
 	}
+
 	if len(m.Kept) > 0 || m.Skipped != (Totals{}) {
 		b = appendTotals(b, m.Skipped)
 	}
+
 	for _, s := range m.Kept {
 		b = appendPosition(appendPosition(b, s.After), s.UpTo)
 	}
+
 	return AppendCRC(b)
 }
 
@@ -123,6 +127,7 @@ func DecodeTopicMeta(v []byte) (edge.TopicName, TopicMeta, error) {
 	if err != nil || len(b) == 0 || b[0] != topicMetaVersion {
 		return edge.TopicName{}, TopicMeta{}, fmt.Errorf("topic metadata: %w", edge.ErrCorrupt)
 	}
+
 	d := newDecoder(b[1:])
 	name := d.topicName()
 	m := TopicMeta{Incarnation: d.Fixed64(), Open: d.ledgerMeta()}
@@ -139,12 +144,15 @@ func DecodeTopicMeta(v []byte) (edge.TopicName, TopicMeta, error) {
 	if len(d.Rest) > 0 {
 		m.Skipped = d.totals()
 	}
+
 	for len(d.Rest) > 0 && !d.Failed() {
 		m.Add(d.position(), d.position())
 	}
+
 	if err := d.err(); err != nil {
 		return edge.TopicName{}, TopicMeta{}, fmt.Errorf("topic metadata: %w", err)
 	}
+
 	return name, m, nil
 }
 
@@ -152,6 +160,7 @@ func appendTopicName(b []byte, name edge.TopicName) []byte {
 	for _, part := range []string{name.Domain, name.Tenant, name.Namespace, name.Local} {
 		b = varint.AppendBytes(b, part)
 	}
+
 	return b
 }
 
@@ -168,6 +177,7 @@ func appendLedgerMeta(b []byte, lm *LedgerMeta) []byte {
 	} {
 		b = binary.AppendVarint(b, v)
 	}
+
 	return b
 }
 
@@ -178,6 +188,7 @@ func (d *decoder) ledgerMeta() LedgerMeta {
 		Messages: d.Int(), Bytes: d.Int(), Created: d.Int(), LastTime: d.Int(),
 	}}
 	lm.Location = Location{MaxPublishTime: d.Int(), File: uint64(d.Int())}
+
 	return lm
 }
 
@@ -187,6 +198,7 @@ func (lm *LedgerMeta) encode() []byte {
 	if lm.Skipped != (Totals{}) {
 		b = appendTotals(b, lm.Skipped)
 	}
+
 	return AppendCRC(b)
 }
 
@@ -195,14 +207,17 @@ func decodeLedgerMeta(v []byte) (LedgerMeta, error) {
 	if err != nil {
 		return LedgerMeta{}, fmt.Errorf("ledger metadata: %w", err)
 	}
+
 	d := newDecoder(b)
 	lm := d.ledgerMeta()
 	if len(d.Rest) > 0 {
 		lm.Skipped = d.totals()
 	}
+
 	if err := d.err(); err != nil {
 		return LedgerMeta{}, fmt.Errorf("ledger metadata: %w", err)
 	}
+
 	return lm, nil
 }
 
@@ -213,12 +228,14 @@ func ReadLedgers[B BucketReader[B]](b B, topic uint64) (list []LedgerMeta, corru
 		if _, ok := ParseNumberKey(k); !ok {
 			return
 		}
+
 		if lm, err := decodeLedgerMeta(UnkeyCRC(topic, k, v)); err == nil {
 			list = append(list, lm)
 		} else {
 			corrupt++
 		}
 	})
+
 	return list, corrupt, err
 }
 
@@ -228,6 +245,7 @@ func PutLedger(b *bbolt.Bucket, topic uint64, lm *LedgerMeta) error {
 	if err != nil {
 		return err
 	}
+
 	return PutKeyed(ledgers, topic, LedgerKey(lm.Info.Ledger), lm.encode())
 }
 
@@ -240,6 +258,7 @@ func (m *TopicMeta) End() edge.Position {
 	if m.Open.Info.Entries() > 0 || m.ClosedLedgers == 0 {
 		return m.Open.Info.End()
 	}
+
 	return m.LastClosed
 }
 
@@ -249,11 +268,14 @@ func PutTopicMeta(tx *bbolt.Tx, n uint64, value []byte) error {
 	if topic == nil {
 		return fmt.Errorf("topic %d has no bucket: %w", n, edge.ErrCorrupt)
 	}
+
 	if err := PutKeyed(topic, n, KeyTopicMeta, value); err != nil {
 		return err
 	}
+
 	b := tx.Bucket(BucketTopicMeta)
 	b.FillPercent = topicMetaFill
+
 	return PutValue(b, NumberKey(n), value)
 }
 
@@ -266,6 +288,7 @@ func ReadTopicMetaCopy(b *bbolt.Bucket, n uint64) (edge.TopicName, TopicMeta, er
 	if b == nil {
 		return edge.TopicName{}, TopicMeta{}, edge.ErrCorrupt
 	}
+
 	return DecodeTopicMeta(UnkeyCRC(n, KeyTopicMeta, b.Get(KeyTopicMeta)))
 }
 
@@ -286,6 +309,7 @@ func ReadProperties[B BucketReader[B]](b B, topic uint64) ([]byte, error) {
 	if !found {
 		return nil, err
 	}
+
 	return CheckCRC(UnkeyCRC(topic, KeyValue, value))
 }
 
@@ -299,7 +323,9 @@ func GetAmount(b *bbolt.Bucket, topic uint64, key []byte) Amount {
 	if err != nil {
 		return Amount{}
 	}
+
 	d := newDecoder(v)
+
 	return Amount{d.Int(), d.Int()}
 }
 
@@ -309,6 +335,7 @@ func PutAmount(b *bbolt.Bucket, topic uint64, key []byte, a Amount) error {
 	if err != nil {
 		return err
 	}
+
 	return PutKeyed(ledgers, topic, key,
 		AppendCRC(binary.AppendVarint(binary.AppendVarint(nil, a.Entries), a.Messages)))
 }
@@ -325,5 +352,6 @@ func AddReclaimed(b *bbolt.Bucket, topic uint64, id int64, more Amount) error {
 	if more == (Amount{}) {
 		return nil
 	}
+
 	return PutAmount(b, topic, ReclaimedKey(id), GetAmount(b, topic, ReclaimedKey(id)).Plus(more))
 }

@@ -21,6 +21,7 @@ func NewLiveSet(states []edge.CursorState) *LiveSet {
 	if len(states) > maxCursors {
 		return &LiveSet{}
 	}
+
 	return &LiveSet{states}
 }
 
@@ -32,6 +33,7 @@ func (ls *LiveSet) IsDead(blk *format.Block) bool {
 			return false
 		}
 	}
+
 	return len(ls.States) > 0
 }
 
@@ -40,9 +42,11 @@ func isAcked(s *edge.CursorState, ledger, first, last int64) bool {
 	if !s.MarkDelete.Less(edge.Position{Ledger: ledger, Entry: last}) {
 		return true
 	}
+
 	if s.MarkDelete.Ledger == ledger {
 		first = max(first, s.MarkDelete.Entry+1)
 	}
+
 	i, _ := slices.BinarySearchFunc(s.IndividuallyAcked,
 		edge.Position{Ledger: ledger, Entry: first}, func(r edge.EntryRange, p edge.Position) int {
 			return edge.Position{Ledger: r.Ledger, Entry: r.Last}.Compare(p)
@@ -50,7 +54,9 @@ func isAcked(s *edge.CursorState, ledger, first, last int64) bool {
 	if i == len(s.IndividuallyAcked) {
 		return false
 	}
+
 	r := s.IndividuallyAcked[i]
+
 	return r.Ledger == ledger && r.First <= first && last <= r.Last
 }
 
@@ -59,9 +65,11 @@ func (ls *LiveSet) LiveEntries(info edge.LedgerInfo) (n int64) {
 	if len(ls.States) == 0 {
 		return info.Entries()
 	}
+
 	for i := range ls.States {
 		n += info.Entries() - ackedEntries(&ls.States[i], info)
 	}
+
 	return min(n, info.Entries())
 }
 
@@ -74,6 +82,7 @@ func ackedEntries(c *edge.CursorState, info edge.LedgerInfo) (n int64) {
 	case c.MarkDelete.Ledger == info.Ledger:
 		first = max(first, min(c.MarkDelete.Entry, info.Last)+1)
 	}
+
 	n = first - info.First
 	i, _ := slices.BinarySearchFunc(c.IndividuallyAcked, info.Ledger, func(r edge.EntryRange, id int64) int {
 		return cmp.Compare(r.Ledger, id)
@@ -81,5 +90,6 @@ func ackedEntries(c *edge.CursorState, info edge.LedgerInfo) (n int64) {
 	for ; i < len(c.IndividuallyAcked) && c.IndividuallyAcked[i].Ledger == info.Ledger; i++ {
 		n += max(0, min(c.IndividuallyAcked[i].Last, info.Last)-max(c.IndividuallyAcked[i].First, first)+1)
 	}
+
 	return n
 }

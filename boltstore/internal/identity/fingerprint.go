@@ -31,11 +31,13 @@ func fingerprintOf(f *os.File, deviceID string) dirFingerprint {
 	if deviceID != "" {
 		fp.device = max(crc32.ChecksumIEEE([]byte(deviceID)), 1)
 	}
+
 	var st unix.Statx_t
 	err := unix.Statx(int(f.Fd()), "", unix.AT_EMPTY_PATH, unix.STATX_BTIME, &st)
 	if err == nil && st.Mask&unix.STATX_BTIME != 0 {
 		fp.created = st.Btime.Sec*int64(time.Second) + int64(st.Btime.Nsec)
 	}
+
 	return fp
 }
 
@@ -63,5 +65,6 @@ func decodeFingerprint(b []byte) (fp dirFingerprint) {
 	if v, err := format.CheckCRC(b); err == nil {
 		fp = dirFingerprint{int64(binary.LittleEndian.Uint64(v)), binary.LittleEndian.Uint32(v[8:])}
 	}
+
 	return fp
 }

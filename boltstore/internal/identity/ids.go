@@ -50,13 +50,16 @@ func openWith(open vfs.OpenFunc, path, deviceID string, rr *vfs.ReadRetrier) (*A
 	if err != nil {
 		return nil, fmt.Errorf("open ID file: %w", err)
 	}
+
 	if err := vfs.SyncAndEvict(f, 0); err != nil { // a start skips its own write if it finds a killed process's
 		return nil, errors.Join(err, f.Close())
 	}
+
 	a := &Allocator{file: f, fingerprint: fingerprintOf(f, deviceID)}
 	if err := a.read(rr); err != nil {
 		return nil, errors.Join(err, f.Close())
 	}
+
 	a.fingerprint = a.fingerprint.withFallback(a.recorded)
 	if st, err := f.Stat(); err == nil && st.Size() == 0 { // allocate both slots before the disk can fill up
 		for slot := range int64(2) { // separately, or newer kernels cache and dirty both as one folio
@@ -65,6 +68,7 @@ func openWith(open vfs.OpenFunc, path, deviceID string, rr *vfs.ReadRetrier) (*A
 			}
 		}
 	}
+
 	return a, nil
 }
 
@@ -75,13 +79,16 @@ func (a *Allocator) read(rr *vfs.ReadRetrier) error {
 		if _, err := rr.ReadAt(a.file, b[:], slot*slotSize); err != nil {
 			continue
 		}
+
 		v, err := format.CheckCRC(b[:36])
 		if err != nil || binary.LittleEndian.Uint32(v) != idMagic {
 			continue
 		}
+
 		if err := format.CheckVersion(int64(binary.LittleEndian.Uint32(v[4:]))); err != nil {
 			return err
 		}
+
 		if writes := int64(binary.LittleEndian.Uint64(v[8:])); writes > a.writes {
 			a.writes = writes
 			a.version = int64(binary.LittleEndian.Uint32(v[4:]))
@@ -90,6 +97,7 @@ func (a *Allocator) read(rr *vfs.ReadRetrier) error {
 			a.recorded = decodeFingerprint(b[fingerprintOffset : fingerprintOffset+fingerprintSize])
 		}
 	}
+
 	return nil
 }
 
@@ -100,6 +108,7 @@ func encodeSlot(writes, end int64, main uint64) []byte {
 	b = binary.LittleEndian.AppendUint64(b, uint64(end))
 	page := make([]byte, slotSize)
 	copy(page, format.AppendCRC(binary.LittleEndian.AppendUint64(b, main)))
+
 	return page
 }
 
@@ -115,14 +124,17 @@ func (a *Allocator) Write(end int64, main uint64) error {
 	if _, err := a.file.WriteAt(page, (a.writes+1)%2*slotSize); err != nil {
 		return fmt.Errorf("write ID file: %w", err)
 	}
+
 	if err := syscall.Fdatasync(int(a.file.Fd())); err != nil {
 		return fmt.Errorf("sync ID file: %w", err)
 	}
+
 	a.writes++
 	a.LeaseEnd = end
 	a.MainFile = main
 	a.recorded = a.fingerprint
 	a.version = format.Version
+
 	return nil
 }
 
@@ -140,7 +152,9 @@ func (a *Allocator) Next() (int64, error) {
 			return 0, err
 		}
 	}
+
 	a.nextID++
+
 	return a.nextID - 1, nil
 }
 
@@ -160,8 +174,10 @@ func ReadWith(open vfs.OpenFunc, dir string) (lease int64, main uint64, intact b
 		return 0, 0, false, err
 	}
 	defer f.Close()
+
 	a := Allocator{file: f}
 	err = a.read(nil)
+
 	return a.LeaseEnd, a.MainFile, a.writes > 0, err
 }
 
@@ -171,7 +187,9 @@ func InitCopy(dir *os.Root, lease int64, main uint64) error {
 	if err != nil {
 		return err
 	}
+
 	a.fingerprint.created = 1 // no file was created at that time
+
 	return errors.Join(a.Write(lease, main), a.Close())
 }
 
@@ -181,6 +199,7 @@ func (a *Allocator) SetMainFile(main uint64) error {
 	if a.MainFile == main && a.recorded == a.fingerprint && a.version == format.Version {
 		return nil
 	}
+
 	return a.Write(a.LeaseEnd, main)
 }
 
@@ -192,9 +211,11 @@ func (a *Allocator) DetachCopy() (commit func(), copied bool) {
 	if !a.recorded.differs(current) {
 		return func() {}, false
 	}
+
 	a.nextID += RandomIDGap()
 	a.LeaseEnd = a.nextID
 	a.fingerprint = a.recorded
+
 	return func() { a.fingerprint = current }, true
 }
 

@@ -29,6 +29,7 @@ func (tb *Table) DirtyOf(t *Topic) *DirtyState {
 		ds = &DirtyState{}
 		tb.Dirty[t] = ds
 	}
+
 	return ds
 }
 
@@ -38,10 +39,12 @@ func (ds *DirtyState) SetCursor(name string, value []byte) {
 	if ds.Cursors == nil {
 		ds.Cursors = map[string][]byte{}
 	}
+
 	old, ok := ds.Cursors[name]
 	if !ok {
 		ds.Bytes += dirtyEntryBytes + len(name)
 	}
+
 	ds.Bytes += cap(value) - cap(old)
 	ds.Cursors[name] = value
 }
@@ -51,11 +54,13 @@ func (ds *DirtyState) AdvanceProducer(meta *edge.EntryMetadata, generated bool, 
 	if ds.Producers == nil {
 		ds.Producers = map[string]format.ProducerState{}
 	}
+
 	p, ok := ds.Producers[meta.Producer]
 	if !ok {
 		p.Highest = -1
 		ds.Bytes += dirtyEntryBytes + len(meta.Producer)
 	}
+
 	ds.Bytes -= len(p.ChunkUUID)
 	p.SequenceState = p.Advance(meta)
 	ds.Bytes += len(p.ChunkUUID)
@@ -72,11 +77,13 @@ func (ds *DirtyState) DropProducers(names []string) {
 		ds.DroppedAll = true
 		return
 	}
+
 	for _, name := range names {
 		delete(ds.Producers, name)
 		if ds.Dropped == nil {
 			ds.Dropped = map[string]bool{}
 		}
+
 		ds.Dropped[name] = true
 		ds.Bytes += dirtyEntryBytes + len(name)
 	}
@@ -86,9 +93,11 @@ func (ds *DirtyState) DropProducers(names []string) {
 func (tb *Table) DirtyCursors(t *Topic) map[string][]byte {
 	tb.Mu.RLock()
 	defer tb.Mu.RUnlock()
+
 	if ds := tb.Dirty[t]; ds != nil {
 		return maps.Clone(ds.Cursors)
 	}
+
 	return nil
 }
 
@@ -96,6 +105,7 @@ func (tb *Table) DirtyCursors(t *Topic) map[string][]byte {
 func (tb *Table) DirtyProducers(t *Topic) DirtyState {
 	tb.Mu.RLock()
 	defer tb.Mu.RUnlock()
+
 	if ds := tb.Dirty[t]; ds != nil {
 		return DirtyState{
 			Producers:  maps.Clone(ds.Producers),
@@ -103,6 +113,7 @@ func (tb *Table) DirtyProducers(t *Topic) DirtyState {
 			DroppedAll: ds.DroppedAll,
 		}
 	}
+
 	return DirtyState{}
 }
 
@@ -112,22 +123,28 @@ func (ds *DirtyState) ApplyProducers(stored map[string]format.ProducerState) {
 	if ds.DroppedAll {
 		clear(stored)
 	}
+
 	for name := range ds.Dropped {
 		delete(stored, name)
 	}
+
 	for name, p := range ds.Producers {
 		if old, ok := stored[name]; ok {
 			p.Highest = max(p.Highest, old.Highest)
 		}
+
 		stored[name] = p
 	}
+
 	if len(stored) <= edge.MaxSequences {
 		return
 	}
+
 	all := make([]format.NamedProducer, 0, len(stored))
 	for name, p := range stored {
 		all = append(all, format.NamedProducer{Name: name, ProducerState: p})
 	}
+
 	for _, p := range format.ProducersToEvict(all) {
 		delete(stored, p.Name)
 	}

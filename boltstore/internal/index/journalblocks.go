@@ -52,10 +52,12 @@ func (tb *Table) ViewJournal(refs []JournalRef, id int64, fn func(src volume.Blo
 	})
 	src := &journalIter{refs: refs[from:to], table: tb, reader: tb.Retrier.Tolerant(nil)}
 	defer src.release()
+
 	err := fn(src)
 	if src.err != nil {
 		return src.err
 	}
+
 	return src.reader.Result(err)
 }
 
@@ -73,6 +75,7 @@ func (it *journalIter) SeekEntry(entry int64) {
 	if !found {
 		i = max(i-1, 0)
 	}
+
 	it.i = i
 }
 
@@ -84,6 +87,7 @@ func (it *journalIter) Current() (int64, format.BlockValue, bool) {
 	if it.err != nil || it.i >= len(it.refs) {
 		return 0, nil, false
 	}
+
 	ref := &it.refs[it.i]
 	if it.pin == nil || it.pinned != ref.Segment {
 		it.release()
@@ -92,9 +96,11 @@ func (it *journalIter) Current() (int64, format.BlockValue, bool) {
 			it.err = ErrFlushed
 			return 0, nil, false
 		}
+
 		it.pinned = ref.Segment
 		it.reader.Reset(it.pin)
 	}
+
 	return ref.First, &journalValue{reader: it.reader, offset: ref.Offset, length: int(ref.Length)}, true
 }
 
@@ -115,18 +121,23 @@ func (v *journalValue) Slice(buf []byte, offset, n int) ([]byte, error) {
 	if n < 0 || offset < 0 || offset+n > v.length {
 		return nil, edge.ErrCorrupt
 	}
+
 	if v.cached == nil && v.length <= maxCachedValue {
 		all := make([]byte, v.length)
 		if _, err := v.reader.ReadAt(all, v.offset); err != nil {
 			return nil, err
 		}
+
 		v.cached = all
 	}
+
 	if v.cached != nil {
 		return v.cached[offset : offset+n], nil
 	}
+
 	b := vfs.ReadBuffer(buf, n)
 	_, err := v.reader.ReadAt(b, v.offset+int64(offset))
+
 	return b, err
 }
 
@@ -140,8 +151,10 @@ func (rd *Reader) ViewBlocks(v *View, i int, want edge.Range, fn func(src volume
 	if want.First.Less(v.FlushedTo) {
 		rd.table.fileReads <- struct{}{}
 		defer func() { <-rd.table.fileReads }()
+
 		return rd.table.ViewLedger(rd.Topic, v.File(i), want.First.Ledger, fn)
 	}
+
 	return rd.table.ViewJournal(v.journalRefs, want.First.Ledger, fn)
 }
 

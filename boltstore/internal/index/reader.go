@@ -27,6 +27,7 @@ func (rd *Reader) SetView(closed []format.LedgerMeta, meta *format.TopicMeta) {
 		v.Ledgers.Closed[i] = closed[i].Info
 		v.Locations[i] = closed[i].Location
 	}
+
 	rd.view.Store(v)
 }
 
@@ -87,6 +88,7 @@ func (rd *Reader) ReadEntries(
 ) (_ edge.ReadResult, missing []edge.Range, _ error) {
 	buf := rd.getBuffer()
 	defer rd.table.buffers.Put(buf)
+
 	for {
 		r := readState{l: rd, v: rd.view.Load(), maxEntries: maxEntries, maxBytes: maxBytes, buffer: buf[:]}
 		r.result.Entries = make([]edge.Entry, 0, expectedEntries(want, maxEntries))
@@ -95,19 +97,24 @@ func (rd *Reader) ReadEntries(
 			if r.v != rd.view.Load() {
 				continue // retry with the newer view
 			}
+
 			err = edge.ErrClosed // the view is no longer updated
 		}
+
 		if err != nil {
 			return edge.ReadResult{}, nil, fmt.Errorf("read %s: %w", rd.Topic.Name, err)
 		}
+
 		if slices.ContainsFunc(r.missing, func(want edge.Range) bool {
 			return r.v.Relocated(rd.view.Load(), want.First.Ledger)
 		}) {
 			continue // the entries were moved during the read, not lost
 		}
+
 		if len(r.result.Entries) == 0 {
 			r.result.Entries = nil
 		}
+
 		return r.result, r.missing, nil
 	}
 }
@@ -120,6 +127,7 @@ func (r *readState) readRanges(want []edge.Range) error {
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -132,8 +140,10 @@ func expectedEntries(want []edge.Range, maxEntries int) int {
 		if r.First.Ledger != r.Last.Ledger {
 			return min(maxEntries, usual)
 		}
+
 		n += max(0, r.Last.Entry-r.First.Entry+1)
 	}
+
 	return int(min(n, int64(maxEntries), usual))
 }
 
@@ -147,20 +157,24 @@ func (r *readState) readRange(want edge.Range) error {
 	if lost := r.v.trimmedPart(want); !lost.Empty() {
 		r.result.Lost = appendRange(r.result.Lost, lost)
 	}
+
 	for i := range r.v.Ledgers.Len() {
 		clipped, ok := r.v.clip(i, want)
 		if !ok {
 			continue
 		}
+
 		for part := range r.v.SplitAtFlushed(clipped) {
 			if r.full() {
 				return ErrStop
 			}
+
 			if err := r.readLedger(i, part); err != nil {
 				return err
 			}
 		}
 	}
+
 	return nil
 }
 
@@ -176,6 +190,7 @@ func appendRange(list []edge.Range, r edge.Range) []edge.Range {
 		list[n-1].Last = r.Last
 		return list
 	}
+
 	return append(list, r)
 }
 
@@ -188,19 +203,24 @@ func (r *readState) readLedger(i int, want edge.Range) error {
 			if next.Less(covers.First) {
 				r.addLost(edge.Range{First: next, Last: covers.First.Before()})
 			}
+
 			next = covers.First
+
 			return r.readBlock(blk, &next, covers.Last)
 		})
 	})
+
 	switch {
 	case errors.Is(err, ErrStop) || (err == nil && r.full()):
 		return ErrStop
 	case err != nil && !errors.Is(err, edge.ErrCorrupt) && !errors.Is(err, edge.ErrClosed):
 		return err
 	}
+
 	if !want.Last.Less(next) {
 		r.addLost(edge.Range{First: next, Last: want.Last})
 	}
+
 	return nil
 }
 
@@ -212,23 +232,28 @@ func (r *readState) readBlock(blk *format.Block, next *edge.Position, last edge.
 		if r.full() {
 			return ErrStop
 		}
+
 		if at := frames.NextEntry(); at > next.Entry { // corrupt frames were skipped, possibly by FramesFrom
 			upTo := edge.Position{Ledger: last.Ledger, Entry: min(at-1, last.Entry)}
 			r.addLost(edge.Range{First: *next, Last: upTo})
 			*next = upTo.Next()
 			continue
 		}
+
 		if !frames.More() {
 			break
 		}
+
 		if len(r.result.Entries) > 0 && frames.FrameSize() > max(r.maxBytes, edge.LargeEntry) {
 			return ErrStop // the caller has not reserved memory for it
 		}
+
 		r.framesSeen++
 		f, ok := frames.ReadFrame()
 		if !ok {
 			continue
 		}
+
 		// not in the result until complete, because a page fault can abort the read
 		extended := append(r.result.Entries, edge.Entry{})
 		e := &extended[len(extended)-1]
@@ -240,13 +265,16 @@ func (r *readState) readBlock(blk *format.Block, next *edge.Position, last edge.
 			r.addLost(edge.Range{First: next.Before(), Last: next.Before()})
 			continue
 		}
+
 		if _, borrowed := blk.Value.(format.BytesValue); borrowed || !f.OwnsBody {
 			memory.MakeRoom(len(e.Data))
 			e.Data = append(make([]byte, 0, len(e.Data)), e.Data...)
 		}
+
 		r.result.Entries = extended
 		r.bytes += len(e.Data)
 	}
+
 	return nil
 }
 
@@ -257,21 +285,26 @@ func (rd *Reader) EntrySize(p edge.Position) (size int) {
 	if i == v.Ledgers.Len() {
 		return 0
 	}
+
 	want, ok := v.clip(i, edge.Range{First: p, Last: p})
 	if !ok {
 		return 0
 	}
+
 	buf := rd.getBuffer()
 	defer rd.table.buffers.Put(buf)
+
 	_ = rd.ViewBlocks(v, i, want, func(src volume.BlockIter) error { // Read reports the errors
 		return volume.EachBlock(src, want, func(blk *format.Block, _ edge.Range) error {
 			blk.Buffer = buf[:]
 			if frames := blk.FramesFrom(p.Entry); frames.More() && frames.NextEntry() == p.Entry {
 				size = frames.FrameSize()
 			}
+
 			return ErrStop
 		})
 	})
+
 	return size
 }
 
@@ -279,6 +312,7 @@ func (rd *Reader) getBuffer() *[readBufferSize]byte {
 	if buf, ok := rd.table.buffers.Get().(*[readBufferSize]byte); ok {
 		return buf
 	}
+
 	return new([readBufferSize]byte)
 }
 
@@ -307,6 +341,7 @@ func (rd *Reader) Find(from edge.Position, publish int64) (edge.Position, bool, 
 			ok = meta.PublishTime >= publish
 			return !ok
 		})
+
 	return found, ok, err
 }
 
@@ -321,16 +356,20 @@ func (rd *Reader) scan(
 		if err != nil {
 			return fmt.Errorf("scan %s: %w", rd.Topic.Name, err)
 		}
+
 		for i := range batch {
 			if !visit(batch[i].at, batch[i].meta) {
 				return nil
 			}
 		}
+
 		if after == (edge.Position{}) {
 			return nil
 		}
+
 		next = after
 	}
+
 	return nil
 }
 
@@ -345,6 +384,7 @@ func (rd *Reader) collect(
 		if !ok || v.maxPublishTime(i) < minPublishTime {
 			continue
 		}
+
 		for part := range v.SplitAtFlushed(whole) {
 			batch, err = rd.collectLedger(v, i, part, minPublishTime)
 			switch {
@@ -355,11 +395,13 @@ func (rd *Reader) collect(
 			case errors.Is(err, ErrStop):
 				return batch, batch[len(batch)-1].at.Next(), nil
 			}
+
 			if err != nil || len(batch) > 0 {
 				return batch, part.Last.Next(), err
 			}
 		}
 	}
+
 	return nil, edge.Position{}, nil
 }
 
@@ -371,15 +413,18 @@ func (rd *Reader) collectLedger(
 			if blk.MaxPublishTime < minPublishTime {
 				return nil
 			}
+
 			return blk.EachEntry(covers, func(e *edge.Entry) error {
 				batch = append(batch, scannedEntry{e.Position, e.Meta})
 				if len(batch) >= scanBatch {
 					return ErrStop
 				}
+
 				return nil
 			})
 		})
 	})
+
 	return batch, err
 }
 
@@ -398,6 +443,7 @@ func (rd *Reader) FindMissing(
 		if next.Less(p) && from.Less(p) && len(missing) < maxMissingRanges {
 			missing = append(missing, edge.Range{First: next, Last: p.Before()})
 		}
+
 		next = p.Next()
 	}
 	for part := range v.SplitAtFlushed(edge.Range{First: next, Last: ledger.End()}) {
@@ -415,6 +461,8 @@ func (rd *Reader) FindMissing(
 			return nil, format.Amount{}, err
 		}
 	}
+
 	missingBefore(ledger.End().Next())
+
 	return missing, lost, nil
 }

@@ -19,6 +19,7 @@ func TestReadAfterCorruptFrameReportsLostRange(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	first, _ := new(blk.FramesFrom(0)).ReadFrame()
 	clear(v[len(v)-40*(8+len(first.Body)):][:16*(8+len(first.Body))]) // the first stride
 	r := readState{maxEntries: 100, maxBytes: 1 << 20}
@@ -26,6 +27,7 @@ func TestReadAfterCorruptFrameReportsLostRange(t *testing.T) {
 	if err := r.readBlock(&blk, &next, at(17)); err != nil {
 		t.Fatal(err)
 	}
+
 	res := r.result
 	if !reflect.DeepEqual(res.Lost, []edge.Range{{First: at(7), Last: at(15)}}) || len(res.Entries) != 2 ||
 		res.Entries[0].Position != at(16) {
@@ -46,10 +48,12 @@ func TestEntriesDoNotAliasTheReadBuffer(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow: reads 132 large blocks")
 	}
+
 	sizes := []int{100, format.MaxStrideRead / 4} // strides that are read whole, and frame by frame
 	for short := range 64 {
 		sizes = append(sizes, format.MaxStrideRead-short) // frames just below and just above the buffer size
 	}
+
 	for k, size := range append(sizes, sizes...) {
 		entry := func(i int) (*edge.EntryMetadata, []byte) {
 			return &edge.EntryMetadata{Messages: 1, Producer: "p", Schema: []byte{byte(i)}},
@@ -61,16 +65,20 @@ func TestEntriesDoNotAliasTheReadBuffer(t *testing.T) {
 		if k < len(sizes) {
 			value = copyingValue{stored}
 		}
+
 		blk, err := format.OpenBlock(3, 0, value)
 		r := readState{maxEntries: 100, maxBytes: 4 << 20, buffer: make([]byte, format.MaxStrideRead)}
 		if err == nil {
 			err = r.readBlock(&blk, &next, edge.Position{Ledger: 3, Entry: 39})
 		}
+
 		if err != nil || len(r.result.Entries) != 40 {
 			t.Fatalf("got %d entries, %v; want 40", len(r.result.Entries), err)
 		}
+
 		clear(r.buffer)
 		clear(stored)
+
 		for i, e := range r.result.Entries {
 			if meta, data := entry(i); !reflect.DeepEqual(&e.Meta, meta) || !bytes.Equal(e.Data, data) {
 				t.Errorf("entry %d of %d bytes has changed", i, size)

@@ -43,14 +43,17 @@ func (tb *Table) Replay(o ReplayOptions) (result ReplayResult, err error) {
 	for _, t := range tb.Topics {
 		r.topics[t.Number] = t
 	}
+
 	if r.result.Gaps, err = tb.Journal.Replay(o.Checkpoint, r.record); err != nil {
 		return result, err
 	}
+
 	for t := range o.IntactCursors {
 		if tb.Topics[t.Name] == t {
 			r.restoreCursors(t, o.Marks[t]) // the next checkpoint recounts its cursors
 		}
 	}
+
 	return r.result, nil
 }
 
@@ -68,6 +71,7 @@ func (r *replayer) record(rec journal.Record) error {
 	if err := format.EachChange(rec.Data, apply); err != nil {
 		r.opts.Logger.Error("journal record cannot be decoded; some of its changes are lost", "lsn", rec.LSN)
 	}
+
 	return nil
 }
 
@@ -78,9 +82,11 @@ func (r *replayer) apply(t *Topic, c format.Change, fresh bool, at journal.Offse
 		r.applyBlock(t, c, fresh, at)
 		return
 	}
+
 	if !fresh {
 		return
 	}
+
 	ds := r.table.DirtyOf(t)
 	switch c.Kind {
 	case format.ChangeRoll:
@@ -128,6 +134,7 @@ func (r *replayer) catchUp(t *Topic, to format.LedgerMeta) {
 			t.Meta.ClosedLedgers++
 			t.Meta.LastClosed = open.Info.End()
 		}
+
 		*open = to
 		open.File = format.NoFile
 		r.result.NextLedger = max(r.result.NextLedger, to.Info.Ledger+1)
@@ -153,6 +160,7 @@ func (r *replayer) applyBlock(t *Topic, in format.Change, fresh bool, at journal
 		r.opts.Logger.Error("journal entries are damaged and lost", "topic", t.Name.String(), "err", err)
 		return
 	}
+
 	l := JournalRef{
 		Ledger:  blk.Ledger,
 		First:   blk.FirstEntry,
@@ -164,6 +172,7 @@ func (r *replayer) applyBlock(t *Topic, in format.Change, fresh bool, at journal
 	if meta := &t.Meta; !l.Last().Less(meta.FlushedTo) && meta.LastTrimmed.Less(l.Last()) {
 		r.table.AddJournalRefs(t, l)
 	}
+
 	if fresh {
 		r.applyEntries(t, &blk, flags, r.now)
 	}
@@ -181,29 +190,35 @@ func (r *replayer) applyEntries(t *Topic, blk *format.Block, flags []byte, now i
 		next.Info.EntriesBefore += skipped
 		r.catchUp(t, next)
 	}
+
 	grows := blk.Ledger == open.Info.Ledger && blk.LastEntry() > open.Info.Last
 	if grows && open.Info.Entries() == 0 {
 		open.MaxPublishTime = math.MinInt64
 	}
+
 	frames := blk.FramesFrom(blk.FirstEntry)
 	for i := 0; frames.More(); i++ {
 		f, ok := frames.ReadFrame()
 		if !ok {
 			continue
 		}
+
 		e, err := blk.Decode(f)
 		if err != nil {
 			continue
 		}
+
 		if grows && f.Entry > open.Info.Last {
 			open.Info.Bytes += int64(len(e.Data))
 			open.Info.LastTime = e.Meta.PublishTime
 			open.MaxPublishTime = max(open.MaxPublishTime, e.Meta.PublishTime)
 		}
+
 		if flag := flags[min(i, len(flags)-1)]; flag&format.FlagSequenced != 0 {
 			ds.AdvanceProducer(&e.Meta, flag&format.FlagGenerated != 0, r.opts.Uptime)
 		}
 	}
+
 	if grows {
 		open.Info.Last = blk.LastEntry()
 		open.Info.Messages = int64(blk.FirstIndex+blk.Messages) - open.Info.MessagesBefore

@@ -58,6 +58,7 @@ func (tb *Table) ViewTopic(t *Topic, fn func(b *bbolt.Bucket) error) error {
 		if b == nil {
 			return fmt.Errorf("topic %s: %w", t.Name, edge.ErrClosed)
 		}
+
 		return fn(b)
 	})
 }
@@ -91,6 +92,7 @@ type Topic struct {
 func (t *Topic) Summary() edge.TopicSummary {
 	m := &t.Meta
 	stored := m.Stored()
+
 	return edge.TopicSummary{
 		Name:          t.Name,
 		IncarnationID: m.IncarnationID(),
@@ -123,6 +125,7 @@ func FirstTopics[V any](set map[*Topic]V, limit int, match func(*Topic) bool) (l
 			list = slices.Insert(list[:min(len(list), limit-1)], i, t)
 		}
 	}
+
 	return list
 }
 
@@ -146,6 +149,7 @@ func (tb *Table) DirtyQuarantined() *Topic {
 			return t
 		}
 	}
+
 	return nil
 }
 
@@ -174,6 +178,7 @@ func totalLength(blocks []JournalRef) (n int64) {
 	for i := range blocks {
 		n += int64(blocks[i].Length)
 	}
+
 	return n
 }
 
@@ -183,6 +188,7 @@ func (tb *Table) StoredLedgers(t *Topic) (closed []format.LedgerMeta, err error)
 		closed, _, err = format.ReadLedgers(b, t.Number)
 		return err
 	})
+
 	return closed, err
 }
 
@@ -201,5 +207,6 @@ func (tb *Table) AppendDirtyLedgers(closed []format.LedgerMeta, t *Topic) []form
 			}
 		}
 	}
+
 	return closed
 }

@@ -28,6 +28,7 @@ func (v *View) UsableCursor(s edge.CursorState, err error) edge.CursorState {
 	if errors.Is(err, edge.ErrCorrupt) {
 		return edge.CursorState{MarkDelete: edge.Max(v.Ledgers.Start(), v.LastTrimmed)}
 	}
+
 	return s.AdvancedTo(v.LastTrimmed)
 }
 
@@ -43,6 +44,7 @@ func (v *View) SplitAtFlushed(r edge.Range) iter.Seq[edge.Range] {
 	unflushed := r
 	flushed.Last = edge.Min(flushed.Last, v.FlushedTo.Before())
 	unflushed.First = edge.Max(unflushed.First, v.FlushedTo)
+
 	return func(yield func(edge.Range) bool) {
 		if flushed.Empty() || yield(flushed) {
 			if !unflushed.Empty() {
@@ -57,6 +59,7 @@ func (v *View) Index(id int64) (int, bool) {
 	if id == v.Ledgers.Open.Ledger {
 		return len(v.Ledgers.Closed), true
 	}
+
 	return slices.BinarySearchFunc(v.Ledgers.Closed, id, func(info edge.LedgerInfo, id int64) int {
 		return cmp.Compare(info.Ledger, id)
 	})
@@ -76,15 +79,18 @@ func (v *View) trimmedPart(r edge.Range) edge.Range {
 	if r.Empty() || r.First.Ledger < 1 || !r.First.Less(v.Ledgers.Open.Start()) {
 		return none
 	}
+
 	if r.First.Ledger != r.Last.Ledger {
 		r.Last = edge.Min(r.Last, v.LastTrimmed)
 		return r
 	}
+
 	for i := range v.Ledgers.Closed {
 		if info := &v.Ledgers.Closed[i]; info.Ledger == r.First.Ledger {
 			r.First.Entry = max(r.First.Entry, info.Last+1)
 		}
 	}
+
 	return r
 }
 
@@ -95,6 +101,7 @@ func (v *View) clip(i int, r edge.Range) (edge.Range, bool) {
 		First: edge.Max(r.First, edge.Position{Ledger: info.Ledger, Entry: info.First}),
 		Last:  edge.Min(r.Last, info.End()),
 	}
+
 	return clipped, !clipped.Empty()
 }
 
@@ -103,6 +110,7 @@ func (v *View) File(i int) uint64 {
 	if i == len(v.Locations) {
 		return v.open.File
 	}
+
 	return v.Locations[i].File
 }
 
@@ -111,5 +119,6 @@ func (v *View) maxPublishTime(i int) int64 {
 	if i == len(v.Locations) {
 		return v.open.MaxPublishTime
 	}
+
 	return v.Locations[i].MaxPublishTime
 }

@@ -25,12 +25,14 @@ func TestFailedAppendIsNeverReplayed(t *testing.T) {
 					tear(rnd, f, b, at)
 					return broken
 				}
+
 				return nil
 			}
 			o.Sync = func(f *os.File) error {
 				if fail == 3 {
 					return broken
 				}
+
 				return f.Sync()
 			}
 		})
@@ -39,26 +41,32 @@ func TestFailedAppendIsNeverReplayed(t *testing.T) {
 			if rnd.IntN(4) > 0 {
 				continue
 			}
+
 			fail = 1 + rnd.IntN(3)
 			if _, err := fx.tryAppend(testPayload(-i, rnd.IntN(6000))); !errors.Is(err, broken) {
 				t.Fatalf("%v", err)
 			}
+
 			if _, err := fx.tryAppend(testPayload(-i, 10)); !errors.Is(err, broken) {
 				t.Fatalf("Append after a failure = %v, want the same error", err)
 			}
+
 			if rnd.IntN(3) == 0 {
 				if err := fx.log.Start(); !errors.Is(err, broken) {
 					t.Fatalf("Start = %v, want the injected error", err)
 				}
 			}
+
 			fail = 0
 			if err := fx.log.Start(); err != nil {
 				t.Fatal(err)
 			}
+
 			if rnd.IntN(4) == 0 {
 				fx.reopen()
 			}
 		}
+
 		fx.reopen()
 	}
 }
@@ -72,9 +80,11 @@ func newFullDiskFixture(t *testing.T) (fx *fixture, full *atomic.Bool) {
 			if full.Load() {
 				return syscall.ENOSPC
 			}
+
 			return nil
 		}
 	})
+
 	return fx, full
 }
 
@@ -84,22 +94,28 @@ func TestNoSpaceForASegment(t *testing.T) {
 	fx, full := newFullDiskFixture(t)
 	fx.mustAppend(testPayload(1, 1000))
 	full.Store(true)
+
 	for i := range 100 {
 		if _, err := fx.tryAppend(testPayload(i, 3000)); err == nil {
 			continue
 		} else if !errors.Is(err, syscall.ENOSPC) || fx.log.Failed() != nil {
 			t.Fatalf("Append = %v, Failed = %v; want ENOSPC, nil", err, fx.log.Failed())
 		}
+
 		break
 	}
+
 	fx.mustAppend(testPayload(0, 40)) // still fits
 	if err := fx.log.Prepare(); !errors.Is(err, syscall.ENOSPC) {
 		t.Fatalf("Prepare = %v, want ENOSPC", err)
 	}
+
 	full.Store(false)
+
 	for i := range 20 {
 		fx.mustAppend(testPayload(i, 3000))
 	}
+
 	fx.reopen()
 }
 
@@ -110,6 +126,7 @@ func TestFailedRestartsLeaveNoSegments(t *testing.T) {
 			if broken.Load() {
 				return syscall.EIO
 			}
+
 			return f.Sync()
 		}
 	})
@@ -121,13 +138,16 @@ func TestFailedRestartsLeaveNoSegments(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	if files, err := os.ReadDir(fx.opts.Dir); err != nil || len(files) > 5 {
 		t.Errorf("got %d files, %v; want at most 5", len(files), err)
 	}
+
 	broken.Store(false)
 	if err := fx.log.Start(); err != nil {
 		t.Fatal(err)
 	}
+
 	fx.mustAppend(testPayload(3, 100))
 	fx.reopen()
 }
@@ -139,6 +159,7 @@ func tear(rnd *rand.Rand, f *os.File, b []byte, at int64) {
 		if rnd.IntN(2) == 0 {
 			_, _ = f.WriteAt(b[from:to], at+int64(from))
 		}
+
 		from = to
 	}
 }
@@ -153,6 +174,7 @@ func TestPowerLossTearsOnlyTheLastRecord(t *testing.T) {
 					tear(rnd, f, b, at)
 					return errors.New("cut")
 				}
+
 				return nil
 			}
 		})
@@ -160,6 +182,7 @@ func TestPowerLossTearsOnlyTheLastRecord(t *testing.T) {
 			for i := range rnd.IntN(40) {
 				fx.mustAppend(testPayload(i, rnd.IntN(3000)))
 			}
+
 			powerLost = true
 			payload := testPayload(-1, rnd.IntN(8000))
 			next := fx.log.NextLSN()
@@ -170,9 +193,11 @@ func TestPowerLossTearsOnlyTheLastRecord(t *testing.T) {
 			if len(gaps)+len(damage) > 0 || strings.Contains(fx.logs.String(), "level=ERROR") {
 				t.Fatalf("seed %d: gaps %v, damage %q\n%s", seed, gaps, damage, fx.logs.String())
 			}
+
 			if bytes.Equal(seen[next], payload) {
 				fx.appended[next] = payload // every sector was written
 			}
+
 			fx.compare(seen)
 		}
 	}
@@ -191,6 +216,7 @@ func TestStartsOnAFullDisk(t *testing.T) {
 				if full {
 					return syscall.ENOSPC
 				}
+
 				return nil
 			}
 			o.hooks.write = func(f *os.File, b []byte, at int64) error {
@@ -198,30 +224,37 @@ func TestStartsOnAFullDisk(t *testing.T) {
 					tear(rnd, f, b, at)
 					return errors.New("cut")
 				}
+
 				return nil
 			}
 		})
+
 		for i := range 5 {
 			fx.mustAppend(testPayload(i, rnd.IntN(3000)))
 		}
+
 		fx.close() // then delete the preallocated segment
 		full = true
 		if err := os.Remove(fx.opts.Dir + "/" + segmentName(2)); err != nil && !errors.Is(err, os.ErrNotExist) {
 			t.Fatal(err)
 		}
+
 		for i := range 10 {
 			seen, gaps := fx.open(0)
 			if last := uint64(len(fx.appended)) + 1; seen[last] != nil {
 				fx.appended[last] = seen[last] // every sector was written
 			}
+
 			if fx.compare(seen); len(gaps) > 0 || len(fx.log.Segments()) != 1 {
 				t.Fatalf("start %d: gaps %v, segments %v", i, gaps, fx.log.Segments())
 			}
+
 			fx.mustAppend(testPayload(i, rnd.IntN(2000)))
 			powerLost = true
 			if _, err := fx.tryAppend(testPayload(-i, rnd.IntN(6000))); err == nil {
 				t.Fatal("Append succeeded despite the power loss")
 			}
+
 			powerLost = false
 		}
 	}
@@ -234,24 +267,30 @@ func TestStartsWithoutASegment(t *testing.T) {
 	if err := os.RemoveAll(fx.opts.Dir); err != nil {
 		t.Fatal(err)
 	}
+
 	if err := os.Mkdir(fx.opts.Dir, 0o700); err != nil {
 		t.Fatal(err)
 	}
+
 	full.Store(true)
 	l, err := Open(fx.opts)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	fx.log = l
 	if _, err := l.Replay(0, nil); err != nil {
 		t.Fatal(err)
 	}
+
 	if err := l.Start(); !errors.Is(err, syscall.ENOSPC) {
 		t.Fatalf("Start = %v, want ENOSPC", err)
 	}
+
 	if _, err := fx.tryAppend(testPayload(1, 10)); !errors.Is(err, syscall.ENOSPC) || l.Failed() != nil {
 		t.Fatalf("Append = %v, Failed = %v; want ENOSPC, nil", err, l.Failed())
 	}
+
 	full.Store(false)
 	fx.mustAppend(testPayload(1, 10))
 	fx.reopen()

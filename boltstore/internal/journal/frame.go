@@ -61,6 +61,7 @@ func parseFrame(b []byte, salt uint64, limit int64) (frame, bool) {
 	}
 	fits := f.length >= 0 && frameSize(f.length) <= limit
 	validKind := f.kind == kindRecord || (f.kind == kindLink && f.length == linkSize)
+
 	return f, binary.LittleEndian.Uint64(b) == salt && fits && validKind
 }
 
@@ -82,6 +83,7 @@ func appendLink(b []byte, salt, lsn uint64, l link) []byte {
 	b = binary.LittleEndian.AppendUint64(b, l.prev)
 	b = binary.LittleEndian.AppendUint64(b, uint64(l.end))
 	finishFrame(b[start:], salt, lsn, kindLink)
+
 	return b
 }
 
@@ -95,10 +97,12 @@ func (s *segment) readLink() (l link, lsn uint64, err error) {
 	if err := s.read(b[:], segmentHeaderSize); err != nil {
 		return link{}, 0, fmt.Errorf("link: %w", err)
 	}
+
 	f, ok := parseFrame(b[:], s.salt, s.size-segmentHeaderSize)
 	if !ok || f.kind != kindLink || !f.verify(b[:]) {
 		return link{}, 0, fmt.Errorf("segment %d has no link: %w", s.number, errCorrupt)
 	}
+
 	return parseLink(b[FrameHeaderSize:]), f.lsn, nil
 }
 
@@ -119,6 +123,7 @@ func frameOffset(at, need, size int64) int64 {
 	if pages := roundUpToPage(at+need) - at/pageSize*pageSize; next+need <= size && pages > roundUpToPage(need) {
 		return next
 	}
+
 	return at
 }
 
@@ -131,5 +136,6 @@ func padToPage(b []byte, at int64) []byte {
 	if rest := roundUpToPage(end) - end; end&^(pageSize-1) >= at && rest > 0 {
 		return append(b, make([]byte, rest)...)
 	}
+
 	return b
 }

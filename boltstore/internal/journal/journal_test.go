@@ -36,8 +36,10 @@ func newFixture(t *testing.T, tweak func(*Options)) *fixture {
 	if tweak != nil {
 		tweak(&fx.opts)
 	}
+
 	fx.open(0)
 	t.Cleanup(func() { fx.close() })
+
 	return fx
 }
 
@@ -46,9 +48,11 @@ func (fx *fixture) close() {
 	if fx.log == nil {
 		return
 	}
+
 	if err := fx.log.Close(); err != nil {
 		fx.t.Errorf("close: %v", err)
 	}
+
 	fx.log = nil
 }
 
@@ -60,6 +64,7 @@ func (fx *fixture) open(checkpoint uint64) (seen map[uint64][]byte, gaps []Gap) 
 	if err != nil {
 		fx.t.Fatal(err)
 	}
+
 	fx.log = l
 	seen = map[uint64][]byte{}
 	last := uint64(0)
@@ -67,17 +72,21 @@ func (fx *fixture) open(checkpoint uint64) (seen map[uint64][]byte, gaps []Gap) 
 		if rec.LSN <= last {
 			fx.t.Fatalf("LSN %d replayed after %d", rec.LSN, last)
 		}
+
 		last = rec.LSN
 		seen[rec.LSN] = bytes.Clone(rec.Data)
 		fx.checkRead(rec.At, rec.Data)
+
 		return nil
 	})
 	if err != nil {
 		fx.t.Fatal(err)
 	}
+
 	if err := l.Start(); err != nil {
 		fx.t.Fatal(err)
 	}
+
 	return seen, gaps
 }
 
@@ -88,7 +97,9 @@ func (fx *fixture) checkRead(at Offset, want []byte) {
 	if pin == nil {
 		fx.t.Fatalf("segment %d does not exist", at.Segment)
 	}
+
 	defer pin.Unpin()
+
 	got := make([]byte, len(want))
 	if _, err := pin.ReadAt(got, at.Pos); err != nil || !bytes.Equal(got, want) {
 		fx.t.Fatalf("wrong payload at %v (error %v)", at, err)
@@ -102,16 +113,19 @@ func (fx *fixture) reopen() {
 	if len(gaps) > 0 {
 		fx.t.Fatalf("gaps: %v", gaps)
 	}
+
 	fx.compare(seen)
 }
 
 func (fx *fixture) compare(seen map[uint64][]byte) {
 	fx.t.Helper()
+
 	for n, want := range fx.appended {
 		if !bytes.Equal(seen[n], want) {
 			fx.t.Fatalf("record %d: got %d bytes, want %d", n, len(seen[n]), len(want))
 		}
 	}
+
 	if len(seen) != len(fx.appended) {
 		fx.t.Fatalf("got %d records, want %d", len(seen), len(fx.appended))
 	}
@@ -123,6 +137,7 @@ func (fx *fixture) tryAppend(payload []byte) (Offset, error) {
 		fx.appended[n] = payload
 		fx.segmentOf[n] = at.Segment
 	}
+
 	return at, err
 }
 
@@ -132,7 +147,9 @@ func (fx *fixture) mustAppend(payload []byte) Offset {
 	if err != nil {
 		fx.t.Fatal(err)
 	}
+
 	fx.checkRead(at, payload)
+
 	return at
 }
 
@@ -145,12 +162,14 @@ func testPayload(i, n int) []byte {
 func TestAppendedRecordsAreReplayed(t *testing.T) {
 	fx := newFixture(t, nil)
 	fx.reopen()
+
 	for i := range 400 {
 		fx.mustAppend(testPayload(i, i*7%900))
 		if i%97 == 0 {
 			fx.reopen()
 		}
 	}
+
 	fx.reopen()
 	if n := len(fx.log.Segments()); n < 10 {
 		t.Errorf("got %d segments, want at least 10", n)
@@ -166,6 +185,7 @@ func TestLargeRecordGetsItsOwnSegment(t *testing.T) {
 	if err := fx.log.Release(fx.log.Segments()[len(fx.log.Segments())-1]); err != nil {
 		t.Fatal(err)
 	}
+
 	if n := fx.log.DiskBytes(); n > 4*minSegment {
 		t.Errorf("DiskBytes = %d, want the large segment deleted", n)
 	}
@@ -181,11 +201,13 @@ func TestRecordsOfAllSizes(t *testing.T) {
 			if rnd.IntN(4) == 0 {
 				size = rnd.IntN(3 * minSegment)
 			}
+
 			at := fx.mustAppend(testPayload(i, size))
 			if rnd.IntN(10) == 0 {
 				if err := fx.log.Release(at.Segment); err != nil {
 					t.Fatal(err)
 				}
+
 				oldest := fx.log.Segments()[0]
 				for n := range fx.appended {
 					if fx.segmentOf[n] < oldest {
@@ -193,11 +215,13 @@ func TestRecordsOfAllSizes(t *testing.T) {
 					}
 				}
 			}
+
 			if rnd.IntN(20) == 0 {
 				seen, gaps := fx.open(fx.log.NextLSN() - 1)
 				if len(gaps) > 0 {
 					t.Fatalf("seed %d: %v", seed, gaps)
 				}
+
 				for n, want := range fx.appended {
 					if !bytes.Equal(seen[n], want) {
 						t.Fatalf("seed %d: record %d: got %d bytes, want %d", seed, n, len(seen[n]), len(want))
@@ -217,13 +241,16 @@ func TestReleasedSegmentsAreRecycled(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	if n := fx.log.DiskBytes(); n > 6*minSegment {
 		t.Errorf("DiskBytes = %d, want at most 6 segments", n)
 	}
+
 	files, _ := os.ReadDir(fx.opts.Dir)
 	if len(files) > 6 {
 		t.Errorf("got %d files, want at most 6", len(files))
 	}
+
 	lastLSN := uint64(0)
 	seen, gaps := fx.open(rounds)
 	for n := range seen {
@@ -232,6 +259,7 @@ func TestReleasedSegmentsAreRecycled(t *testing.T) {
 			t.Errorf("record %d has the wrong payload", n)
 		}
 	}
+
 	if lastLSN != rounds || len(gaps) > 0 {
 		t.Errorf("last LSN = %d, gaps %v; want the last appended and no gaps", lastLSN, gaps)
 	}
@@ -245,17 +273,21 @@ func TestPinnedSegmentIsNotReleased(t *testing.T) {
 	for i := range 100 {
 		last = fx.mustAppend(testPayload(i, 1000))
 	}
+
 	if err := fx.log.Release(last.Segment); err != nil {
 		t.Fatal(err)
 	}
+
 	got := make([]byte, 1000)
 	if _, err := pin.ReadAt(got, first.Pos); err != nil || !bytes.Equal(got, testPayload(1, 1000)) {
 		t.Errorf("read: %v", err)
 	}
+
 	pin.Unpin()
 	if err := fx.log.Release(last.Segment); err != nil {
 		t.Fatal(err)
 	}
+
 	if fx.log.Pin(first.Segment) != nil {
 		t.Error("the unpinned segment was not released")
 	}
@@ -273,21 +305,27 @@ func TestWritesAreWholePages(t *testing.T) {
 				segment = f.Name()
 				fresh = segmentHeaderSize
 			}
+
 			end := at + int64(len(b))
 			if pages := (roundUpToPage(end) - at/pageSize*pageSize) / pageSize; at != segmentHeaderSize && pages > 1 {
 				t.Errorf("a write at %d touches %d pages", at, pages)
 			}
+
 			if end > fresh && end%pageSize != 0 {
 				t.Errorf("a write from %d to %d covers only part of a new page", at, end)
 			}
+
 			fresh = max(fresh, roundUpToPage(end))
+
 			return nil
 		}
 	})
+
 	for i := range 20 {
 		fx.mustAppend(testPayload(i, size))
 		fx.mustAppend(testPayload(i, 300))
 	}
+
 	fx.reopen()
 }
 
@@ -297,9 +335,11 @@ func bytesWritten(t *testing.T) (n int64) {
 	if err != nil {
 		t.Skip("the kernel has no I/O accounting:", err)
 	}
+
 	if _, err := fmt.Sscanf(string(stats), "rchar: %d\nwchar: %d", new(int64), &n); err != nil {
 		t.Fatal(err)
 	}
+
 	return n
 }
 
@@ -310,9 +350,11 @@ func TestNewSegmentsAreZeroedInSmallSteps(t *testing.T) {
 	if err := fx.log.Prepare(); err != nil {
 		t.Fatal(err)
 	}
+
 	if n := bytesWritten(t) - before; n < zeroAheadBytes || n > 2*zeroAheadBytes {
 		t.Errorf("starting a segment and preparing the next wrote %d bytes, want about %d", n, zeroAheadBytes)
 	}
+
 	const records, size = 2 * zeroAheadBytes / pageSize, 4000
 	before = bytesWritten(t)
 	for range records {
@@ -320,6 +362,7 @@ func TestNewSegmentsAreZeroedInSmallSteps(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	if n := bytesWritten(t) - before; n < records*size+zeroAheadBytes-pageSize || n > 2*records*pageSize {
 		t.Errorf("%d records of one page wrote %d bytes, want further pages zeroed, but each only once", records, n)
 	}

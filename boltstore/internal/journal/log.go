@@ -47,20 +47,25 @@ func Open(o Options) (*Log, error) {
 	if err := o.check(); err != nil {
 		return nil, err
 	}
+
 	if o.Read == nil {
 		o.Read = (*os.File).ReadAt
 	}
+
 	if o.Sync == nil {
 		o.Sync = func(f *os.File) error { return syscall.Fdatasync(int(f.Fd())) }
 	}
+
 	l := &Log{opts: o, nextLSN: 1}
 	recycled, highest, err := l.scanDir()
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("open journal: %w", err), l.closeSegments())
 	}
+
 	if !o.ReadOnly {
 		l.prealloc = newPreallocator(o, recycled, highest)
 	}
+
 	return l, nil
 }
 
@@ -71,11 +76,13 @@ func (l *Log) scanDir() (recycled []spareFile, highest uint64, err error) {
 	if err != nil {
 		return nil, 0, err
 	}
+
 	slices.SortFunc(names, func(a, b os.DirEntry) int { // newest first
 		x, _ := parseFileNumber(a.Name(), segmentPrefix)
 		y, _ := parseFileNumber(b.Name(), segmentPrefix)
 		return cmp.Compare(y, x)
 	})
+
 	for _, e := range names {
 		path := filepath.Join(l.opts.Dir, e.Name())
 		number, isSegment := parseFileNumber(e.Name(), segmentPrefix)
@@ -87,19 +94,24 @@ func (l *Log) scanDir() (recycled []spareFile, highest uint64, err error) {
 			highest = max(highest, number)
 			isRecycled, err = l.openFile(path, number, number == highest)
 		}
+
 		if err != nil {
 			return nil, 0, err
 		}
+
 		if isRecycled {
 			info, err := e.Info()
 			if err != nil {
 				return nil, 0, err
 			}
+
 			recycled = append(recycled, spareFile{path: path, size: info.Size()})
 		}
 	}
+
 	slices.Reverse(l.segments)
 	l.checkEnd()
+
 	return recycled, highest, nil
 }
 
@@ -109,6 +121,7 @@ func (l *Log) checkEnd() {
 	if n := len(l.segments); n > 0 {
 		last = segmentID{l.segments[n-1].number, l.segments[n-1].size}
 	}
+
 	l.endLost = last.number < l.newest.number || (last.number == l.newest.number && last.size < l.newest.size)
 	name := segmentName(l.newest.number)
 	if l.endLost && !slices.ContainsFunc(l.damage, func(known string) bool { return strings.HasPrefix(known, name) }) {
@@ -130,6 +143,7 @@ func (l *Log) openFile(path string, number uint64, last bool) (isRecycled bool, 
 	case err != nil:
 		return false, err
 	}
+
 	inUse := s.number == number && s.inUse(last)
 	if inUse && len(l.segments) == 0 && !l.opts.ReadOnly {
 		// The last write of a process that was killed may be only in the page cache. Older segments
@@ -137,15 +151,19 @@ func (l *Log) openFile(path string, number uint64, last bool) (isRecycled bool, 
 		if err := vfs.SyncAndEvict(s.file, 0); err != nil {
 			return false, errors.Join(err, s.file.Close())
 		}
+
 		inUse = s.inUse(last)
 	}
+
 	if inUse {
 		l.segments = append(l.segments, s)
 		return false, nil
 	}
+
 	if s.previous.number > l.newest.number {
 		l.newest = s.previous
 	}
+
 	return true, errors.Join(s.readErr, s.file.Close())
 }
 
@@ -160,11 +178,14 @@ func (s *segment) inUse(last bool) bool {
 	if err == nil {
 		return true
 	}
+
 	limit := s.size
 	if last && s.markedUnused() {
 		limit = min(limit, unusedSearchBytes)
 	}
+
 	_, s.linkLost = s.findSalt(segmentHeaderSize, limit, func(at int64) bool { return s.hasFrameAt(at, s.size) })
+
 	return s.linkLost
 }
 
@@ -179,7 +200,9 @@ func (l *Log) setAside(path string, cause error) error {
 		l.damage = append(l.damage, cause.Error())
 		return nil
 	}
+
 	l.damage = append(l.damage, fmt.Sprintf("%v; the file was set aside as %s", cause, filepath.Base(path)+".damaged"))
+
 	return os.Rename(path, path+".damaged")
 }
 
@@ -197,23 +220,29 @@ func (l *Log) Start() error {
 		if err := vfs.SyncDir(l.opts.Dir); err != nil {
 			return fmt.Errorf("start journal: %w", err)
 		}
+
 		if l.resume() {
 			return nil
 		}
 	}
+
 	if err == nil {
 		l.linkBuf = appendLink(l.linkBuf[:0], l.current.salt, l.nextLSN, l.endOfLog())
 		err = l.writeAndSync(l.linkBuf)
 	}
+
 	if err != nil {
 		err = fmt.Errorf("start journal: %w", err)
 		if l.current != nil {
 			l.failed = err
 		}
+
 		return err
 	}
+
 	l.addSegment(l.current)
 	l.failed = nil
+
 	return nil
 }
 
@@ -223,12 +252,15 @@ func (l *Log) resume() bool {
 	if l.current != nil || len(l.segments) == 0 {
 		return false
 	}
+
 	s := l.segments[len(l.segments)-1]
 	if s.linkLost || s.size-s.end < 2*pageSize {
 		return false
 	}
+
 	l.current = s
 	l.offset = s.end
+
 	return true
 }
 
@@ -236,10 +268,12 @@ func (l *Log) resume() bool {
 func (l *Log) endOfLog() link {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	if n := len(l.segments); n > 0 {
 		last := l.segments[n-1]
 		return link{last.number, last.end}
 	}
+
 	return link{}
 }
 
@@ -253,22 +287,28 @@ func (l *Log) Append(buf []byte) (at Offset, lsn uint64, err error) {
 	if l.failed != nil {
 		return Offset{}, 0, l.failed
 	}
+
 	if l.current == nil {
 		if err := l.Start(); err != nil {
 			return Offset{}, 0, err
 		}
 	}
+
 	if len(buf)-FrameHeaderSize > maxRecord {
 		return Offset{}, 0, fmt.Errorf("journal: record of %d bytes is too large", len(buf)-FrameHeaderSize)
 	}
+
 	if at, err = l.append(buf); err != nil {
 		err = fmt.Errorf("append to journal: %w", err)
 		if !errors.Is(err, errNoSegment) {
 			l.failed = err
 		}
+
 		return Offset{}, 0, err
 	}
+
 	l.nextLSN++
+
 	return at, l.nextLSN - 1, nil
 }
 
@@ -279,10 +319,12 @@ func (l *Log) append(buf []byte) (Offset, error) {
 		finishFrame(buf, l.current.salt, l.nextLSN, kindRecord)
 		return Offset{l.current.number, at + FrameHeaderSize}, l.writeAndSync(buf)
 	}
+
 	end := link{l.current.number, l.offset}
 	if err := l.switchSegment(need); err != nil {
 		return Offset{}, err
 	}
+
 	// Write the link and the record together: after a crash, either both exist or the log ends
 	// before them.
 	s := l.current
@@ -295,7 +337,9 @@ func (l *Log) append(buf []byte) (Offset, error) {
 	if err != nil {
 		return Offset{}, err
 	}
+
 	l.addSegment(s)
+
 	return at, nil
 }
 
@@ -307,24 +351,30 @@ func (l *Log) writeAndSync(b []byte) error {
 	if err := l.checkNotUnlinked(); err != nil {
 		return err
 	}
+
 	if hook := l.opts.hooks.write; hook != nil {
 		if err := hook(s.file, b, l.offset); err != nil {
 			return err
 		}
 	}
+
 	if _, err := s.file.WriteAt(b, l.offset); err != nil {
 		return err
 	}
+
 	if err := s.zeroAhead(l.offset, roundUpToPage(end)); err != nil {
 		return err
 	}
+
 	if err := l.opts.Sync(s.file); err != nil {
 		return fmt.Errorf("sync %s: %w", filepath.Base(s.file.Name()), err)
 	}
+
 	l.offset = end
 	l.mu.Lock()
 	s.end = l.offset
 	l.mu.Unlock()
+
 	return nil
 }
 
@@ -334,6 +384,7 @@ func (l *Log) checkNotUnlinked() error {
 	if removed {
 		err = fmt.Errorf("%s was removed while it was in use", filepath.Base(l.current.file.Name()))
 	}
+
 	return err
 }
 
@@ -344,12 +395,14 @@ func (l *Log) switchSegment(need int64) error {
 	if err != nil {
 		return fmt.Errorf("%w: %w", errNoSegment, err)
 	}
+
 	failed := l.current
 	l.current = s
 	l.offset = segmentHeaderSize
 	if failed != nil && failed.end == 0 { // it never joined the log; recycle it so that retries do not accumulate files
 		return l.prealloc.recycle(failed)
 	}
+
 	return nil
 }
 
@@ -372,6 +425,7 @@ func (l *Log) Available() int64 {
 	if l.current == nil {
 		return 0
 	}
+
 	return l.current.size - l.offset + l.prealloc.readyBytes()
 }
 
@@ -380,6 +434,7 @@ func (l *Log) SegmentAvailable() int64 {
 	if l.current == nil {
 		return 0
 	}
+
 	return l.current.size - l.offset
 }
 
@@ -391,20 +446,25 @@ func (l *Log) Close() error {
 	if l.prealloc == nil {
 		return l.closeSegments()
 	}
+
 	err := errors.Join(l.prealloc.close(), l.closeSegments())
 	if s := l.current; s != nil && s.end == 0 {
 		err = errors.Join(err, s.file.Close())
 	}
+
 	return err
 }
 
 func (l *Log) closeSegments() (err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	for _, s := range l.segments {
 		err = errors.Join(err, s.file.Close())
 	}
+
 	l.segments = nil
+
 	return err
 }
 
@@ -414,6 +474,7 @@ func (l *Log) Prepare() error { return l.prealloc.prepare() }
 // Exists reports whether a directory holds a journal.
 func Exists(dir string) (bool, error) {
 	names, err := os.ReadDir(dir)
+
 	return slices.ContainsFunc(names, func(e os.DirEntry) bool {
 		_, ok := parseFileNumber(e.Name(), segmentPrefix)
 		return ok
@@ -432,5 +493,6 @@ func (l *Log) Remove() error {
 			err = errors.Join(err, os.Remove(filepath.Join(l.opts.Dir, e.Name())))
 		}
 	}
+
 	return err
 }

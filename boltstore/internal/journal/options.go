@@ -48,5 +48,6 @@ func (o Options) check() error {
 	if o.SegmentBytes < minSegment || o.SegmentBytes > maxRecord || o.SegmentBytes%segmentHeaderSize != 0 {
 		return fmt.Errorf("journal: invalid SegmentBytes %d", o.SegmentBytes)
 	}
+
 	return nil
 }

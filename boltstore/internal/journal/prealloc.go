@@ -53,7 +53,9 @@ func newPreallocator(o Options, recycled []spareFile, highest uint64) *prealloca
 			p.lastRecycled = max(p.lastRecycled, n)
 		}
 	}
+
 	p.wg.Go(p.run)
+
 	return p
 }
 
@@ -65,6 +67,7 @@ func (p *preallocator) run() {
 			return
 		case <-p.wake:
 		}
+
 		if err := p.prepare(); err != nil {
 			p.opts.Logger.Warn("failed to preallocate journal segment", "err", err)
 		}
@@ -82,17 +85,21 @@ func (p *preallocator) onSegmentAdded(s *segment) {
 func (p *preallocator) prepare() error {
 	p.createMu.Lock()
 	defer p.createMu.Unlock()
+
 	p.mu.Lock()
 	skip := p.ready != nil || !p.started || p.closed
 	p.mu.Unlock()
 	if skip {
 		return nil
 	}
+
 	// get creates a smaller one on demand
 	s, err := p.create(p.opts.SegmentBytes, max(p.opts.SegmentBytes/8, minSegment))
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	p.ready = s
+
 	return err
 }
 
@@ -100,6 +107,7 @@ func (p *preallocator) prepare() error {
 func (p *preallocator) get(size int64) (*segment, error) {
 	p.createMu.Lock()
 	defer p.createMu.Unlock()
+
 	p.mu.Lock()
 	p.started = true
 	s := p.ready
@@ -109,11 +117,14 @@ func (p *preallocator) get(size int64) (*segment, error) {
 		if err := p.recycle(s); err != nil {
 			return nil, err
 		}
+
 		s = nil
 	}
+
 	if s == nil {
 		return p.create(max(size, p.opts.SegmentBytes), size)
 	}
+
 	return s, nil
 }
 
@@ -124,14 +135,17 @@ func (p *preallocator) create(size, minSize int64) (*segment, error) {
 			return nil, err
 		}
 	}
+
 	spare, err := p.blankFile(size, minSize)
 	if err != nil {
 		return nil, err
 	}
+
 	f, err := os.OpenFile(spare.path, os.O_RDWR, 0)
 	if err != nil {
 		return nil, err
 	}
+
 	p.mu.Lock()
 	p.number++
 	s := &segment{
@@ -146,6 +160,7 @@ func (p *preallocator) create(size, minSize int64) (*segment, error) {
 	if err := s.activate(p.opts.Dir, spare.path); err != nil {
 		return nil, errors.Join(err, f.Close())
 	}
+
 	return s, nil
 }
 
@@ -159,21 +174,27 @@ func (s *segment) activate(dir, path string) error {
 	if err != nil {
 		return err
 	}
+
 	s.size = st.Size() / segmentHeaderSize * segmentHeaderSize
 	if _, err := s.file.WriteAt(s.encodeHeader(), 0); err != nil {
 		return err
 	}
+
 	if err := s.file.Sync(); err != nil {
 		return err
 	}
+
 	name := filepath.Join(dir, segmentName(s.number))
 	if err := os.Rename(path, name); err != nil {
 		return err
 	}
+
 	if err := vfs.SyncDir(dir); err != nil {
 		return err
 	}
+
 	_, err = s.file.WriteAt(s.unusedMark(), segmentHeaderSize)
+
 	return err
 }
 
@@ -183,18 +204,22 @@ func (p *preallocator) blankFile(size, minSize int64) (f spareFile, err error) {
 	if f, ok := p.takeRecycled(size); ok {
 		return f, nil
 	}
+
 	for range 8 {
 		if f, err = p.allocate(size); !vfs.IsFull(err) {
 			return f, err
 		}
+
 		if short, ok := p.takeRecycled(minSize); ok {
 			return short, nil
 		}
+
 		size /= 2
 		if size < minSize {
 			break
 		}
 	}
+
 	return f, err
 }
 
@@ -202,12 +227,14 @@ func (p *preallocator) blankFile(size, minSize int64) (f spareFile, err error) {
 func (p *preallocator) takeRecycled(size int64) (spareFile, bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	for i, f := range p.recycled {
 		if f.size >= size && f.size <= 2*max(size, p.opts.SegmentBytes) {
 			p.recycled = append(p.recycled[:i], p.recycled[i+1:]...)
 			return f, true
 		}
 	}
+
 	return spareFile{}, false
 }
 
@@ -220,9 +247,11 @@ func (p *preallocator) allocate(size int64) (spareFile, error) {
 	if err != nil {
 		return spareFile{}, err
 	}
+
 	if err := errors.Join(vfs.Allocate(f, 0, size), f.Close()); err != nil {
 		return spareFile{}, errors.Join(fmt.Errorf("allocate segment: %w", err), os.Remove(path))
 	}
+
 	return spareFile{path: path, size: size}, nil
 }
 
@@ -236,17 +265,22 @@ func (p *preallocator) recycle(s *segment) error {
 	if err := s.file.Close(); err != nil {
 		p.opts.Logger.Warn("failed to close journal segment", "err", err)
 	}
+
 	if spares >= p.opts.MaxRecycled || s.size > 2*p.opts.SegmentBytes || s.size < p.opts.SegmentBytes {
 		return os.Remove(path)
 	}
+
 	p.lastRecycled++
 	name := filepath.Join(p.opts.Dir, fmt.Sprintf("%s%06d%s", recycledPrefix, p.lastRecycled, segmentSuffix))
 	if err := os.Rename(path, name); err != nil {
 		return err
 	}
+
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	p.recycled = append(p.recycled, spareFile{name, s.size, max(s.written, s.end)})
+
 	return nil
 }
 
@@ -254,14 +288,17 @@ func (p *preallocator) recycle(s *segment) error {
 func (p *preallocator) readyBytes() int64 {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	if p.ready != nil {
 		return p.ready.size
 	}
+
 	for _, f := range p.recycled {
 		if f.size >= p.opts.SegmentBytes {
 			return f.size
 		}
 	}
+
 	return 0
 }
 
@@ -269,12 +306,15 @@ func (p *preallocator) readyBytes() int64 {
 func (p *preallocator) diskBytes() (n int64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	if p.ready != nil {
 		n = p.ready.size
 	}
+
 	for _, f := range p.recycled {
 		n += f.size
 	}
+
 	return n
 }
 
@@ -286,11 +326,14 @@ func (p *preallocator) close() error {
 	if !wasClosed {
 		close(p.done)
 	}
+
 	p.wg.Wait()
 	if p.ready == nil {
 		return nil
 	}
+
 	err := p.ready.file.Close()
 	p.ready = nil
+
 	return err
 }

@@ -13,12 +13,14 @@ import (
 func (l *Log) Pin(number uint64) *SegmentRef {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	for _, s := range l.segments {
 		if s.number == number {
 			s.pins++
 			return &SegmentRef{l, s}
 		}
 	}
+
 	return nil
 }
 
@@ -35,6 +37,7 @@ func (r *SegmentRef) ReadAt(b []byte, at int64) (int, error) {
 		clear(b[n:])
 		return len(b), nil
 	}
+
 	return n, err
 }
 
@@ -48,11 +51,13 @@ func (r *SegmentRef) Map(at int64, n int) (data []byte, unmap func() error, err 
 			return nil, nil, fmt.Errorf("map segment %d: %w", r.seg.number, err)
 		}
 	}
+
 	skip := int(at % int64(os.Getpagesize()))
 	pages, err := syscall.Mmap(int(r.seg.file.Fd()), at-int64(skip), skip+n, syscall.PROT_READ, syscall.MAP_SHARED)
 	if err != nil {
 		return nil, nil, fmt.Errorf("map segment %d: %w", r.seg.number, err)
 	}
+
 	return pages[skip:], func() error { return syscall.Munmap(pages) }, nil
 }
 
@@ -60,6 +65,7 @@ func (r *SegmentRef) Map(at int64, n int) (data []byte, unmap func() error, err 
 func (r *SegmentRef) Unpin() {
 	r.log.mu.Lock()
 	defer r.log.mu.Unlock()
+
 	r.seg.pins--
 }
 
@@ -72,11 +78,13 @@ func (l *Log) Release(before uint64) error {
 		free = append(free, l.segments[0])
 		l.segments = l.segments[1:]
 	}
+
 	l.mu.Unlock()
 	var err error
 	for _, s := range free {
 		err = errors.Join(err, l.prealloc.recycle(s))
 	}
+
 	return err
 }
 
@@ -84,10 +92,12 @@ func (l *Log) Release(before uint64) error {
 func (l *Log) Segments() []uint64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	list := make([]uint64, len(l.segments))
 	for i, s := range l.segments {
 		list[i] = s.number
 	}
+
 	return list
 }
 
@@ -95,6 +105,7 @@ func (l *Log) Segments() []uint64 {
 func (l *Log) UsedBytes() int64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	return l.usedBytesLocked()
 }
 
@@ -102,6 +113,7 @@ func (l *Log) usedBytesLocked() (n int64) {
 	for _, s := range l.segments {
 		n += s.size
 	}
+
 	return n
 }
 
@@ -109,6 +121,7 @@ func (l *Log) usedBytesLocked() (n int64) {
 func (l *Log) DiskBytes() int64 {
 	l.mu.Lock() // held throughout, or a segment that is being recycled could count twice
 	defer l.mu.Unlock()
+
 	return l.usedBytesLocked() + l.prealloc.diskBytes()
 }
 
@@ -119,11 +132,14 @@ func (s *segment) read(p []byte, at int64) error {
 	if err == nil {
 		return nil
 	}
+
 	clear(p[n:])
 	if errors.Is(err, io.EOF) || errors.Is(err, syscall.EIO) {
 		return nil
 	}
+
 	s.readErr = err
+
 	return err
 }
 
@@ -139,9 +155,11 @@ type SegmentSnapshot struct {
 func (l *Log) Snapshot() (list []SegmentSnapshot) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	for _, s := range l.segments {
 		s.pins++
 		list = append(list, SegmentSnapshot{&SegmentRef{l, s}, segmentName(s.number), min(s.end, s.size)})
 	}
+
 	return list
 }

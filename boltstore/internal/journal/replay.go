@@ -25,6 +25,7 @@ func (g Gap) String() string {
 	if g.Last == 0 {
 		return fmt.Sprintf("records from LSN %d on", g.First)
 	}
+
 	return fmt.Sprintf("records with LSNs %d to %d", g.First, g.Last)
 }
 
@@ -46,18 +47,22 @@ func (l *Log) Replay(checkpoint uint64, visit func(Record) error) ([]Gap, error)
 	if err != nil {
 		return nil, fmt.Errorf("replay journal: %w", err)
 	}
+
 	r := replayer{visit: visit, checkpoint: checkpoint}
 	for i, s := range l.segments {
 		if err := r.replaySegment(s, ends[i], i == len(l.segments)-1); err != nil {
 			return nil, fmt.Errorf("replay journal: %w", err)
 		}
+
 		note := "the start of " + segmentName(s.number) + " is damaged"
 		if s.linkLost && r.next > checkpoint+1 && !slices.Contains(l.damage, note) {
 			l.damage = append(l.damage, note)
 		}
 	}
+
 	l.nextLSN = max(r.next, checkpoint+1)
 	l.torn = r.torn
+
 	return r.gapsAfterCheckpoint(), nil
 }
 
@@ -73,9 +78,11 @@ func (r *replayer) gapsAfterCheckpoint() (list []Gap) {
 			list = append(list, g)
 		}
 	}
+
 	if r.next <= r.checkpoint && r.checkpoint > 0 {
 		list = append(list, Gap{First: r.checkpoint + 1})
 	}
+
 	return list
 }
 
@@ -92,24 +99,29 @@ func (l *Log) linkSegments() (ends []int64, err error) {
 		if end == 0 {
 			end = s.size
 		}
+
 		chain = append(chain, s)
 		ends = append(ends, min(end, s.size))
 		end = 0
 		if s.linkLost {
 			continue
 		}
+
 		before, _, err := s.readLink()
 		if err != nil {
 			return nil, err
 		}
+
 		for len(rest) > 0 && rest[len(rest)-1].startsAt(before) {
 			dead = append(dead, rest[len(rest)-1])
 			rest = rest[:len(rest)-1]
 		}
+
 		if len(rest) > 0 && rest[len(rest)-1].number == before.prev {
 			end = before.end
 		}
 	}
+
 	slices.Reverse(chain)
 	slices.Reverse(ends)
 	l.segments = chain
@@ -118,8 +130,10 @@ func (l *Log) linkSegments() (ends []int64, err error) {
 			err = errors.Join(err, s.file.Close())
 			continue
 		}
+
 		err = errors.Join(err, l.prealloc.recycle(s))
 	}
+
 	return ends, err
 }
 
@@ -137,8 +151,10 @@ func (r *replayer) replaySegment(s *segment, limit int64, newest bool) error {
 		if err != nil {
 			return err
 		}
+
 		r.expect(lsn)
 	}
+
 	at := segmentHeaderSize + frameSize(linkSize)
 	s.end = at
 	for at < limit {
@@ -146,16 +162,19 @@ func (r *replayer) replaySegment(s *segment, limit int64, newest bool) error {
 		if err != nil {
 			return err
 		}
+
 		if next := roundUpToPage(at); data == nil && next > at {
 			if f, data, err = r.readFrame(s, next, limit); err != nil {
 				return err
 			}
+
 			if data != nil && f.lsn == r.next {
 				at = next
 			} else {
 				data = nil
 			}
 		}
+
 		if data == nil {
 			nextValid, found := s.findFrame(at+frameAlign, limit)
 			if !found {
@@ -163,21 +182,28 @@ func (r *replayer) replaySegment(s *segment, limit int64, newest bool) error {
 				if newest && r.next > r.checkpoint {
 					return r.classifyTail(s, at, limit)
 				}
+
 				break
 			}
+
 			at = nextValid
+
 			continue
 		}
+
 		if f.kind == kindRecord {
 			r.expect(f.lsn)
 			if err := r.visit(Record{f.lsn, Offset{s.number, at + FrameHeaderSize}, data}); err != nil {
 				return err
 			}
+
 			r.next++
 		}
+
 		at += frameSize(f.length)
 		s.end = at
 	}
+
 	return s.readErr
 }
 
@@ -186,9 +212,11 @@ func (r *replayer) expect(lsn uint64) {
 	if r.next == 0 {
 		r.next = min(lsn, r.checkpoint+1)
 	}
+
 	if lsn > r.next {
 		r.gaps = append(r.gaps, Gap{r.next, lsn - 1})
 	}
+
 	r.next = max(r.next, lsn)
 }
 
@@ -197,18 +225,22 @@ func (r *replayer) readFrame(s *segment, at, limit int64) (frame, []byte, error)
 	if limit-at < FrameHeaderSize {
 		return frame{}, nil, nil
 	}
+
 	r.buf = grow(r.buf, FrameHeaderSize)
 	if err := s.read(r.buf[:FrameHeaderSize], at); err != nil {
 		return frame{}, nil, err
 	}
+
 	f, ok := parseFrame(r.buf, s.salt, limit-at)
 	if !ok || f.lsn < r.next {
 		return frame{}, nil, nil
 	}
+
 	r.buf = grow(r.buf, FrameHeaderSize+f.length)
 	if err := s.read(r.buf[:FrameHeaderSize+f.length], at); err != nil || !f.verify(r.buf) {
 		return frame{}, nil, err
 	}
+
 	return f, r.buf[FrameHeaderSize : FrameHeaderSize+f.length : FrameHeaderSize+f.length], nil
 }
 
@@ -216,6 +248,7 @@ func grow(b []byte, n int) []byte {
 	if cap(b) < n {
 		b = make([]byte, max(n, 64<<10))
 	}
+
 	return b[:cap(b)]
 }
 
@@ -230,26 +263,33 @@ func (s *segment) findSalt(from, limit int64, accept func(at int64) bool) (at in
 	binary.LittleEndian.PutUint64(salt[:], s.salt)
 	const piece = 64 << 10
 	buf := make([]byte, piece+FrameHeaderSize)
+
 	for from = align(from); from < limit; {
 		n := min(int64(len(buf)), limit-from)
 		if err := s.read(buf[:n], from); err != nil {
 			return 0, false
 		}
+
 		for i := 0; ; {
 			j := bytes.Index(buf[i:n], salt[:])
 			if j < 0 {
 				break
 			}
+
 			if at := from + int64(i+j); at == align(at) && accept(at) {
 				return at, true
 			}
+
 			i += j + 1
 		}
+
 		if n <= FrameHeaderSize {
 			break
 		}
+
 		from += n - FrameHeaderSize
 	}
+
 	return 0, false
 }
 
@@ -276,15 +316,18 @@ func (r *replayer) classifyTail(s *segment, at, limit int64) error {
 	if err := s.read(b, at); err != nil {
 		return err
 	}
+
 	padding := b[:len(b)-sectorSize]
 	next := b[len(b)-sectorSize:]
 	r.torn = !allZero(padding) || bytes.Count(next, []byte{0xFF}) == len(next)
 	var last uint64 // the last LSN that is known to be corrupt
+
 	for _, start := range []int64{at, roundUpToPage(at)} {
 		if s.bitFlipped(start, limit) {
 			last = r.next
 		}
 	}
+
 	s.findSalt(at, limit, func(start int64) bool {
 		r.torn = true
 		var head [FrameHeaderSize]byte
@@ -294,12 +337,14 @@ func (r *replayer) classifyTail(s *segment, at, limit int64) error {
 				last = max(last, f.lsn)
 			}
 		}
+
 		return false
 	})
 	if last > 0 {
 		r.torn = false
 		r.expect(last + 1)
 	}
+
 	return s.readErr
 }
 
@@ -310,29 +355,35 @@ func (s *segment) bitFlipped(at, limit int64) bool {
 	if limit-at < FrameHeaderSize || s.read(head[:], at) != nil {
 		return false
 	}
+
 	length := binary.LittleEndian.Uint32(head[12:])
 	// syndrome is the stored checksum XOR the actual one, for a payload of n bytes.
 	syndrome := func(n uint32) (uint32, bool) {
 		if int64(n) > limit-at-FrameHeaderSize {
 			return 0, false
 		}
+
 		binary.LittleEndian.PutUint32(head[12:], n)
 		h := crc32.New(castagnoli)
 		h.Write(head[12:])
 		_, err := io.Copy(h, io.NewSectionReader(s, at+FrameHeaderSize, int64(n)))
+
 		return h.Sum32() ^ binary.LittleEndian.Uint32(head[8:]), err == nil
 	}
 	saltBitErrors := bits.OnesCount64(binary.LittleEndian.Uint64(head[:]) ^ s.salt)
 	if saltBitErrors > 1 {
 		return false
 	}
+
 	diff, ok := syndrome(length)
 	if saltBitErrors == 1 {
 		return ok && diff == 0
 	}
+
 	if ok && bits.OnesCount32(diff) == 1 {
 		return true // the flipped bit is in the checksum itself
 	}
+
 	// An error in the k-th bit from the end has the syndrome of a 1 that is shifted k times.
 	end := at + FrameHeaderSize + int64(length)
 	for k, e := int64(0), uint32(1); ok && k < 8*(end-at-16); k++ {
@@ -345,11 +396,13 @@ func (s *segment) bitFlipped(at, limit int64) bool {
 			return len(sector) >= frameAlign && s.read(sector, from) == nil && !allZero(sector)
 		}
 	}
+
 	for bit := range 32 {
 		if diff, ok := syndrome(length ^ 1<<bit); ok && diff == 0 {
 			return true
 		}
 	}
+
 	return false
 }
 
@@ -358,6 +411,7 @@ func (s *segment) ReadAt(p []byte, at int64) (int, error) {
 	if err := s.read(p, at); err != nil {
 		return 0, err
 	}
+
 	return len(p), nil
 }
 

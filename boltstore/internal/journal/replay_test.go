@@ -17,6 +17,7 @@ func TestCorruptionOfEveryByte(t *testing.T) {
 	for i := range 12 {
 		fx.mustAppend(testPayload(i, 40+1500*(i%4)))
 	}
+
 	fx.close()
 	const records = 12
 	dir := fx.opts.Dir
@@ -24,28 +25,34 @@ func TestCorruptionOfEveryByte(t *testing.T) {
 	if err != nil || len(files) < 3 {
 		t.Fatalf("%v %v", files, err)
 	}
+
 	step := 23
 	if testing.Short() {
 		step = 161
 	}
+
 	if os.Getenv("WAYSIDE_ROT_ALL") != "" {
 		step = 1
 	}
+
 	for _, file := range files {
 		good, err := os.ReadFile(file)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		for at := 0; at < len(good); at += step {
 			if at == 64 {
 				at = segmentHeaderSize // the rest of the header page is unused
 			}
+
 			trial := copyDir(t, dir)
 			bad := slices.Clone(good)
 			bad[at] ^= 1 << (at % 8)
 			if err := os.WriteFile(filepath.Join(trial, filepath.Base(file)), bad, 0o600); err != nil {
 				t.Fatal(err)
 			}
+
 			checkCorruptReplay(t, fx, trial, records, fmt.Sprintf("%s byte %d", filepath.Base(file), at))
 			_ = os.RemoveAll(trial)
 		}
@@ -64,18 +71,23 @@ func checkCorruptReplay(t *testing.T, fx *fixture, dir string, records uint64, w
 	if err != nil {
 		t.Fatalf("%s: %v", what, err)
 	}
+
 	defer func() { _ = l.Close() }()
+
 	seen := map[uint64]bool{}
 	gaps, err := l.Replay(0, func(rec Record) error {
 		if !bytes.Equal(rec.Data, fx.appended[rec.LSN]) {
 			t.Fatalf("%s: record %d has the wrong payload", what, rec.LSN)
 		}
+
 		seen[rec.LSN] = true
+
 		return nil
 	})
 	if err != nil {
 		t.Fatalf("%s: %v", what, err)
 	}
+
 	for n := uint64(1); n <= records; n++ {
 		inGap := slices.ContainsFunc(gaps, func(g Gap) bool { return g.First <= n && n <= g.Last })
 		if seen[n] == inGap {
@@ -83,6 +95,7 @@ func checkCorruptReplay(t *testing.T, fx *fixture, dir string, records uint64, w
 				what, n, seen[n], inGap, gaps)
 		}
 	}
+
 	if missing := int(records) - len(seen); missing > 2 {
 		t.Fatalf("%s: one corrupt byte lost %d records, want at most 2", what, missing)
 	}
@@ -96,23 +109,28 @@ func TestStaleSegmentHeader(t *testing.T) {
 		for i := range 30 {
 			fx.mustAppend(testPayload(i, 3000))
 		}
+
 		last := fx.log.segments[len(fx.log.segments)-1]
 		lost := 0
 		earlier := segment{number: last.number - 3, salt: newSalt()}
 		bad := earlier.encodeHeader()
 		if !linked {
 			bad = appendLink(bad, earlier.salt, 1, link{})
+
 			for _, number := range fx.segmentOf {
 				lost += map[bool]int{true: 1}[number == last.number]
 			}
 		}
+
 		if _, err := last.file.WriteAt(bad, 0); err != nil {
 			t.Fatal(err)
 		}
+
 		seen, gaps := fx.open(0)
 		if len(seen) != len(fx.appended)-lost || len(gaps) > 0 {
 			t.Errorf("linked %t: replayed %d of %d records, gaps %v", linked, len(seen), len(fx.appended), gaps)
 		}
+
 		if damage := fx.log.Damage(); len(damage) != map[bool]int{false: 1}[linked] {
 			t.Errorf("linked %t: damage %q", linked, damage)
 		}
@@ -125,9 +143,11 @@ func copyDir(t *testing.T, dir string) string {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	if err := os.CopyFS(filepath.Join(to, "d"), os.DirFS(dir)); err != nil {
 		t.Fatal(err)
 	}
+
 	return filepath.Join(to, "d")
 }
 
@@ -139,14 +159,17 @@ func TestCorruptTailIsDistinguishedFromTornWrite(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		starts = append(starts, int(at.Pos)-FrameHeaderSize)
 	}
+
 	fx.close()
 	path := filepath.Join(fx.opts.Dir, segmentName(1))
 	good, err := os.ReadFile(path)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	check := func(what string, damage func(b []byte), torn bool, want ...Gap) {
 		t.Helper()
 		b := bytes.Clone(good)
@@ -154,13 +177,16 @@ func TestCorruptTailIsDistinguishedFromTornWrite(t *testing.T) {
 		if err := os.WriteFile(path, b, 0o600); err != nil {
 			t.Fatal(err)
 		}
+
 		o := fx.opts
 		o.ReadOnly = true
 		l, err := Open(o)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		defer func() { _ = l.Close() }()
+
 		gaps, err := l.Replay(0, func(Record) error { return nil })
 		if err != nil || !slices.Equal(gaps, want) || l.Torn() != torn {
 			t.Fatalf("%s: gaps %v, torn %t, error %v; want gaps %v, torn %t", what, gaps, l.Torn(), err, want, torn)
@@ -172,9 +198,11 @@ func TestCorruptTailIsDistinguishedFromTornWrite(t *testing.T) {
 	check("earlier use of the file", func(b []byte) {
 		copy(b[last+pageSize:], bytes.Repeat([]byte("old"), 3000))
 	}, false)
+
 	for _, offset := range []int{0, 7, 8, 12, 13, 15, 16, 23, 24, 31, 32, 1000, FrameHeaderSize + 2999} {
 		check("flipped bit", func(b []byte) { b[last+offset] ^= 1 << (offset % 8) }, false, Gap{3, 3})
 	}
+
 	check("later commit", func(b []byte) {
 		clear(b[second : second+100])
 		clear(b[last+1024 : last+1536])
@@ -193,6 +221,7 @@ func TestPreparedSegmentIsNotReadInFull(t *testing.T) {
 	if err := fx.log.Prepare(); err != nil {
 		t.Fatal(err)
 	}
+
 	fx.close()
 	o := fx.opts
 	read := 0
@@ -204,6 +233,7 @@ func TestPreparedSegmentIsNotReadInFull(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	fx.log = l
 	if read > 2*unusedSearchBytes {
 		t.Errorf("Open read %d bytes, want about %d", read, unusedSearchBytes)
@@ -228,22 +258,27 @@ func TestSegmentWithLostStartIsReplayed(t *testing.T) {
 		if c.marked {
 			page = s.unusedMark()
 		}
+
 		if _, err := s.file.WriteAt(page, segmentHeaderSize); err != nil {
 			t.Fatal(err)
 		}
+
 		if err := fx.log.Prepare(); err != nil {
 			t.Fatal(err)
 		}
+
 		fx.close()
 		if c.last {
 			if err := os.Remove(filepath.Join(fx.opts.Dir, segmentName(s.number+1))); err != nil {
 				t.Fatal(err)
 			}
 		}
+
 		l, err := Open(fx.opts)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		fx.log = l
 		found := false
 		_, err = l.Replay(0, func(rec Record) error {
@@ -263,6 +298,7 @@ func TestPowerCutWhileASegmentIsReusedIsNotDamage(t *testing.T) {
 	for i := 0; fx.log.current.number == 1; i++ {
 		fx.mustAppend(testPayload(i, 3000))
 	}
+
 	name := filepath.Join(fx.opts.Dir, segmentName(1))
 	reused := &segment{number: 9, salt: newSalt()}
 	header := fx.log.segments[0].encodeHeader()
@@ -272,13 +308,16 @@ func TestPowerCutWhileASegmentIsReusedIsNotDamage(t *testing.T) {
 	if reused.file, err = os.OpenFile(name, os.O_RDWR, 0); err != nil {
 		t.Fatal(err)
 	}
+
 	if err := reused.activate(filepath.Join(fx.opts.Dir, "missing"), name); !errors.Is(err, os.ErrNotExist) {
 		t.Fatalf("activate() = %v, want it to stop at the rename", err)
 	}
+
 	_, err = reused.file.WriteAt(header, 0)
 	if err := errors.Join(err, reused.file.Close()); err != nil {
 		t.Fatal(err)
 	}
+
 	fx.reopen()
 	if damage := fx.log.Damage(); len(damage) > 0 {
 		t.Errorf("Damage() = %q, want none", damage)

@@ -76,8 +76,10 @@ func (s *segment) zeroAhead(start, end int64) error {
 		s.written = max(s.written, end)
 		return nil
 	}
+
 	s.written = max(end, min(roundUpToPage(start+zeroAheadBytes), s.size))
 	_, err := s.file.WriteAt(zeros[:s.written-end], end)
+
 	return err
 }
 
@@ -107,6 +109,7 @@ func newSalt() (salt uint64) {
 		rand.Read(b[:])
 		salt = binary.LittleEndian.Uint64(b[:])
 	}
+
 	return salt
 }
 
@@ -121,6 +124,7 @@ func (s *segment) encodeHeader() []byte {
 	b = binary.LittleEndian.AppendUint64(b, s.previous.number)
 	b = binary.LittleEndian.AppendUint64(b, uint64(s.previous.size))
 	b = binary.LittleEndian.AppendUint32(b, crc32.Checksum(b[headerBaseSize:], castagnoli))
+
 	return b[:segmentHeaderSize]
 }
 
@@ -148,28 +152,35 @@ func openSegment(path string, number uint64, o *Options) (*segment, error) {
 	if o.ReadOnly {
 		flag = os.O_RDONLY
 	}
+
 	f, err := os.OpenFile(path, flag, 0)
 	if err != nil {
 		return nil, err
 	}
+
 	s := &segment{file: f, readAt: o.Read}
 	st, err := f.Stat()
 	if err == nil {
 		s.size = st.Size()
 		err = s.readHeader()
 	}
+
 	if err == nil && s.number < number { // the header is synced before the file is renamed
 		err = fmt.Errorf("stale segment header: %w", errCorrupt)
 	}
+
 	if errors.Is(err, errCorrupt) && s.recoverHeader(number) {
 		err = nil
 	}
+
 	if s.readErr != nil {
 		err = s.readErr
 	}
+
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("%s: %w", filepath.Base(path), err), f.Close())
 	}
+
 	return s, nil
 }
 
@@ -178,18 +189,22 @@ func (s *segment) readHeader() error {
 	if err := s.read(b[:], 0); err != nil {
 		return err
 	}
+
 	sum := binary.LittleEndian.Uint32(b[headerBaseSize-4:])
 	if !bytes.Equal(b[:8], segmentMagic) || sum != crc32.Checksum(b[:headerBaseSize-4], castagnoli) {
 		return fmt.Errorf("segment header: %w", errCorrupt)
 	}
+
 	if v := binary.LittleEndian.Uint32(b[8:]); v != segmentVersion {
 		return fmt.Errorf("version %d: %w", v, errUnsupported)
 	}
+
 	s.number = binary.LittleEndian.Uint64(b[16:])
 	s.salt = binary.LittleEndian.Uint64(b[24:])
 	if ext := b[headerBaseSize:]; binary.LittleEndian.Uint32(ext[16:]) == crc32.Checksum(ext[:16], castagnoli) {
 		s.previous = segmentID{binary.LittleEndian.Uint64(ext), int64(binary.LittleEndian.Uint64(ext[8:]))}
 	}
+
 	return nil
 }
 
@@ -203,6 +218,7 @@ func (s *segment) recoverHeader(number uint64) bool {
 		if s.read(buf, from) != nil {
 			return false
 		}
+
 		for i := 0; i+FrameHeaderSize < len(buf); i += frameAlign {
 			s.salt = binary.LittleEndian.Uint64(buf[i:])
 			if _, ok := parseFrame(buf[i:], s.salt, s.size-from-int64(i)); ok && s.hasFrameAt(from+int64(i), s.size) {
@@ -210,5 +226,6 @@ func (s *segment) recoverHeader(number uint64) bool {
 			}
 		}
 	}
+
 	return false
 }

@@ -24,21 +24,26 @@ func CatalogFixes(values, mirror *bbolt.Bucket) map[string][]byte {
 			fixes[string(k)] = v
 		}
 	}
+
 	for k, v := range pairs(mirror) {
 		// Unless it shows corruption, the primary bucket is authoritative.
 		if values.Get(k) == nil {
 			fixes[string(k)] = nil
 		}
+
 		if !format.CatalogValueIntact(k, v) || len(corrupt) == 0 {
 			continue
 		}
+
 		if values.Get(k) == nil {
 			fixes[string(k)] = v
 		}
+
 		if wrongKey, ok := corrupt[string(v)]; ok { // only the key is corrupt
 			fixes[wrongKey] = nil
 		}
 	}
+
 	return fixes
 }
 

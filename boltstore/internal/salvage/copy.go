@@ -48,9 +48,11 @@ func (s *salvager) run(db *bbolt.DB) error {
 		if !allValues {
 			allMirror, err2 = s.copyRoot(tx, format.BucketCatalog, format.BucketCatalogMirror)
 		}
+
 		s.report.LostCatalog = !allMirror
 		_, err3 := s.copyRoot(tx, format.BucketCatalogMirror, format.BucketCatalogMirror)
 		_, err4 := s.copyRoot(tx, format.BucketCatalogLarge, format.BucketCatalogLarge)
+
 		return errors.Join(err1, err2, err3, err4)
 	})
 	if err == nil {
@@ -59,6 +61,7 @@ func (s *salvager) run(db *bbolt.DB) error {
 			return err
 		})
 	}
+
 	topics, unreachable := s.src.Find(format.BucketTopics)
 	c := topics.Seek(nil)
 	for err == nil && c.Valid() {
@@ -67,17 +70,22 @@ func (s *salvager) run(db *bbolt.DB) error {
 				if err := s.copyTopic(tx, c); err != nil {
 					return err
 				}
+
 				c.Next()
 			}
+
 			return nil
 		})
 	}
+
 	if err != nil {
 		return err
 	}
+
 	if !allTopicMeta && (unreachable != nil || c.Err() != nil) {
 		s.report.LostTopics = true // a topic may have lost both its metadata and its bucket
 	}
+
 	return db.View(func(tx *bbolt.Tx) error {
 		s.report.Topics = max(s.report.Topics, tx.Bucket(format.BucketTopicMeta).Stats().KeyN)
 		return nil
@@ -91,8 +99,10 @@ func (s *salvager) copyRoot(tx *bbolt.Tx, to, from []byte) (complete bool, err e
 	if err != nil {
 		return false, nil
 	}
+
 	s.incomplete = false
 	err = s.copy(tx.Bucket(to), b, nil, 1)
+
 	return !s.incomplete, err
 }
 
@@ -104,22 +114,28 @@ func (s *salvager) copyTopic(tx *bbolt.Tx, c *boltfile.Cursor) error {
 	if !ok || err != nil || format.TopicBucket(tx, n) != nil {
 		return nil
 	}
+
 	recorded := tx.Bucket(format.BucketTopicMeta).Get(format.NumberKey(n)) != nil
 	if !recorded && s.isDeleted(key) {
 		return nil
 	}
+
 	to, err := tx.Bucket(format.BucketTopics).CreateBucket(key)
 	if err != nil {
 		return err
 	}
+
 	if err := s.copy(to, from, format.BucketBlocks, 1); err != nil {
 		return err
 	}
+
 	if _, _, err := format.ReadTopicMetaCopy(to, n); err != nil && !recorded {
 		s.report.LostTopics = true
 		return tx.Bucket(format.BucketTopics).DeleteBucket(key)
 	}
+
 	s.report.Topics++
+
 	return nil
 }
 
@@ -135,20 +151,25 @@ func (s *salvager) copy(to *bbolt.Bucket, from *boltfile.Bucket, skip []byte, de
 	if depth > maxBucketDepth {
 		return nil
 	}
+
 	c := from.Seek(nil)
 	defer func() { s.incomplete = s.incomplete || c.Err() != nil }()
+
 	for ; c.Valid(); c.Next() {
 		k := c.Key()
 		if len(k) > bbolt.MaxKeySize {
 			continue
 		}
+
 		if bytes.Equal(k, skip) || to.Get(k) != nil || to.Bucket(k) != nil {
 			continue
 		}
+
 		if err := s.copyElement(to, c, k, depth); err != nil {
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -159,15 +180,19 @@ func (s *salvager) copyElement(to *bbolt.Bucket, c *boltfile.Cursor, k []byte, d
 			s.incomplete = true
 			return nil
 		}
+
 		return to.Put(k, v)
 	}
+
 	sub, err := c.Bucket()
 	if err != nil {
 		return nil
 	}
+
 	b, err := to.CreateBucket(k)
 	if err != nil {
 		return err
 	}
+
 	return s.copy(b, sub, nil, depth+1)
 }

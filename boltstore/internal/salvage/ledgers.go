@@ -15,8 +15,10 @@ func Contiguous(at format.Totals, ledgers []format.LedgerMeta) bool {
 		if lm.TotalsBefore() != at {
 			return false
 		}
+
 		at = lm.TotalsAfter()
 	}
+
 	return true
 }
 
@@ -39,11 +41,13 @@ func (f *FoundLedger) Add(blk *format.Block, _ edge.Range) error {
 	} else if blk.LastEntry() <= f.last {
 		return nil
 	}
+
 	f.Entries += int64(blk.Count)
 	f.bytes += int64(blk.Value.Size())
 	f.last = blk.LastEntry()
 	f.end = int64(blk.FirstIndex + blk.Messages)
 	f.newest = max(f.newest, blk.MaxPublishTime)
+
 	return nil
 }
 
@@ -59,6 +63,7 @@ func Start(at format.Totals, found map[int64]*FoundLedger, after int64) format.T
 			}
 		}
 	}
+
 	return at
 }
 
@@ -74,14 +79,17 @@ func CatchUp(listed []format.LedgerMeta, found map[int64]*FoundLedger, hasFile f
 			list = append(list, last.Next(id, f.newest))
 			list[len(list)-1].Info.MessagesBefore = f.begin
 		}
+
 		i := slices.IndexFunc(list, func(lm format.LedgerMeta) bool { return lm.Info.Ledger == id })
 		if i < 0 {
 			continue
 		}
+
 		lm := &list[i]
 		if !hasFile(lm.File) {
 			lm.File = f.File
 		}
+
 		if f.last > lm.Info.Last {
 			lm.Info.Last = f.last
 			lm.Info.Messages = f.end - lm.Info.MessagesBefore
@@ -90,7 +98,9 @@ func CatchUp(listed []format.LedgerMeta, found map[int64]*FoundLedger, hasFile f
 			lm.MaxPublishTime = f.newest
 		}
 	}
+
 	open := list[len(list)-1]
+
 	return append(slices.DeleteFunc(list[:len(list)-1], func(lm format.LedgerMeta) bool {
 		return lm.Info.Entries() == 0
 	}), open)
@@ -118,6 +128,7 @@ func RebuildLedgerList(
 		// filler is a ledger that reaches from at to the message index upTo.
 		filler := func(id, last, upTo int64, loc format.Location) format.LedgerMeta {
 			share := float64(upTo-at.Messages) / float64(end.Messages-at.Messages)
+
 			return format.LedgerMeta{Info: edge.LedgerInfo{
 				Ledger:         id,
 				Last:           last,
@@ -135,6 +146,7 @@ func RebuildLedgerList(
 			if messages <= 0 {
 				return
 			}
+
 			entries := min(max(end.Entries-at.Entries, 1), messages)
 			// The placeholder takes the highest free ID, so that no cursor is past it by accident.
 			if id := following - 1; id > previous {
@@ -151,11 +163,14 @@ func RebuildLedgerList(
 			if f.first == 0 { // otherwise the audit of this ledger counts the loss before it
 				addPlaceholder(f.begin, id)
 			}
+
 			add(filler(id, f.last, f.end, format.Location{File: f.File, MaxPublishTime: f.newest}))
 		}
+
 		addPlaceholder(end.Messages, next.Info.Ledger)
 		add(next)
 	}
+
 	return list
 }
 
@@ -171,6 +186,8 @@ func fitting(found map[int64]*FoundLedger, after, before, from, to int64) (ids [
 			to = f.begin
 		}
 	}
+
 	slices.Reverse(ids)
+
 	return ids
 }

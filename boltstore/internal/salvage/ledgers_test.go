@@ -28,6 +28,7 @@ func TestLossBeforeARelinkedLedgerGetsAPlaceholder(t *testing.T) {
 		for i := range blocks {
 			_ = found.Add(&blocks[i], edge.Range{})
 		}
+
 		list := RebuildLedgerList(&format.TopicMeta{}, []format.LedgerMeta{open}, map[int64]*FoundLedger{5: found})
 		if len(list) != 3 || list[0].File != format.NoFile || list[0].Info.Messages != 20 ||
 			list[1].Info.Messages != 10 {

@@ -28,20 +28,24 @@ func FindTopics(bf *boltfile.File) map[edge.TopicName]*FoundTopic {
 			if c.IsBucket() || (!isRecord && !isCopy) {
 				continue
 			}
+
 			v, _ := c.Value(boltfile.MaxValueSize)
 			if isCopy {
 				n = format.TopicOfKeyed(c.Key(), v)
 				v = format.UnkeyCRC(n, c.Key(), v)
 			}
+
 			name, meta, err := format.DecodeTopicMeta(v)
 			old := found[name]
 			outdated := old != nil && compareAge(&meta, &old.Meta) < 0
 			if err != nil || n == 0 || outdated {
 				continue
 			}
+
 			if old == nil || !reflect.DeepEqual(old.Meta, meta) {
 				found[name] = &FoundTopic{Number: n, Meta: meta}
 			}
+
 			if t := found[name]; isCopy && t.Marks == nil {
 				_ = format.EachCursor(b, n, func(name string, s edge.CursorState, err error) { // best effort
 					if err == nil {
@@ -51,10 +55,12 @@ func FindTopics(bf *boltfile.File) map[edge.TopicName]*FoundTopic {
 			}
 		}
 	}
+
 	for leaf := range bf.Leaves() {
 		search(leaf)
 		search(leaf.Bucket(format.BucketTopicMeta)) // it is inline in the root page if there are few topics
 	}
+
 	return found
 }
 

@@ -86,6 +86,7 @@ func NewReadRetrier(dir string, timeout time.Duration, read func(*os.File, []byt
 	if read == nil {
 		read = (*os.File).ReadAt
 	}
+
 	return &ReadRetrier{dir: dir, timeout: cmp.Or(timeout, defaultReadTimeout), read: read, blocking: true}
 }
 
@@ -119,13 +120,16 @@ func (rr *ReadRetrier) deviceResponds() bool {
 		if errors.Is(err, syscall.EINVAL) { // without O_DIRECT, only the timeout decides
 			n, err = rr.probe(e.Name(), 0)
 		}
+
 		if n > 0 {
 			return true
 		}
+
 		if readFailed(err) {
 			failed = err
 		}
 	}
+
 	return failed == nil
 }
 
@@ -135,6 +139,7 @@ func (rr *ReadRetrier) probe(name string, flag int) (int, error) {
 		return 0, err
 	}
 	defer f.Close()
+
 	return rr.read(f, make([]byte, ioPage), 0) // the allocator aligns this size, as O_DIRECT requires
 }
 
@@ -144,6 +149,7 @@ func (rr *ReadRetrier) CheckOffline(cause error) error {
 	if rr.offlineErr == nil && !rr.deviceResponds() {
 		rr.offlineErr = fmt.Errorf("%w: %s", ErrTransientRead, cause.Error())
 	}
+
 	return rr.offlineErr
 }
 
@@ -156,6 +162,7 @@ func (rr *ReadRetrier) Classify(err error) error {
 	if err == nil || rr == nil {
 		return err
 	}
+
 	var r *ReadError
 	switch {
 	case !errors.As(err, &r):
@@ -165,6 +172,7 @@ func (rr *ReadRetrier) Classify(err error) error {
 	case rr.recordFailure(*r, rr.deviceResponds(), time.Now()):
 		return err
 	}
+
 	return fmt.Errorf("%w: %s", ErrTransientRead, r.Cause)
 }
 
@@ -172,10 +180,12 @@ func (rr *ReadRetrier) Classify(err error) error {
 func (rr *ReadRetrier) recordFailure(r ReadError, deviceOnline bool, now time.Time) bool {
 	rr.mu.Lock()
 	defer rr.mu.Unlock()
+
 	if !deviceOnline {
 		rr.failing = nil
 		return false
 	}
+
 	rr.failing = slices.DeleteFunc(rr.failing, func(f failingFile) bool { return now.Sub(f.last) > failingFileTTL })
 	for i := range rr.failing {
 		if f := &rr.failing[i]; f.ReadError == r {
@@ -184,12 +194,15 @@ func (rr *ReadRetrier) recordFailure(r ReadError, deviceOnline bool, now time.Ti
 			return f.permanent(rr.timeout)
 		}
 	}
+
 	if len(rr.failing) == maxFailingFiles {
 		rr.failing = slices.DeleteFunc(rr.failing, func(f failingFile) bool { return f.permanent(rr.timeout) })
 	}
+
 	if len(rr.failing) < maxFailingFiles {
 		rr.failing = append(rr.failing, failingFile{r, now, now, 1})
 	}
+
 	return false
 }
 
@@ -199,6 +212,7 @@ func (rr *ReadRetrier) ReadAt(f *os.File, b []byte, at int64) (int, error) {
 	if rr == nil {
 		return f.ReadAt(b, at)
 	}
+
 	for rr.offlineErr == nil {
 		n, err := rr.read(f, b, at)
 		switch backoff := rr.timeout / 300; {
@@ -211,6 +225,7 @@ func (rr *ReadRetrier) ReadAt(f *os.File, b []byte, at int64) (int, error) {
 			return rr.read(f, b, at) // the device may have just recovered
 		}
 	}
+
 	return 0, rr.offlineErr
 }
 
@@ -238,15 +253,18 @@ func (tr *TolerantReader) ReadAt(b []byte, at int64) (done int, err error) {
 		if tr.transient != nil {
 			return 0, tr.transient
 		}
+
 		done += n
 		if !readFailed(err) {
 			clear(b[done:]) // truncation is corruption, so a retry would not help
 			return len(b), nil
 		}
+
 		next := int(min((at+int64(done))/ioPage*ioPage+skip-at, int64(len(b))))
 		clear(b[done:next])
 		done = next
 	}
+
 	return done, nil
 }
 
@@ -256,10 +274,12 @@ func (tr *TolerantReader) readTwice(b []byte, at int64) (n int, err error) {
 		if n, err = tr.from.ReadAt(b, at); !readFailed(err) {
 			return n, err
 		}
+
 		if err := tr.retrier.Classify(&ReadError{Cause: err.Error()}); errors.Is(err, ErrTransientRead) {
 			tr.transient = err
 		}
 	}
+
 	return n, err
 }
 

@@ -29,6 +29,7 @@ func (s *StepSize) Observe(done int, took, target time.Duration) {
 	if done < size/2 {
 		return // its time says more about the fixed cost than about the speed
 	}
+
 	ideal := min(float64(done)*float64(target)/float64(max(took, 1)), 2*float64(s.Max))
 	s.size = min((size+int(ideal))/2, s.Max) // the average damps the effect of one slow sync
 }

@@ -21,6 +21,7 @@ func TestStepSizeFollowsTheDevice(t *testing.T) {
 			s.Observe(s.Get(), device.fixed+time.Duration(s.Get())*device.perUnit, StepTime)
 			s.Observe(1, device.fixed, StepTime) // a remainder must have no effect
 		}
+
 		if got := s.Get(); got < device.min || got > device.max {
 			t.Errorf("%s device: size is %d, want %d to %d", device.name, got, device.min, device.max)
 		}

@@ -26,6 +26,7 @@ func LockDir(dir string) (*os.File, error) {
 	if err != nil {
 		return nil, fmt.Errorf("open lock file: %w", err)
 	}
+
 	return flock(f, syscall.LOCK_EX)
 }
 
@@ -35,10 +36,12 @@ func flock(f *os.File, how int) (*os.File, error) {
 	if err == nil {
 		return f, nil
 	}
+
 	f.Close()
 	if err == syscall.EWOULDBLOCK {
 		return nil, fmt.Errorf("%s: %w", filepath.Dir(f.Name()), ErrLocked)
 	}
+
 	return nil, fmt.Errorf("lock %s: %w", f.Name(), err)
 }
 
@@ -51,9 +54,11 @@ func SyncDir(dir string) error {
 	if err != nil {
 		return err
 	}
+
 	if err := errors.Join(d.Sync(), d.Close()); err != nil {
 		return fmt.Errorf("sync %s: %w", dir, err)
 	}
+
 	return nil
 }
 
@@ -68,12 +73,15 @@ func SyncAndEvict(f *os.File, n int64) error {
 	if err != nil {
 		err = unix.Fdatasync(fd)
 	}
+
 	if err == nil {
 		err = unix.Fadvise(fd, 0, n, unix.FADV_DONTNEED)
 	}
+
 	if err != nil {
 		return fmt.Errorf("sync %s: %w", filepath.Base(f.Name()), err)
 	}
+
 	return nil
 }
 
@@ -91,10 +99,12 @@ func IsUnlinked(f *os.File) (bool, error) {
 	if err == nil && st.Mask&unix.STATX_NLINK != 0 {
 		return st.Nlink == 0, nil
 	}
+
 	var old unix.Stat_t // statx requires Linux 4.11
 	if err := unix.Fstat(int(f.Fd()), &old); err != nil {
 		return false, fmt.Errorf("stat %s: %w", f.Name(), err)
 	}
+
 	return old.Nlink == 0, nil
 }
 
@@ -105,9 +115,11 @@ func LockDirShared(dir string) (*os.File, error) {
 	if errors.Is(err, os.ErrNotExist) {
 		return nil, nil
 	}
+
 	if err != nil {
 		return nil, err
 	}
+
 	return flock(f, syscall.LOCK_SH)
 }
 
@@ -116,6 +128,7 @@ func RemoveIfExists(path string) error {
 	if err := os.Remove(path); !errors.Is(err, os.ErrNotExist) {
 		return err
 	}
+
 	return nil
 }
 
@@ -125,6 +138,7 @@ func TruncateAndSync(path string, size int64) error {
 	if err != nil {
 		return err
 	}
+
 	return TruncateAndClose(f, size)
 }
 
@@ -134,6 +148,7 @@ func TruncateAndClose(f *os.File, size int64) error {
 	if err == nil {
 		err = f.Sync()
 	}
+
 	return errors.Join(err, f.Close())
 }
 
@@ -145,14 +160,17 @@ func Allocate(f *os.File, from, to int64) error {
 			return err
 		}
 	}
+
 	zeros := make([]byte, 256<<10)
 	for from < to {
 		n := min(to-from, int64(len(zeros)))
 		if _, err := f.WriteAt(zeros[:n], from); err != nil {
 			return err
 		}
+
 		from += n
 	}
+
 	return nil
 }
 
@@ -168,6 +186,7 @@ func DiskFree(dir string) int64 {
 	if syscall.Statfs(dir, &st) != nil {
 		return math.MaxInt64
 	}
+
 	return int64(st.Bavail) * int64(st.Bsize) //nolint:unconvert // the field types vary by architecture
 }
 
@@ -185,7 +204,9 @@ func CreateFileWith(open OpenFunc, path string, content io.Reader) error {
 	if err != nil {
 		return err
 	}
+
 	_, err = io.Copy(f, content)
+
 	return errors.Join(err, f.Sync(), f.Close())
 }
 
@@ -196,6 +217,7 @@ func CopyFile(from, to string) error {
 		return err
 	}
 	defer f.Close()
+
 	return CreateFile(to, f)
 }
 
@@ -205,5 +227,6 @@ func ReadBuffer(buf []byte, n int) []byte {
 		memory.MakeRoom(n)
 		return make([]byte, n)
 	}
+
 	return buf[:n]
 }

@@ -21,6 +21,7 @@ func checkContents(f io.ReaderAt, m boltfile.MetaPage) error {
 	if err == nil {
 		err = format.CheckVersion(version)
 	}
+
 	for _, name := range [][]byte{
 		format.BucketTopics, format.BucketTopicMeta, format.BucketCatalog, format.BucketCatalogLarge,
 		format.BucketDeleted,
@@ -29,9 +30,11 @@ func checkContents(f io.ReaderAt, m boltfile.MetaPage) error {
 			err = fmt.Errorf("bucket %s: %w", name, missing)
 		}
 	}
+
 	if err != nil {
 		return err
 	}
+
 	return format.CheckObsolete(bf.RootBucket())
 }
 
@@ -41,10 +44,12 @@ func ReadVersion(bf *boltfile.File) (int64, error) {
 	if err != nil {
 		return 0, fmt.Errorf("read format version: %w", err)
 	}
+
 	n, err := format.DecodeNumber(b.Get(format.KeyFormat))
 	if err != nil {
 		return 0, fmt.Errorf("read format version: %w", err)
 	}
+
 	return n, nil
 }
 
@@ -56,17 +61,20 @@ func checkBlocks(file *os.File, size int64, rr *vfs.ReadRetrier, m boltfile.Meta
 	bf := m.State(tr)
 	orphans := orphanIndex{size: size}
 	number, _, _ := format.ParseFileName(filepath.Base(file.Name()))
+
 	return tr.Result(bf.RootBucket().Bucket(format.BucketTopicMeta).ForEach(func(k, v []byte) error {
 		n, _ := format.ParseNumberKey(k)
 		name, meta, err := format.DecodeTopicMeta(v)
 		if err != nil {
 			return nil // recovery restores it from its copy
 		}
+
 		hidden := fmt.Errorf("no page leads to some entries of %s: %w", name, edge.ErrCorrupt)
 		b, err := bf.Find(format.BucketTopics, k)
 		if err != nil && len(orphans.blocksOf(tr, n)) > 0 {
 			return hidden
 		}
+
 		ledgers, _, _ := format.ReadLedgers(b, n) // recovery rebuilds the list
 		for _, lm := range append(ledgers, meta.Open) {
 			want := edge.Range{First: lm.Info.Start().Next(), Last: edge.Min(lm.Info.End(), meta.FlushedTo.Before())}
@@ -74,11 +82,13 @@ func checkBlocks(file *os.File, size int64, rr *vfs.ReadRetrier, m boltfile.Meta
 				b.Bucket(format.BucketLedgers).Get(format.LostKey(lm.Info.Ledger)) != nil {
 				continue
 			}
+
 			err := orphans.view(bf, tr, n, lm.Info.Ledger, true, func(src BlockIter) error {
 				return EachBlock(src, want, func(blk *format.Block, _ edge.Range) error {
 					if _, reachable := blk.Value.(preadValue); !reachable {
 						return hidden
 					}
+
 					return nil
 				})
 			})
@@ -86,6 +96,7 @@ func checkBlocks(file *os.File, size int64, rr *vfs.ReadRetrier, m boltfile.Meta
 				return err
 			}
 		}
+
 		return nil
 	}))
 }
@@ -103,11 +114,13 @@ func OpenCorrupt(file *os.File, rr *vfs.ReadRetrier) (bf *boltfile.File, newest 
 			return bf, !MayHaveLostState(metas, i), nil
 		}
 	}
+
 	st, statErr := file.Stat()
 	if err == nil || statErr != nil {
 		bf, err = boltfile.Open(f)
 		return bf, false, err
 	}
+
 	pages := boltfile.Pages(f, st.Size())
 	var txID uint64
 	for leaf := range pages.Leaves() {
@@ -118,6 +131,7 @@ func OpenCorrupt(file *os.File, rr *vfs.ReadRetrier) (bf *boltfile.File, newest 
 			err = nil
 		}
 	}
+
 	return bf, false, err
 }
 
@@ -129,22 +143,27 @@ func NewestIntactState(file *os.File, rr *vfs.ReadRetrier) (metas []boltfile.Met
 	if err != nil {
 		return nil, 0, err
 	}
+
 	if metas, err = boltfile.ReadMetas(f); errors.Is(err, boltfile.ErrUnsupportedVersion) {
 		return nil, 0, fmt.Errorf("%w: %w", format.ErrFormat, err)
 	} else if err != nil {
 		return nil, 0, err
 	}
+
 	for i, m := range metas {
 		if err = boltfile.CheckState(f, st.Size(), m); err == nil {
 			err = checkContents(f, m)
 		}
+
 		if err == nil {
 			err = checkBlocks(file, st.Size(), rr, m)
 		}
+
 		if err == nil || errors.Is(err, format.ErrFormat) {
 			return metas, i, err
 		}
 	}
+
 	return metas, 0, err
 }
 

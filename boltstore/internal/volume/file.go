@@ -51,6 +51,7 @@ func (f *File) SetAside() bool { return strings.Contains(f.Name(), format.SetAsi
 func (f *File) isMapped() bool {
 	f.mu.RLock()
 	defer f.mu.RUnlock()
+
 	return f.DB != nil
 }
 
@@ -59,9 +60,11 @@ func (f *File) isMapped() bool {
 func (f *File) View(fn func(tx *bbolt.Tx) error) error {
 	f.mu.RLock()
 	defer f.mu.RUnlock()
+
 	if f.DB == nil {
 		return ErrRoleChanged
 	}
+
 	return boltfile.CatchFaults(func() error {
 		return f.DB.View(func(tx *bbolt.Tx) error { return boltfile.CatchTxFaults(tx, func() error { return fn(tx) }) })
 	})
@@ -71,17 +74,21 @@ func (f *File) View(fn func(tx *bbolt.Tx) error) error {
 // through bbolt.
 func (f *File) Pread(rr *vfs.ReadRetrier, fn func(bf *boltfile.File, tr *vfs.TolerantReader) error) error {
 	f.lastRead.Store(time.Now().UnixNano())
+
 	for {
 		f.mu.RLock()
 		if f.DB != nil {
 			f.mu.RUnlock()
 			return ErrRoleChanged
 		}
+
 		if f.tree != nil {
 			defer f.mu.RUnlock()
+
 			tr := rr.Tolerant(rr.Reader(f.f))
 			return tr.Result(fn(f.tree.WithReader(tr), tr))
 		}
+
 		f.mu.RUnlock()
 		if err := f.openPread(rr); err != nil {
 			return err
@@ -96,8 +103,10 @@ func (f *File) preadTx(rr *vfs.ReadRetrier, tx *bbolt.Tx, fn func(bf *boltfile.F
 		return fmt.Errorf("open %s: %w", f.Name(), err)
 	}
 	defer h.Close()
+
 	tr := rr.Tolerant(rr.Reader(h))
 	root := uint64(tx.Cursor().Bucket().Root())
+
 	return tr.Result(fn(boltfile.NewFile(tr, root, uint64(tx.Size()/boltfile.PageSize))))
 }
 
@@ -110,16 +119,20 @@ func (f *File) LockMetaPages() {
 func (f *File) openPread(rr *vfs.ReadRetrier) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+
 	if f.DB != nil || f.tree != nil {
 		return nil
 	}
+
 	if f.removed.Load() {
 		return fmt.Errorf("%s: %w", f.Name(), edge.ErrClosed)
 	}
+
 	h, err := os.Open(f.Path)
 	if err != nil {
 		return fmt.Errorf("open %s: %w", f.Name(), err)
 	}
+
 	tr := rr.Tolerant(rr.Reader(h))
 	bf, err := boltfile.Open(tr)
 	if errors.Is(err, edge.ErrCorrupt) {
@@ -127,10 +140,13 @@ func (f *File) openPread(rr *vfs.ReadRetrier) error {
 		bf = boltfile.Pages(tr, 0)
 		err = nil
 	}
+
 	if err = tr.Result(err); err != nil {
 		return fmt.Errorf("open %s: %w", f.Name(), errors.Join(err, h.Close()))
 	}
+
 	f.Adopt(h, bf)
+
 	return nil
 }
 
@@ -138,6 +154,7 @@ func (f *File) openPread(rr *vfs.ReadRetrier) error {
 func (f *File) Close() error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+
 	return f.closeLocked()
 }
 
@@ -146,7 +163,9 @@ func (f *File) closeIdle() bool {
 	if !f.mu.TryLock() {
 		return false
 	}
+
 	defer f.mu.Unlock()
+
 	return f.closeLocked() == nil
 }
 
@@ -155,6 +174,7 @@ func (f *File) closeLocked() (err error) {
 		err = f.DB.Close()
 		f.DB = nil
 	}
+
 	if f.f != nil {
 		err = errors.Join(err, f.f.Close())
 		f.f = nil
@@ -162,6 +182,7 @@ func (f *File) closeLocked() (err error) {
 		f.orphans = nil
 		f.isOpen.Store(false)
 	}
+
 	return err
 }
 
@@ -169,8 +190,10 @@ func (f *File) closeLocked() (err error) {
 func (f *File) SetDB(db *bbolt.DB) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+
 	err := f.closeLocked()
 	f.DB = db
+
 	return err
 }
 
@@ -179,12 +202,15 @@ func (f *File) SetDB(db *bbolt.DB) error {
 func (f *File) Revert(txid uint64, logger *slog.Logger) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+
 	if err := boltfile.RevertTo(f.Path, txid); err != nil {
 		return err
 	}
+
 	if err := f.closeLocked(); err != nil {
 		logger.Warn("failed to close the main file after reverting it", "err", err)
 	}
+
 	return nil
 }
 

@@ -46,6 +46,7 @@ func (m *mmapIter) SeekEntry(entry int64) {
 			k, _ = m.cur.First()
 		}
 	}
+
 	m.key = k
 }
 
@@ -58,10 +59,12 @@ func (m *mmapIter) Current() (int64, format.BlockValue, bool) {
 	if !ok {
 		return 0, format.BytesValue(nil), m.key != nil
 	}
+
 	var v format.BytesValue
 	if b := m.ledger.Bucket(m.key); b != nil {
 		v = b.Get(format.KeyValue)
 	}
+
 	return int64(n), v, true
 }
 
@@ -76,6 +79,7 @@ func (p *preadIter) SeekEntry(entry int64) {
 	if entry > 0 {
 		key = format.NumberKey(uint64(entry))
 	}
+
 	p.cur = p.ledger.Seek(key)
 }
 
@@ -87,18 +91,22 @@ func (p *preadIter) Current() (int64, format.BlockValue, bool) {
 	if !p.cur.Valid() {
 		return 0, nil, false
 	}
+
 	n, ok := format.ParseNumberKey(p.cur.Key())
 	if !ok {
 		return 0, format.BytesValue(nil), true
 	}
+
 	b, err := p.cur.Bucket()
 	if err != nil {
 		return int64(n), format.BytesValue(nil), true
 	}
+
 	v := b.Seek(format.KeyValue)
 	if !v.At(format.KeyValue) {
 		return int64(n), format.BytesValue(nil), true
 	}
+
 	return int64(n), preadValue{v}, true
 }
 
@@ -121,6 +129,7 @@ func (f *File) viewLedger(rr *vfs.ReadRetrier, topic uint64, id int64, fn func(s
 		if err != nil {
 			return err
 		}
+
 		return fn(&preadIter{ledger: blocks})
 	}
 	switch {
@@ -131,10 +140,12 @@ func (f *File) viewLedger(rr *vfs.ReadRetrier, topic uint64, id int64, fn func(s
 	case f.faulted.Load():
 		return f.View(func(tx *bbolt.Tx) error { return f.preadTx(rr, tx, viewPread) })
 	}
+
 	err := f.View(func(tx *bbolt.Tx) error {
 		if blocks := format.LookupBucket(format.RootBucket(tx), format.BlocksPath(topic, id)...); blocks != nil {
 			return fn(&mmapIter{ledger: blocks})
 		}
+
 		return fmt.Errorf("ledger: %w", edge.ErrClosed)
 	})
 	if err != nil && errors.As(err, new(*vfs.ReadError)) {
@@ -143,6 +154,7 @@ func (f *File) viewLedger(rr *vfs.ReadRetrier, topic uint64, id int64, fn func(s
 			return fmt.Errorf("%w: %s", vfs.ErrTransientRead, err.Error())
 		}
 	}
+
 	return err
 }
 
@@ -156,23 +168,28 @@ func EachBlock(src BlockIter, want edge.Range, visit func(blk *format.Block, cov
 	if !inVolume {
 		return eachBlock(src, want, visit)
 	}
+
 	next := want.First
 	fillGap := func(last edge.Position) error {
 		if last.Less(next) {
 			return nil
 		}
+
 		return eachBlock(v.orphans(), edge.Range{First: next, Last: last}, visit)
 	}
 	err := eachBlock(src, want, func(blk *format.Block, covers edge.Range) error {
 		if err := fillGap(covers.First.Before()); err != nil {
 			return err
 		}
+
 		next = covers.Last.Next()
+
 		return visit(blk, covers)
 	})
 	if err != nil {
 		return err
 	}
+
 	return fillGap(want.Last)
 }
 
@@ -188,6 +205,7 @@ func eachBlock(src BlockIter, want edge.Range, visit func(blk *format.Block, cov
 		if ok {
 			blk, err = format.OpenBlock(next.Ledger, first, value)
 		}
+
 		hasNext := err == nil && first <= next.Entry && next.Entry <= blk.LastEntry()
 		switch {
 		case !rewound && !hasNext:
@@ -203,8 +221,10 @@ func eachBlock(src BlockIter, want edge.Range, visit func(blk *format.Block, cov
 			if err := visit(&blk, covers); err != nil || covers.Last == want.Last {
 				return err
 			}
+
 			next = covers.Last.Next()
 		}
+
 		rewound = true
 		src.Next()
 	}

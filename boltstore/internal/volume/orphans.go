@@ -67,18 +67,21 @@ func carve(f io.ReaderAt, page int64, visit func(o orphan, topic uint32)) (next 
 	if _, err := f.ReadAt(buf[:], start); err != nil {
 		return page + 1
 	}
+
 	at := int64(before)
 	for ; at < int64(before+boltfile.PageSize); at++ {
 		size := format.BlockSize(buf[at:])
 		if size == 0 {
 			continue
 		}
+
 		prefix := buf[at-int64(before) : at]
 		sized := binary.NativeEndian.Uint32(prefix) == uint32(size)
 		keyed := bytes.Equal(prefix[4:], format.KeyValue)
 		if !sized && !keyed {
 			continue
 		}
+
 		o := orphan{offset: start + at, size: int32(size)}
 		if blk, position, ok := format.PeekBlock(fileValue{f, o}); ok {
 			o.index = blk.FirstIndex
@@ -86,10 +89,12 @@ func carve(f io.ReaderAt, page int64, visit func(o orphan, topic uint32)) (next 
 			o.position = position
 			visit(o, blk.TopicTag)
 		}
+
 		if sized {
 			at += int64(size) - 1
 		}
 	}
+
 	return (start + at) / boltfile.PageSize
 }
 
@@ -103,14 +108,18 @@ func (x *orphanIndex) blocksOf(tr *vfs.TolerantReader, topic uint64) (all []orph
 				if topics[page] != 0 && topics[page] != tag+1 {
 					tag = 0
 				}
+
 				topics[page] = tag + 1
 			})
 		}
+
 		if tr.Err() != nil {
 			return nil
 		}
+
 		x.topics = topics
 	}
+
 	// free pages hold many copies of a small block
 	own := format.TopicTag(topic)
 	seen := map[orphan]bool{}
@@ -118,6 +127,7 @@ func (x *orphanIndex) blocksOf(tr *vfs.TolerantReader, topic uint64) (all []orph
 		if mark != anyTopic && mark != own+1 {
 			continue
 		}
+
 		carve(tr, int64(page), func(o orphan, tag uint32) {
 			key := orphan{index: o.index, count: o.count, position: o.position}
 			if matches := tag == 0 || tag == own; matches && !seen[key] && len(all) < maxOrphans {
@@ -126,9 +136,11 @@ func (x *orphanIndex) blocksOf(tr *vfs.TolerantReader, topic uint64) (all []orph
 			}
 		})
 	}
+
 	slices.SortFunc(all, func(a, b orphan) int {
 		return cmp.Or(cmp.Compare(a.index, b.index), cmp.Compare(a.count, b.count))
 	})
+
 	return all
 }
 
@@ -136,10 +148,12 @@ func (x *orphanIndex) blocksOf(tr *vfs.TolerantReader, topic uint64) (all []orph
 func (x *orphanIndex) forLedger(tr *vfs.TolerantReader, topic uint64, id int64) []orphan {
 	x.mu.Lock()
 	defer x.mu.Unlock()
+
 	list, ok := x.ledgers[id]
 	if ok {
 		return list
 	}
+
 	all := x.blocksOf(tr, topic)
 	start := format.PositionCRC(id, 0, nil)
 	var previous orphan
@@ -149,14 +163,17 @@ func (x *orphanIndex) forLedger(tr *vfs.TolerantReader, topic uint64, id int64) 
 			previous = o
 		}
 	}
+
 	x.cached += len(list) + 1
 	if x.ledgers == nil || x.cached > maxOrphans {
 		x.ledgers = map[int64][]orphan{}
 		x.cached = len(list)
 	}
+
 	if tr.Err() == nil {
 		x.ledgers[id] = list
 	}
+
 	return list
 }
 
@@ -170,6 +187,7 @@ type Bounds struct {
 func (x *orphanIndex) ledgersOf(tr *vfs.TolerantReader, topic uint64, b Bounds) (ids []int64) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
+
 	var previous orphan
 	ledger := b.After
 	for _, o := range x.blocksOf(tr, topic) {
@@ -181,6 +199,7 @@ func (x *orphanIndex) ledgersOf(tr *vfs.TolerantReader, topic uint64, b Bounds) 
 			previous = o
 		}
 	}
+
 	return ids
 }
 
@@ -197,6 +216,7 @@ func (o *orphan) guessLedger(b Bounds, known int64) (ledger int64) {
 			o.first = first
 		}
 	}
+
 	return ledger
 }
 
@@ -212,8 +232,10 @@ func (v fileValue) Slice(buf []byte, offset, n int) ([]byte, error) {
 	if n < 0 || offset < 0 || offset+n > v.Size() {
 		return nil, edge.ErrCorrupt
 	}
+
 	b := vfs.ReadBuffer(buf, n)
 	_, err := v.f.ReadAt(b, v.offset+int64(offset))
+
 	return b, err
 }
 
@@ -236,6 +258,7 @@ func (it *orphanIter) Current() (int64, format.BlockValue, bool) {
 	if it.i >= len(it.list) {
 		return 0, nil, false
 	}
+
 	return it.list[it.i].first, fileValue{it.f, it.list[it.i]}, true
 }
 
@@ -261,6 +284,7 @@ func (x *orphanIndex) view(
 	if err != nil && len(v.orphans().list) == 0 {
 		return err
 	}
+
 	return fn(v)
 }
 
@@ -271,6 +295,7 @@ func (v *volumeIter) orphans() *orphanIter {
 	if damaged || (v.complete && ledgers.Get(format.ReclaimedKey(v.id)) == nil) {
 		return &orphanIter{f: v.tr, list: v.index.forLedger(v.tr, v.topic, v.id)}
 	}
+
 	return &orphanIter{}
 }
 
@@ -283,20 +308,24 @@ func (f *File) EachLedger(bf *boltfile.File, tr *vfs.TolerantReader, topic uint6
 	if f.SetAside() {
 		ids = f.orphans.ledgersOf(tr, topic, b)
 	}
+
 	blocks, _ := bf.Find(format.BucketTopics, format.NumberKey(topic), format.BucketBlocks)
 	for c := blocks.Seek(nil); c.Valid(); c.Next() {
 		if n, ok := format.ParseNumberKey(c.Key()); ok && !slices.Contains(ids, int64(n)) {
 			ids = append(ids, int64(n))
 		}
 	}
+
 	for _, id := range ids {
 		if !wanted(id) {
 			continue
 		}
+
 		err := f.orphans.view(bf, tr, topic, id, f.SetAside(), func(src BlockIter) error { return fn(id, src) })
 		if err != nil && !errors.Is(err, edge.ErrCorrupt) {
 			return err
 		}
 	}
+
 	return nil
 }

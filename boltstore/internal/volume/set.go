@@ -28,6 +28,7 @@ func NewSet() *Set { return &Set{files: map[uint64]*File{}} }
 func (s *Set) Put(f *File, main bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	s.files[f.Number] = f
 	if main {
 		s.main = f
@@ -38,6 +39,7 @@ func (s *Set) Put(f *File, main bool) {
 func (s *Set) MainFile() *File {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	return s.main
 }
 
@@ -45,6 +47,7 @@ func (s *Set) MainFile() *File {
 func (s *Set) Get(number uint64) *File {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	return s.files[number]
 }
 
@@ -62,19 +65,23 @@ func (s *Set) evict(except *File) {
 func (s *Set) leastRecentlyUsed(except *File) (idle *File) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	open := 0
 	for _, f := range s.files {
 		if f == s.main || f == except || !f.isOpen.Load() {
 			continue
 		}
+
 		open++
 		if idle == nil || f.lastRead.Load() < idle.lastRead.Load() {
 			idle = f
 		}
 	}
+
 	if open < maxOpenVolumes {
 		return nil
 	}
+
 	return idle
 }
 
@@ -83,11 +90,14 @@ func (s *Set) leastRecentlyUsed(except *File) (idle *File) {
 func (s *Set) Remove(number uint64) *File {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	f := s.files[number]
 	if f != nil {
 		f.removed.Store(true)
 	}
+
 	delete(s.files, number)
+
 	return f
 }
 
@@ -95,9 +105,11 @@ func (s *Set) Remove(number uint64) *File {
 func (s *Set) DiskBytes() (n int64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	for _, f := range s.files {
 		n += f.Size.Load()
 	}
+
 	return n
 }
 
@@ -110,6 +122,7 @@ func (s *Set) CloseAll() error {
 	for _, f := range files {
 		errs = append(errs, f.Close())
 	}
+
 	return errors.Join(errs...)
 }
 
@@ -121,7 +134,9 @@ func (s *Set) ViewLedger(rr *vfs.ReadRetrier, number, topic uint64, id int64, fn
 	if f == nil {
 		return fmt.Errorf("file %d: %w", number, edge.ErrClosed)
 	}
+
 	s.evict(f)
+
 	for {
 		if err := f.viewLedger(rr, topic, id, fn); !errors.Is(err, ErrRoleChanged) {
 			return rr.Classify(err)

@@ -32,6 +32,7 @@ func (r *Receiver) WritableBytes() int { return 1 << 20 }
 func (r *Receiver) Deliver(d edge.Delivery) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	d.Lease.Release()
 	r.Deliveries = append(r.Deliveries, d)
 	if len(r.Deliveries) == r.wanted {
@@ -45,6 +46,7 @@ func topicName(t testing.TB, s string) edge.TopicName {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	return name
 }
 
@@ -55,6 +57,7 @@ func OpenTopic(t testing.TB, s *Server, name string) *topic.Topic {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	return topic
 }
 
@@ -68,6 +71,7 @@ func Produce(t testing.TB, topic *topic.Topic, name string, batch int32, data ..
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for i, d := range data {
 		stored := make(chan error, 1)
 		m := edge.Message{Data: []byte(d), Meta: edge.EntryMetadata{
@@ -84,6 +88,7 @@ func Produce(t testing.TB, topic *topic.Topic, name string, batch int32, data ..
 			t.Fatal(err)
 		}
 	}
+
 	return p
 }
 
@@ -97,10 +102,12 @@ func Subscribe(t testing.TB, topic *topic.Topic, o edge.SubscribeOptions, wanted
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	c.Flow(1000)
 	if wanted > 0 {
 		<-r.full
 	}
+
 	return c, r
 }
 
@@ -124,6 +131,7 @@ func AttachClients(t *testing.T, topic *topic.Topic) {
 		} else {
 			o.Start = &edge.Earliest
 		}
+
 		Subscribe(t, topic, o, wanted)
 	}
 	add("exclusive", "exclusive-0", edge.Exclusive, true, 4)

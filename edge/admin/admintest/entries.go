@@ -21,10 +21,12 @@ func Entry(t *testing.T, payload []byte, change func(*pulsarpb.MessageMetadata))
 	if change != nil {
 		change(meta)
 	}
+
 	data, err := wire.Build(meta, payload)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	return string(data)
 }
 
@@ -41,9 +43,11 @@ func Zlib(t *testing.T, plain []byte) []byte {
 	if _, err := w.Write(plain); err != nil {
 		t.Fatal(err)
 	}
+
 	if err := w.Close(); err != nil {
 		t.Fatal(err)
 	}
+
 	return b.Bytes()
 }
 
@@ -58,6 +62,7 @@ func Batch(t *testing.T) []byte {
 			t.Fatal(err)
 		}
 	}
+
 	return batch
 }
 

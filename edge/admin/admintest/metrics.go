@@ -17,11 +17,13 @@ func Scrape(t testing.TB, s *Server) map[string]*dto.MetricFamily {
 	if got.Code != http.StatusOK || !strings.HasPrefix(got.Header().Get("Content-Type"), "text/plain") {
 		t.Fatalf("%d %s", got.Code, got.Header())
 	}
+
 	var parser expfmt.TextParser
 	families, err := parser.TextToMetricFamilies(bytes.NewReader(got.Body.Bytes()))
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	return families
 }
 
@@ -34,15 +36,19 @@ metrics:
 		for _, l := range m.GetLabel() {
 			have[l.GetName()+"="+l.GetValue()] = true
 		}
+
 		for _, w := range want {
 			if !have[w] {
 				continue metrics
 			}
 		}
+
 		if m.Counter != nil {
 			return m.Counter.GetValue(), true
 		}
+
 		return m.Gauge.GetValue(), true
 	}
+
 	return 0, false
 }

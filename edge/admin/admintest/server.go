@@ -43,29 +43,36 @@ func NewServer(t testing.TB, change ...func(*admin.Options, *broker.Options)) (*
 	o := admin.DefaultOptions()
 	brokerOpts := broker.DefaultOptions()
 	o.KnownHost = func(string) bool { return true }
+
 	for _, c := range change {
 		c(&o, &brokerOpts)
 	}
+
 	if o.Activity == nil {
 		o.Activity = activity.NewTracker(activity.Uptime())
 	}
+
 	brokerOpts.OnStored = o.Activity.Observe
 	broker, err := broker.New(store, brokerOpts)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	t.Cleanup(func() {
 		ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 		defer cancel()
+
 		if err := broker.Close(ctx); err != nil {
 			t.Errorf("close broker: %v", err)
 		}
+
 		if err := store.Close(); err != nil {
 			t.Errorf("close store: %v", err)
 		}
 	})
 	o.Broker = broker
 	o = withComponents(t, o)
+
 	return &Server{Server: admin.New(o), Broker: o.Broker, Options: o}, store
 }
 
@@ -78,13 +85,16 @@ func withComponents(t testing.TB, o admin.Options) admin.Options {
 		if err := c.Start(&env); err != nil {
 			t.Fatal(err)
 		}
+
 		o.Collectors = append(o.Collectors, c.Metrics)
 	}
+
 	o.Sections = func() console.Sections {
 		s := sections()
 		s.Components = component.Status(all)
 		return s
 	}
+
 	return o
 }
 
@@ -95,11 +105,14 @@ func Do(h http.Handler, method, path, contentType, body string) *httptest.Respon
 	if contentType == "" && body != "" {
 		contentType = "application/json"
 	}
+
 	if contentType != "" {
 		r.Header.Set("Content-Type", contentType)
 	}
+
 	w := httptest.NewRecorder()
 	h.ServeHTTP(w, r)
+
 	return w
 }
 
@@ -116,6 +129,7 @@ func MustDo(t testing.TB, s *Server, method, path, body string, status int) []by
 	if got.Code != status {
 		t.Fatalf("%s %s %s: %d %s, want %d", method, path, body, got.Code, got.Body, status)
 	}
+
 	return got.Body.Bytes()
 }
 

@@ -41,8 +41,10 @@ func (s *service) getAccess(r *http.Request) (any, error) {
 		if err != nil {
 			return nil, err
 		}
+
 		a.Produce = s.Broker.Authorizer().AllowProduce(role, "", name) == nil
 		a.Consume = s.Broker.Authorizer().Allow(role, "", name, catalog.Consume) == nil
 	}
+
 	return a, nil
 }

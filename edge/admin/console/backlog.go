@@ -24,11 +24,13 @@ func (s *service) listedTopics() (topics []listedTopic) {
 			queues[source] = append(queues[source], summary)
 		}
 	}
+
 	for _, summary := range summaries {
 		if !summary.Name.IsRouteQueue() {
 			topics = append(topics, listedTopic{summary, queues[summary.Name]})
 		}
 	}
+
 	return topics
 }
 
@@ -46,6 +48,7 @@ func (t *listedTopic) sizes() (backlog, stored int64) {
 		backlog += t.queues[i].BacklogBytes
 		stored += t.queues[i].Bytes
 	}
+
 	return backlog, stored
 }
 
@@ -59,6 +62,7 @@ func (t *listedTopic) backlogMessages(count func(*edge.TopicSummary) (int64, boo
 		queued += n
 		exact = exact && ok
 	}
+
 	return max(messages, queued), exact
 }
 
@@ -75,10 +79,12 @@ func (s *service) topicStatus(ctx context.Context, t *listedTopic) TopicStatus {
 		if open := s.Broker.Loaded(log.Name); open != nil {
 			return open.Subscriptions().LargestBacklog(ctx), ctx.Err() == nil
 		}
+
 		return s.Broker.EstimateBacklog(log)
 	})
 	status.BacklogMessages = messages
 	status.BacklogEstimated = !exact
+
 	return status
 }
 
@@ -87,5 +93,6 @@ func (t *listedTopic) lastAppend() string {
 	if t.LastAppend <= 0 {
 		return ""
 	}
+
 	return rest.FormatMillis(t.LastAppend)
 }

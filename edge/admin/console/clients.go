@@ -29,6 +29,7 @@ func (s *service) listClients(r *http.Request) (any, error) {
 	if err := cmp.Or(fromErr, nErr); err != nil {
 		return nil, err
 	}
+
 	q := clients.Query{Search: r.URL.Query().Get("search"), Protocol: r.URL.Query().Get("protocol"), From: from, N: n}
 	q.CompareNames = activity.CompareNames
 	if q.Protocol != "" {
@@ -38,6 +39,7 @@ func (s *service) listClients(r *http.Request) (any, error) {
 				"Protocol %.32q is unknown or turned off: use one of %s", q.Protocol, strings.Join(known, ", "))
 		}
 	}
+
 	return s.opts.Registry.List(q), nil
 }
 
@@ -46,6 +48,7 @@ func (s *service) listRefusals(r *http.Request) (any, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	return s.opts.Registry.Refusals(r.URL.Query().Get("search"), n), nil
 }
 
@@ -55,15 +58,19 @@ func (s *service) disconnectClient(r *http.Request) (any, error) {
 	if err := rest.DecodeStrict(r, &req, "id"); err != nil {
 		return nil, err
 	}
+
 	if req.ID == "" {
 		return nil, rest.Errorf(http.StatusPreconditionFailed, `Body needs "id"`)
 	}
+
 	c, ok := s.opts.Registry.Disconnect(req.ID)
 	if !ok {
 		return nil, rest.Errorf(http.StatusConflict, "No client has this ID. A client gets a new ID when it reconnects")
 	}
+
 	s.Log.Info("client disconnected by an administrator",
 		"protocol", c.Protocol, "peer", c.Address, "client", c.Name, "role", c.Role, "by", rest.Role(r))
+
 	return c, nil
 }
 
@@ -74,5 +81,6 @@ func boundedParam(r *http.Request, name string, absent, limit int) (int, error) 
 		return 0, rest.Errorf(http.StatusPreconditionFailed, "Parameter %s must be an integer from 0 to %d",
 			name, limit)
 	}
+
 	return n, nil
 }

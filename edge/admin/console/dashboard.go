@@ -47,6 +47,7 @@ func serveFile(rt *rest.Router, w http.ResponseWriter, r *http.Request) {
 		rt.WriteError(w, r, rest.ErrNotFound)
 		return
 	}
+
 	h := w.Header()
 	h.Set("Content-Security-Policy", contentSecurityPolicy)
 	h.Set("X-Content-Type-Options", "nosniff")

@@ -32,9 +32,11 @@ func TestDashboardMessagesAreBounded(t *testing.T) {
 	if body := admintest.Get(t, server, "/admin/v2/persistent/public/default/m/wayside/messages"); len(body) > 32<<10 {
 		t.Errorf("response has %d bytes, want at most 32 KiB", len(body))
 	}
+
 	if list := getRecent(t, server, "m"); len(list) != 4 {
 		t.Errorf("%d entries were decoded, want the 4 that reach 8 MiB", len(list))
 	}
+
 	admintest.MustDo(t, server, http.MethodGet, "/admin/v2/persistent/public/default/m/examinemessage", "",
 		http.StatusUnprocessableEntity)
 }
@@ -56,12 +58,14 @@ func TestDashboardFilesAreSelfContained(t *testing.T) {
 	if err != nil || len(sources) == 0 {
 		t.Fatalf("dashboard files = %q, %v; want some", sources, err)
 	}
+
 	sum := 0
 	for _, source := range sources {
 		want, err := os.ReadFile(source)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		sum += len(want)
 		url := strings.TrimSuffix("/"+source, "dashboard/index.html")
 		got := admintest.Do(server, http.MethodGet, url, "", "")
@@ -70,6 +74,7 @@ func TestDashboardFilesAreSelfContained(t *testing.T) {
 			t.Errorf("GET %s: status %d and %d bytes, want 200 and the %d bytes of %s",
 				url, got.Code, got.Body.Len(), len(want), source)
 		}
+
 		kind := map[string]string{
 			".html": "text/html",
 			".css":  "text/css",
@@ -79,18 +84,22 @@ func TestDashboardFilesAreSelfContained(t *testing.T) {
 		if is, _, _ := strings.Cut(h.Get("Content-Type"), ";"); kind == "" || is != kind {
 			t.Errorf("%s has the unexpected content type %q", url, is)
 		}
+
 		policy := h.Get("Content-Security-Policy")
 		if !strings.HasPrefix(policy, "default-src 'none';") || strings.Contains(policy, "unsafe") ||
 			h.Get("X-Content-Type-Options") != "nosniff" {
 			t.Errorf("%s: Content-Security-Policy = %q, want a strict policy and nosniff", url, policy)
 		}
+
 		if at := unsafeContent.FindString(inertURLs.Replace(string(want))); at != "" {
 			t.Errorf("%s contains %q", url, at)
 		}
 	}
+
 	if sum > maxDashboard {
 		t.Errorf("files have %d bytes, want at most %d", sum, maxDashboard)
 	}
+
 	for _, url := range []string{"/dashboard/none.js", "/dashboard/..%2fdashboard.go", "/dashboard/%2e%2e"} {
 		got := admintest.Do(server, http.MethodGet, url, "", "")
 		if got.Code != http.StatusNotFound || !admintest.IsErrorBody(got.Body.Bytes()) {
@@ -105,11 +114,13 @@ func TestTopicPage(t *testing.T) {
 		admintest.MustDo(t, server, http.MethodPut, "/admin/v2/persistent/public/default/line-"+string(rune('A'+i%26))+
 			string(rune('a'+i/26)), "", http.StatusNoContent)
 	}
+
 	busy := admintest.OpenTopic(t, server, "persistent://public/default/busy")
 	admintest.MustDo(t, server, http.MethodPut, "/admin/v2/persistent/public/default/busy/subscription/s", "",
 		http.StatusNoContent)
 	admintest.Produce(t, busy, "p", 0, "some", "more").Close(nil)
 	admintest.OpenTopic(t, server, "non-persistent://public/default/air")
+
 	for _, test := range []struct {
 		query       string
 		total, from int
@@ -128,14 +139,17 @@ func TestTopicPage(t *testing.T) {
 		if err := json.Unmarshal(admintest.Get(t, server, console.TopicPagePath+test.query), &page); err != nil {
 			t.Fatal(err)
 		}
+
 		names := ""
 		if n := len(page.Topics); n > 0 {
 			names = path.Base(page.Topics[0].Name) + " " + path.Base(page.Topics[n-1].Name)
 		}
+
 		if page.Total != test.total || page.From != test.from || len(page.Topics) != test.rows || names != test.names {
 			t.Errorf("%q: got %d rows at offset %d of %d, with names %s",
 				test.query, len(page.Topics), page.From, page.Total, names)
 		}
+
 		if test.query == "?sort=backlog" {
 			row := page.Topics[0]
 			if row.BacklogMessages != 2 || row.BacklogBytes != 8 || row.StoredBytes != 8 || row.Subscriptions != 1 ||
@@ -154,6 +168,7 @@ func getRecent(t *testing.T, server *admintest.Server, topic string) []console.R
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	return list
 }
 
@@ -164,31 +179,38 @@ func TestPublishAndListRecentMessages(t *testing.T) {
 	if list := getRecent(t, server, "t"); list == nil || len(list) != 0 {
 		t.Errorf("messages of an empty topic = %+v, want []", list)
 	}
+
 	long := strings.Repeat("x", 3*console.MaxRecentPayload)
 	for _, body := range []string{`{"payload":"first"}`, `{"payload":"` + long + `","key":"k"}`} {
 		admintest.MustDo(t, server, http.MethodPost, at, body, http.StatusOK)
 	}
+
 	list := getRecent(t, server, "t")
 	if len(list) != 2 || string(list[1].Payload) != "first" || list[1].Size != 5 || list[1].Key != "" ||
 		list[1].Problem != "" {
 		t.Fatalf("messages = %+v, want the two published ones", list)
 	}
+
 	m := list[0]
 	if m.Size != len(long) || len(m.Payload) != console.MaxRecentPayload || m.Key != "k" ||
 		m.Published == "" || m.Producer == "" {
 		t.Errorf("long message = %+v, want a truncated payload", m)
 	}
+
 	for range 2 * console.MaxRecentMessages {
 		admintest.MustDo(t, server, http.MethodPost, at, `{"payload":"last"}`, http.StatusOK)
 	}
+
 	if list := getRecent(t, server, "t"); len(list) != console.MaxRecentMessages {
 		t.Errorf("got %d messages, want %d", len(list), console.MaxRecentMessages)
 	}
+
 	admintest.Produce(t, admintest.OpenTopic(t, server, "persistent://public/default/broken"), "p", 0,
 		"no message").Close(nil)
 	if list := getRecent(t, server, "broken"); len(list) != 1 || list[0].Problem == "" {
 		t.Errorf("corrupt message = %+v, want one with a problem", list)
 	}
+
 	admintest.MustDo(t, server, http.MethodPost, at, `{"payload":"x","qos":3}`, http.StatusBadRequest)
 	admintest.MustDo(t, server, http.MethodPost, at, "", http.StatusBadRequest)
 	admintest.MustDo(t, server, http.MethodPost, strings.Replace(at, "/t/", "/none/", 1),
@@ -208,6 +230,7 @@ func TestRecentMessagesSplitBatches(t *testing.T) {
 	for _, m := range getRecent(t, server, "t") {
 		got = append(got, m.ID[strings.Index(m.ID, ":"):]+" "+string(m.Payload)+m.Problem+m.Properties["n"])
 	}
+
 	want := []string{":1 the message is end-to-end encrypted", ":0:1 second1", ":0:0 first0"}
 	if !slices.Equal(got, want) {
 		t.Errorf("messages = %q, want %q", got, want)
@@ -221,5 +244,6 @@ func TestAccessWithoutAuthorization(t *testing.T) {
 	if err != nil || got != (console.Access{Superuser: true, Produce: true, Consume: true}) {
 		t.Errorf("%+v, %v", got, err)
 	}
+
 	admintest.MustDo(t, server, http.MethodGet, console.AccessPath+"?topic=a/b", "", http.StatusPreconditionFailed)
 }

@@ -54,6 +54,7 @@ func (s *service) keyPage(r *http.Request, name edge.TopicName) (any, error) {
 	if !s.Broker.Exists(name) {
 		return nil, s.notATopic(name)
 	}
+
 	keys, total, silent := s.opts.Activity.Keys(name, r.URL.Query().Get("search"),
 		countParameter(r, defaultKeys, MaxKeys))
 	recent := s.opts.Activity.Topic(name)
@@ -64,6 +65,7 @@ func (s *service) keyPage(r *http.Request, name edge.TopicName) (any, error) {
 		Sampled:    recent.Sampled,
 		Incomplete: recent.Evicted,
 	}
+
 	for i, k := range keys {
 		row := KeyRow{
 			Key:             k.Label(),
@@ -78,8 +80,10 @@ func (s *service) keyPage(r *http.Request, name edge.TopicName) (any, error) {
 		if k.Last.Schema >= 0 {
 			row.Schema = new(k.Last.Schema)
 		}
+
 		page.Keys[i] = row
 	}
+
 	return page, nil
 }
 
@@ -99,6 +103,7 @@ func NewSilentKey(k *activity.Key) SilentKey {
 	case k.Name != "":
 		subject = k.Label() + " on " + subject
 	}
+
 	return SilentKey{
 		Topic:   k.Topic.String(),
 		Key:     k.Label(),
@@ -121,6 +126,7 @@ func (s *service) notATopic(name edge.TopicName) error {
 		return rest.Errorf(http.StatusMethodNotAllowed, "Topic %s is partitioned; name one partition, such as %s",
 			name, name.WithPartition(0))
 	}
+
 	return edge.ErrTopicNotFound
 }
 
@@ -130,6 +136,7 @@ func countParameter(r *http.Request, fallback, limit int) int {
 	if err != nil || n < 1 {
 		return fallback
 	}
+
 	return min(n, limit)
 }
 
@@ -141,17 +148,21 @@ func valueText(v activity.Value) string {
 	case 0:
 		return "(empty)"
 	}
+
 	data := v.Prefix
 	more := ""
 	if len(data) < v.Size {
 		more = "…"
+
 		for i := 1; i < utf8.UTFMax && !utf8.Valid(data); i++ { // the prefix may end within a character
 			data = data[:len(data)-1]
 		}
 	}
+
 	text := strings.Join(strings.Fields(string(data)), " ")
 	if !utf8.Valid(data) || strings.ContainsFunc(text, unicode.IsControl) {
 		return fmt.Sprintf("(binary, %d B)", v.Size)
 	}
+
 	return text + more
 }

@@ -24,9 +24,11 @@ func (p *publishRequest) properties() (list []*pulsarpb.KeyValue) {
 	if p.QoS != nil {
 		list = append(list, &pulsarpb.KeyValue{Key: new("mqtt.qos"), Value: new(strconv.Itoa(int(*p.QoS)))})
 	}
+
 	if p.Retain {
 		list = append(list, &pulsarpb.KeyValue{Key: new(edge.RetainProperty), Value: new("1")})
 	}
+
 	return list
 }
 
@@ -37,9 +39,11 @@ func (s *service) publish(r *http.Request, name edge.TopicName) (any, error) {
 	if err == nil && p.Payload == nil {
 		err = rest.Errorf(http.StatusBadRequest, "Body needs a payload, as in {\"payload\": \"hello\"}")
 	}
+
 	if err != nil {
 		return nil, err
 	}
+
 	if p.QoS != nil && *p.QoS > 2 {
 		return nil, rest.Errorf(http.StatusBadRequest, "Field qos must be 0, 1 or 2")
 	}
@@ -50,5 +54,6 @@ func (s *service) publish(r *http.Request, name edge.TopicName) (any, error) {
 		receipt, err = inproc.PublishOnce(r.Context(), s.Broker, t, peer, p.Key, []byte(*p.Payload), p.properties()...)
 		return err
 	})
+
 	return map[string]string{"id": receipt.Position.String()}, err
 }

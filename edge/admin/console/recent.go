@@ -68,18 +68,23 @@ func parseRecentQuery(r *http.Request) (recentQuery, error) {
 		q.count = 1
 		q.maxPayload = maxWholePayload
 	}
+
 	if id := r.URL.Query().Get("after"); id != "" {
 		if _, err := fmt.Sscanf(id, "%d:%d", &q.after.Ledger, &q.after.Entry); err != nil {
 			return q, rest.Errorf(http.StatusBadRequest, "Parameter after must be a message ID, as in 3:17")
 		}
+
 		q.maxRead = maxTailRead
 	}
+
 	if q.keys != "" {
 		if err := filter.ValidateFilter(q.keys); err != nil {
 			return q, rest.Errorf(http.StatusBadRequest, "Parameter mqtt must be an MQTT topic filter: %v", err)
 		}
+
 		q.maxEntries = maxSearched
 	}
+
 	return q, nil
 }
 
@@ -89,11 +94,13 @@ func (s *service) recentMessages(r *http.Request, name edge.TopicName) (any, err
 	if err != nil {
 		return nil, err
 	}
+
 	unlock, err := s.LockEntries(r.Context())
 	if err != nil {
 		return nil, err
 	}
 	defer unlock()
+
 	list := []RecentMessage{}
 	err = s.WithTopic(r.Context(), name, func(t *topic.Topic) error {
 		list = list[:0]
@@ -107,17 +114,21 @@ func (s *service) recentMessages(r *http.Request, name edge.TopicName) (any, err
 			if !q.after.Less(p) {
 				break
 			}
+
 			e, err := t.Entry(r.Context(), p)
 			if errors.Is(err, edge.ErrMessageNotFound) && !t.Ledgers().Contains(p) {
 				break // The entry was trimmed meanwhile.
 			}
+
 			if err != nil {
 				return err
 			}
+
 			read += len(e.Data)
 			if e.Meta.Marker != 0 || t.IsAborted(p, &e.Meta) || t.ReadLimit().Less(p) {
 				continue
 			}
+
 			m, err := wire.ParseMessage(e.Data)
 			if err != nil {
 				if q.keys == "" {
@@ -127,8 +138,10 @@ func (s *service) recentMessages(r *http.Request, name edge.TopicName) (any, err
 						Problem: "the entry is corrupt",
 					})
 				}
+
 				continue
 			}
+
 			for _, msg := range newestInEntry(&e, &m, s.Broker.Options().MaxUncompressedSize, q.count-len(list),
 				q.maxPayload, q.keys) {
 				if room > 0 {
@@ -137,13 +150,16 @@ func (s *service) recentMessages(r *http.Request, name edge.TopicName) (any, err
 						min(len(msg.Properties), 1)*maxTextField
 				}
 			}
+
 			if m.Compression != pulsarpb.CompressionType_NONE &&
 				uint64(m.UncompressedSize) <= uint64(s.Broker.Options().MaxUncompressedSize) {
 				read += int(m.UncompressedSize)
 			}
 		}
+
 		return nil
 	})
+
 	return list, err
 }
 
@@ -160,16 +176,19 @@ func newestInEntry(e *edge.Entry, m *wire.Message, limit, count, maxPayload int,
 		base.Schema = new(binary.BigEndian.Uint64(m.SchemaVersion))
 		maxPayload = max(maxPayload, maxSchemaPayload)
 	}
+
 	var list []RecentMessage
 	err := wire.Unpack(e.Data, limit, func(single wire.SingleMessage) error {
 		if !matches(single.Key) || (keys == "" && m.Batch && single.Index < int(m.NumMessages)-count) {
 			return nil
 		}
+
 		msg := base
 		if m.Batch {
 			msg.ID += ":" + strconv.Itoa(single.Index)
 			msg.Index += uint64(single.Index)
 		}
+
 		msg.Key = prefix(single.Key, maxTextField)
 		msg.Size = len(single.Payload)
 		msg.Payload = slices.Clone(single.Payload[:min(len(single.Payload), maxPayload)])
@@ -186,7 +205,9 @@ func newestInEntry(e *edge.Entry, m *wire.Message, limit, count, maxPayload int,
 				}
 			}
 		}
+
 		list = append(list[max(len(list)+1-count, 0):], msg)
+
 		return nil
 	})
 	switch {
@@ -202,9 +223,11 @@ func newestInEntry(e *edge.Entry, m *wire.Message, limit, count, maxPayload int,
 		slices.Reverse(list)
 		return list
 	}
+
 	if !matches(m.PartitionKey) {
 		return nil
 	}
+
 	return []RecentMessage{base}
 }
 

@@ -48,6 +48,7 @@ func Register(rt *rest.Router, b *backend.Backend, opts Options) {
 		r := opts.History.Route()
 		rt.Handle(r.Pattern, r.Permission, r.Handler)
 	}
+
 	s.clientRoutes(rt)
 	s.dashboardRoutes(rt)
 }

@@ -63,9 +63,11 @@ func (s Sections) MarshalJSON() ([]byte, error) {
 	if s.Data != nil {
 		all["data"] = s.Data
 	}
+
 	if s.Uplink != nil {
 		all["uplink"] = s.Uplink
 	}
+
 	return json.Marshal(all)
 }
 
@@ -75,13 +77,16 @@ func (s *Sections) UnmarshalJSON(data []byte) error {
 	if err := json.Unmarshal(data, &all); err != nil {
 		return err
 	}
+
 	*s = Sections{Components: map[string]any{}}
 	for name, section := range all {
 		if name != "data" && name != "uplink" {
 			s.Components[name] = section
 		}
 	}
+
 	type withoutMethods Sections
+
 	return json.Unmarshal(data, (*withoutMethods)(s))
 }
 
@@ -93,9 +98,11 @@ func Section[T any](s Sections, name string) (*T, error) {
 	if err == nil {
 		err = json.Unmarshal(data, &section)
 	}
+
 	if err != nil {
 		return nil, fmt.Errorf("invalid status section %q: %w", name, err)
 	}
+
 	return section, nil
 }
 
@@ -202,10 +209,13 @@ func (s *service) status() Status {
 	if s.opts.ResidentMemory != nil {
 		status.Memory.RSS, status.Memory.Anonymous = s.opts.ResidentMemory()
 	}
+
 	if s.opts.History != nil {
 		status.Forecast, status.Recent = s.opts.History.Current()
 	}
+
 	status.Sections = s.opts.Sections()
+
 	return status
 }
 
@@ -234,23 +244,28 @@ func (s *service) topicTotals(stats broker.Stats) TopicTotals {
 			backlogged = append(backlogged, t)
 		}
 	}
+
 	slices.SortFunc(backlogged, func(a, b listedTopic) int {
 		return cmp.Or(cmp.Compare(backlogOf(&b), backlogOf(&a)), a.Name.Compare(b.Name))
 	})
 	listed := min(len(backlogged), max(s.opts.StatusTopics, 0))
 	ctx, cancel := context.WithTimeout(context.Background(), backend.CountTimeout)
 	defer cancel()
+
 	for i := range listed {
 		sum.Largest = append(sum.Largest, s.topicStatus(ctx, &backlogged[i]))
 	}
+
 	sum.Omitted = len(backlogged) - listed
 	counts, silent := s.opts.Activity.SilentKeys(namedSilentKeys)
 	for _, n := range counts {
 		sum.SilentKeys += n
 	}
+
 	for i := range silent {
 		sum.Silent = append(sum.Silent, NewSilentKey(&silent[i]))
 	}
+
 	return sum
 }
 
@@ -270,13 +285,16 @@ func diskStatus(store edge.StoreStats) DiskStatus {
 	for _, note := range store.RecoveryNotes {
 		d.RecoveryNotes = append(d.RecoveryNotes, edge.HideInternalNames(note))
 	}
+
 	for _, loss := range store.Damage.Topics {
 		loss.Topic = edge.HideInternalNames(loss.Topic)
 		d.LostByTopic = append(d.LostByTopic, loss)
 	}
+
 	if store.Failed != nil {
 		d.Failure = store.Failed.Error()
 	}
+
 	return d
 }
 
@@ -288,6 +306,7 @@ func (s *service) memoryStatus() MemoryStatus {
 		{Name: "/memory/classes/total:bytes"},
 	}
 	metrics.Read(samples)
+
 	return MemoryStatus{
 		Heap: samples[0].Value.Uint64(), Stacks: samples[1].Value.Uint64(), System: samples[2].Value.Uint64(),
 		Limit: s.Broker.Memory().Limit(), Shares: s.MemoryUsage(),

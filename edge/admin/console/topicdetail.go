@@ -44,14 +44,17 @@ func (s *service) topicDetail(r *http.Request, name edge.TopicName) (any, error)
 	if !s.Broker.Exists(name) {
 		return nil, s.notATopic(name)
 	}
+
 	return s.Query(r, name, func(t *topic.Topic) (any, error) {
 		ctx, cancel := context.WithTimeout(r.Context(), backend.CountTimeout)
 		defer cancel()
+
 		stats := t.Stats()
 		silent, _ := s.opts.Activity.SilentKeys(0)
 		rows := []TopicRow{s.newTopicRow(s.listedTopic(name), silent)}
 		rows[0].addStats(&stats)
 		s.completeRows(ctx, rest.Role(r), rows)
+
 		return TopicDetail{
 			TopicRow:         rows[0],
 			Producers:        len(stats.Publishers),
@@ -80,12 +83,15 @@ func (s *service) subscriptionRows(
 		if sub.Typed {
 			row.Type = sub.Type.String()
 		}
+
 		row.Unacked = backend.Unacked(t, &sub, row.Backlog)
 		if !row.System {
 			row.StuckSeconds = int64(s.stuckFor(ctx, t, name, &sub) / time.Second)
 		}
+
 		rows = append(rows, row)
 	}
+
 	return rows
 }
 
@@ -96,6 +102,7 @@ func (s *service) stuckFor(
 	if len(sub.Consumers) == 0 || sub.Backlog <= sub.Delayed {
 		return 0
 	}
+
 	oldest := slices.MinFunc(sub.Consumers, func(a, b edge.ConsumerStats) int {
 		return a.Connected.Compare(b.Connected)
 	})
@@ -103,8 +110,10 @@ func (s *service) stuckFor(
 	if stuck >= clients.StuckAfter { // The only message of a quiet topic may have just arrived.
 		stuck = min(stuck, t.Subscriptions().BacklogAge(ctx, name))
 	}
+
 	if stuck < clients.StuckAfter {
 		return 0
 	}
+
 	return stuck
 }

@@ -83,6 +83,7 @@ func (s *service) topicPage(r *http.Request) (any, error) {
 	if err != nil || from < 0 {
 		from = 0
 	}
+
 	summaries, open := s.visibleTopics(rest.Role(r), strings.ToLower(q.Get("search")))
 	silent, _ := s.opts.Activity.SilentKeys(0)
 	lastPageStart := max(len(summaries)-1, 0) / size * size
@@ -93,24 +94,30 @@ func (s *service) topicPage(r *http.Request) (any, error) {
 		page.SilentKeys += silent[summary.Name]
 		order[i] = topicRank{summary, summary.Name.String(), s.sortValue(by, summary, open[summary.Name], silent)}
 	}
+
 	slices.SortFunc(order, func(a, b topicRank) int {
 		return cmp.Or(cmp.Compare(b.value, a.value), cmp.Compare(a.name, b.name))
 	})
+
 	for _, rank := range order[page.From:min(page.From+size, len(order))] {
 		row := s.newTopicRow(rank.summary, silent)
 		if t := open[rank.summary.Name]; t != nil {
 			row.addStats(new(t.Stats()))
 		}
+
 		page.Topics = append(page.Topics, row)
 	}
+
 	ctx, cancel := context.WithTimeout(r.Context(), backend.CountTimeout)
 	defer cancel()
+
 	s.completeRows(ctx, rest.Role(r), page.Topics)
 	if by == "backlog" { // the page was selected by estimates
 		slices.SortStableFunc(page.Topics, func(a, b TopicRow) int {
 			return cmp.Compare(b.BacklogMessages, a.BacklogMessages)
 		})
 	}
+
 	return page, nil
 }
 
@@ -139,6 +146,7 @@ func (s *service) sortValue(by string, summary *listedTopic, t *topic.Topic, sil
 	case by == "silent":
 		return float64(silent[summary.Name])
 	}
+
 	return 0
 }
 
@@ -154,6 +162,7 @@ func (s *service) visibleTopics(role, search string) ([]listedTopic, map[edge.To
 			summaries = append(summaries, listedTopic{TopicSummary: edge.TopicSummary{Name: t.Name()}})
 		}
 	}
+
 	return slices.DeleteFunc(summaries, func(summary listedTopic) bool {
 		matches := search == "" || strings.Contains(strings.ToLower(summary.Name.String()), search)
 		return !matches || s.Broker.Authorizer().Allow(role, "", summary.Name, catalog.Produce, catalog.Consume) != nil
@@ -162,6 +171,7 @@ func (s *service) visibleTopics(role, search string) ([]listedTopic, map[edge.To
 
 func (s *service) newTopicRow(summary *listedTopic, silent map[edge.TopicName]int) TopicRow {
 	backlog, stored := summary.sizes()
+
 	return TopicRow{
 		Name: summary.Name.String(), BacklogBytes: backlog, StoredBytes: stored, Subscriptions: summary.Subscriptions,
 		LastAppend: summary.lastAppend(), SilentKeys: silent[summary.Name], summary: summary,
@@ -188,8 +198,10 @@ func (s *service) completeRows(ctx context.Context, role string, rows []TopicRow
 		for i := range rows {
 			names[i] = rows[i].summary.Name
 		}
+
 		forwarded = s.opts.Progress(names)
 	}
+
 	for i := range rows {
 		row := &rows[i]
 		name := rows[i].summary.Name
@@ -199,6 +211,7 @@ func (s *service) completeRows(ctx context.Context, role string, rows []TopicRow
 		row.BacklogMessages = messages
 		row.BacklogEstimated = !exact
 		progress, routed := forwarded[name]
+
 		switch {
 		case !routed:
 			row.Cloud = CloudLocal
@@ -211,9 +224,11 @@ func (s *service) completeRows(ctx context.Context, role string, rows []TopicRow
 		default:
 			row.Cloud = CloudPending
 		}
+
 		if s.Broker.Authorizer().IsSuperuser(role) { // like the uplink's status
 			row.CloudReason = progress.Reason
 		}
+
 		recent := s.opts.Activity.Topic(name)
 		row.Sparkline = rest.NonNil(recent.PerMinute)
 		if s.Broker.Authorizer().Allow(role, "", name, catalog.Consume) == nil {

@@ -26,6 +26,7 @@ func getJSON[T any](t *testing.T, server *admintest.Server, path string) (value 
 	if err := json.Unmarshal(admintest.Get(t, server, path), &value); err != nil {
 		t.Fatal(err)
 	}
+
 	return value
 }
 
@@ -41,6 +42,7 @@ func TestBacklogIsCountedInMessagesAndLeavesTheTopicUnloaded(t *testing.T) {
 	for _, sub := range []string{"slow", "fast"} {
 		admintest.MustDo(t, server, http.MethodPut, admintest.TopicPath+"/subscription/"+sub, "", http.StatusNoContent)
 	}
+
 	admintest.Produce(t, topic, "p", 100, "small").Close(nil)
 	admintest.Produce(t, topic, "q", 7, strings.Repeat("large", 100), "x").Close(nil)
 	admintest.MustDo(t, server, http.MethodPost, admintest.TopicPath+"/subscription/slow/skip/1", "",
@@ -57,6 +59,7 @@ func TestBacklogIsCountedInMessagesAndLeavesTheTopicUnloaded(t *testing.T) {
 				status.Open == loaded {
 				return
 			}
+
 			if time.Now().After(deadline) {
 				t.Fatalf("%s: row %+v and status %+v, want %d messages and %d loaded topics",
 					when, row, status, want, loaded)
@@ -83,36 +86,44 @@ func TestSilentKeysAppearInEveryView(t *testing.T) {
 	server, _ := admintest.NewServer(t, func(o *admin.Options, _ *broker.Options) { o.Activity = tracker })
 	admintest.OpenTopic(t, server, "persistent://public/default/a")
 	admintest.OpenTopic(t, server, topicName)
+
 	for i := range 20 {
 		if minutes.Add(1); i < 10 {
 			publish(t, server, "stopped", "\x1b[2J")
 		}
+
 		publish(t, server, "running", "{\n  \"n\": "+strconv.Itoa(i)+"}")
 	}
+
 	page := getJSON[console.TopicPage](t, server, console.TopicPagePath+"?sort=silent&n=1")
 	row := page.Topics[0]
 	if len(page.Topics) != 1 || page.SilentKeys != 1 || row.SilentKeys != 1 || row.LastValue != `{ "n": 19}` ||
 		row.Sparkline[activity.Minutes-1] != 1 {
 		t.Errorf("page = %+v", page)
 	}
+
 	keys := getJSON[console.KeyPage](t, server, admintest.TopicPath+console.KeysSuffix)
 	k := keys.Keys[0]
 	if keys.Total != 2 || k.Key != "stopped" || !k.Silent || k.AgeSeconds != 600 || k.IntervalSeconds != 60 ||
 		k.Value != "(binary, 4 B)" {
 		t.Errorf("keys = %+v", keys)
 	}
+
 	named := getJSON[console.Status](t, server, console.StatusPath).Topics.Silent
 	if len(named) != 1 ||
 		!strings.HasPrefix(named[0].Message, "stopped on ") ||
 		!strings.HasSuffix(named[0].Message, " has been silent for 10 minutes") {
 		t.Errorf("the status names %+v", named)
 	}
+
 	for _, want := range []int{1, 0} {
 		if n := getJSON[console.Status](t, server, console.StatusPath).Topics.SilentKeys; n != want {
 			t.Errorf("the status has %d silent keys, want %d", n, want)
 		}
+
 		tracker.Expect(nil)
 	}
+
 	admintest.MustDo(t, server, http.MethodGet, admintest.TopicPath+"x"+console.KeysSuffix, "", http.StatusNotFound)
 }
 
@@ -124,10 +135,13 @@ func TestBacklogLeavesOutTheBrokersOwnReadersWhileTheyRun(t *testing.T) {
 		}
 	})
 	admintest.OpenTopic(t, server, topicName)
+
 	for _, sub := range []string{edge.MQTTSubscription, edge.RuleSubscriptionPrefix + "r", edge.CopierPrefix + "c"} {
 		admintest.MustDo(t, server, http.MethodPut, admintest.TopicPath+"/subscription/"+sub, "", http.StatusNoContent)
 	}
+
 	publish(t, server, "", "1")
+
 	for _, want := range []int64{1, 0} {
 		row := getJSON[console.TopicPage](t, server, console.TopicPagePath).Topics[0]
 		totals := getJSON[console.Status](t, server, console.StatusPath).Topics
@@ -135,6 +149,7 @@ func TestBacklogLeavesOutTheBrokersOwnReadersWhileTheyRun(t *testing.T) {
 			totals.Subscriptions != row.Subscriptions {
 			t.Errorf("got row %+v and totals %+v, want a backlog of %d", row, totals, want)
 		}
+
 		running.Store(true)
 	}
 }
@@ -154,9 +169,11 @@ func TestCloudStates(t *testing.T) {
 					all[name] = p
 				}
 			}
+
 			return all
 		}
 	})
+
 	for _, name := range []string{"local", "synced", "pending", "buffering", "failing"} {
 		admintest.OpenTopic(t, server, name)
 		row := getJSON[console.TopicPage](t, server, console.TopicPagePath+"?search="+name).Topics[0]
@@ -184,15 +201,18 @@ func TestSubscriptionIsStuckOnlyIfAnOldMessageWaits(t *testing.T) {
 	if got := row(); got.StuckSeconds != 0 || got.Backlog != 1 {
 		t.Errorf("with a new message: %+v", got)
 	}
+
 	for deadline := time.Now().Add(30 * time.Second); row().Unacked != 1; time.Sleep(time.Millisecond) {
 		if time.Now().After(deadline) {
 			t.Fatalf("the delivered message is not counted: %+v", row())
 		}
 	}
+
 	ahead.Add(int64(10 * time.Minute))
 	if got := row(); got.StuckSeconds < 600 || got.StuckSeconds > 900 {
 		t.Errorf("ten minutes later: %+v", got)
 	}
+
 	consumer.Ack(nil, false, nil)
 	ahead.Add(int64(time.Hour))
 	if got := row(); got.StuckSeconds >= 600 || got.Backlog != 1 {
@@ -208,13 +228,16 @@ func TestTailReturnsOnlyLaterMessages(t *testing.T) {
 	if list := getJSON[[]console.RecentMessage](t, server, path); len(list) != 0 {
 		t.Errorf("messages = %+v, want none", list)
 	}
+
 	for range 25 {
 		publish(t, server, "", "new")
 	}
+
 	list := getJSON[[]console.RecentMessage](t, server, path)
 	if len(list) != 25 || list[0].Index != 25 || len(topic.Subscriptions().Names()) != 0 {
 		t.Errorf("messages = %+v, want the 25 new ones and no subscription", list)
 	}
+
 	admintest.MustDo(t, server, http.MethodGet, admintest.TopicPath+"/wayside/messages?after=x", "",
 		http.StatusBadRequest)
 }
@@ -227,10 +250,12 @@ func TestClientsOfATopicExcludeTheBrokersOwn(t *testing.T) {
 		if _, err := topic.AddProducer(t.Context(), edge.ProducerOptions{}, inproc.Discard{}, peer); err != nil {
 			t.Fatal(err)
 		}
+
 		o := edge.SubscribeOptions{Name: "s", Type: edge.Shared, Durable: true, AutoSubscribe: true}
 		if _, err := topic.Subscribe(t.Context(), o, &admintest.Receiver{}, peer); err != nil {
 			t.Fatal(err)
 		}
+
 		if got := getJSON[console.TopicPage](t, server, console.TopicPagePath).Topics[0].Clients; got != 2*i {
 			t.Errorf("with the role %q, the topic has %d clients, want %d", role, got, 2*i)
 		}

@@ -42,14 +42,17 @@ func NewReport(problems edge.Problems) Report {
 	slices.SortStableFunc(r.Problems, func(a, b edge.Problem) int {
 		return slices.Index(severities, a.Severity) - slices.Index(severities, b.Severity)
 	})
+
 	for _, p := range r.Problems {
 		if p.Severity != edge.SeverityInfo {
 			r.Healthy = false
 			r.Reasons = append(r.Reasons, p.Message)
 		}
+
 		if p.Severity == edge.SeverityCritical {
 			r.Ready = false
 		}
 	}
+
 	return r
 }

@@ -45,11 +45,13 @@ func shorten(text string) string {
 	if len(text) <= maxText {
 		return text
 	}
+
 	for _, separator := range []string{"; ", ". ", ": ", ", "} {
 		if end := strings.LastIndex(text[:maxText], separator); end >= minText {
 			return strings.Clone(text[:end])
 		}
 	}
+
 	return strings.ToValidUTF8(text[:maxText-3], "") + "..."
 }
 
@@ -63,22 +65,28 @@ func (h *state) add(e event) (combined bool) {
 		if other.kind != e.kind {
 			continue
 		}
+
 		if e.key != "" && other.key == e.key && e.at-(other.at+other.span) <= coalesceWindow {
 			other.span = e.at - other.at
 			other.text = e.text
 			other.severity = e.severity
 			other.count += e.count
+
 			return true
 		}
+
 		n++
 		if n == 1 || h.timeOf(other.stamp)+other.span <= h.timeOf(h.events[oldest].stamp)+h.events[oldest].span {
 			oldest = i
 		}
 	}
+
 	if n >= eventsPerKind {
 		h.events = slices.Delete(h.events, oldest, oldest+1)
 	}
+
 	h.events = append(h.events, e)
+
 	return false
 }
 
@@ -89,6 +97,7 @@ func (h *state) outage() *event {
 			return &h.events[i]
 		}
 	}
+
 	return nil
 }
 
@@ -100,10 +109,12 @@ func (h *state) timeline(since int64) []Event {
 		if at+e.span < since {
 			continue
 		}
+
 		out := Event{Time: wallTime(at), Kind: e.kind, Severity: e.severity, Text: e.text, Count: e.count}
 		if until := wallTime(at + e.span); until.After(out.Time) {
 			out.Until = until
 		}
+
 		// The gap is computed here because the clock may be corrected after the start.
 		if e.kind == KindStart && i > 0 {
 			before := &h.events[i-1]
@@ -114,8 +125,10 @@ func (h *state) timeline(since int64) []Event {
 				out.Text += fmt.Sprintf(" after a gap of at most %v", gap)
 			}
 		}
+
 		list = append(list, out)
 	}
+
 	return list
 }
 

@@ -44,6 +44,7 @@ func load(f File) (newest *state, sequence uint32, err error) {
 			sequence = n
 		}
 	}
+
 	return newest, sequence, err
 }
 
@@ -53,21 +54,27 @@ func loadSlot(f File, offset int64) (*state, uint32, error) {
 	if _, err := f.ReadAt(header[:], offset); err != nil && !errors.Is(err, io.EOF) {
 		return nil, 0, err
 	}
+
 	if header == [headerSize]byte{} {
 		return nil, 0, nil
 	}
+
 	length := binary.LittleEndian.Uint32(header[8:])
 	if string(header[:4]) != magic || length > slotSize-headerSize {
 		return nil, 0, errCorrupt
 	}
+
 	slot := make([]byte, headerSize+length)
 	if n, err := f.ReadAt(slot, offset); n < len(slot) {
 		return nil, 0, err
 	}
+
 	if crc32.ChecksumIEEE(slot[8:]) != binary.LittleEndian.Uint32(header[4:]) {
 		return nil, 0, errCorrupt
 	}
+
 	h, err := decode(slot[headerSize:])
+
 	return h, binary.LittleEndian.Uint32(header[12:]), err
 }
 
@@ -80,6 +87,7 @@ func store(f File, slot []byte, sequence uint32) error {
 	if _, err := f.WriteAt(slot, int64(sequence%2)*slotSize); err != nil {
 		return err
 	}
+
 	return f.Sync()
 }
 
@@ -92,6 +100,7 @@ func (h *state) encode() []byte {
 		}
 	}
 	put(int64(h.boot), h.offset, bit(h.trusted), bit(h.stopped), h.oldEnd, h.begin, h.end)
+
 	for _, steps := range h.steps {
 		put(int64(len(steps)))
 		var previous int64
@@ -100,12 +109,15 @@ func (h *state) encode() []byte {
 			previous = s.at
 		}
 	}
+
 	put(int64(len(h.events)))
+
 	for _, e := range h.events {
 		put(e.at, bit(e.old), e.span, int64(slices.Index(kinds, e.kind)), int64(slices.Index(severities, e.severity)),
 			e.count, int64(len(e.text)))
 		b = append(b, e.text...)
 	}
+
 	return b
 }
 
@@ -113,6 +125,7 @@ func bit(b bool) int64 {
 	if b {
 		return 1
 	}
+
 	return 0
 }
 
@@ -152,6 +165,7 @@ func decode(body []byte) (*state, error) {
 			})
 		}
 	}
+
 	perKind := map[Kind]int{}
 	for range d.upTo(len(kinds) * eventsPerKind) {
 		e := event{
@@ -166,10 +180,13 @@ func decode(body []byte) (*state, error) {
 		if perKind[e.kind] > eventsPerKind {
 			return nil, errCorrupt
 		}
+
 		h.events = append(h.events, e)
 	}
+
 	if !d.Done() {
 		return nil, errCorrupt
 	}
+
 	return h, nil
 }

@@ -106,6 +106,7 @@ func Open(o Options) *Recorder {
 				"err", err)
 		}
 	}
+
 	now := o.Now()
 	h := &r.state
 	if saved != nil {
@@ -114,6 +115,7 @@ func Open(o Options) *Recorder {
 			h.recordCrash(o.LastRunning)
 		}
 	}
+
 	sameBoot := now.Boot != 0 && now.Boot == h.boot && now.Up >= h.end-h.offset
 	if saved == nil || !sameBoot {
 		h.endBoot()
@@ -121,19 +123,23 @@ func Open(o Options) *Recorder {
 		h.offset = now.Wall - now.Up
 		h.begin = now.Wall
 	}
+
 	h.stopped = false
 	h.end = now.Up + h.offset
 	r.last.Link = LinkUp
 	if h.outage() != nil {
 		r.last.Link = LinkDown
 	}
+
 	r.addLocked(h.end, event{kind: KindStart, severity: edge.SeverityInfo, text: "Wayside " + o.Version + " started"})
 	if o.Note != "" {
 		r.addLocked(h.end, event{kind: KindHealth, severity: edge.SeverityInfo, text: o.Note})
 	}
+
 	r.sampleLocked(now)
 	r.save()
 	r.saveAt = now.Up + firstSaveDelay
+
 	return r
 }
 
@@ -143,11 +149,13 @@ func (h *state) recordCrash(lastRunning time.Time) {
 	if h.trusted {
 		until = max(until, lastRunning.UnixMilli())
 	}
+
 	// A process that ran for so long after its last save was idle, or it would have saved again.
 	if steps := h.steps[0]; until > h.end+saveInterval+firstSaveDelay && len(steps) > 0 {
 		last := steps[len(steps)-1]
 		h.record(h.end, until, step{backlog: last.backlog, stored: last.stored, link: last.link})
 	}
+
 	h.end = until
 	h.add(event{stamp: stamp{at: h.end}, kind: KindCrash, severity: edge.SeverityError, count: 1,
 		text: "the broker crashed, was killed or lost power; this is its last record, and it may have run for 10 more minutes"})
@@ -181,6 +189,7 @@ func (r *Recorder) save() {
 	if r.opts.File == nil {
 		return
 	}
+
 	r.mu.Lock()
 	slot := r.state.encode()
 	r.dirty = false
@@ -191,9 +200,11 @@ func (r *Recorder) save() {
 		r.failing = false
 		return
 	}
+
 	if !r.failing {
 		r.opts.Logger.Warn("failed to save the history; retrying every 10 minutes", "err", err)
 	}
+
 	r.failing = true
 	r.mu.Lock()
 	r.dirty = true
@@ -204,6 +215,7 @@ func (r *Recorder) save() {
 func (r *Recorder) Add(kind Kind, severity edge.Severity, text string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	r.addLocked(r.opts.Now().Up+r.state.offset, event{kind: kind, severity: severity, text: text, key: text})
 }
 
@@ -211,9 +223,11 @@ func (r *Recorder) addLocked(at int64, e event) (combined bool) {
 	if e.severity == edge.SeverityCritical { // The file has no such severity.
 		e.severity = edge.SeverityError
 	}
+
 	e.at = at
 	e.count = max(e.count, 1)
 	r.dirty = true
+
 	return r.state.add(e)
 }
 
@@ -226,11 +240,13 @@ func (r *Recorder) sampleLocked(now clock.Timestamp) {
 			text: fmt.Sprintf("the system clock was stepped by %v; the history since the boot was moved with it",
 				roundedDuration(by))})
 	}
+
 	at := max(now.Up+h.offset, h.end)
 	s.Link = cmp.Or(s.Link, r.last.Link)
 	if len(r.estimator.short) == 0 {
 		r.last.Link = s.Link // nothing precedes the first sample
 	}
+
 	// A sum over topics shrinks when one is deleted.
 	in := max(s.In-r.last.In, 0)
 	forwarded := max(s.Forwarded-r.last.Forwarded, 0)
@@ -256,15 +272,19 @@ func (r *Recorder) sampleLocked(now clock.Timestamp) {
 
 	r.trackLinkLocked(at, &s)
 	r.trackConditionsLocked(at, s.Conditions)
+
 	for _, c := range s.Counters {
 		if n := c.Total - r.totals[c.Key]; n > 0 {
 			r.addLocked(at, event{kind: c.Kind, severity: c.Severity, text: c.Text, count: n, key: c.Key})
 		}
 	}
+
 	clear(r.totals)
+
 	for _, c := range s.Counters {
 		r.totals[c.Key] = c.Total
 	}
+
 	s.Conditions = nil
 	s.Counters = nil
 	h.end = at
@@ -288,6 +308,7 @@ func (r *Recorder) trackLinkLocked(at int64, s *Sample) {
 			text = fmt.Sprintf("the uplink has nothing left to send after %v; the cloud may still be unreachable",
 				length)
 		}
+
 		r.addLocked(at, event{kind: KindRecovered, severity: edge.SeverityInfo, text: text})
 	case outage != nil && s.Link == LinkOff:
 		r.addLocked(at, event{kind: KindRecovered, severity: edge.SeverityInfo, text: "the uplink was turned off"})
@@ -307,12 +328,14 @@ func (r *Recorder) trackConditionsLocked(at int64, conditions edge.Problems) {
 		if has(current, p.Code) {
 			continue
 		}
+
 		current = append(current, p)
 
 		begun := event{kind: KindHealth, severity: p.Severity, text: p.Message, key: p.Code}
 		if has(r.conditions, p.Code) || !r.addLocked(at, begun) {
 			continue
 		}
+
 		for i, e := range slices.Backward(r.state.events) {
 			if e.key == resolved+p.Code {
 				r.state.events = slices.Delete(r.state.events, i, i+1)
@@ -332,6 +355,7 @@ func (r *Recorder) trackConditionsLocked(at int64, conditions edge.Problems) {
 			})
 		}
 	}
+
 	r.conditions = current
 }
 
@@ -339,9 +363,11 @@ func (r *Recorder) trackConditionsLocked(at int64, conditions edge.Problems) {
 func (r *Recorder) Current() (Forecast, Rates) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	if now := r.opts.Now(); now.Up-r.estimator.last.up >= maxSampleAge {
 		r.sampleLocked(now)
 	}
+
 	return r.estimator.forecast(r.last.FreeBytes, r.last.LimitedBy), r.estimator.rates()
 }
 
@@ -351,10 +377,12 @@ func (r *Recorder) Report(name string) (Report, bool) {
 		if ranges[i].name == name {
 			r.mu.Lock()
 			defer r.mu.Unlock()
+
 			r.sampleLocked(r.opts.Now())
 			return r.state.report(i), true
 		}
 	}
+
 	return Report{}, false
 }
 
@@ -368,6 +396,7 @@ func (r *Recorder) Route() rest.Route {
 			if !ok {
 				return nil, rest.Errorf(http.StatusPreconditionFailed, "Parameter range must be 1h, 24h or 7d")
 			}
+
 			return report, nil
 		},
 	}

@@ -38,6 +38,7 @@ func (d *device) ReadAt(b []byte, at int64) (int, error) {
 	if n := copy(b, d.file[at:]); n < len(b) {
 		return n, io.EOF
 	}
+
 	return len(b), nil
 }
 
@@ -45,6 +46,7 @@ func (d *device) WriteAt(b []byte, at int64) (int, error) {
 	if d.writes++; d.writeErr != nil {
 		b = b[:len(b)/2]
 	}
+
 	return copy(d.file[at:at+slotSize], b), d.writeErr
 }
 
@@ -81,6 +83,7 @@ func (d *device) run(span time.Duration, perTick int64) {
 			s.Forwarded = s.Forwarded + s.Backlog
 			s.Backlog = 0
 		}
+
 		s.StoredBytes = 100 * s.Backlog
 		d.Tick()
 	}
@@ -100,6 +103,7 @@ func (d *device) wantEvents(t *testing.T, want ...string) {
 	for _, e := range slices.Backward(r.Events) {
 		got = append(got, fmt.Sprint(e.Time.Format(time.TimeOnly), " ", e.Kind, " ", e.Count, " ", e.Text))
 	}
+
 	if !slices.EqualFunc(got, want, strings.HasPrefix) {
 		t.Errorf("got the events\n%s\nwant\n%s", strings.Join(got, "\n"), strings.Join(want, "\n"))
 	}
@@ -114,6 +118,7 @@ func (d *device) received(name string, from, to time.Time) (sum int64, steps int
 			steps = steps + 1
 		}
 	}
+
 	return sum, steps
 }
 
@@ -135,9 +140,11 @@ func TestOutageAndDrainAreVisible(t *testing.T) {
 			peak = max(peak, *r.Backlog[i])
 		}
 	}
+
 	if links != "uuuuddddddddduuuu" || peak != 8*31 || *r.Backlog[len(r.Backlog)-1] != 0 {
 		t.Errorf("got the link %s and a peak backlog of %d", links, peak)
 	}
+
 	for _, r := range ranges {
 		if sum, _ := d.received(r.name, epoch, epoch.Add(time.Hour)); sum != 16*31 {
 			t.Errorf("%s has %d messages, want %d", r.name, sum, 16*31)
@@ -162,9 +169,11 @@ func TestSavesOnlyAfterActivityAndAtMostEveryTenMinutes(t *testing.T) {
 	if d.run(24*time.Hour, 0); d.writes != 1 {
 		t.Errorf("%d writes on an idle day, want only that of the start", d.writes)
 	}
+
 	if d.run(time.Hour, 5); d.writes != 1+6 {
 		t.Errorf("%d writes in a busy hour, want 6", d.writes-1)
 	}
+
 	if d.run(time.Hour, 0); d.writes != 1+7 {
 		t.Errorf("%d writes after the activity, want 1", d.writes-7)
 	}
@@ -224,6 +233,7 @@ func TestHistoryMovesToTheCorrectedTime(t *testing.T) {
 			if sum, _ := d.received("1h", time.Unix(-3600, 0), wrong.Add(time.Hour)); name != "ahead" && sum != 4040 {
 				t.Errorf("with the wrong clock, the last hour has %d messages, want 4040", sum)
 			}
+
 			d.now.Wall = epoch.Add(130 * time.Minute).UnixMilli()
 			d.wantEvents(t, "12:00:00 start", "12:10:00 stop",
 				"14:00:00 start 1 Wayside v started after a gap of 1h50m0s", "14:05:00 stop",
@@ -257,8 +267,10 @@ func TestRepetitionsAreCombined(t *testing.T) {
 		if d.sample.Conditions = nil; i%2 == 1 {
 			d.sample.Conditions.Add("flaps", edge.SeverityWarning, "again")
 		}
+
 		d.run(15*time.Second, 0)
 	}
+
 	d.wantEvents(t, "12:00:00 start", "12:00:15 drop 300 lost 99", "12:00:30 health 50 again")
 }
 
@@ -280,6 +292,7 @@ func TestFloodEvictsOnlyItsOwnKind(t *testing.T) {
 	for i := range 1000 {
 		d.Add(KindRefusal, edge.SeverityWarning, fmt.Sprint(i))
 	}
+
 	r, _ := d.Report("1h")
 	if len(r.Events) != eventsPerKind+1 || r.Events[0].Text != "999" || r.Events[eventsPerKind].Kind != KindStart {
 		t.Errorf("got %+v", r.Events)
@@ -291,6 +304,7 @@ func TestLargestHistoryFitsInASlot(t *testing.T) {
 	h := state{}
 	for i := range int64(400) {
 		h.record(i*1_800_000, (i+1)*1_800_000, step{})
+
 		for _, kind := range kinds {
 			h.add(event{
 				stamp:    stamp{at: maxTime},
@@ -302,11 +316,13 @@ func TestLargestHistoryFitsInASlot(t *testing.T) {
 			})
 		}
 	}
+
 	for _, steps := range h.steps {
 		for i := range steps {
 			steps[i] = step{stamp{at: int64(i%2) * maxTime}, big, big, big, big, 0}
 		}
 	}
+
 	slot := h.encode()
 	if _, err := decode(slot[headerSize:]); err != nil || len(slot) > slotSize {
 		t.Errorf("got %d bytes for a slot of %d: %v", len(slot), slotSize, err)
@@ -327,6 +343,7 @@ func TestTornWriteLosesOnlyThatSave(t *testing.T) {
 func TestLingeringIsNotGrowth(t *testing.T) {
 	d := newDevice(epoch)
 	d.run(time.Hour, 150)
+
 	for range 4 {
 		d.sleep(15 * time.Second)
 		s := &d.sample
@@ -336,6 +353,7 @@ func TestLingeringIsNotGrowth(t *testing.T) {
 		s.TransientBytes = s.StoredBytes
 		d.Tick()
 	}
+
 	if f, _ := d.Current(); f.SecondsUntilFull != nil {
 		t.Errorf("the buffer is full in %d s, want never", *f.SecondsUntilFull)
 	}
@@ -350,6 +368,7 @@ func TestForecastFollowsTheBacklog(t *testing.T) {
 			if seconds == nil {
 				return "never"
 			}
+
 			return *seconds
 		}
 		got := fmt.Sprintf("%v %v %v %v", show(f.SecondsUntilFull), show(f.OfflineSeconds), rates.In, rates.Forwarded)
@@ -369,6 +388,7 @@ func TestForecastFollowsTheBacklog(t *testing.T) {
 	want("offline", "1000 1000 10 0")
 	d.run(31*time.Minute, 0) // a shorter pause may lie between two bursts
 	want("input stopped", "never never 0 0")
+
 	for i := range 60 {
 		d.run(15*time.Second, 1)
 		if d.run(45*time.Second, 0); i > 40 {
@@ -378,6 +398,7 @@ func TestForecastFollowsTheBacklog(t *testing.T) {
 			}
 		}
 	}
+
 	d.sample.FreeBytes = 0
 	d.run(time.Minute, 0)
 	want("full", "0 0 0 0")
@@ -396,11 +417,13 @@ func FuzzFile(f *testing.F) {
 		store(d, append(make([]byte, headerSize), body...), 1)
 		d.reboot(epoch, true)
 		d.run(time.Minute, 1)
+
 		for _, r := range ranges {
 			if report, _ := d.Report(r.name); len(report.In) != r.steps || report.In[r.steps-1] == nil {
 				t.Errorf("%s has no current step", r.name)
 			}
 		}
+
 		if n := len(d.state.encode()); n > slotSize {
 			t.Errorf("the next save has %d bytes", n)
 		}

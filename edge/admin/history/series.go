@@ -55,18 +55,22 @@ func (h *state) record(from, to int64, v step) {
 			if continued { // a step of the wall clock may have moved the grid
 				start = steps[last].at + max(floorTo(at-steps[last].at, r.width), 0)
 			}
+
 			if !continued || steps[last].at != start {
 				if len(steps) == r.steps {
 					steps = slices.Delete(steps, 0, 1)
 				}
+
 				steps = append(steps, step{stamp: stamp{at: start}})
 			}
+
 			current := &steps[len(steps)-1]
 			end := start + r.width
 			if to < end {
 				current.merge(&rest)
 				break
 			}
+
 			part := rest
 			share := float64(end-at) / float64(to-at)
 			part.in = int64(float64(rest.in) * share)
@@ -76,6 +80,7 @@ func (h *state) record(from, to int64, v step) {
 			rest.forwarded = rest.forwarded - part.forwarded
 			at = end
 		}
+
 		h.steps[i] = steps
 	}
 }
@@ -100,6 +105,7 @@ func (h *state) report(i int) Report {
 		if middle < start {
 			continue
 		}
+
 		n := min(uint64(middle-start)/uint64(r.width), uint64(r.steps-1))
 		s := &slots[n]
 		s.merge(&steps[j])
@@ -109,5 +115,6 @@ func (h *state) report(i int) Report {
 		report.StoredBytes[n] = &s.stored
 		report.Link[n] = new(links[s.link])
 	}
+
 	return report
 }

@@ -21,6 +21,7 @@ func (h *state) stamps(visit func(*stamp)) {
 			visit(&steps[i].stamp)
 		}
 	}
+
 	for i := range h.events {
 		visit(&h.events[i].stamp)
 	}
@@ -43,6 +44,7 @@ func (h *state) overlap() int64 {
 	if h.oldEnd == 0 {
 		return 0
 	}
+
 	return max(h.oldEnd-h.begin, 0)
 }
 
@@ -51,6 +53,7 @@ func (h *state) timeOf(s stamp) int64 {
 	if s.old {
 		return s.at - h.overlap()
 	}
+
 	return s.at
 }
 
@@ -60,6 +63,7 @@ func (h *state) endBoot() {
 	if !h.trusted {
 		h.shift(h.overlap())
 	}
+
 	h.stamps(func(s *stamp) { *s = stamp{at: h.timeOf(*s), old: true} })
 	h.oldEnd = h.end
 }

@@ -50,14 +50,18 @@ func sampleBroker(b *backend.Backend, opts *Options) *brokerSample {
 	for _, p := range report.Problems {
 		s.Problems = append(s.Problems, problemSample{p.Code, p.Severity, true})
 	}
+
 	if n := opts.Clients(); n >= 0 {
 		s.Connections = &n
 	}
+
 	for reason := edge.NotPaused + 1; reason < edge.NumPauseReasons; reason++ {
 		s.Paused[reason.Label()] = s.Stats.Paused[reason]
 		s.Pauses[reason.Label()] = s.Stats.Pauses[reason]
 	}
+
 	s.addTopics(b.Broker, opts)
+
 	return s
 }
 

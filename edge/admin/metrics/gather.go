@@ -34,11 +34,13 @@ type scrapeStats struct {
 func NewGatherer(cluster string, collectors ...Collector) prometheus.Gatherer {
 	var omitted atomic.Int64
 	collectors = append(slices.Clip(collectors), func() any { return scrapeStats{omitted.Load()} })
+
 	return prometheus.GathererFunc(func() (all []*dto.MetricFamily, err error) {
 		out := &scrape{families: map[string]*dto.MetricFamily{}, values: map[seriesKey]*float64{}, omitted: &omitted}
 		for _, c := range collectors {
 			err = errors.Join(err, out.collect(c, labelSet{}.plus("cluster", cluster)))
 		}
+
 		return slices.Collect(maps.Values(out.families)), err
 	})
 }
@@ -55,11 +57,14 @@ func (s labelSet) plus(name, value string) labelSet {
 	if value == "" {
 		return s
 	}
+
 	if !utf8.ValidString(value) || strings.ContainsFunc(value, unicode.IsControl) {
 		value = strconv.Quote(value)
 	}
+
 	pairs := append(slices.Clip(s.pairs), &dto.LabelPair{Name: new(name), Value: new(value)})
 	slices.SortFunc(pairs, func(a, b *dto.LabelPair) int { return strings.Compare(a.GetName(), b.GetName()) })
+
 	return labelSet{pairs, s.key + name + "\xff" + value + "\xff"}
 }
 
@@ -78,9 +83,11 @@ func (s *scrape) collect(c Collector, labels labelSet) (err error) {
 			err = fmt.Errorf("collector panicked: %v", p)
 		}
 	}()
+
 	if v := reflect.ValueOf(c()); v.IsValid() {
 		newLayout(v.Type()).collect(s, v, labels)
 	}
+
 	return nil
 }
 
@@ -93,8 +100,10 @@ func (s *scrape) put(f *field, labels labelSet, value float64) {
 		if (Family{Name: f.name}).Counter() {
 			family.Type = dto.MetricType_COUNTER.Enum()
 		}
+
 		s.families[f.name] = family
 	}
+
 	switch merged := s.values[key]; {
 	case merged != nil && f.useMax:
 		*merged = max(*merged, value)
@@ -110,6 +119,7 @@ func (s *scrape) put(f *field, labels labelSet, value float64) {
 		} else {
 			m.Gauge = &dto.Gauge{Value: s.values[key]}
 		}
+
 		family.Metric = append(family.Metric, m)
 	}
 }

@@ -58,6 +58,7 @@ func TestTagsDeclareMetrics(t *testing.T) {
 	}), withCollector(func() any { return nil }), withCollector(func() any { return (*snapshot)(nil) }),
 		withCollector(func() any { panic("broken") }))
 	families := admintest.Scrape(t, server)
+
 	for series, want := range map[string]float64{
 		"wayside_up":                        1,
 		"wayside_wait_seconds":              1.5,
@@ -76,9 +77,11 @@ func TestTagsDeclareMetrics(t *testing.T) {
 			t.Errorf("%s is %v, want %v", series, got, want)
 		}
 	}
+
 	if families["wayside_absent"] != nil || families["wayside_sent_total"].GetMetric()[0].Counter == nil {
 		t.Error("a nil pointer has a series, or a total is not a counter")
 	}
+
 	for _, name := range []string{
 		"wayside_healthy", "go_goroutines", "go_gc_gomemlimit_bytes", "go_memstats_heap_released_bytes",
 	} {
@@ -86,6 +89,7 @@ func TestTagsDeclareMetrics(t *testing.T) {
 			t.Errorf("%s is missing", name)
 		}
 	}
+
 	all := metrics.Families((*snapshot)(nil))
 	if len(all) != 10 || !slices.Equal(all[9].Labels, []string{"name", "queue"}) {
 		t.Errorf("families: %v", all)
@@ -97,11 +101,13 @@ func TestSeriesPerMetricAreLimited(t *testing.T) {
 	for i := range metrics.MaxSeries + 7 {
 		queues = append(queues, queue{Name: fmt.Sprint(i)})
 	}
+
 	server, _ := admintest.NewServer(t, withCollector(func() any { return queues }))
 	families := admintest.Scrape(t, server)
 	if n := len(families["wayside_length"].GetMetric()); n != metrics.MaxSeries {
 		t.Errorf("%d series, want %d", n, metrics.MaxSeries)
 	}
+
 	if got, _ := admintest.MetricValue(families["wayside_metrics_omitted_series_total"]); got != 2*7 {
 		t.Errorf("%v series omitted, want 7 of each metric", got)
 	}
@@ -124,6 +130,7 @@ func (p *heapProbe) Write(b []byte) (int, error) {
 	if p.live == 0 {
 		p.live = liveHeap()
 	}
+
 	return len(b), nil
 }
 
@@ -132,12 +139,14 @@ func TestScrapeMemoryIsBounded(t *testing.T) {
 		server, _ := admintest.NewServer(t)
 		for i := range c.topics {
 			admintest.OpenTopic(t, server, fmt.Sprint("persistent://public/default/t", i))
+
 			for j := range c.subscriptions {
 				admintest.MustDo(t, server, http.MethodPut,
 					fmt.Sprintf("/admin/v2/persistent/public/default/t%d/subscription/s%d", i, j), "",
 					http.StatusNoContent)
 			}
 		}
+
 		before := liveHeap()
 		probe := &heapProbe{ResponseRecorder: httptest.NewRecorder()}
 		server.ServeHTTP(probe, httptest.NewRequest(http.MethodGet, "http://localhost/metrics", nil))

@@ -36,6 +36,7 @@ func NewHandler(b *backend.Backend, opts Options) http.Handler {
 	process.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 	core := func() any { return sampleBroker(b, &opts) }
 	all := prometheus.Gatherers{process, NewGatherer(b.Cluster, append([]Collector{core}, opts.Collectors...)...)}
+
 	return promhttp.HandlerFor(all, promhttp.HandlerOpts{
 		ErrorHandling: promhttp.ContinueOnError,
 		ErrorLog:      scrapeLog{opts.LogLimiter},

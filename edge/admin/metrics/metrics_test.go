@@ -21,7 +21,9 @@ func labelNames(m *dto.Metric) string {
 	for _, l := range m.GetLabel() {
 		names = append(names, l.GetName())
 	}
+
 	slices.Sort(names)
+
 	return strings.Join(names, ",")
 }
 
@@ -33,21 +35,25 @@ func TestMetricsMatchPulsarNames(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	known := map[string]bool{}
 	for _, line := range strings.Split(strings.TrimSpace(string(raw)), "\n") {
 		if strings.HasPrefix(line, "#") {
 			continue
 		}
+
 		var name, kind, label string
 		if _, err := fmt.Sscan(line, &name, &kind, &label); err != nil {
 			t.Fatal(err)
 		}
+
 		known[name] = true
 		f := families[name]
 		if f == nil {
 			t.Errorf("%s is missing", name)
 			continue
 		}
+
 		want := strings.Split(strings.Trim(label, "{}"), ",")
 		slices.Sort(want)
 		got := labelNames(f.GetMetric()[0])
@@ -55,10 +61,12 @@ func TestMetricsMatchPulsarNames(t *testing.T) {
 			t.Errorf("%s is a %s with %s, want a %s with %s", name, f.GetType(), got, kind, want)
 		}
 	}
+
 	for name := range families {
 		if strings.HasPrefix(name, "pulsar_") && !known[name] {
 			t.Errorf("%s is not a metric of Pulsar", name)
 		}
+
 		if !strings.HasPrefix(name, "pulsar_") && !strings.HasPrefix(name, "wayside_") &&
 			!strings.HasPrefix(name, "go_") && !strings.HasPrefix(name, "process_") {
 			t.Errorf("%s has an unknown prefix", name)
@@ -99,9 +107,11 @@ func TestMetricsValues(t *testing.T) {
 			t.Errorf("%s%v is %v, %v, want %v", want.name, want.labels, got, ok, want.value)
 		}
 	}
+
 	if _, ok := admintest.MetricValue(families["pulsar_subscription_back_log"], "subscription=look-fctvo"); ok {
 		t.Error("a reader has subscription metrics")
 	}
+
 	if got, _ := admintest.MetricValue(families["wayside_memory_share_limit_bytes"], "share=publish"); got <= 0 {
 		t.Errorf("limit of the publish share = %v, want > 0", got)
 	}
@@ -113,33 +123,41 @@ func TestMetricsAreBounded(t *testing.T) {
 		o.MetricsSubscriptions = 2
 	})
 	admintest.MustDo(t, server, http.MethodPut, "/admin/v2/namespaces/public/other", "", http.StatusNoContent)
+
 	for _, name := range []string{"default/a", "default/b", "other/c"} {
 		admintest.Produce(t, admintest.OpenTopic(t, server, "persistent://public/"+name), "p", 0, "12345").Close(nil)
 	}
+
 	sub := "/admin/v2/persistent/public/default/a/subscription/"
 	for i := range 2 {
 		admintest.MustDo(t, server, http.MethodPut, fmt.Sprint(sub, i), `"earliest"`, http.StatusNoContent)
 	}
+
 	count := func(name string) int { return len(admintest.Scrape(t, server)[name].GetMetric()) }
 	if n := count("pulsar_storage_size"); n != 3 {
 		t.Errorf("got %d topic series, want 3", n)
 	}
+
 	if n := count("pulsar_subscription_back_log"); n != 2 {
 		t.Errorf("got %d subscription series, want 2", n)
 	}
+
 	admintest.MustDo(t, server, http.MethodPut, sub+"2", "", http.StatusNoContent)
 	if n := count("pulsar_subscription_back_log"); n != 0 {
 		t.Errorf("got %d subscription series above the limit, want 0", n)
 	}
+
 	admintest.OpenTopic(t, server, "persistent://public/other/d")
 	families := admintest.Scrape(t, server)
 	sums := families["pulsar_storage_size"]
 	if got := labelNames(sums.GetMetric()[0]); got != "cluster,namespace" || len(sums.GetMetric()) != 2 {
 		t.Errorf("got %d series with labels %s, want 2 with cluster,namespace", len(sums.GetMetric()), got)
 	}
+
 	if got, _ := admintest.MetricValue(sums, "namespace=public/default"); got != 10 {
 		t.Errorf("sum of public/default is %v, want 10", got)
 	}
+
 	if got, _ := admintest.MetricValue(families["pulsar_topics_count"], "namespace=public/other"); got != 2 {
 		t.Errorf("public/other has %v topics, want 2", got)
 	}
@@ -158,6 +176,7 @@ func TestScrapeLoadsNoTopic(t *testing.T) {
 	if got := server.Options.Broker.Stats().Open; got != 0 {
 		t.Errorf("%v topics are open after a scrape", got)
 	}
+
 	for name, want := range map[string]float64{
 		"pulsar_storage_size":         10,
 		"pulsar_subscriptions_count":  1,

@@ -42,10 +42,12 @@ func newLayout(t reflect.Type, outer ...reflect.Type) *layout {
 	for t.Kind() == reflect.Pointer || t.Kind() == reflect.Slice {
 		t = t.Elem()
 	}
+
 	l := &layout{}
 	if t.Kind() != reflect.Struct || slices.Contains(outer, t) {
 		return l
 	}
+
 	for i := range t.NumField() {
 		f := t.Field(i)
 		tag := f.Tag.Get
@@ -67,6 +69,7 @@ func newLayout(t reflect.Type, outer ...reflect.Type) *layout {
 			}
 		}
 	}
+
 	return l
 }
 
@@ -74,18 +77,22 @@ func (l *layout) families(labels []string) (all []Family) {
 	for _, f := range l.labels {
 		labels = append(slices.Clip(labels), f.name)
 	}
+
 	for _, f := range l.metrics {
 		family := Family{Name: f.name, Help: f.help, Labels: labels}
 		if f.by != "" {
 			family.Labels = append(slices.Clip(labels), f.by)
 		}
+
 		if !slices.ContainsFunc(all, func(other Family) bool { return other.Name == f.name }) {
 			all = append(all, family)
 		}
 	}
+
 	for _, f := range l.nested {
 		all = append(all, f.layout.families(labels)...)
 	}
+
 	return all
 }
 
@@ -102,10 +109,12 @@ func (l *layout) collect(out *scrape, v reflect.Value, labels labelSet) {
 		for _, f := range l.labels {
 			labels = labels.plus(f.name, v.Field(f.index).String())
 		}
+
 		for i := range l.metrics {
 			f := &l.metrics[i]
 			f.collect(out, v.Field(f.index), labels.plus(f.by, f.as))
 		}
+
 		for _, f := range l.nested {
 			f.layout.collect(out, v.Field(f.index), labels)
 		}
@@ -152,5 +161,6 @@ func number(v reflect.Value) float64 {
 	case v.Bool():
 		return 1
 	}
+
 	return 0
 }

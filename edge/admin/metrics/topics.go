@@ -73,17 +73,21 @@ func (s *brokerSample) addTopics(b *broker.Broker, opts *Options) {
 		} else {
 			*sample = sampleUnloaded(b, summary)
 		}
+
 		sample.Namespace = summary.Name.NamespaceName()
 		sample.Logical = sample.Stored
 		if perTopic {
 			sample.Topic = summary.Name.String()
 		}
+
 		if !perSubscription {
 			sample.Subscriptions = nil
 		}
+
 		s.TopicCounts[sample.Namespace]++
 		s.Stored += summary.Bytes
 	}
+
 	s.Logical = s.Stored
 }
 
@@ -102,6 +106,7 @@ func sampleUnloaded(b *broker.Broker, summary *edge.TopicSummary) topicSample {
 			})
 		}
 	}
+
 	return s
 }
 
@@ -124,6 +129,7 @@ func sampleLoaded(stats *edge.TopicStats) topicSample {
 		if !sub.Durable { // Each reader has a new random name.
 			continue
 		}
+
 		s.Subscriptions = append(s.Subscriptions, subscriptionSample{name, sub.MsgOut, sub.BytesOut, &dispatchSample{
 			Backlog:       sub.Backlog,
 			Undelayed:     sub.Backlog - sub.Delayed,
@@ -140,5 +146,6 @@ func sampleLoaded(stats *edge.TopicStats) topicSample {
 			LastMove:      sub.LastMove,
 		}})
 	}
+
 	return s
 }

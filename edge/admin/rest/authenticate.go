@@ -23,11 +23,14 @@ func (rt *Router) authenticate(r *http.Request) (edge.Identity, error) {
 	if IsLocal(r) {
 		return localIdentity, nil
 	}
+
 	ctx, cancel := context.WithCancel(r.Context())
 	defer cancel()
+
 	if rt.cfg.Stopping != nil {
 		defer context.AfterFunc(rt.cfg.Stopping, cancel)()
 	}
+
 	identity, err := rt.cfg.Authenticator.Authenticate(ctx, Credentials(r))
 	if err != nil && ctx.Err() != nil {
 		return identity, Errorf(http.StatusServiceUnavailable, "Too many passwords are being checked: retry")
@@ -36,8 +39,10 @@ func (rt *Router) authenticate(r *http.Request) (edge.Identity, error) {
 		if errors.Is(err, edge.ErrTooManyGuesses) {
 			return identity, edge.ErrTooManyGuesses
 		}
+
 		return identity, errUnauthenticated
 	}
+
 	return identity, nil
 }
 
@@ -73,6 +78,7 @@ func Credentials(r *http.Request) edge.Credentials {
 	case r.TLS != nil && len(r.TLS.PeerCertificates) > 0:
 		c.Method = "tls"
 	}
+
 	return c
 }
 
@@ -82,6 +88,7 @@ func (rt *Router) GuardMetrics(next http.Handler) http.Handler {
 	if rt.cfg.Authenticator == nil {
 		return next
 	}
+
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		identity, err := rt.authenticate(r)
 		if err == nil && identity.Method == "" {
@@ -93,10 +100,12 @@ func (rt *Router) GuardMetrics(next http.Handler) http.Handler {
 				"Role %s may not read the metrics: add a user for them with wayside users add NAME --metrics",
 				identity.Role)
 		}
+
 		if err != nil {
 			rt.WriteError(w, r, err)
 			return
 		}
+
 		next.ServeHTTP(w, r)
 	})
 }
@@ -111,6 +120,7 @@ func (rt *Router) checkHost(r *http.Request) error {
 	if rt.pages.IsOwnHost(host) {
 		return nil
 	}
+
 	return Errorf(http.StatusForbidden,
 		"Host %.100q is not allowed without authentication: use an IP address, or add the name to listen.admin_hosts",
 		host)

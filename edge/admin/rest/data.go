@@ -52,11 +52,13 @@ func (rt *Router) HandleData(pattern string, p Permission, h DataHandler) {
 	if root := firstSegment(pattern); root != "admin" && !slices.Contains(rt.dataRoots, root) {
 		rt.dataRoots = append(rt.dataRoots, root)
 	}
+
 	rt.register(pattern, p, func(w http.ResponseWriter, r *http.Request) {
 		r, err := rt.admitData(w, r, p)
 		if err == nil {
 			err = h(w, r)
 		}
+
 		if err != nil {
 			rt.writeDataError(w, r, err)
 		}
@@ -90,13 +92,16 @@ func (rt *Router) admitData(w http.ResponseWriter, r *http.Request, p Permission
 	if err := rt.checkOrigin(w, r); err != nil {
 		return r, err
 	}
+
 	ctx, cancel := context.WithTimeout(r.Context(), rt.cfg.Timeout)
 	defer cancel()
+
 	identity, err := rt.authorize(r.WithContext(ctx), p)
 	r = r.WithContext(context.WithValue(OnBehalfOf(r.Context(), r, identity.Role), identityKey{}, identity))
 	if err == nil && rt.cfg.AdmitData != nil {
 		err = rt.cfg.AdmitData(w, r)
 	}
+
 	return r, err
 }
 
@@ -108,13 +113,16 @@ func (rt *Router) writeDataError(w http.ResponseWriter, r *http.Request, err err
 		err = Reword(err, edge.ErrUnauthorized, "Role %s is not authorized to %s %s",
 			Role(r), dataAction(r), pathTopic(r))
 	}
+
 	switch Status(err) {
 	case http.StatusTooManyRequests, http.StatusServiceUnavailable, http.StatusInsufficientStorage:
 		w.Header().Set("Retry-After", retryAfter)
 	}
+
 	if r.ContentLength != 0 {
 		w.Header().Set("Connection", "close") // Otherwise net/http would wait for the unread body first.
 	}
+
 	rt.WriteError(w, r, err)
 }
 
@@ -123,13 +131,16 @@ func (rt *Router) checkOrigin(w http.ResponseWriter, r *http.Request) error {
 	if err := rt.pages.Check(r); err != nil {
 		return Errorf(http.StatusForbidden, "%v", err)
 	}
+
 	origin := r.Header.Get("Origin")
 	if origin == "" {
 		return nil
 	}
+
 	w.Header().Set("Access-Control-Allow-Origin", origin)
 	w.Header().Set("Access-Control-Expose-Headers", "Retry-After")
 	w.Header().Set("Vary", "Origin")
+
 	return nil
 }
 
@@ -139,6 +150,7 @@ func (rt *Router) preflight(w http.ResponseWriter, r *http.Request) {
 		rt.WriteError(w, r, err)
 		return
 	}
+
 	w.Header().Set("Access-Control-Allow-Methods", http.MethodPost)
 	w.Header().Set("Access-Control-Allow-Headers", "Authorization, Content-Type")
 	w.Header().Set("Access-Control-Max-Age", "600")

@@ -100,6 +100,7 @@ func (e *Error) Error() string {
 	if e.Cause == nil {
 		return e.Reason
 	}
+
 	return e.Reason + ": " + e.Cause.Error()
 }
 
@@ -122,6 +123,7 @@ func asError(err error) *Error {
 	if e, ok := errors.AsType[*Error](err); ok {
 		return e
 	}
+
 	m := mappingFor(err)
 	if hint, ok := errors.AsType[*edge.HintError](err); ok {
 		m.reason = hint.Hint
@@ -131,6 +133,7 @@ func asError(err error) *Error {
 			m.reason += ": " + cause
 		}
 	}
+
 	return &Error{Status: m.status, Reason: m.reason, Cause: err}
 }
 
@@ -146,6 +149,7 @@ func mappingFor(err error) errorMapping {
 			return m
 		}
 	}
+
 	return internalError
 }
 
@@ -155,6 +159,7 @@ func Reword(err, sentinel error, format string, args ...any) error {
 	if _, worded := errors.AsType[*Error](err); worded || !errors.Is(err, sentinel) {
 		return err
 	}
+
 	return &Error{Status: mappingFor(sentinel).status, Reason: fmt.Sprintf(format, args...), Cause: err}
 }
 

@@ -23,32 +23,40 @@ func sentinels(t *testing.T) map[string]string {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	texts := map[string]string{}
 	for _, file := range files {
 		if strings.HasSuffix(file, "_test.go") {
 			continue
 		}
+
 		parsed, err := parser.ParseFile(token.NewFileSet(), file, nil, 0)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		ast.Inspect(parsed, func(n ast.Node) bool {
 			spec, ok := n.(*ast.ValueSpec)
 			if !ok || len(spec.Names) != 1 || len(spec.Values) != 1 || !strings.HasPrefix(spec.Names[0].Name, "Err") {
 				return true
 			}
+
 			call, ok := spec.Values[0].(*ast.CallExpr)
 			if !ok || len(call.Args) != 1 {
 				t.Fatalf("%s: %s is not created by a call with one string", file, spec.Names[0].Name)
 			}
+
 			text, err := strconv.Unquote(call.Args[0].(*ast.BasicLit).Value)
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			texts[spec.Names[0].Name] = text
+
 			return true
 		})
 	}
+
 	return texts
 }
 
@@ -57,16 +65,19 @@ func TestEverySentinelHasAMapping(t *testing.T) {
 	if len(all) < 30 {
 		t.Fatalf("only %d sentinels found", len(all))
 	}
+
 	known := map[string]bool{}
 	for _, v := range errorMappings {
 		if known[v.err.Error()] {
 			t.Errorf("%q has two rows", v.err)
 		}
+
 		known[v.err.Error()] = true
 		if v.status < 400 || v.status == http.StatusInternalServerError || v.reason == "" {
 			t.Errorf("%q is answered with %d %q", v.err, v.status, v.reason)
 		}
 	}
+
 	for name, text := range all {
 		if !known[text] {
 			t.Errorf("edge.%s has no row", name)
@@ -125,9 +136,11 @@ func TestAsError(t *testing.T) {
 			t.Errorf("%v: %d %q, want %d %q", test.err, got.Status, got.Reason, test.status, test.reason)
 		}
 	}
+
 	if err := TopicError(nil, topic); err != nil {
 		t.Errorf("TopicError(nil) = %v, want nil", err)
 	}
+
 	if err := TopicError(edge.ErrTopicNotFound, topic); !errors.Is(err, edge.ErrTopicNotFound) {
 		t.Errorf("%v does not match ErrTopicNotFound", err)
 	}

@@ -33,6 +33,7 @@ func (p WebPages) Check(r *http.Request) error {
 		return errors.New(
 			"pages from files or sandboxes are not allowed: serve the page over HTTP, and add its origin to listen.http_origins")
 	}
+
 	return fmt.Errorf("origin %.100q is not allowed: add it to listen.http_origins", origin)
 }
 
@@ -42,6 +43,7 @@ func (p WebPages) isOwn(r *http.Request, origin string) bool {
 	if err != nil || page.Host == "" || !strings.EqualFold(page.Host, r.Host) {
 		return false
 	}
+
 	// After DNS rebinding, Origin and Host of a foreign page agree too. With TLS, the browser has checked the name. A
 	// client without a user agent is no browser: some libraries send the broker's address as their origin.
 	return r.TLS != nil || r.UserAgent() == "" || p.IsOwnHost(page.Hostname())

@@ -50,19 +50,23 @@ func (rt *Router) authorize(r *http.Request, p Permission) (edge.Identity, error
 	if rt.cfg.Authenticator == nil || p == Public {
 		return edge.Identity{}, nil
 	}
+
 	identity, err := rt.authenticate(r)
 	if err == nil && identity.Method == "" {
 		err = rt.checkHost(r)
 	}
+
 	if err != nil {
 		return edge.Identity{}, err
 	}
+
 	err = p.check(rt.cfg.Broker, identity.Role, r)
 	if errors.Is(err, edge.ErrUnauthorized) && !errors.As(err, new(*edge.HintError)) && !rt.isData(r) {
 		// see writeDataError
 		err = Errorf(http.StatusForbidden, "Role %s is not authorized to %s %s",
 			identity.Role, r.Method, r.URL.EscapedPath())
 	}
+
 	return identity, err
 }
 
@@ -87,6 +91,7 @@ func (p Permission) check(b *broker.Broker, role string, r *http.Request) error 
 		if err != nil {
 			return err
 		}
+
 		return b.Coordinator().Allow(role, id)
 	case authz.IsTenantAdmin(role, tenant):
 		return nil
@@ -97,6 +102,7 @@ func (p Permission) check(b *broker.Broker, role string, r *http.Request) error 
 	case r.PathValue("topic") != "":
 		return p.checkTopic(b, role, r)
 	}
+
 	return edge.ErrUnauthorized
 }
 
@@ -108,6 +114,7 @@ func missingTenantError(r *http.Request) error {
 	case r.PathValue("namespace") != "":
 		return edge.ErrNamespaceNotFound
 	}
+
 	return edge.ErrUnauthorized
 }
 
@@ -118,6 +125,7 @@ func (p Permission) checkTopic(b *broker.Broker, role string, r *http.Request) e
 	if err != nil {
 		return err
 	}
+
 	switch p {
 	case Lookup:
 		return authz.Allow(role, "", name, catalog.Produce, catalog.Consume)
@@ -135,5 +143,6 @@ func (p Permission) checkTopic(b *broker.Broker, role string, r *http.Request) e
 	case ManageSubscription:
 		return authz.AllowManage(role, name, r.PathValue("subscription"))
 	}
+
 	return edge.ErrUnauthorized
 }

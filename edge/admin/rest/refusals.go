@@ -25,6 +25,7 @@ func (rt *Router) recordFailure(r *http.Request, role string, status int, err er
 	if !rt.isData(r) && status != http.StatusForbidden {
 		return
 	}
+
 	reason := clients.ReasonFor(err)
 	if reason == clients.ReasonRequest {
 		switch status {
@@ -38,10 +39,12 @@ func (rt *Router) recordFailure(r *http.Request, role string, status int, err er
 			reason = clients.ReasonTimeout
 		}
 	}
+
 	detail := Reason(err)
 	if r.Pattern == "" {
 		detail = r.Method + " " + r.URL.EscapedPath() + ": " + detail
 	}
+
 	rt.record(r, role, reason, detail)
 }
 
@@ -50,10 +53,12 @@ func (rt *Router) record(r *http.Request, role string, reason clients.Reason, de
 	if !rt.isData(r) && (strings.Contains(r.URL.Path, "/wayside/") || r.Header.Get("Sec-Fetch-Site") != "") {
 		return
 	}
+
 	frontEnd := rt.cfg.HTTPClients
 	if strings.EqualFold(r.Header.Get("Upgrade"), "websocket") {
 		frontEnd = rt.cfg.WebSocketClients
 	}
+
 	frontEnd.Refuse(Peer(r, role), reason, pathTopic(r), detail)
 }
 
@@ -63,9 +68,11 @@ func pathTopic(r *http.Request) string {
 	if r.PathValue("tenant") == "" {
 		name, err = edge.ParseTopicName(r.PathValue("topic"))
 	}
+
 	if err != nil {
 		return ""
 	}
+
 	return name.String()
 }
 
@@ -74,5 +81,6 @@ func dataAction(r *http.Request) string {
 	if r.Method == http.MethodPost || strings.Contains(r.Pattern, "/producer/") {
 		return "publish to"
 	}
+
 	return "consume from"
 }

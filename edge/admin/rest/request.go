@@ -29,15 +29,18 @@ func TopicName(r *http.Request) (edge.TopicName, error) {
 	if strings.Contains(r.Pattern, "/"+edge.NonPersistent+"/") {
 		domain = edge.NonPersistent
 	}
+
 	tenant := r.PathValue("tenant")
 	namespace := r.PathValue("namespace")
 	local := r.PathValue("topic")
 	if _, err := NamespaceName(r); err != nil {
 		return edge.TopicName{}, err
 	}
+
 	if !utf8.ValidString(local) {
 		return edge.TopicName{}, Errorf(http.StatusPreconditionFailed, "Topic name is not valid UTF-8")
 	}
+
 	return edge.NewTopicName(domain, tenant, namespace, local)
 }
 
@@ -49,6 +52,7 @@ func NamespaceName(r *http.Request) (string, error) {
 	if !edge.ValidPart(tenant) || !edge.ValidPart(namespace) {
 		return "", Errorf(http.StatusPreconditionFailed, "Namespace name is not valid")
 	}
+
 	return tenant + "/" + namespace, nil
 }
 
@@ -64,6 +68,7 @@ func SubscriptionName(r *http.Request) (string, error) {
 		return "", Errorf(http.StatusPreconditionFailed, "Subscription name must be 1 to %d bytes of UTF-8",
 			maxSubscriptionName)
 	}
+
 	return name, nil
 }
 
@@ -77,6 +82,7 @@ func BoolParamOr(r *http.Request, name string, absent bool) bool {
 	if !r.URL.Query().Has(name) {
 		return absent
 	}
+
 	return BoolParam(r, name)
 }
 
@@ -88,21 +94,27 @@ func DecodeBody(r *http.Request, value any) (present bool, err error) {
 		if tooLarge, ok := errors.AsType[*http.MaxBytesError](err); ok {
 			return false, Errorf(http.StatusRequestEntityTooLarge, "Body is larger than %d bytes", tooLarge.Limit)
 		}
+
 		return false, Errorf(http.StatusBadRequest, "Body could not be read")
 	}
+
 	data = bytes.TrimSpace(data)
 	if len(data) == 0 || string(data) == "null" {
 		return false, nil
 	}
+
 	if !isJSONType(r.Header.Get("Content-Type")) {
 		return false, Errorf(http.StatusUnsupportedMediaType, "Content type must be application/json")
 	}
+
 	if !utf8.Valid(data) { // encoding/json would replace the bytes silently
 		return false, Errorf(http.StatusBadRequest, "Body is not valid UTF-8")
 	}
+
 	if err := json.Unmarshal(data, value); err != nil {
 		return false, InvalidBody(err)
 	}
+
 	return true, nil
 }
 
@@ -113,16 +125,19 @@ func DecodeStrict(r *http.Request, value any, allowed ...string) error {
 	if present, err := DecodeBody(r, &raw); err != nil || !present {
 		return err
 	}
+
 	var fields map[string]json.RawMessage
 	if err := cmp.Or(json.Unmarshal(raw, &fields), json.Unmarshal(raw, value)); err != nil {
 		return InvalidBody(err)
 	}
+
 	for _, name := range slices.Sorted(maps.Keys(fields)) {
 		if !slices.Contains(allowed, name) {
 			return Errorf(http.StatusBadRequest, "Body has the unknown field %.64q; this endpoint accepts %q",
 				name, allowed)
 		}
 	}
+
 	return nil
 }
 
@@ -132,11 +147,13 @@ func UnmarshalKnown(data []byte, value any) error {
 	if err := json.Unmarshal(data, value); err != nil {
 		return err
 	}
+
 	var fields map[string]json.RawMessage
 	typ := reflect.TypeOf(value).Elem()
 	if typ.Kind() != reflect.Struct || json.Unmarshal(data, &fields) != nil || len(fields) == 0 {
 		return nil
 	}
+
 	for field := range typ.Fields() {
 		tag, _, _ := strings.Cut(field.Tag.Get("json"), ",")
 		for name := range fields {
@@ -145,6 +162,7 @@ func UnmarshalKnown(data []byte, value any) error {
 			}
 		}
 	}
+
 	return errors.New("the object has no known field")
 }
 
@@ -163,11 +181,14 @@ func describeJSONError(err error) string {
 		if t.Field != "" {
 			where = strconv.Quote(t.Field)
 		}
+
 		if t.Value == "array" || t.Value == "object" {
 			return fmt.Sprintf("%s cannot be an %s", where, t.Value)
 		}
+
 		return fmt.Sprintf("%s cannot be a %s", where, t.Value)
 	}
+
 	return err.Error()
 }
 
@@ -180,18 +201,23 @@ func (n *Int) UnmarshalJSON(data []byte) error {
 	if s == "null" {
 		return nil
 	}
+
 	if unquoted, err := strconv.Unquote(s); err == nil {
 		s = strings.TrimSpace(unquoted)
 	}
+
 	if i, err := strconv.ParseInt(s, 10, 64); err == nil {
 		*n = Int(i)
 		return nil
 	}
+
 	f, err := strconv.ParseFloat(s, 64)
 	if err != nil || f != math.Trunc(f) || math.Abs(f) >= 1<<63 {
 		return errors.New("expected an integer")
 	}
+
 	*n = Int(f)
+
 	return nil
 }
 
@@ -207,9 +233,11 @@ func DecodeValue(r *http.Request) (json.RawMessage, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	if !present {
 		return nil, ErrEmptyBody
 	}
+
 	return CoerceScalars(raw), nil
 }
 
@@ -218,9 +246,11 @@ func TxnID(r *http.Request) (id edge.TxnID, err error) {
 	if id.Most, err = strconv.ParseUint(r.PathValue("most"), 10, 64); err == nil {
 		id.Least, err = strconv.ParseUint(r.PathValue("least"), 10, 64)
 	}
+
 	if err != nil {
 		return id, Errorf(http.StatusPreconditionFailed, "A transaction ID must be two unsigned integers")
 	}
+
 	return id, nil
 }
 
@@ -230,6 +260,7 @@ func SplitHostPort(address string) (host, port string) {
 	if err != nil {
 		return strings.Trim(address, "[]"), ""
 	}
+
 	return host, port
 }
 
@@ -240,10 +271,13 @@ func CoerceScalars(raw json.RawMessage) json.RawMessage {
 	if json.Unmarshal(raw, &fields) != nil || fields == nil {
 		return coerceScalar(raw)
 	}
+
 	for name, field := range fields {
 		fields[name] = coerceScalar(field)
 	}
+
 	object, _ := Marshal(fields) // every field is valid JSON
+
 	return object
 }
 
@@ -255,9 +289,11 @@ func coerceScalar(raw json.RawMessage) json.RawMessage {
 			return json.RawMessage(text)
 		}
 	}
+
 	if n := new(Int); string(raw) != "null" && n.UnmarshalJSON(raw) == nil {
 		return strconv.AppendInt(nil, int64(*n), 10)
 	}
+
 	return raw
 }
 
@@ -271,10 +307,13 @@ func (v *propertyValue) UnmarshalJSON(data []byte) error {
 		*v = propertyValue(text)
 		return nil
 	}
+
 	if data[0] == '{' || data[0] == '[' {
 		return errors.New("a property value must be a string")
 	}
+
 	*v = propertyValue(data)
+
 	return nil
 }
 
@@ -285,9 +324,11 @@ func DecodeProperties(r *http.Request) (map[string]string, error) {
 	if _, err := DecodeBody(r, &in); err != nil {
 		return nil, err
 	}
+
 	properties := make(map[string]string, len(in))
 	for k, v := range in {
 		properties[k] = string(v)
 	}
+
 	return properties, nil
 }

@@ -37,14 +37,17 @@ func TestPathNamesAreDecodedOnce(t *testing.T) {
 		}) {
 			t.Errorf("%s did not create topic %q", path, name)
 		}
+
 		sub := "/admin/v2/persistent/public/default/" + path + "/subscription/"
 		admintest.MustDo(t, server, http.MethodPut, sub+"a%2Fb%2F", "", http.StatusNoContent)
 		got := string(admintest.Get(t, server, "/admin/v2/persistent/public/default/"+path+"/subscriptions"))
 		if got != `["a/b/"]` {
 			t.Errorf("subscriptions of %s: %s", path, got)
 		}
+
 		admintest.MustDo(t, server, http.MethodDelete, sub+"a%2Fb%2F", "", http.StatusNoContent)
 	}
+
 	for _, path := range []string{
 		"/admin/v2/persistent/public/default/%ff",
 		"/admin/v2/persistent/public/default/x/subscription/%ff",
@@ -80,12 +83,15 @@ func TestInvalidBodies(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			want = string(encoded)
 		}
+
 		if got.Code != test.status || got.Body.String() != want {
 			t.Errorf("%s %.40s: %d %s, want %d %s", test.kind, test.body, got.Code, got.Body, test.status, want)
 		}
 	}
+
 	got := admintest.Do(server, http.MethodPut, "/admin/v2/tenants/t", "", `{"adminRoles":"x"}`)
 	want := `{"reason":"Body is invalid: \"adminRoles\" cannot be a string"}`
 	if got.Code != 400 || got.Body.String() != want {
@@ -100,6 +106,7 @@ func TestTruncatedBodyIsABadRequest(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	w := &recorder{header: http.Header{}}
 	server.ServeHTTP(w, r)
 	if w.status != http.StatusBadRequest {
@@ -148,9 +155,11 @@ func TestUnknownFieldsAreRejected(t *testing.T) {
 			t.Errorf("POST %s %s: %d %s, want 400", c[0], c[1], got.Code, got.Body)
 		}
 	}
+
 	if n := topic.Stats().MsgIn; n != 0 {
 		t.Errorf("%d messages stored, want 0", n)
 	}
+
 	admintest.MustDo(t, server, http.MethodPost, publish, `{"payload":""}`, http.StatusOK)
 	// Newer clients may send more fields than this broker knows.
 	admintest.MustDo(t, server, http.MethodPost, admintest.NamespacePath+"/retention",

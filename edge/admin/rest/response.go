@@ -32,6 +32,7 @@ func writeResponse(w http.ResponseWriter, value any) error {
 		status = s.status
 		value = s.body
 	}
+
 	switch v := value.(type) {
 	case nil:
 		w.WriteHeader(http.StatusNoContent)
@@ -46,15 +47,20 @@ func writeResponse(w http.ResponseWriter, value any) error {
 		if v.Release != nil {
 			defer v.Release()
 		}
+
 		maps.Copy(w.Header(), v.Header)
 		WriteBody(w, status, "application/octet-stream", v.Body)
+
 		return nil
 	}
+
 	body, err := Marshal(value)
 	if err != nil {
 		return err
 	}
+
 	WriteBody(w, status, "application/json", body)
+
 	return nil
 }
 
@@ -66,6 +72,7 @@ func Marshal(value any) ([]byte, error) {
 	if err := enc.Encode(value); err != nil {
 		return nil, err
 	}
+
 	return bytes.TrimSuffix(buf.Bytes(), []byte("\n")), nil
 }
 
@@ -101,6 +108,7 @@ func NonNil[T any](s []T) []T {
 	if s == nil {
 		return []T{}
 	}
+
 	return s
 }
 
@@ -109,5 +117,6 @@ func NonNilMap(m map[string]string) map[string]string {
 	if m == nil {
 		return map[string]string{}
 	}
+
 	return m
 }

@@ -83,6 +83,7 @@ type Router struct {
 // NewRouter returns a Router without routes.
 func NewRouter(cfg Config) *Router {
 	pages := WebPages{Origins: cfg.Origins, KnownHost: cfg.KnownHost}
+
 	return &Router{
 		cfg:    cfg,
 		pages:  pages,
@@ -103,14 +104,17 @@ func (rt *Router) Handle(pattern string, p Permission, h Handler) {
 	rt.register(pattern, p, func(w http.ResponseWriter, r *http.Request) {
 		ctx, cancel := context.WithTimeout(r.Context(), rt.cfg.Timeout)
 		defer cancel()
+
 		identity, err := rt.authorize(r.WithContext(ctx), p)
 		r = r.WithContext(OnBehalfOf(ctx, r, identity.Role))
 		if rt.cfg.MaxBody > 0 {
 			r.Body = http.MaxBytesReader(w, r.Body, rt.cfg.MaxBody)
 		}
+
 		if err == nil {
 			err = rt.run(w, r, h)
 		}
+
 		switch {
 		case err != nil:
 			rt.WriteError(w, r, err)
@@ -126,10 +130,12 @@ func (rt *Router) run(w http.ResponseWriter, r *http.Request, h Handler) error {
 	if slots := rt.slotsFor(r); slots != nil {
 		return slots.serve(w, r, h)
 	}
+
 	value, err := h(r)
 	if err != nil {
 		return err
 	}
+
 	return writeResponse(w, value)
 }
 
@@ -143,6 +149,7 @@ func (rt *Router) register(pattern string, p Permission, h http.HandlerFunc) {
 	if p == 0 {
 		panic("rest: route " + pattern + " declares no permission")
 	}
+
 	rt.mux.Handle(pattern, h)
 	rt.routes = append(rt.routes, Route{Pattern: pattern, Permission: p})
 }
@@ -166,7 +173,9 @@ func (rt *Router) handleTopic(domain, method, suffix string, p Permission, h Top
 			if err != nil {
 				return nil, err
 			}
+
 			value, err := h(r, name)
+
 			return value, TopicError(err, name)
 		})
 }
@@ -179,7 +188,9 @@ func (rt *Router) HandleSubscription(method, suffix string, p Permission, h Subs
 			if err != nil {
 				return nil, err
 			}
+
 			value, err := h(r, name, subscription)
+
 			return value, SubscriptionError(err, name, subscription)
 		})
 }
@@ -190,26 +201,31 @@ func (rt *Router) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	for _, rewrite := range rt.rewrites {
 		rewrite(r.URL)
 	}
+
 	if rt.cfg.Authenticator == nil { // otherwise authorize checks the host of anonymous requests
 		if err := rt.checkHost(r); err != nil {
 			rt.WriteError(w, r, err)
 			return
 		}
 	}
+
 	r, ok := normalizePath(r)
 	if !ok {
 		rt.WriteError(w, r, ErrNotFound)
 		return
 	}
+
 	fallback, pattern := rt.mux.Handler(r)
 	if !rt.data[pattern] && rt.origins.Check(r) != nil {
 		rt.WriteError(w, r, Errorf(http.StatusForbidden, "Cross-origin requests may not change anything"))
 		return
 	}
+
 	if pattern != "" {
 		rt.mux.ServeHTTP(w, r)
 		return
 	}
+
 	recorded := headerRecorder{}
 	fallback.ServeHTTP(recorded, r)
 	if allow := recorded.Header().Get("Allow"); allow != "" {
@@ -217,6 +233,7 @@ func (rt *Router) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		rt.WriteError(w, r, Errorf(http.StatusMethodNotAllowed, "Method %s is not allowed here", r.Method))
 		return
 	}
+
 	rt.WriteError(w, r, ErrNotFound)
 }
 
@@ -228,18 +245,22 @@ func normalizePath(r *http.Request) (*http.Request, bool) {
 	if escaped == "/" {
 		return r, true
 	}
+
 	trimmed := strings.TrimSuffix(escaped, "/")
 	if !strings.HasPrefix(trimmed, "/") || path.Clean(trimmed) != trimmed || strings.Count(trimmed, "/") > maxSegments {
 		return r, false
 	}
+
 	if trimmed == escaped {
 		return r, true
 	}
+
 	clone := *r
 	u := *r.URL
 	u.Path = strings.TrimSuffix(u.Path, "/")
 	u.RawPath = strings.TrimSuffix(u.RawPath, "/")
 	clone.URL = &u
+
 	return &clone, true
 }
 
@@ -255,6 +276,7 @@ func (rt *Router) WriteError(w http.ResponseWriter, r *http.Request, err error) 
 	if namespace := r.PathValue("namespace"); namespace != "" {
 		err = Reword(err, edge.ErrNamespaceNotFound, "Namespace not found: %s/%s", r.PathValue("tenant"), namespace)
 	}
+
 	e := asError(err)
 	rt.logFailure(r, e.Status, err)
 	body, _ := Marshal(ErrorBody{e.Reason}) // a string is always encodable
@@ -270,6 +292,7 @@ func (rt *Router) logFailure(r *http.Request, status int, err error) {
 	if role == edge.SystemPrincipal { // the default of a request that was refused before authentication
 		role = ""
 	}
+
 	args := []any{
 		"method", fmt.Sprintf(longest, r.Method), "path", path, "from", r.RemoteAddr, "role", role, "status", status,
 		"err", fmt.Sprintf(longest, err),
@@ -288,6 +311,7 @@ func (rt *Router) logFailure(r *http.Request, status int, err error) {
 	case status >= http.StatusInternalServerError:
 		message = kind + " failed"
 	}
+
 	rt.recordFailure(r, role, status, err)
 	rt.cfg.LogLimiter.WarnObject(host, message, fmt.Sprint(role, r.Method, path, status), args...)
 }
@@ -297,6 +321,7 @@ func (rt *Router) requestKind(r *http.Request) string {
 	if rt.isData(r) {
 		return "HTTP request"
 	}
+
 	return "admin request"
 }
 

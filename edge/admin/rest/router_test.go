@@ -54,10 +54,12 @@ func TestMethodsAndPaths(t *testing.T) {
 			t.Errorf("%s %.60s: %d with Allow %q, want %d with %q",
 				test.method, test.path, got.Code, got.Header().Get("Allow"), test.status, test.allow)
 		}
+
 		if test.status != 200 && !admintest.IsErrorBody(got.Body.Bytes()) {
 			t.Errorf("%s %.60s: %s", test.method, test.path, got.Body)
 		}
 	}
+
 	r := httptest.NewRequest("OPTIONS", "/", nil)
 	r.URL.Path = "*"
 	r.RequestURI = "*"
@@ -73,6 +75,7 @@ func TestRequestTimeout(t *testing.T) {
 	})
 	store.Hold()
 	defer store.Release()
+
 	got := admintest.Do(server, http.MethodPut, "/admin/v2/namespaces/public/slow", "", "")
 	if got.Code != http.StatusServiceUnavailable || !strings.Contains(got.Body.String(), "timed out") {
 		t.Errorf("%d %s", got.Code, got.Body)
@@ -91,6 +94,7 @@ func (l *logRecorder) Enabled(context.Context, slog.Level) bool { return true }
 func (l *logRecorder) Handle(_ context.Context, r slog.Record) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	l.seen = append(l.seen, fmt.Sprint(r.Level, " ", r.Message))
 	return nil
 }

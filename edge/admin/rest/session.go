@@ -30,16 +30,19 @@ func (rt *Router) HandleSessions() {
 func (rt *Router) signIn(w http.ResponseWriter, r *http.Request) {
 	ctx, cancel := context.WithTimeout(r.Context(), rt.cfg.Timeout)
 	defer cancel()
+
 	identity, err := rt.authorize(r.WithContext(ctx), Authenticated)
 	hasSecret := (identity.Method == "basic" || identity.Method == "token") && !identity.Session
 	if err == nil && (!hasSecret || rt.cfg.Sessions == nil) {
 		err = Errorf(http.StatusBadRequest,
 			"A session requires auth.enabled, and a password or token in the Authorization header")
 	}
+
 	if err != nil {
 		rt.WriteError(w, r, err)
 		return
 	}
+
 	token := rt.cfg.Sessions.Start(identity, sessionLifetime)
 	half := len(token) / 2
 	http.SetCookie(w, sessionCookie(r, token[half:], int(sessionLifetime.Seconds())))
@@ -52,6 +55,7 @@ func (rt *Router) signOut(w http.ResponseWriter, r *http.Request) {
 	if rt.cfg.Sessions != nil {
 		rt.cfg.Sessions.End(sessionToken(r))
 	}
+
 	http.SetCookie(w, sessionCookie(r, "", -1))
 	w.WriteHeader(http.StatusNoContent)
 }
@@ -63,6 +67,7 @@ func sessionCookie(r *http.Request, value string, maxAge int) *http.Cookie {
 	if r.TLS != nil {
 		name = "__Host-" + name // Browsers then do not let a page without TLS replace it.
 	}
+
 	return &http.Cookie{
 		Name:     name,
 		Value:    value,
@@ -80,6 +85,7 @@ func sessionToken(r *http.Request) string {
 	if cookie, err := r.Cookie(sessionCookie(r, "", 0).Name); err == nil {
 		token += cookie.Value
 	}
+
 	return token
 }
 
@@ -89,7 +95,9 @@ func IsLocal(r *http.Request) bool {
 	if c == nil {
 		return false
 	}
+
 	_, isUnix := c.LocalAddr().(*net.UnixAddr)
+
 	return isUnix
 }
 

@@ -38,6 +38,7 @@ func (rt *Router) slotsFor(r *http.Request) *requestSlots {
 	case isRead(r) && !isCheapRead(r.URL.Path):
 		return rt.reads
 	}
+
 	return nil
 }
 
@@ -54,9 +55,11 @@ func (s *requestSlots) acquire(r *http.Request) (release func(), err error) {
 	owner := Role(r) + " " + host
 	s.waiting.Add(1)
 	defer s.waiting.Add(-1)
+
 	if err := s.turns.Take(r.Context(), owner); err != nil {
 		return nil, err
 	}
+
 	return func() { s.turns.Done(owner, false) }, nil
 }
 
@@ -67,6 +70,7 @@ func (s *requestSlots) transfer(w http.ResponseWriter, fn func()) {
 	done := make(chan struct{})
 	defer watching.Wait()
 	defer close(done)
+
 	watching.Go(func() {
 		for delay := transferGrace; ; delay = transferGrace / 10 {
 			select {
@@ -74,6 +78,7 @@ func (s *requestSlots) transfer(w http.ResponseWriter, fn func()) {
 				return
 			case <-time.After(delay):
 			}
+
 			if s.waiting.Load() > 0 {
 				control := http.NewResponseController(w)
 				_ = control.SetReadDeadline(time.Now()) // these fail only if the connection is closed
@@ -94,18 +99,22 @@ func (s *requestSlots) serve(w http.ResponseWriter, r *http.Request, h Handler) 
 	if r.ContentLength > 0 && !hasLargeBody(r) { // it needs no slot, so a client that withholds it delays nobody
 		readBody()
 	}
+
 	release, err := s.acquire(r)
 	if err != nil {
 		return err
 	}
 	defer release()
+
 	if hasLargeBody(r) {
 		s.transfer(w, readBody)
 	}
+
 	value, err := h(r)
 	if err == nil {
 		s.transfer(w, func() { err = writeResponse(w, value) })
 	}
+
 	return err
 }
 
@@ -113,6 +122,7 @@ func (s *requestSlots) serve(w http.ResponseWriter, r *http.Request, h Handler) 
 // request that takes more than a second is aborted if another one waits.
 func (rt *Router) LimitConcurrency(n int, h http.Handler) http.Handler {
 	slots := newRequestSlots(n)
+
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		release, err := slots.acquire(r)
 		if err != nil {
@@ -120,6 +130,7 @@ func (rt *Router) LimitConcurrency(n int, h http.Handler) http.Handler {
 			return
 		}
 		defer release()
+
 		slots.transfer(w, func() { h.ServeHTTP(w, r) })
 	})
 }

@@ -17,13 +17,16 @@ func (TextCodec) Keys(data []byte, visit func(edge.MessageKey)) error {
 	if string(data) == "sealed" {
 		return errors.New("sealed")
 	}
+
 	for i, w := range strings.Split(string(data), " ") {
 		if w == "-" {
 			continue
 		}
+
 		key, value, has := strings.Cut(w, "=")
 		visit(edge.MessageKey{Index: i, Key: []byte(key), HasKey: has, Tombstone: value == "" && has})
 	}
+
 	return nil
 }
 
@@ -34,6 +37,7 @@ func (TextCodec) FilterBatch(data []byte, keep func(int) bool) ([]byte, error) {
 			all[i] = "-"
 		}
 	}
+
 	return []byte(strings.Join(all, " ")), nil
 }
 
@@ -43,6 +47,7 @@ func WithCompaction(o *broker.Options) { o.BatchCodec = TextCodec{} }
 // Put publishes entries in TextCodec format. An entry with several messages is a batch.
 func (k *Kit) Put(p *topic.Producer, entries ...string) (at []edge.Position) {
 	k.Helper()
+
 	for _, e := range entries {
 		m := Message(e)
 		m.Meta.Messages = int32(strings.Count(e, " ") + 1)
@@ -51,8 +56,10 @@ func (k *Kit) Put(p *topic.Producer, entries ...string) (at []edge.Position) {
 		if res.Err != nil {
 			k.Fatal(res.Err)
 		}
+
 		at = append(at, res.Position)
 	}
+
 	return at
 }
 
@@ -62,7 +69,9 @@ func (k *Kit) Compact(t *topic.Topic) edge.CompactionStatus {
 	if err := t.Compact(); err != nil {
 		k.Fatal(err)
 	}
+
 	Eventually(k.T, "the compaction ends", func() bool { return !t.Compaction().Running })
+
 	return t.Compaction()
 }
 

@@ -25,15 +25,18 @@ type Inbox struct {
 func (in *Inbox) WritableBytes() int {
 	in.Mu.Lock()
 	defer in.Mu.Unlock()
+
 	if in.Writable < 0 {
 		return 1 << 20
 	}
+
 	return in.Writable
 }
 
 func (in *Inbox) Flush() {
 	in.Mu.Lock()
 	defer in.Mu.Unlock()
+
 	in.Got = append(in.Got, in.unflushed...)
 	in.unflushed = nil
 }
@@ -41,9 +44,11 @@ func (in *Inbox) Flush() {
 func (in *Inbox) Deliver(d edge.Delivery) {
 	in.Mu.Lock()
 	defer in.Mu.Unlock()
+
 	if in.Writable >= 0 {
 		in.Writable -= len(d.Entry.Data)
 	}
+
 	d.Lease.Release()
 	d.Lease = memory.Lease{}
 	in.unflushed = append(in.unflushed, d)
@@ -63,10 +68,12 @@ func (in *Inbox) Closed(err error) { in.Mu.Lock(); in.closed = err; in.Mu.Unlock
 func (in *Inbox) All() []edge.Delivery {
 	in.Mu.Lock()
 	defer in.Mu.Unlock()
+
 	return append([]edge.Delivery(nil), in.Got...)
 }
 
 // Count returns the number of deliveries.
+
 func (in *Inbox) Count() int { in.Mu.Lock(); defer in.Mu.Unlock(); return len(in.Got) }
 
 // Bodies returns the bodies of the deliveries.
@@ -77,10 +84,12 @@ func bodiesOf(all []edge.Delivery) []string {
 	for _, d := range all {
 		s = append(s, string(d.Entry.Data))
 	}
+
 	return s
 }
 
 // CloseErr returns the argument of Closed, or nil before that call.
+
 func (in *Inbox) CloseErr() error { in.Mu.Lock(); defer in.Mu.Unlock(); return in.closed }
 
 // Await waits for a total of n deliveries and returns all bodies.
@@ -105,9 +114,11 @@ func (k *Kit) Subscribe(t *topic.Topic, o edge.SubscribeOptions) (*topic.Consume
 	for k.Reopened(&t, err) {
 		c, err = t.Subscribe(k.Context(), o, in, &Peer{})
 	}
+
 	if err != nil {
 		k.Fatal(err)
 	}
+
 	return c, in
 }
 
@@ -117,6 +128,7 @@ func AckIDs(at ...edge.Position) []edge.AckID {
 	for _, p := range at {
 		ps = append(ps, edge.AckID{Position: p})
 	}
+
 	return ps
 }
 
@@ -135,6 +147,7 @@ func (k *Kit) ReadAll(t *topic.Topic, o edge.SubscribeOptions) []string {
 	k.Helper()
 	c, in := k.Subscribe(t, o)
 	defer c.Close()
+
 	last := c.LastID().Last
 	c.Flow(1 << 20)
 	var got []string
@@ -144,6 +157,7 @@ func (k *Kit) ReadAll(t *topic.Topic, o edge.SubscribeOptions) []string {
 		got = bodiesOf(all)
 		from = all[len(all)-1].Entry.Position
 	}
+
 	return got
 }
 
@@ -151,10 +165,12 @@ func (k *Kit) ReadAll(t *topic.Topic, o edge.SubscribeOptions) []string {
 func (in *Inbox) From(n int) []edge.Position {
 	in.Mu.Lock()
 	defer in.Mu.Unlock()
+
 	var at []edge.Position
 	for _, d := range in.Got[n:] {
 		at = append(at, d.Entry.Position)
 	}
+
 	return at
 }
 
@@ -162,5 +178,6 @@ func (in *Inbox) From(n int) []edge.Position {
 func (in *Inbox) ActiveChanges() []bool {
 	in.Mu.Lock()
 	defer in.Mu.Unlock()
+
 	return slices.Clone(in.Active)
 }

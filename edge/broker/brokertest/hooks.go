@@ -31,10 +31,12 @@ func (s hookedStore) OpenLog(name edge.TopicName, reserved []string) (edge.Log, 
 	if hook := s.h.Open.Load(); hook != nil {
 		(*hook)(name)
 	}
+
 	l, err := s.Store.OpenLog(name, reserved)
 	if err != nil {
 		return nil, err
 	}
+
 	return hookedLog{l, name, s.h}, nil
 }
 
@@ -48,6 +50,7 @@ func (s hookedStore) Stats() edge.StoreStats {
 	if hook := s.h.Stats.Load(); hook != nil {
 		(*hook)(&st)
 	}
+
 	return st
 }
 
@@ -63,6 +66,7 @@ func (l hookedLog) Read(want []edge.Range, entries, bytes int) (edge.ReadResult,
 			return edge.ReadResult{}, err
 		}
 	}
+
 	return l.Log.Read(want, entries, bytes)
 }
 
@@ -70,6 +74,7 @@ func (l hookedLog) Close(done func(error)) {
 	if hook := l.h.Closed.Load(); hook != nil {
 		(*hook)(l.name)
 	}
+
 	l.Log.Close(done)
 }
 
@@ -77,6 +82,7 @@ func (l hookedLog) Find(from edge.Position, publish int64) (edge.Position, bool,
 	if hook := l.h.Find.Load(); hook != nil {
 		(*hook)()
 	}
+
 	return l.Log.Find(from, publish)
 }
 
@@ -84,6 +90,7 @@ func (l hookedLog) DeleteCursor(name string, done func(error)) {
 	if hook := l.h.DeleteCursor.Load(); hook != nil {
 		(*hook)(name)
 	}
+
 	l.Log.DeleteCursor(name, done)
 }
 
@@ -93,6 +100,7 @@ func (l hookedLog) Scan(want edge.Range, visit func(edge.Position, edge.EntryMet
 			return err
 		}
 	}
+
 	return l.Log.Scan(want, visit)
 }
 
@@ -103,6 +111,7 @@ func (l hookedLog) SaveCursor(name string, state func() edge.CursorState, done f
 			return
 		}
 	}
+
 	l.Log.SaveCursor(name, state, done)
 }
 
@@ -112,6 +121,7 @@ func (l hookedLog) Append(m edge.Message, done func(edge.Entry, error)) {
 		l.Barrier(func(error) { done(edge.Entry{}, edge.ErrBadRequest) })
 		return
 	}
+
 	l.Log.Append(m, done)
 }
 

@@ -34,6 +34,7 @@ func NewOn(t *testing.T, store Store, change func(*broker.Options)) *Kit {
 	k := &Kit{T: t, Store: store, Hooks: &Hooks{}}
 	k.Start(change)
 	t.Cleanup(k.Stop)
+
 	return k
 }
 
@@ -46,9 +47,11 @@ func (k *Kit) Start(change func(*broker.Options)) {
 	if change != nil {
 		change(&o)
 	}
+
 	if o.Memory == nil {
 		o.Memory = memory.NewLimiter(32 << 20)
 	}
+
 	var err error
 	if k.Broker, err = broker.New(hookedStore{k.Store, k.Hooks}, o); err != nil {
 		k.Fatal(err)
@@ -63,14 +66,17 @@ func (k *Kit) Stop() {
 	if err := k.Broker.Close(context.Background()); err != nil {
 		k.Error(err)
 	}
+
 	if err := k.Store.Close(); err != nil {
 		k.Error(err)
 	}
+
 	for _, s := range []memory.Pool{memory.PoolPublish, memory.PoolRead, memory.PoolSubscription, memory.PoolCache} {
 		if used, _ := k.Broker.Memory().Usage(s); used != 0 {
 			k.Errorf("%d bytes of pool %d were not released", used, s)
 		}
 	}
+
 	objects, _ := k.Broker.Memory().Objects().Usage()
 	if metadata, _ := k.Broker.Memory().Metadata().Usage(); objects != metadata {
 		k.Errorf("%d bytes of objects were not released", objects-metadata)
@@ -92,6 +98,7 @@ func (k *Kit) TopicName(name string) edge.TopicName {
 	if err != nil {
 		k.Fatal(err)
 	}
+
 	return n
 }
 
@@ -102,6 +109,7 @@ func (k *Kit) Topic(name string) *topic.Topic {
 	if err != nil {
 		k.Fatal(err)
 	}
+
 	return t
 }
 
@@ -112,7 +120,9 @@ func (k *Kit) Reopened(t **topic.Topic, err error) bool {
 	if !errors.Is(err, edge.ErrUnloaded) {
 		return false
 	}
+
 	*t = k.Topic((*t).Name().String())
+
 	return true
 }
 
@@ -137,6 +147,7 @@ func (k *Kit) Problem(code string) string {
 			return p.Message
 		}
 	}
+
 	return ""
 }
 

@@ -38,9 +38,11 @@ func (e *ProducerEvents) Ready(epoch int64) {
 func (e *ProducerEvents) Closed(err error) { e.mu.Lock(); e.closed = err; e.mu.Unlock() }
 
 // CloseErr returns the argument of Closed, or nil before that call.
+
 func (e *ProducerEvents) CloseErr() error { e.mu.Lock(); defer e.mu.Unlock(); return e.closed }
 
 // ReadyEpochs returns the arguments of all Ready calls.
+
 func (e *ProducerEvents) ReadyEpochs() []int64 { e.mu.Lock(); defer e.mu.Unlock(); return e.ready }
 
 // Producer adds a producer to a topic.
@@ -51,9 +53,11 @@ func (k *Kit) Producer(t *topic.Topic, o edge.ProducerOptions) (*topic.Producer,
 	for k.Reopened(&t, err) {
 		p, err = t.AddProducer(k.Context(), o, e, &Peer{})
 	}
+
 	if err != nil {
 		k.Fatal(err)
 	}
+
 	return p, e
 }
 
@@ -88,8 +92,10 @@ func (k *Kit) Publish(p *topic.Producer, bodies ...string) []edge.Position {
 		if res.Err != nil {
 			k.Fatal(res.Err)
 		}
+
 		at = append(at, res.Position)
 	}
+
 	return at
 }
 
@@ -99,6 +105,7 @@ func Numbers(from, n int) []string {
 	for i := range s {
 		s[i] = fmt.Sprint(from + i)
 	}
+
 	return s
 }
 
@@ -109,14 +116,17 @@ func (k *Kit) PublishAll(p *topic.Producer, all ...edge.Message) []edge.Position
 	for _, m := range all {
 		p.Publish(m, func(r edge.Receipt, err error) { answers <- PublishResult{r, err} })
 	}
+
 	var at []edge.Position
 	for range all {
 		a := Recv(k.T, answers)
 		if a.Err != nil {
 			k.Fatal(a.Err)
 		}
+
 		at = append(at, a.Position)
 	}
+
 	return at
 }
 
@@ -129,6 +139,7 @@ func Messages(n int, change func(i int, m *edge.Message)) []edge.Message {
 			change(i, &all[i])
 		}
 	}
+
 	return all
 }
 

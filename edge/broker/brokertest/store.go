@@ -28,6 +28,7 @@ func NewStore(t *testing.T) Store {
 	if os.Getenv("WAYSIDE_STORE") == "bolt" {
 		return OpenBoltStore(t, t.TempDir())
 	}
+
 	return NewMemStore()
 }
 
@@ -62,6 +63,7 @@ func OpenBoltStore(t *testing.T, dir string) *BoltStore {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	return &BoltStore{Store: s, t: t, Dir: dir}
 }
 
@@ -71,9 +73,11 @@ func (s *BoltStore) Reopen() Store { return OpenBoltStore(s.t, s.Dir) }
 func (s *BoltStore) Hold() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	if s.held != nil {
 		return
 	}
+
 	held := make(chan struct{})
 	blocked := make(chan struct{})
 	s.held = held
@@ -84,6 +88,7 @@ func (s *BoltStore) Hold() {
 func (s *BoltStore) Release() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	if s.held != nil {
 		close(s.held)
 		s.held = nil

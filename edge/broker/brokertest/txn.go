@@ -23,18 +23,23 @@ func (k *Kit) Begin(ttl time.Duration, topics []string, subs ...txn.Member) edge
 	if b.err != nil {
 		k.Fatal(b.err)
 	}
+
 	done := make(chan error, 2)
 	var members []txn.Member
+
 	for _, name := range topics {
 		members = append(members, txn.Member{Topic: name})
 	}
+
 	co.Join(b.id, members, func(err error) { done <- err })
 	co.Join(b.id, subs, func(err error) { done <- err })
+
 	for range 2 {
 		if err := Recv(k.T, done); err != nil {
 			k.Fatal(err)
 		}
 	}
+
 	return b.id
 }
 
@@ -57,13 +62,16 @@ func (k *Kit) MustEnd(id edge.TxnID, commit bool) {
 // PublishIn publishes messages in a transaction.
 func (k *Kit) PublishIn(p *topic.Producer, id edge.TxnID, bodies ...string) (at []edge.Position) {
 	k.Helper()
+
 	for _, b := range bodies {
 		a := Recv(k.T, SendIn(p, id, b))
 		if a.Err != nil {
 			k.Fatal(a.Err)
 		}
+
 		at = append(at, a.Position)
 	}
+
 	return at
 }
 
@@ -73,6 +81,7 @@ func SendIn(p *topic.Producer, id edge.TxnID, body string) <-chan PublishResult 
 	m.Meta.Producer = p.Name()
 	m.Meta.InTxn = true
 	m.Meta.Txn = id
+
 	return Send(p, m)
 }
 

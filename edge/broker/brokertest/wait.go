@@ -12,6 +12,7 @@ const WaitTimeout = 10 * time.Second
 // Recv returns the next value from ch, and fails the test after WaitTimeout.
 func Recv[V any](t *testing.T, ch <-chan V) V {
 	t.Helper()
+
 	select {
 	case v := <-ch:
 		return v
@@ -24,10 +25,12 @@ func Recv[V any](t *testing.T, ch <-chan V) V {
 // Eventually polls until ok returns true and fails the test after WaitTimeout.
 func Eventually(t *testing.T, desc string, ok func() bool) {
 	t.Helper()
+
 	for deadline := time.Now().Add(WaitTimeout); !ok(); {
 		if time.Now().After(deadline) {
 			t.Fatalf("timed out waiting until %s", desc)
 		}
+
 		wake := time.NewTimer(time.Millisecond)
 		<-wake.C
 	}
@@ -38,6 +41,7 @@ func Rounds(n int) int {
 	if testing.Short() {
 		return n / 5
 	}
+
 	return n
 }
 
@@ -62,6 +66,7 @@ func GoErr(do func() error) <-chan error {
 // WantBlocked fails the test if ch delivers a result within QuietPeriod.
 func WantBlocked(t *testing.T, desc string, ch <-chan error) {
 	t.Helper()
+
 	select {
 	case err := <-ch:
 		t.Fatalf("%s returned %v, want it to block", desc, err)

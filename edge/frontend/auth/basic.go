@@ -46,15 +46,18 @@ func (p *Provider) verifyPassword(ctx context.Context, c edge.Credentials) (stri
 			errors.New(
 				"got a password, but auth.basic.htpasswd_file is not set; if the client sends a token, check that it is complete")
 	}
+
 	data, err := p.cfg.Htpasswd()
 	if err != nil {
 		return "", err
 	}
+
 	user, password, ok := strings.Cut(credentials, ":")
 	if !ok || len(password) > maxPassword {
 		return "", fmt.Errorf("basic credentials must be USER:PASSWORD with a password of at most %d bytes",
 			maxPassword)
 	}
+
 	hash, exists, digest, accepted := p.passwords.find(data, user, credentials)
 	// The hash is part of the key, so that a new password lifts the limit.
 	try := attempt{
@@ -66,6 +69,7 @@ func (p *Provider) verifyPassword(ctx context.Context, c edge.Credentials) (stri
 			return "", err
 		}
 	}
+
 	switch {
 	case accepted:
 		p.guesses.succeed(try)
@@ -73,15 +77,19 @@ func (p *Provider) verifyPassword(ctx context.Context, c edge.Credentials) (stri
 	case !exists && c.Recheck: // no client can measure the time
 		return "", errUnknownUser
 	}
+
 	if err := p.passwords.hashing.Take(ctx, c.Host); err != nil {
 		return "", err
 	}
+
 	err = p.checkPassword(user, password)
 	p.passwords.hashing.Done(c.Host, err != nil)
 	if err != nil {
 		return "", err
 	}
+
 	p.guesses.succeed(try)
+
 	return user, nil
 }
 
@@ -95,6 +103,7 @@ func (p *Provider) checkPassword(user, password string) error {
 	if err != nil {
 		return err
 	}
+
 	hash, exists, digest, accepted := p.passwords.find(data, user, user+":"+password)
 	switch matched := accepted || matches(hash, password); {
 	case !exists:
@@ -102,7 +111,9 @@ func (p *Provider) checkPassword(user, password string) error {
 	case !matched:
 		return fmt.Errorf("wrong password for user %.64q", user)
 	}
+
 	p.passwords.remember(data, user, digest)
+
 	return nil
 }
 
@@ -114,6 +125,7 @@ func (c *passwordCache) find(
 ) (hash string, exists bool, digest [sha256.Size]byte, accepted bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	c.loadLocked(data)
 	mac := hmac.New(sha256.New, c.key)
 	mac.Write([]byte(credentials))
@@ -124,6 +136,7 @@ func (c *passwordCache) find(
 		pick := sha256.Sum256(slices.Concat(c.key, []byte(user)))
 		hash = c.hashes[binary.BigEndian.Uint64(pick[:])%uint64(len(c.hashes))]
 	}
+
 	return hash, exists, digest, accepted
 }
 
@@ -131,6 +144,7 @@ func (c *passwordCache) find(
 func (c *passwordCache) hashOf(data []byte, user string) string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	c.loadLocked(data)
 	return c.users[user]
 }
@@ -140,6 +154,7 @@ func (c *passwordCache) loadLocked(data []byte) {
 	if c.users != nil && bytes.Equal(data, c.source) {
 		return
 	}
+
 	c.source = data
 	c.users = parseHtpasswd(data)
 	c.accepted = map[string][sha256.Size]byte{}
@@ -151,6 +166,7 @@ func (c *passwordCache) loadLocked(data []byte) {
 func (c *passwordCache) remember(data []byte, user string, digest [sha256.Size]byte) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	if bytes.Equal(data, c.source) { // otherwise the file has changed
 		c.accepted[strings.Clone(user)] = digest
 	}
@@ -166,6 +182,7 @@ func parseHtpasswd(data []byte) map[string]string {
 			delete(users, u.Name)
 		}
 	}
+
 	return users
 }
 
@@ -175,6 +192,7 @@ func CheckHtpasswd(data []byte) error {
 	for _, err := range ParseUsers(string(data)) {
 		skipped = append(skipped, err)
 	}
+
 	return errors.Join(skipped...)
 }
 
@@ -190,13 +208,16 @@ func matches(hash, password string) bool {
 	if h, ok := parseMosquittoHash(hash); ok {
 		return h.matches(password)
 	}
+
 	if strings.HasPrefix(hash, "$2") { // htpasswd.AcceptBcrypt does not know all bcrypt versions
 		return bcrypt.CompareHashAndPassword([]byte(hash), []byte(password)) == nil
 	}
+
 	for _, parse := range []htpasswd.PasswdParser{htpasswd.AcceptSha, htpasswd.AcceptMd5} {
 		if parsed, _ := parse(hash); parsed != nil {
 			return parsed.MatchesPassword(password)
 		}
 	}
+
 	return false
 }

@@ -35,8 +35,10 @@ func FuzzToken(f *testing.F) {
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			signature = code(mac)
 		}
+
 		p := New(Config{
 			Secret:        static(secret),
 			JWKS:          static([]byte(claims)),
@@ -63,11 +65,13 @@ func FuzzPasswords(f *testing.F) {
 	f.Add("d:$2y$04$"+strings.Repeat("a", 53)+"\n:\n", "d:")
 	f.Fuzz(func(t *testing.T, file, credentials string) {
 		user, password, _ := strings.Cut(credentials, ":")
+
 		for _, hash := range parseHtpasswd([]byte(file)) { // any hash may be checked
 			if cost, _ := bcrypt.Cost([]byte(hash)); cost > bcrypt.MinCost {
 				return // too slow for fuzzing
 			}
 		}
+
 		_ = CheckHtpasswd([]byte(file))
 		identity, err := New(Config{Htpasswd: static([]byte(file))}).Authenticate(t.Context(),
 			edge.Credentials{Method: "basic", Data: []byte(credentials)})

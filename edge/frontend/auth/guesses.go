@@ -47,6 +47,7 @@ type attempt struct {
 func (l *guessLimiter) begin(a attempt, now time.Time) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	g := l.guessers[a.key]
 	switch {
 	case g != nil && slices.Contains(g.tried, a.digest):
@@ -58,11 +59,14 @@ func (l *guessLimiter) begin(a attempt, now time.Time) error {
 	case g == nil:
 		g = l.addLocked(a)
 	}
+
 	if g.clear.Before(now) {
 		g.clear = now
 	}
+
 	g.clear = g.clear.Add(guessInterval)
 	g.tried = append(slices.Delete(g.tried, 0, max(len(g.tried)+1-guessBurst, 0)), a.digest)
+
 	return nil
 }
 
@@ -70,6 +74,7 @@ func (l *guessLimiter) begin(a attempt, now time.Time) error {
 func (l *guessLimiter) succeed(a attempt) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	if g := l.guessers[a.key]; g != nil && slices.Contains(g.tried, a.digest) {
 		g.clear = g.clear.Add(-guessInterval)
 		g.tried = slices.DeleteFunc(g.tried, func(d uint64) bool { return d == a.digest })
@@ -84,6 +89,7 @@ func (l *guessLimiter) addLocked(a attempt) *guesser {
 	if l.guessers == nil {
 		l.guessers = map[[sha256.Size]byte]*guesser{}
 	}
+
 	if len(l.guessers) >= maxGuessers {
 		var least [sha256.Size]byte
 		for key, g := range l.guessers {
@@ -91,9 +97,12 @@ func (l *guessLimiter) addLocked(a attempt) *guesser {
 				least = key
 			}
 		}
+
 		delete(l.guessers, least)
 	}
+
 	l.guessers[a.key] = &guesser{exists: a.exists}
+
 	return l.guessers[a.key]
 }
 
@@ -102,5 +111,6 @@ func (g *guesser) keepUntil() time.Time {
 	if g.exists {
 		return g.clear.Add(guessBurst * guessInterval)
 	}
+
 	return g.clear
 }

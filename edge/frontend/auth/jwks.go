@@ -41,18 +41,22 @@ func parseJWKS(data []byte) (keys []signingKey, err error) {
 	if json.Unmarshal(data, &set) != nil || set.Keys == nil {
 		return nil, errors.New(`not a JWKS: want a JSON object with "keys", as served at the issuer's jwks_uri`)
 	}
+
 	for _, raw := range set.Keys {
 		var k jwk
 		if json.Unmarshal(raw, &k) != nil || (k.Use != "" && k.Use != "sig") {
 			continue
 		}
+
 		if key := k.publicKey(); key != nil {
 			keys = append(keys, signingKey{k.Kid, key})
 		}
 	}
+
 	if len(keys) > maxJWKSKeys {
 		return nil, errors.New("JWKS has more than 32 keys")
 	}
+
 	return keys, nil
 }
 
@@ -77,6 +81,7 @@ func (k *jwk) publicKey() crypto.PublicKey {
 		if curve == nil {
 			return nil
 		}
+
 		bits := curve.Params().BitSize
 		size := (bits + 7) / 8
 		x := decodeInt(k.X)
@@ -84,6 +89,7 @@ func (k *jwk) publicKey() crypto.PublicKey {
 		if !fits(x, bits) || !fits(y, bits) {
 			return nil
 		}
+
 		const uncompressed = 4 // SEC 1, section 2.3.3
 		point := slices.Concat([]byte{uncompressed}, x.FillBytes(make([]byte, size)), y.FillBytes(make([]byte, size)))
 		key, err := ecdsa.ParseUncompressedPublicKey(curve, point)
@@ -91,6 +97,7 @@ func (k *jwk) publicKey() crypto.PublicKey {
 			return key
 		}
 	}
+
 	return nil
 }
 
@@ -101,6 +108,7 @@ func decodeInt(text string) *big.Int {
 	if err != nil {
 		return new(big.Int)
 	}
+
 	return new(big.Int).SetBytes(b)
 }
 
@@ -113,10 +121,12 @@ func (p *Provider) verifyIssued(t *jwt.Token) error {
 	if err != nil {
 		return err
 	}
+
 	keys, err := parseJWKS(data)
 	if err != nil {
 		return err
 	}
+
 	id, _ := t.Header["kid"].(string)
 	for _, k := range keys {
 		mayMatch := k.id == id || k.id == "" || id == ""
@@ -124,9 +134,11 @@ func (p *Provider) verifyIssued(t *jwt.Token) error {
 			return p.checkAudience(t)
 		}
 	}
+
 	if p.cfg.OnUnknownKey != nil {
 		p.cfg.OnUnknownKey()
 	}
+
 	return errUnknownKey
 }
 
@@ -137,11 +149,13 @@ func (p *Provider) checkAudience(t *jwt.Token) error {
 	if p.cfg.Issuer != "" && claims["iss"] != p.cfg.Issuer {
 		return errors.New("token issuer does not match auth.token.issuer")
 	}
+
 	audiences, _ := claims["aud"].([]any)
 	for _, a := range append(audiences, claims["aud"]) {
 		if a == p.cfg.Audience {
 			return nil
 		}
 	}
+
 	return errors.New("token audience does not match auth.token.audience")
 }

@@ -33,6 +33,7 @@ func TestJWKSTokens(t *testing.T) {
 		JWKS: func() ([]byte, error) { return set, nil }, OnUnknownKey: func() { missed = true }})
 	rs := jwt.SigningMethodRS256
 	var good edge.Identity
+
 	for name, c := range map[string]struct {
 		method   jwt.SigningMethod
 		key      any
@@ -59,10 +60,12 @@ func TestJWKSTokens(t *testing.T) {
 			missed != (c.why == "unknown key") {
 			t.Errorf("%s: role %q, error %v, OnUnknownKey called: %v", name, identity.Role, err, missed)
 		}
+
 		if name == "RSA" {
 			good = identity
 		}
 	}
+
 	validBefore := p.Valid(good)
 	set = []byte(`{"keys":[{"kty":"EC","crv":"P-256","x":"AQ","y":"AQ"}]}`)
 	keys, err := parseJWKS(set)
@@ -78,6 +81,7 @@ func TestJWKSToleratesNonCanonicalKeys(t *testing.T) {
 		ecKey, _ = ecdsa.GenerateKey(elliptic.P521(), rand.Reader)
 		point, _ = ecKey.PublicKey.Bytes()
 	}
+
 	x := point[1:67]
 	y := point[67:]
 	rsaKey, _ := rsa.GenerateKey(rand.Reader, 2048)

@@ -34,8 +34,10 @@ func (p *Provider) verifyToken(text string) (identity edge.Identity, err error) 
 	if p.cfg.Secret == nil && p.cfg.PublicKey == nil && p.cfg.JWKS == nil {
 		return identity, errors.New("token authentication is disabled: no auth.token key is set")
 	}
+
 	claims := jwt.MapClaims{}
 	t, _, err := jwt.NewParser().ParseUnverified(text, claims)
+
 	switch {
 	case errors.Is(err, jwt.ErrTokenMalformed):
 		return identity, errMalformedToken
@@ -44,25 +46,31 @@ func (p *Provider) verifyToken(text string) (identity edge.Identity, err error) 
 	case t.Header["crit"] != nil:
 		return identity, errors.New("token has a crit header, and no extensions are supported")
 	}
+
 	if err := p.verifySignature(t); err != nil {
 		return identity, err
 	}
+
 	identity.Role, _ = claims["sub"].(string)
 	if list, ok := claims["sub"].([]any); ok && len(list) > 0 {
 		identity.Role, _ = list[0].(string)
 	}
+
 	notBefore, err := timeClaim(claims, "nbf")
 	if err != nil {
 		return identity, err
 	}
+
 	if identity.Expires, err = timeClaim(claims, "exp"); err != nil {
 		return identity, err
 	}
+
 	problem := listener.ExplainValidity(fmt.Sprintf("token for role %.64q", identity.Role), notBefore,
 		identity.Expires, p.cfg.Clock())
 	if problem != "" {
 		return identity, errors.New(problem)
 	}
+
 	return identity, nil
 }
 
@@ -78,6 +86,7 @@ func (p *Provider) verifySignature(t *jwt.Token) error {
 	case err != nil:
 		return err
 	}
+
 	return errUnknownKey
 }
 
@@ -97,10 +106,12 @@ func timeClaim(claims jwt.MapClaims, name string) (time.Time, error) {
 	if !present {
 		return time.Time{}, nil
 	}
+
 	seconds, ok := value.(float64)
 	if !ok {
 		return time.Time{}, fmt.Errorf("token claim %s is not a number", name)
 	}
+
 	return time.Unix(int64(min(max(seconds, 0), latest)), 0), nil
 }
 
@@ -112,16 +123,20 @@ func (p *Provider) tokenKey(symmetric bool) (key any, err error) {
 		read = p.cfg.Secret
 		name = "auth.token.secret_key_file"
 	}
+
 	if read == nil {
 		return nil, fmt.Errorf("cannot verify the token's algorithm: %s is not set", name)
 	}
+
 	data, err := read()
 	if err == nil && symmetric {
 		return data, CheckSecret(data)
 	}
+
 	if err != nil {
 		return nil, err
 	}
+
 	return publicKey(data)
 }
 
@@ -131,6 +146,7 @@ func CheckSecret(data []byte) error {
 		return fmt.Errorf("secret has %d bytes, needs at least %d: create one with wayside token keygen",
 			len(data), minSecret)
 	}
+
 	return nil
 }
 
@@ -150,6 +166,7 @@ func publicKey(data []byte) (crypto.PublicKey, error) {
 			return key, nil
 		}
 	}
+
 	return nil, errors.New("not an RSA public key, or an ECDSA public key on P-256, P-384 or P-521")
 }
 
@@ -167,6 +184,7 @@ func toDER(data []byte) []byte {
 	if block, _ := pem.Decode(data); block != nil {
 		return block.Bytes
 	}
+
 	return data
 }
 
@@ -183,25 +201,31 @@ func Sign(key []byte, role string, expires time.Time) (string, error) {
 	if role == "" || len(role) > maxRole {
 		return "", fmt.Errorf("role must have 1 to %d bytes", maxRole)
 	}
+
 	if edge.IsReservedRole(role) {
 		return "", fmt.Errorf("role %q is reserved for the broker", role)
 	}
+
 	claims := jwt.MapClaims{"sub": role}
 	if !expires.IsZero() {
 		claims["exp"] = expires.Unix()
 	}
+
 	if CheckPublicKey(key) == nil {
 		return "", errors.New("cannot sign with a public key: use the private key")
 	}
+
 	switch private := privateKey(key).(type) {
 	case *rsa.PrivateKey:
 		return jwt.NewWithClaims(jwt.SigningMethodRS256, claims).SignedString(private)
 	case *ecdsa.PrivateKey:
 		return jwt.NewWithClaims(curveMethod(&private.PublicKey), claims).SignedString(private)
 	}
+
 	if err := CheckSecret(key); err != nil {
 		return "", err
 	}
+
 	return jwt.NewWithClaims(jwt.SigningMethodHS256, claims).SignedString(key)
 }
 
@@ -217,6 +241,7 @@ func privateKey(data []byte) crypto.Signer {
 			return k
 		}
 	}
+
 	return nil
 }
 
@@ -226,5 +251,6 @@ func ConfigForKey(key []byte, clock func() time.Time) Config {
 	if CheckPublicKey(key) == nil {
 		return Config{Clock: clock, PublicKey: read}
 	}
+
 	return Config{Clock: clock, Secret: read}
 }

@@ -51,12 +51,14 @@ func TestTokenWithCriticalHeaderIsRefused(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	token := jwt.NewWithClaims(jwt.SigningMethodES256, jwt.MapClaims{"sub": "x"})
 	token.Header["crit"] = []string{"exp"}
 	text, err := token.SignedString(key)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	_, err = New(ConfigForKey(der(t, key.Public()), time.Now)).Authenticate(t.Context(),
 		edge.Credentials{Method: "token", Data: []byte(text)})
 	if err == nil {
@@ -69,6 +71,7 @@ func TestUnknownUserTakesAsLongAsWrongPassword(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	p := New(Config{Htpasswd: static([]byte("known:" + string(hash)))})
 	// Load only lengthens a measurement, so the minimum of several is stable.
 	fastest := func(credentials string) time.Duration {
@@ -82,6 +85,7 @@ func TestUnknownUserTakesAsLongAsWrongPassword(t *testing.T) {
 				t.Fatalf("%s: %v", credentials, err)
 			}
 		}
+
 		return best
 	}
 	// Skipping the hash is about a thousand times faster.

@@ -33,10 +33,13 @@ func parseMosquittoHash(s string) (h mosquittoHash, ok bool) {
 	default:
 		return h, false
 	}
+
 	if h.salt, err = base64.StdEncoding.DecodeString(fields[len(fields)-2]); err != nil {
 		return h, false
 	}
+
 	h.digest, err = base64.StdEncoding.DecodeString(fields[len(fields)-1])
+
 	return h, err == nil && len(h.digest) == sha512.Size
 }
 
@@ -45,6 +48,8 @@ func (h mosquittoHash) matches(password string) bool {
 		digest := sha512.Sum512(slices.Concat([]byte(password), h.salt))
 		return subtle.ConstantTimeCompare(digest[:], h.digest) == 1
 	}
+
 	digest, err := pbkdf2.Key(sha512.New, password, h.salt, h.iterations, sha512.Size)
+
 	return err == nil && subtle.ConstantTimeCompare(digest, h.digest) == 1
 }

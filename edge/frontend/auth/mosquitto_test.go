@@ -18,6 +18,7 @@ func TestMosquittoPasswordFileWorksUnchanged(t *testing.T) {
 	if err := CheckHtpasswd([]byte(mosquittoFile)); err != nil {
 		t.Fatal(err)
 	}
+
 	provider := New(Config{Htpasswd: static([]byte(mosquittoFile))})
 	for credentials, good := range map[string]bool{
 		"pump:s3cret": true, "legacy:pa:ss wörd": true, "node red:x$y": true,
@@ -51,11 +52,13 @@ func TestValidDoesNotParseThePasswordFileAgain(t *testing.T) {
 	for i := range 1000 {
 		file = fmt.Appendf(file, "user%d:{SHA}none\n", i)
 	}
+
 	provider := New(Config{Htpasswd: static(file)})
 	identity, err := provider.Authenticate(t.Context(), edge.Credentials{Method: "basic", Data: []byte("pump:s3cret")})
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	allocs := testing.AllocsPerRun(100, func() {
 		if !provider.Valid(identity) {
 			t.Error("the identity is not valid")

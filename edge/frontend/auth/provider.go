@@ -50,6 +50,7 @@ func New(cfg Config) *Provider {
 	if cfg.Clock == nil {
 		cfg.Clock = time.Now
 	}
+
 	return &Provider{cfg: cfg}
 }
 
@@ -78,10 +79,12 @@ func (p *Provider) Authenticate(ctx context.Context, c edge.Credentials) (identi
 		if identity.Role == "" {
 			return identity, errors.New("no password, token or certificate was sent")
 		}
+
 		if !p.admitsAnonymous(c.Host) {
 			return edge.Identity{}, errors.New("no password, token or certificate was sent, which other machines need")
 		}
 	}
+
 	switch {
 	case err != nil:
 		return edge.Identity{}, err
@@ -90,9 +93,11 @@ func (p *Provider) Authenticate(ctx context.Context, c edge.Credentials) (identi
 	case identity.Role == "" || len(identity.Role) > maxRole:
 		return edge.Identity{}, fmt.Errorf("role has %d bytes, must have 1 to %d", len(identity.Role), maxRole)
 	}
+
 	p.Refresh() // the restrictions must be as new as the password
 	identity.Method = c.Method
 	identity.Fingerprint = fingerprint
+
 	return identity, nil
 }
 
@@ -119,8 +124,10 @@ func (p *Provider) Deleted(role, method, host string) bool {
 	case method == "" && (hasTokens || c.ClientCAs != nil), method != "" && method != "basic", c.Htpasswd == nil:
 		return false
 	}
+
 	p.Refresh()
 	l := p.users.current.Load()
+
 	return l != nil && !l.damaged && !l.names[role]
 }
 
@@ -150,6 +157,7 @@ func (p *Provider) fingerprint(method, user string) [sha256.Size]byte {
 			all = []byte("loopback")
 		}
 	}
+
 	return sha256.Sum256(all)
 }
 
@@ -158,23 +166,28 @@ func (p *Provider) verifyCertificate(c edge.Credentials) (edge.Identity, error) 
 		return edge.Identity{},
 			errors.New("no client certificate was verified: connect to the TLS port and set tls.client_ca_file")
 	}
+
 	leaf := c.TLS.PeerCertificates[0]
 	roots, err := p.cfg.ClientCAs()
 	if err != nil {
 		return edge.Identity{}, err
 	}
+
 	trusted := x509.VerifyOptions{
 		Roots: x509.NewCertPool(), Intermediates: x509.NewCertPool(), CurrentTime: p.cfg.Clock(),
 		KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth},
 	}
 	trusted.Roots.AppendCertsFromPEM(roots)
+
 	for _, c := range c.TLS.PeerCertificates[1:] {
 		trusted.Intermediates.AddCert(c)
 	}
+
 	// Verify again, because the CA may have been removed since the handshake.
 	if _, err := leaf.Verify(trusted); err != nil {
 		return edge.Identity{}, fmt.Errorf("certificate for %s is no longer valid: %w",
 			listener.CertificateName(leaf), err)
 	}
+
 	return edge.Identity{Role: leaf.Subject.CommonName, Expires: leaf.NotAfter}, nil
 }

@@ -29,10 +29,12 @@ func signed(t *testing.T, method jwt.SigningMethod, key any, claims ...any) stri
 	for i := 0; i < len(claims); i += 2 {
 		m[claims[i].(string)] = claims[i+1]
 	}
+
 	text, err := jwt.NewWithClaims(method, m).SignedString(key)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	return text
 }
 
@@ -42,6 +44,7 @@ func der(t *testing.T, key crypto.PublicKey) []byte {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	return data
 }
 
@@ -53,10 +56,12 @@ func TestTokens(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	old, err := rsa.GenerateKey(rand.Reader, 2048)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	public := der(t, &private.PublicKey)
 	cfg := Config{
 		Clock:         func() time.Time { return now },
@@ -129,17 +134,21 @@ func TestTokens(t *testing.T) {
 			(err != nil && !strings.Contains(err.Error(), test.why)) {
 			t.Errorf("%s: %+v, %v", test.name, identity, err)
 		}
+
 		if other, err := jwt.Parse(strings.TrimSpace(test.token), func(token *jwt.Token) (any, error) {
 			if _, ok := token.Method.(*jwt.SigningMethodHMAC); ok {
 				return secret, nil
 			}
+
 			if test.name == "RSA" {
 				return &old.PublicKey, nil
 			}
+
 			return &private.PublicKey, nil
 		}); (test.why == "" && err != nil) || (test.why == "" && !other.Valid) {
 			t.Errorf("%s: jwt.Parse: %v", test.name, err)
 		}
+
 		if err != nil && len(test.token) > 20 && strings.Contains(err.Error(), test.token[len(test.token)-20:]) {
 			t.Errorf("%s: error contains the token: %v", test.name, err)
 		}
@@ -162,6 +171,7 @@ plain:secret
 `
 	cfg := Config{Htpasswd: func() ([]byte, error) { return []byte(lines), nil }}
 	provider := New(cfg)
+
 	for credentials, good := range map[string]bool{
 		"admin:secret":                           true,
 		"long:longer than sixteen bytes, by far": true,
@@ -189,16 +199,19 @@ plain:secret
 			if (err == nil) != good || (good && identity.Role != user) {
 				t.Errorf("%q: %+v, %v", credentials, identity, err)
 			}
+
 			if err != nil && len(password) > 3 && strings.Contains(err.Error(), password) {
 				t.Errorf("%q: error contains the password: %v", credentials, err)
 			}
 		}
 	}
+
 	lines = "admin:{SHA}none\n" // a changed file invalidates the cache
 	_, err := provider.Authenticate(t.Context(), edge.Credentials{Method: "basic", Data: []byte("admin:secret")})
 	if err == nil {
 		t.Error("the old password is still accepted")
 	}
+
 	err = CheckHtpasswd([]byte("a:$apr1$x$y\nplain:secret\n"))
 	if err == nil || strings.Contains(err.Error(), "secret") || !strings.Contains(err.Error(), `"plain"`) {
 		t.Errorf("%v", err)
@@ -247,6 +260,7 @@ func TestCertificatesAndAnonymous(t *testing.T) {
 			t.Errorf("%s: %+v, %v", test.name, identity, err)
 		}
 	}
+
 	identity, _ := New(Config{ClientCAs: static(roots), Clock: time.Now}).Authenticate(t.Context(),
 		edge.Credentials{Method: "tls", TLS: verified})
 	if !identity.Expires.Equal(device.Leaf.NotAfter) {
@@ -262,17 +276,21 @@ func TestSignProducesStandardJWTs(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		raw, err := x509.MarshalPKCS8PrivateKey(private)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		keys = append(keys, pair{
 			pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: raw}), der(t, private.Public()),
 		}, pair{raw, der(t, private.Public())})
 	}
+
 	for _, curve := range []elliptic.Curve{elliptic.P256(), elliptic.P384(), elliptic.P521()} {
 		add(ecdsa.GenerateKey(curve, rand.Reader))
 	}
+
 	add(rsa.GenerateKey(rand.Reader, 2048))
 	secret := NewSecret()
 	keys = append(keys, pair{secret, secret})
@@ -282,31 +300,38 @@ func TestSignProducesStandardJWTs(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		identity, err := New(ConfigForKey(key.checks, time.Now)).Authenticate(t.Context(),
 			edge.Credentials{Method: "token", Data: []byte(token)})
 		if err != nil || identity.Role != `pump "7"` || !identity.Expires.Equal(until) {
 			t.Errorf("key %d: %+v, %v", i, identity, err)
 		}
+
 		if _, err := New(ConfigForKey(keys[(i+2)%len(keys)].checks, time.Now)).Authenticate(t.Context(),
 			edge.Credentials{Method: "token", Data: []byte(token)}); err == nil {
 			t.Errorf("key %d: its token is accepted with a different key", i)
 		}
+
 		parsed, err := jwt.Parse(token, func(*jwt.Token) (any, error) {
 			if private := privateKey(key.signs); private != nil {
 				return private.Public(), nil
 			}
+
 			return secret, nil
 		})
 		if err != nil || !parsed.Valid {
 			t.Errorf("key %d: jwt.Parse: %v", i, err)
 		}
 	}
+
 	if _, err := Sign(keys[0].checks, "a", until); err == nil {
 		t.Error("Sign accepted a public key")
 	}
+
 	if _, err := Sign(secret[:9], "a", until); err == nil {
 		t.Error("Sign accepted a short secret")
 	}
+
 	if _, err := Sign(secret, edge.SystemPrincipal, until); err == nil {
 		t.Error("Sign accepted the reserved role")
 	}
@@ -327,6 +352,7 @@ func TestIdentityIsInvalidatedByChangedCredentials(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	provider := New(cfg)
 	var identities []edge.Identity
 	credentials := []edge.Credentials{
@@ -343,10 +369,13 @@ func TestIdentityIsInvalidatedByChangedCredentials(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		identities = append(identities, identity)
 	}
+
 	want := func(what string, holds ...bool) {
 		t.Helper()
+
 		for i, identity := range identities {
 			if got := provider.Valid(identity); got != holds[i] {
 				t.Errorf("%s: Valid(identity %d, method %q) = %v", what, i, identity.Method, got)
@@ -365,11 +394,13 @@ func TestIdentityIsInvalidatedByChangedCredentials(t *testing.T) {
 	if _, err := provider.Authenticate(t.Context(), credentials[2]); err != nil {
 		t.Errorf("authenticating again after adding a CA: %v", err)
 	}
+
 	roots = others
 	_, err = provider.Authenticate(t.Context(), credentials[2])
 	if err == nil || !strings.Contains(err.Error(), "pump-7.example, 127.0.0.1 is no longer valid") {
 		t.Errorf("after removing the CA: got %v, want a verification error", err)
 	}
+
 	now = now.Add(2 * time.Hour)
 	want("later", false, false, false, true)
 }
@@ -381,6 +412,7 @@ func newCert(t *testing.T, name string, change func(*x509.Certificate)) (tls.Cer
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	return pair, pem
 }
 

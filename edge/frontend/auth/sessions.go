@@ -45,6 +45,7 @@ func (s *Sessions) Start(identity edge.Identity, lifetime time.Duration) string 
 	now := s.clock()
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	byRole := map[string]int{}
 	for key, open := range s.open {
 		if now.Before(open.ends) {
@@ -53,6 +54,7 @@ func (s *Sessions) Start(identity edge.Identity, lifetime time.Duration) string 
 			delete(s.open, key)
 		}
 	}
+
 	if len(s.open) >= maxSessions {
 		var victim [sha256.Size]byte
 		for key, open := range s.open {
@@ -62,9 +64,12 @@ func (s *Sessions) Start(identity edge.Identity, lifetime time.Duration) string 
 				victim = key
 			}
 		}
+
 		delete(s.open, victim)
 	}
+
 	s.open[sha256.Sum256([]byte(token))] = session{identity, now.Add(lifetime)}
+
 	return token
 }
 
@@ -72,6 +77,7 @@ func (s *Sessions) Start(identity edge.Identity, lifetime time.Duration) string 
 func (s *Sessions) End(token string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	delete(s.open, sha256.Sum256([]byte(token)))
 }
 
@@ -80,11 +86,13 @@ func (s *Sessions) Authenticate(ctx context.Context, c edge.Credentials) (edge.I
 	if c.Method != "token" || !strings.HasPrefix(string(c.Data), sessionPrefix) {
 		return s.next.Authenticate(ctx, c)
 	}
+
 	key := sha256.Sum256(c.Data)
 	role, ok := s.find(key)
 	if !ok {
 		return edge.Identity{}, errors.New("the session has ended: sign in again")
 	}
+
 	return edge.Identity{Role: role, Method: c.Method, Fingerprint: key, Session: true}, nil
 }
 
@@ -93,10 +101,12 @@ func (s *Sessions) Valid(identity edge.Identity) bool {
 	if identity.Role == edge.LocalPrincipal {
 		return true
 	}
+
 	if identity.Session {
 		_, ok := s.find(identity.Fingerprint)
 		return ok
 	}
+
 	return s.next.Valid(identity)
 }
 

@@ -31,6 +31,7 @@ func newSignInFixture(t *testing.T) *signInFixture {
 	clock := func() time.Time { return f.now }
 	f.provider = New(Config{Clock: clock, Htpasswd: func() ([]byte, error) { return []byte(f.file), nil }})
 	f.Sessions = NewSessions(f.provider, clock)
+
 	return f
 }
 
@@ -48,6 +49,7 @@ func (f *signInFixture) accept(host, user, password string) edge.Identity {
 	if err != nil {
 		f.t.Fatalf("%s from %s: %v", user, host, err)
 	}
+
 	return identity
 }
 
@@ -58,6 +60,7 @@ func (f *signInFixture) guess(host, user string, n int) (checked int) {
 			checked++
 		}
 	}
+
 	return checked
 }
 
@@ -69,14 +72,17 @@ func (f *signInFixture) isOpen(token string) bool {
 func TestGuessingIsLimitedForOneHostAndUser(t *testing.T) {
 	f := newSignInFixture(t)
 	f.accept("a", "admin", "right")
+
 	for _, user := range []string{"admin", "nobody"} {
 		if n := f.guess("a", user, 100); n != guessBurst {
 			t.Errorf("%d passwords of %s were checked", n, user)
 		}
 	}
+
 	if _, err := f.try("a", "admin", "right"); !errors.Is(err, edge.ErrTooManyGuesses) {
 		t.Errorf("a password that was accepted before escapes the limit: %v", err)
 	}
+
 	f.accept("b", "admin", "right")
 	f.accept("a", "pump", "right")
 	f.now = f.now.Add(guessInterval)
@@ -84,6 +90,7 @@ func TestGuessingIsLimitedForOneHostAndUser(t *testing.T) {
 	if n := f.guess("a", "admin", 100); n != 1 {
 		t.Errorf("%d passwords were checked after one interval and a success", n)
 	}
+
 	f.file = passwordLine("admin", "new")
 	f.accept("a", "admin", "new")
 }
@@ -94,6 +101,7 @@ func TestRepeatedWrongPasswordLocksNobodyOut(t *testing.T) {
 		if _, err := f.try("a", "pump", "outdated"); err == nil {
 			t.Fatal("a wrong password was accepted")
 		}
+
 		f.accept("a", "pump", "right")
 	}
 }
@@ -105,9 +113,11 @@ func TestInventedUsersNeitherGrowNorResetTheLimit(t *testing.T) {
 	for i := range maxGuessers + 10 {
 		f.guess("a", fmt.Sprint(i), guessBurst)
 	}
+
 	if n, records := f.guess("a", "admin", 1), len(f.provider.guesses.guessers); n != 0 || records > maxGuessers {
 		t.Errorf("%d passwords were checked, and there are %d records", n, records)
 	}
+
 	f.accept("a", "pump", "right")
 }
 
@@ -125,6 +135,7 @@ func TestSessionEnds(t *testing.T) {
 		if err != nil || identity.Role != "admin" || !f.Valid(identity) {
 			t.Fatalf("%s: role %q: %v", name, identity.Role, err)
 		}
+
 		if end(f, token); f.isOpen(token) || f.Valid(identity) {
 			t.Errorf("%s: the session or its connections go on", name)
 		}
@@ -137,6 +148,7 @@ func TestSessionsOfOneRoleDoNotDisplaceAnother(t *testing.T) {
 	for range 2 * maxSessions {
 		f.Start(f.accept("a", "pump", "right"), time.Hour)
 	}
+
 	if !f.isOpen(token) || len(f.open) != maxSessions {
 		t.Errorf("open: %v, with %d sessions", f.isOpen(token), len(f.open))
 	}

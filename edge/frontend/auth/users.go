@@ -38,17 +38,20 @@ func ParseUsers(text string) iter.Seq2[User, error] {
 	return func(yield func(User, error) bool) {
 		restrictions := map[string]string{}
 		number := 0
+
 		for line := range strings.Lines(text) {
 			if rest, ok := strings.CutPrefix(strings.TrimSpace(line), restrictPrefix); ok {
 				_, restrictions[NameOf(line)], _ = strings.Cut(rest, ":")
 			}
 		}
+
 		for line := range strings.Lines(text) {
 			number++
 			u, err := parseUser(line, restrictions)
 			if err != nil {
 				err = fmt.Errorf("line %d is skipped: %w", number, err)
 			}
+
 			if !yield(u, err) {
 				return
 			}
@@ -70,6 +73,7 @@ func parseUser(line string, restrictions map[string]string) (u User, err error) 
 	} else if !ok || name == "" {
 		return u, errors.New("expected USER:HASH")
 	}
+
 	hash, access, _ := strings.Cut(rest, ":")
 	u.Name = strings.TrimSpace(name)
 	u.Hash = strings.TrimSpace(hash)
@@ -77,19 +81,23 @@ func parseUser(line string, restrictions map[string]string) (u User, err error) 
 	if restricted {
 		access = field
 	}
+
 	if u.Access, err = parseAccess(access); err == nil && restricted && !u.IsRestricted() {
 		err = errors.New(`expected lists named "mqtt" and "topics", or {"metrics":true}`)
 	}
+
 	if err != nil {
 		u.Access = edge.Access{Unreadable: true}
 		return u, fmt.Errorf("the restrictions of user %.64q are invalid (%w): correct them, or run %s",
 			u.Name, err, edge.CommandLine("wayside users remove", u.Name))
 	}
+
 	if !isSupported(u.Hash) {
 		return u, fmt.Errorf(
 			"the hash of user %.64q is not bcrypt, SHA-1, MD5-crypt or Mosquitto's $6$ or $7$: replace it with %s",
 			u.Name, edge.CommandLine("wayside users passwd", u.Name))
 	}
+
 	return u, nil
 }
 
@@ -98,23 +106,28 @@ func parseAccess(field string) (a edge.Access, err error) {
 	if !strings.ContainsAny(field, `{}"=#/`) {
 		return a, nil
 	}
+
 	decoder := json.NewDecoder(strings.NewReader(field))
 	decoder.DisallowUnknownFields()
 	if !json.Valid([]byte(field)) || decoder.Decode(&a) != nil || a.Admin == a.IsRestricted() {
 		return a, errors.New(`expected {"admin":true}, or lists named "mqtt" and "topics", or {"metrics":true}`)
 	}
+
 	for _, f := range a.MQTT {
 		if err := filter.ValidateFilter(f); err != nil {
 			return a, err
 		}
 	}
+
 	for i, topic := range a.Topics {
 		name, err := edge.ParseTopicName(topic)
 		if err != nil {
 			return a, err
 		}
+
 		a.Topics[i] = name.String()
 	}
+
 	return a, nil
 }
 
@@ -128,6 +141,7 @@ func (u *User) Line() string {
 	case u.Admin:
 		return fmt.Sprintf("%s:%s:%s\n", u.Name, u.Hash, access)
 	}
+
 	return u.Name + ":" + u.Hash + "\n"
 }
 
@@ -139,6 +153,7 @@ func GeneratePassword() (password, hash string) {
 	salt := make([]byte, 12)
 	rand.Read(salt)
 	digest := sha512.Sum512(slices.Concat([]byte(password), salt))
+
 	return password, "$6$" + base64.StdEncoding.EncodeToString(salt) + "$" +
 		base64.StdEncoding.EncodeToString(digest[:])
 }
@@ -171,13 +186,16 @@ func (p *Provider) Refresh() (version int) {
 	if p.cfg.Htpasswd == nil {
 		return 0
 	}
+
 	p.users.mu.Lock()
 	defer p.users.mu.Unlock()
+
 	l := cmp.Or(p.users.current.Load(), new(listing))
 	if data, err := p.cfg.Htpasswd(); err == nil && (l.version == 0 || !bytes.Equal(data, l.source)) {
 		l = l.next(data)
 		p.users.current.Store(l)
 	}
+
 	return l.version
 }
 
@@ -190,18 +208,22 @@ func (l *listing) next(data []byte) *listing {
 			n.access[name] = a
 		}
 	}
+
 	for u, err := range ParseUsers(string(data)) {
 		if u.Name == "" {
 			n.damaged = n.damaged || err != nil
 			continue
 		}
+
 		n.names[u.Name] = true
 		delete(n.access, u.Name)
 		if u.Admin || u.IsRestricted() {
 			n.access[u.Name] = new(u.Access)
 		}
 	}
+
 	n.damaged = n.damaged && len(n.names) == 0
+
 	return n
 }
 
@@ -212,8 +234,10 @@ func (p *Provider) Access(role string) (a *edge.Access, known bool) {
 	if l == nil {
 		return nil, p.cfg.Htpasswd == nil
 	}
+
 	if a = l.access[role]; role == p.cfg.AnonymousRole && !a.IsRestricted() {
 		a = nil // an administrator's name must not work without the password
 	}
+
 	return a, !l.damaged
 }

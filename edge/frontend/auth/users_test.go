@@ -18,9 +18,11 @@ func TestUnreadableRestrictionsDenyEverything(t *testing.T) {
 		if err == nil {
 			t.Errorf("%s: the user logs in", field)
 		}
+
 		if p.Deleted("a", "basic", "") {
 			t.Errorf("%s: the user counts as deleted", field)
 		}
+
 		if a, _ := p.Access("a"); !a.IsRestricted() || a.Admin || len(a.MQTT)+len(a.Topics) > 0 {
 			t.Errorf("%s: %+v", field, a)
 		}
@@ -50,16 +52,20 @@ func TestAccessFollowsThePasswordFile(t *testing.T) {
 	if _, known := p.Access("a"); known {
 		t.Error("known without a file")
 	}
+
 	load("a:{SHA}x:{\"mqtt\":[\"a\"]}\nops:{SHA}x:{\"admin\":true}\nguest:{SHA}x:{\"admin\":true}\nweb:{SHA}x:admin\n")
+
 	for role, want := range map[string]bool{"a": false, "ops": true, "guest": false, "web": false} {
 		if a, _ := p.Access(role); (a != nil && a.Admin) != want {
 			t.Errorf("%s: %+v", role, a)
 		}
 	}
+
 	load("\x00\x00")
 	if _, known := p.Access("b"); known || p.Deleted("a", "basic", "") {
 		t.Error("a damaged file counts as one without users")
 	}
+
 	load("")
 	restricted, known := p.Access("a")
 	admin, _ := p.Access("ops")
@@ -84,10 +90,12 @@ func TestAnonymousLoopbackOnly(t *testing.T) {
 				t.Errorf("%q from %q: %v", method, host, err)
 			}
 		}
+
 		if host != "" && p.Deleted("local", "none", host) == want {
 			t.Errorf("the stored session of %s", host)
 		}
 	}
+
 	earlier, _ := New(Config{AnonymousRole: "local"}).Authenticate(t.Context(),
 		edge.Credentials{Method: "none", Host: "192.0.2.1"})
 	if p.Valid(earlier) {

@@ -42,6 +42,7 @@ func run(t *testing.T) *Registry {
 	ctx, cancel := context.WithCancel(t.Context())
 	t.Cleanup(cancel)
 	go r.Run(ctx)
+
 	return r
 }
 
@@ -58,13 +59,16 @@ func TestRepeatedRefusalsAreCounted(t *testing.T) {
 				fmt.Sprintf("user %q at 10:0%d", user, i))
 		}
 	}
+
 	list := r.Refusals("", MaxRefusals)
 	if list.Total != 6 || len(list.Refusals) != 2 {
 		t.Fatalf("got %+v, want 6 refusals in 2 records", list)
 	}
+
 	if f := list.Refusals[0]; f.Count != 3 || f.Address != "10.0.0.1:1002" || f.Detail != `user "pump2" at 10:02` {
 		t.Errorf("the newest record is %+v", f)
 	}
+
 	if got := r.Refusals("PUMP1", MaxRefusals).Refusals; len(got) != 1 {
 		t.Errorf("the search found %+v", got)
 	}
@@ -75,9 +79,11 @@ func TestNoisyDeviceEvictsOnlyItsOwnRefusals(t *testing.T) {
 	f := r.FrontEnd("mqtt")
 	f.Refuse(Peer{Address: "10.0.0.1:1", Name: "quiet-elsewhere"}, ReasonAuthentication, "", "unknown user")
 	f.Refuse(Peer{Address: "10.0.0.2:1", Name: "quiet-same-host"}, ReasonAuthentication, "", "wrong password")
+
 	for i := range 3 * MaxRefusals {
 		f.Refuse(Peer{Address: "10.0.0.2:1", Name: fmt.Sprint("random-", i)}, ReasonAuthentication, "", "unknown user")
 	}
+
 	quiet := r.Refusals("quiet", 1000).Refusals
 	all := r.Refusals("", 1000).Refusals
 	if len(quiet) != 2 || len(all) > MaxRefusals {
@@ -94,6 +100,7 @@ func TestTokensAreNeverStored(t *testing.T) {
 		r.FrontEnd("mqtt").Refuse(peer, ReasonAuthentication, text, text)
 		r.FrontEnd("mqtt").Add(peer, &fakeConn{topics: []string{text}}).Refuse(ReasonPermission, text, text)
 	}
+
 	all, _ := json.Marshal([]any{r.Refusals("", MaxRefusals), r.List(Query{N: MaxPage})})
 	if strings.Contains(string(all), "eyJ") || !strings.Contains(string(all), "Bearer [redacted] x") {
 		t.Errorf("a token is not redacted: %s", all)
@@ -108,6 +115,7 @@ func TestCleanBoundsTextAndKeepsOrdinaryWords(t *testing.T) {
 			t.Errorf("Clean(%.20q) = %q", text, got)
 		}
 	}
+
 	for _, name := range []string{"keyJar/1", "surveyJanuary2026", "conveyJunction-12"} {
 		if got := Clean(name+"-"+token, 100); got != name+"-"+Redacted {
 			t.Errorf("got %q, want %s and no token", got, name)
@@ -122,6 +130,7 @@ func TestRecentRefusalsExpire(t *testing.T) {
 			r.FrontEnd("http").Refuse(Peer{}, ReasonLimit, "", "full")
 			advance(3 * time.Minute)
 		}
+
 		if s := r.Summary(); s.Refused != 2 || s.RecentlyRefused != 1 {
 			t.Errorf("got %+v", s)
 		}
@@ -141,6 +150,7 @@ func TestReconnectedClientKeepsItsLastError(t *testing.T) {
 func TestOnlyConsumersWithoutProgressAreStuck(t *testing.T) {
 	var tick int64
 	next := func() int64 { tick++; return tick }
+
 	for name, c := range map[string]struct {
 		consumer func() Consumer
 		want     string
@@ -161,12 +171,14 @@ func TestOnlyConsumersWithoutProgressAreStuck(t *testing.T) {
 			if advance(StuckAfter); r.Summary().Stuck != 0 {
 				t.Errorf("%s: stuck too early", name)
 			}
+
 			advance(sampleInterval)
 			got := r.List(Query{N: 1}).Clients[0].Problem
 			stuck := r.Summary().Stuck
 			if !strings.Contains(got, c.want) || (stuck == 1) != (c.want != "") {
 				t.Errorf("%s: %d stuck, the first has the problem %q, want %q", name, stuck, got, c.want)
 			}
+
 			if e.Remove(); r.Summary().Stuck != 0 {
 				t.Errorf("%s: stuck after its removal", name)
 			}
@@ -179,13 +191,16 @@ func TestRatesFollowTheTraffic(t *testing.T) {
 		r := run(t)
 		e := r.FrontEnd("pulsar").Add(Peer{}, &fakeConn{})
 		advance(time.Second / 2)
+
 		for range 20 {
 			e.CountIn(10)
 			advance(time.Second)
 		}
+
 		if c := r.List(Query{N: 1}).Clients[0]; c.RateIn < 9 || c.RateIn > 11 || c.MessagesIn != 200 {
 			t.Errorf("got %+v, want about 10 messages per second", c)
 		}
+
 		if advance(2 * sampleInterval); r.List(Query{N: 1}).Clients[0].RateIn != 0 {
 			t.Error("an idle client has a rate")
 		}
@@ -199,21 +214,26 @@ func TestListExaminesOnlyItsPage(t *testing.T) {
 		for j := range MaxTopics + 1 {
 			conns[i].topics = append(conns[i].topics, fmt.Sprintf("t/%d/%d", i, MaxTopics-j))
 		}
+
 		r.FrontEnd([]string{"mqtt", "pulsar"}[i%2]).Add(Peer{}, &conns[i])
 	}
+
 	page := r.List(Query{Protocol: "mqtt", From: 1, N: 2})
 	c := page.Clients[0]
 	if page.Total != 550 || len(page.Clients) != 2 || c.Topics[0] != "t/2/0" || !c.MoreTopics ||
 		len(c.Topics) != MaxTopics {
 		t.Errorf("got %+v", page)
 	}
+
 	if slices.ContainsFunc(conns[5:], func(c fakeConn) bool { return c.listed > 0 }) {
 		t.Error("a connection outside the page was called")
 	}
+
 	found := r.List(Query{Search: "T/77/", N: 5}).Clients
 	if _, ok := r.Disconnect(found[0].ID); len(found) != 1 || !ok || !conns[77].disconnected {
 		t.Errorf("failed to find and disconnect a client by its topic: %+v", found)
 	}
+
 	if _, ok := r.Disconnect("nonsense"); ok {
 		t.Error("disconnected an unknown ID")
 	}

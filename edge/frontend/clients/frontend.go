@@ -69,6 +69,7 @@ func (f FrontEnd) record(p Peer, reason Reason, topic, detail string) *Refusal {
 		Detail:   Clean(detail, maxDetail),
 	}
 	r.refusals.add(*refusal, time.Since(r.started))
+
 	return refusal
 }
 
@@ -79,13 +80,16 @@ func (f FrontEnd) Add(p Peer, c Conn) *Entry {
 	if r == nil {
 		return nil
 	}
+
 	e := &Entry{frontEnd: f, peer: p.clean(), conn: c, connectedAt: r.now()}
 	e.previous.at = time.Since(r.started)
 	e.current = e.previous
 	if p.Name != "" {
 		e.lastError.Store(r.refusals.latest(f.protocol, p.host(), e.peer.Name))
 	}
+
 	r.add(e)
+
 	return e
 }
 

@@ -29,6 +29,7 @@ func ReasonFor(err error) Reason {
 	case edge.IsAny(err, edge.ErrChecksum, edge.ErrBadMessage):
 		return ReasonProtocol
 	}
+
 	return ReasonRequest
 }
 
@@ -88,6 +89,7 @@ func (r *recorder) add(f Refusal, uptime time.Duration) {
 		f.Count = r.records[i].Count + 1
 		r.records = slices.Delete(r.records, i, i+1)
 	}
+
 	r.records = append(r.records, &record{f, key})
 	if len(r.records) > MaxRefusals {
 		r.evictLocked()
@@ -103,19 +105,23 @@ func (r *recorder) countRefusalLocked(uptime time.Duration) {
 		counter.step = step
 		counter.count = 0
 	}
+
 	counter.count++
 }
 
 // withoutNumbers removes the digits from text, except in quoted names.
 func withoutNumbers(text string) string {
 	quoted := false
+
 	return strings.Map(func(c rune) rune {
 		if c == '"' {
 			quoted = !quoted
 		}
+
 		if unicode.IsDigit(c) && !quoted {
 			return -1
 		}
+
 		return c
 	}, text)
 }
@@ -141,6 +147,7 @@ func largestGroup[K comparable](records []*record, group func(*recordKey) K) []*
 		sizes[k]++
 		largest = max(largest, sizes[k])
 	}
+
 	return slices.DeleteFunc(records, func(r *record) bool { return sizes[group(&r.key)] < largest })
 }
 
@@ -148,22 +155,26 @@ func largestGroup[K comparable](records []*record, group func(*recordKey) K) []*
 func (r *recorder) latest(protocol, host, name string) *Refusal {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	for _, old := range slices.Backward(r.records) {
 		if old.key.name == name && old.key.host == host && old.key.protocol == protocol {
 			return &old.Refusal
 		}
 	}
+
 	return nil
 }
 
 func (r *recorder) counts(uptime time.Duration) (total, recent, lost int64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	for _, counter := range r.recent {
 		if int64(uptime/recentStep)-counter.step < recentSteps {
 			recent += counter.count
 		}
 	}
+
 	return r.total, recent, r.byReason[ReasonConnectionLost]
 }
 
@@ -180,6 +191,7 @@ func (r *Registry) Refusals(search string, n int) RefusalList {
 			list.Refusals = append(list.Refusals, f.Refusal)
 		}
 	}
+
 	return list
 }
 
@@ -187,5 +199,6 @@ func (r *Registry) Refusals(search string, n int) RefusalList {
 func (r *Registry) RefusedByReason() map[Reason]int64 {
 	r.refusals.mu.Lock()
 	defer r.refusals.mu.Unlock()
+
 	return maps.Clone(r.refusals.byReason)
 }

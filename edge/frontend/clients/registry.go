@@ -45,9 +45,12 @@ func (r *Registry) FrontEnd(protocol string) FrontEnd {
 	if r == nil {
 		return FrontEnd{}
 	}
+
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	r.byProtocol[protocol] += 0
+
 	return FrontEnd{r, protocol}
 }
 
@@ -56,6 +59,7 @@ func (r *Registry) now() time.Time { return r.clock().UTC().Truncate(time.Millis
 func (r *Registry) add(e *Entry) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	r.lastID++
 	e.id = r.lastID
 	r.entries[e.id] = e
@@ -65,9 +69,11 @@ func (r *Registry) add(e *Entry) {
 func (r *Registry) remove(e *Entry) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	if r.entries[e.id] == nil {
 		return
 	}
+
 	r.setProblemLocked(e, "")
 	delete(r.entries, e.id)
 	r.entries = memory.ShrinkMap(r.entries, &r.peak)
@@ -78,6 +84,7 @@ func (r *Registry) setProblemLocked(e *Entry, problem string) {
 	if e.problem != "" {
 		r.stuck--
 	}
+
 	e.problem = problem
 	if problem != "" {
 		r.stuck++
@@ -89,9 +96,11 @@ func (r *Registry) Summary() (s Summary) {
 	s.Refused, s.RecentlyRefused, s.Lost = r.refusals.counts(time.Since(r.started))
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	s.Total = len(r.entries)
 	s.ByProtocol = maps.Clone(r.byProtocol)
 	s.Stuck = r.stuck
+
 	return s
 }
 
@@ -104,9 +113,11 @@ func (r *Registry) List(q Query) Page {
 	page := Page{Total: len(all), From: min(q.From, len(all))}
 	all = all[page.From:]
 	page.Clients = make([]Client, min(q.N, len(all)))
+
 	for i := range page.Clients {
 		page.Clients[i] = r.describe(all[i])
 	}
+
 	return page
 }
 
@@ -128,6 +139,7 @@ func (r *Registry) sorted(compare func(a, b string) int) []*Entry {
 			unnamed = append(unnamed, e)
 		}
 	}
+
 	r.mu.Unlock()
 
 	label := func(e *Entry) string { return cmp.Or(e.peer.Name, e.peer.Address) }
@@ -136,6 +148,7 @@ func (r *Registry) sorted(compare func(a, b string) int) []*Entry {
 			return cmp.Or(compare(label(a), label(b)), cmp.Compare(a.id, b.id))
 		})
 	}
+
 	return slices.Concat(stuck, named, unnamed)
 }
 
@@ -147,6 +160,7 @@ func (e *Entry) matches(search string) bool {
 	if !found {
 		e.conn.Topics(func(name string, _ Use) { found = found || strings.Contains(strings.ToLower(name), search) })
 	}
+
 	return found
 }
 
@@ -156,11 +170,13 @@ func (r *Registry) describe(e *Entry) Client {
 		Topics: []string{}, MessagesIn: e.in.Load(), MessagesOut: e.out.Load(),
 	}
 	e.conn.Topics(c.addTopic)
+
 	for _, names := range [][]string{c.Topics, c.Published, c.Subscribed} {
 		for i, name := range names {
 			names[i] = Clean(name, maxTopic)
 		}
 	}
+
 	if last := e.lastError.Load(); last != nil {
 		c.LastError = last.Detail
 		c.LastErrorAt = last.Time
@@ -168,8 +184,10 @@ func (r *Registry) describe(e *Entry) Client {
 			c.LastError = last.Topic + ": " + last.Detail
 		}
 	}
+
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	c.Unacked = e.unacked
 	c.Problem = e.problem
 	if c.MessagesIn > e.current.in {
@@ -177,9 +195,11 @@ func (r *Registry) describe(e *Entry) Client {
 	} else if c.MessagesIn > 0 {
 		c.LastMessageAt = r.now().Add(e.lastMessageAt - time.Since(r.started))
 	}
+
 	seconds := max(time.Since(r.started)-e.previous.at, time.Second).Seconds()
 	c.RateIn = float64(max(c.MessagesIn-e.previous.in, 0)) / seconds
 	c.RateOut = float64(max(c.MessagesOut-e.previous.out, 0)) / seconds
+
 	return c
 }
 
@@ -189,7 +209,9 @@ func (c *Client) addTopic(name string, use Use) {
 		if i, found := slices.BinarySearch(names, name); !found {
 			names = slices.Insert(names, i, name)
 		}
+
 		c.MoreTopics = c.MoreTopics || len(names) > MaxTopics
+
 		return names[:min(len(names), MaxTopics)]
 	}
 
@@ -211,7 +233,9 @@ func (r *Registry) Disconnect(id string) (c Client, ok bool) {
 	if e == nil {
 		return c, false
 	}
+
 	c = r.describe(e)
 	e.conn.Disconnect()
+
 	return c, true
 }

@@ -39,6 +39,7 @@ type wait struct {
 func (r *Registry) Run(ctx context.Context) {
 	ticker := time.NewTicker(sampleInterval)
 	defer ticker.Stop()
+
 	for {
 		select {
 		case <-ticker.C:
@@ -62,6 +63,7 @@ func (r *Registry) sample() {
 		if len(e.waits) == 0 {
 			e.waits = nil
 		}
+
 		problem := check.explain()
 		r.mu.Lock()
 		if r.entries[e.id] != nil {
@@ -70,10 +72,12 @@ func (r *Registry) sample() {
 			if e.current.in > e.previous.in {
 				e.lastMessageAt = check.now
 			}
+
 			e.unacked = check.unacked
 			e.pause = check.pause
 			r.setProblemLocked(e, problem)
 		}
+
 		r.mu.Unlock()
 	}
 }
@@ -98,17 +102,21 @@ func (s *stuckCheck) visit(c Consumer) {
 		if !c.Starved && c.PausedBy == "" {
 			return
 		}
+
 		progress += c.Deliveries
 	}
+
 	key := consumerKey{c.ID, c.Topic}
 	w, ok := s.entry.waits[key]
 	if !ok || w.progress != progress {
 		w = wait{progress: progress, since: s.now}
 	}
+
 	w.seen = s.now
 	if s.entry.waits == nil {
 		s.entry.waits = map[consumerKey]wait{}
 	}
+
 	s.entry.waits[key] = w
 
 	waited := s.now - w.since
@@ -167,6 +175,7 @@ func (s *stuckCheck) explain() string {
 	if s.stuck == 0 {
 		return ""
 	}
+
 	c := &s.worst
 	waited := s.longest.Round(time.Second)
 	subject := "The subscriber"
@@ -174,6 +183,7 @@ func (s *stuckCheck) explain() string {
 		subject = fmt.Sprintf("The consumer of subscription %q on %s",
 			Clean(c.Subscription, maxName), Clean(c.Topic.String(), maxTopic))
 	}
+
 	text := fmt.Sprintf(
 		"%s has accepted no messages for %v, although some are waiting. Check that the application still receives.",
 		subject, waited)
@@ -182,8 +192,10 @@ func (s *stuckCheck) explain() string {
 			"%s has acknowledged nothing for %v (%d unacknowledged). Check that the application processes "+
 				"and acknowledges its messages.", subject, waited, c.Unacked)
 	}
+
 	if s.stuck > 1 {
 		text += fmt.Sprintf(" In total, %d consumers of this client are stuck.", s.stuck)
 	}
+
 	return text
 }

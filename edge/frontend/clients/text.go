@@ -28,6 +28,7 @@ func Clean(text string, limit int) string {
 		if start < 0 {
 			start = len(text)
 		}
+
 		b.WriteString(text[:min(start, limit+1)])
 		text = text[start:]
 		if startsWithToken(text) {
@@ -38,10 +39,12 @@ func Clean(text string, limit int) string {
 			text = text[len(tokenPrefix):]
 		}
 	}
+
 	clean := b.String()
 	if len(clean) > limit {
 		return strings.ToValidUTF8(clean[:limit], "") + "…"
 	}
+
 	return strings.ToValidUTF8(clean, string(utf8.RuneError))
 }
 
@@ -52,6 +55,7 @@ func Conceal(name, password string) string {
 	if len(password) >= minSecret || (password == name && name != "") {
 		name = strings.ReplaceAll(name, password, Redacted)
 	}
+
 	return Clean(name, 3*len(name)) // room for the replacement of invalid UTF-8
 }
 
@@ -62,7 +66,9 @@ func startsWithToken(text string) bool {
 	if len(text) < length {
 		return false
 	}
+
 	header, err := base64.RawURLEncoding.DecodeString(text[:length])
+
 	return err == nil && !slices.ContainsFunc(header, func(c byte) bool { return c >= utf8.RuneSelf })
 }
 
@@ -81,6 +87,7 @@ func (p *Peer) host() string {
 	if host, _, err := net.SplitHostPort(p.Address); err == nil {
 		return host
 	}
+
 	return p.Address
 }
 

@@ -26,6 +26,7 @@ type bodyReader struct {
 
 func newBodyReader(o rest.Host) *bodyReader {
 	limiter := o.Broker.Memory()
+
 	return &bodyReader{
 		memory:    limiter,
 		timeout:   o.Timeout,
@@ -43,12 +44,15 @@ func (b *bodyReader) read(
 		return nil, lease, rest.Errorf(http.StatusUnsupportedMediaType,
 			"Content-Encoding %.20q is not supported: send the body unencoded", encoding)
 	}
+
 	u := &upload{bodies: b, request: r, began: time.Now()}
 	u.ctx, u.cancel = context.WithCancelCause(r.ctx)
 	defer u.cancel(nil)
+
 	host, _ := rest.SplitHostPort(r.RemoteAddr)
 	client := b.memory.NewClient(host, u.abort)
 	defer client.Close()
+
 	client.SetRole(rest.Role(r.Request))
 
 	body := memory.Body{
@@ -63,26 +67,33 @@ func (b *bodyReader) read(
 		body.Size = int(b.maxCopied) + 1
 		body.Unsized = true
 	}
+
 	if data, lease, err = client.NewTransfer(memory.PoolPublish).Receive(u.ctx, &body); err != nil {
 		return nil, lease, u.explain(err)
 	}
+
 	if body.Unsized && len(data)-len(prefix) == body.Size {
 		lease.Release()
 		return nil, memory.Lease{}, rest.Errorf(http.StatusRequestEntityTooLarge,
 			"A body without Content-Length may have at most %d bytes", b.maxCopied)
 	}
+
 	if body.Unsized {
 		data = bytes.Clone(data) // drop the spare capacity, which the topic's cache would retain
 	}
+
 	copy(data, prefix)
 	n := cost(data)
 	ctx, cancel := context.WithTimeout(r.ctx, b.timeout)
 	defer cancel()
+
 	if b.memory.Extend(ctx, memory.PoolPublish, &lease, n) != nil {
 		lease.Release()
 		return nil, memory.Lease{}, errBusy
 	}
+
 	lease.ShrinkTo(n)
+
 	return data, lease, nil
 }
 
@@ -107,8 +118,10 @@ func (u *upload) Read(buf []byte) (int, error) {
 	if u.ctx.Err() != nil || float64(u.bytes) < minRate*(time.Since(u.began)-stall).Seconds() {
 		return 0, os.ErrDeadlineExceeded
 	}
+
 	n, err := u.request.Body.Read(buf)
 	u.bytes += int64(n)
+
 	return n, err
 }
 
@@ -117,6 +130,7 @@ func (u *upload) pause(paused bool) {
 		u.waiting = time.AfterFunc(u.bodies.timeout, func() { u.cancel(errBusy) })
 		return
 	}
+
 	u.waiting.Stop()
 	u.began = time.Now()
 	u.bytes = 0
@@ -139,6 +153,7 @@ func (u *upload) explain(err error) error {
 	case errors.Is(err, os.ErrDeadlineExceeded):
 		return rest.Errorf(http.StatusRequestTimeout, "The body arrived too slowly, and nothing was stored")
 	}
+
 	return &rest.Error{
 		Status: http.StatusBadRequest,
 		Reason: "The body is incomplete, and nothing was stored",

@@ -30,8 +30,10 @@ func (c *Component) Start(env *component.Env) error {
 		if env.Layout != nil {
 			c.service.layout = *env.Layout
 		}
+
 		return c.service
 	})
+
 	return nil
 }
 
@@ -40,6 +42,7 @@ func (c *Component) Status() any {
 	if status := c.service.Status(); status != (Status{}) || c.service.opts.Dedicated {
 		return status
 	}
+
 	return nil
 }
 
@@ -47,5 +50,6 @@ func (c *Component) Metrics() any {
 	if c.service == nil {
 		return (*Status)(nil)
 	}
+
 	return c.service.Status()
 }

@@ -61,7 +61,9 @@ func (t *text) UnmarshalJSON(data []byte) error {
 	case '{', '[':
 		return errors.New("expected a string, got an object or an array: quote JSON payloads")
 	}
+
 	*t = text(data)
+
 	return nil
 }
 
@@ -85,6 +87,7 @@ func (b *batch) deduplicatedName() string {
 	if b.unsequenced {
 		return ""
 	}
+
 	return b.producerName
 }
 
@@ -95,50 +98,63 @@ func (s *Service) decodeBatch(ctx context.Context, name edge.TopicName, body []b
 	case <-ctx.Done():
 		return nil, errBusy
 	}
+
 	defer func() { <-s.decoding }()
+
 	if !utf8.Valid(body) { // encoding/json would replace the bytes silently
 		return nil, badRequest("Body is not valid UTF-8")
 	}
+
 	req := jsonRequest{SchemaVersion: -1}
 	if err := json.Unmarshal(body, &req); err != nil {
 		return nil, rest.InvalidBody(err)
 	}
+
 	if !bytes.HasPrefix(req.Messages, []byte("[")) {
 		return nil, badRequest(`Body needs a list of messages, as in {"messages": [{"payload": "hello"}]}`)
 	}
+
 	if len(req.ProducerName) > maxProducerName {
 		return nil, badRequest("producerName is longer than %d bytes", maxProducerName)
 	}
+
 	b := &batch{producerName: string(req.ProducerName)}
 	var err error
 	if b.schema, err = s.requestSchema(ctx, name, &req); err != nil {
 		return nil, err
 	}
+
 	encoder, err := schema.NewTextEncoder(&b.schema)
 	if err != nil {
 		return nil, err
 	}
+
 	now := s.opts.Clock().UnixMilli()
 	err = eachItem(req.Messages, '[', func(_ string, m jsonMessage) error {
 		if len(b.messages) == maxMessages {
 			return rest.Errorf(http.StatusRequestEntityTooLarge, "Body has more than %d messages", maxMessages)
 		}
+
 		decoded, err := b.decodeMessage(&m, encoder, now)
 		if err != nil {
 			return err
 		}
+
 		header, err := wire.Build(decoded.meta, nil)
 		if err == nil {
 			err = s.checkSize(name, int64(len(header)), int64(len(decoded.payload)))
 		}
+
 		if err == nil {
 			b.messages = append(b.messages, decoded)
 		}
+
 		return err
 	})
 	if err != nil && !errors.As(err, new(*rest.Error)) {
 		err = badRequest("Message %d is invalid, and nothing was stored: %.300s", len(b.messages), err)
 	}
+
 	return b, err
 }
 
@@ -150,9 +166,11 @@ func (b *batch) decodeMessage(m *jsonMessage, encoder *schema.TextEncoder, now i
 	case min(m.SequenceID, m.DeliverAt, m.DeliverAfter) < 0 || int64(m.DeliverAfter) > math.MaxInt64-now:
 		return out, errors.New("sequenceId, deliverAt or deliverAfterMs is out of range")
 	}
+
 	if out.payload, err = encoder.Value(string(*m.Payload)); err != nil {
 		return out, fmt.Errorf("payload: %w", err)
 	}
+
 	b.unsequenced = b.unsequenced || m.SequenceID == 0
 	meta := &pulsarpb.MessageMetadata{
 		ProducerName: new(cmp.Or(b.producerName, restProducer)), SequenceId: new(uint64(m.SequenceID)),
@@ -168,19 +186,23 @@ func (b *batch) decodeMessage(m *jsonMessage, encoder *schema.TextEncoder, now i
 			if err != nil {
 				return out, fmt.Errorf("key: %w", err)
 			}
+
 			meta.PartitionKey = new(base64.StdEncoding.EncodeToString(key))
 		}
 	}
+
 	if m.EventTime != "" {
 		if meta.EventTime, err = parseNumber("eventTime", string(m.EventTime)); err != nil {
 			return out, err
 		}
 	}
+
 	if m.DeliverAt > 0 {
 		meta.DeliverAtTime = new(int64(m.DeliverAt))
 	} else if m.DeliverAfter > 0 {
 		meta.DeliverAtTime = new(now + int64(m.DeliverAfter))
 	}
+
 	return out, b.decodeLists(m, meta)
 }
 
@@ -191,6 +213,7 @@ func (b *batch) decodeLists(m *jsonMessage, meta *pulsarpb.MessageMetadata) erro
 		if b.listItems > maxListItems {
 			return rest.Errorf(http.StatusRequestEntityTooLarge, "Body has more than %d properties", maxListItems)
 		}
+
 		return nil
 	}
 	err := eachItem(m.Properties, '{', func(name string, value text) error {
@@ -200,10 +223,12 @@ func (b *batch) decodeLists(m *jsonMessage, meta *pulsarpb.MessageMetadata) erro
 	if err != nil {
 		return fmt.Errorf("properties: %w", err)
 	}
+
 	if m.DisableReplication {
 		meta.ReplicateTo = []string{"__local__"}
 		return nil
 	}
+
 	err = eachItem(m.ReplicationClusters, '[', func(_, cluster string) error {
 		meta.ReplicateTo = append(meta.ReplicateTo, cluster)
 		return count()
@@ -211,6 +236,7 @@ func (b *batch) decodeLists(m *jsonMessage, meta *pulsarpb.MessageMetadata) erro
 	if err != nil {
 		return fmt.Errorf("replicationClusters: %w", err)
 	}
+
 	return nil
 }
 
@@ -220,10 +246,12 @@ func eachItem[T any](data json.RawMessage, open json.Delim, visit func(name stri
 	if len(data) == 0 || string(data) == "null" {
 		return nil
 	}
+
 	decoder := json.NewDecoder(bytes.NewReader(data))
 	if token, err := decoder.Token(); err != nil || token != open {
 		return fmt.Errorf("expected a value that starts with %s", open)
 	}
+
 	for decoder.More() {
 		var name string
 		if open == '{' {
@@ -231,16 +259,20 @@ func eachItem[T any](data json.RawMessage, open json.Delim, visit func(name stri
 			if err != nil {
 				return err
 			}
+
 			name, _ = token.(string)
 		}
+
 		var item T
 		if err := decoder.Decode(&item); err != nil {
 			return err
 		}
+
 		if err := visit(name, item); err != nil {
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -250,6 +282,7 @@ func (s *Service) requestSchema(ctx context.Context, name edge.TopicName, req *j
 		stored, _, err := s.broker.Schemas().GetLive(ctx, name, int64(req.SchemaVersion))
 		return stored, err
 	}
+
 	value, err := parseSchema("valueSchema",
 		cmp.Or(req.ValueSchema, `{"name":"String","type":"STRING","properties":{"__charset":"UTF-8"}}`))
 	if err == nil && req.KeySchema != "" {
@@ -257,8 +290,10 @@ func (s *Service) requestSchema(ctx context.Context, name edge.TopicName, req *j
 		key, err = parseSchema("keySchema", req.KeySchema)
 		value = schema.JoinKeyValue(&key, &value)
 	}
+
 	base, _ := name.Partition()
 	value.Name = base.NamespaceName() + "/" + base.Local
+
 	return value, err
 }
 
@@ -267,6 +302,7 @@ func parseSchema(field, encoded string) (edge.Schema, error) {
 	if len(encoded) > 2*edge.MaxSchemaBytes {
 		return edge.Schema{}, badRequest("%s is larger than %d bytes", field, 2*edge.MaxSchemaBytes)
 	}
+
 	var info struct {
 		Name, Type string
 		Schema     []byte
@@ -276,10 +312,12 @@ func parseSchema(field, encoded string) (edge.Schema, error) {
 		return edge.Schema{}, badRequest(`%s must have the form {"type": TYPE, "schema": BASE64, "properties": {}}: %v`,
 			field, err)
 	}
+
 	number, ok := edge.SchemaTypeNumber(info.Type)
 	if !ok {
 		return edge.Schema{}, badRequest("%s has the unknown type %.40q", field, info.Type)
 	}
+
 	return edge.Schema{
 		Name:       cmp.Or(info.Name, info.Type),
 		Type:       number,

@@ -47,31 +47,38 @@ func (s *Service) publishJSON(r *request) (any, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	if r.ContentLength > s.bodies.maxCopied {
 		return nil, rest.Errorf(http.StatusRequestEntityTooLarge,
 			"Body is larger than %d bytes: send fewer messages, or use /publish", s.bodies.maxCopied)
 	}
+
 	if err := s.broker.StorageFailure(); err != nil {
 		return nil, err
 	}
+
 	body, lease, err := s.bodies.read(r, nil, decodedBytes)
 	if err != nil {
 		return nil, err
 	}
+
 	defer func() { lease.Release() }() // what the entries have not taken
 
 	ctx, cancel := context.WithTimeout(r.ctx, s.opts.Timeout)
 	defer cancel()
+
 	b, err := s.decodeBatch(ctx, r.topic, body)
 	if err != nil {
 		return nil, err
 	}
+
 	producers := map[edge.TopicName]*producer{}
 	defer func() {
 		for _, p := range producers {
 			p.close()
 		}
 	}()
+
 	// All producers are added first, so that a refusal leaves the whole request unpublished.
 	response := jsonResponse{}
 	targets := make([]*producer, len(b.messages))
@@ -82,21 +89,26 @@ func (s *Service) publishJSON(r *request) (any, error) {
 			if err != nil {
 				return nil, err
 			}
+
 			producers[to] = p
 			response.SchemaVersion = p.core.SchemaVersion()
 		}
+
 		targets[i] = producers[to]
 	}
+
 	outcomes, err := b.publish(targets, &lease)
 	if err != nil {
 		return nil, err
 	}
+
 	response.Results, err = s.awaitAll(ctx, outcomes)
 	for _, result := range response.Results {
 		if result.ErrorCode == codeStored {
 			r.stored++
 		}
 	}
+
 	return response, err
 }
 
@@ -108,12 +120,15 @@ func (s *Service) resolveTopic(r *request) (partitions int, err error) {
 		if _, index := r.topic.Partition(); err != nil || index >= 0 {
 			return 0, badRequest("The path must end in a partitioned topic, /partitions/ and the index of a partition")
 		}
+
 		r.topic = r.topic.WithPartition(int(n))
 	}
+
 	partitions, exists, err := s.broker.Describe(r.topic)
 	if err == nil && !exists {
 		err = rest.Errorf(http.StatusNotFound, "Topic %s not found: create it, or use /publish", r.topic)
 	}
+
 	return partitions, err
 }
 
@@ -137,10 +152,12 @@ func (b *batch) publish(producers []*producer, lease *memory.Lease) ([]*outcome,
 			return nil, err
 		}
 	}
+
 	outcomes := make([]*outcome, len(entries))
 	for i, entry := range entries {
 		outcomes[i] = producers[i].publish(entry, lease.Split(int64(len(entry))+entryOverhead))
 	}
+
 	return outcomes, nil
 }
 
@@ -161,12 +178,16 @@ func (s *Service) awaitAll(ctx context.Context, outcomes []*outcome) ([]jsonResu
 			errs = append(errs, err)
 		}
 	}
+
 	if len(errs) == 0 {
 		return results, nil
 	}
+
 	if len(errs) == len(outcomes) {
 		return nil, errs[0]
 	}
+
 	s.stats.Update(func(total *Status) { total.Failures++ })
+
 	return results, nil
 }

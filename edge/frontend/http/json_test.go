@@ -29,6 +29,7 @@ func TestRESTMessagesCarryTheirSchemaVersion(t *testing.T) {
 			t.Errorf("message %d = %q with %v, want %q", i, m.payload, m.MessageMetadata, want)
 		}
 	}
+
 	m := got[0]
 	if m.GetDeliverAtTime() != int64(m.GetPublishTime())+5 || m.GetPartitionKey() != "k" ||
 		m.Properties[0].GetValue() != "1" {
@@ -66,6 +67,7 @@ func TestInvalidRESTRequestStoresNothing(t *testing.T) {
 	} {
 		r.post(restPath, c.body).expect(c.status, c.reason)
 	}
+
 	r.stored("t", 0)
 }
 
@@ -87,6 +89,7 @@ func TestRESTReportsEachMessageOfAPartialFailure(t *testing.T) {
 func TestRESTRoutesByKeyAndDeduplicatesByName(t *testing.T) {
 	r := newRig(t, func(_ *admin.Options, bo *broker.Options) { bo.Deduplication = true })
 	r.configure("PUT", admintest.TopicPath+"/partitions", "3")
+
 	for range 2 {
 		r.post(restPath,
 			`{"producerName":"b","messages":[{"payload":"","key":"a","sequenceId":1},{"payload":"","sequenceId":2}]}`).
@@ -94,6 +97,7 @@ func TestRESTRoutesByKeyAndDeduplicatesByName(t *testing.T) {
 		r.post(restPath+"/partitions/0", `{"producerName":"b","messages":[{"payload":"","key":"a","sequenceId":0}]}`).
 			expect(200, `:0","errorCode":0`)
 	}
+
 	r.post(restPath+"/partitions/3", `{"messages":[]}`).expect(404, "")
 	r.stored("t-partition-0", 2)
 	r.stored("t-partition-1", 1) // "a" is 97

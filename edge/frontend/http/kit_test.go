@@ -43,6 +43,7 @@ func newRig(t *testing.T, change ...func(*admin.Options, *broker.Options)) *rig 
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		return l
 	}
 	adminListener := listen()
@@ -57,11 +58,14 @@ func newRig(t *testing.T, change ...func(*admin.Options, *broker.Options)) *rig 
 	t.Cleanup(func() {
 		ctx, cancel := context.WithTimeout(context.Background(), patience)
 		defer cancel()
+
 		if err := errors.Join(server.Close(ctx), <-served); err != nil {
 			t.Error(err)
 		}
+
 		r.await("publish memory to be released", func() bool { return r.publishMemory() == 0 })
 	})
+
 	return r
 }
 
@@ -72,6 +76,7 @@ func (r *rig) publishMemory() int64 {
 
 func (r *rig) await(what string, reached func() bool) {
 	r.t.Helper()
+
 	for end := time.Now().Add(patience); !reached(); time.Sleep(2 * time.Millisecond) {
 		if time.Now().After(end) {
 			r.t.Fatalf("timed out waiting for %s", what)
@@ -93,16 +98,20 @@ func (r *rig) begin(address, method, path string, length int, header ...string) 
 	if err != nil {
 		r.t.Fatal(err)
 	}
+
 	r.t.Cleanup(func() { conn.Close() })
 	conn.SetDeadline(time.Now().Add(patience))
 	lines := append([]string{method + " " + path + " HTTP/1.1", fmt.Sprint("Content-Length: ", length)}, header...)
 	if length < 0 {
 		lines[1] = "Transfer-Encoding: chunked"
 	}
+
 	if !strings.Contains(strings.Join(header, ""), "Host:") {
 		lines = append(lines, "Host: "+address)
 	}
+
 	c := &client{conn, r.t, bufio.NewReader(conn)}
+
 	return c.send(strings.Join(lines, "\r\n") + "\r\n\r\n")
 }
 
@@ -116,14 +125,17 @@ func (c *client) send(data string) *client {
 func (c *client) expect(status int, text string) http.Header {
 	c.t.Helper()
 	defer c.Close()
+
 	response, err := http.ReadResponse(c.reader, nil)
 	if err != nil {
 		c.t.Fatalf("read response: %v, want status %d", err, status)
 	}
+
 	body, _ := io.ReadAll(response.Body)
 	if response.StatusCode != status || !strings.Contains(string(body), text) {
 		c.t.Errorf("response = %d %.300s, want %d with %q", response.StatusCode, body, status, text)
 	}
+
 	return response.Header
 }
 
@@ -155,12 +167,15 @@ func (r *rig) stored(name string, n int) (all []storedMessage) {
 			entries = summary.Entries
 		}
 	}
+
 	if entries != int64(n) {
 		r.t.Fatalf("%s has %d entries, want %d", name, entries, n)
 	}
+
 	if n == 0 {
 		return nil
 	}
+
 	_, receiver := admintest.Subscribe(r.t, topic, edge.SubscribeOptions{
 		Name:    "stored",
 		Durable: true,
@@ -171,14 +186,17 @@ func (r *rig) stored(name string, n int) (all []storedMessage) {
 		if _, err := wire.ParseMessage(data); err != nil {
 			r.t.Fatal(err)
 		}
+
 		m := storedMessage{MessageMetadata: new(pulsarpb.MessageMetadata)}
 		end := 10 + binary.BigEndian.Uint32(data[6:])
 		if err := proto.Unmarshal(data[10:end], m.MessageMetadata); err != nil {
 			r.t.Fatal(err)
 		}
+
 		m.payload = string(data[end:])
 		all = append(all, m)
 	}
+
 	return all
 }
 
@@ -194,5 +212,6 @@ func (tokenIsRole) Authenticate(_ context.Context, c edge.Credentials) (edge.Ide
 	if c.Method == "" {
 		return edge.Identity{}, errors.New("no credentials")
 	}
+
 	return edge.Identity{Method: c.Method, Role: string(c.Data)}, nil
 }

@@ -53,6 +53,7 @@ func (s *Service) addProducer(
 	if err := s.broker.StorageFailure(); err != nil {
 		return nil, err
 	}
+
 	o := edge.ProducerOptions{Name: name, UserProvided: name != "", Unsequenced: name == "", Schema: schema}
 	peer := inproc.Peer{Addr: r.RemoteAddr, Role: rest.Role(r.Request), ClientVersion: "HTTP"}
 	p := &producer{service: s, topic: to, name: name}
@@ -63,10 +64,12 @@ func (s *Service) addProducer(
 	if err != nil {
 		return nil, err
 	}
+
 	if !p.core.MayRead() {
 		p.close()
 		return nil, rest.Errorf(http.StatusTooManyRequests, "The publish rate of %s is exceeded: retry later", to)
 	}
+
 	return p, nil
 }
 
@@ -88,6 +91,7 @@ func (p *producer) publish(entry []byte, lease memory.Lease) *outcome {
 		if reason := p.closeReason.Load(); reason != nil && errors.Is(err, edge.ErrClosed) {
 			err = *reason // such as a quota that filled while the body was read
 		}
+
 		o.receipt = receipt
 		o.err = err
 		close(o.done)
@@ -98,7 +102,9 @@ func (p *producer) publish(entry []byte, lease memory.Lease) *outcome {
 		p.core.Reject(m, err, done)
 		return o
 	}
+
 	p.core.Publish(m, done)
+
 	return o
 }
 
@@ -110,18 +116,23 @@ func (s *Service) await(ctx context.Context, o *outcome) (id string, err error) 
 	case <-o.done:
 	case <-ctx.Done():
 	}
+
 	if !async.IsClosed(o.done) { // it is preferred, because a request may wait for many messages
 		return "", ctx.Err()
 	}
+
 	if o.err != nil {
 		return "", o.err
 	}
+
 	at := edge.Earliest
 	if !o.receipt.Duplicate {
 		at = o.receipt.Position
 		s.stats.Update(func(total *Status) { total.Messages++ })
 	}
+
 	_, partition := o.topic.Partition()
+
 	return fmt.Sprintf("%d:%d:%d", at.Ledger, at.Entry, partition), nil
 }
 
@@ -137,6 +148,7 @@ func route(name edge.TopicName, partitions int, key *string, producerName string
 	case producerName != "":
 		turn = wire.JavaStringHash(producerName)
 	}
+
 	return name.WithPartition(turn % partitions)
 }
 
@@ -147,11 +159,13 @@ func (s *Service) checkSize(name edge.TopicName, metadata, payload int64) error 
 		return rest.Errorf(http.StatusRequestEntityTooLarge,
 			"The message is larger than limits.message_size, which is %d bytes", limit)
 	}
+
 	policy := s.broker.Catalog().Effective(name).MessageSize
 	if policy != nil && *policy > 0 && metadata+payload > *policy {
 		return rest.Errorf(http.StatusRequestEntityTooLarge,
 			"The message is larger than the maximum of %s, which is %d bytes including metadata",
 			name, *policy)
 	}
+
 	return nil
 }

@@ -51,17 +51,20 @@ func (ps *publishers) done(r *http.Request, topic edge.TopicName, messages int, 
 	key := publisherKey{host, rest.Role(r)}
 	ps.mu.Lock()
 	defer ps.mu.Unlock()
+
 	p := ps.byKey[key]
 	if p == nil {
 		if len(ps.byKey) >= maxPublishers {
 			return
 		}
+
 		peer := rest.Peer(r, key.role)
 		peer.Address = host
 		p = &publisher{set: ps, key: key}
 		p.entry = ps.clients.Add(peer, p)
 		ps.byKey[key] = p
 	}
+
 	p.last = time.Now()
 	p.conn = rest.Conn(r)
 	if len(p.topics) < publisherTopics {
@@ -69,6 +72,7 @@ func (ps *publishers) done(r *http.Request, topic edge.TopicName, messages int, 
 			p.topics = append(p.topics, name)
 		}
 	}
+
 	p.entry.CountIn(messages)
 	if err != nil { // the router records the refusal
 		p.entry.SetError(rest.Reason(err))
@@ -78,6 +82,7 @@ func (ps *publishers) done(r *http.Request, topic edge.TopicName, messages int, 
 func (p *publisher) Topics(visit func(name string, use clients.Use)) {
 	p.set.mu.Lock()
 	defer p.set.mu.Unlock()
+
 	for _, name := range p.topics {
 		visit(name, clients.Publishes)
 	}
@@ -87,6 +92,7 @@ func (p *publisher) Topics(visit func(name string, use clients.Use)) {
 func (p *publisher) Consumers(func(clients.Consumer)) {
 	p.set.mu.Lock()
 	defer p.set.mu.Unlock()
+
 	if time.Since(p.last) >= publisherIdle {
 		p.removeLocked()
 	}
@@ -96,6 +102,7 @@ func (p *publisher) Consumers(func(clients.Consumer)) {
 func (p *publisher) Disconnect() {
 	p.set.mu.Lock()
 	defer p.set.mu.Unlock()
+
 	p.removeLocked()
 	if p.conn != nil {
 		_ = p.conn.Socket().Close() // it may be closed already
@@ -106,5 +113,6 @@ func (p *publisher) removeLocked() {
 	if p.set.byKey[p.key] == p {
 		delete(p.set.byKey, p.key)
 	}
+
 	p.entry.Remove()
 }

@@ -37,6 +37,7 @@ func normalizeURL(u *url.URL) {
 	if ok && (slashes == 1 || (slashes > 2 && !hasDomain)) && !strings.HasSuffix(name, "/") {
 		u.RawPath = "/publish/" + strings.ReplaceAll(name, "/", "%2F")
 	}
+
 	for _, domain := range []string{edge.Persistent, edge.NonPersistent} {
 		prefix := "/publish/" + domain + "://"
 		if strings.HasPrefix(u.Path, prefix) && strings.HasPrefix(u.EscapedPath(), prefix) {
@@ -53,6 +54,7 @@ func (s *Service) publishRaw(r *request) (any, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	hint := s.mqttHint(r)
 	meta.ProducerName = new(cmp.Or(producerName, unnamedProducer))
 	meta.PublishTime = new(uint64(s.opts.Clock().UnixMilli()))
@@ -60,9 +62,11 @@ func (s *Service) publishRaw(r *request) (any, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	if err := s.checkSize(r.topic, int64(len(header)), max(r.ContentLength, 0)); err != nil {
 		return nil, err
 	}
+
 	p, err := s.addRawProducer(r, meta.PartitionKey, producerName)
 	if err != nil {
 		return nil, err
@@ -73,21 +77,26 @@ func (s *Service) publishRaw(r *request) (any, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	if err := s.checkSize(r.topic, int64(len(header)), int64(len(entry)-len(header))); err != nil {
 		// the length may have been unknown
 		lease.Release()
 		return nil, err
 	}
+
 	wire.UpdateChecksum(entry)
 
 	ctx, cancel := context.WithTimeout(r.ctx, s.opts.Timeout)
 	defer cancel()
+
 	outcome := p.publish(entry, lease)
 	id, err := s.await(ctx, outcome)
 	if err != nil {
 		return nil, err
 	}
+
 	r.stored = 1
+
 	return rawResponse{Topic: p.topic.String(), MessageID: id, Duplicate: outcome.receipt.Duplicate, Hint: hint}, nil
 }
 
@@ -97,6 +106,7 @@ func (s *Service) mqttHint(r *request) string {
 	if !l.On || s.broker.Catalog().HasNamespace(r.topic.NamespaceName()) {
 		return ""
 	}
+
 	return fmt.Sprintf("to publish to the MQTT topic %s/%s, use /publish/%s?key=%[1]s/%[2]s",
 		r.topic.NamespaceName(), r.topic.Local,
 		strings.TrimPrefix(l.Default.NamespaceName()+"/"+l.Default.Local, "public/default/"))
@@ -107,14 +117,17 @@ func (s *Service) mqttHint(r *request) string {
 func (s *Service) addRawProducer(r *request, key *string, producerName string) (*producer, error) {
 	ctx, cancel := context.WithTimeout(r.ctx, s.opts.Timeout)
 	defer cancel()
+
 	partitions, err := s.broker.PartitionMetadata(ctx, r.topic, true)
 	if err != nil {
 		return nil, err
 	}
+
 	turn := 0
 	if partitions > 0 {
 		turn = int(s.turn.Add(1) & math.MaxInt32)
 	}
+
 	return s.addProducer(ctx, r, route(r.topic, partitions, key, producerName, turn), producerName, nil)
 }
 
@@ -124,17 +137,21 @@ func parseQuery(raw string) (meta *pulsarpb.MessageMetadata, producerName string
 	if err != nil {
 		return nil, "", badRequest("The query is invalid: %v", err)
 	}
+
 	if query.Has("producer") != query.Has("sequence") {
 		return nil, "", badRequest("The parameters producer and sequence must be used together")
 	}
+
 	meta = &pulsarpb.MessageMetadata{SequenceId: new(uint64)}
 	for name, values := range query {
 		if slices.ContainsFunc(values, func(value string) bool { return !utf8.ValidString(value) }) {
 			return nil, "", badRequest("Parameter %.64q is not valid UTF-8", name)
 		}
+
 		if len(values) > 1 && name != "property" {
 			return nil, "", badRequest("Parameter %.64q is repeated", name)
 		}
+
 		switch value := values[0]; name {
 		case "key":
 			if value != "" {
@@ -156,10 +173,12 @@ func parseQuery(raw string) (meta *pulsarpb.MessageMetadata, producerName string
 				"Parameter %.64q is unknown: use key, property=NAME=VALUE, event_time, producer or sequence, "+
 					"and send the message as the body", name)
 		}
+
 		if err != nil {
 			return nil, "", err
 		}
 	}
+
 	return meta, producerName, nil
 }
 
@@ -167,17 +186,21 @@ func parseProperties(pairs []string) ([]*pulsarpb.KeyValue, error) {
 	if len(pairs) > maxQueryProperties {
 		return nil, badRequest("The query has %d properties, but the maximum is %d", len(pairs), maxQueryProperties)
 	}
+
 	properties := make([]*pulsarpb.KeyValue, len(pairs))
 	for i, pair := range pairs {
 		name, value, ok := strings.Cut(pair, "=")
 		if !ok || name == "" {
 			return nil, badRequest("Property %.64q is not NAME=VALUE", pair)
 		}
+
 		if slices.ContainsFunc(properties[:i], func(p *pulsarpb.KeyValue) bool { return p.GetKey() == name }) {
 			return nil, badRequest("Property %.64q is repeated", name)
 		}
+
 		properties[i] = &pulsarpb.KeyValue{Key: &name, Value: &value}
 	}
+
 	return properties, nil
 }
 
@@ -186,5 +209,6 @@ func parseNumber(name, value string) (*uint64, error) {
 	if err != nil {
 		return nil, badRequest("%s must be an integer from 0 to 2^63-1, got %.64q", name, value)
 	}
+
 	return &n, nil
 }

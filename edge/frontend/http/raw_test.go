@@ -24,24 +24,29 @@ func TestBodyAndParametersAreStored(t *testing.T) {
 		`{"topic":"persistent://public/default/t","messageId":"`)
 	r.post("/publish/t", "").expect(200, ":1:-1")
 	r.post("/publish/t", large).expect(200, ":2:-1")
+
 	for _, body := range []string{"small", large[:4096], large} {
 		r.begin(r.data, "POST", "/publish/t", -1).send(fmt.Sprintf("%x\r\n%s\r\n0\r\n\r\n", len(body),
 			body)).expect(200, "")
 	}
+
 	got := r.stored("t", 6)
 	for i, want := range []string{"21.5", "", large, "small", large[:4096], large} {
 		if got[i].payload != want {
 			t.Errorf("message %d has %d bytes %.20q, want %d", i, len(got[i].payload), got[i].payload, len(want))
 		}
 	}
+
 	m := got[0]
 	if m.GetPartitionKey() != "a b" || m.GetEventTime() != 5 || len(m.Properties) != 2 ||
 		m.Properties[1].GetValue() != "a=b" || m.GetPublishTime() == 0 {
 		t.Errorf("metadata = %v", m.MessageMetadata)
 	}
+
 	if n := r.metric("wayside_http_messages_total"); n != 6 {
 		t.Errorf("wayside_http_messages_total = %d, want 6", n)
 	}
+
 	r.begin(r.admin, "GET", "/admin/v2/wayside/status", 0).expect(200, `"messages":6,"failures":0`)
 }
 
@@ -54,6 +59,7 @@ func TestEveryFormOfTopicNameWorksOnBothListeners(t *testing.T) {
 		} {
 			r.begin(address, "POST", "/publish/"+name, 0).expect(200, `"persistent://public/default/t"`)
 		}
+
 		r.begin(address, "POST", "/publish/non-persistent://public/default/t", 0).expect(200,
 			`"non-persistent://public/default/t"`)
 	}
@@ -66,6 +72,7 @@ func TestDataListenerServesNothingElse(t *testing.T) {
 	} {
 		r.begin(r.data, "GET", path, 0).expect(404, "")
 	}
+
 	r.begin(r.data, "GET", "/publish/t", 0).expect(405, "")
 }
 
@@ -83,6 +90,7 @@ func TestRefusalsPrecedeTheBody(t *testing.T) {
 	for _, name := range []string{"", "-small", "-ended", "-full"} {
 		r.configure("PUT", admintest.TopicPath+name, "", root)
 	}
+
 	r.configure("POST", admintest.TopicPath+"/permissions/sensor", `["produce"]`, root)
 	r.configure("POST", admintest.TopicPath+"-small/maxMessageSize", "100", root)
 	r.begin(r.admin, "POST", admintest.TopicPath+"-ended/terminate", 0, root).expect(200, "")
@@ -128,6 +136,7 @@ func TestRefusalsPrecedeTheBody(t *testing.T) {
 			t.Errorf("%.50s: Retry-After = %q", c.path, retry)
 		}
 	}
+
 	r.post("/publish/t", strings.Repeat("x", 1000), sensor).expect(200, "")
 	r.stored("t", 1)
 }
@@ -144,8 +153,10 @@ func TestWebPagesNeedAnAllowedOrigin(t *testing.T) {
 		r.post("/publish/t", "a=1", header...).expect(403, "not allowed")
 		r.begin(r.admin, "POST", "/topics/persistent/public/default/t", 0, header...).expect(403, "not allowed")
 	}
+
 	r.begin(r.data, "OPTIONS", "/publish/t", 0, "Origin: http://evil.test").expect(403, "listen.http_origins")
 	r.post("/publish/t", "1", "Origin: http://"+r.data).expect(200, "")
+
 	for _, header := range []http.Header{
 		r.begin(r.data, "OPTIONS", "/publish/t", 0, "Origin: http://hmi.test").expect(204, ""),
 		r.post("/publish/t", "2", "Origin: http://hmi.test", "Sec-Fetch-Site: cross-site").expect(200, ""),
@@ -154,6 +165,7 @@ func TestWebPagesNeedAnAllowedOrigin(t *testing.T) {
 			t.Errorf("Access-Control-Allow-Origin = %q", got)
 		}
 	}
+
 	r.begin(r.admin, "DELETE", admintest.TopicPath, 0, "Origin: http://hmi.test").expect(403, "Cross-origin")
 	r.stored("t", 2)
 }
@@ -164,9 +176,11 @@ func TestKeySelectsThePartitionOfTheJavaClient(t *testing.T) {
 	for key, want := range map[string]int{"a": 6, "polygenelubricants": 0, "%F0%9F%98%80": 2} {
 		r.post("/publish/t?key="+key, "").expect(200, fmt.Sprintf(`t-partition-%d","messageId"`, want))
 	}
+
 	for range 14 {
 		r.post("/publish/u", "").expect(200, "")
 	}
+
 	for i := range 7 {
 		r.stored(fmt.Sprint("u-partition-", i), 2)
 	}
@@ -180,12 +194,15 @@ func TestOnlyNamedRequestsAreDeduplicated(t *testing.T) {
 		return r.Broker.Memory().Objects().Used()
 	}
 	before := objects()
+
 	for range 50 {
 		r.post("/publish/t", "").expect(200, "")
 	}
+
 	if after := objects(); after > before {
 		t.Errorf("50 requests left %d bytes behind", after-before)
 	}
+
 	r.post("/publish/t?producer=pump&sequence=0", "").expect(200, `:51:-1"}`)
 	r.post("/publish/t?producer=pump&sequence=0", "").expect(200, `"messageId":"-1:-1:-1","duplicate":true`)
 	r.post("/publish/t?producer=pump&sequence=1", "").expect(200, `:52:-1"}`)
@@ -217,19 +234,24 @@ func TestWaitingSensorsShareSyncsAndLeaveRoomForTheOperator(t *testing.T) {
 		waiting = append(waiting, r.begin(r.admin, "POST", "/publish/t", 1).send("x"))
 		r.await("the request to be queued", func() bool { return r.publishMemory() > before })
 	}
+
 	r.begin(r.admin, "GET", "/admin/v2/clusters", 0).expect(200, "")
 	r.post("/publish/t", "").expect(503, "limits.connections")
 	if n := r.metric("wayside_http_messages_total"); n != 1 {
 		t.Errorf("%d messages were confirmed before their sync", n-1)
 	}
+
 	waiting[0].Close() // its message is stored anyway
 	r.store.Release()
+
 	for _, c := range waiting[1:] {
 		c.expect(200, "")
 	}
+
 	if n := r.store.Stats().Commits - commits; n > sensors/2 {
 		t.Errorf("%d messages took %d commits", sensors, n)
 	}
+
 	r.await("all messages", func() bool { return r.metric("wayside_http_messages_total") == 1+sensors })
 }
 
@@ -244,6 +266,7 @@ func TestStalledBodiesDoNotDelaySmallMessages(t *testing.T) {
 		r.begin(r.data, "POST", "/publish/t", size)
 		r.begin(r.data, "POST", "/publish/t", size).send(strings.Repeat("x", 5000))
 	}
+
 	r.await("the stalled requests", func() bool {
 		return r.metric("wayside_http_connections") == 20 && r.publishMemory() > 0
 	})
@@ -251,6 +274,7 @@ func TestStalledBodiesDoNotDelaySmallMessages(t *testing.T) {
 	if used := r.publishMemory(); used >= 2*size {
 		t.Errorf("the stalled bodies of one host hold %d bytes", used)
 	}
+
 	r.stored("t", 1)
 }
 
@@ -273,10 +297,12 @@ func TestTruncatedOrEndlessBodyIsNotStored(t *testing.T) {
 		c.Conn.(*net.TCPConn).CloseWrite()
 		c.expect(400, "incomplete")
 	}
+
 	for size, reason := range map[int]string{10_001: "limits.message_size", 512<<10 + 1: "without Content-Length"} {
 		r.begin(r.data, "POST", "/publish/t", -1).send(fmt.Sprintf("%x\r\n%s\r\n0\r\n\r\n", size,
 			strings.Repeat("x", size))).expect(413, reason)
 	}
+
 	r.stored("t", 0)
 }
 
@@ -304,10 +330,12 @@ func TestMessageThatTimesOutBehindAPublishRateIsDropped(t *testing.T) {
 	o.RequestTimeout = 10 * time.Millisecond
 	impatient := admin.New(o)
 	defer impatient.Close(t.Context())
+
 	got := admintest.Do(impatient, "POST", "/publish/t", "", "y")
 	if got.Code != 503 || got.Header().Get("Retry-After") == "" {
 		t.Errorf("response = %d %s, want 503 with Retry-After", got.Code, got.Body)
 	}
+
 	r.stored("t", 1)
 }
 
@@ -325,6 +353,7 @@ func TestPublishRateRefusesRequestsOnceItsQueueIsFull(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer probe.Close(nil)
+
 	_, limit := r.Broker.Memory().Usage(memory.PoolPublish)
 	queued := r.post("/publish/t", strings.Repeat("x", int(limit/3)))
 	r.await("the queue to fill", func() bool { return !probe.MayRead() })
@@ -332,6 +361,7 @@ func TestPublishRateRefusesRequestsOnceItsQueueIsFull(t *testing.T) {
 	if header := r.post("/publish/t", "refused").expect(429, "publish rate"); header.Get("Retry-After") == "" {
 		t.Error("Retry-After is missing")
 	}
+
 	r.post("/publish/other", "").expect(200, "")
 	r.configure("DELETE", admintest.TopicPath+"/publishRate", "")
 	queued.expect(200, "")
@@ -352,6 +382,7 @@ func TestChunkedBodyKeepsOnlyTheMemoryOfItsSize(t *testing.T) {
 		strings.Repeat("x", 5000)))
 	func() {
 		defer r.store.Release()
+
 		r.await("a small lease", func() bool { used := r.publishMemory(); return used > 5000 && used < 10_000 })
 	}()
 	c.expect(200, "")

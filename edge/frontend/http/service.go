@@ -46,6 +46,7 @@ func (s *Service) Register(rt *rest.Router) {
 	const topic = "/{tenant}/{namespace}/{topic}"
 	rt.HandleData("POST /publish/{topic}", rest.Authenticated, s.handler(s.publishRaw))
 	rt.HandleData("POST /publish"+topic, rest.Produce, s.handler(s.publishRaw))
+
 	for _, domain := range []string{edge.Persistent, edge.NonPersistent} {
 		rt.HandleData("POST /publish/"+domain+topic, rest.Produce, s.handler(s.publishRaw))
 		rt.HandleData("POST /topics/"+domain+topic, rest.Produce, s.handler(s.publishJSON))
@@ -77,22 +78,28 @@ func (s *Service) handler(publish func(*request) (any, error)) rest.DataHandler 
 		var value any
 		if req.topic, err = s.authorize(r); err == nil {
 			defer func() { s.publishers.done(r, req.topic, req.stored, err) }()
+
 			value, err = publish(req)
 		}
+
 		_ = req.conn.SetWriteDeadline(time.Now().Add(s.opts.Timeout)) // an upload may outlast the server's deadline
 		var body []byte
 		if err == nil {
 			body, err = rest.Marshal(value)
 		}
+
 		if err != nil {
 			s.stats.Update(func(total *Status) { total.Failures++ })
 			hint := s.mqttHint(req)
 			if hint != "" && rest.Status(err) == http.StatusNotFound && strings.HasPrefix(r.URL.Path, "/publish/") {
 				return rest.Errorf(http.StatusNotFound, "Namespace %s not found; %s", req.topic.NamespaceName(), hint)
 			}
+
 			return explain(err, req.topic)
 		}
+
 		rest.WriteBody(w, http.StatusOK, "application/json", append(body, '\n'))
+
 		return nil
 	}
 }
@@ -104,9 +111,11 @@ func (s *Service) authorize(r *http.Request) (name edge.TopicName, err error) {
 	} else {
 		name, err = rest.TopicName(r)
 	}
+
 	if err != nil {
 		return name, err
 	}
+
 	return name, s.broker.Authorizer().AllowProduce(rest.Role(r), "Produce", name)
 }
 
@@ -115,6 +124,7 @@ func explain(err error, name edge.TopicName) error {
 	if errors.As(err, new(*rest.Error)) || errors.Is(err, edge.ErrUnauthorized) { // the router adds role and topic
 		return err
 	}
+
 	status := rest.Status(err)
 	reason := err.Error()
 	switch {
@@ -130,9 +140,11 @@ func explain(err error, name edge.TopicName) error {
 	case status >= http.StatusInternalServerError, status == http.StatusNotFound:
 		return rest.TopicError(err, name) // the text of err may name files
 	}
+
 	if errors.As(err, new(*edge.HintError)) {
 		reason = rest.Reason(err)
 	}
+
 	return &rest.Error{Status: status, Reason: reason, Cause: err}
 }
 

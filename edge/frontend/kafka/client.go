@@ -49,6 +49,7 @@ func (c *client) identify(clientID string, inHandshake bool) {
 	if c.started {
 		return
 	}
+
 	c.clientID = clients.Clean(clients.Conceal(clientID, c.password), maxClientText)
 	c.started = !inHandshake
 	if c.started {
@@ -73,6 +74,7 @@ func (c *client) leaseResponse(ctx context.Context, size int) (memory.Lease, err
 	if size <= smallResponse {
 		return memory.Lease{}, nil
 	}
+
 	return c.srv.broker.Memory().Acquire(ctx, memory.PoolRead, 2*int64(size))
 }
 
@@ -89,12 +91,15 @@ func (c *client) noteTopic(name edge.TopicName, use clients.Use) {
 
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	if slices.Contains(c.topics, used) {
 		return
 	}
+
 	if len(c.topics) > clients.MaxTopics { // one more than the list shows, so that it reports an omission
 		c.topics = slices.Delete(c.topics, 0, 1)
 	}
+
 	c.topics = append(c.topics, used)
 }
 
@@ -103,6 +108,7 @@ func (c *client) Topics(visit func(name string, use clients.Use)) {
 	c.mu.Lock()
 	topics := slices.Clone(c.topics)
 	c.mu.Unlock()
+
 	for _, t := range topics {
 		visit(t.name.String(), t.use)
 	}
@@ -128,7 +134,9 @@ func (c *client) refuse(operation, topic string, err error) errorCode {
 		c.log.Debug("Kafka "+operation+" interrupted", "topic", topic, "err", err)
 		return code
 	}
+
 	c.report(clients.ReasonFor(err), operation+" refused", topic, c.explain(err))
+
 	return code
 }
 
@@ -137,6 +145,7 @@ func (c *client) explain(err error) string {
 	if errors.Is(err, edge.ErrUnauthorized) && !errors.As(err, new(*edge.HintError)) {
 		return fmt.Sprintf("role %q lacks the permission; see wayside permissions list", c.role)
 	}
+
 	return clients.Clean(err.Error(), 2*maxClientText)
 }
 
@@ -149,12 +158,14 @@ func (c *client) report(reason clients.Reason, event, topic, detail string) {
 	} else {
 		c.srv.opts.Clients.Refuse(c.peer(), reason, topic, event+": "+detail)
 	}
+
 	args := []any{"peer", c.address}
 	for _, attr := range [][2]string{{"client", c.clientID}, {"role", c.role}, {"topic", topic}, {"err", detail}} {
 		if attr[1] != "" {
 			args = append(args, attr[0], attr[1])
 		}
 	}
+
 	c.srv.logLimiter.WarnObject(c.host, "Kafka "+event, string(reason)+"\x00"+c.role+"\x00"+topic, args...)
 }
 
@@ -165,8 +176,10 @@ func (c *client) logClose(err error) {
 		c.log.Debug("Kafka connection closed", "err", err)
 		return
 	}
+
 	if closed.reason == clients.ReasonProtocol {
 		c.srv.stats.Update(func(total *api.Status) { total.Malformed++ })
 	}
+
 	c.report(closed.reason, "connection closed", "", closed.detail)
 }

@@ -40,6 +40,7 @@ func (c *Component) enabled() bool { return c.address+c.addressTLS != "" }
 
 func (c *Component) Keys() []setting.Key {
 	o := &c.opts
+
 	return []setting.Key{
 		{Path: "listen.kafka", Value: setting.Address(&c.address),
 			Listener: &setting.Listener{Flag: "--kafka", Purpose: "listen for Kafka clients", Port: 9092},
@@ -64,10 +65,13 @@ func checkAdvertised(s string) error {
 	if err := setting.CheckNoUserInfo(s); err != nil {
 		return err
 	}
+
 	if strings.ContainsAny(s, " /,") {
 		return fmt.Errorf("%q is neither a host nor HOST:PORT; give one address, without a scheme", s)
 	}
+
 	_, _, err := ParseAdvertised(s)
+
 	return err
 }
 
@@ -85,12 +89,14 @@ func (c *Component) Check(site *component.Site, checker component.Checker) {
 	if !c.enabled() {
 		return
 	}
+
 	checker.Advertised("kafka.advertised", c.opts.Advertised,
 		"correct kafka.advertised, or leave it empty so that clients get the local address of their connection")
 	if site.AuthEnabled && c.address != "" {
 		checker.Note("SASL PLAIN sends passwords and tokens unencrypted on listen.kafka",
 			"use listen.kafka_tls on a network that you do not trust")
 	}
+
 	if c.opts.GroupExpiry == 0 {
 		checker.Note("consumer groups never expire, so the backlog of an abandoned one can fill storage.quota",
 			"set kafka.group_expiry, or delete unused groups")
@@ -102,17 +108,21 @@ func (c *Component) Open(env *component.Env) (hooks component.Hooks, _ error) {
 	if c.enabled() {
 		hooks.Namespaces = []string{c.opts.Namespace}
 	}
+
 	hooks.DescribeHolder = func(h broker.Holder) string {
 		group, ok := strings.CutPrefix(h.Name, api.SubscriptionPrefix)
 		if !ok {
 			return ""
 		}
+
 		remedy := "start its consumer, or run " + component.DeleteCommand(h, false)
 		if c.server != nil && c.server.groups.hasMembers(group) {
 			remedy = "make its members read that topic, or run " + component.DeleteCommand(h, true)
 		}
+
 		return component.DescribeBacklog(h, fmt.Sprintf("Kafka group %q", group), remedy)
 	}
+
 	return hooks, nil
 }
 
@@ -121,15 +131,18 @@ func (c *Component) Start(env *component.Env) error {
 	if err := c.groups.Switch(env.Broker, c.suspends); err != nil {
 		env.Log.Warn("failed to suspend or resume some Kafka groups; the next start tries again", "err", err)
 	}
+
 	if !c.enabled() {
 		return nil
 	}
+
 	o := c.opts
 	o.Options = env.ListenerOptions(c.Name())
 	o.UserDeleted = env.UserDeleted
 	o.MaxMessageSize = env.MaxMessageSize
 	c.server = New(env.Broker, o)
 	env.Serve(c.server.Serve, env.Endpoint("listen.kafka"), env.Endpoint("listen.kafka_tls"))
+
 	return nil
 }
 
@@ -143,7 +156,9 @@ func (c *Component) suspends(name edge.TopicName, suspended bool) bool {
 	case namespace == c.env.Previous("kafka.namespace"):
 		return true
 	}
+
 	wasOn := c.env.Previous("listen.kafka")+c.env.Previous("listen.kafka_tls") != ""
+
 	return suspended && wasOn
 }
 
@@ -151,6 +166,7 @@ func (c *Component) Close(ctx context.Context) error {
 	if c.server == nil {
 		return nil
 	}
+
 	return component.CloseClients(ctx, c.env.Log, c.server.Close)
 }
 
@@ -158,6 +174,7 @@ func (c *Component) Effects(e *component.Edit, next component.Component) error {
 	if !e.Changes("listen.kafka kafka.") {
 		return nil
 	}
+
 	var all, suspended int
 	// Start reports unreadable cursors.
 	_ = c.groups.Each(c.env.Broker, func(_ edge.TopicName, _ string, isSuspended bool) {
@@ -178,6 +195,7 @@ func (c *Component) Effects(e *component.Edit, next component.Component) error {
 	e.Note("kafka.group_expiry", on && all > 0 && o.GroupExpiry > 0,
 		"Kafka groups lose their offsets on the topics that they have not read for %s",
 		units.FormatDuration(o.GroupExpiry))
+
 	return nil
 }
 
@@ -185,6 +203,7 @@ func (c *Component) Status() any {
 	if c.server == nil {
 		return nil
 	}
+
 	return c.server.Status()
 }
 
@@ -192,9 +211,11 @@ func (c *Component) Problems(coreProblems edge.Problems) (problems edge.Problems
 	if c.server != nil {
 		return append(c.server.Problems(), statusProblems(new(c.server.Status()), coreProblems)...)
 	}
+
 	if kept := c.groups.DescribeSuspended(c.env.Broker, "set listen.kafka", false); kept != "" {
 		problems.Add("kafka_group_idle", edge.SeverityInfo, "the Kafka listener is off, but its groups %s", kept)
 	}
+
 	return problems
 }
 
@@ -202,6 +223,7 @@ func (c *Component) Metrics() any {
 	if c.server == nil {
 		return (*api.Status)(nil)
 	}
+
 	return c.server.Status()
 }
 
@@ -218,18 +240,22 @@ func statusProblems(st *api.Status, others edge.Problems) (problems edge.Problem
 		if slices.ContainsFunc(others, component.LacksSpace) {
 			severity = edge.SeverityWarning
 		}
+
 		if len(idle) > 1 {
 			more = fmt.Sprintf(", the largest of %d such groups", len(idle))
 		}
+
 		problems.Add("kafka_group_idle", severity, "Kafka group %q has no members and holds a backlog of %s%s; "+
 			"start its consumer or delete the group; see wayside kafka groups",
 			g.Name, units.Count(g.Lag(), "record"), more)
 	}
+
 	problems.AddLoss("kafka_batches_dropped", edge.SeverityWarning, st.DroppedBatches, "Kafka write",
 		"refused and lost, because a producer with acks=0 does not retry its batch; the log has the reasons; use acks=all")
 	problems.AddLoss("kafka_not_delivered/skipped", edge.SeverityWarning, st.SkippedEntries, "message",
 		"skipped for Kafka consumers, which cannot read chunked or encrypted messages; read those with a Pulsar client")
 	problems.AddLoss("kafka_not_delivered/expired", edge.SeverityWarning, st.ExpiredMessages, "unread record",
 		"no longer kept for a Kafka group that did not read their topic for kafka.group_expiry; the log names both")
+
 	return problems
 }

@@ -109,6 +109,7 @@ func newConn(s *Server, nc *listener.Conn) *conn {
 		nc: nc, opts: &s.opts, limiter: s.broker.Memory(), ctx: c.ctx, requestCtx: c.requestCtx, cancel: c.cancel,
 		answering: holder.NewTransfer(memory.PoolPublish), sending: holder.NewTransfer(memory.PoolRead),
 	}
+
 	return c
 }
 
@@ -116,6 +117,7 @@ func newConn(s *Server, nc *listener.Conn) *conn {
 func (c *conn) serve() {
 	context.AfterFunc(c.ctx, func() { _ = c.nc.Close() })
 	defer context.AfterFunc(c.nc.Stopping(), func() { c.stopReading(listener.ErrServerClosed) })()
+
 	var responder sync.WaitGroup
 	responder.Go(c.respondLoop)
 	err := c.readLoop()
@@ -125,6 +127,7 @@ func (c *conn) serve() {
 	} else {
 		defer time.AfterFunc(drainTime, func() { c.cancel(err) }).Stop()
 	}
+
 	responder.Wait()
 	c.login.memory.Release()
 	c.client.listed.Remove()
@@ -136,19 +139,23 @@ func (c *conn) serve() {
 // readLoop queues requests until the connection ends, and returns the reason.
 func (c *conn) readLoop() (err error) {
 	defer c.recoverPanic()
+
 	for c.requestCtx.Err() == nil {
 		x, err := c.readRequest()
 		if err != nil {
 			return err
 		}
+
 		c.queue <- x // the responder empties the queue even after a failure
 		if x.done != nil {
 			if _, err := c.in.buf.Peek(1); err != nil {
 				return err
 			}
+
 			<-x.done
 		}
 	}
+
 	return nil
 }
 
@@ -166,6 +173,7 @@ func (c *conn) respondLoop() {
 // respond completes a request and writes its response.
 func (c *conn) respond(x *exchange) {
 	defer c.recoverPanic()
+
 	var r reply
 	switch run := x.run; {
 	case x.wait != nil:
@@ -176,6 +184,7 @@ func (c *conn) respond(x *exchange) {
 		// The client owns the objects that the handler creates.
 		r = run(memory.WithOwner(catalog.WithRole(c.requestCtx, c.client.role), c.client.holder.Owner()))
 	}
+
 	if err := cmp.Or(c.out.writeResponse(x, &r), c.login.failure); err != nil {
 		c.cancel(err)
 	}

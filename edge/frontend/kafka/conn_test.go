@@ -42,6 +42,7 @@ func (f *fixture) expectNoLeases() {
 // replaceHandler changes how a kind of request is served. There must be no connections.
 func (f *fixture) replaceHandler(key kmsg.Key, h handler) {
 	defer f.server.Status() // its lock orders this before the next connection
+
 	t, _ := f.server.requestType(header{key: key})
 	t.handler = h
 }
@@ -66,6 +67,7 @@ func oneRecord(acks int16) *kmsg.ProduceRequest {
 	}
 	b.Length = int32(len(b.AppendTo(nil)) - 12)
 	b.CRC = int32(crc32.Checksum(b.AppendTo(nil)[21:], crc32.MakeTable(crc32.Castagnoli)))
+
 	return &kmsg.ProduceRequest{Version: 9, Acks: acks, Topics: []kmsg.ProduceRequestTopic{
 		{Topic: "t", Partitions: []kmsg.ProduceRequestTopicPartition{{Records: b.AppendTo(nil)}}},
 	}}
@@ -102,6 +104,7 @@ func TestResponsesKeepTheOrderOfPipelinedRequests(t *testing.T) {
 	if got = append(got, offset(last)); !slices.Equal(got, []int64{1, 3, 4}) {
 		t.Errorf("got offsets %v, want 1, 3 and 4", got)
 	}
+
 	f.expectNoLeases()
 }
 
@@ -124,6 +127,7 @@ func TestCloseAnswersTheProduceRequestsThatWereRead(t *testing.T) {
 	if p := c.receive(oneRecord(1), id).(*kmsg.ProduceResponse).Topics[0].Partitions[0]; p.ErrorCode != errNone {
 		t.Errorf("got error %d", p.ErrorCode)
 	}
+
 	c.expectClosed()
 	if err := <-closed; err != nil {
 		t.Error(err)
@@ -149,6 +153,7 @@ func TestBlockedHandlerHoldsNoLeaseAndEndsWithItsConnection(t *testing.T) {
 	if leased != 0 || charged < 1000*elementBytes {
 		t.Errorf("the request has leased %d bytes and is charged %d", leased, charged)
 	}
+
 	c.Close()
 	f.eventually("the connection has ended", func() bool {
 		return f.server.Status().Connections == 0 && objects.Used() == idle
@@ -173,10 +178,12 @@ func TestPanicClosesOnlyItsConnection(t *testing.T) {
 		c.expectClosed()
 		other.ping()
 	}
+
 	f.expectNoLeases()
 	if lines := f.log.matching("panic in"); len(lines) != 2 {
 		t.Errorf("got %d log lines, want 2", len(lines))
 	}
+
 	f.stop()
 	f.log.lines = nil // or the fixture reports them
 }
@@ -194,6 +201,7 @@ func TestConnectionsAreLimited(t *testing.T) {
 	if len(f.server.Problems()) != 1 {
 		t.Errorf("got problems %v, want one", f.server.Problems())
 	}
+
 	first.Close()
 	f.eventually("there is room", func() bool { return f.server.Status().Connections == 1 })
 	f.dial().ping()
@@ -275,9 +283,11 @@ func TestClientsThatDoNotReadAreDisconnected(t *testing.T) {
 	t.Run("when others need the memory of the request", func(t *testing.T) {
 		f := serve(t, patient)
 		c := f.dialPipe()
+
 		for range 10 {
 			c.send(oneRecord(1))
 		}
+
 		f.crowd(memory.PoolPublish)
 		f.expectRefusal(clients.ReasonLimit, "of message buffers")
 	})
@@ -306,9 +316,11 @@ func TestClientsAreListedAndCanBeDisconnected(t *testing.T) {
 		!slices.Equal(got.Topics, []string{name.String()}) {
 		t.Errorf("got %+v", got)
 	}
+
 	if !slices.Equal(got.Published, got.Topics) || len(got.Subscribed) > 0 {
 		t.Errorf("a producer publishes to %q and reads %q", got.Published, got.Subscribed)
 	}
+
 	f.clients.Disconnect(got.ID)
 	c.expectClosed()
 	f.eventually("the list is empty", func() bool { return f.clients.Summary().Total == 0 })

@@ -96,6 +96,7 @@ func newCoordinator(s *Server) *coordinator {
 		quota:  memory.NewQuota(maxGroups),
 	}
 	co.wg.Go(func() { co.run(ctx) })
+
 	return co
 }
 
@@ -105,6 +106,7 @@ func (co *coordinator) close() {
 	co.wg.Wait()
 	co.mu.Lock()
 	defer co.mu.Unlock()
+
 	for _, g := range co.groups {
 		co.removeLocked(g)
 	}
@@ -126,11 +128,14 @@ func (co *coordinator) acquire(ctx context.Context, name string, create bool) (*
 	if !validGroupName(name) {
 		return nil, errGroupName
 	}
+
 	if err := co.awaitLoad(ctx); err != nil {
 		return nil, err
 	}
+
 	co.mu.Lock()
 	defer co.mu.Unlock()
+
 	switch {
 	case co.groups[name] != nil:
 	case !create:
@@ -140,6 +145,7 @@ func (co *coordinator) acquire(ctx context.Context, name string, create bool) (*
 			return nil, err
 		}
 	}
+
 	return co.acquireLocked(name), nil
 }
 
@@ -152,7 +158,9 @@ func (co *coordinator) acquireLocked(name string) *consumerGroup {
 		co.quota.Add(nil, 1)
 		co.groups[name] = g
 	}
+
 	g.users++
+
 	return g
 }
 
@@ -160,6 +168,7 @@ func (co *coordinator) acquireLocked(name string) *consumerGroup {
 func (co *coordinator) release(g *consumerGroup) {
 	co.mu.Lock()
 	defer co.mu.Unlock()
+
 	g.users--
 	if g.disposable() && time.Since(g.idleSince) >= emptyGroupRetention {
 		co.removeLocked(g)
@@ -176,6 +185,7 @@ func (co *coordinator) makeRoomLocked(owner *memory.Owner) error {
 	if co.quota.Fits(owner, 1) {
 		return nil
 	}
+
 	for _, g := range co.groups {
 		if g.disposable() {
 			co.removeLocked(g)
@@ -184,8 +194,10 @@ func (co *coordinator) makeRoomLocked(owner *memory.Owner) error {
 			}
 		}
 	}
+
 	err := co.srv.broker.Pressure().CheckQuota(co.quota, owner, 1, "Kafka consumer groups",
 		"delete unused ones or lower kafka.group_expiry")
+
 	return fmt.Errorf("%w: %w", errTooManyGroups, err)
 }
 
@@ -202,8 +214,10 @@ func (co *coordinator) each(visit func(*consumerGroup)) {
 	for name := range co.groups {
 		all = append(all, co.acquireLocked(name))
 	}
+
 	co.mu.Unlock()
 	slices.SortFunc(all, func(a, b *consumerGroup) int { return strings.Compare(a.name, b.name) })
+
 	for _, g := range all {
 		visit(g)
 		co.release(g)
@@ -215,16 +229,19 @@ func (co *coordinator) each(visit func(*consumerGroup)) {
 func (co *coordinator) update(g *consumerGroup, f func(now time.Time)) {
 	co.mu.Lock()
 	defer co.mu.Unlock()
+
 	now := time.Now()
 	occupied := !g.members.Vacant()
 	if occupied {
 		g.idleSince = now
 	}
+
 	g.members.Advance(now)
 	f(now)
 	if !occupied && !g.members.Vacant() {
 		g.idleSince = now
 	}
+
 	bytes := groupBytes + int64(len(g.name)+len(g.offsets)*offsetBytes) + g.members.Bytes()
 	g.charge.Set(bytes)
 }
@@ -235,15 +252,19 @@ func (co *coordinator) reserve(g *consumerGroup, owner *memory.Owner, n int64) (
 	if n <= 0 {
 		return memory.Charge{}, nil
 	}
+
 	room := co.srv.broker.Memory().Groups().NewOwnedCharge(owner, memory.KindGroups)
 	if err := co.srv.broker.Grow(&room, n, "a consumer group"); err != nil {
 		return room, err
 	}
+
 	co.mu.Lock()
 	defer co.mu.Unlock()
+
 	co.quota.Add(g.charge.Owner(), -1)
 	co.quota.Add(owner, 1)
 	g.charge.SetOwner(owner)
+
 	return room, nil
 }
 
@@ -258,6 +279,7 @@ func (co *coordinator) topics(g *consumerGroup) []edge.TopicName {
 		return cmp.Or(cmp.Compare(a.Tenant, b.Tenant), cmp.Compare(a.Namespace, b.Namespace),
 			cmp.Compare(aBase.Local, bBase.Local), aIndex-bIndex)
 	})
+
 	return names
 }
 
@@ -283,6 +305,7 @@ func (co *coordinator) delete(ctx context.Context, g *consumerGroup, v groupView
 			unrelated = append(unrelated, r.sub)
 		}
 	}
+
 	isRelated := func(sub *group.Group) bool { return !slices.Contains(unrelated, sub) }
 	co.update(g, func(time.Time) {
 		hasMembers := slices.ContainsFunc(g.members, func(sub *group.Group) bool {
@@ -296,22 +319,27 @@ func (co *coordinator) delete(ctx context.Context, g *consumerGroup, v groupView
 	if err != nil {
 		return 0, err
 	}
+
 	for _, name := range v.topics {
 		var backlog int64
 		if backlog, err = co.deleteOffset(ctx, g, name); err != nil {
 			break
 		}
+
 		released += backlog
 	}
+
 	co.update(g, func(time.Time) {
 		g.deleting = false
 		if err == nil {
 			g.members = slices.DeleteFunc(g.members, isRelated)
 		}
+
 		if len(g.members)+len(g.offsets) == 0 {
 			g.idleSince = time.Time{} // release removes it
 		}
 	})
+
 	return released, err
 }
 
@@ -327,7 +355,9 @@ func (co *coordinator) deleteOffset(
 	if err != nil && !isGone(err) {
 		return 0, fmt.Errorf("delete group %q from topic %s: %w", g.name, name, err)
 	}
+
 	co.update(g, func(time.Time) { delete(g.offsets, name) })
+
 	return released, nil
 }
 
@@ -335,6 +365,7 @@ func (co *coordinator) deleteOffset(
 func (co *coordinator) hasMembers(name string) bool {
 	co.mu.Lock()
 	defer co.mu.Unlock()
+
 	g := co.groups[name]
 	return g != nil && !g.members.Vacant()
 }
@@ -350,6 +381,7 @@ func (co *coordinator) status() []api.Group {
 				ends[summary.Name] = int64(summary.NextIndex)
 			}
 		}
+
 		names := co.topics(g)
 		co.update(g, func(now time.Time) {
 			first := g.members.first()
@@ -362,6 +394,7 @@ func (co *coordinator) status() []api.Group {
 					d.Members = append(d.Members, api.Member{ID: m.ID, ClientID: m.ClientID, Address: m.Host})
 				}
 			}
+
 			for _, name := range names {
 				o, ok := g.offsets[name]
 				if end, exists := ends[name]; ok && exists {
@@ -374,13 +407,16 @@ func (co *coordinator) status() []api.Group {
 					})
 				}
 			}
+
 			if expiry := co.srv.opts.GroupExpiry; expiry > 0 && g.members.Vacant() {
 				for _, o := range g.offsets {
 					d.ExpiresInSeconds = max(d.ExpiresInSeconds, 1, int64((expiry-now.Sub(o.idleSince))/time.Second))
 				}
 			}
+
 			list = append(list, d)
 		})
 	})
+
 	return list
 }

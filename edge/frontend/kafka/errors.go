@@ -91,6 +91,7 @@ func codeOf(err error) errorCode {
 	case is(edge.ErrBadRequest):
 		return errInvalidRequest
 	}
+
 	return errUnknownServerError
 }
 

@@ -84,12 +84,15 @@ type fetchPartition struct {
 func serveFetch(ctx context.Context, c *client, w io.Writer, req *kmsg.FetchRequest, correlationID int32) error {
 	f := newFetch(c, req)
 	defer f.close()
+
 	if err := f.wait(ctx); err != nil {
 		return err
 	}
+
 	if err := f.read(ctx); err != nil {
 		return err
 	}
+
 	return f.write(ctx, w, correlationID)
 }
 
@@ -103,6 +106,7 @@ func newFetch(c *client, req *kmsg.FetchRequest) *fetch {
 		f.code = errFetchSessionIDNotFound
 		return f
 	}
+
 	for _, t := range req.Topics {
 		f.partitions = slices.Grow(f.partitions, len(t.Partitions))
 		for _, p := range t.Partitions {
@@ -113,16 +117,19 @@ func newFetch(c *client, req *kmsg.FetchRequest) *fetch {
 			})
 		}
 	}
+
 	return f
 }
 
 func (f *fetch) close() {
 	f.records.release()
+
 	for i := range f.partitions {
 		if x := f.partitions[i].index; x != nil {
 			x.Unwatch(f.wake)
 		}
 	}
+
 	f.charge.Release()
 }
 
@@ -130,6 +137,7 @@ func (f *fetch) close() {
 func (f *fetch) wait(ctx context.Context) error {
 	timeout := time.NewTimer(f.maxWait)
 	defer timeout.Stop()
+
 	for !f.poll(ctx) {
 		select {
 		case <-f.wake:
@@ -139,6 +147,7 @@ func (f *fetch) wait(ctx context.Context) error {
 			return context.Cause(ctx)
 		}
 	}
+
 	return nil
 }
 
@@ -154,6 +163,7 @@ func (f *fetch) poll(ctx context.Context) bool {
 			f.available += max(min(p.index.EstimateBytes(uint64(p.offset), p.bounds.Readable), int64(p.maxBytes)), 1)
 		}
 	}
+
 	return due || f.available >= int64(min(f.minBytes, maxFetchBytes))
 }
 
@@ -164,8 +174,10 @@ func (f *fetch) update(ctx context.Context, p *fetchPartition) {
 			fmt.Errorf("%w: Fetch version %d is not supported; configure the client for Kafka 0.11 or later",
 				edge.ErrBadRequest, f.version))
 		p.code = errUnsupportedVersion
+
 		return
 	}
+
 	for {
 		if p.index == nil {
 			var t *topic.Topic
@@ -173,8 +185,10 @@ func (f *fetch) update(ctx context.Context, p *fetchPartition) {
 			if t == nil {
 				return
 			}
+
 			p.index = t.Index()
 		}
+
 		var err error
 		switch p.bounds, err = p.index.Bounds(ctx); {
 		case errors.Is(err, edge.ErrUnloaded):
@@ -186,6 +200,7 @@ func (f *fetch) update(ctx context.Context, p *fetchPartition) {
 		case p.offset < int64(p.bounds.First) || p.offset > int64(p.bounds.Stored):
 			p.code = errOffsetOutOfRange
 		}
+
 		return
 	}
 }
@@ -203,6 +218,7 @@ func (c *client) watch(
 	if code != errNone {
 		return nil, code
 	}
+
 	err := c.srv.broker.WithTopic(ctx, name, false, func(t *topic.Topic) error {
 		watched = t
 		return t.Index().Watch(wake, memory.OwnerFrom(ctx))
@@ -210,6 +226,7 @@ func (c *client) watch(
 	if err != nil {
 		return nil, c.readFailed(id.topic, err)
 	}
+
 	return watched, errNone
 }
 
@@ -221,9 +238,11 @@ func (c *client) readFailed(topic string, err error) errorCode {
 	case errors.Is(err, edge.ErrUnloaded), errors.Is(err, context.Canceled):
 		return errNotLeaderOrFollower
 	}
+
 	if code := c.refuse("consume", topic, err); code != errPolicyViolation {
 		return code
 	}
+
 	return errKafkaStorageError // consumers retry after it, but stop at POLICY_VIOLATION
 }
 
@@ -237,15 +256,20 @@ func (f *fetch) read(ctx context.Context) error {
 	if len(order) == 0 {
 		return nil
 	}
+
 	if f.available <= fetchBufferBytes/2 && f.readSmall(ctx, order) {
 		return nil
 	}
+
 	if err := fetcher.overdraft.Begin(ctx); err != nil {
 		return err
 	}
+
 	defer fetcher.overdraft.End()
+
 	n, _ := f.convert(ctx, order, fetcher.responseLimit(), true)
 	f.keep(order[:n])
+
 	return nil
 }
 
@@ -255,15 +279,19 @@ func (f *fetch) readSmall(ctx context.Context, order []*fetchPartition) bool {
 	if overdraft.BeginScratch(ctx) != nil {
 		return false
 	}
+
 	defer overdraft.End()
+
 	if _, complete := f.convert(ctx, order, fetchBufferBytes, false); complete {
 		f.keep(order)
 		return true
 	}
+
 	for _, p := range order {
 		p.converted = converted{}
 		p.code = errNone
 	}
+
 	return false
 }
 
@@ -280,6 +308,7 @@ func (f *fetch) convert(ctx context.Context, order []*fetchPartition, limit int,
 			p.code = f.client.readFailed(p.topic, err)
 			continue
 		}
+
 		full := p.stopped && (room <= p.maxBytes || p.bytes == 0)
 		room = room - p.bytes
 		whole = false
@@ -288,6 +317,7 @@ func (f *fetch) convert(ctx context.Context, order []*fetchPartition, limit int,
 			return i + 1, false
 		}
 	}
+
 	return len(order), complete
 }
 
@@ -298,8 +328,10 @@ func (f *fetch) keep(partitions []*fetchPartition) {
 		for i := range p.segments {
 			all = append(all, &p.segments[i])
 		}
+
 		f.client.countFetched(p)
 	}
+
 	f.client.firstFetched = partitions[0].partitionID
 	f.charge.Set(int64(len(all)) * segmentOverhead)
 	f.records.hold(all)
@@ -313,13 +345,16 @@ func (f *fetch) readOrder() (order []*fetchPartition) {
 		if p.hasRecords() { // the permission may have been revoked during the wait
 			_, p.code = f.client.resolve(p.topic, p.partition)
 		}
+
 		if p.hasRecords() {
 			order = append(order, p)
 		}
 	}
+
 	slices.SortFunc(order, func(a, b *fetchPartition) int { return a.compare(b.partitionID) })
 	next := max(slices.IndexFunc(order, func(p *fetchPartition) bool { return p.compare(f.client.firstFetched) > 0 }),
 		0)
+
 	return slices.Concat(order[next:], order[:next])
 }
 
@@ -328,6 +363,7 @@ func (c *client) countFetched(p *fetchPartition) {
 	if p.next < p.end {
 		p.index.NoteGap(p.next, p.end) // the next fetch then does not read it again
 	}
+
 	c.listed.CountOut(int(p.records))
 	c.srv.stats.Update(func(total *api.Status) {
 		total.RecordsOut += p.records
@@ -337,6 +373,7 @@ func (c *client) countFetched(p *fetchPartition) {
 		p.index.Counted.Store(p.end)
 		c.srv.stats.Update(func(total *api.Status) { total.SkippedEntries += p.skipped })
 	}
+
 	if p.whySkipped != nil {
 		c.srv.logLimiter.WarnObject(c.host, "skipped entries that a Kafka consumer cannot read", p.topic,
 			"peer", c.address, "topic", p.topic, "partition", p.partition, "offset", p.offset, "err", p.whySkipped)

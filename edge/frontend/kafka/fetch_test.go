@@ -37,11 +37,13 @@ func (f *fixture) source(name string) *source {
 	if err != nil {
 		f.t.Fatal(err)
 	}
+
 	p, err := inproc.NewProducer(f.t.Context(), f.broker, t, edge.ProducerOptions{},
 		inproc.Peer{Role: edge.SystemPrincipal})
 	if err != nil {
 		f.t.Fatal(err)
 	}
+
 	return &source{f, t, p}
 }
 
@@ -52,6 +54,7 @@ func (s *source) batch(change func(*edge.EntryMetadata), values ...string) edge.
 	for _, v := range values {
 		payload, _ = wire.AppendSingle(payload, &pulsarpb.SingleMessageMetadata{}, []byte(v))
 	}
+
 	return s.entry(&pulsarpb.MessageMetadata{NumMessagesInBatch: new(int32(len(values)))}, payload, change)
 }
 
@@ -75,23 +78,28 @@ func (s *source) entry(meta *pulsarpb.MessageMetadata, payload []byte, change fu
 	if err != nil {
 		s.f.t.Fatal(err)
 	}
+
 	if change != nil {
 		change(&m.Meta)
 	}
+
 	receipt, err := s.producer.Publish(s.f.t.Context(), m)
 	if err != nil {
 		s.f.t.Fatal(err)
 	}
+
 	return receipt.Position
 }
 
 // fill publishes n entries of one value each, and returns the values.
 func (s *source) fill(n, size int) (values []string) {
 	s.f.t.Helper()
+
 	for i := range n {
 		values = append(values, fmt.Sprintf("%04d", i)+strings.Repeat(string(rune('a'+i%26)), size-4))
 		s.batch(nil, values[i])
 	}
+
 	return values
 }
 
@@ -108,6 +116,7 @@ func fetchFrom(topic string, offsets ...int64) *kmsg.FetchRequest {
 		p.PartitionMaxBytes = 50 << 20
 		req.Topics[0].Partitions = append(req.Topics[0].Partitions, p)
 	}
+
 	return req
 }
 
@@ -126,23 +135,28 @@ type fetched struct {
 
 func decodeFetched(t testing.TB, req *kmsg.FetchRequest, resp kmsg.Response) (all []fetched) {
 	t.Helper()
+
 	for i, topic := range resp.(*kmsg.FetchResponse).Topics {
 		for j, p := range topic.Partitions {
 			if p.RecordBatches == nil {
 				t.Fatal("records are null")
 			}
+
 			opts := kgo.ProcessFetchPartitionOpts{Offset: req.Topics[i].Partitions[j].FetchOffset}
 			records, next := kgo.ProcessFetchPartition(opts, &p, kgo.DefaultDecompressor(), nil)
 			if records.Err != nil && p.ErrorCode == errNone {
 				t.Fatal(records.Err)
 			}
+
 			one := fetched{FetchResponseTopicPartition: p, next: next}
 			for _, r := range records.Records {
 				one.values = append(one.values, string(r.Value))
 			}
+
 			all = append(all, one)
 		}
 	}
+
 	return all
 }
 
@@ -170,6 +184,7 @@ func (s *source) startFetch(req *kmsg.FetchRequest) (result func() []fetched) {
 	id := c.send(req)
 	s.f.eventually("the fetch waits", func() bool { return !idle() })
 	*s = *s.f.source(s.topic.Name().String())
+
 	return func() []fetched { return decodeFetched(s.f.t, req, c.receive(req, id)) }
 }
 
@@ -192,9 +207,11 @@ func TestFetchEncodesEveryVersionAsKmsgDoes(t *testing.T) {
 		if data = data[4:]; resp.IsFlexible() {
 			data = data[1:]
 		}
+
 		if err != nil || resp.ReadFrom(data) != nil || !bytes.Equal(resp.AppendTo(nil), data) {
 			t.Fatalf("version %d: got %x, %v, which kmsg encodes as %x", version, data, err, resp.AppendTo(nil))
 		}
+
 		got := decodeFetched(t, req, resp)
 		got[0].expect(t, 0)
 		got[1].expect(t, 4, "b", "c", "d") // the offset is inside the first batch
@@ -203,10 +220,12 @@ func TestFetchEncodesEveryVersionAsKmsgDoes(t *testing.T) {
 			p.PreferredReadReplica != -1 {
 			t.Errorf("version %d: got %+v", version, p)
 		}
+
 		if got[2].ErrorCode != errUnknownTopicOrPartition {
 			t.Errorf("version %d: a missing topic has error %d", version, got[2].ErrorCode)
 		}
 	}
+
 	if got, topic := f.server.Status().RecordsOut, s.topic.Stats().MsgOut; got != 27 || topic != 27 {
 		t.Errorf("the server counted %d records and the topic %d, want 27", got, topic)
 	}
@@ -254,6 +273,7 @@ func TestFetchRespectsItsLimitsExceptForTheFirstBatch(t *testing.T) {
 	c.fetchAll(fetchFrom("t", 0))[0].expect(t, 10, values[:10]...)
 	c.fetchAll(fetchFrom("t", 10))[0].expect(t, 15, values[10:15]...)
 	c.fetchAll(fetchFrom("t", 15))[0].expect(t, 16, values[15])
+
 	for limit, want := range map[int32]int64{-1: 1, 0: 1, 150_000: 1, 250_000: 2} {
 		total := fetchFrom("t", 0)
 		partition := fetchFrom("t", 0)
@@ -268,9 +288,11 @@ func TestFetchRotatesPartitionsWhateverTheirOrder(t *testing.T) {
 	t.Parallel()
 	f := serve(t)
 	f.createTopic("t", 3)
+
 	for i := range 3 {
 		f.source(fmt.Sprint("t-partition-", i)).batch(nil, fmt.Sprint(i))
 	}
+
 	for _, shift := range []int{0, 1, 2} { // the Java client moves the served partition to the end
 		c := f.dial()
 		req := fetchFrom("t", 0, 0, 0)
@@ -280,9 +302,11 @@ func TestFetchRotatesPartitionsWhateverTheirOrder(t *testing.T) {
 			for _, p := range c.fetchAll(req) {
 				served = append(served, p.values...)
 			}
+
 			partitions := req.Topics[0].Partitions
 			req.Topics[0].Partitions = slices.Concat(partitions[shift:], partitions[:shift])
 		}
+
 		if !slices.Equal(served, []string{"0", "1", "2", "0"}) {
 			t.Errorf("requests rotated by %d: partitions %v were served", shift, served)
 		}
@@ -304,11 +328,13 @@ func TestFetchSkipsAndCountsUnreadableEntries(t *testing.T) {
 	if got := f.server.Status().SkippedEntries; got != 2 || len(f.log.matching("skipped entries")) != 1 {
 		t.Errorf("%d entries were counted as skipped, want the 2 that are not lost, and one log line", got)
 	}
+
 	c.fetchAll(fetchFrom("t", 4))[0].expect(t, 6)
 
 	for range 3 { // one fetch does not read an unlimited amount to find a record
 		s.chunk(600 << 10)
 	}
+
 	s.batch(nil, "c")
 	c.fetchAll(fetchFrom("t", 6))[0].expect(t, 8)
 	c.fetchAll(fetchFrom("t", 8))[0].expect(t, 10, "c")
@@ -318,6 +344,7 @@ func TestSkippedMessageCountsOnceForAllChunksAndConsumers(t *testing.T) {
 	t.Parallel()
 	f := serve(t)
 	s := f.source("t")
+
 	for range 2 {
 		for id := range int32(3) {
 			s.entry(&pulsarpb.MessageMetadata{
@@ -327,11 +354,14 @@ func TestSkippedMessageCountsOnceForAllChunksAndConsumers(t *testing.T) {
 				TotalChunkMsgSize: new(int32(3)),
 			}, []byte("c"), nil)
 		}
+
 		s.batch(nil, "a")
 	}
+
 	for range 2 {
 		f.dial().fetchAll(fetchFrom("t", 0))[0].expect(t, 8, "a", "a")
 	}
+
 	if got := f.server.Status().SkippedEntries; got != 2 {
 		t.Errorf("%d messages were counted as skipped, want 2", got)
 	}
@@ -343,12 +373,15 @@ func TestClientThatCountsOnlyRecordsPassesAGap(t *testing.T) {
 	f := serve(t)
 	s := f.source("t")
 	c := f.dial()
+
 	for range 2 { // at the start and at the end
 		for range 4 {
 			s.chunk(600 << 10)
 		}
+
 		s.batch(nil, "a")
 	}
+
 	s.chunk(10)
 	s.chunk(10)
 	var got []int64
@@ -360,13 +393,16 @@ func TestClientThatCountsOnlyRecordsPassesAGap(t *testing.T) {
 			if err := b.ReadFrom(data); err != nil || b.NumRecords == 0 {
 				t.Fatalf("offset %d: got a batch of %d records and error %v", from, b.NumRecords, err)
 			}
+
 			if data = data[12+b.Length:]; b.FirstOffset >= from {
 				got = append(got, b.FirstOffset)
 				offset = b.FirstOffset + 1
 			}
 		}
+
 		offset = max(offset, from+1)
 	}
+
 	if skipped := f.server.Status().SkippedEntries; !slices.Equal(got, []int64{4, 9}) || skipped != 10 {
 		t.Errorf("got the offsets %v and %d skipped entries, want 4 and 9, and 10", got, skipped)
 	}
@@ -396,6 +432,7 @@ func TestFetchNeverReturnsOpenOrAbortedTransactions(t *testing.T) {
 		m.InTxn = true
 	}, "aborted")
 	s.batch(nil, "c")
+
 	for _, level := range []int8{0, 1} {
 		req := fetchFrom("t", 0)
 		req.IsolationLevel = level
@@ -404,6 +441,7 @@ func TestFetchNeverReturnsOpenOrAbortedTransactions(t *testing.T) {
 			t.Errorf("isolation level %d: the high watermark is %d, want 2", level, got.HighWatermark)
 		}
 	}
+
 	c.fetchAll(fetchFrom("t", 4))[0].expect(t, 4) // stored, so it is in range
 	result := s.startFetch(waitingFor(1, fetchFrom("t", 2)))
 	txns.End(id, false, func(err error) { done <- err })
@@ -424,12 +462,15 @@ func TestFetchOutsideTheStoredRangeFailsAtOnce(t *testing.T) {
 	if err := s.topic.Retention().TrimNow(t.Context(), false); err != nil {
 		t.Fatal(err)
 	}
+
 	s.batch(nil, "c")
+
 	for _, offset := range []int64{-1, 0, 1, 4, 1 << 62} {
 		if got := c.fetchAll(waitingFor(1, fetchFrom("t", offset)))[0]; got.ErrorCode != errOffsetOutOfRange {
 			t.Errorf("offset %d: error %d, want OFFSET_OUT_OF_RANGE", offset, got.ErrorCode)
 		}
 	}
+
 	got := c.fetchAll(fetchFrom("t", 2))[0]
 	if got.expect(t, 3, "c"); got.LogStartOffset != 2 || c.offsetAt("t", earliestTimestamp).Offset != 2 {
 		t.Errorf("the log start offset is %d, want 2", got.LogStartOffset)
@@ -445,6 +486,7 @@ func TestWaitingFetchSurvivesAnUnloadAndEndsAtADeletion(t *testing.T) {
 	if err := f.broker.Unload(t.Context(), s.topic.Name()); err != nil {
 		t.Fatal(err)
 	}
+
 	s = f.source("t-partition-0")
 	s.batch(nil, "a")
 	result()[0].expect(t, 1, "a")
@@ -454,6 +496,7 @@ func TestWaitingFetchSurvivesAnUnloadAndEndsAtADeletion(t *testing.T) {
 	if err := f.broker.DeletePartitions(t.Context(), name, false); err != nil {
 		t.Fatal(err)
 	}
+
 	if got := result()[0]; got.ErrorCode != errUnknownTopicOrPartition || f.broker.Exists(s.topic.Name()) {
 		t.Errorf("error %d, want UNKNOWN_TOPIC_OR_PARTITION and no new topic", got.ErrorCode)
 	}
@@ -479,11 +522,13 @@ func TestFetchNeedsTheConsumePermission(t *testing.T) {
 	result := s.startFetch(waitingFor(1, fetchFrom("t", 1)))
 	grant(catalog.Produce)
 	s.batch(nil, "secret")
+
 	for _, got := range append(result(), c.fetchAll(fetchFrom("t", 0))...) {
 		if got.ErrorCode != errTopicAuthorizationFailed || len(got.RecordBatches) > 0 {
 			t.Errorf("got %+v, want TOPIC_AUTHORIZATION_FAILED", got)
 		}
 	}
+
 	if got := c.offsetAt("t", latestTimestamp); got.ErrorCode != errTopicAuthorizationFailed {
 		t.Errorf("ListOffsets: got %+v, want TOPIC_AUTHORIZATION_FAILED", got)
 	}
@@ -504,6 +549,7 @@ func (c *testClient) offsetAt(topic string, timestamp int64) kmsg.ListOffsetsRes
 	req := &kmsg.ListOffsetsRequest{Version: 6, Topics: []kmsg.ListOffsetsRequestTopic{
 		{Topic: topic, Partitions: []kmsg.ListOffsetsRequestTopicPartition{{Timestamp: timestamp}}},
 	}}
+
 	return call[*kmsg.ListOffsetsResponse](c, req).Topics[0].Partitions[0]
 }
 
@@ -516,15 +562,18 @@ func TestListOffsetsFindsRecordsByTimestamp(t *testing.T) {
 	if got.Offset != -1 || got.ErrorCode != errNone || c.offsetAt("t", latestTimestamp).Offset != 0 {
 		t.Errorf("empty topic: got %+v", got)
 	}
+
 	cl := f.kgo(kgo.DefaultProduceTopic("t"), kgo.ManualFlushing())
 	for _, batch := range [][]int64{{100, 300, 200}, {150}, {400, 500}} {
 		for _, ms := range batch {
 			cl.Produce(t.Context(), &kgo.Record{Timestamp: time.UnixMilli(ms), Value: make([]byte, 500)}, nil)
 		}
+
 		if err := cl.Flush(t.Context()); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	for target, want := range map[int64][2]int64{
 		earliestTimestamp: {0, -1}, latestTimestamp: {6, -1},
 		0: {0, 100}, 100: {0, 100}, 150: {1, 300}, 301: {4, 400}, 401: {5, 500}, 501: {-1, -1},
@@ -534,6 +583,7 @@ func TestListOffsetsFindsRecordsByTimestamp(t *testing.T) {
 			t.Errorf("timestamp %d: got %+v, want offset and timestamp %v", target, got, want)
 		}
 	}
+
 	if got := c.offsetAt("missing", latestTimestamp); got.ErrorCode != errUnknownTopicOrPartition {
 		t.Errorf("missing topic: got %+v", got)
 	}

@@ -109,25 +109,30 @@ func (f *fetcher) convert(
 			r.stopped = true
 			return false
 		}
+
 		before := r.bytes
 		if err := f.add(&r, e, size, scratch); err != nil {
 			if e.Index >= counted && e.Meta.Chunk.ID == 0 {
 				r.skipped = r.skipped + 1
 				r.whySkipped = err
 			}
+
 			room -= len(e.Data) // bounds the work of one turn
 		}
+
 		// Stop if another entry of this size would not fit, instead of reading and discarding it.
 		room -= r.bytes - before
 		if room < size && e.LastIndex()+1 < to {
 			end = e.LastIndex() + 1
 			r.stopped = true
 		}
+
 		return !r.stopped
 	})
 	if err != nil {
 		return converted{}, err
 	}
+
 	r.end = end
 	if r.bytes == 0 && from < end {
 		r.segments = []segment{
@@ -135,19 +140,23 @@ func (f *fetcher) convert(
 		}
 		r.bytes = record.GapSize
 	}
+
 	return r, nil
 }
 
 // add appends the batch for e. size and scratch are the result of record.Sizes.
 func (f *fetcher) add(r *converted, e *edge.Entry, size, scratch int) error {
 	defer f.reserve(size + scratch).Release()
+
 	s := r.tail(size)
 	data, err := record.AppendBatch(slices.Grow(s.data, size), e, &f.batches, f.maxUncompressed)
 	if err != nil {
 		return err
 	}
+
 	r.records += int64(e.LastIndex() + 1 - max(e.Index, r.next))
 	r.extend(s, data, e.LastIndex()+1)
+
 	return nil
 }
 
@@ -156,6 +165,7 @@ func (r *converted) tail(n int) segment {
 	if last := len(r.segments) - 1; last >= 0 && r.segments[last].size+n <= segmentBytes {
 		return r.segments[last]
 	}
+
 	return segment{from: r.next}
 }
 
@@ -164,6 +174,7 @@ func (r *converted) extend(s segment, data []byte, to uint64) {
 	if s.size > 0 {
 		r.segments = r.segments[:len(r.segments)-1]
 	}
+
 	r.segments = append(r.segments, segment{from: s.from, to: to, size: len(data), data: data})
 	r.bytes = r.bytes + len(data) - s.size
 	r.next = to
@@ -185,6 +196,7 @@ type recordCache struct {
 func (rc *recordCache) hold(segments []*segment) {
 	rc.mu.Lock()
 	defer rc.mu.Unlock()
+
 	rc.holdLocked(segments)
 }
 
@@ -193,6 +205,7 @@ func (rc *recordCache) holdLocked(segments []*segment) {
 	for _, s := range segments {
 		bytes += int64(cap(s.data))
 	}
+
 	rc.segments = segments
 	rc.since = time.Now()
 	rc.lease = rc.fetcher.limiter.ForceAcquire(memory.PoolRead, bytes)
@@ -208,6 +221,7 @@ func (rc *recordCache) holdLocked(segments []*segment) {
 func (rc *recordCache) check() {
 	rc.mu.Lock()
 	defer rc.mu.Unlock()
+
 	switch {
 	case rc.segments == nil:
 	case (!rc.progress || time.Since(rc.since) >= maxContendedHold) && rc.fetcher.contended():
@@ -222,6 +236,7 @@ func (rc *recordCache) check() {
 func (rc *recordCache) release() {
 	rc.mu.Lock()
 	defer rc.mu.Unlock()
+
 	rc.releaseLocked()
 }
 
@@ -229,10 +244,13 @@ func (rc *recordCache) releaseLocked() {
 	if rc.timer == nil {
 		return
 	}
+
 	rc.timer.Stop()
+
 	for _, s := range rc.segments {
 		s.data = nil
 	}
+
 	rc.fetcher.overdraft.Repay(rc.lease.Bytes())
 	rc.lease.Release()
 	rc.segments = nil
@@ -245,31 +263,41 @@ func (rc *recordCache) copyAt(ctx context.Context, dst []byte, x *topic.Index, s
 	if n, ok := rc.copyCached(dst, s, at); ok {
 		return n, nil
 	}
+
 	rc.release() // the previous segment
 	if err := rc.fetcher.overdraft.Begin(ctx); err != nil {
 		return 0, err
 	}
+
 	defer rc.fetcher.overdraft.End()
+
 	r, err := rc.fetcher.convert(ctx, x, s.from, s.to, math.MaxInt, true)
 	if err == nil && (len(r.segments) != 1 || r.bytes != s.size) {
 		err = errLostEntries
 	}
+
 	if err != nil {
 		return 0, fmt.Errorf("read offset %d again for a slow client: %w", s.from, err)
 	}
+
 	rc.mu.Lock()
 	defer rc.mu.Unlock()
+
 	s.data = r.segments[0].data
 	rc.holdLocked([]*segment{s})
+
 	return copy(dst, s.data[at:]), nil
 }
 
 func (rc *recordCache) copyCached(dst []byte, s *segment, at int) (n int, ok bool) {
 	rc.mu.Lock()
 	defer rc.mu.Unlock()
+
 	if s.data == nil {
 		return 0, false
 	}
+
 	rc.progress = true
+
 	return copy(dst, s.data[at:]), true
 }

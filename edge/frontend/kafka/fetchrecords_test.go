@@ -76,6 +76,7 @@ func (f *fixture) stallFetches(n int, req *kmsg.FetchRequest) []stalledFetch {
 			f.t.Fatalf("response %d: %v", i, err)
 		}
 	}
+
 	return all
 }
 
@@ -87,9 +88,11 @@ func (s stalledFetch) resume() (fetched, error) {
 	if _, err := io.ReadFull(s, data); err != nil {
 		return fetched{}, err
 	}
+
 	if err := resp.ReadFrom(data[5:]); err != nil {
 		return fetched{}, err
 	}
+
 	return decodeFetched(s.t, s.req, resp)[0], nil
 }
 
@@ -118,6 +121,7 @@ func (f *fixture) deliverLargest() {
 		f.t.Fatal(err)
 	}
 	defer c.Close()
+
 	c.Flow(1)
 	f.eventually("the subscription has its message", func() bool { return len(r.sizes) > 0 })
 }
@@ -141,10 +145,12 @@ func TestStalledConsumersHoldLittleMemoryAndDelayNobody(t *testing.T) {
 			if stalled[0].size < 900_000 {
 				t.Fatalf("a response of %d bytes may not stall", stalled[0].size)
 			}
+
 			// Each response is blocked in its first write, so nothing is being converted.
 			if grown := liveHeapBytes() - before; grown > 8<<20 {
 				t.Errorf("the heap has grown by %d bytes, want at most 8 MiB", grown)
 			}
+
 			if used, limit := f.broker.Memory().Usage(memory.PoolRead); used > limit*2/3 {
 				t.Errorf("%d of %d bytes of read memory are used, want a third to be free", used, limit)
 			}
@@ -155,6 +161,7 @@ func TestStalledConsumersHoldLittleMemoryAndDelayNobody(t *testing.T) {
 				got.expect(t, max(got.next, offset+1), values[offset:got.next]...)
 				offset = got.next
 			}
+
 			f.deliverLargest()
 
 			for _, s := range []stalledFetch{stalled[0], stalled[99]} {
@@ -162,11 +169,14 @@ func TestStalledConsumersHoldLittleMemoryAndDelayNobody(t *testing.T) {
 				if err != nil {
 					t.Fatalf("resume a response of %d bytes: %v", s.size, err)
 				}
+
 				got.expect(t, got.next, values[:got.next]...)
 			}
+
 			for _, s := range stalled {
 				s.Close()
 			}
+
 			f.eventually("the memory is released", func() bool {
 				used, _ := f.broker.Memory().Usage(memory.PoolRead)
 				return used == 0 && f.server.fetcher.overdraft.Kept() == 0 && f.server.Status().Connections == 1
@@ -205,10 +215,12 @@ func TestEvictedResponseRepeatsItsSkippedEntries(t *testing.T) {
 	f := serve(t, noWriteTimeout)
 	s := f.source("t")
 	var values []string
+
 	for range 30 {
 		values = append(values, s.fill(3, 10_000)...)
 		s.chunk(10)
 	}
+
 	stalled := f.stallFetches(1, fetchFrom("t", 0))[0]
 	f.deliverLargest()
 	got, err := stalled.resume()
@@ -228,6 +240,7 @@ func TestEvictedResponseEndsTheConnectionIfItsEntriesAreGone(t *testing.T) {
 	if err := s.topic.Retention().TrimNow(t.Context(), false); err != nil {
 		t.Fatal(err)
 	}
+
 	if _, err := stalled.resume(); err == nil || errors.Is(err, os.ErrDeadlineExceeded) {
 		t.Errorf("got error %v, want a closed connection", err)
 	}

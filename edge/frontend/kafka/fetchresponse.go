@@ -24,18 +24,22 @@ func (f *fetch) write(ctx context.Context, w io.Writer, correlationID int32) err
 	if buffer > smallResponse && f.charge.TrySet(f.charge.Bytes()+int64(buffer)) != nil {
 		buffer = smallResponse
 	}
+
 	out := bufio.NewWriterSize(w, buffer)
 	_, _ = out.Write(binary.BigEndian.AppendUint32(nil, uint32(size))) // the next call reports an error
 	err := f.encode(correlationID, func(fields []byte, p *fetchPartition) error {
 		if _, err := out.Write(fields); err != nil {
 			return err
 		}
+
 		return f.writeRecords(ctx, out, p)
 	})
 	if err != nil {
 		return err
 	}
+
 	f.records.release()
+
 	return out.Flush()
 }
 
@@ -49,17 +53,21 @@ func (f *fetch) writeRecords(ctx context.Context, out *bufio.Writer, p *fetchPar
 					return err
 				}
 			}
+
 			free := out.AvailableBuffer()[:out.Available()]
 			n, err := f.records.copyAt(ctx, free, p.index, s, at)
 			if err == nil {
 				_, err = out.Write(free[:n])
 			}
+
 			if err != nil {
 				return err
 			}
+
 			at += n
 		}
 	}
+
 	return nil
 }
 
@@ -71,31 +79,40 @@ func (f *fetch) encode(correlationID int32, emit func(fields []byte, p *fetchPar
 	if f.version >= 1 {
 		e.int32(0) // throttle_time_ms
 	}
+
 	if f.version >= 7 {
 		e.int16(f.code)
 		e.int32(0) // session_id
 	}
+
 	topics := 0
 	for rest := f.partitions; len(rest) > 0; rest = rest[sameTopic(rest):] {
 		topics++
 	}
+
 	e.length(topics)
+
 	for rest := f.partitions; len(rest) > 0; {
 		n := sameTopic(rest)
 		e.string(rest[0].topic)
 		e.length(n)
+
 		for i := range n {
 			f.encodePartition(&e, &rest[i])
 			if err := emit(e.buf, &rest[i]); err != nil {
 				return err
 			}
+
 			e.buf = e.buf[:0]
 			e.noTags()
 		}
+
 		e.noTags()
 		rest = rest[n:]
 	}
+
 	e.noTags()
+
 	return emit(e.buf, &fetchPartition{})
 }
 
@@ -104,6 +121,7 @@ func sameTopic(partitions []fetchPartition) (n int) {
 	for n < len(partitions) && partitions[n].topic == partitions[0].topic {
 		n++
 	}
+
 	return n
 }
 
@@ -115,6 +133,7 @@ func (f *fetch) encodePartition(e *fieldEncoder, p *fetchPartition) {
 		first = -1
 		end = -1
 	}
+
 	e.int32(p.partition)
 	e.int16(p.code)
 	e.int64(end) // high_watermark
@@ -123,11 +142,14 @@ func (f *fetch) encodePartition(e *fieldEncoder, p *fetchPartition) {
 		if f.version >= 5 {
 			e.int64(first)
 		}
+
 		e.length(0) // aborted_transactions
 	}
+
 	if f.version >= 11 {
 		e.int32(-1) // preferred_read_replica
 	}
+
 	e.length(p.bytes) // never null, which librdkafka cannot parse
 }
 
@@ -159,6 +181,7 @@ func (e *fieldEncoder) string(s string) {
 	} else {
 		e.int16(int16(len(s)))
 	}
+
 	e.buf = append(e.buf, s...)
 }
 

@@ -40,6 +40,7 @@ func FuzzConnection(f *testing.F) {
 		frame(fetchFrom("t", 0), 4), frame(joinRequest("g", "t"), 5), frame(commitRequest("h", "t", 1, ""), 6))
 	f.Add(session, false)
 	f.Add(session, true)
+
 	for _, password := range []string{testPassword, "wrong", "eyJ.a.b"} {
 		token := []byte("\x00admin\x00" + password)
 		f.Add(slices.Concat(frame(&kmsg.SASLHandshakeRequest{Version: 1, Mechanism: "PLAIN"}, 1),
@@ -59,6 +60,7 @@ func FuzzConnection(f *testing.F) {
 		fx := fixtures[secure]
 		fx.t = t
 		defer func() { fx.t = f }()
+
 		if runs[secure]++; runs[secure]%2000 == 0 { // topics, records and groups accumulate
 			fx.stop()
 			fx.store.Close()
@@ -81,15 +83,19 @@ func FuzzConnection(f *testing.F) {
 		if lines := fx.log.matching("panic in"); len(lines) > 0 {
 			t.Fatal(lines[0])
 		}
+
 		if secure && c.client.started && !bytes.Contains(data, []byte(testPassword)) {
 			t.Fatal("a request was served without the password")
 		}
+
 		for rest := nc.output; len(rest) > 0 && !interrupted; {
 			if len(rest) < 4 || int64(binary.BigEndian.Uint32(rest)) > int64(len(rest)-4) {
 				t.Fatalf("the output ends with an incomplete frame: %x", rest)
 			}
+
 			rest = rest[4+binary.BigEndian.Uint32(rest):]
 		}
+
 		fx.expectNoLeases()
 	})
 }

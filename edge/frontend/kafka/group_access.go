@@ -27,6 +27,7 @@ func (s *subgroups) Advance(now time.Time) {
 	for _, sub := range *s {
 		sub.Advance(now)
 	}
+
 	if len(*s) > 1 {
 		*s = slices.DeleteFunc(*s, (*group.Group).Vacant)
 	}
@@ -43,6 +44,7 @@ func (s subgroups) Bytes() int64 {
 	for _, sub := range s {
 		n += sub.Bytes()
 	}
+
 	return n
 }
 
@@ -51,6 +53,7 @@ func (s subgroups) first() *group.Group {
 	if len(s) == 0 {
 		return new(group.Group)
 	}
+
 	return s[0]
 }
 
@@ -81,6 +84,7 @@ func (r roster) wantsAny(topics []edge.TopicName) bool {
 		base, _ := name.Partition()
 		set[base] = name.Local != ""
 	}
+
 	return r.has(func(c claim) bool {
 		return slices.ContainsFunc(c.topics, func(name edge.TopicName) bool { return set[name] })
 	})
@@ -95,6 +99,7 @@ func (co *coordinator) rosters(g *consumerGroup) (all []roster) {
 			members = append(members, append(sub.Members(), sub.Pending()...))
 		}
 	})
+
 	for i := range all { // the lock is not held, because the metadata can be large
 		for _, m := range members[i] {
 			all[i].claims = append(all[i].claims, claim{
@@ -102,6 +107,7 @@ func (co *coordinator) rosters(g *consumerGroup) (all []roster) {
 			})
 		}
 	}
+
 	return all
 }
 
@@ -111,15 +117,18 @@ func (s *Server) claimedTopics(protocolType string, protocols []group.Protocol) 
 	if !s.broker.Authorizer().Enabled() {
 		return nil
 	}
+
 	if protocolType == consumerProtocol {
 		names = slices.DeleteFunc(s.subscribedTopics(protocols), func(name edge.TopicName) bool {
 			_, exists := s.broker.Catalog().Tenant(name.Tenant)
 			return !exists
 		})
 	}
+
 	if len(names) == 0 {
 		names = []edge.TopicName{{Domain: edge.Persistent, Tenant: s.tenant, Namespace: s.namespace}}
 	}
+
 	return names
 }
 
@@ -139,6 +148,7 @@ func (s *Server) authorizeTopics(role, groupName string, names ...edge.TopicName
 				role, name)
 		}
 	}
+
 	return nil
 }
 
@@ -149,6 +159,7 @@ func (s *Server) authorizeRoster(role, groupName string, r roster) error {
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -159,11 +170,13 @@ func (s *Server) checkSharing(groupName string, joiner claim, r roster) error {
 		if checked[c.role] {
 			continue
 		}
+
 		checked[c.role] = true
 		if err := s.authorizeTopics(c.role, groupName, joiner.topics...); err != nil {
 			return err
 		}
 	}
+
 	return s.authorizeRoster(joiner.role, groupName, r)
 }
 
@@ -180,23 +193,29 @@ func (co *coordinator) place(g *consumerGroup, joiner claim) (*group.Group, erro
 				err = edge.WithHint(edge.ErrUnauthorized,
 					"the topics are read by roles that may not consume each other's topics; use another group")
 			}
+
 			if err != nil {
 				return nil, err
 			}
+
 			wanting = r.sub
 		}
+
 		if isOwn {
 			own = r.sub
 		}
+
 		if err == nil && (isOwn || fitting == nil) {
 			fitting = r.sub
 		}
 	}
+
 	sub := cmp.Or(wanting, fitting, new(group.Group))
 	if own != nil && own != sub {
 		co.update(g, func(now time.Time) { _ = own.Leave(now, joiner.memberID) }) // it may have timed out
 		return nil, group.ErrUnknownMember
 	}
+
 	return sub, nil
 }
 
@@ -212,14 +231,17 @@ func (co *coordinator) dropRevoked(g *consumerGroup) []roster {
 			if s.opts.UserDeleted != nil && s.opts.UserDeleted(c.role, c.method, "") {
 				err = fmt.Errorf("user %q was deleted", c.role)
 			}
+
 			if err != nil {
 				co.update(g, func(now time.Time) { _ = r.sub.Leave(now, c.memberID) }) // it may have timed out
 				s.logLimiter.WarnObject("", "removed a member from a Kafka group", g.name, "group", g.name, "member",
 					c.memberID, "err", err)
 			}
+
 			return err != nil
 		})
 	}
+
 	return all
 }
 
@@ -232,6 +254,7 @@ func (co *coordinator) subgroupOf(
 			return r.sub, co.srv.authorizeRoster(c.role, g.name, r)
 		}
 	}
+
 	return nil, group.ErrUnknownMember
 }
 
@@ -243,16 +266,19 @@ func (co *coordinator) checkCommit(
 	if generation >= 0 {
 		err = group.ErrUnknownMember
 	}
+
 	for _, r := range co.rosters(g) {
 		concerned := r.hasMember(memberID) || (generation < 0 && (r.hasRole(c.role) || r.wantsAny(topics)))
 		if !concerned {
 			continue
 		}
+
 		co.update(g, func(now time.Time) { err = r.sub.CheckCommit(now, memberID, generation) })
 		if err != nil {
 			break
 		}
 	}
+
 	return err
 }
 
@@ -274,19 +300,24 @@ func (co *coordinator) viewOf(c *client, g *consumerGroup) (v groupView, err err
 			err = denial
 			continue
 		}
+
 		v.members = append(v.members, r.sub)
 		inUse = inUse || len(r.claims) > 0
 	}
+
 	for _, name := range co.topics(g) {
 		if denial := co.srv.authorizeTopics(c.role, g.name, name); denial != nil {
 			err = denial
 			continue
 		}
+
 		v.topics = append(v.topics, name)
 		inUse = true
 	}
+
 	if inUse {
 		err = nil
 	}
+
 	return v, err
 }

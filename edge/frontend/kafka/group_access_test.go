@@ -28,6 +28,7 @@ func serveRoles(t *testing.T, opts ...option) *fixture {
 	consume := []catalog.Action{catalog.Consume}
 	f.permit(f.createTopic("bills", 0).String(), catalog.Permissions{"owner": consume, "partner": consume})
 	f.permit(f.createTopic("own", 0).String(), catalog.Permissions{"other": consume, "partner": consume})
+
 	return f
 }
 
@@ -42,12 +43,14 @@ func TestJoinWithoutATopicNeedsAPermissionOnTheNamespace(t *testing.T) {
 		"an invalid name": joinRequest("g", "?"),
 		"no tenant":       joinRequest("g", "a/b/c"),
 	}
+
 	for what, req := range requests {
 		for _, role := range []string{"nobody", "other"} {
 			wantEqual(t, role+" with "+what, call[*kmsg.JoinGroupResponse](f.loginAs(role), req).ErrorCode,
 				errGroupAuthorizationFailed)
 		}
 	}
+
 	wantEqual(t, "groups", len(f.server.groups.status()), 0)
 	f.permit("public/default", catalog.Permissions{"reader": {catalog.Consume}})
 	f.loginAs("reader").joinAlone("g")
@@ -70,6 +73,7 @@ func TestSubscriptionOnAnotherTopicDoesNotAffectAGroup(t *testing.T) {
 
 func TestRolesWithSeparateTopicsShareAGroupID(t *testing.T) {
 	t.Parallel()
+
 	for _, role := range []string{"owner", "admin"} {
 		f := serveRoles(t, groupExpiry(1<<50))
 		owner := f.loginAs(role)

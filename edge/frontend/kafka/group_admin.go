@@ -32,6 +32,7 @@ func (co *coordinator) describeGroups(
 		if seen[name] {
 			continue
 		}
+
 		seen[name] = true
 		d := kmsg.NewDescribeGroupsResponseGroup()
 		d.Group = name
@@ -40,30 +41,37 @@ func (co *coordinator) describeGroups(
 			if err != nil {
 				return err
 			}
+
 			co.update(g, func(time.Time) {
 				d.State = v.members.first().State().String()
 				d.ProtocolType = v.members.first().ProtocolType()
 				for _, sub := range v.members {
 					describeMembers(&d, sub)
 				}
+
 				size += v.members.Bytes()
 			})
+
 			return nil
 		})
 		if errors.Is(err, errNoSuchGroup) {
 			d.State = "Dead"
 			err = nil
 		}
+
 		d.ErrorCode = c.groupCode("describe group", name, err)
 		if err == nil && req.IncludeAuthorizedOperations {
 			d.AuthorizedOperations = groupOperations
 		}
+
 		resp.Groups = append(resp.Groups, d)
 	}
+
 	lease, err := c.leaseResponse(ctx, int(size))
 	if err != nil {
 		resp.Groups = nil // the connection is closing
 	}
+
 	return resp, lease
 }
 
@@ -76,6 +84,7 @@ func describeMembers(d *kmsg.DescribeGroupsResponseGroup, g *group.Group) {
 			member.ProtocolMetadata = m.Metadata(g.Protocol())
 			member.MemberAssignment = m.Assignment
 		}
+
 		d.Members = append(d.Members, member)
 	}
 }
@@ -89,6 +98,7 @@ func (co *coordinator) listGroups(
 		resp.ErrorCode = errCoordinatorNotAvailable
 		return resp, memory.Lease{}
 	}
+
 	size := 0
 	co.each(func(g *consumerGroup) {
 		v, err := co.viewOf(c, g)
@@ -110,6 +120,7 @@ func (co *coordinator) listGroups(
 		resp.Groups = nil
 		resp.ErrorCode = errCoordinatorNotAvailable
 	}
+
 	return resp, lease
 }
 
@@ -120,21 +131,26 @@ func (co *coordinator) deleteGroups(ctx context.Context, c *client, req *kmsg.De
 		err := co.useGroup(ctx, name, false, func(g *consumerGroup) error {
 			g.storeMu.Lock()
 			defer g.storeMu.Unlock()
+
 			v, err := co.viewOf(c, g)
 			if err != nil {
 				return err
 			}
+
 			released, err := co.delete(ctx, g, v)
 			if err == nil {
 				c.log.Info("deleted a Kafka group", "group", name, "unread_messages", released, "role", c.role)
 			}
+
 			return err
 		})
 		code := errGroupIDNotFound
 		if !errors.Is(err, errNoSuchGroup) {
 			code = c.groupCode("delete group", name, err)
 		}
+
 		resp.Groups = append(resp.Groups, kmsg.DeleteGroupsResponseGroup{Group: name, ErrorCode: code})
 	}
+
 	return resp
 }

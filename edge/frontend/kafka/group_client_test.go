@@ -25,19 +25,23 @@ func expectOffsets(t *testing.T, cl *kgo.Client, from, to int) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
+
 	for from < to {
 		fetches := cl.PollRecords(ctx, to-from)
 		wantEqual(t, "poll", ctx.Err(), nil)
+
 		for _, r := range fetches.Records() {
 			wantEqual(t, "record", string(r.Value), fmt.Sprint(from))
 			from++
 		}
 	}
+
 	wantEqual(t, "commit", cl.CommitUncommittedOffsets(ctx), nil)
 }
 
 func TestConsumersShareAndTakeOverPartitions(t *testing.T) {
 	t.Parallel()
+
 	for _, balancer := range []kgo.GroupBalancer{kgo.CooperativeStickyBalancer(), kgo.RangeBalancer()} {
 		t.Run(balancer.ProtocolName(), func(t *testing.T) {
 			f := serve(t)
@@ -49,6 +53,7 @@ func TestConsumersShareAndTakeOverPartitions(t *testing.T) {
 						owned.Add(sign * int64(len(m["t"])))
 					}
 				}
+
 				return f.groupConsumer(kgo.Balancers(balancer), kgo.OnPartitionsAssigned(count(1)),
 					kgo.OnPartitionsRevoked(count(-1))), &owned
 			}
@@ -76,13 +81,16 @@ func onDisk(t *testing.T, dir string, test func(*fixture)) {
 	store, err := boltstore.Open(o)
 	wantEqual(t, "open store", err, nil)
 	defer store.Close()
+
 	f := &fixture{t: t}
 	f.broker, err = broker.New(store, broker.DefaultOptions())
 	wantEqual(t, "start broker", err, nil)
 	defer f.broker.Close(context.Background())
+
 	f.server = New(f.broker, DefaultOptions())
 	defer f.serving.Wait()
 	defer f.server.Close(context.Background())
+
 	f.addr = f.listen(func(l net.Listener) net.Listener { return l })
 	test(f)
 }
@@ -95,6 +103,7 @@ func TestGroupResumesInsideBatchAfterRestartOnDisk(t *testing.T) {
 		f.fillPartition("t", 0, 0, 3)
 		cl := f.groupConsumer()
 		defer cl.Close()
+
 		expectOffsets(t, cl, 0, 15)
 		f.dial().commitOffset("other", "t", 27, "note")
 	})
@@ -103,6 +112,7 @@ func TestGroupResumesInsideBatchAfterRestartOnDisk(t *testing.T) {
 		f.fillPartition("t", 0, 30, 1)
 		cl := f.groupConsumer()
 		defer cl.Close()
+
 		expectOffsets(t, cl, 15, 40)
 	})
 }

@@ -37,9 +37,11 @@ func (co *coordinator) run(ctx context.Context) {
 	if ctx.Err() != nil {
 		return
 	}
+
 	close(co.loaded)
 	tick := time.NewTicker(min(co.idleStep(), maxGroupInterval))
 	defer tick.Stop()
+
 	for {
 		select {
 		case <-ctx.Done():
@@ -54,6 +56,7 @@ func (co *coordinator) idleStep() time.Duration {
 	if co.srv.opts.GroupExpiry == 0 {
 		return maxIdleStep
 	}
+
 	return min(max(co.srv.opts.GroupExpiry/expirySteps, minGroupInterval), maxIdleStep)
 }
 
@@ -63,6 +66,7 @@ func (co *coordinator) load(ctx context.Context) {
 		if summary.Subscriptions == 0 || ctx.Err() != nil {
 			continue
 		}
+
 		err := co.withSubscriptions(ctx, summary.Name, func(subs *topic.SubscriptionSet) error {
 			return co.indexTopic(ctx, summary.Name, subs)
 		})
@@ -84,6 +88,7 @@ func (co *coordinator) indexTopic(ctx context.Context, name edge.TopicName, subs
 			co.release(g)
 		}
 	}
+
 	return err
 }
 
@@ -94,6 +99,7 @@ func (co *coordinator) index(
 ) (err error) {
 	g.storeMu.Lock()
 	defer g.storeMu.Unlock()
+
 	var bookmark topic.Bookmark
 	var properties map[string]string
 	switch {
@@ -106,21 +112,26 @@ func (co *coordinator) index(
 			bookmark, err = subs.Bookmark(ctx, g.subscription())
 		}
 	}
+
 	if isGone(err) {
 		co.update(g, func(time.Time) { delete(g.offsets, name) })
 		return nil
 	}
+
 	if err != nil {
 		return err
 	}
+
 	idle, _ := time.ParseDuration(properties[idleProperty]) // 0 if it is missing
 	co.update(g, func(now time.Time) {
 		if g.offsets[name] == nil {
 			g.offsets[name] = &groupOffset{idleSince: now.Add(-max(idle, 0))}
 		}
+
 		g.offsets[name].offset = bookmark.Index
 		g.offsets[name].savedIdle = idle
 	})
+
 	return nil
 }
 
@@ -135,6 +146,7 @@ func (co *coordinator) maintain(ctx context.Context) {
 			_ = co.indexTopic(ctx, t.Name(), t.Subscriptions())
 		}
 	}
+
 	co.each(func(g *consumerGroup) {
 		co.dropRevoked(g)
 		subscribed := co.markSubscribed(g)
@@ -144,6 +156,7 @@ func (co *coordinator) maintain(ctx context.Context) {
 			} else if subscribed(name) {
 				subs.KeepAlive(g.subscription()) // some clients do not commit while there are no records
 			}
+
 			if err := co.age(ctx, g, name); err != nil && ctx.Err() == nil {
 				co.srv.logLimiter.WarnObject("", "failed to apply kafka.group_expiry; retrying", g.name,
 					"group", g.name, "err", err)
@@ -168,6 +181,7 @@ func (co *coordinator) markSubscribed(g *consumerGroup) (subscribed func(edge.To
 			topics[name] = true
 		}
 	}
+
 	subscribed = func(name edge.TopicName) bool {
 		base, _ := name.Partition()
 		return all || topics[base]
@@ -179,6 +193,7 @@ func (co *coordinator) markSubscribed(g *consumerGroup) (subscribed func(edge.To
 			}
 		}
 	})
+
 	return subscribed
 }
 
@@ -187,9 +202,11 @@ func (co *coordinator) markSubscribed(g *consumerGroup) (subscribed func(edge.To
 func (co *coordinator) idleTime(g *consumerGroup, name edge.TopicName) (idle, saved time.Duration) {
 	co.mu.Lock()
 	defer co.mu.Unlock()
+
 	if o := g.offsets[name]; o != nil {
 		return time.Since(o.idleSince), o.savedIdle
 	}
+
 	return 0, 0
 }
 
@@ -200,26 +217,31 @@ func (co *coordinator) age(ctx context.Context, g *consumerGroup, name edge.Topi
 	if expiry > 0 && idle >= expiry {
 		return co.expire(ctx, g, name)
 	}
+
 	idle = idle.Truncate(co.idleStep())
 	if idle == saved || (idle > saved && expiry == 0) {
 		return nil
 	}
+
 	err := co.withSubscriptions(ctx, name, func(subs *topic.SubscriptionSet) error {
 		old, err := subs.Properties(ctx, g.subscription())
 		if err != nil {
 			return err
 		}
+
 		properties := map[string]string{}
 		maps.Copy(properties, old)
 		properties[idleProperty] = idle.String()
 		if err := subs.SetProperties(ctx, g.subscription(), properties); err != nil {
 			return err
 		}
+
 		return co.index(ctx, g, name, subs)
 	})
 	if isGone(err) {
 		return nil
 	}
+
 	return err
 }
 
@@ -227,21 +249,26 @@ func (co *coordinator) age(ctx context.Context, g *consumerGroup, name edge.Topi
 func (co *coordinator) expire(ctx context.Context, g *consumerGroup, name edge.TopicName) error {
 	g.storeMu.Lock()
 	defer g.storeMu.Unlock()
+
 	g.joinMu.Lock()
 	defer g.joinMu.Unlock()
+
 	expiry := co.srv.opts.GroupExpiry
 	subscribed := co.markSubscribed(g)
 	if idle, _ := co.idleTime(g, name); idle < expiry || subscribed(name) {
 		return nil
 	}
+
 	released, err := co.deleteOffset(ctx, g, name)
 	if errors.Is(err, edge.ErrTopicInUse) { // a Pulsar consumer reads the subscription
 		co.update(g, func(now time.Time) { g.offsets[name].idleSince = now })
 		return nil
 	}
+
 	if err != nil {
 		return err
 	}
+
 	co.update(g, func(time.Time) {
 		if g.members.Vacant() && len(g.offsets) == 0 {
 			g.idleSince = time.Time{} // release removes it
@@ -251,5 +278,6 @@ func (co *coordinator) expire(ctx context.Context, g *consumerGroup, name edge.T
 		"deleted the offset of a Kafka group that no longer reads a topic; its unread messages are no longer kept for it",
 		"topic", name.String(), "group", g.name, "unread_messages", released, "kafka.group_expiry", expiry.String())
 	co.srv.stats.Update(func(total *api.Status) { total.ExpiredMessages += released })
+
 	return nil
 }

@@ -73,10 +73,13 @@ func (c *client) groupCode(operation, name string, err error) errorCode {
 	default: // storage and memory; clients retry after this code
 		code = errCoordinatorNotAvailable
 	}
+
 	if codeOf(err) == errUnknownServerError {
 		err = fmt.Errorf("%w: %w", edge.ErrBadRequest, err)
 	}
+
 	c.refuse(operation, "", fmt.Errorf("group %q: %w", name, err))
+
 	return code
 }
 
@@ -87,6 +90,7 @@ func (co *coordinator) useGroup(ctx context.Context, name string, create bool, f
 		return err
 	}
 	defer co.release(g)
+
 	return f(g)
 }
 
@@ -99,6 +103,7 @@ func (co *coordinator) useSubgroup(
 		if err != nil {
 			return err
 		}
+
 		return f(g, sub)
 	})
 }
@@ -111,6 +116,7 @@ func (s *Server) subscribedTopics(protocols []group.Protocol) (names []edge.Topi
 		if len(p.Metadata) < 6 {
 			continue
 		}
+
 		count := int32(binary.BigEndian.Uint32(p.Metadata[2:]))
 		rest := p.Metadata[6:]
 		for ; count > 0 && len(rest) >= 2; count-- {
@@ -120,12 +126,14 @@ func (s *Server) subscribedTopics(protocols []group.Protocol) (names []edge.Topi
 			if seen[string(topic)] {
 				continue
 			}
+
 			seen[string(topic)] = true
 			if name, err := s.parseTopic(string(topic)); err == nil {
 				names = append(names, name)
 			}
 		}
 	}
+
 	return names
 }
 
@@ -134,6 +142,7 @@ func (s *Server) subscribedTopics(protocols []group.Protocol) (names []edge.Topi
 func awaitReply[T any](ctx context.Context, co *coordinator, g *consumerGroup, replies <-chan T) (reply T, err error) {
 	tick := time.NewTicker(rebalancePoll)
 	defer tick.Stop()
+
 	for {
 		select {
 		case reply = <-replies:
@@ -165,6 +174,7 @@ func (co *coordinator) findCoordinator(_ context.Context, c *client, req *kmsg.F
 	default:
 		resp.ErrorCode = errInvalidRequest
 	}
+
 	return resp
 }
 
@@ -179,16 +189,19 @@ func (co *coordinator) joinGroup(
 	if req.InstanceID != nil && *req.InstanceID != "" {
 		err = errStaticMember
 	}
+
 	if err == nil {
 		err = co.useGroup(ctx, req.Group, req.MemberID == "", func(g *consumerGroup) error {
 			replies, err := co.startJoin(c, g, joiner, r)
 			if err != nil {
 				return err
 			}
+
 			co.markSubscribed(g) // the member may leave before the next maintenance
 			if result, err = awaitReply(ctx, co, g, replies); err != nil {
 				return err
 			}
+
 			return result.Err
 		})
 	}
@@ -206,17 +219,21 @@ func (co *coordinator) joinGroup(
 				kmsg.JoinGroupResponseMember{MemberID: m.ID, ProtocolMetadata: metadata})
 			size += len(m.ID) + len(metadata)
 		}
+
 		lease, err = c.leaseResponse(ctx, size)
 	}
+
 	resp.ErrorCode = c.groupCode("join group", req.Group, err)
 	if err != nil {
 		resp.Members = nil
 		return resp, lease
 	}
+
 	resp.Generation = result.Generation
 	resp.LeaderID = result.Leader
 	resp.ProtocolType = &req.ProtocolType
 	resp.Protocol = &result.Protocol
+
 	return resp, lease
 }
 
@@ -236,9 +253,11 @@ func (c *client) newJoinRequest(req *kmsg.JoinGroupRequest) group.JoinRequest {
 	if req.Version >= 1 {
 		r.RebalanceTimeout = time.Duration(req.RebalanceTimeoutMillis) * time.Millisecond
 	}
+
 	for _, p := range req.Protocols {
 		r.Protocols = append(r.Protocols, group.Protocol{Name: p.Name, Metadata: p.Metadata})
 	}
+
 	return r
 }
 
@@ -248,10 +267,12 @@ func (co *coordinator) startJoin(
 ) (<-chan group.JoinResult, error) {
 	g.joinMu.Lock()
 	defer g.joinMu.Unlock()
+
 	sub, err := co.place(g, joiner)
 	if err != nil {
 		return nil, err
 	}
+
 	var growth int64
 	co.update(g, func(time.Time) { growth = sub.Growth(&r) })
 	room, err := co.reserve(g, c.holder.Owner(), growth)
@@ -259,17 +280,21 @@ func (co *coordinator) startJoin(
 		return nil, err
 	}
 	defer room.Release()
+
 	replies := make(chan group.JoinResult, 1)
 	co.update(g, func(now time.Time) {
 		if g.deleting {
 			err = errGroupDeleting
 			return
 		}
+
 		if !slices.Contains(g.members, sub) {
 			g.members = append(g.members, sub)
 		}
+
 		sub.Join(now, r, func(result group.JoinResult) { replies <- result })
 	})
+
 	return replies, err
 }
 
@@ -286,10 +311,12 @@ func (co *coordinator) syncGroup(
 			assignments[a.MemberID] = a.MemberAssignment
 			size += len(a.MemberAssignment)
 		}
+
 		room, err := co.reserve(g, c.holder.Owner(), int64(size))
 		if err != nil {
 			return err
 		}
+
 		replies := make(chan group.SyncResult, 1)
 		co.update(g, func(now time.Time) {
 			resp.ProtocolType = new(sub.ProtocolType())
@@ -303,12 +330,15 @@ func (co *coordinator) syncGroup(
 		if err = cmp.Or(err, result.Err); err != nil {
 			return err
 		}
+
 		if lease, err = c.leaseResponse(ctx, len(result.Assignment)); err == nil {
 			resp.MemberAssignment = result.Assignment
 		}
+
 		return err
 	})
 	resp.ErrorCode = c.groupCode("sync group", req.Group, err)
+
 	return resp, lease
 }
 
@@ -320,6 +350,7 @@ func (co *coordinator) heartbeat(ctx context.Context, c *client, req *kmsg.Heart
 			co.update(g, func(now time.Time) { err = sub.Heartbeat(now, req.MemberID, req.Generation) })
 			return err
 		}))
+
 	return resp
 }
 
@@ -334,11 +365,13 @@ func (co *coordinator) leaveGroup(ctx context.Context, c *client, req *kmsg.Leav
 				if err == nil {
 					co.update(g, func(now time.Time) { err = sub.Leave(now, id) })
 				}
+
 				return err
 			}
 			if req.Version < 3 {
 				return leave(req.MemberID)
 			}
+
 			for _, m := range req.Members {
 				code := c.groupCode("leave group", req.Group, leave(m.MemberID))
 				resp.Members = append(resp.Members, kmsg.LeaveGroupResponseMember{
@@ -347,7 +380,9 @@ func (co *coordinator) leaveGroup(ctx context.Context, c *client, req *kmsg.Leav
 					ErrorCode:  code,
 				})
 			}
+
 			return nil
 		}))
+
 	return resp
 }

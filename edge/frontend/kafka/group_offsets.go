@@ -38,10 +38,12 @@ func (co *coordinator) offsetCommit(ctx context.Context, c *client, req *kmsg.Of
 		if err == nil && co.srv.authorizeTopics(c.role, req.Group, name) == nil {
 			permitted = append(permitted, name)
 		}
+
 		partitions := make([]kmsg.OffsetCommitResponseTopicPartition, len(t.Partitions))
 		for i, p := range t.Partitions {
 			partitions[i].Partition = p.Partition
 		}
+
 		resp.Topics = append(resp.Topics, kmsg.OffsetCommitResponseTopic{Topic: t.Topic, Partitions: partitions})
 	}
 
@@ -50,9 +52,11 @@ func (co *coordinator) offsetCommit(ctx context.Context, c *client, req *kmsg.Of
 		// The lock keeps a commit of this generation from overtaking one of the next.
 		g.storeMu.Lock()
 		defer g.storeMu.Unlock()
+
 		if err := co.checkCommit(c, g, req.MemberID, req.Generation, permitted); err != nil {
 			return err
 		}
+
 		for i, t := range req.Topics {
 			for j := range t.Partitions {
 				synced, code := co.commit(ctx, c, g, t.Topic, &t.Partitions[j])
@@ -65,11 +69,14 @@ func (co *coordinator) offsetCommit(ctx context.Context, c *client, req *kmsg.Of
 				}
 			}
 		}
+
 		return nil
 	})
+
 	for _, wait := range waits {
 		wait()
 	}
+
 	if code := c.groupCode("commit offset", req.Group, err); code != errNone {
 		for _, t := range resp.Topics {
 			for i := range t.Partitions {
@@ -77,6 +84,7 @@ func (co *coordinator) offsetCommit(ctx context.Context, c *client, req *kmsg.Of
 			}
 		}
 	}
+
 	return resp
 }
 
@@ -88,37 +96,44 @@ func (co *coordinator) commit(ctx context.Context, c *client, g *consumerGroup, 
 	if code != errNone {
 		return nil, code
 	}
+
 	bookmark := topic.Bookmark{Index: p.Offset}
 	if p.Metadata != nil {
 		bookmark.Note = *p.Metadata
 	}
+
 	if len(bookmark.Note) > maxOffsetMetadata {
 		c.refuse("commit offset", kafkaTopic, fmt.Errorf("%w: group %q: offset metadata has %d bytes, the limit is %d",
 			edge.ErrLimit, g.name, len(bookmark.Note), maxOffsetMetadata))
 		return nil, errOffsetMetadataTooLarge
 	}
+
 	err := co.srv.authorizeTopics(c.role, g.name, name)
 	if _, known := g.offsets[name]; err == nil && !known {
 		var room memory.Charge
 		room, err = co.reserve(g, c.holder.Owner(), offsetBytes)
 		defer room.Release()
 	}
+
 	if err == nil {
 		err = co.withSubscriptions(ctx, name, func(subs *topic.SubscriptionSet) (err error) {
 			synced, err = subs.SetBookmark(ctx, g.subscription(), bookmark)
 			return err
 		})
 	}
+
 	if err == nil {
 		co.update(g, func(now time.Time) {
 			if g.offsets[name] == nil {
 				g.offsets[name] = &groupOffset{}
 			}
+
 			g.offsets[name].offset = p.Offset
 			g.offsets[name].idleSince = now
 			g.idleSince = now
 		})
 	}
+
 	return synced, c.offsetCode("commit offset", kafkaTopic, err)
 }
 
@@ -128,6 +143,7 @@ func (c *client) offsetCode(operation, topic string, err error) errorCode {
 	if err == nil {
 		return errNone
 	}
+
 	switch code := c.refuse(operation, topic, err); {
 	case errors.Is(err, edge.ErrSubscriptionNotFound), errors.Is(err, edge.ErrConsumerBusy):
 		return errPolicyViolation
@@ -147,16 +163,19 @@ func (co *coordinator) offsetFetch(
 		if wanted != nil {
 			return nil // each topic is authorized below
 		}
+
 		v, err := co.viewOf(c, g)
 		for _, name := range v.topics {
 			topic, partition := co.srv.kafkaName(name)
 			wanted = append(wanted, kmsg.OffsetFetchRequestTopic{Topic: topic, Partitions: []int32{partition}})
 		}
+
 		return err
 	})
 	if errors.Is(err, errNoSuchGroup) {
 		err = nil // an administrator may have created its subscription a moment ago
 	}
+
 	resp := kmsg.NewPtrOffsetFetchResponse()
 	resp.ErrorCode = c.groupCode("fetch offset", req.Group, err)
 
@@ -169,22 +188,27 @@ func (co *coordinator) offsetFetch(
 			if seen[partitionID{t.Topic, partition}] {
 				continue
 			}
+
 			seen[partitionID{t.Topic, partition}] = true
 			bookmark := topic.Bookmark{Index: noOffset}
 			code := groupCode
 			if code == errNone {
 				bookmark, code = co.committed(ctx, c, req.Group, t.Topic, partition)
 			}
+
 			if code == errCoordinatorNotAvailable {
 				resp.ErrorCode = code // clients expect it here from version 2
 			}
+
 			if req.Topics == nil && code == errNone && bookmark.Index == noOffset {
 				continue // deleted since it was indexed
 			}
+
 			if n := len(resp.Topics); n == 0 || resp.Topics[n-1].Topic != t.Topic {
 				resp.Topics = append(resp.Topics, kmsg.OffsetFetchResponseTopic{Topic: t.Topic})
 				size += len(t.Topic)
 			}
+
 			last := &resp.Topics[len(resp.Topics)-1]
 			last.Partitions = append(last.Partitions, kmsg.OffsetFetchResponseTopicPartition{
 				Partition:   partition,
@@ -196,11 +220,13 @@ func (co *coordinator) offsetFetch(
 			size += offsetBytes + len(bookmark.Note)
 		}
 	}
+
 	lease, err := c.leaseResponse(ctx, size)
 	if err != nil {
 		resp.Topics = nil
 		resp.ErrorCode = errCoordinatorNotAvailable
 	}
+
 	return resp, lease
 }
 
@@ -213,17 +239,20 @@ func (co *coordinator) committed(ctx context.Context, c *client, groupName, kafk
 	if err == nil {
 		err = co.srv.broker.Authorizer().AllowConsume(c.role, name, subscription)
 	}
+
 	if err == nil {
 		err = co.withSubscriptions(ctx, name, func(subs *topic.SubscriptionSet) (err error) {
 			bookmark, err = subs.Bookmark(ctx, subscription)
 			return err
 		})
 	}
+
 	switch {
 	case err == nil:
 		return bookmark, errNone
 	case isGone(err), errors.Is(err, edge.ErrInvalidTopicName):
 		err = nil
 	}
+
 	return topic.Bookmark{Index: noOffset}, c.offsetCode("fetch offset", kafkaTopic, err)
 }

@@ -32,6 +32,7 @@ func (f *fixture) fillPartition(topic string, partition int32, from, batches int
 	f.t.Helper()
 	c := f.dial()
 	defer c.Close()
+
 	for i := range batches {
 		batch := kmsg.RecordBatch{
 			Magic:           2,
@@ -46,6 +47,7 @@ func (f *fixture) fillPartition(topic string, partition int32, from, batches int
 			r.Length = int32(len(r.AppendTo(nil)) - 1)
 			batch.Records = r.AppendTo(batch.Records)
 		}
+
 		const lengthEnd, crcEnd = 12, 21
 		data := batch.AppendTo(nil)
 		batch.Length = int32(len(data) - lengthEnd)
@@ -75,6 +77,7 @@ func (f *fixture) subscriptionsOf(name edge.TopicName) *topic.SubscriptionSet {
 	if err != nil {
 		f.t.Fatal(err)
 	}
+
 	return t.Subscriptions()
 }
 
@@ -85,6 +88,7 @@ func (f *fixture) groupStatus(name string) api.Group {
 			return g
 		}
 	}
+
 	return api.Group{}
 }
 
@@ -114,6 +118,7 @@ func (c *testClient) offsets(group string, topics ...string) string {
 	for _, topic := range topics {
 		req.Topics = append(req.Topics, kmsg.OffsetFetchRequestTopic{Topic: topic, Partitions: []int32{0}})
 	}
+
 	return formatOffsets(call[*kmsg.OffsetFetchResponse](c, req))
 }
 
@@ -121,21 +126,25 @@ func formatOffsets(resp *kmsg.OffsetFetchResponse) string {
 	if resp.ErrorCode != errNone {
 		return fmt.Sprint("error ", resp.ErrorCode)
 	}
+
 	var list []string
 	for _, t := range resp.Topics {
 		for _, p := range t.Partitions {
 			if p.ErrorCode != errNone {
 				return fmt.Sprint("error ", p.ErrorCode)
 			}
+
 			list = append(list, fmt.Sprintf("%s/%d=%d:%s", t.Topic, p.Partition, p.Offset, *p.Metadata))
 		}
 	}
+
 	return strings.Join(list, " ")
 }
 
 // joinRequest is a new consumer's request, in a version that needs no member ID.
 func joinRequest(group string, topics ...string) *kmsg.JoinGroupRequest {
 	metadata := kmsg.ConsumerMemberMetadata{Topics: topics}
+
 	return &kmsg.JoinGroupRequest{
 		Version:                3,
 		Group:                  group,
@@ -159,6 +168,7 @@ func (c *testClient) joinAlone(group string, topics ...string) string {
 	if joined.ErrorCode != errNone || string(synced.MemberAssignment) != "all" {
 		c.t.Fatalf("got %+v and %+v", joined, synced)
 	}
+
 	return joined.MemberID
 }
 
@@ -169,9 +179,11 @@ func (c *testClient) deleteGroup(group string) errorCode {
 
 func (c *testClient) groupNames() (names []string) {
 	c.t.Helper()
+
 	for _, g := range call[*kmsg.ListGroupsResponse](c, &kmsg.ListGroupsRequest{}).Groups {
 		names = append(names, g.Group)
 	}
+
 	return names
 }
 
@@ -185,6 +197,7 @@ func TestOffsetsAreExactAndSurviveRestarts(t *testing.T) {
 	name := f.createTopic("t", 0)
 	f.fillPartition("t", 0, 0, 3)
 	wantEqual(t, "before any commit", f.dial().offsets("g", "t", "missing", "t"), "t/0=-1: missing/0=-1:")
+
 	for _, tc := range []struct{ offset, backlog int64 }{{15, 20}, {20, 10}, {30, 0}, {3, 30}, {1000, 0}, {0, 30}} {
 		metadata := fmt.Sprint("at ", tc.offset, " \xff")
 		f.dial().commitOffset("g", "t", tc.offset, metadata)
@@ -351,9 +364,11 @@ func TestGroupsAreLimitedAndCharged(t *testing.T) {
 	objects := f.broker.Memory().Objects()
 	c := f.dial()
 	var members []string
+
 	for i := range maxGroups*16/17 + 1 { // the rest is reserved for other connections and hosts
 		members = append(members, call[*kmsg.JoinGroupResponse](c, joinRequest(fmt.Sprint(i))).MemberID)
 	}
+
 	wantEqual(t, "one group too many", call[*kmsg.JoinGroupResponse](c, joinRequest("g")).ErrorCode, errPolicyViolation)
 	call[*kmsg.LeaveGroupResponse](c, &kmsg.LeaveGroupRequest{Group: "0", MemberID: members[0]})
 	c.joinAlone("g")
@@ -363,12 +378,14 @@ func TestGroupsAreLimitedAndCharged(t *testing.T) {
 	for range group.MaxMembers - 1 {
 		wantEqual(t, "new member", call[*kmsg.JoinGroupResponse](c, pending).ErrorCode, errMemberIDRequired)
 	}
+
 	wantEqual(t, "one member too many", call[*kmsg.JoinGroupResponse](c, pending).ErrorCode, errGroupMaxSizeReached)
 
 	const size = 100 << 10
 	before := objects.Used()
 	accepted := int64(0)
 	code := errNone
+
 	for i := 1; code == errNone; i++ {
 		large := joinRequest(fmt.Sprint(i))
 		large.MemberID = members[i]
@@ -377,11 +394,13 @@ func TestGroupsAreLimitedAndCharged(t *testing.T) {
 			accepted += size
 		}
 	}
+
 	wantEqual(t, "without memory", code, errCoordinatorNotAvailable)
 	grown := objects.Used() - before
 	if accepted == 0 || grown < accepted*9/10 || accepted > f.broker.Memory().Groups().Limit() {
 		t.Errorf("accepted %d bytes of metadata and charged %d", accepted, grown)
 	}
+
 	f.stop()
 	if objects.Used() > before/2 {
 		t.Errorf("%d bytes are still charged", objects.Used())
@@ -429,6 +448,7 @@ func TestLiveGroupLosesItsOffsetOnATopicThatItNoLongerReads(t *testing.T) {
 		f.fillPartition(topic, 0, 0, 3)
 		c.commitOffset("g", topic, 10, "")
 	}
+
 	commit := commitRequest("g", "committed", 10, "")
 	commit.MemberID = c.joinAlone("g", "subscribed")
 	commit.Generation = 1
@@ -436,9 +456,11 @@ func TestLiveGroupLosesItsOffsetOnATopicThatItNoLongerReads(t *testing.T) {
 		wantEqual(t, "commit", c.commitCode(commit), errNone)
 		passIdleTime(t, f.server.groups, 40*time.Minute)
 	}
+
 	for topic, name := range names {
 		wantEqual(t, "offset on "+topic, f.subscriptionsOf(name).Has("kafka.g"), topic != "abandoned")
 	}
+
 	wantEqual(t, "released messages", f.server.Status().ExpiredMessages, 20)
 	wantEqual(t, "commit after the expiry", c.commitCode(commit), errNone)
 }
@@ -455,6 +477,7 @@ func TestIdleTimeSurvivesRestartsUntilGroupIsUsed(t *testing.T) {
 		passIdleTime(t, co, d)
 		f.restart()
 		f.dial().groupNames() // waits for the groups to be loaded
+
 		return math.Round(float64(f.groupStatus("g").ExpiresInSeconds) / day.Seconds())
 	}
 	wantEqual(t, "days left", run(3*day), 4)
@@ -493,6 +516,7 @@ func TestGroupNeedsConsumePermissionOnAllItsTopics(t *testing.T) {
 		call[*kmsg.SASLHandshakeResponse](c, &kmsg.SASLHandshakeRequest{Version: 1, Mechanism: "PLAIN"})
 		call[*kmsg.SASLAuthenticateResponse](c,
 			&kmsg.SASLAuthenticateRequest{SASLAuthBytes: []byte("\x00" + user + "\x00secret")})
+
 		return c
 	}
 	private := f.createTopic("private", 0)
@@ -515,8 +539,10 @@ func TestGroupNeedsConsumePermissionOnAllItsTopics(t *testing.T) {
 		} {
 			wantEqual(t, request+" "+g, code, errGroupAuthorizationFailed)
 		}
+
 		wantEqual(t, "commit "+g, other.commitCode(commitRequest(g, "private", 0, "")), errTopicAuthorizationFailed)
 	}
+
 	wantEqual(t, "sync", call[*kmsg.SyncGroupResponse](other,
 		&kmsg.SyncGroupRequest{Group: "live", MemberID: member, Generation: 1}).ErrorCode, errGroupAuthorizationFailed)
 	wantEqual(t, "leave", call[*kmsg.LeaveGroupResponse](other,
@@ -535,6 +561,7 @@ func TestGroupNeedsConsumePermissionOnAllItsTopics(t *testing.T) {
 	if owner.heartbeatCode("live", member, 1) == errNone {
 		t.Error("a heartbeat was accepted after a revocation")
 	}
+
 	f.server.groups.maintain(t.Context())
 	wantEqual(t, "members after a revocation", len(f.groupStatus("live").Members), 0)
 }
@@ -555,6 +582,7 @@ func TestGroupIsNotDeletedWithATopicThatWasAddedMeanwhile(t *testing.T) {
 	f.eventually("the deletion has begun", func() bool {
 		co.mu.Lock()
 		defer co.mu.Unlock()
+
 		return co.groups["g"].users > 1
 	})
 	f.store.Release()
@@ -580,6 +608,7 @@ func TestMembersKeepSubscriptionFromExpiringByPolicy(t *testing.T) {
 
 func TestGroupsOfOneConnectionLeaveRoomForOthers(t *testing.T) {
 	t.Parallel()
+
 	for name, metadata := range map[string]int{"number": 0, "memory": 20 << 10} {
 		t.Run(name, func(t *testing.T) {
 			f := serve(t)
@@ -594,6 +623,7 @@ func TestGroupsOfOneConnectionLeaveRoomForOthers(t *testing.T) {
 					t.Fatal("no group was refused")
 				}
 			}
+
 			wantEqual(t, "the group of another connection", join(f.dial(), "bystander"), errNone)
 			if health := fmt.Sprint(f.broker.Health()); !strings.Contains(health, "consumer groups") {
 				t.Errorf("health is %s", health)

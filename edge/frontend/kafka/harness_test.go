@@ -70,6 +70,7 @@ func serve(t testing.TB, opts ...option) *fixture {
 			t.Error(panics[0])
 		}
 	})
+
 	return f
 }
 
@@ -83,10 +84,12 @@ func (f *fixture) start() {
 	for _, opt := range f.opts {
 		opt(&so, &bo)
 	}
+
 	var err error
 	if f.broker, err = broker.New(f.store, bo); err != nil {
 		f.t.Fatal(err)
 	}
+
 	f.server = New(f.broker, so)
 	f.addr = f.listen(func(l net.Listener) net.Listener { return l })
 }
@@ -98,11 +101,13 @@ func (f *fixture) listen(wrap func(net.Listener) net.Listener) string {
 	if err != nil {
 		f.t.Fatal(err)
 	}
+
 	f.serving.Go(func() {
 		if err := f.server.Serve(wrap(l)); !errors.Is(err, listener.ErrServerClosed) {
 			f.t.Errorf("Serve: %v", err)
 		}
 	})
+
 	return l.Addr().String()
 }
 
@@ -110,10 +115,12 @@ func (f *fixture) listen(wrap func(net.Listener) net.Listener) string {
 func (f *fixture) stop() {
 	ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 	defer cancel()
+
 	f.store.Release()
 	if err := f.server.Close(ctx); err != nil {
 		f.t.Errorf("close server: %v", err)
 	}
+
 	f.serving.Wait()
 	if err := f.broker.Close(ctx); err != nil {
 		f.t.Errorf("close broker: %v", err)
@@ -138,15 +145,18 @@ func (f *fixture) createTopic(topic string, partitions int) edge.TopicName {
 	default:
 		err = f.broker.CreatePartitions(f.t.Context(), name, partitions)
 	}
+
 	if err != nil {
 		f.t.Fatal(err)
 	}
+
 	return name
 }
 
 // eventually waits until done returns true.
 func (f *fixture) eventually(what string, done func() bool) {
 	f.t.Helper()
+
 	for start := time.Now(); !done(); time.Sleep(2 * time.Millisecond) {
 		if time.Since(start) > testTimeout {
 			f.t.Fatalf("timed out waiting until %s", what)
@@ -162,7 +172,9 @@ func (f *fixture) kgo(opts ...kgo.Opt) *kgo.Client {
 	if err != nil {
 		f.t.Fatal(err)
 	}
+
 	f.t.Cleanup(cl.Close)
+
 	return cl
 }
 
@@ -175,6 +187,7 @@ type logBuffer struct {
 func (l *logBuffer) Write(p []byte) (int, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	l.lines = append(l.lines, string(p))
 	return len(p), nil
 }
@@ -182,6 +195,7 @@ func (l *logBuffer) Write(p []byte) (int, error) {
 func (l *logBuffer) matching(part string) []string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	return slices.DeleteFunc(slices.Clone(l.lines), func(line string) bool { return !strings.Contains(line, part) })
 }
 
@@ -199,7 +213,9 @@ func (f *fixture) dial() *testClient {
 	if err != nil {
 		f.t.Fatal(err)
 	}
+
 	f.t.Cleanup(func() { nc.Close() })
+
 	return &testClient{Conn: nc, t: f.t}
 }
 
@@ -231,8 +247,10 @@ func (c *testClient) readFrame() ([]byte, error) {
 	if _, err := io.ReadFull(c, size[:]); err != nil {
 		return nil, err
 	}
+
 	data := make([]byte, binary.BigEndian.Uint32(size[:]))
 	_, err := io.ReadFull(c, data)
+
 	return data, err
 }
 
@@ -243,17 +261,21 @@ func (c *testClient) receive(req kmsg.Request, correlationID int32) kmsg.Respons
 	if err != nil {
 		c.t.Fatalf("read the response to %T v%d: %v", req, req.GetVersion(), err)
 	}
+
 	if got := int32(binary.BigEndian.Uint32(data)); got != correlationID {
 		c.t.Fatalf("got the response to request %d, want %d", got, correlationID)
 	}
+
 	data = data[4:]
 	resp := req.ResponseKind()
 	if resp.IsFlexible() && req.Key() != kmsg.ApiVersions.Int16() {
 		data = data[1:]
 	}
+
 	if err := resp.ReadFrom(data); err != nil {
 		c.t.Fatalf("decode %T v%d: %v", resp, resp.GetVersion(), err)
 	}
+
 	return resp
 }
 

@@ -31,8 +31,10 @@ func (f *fetcher) listOffsets(ctx context.Context, c *client, req *kmsg.ListOffs
 			partitions[i] = f.listOffset(ctx, c, partitionID{t.Topic, p.Partition}, p.Timestamp)
 			partitions[i].OldStyleOffsets = []int64{partitions[i].Offset} // version 0
 		}
+
 		resp.Topics = append(resp.Topics, kmsg.ListOffsetsResponseTopic{Topic: t.Topic, Partitions: partitions})
 	}
+
 	return resp
 }
 
@@ -44,12 +46,15 @@ func (f *fetcher) listOffset(
 		resp.ErrorCode = errUnsupportedVersion
 		return resp
 	}
+
 	t, code := c.watch(ctx, id, nil) // the watch keeps the topic loaded
 	if t == nil {
 		resp.ErrorCode = code
 		return resp
 	}
+
 	defer t.Index().Unwatch(nil)
+
 	bounds, err := t.Index().Bounds(ctx)
 	switch {
 	case err != nil:
@@ -60,11 +65,13 @@ func (f *fetcher) listOffset(
 	default:
 		resp.Offset, resp.Timestamp, err = f.findTimestamp(ctx, t, timestamp, bounds.Readable)
 	}
+
 	if errors.Is(err, edge.ErrMessageNotFound) { // trimmed during the search
 		resp.ErrorCode = errNotLeaderOrFollower // the client retries
 	} else if err != nil {
 		resp.ErrorCode = c.readFailed(id.topic, err)
 	}
+
 	return resp
 }
 
@@ -79,19 +86,25 @@ func (f *fetcher) findTimestamp(
 	if err != nil {
 		return offset, timestamp, err
 	}
+
 	from, err := t.Index().After(ctx, p.Before())
 	if err != nil || from >= end {
 		return offset, timestamp, err
 	}
+
 	if err := f.overdraft.BeginScratch(ctx); err != nil {
 		return offset, timestamp, err
 	}
+
 	defer f.overdraft.End()
+
 	err = t.Index().Read(ctx, from, end, func(e *edge.Entry) bool {
 		_, scratch := record.Sizes(e, f.maxUncompressed)
 		defer f.reserve(scratch).Release()
+
 		offset, timestamp = record.FindTimestamp(e, &f.batches, f.maxUncompressed, target)
 		return false
 	})
+
 	return offset, timestamp, err
 }

@@ -57,6 +57,7 @@ func (l *login) check(key kmsg.Key) error {
 	if !l.isAuthenticated() && l.rejected == nil {
 		l.rejected = l.authenticate(l.transportCredentials())
 	}
+
 	switch {
 	case l.expect == expectAuthenticate && key != kmsg.SASLAuthenticate:
 		return protocolErrorf("%s was sent between SaslHandshake and SaslAuthenticate", keyName(key))
@@ -65,6 +66,7 @@ func (l *login) check(key kmsg.Key) error {
 	case key == kmsg.Metadata && isAuthenticationFailure(l.rejected): // see refuseMetadata
 		return nil
 	}
+
 	return l.rejected
 }
 
@@ -80,11 +82,13 @@ func (l *login) refuseMetadata(req *kmsg.MetadataRequest) kmsg.Response {
 	if len(req.Topics) == 0 {
 		return nil
 	}
+
 	resp := kmsg.NewPtrMetadataResponse()
 	for _, t := range req.Topics {
 		resp.Topics = append(resp.Topics,
 			kmsg.MetadataResponseTopic{Topic: t.Topic, ErrorCode: errTopicAuthorizationFailed})
 	}
+
 	return resp
 }
 
@@ -93,6 +97,7 @@ func (l *login) transportCredentials() edge.Credentials {
 	if state := l.client.nc.TLS(); state != nil && len(state.VerifiedChains) > 0 {
 		return edge.Credentials{Method: "tls"}
 	}
+
 	return edge.Credentials{Method: "none"}
 }
 
@@ -112,21 +117,25 @@ func (l *login) authenticate(creds edge.Credentials) error {
 	case identity.Role != c.role:
 		c.role = identity.Role
 	}
+
 	if err := c.nc.Admit(c.role, nil); err != nil {
 		return err
 	}
+
 	l.expires = identity.Expires
 	c.method = identity.Method
 	size := int64(connectionBytes + len(creds.Data)) // the listener keeps the credentials
 	if c.nc.TLS() != nil {
 		size += tlsBytes
 	}
+
 	if l.isAuthenticated() {
 		l.memory.Set(size)
 	} else if l.memory, err = c.srv.broker.Reserve(c.holder, size, "a connection"); err != nil {
 		l.failure = closeErrorf(clients.ReasonLimit, "%v", err)
 		return l.failure
 	}
+
 	return nil
 }
 
@@ -147,6 +156,7 @@ func (l *login) saslHandshake(req *kmsg.SASLHandshakeRequest) kmsg.Response {
 	default:
 		l.expect = expectAuthenticate
 	}
+
 	return resp
 }
 
@@ -160,16 +170,19 @@ func (l *login) saslAuthenticate(req *kmsg.SASLAuthenticateRequest) kmsg.Respons
 		resp.ErrorMessage = new(l.failure.Error())
 		return resp
 	}
+
 	l.failure = l.authenticatePlain(req.SASLAuthBytes)
 	if l.failure != nil {
 		if !isAuthenticationFailure(l.failure) {
 			return nil // clients do not retry after a failed authentication, but do after a closed connection
 		}
+
 		resp.ErrorCode = errSASLAuthenticationFailed
 		resp.ErrorMessage = new("Authentication failed: invalid user name, password or token")
 	} else if !l.expires.IsZero() {
 		resp.SessionLifetimeMillis = max(time.Until(l.expires).Milliseconds(), 1)
 	}
+
 	return resp
 }
 
@@ -181,6 +194,7 @@ func (l *login) authenticatePlain(message []byte) error {
 	if len(parts) != 3 {
 		return closeErrorf(clients.ReasonAuthentication, "authentication failed: the SASL PLAIN message is malformed")
 	}
+
 	actAs := parts[0]
 	user := parts[1]
 	password := parts[2]
@@ -188,8 +202,10 @@ func (l *login) authenticatePlain(message []byte) error {
 		return closeErrorf(clients.ReasonAuthentication,
 			"authentication failed: the authorization ID must be empty or the user name")
 	}
+
 	var creds edge.Credentials
 	creds.SetPassword(string(user), password)
 	l.client.notePassword(string(password))
+
 	return l.authenticate(creds)
 }

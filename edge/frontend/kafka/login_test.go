@@ -41,6 +41,7 @@ func secured(change func(*auth.Config)) option {
 	if change != nil {
 		change(&cfg)
 	}
+
 	return func(so *Options, bo *broker.Options) {
 		so.Authenticator = auth.New(cfg)
 		bo.Authorize = true
@@ -62,6 +63,7 @@ func (f *fixture) loginAs(user string) *testClient {
 	if resp := c.saslPlain("\x00" + user + "\x00" + testPassword); resp.ErrorCode != errNone {
 		f.t.Fatalf("authenticate as %s: error %d", user, resp.ErrorCode)
 	}
+
 	return c
 }
 
@@ -121,9 +123,11 @@ func TestRequestsNeedAuthentication(t *testing.T) {
 			if id := c.send(req); rt.key == kmsg.Metadata {
 				c.receive(req, id) // a refusal
 			}
+
 			c.expectClosed()
 		}
 	}
+
 	f.expectRefusal(clients.ReasonAuthentication, "no password, token or certificate")
 }
 
@@ -132,6 +136,7 @@ func TestInvalidCredentialsAreRejectedEvenWithAnAnonymousRole(t *testing.T) {
 	f := serve(t, secured(func(c *auth.Config) { c.AnonymousRole = "guest" }))
 	f.expectRole(f.dial(), "guest")
 	f.expectRole(f.loginAs("alice"), "alice")
+
 	for _, message := range []string{
 		"", "\x00\x00", "\x00alice\x00s3cret", "\x00mallory\x00" + testPassword, "admin\x00alice\x00" + testPassword,
 		"alice\x00" + testPassword, "\x00alice\x00" + testPassword + "\x00", "\x00alice\x00eyJ.s3cret.x",
@@ -140,9 +145,12 @@ func TestInvalidCredentialsAreRejectedEvenWithAnAnonymousRole(t *testing.T) {
 		if resp := c.saslPlain(message); resp.ErrorCode != errSASLAuthenticationFailed {
 			t.Errorf("%q: got error %d, want SASL_AUTHENTICATION_FAILED", message, resp.ErrorCode)
 		}
+
 		c.expectClosed()
 	}
+
 	f.stop()
+
 	for _, secret := range []string{"s3cret", testPassword} {
 		lines := f.log.matching(secret)
 		refusals := f.clients.Refusals(secret, 1).Refusals
@@ -166,6 +174,7 @@ func TestHandshakeVersion0IsFollowedByABareToken(t *testing.T) {
 	if token, err := c.readFrame(); err != nil || len(token) != 0 {
 		t.Fatalf("got %x, %v, want an empty token", token, err)
 	}
+
 	f.expectRole(c, "alice")
 }
 
@@ -177,6 +186,7 @@ func TestSASLMustFollowItsSequence(t *testing.T) {
 	if resp.ErrorCode != errUnsupportedSASLMechanism || !slices.Equal(resp.SupportedMechanisms, []string{"PLAIN"}) {
 		t.Errorf("unknown mechanism: got %+v", resp)
 	}
+
 	c.expectClosed()
 
 	c = f.dial()
@@ -184,6 +194,7 @@ func TestSASLMustFollowItsSequence(t *testing.T) {
 		&kmsg.SASLAuthenticateRequest{}); resp.ErrorCode != errIllegalSASLState {
 		t.Errorf("no handshake: got %+v", resp)
 	}
+
 	c.expectClosed()
 
 	c = f.dial()
@@ -196,6 +207,7 @@ func TestSASLMustFollowItsSequence(t *testing.T) {
 	if resp := c.saslPlain("\x00admin\x00" + testPassword); resp.ErrorCode != errSASLAuthenticationFailed {
 		t.Errorf("change of role: got %+v", resp)
 	}
+
 	c.expectClosed()
 }
 
@@ -217,12 +229,15 @@ func TestExpiredTokenClosesTheConnectionUnlessItIsRenewed(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		resp := c.saslPlain("\x00ignored\x00" + token)
 		got := time.Duration(resp.SessionLifetimeMillis) * time.Millisecond
 		if resp.ErrorCode != errNone || got > lifetime || got < lifetime/2 {
 			t.Fatalf("got error %d and a lifetime of %s, want about %s", resp.ErrorCode, got, lifetime)
 		}
+
 		f.expectRole(c, "pump")
+
 		return c
 	}
 	renewed := login(login(f.dial(), time.Hour), 3*time.Hour)
@@ -240,6 +255,7 @@ func TestClientCertificateGivesARoleWhileItIsTrusted(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		return cert, pem
 	}
 	_, serverPEM := newCert("server")
@@ -295,6 +311,7 @@ func TestRevokedPermissionAppliesToTheNextRequest(t *testing.T) {
 			t.Errorf("with permission %s: got error %d, want %d", step.action, got, step.want)
 		}
 	}
+
 	f.expectRefusal(clients.ReasonPermission, `role "alice" lacks the permission`)
 }
 
@@ -309,15 +326,18 @@ func TestClientWithoutCredentialsGetsAnErrorForItsTopics(t *testing.T) {
 		resp.Topics[1].ErrorCode != errTopicAuthorizationFailed {
 		t.Errorf("got %+v", resp)
 	}
+
 	c.expectClosed()
 	f.expectRefusal(clients.ReasonAuthentication, "authentication failed")
 
 	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
+
 	err := f.kgo().ProduceSync(ctx, &kgo.Record{Topic: "t"}).FirstErr()
 	if !errors.Is(err, kerr.TopicAuthorizationFailed) {
 		t.Errorf("the producer got error %v", err)
 	}
+
 	if err := f.kgo(kgo.ConsumeTopics("t"), kgo.ConsumerGroup("g")).PollFetches(ctx).Err(); !errors.Is(err,
 		kerr.TopicAuthorizationFailed) {
 		t.Errorf("the consumer got error %v", err)

@@ -47,10 +47,12 @@ func (s *Server) metadata(ctx context.Context, c *client, req *kmsg.MetadataRequ
 		case <-ctx.Done():
 			return nil, memory.Lease{}
 		}
+
 		topics = s.listTopics(c)
 	} else {
 		topics = s.describeTopics(ctx, c, req)
 	}
+
 	size := 0
 	total := 0
 	for i := range topics {
@@ -60,13 +62,16 @@ func (s *Server) metadata(ctx context.Context, c *client, req *kmsg.MetadataRequ
 			t.partitions = 0
 			t.code = errPolicyViolation
 		}
+
 		size += metadataTopicBytes + len(t.topic) + t.partitions*metadataPartitionBytes
 	}
+
 	if total > maxMetadataPartitions {
 		c.refuse("metadata", "",
 			fmt.Errorf("%w: the topics have %d partitions, but a response holds %d; ask for fewer topics",
 				edge.ErrLimit, total, maxMetadataPartitions))
 	}
+
 	lease, err := c.leaseResponse(ctx, size)
 	if err != nil {
 		return nil, lease
@@ -79,6 +84,7 @@ func (s *Server) metadata(ctx context.Context, c *client, req *kmsg.MetadataRequ
 	resp.ControllerID = nodeID
 	resp.Topics = make([]kmsg.MetadataResponseTopic, len(topics))
 	replicas := []int32{nodeID}
+
 	for i, info := range topics {
 		t := &resp.Topics[i]
 		t.Default()
@@ -95,6 +101,7 @@ func (s *Server) metadata(ctx context.Context, c *client, req *kmsg.MetadataRequ
 			}
 		}
 	}
+
 	return resp, lease
 }
 
@@ -108,7 +115,9 @@ func (s *Server) listTopics(c *client) (topics []topicInfo) {
 			topics = append(topics, topicInfo{topic: name.Local, partitions: max(n, 1)})
 		}
 	}
+
 	slices.SortFunc(topics, func(a, b topicInfo) int { return strings.Compare(a.topic, b.topic) })
+
 	return topics
 }
 
@@ -121,9 +130,11 @@ func (s *Server) describeTopics(ctx context.Context, c *client, req *kmsg.Metada
 		if asked.Topic != nil {
 			t.topic = *asked.Topic
 		}
+
 		if seen[t.topic] {
 			continue
 		}
+
 		seen[t.topic] = true
 		n, err := s.findTopic(ctx, c, t.topic, create)
 		t.code = codeOf(err)
@@ -134,8 +145,10 @@ func (s *Server) describeTopics(ctx context.Context, c *client, req *kmsg.Metada
 		case c.refuse("metadata", t.topic, err) == errNotLeaderOrFollower:
 			t.code = errLeaderNotAvailable
 		}
+
 		topics = append(topics, t)
 	}
+
 	return topics
 }
 
@@ -146,13 +159,16 @@ func (s *Server) findTopic(ctx context.Context, c *client, topic string, create 
 	if err == nil {
 		err = c.allowLookup(name)
 	}
+
 	if err != nil {
 		return 0, err
 	}
+
 	b := s.broker
 	if partitions, err = b.PartitionMetadata(ctx, name, create); err == nil && partitions == 0 && !b.Exists(name) {
 		_, err = b.Open(ctx, name, create && b.AutoCreates(name))
 	}
+
 	return partitions, err
 }
 

@@ -24,11 +24,13 @@ func (s *Server) parseTopic(topic string) (edge.TopicName, error) {
 		namespace = parts[1]
 		local = parts[2]
 	}
+
 	name, err := edge.NewTopicName(edge.Persistent, tenant, namespace, local)
 	if err == nil && (!validName(local) || name.IsCoordinator()) {
 		err = fmt.Errorf("%w: a Kafka topic has at most %d letters, digits and ._- and does not end in -partition-N",
 			edge.ErrInvalidTopicName, maxTopicName)
 	}
+
 	return name, err
 }
 
@@ -52,6 +54,7 @@ func (s *Server) kafkaName(name edge.TopicName) (topic string, partition int32) 
 	if base.Tenant != s.tenant || base.Namespace != s.namespace {
 		topic = base.NamespaceName() + "/" + topic
 	}
+
 	return topic, int32(max(index, 0))
 }
 
@@ -63,7 +66,9 @@ func (c *client) resolve(topic string, partition int32) (edge.TopicName, errorCo
 	if err != nil {
 		return edge.TopicName{}, c.refuse(string(catalog.Consume), topic, err)
 	}
+
 	c.noteTopic(name, clients.Subscribes)
+
 	return name, errNone
 }
 
@@ -72,14 +77,17 @@ func (c *client) findPartition(topic string, partition int32, action catalog.Act
 	if err != nil {
 		return name, err
 	}
+
 	if auth := c.srv.broker.Authorizer(); action == catalog.Produce {
 		err = auth.AllowProduce(c.role, "produce", name)
 	} else {
 		err = auth.Allow(c.role, string(action), name, action)
 	}
+
 	if err != nil {
 		return name, err
 	}
+
 	partitions, known, err := c.srv.broker.Describe(name)
 	switch {
 	case err != nil:
@@ -91,6 +99,7 @@ func (c *client) findPartition(topic string, partition int32, action catalog.Act
 	case partitions > 0:
 		name = name.WithPartition(int(partition))
 	}
+
 	return name, nil
 }
 
@@ -102,6 +111,7 @@ func ParseAdvertised(address string) (host string, port int32, err error) {
 	if address == "" {
 		return "", 0, nil
 	}
+
 	var number uint64
 	host, digits, err := net.SplitHostPort(address)
 	if err != nil {
@@ -110,9 +120,11 @@ func ParseAdvertised(address string) (host string, port int32, err error) {
 	} else if number, err = strconv.ParseUint(digits, 10, 16); number == 0 {
 		host = ""
 	}
+
 	if _, notIP := netip.ParseAddr(host); err != nil || (notIP != nil && !isPlainName(host)) {
 		return "", 0, fmt.Errorf("advertised address %q: must be HOST or HOST:PORT", address)
 	}
+
 	return host, int32(number), nil
 }
 

@@ -59,16 +59,20 @@ func (c *conn) produce(x *exchange) error {
 	if err == nil && x.charge.Bytes() == 0 { // connectionBytes covers only the request that is being read
 		x.lease, err = c.client.holder.Acquire(c.ctx, memory.PoolPublish, r.bytes+elementBytes)
 	}
+
 	if err != nil {
 		r.countDropped()
 		return err
 	}
+
 	if r.stop != nil {
 		c.stopReading(r.stop)
 	}
+
 	x.wait = r.wait
 	x.pipelinedBytes = x.lease.Bytes()
 	c.out.pipelinedBytes.Add(x.pipelinedBytes)
+
 	return nil
 }
 
@@ -86,19 +90,23 @@ func (r *produceRequest) readTopics() error {
 	if err != nil {
 		return err
 	}
+
 	r.client.identify(clientID, false)
 	if err := r.reserve(topics, int64(topics)*elementBytes); err != nil {
 		return err
 	}
+
 	r.resp.Topics = make([]kmsg.ProduceResponseTopic, topics)
 	for i := range r.resp.Topics {
 		if err := r.readTopic(&r.resp.Topics[i]); err != nil {
 			return err
 		}
 	}
+
 	if err := r.fields((*scanner).tags); err != nil {
 		return err
 	}
+
 	return r.discard(r.left)
 }
 
@@ -110,15 +118,18 @@ func (r *produceRequest) readTopic(t *kmsg.ProduceResponseTopic) error {
 	}); err != nil {
 		return err
 	}
+
 	if err := r.reserve(partitions, int64(len(t.Topic))+int64(partitions)*(elementBytes+explanationBytes)); err != nil {
 		return err
 	}
+
 	t.Partitions = make([]kmsg.ProduceResponseTopicPartition, partitions)
 	for i := range t.Partitions {
 		if err := r.readPartition(t.Topic, &t.Partitions[i]); err != nil {
 			return err
 		}
 	}
+
 	return r.fields((*scanner).tags)
 }
 
@@ -129,10 +140,12 @@ func (r *produceRequest) reserve(elements int, n int64) (err error) {
 	if r.elements > maxPartitionElements {
 		return tooManyElements(kmsg.Produce, r.elements, maxPartitionElements)
 	}
+
 	r.bytes += n
 	if r.bytes > smallElements*(elementBytes+explanationBytes) {
 		err = r.client.reserveRequest(r.x, r.bytes)
 	}
+
 	return err
 }
 
@@ -146,14 +159,17 @@ func (r *produceRequest) readPartition(topic string, answer *kmsg.ProduceRespons
 	}); err != nil {
 		return err
 	}
+
 	keep := size
 	if size > r.client.srv.maxBatchSize() {
 		keep = record.HeaderSize
 	}
+
 	a, refusal, err := r.readBatch(topic, answer.Partition, keep, size)
 	if err != nil {
 		return err
 	}
+
 	if refusal != nil {
 		r.refuseBatch(topic, answer, refusal)
 	} else {
@@ -162,9 +178,11 @@ func (r *produceRequest) readPartition(topic string, answer *kmsg.ProduceRespons
 			_ = a.core.WaitMayRead(r.in.ctx) // it fails only if the connection is closing
 		}
 	}
+
 	if err := r.discard(size - keep); err != nil {
 		return err
 	}
+
 	return r.fields((*scanner).tags)
 }
 
@@ -173,13 +191,16 @@ func (r *produceRequest) readBatch(topic string, partition int32, n, size int) (
 	if size > r.left {
 		return nil, nil, malformed(r.x.header)
 	}
+
 	data, lease, err := r.in.receive(n)
 	if err != nil {
 		return nil, nil, err
 	}
 	defer lease.Release()
+
 	r.left -= n
 	a, refusal = r.produceBatch(topic, partition, data, size)
+
 	return a, refusal, nil
 }
 
@@ -188,6 +209,7 @@ func (r *produceRequest) wait(ctx context.Context) kmsg.Response {
 	if r.acks == 0 {
 		ctx = r.client.srv.ctx // a failure must be counted even if the client has left
 	}
+
 	for _, b := range r.pending {
 		switch err := b.append.wait(ctx); {
 		case err != nil && errors.Is(err, ctx.Err()): // the connection has ended, and the batch may still be stored
@@ -200,10 +222,12 @@ func (r *produceRequest) wait(ctx context.Context) kmsg.Response {
 			b.answer.BaseOffset = b.append.offset
 		}
 	}
+
 	if r.acks == 0 {
 		r.countDropped()
 		return nil
 	}
+
 	return r.resp
 }
 
@@ -239,20 +263,25 @@ func (r *produceRequest) produceBatch(topic string, partition int32, data []byte
 	case r.transactional:
 		return nil, record.ErrTransactional
 	}
+
 	name, missing := c.findPartition(topic, partition, catalog.Produce)
 	if missing != nil && codeOf(missing) != errUnknownTopicOrPartition {
 		return nil, missing
 	}
+
 	batch, err := record.Parse(data)
 	if size > len(data) {
 		err = record.TooLarge(c.srv.maxBatchSize())
 	}
+
 	if errors.Is(err, record.ErrCorrupt) || errors.Is(err, record.ErrTooLarge) {
 		r.observeUnverified(topic, partition, data)
 	}
+
 	if missing != nil && (err != nil || batch.ProducerID < 0) {
 		return nil, missing
 	}
+
 	if err != nil {
 		return nil, err
 	}
@@ -264,22 +293,28 @@ func (r *produceRequest) produceBatch(topic string, partition int32, data []byte
 		key.id = -1
 		key.host = c.host
 	}
+
 	p, err := c.srv.producers.acquire(c.holder, key)
 	if err != nil {
 		if key.id >= 0 {
 			r.stop = err // the client resends in order on its next connection
 		}
+
 		return nil, err
 	}
 	defer c.srv.producers.release(p)
+
 	if err := p.observe(&batch); err != nil {
 		return nil, err
 	}
+
 	if missing != nil {
 		return nil, missing
 	}
+
 	c.noteTopic(name, clients.Publishes)
 	c.listed.CountIn(int(batch.Count))
+
 	return p.publish(name, c, &batch, len(data))
 }
 
@@ -291,6 +326,7 @@ func (r *produceRequest) observeUnverified(topic string, partition int32, data [
 	if !ok {
 		return
 	}
+
 	p, err := c.srv.producers.acquire(c.holder, producerKey{
 		topic:     topic,
 		partition: partition,
@@ -302,6 +338,7 @@ func (r *produceRequest) observeUnverified(topic string, partition int32, data [
 		return
 	}
 	defer c.srv.producers.release(p)
+
 	if !p.seen {
 		_ = p.observe(&batch) // the first observation cannot fail
 	}
@@ -338,6 +375,7 @@ func produceCode(err error) errorCode {
 	if e, ok := errors.AsType[*batchError](err); ok {
 		return e.code
 	}
+
 	switch {
 	case errors.Is(err, record.ErrCorrupt):
 		return errCorruptMessage
@@ -352,6 +390,7 @@ func produceCode(err error) errorCode {
 	case errors.Is(err, edge.ErrBadRequest), errors.Is(err, edge.ErrBadMessage): // the topic requires encryption
 		return errPolicyViolation
 	}
+
 	return codeOf(err)
 }
 
@@ -367,9 +406,12 @@ func initProducerID(_ context.Context, c *client, req *kmsg.InitProducerIDReques
 		resp.ErrorCode = errTransactionalIDAuthorizationFailed
 		resp.ProducerID = -1
 		resp.ProducerEpoch = -1
+
 		return resp
 	}
+
 	resp.ProducerID = rand.Int64()
 	resp.ProducerEpoch = 0
+
 	return resp
 }

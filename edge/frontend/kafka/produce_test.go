@@ -55,12 +55,15 @@ func (b rawBatch) encode() []byte {
 		r.Length = int32(len(r.AppendTo(nil)) - 1)
 		out.Records = r.AppendTo(out.Records)
 	}
+
 	if b.flags == zstdFlag {
 		out.Records = zstd.EncodeTo(nil, out.Records)
 	}
+
 	out.Length = int32(49 + len(out.Records))
 	data := out.AppendTo(nil)
 	binary.BigEndian.PutUint32(data[17:], crc32.Checksum(data[21:], crc32.MakeTable(crc32.Castagnoli)))
+
 	return data
 }
 
@@ -78,10 +81,12 @@ func (c *testClient) wantAnswer(req *kmsg.ProduceRequest, id int32, code errorCo
 	if got.ErrorMessage != nil {
 		message = *got.ErrorMessage
 	}
+
 	if got.ErrorCode != code || got.BaseOffset != offset {
 		c.t.Fatalf("got code %d (%s) and offset %d, want code %d and offset %d",
 			got.ErrorCode, message, got.BaseOffset, code, offset)
 	}
+
 	return message
 }
 
@@ -113,6 +118,7 @@ func (f *fixture) storedValues(name edge.TopicName) (values []string) {
 			return nil
 		}))
 	}
+
 	return values
 }
 
@@ -154,9 +160,11 @@ func noMaintenance(_ *Options, o *broker.Options) { o.MaintenanceInterval = time
 func (f *fixture) setQuota(size int64, policy string) {
 	f.t.Helper()
 	f.changePolicies(func(p *catalog.Policies) { p.BacklogSize = &catalog.BacklogQuota{Size: size, Policy: policy} })
+
 	for _, t := range f.broker.OpenTopics() {
 		t.Maintain(time.Now(), false)
 	}
+
 	f.changePolicies(func(p *catalog.Policies) { p.TTL = new(rand.Int64N(1<<20) + 1<<20) }) // waits for a commit
 }
 
@@ -175,6 +183,7 @@ func (f *fixture) awaitSequence(next int64) {
 			producerKey{topic: "t", id: 1})
 		f.succeed(err)
 		defer f.server.producers.release(p)
+
 		return p.next == next
 	})
 }
@@ -205,19 +214,23 @@ func TestFranzGoProducesWithEachCodec(t *testing.T) {
 			offsets[r] = int64(len(want[i%2]))
 			want[i%2] = append(want[i%2], value)
 		}
+
 		cl := f.kgo(kgo.ProducerBatchCompression(codec), kgo.RecordPartitioner(kgo.ManualPartitioner()))
 		f.succeed(cl.ProduceSync(t.Context(), records...).FirstErr())
+
 		for r, offset := range offsets {
 			if r.Offset != offset {
 				t.Fatalf("%q got offset %d", r.Value, r.Offset)
 			}
 		}
 	}
+
 	f.wantStored(name.WithPartition(0), want[0]...)
 	f.wantStored(name.WithPartition(1), want[1]...)
 	if st := f.server.Status(); st.RecordsIn != 1000 || st.BytesIn == 0 {
 		t.Errorf("wrong counters: %+v", st)
 	}
+
 	f.awaitPublishMemory()
 }
 
@@ -228,6 +241,7 @@ func (b rawBatch) spread(topic string, n int) *kmsg.ProduceRequest {
 	for i := range n {
 		req.Topics[0].Partitions[i].Partition = int32(i)
 	}
+
 	return req
 }
 
@@ -239,6 +253,7 @@ func TestLargeProduceRequestIsReadOnePartitionAtATime(t *testing.T) {
 	for i := range partitions {
 		f.holdBacklog(name.WithPartition(i))
 	}
+
 	value := strings.Repeat("x", size)
 	req := sequenced(0, value).spread("t", partitions)
 	data := frame(req, 1)
@@ -248,12 +263,15 @@ func TestLargeProduceRequestIsReadOnePartitionAtATime(t *testing.T) {
 	f.eventually("all complete batches are stored", func() bool { return f.server.Status().RecordsIn == partitions-1 })
 	f.eventually("only the last batch is leased", func() bool { return f.leased(memory.PoolPublish) < 2*size })
 	c.write(data[len(data)-size/2:])
+
 	for i, p := range c.receive(req, 1).(*kmsg.ProduceResponse).Topics[0].Partitions {
 		if p.Partition != int32(i) || p.ErrorCode != errNone || p.BaseOffset != 0 {
 			t.Fatalf("partition %d: got %+v", i, p)
 		}
+
 		f.wantStored(name.WithPartition(i), value)
 	}
+
 	f.awaitPublishMemory()
 }
 
@@ -262,16 +280,19 @@ func TestIncompleteProduceRequestIsNotAnswered(t *testing.T) {
 	t.Parallel()
 	f := serve(t)
 	f.createTopic("t", 2)
+
 	for _, version := range []int16{8, 9} {
 		req := unsequenced("a").spread("t", 2)
 		req.Version = version
 		data := frame(req, 1)
+
 		for size := headerSize; size < len(data)-4; size += 3 {
 			c := f.dial()
 			c.write(append(binary.BigEndian.AppendUint32(nil, uint32(size)), data[4:4+size]...))
 			c.expectClosed()
 		}
 	}
+
 	f.awaitPublishMemory()
 }
 
@@ -287,6 +308,7 @@ func TestOversizedBatchIsRefusedAloneAndNotOvertaken(t *testing.T) {
 		got[1].ErrorCode != errNone {
 		t.Fatalf("got %+v", got)
 	}
+
 	c.wantCode(sequenced(1, "behind"), errOutOfOrderSequenceNumber)
 	c.wantOffset(sequenced(0, "b"), 0)
 	f.wantStored(name.WithPartition(0), "b")
@@ -297,6 +319,7 @@ func numberedValues(n int) (values []string) {
 	for i := range n {
 		values = append(values, fmt.Sprintf("%090d", i))
 	}
+
 	return values
 }
 
@@ -324,9 +347,11 @@ func TestBatchAboveTheMessageSizeIsStoredAsSeveralEntries(t *testing.T) {
 			c := f.dial()
 			values := numberedValues(test.records)
 			b := rawBatch{id: 1, values: values, flags: test.flags}
+
 			for i := range values {
 				values[i] += "01234"
 			}
+
 			c.wantOffset(b, 0)
 			c.wantOffset(b, 0)
 			f.restart()
@@ -340,6 +365,7 @@ func TestBatchAboveTheMessageSizeIsStoredAsSeveralEntries(t *testing.T) {
 				if len(e.Data) > limit+1<<10 {
 					t.Errorf("an entry has %d bytes", len(e.Data))
 				}
+
 				return true
 			})
 			f.succeed(err)
@@ -383,6 +409,7 @@ func TestProduceRefusesBadInputAndStoresNothingOfIt(t *testing.T) {
 	records := func(b rawBatch) func(*kmsg.ProduceRequest) {
 		return func(r *kmsg.ProduceRequest) { r.Topics[0].Partitions[0].Records = b.encode() }
 	}
+
 	for _, test := range []struct {
 		change func(*kmsg.ProduceRequest)
 		want   errorCode
@@ -409,16 +436,19 @@ func TestProduceRefusesBadInputAndStoresNothingOfIt(t *testing.T) {
 			t.Errorf("code %d has no message", test.want)
 		}
 	}
+
 	for version := range int16(7) {
 		req := unsequenced("ok").to("t")
 		req.Version = version + 3
 		req.Acks = 1
 		c.wantAnswer(req, c.send(req), errNone, int64(version))
 	}
+
 	f.wantStored(name, slices.Repeat([]string{"ok"}, 7)...)
 	if st := f.server.Status(); st.Malformed != 4 || st.Refused < 8 {
 		t.Errorf("wrong counters: %+v", st)
 	}
+
 	f.awaitPublishMemory()
 }
 
@@ -431,8 +461,10 @@ func TestInitProducerIDGivesNewIDsButNoTransactions(t *testing.T) {
 		if resp.ErrorCode != errNone || resp.ProducerID < 0 || resp.ProducerEpoch != 0 || seen[resp.ProducerID] {
 			t.Errorf("version %d: got %+v", version, resp)
 		}
+
 		seen[resp.ProducerID] = true
 	}
+
 	resp := call[*kmsg.InitProducerIDResponse](c, &kmsg.InitProducerIDRequest{TransactionalID: new("x")})
 	if resp.ErrorCode != errTransactionalIDAuthorizationFailed {
 		t.Errorf("got %+v for a transactional ID", resp)
@@ -473,6 +505,7 @@ func TestBatchesAreQueuedWhileEarlierOnesWaitForTheDisk(t *testing.T) {
 	for i := range int32(4) {
 		ids = append(ids, c.send(sequenced(i+1, fmt.Sprint(i+1)).to("t")))
 	}
+
 	f.awaitSequence(5)
 	req := sequenced(2, "2").to("t")
 	id := retry.send(req)
@@ -481,10 +514,13 @@ func TestBatchesAreQueuedWhileEarlierOnesWaitForTheDisk(t *testing.T) {
 	if n, _ := retry.Read(make([]byte, 1)); n > 0 {
 		t.Fatal("a duplicate was confirmed before its original was synced")
 	}
+
 	f.store.Release()
+
 	for i, id := range ids {
 		c.wantAnswer(req, id, errNone, int64(i+1))
 	}
+
 	retry.wantAnswer(req, id, errNone, 2)
 	f.wantStored(name, "0", "1", "2", "3", "4")
 }
@@ -498,10 +534,12 @@ func TestIdempotentProducerStoresOnlyTheNextBatch(t *testing.T) {
 	c.wantOffset(sequenced(0, "0", "1"), 1)
 	c.wantCode(sequenced(3, "gap"), errOutOfOrderSequenceNumber)
 	c.wantCode(sequenced(1, "1", "overlap"), errOutOfOrderSequenceNumber)
+
 	for i := int32(2); i < 7; i++ {
 		f.dial().wantOffset(sequenced(0, "0", "1"), 1)
 		c.wantOffset(sequenced(i, fmt.Sprint(i)), int64(i+1))
 	}
+
 	c.wantCode(sequenced(0, "0", "1"), errDuplicateSequenceNumber)
 	c.wantOffset(rawBatch{id: 2, values: []string{"other"}}, 8)
 	qualified := sequenced(0, "qualified").to("public/default/t")
@@ -515,6 +553,7 @@ func TestIdempotentProducerStoresOnlyTheNextBatch(t *testing.T) {
 
 func TestSequencesSurviveWrapRestartUnloadAndExpiry(t *testing.T) {
 	t.Parallel()
+
 	for how, forget := range map[string]func(*fixture, edge.TopicName){
 		"restart": func(f *fixture, _ edge.TopicName) { f.restart() },
 		"expiry":  func(f *fixture, _ edge.TopicName) { f.server.producers.expire(time.Now().Add(producerTimeout)) },
@@ -533,6 +572,7 @@ func TestSequencesSurviveWrapRestartUnloadAndExpiry(t *testing.T) {
 			} else {
 				c.wantCode(wrapping, errDuplicateSequenceNumber)
 			}
+
 			c.wantOffset(sequenced(1, "d"), 3)
 			f.wantStored(name, "a", "b", "c", "d")
 		})
@@ -603,6 +643,7 @@ func TestRetriesAfterAFailedAppendKeepTheOrder(t *testing.T) {
 
 func TestFullQuotaRefusesNewBatchesButConfirmsStoredOnes(t *testing.T) {
 	t.Parallel()
+
 	for policy, code := range map[string]errorCode{
 		catalog.QuotaHold:  errKafkaStorageError,
 		catalog.QuotaFail:  errPolicyViolation,
@@ -625,11 +666,14 @@ func TestFullQuotaRefusesNewBatchesButConfirmsStoredOnes(t *testing.T) {
 				if message := c.wantCode(unsequenced("x"), code); !strings.Contains(message, "quota") {
 					t.Errorf("got the message %q", message)
 				}
+
 				f.setQuota(-1, policy)
 			}
+
 			if code != errKafkaStorageError {
 				c.wantCode(sequenced(2, "c"), errOutOfOrderSequenceNumber)
 			}
+
 			c.wantOffset(sequenced(1, "b"), 1)
 			c.wantOffset(sequenced(2, "c"), 2)
 		})
@@ -646,9 +690,11 @@ func TestBatchesInFlightBehindARetriableRefusalAreRetriable(t *testing.T) {
 	f.setQuota(1, catalog.QuotaHold)
 	c.wantCode(sequenced(1, "b"), errKafkaStorageError)
 	f.setQuota(-1, catalog.QuotaHold)
+
 	for sequence := range int32(recentBatches - 1) {
 		c.wantCode(sequenced(2+sequence, "behind"), errKafkaStorageError)
 	}
+
 	c.wantCode(sequenced(2, "the client has given up on b"), errOutOfOrderSequenceNumber)
 	c.wantOffset(sequenced(1, "b"), 1)
 	f.wantStored(name, "a", "b")
@@ -663,6 +709,7 @@ func TestFranzGoStoresEachRecordOnceAndInOrderThroughFaults(t *testing.T) {
 		kgo.RetryBackoffFn(func(int) time.Duration { return time.Millisecond }))
 	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
+
 	var want []string
 	produce := func() {
 		for range 300 {
@@ -680,6 +727,7 @@ func TestFranzGoStoresEachRecordOnceAndInOrderThroughFaults(t *testing.T) {
 		produce()
 		f.eventually("a batch is refused", func() bool { return f.server.Status().Refused > before })
 	}
+
 	for range 2 {
 		produce()
 		f.succeed(cl.Flush(ctx))
@@ -694,6 +742,7 @@ func TestFranzGoStoresEachRecordOnceAndInOrderThroughFaults(t *testing.T) {
 		untilRefused()
 		f.store.Fail(nil)
 	}
+
 	f.succeed(cl.Flush(ctx))
 	f.wantStored(name, want...)
 	f.awaitPublishMemory()
@@ -759,6 +808,7 @@ func TestPublishRateDelaysBatchesWithoutLosingThem(t *testing.T) {
 		want = append(want, strings.Repeat(fmt.Sprint(i+1), 1<<20))
 		ids = append(ids, c.send(sequenced(i+1, want[i+1]).to("t")))
 	}
+
 	f.awaitSequence(3)
 	want = append(want, "3")
 	ids = append(ids, c.send(sequenced(3, "3").to("t")))
@@ -768,9 +818,11 @@ func TestPublishRateDelaysBatchesWithoutLosingThem(t *testing.T) {
 	f.awaitSequence(3) // the connection is not being read
 	f.wantStored(name, want[0])
 	setRate(nil)
+
 	for i, id := range ids {
 		c.wantAnswer(req, id, errNone, int64(i+1))
 	}
+
 	f.wantStored(name, want...)
 	f.awaitPublishMemory()
 }
@@ -794,12 +846,15 @@ func TestBatchesThatExpandStayWithinTheMemoryLimit(t *testing.T) {
 	if got := f.leased(memory.PoolPublish) - limit; got > limit/4+size+1<<10 {
 		t.Errorf("a pool of %d bytes is overdrawn by %d", limit, got)
 	}
+
 	f.store.Release()
+
 	for i, p := range c.receive(req, id).(*kmsg.ProduceResponse).Topics[0].Partitions {
 		if p.ErrorCode != errNone || p.BaseOffset != int64(i+1) {
 			t.Fatalf("batch %d: got %+v", i, p)
 		}
 	}
+
 	f.awaitPublishMemory()
 }
 
@@ -809,14 +864,17 @@ func TestProducersAreLimitedAndExpire(t *testing.T) {
 	name := f.createTopic("t", 0)
 	table := f.server.producers
 	c := f.dial()
+
 	for i := range int64(table.limit() + 10) {
 		c.wantOffset(rawBatch{id: i, values: []string{"x"}}, i)
 	}
+
 	c.wantCode(rawBatch{id: 0, values: []string{"x"}}, errDuplicateSequenceNumber)
 	table.expire(time.Now().Add(-time.Hour))
 	if got := f.topicProducers(name); got != table.limit() {
 		t.Errorf("the topic has %d producers, want %d", got, table.limit())
 	}
+
 	before := f.broker.Memory().Objects().Used()
 	table.expire(time.Now().Add(producerTimeout))
 	freed := before - f.broker.Memory().Objects().Used()
@@ -884,6 +942,7 @@ func TestProducerIDBelongsToItsRole(t *testing.T) {
 
 func TestFullDiskIsAnsweredAsConfigured(t *testing.T) {
 	t.Parallel()
+
 	for policy, code := range map[broker.FullPolicy]errorCode{
 		broker.FullHold: errKafkaStorageError,
 		broker.FullFail: errPolicyViolation,

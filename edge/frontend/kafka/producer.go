@@ -111,6 +111,7 @@ func (a *batchAppend) wait(ctx context.Context) error {
 			return ctx.Err()
 		}
 	}
+
 	return a.err
 }
 
@@ -134,8 +135,10 @@ func (p *producer) observe(b *record.Batch) error {
 		if err := p.disconnect(); err != nil {
 			return err
 		}
+
 		first = 0
 	}
+
 	p.seen = true
 	p.epoch = b.ProducerEpoch
 	p.recent = nil
@@ -146,8 +149,10 @@ func (p *producer) observe(b *record.Batch) error {
 			p.name += "-qualified" // a client counts separately for each of a topic's two names
 		}
 	}
+
 	p.storedFrom.Store(first)
 	p.storedTo.Store(first)
+
 	return nil
 }
 
@@ -159,8 +164,10 @@ func (p *producer) publish(name edge.TopicName, from *client, b *record.Batch, s
 		if err := p.disconnect(); err != nil {
 			return nil, err
 		}
+
 		refusal = p.connect(name, from)
 	}
+
 	sequence := p.next
 	if p.idempotent() {
 		sequence = widenSequence(b.BaseSequence, p.next)
@@ -170,6 +177,7 @@ func (p *producer) publish(name edge.TopicName, from *client, b *record.Batch, s
 			return original, err
 		}
 	}
+
 	switch {
 	case refusal != nil:
 		p.noteRefusal(refusal)
@@ -181,6 +189,7 @@ func (p *producer) publish(name edge.TopicName, from *client, b *record.Batch, s
 		return nil, batchErrorf(errOutOfOrderSequenceNumber, "producer %d sent sequence %d, but %d is next",
 			p.key.id, b.BaseSequence, p.next%sequenceModulus)
 	}
+
 	messages, kept, err := p.srv.producers.converter.convert(name, b, record.Origin{
 		Producer: p.name,
 		Sequence: sequence,
@@ -189,6 +198,7 @@ func (p *producer) publish(name edge.TopicName, from *client, b *record.Batch, s
 	if err != nil {
 		return nil, err
 	}
+
 	link := p.link
 	a := &batchAppend{sequence: sequence, end: sequence + int64(b.Count), core: link.core, done: make(chan struct{})}
 	first := p.next
@@ -198,6 +208,7 @@ func (p *producer) publish(name edge.TopicName, from *client, b *record.Batch, s
 	if len(p.recent) == recentBatches {
 		p.recent = slices.Delete(p.recent, 0, 1)
 	}
+
 	p.recent = append(p.recent, a)
 	last := a.end - int64(messages[left-1].Meta.Messages) // the sequence of the last entry
 	link.core.PublishAll(messages, func(receipt edge.Receipt, err error) {
@@ -205,17 +216,21 @@ func (p *producer) publish(name edge.TopicName, from *client, b *record.Batch, s
 		if err != nil {
 			link.broken.Store(true)
 		}
+
 		left--
 		if left > 0 {
 			return
 		}
+
 		p.srv.producers.converter.overdraft.Repay(kept)
 		if a.err == nil {
 			receipt.Index -= uint64(last - first)
 			p.onStored(a, first, receipt, size)
 		}
+
 		close(a.done)
 	})
+
 	return a, nil
 }
 
@@ -242,14 +257,17 @@ func (p *producer) onStored(a *batchAppend, first int64, receipt edge.Receipt, s
 	if first != p.storedTo.Load() { // a policy that changed at that moment has refused the one before
 		p.storedFrom.Store(a.sequence)
 	}
+
 	p.storedTo.Store(a.end)
 	a.offset = -1
 	if receipt.Duplicate {
 		return
 	}
+
 	if first == a.sequence {
 		a.offset = int64(receipt.Index)
 	}
+
 	p.srv.stats.Update(func(total *api.Status) {
 		total.RecordsIn += a.end - first
 		total.BytesIn += int64(size)
@@ -263,6 +281,7 @@ func (p *producer) findOriginal(sequence, end int64) (*batchAppend, error) {
 			return a, nil
 		}
 	}
+
 	storedTo := p.storedTo.Load() // before storedFrom, which onStored writes first
 	switch {
 	case sequence < p.storedFrom.Load() || end > p.next:
@@ -271,8 +290,10 @@ func (p *producer) findOriginal(sequence, end int64) (*batchAppend, error) {
 		return nil, batchErrorf(errRequestTimedOut, "producer %d repeated a batch that is still being written",
 			p.key.id)
 	}
+
 	a := &batchAppend{done: make(chan struct{}), offset: -1}
 	close(a.done)
+
 	return a, nil
 }
 
@@ -285,21 +306,26 @@ func widenSequence(sequence int32, near int64) int64 {
 	if ahead >= sequenceModulus/2 {
 		ahead -= sequenceModulus
 	}
+
 	return near + ahead
 }
 
 // disconnect closes the link and waits for its appends, so that none is overtaken by the next link.
 func (p *producer) disconnect() error {
 	p.closeLink()
+
 	for _, a := range p.recent {
 		if err := a.wait(p.srv.ctx); !a.finished() {
 			return err
 		}
+
 		if a.err != nil {
 			p.noteRefusal(a.err)
 		}
 	}
+
 	p.recent = slices.DeleteFunc(p.recent, func(a *batchAppend) bool { return a.err != nil })
+
 	return nil
 }
 
@@ -319,18 +345,23 @@ func (p *producer) connect(name edge.TopicName, from *client) error {
 	if p.idempotent() {
 		opts = edge.ProducerOptions{Name: p.name, Deduplicate: true}
 	}
+
 	p.next = p.storedTo.Load()
+
 	return b.WithTopic(ctx, name, false, func(t *topic.Topic) (err error) {
 		if last := t.StoredSequence(edge.ProducerKey(p.key.role, opts.Name)); last >= 0 {
 			if p.storedFrom.Load() == p.next { // it is only the first sequence seen
 				p.storedFrom.Store(0)
 			}
+
 			p.next = last + 1
 			p.storedTo.Store(p.next)
 		}
+
 		if err := b.StorageFailure(); err != nil {
 			return err
 		}
+
 		link := &producerLink{}
 		link.core, err = t.AddProducer(ctx, opts, link, inproc.Peer{
 			Addr:          from.address,
@@ -340,6 +371,7 @@ func (p *producer) connect(name edge.TopicName, from *client) error {
 		if err == nil {
 			p.link = link
 		}
+
 		return err
 	})
 }

@@ -51,6 +51,7 @@ func newProducerTable(s *Server) *producerTable {
 	t.wg.Go(func() {
 		ticker := time.NewTicker(producerTimeout / 6)
 		defer ticker.Stop()
+
 		for {
 			select {
 			case <-ticker.C:
@@ -60,6 +61,7 @@ func newProducerTable(s *Server) *producerTable {
 			}
 		}
 	})
+
 	return t
 }
 
@@ -78,11 +80,14 @@ func (t *producerTable) acquire(c *memory.Client, key producerKey) (*producer, e
 		if err != nil {
 			return nil, err
 		}
+
 		if p, err = t.add(key, charge); err != nil {
 			return nil, err
 		}
 	}
+
 	p.mu.Lock()
+
 	return p, nil
 }
 
@@ -90,6 +95,7 @@ func (t *producerTable) release(p *producer) {
 	p.mu.Unlock()
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	p.users--
 	p.lastUsed = time.Now()
 	t.byUse.MoveToBack(p.position)
@@ -99,10 +105,12 @@ func (t *producerTable) release(p *producer) {
 func (t *producerTable) use(key producerKey) *producer {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	p := t.byKey[key]
 	if p != nil {
 		p.users++
 	}
+
 	return p
 }
 
@@ -110,6 +118,7 @@ func (t *producerTable) use(key producerKey) *producer {
 func (t *producerTable) add(key producerKey, charge memory.Charge) (*producer, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	p := t.byKey[key]
 	switch {
 	case p != nil:
@@ -124,7 +133,9 @@ func (t *producerTable) add(key producerKey, charge memory.Charge) (*producer, e
 		t.byKey[key] = p
 		p.position = t.byUse.PushBack(p)
 	}
+
 	p.users++
+
 	return p, nil
 }
 
@@ -139,6 +150,7 @@ func (t *producerTable) makeRoomLocked() bool {
 			t.removeLocked(p)
 		}
 	}
+
 	return len(t.byKey) < limit
 }
 
@@ -155,11 +167,13 @@ func (t *producerTable) removeLocked(p *producer) {
 func (t *producerTable) expire(now time.Time) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	for _, p := range t.byKey {
 		if p.users == 0 && now.Sub(p.lastUsed) >= producerTimeout && !p.busy() {
 			t.removeLocked(p)
 		}
 	}
+
 	if len(t.byKey) == 0 {
 		t.converter.close() // only the user of a producer converts, so this does not wait
 	}
@@ -171,9 +185,11 @@ func (t *producerTable) close() {
 	t.wg.Wait()
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	for _, p := range t.byKey {
 		t.removeLocked(p)
 	}
+
 	t.converter.close()
 }
 
@@ -197,9 +213,12 @@ func (c *converter) convert(
 	if err := c.overdraft.Begin(s.ctx); err != nil {
 		return nil, 0, err
 	}
+
 	defer c.overdraft.End()
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	scratch := s.broker.Memory().ForceAcquire(memory.PoolPublish, 0)
 	// Pulsar consumers accept no more than MaxMessageSize. The uplink, rules and MQTT read no more than
 	// MaxUncompressedSize.
@@ -209,6 +228,7 @@ func (c *converter) convert(
 	if limit := policies.MessageSize; limit != nil && *limit > 0 {
 		limits.Entry = int(min(int64(size), *limit-min(*limit/2, metadataAllowance)))
 	}
+
 	from.Received = s.broker.Options().Clock().UnixMilli()
 	entries, err := c.records.Entries(b, from, limits, &scratch)
 	messages = make([]edge.Message, len(entries))
@@ -218,15 +238,19 @@ func (c *converter) convert(
 			err = checkPolicies(&messages[i], policies)
 		}
 	}
+
 	if err != nil {
 		scratch.Release()
 		return nil, 0, err
 	}
+
 	for i := range messages {
 		messages[i].Lease = scratch.Split(int64(len(entries[i])) + appendBytes)
 		kept += messages[i].Lease.Bytes()
 	}
+
 	scratch.Release()
+
 	return messages, c.overdraft.KeepIfOverdrawn(kept), nil
 }
 
@@ -243,6 +267,7 @@ func checkPolicies(m *edge.Message, policies *catalog.Policies) error {
 		return fmt.Errorf("%w: it needs %d bytes, and the topic's maximum message size is %d",
 			record.ErrTooLarge, len(m.Data), *limit)
 	}
+
 	return policies.CheckMessage(m)
 }
 
@@ -250,5 +275,6 @@ func checkPolicies(m *edge.Message, policies *catalog.Policies) error {
 func (c *converter) close() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	c.records.Close()
 }

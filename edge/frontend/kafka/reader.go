@@ -71,17 +71,21 @@ func (c *conn) readRequest() (*exchange, error) {
 	if c.login.expect == expectBareToken {
 		return c.readBareToken()
 	}
+
 	h, err := c.in.readHeader()
 	if err != nil {
 		return nil, err
 	}
+
 	t, err := c.srv.requestType(h)
 	if err != nil {
 		return nil, err
 	}
+
 	if err := c.login.check(h.key); err != nil {
 		return nil, err
 	}
+
 	x := &exchange{header: h}
 	complete := false // it also stays false after a panic
 	defer func() {
@@ -89,15 +93,19 @@ func (c *conn) readRequest() (*exchange, error) {
 			x.release()
 		}
 	}()
+
 	if t.read != nil {
 		err = t.read(c, x)
 	} else {
 		err = c.readBody(x, t)
 	}
+
 	if err != nil {
 		return nil, err
 	}
+
 	complete = true
+
 	return x, nil
 }
 
@@ -108,10 +116,13 @@ func (c *conn) readBareToken() (*exchange, error) {
 	if err == nil {
 		err = c.login.authenticatePlain(token)
 	}
+
 	if err != nil {
 		return nil, err
 	}
+
 	accept := func(context.Context) reply { return reply{response: new(kmsg.SASLAuthenticateResponse)} }
+
 	return &exchange{header: header{key: bareTokenKey}, run: accept, done: make(chan struct{})}, nil
 }
 
@@ -127,10 +138,12 @@ func (c *conn) readBody(x *exchange, t *requestType) (err error) {
 	case slices.Contains([]kmsg.Key{kmsg.Fetch, kmsg.ListOffsets, kmsg.OffsetCommit, kmsg.OffsetFetch}, x.key):
 		elementLimit = maxPartitionElements
 	}
+
 	if x.size > sizeLimit {
 		return closeErrorf(clients.ReasonLimit, "%s has %d bytes, but the limit is %d; send less in one request",
 			keyName(x.key), x.size, sizeLimit)
 	}
+
 	// A lease makes the client wait while memory is short. The handshake takes none, because a client
 	// without credentials must not delay others.
 	var frame []byte
@@ -140,9 +153,11 @@ func (c *conn) readBody(x *exchange, t *requestType) (err error) {
 		frame = make([]byte, x.size)
 		err = c.in.fill(frame)
 	}
+
 	if err != nil {
 		return err
 	}
+
 	if x.key == kmsg.ApiVersions && x.version > t.unadvertised {
 		x.version = 0
 		x.run = c.srv.unsupportedAPIVersions
@@ -159,18 +174,22 @@ func (c *conn) readBody(x *exchange, t *requestType) (err error) {
 	case elements > elementLimit:
 		return tooManyElements(x.key, int64(elements), int64(elementLimit))
 	}
+
 	if err := c.chargeRequest(x, elements); err != nil {
 		return err
 	}
+
 	if err := req.ReadFrom(body); err != nil {
 		return protocolErrorf("%s version %d is malformed: %v", keyName(x.key), x.version, err)
 	}
+
 	c.client.identify(string(clientID), c.login.inHandshake(x.key))
 	x.run = func(ctx context.Context) reply { return t.serve(ctx, c, req) }
 	x.done = make(chan struct{})
 	if metadata, ok := req.(*kmsg.MetadataRequest); ok && !c.login.isAuthenticated() {
 		x.run = func(context.Context) reply { return reply{response: c.login.refuseMetadata(metadata)} }
 	}
+
 	return nil
 }
 
@@ -182,11 +201,14 @@ func (c *conn) chargeRequest(x *exchange, elements int) (err error) {
 	if x.size > smallRequest {
 		n += 2 * int64(x.size) // the frame, and the strings that are copied from it
 	}
+
 	if !c.login.inHandshake(x.key) && n > smallElements*elementBytes {
 		err = c.client.reserveRequest(x, n)
 	}
+
 	x.lease.Release()
 	x.lease = memory.Lease{}
+
 	return err
 }
 
@@ -196,6 +218,7 @@ func (c *client) reserveRequest(x *exchange, n int64) (err error) {
 	if x.charge, err = c.srv.broker.Reserve(c.holder, n, "a Kafka request"); err != nil {
 		return closeErrorf(clients.ReasonLimit, "%v", err)
 	}
+
 	return nil
 }
 
@@ -215,6 +238,7 @@ func (r *connReader) readHeader() (header, error) {
 	if err != nil {
 		return header{}, err
 	}
+
 	size := int32(binary.BigEndian.Uint32(b))
 	switch {
 	case b[0] == 0x16 && b[1] == 0x03: // a TLS handshake record; as a size, it exceeds every limit
@@ -223,9 +247,11 @@ func (r *connReader) readHeader() (header, error) {
 		return header{},
 			protocolErrorf("a frame of %d bytes is not a Kafka request; check the client's protocol and port", size)
 	}
+
 	if b, err = r.buf.Peek(4 + headerSize); err != nil {
 		return header{}, err
 	}
+
 	h := header{
 		size:          int(size) - headerSize,
 		key:           kmsg.Key(binary.BigEndian.Uint16(b[4:])),
@@ -233,6 +259,7 @@ func (r *connReader) readHeader() (header, error) {
 		correlationID: int32(binary.BigEndian.Uint32(b[8:])),
 	}
 	_, err = r.buf.Discard(len(b))
+
 	return h, err
 }
 
@@ -242,7 +269,9 @@ func (r *connReader) fill(buf []byte) error {
 		r.startFrameTimeout(len(buf))
 		defer r.setDeadline(time.Time{})
 	}
+
 	_, err := io.ReadFull(r.buf, buf)
+
 	return r.explainTimeout(err, len(buf))
 }
 
@@ -254,7 +283,9 @@ func (r *connReader) receive(size int) ([]byte, memory.Lease, error) {
 		r.startFrameTimeout(size)
 		defer r.setDeadline(time.Time{})
 	}
+
 	frame, lease, err := r.receiving.Receive(r.ctx, &body)
+
 	return frame, lease, r.explainTimeout(err, size)
 }
 
@@ -268,6 +299,7 @@ func (r *connReader) explainTimeout(err error, size int) error {
 		return closeErrorf(clients.ReasonTimeout,
 			"the client did not send a request's %d bytes in time; check its network", size)
 	}
+
 	return err
 }
 
@@ -275,9 +307,11 @@ func (r *connReader) explainTimeout(err error, size int) error {
 func (r *connReader) setDeadline(t time.Time) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	if r.ctx.Err() != nil {
 		t = time.Unix(1, 0)
 	}
+
 	_ = r.nc.SetReadDeadline(t) // fails only on a closed connection, like the next read
 }
 
@@ -287,12 +321,15 @@ func (r *connReader) readToken() ([]byte, error) {
 	if _, err := io.ReadFull(r.buf, prefix[:]); err != nil {
 		return nil, err
 	}
+
 	size := binary.BigEndian.Uint32(prefix[:])
 	if size > maxHandshakeRequest {
 		return nil, closeErrorf(clients.ReasonLimit, "a SASL token has %d bytes, but the limit is %d",
 			size, maxHandshakeRequest)
 	}
+
 	token := make([]byte, size)
+
 	return token, r.fill(token)
 }
 
@@ -315,19 +352,23 @@ func (r *frameReader) fields(read func(*scanner)) error {
 		in.startFrameTimeout(n)
 		defer in.setDeadline(time.Time{})
 	}
+
 	buf, err := in.buf.Peek(n)
 	if err != nil {
 		return in.explainTimeout(err, n)
 	}
+
 	s.Rest = buf
 	s.version = r.x.version
 	read(s)
 	if s.Failed() {
 		return malformed(r.x.header)
 	}
+
 	n -= len(s.Rest)
 	r.left -= n
 	_, err = in.buf.Discard(n)
+
 	return err
 }
 
@@ -336,5 +377,6 @@ func (r *frameReader) discard(n int) (err error) {
 	for ; n > 0 && err == nil; n -= smallRequest {
 		err = r.fields(func(s *scanner) { s.Take(min(n, smallRequest)) })
 	}
+
 	return err
 }

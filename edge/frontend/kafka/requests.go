@@ -63,12 +63,14 @@ func (s *Server) requestType(h header) (*requestType, error) {
 		return nil, protocolErrorf("%s is not supported; check the client's protocol, port and features",
 			keyName(h.key))
 	}
+
 	t := &s.requests[i]
 	if h.version < 0 || (h.version > max(t.max, t.unadvertised) && h.key != kmsg.ApiVersions) {
 		return nil, protocolErrorf(
 			"%s version %d is not supported, only %d to %d; let the client negotiate versions, or set it to Kafka 2.8",
 			keyName(h.key), h.version, t.min, t.max)
 	}
+
 	return t, nil
 }
 
@@ -144,6 +146,7 @@ func (s *Server) apiVersions(_ context.Context, c *client, req *kmsg.ApiVersions
 	if !c.started && req.ClientSoftwareName != "" {
 		c.library = clients.Clean(req.ClientSoftwareName+" "+req.ClientSoftwareVersion, maxClientText)
 	}
+
 	return s.advertisedVersions()
 }
 
@@ -155,6 +158,7 @@ func (s *Server) unsupportedAPIVersions(context.Context) reply {
 	resp.ApiKeys = slices.DeleteFunc(resp.ApiKeys, func(k kmsg.ApiVersionsResponseApiKey) bool {
 		return k.ApiKey != kmsg.ApiVersions.Int16()
 	})
+
 	return reply{response: resp}
 }
 
@@ -167,5 +171,6 @@ func (s *Server) advertisedVersions() *kmsg.ApiVersionsResponse {
 			MaxVersion: t.max,
 		})
 	}
+
 	return resp
 }

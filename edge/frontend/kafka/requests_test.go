@@ -32,6 +32,7 @@ func sampleRequest(t requestType, version int16, n int) kmsg.Request {
 			fill(v.Elem())
 		case v.Kind() == reflect.Slice:
 			v.Set(reflect.MakeSlice(v.Type(), n, n))
+
 			for i := range n {
 				fill(v.Index(i))
 			}
@@ -44,6 +45,7 @@ func sampleRequest(t requestType, version int16, n int) kmsg.Request {
 	req := t.key.Request()
 	fill(reflect.ValueOf(req).Elem())
 	req.SetVersion(version)
+
 	return req
 }
 
@@ -66,6 +68,7 @@ func TestEveryServedVersionIsAnswered(t *testing.T) {
 			if rt.read == nil && rt.newRequest().Key() != req.Key() {
 				t.Fatalf("%s has the handler of %T", keyName(rt.key), rt.newRequest())
 			}
+
 			c.receive(req, c.send(req))
 			c.Close()
 		}
@@ -83,6 +86,7 @@ func TestAdvertisedVersions(t *testing.T) {
 		for _, k := range keys {
 			got = append(got, fmt.Sprintf("%d:%d-%d", k.ApiKey, k.MinVersion, k.MaxVersion))
 		}
+
 		if fmt.Sprint(got) != want {
 			t.Errorf("version %d:\n got %v\nwant %s", version, got, want)
 		}
@@ -98,6 +102,7 @@ func TestTooNewApiVersionsIsAnsweredInVersion0(t *testing.T) {
 		resp.ApiKeys[0].MaxVersion != 4 {
 		t.Errorf("got %+v, want UNSUPPORTED_VERSION with the versions of ApiVersions", resp)
 	}
+
 	if resp := call[*kmsg.ApiVersionsResponse](c, &kmsg.ApiVersionsRequest{Version: 4}); resp.ErrorCode != errNone {
 		t.Errorf("the retry got error %d", resp.ErrorCode)
 	}
@@ -110,6 +115,7 @@ func TestScannerConsumesExactlyWhatKmsgEncodes(t *testing.T) {
 		if rt.read != nil {
 			return
 		}
+
 		for n := range 3 {
 			req := sampleRequest(rt, version, n)
 			data := frame(req, 1)[4+headerSize:]
@@ -118,6 +124,7 @@ func TestScannerConsumesExactlyWhatKmsgEncodes(t *testing.T) {
 				t.Fatalf("%s version %d with arrays of %d: got %q, %x, %t",
 					keyName(rt.key), version, n, clientID, body, ok)
 			}
+
 			for size := range data {
 				if _, _, _, ok := scan(req, data[:size]); ok {
 					t.Fatalf("%s version %d with arrays of %d: accepted %d of %d bytes",
@@ -149,6 +156,7 @@ func TestBadRequestsCloseTheConnection(t *testing.T) {
 	for i := range uint32(maxElements) {
 		tagged.UnknownTags.Set(i, nil)
 	}
+
 	wide := &kmsg.ProduceRequest{
 		Version: 9,
 		Topics: []kmsg.ProduceRequestTopic{
@@ -207,9 +215,11 @@ func TestBadRequestsCloseTheConnection(t *testing.T) {
 			malformed++
 		}
 	}
+
 	if got := f.server.Status().Malformed; got != malformed {
 		t.Errorf("%d requests were counted as malformed, want %d", got, malformed)
 	}
+
 	f.eventually("each reason has one log line", func() bool {
 		return len(f.log.matching("Kafka connection closed")) == 2
 	})
@@ -245,6 +255,7 @@ func TestVersionsBelowTheAdvertisedOnesAreAnswered(t *testing.T) {
 			t.Errorf("OffsetCommit version %d: got code %d, and then offset %d", version, code, got)
 		}
 	}
+
 	list := &kmsg.ListOffsetsRequest{
 		Topics: []kmsg.ListOffsetsRequestTopic{
 			{Topic: "t", Partitions: []kmsg.ListOffsetsRequestTopicPartition{{Timestamp: latestTimestamp}}},
@@ -254,6 +265,7 @@ func TestVersionsBelowTheAdvertisedOnesAreAnswered(t *testing.T) {
 	if !slices.Equal(got, []int64{2}) {
 		t.Errorf("ListOffsets version 0: got %v", got)
 	}
+
 	describe := &kmsg.DescribeConfigsRequest{
 		Resources: []kmsg.DescribeConfigsRequestResource{
 			{ResourceType: kmsg.ConfigResourceTypeTopic, ResourceName: "t"},
@@ -263,6 +275,7 @@ func TestVersionsBelowTheAdvertisedOnesAreAnswered(t *testing.T) {
 		!got[0].IsDefault {
 		t.Errorf("DescribeConfigs version 0: got %+v", got)
 	}
+
 	for version := range int16(4) {
 		req := fetchFrom("t", 0)
 		req.Version = version
@@ -270,6 +283,7 @@ func TestVersionsBelowTheAdvertisedOnesAreAnswered(t *testing.T) {
 			t.Errorf("Fetch version %d: got %+v", version, got)
 		}
 	}
+
 	f.expectRefusal(clients.ReasonFor(edge.ErrBadRequest), "Kafka 0.11 or later")
 }
 

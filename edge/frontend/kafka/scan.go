@@ -22,6 +22,7 @@ func scan(req kmsg.Request, frame []byte) (clientID, body []byte, elements int, 
 	fields, known := requestFields[kmsg.Key(req.Key())]
 	s.fields(fields)
 	s.tags()
+
 	return clientID, body, s.elements, known && !s.Failed() // Kafka ignores trailing bytes, and librdkafka sends some
 }
 
@@ -67,6 +68,7 @@ func (s *scanner) integer(size int) int {
 	case 4:
 		return int(int32(binary.BigEndian.Uint32(b)))
 	}
+
 	return 0
 }
 
@@ -77,9 +79,11 @@ func (s *scanner) length(size int) (n int) {
 	} else {
 		n = s.integer(size)
 	}
+
 	if n < -1 {
 		s.Fail()
 	}
+
 	return max(n, 0)
 }
 
@@ -102,6 +106,7 @@ func (s *scanner) tags() {
 	if !s.flexible {
 		return
 	}
+
 	for n := s.uvarint(); n > 0 && !s.Failed(); n-- {
 		s.uvarint()
 		s.elements += 2 + len(s.Take(s.uvarint()))/8

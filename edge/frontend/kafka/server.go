@@ -53,6 +53,7 @@ func New(b *broker.Broker, o Options) *Server {
 	s.fetcher = newFetcher(b.Memory(), max(b.Options().MaxUncompressedSize, o.MaxMessageSize))
 	s.groups = newCoordinator(s)
 	s.requests = s.requestTypes()
+
 	return s
 }
 
@@ -82,5 +83,6 @@ func (s *Server) Close(ctx context.Context) error {
 		s.groups.close()
 		s.producers.close()
 	})
+
 	return s.listener.Close(ctx)
 }

@@ -50,8 +50,10 @@ func (s *Server) createTopics(ctx context.Context, c *client, req *kmsg.CreateTo
 			t.NumPartitions = int32(n)
 			t.ReplicationFactor = 1
 		}
+
 		resp.Topics = append(resp.Topics, t)
 	}
+
 	return resp
 }
 
@@ -63,6 +65,7 @@ func (s *Server) createTopic(
 	if err != nil {
 		return 0, err
 	}
+
 	partitions = int(t.NumPartitions)
 	switch {
 	case partitions == -1 && len(t.ReplicaAssignment) > 0:
@@ -70,13 +73,16 @@ func (s *Server) createTopic(
 	case partitions == -1:
 		partitions = max(b.AutoPartitions(name), 1)
 	}
+
 	if err := catalog.CheckPartitioned(name, partitions); err != nil {
 		return 0, fmt.Errorf("%w: %w", errBadPartitions, err)
 	}
+
 	retention, messageSize, err := parseConfigs(t.Configs, s.opts.MaxMessageSize)
 	if err != nil {
 		return 0, err
 	}
+
 	switch _, exists, err := b.Describe(name); {
 	case exists:
 		return 0, fmt.Errorf("topic %s %w", t.Topic, edge.ErrExists)
@@ -89,13 +95,16 @@ func (s *Server) createTopic(
 	} else {
 		err = b.CreatePartitions(ctx, name, partitions)
 	}
+
 	if err != nil {
 		return 0, err
 	}
+
 	c.log.Info("topic created by a Kafka client", "topic", name.String(), "partitions", partitions, "role", c.role)
 	if retention == nil && messageSize == nil {
 		return partitions, nil
 	}
+
 	if err := b.UpdatePolicies(ctx, name.String(), func(p *catalog.Policies) error {
 		p.Retention = retention
 		p.MessageSize = messageSize
@@ -103,6 +112,7 @@ func (s *Server) createTopic(
 	}); err != nil {
 		return 0, fmt.Errorf("the topic was created without its configuration; delete it and try again: %w", err)
 	}
+
 	return partitions, nil
 }
 
@@ -113,6 +123,7 @@ func (c *client) administeredTopic(topic string) (edge.TopicName, error) {
 		err = edge.WithHint(edge.ErrUnauthorized,
 			"only a superuser or an administrator of tenant %s can create and delete its topics", name.Tenant)
 	}
+
 	return name, err
 }
 
@@ -125,6 +136,7 @@ func parseConfigs(
 		if config.Value == nil {
 			continue
 		}
+
 		n, notNumber := strconv.ParseInt(strings.TrimSpace(*config.Value), 10, 64)
 		switch config.Name {
 		case configCleanupPolicy:
@@ -137,11 +149,13 @@ func parseConfigs(
 				return nil, nil, fmt.Errorf("%w: %s must be between 1 and limits.message_size, which is %d",
 					errBadConfig, config.Name, maxMessageSize)
 			}
+
 			messageSize = &n
 		case configRetentionMs, configRetentionBytes:
 			if notNumber != nil || n < -1 {
 				return nil, nil, fmt.Errorf("%w: %s must be a number, or -1 for no limit", errBadConfig, config.Name)
 			}
+
 			retention = cmp.Or(retention, &catalog.Retention{Minutes: -1, MiB: -1})
 			if config.Name == configRetentionMs {
 				retention.Minutes = toUnits(n, millisPerMinute)
@@ -150,9 +164,11 @@ func parseConfigs(
 			}
 		}
 	}
+
 	if retention != nil && (retention.Minutes == 0 || retention.MiB == 0) {
 		retention = &catalog.Retention{}
 	}
+
 	return retention, messageSize, nil
 }
 
@@ -162,6 +178,7 @@ func toUnits(limit, unit int64) int64 {
 	if limit < 0 || limit/unit > 100_000_000 {
 		return -1
 	}
+
 	return (limit + unit - 1) / unit
 }
 
@@ -170,6 +187,7 @@ func fromUnits(limit, unit int64) int64 {
 	if limit < 0 || limit > math.MaxInt64/unit {
 		return -1
 	}
+
 	return limit * unit
 }
 
@@ -183,6 +201,7 @@ func (s *Server) deleteTopics(ctx context.Context, c *client, req *kmsg.DeleteTo
 	for _, t := range req.Topics { // version 6
 		topics = append(topics, *cmp.Or(t.Topic, new("")))
 	}
+
 	resp := kmsg.NewPtrDeleteTopicsResponse()
 	for _, topic := range topics {
 		t := kmsg.DeleteTopicsResponseTopic{Topic: &topic}
@@ -190,8 +209,10 @@ func (s *Server) deleteTopics(ctx context.Context, c *client, req *kmsg.DeleteTo
 			t.ErrorCode = c.refuse("topic deletion", topic, err)
 			t.ErrorMessage = new(c.explain(err))
 		}
+
 		resp.Topics = append(resp.Topics, t)
 	}
+
 	return resp
 }
 
@@ -201,15 +222,18 @@ func (s *Server) deleteTopic(ctx context.Context, c *client, topic string) error
 	if err != nil {
 		return err
 	}
+
 	remove := b.Delete
 	parts := []edge.TopicName{name}
 	if n, ok := b.Catalog().Partitions(name); ok {
 		remove = b.DeletePartitions
 		parts = nil
+
 		for i := range n {
 			parts = append(parts, name.WithPartition(i))
 		}
 	}
+
 	// Deleting by force would also discard the uplink's backlog. Unloading only disconnects the clients.
 	const attempts = 3
 	err = remove(ctx, name, false)
@@ -217,11 +241,14 @@ func (s *Server) deleteTopic(ctx context.Context, c *client, topic string) error
 		for _, part := range parts {
 			_ = b.Unload(ctx, part) // after a failure, the topic is still in use
 		}
+
 		err = remove(ctx, name, false)
 	}
+
 	if err == nil {
 		c.log.Info("topic deleted by a Kafka client", "topic", name.String(), "role", c.role)
 	}
+
 	return err
 }
 
@@ -238,6 +265,7 @@ func (s *Server) describeConfigs(
 	if err != nil {
 		return nil, lease
 	}
+
 	resp := kmsg.NewPtrDescribeConfigsResponse()
 	for _, asked := range req.Resources {
 		r := kmsg.DescribeConfigsResponseResource{ResourceType: asked.ResourceType, ResourceName: asked.ResourceName}
@@ -250,15 +278,18 @@ func (s *Server) describeConfigs(
 		default:
 			err = fmt.Errorf("%w: only topics and the broker have configurations", edge.ErrBadRequest)
 		}
+
 		if err != nil {
 			r.ErrorCode = c.refuse("configuration lookup", asked.ResourceName, err)
 			r.ErrorMessage = new(c.explain(err))
 		}
+
 		r.Configs = slices.DeleteFunc(r.Configs, func(v configValue) bool {
 			return len(asked.ConfigNames) > 0 && !slices.Contains(asked.ConfigNames, v.Name)
 		})
 		resp.Resources = append(resp.Resources, r)
 	}
+
 	return resp, lease
 }
 
@@ -276,6 +307,7 @@ func newConfigValue(name string, value any, onTopic bool) configValue {
 	if onTopic {
 		v.Source = kmsg.ConfigSourceDynamicTopicConfig
 	}
+
 	return v
 }
 
@@ -284,16 +316,20 @@ func (s *Server) topicConfigs(c *client, topic string) ([]configValue, error) {
 	if err == nil {
 		err = c.allowLookup(name)
 	}
+
 	if err != nil {
 		return nil, err
 	}
+
 	if _, exists, err := s.broker.Describe(name); !exists {
 		return nil, cmp.Or(err, edge.ErrTopicNotFound)
 	}
+
 	own := s.broker.Catalog().Policies(name.String())
 	effective := s.broker.Catalog().Effective(name)
 	retention := cmp.Or(effective.Retention, &catalog.Retention{})
 	messageSize := cmp.Or(*cmp.Or(effective.MessageSize, new(int64)), int64(s.opts.MaxMessageSize))
+
 	return []configValue{
 		newConfigValue(configCleanupPolicy, "delete", false),
 		newConfigValue(configMaxMessageBytes, messageSize, own.MessageSize != nil),
@@ -306,6 +342,7 @@ func (s *Server) topicConfigs(c *client, topic string) ([]configValue, error) {
 
 func (s *Server) brokerConfigs() []configValue {
 	anyTopic := edge.TopicName{Domain: edge.Persistent, Tenant: s.tenant, Namespace: s.namespace}
+
 	return []configValue{
 		newConfigValue("auto.create.topics.enable", s.broker.AutoCreates(anyTopic), false),
 		newConfigValue("default.replication.factor", 1, false),

@@ -20,6 +20,7 @@ func metadataFor(create bool, topics ...string) *kmsg.MetadataRequest {
 	for _, topic := range topics {
 		req.Topics = append(req.Topics, kmsg.MetadataRequestTopic{Topic: &topic})
 	}
+
 	return req
 }
 
@@ -34,6 +35,7 @@ func (c *testClient) expectTopics(req *kmsg.MetadataRequest, want string) {
 			got = append(got, fmt.Sprintf("%s:%d", *t.Topic, len(t.Partitions)))
 		}
 	}
+
 	if strings.Join(got, " ") != want {
 		c.t.Errorf("got topics %q, want %q", got, want)
 	}
@@ -45,6 +47,7 @@ func TestMetadataListsTheTopicsThatKafkaClientsCanUse(t *testing.T) {
 	if err := f.broker.Catalog().EnsureNamespace(t.Context(), "public", "public/other"); err != nil {
 		t.Fatal(err)
 	}
+
 	for topic, partitions := range map[string]int{
 		"a":                                 0,
 		"b":                                 3,
@@ -55,19 +58,23 @@ func TestMetadataListsTheTopicsThatKafkaClientsCanUse(t *testing.T) {
 	} {
 		f.createTopic(topic, partitions)
 	}
+
 	c := f.dial()
 	for _, version := range []int16{0, 1, 9} {
 		c.expectTopics(&kmsg.MetadataRequest{Version: version}, "a:1 b:3 my-partition-test:1")
 	}
+
 	c.expectTopics(metadataFor(false), "")
 	c.expectTopics(metadataFor(false, "b", "public/other/c", "b", "missing", "public/missing/c"),
 		"b:3 public/other/c:2 missing!3 public/missing/c!3")
+
 	for _, topic := range []string{
 		"", ".", "..", "with space", "a:b", "a/b", "a/b/c/d", "persistent://public/default/a", "b-partition-0",
 		strings.Repeat("x", 250),
 	} {
 		c.expectTopics(metadataFor(true, topic), topic+"!17")
 	}
+
 	p := call[*kmsg.MetadataResponse](c, metadataFor(false, "b")).Topics[0].Partitions[2]
 	if p.Partition != 2 || p.Leader != nodeID || p.LeaderEpoch != -1 || !slices.Equal(p.ISR, []int32{nodeID}) {
 		t.Errorf("got %+v", p)
@@ -76,6 +83,7 @@ func TestMetadataListsTheTopicsThatKafkaClientsCanUse(t *testing.T) {
 
 func TestMetadataCreatesATopicOnlyIfBothSidesAllowIt(t *testing.T) {
 	t.Parallel()
+
 	for _, tc := range []struct {
 		request, broker bool
 		partitions      int
@@ -110,6 +118,7 @@ func TestMetadataResponseIsLimited(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	f.dial().expectTopics(&kmsg.MetadataRequest{Version: 9},
 		"a:1000 b:1000 c:1000 d:1000 e:1000 f:1000 g:1000 h:1000 i:1000 j:1000 k!44")
 	f.expectRefusal(clients.ReasonLimit, "ask for fewer topics")
@@ -118,6 +127,7 @@ func TestMetadataResponseIsLimited(t *testing.T) {
 
 func TestAdvertisedAddress(t *testing.T) {
 	t.Parallel()
+
 	for advertised, want := range map[string]string{
 		"":         "127.0.0.1:PORT",
 		"pi.local": "pi.local:PORT",
@@ -132,6 +142,7 @@ func TestAdvertisedAddress(t *testing.T) {
 			t.Errorf("%q: got %s, want %s", advertised, got, want)
 		}
 	}
+
 	for _, bad := range []string{":9092", "pi:", "pi:0", "pi:70000", "pi:kafka", "kafka://pi:9092", "a b"} {
 		if _, _, err := ParseAdvertised(bad); err == nil {
 			t.Errorf("%q was accepted", bad)
@@ -146,6 +157,7 @@ func newTopic(topic string, partitions int32, configs ...string) *kmsg.CreateTop
 		name, value, _ := strings.Cut(config, "=")
 		t.Configs = append(t.Configs, kmsg.CreateTopicsRequestTopicConfig{Name: name, Value: &value})
 	}
+
 	return &kmsg.CreateTopicsRequest{Version: 4, Topics: []kmsg.CreateTopicsRequestTopic{t}}
 }
 
@@ -177,17 +189,21 @@ func TestCreateTopics(t *testing.T) {
 	} {
 		c.expectCreation(req, errNone)
 	}
+
 	c.expectCreation(newTopic("three", 1), errTopicAlreadyExists)
 	c.expectCreation(newTopic("default", 2), errTopicAlreadyExists)
 	c.expectCreation(newTopic("a b", 1), errInvalidTopic)
+
 	for _, partitions := range []int32{0, -2, 1 << 30} {
 		c.expectCreation(newTopic("t", partitions), errInvalidPartitions)
 	}
+
 	for _, config := range []string{
 		"cleanup.policy=compact,delete", "retention.ms=soon", "retention.bytes=-2", "max.message.bytes=100000000",
 	} {
 		c.expectCreation(newTopic("t", 1, config), errInvalidConfig)
 	}
+
 	c.expectTopics(&kmsg.MetadataRequest{Version: 9}, "assigned:2 default:1 three:3")
 }
 
@@ -199,9 +215,11 @@ func (c *testClient) describeConfigs(kind kmsg.ConfigResourceType, name string, 
 	}
 	r := call[*kmsg.DescribeConfigsResponse](c, req).Resources[0]
 	got := fmt.Sprint(r.ErrorCode)
+
 	for _, config := range r.Configs {
 		got += " " + *config.Value
 	}
+
 	return got
 }
 
@@ -224,10 +242,12 @@ func TestTopicConfigurationsBecomePolicies(t *testing.T) {
 			t.Errorf("%s: got %q, want %q", tc.configs, got, tc.want)
 		}
 	}
+
 	partition, _ := edge.ParseTopicName("t1-partition-1")
 	if got := f.broker.Catalog().Effective(partition).Retention; *got != (catalog.Retention{Minutes: 2, MiB: -1}) {
 		t.Errorf("got retention %+v", got)
 	}
+
 	got := []string{
 		c.describeConfigs(kmsg.ConfigResourceTypeTopic, "missing"),
 		c.describeConfigs(kmsg.ConfigResourceTypeBrokerLogger, "0"),
@@ -248,6 +268,7 @@ func TestDeleteTopicsDisconnectsProducers(t *testing.T) {
 		if p.ErrorCode != errNone || p.BaseOffset != 0 {
 			t.Errorf("the first record got %+v", p)
 		}
+
 		c.expectDeletion("t", errNone)
 		c.expectDeletion("t", errUnknownTopicOrPartition)
 	}
@@ -278,6 +299,7 @@ func TestOnlyAdministratorsCreateAndDeleteTopics(t *testing.T) {
 	if got := user.describeConfigs(kmsg.ConfigResourceTypeTopic, "t"); got != "29" {
 		t.Errorf("DescribeConfigs without a permission: got %q", got)
 	}
+
 	f.permit("public/default", catalog.Permissions{"alice": {catalog.Produce, catalog.Consume}})
 	user.expectCreation(newTopic("u", 1), errTopicAuthorizationFailed)
 	user.expectDeletion("t", errTopicAuthorizationFailed)

@@ -48,12 +48,15 @@ type connWriter struct {
 // writeResponse writes r's response, if it has one, and releases its lease.
 func (w *connWriter) writeResponse(x *exchange, r *reply) error {
 	defer func() { r.lease.Release() }()
+
 	if r.stream != nil {
 		return r.stream(x.correlationID)
 	}
+
 	if r.response == nil || w.ctx.Err() != nil {
 		return nil
 	}
+
 	frame := encode(x.header, r.response)
 	size := int64(cap(frame))
 	switch {
@@ -68,10 +71,13 @@ func (w *connWriter) writeResponse(x *exchange, r *reply) error {
 			if r.lease, err = w.limiter.Acquire(w.ctx, memory.PoolRead, size); err != nil {
 				return err
 			}
+
 			frame = encode(x.header, r.response)
 		}
 	}
+
 	r.response = nil // the lease now covers only frame
+
 	return w.write(frame, r.lease.Bytes())
 }
 
@@ -80,13 +86,16 @@ func encode(h header, resp kmsg.Response) []byte {
 	if h.key == bareTokenKey {
 		return make([]byte, 4) // an empty token
 	}
+
 	resp.SetVersion(h.version)
 	frame := binary.BigEndian.AppendUint32(make([]byte, 4, 128), uint32(h.correlationID))
 	if resp.IsFlexible() && h.key != kmsg.ApiVersions { // clients read that header before they know the version
 		frame = append(frame, 0) // no tagged fields
 	}
+
 	frame = resp.AppendTo(frame)
 	binary.BigEndian.PutUint32(frame, uint32(len(frame)-4))
+
 	return frame
 }
 
@@ -95,14 +104,17 @@ func encode(h header, resp kmsg.Response) []byte {
 func (w *connWriter) write(frame []byte, leased int64) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
+
 	w.sending.Hold(leased)
 	defer w.sending.Hold(0)
 	defer w.answering.Hold(0)
+
 	if w.timer == nil {
 		w.timer = time.AfterFunc(stallCheckInterval, w.checkStall)
 	} else {
 		w.timer.Reset(stallCheckInterval)
 	}
+
 	var err error
 	for len(frame) > 0 && err == nil {
 		n := min(len(frame), writeChunk)
@@ -113,8 +125,10 @@ func (w *connWriter) write(frame []byte, leased int64) error {
 		w.mu.Lock()
 		frame = frame[n:]
 	}
+
 	w.progress = time.Time{}
 	w.timer.Stop()
+
 	return err
 }
 
@@ -123,10 +137,13 @@ func (w *connWriter) checkStall() {
 	o := w.opts
 	w.mu.Lock()
 	defer w.mu.Unlock()
+
 	if w.progress.IsZero() {
 		return
 	}
+
 	w.answering.Hold(w.pipelinedBytes.Load())
+
 	switch stalled := time.Since(w.progress); {
 	case stalled > o.WriteTimeout:
 		w.cancel(closeErrorf(clients.ReasonTimeout, "the client has not read its response for %s", o.WriteTimeout))
@@ -142,5 +159,6 @@ func (w *connWriter) Write(p []byte) (int, error) {
 	if err := w.write(p, 0); err != nil {
 		return 0, err
 	}
+
 	return len(p), nil
 }

@@ -90,11 +90,13 @@ func NewAdmission(limiter *memory.Limiter, openFiles int) *Admission {
 func (a *Admission) enter(c *Conn) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
+
 	src := a.sources[c.sourceKey]
 	if src == nil {
 		src = &source{active: time.Now()}
 		a.sources[c.sourceKey] = src
 	}
+
 	src.waiting = append(src.waiting, c)
 	a.waiting++
 	a.limiter.Objects().Add(waitingBytes)
@@ -102,6 +104,7 @@ func (a *Admission) enter(c *Conn) {
 	if a.waiting > a.maxWaiting {
 		a.evictLocked(a.largestLocked(func(s *source) int64 { return int64(len(s.waiting)) }).waiting[0])
 	}
+
 	if a.waiting > 0 && a.timer == nil {
 		a.timer = time.AfterFunc(stallTime/8, a.tick)
 	}
@@ -116,6 +119,7 @@ func (a *Admission) budgetLocked(src *source) int64 {
 	if src.bytes > 0 {
 		return budget / 4 * 3
 	}
+
 	return budget
 }
 
@@ -129,11 +133,13 @@ func (a *Admission) dispatchLocked() {
 			a.startLocked(c)
 			continue
 		}
+
 		largest := a.largestLocked(pendingBytes)
 		mustYield := largest.bytes > next.bytes+secureBytes && time.Since(largest.active) >= stallTime
 		if excess <= a.closing || !mustYield || largest.victim().authenticating.Load() {
 			return
 		}
+
 		a.evictLocked(largest.victim())
 	}
 }
@@ -147,6 +153,7 @@ func (a *Admission) nextLocked() (next *source) {
 			next = src
 		}
 	}
+
 	return next
 }
 
@@ -158,6 +165,7 @@ func (a *Admission) largestLocked(size func(*source) int64) (largest *source) {
 			largest = src
 		}
 	}
+
 	return largest
 }
 
@@ -170,31 +178,39 @@ func (s *source) victim() *Conn {
 func (a *Admission) tick() {
 	a.mu.Lock()
 	defer a.mu.Unlock()
+
 	a.dispatchLocked()
+
 	for _, src := range a.sources {
 		if len(src.waiting) == 0 {
 			continue
 		}
+
 		if c := src.waiting[0]; c.isOverdue() {
 			c.srv.note(&c.srv.handshakeTrouble,
 				"connections from %s have waited for over %v, because too many handshakes are in progress",
 				c.host, c.srv.opts.HandshakeTimeout)
 		}
+
 		if len(src.pending) == 0 || time.Since(src.active) < stallTime {
 			continue
 		}
+
 		if victim := src.victim(); !victim.busy.Load() && time.Since(victim.since) >= slowHandshake {
 			a.evictLocked(victim)
 			a.startLocked(src.waiting[len(src.waiting)-1])
+
 			for len(src.waiting) > 0 && src.waiting[0].isOverdue() {
 				a.evictLocked(src.waiting[0])
 			}
 		}
 	}
+
 	if a.waiting == 0 {
 		a.timer = nil
 		return
 	}
+
 	a.timer.Reset(stallTime / 8)
 }
 
@@ -230,10 +246,13 @@ func (a *Admission) resizeLocked(c *Conn, n int64) {
 func (a *Admission) resize(c *Conn, received int64) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
+
 	if c.stage != stagePending {
 		return
 	}
+
 	a.resizeLocked(c, c.baseBytes()+max(received-includedBytes, 0))
+
 	for a.used-a.closing > a.maxBudget() {
 		a.evictLocked(a.largestLocked(pendingBytes).victim())
 	}
@@ -254,6 +273,7 @@ func (a *Admission) removeLocked(c *Conn) {
 	if c.stage == stageWaiting {
 		a.endWaitLocked(src, c)
 	}
+
 	src.pending = without(src.pending, c)
 	c.stage = stageEvicted
 	src.bytes -= c.bytes
@@ -267,13 +287,16 @@ func (a *Admission) removeLocked(c *Conn) {
 func (a *Admission) leave(c *Conn) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
+
 	if c.stage == stageLeft {
 		return
 	}
+
 	if c.stage != stageEvicted {
 		a.sources[c.sourceKey].active = time.Now()
 		a.removeLocked(c)
 	}
+
 	a.used = a.used - c.bytes
 	a.closing = a.closing - c.bytes
 	c.stage = stageLeft
@@ -285,6 +308,7 @@ func (a *Admission) leave(c *Conn) {
 func (a *Admission) withdraw(c *Conn) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
+
 	if c.stage == stageWaiting {
 		a.removeLocked(c)
 	}
@@ -295,9 +319,11 @@ func (a *Admission) withdraw(c *Conn) {
 func (a *Admission) authenticated(c *Conn) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
+
 	if c.stage == stagePending {
 		a.sources[c.sourceKey].active = time.Now()
 	}
+
 	c.charge.Release()
 }
 
@@ -307,5 +333,6 @@ func (c *Conn) Crowded() bool {
 	a := c.srv.opts.Admission
 	a.mu.Lock()
 	defer a.mu.Unlock()
+
 	return c.stage == stagePending && (a.waiting > 0 || a.used > a.maxBudget()/4)
 }

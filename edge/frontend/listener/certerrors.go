@@ -24,6 +24,7 @@ func ExplainValidity(subject string, notBefore, notAfter, now time.Time) string 
 		return fmt.Sprintf("%s expired on %s and the system time is %s: renew it, or set the clock if it is wrong",
 			subject, FormatTime(notAfter), FormatTime(now))
 	}
+
 	return ""
 }
 
@@ -34,9 +35,11 @@ func CertificateName(c *x509.Certificate) string {
 	for _, ip := range c.IPAddresses {
 		all = append(all[:len(all):len(all)], ip.String())
 	}
+
 	if len(all) == 0 {
 		return c.Subject.String()
 	}
+
 	return strings.Join(all[:min(len(all), 4)], ", ")
 }
 
@@ -51,15 +54,18 @@ func ExplainVerifyError(e *tls.CertificateVerificationError, now time.Time, caKe
 			return text
 		}
 	}
+
 	var unknownCA x509.UnknownAuthorityError
 	if !errors.As(e, &unknownCA) {
 		return fmt.Sprintf("certificate is not valid: %v", e.Err)
 	}
+
 	text := fmt.Sprintf("certificate for %s is issued by %s, which is not a trusted CA",
 		CertificateName(unknownCA.Cert), unknownCA.Cert.Issuer)
 	if expired { // a configured CA is outside its validity period
 		return text + " at this time: the system time is " + FormatTime(now)
 	}
+
 	return text + ": check " + caKey
 }
 
@@ -73,6 +79,7 @@ func ExplainDNS(err error) error {
 	case e.IsNotFound:
 		return fmt.Errorf("the host name %s does not exist in DNS", e.Name)
 	}
+
 	return fmt.Errorf("the host name %s cannot be resolved, because %s is unreachable or failing",
 		e.Name, strings.TrimSpace("the DNS server "+e.Server))
 }

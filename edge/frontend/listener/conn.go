@@ -64,10 +64,12 @@ type Conn struct {
 // Its frame is small, because it stays on the stack of every connection.
 func (c *Conn) run() {
 	defer c.srv.wg.Done()
+
 	if c.begin() {
 		c.srv.serve(c)
 		_ = c.Close()
 	}
+
 	c.finish()
 }
 
@@ -83,7 +85,9 @@ func (c *Conn) begin() bool {
 		c.abort(err)
 		return false
 	}
+
 	c.served.Store(true)
+
 	return true
 }
 
@@ -97,6 +101,7 @@ func (c *Conn) finish() {
 	s.opts.Admission.leave(c)
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	s.uncountLocked(c)
 	delete(s.conns, c)
 }
@@ -107,16 +112,20 @@ func (c *Conn) handshake() error {
 		if err := c.endpoint.TLS.handshake(c); err != nil {
 			return err
 		}
+
 		c.Conn = c.secure
 		c.deadline.Reset(c.srv.opts.HandshakeTimeout)
 	}
+
 	if c.endpoint.Upgrade != nil && c.Err() == nil {
 		upgraded, err := c.endpoint.Upgrade(c)
 		if err != nil {
 			return err
 		}
+
 		c.Conn = upgraded
 	}
+
 	return c.Err()
 }
 
@@ -154,6 +163,7 @@ func (c *Conn) Report(err error) {
 	if !ok || c.reported.Swap(true) {
 		return
 	}
+
 	s := c.srv
 	s.mu.Lock()
 	peer := clients.Peer{
@@ -169,10 +179,12 @@ func (c *Conn) Report(err error) {
 			args = append(args, attr[0], attr[1])
 		}
 	}
+
 	message := "connection refused: "
 	if c.admitted.Load() {
 		message = "connection closed: "
 	}
+
 	s.log.WarnObject(c.host, message+e.Event, peer.Role, args...)
 	s.opts.Clients.Refuse(peer, e.Reason, "", e.Error())
 }
@@ -184,6 +196,7 @@ func (c *Conn) Read(p []byte) (int, error) {
 	if c.endpoint.Upgrade == nil { // otherwise the stream below has charged it
 		c.meter(p[:n])
 	}
+
 	return n, err
 }
 
@@ -193,6 +206,7 @@ func (c *Conn) meter(data []byte) {
 	if c.admitted.Load() || c.unmetered.Load() {
 		return
 	}
+
 	if n := c.received.Add(int64(2*len(data) + lineBytes*bytes.Count(data, []byte{'\n'}))); n > includedBytes {
 		c.srv.opts.Admission.resize(c, n)
 	}
@@ -202,6 +216,7 @@ func (c *Conn) baseBytes() int64 {
 	if c.endpoint.TLS != nil {
 		return secureBytes
 	}
+
 	return plainBytes
 }
 
@@ -242,6 +257,7 @@ func (c *Conn) CloseWrite() error {
 	if half, ok := c.Conn.(interface{ CloseWrite() error }); ok {
 		return half.CloseWrite()
 	}
+
 	return errors.ErrUnsupported
 }
 
@@ -272,6 +288,7 @@ func (c *Conn) TLS() *tls.ConnectionState {
 	if c.secure == nil {
 		return nil
 	}
+
 	return new(c.secure.ConnectionState())
 }
 
@@ -279,6 +296,7 @@ func (c *Conn) TLS() *tls.ConnectionState {
 func (c *Conn) SetName(name string) {
 	c.srv.mu.Lock()
 	defer c.srv.mu.Unlock()
+
 	c.name = name
 }
 

@@ -39,24 +39,30 @@ func (c *Conn) Authenticate(credentials edge.Credentials) (identity edge.Identit
 		ctx, cancel := context.WithTimeout(c.ctx, authenticationTimeout)
 		defer cancel()
 		defer context.AfterFunc(s.stopping, cancel)()
+
 		credentials.TLS = c.TLS()
 		credentials.Host = c.host
 		c.busy.Store(true)
 		c.authenticating.Store(true)
 		defer c.authenticating.Store(false)
+
 		identity, err = s.opts.Authenticator.Authenticate(ctx, credentials)
 		c.busy.Store(err == nil)
 		if errors.Is(err, context.DeadlineExceeded) {
 			s.note(&s.handshakeTrouble, "logins from %s time out, because too many passwords are being checked", c.host)
 		}
+
 		if err != nil && ctx.Err() != nil {
 			return identity, ErrAuthenticationTimeout
 		} else if err != nil {
 			return identity, err
 		}
+
 		c.Watch(identity, credentials)
 	}
+
 	s.opts.Admission.authenticated(c) // the front end charges the connection next
+
 	return identity, nil
 }
 
@@ -66,6 +72,7 @@ func (c *Conn) Watch(identity edge.Identity, credentials edge.Credentials) {
 	s := c.srv
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	c.login = &login{
 		identity:    identity,
 		credentials: edge.Credentials{Method: credentials.Method, Data: bytes.Clone(credentials.Data)},
@@ -80,9 +87,11 @@ func (c *Conn) Watch(identity edge.Identity, credentials edge.Credentials) {
 func (c *Conn) Identity() edge.Identity {
 	c.srv.mu.Lock()
 	defer c.srv.mu.Unlock()
+
 	if c.login == nil {
 		return edge.Identity{}
 	}
+
 	return c.login.identity
 }
 
@@ -91,18 +100,21 @@ func (c *Conn) Identity() edge.Identity {
 func (c *Conn) OnExpiry(challenge func()) {
 	c.srv.mu.Lock()
 	defer c.srv.mu.Unlock()
+
 	c.challenge = challenge
 }
 
 func (s *Server) recheckLoop() {
 	tick := time.NewTicker(s.opts.RecheckInterval)
 	defer tick.Stop()
+
 	for {
 		select {
 		case <-tick.C:
 		case <-s.stopping.Done():
 			return
 		}
+
 		var rejected []*login
 		for _, c := range s.snapshot() {
 			rejected = s.recheck(c, rejected)
@@ -122,6 +134,7 @@ func (s *Server) recheck(c *Conn, rejected []*login) []*login {
 	if !hasLogin || (l.err == nil && s.opts.Authenticator.Valid(l.identity)) {
 		return rejected
 	}
+
 	isSame := func(other *login) bool {
 		return l.credentials.Method == "basic" && bytes.Equal(other.credentials.Data, l.credentials.Data)
 	}
@@ -132,10 +145,12 @@ func (s *Server) recheck(c *Conn, rejected []*login) []*login {
 		if l.err == nil || s.stopping.Err() != nil {
 			return rejected
 		}
+
 		if l.credentials.Method == "basic" {
 			rejected = append(rejected, l)
 		}
 	}
+
 	l.failures++
 	switch canRenew := challenge != nil && l.credentials.Method != "tls"; {
 	case canRenew && l.failures == 1:
@@ -143,6 +158,7 @@ func (s *Server) recheck(c *Conn, rejected []*login) []*login {
 	case !canRenew || l.failures > challengeChecks:
 		c.abort(&Error{clients.ReasonAuthentication, "the credentials have expired or were revoked", l.err.Error()})
 	}
+
 	return rejected
 }
 
@@ -152,14 +168,18 @@ func (s *Server) verify(c *Conn, l *login) error {
 	credentials.TLS = c.TLS()
 	credentials.Recheck = true
 	identity, err := s.opts.Authenticator.Authenticate(s.stopping, credentials)
+
 	switch {
 	case err != nil:
 		return err
 	case identity.Role != l.identity.Role:
 		return fmt.Errorf("they now prove role %.64q", identity.Role)
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	l.identity = identity
+
 	return nil
 }

@@ -20,12 +20,15 @@ func (n *census) add(c *Conn, path ...string) {
 		n.conns = append(n.conns, c)
 		return
 	}
+
 	if n.groups == nil {
 		n.groups = map[string]*census{}
 	}
+
 	if n.groups[path[0]] == nil {
 		n.groups[path[0]] = new(census)
 	}
+
 	n.groups[path[0]].add(c, path[1:]...)
 }
 
@@ -35,6 +38,7 @@ func (n *census) remove(c *Conn, path ...string) {
 		n.conns = without(n.conns, c)
 		return
 	}
+
 	group := n.groups[path[0]]
 	group.remove(c, path[1:]...)
 	if group.size == 0 {
@@ -47,6 +51,7 @@ func (n *census) group(name string) *census {
 	if group := n.groups[name]; group != nil {
 		return group
 	}
+
 	return new(census)
 }
 
@@ -58,6 +63,7 @@ func (n *census) largest() *census {
 			largest = group
 		}
 	}
+
 	return largest
 }
 
@@ -85,15 +91,18 @@ func (c *Conn) Admit(role string, replaces *Conn) error {
 		c.role = role
 		s.countLocked(c)
 	}
+
 	s.mu.Unlock()
 	if err != nil {
 		c.busy.Store(false)
 		c.Report(err)
 		return err
 	}
+
 	c.client.SetRole(role)
 	c.ClearDeadline()
 	s.opts.Admission.leave(c)
+
 	return nil
 }
 
@@ -106,6 +115,7 @@ func (s *Server) admitLocked(c, replaces *Conn) error {
 			fromHost--
 		}
 	}
+
 	var err error
 	switch isLocal := c.host == hostOf(c.LocalAddr()); {
 	case fromHost >= s.opts.ConnectionsPerHost && !isLocal:
@@ -116,10 +126,12 @@ func (s *Server) admitLocked(c, replaces *Conn) error {
 		holder, yields := s.rivalLocked(c)
 		err = s.displaceLocked(c, holder, yields, keyConnections, s.opts.Connections)
 	}
+
 	if err == nil {
 		s.countLocked(c)
 		c.admitted.Store(true)
 	}
+
 	return err
 }
 
@@ -140,9 +152,11 @@ func (s *Server) rivalLocked(c *Conn) (holder *census, yields bool) {
 	if largestRole.yieldsTo(role) && (host.size <= s.opts.Connections/16 || holder.size > host.size) {
 		return holder, true
 	}
+
 	if role.largest().yieldsTo(host) {
 		return role.largest(), true
 	}
+
 	return holder, false
 }
 
@@ -153,10 +167,12 @@ func (s *Server) displaceLocked(c *Conn, holder *census, yields bool, key string
 	if victim.role != "" {
 		largest = fmt.Sprintf("role %.64q has %d, of which %s", victim.role, s.byRole.group(victim.role).size, largest)
 	}
+
 	s.limitedHost = ""
 	if key == keyPerHost {
 		s.limitedHost = c.host
 	}
+
 	s.note(&s.limitTrouble,
 		"connections are refused or closed because %s (%d) is reached, most recently for a client from %s; %s",
 		key, limit, c.host, largest)
@@ -168,8 +184,10 @@ func (s *Server) displaceLocked(c *Conn, holder *census, yields bool, key string
 	if !yields {
 		return err
 	}
+
 	victim.abort(err)
 	s.uncountLocked(victim)
+
 	return nil
 }
 
@@ -177,6 +195,7 @@ func (s *Server) displaceLocked(c *Conn, holder *census, yields bool, key string
 func (c *Conn) Leave() {
 	c.srv.mu.Lock()
 	defer c.srv.mu.Unlock()
+
 	c.srv.uncountLocked(c)
 }
 
@@ -198,5 +217,6 @@ func (s *Server) uncountLocked(c *Conn) {
 func (s *Server) Admitted() int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	return s.byRole.size
 }

@@ -60,6 +60,7 @@ func (l *LogLimiter) LogAt(level slog.Level, source, kind, message string, args 
 	if ok {
 		l.Log.Log(context.Background(), level, message, withRepeated(args, suppressed)...)
 	}
+
 	return ok
 }
 
@@ -67,6 +68,7 @@ func withRepeated(args []any, suppressed int) []any {
 	if suppressed > 0 {
 		return append(args, "repeated", suppressed)
 	}
+
 	return args
 }
 
@@ -75,6 +77,7 @@ func (l *LogLimiter) allow(host, message, object string) (suppressed int, ok boo
 	sum := crc32.ChecksumIEEE([]byte(object))
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	now := time.Now()
 	key := logKey{host, message}
 	switch full := len(l.seen) >= maxLogKeys; {
@@ -84,12 +87,14 @@ func (l *LogLimiter) allow(host, message, object string) (suppressed int, ok boo
 	case full && l.seen[key] == nil:
 		key = logKey{message: message}
 	}
+
 	s := l.seen[key]
 	switch {
 	case s == nil || !now.Before(s.until):
 		if s != nil {
 			suppressed = s.suppressed
 		}
+
 		l.seen[key] = &logState{until: now.Add(logInterval), objects: []uint32{sum}}
 	case len(s.objects) < maxObjects && !slices.Contains(s.objects, sum):
 		s.objects = append(s.objects, sum)
@@ -97,5 +102,6 @@ func (l *LogLimiter) allow(host, message, object string) (suppressed int, ok boo
 		s.suppressed++
 		return 0, false
 	}
+
 	return suppressed, true
 }

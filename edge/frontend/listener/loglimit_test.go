@@ -17,9 +17,11 @@ func TestLogLimiterIsBoundedForManyHosts(t *testing.T) {
 			for i := range 10 * maxLogKeys {
 				c.Warn(fmt.Sprint(minute, i), "garbage")
 			}
+
 			if got := strings.Count(log.String(), "\n"); got != minute*(maxLogKeys+1) {
 				t.Errorf("%d lines in %d minutes", got, minute)
 			}
+
 			time.Sleep(logInterval)
 		}
 	})

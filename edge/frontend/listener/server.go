@@ -89,6 +89,7 @@ func NewServer(name string, limiter *memory.Limiter, o Options, serve func(*Conn
 	if o.Admission == nil {
 		o.Admission = NewAdmission(limiter, math.MaxInt)
 	}
+
 	s := &Server{
 		name:    name,
 		opts:    o,
@@ -98,6 +99,7 @@ func NewServer(name string, limiter *memory.Limiter, o Options, serve func(*Conn
 		conns:   map[*Conn]struct{}{},
 	}
 	s.stopping, s.stop = context.WithCancel(context.Background())
+
 	return s
 }
 
@@ -110,13 +112,16 @@ func (s *Server) Serve(l net.Listener) error {
 		closeListener()
 		return ErrServerClosed
 	}
+
 	defer s.wg.Done()
 	defer closeListener()
 	defer context.AfterFunc(s.stopping, closeListener)()
+
 	endpoint, layered := l.(Endpoint)
 	if !layered {
 		endpoint.Listener = l
 	}
+
 	for backoff := minBackoff; s.stopping.Err() == nil; {
 		socket, err := l.Accept()
 		switch {
@@ -136,6 +141,7 @@ func (s *Server) Serve(l net.Listener) error {
 			}
 		}
 	}
+
 	return ErrServerClosed
 }
 
@@ -143,10 +149,13 @@ func (s *Server) Serve(l net.Listener) error {
 func (s *Server) join() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	if s.stopping.Err() != nil {
 		return false
 	}
+
 	s.wg.Add(1)
+
 	return true
 }
 
@@ -158,10 +167,12 @@ func (s *Server) accept(socket net.Conn, endpoint *Endpoint) {
 	c.ctx, c.cancel = context.WithCancelCause(context.Background())
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	if s.stopping.Err() != nil {
 		_ = socket.Close()
 		return
 	}
+
 	s.conns[c] = struct{}{}
 	s.wg.Add(1)
 	s.opts.Admission.enter(c)
@@ -170,6 +181,7 @@ func (s *Server) accept(socket net.Conn, endpoint *Endpoint) {
 func (s *Server) snapshot() []*Conn {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	return slices.Collect(maps.Keys(s.conns))
 }
 
@@ -178,7 +190,9 @@ func (s *Server) snapshot() []*Conn {
 func (s *Server) Stop() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	s.stop()
+
 	for c := range s.conns {
 		if !c.served.Load() {
 			c.abort(ErrServerClosed)
@@ -199,10 +213,12 @@ func (s *Server) Close(ctx context.Context) error {
 			_ = c.socket.Close()
 		}
 	})()
+
 	s.wg.Wait()
 	if forced.Load() {
 		return fmt.Errorf("close %s clients: %w", s.name, ctx.Err())
 	}
+
 	return nil
 }
 
@@ -224,22 +240,27 @@ func (s *Server) Problems() (problems edge.Problems) {
 	const recently = 15 * time.Second
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	open := s.byRole.size
 	limit := s.opts.Connections
 	if s.limitedHost != "" {
 		open = s.byHost.group(s.limitedHost).size
 		limit = s.opts.ConnectionsPerHost
 	}
+
 	if t := s.limitTrouble.Load(); t.isWithin(time.Minute) && open*10 > limit*9 {
 		problems.Add("connections_refused", edge.SeverityWarning, "%s; close clients or raise the limit", t.text)
 	}
+
 	if t := s.handshakeTrouble.Load(); t.isWithin(recently) {
 		problems.Add("connections_refused", edge.SeverityWarning, "%s; check that host", t.text)
 	}
+
 	if t := s.acceptTrouble.Load(); t.isWithin(recently) {
 		problems.Add("connections_refused", edge.SeverityWarning,
 			"%s; check the limit of open files with wayside doctor", t.text)
 	}
+
 	return problems
 }
 
@@ -249,5 +270,6 @@ func hostOf(a net.Addr) string {
 	if err != nil {
 		return a.String()
 	}
+
 	return host
 }

@@ -44,6 +44,7 @@ func (l pipeListener) Accept() (net.Conn, error) {
 	case error:
 		return nil, v
 	}
+
 	return nil, net.ErrClosed
 }
 
@@ -67,6 +68,7 @@ func runSite(t *testing.T, change func(*Options), test func(*site)) {
 		if change != nil {
 			change(&o)
 		}
+
 		s.Server = NewServer("Test", s.limiter, o, serveLogin)
 		s.l = s.listen()
 		test(s)
@@ -85,14 +87,17 @@ func serveLogin(c *Conn) {
 	if err != nil {
 		return
 	}
+
 	role := strings.TrimSpace(line)
 	if _, err = c.Authenticate(edge.Credentials{Method: "basic", Data: []byte(role)}); err == nil {
 		err = c.Admit(role, nil)
 	}
+
 	if err != nil {
 		fmt.Fprintln(c, err)
 		return
 	}
+
 	fmt.Fprintln(c, "ok")
 	_, _ = io.Copy(io.Discard, c)
 }
@@ -118,24 +123,29 @@ func logIn(c net.Conn, role string) string {
 // connect returns n admitted connections.
 func (s *site) connect(n, host int, role string) (conns []net.Conn) {
 	s.t.Helper()
+
 	for range n {
 		c := s.l.dial(host)
 		if got := logIn(c, role); got != "ok" {
 			s.t.Fatalf("role %s from host %d: %q", role, host, got)
 		}
+
 		conns = append(conns, c)
 	}
+
 	return conns
 }
 
 func countOpen(conns []net.Conn) (n int) {
 	time.Sleep(closeGrace)
 	synctest.Wait()
+
 	for _, c := range conns {
 		if c.SetDeadline(time.Time{}) == nil {
 			n++
 		}
 	}
+
 	return n
 }
 
@@ -159,12 +169,15 @@ func (u *users) Authenticate(ctx context.Context, c edge.Credentials) (edge.Iden
 	if err := u.turns.Take(ctx, c.Host); err != nil {
 		return edge.Identity{}, err
 	}
+
 	defer u.turns.Done(c.Host, false)
+
 	time.Sleep(u.delay)
 	u.checks.Add(1)
 	if _, revoked := u.revoked.Load(string(c.Data)); revoked {
 		return edge.Identity{}, errors.New("unknown user")
 	}
+
 	return edge.Identity{Role: string(c.Data), Fingerprint: [32]byte{byte(u.version.Load())}}, nil
 }
 
@@ -185,19 +198,23 @@ func TestStalledHandshakesAreBoundedAndDelayNobodyElse(t *testing.T) {
 						go l.dial(1 + i%c.hosts).Write(make([]byte, c.bytes))
 					}
 				}
+
 				for range 3 {
 					synctest.Wait()
 					if used := s.limiter.Objects().Used(); used < minBudget || used > testMemory/8+testMemory/16 {
 						s.t.Errorf("%d bytes are charged", used)
 					}
+
 					began := time.Now()
 					s.connect(1, 99, "other host")
 					s.connect(1, 1, "other listener")
 					if waited := time.Since(began); waited > 2*stallTime {
 						s.t.Errorf("other clients waited for %v", waited)
 					}
+
 					time.Sleep(stallTime)
 				}
+
 				s.wantProblem("connections_refused", "from 10.0.0.")
 				time.Sleep(time.Minute)
 				if p := s.Problems(); len(p) > 0 || len(s.snapshot()) != s.Admitted() {
@@ -213,6 +230,7 @@ func TestStalledHandshakesDoNotLockOutTheirOwnHost(t *testing.T) {
 		for range 500 {
 			s.l.dial(1)
 		}
+
 		began := time.Now()
 		if s.connect(1, 1, "a"); time.Since(began) > slowHandshake+stallTime {
 			s.t.Errorf("waited for %v", time.Since(began))
@@ -232,6 +250,7 @@ func TestAThousandSlowLoginsAtOnceAllSucceed(t *testing.T) {
 					}
 				})
 			}
+
 			if sensors.Wait(); failed.Load() > 0 {
 				s.t.Errorf("%d hosts: %d sensors failed: %v", hosts, failed.Load(), s.Problems())
 			}
@@ -254,6 +273,7 @@ func TestSlowLoginsOfAnEarlyHostAreNotEvicted(t *testing.T) {
 				})
 			}
 		}
+
 		if sensors.Wait(); failed.Load() > 0 {
 			s.t.Errorf("%d sensors failed", failed.Load())
 		}
@@ -281,9 +301,11 @@ func TestLargestHolderLosesAConnectionAtTheLimit(t *testing.T) {
 						s.t.Errorf("a holder of its share got %q", answer)
 					}
 				}
+
 				if countOpen(large[:7]) != 7 || countOpen(large[7:]) != 0 || countOpen(small) != 3 {
 					s.t.Error("want the three newest connections of the largest holder closed")
 				}
+
 				s.wantProblem("connections_refused", `of which 10.0.0.1 has 7`)
 				s.log.waitFor(s.t, "connection closed: too many connections")
 			})
@@ -297,9 +319,11 @@ func TestOneHostDoesNotDisplaceARoleOfManyHosts(t *testing.T) {
 		for host := range 90 {
 			sensors = append(sensors, s.connect(1, host, "sensor")...)
 		}
+
 		for range 50 {
 			logIn(s.l.dial(999), "greedy")
 		}
+
 		if n := countOpen(sensors); n != 90 {
 			s.t.Errorf("%d sensors are left", n)
 		}
@@ -344,11 +368,14 @@ func TestHostsTakeTurnsAndFailedOnesComeLast(t *testing.T) {
 			})
 			synctest.Wait()
 		}
+
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
+
 		if turns.Take(ctx, "impatient") == nil {
 			t.Error("got a turn that is taken")
 		}
+
 		turns.Done("first", false)
 		if all.Wait(); order != "xababaxx" || turns.running != 0 {
 			t.Errorf("order %s", order)
@@ -365,15 +392,18 @@ func TestHostWithAllSlotsDelaysAnotherByOnePiece(t *testing.T) {
 			time.Sleep(time.Second)
 			turns.Done(host, false)
 		}
+
 		for range 100 {
 			all.Go(func() { work("greedy") })
 		}
+
 		synctest.Wait()
 		began := time.Now()
 		work("other")
 		if took := time.Since(began); took != 2*time.Second {
 			t.Errorf("the other host's work took %v, want one wait of a second and its own second", took)
 		}
+
 		all.Wait()
 		if took := time.Since(began); took != 26*time.Second {
 			t.Errorf("101 pieces took %v in 4 slots", took)

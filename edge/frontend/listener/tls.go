@@ -51,13 +51,16 @@ func (t *TLS) handshake(c *Conn) error {
 	isBrowserRetry := err != nil && socket.offersHTTP2 && strings.HasSuffix(err.Error(), "tls: unknown certificate")
 	if err != nil && !isDisconnect(err) && !isBrowserRetry {
 		address, _, _ := net.SplitHostPort(c.socket.LocalAddr().String())
+
 		return &Error{
 			clients.ReasonTLS,
 			"TLS handshake failed",
 			t.explain(err, cmp.Or(conn.ConnectionState().ServerName, address)),
 		}
 	}
+
 	c.secure = conn
+
 	return err
 }
 
@@ -78,11 +81,14 @@ func (s *handshakeSocket) Read(p []byte) (int, error) {
 		c.meter(p[:n])
 		c.busy.Store(true)
 		defer c.busy.Store(false)
+
 		if c.srv.opts.Admission.handshakes.Take(c.ctx, c.host) != nil {
 			return 0, io.EOF
 		}
+
 		s.hasTurn = true
 	}
+
 	return n, err
 }
 
@@ -104,25 +110,31 @@ func (t *TLS) configForClient(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 	if socket, ok := hello.Conn.(*handshakeSocket); ok {
 		socket.offersHTTP2 = slices.Contains(hello.SupportedProtos, "h2")
 	}
+
 	pair, err := t.KeyPair()
 	if err != nil {
 		return nil, configError{err}
 	}
+
 	var roots []byte
 	if t.ClientCAs != nil {
 		if roots, err = t.ClientCAs(); err != nil {
 			return nil, configError{err}
 		}
 	}
+
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	if t.cached != nil && bytes.Equal(pair, t.pair) && bytes.Equal(roots, t.roots) {
 		return t.cached, nil
 	}
+
 	cert, err := tls.X509KeyPair(pair, pair)
 	if err != nil {
 		return nil, configError{err}
 	}
+
 	c := &tls.Config{MinVersion: tls.VersionTLS12, Certificates: []tls.Certificate{cert}}
 	if t.ClientCAs != nil {
 		c.ClientCAs = x509.NewCertPool()
@@ -132,9 +144,11 @@ func (t *TLS) configForClient(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 			c.ClientAuth = tls.RequireAndVerifyClientCert
 		}
 	}
+
 	t.cached = c
 	t.pair = pair
 	t.roots = roots
+
 	return c, nil
 }
 
@@ -173,19 +187,23 @@ func (t *TLS) explain(err error, serverName string) string {
 func (t *TLS) explainOwnCert(serverName string) string {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	if t.cached == nil {
 		return ""
 	}
+
 	c := t.cached.Certificates[0].Leaf
 	now := t.Clock()
 	what := "the broker's certificate for " + CertificateName(c)
 	if text := ExplainValidity(what, c.NotBefore, c.NotAfter, now); text != "" {
 		return ": " + text
 	}
+
 	if serverName != "" && c.VerifyHostname(serverName) != nil {
 		return fmt.Sprintf(": %s does not cover %s, which the client has connected to; "+
 			"if wayside init has issued it, run wayside init --renew", what, serverName)
 	}
+
 	return fmt.Sprintf(
 		": %s is issued by %s and valid until %s, and the system time is %s; check that the client trusts this CA",
 		what, c.Issuer, FormatTime(c.NotAfter), FormatTime(now))

@@ -30,18 +30,21 @@ type logBuffer struct {
 func (l *logBuffer) Write(p []byte) (int, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	return l.text.Write(p)
 }
 
 func (l *logBuffer) String() string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	return l.text.String()
 }
 
 // waitFor waits until the log contains want.
 func (l *logBuffer) waitFor(t *testing.T, want string) {
 	t.Helper()
+
 	for end := time.Now().Add(testTimeout); !strings.Contains(l.String(), want); time.Sleep(time.Millisecond) {
 		if time.Now().After(end) {
 			t.Fatalf("log does not contain %q: %q", want, l)
@@ -56,22 +59,27 @@ func startEcho(t *testing.T, cfg *TLS, change ...func(*Options)) (addr string, l
 	log = &logBuffer{}
 	o := DefaultOptions()
 	o.Logger = slog.New(slog.NewTextHandler(log, nil))
+
 	for _, c := range change {
 		c(&o)
 	}
+
 	if cfg.Clock == nil {
 		cfg.Clock = time.Now
 	}
+
 	plain, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	s := NewServer("Test", memory.NewLimiter(testMemory), o, func(c *Conn) { io.Copy(c, c) })
 	go s.Serve(Endpoint{Listener: plain, TLS: cfg})
 	t.Cleanup(func() {
 		s.Close(t.Context())
 		goleak.VerifyNone(t, leaks)
 	})
+
 	return plain.Addr().String(), log
 }
 
@@ -82,7 +90,9 @@ func dialEcho(t *testing.T, addr string, c *tls.Config) (*tls.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	t.Cleanup(func() { conn.Close() })
+
 	return conn, echo(conn)
 }
 
@@ -91,7 +101,9 @@ func echo(conn *tls.Conn) error {
 	if _, err := conn.Write([]byte("x")); err != nil {
 		return err
 	}
+
 	_, err := conn.Read(make([]byte, 1))
+
 	return err
 }
 
@@ -214,6 +226,7 @@ func TestTLSHandshakeFailuresAreExplained(t *testing.T) {
 			if (err == nil) != (test.want == nil) {
 				t.Fatalf("client error: %v", err)
 			}
+
 			for _, want := range test.want {
 				log.waitFor(t, want)
 			}
@@ -231,13 +244,16 @@ func TestTLSCertificateRenewalKeepsConnections(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	now.Store(&twoPEM)
 	if _, err := dialEcho(t, addr, &tls.Config{RootCAs: poolOf(one)}); err == nil {
 		t.Error("the old certificate is still in use")
 	}
+
 	if _, err := dialEcho(t, addr, &tls.Config{RootCAs: poolOf(two)}); err != nil {
 		t.Errorf("handshake with the new certificate: %v", err)
 	}
+
 	if err := echo(first); err != nil {
 		t.Errorf("the existing connection was closed: %v", err)
 	}
@@ -251,16 +267,20 @@ func TestTLSLogsPlaintextButNotProbes(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		if _, err := conn.Write([]byte(word)); err != nil {
 			t.Fatal(err)
 		}
+
 		if word == "" {
 			conn.Close()
 			continue
 		}
+
 		log.waitFor(t, "the client does not use TLS, which this port requires")
 		conn.Close()
 	}
+
 	if n := strings.Count(log.String(), "\n"); n != 1 {
 		t.Errorf("want one log line, got %s", log)
 	}
@@ -277,17 +297,21 @@ func TestTLSHandshakeTimeout(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		t.Cleanup(func() { conn.Close() })
 	}
+
 	for end := time.Now().Add(testTimeout); ; {
 		_, err := dialEcho(t, addr, &tls.Config{RootCAs: poolOf(broker)})
 		if err == nil {
 			break
 		}
+
 		if time.Now().After(end) { // a loaded machine may need more than 100 ms
 			t.Fatal(err)
 		}
 	}
+
 	log.waitFor(t, "did not complete it within 100ms")
 }
 
@@ -298,6 +322,7 @@ func newCert(t *testing.T, name string, change func(*x509.Certificate)) (tls.Cer
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	return pair, pem
 }
 
@@ -312,6 +337,7 @@ func TestUnencryptedAlertsOfBrowsersAndOpenSSL(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer socket.Close()
+
 		socket.SetDeadline(time.Now().Add(testTimeout))
 		c.InsecureSkipVerify = true
 		c.VerifyConnection = func(tls.ConnectionState) error {

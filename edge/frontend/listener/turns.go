@@ -33,26 +33,32 @@ func (t *Turns) Take(ctx context.Context, host string) error {
 		t.mu.Unlock()
 		return nil
 	}
+
 	q := t.findLocked(host)
 	ready := make(chan struct{})
 	if q == nil {
 		q = &turnQueue{host: host}
 		t.queues = append(t.queues, q)
 	}
+
 	q.waiters = append(q.waiters, ready)
 	t.mu.Unlock()
+
 	select {
 	case <-ready:
 		return nil
 	case <-ctx.Done():
 	}
+
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	if !slices.Contains(q.waiters, ready) { // the turn has come meanwhile
 		t.passLocked()
 	} else {
 		t.removeLocked(q, ready)
 	}
+
 	return ctx.Err()
 }
 
@@ -67,10 +73,12 @@ func (t *Turns) removeLocked(q *turnQueue, waiter chan struct{}) {
 func (t *Turns) Done(host string, failed bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	if q := t.findLocked(host); q != nil {
 		q.failed = failed
 		t.queues = append(without(t.queues, q), q)
 	}
+
 	t.passLocked()
 }
 
@@ -78,6 +86,7 @@ func (t *Turns) findLocked(host string) *turnQueue {
 	if i := slices.IndexFunc(t.queues, func(q *turnQueue) bool { return q.host == host }); i >= 0 {
 		return t.queues[i]
 	}
+
 	return nil
 }
 
@@ -87,6 +96,7 @@ func (t *Turns) passLocked() {
 		t.running--
 		return
 	}
+
 	q := t.queues[max(slices.IndexFunc(t.queues, func(q *turnQueue) bool { return !q.failed }), 0)]
 	close(q.waiters[0])
 	t.removeLocked(q, q.waiters[0])
@@ -97,5 +107,6 @@ func without[T comparable](s []T, v T) []T {
 	if i := slices.Index(s, v); i >= 0 {
 		return slices.Delete(s, i, i+1)
 	}
+
 	return s
 }

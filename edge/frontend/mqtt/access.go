@@ -27,6 +27,7 @@ func credentials(p *packet.Connect, state *tls.ConnectionState) edge.Credentials
 	case certified:
 		creds.Method = "tls"
 	}
+
 	return creds
 }
 
@@ -36,6 +37,7 @@ const anonymousMethod = "none"
 func (s *Server) SetACL(list *acl.List) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	s.acl = list
 	s.accessEpoch++
 	s.relinkLocked()
@@ -45,6 +47,7 @@ func (s *Server) SetACL(list *acl.List) {
 func (s *Server) ApplyPermissions() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	s.accessEpoch++
 	s.relinkLocked()
 }
@@ -64,6 +67,7 @@ func (sess *session) permissionsLocked() *accessCache {
 	if sess.access.epoch == s.accessEpoch {
 		return &sess.access
 	}
+
 	user, known := s.broker.Authorizer().Access(sess.role)
 	list := s.acl
 	if user.IsRestricted() {
@@ -72,18 +76,22 @@ func (sess *session) permissionsLocked() *accessCache {
 	} else if list != nil {
 		known = !list.IsUnavailable()
 	}
+
 	sess.access = accessCache{epoch: s.accessEpoch, list: list, inDoubt: !known}
 	if list != nil {
 		return &sess.access
 	}
+
 	for _, l := range s.logs {
 		if s.broker.Authorizer().AllowProduce(sess.role, "publish", l.name) == nil {
 			sess.access.produce |= 1 << l.number
 		}
+
 		if s.broker.Authorizer().Allow(sess.role, "subscribe", l.name, catalog.Consume) == nil {
 			sess.access.consume |= 1 << l.number
 		}
 	}
+
 	return &sess.access
 }
 
@@ -107,7 +115,9 @@ func (sess *session) mayReadLocked(name string) bool {
 	case !s.broker.Authorizer().Enabled():
 		return true
 	}
+
 	l, _ := s.logFor(name)
+
 	return sess.permissionsLocked().consume&(1<<l.number) != 0
 }
 
@@ -123,6 +133,7 @@ func (sess *session) scopeLocked(pattern string) string {
 	case list == nil && (!s.broker.Authorizer().Enabled() || sess.permissionsLocked().consume == 1<<len(s.logs)-1):
 		return ""
 	}
+
 	return "role " + sess.role
 }
 
@@ -131,9 +142,11 @@ func (sess *session) readableLocked(pattern string) string {
 	if list := sess.aclLocked(); list != nil {
 		return list.Readable(sess.client(), pattern)
 	}
+
 	if denied := sess.srv.logsOf(pattern) &^ sess.permissionsLocked().consume; denied != 0 {
 		return formatID(uint64(denied))
 	}
+
 	return "" // as for a list that permits all of them
 }
 
@@ -168,6 +181,7 @@ func (sess *session) mayWriteLocked(l *messageLog, name string) bool {
 	case list != nil:
 		return list.CanWrite(sess.client(), name)
 	}
+
 	return sess.permissionsLocked().produce&(1<<l.number) != 0
 }
 
@@ -191,6 +205,7 @@ func (sess *session) denialLocked(l *messageLog, name string) string {
 	case name == deniedAlias:
 		return "the topic of its alias was denied"
 	}
+
 	return fmt.Sprintf("role %q lacks the produce permission on %s", sess.role, l.name)
 }
 
@@ -199,6 +214,7 @@ func (sess *session) maySubscribeLocked(pattern string) bool {
 	if list := sess.aclLocked(); list != nil {
 		return list.CanSubscribe(sess.client(), pattern)
 	}
+
 	return sess.permissionsLocked().consume&sess.srv.logsOf(pattern) != 0
 }
 
@@ -208,10 +224,12 @@ func (s *Server) logsOf(pattern string) (logs uint32) {
 		if filter.Overlaps(m.Filter, pattern) {
 			logs |= 1 << s.mappedLogs[i].number
 		}
+
 		if filter.Covers(m.Filter, pattern) {
 			return logs
 		}
 	}
+
 	return logs | 1
 }
 
@@ -234,6 +252,7 @@ func (sess *session) isIgnoredStateLocked(name string) bool {
 	}
 
 	l, _ := sess.srv.logFor(name)
+
 	return !sess.mayWriteLocked(l, name)
 }
 
@@ -249,7 +268,9 @@ func (sess *session) hasGrantsLocked() bool {
 	case sess.aclLocked() != nil:
 		return sess.aclLocked().GrantsAny(sess.client())
 	}
+
 	access := sess.permissionsLocked()
+
 	return access.produce|access.consume != 0
 }
 
@@ -260,6 +281,7 @@ func (sess *session) userLocked() user {
 	if sess.anonymous {
 		return user{sess.role, sess.method, sess.memory.Owner().Host()}
 	}
+
 	return user{role: sess.role, method: sess.method}
 }
 
@@ -285,21 +307,26 @@ func (s *Server) sweepRevoked(atOnce bool) (unconfirmed bool) {
 	if s.opts.Authenticator == nil {
 		return false
 	}
+
 	deleted := map[user]bool{}
 	s.mu.Lock()
 	for _, sess := range s.sessions.byClientID {
 		deleted[sess.userLocked()] = false
 	}
+
 	s.mu.Unlock()
+
 	for u := range deleted { // the lock is not held, because each call checks the file
 		deleted[u] = s.isUserDeleted(u)
 	}
 
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	if s.closing {
 		return false
 	}
+
 	s.accessEpoch++
 	for _, sess := range slices.Collect(maps.Values(s.sessions.byClientID)) {
 		var cause string
@@ -308,13 +335,16 @@ func (s *Server) sweepRevoked(atOnce bool) (unconfirmed bool) {
 		} else if sess.persistent && sess.lostGrantsLocked() {
 			cause = "its role has no grants"
 		}
+
 		if cause != "" && (atOnce || sess.seemsRevoked) {
 			sess.revokeLocked(cause)
 			continue
 		}
+
 		sess.seemsRevoked = cause != ""
 		unconfirmed = unconfirmed || sess.seemsRevoked
 	}
+
 	return unconfirmed
 }
 
@@ -333,6 +363,7 @@ func (sess *session) revokeLocked(cause string) {
 			"",
 		})
 	}
+
 	sess.endLocked()
 }
 
@@ -360,6 +391,7 @@ func (sess *session) checkClaimLocked(old *session) (cause string, err error) {
 	case sess.clientID == sess.role && !sess.anonymous:
 		return "its client ID is the name of another role", nil
 	}
+
 	return "", packet.Errorf(packet.NotAuthorized,
 		"the client ID belongs to role %q, not %q; use another ID or delete that session", old.role, sess.role)
 }
@@ -372,12 +404,15 @@ func (sess *session) mayPublishWillLocked(w *will) bool {
 	if l.checkPolicies(w.msg) != nil {
 		return false
 	}
+
 	if a, id := s.opts.Authenticator, w.identity; a != nil {
 		if !a.Valid(edge.Identity{Role: id.Role, Method: id.Method, Fingerprint: id.Fingerprint}) {
 			return false
 		}
 	}
+
 	sess.access = accessCache{}
+
 	return !s.isUserDeleted(sess.userLocked()) && sess.mayWriteLocked(l, w.msg.Topic)
 }
 

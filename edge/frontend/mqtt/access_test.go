@@ -21,6 +21,7 @@ func (u *userNames) Authenticate(_ context.Context, c edge.Credentials) (edge.Id
 	if user, password, _ := strings.Cut(string(c.Data), ":"); password == "secret" && !u.revoked.Load() {
 		return edge.Identity{Role: user, Method: c.Method}, nil
 	}
+
 	return edge.Identity{}, errors.New("wrong password")
 }
 

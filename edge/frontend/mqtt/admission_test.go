@@ -23,6 +23,7 @@ func withRoute(removed *atomic.Bool) func(*settings) {
 			if source == queueName || removed.Load() || (hasKey && !strings.Contains(key, "routed")) {
 				return nil
 			}
+
 			return []edge.TopicName{queueName}
 		}
 	}
@@ -44,6 +45,7 @@ func (b *testBroker) fillQueue() *topic.Topic {
 	_, err = copier.Publish(ctx, m)
 	b.check(err)
 	b.eventually("the store to be full", func() bool { return b.store.Stats().BacklogBytes >= 2<<20 })
+
 	return queue
 }
 
@@ -57,17 +59,20 @@ func TestFullQueueHoldsOnlyTheSelectedPublishes(t *testing.T) {
 		c.Send(held...)
 		b.eventually("the publishes to be held", func() bool { return b.server.Stats().Held == 2 })
 		c.Ping() // fails on any acknowledgement
+
 		for _, m := range []Packet{
 			s.message("local", "a", 1), s.message("local", "b", 0), s.message("routed", "live", 0),
 		} {
 			other.Publish(m)
 			s.receive(sub, m)
 		}
+
 		s.require(b.server.Stats().Dropped.NotStored == 1, "%d messages were not stored, want 1",
 			b.server.Stats().Dropped.NotStored)
 		b.check(queue.Subscriptions().DeleteSystem(b.t.Context(), "absent"))
 		held = append(held, withID(s.message("routed", "3", 1), 3))
 		c.Send(held[2])
+
 		for _, m := range held {
 			c.ExpectAck(PUBACK, m.ID)
 			s.receive(sub, m)

@@ -37,11 +37,13 @@ func RetainedCommands(store edge.StoreView, filters []string) (map[string][]byte
 	payloads := map[string][]byte{}
 	var batches wire.BatchReader
 	defer batches.Close()
+
 	for _, log := range store.Logs() {
 		cursors, err := store.Cursors(log)
 		if err != nil {
 			return nil, err
 		}
+
 		router, isLog := cursors[Subscription]
 		if !isLog {
 			continue
@@ -55,12 +57,15 @@ func RetainedCommands(store edge.StoreView, filters []string) (map[string][]byte
 				if err != nil || !m.Retain {
 					return nil
 				}
+
 				if e.Meta.Downlink {
 					fromDownlink[m.Topic] = true
 				}
+
 				if router.HasInBacklog(e.Position) && isCommand(m.Topic) {
 					payloads[m.Topic] = bytes.Clone(m.Payload)
 				}
+
 				return nil
 			})
 		})
@@ -76,7 +81,9 @@ func RetainedCommands(store edge.StoreView, filters []string) (map[string][]byte
 			payloads[name] = m.Payload
 		}
 	}
+
 	maps.DeleteFunc(payloads, func(_ string, payload []byte) bool { return len(payload) == 0 })
+
 	return payloads, err
 }
 
@@ -96,6 +103,7 @@ func (s *Server) discardQueued() error {
 				q.abandonLocked(sl)
 			}
 		}
+
 		q.requeueLocked(nil)
 		q.next = max(q.next, s.queues.copies.durableSeq)
 
@@ -104,12 +112,15 @@ func (s *Server) discardQueued() error {
 			saves++
 		}
 	}
+
 	s.counters.Dropped.Discarded += discarded
 	s.mu.Unlock()
 
 	for range saves {
 		err = errors.Join(err, <-saved)
 	}
+
 	s.opts.Logger.Info("discarded the queued MQTT messages of the restored backup, as requested", "messages", discarded)
+
 	return err
 }

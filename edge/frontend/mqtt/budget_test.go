@@ -39,11 +39,14 @@ func TestRetainedScansWaitForASlowDisk(t *testing.T) {
 		clients[i] = s.client(ReceiveMaximum.Int(1))
 		clients[i].Subscribe(first.Topic, 1)
 	}
+
 	s.publish(first)
 	b.memory.Hold()
+
 	for _, c := range clients {
 		c.Subscribe(large.Topic, 1)
 	}
+
 	b.eventually("an overflow", func() bool { return b.server.Stats().QueuedMessages > 0 })
 	queued := b.server.Stats().QueuedMessages
 	s.require(queued == 1, "%d copies wait for the disk", queued)
@@ -57,6 +60,7 @@ func TestRetainedScansWaitForASlowDisk(t *testing.T) {
 			}
 		})
 	}
+
 	wg.Wait()
 }
 
@@ -65,6 +69,7 @@ func TestLargePropertiesAreChargedToEachSubscriber(t *testing.T) {
 	for range 10 {
 		s.subscriber("a", 0)
 	}
+
 	b.memory.Hold()
 	s.client().Send(s.message("a", "", 0, slices.Repeat([]Property{User("k", strings.Repeat("x", 60<<10))}, 5)...))
 	b.eventually("an overflow", func() bool { return b.server.Stats().QueuedMessages > 0 })
@@ -85,9 +90,11 @@ func TestPublisherToManySubscriptionsHasFewMessagesAdmitted(t *testing.T) {
 	pub := s.client()
 	messages := s.numbered("a", 100, 1)
 	var filters []Filter
+
 	for i := range 1024 {
 		filters = append(filters, Filter{Topic: fmt.Sprint("$share/", i, "/", messages[0].Topic)})
 	}
+
 	sub.Send(Packet{Type: SUBSCRIBE, ID: 1, Filters: filters})
 	sub.Expect(SUBACK)
 	pub.Publish(messages[0])
@@ -106,11 +113,14 @@ func TestWindowsShrinkWhileManyMessagesAreInFlight(t *testing.T) {
 	for range 4 {
 		stuck = append(stuck, s.subscriber("a", 1))
 	}
+
 	messages := s.numbered("a", 1024, 1)
 	s.pipeline(s.client(), messages)
+
 	for _, c := range stuck {
 		s.take(c, messages...)
 	}
+
 	c := s.subscriber("b", 1)
 	messages = s.numbered("b", 40, 1)
 	s.pipeline(s.client(), messages)
@@ -151,6 +161,7 @@ func (s watchedReads) OpenLog(name edge.TopicName, reserved []string) (edge.Log,
 	if err != nil || name != edge.QueueLogName("mqtt", "messages") {
 		return log, err
 	}
+
 	return watchedLog{log, s.before}, nil
 }
 
@@ -169,6 +180,7 @@ func TestSharedSubscriptionThatIsLeftDuringReadHoldsNoBuffers(t *testing.T) {
 	proceed := make(chan struct{})
 	holdFirstRead := sync.OnceFunc(func() {
 		close(reading)
+
 		select {
 		case <-proceed:
 		case <-t.Context().Done():
@@ -178,11 +190,13 @@ func TestSharedSubscriptionThatIsLeftDuringReadHoldsNoBuffers(t *testing.T) {
 		s.wrap = func(store edge.Store) edge.Store { return watchedReads{store, holdFirstRead} }
 	})
 	large := s.message("large", strings.Repeat("x", 600<<10), 1)
+
 	for name, filter := range map[string]string{"member": "$share/g/" + large.Topic, "bystander": large.Topic} {
 		c := s.connect(s.persistent(name))
 		c.Subscribe(filter, 1)
 		c.Disconnect()
 	}
+
 	b.eventually("both clients to be absent", func() bool { return b.server.Stats().Connections == 0 })
 	b.produce(large)
 	b.eventually("the copy", func() bool { return b.server.Stats().QueuedMessages == 2 })
@@ -202,11 +216,13 @@ func TestWillsDoNotGatherWhileTheStoreRefusesCopies(t *testing.T) {
 	s.absent("will", 1)
 	b.memory.Fail(errDisk)
 	defer b.memory.Fail(nil)
+
 	connect := s.clean("flapping")
 	connect.Will = new(s.message("will", strings.Repeat("x", 60<<10), 1))
 	for range 10 {
 		s.connect(connect).Close()
 	}
+
 	b.eventually("a will to be dropped", func() bool { return b.server.Stats().Dropped.QueueFull > 0 })
 }
 
@@ -221,6 +237,7 @@ func (s *damagedQueues) OpenLog(name edge.TopicName, reserved []string) (edge.Lo
 	if _, ok := name.QueueID("mqtt"); ok && !deleted {
 		return nil, edge.ErrCorrupt
 	}
+
 	return s.Store.OpenLog(name, reserved)
 }
 
@@ -253,22 +270,27 @@ func TestUnacknowledgedMessagesOfAbsentClientsShrinkWindows(t *testing.T) {
 		c.Subscribe(s.topic("a"), 1)
 		c.Disconnect()
 	}
+
 	s.pipeline(s.client(), messages)
+
 	for _, name := range names {
 		c := s.resume(s.persistent(name))
 		s.take(c, messages...)
 		c.Disconnect()
 	}
+
 	publisher := s.client()
 	messages = s.numbered("b", 17, 1)
 	b.eventually("a window of 16", func() bool {
 		c := s.subscriber("b", 1)
 		defer c.Disconnect()
+
 		s.pipeline(publisher, messages)
 		s.take(c, messages[:16]...)
 		c.Subscribe(s.topic("idle"), 0)
 		c.Ping()
 		time.Sleep(20 * time.Millisecond) // paces the attempts
+
 		return c.Pending() == 0
 	})
 }

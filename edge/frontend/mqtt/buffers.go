@@ -30,6 +30,7 @@ func (b *bufferBudget) chunk() int {
 	if b.load() < b.limit()/4*3 {
 		return normalShare
 	}
+
 	return minShare
 }
 
@@ -45,21 +46,25 @@ func (b *bufferBudget) fits(buffered int64, m *message) bool {
 	if buffered+size <= minShare {
 		return true
 	}
+
 	cost := deliveryCost(m)
 	limit := b.limit()
 	if m.refs == 0 {
 		cost += size
 	}
+
 	used := b.load()
 	if cost > limit/2 {
 		used = b.used
 	}
+
 	switch {
 	case buffered == 0: // a message of any size must get through eventually
 		return (cost <= minShare && m.refs > 0) || used+cost <= limit || used <= limit/4
 	case buffered+size <= normalShare:
 		return used+cost <= limit/4*3
 	}
+
 	return buffered+size <= burstShare && used+cost <= limit/2
 }
 
@@ -75,7 +80,9 @@ func (b *bufferBudget) retain(m *message) int64 {
 			b.large += size
 		}
 	}
+
 	b.used += deliveryCost(m)
+
 	return size
 }
 
@@ -88,6 +95,7 @@ func (b *bufferBudget) release(m *message) {
 		if m.large {
 			b.large -= m.lease.Bytes()
 		}
+
 		m.lease.Release()
 	}
 }

@@ -34,11 +34,13 @@ func TestUnfinishedPublishDoesNotDelayOthers(t *testing.T) {
 	b.eventually("a lease", func() bool { return b.publishMemory() > 0 })
 	s.require(b.publishMemory() < 100_000, "10,000 bytes have leased %d", b.publishMemory())
 	send(frame[10_000:3_000_000])
+
 	for _, size := range []int{1, 100_000, 4 << 20} {
 		m := s.message("other", strings.Repeat("y", size), 1)
 		s.publish(m)
 		s.receive(sub, m)
 	}
+
 	send(frame[3_000_000:])
 	slow.ExpectAck(PUBACK, 1)
 	s.receive(sub, large)
@@ -53,6 +55,7 @@ func TestDeniedPublishTakesNoMemory(t *testing.T) {
 		b.check(err)
 		s.require(b.publishMemory() == 0, "%d bytes are leased", b.publishMemory())
 	}
+
 	s.require(c.Expect(PUBACK).Reason == 0x87, "the publish was not refused as not authorized")
 	c.Ping()
 }
@@ -90,19 +93,23 @@ func TestStalledSubscribersOfOneHostDoNotEachDelayAnother(t *testing.T) {
 	if testing.Short() {
 		t.Skip("waits for 6 seconds")
 	}
+
 	const stalled = 8
 	b, s := startScene(t, V311, largeMessages)
 	other := s.connectFrom("127.0.0.2")(s.clean("other"))
 	payload := strings.Repeat("x", 5_000_000)
 	m := s.message("other", payload, 1)
 	other.Subscribe(m.Topic, 1)
+
 	for i := range stalled {
 		s.subscriber(fmt.Sprint(i), 1)
 	}
+
 	publisher := s.client()
 	for i := range stalled {
 		publisher.Publish(s.message(fmt.Sprint(i), payload, 1))
 	}
+
 	publisher.Publish(m)
 	s.receive(other, m)
 	left := b.server.Stats().Connections

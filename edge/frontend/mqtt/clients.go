@@ -52,10 +52,12 @@ func (c *conn) identify(p *packet.Connect, role string, authenticated bool) {
 	if secret == "" && !authenticated {
 		secret = p.UserName
 	}
+
 	name := abbreviate(clients.Conceal(p.ClientID, secret))
 	c.nc.SetName(name)
 	c.srv.mu.Lock()
 	defer c.srv.mu.Unlock()
+
 	c.listing.name = name
 	c.listing.role = role
 }
@@ -68,6 +70,7 @@ func (l *listing) peerLocked() clients.Peer {
 			p.Library += " over WebSocket"
 		}
 	}
+
 	return p
 }
 
@@ -75,9 +78,11 @@ func (l *listing) peerLocked() clients.Peer {
 func (c *conn) Topics(visit func(name string, use clients.Use)) {
 	c.srv.mu.Lock()
 	defer c.srv.mu.Unlock()
+
 	for _, name := range c.listing.published {
 		visit(name, clients.Publishes)
 	}
+
 	for pattern := range c.session.subscriptions {
 		visit(pattern, clients.Subscribes)
 	}
@@ -91,6 +96,7 @@ func (c *conn) Consumers(visit func(clients.Consumer)) {
 	if c.waitsForWindowLocked() {
 		state.PausedBy = "it has reached its limit of unacknowledged messages"
 	}
+
 	c.srv.mu.Unlock()
 	visit(state)
 }
@@ -111,6 +117,7 @@ func (c *conn) waitsForWindowLocked() bool {
 func (c *conn) Disconnect() {
 	c.srv.mu.Lock()
 	defer c.srv.mu.Unlock()
+
 	c.closeLocked(packet.Errorf(packet.AdministrativeAction, "an administrator has disconnected the client"))
 }
 
@@ -130,6 +137,7 @@ func (l *listing) refuseLocked(reason clients.Reason, topic, detail string) {
 		l.registry.Refuse(l.peerLocked(), reason, topic, detail)
 		return
 	}
+
 	l.entry.Refuse(reason, topic, detail)
 }
 
@@ -175,6 +183,7 @@ func errorText(err error) string {
 	if code, ok := errors.AsType[*packet.Error](err); ok {
 		return code.Text
 	}
+
 	return fmt.Sprint(err)
 }
 
@@ -184,14 +193,17 @@ func (sk *socket) tracePacket(kind tap.Kind, h packet.Header, body, tail []byte)
 	if !sk.tap.On() {
 		return
 	}
+
 	sk.tap.Frame(kind, func(payload bool) wire.Summary {
 		text, topic, ok := packet.Describe(sk.version, h, body, tail, payload)
 		if !ok {
 			return wire.SummarizeMalformed(h.Size())
 		}
+
 		if h.Type == packet.TypeConnect { // the client ID may be a token
 			text = clients.Clean(text, tap.MaxRecordBytes)
 		}
+
 		return wire.Summary{Command: h.Type.String(), Text: text, Topic: wire.CutName(topic)}
 	})
 }
@@ -201,11 +213,13 @@ func (sk *socket) traceBatch(buf, tail []byte) {
 	if !sk.tap.On() {
 		return
 	}
+
 	for r := bytes.NewBuffer(buf); r.Len() > 0; {
 		h, err := packet.ReadHeader(r)
 		if err != nil {
 			return
 		}
+
 		if body := r.Next(h.Length); len(body) < h.Length {
 			sk.tracePacket(tap.KindBroker, h, body, tail)
 		} else {
@@ -224,6 +238,7 @@ func (l *listing) warnAbout(message, kind string, args ...any) {
 		kind += name
 		attrs = append(attrs, "client", name)
 	}
+
 	l.log.WarnObject(l.sock.host, message, kind, append(attrs, args...)...)
 }
 

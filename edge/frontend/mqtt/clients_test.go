@@ -22,8 +22,10 @@ import (
 // pipeline publishes QoS 1 messages without waiting for each answer, and then requires the answers.
 func (s *scene) pipeline(c *Client, messages []Packet) {
 	s.Helper()
+
 	for part := range slices.Chunk(messages, 500) {
 		c.Send(part...)
+
 		for _, m := range part {
 			c.ExpectAck(PUBACK, m.ID)
 		}
@@ -42,6 +44,7 @@ func TestQueuedMessagesSurviveRestart(t *testing.T) {
 			got.Dup = false // the server cannot know what it had sent before the restart
 			s.same(got, want)
 		}
+
 		s.receiveOnly(c)
 		b.restart(s)
 		s.receiveOnly(s.resume(s.persistent("a")))
@@ -53,9 +56,11 @@ func TestRepeatedQoS2IsStoredOnce(t *testing.T) {
 		c := s.connect(s.persistent("a"))
 		m := withID(s.message("a", "once", 2), 7)
 		c.Send(m, duplicate(m), duplicate(m))
+
 		for range 3 {
 			c.ExpectAck(PUBREC, 7)
 		}
+
 		consumer := b.consume()
 		consumer.expect(m)
 		b.restart(s)
@@ -86,12 +91,14 @@ func TestRetainedMessageReachesEveryKindOfSubscriber(t *testing.T) {
 func TestTopicNamesAreKeysInBothDirections(t *testing.T) {
 	b, s := startScene(t, V311, onDisk(1<<30))
 	var messages []Packet
+
 	for _, name := range []string{
 		"/a//b", "a/b", "a%2Fb", "a b", "датчик", "persistent://x/y/z", "../../x", "t-partition-1",
 		strings.Repeat("n", 65535),
 	} {
 		messages = append(messages, Packet{Topic: name, Payload: "x", QoS: 1})
 	}
+
 	sub := s.client()
 	consumer := b.consume()
 	sub.Subscribe("#", 1)
@@ -115,13 +122,16 @@ func TestTakeoverPublishesEachWillOnceAndLogsBothAddresses(t *testing.T) {
 			connect.Will.Payload = fmt.Sprint(i + 1)
 			clients = append(clients, s.connect(connect))
 		}
+
 		s.receiveOnly(sub, s.numbered("will", rounds, 1)...)
 		lines := b.log.matching(s.clean("a").ClientID)
 		s.require(len(lines) > 0 && len(lines) < rounds/2, "%d log lines for %d takeovers", len(lines), rounds)
+
 		for _, c := range clients[:2] {
 			s.require(strings.Contains(lines[0], c.Conn.LocalAddr().String()), "%q does not name %v",
 				lines[0], c.Conn.LocalAddr())
 		}
+
 		s.require(b.server.Stats().Takeovers == rounds, "stats: %+v", b.server.Stats())
 	})
 }
@@ -141,6 +151,7 @@ func TestClientThatDoesNotAcknowledgeGetsOneWindow(t *testing.T) {
 			again := s.receive(c, duplicate(first))[0]
 			s.require(again.ID == first.ID, "resent %v with identifier %d", first, again.ID)
 		}
+
 		s.receiveOnly(c, messages[window:]...)
 	})
 }
@@ -155,9 +166,11 @@ func TestPublisherAboveReceiveMaximumIsOnlySlowedDown(t *testing.T) {
 	c.Send(messages...)
 	b.eventually("publishes to arrive", func() bool { return b.server.Stats().Received[1] > 0 })
 	b.memory.Release()
+
 	for _, m := range messages {
 		c.ExpectAck(PUBACK, m.ID)
 	}
+
 	consumer.expect(messages...)
 }
 
@@ -181,6 +194,7 @@ func TestPingResponseOvertakesBacklog(t *testing.T) {
 	for i := range messages {
 		messages[i].Payload = strings.Repeat("x", 8<<10)
 	}
+
 	s.pipeline(s.client(), messages)
 	c := s.open()
 	c.Conn.Conn.(*net.TCPConn).SetReadBuffer(64 << 10)
@@ -204,8 +218,10 @@ func TestResendBeforeAcknowledgementIsStoredOnce(t *testing.T) {
 	c.Send(messages[0], duplicate(messages[0]), duplicate(messages[0]), messages[1])
 	c.Ping() // also shows that no PUBACK precedes the commit
 	b.memory.Release()
+
 	for c.Expect(PUBACK).ID != 2 {
 	}
+
 	consumer.expect(messages...)
 }
 
@@ -222,16 +238,20 @@ func (m *recordMeter) Read(p []byte) (int, error) {
 		if _, err := io.ReadFull(m.Conn, header); err != nil {
 			return 0, err
 		}
+
 		m.unread = append(header, make([]byte, binary.BigEndian.Uint16(header[3:]))...)
 		if _, err := io.ReadFull(m.Conn, m.unread[5:]); err != nil {
 			return 0, err
 		}
+
 		if header[0] == 23 {
 			m.largest = max(m.largest, len(m.unread)-5)
 		}
 	}
+
 	n := copy(p, m.unread)
 	m.unread = m.unread[n:]
+
 	return n, nil
 }
 
@@ -268,30 +288,38 @@ func TestOrderHoldsAcrossQoSLevels(t *testing.T) {
 		for _, sub := range subs {
 			sub.Subscribe(s.topic("will"), 1)
 		}
+
 		connect := s.withWill(s.clean("a"))
 		birth := s.message("will", "online", 0)
 		connect.Will.Retain = true
 		s.connect(connect)
+
 		for range 3 {
 			c := s.open()
 			c.Send(connect, retained(birth))
 			c.Expect(CONNACK)
+
 			for _, sub := range subs {
 				s.receive(sub, s.message("will", "gone", 1), birth)
 			}
 		}
+
 		s.receiveOnly(s.subscriber("will", 1), retained(birth))
 
 		c := s.subscriber("own", 1)
 		messages := s.numbered("own", 40, 1)
+
 		for i := range messages {
 			messages[i].QoS = byte(i % 2)
 		}
+
 		messages[20] = retained(s.message("own", strings.Repeat("x", 900<<10), 0))
 		c.Send(messages...)
+
 		for range len(messages) / 2 {
 			c.Expect(PUBACK)
 		}
+
 		messages[20].Retain = false
 		s.receiveOnly(c, messages...)
 	})
@@ -305,7 +333,9 @@ func TestLargeSubscribeGetsEveryRetainedMessage(t *testing.T) {
 		messages[i].Topic = s.topic(fmt.Sprintf("%04d/config", i))
 		messages[i].Retain = true
 	}
+
 	s.pipeline(s.client(), messages)
+
 	for _, connect := range s.sessionKinds() {
 		c := s.connect(connect)
 		missing := map[string]bool{}
@@ -315,15 +345,18 @@ func TestLargeSubscribeGetsEveryRetainedMessage(t *testing.T) {
 				p.Filters = append(p.Filters, Filter{Topic: strings.TrimSuffix(m.Topic, "config") + "+", Options: 1})
 				missing[m.Topic] = true
 			}
+
 			c.Send(p)
 			s.require(slices.Equal(c.ExpectAck(SUBACK, p.ID).Reasons, slices.Repeat([]byte{1}, 500)),
 				"not all filters were granted")
 		}
+
 		for len(missing) > 0 {
 			p := c.Receive()
 			s.require(p.Retain && missing[p.Topic], "unexpected %v", p)
 			delete(missing, p.Topic)
 		}
+
 		s.receiveOnly(c)
 	}
 }
@@ -336,6 +369,7 @@ func TestEachCopyHasOneSubscriptionIdentifier(t *testing.T) {
 	c.Subscribe(s.topic("a"), 1, SubscriptionID.Int(1))
 	c.Subscribe(s.topic("+"), 1, SubscriptionID.Int(2))
 	s.publish(m)
+
 	for _, p := range s.receiveOnly(c, m, m) {
 		s.require(len(p.Properties.All(SubscriptionID)) == 1, "got %v", p)
 	}
@@ -350,10 +384,12 @@ func TestVersionsExchangeMessages(t *testing.T) {
 		c.Subscribe(s.topic("a"), 2)
 		clients = append(clients, c)
 	}
+
 	for _, pub := range clients {
 		for qos := range byte(3) {
 			m := s.message("a", "x", qos, messageProperties()...)
 			pub.Publish(m)
+
 			for _, c := range clients {
 				s.receive(c, m)
 			}
@@ -390,6 +426,7 @@ func TestSharedSubscriptionReassignsUnacknowledgedMessages(t *testing.T) {
 		s.take(first, messages...) // at most QoS 1 is granted
 		second := s.member(s.clean("b"), 1)
 		first.Close()
+
 		for _, want := range messages {
 			got := second.Receive()
 			s.require(got.Payload == want.Payload, "got %v, want %v", got, want)

@@ -55,10 +55,12 @@ func (c *Component) readACL(site *component.Site) (*acl.List, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	list, err := acl.Parse(data)
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", c.aclFile, err)
 	}
+
 	return list, nil
 }
 
@@ -67,6 +69,7 @@ func (c *Component) Check(site *component.Site, checker component.Checker) {
 	if !c.enabled() {
 		return
 	}
+
 	if c.aclFile != "" {
 		load := func() error {
 			_, err := c.readACL(site)
@@ -79,19 +82,24 @@ func (c *Component) Check(site *component.Site, checker component.Checker) {
 			shortName(c.opts.Topic),
 			"set auth.default_permissions, grant them with wayside permissions, or set mqtt.acl_file")
 	}
+
 	if !site.UplinkEnabled {
 		return
 	}
+
 	all := topics(site)
 	exceptions := site.Routes.MQTTFilters()
 	routed := slices.Sorted(maps.Keys(exceptions))
+
 	for _, f := range routed {
 		text := fmt.Sprintf("the MQTT messages of %q are forwarded to the cloud", f)
 		if except := exceptions[f]; len(except) > 0 {
 			text += ", except " + strings.Join(except, ", ")
 		}
+
 		checker.Note(text, "")
 	}
+
 	for i, t := range all {
 		subject := fmt.Sprintf("the MQTT messages of %q", t.Filter)
 		switch {
@@ -102,6 +110,7 @@ func (c *Component) Check(site *component.Site, checker component.Checker) {
 		case slices.ContainsFunc(routed, func(f string) bool { return filter.Overlaps(f, t.Filter) }):
 			subject = fmt.Sprintf("the other MQTT messages of %q", t.Filter)
 		}
+
 		if t.Forwarded {
 			checker.Note(subject+" are forwarded to the cloud", "")
 		} else {
@@ -120,6 +129,7 @@ func (c *Component) Open(env *component.Env) (hooks component.Hooks, err error) 
 	if !c.enabled() {
 		return hooks, nil
 	}
+
 	hooks.SystemSubscription = c.opts.SystemSubscription
 	hooks.WritesTo = c.opts.stores
 	hooks.MQTTTopics = func(pattern string) ([]edge.TopicName, bool) {
@@ -130,19 +140,23 @@ func (c *Component) Open(env *component.Env) (hooks component.Hooks, err error) 
 	for _, name := range c.opts.Topics() {
 		hooks.Namespaces = append(hooks.Namespaces, name.NamespaceName())
 	}
+
 	if c.aclFile == "" {
 		return hooks, nil
 	}
+
 	c.acl, err = c.readACL(&env.Site)
 	if err != nil && env.FirstStart {
 		return hooks, &setting.Problem{Path: "mqtt.acl_file", Message: err.Error()}
 	}
+
 	if err != nil {
 		const denied = "MQTT clients can neither publish nor subscribe"
 		c.acl = acl.Unavailable()
 		env.Log.Error("failed to load mqtt.acl_file; "+denied, "problem", err)
 		c.aclProblem.Store(aclProblem(edge.SeverityError, err, denied))
 	}
+
 	return hooks, nil
 }
 
@@ -160,8 +174,10 @@ func (c *Component) Start(env *component.Env) (err error) {
 			env.Log.Warn("failed to delete the subscriptions of the disabled MQTT listener; the next start tries again",
 				"err", err)
 		}
+
 		return nil
 	}
+
 	o := c.Options(&env.Site)
 	o.Options = env.ListenerOptions(c.Name())
 	o.UserDeleted = env.UserDeleted
@@ -175,6 +191,7 @@ func (c *Component) Start(env *component.Env) (err error) {
 	if c.server, err = New(env.Broker, env.Store, o); err != nil {
 		return err
 	}
+
 	upgrader := websocket.Options(env.WebPages)
 	ws := env.Endpoint("listen.mqtt_ws")
 	wss := env.Endpoint("listen.mqtt_wss")
@@ -189,6 +206,7 @@ func (c *Component) Start(env *component.Env) (err error) {
 		"listen.mqtt_wss": wss,
 	}
 	env.Serve(c.server.Serve, plain, secure, ws, wss)
+
 	return nil
 }
 
@@ -196,6 +214,7 @@ func (c *Component) Close(ctx context.Context) error {
 	if c.server == nil {
 		return nil
 	}
+
 	return c.server.Close(ctx)
 }
 
@@ -204,6 +223,7 @@ func (c *Component) PrepareReload(next component.Component) (apply func() (chang
 	if c.server == nil {
 		return nil, nil
 	}
+
 	var list *acl.List
 	if c.aclFile != "" {
 		if list, err = c.readACL(&c.env.Site); err != nil {
@@ -211,17 +231,21 @@ func (c *Component) PrepareReload(next component.Component) (apply func() (chang
 			return nil, &setting.Problem{Path: "mqtt.acl_file", Message: err.Error()}
 		}
 	}
+
 	site := next.(*Component).site.Load()
+
 	return func() (changes, effects []string) {
 		c.site.Store(site)
 		if list != nil {
 			if !reflect.DeepEqual(list, c.acl) {
 				changes = []string{"mqtt.acl_file: the rules in " + c.aclFile + " have changed"}
 			}
+
 			c.acl = list
 			c.server.SetACL(list)
 			c.aclProblem.Store(nil)
 		}
+
 		before := c.server.Stats().PersistentSessions
 		c.server.EndRevokedSessions()
 		if ended := before - c.server.Stats().PersistentSessions; ended > 0 {
@@ -230,6 +254,7 @@ func (c *Component) PrepareReload(next component.Component) (apply func() (chang
 					" of deleted users or of roles without a grant, with any queued messages",
 			}
 		}
+
 		return changes, effects
 	}, nil
 }
@@ -243,6 +268,7 @@ func (c *Component) Effects(e *component.Edit, to component.Component) error {
 			return &setting.Problem{Path: "the mqtt section", Message: err.Error()}
 		}
 	}
+
 	all := c.env.Store.Summaries()
 	retained := slices.IndexFunc(all, func(t edge.TopicSummary) bool {
 		return t.Name.IsTable() && t.Name.Local == RetainedTable
@@ -250,6 +276,7 @@ func (c *Component) Effects(e *component.Edit, to component.Component) error {
 	if retained < 0 { // MQTT has never run
 		return nil
 	}
+
 	queued := c.env.Store.Stats().QueueBytes
 	e.Note("listen.mqtt", !on,
 		"MQTT is off: its retained messages and its sessions with %s of queued messages are kept, "+
@@ -257,6 +284,7 @@ func (c *Component) Effects(e *component.Edit, to component.Component) error {
 	if !on {
 		return nil
 	}
+
 	e.Note("mqtt.topic mqtt.mappings", true,
 		"stored MQTT messages stay in their topics, and only new ones follow the new mappings; "+
 			"sessions, queues and retained messages are kept")
@@ -271,6 +299,7 @@ func (c *Component) Effects(e *component.Edit, to component.Component) error {
 		"retained MQTT messages are kept, but no new ones are retained above mqtt.retained_quota")
 	e.Note("mqtt.session_expiry", true, "MQTT sessions that have been absent for more than %s end with their queues",
 		units.FormatDuration(o.SessionExpiry))
+
 	return nil
 }
 
@@ -298,6 +327,7 @@ func (c *Component) describeHolder(h broker.Holder) string {
 	case h.Kind == broker.HeldByQueue:
 		return "The queues of MQTT sessions hold " + size + ": " + c.server.freeQueuesAdvice()
 	}
+
 	return "The state of MQTT sessions holds " + size + ": delete unused ones; see wayside mqtt sessions"
 }
 
@@ -305,9 +335,11 @@ func (c *Component) Problems(edge.Problems) (problems edge.Problems) {
 	if c.server != nil {
 		problems = c.server.Problems()
 	}
+
 	if p := c.aclProblem.Load(); p != nil {
 		problems = append(problems, *p)
 	}
+
 	return problems
 }
 
@@ -315,8 +347,10 @@ func (c *Component) Status() any {
 	if c.server == nil {
 		return nil
 	}
+
 	const listed = 5
 	largest := pageOfSessions(c.server.LargestSessions(listed), "", true, 0, listed)
+
 	return api.Status{Stats: c.server.Stats(), Largest: largest.Sessions, Topics: topics(c.site.Load())}
 }
 
@@ -330,6 +364,7 @@ func topics(site *component.Site) (all []api.Topic) {
 			Forwarded: site.UplinkEnabled && site.Routes.Forwards(p.Topic),
 		})
 	}
+
 	return all
 }
 
@@ -340,15 +375,18 @@ func TopicsOf(all []api.Topic, pattern string) (names []edge.TopicName) {
 	if first == "$SYS" || first == "$share" || filter.ValidateFilter(pattern) != nil {
 		return nil
 	}
+
 	for i, t := range all {
 		name, err := edge.ParseTopicName(t.Topic)
 		if err == nil && (i == len(all)-1 || filter.Overlaps(t.Filter, pattern)) && !slices.Contains(names, name) {
 			names = append(names, name)
 		}
+
 		if filter.Covers(t.Filter, pattern) {
 			break
 		}
 	}
+
 	return names
 }
 
@@ -356,5 +394,6 @@ func (c *Component) Metrics() any {
 	if c.server == nil {
 		return (*api.Stats)(nil)
 	}
+
 	return c.server.Stats()
 }

@@ -33,6 +33,7 @@ func (s *scene) rejectsString(text string) {
 // rejectsFlags requires that p is refused with any fixed header flags but its own.
 func (s *scene) rejectsFlags(p Packet) {
 	s.Helper()
+
 	for bit := range 4 {
 		data := p.Encode(s.v)
 		data[0] ^= 1 << bit
@@ -208,6 +209,7 @@ func (s *scene) provokeAnswers(properties ...Property) []Packet {
 		if s.v == V5 {
 			p.Properties = Properties{User("padding", strings.Repeat("x", 64))}
 		}
+
 		c.Send(p)
 		got = append(got, c.Expect(answer))
 	}
@@ -224,6 +226,7 @@ func (s *scene) provokeAnswers(properties ...Property) []Packet {
 		ask(Packet{Type: PUBLISH, Topic: "$SYS/broker/version", QoS: 1, ID: 7}, PUBACK)
 		ask(Packet{Type: PUBLISH, Topic: "$SYS/broker/version", QoS: 2, ID: 8}, PUBREC)
 	}
+
 	return append(got, s.lastWords(c, withID(s.message("a", "", 3), 9).Encode(s.v))...)
 }
 
@@ -232,6 +235,7 @@ func (s *scene) refusedConnect() []byte {
 	if s.v == V5 {
 		return s.persistent("a", AuthMethod.Text("unknown")).Encode(s.v)
 	}
+
 	return Packet{Type: CONNECT}.Encode(s.v)
 }
 
@@ -265,6 +269,7 @@ var connectScenarios = []scenario{
 		for n := 0; n < len(body); n += 3 {
 			s.refusesBytes(frame(0x10, body[:n]))
 		}
+
 		s.refusesBytes(frame(0x10, body, "x"))
 	}},
 	{"the user name follows its flag", "3.1.2-18 3.1.2-19", "3.1.2-16 3.1.2-17", func(s *scene) {
@@ -299,6 +304,7 @@ var connectScenarios = []scenario{
 			23-len(s.prefix)) {
 			s.connect(s.clean(string(part)))
 		}
+
 		s.connect(Packet{ClientID: string(rune('a' + s.v)), CleanStart: true})
 	}},
 	{"empty client IDs are distinct", "3.1.3-6", "3.1.3-6", func(s *scene) {
@@ -379,6 +385,7 @@ var connectScenarios = []scenario{
 			c.Subscribe(s.topic("+"), 2)
 			c.Disconnect()
 		}
+
 		messages := []Packet{s.message("a", "1", 1), s.message("b", "2", 2), s.message("a", "3", 1)}
 		s.publish(messages...)
 		s.receiveOnly(s.resume(s.persistent("a")), messages...)
@@ -389,6 +396,7 @@ var connectScenarios = []scenario{
 		c.Subscribe(s.topic("a"), 1)
 		c.Disconnect()
 		s.publish(s.message("a", "queued", 1))
+
 		for _, connect := range []Packet{s.clean("a"), s.persistent("a")} {
 			c = s.connect(connect)
 			s.require(!c.Connack.SessionPresent, "Session Present is 1 after a clean start")
@@ -524,6 +532,7 @@ var willScenarios = []scenario{
 			s.connect(connect).Close()
 			s.receive(sub, *connect.Will)
 		}
+
 		s.refuses(connect)
 	}},
 	{"the will is published once", "3.1.2-10 3.1.2-12", "3.1.2-10", func(s *scene) {
@@ -585,12 +594,15 @@ func (s *scene) dialWebSocket(subprotocols ...string) (*websocket.Conn, error) {
 	if s.wsAddr == "" {
 		s.Skip("WAYSIDE_MQTT_WS_ADDR is not set")
 	}
+
 	ctx, cancel := context.WithTimeout(s.Context(), DefaultTimeout)
 	defer cancel()
+
 	ws, _, err := websocket.Dial(ctx, "ws://"+s.wsAddr+"/mqtt", &websocket.DialOptions{Subprotocols: subprotocols})
 	if err == nil {
 		s.Cleanup(func() { ws.CloseNow() })
 	}
+
 	return ws, err
 }
 
@@ -610,6 +622,7 @@ var transportScenarios = []scenario{
 			subscribePacket(1, m.Topic, 0).Encode(s.v), m.Encode(s.v)) {
 			c.Conn.Write([]byte{b})
 		}
+
 		c.Expect(CONNACK)
 		c.Expect(SUBACK)
 		s.receive(c, m)
@@ -628,6 +641,7 @@ var transportScenarios = []scenario{
 			for part := range slices.Chunk(stream, size) {
 				c.Conn.Write(part)
 			}
+
 			c.Expect(CONNACK)
 			c.Expect(SUBACK)
 			s.receive(c, m)
@@ -645,12 +659,14 @@ var transportScenarios = []scenario{
 		if s.foreign {
 			s.Skip("needs control of the broker's storage")
 		}
+
 		b := startBroker(s.T)
 		s = b.scene(s.T, s.v)
 		c := s.client()
 		c.Publish(s.message("a", "stored", 1))
 		b.memory.Fail(errDisk)
 		defer b.memory.Fail(nil)
+
 		c.Send(withID(s.message("a", "lost", 1), 2))
 		got := c.ExpectClosed()
 		s.require(len(got) == 0, "got %v", got)

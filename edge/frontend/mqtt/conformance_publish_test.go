@@ -45,17 +45,20 @@ func (s *scene) numbered(name string, n int, qos byte) (messages []Packet) {
 	for i := 1; i <= n; i++ {
 		messages = append(messages, withID(s.message(name, strconv.Itoa(i), qos), uint16(i)))
 	}
+
 	return messages
 }
 
 // take requires the given messages in order and does not acknowledge them.
 func (s *scene) take(c *Client, want ...Packet) (got []Packet) {
 	s.Helper()
+
 	for _, w := range want {
 		p := c.Expect(PUBLISH)
 		s.same(p, w)
 		got = append(got, p)
 	}
+
 	return got
 }
 
@@ -116,6 +119,7 @@ var publishScenarios = []scenario{
 					s.receive(sub, s.message("a", "x", qos))
 				}
 			}
+
 			pub.Ping() // fails on any further answer
 		},
 	},
@@ -132,10 +136,12 @@ var publishScenarios = []scenario{
 		live := s.subscriber("a", 1)
 		s.absent("a", 1)
 		s.publish(retained(s.message("a", "x", 1, messageProperties()...)), s.message("a", "plain", 1))
+
 		for _, c := range []*Client{live, s.resume(s.persistent("a"))} {
 			s.sameProperties(c.Receive(), messageProperties())
 			s.sameProperties(c.Receive(), nil)
 		}
+
 		s.sameProperties(s.subscriber("a", 1).Receive(), messageProperties())
 	}},
 	{
@@ -179,9 +185,11 @@ var publishScenarios = []scenario{
 			for alias := uint32(1); alias <= min(limit.Int, 100); alias++ {
 				pub.Send(s.message(name+strconv.Itoa(int(alias)), "set", 0, TopicAlias.Int(alias)))
 			}
+
 			for alias := uint32(1); alias <= min(limit.Int, 100); alias++ {
 				pub.Send(Packet{Type: PUBLISH, Payload: "used", Properties: Properties{TopicAlias.Int(alias)}})
 			}
+
 			for _, payload := range []string{"set", "used"} {
 				for alias := 1; alias <= min(int(limit.Int), 100); alias++ {
 					s.receive(sub, s.message(name+strconv.Itoa(alias), payload, 0))
@@ -207,6 +215,7 @@ var publishScenarios = []scenario{
 		for limit, sub := range []*Client{s.client(), s.client(TopicAliasMaximum.Int(1))} {
 			sub.Subscribe(s.topic("+"), 1)
 			s.publish(s.message("a", "x", 1, TopicAlias.Int(2)), s.message("b", "x", 1), s.message("a", "x", 1))
+
 			for range 3 {
 				alias, _ := sub.Receive().Properties.Get(TopicAlias)
 				s.require(alias.Int <= uint32(limit), "alias %d with a maximum of %d", alias.Int, limit)
@@ -219,6 +228,7 @@ var publishScenarios = []scenario{
 		if !ok {
 			s.Skip("the server announces no maximum")
 		}
+
 		reason := s.closes(c, binary.AppendUvarint([]byte{0x30}, uint64(limit.Int))) // the header is enough
 		s.require(reason == 0x95 || s.foreign, "reason %#x, want Packet too large", reason)
 	}},
@@ -226,14 +236,17 @@ var publishScenarios = []scenario{
 		for _, connect := range s.sessionKinds(MaximumPacketSize.Int(100), ReceiveMaximum.Int(1)) {
 			c := s.connect(connect)
 			c.Subscribe(s.topic("a"), 2)
+
 			for qos := range byte(3) {
 				fits := s.message("a", "", qos)
 				fits.Payload = strings.Repeat("x", 100-len(fits.Encode(s.v)))
 				s.publish(s.message("a", fits.Payload+"x", qos), fits)
 				s.receiveOnly(c, fits)
 			}
+
 			c.Disconnect()
 		}
+
 		s.receiveOnly(s.resume(s.persistent("stored")))
 	}},
 }
@@ -256,14 +269,17 @@ var retainScenarios = []scenario{
 		}
 		s.publish(retained(s.message("r/1", "old", 2)), retained(s.message("other", "x", 1)))
 		s.publish(want...)
+
 		for _, connect := range s.sessionKinds() {
 			c := s.connect(connect)
 			c.Subscribe(s.topic("r/#"), 2)
 			got := []Packet{c.Receive(), c.Receive(), c.Receive()}
 			slices.SortFunc(got, func(a, b Packet) int { return cmp.Compare(a.Topic, b.Topic) })
+
 			for i := range want {
 				s.same(got[i], want[i])
 			}
+
 			s.receiveOnly(c)
 		}
 	}},
@@ -365,9 +381,11 @@ var deliveryScenarios = []scenario{
 					s.require(again.ID == first.ID, "resent %v with identifier %d", first, again.ID)
 				}
 			}
+
 			for _, p := range open {
 				c.Acknowledge(p)
 			}
+
 			c.Disconnect()
 			s.receiveOnly(s.resume(s.persistent("a")))
 		},
@@ -387,12 +405,14 @@ var deliveryScenarios = []scenario{
 		id := c.Expect(PUBLISH).ID
 		c.Send(Packet{Type: PUBREC, ID: id})
 		c.ExpectAck(PUBREL, id)
+
 		for range 2 {
 			c.Close()
 			c = s.resume(s.persistent("a"))
 			p := c.Next()
 			s.require(p.Type == PUBREL && p.ID == id, "got %v, want PUBREL %d", p, id)
 		}
+
 		c.Send(Packet{Type: PUBCOMP, ID: id})
 		c.Disconnect()
 		c = s.resume(s.persistent("a"))
@@ -414,6 +434,7 @@ var deliveryScenarios = []scenario{
 		for p := c.Expect(PUBLISH); p.Payload != "end"; p = c.Expect(PUBLISH) {
 			open = append(open, p)
 		}
+
 		s.require(len(open) > 0 || time.Since(start) > time.Second, "the message expired early")
 		c.Close()
 		s.waitSeconds(4)
@@ -449,6 +470,7 @@ var deliveryScenarios = []scenario{
 				pub.Close()
 				pub = s.resume(connect)
 			}
+
 			pub.Publish(duplicate(m))
 			s.receiveOnly(sub, m)
 		}
@@ -476,6 +498,7 @@ var deliveryScenarios = []scenario{
 			s.idle(c) // no PUBREL
 			c.Disconnect()
 		}
+
 		s.receiveOnly(s.resume(s.persistent("stored")))
 	}},
 	{"acknowledgements keep the order of their requests", "4.6.0-2 4.6.0-3 4.6.0-4", "", func(s *scene) {
@@ -485,10 +508,12 @@ var deliveryScenarios = []scenario{
 				messages := s.numbered("unread", 10, byte(i+1))
 				slices.Reverse(messages)
 				c.Send(messages...)
+
 				for _, m := range messages {
 					c.ExpectAck(answer, m.ID)
 				}
 			}
+
 			c = s.connect(connect)
 			c.Subscribe(s.topic("a"), 2)
 			s.publish(s.numbered("a", 10, 2)...)
@@ -496,6 +521,7 @@ var deliveryScenarios = []scenario{
 			for _, p := range open {
 				c.Send(Packet{Type: PUBREC, ID: p.ID})
 			}
+
 			for _, p := range open {
 				c.ExpectAck(PUBREL, p.ID)
 			}
@@ -505,20 +531,24 @@ var deliveryScenarios = []scenario{
 		for _, connect := range s.sessionKinds(ReceiveMaximum.Int(3)) {
 			c := s.connect(connect)
 			c.Subscribe(s.topic("a"), 2)
+
 			for qos := range byte(3) {
 				pub := s.client()
 				messages := s.numbered("a", 15, qos)
 				pub.Send(messages...)
+
 				for _, m := range messages {
 					if qos == 2 {
 						pub.ExpectAck(PUBREC, m.ID)
 					}
 				}
+
 				for _, m := range messages {
 					if qos == 2 {
 						pub.Send(Packet{Type: PUBREL, ID: m.ID})
 					}
 				}
+
 				s.receive(c, messages...)
 			}
 		}

@@ -17,12 +17,15 @@ func (s *scene) matches(filter string, want, others []string) {
 	for _, name := range slices.Concat(others, want) {
 		messages = append(messages, retained(s.message(name, "x", 1)))
 	}
+
 	s.publish(messages...)
+
 	for _, c := range []*Client{live, s.subscriber(filter, 1)} {
 		var got []string
 		for range want {
 			got = append(got, strings.TrimPrefix(c.Receive().Topic, s.topic("")))
 		}
+
 		slices.Sort(got)
 		s.require(slices.Equal(got, slices.Sorted(slices.Values(want))), "%q matched %q, want %q", filter, got, want)
 		s.receiveOnly(c)
@@ -32,6 +35,7 @@ func (s *scene) matches(filter string, want, others []string) {
 // rejectsFilters requires that no subscription to any of the filters is made.
 func (s *scene) rejectsFilters(filters ...string) {
 	s.Helper()
+
 	for _, filter := range filters {
 		s.rejects(subscribePacket(1, filter, 0))
 	}
@@ -82,6 +86,7 @@ var subscribeScenarios = []scenario{
 		if s.v != V5 {
 			options = append(options, 0x04, 0x08, 0x10, 0x20)
 		}
+
 		for _, o := range options {
 			s.rejects(subscribePacket(1, s.topic("a"), o))
 		}
@@ -100,6 +105,7 @@ var subscribeScenarios = []scenario{
 	}},
 	{"a subscription is replaced without a gap", "3.8.4-3", "3.8.4-3 3.8.4-4", func(s *scene) {
 		s.publish(retained(s.message("a", "kept", 2)))
+
 		for _, connect := range s.sessionKinds() {
 			c := s.connect(connect)
 			for _, qos := range []byte{2, 0, 1} {
@@ -108,12 +114,14 @@ var subscribeScenarios = []scenario{
 				s.publish(s.message("a", "live", 2))
 				s.receiveOnly(c, s.message("a", "live", qos))
 			}
+
 			pub := s.client()
 			messages := s.numbered("b", 10, 1)
 			for _, m := range messages {
 				c.Subscribe(m.Topic, 1)
 				pub.Send(m)
 			}
+
 			s.receiveOnly(c, messages...)
 		}
 	}},
@@ -128,9 +136,11 @@ var subscribeScenarios = []scenario{
 			for i, name := range []string{"a", "b", "c", "a"} {
 				p.Filters = append(p.Filters, Filter{Topic: s.topic(name), Options: want[i]})
 			}
+
 			c.Send(p)
 			got := c.ExpectAck(SUBACK, 9)
 			s.require(slices.Equal(got.Reasons, want), "got %v, want codes %v", got, want)
+
 			for _, m := range []Packet{s.message("a", "x", 1), s.message("b", "x", 0), s.message("c", "x", 1)} {
 				s.publish(Packet{Topic: m.Topic, Payload: "x", QoS: 2})
 				s.receiveOnly(c, m)
@@ -169,10 +179,13 @@ var subscribeScenarios = []scenario{
 					ids = append(ids, id.Int)
 				}
 			}
+
 			slices.Sort(ids)
+
 			return ids
 		}
 		s.publish(retained(s.message("kept", "x", 1)))
+
 		for _, connect := range s.sessionKinds() {
 			c := s.connect(connect)
 			c.Subscribe(s.topic("kept"), 1, SubscriptionID.Int(5))
@@ -241,9 +254,11 @@ var subscribeScenarios = []scenario{
 		s.publish(retained(hidden), retained(plain))
 		s.receiveOnly(direct, hidden)
 		s.receiveOnly(plus, plain)
+
 		for p := all.Receive(); p.Topic != plain.Topic; p = all.Receive() {
 			s.require(p.Topic[0] != '$', "# matched %v", p)
 		}
+
 		all.Close()
 		plus.Subscribe("+/"+s.prefix, 1)
 		s.receiveOnly(plus, retained(plain))
@@ -272,22 +287,27 @@ var subscribeScenarios = []scenario{
 		}
 		deliveries := make(chan delivery, 2*n)
 		var members []*Client
+
 		for qos := range byte(2) {
 			members = append(members, s.member(s.clean(string('a'+qos)), qos))
 		}
+
 		s.publish(s.numbered("a", n, 2)...)
 		done := make(chan struct{})
 		for qos, c := range members {
 			go func() {
 				defer func() { done <- struct{}{} }()
+
 				for p, err := c.Conn.Next(); err == nil; p, err = c.Conn.Next() {
 					deliveries <- delivery{byte(qos), p}
 				}
+
 				deliveries <- delivery{}
 			}()
 			defer func() { <-done }()
 			defer c.Close()
 		}
+
 		seen := map[string]bool{}
 		for range n {
 			d := <-deliveries

@@ -31,10 +31,12 @@ func scenariosByStatement(v Version) map[string][]scenario {
 		if v == V5 {
 			numbers = sc.v5
 		}
+
 		for number := range strings.FieldsSeq(numbers) {
 			index["MQTT-"+number] = append(index["MQTT-"+number], sc)
 		}
 	}
+
 	return index
 }
 
@@ -46,10 +48,12 @@ func TestConformance(t *testing.T) {
 	if at.addr == "" {
 		at = startBroker(t).endpoint
 	}
+
 	// t.Parallel would run only as many subtests as there are CPUs, and some wait for seconds.
 	slots := make(chan struct{}, 16)
 	var wg sync.WaitGroup
 	defer wg.Wait()
+
 	for _, v := range []Version{V311, V5} {
 		index := scenariosByStatement(v)
 		var outcomes sync.Map // by scenario name
@@ -57,6 +61,7 @@ func TestConformance(t *testing.T) {
 			slots <- struct{}{}
 			wg.Go(func() {
 				defer func() { <-slots }()
+
 				t.Run(v.String()+"/"+number, func(t *testing.T) {
 					for _, sc := range index[number] {
 						o, _ := outcomes.LoadOrStore(sc.name, &outcome{})
@@ -83,6 +88,7 @@ func (o *outcome) decide(t *testing.T, run func()) {
 			o.failed = t.Failed()
 			o.skipped = t.Skipped()
 		}()
+
 		run()
 	})
 	if o.failed {
@@ -97,10 +103,12 @@ func TestEveryStatementIsTestedOrDocumented(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	page, err := os.ReadFile("../../../docs/reference/mqtt-conformance.md")
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	headings := map[string]string{
 		"Deliberate deviations":        "deviation",
 		"Statements that do not apply": "inapplicable",
@@ -120,6 +128,7 @@ func TestEveryStatementIsTestedOrDocumented(t *testing.T) {
 				}
 			}
 		}
+
 		tested := scenariosByStatement(v)
 		count := 0
 		for line := range strings.Lines(string(list)) {
@@ -127,21 +136,26 @@ func TestEveryStatementIsTestedOrDocumented(t *testing.T) {
 			if len(fields) != 3 || fields[0] != v.String() {
 				continue
 			}
+
 			count++
 			n := fields[1]
 			status := fields[2]
 			if want := status == "server" || status == "deviation"; want != (len(tested[n]) > 0) {
 				t.Errorf("%v %s is marked %q and has %d scenarios", v, n, status, len(tested[n]))
 			}
+
 			if want := strings.TrimPrefix(status, "server"); documented[n] != want {
 				t.Errorf("%v %s is marked %q, but documented as %q", v, n, status, documented[n])
 			}
+
 			delete(tested, n)
 			delete(documented, n)
 		}
+
 		if want := []int{141, 251}[i]; count != want {
 			t.Errorf("%v: %d statements are listed, want %d", v, count, want)
 		}
+
 		for _, n := range slices.AppendSeq(slices.Collect(maps.Keys(tested)), maps.Keys(documented)) {
 			t.Errorf("%v has no statement %s", v, n)
 		}
@@ -237,9 +251,11 @@ func (s *scene) publish(messages ...Packet) {
 	for _, p := range messages {
 		c.Publish(p)
 	}
+
 	if messages[len(messages)-1].QoS == 0 {
 		c.Publish(s.message("flush", "", 1))
 	}
+
 	c.Disconnect()
 }
 
@@ -260,11 +276,13 @@ func (s *scene) same(got, want Packet) {
 // receive requires and acknowledges the given messages, in order.
 func (s *scene) receive(c *Client, want ...Packet) (got []Packet) {
 	s.Helper()
+
 	for _, w := range want {
 		p := c.Receive()
 		s.same(p, w)
 		got = append(got, p)
 	}
+
 	return got
 }
 
@@ -274,6 +292,7 @@ func (s *scene) receiveOnly(c *Client, want ...Packet) []Packet {
 	got := s.receive(c, want...)
 	extra := s.drain(c)
 	s.require(len(extra) == 0, "unexpected messages: %v", extra)
+
 	return got
 }
 
@@ -283,12 +302,14 @@ func (s *scene) drain(c *Client) (got []Packet) {
 	marker := Packet{Topic: s.prefix + rand.Text()[:6], QoS: 1}
 	c.Subscribe(marker.Topic, 1)
 	c.Publish(marker)
+
 	for {
 		p := c.Receive()
 		if p.Topic == marker.Topic {
 			c.Unsubscribe(marker.Topic) // its answer also shows that the server has read the PUBACK
 			return got
 		}
+
 		got = append(got, p)
 	}
 }
@@ -306,6 +327,7 @@ func (s *scene) noProperties() string {
 	if s.v == V5 {
 		return "\x00"
 	}
+
 	return ""
 }
 
@@ -327,6 +349,7 @@ func (s *scene) lastWords(c *Client, data []byte) []Packet {
 				data, err)
 			return got
 		}
+
 		got = append(got, p)
 		s.require(p.Type != PINGRESP, "the server accepted % .80x and answered %v", data, got)
 	}
@@ -340,14 +363,17 @@ func (s *scene) closes(c *Client, data []byte) (reason byte) {
 	if len(got) == 0 && (s.v != V5 || s.foreign) {
 		return 0
 	}
+
 	s.require(len(got) == 1 && got[0].Type == DISCONNECT && got[0].Reason >= 0x80, "% .80x was answered with %v",
 		data, got)
+
 	return got[0].Reason
 }
 
 // rejectsBytes requires that each packet ends a connection of its own.
 func (s *scene) rejectsBytes(packets ...[]byte) {
 	s.Helper()
+
 	for _, data := range packets {
 		s.closes(s.client(), data)
 	}
@@ -355,6 +381,7 @@ func (s *scene) rejectsBytes(packets ...[]byte) {
 
 func (s *scene) rejects(packets ...Packet) {
 	s.Helper()
+
 	for _, p := range packets {
 		s.rejectsBytes(p.Encode(s.v))
 	}
@@ -364,6 +391,7 @@ func (s *scene) rejects(packets ...Packet) {
 // in 3.1.1, and with at most a failed one in 5.0.
 func (s *scene) refusesBytes(packets ...[]byte) {
 	s.Helper()
+
 	for _, data := range packets {
 		got := s.lastWords(s.open(), data)
 		s.require(len(got) == 0 || (s.v == V5 && len(got) == 1 && got[0].Type == CONNACK && got[0].Reason >= 0x80),
@@ -373,6 +401,7 @@ func (s *scene) refusesBytes(packets ...[]byte) {
 
 func (s *scene) refuses(packets ...Packet) {
 	s.Helper()
+
 	for _, p := range packets {
 		s.refusesBytes(p.Encode(s.v))
 	}
@@ -392,6 +421,7 @@ func (s *scene) byVersion(v311, v5 byte) byte {
 	if s.v == V5 {
 		return v5
 	}
+
 	return v311
 }
 

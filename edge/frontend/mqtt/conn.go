@@ -101,6 +101,7 @@ func newConn(s *Server, nc *listener.Conn) *conn {
 		listing: &c.listing,
 		sending: holder.NewTransfer(memory.PoolRead),
 	}
+
 	return c
 }
 
@@ -112,6 +113,7 @@ func (c *conn) lastSeen() int64 {
 // serve reads packets until the connection ends.
 func (c *conn) serve() {
 	defer c.begin()()
+
 	c.finish(c.readPackets())
 }
 
@@ -125,15 +127,18 @@ func (c *conn) begin() (end func()) {
 	if s.closing {
 		c.closeLocked(errShutdown)
 	}
+
 	s.mu.Unlock()
 	unwatch := context.AfterFunc(c.nc.Context(), func() {
 		s.mu.Lock()
 		defer s.mu.Unlock()
+
 		c.closeLocked(nil)
 		if e, ok := errors.AsType[*listener.Error](c.nc.Err()); ok && e.Reason == clients.ReasonLimit {
 			_ = c.nc.SetReadDeadline(time.Now()) // the reader must release its memory now
 		}
 	})
+
 	return func() {
 		unwatch()
 		c.sock.tap.Close()
@@ -151,6 +156,7 @@ func (c *conn) finish(err error) {
 	for c.out.writing {
 		c.state.changed.Wait()
 	}
+
 	delete(s.conns, c)
 	s.mu.Unlock()
 	_ = c.nc.Close()
@@ -166,6 +172,7 @@ func withReasonCode(err error) error {
 	} else if ok && e.Reason == clients.ReasonAuthentication {
 		code = packet.NotAuthorized
 	}
+
 	return errors.Join(packet.Errorf(code, "%v", err), err)
 }
 
@@ -177,6 +184,7 @@ func (c *conn) readPackets() (err error) {
 			err = packet.Errorf(packet.UnspecifiedError, "internal error")
 		}
 	}()
+
 	err = c.connect()
 	for err == nil {
 		var h packet.Header
@@ -184,6 +192,7 @@ func (c *conn) readPackets() (err error) {
 			err = c.readPacket(h)
 		}
 	}
+
 	return err
 }
 
@@ -193,32 +202,41 @@ func (c *conn) readPacket(h packet.Header) error {
 	if h.Type == packet.TypePublish {
 		limit = c.srv.opts.MaxMessageSize
 	}
+
 	if h.Size() > limit {
 		return packet.Errorf(packet.PacketTooLarge, "%v has %d bytes, but the limit is %d", h.Type, h.Size(), limit)
 	}
+
 	if h.Type == packet.TypePublish {
 		return c.readPublish(h)
 	}
+
 	if h.Length <= readBufferSize {
 		body, err := c.in.buf.Peek(h.Length)
 		if err != nil {
 			return err
 		}
+
 		err = c.handle(h, body)
 		_, _ = c.in.buf.Discard(h.Length) // it is buffered
+
 		return err
 	}
+
 	body, lease, err := c.in.readBody(c.ctx, h, 0, 0)
 	if err != nil {
 		return err
 	}
+
 	c.pauseForMemory(true)
 	err = c.srv.broker.Memory().Extend(c.ctx, memory.PoolPublish, &lease, int64(h.Length)*decodedPerByte)
 	c.pauseForMemory(false)
 	defer lease.Release()
+
 	if err != nil {
 		return net.ErrClosed
 	}
+
 	return c.handle(h, body)
 }
 
@@ -228,6 +246,7 @@ func (c *conn) pauseForMemory(paused bool) {
 		c.sock.endThrottle()
 		return
 	}
+
 	c.sock.throttled.Store(true)
 	if c.srv.broker.Memory().Contended(memory.PoolPublish) {
 		c.srv.commitLazyAppends() // frees their memory
@@ -237,9 +256,11 @@ func (c *conn) pauseForMemory(paused bool) {
 // handle handles a packet other than the first CONNECT and PUBLISH.
 func (c *conn) handle(h packet.Header, body []byte) error {
 	c.sock.tracePacket(tap.KindClient, h, body, nil)
+
 	switch h.Type {
 	case packet.TypePuback, packet.TypePubrec, packet.TypePubcomp:
 		p, err := packet.ParseAck(c.sock.version, h, body)
+
 		return c.apply(err, func() {
 			if err := c.out.acknowledgeLocked(p); err != nil {
 				c.closeLocked(err)
@@ -253,12 +274,14 @@ func (c *conn) handle(h packet.Header, body []byte) error {
 		if err == nil {
 			err = c.checkAnswerFits(h.Type, len(p.Subscriptions))
 		}
+
 		return c.apply(err, func() { c.subscribeLocked(&p) })
 	case packet.TypeUnsubscribe:
 		p, err := packet.ParseUnsubscribe(c.sock.version, h, body)
 		if err == nil {
 			err = c.checkAnswerFits(h.Type, len(p.Filters))
 		}
+
 		return c.apply(err, func() { c.unsubscribeLocked(&p) })
 	case packet.TypePingreq:
 		return c.apply(packet.ParsePingreq(c.sock.version, h), func() {
@@ -271,6 +294,7 @@ func (c *conn) handle(h packet.Header, body []byte) error {
 		if c.sock.version < packet.V5 && h.Type == packet.TypeAuth {
 			return packet.Errorf(packet.MalformedPacket, "reserved packet type %d", h.Type)
 		}
+
 		return packet.Errorf(packet.ProtocolError, "unexpected %v packet", h.Type)
 	}
 }
@@ -281,6 +305,7 @@ func (c *conn) checkAnswerFits(request packet.Type, filters int) error {
 	if c.sock.fits(packet.Header{Length: 3 + filters}.Size()) { // after the packet ID and the property length
 		return nil
 	}
+
 	return packet.Errorf(packet.PacketTooLarge,
 		"the answer to %v with %d filters would exceed the client's Maximum Packet Size of %d",
 		request, filters, c.sock.maxPacketSize)
@@ -292,18 +317,24 @@ func (c *conn) apply(parseErr error, handler func()) error {
 	if parseErr != nil {
 		return parseErr
 	}
+
 	c.srv.mu.Lock()
 	defer c.srv.mu.Unlock()
+
 	if !c.state.closed {
 		handler()
 	}
+
 	c.throttleLocked(func() bool { return c.pendingReplies < maxPendingReplies })
+
 	for !c.state.closed && len(c.out.control) > maxControlBytes { // the client's own fault, so it can time out
 		c.state.changed.Wait()
 	}
+
 	if c.state.closed {
 		return net.ErrClosed
 	}
+
 	return nil
 }
 
@@ -311,11 +342,14 @@ func (c *conn) apply(parseErr error, handler func()) error {
 func (c *conn) throttleLocked(ready func() bool) bool {
 	if !c.state.closed && !ready() {
 		c.sock.throttled.Store(true)
+
 		for !c.state.closed && !ready() {
 			c.state.changed.Wait()
 		}
+
 		c.sock.endThrottle()
 	}
+
 	return !c.state.closed
 }
 
@@ -328,11 +362,14 @@ func (c *conn) disconnectLocked(p packet.Disconnect) {
 				"DISCONNECT sets a Session Expiry Interval, but CONNECT had none"))
 			return
 		}
+
 		sess.expiry = min(time.Duration(*p.SessionExpiry)*time.Second, c.srv.opts.SessionExpiry)
 	}
+
 	if p.Reason == packet.Success {
 		sess.discardWillLocked() // MQTT-3.14.4-3
 	}
+
 	c.closeLocked(nil)
 }
 
@@ -359,14 +396,17 @@ func (c *conn) closeLocked(reason error) {
 	if c.state.closed {
 		return
 	}
+
 	s := c.srv
 	if cause, ok := errors.AsType[*listener.Error](c.nc.Err()); ok {
 		reason = withReasonCode(cause)
 	}
+
 	code, coded := errors.AsType[*packet.Error](reason)
 	if coded && c.state.acknowledged && c.sock.version == packet.V5 {
 		c.out.control = packet.AppendDisconnect(c.out.control, code.Reason)
 	}
+
 	c.logCloseLocked(code, reason)
 	c.listing.entry.Remove()
 	c.state.closed = true
@@ -378,6 +418,7 @@ func (c *conn) closeLocked(reason error) {
 		// The client answers many PUBRECs before it sees DISCONNECT.
 		_ = c.nc.SetReadDeadline(time.Now().Add(longLinger))
 	}
+
 	if c.session != nil {
 		c.state.timer.Stop()
 		s.connected--
@@ -386,6 +427,7 @@ func (c *conn) closeLocked(reason error) {
 				return p.conn == c
 			}, func(p *publish) { l.failLocked(p, packet.ServerUnavailable, edge.ErrClosed) })
 		}
+
 		c.renewWillLocked()
 		c.session.detachLocked()
 		s.inflight -= int64(len(c.out.inflight))
@@ -393,6 +435,7 @@ func (c *conn) closeLocked(reason error) {
 		c.out.assigned = nil
 		c.answers = nil
 	}
+
 	c.out.wakeLocked()
 }
 
@@ -403,17 +446,22 @@ func (c *conn) logCloseLocked(code *packet.Error, reason error) {
 			s.opts.Logger.Debug("MQTT client disconnected",
 				"peer", c.nc.RemoteAddr().String(), "client", abbreviate(c.session.shownID()), "err", reason)
 		}
+
 		return
 	}
+
 	if isViolation(code.Reason) {
 		s.counters.ProtocolErrors++
 	}
+
 	if !c.state.acknowledged {
 		s.counters.Refused++
 	}
+
 	if errors.As(reason, new(*listener.Error)) { // the listener reports it
 		return
 	}
+
 	c.listing.recordCloseLocked(code, reason)
 	if !c.state.acknowledged {
 		c.listing.warnAbout("MQTT connection refused", code.Error(), "err", reason)
@@ -486,6 +534,7 @@ func (sk *socket) Read(b []byte) (int, error) {
 	if n > 0 {
 		sk.lastRead.Store(int64(time.Since(sk.epoch)))
 	}
+
 	return n, err
 }
 
@@ -526,6 +575,7 @@ func (r *packetReader) readBody(
 	r.body.Buffered = r.buf.Buffered()
 	r.body.Headroom = headroom
 	r.body.Overhead = overhead
+
 	return r.receiving.Receive(ctx, &r.body)
 }
 
@@ -543,5 +593,6 @@ func (r *packetReader) resolveAlias(p *packet.Publish) error {
 		p.Topic = r.aliases[p.Alias]
 		p.Alias = 0
 	}
+
 	return nil
 }

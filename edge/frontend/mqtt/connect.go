@@ -47,23 +47,28 @@ func (c *conn) connect() error {
 		identity, err = c.authenticate(&p)
 		c.identify(&p, identity.Role, err == nil)
 	}
+
 	if err == nil {
 		c.holder.SetRole(identity.Role)
 		c.owner = c.holder.Owner()
 		c.evictPredecessor(p.ClientID, identity.Role)
 		err = c.configure(&p, identity)
 	}
+
 	if err == nil {
 		err = c.openSession(&p, identity)
 	}
+
 	if code, ok := errors.AsType[*packet.Error](err); ok && c.expectsConnack(code.Reason) {
 		c.srv.mu.Lock()
 		defer c.srv.mu.Unlock()
+
 		ack := packet.AppendConnack(nil, max(c.sock.version, packet.V31), &packet.Connack{Reason: code.Reason})
 		if c.sock.fits(len(ack)) {
 			c.out.sendLocked(ack)
 		}
 	}
+
 	return err
 }
 
@@ -73,12 +78,14 @@ func (c *conn) expectsConnack(r packet.Reason) bool {
 	if c.sock.version == packet.V5 {
 		return r != packet.MalformedPacket
 	}
+
 	return r == packet.UnsupportedProtocolVersion || (c.sock.version != 0 && !isViolation(r))
 }
 
 func (c *conn) readConnect() (p packet.Connect, err error) {
 	s := c.srv
 	h, err := packet.ReadHeader(c.in.buf)
+
 	switch {
 	case err == nil && h.Type == packet.TypeConnect && h.Flags == tlsHandshakeFlags:
 		return p, packet.Errorf(packet.MalformedPacket,
@@ -95,16 +102,20 @@ func (c *conn) readConnect() (p packet.Connect, err error) {
 		return p, packet.Errorf(packet.PacketTooLarge, "CONNECT has %d bytes, but the limit is %d",
 			h.Size(), maxControlPacket)
 	}
+
 	var buffer bytes.Buffer // it grows only as data arrives, which the listener charges
 	if _, err := io.CopyN(&buffer, c.in.buf, int64(h.Length)); err != nil {
 		return p, err
 	}
+
 	body := buffer.Bytes()
 	c.sock.tracePacket(tap.KindClient, h, body, nil)
 	p, err = packet.ParseConnect(h, body)
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	c.sock.version = p.Version
+
 	return p, err
 }
 
@@ -117,12 +128,14 @@ func (c *conn) authenticate(p *packet.Connect) (identity edge.Identity, err erro
 	case p.ClientID == "" && needsID:
 		return identity, packet.Errorf(packet.ClientIDNotValid, "the client ID is empty")
 	}
+
 	identity, err = c.nc.Authenticate(credentials(p, c.nc.TLS()))
 	if errors.Is(err, listener.ErrAuthenticationTimeout) {
 		return identity, packet.Errorf(packet.ServerUnavailable, "%v", err)
 	} else if err != nil {
 		return identity, &refusal{packet.Errorf(packet.NotAuthorized, "%v", err), clients.ReasonAuthentication, ""}
 	}
+
 	return identity, nil
 }
 
@@ -135,25 +148,32 @@ func (c *conn) configure(p *packet.Connect, identity edge.Identity) (err error) 
 	if p.ReceiveMaximum > 0 {
 		c.out.window = min(c.out.window, int(p.ReceiveMaximum))
 	}
+
 	n := int64(connectionBytes)
 	if identity.Method != "" { // the listener keeps the credentials
 		n += int64(len(p.UserName) + len(p.Password))
 	}
+
 	if c.nc.TLS() != nil {
 		n += tlsBytes
 	}
+
 	if secured, ok := c.nc.Conn.(*tls.Conn); ok && secured.ConnectionState().Version <= tls.VersionTLS12 {
 		c.sock.recordSize = smallRecordSize
 	}
+
 	if tcp, ok := c.nc.Socket().(*net.TCPConn); ok {
 		_ = tcp.SetWriteBuffer(sendBufferSize) // only an optimization
 	}
+
 	if sized, ok := c.nc.Conn.(interface{ MemoryBytes() int64 }); ok {
 		n += sized.MemoryBytes()
 	}
+
 	if c.memory, err = c.srv.broker.Reserve(c.holder, n, "an MQTT connection"); err != nil {
 		return packet.Errorf(packet.QuotaExceeded, "%v", err)
 	}
+
 	return nil
 }
 
@@ -169,11 +189,13 @@ func (c *conn) openSession(p *packet.Connect, identity edge.Identity) error {
 		p.ClientID = "auto-" + rand.Text()
 		ack.AssignedClientID = p.ClientID
 	}
+
 	expiry := time.Duration(p.SessionExpiry) * time.Second
 	if (p.Version < packet.V5 && !p.CleanStart) || expiry > s.opts.SessionExpiry {
 		expiry = s.opts.SessionExpiry
 		ack.SessionExpiry = new(uint32(expiry / time.Second))
 	}
+
 	if !c.sock.fits(len(packet.AppendConnack(nil, c.sock.version, ack))) {
 		// a client can do without them
 		ack.ReceiveMaximum = 0
@@ -184,24 +206,30 @@ func (c *conn) openSession(p *packet.Connect, identity edge.Identity) error {
 				"the client's Maximum Packet Size of %d is too small for CONNACK", c.sock.maxPacketSize)
 		}
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	s.awaitPredecessorLocked(p.ClientID)
 	if c.state.closed || s.closing {
 		return packet.Errorf(packet.ServerUnavailable, "the broker is stopping")
 	}
+
 	var predecessor *listener.Conn // after a network outage, it stays open until c takes it over
 	if old := s.sessions.byClientID[p.ClientID]; old != nil && old.conn != nil {
 		predecessor = old.conn.nc
 	}
+
 	if err := c.nc.Admit(identity.Role, predecessor); err != nil {
 		return withReasonCode(err)
 	}
+
 	request := sessionRequest{Connect: p, srv: s, identity: identity, holder: c.holder, owner: c.owner, expiry: expiry}
 	sess, w, err := request.prepareLocked()
 	if err != nil {
 		return err
 	}
+
 	present, replaced := c.takeOverLocked(sess, p.CleanStart)
 	if present != nil {
 		present.setOwner(identity)
@@ -212,6 +240,7 @@ func (c *conn) openSession(p *packet.Connect, identity edge.Identity) error {
 	} else {
 		s.sessions.add(sess)
 	}
+
 	sess.attachLocked(c)
 	sess.expiry = expiry
 	sess.setWillLocked(w)
@@ -224,9 +253,11 @@ func (c *conn) openSession(p *packet.Connect, identity edge.Identity) error {
 		sess.discardWillLocked()
 		return packet.Errorf(packet.ServerUnavailable, "the session cannot be stored: %v", err)
 	}
+
 	if c.state.closed {
 		return net.ErrClosed
 	}
+
 	c.state.acknowledged = true
 	c.listing.name = cmp.Or(c.listing.name, ack.AssignedClientID)
 	c.listing.entry = s.opts.Clients.Add(c.listing.peerLocked(), c)
@@ -235,6 +266,7 @@ func (c *conn) openSession(p *packet.Connect, identity edge.Identity) error {
 	s.opts.Logger.Debug("MQTT client connected",
 		"peer", c.nc.RemoteAddr().String(), "client", c.listing.name, "protocol", c.sock.version.String(),
 		"role", sess.role, "persistent", sess.persistent, "session_present", present != nil)
+
 	return nil
 }
 
@@ -247,12 +279,14 @@ func (c *conn) evictPredecessor(clientID, role string) {
 	if limiter.FitsClients(limiter.Budget().LowWater) {
 		return
 	}
+
 	s.mu.Lock()
 	old := s.sessions.byClientID[clientID]
 	if old == nil || old.conn == nil || old.role != role {
 		s.mu.Unlock()
 		return
 	}
+
 	previous := old.conn
 	c.closePredecessorLocked(old)
 	_ = previous.nc.SetDeadline(time.Now().Add(evictionLinger)) // fails only if it is closed already
@@ -266,9 +300,11 @@ func (s *Server) awaitPredecessorLocked(clientID string) {
 	if old == nil || old.conn == nil {
 		return
 	}
+
 	closed := old.conn.ctx.Done()
 	s.mu.Unlock()
 	defer s.mu.Lock()
+
 	select {
 	case <-closed:
 	case <-time.After(takeoverGrace):
@@ -294,6 +330,7 @@ func (r *sessionRequest) prepareLocked() (*session, *will, error) {
 	if r.expiry > 0 {
 		sess = s.newPersistentSession(sess.id, r.ClientID, r.owner)
 	}
+
 	sess.setOwner(r.identity)
 	sess.conceal(string(r.Password))
 	old := s.sessions.byClientID[r.ClientID]
@@ -307,6 +344,7 @@ func (r *sessionRequest) prepareLocked() (*session, *will, error) {
 	if r.Will != nil && sess.isIgnoredStateLocked(r.Will.Topic) {
 		r.Will = nil
 	}
+
 	if r.Will != nil {
 		if l, _ := s.logFor(r.Will.Topic); !sess.mayWriteLocked(l, r.Will.Topic) {
 			denied := packet.Errorf(packet.NotAuthorized, "role %q may not publish its will to %q: %s",
@@ -314,15 +352,18 @@ func (r *sessionRequest) prepareLocked() (*session, *will, error) {
 			return nil, nil, &refusal{denied, clients.ReasonPermission, r.Will.Topic}
 		}
 	}
+
 	var w *will
 	err := r.reserveLocked(sess, old)
 	if err == nil && r.Will != nil {
 		w, err = r.reserveWill(sess, old)
 	}
+
 	if err != nil {
 		sess.memory.Release()
 		return nil, nil, packet.Errorf(packet.QuotaExceeded, "%s", errorText(err))
 	}
+
 	return sess, w, nil
 }
 
@@ -332,12 +373,14 @@ func (r *sessionRequest) reserveLocked(sess, old *session) error {
 		sess.memory.Set(sess.baseBytes())
 		return nil
 	}
+
 	s := r.srv
 	const remedy = "raise mqtt.sessions, or delete unused ones; see wayside mqtt sessions"
 	err := s.broker.Pressure().CheckQuota(s.sessions.quota, r.owner, 1, "persistent MQTT sessions", remedy)
 	if err != nil {
 		return err
 	}
+
 	return sess.reserve(sess.baseBytes(), "a persistent MQTT session")
 }
 
@@ -355,6 +398,7 @@ func (r *sessionRequest) reserveWill(sess, old *session) (*will, error) {
 	if old != nil && old.will != nil {
 		growth -= old.will.msg.size()
 	}
+
 	if growth > 0 {
 		const remedy = "send smaller wills, delete unused sessions, or give the store more room"
 		err := r.srv.broker.Pressure().CheckQuota(r.srv.willQuota, r.owner, growth, "bytes of MQTT wills", remedy)
@@ -362,9 +406,11 @@ func (r *sessionRequest) reserveWill(sess, old *session) (*will, error) {
 			return nil, err
 		}
 	}
+
 	if sess.persistent && w.delay > 0 {
 		w.memory = r.srv.broker.Memory().Pinned().NewOwnedCharge(w.msg.owner, memory.KindSessions)
 	}
+
 	return w, r.srv.broker.Grow(&w.memory, w.msg.size(), "an MQTT will")
 }
 
@@ -376,15 +422,19 @@ func (c *conn) takeOverLocked(sess *session, cleanStart bool) (present *session,
 	if old == nil {
 		return nil, false
 	}
+
 	if old.conn != nil {
 		c.closePredecessorLocked(old)
 	}
+
 	if !old.ended && !cleanStart {
 		old.concealedID = cmp.Or(old.concealedID, sess.concealedID)
 		s.sessions.indexConcealed(old)
 		return old, false
 	}
+
 	old.endLocked()
+
 	return nil, old.persistent
 }
 
@@ -406,12 +456,15 @@ func (c *conn) storeSessionLocked(replaced bool) (err error) {
 	if sess.persistent {
 		sess.saveLocked()
 	}
+
 	if sess.will != nil {
 		sess.will.saveLocked(sess)
 	}
+
 	if !sess.persistent && sess.will == nil && !replaced {
 		return nil
 	}
+
 	done := false
 	c.srv.flushState(func(result error) {
 		done = true
@@ -423,5 +476,6 @@ func (c *conn) storeSessionLocked(replaced bool) (err error) {
 	if failure != nil {
 		c.listing.warn("failed to store an MQTT session or will; it would not survive a crash", "err", failure)
 	}
+
 	return failure
 }

@@ -27,12 +27,15 @@ type crashStore struct {
 func (s *crashStore) write(done func(error)) func(error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	if s.left.Load() == 1 {
 		s.onCrash() // before any write fails, because no client sees what a crashed server does with an error
 	}
+
 	if s.left.Add(-1) <= 0 {
 		return nil
 	}
+
 	return s.guard(done)
 }
 
@@ -40,6 +43,7 @@ func (s *crashStore) write(done func(error)) func(error) {
 func (s *crashStore) crash() (crashed bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	return s.left.Swap(0) <= 0
 }
 
@@ -48,6 +52,7 @@ func (s *crashStore) guard(done func(error)) func(error) {
 		if s.left.Load() <= 0 {
 			err = errCrashed
 		}
+
 		done(err)
 	}
 }
@@ -56,13 +61,16 @@ func (s *crashStore) OpenLog(name edge.TopicName, reserved []string) (edge.Log, 
 	if s.left.Load() <= 0 {
 		return nil, errCrashed
 	}
+
 	log, err := s.Store.OpenLog(name, reserved)
 	if err != nil {
 		return nil, err
 	}
+
 	l := &crashLog{Log: log, store: s, saved: map[string]edge.CursorState{}}
 	cursors, err := log.Cursors()
 	maps.Copy(l.saved, cursors)
+
 	return l, err
 }
 
@@ -112,16 +120,20 @@ func (l *crashLog) SaveCursor(name string, state func() edge.CursorState, done f
 		if !l.store.eager {
 			return
 		}
+
 		done = func(error) {}
 	}
+
 	l.do(done, func(done func(error)) {
 		l.Log.SaveCursor(name, func() edge.CursorState {
 			current := state()
 			l.mu.Lock()
 			defer l.mu.Unlock()
+
 			if _, known := l.saved[name]; !known || l.store.left.Load() > 0 {
 				l.saved[name] = current
 			}
+
 			return l.saved[name]
 		}, done)
 	})

@@ -22,6 +22,7 @@ func (s refusedCopies) OpenLog(name edge.TopicName, reserved []string) (edge.Log
 	if err != nil || name != edge.QueueLogName("mqtt", "messages") {
 		return log, err
 	}
+
 	return refusingLog{log}, nil
 }
 
@@ -39,6 +40,7 @@ func (b *testBroker) produceCompressed(name edge.TopicName, key string, size int
 	producer, err := inproc.NewProducer(b.t.Context(), b.broker, log, edge.ProducerOptions{}, inproc.Peer{Addr: "test"})
 	b.check(err)
 	defer producer.Close()
+
 	var payload bytes.Buffer
 	w := zlib.NewWriter(&payload)
 	_, err = w.Write(make([]byte, size))
@@ -65,10 +67,12 @@ func TestQoS0GoesOnWhileCompressedEntriesWaitForTheQueues(t *testing.T) {
 	pub := s.client()
 	sub := s.client()
 	sub.Subscribe(s.topic("+/live"), 0)
+
 	for range 2 { // the first entry congests the queues, and then both routers have one that waits
 		b.produceCompressed(b.settings.mqtt.Topic, s.topic("default/queued"), 300<<10)
 		b.produceCompressed(other, s.topic("other/queued"), 300<<10)
 	}
+
 	for range 20 {
 		for _, name := range []string{"default/live", "other/live"} {
 			m := s.message(name, "on", 0)
@@ -89,6 +93,7 @@ func (s slowCopies) OpenLog(name edge.TopicName, reserved []string) (edge.Log, e
 	if err != nil || name != edge.QueueLogName("mqtt", "messages") {
 		return log, err
 	}
+
 	return slowLog{log, s.release}, nil
 }
 
@@ -110,6 +115,7 @@ func TestHealthReportsDeliveryThatLagsBehindPublishers(t *testing.T) {
 	if testing.Short() {
 		t.Skip("waits for 5 seconds")
 	}
+
 	release := make(chan struct{})
 	b, s := startScene(t, V5, withMemory(8<<20), func(s *settings) {
 		s.wrap = func(store edge.Store) edge.Store { return slowCopies{store, release} }

@@ -20,6 +20,7 @@ func admit(c *Client, m Packet) {
 	if m.QoS > 0 {
 		m.ID = c.NextID()
 	}
+
 	c.Send(m)
 	c.Ping()
 }
@@ -148,6 +149,7 @@ func (g *copyGate) open() {
 	for _, write := range g.held {
 		write()
 	}
+
 	g.held = nil
 }
 
@@ -156,6 +158,7 @@ func (g *copyGate) OpenLog(name edge.TopicName, reserved []string) (edge.Log, er
 	if _, isQueue := name.QueueID("mqtt"); err != nil || !isQueue {
 		return log, err
 	}
+
 	return gatedLog{log, g}, nil
 }
 
@@ -172,6 +175,7 @@ func (l gatedLog) Append(m edge.Message, done func(edge.Entry, error)) {
 		l.Log.Append(m, done)
 		return
 	}
+
 	l.gate.held = append(l.gate.held, func() { l.Log.Append(m, done) })
 }
 
@@ -218,6 +222,7 @@ func TestEarlyDeliveryIsRepeatedAfterAReconnect(t *testing.T) {
 
 func TestEarlyDeliverySurvivesACrashThatLosesItsCopy(t *testing.T) {
 	t.Parallel()
+
 	for _, disconnects := range []bool{false, true} {
 		m := &model{t: t, disk: edgetest.NewMemStore(), wrap: new(copyGate).wrap, eager: true}
 		client := func(id string) *Client {
@@ -225,6 +230,7 @@ func TestEarlyDeliverySurvivesACrashThatLosesItsCopy(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			return NewClient(t, c)
 		}
 
@@ -240,7 +246,9 @@ func TestEarlyDeliverySurvivesACrashThatLosesItsCopy(t *testing.T) {
 			if disconnects {
 				c.Disconnect()
 			}
+
 			publisher.Publish(Packet{QoS: 2, Topic: "data", Payload: "once"}) // its syncs also save the cursor
+
 			return nil
 		})
 
@@ -252,12 +260,15 @@ func TestEarlyDeliverySurvivesACrashThatLosesItsCopy(t *testing.T) {
 					t.Errorf("got %v, want %v with DUP", got, want)
 				}
 			}
+
 			if got := c.Receive(); got.Payload != "once" {
 				t.Errorf("got %v, want the QoS 2 message", got)
 			}
+
 			if dropped := m.server.Stats().Dropped; dropped.QueueFull+dropped.Damaged > 0 {
 				t.Errorf("deliveries count as dropped: %+v", dropped)
 			}
+
 			return nil
 		})
 		_ = m.disk.Close() // it has no changes
@@ -268,13 +279,16 @@ func TestFirstBurstUnderManyFiltersIsAdmittedInParts(t *testing.T) {
 	const depth, burst = 9, 200
 	b, s := startScene(t, V311)
 	filters := []Filter{{Topic: s.prefix}}
+
 	for range depth {
 		var deeper []Filter
 		for _, f := range filters {
 			deeper = append(deeper, Filter{Topic: f.Topic + "/a"}, Filter{Topic: f.Topic + "/+"})
 		}
+
 		filters = deeper
 	}
+
 	c := s.client()
 	c.Send(Packet{Type: SUBSCRIBE, ID: 1, Filters: filters})
 	c.Expect(SUBACK)
@@ -286,6 +300,7 @@ func TestFirstBurstUnderManyFiltersIsAdmittedInParts(t *testing.T) {
 	admit(flooder, s.message("other", "", 1))
 	flooder.Send(flood...)
 	b.eventually("the burst", func() bool { return b.server.Stats().Received[0] > 0 })
+
 	for range burst { // this gives the server time to read on
 		c.Ping()
 	}

@@ -53,20 +53,24 @@ func (c *Component) listSessions(r *http.Request) (any, error) {
 	if c.server == nil {
 		return nil, rest.Errorf(http.StatusConflict, offAdvice)
 	}
+
 	params := r.URL.Query()
 	from, err := strconv.Atoi(cmp.Or(params.Get("from"), "0"))
 	if err != nil || from < 0 {
 		return nil, rest.Errorf(http.StatusPreconditionFailed, "Parameter from must be a non-negative integer")
 	}
+
 	n, err := strconv.Atoi(cmp.Or(params.Get("n"), strconv.Itoa(defaultSessionPage)))
 	if err != nil || n < 1 || n > api.MaxSessionPage {
 		return nil, rest.Errorf(http.StatusPreconditionFailed, "Parameter n must be an integer from 1 to %d",
 			api.MaxSessionPage)
 	}
+
 	order := cmp.Or(params.Get("sort"), "id")
 	if order != "id" && order != "backlog" {
 		return nil, rest.Errorf(http.StatusPreconditionFailed, "Parameter sort must be id or backlog")
 	}
+
 	return pageOfSessions(c.server.Sessions(), params.Get("search"), order == "backlog", from, n), nil
 }
 
@@ -79,10 +83,12 @@ func pageOfSessions(all []api.Session, search string, byBacklog bool, from, n in
 			return !strings.Contains(strings.ToLower(s.ClientID), search)
 		})
 	}
+
 	slices.SortFunc(all, func(a, b api.Session) int {
 		if byBacklog && a.Backlog != b.Backlog {
 			return cmp.Compare(b.Backlog, a.Backlog)
 		}
+
 		return strings.Compare(a.ClientID, b.ClientID)
 	})
 	page := api.SessionPage{Total: len(all), From: min(from, len(all)), Sessions: []api.Session{}}
@@ -91,6 +97,7 @@ func pageOfSessions(all []api.Session, search string, byBacklog bool, from, n in
 		if len(page.Sessions) == n || idBytes >= maxPageIDBytes {
 			break
 		}
+
 		idBytes += len(s.ClientID)
 		filters := make([]string, len(s.Filters))
 		for i, f := range s.Filters {
@@ -99,9 +106,11 @@ func pageOfSessions(all []api.Session, search string, byBacklog bool, from, n in
 				filters[i] = strings.ToValidUTF8(f[:maxListedFilter], "") + "..."
 			}
 		}
+
 		s.Filters = filters
 		page.Sessions = append(page.Sessions, s)
 	}
+
 	return page
 }
 
@@ -112,6 +121,7 @@ func (c *Component) deleteSession(r *http.Request) (any, error) {
 	if err := rest.DecodeStrict(r, &req, "clientId", "match", "role", "offlineSeconds", "dryRun"); err != nil {
 		return nil, err
 	}
+
 	switch selects := req.Selection != (api.Selection{}); {
 	case selects == (req.ClientID != ""), req.DryRun && !selects:
 		return nil, rest.Errorf(http.StatusPreconditionFailed,
@@ -121,17 +131,20 @@ func (c *Component) deleteSession(r *http.Request) (any, error) {
 	case c.server == nil && req.Selection == api.Selection{Match: "*"}:
 		c.deleteMu.Lock()
 		defer c.deleteMu.Unlock()
+
 		return DeleteStoredSessions(r.Context(), c.env.Broker, c.env.Store, req.DryRun)
 	case c.server == nil:
 		return nil, rest.Errorf(http.StatusConflict, offAdvice)
 	case selects:
 		return c.server.DeleteSessions(req.Selection, req.DryRun)
 	}
+
 	err := c.server.DeleteSession(req.ClientID)
 	if errors.Is(err, edge.ErrSubscriptionNotFound) {
 		return nil, rest.Errorf(http.StatusConflict,
 			"no MQTT session has this client ID; list them with wayside mqtt sessions")
 	}
+
 	return nil, err
 }
 
@@ -142,6 +155,7 @@ func (c *Component) listTopics(r *http.Request) (any, error) {
 	if c.server == nil {
 		return nil, errOff
 	}
+
 	params := r.URL.Query()
 	q := namepage.Query{
 		Filter: params.Get("filter"), Search: params.Get("search"),
@@ -153,14 +167,18 @@ func (c *Component) listTopics(r *http.Request) (any, error) {
 		return nil, rest.Errorf(http.StatusPreconditionFailed, "Parameter n must be an integer from 1 to %d",
 			api.MaxTopicPage)
 	}
+
 	if q.Level != "" && !strings.HasSuffix(q.Level, "/") {
 		return nil, rest.Errorf(http.StatusPreconditionFailed, "Parameter level must be empty or end with a slash")
 	}
+
 	if err := filter.ValidateFilter(cmp.Or(q.Filter, "#")); err != nil {
 		return nil, rest.Errorf(http.StatusPreconditionFailed, "The %v", err)
 	}
+
 	site := c.site.Load()
 	wholeLogs := slices.DeleteFunc(c.opts.Topics(), func(log edge.TopicName) bool { return !site.Routes.Forwards(log) })
+
 	return c.server.Names(q, func(log edge.TopicName, name string) bool {
 		return site.UplinkEnabled && (slices.Contains(wholeLogs, log) || site.Routes.Selects(name))
 	}), nil
@@ -187,9 +205,11 @@ func (n nameSource) Retained(name string, last *api.LastMessage, withValue bool)
 	if size, last.Retained = n.srv.retained.table.Size(name); !last.Retained || !withValue {
 		return
 	}
+
 	if last.Size = size - len(name); size > maxListedRetained {
 		return
 	}
+
 	if m, _ := n.srv.retained.read(name); m != nil { // the table reports damage
 		last.Value = m.Payload
 		last.Size = len(m.Payload)
@@ -202,6 +222,7 @@ func (n nameSource) Destination(name string, live bool) (topic string, forwarded
 	if live && !storeQoS0 {
 		return "", false
 	}
+
 	return l.key, n.forwards(l.name, name)
 }
 
@@ -209,17 +230,20 @@ func (c *Component) listListeners(*http.Request) (any, error) {
 	if c.server == nil {
 		return nil, errOff
 	}
+
 	all := api.Listeners{Passwords: c.env.HasPasswords}
 	for _, key := range slices.Sorted(maps.Keys(c.endpoints)) {
 		e := c.endpoints[key]
 		if e.Listener == nil {
 			continue
 		}
+
 		var leaf *x509.Certificate
 		if e.TLS != nil {
 			all.RequireClientCert = e.TLS.RequireClientCert
 			leaf, all.CA = readChain(e.TLS)
 		}
+
 		at := e.Addr().(*net.TCPAddr)
 		all.Listeners = append(all.Listeners, api.Listener{
 			Key:      key,
@@ -229,6 +253,7 @@ func (c *Component) listListeners(*http.Request) (any, error) {
 			Hosts:    hostsOf(at.IP, leaf),
 		})
 	}
+
 	return all, nil
 }
 
@@ -241,10 +266,12 @@ func readChain(t *listener.TLS) (leaf *x509.Certificate, ca string) {
 	if err != nil {
 		return nil, ""
 	}
+
 	last, err := x509.ParseCertificate(pair.Certificate[len(pair.Certificate)-1])
 	if err == nil && last.IsCA && bytes.Equal(last.RawIssuer, last.RawSubject) {
 		ca = string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: last.Raw}))
 	}
+
 	return pair.Leaf, ca
 }
 
@@ -261,18 +288,22 @@ func hostsOf(ip net.IP, leaf *x509.Certificate) []string {
 			}
 		}
 	}
+
 	for _, ip := range ips {
 		if leaf == nil || leaf.VerifyHostname(ip.String()) == nil {
 			hosts = append(hosts, ip.String())
 		}
 	}
+
 	if leaf == nil {
 		return hosts
 	}
+
 	for _, name := range leaf.DNSNames {
 		if net.ParseIP(name) == nil { // A certificate can repeat its addresses as names, including former ones.
 			hosts = append(hosts, name)
 		}
 	}
+
 	return hosts
 }

@@ -45,6 +45,7 @@ func TestSessionPagesAreSortedAndFiltered(t *testing.T) {
 		for _, s := range page.Sessions {
 			got += " " + s.ClientID
 		}
+
 		if got != c.want {
 			t.Errorf("%+v: got %s", c, got)
 		}
@@ -57,6 +58,7 @@ func TestSessionPagesAreBoundedInBytes(t *testing.T) {
 	for i := range all {
 		all[i] = api.Session{ClientID: long, Filters: []string{long}}
 	}
+
 	page := pageOfSessions(all, "", false, 0, 100)
 	if len(page.Sessions) != 2 || page.Sessions[0].ClientID != long ||
 		len(page.Sessions[0].Filters[0]) > 2*maxListedFilter {
@@ -67,13 +69,16 @@ func TestSessionPagesAreBoundedInBytes(t *testing.T) {
 func TestEveryMQTTDropHasAReason(t *testing.T) {
 	var drops api.Drops
 	fields := reflect.ValueOf(&drops).Elem()
+
 	for i := range fields.NumField() {
 		fields.Field(i).SetInt(1 << i)
 	}
+
 	sum := int64(0)
 	for _, n := range drops.All() {
 		sum += n
 	}
+
 	if want := int64(1)<<fields.NumField() - 1; sum != want {
 		t.Errorf("All yields the fields %b, want %b", sum, want)
 	}

@@ -49,12 +49,15 @@ func buildEntry(m *message, sequence int64, buffer []byte) ([]byte, error) {
 	add(m.Correlation != nil, propertyCorrelation, base64.StdEncoding.EncodeToString(m.Correlation))
 	add(m.UTF8, propertyUTF8, "1")
 	add(m.NotUTF8, propertyUTF8, "0")
+
 	for _, p := range m.User {
 		if strings.HasPrefix(p.Key, propertyPrefix) || strings.HasPrefix(p.Key, "wayside") {
 			p.Key = userPrefix + p.Key
 		}
+
 		add(true, p.Key, p.Value)
 	}
+
 	meta := &pulsarpb.MessageMetadata{
 		ProducerName: new(Subscription),
 		SequenceId:   new(uint64(sequence)),
@@ -70,6 +73,7 @@ func buildEntry(m *message, sequence int64, buffer []byte) ([]byte, error) {
 			return buffer[at:], nil
 		}
 	}
+
 	return wire.Build(meta, m.Payload)
 }
 
@@ -82,17 +86,21 @@ func fromPulsar(single *wire.SingleMessage, defaultTopic string) (*message, erro
 		if err != nil {
 			return nil, fmt.Errorf("invalid binary key: %w", err)
 		}
+
 		m.Topic = string(key)
 	}
+
 	m.Topic = cmp.Or(m.Topic, defaultTopic)
 	if m.Topic == "" {
 		return nil, errors.New("the message has no key; set the key to the MQTT topic name")
 	}
+
 	for _, p := range single.Properties {
 		if err := m.setProperty(p); err != nil {
 			return nil, fmt.Errorf("property %.64q: %w", p.Key, err)
 		}
 	}
+
 	return m, m.Validate()
 }
 
@@ -110,6 +118,7 @@ func (m *message) setProperty(p wire.Property) (err error) {
 		if len(value) != 1 || value[0] < '0' || value[0] > '2' {
 			return fmt.Errorf("got %.16q, want 0, 1 or 2", value)
 		}
+
 		m.QoS = value[0] - '0'
 	case propertyClient:
 		m.sender = value
@@ -135,9 +144,11 @@ func (m *message) setProperty(p wire.Property) (err error) {
 	default:
 		m.User = append(m.User, packet.UserProperty{Key: strings.TrimPrefix(string(p.Key), userPrefix), Value: value})
 	}
+
 	if errors.Is(err, strconv.ErrSyntax) || errors.Is(err, strconv.ErrRange) {
 		return fmt.Errorf("invalid value %.16q", value)
 	}
+
 	return err
 }
 
@@ -162,6 +173,7 @@ func (o origin) encode() []byte {
 	if o.id == 0 {
 		return []byte{byte(o.kind)}
 	}
+
 	return binary.AppendUvarint(binary.AppendUvarint([]byte{byte(o.kind)}, o.id), uint64(o.packetID))
 }
 

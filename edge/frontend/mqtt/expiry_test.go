@@ -20,6 +20,7 @@ func TestExpiryCountsTheTimeBeforeTheArrival(t *testing.T) {
 	producer, err := inproc.NewProducer(t.Context(), b.broker, log, edge.ProducerOptions{}, inproc.Peer{})
 	b.check(err)
 	defer producer.Close()
+
 	hourAgo := time.Now().Add(-time.Hour).UnixMilli()
 	for _, m := range []struct {
 		payload, expiry string
@@ -43,6 +44,7 @@ func TestExpiryCountsTheTimeBeforeTheArrival(t *testing.T) {
 				Value: new(fmt.Sprint(hourAgo)),
 			})
 		}
+
 		data, err := wire.Build(meta, []byte(m.payload))
 		b.check(err)
 		entry, err := producer.NewMessage(data)
@@ -51,6 +53,7 @@ func TestExpiryCountsTheTimeBeforeTheArrival(t *testing.T) {
 		_, err = producer.Publish(t.Context(), entry)
 		b.check(err)
 	}
+
 	for _, p := range s.receive(c, s.message("t", "an hour is left", 1),
 		s.message("t", "from a local producer with a wrong clock", 1)) {
 		if len(p.Properties) != 1 || p.Properties[0].Int > 3600 || p.Properties[0].Int < 3000 {

@@ -71,6 +71,7 @@ func (s fullQueues) OpenLog(name edge.TopicName, reserved []string) (edge.Log, e
 	if _, isQueue := name.QueueID("mqtt"); isQueue && err == nil {
 		log = fullLog{log}
 	}
+
 	return log, err
 }
 
@@ -84,6 +85,7 @@ func TestBacklogThatCannotBeQueuedIsKeptOrCounted(t *testing.T) {
 	if testing.Short() {
 		t.Skip("waits for 6 seconds")
 	}
+
 	b, s := startScene(t, V311)
 	s.absent("a", 1)
 	b.leaveUnrouted(s.message("a", "acknowledged", 1))
@@ -111,10 +113,12 @@ func TestDispatchRateDoesNotDelaySubscribers(t *testing.T) {
 	c := s.subscriber("a", 1)
 	consumer := b.consume()
 	messages := s.numbered("a", 3, 1)
+
 	for _, m := range messages {
 		s.publish(m)
 		s.receive(c, m)
 	}
+
 	consumer.expect(messages[0]) // the router has not used up the topic's rate
 }
 
@@ -122,6 +126,7 @@ func TestHealthReportsATransactionThatDelaysSubscribers(t *testing.T) {
 	if testing.Short() {
 		t.Skip("waits for 4 seconds")
 	}
+
 	b, s := startScene(t, V311)
 	c := s.subscriber("a", 1)
 	txns := b.broker.Coordinator()
@@ -159,6 +164,7 @@ func publishInTransaction(t *testing.T, b *broker.Broker, key string) edge.TxnID
 	producer, err := inproc.NewProducer(t.Context(), b, log, edge.ProducerOptions{}, inproc.Peer{Addr: "test"})
 	check(err)
 	defer producer.Close()
+
 	data, err := wiretest.BuildPlain(producer.Name(), 1, key, []byte("aborted"))
 	check(err)
 	entry, err := producer.NewMessage(data)
@@ -167,5 +173,6 @@ func publishInTransaction(t *testing.T, b *broker.Broker, key string) edge.TxnID
 	entry.Meta.InTxn = true
 	_, err = producer.Publish(t.Context(), entry)
 	check(err)
+
 	return id
 }

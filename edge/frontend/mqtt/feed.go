@@ -231,6 +231,7 @@ func (ix *feedIndex) matchLocked(name string, sender *queue, stored bool) *audie
 
 	all := ix.filters.AppendMatches(ix.matches[:0], name)
 	defer clear(all)
+
 	ix.matches = all
 
 	feeds := slices.DeleteFunc(all, func(f *feed) bool {
@@ -240,6 +241,7 @@ func (ix *feedIndex) matchLocked(name string, sender *queue, stored bool) *audie
 
 		first := f.links[0]
 		isOwn := len(f.links) == 1 && first.noLocal && first.queue == sender
+
 		return f.open == 0 || isOwn || !f.mayReadLocked(name)
 	})
 
@@ -316,6 +318,7 @@ func cutQueue(links []*link) (first, rest []*link) {
 // deliverOverlappingLocked, there is one for each Subscription Identifier.
 func deliveriesOf(links []*link, m *message) (deliveries []deliveryOptions) {
 	slices.SortFunc(links, func(a, b *link) int { return cmp.Compare(a.id, b.id) })
+
 	for i, l := range links {
 		switch d := l.optionsFor(m); {
 		case l.feed.isDirect():
@@ -364,6 +367,7 @@ func (sub *subscription) linkLocked() bool {
 	}
 
 	sub.addLinkLocked(scope, from)
+
 	return true
 }
 

@@ -39,10 +39,12 @@ func newFuzzServer(t testing.TB) *fuzzServer {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	s, err := New(b, store, o)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	return &fuzzServer{Server: s, store: store}
 }
 
@@ -65,11 +67,13 @@ func (s *fuzzServer) settle() {
 func (s *fuzzServer) isIdle() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	for c := range s.conns {
 		if c.out.writing || (c.pendingReplies > 0 && !c.state.closed) {
 			return false
 		}
 	}
+
 	return s.queues.copies.pendingBytes == 0 && len(s.loader.tasks) == 0 &&
 		!slices.ContainsFunc(s.logs, func(l *messageLog) bool { return l.submitted > 0 || len(l.router.order) > 0 })
 }
@@ -93,18 +97,22 @@ func (c *scriptConn) Read(b []byte) (int, error) {
 			c.unread = min(c.unread, h.Size())
 		}
 	}
+
 	if c.unread == 0 {
 		return 0, io.EOF
 	}
+
 	n := copy(b, c.input[:c.unread])
 	c.input = c.input[n:]
 	c.unread = c.unread - n
+
 	return n, nil
 }
 
 func (c *scriptConn) Write(b []byte) (int, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	c.output = append(c.output, b...)
 	return len(b), nil
 }
@@ -124,10 +132,12 @@ func (s *fuzzServer) play(t *testing.T, input []byte) {
 		c = newConn(s.Server, lc)
 		c.serve()
 	})
+
 	for r := bufio.NewReaderSize(bytes.NewReader(nc.output), 16); ; {
 		if _, err := r.Peek(1); err != nil {
 			return
 		}
+
 		p, err := mqtttest.Decode(r, mqtttest.Version(max(c.sock.version, packet.V31)))
 		if err != nil || (p.Type == mqtttest.DISCONNECT && p.Reason == byte(packet.UnspecifiedError)) {
 			t.Fatalf("the server sent %x: %v, %v", nc.output, p, err)
@@ -143,6 +153,7 @@ func FuzzSession(f *testing.F) {
 		f.Add(first, second)
 		f.Add(second, []byte{})
 	}
+
 	s := newFuzzServer(f)
 	f.Cleanup(func() { s.close(f) })
 	f.Fuzz(func(t *testing.T, first, second []byte) {
@@ -150,14 +161,18 @@ func FuzzSession(f *testing.F) {
 			s.close(t)
 			s = newFuzzServer(t)
 		}
+
 		s.play(t, first)
 		s.play(t, second)
+
 		for _, sess := range s.Sessions() {
 			_ = s.DeleteSession(sess.ClientID) // it may have just expired
 		}
+
 		s.settle()
 		s.mu.Lock()
 		defer s.mu.Unlock()
+
 		n := len(s.sessions.byClientID) + len(s.groups) + len(s.queues.all) + s.retained.scans + s.connected
 		if n != 0 || s.buffers.used != 0 || s.logs[0].heldBytes != 0 {
 			t.Fatalf("%d objects, %d buffered bytes and %d held bytes are left", n, s.buffers.used, s.logs[0].heldBytes)
@@ -171,6 +186,7 @@ func sessionSeeds(v mqtttest.Version) (first, second []byte) {
 		for _, each := range packets {
 			b = append(b, each.Encode(v)...)
 		}
+
 		return b
 	}
 	connect := p{
@@ -195,5 +211,6 @@ func sessionSeeds(v mqtttest.Version) (first, second []byte) {
 		p{Type: mqtttest.UNSUBSCRIBE, ID: 3, Filters: []mqtttest.Filter{{Topic: "a/#"}}},
 		p{Type: mqtttest.PINGREQ}, p{Type: mqtttest.DISCONNECT},
 	)
+
 	return first, second
 }

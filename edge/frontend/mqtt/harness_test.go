@@ -75,13 +75,16 @@ func startBroker(t *testing.T, configure ...func(*settings)) *testBroker {
 	s.mqtt.MaxMessageSize = 1 << 20
 	s.mqtt.ConnectionsPerHost = s.mqtt.Connections
 	s.broker.Logger = s.mqtt.Logger
+
 	for _, f := range configure {
 		f(s)
 	}
+
 	s.broker.SystemSubscription = s.mqtt.SystemSubscription
 	if s.disk != nil {
 		s.disk.Path = t.TempDir()
 	}
+
 	b.start()
 	t.Cleanup(func() {
 		b.stop()
@@ -89,6 +92,7 @@ func startBroker(t *testing.T, configure ...func(*settings)) *testBroker {
 			t.Logf("end of the server's log:\n%s", b.log.tail())
 		}
 	})
+
 	return b
 }
 
@@ -113,12 +117,14 @@ func (b *testBroker) start() {
 		b.memory = b.memory.Reopen()
 		b.store = b.memory
 	}
+
 	b.broker, err = broker.New(b.store, b.settings.broker)
 	b.check(err)
 	store := b.store
 	if b.settings.wrap != nil {
 		store = b.settings.wrap(store)
 	}
+
 	b.server, err = mqtt.New(b.broker, store, b.settings.mqtt)
 	b.check(err)
 	tcp := b.listen()
@@ -147,12 +153,15 @@ func (b *testBroker) serve(l net.Listener) {
 func (b *testBroker) stop() {
 	ctx, cancel := context.WithTimeout(context.Background(), DefaultTimeout)
 	defer cancel()
+
 	if b.memory != nil {
 		b.memory.Release()
 	}
+
 	if err := errors.Join(b.server.Close(ctx), b.broker.Close(ctx), b.store.Close()); err != nil {
 		b.t.Errorf("close: %v", err)
 	}
+
 	b.serving.Wait()
 }
 
@@ -161,6 +170,7 @@ func (b *testBroker) restart(scenes ...*scene) {
 	b.t.Helper()
 	b.stop()
 	b.start()
+
 	for _, s := range scenes {
 		s.endpoint = b.endpoint
 	}
@@ -169,6 +179,7 @@ func (b *testBroker) restart(scenes ...*scene) {
 // eventually waits until the condition holds.
 func (b *testBroker) eventually(what string, condition func() bool) {
 	b.t.Helper()
+
 	for deadline := time.Now().Add(DefaultTimeout); !condition(); time.Sleep(2 * time.Millisecond) {
 		if time.Now().After(deadline) {
 			b.t.Fatalf("timed out waiting for %s; stats: %+v", what, b.server.Stats())
@@ -201,6 +212,7 @@ func (b *testBroker) consume() *pulsarConsumer {
 	c.consumer, err = log.Subscribe(b.t.Context(), o, c, inproc.Peer{Addr: "test"})
 	b.check(err)
 	c.consumer.Flow(permits)
+
 	return c
 }
 
@@ -214,6 +226,7 @@ func (c *pulsarConsumer) Deliver(d edge.Delivery) {
 // expect requires and acknowledges the given messages, in order, with their topic names as keys.
 func (c *pulsarConsumer) expect(messages ...Packet) {
 	c.b.t.Helper()
+
 	for _, want := range messages {
 		select {
 		case d := <-c.deliveries:
@@ -223,6 +236,7 @@ func (c *pulsarConsumer) expect(messages ...Packet) {
 				c.b.t.Fatalf("the Pulsar consumer got key %.80q and payload %.40q, want %v",
 					got.PartitionKey, got.Payload, want)
 			}
+
 			c.consumer.Ack([]edge.AckID{{Position: d.Entry.Position}}, true, func(error) {})
 		case <-time.After(DefaultTimeout):
 			c.b.t.Fatalf("the Pulsar consumer did not get %v", want)
@@ -243,6 +257,7 @@ func (b *testBroker) produceOn(name edge.TopicName, messages ...Packet) {
 	producer, err := inproc.NewProducer(b.t.Context(), b.broker, log, edge.ProducerOptions{}, inproc.Peer{Addr: "test"})
 	b.check(err)
 	defer producer.Close()
+
 	for _, p := range messages {
 		data, err := wiretest.BuildPlain(producer.Name(), 1, p.Topic, []byte(p.Payload))
 		b.check(err)
@@ -256,6 +271,7 @@ func (b *testBroker) produceOn(name edge.TopicName, messages ...Packet) {
 // eachVersion runs test in parallel for 3.1.1 and 5.0, each with a broker of its own.
 func eachVersion(t *testing.T, test func(*testBroker, *scene), configure ...func(*settings)) {
 	t.Parallel()
+
 	for _, v := range []Version{V311, V5} {
 		t.Run(v.String(), func(t *testing.T) {
 			t.Parallel()
@@ -281,6 +297,7 @@ type logBuffer struct {
 func (l *logBuffer) Write(p []byte) (int, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	l.lines = append(l.lines, string(p))
 	return len(p), nil
 }
@@ -289,11 +306,13 @@ func (l *logBuffer) Write(p []byte) (int, error) {
 func (l *logBuffer) matching(part string) (found []string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	for _, line := range l.lines {
 		if strings.Contains(line, part) {
 			found = append(found, line)
 		}
 	}
+
 	return found
 }
 

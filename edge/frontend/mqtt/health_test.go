@@ -31,6 +31,7 @@ func TestDeniedPublishNamesItsOneCause(t *testing.T) {
 			if b.grant(b.settings.mqtt.Topic, catalog.Permissions{"device": {catalog.Consume}}); c.acl != "" {
 				b.setACL(c.acl)
 			}
+
 			client := s.connect(as("device", s.clean("device")))
 			client.Send(Packet{Type: PUBLISH, Topic: c.topic, QoS: 1, ID: 1})
 			client.Expect(PUBACK)
@@ -57,14 +58,17 @@ func TestFiltersAreGrantedUntilHealthReportsTheirMemory(t *testing.T) {
 	b, s := startScene(t, V5, withMemory(32<<20))
 	c := s.client()
 	granted := 0
+
 	for refused := false; !refused; granted += 100 {
 		p := Packet{Type: SUBSCRIBE, ID: 1}
 		for i := granted; i < granted+100; i++ {
 			p.Filters = append(p.Filters, Filter{Topic: fmt.Sprintf("site/b%d/f%[1]d/r%[1]d/temp", i)})
 		}
+
 		c.Send(p)
 		refused = c.Expect(SUBACK).Reasons[99] != 0
 	}
+
 	s.require(granted > 8000, "only %d filters were granted", granted)
 	b.awaitProblem("memory_full", "MQTT")
 }

@@ -19,6 +19,7 @@ func (c *Component) Keys() []setting.Key {
 	const minQuota = 64 << 10
 	o := &c.opts
 	secure := &setting.Listener{TLS: true}
+
 	return []setting.Key{
 		{Path: "listen.mqtt", Value: setting.Address(&c.address),
 			Listener: &setting.Listener{Flag: "--mqtt", Purpose: "listen for MQTT clients", Port: 1883},
@@ -61,6 +62,7 @@ func (c *Component) Keys() []setting.Key {
 func mappingValue(m *Mapping) setting.Value {
 	topic := logValue(&m.Topic)
 	topic.Absent = !m.hasTopic()
+
 	return setting.Group([]setting.Key{
 		{Path: "filter", Value: setting.Text(&m.Filter, "an MQTT topic filter", checkMappingFilter), Required: true,
 			Help: `An MQTT topic filter, with + and # as wildcards.`},
@@ -84,8 +86,10 @@ func logValue(p *edge.TopicName) setting.Value {
 		case name.LikePartition():
 			err = fmt.Errorf("%q is named like a partition, but MQTT needs a non-partitioned topic", s)
 		}
+
 		return name, err
 	}
+
 	return setting.Scalar(p, setting.KindText, "a topic", parse, shortName)
 }
 
@@ -98,12 +102,15 @@ func checkMappingFilter(s string) error {
 	if strings.HasPrefix(s, "$share/") {
 		return fmt.Errorf("%q is a shared subscription; give only its topic filter", s)
 	}
+
 	if err := filter.ValidateFilter(s); err != nil {
 		return fmt.Errorf("%q is not an MQTT topic filter: %w", s, err)
 	}
+
 	if IsReserved(s) {
 		return fmt.Errorf("%q never applies, because clients cannot publish there", s)
 	}
+
 	return nil
 }
 
@@ -115,14 +122,17 @@ func (c *Component) Validate(site *component.Site, problems *setting.Problems) {
 	if !site.IsSet("mqtt.retained_quota") {
 		o.RetainedQuota = min(o.RetainedQuota, site.StorageQuota/4)
 	}
+
 	if c.aclFile != "" && !site.AuthEnabled {
 		problems.Add("mqtt.acl_file", "requires auth.enabled: true")
 	}
+
 	validateMappings(c.mappings, problems)
 	o.setMappings(c.mappings)
 	if !c.enabled() {
 		return
 	}
+
 	checkLog := func(path string, name edge.TopicName) {
 		if site.Routes.Reserves(name) {
 			problems.Add(path, "%s is reserved for dead letters, gap records or status records; choose another topic",
@@ -130,11 +140,13 @@ func (c *Component) Validate(site *component.Site, problems *setting.Problems) {
 		}
 	}
 	checkLog("mqtt.topic", o.Topic)
+
 	for i, m := range c.mappings {
 		if m.hasTopic() {
 			checkLog(fmt.Sprintf("mqtt.mappings[%d].topic", i), m.Topic)
 		}
 	}
+
 	checkQuota := func(path string, bytes int64) {
 		if bytes > site.StorageQuota {
 			problems.Add(path, "%s exceeds storage.quota (%s)",
@@ -165,10 +177,12 @@ func validateMappings(all []Mapping, problems *setting.Problems) {
 		problems.Add("mqtt.mappings", "%d mappings exceed the maximum of %d", len(all), MaxMappings)
 		return
 	}
+
 	for i, m := range all {
 		if !m.hasTopic() && m.StoreQoS0 {
 			problems.Add(fmt.Sprintf("mqtt.mappings[%d]", i), "missing topic; add one, or store_qos0: false")
 		}
+
 		for _, earlier := range all[:i] {
 			if m.hasTopic() && earlier.hasTopic() && filter.Covers(earlier.Filter, m.Filter) {
 				problems.Add(fmt.Sprintf("mqtt.mappings[%d]", i),
@@ -196,5 +210,6 @@ func (c *Component) Layout() pattern.Layout {
 			l.Mappings = append(l.Mappings, pattern.Mapping{Filter: m.Filter, Topic: m.Topic})
 		}
 	}
+
 	return l
 }

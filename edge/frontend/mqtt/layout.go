@@ -35,7 +35,9 @@ func encodeLayout(o *Options) []byte {
 	for _, m := range o.Mappings {
 		l = append(l, layoutEntry{Filter: m.Filter, Topic: m.Topic.String()})
 	}
+
 	value, _ := json.Marshal(append(l, layoutEntry{Topic: o.Topic.String()})) // strings cannot fail
+
 	return value
 }
 
@@ -46,17 +48,20 @@ func decodeLayout(value []byte) (Options, bool) {
 	if json.Unmarshal(value, &l) != nil || len(l) == 0 {
 		return o, false
 	}
+
 	for _, entry := range l {
 		name, err := edge.ParseTopicName(entry.Topic)
 		if err != nil {
 			return o, false
 		}
+
 		if entry.Filter == "" {
 			o.Topic = name
 		} else {
 			o.Mappings = append(o.Mappings, Mapping{Filter: entry.Filter, Topic: name})
 		}
 	}
+
 	return o, true
 }
 
@@ -68,12 +73,14 @@ func Disable(ctx context.Context, b *broker.Broker, store edge.Store) error {
 	if err != nil || !changed {
 		return err
 	}
+
 	for _, t := range logs {
 		if n := routerBacklog(ctx, t); n > 0 {
 			return fmt.Errorf(
 				"topic %s has %d messages that cannot be queued for MQTT subscribers yet; free disk space", t.Name(), n)
 		}
 	}
+
 	return replaceLayout(ctx, store, logs, nil)
 }
 
@@ -89,22 +96,28 @@ func DeleteStoredSessions(
 		if isQueue {
 			logs = append(logs, summary.Name)
 		}
+
 		if id == messagesLogID {
 			result.Backlog = summary.Entries
 		}
+
 		exists = exists || summary.Name == logs[0]
 	}
+
 	if !exists {
 		return result, nil
 	}
+
 	table, err := kvlog.Open(store, stateTable, kvlog.Options{Account: b.Memory().Pinned(), Logger: b.Options().Logger})
 	if err != nil {
 		return result, fmt.Errorf("open the MQTT sessions: %w", err)
 	}
+
 	table.Keys(sessionPrefix, func(key string, _ int) bool {
 		if strings.HasPrefix(key, sessionPrefix) {
 			result.Sessions++
 		}
+
 		return true
 	})
 	err = table.Close(context.WithoutCancel(ctx))
@@ -113,6 +126,7 @@ func DeleteStoredSessions(
 			err = async.Wait(context.WithoutCancel(ctx), func(done func(error)) { store.DeleteLog(name, done) })
 		}
 	}
+
 	return result, err
 }
 
@@ -124,6 +138,7 @@ func (o *Options) CheckTopics(b *broker.Broker) error {
 				name)
 		}
 	}
+
 	return nil
 }
 
@@ -133,12 +148,14 @@ func (s *Server) applyLayout() error {
 	if err := s.opts.CheckTopics(s.broker); err != nil {
 		return err
 	}
+
 	names := s.opts.Topics()
 	wanted := encodeLayout(&s.opts)
 	logs, changed, err := drainFormerLogs(s.ctx, s.broker, s.store, wanted)
 	if err != nil || !changed {
 		return err
 	}
+
 	logs = slices.DeleteFunc(logs, func(t *topic.Topic) bool { return slices.Contains(names, t.Name()) })
 	for _, t := range logs {
 		if n := routerBacklog(s.ctx, t); n > 0 {
@@ -147,6 +164,7 @@ func (s *Server) applyLayout() error {
 				"topic", t.Name().String(), "messages", n)
 		}
 	}
+
 	return replaceLayout(s.ctx, s.store, logs, wanted)
 }
 
@@ -167,25 +185,31 @@ func drainFormerLogs(
 	if err != nil || bytes.Equal(stored, wanted) {
 		return nil, false, err
 	}
+
 	former, ok := decodeLayout(stored)
 	if !ok {
 		return nil, true, nil
 	}
+
 	for _, name := range former.Topics() {
 		if !b.Exists(name) {
 			continue
 		}
+
 		t, err := b.Open(catalog.WithSystemTopic(ctx), name, false)
 		if err != nil {
 			return nil, false, fmt.Errorf("open topic %s, which has stored MQTT messages: %w", name, err)
 		}
+
 		logs = append(logs, t)
 	}
+
 	if slices.ContainsFunc(logs, func(t *topic.Topic) bool { return routerBacklog(ctx, t) > 0 }) {
 		if err := replayBacklog(ctx, b, store, former); err != nil {
 			b.Options().Logger.Warn("failed to route the backlog of the former MQTT topics", "err", err)
 		}
 	}
+
 	return logs, true, nil
 }
 
@@ -197,6 +221,7 @@ func replaceLayout(ctx context.Context, store edge.Store, retired []*topic.Topic
 			return fmt.Errorf("delete subscription %s of %s: %w", Subscription, t.Name(), err)
 		}
 	}
+
 	return async.Wait(ctx, func(done func(error)) { store.PutValue(layoutKey, value, done) })
 }
 
@@ -209,5 +234,6 @@ func replayBacklog(ctx context.Context, b *broker.Broker, store edge.Store, o Op
 	s := newServer(b, store, o)
 	s.replayOnly = true
 	err := s.restore()
+
 	return errors.Join(err, s.abort(ctx))
 }

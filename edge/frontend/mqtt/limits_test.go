@@ -28,6 +28,7 @@ func (b *testBroker) requireProblem(part string) {
 func TestOversizedPacketIsRefusedByItsHeader(t *testing.T) {
 	eachVersion(t, func(_ *testBroker, s *scene) {
 		s.refusesBytes(binary.AppendUvarint([]byte{0x10}, 256<<10+1))
+
 		for _, header := range [][]byte{
 			binary.AppendUvarint([]byte{0x82}, 256<<10+1), binary.AppendUvarint([]byte{0x30}, 1<<28-1),
 		} {
@@ -56,6 +57,7 @@ func TestConnectionWithoutConnectIsClosed(t *testing.T) {
 	if testing.Short() {
 		t.Skip("waits for 10 seconds")
 	}
+
 	_, s := startScene(t, V311)
 	c := s.open()
 	c.Conn.Write(s.clean("a").Encode(s.v)[:5])
@@ -66,6 +68,7 @@ func TestNamesHaveLimitedDepthAndCharacters(t *testing.T) {
 	eachVersion(t, func(_ *testBroker, s *scene) {
 		deepest := strings.Repeat("a/", 199) + "a" // the scene adds one level
 		s.matches(deepest, []string{deepest}, nil)
+
 		for _, name := range []string{deepest + "/a", "a\x01", "a\x7f", "a\u009f", "a\ufdd0", "a\uffff"} {
 			s.rejects(s.message(name, "x", 0), subscribePacket(1, s.topic(name), 0))
 		}
@@ -102,9 +105,11 @@ func TestTooManyUnreleasedMessagesDisconnect(t *testing.T) {
 	limit, _ := c.Connack.Properties.Get(ReceiveMaximum)
 	messages := s.numbered("a", int(limit.Int)+1, 2)
 	c.Send(messages[:limit.Int/2]...)
+
 	for _, m := range messages[:limit.Int/2] {
 		c.ExpectAck(PUBREC, m.ID)
 	}
+
 	b.memory.Hold() // messages that still await their PUBREC count too
 	c.Send(messages[limit.Int/2 : limit.Int]...)
 	c.Ping()
@@ -120,6 +125,7 @@ func TestStopDoesNotWaitForClientThatExceededReceiveMaximum(t *testing.T) {
 	c.ExpectClosed() // the client leaves its own side open, so the server would read on for 5 seconds
 	ctx, cancel := context.WithTimeout(t.Context(), 4*time.Second)
 	defer cancel()
+
 	b.check(b.server.Close(ctx))
 	b.check(ctx.Err())
 }
@@ -157,6 +163,7 @@ func TestQueueQuotaDropsOldestOfLargestQueue(t *testing.T) {
 	for i := range messages {
 		messages[i].Payload += strings.Repeat(" ", 1<<10)
 	}
+
 	s.pipeline(s.client(), messages)
 	b.requireProblem("queue_quota")
 	got := s.drain(s.resume(s.persistent("a")))
@@ -173,9 +180,11 @@ func TestRetainedQuotaDeliversButDoesNotRetainNewTopics(t *testing.T) {
 	payload := strings.Repeat("x", 10<<10)
 	sub := s.subscriber("+", 1)
 	messages := []Packet{s.message("a", payload+"1", 1), s.message("b", payload, 1), s.message("a", payload+"2", 1)}
+
 	for _, m := range messages {
 		s.publish(retained(m))
 	}
+
 	s.receive(sub, messages...)
 	s.receiveOnly(s.subscriber("+", 1), retained(messages[2]))
 	b.requireProblem("retained_quota")
@@ -186,9 +195,11 @@ func TestRetainedTopicKeepsAValueAtTheQuota(t *testing.T) {
 	b, s := startScene(t, V311, func(s *settings) { s.mqtt.RetainedQuota = 16 << 10 })
 	c := s.client()
 	c.Publish(retained(s.message("state", "on", 1)))
+
 	for i := range 400 {
 		c.Publish(retained(s.message("filler/"+strconv.Itoa(i), "x", 1)))
 	}
+
 	b.requireProblem("retained_quota")
 	longer := retained(s.message("state", strings.Repeat("off", 50), 1))
 	c.Publish(longer)
@@ -216,6 +227,7 @@ func (b *testBroker) fill(s *scene) []Packet {
 	b.eventually("the quota to take effect", func() bool {
 		return len(b.log.matching("cannot store MQTT messages")) > 0
 	})
+
 	return []Packet{m}
 }
 
@@ -256,9 +268,11 @@ func TestHeldPublishesDoNotDelayTheCommandsAndPingsBehindThem(t *testing.T) {
 		b.requireLiveQoS0(s, sub, c)
 		c.Ping()
 		consumer.expect(filler...)
+
 		for _, m := range messages {
 			c.ExpectAck(PUBACK, m.ID)
 		}
+
 		consumer.expect(messages...)
 	}, smallStore(broker.FullHold), func(s *settings) {
 		for i := range 15 { // each log gets a small allowance
@@ -277,11 +291,13 @@ func TestConnectionWithTooManyHeldPublishesIsClosed(t *testing.T) {
 	large := s.client()
 	many.Send(s.numbered("a", 1030, 1)...)
 	large.Send(s.padded("a", 53, 20<<10)...)
+
 	for _, c := range []*Client{many, large} {
 		got := c.ExpectClosed()
 		s.require(len(got) == 1 && got[0].Type == DISCONNECT && got[0].Reason == 0x97, "got %v, want Quota exceeded",
 			got)
 	}
+
 	s.require(len(b.log.matching("no more publishes can wait")) > 0, "the log lacks the reason")
 }
 
@@ -289,6 +305,7 @@ func TestFullStoreRefusesPublishesUnderFailPolicy(t *testing.T) {
 	eachVersion(t, func(b *testBroker, s *scene) {
 		consumer := b.consume()
 		filler := b.fill(s)
+
 		for i, answer := range []Type{PUBACK, PUBREC} {
 			c := s.client()
 			c.Send(withID(s.message("a", "refused", byte(i+1)), 1))
@@ -299,13 +316,16 @@ func TestFullStoreRefusesPublishesUnderFailPolicy(t *testing.T) {
 				s.require(len(c.ExpectClosed()) == 0, "the server answered")
 			}
 		}
+
 		b.requireLiveQoS0(s, s.subscriber("live", 0), s.client())
 		consumer.expect(filler...)
 		b.eventually("the store to accept messages", func() bool {
 			c := s.client()
 			defer c.Close()
+
 			c.Send(withID(s.message("a", "accepted", 1), 1))
 			p, err := c.Conn.Next()
+
 			return err == nil && p.Type == PUBACK && p.Reason < 0x80
 		})
 		consumer.expect(s.message("a", "accepted", 1))
@@ -319,12 +339,14 @@ func TestDiskFailureClosesPublishersButDeliversQoS0(t *testing.T) {
 		pub.Publish(s.message("a", "stored", 1))
 		b.memory.Fail(errDisk)
 		defer b.memory.Fail(nil)
+
 		for _, qos := range []byte{1, 2} {
 			c := s.client()
 			c.Send(withID(s.message("a", "lost", qos), 1))
 			got := c.ExpectClosed()
 			s.require(len(got) == 0 || got[0].Type == DISCONNECT, "got %v", got)
 		}
+
 		b.requireLiveQoS0(s, sub, pub)
 	})
 }
@@ -351,9 +373,11 @@ func TestClientReplacesItsBrokenConnectionWhenMemoryIsFull(t *testing.T) {
 	filler := objects.NewCharge()
 	filler.Set(objects.Limit() - objects.Used() - 4<<10)
 	defer filler.Release()
+
 	if _, err := Open(t, b.addr, V311).Conn.Handshake(Packet{ClientID: "other", CleanStart: true}); err == nil {
 		t.Fatal("another client was accepted, although the memory is full")
 	}
+
 	Connect(t, b.addr, V311, connect).Ping()
 	broken.ExpectClosed()
 }

@@ -235,6 +235,7 @@ func (q *queue) newItems(limit int) (items []loadItem) {
 	}
 
 	merge()
+
 	return items
 }
 

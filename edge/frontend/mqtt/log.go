@@ -63,11 +63,14 @@ func (l *messageLog) isFullLocked(c *conn, size int64) bool {
 	if l.heldBytes == 0 {
 		return false
 	}
+
 	total := size
 	for _, other := range l.srv.logs {
 		total += other.heldBytes
 	}
+
 	connIsFull := c.held.count > 0 && c.held.bytes+size > maxHeldBytes
+
 	return connIsFull || (l.heldBytes+size > l.allowance() && total > l.allowance()*int64(len(l.srv.logs)))
 }
 
@@ -111,14 +114,17 @@ func (l *messageLog) checkPolicies(m *message) error {
 // admitLocked stores p, unless it is an unstored message, and routes it.
 func (l *messageLog) admitLocked(p *publish) {
 	defer p.settleLocked()
+
 	if p.msg.unstored {
 		l.router.addLiveLocked(p)
 		return
 	}
+
 	err := l.failure
 	if l.producer != nil {
 		err = l.checkQueuesLocked(p.msg.Topic, p.size)
 	}
+
 	switch {
 	case l.producer != nil && err == nil:
 		l.submitLocked(p)
@@ -137,20 +143,24 @@ func (l *messageLog) checkQueuesLocked(name string, size int64) error {
 	if err := l.heldNames[name]; err != nil {
 		return err
 	}
+
 	size = max(size-publishBytes, 0)
 	for _, queue := range l.producer.QueuesNearQuota(name, true, size) {
 		if err := l.fullQueues[queue]; err != nil {
 			return err
 		}
+
 		if err := l.producer.CheckQueue(queue, size); err != nil {
 			l.fullQueues[queue] = err
 			l.failure = err
 			async.Signal(l.disconnected)
 			l.srv.logLimiter.Warn(l.key, "cannot store the MQTT messages of a route; retrying",
 				"name", abbreviate(name), "err", err)
+
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -172,20 +182,25 @@ func (l *messageLog) resumeHeldLocked() {
 			l.noteHeldLocked(p, err)
 			return false
 		}
+
 		if err = cmp.Or(err, l.checkPolicies(p.msg)); err != nil { // they may have changed during the wait
 			refusals[p] = err
 		}
+
 		return true
 	}, func(p *publish) {
 		if err := refusals[p]; err != nil {
 			l.failLocked(p, refusalReason(err), err)
 			return
 		}
+
 		if p.lease.Bytes() == 0 {
 			p.lease = l.srv.broker.Memory().ForceAcquire(memory.PoolPublish, p.leaseBytes())
 		}
+
 		l.submitLocked(p)
 	})
+
 	for c := range l.srv.conns { // their next publish may be for another queue than the held ones
 		if c.held.blockedAt != 0 {
 			c.state.changed.Signal()
@@ -200,6 +215,7 @@ func (l *messageLog) submitLocked(p *publish) {
 		l.failLocked(p, packet.PacketTooLarge, err)
 		return
 	}
+
 	l.sequence++
 	l.submitted++
 	p.storing = true
@@ -209,6 +225,7 @@ func (l *messageLog) submitLocked(p *publish) {
 	} else {
 		l.router.addStoredLocked(p)
 	}
+
 	producer := l.producer
 	producer.Publish(m, func(receipt edge.Receipt, err error) {
 		l.srv.callbacks.Do(func() {
@@ -218,6 +235,7 @@ func (l *messageLog) submitLocked(p *publish) {
 			} else {
 				l.notStoredLocked(p, producer, err)
 			}
+
 			p.settleLocked()
 		})
 	})
@@ -229,6 +247,7 @@ func (l *messageLog) lingerOf(name string) time.Duration {
 	if o.ReactsTo != nil && o.ReactsTo(l.name, name) {
 		return min(o.QoS0SyncInterval, reactionLinger)
 	}
+
 	return o.QoS0SyncInterval
 }
 
@@ -239,13 +258,16 @@ func (l *messageLog) newEntry(p *publish) (edge.Message, error) {
 	if err != nil {
 		return edge.Message{}, err
 	}
+
 	if limit := l.srv.opts.MaxMessageSize; len(data) > limit+metadataAllowance {
 		return edge.Message{}, fmt.Errorf(
 			"the message needs %d bytes with its properties, but limits.message_size is %d", len(data), limit)
 	}
+
 	p.msg.Payload = data[len(data)-len(p.msg.Payload):] // frees the packet's buffer
 	m, err := inproc.NewMessage(Subscription, data, p.msg.received)
 	m.Meta.Annotation = p.origin.encode()
+
 	return m, err
 }
 
@@ -255,12 +277,15 @@ func (l *messageLog) storedLocked(p *publish, at edge.Position) {
 	if p.origin.kind == originWill { // the router does this too, unless a quota drops the entry first
 		l.srv.state.Delete(willKey(p.origin.id))
 	}
+
 	if p.conn == nil || p.isLive() {
 		return
 	}
+
 	if p.qos == 2 {
 		p.session.noteReceivedLocked(l, at, p.packetID)
 	}
+
 	p.answerLocked(packet.Success)
 }
 
@@ -269,11 +294,13 @@ func (l *messageLog) notStoredLocked(p *publish, producer *topic.Producer, err e
 	if l.producer == producer && (errors.Is(err, edge.ErrClosed) || errors.Is(err, edge.ErrStorage)) {
 		l.dropProducerLocked(err)
 	}
+
 	if p.isLive() {
 		p.storing = false
 		l.countNotStoredLocked(p, err)
 		return
 	}
+
 	l.router.cancelLocked(p)
 	if errors.Is(err, edge.ErrClosed) || errors.Is(err, edge.ErrStoreFull) { // certainly not stored
 		l.postponeLocked(p, &l.returned)
@@ -296,6 +323,7 @@ func (l *messageLog) postponeLocked(p *publish, list *[]*publish) {
 			p.lease.Release()
 			p.lease = memory.Lease{}
 		}
+
 		p.conn.countHeldLocked(p, 1)
 		*list = append(*list, p)
 	}
@@ -318,6 +346,7 @@ func (l *messageLog) failLocked(p *publish, reason packet.Reason, err error) {
 		l.router.addLiveLocked(p)
 		return
 	}
+
 	p.rejectLocked(reason, err)
 }
 
@@ -329,6 +358,7 @@ func refusalReason(err error) packet.Reason {
 	case errors.Is(err, edge.ErrStorage):
 		return packet.ServerUnavailable
 	}
+
 	return packet.ImplementationSpecificError
 }
 
@@ -353,16 +383,20 @@ func (l *messageLog) releaseHeldLocked(take func(*publish) bool, do func(*publis
 			if !take(p) {
 				return false
 			}
+
 			taken = append(taken, p)
+
 			return true
 		})
 	}
+
 	for _, p := range taken {
 		l.heldBytes -= p.size
 		p.conn.countHeldLocked(p, -1)
 		do(p)
 		p.settleLocked()
 	}
+
 	if len(taken) > 0 {
 		for c := range l.srv.conns {
 			c.state.changed.Signal()
@@ -383,6 +417,7 @@ func (l *messageLog) closeLocked() {
 	if l.producer != nil {
 		l.dropProducerLocked(edge.ErrClosing)
 	}
+
 	if r := &l.router; r.consumer != nil {
 		r.consumer.Close()
 		queue, _ := r.inbox.Take()
@@ -419,11 +454,13 @@ func (l *messageLog) reconnectLoop() {
 			return
 		case <-l.disconnected:
 		}
+
 		if err := l.connect(); err != nil && ctx.Err() == nil {
 			l.srv.logLimiter.Warn(l.name.String(), "cannot store MQTT messages; retrying",
 				"topic", l.name.String(), "err", err)
 			async.Signal(l.disconnected)
 		}
+
 		async.Sleep(ctx, reconnectInterval)
 	}
 }
@@ -435,16 +472,20 @@ func (l *messageLog) connect() error {
 		if err := l.router.subscribe(t); err != nil {
 			return err
 		}
+
 		return l.addProducer(t)
 	})
 	if err == nil {
 		return nil
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	if l.router.acked.Less(l.router.routed) { // the router's own backlog may be what exceeds a quota
 		async.Signal(s.checkpointDue)
 	}
+
 	l.refusal = nil
 	l.failure = err
 	isTemporary := errors.Is(err, edge.ErrQuotaHold) || errors.Is(err, edge.ErrStoreFull) ||
@@ -453,6 +494,7 @@ func (l *messageLog) connect() error {
 		l.refusal = err
 		l.releaseHeldLocked(anyPublish, func(p *publish) { l.failLocked(p, refusalReason(err), err) })
 	}
+
 	return err
 }
 
@@ -467,14 +509,17 @@ func (l *messageLog) addProducer(t *topic.Topic) error {
 	if connected {
 		l.resumeHeldLocked()
 	}
+
 	s.mu.Unlock()
 	if connected {
 		return nil
 	}
+
 	if busy { // the last producer has yet to return its publishes, which come first
 		async.Signal(l.disconnected)
 		return nil
 	}
+
 	listener := &producerListener{log: l}
 	opts := edge.ProducerOptions{
 		Name:         Subscription,
@@ -487,16 +532,20 @@ func (l *messageLog) addProducer(t *topic.Topic) error {
 	if err != nil {
 		return err
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	listener.producer = producer
 	if listener.closed {
 		async.Signal(l.disconnected)
 		return nil
 	}
+
 	l.producer = producer
 	l.refusal = nil
 	l.sequence = max(l.sequence, producer.LastSequence())
 	l.resumeHeldLocked()
+
 	return nil
 }

@@ -30,6 +30,7 @@ const (
 func (s *Server) maintenanceLoop() {
 	tick := time.NewTicker(maintenanceInterval)
 	defer tick.Stop()
+
 	unconfirmed := false // the last sweep has found sessions that seem revoked
 	for ticks := 1; ; {
 		select {
@@ -42,6 +43,7 @@ func (s *Server) maintenanceLoop() {
 			if unconfirmed || ticks%int(revocationInterval/maintenanceInterval) == 0 {
 				unconfirmed = s.sweepRevoked(false)
 			}
+
 			ticks++
 		}
 	}
@@ -53,6 +55,7 @@ func (s *Server) fitToStore() {
 	budget := space.New(s.store.Stats())
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	s.queues.maintainLocked(budget)
 	s.retained.fitLocked(budget)
 	s.willQuota.SetLimit(budget.Wills())
@@ -74,10 +77,12 @@ func (s *Server) maintain(updateSystemTopics bool) {
 	s.mu.Lock()
 	logs := s.logs
 	s.mu.Unlock()
+
 	for _, l := range logs {
 		l.router.skipDropped()
 		l.router.noteDelays()
 	}
+
 	s.queues.createLogs()
 	s.fitToStore()
 	limiter := s.broker.Memory()
@@ -85,31 +90,37 @@ func (s *Server) maintain(updateSystemTopics bool) {
 	if s.broker.Authorizer().Enabled() { // grants change without notice
 		s.accessEpoch++
 	}
+
 	readsWait := s.loader.starved || limiter.Contended(memory.PoolRead)
 	evicted := false
 	for c := range s.conns {
 		if !c.state.acknowledged || c.state.closed {
 			continue
 		}
+
 		c.renewWillLocked()
 		c.out.abandonStaleLocked()
 		c.out.declareTailLocked()
 		if len(c.session.outbox) > 0 { // the queued messages that it waits for may have been dropped
 			c.out.wakeLocked()
 		}
+
 		if c.out.isStuckWriting() && readsWait {
 			evicted = true
 			s.loader.demoteLocked(c)
 			c.holder.RecordStall()
 			c.closeLocked(packet.Errorf(packet.QuotaExceeded, "the client is too slow, and others need its memory"))
 		}
+
 		c.closeIfBlockedLocked()
 	}
+
 	s.loader.maintainLocked(evicted)
 	s.correctTimersLocked()
 	if updateSystemTopics {
 		s.updateSystemTopicsLocked()
 	}
+
 	s.mu.Unlock()
 }
 
@@ -120,17 +131,21 @@ func (w *connWriter) isStuckWriting() bool {
 	if q := w.session.queue; q != nil {
 		held += q.readyBytes
 	}
+
 	for _, sl := range w.assigned {
 		held += sl.msg.size()
 	}
+
 	for _, sub := range w.session.shared {
 		if q := sub.group.queue; q != nil {
 			held += q.readyBytes / int64(len(sub.group.members))
 		}
 	}
+
 	if held <= 4*minShare {
 		w.lastProgress.Store(int64(w.srv.uptime()))
 	}
+
 	return w.srv.uptime()-time.Duration(w.lastProgress.Load()) > stallTimeout
 }
 
@@ -146,8 +161,10 @@ func (s *Server) noteRoutedLocked(n int) {
 func (s *Server) checkpointLoop() {
 	tick := time.NewTicker(checkpointInterval)
 	defer tick.Stop()
+
 	save := time.NewTicker(unstoredSaveInterval)
 	defer save.Stop()
+
 	for last := time.Now(); ; {
 		select {
 		case <-s.ctx.Done():
@@ -161,6 +178,7 @@ func (s *Server) checkpointLoop() {
 				continue
 			}
 		}
+
 		last = time.Now()
 		if err := s.checkpoint(s.ctx); err != nil && s.ctx.Err() == nil {
 			s.logLimiter.Warn("", "failed to save the MQTT state; retrying", "err", err)
@@ -175,9 +193,11 @@ func (s *Server) checkpoint(ctx context.Context) error {
 	for i, l := range s.logs {
 		routed[i] = l.router.routed
 	}
+
 	for sess := range s.sessions.unsaved {
 		sess.saveReceivedLocked()
 	}
+
 	s.routedBytes = 0
 	copies := s.queues.copies.nextSeq
 	s.mu.Unlock()
@@ -187,18 +207,22 @@ func (s *Server) checkpoint(ctx context.Context) error {
 	if err := errors.Join(<-results, <-results); err != nil {
 		return err
 	}
+
 	s.poll(ctx, func() bool { return s.areDurable(copies) })
 	if !s.areDurable(copies) {
 		return errors.New("queued messages are not stored yet")
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	for i, l := range s.logs[:len(routed)] {
 		if r := &l.router; r.acked.Less(routed[i]) {
 			r.acked = routed[i]
 			r.consumer.Ack([]edge.AckID{{Position: routed[i]}}, true, nil)
 		}
 	}
+
 	return nil
 }
 
@@ -206,5 +230,6 @@ func (s *Server) checkpoint(ctx context.Context) error {
 func (s *Server) areDurable(seq int64) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	return s.queues.copies.durableSeq >= seq
 }

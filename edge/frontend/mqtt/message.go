@@ -43,6 +43,7 @@ func (m *message) size() int64 {
 	for _, p := range m.User {
 		n += userPropertyBytes + len(p.Key) + len(p.Value)
 	}
+
 	return int64(n)
 }
 
@@ -54,6 +55,7 @@ func (m *message) setReceived(meta *edge.EntryMetadata) {
 	if waited <= 0 {
 		return
 	}
+
 	m.Expiry = uint32(max(int64(m.Expiry)-waited, 0))
 	if m.Expiry == 0 { // it has expired, so it must be a second old
 		m.received.Wall = m.received.Wall - 1000
@@ -67,12 +69,14 @@ func (m *message) remaining(monitor *clock.Monitor) (seconds uint32, expired boo
 	if !m.HasExpiry {
 		return 0, false
 	}
+
 	now := monitor.Snapshot()
 	waited := max(now.Age(&edge.EntryMetadata{
 		ReceiveTime: m.received.Wall,
 		ReceiveMono: m.received.Up,
 		Boot:        m.received.Boot,
 	}), 0) / 1000
+
 	return uint32(max(int64(m.Expiry)-waited, 0)), waited >= max(int64(m.Expiry), 1)
 }
 
@@ -95,6 +99,7 @@ func (m *message) encode() []byte {
 	if m.record != nil {
 		return m.record
 	}
+
 	flags := m.QoS | flagIf(m.Retain, recordRetain) | flagIf(m.UTF8, recordUTF8) |
 		flagIf(m.HasExpiry, recordExpiry) | flagIf(m.Correlation != nil, recordCorrelation) |
 		flagIf(m.NotUTF8, recordNotUTF8) | flagIf(m.EmptyContentType, recordEmptyContentType)
@@ -102,21 +107,26 @@ func (m *message) encode() []byte {
 	for _, s := range []string{m.Topic, m.ContentType, m.ResponseTopic} {
 		b = varint.AppendBytes(b, s)
 	}
+
 	if m.Correlation != nil {
 		b = varint.AppendBytes(b, m.Correlation)
 	}
+
 	if m.HasExpiry {
 		for _, n := range []uint64{uint64(m.Expiry), uint64(m.received.Wall), uint64(m.received.Up), m.received.Boot} {
 			b = binary.AppendUvarint(b, n)
 		}
 	}
+
 	b = binary.AppendUvarint(b, uint64(len(m.User)))
 	for _, p := range m.User {
 		b = varint.AppendBytes(varint.AppendBytes(b, p.Key), p.Value)
 	}
+
 	memory.MakeRoom(len(m.Payload))
 	m.record = append(append(make([]byte, 0, len(b)+len(m.Payload)), b...), m.Payload...)
 	m.Payload = m.record[len(b):] // only one copy stays in memory
+
 	return m.record
 }
 
@@ -125,6 +135,7 @@ func decodeMessage(record []byte) (*message, error) {
 	if len(record) == 0 {
 		return nil, fmt.Errorf("empty message record: %w", edge.ErrCorrupt)
 	}
+
 	flags := record[0]
 	d := varint.Decoder{Rest: record[1:]}
 	m := &message{record: record}
@@ -140,17 +151,21 @@ func decodeMessage(record []byte) (*message, error) {
 	if flags&recordCorrelation != 0 {
 		m.Correlation = append([]byte{}, d.Bytes()...)
 	}
+
 	if m.HasExpiry {
 		m.Expiry = uint32(d.Uint())
 		m.received = clock.Timestamp{Wall: int64(d.Uint()), Up: int64(d.Uint()), Boot: d.Uint()}
 	}
+
 	for n := d.Uint(); n > 0 && !d.Failed(); n-- {
 		m.User = append(m.User, packet.UserProperty{Key: d.Text(), Value: d.Text()})
 	}
+
 	m.Payload = d.Rest
 	if d.Failed() {
 		return nil, fmt.Errorf("truncated message record: %w", edge.ErrCorrupt)
 	}
+
 	return m, nil
 }
 
@@ -158,6 +173,7 @@ func flagIf(set bool, flag byte) byte {
 	if set {
 		return flag
 	}
+
 	return 0
 }
 
@@ -192,5 +208,6 @@ func popFront[T any](fifo *[]T) T {
 	if len(*fifo) == 0 {
 		*fifo = nil
 	}
+
 	return first
 }

@@ -64,6 +64,7 @@ func TestSessionsSurviveACrashAtEveryWrite(t *testing.T) {
 	if os.Getenv("WAYSIDE_RUN") == "full" {
 		rounds = 50
 	}
+
 	for round := range rounds {
 		for first, crashed := int64(1), true; crashed; first++ {
 			m := &model{
@@ -78,6 +79,7 @@ func TestSessionsSurviveACrashAtEveryWrite(t *testing.T) {
 			for range 3 {
 				m.run(1+random.Int64N(20), m.exchange)
 			}
+
 			m.run(math.MaxInt64, m.exchange)
 			m.run(math.MaxInt64, m.verify)
 			if err := m.disk.Close(); err != nil || t.Failed() {
@@ -101,15 +103,18 @@ func (m *model) run(crashAt int64, clients func(*broker.Broker) error) (crashed 
 	if err != nil {
 		m.t.Fatal(err)
 	}
+
 	m.crashed = false
 	store.left.Store(crashAt)
 	view := edge.Store(store)
 	if m.eager {
 		view = tinyQuota{store}
 	}
+
 	if m.wrap != nil {
 		view = m.wrap(view)
 	}
+
 	server, err := mqtt.New(b, view, o)
 	stopped, cancel := context.WithCancel(m.t.Context())
 	cancel()
@@ -118,6 +123,7 @@ func (m *model) run(crashAt int64, clients func(*broker.Broker) error) (crashed 
 		if l, err = net.Listen("tcp", "127.0.0.1:0"); err != nil {
 			m.t.Fatal(err)
 		}
+
 		var serving sync.WaitGroup
 		serving.Go(func() { _ = server.Serve(l) })
 		m.server = server
@@ -130,14 +136,18 @@ func (m *model) run(crashAt int64, clients func(*broker.Broker) error) (crashed 
 	} else {
 		crashed = store.left.Load() <= 0
 	}
+
 	if (err != nil && !crashed) || errors.Is(err, errModel) {
 		m.t.Error(err)
 	}
+
 	_ = b.Close(m.t.Context())
 	if err := m.disk.Close(); err != nil {
 		m.t.Fatal(err)
 	}
+
 	m.disk = m.disk.Reopen()
+
 	return crashed
 }
 
@@ -147,9 +157,11 @@ var errModel = errors.New("the server has broken its promise")
 func (m *model) cut() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	for _, c := range m.conns {
 		c.Close()
 	}
+
 	m.conns = nil
 	m.crashed = true
 }
@@ -158,12 +170,15 @@ func (m *model) connect(p mqtttest.Packet) (c *mqtttest.Conn, present bool, err 
 	if c, err = mqtttest.Dial(m.addr, mqtttest.V311); err != nil {
 		return nil, false, err
 	}
+
 	m.mu.Lock()
 	if m.conns = append(m.conns, c); m.crashed {
 		c.Close()
 	}
+
 	m.mu.Unlock()
 	connack, err := c.Handshake(p)
+
 	return c, connack.SessionPresent, err
 }
 
@@ -176,6 +191,7 @@ func (m *model) exchange(*broker.Broker) error {
 			}
 		}
 	}
+
 	var received error
 	var wg sync.WaitGroup
 	wg.Go(func() { received = m.receive(&m.online) })
@@ -184,6 +200,7 @@ func (m *model) exchange(*broker.Broker) error {
 	if err := errors.Join(published, received); err != nil {
 		return err
 	}
+
 	return m.receive(&m.offline)
 }
 
@@ -193,6 +210,7 @@ func (m *model) subscribe(s *modelSubscriber) error {
 		return err
 	}
 	defer c.Close()
+
 	if err := c.Send(mqtttest.Packet{
 		Type:    mqtttest.SUBSCRIBE,
 		ID:      1,
@@ -200,11 +218,14 @@ func (m *model) subscribe(s *modelSubscriber) error {
 	}); err != nil {
 		return err
 	}
+
 	suback, err := c.Next()
 	if s.subscribed = err == nil && slices.Equal(suback.Reasons, []byte{2}); !s.subscribed {
 		return errors.Join(err, fmt.Errorf("got %v", suback))
 	}
+
 	s.unreleased = map[uint16]bool{}
+
 	return nil
 }
 
@@ -213,12 +234,14 @@ func (m *model) receive(s *modelSubscriber) error {
 	if err == nil && !present {
 		return fmt.Errorf("%w: session %s is lost", errModel, s.id)
 	}
+
 	for pinged := false; err == nil; {
 		if len(s.got) >= modelMessages && len(s.unreleased) == 0 && !pinged {
 			pinged = true
 			err = c.Send(mqtttest.Packet{Type: mqtttest.PINGREQ})
 			continue
 		}
+
 		var p mqtttest.Packet
 		switch p, err = c.Next(); {
 		case err != nil:
@@ -232,9 +255,11 @@ func (m *model) receive(s *modelSubscriber) error {
 				s.unreleased[p.ID] = true
 				s.got = append(s.got, p.Payload)
 			}
+
 			err = c.Send(mqtttest.Packet{Type: mqtttest.PUBREC, ID: p.ID})
 		}
 	}
+
 	return fmt.Errorf("subscriber %s with %q: %w", s.id, s.got, err)
 }
 
@@ -248,11 +273,13 @@ func (m *model) publish() error {
 	if err != nil {
 		return err
 	}
+
 	m.accepted = append(m.accepted, will)
 	for _, p := range m.unfinished {
 		p.Dup = p.Type == mqtttest.PUBLISH
 		err = errors.Join(err, c.Send(*p))
 	}
+
 	for err == nil && (m.next < modelMessages || len(m.unfinished) > 0) {
 		id := uint16(1 + m.next%modelWindow)
 		find := func(p *mqtttest.Packet) bool { return p.ID == id }
@@ -268,8 +295,10 @@ func (m *model) publish() error {
 			m.next = m.next + 1
 			m.unfinished = append(m.unfinished, p)
 			err = c.Send(*p)
+
 			continue
 		}
+
 		var ack mqtttest.Packet
 		ack, err = c.Next()
 		id = ack.ID
@@ -284,6 +313,7 @@ func (m *model) publish() error {
 			err = c.Send(*m.unfinished[i])
 		}
 	}
+
 	return err
 }
 
@@ -293,15 +323,18 @@ func (m *model) verify(b *broker.Broker) error {
 	for i := range modelMessages {
 		want = append(want, strconv.Itoa(i))
 	}
+
 	c, _, err := m.connect(mqtttest.Packet{ClientID: "late", CleanStart: true})
 	if err != nil {
 		return err
 	}
+
 	late := mqtttest.NewClient(m.t, c)
 	late.Subscribe("data", 0)
 	if p := late.Receive(); !p.Retain || p.Payload != want[len(want)-1] {
 		m.t.Errorf("the retained message is %v, want the last one", p)
 	}
+
 	stored, err := storedByKey(m.t.Context(), b)
 	for who, got := range map[string][]string{
 		"the online subscriber":  m.online.got,
@@ -312,11 +345,13 @@ func (m *model) verify(b *broker.Broker) error {
 			m.t.Errorf("%s has %q, want %q", who, got, want)
 		}
 	}
+
 	wills := slices.Sorted(slices.Values(stored["will"]))
 	if len(slices.Compact(slices.Clone(wills))) != len(wills) ||
 		slices.ContainsFunc(m.accepted, func(w string) bool { return !slices.Contains(wills, w) }) {
 		m.t.Errorf("the log has the wills %q, want each of %q once", wills, m.accepted)
 	}
+
 	return err
 }
 
@@ -326,6 +361,7 @@ func storedByKey(ctx context.Context, b *broker.Broker) (map[string][]string, er
 	if err != nil {
 		return nil, err
 	}
+
 	stored := map[string][]string{}
 	ledgers := log.Ledgers()
 	for p, ok := ledgers.After(edge.Earliest); ok; p, ok = ledgers.After(p) {
@@ -333,12 +369,15 @@ func storedByKey(ctx context.Context, b *broker.Broker) (map[string][]string, er
 		if err != nil {
 			return nil, err
 		}
+
 		parsed, err := wire.ParseMessage(e.Data)
 		if err != nil {
 			return nil, err
 		}
+
 		stored[string(parsed.PartitionKey)] = append(stored[string(parsed.PartitionKey)], string(parsed.Payload))
 	}
+
 	return stored, nil
 }
 
@@ -347,9 +386,11 @@ func TestResentQoS2MessageIsStoredOnceWhileTheReplayIsBlocked(t *testing.T) {
 	if testing.Short() {
 		t.Skip("waits for the replay to give up")
 	}
+
 	t.Parallel()
 	m := &model{t: t, disk: edgetest.NewMemStore()}
 	defer func() { _ = m.disk.Close() }() // it has no changes
+
 	send := func(*broker.Broker) error {
 		c, _, err := m.connect(mqtttest.Packet{ClientID: "publisher"})
 		if err == nil {
@@ -357,6 +398,7 @@ func TestResentQoS2MessageIsStoredOnceWhileTheReplayIsBlocked(t *testing.T) {
 			client.Send(mqtttest.Packet{Type: mqtttest.PUBLISH, ID: 1, QoS: 2, Topic: "data", Payload: "once"})
 			client.ExpectAck(mqtttest.PUBREC, 1)
 		}
+
 		return err
 	}
 	m.run(math.MaxInt64, func(b *broker.Broker) error {
@@ -367,10 +409,12 @@ func TestResentQoS2MessageIsStoredOnceWhileTheReplayIsBlocked(t *testing.T) {
 		if err := send(b); err != nil {
 			return err
 		}
+
 		stored, err := storedByKey(t.Context(), b)
 		if len(stored["data"]) != 1 {
 			t.Errorf("the log has %q, want one message", stored["data"])
 		}
+
 		return err
 	})
 }
@@ -379,11 +423,13 @@ func TestQoS2MessageSentBeforeACrashIsReleasedAfterItsEviction(t *testing.T) {
 	t.Parallel()
 	m := &model{t: t, disk: edgetest.NewMemStore()}
 	defer func() { _ = m.disk.Close() }() // it has no changes
+
 	client := func(id string) *mqtttest.Client {
 		c, _, err := m.connect(mqtttest.Packet{ClientID: id})
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		return mqtttest.NewClient(t, c)
 	}
 	var sent mqtttest.Packet
@@ -392,6 +438,7 @@ func TestQoS2MessageSentBeforeACrashIsReleasedAfterItsEviction(t *testing.T) {
 		c.Subscribe("data", 2)
 		client("publisher").Publish(mqtttest.Packet{QoS: 2, Topic: "data"})
 		sent = c.Expect(mqtttest.PUBLISH)
+
 		return nil
 	})
 	m.run(math.MaxInt64, func(*broker.Broker) error {
@@ -400,7 +447,9 @@ func TestQoS2MessageSentBeforeACrashIsReleasedAfterItsEviction(t *testing.T) {
 			time.Now().Before(deadline); {
 			publisher.Publish(mqtttest.Packet{QoS: 1, Topic: "data", Payload: strings.Repeat("x", 100<<10)})
 		}
+
 		client("subscriber").ExpectAck(mqtttest.PUBREL, sent.ID)
+
 		return nil
 	})
 }

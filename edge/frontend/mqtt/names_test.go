@@ -29,6 +29,7 @@ func TestNamesListEveryMessageAndKeepRetainedOnesAcrossARestart(t *testing.T) {
 				got = append(got, fmt.Sprintf("%s=%.4s n=%d retained=%t stored=%t cloud=%t",
 					n.Name, l.Value, l.Messages, l.Retained, l.StoredIn != "", l.Forwarded))
 			}
+
 			return strings.Join(got, "\n") == strings.Join(want, "\n")
 		})
 	}
@@ -62,6 +63,7 @@ func TestNamesAreChargedAndYieldToOtherObjects(t *testing.T) {
 	b.eventually("the name is listed", func() bool { return count() == 1 })
 	others := objects.NewCharge()
 	defer others.Release()
+
 	others.Set(objects.Limit())
 	b.eventually("the name is evicted", func() bool { return count() == 0 })
 }

@@ -107,6 +107,7 @@ func (o *Options) SystemSubscription(topic edge.TopicName, subscription string) 
 	if subscription != Subscription || !o.stores(topic) {
 		return edge.SystemSubscription{}
 	}
+
 	return edge.SystemSubscription{Protected: true, Active: true, Owner: "the MQTT listener"}
 }
 
@@ -118,6 +119,7 @@ func (o *Options) Topics() []edge.TopicName {
 			names = append(names, m.Topic)
 		}
 	}
+
 	return names
 }
 

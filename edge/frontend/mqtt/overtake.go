@@ -30,6 +30,7 @@ func (r *router) placeLocked(item *routingItem) int {
 			return i
 		}
 	}
+
 	return len(r.order)
 }
 
@@ -41,6 +42,7 @@ func (r *router) awaitsForeignLocked(e *foreignEntry) bool {
 
 	at, settled := r.foreign.outcome(e)
 	isAhead := r.routed.Less(at) && r.skipped.Less(at)
+
 	return !settled || isAhead
 }
 
@@ -56,6 +58,7 @@ func (ms *multiset) add(s string) {
 	if ms.counts == nil {
 		ms.counts = map[string]int{}
 	}
+
 	ms.counts[s]++
 }
 
@@ -92,6 +95,7 @@ func bucketOf(name []byte) uint32 { return crc32.ChecksumIEEE(name) % foreignBuc
 func (ix *foreignIndex) find(name string) *foreignEntry {
 	ix.mu.Lock()
 	defer ix.mu.Unlock()
+
 	return ix.latest[bucketOf([]byte(name))]
 }
 
@@ -103,6 +107,7 @@ func (ix *foreignIndex) outcome(e *foreignEntry) (at edge.Position, settled bool
 
 	ix.mu.Lock()
 	defer ix.mu.Unlock()
+
 	return e.position, e.settled
 }
 
@@ -116,6 +121,7 @@ func (ix *foreignIndex) add(data []byte, defaultTopic string) *foreignEntry {
 		if len(key) == 0 {
 			key = []byte(defaultTopic)
 		}
+
 		ix.latest[bucketOf(key)] = e
 	})
 	if !complete {
@@ -135,6 +141,7 @@ func (ix *foreignIndex) settle(e *foreignEntry, at edge.Position, err error) {
 	if err == nil {
 		ix.lastStored = at
 	}
+
 	e.settled = true
 	e.position = ix.lastStored
 }
@@ -156,8 +163,10 @@ func eachPlainKey(data []byte, visit func(key []byte)) bool {
 		if it.Message.KeyB64 {
 			return false
 		}
+
 		visit(it.Message.Key)
 	}
+
 	return true
 }
 
@@ -169,6 +178,7 @@ func (r *router) watchAppend(m edge.Message) func(edge.Position, error) {
 	}
 
 	e := r.foreign.add(m.Data, r.log.defaultTopic)
+
 	return func(at edge.Position, err error) {
 		r.foreign.settle(e, at, err)
 		if err != nil { // otherwise the entry's delivery wakes the router

@@ -46,6 +46,7 @@ func (c *conn) readPublish(h packet.Header) error {
 	if err != nil {
 		return err
 	}
+
 	var denied bool
 	s.mu.Lock()
 	open := c.throttleLocked(func() bool {
@@ -56,22 +57,26 @@ func (c *conn) readPublish(h packet.Header) error {
 			c.held.blockedAt = cmp.Or(c.held.blockedAt, s.uptime())
 			return false
 		}
+
 		c.held.blockedAt = 0
 		admitted := sess.admitted - c.held.count
 		admittedBytes := sess.admittedBytes - c.held.bytes
 		sessionHasRoom := admitted == 0 ||
 			(admitted < maxInflight && admittedBytes+size <= maxAdmittedBytes &&
 				admitted*sess.routingSteps < maxAdmittedSteps)
+
 		return sessionHasRoom && !answersAreFull && !s.closing
 	})
 	s.mu.Unlock()
 	if !open {
 		return net.ErrClosed
 	}
+
 	p := &publish{clientID: sess.clientID, session: sess, conn: c, denied: denied}
 	var body []byte
 	var lease memory.Lease
 	defer func() { lease.Release() }()
+
 	switch {
 	case denied: // only the start is needed for the answer
 		body = slices.Clone(start)
@@ -82,21 +87,26 @@ func (c *conn) readPublish(h packet.Header) error {
 	default:
 		body, lease, err = c.in.readBody(c.ctx, h, 0, publishBytes)
 	}
+
 	if err != nil {
 		return err
 	}
+
 	c.sock.tracePacket(tap.KindClient, h, body, nil)
 	in, err := packet.ParsePublish(c.sock.version, h, body)
 	if err == nil {
 		err = c.in.resolveAlias(&in)
 	}
+
 	if err != nil {
 		return err
 	}
+
 	p.msg = &message{Message: in.Message, sender: sess.shownID(), owner: c.owner, received: s.broker.Clock().Now()}
 	p.size = p.msg.size() + publishBytes - messageBytes
 	p.qos = in.QoS
 	p.packetID = in.ID
+
 	return c.apply(nil, func() { c.publishLocked(p, in.Dup, in.Alias, &lease) })
 }
 
@@ -118,14 +128,17 @@ func (c *conn) previewLocked(h packet.Header, start []byte, size int64) (denied,
 	if len(start) == h.Length && !slices.ContainsFunc(c.srv.logs, isFull) {
 		return false, false
 	}
+
 	in, err := packet.ParsePublish(c.sock.version, h, start)
 	if err != nil || c.in.resolveAlias(&in) != nil {
 		return false, false
 	}
+
 	l, _ := c.srv.logFor(in.Topic)
 	if in.Topic == deniedAlias || !c.session.mayWriteLocked(l, in.Topic) {
 		return true, false
 	}
+
 	return false, isFull(l) && (l.producer == nil || errors.Is(l.checkQueuesLocked(in.Topic, size), edge.ErrQuotaHold))
 }
 
@@ -139,22 +152,28 @@ func (c *conn) setAliasLocked(alias uint16, name string, allowed bool) bool {
 	if alias == 0 {
 		return true
 	}
+
 	if !allowed {
 		name = deniedAlias
 	}
+
 	old, exists := c.in.aliases[alias]
 	growth := int64(len(name) - len(old))
 	if !exists {
 		growth += aliasBytes
 	}
+
 	if err := c.srv.broker.Grow(&c.memory, growth, "an MQTT topic alias"); err != nil {
 		c.closeLocked(packet.Errorf(packet.QuotaExceeded, "%s", errorText(err)))
 		return false
 	}
+
 	if c.in.aliases == nil {
 		c.in.aliases = map[uint16]string{}
 	}
+
 	c.in.aliases[alias] = name
+
 	return true
 }
 
@@ -170,14 +189,17 @@ func (c *conn) publishLocked(p *publish, dup bool, alias uint16, lease *memory.L
 	if !c.setAliasLocked(alias, m.Topic, allowed) || (m.QoS > 0 && !c.expectAnswerLocked(p, dup)) {
 		return
 	}
+
 	if !allowed {
 		p.rejectLocked(packet.NotAuthorized, packet.Errorf(packet.NotAuthorized, "%s", sess.denialLocked(l, m.Topic)))
 		return
 	}
+
 	if err := l.checkPolicies(m); err != nil {
 		p.rejectLocked(refusalReason(err), fmt.Errorf("a policy of topic %s forbids it: %w", l.name, err))
 		return
 	}
+
 	switch {
 	case m.QoS == 0:
 		p.origin.kind = originLive
@@ -186,6 +208,7 @@ func (c *conn) publishLocked(p *publish, dup bool, alias uint16, lease *memory.L
 	default:
 		p.origin.kind = originClient
 	}
+
 	p.lease = lease.Split(p.leaseBytes())
 	p.counted = true
 	sess.admitted++
@@ -225,29 +248,37 @@ func (c *conn) expectAnswerLocked(p *publish, dup bool) bool {
 			first.repeats = 0
 			c.answers = append(c.answers, first)
 		}
+
 		return false
 	}
+
 	c.answers = append(c.answers, p)
 	if _, known := slices.BinarySearch(sess.received, p.packetID); known && exactlyOnce { // MQTT-4.3.3-10
 		p.answerLocked(packet.Success)
 		return false
 	}
+
 	if exactlyOnce && c.sock.version == packet.V5 && sess.unreleased() >= maxInflight {
 		c.closeLocked(packet.Errorf(packet.ReceiveMaximumExceeded, "more than %d QoS 2 messages are not released",
 			maxInflight))
 		return false
 	}
+
 	if exactlyOnce && len(sess.received) >= maxInflight { // before 5.0, only memory limits their number
 		if err := sess.reserve(packetIDBytes, "a QoS 2 message that is not released"); err != nil {
 			c.closeLocked(packet.Errorf(packet.QuotaExceeded, "%s", errorText(err)))
 			return false
 		}
+
 		sess.memory.Set(sess.memory.Bytes() - packetIDBytes) // it is charged once the message is stored
 	}
+
 	if sess.unanswered == nil {
 		sess.unanswered = map[uint16]*publish{}
 	}
+
 	sess.unanswered[p.packetID] = p
+
 	return true
 }
 
@@ -262,6 +293,7 @@ func (sess *session) unreleased() int {
 			}
 		}
 	}
+
 	return n
 }
 
@@ -275,16 +307,19 @@ func (p *publish) answerLocked(reason packet.Reason) {
 		delete(sess.unanswered, p.packetID)
 		sess.unanswered = memory.ShrinkMap(sess.unanswered, &sess.unansweredPeak)
 	}
+
 	for len(c.answers) > 0 && c.answers[0].answered {
 		next := popFront(&c.answers)
 		ack := packet.Ack{Type: packet.TypePuback, ID: next.packetID, Reason: next.reason}
 		if next.qos == 2 {
 			ack.Type = packet.TypePubrec
 		}
+
 		for range next.repeats + 1 {
 			c.out.sendLocked(packet.AppendAck(c.out.control, c.sock.version, ack))
 		}
 	}
+
 	if sess.conn != nil {
 		sess.conn.state.changed.Signal()
 	}
@@ -299,6 +334,7 @@ func (p *publish) rejectLocked(reason packet.Reason, err error) {
 	if class == clients.ReasonRequest {
 		class = reasonFor(reason)
 	}
+
 	canAnswer := c.sock.version == packet.V5 && reason != packet.ServerUnavailable && reason != packet.PacketTooLarge
 	switch {
 	case c.state.closed:
@@ -312,6 +348,7 @@ func (p *publish) rejectLocked(reason packet.Reason, err error) {
 		c.listing.warnAbout("MQTT publish refused", reason.String(), "name", name, "err", err)
 		c.listing.refuseLocked(class, name, "PUBLISH refused: "+errorText(err))
 	}
+
 	if p.qos > 0 {
 		p.answerLocked(reason)
 	}
@@ -322,6 +359,7 @@ func (p *publish) settleLocked() {
 	if p.routing != nil {
 		return
 	}
+
 	if sess := p.session; p.counted && (p.isLive() || !p.storing) { // QoS 0 does not wait for its sync
 		p.counted = false
 		sess.admitted--
@@ -330,6 +368,7 @@ func (p *publish) settleLocked() {
 			sess.conn.state.changed.Signal()
 		}
 	}
+
 	if !p.storing {
 		p.lease.Release()
 		p.lease = memory.Lease{}
@@ -345,9 +384,11 @@ func (c *conn) releaseLocked(packetID uint16) {
 	if p := sess.unanswered[packetID]; p != nil && p.qos == 2 && !c.throttleLocked(func() bool { return p.answered }) {
 		return // the client has not waited for PUBREC
 	}
+
 	if i, found := slices.BinarySearch(sess.received, packetID); found {
 		sess.setReceived(slices.Delete(sess.received, i, i+1))
 	}
+
 	c.releases = append(c.releases, packetID)
 	c.pendingReplies++
 	c.completeReleasesLocked()
@@ -358,12 +399,14 @@ func (c *conn) completeReleasesLocked() {
 	if c.releasing || len(c.releases) == 0 {
 		return
 	}
+
 	ids := c.releases
 	c.releases = nil
 	c.releasing = true
 	if c.session.persistent {
 		c.session.saveReceivedLocked()
 	}
+
 	c.replyWhenDurableLocked(0, func() []byte {
 		c.pendingReplies -= len(ids)
 		c.releasing = false
@@ -372,6 +415,7 @@ func (c *conn) completeReleasesLocked() {
 		for _, id := range ids {
 			b = packet.AppendAck(b, c.sock.version, packet.Ack{Type: packet.TypePubcomp, ID: id})
 		}
+
 		return b
 	})
 }

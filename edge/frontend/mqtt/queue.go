@@ -210,6 +210,7 @@ func (q *queue) takeLocked() *slot {
 	}
 
 	q.scheduleLocked()
+
 	return sl
 }
 
@@ -302,6 +303,7 @@ func (q *queue) abandonLocked(sl *slot) (open bool) {
 	}
 
 	q.finishLocked(sl)
+
 	return false
 }
 
@@ -350,6 +352,7 @@ func (q *queue) pruneLinksLocked() {
 		}
 
 		q.srv.queues.removeLink(l)
+
 		return true
 	})
 }

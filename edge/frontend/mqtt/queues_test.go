@@ -19,6 +19,7 @@ func (s *scene) leave(name string, qos byte, filters ...string) {
 	for _, f := range filters {
 		c.Subscribe(f, qos)
 	}
+
 	c.Disconnect()
 }
 
@@ -28,6 +29,7 @@ func (s *scene) padded(name string, n, size int) []Packet {
 	for i := range messages {
 		messages[i].Payload += strings.Repeat(" ", size)
 	}
+
 	return messages
 }
 
@@ -40,6 +42,7 @@ func (b *testBroker) queueLogs() (appended uint64, stored int64) {
 			stored = stored + summary.BacklogBytes
 		}
 	}
+
 	return appended, stored
 }
 
@@ -60,6 +63,7 @@ func TestMessageIsQueuedOnceForAllItsSubscribers(t *testing.T) {
 					levels[bit] = "+"
 				}
 			}
+
 			return []string{s.topic(strings.Join(levels, "/"))}
 		},
 	} {
@@ -68,12 +72,14 @@ func TestMessageIsQueuedOnceForAllItsSubscribers(t *testing.T) {
 			for i := range sessions {
 				s.leave(fmt.Sprint(i), byte(1+i%2), filters(s, i)...)
 			}
+
 			messages := s.numbered(name, 20, 1)
 			s.pipeline(s.client(), messages)
 			b.eventually("the backlogs", func() bool { return b.server.Stats().QueuedMessages == sessions*20 })
 			b.restart(s)
 			appended, _ := b.queueLogs()
 			s.require(appended == 20, "20 messages were queued in %d entries", appended)
+
 			for i := range sessions {
 				s.receiveOnly(s.resume(s.persistent(fmt.Sprint(i))), messages...)
 			}
@@ -89,11 +95,14 @@ func TestMessageIsQueuedOnceForSubscribersThatDoNotAcknowledge(t *testing.T) {
 		clients = append(clients, s.connect(connect(fmt.Sprint(i), ReceiveMaximum.Int(1))))
 		clients[i].Subscribe(s.topic("a"), 1)
 	}
+
 	messages := s.padded("a", 200, 8<<10)
 	s.pipeline(s.client(), messages)
+
 	for _, c := range clients {
 		s.receiveOnly(c, messages...)
 	}
+
 	appended, _ := b.queueLogs()
 	s.require(appended <= 3*200, "200 messages were queued in %d entries", appended)
 }
@@ -108,9 +117,11 @@ func TestCommandsOutliveTheBacklogOfOthers(t *testing.T) {
 	messages := s.padded("data", 1000, 2<<10)
 	publisher := s.client()
 	s.publish(command)
+
 	for part := range slices.Chunk(messages, 50) {
 		s.pipeline(publisher, part)
 	}
+
 	b.eventually("the space to be freed", func() bool {
 		_, stored := b.queueLogs()
 		st := b.server.Stats()
@@ -143,6 +154,7 @@ func (d *limitedDisk) Stats() edge.StoreStats {
 			left -= summary.Bytes
 		}
 	}
+
 	return edge.StoreStats{Quota: 1 << 30, Capacity: left, FreeBytes: left + 1<<20, Headroom: 1 << 20}
 }
 
@@ -163,6 +175,7 @@ func TestRetainedMessagesLeaveTheQueuesTheirPartOfASmallDisk(t *testing.T) {
 		m.Retain = true
 		c.Publish(m)
 	}
+
 	b.eventually("all but 2 MiB to be refused", func() bool {
 		return b.server.Stats().Dropped.NotRetained >= messages-(2<<20)/size-1
 	})
@@ -199,6 +212,7 @@ func (d *sharedDisk) Stats() edge.StoreStats {
 		st.FreeBytes = 0
 		st.Headroom = 1 << 20
 	}
+
 	return st
 }
 
@@ -258,6 +272,7 @@ func (d *tightDisk) Stats() edge.StoreStats {
 		st.Headroom = 1 << 20
 		st.Overrun = d.overrun.Load()
 	}
+
 	return st
 }
 
@@ -266,6 +281,7 @@ func (d *tightDisk) OpenLog(name edge.TopicName, reserved []string) (edge.Log, e
 	if _, isQueue := name.QueueID("mqtt"); err != nil || !isQueue {
 		return log, err
 	}
+
 	return tightLog{log, d, name}, nil
 }
 
@@ -281,11 +297,13 @@ func (l tightLog) Append(m edge.Message, done func(edge.Entry, error)) {
 		l.Barrier(func(error) { done(edge.Entry{}, edge.ErrStoreFull) })
 		return
 	}
+
 	for _, summary := range l.disk.Summaries() {
 		if summary.Name == l.name && l.disk.short.Load() {
 			l.disk.peak.Store(max(l.disk.peak.Load(), summary.BacklogBytes))
 		}
 	}
+
 	l.Log.Append(m, done)
 }
 
@@ -301,9 +319,11 @@ func TestCompactionOfSeveralQueuesTakesLittleSpaceOnAShortDisk(t *testing.T) {
 	var disk tightDisk
 	b, s := startScene(t, V311, withMemory(16<<20), disk.wrap)
 	want := map[string][]Packet{}
+
 	for _, name := range []string{"a", "b", "c", "d"} {
 		want[name] = s.queue(name, 75)
 	}
+
 	delivered := s.queue("delivered", 125)
 	s.receiveOnly(s.resume(s.persistent("delivered")), delivered...)
 	_, before := b.queueLogs()
@@ -315,6 +335,7 @@ func TestCompactionOfSeveralQueuesTakesLittleSpaceOnAShortDisk(t *testing.T) {
 			before, disk.peak.Load())
 		return stored < before-2<<20
 	})
+
 	for name, messages := range want {
 		s.receiveOnly(s.resume(s.persistent(name)), messages...)
 	}
@@ -369,9 +390,11 @@ func TestQoS0IsQueuedOnceForAllGroupsOfASlowClientOnAFullDisk(t *testing.T) {
 	c := s.connect(connect)
 	publisher := s.client()
 	c.Subscribe(s.topic("unread"), 1)
+
 	for i := range groups {
 		c.Subscribe(fmt.Sprint("$share/", i, "/", s.topic("a")), 0)
 	}
+
 	s.pipeline(publisher, s.numbered("unread", 3, 1))
 	disk.short.Store(true)
 	n := disk.measurements.Load()
@@ -410,9 +433,11 @@ func TestQueuesDeliverWhatMatchedWhenItWasPublished(t *testing.T) {
 	var subscribed [3][4]bool
 	var want [3][]Packet
 	s.leave("busy", 1, s.topic("busy"))
+
 	for i := range subscribed {
 		s.leave(fmt.Sprint(i), 1)
 	}
+
 	for step := range 150 {
 		switch i, f := random.IntN(3), random.IntN(4); {
 		case step%40 == 39:
@@ -428,6 +453,7 @@ func TestQueuesDeliverWhatMatchedWhenItWasPublished(t *testing.T) {
 				c.Send(Packet{Type: UNSUBSCRIBE, ID: 1, Filters: []Filter{{Topic: s.topic(filters[f])}}})
 				c.Expect(UNSUBACK)
 			}
+
 			c.Disconnect()
 		case f == 3:
 			c := s.resume(s.persistent("busy"))
@@ -438,6 +464,7 @@ func TestQueuesDeliverWhatMatchedWhenItWasPublished(t *testing.T) {
 		default:
 			m := s.message(names[f], fmt.Sprint(step), 1)
 			s.publish(m)
+
 			for i, has := range subscribed {
 				if has[f] || (has[3] && f < 2) {
 					want[i] = append(want[i], m)
@@ -445,6 +472,7 @@ func TestQueuesDeliverWhatMatchedWhenItWasPublished(t *testing.T) {
 			}
 		}
 	}
+
 	for i := range want {
 		s.receiveOnly(s.resume(s.persistent(fmt.Sprint(i))), want[i]...)
 	}
@@ -472,8 +500,10 @@ func TestSessionsAreDeletedByPatternRoleOrAge(t *testing.T) {
 	for _, name := range []string{"script-1", "script-2", "pump"} {
 		s.leave(name, 1, s.topic("a"))
 	}
+
 	s.publish(s.message("a", "x", 1))
 	b.eventually("the backlogs", func() bool { return b.server.Stats().QueuedMessages == 3 })
+
 	for _, selection := range []api.Selection{
 		{Role: "other"},
 		{OfflineSeconds: 3600},
@@ -483,10 +513,12 @@ func TestSessionsAreDeletedByPatternRoleOrAge(t *testing.T) {
 		got, err := b.server.DeleteSessions(selection, false)
 		s.require(err == nil && got.Sessions == 0, "%+v has deleted %+v, %v", selection, got, err)
 	}
+
 	for _, dryRun := range []bool{true, false} {
 		got, err := b.server.DeleteSessions(api.Selection{Match: "*script-*"}, dryRun)
 		s.require(err == nil && got == api.DeleteResult{Sessions: 2, Backlog: 2}, "got %+v, %v", got, err)
 	}
+
 	s.require(b.server.Stats().Dropped.SessionEnded == 2, "stats: %+v", b.server.Stats())
 	b.eventually("the last session to be old enough", func() bool {
 		got, _ := b.server.DeleteSessions(api.Selection{OfflineSeconds: 1}, true)

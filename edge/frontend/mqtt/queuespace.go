@@ -168,6 +168,7 @@ func (qs *queueSet) sweepLocked() (memory int64) {
 		}
 
 		delete(qs.audiences, a.hash)
+
 		for _, f := range a.feeds {
 			emptied[f] = struct{}{}
 		}
@@ -180,6 +181,7 @@ func (qs *queueSet) sweepLocked() (memory int64) {
 
 	qs.cache = nil // it may refer to the deleted audiences
 	qs.memory.Set(memory)
+
 	return memory
 }
 

@@ -199,6 +199,7 @@ func (qs *queueSet) restore() error {
 	}
 
 	qs.createLogs()
+
 	return nil
 }
 
@@ -264,6 +265,7 @@ func (qs *queueSet) restoreIndex(messages, cursors openedLog, owner func(uint64)
 	// number would never be delivered.
 	for _, q := range qs.all {
 		qs.copies.skipToLocked(q.next)
+
 		for _, l := range q.links {
 			qs.copies.skipToLocked(l.from)
 			if l.isClosed() {

@@ -68,6 +68,7 @@ func (rs *retainedStore) open() (err error) {
 	if err != nil {
 		return err
 	}
+
 	rs.quota = memory.NewQuota(s.opts.RetainedQuota)
 	rs.owners = map[uint64]retainedOwner{}
 	rs.seed = maphash.MakeSeed()
@@ -77,6 +78,7 @@ func (rs *retainedStore) open() (err error) {
 		rs.hold(name, retainedOwner{bytes: int64(len(name) + size)}, 1)
 		return true
 	})
+
 	return nil
 }
 
@@ -110,11 +112,14 @@ func (rs *retainedStore) disownLocked(name string) retainedOwner {
 		if !exists {
 			return o
 		}
+
 		o.bytes = int64(len(name) + size)
 	}
+
 	rs.hold(name, o, -1)
 	delete(rs.owners, hash)
 	rs.owners = memory.ShrinkMap(rs.owners, &rs.ownersPeak)
+
 	return o
 }
 
@@ -123,6 +128,7 @@ func (rs *retainedStore) ownLocked(name string, o retainedOwner) {
 	if o.bytes > 0 {
 		rs.hold(name, o, 1)
 	}
+
 	if o.owner != nil {
 		rs.owners[maphash.String(rs.seed, name)] = o
 	}
@@ -147,6 +153,7 @@ func (rs *retainedStore) hasSpace(bytes, old int64) bool {
 	if bytes <= smallRetained {
 		return old > 0 || size-smallRetainedSpace <= rs.space
 	}
+
 	return bytes <= old || size <= rs.space
 }
 
@@ -158,6 +165,7 @@ func (rs *retainedStore) storeLocked(m *message) {
 		rs.deleteLocked(m.Topic)
 		return
 	}
+
 	record := m.encode()
 	o := retainedOwner{m.owner, int64(len(m.Topic) + len(record))}
 	previous := rs.disownLocked(m.Topic)
@@ -165,18 +173,22 @@ func (rs *retainedStore) storeLocked(m *message) {
 	if err == nil && m.unstored {
 		err = rs.admitUnstored(m.owner, rs.table.DeferredGrowth(m.Topic, len(record)))
 	}
+
 	if err != nil {
 		rs.ownLocked(m.Topic, previous)
 		s.counters.Dropped.NotRetained++
 		s.notRetained = err
 		s.logLoss("MQTT message was delivered but not retained", "name", abbreviate(m.Topic), "err", err)
+
 		return
 	}
+
 	rs.ownLocked(m.Topic, o)
 	if m.unstored {
 		rs.table.PutDeferred(m.Topic, record)
 		return
 	}
+
 	rs.table.Put(m.Topic, record)
 	s.noteRoutedLocked(len(record))
 }
@@ -191,6 +203,7 @@ func (rs *retainedStore) admitUnstored(owner *memory.Owner, growth int64) error 
 		return fmt.Errorf("the retained messages with store_qos0: false have used up their %s; raise limits.memory, "+
 			"of which they get an eighth", units.FormatSize(limit))
 	}
+
 	return rs.srv.broker.Pressure().Refuse(limiter.Retained().Admit(owner, memory.KindRetained, growth),
 		"a retained MQTT message")
 }
@@ -202,6 +215,7 @@ func (rs *retainedStore) admit(name string, o retainedOwner, old int64) error {
 	if old > 0 { // updates may exceed the quota a little, so that a state can still change from "on" to "off"
 		bytes -= rs.srv.opts.RetainedQuota / 32
 	}
+
 	switch {
 	case rs.table.Stats().DirtyBytes > limiter.Budget().RetainedChanges:
 		return errors.New("too many changes wait for the store")
@@ -214,7 +228,9 @@ func (rs *retainedStore) admit(name string, o retainedOwner, old int64) error {
 	case old > 0:
 		return nil
 	}
+
 	full := limiter.Retained().Admit(o.owner, memory.KindRetained, kvlog.KeyBytes(name)+retainedOwnerBytes)
+
 	return rs.srv.broker.Pressure().Refuse(full, "a retained MQTT message")
 }
 
@@ -224,6 +240,7 @@ func (rs *retainedStore) read(name string) (*message, error) {
 	if err != nil || !ok {
 		return nil, err
 	}
+
 	return decodeMessage(record)
 }
 
@@ -233,18 +250,23 @@ func (rs *retainedStore) previousLocked(name string) *message {
 	if rs.scans == 0 {
 		return nil
 	}
+
 	s := rs.srv
 	if _, ok := rs.table.Size(name); !ok {
 		return nil
 	}
+
 	if !slices.ContainsFunc(s.subscriptions.AppendMatches(nil, name), func(sub *subscription) bool {
 		return sub.scan != nil && sub.scan.isAhead(name)
 	}) {
 		return nil
 	}
+
 	s.mu.Unlock()
 	defer s.mu.Lock()
+
 	m, _ := rs.read(name) // the newer message replaces one that cannot be read
+
 	return m
 }
 
@@ -272,11 +294,13 @@ func (rs *retainedStore) startScanLocked(sub *subscription) *retainedScan {
 	if !found {
 		return nil
 	}
+
 	sess := sub.session
 	sub.scan = &retainedScan{sub: sub, from: prefix, memory: scanBytes}
 	sess.memory.Set(sess.memory.Bytes() + scanBytes)
 	sess.scans = append(sess.scans, sub.scan)
 	rs.scans++
+
 	return sub.scan
 }
 
@@ -285,6 +309,7 @@ func (sc *retainedScan) stopLocked() {
 	if sc == nil || sc.sub.scan != sc {
 		return
 	}
+
 	sess := sc.sub.session
 	sc.sub.scan = nil
 	sc.sub.updateRoutingLocked()
@@ -307,9 +332,11 @@ func (sc *retainedScan) precedeLocked(m, previous *message) {
 	if (previous == nil && !m.Retain) || !sc.isAhead(m.Topic) {
 		return
 	}
+
 	if previous != nil {
 		sc.deliverLocked(previous)
 	}
+
 	sess := sc.sub.session
 	n := int64(scanEntryBytes + len(m.Topic))
 	if sess.reserve(n, "an MQTT client that is reading retained messages") != nil {
@@ -318,11 +345,14 @@ func (sc *retainedScan) precedeLocked(m, previous *message) {
 			sess.conn.state.closeAfterLocked(0, packet.Errorf(packet.QuotaExceeded,
 				"the client reads its retained messages too slowly for the available memory"))
 		}
+
 		return
 	}
+
 	if sc.handled == nil {
 		sc.handled = map[string]struct{}{}
 	}
+
 	sc.handled[m.Topic] = struct{}{}
 	sc.memory = sc.memory + n
 }
@@ -343,22 +373,27 @@ func (sc *retainedScan) stepLocked() error {
 	messages := make([]*message, len(names))
 	var err error
 	s.mu.Unlock()
+
 	for i := 0; i < len(names) && err == nil; i++ {
 		messages[i], err = s.retained.read(names[i])
 	}
+
 	s.mu.Lock()
 	if err != nil || sc.sub.scan != sc {
 		return err
 	}
+
 	for _, m := range messages {
 		if m != nil && sc.isAhead(m.Topic) {
 			sc.deliverLocked(m)
 		}
 	}
+
 	sc.from = next
 	if next == "" {
 		sc.stopLocked()
 	}
+
 	return nil
 }
 
@@ -369,12 +404,14 @@ func (sc *retainedScan) nextNames(maxBytes int) (names []string, next string) {
 	if !filter.HasWildcard(pattern) {
 		return []string{pattern}, ""
 	}
+
 	prefix := filter.Prefix(pattern)
 	visited := 0
 	sc.sub.session.srv.retained.table.Keys(sc.from, func(name string, size int) bool {
 		if !strings.HasPrefix(name, prefix) {
 			return false
 		}
+
 		matches := filter.Match(pattern, name) && sc.isAhead(name)
 		isFull := len(names) > 0 && size+messageBytes > maxBytes
 		visited++
@@ -382,12 +419,15 @@ func (sc *retainedScan) nextNames(maxBytes int) (names []string, next string) {
 			next = name
 			return false
 		}
+
 		if matches {
 			names = append(names, name)
 			maxBytes = maxBytes - size - messageBytes
 		}
+
 		return true
 	})
+
 	return names, next
 }
 
@@ -396,6 +436,7 @@ func (sess *session) nextScan() *retainedScan {
 	if i := slices.IndexFunc(sess.scans, func(sc *retainedScan) bool { return sc.done != nil }); i >= 0 {
 		return sess.scans[i]
 	}
+
 	// The others wait until the client has been sent the messages of the previous step.
 	isQueued := sess.queue.hasUnsent() && sess.queue.next < sess.scanMark
 	// Unstored messages do not count, because they can keep the outbox of a slow client full.
@@ -403,6 +444,7 @@ func (sess *session) nextScan() *retainedScan {
 		slices.ContainsFunc(sess.outbox, func(d delivery) bool { return !d.msg.unstored }) {
 		return nil
 	}
+
 	return sess.scans[0]
 }
 
@@ -421,6 +463,7 @@ func (sc *retainedScan) mustWait() bool {
 	if sc.done != nil {
 		return queues.congested() || queues.stalled()
 	}
+
 	return queues.congested() && !queues.stalled()
 }
 
@@ -431,16 +474,20 @@ func (sess *session) loadLocked() bool {
 		if sc.mustWait() {
 			return false
 		}
+
 		if err := sc.stepLocked(); err != nil {
 			s.logLimiter.Warn("", "failed to read a retained MQTT message; retrying", "err", err)
 			return false
 		}
+
 		if q := sess.queue; q != nil {
 			sess.scanMark = q.awaited
 		}
 	}
+
 	sess.scheduled = false
 	sess.scheduleScanLocked()
+
 	return true
 }
 
@@ -453,6 +500,7 @@ func (s *Server) systemMessagesLocked() []*message {
 	sys := func(name, payload string) *message {
 		return &message{Message: packet.Message{Topic: "$SYS/broker/" + name, Payload: []byte(payload)}}
 	}
+
 	return []*message{
 		sys("version", s.opts.Version),
 		sys("uptime", fmt.Sprintf("%d seconds", s.uptime()/time.Second)),
@@ -465,10 +513,12 @@ func (s *Server) deliverSystemTopicsLocked(sub *subscription) {
 	if !strings.HasPrefix(sub.filter, "$SYS/") {
 		return
 	}
+
 	messages := s.systemMessagesLocked()
 	for _, t := range s.system {
 		messages = append(messages, systemMessage(t))
 	}
+
 	for _, m := range messages {
 		switch {
 		case !filter.Match(sub.filter, m.Topic) || !sub.session.mayReadLocked(m.Topic):
@@ -495,15 +545,18 @@ func (s *Server) pollSystemTopics() {
 	if s.opts.SystemTopics == nil {
 		return
 	}
+
 	current := s.opts.SystemTopics()
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	previous := s.system
 	s.system = current
 	for _, t := range current {
 		if !slices.Contains(previous, t) {
 			s.routeLocked(systemMessage(t), source{system: true})
 		}
+
 		if t.Watcher != nil {
 			isConnected := func(sub *subscription) bool { return sub.session.conn != nil }
 			t.Watcher.SetWatched(slices.ContainsFunc(s.subscriptions.AppendMatches(nil, t.Name), isConnected))

@@ -32,6 +32,7 @@ func (f *passwordFile) read() ([]byte, error) {
 	if text := f.content.Load(); text != nil {
 		return []byte(*text), nil
 	}
+
 	return nil, errors.New("permission denied")
 }
 
@@ -47,6 +48,7 @@ func startWithPasswords(t *testing.T, list string) (*testBroker, *scene, *passwo
 		s.broker.Superusers = []string{""} // the test's own Pulsar clients
 	})
 	b.setACL(list)
+
 	return b, s, file
 }
 
@@ -103,6 +105,7 @@ func TestWillOutlivesItsToken(t *testing.T) {
 					if expired.Load() {
 						return now.Add(2 * time.Hour)
 					}
+
 					return now
 				},
 			})
@@ -112,11 +115,13 @@ func TestWillOutlivesItsToken(t *testing.T) {
 			if when == "absent" {
 				connect = s.withWill(connect, WillDelay.Int(1))
 			}
+
 			token, err := auth.Sign(secret, "device", now.Add(time.Hour))
 			b.check(err)
 			connect.Password = token
 			connect.Will.Retain = true
 			c := s.connect(connect)
+
 			switch when {
 			case "absent":
 				c.Close()
@@ -126,9 +131,11 @@ func TestWillOutlivesItsToken(t *testing.T) {
 				keysChanged.Store(true)
 				b.eventually("the second verification", func() bool { return checks.n.Load() >= 2 })
 			}
+
 			if expired.Store(true); when == "stopped" {
 				b.start()
 			}
+
 			b.eventually("the will", func() bool { return b.server.Stats().RetainedMessages == 1 })
 		})
 	}
@@ -142,6 +149,7 @@ type countingAuthenticator struct {
 
 func (a *countingAuthenticator) Authenticate(ctx context.Context, c edge.Credentials) (edge.Identity, error) {
 	defer a.n.Add(1)
+
 	return a.Authenticator.Authenticate(ctx, c)
 }
 
@@ -225,6 +233,7 @@ func TestClientIDIsFreeForItsNamesakeAndAfterADeletion(t *testing.T) {
 	for _, connect := range []Packet{named, s.persistent("any")} {
 		s.connect(as("other", connect)).Disconnect()
 	}
+
 	s.require(!s.connect(as("device", named)).Connack.SessionPresent, "the role got the session of another")
 	file.set("device")
 	s.require(!s.connect(as("device", s.persistent("any"))).Connack.SessionPresent,
@@ -239,6 +248,7 @@ func TestSharedSubscriptionIsDividedByAccess(t *testing.T) {
 		c.Subscribe(shared, 1)
 		c.Disconnect()
 	}
+
 	b.restart(s)
 	s.connect(as("other", s.clean("publisher"))).Publish(s.message("own", "only for an absent member", 1))
 	s.connect(as("app", s.clean("source"))).Publish(s.message("work", "1", 1))

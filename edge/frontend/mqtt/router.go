@@ -138,6 +138,7 @@ func (r *router) addLiveLocked(p *publish) {
 	if place < len(r.order) {
 		item.sequence = r.order[place].sequence - 1
 	}
+
 	r.enterLocked(place, item)
 	async.Signal(r.wake)
 }
@@ -150,10 +151,12 @@ func (r *router) addBarrierLocked(sess *session, fn func()) {
 	for ; i > 0 && r.order[i-1].publish.isConcurrentWith(sess); i-- {
 		sequence = r.order[i-1].sequence - 1
 	}
+
 	if i == 0 {
 		fn()
 		return
 	}
+
 	r.order = slices.Insert(r.order, i, &routingItem{sequence: sequence, barrier: fn})
 }
 
@@ -188,6 +191,7 @@ func (r *router) advanceLocked() {
 				s.state.Flush(nil)
 			}
 		}
+
 		popFront(&r.order)
 		if p != nil {
 			r.leaveLocked(p)
@@ -208,15 +212,18 @@ func (r *router) waitLocked(ready func() bool) bool {
 	s := r.log.srv
 	for r.advanceLocked(); !ready(); r.advanceLocked() {
 		s.mu.Unlock()
+
 		select {
 		case <-r.wake:
 		case <-s.ctx.Done():
 		}
+
 		s.mu.Lock()
 		if s.ctx.Err() != nil {
 			return false
 		}
 	}
+
 	return true
 }
 
@@ -235,6 +242,7 @@ func (r *router) run() {
 		if !open {
 			return
 		}
+
 		permits := 0
 		for i := range batch {
 			permits += int(batch[i].Entry.Meta.Messages)
@@ -242,6 +250,7 @@ func (r *router) run() {
 			batch[i].Lease.Release()
 			batch[i] = inproc.Queued{}
 		}
+
 		consumer.Flow(permits)
 		consumer.Wake()
 	}
@@ -253,6 +262,7 @@ func (r *router) routeEntry(e *edge.Entry) bool {
 	if !r.routed.Less(e.Position) { // redelivered to a new consumer; only this goroutine writes routed
 		return true
 	}
+
 	from := decodeOrigin(e.Meta.Annotation)
 	skip := from.kind == originLive && r.replayEnd.Less(e.Position)
 	open := true
@@ -260,6 +270,7 @@ func (r *router) routeEntry(e *edge.Entry) bool {
 		err := r.eachMessage(e, from, func(m *message, index uint64) bool {
 			s.mu.Lock()
 			defer s.mu.Unlock()
+
 			open = r.awaitTurnLocked(e, from) && r.waitLocked(func() bool { return !s.queues.congested() })
 			if open {
 				m.owner = r.ownerLocked(e, from)
@@ -268,22 +279,27 @@ func (r *router) routeEntry(e *edge.Entry) bool {
 					derived: edge.IsDerivingProducer(e.Meta.Producer), will: from.kind == originWill,
 				})
 			}
+
 			return open
 		})
 		if err != nil {
 			r.countUnroutable(e, int64(e.Meta.Messages), err)
 		}
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	if !open || !r.finishEntryLocked(e, from) {
 		return false
 	}
+
 	r.routed = e.Position
 	s.noteRoutedLocked(len(e.Data))
 	if r.consumer != nil && r.consumer.Topic().Retention().NearsSizeQuota(s.routedBytes) {
 		async.Signal(s.checkpointDue) // the router's own backlog must not hold up the topic
 	}
+
 	return true
 }
 
@@ -298,9 +314,11 @@ func (r *router) ownerLocked(e *edge.Entry, from origin) *memory.Owner {
 	if from.kind == originPulsar {
 		return r.log.srv.retained.otherProtocols
 	}
+
 	if len(r.order) > 0 && r.order[0].sequence == e.Meta.SequenceID && r.order[0].publish != nil {
 		return r.order[0].publish.msg.owner
 	}
+
 	return nil
 }
 
@@ -308,6 +326,7 @@ func (r *router) ownerLocked(e *edge.Entry, from origin) *memory.Owner {
 // router has not seen were dropped or lost in the log.
 func (r *router) resolveLocked(sequence int64) bool {
 	r.resolved = max(r.resolved, sequence)
+
 	return r.waitLocked(func() bool {
 		// An unstored message has the sequence ID of an earlier entry, but can follow a later foreign one.
 		return len(r.order) == 0 || r.order[0].sequence > sequence || r.awaitsForeignLocked(r.order[0].follows)
@@ -356,41 +375,50 @@ func (r *router) eachMessage(e *edge.Entry, from origin, visit func(m *message, 
 	if err := parsed.ParseStored(e.Data); err != nil {
 		return err
 	}
+
 	if parsed.IsChunk() {
 		return errors.New("the message is chunked")
 	}
+
 	limit := s.broker.Options().MaxUncompressedSize
 	if parsed.Compression != pulsarpb.CompressionType_NONE {
 		end := r.beginDecompression(min(int64(parsed.UncompressedSize), int64(limit)))
 		defer end()
 	}
+
 	it, err := s.batches.Iterate(&parsed, max(limit, len(e.Data)))
 	if err != nil {
 		return err
 	}
+
 	for it.Next() {
 		if it.Message.CompactedOut {
 			continue
 		}
+
 		m, err := fromPulsar(&it.Message, r.log.defaultTopic)
 		if err == nil && from.kind == originPulsar {
 			m.sender = ""
 			err = r.checkKey(m.Topic)
 		}
+
 		if err != nil {
 			r.countUnroutable(e, 1, err)
 			continue
 		}
+
 		// A slow subscriber must not keep a whole batch in memory, unless its message is nearly all of it.
 		if size := max(len(e.Data), int(parsed.UncompressedSize)); parsed.Batch && len(m.Payload) < size-size/16 {
 			memory.MakeRoom(len(m.Payload))
 			m.Payload = bytes.Clone(m.Payload)
 		}
+
 		m.setReceived(&e.Meta)
 		if !visit(m, e.Index+uint64(it.Message.Index)) {
 			break
 		}
 	}
+
 	return nil
 }
 
@@ -407,6 +435,7 @@ func (r *router) beginDecompression(n int64) (end func()) {
 		if err == nil {
 			return end
 		}
+
 		s.mu.Lock()
 		r.advanceLocked()
 		s.mu.Unlock()
@@ -421,9 +450,11 @@ func (r *router) checkKey(name string) error {
 	if l != r.log {
 		return fmt.Errorf("key %q maps to topic %s; publish it there", abbreviate(name), l.name)
 	}
+
 	if IsReserved(name) {
 		return fmt.Errorf("key %q is reserved for the broker", abbreviate(name))
 	}
+
 	return nil
 }
 
@@ -431,6 +462,7 @@ func (r *router) countUnroutable(e *edge.Entry, messages int64, err error) {
 	s := r.log.srv
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	s.counters.Dropped.Unroutable += messages
 	producer, _ := edge.SplitProducerKey(e.Meta.Producer)
 	s.logLoss("message cannot be delivered to MQTT subscribers", "topic", r.log.name.String(), "id",
@@ -443,6 +475,7 @@ func (r *router) subscribe(t *topic.Topic) error {
 	if !r.inbox.open.CompareAndSwap(false, true) {
 		return nil
 	}
+
 	consumer, err := t.Subscribe(s.ctx, edge.SubscribeOptions{
 		Name: Subscription, Consumer: Subscription, Type: edge.Exclusive, Initial: edge.InitialLatest, Epoch: -1,
 		Durable: true, AutoSubscribe: true, AnySchema: true, System: true,
@@ -451,6 +484,7 @@ func (r *router) subscribe(t *topic.Topic) error {
 		r.inbox.Closed(err)
 		return err
 	}
+
 	t.WatchAppends(r.watchAppend)
 	markDelete := consumer.LastID().MarkDelete
 	s.mu.Lock()
@@ -461,11 +495,13 @@ func (r *router) subscribe(t *topic.Topic) error {
 		r.replayEnd = ledgers.End()
 		r.entriesAtStart = endOf(ledgers)
 	}
+
 	r.consumer = consumer
 	r.incarnation = t.IncarnationID()
 	r.acked = markDelete
 	s.mu.Unlock()
 	consumer.Flow(routerPermits)
+
 	return nil
 }
 
@@ -477,6 +513,7 @@ func (r *router) hasUnrouted(limit edge.Position) bool {
 	routed := r.routed
 	s.mu.Unlock()
 	next, err := t.Subscriptions().Unacked(s.ctx, Subscription, routed.Next(), 1)
+
 	return err != nil || (len(next) > 0 && !limit.Less(next[0]))
 }
 
@@ -492,16 +529,20 @@ func (r *router) skipDropped() {
 			sequence = item.sequence
 			at = item.publish.position
 		}
+
 		if foreign, _ := r.foreign.outcome(item.follows); at.Less(foreign) {
 			at = foreign
 		}
 	}
+
 	s.mu.Unlock()
 	if at == (edge.Position{}) || r.hasUnrouted(at) {
 		return
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	r.resolved = max(r.resolved, sequence)
 	r.skipped = at
 	async.Signal(r.wake)
@@ -519,12 +560,14 @@ func (r *router) noteDelays() {
 	lags := r.hasUnrouted(r.lagMark) // only this goroutine writes lagMark
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	if lags {
 		r.lagTicks++
 	} else {
 		r.lagMark = limit
 		r.lagTicks = 0
 	}
+
 	if ledgers.EntriesBetween(limit, ledgers.End()) > 0 && limit == r.blockedAt {
 		r.blockedTicks++
 	} else {
@@ -554,6 +597,7 @@ func (s *Server) logFor(name string) (l *messageLog, storeQoS0 bool) {
 			return s.mappedLogs[i], storeQoS0 && m.StoreQoS0
 		}
 	}
+
 	return s.logs[0], storeQoS0
 }
 
@@ -569,6 +613,7 @@ func (s *Server) track(m *message, src source) {
 	} else {
 		seen.Topic = src.router.log.name
 	}
+
 	s.opts.Activity.See(seen)
 }
 
@@ -579,15 +624,18 @@ func (s *Server) routeLocked(m *message, src source) {
 	if !src.system && s.isSystemTopicLocked(m.Topic) {
 		return // A refusal would lock out a Mosquitto bridge whose client ID is the edge ID.
 	}
+
 	if !src.isReplay() && !strings.HasPrefix(m.Topic, "$SYS/") {
 		s.track(m, src)
 	}
+
 	previous := s.retained.previousLocked(m.Topic)
 	matches, visits := s.subscriptions.Search(s.matches[:0], m.Topic)
 	s.routings++
 	if sender := s.sessions.find(m.sender); sender != nil {
 		sender.routingSteps = max(visits+len(matches), sender.routingSteps*15/16)
 	}
+
 	// The first pass finds the matches of each session and group, and the second one delivers.
 	var overlapping []*subscription
 	matched := false
@@ -595,11 +643,13 @@ func (s *Server) routeLocked(m *message, src source) {
 		if sub.scan != nil {
 			sub.scan.precedeLocked(m, previous)
 		}
+
 		if !sub.acceptsLocked(m, src) {
 			continue
 		}
 
 		matched = true
+
 		switch sess := sub.session; {
 		case sub.group != nil:
 			sub.group.noteMatch(sub, s.routings)
@@ -610,9 +660,11 @@ func (s *Server) routeLocked(m *message, src source) {
 				sess.match.several = true
 				overlapping = append(overlapping, sess.match.first)
 			}
+
 			overlapping = append(overlapping, sub)
 		}
 	}
+
 	m.after = s.queues.copies.nextSeq
 	for _, sub := range matches {
 		switch sess := sub.session; {
@@ -626,6 +678,7 @@ func (s *Server) routeLocked(m *message, src source) {
 			}
 		}
 	}
+
 	deliverOverlappingLocked(overlapping, m)
 	s.queues.flushOverflowLocked(m)
 	if m.QoS > 0 && s.queues.routeLocked(m, src) {
@@ -653,6 +706,7 @@ func (sub *subscription) acceptsLocked(m *message, src source) bool {
 	case src.isReplay() && sub.since.covers(src.router.log, src.position): // it precedes the subscription
 		return false
 	}
+
 	return sub.session.mayReadLocked(m.Topic)
 }
 
@@ -670,6 +724,7 @@ func deliverOverlappingLocked(subs []*subscription, m *message) {
 	slices.SortFunc(subs, func(a, b *subscription) int {
 		return cmp.Or(cmp.Compare(a.session.id, b.session.id), cmp.Compare(a.id, b.id))
 	})
+
 	for i := 0; i < len(subs); {
 		first := subs[i]
 		d := first.deliveryOf(m)
@@ -678,6 +733,7 @@ func deliverOverlappingLocked(subs []*subscription, m *message) {
 			d.qos = max(d.qos, other.qos)
 			d.retain = d.retain || other.retain
 		}
+
 		first.session.deliverLocked(d)
 	}
 }

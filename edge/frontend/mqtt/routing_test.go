@@ -73,6 +73,7 @@ func TestRetainedMessageNeverFollowsANewerOne(t *testing.T) {
 		m.Retain = i%2 == 0
 		live = append(live, m)
 	}
+
 	s.pipeline(s.client(), old)
 	c := s.client(ReceiveMaximum.Int(1))
 	c.Subscribe(s.topic("+"), 1)
@@ -82,9 +83,11 @@ func TestRetainedMessageNeverFollowsANewerOne(t *testing.T) {
 		p := c.Receive()
 		got[p.Topic] = append(got[p.Topic], strings.TrimSpace(p.Payload))
 	}
+
 	for name, payloads := range got {
 		s.require(slices.Equal(payloads, []string{"old", "new"}), "%s: got %q", name, payloads)
 	}
+
 	s.receiveOnly(c)
 }
 
@@ -92,6 +95,7 @@ func TestPacketIDsAreReusedOnlyWhenTheyAreFree(t *testing.T) {
 	if testing.Short() {
 		t.Skip("delivers 33,000 messages")
 	}
+
 	const ids = 1 << 15
 	b, s := startScene(t, V311)
 	s.absent("a", 1)
@@ -100,6 +104,7 @@ func TestPacketIDsAreReusedOnlyWhenTheyAreFree(t *testing.T) {
 	for chunk := range slices.Chunk(messages, 1000) {
 		s.pipeline(publisher, chunk)
 	}
+
 	c := s.resume(s.persistent("a"))
 	first := s.take(c, messages[0])[0]
 	s.receive(c, messages[1:ids]...)
@@ -116,9 +121,11 @@ func TestEvictedQoS2MessageIsReleased(t *testing.T) {
 	s.publish(s.message("a", "in flight", 2))
 	sent := c.Expect(PUBLISH)
 	c.Disconnect()
+
 	for range 8 {
 		s.publish(s.message("a", strings.Repeat("x", 4<<10), 1))
 	}
+
 	b.eventually("the eviction", func() bool { return b.server.Stats().Dropped.QueueFull > 0 })
 	b.restart(s)
 	if p := s.resume(s.persistent("a")).Next(); p.Type != PUBREL || p.ID != sent.ID {
@@ -132,11 +139,13 @@ func TestDamagedQueueEntryIsSkippedAndCounted(t *testing.T) {
 	messages := s.numbered("a", 3, 1)
 	s.publish(messages...)
 	b.restart(s)
+
 	for _, summary := range b.store.Summaries() {
 		if _, ok := summary.Name.QueueID("mqtt"); ok {
 			b.memory.Damage(summary.Name, summary.End.Before())
 		}
 	}
+
 	s.receiveOnly(s.resume(s.persistent("a")), messages[0], messages[2])
 	s.require(b.server.Stats().Dropped.Damaged == 1, "the lost message was not counted")
 	s.require(b.store.Stats().Damage.Entries == 1 && len(b.server.Problems()) == 0,
@@ -150,6 +159,7 @@ func TestDrainedQueueFreesItsDiskSpace(t *testing.T) {
 	for i := range messages {
 		messages[i].Payload += strings.Repeat(" ", 4<<10)
 	}
+
 	s.pipeline(s.client(), messages)
 	s.receive(s.resume(s.persistent("a")), messages...)
 	b.eventually("the trim", func() bool {

@@ -93,9 +93,11 @@ func New(b *broker.Broker, store edge.Store, o Options) (*Server, error) {
 	if o.SystemTopics != nil {
 		s.system = o.SystemTopics() // The start routes stored messages, which must not override these.
 	}
+
 	if err := s.start(); err != nil {
 		return nil, errors.Join(err, s.abort(context.Background()))
 	}
+
 	return s, nil
 }
 
@@ -115,6 +117,7 @@ func newServer(b *broker.Broker, store edge.Store, o Options) *Server {
 	if o.Activity == nil {
 		s.opts.Activity = activity.NewTracker(activity.Uptime())
 	}
+
 	s.namesSize = b.Memory().Objects().NewCharge()
 	s.fitNames() // Names can arrive before the first maintenance.
 	s.willQuota = memory.NewQuota(space.New(store.Stats()).Wills())
@@ -130,6 +133,7 @@ func newServer(b *broker.Broker, store edge.Store, o Options) *Server {
 		s.logs = append(s.logs, s.newLog(name))
 		s.opts.Activity.AddMQTTTopic(name)
 	}
+
 	for _, m := range o.Mappings {
 		l := s.logs[slices.Index(names, m.Topic)]
 		s.mappedLogs = append(s.mappedLogs, l)
@@ -137,6 +141,7 @@ func newServer(b *broker.Broker, store edge.Store, o Options) *Server {
 			l.defaultTopic = m.Filter
 		}
 	}
+
 	return s
 }
 
@@ -147,6 +152,7 @@ func (s *Server) newLog(name edge.TopicName) *messageLog {
 	l.router.log = l
 	l.router.wake = make(chan struct{}, 1)
 	l.router.inbox = inbox{Inbox: inproc.NewInbox(inboxBytes, l.router.wake), disconnected: l.disconnected}
+
 	return l
 }
 
@@ -154,6 +160,7 @@ func (s *Server) start() error {
 	if err := s.applyLayout(); err != nil {
 		return err
 	}
+
 	if err := s.restore(); err != nil {
 		return err
 	}
@@ -171,6 +178,7 @@ func (s *Server) start() error {
 	if err := s.resumeTimers(); err != nil {
 		return fmt.Errorf("restore the MQTT wills: %w", err)
 	}
+
 	return nil
 }
 
@@ -180,9 +188,11 @@ func (s *Server) restore() (err error) {
 	if s.state, err = kvlog.Open(s.store, stateTable, tables); err != nil {
 		return fmt.Errorf("open the MQTT sessions: %w", err)
 	}
+
 	if err := s.retained.open(); err != nil {
 		return fmt.Errorf("open the retained MQTT messages: %w", err)
 	}
+
 	for _, l := range s.logs {
 		if err := l.connect(); l.router.consumer == nil {
 			return fmt.Errorf("open topic %s for MQTT: %w", l.name, err)
@@ -190,15 +200,19 @@ func (s *Server) restore() (err error) {
 			async.Signal(l.disconnected)
 		}
 	}
+
 	if err := s.restoreSessions(); err != nil {
 		return fmt.Errorf("restore the MQTT sessions: %w", err)
 	}
+
 	for _, l := range s.logs {
 		s.background.Go(l.router.run)
 		s.background.Go(l.reconnectLoop)
 	}
+
 	s.background.Go(s.maintenanceLoop)
 	s.background.Go(s.checkpointLoop)
+
 	for _, l := range s.logs {
 		s.poll(s.ctx, func() bool { return !l.router.hasUnrouted(l.router.replayEnd) })
 		l.router.applyUnroutedOrigins()
@@ -209,6 +223,7 @@ func (s *Server) restore() (err error) {
 	s.mu.Unlock()
 
 	s.fitToStore() // the queues keep what they receive before their limit is known
+
 	return nil
 }
 
@@ -224,6 +239,7 @@ func (s *Server) poll(ctx context.Context, done func() bool) {
 			routings = s.routings
 			last = time.Now()
 		}
+
 		s.mu.Unlock()
 	}
 }
@@ -239,6 +255,7 @@ func (s *Server) afterFuncLocked(d time.Duration, fn func()) *time.Timer {
 	return time.AfterFunc(d, func() {
 		s.mu.Lock()
 		defer s.mu.Unlock()
+
 		if !s.closing {
 			fn()
 		}
@@ -254,6 +271,7 @@ func (s *Server) Serve(l net.Listener) error { return s.listener.Serve(l) }
 func (s *Server) DeleteSession(clientID string) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	sess := s.sessions.find(clientID)
 	switch {
 	case s.closing:
@@ -262,7 +280,9 @@ func (s *Server) DeleteSession(clientID string) error {
 		return fmt.Errorf("%w: there is no MQTT session for client ID %q",
 			edge.ErrSubscriptionNotFound, abbreviate(clientID))
 	}
+
 	sess.deleteLocked()
+
 	return nil
 }
 
@@ -271,6 +291,7 @@ func (sess *session) deleteLocked() {
 	if sess.conn != nil {
 		sess.conn.closeLocked(packet.Errorf(packet.AdministrativeAction, "an administrator has deleted the session"))
 	}
+
 	sess.endLocked()
 }
 
@@ -279,26 +300,32 @@ func (sess *session) deleteLocked() {
 func (s *Server) DeleteSessions(selection api.Selection, dryRun bool) (result api.DeleteResult, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	if s.closing {
 		return result, edge.ErrClosing
 	}
+
 	for _, sess := range slices.Collect(maps.Values(s.sessions.byClientID)) {
 		var offline time.Duration
 		if sess.conn == nil {
 			offline = sess.expiry - time.Until(sess.expiresAt)
 		}
+
 		if !selection.Matches(sess.shownID(), sess.role, offline) {
 			continue
 		}
+
 		result.Sessions++
 		result.Backlog += sess.backlogLocked()
 		if sess.conn != nil {
 			result.Connected++
 		}
+
 		if !dryRun {
 			sess.deleteLocked()
 		}
 	}
+
 	return result, nil
 }
 
@@ -314,6 +341,7 @@ func (s *Server) Close(ctx context.Context) error {
 	if already {
 		return nil
 	}
+
 	s.listener.Stop()
 	s.awaitAdmitted(ctx)
 	s.mu.Lock()
@@ -321,8 +349,10 @@ func (s *Server) Close(ctx context.Context) error {
 		c.closeLocked(errShutdown)
 		_ = c.nc.SetReadDeadline(time.Now().Add(lingerTimeout)) // one that was closed before may have longLinger
 	}
+
 	s.mu.Unlock()
 	_ = s.listener.Close(ctx) // the connections only linger
+
 	return s.stop(ctx)
 }
 
@@ -332,6 +362,7 @@ func (s *Server) awaitAdmitted(ctx context.Context) {
 	s.poll(ctx, func() bool {
 		s.mu.Lock()
 		defer s.mu.Unlock()
+
 		return !slices.ContainsFunc(s.logs, func(l *messageLog) bool {
 			return l.submitted > 0 || len(l.router.order) > 0
 		})
@@ -358,16 +389,20 @@ func (s *Server) stop(ctx context.Context) error {
 			s.opts.Logger.Warn("failed to save the MQTT state; the next start will replay it", "err", err)
 		}
 	}
+
 	var closing sync.WaitGroup
 	s.mu.Lock()
 	s.queues.closeLocked(&closing)
+
 	for _, l := range s.logs {
 		l.closeLocked()
 	}
+
 	for _, sess := range s.sessions.byClientID {
 		sess.stopTimers()
 		sess.memory.Release()
 	}
+
 	s.retained.releaseLocked()
 	s.mu.Unlock()
 	closing.Wait()
@@ -383,5 +418,6 @@ func (s *Server) stop(ctx context.Context) error {
 			}
 		}
 	}
+
 	return errors.Join(errs...)
 }

@@ -117,6 +117,7 @@ func (st *sessionTable) remove(sess *session) {
 	if sess.persistent {
 		st.quota.Add(sess.memory.Owner(), -1)
 	}
+
 	delete(st.byClientID, sess.clientID)
 	delete(st.concealed, sess.shownID())
 	delete(st.persistent, sess.id)
@@ -139,9 +140,11 @@ func (sess *session) setReceived(ids []uint16) {
 	if len(ids) == 0 {
 		ids = nil
 	}
+
 	if !sess.ended {
 		sess.memory.Set(sess.memory.Bytes() + packetIDBytes*int64(cap(ids)-cap(sess.received)))
 	}
+
 	sess.received = ids
 }
 
@@ -189,6 +192,7 @@ func (sess *session) outboxWaits() bool {
 	case len(q.ready) > 0:
 		return q.ready[0].seq < m.after
 	}
+
 	return (len(q.replay) > 0 || q.next < m.after) && !slices.Contains(s.loader.blocked, loadTask(q))
 }
 
@@ -200,6 +204,7 @@ func (sess *session) deliverRetainedLocked(d delivery) {
 		qs.addressLocked(d.msg, []*feed{qs.directFeed(sess.queueLocked(), d.deliveryOptions)}, source{}, 0)
 		return
 	}
+
 	sess.deliverLocked(d)
 	qs.flushOverflowLocked(d.msg)
 }
@@ -209,7 +214,9 @@ func (sess *session) noteConnectionLocked() {
 	for _, sub := range sess.subscriptions {
 		sub.updateRoutingLocked()
 	}
+
 	sess.queue.noteConsumersLocked()
+
 	for _, sub := range sess.shared {
 		sub.group.noteMembersLocked()
 	}
@@ -220,6 +227,7 @@ func (sess *session) queueLocked() *queue {
 	if sess.queue == nil {
 		sess.queue = sess.srv.queues.createLocked(sess.id, sess, nil)
 	}
+
 	return sess.queue
 }
 
@@ -235,10 +243,12 @@ func (sess *session) noteReceivedLocked(l *messageLog, at edge.Position, packetI
 	if sess.ended || sess.receivedUpTo.covers(l, at) {
 		return
 	}
+
 	sess.receivedUpTo.set(l, at)
 	if i, found := slices.BinarySearch(sess.received, packetID); !found {
 		sess.setReceived(slices.Insert(sess.received, i, packetID))
 	}
+
 	if sess.persistent {
 		sess.srv.sessions.unsaved[sess] = struct{}{}
 	}
@@ -267,6 +277,7 @@ func (sess *session) detachLocked() {
 	for _, d := range sess.outbox {
 		s.buffers.release(d.msg)
 	}
+
 	sess.outbox = nil
 	sess.outboxBytes = 0
 	for _, sc := range slices.Clone(sess.scans) {
@@ -274,15 +285,18 @@ func (sess *session) detachLocked() {
 			sc.stopLocked()
 		}
 	}
+
 	sess.noteConnectionLocked()
 	c.out.returnSharedLocked()
 	if sess.expiry == 0 {
 		sess.endLocked()
 		return
 	}
+
 	if q := sess.queue; q != nil {
 		q.requeueLocked(&c.out)
 	}
+
 	sess.saveDisconnectedLocked()
 	sess.startTimersLocked(0)
 }
@@ -292,6 +306,7 @@ func (sess *session) saveDisconnectedLocked() {
 	if q := sess.queue; q != nil {
 		q.flushLocked() // this precedes the session's record, which says that the cursor is up to date
 	}
+
 	sess.saveLocked()
 	sess.srv.state.Flush(nil)
 }
@@ -323,6 +338,7 @@ func (sess *session) endCause() dropCause {
 	if sess.expired && sess.expiry < sess.srv.opts.SessionExpiry {
 		return dropSessionExpired
 	}
+
 	return dropSessionEnded
 }
 
@@ -331,6 +347,7 @@ func (sess *session) stopTimers() {
 		sess.expiryTimer.Stop()
 		sess.expiryTimer = nil
 	}
+
 	if sess.will != nil && sess.will.timer != nil {
 		sess.will.timer.Stop()
 	}
@@ -342,19 +359,24 @@ func (sess *session) endLocked() {
 	if sess.ended {
 		return
 	}
+
 	sess.ended = true
 	sess.stopTimers()
 	if sess.persistent { // these go first, so that a crash leaves no partial session
 		s.state.Delete(sessionKey(sess.id))
 		s.state.Delete(receivedKey(sess.id))
 	}
+
 	s.queues.deleteLocked(sess.queue)
+
 	for _, sub := range slices.Collect(maps.Values(sess.subscriptions)) {
 		sub.removeLocked()
 	}
+
 	if sess.persistent {
 		s.state.Flush(nil)
 	}
+
 	s.sessions.remove(sess)
 	sess.memory.Release()
 	sess.publishWillLocked()
@@ -373,6 +395,7 @@ func (sess *session) shownID() string {
 	if sess.concealedID == "" {
 		return sess.clientID
 	}
+
 	return sess.concealedID + "-" + formatID(sess.id)
 }
 

@@ -35,6 +35,7 @@ func (s *Server) joinGroupLocked(sub *subscription, id uint64) {
 		i = len(s.groups[sub.key])
 		s.groups[sub.key] = append(s.groups[sub.key], &group{srv: s, id: id, name: sub.key})
 	}
+
 	g := s.groups[sub.key][i]
 	sub.group = g
 	g.members = append(g.members, sub)
@@ -47,16 +48,19 @@ func (sub *subscription) groupIDLocked() uint64 {
 	if len(s.groups[sub.key]) == 0 {
 		return newID()
 	}
+
 	access := sub.session.readableLocked(sub.filter)
 	for _, g := range s.groups[sub.key] {
 		if g.accessEpoch != s.accessEpoch {
 			g.access = g.members[0].session.readableLocked(sub.filter)
 			g.accessEpoch = s.accessEpoch
 		}
+
 		if g.access == access {
 			return g.id
 		}
 	}
+
 	return newID()
 }
 
@@ -65,6 +69,7 @@ func (g *group) queueLocked() *queue {
 	if g.queue == nil {
 		g.queue = g.srv.queues.createLocked(g.id, nil, g)
 	}
+
 	return g.queue
 }
 
@@ -78,11 +83,13 @@ func (g *group) endLocked(last *session) {
 	if last.persistent && last.ended && g.queue != nil {
 		g.queue.countDropLocked(last.endCause(), g.queue.backlog())
 	}
+
 	groups := g.srv.groups
 	groups[g.name] = slices.DeleteFunc(groups[g.name], func(other *group) bool { return other == g })
 	if len(groups[g.name]) == 0 {
 		delete(groups, g.name)
 	}
+
 	g.srv.queues.deleteLocked(g.queue)
 }
 
@@ -107,6 +114,7 @@ func (g *group) pick(accept func(*session) bool) *subscription {
 			return sub
 		}
 	}
+
 	return nil
 }
 
@@ -117,10 +125,12 @@ func (g *group) deliverLocked(m *message) {
 	}) {
 		return
 	}
+
 	sub := g.pick(func(sess *session) bool { return !sess.queue.hasUnsent() && sess.mayReadLocked(m.Topic) })
 	if sub == nil {
 		sub = g.pick(func(sess *session) bool { return sess.mayReadLocked(m.Topic) })
 	}
+
 	if sub != nil {
 		sub.session.deliverLocked(sub.deliveryOf(m))
 	}
@@ -137,17 +147,20 @@ func (g *group) dispatchLocked() {
 		}) {
 			break
 		}
+
 		sl := q.takeLocked()
 		if sub == nil {
 			q.countDropLocked(dropDenied, 1)
 			q.abandonLocked(sl)
 			continue
 		}
+
 		w := &sub.session.conn.out
 		sl.assign(w, sub.deliveryOf(m).deliveryOptions)
 		w.assigned = append(w.assigned, sl)
 		w.wakeLocked()
 	}
+
 	q.scheduleLocked()
 }
 
@@ -164,6 +177,7 @@ func (w *connWriter) offerSharedLocked() {
 	if w.state.closed {
 		return
 	}
+
 	shared := w.session.shared
 	for left := len(shared); left > 0 && w.acceptsShared(); left-- {
 		w.sharedTurn = (w.sharedTurn + 1) % len(shared)
@@ -178,11 +192,13 @@ func (w *connWriter) returnSharedLocked() {
 		sl.unloadLocked(&w.srv.buffers)
 		queues[sl.queue] = struct{}{}
 	}
+
 	for _, sl := range w.inflight {
 		if sl.queue != nil && sl.queue.group != nil {
 			queues[sl.queue] = struct{}{}
 		}
 	}
+
 	for q := range queues {
 		q.requeueLocked(w)
 	}

@@ -27,22 +27,27 @@ func (b *testBroker) brokerProblem(code string) string {
 			return p.Message
 		}
 	}
+
 	return ""
 }
 
 // leaveSessions leaves persistent sessions until one is refused for lack of room, and returns their number.
 func (s *scene) leaveSessions(connect func(name string) Packet, use func(*Client)) int {
 	s.Helper()
+
 	for i := range 6000 {
 		c := s.open()
 		if ack, err := c.Conn.Handshake(connect(fmt.Sprint(i))); err != nil {
 			s.require(ack.Reason == quotaExceededCode, "session %d: %v", i, err)
 			return i
 		}
+
 		use(c)
 		c.Close()
 	}
+
 	s.Fatal("no session was refused")
+
 	return 0
 }
 
@@ -68,8 +73,10 @@ func (s *scene) connectFrom(host string) func(Packet) *Client {
 		if err != nil {
 			s.Skipf("no second loopback address: %v", err)
 		}
+
 		c := NewClient(s, NewConn(nc, s.v))
 		c.Connect(p)
+
 		return c
 	}
 }
@@ -82,14 +89,18 @@ func TestDeniedTopicAliasesHoldNoMemory(t *testing.T) {
 		c.Send(Packet{Type: PUBLISH, Topic: topic, QoS: 1, ID: 1, Properties: Properties{TopicAlias.Int(alias)}})
 		return c.Expect(PUBACK).Reason
 	}
+
 	for i := range 7 {
 		c := s.connect(as("device", s.clean(fmt.Sprint(i))))
 		s.require(publish(c, "allowed", 1) == 0 && publish(c, "", 1) == 0, "a permitted alias was refused")
+
 		for alias := range uint32(64) {
 			s.require(publish(c, long, alias+1) == notAuthorizedCode, "the publish was not denied")
 		}
+
 		s.require(publish(c, "", 1) == notAuthorizedCode, "the alias still has its earlier topic")
 	}
+
 	held := b.broker.Memory().Objects().Used() - before
 	s.require(held < 7*32<<10, "7 connections hold %d bytes", held)
 	s.wantServed(s.connectAs("app"))
@@ -106,6 +117,7 @@ func TestLargeTopicAliasesCloseOnlyTheirConnection(t *testing.T) {
 			break
 		}
 	}
+
 	s.wantServed(s.connect)
 }
 
@@ -168,6 +180,7 @@ func TestAbsentSessionsLeaveRoomForTopicsAndOtherHosts(t *testing.T) {
 		b.check(err)
 		b.check(b.broker.CreateTopic(ctx, name))
 	}
+
 	s.wantServed(s.connectFrom("127.0.0.2"))
 
 	var err error
@@ -179,6 +192,7 @@ func TestAbsentSessionsLeaveRoomForTopicsAndOtherHosts(t *testing.T) {
 			Local:     fmt.Sprint(i),
 		})
 	}
+
 	s.require(strings.Contains(err.Error(), "persistent MQTT sessions"),
 		"the refusal of a topic does not name the cause: %v", err)
 }
@@ -205,9 +219,11 @@ func TestOneConnectionCannotTakeAllRetainedSpace(t *testing.T) {
 				return m
 			}
 			greedy := s.client()
+
 			for i := range 400 {
 				greedy.Publish(retained(fmt.Sprint(i)))
 			}
+
 			greedy.Close()
 			m := retained("bystander")
 			s.client().Publish(m)
@@ -222,9 +238,11 @@ func TestUnreleasedPacketIDsAreCharged(t *testing.T) {
 	b, s := startScene(t, V311)
 	c := s.client()
 	before := b.broker.Memory().Objects().Used()
+
 	for id := range uint16(ids) {
 		c.Send(Packet{Type: PUBLISH, Topic: "t", QoS: 2, ID: id + 1})
 		c.ExpectAck(PUBREC, id+1)
 	}
+
 	b.eventually("the charge", func() bool { return b.broker.Memory().Objects().Used()-before >= 2*ids })
 }

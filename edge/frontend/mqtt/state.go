@@ -129,6 +129,7 @@ func (sess *session) saveLocked() {
 			r.Interrupted = hasUncertain || q.earlySlots > 0
 		}
 	}
+
 	sess.srv.putState(sessionKey(sess.id), r)
 }
 
@@ -137,6 +138,7 @@ func (sess *session) saveReceivedLocked() {
 	for _, id := range sess.received {
 		r.PacketIDs = binary.BigEndian.AppendUint16(r.PacketIDs, id)
 	}
+
 	sess.srv.putState(receivedKey(sess.id), r)
 	delete(sess.srv.sessions.unsaved, sess)
 }
@@ -147,13 +149,16 @@ func (sub *subscription) saveLocked() {
 	if sub.group != nil {
 		r.Group = sub.group.id
 	}
+
 	if l := sub.link; l != nil {
 		r.From = l.from
 		r.Scope = l.feed.scope
 	}
+
 	for _, l := range s.logs {
 		r.Since.set(l, l.router.routed)
 	}
+
 	s.putState(subscriptionKey(sub.session.id, sub.key), r)
 }
 
@@ -178,6 +183,7 @@ func loadRecords[R any](s *Server, prefix string, restore func(id uint64, rest s
 		id, err := strconv.ParseUint(digits, 16, 64)
 		s.mu.Lock()
 		defer s.mu.Unlock()
+
 		if err != nil || json.Unmarshal(value, &record) != nil || !restore(id, rest, &record) {
 			s.state.Delete(key)
 		}
@@ -189,23 +195,29 @@ func (s *Server) restoreSessions() error {
 	if err := loadRecords(s, sessionPrefix, s.restoreSessionLocked); err != nil {
 		return err
 	}
+
 	if err := loadRecords(s, subscriptionPrefix, s.restoreSubscriptionLocked); err != nil {
 		return err
 	}
+
 	err := loadRecords(s, receivedPrefix, func(id uint64, _ string, r *receivedRecord) bool {
 		sess := s.sessions.persistent[id]
 		if sess == nil {
 			return false
 		}
+
 		for b := r.PacketIDs; len(b) >= 2; b = b[2:] {
 			sess.setReceived(append(sess.received, binary.BigEndian.Uint16(b)))
 		}
+
 		sess.receivedUpTo = r.UpTo
+
 		return true
 	})
 	if err != nil {
 		return err
 	}
+
 	return s.queues.restore()
 }
 
@@ -213,6 +225,7 @@ func (s *Server) restoreSessionLocked(id uint64, _ string, r *sessionRecord) boo
 	if s.sessions.byClientID[r.ClientID] != nil {
 		return false // the deletion of one of them was damaged
 	}
+
 	sess := s.newPersistentSession(id, r.ClientID, memory.NewOwner(r.Role, r.Host))
 	sess.concealedID = r.ConcealedID
 	sess.setOwner(edge.Identity{Role: r.Role, Method: r.Method})
@@ -222,6 +235,7 @@ func (s *Server) restoreSessionLocked(id uint64, _ string, r *sessionRecord) boo
 	sess.interrupted = r.Interrupted || r.DisconnectedAt == clock.Timestamp{}
 	sess.memory.Set(sess.baseBytes())
 	s.sessions.add(sess)
+
 	return true
 }
 
@@ -230,6 +244,7 @@ func (s *Server) restoreSubscriptionLocked(id uint64, key string, r *subscriptio
 	if sess == nil {
 		return false
 	}
+
 	sub := newSubscription(sess, key)
 	sub.subscriptionOptions = subscriptionOptions{
 		id:                r.ID,
@@ -242,11 +257,13 @@ func (s *Server) restoreSubscriptionLocked(id uint64, key string, r *subscriptio
 			sub.since = r.Since
 		}
 	}
+
 	sess.memory.Set(sess.memory.Bytes() + sub.bytes())
 	sub.addLocked(r.Group)
 	if sub.isQueued() {
 		sub.addLinkLocked(r.Scope, r.From)
 	}
+
 	return true
 }
 
@@ -259,6 +276,7 @@ func (s *Server) resumeTimers() error {
 		if err != nil {
 			return false
 		}
+
 		m.sender = (&session{id: r.Session, clientID: r.ClientID, concealedID: r.ConcealedID}).shownID()
 		w := &will{id: id, msg: m, delay: time.Duration(r.Delay) * time.Second}
 		w.identity = &edge.Identity{Role: r.Identity.Role, Method: r.Identity.Method}
@@ -268,20 +286,25 @@ func (s *Server) resumeTimers() error {
 			w.memory = s.broker.Memory().Pinned().NewOwnedCharge(m.owner, memory.KindSessions)
 			w.memory.Set(m.size())
 			sess.setWillLocked(w)
+
 			return true
 		}
+
 		gone := &session{srv: s, id: r.Session, clientID: r.ClientID, concealedID: r.ConcealedID}
 		gone.setOwner(*w.identity)
 		gone.setWillLocked(w) // publishing takes it out of the quota again
 		gone.publishWillLocked()
+
 		return true
 	})
 	if err != nil {
 		return err
 	}
+
 	s.EndRevokedSessions()
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	s.relinkLocked()
 
 	now := s.broker.Clock().Snapshot()
@@ -290,10 +313,12 @@ func (s *Server) resumeTimers() error {
 			sess.disconnectedAt = s.broker.Clock().Now()
 			sess.saveLocked()
 		}
+
 		sess.restartTimersLocked(now.Since(sess.disconnectedAt))
 	}
 
 	s.state.Flush(nil)
+
 	return nil
 }
 

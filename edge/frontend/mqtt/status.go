@@ -80,6 +80,7 @@ func (s *Server) countDropLocked(cause dropCause, n int64, key, subscriber strin
 	if n == 0 {
 		return
 	}
+
 	kind := dropKinds(&s.counters.Dropped)[cause]
 	*kind.count += n
 	level := slog.LevelWarn
@@ -90,6 +91,7 @@ func (s *Server) countDropLocked(cause dropCause, n int64, key, subscriber strin
 		level = slog.LevelError
 	case edge.SeverityWarning:
 	}
+
 	s.logLimiter.LogAt(level, abbreviate(subscriber), kind.text, "MQTT messages "+kind.text, key,
 		abbreviate(subscriber), "messages", n)
 }
@@ -103,6 +105,7 @@ func (s *Server) logLoss(message string, args ...any) {
 func (s *Server) Stats() api.Stats {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	retained := s.retained.table.Stats()
 	st := api.Stats{
 		Connections: s.connected, Sessions: len(s.sessions.byClientID), PersistentSessions: len(s.sessions.persistent),
@@ -112,12 +115,15 @@ func (s *Server) Stats() api.Stats {
 	for _, sess := range s.sessions.byClientID {
 		st.Subscriptions += len(sess.subscriptions)
 	}
+
 	for _, q := range s.queues.all {
 		st.QueuedMessages += q.backlog()
 	}
+
 	for _, a := range s.queues.audiences {
 		st.QueuedBytes += a.total().Size
 	}
+
 	return st
 }
 
@@ -125,6 +131,7 @@ func (s *Server) heldLocked() (n int) {
 	for _, l := range s.logs {
 		n += len(l.returned) + len(l.held)
 	}
+
 	return n
 }
 
@@ -135,8 +142,10 @@ func (s *Server) Sessions() []api.Session {
 	for _, sess := range s.sessions.byClientID {
 		all = append(all, sess.statusLocked())
 	}
+
 	s.mu.Unlock()
 	slices.SortFunc(all, func(a, b api.Session) int { return cmp.Compare(a.ClientID, b.ClientID) })
+
 	return all
 }
 
@@ -145,6 +154,7 @@ func (s *Server) Sessions() []api.Session {
 func (s *Server) LargestSessions(n int) []api.Session {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	largest := make([]api.Session, 0, n+1)
 	for _, sess := range s.sessions.byClientID {
 		candidate := api.Session{ClientID: sess.clientID, Backlog: sess.backlogLocked()}
@@ -153,9 +163,11 @@ func (s *Server) LargestSessions(n int) []api.Session {
 		})
 		largest = slices.Insert(largest, i, candidate)[:min(len(largest)+1, n)]
 	}
+
 	for i := range largest {
 		largest[i] = s.sessions.byClientID[largest[i].ClientID].statusLocked()
 	}
+
 	return largest
 }
 
@@ -169,6 +181,7 @@ func (sess *session) backlogLocked() int64 {
 			}
 		}
 	}
+
 	return n
 }
 
@@ -195,16 +208,20 @@ func (sess *session) statusLocked() api.Session {
 			st.DropReasons = append(st.DropReasons, name)
 		}
 	}
+
 	if sess.version != 0 { // unknown until the first connection after a restart
 		st.Protocol = sess.version.String()
 	}
+
 	c := sess.conn
 	if c == nil {
 		st.ExpiresIn = int64(max(time.Until(sess.expiresAt), 0) / time.Second)
 		return st
 	}
+
 	st.Connected = true
 	st.LastSeen = c.lastSeen()
+
 	return st
 }
 
@@ -216,6 +233,7 @@ func (qs *queueSet) describeLargestLocked() string {
 		bytes int64
 	}
 	var holders []holder
+
 	for _, q := range qs.all {
 		switch n := q.diskBytes(); {
 		case n == 0:
@@ -225,9 +243,11 @@ func (qs *queueSet) describeLargestLocked() string {
 			holders = append(holders, holder{q.session.shownID(), n})
 		}
 	}
+
 	if len(holders) == 0 {
 		return ""
 	}
+
 	slices.SortFunc(holders, func(a, b holder) int {
 		return cmp.Or(cmp.Compare(b.bytes, a.bytes), cmp.Compare(a.name, b.name))
 	})
@@ -235,13 +255,16 @@ func (qs *queueSet) describeLargestLocked() string {
 	for _, h := range holders[:min(len(holders), named)] {
 		names = append(names, fmt.Sprintf("%q (%d KiB)", abbreviate(h.name), (h.bytes+1023)>>10))
 	}
+
 	text := "; the largest queues are those of " + strings.Join(names, ", ")
 	if len(holders) > named {
 		text += fmt.Sprintf(", among %d", len(holders))
 	}
+
 	if qs.space.limit < qs.srv.opts.QueueQuota {
 		text += fmt.Sprintf("; the disk or storage.file_limit leaves only %d MiB for all queues", qs.space.limit>>20)
 	}
+
 	return text + "; " + qs.adviceLocked()
 }
 
@@ -255,9 +278,11 @@ func (qs *queueSet) adviceLocked() string {
 			largest = n
 		}
 	}
+
 	if largest == 0 {
 		return "see wayside mqtt sessions"
 	}
+
 	return "see wayside mqtt sessions, and if the client is gone, run " +
 		edge.CommandLine("wayside mqtt delete", clientID)
 }
@@ -265,6 +290,7 @@ func (qs *queueSet) adviceLocked() string {
 func (s *Server) freeQueuesAdvice() string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	return s.queues.adviceLocked()
 }
 
@@ -272,6 +298,7 @@ func (s *Server) freeQueuesAdvice() string {
 func (s *Server) Problems() (problems edge.Problems) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	const unit = "MQTT message"
 	drops := &s.counters.Dropped
 	problems.AddLoss("mqtt_not_stored", edge.SeverityError, drops.NotStored, unit,
@@ -282,6 +309,7 @@ func (s *Server) Problems() (problems edge.Problems) {
 		"not delivered to MQTT subscribers; the log has the reason")
 	problems.AddIncident("commands_undelivered", edge.SeverityInfo, drops.NoSubscriber, "command",
 		"from the cloud matched no MQTT subscriber; see the log for the topics, and check those sensors")
+
 	for _, kind := range dropKinds(drops) {
 		if kind.count == &drops.QueueFull && drops.QueueFull > 0 {
 			kind.text += s.queues.describeLargestLocked()
@@ -295,6 +323,7 @@ func (s *Server) Problems() (problems edge.Problems) {
 			problems.AddLoss("mqtt_not_delivered/"+kind.reason, kind.severity, *kind.count, unit, kind.text)
 		}
 	}
+
 	problems.AddLoss("mqtt_not_delivered/discarded", edge.SeverityWarning, drops.Discarded, unit,
 		"discarded by a restore with --discard-queued; send those again that are still needed")
 	if s.discardErr != nil {
@@ -302,28 +331,34 @@ func (s *Server) Problems() (problems edge.Problems) {
 			"--discard-queued of the restore has failed, so old commands can be repeated: %v; check the devices",
 			s.discardErr))
 	}
+
 	// the store counts damaged entries
 	problems.AddLoss("storage_damaged/mqtt", edge.SeverityError, s.queues.undecodable, "queue",
 		"lost to storage damage, with an unknown number of MQTT messages; check the storage device with wayside doctor")
+
 	for _, l := range s.logs {
 		if waiting := slices.Concat(l.returned, l.held); len(waiting) > 0 {
 			problems.Add("mqtt_publishes_held", edge.SeverityWarning,
 				"%d MQTT publishes wait unacknowledged, the oldest on %q: %v",
 				len(waiting), abbreviate(waiting[0].msg.Topic), l.failure)
 		}
+
 		refusal := l.checkPolicies(&message{})
 		if l.isRefused() {
 			refusal = l.refusal
 		}
+
 		if refusal != nil {
 			problems.Add("mqtt_topic_refused", edge.SeverityWarning,
 				"MQTT publishes are refused by topic %s: %v; correct the topic, or map them to another one",
 				l.name, refusal)
 		}
+
 		if l.router.blockedTicks >= blockedTicksLimit {
 			problems.Add("mqtt_delivery_delayed", edge.SeverityWarning,
 				"MQTT subscribers wait for an open transaction on topic %s; commit or abort it", l.name)
 		}
+
 		if l.router.lagTicks >= blockedTicksLimit && !s.queues.stalled() {
 			problems.Add("mqtt_delivery_delayed", edge.SeverityWarning,
 				"messages of topic %s reach MQTT subscribers at least %s late, because they "+
@@ -331,11 +366,14 @@ func (s *Server) Problems() (problems edge.Problems) {
 				l.name, time.Duration(l.router.lagTicks)*maintenanceInterval)
 		}
 	}
+
 	if s.queues.stalled() {
 		problems.Add("mqtt_delivery_delayed", edge.SeverityWarning,
 			"MQTT subscribers wait because their messages cannot be queued; free disk space%s",
 			s.queues.describeLargestLocked())
 	}
+
 	problems = append(problems, s.listener.Problems()...)
+
 	return problems
 }

@@ -56,10 +56,12 @@ func (sub *subscription) bytes() int64 {
 	if sub.key != sub.filter {
 		n += groupBytes
 	}
+
 	if sub.session.persistent {
 		n += linkBytes
 		n += kvlog.KeyBytes(sub.key) // the table charges it again, but without a limit for the session
 	}
+
 	return n
 }
 
@@ -70,6 +72,7 @@ func (sub *subscription) reserve() error {
 			"MQTT session %q has the maximum of %d topic filters; use wildcards",
 			abbreviate(sub.session.shownID()), maxSubscriptions)
 	}
+
 	return sub.session.reserve(sub.bytes(), "an MQTT subscription")
 }
 
@@ -78,6 +81,7 @@ func newSubscription(sess *session, key string) *subscription {
 	if _, rest, shared := filter.SplitShared(key); shared {
 		sub.filter = rest
 	}
+
 	return sub
 }
 
@@ -89,6 +93,7 @@ func (sub *subscription) addLocked(groupID uint64) {
 	if sess.subscriptions == nil {
 		sess.subscriptions = map[string]*subscription{}
 	}
+
 	sess.subscriptions[sub.key] = sub
 	sub.updateRoutingLocked()
 	if sub.key != sub.filter {
@@ -103,6 +108,7 @@ func (sub *subscription) removeLocked() {
 	if sess.subscriptions[sub.key] != sub {
 		return
 	}
+
 	sub.scan.stopLocked()
 	delete(sess.subscriptions, sub.key)
 	sess.subscriptions = memory.ShrinkMap(sess.subscriptions, &sess.subscriptionsPeak)
@@ -110,12 +116,14 @@ func (sub *subscription) removeLocked() {
 	if sub.group != nil && len(sub.group.members) == 1 {
 		sub.group.endLocked(sess)
 	}
+
 	sub.unlinkLocked()
 	sess.memory.Set(sess.memory.Bytes() - sub.bytes())
 	if sub.group != nil {
 		sess.shared = slices.DeleteFunc(sess.shared, func(other *subscription) bool { return other == sub })
 		sub.group.leaveLocked(sub)
 	}
+
 	if sess.persistent {
 		s.state.Delete(subscriptionKey(sess.id, sub.key))
 	}
@@ -137,9 +145,11 @@ func (c *conn) subscribeLocked(p *packet.Subscribe) {
 	if !c.awaitRoutersLocked() {
 		return
 	}
+
 	req := &subscribeRequest{conn: c, id: p.ID, reasons: make([]packet.Reason, len(p.Subscriptions)), waits: 1}
 	c.state.pendingSubacks++
 	c.pendingReplies += len(req.reasons)
+
 	for i, want := range p.Subscriptions {
 		options := subscriptionOptions{
 			id:                p.SubscriptionID,
@@ -149,6 +159,7 @@ func (c *conn) subscribeLocked(p *packet.Subscribe) {
 		}
 		req.reasons[i] = req.addLocked(i, want, options)
 	}
+
 	c.session.scheduleScanLocked()
 	req.continueLocked()
 }
@@ -163,6 +174,7 @@ func (req *subscribeRequest) addLocked(i int, want packet.Subscription, options 
 	if !existed {
 		sub = newSubscription(sess, want.Filter)
 	}
+
 	switch {
 	case !sess.maySubscribeLocked(sub.filter):
 		denial := sess.denialLocked(nil, sub.filter)
@@ -176,14 +188,17 @@ func (req *subscribeRequest) addLocked(i int, want packet.Subscription, options 
 			c.listing.refuseLocked(clients.ReasonLimit, want.Filter, "SUBSCRIBE refused: "+errorText(err))
 			return packet.QuotaExceeded
 		}
+
 		sub.addLocked(sub.groupIDLocked())
 	}
+
 	if sub.group != nil {
 		options.qos = min(options.qos, 1) // a QoS 2 exchange cannot move to another member
 	} else if c.bridge {
 		options.noLocal = true
 		options.retainAsPublished = true
 	}
+
 	changed := !existed || sub.subscriptionOptions != options
 	sub.subscriptionOptions = options
 	relinked := sub.linkLocked()
@@ -191,9 +206,11 @@ func (req *subscribeRequest) addLocked(i int, want packet.Subscription, options 
 		if req.changed == nil {
 			req.changed = map[int]*subscription{}
 		}
+
 		req.changed[i] = sub
 		sub.saveLocked()
 	}
+
 	queued := sess.persistent && sub.qos > 0 && sub.group == nil
 	wantsRetained := want.RetainHandling == 0 || (want.RetainHandling == 1 && !existed)
 	if sub.group == nil && wantsRetained {
@@ -205,6 +222,7 @@ func (req *subscribeRequest) addLocked(i int, want packet.Subscription, options 
 			sc.done = req.continueLocked
 		}
 	}
+
 	return packet.Reason(sub.qos)
 }
 
@@ -214,6 +232,7 @@ func (req *subscribeRequest) continueLocked() {
 	if req.waits > 0 {
 		return
 	}
+
 	s := req.conn.srv
 	switch {
 	case req.queued && s.queues.copies.isOpen():
@@ -232,11 +251,13 @@ func (req *subscribeRequest) answerLocked(err error) {
 	if err != nil && len(req.changed) > 0 {
 		c.listing.warn("MQTT subscription refused: it cannot be stored", "err", err)
 		c.listing.refuseLocked(clients.ReasonFor(err), "", "SUBSCRIBE refused: it cannot be stored: "+err.Error())
+
 		for i, sub := range req.changed {
 			req.reasons[i] = packet.UnspecifiedError
 			sub.removeLocked()
 		}
 	}
+
 	c.state.pendingSubacks--
 	c.pendingReplies -= len(req.reasons)
 	c.out.sendLocked(packet.AppendSuback(c.out.control, c.sock.version, req.id, req.reasons))
@@ -249,6 +270,7 @@ func (c *conn) unsubscribeLocked(p *packet.Unsubscribe) {
 	if !c.awaitRoutersLocked() {
 		return
 	}
+
 	reasons := make([]packet.Reason, len(p.Filters))
 	for i, key := range p.Filters {
 		if sub := c.session.subscriptions[key]; sub != nil {
@@ -257,6 +279,7 @@ func (c *conn) unsubscribeLocked(p *packet.Unsubscribe) {
 			reasons[i] = packet.NoSubscriptionExisted
 		}
 	}
+
 	id := p.ID
 	c.replyWhenDurableLocked(len(reasons), func() []byte {
 		return packet.AppendUnsuback(c.out.control, c.sock.version, id, reasons)
@@ -270,6 +293,7 @@ func (c *conn) replyWhenDurableLocked(weight int, build func() []byte) {
 		c.out.sendLocked(build())
 		return
 	}
+
 	c.pendingReplies += weight
 	c.srv.flushState(func(err error) {
 		c.pendingReplies -= weight
@@ -292,5 +316,6 @@ func (c *conn) awaitRoutersLocked() bool {
 			c.state.changed.Signal()
 		})
 	}
+
 	return c.throttleLocked(func() bool { return waits == 0 })
 }

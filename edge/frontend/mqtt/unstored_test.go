@@ -20,6 +20,7 @@ func (s *scene) snapshot(name string, n int) Packet {
 // wantNoSnapshotStored requires that each log holds less than one snapshot.
 func (b *testBroker) wantNoSnapshotStored() {
 	b.t.Helper()
+
 	for _, log := range b.store.Summaries() {
 		if log.Bytes >= 60_000 {
 			b.t.Fatalf("%s holds %d bytes", log.Name, log.Bytes)
@@ -38,6 +39,7 @@ func TestOnlyTheLatestUnstoredRetainedMessageIsSavedAtShutdown(t *testing.T) {
 		pub.Publish(s.snapshot("camera/door", n))
 		s.receive(live, s.message("camera/door", s.snapshot("", n).Payload, 0))
 	}
+
 	s.receiveOnly(s.subscriber("camera/#", 1), s.snapshot("camera/door", last))
 	b.wantNoSnapshotStored()
 
@@ -51,15 +53,18 @@ func TestSlowSubscriberMissesUnstoredMessagesButNoStoredOnes(t *testing.T) {
 	slow := s.connect(s.persistent("slow"))
 	pub := s.client()
 	slow.Subscribe(s.topic("camera/#"), 1)
+
 	for n := 0; b.server.Stats().Dropped.TooSlow < 3; n++ {
 		s.require(n < 1000, "nothing was dropped")
 		pub.Publish(s.snapshot("camera/door", n))
 		pub.Ping()
 	}
+
 	alarm := s.message("camera/door", "alarm", 1)
 	pub.Publish(alarm)
 	b.wantNoSnapshotStored()
 	b.awaitProblem("mqtt_not_delivered", "reads too slowly")
+
 	for p := slow.Receive(); p.Payload != alarm.Payload; p = slow.Receive() {
 	}
 }
@@ -74,6 +79,7 @@ func TestUnstoredMessageKeepsItsPlaceAmongQueuedOnes(t *testing.T) {
 		all = append(all, s.message("camera/door", strconv.Itoa(n), byte(n%2)))
 		pub.Send(withID(all[n], uint16(n%2*n)))
 	}
+
 	s.receiveOnly(sub, all...)
 }
 
@@ -84,6 +90,7 @@ func TestUnstoredRetainedMessagesHaveAMemoryLimit(t *testing.T) {
 	for n := range fitting + 2 {
 		all = append(all, s.snapshot(fmt.Sprint("camera/", n), 0))
 	}
+
 	s.publish(append(all, s.snapshot("camera/0", 1))...)
 	s.receiveOnly(s.subscriber("camera/0", 0), s.snapshot("camera/0", 1))
 	dropped := b.server.Stats().Dropped.NotRetained
@@ -104,6 +111,7 @@ func TestCrashKeepsTheOrderOfStoredAndUnstoredRetainedMessages(t *testing.T) {
 					if checkpoints {
 						return tinyQuota{store}
 					}
+
 					return store
 				}
 			})
@@ -124,6 +132,7 @@ func TestCrashKeepsTheOrderOfStoredAndUnstoredRetainedMessages(t *testing.T) {
 			for _, p := range s.drain(s.subscriber("camera/#", 1)) {
 				got = append(got, p.Payload)
 			}
+
 			s.require(fmt.Sprint(got) == "[stored new]", "the retained messages are %q", got)
 		})
 	}

@@ -32,6 +32,7 @@ func (sess *session) takeWillLocked() {
 	if w.timer != nil {
 		w.timer.Stop()
 	}
+
 	sess.srv.willQuota.Add(w.msg.owner, -w.msg.size())
 	w.memory.Release()
 }
@@ -79,14 +80,17 @@ func (sess *session) publishWillLocked() {
 	if w == nil {
 		return
 	}
+
 	if !s.closing && !sess.mayPublishWillLocked(w) {
 		sess.dropWillLocked()
 		return
 	}
+
 	sess.takeWillLocked()
 	if s.closing {
 		return
 	}
+
 	w.msg.received = s.broker.Clock().Now()
 	w.msg.record = nil
 	p := &publish{msg: w.msg, clientID: sess.clientID, origin: origin{kind: originWill, id: w.id}, size: w.msg.size()}

@@ -73,21 +73,25 @@ func (w *connWriter) writeLoop() {
 		if limit > minShare { // otherwise a client that does not read would keep a large buffer
 			batch = s.writeBatches.Get().(*writeBatch)
 		}
+
 		w.fillLocked(batch, limit)
 		more := len(batch.buf) > 0 && w.flushLocked(batch)
 		batch.buf = batch.buf[:0]
 		if limit > minShare && cap(batch.buf) <= 2*normalShare {
 			s.writeBatches.Put(batch)
 		}
+
 		if !more {
 			break
 		}
 	}
+
 	if w.state.closed {
 		s.mu.Unlock()
 		w.sock.closeWrite()
 		s.mu.Lock()
 	}
+
 	w.writing = false
 	w.state.changed.Signal()
 	s.mu.Unlock()
@@ -105,15 +109,18 @@ func (w *connWriter) flushLocked(batch *writeBatch) bool {
 		w.writeTail = batch.tail
 		w.declareTailLocked()
 	}
+
 	if w.state.closed {
 		_ = w.sock.nc.SetWriteDeadline(time.Now().Add(longLinger)) // the write reports a closed socket
 	}
+
 	s.mu.Unlock()
 	w.sock.traceBatch(batch.buf, payload)
 	err := w.write(batch.buf)
 	if err == nil {
 		err = w.write(payload)
 	}
+
 	s.mu.Lock()
 	w.writeBytes = 0
 	s.buffers.used -= int64(cap(batch.buf))
@@ -123,13 +130,16 @@ func (w *connWriter) flushLocked(batch *writeBatch) bool {
 		w.writeTail = nil
 		w.sending.Hold(0)
 	}
+
 	if len(s.loader.blocked) > 0 && s.loader.starved && s.buffers.used <= s.buffers.limit()/4 {
 		s.loader.starved = false
 		s.loader.resumeLocked()
 	}
+
 	if err != nil {
 		w.state.closeAfterLocked(lingerTimeout, err) // the reader may still find a DISCONNECT
 	}
+
 	return err == nil
 }
 
@@ -145,17 +155,20 @@ func (w *connWriter) write(b []byte) error {
 	if w.sock.recordSize > 0 {
 		step = w.sock.recordSize
 	}
+
 	for len(b) > 0 {
 		n, err := w.sock.nc.Write(b[:min(len(b), step)])
 		if err != nil {
 			return err
 		}
+
 		b = b[n:]
 		if len(b) > 0 {
 			w.lastProgress.Store(int64(w.srv.uptime()))
 			w.sending.Advance(n)
 		}
 	}
+
 	return nil
 }
 
@@ -164,21 +177,26 @@ func (w *connWriter) fillLocked(batch *writeBatch, limit int) {
 	if len(w.control) > maxControlBytes {
 		w.state.changed.Signal()
 	}
+
 	batch.buf = append(batch.buf, w.control...)
 	w.control = w.control[:0]
 	if cap(w.control) > 256 {
 		w.control = nil
 	}
+
 	control := len(batch.buf)
 	for w.state.mayDeliver() && batch.hasRoom(limit) && w.addNextLocked(batch, limit) {
 	}
+
 	if batch.denied {
 		batch.denied = false
 		w.session.noteDeniedLocked()
 	}
+
 	if len(batch.buf) > control {
 		w.lastProgress.Store(int64(w.srv.uptime()))
 	}
+
 	if w.state.mayDeliver() {
 		w.session.scheduleScanLocked()
 		w.offerSharedLocked()
@@ -196,6 +214,7 @@ func (w *connWriter) addNextLocked(batch *writeBatch, limit int) bool {
 		if !w.hasWindow(sess.outbox[0].qos) {
 			return false
 		}
+
 		d := popFront(&sess.outbox)
 		sess.outboxBytes -= d.msg.size()
 		w.addDirectLocked(batch, limit, d)
@@ -207,6 +226,7 @@ func (w *connWriter) addNextLocked(batch *writeBatch, limit int) bool {
 	default:
 		return false
 	}
+
 	return true
 }
 
@@ -219,6 +239,7 @@ func (w *connWriter) hasWindow(qos byte) bool {
 	if qos == 2 && w.sock.version != packet.V5 {
 		return len(w.inflight) < legacyQoS2Window
 	}
+
 	return qos == 0 || len(w.inflight) < w.currentWindow()
 }
 
@@ -234,6 +255,7 @@ func (w *connWriter) currentWindow() int {
 	if s := w.srv; (s.inflight+s.queues.absent)*slotBytes >= s.broker.Memory().Budget().MQTTInFlight {
 		return min(w.window, minWindow)
 	}
+
 	return w.window
 }
 
@@ -245,6 +267,7 @@ func (w *connWriter) maySendLocked(sl *slot) bool {
 	case sl.state == slotReleased, sl.qos == 0:
 		return true
 	}
+
 	return w.hasWindow(sl.qos) && (!w.session.persistent || sl.queue.mayUseIDLocked(sl))
 }
 
@@ -254,9 +277,11 @@ func (w *connWriter) addDirectLocked(batch *writeBatch, limit int, d delivery) {
 	if d.qos > 0 {
 		packetID = w.freePacketID()
 	}
+
 	if w.addPublishLocked(batch, limit, d, packetID, false) && d.qos > 0 {
 		w.trackLocked(newDirectSlot(d.deliveryOptions), packetID)
 	}
+
 	w.srv.buffers.release(d.msg)
 }
 
@@ -277,6 +302,7 @@ func (w *connWriter) addSlotLocked(batch *writeBatch, limit int, sl *slot) {
 	if !own {
 		packetID = w.freePacketID()
 	}
+
 	if sl.needsPublish() {
 		if w.addPublishLocked(batch, limit, sl.delivery, packetID, own && sl.mayBeDuplicate()) {
 			sl.markSentLocked(&w.srv.buffers)
@@ -285,9 +311,11 @@ func (w *connWriter) addSlotLocked(batch *writeBatch, limit int, sl *slot) {
 			return
 		}
 	}
+
 	if sl.state == slotReleased {
 		batch.buf = packet.AppendAck(batch.buf, w.sock.version, packet.Ack{Type: packet.TypePubrel, ID: packetID})
 	}
+
 	w.trackLocked(sl, packetID)
 }
 
@@ -312,6 +340,7 @@ func (w *connWriter) addPublishLocked(batch *writeBatch, limit int, d delivery, 
 		batch.denied = true
 		return false
 	}
+
 	s.counters.Sent[d.qos]++
 	w.listing.sent++
 	w.listing.entry.CountOut(1)
@@ -322,6 +351,7 @@ func (w *connWriter) addPublishLocked(batch *writeBatch, limit int, d delivery, 
 		s.buffers.retain(m)
 		batch.tail = m
 	}
+
 	return true
 }
 
@@ -332,12 +362,14 @@ func (w *connWriter) freePacketID() uint16 {
 	if w.session.persistent {
 		first += queueIDs
 	}
+
 	for {
 		if w.lastPacketID < first || w.lastPacketID == math.MaxUint16 {
 			w.lastPacketID = first
 		} else {
 			w.lastPacketID++
 		}
+
 		if w.inflight[w.lastPacketID] == nil {
 			return w.lastPacketID
 		}
@@ -348,10 +380,12 @@ func (w *connWriter) trackLocked(sl *slot, packetID uint16) {
 	if w.inflight == nil {
 		w.inflight = map[uint16]*slot{}
 	}
+
 	sl.markInFlight(w, packetID)
 	if w.inflight[packetID] == nil {
 		w.srv.inflight++
 	}
+
 	w.inflight[packetID] = sl
 }
 
@@ -381,6 +415,7 @@ func (w *connWriter) acknowledgeLocked(ack packet.Ack) error {
 	default:
 		sl.queue.receiveLocked(sl)
 	}
+
 	return nil
 }
 
@@ -392,10 +427,12 @@ func (w *connWriter) finishLocked(sl *slot) {
 	if sl.queue != nil {
 		sl.queue.finishLocked(sl)
 	}
+
 	sess := w.session
 	if len(sess.outbox)+len(w.assigned) > 0 || (sess.queue != nil && len(sess.queue.ready) > 0) {
 		w.wakeLocked()
 	}
+
 	w.offerSharedLocked()
 }
 
@@ -411,6 +448,7 @@ func (w *connWriter) abandonStaleLocked() {
 		if sl.writer != w || w.srv.uptime()-sl.sentAt < abandonAfter {
 			return
 		}
+
 		w.session.countDropLocked(dropUnacknowledged, 1)
 		w.finishLocked(sl)
 	}

@@ -14,10 +14,12 @@ import (
 func newAckFixture(t *testing.T, opts ...option) (*fixture, *client, int64) {
 	f := serve(t, opts...)
 	c := f.connect().withProducer("acks").withConsumer("acks", "ex", exclusive, 1).withConsumer("acks", "sh", shared, 2)
+
 	for i := range 6 {
 		c.publish(1, uint64(i), fmt.Sprintf("m%d", i))
 		c.expect(fmt.Sprintf("SEND_RECEIPT {producer_id:1 sequence_id:%d *", i))
 	}
+
 	c.publishBatch(1, 6, 10)
 	c.expect("SEND_RECEIPT {producer_id:1 sequence_id:6 * highest_sequence_id:15}")
 	c.publishBatch(1, 16, 70)
@@ -26,6 +28,7 @@ func newAckFixture(t *testing.T, opts ...option) (*fixture, *client, int64) {
 	c.expectEntries(1, 0, 7)
 	c.send(flowCmd(2, 1000))
 	c.expectEntries(2, 0, 7)
+
 	return f, c, int64(last.GetMessageId().GetLedgerId())
 }
 
@@ -148,6 +151,7 @@ func TestAckResponseFields(t *testing.T) {
 			a.GetConsumerId() != m.GetConsumerId() {
 			t.Fatalf("response to %v = %v", m, a)
 		}
+
 		return a
 	}
 	for i, m := range []*pulsarpb.CommandAck{
@@ -160,10 +164,12 @@ func TestAckResponseFields(t *testing.T) {
 			t.Errorf("%v failed: %v", m, a)
 		}
 	}
+
 	r.store.Fail(errors.New("no space"))
 	if a := answered(ackCmd(1, 200, id(l, 1))); a.Error == nil || a.GetMessage() == "" {
 		t.Errorf("response after a storage failure = %v, want an error", a)
 	}
+
 	r.store.Fail(nil)
 	if a := answered(ackCmd(1, 201, id(l, 1))); a.Error != nil {
 		t.Errorf("retry: %v", a)
@@ -179,26 +185,31 @@ func TestRedeliveryCountRisesOnlyOnSharedNacks(t *testing.T) {
 		})
 	}
 	again(1)
+
 	for i := range 8 { // Exclusive redelivers everything
 		if m := c.receive().GetMessage(); m.GetConsumerId() != 1 || m.RedeliveryCount != nil {
 			t.Fatalf("message %d: %v", i, m)
 		}
 	}
+
 	for want := uint32(1); want < 4; want++ {
 		again(2)
 		if m := c.receive().GetMessage(); m.GetConsumerId() != 2 || m.GetRedeliveryCount() != want {
 			t.Fatalf("nack %d: %v", want, m)
 		}
 	}
+
 	c.withConsumer("acks", "sh", shared, 4)
 	c.send(closeConsumerCmd(2, 9))
 	c.expect("SUCCESS *")
 	c.send(flowCmd(4, 1000))
+
 	for i := range 8 { // closing a consumer does not increment the counts
 		want := uint32(0)
 		if i == 0 {
 			want = 3
 		}
+
 		if m := c.receive().GetMessage(); m.GetConsumerId() != 4 || m.GetRedeliveryCount() != want {
 			t.Fatalf("message %d: %v", i, m)
 		}
@@ -221,9 +232,11 @@ func TestEmptyMessageIsNotLoggedAsCorrupt(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	if s := topic.Stats().Subscriptions["s"]; s.Backlog != 0 {
 		t.Errorf("backlog %d", s.Backlog)
 	}
+
 	if lines := f.log.matching("level=WARN"); len(lines) != 0 {
 		t.Errorf("logged %q", lines)
 	}
@@ -238,6 +251,7 @@ func newBatchFixture(t *testing.T, opts ...option) (*fixture, *client, int64) {
 	c.publishBatch(1, 1, 10)
 	c.expect("SEND_RECEIPT *")
 	c.publishBatch(1, 11, 10)
+
 	return f, c, int64(c.receive().GetSendReceipt().GetMessageId().GetLedgerId())
 }
 
@@ -248,6 +262,7 @@ func (f *fixture) checkBacklog(want int64) {
 	if err != nil {
 		f.t.Fatal(err)
 	}
+
 	if n := topic.Stats().Subscriptions["s"].Backlog; n != want {
 		f.t.Errorf("backlog %d, want %d", n, want)
 	}
@@ -287,9 +302,11 @@ func TestCumulativeAckWithinBatchKeepsTheRest(t *testing.T) {
 		c.Reset()
 		c = r.connect().withConsumer("batches", "s", exclusive, consumer)
 		c.send(flowCmd(consumer, 100))
+
 		for _, w := range want {
 			c.expect(fmt.Sprintf("MESSAGE {consumer_id:%d message_id {ledgerId:%d entryId:%s *", consumer, l, w))
 		}
+
 		c.sync()
 	}
 	again(1, "0 partition:-1}}", "1 partition:-1}}", "2 partition:-1}}")
@@ -315,15 +332,18 @@ func TestLastRedeliveryOfBatchExcludesAckedMessages(t *testing.T) {
 	c.withConsumer("batches", "s", shared, 1)
 	c.send(flowCmd(1, 1000))
 	c.expectEntries(1, 0, 2)
+
 	for round := 1; round <= 2; round++ {
 		c.send(nackCmd(1, id(l, 1)))
 		c.expect(fmt.Sprintf(
 			"MESSAGE {consumer_id:1 message_id {ledgerId:%d entryId:1 partition:-1} redelivery_count:%d} *", l, round))
 	}
+
 	for i := range 9 { // one by one, as applications do
 		c.send(ackCmd(1, 3, id(l, 1, 0x3FF&^(1<<i))))
 		c.expect("ACK_RESPONSE *")
 	}
+
 	c.send(nackCmd(1, id(l, 1)))
 	c.expect(fmt.Sprintf(
 		"MESSAGE {consumer_id:1 message_id {ledgerId:%d entryId:1 partition:-1} redelivery_count:3 ack_set:512} *", l))
@@ -338,17 +358,20 @@ func TestMessagesAreRedeliveredAfterLostAck(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	t.Cleanup(func() { proxy.Close() })
 	dialProxy := func() *client {
 		p, err := wiretest.Dial(proxy.Addr(), testTimeout)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		t.Cleanup(func() { p.Close() })
 		c := &client{p, t}
 		if _, err := c.Connect(); err != nil {
 			t.Fatal(err)
 		}
+
 		return c
 	}
 	d := dialProxy().withConsumer("batches", "s", exclusive, 1)
@@ -364,5 +387,4 @@ func TestMessagesAreRedeliveredAfterLostAck(t *testing.T) {
 	d.send(cumulative(ackCmd(1, 3, id(l, 2))))
 	d.expect("ACK_RESPONSE {consumer_id:1 request_id:3}")
 	r.checkBacklog(0)
-
 }

@@ -28,13 +28,16 @@ func newBenchFixture(b *testing.B) *fixture {
 	if f.broker, err = broker.New(f.store, bo); err != nil {
 		b.Fatal(err)
 	}
+
 	if f.server, err = New(f.broker, so); err != nil {
 		b.Fatal(err)
 	}
+
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		b.Fatal(err)
 	}
+
 	f.addr = l.Addr().String()
 	go f.server.Serve(l)
 	b.Cleanup(func() {
@@ -42,6 +45,7 @@ func newBenchFixture(b *testing.B) *fixture {
 		f.broker.Close(b.Context())
 		f.store.Close()
 	})
+
 	return f
 }
 
@@ -51,6 +55,7 @@ func frameOf(b *testing.B, sub proto.Message, entry []byte) []byte {
 	if err != nil {
 		b.Fatal(err)
 	}
+
 	return frame
 }
 
@@ -61,15 +66,18 @@ func (f *fixture) dialProducer(b *testing.B, topic string) (net.Conn, *bufio.Rea
 	if err != nil {
 		b.Fatal(err)
 	}
+
 	b.Cleanup(func() { c.Close() })
 	hello := append(frameOf(b, connectCmd(proto.Int32(21)), nil), frameOf(b, producerCmd(topic, 1, 1), nil)...)
 	if _, err := c.Write(hello); err != nil {
 		b.Fatal(err)
 	}
+
 	in := bufio.NewReaderSize(c, 64<<10)
 	for range 2 {
 		skipFrame(b, in)
 	}
+
 	return c, in
 }
 
@@ -78,6 +86,7 @@ func skipFrame(b *testing.B, in *bufio.Reader) {
 	if err != nil {
 		b.Fatal(err)
 	}
+
 	n := 4 + int(head[0])<<24 + int(head[1])<<16 + int(head[2])<<8 + int(head[3])
 	if _, err := io.CopyN(io.Discard, in, int64(n)); err != nil {
 		b.Fatal(err)
@@ -95,12 +104,14 @@ func BenchmarkPublish(b *testing.B) {
 			if err != nil {
 				b.Fatal(err)
 			}
+
 			frame := frameOf(b, &pulsarpb.CommandSend{ProducerId: num(1), SequenceId: num(1 << 20)}, entry)
 			const burst = 64
 			var many []byte
 			for range burst {
 				many = append(many, frame...)
 			}
+
 			b.SetBytes(int64(len(frame)))
 			b.ReportAllocs()
 			b.ResetTimer()
@@ -111,6 +122,7 @@ func BenchmarkPublish(b *testing.B) {
 					}
 				}
 			}()
+
 			for range b.N {
 				skipFrame(b, in)
 			}
@@ -128,37 +140,46 @@ func BenchmarkDeliver(b *testing.B) {
 	if err != nil {
 		b.Fatal(err)
 	}
+
 	frame := frameOf(b, &pulsarpb.CommandSend{ProducerId: num(1), SequenceId: num(1)}, entry)
 	go func() {
 		for range stored {
 			c.Write(frame)
 		}
 	}()
+
 	for range stored {
 		skipFrame(b, in)
 	}
+
 	b.ReportAllocs()
 	b.ResetTimer()
+
 	for round := 0; round*stored < b.N; round++ {
 		sub := subscribeCmd("bench", fmt.Sprint("s", round), exclusive, uint64(round), 1)
 		if _, err := c.Write(append(frameOf(b, sub, nil), frameOf(b, flowCmd(uint64(round), 1), nil)...)); err != nil {
 			b.Fatal(err)
 		}
+
 		skipFrame(b, in) // SUCCESS
 		if _, err := c.Write(frameOf(b, flowCmd(uint64(round), stored), nil)); err != nil {
 			b.Fatal(err)
 		}
+
 		for range min(stored, b.N-round*stored) {
 			skipFrame(b, in)
 		}
+
 		if _, err := c.Write(frameOf(b, closeConsumerCmd(uint64(round), 1), nil)); err != nil {
 			b.Fatal(err)
 		}
+
 		for {
 			head, err := in.Peek(10)
 			if err != nil {
 				b.Fatal(err)
 			}
+
 			success := head[9] == byte(pulsarpb.BaseCommand_SUCCESS)
 			skipFrame(b, in)
 			if success {
@@ -181,13 +202,16 @@ func BenchmarkIdleSession(b *testing.B) {
 		if _, err := c.Write([]byte(wire.PingFrame)); err != nil {
 			b.Fatal(err)
 		}
+
 		skipFrame(b, in)
 	}
+
 	runtime.GC()
 	runtime.GC()
 	runtime.ReadMemStats(&after)
 	b.ReportMetric(float64(int64(after.HeapAlloc)-int64(before.HeapAlloc))/clients, "heap-B/session")
 	b.ReportMetric(float64(int64(after.StackInuse)-int64(before.StackInuse))/clients, "stack-B/session")
+
 	for range b.N {
 	}
 }
@@ -199,11 +223,14 @@ func (f *fixture) dialIdle(b *testing.B) (net.Conn, *bufio.Reader) {
 	if err != nil {
 		b.Fatal(err)
 	}
+
 	b.Cleanup(func() { c.Close() })
 	if _, err := c.Write(frameOf(b, connectCmd(proto.Int32(21)), nil)); err != nil {
 		b.Fatal(err)
 	}
+
 	in := bufio.NewReaderSize(c, 256)
 	skipFrame(b, in)
+
 	return c, in
 }

@@ -22,6 +22,7 @@ func (s *session) Topics(visit func(name string, use clients.Use)) {
 			visit(p.topic.String(), clients.Publishes)
 		}
 	}
+
 	for _, c := range s.consumerCmds.consumers.all() {
 		if c.state.Load() == stateReady {
 			visit(c.topic.String(), clients.Subscribes)
@@ -47,6 +48,7 @@ func (s *session) refuse(reason clients.Reason, topic, detail string) {
 		s.srv.opts.Clients.Refuse(s.peer(), reason, topic, detail)
 		return
 	}
+
 	s.listed.Refuse(reason, topic, detail)
 }
 
@@ -56,6 +58,7 @@ func (s *session) reportConnection(reason clients.Reason, message string, err er
 	if err != nil {
 		message += ": " + err.Error()
 	}
+
 	s.refuse(reason, "", message)
 }
 
@@ -67,5 +70,6 @@ func (s *session) explain(op operation, err error) string {
 	case op.key == "subscription":
 		return fmt.Sprintf("%v (subscription %.100q)", err, op.value)
 	}
+
 	return err.Error()
 }

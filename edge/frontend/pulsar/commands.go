@@ -88,8 +88,10 @@ func (s *session) commandFor(t pulsarpb.BaseCommand_Type) commandSpec {
 		return s.txnCmds.spec(s.txnCmds.refuse)
 
 	}
+
 	if _, known := pulsarpb.BaseCommand_Type_name[int32(t)]; known {
 		return commandSpec{refusal: refusalBrokerOnly}
 	}
+
 	return commandSpec{refusal: refusalUnknown}
 }

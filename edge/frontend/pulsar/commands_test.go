@@ -22,23 +22,28 @@ func TestCommandTableIsComplete(t *testing.T) {
 		if handled == (c.refusal != "") {
 			t.Errorf("%s: handled %t, refusal %q", name, handled, c.refusal)
 		}
+
 		if c.refusal == refusalUnknown {
 			t.Errorf("%s is not in commandFor", name)
 		}
+
 		line, ok := table[name]
 		if !ok {
 			t.Errorf("%s is not in the table of doc.go", name)
 			continue
 		}
+
 		if closes := strings.HasSuffix(line, "; closes"); closes != (c.refusal != "") {
 			t.Errorf("%s: doc.go says %q, refusal %q", name, line, c.refusal)
 		}
+
 		if file := regexp.MustCompile(`\w+\.go`).FindString(line); file != "" {
 			if _, err := os.Stat(file); err != nil {
 				t.Errorf("%s: doc.go names %s, which does not exist", name, file)
 			}
 		}
 	}
+
 	for name := range table {
 		if _, ok := pulsarpb.BaseCommand_Type_value[name]; !ok {
 			t.Errorf("doc.go lists %s, which is not in the protocol", name)
@@ -52,11 +57,13 @@ func commandTable(t *testing.T) map[string]string {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	table := map[string]string{}
 	for _, m := range regexp.MustCompile(`(?m)^//\t([A-Z_]+) +(?:C|B|CB) +(.*)$`).FindAllStringSubmatch(string(raw),
 		-1) {
 		table[m[1]] = m[2]
 	}
+
 	return table
 }
 
@@ -65,14 +72,17 @@ func TestHandlersDocumentVersionAndDeviations(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for _, f := range files {
 		if !strings.HasSuffix(f.Name(), ".go") || strings.HasSuffix(f.Name(), "_test.go") {
 			continue
 		}
+
 		raw, err := os.ReadFile(f.Name())
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		text := strings.ReplaceAll(string(raw), "\n//", "")
 		if regexp.MustCompile(`(?m)^func \(\w+ \*(session|\w+Handler)\) handle\w+\(`).MatchString(text) &&
 			(!strings.Contains(text, "Deviations: ") || !strings.Contains(text, "protocol version ")) {
@@ -86,6 +96,7 @@ func TestErrorTableIsComplete(t *testing.T) {
 	for _, f := range errorMappings() {
 		text[f.err.Error()] = true
 	}
+
 	for name, message := range sentinels(t) {
 		if !text[message] {
 			t.Errorf("edge.%s (%q) has no code", name, message)
@@ -100,22 +111,27 @@ func sentinels(t *testing.T) map[string]string {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	found := map[string]string{}
 	ast.Inspect(file, func(n ast.Node) bool {
 		spec, ok := n.(*ast.ValueSpec)
 		if !ok || !strings.HasPrefix(spec.Names[0].Name, "Err") {
 			return true
 		}
+
 		call, ok := spec.Values[0].(*ast.CallExpr)
 		if !ok {
 			t.Fatalf("%s is not initialized by errors.New", spec.Names[0].Name)
 		}
+
 		found[spec.Names[0].Name] = strings.Trim(call.Args[0].(*ast.BasicLit).Value, `"`)
+
 		return true
 	})
 	if len(found) < 20 {
 		t.Fatalf("only %d errors found", len(found))
 	}
+
 	return found
 }
 
@@ -137,31 +153,38 @@ func TestBrokerSendsOnlyCommandsThatClientsKnow(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	found := 0
 	for _, f := range files {
 		if !strings.HasSuffix(f.Name(), ".go") || strings.HasSuffix(f.Name(), "_test.go") {
 			continue
 		}
+
 		file, err := parser.ParseFile(token.NewFileSet(), f.Name(), nil, 0)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		ast.Inspect(file, func(n ast.Node) bool {
 			lit, ok := n.(*ast.CompositeLit)
 			if !ok {
 				return true
 			}
+
 			of, ok := lit.Type.(*ast.SelectorExpr)
 			if !ok || !strings.HasPrefix(of.Sel.Name, "Command") {
 				return true
 			}
+
 			found++
 			if !isClientCommand(of.Sel.Name) {
 				t.Errorf("%s creates a %s", f.Name(), of.Sel.Name)
 			}
+
 			return true
 		})
 	}
+
 	if found < 20 {
 		t.Errorf("found only %d commands", found)
 	}
@@ -171,6 +194,7 @@ func TestBrokerSendsOnlyCommandsThatClientsKnow(t *testing.T) {
 func isClientCommand(message string) bool {
 	same := func(s string) string { return strings.ToLower(strings.ReplaceAll(s, "_", "")) }
 	name := strings.TrimPrefix(message, "Command")
+
 	for long, short := range map[string]string{
 		"LookupTopic":              "Lookup",
 		"PartitionedTopicMetadata": "PartitionedMetadata",
@@ -178,5 +202,6 @@ func isClientCommand(message string) bool {
 	} {
 		name = strings.Replace(name, long, short, 1)
 	}
+
 	return slices.ContainsFunc(clientCommands, func(s string) bool { return same(s) == same(name) })
 }

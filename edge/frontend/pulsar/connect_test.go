@@ -128,13 +128,16 @@ func TestProtocolErrorsCloseTheConnection(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
+
 			raw, err := hex.DecodeString(strings.ReplaceAll(test.frame, " ", ""))
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			if err := c.SendFrame(raw); err != nil {
 				t.Fatal(err)
 			}
+
 			c.expectClosed()
 			other.publish(1, 0, "undisturbed")
 			other.expect("SEND_RECEIPT *")
@@ -161,6 +164,7 @@ func TestWrongProtocolIsLogged(t *testing.T) {
 	if err := c.SendFrame([]byte("GET /admin HTTP/1.1\r\n\r\n")); err != nil {
 		t.Fatal(err)
 	}
+
 	c.expectClosed()
 	f.stop()
 	if lines := f.log.matching("HTTP"); len(lines) != 1 {
@@ -176,10 +180,12 @@ func TestPingIsAnsweredAtAnyTime(t *testing.T) {
 	if _, err := c.Connect(); err != nil {
 		t.Fatal(err)
 	}
+
 	// Bytes after a command without payload are ignored.
 	if err := c.SendFrame([]byte("\x00\x00\x00\x0d\x00\x00\x00\x05\x08\x12\x92\x01\x00more")); err != nil {
 		t.Fatal(err)
 	}
+
 	c.expect("PONG {}")
 	c.send(&pulsarpb.CommandPong{})
 	c.sync()
@@ -201,11 +207,13 @@ func TestHandshakeTimeout(t *testing.T) {
 	if err := trickling.SendFrame([]byte("\x00\x00\xff\xf0\x00\x00\xff\x00\x08\x02")); err != nil {
 		t.Fatal(err)
 	}
+
 	trickling.expectClosed()
 	used, _ := f.broker.Memory().Usage(memory.PoolPublish)
 	if used != 0 {
 		t.Errorf("%d bytes of publish memory were leased before CONNECT", used)
 	}
+
 	f.stop()
 	if lines := f.log.matching("handshake timed out"); len(lines) != 1 {
 		t.Errorf("want one log line for both clients, got %q", lines)
@@ -220,9 +228,11 @@ func TestFrameTimeout(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	if err := c.SendFrame(frame[:len(frame)-1]); err != nil {
 		t.Fatal(err)
 	}
+
 	c.expectClosed()
 	f.stop()
 	if used, _ := f.broker.Memory().Usage(memory.PoolPublish); used != 0 {
@@ -246,6 +256,7 @@ func (s staticToken) Authenticate(_ context.Context, c edge.Credentials) (edge.I
 	if c.Method != "token" || string(c.Data) != s.token {
 		return edge.Identity{}, errors.New("wrong token")
 	}
+
 	return edge.Identity{Role: s.role}, nil
 }
 
@@ -276,6 +287,7 @@ func TestWarningsAreRateLimited(t *testing.T) {
 		c.send(flowCmd(1, 0))
 		c.expectClosed()
 	}
+
 	f.stop()
 	if lines := f.log.matching("FLOW without permits"); len(lines) != 1 {
 		t.Errorf("want one line for five clients of one host, got %q", lines)
@@ -296,6 +308,7 @@ func (a *expiringAuth) Authenticate(_ context.Context, c edge.Credentials) (edge
 	case ms <= a.now.Load():
 		return edge.Identity{}, errors.New("expired")
 	}
+
 	return edge.Identity{Role: role, Method: c.Method, Expires: time.UnixMilli(ms)}, nil
 }
 
@@ -310,6 +323,7 @@ func tokenConnectCmd(token string, refreshes bool) *pulsarpb.CommandConnect {
 	m.AuthMethodName = proto.String("token")
 	m.AuthData = []byte(token)
 	m.FeatureFlags = &pulsarpb.FeatureFlags{SupportsAuthRefresh: &refreshes}
+
 	return m
 }
 
@@ -347,6 +361,7 @@ func TestExpiredTokensAreChallenged(t *testing.T) {
 					c.expectClosed()
 					return
 				}
+
 				c.expect(
 					`AUTH_CHALLENGE {server_version:"Wayside" challenge {auth_method_name:"token" auth_data:<17 bytes>} protocol_version:21}`)
 				c.publish(1, 0, "with an expired token")
@@ -356,13 +371,16 @@ func TestExpiredTokensAreChallenged(t *testing.T) {
 						Response: &pulsarpb.AuthData{AuthMethodName: &test.method, AuthData: []byte(test.answer)},
 					})
 				}
+
 				if test.want != "" {
 					c.expect(test.want)
 				}
+
 				if !test.stays {
 					c.expectClosed()
 					return
 				}
+
 				c.publish(1, 1, "after")
 				c.expect("SEND_RECEIPT *")
 				d.now.Store(4000) // the new token expires too
@@ -402,6 +420,7 @@ func TestNoPingBeforeConnected(t *testing.T) {
 		if err != nil || got.GetType() != pulsarpb.BaseCommand_CONNECTED {
 			t.Fatalf("first frame = %v, %v; want CONNECTED", got, err)
 		}
+
 		got, err = c.Next()
 		if err != nil || got.GetType() != pulsarpb.BaseCommand_PING {
 			t.Fatalf("second frame = %v, %v; want PING", got, err)
@@ -439,10 +458,12 @@ func TestConnectionsUseTCPNoDelay(t *testing.T) {
 	if !ok {
 		t.Fatalf("%T", f.onlySession().conn)
 	}
+
 	raw, err := conn.SyscallConn()
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	set := 0
 	e := raw.Control(func(fd uintptr) {
 		set, err = syscall.GetsockoptInt(int(fd), syscall.IPPROTO_TCP, syscall.TCP_NODELAY)
@@ -450,6 +471,7 @@ func TestConnectionsUseTCPNoDelay(t *testing.T) {
 	if e != nil || err != nil {
 		t.Fatal(e, err)
 	}
+
 	if set == 0 {
 		t.Error("TCP_NODELAY is not set")
 	}
@@ -463,6 +485,7 @@ func TestRepeatedAuthFailuresAreLoggedOnce(t *testing.T) {
 		c.expect("ERROR *")
 		c.expectClosed()
 	}
+
 	f.stop()
 	if lines := f.log.matching("authentication failed"); len(lines) != 1 {
 		t.Errorf("%d lines", len(lines))

@@ -51,18 +51,23 @@ func TestCloseCommandsAlwaysSucceed(t *testing.T) {
 func TestSubscribeSuccessPrecedesMessages(t *testing.T) {
 	f := serve(t)
 	c := f.connect().withProducer("first")
+
 	for i := range uint64(20) {
 		c.publish(1, i, "m")
 		c.expect("SEND_RECEIPT *")
 	}
+
 	for i := range uint64(50) {
 		sub := fmt.Sprint("s", i)
 		c.send(subscribeCmd("first", sub, shared, i, i))
+
 		for range 3 {
 			c.send(flowCmd(i, 1)) // races with the creation
 		}
+
 		c.expect(fmt.Sprintf("SUCCESS {request_id:%d}", i))
 		c.send(closeConsumerCmd(i, 999))
+
 		for got := c.receive(); got.GetSuccess() == nil; got = c.receive() {
 			if got.GetMessage().GetConsumerId() != i {
 				t.Fatalf("%v", got.BaseCommand)
@@ -80,6 +85,7 @@ func TestNoMessageFollowsCloseConsumer(t *testing.T) {
 				t.Fatalf("%v", got.BaseCommand)
 			}
 		}
+
 		slow.sync()
 		if taken == 100 {
 			t.Error("no entries were queued")
@@ -90,28 +96,35 @@ func TestNoMessageFollowsCloseConsumer(t *testing.T) {
 func TestMessagesCarryConsumerEpoch(t *testing.T) {
 	f := serve(t)
 	c := f.connect().withProducer("epochs")
+
 	for i := range uint64(3) {
 		c.publish(1, i, "m")
 		c.expect("SEND_RECEIPT *")
 	}
+
 	s := subscribeCmd("epochs", "java", exclusive, 1, 2)
 	s.ConsumerEpoch = num(0)
 	c.send(s)
 	c.expect("SUCCESS *")
 	c.send(flowCmd(1, 100))
+
 	for epoch := range uint64(4) {
 		for range 3 {
 			if m := c.receive().GetMessage(); m.ConsumerEpoch == nil || m.GetConsumerEpoch() != epoch {
 				t.Fatalf("in epoch %d: got %v", epoch, m)
 			}
 		}
+
 		c.send(&pulsarpb.CommandRedeliverUnacknowledgedMessages{ConsumerId: num(1), ConsumerEpoch: num(epoch + 1)})
 	}
+
 	for range 3 {
 		c.receive()
 	}
+
 	c.withConsumer("epochs", "go", exclusive, 2)
 	c.send(flowCmd(2, 100))
+
 	for range 3 {
 		if m := c.receive().GetMessage(); m.ConsumerEpoch != nil {
 			t.Fatalf("a client without epochs got %v", m)
@@ -123,10 +136,12 @@ func TestPermitsAndAckSetsCountMessages(t *testing.T) {
 	f := serve(t)
 	c := f.connect().withProducer("batches").withConsumer("batches", "s", shared, 1)
 	var l int64
+
 	for i := range uint64(4) {
 		c.publishBatch(1, 10*i, 10)
 		l = int64(c.receive().GetSendReceipt().GetMessageId().GetLedgerId())
 	}
+
 	c.send(flowCmd(1, 10))
 	c.expectEntries(1, 0, 0)
 	c.sync() // ten messages for ten permits
@@ -144,11 +159,13 @@ func TestPermitsAndAckSetsCountMessages(t *testing.T) {
 	if m := c.receive().GetMessage(); m.GetMessageId().GetEntryId() != 0 || len(m.AckSet) != 1 || m.AckSet[0] != 0x30F {
 		t.Fatalf("%v", m)
 	}
+
 	c.sync() // six messages for six permits
 	c.send(flowCmd(1, 1))
 	if m := c.receive().GetMessage(); m.GetMessageId().GetEntryId() != 2 || m.AckSet != nil {
 		t.Fatalf("%v", m)
 	}
+
 	c.sync()
 }
 
@@ -158,6 +175,7 @@ func TestActiveConsumerChangeFollowsSuccess(t *testing.T) {
 	if err := f.broker.CreatePartitions(t.Context(), topicName(t, "active"), 1); err != nil {
 		t.Fatal(err)
 	}
+
 	for i, name := range []string{"A", "B", "C"} { // the first by name stays active
 		c := f.connect()
 		m := subscribeCmd("active-partition-0", "f", failover, 1, 5)
@@ -197,6 +215,7 @@ func TestCommandsForClosedConsumersAreIgnored(t *testing.T) {
 	c := f.connect().withConsumer("gone", "s", shared, 1)
 	c.send(closeConsumerCmd(1, 2))
 	c.expect("SUCCESS {request_id:2}")
+
 	for _, consumer := range []uint64{1, 9} { // closed and unknown
 		c.send(flowCmd(consumer, 10), ackCmd(consumer, 3, id(1, 1)),
 			&pulsarpb.CommandRedeliverUnacknowledgedMessages{ConsumerId: &consumer})
@@ -258,6 +277,7 @@ func TestMessageIDsCarryThePartition(t *testing.T) {
 	if err := f.broker.CreatePartitions(t.Context(), topicName(t, "parts"), 3); err != nil {
 		t.Fatal(err)
 	}
+
 	c := f.connect().withProducer("parts-partition-2").withConsumer("parts-partition-2", "s", exclusive, 1)
 	c.publish(1, 0, "x")
 	c.expect("SEND_RECEIPT *")
@@ -281,10 +301,12 @@ func TestSubscribeValidation(t *testing.T) {
 		c.expect("SUCCESS {request_id:1}")
 	}
 	refused(subscribeCmd("odd", "", exclusive, 1, 1), `error:ProducerBusy message:"Empty subscription name"`)
+
 	for _, reserved := range []string{"pulsar.repl.x", "pulsar.dedup"} {
 		refused(subscribeCmd("odd", reserved, exclusive, 1, 1),
 			`error:ProducerBusy message:"Subscription with reserved subscription name attempted"`)
 	}
+
 	granted(subscribeCmd("odd", "a/b", exclusive, 1, 1))
 	granted(subscribeCmd("odd", "__compaction", exclusive, 2, 1))
 
@@ -304,6 +326,7 @@ func TestSubscribeValidation(t *testing.T) {
 			KeySharedMode: pulsarpb.KeySharedMode_STICKY.Enum(),
 			HashRanges:    ranges,
 		}
+
 		return m
 	}
 	refused(sticky(), `error:ConsumerAssignError message:"Ranges for KeyShared policy must not be empty"`)

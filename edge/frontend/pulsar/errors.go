@@ -26,6 +26,7 @@ type errorMapping struct {
 // errorMappings returns the mappings for all errors of the core. The first match applies.
 func errorMappings() []errorMapping {
 	const storage = "The broker cannot write to its storage"
+
 	return []errorMapping{
 		{edge.ErrInvalidTopicName, pulsarpb.ServerError_InvalidTopicName, "Invalid topic name", true},
 		{edge.ErrBadRequest, pulsarpb.ServerError_MetadataError, "Invalid request", true},
@@ -102,6 +103,7 @@ func mapError(err error) (code pulsarpb.ServerError, text string) {
 			return m.code, m.message(err)
 		}
 	}
+
 	return pulsarpb.ServerError_UnknownError, "Internal broker error"
 }
 
@@ -111,24 +113,29 @@ func (m *errorMapping) message(err error) string {
 	if m.code == pulsarpb.ServerError_PersistenceError && errors.As(err, &errno) {
 		return m.text + ": " + errno.Error() // the cause, without file paths
 	}
+
 	if hint, ok := errors.AsType[*edge.HintError](err); ok && errors.Is(hint, m.err) && !misleading(m.code, hint.Hint) {
 		return truncate(hint.Hint)
 	}
+
 	if !m.details {
 		return m.text
 	}
+
 	detail := ""
 	if busy, ok := errors.AsType[*edge.InUseError](err); ok {
 		detail = busy.Resource
 	} else if _, after, ok := strings.Cut(err.Error(), m.err.Error()+": "); ok {
 		detail = truncate(after)
 	}
+
 	switch {
 	case detail == "" || misleading(m.code, detail):
 		return m.text
 	case errors.Is(m.err, edge.ErrInvalidTopicName):
 		return m.text + ": " + detail
 	}
+
 	return detail
 }
 
@@ -141,10 +148,12 @@ func truncate(text string) string {
 	if len(text) <= maxDetail {
 		return text
 	}
+
 	n := maxDetail
 	for n > 0 && !utf8.RuneStart(text[n]) {
 		n--
 	}
+
 	return text[:n] + "…"
 }
 

@@ -74,6 +74,7 @@ func TestErrorMessagesNameNoOtherError(t *testing.T) {
 		if misleading(f.code, f.text) {
 			t.Errorf("%q names another error", f.text)
 		}
+
 		if f.text == "" || strings.ContainsAny(f.text, "\n") {
 			t.Errorf("%v has no single-line message", f.err)
 		}
@@ -101,6 +102,7 @@ func TestTruncate(t *testing.T) {
 			t.Errorf("truncate(%q) = %q", text, got)
 		}
 	}
+
 	if got := truncate("short"); got != "short" {
 		t.Errorf("truncate(short) = %q", got)
 	}
@@ -125,9 +127,11 @@ func TestClientNamesCannotInjectErrorNames(t *testing.T) {
 			m.GetMessage() == "" {
 			t.Errorf("%v", m)
 		}
+
 		c.send(closeProducerCmd(1, 3))
 		c.expect("SUCCESS *")
 	}
+
 	for _, f := range errorMappings() {
 		if misleading(f.code, f.text) {
 			t.Errorf("%q names another error", f.text)

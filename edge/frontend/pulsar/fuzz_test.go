@@ -35,11 +35,13 @@ func FuzzSession(f *testing.F) {
 		ended := make(chan struct{})
 		go func() {
 			defer close(ended)
+
 			s = r.serveOne(b)
 		}()
 		drained := make(chan struct{})
 		go func() {
 			defer close(drained)
+
 			io.Copy(io.Discard, a)
 		}()
 		a.SetWriteDeadline(time.Now().Add(10 * time.Second))
@@ -47,24 +49,30 @@ func FuzzSession(f *testing.F) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		if _, err := a.Write(append(connect, data...)); err == nil {
 			a.Write([]byte(wire.PingFrame))
 		}
+
 		a.Close()
+
 		select {
 		case <-ended:
 		case <-time.After(10 * time.Second):
 			t.Fatal("the session does not end")
 		}
+
 		<-drained
 		if lines := r.log.matching("panic"); len(lines) > 0 {
 			t.Fatal(lines[0])
 		}
+
 		n := s.slots.used.Load()
 		if len(s.producerCmds.producers.entries)+len(s.consumerCmds.consumers.entries) > 0 || n < 0 {
 			t.Fatalf("left: %d producers, %d consumers, %d slots",
 				len(s.producerCmds.producers.entries), len(s.consumerCmds.consumers.entries), n)
 		}
+
 		if st := r.broker.Stats(); st.Producers > 0 || st.Consumers > 0 {
 			t.Fatalf("left in the core: %d producers, %d consumers", st.Producers, st.Consumers)
 		}
@@ -77,6 +85,7 @@ func (f *fixture) serveOne(socket net.Conn) (s *session) {
 		s = newSession(f.server, c)
 		s.serve()
 	})
+
 	return s
 }
 
@@ -84,6 +93,7 @@ func (f *fixture) serveOne(socket net.Conn) (s *session) {
 // responses are ERROR and PONG.
 func FuzzHandshake(f *testing.F) {
 	addSeeds(f)
+
 	for _, token := range []string{validToken, "wrong", strings.Repeat("long", 1400)} {
 		connect := connectCmd(proto.Int32(21))
 		connect.AuthMethodName = new("token")
@@ -92,8 +102,10 @@ func FuzzHandshake(f *testing.F) {
 		if err != nil {
 			f.Fatal(err)
 		}
+
 		f.Add(append(frame, wire.PingFrame...))
 	}
+
 	r := newFuzzFixture(f)
 	r.server.opts.Authenticator = fuzzAuth{}
 	pipe, _ := net.Pipe()
@@ -103,18 +115,22 @@ func FuzzHandshake(f *testing.F) {
 		if lines := r.log.matching("panic"); len(lines) > 0 {
 			t.Fatal(lines[0])
 		}
+
 		if bytes.Contains(data, []byte(validToken)) {
 			return
 		}
+
 		if s.serving.Load() {
 			t.Fatal("authenticated without the token")
 		}
+
 		for rest := conn.output; len(rest) > 0; {
 			size := 4 + binary.BigEndian.Uint32(rest)
 			frame, err := wire.SplitFrame(rest[:size])
 			if err != nil || (frame.Type != pulsarpb.BaseCommand_ERROR && frame.Type != pulsarpb.BaseCommand_PONG) {
 				t.Fatalf("an unauthenticated client received %v, %v", frame.Type, err)
 			}
+
 			rest = rest[size:]
 		}
 	})
@@ -130,6 +146,7 @@ func (fuzzAuth) Authenticate(_ context.Context, c edge.Credentials) (edge.Identi
 	if string(c.Data) != validToken {
 		return edge.Identity{}, edge.ErrUnauthorized
 	}
+
 	return edge.Identity{Role: "known", Method: c.Method}, nil
 }
 
@@ -168,15 +185,19 @@ func newFuzzFixture(f *testing.F) *fixture {
 	if r.broker, err = broker.New(r.store, bo); err != nil {
 		f.Fatal(err)
 	}
+
 	if r.server, err = New(r.broker, so); err != nil {
 		f.Fatal(err)
 	}
+
 	f.Cleanup(func() {
 		if err := r.broker.Close(context.Background()); err != nil {
 			f.Error(err)
 		}
+
 		r.store.Close()
 	})
+
 	return r
 }
 
@@ -186,15 +207,18 @@ func addSeeds(f *testing.F) {
 	if err != nil {
 		f.Fatal(err)
 	}
+
 	for _, g := range golden {
 		f.Add(g.Frame)
 	}
+
 	frames := func(subs ...proto.Message) (all []byte) {
 		for _, sub := range subs {
 			if all, err = wire.AppendCommand(all, wire.Wrap(sub)); err != nil {
 				f.Fatal(err)
 			}
 		}
+
 		return all
 	}
 	send := func(entry []byte) []byte {
@@ -203,10 +227,12 @@ func addSeeds(f *testing.F) {
 		if err != nil {
 			f.Fatal(err)
 		}
+
 		return b
 	}
 	f.Add(append(frames(producerCmd("f", 1, 1), closeProducerCmd(1, 2)), send(entryOf(f, 0, 0, []byte("x")))...))
 	f.Add(append(frames(producerCmd("f", 1, 1)), send(entryOf(f, 0, 3, make([]byte, 40)))...))
+
 	for _, kind := range []pulsarpb.CommandSubscribe_SubType{exclusive, shared, failover, keyShared} {
 		f.Add(frames(
 			subscribeCmd("f", "s"+kind.String(), kind, 1, 1), flowCmd(1, 100), ackCmd(1, 2, id(1, 0, 5)),
@@ -215,6 +241,7 @@ func addSeeds(f *testing.F) {
 			closeConsumerCmd(1, 5),
 		))
 	}
+
 	f.Add(frames(subscribeCmd("f", "u", shared, 1, 1),
 		&pulsarpb.CommandUnsubscribe{ConsumerId: num(1), RequestId: num(2)}, flowCmd(1, 0)))
 	f.Add([]byte("GET / HTTP/1.1\r\n\r\n"))

@@ -22,27 +22,33 @@ import (
 func (h *consumerHandler) handleAck(cmd []byte) error {
 	a := h.s.srv.ackScratch.Get().(*ackScratch)
 	defer h.s.srv.putAckScratch(a)
+
 	m := &a.cmd
 	if err := wire.ParseAck(cmd, m); err != nil {
 		return err
 	}
+
 	c, ok := h.find(m.ConsumerID)
 	if !ok {
 		return nil
 	}
+
 	if m.HasRequestID {
 		if err := h.s.reader.acquireReplySlot(); err != nil {
 			return err
 		}
 	}
+
 	if m.HasTxn && !h.s.srv.broker.Options().Transactions {
 		h.s.logRefusal(c.operation("acknowledgement"), pulsarpb.ServerError_NotAllowedError,
 			errors.New("transactions are disabled"))
 		if m.HasRequestID {
 			h.replyAck(c.id, m.RequestID, pulsarpb.ServerError_NotAllowedError, "Server don't support transaction ack!")
 		}
+
 		return nil
 	}
+
 	if m.HasValidationError && m.ValidationError == pulsarpb.CommandAck_BatchDeSerializeError {
 		// the Go client reports empty messages this way
 		h.s.debug("consumer discarded a message that it could not read", c.operation(""), "err",
@@ -52,6 +58,7 @@ func (h *consumerHandler) handleAck(cmd []byte) error {
 			"consumer discarded a message that it could not read", c.topic.String(),
 			append(h.s.logAttrs(c.operation("")), "err", m.ValidationError.String())...)
 	}
+
 	a.ids = slices.Grow(a.ids[:0], len(m.IDs))
 	for i := range m.IDs {
 		id := &m.IDs[i]
@@ -61,11 +68,14 @@ func (h *consumerHandler) handleAck(cmd []byte) error {
 			Size:     int(id.BatchSize),
 		})
 	}
+
 	if m.HasTxn {
 		c.core.AckIn(edge.TxnID{Most: m.TxnMost, Least: m.TxnLeast}, a.ids, m.Cumulative, h.ackCallback(c, m))
 		return nil
 	}
+
 	c.core.Ack(a.ids, m.Cumulative, h.ackCallback(c, m))
+
 	return nil
 }
 
@@ -75,17 +85,21 @@ func (h *consumerHandler) ackCallback(c *consumer, m *wire.Ack) func(error) {
 	if !m.HasRequestID {
 		return nil
 	}
+
 	id := c.id
 	request := m.RequestID
+
 	return func(err error) {
 		if err == nil {
 			h.replyAck(id, request, 0, "")
 			return
 		}
+
 		code, text := h.s.reportError(c.operation("acknowledgement"), err)
 		if !errors.Is(err, edge.ErrNotAllowed) && !errors.Is(err, edge.ErrTxnConflict) {
 			code = pulsarpb.ServerError_UnknownError
 		}
+
 		h.replyAck(id, request, code, text)
 	}
 }
@@ -101,10 +115,12 @@ func copyAckSet(set []int64) []uint64 {
 	if len(set) == 0 {
 		return nil
 	}
+
 	w := make([]uint64, len(set))
 	for i, v := range set {
 		w[i] = uint64(v)
 	}
+
 	return w
 }
 
@@ -122,6 +138,7 @@ func (s *Server) putAckScratch(a *ackScratch) {
 	if cap(a.ids) > maxRetained {
 		a.ids = nil
 	}
+
 	s.ackScratch.Put(a)
 }
 
@@ -137,18 +154,23 @@ func (h *consumerHandler) handleRedeliver(cmd []byte) error {
 	if err := wire.ParseRedeliver(cmd, &m); err != nil {
 		return err
 	}
+
 	c, ok := h.find(m.ConsumerID)
 	if !ok {
 		return nil
 	}
+
 	epoch := int64(-1)
 	if m.HasConsumerEpoch {
 		epoch = m.ConsumerEpoch
 	}
+
 	positions := slices.Grow([]edge.Position(nil), len(m.IDs)) // nil means all
 	for i := range m.IDs {
 		positions = append(positions, edge.Position{Ledger: m.IDs[i].Ledger, Entry: m.IDs[i].Entry})
 	}
+
 	c.core.Redeliver(positions, epoch)
+
 	return nil
 }

@@ -34,6 +34,7 @@ func (s *session) handleConnect(c *pulsarpb.BaseCommand) error {
 	if s.serving.Load() {
 		return protocolError("duplicate CONNECT")
 	}
+
 	m := c.GetConnect()
 	if own := s.srv.opts.UplinkClientName; own != "" && strings.Contains(m.GetClientVersion(), own) {
 		s.rejectConnect(pulsarpb.ServerError_NotAllowedError, wire.OwnUplink) // the uplink reports it
@@ -44,6 +45,7 @@ func (s *session) handleConnect(c *pulsarpb.BaseCommand) error {
 	if len(s.client) > maxName {
 		s.client = strings.Clone(s.client[:maxName])
 	}
+
 	s.protocol = min(max(m.GetProtocolVersion(), 0), latestProtocol)
 	s.java = strings.HasPrefix(s.client, "Pulsar-Java")
 	if s.srv.opts.Authenticator != nil {
@@ -51,14 +53,17 @@ func (s *session) handleConnect(c *pulsarpb.BaseCommand) error {
 			return err
 		}
 	}
+
 	if err := s.conn.Admit(s.auth.role, nil); err != nil {
 		s.rejectConnect(pulsarpb.ServerError_ServiceNotReady, err.Error())
 		return errRefused
 	}
+
 	size := int64(connectionBytes + len(s.client) + len(m.GetAuthData()))
 	if s.secure {
 		size += tlsBytes
 	}
+
 	var err error
 	if s.memory, err = s.reader.reserve(size, "a connection"); err != nil {
 		s.reportConnection(clients.ReasonLimit, "client refused: not enough memory", err)
@@ -66,7 +71,9 @@ func (s *session) handleConnect(c *pulsarpb.BaseCommand) error {
 		s.rejectConnect(pulsarpb.ServerError_ServiceNotReady, text)
 		return errRefused
 	}
+
 	s.completeHandshake()
+
 	return nil
 }
 
@@ -114,19 +121,23 @@ func (s *session) authenticateConnect(m *pulsarpb.CommandConnect) error {
 	if method == "" && m.AuthMethod != nil {
 		method = legacyAuthMethod(m.GetAuthMethod())
 	}
+
 	identity, err := s.conn.Authenticate(edge.Credentials{Method: method, Data: m.GetAuthData()})
 	if err != nil {
 		return s.rejectAuth(err)
 	}
+
 	if m.GetOriginalPrincipal() != "" {
 		s.reportConnection(clients.ReasonAuthentication,
 			"client refused: proxy authentication (original_principal) is not supported", nil)
 		s.rejectConnect(pulsarpb.ServerError_AuthorizationError, "Invalid roles.")
 		return errRefused
 	}
+
 	s.auth.role = identity.Role
 	s.auth.method = identity.Method
 	s.auth.canRefresh = m.GetFeatureFlags().GetSupportsAuthRefresh()
+
 	return nil
 }
 
@@ -137,10 +148,12 @@ func (s *session) rejectAuth(err error) error {
 		s.rejectConnect(pulsarpb.ServerError_ServiceNotReady, err.Error())
 		return errRefused
 	}
+
 	s.srv.logLimiter.WarnObject(s.conn.Host(), "client refused: authentication failed", err.Error(),
 		append(s.logAttrs(operation{}), "err", err)...)
 	s.refuse(clients.ReasonAuthentication, "", err.Error())
 	s.rejectConnect(pulsarpb.ServerError_AuthenticationError, "Failed to authenticate")
+
 	return errRefused
 }
 
@@ -152,6 +165,7 @@ func legacyAuthMethod(m pulsarpb.AuthMethod) string {
 	case pulsarpb.AuthMethod_AuthMethodAthens:
 		return "athens"
 	}
+
 	return "none"
 }
 
@@ -181,11 +195,13 @@ func (s *session) handleAuthResponse(c *pulsarpb.BaseCommand) error {
 	case !s.auth.challenged.Load():
 		return s.rejectAuth(errors.New("unsolicited AUTH_RESPONSE"))
 	}
+
 	method := s.auth.method
 	if m.GetAuthMethodName() != method {
 		return s.rejectAuth(fmt.Errorf("connected with method %.64q but responded with %.64q",
 			method, m.GetAuthMethodName()))
 	}
+
 	identity, err := s.conn.Authenticate(edge.Credentials{Method: method, Data: m.GetAuthData()})
 	switch {
 	case err != nil:
@@ -193,7 +209,9 @@ func (s *session) handleAuthResponse(c *pulsarpb.BaseCommand) error {
 	case identity.Role != s.auth.role:
 		return protocolError("AUTH_RESPONSE changes the role")
 	}
+
 	s.auth.challenged.Store(false)
 	s.slots.release(1) // there is no response
+
 	return nil
 }

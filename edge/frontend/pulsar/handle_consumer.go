@@ -122,12 +122,15 @@ func (c *consumer) completeLocked(request uint64) proto.Message {
 	if !c.transition(stateCreating, stateReady) {
 		return nil
 	}
+
 	c.respondedAt = time.Now()
 	c.created()
 	if c.notifyClosed {
 		c.closeByBrokerLocked()
 	}
+
 	c.notifyLocked(c.s.out, c)
+
 	return &pulsarpb.CommandSuccess{RequestId: &request}
 }
 
@@ -138,16 +141,20 @@ func (c *consumer) takeNotifications() (dst []byte) {
 			ConsumerId: &c.id, IsActive: proto.Bool(c.active == becameActive),
 		})...)
 	}
+
 	if c.notifyEnd && c.s.java {
 		dst = append(dst, encode(&pulsarpb.CommandReachedEndOfTopic{ConsumerId: &c.id})...)
 	}
+
 	if c.notifyClosed {
 		dst = append(dst,
 			encode(&pulsarpb.CommandCloseConsumer{ConsumerId: &c.id, RequestId: proto.Uint64(noRequest)})...)
 	}
+
 	c.active = unchanged
 	c.notifyEnd = false
 	c.notifyClosed = false
+
 	return dst
 }
 
@@ -178,11 +185,14 @@ func (c *consumer) enqueue(work func(ctx context.Context)) error {
 	before := c.lastRequest
 	done := make(chan struct{})
 	c.lastRequest = done
+
 	return c.s.goRequest(func(ctx context.Context) {
 		defer close(done)
+
 		if before != nil {
 			<-before // shares ctx, so this cannot block after cancellation
 		}
+
 		work(ctx)
 	})
 }
@@ -193,7 +203,9 @@ func (h *consumerHandler) find(id uint64) (*consumer, bool) {
 	if !ok || c.state.Load() == stateCreating {
 		return nil, false
 	}
+
 	c.confirm(h.s.out, c)
+
 	return c, c.state.Load() == stateReady
 }
 
@@ -206,12 +218,15 @@ func (h *consumerHandler) handleFlow(cmd []byte) error {
 	if err := wire.ParseFlow(cmd, &m); err != nil {
 		return err
 	}
+
 	if m.Permits == 0 {
 		return protocolError("FLOW without permits")
 	}
+
 	if c, ok := h.find(m.ConsumerID); ok {
 		c.core.Flow(int(min(m.Permits, math.MaxInt32)))
 	}
+
 	return nil
 }
 
@@ -228,11 +243,14 @@ func (h *consumerHandler) handleConsumerStats(cmd *pulsarpb.BaseCommand) error {
 			RequestId: m.RequestId,
 			ErrorCode: pulsarpb.ServerError_ConsumerNotFound.Enum(), ErrorMessage: proto.String("Consumer not found"),
 		})
+
 		return nil
 	}
+
 	response := statsResponse(c.core.Stats())
 	response.RequestId = m.RequestId
 	h.s.out.reply(response)
+
 	return nil
 }
 
@@ -266,6 +284,7 @@ func (h *consumerHandler) handleLastMessageID(cmd *pulsarpb.BaseCommand) error {
 		h.s.failRequest(operation{name: "last message ID request"}, m.GetRequestId(), edge.ErrConsumerNotFound)
 		return nil
 	}
+
 	id := c.core.LastID()
 	last := messageID(id.Last)
 	last.Partition = &c.partition
@@ -273,10 +292,13 @@ func (h *consumerHandler) handleLastMessageID(cmd *pulsarpb.BaseCommand) error {
 	if id.Batch {
 		last.BatchIndex = proto.Int32(id.Messages - 1)
 	}
+
 	response := &pulsarpb.CommandGetLastMessageIdResponse{LastMessageId: last, RequestId: m.RequestId}
 	if id.MarkDelete.Ledger >= 0 {
 		response.ConsumerMarkDeletePosition = messageID(id.MarkDelete)
 	}
+
 	h.s.out.reply(response)
+
 	return nil
 }

@@ -34,9 +34,11 @@ func (s *Server) initAdvertised() (err error) {
 			return err
 		}
 	}
+
 	if s.opts.AdvertisedTLS != "" {
 		s.urlTLS, err = serviceURL("pulsar+ssl", s.opts.AdvertisedTLS, standardPortTLS)
 	}
+
 	return err
 }
 
@@ -48,18 +50,22 @@ func serviceURL(scheme, address, defaultPort string) (string, error) {
 		given = before
 		rest = strings.TrimSuffix(after, "/")
 	}
+
 	if given != "" && given != scheme {
 		return "", fmt.Errorf("advertised address %q: scheme must be %s", address, scheme)
 	}
+
 	host, port, err := net.SplitHostPort(rest)
 	if err != nil {
 		host = strings.Trim(rest, "[]")
 		port = defaultPort
 	}
+
 	out := scheme + "://" + net.JoinHostPort(host, port)
 	if u, err := url.Parse(out); err != nil || u.Hostname() == "" || u.Path != "" {
 		return "", fmt.Errorf("advertised address %q: must be host or host:port", address)
 	}
+
 	return out, nil
 }
 
@@ -79,6 +85,7 @@ func (s *session) handleLookup(c *pulsarpb.BaseCommand) error {
 	if err == nil {
 		err = s.srv.broker.Lookup(name)
 	}
+
 	if err != nil {
 		code, text := mapLookupError(err)
 		s.logRefusal(operation{name: "lookup", topic: m.GetTopic()}, code, err)
@@ -87,8 +94,10 @@ func (s *session) handleLookup(c *pulsarpb.BaseCommand) error {
 			Response:  pulsarpb.CommandLookupTopicResponse_Failed.Enum(),
 			Error:     code.Enum(), Message: &text,
 		})
+
 		return nil
 	}
+
 	url, urlTLS := s.serviceURLs()
 	response := &pulsarpb.CommandLookupTopicResponse{
 		BrokerServiceUrl: &url,
@@ -99,7 +108,9 @@ func (s *session) handleLookup(c *pulsarpb.BaseCommand) error {
 	if s.secure || s.srv.opts.AdvertisedTLS != "" {
 		response.BrokerServiceUrlTls = &urlTLS
 	}
+
 	s.out.reply(response)
+
 	return nil
 }
 
@@ -115,6 +126,7 @@ func (s *session) serviceURLs() (url, urlTLS string) {
 	default:
 		url = "pulsar://" + at.String()
 	}
+
 	return url, urlTLS
 }
 
@@ -124,6 +136,7 @@ func (s *session) readableTopic(request, topic string) (edge.TopicName, error) {
 	if err == nil {
 		err = s.srv.broker.Authorizer().Allow(s.auth.role, request, name, catalog.Produce, catalog.Consume)
 	}
+
 	return name, err
 }
 
@@ -133,6 +146,7 @@ func mapLookupError(err error) (pulsarpb.ServerError, string) {
 	if code == pulsarpb.ServerError_ServiceNotReady || code == pulsarpb.ServerError_TooManyRequests {
 		code = pulsarpb.ServerError_MetadataError
 	}
+
 	return code, text
 }
 
@@ -154,6 +168,7 @@ func (s *session) handlePartitionedMetadata(c *pulsarpb.BaseCommand) error {
 		s.replyPartitions(m, 0, err)
 		return nil
 	}
+
 	switch n, known, err := s.srv.broker.Describe(name); {
 	case err != nil || known:
 		s.replyPartitions(m, n, err)
@@ -162,6 +177,7 @@ func (s *session) handlePartitionedMetadata(c *pulsarpb.BaseCommand) error {
 	default:
 		return s.goRequest(func(ctx context.Context) { s.resolvePartitions(ctx, m, name) })
 	}
+
 	return nil
 }
 
@@ -186,13 +202,16 @@ func (s *session) replyPartitions(m *pulsarpb.CommandPartitionedTopicMetadata, n
 			(errors.Is(err, edge.ErrNamespaceNotFound) && !m.GetMetadataAutoCreationEnabled()) {
 			text = ""
 		}
+
 		s.out.reply(&pulsarpb.CommandPartitionedTopicMetadataResponse{
 			RequestId: m.RequestId,
 			Response:  pulsarpb.CommandPartitionedTopicMetadataResponse_Failed.Enum(),
 			Error:     code.Enum(), Message: &text,
 		})
+
 		return
 	}
+
 	s.out.reply(&pulsarpb.CommandPartitionedTopicMetadataResponse{
 		Partitions: proto.Uint32(uint32(n)),
 		RequestId:  m.RequestId,

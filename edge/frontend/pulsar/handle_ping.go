@@ -36,13 +36,16 @@ func (s *session) checkKeepalive(ka *keepalive) bool {
 	if !s.serving.Load() {
 		return true // HandshakeTimeout applies
 	}
+
 	reads := s.reader.src.reads.Load()
 	if ka.pinged && ka.reads == reads && !s.reader.paused.Load() {
 		return false
 	}
+
 	ka.pinged = true
 	ka.reads = reads
 	s.out.sendPing()
+
 	return true
 }
 
@@ -69,9 +72,11 @@ func (s *session) Alive(ctx context.Context) bool {
 			break
 		}
 	}
+
 	if started {
 		s.srv.probes.Go(func() { s.runProbe(p) })
 	}
+
 	select {
 	case <-p.done:
 		return p.alive
@@ -85,6 +90,7 @@ func (s *session) runProbe(p *livenessProbe) {
 	s.out.sendPing()
 	timeout := time.NewTimer(s.srv.opts.LivenessTimeout)
 	defer timeout.Stop()
+
 	select {
 	case <-p.received:
 		p.alive = true
@@ -92,10 +98,12 @@ func (s *session) runProbe(p *livenessProbe) {
 		p.alive = s.reader.paused.Load()
 	case <-s.ctx.Done():
 	}
+
 	if !p.alive {
 		s.fail(errKeepaliveTimeout)
 		<-s.removed
 	}
+
 	s.reader.src.probe.Store(nil)
 	close(p.done)
 }

@@ -75,6 +75,7 @@ func (u *firstUnanswered) inOrder(sequence int64) bool {
 	if first < 0 {
 		return true
 	}
+
 	return sequence <= first && u.CompareAndSwap(first, -1)
 }
 
@@ -112,36 +113,44 @@ func (h *producerHandler) handleProducer(c *pulsarpb.BaseCommand) error {
 			return nil
 		}
 	}
+
 	name, o, err := h.producerOptions(m)
 	if err == nil {
 		err = h.producers.checkLimit("producers")
 	}
+
 	var charge memory.Charge
 	if err == nil {
 		charge, err = h.s.reader.reserve(h.s.objectBytes(producerBytes, o.Metadata, o.Name, o.InitialSubscription),
 			"a producer")
 	}
+
 	if err != nil {
 		h.s.failRequest(operation{name: "producer", topic: m.GetTopic(), key: "producer", value: m.GetProducerName()},
 			m.GetRequestId(), err)
 		return nil
 	}
+
 	p := &producer{s: h.s, topic: name, name: o.Name, request: m.GetRequestId(), unanswered: unanswered}
 	ctx, cancel := context.WithCancel(h.s.ctx)
 	prior := h.producers.prior(m.GetProducerId())
 	p.init(m.GetProducerId(), cancel)
 	p.memory = charge
 	h.producers.put(p)
+
 	return h.s.goRequestContext(ctx, func(ctx context.Context) {
 		defer p.removeIfDone()
 		defer p.markDone()
 		defer cancel()
+
 		if prior != nil {
 			<-prior // already canceled, so it ends soon
 		}
+
 		if previous != nil {
 			previous.awaitPendingSends(ctx)
 		}
+
 		p.create(ctx, name, o)
 	})
 }
@@ -152,8 +161,10 @@ func (p *producer) awaitPendingSends(ctx context.Context) {
 	if p.core == nil {
 		return
 	}
+
 	answered := make(chan struct{})
 	p.core.Close(func() { close(answered) })
+
 	select {
 	case <-answered:
 	case <-ctx.Done():
@@ -166,6 +177,7 @@ func (h *producerHandler) producerOptions(m *pulsarpb.CommandProducer) (edge.Top
 	if err == nil {
 		err = h.s.srv.broker.Authorizer().AllowProduce(h.s.auth.role, "Produce", name)
 	}
+
 	if initial := m.GetInitialSubscriptionName(); err == nil && initial != "" {
 		if h.s.srv.broker.Authorizer().AllowSubscribe(h.s.auth.role, name, initial) != nil {
 			err = fmt.Errorf("%w: Client is not authorized to Produce", edge.ErrUnauthorized)
@@ -173,9 +185,11 @@ func (h *producerHandler) producerOptions(m *pulsarpb.CommandProducer) (edge.Top
 			err = h.s.srv.broker.Authorizer().AllowConsume(h.s.auth.role, name, initial)
 		}
 	}
+
 	if err != nil {
 		return name, edge.ProducerOptions{}, err
 	}
+
 	o := edge.ProducerOptions{
 		ID: m.GetProducerId(), Name: m.GetProducerName(), UserProvided: m.GetUserProvidedProducerName(),
 		Epoch:               int64(m.GetEpoch()),
@@ -188,13 +202,17 @@ func (h *producerHandler) producerOptions(m *pulsarpb.CommandProducer) (edge.Top
 		o.TopicEpoch = int64(m.GetTopicEpoch())
 		o.HasTopicEpoch = true
 	}
+
 	if len(o.Name) > maxName || len(o.InitialSubscription) > maxName {
 		return name, o, fmt.Errorf("%w: a name is longer than %d bytes", edge.ErrNotAllowed, maxName)
 	}
+
 	if o.Metadata, err = properties(m.GetMetadata(), maxProducerMetadata); err != nil {
 		return name, o, err
 	}
+
 	o.Schema, err = producerSchema(m.GetSchema(), name)
+
 	return name, o, err
 }
 
@@ -210,14 +228,17 @@ func (p *producer) create(ctx context.Context, name edge.TopicName, o edge.Produ
 			return err
 		})
 	}
+
 	if err != nil {
 		if p.forget(stateCreating) {
 			s.failRequest(p.operation("producer"), p.request, err)
 		} else {
 			s.slots.release(1)
 		}
+
 		return
 	}
+
 	p.core = core
 	s.debug("producer created", operation{topic: name.String(), key: "producer", value: core.Name()})
 	epoch, exclusive := core.TopicEpoch()
@@ -226,6 +247,7 @@ func (p *producer) create(ctx context.Context, name edge.TopicName, o edge.Produ
 		if exclusive {
 			p.epoch = &epoch
 		}
+
 		return p.completeLocked()
 	}) {
 		core.Close(nil)
@@ -238,15 +260,18 @@ func (p *producer) completeLocked() proto.Message {
 	if !p.transition(stateCreating, stateReady) {
 		return nil
 	}
+
 	p.respondedAt = time.Now()
 	p.created()
 	if p.notifyReady {
 		p.notifyReady = false
 		p.waiting.Store(false)
 	}
+
 	if p.closeReason != nil {
 		p.closeByBrokerLocked()
 	}
+
 	return p.success(p.request, !p.waiting.Load())
 }
 
@@ -262,6 +287,7 @@ func (p *producer) success(request uint64, ready bool) *pulsarpb.CommandProducer
 	if p.epoch != nil && ready {
 		m.TopicEpoch = proto.Uint64(uint64(*p.epoch))
 	}
+
 	return m
 }
 
@@ -270,6 +296,7 @@ func versionBytes(version int64) []byte {
 	if version < 0 {
 		return []byte{}
 	}
+
 	return binary.BigEndian.AppendUint64(nil, uint64(version))
 }
 
@@ -291,12 +318,14 @@ func (p *producer) Closed(reason error) {
 	} else { // logged by the core, or when the client reconnects
 		p.s.debug("producer closed by the broker", p.operation(""), "err", reason)
 	}
+
 	o := p.s.out
 	o.mu.Lock()
 	p.closeReason = reason
 	if p.responded() {
 		p.closeByBrokerLocked()
 	}
+
 	o.mu.Unlock()
 	o.wake()
 }
@@ -319,6 +348,7 @@ func (p *producer) takeNotifications() (dst []byte) {
 		p.waiting.Store(false)
 		dst = append(dst, encode(p.success(p.request, true))...)
 	}
+
 	switch {
 	case p.closeReason == nil:
 	case p.waiting.Load(): // the client is still waiting for the response to PRODUCER
@@ -328,7 +358,9 @@ func (p *producer) takeNotifications() (dst []byte) {
 		dst = append(dst,
 			encode(&pulsarpb.CommandCloseProducer{ProducerId: &p.id, RequestId: proto.Uint64(noRequest)})...)
 	}
+
 	p.closeReason = nil
+
 	return dst
 }
 
@@ -338,6 +370,7 @@ func (p *producer) close() {
 		p.cancel()
 		return
 	}
+
 	if p.forget(stateReady) || p.forget(stateClosing) { // a pending close may be queued behind throttled sends
 		p.core.Close(nil)
 	}
@@ -358,8 +391,11 @@ func (h *producerHandler) handleCloseProducer(c *pulsarpb.BaseCommand) error {
 			p.forget(stateClosing)
 			h.s.replySuccess(m.GetRequestId())
 		})
+
 		return nil
 	}
+
 	h.s.replySuccess(m.GetRequestId())
+
 	return nil
 }

@@ -38,6 +38,7 @@ func (s *session) getSchema(ctx context.Context, m *pulsarpb.CommandGetSchema) {
 	if err == nil {
 		found, version, err = s.findSchema(ctx, m)
 	}
+
 	lease.ShrinkTo(int64(2 * schemaBytes(found)))
 	if err != nil {
 		lease.Release()
@@ -45,6 +46,7 @@ func (s *session) getSchema(ctx context.Context, m *pulsarpb.CommandGetSchema) {
 		s.out.reply(&pulsarpb.CommandGetSchemaResponse{RequestId: m.RequestId, ErrorCode: &code, ErrorMessage: &text})
 		return
 	}
+
 	s.out.replyLarge(&pulsarpb.CommandGetSchemaResponse{
 		RequestId: m.RequestId, SchemaVersion: versionBytes(version),
 		Schema: &pulsarpb.Schema{ // a deleted schema has only a name
@@ -64,16 +66,19 @@ func (s *session) findSchema(
 	if err != nil {
 		return found, 0, err
 	}
+
 	requested := int64(-1)
 	if m.SchemaVersion != nil {
 		if len(m.SchemaVersion) == 0 {
 			return found, 0, fmt.Errorf("%w: Empty schema version", edge.ErrIncompatibleSchema)
 		}
+
 		requested = versionOf(m.SchemaVersion)
 		if requested < 0 {
 			return found, 0, fmt.Errorf("%w: Topic not found or no-schema %s", edge.ErrSchemaNotFound, name)
 		}
 	}
+
 	base, _ := name.Partition()
 	found, version, err = s.srv.broker.Schemas().GetLive(ctx, base, requested)
 	switch {
@@ -82,7 +87,9 @@ func (s *session) findSchema(
 	case err != nil:
 		return found, 0, err
 	}
+
 	found.Name = base.NamespaceName() + "/" + base.Local
+
 	return found, version, nil
 }
 
@@ -93,6 +100,7 @@ func schemaBytes(s edge.Schema) int {
 	for k, v := range s.Properties {
 		n += len(k) + len(v) + overhead
 	}
+
 	return n
 }
 
@@ -101,6 +109,7 @@ func versionOf(b []byte) int64 {
 	if len(b) != 8 {
 		return -1
 	}
+
 	return int64(binary.BigEndian.Uint64(b))
 }
 
@@ -109,6 +118,7 @@ func keyValues(m map[string]string) []*pulsarpb.KeyValue {
 	for _, k := range slices.Sorted(maps.Keys(m)) {
 		list = append(list, &pulsarpb.KeyValue{Key: proto.String(k), Value: proto.String(m[k])})
 	}
+
 	return list
 }
 
@@ -124,10 +134,12 @@ func (s *session) handleGetOrCreateSchema(c *pulsarpb.BaseCommand) error {
 	if err == nil {
 		err = s.srv.broker.Authorizer().AllowProduce(s.auth.role, "GetOrCreateSchema", name)
 	}
+
 	if err != nil {
 		s.replyGetOrCreateSchema(m, -1, err)
 		return nil
 	}
+
 	return s.goRequest(func(ctx context.Context) {
 		version, err := s.getOrCreateSchema(ctx, name, m.GetSchema())
 		s.replyGetOrCreateSchema(m, version, err)
@@ -140,13 +152,16 @@ func (s *session) getOrCreateSchema(ctx context.Context, name edge.TopicName, m 
 	if !partitioned && !s.srv.broker.Exists(name) {
 		return -1, fmt.Errorf("%w: Topic not found %s", edge.ErrTopicNotFound, name)
 	}
+
 	schema, err := producerSchema(m, name)
 	if err != nil {
 		return -1, err
 	}
+
 	if m.GetType() == pulsarpb.Schema_None {
 		schema = nil
 	}
+
 	return s.srv.broker.Schemas().RegisterProducer(ctx, base, schema)
 }
 
@@ -159,6 +174,7 @@ func (s *session) replyGetOrCreateSchema(m *pulsarpb.CommandGetOrCreateSchema, v
 	} else {
 		response.SchemaVersion = versionBytes(version)
 	}
+
 	s.out.reply(response)
 }
 
@@ -167,6 +183,7 @@ func producerSchema(m *pulsarpb.Schema, name edge.TopicName) (*edge.Schema, erro
 	if m.GetType() == pulsarpb.Schema_AutoConsume {
 		return nil, fmt.Errorf("%w: Schema AUTO_CONSUME is a client-side schema type", edge.ErrIncompatibleSchema)
 	}
+
 	return consumerSchema(m, name), nil
 }
 
@@ -176,8 +193,10 @@ func consumerSchema(m *pulsarpb.Schema, name edge.TopicName) *edge.Schema {
 	if m == nil || m.GetType() == pulsarpb.Schema_AutoConsume {
 		return nil
 	}
+
 	base, _ := name.Partition()
 	s := &edge.Schema{Name: base.NamespaceName() + "/" + base.Local, Type: int32(m.GetType()), Data: m.GetSchemaData()}
 	s.Properties, _ = properties(m.GetProperties(), math.MaxInt) // The registry limits their size.
+
 	return s
 }

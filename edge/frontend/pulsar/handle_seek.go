@@ -25,6 +25,7 @@ func (h *consumerHandler) handleSeek(cmd *pulsarpb.BaseCommand) error {
 		h.s.failRequest(operation{name: "seek"}, m.GetRequestId(), edge.ErrConsumerNotFound)
 		return nil
 	}
+
 	var to edge.SeekTarget
 	switch {
 	case m.MessageId != nil:
@@ -38,6 +39,7 @@ func (h *consumerHandler) handleSeek(cmd *pulsarpb.BaseCommand) error {
 			"Message id and message publish time were not present")
 		return nil
 	}
+
 	err := c.enqueue(func(ctx context.Context) {
 		err := asConsumerNotFound(c.core.Seek(ctx, to))
 		switch {
@@ -51,6 +53,7 @@ func (h *consumerHandler) handleSeek(cmd *pulsarpb.BaseCommand) error {
 		}
 	})
 	h.addPendingSeek(c)
+
 	return err
 }
 
@@ -74,5 +77,6 @@ func (h *consumerHandler) pendingSeeksOf(c *consumer) (running []<-chan struct{}
 			running = append(running, r.done)
 		}
 	}
+
 	return running
 }

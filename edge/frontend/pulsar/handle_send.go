@@ -43,37 +43,46 @@ func (h *producerHandler) handleSend(header wire.Header) error {
 		return fmt.Errorf("SEND of %d bytes without its payload, limit %d: %w",
 			header.Command, maxSendCommand, wire.ErrTooLarge)
 	}
+
 	cmd, err := h.readSend(header.Command)
 	if err != nil {
 		return err
 	}
+
 	p, err := h.parseSend(cmd)
 	if err != nil || p == nil {
 		h.s.traceFrame(tap.KindClient, cmd, nil)
 		return err // the reader skips the entry
 	}
+
 	if err := h.awaitThrottle(p); err != nil {
 		return err
 	}
+
 	if err := h.awaitStore(); err != nil {
 		return err
 	}
+
 	if err := h.s.reader.acquireReplySlot(); err != nil {
 		return err
 	}
+
 	m, buf, err := h.readEntry(header.Payload())
 	if err != nil {
 		h.s.slots.release(1) // no response will be sent
 		return err
 	}
+
 	h.s.traceFrame(tap.KindClient, cmd, m.Data)
 	if err := h.fillMetadata(&m); err != nil {
 		p.core.Reject(m, err, p.sendCallback(h.send.SequenceID, h.send.HighestSequenceID, new(entryBuffer)))
 		return nil
 	}
+
 	m.Meta.Producer = p.core.Name()
 	h.s.listed.CountIn(int(m.Meta.Messages))
 	p.core.Publish(m, p.sendCallback(h.send.SequenceID, h.send.HighestSequenceID, buf))
+
 	return nil
 }
 
@@ -82,6 +91,7 @@ func (h *producerHandler) awaitThrottle(p *producer) error {
 	if p.core.MayRead() {
 		return nil
 	}
+
 	return h.s.reader.pause(func() error { return p.core.WaitMayRead(h.s.ctx) })
 }
 
@@ -94,6 +104,7 @@ func (h *producerHandler) awaitStore() error {
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -105,6 +116,7 @@ func (h *producerHandler) readEntry(size int) (m edge.Message, buf *entryBuffer,
 	r.lease = memory.Lease{}
 	buf = r.entry
 	r.entry = nil
+
 	return m, buf, err
 }
 
@@ -114,7 +126,9 @@ func (h *producerHandler) readSend(size int) ([]byte, error) {
 	if size > len(cmd) {
 		cmd = make([]byte, size)
 	}
+
 	cmd = cmd[:size]
+
 	return cmd, h.s.reader.fill(cmd)
 }
 
@@ -123,27 +137,34 @@ func (h *producerHandler) parseSend(cmd []byte) (*producer, error) {
 	if err := wire.ParseSend(cmd, &h.send); err != nil {
 		return nil, err
 	}
+
 	p, ok := h.producers.find(h.send.ProducerID)
 	if !ok {
 		return nil, protocolError("SEND for an unknown producer")
 	}
+
 	if p.state.Load() == stateCreating {
 		return nil, protocolError("SEND for a producer that is not ready")
 	}
+
 	p.confirm(h.s.out, p)
 	if p.state.Load() != stateReady {
 		p.unanswered.note(h.send.SequenceID)
 		return nil, nil
 	}
+
 	if p.waiting.Load() {
 		return nil, protocolError("SEND for a producer that is waiting for exclusive access")
 	}
+
 	if !p.unanswered.inOrder(h.send.SequenceID) {
 		if p.closing.Load() { // the unanswered SEND is this producer's, and CLOSE_PRODUCER will follow
 			return nil, nil
 		}
+
 		return nil, protocolError("SEND overtakes an unanswered SEND")
 	}
+
 	return p, nil
 }
 
@@ -164,6 +185,7 @@ func (h *producerHandler) fillMetadata(m *edge.Message) error {
 	case w.CheckBatchCount(maxBatch) != nil:
 		return fmt.Errorf("%w: The batch cannot hold as many messages as it claims", edge.ErrBadMessage)
 	}
+
 	m.Meta = inproc.EntryMetadata(&w)
 	meta := &m.Meta
 	meta.SequenceID = h.send.SequenceID
@@ -171,8 +193,10 @@ func (h *producerHandler) fillMetadata(m *edge.Message) error {
 	if w.HasMarker {
 		meta.Marker = w.Marker
 	}
+
 	h.fillTxn(meta, &w)
 	h.stamp(meta)
+
 	return nil
 }
 
@@ -190,6 +214,7 @@ func (h *producerHandler) stamp(meta *edge.EntryMetadata) {
 		h.s.srv.broker.Clock().Stamp(meta)
 		*a = receiveTime{read, meta.ReceiveTime, meta.ReceiveMono, meta.Boot}
 	}
+
 	meta.ReceiveTime = a.wall
 	meta.ReceiveMono = a.mono
 	meta.Boot = a.boot
@@ -215,12 +240,15 @@ func (p *producer) sendCallback(sequence, highest int64, buf *entryBuffer) func(
 	if p.core.IsRateLimited() { // throttled sends have a separate limit and must not block other topics
 		bytes = 0
 	}
+
 	p.s.slots.storeBytes.Add(int64(bytes))
+
 	return func(r edge.Receipt, err error) {
 		p.s.slots.stored(bytes)
 		if err == nil && !r.Kept {
 			p.s.srv.entryBuffers.put(buf)
 		}
+
 		out := p.s.out
 		switch {
 		case err == nil && p.state.Load() != stateClosed:
@@ -228,6 +256,7 @@ func (p *producer) sendCallback(sequence, highest int64, buf *entryBuffer) func(
 			if r.Duplicate {
 				at = edge.Earliest // -1:-1
 			}
+
 			out.replyReceipt(p.id, sequence, highest, at)
 		case err == nil || p.state.Load() == stateClosed || closesProducer(err):
 			if err != nil {
@@ -239,6 +268,7 @@ func (p *producer) sendCallback(sequence, highest int64, buf *entryBuffer) func(
 					return
 				}
 			}
+
 			out.slots.release(1)
 		default:
 			code, text := p.s.reportError(p.operation("message"), err)

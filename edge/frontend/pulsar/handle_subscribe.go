@@ -37,16 +37,19 @@ func (h *consumerHandler) handleSubscribe(cmd *pulsarpb.BaseCommand) error {
 			return nil
 		}
 	}
+
 	name, o, err := h.subscribeOptions(m)
 	if err == nil {
 		err = h.consumers.checkLimit("consumers")
 	}
+
 	var charge memory.Charge
 	if err == nil {
 		size := h.s.objectBytes(consumerBytes, o.Metadata, o.Name, o.Consumer, m.GetTopic()) +
 			int64(len(o.Ranges))*rangeBytes
 		charge, err = h.s.reader.reserve(size, "a consumer")
 	}
+
 	if err != nil {
 		h.s.failRequest(operation{
 			name:  "subscription",
@@ -54,8 +57,10 @@ func (h *consumerHandler) handleSubscribe(cmd *pulsarpb.BaseCommand) error {
 			key:   "subscription",
 			value: m.GetSubscription(),
 		}, m.GetRequestId(), err)
+
 		return nil
 	}
+
 	_, partition := name.Partition()
 	c := &consumer{s: h.s, partition: int32(partition), topic: name, name: o.Name}
 	ctx, cancel := context.WithCancel(h.s.ctx)
@@ -64,10 +69,12 @@ func (h *consumerHandler) handleSubscribe(cmd *pulsarpb.BaseCommand) error {
 	c.memory = charge
 	h.consumers.put(c)
 	create := m.GetForceTopicCreation() && h.s.srv.broker.AutoCreates(name)
+
 	return h.s.goRequestContext(ctx, func(ctx context.Context) {
 		defer c.removeIfDone()
 		defer c.markDone()
 		defer cancel()
+
 		awaitAll(ctx, before)
 		c.create(ctx, m.GetRequestId(), o, create)
 	})
@@ -97,14 +104,17 @@ func (c *consumer) create(ctx context.Context, request uint64, o edge.SubscribeO
 	if errors.Is(err, edge.ErrTopicNotFound) {
 		err = fmt.Errorf("%w: Topic %s does not exist", edge.ErrTopicNotFound, c.topic)
 	}
+
 	if err != nil {
 		if c.forget(stateCreating) {
 			s.failRequest(c.operation("subscription"), request, err)
 		} else {
 			s.slots.release(1)
 		}
+
 		return
 	}
+
 	c.core = core
 	s.debug("consumer subscribed", c.operation(""), "consumer", o.Consumer, "type", o.Type.String())
 	if !s.out.replyFunc(func() proto.Message { return c.completeLocked(request) }) {
@@ -127,28 +137,36 @@ func (h *consumerHandler) subscribeOptions(
 	if err == nil {
 		err = h.s.srv.broker.Authorizer().AllowConsume(h.s.auth.role, name, o.Name)
 	}
+
 	if err != nil {
 		return name, o, err
 	}
+
 	if err := checkNames(&o); err != nil {
 		return name, o, err
 	}
+
 	if m.ConsumerEpoch != nil {
 		o.Epoch = int64(m.GetConsumerEpoch())
 	}
+
 	if !o.Durable && m.StartMessageId != nil {
 		at := position(m.GetStartMessageId())
 		o.Start = &at
 	}
+
 	setKeyShared(&o, m.GetKeySharedMeta())
 	if o.Metadata, err = properties(m.GetMetadata(), maxConsumerMetadata); err != nil {
 		return name, o, err
 	}
+
 	if o.Properties, err = properties(m.GetSubscriptionProperties(), maxProducerMetadata); err != nil {
 		return name, o, err
 	}
+
 	o.Schema = consumerSchema(m.GetSchema(), name)
 	o.AnySchema = m.GetSchema().GetType() == pulsarpb.Schema_AutoConsume
+
 	return name, o, nil
 }
 
@@ -163,6 +181,7 @@ func checkNames(o *edge.SubscribeOptions) error {
 	case len(o.Name) > maxName || len(o.Consumer) > maxName:
 		return fmt.Errorf("%w: a name is longer than %d bytes", edge.ErrNotAllowed, maxName)
 	}
+
 	return nil
 }
 
@@ -177,11 +196,13 @@ func setKeyShared(o *edge.SubscribeOptions, m *pulsarpb.KeySharedMeta) {
 	if m == nil || o.Type != edge.KeyShared {
 		return
 	}
+
 	o.Sticky = m.GetKeySharedMode() == pulsarpb.KeySharedMode_STICKY
 	o.OutOfOrder = m.GetAllowOutOfOrderDelivery()
 	if !o.Sticky {
 		return
 	}
+
 	for _, r := range m.GetHashRanges() {
 		o.Ranges = append(o.Ranges, edge.HashRange{First: int(r.GetStart()), Last: int(r.GetEnd())})
 	}
@@ -198,6 +219,7 @@ func (h *consumerHandler) handleUnsubscribe(cmd *pulsarpb.BaseCommand) error {
 		h.s.failRequest(operation{name: "unsubscribe"}, m.GetRequestId(), edge.ErrConsumerNotFound)
 		return nil
 	}
+
 	err := c.enqueue(func(ctx context.Context) {
 		err := c.core.Unsubscribe(ctx, m.GetForce())
 		switch {
@@ -213,6 +235,7 @@ func (h *consumerHandler) handleUnsubscribe(cmd *pulsarpb.BaseCommand) error {
 		}
 	})
 	h.addPendingSeek(c)
+
 	return err
 }
 
@@ -221,6 +244,7 @@ func asConsumerNotFound(err error) error {
 	if errors.Is(err, edge.ErrClosed) || errors.Is(err, edge.ErrUnloaded) {
 		return edge.ErrConsumerNotFound
 	}
+
 	return err
 }
 
@@ -233,6 +257,8 @@ func (h *consumerHandler) handleCloseConsumer(cmd *pulsarpb.BaseCommand) error {
 	if c, ok := h.consumers.find(m.GetConsumerId()); ok {
 		c.close()
 	}
+
 	h.s.replySuccess(m.GetRequestId())
+
 	return nil
 }

@@ -54,16 +54,20 @@ func (h *topicListHandler) handleGetTopics(c *pulsarpb.BaseCommand) error {
 		h.replyMQTTTopics(m.RequestId, name)
 		return nil
 	}
+
 	if err := h.authorizeList("GetTopicsOfNamespace", m.GetNamespace()); err != nil {
 		h.s.failRequest(listOperation(m.GetNamespace()), m.GetRequestId(), err)
 		return nil
 	}
+
 	pattern, filtered := compilePattern(m.GetTopicsPattern())
 	// Build one list at a time, so that waiting requests hold no memory.
 	if err := h.s.reader.pause(func() error { return h.s.srv.listLock.Acquire(h.s.ctx) }); err != nil {
 		return err
 	}
+
 	defer h.s.srv.listLock.Release()
+
 	b := h.s.srv.broker
 	names := filterTopics(b.Names(m.GetNamespace()), m.GetMode(), pattern)
 	hash := topicsHash(fullNames(names))
@@ -71,10 +75,12 @@ func (h *topicListHandler) handleGetTopics(c *pulsarpb.BaseCommand) error {
 	if !changed {
 		names = nil
 	}
+
 	lease, err := h.acquireListMemory(names)
 	if err != nil {
 		return h.failList(m.GetNamespace(), m.GetRequestId(), err)
 	}
+
 	h.s.out.replyLarge(&pulsarpb.CommandGetTopicsOfNamespaceResponse{
 		RequestId:  m.RequestId,
 		Topics:     slices.Collect(fullNames(names)),
@@ -82,6 +88,7 @@ func (h *topicListHandler) handleGetTopics(c *pulsarpb.BaseCommand) error {
 		TopicsHash: &hash,
 		Changed:    proto.Bool(changed),
 	}, lease)
+
 	return nil
 }
 
@@ -100,6 +107,7 @@ func (h *topicListHandler) replyMQTTTopics(requestID *uint64, name string) {
 		response.Topics = slices.Collect(fullNames(topics))
 		response.Changed = &unstored
 	}
+
 	h.s.out.reply(response)
 }
 
@@ -109,6 +117,7 @@ func (h *topicListHandler) authorizeList(action, ns string) error {
 	if !ok || !edge.ValidPart(tenant) || !edge.ValidPart(namespace) {
 		return fmt.Errorf("%w: Invalid namespace %.*q", edge.ErrBadRequest, maxDetail, ns)
 	}
+
 	return h.s.srv.broker.Authorizer().AllowNamespace(h.s.auth.role, action, tenant, ns)
 }
 
@@ -121,6 +130,7 @@ func (h *topicListHandler) acquireListMemory(names []edge.TopicName) (memory.Lea
 		return memory.Lease{}, fmt.Errorf("%w: the names of %d topics exceed %d bytes",
 			edge.ErrLimit, len(names), h.s.srv.opts.MaxMessageSize)
 	}
+
 	return h.s.reader.acquireReplyMemory(2 * size)
 }
 
@@ -134,7 +144,9 @@ func (h *topicListHandler) failList(namespace string, request uint64, err error)
 	if !errors.Is(err, edge.ErrLimit) {
 		return err
 	}
+
 	h.s.failRequest(listOperation(namespace), request, err)
+
 	return nil
 }
 
@@ -145,6 +157,7 @@ func listBytes(names []edge.TopicName) int {
 	for _, n := range names {
 		size += len(n.Domain) + len(n.Tenant) + len(n.Namespace) + len(n.Local) + overhead
 	}
+
 	return size
 }
 
@@ -153,7 +166,9 @@ func compilePattern(pattern string) (re *regexp.Regexp, ok bool) {
 	if pattern == "" || utf8.RuneCountInString(pattern) > maxPattern {
 		return nil, false
 	}
+
 	re, err := compileAnchored(withoutScheme(pattern))
+
 	return re, err == nil
 }
 
@@ -163,9 +178,11 @@ func compileAnchored(pattern string) (*regexp.Regexp, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	if cost := patternCost(parsed); cost > maxPatternCost {
 		return nil, fmt.Errorf("pattern expands to %d elements, limit is %d", cost, maxPatternCost)
 	}
+
 	return regexp.Compile(`^(?:` + pattern + `)$`)
 }
 
@@ -177,12 +194,15 @@ func patternCost(re *syntax.Regexp) int {
 	if re.Op == syntax.OpCharClass {
 		cost /= 2
 	}
+
 	for _, sub := range re.Sub {
 		cost += patternCost(sub)
 	}
+
 	if re.Op == syntax.OpRepeat {
 		cost *= max(re.Min, re.Max, 1) // the parser limits nested counts to a product of 1,000
 	}
+
 	return cost + 1
 }
 
@@ -192,6 +212,7 @@ func withoutScheme(pattern string) string {
 	if _, after, scheme := strings.Cut(pattern, "://"); scheme {
 		return after
 	}
+
 	return pattern
 }
 
@@ -204,7 +225,9 @@ func filterTopics(
 		if n.IsPersistent() {
 			excludedBy = pulsarpb.CommandGetTopicsOfNamespace_NON_PERSISTENT
 		}
+
 		base, _ := n.Partition()
+
 		return mode == excludedBy || (pattern != nil && !pattern.MatchString(base.NamespaceName()+"/"+base.Local))
 	})
 }
@@ -229,9 +252,11 @@ func topicsHash(names iter.Seq[string]) string {
 		if !first {
 			sum.Write([]byte{','})
 		}
+
 		first = false
 		sum.Write([]byte(n))
 	}
+
 	return hex.EncodeToString(binary.LittleEndian.AppendUint32(nil, sum.Sum32()))
 }
 
@@ -270,6 +295,7 @@ func (h *topicListHandler) handleWatch(c *pulsarpb.BaseCommand) error {
 		h.s.failRequest(listOperation(m.GetNamespace()), m.GetRequestId(), err)
 		return nil
 	}
+
 	charge, err := h.s.reader.reserve(watcherBytes, "a watcher")
 	if err != nil {
 		_, text := mapError(err)
@@ -278,22 +304,27 @@ func (h *topicListHandler) handleWatch(c *pulsarpb.BaseCommand) error {
 		return nil
 	}
 	defer charge.Release()
+
 	// Build one list at a time; see handleGetTopics.
 	if err := h.s.reader.pause(func() error { return h.s.srv.listLock.Acquire(h.s.ctx) }); err != nil {
 		return err
 	}
+
 	defer h.s.srv.listLock.Release()
+
 	all, watcher := h.s.srv.broker.Watch(m.GetNamespace())
 	names := filterTopics(all, pulsarpb.CommandGetTopicsOfNamespace_PERSISTENT, pattern)
 	hash := topicsHash(fullNames(names))
 	if m.GetTopicsHash() == hash {
 		names = nil
 	}
+
 	lease, err := h.acquireListMemory(names)
 	if err != nil {
 		watcher.Stop()
 		return h.failList(m.GetNamespace(), m.GetRequestId(), err)
 	}
+
 	h.s.out.replyLarge(&pulsarpb.CommandWatchTopicListSuccess{
 		RequestId: m.RequestId, WatcherId: m.WatcherId, Topic: slices.Collect(fullNames(names)), TopicsHash: &hash,
 	}, lease)
@@ -312,6 +343,7 @@ func (h *topicListHandler) handleWatch(c *pulsarpb.BaseCommand) error {
 		memory:  charge,
 	})
 	charge = memory.Charge{} // now owned by the watcher
+
 	return nil
 }
 
@@ -322,28 +354,34 @@ func (h *topicListHandler) checkWatch(m *pulsarpb.CommandWatchTopicList) (*regex
 	if err := h.authorizeList("watchTopicList", m.GetNamespace()); err != nil {
 		return nil, err
 	}
+
 	// Pulsar 4.0.7 counts the scheme's length only in GET_TOPICS_OF_NAMESPACE
 	text := withoutScheme(m.GetTopicsPattern())
 	if utf8.RuneCountInString(text) > maxPattern {
 		return nil, fmt.Errorf("%w: %s: Pattern longer than maximum: %d", edge.ErrNotAllowed, unableToWatch, maxPattern)
 	}
+
 	pattern, err := compileAnchored(text)
 	if err != nil {
 		return nil, fmt.Errorf("%w: %s: unsupported pattern", edge.ErrNotAllowed, unableToWatch)
 	}
+
 	if _, replaces := h.watches[m.GetWatcherId()]; !replaces && len(h.watches) >= maxWatchersPerConnection {
 		return nil, fmt.Errorf("%w: %s: at most %d per connection",
 			edge.ErrLimit, unableToWatch, maxWatchersPerConnection)
 	}
+
 	if len(m.GetNamespace()) > maxName {
 		return nil, fmt.Errorf("%w: %s: the namespace is longer than %d bytes",
 			edge.ErrNotAllowed, unableToWatch, maxName)
 	}
+
 	err = h.s.srv.broker.Pressure().CheckQuota(h.s.srv.watchers, h.s.holder.Owner(), 1, "topic list watchers",
 		"close some pattern consumers")
 	if err != nil {
 		return nil, fmt.Errorf("%w: %s: at most %d per broker", edge.ErrLimit, unableToWatch, maxWatchersPerBroker)
 	}
+
 	return pattern, nil
 }
 
@@ -353,6 +391,7 @@ func (h *topicListHandler) startWatch(w *topicWatch) {
 	if h.watches == nil {
 		h.watches = map[uint64]*topicWatch{}
 	}
+
 	h.watches[w.id] = w
 	var ctx context.Context
 	ctx, w.cancel = context.WithCancel(h.s.ctx)
@@ -363,6 +402,7 @@ func (h *topicListHandler) startWatch(w *topicWatch) {
 		defer h.s.srv.watchers.Add(owner, -1)
 		defer w.watcher.Stop()
 		defer w.memory.Release()
+
 		for w.await(ctx) && w.allowed() == nil {
 			w.sendUpdate(ctx)
 		}
@@ -395,11 +435,13 @@ func (w *topicWatch) await(ctx context.Context) bool {
 	case <-ctx.Done():
 		return false
 	}
+
 	for w.s.slots.congested() {
 		if !async.Sleep(ctx, congestionPollInterval) {
 			return false
 		}
 	}
+
 	return ctx.Err() == nil
 }
 
@@ -408,19 +450,23 @@ func (w *topicWatch) sendUpdate(ctx context.Context) {
 	if w.s.srv.listLock.Acquire(ctx) != nil {
 		return // canceled
 	}
+
 	defer w.s.srv.listLock.Release()
+
 	changes, all, missed := w.watcher.Events()
 	pattern := regexp.MustCompile(w.pattern) // handleWatch has compiled it before
 	created, deleted := netChanges(changes, pattern)
 	if len(created)+len(deleted) == 0 && !missed {
 		return
 	}
+
 	names := filterTopics(all, pulsarpb.CommandGetTopicsOfNamespace_PERSISTENT, pattern)
 	hash := topicsHash(fullNames(names))
 	if missed {
 		created = names
 		deleted = nil
 	}
+
 	limit := w.s.srv.opts.MaxMessageSize
 	for len(created)+len(deleted) > 0 {
 		var createdPart, deletedPart []edge.TopicName
@@ -431,6 +477,7 @@ func (w *topicWatch) sendUpdate(ctx context.Context) {
 		if err != nil {
 			return // canceled
 		}
+
 		w.s.out.notifyLarge(&pulsarpb.CommandWatchTopicUpdate{
 			WatcherId: &w.id, NewTopics: slices.Collect(fullNames(createdPart)),
 			DeletedTopics: slices.Collect(fullNames(deletedPart)), TopicsHash: proto.String(hash),
@@ -445,6 +492,7 @@ func netChanges(changes []broker.TopicEvent, pattern *regexp.Regexp) (created, d
 	for _, c := range changes {
 		last[c.Name] = c.Exists
 	}
+
 	for name, exists := range last {
 		if exists {
 			created = append(created, name)
@@ -452,11 +500,13 @@ func netChanges(changes []broker.TopicEvent, pattern *regexp.Regexp) (created, d
 			deleted = append(deleted, name)
 		}
 	}
+
 	const mode = pulsarpb.CommandGetTopicsOfNamespace_PERSISTENT
 	created = filterTopics(created, mode, pattern)
 	deleted = filterTopics(deleted, mode, pattern)
 	slices.SortFunc(created, edge.TopicName.Compare)
 	slices.SortFunc(deleted, edge.TopicName.Compare)
+
 	return created, deleted
 }
 
@@ -470,5 +520,6 @@ func cutList(names []edge.TopicName, limit int) (head, rest []edge.TopicName) {
 			return names[:i], names[i:]
 		}
 	}
+
 	return names, nil
 }

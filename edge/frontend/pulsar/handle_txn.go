@@ -39,6 +39,7 @@ func Marker(meta *edge.EntryMetadata) []byte {
 	if err != nil { // not expected: all required fields are set
 		return nil
 	}
+
 	return raw
 }
 
@@ -48,6 +49,7 @@ func (h *txnHandler) spec(handle func(*pulsarpb.BaseCommand) error) commandSpec 
 		if !h.s.srv.broker.Options().Transactions {
 			return h.refuse(c)
 		}
+
 		return handle(c)
 	}}
 }
@@ -62,6 +64,7 @@ func (h *txnHandler) refuse(c *pulsarpb.BaseCommand) error {
 	request := m.(interface{ GetRequestId() uint64 }).GetRequestId() // Every transaction command has one.
 	h.s.refuseRequest(operation{name: "transaction request"}, request,
 		pulsarpb.ServerError_NotAllowedError, txn.DisabledMessage)
+
 	return nil
 }
 
@@ -70,11 +73,13 @@ func (h *txnHandler) errorFields(id edge.TxnID, err error) (*pulsarpb.ServerErro
 	if err == nil {
 		return nil, nil
 	}
+
 	code, text := h.s.reportError(operation{
 		name:  "transaction request",
 		key:   "transaction",
 		value: fmt.Sprint(id),
 	}, err)
+
 	return &code, &text
 }
 
@@ -93,7 +98,9 @@ func (h *txnHandler) handleConnectCoordinator(c *pulsarpb.BaseCommand) error {
 	} else {
 		h.s.srv.coordinatorConnected.Store(true)
 	}
+
 	h.s.out.reply(response)
+
 	return nil
 }
 
@@ -108,14 +115,17 @@ func (h *txnHandler) handleNewTxn(c *pulsarpb.BaseCommand) error {
 		if err == nil {
 			r.TxnidLeastBits = &id.Least
 		}
+
 		h.s.out.reply(r)
 	}
 	if coordinator != 0 || !h.s.srv.coordinatorConnected.Load() {
 		respond(edge.TxnID{}, errNoCoordinator(coordinator))
 		return nil
 	}
+
 	ttl := time.Duration(min(m.GetTxnTtlSeconds(), maxTxnTimeoutMillis)) * time.Millisecond
 	h.s.srv.broker.Coordinator().Begin(h.s.holder.Owner(), ttl, respond)
+
 	return nil
 }
 
@@ -136,10 +146,12 @@ func (h *txnHandler) join(id edge.TxnID, members []txn.Member, respond func(erro
 			err = b.Authorizer().AllowConsume(role, name, members[i].Subscription)
 		}
 	}
+
 	if err != nil {
 		respond(err)
 		return
 	}
+
 	b.Coordinator().Join(id, members, respond)
 }
 
@@ -156,10 +168,13 @@ func (h *txnHandler) handleAddPartitions(c *pulsarpb.BaseCommand) error {
 		h.s.out.reply(r)
 	}
 	topics := make([]txn.Member, len(m.GetPartitions()))
+
 	for i, topic := range m.GetPartitions() {
 		topics[i].Topic = topic
 	}
+
 	h.join(id, topics, respond)
+
 	return nil
 }
 
@@ -170,6 +185,7 @@ func (h *txnHandler) handleAddSubscriptions(c *pulsarpb.BaseCommand) error {
 	for _, sub := range m.GetSubscription() {
 		subs = append(subs, txn.Member{Topic: sub.GetTopic(), Subscription: sub.GetSubscription()})
 	}
+
 	respond := func(err error) {
 		r := &pulsarpb.CommandAddSubscriptionToTxnResponse{
 			RequestId:      m.RequestId,
@@ -180,6 +196,7 @@ func (h *txnHandler) handleAddSubscriptions(c *pulsarpb.BaseCommand) error {
 		h.s.out.reply(r)
 	}
 	h.join(id, subs, respond)
+
 	return nil
 }
 
@@ -195,10 +212,13 @@ func (h *txnHandler) handleEndTxn(c *pulsarpb.BaseCommand) error {
 		respond(fmt.Errorf("%w: END_TXN has no txn_action", edge.ErrBadRequest))
 		return nil
 	}
+
 	if err := h.s.srv.broker.Coordinator().Allow(h.s.auth.role, id); err != nil {
 		respond(err)
 		return nil
 	}
+
 	h.s.srv.broker.Coordinator().End(id, m.GetTxnAction() == pulsarpb.TxnAction_COMMIT, respond)
+
 	return nil
 }

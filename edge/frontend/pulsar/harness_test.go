@@ -51,6 +51,7 @@ type logBuffer struct {
 func (l *logBuffer) Write(p []byte) (int, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	l.lines = append(l.lines, string(p))
 	return len(p), nil
 }
@@ -58,11 +59,13 @@ func (l *logBuffer) Write(p []byte) (int, error) {
 func (l *logBuffer) matching(part string) (found []string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	for _, line := range l.lines {
 		if strings.Contains(line, part) {
 			found = append(found, line)
 		}
 	}
+
 	return found
 }
 
@@ -77,23 +80,29 @@ func newFixture(t *testing.T, opts ...option) *fixture {
 	bo.Memory = memory.NewLimiter(32 << 20)
 	so.Logger = slog.New(slog.NewTextHandler(f.log, nil))
 	so.MaxMessageSize = 1 << 20
+
 	for _, opt := range opts {
 		opt(&so, &bo)
 	}
+
 	var err error
 	if f.broker, err = broker.New(f.store, bo); err != nil {
 		t.Fatal(err)
 	}
+
 	if f.server, err = New(f.broker, so); err != nil {
 		t.Fatal(err)
 	}
+
 	f.server.listener = listener.NewServer("Pulsar", bo.Memory, so.Options, func(c *listener.Conn) {
 		s := newSession(f.server, c)
 		f.sessions.Store(s, nil)
 		defer f.sessions.Delete(s)
+
 		s.serve()
 	})
 	t.Cleanup(f.stop)
+
 	return f
 }
 
@@ -104,6 +113,7 @@ func (f *fixture) listen() *fixture {
 	if err != nil {
 		f.t.Fatal(err)
 	}
+
 	f.addr = l.Addr().String()
 	served := make(chan error, 1)
 	go func() { served <- f.server.Serve(l) }()
@@ -113,6 +123,7 @@ func (f *fixture) listen() *fixture {
 		}
 	})
 	f.t.Cleanup(f.stop)
+
 	return f
 }
 
@@ -120,13 +131,16 @@ func (f *fixture) listen() *fixture {
 func (f *fixture) stop() {
 	ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 	defer cancel()
+
 	f.store.Release()
 	if err := f.server.Close(ctx); err != nil {
 		f.t.Errorf("close server: %v", err)
 	}
+
 	if err := f.broker.Close(ctx); err != nil {
 		f.t.Errorf("close broker: %v", err)
 	}
+
 	f.store.Close()
 }
 
@@ -145,6 +159,7 @@ func (c *client) transcript() string {
 	for i, line := range lines {
 		lines[i] = line[:min(len(line), 240)]
 	}
+
 	return strings.Join(lines, "\n")
 }
 
@@ -155,7 +170,9 @@ func (f *fixture) dial() *client {
 	if err != nil {
 		f.t.Fatal(err)
 	}
+
 	f.t.Cleanup(func() { p.Close() })
+
 	return &client{p, f.t}
 }
 
@@ -166,11 +183,13 @@ func (f *fixture) connect() *client {
 	if _, err := c.Connect(); err != nil {
 		f.t.Fatal(err)
 	}
+
 	return c
 }
 
 func (c *client) send(subs ...proto.Message) {
 	c.t.Helper()
+
 	for _, sub := range subs {
 		if err := c.Send(sub); err != nil {
 			c.t.Fatalf("send %s: %v\n%s", wire.Wrap(sub).GetType(), err, c.transcript())
@@ -182,17 +201,20 @@ func (c *client) send(subs ...proto.Message) {
 // It answers PINGs.
 func (c *client) expect(want ...string) *client {
 	c.t.Helper()
+
 	for _, w := range want {
 		if got := c.frame(); !matchesPattern(w, got) {
 			c.t.Fatalf("want %s\ngot  %s\n%s", w, got, c.transcript())
 		}
 	}
+
 	return c
 }
 
 // expectAnyOrder is like expect but ignores the order.
 func (c *client) expectAnyOrder(want ...string) {
 	c.t.Helper()
+
 	for range want {
 		got := c.frame()
 		found := false
@@ -203,6 +225,7 @@ func (c *client) expectAnyOrder(want ...string) {
 				break
 			}
 		}
+
 		if !found {
 			c.t.Fatalf("unexpected %s, wanted %q\n%s", got, want, c.transcript())
 		}
@@ -216,11 +239,13 @@ func (c *client) frame() string {
 
 func (c *client) receive() *wiretest.Received {
 	c.t.Helper()
+
 	for {
 		got, err := c.Next()
 		if err != nil {
 			c.t.Fatalf("wait for a frame: %v\n%s", err, c.transcript())
 		}
+
 		switch got.GetType() {
 		case pulsarpb.BaseCommand_PING:
 			if !c.IgnorePings {
@@ -245,11 +270,13 @@ func (c *client) expectClosed() {
 func (c *client) sync() {
 	c.t.Helper()
 	c.send(&pulsarpb.CommandPing{})
+
 	for {
 		got, err := c.Next()
 		if err != nil {
 			c.t.Fatalf("wait for PONG: %v\n%s", err, c.transcript())
 		}
+
 		switch got.GetType() {
 		case pulsarpb.BaseCommand_PONG:
 			return
@@ -285,6 +312,7 @@ func (c *client) publishBatch(producer, sequence uint64, n int) {
 			c.t.Fatal(err)
 		}
 	}
+
 	c.sendEntry(&pulsarpb.CommandSend{
 		ProducerId:        &producer,
 		SequenceId:        &sequence,
@@ -311,10 +339,12 @@ func entryOf(t testing.TB, sequence uint64, n int, payload []byte) []byte {
 	if n > 0 {
 		m.NumMessagesInBatch = proto.Int32(int32(n))
 	}
+
 	data, err := wire.Build(m, payload)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	return data
 }
 
@@ -345,6 +375,7 @@ func topicName(t testing.TB, local string) edge.TopicName {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	return name
 }
 
@@ -362,9 +393,11 @@ func (f *fixture) onlySession() *session {
 	for s := range f.sessions.Range {
 		all = append(all, s.(*session))
 	}
+
 	if len(all) != 1 {
 		f.t.Fatalf("%d sessions", len(all))
 	}
+
 	return all[0]
 }
 
@@ -373,6 +406,7 @@ func eventually(t *testing.T, what string, cond func() bool) {
 	t.Helper()
 	tick := time.NewTicker(time.Millisecond)
 	defer tick.Stop()
+
 	limit := time.After(testTimeout)
 	for !cond() {
 		select {
@@ -444,6 +478,7 @@ func publicTopic(local string) edge.TopicName {
 // sets.
 func (c *client) expectEntries(consumer, first, last int) {
 	c.t.Helper()
+
 	for i := first; i <= last; i++ {
 		c.expect(fmt.Sprintf("MESSAGE {consumer_id:%d message_id {ledgerId:* entryId:%d partition:-1}} *", consumer, i))
 	}

@@ -27,6 +27,7 @@ func TestResponsiveConsumerKeepsExclusiveAccess(t *testing.T) {
 	answered := make(chan struct{})
 	go func() { // answers the PING
 		defer close(answered)
+
 		if err := c.ExpectQuiet(300 * time.Millisecond); err != nil {
 			t.Error(err)
 		}
@@ -56,10 +57,12 @@ func TestUnresponsiveHolderIsEvicted(t *testing.T) {
 		if err != nil {
 			break
 		}
+
 		if got.GetType() == pulsarpb.BaseCommand_PING {
 			pings++
 		}
 	}
+
 	if pings != 1 {
 		t.Errorf("the unresponsive holder got %d PINGs, want 1", pings)
 	}
@@ -108,14 +111,17 @@ func TestPausedClientCountsAsAlive(t *testing.T) {
 	c.expect("PRODUCER_SUCCESS *")
 	holder := f.onlySession()
 	f.store.Hold()
+
 	for i := range 5 {
 		c.publish(1, uint64(i), "m")
 	}
+
 	eventually(t, "reading is paused", func() bool { return holder.reader.paused.Load() })
 	d := f.connect()
 	d.send(m)
 	d.expect("ERROR {request_id:1 error:ProducerBusy *")
 	f.store.Release()
+
 	for i := range 5 {
 		c.expect(fmt.Sprintf("SEND_RECEIPT {producer_id:1 sequence_id:%d *", i))
 	}
@@ -128,6 +134,7 @@ func TestOneClientLeavesPublishMemoryForOthers(t *testing.T) {
 	f.store.Hold()
 	var sending sync.WaitGroup
 	defer sending.Wait()
+
 	sending.Go(func() {
 		for i := range uint64(n) {
 			c.publish(1, i, string(make([]byte, 100_000)))
@@ -137,7 +144,9 @@ func TestOneClientLeavesPublishMemoryForOthers(t *testing.T) {
 	if used, limit := f.broker.Memory().Usage(memory.PoolPublish); used > limit/2 {
 		t.Errorf("one client holds %d of %d bytes", used, limit)
 	}
+
 	f.store.Release()
+
 	for i := range n {
 		c.expect(fmt.Sprintf("SEND_RECEIPT {producer_id:1 sequence_id:%d *", i))
 	}
@@ -150,11 +159,13 @@ func TestKeepAlive(t *testing.T) {
 		silent := dial()
 		unresponsive := dial()
 		responsive := dial()
+
 		for _, c := range []*client{unresponsive, responsive} {
 			if _, err := c.Connect(); err != nil {
 				t.Fatal(err)
 			}
 		}
+
 		var wg sync.WaitGroup
 		wg.Go(func() {
 			silent.expectClosed()
@@ -170,6 +181,7 @@ func TestKeepAlive(t *testing.T) {
 					t.Errorf("after %v: %v, %v; want PING", since(), got, err)
 					return
 				}
+
 				responsive.send(&pulsarpb.CommandPong{})
 			}
 		})
@@ -177,10 +189,12 @@ func TestKeepAlive(t *testing.T) {
 		if err != nil || got.GetType() != pulsarpb.BaseCommand_PING || since() != 30*time.Second {
 			t.Errorf("after %v: %v, %v; want PING", since(), got, err)
 		}
+
 		unresponsive.expectClosed()
 		if since() != 60*time.Second {
 			t.Errorf("the client without PONG was closed after %v, want 60s", since())
 		}
+
 		wg.Wait()
 	})
 }
@@ -191,11 +205,13 @@ func TestAnyFrameSatisfiesKeepalive(t *testing.T) {
 		if _, err := c.Connect(); err != nil {
 			t.Fatal(err)
 		}
+
 		for range 4 {
 			got, err := c.Next()
 			if err != nil || got.GetType() != pulsarpb.BaseCommand_PING {
 				t.Fatalf("%v, %v", got, err)
 			}
+
 			c.send(flowCmd(9, 1))
 		}
 	})
@@ -207,6 +223,7 @@ func TestPausedClientIsNotTimedOut(t *testing.T) {
 		if _, err := c.Connect(); err != nil {
 			t.Fatal(err)
 		}
+
 		c.withProducer("held")
 		f.store.Hold()
 		f.onlySession().slots.limit = 1
@@ -214,14 +231,17 @@ func TestPausedClientIsNotTimedOut(t *testing.T) {
 		written := make(chan struct{})
 		go func() { // blocks, because the second SEND is not read
 			defer close(written)
+
 			c.publish(1, 1, "waits")
 		}()
+
 		for range 4 {
 			got, err := c.Next()
 			if err != nil || got.GetType() != pulsarpb.BaseCommand_PING {
 				t.Fatalf("%v, %v", got, err)
 			}
 		}
+
 		f.store.Release()
 		c.expect("SEND_RECEIPT {producer_id:1 sequence_id:0 *", "SEND_RECEIPT {producer_id:1 sequence_id:1 *")
 		<-written
@@ -246,6 +266,7 @@ func TestPausesWithinAFrame(t *testing.T) {
 			if _, err := c.Connect(); err != nil {
 				t.Fatal(err)
 			}
+
 			c.withProducer(test.name)
 			frame, err := wire.AppendPayloadCommand(nil, wire.Wrap(&pulsarpb.CommandSend{
 				ProducerId: num(1),
@@ -254,6 +275,7 @@ func TestPausesWithinAFrame(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			answer := make(chan pulsarpb.BaseCommand_Type, 1) // 0 if the connection was closed
 			go func() {
 				for {
@@ -268,17 +290,21 @@ func TestPausesWithinAFrame(t *testing.T) {
 					}
 				}
 			}()
+
 			for i := range test.parts {
 				from := i * len(frame) / test.parts
 				to := (i + 1) * len(frame) / test.parts
 				if _, err = c.Conn().Write(frame[from:to]); err != nil {
 					break
 				}
+
 				time.Sleep(test.pause)
 			}
+
 			if got := <-answer; (got == pulsarpb.BaseCommand_SEND_RECEIPT) != test.lives {
 				t.Errorf("%s: got response %s", test.name, got)
 			}
+
 			c.Close()
 			synctest.Wait()
 			if used, _ := f.broker.Memory().Usage(memory.PoolPublish); used != 0 {

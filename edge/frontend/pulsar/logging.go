@@ -41,6 +41,7 @@ func (s *session) logAttrs(op operation) []any {
 			args = append(args, pair[0], truncate(pair[1]))
 		}
 	}
+
 	return args
 }
 
@@ -62,11 +63,13 @@ func (s *session) logRefusal(op operation, code pulsarpb.ServerError, err error)
 		s.debug(message, op, "code", code.String(), "err", cause)
 		return
 	}
+
 	s.refuse(clients.ReasonFor(err), op.topic, message+": "+s.explain(op, err))
 	object := s.auth.role + "\x00" + op.topic + "\x00" + code.String()
 	if op.key != "producer" { // many clients choose a new producer name for each attempt
 		object += op.value
 	}
+
 	s.srv.logLimiter.WarnObject(s.conn.Host(), message, object,
 		append(s.logAttrs(op), "code", code.String(), "err", cause)...)
 }

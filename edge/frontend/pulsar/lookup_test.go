@@ -13,6 +13,7 @@ import (
 func TestInvalidTopicNames(t *testing.T) {
 	f := serve(t)
 	c := f.connect()
+
 	for _, test := range []struct{ topic, code, text string }{
 		{"", "InvalidTopicName", "Invalid topic name: *"},
 		{"a/b", "InvalidTopicName", "Invalid topic name: *"},
@@ -65,9 +66,11 @@ func TestMetadataOfMissingTopics(t *testing.T) {
 	if f.broker.Exists(topicName(t, "m")) {
 		t.Error("PARTITIONED_METADATA created the topic")
 	}
+
 	if err := f.broker.CreatePartitions(t.Context(), topicName(t, "parts"), 3); err != nil {
 		t.Fatal(err)
 	}
+
 	ask(public+"parts", proto.Bool(false), "partitions:3 request_id:1 response:Success")
 	ask(public+"parts-partition-2", nil, "partitions:0 request_id:1 response:Success")
 	ask(public+"parts-partition-3", nil, missing)
@@ -90,12 +93,14 @@ func TestWithoutAutoCreation(t *testing.T) {
 func TestAutoCreatedPartitionedTopics(t *testing.T) {
 	f := serve(t, func(_ *Options, o *broker.Options) { o.AutoPartitions = 2 })
 	c := f.connect()
+
 	for topic, want := range map[string]string{
 		"many": "partitions:2", "s-DLQ": "partitions:0", "s-RETRY": "partitions:0", "x-partition-0": "partitions:0",
 	} {
 		c.send(&pulsarpb.CommandPartitionedTopicMetadata{Topic: proto.String(public + topic), RequestId: num(2)})
 		c.expect(`PARTITIONED_METADATA_RESPONSE {` + want + ` request_id:2 response:Success}`)
 	}
+
 	c.send(&pulsarpb.CommandPartitionedTopicMetadata{
 		Topic:                       proto.String(public + "no"),
 		RequestId:                   num(3),
@@ -144,6 +149,7 @@ func TestLookupWithoutATCPAddress(t *testing.T) {
 		if _, err := c.Connect(); err != nil {
 			t.Fatal(err)
 		}
+
 		c.send(&pulsarpb.CommandLookupTopic{Topic: proto.String("x"), RequestId: num(1)})
 		c.expect(`LOOKUP_RESPONSE {brokerServiceUrl:"pulsar://wayside:6650" *proxy_through_service_url:true}`)
 	})
@@ -158,6 +164,7 @@ func TestPartitionedMetadataResponseFields(t *testing.T) {
 			t.Errorf("%s: %v", name, m)
 		}
 	}
+
 	m := c.roundTrip(&pulsarpb.CommandPartitionedTopicMetadata{Topic: proto.String("a/b"), RequestId: num(1)}).
 		GetPartitionMetadataResponse()
 	if m.Response == nil {
@@ -172,6 +179,7 @@ func TestLookupResponseFields(t *testing.T) {
 		if m.Response == nil || (failed && (m.Error == nil || m.Message == nil)) {
 			t.Errorf("lookup of %s: %v", topic, m)
 		}
+
 		p := c.roundTrip(&pulsarpb.CommandPartitionedTopicMetadata{Topic: &topic, RequestId: num(1)}).
 			GetPartitionMetadataResponse()
 		if failed && (p.Error == nil || p.Message == nil) {
@@ -190,11 +198,13 @@ func TestLookupFailuresKeepTheConnection(t *testing.T) {
 			t.Errorf("%v maps to %v", f.err, code)
 		}
 	}
+
 	r := serve(t)
 	c := r.connect()
 	if err := r.broker.Close(t.Context()); err != nil { // everything fails now
 		t.Fatal(err)
 	}
+
 	m := c.roundTrip(&pulsarpb.CommandPartitionedTopicMetadata{Topic: proto.String(public + "x"), RequestId: num(1)}).
 		GetPartitionMetadataResponse()
 	if m.Error != nil && closesConnection[m.GetError()] {

@@ -26,9 +26,11 @@ func (s *session) objectBytes(base int64, metadata map[string]string, names ...s
 	if s.producerCmds.producers.len()+s.consumerCmds.consumers.len() == 0 {
 		base += busyStackBytes
 	}
+
 	for _, name := range names {
 		base += int64(len(name))
 	}
+
 	return base + memory.PropertiesBytes(metadata)
 }
 
@@ -74,11 +76,14 @@ func (e *entryPool) get(size int) *entryBuffer {
 		memory.MakeRoom(size)
 		return &entryBuffer{class, make([]byte, size)}
 	}
+
 	b, _ := e[class].Get().(*entryBuffer)
 	if b == nil {
 		b = &entryBuffer{class, make([]byte, capacity)}
 	}
+
 	b.data = b.data[:size]
+
 	return b
 }
 
@@ -95,9 +100,12 @@ func classOf(size int) (class, capacity int) {
 	if power < minClassShift {
 		return 0, 1 << minClassShift
 	}
+
 	if power >= maxClassShift {
 		return numClasses, size
 	}
+
 	quarter := (size - 1) >> (power - 2) & 3
+
 	return 1 + 4*(power-minClassShift) + quarter, (5 + quarter) << (power - 2)
 }

@@ -21,6 +21,7 @@ func floodUnread(t *testing.T, f *fixture, dial func() *client, m proto.Message)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	var clients []*client
 	for range 3 {
 		c := dial()
@@ -28,6 +29,7 @@ func floodUnread(t *testing.T, f *fixture, dial func() *client, m proto.Message)
 		if _, err := c.Connect(); err != nil {
 			t.Fatal(err)
 		}
+
 		go func() {
 			for range 500 {
 				if c.SendFrame(frame) != nil {
@@ -36,13 +38,17 @@ func floodUnread(t *testing.T, f *fixture, dial func() *client, m proto.Message)
 			}
 		}()
 	}
+
 	synctest.Wait()
+
 	for s := range f.sessions.Range {
 		waiting += s.(*session).slots.queuedBytes.Load()
 	}
+
 	for _, c := range clients {
 		c.Close()
 	}
+
 	return waiting
 }
 
@@ -74,6 +80,7 @@ func TestUnreadResponsesAreBoundedInBytes(t *testing.T) {
 				if _, err := c.Connect(); err != nil {
 					t.Fatal(err)
 				}
+
 				c.withProducer("hoard")
 				c.send(&pulsarpb.CommandGetOrCreateSchema{
 					RequestId: num(2), Topic: proto.String("hoard"),
@@ -84,13 +91,16 @@ func TestUnreadResponsesAreBoundedInBytes(t *testing.T) {
 					},
 				})
 				c.expect("GET_OR_CREATE_SCHEMA_RESPONSE *")
+
 				for i := range 50 {
 					c.send(producerCmd(fmt.Sprintf("%02d%s", i, strings.Repeat("x", 1990)), uint64(10+i), 3))
 					c.expect("PRODUCER_SUCCESS *")
 				}
+
 				if waiting := floodUnread(t, f, dial, test.m); waiting > test.most || waiting < maxReplyBytes {
 					t.Errorf("%d bytes of responses are queued, want at most %d", waiting, test.most)
 				}
+
 				synctest.Wait()
 				if held := f.readMemory(); held != 0 {
 					t.Errorf("%d bytes are still held", held)
@@ -103,10 +113,12 @@ func TestUnreadResponsesAreBoundedInBytes(t *testing.T) {
 func TestOversizedTopicListIsRefused(t *testing.T) {
 	f := serve(t, func(o *Options, _ *broker.Options) { o.MaxMessageSize = 64 << 10 })
 	c := f.connect()
+
 	for i := range 33 {
 		c.send(producerCmd(fmt.Sprintf("%02d%s", i, strings.Repeat("x", 1990)), uint64(i), 3))
 		c.expect("PRODUCER_SUCCESS *")
 	}
+
 	c.send(&pulsarpb.CommandGetTopicsOfNamespace{RequestId: num(1), Namespace: proto.String("public/default")})
 	c.expect(`ERROR {request_id:1 error:NotAllowedError message:"the names of 33 topics exceed 65536 bytes"}`)
 	c.send(&pulsarpb.CommandGetTopicsOfNamespace{
@@ -125,8 +137,10 @@ func TestUnknownCommandsAreLoggedOnce(t *testing.T) {
 		if err := c.SendFrame([]byte{0, 0, 0, 8, 0, 0, 0, 4, 8, number, 8, number}); err != nil {
 			t.Fatal(err)
 		}
+
 		c.expectClosed()
 	}
+
 	eventually(t, "all sessions have ended", func() bool { return f.server.Sessions() == 0 })
 	if lines := f.log.matching("is not a known command"); len(lines) != 1 {
 		t.Errorf("want one line, got %q", lines)
@@ -146,12 +160,14 @@ func TestClientObjectsAreChargedToTheMemoryLimit(t *testing.T) {
 	}
 	c := f.connect()
 	d := f.connect()
+
 	for i := range uint64(4) { // 64 KiB each, in 640 KiB of which a sixteenth is reserved
 		c.send(producer(i))
 		c.expect("PRODUCER_SUCCESS *")
 		d.send(producer(10 + i))
 		d.expect("PRODUCER_SUCCESS *")
 	}
+
 	d.send(producer(1))
 	d.expect(`ERROR {request_id:1 error:NotAllowedError message:"Not enough memory for a producer: *`)
 	m := subscribeCmd("t", "s", keyShared, 2, 2)
@@ -160,6 +176,7 @@ func TestClientObjectsAreChargedToTheMemoryLimit(t *testing.T) {
 		m.KeySharedMeta.HashRanges = append(m.KeySharedMeta.HashRanges,
 			&pulsarpb.IntRange{Start: proto.Int32(2 * i), End: proto.Int32(2 * i)})
 	}
+
 	d.send(m)
 	d.expect(`ERROR {request_id:2 error:NotAllowedError message:"Not enough memory for a consumer: *`)
 	c.send(closeProducerCmd(0, 0))
@@ -176,9 +193,11 @@ func TestClientObjectsAreChargedToTheMemoryLimit(t *testing.T) {
 func TestCommandWithTooManyElementsClosesTheConnection(t *testing.T) {
 	c := serve(t).connect()
 	m := producerCmd("t", 1, 1)
+
 	for range maxCommandElements {
 		m.Metadata = append(m.Metadata, &pulsarpb.KeyValue{Key: new(string), Value: new(string)})
 	}
+
 	c.send(m)
 	c.expectClosed()
 }
@@ -192,9 +211,11 @@ func TestLargeConnectCommandsShareMemory(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		for range 60 {
 			go dial().SendFrame(connect[:len(connect)-1]) // it may be closed already
 		}
+
 		eventually(t, "the excess connections are closed", func() bool {
 			return len(f.log.matching("too many pending connections")) == 1 &&
 				f.broker.Memory().Objects().Used() < f.broker.Memory().Limit()/7
@@ -212,10 +233,12 @@ func TestEntryPoolSizeClasses(t *testing.T) {
 		if size > 1<<maxClassShift+1 && size%1021 != 0 {
 			continue // these sizes are allocated exactly, which is slow; a sample is enough
 		}
+
 		b := e.get(size)
 		if len(b.data) != size || (size > 1<<minClassShift && cap(b.data) > size+size/4) {
 			t.Fatalf("get(%d) has len %d, cap %d", size, len(b.data), cap(b.data))
 		}
+
 		e.put(b)
 	}
 }
@@ -225,6 +248,7 @@ func TestLargestConnectionIsClosedForNewClients(t *testing.T) {
 	f := serve(t, func(_ *Options, o *broker.Options) { o.Memory = memory.NewLimiter(4 << 20) })
 	greedy := f.connect()
 	long := strings.Repeat("v", 30_000)
+
 	for id := uint64(0); ; id++ {
 		m := producerCmd("greedy", id, id)
 		m.Metadata = []*pulsarpb.KeyValue{{Key: proto.String("k"), Value: &long}}
@@ -232,9 +256,11 @@ func TestLargestConnectionIsClosedForNewClients(t *testing.T) {
 			break
 		}
 	}
+
 	for i := range 30 {
 		f.connect().withProducer(fmt.Sprint("t", i))
 	}
+
 	greedy.expectClosed()
 	f.stop()
 	if lines := f.log.matching("closed to free memory for other clients"); len(lines) != 1 {

@@ -59,6 +59,7 @@ func newOutbox(srv *Server, conn net.Conn, s *replySlots, sending *memory.Transf
 	o.control.pool = srv.writeBuffers
 	o.queue.chunks = &srv.queueChunks
 	o.free.Store(o.limit)
+
 	return o
 }
 
@@ -83,6 +84,7 @@ func (o *outbox) updateTransferLocked() {
 	if o.closed {
 		held = 0
 	}
+
 	o.withheld.Store(max(o.limit-o.sending.Hold(held), 0))
 }
 
@@ -119,20 +121,24 @@ func (o *outbox) replyLargeFunc(build func() proto.Message, lease memory.Lease) 
 		lease.Release()
 		o.slots.release(1)
 	}
+
 	return built
 }
 
 func (o *outbox) tryReply(build func() proto.Message, lease memory.Lease) (built, queued bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
+
 	o.flushLocked()
 	response := build()
 	if response == nil || o.closed {
 		return response != nil, false
 	}
+
 	o.addLocked(encode(response))
 	o.control.responses++
 	o.joinLeaseLocked(lease)
+
 	return true, true
 }
 
@@ -151,10 +157,12 @@ func (o *outbox) notifyLarge(m proto.Message, lease memory.Lease) {
 		o.addLocked(encode(m))
 		o.joinLeaseLocked(lease)
 	}
+
 	o.mu.Unlock()
 	if closed {
 		lease.Release()
 	}
+
 	o.wake()
 }
 
@@ -164,6 +172,7 @@ func encode(command proto.Message) []byte {
 	if err != nil {
 		panic(err) // recovered by session.recoverPanic
 	}
+
 	return frame
 }
 
@@ -176,6 +185,7 @@ func (o *outbox) replyReceipt(producer uint64, sequence, highest int64, at edge.
 		o.slots.release(1)
 		return
 	}
+
 	o.control.grow(maxReceiptBytes)
 	before := len(o.control.buf)
 	o.control.buf = wire.AppendSendReceipt(o.control.buf, producer, sequence, highest, at.Ledger, at.Entry)
@@ -193,6 +203,7 @@ func (o *outbox) replyFrame(frame []byte) {
 		o.slots.release(1)
 		return
 	}
+
 	o.flushLocked()
 	o.addLocked(frame)
 	o.control.responses++
@@ -214,9 +225,11 @@ func (o *outbox) flushLocked() {
 		o.ping = false
 		o.addLocked([]byte(wire.PingFrame))
 	}
+
 	for _, n := range o.notifiers {
 		o.addLocked(n.takeNotifications())
 	}
+
 	clear(o.notifiers)
 	o.notifiers = o.notifiers[:0]
 	if cap(o.notifiers) > 64 { // grown by unloading many topics
@@ -234,6 +247,7 @@ func (o *outbox) deliver(c *consumer, d edge.Delivery) {
 		d.Lease.Release()
 		return
 	}
+
 	o.queue.push(item)
 	o.free.Add(-item.cost())
 	o.mu.Unlock()
@@ -245,13 +259,16 @@ func (o *outbox) writableBytes(c *consumer) int {
 	if free := o.free.Load() - o.withheld.Load(); free > 0 {
 		return int(free)
 	}
+
 	o.mu.Lock()
 	defer o.mu.Unlock()
+
 	free := o.free.Load() - o.withheld.Load()
 	if free <= 0 && !o.closed && !c.blocked {
 		c.blocked = true
 		o.blocked = append(o.blocked, c)
 	}
+
 	return int(max(free, 0))
 }
 
@@ -261,11 +278,13 @@ func (o *outbox) takeUnblockedLocked() []*consumer {
 	if len(o.blocked) == 0 || o.free.Load() < (o.limit+o.withheld.Load())/2 {
 		return nil
 	}
+
 	list := o.blocked
 	o.blocked = nil
 	for _, c := range list {
 		c.blocked = false
 	}
+
 	return list
 }
 
@@ -285,18 +304,21 @@ func (o *outbox) close() {
 		o.closed = true
 		o.free.Add(-pausedBias)
 	}
+
 	batch := o.control.take()
 	o.control.release(batch)
 	var leases []memory.Lease
 	for !o.queue.empty() {
 		leases = append(leases, o.queue.pop().d.Lease)
 	}
+
 	o.notifiers = nil
 	o.blocked = nil
 	o.updateTransferLocked()
 	o.mu.Unlock()
 	o.slots.written(batch.responses, len(batch.buf))
 	batch.lease.Release()
+
 	for _, l := range leases {
 		l.Release()
 	}
@@ -323,22 +345,27 @@ func (c *controlFrames) grow(n int) {
 	if c.buf == nil {
 		c.buf = c.inline[c.half][:0]
 	}
+
 	if cap(c.buf)-len(c.buf) >= n {
 		return
 	}
+
 	var larger []byte
 	pooled := false
 	if len(c.buf)+n <= bufferSize && !c.pooled {
 		larger = c.pool.Get()[:0]
 		pooled = larger != nil
 	}
+
 	if larger == nil {
 		larger = make([]byte, 0, max(2*len(c.buf), len(c.buf)+n))
 	}
+
 	larger = append(larger, c.buf...)
 	if c.pooled {
 		c.pool.Put(c.buf)
 	}
+
 	c.buf = larger
 	c.pooled = pooled
 }
@@ -365,6 +392,7 @@ func (c *controlFrames) take() controlBatch {
 	c.responses = 0
 	c.lease = memory.Lease{}
 	c.half = 1 - c.half
+
 	return b
 }
 
@@ -411,9 +439,11 @@ func (q *deliveryQueue) push(d delivery) {
 		} else {
 			q.tail.next = chunk
 		}
+
 		q.tail = chunk
 		q.next = 0
 	}
+
 	q.tail.items[q.next] = d
 	q.next++
 }
@@ -430,8 +460,10 @@ func (q *deliveryQueue) pop() delivery {
 		if last {
 			q.tail = nil
 		}
+
 		chunk.next = nil
 		q.chunks.Put(chunk)
 	}
+
 	return d
 }

@@ -23,6 +23,7 @@ func (f *fixture) setPolicies(topic string, change func(*catalog.Policies)) {
 	if topic != "" {
 		of = public + topic
 	}
+
 	err := f.broker.UpdatePolicies(f.t.Context(), of, func(p *catalog.Policies) error { change(p); return nil })
 	if err != nil {
 		f.t.Fatal(err)
@@ -45,9 +46,11 @@ func TestThrottledSendsDoNotBlockTheConnection(t *testing.T) {
 	c.send(producerCmd("free", 2, 2))
 	c.expect("PRODUCER_SUCCESS {request_id:2 *")
 	f.publishRate("slow", &catalog.PublishRate{Messages: 2})
+
 	for i := range 6 {
 		c.publish(1, uint64(i), "m")
 	}
+
 	bad := entryOf(t, 6, 0, []byte("bad"))
 	bad[len(bad)-1] ^= 1
 	c.sendEntry(&pulsarpb.CommandSend{ProducerId: num(1), SequenceId: num(6)}, bad)
@@ -68,15 +71,19 @@ func TestPublishRateLimit(t *testing.T) {
 		if _, err := c.Connect(); err != nil {
 			t.Fatal(err)
 		}
+
 		c.withProducer("slow")
 		f.publishRate("slow", &catalog.PublishRate{Messages: 50})
 		begun := time.Now()
+
 		for i := range 100 {
 			c.publish(1, uint64(i), "m")
 		}
+
 		for i := range 100 {
 			c.expect(receiptOf(i))
 		}
+
 		if elapsed := time.Since(begun); elapsed < 950*time.Millisecond || elapsed > 3*time.Second {
 			t.Errorf("100 messages took %v at 50 per second", elapsed)
 		}
@@ -98,6 +105,7 @@ func TestThrottledSendsAreBounded(t *testing.T) {
 		},
 		"the rate is removed": func(f *fixture, c *client) {
 			f.publishRate("slow", nil)
+
 			for i := range 20 {
 				c.expect(receiptOf(i + 1))
 			}
@@ -105,9 +113,11 @@ func TestThrottledSendsAreBounded(t *testing.T) {
 		"the server stops": func(f *fixture, c *client) {
 			ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 			defer cancel()
+
 			if err := f.server.Close(ctx); err != nil {
 				f.t.Error(err)
 			}
+
 			for i := range 4 {
 				c.expect(receiptOf(i + 1))
 			}
@@ -117,9 +127,11 @@ func TestThrottledSendsAreBounded(t *testing.T) {
 			f := serve(t, func(o *Options, _ *broker.Options) { o.Replies = 4 })
 			c := f.connect().withProducer("slow")
 			f.publishRate("slow", &catalog.PublishRate{Bytes: 1})
+
 			for i := range 21 {
 				c.publish(1, uint64(i), "m")
 			}
+
 			c.expect(receiptOf(0))
 			s := f.onlySession()
 			eventually(t, "reading is paused", s.reader.paused.Load)
@@ -148,24 +160,30 @@ func TestThrottledSendsLeaveMemoryForOthers(t *testing.T) {
 			err = c.SendEntry(&pulsarpb.CommandSend{ProducerId: num(1), SequenceId: num(uint64(i))},
 				entryOf(t, uint64(i), 0, body))
 		}
+
 		sent <- err
 	}()
 	eventually(t, "the throttle's memory quota is used", func() bool {
 		used, _ := f.broker.Memory().Usage(memory.PoolPublish)
 		return used > limit/5
 	})
+
 	for i := range 50 {
 		free.sendEntry(&pulsarpb.CommandSend{ProducerId: num(1), SequenceId: num(uint64(i))},
 			entryOf(t, uint64(i), 0, body))
 		free.expect(receiptOf(i))
 	}
+
 	if used, _ := f.broker.Memory().Usage(memory.PoolPublish); used > limit/4+300<<10 {
 		t.Errorf("%d of %d bytes are held", used, limit)
 	}
+
 	f.publishRate("slow", nil)
+
 	for i := range 40 {
 		c.expect(receiptOf(i))
 	}
+
 	if err := <-sent; err != nil {
 		t.Error(err)
 	}
@@ -193,6 +211,7 @@ func TestEncryptionRequiredPolicy(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	c.sendEntry(&pulsarpb.CommandSend{ProducerId: num(3), SequenceId: num(8)}, data)
 	c.expect("SEND_RECEIPT {producer_id:3 sequence_id:8 *")
 }
@@ -219,12 +238,14 @@ func TestPolicyViolationsAreRefused(t *testing.T) {
 			entryOf(t, 1, 0, make([]byte, size-plain)))
 		c.expect(answer)
 	}
+
 	late, err := wire.Build(&pulsarpb.MessageMetadata{
 		ProducerName: proto.String("p"), SequenceId: num(1), PublishTime: num(1000), DeliverAtTime: proto.Int64(6001),
 	}, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	c.sendEntry(&pulsarpb.CommandSend{ProducerId: num(1), SequenceId: num(102)}, late)
 	c.expect(
 		`SEND_ERROR {producer_id:1 sequence_id:102 error:NotAllowedError message:"Exceeds max allowed delivery delay of 5000 milliseconds"}`)

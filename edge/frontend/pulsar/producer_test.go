@@ -103,6 +103,7 @@ func TestProducerSuccessAlwaysHasSchemaVersion(t *testing.T) {
 	if m.SchemaVersion == nil || len(m.SchemaVersion) != 0 {
 		t.Errorf("without a schema: %v", m)
 	}
+
 	p := producerCmd("typed", 2, 2)
 	p.Schema = schemaOf(pulsarpb.Schema_String, "")
 	if m := c.roundTrip(p).GetProducerSuccess(); len(m.SchemaVersion) != 8 {
@@ -124,6 +125,7 @@ func TestWaitForExclusiveGetsTwoResponses(t *testing.T) {
 	if got := c.roundTrip(m).GetProducerSuccess(); got == nil || got.GetProducerReady() || got.GetRequestId() != 77 {
 		t.Fatalf("first response = %v", got)
 	}
+
 	owner.send(closeProducerCmd(1, 2))
 	owner.expect("SUCCESS {request_id:2}")
 	got := c.receive().GetProducerSuccess()
@@ -142,6 +144,7 @@ func TestAccessModeConflictCodes(t *testing.T) {
 		b.ProducerAccessMode = &second
 		c.send(a)
 		c.expect("PRODUCER_SUCCESS *")
+
 		return c.roundTrip(b).GetError().GetError().String()
 	}
 	const sharedMode, exclusiveMode = pulsarpb.ProducerAccessMode_Shared, pulsarpb.ProducerAccessMode_Exclusive

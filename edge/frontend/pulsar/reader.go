@@ -47,6 +47,7 @@ var errReadTimeout = errors.New("read timed out")
 func (r *frameReader) run() (err error) {
 	err = errPanic // every return replaces it
 	defer r.s.recoverPanic()
+
 	for {
 		h, err := r.in.Next()
 		if err == nil {
@@ -54,9 +55,11 @@ func (r *frameReader) run() (err error) {
 		} else {
 			r.s.traceBadHeader(err)
 		}
+
 		if errors.Is(err, os.ErrDeadlineExceeded) {
 			return fmt.Errorf("%w: %w", errReadTimeout, err)
 		}
+
 		if err != nil {
 			return err
 		}
@@ -76,6 +79,7 @@ func (r *frameReader) checkHeader(h wire.Header, c commandSpec) error {
 	case h.Command > maxCommand:
 		return fmt.Errorf("%s of %d bytes, limit %d: %w", h.Type, h.Command, maxCommand, wire.ErrTooLarge)
 	}
+
 	return nil
 }
 
@@ -85,18 +89,22 @@ func (r *frameReader) handleFrame(h wire.Header) error {
 		r.s.traceRefused(h)
 		return err
 	}
+
 	if c.hasPayload {
 		return r.s.producerCmds.handleSend(h)
 	}
+
 	if c.hasResponse {
 		if err := r.acquireReplySlot(); err != nil {
 			return err
 		}
 	}
+
 	cmd, err := r.readCommand(h.Command)
 	if err == nil {
 		r.s.traceFrame(tap.KindClient, cmd, nil)
 	}
+
 	switch {
 	case err != nil && c.hasResponse:
 		r.s.slots.release(1) // no response will be sent
@@ -106,8 +114,10 @@ func (r *frameReader) handleFrame(h wire.Header) error {
 	default:
 		err = r.decodeAndHandle(h, cmd, c)
 	}
+
 	r.lease.Release()
 	r.lease = memory.Lease{}
+
 	return err
 }
 
@@ -117,19 +127,24 @@ func (r *frameReader) decodeAndHandle(h wire.Header, cmd []byte, c commandSpec) 
 	if err != nil {
 		return err
 	}
+
 	if elements > maxCommandElements {
 		return fmt.Errorf("%s with %d elements, limit %d: %w", h.Type, elements, maxCommandElements, wire.ErrTooLarge)
 	}
+
 	if excess := r.lease.Bytes() - int64(2*len(cmd)+elements*elementBytes); excess > 0 {
 		r.lease.Split(excess).Release()
 	}
+
 	m, err := wire.Decode(cmd)
 	if err != nil {
 		return err
 	}
+
 	if m.GetType() != h.Type { // the type field is repeated with different values
 		return fmt.Errorf("%s has a second type %s: %w", h.Type, m.GetType(), wire.ErrMalformed)
 	}
+
 	return c.handle(m)
 }
 
@@ -142,11 +157,13 @@ func (r *frameReader) readCommand(size int) ([]byte, error) {
 	case !r.s.serving.Load():
 		return r.readPreAuth(size)
 	}
+
 	cmd, err := r.receive(size, 0)
 	r.entry = nil // a command's buffer is not recycled
 	if err != nil {
 		return nil, err
 	}
+
 	return cmd, r.pause(func() error {
 		return r.s.srv.broker.Memory().Extend(r.s.ctx, memory.PoolPublish, &r.lease, int64(commandBytes(size)))
 	})
@@ -163,6 +180,7 @@ func (r *frameReader) readPreAuth(size int) ([]byte, error) {
 			return nil, err
 		}
 	}
+
 	return buf, nil
 }
 
@@ -172,8 +190,10 @@ func (r *frameReader) fill(buf []byte) error {
 	if !r.s.serving.Load() {
 		return r.in.ReadBody(buf)
 	}
+
 	r.src.beginFrame(r.s.srv.opts.FrameTimeout + transferTime(len(buf)))
 	defer r.src.endFrame()
+
 	return r.in.ReadBody(buf)
 }
 
@@ -188,7 +208,9 @@ func (r *frameReader) receive(size, overhead int) (data []byte, err error) {
 	r.body.Buffered = r.in.Buffered()
 	r.src.beginFrame(r.s.srv.opts.FrameTimeout + transferTime(size))
 	defer r.src.endFrame()
+
 	data, r.lease, err = r.receiving.Receive(r.s.ctx, &r.body)
+
 	return data, err
 }
 
@@ -197,6 +219,7 @@ func (r *frameReader) Read(p []byte) (int, error) {
 	if err := r.in.ReadBody(p); err != nil {
 		return 0, err
 	}
+
 	return len(p), nil
 }
 
@@ -219,6 +242,7 @@ func (r *frameReader) acquireReplyMemory(n int) (lease memory.Lease, err error) 
 		lease, err = r.s.srv.broker.Memory().Acquire(r.s.ctx, memory.PoolRead, int64(n))
 		return err
 	})
+
 	return lease, err
 }
 
@@ -228,9 +252,11 @@ func (r *frameReader) acquireReplySlot() error {
 	if r.s.ctx.Err() != nil {
 		return context.Cause(r.s.ctx)
 	}
+
 	if r.s.slots.tryAcquire() {
 		return nil
 	}
+
 	return r.pause(func() error { return r.s.slots.acquire(r.s.ctx) })
 }
 
@@ -239,6 +265,7 @@ func (r *frameReader) pause(wait func() error) error {
 	r.s.producerCmds.received = receiveTime{} // frames handled after a pause get a new receive time
 	r.paused.Store(true)
 	defer r.paused.Store(false)
+
 	return wait()
 }
 
@@ -249,6 +276,7 @@ func (r *frameReader) reserve(n int64, object string) (c memory.Charge, err erro
 		c, err = r.s.srv.broker.Reserve(r.s.holder, n, object)
 		return err
 	})
+
 	return c, err
 }
 
@@ -280,15 +308,18 @@ func (r *connReader) Read(p []byte) (int, error) {
 		if r.limit > 0 && !r.updateDeadline() {
 			return 0, os.ErrDeadlineExceeded
 		}
+
 		n, err := r.conn.Read(p)
 		if n > 0 {
 			r.hasNewData = true
 			r.noteRead()
 			return n, nil
 		}
+
 		if !errors.Is(err, os.ErrDeadlineExceeded) {
 			return 0, err
 		}
+
 		switch {
 		case r.isStopped():
 			return 0, errStopped
@@ -310,20 +341,25 @@ func (r *connReader) updateDeadline() bool {
 		r.frameStart = now
 		r.lastData = now
 	}
+
 	if r.hasNewData {
 		r.lastData = now
 		r.hasNewData = false
 	}
+
 	end := r.frameStart.Add(r.limit)
 	if idle := r.lastData.Add(r.idleTimeout); idle.Before(end) {
 		end = idle
 	}
+
 	if !now.Before(end) {
 		return false
 	}
+
 	if r.deadline.Sub(now) < r.idleTimeout/2 || r.deadline.After(end) {
 		r.setDeadline(end)
 	}
+
 	return true
 }
 
@@ -338,6 +374,7 @@ func (r *connReader) endFrame() { r.limit = 0 }
 func (r *connReader) setDeadline(t time.Time) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	if !r.stopped {
 		_ = r.conn.SetReadDeadline(t)
 		r.deadline = t
@@ -349,6 +386,7 @@ func (r *connReader) setDeadline(t time.Time) {
 func (r *connReader) stop() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	r.stopped = true
 	_ = r.conn.SetReadDeadline(time.Unix(1, 0))
 }
@@ -356,6 +394,7 @@ func (r *connReader) stop() {
 func (r *connReader) isStopped() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	return r.stopped
 }
 

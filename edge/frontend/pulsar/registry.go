@@ -74,6 +74,7 @@ func (h *handle) confirm(o *outbox, n notifier) {
 	if h.confirmed.Load() {
 		return
 	}
+
 	o.mu.Lock()
 	h.confirmed.Store(true)
 	h.stopTimerLocked()
@@ -85,6 +86,7 @@ func (h *handle) confirm(o *outbox, n notifier) {
 func (h *handle) stopTimer(o *outbox) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
+
 	h.stopTimerLocked()
 }
 
@@ -117,8 +119,10 @@ func (h *handle) forget(from int32) bool {
 	if !h.transition(from, stateClosed) {
 		return false
 	}
+
 	h.forgotten.Store(true)
 	h.removeIfDone()
+
 	return true
 }
 
@@ -153,6 +157,7 @@ type registry[E hasHandle] struct {
 func (r *registry[E]) get(id uint64) (e E, ok bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	e, ok = r.entries[id]
 	return e, ok
 }
@@ -160,6 +165,7 @@ func (r *registry[E]) get(id uint64) (e E, ok bool) {
 func (r *registry[E]) len() int {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	return len(r.entries)
 }
 
@@ -167,6 +173,7 @@ func (r *registry[E]) len() int {
 func (r *registry[E]) all() []E {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	return slices.Collect(maps.Values(r.entries))
 }
 
@@ -182,6 +189,7 @@ func (r *registry[E]) prior(id uint64) <-chan struct{} {
 	if e, ok := r.get(id); ok {
 		return e.base().done
 	}
+
 	return nil
 }
 
@@ -190,12 +198,15 @@ func (r *registry[E]) prior(id uint64) <-chan struct{} {
 func (r *registry[E]) checkLimit(kind string) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	if len(r.entries) >= r.sweepAt {
 		r.sweepLocked()
 	}
+
 	if len(r.entries) >= r.limit {
 		return fmt.Errorf("%w: at most %d %s per connection", edge.ErrLimit, r.limit, kind)
 	}
+
 	return nil
 }
 
@@ -203,6 +214,7 @@ func (r *registry[E]) checkLimit(kind string) error {
 func (r *registry[E]) sweep() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	r.sweepLocked()
 }
 
@@ -213,6 +225,7 @@ func (r *registry[E]) sweepLocked() {
 			r.removeLocked(h)
 		}
 	}
+
 	r.sweepAt = max(16, 2*len(r.entries))
 }
 
@@ -222,16 +235,20 @@ func (r *registry[E]) put(e E) {
 	h.remove = func() {
 		r.mu.Lock()
 		defer r.mu.Unlock()
+
 		r.removeLocked(h)
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	if old, ok := r.entries[h.id]; ok {
 		r.removeLocked(old.base())
 	}
+
 	if r.entries == nil {
 		r.entries = map[uint64]E{}
 	}
+
 	r.entries[h.id] = e
 }
 

@@ -207,6 +207,7 @@ func TestNotificationsWaitUntilIDIsConfirmed(t *testing.T) {
 		if _, err := c.Connect(); err != nil {
 			t.Fatal(err)
 		}
+
 		const active, closeConsumer = "ACTIVE_CONSUMER_CHANGE {consumer_id:1 is_active:true}",
 			"CLOSE_CONSUMER {consumer_id:* request_id:18446744073709551615}"
 		c.withConsumer("known", "a", failover, 1)
@@ -241,6 +242,7 @@ func TestNotificationForAnOldIDDoesNotWait(t *testing.T) {
 		if _, err := c.Connect(); err != nil {
 			t.Fatal(err)
 		}
+
 		c.withProducer("idle")
 		time.Sleep(confirmDelay)
 		start := time.Now()
@@ -268,8 +270,10 @@ func TestActiveChangesAreCoalesced(t *testing.T) {
 		if i%2 == 0 {
 			entry.active = becameActive
 		}
+
 		entry.notifyLocked(s.out, entry)
 	}
+
 	entry.notifyEnd = true
 	s.out.mu.Unlock()
 	s.out.wake()
@@ -291,11 +295,13 @@ func TestUnloadClosesManyConsumers(t *testing.T) {
 	for len(seen) < n {
 		seen[c.receive().GetSuccess().GetRequestId()] = true
 	}
+
 	f.unload("many")
 	closed := map[uint64]bool{}
 	for len(closed) < n {
 		closed[c.receive().GetCloseConsumer().GetConsumerId()] = true
 	}
+
 	c.sync()
 }
 
@@ -314,15 +320,19 @@ func TestRefusalsDoNotScanTheRegistry(t *testing.T) {
 	const limit = 1000
 	r := registry[*countingHandle]{limit: limit}
 	visits := 0
+
 	for id := uint64(0); r.checkLimit("consumers") == nil; id++ {
 		r.put(&countingHandle{handle{id: id}, &visits})
 	}
+
 	visits = 0
+
 	for range 100 {
 		if r.checkLimit("consumers") == nil {
 			t.Fatal("the limit was exceeded")
 		}
 	}
+
 	if visits > limit {
 		t.Errorf("100 refusals have examined %d entries", visits)
 	}

@@ -47,15 +47,18 @@ func properties(list []*pulsarpb.KeyValue, limit int) (map[string]string, error)
 	if len(list) == 0 {
 		return nil, nil
 	}
+
 	size := 0
 	m := make(map[string]string, len(list))
 	for _, p := range list {
 		size += len(p.GetKey()) + len(p.GetValue())
 		m[p.GetKey()] = p.GetValue()
 	}
+
 	if size > limit {
 		return nil, fmt.Errorf("%w: metadata has a max size of %d bytes", edge.ErrBadRequest, limit)
 	}
+
 	return m, nil
 }
 
@@ -107,10 +110,13 @@ func (s *replySlots) tryAcquire() bool {
 	if s.congested() {
 		return false
 	}
+
 	if s.used.Add(1) <= s.limit {
 		return true
 	}
+
 	s.used.Add(-1)
+
 	return false
 }
 
@@ -121,6 +127,7 @@ func (s *replySlots) acquire(ctx context.Context) error {
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -132,6 +139,7 @@ func (s *replySlots) drain(ctx context.Context) error {
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -139,9 +147,11 @@ func (s *replySlots) drain(ctx context.Context) error {
 func (s *replySlots) wait(ctx context.Context, cond func() bool) error {
 	s.waiting.Store(true)
 	defer s.waiting.Store(false)
+
 	if cond() {
 		return nil
 	}
+
 	select {
 	case <-s.freed:
 		return nil
@@ -158,6 +168,7 @@ func (s *replySlots) written(n, bytes int) {
 	if n == 0 && bytes == 0 {
 		return
 	}
+
 	s.queuedBytes.Add(-int64(bytes))
 	s.used.Add(-int64(n))
 	s.wake()

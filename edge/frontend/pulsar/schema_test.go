@@ -65,6 +65,7 @@ func TestSchemas(t *testing.T) {
 	if _, err := f.broker.Schemas().Delete(t.Context(), topicName(t, "schemas")); err != nil {
 		t.Fatal(err)
 	}
+
 	get(nil,
 		`schema {name:"public/default/schemas" schema_data:"" type:None} schema_version:"\x00\x00\x00\x00\x00\x00\x00\x01"`)
 }
@@ -96,16 +97,19 @@ func TestSchemaResponseFields(t *testing.T) {
 		len(m.SchemaVersion) != 0 {
 		t.Errorf("type None: %v", m)
 	}
+
 	missing("after type None")
 	m := create(schemaOf(pulsarpb.Schema_String, ""))
 	if m.ErrorCode != nil || len(m.SchemaVersion) != 8 {
 		t.Fatalf("type String: %v", m)
 	}
+
 	for _, version := range [][]byte{nil, m.SchemaVersion} {
 		if got := get(version); got.Schema == nil || len(got.SchemaVersion) != 8 || got.ErrorCode != nil {
 			t.Errorf("version %x: %v", version, got)
 		}
 	}
+
 	got := get([]byte{0, 0, 0, 0, 0, 0, 0, 9})
 	if got.Schema != nil || got.ErrorCode == nil || got.ErrorMessage == nil {
 		t.Errorf("unknown version: %v", got)

@@ -27,13 +27,16 @@ func newSeekFixture(t *testing.T) (*fixture, *client, int64) {
 			meta.NumMessagesInBatch = proto.Int32(4)
 			payload = make([]byte, 64)
 		}
+
 		data, err := wire.Build(meta, payload)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		c.sendEntry(&pulsarpb.CommandSend{ProducerId: num(1), SequenceId: num(uint64(i))}, data)
 		ledger = int64(c.receive().GetSendReceipt().GetMessageId().GetLedgerId())
 	}
+
 	return f, c, ledger
 }
 
@@ -87,15 +90,18 @@ func TestSeekTargets(t *testing.T) {
 					"GET_LAST_MESSAGE_ID_RESPONSE {*request_id:5 consumer_mark_delete_position {ledgerId:%d entryId:%d}}",
 					l, uint64(test.mark)))
 			c.send(flowCmd(consumer+1, 2))
+
 			for _, next := range test.next {
 				c.expect(fmt.Sprintf("MESSAGE {consumer_id:%d message_id {ledgerId:%d entryId:%s *",
 					consumer+1, l, next))
 			}
+
 			c.sync()
 			c.send(closeConsumerCmd(consumer+1, 6))
 			c.expect("SUCCESS {request_id:6}")
 		})
 	}
+
 	c.t = t
 }
 
@@ -223,9 +229,11 @@ func TestQueuedEntriesAreDroppedBySeek(t *testing.T) {
 				break
 			}
 		}
+
 		if !closed {
 			t.Fatalf("SUCCESS before CLOSE_CONSUMER\n%s", c.transcript())
 		}
+
 		c.sync()
 	}
 }
@@ -255,6 +263,7 @@ func (c *client) withReader(topic, sub string, consumer uint64, start *pulsarpb.
 	m.Durable = proto.Bool(false)
 	m.StartMessageId = start
 	c.send(m)
+
 	return c.expect(fmt.Sprintf("SUCCESS {request_id:%d}", 1000+consumer))
 }
 
@@ -265,6 +274,7 @@ func (c *client) lastID(consumer uint64) *pulsarpb.CommandGetLastMessageIdRespon
 	if m == nil || m.LastMessageId == nil || m.ConsumerMarkDeletePosition == nil {
 		c.t.Fatalf("incomplete response: %v\n%s", m, c.transcript())
 	}
+
 	return m
 }
 
@@ -314,6 +324,7 @@ func TestEmptyTopicHasNoMessageAvailable(t *testing.T) {
 		if m := c.lastID(consumer); !hasMessageAvailable(m) || position(m.LastMessageId).Entry != 0 {
 			t.Errorf("start %v, with a message: %v", start, m)
 		}
+
 		c.send(flowCmd(consumer, 1))
 		c.expect(fmt.Sprintf("MESSAGE {consumer_id:%d * *\"first\"", consumer))
 	}
@@ -321,6 +332,7 @@ func TestEmptyTopicHasNoMessageAvailable(t *testing.T) {
 
 func TestReaderContinuesAfterSeekToMiddle(t *testing.T) {
 	t.Parallel()
+
 	for _, size := range []int{0, 5} {
 		t.Run(fmt.Sprint("batches of ", size), func(t *testing.T) {
 			f := serve(t)
@@ -335,13 +347,16 @@ func TestReaderContinuesAfterSeekToMiddle(t *testing.T) {
 				if size > 0 {
 					meta.NumMessagesInBatch = proto.Int32(int32(size))
 				}
+
 				data, err := wire.Build(meta, make([]byte, 40))
 				if err != nil {
 					t.Fatal(err)
 				}
+
 				c.sendEntry(&pulsarpb.CommandSend{ProducerId: num(1), SequenceId: num(i)}, data)
 				c.expect("SEND_RECEIPT *")
 			}
+
 			c.withReader("reader", "r", 2, earliestID())
 			c.send(flowCmd(2, 1000))
 			c.expectEntries(2, 0, 99)
@@ -354,11 +369,13 @@ func TestReaderContinuesAfterSeekToMiddle(t *testing.T) {
 				int(m.LastMessageId.GetBatchIndex()) != size-1 {
 				t.Errorf("after the seek: %v", m)
 			}
+
 			c.send(flowCmd(2, 1000))
 			c.expectEntries(2, 50, 99)
 			if last := position(c.lastID(2).LastMessageId); last.Entry != 99 {
 				t.Errorf("last message ID = %v, want entry 99", last)
 			}
+
 			c.sync()
 		})
 	}
@@ -368,10 +385,12 @@ func TestReaderContinuesAfterSeekToMiddle(t *testing.T) {
 func TestInclusiveReaderAtLatestGetsLastMessage(t *testing.T) {
 	f := serve(t)
 	c := f.connect().withProducer("reader")
+
 	for i := range uint64(10) {
 		c.publish(1, i, fmt.Sprint("m", i))
 		c.expect("SEND_RECEIPT *")
 	}
+
 	inclusive := func(consumer uint64, java bool) *pulsarpb.CommandMessage {
 		t.Helper()
 		c.withReader("reader", fmt.Sprint("r", consumer), consumer, latestID())
@@ -382,27 +401,34 @@ func TestInclusiveReaderAtLatestGetsLastMessage(t *testing.T) {
 		} else if n >= 0 {
 			to.BatchIndex = &n
 		}
+
 		c.seek(&pulsarpb.CommandSeek{ConsumerId: &consumer, MessageId: to})
 		c.send(flowCmd(consumer, 100)) // the Go client sends FLOW for the closed ID
 		c.withReader("reader", fmt.Sprint("r", consumer), consumer, latestID())
 		if m := c.lastID(consumer); !hasMessageAvailable(m) {
 			t.Errorf("no message available: %v", m)
 		}
+
 		c.send(flowCmd(consumer, 100))
 		m := c.receive().GetMessage()
 		c.sync()
+
 		return m
 	}
 	if m := inclusive(1, false); m.GetMessageId().GetEntryId() != 9 {
 		t.Errorf("single message: got %v", m)
 	}
+
 	c.publishBatch(1, 10, 10)
+
 	for got := 0; got < 2; got++ { // the first reader gets it too
 		c.receive()
 	}
+
 	if m := inclusive(2, false); m.GetMessageId().GetEntryId() != 10 || m.AckSet != nil {
 		t.Errorf("batch, Go client: got %v", m)
 	}
+
 	if m := inclusive(3, true); m.GetMessageId().GetEntryId() != 10 || len(m.AckSet) != 1 || m.AckSet[0] != lastOfTen {
 		t.Errorf("batch, Java client: got %v", m)
 	}
@@ -411,18 +437,22 @@ func TestInclusiveReaderAtLatestGetsLastMessage(t *testing.T) {
 func TestNoMessageAvailableAfterSeekToLatest(t *testing.T) {
 	f := serve(t)
 	c := f.connect().withProducer("reader")
+
 	for i := range uint64(5) {
 		c.publish(1, i, "m")
 		c.expect("SEND_RECEIPT *")
 	}
+
 	c.withReader("reader", "r", 2, earliestID())
 	if m := c.lastID(2); !hasMessageAvailable(m) {
 		t.Errorf("from earliest: %v", m)
 	}
+
 	c.seek(&pulsarpb.CommandSeek{ConsumerId: num(2), MessageId: latestID()}).withReader("reader", "r", 2, nil)
 	if m := c.lastID(2); hasMessageAvailable(m) || position(m.ConsumerMarkDeletePosition) != position(m.LastMessageId) {
 		t.Errorf("after the seek: %v", m)
 	}
+
 	c.send(flowCmd(2, 10))
 	c.sync()
 	c.publish(1, 5, "next")
@@ -434,6 +464,7 @@ func TestLastMessageIDIsPerPartition(t *testing.T) {
 	if err := f.broker.CreatePartitions(t.Context(), topicName(t, "reader"), 3); err != nil {
 		t.Fatal(err)
 	}
+
 	c := f.connect()
 	for i := range uint64(2) { // the third stays empty
 		c.send(producerCmd(fmt.Sprint("reader-partition-", i), i, i))
@@ -441,19 +472,23 @@ func TestLastMessageIDIsPerPartition(t *testing.T) {
 		c.publish(i, 0, fmt.Sprint("of ", i))
 		c.expect("SEND_RECEIPT *")
 	}
+
 	for i := range uint64(3) {
 		topic := fmt.Sprint("reader-partition-", i)
 		c.withReader(topic, "multiTopicsReader-x", i, earliestID()).withConsumer(topic, "s", shared, 10+i)
+
 		for _, consumer := range []uint64{i, 10 + i} {
 			m := c.lastID(consumer)
 			if m.LastMessageId.GetPartition() != int32(i) || hasMessageAvailable(m) != (i < 2) {
 				t.Errorf("partition %d: %v", i, m)
 			}
+
 			c.send(flowCmd(consumer, 10))
 			if i < 2 {
 				c.expect(fmt.Sprintf("MESSAGE {consumer_id:%d message_id {*partition:%d}} *\"of %d\"", consumer, i, i))
 			}
 		}
 	}
+
 	c.sync()
 }

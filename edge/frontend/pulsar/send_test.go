@@ -37,9 +37,11 @@ func TestReceiptsFollowTheCommitInOrder(t *testing.T) {
 	f := serve(t)
 	c := f.connect().withProducer("order")
 	f.store.Hold()
+
 	for i := range 50 {
 		c.publish(1, uint64(i), "m")
 	}
+
 	c.sync()
 	bad := entryOf(t, 50, 0, []byte("bad"))
 	bad[len(bad)-1] ^= 1
@@ -48,9 +50,11 @@ func TestReceiptsFollowTheCommitInOrder(t *testing.T) {
 	c.send(closeProducerCmd(1, 9))
 	c.sync()
 	f.store.Release()
+
 	for i := range 50 {
 		c.expect(fmt.Sprintf("SEND_RECEIPT {producer_id:1 sequence_id:%d message_id {ledgerId:* entryId:%d} *", i, i))
 	}
+
 	c.expect(
 		`SEND_ERROR {producer_id:1 sequence_id:50 error:ChecksumError message:"Checksum failed on the broker"}`,
 		"SEND_RECEIPT {producer_id:1 sequence_id:51 message_id {ledgerId:* entryId:50} *",
@@ -62,6 +66,7 @@ func TestEntriesAreDeliveredUnchanged(t *testing.T) {
 	f := serve(t)
 	c := f.connect().withProducer("bytes").withConsumer("bytes", "s", exclusive, 1)
 	c.send(flowCmd(1, 100))
+
 	for i, size := range []int{0, 1, maxCopiedEntry - 100, maxCopiedEntry, 3 * maxCopiedEntry, 1 << 20} {
 		meta := &pulsarpb.MessageMetadata{
 			ProducerName: proto.String("p"),
@@ -74,10 +79,13 @@ func TestEntriesAreDeliveredUnchanged(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		if i%2 == 1 {
 			data = data[6:] // without a checksum
 		}
+
 		c.sendEntry(&pulsarpb.CommandSend{ProducerId: num(1), SequenceId: num(uint64(i))}, data)
+
 		for range 2 {
 			got := c.receive()
 			if got.GetMessage() != nil && string(got.Entry) != string(data) {
@@ -102,10 +110,12 @@ func TestRefusedMessages(t *testing.T) {
 			m.Compression = pulsarpb.CompressionType_ZLIB.Enum()
 			m.UncompressedSize = &claimed
 		}
+
 		data, err := wire.Build(m, payload)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		return data
 	}
 	const badCount = `SEND_ERROR {producer_id:1 sequence_id:5 error:MetadataError message:"The batch cannot hold as many messages as it claims"}`
@@ -143,10 +153,12 @@ func TestRefusedMessages(t *testing.T) {
 			if test.set != nil {
 				test.set(m)
 			}
+
 			c.sendEntry(m, test.entry)
 			c.expect(test.want)
 		})
 	}
+
 	c.t = t
 	c.publish(1, 9, "good")
 	c.expectAnyOrder("SEND_RECEIPT {producer_id:1 sequence_id:9 *", `MESSAGE *"good"`)
@@ -179,9 +191,11 @@ func TestStoreFailureClosesProducersWithoutResponses(t *testing.T) {
 	f := serve(t)
 	c := f.connect().withProducer("failing")
 	f.store.Hold()
+
 	for i := range 5 {
 		c.publish(1, uint64(i), "m")
 	}
+
 	c.sync()
 	f.store.Fail(errors.New("no space"))
 	f.store.Release()
@@ -193,6 +207,7 @@ func TestStoreFailureClosesProducersWithoutResponses(t *testing.T) {
 	again.Epoch = num(1)
 	c.send(again)
 	c.expect("PRODUCER_SUCCESS {request_id:4 *")
+
 	for i := range 6 {
 		c.publish(1, uint64(i), "m")
 		c.expect(fmt.Sprintf("SEND_RECEIPT {producer_id:1 sequence_id:%d message_id {ledgerId:* entryId:%d} *", i, i))
@@ -214,11 +229,13 @@ func TestTerminatedTopic(t *testing.T) {
 	if _, err := f.broker.Terminate(t.Context(), topicName(t, "ended")); err != nil {
 		t.Fatal(err)
 	}
+
 	c.expect("CLOSE_PRODUCER {producer_id:1 *")
 	c.publish(1, 1, "ignored")
 	c.sync()
 	c.send(producerCmd("ended", 2, 9))
 	c.expect(`ERROR {request_id:9 error:TopicTerminatedError message:"Topic was already terminated"}`)
+
 	for _, x := range []*client{java, c} {
 		x.send(flowCmd(1, 1))
 		x.expect(`MESSAGE *"last"`)
@@ -228,8 +245,10 @@ func TestTerminatedTopic(t *testing.T) {
 		} else {
 			x.expect("ACK_RESPONSE *")
 		}
+
 		x.sync()
 	}
+
 	c.withConsumer("ended", "late", exclusive, 7)
 }
 
@@ -237,14 +256,18 @@ func TestReplySlotsPauseReading(t *testing.T) {
 	f := serve(t, func(o *Options, _ *broker.Options) { o.Replies = 4 })
 	c := f.connect().withProducer("slots")
 	f.store.Hold()
+
 	for i := range 20 {
 		c.publish(1, uint64(i), "m")
 	}
+
 	eventually(t, "the reader waits for a slot", func() bool { return f.onlySession().reader.paused.Load() })
 	if used := f.onlySession().slots.used.Load(); used != 4 {
 		t.Errorf("%d slots in use, want 4", used)
 	}
+
 	f.store.Release()
+
 	for i := range 20 {
 		c.expect(fmt.Sprintf("SEND_RECEIPT {producer_id:1 sequence_id:%d *", i))
 	}
@@ -259,6 +282,7 @@ func TestMemoryLimitPausesReading(t *testing.T) {
 	sent := make(chan struct{})
 	go func() {
 		defer close(sent)
+
 		for i := range n {
 			c.publish(1, uint64(i), string(make([]byte, 64<<10)))
 		}
@@ -267,10 +291,13 @@ func TestMemoryLimitPausesReading(t *testing.T) {
 	if used, _ := f.broker.Memory().Usage(memory.PoolPublish); used > limit {
 		t.Errorf("%d bytes taken of %d", used, limit)
 	}
+
 	f.store.Release()
+
 	for i := range n {
 		c.expect(fmt.Sprintf("SEND_RECEIPT {producer_id:1 sequence_id:%d *", i))
 	}
+
 	<-sent
 }
 
@@ -288,9 +315,11 @@ func TestErrorsThatCloseTheProducerSendNoSendError(t *testing.T) {
 		if !s.slots.tryAcquire() {
 			t.Fatal("no slot")
 		}
+
 		p.sendCallback(7, 0, s.srv.entryBuffers.get(1))(edge.Receipt{}, err)
 		c.sync()
 	}
+
 	s.slots.tryAcquire()
 	p.sendCallback(7, 9, s.srv.entryBuffers.get(1))(edge.Receipt{}, edge.ErrUnauthorized)
 	c.expect(`SEND_ERROR {producer_id:1 sequence_id:9 error:AuthorizationError message:"Client is not authorized"}`)
@@ -331,6 +360,7 @@ func TestPartlyDuplicateBatchIsDroppedAndLogged(t *testing.T) {
 	if len(lines) != 1 || !strings.Contains(lines[0], "producer=meter") || !strings.Contains(lines[0], "mixed") {
 		t.Errorf("%q", lines)
 	}
+
 	if n := f.broker.Stats().Duplicates; n != 6 {
 		t.Errorf("Duplicates = %d, want 6", n)
 	}
@@ -352,6 +382,7 @@ func TestDeliveredFramesFitClientLimit(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		return data
 	}
 	s := subscribeCmd("long", "s", shared, 1<<63, 2)
@@ -370,12 +401,15 @@ func TestDeliveredFramesFitClientLimit(t *testing.T) {
 			if early {
 				got = c.receive()
 			}
+
 			if got.GetSendReceipt() == nil {
 				if got.GetSendError().GetError() != pulsarpb.ServerError_NotAllowedError {
 					t.Fatalf("%v", got)
 				}
+
 				continue
 			}
+
 			stored = true
 			at := id(int64(got.GetSendReceipt().GetMessageId().GetLedgerId()),
 				int64(got.GetSendReceipt().GetMessageId().GetEntryId()))
@@ -383,9 +417,11 @@ func TestDeliveredFramesFitClientLimit(t *testing.T) {
 			if !early {
 				c.receive()
 			}
+
 			for range (n + 63) / 64 { // acknowledge all but the last message of each word
 				at.AckSet = append(at.AckSet, -1<<63)
 			}
+
 			c.send(ackCmd(1<<63, 3, at))
 			c.expect("ACK_RESPONSE *")
 			c.send(&pulsarpb.CommandRedeliverUnacknowledgedMessages{
@@ -398,10 +434,12 @@ func TestDeliveredFramesFitClientLimit(t *testing.T) {
 				t.Errorf("a batch of %d messages and %d bytes was delivered in a frame of %d",
 					n, room-less, len(again.Frame))
 			}
+
 			at.AckSet = nil
 			c.send(ackCmd(1<<63, 4, at))
 			c.expect("ACK_RESPONSE *")
 		}
+
 		if !stored {
 			t.Errorf("no batch of %d was stored", n)
 		}
@@ -446,11 +484,13 @@ func TestEveryReceiptHasAMessageID(t *testing.T) {
 	persistent := producerCmd("ids", 1, 1)
 	nonPersistent := producerCmd("ids", 2, 2)
 	nonPersistent.Topic = proto.String("non-persistent://public/default/ids")
+
 	for _, m := range []*pulsarpb.CommandProducer{persistent, nonPersistent} {
 		m.ProducerName = proto.String("p")
 		c.send(m)
 		c.expect("PRODUCER_SUCCESS *")
 	}
+
 	for _, producer := range []uint64{1, 1, 2} { // the second is a duplicate
 		c.publish(producer, 0, "m")
 		m := c.receive().GetSendReceipt()
@@ -485,9 +525,11 @@ func TestCloseProducerReplacesSendErrors(t *testing.T) {
 			c.publish(1, 0, "before")
 			c.sync()
 			trigger(f, other)
+
 			for i := range uint64(5) {
 				c.publish(1, 1+i, "meanwhile")
 			}
+
 			c.publishBatch(1, 6, 3)
 			c.sync()
 			f.store.Release()
@@ -495,9 +537,11 @@ func TestCloseProducerReplacesSendErrors(t *testing.T) {
 			if got.GetSendReceipt() != nil { // for the first message
 				got = c.receive()
 			}
+
 			if got.GetCloseProducer() == nil {
 				t.Fatalf("got %v\n%s", got.BaseCommand, c.transcript())
 			}
+
 			c.publish(1, 9, "later")
 			bad := entryOf(t, 10, 0, []byte("bad"))
 			bad[len(bad)-1] ^= 1
@@ -516,9 +560,11 @@ func (f *fixture) evictProducer(begin func()) {
 	if err != nil {
 		f.t.Fatal(err)
 	}
+
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
+
 		begin()
 	}()
 	f.t.Cleanup(func() { <-done })
@@ -528,6 +574,7 @@ func (f *fixture) evictProducer(begin func()) {
 				return false
 			}
 		}
+
 		return true
 	})
 }
@@ -551,28 +598,35 @@ func TestRecreatedProducerGetsNoOldReceipts(t *testing.T) {
 	f := serve(t)
 	c := f.connect().withProducer("life")
 	f.store.Hold()
+
 	for i := range uint64(5) {
 		c.publish(1, i, "m")
 	}
+
 	c.sync()
 	f.store.Fail(errors.New("no space"))
 	f.store.Release()
 	c.expect("CLOSE_PRODUCER {producer_id:1 *")
+
 	for i := range uint64(100) { // still in flight
 		c.publish(1, 5+i, "m")
 	}
+
 	c.sync()
 	f.store.Fail(nil)
 	again := producerCmd("life", 1, 4)
 	again.Epoch = num(1)
 	c.send(again)
+
 	for i := range 105 {
 		if i == 0 {
 			c.expect("PRODUCER_SUCCESS {request_id:4 *")
 		}
+
 		c.publish(1, uint64(i), "m")
 		c.expect(fmt.Sprintf("SEND_RECEIPT {producer_id:1 sequence_id:%d message_id {ledgerId:* entryId:%d} *", i, i))
 	}
+
 	c.sync()
 }
 
@@ -604,11 +658,13 @@ func TestSendCannotOvertakeUnansweredSend(t *testing.T) {
 			if err := f.broker.Unload(t.Context(), topicName(t, "overtaken")); err != nil {
 				t.Fatal(err)
 			}
+
 			c.expect("CLOSE_PRODUCER {producer_id:1 *")
 			c.publish(1, 1, "1")
 			c.sync()
 			first = 1
 		}
+
 		m.Epoch = num(2)
 		m.RequestId = num(3)
 		c.send(m)
@@ -618,6 +674,7 @@ func TestSendCannotOvertakeUnansweredSend(t *testing.T) {
 		again := f.connect()
 		again.send(m)
 		again.expect("PRODUCER_SUCCESS *")
+
 		for i := first; i < 8; i++ {
 			again.publish(1, uint64(i), "m")
 			again.expect(fmt.Sprintf("SEND_RECEIPT {producer_id:1 sequence_id:%d message_id {ledgerId:* entryId:%d} *",
@@ -635,14 +692,17 @@ func TestRecreatedProducerWaitsForPendingSends(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	other, err := topic.AddProducer(t.Context(), edge.ProducerOptions{}, stubProducer{}, stubProducer{})
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	failed := make(chan struct{})
 	sent := make(chan struct{})
 	late, resume := context.WithCancel(t.Context())
 	defer resume()
+
 	f.store.Fail(errors.New("no space"))
 	other.Publish(edge.Message{Data: []byte("m"), Meta: edge.EntryMetadata{Messages: 1}}, func(edge.Receipt, error) {
 		close(failed)
@@ -656,9 +716,11 @@ func TestRecreatedProducerWaitsForPendingSends(t *testing.T) {
 	close(sent)
 	c.expect("CLOSE_PRODUCER {producer_id:1 *")
 	c.send(producerCmd("overtaken", 1, 2))
+
 	for range 50 { // a premature response would arrive here
 		c.sync()
 	}
+
 	resume()
 	c.expect("PRODUCER_SUCCESS *")
 	c.publish(1, 7, "7")
@@ -694,15 +756,18 @@ func TestDeviceFailureIsReportedToPublishers(t *testing.T) {
 	if e.GetError() != pulsarpb.ServerError_PersistenceError || e.GetMessage() != want || e.GetSequenceId() != 0 {
 		t.Fatalf("want SEND_ERROR %q for the first message:\n%s", want, c.transcript())
 	}
+
 	if c.receive().GetCloseProducer() == nil {
 		t.Fatalf("want CLOSE_PRODUCER:\n%s", c.transcript())
 	}
+
 	again := f.connect()
 	again.send(producerCmd("t", 1, 1))
 	if e := again.receive().GetError(); e.GetError() != pulsarpb.ServerError_PersistenceError ||
 		e.GetMessage() != want {
 		t.Errorf("want ERROR %q for a new producer:\n%s", want, again.transcript())
 	}
+
 	f.store.Fail(nil)
 	f.connect().withProducer("t")
 }

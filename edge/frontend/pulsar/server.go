@@ -66,8 +66,10 @@ func New(broker *broker.Broker, o Options) (*Server, error) {
 	if s.deliveryBytes <= 0 {
 		s.deliveryBytes = min(max(budget.PulsarDeliveries, 64<<10), 1<<20)
 	}
+
 	s.maxStoreBytes = max(budget.PulsarAppends, 1)
 	s.requests.Slots = max(int(budget.PulsarRequests/requestBytes), 2*o.Requests)
+
 	return s, s.initAdvertised()
 }
 
@@ -86,5 +88,6 @@ func (s *Server) Sessions() int { return int(s.connections.Load()) }
 func (s *Server) Close(ctx context.Context) error {
 	s.broker.BeginShutdown()
 	defer s.probes.Wait()
+
 	return s.listener.Close(ctx)
 }

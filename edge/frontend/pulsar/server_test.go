@@ -22,9 +22,11 @@ func TestCloseWritesOutstandingResponses(t *testing.T) {
 	idle := f.connect()
 	early := f.dial()
 	f.store.Hold()
+
 	for i := range 10 {
 		c.publish(1, uint64(i), "m")
 	}
+
 	c.send(ackCmd(1, 7, id(1, 0)))
 	c.sync()
 	closed := make(chan error)
@@ -36,12 +38,15 @@ func TestCloseWritesOutstandingResponses(t *testing.T) {
 		if err == nil {
 			conn.Close()
 		}
+
 		return err != nil
 	})
 	f.store.Release()
+
 	for range 10 {
 		c.expect("SEND_RECEIPT *")
 	}
+
 	c.expect("ACK_RESPONSE *")
 	c.expectClosed()
 	if err := <-closed; err != nil {
@@ -57,11 +62,13 @@ func TestCloseInTheMiddleOfAFrame(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	lookup, err := wire.AppendCommand(nil,
 		wire.Wrap(&pulsarpb.CommandLookupTopic{Topic: proto.String("t"), RequestId: num(1)}))
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for name, begun := range map[string][]byte{"entry": send[:500], "command": lookup[:len(lookup)-1]} {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T, f *fixture, dial func() *client) {
@@ -69,10 +76,12 @@ func TestCloseInTheMiddleOfAFrame(t *testing.T) {
 				if _, err := c.Connect(); err != nil {
 					t.Fatal(err)
 				}
+
 				c.withProducer("stopping")
 				if err := c.SendFrame(begun); err != nil {
 					t.Fatal(err)
 				}
+
 				synctest.Wait()
 				start := time.Now()
 				go f.server.Close(context.Background())
@@ -93,13 +102,16 @@ func TestCloseAbortsWhenContextEnds(t *testing.T) {
 	c.sync()
 	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Millisecond)
 	defer cancel()
+
 	if err := f.server.Close(ctx); !errors.Is(err, context.DeadlineExceeded) {
 		t.Errorf("Close: %v", err)
 	}
+
 	c.expectClosed()
 	if n := f.server.Sessions(); n != 0 {
 		t.Errorf("%d sessions are left", n)
 	}
+
 	if err := f.server.Serve(brokenListener{}); !errors.Is(err, listener.ErrServerClosed) {
 		t.Errorf("Serve after Close: %v", err)
 	}
@@ -123,6 +135,7 @@ func TestServeRetriesAcceptErrors(t *testing.T) {
 	if err := f.server.Serve(l); !errors.Is(err, net.ErrClosed) {
 		t.Errorf("Serve: %v", err)
 	}
+
 	if lines := f.log.matching("too many open files"); len(lines) != 1 {
 		t.Errorf("want one line, got %q", lines)
 	}
@@ -131,19 +144,24 @@ func TestServeRetriesAcceptErrors(t *testing.T) {
 func TestIdleSessionHoldsNoBuffers(t *testing.T) {
 	f := serve(t)
 	c := f.connect().withProducer("idle")
+
 	for i := range 300 {
 		c.publish(1, uint64(i), "m")
 	}
+
 	for range 300 {
 		c.expect("SEND_RECEIPT *")
 	}
+
 	c.sync()
 	s := f.onlySession()
 	s.out.mu.Lock()
 	defer s.out.mu.Unlock()
+
 	if s.out.control.pooled || !s.out.queue.empty() || cap(s.out.notifiers) > 64 {
 		t.Error("an idle outbox holds buffers")
 	}
+
 	if used, _ := f.broker.Memory().Usage(memory.PoolPublish); used != 0 {
 		t.Errorf("%d bytes of publishes are held", used)
 	}

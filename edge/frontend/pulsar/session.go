@@ -76,6 +76,7 @@ func newSession(srv *Server, conn *listener.Conn) *session {
 	s.consumerCmds = consumerHandler{s: s, consumers: registry[*consumer]{limit: srv.opts.Consumers}}
 	s.topicListCmds = topicListHandler{s: s}
 	s.txnCmds = txnHandler{s: s}
+
 	return s
 }
 
@@ -97,6 +98,7 @@ func (s *session) begin() (end func(error)) {
 		s.conn.Close()
 		s.out.wake()
 	})
+
 	return func(err error) {
 		s.finish(err)
 		unwatch()
@@ -110,6 +112,7 @@ func (s *session) finish(err error) {
 	if errors.Is(err, errStopped) || errors.Is(err, errRefused) {
 		s.drain()
 	}
+
 	s.cancel(err)
 	s.listed.Remove()
 	s.reader.in.Release()
@@ -133,9 +136,11 @@ func (s *session) drain() {
 	for _, c := range s.consumerCmds.consumers.all() {
 		c.close()
 	}
+
 	if err := s.slots.drain(s.ctx); err != nil {
 		return
 	}
+
 	s.out.closeWhenDrained()
 	<-s.ctx.Done() // canceled by the writer
 }
@@ -146,10 +151,12 @@ func (s *session) closeAll() {
 		c.close()
 		c.stopTimer(s.out)
 	}
+
 	for _, p := range s.producerCmds.producers.all() {
 		p.close()
 		p.stopTimer(s.out)
 	}
+
 	s.consumerCmds.consumers.clear()
 	s.producerCmds.producers.clear()
 }
@@ -195,6 +202,7 @@ func (s *session) warn(message string, err error) {
 	if err != nil {
 		args = append(args, "err", err)
 	}
+
 	s.srv.logLimiter.Warn(s.conn.Host(), message, args...)
 }
 
@@ -211,11 +219,13 @@ func (s *session) goRequestContext(ctx context.Context, work func(ctx context.Co
 			return err
 		}
 	}
+
 	owner := s.auth.role + " " + s.conn.Host() // each role of a host has its own turn
 	if err := s.reader.pause(func() error { return s.srv.requests.Take(s.ctx, owner) }); err != nil {
 		s.requestSlots.Release()
 		return err
 	}
+
 	lease := s.reader.lease
 	s.reader.lease = memory.Lease{}
 	s.requests.Go(func() {
@@ -225,8 +235,10 @@ func (s *session) goRequestContext(ctx context.Context, work func(ctx context.Co
 			s.requestSlots.Release()
 		}()
 		defer s.recoverPanic()
+
 		work(ctx)
 	})
+
 	return nil
 }
 

@@ -35,14 +35,18 @@ func fillTopic(t *testing.T, dial func() *client, topic string, n, size int) (co
 		if _, err := c.Connect(); err != nil {
 			t.Fatal(err)
 		}
+
 		return c
 	}
 	p := connect().withProducer(topic)
+
 	for i := range n {
 		p.publish(1, uint64(i), string(make([]byte, size)))
 		p.expect("SEND_RECEIPT *")
 	}
+
 	p.Close()
+
 	return connect
 }
 
@@ -53,11 +57,13 @@ func TestStalledClientReleasesMemoryAndResumes(t *testing.T) {
 		if held := f.readMemory(); held < limit/2 || held > limit+256<<10 {
 			t.Errorf("%d bytes are queued for the client, want about %d", held, limit)
 		}
+
 		time.Sleep(3 * time.Second)
 		synctest.Wait()
 		if held := f.readMemory(); held > size+1<<10 {
 			t.Errorf("%d bytes are held for a stalled client", held)
 		}
+
 		slow.expectEntries(1, 0, n-1)
 		synctest.Wait()
 		if held := f.readMemory(); held != 0 {
@@ -87,11 +93,13 @@ func TestClientThatNeverReadsIsClosed(t *testing.T) {
 		if f.server.Sessions() != 1 {
 			t.Fatal("closed too early")
 		}
+
 		time.Sleep(5 * time.Second)
 		synctest.Wait()
 		if f.server.Sessions() != 0 || f.readMemory() != 0 {
 			t.Fatalf("%d sessions left, %d bytes held", f.server.Sessions(), f.readMemory())
 		}
+
 		other := dial().withConsumer("slow", "s", shared, 1)
 		other.send(flowCmd(1, 10_000))
 		other.expectEntries(1, 0, 99)
@@ -107,6 +115,7 @@ func TestNoMessageFollowsSeekDuringStall(t *testing.T) {
 		done := make(chan struct{})
 		go func() {
 			defer close(done)
+
 			m := seekTo(2, 3, 1, 20)
 			other.send(m)
 			other.expect("CLOSE_CONSUMER {consumer_id:2 *", "SUCCESS {request_id:3}")
@@ -118,6 +127,7 @@ func TestNoMessageFollowsSeekDuringStall(t *testing.T) {
 				t.Fatalf("unexpected frame\n%s", slow.transcript())
 			}
 		}
+
 		slow.sync()
 		if held := f.readMemory(); held != 0 {
 			t.Errorf("%d bytes are still held", held)
@@ -149,17 +159,21 @@ func TestDeliveryIsBoundedAndComplete(t *testing.T) {
 					c.publish(1, uint64(i), string(make([]byte, size)))
 				}
 			}()
+
 			for range n {
 				c.expect("SEND_RECEIPT *")
 			}
+
 			c.withConsumer("bounded", "s", exclusive, 1)
 			c.send(flowCmd(1, uint32(n)))
+
 			for i := range n {
 				m, err := wire.ParseMessage(c.receive().Entry)
 				if err != nil || m.SequenceID != int64(i) {
 					t.Fatalf("message %d: got %d, %v\n%s", i, m.SequenceID, err, c.transcript())
 				}
 			}
+
 			if free := f.onlySession().out.free.Load(); free > 64<<10 {
 				t.Errorf("%d bytes free of %d", free, 64<<10)
 			}
@@ -179,6 +193,7 @@ func TestSlowSendersAreClosedUnderContention(t *testing.T) {
 			if _, err := c.Connect(); err != nil {
 				t.Fatal(err)
 			}
+
 			return c.withProducer(topic)
 		}
 		frame, err := wire.AppendPayloadCommand(nil, wire.Wrap(&pulsarpb.CommandSend{
@@ -188,6 +203,7 @@ func TestSlowSendersAreClosedUnderContention(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		other := connect("other")
 		trickle := func(i int) *client {
 			c := connect(fmt.Sprint("slow", i))
@@ -196,6 +212,7 @@ func TestSlowSendersAreClosedUnderContention(t *testing.T) {
 				if c.SendFrame(frame[:initial]) != nil {
 					return
 				}
+
 				for k := initial; ; k++ {
 					time.Sleep(time.Second)
 					if _, err := c.Conn().Write(frame[k : k+1]); err != nil {
@@ -203,20 +220,25 @@ func TestSlowSendersAreClosedUnderContention(t *testing.T) {
 					}
 				}
 			}()
+
 			return c
 		}
 		var slow []*client
+
 		for i := range 4 {
 			slow = append(slow, trickle(i))
 		}
+
 		time.Sleep(2 * maxContentionDelay)
 		synctest.Wait()
 		if n := f.server.Sessions(); n != 5 {
 			t.Fatalf("%d sessions are left, but none should be closed without contention", n)
 		}
+
 		for i := range 10 { // they exhaust the memory
 			slow = append(slow, trickle(5+2*i))
 		}
+
 		synctest.Wait()
 		start := time.Now()
 		other.publish(1, 0, "m")
@@ -224,15 +246,19 @@ func TestSlowSendersAreClosedUnderContention(t *testing.T) {
 		if elapsed := time.Since(start); elapsed > maxContentionDelay {
 			t.Errorf("others waited for %v", elapsed)
 		}
+
 		time.Sleep(maxContentionDelay)
+
 		for _, c := range slow {
 			c.Close()
 		}
+
 		time.Sleep(2 * time.Second) // let the senders exit
 		synctest.Wait()
 		if used, _ := f.broker.Memory().Usage(memory.PoolPublish); used != 0 {
 			t.Errorf("%d bytes are held", used)
 		}
+
 		if lines := f.log.matching("of message buffers"); len(lines) == 0 {
 			t.Error("nothing was logged")
 		}
@@ -253,6 +279,7 @@ func TestSlowReadersAreClosedUnderContention(t *testing.T) {
 			for i := range 3 {
 				all = append(all, consume("slow", i))
 			}
+
 			for i, c := range all {
 				go func() {
 					// A fast start does not excuse later slowness.
@@ -261,6 +288,7 @@ func TestSlowReadersAreClosedUnderContention(t *testing.T) {
 							return
 						}
 					}
+
 					for b := make([]byte, bytesPerSecond); bytesPerSecond > 0; time.Sleep(time.Second) {
 						if _, err := c.Conn().Read(b); err != nil {
 							return
@@ -268,11 +296,13 @@ func TestSlowReadersAreClosedUnderContention(t *testing.T) {
 					}
 				}()
 			}
+
 			time.Sleep(2 * maxContentionDelay)
 			synctest.Wait()
 			if n := f.server.Sessions(); n != len(all) {
 				t.Fatalf("%d sessions are left, but none should be closed without contention", n)
 			}
+
 			all = append(all, consume("slow", 3), consume("slow", 4), consume("slow", 5)) // they exhaust the memory
 			synctest.Wait()
 			p := dial().withProducer("other")
@@ -284,13 +314,16 @@ func TestSlowReadersAreClosedUnderContention(t *testing.T) {
 			if elapsed := time.Since(start); elapsed > maxContentionDelay {
 				t.Errorf("others waited for %v", elapsed)
 			}
+
 			time.Sleep(maxContentionDelay)
 			if lines := f.log.matching("of message buffers"); len(lines) == 0 {
 				t.Error("no slow reader was disconnected")
 			}
+
 			for _, c := range append(all, p, other) {
 				c.Close()
 			}
+
 			time.Sleep(2 * time.Second) // let the readers exit
 			synctest.Wait()
 			if held := f.readMemory(); held != 0 {
@@ -311,19 +344,23 @@ func TestStalledConsumersShareReadMemory(t *testing.T) {
 			slow[i].send(flowCmd(1, 1000))
 			synctest.Wait()
 		}
+
 		_, limit := f.broker.Memory().Usage(memory.PoolRead)
 		if wanted := int64(subs * n * size); wanted < 4*limit {
 			t.Fatalf("%d bytes are too few to test a pool of %d", wanted, limit)
 		}
+
 		// Each read may exceed its lease by one entry.
 		most := limit + int64(f.broker.Options().ConcurrentReads*(size+1<<10))
 		for range 5 {
 			if held := f.readMemory(); held > most {
 				t.Errorf("%d bytes are held in a pool of %d", held, limit)
 			}
+
 			time.Sleep(time.Second)
 			synctest.Wait()
 		}
+
 		var reading sync.WaitGroup
 		for i, c := range slow {
 			reading.Go(func() {
@@ -345,6 +382,7 @@ func TestStalledConsumersShareReadMemory(t *testing.T) {
 				}
 			})
 		}
+
 		reading.Wait()
 		synctest.Wait()
 		if held := f.readMemory(); held != 0 {
@@ -360,23 +398,29 @@ func TestClientsConnectWhileStoreIsBlocked(t *testing.T) {
 	for range clients {
 		all = append(all, f.connect().withProducer("busy"))
 	}
+
 	f.store.Hold()
+
 	for _, c := range all {
 		for i := range uint64(each) {
 			c.publish(1, i, "m")
 		}
 	}
+
 	for range 10 {
 		begin := time.Now()
 		f.connect().sync()
 		if st := f.broker.Stats(); st.Producers != clients {
 			t.Errorf("%d producers", st.Producers)
 		}
+
 		if elapsed := time.Since(begin); elapsed > 2*time.Second {
 			t.Errorf("a new connection took %s", elapsed)
 		}
 	}
+
 	f.store.Release()
+
 	for _, c := range all {
 		for range each {
 			c.expect("SEND_RECEIPT *")

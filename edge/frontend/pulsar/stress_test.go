@@ -36,6 +36,7 @@ func TestRandomConcurrentClients(t *testing.T) {
 			}
 		})
 	}
+
 	stop := make(chan struct{})
 	var unloads sync.WaitGroup
 	unloads.Go(func() {
@@ -62,6 +63,7 @@ func TestRandomConcurrentClients(t *testing.T) {
 	if lines := f.log.matching("panic"); len(lines) > 0 {
 		t.Error(lines[0])
 	}
+
 	if lines := f.log.matching("unknown producer"); len(lines) > 0 { // a valid producer ID was rejected
 		t.Error(lines[0])
 	}
@@ -84,24 +86,30 @@ func (f *fixture) runRandomClient(random *rand.Rand) error {
 	if err != nil {
 		return err
 	}
+
 	if _, err := p.Connect(); err != nil {
 		return err
 	}
+
 	v := &randomClient{Peer: p, random: random, alive: random.IntN(4) > 0, answered: map[uint64]bool{}}
 	v.changed = sync.NewCond(&v.mu)
 	var reading sync.WaitGroup
 	reading.Go(v.read)
+
 	for range 40 {
 		if v.act(f.t) != nil {
 			break
 		}
 	}
+
 	if random.IntN(2) == 0 {
 		err = v.Close()
 	} else {
 		err = v.Reset()
 	}
+
 	reading.Wait()
+
 	return err
 }
 
@@ -117,11 +125,13 @@ func (c *randomClient) read() {
 		case m.GetError() != nil:
 			c.answered[m.GetError().GetRequestId()] = false
 		}
+
 		c.changed.Broadcast()
 		c.mu.Unlock()
 		if err != nil {
 			return
 		}
+
 		if m.GetType() == pulsarpb.BaseCommand_PING && c.alive {
 			c.Send(&pulsarpb.CommandPong{})
 		}
@@ -132,10 +142,12 @@ func (c *randomClient) read() {
 func (c *randomClient) success(request uint64) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	for {
 		if ok, answered := c.answered[request]; answered || c.closed {
 			return ok
 		}
+
 		c.changed.Wait()
 	}
 }
@@ -150,12 +162,14 @@ func (c *randomClient) act(t *testing.T) error {
 	kind := kinds[c.random.IntN(len(kinds))]
 	ledger := int64(1 + c.random.IntN(2))
 	entry := int64(c.random.IntN(30))
+
 	switch c.random.IntN(12) {
 	case 0:
 		m := producerCmd(topic, one, request)
 		mode := pulsarpb.ProducerAccessMode(c.random.IntN(4))
 		m.ProducerAccessMode = &mode
 		m.ProducerName = proto.String("p" + topic)
+
 		return c.Send(m)
 	case 1:
 		return c.Send(closeProducerCmd(one, request))
@@ -178,6 +192,7 @@ func (c *randomClient) act(t *testing.T) error {
 	case 9:
 		return c.burst(t, topic, 100+c.random.Uint64N(1<<40), request)
 	}
+
 	return c.Send(flowCmd(one, 1+uint32(c.random.IntN(20))))
 }
 
@@ -186,11 +201,13 @@ func (c *randomClient) burst(t *testing.T, topic string, producer, request uint6
 	if err := c.Send(producerCmd(topic, producer, request)); err != nil || !c.success(request) {
 		return err // refused if there is an exclusive producer
 	}
+
 	for i := range uint64(10) {
 		send := &pulsarpb.CommandSend{ProducerId: &producer, SequenceId: &i}
 		if err := c.SendEntry(send, entryOf(t, i, 0, make([]byte, 500))); err != nil {
 			return err
 		}
 	}
+
 	return nil
 }

@@ -88,6 +88,7 @@ func TestWatcherEndsWithItsPermission(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	c := f.connect()
 	c.send(watchCmd(1, 1, "persistent://public/lists/.*"))
 	c.expect("WATCH_TOPIC_LIST_SUCCESS *")
@@ -95,6 +96,7 @@ func TestWatcherEndsWithItsPermission(t *testing.T) {
 	if err := errors.Join(permit(nil), f.broker.CreateTopic(ctx, listsTopic("secret"))); err != nil {
 		t.Fatal(err)
 	}
+
 	eventually(t, "the watcher has ended", func() bool { return f.watchers() == 0 })
 	c.send(&pulsarpb.CommandPing{})
 	c.expect("PONG*")
@@ -116,10 +118,12 @@ func TestWatchValidationAndLimits(t *testing.T) {
 	odd.Namespace = proto.String("public")
 	c.send(odd)
 	c.expect(`ERROR {request_id:3 error:MetadataError *`)
+
 	for id := range uint64(maxWatchersPerConnection) {
 		c.send(watchCmd(id+10, id, ".*"))
 		c.expect("WATCH_TOPIC_LIST_SUCCESS *")
 	}
+
 	c.send(watchCmd(4, maxWatchersPerConnection, ".*"))
 	c.expect(`ERROR {request_id:4 error:NotAllowedError *`)
 	c.send(watchCmd(5, 0, ".*")) // replaces an existing watcher
@@ -139,6 +143,7 @@ func TestExpensiveWatchPatternsAreRefused(t *testing.T) {
 		c.send(watchCmd(1, 1, pattern))
 		c.expect(`ERROR {request_id:1 error:NotAllowedError *`)
 	}
+
 	c.send(watchCmd(2, 1, `public/lists/[0-9a-f]{32}-\d{1,4}`))
 	c.expect("WATCH_TOPIC_LIST_SUCCESS {request_id:2 *")
 }
@@ -149,6 +154,7 @@ func TestLaggingWatcherGetsFullList(t *testing.T) {
 	if err := f.broker.Catalog().CreateNamespace(ctx, "public/lists", nil); err != nil {
 		t.Fatal(err)
 	}
+
 	c := f.connect()
 	const many = 1_000
 	for i := range many {
@@ -156,19 +162,23 @@ func TestLaggingWatcherGetsFullList(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	c.send(watchCmd(1, 1, "public/lists/t.*"))
 	c.expect("WATCH_TOPIC_LIST_SUCCESS *")
 	if err := f.server.listLock.Acquire(ctx); err != nil { // block the watcher while topics are deleted
 		t.Fatal(err)
 	}
+
 	for i := range many {
 		if err := f.broker.Delete(ctx, listsTopic(fmt.Sprint("t", i)), false); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	if err := f.broker.CreateTopic(ctx, listsTopic("t9999")); err != nil {
 		t.Fatal(err)
 	}
+
 	f.server.listLock.Release()
 	c.expect(`WATCH_TOPIC_UPDATE {watcher_id:1 new_topics:"persistent://public/lists/t9999" topics_hash:*`)
 }
@@ -212,6 +222,7 @@ func TestGetTopicsOfNamespace(t *testing.T) {
 	if err := f.broker.Catalog().CreateNamespace(t.Context(), "public/lists", nil); err != nil {
 		t.Fatal(err)
 	}
+
 	for _, local := range []string{"a", "ccc"} {
 		err := f.broker.CreateTopic(t.Context(), edge.TopicName{
 			Domain:    edge.Persistent,
@@ -223,6 +234,7 @@ func TestGetTopicsOfNamespace(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	err := f.broker.CreatePartitions(t.Context(), edge.TopicName{
 		Domain:    edge.Persistent,
 		Tenant:    "public",
@@ -232,6 +244,7 @@ func TestGetTopicsOfNamespace(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	const (
 		a, b0, b1, ccc = `topics:"persistent://public/lists/a" `, `topics:"persistent://public/lists/b-partition-0" `,
 			`topics:"persistent://public/lists/b-partition-1" `, `topics:"persistent://public/lists/ccc" `
@@ -309,9 +322,11 @@ func TestGetTopicsOfNamespace(t *testing.T) {
 		if test.m.Namespace == nil {
 			test.m.Namespace = proto.String("public/lists")
 		}
+
 		c.send(test.m)
 		c.expect("GET_TOPICS_OF_NAMESPACE_RESPONSE {request_id:4 " + test.want + "}")
 	}
+
 	c.send(&pulsarpb.CommandGetTopicsOfNamespace{RequestId: num(5), Namespace: proto.String("public")})
 	c.expect("ERROR {request_id:5 error:MetadataError *")
 }
@@ -346,6 +361,7 @@ func TestPartitionsAreListedIndividually(t *testing.T) {
 	if err := f.broker.CreatePartitions(t.Context(), publicTopic("p"), 2); err != nil {
 		t.Fatal(err)
 	}
+
 	m := f.connect().roundTrip(&pulsarpb.CommandGetTopicsOfNamespace{
 		RequestId: num(1),
 		Namespace: proto.String("public/default"),
@@ -363,14 +379,17 @@ func TestTopicsHashMatchesPulsar(t *testing.T) {
 			t.Fatal("Open created a namespace")
 		}
 	}
+
 	if err := f.broker.Catalog().CreateNamespace(t.Context(), "public/lists", nil); err != nil {
 		t.Fatal(err)
 	}
+
 	for _, name := range []string{"ccc", "b-partition-1", "a", "b-partition-0"} {
 		if _, err := f.broker.Open(t.Context(), listsTopic(name), true); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	m := f.connect().roundTrip(&pulsarpb.CommandGetTopicsOfNamespace{
 		RequestId: num(1),
 		Namespace: proto.String("public/lists"),

@@ -24,6 +24,7 @@ func (s *session) traceRefused(h wire.Header) {
 			if s.commandFor(h.Type).refusal == refusalUnknown {
 				return wire.SummarizeMalformed(h.Body())
 			}
+
 			return wire.Summary{
 				Command: h.Type.String(),
 				Text:    fmt.Sprintf("%s <%d bytes, not read>", h.Type, h.Body()),
@@ -46,9 +47,11 @@ func (s *session) traceBatch(b *writeBatch) {
 	if !s.tap.On() {
 		return
 	}
+
 	for f, rest, err := wire.CutFrame(b.control.buf); err == nil; f, rest, err = wire.CutFrame(rest) {
 		s.traceFrame(tap.KindBroker, f.CommandBytes, f.Entry)
 	}
+
 	for i := range b.items {
 		s.tap.Frame(tap.KindBroker, func(payload bool) wire.Summary {
 			f, _ := wire.SplitFrame(wire.AppendMessage(nil, b.command(&b.items[i]), 0)) // it is well-formed
@@ -66,6 +69,7 @@ func (s *session) traceState() (state []tap.Record) {
 			})
 		}
 	}
+
 	for _, c := range s.consumerCmds.consumers.all() {
 		if c.state.Load() == stateReady {
 			stats := c.core.Stats()
@@ -75,5 +79,6 @@ func (s *session) traceState() (state []tap.Record) {
 			}})
 		}
 	}
+
 	return state
 }

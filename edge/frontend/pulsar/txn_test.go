@@ -31,6 +31,7 @@ func TestTransactionOnTheWire(t *testing.T) {
 				l = int64(r.GetMessageId().GetLedgerId())
 			}
 		}
+
 		c.send(&pulsarpb.CommandNewTxn{RequestId: num(3), TxnTtlSeconds: num(60_000), TcId: num(0)})
 		c.expect("NEW_TXN_RESPONSE {request_id:3 txnid_least_bits:0 txnid_most_bits:0}")
 		c.send(&pulsarpb.CommandAddPartitionToTxn{
@@ -67,6 +68,7 @@ func TestTransactionOnTheWire(t *testing.T) {
 		if commit {
 			action = pulsarpb.TxnAction_COMMIT
 		}
+
 		end := &pulsarpb.CommandEndTxn{
 			RequestId:      num(8),
 			TxnidLeastBits: num(0),
@@ -87,6 +89,7 @@ func TestTransactionOnTheWire(t *testing.T) {
 			want = append(want,
 				"MESSAGE {consumer_id:1 message_id {ledgerId:* entryId:0 partition:-1} redelivery_count:1} *")
 		}
+
 		c.expectAnyOrder(want...)
 		c.send(end)
 		c.expect("END_TXN_RESPONSE {request_id:8 txnid_least_bits:0 txnid_most_bits:0 error:TransactionNotFound *")
@@ -129,8 +132,10 @@ func checkTxnResponseIDs(t *testing.T, c *client) {
 			if got.GetError().GetRequestId() != 3 || got.GetError().GetMessage() == "" {
 				t.Errorf("%s: %v", name, got)
 			}
+
 			continue
 		}
+
 		var a answer
 		switch {
 		case got.NewTxnResponse != nil:
@@ -144,6 +149,7 @@ func checkTxnResponseIDs(t *testing.T, c *client) {
 		default:
 			t.Fatalf("%s: %v", name, got)
 		}
+
 		if a.GetRequestId() != 3 || a.GetTxnidMostBits() != 7 {
 			t.Errorf("%s: %v", name, got)
 		}
@@ -168,6 +174,7 @@ func TestDisabledTransactionsAreRefused(t *testing.T) {
 		c.send(m)
 		c.expect("ERROR {request_id:3 " + off)
 	}
+
 	ack := ackCmd(1, 13, id(l, 0))
 	ack.TxnidLeastBits = least
 	ack.TxnidMostBits = limit

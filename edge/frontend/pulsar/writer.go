@@ -74,22 +74,27 @@ func (w *writer) run() {
 func (w *writer) work() bool {
 	s := w.s
 	defer s.recoverPanic()
+
 	if s.ctx.Err() != nil {
 		return false
 	}
+
 	if w.checkDue.Swap(false) {
 		if !s.checkKeepalive(&w.keepalive) {
 			s.fail(errKeepaliveTimeout)
 			return false
 		}
+
 		s.producerCmds.producers.sweep()
 		s.consumerCmds.consumers.sweep()
 		w.tick.Reset(s.srv.opts.KeepAlive)
 	}
+
 	err := w.flush()
 	if err != nil {
 		s.fail(err)
 	}
+
 	return err == nil
 }
 
@@ -100,18 +105,22 @@ func (w *writer) flush() error {
 		for _, lease := range dropped {
 			lease.Release()
 		}
+
 		if b == nil {
 			if done {
 				return errDrained
 			}
+
 			return nil
 		}
+
 		w.s.traceBatch(b)
 		err := w.write(b)
 		wake := w.finish(b, err == nil)
 		if err != nil {
 			return err
 		}
+
 		for _, c := range wake {
 			c.core.Wake()
 		}
@@ -127,10 +136,12 @@ func (w *writer) nextBatch() (b *writeBatch, dropped []memory.Lease, done bool) 
 	o := w.out
 	o.mu.Lock()
 	defer o.mu.Unlock()
+
 	o.flushLocked()
 	if len(o.control.buf) == 0 && o.queue.empty() {
 		return nil, nil, o.closeWhenEmpty
 	}
+
 	b = w.batches.Get().(*writeBatch)
 	b.vec = b.vecArray[:0]
 	b.control = o.control.take()
@@ -138,9 +149,11 @@ func (w *writer) nextBatch() (b *writeBatch, dropped []memory.Lease, done bool) 
 		b.vec = append(b.vec, b.control.buf)
 		b.size = len(b.control.buf)
 	}
+
 	dropped = w.loadLocked(b)
 	b.flushBuf()
 	b.vecUsed = len(b.vec)
+
 	return b, dropped, false
 }
 
@@ -156,15 +169,19 @@ func (w *writer) loadLocked(b *writeBatch) (dropped []memory.Lease) {
 			dropped = append(dropped, item.d.Lease)
 			continue
 		}
+
 		if b.buf == nil {
 			b.allocBuffer(o.control.pool)
 		}
+
 		b.add(item)
 	}
+
 	o.free.Add(freed)
 	if freed > 0 {
 		o.updateTransferLocked()
 	}
+
 	return dropped
 }
 
@@ -177,19 +194,23 @@ func (w *writer) write(b *writeBatch) error {
 		if lastProgress.IsZero() {
 			lastProgress = attempt
 		}
+
 		n, err := w.writeOnce(b)
 		b.written += n
 		w.out.sending.Advance(n)
 		if err == nil && b.written == b.size {
 			return nil
 		}
+
 		if err == nil {
 			lastProgress = time.Time{}
 			continue
 		}
+
 		if !errors.Is(err, os.ErrDeadlineExceeded) {
 			return fmt.Errorf("write: %w", err)
 		}
+
 		now := time.Now()
 		switch {
 		case !w.timeouts.resumable:
@@ -212,17 +233,21 @@ func (w *writer) writeOnce(b *writeBatch) (n int, err error) {
 	for parts < len(b.vec) && size+len(b.vec[parts]) <= maxWrite {
 		parts, size = parts+1, size+len(b.vec[parts])
 	}
+
 	if parts <= 1 {
 		n, err = w.out.conn.Write(b.vec[0][:min(len(b.vec[0]), maxWrite)])
 		b.vec[0] = b.vec[0][n:]
 		if len(b.vec[0]) == 0 {
 			b.vec = b.vec[1:]
 		}
+
 		return n, err
 	}
+
 	v := net.Buffers(b.vec[:parts])
 	written, err := v.WriteTo(w.out.conn) // it shortens a partly written element in place
 	b.vec = b.vec[parts-len(v):]
+
 	return int(written), err
 }
 
@@ -233,11 +258,13 @@ func (w *writer) updateDeadline() time.Time {
 	if !w.timeouts.resumable {
 		limit = w.timeouts.close
 	}
+
 	now := time.Now()
 	if w.deadline.Sub(now) < limit {
 		w.deadline = now.Add(2 * limit)
 		_ = w.out.conn.SetWriteDeadline(w.deadline)
 	}
+
 	return now
 }
 
@@ -245,22 +272,27 @@ func (w *writer) updateDeadline() time.Time {
 func (w *writer) finish(b *writeBatch, ok bool) []*consumer {
 	o := w.out
 	freed := int64(0)
+
 	for i := range b.items {
 		freed += b.items[i].cost()
 		b.items[i].d.Lease.Release()
 	}
+
 	o.mu.Lock()
 	if freed > 0 {
 		o.free.Add(freed)
 	}
+
 	if o.stalled && ok {
 		o.stalled = false
 		o.free.Add(pausedBias)
 	}
+
 	o.leased -= b.control.lease.Bytes()
 	if freed > 0 || b.control.lease.Bytes() > 0 {
 		o.updateTransferLocked()
 	}
+
 	wake := o.takeUnblockedLocked()
 	o.control.release(b.control)
 	o.mu.Unlock()
@@ -269,7 +301,9 @@ func (w *writer) finish(b *writeBatch, ok bool) []*consumer {
 	if b.pooled != nil {
 		o.control.pool.Put(b.pooled)
 	}
+
 	w.recycle(b)
+
 	return wake
 }
 
@@ -290,6 +324,7 @@ func (w *writer) recycle(b *writeBatch) {
 	if cap(b.ackSet) > maxPooledWords {
 		b.ackSet = nil
 	}
+
 	w.batches.Put(b)
 }
 
@@ -321,6 +356,7 @@ type raisedSize struct {
 func (r *raisedSize) grant(entryBytes int) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	r.bytes = max(r.bytes, 1<<bits.Len(uint(entryBytes)))
 	r.connections = r.connections + 1
 }
@@ -329,10 +365,13 @@ func (r *raisedSize) grant(entryBytes int) {
 func (r *raisedSize) take(configured int) int {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	if r.connections == 0 {
 		return configured
 	}
+
 	r.connections--
+
 	return r.bytes
 }
 
@@ -362,6 +401,7 @@ func (b *writeBatch) allocBuffer(pool *wire.BufferPool) {
 		b.buf = b.pooled
 		return
 	}
+
 	b.buf = make([]byte, 0, 8*messageHeaderBytes)
 }
 
@@ -376,6 +416,7 @@ func (b *writeBatch) add(item delivery) {
 	if s := item.consumer.s; len(data) > maxEntrySize(s.messageSize) {
 		s.oversized.Do(func() { s.srv.raised.grant(len(data)) })
 	}
+
 	b.starts = append(b.starts, b.size)
 	b.items = append(b.items, item)
 	before := len(b.buf)
@@ -385,6 +426,7 @@ func (b *writeBatch) add(item delivery) {
 		b.buf = append(b.buf, data...)
 		return
 	}
+
 	b.flushBuf()
 	b.vec = append(b.vec, data)
 }
@@ -406,6 +448,7 @@ func (b *writeBatch) command(item *delivery) *wire.MessageCommand {
 			b.ackSet = append(b.ackSet, int64(w))
 		}
 	}
+
 	b.msg = wire.MessageCommand{
 		ConsumerID: item.consumer.id,
 		Ledger:     d.Entry.Position.Ledger, Entry: d.Entry.Position.Entry,
@@ -414,6 +457,7 @@ func (b *writeBatch) command(item *delivery) *wire.MessageCommand {
 		AckSet:          b.ackSet,
 		ConsumerEpoch:   d.Epoch, HasEpoch: d.Epoch >= 0,
 	}
+
 	return &b.msg
 }
 
@@ -423,11 +467,13 @@ func (b *writeBatch) releaseWritten(o *outbox) {
 	for done < len(b.items) && b.end(done) <= b.written {
 		done++
 	}
+
 	freed := int64(0)
 	for i := range b.items[:done] {
 		freed += b.items[i].cost()
 		b.items[i].d.Lease.Release()
 	}
+
 	o.free.Add(freed)
 	b.items = slices.Delete(b.items, 0, done)
 	b.starts = slices.Delete(b.starts, 0, done)
@@ -438,6 +484,7 @@ func (b *writeBatch) end(i int) int {
 	if i+1 < len(b.starts) {
 		return b.starts[i+1]
 	}
+
 	return b.size
 }
 
@@ -448,13 +495,16 @@ func (b *writeBatch) truncate() []delivery {
 	for keep > 0 && b.starts[keep-1] >= b.written {
 		keep--
 	}
+
 	if keep == 0 && len(b.items) > 0 && b.starts[0] == b.written {
 		keep = 1 // keep one frame to detect when the client reads again
 	}
+
 	end := b.size
 	if keep < len(b.items) {
 		end = b.starts[keep]
 	}
+
 	removed := slices.Clone(b.items[keep:])
 	clear(b.items[keep:])
 	b.items = b.items[:keep]
@@ -468,12 +518,16 @@ func (b *writeBatch) truncate() []delivery {
 		if len(v) == 0 {
 			continue
 		}
+
 		if len(v) <= bufferSize { // may be part of the pooled buffer
 			v = slices.Clone(v)
 		}
+
 		rest = append(rest, v)
 	}
+
 	b.vec = rest
+
 	return removed
 }
 
@@ -489,11 +543,13 @@ func (w *writer) stall(b *writeBatch) {
 		o.stalled = true
 		o.free.Add(-pausedBias)
 	}
+
 	o.mu.Unlock()
 	if b.pooled != nil {
 		o.control.pool.Put(b.pooled)
 		b.pooled = nil
 	}
+
 	// Deliveries dispatched before the pause can still arrive while the others are being returned.
 	// They must be returned too, or they would overtake them.
 	for unwritten = o.withdraw(unwritten); len(unwritten) > 0; unwritten = o.withdraw(nil) {
@@ -501,6 +557,7 @@ func (w *writer) stall(b *writeBatch) {
 		for _, g := range dropped {
 			g.Release()
 		}
+
 		for c, ds := range returned {
 			c.core.Return(ds)
 		}
@@ -512,15 +569,19 @@ func (w *writer) stall(b *writeBatch) {
 func (o *outbox) withdraw(items []delivery) []delivery {
 	o.mu.Lock()
 	defer o.mu.Unlock()
+
 	for !o.queue.empty() {
 		items = append(items, o.queue.pop())
 	}
+
 	freed := int64(0)
 	for i := range items {
 		freed += items[i].cost()
 	}
+
 	o.free.Add(freed)
 	o.updateTransferLocked()
+
 	return items
 }
 
@@ -528,13 +589,16 @@ func (o *outbox) withdraw(items []delivery) []delivery {
 func groupByConsumer(o *outbox, items []delivery) (returned map[*consumer][]edge.Delivery, dropped []memory.Lease) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
+
 	returned = map[*consumer][]edge.Delivery{}
 	for _, item := range items {
 		if item.consumer.stopped {
 			dropped = append(dropped, item.d.Lease)
 			continue
 		}
+
 		returned[item.consumer] = append(returned[item.consumer], item.d)
 	}
+
 	return returned, dropped
 }

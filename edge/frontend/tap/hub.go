@@ -41,17 +41,21 @@ func (h *Hub) Open(protocol, address string, state func() []Record) *Conn {
 	if h == nil {
 		return nil
 	}
+
 	h.mu.Lock()
 	defer h.mu.Unlock()
+
 	h.lastID++
 	c := &Conn{hub: h, id: h.lastID, protocol: protocol, address: address, state: state}
 	if h.conns == nil {
 		h.conns = map[uint64]*Conn{}
 	}
+
 	h.conns[c.id] = c
 	for _, t := range h.running() {
 		t.follow(c, KindOpen, nil)
 	}
+
 	return c
 }
 
@@ -59,6 +63,7 @@ func (h *Hub) running() []*Trace {
 	if traces := h.traces.Load(); traces != nil {
 		return *traces
 	}
+
 	return nil
 }
 
@@ -66,14 +71,17 @@ func (h *Hub) running() []*Trace {
 func (h *Hub) Start(o Options) (*Trace, error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
+
 	if len(h.running()) >= MaxTraces {
 		return nil, ErrBusy
 	}
+
 	t := &Trace{
 		hub: h, opts: o, start: time.Now(), ready: make(chan struct{}, 1),
 		earlier: slices.Sorted(maps.Keys(h.conns)), conns: map[uint64]bool{},
 	}
 	h.traces.Store(new(append(slices.Clone(h.running()), t)))
+
 	return t, nil
 }
 
@@ -108,10 +116,13 @@ func (c *Conn) Close() {
 	if c == nil {
 		return
 	}
+
 	h := c.hub
 	h.mu.Lock()
 	defer h.mu.Unlock()
+
 	delete(h.conns, c.id)
+
 	for _, t := range h.running() {
 		t.unfollow(c)
 	}

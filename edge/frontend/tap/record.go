@@ -64,6 +64,7 @@ func (r Record) Line() []byte {
 			r.MoreIDs = true
 			continue
 		}
+
 		return append(line, '\n')
 	}
 }

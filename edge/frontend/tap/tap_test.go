@@ -16,24 +16,28 @@ func TestAnUnreadTraceCountsFramesWithoutDescribingThem(t *testing.T) {
 	trace, _ := h.Start(Options{})
 	c := h.Open("pulsar", "192.0.2.7:1", nil)
 	described := 0
+
 	for range 1000 {
 		c.Frame(KindClient, func(bool) wire.Summary {
 			described++
 			return wire.Summary{Text: strings.Repeat("\x00", 2000)}
 		})
 	}
+
 	var out bytes.Buffer
 	flushes := 0
 	trace.Stream(t.Context(), &out, func() error {
 		if flushes++; flushes == 2 { // the first group makes room for the count
 			return errors.New("done")
 		}
+
 		return nil
 	})
 	want := fmt.Sprintf(`"missed":%d}`, 1000-described)
 	if out.Len() > BufferBytes || !strings.Contains(out.String(), want) {
 		t.Errorf("got %d bytes, want at most %d with %s", out.Len(), BufferBytes, want)
 	}
+
 	for line := range bytes.Lines(out.Bytes()) {
 		if len(line) > MaxRecordBytes {
 			t.Fatalf("a record has %d bytes", len(line))
@@ -49,9 +53,11 @@ func TestTheTapIsOnOnlyWhileOneOrTwoTracesRun(t *testing.T) {
 	if _, err := h.Start(Options{}); !errors.Is(err, ErrBusy) {
 		t.Errorf("third trace: %v, want ErrBusy", err)
 	}
+
 	if first.Stop(); !c.On() {
 		t.Error("off while a trace runs")
 	}
+
 	if second.Stop(); c.On() {
 		t.Error("on without a trace")
 	}

@@ -40,6 +40,7 @@ func (t *Trace) Stop() {
 	h := t.hub
 	h.mu.Lock()
 	defer h.mu.Unlock()
+
 	if rest := slices.DeleteFunc(slices.Clone(h.running()), func(o *Trace) bool { return o == t }); len(rest) > 0 {
 		h.traces.Store(&rest)
 	} else {
@@ -56,15 +57,19 @@ func (t *Trace) Stream(ctx context.Context, w io.Writer, flush func() error) err
 			return err
 		}
 	}
+
 	tick := time.NewTicker(TickInterval)
 	defer tick.Stop()
+
 	for {
 		if err := t.drain(w); err != nil {
 			return err
 		}
+
 		if err := flush(); err != nil {
 			return err
 		}
+
 		select {
 		case <-ctx.Done():
 			return nil
@@ -74,6 +79,7 @@ func (t *Trace) Stream(ctx context.Context, w io.Writer, flush func() error) err
 			if t.hasRoomLocked() {
 				t.addLocked(Record{Kind: KindTick})
 			}
+
 			t.mu.Unlock()
 		}
 	}
@@ -86,15 +92,19 @@ func (t *Trace) drain(w io.Writer) error {
 	size := t.used
 	t.lines = nil
 	t.mu.Unlock()
+
 	for _, line := range lines {
 		if _, err := w.Write(line); err != nil {
 			return err
 		}
 	}
+
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	t.used -= size
 	t.reportMissedLocked()
+
 	return nil
 }
 
@@ -107,12 +117,15 @@ func (t *Trace) join(id uint64) {
 	if c == nil {
 		return
 	}
+
 	var state []Record
 	if c.state != nil {
 		state = c.state()
 	}
+
 	h.mu.Lock()
 	defer h.mu.Unlock()
+
 	if h.conns[id] != nil { // it may have closed meanwhile
 		t.follow(c, KindJoin, state)
 	}
@@ -122,10 +135,13 @@ func (t *Trace) follow(c *Conn, kind Kind, state []Record) {
 	if !MatchAddress(t.opts.Client, c.address) {
 		return
 	}
+
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	t.conns[c.id] = true
 	t.addLocked(Record{Kind: kind, Conn: c.id, Protocol: c.protocol, Address: c.address})
+
 	for _, r := range state {
 		r.Kind = KindState
 		r.Conn = c.id
@@ -136,6 +152,7 @@ func (t *Trace) follow(c *Conn, kind Kind, state []Record) {
 func (t *Trace) unfollow(c *Conn) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	if t.conns[c.id] {
 		delete(t.conns, c.id)
 		t.addLocked(Record{Kind: KindClose, Conn: c.id})
@@ -147,10 +164,12 @@ func (t *Trace) unfollow(c *Conn) {
 func (t *Trace) admit(c *Conn) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	if t.conns[c.id] && !t.hasRoomLocked() {
 		t.missed++
 		return false
 	}
+
 	return t.conns[c.id]
 }
 
@@ -162,6 +181,7 @@ func (t *Trace) addLocked(r Record) {
 		t.missed++
 		return
 	}
+
 	t.reportMissedLocked()
 	t.appendLocked(r)
 }
@@ -179,6 +199,7 @@ func (t *Trace) appendLocked(r Record) {
 	line := r.Line()
 	t.lines = append(t.lines, line)
 	t.used += len(line)
+
 	select {
 	case t.ready <- struct{}{}:
 	default:

@@ -21,6 +21,7 @@ func (c *conn) Topics(visit func(name string, use clients.Use)) {
 	if len(c.consumers) > 0 {
 		use = clients.Subscribes
 	}
+
 	c.mu.Unlock()
 
 	visit(c.topic.String(), use)
@@ -31,6 +32,7 @@ func (c *conn) Consumers(visit func(clients.Consumer)) {
 	c.mu.Lock()
 	all := slices.Collect(maps.Values(c.consumers))
 	c.mu.Unlock()
+
 	for _, consumer := range all {
 		visit(consumer.Progress())
 	}
@@ -43,9 +45,11 @@ func (c *conn) Disconnect() { c.cancel(errDisconnected) }
 func (c *conn) setConsumer(name edge.TopicName, consumer *topic.Consumer) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	if c.consumers == nil {
 		c.consumers = map[edge.TopicName]*topic.Consumer{}
 	}
+
 	c.consumers[name] = consumer
 }
 
@@ -62,10 +66,12 @@ func (c *conn) recordClose(err error) {
 			reason = clients.ReasonProtocol
 		}
 	}
+
 	if c.listed == nil { // the handshake has failed
 		c.srv.clients.Refuse(clients.Peer{Address: c.address, Role: c.role}, clients.ReasonProtocol,
 			c.topic.String(), err.Error())
 		return
 	}
+
 	c.listed.Refuse(reason, c.topic.String(), "connection closed: "+err.Error())
 }

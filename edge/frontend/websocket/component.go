@@ -31,6 +31,7 @@ func (c *Component) Start(env *component.Env) error {
 		c.server = New(h)
 		return c.server
 	})
+
 	return nil
 }
 
@@ -39,6 +40,7 @@ func (c *Component) Status() any {
 	if status := c.server.Stats(); status != (Status{}) {
 		return status
 	}
+
 	return nil
 }
 
@@ -46,5 +48,6 @@ func (c *Component) Metrics() any {
 	if c.server == nil {
 		return (*Status)(nil)
 	}
+
 	return c.server.Stats()
 }

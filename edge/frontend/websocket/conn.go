@@ -92,6 +92,7 @@ func newConn(s *Server, r *http.Request, kind string, topic edge.TopicName) *con
 	c.setDetached = sync.OnceFunc(func() { close(c.detached) })
 	c.in = input{conn: c, watchdog: watchdog{conn: c}, transfer: c.holder.NewTransfer(memory.PoolPublish)}
 	c.out = output{conn: c, watchdog: watchdog{conn: c}} // the endpoint sets the rest
+
 	return c
 }
 
@@ -102,6 +103,7 @@ func (c *conn) reserve(n int, object string) error {
 		c.charge.Set(c.charge.Bytes() + more.Bytes())
 		more.Release()
 	}
+
 	return err
 }
 
@@ -130,7 +132,9 @@ func (c *conn) serve(w http.ResponseWriter, r *http.Request, e endpoint) {
 		c.logClosed(err)
 		return
 	}
+
 	defer func() { _ = ws.CloseNow() }() // net/http does not close a hijacked connection
+
 	c.ws = ws
 	c.listed = c.srv.clients.Add(rest.Peer(r, c.role), c)
 	close(c.upgraded)
@@ -178,6 +182,7 @@ func closeStatus(err error) (websocket.StatusCode, string) {
 		code = e.code
 		reason = e.reason
 	}
+
 	switch e, byListener := errors.AsType[*listener.Error](err); {
 	case byListener && e.Reason == clients.ReasonAuthentication:
 		code = websocket.StatusPolicyViolation
@@ -192,7 +197,9 @@ func closeStatus(err error) (websocket.StatusCode, string) {
 	case rest.Status(err) < http.StatusInternalServerError:
 		code = websocket.StatusPolicyViolation
 	}
+
 	const maxReason = 123 // bytes that fit in a close frame
+
 	return code, strings.ToValidUTF8(reason[:min(len(reason), maxReason)], "")
 }
 
@@ -206,10 +213,12 @@ func (c *conn) logClosed(err error) {
 		c.srv.opts.Logger.Debug("WebSocket connection closed", args...)
 		return
 	}
+
 	c.srv.stats.Update(func(total *Status) { total.Dropped++ })
 	if errors.As(err, new(*listener.Error)) { // the listener reports it
 		return
 	}
+
 	c.recordClose(err)
 	c.warn("WebSocket client disconnected", args...)
 }
@@ -230,15 +239,18 @@ func (c *conn) warn(message string, args ...any) {
 func (c *conn) keepAlive() {
 	ticker := time.NewTicker(keepAliveInterval)
 	defer ticker.Stop()
+
 	for lastActive := time.Now(); ; {
 		select {
 		case <-ticker.C:
 		case <-c.ctx.Done():
 			return
 		}
+
 		if c.active.Swap(false) || c.paused.Load() {
 			lastActive = time.Now()
 		}
+
 		if time.Since(lastActive) >= idleTimeout {
 			c.cancel(closef(websocket.StatusGoingAway, "Nothing was received for %v", idleTimeout))
 		} else {
@@ -251,10 +263,12 @@ func (c *conn) keepAlive() {
 func (c *conn) ping() bool {
 	ctx, cancel := context.WithTimeout(c.socket, pingTimeout)
 	defer cancel()
+
 	err := c.ws.Ping(ctx)
 	if err != nil && !errors.Is(err, context.DeadlineExceeded) && c.ctx.Err() == nil {
 		c.abort(err) // a paused reader does not notice that the client is gone
 	}
+
 	return err == nil
 }
 
@@ -266,12 +280,15 @@ func (c *conn) Alive(ctx context.Context) bool {
 	case <-time.After(pingTimeout): // it is still attaching, and may be probing the caller
 		return true
 	}
+
 	if c.ctx.Err() == nil {
 		if c.paused.Load() || c.ping() || c.paused.Load() {
 			return true
 		}
+
 		c.abort(errors.New("no answer to a ping after another client requested its producer name or subscription"))
 	}
+
 	select {
 	case <-c.detached:
 		return false
@@ -301,6 +318,7 @@ func (c *conn) attach(name edge.TopicName, add func(*topic.Topic) error) error {
 func handOver[T any](c *conn, to chan<- T, v T) error {
 	c.paused.Store(true)
 	defer c.paused.Store(false)
+
 	select {
 	case to <- v:
 		return nil

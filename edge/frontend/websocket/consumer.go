@@ -60,6 +60,7 @@ func (e *openEntry) id() messageID {
 		id.index = int32(e.messages.Message.Index)
 		id.size = e.Entry.Meta.Messages
 	}
+
 	return id
 }
 
@@ -73,14 +74,17 @@ func (co *consumer) readMessage() error {
 	if err := co.conn.in.next(smallText); err != nil {
 		return err
 	}
+
 	text, err := co.conn.in.readSmall()
 	if err != nil {
 		return err
 	}
+
 	var cmd command
 	if err := json.Unmarshal(text, &cmd); err != nil {
 		return closef(websocket.StatusInvalidFramePayloadData, "%s", rest.Reason(rest.InvalidBody(err)))
 	}
+
 	return handOver(co.conn, co.commands, cmd)
 }
 
@@ -90,6 +94,7 @@ func (co *consumer) heldBytes() int64 {
 	if e := co.current; e != nil {
 		n += e.lease.Bytes() - e.Lease.Bytes()
 	}
+
 	return n
 }
 
@@ -101,23 +106,29 @@ func (co *consumer) run() error {
 	if co.partitioned {
 		ticker := time.NewTicker(partitionInterval)
 		defer ticker.Stop()
+
 		newPartitions = ticker.C
 	}
+
 	proceed := make(chan struct{})
 	close(proceed)
+
 	for {
 		if err := co.resubscribe(); err != nil {
 			return err
 		}
+
 		if err := co.advance(); err != nil {
 			return err
 		}
+
 		credit := co.credit()
 		co.inbox.setCredit(credit, co.sources)
 		var sendable <-chan struct{}
 		if co.current != nil && credit > 0 {
 			sendable = proceed
 		}
+
 		if co.current != nil && holding == nil {
 			held = co.current
 			holding = time.After(holdInterval)
@@ -136,6 +147,7 @@ func (co *consumer) run() error {
 			if held == co.current && co.conn.srv.broker.Memory().Contended(memory.PoolRead) {
 				co.returnEntries()
 			}
+
 			held = nil
 			holding = nil
 		case <-newPartitions:
@@ -143,6 +155,7 @@ func (co *consumer) run() error {
 		case <-co.conn.ctx.Done():
 			err = co.conn.ctx.Err()
 		}
+
 		if err != nil {
 			return err
 		}
@@ -155,9 +168,11 @@ func (co *consumer) credit() int {
 	if !co.pull {
 		credit = co.window - co.unanswered - len(co.unacked.messages) + co.unacked.nacked
 	}
+
 	if credit <= 0 || !co.unacked.makeRoom(co.conn) {
 		return 0
 	}
+
 	return credit
 }
 
@@ -169,11 +184,13 @@ func (co *consumer) advance() error {
 			if !ok {
 				return nil
 			}
+
 			co.current = &openEntry{delivery: d, lease: d.Lease}
 			if err := co.unpack(co.current); err != nil {
 				return err
 			}
 		}
+
 		switch e := co.current; {
 		case e.source.closed.Load() != nil || (!co.opts.Type.IsShared() && e.Epoch < e.source.epoch):
 			co.dropEntry() // it will be delivered again
@@ -195,6 +212,7 @@ func (co *consumer) wasSent(id messageID) bool {
 		last, ok := co.last[id.partition]
 		return ok && co.conn.topic.IsPersistent() && id.position == last.position && id.index <= last.index
 	}
+
 	return co.unacked.has(id)
 }
 
@@ -220,14 +238,18 @@ func (co *consumer) unpack(e *openEntry) error {
 			return err
 		}
 	}
+
 	if err == nil {
 		e.messages, err = co.conn.srv.batches.Iterate(&m, limit)
 	}
+
 	if err != nil {
 		return closef(websocket.StatusUnsupportedData, "Message %s needs a Pulsar client or must be skipped: %v",
 			e.Entry.Position, err)
 	}
+
 	e.messages.Next() // an entry has at least one
+
 	return nil
 }
 
@@ -236,9 +258,11 @@ func (co *consumer) nextMessage() {
 	if e.messages.Next() {
 		return
 	}
+
 	if co.isReader() {
 		e.source.core.Ack([]edge.AckID{{Position: e.Entry.Position}}, true, nil)
 	}
+
 	co.dropEntry()
 }
 
@@ -264,10 +288,12 @@ func (co *consumer) sendMessage() error {
 	out := &co.conn.out
 	id := e.id()
 	defer co.nextMessage()
+
 	if co.maxRedeliveries > 0 && int64(e.Redelivered) > int64(co.maxRedeliveries) {
 		co.deadLetter(e)
 		return nil
 	}
+
 	switch {
 	case co.onlyCounts():
 		co.last[id.partition] = id
@@ -277,9 +303,11 @@ func (co *consumer) sendMessage() error {
 	default:
 		co.unacked.put(id, unackedMessage{})
 	}
+
 	co.permits = max(co.permits-1, 0)
 	co.conn.listed.CountOut(1)
 	writeMessage(out, id, &e.Delivery, &e.messages.Message)
+
 	return out.end()
 }
 
@@ -298,9 +326,12 @@ func (co *consumer) handle(cmd command) error {
 		if cmd.PermitMessages == nil || *cmd.PermitMessages < 0 {
 			return closef(websocket.StatusInvalidFramePayloadData, "A permit needs permitMessages of at least 0")
 		}
+
 		co.permits += int(min(int64(*cmd.PermitMessages), int64(math.MaxInt32-co.permits)))
+
 		return nil
 	}
+
 	id, err := parseMessageID(cmd.MessageID)
 	s := co.source(id.partition)
 	switch {
@@ -314,6 +345,7 @@ func (co *consumer) handle(cmd command) error {
 	case co.unacked.has(id):
 		co.nack(id, co.nackDelay)
 	}
+
 	return nil
 }
 

@@ -23,6 +23,7 @@ func TestReceiverQueueSizeLimitsUnacknowledgedMessages(t *testing.T) {
 		receivers := []*client{s.consumer("receiverQueueSize=2"), s.reader("receiverQueueSize=2")}
 		s.publishBatch("a", "b", "c")
 		s.producer("").publish("d", "e")
+
 		for _, c := range receivers {
 			first := c.expect("a", "b")
 			c.ack(first[1])
@@ -97,6 +98,7 @@ func TestDeadLetterPolicyMovesMessage(t *testing.T) {
 		if m.Key != "k" || m.Properties["p"] != "v" || m.Properties["REAL_TOPIC"] != "persistent://public/default/t" {
 			t.Errorf("dead letter: %+v", m)
 		}
+
 		c.expect()
 		if backlog := s.topic().Retention().BacklogBytes(); backlog != 0 {
 			t.Errorf("%d bytes of backlog are left", backlog)
@@ -137,6 +139,7 @@ func TestReaderStartsAfterMessageID(t *testing.T) {
 		for i, m := range s.reader("messageId=earliest").expect(all...) {
 			s.reader("messageId=" + url.QueryEscape(m.MessageID)).expect(all[i+1:]...)
 		}
+
 		s.reader("messageId=latest").expect()
 	})
 }
@@ -147,6 +150,7 @@ func TestEndOfTopicFollowsTermination(t *testing.T) {
 		s.producer("").publish("a")
 		check := func(want bool) {
 			synctest.Wait()
+
 			for _, c := range receivers {
 				c.send(`{"type":"isEndOfTopic"}`)
 				if got := c.next().EndOfTopic; got == nil || *got != want {
@@ -154,9 +158,11 @@ func TestEndOfTopicFollowsTermination(t *testing.T) {
 				}
 			}
 		}
+
 		for _, c := range receivers {
 			c.ack(c.next())
 		}
+
 		check(false)
 		_, err := s.Broker.Terminate(t.Context(), s.topic().Name())
 		must(t, err)
@@ -184,9 +190,11 @@ func TestPartitionsAreUsedAndDiscovered(t *testing.T) {
 		s.admin("POST", "/partitions", "3")
 		p.publish("a", "a", "a")
 		time.Sleep(time.Minute)
+
 		for range 5 {
 			c.ack(c.expect("a")...)
 		}
+
 		for i := range 3 {
 			partition := admintest.OpenTopic(t, s.Server, fmt.Sprint("t-partition-", i))
 			if in, backlog := partition.Stats().MsgIn, partition.Retention().BacklogBytes(); in == 0 || backlog != 0 {
@@ -204,6 +212,7 @@ func TestNonPersistentTopic(t *testing.T) {
 		p := s.dial("producer/non-" + topicPath)
 		for range 2 {
 			p.publish("a", "b")
+
 			for _, c := range receivers {
 				c.ack(c.expect("a", "b")...)
 			}
@@ -245,8 +254,10 @@ func needReadMemory(s *site) {
 	if s.used(memory.PoolRead) == 0 {
 		s.t.Fatal("no read memory is in use")
 	}
+
 	ctx, cancel := context.WithTimeout(s.t.Context(), 5*time.Second)
 	defer cancel()
+
 	lease, err := s.Broker.Memory().Acquire(ctx, memory.PoolRead, s.Broker.Memory().Limit())
 	must(s.t, err)
 	lease.Release()
@@ -278,6 +289,7 @@ func TestHalfSentBatchIsReturnedAndResumed(t *testing.T) {
 		s.publishBatch("a", "b", "c")
 		s.producer("").publish("d")
 		needReadMemory(s)
+
 		for _, c := range receivers {
 			got := c.expect("a", "b")
 			c.ack(got[0])

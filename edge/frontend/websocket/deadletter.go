@@ -24,6 +24,7 @@ func (co *consumer) deadLetter(e *openEntry) {
 		co.ack(e.source, e.id())
 		return
 	}
+
 	co.deadLetters.close()
 	co.nack(e.id(), deadLetterRetry)
 	if co.conn.ctx.Err() == nil && !errors.Is(err, edge.ErrClosed) { // the topic was unloaded
@@ -41,24 +42,31 @@ func (co *consumer) publishDeadLetter(e *openEntry) error {
 			return err
 		}
 	}
+
 	s := &send{}
 	s.refs.Store(1)
 	defer s.unref()
+
 	size := sendOverhead + len(m.Payload) + 2*(len(m.Key)+len(m.OrderingKey))
 	for _, p := range m.Properties {
 		size += propertyBytes + 2*(len(p.Key)+len(p.Value))
 	}
+
 	err := co.conn.srv.broker.Memory().Extend(ctx, memory.PoolPublish, &s.lease, int64(size))
 	if err == nil {
 		s.target, s.message, err = co.deadLetters.prepare(co.deadLetterMetadata(e), m.Payload)
 	}
+
 	if err == nil {
 		err = s.target.core.WaitMayRead(ctx)
 	}
+
 	if err != nil {
 		return err
 	}
+
 	s.publish()
+
 	select {
 	case <-s.done:
 		return s.err
@@ -76,19 +84,24 @@ func (co *consumer) deadLetterMetadata(e *openEntry) *pulsarpb.MessageMetadata {
 		meta.PartitionKey = new(string(m.Key))
 		meta.PartitionKeyB64Encoded = new(m.KeyB64)
 	}
+
 	if m.HasOrderingKey {
 		meta.OrderingKey = m.OrderingKey
 	}
+
 	if m.EventTime != 0 {
 		meta.EventTime = new(uint64(m.EventTime))
 	}
+
 	if m.NullValue {
 		meta.NullValue = new(true)
 	}
+
 	origin := fmt.Sprintf("%s:%d", id.position, id.partition)
 	if id.index >= 0 {
 		origin += fmt.Sprint(":", id.index)
 	}
+
 	all := map[string]string{
 		"REAL_TOPIC": e.source.topic.String(), "REAL_SUBSCRIPTION": co.opts.Name,
 		"ORIGIN_MESSAGE_ID": origin, "ORIGIN_MESSAGE_IDY_TIME": origin, // the second is a deprecated spelling
@@ -96,8 +109,10 @@ func (co *consumer) deadLetterMetadata(e *openEntry) *pulsarpb.MessageMetadata {
 	for _, p := range m.Properties {
 		all[string(p.Key)] = string(p.Value)
 	}
+
 	for _, key := range slices.Sorted(maps.Keys(all)) {
 		meta.Properties = append(meta.Properties, &pulsarpb.KeyValue{Key: &key, Value: new(all[key])})
 	}
+
 	return meta
 }

@@ -61,12 +61,14 @@ type logBuffer struct {
 func (b *logBuffer) Write(p []byte) (int, error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
+
 	return b.text.Write(p)
 }
 
 func (b *logBuffer) String() string {
 	b.mu.Lock()
 	defer b.mu.Unlock()
+
 	return b.text.String()
 }
 
@@ -94,10 +96,12 @@ func run(t *testing.T, test func(*testing.T, *site), change ...func(*admin.Optio
 			if err := s.Close(context.Background()); err != nil {
 				t.Error(err)
 			}
+
 			synctest.Wait()
 			if publish, read := s.used(memory.PoolPublish), s.used(memory.PoolRead); publish != 0 || read != 0 {
 				t.Errorf("%d bytes of publish memory and %d of read memory are still leased", publish, read)
 			}
+
 			if t.Failed() {
 				t.Log(s.log.String())
 			}
@@ -126,6 +130,7 @@ func (s *site) publishEntry(data string) {
 		inproc.Peer{Role: edge.SystemPrincipal})
 	must(s.t, err)
 	defer p.Close()
+
 	m, err := p.NewMessage([]byte(data))
 	must(s.t, err)
 	_, err = p.Publish(s.t.Context(), m)
@@ -139,6 +144,7 @@ func (s *site) publishBatch(payloads ...string) {
 	for _, p := range payloads {
 		plain, _ = wire.AppendSingle(plain, &pulsarpb.SingleMessageMetadata{}, []byte(p))
 	}
+
 	s.publishEntry(admintest.Entry(s.t, admintest.Zlib(s.t, plain), func(m *pulsarpb.MessageMetadata) {
 		m.NumMessagesInBatch = new(int32(len(payloads)))
 		m.UncompressedSize = new(uint32(len(plain)))
@@ -187,11 +193,14 @@ func (s *site) tryDial(path string) (*client, int) {
 	if response == nil {
 		s.t.Fatal(err)
 	}
+
 	if err != nil {
 		return nil, response.StatusCode
 	}
+
 	ws.SetReadLimit(-1)
 	s.t.Cleanup(func() { ws.CloseNow() })
+
 	return &client{t: s.t, ws: ws, socket: ours, replies: make(chan reply, 2000)}, response.StatusCode
 }
 
@@ -201,6 +210,7 @@ func (s *site) dialSilent(path string) *client {
 	if c == nil {
 		s.t.Fatalf("%s: status %d", path, status)
 	}
+
 	return c
 }
 
@@ -209,18 +219,22 @@ func (s *site) dial(path string) *client {
 	c := s.dialSilent(path)
 	go func() {
 		defer close(c.replies)
+
 		for {
 			var text []byte
 			var r reply
 			if _, text, c.err = c.ws.Read(context.Background()); c.err == nil {
 				c.err = json.Unmarshal(text, &r)
 			}
+
 			if c.err != nil {
 				return
 			}
+
 			c.replies <- r
 		}
 	}()
+
 	return c
 }
 
@@ -244,6 +258,7 @@ func (c *client) send(format string, args ...any) {
 
 func (c *client) sendPayloads(payloads ...string) {
 	c.t.Helper()
+
 	for _, p := range payloads {
 		c.send(`{"payload":%q,"context":%.20q}`, base64.StdEncoding.EncodeToString([]byte(p)), p)
 	}
@@ -252,18 +267,22 @@ func (c *client) sendPayloads(payloads ...string) {
 // publish returns the message IDs.
 func (c *client) publish(payloads ...string) (ids []string) {
 	c.t.Helper()
+
 	for _, p := range payloads {
 		c.sendPayloads(p)
 		ids = append(ids, c.expectResult("ok").MessageID)
 	}
+
 	return ids
 }
 
 func (c *client) ack(messages ...reply) {
 	c.t.Helper()
+
 	for _, m := range messages {
 		c.send(`{"messageId":%q}`, m.MessageID)
 	}
+
 	synctest.Wait()
 }
 
@@ -271,11 +290,13 @@ func (c *client) nack(m reply) { c.send(`{"type":"negativeAcknowledge","messageI
 
 func (c *client) next() reply {
 	c.t.Helper()
+
 	select {
 	case r, ok := <-c.replies:
 		if !ok {
 			c.t.Fatalf("connection closed: %v", c.err)
 		}
+
 		return r
 	case <-time.After(10 * time.Second):
 		c.t.Fatal("no message")
@@ -289,30 +310,37 @@ func (c *client) expectResult(want string) reply {
 	if r.Result != want {
 		c.t.Fatalf("got %+v, want the result %s", r, want)
 	}
+
 	return r
 }
 
 // expect receives exactly the given payloads.
 func (c *client) expect(payloads ...string) (got []reply) {
 	c.t.Helper()
+
 	for _, want := range payloads {
 		r := c.next()
 		if string(r.Payload) != want {
 			c.t.Fatalf("got payload %.40q, want %.40q", r.Payload, want)
 		}
+
 		got = append(got, r)
 	}
+
 	synctest.Wait()
+
 	select {
 	case r, ok := <-c.replies:
 		c.t.Fatalf("unexpected message %.200v (open: %t)", fmt.Sprintf("%+v", r), ok)
 	default:
 	}
+
 	return got
 }
 
 func (c *client) expectClose(want websocket.StatusCode) {
 	c.t.Helper()
+
 	select {
 	case r, ok := <-c.replies:
 		if ok {
@@ -321,6 +349,7 @@ func (c *client) expectClose(want websocket.StatusCode) {
 	case <-time.After(10 * time.Minute):
 		c.t.Fatal("the connection stays open")
 	}
+
 	if websocket.CloseStatus(c.err) != want {
 		c.t.Fatalf("closed with %v, want the code %d", c.err, want)
 	}
@@ -330,5 +359,6 @@ func numbers(n int) (all []string) {
 	for i := range n {
 		all = append(all, strconv.Itoa(i))
 	}
+
 	return all
 }

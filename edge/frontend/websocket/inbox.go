@@ -54,10 +54,12 @@ func (s *source) WritableBytes() int {
 	in := s.inbox
 	in.mu.Lock()
 	defer in.mu.Unlock()
+
 	if !in.hasRoomLocked() {
 		in.blocked = true
 		return 0
 	}
+
 	return in.queue.WritableBytes()
 }
 
@@ -67,6 +69,7 @@ func (s *source) Deliver(entry edge.Delivery) {
 	d := delivery{entry, s}
 	in.mu.Lock()
 	defer in.mu.Unlock()
+
 	in.queue.DeliverFrom(s, entry)
 	in.messages += d.Unacked()
 	s.permits -= d.Unacked()
@@ -106,6 +109,7 @@ func (in *inbox) setCredit(credit int, sources []*source) {
 		if more > 0 {
 			s.core.Flow(more)
 		}
+
 		if wake {
 			s.core.Wake()
 		}
@@ -123,6 +127,7 @@ func (in *inbox) peek() (delivery, bool) {
 func (in *inbox) pop(d *delivery) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
+
 	in.queue.Pop()
 	in.messages -= d.Unacked()
 }
@@ -134,12 +139,14 @@ func (in *inbox) returnAll(current *openEntry) {
 	in.mu.Lock()
 	in.credit = 0
 	in.mu.Unlock()
+
 	for d, ok := in.peek(); ok; d, ok = in.peek() {
 		if current != nil {
 			// it may have been extended
 			d.Lease = current.lease
 			current = nil
 		}
+
 		in.pop(&d)
 		d.source.core.Return([]edge.Delivery{d.Delivery})
 		in.mu.Lock()

@@ -38,10 +38,13 @@ func (id messageID) String() string {
 	if id.partition >= 0 {
 		m.Partition = &id.partition
 	}
+
 	if id.index >= 0 {
 		m.BatchIndex = &id.index
 	}
+
 	data, _ := proto.Marshal(m) // the required fields are set
+
 	return base64.StdEncoding.EncodeToString(data)
 }
 
@@ -51,7 +54,9 @@ func parseMessageID(s string) (messageID, error) {
 	if err != nil || proto.Unmarshal(data, &m) != nil {
 		return messageID{}, fmt.Errorf("%.40q is not a message ID", s)
 	}
+
 	position := edge.Position{Ledger: int64(m.GetLedgerId()), Entry: int64(m.GetEntryId())}
+
 	return messageID{position, m.GetPartition(), m.GetBatchIndex(), m.GetBatchSize()}, nil
 }
 
@@ -61,12 +66,15 @@ func (id messageID) ackID() edge.AckID {
 	if id.index < 0 {
 		return ack
 	}
+
 	ack.Size = int(id.size)
 	ack.AckSet = make([]uint64, (id.size+63)/64)
 	for i := range ack.AckSet {
 		ack.AckSet[i] = math.MaxUint64 >> max(0, 64*(i+1)-ack.Size)
 	}
+
 	ack.AckSet[id.index/64] &^= 1 << (id.index % 64)
+
 	return ack
 }
 
@@ -106,7 +114,9 @@ func (s *scalar) UnmarshalJSON(data []byte) error {
 	case '{', '[', 'n':
 		return fmt.Errorf("expected a string, got %.40s", data)
 	}
+
 	*s = scalar(data)
+
 	return nil
 }
 
@@ -118,18 +128,22 @@ func (p *properties) UnmarshalJSON(data []byte) error {
 	if first, _ := dec.Token(); first != nil && first != json.Delim('{') { // data is valid JSON
 		return errors.New("properties must be an object")
 	}
+
 	for dec.More() {
 		if len(*p) == maxProperties {
 			return fmt.Errorf("more than %d properties", maxProperties)
 		}
+
 		token, _ := dec.Token()
 		key, _ := token.(string)
 		var value scalar
 		if err := dec.Decode(&value); err != nil {
 			return fmt.Errorf("property %.40q: %w", key, err)
 		}
+
 		*p = append(*p, &pulsarpb.KeyValue{Key: &key, Value: (*string)(&value)})
 	}
+
 	return nil
 }
 
@@ -140,6 +154,7 @@ func (c *clusters) UnmarshalJSON(data []byte) error {
 	if len(data) > maxClusters {
 		return fmt.Errorf("replicationClusters is longer than %d bytes", maxClusters)
 	}
+
 	return json.Unmarshal(data, (*[]string)(c))
 }
 
@@ -178,14 +193,17 @@ func parseProducerMessage(
 	if err == nil && m.Context != nil && len(*m.Context) > maxContext {
 		err = fmt.Errorf("context is longer than %d bytes", maxContext)
 	}
+
 	if err != nil {
 		ack.fail(resultBadJSON, rest.Reason(rest.InvalidBody(err)))
 		return nil, nil, ack
 	}
+
 	ack.Context = m.Context
 	if meta, payload, err = m.decode(now.UnixMilli()); err != nil {
 		ack.fail(resultEncoding, err)
 	}
+
 	return meta, payload, ack
 }
 
@@ -193,10 +211,12 @@ func (m *producerMessage) decode(now int64) (*pulsarpb.MessageMetadata, []byte, 
 	if m.Payload == nil {
 		return nil, nil, errors.New("payload is missing")
 	}
+
 	payload, err := decodeBase64(*m.Payload)
 	if err != nil {
 		return nil, nil, fmt.Errorf("payload is not base64: %w", err)
 	}
+
 	meta := &pulsarpb.MessageMetadata{
 		PublishTime:  new(uint64(now)),
 		Properties:   m.Properties,
@@ -208,14 +228,17 @@ func (m *producerMessage) decode(now int64) (*pulsarpb.MessageMetadata, []byte, 
 		if err != nil || t.UnixMilli() <= 0 {
 			return nil, nil, fmt.Errorf("eventTime %.40q is not an RFC 3339 time after 1970", *m.EventTime)
 		}
+
 		meta.EventTime = new(uint64(t.UnixMilli()))
 	}
+
 	switch {
 	case m.DeliverAfterMs > 0:
 		meta.DeliverAtTime = new(now + min(int64(m.DeliverAfterMs), math.MaxInt64/2))
 	case m.DeliverAt > 0:
 		meta.DeliverAtTime = new(int64(m.DeliverAt))
 	}
+
 	return meta, payload, nil
 }
 
@@ -234,37 +257,45 @@ func writeMessage(w io.Writer, id messageID, d *edge.Delivery, m *wire.SingleMes
 	_, _ = enc.Write(m.Payload)
 	_ = enc.Close()
 	fmt.Fprint(w, `","properties":{`)
+
 	for i, p := range m.Properties {
 		if i > 0 {
 			fmt.Fprint(w, ",")
 		}
+
 		writeString(w, p.Key)
 		fmt.Fprint(w, ":")
 		writeString(w, p.Value)
 	}
+
 	fmt.Fprintf(w, `},"publishTime":"%s","redeliveryCount":%d`,
 		rest.FormatMillis(d.Entry.Meta.PublishTime), d.Redelivered)
 	if m.EventTime != 0 {
 		fmt.Fprintf(w, `,"eventTime":"%s"`, rest.FormatMillis(m.EventTime))
 	}
+
 	if m.HasKey {
 		fmt.Fprint(w, `,"key":`)
 		writeString(w, m.Key)
 	}
+
 	fmt.Fprint(w, "}")
 }
 
 // writeString writes s as a JSON string.
 func writeString(w io.Writer, s []byte) {
 	fmt.Fprint(w, `"`)
+
 	for len(s) > 0 {
 		n := min(len(s), smallText)
 		for n < len(s) && n < smallText+utf8.UTFMax && !utf8.RuneStart(s[n]) {
 			n++
 		}
+
 		quoted, _ := rest.Marshal(string(s[:n])) // a string is always encodable
 		_, _ = w.Write(quoted[1 : len(quoted)-1])
 		s = s[n:]
 	}
+
 	fmt.Fprint(w, `"`)
 }

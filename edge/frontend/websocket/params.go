@@ -29,6 +29,7 @@ func newParams(r *http.Request) *params {
 	if err != nil { // its text could contain a part of the token
 		p.invalid("the query string is not URL-encoded correctly")
 	}
+
 	return p
 }
 
@@ -49,10 +50,12 @@ func (p *params) number(name string, absent, lowest, highest int64) int64 {
 	if !p.Has(name) {
 		return absent
 	}
+
 	n, err := strconv.ParseInt(p.Get(name), 10, 64)
 	if err != nil || n < lowest || n > highest {
 		p.invalid("%s must be an integer from %d to %d", name, lowest, highest)
 	}
+
 	return n
 }
 
@@ -71,6 +74,7 @@ func (p *params) choice(name string, values ...string) int {
 	if i < 0 && p.Has(name) {
 		p.invalid("%s must be one of %s", name, strings.Join(values, ", "))
 	}
+
 	return max(i, 0)
 }
 
@@ -79,5 +83,6 @@ func (p *params) name(name string) string {
 	if len(value) > maxName || !utf8.ValidString(value) {
 		p.invalid("%s must be at most %d bytes of UTF-8", name, maxName)
 	}
+
 	return strings.Clone(value) // the broker must not retain the URL, which may have a token
 }

@@ -94,6 +94,7 @@ func openProducer(c *conn, r *http.Request) (endpoint, error) {
 	if q.Has("initialSequenceId") {
 		p.publisher.initialSequence = new(q.number("initialSequenceId", 0, -1, math.MaxInt64/2))
 	}
+
 	// These tune the client inside Pulsar's proxy, and have no effect here.
 	q.choice("compressionType", "NONE", "LZ4", "ZLIB", "ZSTD", "SNAPPY")
 	q.count("sendTimeoutMillis", 0)
@@ -101,10 +102,12 @@ func openProducer(c *conn, r *http.Request) (endpoint, error) {
 	if q.err != nil {
 		return nil, q.err
 	}
+
 	if err := p.publisher.open(); err != nil {
 		p.publisher.close()
 		return nil, err
 	}
+
 	return p, nil
 }
 
@@ -114,9 +117,11 @@ func (p *producer) readMessage() error {
 	if err == nil {
 		err = handOver(c, p.admit, struct{}{})
 	}
+
 	if err != nil {
 		return err
 	}
+
 	text, lease, err := c.in.receive()
 	s := &send{lease: lease}
 	s.refs.Store(1)
@@ -124,9 +129,11 @@ func (p *producer) readMessage() error {
 		s.meta, s.payload, s.ack = parseProducerMessage(text, c.srv.broker.Options().Clock())
 		err = handOver(c, p.incoming, s)
 	}
+
 	if err != nil {
 		s.unref()
 	}
+
 	return err
 }
 
@@ -145,9 +152,11 @@ func (p *producer) run() error {
 		default:
 			recheck = time.After(retryInterval)
 		}
+
 		if len(p.sends) > 0 {
 			answerable = p.sends[0].done
 		}
+
 		var err error
 		select {
 		case <-admit:
@@ -163,6 +172,7 @@ func (p *producer) run() error {
 		case <-p.conn.ctx.Done():
 			err = p.conn.ctx.Err()
 		}
+
 		if err != nil {
 			return err
 		}
@@ -178,12 +188,14 @@ func (p *producer) start(s *send) {
 			s.ack.fail(resultFailed, rest.Reason(err))
 		}
 	}
+
 	s.meta = nil
 	s.payload = nil
 	size := sendOverhead + len(s.message.Data)
 	if s.ack.Context != nil {
 		size += len(*s.ack.Context)
 	}
+
 	s.lease.ShrinkTo(int64(size))
 	p.sends = append(p.sends, s)
 	p.bytes = p.bytes + int64(size)
@@ -192,6 +204,7 @@ func (p *producer) start(s *send) {
 		close(s.done)
 		return
 	}
+
 	s.publish()
 }
 
@@ -203,6 +216,7 @@ func (p *producer) answer() error {
 	p.sends = p.sends[1:]
 	p.bytes -= s.lease.Bytes()
 	s.unref()
+
 	switch {
 	case s.interrupted():
 		return nil
@@ -220,14 +234,17 @@ func (p *producer) answer() error {
 		if s.receipt.Duplicate {
 			id.position = edge.Earliest
 		}
+
 		s.ack.Result = resultOK
 		s.ack.MessageID = id.String()
 	}
+
 	if s.ack.Result != resultOK {
 		p.conn.warn("WebSocket message refused",
 			"topic", p.conn.topic.String(), "peer", p.conn.address, "err", s.ack.ErrorMsg)
 		p.conn.listed.Refuse(clients.ReasonFor(s.err), p.conn.topic.String(), "message refused: "+s.ack.ErrorMsg)
 	}
+
 	return p.conn.out.send(&s.ack)
 }
 
@@ -237,6 +254,7 @@ func sendErrorText(err error) string {
 	if edge.IsAny(err, edge.ErrNotAllowed, edge.ErrBadMessage) {
 		return err.Error()
 	}
+
 	return rest.Reason(err)
 }
 
@@ -249,21 +267,26 @@ func (p *producer) resend() error {
 			return p.conn.ctx.Err()
 		}
 	}
+
 	p.conn.out.transfer.Hold(p.bytes) // the connection is evicted if others need that memory meanwhile
 	defer p.conn.out.transfer.Hold(0)
+
 	if p.sends[0].attempts > 1 {
 		if err := p.hold(); err != nil {
 			return err
 		}
 	}
+
 	for _, s := range p.sends {
 		if !s.interrupted() {
 			continue
 		}
+
 		var err error
 		if s.core == s.target.core {
 			err = p.reattach(s.target)
 		}
+
 		switch {
 		case err == nil:
 			s.publish()
@@ -273,6 +296,7 @@ func (p *producer) resend() error {
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -283,6 +307,7 @@ func (p *producer) reattach(t *target) error {
 		if !edge.IsAny(err, edge.ErrQuotaHold, edge.ErrStoreFull) {
 			return err
 		}
+
 		if err := p.hold(); err != nil {
 			return err
 		}
@@ -294,12 +319,14 @@ func (p *producer) hold() error {
 	if !async.Sleep(p.conn.ctx, retryInterval) {
 		return p.conn.ctx.Err()
 	}
+
 	return nil
 }
 
 // close answers the messages that are being stored, for as long as the socket stays open.
 func (p *producer) close() {
 	p.publisher.close()
+
 	for len(p.sends) > 0 && p.conn.socket.Err() == nil {
 		select {
 		case <-p.sends[0].done:
@@ -307,6 +334,7 @@ func (p *producer) close() {
 		case <-p.conn.socket.Done():
 		}
 	}
+
 	for _, s := range p.sends {
 		s.unref()
 	}

@@ -60,6 +60,7 @@ func TestInvalidMessagesAreAnsweredInOrder(t *testing.T) {
 		for _, c := range cases {
 			p.send("%s", c[0])
 		}
+
 		for _, c := range cases {
 			p.expectResult(c[1])
 		}
@@ -107,11 +108,13 @@ func TestUnloadNeitherLosesNorReorders(t *testing.T) {
 			unloads.Wait()
 			synctest.Wait()
 		}
+
 		for _, want := range all {
 			if got := p.expectResult("ok").Context; got != want {
 				t.Fatalf("got the answer for %s, want %s", got, want)
 			}
 		}
+
 		for _, receiver := range []*client{c, r, volatile} {
 			receiver.expect(all...)
 		}
@@ -126,6 +129,7 @@ func exceedQuota(s *site, policy string) (c, p *client) {
 	admintest.MustDo(s.t, s.Server, "POST", admintest.NamespacePath+"/backlogQuota",
 		`{"limitSize":1000,"policy":"`+policy+`"}`, http.StatusNoContent)
 	time.Sleep(2 * time.Minute) // until the quota is enforced
+
 	return c, p
 }
 
@@ -138,6 +142,7 @@ func TestHoldDelaysAnswersUntilBacklogDrains(t *testing.T) {
 		if _, status := s.tryDial("producer/" + topicPath); status != http.StatusServiceUnavailable {
 			t.Errorf("a new producer got status %d", status)
 		}
+
 		c.ack(c.next())
 		p.expectResult("ok")
 		c.expect("a")
@@ -170,9 +175,11 @@ func TestPublishRateDelaysAnswers(t *testing.T) {
 		start := time.Now()
 		s.admin("POST", "/publishRate", `{"publishThrottlingRateInMsg":1,"publishThrottlingRateInByte":-1}`)
 		p.sendPayloads(numbers(10)...)
+
 		for range 10 {
 			p.expectResult("ok")
 		}
+
 		c.expect(numbers(10)...)
 		if took := time.Since(start); took < 5*time.Second {
 			t.Errorf("10 messages took %v", took)
@@ -188,6 +195,7 @@ func TestHeldProducerIsClosedWithoutAnswerIfMemoryIsNeeded(t *testing.T) {
 		limiter := s.Broker.Memory()
 		other := limiter.NewClient("other", func(error) {})
 		defer other.Close()
+
 		other.NewTransfer(memory.PoolPublish).Hold(limiter.Capacity(memory.PoolPublish))
 		go other.Acquire(t.Context(), memory.PoolPublish, 100_000)
 		time.Sleep(5 * time.Second)
@@ -220,6 +228,7 @@ func TestSequenceIDsDeduplicate(t *testing.T) {
 			p.publish(step[1])
 			p.ws.Close(websocket.StatusNormalClosure, "")
 		}
+
 		c.expect("five", "six")
 	}, func(_ *admin.Options, b *broker.Options) { b.Deduplication = true })
 }
@@ -242,15 +251,19 @@ func TestLargeMessagesFromManyProducersFitSmallMemory(t *testing.T) {
 	run(t, func(t *testing.T, s *site) {
 		payload := strings.Repeat("x", 100<<10)
 		var all []*client
+
 		for range 4 {
 			all = append(all, s.producer(""))
 		}
+
 		for _, p := range all {
 			go p.sendPayloads(payload)
 		}
+
 		for _, p := range all {
 			p.expectResult("ok")
 		}
+
 		s.reader("messageId=earliest").expect(payload, payload, payload, payload)
 	}, smallMemory)
 }

@@ -47,6 +47,7 @@ func (pb *publisher) open() error {
 	if err := b.Authorizer().AllowProduce(pb.conn.role, "Produce", pb.topic); err != nil {
 		return err
 	}
+
 	n, err := b.PartitionMetadata(pb.conn.ctx, pb.topic, true)
 	switch {
 	case err != nil:
@@ -54,7 +55,9 @@ func (pb *publisher) open() error {
 	case n == 0:
 		return pb.add(pb.topic)
 	}
+
 	pb.unkeyed = rand.N(n)
+
 	return pb.addPartitions(n)
 }
 
@@ -63,6 +66,7 @@ func (pb *publisher) addPartitions(n int) (err error) {
 	for len(pb.targets) < n && err == nil {
 		err = pb.add(pb.topic.WithPartition(len(pb.targets)))
 	}
+
 	return err
 }
 
@@ -72,15 +76,19 @@ func (pb *publisher) add(name edge.TopicName) error {
 	if err := pb.conn.reserve(size, "a producer"); err != nil {
 		return err
 	}
+
 	if err := pb.attach(t); err != nil {
 		pb.conn.unreserve(size)
 		return err
 	}
+
 	t.sequence = t.core.LastSequence()
 	if pb.initialSequence != nil {
 		t.sequence = *pb.initialSequence
 	}
+
 	pb.targets = append(pb.targets, t)
+
 	return nil
 }
 
@@ -89,9 +97,11 @@ func (pb *publisher) attach(t *target) error {
 	if err := pb.conn.srv.broker.StorageFailure(); err != nil {
 		return err
 	}
+
 	if t.core != nil {
 		t.core.Close(nil)
 	}
+
 	return pb.conn.attach(t.topic, func(topic *topic.Topic) error {
 		core, err := topic.AddProducer(pb.conn.ctx, t.opts, pb, pb.conn)
 		if err == nil {
@@ -99,6 +109,7 @@ func (pb *publisher) attach(t *target) error {
 			t.opts.Name = core.Name()
 			t.opts.Epoch++
 		}
+
 		return err
 	})
 }
@@ -119,6 +130,7 @@ func (pb *publisher) route(key *string) *target {
 	if n, _ := pb.conn.srv.broker.Catalog().Partitions(pb.topic); pb.targets[0].topic != pb.topic {
 		_ = pb.addPartitions(n) // the next message tries again
 	}
+
 	n := len(pb.targets)
 	switch {
 	case n == 1:
@@ -130,6 +142,7 @@ func (pb *publisher) route(key *string) *target {
 	case pb.roundRobin:
 		pb.unkeyed = (pb.unkeyed + 1) % n
 	}
+
 	return pb.targets[pb.unkeyed]
 }
 
@@ -143,16 +156,20 @@ func (pb *publisher) prepare(meta *pulsarpb.MessageMetadata, payload []byte) (*t
 	if err != nil {
 		return nil, edge.Message{}, err
 	}
+
 	srv := pb.conn.srv
 	if limit := srv.opts.MaxMessageSize; proto.Size(meta)+len(payload) > limit {
 		return nil, edge.Message{}, edge.WithHint(edge.ErrNotAllowed,
 			"The message is larger than %d bytes, which is limits.message_size", limit)
 	}
+
 	m, err := inproc.NewMessage(t.opts.Name, data, srv.broker.Clock().Now())
 	if err != nil {
 		return nil, edge.Message{}, err
 	}
+
 	t.sequence++
+
 	return t, m, nil
 }
 
@@ -167,5 +184,6 @@ func (pb *publisher) close() {
 		t.core.Close(nil)
 		pb.conn.unreserve(t.bytes())
 	}
+
 	pb.targets = nil
 }

@@ -78,24 +78,31 @@ func (s *Server) handler(kind string, open func(*conn, *http.Request) (endpoint,
 		if err != nil {
 			return err
 		}
+
 		if rest.Conn(r) == nil || r.Method != http.MethodGet ||
 			!strings.EqualFold(r.Header.Get("Upgrade"), "websocket") {
 			return rest.Errorf(http.StatusUpgradeRequired, "This endpoint needs a WebSocket client")
 		}
+
 		c := newConn(s, r, kind, name)
 		if !s.add(c) {
 			c.release()
 			return edge.ErrClosing
 		}
+
 		defer s.remove(c)
+
 		if err := c.reserve(connBytes, "a WebSocket connection"); err != nil {
 			return handshakeError(err, name)
 		}
+
 		e, err := open(c, r)
 		if err != nil {
 			return handshakeError(err, name)
 		}
+
 		c.serve(w, r, e)
+
 		return nil
 	}
 }
@@ -113,17 +120,21 @@ func handshakeError(err error, name edge.TopicName) error {
 	default:
 		return err
 	}
+
 	return e
 }
 
 func (s *Server) add(c *conn) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	if s.closed {
 		return false
 	}
+
 	s.conns[c] = struct{}{}
 	s.handlers.Add(1)
+
 	return true
 }
 
@@ -146,9 +157,11 @@ func (s *Server) Shutdown(ctx context.Context) error {
 	if len(conns) > 0 {
 		s.broker.BeginShutdown()
 	}
+
 	for _, c := range conns {
 		c.cancel(edge.ErrClosing)
 	}
+
 	stop := context.AfterFunc(ctx, func() {
 		for _, c := range conns {
 			c.abort(edge.ErrClosing)
@@ -159,6 +172,7 @@ func (s *Server) Shutdown(ctx context.Context) error {
 	if !stop() && len(conns) > 0 {
 		return fmt.Errorf("close WebSocket connections: %w", ctx.Err())
 	}
+
 	return nil
 }
 
@@ -167,6 +181,7 @@ func (s *Server) Stats() Status {
 	st := s.stats.Load()
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	for c := range s.conns {
 		switch c.kind {
 		case kindProducer:
@@ -177,5 +192,6 @@ func (s *Server) Stats() Status {
 			st.Readers++
 		}
 	}
+
 	return st
 }

@@ -51,6 +51,7 @@ func TestHandshakeErrors(t *testing.T) {
 				t.Errorf("%s: status %d, want %d", path, got, want)
 			}
 		}
+
 		admintest.MustDo(t, s.Server, "GET", "/ws/v2/"+reader, "", http.StatusUpgradeRequired)
 	})
 }
@@ -105,13 +106,17 @@ func TestConnectionsAreChargedAndRefusedWithoutMemory(t *testing.T) {
 				if status != http.StatusServiceUnavailable || len(all) == 0 {
 					t.Fatalf("status %d after %d connections", status, len(all))
 				}
+
 				break
 			}
+
 			all = append(all, c)
 		}
+
 		for _, c := range all {
 			c.ws.CloseNow()
 		}
+
 		synctest.Wait()
 		if after := s.Broker.Memory().Objects().Used(); after != before || len(all) > 30 {
 			t.Errorf("%d connections have left %d bytes charged", len(all), after-before)
@@ -128,6 +133,7 @@ func (a tokens) Authenticate(_ context.Context, c edge.Credentials) (edge.Identi
 	if !ok || !a.Valid(identity) {
 		return edge.Identity{}, errors.New("invalid token")
 	}
+
 	return identity, nil
 }
 
@@ -148,6 +154,7 @@ func (s *site) grant(permissions catalog.Permissions) {
 func TestPermissionsAreCheckedAndRevoked(t *testing.T) {
 	run(t, func(t *testing.T, s *site) {
 		s.grant(catalog.Permissions{"in": {catalog.Produce}, "out": {catalog.Consume}})
+
 		for path, want := range map[string]int{
 			"producer/" + topicPath:                                             401,
 			"producer/" + topicPath + "?token=wrong-secret!":                    401,
@@ -161,13 +168,16 @@ func TestPermissionsAreCheckedAndRevoked(t *testing.T) {
 				t.Errorf("%s: status %d, want %d", path, got, want)
 			}
 		}
+
 		clients := []*client{
 			s.producer("token=in-secret"), s.consumer("token=out-secret"), s.reader("token=Bearer+out-secret"),
 		}
 		s.grant(catalog.Permissions{})
+
 		for _, c := range clients {
 			c.expectClose(websocket.StatusPolicyViolation)
 		}
+
 		log := s.log.String()
 		if strings.Contains(log, "secret") || !strings.Contains(log, "WebSocket client disconnected") {
 			t.Error("the log has a token, or lacks the disconnections")
@@ -182,6 +192,7 @@ func TestDetachedProducerLosesItsPermissionToo(t *testing.T) {
 		if err := s.Broker.Unload(t.Context(), s.topic().Name()); err != nil {
 			t.Fatal(err)
 		}
+
 		s.grant(catalog.Permissions{})
 		p.sendPayloads("a")
 		p.expectClose(websocket.StatusPolicyViolation)
@@ -225,6 +236,7 @@ func TestStatusAndMetricsCountConnections(t *testing.T) {
 		if got == nil || *got != (wsapi.Status{Producers: 1, Readers: 2, Dropped: 1}) {
 			t.Errorf("status: %+v", got)
 		}
+
 		n, _ := admintest.MetricValue(admintest.Scrape(t, s.Server)["wayside_websocket_connections"], "type=reader")
 		if n != 2 {
 			t.Errorf("the metric has %v readers", n)
@@ -240,6 +252,7 @@ func TestBurstOfSlowClientsFromOneHostIsServed(t *testing.T) {
 			wg.Go(func() {
 				ours, theirs := net.Pipe()
 				defer ours.Close()
+
 				s.listener.conns <- theirs
 				time.Sleep(2 * time.Second)
 				io.WriteString(ours, "POST /publish/t HTTP/1.0\r\nContent-Length: 0\r\n\r\n")
@@ -248,6 +261,7 @@ func TestBurstOfSlowClientsFromOneHostIsServed(t *testing.T) {
 				}
 			})
 		}
+
 		wg.Wait()
 	})
 }

@@ -28,6 +28,7 @@ func newConsumer(c *conn, q *params) *consumer {
 	}
 	co.unacked.timer.Stop()
 	q.unsupported(q.choice("cryptoFailureAction", "FAIL", "DISCARD", "CONSUME") != 0, "end-to-end encryption")
+
 	return co
 }
 
@@ -36,9 +37,11 @@ func openConsumer(c *conn, r *http.Request) (endpoint, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	if subscription == "pulsar.dedup" || strings.HasPrefix(subscription, "pulsar.repl") {
 		return nil, rest.Errorf(http.StatusConflict, "Subscription name %s is reserved: use another name", subscription)
 	}
+
 	q := newParams(r)
 	co := newConsumer(c, q)
 	co.opts = edge.SubscribeOptions{
@@ -55,11 +58,13 @@ func openConsumer(c *conn, r *http.Request) (endpoint, error) {
 	if co.ackTimeout > 0 && co.ackTimeout < time.Second {
 		q.invalid("ackTimeoutMillis must be 0 or at least 1000")
 	}
+
 	if q.Has("maxRedeliverCount") || q.Has("deadLetterTopic") {
 		co.maxRedeliveries = q.count("maxRedeliverCount", 0)
 		if co.maxRedeliveries == 0 {
 			q.invalid("a dead letter policy needs a maxRedeliverCount of at least 1")
 		}
+
 		name, err := edge.ParseTopicName(cmp.Or(q.name("deadLetterTopic"), c.topic.String()+"-"+subscription+"-DLQ"))
 		if err != nil {
 			q.invalid("deadLetterTopic: %v", err)
@@ -67,8 +72,10 @@ func openConsumer(c *conn, r *http.Request) (endpoint, error) {
 			return nil, rest.Errorf(http.StatusForbidden,
 				"Role %s is not authorized to produce to the dead letter topic %s", c.role, name)
 		}
+
 		co.deadLetters = publisher{conn: c, topic: name}
 	}
+
 	return co.open(q)
 }
 
@@ -88,17 +95,21 @@ func openReader(c *conn, r *http.Request) (endpoint, error) {
 		if err != nil {
 			q.invalid("messageId: %v", err)
 		}
+
 		n, _, _ := c.srv.broker.Describe(c.topic)
 		if n > 0 && id.position != edge.Earliest && id.position != edge.Latest {
 			q.invalid("messageId must be earliest or latest on a partitioned topic: read one partition instead")
 		}
+
 		if id.index < 0 {
 			id.index = math.MaxInt32 // after the whole entry
 		}
+
 		_, partition := c.topic.Partition()
 		co.opts.Start = &id.position
 		co.last[int32(partition)] = id
 	}
+
 	return co.open(q)
 }
 
@@ -111,6 +122,7 @@ func (co *consumer) open(q *params) (endpoint, error) {
 	if err := cmp.Or(q.err, b.Authorizer().AllowConsume(c.role, c.topic, co.opts.Name)); err != nil {
 		return nil, err
 	}
+
 	n, err := b.PartitionMetadata(c.ctx, c.topic, true)
 	switch {
 	case err != nil:
@@ -120,16 +132,19 @@ func (co *consumer) open(q *params) (endpoint, error) {
 		co.partitioned = true
 		err = co.addPartitions()
 	}
+
 	if err != nil {
 		co.close()
 		return nil, err
 	}
+
 	// this applies to partitions that are added later
 	co.opts.Initial = edge.InitialEarliest
 	co.opts.Start = nil
 	if !c.topic.IsPersistent() { // it drops messages for a consumer without permits
 		co.inbox.setCredit(co.credit(), co.sources)
 	}
+
 	return co, nil
 }
 
@@ -139,9 +154,11 @@ func (co *consumer) addPartitions() (err error) {
 	if !ok {
 		return edge.ErrTopicNotFound
 	}
+
 	for len(co.sources) < n && err == nil {
 		err = co.addSource(co.conn.topic.WithPartition(len(co.sources)))
 	}
+
 	return err
 }
 
@@ -149,21 +166,25 @@ func (co *consumer) addSource(name edge.TopicName) error {
 	if err := co.conn.reserve(partitionBytes+len(name.Local), "a consumer"); err != nil {
 		return err
 	}
+
 	s, err := co.subscribe(name, co.opts)
 	if err == nil {
 		co.sources = append(co.sources, s)
 	}
+
 	return err
 }
 
 func (co *consumer) subscribe(name edge.TopicName, o edge.SubscribeOptions) (*source, error) {
 	_, partition := name.Partition()
 	s := &source{inbox: &co.inbox, topic: name, partition: int32(partition)}
+
 	return s, co.conn.attach(name, func(t *topic.Topic) (err error) {
 		o.AutoSubscribe = t.AutoSubscribes()
 		if s.core, err = t.Subscribe(co.conn.ctx, o, s, co.conn); err == nil {
 			co.conn.setConsumer(name, s.core)
 		}
+
 		return err
 	})
 }
@@ -176,19 +197,24 @@ func (co *consumer) resubscribe() error {
 		if reason == nil {
 			continue
 		}
+
 		if !errors.Is(*reason, edge.ErrUnloaded) {
 			return *reason
 		}
+
 		o := co.opts
 		if !o.Durable { // the cursor was lost with the topic
 			o.Start = new(s.core.LastID().MarkDelete.Next())
 		}
+
 		replacement, err := co.subscribe(s.topic, o)
 		if err != nil {
 			return err
 		}
+
 		co.sources[i] = replacement
 	}
+
 	return nil
 }
 
@@ -200,6 +226,7 @@ func (co *consumer) source(partition int32) *source {
 	case partition < 0 || int(partition) >= len(co.sources):
 		return nil
 	}
+
 	return co.sources[partition]
 }
 
@@ -210,6 +237,7 @@ func (co *consumer) unsubscribe() error {
 			return rest.SubscriptionError(err, s.topic, co.opts.Name)
 		}
 	}
+
 	return errUnsubscribed
 }
 
@@ -219,6 +247,7 @@ func (co *consumer) close() {
 	for _, s := range co.sources {
 		s.core.Close()
 	}
+
 	co.returnEntries()
 	co.deadLetters.close()
 	co.unacked.timer.Stop()

@@ -40,6 +40,7 @@ func (w *watchdog) start() {
 		w.timer = time.AfterFunc(stallTimeout, func() { w.conn.abort(errStalled) })
 		return
 	}
+
 	w.timer.Reset(stallTimeout)
 }
 
@@ -59,13 +60,16 @@ func (in *input) next(limit int) error {
 	in.conn.ws.SetReadLimit(int64(limit))
 	typ, r, err := in.conn.ws.Reader(context.Background())
 	in.conn.active.Store(true)
+
 	switch {
 	case err != nil:
 		return readError(err)
 	case typ != websocket.MessageText:
 		return closef(websocket.StatusUnsupportedData, "Binary messages are not supported: send JSON as text")
 	}
+
 	in.message = r
+
 	return nil
 }
 
@@ -75,6 +79,7 @@ func readError(err error) error {
 	if isDisconnect(err) {
 		return err
 	}
+
 	return closef(websocket.StatusProtocolError, "%v", err)
 }
 
@@ -82,6 +87,7 @@ func readError(err error) error {
 func (in *input) Read(p []byte) (int, error) {
 	in.watchdog.start()
 	defer in.watchdog.stop()
+
 	return in.message.Read(p)
 }
 
@@ -101,9 +107,12 @@ func (in *input) receive() ([]byte, memory.Lease, error) {
 	if err = checkText(text, err); err != nil {
 		return nil, lease, err
 	}
+
 	c.paused.Store(true)
 	defer c.paused.Store(false)
+
 	err = c.srv.broker.Memory().Extend(c.ctx, memory.PoolPublish, &lease, lease.Bytes()+int64(decodingBytes(len(text))))
+
 	return text, lease, err
 }
 
@@ -115,6 +124,7 @@ func checkText(text []byte, err error) error {
 	case !utf8.Valid(text):
 		return closef(websocket.StatusInvalidFramePayloadData, "The message is not valid UTF-8")
 	}
+
 	return nil
 }
 
@@ -138,16 +148,20 @@ func (out *output) Write(p []byte) (int, error) {
 		if out.borrowed, _ = out.conn.srv.fragmentBuffers.Get().(*[fragmentSize]byte); out.borrowed == nil {
 			out.borrowed = new([fragmentSize]byte)
 		}
+
 		out.buf = append(out.borrowed[:0], out.buf...)
 	}
+
 	for rest := p; len(rest) > 0 && out.err == nil; {
 		if len(out.buf) == fragmentSize {
 			out.flush()
 		}
+
 		n := min(len(rest), fragmentSize-len(out.buf))
 		out.buf = append(out.buf, rest[:n]...)
 		rest = rest[n:]
 	}
+
 	return len(p), nil
 }
 
@@ -157,9 +171,11 @@ func (out *output) flush() {
 	if out.fragments == nil && out.err == nil {
 		out.fragments, out.err = out.conn.ws.Writer(context.Background(), websocket.MessageText)
 	}
+
 	if out.err == nil {
 		_, out.err = out.fragments.Write(out.buf)
 	}
+
 	out.transfer.Advance(len(out.buf))
 	out.buf = out.buf[:0]
 }
@@ -168,8 +184,10 @@ func (out *output) flush() {
 func (out *output) end() error {
 	out.watchdog.start()
 	defer out.watchdog.stop()
+
 	out.transfer.Hold(out.held())
 	defer out.transfer.Hold(0)
+
 	switch {
 	case out.err != nil:
 	case out.fragments == nil:
@@ -178,6 +196,7 @@ func (out *output) end() error {
 		out.flush()
 		out.err = cmp.Or(out.err, out.fragments.Close())
 	}
+
 	out.buf = out.buf[:0]
 	out.fragments = nil
 	if out.borrowed != nil {
@@ -185,6 +204,7 @@ func (out *output) end() error {
 		out.buf = nil
 		out.borrowed = nil
 	}
+
 	return out.err
 }
 
@@ -194,6 +214,8 @@ func (out *output) send(v any) error {
 	if err != nil {
 		return err
 	}
+
 	_, _ = out.Write(text)
+
 	return out.end()
 }

@@ -38,6 +38,7 @@ func (u *unacked) makeRoom(c *conn) bool {
 		c.reserve(unackedStep*unackedBytes, "unacknowledged messages") == nil {
 		u.capacity += unackedStep
 	}
+
 	return len(u.messages) < min(u.capacity, maxUnacked)
 }
 
@@ -52,6 +53,7 @@ func (u *unacked) put(id messageID, m unackedMessage) {
 	if m.nacked {
 		u.nacked++
 	}
+
 	u.schedule(m.redeliverAt)
 }
 
@@ -59,6 +61,7 @@ func (u *unacked) remove(id messageID) {
 	if u.messages[id].nacked {
 		u.nacked--
 	}
+
 	delete(u.messages, id)
 }
 
@@ -88,6 +91,7 @@ func (u *unacked) takeDue(rewind bool) map[int32][]edge.Position {
 			due[id.partition] = append(due[id.partition], id.position)
 		}
 	}
+
 	u.due = time.Time{}
 	for id, m := range u.messages {
 		if entries[entryID{id.partition, id.position}] || (rewind && due[id.partition] != nil) {
@@ -96,5 +100,6 @@ func (u *unacked) takeDue(rewind bool) map[int32][]edge.Position {
 			u.schedule(m.redeliverAt)
 		}
 	}
+
 	return due
 }

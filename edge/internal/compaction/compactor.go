@@ -69,30 +69,37 @@ func (c *Compactor) Load(attachment []byte) (unsaved *State) {
 	if !ok {
 		saved = State{Side: -1}
 	}
+
 	state := saved
 	name := c.topic.Name()
 	for side := range 2 {
 		if side == saved.Side || !c.svc.stored[name.CompactedLogName(side)] {
 			continue
 		}
+
 		other, complete, err := c.svc.readState(name.CompactedLogName(side))
 		if err != nil {
 			continue // the next load or compaction decides
 		}
+
 		obsolete := side
 		if complete && (state.Side < 0 || state.olderThan(&other)) {
 			state, obsolete = other, state.Side
 		}
+
 		if obsolete >= 0 {
 			c.svc.cfg.Store.DeleteLog(name.CompactedLogName(obsolete), func(error) {})
 		}
 	}
+
 	if state.Side >= 0 {
 		c.current.Store(newLedger(c, state, nil))
 	}
+
 	if state == saved {
 		return nil
 	}
+
 	return &state
 }
 
@@ -112,9 +119,11 @@ func (c *Compactor) replace(l *Ledger) {
 func (c *Compactor) Status() edge.CompactionStatus {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	if c.task == nil {
 		return edge.CompactionStatus{}
 	}
+
 	return c.task.CompactionStatus
 }
 
@@ -122,6 +131,7 @@ func (c *Compactor) Status() edge.CompactionStatus {
 func (c *Compactor) CanAutoStart(now time.Time) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	return c.svc.cfg.Codec != nil && (c.task == nil || (!c.task.Running && !now.Before(c.task.retryAt)))
 }
 
@@ -136,28 +146,35 @@ func (c *Compactor) start(repairOnly bool) error {
 	case c.svc.cfg.Codec == nil:
 		return fmt.Errorf("%w: compaction is disabled because the broker has no batch codec", edge.ErrNotAllowed)
 	}
+
 	if err := c.topic.IfOpen(func() error { return c.begin(repairOnly) }); err != nil {
 		return err
 	}
+
 	if !c.svc.enqueue(c) {
 		c.finish(0, 0, edge.ErrClosing)
 		return edge.ErrClosing
 	}
+
 	return nil
 }
 
 func (c *Compactor) begin(repairOnly bool) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	if c.task == nil {
 		c.task = &task{}
 	}
+
 	if c.task.Running {
 		return fmt.Errorf("%w: Compaction already in progress", edge.ErrExists)
 	}
+
 	c.task.Running = true
 	c.task.done = make(chan struct{})
 	c.task.repairOnly = repairOnly
+
 	return nil
 }
 
@@ -169,13 +186,16 @@ func (c *Compactor) Stop(ctx context.Context) error {
 		c.mu.Unlock()
 		return nil
 	}
+
 	if t.cancel != nil {
 		t.cancel()
 	}
+
 	c.mu.Unlock()
 	if c.svc.dequeue(c) {
 		c.finish(0, 0, edge.ErrUnloaded)
 	}
+
 	select {
 	case <-t.done:
 		return nil
@@ -188,18 +208,22 @@ func (c *Compactor) Stop(ctx context.Context) error {
 func (c *Compactor) compact() {
 	ctx, cancel := context.WithCancel(c.svc.cfg.Tasks.Context())
 	defer cancel()
+
 	r := run{c: c, ctx: ctx}
 	closed := c.topic.IfOpen(func() error {
 		c.mu.Lock()
 		defer c.mu.Unlock()
+
 		c.task.cancel = cancel
 		r.repairOnly = c.task.repairOnly
+
 		return nil
 	})
 	if closed != nil {
 		c.finish(0, 0, closed)
 		return
 	}
+
 	began := time.Now()
 	err := r.compactAll()
 	if err != nil && ctx.Err() == nil {
@@ -208,6 +232,7 @@ func (c *Compactor) compact() {
 			l.repairFailed.Store(true)
 		}
 	}
+
 	c.finish(r.removed, time.Since(began), err)
 	c.topic.WakeReaders()
 }
@@ -217,6 +242,7 @@ func (c *Compactor) finish(removed int64, took time.Duration, err error) {
 	c.topic.MarkUsed() // first, or the topic could be unloaded as idle at once
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	t := c.task
 	t.Running = false
 	t.Ran = true
@@ -230,5 +256,6 @@ func (c *Compactor) finish(removed int64, took time.Duration, err error) {
 		t.Removed = removed
 		t.Took = took
 	}
+
 	close(t.done)
 }

@@ -40,7 +40,9 @@ func (c *Cursor) Acked(p edge.Position) bool {
 	if !c.markDelete.Less(p) {
 		return true
 	}
+
 	_, pending := slices.BinarySearchFunc(c.pending, p, edge.Position.Compare)
+
 	return !c.overflowed && !c.lastDelivered.Less(p) && !pending
 }
 
@@ -49,6 +51,7 @@ func (c *Cursor) MarkDelivered(p edge.Position) {
 	if !c.lastDelivered.Less(p) {
 		return
 	}
+
 	c.lastDelivered = p
 	c.overflowed = c.overflowed || len(c.pending) >= maxPending
 	if !c.overflowed {
@@ -64,6 +67,7 @@ func (c *Cursor) Ack(p edge.Position, cumulative bool) {
 		if found {
 			i++
 		}
+
 		c.pending = slices.Delete(c.pending, 0, i)
 		c.markDelete = edge.Max(c.markDelete, p)
 		c.lastDelivered = edge.Max(c.lastDelivered, p)
@@ -71,6 +75,7 @@ func (c *Cursor) Ack(p edge.Position, cumulative bool) {
 	case found:
 		c.pending = slices.Delete(c.pending, i, i+1)
 	}
+
 	switch {
 	case c.overflowed:
 	case len(c.pending) > 0:
@@ -87,12 +92,14 @@ func DecodeCursor(attachment []byte) (c *Cursor, found bool) {
 	if !found {
 		return nil, false
 	}
+
 	ledger, entry, _ := strings.Cut(text, " ")
 	l, ledgerErr := strconv.ParseInt(ledger, 10, 64)
 	e, entryErr := strconv.ParseInt(entry, 10, 64)
 	if ledgerErr != nil || entryErr != nil {
 		return nil, true
 	}
+
 	return NewCursor(edge.Position{Ledger: l, Entry: e}), true
 }
 

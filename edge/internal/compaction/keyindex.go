@@ -54,6 +54,7 @@ func (ix *keyIndex) put(key []byte, newest uint64) {
 	if s.newest == 0 {
 		ix.n++
 	}
+
 	*s = indexSlot{hash, newest}
 }
 

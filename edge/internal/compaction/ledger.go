@@ -85,22 +85,28 @@ func (cl *Ledger) State() *State { return &cl.state }
 func (cl *Ledger) pin() (edge.Log, error) {
 	cl.openMu.Lock()
 	defer cl.openMu.Unlock()
+
 	cl.mu.Lock()
 	l := cl.log
 	err := cl.failed
 	if l != nil || err != nil {
 		defer cl.mu.Unlock()
+
 		return cl.pinLocked()
 	}
+
 	cl.mu.Unlock()
 	l, err = cl.open()
 	cl.mu.Lock()
 	defer cl.mu.Unlock()
+
 	if err != nil && !errors.Is(err, ErrLedgerGone) {
 		return nil, err // a retry may succeed
 	}
+
 	cl.log = l
 	cl.failed = err
+
 	return cl.pinLocked()
 }
 
@@ -111,7 +117,9 @@ func (cl *Ledger) pinLocked() (edge.Log, error) {
 	case cl.retired && cl.pins == 0:
 		return nil, edge.ErrClosed
 	}
+
 	cl.pins++
+
 	return cl.log, nil
 }
 
@@ -123,21 +131,25 @@ func (cl *Ledger) open() (edge.Log, error) {
 	if err != nil {
 		return nil, fmt.Errorf("open compacted ledger of %s: %w: %w", cl.owner.topic.Name(), edge.ErrStorage, err)
 	}
+
 	entries, _, _ := l.Ledgers().Totals()
 	// A restore or a recovery changes the ID.
 	if id := l.IncarnationID(); id == cl.state.IncarnationID || edge.SameLineage(id, cl.state.IncarnationID) {
 		return l, nil
 	}
+
 	cfg.Store.DeleteLog(name, func(error) {})
 	cfg.Logger.Error("dropped corrupt compacted ledger; readers receive only the entries that the topic still stores",
 		"topic", cl.owner.topic.Name().String(), "entries", entries, "expected", cl.state.Entries)
 	cl.owner.current.CompareAndSwap(cl, nil)
+
 	return nil, ErrLedgerGone
 }
 
 func (cl *Ledger) unpin() {
 	cl.mu.Lock()
 	defer cl.mu.Unlock()
+
 	cl.pins--
 	if cl.retired && cl.pins == 0 {
 		cl.deleteLocked()
@@ -152,6 +164,7 @@ func (cl *Ledger) retire() {
 	cl.owner.mu.Unlock()
 	cl.mu.Lock()
 	defer cl.mu.Unlock()
+
 	cl.retired = true
 	if cl.pins == 0 {
 		cl.deleteLocked()
@@ -166,6 +179,7 @@ func (cl *Ledger) deleteLocked() {
 			cl.owner.svc.cfg.Logger.Warn("failed to delete old compacted ledger",
 				"topic", cl.owner.topic.Name().String(), "err", err)
 		}
+
 		close(cl.deleted)
 	})
 }
@@ -174,9 +188,11 @@ func (cl *Ledger) deleteLocked() {
 func (cl *Ledger) Bytes() (n int64) {
 	cl.mu.Lock()
 	defer cl.mu.Unlock()
+
 	if cl.log != nil {
 		_, _, n = cl.log.Ledgers().Totals()
 	}
+
 	return n
 }
 
@@ -188,11 +204,13 @@ func (cl *Ledger) Close(done func(error)) {
 	if cl.failed == nil {
 		cl.failed = edge.ErrUnloaded
 	}
+
 	cl.mu.Unlock()
 	if l == nil {
 		done(nil)
 		return
 	}
+
 	l.Close(done)
 }
 
@@ -214,35 +232,43 @@ func (cl *Ledger) Read(
 		return nil, edge.Position{}, err
 	}
 	defer cl.unpin()
+
 	if stored, _, _ := l.Ledgers().Totals(); stored < cl.state.Entries && cl.requestRepair() {
 		return nil, edge.Position{}, ErrRepairPending
 	}
+
 	at := hint.copyPos
 	if hint.ledger != cl || hint.from != from {
 		if at, err = findCopy(l, from); err != nil {
 			return nil, edge.Position{}, err
 		}
 	}
+
 	end := l.Ledgers().End()
 	for !end.Less(at) {
 		result, err := l.Read([]edge.Range{{First: at, Last: end}}, maxEntries, maxBytes)
 		if err != nil {
 			return nil, edge.Position{}, err
 		}
+
 		if len(result.Lost) > 0 && cl.requestRepair() {
 			return nil, edge.Position{}, ErrRepairPending
 		}
+
 		at = nextReadPosition(&result, end)
 		list = toSourcePositions(result.Entries, from)
 		if len(list) > 0 {
 			break
 		}
 	}
+
 	passed = cl.state.Horizon
 	if len(list) > 0 && !end.Less(at) {
 		passed = list[len(list)-1].Position
 	}
+
 	*hint = ReadHint{ledger: cl, from: passed.Next(), copyPos: at}
+
 	return list, passed, nil
 }
 
@@ -255,6 +281,7 @@ func nextReadPosition(result *edge.ReadResult, end edge.Position) edge.Position 
 	case len(lost) > 0:
 		return lost[len(lost)-1].Last.Next()
 	}
+
 	return end.Next()
 }
 
@@ -269,6 +296,7 @@ func toSourcePositions(list []edge.Entry, from edge.Position) []edge.Entry {
 			kept = append(kept, e)
 		}
 	}
+
 	return kept
 }
 
@@ -288,15 +316,18 @@ func findCopy(l edge.Log, from edge.Position) (edge.Position, error) {
 				return false
 			})
 		}
+
 		return found
 	})
 	if failed != nil {
 		return edge.Position{}, failed
 	}
+
 	p, ok := ledgers.Nth(start, int64(i)+1)
 	if !ok {
 		return ledgers.End().Next(), nil
 	}
+
 	return p, nil
 }
 
@@ -307,17 +338,21 @@ func (cl *Ledger) FindByTime(ms int64) (at edge.Position, ok bool, err error) {
 		return edge.Position{}, false, err
 	}
 	defer cl.unpin()
+
 	p, ok, err := l.Find(l.Ledgers().Start(), ms)
 	if err != nil || !ok {
 		return edge.Position{}, false, err
 	}
+
 	ok = false
 	err = l.Scan(edge.Range{First: p, Last: p}, func(_ edge.Position, meta edge.EntryMetadata) bool {
 		if meta.Source != nil {
 			at = meta.Source.Position
 			ok = true
 		}
+
 		return false
 	})
+
 	return at, ok, err
 }

@@ -16,7 +16,9 @@ func (cl *Ledger) requestRepair() bool {
 	if cl.repairFailed.Load() {
 		return false
 	}
+
 	err := cl.owner.start(true)
+
 	return err == nil || errors.Is(err, edge.ErrExists)
 }
 
@@ -26,13 +28,16 @@ func (r *run) repairIfDamaged() error {
 	if old == nil {
 		return nil
 	}
+
 	l, err := old.pin()
 	if errors.Is(err, ErrLedgerGone) { // already dropped; compaction starts from the originals
 		return nil
 	} else if err != nil {
 		return err
 	}
+
 	defer old.unpin()
+
 	var intact int64
 	_, err = r.forEach(l, edge.Range{First: l.Ledgers().Start().Next(), Last: l.Ledgers().End()},
 		func(*edge.Entry) (bool, error) {
@@ -42,16 +47,19 @@ func (r *run) repairIfDamaged() error {
 	if err != nil || (intact >= old.state.Entries && !old.damaged.Load()) {
 		return err
 	}
+
 	w, err := r.newWriter(old, old.state.Horizon)
 	if err != nil {
 		return err
 	}
+
 	w.state.Repairs = old.state.Repairs + 1
 	repair := *r // the copy has its own count of removed messages
 	repair.repairing = true
 	if err := r.commit(w, repair.rebuild(l, w)); err != nil {
 		return err
 	}
+
 	log := r.c.svc.cfg.Logger.With("topic", r.c.topic.Name().String(), "damaged", old.state.Entries-intact)
 	if lost := old.state.Entries - w.state.Entries; lost > 0 {
 		log.Error("compacted entries are damaged and their originals no longer exist; publish the affected keys again",
@@ -60,6 +68,7 @@ func (r *run) repairIfDamaged() error {
 		log.Warn(
 			"restored damaged compacted entries from their originals; check the storage device with wayside doctor")
 	}
+
 	return nil
 }
 
@@ -73,6 +82,7 @@ func (r *run) rebuild(old edge.Log, w *writer) error {
 	if err := r.copyRange(old, w, edge.Range{First: edge.Earliest, Last: from.Before()}); err != nil {
 		return err
 	}
+
 	for !horizon.Less(from) {
 		r.index.clear()
 		r.openChunked = map[uint64]struct{}{}
@@ -80,14 +90,18 @@ func (r *run) rebuild(old edge.Log, w *writer) error {
 		if err == nil {
 			_, err = r.buildIndex(edge.Range{First: last.Next(), Last: horizon}, false)
 		}
+
 		if err == nil {
 			err = r.merge(old, w, edge.Range{First: from, Last: last})
 		}
+
 		if err != nil {
 			return err
 		}
+
 		from = last.Next()
 	}
+
 	return nil
 }
 
@@ -101,17 +115,22 @@ func (r *run) merge(old edge.Log, w *writer, part edge.Range) error {
 				resume = e.Position
 				return false, nil
 			}
+
 			part.First = e.Position.Next()
+
 			return true, r.copyEntry(w, e, true)
 		})
 		if err == nil {
 			err = r.copyRange(old, w, edge.Range{First: part.First, Last: resume.Before()})
 		}
+
 		if err != nil {
 			return err
 		}
+
 		part.First = resume
 	}
+
 	return nil
 }
 
@@ -120,10 +139,12 @@ func (r *run) copyRange(old edge.Log, w *writer, origins edge.Range) error {
 	if origins.Empty() {
 		return nil
 	}
+
 	first, err := findCopy(old, origins.First)
 	if err != nil {
 		return err
 	}
+
 	_, err = r.forEach(old, edge.Range{First: first, Last: old.Ledgers().End()}, func(e *edge.Entry) (bool, error) {
 		restored := toSourcePositions([]edge.Entry{*e}, origins.First)
 		switch {
@@ -132,7 +153,9 @@ func (r *run) copyRange(old edge.Log, w *writer, origins edge.Range) error {
 		case origins.Last.Less(restored[0].Position):
 			return false, nil
 		}
+
 		return true, r.copyEntry(w, &restored[0], false)
 	})
+
 	return err
 }

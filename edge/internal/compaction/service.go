@@ -42,6 +42,7 @@ func NewService(cfg Config, exists func(edge.TopicName) bool) *Service {
 		if !summary.Name.IsCompactedLog() {
 			continue
 		}
+
 		topic := summary.Name
 		topic.Domain = edge.Persistent
 		topic.Local = topic.Local[:max(strings.LastIndexByte(topic.Local, '/'), 0)]
@@ -51,6 +52,7 @@ func NewService(cfg Config, exists func(edge.TopicName) bool) *Service {
 			cfg.Store.DeleteLog(summary.Name, func(error) {})
 		}
 	}
+
 	return s
 }
 
@@ -67,8 +69,10 @@ func (s *Service) readState(name edge.TopicName) (state State, complete bool, er
 	if err != nil {
 		return state, false, err
 	}
+
 	raw, err := l.Properties()
 	state, complete = decodeState(raw)
+
 	return state, complete, errors.Join(err, async.Wait(s.cfg.Tasks.Context(), l.Close))
 }
 
@@ -76,11 +80,14 @@ func (s *Service) readState(name edge.TopicName) (state State, complete bool, er
 func (s *Service) enqueue(c *Compactor) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	if !s.busy && !s.cfg.Tasks.Go(s.work) {
 		return false
 	}
+
 	s.busy = true
 	s.queue = append(s.queue, c)
+
 	return true
 }
 
@@ -88,10 +95,12 @@ func (s *Service) enqueue(c *Compactor) bool {
 func (s *Service) dequeue(c *Compactor) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	i := slices.Index(s.queue, c)
 	if i >= 0 {
 		s.queue = slices.Delete(s.queue, i, i+1)
 	}
+
 	return i >= 0
 }
 
@@ -104,6 +113,7 @@ func (s *Service) work() {
 			s.mu.Unlock()
 			return
 		}
+
 		c := s.queue[0]
 		s.queue = slices.Delete(s.queue, 0, 1)
 		s.mu.Unlock()

@@ -60,16 +60,19 @@ func (r *run) compactAll() error {
 	if r.save, err = r.c.topic.OpenCursor(r.ctx); err != nil {
 		return err
 	}
+
 	lease, err := r.c.svc.cfg.Memory.Acquire(r.ctx, memory.PoolSubscription, indexBytes)
 	if err != nil {
 		return err
 	}
 	defer lease.Release()
+
 	r.index = newKeyIndex()
 	r.chunkSeed = maphash.MakeSeed()
 	if err := r.repairIfDamaged(); err != nil || r.repairOnly {
 		return err
 	}
+
 	target := r.c.topic.ReadLimit()
 	for {
 		more, err := r.round(target)
@@ -86,9 +89,11 @@ func (r *run) round(target edge.Position) (more bool, err error) {
 	if old != nil {
 		dirty.First = edge.Max(dirty.First, old.state.Horizon.Next())
 	}
+
 	if r.c.topic.Log().Ledgers().EntriesBetween(dirty.First.Before(), target) == 0 {
 		return false, nil
 	}
+
 	r.index.clear()
 	r.openChunked = map[uint64]struct{}{}
 	if old != nil {
@@ -96,13 +101,16 @@ func (r *run) round(target edge.Position) (more bool, err error) {
 			return false, err
 		}
 	}
+
 	dirty.Last, err = r.buildIndex(dirty, true)
 	if err != nil {
 		return false, err
 	}
+
 	if err := r.write(old, dirty); err != nil {
 		return false, err
 	}
+
 	return dirty.Last != target, nil
 }
 
@@ -117,23 +125,28 @@ func (r *run) forEach(
 		if err != nil {
 			return last, err
 		}
+
 		result, err := l.Read([]edge.Range{all}, readEntries, readBytes)
 		if err != nil {
 			lease.Release()
 			return last, fmt.Errorf("read for compaction: %w", err)
 		}
+
 		lease.GrowTo(result.Bytes()) // One large entry can exceed readBytes.
 		next, more, err := visitAll(result.Entries, visit)
 		lease.Release()
 		if next != (edge.Position{}) {
 			last = next
 		}
+
 		if err != nil || !more {
 			return last, err
 		}
+
 		all.First = nextReadPosition(&result, all.Last)
 		last = edge.Max(last, all.First.Before())
 	}
+
 	return last, nil
 }
 
@@ -142,8 +155,10 @@ func visitAll(list []edge.Entry, visit func(*edge.Entry) (bool, error)) (last ed
 		if more, err = visit(&list[i]); err != nil || !more {
 			return last, false, err
 		}
+
 		last = list[i].Position
 	}
+
 	return last, true, nil
 }
 
@@ -154,7 +169,9 @@ func (r *run) scanChunks(old *Ledger) error {
 		return err
 	}
 	defer old.unpin()
+
 	ledgers := l.Ledgers()
+
 	return l.Scan(edge.Range{First: ledgers.Start().Next(), Last: ledgers.End()},
 		func(_ edge.Position, meta edge.EntryMetadata) bool {
 			r.trackChunk(&meta)
@@ -182,6 +199,7 @@ func (r *run) messageID(e *edge.Entry, index int) uint64 {
 	if e.Meta.Chunk.IsChunk() {
 		return r.chunkedID(&e.Meta)
 	}
+
 	return e.Index + uint64(index) + 1
 }
 
@@ -207,6 +225,7 @@ func (r *run) buildIndex(dirty edge.Range, addKeys bool) (edge.Position, error) 
 		case addKeys && !r.index.hasRoom(int(meta.Messages)):
 			return false, nil
 		}
+
 		_ = r.c.svc.cfg.Codec.Keys(e.Data, func(k edge.MessageKey) { // an undecodable entry supersedes nothing
 			switch {
 			case !k.HasKey, !addKeys && r.index.get(k.Key) == 0:
@@ -216,6 +235,7 @@ func (r *run) buildIndex(dirty edge.Range, addKeys bool) (edge.Position, error) 
 				r.index.put(k.Key, r.messageID(e, k.Index))
 			}
 		})
+
 		return true, nil
 	})
 }
@@ -226,14 +246,17 @@ func (r *run) write(old *Ledger, dirty edge.Range) error {
 	if err != nil {
 		return err
 	}
+
 	if old != nil {
 		err = r.copyOld(old, w)
 	}
+
 	if err == nil {
 		_, err = r.forEach(r.c.topic.Log(), dirty, func(e *edge.Entry) (bool, error) {
 			return true, r.copyEntry(w, e, true)
 		})
 	}
+
 	return r.commit(w, err)
 }
 
@@ -242,10 +265,12 @@ func (r *run) commit(w *writer, err error) error {
 	if err = w.wait(err); err == nil {
 		err = async.Wait(r.ctx, func(done func(error)) { w.log.SetProperties(w.state.Encode(), done) })
 	}
+
 	if err != nil {
 		w.discard()
 		return err
 	}
+
 	return r.switchTo(w)
 }
 
@@ -255,6 +280,7 @@ func (r *run) copyOld(old *Ledger, w *writer) error {
 		return err
 	}
 	defer old.unpin()
+
 	ledgers := l.Ledgers()
 	missing := old.state.Entries
 	_, err = r.forEach(l, edge.Range{First: ledgers.Start().Next(), Last: ledgers.End()},
@@ -264,12 +290,14 @@ func (r *run) copyOld(old *Ledger, w *writer) error {
 			if len(restored) == 0 {
 				return true, nil
 			}
+
 			return true, r.copyEntry(w, &restored[0], false)
 		})
 	if err == nil && missing > 0 { // entries were lost after repairIfDamaged
 		return fmt.Errorf("%w: %d compacted entries became unreadable; compact again to repair them",
 			edge.ErrStorage, missing)
 	}
+
 	return err
 }
 
@@ -279,14 +307,17 @@ func (r *run) copyEntry(w *writer, e *edge.Entry, fresh bool) error {
 	if r.isInvisible(e) {
 		return nil
 	}
+
 	data := e.Data
 	last := int(e.Meta.Messages) - 1
 	if !e.Meta.Batch {
 		last = -1
 	}
+
 	if exceedsIndex(e) {
 		return w.append(r.ctx, e, data, last)
 	}
+
 	var keep []int
 	seen := 0
 	err := r.c.svc.cfg.Codec.Keys(e.Data, func(k edge.MessageKey) {
@@ -298,16 +329,19 @@ func (r *run) copyEntry(w *writer, e *edge.Entry, fresh bool) error {
 	if err != nil { // an entry that cannot be decoded is kept whole
 		return w.append(r.ctx, e, data, last)
 	}
+
 	r.removed += int64(seen - len(keep))
 	if len(keep) == 0 {
 		return nil
 	}
+
 	if e.Meta.Batch && len(keep) < int(e.Meta.Messages) {
 		last = keep[len(keep)-1]
 		if data, err = r.filterBatch(e, keep); err != nil {
 			return err
 		}
 	}
+
 	return w.append(r.ctx, e, data, last)
 }
 
@@ -320,6 +354,7 @@ func (r *run) filterBatch(e *edge.Entry, keep []int) ([]byte, error) {
 	if err != nil {
 		return nil, fmt.Errorf("filter batch %s: %w", e.Position, err)
 	}
+
 	return data, nil
 }
 
@@ -328,18 +363,22 @@ func (r *run) keeps(e *edge.Entry, k edge.MessageKey, fresh bool) bool {
 	if !k.HasKey {
 		return false
 	}
+
 	if r.repairing && !fresh {
 		return true
 	}
+
 	id := r.messageID(e, k.Index)
 	chunk := e.Meta.Chunk.IsChunk()
 	if _, incomplete := r.openChunked[id]; chunk && incomplete {
 		return true
 	}
+
 	newest := r.index.get(k.Key)
 	if newest == 0 {
 		return !fresh || chunk
 	}
+
 	return newest == id
 }
 
@@ -352,12 +391,15 @@ func (r *run) switchTo(w *writer) error {
 		w.discard()
 		return err
 	}
+
 	r.c.replace(newLedger(r.c, w.state, w.log))
+
 	select {
 	case err := <-saved:
 		if err != nil {
 			return fmt.Errorf("save the compaction cursor: %w", err)
 		}
+
 		return nil
 	case <-r.ctx.Done():
 		return r.ctx.Err()

@@ -33,21 +33,26 @@ func (r *run) newWriter(old *Ledger, horizon edge.Position) (*writer, error) {
 	if old != nil {
 		w.state.Side = 1 - old.state.Side
 	}
+
 	w.name = r.c.topic.Name().CompactedLogName(w.state.Side)
 	if err := r.awaitRetired(); err != nil {
 		return nil, err
 	}
+
 	store := r.c.svc.cfg.Store
 	err := async.Wait(r.ctx, func(done func(error)) { store.DeleteLog(w.name, done) })
 	if err == nil {
 		w.log, err = store.OpenLog(w.name, []string{retainCursor})
 	}
+
 	if err != nil {
 		return nil, fmt.Errorf("create compacted ledger: %w: %w", edge.ErrStorage, err)
 	}
+
 	w.state.IncarnationID = w.log.IncarnationID()
 	w.state.Horizon = horizon
 	w.state.LastIndex = -1
+
 	return w, nil
 }
 
@@ -59,6 +64,7 @@ func (r *run) awaitRetired() error {
 	if last == nil {
 		return nil
 	}
+
 	select {
 	case <-last.deleted:
 		return nil
@@ -73,18 +79,22 @@ func (w *writer) append(ctx context.Context, e *edge.Entry, data []byte, last in
 	if err := w.failure(); err != nil {
 		return err
 	}
+
 	if w.inFlight.Acquire(ctx) != nil {
 		return ctx.Err()
 	}
+
 	lease, err := w.c.svc.cfg.Memory.Acquire(ctx, memory.PoolPublish, int64(len(data)))
 	if err != nil {
 		w.inFlight.Release()
 		return err
 	}
+
 	w.state.Entries++
 	if w.state.Entries == 1 {
 		w.state.First = e.Position
 	}
+
 	w.state.Last = e.Position
 	w.state.LastIndex = last
 	meta := e.Meta
@@ -94,6 +104,7 @@ func (w *writer) append(ctx context.Context, e *edge.Entry, data []byte, last in
 		w.recordError(err)
 		w.inFlight.Release()
 	})
+
 	return nil
 }
 
@@ -101,6 +112,7 @@ func (w *writer) append(ctx context.Context, e *edge.Entry, data []byte, last in
 func (w *writer) recordError(err error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
+
 	if w.err == nil && err != nil {
 		w.err = fmt.Errorf("write compacted ledger: %w", err)
 	}
@@ -109,6 +121,7 @@ func (w *writer) recordError(err error) {
 func (w *writer) failure() error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
+
 	return w.err
 }
 
@@ -117,6 +130,7 @@ func (w *writer) wait(err error) error {
 	for range maxAppendsInFlight {
 		w.inFlight <- struct{}{}
 	}
+
 	return cmp.Or(err, w.failure())
 }
 

@@ -23,6 +23,7 @@ func (r AckResult) FreedOf(messages int) int {
 	if r.Freed < 0 {
 		return max(0, messages-r.Remaining)
 	}
+
 	return r.Freed
 }
 
@@ -33,6 +34,7 @@ func (c *Cursor) Ack(ledgers edge.LedgerList, p edge.Position, ackSet []uint64) 
 	if !ledgers.Contains(p) || c.Acked(p) {
 		return AckResult{}
 	}
+
 	old := c.AckSet(p)
 	remaining := IntersectAckSets(old, ackSet)
 	out := AckResult{Freed: -1, Remaining: AckSetLen(remaining), Changed: true}
@@ -40,12 +42,15 @@ func (c *Cursor) Ack(ledgers edge.LedgerList, p edge.Position, ackSet []uint64) 
 		out.Freed = AckSetLen(old) - out.Remaining
 		out.Changed = out.Freed > 0
 	}
+
 	if len(remaining) > 0 {
 		if out.Changed {
 			c.setAckSet(p, remaining)
 		}
+
 		return out
 	}
+
 	out.Complete = true
 	out.Changed = true
 	if next, _ := ledgers.After(c.markDelete); next == p {
@@ -53,8 +58,10 @@ func (c *Cursor) Ack(ledgers edge.LedgerList, p edge.Position, ackSet []uint64) 
 		c.skipAcked(ledgers)
 		return out
 	}
+
 	c.dropEntryState(edge.Range{First: p, Last: p})
 	c.individuallyAcked.Add(p)
+
 	return out
 }
 
@@ -68,10 +75,12 @@ func (c *Cursor) AckCumulative(ledgers edge.LedgerList, p edge.Position, ackSet 
 	if !whole {
 		upTo = p.Before()
 	}
+
 	moved := c.advanceTo(ledgers, upTo)
 	if whole {
 		return moved
 	}
+
 	return c.Ack(ledgers, p, ackSet).Changed || moved
 }
 
@@ -81,8 +90,10 @@ func (c *Cursor) advanceTo(ledgers edge.LedgerList, p edge.Position) bool {
 	if !ok || !c.markDelete.Less(p) {
 		return false
 	}
+
 	c.setMarkDelete(p)
 	c.skipAcked(ledgers)
+
 	return true
 }
 
@@ -94,6 +105,7 @@ func (c *Cursor) setMarkDelete(p edge.Position) {
 	for at := (rangeset.Index{}); at != end; at = c.ackSets.Next(at) {
 		c.ackSetWords -= len(c.ackSets.At(at).Words)
 	}
+
 	c.ackSets.RemoveBefore(end)
 	c.redeliveryCounts.RemoveBefore(c.redeliveryCounts.Search(func(n *edge.RedeliveryCount) bool {
 		return p.Less(n.Position)
@@ -108,8 +120,10 @@ func (c *Cursor) skipAcked(ledgers edge.LedgerList) {
 		if next, ok := ledgers.After(to); !ok || next.Less(acked.Start()) {
 			break
 		}
+
 		to = acked.End()
 	}
+
 	if to != c.markDelete {
 		c.setMarkDelete(to)
 	}
@@ -128,6 +142,7 @@ func (c *Cursor) Reset(ledgers edge.LedgerList, next edge.Position, ackSet []uin
 		c.markDelete = ledgers.End()
 		return
 	}
+
 	c.markDelete = p.Before() // as in Pulsar, it is in the same ledger as p
 	if words := TrimAckSet(ackSet); p == next && len(words) > 0 {
 		c.setAckSet(p, slices.Clone(words))
@@ -138,9 +153,11 @@ func (c *Cursor) Reset(ledgers edge.LedgerList, next edge.Position, ackSet []uin
 // acknowledged.
 func (c *Cursor) AdvanceToTrimmed(ledgers edge.LedgerList) {
 	c.setMarkDelete(edge.Max(c.markDelete, ledgers.Start()))
+
 	for i := 0; i+1 < ledgers.Len(); i++ {
 		c.prune(edge.Range{First: ledgers.At(i).End(), Last: ledgers.At(i + 1).Start()})
 	}
+
 	c.prune(edge.Range{First: ledgers.Open.End(), Last: edge.Latest})
 	c.skipAcked(ledgers)
 }
@@ -159,11 +176,14 @@ func (c *Cursor) AckLost(ledgers edge.LedgerList, lost []edge.Range) {
 		if r.Empty() {
 			continue
 		}
+
 		c.dropEntryState(r)
+
 		for stored := range ledgers.Split(r) {
 			c.individuallyAcked.AddRange(stored)
 		}
 	}
+
 	c.skipAcked(ledgers)
 }
 
@@ -173,6 +193,7 @@ func (c *Cursor) AckSet(p edge.Position) []uint64 {
 	if r := c.ackSets.At(c.ackSetIndex(p)); r != nil && r.Position == p {
 		return r.Words
 	}
+
 	return nil
 }
 
@@ -189,6 +210,7 @@ func (c *Cursor) setAckSet(p edge.Position, words []uint64) {
 		r.Words = words
 		return
 	}
+
 	c.ackSets.Insert(at, edge.BatchAckSet{Position: p, Words: words})
 }
 
@@ -198,13 +220,16 @@ func (c *Cursor) dropEntryState(r edge.Range) {
 		if set := c.ackSets.At(at); set == nil || r.Last.Less(set.Position) {
 			break
 		}
+
 		c.ackSetWords -= len(c.ackSets.At(at).Words)
 		c.ackSets.Remove(at)
 	}
+
 	for at := c.redeliveryCountIndex(r.First); ; at = c.redeliveryCountIndex(r.First) {
 		if n := c.redeliveryCounts.At(at); n == nil || r.Last.Less(n.Position) {
 			break
 		}
+
 		c.redeliveryCounts.Remove(at)
 	}
 }

@@ -38,15 +38,19 @@ func New(state edge.CursorState, ledgers edge.LedgerList) *Cursor {
 	for _, r := range state.IndividuallyAcked {
 		c.individuallyAcked.AddRange(r)
 	}
+
 	for _, r := range state.AckSets {
 		if words := TrimAckSet(r.Words); len(words) > 0 {
 			c.setAckSet(r.Position, words)
 		}
 	}
+
 	for _, n := range state.RedeliveryCounts {
 		c.setRedeliveryCount(n.Position, n.Count)
 	}
+
 	c.AdvanceToTrimmed(ledgers)
+
 	return c
 }
 
@@ -97,12 +101,15 @@ func (c *Cursor) FirstUnacked(ledgers edge.LedgerList) (edge.Position, bool) {
 	if !ok {
 		return p, false
 	}
+
 	for acked := range c.individuallyAcked.From(p) {
 		if !ok || p.Less(acked.Start()) {
 			break
 		}
+
 		p, ok = ledgers.After(acked.End())
 	}
+
 	return p, ok
 }
 
@@ -114,19 +121,24 @@ func (c *Cursor) Unacked(ledgers edge.LedgerList, from edge.Position, maxRanges 
 	if !ok {
 		return out
 	}
+
 	for acked := range c.individuallyAcked.From(p) {
 		if !ok || len(out) >= maxRanges {
 			return out
 		}
+
 		if start := acked.Start(); p.Less(start) {
 			last, _ := ledgers.AtOrBefore(start.Before())
 			out = append(out, edge.Range{First: p, Last: last})
 		}
+
 		p, ok = ledgers.After(acked.End())
 	}
+
 	if ok && len(out) < maxRanges {
 		out = append(out, edge.Range{First: p, Last: ledgers.End()})
 	}
+
 	return out
 }
 
@@ -142,7 +154,9 @@ func (c *Cursor) BacklogBytes(ledgers edge.LedgerList) int64 {
 	if entries == 0 {
 		return 0
 	}
+
 	bytes := ledgers.BytesBetween(c.markDelete, c.end)
+
 	return int64(float64(bytes) * float64(c.Backlog(ledgers)) / float64(entries))
 }
 
@@ -151,6 +165,7 @@ func (c *Cursor) RedeliveryCount(p edge.Position) uint32 {
 	if n := c.redeliveryCounts.At(c.redeliveryCountIndex(p)); n != nil && n.Position == p {
 		return n.Count
 	}
+
 	return 0
 }
 
@@ -160,8 +175,10 @@ func (c *Cursor) IncRedeliveryCount(p edge.Position) uint32 {
 	if c.Acked(p) {
 		return 0
 	}
+
 	n := c.RedeliveryCount(p) + 1
 	c.setRedeliveryCount(p, n)
+
 	return n
 }
 
@@ -211,9 +228,12 @@ func (c *Cursor) AckGrowsState(ledgers edge.LedgerList, p edge.Position, ackSet 
 	if !ledgers.Contains(p) || c.Acked(p) || c.AckSet(p) != nil {
 		return false
 	}
+
 	if len(TrimAckSet(ackSet)) > 0 {
 		return true
 	}
+
 	next, _ := ledgers.After(c.markDelete)
+
 	return next != p && !c.individuallyAcked.Contains(p.Before()) && !c.individuallyAcked.Contains(p.Next())
 }

@@ -50,6 +50,7 @@ func TestAckCrossesLedgerBoundaries(t *testing.T) {
 				step.p, got, c.MarkDelete(), step.want, step.mark)
 		}
 	}
+
 	if n := c.Backlog(ledgers); n != 2 {
 		t.Errorf("backlog %d, want 2", n)
 	}
@@ -79,21 +80,25 @@ func TestAckPartOfBatch(t *testing.T) {
 			t.Errorf("step %d: got %+v and ack set %x, want %+v and %x", i, got, c.AckSet(p), step.want, step.left)
 		}
 	}
+
 	long := []uint64{0, 32}
 	got := c.Ack(ledgers, edge.Position{Ledger: 1, Entry: 2}, long)
 	if got.FreedOf(70) != 69 || !slices.Equal(c.AckSet(edge.Position{Ledger: 1, Entry: 2}), long) {
 		t.Errorf("freed %d of 70 messages with ack set %x, want 69 and [0 20]",
 			got.FreedOf(70), c.AckSet(edge.Position{Ledger: 1, Entry: 2}))
 	}
+
 	long[1] = 0
 	if c.AckSet(edge.Position{Ledger: 1, Entry: 2})[1] != 32 {
 		t.Error("the cursor kept the caller's slice")
 	}
+
 	if got := c.Ack(ledgers, edge.Position{Ledger: 1, Entry: 2}, nil); got.FreedOf(70) != 1 ||
 		c.AckSet(edge.Position{Ledger: 1, Entry: 2}) != nil {
 		t.Errorf("acknowledging the whole entry freed %d with ack set %x, want 1 and none",
 			got.FreedOf(70), c.AckSet(edge.Position{Ledger: 1, Entry: 2}))
 	}
+
 	if got := c.Ack(ledgers, edge.Position{Ledger: 1, Entry: 0}, []uint64{}); !got.Complete || got.FreedOf(10) != 10 ||
 		c.MarkDelete() != (edge.Position{Ledger: 1, Entry: 2}) {
 		t.Errorf("empty ack set: got %+v and mark-delete %v, want a complete entry and 1:2", got, c.MarkDelete())
@@ -185,6 +190,7 @@ func TestAckCumulative(t *testing.T) {
 			if changed != c.changed || cursor.MarkDelete() != c.mark {
 				t.Errorf("changed %v, mark-delete %v, want %v, %v", changed, cursor.MarkDelete(), c.changed, c.mark)
 			}
+
 			if !slices.Equal(cursor.AckSet(c.p), c.left) {
 				t.Errorf("ack set %x, want %x", cursor.AckSet(c.p), c.left)
 			}
@@ -247,9 +253,11 @@ func TestCursorReset(t *testing.T) {
 			if cursor.MarkDelete() != c.mark || first != c.first || ok != (c.first != edge.Position{}) {
 				t.Errorf("mark-delete %v, first %v %v", cursor.MarkDelete(), first, ok)
 			}
+
 			if !slices.Equal(cursor.AckSet(first), c.left) {
 				t.Errorf("ack set %x, want %x", cursor.AckSet(first), c.left)
 			}
+
 			state := cursor.State()
 			if len(state.IndividuallyAcked) > 0 || len(state.RedeliveryCounts) > 0 ||
 				len(state.AckSets) != len(c.left) {
@@ -303,10 +311,12 @@ func TestNewClampsStateToLedgers(t *testing.T) {
 	if got := New(state, topic.Ledgers).State(); !reflect.DeepEqual(got, want) {
 		t.Errorf("state %+v, want %+v", got, want)
 	}
+
 	beyond := New(edge.CursorState{MarkDelete: edge.Position{Ledger: 8, Entry: 3}}, topic.Ledgers)
 	if beyond.MarkDelete() != topic.Ledgers.End() {
 		t.Errorf("mark-delete %v beyond the end %v", beyond.MarkDelete(), topic.Ledgers.End())
 	}
+
 	topic.Roll()
 	open := New(edge.CursorState{MarkDelete: edge.Position{Ledger: 5, Entry: -1}}, topic.Ledgers)
 	if open.MarkDelete() != (edge.Position{Ledger: 5, Entry: -1}) {
@@ -340,6 +350,7 @@ func TestCursorStateIsACopy(t *testing.T) {
 	if !reflect.DeepEqual(before, want) {
 		t.Errorf("state became %+v, want %+v", before, want)
 	}
+
 	if string(c.Attachment()) != "two" || c.Properties()["k"] != "w" {
 		t.Errorf("attachment %q, properties %v, want two and k=w", c.Attachment(), c.Properties())
 	}
@@ -356,11 +367,13 @@ func TestRedeliveryCounts(t *testing.T) {
 		c.RedeliveryCount(p) != 2 {
 		t.Errorf("RedeliveryCount(%v) = %d, want 2", p, c.RedeliveryCount(p))
 	}
+
 	for _, acked := range []edge.Position{{Ledger: 1, Entry: 0}, {Ledger: 1, Entry: 1}, {Ledger: 1, Entry: 8}} {
 		if n := c.IncRedeliveryCount(acked); n != 0 || c.RedeliveryCount(acked) != 0 {
 			t.Errorf("IncRedeliveryCount(%v) = %d, want 0 for an acknowledged entry", acked, n)
 		}
 	}
+
 	c.Ack(ledgers, p, nil)
 	c.IncRedeliveryCount(edge.Position{Ledger: 1, Entry: 3})
 	c.IncRedeliveryCount(edge.Position{Ledger: 1, Entry: 6})
@@ -369,6 +382,7 @@ func TestRedeliveryCounts(t *testing.T) {
 	if !slices.Equal(c.State().RedeliveryCounts, want) {
 		t.Errorf("counts %v, want %v", c.State().RedeliveryCounts, want)
 	}
+
 	c.ClearRedeliveryCounts()
 	if c.RedeliveryCount(edge.Position{Ledger: 1, Entry: 6}) != 0 {
 		t.Error("a count remains after ClearRedeliveryCounts")
@@ -399,10 +413,12 @@ func TestAckLost(t *testing.T) {
 	if got := c.State(); !reflect.DeepEqual(got, want) {
 		t.Errorf("state %+v, want %+v", got, want)
 	}
+
 	c.AckLost(topic.Ledgers, []edge.Range{{First: edge.Earliest, Last: edge.Position{Ledger: 1, Entry: 2}}})
 	if c.MarkDelete() != (edge.Position{Ledger: 2, Entry: 2}) {
 		t.Errorf("mark-delete %v, want 2:2", c.MarkDelete())
 	}
+
 	c.AckLost(topic.Ledgers, []edge.Range{{First: edge.Earliest, Last: edge.Latest}})
 	if c.MarkDelete() != topic.Ledgers.End() || c.Backlog(topic.Ledgers) != 0 {
 		t.Errorf("with all lost, mark-delete %v and backlog %d", c.MarkDelete(), c.Backlog(topic.Ledgers))
@@ -422,11 +438,14 @@ func TestCursorBeforeAdvanceToTrimmed(t *testing.T) {
 		if p, ok := c.FirstUnacked(topic.Ledgers); p != want.First || !ok {
 			t.Errorf("%s AdvanceToTrimmed: FirstUnacked() = %v, %v", when, p, ok)
 		}
+
 		if got := c.Unacked(topic.Ledgers, edge.Earliest, 9); !slices.Equal(got, []edge.Range{want}) {
 			t.Errorf("%s AdvanceToTrimmed: Unacked() = %v", when, got)
 		}
+
 		c.AdvanceToTrimmed(topic.Ledgers)
 	}
+
 	if c.MarkDelete() != (edge.Position{Ledger: 3, Entry: 1}) || c.Backlog(topic.Ledgers) != 3 {
 		t.Errorf("mark-delete %v, backlog %d", c.MarkDelete(), c.Backlog(topic.Ledgers))
 	}
@@ -438,12 +457,14 @@ func TestCursorCountsTheWordsOfItsAckSets(t *testing.T) {
 	for i := range int64(4) {
 		c.Ack(ledgers, edge.Position{Ledger: 1, Entry: i}, []uint64{1, 1, 1})
 	}
+
 	c.Ack(ledgers, edge.Position{Ledger: 1, Entry: 3}, []uint64{1})   // shortens one
 	c.Ack(ledgers, edge.Position{Ledger: 1, Entry: 2}, nil)           // removes one
 	c.AckCumulative(ledgers, edge.Position{Ledger: 1, Entry: 0}, nil) // passes one
 	if c.ackSetWords != 4 {
 		t.Errorf("counted %d words, want 4", c.ackSetWords)
 	}
+
 	c.AckCumulative(ledgers, edge.Position{Ledger: 1, Entry: 9}, nil)
 	if n := c.MemoryBytes(); n != 0 {
 		t.Errorf("a cursor without backlog takes %d bytes, want 0", n)

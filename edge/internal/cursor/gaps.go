@@ -43,6 +43,7 @@ func (l *GapList) add(g gap) {
 	if g.First > g.Last {
 		return
 	}
+
 	i := 0
 	for ; i < len(*l) && (*l)[i].First <= g.Last; i++ {
 		old := (*l)[i]
@@ -53,11 +54,13 @@ func (l *GapList) add(g gap) {
 			*l = l.insert(i, before)
 			i += len(*l) - n
 		}
+
 		g.trimBefore(old.Last + 1)
 		if g.First > g.Last {
 			return
 		}
 	}
+
 	*l = l.insert(i, g)
 }
 
@@ -73,6 +76,7 @@ func (l GapList) insert(i int, g gap) GapList {
 	default:
 		return slices.Insert(l, i, g)
 	}
+
 	return l
 }
 
@@ -112,6 +116,7 @@ func (l *GapList) MarkForwarded(next uint64) {
 			kept = append(kept, g)
 		}
 	}
+
 	*l = kept
 }
 
@@ -129,6 +134,7 @@ func (l GapList) AbandonInFlight() {
 		if g := &l[i]; g.inFlightEnd > g.First {
 			g.UnsureEnd = max(g.UnsureEnd, g.inFlightEnd)
 		}
+
 		l[i].inFlightEnd = 0
 	}
 }
@@ -140,10 +146,12 @@ func (l *GapList) Rewind(next uint64) {
 	for i < len(gaps) && gaps[i].Last < next {
 		i++
 	}
+
 	if i < len(gaps) && gaps[i].First < next {
 		gaps[i].trimFrom(next)
 		i++
 	}
+
 	*l = gaps[:i]
 }
 
@@ -155,6 +163,7 @@ func (l GapList) Report() (gaps []edge.Gap) {
 			gaps = append(gaps, l[i].Gap)
 		}
 	}
+
 	return gaps
 }
 
@@ -175,6 +184,7 @@ func (l GapList) All() []edge.Gap {
 	for i := range l {
 		all[i] = l[i].Gap
 	}
+
 	return all
 }
 
@@ -190,12 +200,14 @@ func (l GapList) encodeInto(props map[string]string) map[string]string {
 	if len(l) == 0 {
 		return props
 	}
+
 	all := map[string]string{}
 	maps.Copy(all, props)
 	l = slices.Clone(l)
 	l.AbandonInFlight()        // the consumer is gone when this state is loaded
 	text, _ := json.Marshal(l) // numbers only, so it cannot fail
 	all[GapsProperty] = string(text)
+
 	return all
 }
 
@@ -205,20 +217,24 @@ func decodeGaps(props map[string]string) (map[string]string, GapList) {
 	if !ok {
 		return props, nil
 	}
+
 	var l GapList
 	if json.Unmarshal([]byte(text), &l) != nil {
 		l = nil // set by a client; the store's checksums rule out corruption
 	}
+
 	l = slices.DeleteFunc(l, func(g gap) bool {
 		return g.Last < g.First || g.Reason < 0 || g.Reason >= edge.NumDropReasons
 	})
 	for i := range l {
 		l[i].reported = true
 	}
+
 	props = maps.Clone(props)
 	delete(props, GapsProperty)
 	if len(props) == 0 {
 		props = nil
 	}
+
 	return props, l
 }

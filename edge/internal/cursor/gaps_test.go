@@ -36,6 +36,7 @@ func TestGapListAgainstModel(t *testing.T) {
 						delete(why, i)
 					}
 				}
+
 				l.MarkForwarded(next)
 				mark = max(mark, next)
 			case 3: // the consumer disconnects
@@ -57,34 +58,41 @@ func TestGapListAgainstModel(t *testing.T) {
 						inFlight[i] = i < inFlightEnd
 					}
 				}
+
 				l.AddInFlight(g, delivered, 0)
 				mark = g.Last + 1
 				delivered = max(delivered, mark)
 			}
+
 			if full = full || len(l) == maxGaps; len(l) > maxGaps {
 				t.Fatalf("seed %d: %d gaps", seed, len(l))
 			}
 		}
+
 		_, again := decodeGaps(l.encodeInto(nil))
 		l.AbandonInFlight()
 		l.Report()
 		if len(l) > 0 && !reflect.DeepEqual(l, again) {
 			t.Fatalf("seed %d: %+v was decoded as %+v", seed, l, again)
 		}
+
 		got := map[uint64]edge.DropReason{}
 		for i, g := range l {
 			if (i > 0 && g.First <= l[i-1].Last) || g.First > g.Last {
 				t.Fatalf("seed %d: gaps are not ascending and disjoint: %+v", seed, l)
 			}
+
 			for at := g.First; at <= g.Last; at++ {
 				got[at] = g.Reason
 			}
 		}
+
 		for i, reason := range why {
 			if have, ok := got[i]; !ok || (have != reason && !full) {
 				t.Fatalf("seed %d: message %d was dropped (%v), but has no such gap in %+v", seed, i, reason, l)
 			}
 		}
+
 		if !full && len(got) != len(why) {
 			t.Fatalf("seed %d: gaps cover %d messages, want %d: %+v", seed, len(got), len(why), l)
 		}
@@ -101,6 +109,7 @@ func TestGapListRewindAndRemove(t *testing.T) {
 			t.Errorf("after Rewind(%d): %+v", next, got)
 		}
 	}
+
 	got := slices.Clone(l)
 	if got.Remove(l[0].Gap); !slices.Equal(got, l[1:]) {
 		t.Errorf("after removing the first gap: %+v", got)

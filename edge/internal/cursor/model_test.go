@@ -32,6 +32,7 @@ func (m *modelCursor) unacked(topic *ledgertest.Model, from edge.Position) []edg
 			out = append(out, p)
 		}
 	}
+
 	return out
 }
 
@@ -40,13 +41,16 @@ func (m *modelCursor) ackPart(p edge.Position, ackSet uint64) {
 	if m.acked[p] {
 		return
 	}
+
 	if old, ok := m.ackSets[p]; ok {
 		ackSet &= old
 	}
+
 	if ackSet == 0 {
 		m.ack(p)
 		return
 	}
+
 	m.ackSets[p] = ackSet
 }
 
@@ -76,6 +80,7 @@ func TestCursorAgainstModel(t *testing.T) {
 				if out := c.Ack(topic.Ledgers, p, nil); out.Complete == was || out.Changed == was {
 					r.Fatalf("Ack(%v) = %+v", p, out)
 				}
+
 				if !was {
 					model.ack(p)
 				}
@@ -114,6 +119,7 @@ func TestCursorAgainstModel(t *testing.T) {
 			"lost": func(r *rapid.T) {
 				lost := edge.Range{First: topic.DrawPosition(r), Last: topic.DrawPosition(r)}
 				c.AckLost(topic.Ledgers, []edge.Range{lost})
+
 				for _, p := range topic.Stored {
 					if lost.Contains(p) {
 						model.ack(p)
@@ -124,11 +130,13 @@ func TestCursorAgainstModel(t *testing.T) {
 				if len(topic.Stored) == 0 {
 					return
 				}
+
 				p := rapid.SampledFrom(topic.Stored).Draw(r, "position")
 				got := c.IncRedeliveryCount(p)
 				if (model.acked[p] && got != 0) || (!model.acked[p] && got != model.counts[p]+1) {
 					r.Fatalf("IncRedeliveryCount(%v) = %d, previous count %d", p, got, model.counts[p])
 				}
+
 				if !model.acked[p] {
 					model.counts[p]++
 				}
@@ -145,6 +153,7 @@ func TestCursorAgainstModel(t *testing.T) {
 				if c.MarkDelete().Less(mark) {
 					r.Fatalf("mark-delete went from %v to %v", mark, c.MarkDelete())
 				}
+
 				mark = c.MarkDelete()
 			},
 		})
@@ -173,29 +182,36 @@ func checkCursor(r *rapid.T, topic *ledgertest.Model, c *Cursor, model *modelCur
 		if c.Acked(p) != model.acked[p] {
 			r.Fatalf("Acked(%v) = %v", p, c.Acked(p))
 		}
+
 		ackSet := c.AckSet(p)
 		if (model.ackSets[p] == 0 && ackSet != nil) ||
 			(model.ackSets[p] != 0 && !slices.Equal(ackSet, []uint64{model.ackSets[p]})) {
 			r.Fatalf("AckSet(%v) = %x, want %x", p, ackSet, model.ackSets[p])
 		}
+
 		if c.RedeliveryCount(p) != model.counts[p] {
 			r.Fatalf("RedeliveryCount(%v) = %d, want %d", p, c.RedeliveryCount(p), model.counts[p])
 		}
 	}
+
 	unacked := model.unacked(topic, edge.Earliest)
 	if got := c.Backlog(ledgers); got != int64(len(unacked)) {
 		r.Fatalf("Backlog() = %d, want %d", got, len(unacked))
 	}
+
 	if got := c.BacklogBytes(ledgers); got != 10*int64(len(unacked)) {
 		r.Fatalf("BacklogBytes() = %d, want %d", got, 10*len(unacked))
 	}
+
 	first, ok := c.FirstUnacked(ledgers)
 	if ok != (len(unacked) > 0) || (ok && first != unacked[0]) {
 		r.Fatalf("FirstUnacked() = %v, %v of %v", first, ok, unacked)
 	}
+
 	if next, ok := ledgers.After(c.MarkDelete()); ok && next != first {
 		r.Fatalf("mark-delete %v, but first unacknowledged is %v", c.MarkDelete(), first)
 	}
+
 	checkUnacked(r, topic, c, model)
 }
 
@@ -209,21 +225,25 @@ func checkUnacked(r *rapid.T, topic *ledgertest.Model, c *Cursor, model *modelCu
 		if !topic.Ledgers.Contains(g.First) || !topic.Ledgers.Contains(g.Last) {
 			r.Fatalf("range %v does not end in stored entries", g)
 		}
+
 		if i > 0 {
 			if next, _ := topic.Ledgers.After(ranges[i-1].Last); next == g.First {
 				r.Fatalf("ranges %v and %v are adjacent, want them merged", ranges[i-1], g)
 			}
 		}
+
 		for _, p := range topic.Stored {
 			if g.Contains(p) {
 				got = append(got, p)
 			}
 		}
 	}
+
 	want := model.unacked(topic, from)
 	if len(ranges) == limit && len(got) < len(want) {
 		want = want[:len(got)]
 	}
+
 	if len(ranges) > limit || !slices.Equal(got, want) {
 		r.Fatalf("Unacked(%v, %d) = %v, want %v", from, limit, ranges, want)
 	}

@@ -34,24 +34,33 @@ func (s *Sequence) admit(meta *edge.EntryMetadata) (duplicate bool) {
 	if meta.Marker != 0 {
 		return false
 	}
+
 	if meta.Chunk.SharesSequence() {
 		if meta.SequenceID <= s.pushed {
 			return true
 		}
+
 		if s.chunk.uuid == meta.Chunk.UUID {
 			if meta.Chunk.ID <= s.chunk.pushed {
 				return true
 			}
+
 			s.chunk.pushed = meta.Chunk.ID
+
 			return false
 		}
+
 		s.chunk = chunkProgress{meta.Chunk.UUID, meta.Chunk.ID, -1}
+
 		return false
 	}
+
 	if meta.SequenceID <= s.pushed {
 		return true
 	}
+
 	s.pushed = max(meta.HighestSequenceID, meta.SequenceID)
+
 	return false
 }
 
@@ -66,12 +75,15 @@ func (s *Sequence) MarkPersisted(meta *edge.EntryMetadata) {
 	if meta.Marker != 0 {
 		return
 	}
+
 	if meta.Chunk.SharesSequence() {
 		if s.chunk.uuid == meta.Chunk.UUID {
 			s.chunk.persisted = max(s.chunk.persisted, meta.Chunk.ID)
 		}
+
 		return
 	}
+
 	s.persisted = max(s.persisted, meta.HighestSequenceID, meta.SequenceID)
 }
 
@@ -80,6 +92,7 @@ func (s *Sequence) IsPersisted(meta *edge.EntryMetadata) bool {
 	if meta.SequenceID <= s.persisted {
 		return true
 	}
+
 	return meta.Chunk.SharesSequence() && s.chunk.uuid == meta.Chunk.UUID && meta.Chunk.ID <= s.chunk.persisted
 }
 
@@ -97,6 +110,7 @@ func (s *Sequence) compare(o *Sequence) int {
 	case o.generated && !s.generated:
 		return 1
 	}
+
 	return cmp.Compare(s.lastUsed, o.lastUsed)
 }
 

@@ -48,6 +48,7 @@ func NewTable(states map[string]edge.SequenceState) *Table {
 		}
 		t.bytes += t.sequences[name].bytes(name)
 	}
+
 	return t
 }
 
@@ -63,11 +64,13 @@ func (t *Table) Sources(name string) (names []string) {
 	if t.Has(name) {
 		names = append(names, name)
 	}
+
 	plain, owner := edge.SplitProducerKey(name)
 	_, forged := edge.SplitProducerKey(plain) // a client may choose the key of another role as its name
 	if owner != "" && forged == "" && t.Has(plain) {
 		names = append(names, plain)
 	}
+
 	return names
 }
 
@@ -76,6 +79,7 @@ func (t *Table) Persisted(name string) int64 {
 	if from := t.Sources(name); len(from) > 0 {
 		return t.sequences[from[0]].persisted
 	}
+
 	return -1
 }
 
@@ -89,13 +93,16 @@ func (t *Table) Acquire(name string, generated bool) *Sequence {
 			*s = *t.sequences[from[0]]
 			s.users = 0
 		}
+
 		t.sequences[name] = s
 		t.bytes += s.bytes(name)
 	}
+
 	t.lruClock++
 	s.generated = generated
 	s.lastUsed = t.lruClock
 	s.users++
+
 	return s
 }
 
@@ -122,6 +129,7 @@ func (t *Table) Remove(names []string) {
 		t.bytes -= t.sequences[name].bytes(name)
 		delete(t.sequences, name)
 	}
+
 	t.sequences = memory.ShrinkMap(t.sequences, &t.peak)
 }
 
@@ -131,7 +139,9 @@ func (t *Table) Overflow(maxBytes int64) []string {
 	if n := len(t.sequences); n < edge.MaxSequences && (n <= evictBatch || t.bytes <= maxBytes) {
 		return nil
 	}
+
 	names := t.unused()
+
 	return names[:min(len(names), evictBatch)]
 }
 
@@ -150,12 +160,14 @@ func (t *Table) Excess() (names []string) {
 	if t.frozenAt == 0 || excess <= 0 {
 		return nil
 	}
+
 	for _, name := range t.unused() {
 		if excess > 0 {
 			names = append(names, name)
 			excess = excess - t.sequences[name].bytes(name)
 		}
 	}
+
 	return names
 }
 
@@ -165,10 +177,12 @@ func (t *Table) StaleGenerated() []string {
 	if len(t.sequences) < 2*evictBatch {
 		return nil
 	}
+
 	names := slices.DeleteFunc(t.unused(), func(name string) bool { return !t.sequences[name].generated })
 	if len(names) < 2*evictBatch {
 		return nil
 	}
+
 	return names[:len(names)-evictBatch]
 }
 
@@ -186,6 +200,7 @@ func (t *Table) unused() []string {
 			all = append(all, candidate{name: name, sequence: s})
 		}
 	}
+
 	slices.SortFunc(all, func(a, b candidate) int { return a.sequence.compare(b.sequence) })
 	counts := map[string]int{}
 	for i, c := range slices.Backward(all) {
@@ -193,10 +208,12 @@ func (t *Table) unused() []string {
 		all[i].rank = counts[owner]
 		counts[owner]++
 	}
+
 	slices.SortStableFunc(all, func(a, b candidate) int { return b.rank - a.rank })
 	names := make([]string, len(all))
 	for i, c := range all {
 		names[i] = c.name
 	}
+
 	return names
 }

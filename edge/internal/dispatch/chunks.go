@@ -32,12 +32,15 @@ func (o *chunkOwners) assign(id uint64, c *Consumer) {
 	if o.owners == nil {
 		o.owners = map[uint64]*Consumer{}
 	}
+
 	for other := range o.owners {
 		if len(o.owners) < maxChunkOwners {
 			break
 		}
+
 		delete(o.owners, other)
 	}
+
 	o.owners[id] = c
 }
 
@@ -46,11 +49,13 @@ func (o *chunkOwners) deferEntry(c *Consumer, p edge.Position) {
 	if o.deferred == nil {
 		o.deferred = map[*Consumer]*rangeset.Set{}
 	}
+
 	r := o.deferred[c]
 	if r == nil {
 		r = &rangeset.Set{}
 		o.deferred[c] = r
 	}
+
 	r.Add(p)
 }
 
@@ -60,7 +65,9 @@ func (o *chunkOwners) takeDeferred(c *Consumer, visit func(edge.Position)) {
 	if r == nil {
 		return
 	}
+
 	delete(o.deferred, c)
+
 	for p := range rangeset.Positions(r) {
 		visit(p)
 	}
@@ -87,5 +94,6 @@ func (o *chunkOwners) numDeferred() int {
 	for _, r := range o.deferred {
 		n += r.Len()
 	}
+
 	return int(n)
 }

@@ -25,6 +25,7 @@ func TestChunkDoesNotOvertakeADeferredOne(t *testing.T) {
 	if got, _ := d.choose(chunk(0), false); got != c {
 		t.Fatal("the first chunk has no consumer")
 	}
+
 	c.UsePermits(1)
 	_, owner := d.choose(chunk(1), false)
 	d.setAside(new(Plan), chunk(1), owner)

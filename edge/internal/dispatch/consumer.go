@@ -58,8 +58,10 @@ func (c *Consumer) AddPermits(n int) (resumed bool) {
 		c.permitsWhileBlocked = addPermits(c.permitsWhileBlocked, n)
 		return false
 	}
+
 	had := c.permits
 	c.permits = addPermits(c.permits, n)
+
 	return had <= 0 && c.permits > 0
 }
 

@@ -13,6 +13,7 @@ func (d *Shared) queueDue(bounds *Bounds) {
 		if !d.cursor.Acked(p) {
 			d.requeue(p, d.delayedHashes[p])
 		}
+
 		delete(d.delayedHashes, p)
 	}
 }
@@ -22,6 +23,7 @@ func (d *Shared) delay(p edge.Position, keyHash uint16, due int64) {
 	if d.keys != nil {
 		d.delayedHashes[p] = keyHash
 	}
+
 	if out, full := d.delayed.addWithin(p, due, d.delayedLimit()); full {
 		delete(d.delayedHashes, out)
 	}
@@ -38,6 +40,7 @@ func (d *Shared) delayedLimit() int {
 	if tracked := d.delayed.len(); used > limit/2 || d.reserveMemory(1) < 1 {
 		return min(max(tracked, minDelayed), maxDelayed)
 	}
+
 	return maxDelayed
 }
 
@@ -50,8 +53,10 @@ func (d *Shared) nextDue(bounds *Bounds) time.Time {
 	if !ok {
 		return time.Time{}
 	}
+
 	// capped because the wall clock may be stepped
 	wait := min(max(due-bounds.DueMillis, 1), maxDelayWait.Milliseconds())
+
 	return bounds.Now.Add(time.Duration(wait) * time.Millisecond)
 }
 
@@ -63,6 +68,7 @@ func (d *Shared) RestoreDelayed(p edge.Position, meta *edge.EntryMetadata) {
 	if tracked || !p.Less(d.readPos) || d.cursor.Acked(p) {
 		return
 	}
+
 	d.delay(p, meta.KeyHash, meta.DeliverAt)
 }
 

@@ -42,13 +42,16 @@ func (d *delayTracker) addWithin(p edge.Position, due int64, limit int) (out edg
 			d.addOverflow(p.Ledger, due)
 			return p, true
 		}
+
 		d.remove(latest.position)
 		d.addOverflow(latest.position.Ledger, latest.due)
 		out = latest.position
 		full = true
 	}
+
 	d.byDue.Insert(d.dueIndex(e), e)
 	d.byPosition.Insert(d.positionIndex(p), e)
+
 	return out, full
 }
 
@@ -57,9 +60,11 @@ func (d *delayTracker) addOverflow(ledger, due int64) {
 	if old, ok := d.overflow[ledger]; ok && old <= due {
 		return
 	}
+
 	if d.overflow == nil {
 		d.overflow = make(map[int64]int64)
 	}
+
 	d.overflow[ledger] = due
 }
 
@@ -70,6 +75,7 @@ func (d *delayTracker) remove(p edge.Position) {
 	if e == nil || e.position != p {
 		return
 	}
+
 	d.byDue.Remove(d.dueIndex(*e))
 	d.byPosition.Remove(at)
 }
@@ -83,10 +89,13 @@ func (d *delayTracker) takeDue(now int64, limit int) []edge.Position {
 		if e == nil || e.due > now {
 			break
 		}
+
 		out = append(out, e.position)
 		d.remove(e.position)
 	}
+
 	slices.SortFunc(out, edge.Position.Compare)
+
 	return out
 }
 
@@ -96,12 +105,14 @@ func (d *delayTracker) nextDue() (due int64, ok bool) {
 		due = e.due
 		ok = true
 	}
+
 	for _, overflowDue := range d.overflow {
 		if !ok || overflowDue < due {
 			due = overflowDue
 			ok = true
 		}
 	}
+
 	return due, ok
 }
 
@@ -113,6 +124,7 @@ func (d *delayTracker) ledgersToScan() []int64 {
 	if e := d.byDue.At(rangeset.Index{}); !ok || (e != nil && e.due == due) {
 		return nil
 	}
+
 	var out []int64
 	for ledger, next := range d.overflow {
 		if next == due {
@@ -120,7 +132,9 @@ func (d *delayTracker) ledgersToScan() []int64 {
 			delete(d.overflow, ledger)
 		}
 	}
+
 	slices.Sort(out)
+
 	return out
 }
 

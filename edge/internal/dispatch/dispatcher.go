@@ -122,6 +122,7 @@ func (p *Plan) MaxBytes() int {
 	if p.writableBytes > 0 {
 		return min(p.writableBytes, MaxReadBytes)
 	}
+
 	return MaxReadBytes
 }
 
@@ -146,13 +147,16 @@ func (d *base) unread(bounds *Bounds, from edge.Position) []edge.Range {
 	if bounds.Limit.Less(from) {
 		return nil
 	}
+
 	ranges := d.cursor.Unacked(bounds.Ledgers, from, MaxReadRanges)
 	for i := range ranges {
 		if bounds.Limit.Less(ranges[i].First) {
 			return ranges[:i]
 		}
+
 		ranges[i].Last = edge.Min(ranges[i].Last, bounds.Limit)
 	}
+
 	return ranges
 }
 
@@ -163,7 +167,9 @@ func (d *base) pausedByAckMemory(bounds *Bounds, read edge.Position) bool {
 	if !d.host.AckMemoryFull() {
 		return false
 	}
+
 	p, ok := d.cursor.FirstUnacked(bounds.Ledgers)
+
 	return !ok || p.Less(read)
 }
 
@@ -172,5 +178,6 @@ func UnackedMessages(e *edge.Entry, ackSet []uint64) int {
 	if ackSet == nil {
 		return int(e.Meta.Messages)
 	}
+
 	return min(cursor.AckSetLen(ackSet), int(e.Meta.Messages))
 }

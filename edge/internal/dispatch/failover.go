@@ -39,21 +39,26 @@ func chooseActive(topic string, partition int, candidates []candidate, current i
 		if len(best) > 0 && c.priority > candidates[best[0]].priority {
 			continue
 		}
+
 		if len(best) > 0 && c.priority < candidates[best[0]].priority {
 			best = best[:0]
 		}
+
 		best = append(best, i)
 	}
+
 	switch {
 	case len(best) == 0:
 		return -1
 	case partition < 0:
 		return chooseByHashRing(topic, candidates, best, current)
 	}
+
 	slices.SortFunc(best, func(i, j int) int {
 		return cmp.Or(cmp.Compare(candidates[i].name, candidates[j].name),
 			cmp.Compare(candidates[i].joinOrder, candidates[j].joinOrder))
 	})
+
 	return best[partition%len(best)]
 }
 
@@ -72,6 +77,7 @@ func chooseByHashRing(topic string, candidates []candidate, eligible []int, curr
 			nearest = distance
 		}
 	}
+
 	return chosen
 }
 
@@ -80,15 +86,18 @@ func (c *candidate) distance(target uint32) uint32 {
 	if c.ring != nil && c.ring.known {
 		return c.ring.distance
 	}
+
 	name := []byte(c.name)
 	distance := ^uint32(0)
 	for n := range int64(ringPoints) {
 		point := ringHash(strconv.AppendInt(name, n, 10))
 		distance = min(distance, (point-target)&0x7fffffff)
 	}
+
 	if c.ring != nil {
 		*c.ring = ringDistance{true, distance}
 	}
+
 	return distance
 }
 

@@ -49,6 +49,7 @@ func (s *hashRangeSelector[C]) addAutoSplit(c C) error {
 		s.owned = []ownedRange[C]{{edge.HashRange{First: 0, Last: hashRangeSize}, c}}
 		return nil
 	}
+
 	biggest := 0
 	size := 0
 	lower := 0
@@ -58,15 +59,19 @@ func (s *hashRangeSelector[C]) addAutoSplit(c C) error {
 			biggest = i
 			size = n
 		}
+
 		lower = r.Last
 	}
+
 	if size <= 1 {
 		return rangeError("No range is left to be split.")
 	}
+
 	r := &s.owned[biggest]
 	half := ownedRange[C]{edge.HashRange{First: r.First, Last: r.Last - size/2}, c}
 	r.First = half.Last + 1
 	s.owned = slices.Insert(s.owned, biggest, half)
+
 	return nil
 }
 
@@ -76,19 +81,24 @@ func (s *hashRangeSelector[C]) addSticky(c C, ranges []edge.HashRange) error {
 	if len(ranges) == 0 {
 		return rangeError("Ranges for KeyShared policy must not be empty.")
 	}
+
 	for _, r := range ranges {
 		if r.First > r.Last {
 			return rangeError(fmt.Sprintf("Fixed hash range start > end for range: [%d,%d]", r.First, r.Last))
 		}
+
 		if i := s.search(r.First); i < len(s.owned) && s.owned[i].First <= r.Last {
 			return &rangeConflict[C]{s.owned[i].owner}
 		}
 	}
+
 	s.sticky = true
 	for _, r := range union(ranges) {
 		s.owned = append(s.owned, ownedRange[C]{r, c})
 	}
+
 	slices.SortFunc(s.owned, func(a, b ownedRange[C]) int { return cmp.Compare(a.First, b.First) })
+
 	return nil
 }
 
@@ -109,6 +119,7 @@ func union(ranges []edge.HashRange) []edge.HashRange {
 			out = append(out, r)
 		}
 	}
+
 	return out
 }
 
@@ -121,12 +132,15 @@ func (s *hashRangeSelector[C]) remove(c C) {
 		if r.owner == c {
 			continue
 		}
+
 		if !s.sticky {
 			r.First = first
 			first = r.Last + 1
 		}
+
 		kept = append(kept, r)
 	}
+
 	clear(s.owned[len(kept):])
 	s.owned = kept
 	if n := len(kept); n > 0 && !s.sticky {
@@ -141,6 +155,7 @@ func (s *hashRangeSelector[C]) owner(keyHash uint16) (C, bool) {
 		var none C
 		return none, false
 	}
+
 	return s.owned[i].owner, true
 }
 
@@ -157,5 +172,6 @@ func (s *hashRangeSelector[C]) ranges(c C) []edge.HashRange {
 			out = append(out, r.HashRange)
 		}
 	}
+
 	return out
 }

@@ -15,16 +15,19 @@ func TestAutoSplitHalvesLargestRange(t *testing.T) {
 	var o hashRangeSelector[string]
 	check := func(when string, want map[string]edge.HashRange) {
 		t.Helper()
+
 		for c, r := range want {
 			if got := o.ranges(c); !slices.Equal(got, []edge.HashRange{r}) {
 				t.Errorf("%s %s owns %v, want %v", when, c, got, r)
 			}
+
 			for _, keyHash := range []int{r.First, (r.First + r.Last) / 2, min(r.Last, 65535)} {
 				if got, ok := o.owner(uint16(keyHash)); got != c || !ok {
 					t.Errorf("%s: owner(%d) = %s, want %s", when, keyHash, got, c)
 				}
 			}
 		}
+
 		if len(o.owned) != len(want) {
 			t.Errorf("%s %v has other owners", when, o.owned)
 		}
@@ -37,6 +40,7 @@ func TestAutoSplitHalvesLargestRange(t *testing.T) {
 	if _, ok := o.owner(7); ok {
 		t.Error("the zero selector has an owner")
 	}
+
 	join("A")
 	check("alone", map[string]edge.HashRange{"A": {First: 0, Last: 65536}})
 	join("B")
@@ -64,7 +68,9 @@ func (m splitModel) uppers() []int {
 	for u := range m {
 		out = append(out, u)
 	}
+
 	slices.Sort(out)
+
 	return out
 }
 
@@ -73,6 +79,7 @@ func (m splitModel) join(c int) {
 		m[65536] = c
 		return
 	}
+
 	lower := 0
 	at := 0
 	size := 0
@@ -81,8 +88,10 @@ func (m splitModel) join(c int) {
 			at = u
 			size = u - lower
 		}
+
 		lower = u
 	}
+
 	m[at-size/2] = c
 }
 
@@ -92,6 +101,7 @@ func (m splitModel) leave(c int) {
 		if m[u] != c {
 			continue
 		}
+
 		delete(m, u)
 		if u == 65536 && i > 0 {
 			m[65536] = m[uppers[i-1]]
@@ -115,19 +125,24 @@ func TestAutoSplitAgainstModel(t *testing.T) {
 				if err := o.addAutoSplit(i); err != nil {
 					r.Fatal(err)
 				}
+
 				h.join(i)
 				in = append(in, i)
 			}
+
 			keyHash := rapid.Uint16().Draw(r, "slot")
 			for _, u := range h.uppers() {
 				if int(keyHash) > u {
 					continue
 				}
+
 				if got, ok := o.owner(keyHash); got != h[u] || !ok {
 					r.Fatalf("owner(%d) = %d, want %d: %v", keyHash, got, h[u], o.owned)
 				}
+
 				break
 			}
+
 			if len(o.owned) != len(in) {
 				r.Fatalf("%d consumers, but ranges %v", len(in), o.owned)
 			}
@@ -140,13 +155,16 @@ func TestAutoSplitRunsOutOfRanges(t *testing.T) {
 	for keyHash := range hashRangeSize + 1 {
 		o.owned = append(o.owned, ownedRange[int]{edge.HashRange{First: keyHash, Last: keyHash}, keyHash})
 	}
+
 	if err := o.addAutoSplit(-1); !errors.Is(err, edge.ErrHashRangeConflict) {
 		t.Errorf("splitting ranges of size 1: got %v, want ErrHashRangeConflict", err)
 	}
+
 	o.remove(7)
 	if err := o.addAutoSplit(-1); err != nil {
 		t.Errorf("splitting a range of size 2: %v", err)
 	}
+
 	if got := o.ranges(-1); !slices.Equal(got, []edge.HashRange{{First: 7, Last: 7}}) {
 		t.Errorf("the new consumer owns %v, want [{7 7}]", got)
 	}
@@ -180,16 +198,20 @@ func TestStickyRanges(t *testing.T) {
 			if err != nil {
 				t.Errorf("addSticky(%s, %v) = %v, want nil", step.consumer, step.ranges, err)
 			}
+
 			continue
 		}
+
 		if !errors.Is(err, edge.ErrHashRangeConflict) || err.Error() != step.text {
 			t.Errorf("addSticky(%s, %v) = %v, want %q", step.consumer, step.ranges, err, step.text)
 		}
+
 		var conflict *rangeConflict[string]
 		if errors.As(err, &conflict) != (step.holder != "") || (conflict != nil && conflict.holder != step.holder) {
 			t.Errorf("addSticky(%s, %v): unexpected conflict %v", step.consumer, step.ranges, conflict)
 		}
 	}
+
 	owners := func(want string) {
 		t.Helper()
 		got := ""
@@ -198,8 +220,10 @@ func TestStickyRanges(t *testing.T) {
 			if !ok {
 				c = "-"
 			}
+
 			got += c
 		}
+
 		if got != want {
 			t.Errorf("owners %s, want %s", got, want)
 		}
@@ -208,20 +232,24 @@ func TestStickyRanges(t *testing.T) {
 	if got, want := fmt.Sprint(o.ranges("A")), "[{10 30} {100 100}]"; got != want {
 		t.Errorf("A owns %s, want %s", got, want)
 	}
+
 	o.remove("A")
 	owners("BB---BB-D--CC")
 	if err := o.addSticky("E", []edge.HashRange{{First: 10, Last: 30}}); err != nil {
 		t.Errorf("adding a released range: %v", err)
 	}
+
 	owners("BBEEEBB-D--CC")
 }
 
 func TestStickyRangesAreBounded(t *testing.T) {
 	var o hashRangeSelector[int]
 	var many []edge.HashRange
+
 	for i := range 300_000 {
 		many = append(many, edge.HashRange{First: i % 70_000, Last: i%70_000 + i%2})
 	}
+
 	if err := o.addSticky(1, many); err != nil || len(o.owned) > hashRangeSize {
 		t.Errorf("%d ranges kept, %v", len(o.owned), err)
 	}

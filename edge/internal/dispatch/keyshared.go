@@ -41,6 +41,7 @@ func (k *keySharedState) addConsumer(c *Consumer) error {
 	if !k.sticky {
 		return k.selector.addAutoSplit(c)
 	}
+
 	err := k.selector.addSticky(c, c.opts.Ranges)
 	if conflict, ok := errors.AsType[*rangeConflict[*Consumer]](err); ok {
 		return &edge.InUseError{
@@ -48,6 +49,7 @@ func (k *keySharedState) addConsumer(c *Consumer) error {
 			Holder: conflict.holder.peer,
 		}
 	}
+
 	return err
 }
 
@@ -69,6 +71,7 @@ func (k *keySharedState) removeQueued(p edge.Position) {
 	if !ok {
 		return
 	}
+
 	delete(k.queued, p)
 	k.queuedPerHash[keyHash]--
 	if k.queuedPerHash[keyHash] == 0 {
@@ -101,8 +104,10 @@ func (k *keySharedState) removePending(keyHash uint16) {
 			k.allBlocked = false
 			k.unblocked = true
 		}
+
 		return
 	}
+
 	k.owners[keyHash] = owner
 }
 
@@ -112,13 +117,16 @@ func (k *keySharedState) readyConsumer(keyHash uint16) *Consumer {
 	if !ok {
 		return nil
 	}
+
 	if !c.ready() {
 		c.missedEntry = true
 		return nil
 	}
+
 	if h, ok := k.owners[keyHash]; ok && h.consumer != c && !k.outOfOrder {
 		return nil
 	}
+
 	return c
 }
 
@@ -129,14 +137,17 @@ func (k *keySharedState) choose(keyHash uint16, redelivery bool) *Consumer {
 		if _, ok := k.blockedHashes[keyHash]; ok {
 			return nil
 		}
+
 		if !redelivery && k.queuedPerHash[keyHash] > 0 {
 			return nil
 		}
 	}
+
 	c := k.readyConsumer(keyHash)
 	if c == nil {
 		k.blockedHashes[keyHash] = struct{}{}
 	}
+
 	return c
 }
 
@@ -147,27 +158,33 @@ func (k *keySharedState) nextRedeliveries(queue *rangeset.Set, n int) []edge.Ran
 	if k.allBlocked {
 		return nil
 	}
+
 	var picked []edge.Range
 	for p := range rangeset.Positions(queue) {
 		if len(picked) >= n {
 			break
 		}
+
 		keyHash := k.queued[p]
 		if _, ok := k.blockedHashes[keyHash]; ok {
 			continue
 		}
+
 		if k.readyConsumer(keyHash) == nil {
 			k.blockedHashes[keyHash] = struct{}{}
 			continue
 		}
+
 		if last := len(picked) - 1; last >= 0 && picked[last].Last.Next() == p {
 			picked[last].Last = p
 		} else {
 			picked = append(picked, edge.Range{First: p, Last: p})
 		}
 	}
+
 	clear(k.blockedHashes)
 	k.allBlocked = picked == nil
+
 	return picked
 }
 

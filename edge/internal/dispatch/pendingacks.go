@@ -76,6 +76,7 @@ func (d *Shared) Acked(p edge.Position, result cursor.AckResult) {
 		d.delayed.remove(p)
 		delete(d.delayedHashes, p)
 	}
+
 	d.releaseMemory()
 	d.UpdateBlocked()
 }
@@ -87,11 +88,13 @@ func (d *Shared) Drop(r edge.Range) {
 			d.removePending(p, ack)
 		}
 	}
+
 	d.redeliveries.RemoveRange(r)
 	d.chunks.drop(r)
 	if d.keys != nil {
 		d.keys.removeQueuedRange(r)
 	}
+
 	d.UpdateBlocked()
 }
 
@@ -101,6 +104,7 @@ func (d *Shared) Reset() {
 	for p, ack := range d.pending {
 		d.removePending(p, ack)
 	}
+
 	d.redeliveries.Clear()
 	d.delayed = delayTracker{}
 	clear(d.delayedHashes)
@@ -108,6 +112,7 @@ func (d *Shared) Reset() {
 	if d.keys != nil {
 		d.keys.clear()
 	}
+
 	d.unacked = 0
 	d.blocked = false
 	d.readPos = d.cursor.MarkDelete()
@@ -127,11 +132,13 @@ func (d *Shared) RemoveConsumer(c *Consumer) {
 			d.requeue(p, ack.keyHash)
 		}
 	}
+
 	d.chunks.removeConsumer(c)
 	d.chunks.takeDeferred(c, func(p edge.Position) { d.requeue(p, 0) })
 	if d.keys != nil {
 		d.keys.removeConsumer(c)
 	}
+
 	d.UpdateBlocked()
 }
 
@@ -153,9 +160,11 @@ func (d *Shared) reserveMemory(more int) int {
 		if !ok {
 			break
 		}
+
 		d.lease.Join(lease)
 		d.reserved += reserveStep
 	}
+
 	return d.reserved - kept
 }
 
@@ -166,6 +175,7 @@ func (d *Shared) releaseMemory() {
 	if kept := d.tracked(); kept > 0 {
 		need = (kept/reserveStep + 2) * reserveStep
 	}
+
 	if d.reserved > 2*need {
 		d.lease.Split(int64((d.reserved - need) * pendingAckBytes)).Release()
 		d.reserved = need
@@ -195,21 +205,26 @@ func (d *Shared) Redeliver(c *Consumer, ids []edge.Position) bool {
 			}
 		}
 	}
+
 	changed := false
 	for _, p := range ids {
 		ack, ok := d.pending[p]
 		if !ok || ack.consumer != c {
 			continue
 		}
+
 		d.removePending(p, ack)
 		d.cursor.IncRedeliveryCount(p)
 		d.requeue(p, ack.keyHash)
 		changed = true
 	}
+
 	if changed && c.blocked {
 		d.unblockConsumer(c)
 	}
+
 	d.UpdateBlocked()
+
 	return changed
 }
 
@@ -219,9 +234,11 @@ func (d *Shared) RedeliverAborted(p edge.Position, keyHash uint16) {
 	if d.cursor.Acked(p) || !p.Less(d.readPos) || len(d.consumers) == 0 {
 		return
 	}
+
 	if ack, ok := d.pending[p]; ok {
 		d.removePending(p, ack)
 	}
+
 	d.cursor.IncRedeliveryCount(p)
 	d.requeue(p, keyHash)
 }
@@ -247,10 +264,13 @@ func (d *Shared) KeyHash(p edge.Position) (hash uint16, ok bool) {
 	if d.keys == nil {
 		return 0, false
 	}
+
 	if ack, ok := d.pending[p]; ok {
 		return ack.keyHash, true
 	}
+
 	hash, ok = d.keys.queued[p]
+
 	return hash, ok
 }
 
@@ -265,6 +285,7 @@ func (d *Shared) ApplyLimits() {
 			d.unblockConsumer(c)
 		}
 	}
+
 	was := d.blocked
 	d.blocked = perSubscription > 0 && d.unacked >= perSubscription
 	d.unblocked = d.unblocked || (was && !d.blocked)
@@ -278,5 +299,6 @@ func (d *Shared) Delivered(edge.LedgerList) (ranges []edge.EntryRange) {
 			break
 		}
 	}
+
 	return ranges
 }

@@ -60,6 +60,7 @@ func NewShared(host Host, c *cursor.Cursor, limiter *memory.Limiter, o *edge.Sub
 		d.keys = newKeySharedState(o.Sticky, o.OutOfOrder)
 		d.delayedHashes = map[edge.Position]uint16{}
 	}
+
 	return d
 }
 
@@ -71,8 +72,10 @@ func (d *Shared) AddConsumer(c *Consumer) error {
 			return err
 		}
 	}
+
 	d.insertConsumer(c)
 	d.turnRemaining = 0
+
 	return nil
 }
 
@@ -91,6 +94,7 @@ func (d *Shared) HashRanges(c *Consumer) []edge.HashRange {
 	if d.keys == nil {
 		return nil
 	}
+
 	return d.keys.selector.ranges(c)
 }
 
@@ -102,6 +106,7 @@ func (d *Shared) Unblocked() bool {
 		d.keys.unblocked = false
 		was = true
 	}
+
 	return was
 }
 
@@ -119,27 +124,33 @@ func (d *Shared) Plan(bounds *Bounds) Plan {
 			blocked = true
 		}
 	}
+
 	d.queueDue(bounds)
 	p := Plan{ScanLedgers: d.delayed.ledgersToScan(), WakeAt: d.nextDue(bounds), IgnoreAppends: permits == 0}
 	if permits == 0 && blocked {
 		p.Paused = edge.PausedConsumerUnacked
 	}
+
 	if permits == 0 || len(p.ScanLedgers) > 0 {
 		return p
 	}
+
 	p.MaxEntries = bounds.EntriesFor(permits)
 	p.Ranges = d.nextRedeliveries(p.MaxEntries)
 	if len(p.Ranges) > 0 {
 		p.redelivery = true
 		return p
 	}
+
 	p.Paused = d.pauseReason(bounds)
 	if p.Paused == edge.NotPaused {
 		p.Ranges = d.unread(bounds, d.readPos)
 	}
+
 	if len(p.Ranges) > 0 {
 		d.limitToMemory(&p)
 	}
+
 	return p
 }
 
@@ -157,6 +168,7 @@ func (d *Shared) resume(c *Consumer) {
 		c.missedEntry = false
 		d.keys.allBlocked = false
 	}
+
 	d.chunks.takeDeferred(c, func(p edge.Position) { d.requeue(p, 0) })
 }
 
@@ -165,6 +177,7 @@ func (d *Shared) nextRedeliveries(n int) []edge.Range {
 	if d.keys != nil {
 		return d.keys.nextRedeliveries(&d.redeliveries, n)
 	}
+
 	return d.redeliveries.Head(n)
 }
 
@@ -179,6 +192,7 @@ func (d *Shared) pauseReason(bounds *Bounds) edge.PauseReason {
 	case waiting >= maxQueued || waiting >= maxQueuedPerConsumer*len(d.consumers):
 		return edge.PausedReplayLimit
 	}
+
 	return edge.NotPaused
 }
 
@@ -188,20 +202,25 @@ func (d *Shared) Offer(bounds *Bounds, p *Plan, e *edge.Entry, lease *memory.Lea
 	if p.redelivery && !d.redeliveries.Contains(at) {
 		return true // acknowledged or delivered during the read
 	}
+
 	if due := e.Meta.DueTime(bounds.ReceivedAt); due > bounds.DueMillis && !p.redelivery {
 		d.Skip(p, at)
 		d.delay(at, e.Meta.KeyHash, due)
 		return true
 	}
+
 	if d.blocked && !p.redelivery {
 		return false // blocked by an earlier entry of this read
 	}
+
 	c, owner := d.choose(e, p.redelivery)
 	if c == nil {
 		return d.setAside(p, e, owner)
 	}
+
 	d.Skip(p, at)
 	d.deliver(bounds, c, e, lease)
+
 	return true
 }
 
@@ -219,11 +238,13 @@ func (d *Shared) setAside(p *Plan, e *edge.Entry, owner *Consumer) bool {
 		d.redeliveries.Add(e.Position)
 		d.keys.addQueued(e.Position, e.Meta.KeyHash)
 	}
+
 	// This is progress even for a redelivery: the next plan omits the entry and reaches later ones.
 	p.Progressed = true
 	if !p.redelivery {
 		d.readPos = e.Position.Next()
 	}
+
 	return true
 }
 
@@ -236,6 +257,7 @@ func (d *Shared) deliver(bounds *Bounds, c *Consumer, e *edge.Entry, lease *memo
 	if d.keys != nil {
 		d.keys.addPending(e.Meta.KeyHash, c)
 	}
+
 	d.unacked += messages
 	c.unacked += messages
 	c.sink.Deliver(bounds, e, ackSet, d.cursor.RedeliveryCount(e.Position), lease)
@@ -244,6 +266,7 @@ func (d *Shared) deliver(bounds *Bounds, c *Consumer, e *edge.Entry, lease *memo
 		c.blocked = true
 		c.sink.Blocked()
 	}
+
 	if perSubscription > 0 && d.unacked >= perSubscription {
 		d.blocked = true
 	}
@@ -258,6 +281,7 @@ func (d *Shared) choose(e *edge.Entry, redelivery bool) (c, owner *Consumer) {
 	case e.Meta.Chunk.IsChunk():
 		return d.chooseForChunk(&e.Meta.Chunk)
 	}
+
 	return d.chooseRoundRobin(int(e.Meta.Messages)), nil
 }
 
@@ -271,13 +295,16 @@ func (d *Shared) chooseForChunk(chunk *edge.Chunk) (c, owner *Consumer) {
 		if c == nil {
 			return nil, nil
 		}
+
 		d.chunks.assign(id, c)
 	case !c.ready(), d.chunks.deferred[c] != nil: // c may have become ready during the read
 		return nil, c
 	}
+
 	if chunk.Last() {
 		delete(d.chunks.owners, id)
 	}
+
 	return c, nil
 }
 
@@ -289,16 +316,19 @@ func (d *Shared) chooseRoundRobin(messages int) *Consumer {
 	if first < 0 {
 		return nil
 	}
+
 	level := list[first].opts.Priority
 	hasTurn := d.turnRemaining > 0 && d.turn >= 0 && d.turn < len(list)
 	if hasTurn && list[d.turn].opts.Priority == level && list[d.turn].ready() {
 		d.turnRemaining -= messages
 		return list[d.turn]
 	}
+
 	next := d.turn + 1
 	if next >= len(list) {
 		next = 0
 	}
+
 	for i := range list {
 		at := (next + i) % len(list)
 		if c := list[at]; c.opts.Priority == level && c.ready() {
@@ -307,6 +337,7 @@ func (d *Shared) chooseRoundRobin(messages int) *Consumer {
 			return c
 		}
 	}
+
 	return nil
 }
 
@@ -316,10 +347,12 @@ func (d *Shared) SelectConsumer(e *edge.Entry) *Consumer {
 		d.turnRemaining = 0
 		return d.chooseRoundRobin(int(e.Meta.Messages))
 	}
+
 	c, ok := d.keys.selector.owner(e.Meta.KeyHash)
 	if !ok || !c.ready() {
 		return nil
 	}
+
 	return c
 }
 

@@ -45,9 +45,11 @@ func (d *SingleActive) RemoveConsumer(c *Consumer) {
 	if d.active == c {
 		d.active = nil
 	}
+
 	if d.successor == c {
 		d.successor = nil
 	}
+
 	d.electActive()
 }
 
@@ -73,6 +75,7 @@ func (d *SingleActive) electActive() {
 		d.switchAt = time.Now().Add(d.failover.Delay)
 		d.host.WakeAt(d.switchAt)
 	}
+
 	for _, c := range d.consumers {
 		if c.opts.Type == edge.Failover && !c.roleNotified && c != d.successor {
 			c.roleNotified = true
@@ -85,9 +88,11 @@ func (d *SingleActive) preferredConsumer() *Consumer {
 	if len(d.consumers) == 0 {
 		return nil
 	}
+
 	if d.consumers[0].opts.Type == edge.Exclusive {
 		return d.consumers[0]
 	}
+
 	candidates := make([]candidate, len(d.consumers))
 	current := -1
 	for i, c := range d.consumers {
@@ -96,11 +101,13 @@ func (d *SingleActive) preferredConsumer() *Consumer {
 			current = i
 		}
 	}
+
 	_, partition := d.failover.Topic.Partition()
 	i := chooseActive(d.failover.Topic.String(), partition, candidates, current)
 	if i < 0 {
 		return nil
 	}
+
 	return d.consumers[i]
 }
 
@@ -109,6 +116,7 @@ func (d *SingleActive) activate(c *Consumer) {
 	d.active = c
 	d.successor = nil
 	d.Rewind()
+
 	for _, o := range d.consumers {
 		if o.opts.Type == edge.Failover {
 			o.roleNotified = true
@@ -123,12 +131,15 @@ func (d *SingleActive) Plan(bounds *Bounds) Plan {
 		if bounds.Now.Before(d.switchAt) {
 			return Plan{WakeAt: d.switchAt, IgnoreAppends: true}
 		}
+
 		d.activate(d.successor)
 	}
+
 	c := d.active
 	if c == nil || !c.ready() {
 		return Plan{IgnoreAppends: true}
 	}
+
 	if h := bounds.CompactionHorizon; h != nil && c.opts.ReadCompacted && !h.Less(d.readPos) {
 		return Plan{
 			Compacted:  true,
@@ -136,9 +147,11 @@ func (d *SingleActive) Plan(bounds *Bounds) Plan {
 			MaxEntries: bounds.EntriesFor(c.permits),
 		}
 	}
+
 	if d.pausedByAckMemory(bounds, d.readPos) {
 		return Plan{Paused: edge.PausedAckMemory}
 	}
+
 	return Plan{
 		Ranges:        d.unread(bounds, d.readPos),
 		MaxEntries:    bounds.EntriesFor(c.permits),
@@ -152,11 +165,13 @@ func (d *SingleActive) Offer(bounds *Bounds, p *Plan, e *edge.Entry, lease *memo
 	if c == nil || !c.ready() {
 		return false
 	}
+
 	p.Progressed = true
 	d.readPos = e.Position.Next()
 	d.deliveredEnd = e.LastIndex() + 1
 	ackSet := d.host.AckSet(e.Position)
 	c.sink.Deliver(bounds, e, ackSet, 0, lease)
+
 	return true
 }
 
@@ -198,6 +213,7 @@ func (d *SingleActive) SelectConsumer(*edge.Entry) *Consumer {
 	if d.active == nil || !d.active.ready() {
 		return nil
 	}
+
 	return d.active
 }
 
@@ -223,6 +239,7 @@ func (d *SingleActive) Redeliver(c *Consumer, _ []edge.Position) (cursorChanged 
 	if c == d.active {
 		d.Rewind()
 	}
+
 	return false
 }
 
@@ -242,6 +259,7 @@ func (d *SingleActive) Delivered(ledgers edge.LedgerList) (ranges []edge.EntryRa
 	if d.active == nil {
 		return nil
 	}
+
 	for _, r := range d.cursor.Unacked(ledgers, edge.Earliest, edge.MaxDeliveredRanges) {
 		r.Last = edge.Min(r.Last, d.readPos.Before())
 		for piece := range ledgers.Split(r) {
@@ -251,5 +269,6 @@ func (d *SingleActive) Delivered(ledgers edge.LedgerList) (ranges []edge.EntryRa
 			}
 		}
 	}
+
 	return ranges
 }

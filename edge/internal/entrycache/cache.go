@@ -48,27 +48,33 @@ func (c *Cache[K]) Put(topic K, e *edge.Entry) {
 	size := int64(len(e.Data)) + entryOverhead
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	if size > c.maxEntryBytes {
 		c.removeTopicLocked(topic)
 		return
 	}
+
 	lease, ok := c.limiter.TryAcquire(memory.PoolCache, size)
 	for !ok && c.evictOldest() {
 		lease, ok = c.limiter.TryAcquire(memory.PoolCache, size)
 	}
+
 	if !ok {
 		c.removeTopicLocked(topic)
 		return
 	}
+
 	tc := c.topics[topic]
 	if tc == nil {
 		tc = &topicCache{}
 		c.topics[topic] = tc
 	}
+
 	if n := len(tc.entries); n > 0 && tc.entries[n-1].Position.Next() != e.Position {
 		clear(tc.entries)
 		tc.entries = tc.entries[:0]
 	}
+
 	tc.entries = append(tc.entries, *e)
 	c.fifo = append(c.fifo, cachedEntry[K]{topic, e.Position, lease})
 }
@@ -78,6 +84,7 @@ func (c *Cache[K]) evictOldest() bool {
 	if c.head == len(c.fifo) {
 		return false
 	}
+
 	k := c.fifo[c.head]
 	c.fifo[c.head] = cachedEntry[K]{}
 	c.head++
@@ -86,6 +93,7 @@ func (c *Cache[K]) evictOldest() bool {
 		c.fifo = c.fifo[:copy(c.fifo, c.fifo[c.head:])]
 		c.head = 0
 	}
+
 	k.lease.Release()
 	if tc := c.topics[k.topic]; tc != nil && tc.entries[0].Position == k.position {
 		tc.entries[0] = edge.Entry{}
@@ -94,6 +102,7 @@ func (c *Cache[K]) evictOldest() bool {
 			delete(c.topics, k.topic)
 		}
 	}
+
 	return true
 }
 
@@ -102,9 +111,11 @@ func (c *Cache[K]) evictOldest() bool {
 func (c *Cache[K]) EvictStale() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	for c.stale > 0 {
 		c.evictOldest()
 	}
+
 	c.stale = len(c.fifo) - c.head
 }
 
@@ -112,6 +123,7 @@ func (c *Cache[K]) EvictStale() {
 func (c *Cache[K]) Clear() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	for c.evictOldest() {
 	}
 }
@@ -120,6 +132,7 @@ func (c *Cache[K]) Clear() {
 func (c *Cache[K]) RemoveTopic(topic K) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	c.removeTopicLocked(topic)
 }
 
@@ -127,6 +140,7 @@ func (c *Cache[K]) RemoveTopic(topic K) {
 func (c *Cache[K]) RemoveConsumed(topic K, consumed edge.Position) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	if tc := c.topics[topic]; tc != nil && !consumed.Less(tc.entries[len(tc.entries)-1].Position) {
 		c.removeTopicLocked(topic)
 	}
@@ -141,10 +155,12 @@ func (c *Cache[K]) Read(
 ) (list []edge.Entry, bytes int64, ok bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	tc := c.topics[topic]
 	if tc == nil {
 		return list, 0, false
 	}
+
 	for _, w := range want {
 		for p := w.First; !w.Last.Less(p); p = p.Next() {
 			e := tc.at(p)
@@ -152,13 +168,16 @@ func (c *Cache[K]) Read(
 			if e == nil || full {
 				return list, bytes, len(list) > 0
 			}
+
 			if cap(list) == 0 {
 				list = make([]edge.Entry, 0, tc.maxMatches(want, maxEntries))
 			}
+
 			list = append(list, *e)
 			bytes += int64(len(e.Data))
 		}
 	}
+
 	return list, bytes, len(list) > 0
 }
 
@@ -168,6 +187,7 @@ func (tc *topicCache) at(p edge.Position) *edge.Entry {
 	if i := p.Entry - first.Entry; p.Ledger == first.Ledger && i >= 0 && i < int64(len(tc.entries)) {
 		return &tc.entries[i]
 	}
+
 	return nil
 }
 
@@ -178,5 +198,6 @@ func (tc *topicCache) maxMatches(want []edge.Range, maxEntries int) int {
 	for _, w := range want {
 		n += max(0, min(newest.Entry, w.Last.Entry)-w.First.Entry+1)
 	}
+
 	return int(min(n, int64(maxEntries), int64(len(tc.entries))))
 }

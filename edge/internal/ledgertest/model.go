@@ -28,8 +28,10 @@ func ModelOf(counts ...int) *Model {
 		if i > 0 {
 			m.Roll()
 		}
+
 		m.Append(n)
 	}
+
 	return m
 }
 
@@ -39,6 +41,7 @@ func (m *Model) Append(n int) {
 		m.Ledgers.Open.Last++
 		m.Stored = append(m.Stored, m.Ledgers.Open.End())
 	}
+
 	m.Ledgers.Open.Messages += int64(n)
 	m.Ledgers.Open.Bytes += 10 * int64(n)
 }
@@ -98,6 +101,7 @@ func (m *Model) Mutate(r *rapid.T) (lost bool) {
 		m.DropHead(rapid.IntRange(0, closed-1).Draw(r, "ledger"), rapid.IntRange(1, 9).Draw(r, "head"))
 		return true
 	}
+
 	return false
 }
 
@@ -107,9 +111,11 @@ func (m *Model) DrawPosition(r *rapid.T) edge.Position {
 	if len(m.Stored) > 0 && rapid.IntRange(0, 9).Draw(r, "stored") > 0 {
 		return rapid.SampledFrom(m.Stored).Draw(r, "position")
 	}
+
 	if rapid.IntRange(0, 9).Draw(r, "end") == 0 {
 		return rapid.SampledFrom(ends).Draw(r, "position")
 	}
+
 	return edge.Position{
 		Ledger: rapid.Int64Range(0, m.Ledgers.Open.Ledger+1).Draw(r, "ledger"),
 		Entry:  rapid.Int64Range(-1, 12).Draw(r, "entry"),

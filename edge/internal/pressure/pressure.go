@@ -48,11 +48,13 @@ func (m *Monitor) Refuse(full *memory.Account, object string) error {
 	if full == nil {
 		return nil
 	}
+
 	m.refusals.Add(1)
 	m.RequestReclaim()
 	reason := fmt.Sprintf("%s: %s may use %d KiB of limits.memory%s; close or delete some, or raise limits.memory",
 		object, full.Purpose(), full.Limit()>>10, prefixed(", of which ", full.LargestUse()))
 	m.lastRefusal.Store(&refusalRecord{time.Now(), reason, full})
+
 	return edge.WithHint(edge.ErrLimit, "Not enough memory for %s", reason)
 }
 
@@ -62,13 +64,16 @@ func (m *Monitor) CheckQuota(q *memory.Quota, o *memory.Owner, n int64, objects,
 	if q.Fits(o, n) {
 		return nil
 	}
+
 	used, limit := q.Usage()
 	rest := ""
 	if used < limit {
 		rest = ", and the rest is reserved for other roles and hosts"
 	}
+
 	reason := fmt.Sprintf("there are %d of at most %d %s%s; %s", used, limit, objects, rest, remedy)
 	m.lastOverQuota.Store(&refusalRecord{time.Now(), reason, q})
+
 	return edge.WithHint(edge.ErrLimit, "%s", reason)
 }
 
@@ -79,6 +84,7 @@ func (m *Monitor) LimitReached(format string, args ...any) error {
 	if m != nil {
 		m.lastOverQuota.Store(&refusalRecord{at: time.Now(), reason: reason})
 	}
+
 	return edge.WithHint(edge.ErrLimit, "%s", reason)
 }
 
@@ -87,6 +93,7 @@ func (m *Monitor) QuotaProblem() string {
 	if r := m.lastOverQuota.Load(); r != nil && time.Since(r.at) < refusalWindow {
 		return "a client was refused within the last minute: " + r.describe()
 	}
+
 	return ""
 }
 
@@ -95,6 +102,7 @@ func prefixed(prefix, text string) string {
 	if text == "" {
 		return ""
 	}
+
 	return prefix + text
 }
 
@@ -110,6 +118,7 @@ func (r *refusalRecord) describe() string {
 	if r.full == nil {
 		return r.reason
 	}
+
 	return r.reason + prefixed("; ", r.full.LargestOwners())
 }
 
@@ -132,12 +141,15 @@ func (m *Monitor) Problem() string {
 				a.Purpose(), limit>>10, prefixed(", of which ", a.LargestUse()), prefixed("; ", a.LargestOwners()))
 		}
 	}
+
 	if r := m.lastRefusal.Load(); r != nil && time.Since(r.at) < refusalWindow {
 		return "within the last minute there was not enough memory for " + r.describe()
 	}
+
 	if e := m.limiter.Evictions(); e.Count > 0 && time.Since(e.Last) < refusalWindow {
 		return "within the last minute a connection was " + e.Cause.Error()
 	}
+
 	for _, p := range []struct {
 		pool memory.Pool
 		verb string
@@ -146,15 +158,18 @@ func (m *Monitor) Problem() string {
 		if w.Duration < stallAfter {
 			continue
 		}
+
 		cause := "the broker is still storing or forwarding earlier messages; check the disk and the uplink"
 		if w.Holder != "" {
 			cause = fmt.Sprintf("slow transfers of %s hold %d KiB; check that client and its network",
 				w.Holder, w.HolderBytes>>10)
 		}
+
 		return fmt.Sprintf(
 			"a message has waited %s for %d KiB of buffer memory to be %s, because %s, or raise limits.memory",
 			w.Duration.Round(time.Second), w.Bytes>>10, p.verb, cause)
 	}
+
 	return ""
 }
 

@@ -23,18 +23,22 @@ func TestWaitForBuffersIsAProblem(t *testing.T) {
 			uploader.NewTransfer(memory.PoolPublish), uploader.NewTransfer(memory.PoolPublish),
 		}
 		go func() { _, _ = other.Acquire(t.Context(), memory.PoolPublish, 5<<20) }()
+
 		for range 5 {
 			for _, u := range uploads {
 				u.Hold(5 << 20)
 				u.Advance(2 * memory.MinRate)
 			}
+
 			<-time.After(time.Second)
 		}
+
 		got := m.Problem()
 		if !strings.Contains(got, "waited 5s for 5120 KiB") ||
 			!strings.Contains(got, `role "camera" at 192.0.2.1 hold 10240 KiB`) {
 			t.Errorf("problem %q does not describe the wait", got)
 		}
+
 		held.Release()
 		second.Release()
 		if got := m.Problem(); got != "" {

@@ -38,9 +38,11 @@ func (l *BlockList[T]) Search(match func(*T) bool) Index {
 			lo = mid + 1
 		}
 	}
+
 	if lo == len(l.blocks) {
 		return Index{lo, 0}
 	}
+
 	block := l.blocks[lo]
 	i := 0
 	j := len(block) - 1
@@ -52,6 +54,7 @@ func (l *BlockList[T]) Search(match func(*T) bool) Index {
 			i = mid + 1
 		}
 	}
+
 	return Index{lo, i}
 }
 
@@ -60,6 +63,7 @@ func (l *BlockList[T]) At(p Index) *T {
 	if p.block >= len(l.blocks) {
 		return nil
 	}
+
 	return &l.blocks[p.block][p.i]
 }
 
@@ -68,6 +72,7 @@ func (l *BlockList[T]) Next(p Index) Index {
 	if p.i+1 < len(l.blocks[p.block]) {
 		return Index{p.block, p.i + 1}
 	}
+
 	return Index{p.block + 1, 0}
 }
 
@@ -79,9 +84,11 @@ func (l *BlockList[T]) Before(p Index) (*T, Index) {
 		if p.block == 0 {
 			return nil, p
 		}
+
 		p.block--
 		p.i = len(l.blocks[p.block]) - 1
 	}
+
 	return l.At(p), p
 }
 
@@ -93,12 +100,15 @@ func (l *BlockList[T]) Insert(p Index, v T) {
 			l.blocks = append(l.blocks, []T{v})
 			return
 		}
+
 		p.block--
 		p.i = len(l.blocks[p.block])
 	}
+
 	if len(l.blocks[p.block]) >= blockLen {
 		p = l.split(p)
 	}
+
 	l.blocks[p.block] = slices.Insert(l.blocks[p.block], p.i, v)
 }
 
@@ -113,6 +123,7 @@ func (l *BlockList[T]) split(p Index) Index {
 	if p.i > half {
 		return Index{p.block + 1, p.i - half}
 	}
+
 	return p
 }
 
@@ -128,11 +139,13 @@ func (l *BlockList[T]) RemoveBefore(p Index) {
 	for _, b := range l.blocks[:p.block] {
 		l.n -= len(b)
 	}
+
 	l.blocks = slices.Delete(l.blocks, 0, p.block)
 	if p.i > 0 {
 		l.n -= p.i
 		l.blocks[0] = slices.Delete(l.blocks[0], 0, p.i)
 	}
+
 	l.shrinkBlock(0)
 }
 
@@ -142,6 +155,7 @@ func (l *BlockList[T]) shrinkBlock(b int) {
 		l.blocks = nil
 		return
 	}
+
 	block := l.blocks[b]
 	switch {
 	case len(block) == 0:

@@ -26,6 +26,7 @@ func (s *Set) Add(p edge.Position) bool {
 	if next != nil && !p.Less(next.Start()) {
 		return false
 	}
+
 	s.n++
 	joins := next != nil && next.Ledger == p.Ledger && next.First == p.Entry+1
 	prev, _ := s.list.Before(at)
@@ -40,6 +41,7 @@ func (s *Set) Add(p edge.Position) bool {
 	default:
 		s.list.Insert(at, edge.EntryRange{Ledger: p.Ledger, First: p.Entry, Last: p.Entry})
 	}
+
 	return true
 }
 
@@ -48,21 +50,25 @@ func (s *Set) AddRange(rng edge.EntryRange) {
 	if rng.Len() == 0 {
 		return
 	}
+
 	at := s.firstEndingAtOrAfter(rng.Start())
 	if prev, p := s.list.Before(at); prev != nil && prev.Ledger == rng.Ledger && prev.Last+1 == rng.First {
 		at = p
 	}
+
 	for {
 		old := s.list.At(at)
 		if old == nil || old.Ledger != rng.Ledger || old.First-1 > rng.Last {
 			break
 		}
+
 		rng.First = min(rng.First, old.First)
 		rng.Last = max(rng.Last, old.Last)
 		s.n -= old.Len()
 		s.list.Remove(at)
 		at = s.firstEndingAtOrAfter(rng.Start())
 	}
+
 	s.n += rng.Len()
 	s.list.Insert(at, rng)
 }
@@ -74,6 +80,7 @@ func (s *Set) Remove(p edge.Position) bool {
 	if rng == nil || p.Less(rng.Start()) {
 		return false
 	}
+
 	s.n--
 	switch {
 	case rng.First == rng.Last:
@@ -87,6 +94,7 @@ func (s *Set) Remove(p edge.Position) bool {
 		rng.First = p.Entry + 1
 		s.list.Insert(at, head)
 	}
+
 	return true
 }
 
@@ -96,19 +104,23 @@ func (s *Set) RemoveUpTo(p edge.Position) {
 	for _, b := range s.list.blocks[:at.block] {
 		s.uncount(b)
 	}
+
 	if at.i > 0 {
 		s.uncount(s.list.blocks[at.block][:at.i])
 	}
+
 	s.list.RemoveBefore(at)
 	first := s.list.At(Index{})
 	if first == nil || p.Less(first.Start()) {
 		return
 	}
+
 	if first.Last == p.Entry {
 		s.n -= first.Len()
 		s.list.Remove(Index{})
 		return
 	}
+
 	s.n -= p.Entry - first.First + 1
 	first.First = p.Entry + 1
 }
@@ -127,12 +139,14 @@ func (s *Set) RemoveRange(drop edge.Range) {
 		if rng == nil || drop.Last.Less(rng.Start()) {
 			return
 		}
+
 		old := *rng
 		s.n -= old.Len()
 		s.list.Remove(at)
 		if old.Start().Less(drop.First) {
 			s.AddRange(edge.EntryRange{Ledger: old.Ledger, First: old.First, Last: drop.First.Entry - 1})
 		}
+
 		if drop.Last.Less(old.End()) {
 			s.AddRange(edge.EntryRange{Ledger: old.Ledger, First: drop.Last.Entry + 1, Last: old.Last})
 			return
@@ -179,10 +193,12 @@ func (s *Set) Head(count int) []edge.Range {
 		if left <= 0 {
 			break
 		}
+
 		cut.Last = min(cut.Last, cut.First+left-1)
 		left -= cut.Len()
 		out = append(out, cut.Range())
 	}
+
 	return out
 }
 

@@ -19,25 +19,31 @@ func checkSet(t interface{ Fatalf(string, ...any) }, r *Set, want map[edge.Posit
 		if rng.Len() == 0 {
 			t.Fatalf("empty range %v", rng)
 		}
+
 		if before != nil && !before.End().Next().Less(rng.Start()) {
 			t.Fatalf("range %v overlaps or touches %v", rng, *before)
 		}
+
 		before = &rng
 		for e := rng.First; e <= rng.Last; e++ {
 			got = append(got, edge.Position{Ledger: rng.Ledger, Entry: e})
 		}
 	}
+
 	if wanted := slices.SortedFunc(maps.Keys(want), edge.Position.Compare); !slices.Equal(got, wanted) {
 		t.Fatalf("positions %v, want %v", got, wanted)
 	}
+
 	if r.Len() != int64(len(want)) || r.NumRanges() != len(r.All()) {
 		t.Fatalf("Len() = %d and NumRanges() = %d, want %d and %d", r.Len(), r.NumRanges(), len(want), len(r.All()))
 	}
+
 	for i, b := range r.list.blocks {
 		if len(b) == 0 || len(b) > blockLen {
 			t.Fatalf("block %d of %d elements", i, len(b))
 		}
 	}
+
 	if len(want) == 0 && r.list.blocks != nil {
 		t.Fatalf("an empty set holds memory")
 	}
@@ -45,6 +51,7 @@ func checkSet(t interface{ Fatalf(string, ...any) }, r *Set, want map[edge.Posit
 
 func drawRange(r *rapid.T, entries int64) edge.EntryRange {
 	first := rapid.Int64Range(0, entries).Draw(r, "first")
+
 	return edge.EntryRange{
 		Ledger: rapid.Int64Range(1, 3).Draw(r, "ledger"),
 		First:  first,
@@ -71,6 +78,7 @@ func TestSetAgainstMap(t *testing.T) {
 			"add range": func(r *rapid.T) {
 				rng := drawRange(r, 20)
 				set.AddRange(rng)
+
 				for e := rng.First; e <= rng.Last; e++ {
 					want[edge.Position{Ledger: rng.Ledger, Entry: e}] = true
 				}
@@ -80,6 +88,7 @@ func TestSetAgainstMap(t *testing.T) {
 				if set.Remove(p) != want[p] {
 					r.Fatalf("Remove(%v) = %v", p, !want[p])
 				}
+
 				delete(want, p)
 			},
 			"remove up to": func(r *rapid.T) {
@@ -109,14 +118,17 @@ func checkQueries(r *rapid.T, set *Set, want map[edge.Position]bool, p edge.Posi
 	if set.Contains(p) != want[p] {
 		r.Fatalf("Contains(%v) = %v", p, !want[p])
 	}
+
 	from := slices.Collect(set.From(p))
 	all := set.All()
 	if want := all[len(all)-len(from):]; !slices.Equal(from, want) {
 		r.Fatalf("From(%v) = %v of %v", p, from, all)
 	}
+
 	if (len(from) < len(all) && !all[len(all)-len(from)-1].End().Less(p)) || (len(from) > 0 && from[0].End().Less(p)) {
 		r.Fatalf("From(%v) = %v of %v", p, from, all)
 	}
+
 	limit := rapid.IntRange(0, 12).Draw(r, "limit")
 	var picked []edge.Position
 	for _, g := range set.Head(limit) {
@@ -124,6 +136,7 @@ func checkQueries(r *rapid.T, set *Set, want map[edge.Position]bool, p edge.Posi
 			picked = append(picked, q)
 		}
 	}
+
 	if want := sorted[:min(limit, len(sorted))]; !slices.Equal(picked, want) {
 		r.Fatalf("Head(%d) = %v, want %v", limit, picked, want)
 	}
@@ -139,23 +152,28 @@ func TestSetWithManyBlocks(t *testing.T) {
 		func() { p := position(); set.Add(p); want[p] = true },
 		func() { p := position(); set.Remove(p); delete(want, p) },
 	}
+
 	for round := range 8 {
 		for range 8000 {
 			more := rnd.IntN(10) < 7 // grow in even rounds, shrink in odd ones
 			steps[(round+map[bool]int{true: 0, false: 1}[more])%2]()
 		}
+
 		checkSet(t, &set, want)
 		if round == 6 && len(set.list.blocks) < 4 {
 			t.Fatalf("%d ranges in %d blocks, want at least 4 blocks", set.NumRanges(), len(set.list.blocks))
 		}
+
 		p := edge.Position{Ledger: 1, Entry: int64(round) * 100}
 		set.RemoveUpTo(p)
 		maps.DeleteFunc(want, func(q edge.Position, _ bool) bool { return !p.Less(q) })
 		checkSet(t, &set, want)
 	}
+
 	for p := range want {
 		set.Remove(p)
 	}
+
 	checkSet(t, &set, nil)
 }
 
@@ -165,15 +183,18 @@ func TestSetFreesMemory(t *testing.T) {
 	for i := range int64(n) {
 		set.Add(edge.Position{Ledger: 1, Entry: 2 * i})
 	}
+
 	for i := range int64(n) {
 		if i%1000 != 0 {
 			set.Remove(edge.Position{Ledger: 1, Entry: 2 * i})
 		}
 	}
+
 	room := 0
 	for _, b := range set.list.blocks {
 		room += cap(b)
 	}
+
 	if set.NumRanges() != n/1000 || room > 20*set.NumRanges() {
 		t.Fatalf("%d ranges use a capacity of %d", set.NumRanges(), room)
 	}
@@ -200,6 +221,7 @@ func BenchmarkSetRemoveRandom(b *testing.B) {
 			set.Clear()
 			set.AddRange(edge.EntryRange{Ledger: 1, First: 0, Last: n - 1})
 		}
+
 		set.Remove(edge.Position{Ledger: 1, Entry: int64(order[i%n])})
 	}
 }
@@ -212,6 +234,7 @@ func BenchmarkSetAddRandom(b *testing.B) {
 		if i%n == 0 {
 			set.Clear()
 		}
+
 		set.Add(edge.Position{Ledger: 1, Entry: int64(order[i%n])})
 	}
 }
@@ -222,6 +245,7 @@ func BenchmarkSetContains(b *testing.B) {
 	for i := range int64(maxHoles) {
 		set.Add(edge.Position{Ledger: 1, Entry: 2 * i})
 	}
+
 	i := int64(0)
 	for b.Loop() {
 		set.Contains(edge.Position{Ledger: 1, Entry: i * 7919 % (2 * maxHoles)})

@@ -21,6 +21,7 @@ type DispatchLimiter struct {
 func (l *DispatchLimiter) Available(r *catalog.DispatchRate, now time.Time) (messages int64, until time.Time) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	period := time.Duration(r.Period) * time.Second
 	switch n := int64(now.Sub(l.since) / period); {
 	case l.messages == 0 && l.bytes == 0:
@@ -30,13 +31,16 @@ func (l *DispatchLimiter) Available(r *catalog.DispatchRate, now time.Time) (mes
 		l.bytes = carryOver(n, l.bytes, r.Bytes)
 		l.since = l.since.Add(time.Duration(n) * period)
 	}
+
 	messages = math.MaxInt64
 	if r.Messages > 0 {
 		messages = r.Messages - l.messages
 	}
+
 	if messages <= 0 || (r.Bytes > 0 && l.bytes >= r.Bytes) {
 		return 0, l.since.Add(period)
 	}
+
 	return messages, time.Time{}
 }
 
@@ -45,6 +49,7 @@ func carryOver(periods, used, limit int64) int64 {
 	if limit <= 0 || periods > used/limit {
 		return 0
 	}
+
 	return used - periods*limit
 }
 
@@ -52,6 +57,7 @@ func carryOver(periods, used, limit int64) int64 {
 func (l *DispatchLimiter) Consume(messages, bytes int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	l.messages += messages
 	l.bytes += bytes
 }

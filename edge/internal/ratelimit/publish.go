@@ -29,6 +29,7 @@ func (b *PublishBucket) SetRate(r catalog.PublishRate, now time.Time) {
 		if from <= 0 {
 			return float64(to)
 		}
+
 		return min(tokens, float64(to))
 	}
 	b.Refill(now)
@@ -52,12 +53,15 @@ func (b *PublishBucket) Delay() time.Duration {
 	if b.rate.Messages > 0 {
 		seconds = (oneToken - b.messages) / float64(b.rate.Messages)
 	}
+
 	if b.rate.Bytes > 0 {
 		seconds = max(seconds, (oneToken-b.bytes)/float64(b.rate.Bytes))
 	}
+
 	if seconds <= 0 {
 		return 0
 	}
+
 	return time.Duration(min(seconds*float64(time.Second), float64(time.Hour))) + 1
 }
 

@@ -23,12 +23,15 @@ func (l *SubscribeLimiter) Allow(r *catalog.SubscribeRate, consumer string, now 
 		l.since = now
 		l.counts = map[uint32]int64{}
 	}
+
 	key := crc32.ChecksumIEEE([]byte(consumer))
 	if l.counts[key] >= r.Times {
 		return false
 	}
+
 	if l.counts[key] > 0 || len(l.counts) < maxSubscribers {
 		l.counts[key]++
 	}
+
 	return true
 }

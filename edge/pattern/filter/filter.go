@@ -13,7 +13,9 @@ func SplitShared(s string) (group, filter string, shared bool) {
 	if !shared {
 		return "", s, false
 	}
+
 	group, filter, _ = cutLevel(rest)
+
 	return group, filter, true
 }
 
@@ -23,9 +25,11 @@ func Prefix(filter string) string {
 	if i := strings.IndexByte(filter, '+'); i >= 0 {
 		return filter[:i]
 	}
+
 	if parent, ok := strings.CutSuffix(filter, "#"); ok {
 		return strings.TrimSuffix(parent, "/")
 	}
+
 	return filter
 }
 
@@ -53,6 +57,7 @@ func coversLevels(outer, inner string) bool {
 		case !outerMore:
 			return false
 		}
+
 		outer = outerRest
 		inner = innerRest
 	}
@@ -63,6 +68,7 @@ func Overlaps(a, b string) bool {
 	if excludes(a, b) || excludes(b, a) {
 		return false
 	}
+
 	a = withoutEmptyName(a)
 	b = withoutEmptyName(b)
 	for {
@@ -78,6 +84,7 @@ func Overlaps(a, b string) bool {
 		case !bMore:
 			return aRest == "#"
 		}
+
 		a = aRest
 		b = bRest
 	}
@@ -97,6 +104,7 @@ func withoutEmptyName(filter string) string {
 	case "/#":
 		return "/+/#"
 	}
+
 	return filter
 }
 
@@ -105,6 +113,7 @@ func cutLevel(s string) (level, rest string, more bool) {
 	if i := strings.IndexByte(s, '/'); i >= 0 {
 		return s[:i], s[i+1:], true
 	}
+
 	return s, "", false
 }
 

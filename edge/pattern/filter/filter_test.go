@@ -13,10 +13,12 @@ func naiveMatch(filter, name string) bool {
 	if name[0] == '$' && (f[0] == "+" || f[0] == "#") {
 		return false
 	}
+
 	if f[len(f)-1] == "#" {
 		f = f[:len(f)-1]
 		n = n[:min(len(n), len(f))]
 	}
+
 	return slices.EqualFunc(f, n, func(f, n string) bool { return f == "+" || f == n })
 }
 
@@ -31,9 +33,11 @@ func enumerate(depth int, validate func(string) error, levels ...string) []strin
 				next = append(next, prefix+"/"+level)
 			}
 		}
+
 		all = append(all, next...)
 		longest = next
 	}
+
 	return slices.DeleteFunc(all, func(s string) bool { return validate(s) != nil })
 }
 
@@ -81,11 +85,13 @@ func TestComparisonsAgreeWithTheModelOnAllShortTopics(t *testing.T) {
 			if got := Match(f, name); got != want {
 				t.Errorf("Match(%q, %q) = %t, want %t", f, name, got, want)
 			}
+
 			if want && !strings.HasPrefix(name, Prefix(f)) {
 				t.Errorf("Prefix(%q) = %q excludes %q", f, Prefix(f), name)
 			}
 		}
 	}
+
 	for a, inA := range matched {
 		for b, inB := range matched {
 			overlaps := false
@@ -94,9 +100,11 @@ func TestComparisonsAgreeWithTheModelOnAllShortTopics(t *testing.T) {
 				overlaps = overlaps || (inA[i] && inB[i])
 				covers = covers && (inA[i] || !inB[i])
 			}
+
 			if Overlaps(a, b) != overlaps {
 				t.Errorf("Overlaps(%q, %q) = %t", a, b, !overlaps)
 			}
+
 			if Covers(a, b) != covers {
 				t.Errorf("Covers(%q, %q) = %t", a, b, !covers)
 			}
@@ -154,6 +162,7 @@ func TestValidation(t *testing.T) {
 		if err := ValidateName(c.topic); (err == nil) != c.name {
 			t.Errorf("ValidateName(%.40q) = %v", c.topic, err)
 		}
+
 		if err := ValidateFilter(c.topic); (err == nil) != c.filter {
 			t.Errorf("ValidateFilter(%.40q) = %v", c.topic, err)
 		}
@@ -164,6 +173,7 @@ func TestSplitShared(t *testing.T) {
 	if group, f, shared := SplitShared("$share/g/a/#"); group != "g" || f != "a/#" || !shared {
 		t.Errorf("shared filter: got %q, %q, %t", group, f, shared)
 	}
+
 	if group, f, shared := SplitShared("$shared/g/a"); group != "" || f != "$shared/g/a" || shared {
 		t.Errorf("plain filter: got %q, %q, %t", group, f, shared)
 	}
@@ -177,6 +187,7 @@ func FuzzFilter(f *testing.F) {
 		if ValidateFilter(a) != nil || ValidateFilter(b) != nil || ValidateName(name) != nil {
 			return
 		}
+
 		inA := naiveMatch(a, name)
 		inB := naiveMatch(b, name)
 		var trie Trie[string]
@@ -185,6 +196,7 @@ func FuzzFilter(f *testing.F) {
 		found := trie.AppendMatches(nil, name)
 		trie.Remove(a, "a")
 		trie.Remove(b, "b")
+
 		switch {
 		case Match(a, name) != inA:
 			t.Error("Match disagrees with the model")

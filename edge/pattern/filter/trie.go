@@ -34,6 +34,7 @@ func TrieBytes(filter string) int64 {
 		levelBytes = 144 // a node, a slot in a map that has just grown, and the padding of a string
 		valueBytes = 96  // a set of one value, or one element of a set with an index
 	)
+
 	return int64(countLevels(filter)*levelBytes + len(filter) + len(filter)/4 + valueBytes)
 }
 
@@ -46,11 +47,14 @@ func (t *Trie[V]) Add(filter string, v V) {
 			child = new(node[V])
 			t.setChild(n, level, child)
 		}
+
 		n = child
 	}
+
 	if n.values == nil {
 		n.values = new(set[V])
 	}
+
 	n.values.add(v)
 }
 
@@ -78,6 +82,7 @@ func (t *Trie[V]) remove(parent *node[V], filter string, v V) {
 			n.values = nil
 		}
 	}
+
 	if *n == (node[V]{}) {
 		t.setChild(parent, level, nil)
 	}
@@ -90,6 +95,7 @@ func (t *Trie[V]) child(n *node[V], level string) *node[V] {
 	case "#":
 		return n.hash
 	}
+
 	return t.literals[branch[V]{n, level}]
 }
 
@@ -107,6 +113,7 @@ func (t *Trie[V]) setChild(n *node[V], level string, child *node[V]) {
 		if t.literals == nil {
 			t.literals = make(map[branch[V]]*node[V])
 		}
+
 		t.literals[branch[V]{n, strings.Clone(level)}] = child
 		t.peak = max(t.peak, len(t.literals))
 		n.literals++
@@ -134,10 +141,12 @@ func (t *Trie[V]) appendMatches(dst []V, n *node[V], name string, wildcards bool
 	if n.literals > 0 {
 		literal = t.literals[branch[V]{n, level}]
 	}
+
 	if wildcards {
 		plus = n.plus
 		dst = n.hash.appendValues(dst)
 	}
+
 	for _, child := range [...]*node[V]{literal, plus} {
 		switch {
 		case child == nil:
@@ -148,6 +157,7 @@ func (t *Trie[V]) appendMatches(dst []V, n *node[V], name string, wildcards bool
 			dst = child.hash.appendValues(dst)
 		}
 	}
+
 	return dst
 }
 
@@ -156,6 +166,7 @@ func (n *node[V]) appendValues(dst []V) []V {
 	if n == nil || n.values == nil {
 		return dst
 	}
+
 	return append(dst, n.values.list...)
 }
 
@@ -173,7 +184,9 @@ func (s *set[V]) find(v V) (int, bool) {
 		i, ok := s.index[v]
 		return i, ok
 	}
+
 	i := slices.Index(s.list, v)
+
 	return i, i >= 0
 }
 
@@ -181,6 +194,7 @@ func (s *set[V]) add(v V) {
 	if _, ok := s.find(v); ok {
 		return
 	}
+
 	s.list = append(s.list, v)
 	if s.index != nil {
 		s.index[v] = len(s.list) - 1
@@ -194,12 +208,14 @@ func (s *set[V]) remove(v V) {
 	if !ok {
 		return
 	}
+
 	last := len(s.list) - 1
 	s.list[i] = s.list[last]
 	if s.index != nil {
 		s.index[s.list[i]] = i
 		delete(s.index, v)
 	}
+
 	s.list = slices.Delete(s.list, last, last+1)
 	if len(s.list) < cap(s.list)/3 {
 		s.list = slices.Clone(s.list)

@@ -40,6 +40,7 @@ func TestTrieAgreesWithTheModel(t *testing.T) {
 					trie.Remove(e.filter, e.value)
 					delete(model, e)
 				}
+
 				name := names[random.IntN(len(names))]
 				var want []int
 				for e := range model {
@@ -47,6 +48,7 @@ func TestTrieAgreesWithTheModel(t *testing.T) {
 						want = append(want, e.value)
 					}
 				}
+
 				got := trie.AppendMatches(nil, name)
 				slices.Sort(got)
 				slices.Sort(want)
@@ -54,9 +56,11 @@ func TestTrieAgreesWithTheModel(t *testing.T) {
 					t.Fatalf("step %d: %q matches %v, want %v", step, name, got, want)
 				}
 			}
+
 			for e := range model {
 				trie.Remove(e.filter, e.value)
 			}
+
 			if !trie.isEmpty() {
 				t.Errorf("the trie has nodes after all values were removed: %+v", trie)
 			}
@@ -69,6 +73,7 @@ func TestMatchingDoesNotAllocate(t *testing.T) {
 	for i, f := range shortFilters() {
 		trie.Add(f, i)
 	}
+
 	found := make([]int, 0, 100)
 	allocs := testing.AllocsPerRun(100, func() {
 		found = trie.AppendMatches(found[:0], "a/a/a")
@@ -98,14 +103,18 @@ func TestTrieBytesBoundsTheMemoryUsed(t *testing.T) {
 		var trie Trie[[2]int]
 		var estimate int64
 		before := liveHeap()
+
 		for i := range n {
 			trie.Add(filter(i), [2]int{i})
 			estimate += TrieBytes(filter(i))
 		}
+
 		used := liveHeap() - before
+
 		for i := 1; i < n; i++ {
 			trie.Remove(filter(i), [2]int{i})
 		}
+
 		left := liveHeap() - before
 		runtime.KeepAlive(&trie)
 		t.Logf("%s: %d bytes per filter, estimated %d", name, used/n, estimate/n)

@@ -24,9 +24,11 @@ func ValidateString(s string) error {
 	if len(s) > MaxLength {
 		return fmt.Errorf("is %d bytes long; the limit is %d", len(s), MaxLength)
 	}
+
 	if !utf8.ValidString(s) {
 		return errors.New("is not valid UTF-8")
 	}
+
 	for _, r := range s {
 		switch {
 		case unicode.IsControl(r):
@@ -35,6 +37,7 @@ func ValidateString(s string) error {
 			return fmt.Errorf("contains the noncharacter %U", r)
 		}
 	}
+
 	return nil
 }
 
@@ -43,9 +46,11 @@ func ValidateName(name string) error {
 	if err := validateTopic(name); err != nil {
 		return fmt.Errorf("topic name %w", err)
 	}
+
 	if HasWildcard(name) { // [MQTT-4.7.0-1]
 		return errors.New(`topic name contains the wildcard "+" or "#"`)
 	}
+
 	return nil
 }
 
@@ -55,11 +60,13 @@ func ValidateFilter(filter string) error {
 	if err := validateTopic(filter); err != nil {
 		return fmt.Errorf("topic filter %w", err)
 	}
+
 	group, rest, shared := SplitShared(filter)
 	isValidGroup := group != "" && !HasWildcard(group)
 	if shared && (!isValidGroup || rest == "") { // [MQTT-4.8.2-1], [MQTT-4.8.2-2]
 		return errors.New(`shared subscription must have the form "$share/group/filter", with no wildcard in the group`)
 	}
+
 	for more := true; more; {
 		var level string
 		level, rest, more = cutLevel(rest)
@@ -70,6 +77,7 @@ func ValidateFilter(filter string) error {
 			return errors.New(`topic filter has a wildcard that is not a whole level`)
 		}
 	}
+
 	return nil
 }
 
@@ -78,8 +86,10 @@ func validateTopic(s string) error {
 	if s == "" { // [MQTT-4.7.3-1]
 		return errors.New("is empty")
 	}
+
 	if n := countLevels(s); n > MaxLevels {
 		return fmt.Errorf("has %d levels; the limit is %d", n, MaxLevels)
 	}
+
 	return ValidateString(s)
 }

@@ -40,6 +40,7 @@ func (e *Engine) Checkpoint() []byte {
 			version = max(version, 2)
 		}
 	}
+
 	b = binary.AppendVarint(b, version)
 	b = appendString(appendString(b, rule), e.topic)
 	b = appendIntegers(b, e.next, e.clock, e.closing, int64(e.keys.len()))
@@ -51,10 +52,12 @@ func (e *Engine) Checkpoint() []byte {
 		if version > 1 {
 			b = binary.AppendVarint(b, k.deliverAt)
 		}
+
 		if version > 2 {
 			b = appendNumbers(binary.AppendVarint(b, int64(len(k.missing(p)))), k.missing(p))
 		}
 	}
+
 	return b
 }
 
@@ -67,16 +70,19 @@ func Restore(checkpoint []byte, current *Program) (*Engine, error) {
 		return nil, fmt.Errorf("the rule's checkpoint has version %d; this release reads only versions up to %d",
 			version, checkpointVersion)
 	}
+
 	var rule Rule
 	if json.Unmarshal(d.bytes(), &rule) != nil {
 		return nil, errDamaged
 	}
+
 	if current == nil || !current.rule.Equal(rule) {
 		var err error
 		if current, err = Compile(rule); err != nil {
 			return nil, fmt.Errorf("the rule in the checkpoint is invalid: %w", err)
 		}
 	}
+
 	e := New(current)
 	e.topic = string(d.bytes())
 	e.next = d.Int()
@@ -87,19 +93,24 @@ func Restore(checkpoint []byte, current *Program) (*Engine, error) {
 	if rule.Window == nil && rule.Deadband == nil {
 		maxKeys = 0
 	}
+
 	if e.next < 0 || keys < 0 || keys > maxKeys {
 		return nil, errDamaged
 	}
+
 	for range keys {
 		k := d.keyState(current, version)
 		if d.Failed() || e.keys.get(k.key) != nil || e.keys.bytes+k.size() > MaxState {
 			return nil, errDamaged
 		}
+
 		e.keys.add(k)
 	}
+
 	if !d.Done() {
 		return nil, errDamaged
 	}
+
 	return e, nil
 }
 
@@ -107,6 +118,7 @@ func appendIntegers(b []byte, integers ...int64) []byte {
 	for _, n := range integers {
 		b = binary.AppendVarint(b, n)
 	}
+
 	return b
 }
 
@@ -114,6 +126,7 @@ func appendNumbers(b []byte, numbers []float64) []byte {
 	for _, x := range numbers {
 		b = binary.LittleEndian.AppendUint64(b, math.Float64bits(x))
 	}
+
 	return b
 }
 
@@ -127,6 +140,7 @@ func encodeProperties(properties map[string]string) []byte {
 	for _, name := range slices.Sorted(maps.Keys(properties)) {
 		b = appendString(appendString(b, name), properties[name])
 	}
+
 	return bytes.Clone(b) // without spare capacity
 }
 
@@ -143,11 +157,13 @@ func (d *decoder) properties() map[string]string {
 	if len(d.Rest) == 0 {
 		return nil
 	}
+
 	properties := map[string]string{}
 	for len(d.Rest) > 0 {
 		name := string(d.bytes())
 		properties[name] = string(d.bytes())
 	}
+
 	return properties
 }
 
@@ -159,6 +175,7 @@ func (d *decoder) numbers(n int) []float64 {
 			d.Fail()
 		}
 	}
+
 	return numbers
 }
 
@@ -173,21 +190,25 @@ func (d *decoder) keyState(p *Program, version int64) *keyState {
 	if version == 1 {
 		k.key = stateID(k.key, "")
 	}
+
 	key, _ := splitStateID(k.key)
 	valid := len(key) <= MaxKeyLength && (p.rule.Window == nil || k.count > 0)
 	k.numbers = d.numbers(p.numbersPerKey())
 	if version > 1 {
 		k.deliverAt = d.Int()
 	}
+
 	if version > 2 {
 		missing := d.numbers(int(d.IntBetween(0, maxWindowFields)))
 		valid = valid && (len(missing) == 0 || len(missing) == len(p.fields))
 		k.numbers = slices.Concat(k.numbers, missing)
 	}
+
 	properties := newDecoder(k.properties)
 	properties.properties()
 	if properties.Failed() || !valid {
 		d.Fail()
 	}
+
 	return k
 }

@@ -19,6 +19,7 @@ func sampleCheckpoint(t testing.TB, rule Rule) []byte {
 		m.Properties = map[string]string{"p": "v"}
 		e.Process(m, &recorder{})
 	}
+
 	return e.Checkpoint()
 }
 
@@ -39,10 +40,12 @@ func TestCheckpointFormatIsStable(t *testing.T) {
 	if e, err := Restore(sampleCheckpoint(t, rule), p); err != nil || e.Program() != p {
 		t.Errorf("Restore did not share the program: %v", err)
 	}
+
 	checkpoint := sampleCheckpoint(t, rule)
 	if got := hex.EncodeToString(checkpoint); got != want {
 		t.Fatalf("the checkpoint is now %s", got)
 	}
+
 	e, err := Restore(checkpoint, p)
 	must(t, err)
 	clear(checkpoint)
@@ -56,9 +59,11 @@ func TestIncompleteOrNewerCheckpointIsRefused(t *testing.T) {
 	p := mustCompile(t, power)
 	checkpoint := sampleCheckpoint(t, power)
 	bad := [][]byte{append(slices.Clone(checkpoint), 0), append([]byte{4}, checkpoint[1:]...)}
+
 	for n := range checkpoint {
 		bad = append(bad, checkpoint[:n])
 	}
+
 	for _, data := range bad {
 		if _, err := Restore(data, p); err == nil {
 			t.Errorf("restored %q", data)
@@ -75,16 +80,19 @@ func FuzzCheckpoint(f *testing.F) {
 	} {
 		f.Add(sampleCheckpoint(f, rule))
 	}
+
 	current := mustCompile(f, power)
 	f.Fuzz(func(t *testing.T, data []byte) {
 		e, err := Restore(data, current)
 		if err != nil {
 			return
 		}
+
 		again, err := Restore(e.Checkpoint(), e.Program())
 		if err != nil || !bytes.Equal(again.Checkpoint(), e.Checkpoint()) {
 			t.Fatalf("the checkpoint changed when it was restored again: %v", err)
 		}
+
 		var r recorder
 		e.Resume(-1, -1, &r)
 		r.feed(e, `30 {"id":"a","cm":9,"volts":1,"amps":1}`)

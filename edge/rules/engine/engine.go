@@ -52,6 +52,7 @@ func (m *Message) checkPayload() error {
 	case len(m.Payload) > MaxPayload:
 		return fmt.Errorf("the payload is larger than %d KiB", MaxPayload>>10)
 	}
+
 	return nil
 }
 
@@ -59,6 +60,7 @@ func (m *Message) checkProperties() error {
 	if propertiesSize(m.Properties) > MaxPayload {
 		return fmt.Errorf("the properties are larger than %d KiB", MaxPayload>>10)
 	}
+
 	return nil
 }
 
@@ -134,7 +136,9 @@ func (e *Engine) SkipReplay(sink Sink) error {
 	if !e.Replaying() {
 		return nil
 	}
+
 	e.next = max(e.lastResult, e.lastRejection) + 1
+
 	return sink.Save(e.Checkpoint())
 }
 
@@ -147,6 +151,7 @@ func (e *Engine) Process(m Message, sink Sink) {
 		e.clock = m.Arrival
 		e.closeDue(endOfTime, sink)
 	}
+
 	e.clock = max(e.clock, m.Arrival)
 	e.closeDue(m.Arrival, sink)
 	if err := e.apply(m, sink); err != nil {
@@ -163,15 +168,19 @@ func (e *Engine) apply(m Message, sink Sink) (err error) {
 			return err
 		}
 	}
+
 	if err := cmp.Or(m.checkPayload(), m.checkProperties()); err != nil {
 		return err
 	}
+
 	if p.key != nil {
 		if s.Key, err = evaluate(s, p.key, asKey); err != nil {
 			return err
 		}
+
 		delete(s.env, "key") // later steps see the new key
 	}
+
 	switch {
 	case len(s.Key) > MaxKeyLength:
 		return fmt.Errorf("the key is longer than %d bytes", MaxKeyLength)
@@ -180,10 +189,12 @@ func (e *Engine) apply(m Message, sink Sink) (err error) {
 	case p.rule.Deadband != nil:
 		return e.applyDeadband(s, sink)
 	}
+
 	result, err := p.reshape(s)
 	if err == nil {
 		e.emit(result, false, nil, sink)
 	}
+
 	return err
 }
 
@@ -193,6 +204,7 @@ func (e *Engine) applyDeadband(s *scope, sink Sink) error {
 	if err != nil {
 		return err
 	}
+
 	id := stateID(s.Key, s.Class)
 	k := e.keys.get(id)
 	if k != nil && (slices.Equal(x, k.numbers) || math.Abs(x[0]-k.numbers[0]) < d.Change) {
@@ -203,18 +215,22 @@ func (e *Engine) applyDeadband(s *scope, sink Sink) error {
 			return nil
 		}
 	}
+
 	result, err := e.program.reshape(s)
 	if err != nil {
 		return err
 	}
+
 	if k == nil {
 		k = &keyState{key: strings.Clone(id), numbers: x}
 		e.keys.add(k)
 	}
+
 	k.numbers = x
 	e.keys.update(k, s.Arrival)
 	e.emit(result, false, nil, sink)
 	e.evict(sink)
+
 	return nil
 }
 
@@ -227,16 +243,19 @@ func (d *Deadband) watch(v any) ([]float64, error) {
 		x, err := asNumber(v)
 		return []float64{x}, err
 	}
+
 	_, isString := v.(string)
 	data, err := encodeResult(v, true) // JSON cannot hold a binary payload
 	digest := sha256.Sum256(data)
 	if isString { // "1" differs from 1
 		digest[0]++
 	}
+
 	numbers := make([]float64, digestNumbers)
 	for i := range numbers {
 		numbers[i] = float64(binary.BigEndian.Uint64(digest[8*i:]) >> 16)
 	}
+
 	return numbers, err
 }
 
@@ -251,6 +270,7 @@ func encodeResult(v any, raw bool) ([]byte, error) {
 	case len(text) > MaxPayload:
 		return nil, errTooLarge
 	}
+
 	return []byte(text), nil
 }
 
@@ -260,10 +280,12 @@ func (p *Program) reshape(s *scope) (Message, error) {
 	if p.output == nil {
 		return m, nil
 	}
+
 	payload, err := evaluate(s, p.output, func(v any) ([]byte, error) { return encodeResult(v, p.rule.Raw) })
 	if err == nil {
 		m.Payload = payload
 	}
+
 	return m, err
 }
 
@@ -294,6 +316,7 @@ func (e *Engine) emit(m Message, window bool, reason error, sink Sink) {
 		out.Properties[RuleProperty] = e.program.rule.Name
 		out.Properties[ErrorProperty] = out.Rejected
 	}
+
 	if out.Sequence > stored {
 		sink.Emit(out)
 	}
@@ -304,6 +327,7 @@ func (e *Engine) NextDeadline() (deadline int64, ok bool) {
 	if e.program.rule.Window == nil || e.keys.len() == 0 {
 		return 0, false
 	}
+
 	return e.keys.earliest().time, true
 }
 
@@ -315,6 +339,7 @@ func (e *Engine) Advance(now int64, sink Sink) error {
 	if e.jumpedBack(now) {
 		now = endOfTime
 	}
+
 	return e.closeByEvent(now, sink)
 }
 
@@ -327,14 +352,18 @@ func (e *Engine) closeByEvent(until int64, sink Sink) error {
 	if e.Replaying() {
 		return ErrReplaying
 	}
+
 	if deadline, ok := e.NextDeadline(); !ok || deadline > until {
 		return nil
 	}
+
 	e.closing = until
 	if err := sink.Save(e.Checkpoint()); err != nil {
 		return err
 	}
+
 	e.completeEvent(sink)
+
 	return nil
 }
 
@@ -353,16 +382,21 @@ func (e *Engine) SetProgram(p *Program, sink Sink) error {
 		e.program = p
 		return nil
 	}
+
 	if e.Replaying() {
 		return ErrReplaying
 	}
+
 	if !e.program.rule.SameState(p.rule) {
 		if err := e.Flush(sink); err != nil {
 			return err
 		}
+
 		e.keys = table{}
 	}
+
 	e.program = p
+
 	return sink.Save(e.Checkpoint())
 }
 
@@ -390,6 +424,7 @@ func propertiesSize(properties map[string]string) (size int) {
 	for name, value := range properties {
 		size += len(name) + len(value) + 16
 	}
+
 	return size
 }
 
@@ -402,6 +437,7 @@ func Simulate(p *Program, messages iter.Seq[Message], emit func(Output)) {
 		m.Index = 0 // the sequences are then a plain counter
 		e.Process(m, sink)
 	}
+
 	e.closeDue(endOfTime-1, sink)
 }
 

@@ -48,6 +48,7 @@ func counting(change func(*Rule)) Rule {
 	if change != nil {
 		change(&r)
 	}
+
 	return r
 }
 
@@ -57,6 +58,7 @@ func mustCompile(t testing.TB, r Rule) *Program {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	return p
 }
 
@@ -80,6 +82,7 @@ func (r *recorder) Emit(out Output) {
 	if out.Rejected != "" {
 		line = fmt.Sprintf("%d rejected: %s", out.At/1000, out.Rejected)
 	}
+
 	r.outputs = append(r.outputs, out)
 	r.lines = append(r.lines, line)
 }
@@ -101,6 +104,7 @@ func (r *recorder) expect(t *testing.T, want ...string) {
 	if !slices.Equal(r.lines, want) {
 		t.Fatalf("got:\n%s\nwant:\n%s", strings.Join(r.lines, "\n"), strings.Join(want, "\n"))
 	}
+
 	r.lines = nil
 }
 
@@ -121,10 +125,12 @@ func simulate(t *testing.T, rule Rule, script string) {
 		if input = strings.TrimSpace(input); input != "" {
 			messages = append(messages, parse(input))
 		}
+
 		if hasOutput {
 			want = append(want, strings.TrimSpace(output))
 		}
 	}
+
 	var r recorder
 	Simulate(mustCompile(t, rule), slices.Values(messages), r.Emit)
 	r.expect(t, want...)
@@ -285,6 +291,7 @@ func TestOutputsKeepPropertiesAndEventTime(t *testing.T) {
 				c.rule.Select, r.lines, out.EventTime, out.Properties)
 		}
 	}
+
 	if len(properties) != 2 {
 		t.Errorf("the input's properties were changed to %q", properties)
 	}
@@ -312,6 +319,7 @@ func TestTimerIsSavedBeforeItsOutputs(t *testing.T) {
 	if deadline, ok := e.NextDeadline(); deadline != 65_000 || !ok {
 		t.Fatalf("NextDeadline() = %d, %t", deadline, ok)
 	}
+
 	must(t, e.Advance(64_999, &r))
 	r.expect(t)
 
@@ -319,6 +327,7 @@ func TestTimerIsSavedBeforeItsOutputs(t *testing.T) {
 	if err := e.Advance(65_000, &r); !errors.Is(err, r.err) {
 		t.Fatalf("Advance returned %v", err)
 	}
+
 	r.expect(t, "save")
 
 	e, err := Restore(r.checkpoint, nil)
@@ -331,14 +340,17 @@ func TestReplayDropsWhatEachTopicHasStored(t *testing.T) {
 	var r recorder
 	e := New(mustCompile(t, Rule{Key: "value"}))
 	e.Resume(3<<ordinalBits, 0, &r) // the rejection of input 2 was lost, although a later result was stored
+
 	for i, line := range []string{"0 oops", "1 1", "2 oops", "3 3", "4 4"} {
 		if got, want := e.Replaying(), i <= 3; got != want {
 			t.Fatalf("before input %d, Replaying() = %t", i, got)
 		}
+
 		m := parse(line)
 		m.Index = uint64(i)
 		e.Process(m, &r)
 	}
+
 	r.expect(t, "2 rejected: not JSON", "4 4 4")
 }
 
@@ -348,11 +360,13 @@ func TestEventsAreRefusedDuringReplay(t *testing.T) {
 		e := New(mustCompile(t, counting(nil)))
 		e.Resume(last[0], last[1], &r)
 		r.feed(e, `1 {"id":"a"}`)
+
 		for i, err := range []error{e.Advance(1e6, &r), e.Flush(&r), e.SetProgram(mustCompile(t, hot), &r)} {
 			if !errors.Is(err, ErrReplaying) {
 				t.Errorf("event %d returned %v", i, err)
 			}
 		}
+
 		r.expect(t)
 
 		must(t, e.SkipReplay(&r))
@@ -464,6 +478,7 @@ func TestChangeOfRawOrRetainKeepsTheState(t *testing.T) {
 		rule.Retain = &retain
 		must(t, e.SetProgram(mustCompile(t, rule), &r))
 	}
+
 	r.feed(e, "1 on", "2 off")
 	r.expect(t, "0  on", "save", "save", "2  OFF")
 }

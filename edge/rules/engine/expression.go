@@ -52,6 +52,7 @@ func compileExpression(field, source string, want []reflect.Kind, passNil bool) 
 	if err == nil {
 		return x, nil
 	}
+
 	offset := -1
 	if located, ok := errors.AsType[*file.Error](err); ok {
 		message := located.Message
@@ -61,9 +62,11 @@ func compileExpression(field, source string, want []reflect.Kind, passNil bool) 
 		case strings.Contains(message, "exceeds maximum allowed nodes"):
 			message = fmt.Sprintf("the expression has more than %d nodes; chain two rules instead", maxNodes)
 		}
+
 		offset = located.From
 		err = errors.New(message)
 	}
+
 	return nil, &Error{Field: field, Offset: offset, Err: err}
 }
 
@@ -71,6 +74,7 @@ func (x *expression) compile(source string, want []reflect.Kind) error {
 	if len(source) > maxSource || !utf8.ValidString(source) {
 		return fmt.Errorf("must be at most %d bytes of UTF-8 text", maxSource)
 	}
+
 	config := conf.New(variables)
 	config.MaxNodes = maxNodes
 	for name, f := range functions {
@@ -79,31 +83,39 @@ func (x *expression) compile(source string, want []reflect.Kind) error {
 			if x.passNil && isMissing(err) {
 				return nil, nil
 			}
+
 			if err != nil && !isInternal(name) {
 				err = fmt.Errorf("%s: %w", name, err)
 			}
+
 			return result, err
 		}}
 	}
+
 	tree, err := parser.ParseWithConfig(source, config)
 	if err != nil {
 		return err
 	}
+
 	s := sandbox{expression: x}
 	ast.Walk(&tree.Node, &s)
 	if s.err != nil {
 		return s.err
 	}
+
 	t, err := checker.Check(tree, config)
 	if err != nil {
 		return err
 	}
+
 	isKnown := t != nil && t.Kind() != reflect.Interface
 	if isKnown && len(want) > 0 && !slices.Contains(want, t.Kind()) {
 		return fmt.Errorf("expected %s, got %s", describeKind(want[0]), describeKind(t.Kind()))
 	}
+
 	ast.Walk(&tree.Node, loadPatcher{}) // after the check, which needs the types of the variables
 	x.code, err = compiler.Compile(tree, config)
+
 	return err
 }
 
@@ -130,6 +142,7 @@ func (s *sandbox) Visit(node *ast.Node) {
 		if int64(n.Value) > math.MaxInt32 {
 			s.refuse(n, literalTooLarge)
 		}
+
 		ast.Patch(node, &ast.FloatNode{Value: float64(n.Value)})
 	case *ast.IdentifierNode:
 		if n.Value == "$env" {
@@ -223,10 +236,12 @@ func load(args []any) (value any, err error) {
 	if !ok {
 		return args[0], nil
 	}
+
 	value, v.scope.loadErr = v.scope.variable(v.name)
 	if v.scope.loadErr == nil {
 		v.scope.env[v.name] = value
 	}
+
 	return value, v.scope.loadErr
 }
 
@@ -252,6 +267,7 @@ func (s *scope) variable(name string) (any, error) {
 			return nil, err
 		}
 	}
+
 	switch name {
 	case "value":
 		return decodeJSON(s.Payload)
@@ -266,10 +282,12 @@ func (s *scope) variable(name string) (any, error) {
 	case "event_time":
 		return float64(s.EventTime), nil
 	}
+
 	properties := make(map[string]any, len(s.Properties)) // a missing property is then nil
 	for name, value := range s.Properties {
 		properties[name] = value
 	}
+
 	return properties, nil
 }
 
@@ -291,10 +309,12 @@ func evaluate[T any](s *scope, x *expression, convert func(any) (T, error)) (res
 			s.env[name] = lazyVariable{s, name}
 		}
 	}
+
 	value, err := s.vm.Run(x.code, s.env)
 	if s.loadErr != nil {
 		return result, s.loadErr
 	}
+
 	if located, ok := errors.AsType[*file.Error](err); ok {
 		message := strings.ReplaceAll(located.Message, fmt.Sprintf("%T", hugeNumber{}),
 			"a number above 2^53 (float() rounds it)")
@@ -302,13 +322,17 @@ func evaluate[T any](s *scope, x *expression, convert func(any) (T, error)) (res
 		if isMissing(located) || describesNil(message) {
 			err = missingError{err}
 		}
+
 		return result, err
 	}
+
 	if err == nil {
 		result, err = convert(value)
 	}
+
 	if err != nil {
 		return result, fmt.Errorf("%s: %w", x.field, err)
 	}
+
 	return result, nil
 }

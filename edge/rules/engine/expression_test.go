@@ -51,6 +51,7 @@ func TestExpressionsGiveTheSameResultOnEveryPlatform(t *testing.T) {
 		if got == "" {
 			got = string(r.outputs[0].Payload)
 		}
+
 		if got != want {
 			t.Errorf("%s\n got %s\nwant %s", source, got, want)
 		}
@@ -117,6 +118,7 @@ func FuzzPayload(f *testing.F) {
 	} {
 		f.Add([]byte(seed))
 	}
+
 	identity := mustCompile(f, Rule{Select: "value"})
 	programs := []*Program{identity, mustCompile(f, hot), mustCompile(f, level), mustCompile(f, power),
 		mustCompile(f, Rule{
@@ -134,6 +136,7 @@ func FuzzPayload(f *testing.F) {
 			if len(r.outputs) > 1 || (len(r.outputs) == 0 && p.where == nil) {
 				t.Fatalf("%+v gave %q", p.rule, r.lines)
 			}
+
 			for _, out := range r.outputs {
 				switch {
 				case out.Rejected != "":

@@ -68,9 +68,11 @@ func onNumbers(f func([]float64) float64) func([]any) (any, error) {
 		if err != nil {
 			return nil, err
 		}
+
 		if len(x) == 0 {
 			return nil, errors.New("the list is empty")
 		}
+
 		return f(x), nil
 	}
 }
@@ -82,6 +84,7 @@ func onString(f func(string) string) func([]any) (any, error) {
 		if len(s) > MaxPayload {
 			return nil, errTooLarge
 		}
+
 		return s, err
 	}
 }
@@ -94,18 +97,22 @@ func flatten(args []any) ([]float64, error) {
 		if !ok {
 			list = []any{arg}
 		}
+
 		if len(numbers)+len(list) > MaxPayload/2 { // more than a payload can hold
 			return nil, errors.New("too many numbers")
 		}
+
 		numbers = slices.Grow(numbers, len(list))
 		for _, element := range list {
 			x, err := asNumber(element)
 			if err != nil {
 				return nil, err
 			}
+
 			numbers = append(numbers, x)
 		}
 	}
+
 	return numbers, nil
 }
 
@@ -113,6 +120,7 @@ func total(numbers []float64) (sum float64) {
 	for _, x := range numbers {
 		sum += x
 	}
+
 	return sum
 }
 
@@ -128,20 +136,25 @@ func round(args []any) (any, error) {
 	if err == nil && len(args) > 1 {
 		digits, err = asInteger(args[1])
 	}
+
 	if err != nil {
 		return nil, err
 	}
+
 	if digits < -15 || digits > 15 {
 		return nil, fmt.Errorf("digits must be between -15 and 15, got %d", digits)
 	}
+
 	if digits < 0 {
 		return math.Round(x/math.Pow10(-digits)) * math.Pow10(-digits), nil
 	}
+
 	// The conversion forbids a fused multiply-add, which would round differently on arm64.
 	scaled := float64(x * math.Pow10(digits))
 	if math.Abs(scaled) >= maxExactInteger {
 		return x, nil
 	}
+
 	return math.Round(scaled) / math.Pow10(digits), nil
 }
 
@@ -154,6 +167,7 @@ func length(args []any) (any, error) {
 	case map[string]any:
 		return float64(len(v)), nil
 	}
+
 	return nil, wrongType("a string, list or object", args[0])
 }
 
@@ -162,10 +176,12 @@ func trim(args []any) (any, error) {
 		s, err := as[string](args[0])
 		return strings.TrimSpace(s), err
 	}
+
 	s, characters, err := both(args, as[string])
 	if len(characters) > MaxKeyLength { // the time is the product of both lengths
 		return nil, errors.New("too many characters to remove")
 	}
+
 	return strings.Trim(s, characters), err
 }
 
@@ -174,14 +190,17 @@ func split(args []any) (any, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	n := strings.Count(s, separator) + 1
 	if n > maxParts {
 		return nil, fmt.Errorf("more than %d parts", maxParts)
 	}
+
 	parts := make([]any, 0, n)
 	for part := range strings.SplitSeq(s, separator) {
 		parts = append(parts, part)
 	}
+
 	return parts, nil
 }
 
@@ -195,10 +214,12 @@ func toFloat(args []any) (any, error) {
 	default:
 		return asNumber(v)
 	}
+
 	x, err := strconv.ParseFloat(s, 64)
 	if err != nil || !isFinite(x) {
 		return nil, fmt.Errorf("%.40q is not a finite number", s)
 	}
+
 	return x, nil
 }
 
@@ -207,7 +228,9 @@ func toString(args []any) (any, error) {
 	if _, ok := args[0].(string); ok {
 		return args[0], nil
 	}
+
 	text, err := encodeJSON(args[0])
+
 	return string(text), err
 }
 
@@ -217,11 +240,13 @@ func timestamp(args []any) (any, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	// Section 5.6 also allows lower case, and a space in place of the T.
 	t, err := time.Parse(time.RFC3339, strings.ToUpper(strings.Replace(s, " ", "T", 1)))
 	if err != nil {
 		return nil, fmt.Errorf("%.40q is not an RFC 3339 time with a zone, such as 2026-01-01T10:00:10Z", s)
 	}
+
 	return float64(t.UnixMilli()), nil
 }
 
@@ -230,6 +255,7 @@ func modulo(args []any) (any, error) {
 	if err == nil && y == 0 {
 		err = errors.New("division by zero")
 	}
+
 	return math.Mod(x, y), err
 }
 
@@ -238,6 +264,7 @@ func index(args []any) (any, error) {
 	case string, int: // int: a shared node was patched twice
 		return args[0], nil
 	}
+
 	return asInteger(args[0])
 }
 
@@ -245,6 +272,7 @@ func both[T any](args []any, convert func(any) (T, error)) (a, b T, err error) {
 	if a, err = convert(args[0]); err == nil {
 		b, err = convert(args[1])
 	}
+
 	return a, b, err
 }
 
@@ -253,6 +281,7 @@ func as[T any](v any) (T, error) {
 	if !ok {
 		return t, wrongType(describeKind(reflect.TypeFor[T]().Kind()), v)
 	}
+
 	return t, nil
 }
 
@@ -261,6 +290,7 @@ func asNumber(v any) (float64, error) {
 	if !isFinite(x) {
 		return 0, errNotFinite
 	}
+
 	return x, err
 }
 
@@ -270,6 +300,7 @@ func asInteger(v any) (int, error) {
 	if x != math.Trunc(x) || math.Abs(x) > math.MaxInt32 {
 		return 0, fmt.Errorf("expected a whole number below 2^31, got %v", x)
 	}
+
 	return int(x), err
 }
 
@@ -281,6 +312,7 @@ func asKey(v any) (string, error) {
 		text, err := encodeJSON(v)
 		return string(text), err
 	}
+
 	return "", wrongType("a string or number", v)
 }
 
@@ -289,6 +321,7 @@ func wrongType(want string, got any) error {
 	if got == nil {
 		return missingError{err}
 	}
+
 	return err
 }
 
@@ -309,5 +342,6 @@ func describeKind(k reflect.Kind) string {
 	case reflect.Struct: // hugeNumber
 		return "a number above 2^53 (float() rounds it)"
 	}
+
 	return k.String()
 }

@@ -33,15 +33,18 @@ func decodeJSON(payload []byte) (any, error) {
 	if !utf8.Valid(payload) { // encoding/json would replace the invalid bytes
 		return nil, errNotJSON
 	}
+
 	if isTooDeep(payload) {
 		return nil, errTooDeep
 	}
+
 	decoder := json.NewDecoder(bytes.NewReader(payload))
 	decoder.UseNumber()
 	var value any
 	if decoder.Decode(&value) != nil || len(bytes.TrimLeft(payload[decoder.InputOffset():], " \t\r\n")) > 0 {
 		return nil, errNotJSON
 	}
+
 	return convertNumbers(value), nil
 }
 
@@ -62,6 +65,7 @@ func isTooDeep(payload []byte) bool {
 			depth--
 		}
 	}
+
 	return depth > maxDepth
 }
 
@@ -73,11 +77,13 @@ func convertNumbers(value any) any {
 		if err != nil {
 			return hugeNumber{string(v)}
 		}
+
 		if math.Abs(x) >= maxExactInteger && !strings.ContainsAny(string(v), ".eE") {
 			if n, err := v.Int64(); err != nil || n > maxExactInteger || n < -maxExactInteger {
 				return hugeNumber{string(v)}
 			}
 		}
+
 		return x
 	case []any:
 		for i, element := range v {
@@ -88,6 +94,7 @@ func convertNumbers(value any) any {
 			v[name] = convertNumbers(element)
 		}
 	}
+
 	return value
 }
 
@@ -98,6 +105,7 @@ func encodeJSON(value any) ([]byte, error) {
 	if e.full() {
 		return nil, e.err
 	}
+
 	return e.buf, nil
 }
 
@@ -111,6 +119,7 @@ func (e *jsonEncoder) full() bool {
 	if e.err == nil && len(e.buf) > MaxPayload {
 		e.err = errTooLarge
 	}
+
 	return e.err != nil
 }
 
@@ -147,8 +156,10 @@ func (e *jsonEncoder) elements(opening, closing byte, n int, element func(int)) 
 		if i > 0 {
 			e.buf = append(e.buf, ',')
 		}
+
 		element(i)
 	}
+
 	e.buf = append(e.buf, closing)
 }
 
@@ -169,6 +180,7 @@ func (e *jsonEncoder) string(s string) {
 	if !utf8.ValidString(s) {
 		e.err = errors.New("a string is not valid UTF-8")
 	}
+
 	e.buf = append(e.buf, '"')
 	for i := 0; i < len(s) && !e.full(); i++ {
 		if special := strings.IndexByte("\"\\\n\r\t", s[i]); special >= 0 {
@@ -179,5 +191,6 @@ func (e *jsonEncoder) string(s string) {
 			e.buf = append(e.buf, s[i])
 		}
 	}
+
 	e.buf = append(e.buf, '"')
 }

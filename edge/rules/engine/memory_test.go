@@ -15,6 +15,7 @@ func liveHeap() int {
 	runtime.GC()
 	runtime.GC() // the second one empties sync.Pools
 	runtime.ReadMemStats(&stats)
+
 	return int(stats.HeapAlloc)
 }
 
@@ -23,6 +24,7 @@ func TestDistinctKeysStayWithinTheReportedSize(t *testing.T) {
 	if os.Getenv("WAYSIDE_RUN") == "full" {
 		keys = 1_000_000
 	}
+
 	for name, c := range map[string]struct {
 		rule       Rule
 		prefix     string
@@ -40,9 +42,11 @@ func TestDistinctKeysStayWithinTheReportedSize(t *testing.T) {
 			e := New(mustCompile(t, c.rule))
 			sink := volatileSink(func(Output) { outputs++ })
 			before := liveHeap()
+
 			for i := range keys {
 				e.Process(Message{Index: uint64(i), Key: c.prefix + strconv.Itoa(i), Properties: c.properties}, sink)
 			}
+
 			held := liveHeap() - before
 			t.Logf("%d keys of %d: Size %d, heap %d, checkpoint %d",
 				e.Keys(), keys, e.Size(), held, len(e.Checkpoint()))
@@ -50,9 +54,11 @@ func TestDistinctKeysStayWithinTheReportedSize(t *testing.T) {
 				len(e.Checkpoint()) > e.Size() {
 				t.Errorf("Size is %d for %d bytes of heap", e.Size(), held)
 			}
+
 			if e.Evictions() != int64(keys-e.Keys()) {
 				t.Errorf("%d evictions and %d keys after %d inputs", e.Evictions(), e.Keys(), keys)
 			}
+
 			if must(t, e.Flush(sink)); outputs != keys {
 				t.Errorf("%d outputs for %d keys", outputs, keys)
 			}
@@ -95,6 +101,7 @@ func TestHostilePayloadsStayWithinTheWorkingMemory(t *testing.T) {
 		if allocated > e.WorkingMemory(m) {
 			t.Errorf("%s: allocated %d bytes, but WorkingMemory is %d", c.name, allocated, e.WorkingMemory(m))
 		}
+
 		if !strings.Contains(out.Rejected, c.reason) || (c.reason == "") != (out.Rejected == "") ||
 			len(out.Rejected) > 256 {
 			t.Errorf("%s: the reason is %q, want %q", c.name, out.Rejected, c.reason)
@@ -112,6 +119,7 @@ func benchmark(b *testing.B, rule Rule) {
 		payloads[i] = fmt.Appendf(nil,
 			`{"id":"sensor-%d","ts":1700000000000,"f":%d.5,"volts":230.1,"amps":1.25,"state":"running"}`, i, 140+i)
 	}
+
 	e := New(mustCompile(b, rule))
 	sink := volatileSink(func(out Output) {
 		if out.Rejected != "" {
@@ -119,6 +127,7 @@ func benchmark(b *testing.B, rule Rule) {
 		}
 	})
 	b.ReportAllocs()
+
 	for i := 0; b.Loop(); i++ {
 		e.Process(Message{Index: uint64(i), Arrival: int64(i) * 10, Payload: payloads[i%len(payloads)]}, sink)
 	}

@@ -25,6 +25,7 @@ func (t *modelTopic) last() int64 {
 	if len(t.durable) == 0 {
 		return -1
 	}
+
 	return t.durable[len(t.durable)-1].Sequence
 }
 
@@ -67,6 +68,7 @@ func (m *model) step() bool {
 	if m.steps == m.crashAt || (m.crashes > 0 && m.crashes < 8 && m.rng.IntN(12) == 0) {
 		m.crashed = true
 	}
+
 	return !m.crashed
 }
 
@@ -74,13 +76,16 @@ func (m *model) Emit(out Output) {
 	if !m.step() {
 		return
 	}
+
 	t := &m.results
 	if out.Rejected != "" {
 		t = &m.rejections
 	}
+
 	if out.Sequence <= t.last() {
 		m.err = fmt.Errorf("sequence %d was emitted again", out.Sequence)
 	}
+
 	if t.pending = append(t.pending, out); m.rng.IntN(3) > 0 {
 		m.sync(t, 1+m.rng.IntN(len(t.pending)))
 	}
@@ -95,18 +100,22 @@ func (m *model) Save(checkpoint []byte) error {
 	if m.unsaved != "" && m.event == m.unsaved {
 		return nil
 	}
+
 	for _, t := range []*modelTopic{&m.results, &m.rejections} {
 		if m.step() {
 			m.sync(t, len(t.pending))
 		}
 	}
+
 	if m.step() {
 		m.checkpoint = checkpoint
 		m.saved = m.worker
 	}
+
 	if !m.step() {
 		return errCrashed
 	}
+
 	return nil
 }
 
@@ -119,6 +128,7 @@ func (m *model) restart() (err error) {
 	if m.engine, err = Restore(m.checkpoint, m.wantedProgram); err == nil {
 		m.engine.Resume(m.results.last(), m.rejections.last(), m)
 	}
+
 	return err
 }
 
@@ -134,9 +144,11 @@ func (m *model) changeWorld() {
 			payload = fmt.Sprintf(`{"maybe":%d,%s`, int64(1)<<i, payload[1:])
 			m.withSome |= 1 << i
 		}
+
 		if n < 2 {
 			payload = fmt.Sprintf(`{"bit":%d}`, int64(1)<<i) // rejected: it has no key
 		}
+
 		m.source = append(m.source, Message{Index: uint64(2 * i), Arrival: m.now, Payload: []byte(payload)})
 	case n < 18:
 		m.now += m.rng.Int64N(80_000) - 40_000
@@ -150,6 +162,7 @@ func (m *model) changeWorld() {
 // work makes one call to the engine. The engine must refuse timers and rule changes during a replay.
 func (m *model) work() {
 	defer func() { m.event = "" }()
+
 	switch n := m.rng.IntN(24); {
 	case n < 14:
 		m.process()
@@ -196,6 +209,7 @@ func (m *model) run() error {
 			return m.verify()
 		}
 	}
+
 	return m.err
 }
 
@@ -212,18 +226,23 @@ func (m *model) verify() error {
 		if err := json.Unmarshal(out.Payload, &v); err != nil {
 			return err
 		}
+
 		inputs := v.Bit | v.Bits.Sum
 		if seen&inputs != 0 || bits.OnesCount64(v.Bits.Sum) != v.Count {
 			return fmt.Errorf("%s counts an input twice", out.Payload)
 		}
+
 		if some := v.Bits.Sum & m.withSome; v.Some.Sum != some || int(v.Some.Count) != bits.OnesCount64(some) {
 			return fmt.Errorf("%s does not skip exactly the missing values", out.Payload)
 		}
+
 		seen |= inputs
 	}
+
 	if lost := modelInputs - bits.OnesCount64(seen); lost > 0 {
 		return fmt.Errorf("%d inputs were lost", lost)
 	}
+
 	return nil
 }
 
@@ -249,6 +268,7 @@ func crashEverywhere(t *testing.T, firstSeed, seeds uint64, unsaved string) erro
 		r.Key = "value.id"
 		programs = append(programs, mustCompile(t, r))
 	}
+
 	runs := 0
 	crashes := 0
 	for seed := firstSeed; seed < firstSeed+seeds; seed++ {
@@ -257,12 +277,15 @@ func crashEverywhere(t *testing.T, firstSeed, seeds uint64, unsaved string) erro
 			if err := m.run(); err != nil {
 				return fmt.Errorf("seed %d, first crash at step %d: %w", seed, crashAt, err)
 			}
+
 			if runs, crashes = runs+1, crashes+m.crashes; m.crashes == 0 {
 				break
 			}
 		}
 	}
+
 	t.Logf("%d runs of %d inputs, %d crashes", runs, modelInputs, crashes)
+
 	return nil
 }
 
@@ -273,6 +296,7 @@ func TestEachInputCountsOnceAcrossCrashes(t *testing.T) {
 		first, _ = strconv.ParseUint(os.Getenv("WAYSIDE_SEED"), 10, 64)
 		seeds = 100
 	}
+
 	must(t, crashEverywhere(t, first, seeds, ""))
 }
 
@@ -282,6 +306,7 @@ func TestModelFailsIfAnEventIsNotCheckpointed(t *testing.T) {
 		if err == nil {
 			t.Errorf("the model passes without a checkpoint before a %s", event)
 		}
+
 		t.Logf("%s: %v", event, err)
 	}
 }

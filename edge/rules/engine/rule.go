@@ -96,12 +96,14 @@ func Compile(r Rule) (*Program, error) {
 	if err := checkSettings(r); err != nil {
 		return nil, err
 	}
+
 	p := &Program{rule: r}
 	var first error
 	compile := func(field, source string, want ...reflect.Kind) *expression {
 		if source == "" || first != nil {
 			return nil
 		}
+
 		// The statistics of a name without values are nil, which must not cost the others their result.
 		passNil := field == "select" && r.Window != nil
 		x, err := compileExpression(field, source, want, passNil)
@@ -109,6 +111,7 @@ func Compile(r Rule) (*Program, error) {
 		if err == nil {
 			p.temporary = max(p.temporary, x.temporary)
 		}
+
 		return x
 	}
 	p.where = compile("where", r.Where, reflect.Bool)
@@ -118,6 +121,7 @@ func Compile(r Rule) (*Program, error) {
 	} else if d != nil {
 		p.deadband = compile("deadband.of", d.Of, reflect.Float64)
 	}
+
 	if r.Window != nil {
 		p.time = compile("window.time", r.Window.Time, reflect.Float64)
 		p.fieldNames = slices.Sorted(maps.Keys(r.Window.Of))
@@ -125,10 +129,12 @@ func Compile(r Rule) (*Program, error) {
 			p.fields = append(p.fields, compile("window.of."+name, r.Window.Of[name], reflect.Float64))
 		}
 	}
+
 	p.output = compile("select", r.Select)
 	if first != nil {
 		return nil, first
 	}
+
 	return p, nil
 }
 
@@ -162,6 +168,7 @@ func checkSettings(r Rule) error {
 	case len(w.Of) > maxWindowFields:
 		return fail("window.of", "has %d fields; the limit is %d", len(w.Of), maxWindowFields)
 	}
+
 	for _, name := range slices.Sorted(maps.Keys(w.Of)) {
 		switch field := "window.of." + name; {
 		case name == "start" || name == "end" || name == "count":
@@ -172,6 +179,7 @@ func checkSettings(r Rule) error {
 			return fail(field, "needs a number to aggregate, such as value.temperature")
 		}
 	}
+
 	return nil
 }
 
@@ -186,6 +194,7 @@ func (p *Program) numbersPerKey() int {
 	case d.Change == 0:
 		return digestNumbers
 	}
+
 	return 1
 }
 
@@ -196,8 +205,10 @@ func (r Rule) Equal(o Rule) bool {
 	if !r.SameState(o) {
 		return false
 	}
+
 	r.Deadband = o.Deadband
 	r.Window = o.Window
+
 	return reflect.DeepEqual(r, o)
 }
 
@@ -206,11 +217,13 @@ func (r Rule) SameState(o Rule) bool {
 	if r.Key != o.Key || !reflect.DeepEqual(r.Deadband, o.Deadband) {
 		return false
 	}
+
 	a := r.Window
 	b := o.Window
 	if a == nil || b == nil {
 		return a == b
 	}
+
 	return a.Every == b.Every && a.Time == b.Time && a.Grace == b.Grace && maps.Equal(a.Of, b.Of)
 }
 

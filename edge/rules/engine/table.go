@@ -39,6 +39,7 @@ func stateID(key, class string) string {
 	if class == "" && !strings.Contains(key, classSeparator) {
 		return key
 	}
+
 	return key + classSeparator + class
 }
 
@@ -46,6 +47,7 @@ func splitStateID(id string) (key, class string) {
 	if i := strings.LastIndex(id, classSeparator); i >= 0 {
 		return id[:i], id[i+1:]
 	}
+
 	return id, ""
 }
 
@@ -83,6 +85,7 @@ func (t *table) add(k *keyState) {
 	if t.byKey == nil {
 		t.byKey = map[string]*keyState{}
 	}
+
 	t.byKey[k.key] = k
 	heap.Push(&t.byTime, k)
 	t.link(k)
@@ -128,6 +131,7 @@ func (t *table) link(k *keyState) {
 	} else {
 		t.last.newer = k
 	}
+
 	t.last = k
 }
 
@@ -137,6 +141,7 @@ func (t *table) unlink(k *keyState) {
 	} else {
 		k.older.newer = k.newer
 	}
+
 	if k.newer == nil {
 		t.last = k.older
 	} else {
@@ -171,5 +176,6 @@ func (h *timeHeap) Pop() any {
 	k := (*h)[last]
 	(*h)[last] = nil
 	*h = (*h)[:last]
+
 	return k
 }

@@ -25,6 +25,7 @@ func (e *Engine) applyWindow(s *scope, sink Sink) (err error) {
 			return err
 		}
 	}
+
 	every := p.rule.Window.Every.Milliseconds()
 	elapsed := (at%every + every) % every
 	start := at - elapsed
@@ -46,6 +47,7 @@ func (e *Engine) applyWindow(s *scope, sink Sink) (err error) {
 			return fmt.Errorf("%s: the sum would be infinite", field.field)
 		}
 	}
+
 	if len(missing) > 0 && len(missing) == len(p.fields) { // a mistake in the rule must not go unnoticed
 		return missing[0]
 	}
@@ -54,6 +56,7 @@ func (e *Engine) applyWindow(s *scope, sink Sink) (err error) {
 		if k != nil {
 			e.closeKey(k, s.Arrival, sink)
 		}
+
 		k = &keyState{
 			key:        strings.Clone(id),
 			start:      start,
@@ -62,11 +65,13 @@ func (e *Engine) applyWindow(s *scope, sink Sink) (err error) {
 		}
 		e.keys.add(k)
 	}
+
 	e.addValues(k, values[:len(p.fields)])
 	k.count = k.count + 1
 	k.deliverAt = max(k.deliverAt, s.DeliverAt)
 	e.keys.update(k, s.Arrival+every-elapsed+p.rule.Window.Grace.Milliseconds())
 	e.evict(sink)
+
 	return nil
 }
 
@@ -77,16 +82,19 @@ func (e *Engine) addValues(k *keyState, values []float64) {
 	if slices.ContainsFunc(values, math.IsNaN) && len(k.missing(p)) == 0 {
 		e.keys.setNumbers(k, slices.Concat(k.numbers, make([]float64, len(p.fields))))
 	}
+
 	for i, x := range values {
 		if math.IsNaN(x) {
 			k.missing(p)[i]++
 			continue
 		}
+
 		stats := k.stats(i)
 		if k.countOf(p, i) == 0 {
 			stats[statMin] = x
 			stats[statMax] = x
 		}
+
 		stats[statMin] = min(stats[statMin], x)
 		stats[statMax] = max(stats[statMax], x)
 		stats[statSum] += x
@@ -104,6 +112,7 @@ func (k *keyState) countOf(p *Program, field int) float64 {
 	if missing := k.missing(p); len(missing) > 0 {
 		return float64(k.count) - missing[field]
 	}
+
 	return float64(k.count)
 }
 
@@ -112,6 +121,7 @@ func asTime(v any) (int64, error) {
 	if x < 0 || x >= maxExactInteger {
 		return 0, fmt.Errorf("expected milliseconds since 1970, got %v", x)
 	}
+
 	return int64(math.Floor(x)), err
 }
 
@@ -128,9 +138,11 @@ func (e *Engine) closeDue(until int64, sink Sink) {
 		if !ok || at > until {
 			return
 		}
+
 		if until == endOfTime { // closed early
 			at = e.clock
 		}
+
 		e.closeKey(e.keys.earliest(), at, sink)
 	}
 }
@@ -142,6 +154,7 @@ func (e *Engine) closeKey(k *keyState, at int64, sink Sink) {
 	if p.rule.Window == nil {
 		return
 	}
+
 	end := k.start + p.rule.Window.Every.Milliseconds()
 	value := map[string]any{"start": float64(k.start), "end": float64(end), "count": float64(k.count)}
 	for i, name := range p.fieldNames {
@@ -154,8 +167,10 @@ func (e *Engine) closeKey(k *keyState, at int64, sink Sink) {
 			field["last"] = stats[statLast]
 			field["avg"] = stats[statSum] / count
 		}
+
 		value[name] = field
 	}
+
 	result := Message{Topic: e.topic, Arrival: at, EventTime: k.start, DeliverAt: k.deliverAt}
 	result.Key, result.Class = splitStateID(k.key)
 	result.Properties = newDecoder(k.properties).properties()
@@ -165,5 +180,6 @@ func (e *Engine) closeKey(k *keyState, at int64, sink Sink) {
 		s.env["value"] = value
 		result, err = p.reshape(s)
 	}
+
 	e.emit(result, true, err, sink)
 }

@@ -108,16 +108,20 @@ func SelectRows(names string, counts []int) ([]*Row, error) {
 				rows = append(rows, &Row{Name: k.Name, Devices: count})
 			}
 		}
+
 		for _, name := range strings.Fields(strings.ReplaceAll(names, ",", " ")) {
 			if kindIndex(name) < 0 {
 				return nil, fmt.Errorf("-rows: unknown name %q; scripts/bench/run -h lists the names", name)
 			}
+
 			rows = append(rows, &Row{Name: name, Devices: count})
 		}
 	}
+
 	if len(rows) == 0 {
 		return nil, fmt.Errorf("no target is about %v devices; name the rows with -rows", counts)
 	}
+
 	return rows, nil
 }
 
@@ -140,6 +144,7 @@ func (s Section) withRowsOf(old *Section) *Section {
 			s.Setup.Programs = append(s.Setup.Programs, r.Program)
 		}
 	}
+
 	return &s
 }
 
@@ -170,6 +175,7 @@ func (r Results) deviceTargets() [][]target {
 					return f(ours) / f(theirs)
 				}
 			}
+
 			return math.NaN()
 		}
 	}
@@ -184,16 +190,20 @@ func (r Results) deviceTargets() [][]target {
 				if !named || row.Devices != devices || !slices.Contains(counts, devices) {
 					continue
 				}
+
 				value := math.Inf(1)
 				if !row.Failed {
 					value = f(row)
 				}
+
 				if !math.IsNaN(value) {
 					t.values = []float64{slices.Max(append(t.values, value))}
 				}
 			}
+
 			all = append(all, t)
 		}
+
 		return all
 	}
 	cpu := (*Row).Microseconds
@@ -257,11 +267,13 @@ func (r Results) bars(row *Row) []bar {
 				highest = max(highest, f(other))
 			}
 		}
+
 		if row.Failed {
 			all = append(all, bar{Text: "failed"})
 		} else {
 			all = append(all, bar{number(f(row)), int(math.Ceil(longest * f(row) / highest))})
 		}
 	}
+
 	return all
 }

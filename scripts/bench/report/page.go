@@ -44,6 +44,7 @@ func (r Results) execute(w io.Writer, name string, data any) error {
 	if err != nil {
 		return err
 	}
+
 	return t.ExecuteTemplate(w, name, data)
 }
 
@@ -70,6 +71,7 @@ func rows(samples []Sample) []row {
 		if slices.ContainsFunc(all, func(r row) bool { return r.cell == c }) {
 			continue
 		}
+
 		var rates, p50, p99 []float64
 		for _, s := range samples {
 			if s.cell() == c {
@@ -78,6 +80,7 @@ func rows(samples []Sample) []row {
 				p99 = append(p99, milliseconds(s.P99))
 			}
 		}
+
 		r := row{
 			cell: c,
 			Rate: spread(rates, number),
@@ -87,8 +90,10 @@ func rows(samples []Sample) []row {
 		if c.Peer != "wayside" {
 			r.Ratio = spread(ratios(samples, c), func(v float64) string { return fmt.Sprintf("%.2f", v) })
 		}
+
 		all = append(all, r)
 	}
+
 	return all
 }
 
@@ -103,6 +108,7 @@ func ratios(samples []Sample, c cell) []float64 {
 			}
 		}
 	}
+
 	return all
 }
 
@@ -114,6 +120,7 @@ func spread(values []float64, format func(float64) string) string {
 	case 1:
 		return format(values[0])
 	}
+
 	return fmt.Sprintf("%s (%s to %s)", format(median(values)), format(slices.Min(values)), format(slices.Max(values)))
 }
 
@@ -128,6 +135,7 @@ func number(v float64) string {
 	for i := len(text) - 3; i > 0; i -= 3 {
 		text = text[:i] + "," + text[i:]
 	}
+
 	return text
 }
 

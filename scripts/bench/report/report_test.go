@@ -14,10 +14,12 @@ func generate(t *testing.T, file, document string) string {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	var page strings.Builder
 	if err := results.Write(&page, document); err != nil {
 		t.Fatal(err)
 	}
+
 	return page.String()
 }
 
@@ -31,6 +33,7 @@ func TestPageIsUpToDate(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		want := generate(t, "../results.json", document)
 		if !strings.Contains(string(text), want) || (document != "readme" && len(text) != len(want)) {
 			t.Errorf("%s differs from the saved results: run scripts/bench/measure page", file)
@@ -55,6 +58,7 @@ func TestDeviceTargetsAreJudgedFromSeparatelySavedRows(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	page := generate(t, file, "page")
 	for _, want := range []string{
 		"Mosquitto, Pulsar clients | at most 3.00 | | | 3.00, met |",
@@ -105,6 +109,7 @@ func TestTargetsAreJudgedFromSeparatelySavedSections(t *testing.T) {
 			Sample{Scenario: "publish-1", Size: 200, Peer: "redis", Repetition: i, Rate: rates[1]},
 			Sample{Scenario: "publish-1", Size: 200, Peer: "limit", Repetition: i, Rate: 2 * rates[0]})
 	}
+
 	backlog := &Phase{
 		Duration: time.Second,
 		Messages: 10,
@@ -123,6 +128,7 @@ func TestTargetsAreJudgedFromSeparatelySavedSections(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	page := generate(t, file, "page")
 	for _, want := range []string{
 		"Redis, 1 publisher | at least 2.00 | 2.10 (1.00 to 3.00) | met |",

@@ -101,10 +101,12 @@ func Load(file string) (Results, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	results := Results{}
 	if err := json.Unmarshal(data, &results); err != nil {
 		return nil, fmt.Errorf("parse %s: %w", file, err)
 	}
+
 	return results, nil
 }
 
@@ -116,19 +118,24 @@ func Save(file, name string, section *Section) error {
 		results = Results{}
 		err = nil
 	}
+
 	if err != nil {
 		return err
 	}
+
 	if len(section.Rows) > 0 {
 		section = section.withRowsOf(results.section(name))
 	}
+
 	if len(section.Costs) > 0 {
 		section = section.withCostsOf(results.section(name))
 	}
+
 	results[name] = section
 	data, err := json.MarshalIndent(results, "", " ")
 	if err != nil {
 		return err
 	}
+
 	return os.WriteFile(file, append(data, '\n'), 0o644)
 }

@@ -29,6 +29,7 @@ func (t target) Goal() string {
 	if t.atLeast {
 		return "at least " + fmt.Sprintf(t.format, t.bound)
 	}
+
 	return "at most " + fmt.Sprintf(t.format, t.bound)
 }
 
@@ -37,6 +38,7 @@ func (t target) Measured() string {
 	if len(t.values) > 0 && math.IsInf(t.values[0], 1) {
 		return "failed"
 	}
+
 	return spread(t.values, func(v float64) string { return fmt.Sprintf(t.format, v) })
 }
 
@@ -45,9 +47,11 @@ func (t target) Verdict() string {
 	if len(t.values) == 0 {
 		return "not measured"
 	}
+
 	if m := median(t.values); (t.atLeast && m < t.bound) || (!t.atLeast && m > t.bound) {
 		return "**missed**"
 	}
+
 	return "met"
 }
 
@@ -59,18 +63,22 @@ func (r Results) targets() []target {
 		drain = o.Drain
 		amplification = []float64{o.Amplification(backlog)}
 	}
+
 	if s := r.section("card-sensor").Sensor; s != nil {
 		pages = []float64{s.Pages()}
 	}
+
 	for _, one := range r.section("card-restart").Restarts {
 		restarts = append(restarts, one.FirstAck.Seconds())
 	}
+
 	ratio := func(name, scenario, peer string, bound float64) target {
 		return target{
 			name, bound, true, "%.2f", ratios(r.section("card-publish").Publish, cell{scenario, targetSize, peer}),
 		}
 	}
 	all := append(latencyTargets("building a backlog", backlog), latencyTargets("draining it", drain)...)
+
 	return append(all,
 		ratio("Rate relative to Redis, 1 publisher", "publish-1", "redis", 2),
 		ratio("Rate relative to Redis, 16 publishers", "publish-16", "redis", 3),
@@ -90,6 +98,7 @@ func latencyTargets(activity string, p *Phase) []target {
 		slowest = []float64{milliseconds(p.Max)}
 		tail = []float64{float64(p.P99) / float64(p.P50)}
 	}
+
 	return []target{
 		{"Slowest acknowledgement while " + activity, milliseconds(MaxLatency), false, "%.0f ms", slowest},
 		{"p99 / p50 while " + activity, 4, false, "%.2f", tail},
@@ -101,6 +110,7 @@ func (r Results) section(name string) *Section {
 	if s := r[name]; s != nil {
 		return s
 	}
+
 	return &Section{}
 }
 

@@ -37,7 +37,9 @@ func (d *disk) begin(cost time.Duration) (finish func()) {
 	if d.suspended {
 		return func() {}
 	}
+
 	end := d.model.schedule(time.Now(), cost)
+
 	return func() {
 		// time.Sleep can be a millisecond late, which is more than a small write takes.
 		for left := time.Until(end); left > 0; left = time.Until(end) {
@@ -52,29 +54,37 @@ func (d *disk) Getattr(_ context.Context, _ fs.FileHandle, out *fuse.AttrOut) sy
 	if err != nil {
 		return fs.ToErrno(err)
 	}
+
 	out.Mode = 0o600
 	out.Size = uint64(info.Size())
+
 	return fs.OK
 }
 
 func (d *disk) Read(_ context.Context, _ fs.FileHandle, buf []byte, offset int64) (fuse.ReadResult, syscall.Errno) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
+
 	finish := d.begin(d.model.readCost(len(buf)))
 	defer finish()
+
 	n, err := d.image.ReadAt(buf, offset)
 	if err != nil && !errors.Is(err, io.EOF) {
 		return nil, fs.ToErrno(err)
 	}
+
 	return fuse.ReadResultData(buf[:n]), fs.OK
 }
 
 func (d *disk) Write(_ context.Context, _ fs.FileHandle, data []byte, offset int64) (uint32, syscall.Errno) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
+
 	finish := d.begin(d.model.writeCost(offset, len(data)))
 	defer finish()
+
 	n, err := d.image.WriteAt(data, offset)
+
 	return uint32(n), fs.ToErrno(err)
 }
 
@@ -82,8 +92,10 @@ func (d *disk) Write(_ context.Context, _ fs.FileHandle, data []byte, offset int
 func (d *disk) Fsync(context.Context, fs.FileHandle, uint32) syscall.Errno {
 	d.mu.Lock()
 	defer d.mu.Unlock()
+
 	finish := d.begin(d.model.flush)
 	finish()
+
 	return fs.OK
 }
 
@@ -101,11 +113,14 @@ func (*control) Setattr(context.Context, fs.FileHandle, *fuse.SetAttrIn, *fuse.A
 func (c *control) Read(_ context.Context, _ fs.FileHandle, buf []byte, offset int64) (fuse.ReadResult, syscall.Errno) {
 	c.disk.mu.Lock()
 	defer c.disk.mu.Unlock()
+
 	text := c.disk.model.String() + "\n"
 	if c.disk.suspended {
 		text = "off\n"
 	}
+
 	n, _ := strings.NewReader(text).ReadAt(buf, offset) // a short read marks the end
+
 	return fuse.ReadResultData(buf[:n]), fs.OK
 }
 
@@ -114,8 +129,11 @@ func (c *control) Write(_ context.Context, _ fs.FileHandle, data []byte, _ int64
 	if word != "on" && word != "off" {
 		return 0, syscall.EINVAL
 	}
+
 	c.disk.mu.Lock()
 	defer c.disk.mu.Unlock()
+
 	c.disk.suspended = word == "off"
+
 	return uint32(len(data)), fs.OK
 }

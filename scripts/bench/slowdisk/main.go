@@ -29,11 +29,14 @@ func run() error {
 	if flag.NArg() != 2 || d.model.writeRate <= 0 || d.model.readRate <= 0 {
 		return errors.New("usage: slowdisk [flags] IMAGE MOUNTPOINT, with positive rates")
 	}
+
 	var err error
 	if d.image, err = os.OpenFile(flag.Arg(0), os.O_RDWR, 0); err != nil {
 		return err
 	}
+
 	defer d.image.Close()
+
 	root := &fs.Inode{}
 	options := &fs.Options{OnAdd: func(ctx context.Context) {
 		for name, file := range map[string]fs.InodeEmbedder{"disk": d, "timing": &control{disk: d}} {
@@ -51,6 +54,8 @@ func run() error {
 	if err != nil {
 		return fmt.Errorf("mount %s: %w", flag.Arg(1), err)
 	}
+
 	server.Wait()
+
 	return nil
 }

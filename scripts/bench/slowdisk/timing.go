@@ -32,7 +32,9 @@ func (m *model) writeCost(offset int64, size int) time.Duration {
 	if offset != m.writeEnd {
 		cost += m.seek
 	}
+
 	m.writeEnd = offset + int64(size)
+
 	return cost
 }
 
@@ -42,7 +44,9 @@ func (m *model) schedule(now time.Time, cost time.Duration) time.Time {
 	if now.Sub(start) > queueingGap {
 		start = now
 	}
+
 	m.idleAt = start.Add(cost)
+
 	return m.idleAt
 }
 

@@ -25,6 +25,7 @@ func TestIdleTimeIsNotCredited(t *testing.T) {
 	if got := second.Sub(first); got != cost {
 		t.Errorf("a queued request completes %v after the previous one, want %v", got, cost)
 	}
+
 	later := second.Add(time.Second)
 	if got := m.schedule(later, cost).Sub(later); got != cost {
 		t.Errorf("a request to an idle card takes %v, want %v", got, cost)

@@ -27,10 +27,12 @@ func countArrivals(o options) (*arrivals, error) {
 	if o.token != "" {
 		options.Authentication = pulsar.NewAuthenticationTokenFromFile(o.token)
 	}
+
 	client, err := newClient(options)
 	if err != nil {
 		return nil, err
 	}
+
 	prefix := o.namespace + "/playground-"
 	consumer, err := client.Subscribe(pulsar.ConsumerOptions{
 		Topics: []string{prefix + "mqtt", prefix + pulsarTopic}, SubscriptionName: "playground", Type: pulsar.Failover,
@@ -38,6 +40,7 @@ func countArrivals(o options) (*arrivals, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	ctx, cancel := context.WithCancel(context.Background())
 	var reading sync.WaitGroup
 	a := &arrivals{run: 1 + rand.N(999_999), close: func() {
@@ -47,12 +50,14 @@ func countArrivals(o options) (*arrivals, error) {
 		// subscription.
 		done := make(chan error, 1)
 		go func() { done <- consumer.Unsubscribe() }()
+
 		select {
 		case <-done:
 		case <-time.After(2 * time.Second):
 		}
 	}}
 	reading.Go(func() { a.read(ctx, consumer) })
+
 	return a, nil
 }
 
@@ -64,6 +69,7 @@ func (a *arrivals) read(ctx context.Context, consumer pulsar.Consumer) {
 		if err != nil {
 			return
 		}
+
 		_ = consumer.Ack(m) // otherwise it is delivered again
 		// After a reconnect the cloud delivers the same entries again. Those are not duplicates.
 		position := []int64{m.ID().LedgerID(), m.ID().EntryID(), int64(m.ID().BatchIdx())}
@@ -72,11 +78,13 @@ func (a *arrivals) read(ctx context.Context, consumer pulsar.Consumer) {
 			json.Unmarshal(m.Payload(), &r) != nil || r.Run != a.run {
 			continue
 		}
+
 		positions[m.Topic()] = position
 		if r.Number <= numbers[m.Key()] {
 			a.repeated.Add(1)
 			continue
 		}
+
 		numbers[m.Key()] = r.Number
 		a.arrived.Add(1)
 	}

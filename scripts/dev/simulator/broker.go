@@ -20,14 +20,17 @@ func lockStateDir() (unlock func(), err error) {
 	if err := os.MkdirAll(stateDir, 0o750); err != nil {
 		return nil, err
 	}
+
 	dir, err := os.Open(stateDir)
 	if err != nil {
 		return nil, err
 	}
+
 	if syscall.Flock(int(dir.Fd()), syscall.LOCK_EX|syscall.LOCK_NB) != nil {
 		dir.Close()
 		return nil, errors.New("make run is already running in this directory; stop it first")
 	}
+
 	return func() { dir.Close() }, nil
 }
 
@@ -41,6 +44,7 @@ func startBroker(ctx context.Context, fail func(error), name, admin string, args
 		return nil, err
 	}
 	defer log.Close()
+
 	c := exec.Command("bin/wayside", append([]string{"serve", "--admin", admin}, args...)...)
 	c.Stdout = log
 	c.Stderr = log
@@ -49,9 +53,11 @@ func startBroker(ctx context.Context, fail func(error), name, admin string, args
 	if err := c.Start(); err != nil {
 		return nil, err
 	}
+
 	exited := make(chan struct{})
 	go func() {
 		defer close(exited)
+
 		_ = c.Wait() // the state is in the error below
 		text, _ := os.ReadFile(logFile(name))
 		lines := strings.Split(strings.TrimSpace(string(text)), "\n")
@@ -61,6 +67,7 @@ func startBroker(ctx context.Context, fail func(error), name, admin string, args
 	stop = func() {
 		_ = c.Process.Signal(syscall.SIGTERM) // it may have exited
 		defer time.AfterFunc(timeout, func() { _ = c.Process.Kill() }).Stop()
+
 		<-exited
 	}
 	for request(http.MethodGet, admin, "/readyz", nil) != nil {
@@ -71,6 +78,7 @@ func startBroker(ctx context.Context, fail func(error), name, admin string, args
 		case <-time.After(50 * time.Millisecond):
 		}
 	}
+
 	return stop, nil
 }
 
@@ -80,18 +88,21 @@ func request(method, admin, path string, result any) error {
 	if err != nil {
 		return err
 	}
+
 	r.Header.Set("Content-Type", "application/json")
 	response, err := (&http.Client{Timeout: 2 * time.Second}).Do(r)
 	if err != nil {
 		return err
 	}
 	defer response.Body.Close()
+
 	switch {
 	case response.StatusCode >= http.StatusMultipleChoices:
 		return errors.New(response.Status)
 	case result == nil:
 		return nil
 	}
+
 	return json.NewDecoder(response.Body).Decode(result)
 }
 
@@ -103,6 +114,7 @@ func backlog(admin string) string {
 	if request(http.MethodGet, admin, "/admin/v2/wayside/status", &status) != nil {
 		return "?"
 	}
+
 	return strconv.Itoa(status.Sections.Uplink.Backlog)
 }
 

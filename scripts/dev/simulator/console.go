@@ -20,6 +20,7 @@ func openConsole() *console {
 	if inErr != nil || outErr != nil || int(foreground) != unix.Getpgrp() {
 		return c
 	}
+
 	mode := *saved
 	mode.Lflag &^= unix.ICANON | unix.ECHO
 	mode.Cc[unix.VMIN] = 1
@@ -28,18 +29,22 @@ func openConsole() *console {
 	if unix.IoctlSetTermios(unix.Stdin, unix.TCSETS, &mode) != nil {
 		return c
 	}
+
 	c.saved = saved
 	fmt.Print("Press SPACE to cut the link to the cloud, and again to restore it. Ctrl-C stops.\n\n")
 	go c.readKeys() // a read of the terminal cannot be interrupted, so this ends with the process
+
 	return c
 }
 
 func (c *console) readKeys() {
 	defer close(c.keys)
+
 	for key := make([]byte, 1); ; {
 		if _, err := os.Stdin.Read(key); err != nil {
 			return
 		}
+
 		if key[0] == ' ' || key[0] == '\n' {
 			c.keys <- struct{}{}
 		}

@@ -24,17 +24,20 @@ func newLink() (*link, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	l := &link{listener: listener}
 	l.up, l.cut = context.WithCancel(context.Background())
 	l.server.Handler = l
 	l.server.ReadHeaderTimeout = timeout
 	l.serving.Go(func() { _ = l.server.Serve(listener) }) // until close
+
 	return l, nil
 }
 
 func (l *link) current() context.Context {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	return l.up
 }
 
@@ -43,6 +46,7 @@ func (l *link) isUp() bool { return l.current().Err() == nil }
 func (l *link) set(up bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	if !up {
 		l.cut()
 	} else if l.up.Err() != nil {
@@ -62,22 +66,28 @@ func (l *link) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		w.WriteHeader(http.StatusMethodNotAllowed)
 		return
 	}
+
 	tunnel, end := context.WithCancel(l.current())
 	defer end()
+
 	cloud, err := new(net.Dialer).DialContext(tunnel, "tcp", r.Host)
 	if err != nil {
 		w.WriteHeader(http.StatusServiceUnavailable)
 		return
 	}
+
 	broker, _, err := http.NewResponseController(w).Hijack()
 	if err != nil {
 		cloud.Close()
 		return
 	}
+
 	// Any error ends the tunnel, and the uplink reports it.
 	_, _ = io.WriteString(broker, "HTTP/1.1 200 OK\r\n\r\n")
 	var copying sync.WaitGroup
+
 	copying.Go(func() { defer end(); _, _ = io.Copy(cloud, broker) })
+
 	copying.Go(func() { defer end(); _, _ = io.Copy(broker, cloud) })
 	<-tunnel.Done()
 	cloud.Close()

@@ -53,6 +53,7 @@ func main() {
 		fmt.Fprintln(os.Stderr, "playground:", err)
 		os.Exit(1)
 	}
+
 	stop()
 }
 
@@ -63,8 +64,10 @@ func run(ctx context.Context, o options) error {
 		return err
 	}
 	defer unlock()
+
 	ctx, fail := context.WithCancelCause(ctx)
 	defer fail(nil)
+
 	if o.standIn != "" {
 		stop, err := startBroker(ctx, fail, "cloud", o.standInAdmin, "--data", filepath.Join(stateDir, "cloud"),
 			"--listen", o.standIn,
@@ -75,6 +78,7 @@ func run(ctx context.Context, o options) error {
 		}
 		defer stop()
 	}
+
 	cloud, err := countArrivals(o)
 	if err != nil {
 		return fmt.Errorf(
@@ -82,11 +86,13 @@ func run(ctx context.Context, o options) error {
 			o.namespace, o.cloud, err)
 	}
 	defer cloud.close()
+
 	link, err := newLink()
 	if err != nil {
 		return err
 	}
 	defer link.close()
+
 	stop, err := startBroker(ctx, fail, "broker", o.admin, "-c", "configs/playground.yaml", "--data", "data",
 		"--listen", o.listen, "--mqtt", o.mqtt,
 		"--set", "uplink.url="+o.cloud, "--set", "uplink.proxy.url=http://"+link.listener.Addr().String(),
@@ -96,10 +102,12 @@ func run(ctx context.Context, o options) error {
 		return err
 	}
 	defer stop()
+
 	sensors, err := startSensors(o, cloud.run, fail)
 	if err != nil {
 		return err
 	}
+
 	fmt.Println(o.hints)
 	s := site{admin: o.admin, sensors: sensors, link: link, cloud: cloud, console: openConsole()}
 	s.watch(ctx)
@@ -108,6 +116,7 @@ func run(ctx context.Context, o options) error {
 	if err := context.Cause(ctx); err != nil && !errors.Is(err, context.Canceled) {
 		return err
 	}
+
 	return s.finish()
 }
 
@@ -125,6 +134,7 @@ func (s *site) watch(ctx context.Context) {
 	const ticksPerSecond = 4
 	ticker := time.NewTicker(time.Second / ticksPerSecond)
 	defer ticker.Stop()
+
 	for tick := 0; ; {
 		select {
 		case <-ctx.Done():
@@ -133,14 +143,17 @@ func (s *site) watch(ctx context.Context) {
 			if !open {
 				return // if make leads the session, it alone gets the SIGHUP
 			}
+
 			s.setLink(!s.link.isUp())
 		case <-ticker.C:
 			tick++
 		}
+
 		if s.console.interactive() {
 			s.console.update(s.progress())
 			continue
 		}
+
 		switch tick {
 		case outageStart * ticksPerSecond:
 			fmt.Println("Cutting the link for", outageEnd-outageStart, "seconds.")
@@ -149,6 +162,7 @@ func (s *site) watch(ctx context.Context) {
 			fmt.Println("Restoring the link.")
 			s.setLink(true)
 		}
+
 		nearOutage := tick <= 2*outageEnd*ticksPerSecond
 		if (nearOutage && tick%(2*ticksPerSecond) == 0) || tick%(60*ticksPerSecond) == 0 {
 			fmt.Println(s.progress())
@@ -168,7 +182,9 @@ func (s *site) progress() string {
 	if s.link.isUp() {
 		state = "up "
 	}
+
 	arrived := s.cloud.arrived.Load()
+
 	return fmt.Sprintf("link %s   published %-6d buffered %-6s arrived %d",
 		state, s.sensors.published.Load(), backlog(s.admin), arrived)
 }
@@ -181,10 +197,12 @@ func (s *site) finish() error {
 	for start := time.Now(); s.cloud.arrived.Load() < published && time.Since(start) < timeout; {
 		time.Sleep(50 * time.Millisecond)
 	}
+
 	arrived := s.cloud.arrived.Load()
 	repeated := s.cloud.repeated.Load()
 	fmt.Printf("Total: %d published, %d arrived in order, %d missing, %d duplicates.\n",
 		published, arrived, published-arrived, repeated)
+
 	switch {
 	case arrived != published:
 		return fmt.Errorf("not every message has arrived; the backlog of %s stays in ./data for the next run; see %s",
@@ -192,6 +210,7 @@ func (s *site) finish() error {
 	case repeated > 0:
 		return errors.New("the cloud stored messages twice; enable deduplication on its namespace")
 	}
+
 	return nil
 }
 

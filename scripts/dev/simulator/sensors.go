@@ -45,6 +45,7 @@ func startSensors(o options, run int, fail func(error)) (*sensors, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	producer, err := client.CreateProducer(pulsar.ProducerOptions{
 		Topic:           pulsarTopic,
 		DisableBatching: true,
@@ -53,6 +54,7 @@ func startSensors(o options, run int, fail func(error)) (*sensors, error) {
 	if err != nil {
 		return nil, fmt.Errorf("cannot publish to %s: %w", pulsarTopic, err)
 	}
+
 	ctx, cancel := context.WithCancel(context.Background())
 	var running sync.WaitGroup
 	s := &sensors{stop: func() { cancel(); running.Wait() }}
@@ -76,14 +78,17 @@ func startSensors(o options, run int, fail func(error)) (*sensors, error) {
 			if strings.Contains(name, "/") {
 				device := mqttDevice{address: o.mqtt, topic: name}
 				defer device.close()
+
 				send = device.send
 			}
+
 			if err := s.simulate(ctx, mean, run, send); err != nil {
 				time.Sleep(time.Second) // if the broker has exited, its log is the better explanation
 				fail(fmt.Errorf("the sensor %s cannot publish: %w; see %s", name, err, logFile("broker")))
 			}
 		})
 	}
+
 	return s, nil
 }
 
@@ -97,11 +102,13 @@ func (s *sensors) simulate(ctx context.Context, mean float64, run int, send send
 			return nil
 		case <-time.After(delay):
 		}
+
 		value := mean * (1 + 0.1*math.Sin(phase+float64(n)/20) + 0.005*rand.NormFloat64())
 		payload, _ := json.Marshal(reading{math.Round(value*100) / 100, n, run}) // a reading is always encodable
 		if err := send(payload); err != nil {
 			return err
 		}
+
 		s.published.Add(1)
 	}
 }
@@ -118,12 +125,14 @@ func (d *mqttDevice) send(payload []byte) (err error) {
 		if d.conn, err = net.Dial("tcp", d.address); err != nil {
 			return err
 		}
+
 		body := slices.Concat(mqttString("MQTT"), []byte{level, cleanSession, 0, 0},
 			mqttString(strings.ReplaceAll(d.topic, "/", "-")))
 		if err := d.exchange(connect, body, []byte{connack, 2, 0, 0}); err != nil {
 			return err
 		}
 	}
+
 	return d.exchange(publishQoS1, slices.Concat(mqttString(d.topic), []byte{0, 1}, payload), []byte{puback, 2, 0, 1})
 }
 
@@ -133,13 +142,16 @@ func (d *mqttDevice) exchange(header byte, body, want []byte) error {
 	if _, err := d.conn.Write(append([]byte{header, byte(len(body))}, body...)); err != nil {
 		return err
 	}
+
 	got := make([]byte, len(want))
 	if _, err := io.ReadFull(d.conn, got); err != nil {
 		return err
 	}
+
 	if !bytes.Equal(got, want) {
 		return fmt.Errorf("unexpected MQTT response % x", got)
 	}
+
 	return nil
 }
 

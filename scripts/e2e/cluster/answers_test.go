@@ -61,9 +61,11 @@ func TestClusterAnswersPassTheProxy(t *testing.T) {
 			if refusal.namespace != manual {
 				return
 			}
+
 			for _, topic := range []string{"meter", "sensors", "commands", "wayside.status"} {
 				c.brokers["broker1"].Request(t, http.MethodPut, "/admin/v2/persistent/"+manual+"/"+topic, "")
 			}
+
 			awaitReport(t, b, "good health", func(r *report) bool { return len(r.linkProblems()) == 0 })
 			wantNumbers(t, c.client, manual+"/meter", meter.acknowledged.Load())
 			wantNumbers(t, c.client, manual+"/sensors", sensor.acknowledged.Load())
@@ -80,10 +82,12 @@ func (r *report) refusesAll(cause string) bool {
 			routes++
 		}
 	}
+
 	refused := routes == 2 && r.Uplink.Downlinks[0].State == api.Refused &&
 		strings.Contains(r.Uplink.Records.Error, cause)
 
 	problems := r.linkProblems()
 	hasOtherCause := func(p problem) bool { return !strings.Contains(p.Message, cause) }
+
 	return refused && len(problems) > 0 && !slices.ContainsFunc(problems, hasOtherCause)
 }

@@ -43,6 +43,7 @@ func findCluster(t *testing.T) *cluster {
 	c.client, err = pulsar.NewClient(options)
 	harness.Must(t, err)
 	t.Cleanup(c.client.Close)
+
 	return c
 }
 
@@ -53,6 +54,7 @@ func (c *cluster) run(args ...string) string {
 	if err != nil {
 		c.t.Fatalf("cluster %v: %v: %s", args, err, out)
 	}
+
 	return strings.TrimSpace(string(out))
 }
 
@@ -65,8 +67,10 @@ func (c *cluster) admin(method, path, body string) (response string) {
 		if err == nil && status/100 != 2 && status != http.StatusConflict { // an earlier attempt may have taken effect
 			return fmt.Errorf("%s %s: status %d: %.300s", method, path, status, text)
 		}
+
 		return err
 	})
+
 	return response
 }
 
@@ -79,6 +83,7 @@ func (c *cluster) newNamespace() string {
 	c.admin(http.MethodPost, path+"/deduplication", "true")
 	c.admin(http.MethodPost, path+"/retention", `{"retentionTimeInMinutes": 120, "retentionSizeInMB": 100}`)
 	c.admin(http.MethodPost, path+"/permissions/gateway", `["produce", "consume"]`)
+
 	return name
 }
 
@@ -89,6 +94,7 @@ func (c *cluster) owner(topic string) string {
 	if found.BrokerURL == c.brokers["broker1"].URL {
 		return "broker1"
 	}
+
 	return "broker2"
 }
 
@@ -102,6 +108,7 @@ func retry(t *testing.T, fn func() error) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()
+
 	harness.Must(t, harness.Retry(ctx, fn))
 }
 
@@ -114,17 +121,20 @@ func wantNumbers(t *testing.T, client pulsar.Client, topic string, count int64) 
 			Topic:          topic,
 			StartMessageID: pulsar.EarliestMessageID(),
 		})
+
 		return err
 	})
 	defer reader.Close()
 
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()
+
 	for i := range count {
 		m, err := reader.Next(ctx)
 		if err != nil {
 			t.Fatalf("%s has %d of %d messages: %v", topic, i, count, err)
 		}
+
 		if string(m.Payload()) != fmt.Sprint(i) {
 			t.Errorf("%s: message %d is %q", topic, i, m.Payload())
 			return

@@ -40,6 +40,7 @@ func TestClusterFaultsLoseNothingAndShowNoFalseCause(t *testing.T) {
 			startSite(f.cluster, f.namespace, fmt.Sprint("proxied-", i), "pulsar://"+link.Addr()),
 			startSite(f.cluster, f.namespace, fmt.Sprint("direct-", i), brokers))
 	}
+
 	f.commands = startPulsarSender(t, f.client, f.namespace+"/commands")
 	f.checkRecovery("start")
 
@@ -88,6 +89,7 @@ func (f *fleet) checkRecovery(fault string) (longestRetry float64) {
 			return r.Uplink.Sent > 0 && !slices.ContainsFunc(r.Uplink.Topics, isBehind)
 		})
 	}
+
 	f.t.Logf("%s: all routes have caught up after %.1f seconds", fault, time.Since(began).Seconds())
 
 	commands := f.commands.acknowledged.Load()
@@ -106,6 +108,7 @@ func (f *fleet) checkRecovery(fault string) (longestRetry float64) {
 			}
 		}
 	}
+
 	return longestRetry
 }
 
@@ -119,6 +122,7 @@ func isFalseCause(p problem) bool {
 			return true
 		}
 	}
+
 	return p.Code != "uplink_offline" && p.Code != "uplink_status_failed"
 }
 
@@ -139,5 +143,6 @@ func (f *fleet) checkMessages() {
 		wantNumbers(f.t, s.Client(), "commands", commands)
 		readings += s.sensor.acknowledged.Load() + s.meter.acknowledged.Load()
 	}
+
 	f.t.Logf("compared %d readings, and %d commands at each site", readings, commands)
 }

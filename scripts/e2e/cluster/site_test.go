@@ -31,6 +31,7 @@ func every(t *testing.T, fn func()) (stop func()) {
 	})
 
 	t.Cleanup(running.Wait)
+
 	return func() {
 		cancel()
 		running.Wait()
@@ -49,8 +50,10 @@ func startSender(t *testing.T, send func(payload []byte) error) *sender {
 		if err := send(fmt.Append(nil, s.acknowledged.Load())); err != nil && t.Context().Err() == nil {
 			t.Errorf("failed to publish: %v", err)
 		}
+
 		s.acknowledged.Add(1)
 	})
+
 	return s
 }
 
@@ -62,6 +65,7 @@ func startPulsarSender(t *testing.T, client pulsar.Client, topic string) *sender
 			SendTimeout:     -1,
 			DisableBatching: true,
 		})
+
 		return err
 	})
 
@@ -76,6 +80,7 @@ func startMQTTSender(t *testing.T, address, topic string) *sender {
 		if !token.WaitTimeout(patience) {
 			return errors.New("no answer from the MQTT listener")
 		}
+
 		return token.Error()
 	}
 
@@ -103,6 +108,7 @@ func fetchReport(b *harness.Broker) (report, error) {
 	if err == nil {
 		err = json.Unmarshal([]byte(text), &status)
 	}
+
 	return report{status.Problems, status.Sections.Uplink}, err
 }
 
@@ -140,6 +146,7 @@ func startSite(c *cluster, namespace, id, url string) *site {
 	s.sensor = startMQTTSender(t, mqttAddress, "sensors/boiler")
 	s.meter = startPulsarSender(t, s.Client(), "meter")
 	every(t, s.observe)
+
 	return s
 }
 
@@ -151,12 +158,15 @@ func (s *site) observe() {
 
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	for _, p := range r.linkProblems() {
 		s.seen.problems[p] = true
 	}
+
 	for _, topic := range r.Uplink.Topics {
 		s.seen.longestRetry = max(s.seen.longestRetry, topic.RetrySeconds)
 	}
+
 	for _, downlink := range r.Uplink.Downlinks {
 		s.seen.longestRetry = max(s.seen.longestRetry, downlink.RetrySeconds)
 	}
@@ -170,6 +180,7 @@ func (r *report) linkProblems() (found []problem) {
 			found = append(found, p)
 		}
 	}
+
 	return found
 }
 
@@ -180,6 +191,7 @@ func (s *site) takeObservations() observations {
 
 	seen := s.seen
 	s.seen = observations{problems: map[problem]bool{}}
+
 	return seen
 }
 
@@ -191,6 +203,7 @@ func awaitReport(t *testing.T, b *harness.Broker, what string, accept func(*repo
 		if err == nil && !accept(&r) {
 			return fmt.Errorf("waiting for %s; the status is %+v", what, r)
 		}
+
 		return err
 	})
 }

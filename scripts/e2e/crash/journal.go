@@ -27,9 +27,11 @@ func (a entryID) less(b entryID) bool {
 	if a.ledger != b.ledger {
 		return a.ledger < b.ledger
 	}
+
 	if a.entry != b.entry {
 		return a.entry < b.entry
 	}
+
 	return a.batch < b.batch
 }
 
@@ -60,12 +62,14 @@ func newJournal() *journal {
 			confirmed: map[string]bool{}, unacked: map[string]bool{}, last: entryID{ledger: -1},
 		}
 	}
+
 	return j
 }
 
 func (j *journal) receipt(topic, payload string, id pulsar.MessageID) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
+
 	j.topic[topic].receipts[payload] = idOf(id)
 	j.totals.receipts++
 }
@@ -73,12 +77,14 @@ func (j *journal) receipt(topic, payload string, id pulsar.MessageID) {
 func (j *journal) ackSent(topic, payload string) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
+
 	j.topic[topic].ackSent[payload] = true
 }
 
 func (j *journal) ackConfirmed(topic, payload string) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
+
 	j.topic[topic].confirmed[payload] = true
 	j.totals.acks++
 }
@@ -88,6 +94,7 @@ func (j *journal) ackConfirmed(topic, payload string) {
 func (j *journal) untested() string {
 	j.mu.Lock()
 	defer j.mu.Unlock()
+
 	switch {
 	case j.totals.receipts == 0:
 		return "no message got a receipt"
@@ -96,12 +103,14 @@ func (j *journal) untested() string {
 	case j.totals.acks == 0:
 		return "no acknowledgement was confirmed"
 	}
+
 	return ""
 }
 
 func (j *journal) summary() string {
 	j.mu.Lock()
 	defer j.mu.Unlock()
+
 	return fmt.Sprintf("%d receipts, %d messages read, %d confirmed acknowledgements",
 		j.totals.receipts, j.totals.seen, j.totals.acks)
 }

@@ -20,8 +20,10 @@ func TestRunMustExerciseEveryOperation(t *testing.T) {
 		if got := b.untested(); !strings.Contains(got, step.want) {
 			t.Errorf("untested() = %q, want it to mention %s", got, step.want)
 		}
+
 		step.next()
 	}
+
 	if got := b.untested(); got != "" {
 		t.Errorf("untested() = %q, want none", got)
 	}
@@ -46,6 +48,7 @@ func TestAuditDetectsGapsDuplicatesAndReordering(t *testing.T) {
 		if err := p.read(fakeMessage{"p/1/0/x", 5}, seen); err != nil {
 			t.Fatal(err)
 		}
+
 		err := p.read(fakeMessage{c.payload, c.entry}, seen)
 		if (c.want == "" && err != nil) || (c.want != "" && (err == nil || !strings.Contains(err.Error(), c.want))) {
 			t.Errorf("%s: got %v, want %q", name, err, c.want)

@@ -25,12 +25,14 @@ func startLoad(ctx context.Context, b *broker, j *journal, rnd *rand.Rand, round
 		cancel()
 		return nil, err
 	}
+
 	for i := range 3 {
 		c, err := b.client()
 		if err != nil {
 			cancel()
 			return nil, err
 		}
+
 		l.clients = append(l.clients, c)
 		for _, t := range topics {
 			r := rand.New(rand.NewPCG(rnd.Uint64(), uint64(i)))
@@ -45,6 +47,7 @@ func startLoad(ctx context.Context, b *broker, j *journal, rnd *rand.Rand, round
 			}
 		}
 	}
+
 	return l, nil
 }
 
@@ -55,6 +58,7 @@ func (l *load) startTxns(ctx context.Context, b *broker, txns *txnJournal, rnd *
 		if err != nil {
 			return err
 		}
+
 		l.clients = append(l.clients, c)
 		r := rand.New(rand.NewPCG(rnd.Uint64(), uint64(i)))
 		if i == 0 {
@@ -63,6 +67,7 @@ func (l *load) startTxns(ctx context.Context, b *broker, txns *txnJournal, rnd *
 			l.wg.Go(func() { txns.transform(ctx, c, r) })
 		}
 	}
+
 	return nil
 }
 
@@ -75,9 +80,11 @@ func (l *load) stop() {
 		l.wg.Wait()
 		close(ended)
 	}()
+
 	for _, c := range l.clients {
 		go c.Close()
 	}
+
 	select {
 	case <-ended:
 	case <-time.After(time.Second):
@@ -98,6 +105,7 @@ func publish(ctx context.Context, c pulsar.Client, j *journal, r *rand.Rand, top
 	if err != nil {
 		return
 	}
+
 	for n := 0; ctx.Err() == nil; n++ {
 		payload := fmt.Sprintf("%s/%d/%d/%s", name, round, n, filler(r))
 		p.SendAsync(ctx, &pulsar.ProducerMessage{Payload: []byte(payload), Key: fmt.Sprint(n % 7)},
@@ -117,6 +125,7 @@ func filler(r *rand.Rand) string {
 	for i := range b {
 		b[i] = 'a' + byte(r.IntN(26))
 	}
+
 	return string(b)
 }
 
@@ -129,15 +138,18 @@ func consume(ctx context.Context, c pulsar.Client, j *journal, r *rand.Rand, top
 	if err != nil {
 		return
 	}
+
 	for ctx.Err() == nil {
 		m, err := s.Receive(ctx)
 		if err != nil {
 			return
 		}
+
 		if r.IntN(10) == 0 {
 			s.Nack(m)
 			continue
 		}
+
 		payload := string(m.Payload())
 		j.ackSent(topic, payload)
 		if s.Ack(m) == nil {
@@ -156,6 +168,7 @@ func churn(ctx context.Context, c pulsar.Client, r *rand.Rand, topic string) {
 		if err != nil {
 			return
 		}
+
 		var first pulsar.MessageID
 		for range 20 + r.IntN(50) {
 			short, cancel := context.WithTimeout(ctx, 50*time.Millisecond)
@@ -164,11 +177,14 @@ func churn(ctx context.Context, c pulsar.Client, r *rand.Rand, topic string) {
 			if err != nil {
 				break
 			}
+
 			if first == nil {
 				first = m.ID()
 			}
+
 			_ = s.Ack(m)
 		}
+
 		switch r.IntN(4) {
 		case 0:
 			if first != nil {
@@ -179,6 +195,7 @@ func churn(ctx context.Context, c pulsar.Client, r *rand.Rand, topic string) {
 		case 2:
 			_ = s.Unsubscribe()
 		}
+
 		s.Close()
 	}
 }
@@ -186,6 +203,7 @@ func churn(ctx context.Context, c pulsar.Client, r *rand.Rand, topic string) {
 func sleep(ctx context.Context, d time.Duration) {
 	t := time.NewTimer(d)
 	defer t.Stop()
+
 	select {
 	case <-t.C:
 	case <-ctx.Done():

@@ -44,46 +44,57 @@ func run(bin, dir string, rounds int, seed uint64, longest time.Duration) error 
 			return err
 		}
 		defer os.RemoveAll(d)
+
 		dir = d
 	}
+
 	rnd := rand.New(rand.NewPCG(seed, 1))
 	b := &broker{bin: bin, dir: filepath.Join(dir, "data")}
 	j := newJournal()
 	fmt.Printf("crash: seed %d, %d rounds\n", seed, rounds)
 	begin := time.Now()
+
 	for round := 1; round <= rounds; round++ {
 		uptime := 100*time.Millisecond + time.Duration(rnd.Int64N(int64(longest)))
 		if err := runRound(b, j, rnd, round, uptime); err != nil {
 			b.kill()
 			return fmt.Errorf("round %d: %w", round, err)
 		}
+
 		if round%10 == 0 || round == rounds {
 			fmt.Printf("crash: %d rounds, %s, %s\n", round, j.summary(), j.txns.summary())
 		}
 	}
+
 	if err := b.check(j); err != nil {
 		return fmt.Errorf("after the last round: %w", err)
 	}
+
 	for _, untested := range []string{j.untested(), j.txns.untested()} {
 		if untested != "" {
 			return fmt.Errorf("%s: the run tested nothing", untested)
 		}
 	}
+
 	fmt.Printf("crash: passed, %d kills in %s: %s\n", rounds, time.Since(begin).Round(time.Second), j.summary())
+
 	return nil
 }
 
 // check starts the broker, verifies it and kills it.
 func (b *broker) check(j *journal) error {
 	defer b.kill()
+
 	if err := b.start(); err != nil {
 		return err
 	}
+
 	client, err := b.client()
 	if err != nil {
 		return err
 	}
 	defer client.Close()
+
 	return verify(client, j)
 }
 
@@ -93,29 +104,36 @@ func runRound(b *broker, j *journal, rnd *rand.Rand, round int, uptime time.Dura
 	if err := b.start(); err != nil {
 		return err
 	}
+
 	started := time.Since(begin)
 	client, err := b.client()
 	if err != nil {
 		return err
 	}
+
 	if err := verify(client, j); err != nil {
 		client.Close()
 		return err
 	}
+
 	client.Close()
 	if checked := time.Since(begin); checked > 10*time.Second {
 		fmt.Printf("crash: round %d: started in %s, checked in %s\n",
 			round, started.Round(time.Millisecond), checked.Round(time.Millisecond))
 	}
+
 	ctx, cancel := context.WithTimeout(context.Background(), uptime)
 	defer cancel()
+
 	l, err := startLoad(ctx, b, j, rnd, round)
 	if err != nil {
 		return err
 	}
+
 	<-ctx.Done()
 	b.kill()
 	l.stop()
+
 	return nil
 }
 
@@ -131,6 +149,7 @@ func (b *broker) start() (err error) {
 		Dir:     b.dir,
 		Args:    harness.Set("topics.deduplication=true", "topics.transactions=true"),
 	})
+
 	return err
 }
 
@@ -145,5 +164,6 @@ func (b *broker) client() (pulsar.Client, error) {
 	o.OperationTimeout = 10 * time.Second
 	o.ConnectionTimeout = 2 * time.Second
 	o.EnableTransaction = true
+
 	return pulsar.NewClient(o)
 }

@@ -45,6 +45,7 @@ func newTxnJournal() *txnJournal {
 	for _, t := range txnTargets {
 		j.copies[t] = map[string]int{}
 	}
+
 	return j
 }
 
@@ -57,6 +58,7 @@ func (j *txnJournal) feed(ctx context.Context, c pulsar.Client, r *rand.Rand, ro
 	if enough {
 		return
 	}
+
 	p, err := c.CreateProducer(pulsar.ProducerOptions{
 		Topic:           txnSource,
 		Name:            fmt.Sprintf("feed-r%d", round),
@@ -65,6 +67,7 @@ func (j *txnJournal) feed(ctx context.Context, c pulsar.Client, r *rand.Rand, ro
 	if err != nil {
 		return
 	}
+
 	for n := 0; ctx.Err() == nil; n++ {
 		payload := fmt.Sprintf("%d/%d", round, n)
 		p.SendAsync(ctx, &pulsar.ProducerMessage{Payload: []byte(payload)},
@@ -91,6 +94,7 @@ func (j *txnJournal) transform(ctx context.Context, c pulsar.Client, r *rand.Ran
 	if err != nil {
 		return
 	}
+
 	var to []pulsar.Producer
 	for _, t := range txnTargets {
 		p, err := c.CreateProducer(pulsar.ProducerOptions{
@@ -101,8 +105,10 @@ func (j *txnJournal) transform(ctx context.Context, c pulsar.Client, r *rand.Ran
 		if err != nil {
 			return
 		}
+
 		to = append(to, p)
 	}
+
 	for ctx.Err() == nil {
 		if !j.runTxn(ctx, c, r, s, to) {
 			return
@@ -118,42 +124,52 @@ func (j *txnJournal) runTxn(
 	if err != nil {
 		return ctx.Err() == nil
 	}
+
 	var moved []string
 	for range 1 + r.IntN(4) {
 		m, err := consumer.Receive(ctx)
 		if err != nil {
 			return false
 		}
+
 		for _, p := range to {
 			if _, err := p.Send(ctx, &pulsar.ProducerMessage{Payload: m.Payload(), Transaction: txn}); err != nil {
 				return ctx.Err() == nil
 			}
 		}
+
 		if consumer.AckWithTxn(m, txn) != nil {
 			return ctx.Err() == nil
 		}
+
 		moved = append(moved, string(m.Payload()))
 	}
+
 	abort := r.IntN(5) == 0
 	if abort {
 		err = txn.Abort(ctx)
 	} else {
 		err = txn.Commit(ctx)
 	}
+
 	if err != nil {
 		return ctx.Err() == nil
 	}
+
 	j.mu.Lock()
 	defer j.mu.Unlock()
+
 	if abort {
 		j.totals.aborts++
 		return true
 	}
+
 	j.totals.commits++
 	j.stalled = 0
 	for _, payload := range moved {
 		j.committed[payload] = true
 	}
+
 	return true
 }
 
@@ -164,25 +180,31 @@ func (j *txnJournal) verify(c pulsar.Client) error {
 			return fmt.Errorf("topic %s: %w", t, err)
 		}
 	}
+
 	left, err := j.readSource(c)
 	if err != nil {
 		return fmt.Errorf("topic %s: %w", txnSource, err)
 	}
+
 	j.mu.Lock()
 	defer j.mu.Unlock()
+
 	if j.backlog, j.stalled = len(left), j.stalled+1; j.stalled > txnStall {
 		return fmt.Errorf("no transaction was committed in %d rounds", txnStall)
 	}
+
 	for _, all := range []map[string]int{j.copies[txnTargets[0]], j.copies[txnTargets[1]]} {
 		for payload := range all {
 			j.published[payload] = true // even if its receipt was lost
 		}
 	}
+
 	for payload := range j.published {
 		if err := j.check(payload, left[payload]); err != nil {
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -201,12 +223,14 @@ func (j *txnJournal) check(payload string, inSource bool) error {
 	case !inSource && x == 0:
 		return fmt.Errorf("message %s was neither copied nor redelivered", payload)
 	}
+
 	return nil
 }
 
 func (j *txnJournal) summary() string {
 	j.mu.Lock()
 	defer j.mu.Unlock()
+
 	return fmt.Sprintf("%d commits, %d aborts, %d messages copied",
 		j.totals.commits, j.totals.aborts, len(j.copies[txnTargets[0]]))
 }
@@ -214,12 +238,14 @@ func (j *txnJournal) summary() string {
 func (j *txnJournal) untested() string {
 	j.mu.Lock()
 	defer j.mu.Unlock()
+
 	switch {
 	case j.totals.commits == 0:
 		return "no transaction was committed"
 	case j.totals.aborts == 0:
 		return "no transaction was aborted"
 	}
+
 	return ""
 }
 
@@ -234,15 +260,18 @@ func (j *txnJournal) readTarget(c pulsar.Client, topic string) error {
 		return err
 	}
 	defer s.Close()
+
 	fence, err := publishFence(c, topic)
 	if err != nil {
 		return err
 	}
+
 	for {
 		m, err := receive(s)
 		if err != nil {
 			return err
 		}
+
 		switch payload := string(m.Payload()); {
 		case payload == fence:
 			return s.AckCumulative(m)
@@ -261,8 +290,10 @@ func publishFence(c pulsar.Client, topic string) (string, error) {
 		return "", err
 	}
 	defer p.Close()
+
 	fence := fmt.Sprint(txnFence, time.Now().UnixNano())
 	_, err = p.Send(context.Background(), &pulsar.ProducerMessage{Payload: []byte(fence)})
+
 	return fence, err
 }
 
@@ -280,10 +311,12 @@ func (j *txnJournal) readSource(c pulsar.Client) (left map[string]bool, err erro
 		return nil, err
 	}
 	defer s.Close()
+
 	fence, err := publishFence(c, txnSource)
 	if err != nil {
 		return nil, err
 	}
+
 	left = map[string]bool{}
 	for reached, wait := false, receiveTimeout; ; {
 		m, err := receiveWithin(s, wait)
@@ -299,6 +332,7 @@ func (j *txnJournal) readSource(c pulsar.Client) (left map[string]bool, err erro
 			reached = true
 			wait = txnQuiet
 		}
+
 		if err := s.Ack(m); err != nil {
 			return nil, err
 		}

@@ -19,10 +19,12 @@ func verify(c pulsar.Client, j *journal) error {
 		if err := audit(c, j, t); err != nil {
 			return fmt.Errorf("topic %s: %w", t, err)
 		}
+
 		if err := drain(c, j, t); err != nil {
 			return fmt.Errorf("topic %s: %w", t, err)
 		}
 	}
+
 	return j.txns.verify(c)
 }
 
@@ -36,11 +38,13 @@ func audit(c pulsar.Client, j *journal, topic string) error {
 		return fmt.Errorf("audit: %w", err)
 	}
 	defer s.Close()
+
 	state := j.topic[topic]
 	end, err := lastID(s)
 	if err != nil {
 		return err
 	}
+
 	seen := map[string]entryID{}
 	var newest pulsar.Message
 	for state.last.less(end) {
@@ -48,28 +52,36 @@ func audit(c pulsar.Client, j *journal, topic string) error {
 		if err != nil {
 			return fmt.Errorf("audit stopped at %v, the last message is %v: %w", state.last, end, err)
 		}
+
 		if err := state.read(m, seen); err != nil {
 			return err
 		}
+
 		newest = m
 	}
+
 	for payload, id := range state.receipts {
 		got, ok := seen[payload]
 		if !ok {
 			return fmt.Errorf("message %v had a receipt but is lost: %.60s", id, payload)
 		}
+
 		if got != id {
 			return fmt.Errorf("message %.60s had the receipt %v but has the ID %v", payload, id, got)
 		}
 	}
+
 	j.totals.seen += len(seen)
 	clear(state.receipts)
+
 	for payload := range seen {
 		state.unacked[payload] = true
 	}
+
 	if newest == nil {
 		return nil
 	}
+
 	return s.AckCumulative(newest)
 }
 
@@ -87,24 +99,30 @@ func (j *topicJournal) read(m message, seen map[string]entryID) error {
 	if !j.last.less(id) {
 		return fmt.Errorf("id %v came after %v", id, j.last)
 	}
+
 	if old, ok := seen[payload]; ok {
 		return fmt.Errorf("message %.60s is duplicated, as %v and %v", payload, old, id)
 	}
+
 	part := strings.SplitN(payload, "/", 4)
 	if len(part) != 4 {
 		return fmt.Errorf("message %v has a malformed payload: %.60q", id, payload)
 	}
+
 	n, err := strconv.Atoi(part[2])
 	if err != nil {
 		return err
 	}
+
 	producer := part[0] + "/" + part[1]
 	if last, ok := j.lastNumber[producer]; (ok && n != last+1) || (!ok && n != 0) {
 		return fmt.Errorf("message %v is number %d of %s, after %d", id, n, producer, last)
 	}
+
 	j.lastNumber[producer] = n
 	j.last = id
 	seen[payload] = id
+
 	return nil
 }
 
@@ -119,30 +137,37 @@ func drain(c pulsar.Client, j *journal, topic string) error {
 		return fmt.Errorf("drain: %w", err)
 	}
 	defer s.Close()
+
 	state := j.topic[topic]
 	for payload := range state.ackSent {
 		delete(state.unacked, payload)
 	}
+
 	for len(state.unacked) > 0 {
 		m, err := receive(s)
 		if err != nil {
 			return fmt.Errorf("%d unacknowledged messages were not redelivered: %w", len(state.unacked), err)
 		}
+
 		if err := state.ackRedelivered(s, m); err != nil {
 			return err
 		}
 	}
+
 	for { // messages with an unconfirmed ack may be redelivered too
 		m, err := receiveWithin(s, 100*time.Millisecond)
 		if err != nil {
 			break
 		}
+
 		if err := state.ackRedelivered(s, m); err != nil {
 			return err
 		}
 	}
+
 	clear(state.ackSent)
 	clear(state.confirmed)
+
 	return nil
 }
 
@@ -152,7 +177,9 @@ func (j *topicJournal) ackRedelivered(consumer pulsar.Consumer, m pulsar.Message
 		return fmt.Errorf("message %v was redelivered after its acknowledgement was confirmed: %.60s",
 			idOf(m.ID()), payload)
 	}
+
 	delete(j.unacked, payload)
+
 	return consumer.Ack(m)
 }
 
@@ -161,6 +188,7 @@ func lastID(consumer pulsar.Consumer) (entryID, error) {
 	if err != nil {
 		return entryID{}, fmt.Errorf("last message id: %w", err)
 	}
+
 	return idOf(ids[0]), nil
 }
 
@@ -171,5 +199,6 @@ func receive(consumer pulsar.Consumer) (pulsar.Message, error) {
 func receiveWithin(consumer pulsar.Consumer, d time.Duration) (pulsar.Message, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), d)
 	defer cancel()
+
 	return consumer.Receive(ctx)
 }

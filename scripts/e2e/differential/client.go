@@ -72,11 +72,14 @@ func (sess *session) dial(name string, raw bool) (*client, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	if c.conn, err = net.DialTimeout("tcp", c.proxy.Addr(), ioTimeout); err != nil {
 		return nil, err
 	}
+
 	sess.clients[name] = c
 	go c.readLoop()
+
 	return c, nil
 }
 
@@ -96,12 +99,14 @@ func (c *client) watch(d wiretest.Direction, frame []byte) {
 	if d == wiretest.Down {
 		arrow = "<"
 	}
+
 	c.session.note(c.name + arrow + " " + wire.Dump(frame))
 }
 
 // readLoop handles the broker's frames until the connection ends.
 func (c *client) readLoop() {
 	defer close(c.ended)
+
 	r := wire.NewReader(c.conn, frameLimit)
 	for {
 		h, err := r.Next()
@@ -109,6 +114,7 @@ func (c *client) readLoop() {
 			c.session.closed(c)
 			return
 		}
+
 		frame := h.AppendTo(nil)
 		at := len(frame)
 		frame = append(frame, make([]byte, h.Body())...)
@@ -116,6 +122,7 @@ func (c *client) readLoop() {
 			c.session.closed(c)
 			return
 		}
+
 		c.handleFrame(frame)
 	}
 }
@@ -126,11 +133,13 @@ func (c *client) handleFrame(frame []byte) {
 		c.session.addEvent(&event{client: c, stream: "connection", text: "broken frame: " + wire.Dump(frame)})
 		return
 	}
+
 	cmd, err := wire.Decode(f.CommandBytes)
 	if err != nil {
 		c.session.addEvent(&event{client: c, stream: "connection", text: "broken command: " + wire.Dump(frame)})
 		return
 	}
+
 	if cmd.GetType() == pulsarpb.BaseCommand_PING {
 		c.session.mu.Lock()
 		mute := c.mute
@@ -138,11 +147,14 @@ func (c *client) handleFrame(frame []byte) {
 		if !mute {
 			c.write([]byte(wire.PongFrame)) // a failure shows as a closed connection
 		}
+
 		return
 	}
+
 	if cmd.GetType() == pulsarpb.BaseCommand_PONG && c.answersProbe() {
 		return
 	}
+
 	c.session.addEvent(&event{client: c, cmd: cmd, entry: f.Entry})
 	if cmd.GetType() == pulsarpb.BaseCommand_CONNECTED {
 		select {
@@ -158,11 +170,14 @@ func (c *client) handleFrame(frame []byte) {
 func (c *client) answersProbe() bool {
 	c.session.mu.Lock()
 	defer c.session.mu.Unlock()
+
 	if c.pings > 0 {
 		c.pings--
 		return false
 	}
+
 	c.probes = max(c.probes-1, 0)
+
 	return true
 }
 
@@ -174,11 +189,13 @@ func (c *client) probe() {
 	default:
 		return
 	}
+
 	c.session.mu.Lock()
 	ask := c.framed && !c.dropped && !c.mute
 	if ask {
 		c.probes++
 	}
+
 	c.session.mu.Unlock()
 	if ask {
 		c.conn.SetWriteDeadline(time.Now().Add(ioTimeout))
@@ -191,6 +208,7 @@ func (c *client) connect() error {
 	if err := c.sendCommand("CONNECT", handshake); err != nil {
 		return err
 	}
+
 	select {
 	case <-c.ready:
 		return nil
@@ -211,6 +229,7 @@ func (c *client) write(b []byte) error {
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -220,12 +239,14 @@ func command(name, text string) (proto.Message, error) {
 	if !ok {
 		return nil, fmt.Errorf("unknown command %s", name)
 	}
+
 	var base pulsarpb.BaseCommand
 	field := base.ProtoReflect().Descriptor().Fields().ByNumber(protoreflect.FieldNumber(typ))
 	m := base.ProtoReflect().NewField(field).Message().Interface()
 	if err := (prototext.UnmarshalOptions{AllowPartial: true}).Unmarshal([]byte(text), m); err != nil {
 		return nil, fmt.Errorf("%s {%s}: %w", name, text, err)
 	}
+
 	return m, nil
 }
 
@@ -237,18 +258,22 @@ func (c *client) trackRequest(m proto.Message) {
 	if field == nil {
 		return
 	}
+
 	_, isAck := m.(*pulsarpb.CommandAck)
 	if !r.Has(field) {
 		if isAck {
 			return
 		}
+
 		c.requests++
 		r.Set(field, protoreflect.ValueOfUint64(c.requests))
 	}
+
 	id := r.Get(field).Uint()
 	c.requests = max(c.requests, id)
 	c.session.mu.Lock()
 	defer c.session.mu.Unlock()
+
 	c.outstanding[id] = true
 	c.owners[id] = owner(m, id)
 }
@@ -275,6 +300,7 @@ func owner(m proto.Message, id uint64) string {
 	case *pulsarpb.CommandWatchTopicListClose:
 		return watcherStream(m.GetWatcherId())
 	}
+
 	return fmt.Sprintf("request %d", id)
 }
 
@@ -288,16 +314,19 @@ func (c *client) sendCommand(name, text string) error {
 	if err != nil {
 		return err
 	}
+
 	c.trackRequest(m)
 	if _, ok := m.(*pulsarpb.CommandPing); ok {
 		c.session.mu.Lock()
 		c.pings++
 		c.session.mu.Unlock()
 	}
+
 	frame, err := wire.AppendCommand(nil, wire.Wrap(m))
 	if err != nil {
 		return err
 	}
+
 	return c.write(frame)
 }
 
@@ -307,11 +336,13 @@ func (c *client) send(label string, s *pulsarpb.CommandSend, entry []byte) error
 	if err != nil {
 		return err
 	}
+
 	c.session.mu.Lock()
 	c.session.entries[string(entry)] = append(c.session.entries[string(entry)], label)
 	c.pendingSends[s.GetProducerId()] = append(c.pendingSends[s.GetProducerId()], &pendingSend{
 		label: label, sequence: int64(s.GetSequenceId()), highest: int64(s.GetHighestSequenceId()),
 	})
 	c.session.mu.Unlock()
+
 	return c.write(frame)
 }

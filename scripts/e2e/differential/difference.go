@@ -36,6 +36,7 @@ func explain(table []difference, f *finding) *difference {
 			return &table[i]
 		}
 	}
+
 	return nil
 }
 
@@ -45,6 +46,7 @@ func (d *difference) covers(f *finding) bool {
 			return false
 		}
 	}
+
 	return fullMatch(d.pulsar, f.pulsar) && fullMatch(d.wayside, f.wayside)
 }
 

@@ -139,6 +139,7 @@ func producerDifferences() []difference {
 
 func messageDifferences() []difference {
 	const refused = `SEND_ERROR of m0 {producer_id:1 sequence_id:0 error:MetadataError message:<text>}`
+
 	return []difference{
 		{name: "malformed metadata", kind: deliberate, scenarios: "send-*-metadata",
 			pulsar: `SEND_RECEIPT of m0 {producer_id:1 sequence_id:0 message_id:m0}`, wayside: refused,
@@ -332,6 +333,7 @@ func txnDifferences() []difference {
 
 func txnAckDifferences() []difference {
 	const message = `MESSAGE (m1|m2|b0) [^;]*`
+
 	return []difference{
 		{
 			name:      "ack on an unregistered subscription",
@@ -406,6 +408,7 @@ func compactionDifferences() []difference {
 			cause:   "CompactedTopicImpl skips compacted entries without moving the cursor; Wayside acknowledges them, so that they are not backlog",
 		})
 	}
+
 	return all
 }
 
@@ -505,6 +508,7 @@ func trimDifferences() []difference {
 			cause: "ManagedCursorImpl stays in the deleted ledger until its next update; Wayside's cursor moves to the next ledger. Clients compare both with the last ID alike",
 		})
 	}
+
 	return all
 }
 

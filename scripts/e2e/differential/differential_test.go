@@ -16,16 +16,20 @@ func TestScenariosHaveUniqueNamesAndSteps(t *testing.T) {
 	if len(all) < 60 {
 		t.Errorf("got %d scenarios, want at least 60", len(all))
 	}
+
 	valid := regexp.MustCompile(`^[a-z0-9-]+$`)
 	seen := map[string]bool{}
 	known := map[string]bool{}
+
 	for _, s := range profiles() {
 		known[s.name] = true
 	}
+
 	for _, p := range all {
 		if !valid.MatchString(p.name) || seen[p.name] {
 			t.Errorf("scenario %q: the name is a duplicate or not valid in a topic name", p.name)
 		}
+
 		if seen[p.name] = true; len(p.steps) == 0 || !known[p.profile] {
 			t.Errorf("scenario %q has no steps or an unknown profile", p.name)
 		}
@@ -38,12 +42,14 @@ func TestEveryDifferenceHasACauseAndAScenario(t *testing.T) {
 		if names[d.name] || d.name == "" || d.cause == "" || (d.kind != deliberate && d.kind != missing) {
 			t.Errorf("difference %q is a duplicate or lacks a cause or kind", d.name)
 		}
+
 		names[d.name] = true
 		for _, pattern := range []string{d.pulsar, d.wayside} {
 			if _, err := regexp.Compile(pattern); err != nil {
 				t.Errorf("difference %q: %v", d.name, err)
 			}
 		}
+
 		if d.scenarios != "" && !slices.ContainsFunc(scenarios(), func(sc scenario) bool {
 			ok, err := path.Match(d.scenarios, sc.name)
 			return ok && err == nil
@@ -83,6 +89,7 @@ func newTestSession() (*session, *client) {
 	}
 	w.clients["a"] = c
 	w.entries["bytes"] = []string{"m"}
+
 	return w, c
 }
 
@@ -116,13 +123,16 @@ func TestPositionsBecomeLabels(t *testing.T) {
 	if !slices.Equal(got, want) {
 		t.Errorf("consumer: %q", got)
 	}
+
 	if got, want := heard["a producer 1"],
 		[]string{"SEND_RECEIPT of m {producer_id:1 sequence_id:0 message_id:m}"}; !slices.Equal(got, want) {
 		t.Errorf("producer: %q", got)
 	}
+
 	if n := w.outstanding(); n != 0 {
 		t.Errorf("%d responses are outstanding, want 0", n)
 	}
+
 	if got, want := w.expand("{p} {ns} $m $m+3"),
 		"prefix public/default ledgerId:4 entryId:2 ledgerId:4 entryId:5"; got != want {
 		t.Errorf("expanded %q", got)
@@ -141,6 +151,7 @@ func TestCompareFindsDifferingStreams(t *testing.T) {
 	if len(got) != 1 || got[0].pulsar != "closed" || got[0].wayside != "" || got[0].known != nil {
 		t.Errorf("found %+v", got)
 	}
+
 	closed(w)
 	if got := pr.compare(&step{}); len(got) != 0 {
 		t.Errorf("found %+v", got)
@@ -152,12 +163,15 @@ func TestModelDetectsALostEntry(t *testing.T) {
 	w, _ := newTestSession()
 	m := newModel(1, &pair{pulsar: p, wayside: w})
 	m.entries = []*entry{{label: "m0"}, {label: "m1", unacked: 1}}
+
 	for _, sess := range []*session{p, w} {
 		sess.events = []*event{{stream: "last " + consumerStream(1), text: "MESSAGE m1 {}"}}
 	}
+
 	if err := m.checkBacklog(); err != nil {
 		t.Error(err)
 	}
+
 	m.entries[0].unacked = 1
 	if m.checkBacklog() == nil {
 		t.Error("got no error for a lost entry")

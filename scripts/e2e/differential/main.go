@@ -63,6 +63,7 @@ func run(o *options) error {
 		return err
 	}
 	defer os.RemoveAll(dir)
+
 	instances := map[string]*broker{}
 	for _, s := range profiles() {
 		p, err := s.start(o.bin, dir)
@@ -70,17 +71,21 @@ func run(o *options) error {
 			return err
 		}
 		defer p.Kill()
+
 		instances[s.name] = &broker{p.Endpoint, "wayside"}
 	}
+
 	if err := prepare(&o.pulsar, instances); err != nil {
 		return err
 	}
+
 	rn := &runner{
 		options:   o,
 		instances: instances,
 		prefix:    fmt.Sprintf("d%x", time.Now().Unix()),
 		seen:      map[string]int{},
 	}
+
 	return errors.Join(rn.runScripted(), rn.runRandom())
 }
 
@@ -102,6 +107,7 @@ func (rn *runner) runScripted() error {
 	table := differences()
 	var chosen []*scenario
 	all := scenarios()
+
 	for i := range all {
 		if ok, err := path.Match(rn.only, all[i].name); err != nil {
 			return err
@@ -109,20 +115,25 @@ func (rn *runner) runScripted() error {
 			chosen = append(chosen, &all[i])
 		}
 	}
+
 	if len(chosen) == 0 {
 		return fmt.Errorf("no scenario matches %q", rn.only)
 	}
+
 	rn.forEach(len(chosen), func(i int) { rn.runScenario(chosen[i], table) })
+
 	for i := range table {
 		if rn.only == "*" && !rn.self && !rn.quick && !table[i].rare && rn.seen[table[i].name] == 0 {
 			rn.failures++
 			fmt.Printf("known difference %q did not occur: remove it\n", table[i].name)
 		}
 	}
+
 	fmt.Printf("%d scenarios run, %d failed, %d known differences seen\n", rn.ran, rn.failures, len(rn.seen))
 	if rn.failures > 0 {
 		return fmt.Errorf("%d scenarios or known differences failed", rn.failures)
 	}
+
 	return nil
 }
 
@@ -137,9 +148,11 @@ func (rn *runner) forEach(n int, do func(i int)) {
 			}
 		})
 	}
+
 	for i := range n {
 		next <- i
 	}
+
 	close(next)
 	wg.Wait()
 }
@@ -152,6 +165,7 @@ func (rn *runner) sessions(name, profileName string) (pulsar, wayside *session) 
 			namespace = s.namespace
 		}
 	}
+
 	prefix := rn.prefix + "-" + name
 	now := time.Now().UnixMilli()
 	if rn.self {
@@ -159,8 +173,10 @@ func (rn *runner) sessions(name, profileName string) (pulsar, wayside *session) 
 		wayside = newSession(&rn.pulsar, prefix+"-2", namespace, now)
 		pulsar.sameBroker = true
 		wayside.sameBroker = true
+
 		return pulsar, wayside
 	}
+
 	return newSession(&rn.pulsar, prefix, namespace, now), newSession(rn.instances[profileName], prefix, namespace, now)
 }
 
@@ -170,11 +186,13 @@ func (rn *runner) runScenario(sc *scenario, table []difference) {
 	r, err := execute(sc, table, &rn.latency, pulsar, wayside)
 	rn.mu.Lock()
 	defer rn.mu.Unlock()
+
 	rn.ran++
 	failed := err != nil
 	if failed {
 		fmt.Printf("%v\n", err)
 	}
+
 	rn.report(sc, r, &failed)
 	if failed {
 		rn.failures++
@@ -193,6 +211,7 @@ func (rn *runner) report(sc *scenario, pr *pair, failed *bool) {
 		} else {
 			*failed = true
 		}
+
 		if f.known == nil || rn.verbose {
 			fmt.Print(f.String())
 		}

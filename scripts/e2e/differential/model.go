@@ -56,10 +56,13 @@ func newModel(seed uint64, run *pair) *model {
 	if m.kind == "Key_Shared" {
 		m.fewPermits = false
 	}
+
 	if seed%8 == 7 { // on a partition, Failover chooses by index instead of by hash
 		m.topic = "t-partition-1"
 	}
+
 	run.fold = m.fold
+
 	return m
 }
 
@@ -69,14 +72,17 @@ func (m *model) run() error {
 	for range randomScenarioLength {
 		steps = append(steps, m.operation)
 	}
+
 	for _, step := range append(steps, m.end) {
 		if err := step(); err != nil {
 			return err
 		}
+
 		if len(m.pair.findings) > 0 {
 			return nil
 		}
 	}
+
 	return nil
 }
 
@@ -86,6 +92,7 @@ func (m *model) begin() error {
 	if base, partition := strings.CutSuffix(m.topic, "-partition-1"); partition {
 		first = together(admin("PUT", "/admin/v2/persistent/{ns}/{p}-"+base+"/partitions", "2"), first)
 	}
+
 	return m.do(first)
 }
 
@@ -94,14 +101,17 @@ func (m *model) do(s step) error {
 	if err := m.pair.step(&s); err != nil {
 		return err
 	}
+
 	p := m.pair.pulsar
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	for _, e := range m.entries {
 		if p.holders[e.label] != "" {
 			e.delivered = true
 		}
 	}
+
 	return nil
 }
 
@@ -126,12 +136,14 @@ func (m *model) operation() error {
 	for _, o := range all {
 		n += o.weight
 	}
+
 	n = m.rand.IntN(n)
 	for _, o := range all {
 		if n -= o.weight; n < 0 {
 			return o.do()
 		}
 	}
+
 	return nil
 }
 
@@ -148,9 +160,11 @@ func (m *model) publish() error {
 			e.messages = 2 + m.rand.IntN(5)
 			all = append(all, a.batch(1, e.label, e.messages, "", fmt.Sprintf("partition_key:%q", e.key)))
 		}
+
 		e.unacked = 1<<e.messages - 1
 		m.entries = append(m.entries, e)
 	}
+
 	return m.do(together(all...))
 }
 
@@ -163,12 +177,14 @@ func (m *model) unacked() []*entry {
 func (m *model) holder(sess *session, e *entry) conn {
 	sess.mu.Lock()
 	defer sess.mu.Unlock()
+
 	name, _, _ := strings.Cut(sess.holders[e.label], " ")
 	for _, c := range m.consumers {
 		if string(c.conn) == name {
 			return c.conn
 		}
 	}
+
 	return ""
 }
 
@@ -179,6 +195,7 @@ func (m *model) onHolder(e *entry, makeStep func(conn) step) step {
 		if c == "" {
 			return nil // the holder has left
 		}
+
 		return makeStep(c).do(sess)
 	}}
 }
@@ -188,11 +205,14 @@ func (m *model) acknowledge() error {
 	if len(all) == 0 {
 		return m.publish()
 	}
+
 	e := all[m.rand.IntN(len(all))]
 	if m.holder(m.pair.pulsar, e) == "" || m.holder(m.pair.wayside, e) == "" {
 		return nil
 	}
+
 	e.unacked = 0
+
 	return m.do(m.onHolder(e, func(c conn) step { return c.ack(1, e.label) }))
 }
 
@@ -203,13 +223,16 @@ func (m *model) ackBatch() error {
 	if len(all) == 0 {
 		return m.acknowledge()
 	}
+
 	e := all[m.rand.IntN(len(all))]
 	if m.holder(m.pair.pulsar, e) == "" || m.holder(m.pair.wayside, e) == "" {
 		return nil
 	}
+
 	keep := m.rand.Uint64N(1 << e.messages)
 	e.unacked &= keep
 	e.partlyAcked = true
+
 	return m.do(m.onHolder(e, func(c conn) step { return c.ackBatch(1, "Individual", e.label, fmt.Sprint(keep)) }))
 }
 
@@ -218,16 +241,19 @@ func (m *model) cumulative() error {
 	if m.isShared() || len(all) == 0 {
 		return m.acknowledge()
 	}
+
 	e := all[m.rand.IntN(len(all))]
 	if m.holder(m.pair.pulsar, e) == "" || m.holder(m.pair.wayside, e) == "" {
 		return nil
 	}
+
 	for _, o := range m.entries {
 		o.unacked = 0
 		if o == e {
 			break
 		}
 	}
+
 	return m.do(m.onHolder(e, func(c conn) step { return c.cumulative(1, e.label) }))
 }
 
@@ -239,18 +265,22 @@ func (m *model) redeliver() error {
 	if len(whole) == 0 {
 		return m.publish()
 	}
+
 	e := whole[m.rand.IntN(len(whole))]
 	if m.holder(m.pair.pulsar, e) == "" || m.holder(m.pair.wayside, e) == "" {
 		return nil
 	}
+
 	e.redelivered = true
 	if m.kind == "Shared" || len(whole) < len(all) || m.rand.IntN(2) == 0 {
 		// a Shared consumer's other entries differ between the brokers
 		return m.do(m.onHolder(e, func(c conn) step { return c.redeliver(1, e.label) }))
 	}
+
 	for _, o := range all {
 		o.redelivered = true
 	}
+
 	return m.do(m.onHolder(e, func(c conn) step { return c.redeliver(1, "") }))
 }
 
@@ -260,6 +290,7 @@ func (m *model) flow() error {
 	if len(m.consumers) == 0 {
 		return m.join()
 	}
+
 	return m.do(m.consumers[m.rand.IntN(len(m.consumers))].conn.flow(1, 1+m.rand.IntN(5)))
 }
 
@@ -268,6 +299,7 @@ func (m *model) wait() time.Duration {
 	if m.kind == "Failover" {
 		return failoverDelay
 	}
+
 	return 0
 }
 
@@ -276,9 +308,11 @@ func (m *model) join() error {
 	if len(m.consumers) >= limit {
 		return m.flow()
 	}
+
 	m.next++
 	c := &consumer{conn: conn(fmt.Sprintf("c%d", m.next)), name: fmt.Sprintf("n%d", m.rand.IntN(1000))}
 	m.consumers = append(m.consumers, c)
+
 	return m.subscribe(c)
 }
 
@@ -288,10 +322,12 @@ func (m *model) subscribe(c *consumer) error {
 	if m.fewPermits {
 		permits = m.rand.IntN(6) + 1
 	}
+
 	sub := c.conn.subscribe(1, m.topic, "s", m.kind, fmt.Sprintf("consumer_name:%q %s", c.name, earliest))
 	if err := m.do(sub.waitFor(m.wait())); err != nil {
 		return err
 	}
+
 	return m.do(c.conn.flow(1, permits))
 }
 
@@ -300,12 +336,14 @@ func (m *model) leave() error {
 		// the remaining permits differ between the brokers
 		return m.publish()
 	}
+
 	i := m.rand.IntN(len(m.consumers))
 	c := m.consumers[i]
 	m.consumers = slices.Delete(m.consumers, i, i+1)
 	if m.rand.IntN(2) == 0 {
 		return m.do(together(c.conn.drop(), awaitConsumers(m.topic, len(m.consumers))).waitFor(m.wait()))
 	}
+
 	return m.do(c.conn.closeConsumer(1).waitFor(m.wait()))
 }
 
@@ -317,27 +355,32 @@ func (m *model) seek() error {
 		(m.isShared() && anyPartlyAcked) {
 		return m.publish()
 	}
+
 	to := m.rand.IntN(len(m.entries))
 	seeker := m.consumers[m.rand.IntN(len(m.consumers))]
 	if err := m.do(seeker.conn.seek(1, "$"+m.entries[to].label)); err != nil {
 		return err
 	}
+
 	for i, e := range m.entries {
 		e.unacked = 0
 		if i >= to {
 			e.unacked = 1<<e.messages - 1
 		}
 	}
+
 	if m.kind == "Shared" { // the seek has closed all consumers, whose entries differed between the brokers
 		m.pair.pulsar.forgetHolders()
 		m.pair.wayside.forgetHolders()
 	}
+
 	closed := slices.DeleteFunc(slices.Clone(m.consumers), func(c *consumer) bool { return !m.wasClosed(c) })
 	for _, c := range closed {
 		if err := m.subscribe(c); err != nil {
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -348,6 +391,7 @@ func (m *model) wasClosed(c *consumer) bool {
 			return true
 		}
 	}
+
 	return false
 }
 
@@ -357,6 +401,7 @@ func (m *model) end() error {
 	for _, c := range m.consumers {
 		all = append(all, c.conn.drop())
 	}
+
 	all = append(all, awaitConsumers(m.topic, 0))
 	m.consumers = nil
 	// redeliveries depend on the order in which the disconnects are noticed
@@ -364,6 +409,7 @@ func (m *model) end() error {
 	if err := m.do(together(all...)); err != nil {
 		return err
 	}
+
 	m.pair.fold = m.fold
 	last := conn("last")
 	m.consumers = []*consumer{{conn: last}}
@@ -371,12 +417,15 @@ func (m *model) end() error {
 	if err != nil {
 		return err
 	}
+
 	if err := m.do(last.flow(1, manyPermits)); err != nil {
 		return err
 	}
+
 	if err := m.checkBacklog(); err != nil {
 		return err
 	}
+
 	return m.do(topicStats(m.topic, "subscriptions/s/msgBacklog", "subscriptions/s/unackedMessages"))
 }
 
@@ -388,6 +437,7 @@ func (m *model) checkBacklog() error {
 			want = append(want, e.label)
 		}
 	}
+
 	for _, sess := range []*session{m.pair.pulsar, m.pair.wayside} {
 		var got []string
 		for _, line := range sess.rendered()["last "+consumerStream(1)] {
@@ -395,10 +445,12 @@ func (m *model) checkBacklog() error {
 				got = append(got, strings.Fields(label)[0])
 			}
 		}
+
 		if !slices.Equal(got, want) {
 			return fmt.Errorf("final backlog on %s is %v, the model has %v", sess.broker.name, got, want)
 		}
 	}
+
 	return nil
 }
 
@@ -410,6 +462,7 @@ func (rn *runner) runRandom() error {
 	if rn.only != "*" && rn.only != "random" {
 		return nil
 	}
+
 	before := rn.failures
 	rn.forEach(rn.random, func(i int) { rn.runSeed(rn.seed + uint64(i)) })
 	fmt.Printf("%d random scenarios run, seeds %d to %d, %d failed\n",
@@ -417,6 +470,7 @@ func (rn *runner) runRandom() error {
 	if rn.failures > before {
 		return fmt.Errorf("%d random scenarios failed", rn.failures-before)
 	}
+
 	return nil
 }
 
@@ -424,6 +478,7 @@ func (rn *runner) runSeed(seed uint64) {
 	if (rn.self && seed%8 == 3) || (rn.quick && seed%4 == 3) {
 		return // Failover is slow, and its choice of consumer depends on the topic name
 	}
+
 	sc := &scenario{name: fmt.Sprintf("random-%d", seed)}
 	pulsar, wayside := rn.sessions(sc.name, "")
 	run := &pair{scenario: sc, pulsar: pulsar, wayside: wayside, latency: &rn.latency}
@@ -432,10 +487,12 @@ func (rn *runner) runSeed(seed uint64) {
 	wayside.close()
 	rn.mu.Lock()
 	defer rn.mu.Unlock()
+
 	failed := err != nil
 	if failed {
 		fmt.Printf("%s: %v\n", sc.name, err)
 	}
+
 	rn.report(sc, run, &failed)
 	if failed {
 		rn.failures++
@@ -455,6 +512,7 @@ func titles(sess *session) string {
 			all = append(all, "  "+line)
 		}
 	}
+
 	return strings.Join(all, "\n")
 }
 
@@ -467,6 +525,7 @@ func (m *model) fold(sess *session) map[string][]string {
 		if strings.HasSuffix(stream, "handshake") {
 			continue
 		}
+
 		for _, line := range lines {
 			key := stream
 			label, isMessage := strings.CutPrefix(line, pulsarpb.BaseCommand_MESSAGE.String()+" ")
@@ -480,13 +539,16 @@ func (m *model) fold(sess *session) map[string][]string {
 			case m.kind == "Key_Shared" && isMessage:
 				key += " key " + m.key(strings.Fields(label)[0])
 			}
+
 			all[key] = append(all[key], line)
 		}
 	}
+
 	if m.kind == "Shared" {
 		slices.Sort(all["all consumers"])
 		all["held"] = m.unackedCounts(sess)
 	}
+
 	return all
 }
 
@@ -499,6 +561,7 @@ func (m *model) key(label string) string {
 			return e.key
 		}
 	}
+
 	return "unknown"
 }
 
@@ -513,5 +576,6 @@ func (m *model) unackedCounts(sess *session) []string {
 			sess.mu.Unlock()
 		}
 	}
+
 	return all
 }

@@ -55,6 +55,7 @@ type latencyTracker struct {
 func (l *latencyTracker) observe(took time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	l.worst = max(took, l.worst*98/100)
 }
 
@@ -62,6 +63,7 @@ func (l *latencyTracker) observe(took time.Duration) {
 func (l *latencyTracker) quietPeriod() time.Duration {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	return min(max(minQuiet, 2*l.worst), maxQuiet)
 }
 
@@ -77,11 +79,13 @@ func execute(sc *scenario, table []difference, latency *latencyTracker, pulsar, 
 	}
 	defer pulsar.close()
 	defer wayside.close()
+
 	for i := range sc.steps {
 		if err := pr.step(&sc.steps[i]); err != nil {
 			return pr, fmt.Errorf("scenario %s: %s: %w", sc.name, sc.steps[i].title, err)
 		}
 	}
+
 	return pr, nil
 }
 
@@ -95,16 +99,20 @@ func (pr *pair) step(s *step) error {
 				done <- fmt.Errorf("on %s: %w", sess.broker.name, err)
 				return
 			}
+
 			sess.probe()
 			done <- nil
 		}()
 	}
+
 	if err := errors.Join(<-done, <-done); err != nil {
 		return err
 	}
+
 	pr.findings = append(pr.findings, pr.await(s)...)
 	pr.pulsar.clearOutstanding()
 	pr.wayside.clearOutstanding()
+
 	return nil
 }
 
@@ -119,10 +127,12 @@ func (pr *pair) await(s *step) []finding {
 			answered = true
 			pr.latency.observe(time.Since(begin))
 		}
+
 		quiet := min(pr.pulsar.quiet(), pr.wayside.quiet())
 		all := pr.compare(s)
 		known := !slices.ContainsFunc(all, func(f finding) bool { return f.known == nil })
 		need := pr.latency.quietPeriod()
+
 		switch {
 		case outstanding > 0:
 			need = responseTimeout
@@ -131,9 +141,11 @@ func (pr *pair) await(s *step) []finding {
 		case len(all) > 0:
 			need = max(need, knownDiffQuiet)
 		}
+
 		if quiet >= max(need, s.wait-time.Since(begin)) && time.Since(begin) >= s.wait {
 			return all
 		}
+
 		if time.Since(begin) > s.wait+time.Minute { // a broker keeps sending
 			return all
 		}
@@ -153,10 +165,12 @@ func (pr *pair) compare(s *step) []finding {
 		if p == w {
 			continue
 		}
+
 		f := finding{scenario: pr.scenario.name, step: s.title, stream: stream, pulsar: p, wayside: w}
 		f.known = explain(pr.table, &f)
 		all = append(all, f)
 	}
+
 	return all
 }
 
@@ -166,6 +180,7 @@ func (f *finding) String() string {
 	if f.known != nil {
 		name = f.known.name
 	}
+
 	return fmt.Sprintf("%s: %s\n  step     %s\n  stream   %s\n  pulsar   %s\n  wayside  %s\n",
 		f.scenario, name, f.step, f.stream, f.pulsar, f.wayside)
 }

@@ -63,11 +63,13 @@ func prepare(pulsar *broker, instances map[string]*broker) error {
 				return fmt.Errorf("create %s: %d %s %v", s.namespace, code, body, err)
 			}
 		}
+
 		for _, p := range s.policies {
 			if code, body, err := pulsar.Do(http.MethodPost, path+"/"+p[0], p[1]); err != nil || code/100 != 2 {
 				return fmt.Errorf("set %s of %s: %d %s %v", p[0], s.namespace, code, body, err)
 			}
 		}
+
 		for i := range 40 {
 			_, _, err := pulsar.Do(http.MethodGet,
 				fmt.Sprintf("/lookup/v2/topic/persistent/%s/any-%d", s.namespace, i), "")
@@ -76,8 +78,10 @@ func prepare(pulsar *broker, instances map[string]*broker) error {
 			}
 		}
 	}
+
 	// Pulsar also starts its transaction coordinator only after a lookup.
 	_, _, err := pulsar.Do(http.MethodGet,
 		"/lookup/v2/topic/persistent/pulsar/system/transaction_coordinator_assign-partition-0", "")
+
 	return err
 }

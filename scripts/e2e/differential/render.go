@@ -24,15 +24,19 @@ func (sess *session) renderLocked(e *event) string {
 	if e.cmd == nil {
 		return sess.stripPrefix(e.text)
 	}
+
 	r := renderer{session: sess, event: e, typ: e.cmd.GetType()}
 	r.out.WriteString(e.cmd.GetType().String())
 	if e.label != "" {
 		r.out.WriteString(" of " + e.label)
 	}
+
 	if e.cmd.GetType() == pulsarpb.BaseCommand_MESSAGE {
 		r.out.WriteString(" " + sess.labelLocked(e))
 	}
+
 	r.message(subCommand(e.cmd))
+
 	return sess.stripPrefix(r.out.String())
 }
 
@@ -59,13 +63,16 @@ func (r *renderer) message(m protoreflect.Message) {
 		if !m.Has(f) || r.ignored(f) {
 			continue
 		}
+
 		if !first {
 			r.out.WriteString(" ")
 		}
+
 		first = false
 		r.out.WriteString(string(f.Name()) + ":")
 		r.field(f, m.Get(f))
 	}
+
 	r.out.WriteString("}")
 }
 
@@ -75,7 +82,9 @@ func (r *renderer) ignored(f protoreflect.FieldDescriptor) bool {
 	if f.Name() != "highest_sequence_id" {
 		return false
 	}
+
 	highest := int64(r.event.cmd.GetSendReceipt().GetHighestSequenceId())
+
 	return highest == 0 || highest == -1
 }
 
@@ -86,15 +95,20 @@ func (r *renderer) field(f protoreflect.FieldDescriptor, v protoreflect.Value) {
 			r.names(f, v.List())
 			return
 		}
+
 		for i := range v.List().Len() {
 			if i > 0 {
 				r.out.WriteString(" ")
 			}
+
 			r.value(f, v.List().Get(i))
 		}
+
 		r.out.WriteString("]")
+
 		return
 	}
+
 	r.value(f, v)
 }
 
@@ -104,6 +118,7 @@ func (r *renderer) names(f protoreflect.FieldDescriptor, list protoreflect.List)
 	for i := range list.Len() {
 		all = append(all, r.text(string(f.Name()), list.Get(i).String()))
 	}
+
 	slices.Sort(all)
 	r.out.WriteString(strings.Join(all, " ") + "]")
 }
@@ -139,6 +154,7 @@ func (r *renderer) text(field, s string) string {
 		if s == "" {
 			return `""`
 		}
+
 		return "<text>"
 	case "topics_hash":
 		if r.session.sameBroker {
@@ -149,6 +165,7 @@ func (r *renderer) text(field, s string) string {
 			return "<generated>"
 		}
 	}
+
 	return fmt.Sprintf("%q", s)
 }
 
@@ -160,15 +177,19 @@ func (r *renderer) position(m protoreflect.Message) {
 	} else {
 		r.out.WriteString("self")
 	}
+
 	if d.Partition != nil {
 		fmt.Fprintf(&r.out, "/partition %d", d.GetPartition())
 	}
+
 	if d.BatchIndex != nil {
 		fmt.Fprintf(&r.out, "/index %d", d.GetBatchIndex())
 	}
+
 	if d.BatchSize != nil {
 		fmt.Fprintf(&r.out, "/of %d", d.GetBatchSize())
 	}
+
 	if len(d.GetAckSet()) > 0 {
 		fmt.Fprintf(&r.out, "/left %v", d.GetAckSet())
 	}
@@ -179,6 +200,7 @@ func (sess *session) describe(at id) string {
 	if label, ok := sess.ids[at]; ok {
 		return label
 	}
+
 	switch {
 	case at == id{-1, -1}:
 		return "none"
@@ -189,5 +211,6 @@ func (sess *session) describe(at id) string {
 	case at.entry == -1:
 		return "before the first"
 	}
+
 	return "elsewhere"
 }

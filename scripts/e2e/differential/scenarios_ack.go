@@ -13,6 +13,7 @@ func ackScenarios() []scenario {
 	with := func(name string, steps ...step) scenario {
 		return scenario{name: name, steps: append(append(append([]step{}, four...), steps...), again...)}
 	}
+
 	return []scenario{
 		with("ack", b.ack(1, "m1"), b.lastID(1), b.ack(1, "m0 m3"), b.lastID(1)),
 		with("ack-cumulative", b.cumulative(1, "m1"), b.cumulative(1, "m0"), b.lastID(1)),
@@ -53,6 +54,7 @@ func batchAckScenarios() []scenario {
 	with := func(name, kind string, steps ...step) scenario {
 		return scenario{name: name, steps: append(append(start(kind), steps...), again(kind)...)}
 	}
+
 	return []scenario{
 		with("parts", "Exclusive", b.ackBatch(1, "Individual", "b0", "988"), b.redeliver(1, ""),
 			b.ackBatch(1, "Individual", "b0", "3"), b.ackBatch(1, "Individual", "b0", "1020")),
@@ -92,6 +94,7 @@ func redeliveryScenarios() []scenario {
 		return scenario{name: name, steps: append(append([]step{}, four...), steps...)}
 	}
 	again := func(more string) step { return b.cmd("REDELIVER_UNACKNOWLEDGED_MESSAGES", "consumer_id:1 "+more) }
+
 	return []scenario{
 		with("redeliver-epoch", again("consumer_epoch:1"), b.ack(1, "m1"), again("consumer_epoch:3"),
 			again("consumer_epoch:2"), again(""), a.publish(1, "m4")),

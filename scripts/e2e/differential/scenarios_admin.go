@@ -10,6 +10,7 @@ func schemaScenarios() []scenario {
 	const wider = `schema{name:"r" type:Avro schema_data:"{\"type\":\"record\",\"name\":\"R\",\"fields\":[{\"name\":\"a\",\"type\":\"int\"},{\"name\":\"b\",\"type\":[\"null\",\"int\"],\"default\":null}]}"}`
 	get := func(more string) step { return a.cmd("GET_SCHEMA", `topic:"`+fullName("t")+`" `+more) }
 	make := func(more string) step { return a.cmd("GET_OR_CREATE_SCHEMA", `topic:"`+fullName("t")+`" `+more) }
+
 	return []scenario{
 		{
 			name: "schema-none",
@@ -55,6 +56,7 @@ func schemaScenarios() []scenario {
 // adminScenarios cover admin operations on topics that have clients.
 func adminScenarios() []scenario {
 	const path = "/admin/v2/persistent/{ns}/{p}-t"
+
 	return []scenario{
 		{name: "unload", steps: []step{
 			a.producer(1, "t", `producer_name:"p"`),
@@ -126,6 +128,7 @@ func policyScenarios() []scenario {
 	// Pulsar applies topic policies asynchronously, through a system topic.
 	set := func(rule, body string) step { return admin("POST", path+rule, body).waitFor(2 * time.Second) }
 	unset := func(rule string) step { return admin("DELETE", path+rule, "").waitFor(2 * time.Second) }
+
 	return fullOnly([]scenario{
 		{name: "policy-producers", steps: []step{
 			a.producer(1, "t", ""), a.producer(2, "t", ""), set("maxProducers", "1"), a.publish(1, "m0"),

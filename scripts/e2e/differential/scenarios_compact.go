@@ -16,6 +16,7 @@ func compactionScenarios() []scenario {
 		return scenario{name: "compact-" + name, steps: slices.Concat(fill, steps)}
 	}
 	read := func(more string) step { return b.subscribe(1, "t", "r", "Exclusive", fromStart+more) }
+
 	return fullOnly([]scenario{
 		with("not-yet", read(readCompacted), b.lastID(1), b.flow(1, 100), a.keyed(1, "x", "m6")),
 		with("once", compact("t"), read(readCompacted), b.lastID(1), b.flow(1, 100), a.keyed(1, "x", "m6"),

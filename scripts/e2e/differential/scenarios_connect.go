@@ -54,6 +54,7 @@ func malformedScenarios() []scenario {
 	broken := func(name, text string) scenario {
 		return scenario{name: "frame-" + name, steps: []step{a.raw(), a.cmd("CONNECT", handshake), a.bytes(text)}}
 	}
+
 	return []scenario{
 		broken("command-too-long", "00000009 00000006 0812920100"),
 		broken("total-too-small", "00000003 000000"),
@@ -81,6 +82,7 @@ func malformedScenarios() []scenario {
 func lookupScenarios() []scenario {
 	look := func(topic string) step { return a.cmd("LOOKUP", `topic:"`+topic+`"`) }
 	parts := func(topic, more string) step { return a.cmd("PARTITIONED_METADATA", `topic:"`+topic+`" `+more) }
+
 	return []scenario{
 		{name: "lookup", steps: []step{
 			look(fullName("t")), look("{p}-short"), look("public/default/{p}-short"),
@@ -175,6 +177,7 @@ func lookupScenarios() []scenario {
 // topicListScenarios cover GET_TOPICS_OF_NAMESPACE.
 func topicListScenarios() []scenario {
 	list := func(more string) step { return a.cmd("GET_TOPICS_OF_NAMESPACE", more) }
+
 	return []scenario{
 		{name: "list", steps: []step{
 			list(`namespace:"{ns}" topics_pattern:"{ns}/{p}.*"`),
@@ -211,6 +214,7 @@ func watchScenarios() []scenario {
 	const path = "/admin/v2/persistent/{ns}/{p}-"
 	create := func(topic string) step { return admin("PUT", path+topic, "") }
 	remove := func(topic string) step { return admin("DELETE", path+topic+"?force=true", "") }
+
 	return fullOnly([]scenario{
 		{name: "watch-empty", steps: []step{watch(b, 1, mine), a.producer(1, "t", ""), b.cmd("PING", "")}},
 		{

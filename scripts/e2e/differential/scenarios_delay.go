@@ -40,6 +40,7 @@ func delayScenarios() []scenario {
 	three := together(a.publishDelayed(1, "d0", delayMillis), a.publish(1, "m0"),
 		a.publishDelayed(1, "d1", delayMillis))
 	wait := a.cmd("PING", "").waitFor(delayWait)
+
 	return fullOnly([]scenario{
 		with("shared", "Shared", three, b.stats(1), b.lastID(1),
 			topicStats("t", "subscriptions/s/msgBacklog", "subscriptions/s/msgDelayed"), wait, b.stats(1),

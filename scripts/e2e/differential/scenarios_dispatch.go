@@ -13,6 +13,7 @@ func failoverScenarios() []scenario {
 	part := func(c conn, topic, name, more string) step {
 		return c.subscribe(1, topic, "s", "Failover", `consumer_name:"`+name+`" `+more)
 	}
+
 	return []scenario{
 		{name: "failover-alone", steps: []step{
 			a.producer(1, "t", ""), a.publish(1, "m0"), sub(b, "one", earliest).waitFor(failoverDelay), b.flow(1, 9),
@@ -93,6 +94,7 @@ func keySharedScenarios() []scenario {
 	keys := func(n string) step {
 		return together(a.keyed(1, "a", "a"+n), a.keyed(1, "order-42", "o"+n), a.keyed(1, "key-1", "k"+n))
 	}
+
 	return []scenario{
 		{name: "keys-split", steps: []step{
 			a.producer(1, "t", ""),
@@ -158,6 +160,7 @@ func stickyScenarios() []scenario {
 	keys := func(n string) step {
 		return together(a.keyed(1, "a", "a"+n), a.keyed(1, "order-42", "o"+n), a.keyed(1, "key-1", "k"+n))
 	}
+
 	return []scenario{
 		{name: "sticky", steps: []step{
 			a.producer(1, "t", ""), sub(b, 1, "hashRanges{start:0 end:27058}"),
@@ -196,8 +199,10 @@ func priorityLevelScenarios() []scenario {
 		for _, l := range labels {
 			all = append(all, a.publish(1, l))
 		}
+
 		return together(all...)
 	}
+
 	return fullOnly([]scenario{
 		{name: "level-backlog", steps: []step{
 			a.producer(1, "t", ""), admin("PUT", "/admin/v2/persistent/{ns}/{p}-t/subscription/s", ""),

@@ -12,6 +12,7 @@ func nonPersistentScenarios() []scenario {
 	keys := func(n string) step {
 		return together(a.keyed(1, "a", "a"+n), a.keyed(1, "order-42", "o"+n), a.keyed(1, "key-1", "k"+n))
 	}
+
 	return fullOnly([]scenario{
 		with("exclusive", sub(b, 1, "Exclusive", earliest), b.flow(1, 9), a.publish(1, "m0 m1"), b.ack(1, "m0"),
 			a.batch(1, "b0", 5, "", ""), sub(c, 1, "Exclusive", ""), b.stats(1),

@@ -146,6 +146,7 @@ func invalidSendScenarios() []scenario {
 	with := func(name string, steps ...step) scenario {
 		return scenario{name: name, steps: append(append([]step{a.producer(1, "t", "")}, steps...), look...)}
 	}
+
 	return []scenario{
 		with("send-bad-checksum", a.publish(1, "m0"),
 			a.entryBytes(1, "m1", "", "0e01 00000000 00000007 0a017010001801 68"), a.publish(1, "m2")),
@@ -165,6 +166,7 @@ func invalidSendScenarios() []scenario {
 func accessModeScenarios() []scenario {
 	const exclusive, wait, fencing = "producer_access_mode:Exclusive", "producer_access_mode:WaitForExclusive",
 		"producer_access_mode:ExclusiveWithFencing"
+
 	return []scenario{
 		{name: "access-exclusive", steps: []step{
 			a.producer(1, "t", exclusive+` producer_name:"p"`), b.producer(1, "t", ""), b.producer(2, "t", exclusive),
@@ -204,6 +206,7 @@ func accessModeScenarios() []scenario {
 // topicEpochScenarios cover the topic epoch of exclusive producers.
 func topicEpochScenarios() []scenario {
 	const exclusive, wait = "producer_access_mode:Exclusive ", "producer_access_mode:WaitForExclusive "
+
 	return []scenario{
 		{name: "epoch-moved", steps: []step{
 			a.producer(1, "t", exclusive), a.closeProducer(1), a.producer(2, "t", exclusive), a.closeProducer(2),
@@ -236,6 +239,7 @@ func dedupScenarios() []scenario {
 			steps:   append(append([]step{a.producer(1, "t", p)}, steps...), look...),
 		}
 	}
+
 	return []scenario{
 		with("dedup", a.send(1, "m0", "sequence_id:0", p), a.send(1, "m1", "sequence_id:1", p),
 			a.send(1, "m1x", "sequence_id:1", p),

@@ -18,6 +18,7 @@ import (
 func restPublish(path, body string) step {
 	positions := regexp.MustCompile(`"\d+:\d+:`)
 	errorTexts := regexp.MustCompile(`"errorMsg":"(\\.|[^"\\])*"`)
+
 	return step{title: "POST /topics/" + path + " " + body, do: func(sess *session) error {
 		sess.mu.Lock()
 		sess.describeEntries = true
@@ -26,12 +27,15 @@ func restPublish(path, body string) step {
 		if err != nil {
 			return err
 		}
+
 		text := fmt.Sprint("REST ", code)
 		if code == http.StatusOK {
 			text += " " + errorTexts.ReplaceAllString(positions.ReplaceAllString(strings.TrimSpace(response), `"L:E:`),
 				`"errorMsg":<text>`)
 		}
+
 		sess.addEvent(&event{stream: "admin", text: text})
+
 		return nil
 	}}
 }
@@ -43,17 +47,21 @@ func describeEntry(entry []byte) string {
 	if len(entry) < head || len(entry)-head < int(binary.BigEndian.Uint32(entry[head-4:])) {
 		return "broken entry"
 	}
+
 	end := head + int(binary.BigEndian.Uint32(entry[head-4:]))
 	var meta pulsarpb.MessageMetadata
 	if err := proto.Unmarshal(entry[head:end], &meta); err != nil {
 		return "broken entry"
 	}
+
 	meta.PublishTime = nil
 	meta.SchemaVersion = nil
 	if meta.GetCompression() == pulsarpb.CompressionType_NONE {
 		meta.Compression = nil
 	}
+
 	text, _ := json.Marshal(&meta) // has no value that JSON cannot encode
+
 	return fmt.Sprintf("%s %q", text, entry[end:])
 }
 
@@ -64,6 +72,7 @@ func restSchema(typ, definition string) string {
 		"schema":     []byte(definition),
 		"properties": map[string]string{},
 	})
+
 	return string(info)
 }
 
@@ -73,7 +82,9 @@ func restBody(schema string, payloads ...string) string {
 	for _, payload := range payloads {
 		messages = append(messages, map[string]string{"payload": payload})
 	}
+
 	body, _ := json.Marshal(map[string]any{"valueSchema": schema, "messages": messages})
+
 	return string(body)
 }
 
@@ -134,6 +145,7 @@ func restScenarios() []scenario {
 			steps:   []step{admin("PUT", "/admin/v2/non-"+topic, ""), restPublish("non-"+topic, one)},
 		},
 	}
+
 	return append(all, fullOnly([]scenario{
 		typed("BYTES", "", "é"),
 		typed("BOOLEAN", "", "true", "FALSE"),

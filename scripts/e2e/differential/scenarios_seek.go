@@ -24,6 +24,7 @@ func seekScenarios() []scenario {
 	with := func(name, kind string, steps ...step) scenario {
 		return scenario{name: "seek-" + name, steps: slices.Concat(start(kind), steps, again(kind))}
 	}
+
 	return []scenario{
 		with("id", "Exclusive", b.seek(1, "$m1")),
 		with("id-forward", "Exclusive", b.seek(1, "$m2")),
@@ -64,6 +65,7 @@ func seekEdgeScenarios() []scenario {
 		return scenario{name: "seek-" + name, steps: append(append([]step{}, begin...), steps...)}
 	}
 	sub := b.subscribe(1, "t", "s", "Exclusive", "")
+
 	return []scenario{
 		with("nowhere", b.cmd("SEEK", "consumer_id:1"), b.flow(1, 1), a.publish(1, "m3")),
 		with("unknown-consumer", b.cmd("SEEK", "consumer_id:9 message_id{$m0}")),
@@ -102,6 +104,7 @@ func readerScenarios() []scenario {
 		}
 	}
 	at := func(position string) []step { return read("start_message_id{" + position + "}") }
+
 	return []scenario{
 		with("earliest", at(first)...),
 		with("latest", at(last)...),
@@ -195,6 +198,7 @@ func unsubscribeScenarios() []scenario {
 			c.subscribe(1, "t", "s", kind, `consumer_name:"two"`).waitFor(failoverDelay),
 		}
 	}
+
 	return []scenario{
 		{name: "unsubscribe", steps: []step{
 			a.producer(1, "t", ""), b.subscribe(1, "t", "s", "Exclusive", earliest), b.flow(1, 9), a.publish(1, "m0"),
@@ -244,6 +248,7 @@ func consumerStatsScenarios() []scenario {
 			b.ack(1, "m0"), b.stats(1), b.redeliver(1, ""), b.stats(1),
 		}}
 	}
+
 	return []scenario{
 		of("Exclusive"), of("Shared"), of("Failover"), of("Key_Shared"),
 		{name: "stats-unnamed", steps: []step{a.subscribe(1, "t", "s", "Shared", ""), a.stats(1)}},
@@ -270,6 +275,7 @@ func trimScenarios() []scenario {
 			steps:   slices.Concat(fill, []step{b.cumulative(1, "b0").waitFor(2 * time.Second)}, unload, steps),
 		}
 	}
+
 	return fullOnly([]scenario{
 		with("reader", c.subscribe(1, "t", "r", "Exclusive", fromStart), c.lastID(1), c.flow(1, 9), c.lastID(1),
 			a.publish(1, "m2"), c.lastID(1), c.cumulative(1, "m2"), c.lastID(1)),

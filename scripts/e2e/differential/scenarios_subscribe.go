@@ -12,6 +12,7 @@ func sequence(prefix string, n int) string {
 	for i := range n {
 		all = append(all, fmt.Sprintf("%s%d", prefix, i))
 	}
+
 	return strings.Join(all, " ")
 }
 
@@ -77,6 +78,7 @@ func subscribeScenarios() []scenario {
 // invalidSubscribeScenarios cover rejected subscriptions and unknown consumers.
 func invalidSubscribeScenarios() []scenario {
 	long := strings.Repeat("x", 1100)
+
 	return []scenario{
 		{name: "subscribe-busy", steps: []step{
 			a.subscribe(1, "t", "s", "Exclusive", ""),
@@ -142,6 +144,7 @@ func sharedScenarios() []scenario {
 		return a.send(1, label, "sequence_id:3 is_chunk:true",
 			`uuid:"`+uuid+`" chunk_id:`+n+` num_chunks_from_msg:3 total_chunk_msg_size:4`)
 	}
+
 	return []scenario{
 		with("shared-turns", b.flow(1, 100), c.flow(1, 100), a.publish(1, "m0"), a.publish(1, "m1"),
 			a.publish(1, "m2"), a.publish(1, "m3")),
@@ -172,6 +175,7 @@ func sharedRedeliveryScenarios() []scenario {
 	with := func(name string, steps ...step) scenario {
 		return scenario{name: name, steps: append(append([]step{}, two...), steps...)}
 	}
+
 	return []scenario{
 		with("shared-leave", c.flow(1, 100), b.ack(1, "m1"), b.closeConsumer(1)),
 		with("shared-drop", c.flow(1, 100), b.ack(1, "m1"), b.drop()),
@@ -217,6 +221,7 @@ func unackedLimitScenarios() []scenario {
 	for i := range 52 {
 		fill = append(fill, a.batch(1, fmt.Sprintf("b%d", i), 1000, "", ""))
 	}
+
 	return []scenario{
 		{name: "unacked-limit", steps: []step{
 			a.producer(1, "t", ""), b.subscribe(1, "t", "s", "Shared", ""), b.flow(1, 100000), together(fill...),

@@ -66,6 +66,7 @@ func txnPublishScenarios() []scenario {
 			}),
 		}
 	}
+
 	return []scenario{
 		with("commit", a.commit("txnA"), b.cumulative(1, "x1")),
 		with("abort", a.abort("txnA"), b.cumulative(1, "m1")),
@@ -154,6 +155,7 @@ func txnAckScenarios() []scenario {
 		return b.request("ACK", "consumer_id:1 ack_type:Individual request_id:{r} {"+name+"} message_id{$"+label+
 			" ack_set:["+left+"] batch_size:5}")
 	}
+
 	return []scenario{
 		with("commit", "Shared", b.ackIn(1, "txnA", "m0 m1"), b.stats(1), b.redeliver(1, ""),
 			a.commit("txnA"), b.stats(1)),

@@ -87,6 +87,7 @@ func (sess *session) close() {
 func (sess *session) note(line string) {
 	sess.mu.Lock()
 	defer sess.mu.Unlock()
+
 	sess.record = append(sess.record, line)
 }
 
@@ -107,11 +108,13 @@ func (sess *session) closed(c *client) {
 func (sess *session) addEvent(e *event) {
 	sess.mu.Lock()
 	defer sess.mu.Unlock()
+
 	sess.last = time.Now()
 	sess.events = append(sess.events, e)
 	if e.cmd == nil {
 		return
 	}
+
 	e.stream = sess.streamLocked(e)
 	switch e.cmd.GetType() {
 	case pulsarpb.BaseCommand_SEND_RECEIPT:
@@ -140,6 +143,7 @@ func (sess *session) addEvent(e *event) {
 func (sess *session) forgetHolders() {
 	sess.mu.Lock()
 	defer sess.mu.Unlock()
+
 	clear(sess.holders)
 }
 
@@ -187,17 +191,21 @@ func (sess *session) streamLocked(e *event) string {
 	case pulsarpb.BaseCommand_WATCH_TOPIC_UPDATE:
 		return watcherStream(c.GetWatchTopicUpdate().GetWatcherId())
 	}
+
 	request, ok := requestOf(c)
 	if !ok {
 		return "connection"
 	}
+
 	delete(e.client.outstanding, request)
 	if c.GetType() == pulsarpb.BaseCommand_ERROR { // changes no state, so its order does not matter
 		return fmt.Sprintf("request %d", request)
 	}
+
 	if owner := e.client.owners[request]; owner != "" {
 		return owner
 	}
+
 	return fmt.Sprintf("request %d", request)
 }
 
@@ -208,6 +216,7 @@ func requestOf(c *pulsarpb.BaseCommand) (uint64, bool) {
 	if field == nil || !sub.Has(field) {
 		return 0, false
 	}
+
 	return sub.Get(field).Uint(), true
 }
 
@@ -221,20 +230,25 @@ func (sess *session) labelLocked(e *event) string {
 		if !slices.Contains(same, label) {
 			return label + " altered" + compactedTo(e.entry)
 		}
+
 		return label
 	}
+
 	for _, label := range same {
 		if known, ok := sess.labels[label]; !ok || known == at {
 			sess.setLabelLocked(at, label)
 			return label
 		}
 	}
+
 	if len(same) > 0 {
 		return same[0] + " at another position"
 	}
+
 	if sess.describeEntries {
 		return describeEntry(e.entry)
 	}
+
 	return "unknown entry"
 }
 
@@ -242,6 +256,7 @@ func (sess *session) labelLocked(e *event) string {
 func (sess *session) outstanding() int {
 	sess.mu.Lock()
 	defer sess.mu.Unlock()
+
 	n := 0
 	for _, e := range sess.clients {
 		n += len(e.outstanding) + e.probes + e.pings
@@ -249,6 +264,7 @@ func (sess *session) outstanding() int {
 			n += len(s)
 		}
 	}
+
 	return n
 }
 
@@ -256,6 +272,7 @@ func (sess *session) outstanding() int {
 func (sess *session) clearOutstanding() {
 	sess.mu.Lock()
 	defer sess.mu.Unlock()
+
 	for _, c := range sess.clients {
 		clear(c.outstanding)
 		clear(c.pendingSends)
@@ -275,6 +292,7 @@ func (sess *session) probe() {
 func (sess *session) quiet() time.Duration {
 	sess.mu.Lock()
 	defer sess.mu.Unlock()
+
 	return time.Since(sess.last)
 }
 
@@ -282,6 +300,7 @@ func (sess *session) quiet() time.Duration {
 func (sess *session) begin(title string) {
 	sess.mu.Lock()
 	defer sess.mu.Unlock()
+
 	sess.events = nil
 	sess.last = time.Now()
 	sess.record = append(sess.record, "-- "+title)
@@ -291,14 +310,17 @@ func (sess *session) begin(title string) {
 func (sess *session) rendered() map[string][]string {
 	sess.mu.Lock()
 	defer sess.mu.Unlock()
+
 	all := map[string][]string{}
 	for _, e := range sess.events {
 		key := e.stream
 		if e.client != nil {
 			key = e.client.name + " " + e.stream
 		}
+
 		all[key] = append(all[key], sess.renderLocked(e))
 	}
+
 	return all
 }
 
@@ -306,6 +328,7 @@ func (sess *session) rendered() map[string][]string {
 func (sess *session) transcript() string {
 	sess.mu.Lock()
 	defer sess.mu.Unlock()
+
 	return strings.Join(sess.record, "\n")
 }
 
@@ -319,13 +342,16 @@ func (sess *session) expand(text string) string {
 	text = sess.expandTimes(sess.expandTxns(text))
 	sess.mu.Lock()
 	defer sess.mu.Unlock()
+
 	return position().ReplaceAllStringFunc(text, func(s string) string {
 		m := position().FindStringSubmatch(s)
 		at, ok := sess.labels[m[1]]
 		if !ok {
 			at = id{1 << 40, 0}
 		}
+
 		n, _ := strconv.ParseInt(m[2], 10, 64)
+
 		return fmt.Sprintf("ledgerId:%d entryId:%d", at.ledger, uint64(at.entry+n))
 	})
 }

@@ -33,6 +33,7 @@ func fullOnly(all []scenario, except ...string) []scenario {
 	for i := range all {
 		all[i].full = !slices.Contains(except, all[i].name)
 	}
+
 	return all
 }
 
@@ -55,8 +56,10 @@ func (s step) unanswered() step {
 	do := s.do
 	s.do = func(sess *session) error {
 		defer sess.clearOutstanding()
+
 		return do(sess)
 	}
+
 	return s.waitFor(unansweredWait)
 }
 
@@ -71,12 +74,14 @@ func together(steps ...step) step {
 		titles = append(titles, s.title)
 		wait = max(wait, s.wait)
 	}
+
 	return step{title: strings.Join(titles, " + "), wait: wait, do: func(sess *session) error {
 		for _, s := range steps {
 			if err := s.do(sess); err != nil {
 				return err
 			}
 		}
+
 		return nil
 	}}
 }
@@ -89,10 +94,12 @@ func (c conn) client(sess *session) (*client, error) {
 	if existing := sess.clients[string(c)]; existing != nil {
 		return existing, nil
 	}
+
 	dialed, err := sess.dial(string(c), false)
 	if err != nil {
 		return nil, err
 	}
+
 	return dialed, dialed.connect()
 }
 
@@ -106,6 +113,7 @@ func (c conn) step(title string, do func(*session, *client) error) step {
 		if err != nil {
 			return err
 		}
+
 		return do(sess, cl)
 	}}
 }
@@ -125,6 +133,7 @@ func (c conn) bytes(text string) step {
 		if err != nil {
 			return err
 		}
+
 		return cl.write(b)
 	})
 }
@@ -147,6 +156,7 @@ func (c conn) drop() step {
 		delete(sess.clients, string(c))
 		return nil
 	})
+
 	return s.waitFor(dropWait)
 }
 
@@ -155,6 +165,7 @@ func (c conn) mute() step {
 	return c.step("mute", func(sess *session, cl *client) error {
 		sess.mu.Lock()
 		defer sess.mu.Unlock()
+
 		cl.mute = true
 		return nil
 	})
@@ -163,15 +174,18 @@ func (c conn) mute() step {
 // producer creates a producer. more holds additional fields.
 func (c conn) producer(id int, topic, more string) step {
 	text := fmt.Sprintf("topic:%q producer_id:%d %s", fullName(topic), id, more)
+
 	return c.step("PRODUCER {"+text+"}", func(sess *session, cl *client) error {
 		text := sess.expand(text)
 		m, err := command("PRODUCER", text)
 		if err != nil {
 			return err
 		}
+
 		sess.mu.Lock()
 		sess.names[m.(*pulsarpb.CommandProducer).GetProducerName()] = true
 		sess.mu.Unlock()
+
 		return cl.sendCommand("PRODUCER", text)
 	})
 }
@@ -187,6 +201,7 @@ func fullName(topic string) string {
 	if strings.Contains(topic, "/") {
 		return topic
 	}
+
 	return "persistent://{ns}/{p}-" + topic
 }
 
@@ -203,6 +218,7 @@ func (c conn) publish(id int, labels string) step {
 				return err
 			}
 		}
+
 		return nil
 	})
 }
@@ -215,6 +231,7 @@ func (c conn) keyed(id int, key, labels string) step {
 				return err
 			}
 		}
+
 		return nil
 	})
 }
@@ -237,6 +254,7 @@ func (c conn) batch(id int, label string, n int, send, meta string) step {
 				return err
 			}
 		}
+
 		return cl.publish(id, label, fmt.Sprintf("num_messages:%d ", n)+sess.expand(send),
 			fmt.Sprintf("num_messages_in_batch:%d ", n)+sess.expand(meta), payload)
 	})
@@ -248,10 +266,12 @@ func (c *client) publish(id int, label, send, meta string, payload []byte) error
 	if err != nil {
 		return err
 	}
+
 	entry, err := wire.Build(m, payload)
 	if err != nil {
 		return err
 	}
+
 	return c.send(label, s, entry)
 }
 
@@ -263,27 +283,33 @@ func (c *client) entry(id int, send, meta string) (*pulsarpb.CommandSend, *pulsa
 	if err := partial.Unmarshal([]byte(send), s); err != nil {
 		return nil, nil, err
 	}
+
 	if err := partial.Unmarshal([]byte(meta), m); err != nil {
 		return nil, nil, err
 	}
+
 	producer := uint64(id)
 	s.ProducerId = &producer
 	if s.SequenceId == nil {
 		s.SequenceId = proto.Uint64(uint64(c.nextSequence[producer]))
 	}
+
 	last := max(int64(s.GetSequenceId()), int64(s.GetHighestSequenceId()),
 		int64(s.GetSequenceId())+int64(s.GetNumMessages())-1)
 	c.nextSequence[producer] = max(c.nextSequence[producer], last+1)
 	if m.ProducerName == nil {
 		m.ProducerName = proto.String("differ")
 	}
+
 	if m.SequenceId == nil {
 		m.SequenceId = proto.Uint64(s.GetSequenceId())
 	}
+
 	if m.PublishTime == nil {
 		c.session.clock++
 		m.PublishTime = proto.Uint64(uint64(c.session.clock))
 	}
+
 	return s, m, nil
 }
 
@@ -294,10 +320,12 @@ func (c conn) entryBytes(id int, label, send, text string) step {
 		if err != nil {
 			return err
 		}
+
 		b, err := hex.DecodeString(strings.ReplaceAll(text, " ", ""))
 		if err != nil {
 			return err
 		}
+
 		return cl.send(label, s, b)
 	})
 }
@@ -316,9 +344,11 @@ func (c conn) cumulative(id int, label string) step {
 func (c conn) ackWith(id int, kind, labels, more string) step {
 	var text strings.Builder
 	fmt.Fprintf(&text, "consumer_id:%d ack_type:%s %s", id, kind, more)
+
 	for _, label := range strings.Fields(labels) {
 		fmt.Fprintf(&text, " message_id{$%s}", label)
 	}
+
 	return c.request("ACK", text.String())
 }
 
@@ -340,9 +370,11 @@ func (c conn) ackBatch(id int, kind, label, ackSet string) step {
 func (c conn) redeliver(id int, labels string) step {
 	var text strings.Builder
 	fmt.Fprintf(&text, "consumer_id:%d", id)
+
 	for _, label := range strings.Fields(labels) {
 		fmt.Fprintf(&text, " message_ids{$%s}", label)
 	}
+
 	return c.cmd("REDELIVER_UNACKNOWLEDGED_MESSAGES", text.String())
 }
 

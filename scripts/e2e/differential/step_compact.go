@@ -18,26 +18,32 @@ const compactTimeout = 90 * time.Second
 // compact compacts a topic and waits for the result.
 func compact(topic string) step {
 	path := "/admin/v2/" + strings.Replace(fullName(topic), "://", "/", 1) + "/compaction"
+
 	return step{title: "compact " + topic, do: func(sess *session) error {
 		code, _, err := sess.broker.Do("PUT", sess.expand(path), "")
 		if err != nil {
 			return err
 		}
+
 		status := ""
 		for end := time.Now().Add(compactTimeout); time.Now().Before(end) && code/100 == 2; time.Sleep(10 * tick) {
 			_, body, err := sess.broker.Do("GET", sess.expand(path), "")
 			if err != nil {
 				return err
 			}
+
 			var all any
 			if json.Unmarshal([]byte(body), &all) == nil {
 				status = find(all, "status")
 			}
+
 			if status != "RUNNING" {
 				break
 			}
 		}
+
 		sess.addEvent(&event{stream: "admin", text: fmt.Sprintf("compaction: %d %s", code, status)})
+
 		return nil
 	}}
 }
@@ -69,15 +75,19 @@ func (c conn) keyedBatch(id int, label, keys string) step {
 				one.NullValue = proto.Bool(true)
 				value = nil
 			}
+
 			if name != "_" {
 				one.PartitionKey = &name
 			}
+
 			var err error
 			if payload, err = wire.AppendSingle(payload, one, value); err != nil {
 				return err
 			}
 		}
+
 		n := len(all)
+
 		return cl.publish(id, label, fmt.Sprintf("num_messages:%d", n),
 			fmt.Sprintf("num_messages_in_batch:%d", n), payload)
 	})
@@ -92,17 +102,22 @@ func compactedTo(entry []byte) string {
 		if s.HasKey {
 			one = string(s.Key) + "=" + one
 		}
+
 		if s.NullValue {
 			one += " null"
 		}
+
 		if s.CompactedOut {
 			one += " out"
 		}
+
 		left = append(left, one)
+
 		return nil
 	})
 	if err != nil {
 		return ""
 	}
+
 	return " to [" + strings.Join(left, ", ") + "]"
 }

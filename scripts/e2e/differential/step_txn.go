@@ -58,11 +58,13 @@ func (sess *session) recordTxnLocked(e *event) {
 func (sess *session) expandTxns(text string) string {
 	sess.mu.Lock()
 	defer sess.mu.Unlock()
+
 	return regexp.MustCompile(`\{(txn\w*)\}`).ReplaceAllStringFunc(text, func(s string) string {
 		at, ok := sess.txns[s[1:len(s)-1]]
 		if !ok {
 			at = id{0, noTxn}
 		}
+
 		return fmt.Sprintf("txnid_most_bits:%d txnid_least_bits:%d", at.ledger, at.entry)
 	})
 }
@@ -77,9 +79,11 @@ func (sess *session) txn(at id) string {
 			return name
 		}
 	}
+
 	if at.entry == noTxn {
 		return "nonexistent"
 	}
+
 	return "other"
 }
 
@@ -89,5 +93,6 @@ func (r *renderer) txnMostBits() uint64 {
 	if m, ok := subCommand(r.event.cmd).Interface().(hasTxnID); ok {
 		return m.GetTxnidMostBits()
 	}
+
 	return 0
 }

@@ -41,6 +41,7 @@ func succeeded(r reply, err error) error {
 	if err == nil && r.status/100 != 2 {
 		return fmt.Errorf("status %d: %s", r.status, r.body)
 	}
+
 	return err
 }
 
@@ -52,8 +53,10 @@ func (s *site) owner() publisher {
 			return nil, err
 		}
 		defer dir.Close()
+
 		return new(net.Dialer).DialContext(ctx, "unix", fmt.Sprintf("/proc/self/fd/%d/admin.sock", dir.Fd()))
 	}
+
 	return func(ctx context.Context, next func() []byte) error {
 		return publishEach(next, func([]byte) error {
 			return succeeded(s.callAdmin(ctx, dial, http.MethodGet, superuserPath, http.Header{}))
@@ -68,34 +71,41 @@ func (s *site) signIn(ctx context.Context, dial dialFunc) (http.Header, error) {
 	if err := succeeded(r, err); err != nil {
 		return nil, err
 	}
+
 	var session struct{ Key string }
 	if json.Unmarshal(r.body, &session) != nil || len(r.cookies) != 1 {
 		return nil, fmt.Errorf("the session has %d cookies and the body %q", len(r.cookies), r.body)
 	}
+
 	return http.Header{"Wayside-Session": {session.Key}, "Cookie": {r.cookies[0].Name + "=" + r.cookies[0].Value}}, nil
 }
 
 // dashboard returns a publisher that signs in, administers the broker with the session, and signs out.
 func (s *site) dashboard() publisher {
 	dial := dialer(dashboardHost).DialContext
+
 	return func(ctx context.Context, next func() []byte) error {
 		session, err := s.signIn(ctx, dial)
 		if err != nil {
 			return err
 		}
+
 		administer := func(h http.Header) error {
 			return succeeded(s.callAdmin(ctx, dial, http.MethodGet, superuserPath, h))
 		}
 		if administer(http.Header{"Cookie": session["Cookie"]}) == nil {
 			s.failf("the cookie of a session is enough to administer")
 		}
+
 		if err := publishEach(next, func([]byte) error { return administer(session) }); err != nil {
 			return err
 		}
+
 		err = succeeded(s.callAdmin(ctx, dial, http.MethodDelete, "wayside/session", session))
 		if err == nil && administer(session) == nil {
 			s.failf("a session works after its sign-out")
 		}
+
 		return err
 	}
 }
@@ -104,6 +114,7 @@ func (s *site) dashboard() publisher {
 func (s *site) startTime() time.Time {
 	s.processMu.RLock()
 	defer s.processMu.RUnlock()
+
 	return s.started
 }
 
@@ -123,16 +134,19 @@ func guessAtAdministrator(a *actor) {
 			session, _ = a.signIn(a.ctx, dial) // the dashboard bystander checks that this is served
 			continue
 		}
+
 		guess, _ := a.callAdmin(a.ctx, dial, http.MethodGet, superuserPath, http.Header{
 			"Authorization": {basicAuth(administrator, a.name(n, 0))},
 		})
 		use, _ := a.callAdmin(a.ctx, dial, http.MethodGet, superuserPath, session)
+
 		switch guess.status {
 		case http.StatusUnauthorized:
 			answered++
 		case http.StatusTooManyRequests:
 			refused++
 		}
+
 		lockedOut := use.status == http.StatusUnauthorized || use.status == http.StatusTooManyRequests
 		if a.startTime() == process && (lockedOut || answered > allowed || guess.status == http.StatusOK) {
 			a.failf("after %d answered guesses, a guess gets status %d and the session status %d",
@@ -140,6 +154,7 @@ func guessAtAdministrator(a *actor) {
 			return
 		}
 	}
+
 	a.logf("%d guesses were refused unchecked", refused)
 }
 
@@ -151,6 +166,7 @@ func networkAddress() string {
 			return n.IP.String()
 		}
 	}
+
 	return ""
 }
 
@@ -160,6 +176,7 @@ func intrudeAnonymously(a *actor) {
 		a.logf("this machine has no network address, so no anonymous client is refused")
 		return
 	}
+
 	for pause(a.ctx, time.Second) {
 		if a.withMQTT(a.ctx, a.host, mqtttest.Packet{CleanStart: true}, func(*mqtttest.Conn) error {
 			return nil
@@ -167,6 +184,7 @@ func intrudeAnonymously(a *actor) {
 			a.failf("MQTT admits an anonymous client from %s", a.host)
 			return
 		}
+
 		// With the default permissions, the subscribers of these topics would report the messages.
 		to := target{topic: "site/local/pulsar"}
 		connect := pulsarFrame(&pb.CommandConnect{ClientVersion: new("test"), ProtocolVersion: new(int32(21))})
@@ -196,6 +214,7 @@ func manageUsers(a *actor) {
 			lastErr = err
 		}
 	}
+
 	a.logf("%d users passed all checks; the last interruption: %v", completed, lastErr)
 }
 
@@ -221,6 +240,7 @@ func (m *member) live() error {
 			return p.Topic == "site/valve" || strings.HasPrefix(p.Topic, m.own(""))
 		}
 	}
+
 	var added struct{ Password string }
 	m.check(json.Unmarshal(m.wayside(add...), &added))
 	connect := mqtttest.Packet{UserName: m.name, Password: added.Password, CleanStart: true}
@@ -229,21 +249,27 @@ func (m *member) live() error {
 		if err := m.restrict(c, filter); err != nil {
 			return err
 		}
+
 		m.wayside("users", "remove", m.name)
+
 		for began := time.Now(); time.Since(began) < patience; pause(m.ctx, 200*time.Millisecond) {
 			if _, err := m.call(c, mqtttest.Packet{Type: mqtttest.PINGREQ}); err != nil {
 				return nil
 			}
 		}
+
 		m.failf("%s is still connected after its removal", m.name)
+
 		return nil
 	})
 	if err != nil && strings.Contains(err.Error(), "0x86") { // Bad User Name or Password
 		m.failf("%s cannot log in after wayside users add: %v", m.name, err)
 	}
+
 	if err == nil && m.withMQTT(m.ctx, m.host, connect, func(*mqtttest.Conn) error { return nil }) == nil {
 		m.failf("%s can log in after its removal", m.name)
 	}
+
 	return err
 }
 
@@ -253,7 +279,9 @@ func (m *member) restrict(c *mqtttest.Conn, filter string) error {
 	if _, err := m.call(c, subscribePacket(filter, 0)); err != nil {
 		return err
 	}
+
 	m.wayside("users", "set", m.name, "--mqtt", m.own("kept"))
+
 	for began := time.Now(); ; pause(m.ctx, 200*time.Millisecond) {
 		sent := time.Now()
 		response, err := m.call(c, publishPacket(m.own("lost"), 0, 1, "1"))
@@ -266,11 +294,13 @@ func (m *member) restrict(c *mqtttest.Conn, filter string) error {
 			return errRepeat
 		}
 	}
+
 	// The restriction is in effect, so it applies to all of the bystanders' later messages.
 	last := map[string]int{}
 	for _, st := range m.streams {
 		last[st.name] = st.lastSent()
 	}
+
 	m.mayRead = func(p mqtttest.Packet) bool {
 		var r reading
 		return strings.HasPrefix(p.Topic, m.own("")) ||
@@ -282,17 +312,20 @@ func (m *member) restrict(c *mqtttest.Conn, filter string) error {
 		if err != nil {
 			return err
 		}
+
 		permitted := topic == m.own("kept")
 		if (permitted && response.Reason == notAuthorized) || (!permitted && !isRefusal(response)) {
 			m.failf("%s is restricted to %s, and publishing on %s gets %v", m.name, m.own("kept"), topic, response)
 		}
 	}
+
 	return nil
 }
 
 // call sends a packet and returns the response. It checks the messages that arrive meanwhile.
 func (m *member) call(c *mqtttest.Conn, request mqtttest.Packet) (p mqtttest.Packet, err error) {
 	m.requests.Add(1)
+
 	for err = c.Send(request); err == nil; {
 		switch p, err = c.Next(); {
 		case err != nil:
@@ -305,5 +338,6 @@ func (m *member) call(c *mqtttest.Conn, request mqtttest.Packet) (p mqtttest.Pac
 			err = errRepeat
 		}
 	}
+
 	return p, err
 }

@@ -64,8 +64,10 @@ func (a *actor) persist(listener string, opening script, fn func(c *conn) error)
 			if err = fn(c); err == nil {
 				return
 			}
+
 			c.Close()
 		}
+
 		if !pause(a.ctx, 500*time.Millisecond) {
 			return
 		}
@@ -84,6 +86,7 @@ func (a *actor) open(listener string, opening script) (*conn, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	_ = nc.(*net.TCPConn).SetLinger(0) // unsent data must not outlive the step
 	context.AfterFunc(a.ctx, func() { nc.Close() })
 	c := &conn{nc, a}
@@ -93,6 +96,7 @@ func (a *actor) open(listener string, opening script) (*conn, error) {
 			return nil, err
 		}
 	}
+
 	return c, nil
 }
 
@@ -108,7 +112,9 @@ func (c *conn) call(request []byte) error {
 	if err := c.send(request); err != nil {
 		return err
 	}
+
 	_, err := c.Read(make([]byte, 512))
+
 	return err
 }
 

@@ -26,6 +26,7 @@ func startQuietSite(t *testing.T) *actor {
 		cancel()
 		a.wait()
 	})
+
 	return a
 }
 
@@ -36,7 +37,9 @@ func (a *actor) publishOnce(p protocol, to target, payload []byte, timeout time.
 		return err
 	}
 	defer c.Close()
+
 	_ = c.SetDeadline(time.Now().Add(timeout))
+
 	return c.call(p.message(a.user, to, 0, payload))
 }
 
@@ -45,6 +48,7 @@ func (a *actor) largePayload(p protocol) []byte {
 	if p.name == "WebSocket" {
 		return a.payload(750_000)
 	}
+
 	return a.payload(5_000_000)
 }
 
@@ -53,6 +57,7 @@ func TestBuiltStalledClientsDoNotDelayOthers(t *testing.T) {
 	a := startQuietSite(t)
 	stored := target{topic: "noise/local/archive", mqtt: "archive/a"}
 	harness.Must(t, a.publishOnce(mqttProtocol(), stored, a.payload(5_000_000), harness.Timeout))
+
 	for _, p := range protocols() {
 		message := p.message(a.user, stored, 0, a.largePayload(p))
 		a.parallel(8, func(i int) {
@@ -83,13 +88,17 @@ func TestBuiltStalledClientsDoNotDelayOthers(t *testing.T) {
 			if err = other.publishOnce(p, live, payload, 4*time.Second); err == nil {
 				_, err = io.ReadFull(subscriber, payload) // the rest of the packet counts toward the next one
 			}
+
 			if err != nil {
 				t.Fatalf("round %d, %d bytes over %s: %v", round, len(payload), p.name, err)
 			}
+
 			slowest = max(slowest, time.Since(began))
 		}
+
 		pause(a.ctx, 300*time.Millisecond)
 	}
+
 	t.Logf("the slowest message took %v", slowest)
 }
 
@@ -108,6 +117,7 @@ func TestBuiltLargeMessagesStayWithinMemory(t *testing.T) {
 		_, err := device.open(p.listener, p.login(a.user, password))
 		harness.Must(t, err)
 	}
+
 	peakMiB := a.peaksMiB[0]
 	t.Logf("the devices take the broker to %.1f MiB", peakMiB())
 	var wg sync.WaitGroup
@@ -124,6 +134,7 @@ func TestBuiltLargeMessagesStayWithinMemory(t *testing.T) {
 			}
 		})
 	}
+
 	wg.Wait()
 	harness.Eventually(t, "all messages are forwarded", func() bool {
 		var forwarded int
@@ -133,6 +144,7 @@ func TestBuiltLargeMessagesStayWithinMemory(t *testing.T) {
 			_ = json.Unmarshal([]byte(stats), &parsed) // the topic may not exist yet
 			forwarded += parsed.MsgInCounter
 		}
+
 		return forwarded >= 7
 	})
 	t.Logf("peak anonymous memory %.1f MiB", peakMiB())

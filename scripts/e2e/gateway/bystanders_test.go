@@ -36,6 +36,7 @@ const (
 
 func newStreams(s *site) []*stream {
 	const often, rarely = 100 * time.Millisecond, time.Second
+
 	return append(mqttStreams(s), []*stream{
 		{
 			name:     "pulsar",
@@ -118,6 +119,7 @@ func same(name string) func() string { return func() string { return name } }
 // numbered returns a function that returns the prefix followed by 0, 1, 2 and so on.
 func numbered(prefix string) func() string {
 	n := -1
+
 	return func() string {
 		n++
 		return fmt.Sprint(prefix, n)
@@ -135,6 +137,7 @@ func publishEach(next func() []byte, send func(payload []byte) error) error {
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -152,6 +155,7 @@ func (s *site) pulsarClient(user string) (c pulsar.Client, err error) {
 	if o.Authentication, err = pulsar.NewAuthenticationBasic(user, password); err != nil {
 		return nil, err
 	}
+
 	return pulsar.NewClient(o)
 }
 
@@ -175,6 +179,7 @@ func publishWith(connect func() (pulsar.Client, error), topic func() string, key
 			return err
 		}
 		defer client.Close()
+
 		producer, err := client.CreateProducer(pulsar.ProducerOptions{
 			Topic:             "persistent://" + topic(),
 			DisableBatching:   true,
@@ -184,12 +189,15 @@ func publishWith(connect func() (pulsar.Client, error), topic func() string, key
 		if err != nil {
 			return err
 		}
+
 		return publishEach(next, func(payload []byte) error {
 			m := &pulsar.ProducerMessage{Key: key, Payload: payload}
 			if key != "" { // It is for an MQTT subscriber, which can then tell a duplicate from a redelivery.
 				m.Properties = map[string]string{"mqtt.qos": "2"}
 			}
+
 			_, err := producer.Send(ctx, m)
+
 			return err
 		})
 	}
@@ -211,6 +219,7 @@ func subscribeWith(connect func() (pulsar.Client, error), topic, subscription st
 			return err
 		}
 		defer client.Close()
+
 		consumer, err := client.Subscribe(pulsar.ConsumerOptions{
 			Topic:             "persistent://" + topic,
 			SubscriptionName:  subscription,
@@ -219,7 +228,9 @@ func subscribeWith(connect func() (pulsar.Client, error), topic, subscription st
 		if err != nil {
 			return err
 		}
+
 		ready()
+
 		return consume(ctx, consumer, deliver, skipped...)
 	}
 }
@@ -230,9 +241,11 @@ func consume(ctx context.Context, consumer pulsar.Consumer, deliver func(string,
 		if err != nil {
 			return err
 		}
+
 		if !slices.Contains(skipped, m.Key()) {
 			deliver(fmt.Sprint(m.ID(), ":", m.ID().BatchIdx()), m.Payload())
 		}
+
 		_ = consumer.Ack(m) // a lost acknowledgement causes a redelivery
 	}
 }
@@ -247,13 +260,16 @@ func (s *site) withMQTT(
 	}
 	defer nc.Close()
 	defer context.AfterFunc(ctx, func() { nc.Close() })()
+
 	c := mqtttest.NewConn(nc, mqtttest.V5)
 	if connect.UserName != "" && connect.Password == "" {
 		connect.Password = password
 	}
+
 	if _, err := c.Handshake(connect); err != nil {
 		return err
 	}
+
 	return fn(c)
 }
 
@@ -262,10 +278,12 @@ func exchange(c *mqtttest.Conn, p mqtttest.Packet) error {
 	if err := c.Send(p); err != nil {
 		return err
 	}
+
 	response, err := c.Next()
 	if err == nil && isRefusal(response) {
 		return fmt.Errorf("refused: %v", response)
 	}
+
 	return err
 }
 
@@ -288,6 +306,7 @@ func (s *site) mqttPublisher(user, topic string, qos byte) publisher {
 					if err != nil || qos == 1 {
 						return err
 					}
+
 					return exchange(c, mqtttest.Packet{Type: mqtttest.PUBREL, ID: 1})
 				})
 			})
@@ -310,19 +329,24 @@ func (s *site) mqttSubscriber(user, clientID, filter string) subscriber {
 	subscribed := false
 	unreleased := map[uint16]bool{}
 	restores := s.restores.Load()
+
 	return func(ctx context.Context, ready func(), deliver func(string, []byte)) error {
 		return s.withMQTT(ctx, mqttHost, persistentSession(user, clientID), func(c *mqtttest.Conn) error {
 			if n := s.restores.Load(); n != restores { // the restored session uses its packet IDs again
 				unreleased = map[uint16]bool{}
 				restores = n
 			}
+
 			if !subscribed {
 				if err := exchange(c, subscribePacket(filter, 2)); err != nil {
 					return err
 				}
+
 				subscribed = true
 			}
+
 			ready()
+
 			for {
 				p, err := c.Next()
 				switch {
@@ -334,11 +358,13 @@ func (s *site) mqttSubscriber(user, clientID, filter string) subscriber {
 					if !unreleased[p.ID] {
 						deliver("", []byte(p.Payload))
 					}
+
 					unreleased[p.ID] = p.QoS == 2
 					err = c.Send(mqtttest.Packet{Type: mqtttest.PUBREC, ID: p.ID})
 				default:
 					err = fmt.Errorf("unexpected packet: %v", p)
 				}
+
 				if err != nil {
 					return err
 				}
@@ -352,6 +378,7 @@ func (s *site) mqttSubscriber(user, clientID, filter string) subscriber {
 func (s *site) mqttNewcomer() publisher {
 	nextID := numbered("device-")
 	id := nextID()
+
 	return func(ctx context.Context, next func() []byte) error {
 		return publishEach(next, func([]byte) error {
 			err := s.withMQTT(ctx, mqttHost, persistentSession("mqtt", id), func(c *mqtttest.Conn) error {
@@ -360,6 +387,7 @@ func (s *site) mqttNewcomer() publisher {
 			if err == nil {
 				id = nextID()
 			}
+
 			return err
 		})
 	}
@@ -368,6 +396,7 @@ func (s *site) mqttNewcomer() publisher {
 // guest returns a publisher that logs in to the admin listener as a new user instead of sending a message.
 func (s *site) guest() publisher {
 	n := 0
+
 	return func(ctx context.Context, next func() []byte) error {
 		return publishEach(next, func([]byte) error {
 			n++
@@ -376,6 +405,7 @@ func (s *site) guest() publisher {
 			if err == nil && status != http.StatusForbidden { // the user is known, but has no permission
 				return fmt.Errorf("status %d: %s", status, body)
 			}
+
 			return err
 		})
 	}
@@ -397,6 +427,7 @@ func (s *site) kafkaPublisher(topic string) publisher {
 		}
 		defer client.Close()
 		defer context.AfterFunc(ctx, client.Close)() // an idempotent producer ignores ctx once it has sent a record
+
 		return publishEach(next, func(payload []byte) error {
 			return client.ProduceSync(ctx, &kgo.Record{Topic: topic, Value: payload}).FirstErr()
 		})
@@ -413,14 +444,17 @@ func (s *site) kafkaSubscriber(topic string) subscriber {
 			return err
 		}
 		defer client.Close()
+
 		for {
 			fetches := client.PollFetches(ctx)
 			if err := fetches.Err(); err != nil {
 				return err
 			}
+
 			for r := range fetches.RecordsAll() {
 				deliver(fmt.Sprint(r.Offset), r.Value)
 			}
+
 			if err := client.CommitUncommittedOffsets(ctx); err != nil {
 				return err
 			}
@@ -436,6 +470,7 @@ func (s *site) httpPublisher(topic string) publisher {
 			if err == nil && status != http.StatusOK {
 				return fmt.Errorf("status %d: %s", status, body)
 			}
+
 			return err
 		})
 	}
@@ -449,6 +484,7 @@ func (s *site) dialWebSocket(ctx context.Context, host, user, path string) (*web
 			},
 			HTTPHeader: http.Header{"Authorization": {basicAuth(user, password)}},
 		})
+
 	return c, err
 }
 
@@ -459,15 +495,18 @@ func (s *site) websocketPublisher(topic string) publisher {
 			return err
 		}
 		defer c.CloseNow()
+
 		return publishEach(next, func(payload []byte) error {
 			if err := wsjson.Write(ctx, c, map[string][]byte{"payload": payload}); err != nil {
 				return err
 			}
+
 			var answer struct{ Result, ErrorMsg string }
 			err := wsjson.Read(ctx, c, &answer)
 			if err == nil && answer.Result != "ok" {
 				return fmt.Errorf("refused: %v", answer)
 			}
+
 			return err
 		})
 	}
@@ -480,7 +519,9 @@ func (s *site) websocketSubscriber(topic string) subscriber {
 			return err
 		}
 		defer c.CloseNow()
+
 		ready()
+
 		for {
 			var m struct {
 				MessageID string
@@ -489,6 +530,7 @@ func (s *site) websocketSubscriber(topic string) subscriber {
 			if err := wsjson.Read(ctx, c, &m); err != nil {
 				return err
 			}
+
 			deliver(m.MessageID, m.Payload)
 			if err := wsjson.Write(ctx, c, map[string]string{"messageId": m.MessageID}); err != nil {
 				return err

@@ -27,9 +27,11 @@ func (d *device) ask(request []byte) error {
 	if err == nil {
 		_, err = d.Read(response)
 	}
+
 	if bytes.Contains(response, []byte("limits.memory")) {
 		return errors.New("refused for lack of memory")
 	}
+
 	return err
 }
 
@@ -43,13 +45,16 @@ func (a *actor) connectDevice(p protocol, listener string, to target, opening sc
 	if err != nil {
 		return nil, err
 	}
+
 	c.Conn = secureFor(listener, c.Conn)
 	d := &device{c, p, to}
+
 	for _, request := range opening {
 		if err := d.ask(request); err != nil {
 			return nil, err
 		}
 	}
+
 	return d, d.publish(0)
 }
 
@@ -65,8 +70,10 @@ func fillers() map[string]func(a *actor, i int) (*device, error) {
 			}
 		}
 	}
+
 	pulsar := pulsarProtocol()
 	mqtt := mqttProtocol()
+
 	for kind, namespace := range map[string]string{"": "noise/local/", "routed ": "noise/up/"} {
 		connect := func(a *actor, i int) (*device, error) {
 			to := target{topic: namespace + a.name(i, 0)}
@@ -77,6 +84,7 @@ func fillers() map[string]func(a *actor, i int) (*device, error) {
 			return nil, disconnect(connect(a, i))
 		}
 	}
+
 	session := func(a *actor, i int) (*device, error) {
 		return a.connectDevice(mqtt, "mqtt", plainTarget(), script{
 			mqttFrame(persistentSession(a.user, a.name(i, 0))), mqttFrame(subscribePacket("data/"+a.name(i, 0), 1)),
@@ -86,10 +94,12 @@ func fillers() map[string]func(a *actor, i int) (*device, error) {
 		if _, err := a.open("pulsar", pulsar.login(a.user, password)); err != nil {
 			return nil, err
 		}
+
 		return all["routed devices"](a, i)
 	}
 	all["MQTT devices"] = session
 	all["MQTT sessions"] = func(a *actor, i int) (*device, error) { return nil, disconnect(session(a, i)) }
+
 	return all
 }
 
@@ -97,6 +107,7 @@ func disconnect(d *device, err error) error {
 	if err != nil {
 		return err
 	}
+
 	return d.Close()
 }
 
@@ -107,11 +118,13 @@ func TestBuiltCollectorHasRoomAtTheObjectLimit(t *testing.T) {
 	t.Setenv("WAYSIDE_LIMITS_CONNECTIONS", "20000")
 	t.Setenv("WAYSIDE_LIMITS_CONNECTIONS_PER_ADDRESS", "20000")
 	t.Setenv("WAYSIDE_LIMITS_TOPICS_PER_ROLE", "20000")
+
 	for name, add := range fillers() {
 		t.Run(name, func(t *testing.T) {
 			if !harness.Full() && !strings.HasSuffix(name, "devices") {
 				t.Skip("runs with WAYSIDE_RUN=full")
 			}
+
 			fillAndPublish(startQuietSite(t), add)
 		})
 	}
@@ -129,12 +142,14 @@ func fillAndPublish(a *actor, add func(*actor, int) (*device, error)) {
 				if err != nil {
 					return
 				}
+
 				if added.Add(1); d != nil {
 					devices[worker] = append(devices[worker], d)
 				}
 			}
 		})
 	}
+
 	running.Wait()
 
 	for i, own := range devices {
@@ -150,6 +165,7 @@ func fillAndPublish(a *actor, add func(*actor, int) (*device, error)) {
 		a.t.Fatalf("%d objects and %d collections before the first refusal, which is too few to have filled the memory",
 			added.Load(), before)
 	}
+
 	var published atomic.Int64
 	for _, own := range devices {
 		running.Go(func() {
@@ -160,6 +176,7 @@ func fillAndPublish(a *actor, add func(*actor, int) (*device, error)) {
 			}
 		})
 	}
+
 	running.Wait()
 	n := collections() - before
 	total := a.broker.PeakTotalMiB()
@@ -187,6 +204,7 @@ func TestBuiltThousandDevicesWithTwoConnectionsAreAdmitted(t *testing.T) {
 			}
 		})
 	}
+
 	running.Wait()
 	t.Logf("peak %.1f MiB anonymous, %.1f MiB total", a.peaksMiB[0](), a.broker.PeakTotalMiB())
 	if total := a.broker.PeakTotalMiB(); total > allowedTotalMiB {

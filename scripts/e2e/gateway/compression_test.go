@@ -56,5 +56,6 @@ func (s *site) meterQueue() api.TopicStatus {
 			return queue
 		}
 	}
+
 	return api.TopicStatus{}
 }

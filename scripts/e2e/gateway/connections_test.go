@@ -20,6 +20,7 @@ func secureFor(listener string, c net.Conn) net.Conn {
 	if strings.HasSuffix(listener, "_tls") || listener == "mqtt_wss" {
 		return tls.Client(c, &tls.Config{InsecureSkipVerify: true})
 	}
+
 	return c
 }
 
@@ -36,10 +37,12 @@ func unfinishedRequest(listener string) []byte {
 	case "mqtt_ws", "mqtt_wss":
 		size = 15_000
 	}
+
 	request := []byte("GET / HTTP/1.1\r\n")
 	for i := 0; len(request) < size; i++ {
 		request = fmt.Appendf(request, "H%d: x\r\n", i)
 	}
+
 	return request
 }
 
@@ -51,15 +54,18 @@ func (a *actor) logInToMQTT(listener, user string, timeout time.Duration) error 
 	if err != nil {
 		return err
 	}
+
 	stream := secureFor(listener, c)
 	_ = c.SetDeadline(deadline)
 	if _, err := stream.Write(mqttProtocol().login(user, password)[0]); err != nil {
 		return err
 	}
+
 	var connack [4]byte
 	if _, err = io.ReadFull(stream, connack[:]); err == nil && connack[3] != 0 {
 		err = fmt.Errorf("refused with reason %#x", connack[3])
 	}
+
 	return err
 }
 
@@ -70,6 +76,7 @@ func TestBuiltWrongPasswordsDelayOnlyTheirHost(t *testing.T) {
 			a.persist(p.listener, p.login(fmt.Sprint("guest-", i), "wrong"), func(*conn) error { return errRepeat })
 		})
 	}
+
 	other := newActor(a.ctx, a.site, 1, step{})
 	for i := range 5 {
 		pause(a.ctx, 500*time.Millisecond)
@@ -88,14 +95,17 @@ func TestBuiltStalledHandshakesStayWithinTheMemoryLimit(t *testing.T) {
 			})
 		})
 	}
+
 	other := newActor(a.ctx, a.site, 1, step{})
 	for range 3 {
 		pause(a.ctx, 2*time.Second)
+
 		for _, p := range protocols() {
 			harness.Must(t,
 				other.publishOnce(p, target{topic: "public/default/mqtt", mqtt: "data/a"}, []byte("1"), patience))
 		}
 	}
+
 	peak := a.peaksMiB[0]()
 	if t.Logf("peak memory %.1f MiB", peak); peak > memoryMiB {
 		t.Errorf("want at most %d MiB", memoryMiB)
@@ -116,6 +126,7 @@ func TestBuiltSensorsOfOneAddressConnectAtOnce(t *testing.T) {
 					}
 				})
 			}
+
 			sensors.Wait()
 			t.Logf("%d of %d failed; peak memory %.1f MiB", failed.Load(), n, a.peaksMiB[0]())
 		})

@@ -47,6 +47,7 @@ func clientDisturbances() [][]disturbance {
 			intrusions = append(intrusions, of("publishes without permission", publishWithoutPermission))
 		}
 	}
+
 	sessions := []disturbance{
 		{name: "MQTT: absent subscribers", run: abandonSubscribers, abandons: true},
 		{name: "MQTT: absent subscribers and a kill", run: abandonSubscribersAndKill, abandons: true},
@@ -54,6 +55,7 @@ func clientDisturbances() [][]disturbance {
 		{name: "MQTT: abandoned wills", run: abandonWills, abandons: true},
 		{name: "MQTT: filters that are expensive to match", run: matchExpensively},
 	}
+
 	return [][]disturbance{
 		connections, uploads, backlogs, readers, intrusions, sessions, objectFloods(), objectFloods(),
 	}
@@ -72,6 +74,7 @@ func drawEvents(rng *rand.Rand, cfg settings) []disturbance {
 	if cfg.diskMiB > 0 {
 		all = append(all, disturbance{name: "another program fills the disk", run: fillDisk})
 	}
+
 	return slices.DeleteFunc(all, func(disturbance) bool { return rng.IntN(2) == 0 })
 }
 
@@ -85,6 +88,7 @@ func reloadRepeatedly(a *actor) {
 
 func cutLink(a *actor) {
 	defer a.beginOutage()()
+
 	<-a.ctx.Done()
 }
 
@@ -103,6 +107,7 @@ func (a *actor) beginOutage() (end func()) {
 
 func fillDisk(a *actor) {
 	defer a.takeDisk()()
+
 	<-a.ctx.Done()
 }
 
@@ -113,6 +118,7 @@ func (a *actor) takeDisk() (free func()) {
 	if err := os.WriteFile(path, make([]byte, a.diskMiB<<20), 0o600); !errors.Is(err, syscall.ENOSPC) {
 		a.failf("filling the disk: %v", err)
 	}
+
 	return func() {
 		a.check(os.Remove(path))
 		a.diskTaken.Store(false)
@@ -158,6 +164,7 @@ func stallHandshakes(a *actor) {
 		case !ok:
 			beginning = "GET / HTTP/1.1\r\nHost: "
 		}
+
 		request := []byte(beginning + strings.Repeat("x", a.between(0, 15_000)))
 		a.parallel(n, func(int) {
 			a.persist(listener, nil, func(c *conn) error { return errors.Join(c.call(request), errRepeat) })
@@ -197,6 +204,7 @@ func sendGarbage(a *actor, p protocol) {
 		for range a.between(1, 4) {
 			message[a.rng.IntN(min(len(message), 80))] = byte(a.rng.Uint32())
 		}
+
 		if c, err := a.open(p.listener, p.producer(a.user, plainTarget())); err == nil {
 			_ = c.send(message) // the broker may have closed the connection
 			_ = c.SetReadDeadline(time.Now().Add(20 * time.Millisecond))
@@ -221,9 +229,12 @@ func uploadSlowly(a *actor, p protocol) {
 				if err != nil || !pause(a.ctx, 100*time.Millisecond) {
 					break
 				}
+
 				_, err = c.Write(piece)
 			}
+
 			a.sent.Add(int64(size - head))
+
 			return err
 		})
 	})
@@ -235,16 +246,19 @@ func (a *actor) publish(p protocol, to target, connections, count, size int, int
 	if size > smallMessage && (to == routedTarget() || to == ruledTarget()) {
 		a.cloud.interrupted.Store(true)
 	}
+
 	payload := a.payload(size)
 	a.parallel(connections, func(int) {
 		n := 0
 		a.persist(p.listener, p.producer(a.user, to), func(c *conn) error {
 			c.discardResponses()
+
 			for ; n < count && pause(a.ctx, interval); n++ {
 				if err := c.send(p.message(a.user, to, n, payload)); err != nil {
 					return err
 				}
 			}
+
 			return nil
 		})
 	})
@@ -280,6 +294,7 @@ func consumeNothing(a *actor, p protocol) {
 			if reads {
 				c.discardResponses()
 			}
+
 			return nil
 		})
 	})
@@ -292,6 +307,7 @@ func publishWithoutPermission(a *actor, p protocol) {
 	if a.rng.IntN(2) == 1 || a.defaults {
 		a.user = nobody
 	}
+
 	to := target{
 		"a bystander's topic",
 		pick(a.rng, "site/local/pulsar", "site/local/kafka", "site/local/http", "site/up/mqtt"),
@@ -305,9 +321,11 @@ func takeClientIDs(a *actor) {
 	a.user = nobody
 	ids := []string{"valve", "meter"}
 	next := numbered("device-")
+
 	for range 60 {
 		ids = append(ids, next())
 	}
+
 	for _, id := range ids {
 		if c, err := a.open("mqtt", script{mqttFrame(persistentSession(a.user, id))}); err == nil {
 			c.Close()
@@ -317,6 +335,7 @@ func takeClientIDs(a *actor) {
 
 func joinGroupRequest(group, protocolType string, topics []string, userData []byte) []byte {
 	metadata := kmsg.ConsumerMemberMetadata{Topics: topics, UserData: userData}
+
 	return kafkaFrame(&kmsg.JoinGroupRequest{
 		Version:                2,
 		Group:                  group,
@@ -350,9 +369,11 @@ func revokeUserWithWill(a *actor) {
 	}
 	a.processMu.RLock() // a restart would publish the will while it is still permitted
 	defer a.processMu.RUnlock()
+
 	if c, err := a.open("mqtt", script{mqttFrame(connect)}); err == nil {
 		defer c.Close()
 	}
+
 	a.check(a.revoke(a.user))
 }
 
@@ -366,8 +387,10 @@ func (a *actor) abandon(n int, requests func(i int) script) {
 				c.Close()
 			}
 		}
+
 		done <- struct{}{}
 	})
+
 	for range workers {
 		<-done
 	}
@@ -382,6 +405,7 @@ func abandonSubscribers(a *actor) {
 		if i%3 == 0 {
 			subscribe.Filters = append(subscribe.Filters, mqtttest.Filter{Topic: "data/" + a.name(i, 0), Options: 1})
 		}
+
 		return script{mqttFrame(persistentSession(a.user, a.name(i, 0))), mqttFrame(subscribe)}
 	})
 	a.publish(mqttProtocol(), plainTarget(), 1, a.between(500, 2000), a.between(50, 2000), 0)
@@ -420,7 +444,9 @@ func matchExpensively(a *actor) {
 		if n >= 1<<wildcards {
 			return mqttFrame(publishPacket("data"+strings.Repeat("/a", wildcards)+tail+"/x", n, 0, "1"))
 		}
+
 		levels := strings.NewReplacer("0", "/a", "1", "/+").Replace(fmt.Sprintf("%0*b", wildcards, n))
+
 		return mqttFrame(subscribePacket("data"+levels+tail+"/y", 0))
 	})
 }
@@ -437,6 +463,7 @@ func abandonWills(a *actor) {
 			Payload:    payload,
 			Properties: mqtttest.Properties{mqtttest.WillDelay.Int(3000)},
 		}
+
 		return script{mqttFrame(connect)}
 	})
 }
@@ -447,11 +474,13 @@ func (a *actor) flood(p protocol, connections, count int, request func(n int) []
 		n := i * count / connections
 		a.persist(p.listener, p.login(a.user, password), func(c *conn) error {
 			c.discardResponses()
+
 			for ; n < (i+1)*count/connections; n++ {
 				if err := c.send(request(n)); err != nil {
 					return err
 				}
 			}
+
 			return nil
 		})
 	})
@@ -482,12 +511,14 @@ func objectFloods() (all []disturbance) {
 			},
 		})
 	}
+
 	return all
 }
 
 func pulsarObjects() []object {
 	const idle = "noise/local/idle"
 	p := pulsarProtocol()
+
 	return []object{
 		{p, "producers", false, 4000, func(_ *actor, n int, name string) []byte {
 			command := producerCommand(idle, n)
@@ -525,6 +556,7 @@ func pulsarObjects() []object {
 
 func mqttObjects() []object {
 	p := mqttProtocol()
+
 	return []object{
 		{p, "filters", false, 60_000, func(_ *actor, _ int, name string) []byte {
 			return mqttFrame(subscribePacket("data/"+name+"/+/level/#", 1))
@@ -551,12 +583,14 @@ func mqttObjects() []object {
 func kafkaObjects() []object {
 	const idle = "noise/local/idle"
 	p := kafkaProtocol()
+
 	return []object{
 		{p, "group members", false, 120_000, func(a *actor, n int, name string) []byte {
 			topics := []string{idle}
 			if a.user == nobody {
 				topics = nil
 			}
+
 			return joinGroupRequest(a.name(n, 0), "consumer", topics, []byte(name))
 		}},
 		{p, "groups with offsets", true, 200, func(_ *actor, _ int, name string) []byte {
@@ -586,6 +620,7 @@ func kafkaObjects() []object {
 
 func httpObjects() []object {
 	p := httpProtocol()
+
 	return []object{
 		{p, "topics", true, 200, func(a *actor, n int, name string) []byte {
 			return p.message(a.user, target{topic: "noise/local/" + name}, n, []byte("1"))

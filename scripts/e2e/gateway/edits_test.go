@@ -56,6 +56,7 @@ func (s *site) parts() map[string][]variant {
 		for _, text := range all {
 			variants = append(variants, variant{text: text})
 		}
+
 		return variants
 	}
 	const (
@@ -124,6 +125,7 @@ func (s *site) parts() map[string][]variant {
 		"namespace_quota": texts("quota: 2MiB, when_full: hold", "quota: 1MiB, when_full: hold",
 			"quota: 4MiB, when_full: fail", ""),
 	})
+
 	return all
 }
 
@@ -134,6 +136,7 @@ func (s *site) listenersWithout(off ...string) string {
 			keys = append(keys, fmt.Sprintf("%s: %q", name, s.listen[name]))
 		}
 	}
+
 	return strings.Join(keys, ", ")
 }
 
@@ -148,24 +151,30 @@ func (s *site) writeConfig() {
 	if s.filters {
 		values["status"] = "status: {to: $cloud/wayside.status, every: 5s},"
 	}
+
 	if s.acl {
 		values["acl"] = s.file("acl")
 	}
+
 	for part, variants := range s.parts() {
 		values[part] = variants[s.chosen[part]].text
 	}
+
 	if s.defaults {
 		values["defaults"] = "produce, consume"
 	}
+
 	if !s.filters || !s.hasMQTT() {
 		for part := range mqttParts() {
 			values[part] = ""
 		}
 	}
+
 	text := configTemplate
 	for strings.Contains(text, "$") {
 		text = os.Expand(text, func(name string) string { return values[name] })
 	}
+
 	s.replaceFile("wayside.yaml", text)
 }
 
@@ -189,12 +198,14 @@ func drawEdits(rng *rand.Rand, cfg settings) (steps []step) {
 			steps = append(steps, st)
 		}
 	}
+
 	if len(steps) > 0 { // the edits meet a backlog
 		steps = append(steps, step{
 			disturbance{name: "cloud outage during edits", run: cutLink}, steps[0].start,
 			steps[0].duration / 2, rng.Uint64(),
 		})
 	}
+
 	return steps
 }
 
@@ -215,16 +226,20 @@ func edit(a *actor, parts []string, restartEvery int) {
 			if len(choices) == 1 {
 				part = pick(a.rng, optionNames()...)
 			}
+
 			choices[part] = a.rng.IntN(len(a.parts()[part]))
 		}
+
 		apply(choices)
 	}
+
 	choices := map[string]int{"mqtt_routes": 0}
 	for part, variants := range a.parts() {
 		if len(variants[a.chosen[part]].suspends) > 0 {
 			choices[part] = 0
 		}
 	}
+
 	apply(choices)
 }
 
@@ -244,14 +259,17 @@ func (s *site) applyEdit(choices map[string]int, restart bool, signal syscall.Si
 		s.restartDue.Store(true)
 		defer s.restartDue.Store(false)
 	}
+
 	for part, variants := range s.parts() {
 		suspended = append(suspended, variants[s.chosen[part]].suspends...)
 	}
+
 	for _, st := range s.streams {
 		if slices.Contains(suspended, st.name) {
 			st.suspend()
 		}
 	}
+
 	changesPriority := wasHigh != s.isPlantHigh()
 	s.writeConfig()
 	s.filesMu.Unlock()
@@ -264,13 +282,16 @@ func (s *site) applyEdit(choices map[string]int, restart bool, signal syscall.Si
 		s.processMu.RUnlock()
 		restart = len(result.Waiting) > 0
 	}
+
 	if restart {
 		s.restart(signal)
 	}
+
 	for _, st := range s.streams {
 		if !slices.Contains(suspended, st.name) {
 			st.resume()
 		}
+
 		if changesPriority {
 			st.notePriorityChange()
 		}
@@ -284,16 +305,19 @@ func backUpAndRestore(a *actor) {
 	for _, st := range a.streams {
 		sent[st] = st.lastSent()
 	}
+
 	for !a.backUp(backup) {
 		if !pause(a.ctx, time.Second) {
 			return
 		}
 	}
+
 	pause(a.ctx, time.Duration(a.between(1000, 10_000))*time.Millisecond)
 	a.restartWith(pick(a.rng, syscall.SIGTERM, syscall.SIGKILL), func(dir string) {
 		a.check(exec.Command(harness.Env(a.t, "WAYSIDE_BINARY"), "restore", backup, "--force", "--only", "data",
 			"--data", dir).Run())
 		a.restores.Add(1)
+
 		for _, st := range a.streams {
 			st.rollBack(sent[st])
 		}
@@ -306,10 +330,12 @@ func backUpAndRestore(a *actor) {
 func (s *site) backUp(to string) bool {
 	s.processMu.RLock()
 	defer s.processMu.RUnlock()
+
 	out, err := exec.Command(harness.Env(s.t, "WAYSIDE_BINARY"), "backup", to,
 		"--data", filepath.Join(s.data, "store")).CombinedOutput()
 	if err != nil && !strings.Contains(string(out), "the journal filled up") {
 		s.failf("backup: %v: %s", err, out)
 	}
+
 	return err == nil
 }

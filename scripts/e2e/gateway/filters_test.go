@@ -40,8 +40,10 @@ func mqttStreams(s *site) (all []*stream) {
 			st.otherKeys = slices.Delete(plantNames(), i, i+1)
 			st.local = s.mqttSubscriber("mqtt", fmt.Sprint("plant-", i), name)
 		}
+
 		all = append(all, st)
 	}
+
 	return append(all,
 		meterStream(s),
 		// Its subscriber asks for all topics, but is restricted to this one.
@@ -61,7 +63,9 @@ func mqttParts() map[string][]variant {
 		for _, f := range filters {
 			v.text += fmt.Sprintf("{$plant_options mqtt: %q, to: $cloud/plant},", f)
 		}
+
 		v.suspends = unselected
+
 		return v
 	}
 	rule := func(name, filter string) string {
@@ -71,6 +75,7 @@ func mqttParts() map[string][]variant {
 		return fmt.Sprintf("{from: $cloud/gateway-cmnd, mqtt: %q, start: earliest},", filter)
 	}
 	meterRoute := fmt.Sprintf("{name: %s, mqtt: %[1]s, to: $cloud/%[1]s},", meterName)
+
 	return map[string][]variant{
 		"mqtt_routes": {
 			routes(nil, "plant/#"),
@@ -115,6 +120,7 @@ func (s *site) isPlantHigh() bool {
 func (st *stream) notePriorityChange() {
 	st.mu.Lock()
 	defer st.mu.Unlock()
+
 	if st.filtered {
 		st.priorityChanges = append(st.priorityChanges, st.sent)
 	}
@@ -124,13 +130,16 @@ func (st *stream) notePriorityChange() {
 // within the filter of a route. Receiving its own message takes the place of an acknowledgement.
 func (s *site) camera() publisher {
 	const topic, withoutRetained = "plant/camera/snapshot", 0x20
+
 	return func(ctx context.Context, next func() []byte) error {
 		return s.withMQTT(ctx, mqttHost,
 			mqtttest.Packet{UserName: "mqtt", CleanStart: true}, func(c *mqtttest.Conn) error {
 				if err := exchange(c, subscribePacket(topic, 1|withoutRetained)); err != nil {
 					return err
 				}
+
 				c.Timeout = patience / 4
+
 				return publishEach(next, func(payload []byte) error {
 					return exchange(c, mqtttest.Packet{
 						Type:    mqtttest.PUBLISH,
@@ -155,6 +164,7 @@ func (s *site) checkSnapshots() {
 				found[string(number.Find(rest))] = true
 			}
 		}
+
 		return nil
 	}))
 	if stops := int(s.stops.Load()); len(found) > stops {

@@ -28,6 +28,7 @@ func (s *site) countBacklogs() backlogCounts {
 	s.check(s.admin(http.MethodGet, "wayside/status", "", &status))
 	s.check(s.admin(http.MethodGet, "persistent/noise/local/data/stats", "", &stats))
 	mqtt := &status.Sections.MQTT
+
 	return backlogCounts{mqtt.QueuedMessages, mqtt.Dropped.QueueFull, stats.Subscriptions["kept"].MsgBacklog}
 }
 
@@ -40,6 +41,7 @@ func (a *actor) leaveBacklogs(n int) {
 	if err := a.admin(http.MethodPut, keptSubscription, "", nil); err != nil {
 		a.logf("no subscription: %v", err)
 	}
+
 	to := target{topic: "noise/local/data", mqtt: "data/kept"}
 	payload := a.payload(16 << 10)
 	for _, p := range []protocol{mqttProtocol(), pulsarProtocol()} {
@@ -47,10 +49,12 @@ func (a *actor) leaveBacklogs(n int) {
 		if err != nil {
 			continue
 		}
+
 		for i := 0; i < n && err == nil; i++ {
 			_ = c.SetDeadline(time.Now().Add(patience))
 			err = c.call(p.message(a.user, to, i, payload))
 		}
+
 		c.Close()
 	}
 }
@@ -61,10 +65,12 @@ func (a *actor) checkBacklogsOnFullDisk(meanwhile func()) {
 	before := a.countBacklogs()
 	free := a.takeDisk()
 	defer free()
+
 	meanwhile()
 	if after := a.countBacklogs(); after != before {
 		a.failf("a full disk has changed the backlogs from %+v to %+v", before, after)
 	}
+
 	a.logf("backlogs on the full disk: %+v", before)
 }
 
@@ -73,8 +79,10 @@ func (s *site) checkFullDisk() {
 	if s.diskMiB == 0 {
 		return
 	}
+
 	ctx, cancel := context.WithCancel(s.t.Context())
 	defer cancel()
+
 	a := newActor(ctx, s, maxSteps-1, step{})
 	a.leaveBacklogs(s.diskMiB * 12) // each takes about a fifth of the disk
 	pause(ctx, maintenanceRound)    // the new messages may displace others

@@ -43,6 +43,7 @@ func TestBuiltGateway(t *testing.T) {
 			if len(steps) == 0 {
 				t.Skip("no step matches")
 			}
+
 			t.Parallel()
 			jobs <- struct{}{}
 			releaseJob := sync.OnceFunc(func() { <-jobs })
@@ -98,17 +99,20 @@ func drawSteps(rng *rand.Rand, cfg settings) (steps []step) {
 		st.duration = between(patience+5*time.Second, disturbedFor-st.start)
 		steps = append(steps, st)
 	}
+
 	for _, event := range drawEvents(rng, cfg) {
 		st := step{disturbance: event, start: between(0, disturbedFor-3*time.Second), seed: rng.Uint64()}
 		st.duration = between(time.Second, disturbedFor-st.start)
 		steps = append(steps, st)
 	}
+
 	steps = append(steps, drawEdits(rng, cfg)...)
 	for _, d := range accessChecks() {
 		st := step{disturbance: d, start: between(0, 4*time.Second), seed: rng.Uint64()}
 		st.duration = disturbedFor - st.start
 		steps = append(steps, st)
 	}
+
 	steps = append(steps, drawSlowLink(rng)...)
 	if cfg.overflows {
 		st := step{
@@ -119,7 +123,9 @@ func drawSteps(rng *rand.Rand, cfg settings) (steps []step) {
 		st.duration = between(12*time.Second, disturbedFor-st.start)
 		steps = append(steps, st)
 	}
+
 	slices.SortStableFunc(steps, func(a, b step) int { return cmp.Compare(a.start, b.start) })
+
 	return steps
 }
 
@@ -131,16 +137,19 @@ func (s *site) run(steps []step) {
 			pause(s.t.Context(), st.start)
 			ctx, cancel := context.WithTimeout(s.t.Context(), st.duration)
 			defer cancel()
+
 			a := newActor(ctx, s, i, st)
 			s.logf("step %d for %v: %s", i, st.duration, st.name)
 			if st.abandons {
 				s.abandoners.Add(1)
 			}
+
 			st.run(a)
 			<-ctx.Done()
 			a.wait()
 		})
 	}
+
 	running.Wait()
 }
 
@@ -152,5 +161,6 @@ func pause(ctx context.Context, d time.Duration) bool {
 	case <-time.After(d):
 	case <-ctx.Done():
 	}
+
 	return ctx.Err() == nil
 }

@@ -50,6 +50,7 @@ func (s *site) requestProblems() problems {
 	if err := s.admin(http.MethodGet, "wayside/status", "", &status); err != nil {
 		return problems{{Code: "no_status", Message: err.Error()}}
 	}
+
 	return slices.DeleteFunc(status.Problems, func(p problem) bool { return p.Severity == "info" })
 }
 
@@ -61,6 +62,7 @@ func (s *site) eventually(timeout time.Duration, cond func() bool) bool {
 			return false
 		}
 	}
+
 	return true
 }
 
@@ -69,6 +71,7 @@ func watchService(s *site) (stop func()) {
 	ctx, cancel := context.WithCancel(s.t.Context())
 	var watching sync.WaitGroup
 	watching.Go(func() { s.watchMemory(ctx) })
+
 	for _, st := range s.streams {
 		watching.Go(func() {
 			for pause(ctx, 250*time.Millisecond) {
@@ -78,11 +81,13 @@ func watchService(s *site) (stop func()) {
 			}
 		})
 	}
+
 	stop = func() {
 		cancel()
 		watching.Wait()
 	}
 	s.t.Cleanup(stop)
+
 	return stop
 }
 
@@ -90,6 +95,7 @@ func watchService(s *site) (stop func()) {
 func (s *site) checkService(st *stream) bool {
 	s.processMu.RLock()
 	defer s.processMu.RUnlock()
+
 	st.mu.Lock()
 	waited := min(time.Since(st.lastServed), time.Since(s.started))
 	suspended := st.suspended
@@ -98,6 +104,7 @@ func (s *site) checkService(st *stream) bool {
 	if waited < patience/2 || suspended || st.fromCloud {
 		return true
 	}
+
 	// A full store may block a topic that has a backlog for a route or an absent consumer. If another program has
 	// filled the disk, any topic may be blocked.
 	mayWait := st.target != "" || (st.absent && st.bulky) || s.diskTaken.Load()
@@ -105,11 +112,14 @@ func (s *site) checkService(st *stream) bool {
 		st.served()
 		return true
 	}
+
 	if waited < patience {
 		return true
 	}
+
 	s.saveProfiles("stall")
 	s.failf("%s: not served for %v; last error: %v; health: %v", st.name, patience, st.err(), s.problems())
+
 	return false
 }
 
@@ -126,6 +136,7 @@ func (s *site) saveProfiles(cause string) {
 	if _, saved := s.profiled.LoadOrStore(cause, true); saved || dir == "" {
 		return
 	}
+
 	for _, name := range []string{"heap", "goroutine", "cpu?seconds=2"} {
 		url := "http://" + s.listen["admin"] + "/admin/v2/wayside/profile/" + name
 		// a failure leaves an empty file
@@ -146,6 +157,7 @@ func (s *site) watchMemory(ctx context.Context) {
 			s.processMu.RUnlock()
 			return
 		}
+
 		s.processMu.RUnlock()
 	}
 }
@@ -155,6 +167,7 @@ func (s *site) drain() {
 	if s.problems().has("quota_exceeded", "disk_full") {
 		s.deleteRemovedRoutes()
 	}
+
 	client, err := s.pulsarClient(operator)
 	harness.Must(s.t, err)
 	var reading sync.WaitGroup
@@ -162,6 +175,7 @@ func (s *site) drain() {
 		reading.Wait()
 		client.Close()
 	})
+
 	for _, topic := range unreadTopics() {
 		consumer, err := client.Subscribe(pulsar.ConsumerOptions{
 			Topic:             "persistent://" + topic,
@@ -172,6 +186,7 @@ func (s *site) drain() {
 			s.failf("the consumer of %s cannot return: %v; health: %v", topic, err, s.problems())
 			continue
 		}
+
 		reading.Go(func() { _ = consume(s.t.Context(), consumer, func(string, []byte) {}) }) // it ends with the test
 	}
 }
@@ -180,6 +195,7 @@ func (s *site) drain() {
 func (s *site) deleteRemovedRoutes() {
 	var status struct{ Sections struct{ Uplink api.Status } }
 	s.check(s.admin(http.MethodGet, "wayside/status", "", &status))
+
 	for _, route := range status.Sections.Uplink.OrphanedRoutes {
 		s.check(s.admin(http.MethodPost, "wayside/uplink/routes/delete", fmt.Sprintf(`{"route": %q}`, route.Name), nil))
 	}
@@ -199,10 +215,12 @@ func (s *site) checkCosts() {
 	const mib, fixed, perByte, perRequest = 1 << 20, 96 << 20, 10, 24 << 10
 	s.processMu.RLock()
 	defer s.processMu.RUnlock()
+
 	var peak float64
 	for _, peakMiB := range s.peaksMiB {
 		peak = max(peak, peakMiB())
 	}
+
 	written := s.written + s.processWritten()
 	allowed := float64(fixed + perByte*s.sent.Load() + perRequest*s.requests.Load())
 	total := max(s.totalMiB, s.broker.PeakTotalMiB())
@@ -211,12 +229,15 @@ func (s *site) checkCosts() {
 	if peak > allowedMiB {
 		s.failf("anonymous memory reached %.1f MiB with a limit of %d MiB", peak, memoryMiB)
 	}
+
 	if total > allowedTotalMiB {
 		s.failf("total resident memory reached %.1f MiB with a limit of %d MiB", total, memoryMiB)
 	}
+
 	if lines := s.broker.LogLines(); lines > maxLogLines {
 		s.failf("the broker logged %d lines, want at most %d", lines, maxLogLines)
 	}
+
 	if written > allowed {
 		s.failf("the broker wrote %.0f MiB, want at most %.0f MiB", written/mib, allowed/mib)
 	}
@@ -234,6 +255,7 @@ func (s *site) checkCursors() {
 	s.awaitDrain()
 	before := backlog()
 	probe := fmt.Sprintf(`{"stream": %q, "n": 0, "padding": %q}`, probeStream, strings.Repeat("x", probeBytes))
+
 	for _, topic := range []string{
 		"site/up/pulsar", "site/up/mqtt", "site/up/results", "site/local/readings", "noise/up/bulk",
 		"noise/up/results", "noise/local/raw",
@@ -244,6 +266,7 @@ func (s *site) checkCursors() {
 			"http://"+s.listen["http"]+"/publish/"+topic, probe)
 		s.check(err)
 	}
+
 	if !s.eventually(harness.Timeout, func() bool { return backlog() < before+probeBytes }) {
 		var status json.RawMessage
 		s.check(s.admin(http.MethodGet, "wayside/status", "", &status))
@@ -270,16 +293,20 @@ func (s *site) checkRecovery(steps []step) {
 	if s.overflows { // checkLosses has compared them with the missing messages
 		incidents = append(incidents, "uplink_messages_lost", "rule_input_lost")
 	}
+
 	if s.restores.Load() > 0 { // checkRepeats has compared them with the duplicates
 		incidents = append(incidents, "rule_results_repeated", "uplink_possible_duplicates")
 	}
+
 	var present []string
 	if slices.ContainsFunc(steps, func(st step) bool { return st.abandons }) {
 		present = []string{"memory_full", "disk_nearly_full"}
 	}
+
 	if s.diskMiB > 0 && s.diskMiB < 256 {
 		present = append(present, "disk_nearly_full") // such a disk is always short
 	}
+
 	s.deleteRemovedRoutes()
 	s.awaitHealth(append(incidents, present...), time.Minute+patience) // a refusal shows in health for a minute
 	s.check(s.admin(http.MethodPost, "wayside/health/acknowledge", "", nil))
@@ -295,11 +322,13 @@ func (s *site) awaitHealth(expected []string, timeout time.Duration) {
 		if open := s.broker.Descriptors(); open > idleDescriptors {
 			left = append(left, fmt.Sprint(open, " open descriptors"))
 		}
+
 		for _, p := range s.problems() {
 			if !slices.Contains(expected, p.Code) {
 				left = append(left, fmt.Sprint(p))
 			}
 		}
+
 		return len(left) == 0 || !pause(s.t.Context(), time.Second)
 	})
 	if !recovered {
@@ -317,14 +346,17 @@ func (s *site) backlogs() (found []string) {
 		if err := s.admin(http.MethodGet, "persistent/"+topic+"/stats", "", &stats); err != nil {
 			found = append(found, err.Error())
 		}
+
 		if n := stats.Subscriptions["absent"].MsgBacklog; n > 0 {
 			found = append(found, fmt.Sprintf("%s has a backlog of %d", topic, n))
 		}
+
 		for _, route := range stats.Replication {
 			if route.ReplicationBacklog > 0 {
 				found = append(found, fmt.Sprintf("%s has %d messages to forward", topic, route.ReplicationBacklog))
 			}
 		}
 	}
+
 	return found
 }

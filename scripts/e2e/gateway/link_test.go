@@ -30,6 +30,7 @@ func drawOptions(rng *rand.Rand) map[string]int {
 	for _, part := range optionNames() {
 		chosen[part] = rng.IntN(len(optionParts()[part]))
 	}
+
 	return chosen
 }
 
@@ -39,7 +40,9 @@ func drawSlowLink(rng *rand.Rand) []step {
 	if rng.IntN(3) == 0 {
 		return nil
 	}
+
 	start := time.Duration(rng.IntN(20)) * 100 * time.Millisecond
+
 	return []step{{disturbance{name: "slow link", run: slowDownLink}, start, disturbedFor - start, rng.Uint64()}}
 }
 
@@ -52,11 +55,13 @@ func slowDownLink(a *actor) {
 	a.describe("%d bytes per second", rate)
 	a.cloud.link.SetRate(rate)
 	defer a.cloud.link.SetRate(0)
+
 	size := a.between(200, smallMessage)
 	a.publish(pulsarProtocol(), routedTarget(), 1, 40*rate/size, size, 0)
 	pause(a.ctx, 3*time.Second)
 	a.publish(pulsarProtocol(),
 		target{"a new topic, whose lookup follows that backlog", "noise/up/late", "late/x"}, 1, 1, size, 0)
+
 	for pause(a.ctx, time.Second) {
 		if ps := a.problems(); ps.has("uplink_offline") && !a.cloud.interrupted.Load() {
 			a.failf("health calls a slow link offline: %v", ps)
@@ -69,6 +74,7 @@ func slowDownLink(a *actor) {
 func (s *site) checkStatusRecords() {
 	ctx, cancel := context.WithTimeout(s.t.Context(), harness.Timeout)
 	defer cancel()
+
 	var record []byte
 	err := s.cloudSubscriber("wayside.status")(ctx, func() {}, func(_ string, payload []byte) {
 		record = payload

@@ -38,6 +38,7 @@ func overflowStore(a *actor) {
 	}
 
 	defer a.beginOutage()()
+
 	a.padding.Store(int64(capacityMiB << 20 / messagesToFill))
 	defer a.padding.Store(0)
 
@@ -63,6 +64,7 @@ type counters struct {
 func (c *counters) noteRestart() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	c.last = nil
 	c.restarted = true
 }
@@ -79,6 +81,7 @@ func (c *counters) add(page string) (grown bool) {
 		if !slices.ContainsFunc(wanted, func(name string) bool { return strings.HasPrefix(line, name) }) {
 			continue
 		}
+
 		end := strings.LastIndexByte(line, ' ')
 		series := line[:end]
 		current[series] = int(must(strconv.ParseFloat(strings.TrimSpace(line[end:]), 64)))
@@ -87,11 +90,13 @@ func (c *counters) add(page string) (grown bool) {
 		if growth < 0 { // the counter was reset
 			growth = current[series]
 		}
+
 		c.totals[series] += growth
 		grown = grown || growth > 0
 	}
 
 	c.last = current
+
 	return grown
 }
 
@@ -99,11 +104,13 @@ func (c *counters) add(page string) (grown bool) {
 func (c *counters) sum(metric, label string) (total int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	for series, n := range c.totals {
 		if strings.HasPrefix(series, metric) && strings.Contains(series, label) {
 			total += n
 		}
 	}
+
 	return total
 }
 
@@ -112,6 +119,7 @@ func (c *counters) sumOfRules(metric string, st *stream) (total int) {
 	for _, name := range st.rules {
 		total += c.sum(metric, fmt.Sprintf("rule=%q", name))
 	}
+
 	return total
 }
 
@@ -125,6 +133,7 @@ func (s *site) sampleCounters() {
 
 	s.counters.mu.Lock()
 	defer s.counters.mu.Unlock()
+
 	for i := range maxSamples {
 		status, page, err := s.request(s.t.Context(), "127.0.0.1", operator, http.MethodGet,
 			"http://"+s.listen["admin"]+"/metrics", "")
@@ -133,6 +142,7 @@ func (s *site) sampleCounters() {
 		} else if grown := s.counters.add(string(page)); !grown && i > 0 {
 			return
 		}
+
 		pause(s.t.Context(), 200*time.Millisecond)
 	}
 }
@@ -146,6 +156,7 @@ func (s *site) counted(metric, code string) int {
 			n = max(n, p.Count)
 		}
 	}
+
 	return n
 }
 
@@ -171,6 +182,7 @@ type gapRecord struct {
 func (s *site) readCloud(topic string, visit func(pulsar.Message)) {
 	ctx, cancel := context.WithTimeout(s.t.Context(), harness.Timeout)
 	defer cancel()
+
 	client := must(s.cloudClient())
 	defer client.Close()
 
@@ -179,6 +191,7 @@ func (s *site) readCloud(topic string, visit func(pulsar.Message)) {
 		StartMessageID: pulsar.EarliestMessageID(),
 	})
 	harness.Must(s.t, err)
+
 	for reader.HasNext() {
 		m, err := reader.Next(ctx)
 		harness.Must(s.t, err)
@@ -195,6 +208,7 @@ func (s *site) readArrivals() map[string][]arrival {
 		if st.target == "" || all[st.target] != nil {
 			continue
 		}
+
 		s.readCloud(st.target, func(m pulsar.Message) {
 			birth, index, _ := strings.Cut(m.Properties()["wayside"], ":")
 			a := arrival{origin: origin{birth, must(strconv.Atoi(index))}}
@@ -202,6 +216,7 @@ func (s *site) readArrivals() map[string][]arrival {
 			all[st.target] = append(all[st.target], a)
 		})
 	}
+
 	return all
 }
 
@@ -213,9 +228,11 @@ func (s *site) readGaps() map[string][]gapRecord {
 		if err := json.Unmarshal(m.Payload(), &g); err != nil || g.Messages != g.To-g.From+1 {
 			s.failf("invalid gap record %s: %v", m.Payload(), err)
 		}
+
 		target := strings.TrimPrefix(g.Target, s.cloud.topic(""))
 		all[target] = append(all[target], g)
 	})
+
 	return all
 }
 
@@ -232,10 +249,12 @@ func possibleOrigins(lost reading, arrivals []arrival, gaps []gapRecord) (possib
 				g.To = min(g.To, a.index-1)
 			}
 		}
+
 		for index := g.From; index <= g.To; index++ {
 			possible = append(possible, origin{g.Birth, index})
 		}
 	}
+
 	return possible
 }
 
@@ -251,12 +270,14 @@ func withoutGapRecord(lost []reading, arrivals []arrival, gaps []gapRecord) (unm
 			if visited[o] {
 				continue
 			}
+
 			visited[o] = true
 			if owner, taken := owners[o]; !taken || assign(owner, visited) {
 				owners[o] = m
 				return true
 			}
 		}
+
 		return false
 	}
 
@@ -266,6 +287,7 @@ func withoutGapRecord(lost []reading, arrivals []arrival, gaps []gapRecord) (unm
 			unmatched = append(unmatched, m)
 		}
 	}
+
 	return unmatched
 }
 
@@ -302,11 +324,13 @@ func (s *site) lostMessages() (routed map[string][]reading, local int) {
 				local += len(missing)
 				continue
 			}
+
 			for _, n := range missing {
 				routed[st.target] = append(routed[st.target], reading{st.name, n})
 			}
 		}
 	}
+
 	return routed, local
 }
 
@@ -328,6 +352,7 @@ func (s *site) unexplainedLosses(arrivals map[string][]arrival, gaps map[string]
 					st.name, spansOf(unmatched[st.name]), gaps[st.target], byRule))
 		}
 	}
+
 	return found
 }
 
@@ -345,6 +370,7 @@ func (s *site) checkLosses() {
 			break
 		}
 	}
+
 	for _, text := range unexplained {
 		s.failf("%s", text)
 	}
@@ -354,6 +380,7 @@ func (s *site) checkLosses() {
 			if !s.overflows || g.Reason != "full" {
 				s.failf("no step explains the gap record %+v", g)
 			}
+
 			isListed := func(a arrival) bool {
 				return a.birth == g.Birth && g.From+g.Unsure <= a.index && a.index <= g.To
 			}
@@ -376,6 +403,7 @@ func (s *site) checkLossCounters(gaps map[string][]gapRecord) {
 	for _, lost := range routed {
 		fromRoutes += len(lost)
 	}
+
 	for _, records := range gaps {
 		for _, g := range records {
 			if g.Reason == "full" {
@@ -394,10 +422,12 @@ func (s *site) checkLossCounters(gaps map[string][]gapRecord) {
 	if missing < recorded {
 		s.failf("gap records list %d messages, but only %d count as missing", recorded, missing)
 	}
+
 	want := local
 	if !s.counters.restarted { // a kill keeps the gaps of the last moments, but not their count
 		want += recorded
 	}
+
 	if dropped < want {
 		s.failf("%d messages count as dropped, want at least %d", dropped, want)
 	}
@@ -409,6 +439,7 @@ func (s *site) checkRepeats() {
 	if s.restores.Load() == 0 {
 		return // stream.arrived refuses every duplicate
 	}
+
 	s.sampleCounters()
 	arrivals := s.readArrivals()
 
@@ -420,6 +451,7 @@ func (s *site) checkRepeats() {
 			if a.Stream != st.name {
 				continue
 			}
+
 			copies[a.N]++
 			resent := a.N == st.rolledBack && copies[a.N] == 2
 			if copies[a.N] > 1 && !resent {
@@ -479,6 +511,7 @@ func TestBuiltDroppedBatchesAreCountedAsMessages(t *testing.T) {
 	}) {
 		t.Errorf("%d messages are lost; health: %v", lost, status.Problems)
 	}
+
 	if counted := int(b.MetricSum(droppedMetric)); counted != lost {
 		t.Errorf("%d messages are lost, but the metric counts %d", lost, counted)
 	}

@@ -39,6 +39,7 @@ func must[T any](v T, err error) T {
 	if err != nil {
 		panic(err)
 	}
+
 	return v
 }
 
@@ -75,6 +76,7 @@ func pulsarProtocol() protocol {
 			AuthData:        []byte(user + ":" + password),
 		})}
 	}
+
 	return protocol{
 		name: "Pulsar", listener: "pulsar", login: login,
 		producer: func(user string, to target) script {
@@ -88,6 +90,7 @@ func pulsarProtocol() protocol {
 				PartitionKey: &to.mqtt,
 			}
 			send := &pb.CommandSend{ProducerId: new(uint64(0)), SequenceId: meta.SequenceId}
+
 			return must(wire.AppendPayloadCommand(nil, wire.Wrap(send), must(wire.Build(meta, payload))))
 		},
 		consumer: func(user string, from target, name string) script {
@@ -109,6 +112,7 @@ func mqttProtocol() protocol {
 			mqttFrame(mqtttest.Packet{Type: mqtttest.CONNECT, CleanStart: true, UserName: user, Password: password}),
 		}
 	}
+
 	return protocol{
 		name: "MQTT", listener: "mqtt", login: login,
 		producer: func(user string, _ target) script { return login(user, password) },
@@ -141,6 +145,7 @@ func kafkaBatch(payload []byte, key string) []byte {
 	b := batch.AppendTo(nil)
 	binary.BigEndian.PutUint32(b[lengthEnd-4:], uint32(len(b)-lengthEnd))
 	binary.BigEndian.PutUint32(b[crcEnd-4:], crc32.Checksum(b[crcEnd:], crc32.MakeTable(crc32.Castagnoli)))
+
 	return b
 }
 
@@ -154,6 +159,7 @@ func kafkaProtocol() protocol {
 			}),
 		}
 	}
+
 	return protocol{
 		name: "Kafka", listener: "kafka", login: login,
 		producer: func(user string, _ target) script { return login(user, password) },
@@ -181,6 +187,7 @@ func kafkaProtocol() protocol {
 			fetch.Topics = []kmsg.FetchRequestTopic{
 				{Topic: from.topic, Partitions: []kmsg.FetchRequestTopicPartition{partition}},
 			}
+
 			return append(login(user, password), slices.Repeat(kafkaFrame(fetch), 100))
 		},
 	}

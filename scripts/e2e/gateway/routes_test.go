@@ -36,6 +36,7 @@ func TestBuiltGatewayRoutesAreInvisibleLocally(t *testing.T) {
 			for range 40 {
 				m.step()
 			}
+
 			m.finish()
 			m.checkLocalReaders()
 			m.checkCloud()
@@ -60,6 +61,7 @@ func topicOf(name string) string {
 	if strings.HasPrefix(name, "q/") {
 		return "mapped"
 	}
+
 	return "mqtt"
 }
 
@@ -108,9 +110,11 @@ func startModelSite(t *testing.T, seed uint64, c *cloud) *modelSite {
 	for _, topic := range []string{"mqtt", "mapped", "changes"} {
 		m.broker.TopicRequest(t, http.MethodPut, topic+"/subscription/reader", "")
 	}
+
 	session := m.connect("reader")
 	session.Subscribe("#", 1)
 	session.Disconnect()
+
 	return m
 }
 
@@ -127,10 +131,12 @@ func (m *modelSite) drawRoutes(allTargets bool) []modelRoute {
 		if n == 0 && !allTargets {
 			continue
 		}
+
 		if target == "first" && m.rng.IntN(5) == 0 {
 			routes = append(routes, modelRoute{filter: "#", target: target, whole: true})
 			continue
 		}
+
 		// With equal filters, a new target would count as a corrected one and take over the other's backlog.
 		routes = append(routes, modelRoute{filter: "+/only/for/" + target, target: target})
 		for _, i := range m.rng.Perm(len(filters))[:n] {
@@ -139,9 +145,11 @@ func (m *modelSite) drawRoutes(allTargets bool) []modelRoute {
 			if filter.Overlaps(r.filter, except) && !filter.Covers(except, r.filter) {
 				r.except = except
 			}
+
 			routes = append(routes, r)
 		}
 	}
+
 	return routes
 }
 
@@ -158,19 +166,25 @@ func (m *modelSite) configure(routes []modelRoute) {
 				for k := range m.messages {
 					m.messages[k].optional = m.messages[k].optional || !m.messages[k].targets["first"]
 				}
+
 				continue
 			}
+
 			text += fmt.Sprintf("{name: r%d, mqtt: %q, to: %s/%s", i, r.filter, m.cloud.namespace, r.target)
 			if r.except != "" {
 				text += fmt.Sprintf(", except: [%q]", r.except)
 			}
+
 			if r.high {
 				text += ", priority: high"
 			}
+
 			text += "},"
 		}
+
 		text += "]\n"
 	}
+
 	harness.Must(m.t, os.WriteFile(m.file, []byte(text), 0o600))
 	m.selectMessages()
 }
@@ -192,6 +206,7 @@ func (m *modelSite) restart(routes []modelRoute) {
 		m.t.Log("kill")
 		m.broker.Kill()
 	}
+
 	m.configure(routes)
 	m.broker = harness.StartBrokerWith(m.t, m.broker.Config)
 }
@@ -223,6 +238,7 @@ func (m *modelSite) publish(name string, protocol int) {
 			})
 		}
 	}
+
 	m.selectMessages()
 	publishers := []func(string, []modelMessage){
 		m.publishMQTT, m.publishMQTT, m.publishPulsar, m.publishKafka, m.publishHTTP, m.publishWebSocket,
@@ -234,6 +250,7 @@ func (m *modelSite) publish(name string, protocol int) {
 func (m *modelSite) publishMQTT(_ string, messages []modelMessage) {
 	c := m.connect("")
 	defer c.Disconnect()
+
 	for _, message := range messages {
 		c.Publish(mqtttest.Packet{
 			Topic:   message.name,
@@ -249,6 +266,7 @@ func (m *modelSite) publishPulsar(topic string, messages []modelMessage) {
 	client, err := pulsar.NewClient(harness.ClientOptions(m.broker.URL))
 	harness.Must(m.t, err)
 	defer client.Close()
+
 	p, err := client.CreateProducer(pulsar.ProducerOptions{
 		Topic:           topic,
 		CompressionType: pick(m.rng, pulsar.NoCompression, pulsar.LZ4),
@@ -259,6 +277,7 @@ func (m *modelSite) publishPulsar(topic string, messages []modelMessage) {
 		p.SendAsync(m.t.Context(), &pulsar.ProducerMessage{Key: message.name, Payload: []byte(message.payload)},
 			func(_ pulsar.MessageID, _ *pulsar.ProducerMessage, err error) { results <- err })
 	}
+
 	for range messages {
 		harness.Must(m.t, <-results)
 	}
@@ -267,10 +286,12 @@ func (m *modelSite) publishPulsar(topic string, messages []modelMessage) {
 func (m *modelSite) publishKafka(topic string, messages []modelMessage) {
 	client := must(kgo.NewClient(kgo.SeedBrokers(m.kafka)))
 	defer client.Close()
+
 	var records []*kgo.Record
 	for _, message := range messages {
 		records = append(records, &kgo.Record{Topic: topic, Key: []byte(message.name), Value: []byte(message.payload)})
 	}
+
 	harness.Must(m.t, client.ProduceSync(m.t.Context(), records...).FirstErr())
 }
 
@@ -285,6 +306,7 @@ func (m *modelSite) publishWebSocket(topic string, messages []modelMessage) {
 	c, _, err := websocket.Dial(m.t.Context(), url, nil) //nolint:bodyclose // Dial closes it
 	harness.Must(m.t, err)
 	defer c.CloseNow()
+
 	for _, message := range messages {
 		harness.Must(m.t,
 			wsjson.Write(m.t.Context(), c, map[string]any{"key": message.name, "payload": []byte(message.payload)}))
@@ -311,6 +333,7 @@ func (m *modelSite) payloads(keep func(modelMessage) bool) (all []string) {
 			all = append(all, message.payload)
 		}
 	}
+
 	return all
 }
 
@@ -325,6 +348,7 @@ func (m *modelSite) expect(what string, got, want []string) {
 func (m *modelSite) checkLocalReaders() {
 	ctx, cancel := context.WithTimeout(m.t.Context(), harness.Timeout)
 	defer cancel()
+
 	session := m.connect("reader")
 	delivered := map[string][]string{}
 	client := m.broker.Client()
@@ -332,6 +356,7 @@ func (m *modelSite) checkLocalReaders() {
 		p := session.Receive()
 		delivered[topicOf(p.Topic)] = append(delivered[topicOf(p.Topic)], p.Payload)
 	}
+
 	for _, topic := range []string{"mqtt", "mapped"} {
 		want := m.payloads(func(message modelMessage) bool { return topicOf(message.name) == topic })
 		m.expect("the MQTT session's messages of "+topic, delivered[topic], want)
@@ -342,19 +367,23 @@ func (m *modelSite) checkLocalReaders() {
 		for len(records) < len(want) && ctx.Err() == nil {
 			kafka.PollFetches(ctx).EachRecord(func(r *kgo.Record) { records = append(records, string(r.Value)) })
 		}
+
 		kafka.Close()
 		m.expect("the Kafka consumer of "+topic, records, want)
 	}
+
 	state := -1
 	changes := m.payloads(func(message modelMessage) bool {
 		changed := topicOf(message.name) == "mqtt" && message.state != state
 		if changed {
 			state = message.state
 		}
+
 		return changed
 	})
 	m.expect("the rule's results",
 		harness.Receive(m.t, harness.NewConsumer(m.t, client, "changes", "reader"), len(changes)), changes)
+
 	for name, want := range m.retained {
 		c := m.connect("")
 		c.Subscribe(name, 0)
@@ -367,6 +396,7 @@ func (m *modelSite) checkLocalReaders() {
 func (m *modelSite) checkCloud() {
 	ctx, cancel := context.WithTimeout(m.t.Context(), harness.Timeout)
 	defer cancel()
+
 	client := harness.NewClient(m.t, m.cloud.URL)
 	for _, target := range modelTargets() {
 		topic := "persistent://" + m.cloud.namespace + "/" + target
@@ -378,6 +408,7 @@ func (m *modelSite) checkCloud() {
 			harness.Must(m.t, err)
 			arrived[message.Key()] = append(arrived[message.Key()], string(message.Payload()))
 		}
+
 		for _, name := range modelNames() {
 			want := m.payloads(func(message modelMessage) bool {
 				skipped := target == "first" && message.optional && !slices.Contains(arrived[name], message.payload)
@@ -387,6 +418,7 @@ func (m *modelSite) checkCloud() {
 				slices.Sort(want)
 				slices.Sort(arrived[name])
 			}
+
 			m.expect(name+" on the cloud topic "+target, arrived[name], want)
 		}
 	}

@@ -98,6 +98,7 @@ func drawSettings(rng *rand.Rand, seed uint64) settings {
 	default:
 		cfg.quotaMiB = pick(rng, 16, 24, 48)
 	}
+
 	return cfg
 }
 
@@ -161,12 +162,15 @@ func startSite(t *testing.T, cfg settings, c *cloud) *site {
 		harness.Must(t, syscall.Mount("tmpfs", s.data, "tmpfs", 0, fmt.Sprintf("size=%dm", cfg.diskMiB)))
 		t.Cleanup(func() { harness.Must(t, syscall.Unmount(s.data, syscall.MNT_DETACH)) })
 	}
+
 	var err error
 	s.hash, err = bcrypt.GenerateFromPassword([]byte(password), 9)
 	harness.Must(t, err)
+
 	for _, name := range listenerNames() {
 		s.listen[name] = harness.FreeAddr()
 	}
+
 	s.certificate = harness.CertificateFile(t)
 	s.grants = initialGrants()
 	s.chosen = map[string]int{}
@@ -182,6 +186,7 @@ func startSite(t *testing.T, cfg settings, c *cloud) *site {
 		Dir: filepath.Join(s.data, "store"), Addr: s.listen["pulsar"], AdminAddr: s.listen["admin"],
 	})
 	s.provision()
+
 	return s
 }
 
@@ -217,6 +222,7 @@ func initialGrants() map[string][]grant {
 			{"namespaces/noise/up", "bulk/#"}, {"namespaces/noise/capped", "camera/#"},
 		}
 	}
+
 	return grants
 }
 
@@ -234,6 +240,7 @@ func (s *site) writePasswords() {
 	if s.defaults {
 		access[nobody] = `:{"topics":["nowhere"]}`
 	}
+
 	var passwd strings.Builder
 	sum := sha1.Sum([]byte(password))
 	for user := range s.grants {
@@ -241,9 +248,11 @@ func (s *site) writePasswords() {
 			fmt.Fprintf(&passwd, "%s:{SHA}%s%s\n", user, base64.StdEncoding.EncodeToString(sum[:]), access[user])
 		}
 	}
+
 	for i := range guests {
 		fmt.Fprintf(&passwd, "guest-%d:%s\n", i, s.hash)
 	}
+
 	s.replaceFile("passwd", passwd.String())
 }
 
@@ -251,14 +260,17 @@ func (s *site) writePasswords() {
 func (s *site) writeACL() {
 	var acl strings.Builder
 	acl.WriteString("topic readwrite local/#\n") // for anonymous clients
+
 	for user, grants := range s.grants {
 		fmt.Fprintf(&acl, "user %s\n", user)
+
 		for _, g := range grants {
 			if g.filter != "" {
 				fmt.Fprintf(&acl, "topic readwrite %s\n", g.filter)
 			}
 		}
 	}
+
 	s.replaceFile("acl", acl.String())
 }
 
@@ -270,9 +282,11 @@ func (s *site) provision() {
 	} {
 		harness.Must(s.t, s.admin(http.MethodPut, "persistent/"+topic, "", nil))
 	}
+
 	for _, topic := range unreadTopics() {
 		harness.Must(s.t, s.admin(http.MethodPut, "persistent/"+topic+"/subscription/absent", "", nil))
 	}
+
 	for user, grants := range s.grants {
 		for _, g := range grants {
 			if g.resource != "" &&
@@ -297,11 +311,13 @@ func (s *site) revoke(user string) error {
 	if err := s.reload(); err != nil {
 		return err
 	}
+
 	for _, g := range grants {
 		if err := s.admin(http.MethodDelete, g.resource+"/permissions/"+user, "", nil); err != nil {
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -314,6 +330,7 @@ func (s *site) wayside(args ...string) []byte {
 	if err != nil {
 		s.failf("wayside %s: %v: %s%s", strings.Join(args, " "), err, output, &stderr)
 	}
+
 	return output
 }
 
@@ -326,6 +343,7 @@ func (s *site) reload() error {
 	if (restartDue || s.restartDue.Load()) && strings.Contains(fmt.Sprint(err), "restart the broker instead") {
 		return nil
 	}
+
 	return err
 }
 
@@ -347,6 +365,7 @@ func (s *site) restart(signal syscall.Signal) { s.restartWith(signal, func(strin
 func (s *site) restartWith(signal syscall.Signal, between func(dir string)) {
 	s.processMu.Lock()
 	defer s.processMu.Unlock()
+
 	s.cloud.interrupted.Store(true)
 	s.written += s.processWritten()
 	s.totalMiB = max(s.totalMiB, s.broker.PeakTotalMiB())
@@ -357,6 +376,7 @@ func (s *site) restartWith(signal syscall.Signal, between func(dir string)) {
 		s.stops.Add(1)
 		s.broker.Stop()
 	}
+
 	s.counters.noteRestart()
 	between(s.broker.Config.Dir)
 	s.start(s.broker.Config)
@@ -376,6 +396,7 @@ func (s *site) admin(method, path, body string, result any) error {
 	case result != nil:
 		return json.Unmarshal(response, result)
 	}
+
 	return nil
 }
 
@@ -387,9 +408,11 @@ func (s *site) request(
 	if err != nil {
 		return 0, nil, err
 	}
+
 	req.SetBasicAuth(user, password)
 	req.Header.Set("Content-Type", "application/json")
 	r, err := roundTrip(dialer(host).DialContext, req)
+
 	return r.status, r.body, err
 }
 
@@ -410,7 +433,9 @@ func roundTrip(dial dialFunc, req *http.Request) (reply, error) {
 		return reply{}, err
 	}
 	defer resp.Body.Close()
+
 	body, err := io.ReadAll(resp.Body)
+
 	return reply{resp.StatusCode, body, resp.Cookies()}, err
 }
 
@@ -438,6 +463,7 @@ func (s *site) logBrokerOnFailure() {
 	if !s.t.Failed() || s.broker == nil {
 		return
 	}
+
 	var seen, lines []string
 	for line := range strings.Lines(s.broker.Log()) {
 		var entry struct{ Level, Msg, Code string }
@@ -445,9 +471,11 @@ func (s *site) logBrokerOnFailure() {
 			(entry.Level == "INFO" || slices.Contains(seen, entry.Msg+entry.Code)) {
 			continue
 		}
+
 		seen = append(seen, entry.Msg+entry.Code)
 		lines = append(lines, fmt.Sprintf("%.500s", strings.TrimSpace(line)))
 	}
+
 	s.t.Logf("the broker logged:\n%s", strings.Join(lines[:min(len(lines), 40)], "\n"))
 }
 
@@ -473,11 +501,13 @@ func newClouds(t *testing.T) clouds {
 	if os.Getenv("WAYSIDE_PULSAR") == "" {
 		return clouds{}
 	}
+
 	c := clouds{pulsar: harness.FindPulsar(t)}
 	c.listeners = make(chan harness.Listener, len(c.pulsar.Listeners))
 	for _, l := range c.pulsar.Listeners {
 		c.listeners <- l
 	}
+
 	return c
 }
 
@@ -493,9 +523,11 @@ func (cs clouds) start(t *testing.T) *cloud {
 		c.Endpoint = cs.pulsar.Endpoint
 		c.link = l.Proxy(t, wiretest.ProxyOptions{})
 	}
+
 	path := "/admin/v2/namespaces/" + c.namespace
 	c.Request(t, http.MethodPut, path, "")
 	c.Request(t, http.MethodPost, path+"/deduplication", "true")
 	c.Request(t, http.MethodPost, path+"/retention", `{"retentionTimeInMinutes": 60, "retentionSizeInMB": -1}`)
+
 	return c
 }

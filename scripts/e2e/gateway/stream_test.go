@@ -67,8 +67,10 @@ func spansOf(numbers []int) (spans []span) {
 		if i == 0 || n != numbers[i-1]+1 {
 			spans = append(spans, span{first: n})
 		}
+
 		spans[len(spans)-1].last = n
 	}
+
 	return spans
 }
 
@@ -106,20 +108,24 @@ func startBystanders(s *site, rng *rand.Rand) *bystanders {
 	b.stopReceiving = stopReceiving
 	b.stopPublishing = stopPublishing
 	s.t.Cleanup(b.stop)
+
 	for i, st := range b.streams {
 		period := func() time.Duration { return time.Duration(3000+rng.IntN(5000)) * time.Millisecond }
 		if st.local != nil {
 			b.subscribe(receiving, st, "subscriber", st.local, period())
 		}
+
 		if st.target != "" {
 			topic := s.cloud.namespace + "/" + st.target
 			b.subscribe(receiving, st, "cloud",
 				subscribeWith(s.cloudClient, topic, fmt.Sprint("bystander-", i), st.otherKeys...), time.Hour)
 		}
+
 		st.served()
 		reconnectAfter := period()
 		b.publishers.Go(func() { b.publish(publishing, st, reconnectAfter) })
 	}
+
 	return b
 }
 
@@ -138,19 +144,24 @@ func (b *bystanders) publish(ctx context.Context, st *stream, period time.Durati
 			if pending {
 				st.acknowledged()
 			}
+
 			if !pause(ctx, st.interval) || (pending && time.Since(connected) > period) {
 				return nil
 			}
+
 			pending = true
 			payload, _ := json.Marshal(reading{st.name, st.next()}) // it cannot fail
 			if st.padded {
 				payload = append(payload, strings.Repeat(" ", queuePadding)...)
 			}
+
 			if st.bulky {
 				payload = append(payload, strings.Repeat(" ", int(b.site.padding.Load()))...)
 			}
+
 			b.site.sent.Add(int64(len(payload)))
 			b.site.requests.Add(1)
+
 			return payload
 		})
 		st.retryAfter(ctx, err)
@@ -173,22 +184,26 @@ func (b *bystanders) subscribe(ctx context.Context, st *stream, name string, rec
 		if st.absent {
 			first, leave := context.WithCancel(ctx)
 			_ = receive(first, func() { ready(); leave() }, deliver) // the caller notices a failure
+
 			select {
 			case <-b.ending:
 			case <-ctx.Done():
 			}
 		}
+
 		for ctx.Err() == nil {
 			// The period begins when the subscriber is ready, so that a slow subscribe is not interrupted.
 			connection, disconnect := context.WithCancel(ctx)
 			if name != "cloud" {
 				st.connected(disconnect)
 			}
+
 			err := receive(connection, func() { ready(); time.AfterFunc(period, disconnect) }, deliver)
 			st.retryAfter(connection, err)
 			disconnect()
 		}
 	})
+
 	select {
 	case <-subscribed:
 	case <-time.After(harness.Timeout):
@@ -200,6 +215,7 @@ func (st *stream) retryAfter(ctx context.Context, err error) {
 	if err == nil || ctx.Err() != nil {
 		return
 	}
+
 	st.mu.Lock()
 	st.lastErr = err
 	st.mu.Unlock()
@@ -209,18 +225,21 @@ func (st *stream) retryAfter(ctx context.Context, err error) {
 func (st *stream) err() error {
 	st.mu.Lock()
 	defer st.mu.Unlock()
+
 	return st.lastErr
 }
 
 func (st *stream) served() {
 	st.mu.Lock()
 	defer st.mu.Unlock()
+
 	st.lastServed = time.Now()
 }
 
 func (st *stream) connected(disconnect func()) {
 	st.mu.Lock()
 	defer st.mu.Unlock()
+
 	st.disconnect = disconnect
 }
 
@@ -228,6 +247,7 @@ func (st *stream) connected(disconnect func()) {
 func (st *stream) next() int {
 	st.mu.Lock()
 	defer st.mu.Unlock()
+
 	st.sent++
 	return st.sent
 }
@@ -235,6 +255,7 @@ func (st *stream) next() int {
 func (st *stream) lastSent() int {
 	st.mu.Lock()
 	defer st.mu.Unlock()
+
 	return st.sent
 }
 
@@ -242,6 +263,7 @@ func (st *stream) lastSent() int {
 func (st *stream) acknowledged() {
 	st.mu.Lock()
 	defer st.mu.Unlock()
+
 	st.acked = append(st.acked, st.sent)
 	if st.local == nil || st.absent {
 		st.lastServed = time.Now()
@@ -253,13 +275,16 @@ func (st *stream) acknowledged() {
 func (st *stream) suspend() {
 	st.mu.Lock()
 	defer st.mu.Unlock()
+
 	if !st.suspended && st.target != "" {
 		first := st.sent
 		if st.rules != nil {
 			first = 0
 		}
+
 		st.optional = append(st.optional, span{first, math.MaxInt})
 	}
+
 	st.suspended = true
 }
 
@@ -267,12 +292,15 @@ func (st *stream) suspend() {
 func (st *stream) resume() {
 	st.mu.Lock()
 	defer st.mu.Unlock()
+
 	if !st.suspended {
 		return
 	}
+
 	for i := range st.optional {
 		st.optional[i].last = min(st.optional[i].last, st.sent)
 	}
+
 	st.suspended = false
 	st.lastServed = time.Now()
 }
@@ -283,9 +311,11 @@ func (st *stream) resume() {
 func (st *stream) rollBack(n int) {
 	st.mu.Lock()
 	defer st.mu.Unlock()
+
 	if st.fromCloud {
 		n = 0
 	}
+
 	st.optional = append(st.optional, span{n, st.sent})
 	st.rolledBack = st.sent
 	if st.disconnect != nil {
@@ -300,11 +330,14 @@ func (st *stream) arrived(r *receiver, id string, payload []byte) error {
 	if m.Stream == probeStream {
 		return nil
 	}
+
 	if err != nil || m.Stream != st.name {
 		return fmt.Errorf("received a message that no permitted client has sent: %.60q", payload)
 	}
+
 	st.mu.Lock()
 	defer st.mu.Unlock()
+
 	if earlier, seen := r.ids[m.N]; seen {
 		// A restore returns local subscriptions to their positions in the backup. checkRepeats checks the cloud's
 		// duplicates.
@@ -312,13 +345,16 @@ func (st *stream) arrived(r *receiver, id string, payload []byte) error {
 		if !redelivered && m.N > st.rolledBack {
 			return fmt.Errorf("message %d arrived twice, as %q and as %q", m.N, earlier, id)
 		}
+
 		return nil
 	}
+
 	r.ids[m.N] = id
 	r.order = append(r.order, m.N)
 	if r.name != "cloud" {
 		st.lastServed = time.Now()
 	}
+
 	return nil
 }
 
@@ -327,11 +363,13 @@ func (st *stream) arrived(r *receiver, id string, payload []byte) error {
 func (st *stream) compare(r *receiver) (missing []int, disorder string) {
 	st.mu.Lock()
 	defer st.mu.Unlock()
+
 	for _, n := range st.acked {
 		if _, ok := r.ids[n]; !ok && !covers(st.optional, n) {
 			missing = append(missing, n)
 		}
 	}
+
 	return missing, st.findDisorder(r)
 }
 
@@ -346,14 +384,17 @@ func (st *stream) findDisorder(r *receiver) string {
 	if r.name == "cloud" {
 		excuses = slices.Clone(st.priorityChanges)
 	}
+
 	if len(excuses) > 0 && excuses[0] <= st.rolledBack {
 		excuses = append(excuses, st.rolledBack)
 		slices.Sort(excuses)
 	}
+
 	arrival := map[int]int{} // positions in r.order, by number
 	for i, n := range r.order {
 		arrival[n] = i
 	}
+
 	arrived := slices.DeleteFunc(slices.Clone(st.acked), func(n int) bool { _, ok := arrival[n]; return !ok })
 	for i := 1; i < len(arrived); i++ {
 		earlier := arrived[i-1]
@@ -361,13 +402,16 @@ func (st *stream) findDisorder(r *receiver) string {
 		if arrival[earlier] < arrival[later] {
 			continue
 		}
+
 		first, _ := slices.BinarySearch(excuses, earlier)
 		if first == len(excuses) {
 			return fmt.Sprintf("%d arrived after %d; arrivals: %v; changes of priority: %v; restore: %d",
 				earlier, later, spansOf(r.order), st.priorityChanges, st.rolledBack)
 		}
+
 		excuses = excuses[first+1:]
 	}
+
 	return ""
 }
 
@@ -399,12 +443,14 @@ func TestOrderCheckExcusesOneOvertakingForEachPriorityChange(t *testing.T) {
 func (st *stream) count() int {
 	st.mu.Lock()
 	defer st.mu.Unlock()
+
 	return len(st.acked)
 }
 
 func (st *stream) lastAcked() int {
 	st.mu.Lock()
 	defer st.mu.Unlock()
+
 	return st.acked[len(st.acked)-1]
 }
 
@@ -416,6 +462,7 @@ func (b *bystanders) awaitService() {
 	for _, st := range b.streams {
 		counts[st] = st.count()
 	}
+
 	for _, st := range b.streams {
 		if !s.eventually(harness.Timeout, func() bool {
 			return st.count() > counts[st] || s.exhaustedObjectMemory(st)
@@ -435,8 +482,10 @@ func (b *bystanders) finish() {
 		for _, r := range st.receivers {
 			b.checkArrivals(st, r)
 		}
+
 		summary = append(summary, fmt.Sprint(st.name, " ", st.count()))
 	}
+
 	b.site.logf("acknowledged: %s", strings.Join(summary, ", "))
 }
 
@@ -449,12 +498,14 @@ func (b *bystanders) checkArrivals(st *stream, r *receiver) {
 		if len(missing) > 0 && s.mayLose(st, r) { // only the oldest are dropped; checkLosses accounts for them
 			return missing[len(missing)-1] < st.lastAcked()
 		}
+
 		return len(missing) == 0
 	})
 	if !complete {
 		s.failf("%s: %d of %d acknowledged messages did not reach the %s, the first is %d: %v; health: %v",
 			st.name, len(missing), st.count(), r.name, missing[0], st.err(), s.problems())
 	}
+
 	if disorder != "" {
 		s.failf("%s: messages reached the %s out of order: %s", st.name, r.name, disorder)
 	}

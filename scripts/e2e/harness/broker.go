@@ -33,6 +33,7 @@ func StartBrokerWith(t testing.TB, c Config) *Broker {
 	p, err := Start(c)
 	Must(t, err)
 	t.Cleanup(p.Kill)
+
 	return &Broker{p, t}
 }
 
@@ -51,6 +52,7 @@ func (b *Broker) WaitLog(fragments ...string) (line string) {
 		line = FindLine(b.Log(), fragments...)
 		return line != ""
 	})
+
 	return line
 }
 
@@ -60,6 +62,7 @@ func (b *Broker) LogLines() int { return strings.Count(b.Log(), "\n") }
 // Series returns the values of all series of a metric.
 func (b *Broker) Series(name string) (values []float64) {
 	b.t.Helper()
+
 	for line := range strings.Lines(b.Request(b.t, http.MethodGet, "/metrics", "")) {
 		if strings.HasPrefix(line, name+"{") || strings.HasPrefix(line, name+" ") {
 			value, err := strconv.ParseFloat(strings.TrimSpace(line[strings.LastIndexByte(line, ' '):]), 64)
@@ -67,6 +70,7 @@ func (b *Broker) Series(name string) (values []float64) {
 			values = append(values, value)
 		}
 	}
+
 	return values
 }
 
@@ -77,15 +81,18 @@ func (b *Broker) Metric(name string) float64 {
 	if len(values) == 0 {
 		b.t.Fatalf("metric %s is missing", name)
 	}
+
 	return values[0]
 }
 
 // MetricSum returns the sum of all series of a metric, or 0 if there are none.
 func (b *Broker) MetricSum(name string) (sum float64) {
 	b.t.Helper()
+
 	for _, value := range b.Series(name) {
 		sum += value
 	}
+
 	return sum
 }
 
@@ -99,6 +106,7 @@ func (p *Process) FetchUplinkStatus() (api.Status, error) {
 	if err == nil {
 		err = json.Unmarshal([]byte(body), &status)
 	}
+
 	return status.Sections.Uplink, err
 }
 
@@ -115,8 +123,10 @@ func (p *Process) readProc(file, field string) (value float64, err error) {
 	if err != nil {
 		return 0, err
 	}
+
 	_, rest, _ := strings.Cut(string(text), "\n"+field+":")
 	_, err = fmt.Sscan(rest, &value)
+
 	return value, err
 }
 
@@ -127,6 +137,7 @@ func (b *Broker) ProcValue(file, field string) float64 {
 	if err != nil {
 		b.t.Fatalf("read %s from /proc/%d/%s: %v; log:\n%s", field, b.PID, file, err, b.logTail())
 	}
+
 	return value
 }
 
@@ -140,6 +151,7 @@ func (b *Broker) CPUSeconds() float64 {
 	fields := strings.Fields(string(text)[strings.LastIndexByte(string(text), ')')+1:])
 	_, err = fmt.Sscan(strings.Join(fields[userTimeField:], " "), &user, &system)
 	Must(b.t, err)
+
 	return (user + system) / ticksPerSecond
 }
 
@@ -159,6 +171,7 @@ func (b *Broker) WatchMemory() (peakMiB func() float64) {
 			mu.Lock()
 			peak = max(peak, kib/1024)
 			mu.Unlock()
+
 			select {
 			case <-b.exited:
 				return
@@ -166,9 +179,11 @@ func (b *Broker) WatchMemory() (peakMiB func() float64) {
 			}
 		}
 	}()
+
 	return func() float64 {
 		mu.Lock()
 		defer mu.Unlock()
+
 		return peak
 	}
 }

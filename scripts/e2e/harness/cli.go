@@ -35,6 +35,7 @@ func RunWithInput(t testing.TB, stdin io.Reader, args ...string) Result {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), Timeout)
 	defer cancel()
+
 	var stdout, stderr strings.Builder
 	cmd := exec.CommandContext(ctx, Env(t, "WAYSIDE_BINARY"), args...)
 	cmd.Env = []string{}
@@ -44,6 +45,7 @@ func RunWithInput(t testing.TB, stdin io.Reader, args ...string) Result {
 	if err := cmd.Run(); cmd.ProcessState == nil || ctx.Err() != nil {
 		t.Fatalf("wayside %s did not complete: %v", strings.Join(args, " "), err)
 	}
+
 	return Result{cmd.ProcessState.ExitCode(), stdout.String(), stderr.String()}
 }
 
@@ -54,6 +56,7 @@ func (r Result) Want(t testing.TB, code int, stdout, stderr string) {
 	if r.Code != code {
 		t.Errorf("exit code = %d, want %d; output:\n%s%s", r.Code, code, r.Stdout, r.Stderr)
 	}
+
 	for _, s := range []struct{ name, got, want string }{{"stdout", r.Stdout, stdout}, {"stderr", r.Stderr, stderr}} {
 		if s.want != Any && ((s.want == "" && s.got != "") || !strings.Contains(s.got, s.want)) {
 			t.Errorf("%s = %q, want %q", s.name, s.got, s.want)
@@ -68,6 +71,7 @@ func FindLine(text string, fragments ...string) string {
 			return line
 		}
 	}
+
 	return ""
 }
 

@@ -27,6 +27,7 @@ func NewClient(t testing.TB, url string) pulsar.Client {
 	c, err := pulsar.NewClient(ClientOptions(url))
 	Must(t, err)
 	t.Cleanup(c.Close)
+
 	return c
 }
 
@@ -52,6 +53,7 @@ func NewConsumer(t testing.TB, c pulsar.Client, topic, subscription string) puls
 		SubscriptionInitialPosition: pulsar.SubscriptionPositionEarliest,
 	})
 	Must(t, err)
+
 	return consumer
 }
 
@@ -65,6 +67,7 @@ func Publish(t testing.TB, p pulsar.Producer, payloads ...string) {
 				results <- err
 			})
 	}
+
 	for range payloads {
 		select {
 		case err := <-results:
@@ -78,6 +81,7 @@ func Publish(t testing.TB, p pulsar.Producer, payloads ...string) {
 // Receive receives and acknowledges n messages, and returns their payloads.
 func Receive(t testing.TB, c pulsar.Consumer, n int) (payloads []string) {
 	t.Helper()
+
 	for range n {
 		select {
 		case m := <-c.Chan():
@@ -87,6 +91,7 @@ func Receive(t testing.TB, c pulsar.Consumer, n int) (payloads []string) {
 			t.Fatalf("received %d messages, want %d", len(payloads), n)
 		}
 	}
+
 	return payloads
 }
 
@@ -99,6 +104,8 @@ func PublishP99(t testing.TB, p pulsar.Producer, d time.Duration) time.Duration 
 		Publish(t, p, "21.5")
 		latencies = append(latencies, time.Since(start))
 	}
+
 	slices.Sort(latencies)
+
 	return latencies[len(latencies)*99/100].Round(time.Microsecond)
 }

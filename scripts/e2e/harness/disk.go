@@ -23,5 +23,6 @@ func SmallDisk(t *testing.T, mebibytes int) string {
 	if _, err := out.Read(make([]byte, 1)); err != nil {
 		t.Fatalf("cannot mount a tmpfs: %v", err)
 	}
+
 	return fmt.Sprintf("/proc/%d/root%s", holder.Process.Pid, dir)
 }

@@ -24,6 +24,7 @@ func (e Endpoint) Do(method, path, body string) (status int, response string, er
 	if err != nil {
 		return 0, "", err
 	}
+
 	req.Header.Set("Content-Type", "application/json")
 	req.Close = true
 	resp, err := (&http.Client{Timeout: Timeout}).Do(req)
@@ -31,7 +32,9 @@ func (e Endpoint) Do(method, path, body string) (status int, response string, er
 		return 0, "", err
 	}
 	defer resp.Body.Close()
+
 	text, err := io.ReadAll(resp.Body)
+
 	return resp.StatusCode, string(text), err
 }
 
@@ -42,6 +45,7 @@ func (e Endpoint) Request(t testing.TB, method, path, body string) string {
 	if err != nil || status/100 != 2 {
 		t.Fatalf("%s %s: status %d, error %v: %s", method, path, status, err, response)
 	}
+
 	return response
 }
 

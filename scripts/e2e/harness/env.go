@@ -22,6 +22,7 @@ func Env(t testing.TB, name string) string {
 	if value == "" {
 		t.Fatalf("%s is not set: start this test with the run script in its directory", name)
 	}
+
 	return value
 }
 
@@ -35,6 +36,7 @@ func Seed(t testing.TB) uint64 {
 	if err != nil {
 		t.Fatalf("WAYSIDE_SEED: %v", err)
 	}
+
 	return seed
 }
 
@@ -46,10 +48,12 @@ func Duration(t testing.TB, short time.Duration) (d time.Duration, strict bool) 
 	if text == "" {
 		return short, false
 	}
+
 	d, err := time.ParseDuration(text)
 	if err != nil {
 		t.Fatalf("WAYSIDE_TIME: %v", err)
 	}
+
 	return d, true
 }
 
@@ -58,6 +62,7 @@ func Eventually(t testing.TB, what string, cond func() bool) {
 	t.Helper()
 	tick := time.NewTicker(5 * time.Millisecond)
 	defer tick.Stop()
+
 	for deadline := time.Now().Add(Timeout); !cond(); <-tick.C {
 		if time.Now().After(deadline) {
 			t.Fatalf("timed out waiting for: %s", what)
@@ -72,6 +77,7 @@ func Retry(ctx context.Context, fn func() error) error {
 		if err == nil {
 			return nil
 		}
+
 		select {
 		case <-time.After(200 * time.Millisecond):
 		case <-ctx.Done():

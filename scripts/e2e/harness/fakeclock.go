@@ -23,6 +23,7 @@ func NewFakeClock(t testing.TB) *FakeClock {
 	t.Cleanup(func() { f.Close() })
 	c := &FakeClock{t, f}
 	c.Set(0)
+
 	return c
 }
 
@@ -45,6 +46,7 @@ func (c *FakeClock) StartBroker(dir string, args ...string) *Broker {
 // Config returns the configuration of a broker that uses this clock.
 func (c *FakeClock) Config(dir string, args ...string) Config {
 	c.t.Helper()
+
 	return Config{
 		Command: []string{Env(c.t, "WAYSIDE_FAKECLOCK_BINARY")},
 		Env:     []string{"WAYSIDE_CLOCK=" + c.file.Name()},

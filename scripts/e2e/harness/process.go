@@ -32,6 +32,7 @@ func Set(settings ...string) (args []string) {
 	for _, setting := range settings {
 		args = append(args, "--set", setting)
 	}
+
 	return args
 }
 
@@ -54,6 +55,7 @@ func Start(c Config) (*Process, error) {
 			*addr = FreeAddr()
 		}
 	}
+
 	p := &Process{
 		Endpoint: Endpoint{"pulsar://" + c.Addr, "http://" + c.AdminAddr},
 		Config:   c,
@@ -68,6 +70,7 @@ func Start(c Config) (*Process, error) {
 	if err := p.cmd.Start(); err != nil {
 		return nil, fmt.Errorf("start broker: %w", err)
 	}
+
 	p.PID = p.cmd.Process.Pid
 	go func() {
 		p.err = p.cmd.Wait()
@@ -77,6 +80,7 @@ func Start(c Config) (*Process, error) {
 		p.Kill()
 		return nil, fmt.Errorf("%w; log:\n%s", err, p.logTail())
 	}
+
 	return p, nil
 }
 
@@ -88,12 +92,14 @@ func (p *Process) waitReady() error {
 		if err == nil && (status == http.StatusOK || storeIsFull.MatchString(body)) {
 			return nil
 		}
+
 		select {
 		case <-p.exited:
 			return fmt.Errorf("broker exited during startup (%v)", p.cmd.ProcessState)
 		case <-time.After(10 * time.Millisecond):
 		}
 	}
+
 	return fmt.Errorf("broker is not ready after %v", Timeout)
 }
 
@@ -111,11 +117,13 @@ func (p *Process) Kill() {
 func (p *Process) Shutdown(s os.Signal) error {
 	kill := time.AfterFunc(Timeout, p.Kill)
 	defer kill.Stop()
+
 	err := p.Signal(s)
 	<-p.exited
 	if err = errors.Join(err, p.err); err != nil {
 		return fmt.Errorf("stop broker: %w; log:\n%s", err, p.logTail())
 	}
+
 	return nil
 }
 
@@ -136,12 +144,14 @@ type syncBuffer struct {
 func (b *syncBuffer) Write(p []byte) (int, error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
+
 	return b.buf.Write(p)
 }
 
 func (b *syncBuffer) String() string {
 	b.mu.Lock()
 	defer b.mu.Unlock()
+
 	return b.buf.String()
 }
 
@@ -157,10 +167,13 @@ func FreeAddr() string {
 		if _, issued := issuedPorts.LoadOrStore(port, true); issued {
 			continue
 		}
+
 		if l, err := net.Listen("tcp", fmt.Sprint("127.0.0.1:", port)); err == nil {
 			defer l.Close()
+
 			return l.Addr().String()
 		}
 	}
+
 	panic("harness: no free port between 15000 and 30000")
 }

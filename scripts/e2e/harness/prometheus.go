@@ -41,6 +41,7 @@ func StartPrometheus(t testing.TB, ruleFile, job string, targets ...string) *Pro
 	for _, target := range targets {
 		config += fmt.Sprintf("  - targets: [%q]\n", target)
 	}
+
 	rules := regexp.MustCompile(`(?m)^ +for: .*$`).ReplaceAllString(ReadConfig(t, ruleFile), "")
 
 	dir := t.TempDir()

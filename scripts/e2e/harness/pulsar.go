@@ -35,6 +35,7 @@ func FindPulsar(t testing.TB) *Pulsar {
 		bind, advertised, _ := strings.Cut(pair, "=")
 		p.Listeners = append(p.Listeners, Listener{bind, advertised})
 	}
+
 	return p
 }
 
@@ -53,6 +54,7 @@ func (p *Pulsar) run(env string, commands ...string) error {
 			return fmt.Errorf("%s %s: %w: %s", p.script, command, err, out)
 		}
 	}
+
 	return nil
 }
 
@@ -65,6 +67,7 @@ func (l Listener) Proxy(t testing.TB, o wiretest.ProxyOptions) *wiretest.Proxy {
 	p, err := wiretest.StartProxy(o)
 	Must(t, err)
 	t.Cleanup(func() { p.Close() })
+
 	return p
 }
 

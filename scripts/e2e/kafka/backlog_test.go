@@ -18,6 +18,7 @@ const retention = "namespaces={public/default: {retention: 1h, retention_size: 1
 // another restart, a consumer reads them as a stored backlog.
 func TestBuiltBacklogs(t *testing.T) {
 	t.Parallel()
+
 	for _, c := range []client{franz(), kcat(), kafkaGo(), kafkaJS(), oldSarama()} {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()
@@ -32,23 +33,28 @@ func TestBuiltBacklogs(t *testing.T) {
 			m := c.join(t, b, topic)
 			missing := map[string]string{}
 			total := 0
+
 			for _, r := range records {
 				missing[string(r.key)] = string(r.value)
 			}
+
 			for len(missing) > 0 {
 				for _, r := range take(t, 1, m) {
 					if want, ok := missing[string(r.key)]; (ok && want != string(r.value)) || (!ok && !resent) {
 						t.Fatalf("got a wrong or repeated record: %.100v", r)
 					}
+
 					delete(missing, string(r.key))
 					total++
 				}
 			}
+
 			b.retry(t, harness.Timeout, func(ctx context.Context, admin *kgo.Client) error {
 				sum, err := committed(ctx, admin, topic)
 				if err == nil && sum < total {
 					err = fmt.Errorf("the committed offsets add up to %d, want %d", sum, total)
 				}
+
 				return err
 			})
 		})
@@ -61,15 +67,18 @@ func sendDuringOutage(t *testing.T, b *broker, c client, topic string, records [
 	const queued = 9000 // fewer than any client buffers
 	ctx, cancel := context.WithTimeout(t.Context(), 2*harness.Timeout)
 	defer cancel()
+
 	full := make(chan struct{})
 	result := make(chan error, 1)
 	go func() {
 		result <- c.produce(ctx, target{addr: b.addr, topic: topic, codec: "none"}, func(yield func(record) bool) {
 			b.kill()
+
 			for i, r := range records {
 				if i == queued {
 					close(full)
 				}
+
 				if !yield(r) {
 					return
 				}
@@ -84,18 +93,22 @@ func sendDuringOutage(t *testing.T, b *broker, c client, topic string, records [
 	case err = <-result:
 		b.start(t)
 	}
+
 	if err != nil && c.givesUp && ctx.Err() == nil {
 		t.Logf("sending again after: %v", err)
 		err = c.produce(ctx, target{addr: b.addr, topic: topic, codec: "none"}, slices.Values(records))
 		resent = true
 	}
+
 	harness.Must(t, err)
+
 	return resent
 }
 
 // Clients fill their batches up to about 1 MB, which with binary keys is more than 1 MiB in Pulsar's format.
 func TestBuiltFullBatchesWithASmallMessageSize(t *testing.T) {
 	t.Parallel()
+
 	for _, c := range []client{franz(), kcat()} {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()
@@ -105,6 +118,7 @@ func TestBuiltFullBatchesWithASmallMessageSize(t *testing.T) {
 			for i := range records {
 				records[i] = record{key: fmt.Appendf(nil, "\xff%031d", i), value: fmt.Appendf(nil, "%0100d", i)}
 			}
+
 			sendDuringOutage(t, b, c, "full", records)
 			consumer := harness.NewConsumer(t, harness.NewClient(t, b.wayside.URL), "full", "check")
 			for i, r := range records {

@@ -47,6 +47,7 @@ func startBroker(t *testing.T, kind string, settings ...string) *broker {
 		Args:      append(harness.Set(settings...), "--kafka", b.addr),
 	}
 	b.start(t)
+
 	return b
 }
 
@@ -57,6 +58,7 @@ func (b *broker) start(t *testing.T) {
 		b.startApache(t)
 		return
 	}
+
 	process := harness.StartBrokerWith(t, b.config)
 	b.wayside = process
 	b.kill = process.Kill
@@ -67,6 +69,7 @@ func (b *broker) start(t *testing.T) {
 				t.Errorf("the broker logged: %s", line)
 			}
 		}
+
 		if b.wayside == process {
 			logOnFailure(t, wayside, process.Log())
 		}
@@ -78,6 +81,7 @@ func (b *broker) startApache(t *testing.T) {
 	log, err := os.Create(filepath.Join(b.dir, "log"))
 	harness.Must(t, err)
 	defer log.Close()
+
 	// The records have old timestamps, which the default retention would delete.
 	cmd := command(context.Background(), harness.Env(t, "WAYSIDE_KAFKA_RUN"), b.dir, b.addr, b.controller,
 		"group.initial.rebalance.delay.ms=0", "log.retention.ms=-1")
@@ -104,8 +108,10 @@ func (b *broker) retry(t *testing.T, timeout time.Duration, fn func(context.Cont
 	c, err := kgo.NewClient(kgo.SeedBrokers(b.addr))
 	harness.Must(t, err)
 	defer c.Close()
+
 	ctx, cancel := context.WithTimeout(t.Context(), timeout)
 	defer cancel()
+
 	harness.Must(t, harness.Retry(ctx, func() error { return fn(ctx, c) }))
 }
 
@@ -118,6 +124,7 @@ func (b *broker) createTopic(t *testing.T, name string, partitions int32) {
 		if err != nil {
 			return err
 		}
+
 		return kerr.ErrorForCode(resp.Topics[0].ErrorCode)
 	})
 }
@@ -130,11 +137,13 @@ func committed(ctx context.Context, c *kgo.Client, group string) (sum int, err e
 	if err != nil {
 		return 0, err
 	}
+
 	for _, topic := range resp.Topics {
 		for _, p := range topic.Partitions {
 			sum += int(max(p.Offset, 0))
 		}
 	}
+
 	return sum, kerr.ErrorForCode(resp.ErrorCode)
 }
 

@@ -33,6 +33,7 @@ func (r record) String() string {
 	for _, h := range r.headers {
 		s += fmt.Sprintf(" header %q=%s", h.name, quote(h.value))
 	}
+
 	return s
 }
 
@@ -40,6 +41,7 @@ func quote(b []byte) string {
 	if b == nil {
 		return "null"
 	}
+
 	return fmt.Sprintf("%q", b)
 }
 
@@ -76,6 +78,7 @@ func clients(t *testing.T, kind string) []client {
 	if kind == wayside {
 		all = append(all, kafkaGo(), kafkaJS(), oldSarama())
 	}
+
 	return all
 }
 
@@ -89,6 +92,7 @@ func (c client) send(t *testing.T, b *broker, topic, codec string, records []rec
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 2*harness.Timeout)
 	defer cancel()
+
 	if err := c.produce(ctx, target{addr: b.addr, topic: topic, codec: codec}, slices.Values(records)); err != nil {
 		t.Fatalf("produce to %s with codec %s: %v", topic, codec, err)
 	}
@@ -112,9 +116,11 @@ func (c client) join(t *testing.T, b *broker, topic string) *member {
 	m := &member{t: t, cancel: cancel, done: make(chan struct{})}
 	go func() {
 		defer close(m.done)
+
 		m.err = c.consume(ctx, b.addr, topic, topic, m)
 	}()
 	t.Cleanup(m.leave)
+
 	return m
 }
 
@@ -131,18 +137,21 @@ func (m *member) leave() {
 func (m *member) assign(partitions []int32) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	m.partitions = partitions
 }
 
 func (m *member) receive(r record) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	m.records = append(m.records, r)
 }
 
 func (m *member) assigned() []int32 {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	return slices.Clone(m.partitions)
 }
 
@@ -150,21 +159,25 @@ func (m *member) assigned() []int32 {
 // they have.
 func take(t *testing.T, n int, members ...*member) (records []record) {
 	t.Helper()
+
 	for deadline := time.Now().Add(2 * harness.Timeout); len(records) < n; time.Sleep(5 * time.Millisecond) {
 		for _, m := range members {
 			m.mu.Lock()
 			records = append(records, m.records...)
 			m.records = nil
 			m.mu.Unlock()
+
 			select {
 			case <-m.done:
 				t.Fatalf("a consumer stopped after %d of %d records", len(records), n)
 			default:
 			}
 		}
+
 		if time.Now().After(deadline) {
 			t.Fatalf("received %d records, want %d", len(records), n)
 		}
 	}
+
 	return records
 }

@@ -27,21 +27,26 @@ func franzProduce(ctx context.Context, to target, records iter.Seq[record]) erro
 			kgo.MetadataMinAge(backoff),
 			kgo.RetryBackoffFn(func(int) time.Duration { return backoff }))
 	}
+
 	c, err := kgo.NewClient(options...)
 	if err != nil {
 		return err
 	}
 	defer c.Close()
+
 	ctx, fail := context.WithCancelCause(ctx)
 	defer fail(nil)
+
 	for r := range records {
 		out := &kgo.Record{Topic: to.topic, Key: r.key, Value: r.value}
 		if r.timestamp != 0 {
 			out.Timestamp = time.UnixMilli(r.timestamp)
 		}
+
 		for _, h := range r.headers {
 			out.Headers = append(out.Headers, kgo.RecordHeader{Key: h.name, Value: h.value})
 		}
+
 		c.Produce(ctx, out, func(_ *kgo.Record, err error) {
 			if err != nil {
 				fail(err)
@@ -51,7 +56,9 @@ func franzProduce(ctx context.Context, to target, records iter.Seq[record]) erro
 			break
 		}
 	}
+
 	c.Flush(ctx) // it fails only if ctx is done
+
 	return context.Cause(ctx)
 }
 
@@ -73,6 +80,7 @@ func franzConsume(ctx context.Context, addr, topic, group string, m *member) err
 		return err
 	}
 	defer c.Close()
+
 	for ctx.Err() == nil {
 		fetches := c.PollFetches(ctx)
 		for _, e := range fetches.Errors() {
@@ -80,6 +88,7 @@ func franzConsume(ctx context.Context, addr, topic, group string, m *member) err
 				return e.Err
 			}
 		}
+
 		for in := range fetches.RecordsAll() {
 			r := record{
 				key:       in.Key,
@@ -91,9 +100,11 @@ func franzConsume(ctx context.Context, addr, topic, group string, m *member) err
 			for _, h := range in.Headers {
 				r.headers = append(r.headers, header{h.Key, h.Value})
 			}
+
 			m.receive(r)
 		}
 	}
+
 	return nil
 }
 
@@ -105,8 +116,10 @@ func saramaClient(name string, negotiates bool) client {
 		c.ApiVersionsRequest = negotiates
 		c.Producer.Return.Successes = true // SyncProducer requires it
 		c.Consumer.Offsets.Initial = sarama.OffsetOldest
+
 		return c
 	}
+
 	return client{
 		name: name, givesUp: true,
 		produce: func(_ context.Context, to target, records iter.Seq[record]) error {
@@ -122,15 +135,18 @@ func saramaProduce(config *sarama.Config, to target, records iter.Seq[record]) e
 	if err := config.Producer.Compression.UnmarshalText([]byte(to.codec)); err != nil {
 		return err
 	}
+
 	p, err := sarama.NewSyncProducer([]string{to.addr}, config)
 	if err != nil {
 		return err
 	}
 	defer p.Close()
+
 	encoder := func(b []byte) sarama.Encoder {
 		if b == nil {
 			return nil
 		}
+
 		return sarama.ByteEncoder(b)
 	}
 	var messages []*sarama.ProducerMessage
@@ -139,15 +155,19 @@ func saramaProduce(config *sarama.Config, to target, records iter.Seq[record]) e
 		if r.timestamp != 0 {
 			out.Timestamp = time.UnixMilli(r.timestamp)
 		}
+
 		for _, h := range r.headers {
 			out.Headers = append(out.Headers, sarama.RecordHeader{Key: []byte(h.name), Value: h.value})
 		}
+
 		messages = append(messages, out)
 	}
+
 	err = p.SendMessages(messages)
 	if all, ok := errors.AsType[sarama.ProducerErrors](err); ok {
 		return all[0]
 	}
+
 	return err
 }
 
@@ -156,12 +176,14 @@ func saramaConsume(ctx context.Context, config *sarama.Config, addr, topic, grou
 	if err != nil {
 		return err
 	}
+
 	// Consume returns at each rebalance, and with an error while the broker is down.
 	for ctx.Err() == nil {
 		if g.Consume(ctx, []string{topic}, saramaHandler{m, topic}) != nil {
 			time.Sleep(100 * time.Millisecond)
 		}
 	}
+
 	return g.Close()
 }
 
@@ -189,8 +211,10 @@ func (h saramaHandler) ConsumeClaim(s sarama.ConsumerGroupSession, claim sarama.
 		for _, h := range in.Headers {
 			r.headers = append(r.headers, header{string(h.Key), h.Value})
 		}
+
 		s.MarkMessage(in, "")
 		h.member.receive(r)
 	}
+
 	return nil
 }

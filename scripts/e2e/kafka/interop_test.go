@@ -17,6 +17,7 @@ import (
 
 func TestBuiltOtherProtocols(t *testing.T) {
 	t.Parallel()
+
 	for _, c := range clients(t, wayside) {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()
@@ -34,8 +35,10 @@ func receivePulsar(t *testing.T, c pulsar.Consumer) pulsar.Message {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), harness.Timeout)
 	defer cancel()
+
 	m, err := c.Receive(ctx)
 	harness.Must(t, err)
+
 	return m
 }
 
@@ -53,6 +56,7 @@ func testToPulsar(t *testing.T, b *broker, c client) {
 	for _, codec := range c.codecs("none", "zstd") {
 		start := time.Now().UnixMilli()
 		c.send(t, b, "to-pulsar", codec, records)
+
 		for i, r := range records {
 			m := receivePulsar(t, consumer)
 			at := m.EventTime().UnixMilli()
@@ -75,6 +79,7 @@ func testGaps(t *testing.T, b *broker, c client) {
 	})
 	harness.Must(t, err)
 	defer p.Close()
+
 	send := func(payloads ...[]byte) {
 		for _, payload := range payloads {
 			_, err := p.Send(t.Context(), &pulsar.ProducerMessage{Payload: payload})
@@ -93,6 +98,7 @@ func testGaps(t *testing.T, b *broker, c client) {
 	for _, r := range append(records, take(t, 1, m)...) {
 		got = append(got, fmt.Sprint(r.offset, "=", string(r.value)))
 	}
+
 	if want := []string{"2=a", "17=b", "20=c"}; !slices.Equal(got, want) || skipped() != 9 {
 		t.Errorf("got %q and %v skipped messages, want %q and 9", got, skipped(), want)
 	}
@@ -102,6 +108,7 @@ func testFromPulsar(t *testing.T, b *broker, c client) {
 	client := harness.NewClient(t, b.wayside.URL)
 	start := time.Now()
 	var want []record
+
 	for _, compression := range []pulsar.CompressionType{
 		pulsar.NoCompression, pulsar.LZ4, pulsar.ZLib, pulsar.ZSTD, pulsar.SNAPPY,
 	} {
@@ -128,20 +135,26 @@ func testFromPulsar(t *testing.T, b *broker, c client) {
 				if r.timestamp != 0 {
 					m.EventTime = time.UnixMilli(r.timestamp)
 				}
+
 				for _, h := range r.headers {
 					m.Properties[h.name] = string(h.value)
 				}
+
 				p.SendAsync(t.Context(), m, func(_ pulsar.MessageID, _ *pulsar.ProducerMessage, err error) {
 					results <- err
 				})
 			}
+
 			harness.Must(t, p.FlushWithCtx(t.Context()))
+
 			for range records {
 				harness.Must(t, <-results)
 			}
+
 			want = append(want, records...)
 		}
 	}
+
 	wantRecords(t, take(t, len(want), c.join(t, b, "from-pulsar")), want, start)
 }
 
@@ -164,6 +177,7 @@ func testMQTT(t *testing.T, b *broker, c client, addr string) {
 		{key: []byte("commands/valve"), headers: []header{{"unit", []byte("bar")}}},
 	}
 	c.send(t, b, "mqtt", "gzip", commands)
+
 	for _, r := range commands {
 		p := device.Receive()
 		if p.Topic != string(r.key) || p.Payload != string(r.value) ||

@@ -27,6 +27,7 @@ func kafkaGoProduce(ctx context.Context, to target, records iter.Seq[record]) er
 	// The default transport is shared, and a Writer asks for no acknowledgements by default.
 	transport := &kafkago.Transport{}
 	defer transport.CloseIdleConnections()
+
 	w := &kafkago.Writer{
 		Addr:                   kafkago.TCP(to.addr),
 		Topic:                  to.topic,
@@ -35,20 +36,25 @@ func kafkaGoProduce(ctx context.Context, to target, records iter.Seq[record]) er
 		RequiredAcks:           kafkago.RequireAll,
 	}
 	defer w.Close()
+
 	if err := w.Compression.UnmarshalText([]byte(to.codec)); err != nil {
 		return err
 	}
+
 	var messages []kafkago.Message
 	for r := range records {
 		out := kafkago.Message{Key: r.key, Value: r.value}
 		if r.timestamp != 0 {
 			out.Time = time.UnixMilli(r.timestamp)
 		}
+
 		for _, h := range r.headers {
 			out.Headers = append(out.Headers, kafkago.Header{Key: h.name, Value: h.value})
 		}
+
 		messages = append(messages, out)
 	}
+
 	return w.WriteMessages(ctx, messages...)
 }
 
@@ -58,10 +64,12 @@ func kafkaGoConsume(ctx context.Context, addr, topic, group string, m *member) e
 		if !strings.HasPrefix(format, "subscribed to topics") {
 			return
 		}
+
 		var partitions []int32
 		for _, match := range partition.FindAllStringSubmatch(fmt.Sprintf(format, args...), -1) {
 			partitions = append(partitions, int32(number(match[1])))
 		}
+
 		m.assign(partitions)
 	}
 	reader := kafkago.NewReader(kafkago.ReaderConfig{
@@ -71,11 +79,13 @@ func kafkaGoConsume(ctx context.Context, addr, topic, group string, m *member) e
 		Logger:  kafkago.LoggerFunc(log),
 	})
 	defer reader.Close()
+
 	for {
 		in, err := reader.FetchMessage(ctx)
 		if err == nil && in.Offset+1 == in.HighWaterMark { // ReadMessage would wait for a commit of each record
 			err = reader.CommitMessages(ctx, in)
 		}
+
 		_, dialFailed := errors.AsType[*net.OpError](err)
 		switch {
 		case ctx.Err() != nil:
@@ -85,6 +95,7 @@ func kafkaGoConsume(ctx context.Context, addr, topic, group string, m *member) e
 		case err != nil:
 			return err
 		}
+
 		r := record{
 			key:       in.Key,
 			value:     in.Value,
@@ -95,6 +106,7 @@ func kafkaGoConsume(ctx context.Context, addr, topic, group string, m *member) e
 		for _, h := range in.Headers {
 			r.headers = append(r.headers, header{h.Key, h.Value})
 		}
+
 		m.receive(r)
 	}
 }

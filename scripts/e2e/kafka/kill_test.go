@@ -44,6 +44,7 @@ func TestCloudIdempotentProducers(t *testing.T) {
 		for _, s := range streams {
 			s.awaitProgress(t, b)
 		}
+
 		sleepUpTo(200 * time.Millisecond)
 		if round%20 == 2 {
 			harness.Must(t, cloudLink.SetMode(wiretest.Reset))
@@ -54,11 +55,13 @@ func TestCloudIdempotentProducers(t *testing.T) {
 			fullQuotas++
 			if fullQuotas%2 == 0 { // otherwise the broker is killed with a full quota
 				harness.Must(t, cloudLink.SetMode(wiretest.Pass))
+
 				for _, s := range streams {
 					s.awaitProgress(t, b)
 				}
 			}
 		}
+
 		// The producers resend the batches whose responses are lost, to this process or to the next.
 		for range rng.IntN(3) {
 			harness.Must(t, link.SetMode(wiretest.Pass))
@@ -68,6 +71,7 @@ func TestCloudIdempotentProducers(t *testing.T) {
 			sleepUpTo(100 * time.Millisecond)
 			lostResponses++
 		}
+
 		duplicates += b.wayside.Metric("wayside_kafka_duplicates_total")
 		b.kill()
 		harness.Must(t, link.SetMode(wiretest.Pass))
@@ -75,6 +79,7 @@ func TestCloudIdempotentProducers(t *testing.T) {
 		link.ResetAll()
 		b.start(t)
 	}
+
 	t.Logf("%d kills, %d periods of lost responses, %d full quotas, %v resent batches recognized",
 		kills, lostResponses, fullQuotas, duplicates)
 	if duplicates == 0 {
@@ -84,6 +89,7 @@ func TestCloudIdempotentProducers(t *testing.T) {
 	for _, s := range streams {
 		s.stopping.Store(true)
 	}
+
 	for _, s := range streams {
 		<-s.done
 		harness.Must(t, s.err)
@@ -98,6 +104,7 @@ func TestCloudIdempotentProducers(t *testing.T) {
 					s.topic, n, m.Key(), m.Payload())
 			}
 		}
+
 		consumer.Close()
 		t.Logf("%s: %d records arrived once and in order", s.topic, s.count)
 	}
@@ -121,6 +128,7 @@ func startStream(t *testing.T, c client, to target) *stream {
 	s := &stream{topic: to.topic, done: make(chan struct{})}
 	go func() {
 		defer close(s.done)
+
 		s.err = c.produce(t.Context(), to, func(yield func(record) bool) {
 			for !s.stopping.Load() && yield(streamRecord(s.count)) {
 				s.count++
@@ -129,6 +137,7 @@ func startStream(t *testing.T, c client, to target) *stream {
 		})
 	}()
 	t.Cleanup(func() { <-s.done })
+
 	return s
 }
 
@@ -147,6 +156,7 @@ func (s *stream) awaitProgress(t *testing.T, b *broker) {
 			t.Fatalf("the producer of %s stopped: %v", s.topic, s.err)
 		default:
 		}
+
 		return stored() > before
 	})
 }

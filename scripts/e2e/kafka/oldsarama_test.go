@@ -27,15 +27,18 @@ func oldSaramaProduce(_ context.Context, to target, records iter.Seq[record]) er
 	if err := config.Producer.Compression.UnmarshalText([]byte(to.codec)); err != nil {
 		return err
 	}
+
 	p, err := sarama.NewSyncProducer([]string{to.addr}, config)
 	if err != nil {
 		return err
 	}
 	defer p.Close()
+
 	encoder := func(b []byte) sarama.Encoder {
 		if b == nil {
 			return nil
 		}
+
 		return sarama.ByteEncoder(b)
 	}
 	var messages []*sarama.ProducerMessage
@@ -44,15 +47,19 @@ func oldSaramaProduce(_ context.Context, to target, records iter.Seq[record]) er
 		if r.timestamp != 0 {
 			out.Timestamp = time.UnixMilli(r.timestamp)
 		}
+
 		for _, h := range r.headers {
 			out.Headers = append(out.Headers, sarama.RecordHeader{Key: []byte(h.name), Value: h.value})
 		}
+
 		messages = append(messages, out)
 	}
+
 	err = p.SendMessages(messages)
 	if all, ok := errors.AsType[sarama.ProducerErrors](err); ok {
 		return all[0]
 	}
+
 	return err
 }
 
@@ -63,12 +70,14 @@ func oldSaramaConsume(ctx context.Context, addr, topic, group string, m *member)
 	if err != nil {
 		return err
 	}
+
 	// Consume returns at each rebalance, and with an error while the broker is down.
 	for ctx.Err() == nil {
 		if g.Consume(ctx, []string{topic}, oldSaramaHandler{m, topic}) != nil {
 			time.Sleep(100 * time.Millisecond)
 		}
 	}
+
 	return g.Close()
 }
 
@@ -96,8 +105,10 @@ func (h oldSaramaHandler) ConsumeClaim(s sarama.ConsumerGroupSession, claim sara
 		for _, h := range in.Headers {
 			r.headers = append(r.headers, header{string(h.Key), h.Value})
 		}
+
 		s.MarkMessage(in, "")
 		h.member.receive(r)
 	}
+
 	return nil
 }

@@ -36,6 +36,7 @@ func kafkaJS() client {
 	c.noRepeatedHeaders = true
 	c.noCodecs = []string{"snappy", "lz4", "zstd"}
 	c.givesUp = true
+
 	return c
 }
 
@@ -51,7 +52,9 @@ func driver(name, program string, args ...string) client {
 		if err != nil {
 			return err
 		}
+
 		cmd.Cancel = stdin.Close
+
 		return runConsumer(cmd, func(line string) {
 			switch kind, rest, _ := strings.Cut(line, " "); kind {
 			case "assigned":
@@ -61,6 +64,7 @@ func driver(name, program string, args ...string) client {
 			}
 		})
 	}
+
 	return client{name: name, produce: produce, consume: consume}
 }
 
@@ -69,12 +73,14 @@ func formatRecord(r record) string {
 		if b == nil {
 			return " -"
 		}
+
 		return " x" + hex.EncodeToString(b)
 	}
 	line := fmt.Sprint(r.timestamp) + encode(r.key) + encode(r.value)
 	for _, h := range r.headers {
 		line += encode([]byte(h.name)) + encode(h.value)
 	}
+
 	return line
 }
 
@@ -83,7 +89,9 @@ func parseRecord(fields []string) record {
 		if field == "-" {
 			return nil
 		}
+
 		b, _ := hex.AppendDecode([]byte{}, []byte(field[1:]))
+
 		return b
 	}
 	r := record{
@@ -96,6 +104,7 @@ func parseRecord(fields []string) record {
 	for pair := range slices.Chunk(fields[5:], 2) {
 		r.headers = append(r.headers, header{string(decode(pair[0])), decode(pair[1])})
 	}
+
 	return r
 }
 
@@ -103,6 +112,7 @@ func parsePartitions(fields []string) (partitions []int32) {
 	for _, f := range fields {
 		partitions = append(partitions, int32(number(f)))
 	}
+
 	return partitions
 }
 
@@ -120,17 +130,21 @@ func runProducer(cmd *exec.Cmd, records iter.Seq[record], format func(record) st
 	if err != nil {
 		return err
 	}
+
 	if err := cmd.Start(); err != nil {
 		return err
 	}
+
 	for r := range records {
 		if _, err = fmt.Fprintln(stdin, format(r)); err != nil {
 			break
 		}
 	}
+
 	if err := errors.Join(err, stdin.Close(), cmd.Wait()); err != nil {
 		return fmt.Errorf("%w; output:\n%s", err, tail(output.String()))
 	}
+
 	return nil
 }
 
@@ -144,6 +158,7 @@ func runConsumer(cmd *exec.Cmd, handle func(line string)) error {
 	if err := cmd.Run(); cmd.ProcessState == nil || !cmd.ProcessState.Success() {
 		return fmt.Errorf("%w; output:\n%s", err, tail(log.String()))
 	}
+
 	return nil
 }
 
@@ -158,7 +173,9 @@ func (w *lineWriter) Write(p []byte) (int, error) {
 	for _, line := range lines[:len(lines)-1] {
 		w.handle(line)
 	}
+
 	w.partial = lines[len(lines)-1]
+
 	return len(p), nil
 }
 
@@ -173,8 +190,10 @@ func kcatProduce(ctx context.Context, to target, records iter.Seq[record]) error
 	if to.kills {
 		args = append(args, "-X", "enable.idempotence=true", "-X", "reconnect.backoff.max.ms=200")
 	}
+
 	next, stop := iter.Pull(records)
 	defer stop()
+
 	for r, ok := next(); ok; {
 		flags := kcatFlags(r)
 		run := func(yield func(record) bool) {
@@ -186,12 +205,14 @@ func kcatProduce(ctx context.Context, to target, records iter.Seq[record]) error
 			if r.key == nil {
 				return string(r.value)
 			}
+
 			return fmt.Sprintf("%s\t%s", r.key, r.value)
 		})
 		if err != nil {
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -199,6 +220,7 @@ func kcatFlags(r record) (flags []string) {
 	if r.value == nil {
 		flags = append(flags, "-Z")
 	}
+
 	for _, h := range r.headers {
 		if h.value == nil {
 			flags = append(flags, "-H", h.name)
@@ -206,6 +228,7 @@ func kcatFlags(r record) (flags []string) {
 			flags = append(flags, "-H", h.name+"="+string(h.value))
 		}
 	}
+
 	return flags
 }
 
@@ -218,17 +241,21 @@ func kcatConsume(ctx context.Context, addr, topic, group string, m *member) erro
 		if length == "-1" {
 			return nil
 		}
+
 		return []byte(text)
 	}
 	digits := regexp.MustCompile(`\d+`)
+
 	return runConsumer(cmd, func(line string) {
 		if _, partitions, ok := strings.Cut(line, "): assigned: "); ok {
 			m.assign(parsePartitions(digits.FindAllString(strings.ReplaceAll(partitions, topic, ""), -1)))
 		}
+
 		f := strings.Split(line, "\t")
 		if f[0] != "record" || len(f) != 9 {
 			return
 		}
+
 		r := record{
 			partition: int32(number(f[1])),
 			offset:    number(f[2]),
@@ -243,6 +270,7 @@ func kcatConsume(ctx context.Context, addr, topic, group string, m *member) erro
 				r.headers = append(r.headers, header{name, []byte(value)})
 			}
 		}
+
 		m.receive(r)
 	})
 }

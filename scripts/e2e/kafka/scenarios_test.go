@@ -18,6 +18,7 @@ func TestBuiltClients(t *testing.T) {
 	for _, kind := range []string{wayside, apache} {
 		t.Run(kind, func(t *testing.T) {
 			t.Parallel()
+
 			for _, c := range clients(t, kind) {
 				t.Run(c.name, func(t *testing.T) {
 					t.Parallel()
@@ -26,6 +27,7 @@ func TestBuiltClients(t *testing.T) {
 						b.createTopic(t, "codecs", 1)
 						b.createTopic(t, "fields", 1)
 					}
+
 					t.Run("codecs", func(t *testing.T) { testCodecs(t, b, c) })
 					t.Run("fields", func(t *testing.T) { testFields(t, b, c) })
 					t.Run("group", func(t *testing.T) { testGroup(t, b, c) }) // last, because it restarts b
@@ -41,6 +43,7 @@ func numbered(prefix string, n int) (records []record) {
 		key := fmt.Sprintf("%s-%04d", prefix, i)
 		records = append(records, record{key: []byte(key), value: []byte(strings.Repeat(key+" ", 100))})
 	}
+
 	return records
 }
 
@@ -51,6 +54,7 @@ func wantRecords(t *testing.T, got, want []record, start time.Time) {
 	if len(got) != len(want) {
 		t.Fatalf("received %d records, want %d", len(got), len(want))
 	}
+
 	for i, w := range want {
 		earliest := w.timestamp
 		latest := w.timestamp
@@ -58,6 +62,7 @@ func wantRecords(t *testing.T, got, want []record, start time.Time) {
 			earliest = start.UnixMilli()
 			latest = time.Now().UnixMilli()
 		}
+
 		g := got[i]
 		if g.String() != w.String() || g.offset != int64(i) || g.timestamp < earliest || g.timestamp > latest {
 			t.Fatalf("record %d:\n got offset %d, timestamp %d, %.200v\nwant timestamp %d to %d, %.200v",
@@ -71,6 +76,7 @@ func testCodecs(t *testing.T, b *broker, c client) {
 	var want []record
 	start := time.Now()
 	stored := 0
+
 	for _, codec := range c.codecs("none", "gzip", "snappy", "lz4", "zstd") {
 		records := numbered(codec, 500)
 		c.send(t, b, "codecs", codec, records)
@@ -78,6 +84,7 @@ func testCodecs(t *testing.T, b *broker, c client) {
 		if b.kind != wayside {
 			continue
 		}
+
 		// librdkafka silently sends uncompressed batches to a broker that lacks some request versions.
 		var stats struct{ BytesInCounter int }
 		b.wayside.GetJSON(t, "/admin/v2/persistent/public/default/codecs/stats", &stats)
@@ -86,8 +93,10 @@ func testCodecs(t *testing.T, b *broker, c client) {
 		if compressed := size < raw/2; compressed != (codec != "none") {
 			t.Errorf("codec %s: %d bytes of values were stored in %d bytes", codec, raw, size)
 		}
+
 		stored += size
 	}
+
 	wantRecords(t, take(t, len(want), c.join(t, b, "codecs")), want, start)
 }
 
@@ -101,9 +110,11 @@ func (c client) sendable(records ...record) []record {
 		if c.noTimestamps {
 			r.timestamp = 0
 		}
+
 		if c.noNullHeaders {
 			r.headers = slices.DeleteFunc(slices.Clone(r.headers), func(h header) bool { return h.value == nil })
 		}
+
 		if c.noRepeatedHeaders {
 			seen := map[string]bool{}
 			r.headers = slices.DeleteFunc(slices.Clone(r.headers), func(h header) (repeated bool) {
@@ -112,6 +123,7 @@ func (c client) sendable(records ...record) []record {
 				return repeated
 			})
 		}
+
 		if c.noEmptyFields { // appending nothing to nil gives nil
 			r.key = append([]byte(nil), r.key...)
 			r.value = append([]byte(nil), r.value...)
@@ -121,6 +133,7 @@ func (c client) sendable(records ...record) []record {
 			}
 		}
 	}
+
 	return records
 }
 
@@ -162,12 +175,15 @@ func testGroup(t *testing.T, b *broker, c client) {
 			if r.offset != next[r.partition] {
 				t.Fatalf("%s: partition %d: got offset %d, want %d", step, r.partition, r.offset, next[r.partition])
 			}
+
 			next[r.partition]++
 			got = append(got, r.String())
 		}
+
 		for _, r := range numbered(step, count) {
 			want = append(want, r.String())
 		}
+
 		if slices.Sort(got); !slices.Equal(got, want) {
 			t.Fatalf("%s: received other records than were sent: %.30q", step, got)
 		}
@@ -179,6 +195,7 @@ func testGroup(t *testing.T, b *broker, c client) {
 			if err == nil && sum != total {
 				err = fmt.Errorf("%s: the committed offsets add up to %d, want %d", step, sum, total)
 			}
+
 			return err
 		})
 	}
@@ -190,9 +207,12 @@ func testGroup(t *testing.T, b *broker, c client) {
 				if len(m.assigned()) != partitions/len(members) {
 					return false
 				}
+
 				all = append(all, m.assigned()...)
 			}
+
 			slices.Sort(all)
+
 			return slices.Equal(all, []int32{0, 1, 2, 3})
 		})
 		send(step)
@@ -213,6 +233,7 @@ func testGroup(t *testing.T, b *broker, c client) {
 		second.assign(nil)
 		time.Sleep(4 * time.Second) // the outage is long enough for each client to fail to connect several times
 	}
+
 	b.start(t)
 	awaitCommit("restart")
 	exchange("restarted", second)

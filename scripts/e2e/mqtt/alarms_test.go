@@ -102,6 +102,7 @@ func TestBuiltRuleWarnsOnlyWhileItKeepsRejectingAName(t *testing.T) {
 			s.publish(text("home/cellar", "nan", 1))
 			s.publishAll(numbered("home/attic", 1, 0, 5))
 		}
+
 		s.awaitSeverities("rule_rejected", "warning info")
 	}
 
@@ -185,6 +186,7 @@ func TestBuiltStalledSubscribersOfBothProtocolsPauseDelivery(t *testing.T) {
 
 	s.publish(text("home/door", "open", 1))
 	s.publish(numbered("home/attic", 1, 0, 20)...)
+
 	for range window {
 		panel.Acknowledge(panel.Expect(mqtttest.PUBLISH))
 		panel.Expect(mqtttest.PUBLISH)
@@ -222,6 +224,7 @@ func TestBuiltRoutesOfOneQueueAreShownAndPausedAsOne(t *testing.T) {
 	for _, r := range s.wayside.UplinkStatus().ByRoute {
 		rows = append(rows, fmt.Sprintf("%s paused=%t;", r.From, !r.PausedSince.IsZero()))
 	}
+
 	want(t, "the rows", rows, "["+filters+" paused=true; alarm paused=false;]")
 
 	s.run("uplink", "resume", "e/#")

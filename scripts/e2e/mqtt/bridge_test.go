@@ -28,11 +28,13 @@ func startBridge(t *testing.T, version string) bridge {
 		"cleansession false", "restart_timeout 1",
 		"topic up/# out 2", "topic down/# in 2", "topic both/# both 1", "topic ready in 1")
 	local.subscribe("ready", "ready").take(1)
+
 	return bridge{local, remote, link}
 }
 
 func TestBuiltBridgeForwardsBothWays(t *testing.T) {
 	t.Parallel()
+
 	for _, version := range []string{"mqttv31", "mqttv311", "mqttv50"} {
 		t.Run(version, func(t *testing.T) {
 			t.Parallel()
@@ -47,6 +49,7 @@ func TestBuiltBridgeForwardsBothWays(t *testing.T) {
 				want(t, "at Mosquitto", atLocal.take(1)[0], m)
 				want(t, "at Wayside", atRemote.take(1)[0], m)
 			}
+
 			up := numbered("up/a", 2, 0, 30)
 			b.local.publish(up...)
 			want(t, "at Wayside", atRemote.take(len(up)), up)
@@ -91,5 +94,6 @@ func TestBuiltBridgeSurvivesOutage(t *testing.T) {
 			stored = append(stored, text(m.Key(), string(m.Payload()), 2))
 		}
 	}
+
 	want(t, "stored in Wayside", stored, up)
 }

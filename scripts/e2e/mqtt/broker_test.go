@@ -71,16 +71,20 @@ func startBroker(t *testing.T, kind string, s settings, extra ...string) *broker
 		b.addr2 = freeAddr()
 		b.writeCertificate("broker")
 	}
+
 	if s.certificates {
 		b.writeCertificate("pump") // self-signed, so it is also the clients' CA
 	}
+
 	if s.auth {
 		b.write("passwd", accounts)
 		b.editPasswords("-U") // hashes them
 		b.write("acl", acl)
 		b.write("token.key", tokenKey)
 	}
+
 	b.start()
+
 	return b
 }
 
@@ -101,8 +105,10 @@ func freeAddr() string {
 		if err != nil {
 			return addr
 		}
+
 		conn.Close()
 	}
+
 	panic("no free port")
 }
 
@@ -186,6 +192,7 @@ func (b *broker) startMosquitto() {
 // stop sends SIGTERM or SIGKILL and waits for the broker to exit.
 func (b *broker) stop(signal syscall.Signal) {
 	b.t.Helper()
+
 	switch {
 	case b.kind == mosquitto:
 		b.mosquitto.stop(signal)
@@ -210,6 +217,7 @@ func (b *broker) reload() {
 		b.wayside.WaitLog("configuration reloaded")
 		return
 	}
+
 	harness.Must(b.t, b.mosquitto.cmd.Process.Signal(syscall.SIGHUP))
 	b.mosquitto.waitOutput("Reloading config") // it serves no client until it is done
 }
@@ -221,6 +229,7 @@ func (b *broker) operator(id string) request {
 		r.User = "ops"
 		r.Password = "ops-secret"
 	}
+
 	return r
 }
 
@@ -244,10 +253,12 @@ func (b *broker) publishAll(messages []message) {
 	c := paho3.NewClient(paho3.NewClientOptions().AddBroker("mqtt://" + b.addr).SetAutoReconnect(false))
 	wait(c.Connect())
 	defer c.Disconnect(0)
+
 	var tokens []paho3.Token
 	for _, m := range messages {
 		tokens = append(tokens, c.Publish(m.Topic, m.QoS, m.Retain, m.Payload))
 	}
+
 	for _, token := range tokens {
 		wait(token)
 	}
@@ -259,6 +270,7 @@ func (b *broker) subscribe(id string, filters ...string) *connection {
 	r := b.operator(id)
 	r.Filters = filters
 	r.RetainAsPublished = true
+
 	return open(b.t, connectPaho5, r).mustSucceed()
 }
 
@@ -276,6 +288,7 @@ func startProgram(t *testing.T, cmd *exec.Cmd) *program {
 	file, err := os.Create(filepath.Join(t.TempDir(), "output"))
 	harness.Must(t, err)
 	defer file.Close()
+
 	cmd.Stdout = file
 	cmd.Stderr = file
 	harness.Must(t, cmd.Start())
@@ -288,6 +301,7 @@ func startProgram(t *testing.T, cmd *exec.Cmd) *program {
 		p.stop(syscall.SIGKILL)
 		logOnFailure(t, cmd.Args[0], p.output())
 	})
+
 	return p
 }
 
@@ -317,6 +331,7 @@ func (p *program) waitOutput(fragments ...string) {
 		if p.hasExited() {
 			p.t.Fatalf("%s exited: %v", p.cmd.Args[0], p.cmd.ProcessState)
 		}
+
 		return harness.FindLine(p.output(), fragments...) != ""
 	})
 }

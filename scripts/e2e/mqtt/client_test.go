@@ -56,6 +56,7 @@ func (m message) String() string {
 	if len(m.Payload) > 100 {
 		s = fmt.Sprintf("%s sha256=%x qos=%d", m.Topic, sha256.Sum256(m.Payload), m.QoS)
 	}
+
 	add := func(present bool, name string, value any) {
 		if present {
 			s += fmt.Sprintf(" %s=%v", name, value)
@@ -69,6 +70,7 @@ func (m message) String() string {
 	add(m.Expiry != 0, "hours", (m.Expiry+3599)/3600)
 	add(len(m.User) > 0, "user", m.User)
 	add(m.SubscriptionID != 0, "subscription", m.SubscriptionID)
+
 	return s
 }
 
@@ -142,6 +144,7 @@ func (c client) has(f feature) bool { return !slices.Contains(c.lacks, f) }
 func clients() []client {
 	all := []int{v31, v311, v5}
 	inProcess := func(f connectFunc) func(*testing.T) connectFunc { return func(*testing.T) connectFunc { return f } }
+
 	return []client{
 		{
 			name:     "mosquitto-clients",
@@ -201,6 +204,7 @@ func startDriver(t *testing.T, name string, args ...string) connectFunc {
 	harness.Must(t, cmd.Start())
 	t.Cleanup(func() {
 		defer time.AfterFunc(harness.Timeout, func() { cmd.Process.Kill() }).Stop()
+
 		stdin.Close()
 		cmd.Wait()
 	})
@@ -208,6 +212,7 @@ func startDriver(t *testing.T, name string, args ...string) connectFunc {
 	if err != nil {
 		t.Fatalf("%v did not print its port: %v", cmd.Args, err)
 	}
+
 	return func(t *testing.T, r request, report func(event)) func() {
 		control, err := net.Dial("tcp", "127.0.0.1:"+strings.TrimSpace(port))
 		harness.Must(t, err)
@@ -215,17 +220,21 @@ func startDriver(t *testing.T, name string, args ...string) connectFunc {
 		done := make(chan struct{})
 		go func() {
 			defer close(done)
+
 			for events := json.NewDecoder(control); ; {
 				var e event
 				if err := events.Decode(&e); err != nil {
 					if err != io.EOF {
 						t.Errorf("read from the driver: %v", err)
 					}
+
 					return
 				}
+
 				report(e)
 			}
 		}()
+
 		return func() {
 			control.SetDeadline(time.Now().Add(harness.Timeout))
 			control.(*net.TCPConn).CloseWrite()

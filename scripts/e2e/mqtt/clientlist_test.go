@@ -29,6 +29,7 @@ func startWithOperator(t *testing.T) operatorCLI {
 	o := operatorCLI{broker: b}
 	b.write("ops.token", o.token("ops"))
 	o.flags = []string{"--admin", b.wayside.AdminURL, "--token-file", b.path("ops.token")}
+
 	return o
 }
 
@@ -57,8 +58,10 @@ func (o operatorCLI) waitClient(what string, match func(clientlist.Client) bool)
 		if i >= 0 {
 			c = page.Clients[i]
 		}
+
 		return i >= 0
 	})
+
 	return c
 }
 
@@ -69,6 +72,7 @@ func (o operatorCLI) pulsarClient(auth pulsar.Authentication) pulsar.Client {
 	c, err := pulsar.NewClient(options)
 	harness.Must(o.t, err)
 	o.t.Cleanup(c.Close)
+
 	return c
 }
 
@@ -78,8 +82,10 @@ func (o operatorCLI) post(token, path string) (status int, reason string) {
 	response, err := http.DefaultClient.Do(r)
 	harness.Must(o.t, err)
 	defer response.Body.Close()
+
 	var body struct{ Reason string }
 	json.NewDecoder(response.Body).Decode(&body)
+
 	return response.StatusCode, body.Reason
 }
 
@@ -90,9 +96,11 @@ func (o operatorCLI) paho(url, id, user, password string, change ...func(*paho3.
 	for _, c := range change {
 		c(options)
 	}
+
 	c := paho3.NewClient(options)
 	c.Connect().WaitTimeout(harness.Timeout)
 	o.t.Cleanup(func() { c.Disconnect(0) })
+
 	return c
 }
 
@@ -110,26 +118,32 @@ func TestBuiltRefusalsExplainWhyDevicesDoNotConnect(t *testing.T) {
 	o.paho(plain, pumpToken, pumpToken, "x")
 	o.paho(plain, "trespasser", "pump", "pump-secret").Publish("devices/panel/x", 1, false, "x")
 	o.paho(plain, "curious", "pump", "pump-secret").Subscribe("other/#", 1, nil)
+
 	for range 3 {
 		o.paho(plain, "twin", "pump", "pump-secret")
 	}
+
 	o.paho("mqtt://"+o.addr2, "plain-on-tls", "pump", "pump-secret")
 	o.paho("mqtts://"+o.addr2, "no-ca", "pump", "pump-secret")
 	o.paho("mqtt://"+o.wayside.Addr(), "on-pulsar-port", "pump", "pump-secret")
 	if conn, err := tls.Dial("tcp", o.addr, &tls.Config{}); err == nil {
 		conn.Close()
 	}
+
 	conn, err := net.Dial("tcp", strings.TrimPrefix(o.wayside.AdminURL, "http://"))
 	harness.Must(t, err)
 	defer conn.Close()
+
 	conn.Write([]byte("\x10\x0c\x00\x04MQTT"))
 	o.pulsarClient(pulsar.NewAuthenticationToken(pumpToken)).CreateProducer(pulsar.ProducerOptions{Topic: topic})
+
 	for _, path := range []string{"/publish/t", "/publish/public/default/t"} {
 		status, reason := o.post(pumpToken, path)
 		if status != http.StatusForbidden || reason != "Role pump is not authorized to publish to "+topic {
 			t.Errorf("POST %s: %d %s", path, status, reason)
 		}
 	}
+
 	o.post(pumpToken, "/publish/persistent/a/b/c/d")
 	websocket.Dial(t.Context(),
 		o.wayside.AdminURL+"/ws/v2/reader/persistent/public/default/t?token="+pumpToken+"x", nil)
@@ -160,6 +174,7 @@ func TestBuiltRefusalsExplainWhyDevicesDoNotConnect(t *testing.T) {
 		harness.Eventually(t, "the refusal "+want.detail, func() bool {
 			var list clientlist.RefusalList
 			o.get("refusals", &list)
+
 			return slices.ContainsFunc(list.Refusals, func(f clientlist.Refusal) bool {
 				return f.Protocol == want.protocol && f.Reason == want.reason && f.Name == want.name &&
 					f.Role == want.role &&
@@ -167,11 +182,13 @@ func TestBuiltRefusalsExplainWhyDevicesDoNotConnect(t *testing.T) {
 			})
 		})
 	}
+
 	o.wayside.WaitLog("MQTT connection refused", "second") // the same host and reason as "typo"
 	o.wayside.WaitLog("HTTP request refused", "/publish/persistent/a/b/c/d")
 	o.run("status").Want(t, harness.ExitOK, "see wayside clients refusals", "")
 	text := o.run("clients", "refusals").Stdout + o.run("clients", "list").Stdout
 	t.Log(text)
+
 	for _, secret := range []string{"eyJ", accessKey, "the-secret", "pump-secret"} {
 		if line := harness.FindLine(text+o.wayside.Log(), secret); line != "" {
 			t.Errorf("a secret was recorded: %s", line)
@@ -191,6 +208,7 @@ func TestBuiltClientsOfEveryProtocolAreListedAndDisconnected(t *testing.T) {
 		o.wayside.AdminURL+"/ws/v2/consumer/persistent/public/default/t/web?token="+token, nil)
 	harness.Must(t, err)
 	defer ws.CloseNow()
+
 	harness.Publish(t, harness.NewProducer(t, client, pulsar.ProducerOptions{Topic: topic}), "a", "b")
 	o.post(token, "/publish/t")
 	device := o.paho("mqtts://"+o.addr2, "pump-7", "pump", "pump-secret", func(options *paho3.ClientOptions) {
@@ -235,13 +253,16 @@ func TestBuiltClientsOfEveryProtocolAreListedAndDisconnected(t *testing.T) {
 				c.MessagesOut == want.MessagesOut
 		})
 	}
+
 	if harness.Full() { // a consumer is stuck after 30 seconds
 		time.Sleep(30 * time.Second)
+
 		for _, protocol := range []string{"pulsar", "websocket", "mqtt"} {
 			o.waitClient("a stuck consumer of "+protocol, func(c clientlist.Client) bool {
 				return c.Protocol == protocol && strings.Contains(c.Problem, "acknowledged nothing") && c.Unacked > 0
 			})
 		}
+
 		t.Log(o.run("clients", "list").Stdout, o.run("status").Stdout)
 	}
 
@@ -249,6 +270,7 @@ func TestBuiltClientsOfEveryProtocolAreListedAndDisconnected(t *testing.T) {
 	if result := o.run("clients", "disconnect", "pump-7"); result.Code == harness.ExitOK || !device.IsConnected() {
 		t.Errorf("disconnected without confirmation: %+v", result)
 	}
+
 	for protocol, c := range listed {
 		o.run("clients", "disconnect", c.ID, "--yes").Want(t, harness.ExitOK,
 			"disconnected the "+protocol+" client", harness.Any)
@@ -256,6 +278,7 @@ func TestBuiltClientsOfEveryProtocolAreListedAndDisconnected(t *testing.T) {
 			return !strings.Contains(o.run("clients", "list", "--json").Stdout, `"`+c.ID+`"`)
 		})
 	}
+
 	harness.Eventually(t, "the MQTT client to notice", func() bool { return !device.IsConnected() })
 	o.run("clients", "refusals").Want(t, harness.ExitOK, "no refusals", "")
 }

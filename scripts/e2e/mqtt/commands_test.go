@@ -21,13 +21,16 @@ func connectCommands(t *testing.T, r request, report func(event)) func() {
 	if len(r.Filters) > 0 {
 		return mosquittoSub(t, r, report)
 	}
+
 	var o outcome
 	for _, m := range r.Publish {
 		if mosquittoPub(t, r, m, &o); o.Connack != 0 || o.Error != "" {
 			break
 		}
 	}
+
 	report(event{Outcome: &o})
+
 	return func() {}
 }
 
@@ -46,6 +49,7 @@ func connectArgs(t *testing.T, r request) []string {
 			"--will-qos", fmt.Sprint(w.QoS))
 		args = appendIf(args, w.Retain, "--will-retain")
 	}
+
 	return args
 }
 
@@ -53,6 +57,7 @@ func appendIf(args []string, cond bool, more ...string) []string {
 	if cond {
 		return append(args, more...)
 	}
+
 	return args
 }
 
@@ -71,6 +76,7 @@ func mosquittoPub(t *testing.T, r request, m message, o *outcome) {
 	if m.QoS == 0 {
 		r.ID += "-qos0" // or the next connection could take over before the broker has read the message
 	}
+
 	args := append(connectArgs(t, r), "-t", m.Topic, "-q", fmt.Sprint(m.QoS))
 	args = appendIf(args, len(m.Payload) == 0, "-n")
 	args = appendIf(args, len(m.Payload) > 0, "-s")
@@ -83,6 +89,7 @@ func mosquittoPub(t *testing.T, r request, m message, o *outcome) {
 	for _, pair := range m.User {
 		args = append(args, "-D", "publish", "user-property", pair[0], pair[1])
 	}
+
 	var output strings.Builder
 	cmd := command("mosquitto_pub", args...)
 	cmd.Stdin = strings.NewReader(string(m.Payload))
@@ -90,12 +97,15 @@ func mosquittoPub(t *testing.T, r request, m message, o *outcome) {
 	cmd.Stderr = &output
 	harness.Must(t, cmd.Start())
 	defer time.AfterFunc(harness.Timeout, func() { cmd.Process.Kill() }).Stop()
+
 	if err := cmd.Wait(); err != nil {
 		o.Error = fmt.Sprintf("%v: %s", err, &output)
 	}
+
 	if match := connackLine.FindStringSubmatch(output.String()); match != nil {
 		o.Connack = number(match[1])
 	}
+
 	if match := ackLine.FindStringSubmatch(output.String()); match != nil {
 		o.Acks = append(o.Acks, number(match[1]))
 	}
@@ -123,6 +133,7 @@ func parseMessage(line string) *message {
 		key, value, _ := strings.Cut(pair, ":")
 		m.User = append(m.User, [2]string{key, value})
 	}
+
 	return m
 }
 
@@ -134,6 +145,7 @@ func mosquittoSub(t *testing.T, r request, report func(event)) func() {
 	for _, filter := range r.Filters {
 		args = append(args, "-t", filter)
 	}
+
 	cmd := command("stdbuf", slices.Concat([]string{"-oL", "mosquitto_sub"}, args)...)
 	stdout, err := cmd.StdoutPipe()
 	harness.Must(t, err)
@@ -142,9 +154,11 @@ func mosquittoSub(t *testing.T, r request, report func(event)) func() {
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
+
 		var o outcome
 		lines := bufio.NewScanner(stdout)
 		lines.Buffer(nil, 4<<20)
+
 		for connects := 0; connects < 2 && lines.Scan(); { // a second CONNECT means that the connection was lost
 			line := lines.Text()
 			if match := connackLine.FindStringSubmatch(line); match != nil {
@@ -158,10 +172,13 @@ func mosquittoSub(t *testing.T, r request, report func(event)) func() {
 				for code := range strings.SplitSeq(codes, ", ") {
 					subscribed.Granted = append(subscribed.Granted, number(code))
 				}
+
 				report(event{Outcome: &subscribed})
 			}
+
 			o.Error = "mosquitto_sub stopped after: " + line
 		}
+
 		cmd.Process.Kill()
 		cmd.Wait()
 		report(event{Outcome: &o}) // ignored after a SUBACK

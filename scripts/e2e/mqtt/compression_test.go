@@ -30,6 +30,7 @@ func (s *site) publishReadings(first, n int) (sent []string) {
 	for part := range slices.Chunk(messages, 250) {
 		s.publishAll(part)
 	}
+
 	return sent
 }
 
@@ -49,6 +50,7 @@ func (s *site) backUpForCounts() string {
 	s.stop(syscall.SIGTERM)
 	mustRun(s.t, "backup", archive, "-c", s.file, "--set", "listen.mqtt="+s.addr, "--data", s.path("data"))
 	s.start()
+
 	return archive
 }
 
@@ -84,6 +86,7 @@ func TestBuiltBacklogOfReadingsIsCompressedAndSurvivesKills(t *testing.T) {
 	if out := s.edit(`routes: [{mqtt: "shed/#", to: other}]` + quota); !strings.Contains(out, "12000 messages") {
 		t.Errorf("the reload does not count the open batch:\n%s", out)
 	}
+
 	s.run("uplink", "routes", "move", "home/#", "shed/#", "--yes")
 	s.run("uplink", "resume")
 	want(t, "whether the cloud has each reading once and in order", slices.Equal(s.arrived("other"), sent), true)
@@ -152,6 +155,7 @@ func TestBuiltForecastAllowsForCompressionBeforeAnOutage(t *testing.T) {
 
 		perSecond := status.Forecast.FreeBytes / status.Forecast.OfflineSeconds
 		perReading = perSecond * time.Since(ready).Seconds() / readings
+
 		return perReading > 10 && perReading < 60
 	})
 	t.Logf("the forecast assumes %.0f bytes for each reading", perReading)

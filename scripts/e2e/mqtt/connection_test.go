@@ -31,12 +31,14 @@ func open(t *testing.T, connect connectFunc, r request) *connection {
 	t.Cleanup(c.disconnect)
 	c.wait("the broker's responses", func() bool { return c.result != nil })
 	c.outcome = *c.result
+
 	return c
 }
 
 func (c *connection) report(e event) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	switch {
 	case e.Message != nil:
 		c.messages = append(c.messages, *e.Message)
@@ -53,6 +55,7 @@ func (c *connection) mustSucceed() *connection {
 	if c.Connack != 0 || c.Error != "" || slices.ContainsFunc(c.Acks, func(code int) bool { return code >= 0x80 }) {
 		c.t.Fatalf("client %s failed: %+v", c.id, c.outcome)
 	}
+
 	return c
 }
 
@@ -61,11 +64,13 @@ func (c *connection) wait(what string, cond func() bool) {
 	c.t.Helper()
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	for deadline := time.Now().Add(harness.Timeout); !cond(); {
 		if time.Now().After(deadline) {
 			c.t.Fatalf("client %s timed out waiting for %s; closed: %v, received %d: %.500s",
 				c.id, what, c.closed, len(c.messages), fmt.Sprint(c.messages))
 		}
+
 		c.mu.Unlock()
 		time.Sleep(2 * time.Millisecond)
 		c.mu.Lock()
@@ -76,6 +81,7 @@ func (c *connection) wait(what string, cond func() bool) {
 func (c *connection) pending() int {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	return len(c.messages)
 }
 
@@ -86,9 +92,12 @@ func (c *connection) take(n int) (messages []message) {
 		if len(c.messages) < n {
 			return false
 		}
+
 		messages, c.messages = c.messages[:n:n], c.messages[n:]
+
 		return true
 	})
+
 	return messages
 }
 
@@ -100,6 +109,7 @@ func (c *connection) takeUntil(topic string) []message {
 		n = slices.IndexFunc(c.messages, func(m message) bool { return m.Topic == topic })
 		return n >= 0
 	})
+
 	return c.take(n + 1)[:n]
 }
 
@@ -121,7 +131,9 @@ func sorted(messages ...message) (lines []string) {
 	for _, m := range messages {
 		lines = append(lines, m.String())
 	}
+
 	slices.Sort(lines)
+
 	return lines
 }
 
@@ -130,5 +142,6 @@ func numbered(topic string, qos byte, first, n int) (messages []message) {
 	for i := range n {
 		messages = append(messages, text(topic, fmt.Sprint(first+i), qos))
 	}
+
 	return messages
 }

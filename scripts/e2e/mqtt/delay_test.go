@@ -17,6 +17,7 @@ func startPacedSite(t *testing.T) *site {
 	for range burst {
 		c.Publish(mqtttest.Packet{Topic: "warmup", QoS: 1})
 	}
+
 	return s
 }
 
@@ -39,6 +40,7 @@ func TestBuiltDeliveryWaitsForNoOtherSyncThanItsOwn(t *testing.T) {
 
 		got := bodies(panel.take(3))
 		want(t, "the last message", got[2], "off")
+
 		return got[0] == "ring"
 	})
 

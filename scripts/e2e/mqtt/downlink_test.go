@@ -41,9 +41,11 @@ func TestBuiltCommandReachesItsSensorOrIsCounted(t *testing.T) {
 		return s.wayside.UplinkStatus().Downlinks[0].State == api.Connected
 	})
 	s.stop(syscall.SIGTERM)
+
 	for i := range plugs {
 		sendPulsar(t, cloud, cloudCommand(fmt.Sprint("cmnd/plug", i), "on", nil))
 	}
+
 	harness.Publish(t, harness.NewProducer(t, s.cloud.Client(), pulsar.ProducerOptions{Topic: "settings"}), "eco")
 
 	// The plugs return only after the downlinks, of which that without mqtt does not wait.
@@ -59,6 +61,7 @@ func TestBuiltCommandReachesItsSensorOrIsCounted(t *testing.T) {
 	for i := range plugs {
 		connections = append(connections, s.subscribe(fmt.Sprint("plug", i), fmt.Sprint("cmnd/plug", i)))
 	}
+
 	if time.Since(began) >= sensorWait {
 		t.Skip("the machine is too busy to connect the plugs in time")
 	}
@@ -67,6 +70,7 @@ func TestBuiltCommandReachesItsSensorOrIsCounted(t *testing.T) {
 	if waited := time.Since(began); waited < sensorWait {
 		t.Fatalf("the commands have arrived after %v", waited)
 	}
+
 	for _, plug := range connections {
 		wantPayload(t, plug, "on")
 	}

@@ -36,6 +36,7 @@ func (s *site) problem(code string) healthProblem {
 			return p
 		}
 	}
+
 	return healthProblem{}
 }
 
@@ -57,6 +58,7 @@ func frameNumbers(arrived []string, topic string) (numbers []string) {
 			numbers = append(numbers, number)
 		}
 	}
+
 	return numbers
 }
 
@@ -77,8 +79,10 @@ func (s *site) queueStatus(route string) (queue api.TopicStatus) {
 				return true
 			}
 		}
+
 		return false
 	})
+
 	return queue
 }
 
@@ -116,6 +120,7 @@ func TestBuiltRouteCopiesFullBatchesDespiteACommitDelay(t *testing.T) {
 
 func TestBuiltRereadWaitsForRoomAndDelaysNoAlarm(t *testing.T) {
 	t.Parallel()
+
 	for name, quota := range map[string]string{
 		"drop-oldest": "\nstorage: {quota: 16MiB, file_limit: 512MiB, when_full: drop-oldest}",
 		"hold":        "\nstorage: {quota: 16MiB, file_limit: 512MiB, when_full: hold}",
@@ -222,6 +227,7 @@ func startWithBacklog(t *testing.T, routes string) *site {
 			json.Unmarshal([]byte(s.wayside.TopicRequest(t, http.MethodGet, "mqtt/internalStats", "")), &stats))
 		return stats.NumberOfEntries == 0 || strings.Contains(routes, "from:")
 	})
+
 	return s
 }
 
@@ -232,6 +238,7 @@ const (
 
 func TestBuiltBacklogFollowsACorrectedTargetThatHasAnotherFilter(t *testing.T) {
 	t.Parallel()
+
 	for name, routes := range map[string]string{
 		"added":    `routes: [{mqtt: "home/#", to: typo}]`,
 		"existing": `routes: [{mqtt: "home/#", to: typo}, {mqtt: "shed/#", to: out}]`,

@@ -89,6 +89,7 @@ expect: [{mqtt: "#", every: 1s}]`)
 		will := &mqtttest.Packet{Topic: name, Payload: "Offline", QoS: qos}
 		mqtttest.Connect(t, s.addr, mqtttest.V5, mqtttest.Packet{CleanStart: true, Will: will}).Close()
 	}
+
 	s.publish(retained(name, "", 1))
 	sendPulsar(t, harness.NewProducer(t, s.cloud.Client(), pulsar.ProducerOptions{Topic: "commands"}),
 		&pulsar.ProducerMessage{Key: "cmnd/freezer", Payload: []byte("1")})

@@ -50,6 +50,7 @@ func problemOf(t *testing.T, b *harness.Broker, code string) string {
 			return p.Message
 		}
 	}
+
 	return ""
 }
 
@@ -102,6 +103,7 @@ func TestBuiltFullStoreKeepsTheSiteRunning(t *testing.T) {
 				sendAlarmAndCommand()
 				s.publishAll(pictures(c.quotaMiB, 256<<10))
 			}
+
 			s.stop(syscall.SIGTERM)
 			s.configure(config(c.loweredMiB))
 			s.start()
@@ -121,6 +123,7 @@ func TestBuiltFullStoreKeepsTheSiteRunning(t *testing.T) {
 			if problemOf(t, s.wayside, "backlog_dropped") == "" {
 				t.Error("health reports no dropped messages")
 			}
+
 			want(t, "the rule's losses", problemOf(t, s.wayside, "rule_input_lost"), "")
 
 			s.awaitCommands(rounds)
@@ -132,6 +135,7 @@ func TestBuiltFullStoreKeepsTheSiteRunning(t *testing.T) {
 					alarms = append(alarms, payload)
 				}
 			}
+
 			want(t, "the alarms", alarms, sent)
 		})
 	}
@@ -163,6 +167,7 @@ func TestBuiltTinyReadingsReachTheQuotaBeforeTheFileLimit(t *testing.T) {
 	if !harness.Full() {
 		t.Skip("filling the quota with 4-byte readings is slow; run scripts/e2e/mqtt/run full")
 	}
+
 	t.Parallel()
 	b := harness.StartBroker(t, t.TempDir(), harness.Set("storage.quota=48MiB")...)
 	harness.NewConsumer(t, b.Client(), "readings", "absent").Close()
@@ -176,6 +181,7 @@ func TestBuiltTinyReadingsReachTheQuotaBeforeTheFileLimit(t *testing.T) {
 		}
 
 		time.Sleep(20 * time.Millisecond) // a full queue does not block
+
 		for range 5000 {
 			producer.SendAsync(t.Context(), &pulsar.ProducerMessage{Payload: []byte("21.5")},
 				func(pulsar.MessageID, *pulsar.ProducerMessage, error) {})

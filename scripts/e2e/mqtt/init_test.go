@@ -24,6 +24,7 @@ func startInitialized(t *testing.T) *initialized {
 	if !harness.Full() {
 		t.Skip("needs the full run")
 	}
+
 	t.Parallel()
 	dir := t.TempDir()
 	addr := freeAddr()
@@ -43,7 +44,9 @@ func startInitialized(t *testing.T) *initialized {
 	if password == nil {
 		t.Fatalf("wayside users add has printed no password: %+v", added)
 	}
+
 	_, port, _ := net.SplitHostPort(addr)
+
 	return &initialized{t, port, filepath.Join(dir, "ca.crt"), password[1]}
 }
 
@@ -115,6 +118,7 @@ func TestBuiltInitServesZigbee2MQTT(t *testing.T) {
 // awaitPayload skips messages up to one with the payload. Zigbee2MQTT repeats its retained messages after two seconds.
 func awaitPayload(c *connection, payload string) {
 	c.t.Helper()
+
 	for string(c.take(1)[0].Payload) != payload {
 		c.t.Logf("%s: skipped a message", c.id)
 	}
@@ -128,6 +132,7 @@ func TestBuiltInitServesHomeAssistant(t *testing.T) {
 		`{"name":"boiler","state_topic":"tele/boiler/celsius"}`, 1),
 		retained("homeassistant/switch/pump/config", `{"name":"pump","command_topic":"cmnd/pump/POWER"}`, 1),
 		retained("tele/boiler/celsius", "21.5", 1))
+
 	for _, protocol := range []string{"3.1.1", "5"} {
 		_, httpPort, _ := net.SplitHostPort(freeAddr())
 		home := startProgram(t, command(harness.Env(t, "WAYSIDE_HOME_ASSISTANT"), "homeassistant/home.py",

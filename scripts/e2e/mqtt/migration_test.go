@@ -24,9 +24,11 @@ func TestBuiltMigrationGuideCopiesRetainedMessages(t *testing.T) {
 
 	old := startBroker(t, mosquitto, settings{})
 	var messages []message
+
 	for i := range 1200 { // more than Mosquitto queues for a bridge
 		messages = append(messages, retained(fmt.Sprint("state/", i), fmt.Sprint(i), 1))
 	}
+
 	old.publishAll(messages)
 
 	target := startBroker(t, wayside, settings{auth: true})
@@ -39,6 +41,7 @@ func TestBuiltMigrationGuideCopiesRetainedMessages(t *testing.T) {
 	if err != nil || password == nil {
 		t.Fatalf("wayside %s: %v: %s", args, err, output)
 	}
+
 	target.reload()
 	watcher := target.subscribe("watcher", "state/#")
 	old.extra = []string{
@@ -49,9 +52,11 @@ func TestBuiltMigrationGuideCopiesRetainedMessages(t *testing.T) {
 
 	old.stop(syscall.SIGTERM)
 	target.restart(syscall.SIGTERM)
+
 	for i := range messages {
 		messages[i].QoS = 0
 	}
+
 	want(t, "retained in Wayside",
 		sorted(target.subscribe("late", "state/#").take(len(messages))...), sorted(messages...))
 }

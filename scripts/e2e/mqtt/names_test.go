@@ -37,6 +37,7 @@ func startSite(t *testing.T, config string) *site {
 	s.file = s.path("wayside.yaml")
 	s.configure(config)
 	s.start()
+
 	return s
 }
 
@@ -81,6 +82,7 @@ func (s *site) arrived(topic string) (all []string) {
 	for m := receivePulsar(s.t, consumer); m.Key() != ""; m = receivePulsar(s.t, consumer) {
 		all = append(all, m.Key()+"="+string(m.Payload()))
 	}
+
 	return all
 }
 
@@ -110,17 +112,21 @@ func TestBuiltEditsKeepTheOrderOfMQTTNames(t *testing.T) {
 	} {
 		next := numbered("tele/a/x", 1, len(expected), 1500)
 		s.publishAll(next)
+
 		for range next {
 			expected = append(expected, fmt.Sprint("tele/a/x=", len(expected)))
 		}
+
 		if i%2 == 0 {
 			s.edit("routes: [" + routes + "]")
 			continue
 		}
+
 		s.stop(syscall.SIGKILL)
 		s.configure("routes: [" + routes + "]")
 		s.start()
 	}
+
 	s.publish(text("stat/a", "no route matches it any more", 1))
 	s.run("uplink", "resume")
 	got := s.arrived("out")
@@ -129,6 +135,7 @@ func TestBuiltEditsKeepTheOrderOfMQTTNames(t *testing.T) {
 			t.Fatalf("message %d in the cloud is %s", i, got[i])
 		}
 	}
+
 	want(t, "the number of messages in the cloud", len(got), len(expected))
 }
 
@@ -137,6 +144,7 @@ func routesToOut(filters ...string) string {
 	for _, f := range filters {
 		config += fmt.Sprintf("\n  - {mqtt: %q, to: out}", f)
 	}
+
 	return config
 }
 
@@ -165,6 +173,7 @@ func TestBuiltReloadsDisturbNoPublisherOrSubscriber(t *testing.T) {
 	go func() {
 		var all []message
 		defer func() { sent <- all }()
+
 		for len(all) < 200_000 {
 			select {
 			case <-stop:
@@ -176,6 +185,7 @@ func TestBuiltReloadsDisturbNoPublisherOrSubscriber(t *testing.T) {
 			}
 		}
 	}()
+
 	for range 3 {
 		for _, routes := range []string{
 			`{mqtt: "tele/#", to: t}`, `{mqtt: "tele/#", to: t}, {mqtt: "tele/a/#", to: a}`, ``,
@@ -184,6 +194,7 @@ func TestBuiltReloadsDisturbNoPublisherOrSubscriber(t *testing.T) {
 			s.edit("routes: [" + everything + ", " + routes + "]")
 		}
 	}
+
 	close(stop)
 	all := <-sent
 	var expected []string
@@ -191,8 +202,10 @@ func TestBuiltReloadsDisturbNoPublisherOrSubscriber(t *testing.T) {
 		if string(m.Payload) != fmt.Sprint(i) {
 			t.Fatalf("the subscriber's message %d is %s", i, m)
 		}
+
 		expected = append(expected, fmt.Sprint("tele/a/x=", i))
 	}
+
 	want(t, "the messages of the route from *", s.arrived("all"), expected)
 }
 
@@ -238,12 +251,14 @@ namespaces: {public/default: {retention: 1d}}`)
 		for _, key := range keys {
 			batch = append(batch, &pulsar.ProducerMessage{Key: key, Payload: []byte("on")})
 		}
+
 		sendPulsar(t, harness.NewProducer(t, s.cloud.Client(), pulsar.ProducerOptions{Topic: topic}), batch...)
 	}
 	send("commands", "cmnd/a", "door/open", "", "cmnd/+", "cmnd/end")
 	if got := device.takeUntil("cmnd/end"); len(got) != 1 || got[0].Topic != "cmnd/a" {
 		t.Errorf("got %v, want only cmnd/a", got)
 	}
+
 	harness.Eventually(t, "3 dead letters", func() bool {
 		return s.wayside.MetricSum("wayside_downlink_dead_letters_total") == 3
 	})

@@ -23,11 +23,13 @@ func (r request) tlsConfig(t *testing.T) *tls.Config {
 		harness.Must(t, err)
 		config.RootCAs.AppendCertsFromPEM(pem)
 	}
+
 	if r.Cert != "" {
 		cert, err := tls.LoadX509KeyPair(r.Cert, r.Cert)
 		harness.Must(t, err)
 		config.Certificates = []tls.Certificate{cert}
 	}
+
 	return config
 }
 
@@ -43,17 +45,20 @@ func connectPaho3(t *testing.T, r request, report func(event)) func() {
 	if w := r.Will; w != nil {
 		options.SetBinaryWill(w.Topic, w.Payload, w.QoS, w.Retain)
 	}
+
 	c := paho3.NewClient(options)
 	disconnect := func() { c.Disconnect(uint(harness.Timeout.Milliseconds())) }
 
 	var o outcome
 	defer report(event{Outcome: &o})
+
 	succeeds := func(token paho3.Token) bool {
 		if !token.WaitTimeout(harness.Timeout) {
 			o.Error = "timeout"
 		} else if err := token.Error(); err != nil {
 			o.Error = err.Error()
 		}
+
 		return o.Error == ""
 	}
 	connack := c.Connect().(*paho3.ConnectToken)
@@ -61,26 +66,32 @@ func connectPaho3(t *testing.T, r request, report func(event)) func() {
 		if code := connack.ReturnCode(); code <= 5 { // the library uses higher codes for its own errors
 			o.Connack = int(code)
 		}
+
 		return disconnect
 	}
+
 	o.SessionPresent = connack.SessionPresent()
 	for _, filter := range r.Filters {
 		suback := c.Subscribe(filter, r.QoS, nil).(*paho3.SubscribeToken)
 		if !succeeds(suback) {
 			return disconnect
 		}
+
 		for _, code := range suback.Result() {
 			o.Granted = append(o.Granted, int(code))
 		}
 	}
+
 	for _, m := range r.Publish {
 		if !succeeds(c.Publish(m.Topic, m.QoS, m.Retain, m.Payload)) {
 			break
 		}
+
 		if m.QoS > 0 {
 			o.Acks = append(o.Acks, 0)
 		}
 	}
+
 	return disconnect
 }
 
@@ -88,14 +99,17 @@ func connectPaho3(t *testing.T, r request, report func(event)) func() {
 func connectPaho5(t *testing.T, r request, report func(event)) func() {
 	var o outcome
 	defer report(event{Outcome: &o})
+
 	conn, err := dial(t, r)
 	if err != nil {
 		o.Error = err.Error()
 		return func() {}
 	}
+
 	// The library's calls outlast a lost connection, in case the session is resumed.
 	ctx, cancel := context.WithTimeout(t.Context(), harness.Timeout)
 	defer cancel()
+
 	closed := func() { cancel(); report(event{Closed: true}) }
 	c := paho.NewClient(paho.ClientConfig{
 		Conn: packets.NewThreadSafeConn(conn), PacketTimeout: harness.Timeout,
@@ -113,18 +127,22 @@ func connectPaho5(t *testing.T, r request, report func(event)) func() {
 	if r.Persistent {
 		connect.Properties = &paho.ConnectProperties{SessionExpiryInterval: new(uint32(3600)), RequestProblemInfo: true}
 	}
+
 	if w := r.Will; w != nil {
 		connect.WillMessage = &paho.WillMessage{Topic: w.Topic, Payload: w.Payload, QoS: w.QoS, Retain: w.Retain}
 	}
+
 	connack, err := c.Connect(ctx, connect)
 	if connack != nil {
 		o.Connack = int(connack.ReasonCode)
 		o.SessionPresent = connack.SessionPresent
 	}
+
 	if err != nil {
 		o.Error = err.Error()
 		return func() { conn.Close() }
 	}
+
 	disconnect := func() { c.Disconnect(&paho.Disconnect{}) }
 	for _, filter := range r.Filters {
 		subscribe := &paho.Subscribe{
@@ -135,13 +153,16 @@ func connectPaho5(t *testing.T, r request, report func(event)) func() {
 		if r.SubscriptionID != 0 {
 			subscribe.Properties = &paho.SubscribeProperties{SubscriptionIdentifier: &r.SubscriptionID}
 		}
+
 		suback, err := c.Subscribe(ctx, subscribe)
 		if suback == nil {
 			o.Error = err.Error()
 			return disconnect
 		}
+
 		o.Granted = append(o.Granted, int(suback.Reasons[0]))
 	}
+
 	for _, m := range r.Publish {
 		ack, err := c.Publish(ctx, toPaho5(m))
 		if ack != nil && m.QoS > 0 {
@@ -151,6 +172,7 @@ func connectPaho5(t *testing.T, r request, report func(event)) func() {
 			break
 		}
 	}
+
 	return disconnect
 }
 
@@ -158,12 +180,14 @@ func connectPaho5(t *testing.T, r request, report func(event)) func() {
 func dial(t *testing.T, r request) (net.Conn, error) {
 	u, err := url.Parse(r.URL)
 	harness.Must(t, err)
+
 	switch u.Scheme {
 	case "mqtt":
 		return net.Dial("tcp", u.Host)
 	case "mqtts":
 		return tls.Dial("tcp", u.Host, r.tlsConfig(t))
 	}
+
 	return paho3.NewWebsocket(r.URL, r.tlsConfig(t), harness.Timeout, nil, nil)
 }
 
@@ -172,15 +196,19 @@ func toPaho5(m message) *paho.Publish {
 	if m.Correlation != "" {
 		p.CorrelationData = []byte(m.Correlation)
 	}
+
 	if m.UTF8 {
 		p.PayloadFormat = new(byte(1))
 	}
+
 	if m.Expiry != 0 {
 		p.MessageExpiry = &m.Expiry
 	}
+
 	for _, pair := range m.User {
 		p.User.Add(pair[0], pair[1])
 	}
+
 	return &paho.Publish{Topic: m.Topic, Payload: m.Payload, QoS: m.QoS, Retain: m.Retain, Properties: p}
 }
 
@@ -194,11 +222,14 @@ func fromPaho5(publish *paho.Publish) *message {
 	if p.MessageExpiry != nil {
 		m.Expiry = *p.MessageExpiry
 	}
+
 	if p.SubscriptionIdentifier != nil {
 		m.SubscriptionID = *p.SubscriptionIdentifier
 	}
+
 	for _, pair := range p.User {
 		m.User = append(m.User, [2]string{pair.Key, pair.Value})
 	}
+
 	return m
 }

@@ -16,8 +16,10 @@ func receivePulsar(t *testing.T, c pulsar.Consumer) pulsar.Message {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), harness.Timeout)
 	defer cancel()
+
 	m, err := c.Receive(ctx)
 	harness.Must(t, err)
+
 	return m
 }
 
@@ -31,10 +33,13 @@ func sendPulsar(t *testing.T, p pulsar.Producer, messages ...*pulsar.ProducerMes
 			done <- err
 		})
 	}
+
 	harness.Must(t, p.FlushWithCtx(t.Context()))
+
 	for range messages {
 		harness.Must(t, <-done)
 	}
+
 	return last
 }
 
@@ -52,6 +57,7 @@ func withAllFields() (message, map[string]string) {
 		Expiry:        3600,
 		User:          [][2]string{{"unit", "l/min"}},
 	}
+
 	return m, map[string]string{
 		"mqtt.qos":            "2",
 		"mqtt.retain":         "1",
@@ -88,6 +94,7 @@ func TestBuiltPulsarConsumerReceivesMQTTMessages(t *testing.T) {
 			},
 		},
 	}
+
 	for _, tt := range tests {
 		start := time.Now().Truncate(time.Millisecond)
 		b.publish(tt.message)
@@ -157,11 +164,13 @@ func TestBuiltMQTTSubscriberReceivesPulsarBatches(t *testing.T) {
 					Properties: map[string]string{"index": fmt.Sprint(i)},
 				})
 			}
+
 			if last := sendPulsar(t, p, batch...); batching && last.BatchIdx() != 9 {
 				t.Fatalf("the last message has the batch index %d, want 9", last.BatchIdx())
 			}
 		}
 	}
+
 	want(t, "live messages", live.take(len(wanted[0])), wanted[0])
 	want(t, "queued messages", open(t, connectPaho5, sleeper).take(len(wanted[1])), wanted[1])
 }

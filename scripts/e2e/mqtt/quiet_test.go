@@ -50,6 +50,7 @@ func mustRun(t *testing.T, args ...string) string {
 	if r.Code != harness.ExitOK {
 		t.Fatalf("wayside %s: %+v", strings.Join(args, " "), r)
 	}
+
 	return r.Stdout
 }
 
@@ -65,6 +66,7 @@ func initialize(t *testing.T, dir, protocols, more string) map[string]string {
 			return fmt.Sprintf("  %s: %q", key, addrs[key])
 		})
 	harness.Must(t, os.WriteFile(filepath.Join(dir, "wayside.yaml"), []byte(text+more), 0o600))
+
 	return addrs
 }
 
@@ -104,6 +106,7 @@ func startQuietSite(t *testing.T, settings ...string) *quietSite {
 			return new(net.Dialer).DialContext(ctx, "unix", filepath.Join(s.dir, "data", "admin.sock"))
 		},
 	}}
+
 	return s
 }
 
@@ -125,6 +128,7 @@ func (s *quietSite) run(args ...string) string {
 	if r.Code != harness.ExitOK || strings.Contains(strings.ToLower(r.Stderr), "warning") {
 		s.t.Errorf("wayside %s: %+v", strings.Join(args, " "), r)
 	}
+
 	return r.Stdout
 }
 
@@ -135,6 +139,7 @@ func (s *quietSite) startSensors(n int, interval time.Duration) {
 	roots.AppendCertsFromPEM([]byte(readFile(s.t, s.dir, "ca.crt")))
 	var sensors sync.WaitGroup
 	s.t.Cleanup(sensors.Wait)
+
 	for i := range n {
 		var connects atomic.Int64
 		c := paho.NewClient(paho.NewClientOptions().SetReconnectingHandler(func(paho.Client, *paho.ClientOptions) {
@@ -148,6 +153,7 @@ func (s *quietSite) startSensors(n int, interval time.Duration) {
 		harness.Must(s.t, connected.Error())
 		sensors.Go(func() {
 			defer c.Disconnect(0)
+
 			for reading := i; s.t.Context().Err() == nil; reading++ { // a few are alarms
 				payload := fmt.Sprintf("%d.%02d%04d", 20+reading%64, i, reading)
 				before := connects.Load()
@@ -156,6 +162,7 @@ func (s *quietSite) startSensors(n int, interval time.Duration) {
 					s.acknowledged.Add(1)
 					s.sentOnce.Store(payload, true)
 				}
+
 				time.Sleep(interval)
 			}
 		})
@@ -172,8 +179,10 @@ func (s *quietSite) get(path string) (status int, body string) {
 	response, err := s.socket.Get("http://localhost" + path)
 	harness.Must(s.t, err)
 	defer response.Body.Close()
+
 	text, err := io.ReadAll(response.Body)
 	harness.Must(s.t, err)
+
 	return response.StatusCode, string(text)
 }
 
@@ -184,11 +193,13 @@ func (s *quietSite) warnings() (all []string) {
 	}
 	_, body := s.get("/admin/v2/wayside/status")
 	harness.Must(s.t, json.Unmarshal([]byte(body), &status))
+
 	for _, p := range status.Problems {
 		if p.Severity != "info" {
 			all = append(all, p.Code+": "+p.Message)
 		}
 	}
+
 	return all
 }
 
@@ -206,6 +217,7 @@ func (s *quietSite) checkLog(step string, warnings []string, expected ...string)
 			warnings = append(warnings, line)
 		}
 	}
+
 	s.checked = len(log)
 	for _, w := range warnings {
 		if !slices.ContainsFunc(expected, func(text string) bool { return strings.Contains(w, text) }) {
@@ -256,9 +268,11 @@ func (s *quietSite) runReadOnlyCommands() {
 	for _, command := range slices.Concat(plain, readOnlyCommands) {
 		s.run(strings.Fields(command)...)
 	}
+
 	for _, command := range readOnlyCommands {
 		s.run(strings.Fields(command + " --json")...)
 	}
+
 	for _, heading := range regexp.MustCompile(`(?m)^##+ wayside (.+)$`).FindAllStringSubmatch(readFile(s.t,
 		"../../../docs/reference/cli.md"), -1) {
 		covers := func(command string) bool { return strings.HasPrefix(command, heading[1]) }
@@ -282,24 +296,29 @@ func (s *quietSite) sendReadOnlyRequests() {
 		if m := prefix.FindStringSubmatch(line); m != nil {
 			base = m[1]
 		}
+
 		m := row.FindStringSubmatch(line)
 		if m == nil {
 			continue
 		}
+
 		path := objects.Replace(strings.Replace(m[1], "...", base, 1))
 		if strings.Contains(path, "{") || strings.HasPrefix(path, "/ws/") || strings.HasSuffix(path, "/trace") {
 			continue
 		}
+
 		sent++
 		if status, body := s.get(path); status == http.StatusInternalServerError {
 			s.t.Errorf("GET %s: %s", path, body)
 		}
 	}
+
 	for _, path := range []string{
 		"config", "config/preview", "history", "uplink/dlq?n=1", "mqtt/names", "mqtt/sessions",
 	} {
 		s.get("/admin/v2/wayside/" + path)
 	}
+
 	if sent < 100 {
 		s.t.Errorf("found only %d endpoints in the reference", sent)
 	}
@@ -356,6 +375,7 @@ func TestBuiltQuietSiteRaisesNoAlarm(t *testing.T) {
 		if _, once := s.sentOnce.Load(payload); once && arrived[payload] {
 			t.Errorf("the reading %s is in the cloud twice", payload)
 		}
+
 		arrived[payload] = true
 	}
 }
@@ -392,6 +412,7 @@ func TestBuiltThousandDevicesWithTLSFitTheDefaultMemory(t *testing.T) {
 	if !harness.Full() {
 		t.Skip("needs the full run")
 	}
+
 	s := startQuietSite(t, "limits.memory=64MiB")
 	s.startSensors(1000, time.Second)
 	began := time.Now()

@@ -42,6 +42,7 @@ func TestBuiltDefaultBridgeWorksWithARestrictedUser(t *testing.T) {
 			"remote_password "+restrictedPassword, "topic shed/# out 0")
 
 		shed.publish(retained("shed/"+version, "open", 1))
+
 		for _, m := range panel.takeUntil("shed/" + version) { // Mosquitto can send a retained message twice
 			if strings.HasPrefix(m.Topic, "$SYS/") {
 				t.Errorf("the state of a bridge was published: %v", m)

@@ -44,6 +44,7 @@ func bodies(messages []message) (all []string) {
 	for _, m := range messages {
 		all = append(all, string(m.Payload))
 	}
+
 	return all
 }
 
@@ -88,6 +89,7 @@ func TestBuiltRetainedValueFromTheCloudSurvivesAKill(t *testing.T) {
 			Properties: map[string]string{"mqtt.retain": "1"},
 		})
 	device.take(2)
+
 	for range 3 { // which log was replayed first used to be a race
 		s.stop(syscall.SIGKILL)
 		s.start()
@@ -107,17 +109,20 @@ func TestBuiltLocalConsumersAndOrderDoNotDependOnRoutes(t *testing.T) {
 	for i := 1; i < len(sent); i += 2 {
 		sent[i].Topic = "cmd/go"
 	}
+
 	s.publishAll(sent)
 	want(t, "the MQTT subscriber", bodies(subscriber.take(len(sent))), bodies(sent))
 	want(t, "the Pulsar consumer", harness.Receive(t, consumer, len(sent)), bodies(sent))
 	ctx, cancel := context.WithTimeout(t.Context(), harness.Timeout)
 	defer cancel()
+
 	var records []string
 	for len(records) < len(sent) {
 		fetches := kafka.PollFetches(ctx)
 		harness.Must(t, fetches.Err())
 		fetches.EachRecord(func(r *kgo.Record) { records = append(records, string(r.Value)) })
 	}
+
 	want(t, "the Kafka consumer", records, bodies(sent))
 	want(t, "the number of messages in the cloud", len(s.arrived("out")), len(sent)/2)
 }
@@ -131,6 +136,7 @@ func TestBuiltRouteForwardsPublishersOfEveryProtocol(t *testing.T) {
 		"/ws/v2/producer/persistent/public/default/mqtt", nil) //nolint:bodyclose // Dial closes it
 	harness.Must(t, err)
 	defer ws.CloseNow()
+
 	keys := []string{"shed/a", "home/a", "home/a/LWT"}
 	var batch []*pulsar.ProducerMessage
 	var records []*kgo.Record
@@ -138,8 +144,10 @@ func TestBuiltRouteForwardsPublishersOfEveryProtocol(t *testing.T) {
 		batch = append(batch, &pulsar.ProducerMessage{Key: key, Payload: []byte("pulsar")})
 		records = append(records, &kgo.Record{Topic: "mqtt", Key: []byte(key), Value: []byte("kafka")})
 	}
+
 	sendPulsar(t, producer, batch...)
 	harness.Must(t, kafka.ProduceSync(t.Context(), records...).FirstErr())
+
 	for _, key := range keys {
 		s.publish(text(key, "mqtt", 1))
 		harness.Must(t, wsjson.Write(t.Context(), ws, map[string]any{"key": key, "payload": []byte("websocket")}))
@@ -148,6 +156,7 @@ func TestBuiltRouteForwardsPublishersOfEveryProtocol(t *testing.T) {
 		s.wayside.Request(t, http.MethodPost, "/topics/persistent/public/default/mqtt",
 			`{"messages": [{"key": "`+key+`", "payload": "rest"}]}`)
 	}
+
 	want(t, "the cloud's messages", s.arrived("out"),
 		"[home/a=pulsar home/a=kafka home/a=mqtt home/a=websocket home/a=http home/a=rest]")
 }
@@ -161,6 +170,7 @@ func TestBuiltNewOrRestoredFilterStartsWithTheStoredMessages(t *testing.T) {
 	if out := s.edit(homeRoute); !strings.Contains(out, "stored") {
 		t.Errorf("the reload does not announce the stored messages:\n%s", out)
 	}
+
 	s.stop(syscall.SIGTERM)
 	s.write("wayside.yaml", "edge: {id: pi}\n")
 	s.start()
@@ -186,6 +196,7 @@ func TestBuiltPoliciesApplyToRoutedNames(t *testing.T) {
 	if took := time.Since(began); took < time.Second {
 		t.Errorf("%d messages at 20 per second took %v", len(sent), took)
 	}
+
 	s.run("uplink", "wait")
 	want(t, "the retained history",
 		harness.Receive(t, harness.NewConsumer(t, s.wayside.Client(), "mqtt", "late"), len(sent)), bodies(sent))
@@ -202,6 +213,7 @@ func TestBuiltPoliciesApplyToRoutedNames(t *testing.T) {
 			Topic:   "home/a",
 			Payload: strings.Repeat("x", 5000),
 		})
+
 		return c.Next().Reason >= 0x80
 	})
 }
@@ -226,6 +238,7 @@ func TestBuiltAlarmOfANewOverlappingRouteOvertakesTheBacklog(t *testing.T) {
 		rand.Read(noise)
 		backlog = append(backlog, message{Topic: "home/hall/sound", Payload: noise, QoS: 1})
 	}
+
 	s.publishAll(backlog)
 	consumer := harness.NewConsumer(t, s.cloud.Client(), "out", "watcher")
 	receivePulsar(t, consumer)
@@ -236,12 +249,16 @@ func TestBuiltAlarmOfANewOverlappingRouteOvertakesTheBacklog(t *testing.T) {
 	if harness.Full() {
 		limit = 5 * time.Second
 	}
+
 	s.publish(text("home/hall/alarm", "fire", 1))
+
 	for receivePulsar(t, consumer).Key() != "home/hall/alarm" && time.Since(began) < limit {
 	}
+
 	if t.Logf("the alarm took %v", time.Since(began)); time.Since(began) >= limit {
 		t.Errorf("want less than %v", limit)
 	}
+
 	s.link.SetRate(0)
 	want(t, "the number of messages in the cloud", len(s.arrived("out")), len(backlog)+1)
 }
@@ -273,6 +290,7 @@ func TestBuiltWaitingAlarmHoldsNoLocalPublisher(t *testing.T) {
 		count = 12_000
 		interval = 50 * time.Millisecond
 	}
+
 	s := startSite(t, `routes: [{mqtt: "alarm/#", to: out}]`+"\nstorage: {quota: "+quota+"}")
 	s.setLink(wiretest.Reset)
 	s.publish(text("alarm/door", "first", 1))
@@ -287,6 +305,7 @@ func TestBuiltWaitingAlarmHoldsNoLocalPublisher(t *testing.T) {
 		camera.Publish(mqtttest.Packet{Topic: "camera/door", QoS: 1, Payload: string(frame)}) // it fails if it is held
 		slowest = max(slowest, time.Since(sent))
 	}
+
 	t.Logf("%d MB in %v; the slowest acknowledgement took %v", count*size/1e6, time.Since(began), slowest)
 	s.publish(text("alarm/door", "second", 1))
 	harness.Eventually(t, "a backlog of two messages", func() bool { return s.wayside.UplinkStatus().Backlog == 2 })
@@ -312,6 +331,7 @@ func TestBuiltRuleWithAFullTargetHoldsNoLocalPublisher(t *testing.T) {
 	for range 500 {
 		camera.Publish(mqtttest.Packet{Topic: "camera/door", QoS: 1, Payload: string(frame)}) // it fails if it is held
 	}
+
 	s.publish(text("meter/main", "2", 1))
 	harness.Eventually(t, "a backlog with both results", func() bool { return s.wayside.UplinkStatus().Backlog == 3 })
 }
@@ -321,6 +341,7 @@ func (s *site) fillQuota() {
 	producer := harness.NewProducer(s.t, s.wayside.Client(),
 		pulsar.ProducerOptions{Topic: "mqtt", Name: "camera", DisableBatching: true})
 	defer producer.Close()
+
 	frame := make([]byte, 200_000)
 	rand.Read(frame)
 	var sending atomic.Bool
@@ -331,9 +352,11 @@ func (s *site) fillQuota() {
 				func(pulsar.MessageID, *pulsar.ProducerMessage, error) { sending.Store(false) })
 			sentAt = time.Now()
 		}
+
 		if time.Since(sentAt) < time.Second { // on a busy machine, a command for each frame would take too long
 			return false
 		}
+
 		return !strings.Contains(s.run("topics", "stats", "mqtt"), "camera") &&
 			strings.Contains(harness.Run(s.t, "status", "--json", "--admin", s.wayside.AdminURL).Stdout,
 				"quota_exceeded")
@@ -370,6 +393,7 @@ func TestBuiltUsersSeeAQueueUnderItsFilter(t *testing.T) {
 			shown[args] = r.Stdout + r.Stderr
 		}
 	}
+
 	const topic = "/admin/v2/persistent/public/default/mqtt/"
 	for _, path := range []string{
 		"/metrics", "/admin/v2/persistent/public/default", topic + "stats", topic + "internalStats",
@@ -377,6 +401,7 @@ func TestBuiltUsersSeeAQueueUnderItsFilter(t *testing.T) {
 	} {
 		shown[path] = fmt.Sprint(s.wayside.Request(t, http.MethodGet, path, ""))
 	}
+
 	s.stop(syscall.SIGTERM)
 	shown["the log"] = s.wayside.Log()[logStart:]
 	want(t, "the log before the edit", harness.FindLine(s.wayside.Log(), "route://"), "")
@@ -399,6 +424,7 @@ func TestBuiltEditReleasesAProducerThatTheQueueHasHeld(t *testing.T) {
 	s.edit(routesToOut("shed/#") + quota)
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second) // without the edit, the name is held for 30 seconds
 	defer cancel()
+
 	client := s.wayside.Client()
 	var producer pulsar.Producer
 	harness.Must(t, harness.Retry(ctx, func() (err error) { // the source has a backlog while the new filter rereads it
@@ -424,10 +450,12 @@ func TestBuiltRereadAfterAnEditDropsNothing(t *testing.T) {
 	}
 	publish("camera/a", 200)
 	publish("home/a", 45)
+
 	for _, added := range []string{"shed/#", "barn/#", "yard/#"} {
 		s.edit(routesToOut("home/#", added) + quota)
 		publish("camera/a", 5)
 	}
+
 	s.setLink(wiretest.Pass)
 	want(t, "the number of messages in the cloud", len(s.arrived("out")), 45)
 }
@@ -451,12 +479,14 @@ func TestBuiltReloadsOfDownlinksLoseAndRepeatNothing(t *testing.T) {
 			commands.SendAsync(t.Context(), &pulsar.ProducerMessage{Key: "cmnd/a", Payload: []byte(sent[len(sent)-1])},
 				func(pulsar.MessageID, *pulsar.ProducerMessage, error) {})
 		}
+
 		if keys != "" {
 			s.edit("downlinks: [{from: commands, start: earliest, " + keys + "}, " + other + "]")
 		} else if out := s.edit("downlinks: [" + other + "]"); !strings.Contains(out, "keeps collecting") {
 			t.Errorf("the reload does not report the effect:\n%s", out)
 		}
 	}
+
 	want(t, "the commands", bodies(device.take(len(sent))), sent)
 	harness.Publish(t, settings, "second")
 	want(t, "the next message", bodies(device.take(1)), "[second]")
@@ -480,6 +510,7 @@ func TestBuiltDownlinkWaitsForMQTTAtTheStart(t *testing.T) {
 	for i := range 12 {
 		earlier += fmt.Sprintf("{filter: other%d, topic: other%d}, ", i, i)
 	}
+
 	s.configure(`downlinks: [{from: commands, mqtt: "cmnd/#", start: earliest}]
 mqtt: {mappings: [` + earlier + `{filter: "cmnd/#", topic: commands}]}`)
 	s.start()

@@ -18,9 +18,11 @@ func runSample(t *testing.T, name string, test func(t *testing.T, b *broker, pat
 	if !harness.Full() {
 		t.Skip("needs the full run")
 	}
+
 	t.Parallel()
 	sample, err := os.ReadFile(filepath.Join("../../../docs/samples", name))
 	harness.Must(t, err)
+
 	for _, kind := range []string{wayside, mosquitto} {
 		t.Run(kind, func(t *testing.T) {
 			t.Parallel()
@@ -94,6 +96,7 @@ func TestBuiltTelegrafSample(t *testing.T) {
 		for i := range map[string]int{wayside: 2500, mosquitto: 50}[b.kind] {
 			readings = append(readings, reading(1000+i))
 		}
+
 		b.publishAll(readings)
 		telegraf = start()
 		telegraf.waitOutput(fmt.Sprintf("celsius=%d ", 999+len(readings)))

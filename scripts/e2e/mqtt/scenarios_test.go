@@ -43,6 +43,7 @@ func scenarios() []scenario {
 	all := []int{v31, v311, v5}
 	only5 := []int{v5}
 	auth := settings{auth: true}
+
 	return []scenario{
 		{name: "qos", run: qosLevels, versions: all},
 		{name: "payloads", run: payloads},
@@ -82,10 +83,12 @@ func scenarios() []scenario {
 // TestBuiltScenarios runs the subtests CLIENT/SCENARIO/VERSION/BROKER, each with a new broker.
 func TestBuiltScenarios(t *testing.T) {
 	t.Parallel()
+
 	for _, c := range clients() {
 		if c.full && !harness.Full() {
 			continue
 		}
+
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()
 			connect := c.start(t)
@@ -103,13 +106,16 @@ func (s scenario) runWith(t *testing.T, c client, connect connectFunc) {
 	if s.versions == nil {
 		s.versions = []int{v311, v5}
 	}
+
 	if !c.has(tcp) {
 		s.settings.scheme = cmp.Or(s.settings.scheme, "ws")
 	}
+
 	for _, version := range s.versions {
 		if !slices.Contains(c.versions, version) {
 			continue
 		}
+
 		for _, kind := range []string{wayside, mosquitto} {
 			t.Run(map[int]string{v31: "3.1", v311: "3.1.1", v5: "5.0"}[version]+"/"+kind, func(t *testing.T) {
 				s.run(&stage{t, startBroker(t, kind, s.settings), c, connect, version})
@@ -136,9 +142,11 @@ func (s *stage) open(r request) *connection {
 	if s.broker.usesTLS() {
 		r.CA = s.broker.path("broker.pem")
 	}
+
 	if len(r.Filters) > 0 {
 		r.Filters = append(slices.Clip(r.Filters), "end/"+r.ID)
 	}
+
 	return open(s.T, s.connect, r)
 }
 
@@ -148,6 +156,7 @@ func (s *stage) url(addr string) string {
 	if strings.HasPrefix(s.broker.scheme, "ws") {
 		addr += "/mqtt"
 	}
+
 	return cmp.Or(s.broker.scheme, "mqtt") + "://" + addr
 }
 
@@ -188,6 +197,7 @@ func (s *stage) differ(what string, got, ofWayside, ofMosquitto any, reason stri
 		want(s.T, what, got, ofWayside)
 		return
 	}
+
 	want(s.T, what, got, ofMosquitto)
 	s.Logf("known difference in %s: Wayside %v, Mosquitto %v. %s", what, ofWayside, ofMosquitto, reason)
 }
@@ -197,6 +207,7 @@ func (s *stage) code(of5, of3 int) int {
 	if s.version == v5 {
 		return of5
 	}
+
 	return of3
 }
 
@@ -207,7 +218,9 @@ func qosLevels(s *stage) {
 		want(s.T, "granted QoS", c.Granted[0], qos)
 		subscribers = append(subscribers, c)
 	}
+
 	s.publish(text("level/0", "a", 0), text("level/1", "b", 1), text("level/2", "c", 2))
+
 	for qos, c := range subscribers {
 		s.expect(c, text("level/0", "a", 0), text("level/1", "b", min(1, byte(qos))), text("level/2", "c", byte(qos)))
 	}
@@ -218,6 +231,7 @@ func payloads(s *stage) {
 	if s.broker.kind == mosquitto && strings.HasPrefix(s.broker.scheme, "ws") {
 		large = large[:10<<10] // Mosquitto 2.0.11 transfers only about 40 KiB per second over WebSocket
 	}
+
 	rand.NewChaCha8([32]byte{}).Read(large)
 	messages := []message{
 		text("data/température 1", "21.5 °C", 0),
@@ -236,6 +250,7 @@ func wildcards(s *stage) {
 	if s.client.has(emptyLevel) {
 		matching = append(matching, text("a//c", "4", 1))
 	}
+
 	s.publish(append(matching, text("a/c", "5", 1), text("A/b/c", "6", 1), text("/b", "7", 1))...)
 	s.expect(c, matching...)
 }
@@ -271,6 +286,7 @@ func wills(s *stage) {
 	proxy, err := wiretest.StartProxy(wiretest.ProxyOptions{Target: s.addr(), Raw: true})
 	harness.Must(s, err)
 	defer proxy.Close()
+
 	s.open(request{
 		URL:     s.url(proxy.Addr()),
 		ID:      "cut",
@@ -322,6 +338,7 @@ func sessionAfterRestart(s *stage) {
 	if s.client.has(sessionPresent) && s.version != v31 {
 		want(s.T, "Session Present after the restart", c.SessionPresent, true)
 	}
+
 	s.expect(c, before, after)
 	c.disconnect()
 
@@ -363,6 +380,7 @@ func sharedSubscription(s *stage) {
 	if len(ofA) == 0 || len(ofB) == 0 {
 		s.Errorf("the members received %d and %d jobs, want some for each", len(ofA), len(ofB))
 	}
+
 	s.expect(other, jobs...)
 }
 
@@ -382,6 +400,7 @@ func properties(s *stage) {
 	if !s.client.has(repeatedProperty) {
 		m.User = m.User[1:]
 	}
+
 	live := s.open(request{ID: "live", QoS: 1, RetainAsPublished: true, Filters: []string{"request"}}).mustSucceed()
 	s.publish(m)
 	s.expect(live, m)
@@ -420,9 +439,11 @@ func (s *stage) login(user, password string) int {
 		Publish:  []message{text("devices/pump/flow", "1", 1)},
 	})
 	defer c.disconnect()
+
 	if c.Connack == 0 {
 		c.mustSucceed()
 	}
+
 	return c.Connack
 }
 
@@ -463,12 +484,14 @@ func certificate(s *stage) {
 	s.expect(c, text("devices/pump/set", "on", 1))
 
 	s.broker.writeCertificate("ops")
+
 	for _, cert := range []string{"", s.broker.path("ops.pem")} {
 		c := s.open(request{ID: "stranger", Cert: cert, Publish: []message{text("devices/pump/set", "off", 1)}})
 		if c.Connack == 0 && c.Error == "" {
 			s.Errorf("a client with the certificate %q was accepted", cert)
 		}
 	}
+
 	s.expect(c)
 }
 
@@ -485,6 +508,7 @@ func accessControl(s *stage) {
 	} else {
 		s.differ("PUBACKs for a denied message", len(acks), 0, 1, deniedPublish)
 	}
+
 	s.broker.publish(text("billing/total", "4", 1))
 	s.expect(panel, text("devices/pump/flow", "1", 1))
 }
@@ -533,6 +557,7 @@ func passwordReload(s *stage) {
 	if s.login("pump", "pump-secret") == 0 {
 		s.Error("the old password was accepted")
 	}
+
 	want(s.T, "CONNACK for the new password", s.login("pump", "changed"), 0)
 	s.expect(panel, text("devices/pump/flow", "1", 1))
 }
@@ -544,6 +569,7 @@ func TestBuiltBrowserOriginIsChecked(t *testing.T) {
 	if !harness.Full() {
 		t.Skip("needs the full run")
 	}
+
 	t.Parallel()
 	connect := startBrowser(t)
 	for kind, extra := range map[string][]string{wayside: {"listen.http_origins=[]"}, mosquitto: nil} {

@@ -27,6 +27,7 @@ func (b *broker) usage() (cpu time.Duration, written int64) {
 		if err != nil {
 			b.t.Fatal(err)
 		}
+
 		return string(content)
 	}
 	var user, system, ignored int64
@@ -35,6 +36,7 @@ func (b *broker) usage() (cpu time.Duration, written int64) {
 	if _, err := fmt.Sscanf(read("io"), "rchar: %d\nwchar: %d", &ignored, &written); err != nil || statErr != nil {
 		b.t.Fatal(err, statErr)
 	}
+
 	return time.Duration(user+system) * 10 * time.Millisecond, written
 }
 
@@ -49,6 +51,7 @@ func measureAbsent(t *testing.T, sessions, messages int) (cost absentCost) {
 			}
 		})
 	}
+
 	creating.Wait()
 	message := func(n int) packet {
 		return packet{
@@ -61,14 +64,17 @@ func measureAbsent(t *testing.T, sessions, messages int) (cost absentCost) {
 	}
 	cpuBefore, writtenBefore := b.usage()
 	c := b.connect("")
+
 	for n := 0; n < messages; n += window {
 		for i := range window {
 			c.Send(message(n + i))
 		}
+
 		for range window {
 			c.Expect(mqtttest.PUBACK)
 		}
 	}
+
 	c.Subscribe("barrier", 0) // SUBACK follows the routing of all messages
 	cpu, written := b.usage()
 	cost.cpu = (cpu - cpuBefore) / time.Duration(messages)
@@ -85,8 +91,10 @@ func measureAbsent(t *testing.T, sessions, messages int) (cost absentCost) {
 			t.Fatalf("message %d is %.20q", n, p.Payload)
 		}
 	}
+
 	b.checkLog()
 	b.Kill()
+
 	return cost
 }
 

@@ -16,6 +16,7 @@ func size(short, full int) int {
 	if harness.Full() {
 		return full
 	}
+
 	return short
 }
 
@@ -35,6 +36,7 @@ func startBroker(t *testing.T, dir string, wrapper []string, settings ...string)
 		Dir:     dir,
 		Args:    harness.Set(append(settings, "listen.mqtt="+b.mqtt)...),
 	})
+
 	return b
 }
 
@@ -66,6 +68,7 @@ func (b *broker) retained(filter string) map[string]string {
 	const last = "~last"
 	c := b.connect("")
 	defer c.Disconnect()
+
 	c.Publish(packet{Topic: last, Payload: "marker 0", QoS: 1, Retain: true})
 	c.Subscribe(filter, 0)
 	c.Subscribe(last, 0)
@@ -75,6 +78,7 @@ func (b *broker) retained(filter string) map[string]string {
 			found[p.Topic] = p.Payload
 		}
 	}
+
 	return found
 }
 
@@ -121,6 +125,7 @@ func checkStreams(t *testing.T, receiver string, payloads []string, want map[str
 		if _, err := fmt.Sscan(payload, &m.stream, &m.n); err != nil {
 			t.Fatalf("%s: payload %.40q: %v", receiver, payload, err)
 		}
+
 		switch {
 		case m.stream == "marker", seen[m] && want[m.stream].repeats:
 			continue
@@ -129,10 +134,12 @@ func checkStreams(t *testing.T, receiver string, payloads []string, want map[str
 		case m.n < next[m.stream]:
 			problem(&sum.reordered, "%v arrived after %d", m, next[m.stream]-1)
 		}
+
 		sum.arrived++
 		seen[m] = true
 		next[m.stream] = max(next[m.stream], m.n+1)
 	}
+
 	for stream, p := range want {
 		for n := range p.count {
 			if m := (message{stream, n}); !seen[m] {
@@ -140,5 +147,6 @@ func checkStreams(t *testing.T, receiver string, payloads []string, want map[str
 			}
 		}
 	}
+
 	return sum
 }

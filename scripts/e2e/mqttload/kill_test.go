@@ -53,6 +53,7 @@ func TestCloudMQTTKillsAndLinkCuts(t *testing.T) {
 		s.keepConnected(t, mqttLink.Addr())
 		subscribers = append(subscribers, s)
 	}
+
 	for i, v := range []mqtttest.Version{mqtttest.V31, mqtttest.V311, mqtttest.V5, mqtttest.V5} {
 		s := newPublisher(fmt.Sprint("publisher-", i), v, 2, 40)
 		s.pause = 3 * time.Millisecond
@@ -70,11 +71,13 @@ func TestCloudMQTTKillsAndLinkCuts(t *testing.T) {
 			Properties: map[string]string{"mqtt.qos": "2"},
 		})
 		harness.Must(t, err)
+
 		for range rng.IntN(4) {
 			sleepUpTo(rng, 300*time.Millisecond)
 			cut(t, rng, []*wiretest.Proxy{mqttLink, cloudLink}[cuts%2])
 			cuts++
 		}
+
 		sleepUpTo(rng, 500*time.Millisecond)
 		online[rng.IntN(devices)].Close() // its will races with the kill
 		sleepUpTo(rng, 5*time.Millisecond)
@@ -84,11 +87,14 @@ func TestCloudMQTTKillsAndLinkCuts(t *testing.T) {
 			b.killDuringStart(rng)
 			interrupted++
 		}
+
 		b.restart()
 		b.checkDevicesOffline(round)
+
 		for _, c := range online {
 			c.Close()
 		}
+
 		if t.Failed() {
 			t.Fatalf("failed in round %d", round)
 		}
@@ -99,11 +105,13 @@ func TestCloudMQTTKillsAndLinkCuts(t *testing.T) {
 		want[fmt.Sprint("online-", i)] = promise{count: kills}
 		want[fmt.Sprint("offline-", i)] = promise{count: kills}
 	}
+
 	for _, s := range publishers {
 		want[s.connect.ClientID] = promise{count: s.stopPublishing()}
 		s.awaitPublished(t)
 		s.checkRetained(t, b.retained("load/#"))
 	}
+
 	pump := newSession("pump", mqtttest.V311)
 	pump.established = true
 	pump.keepConnected(t, b.mqtt)
@@ -115,9 +123,11 @@ func TestCloudMQTTKillsAndLinkCuts(t *testing.T) {
 	t.Logf("cloud: %+v", checkStreams(t, "cloud", inCloud(), want))
 	maps.Copy(want, wantCommands)
 	t.Logf("Pulsar consumer: %+v", checkStreams(t, "Pulsar consumer", local(), want))
+
 	for _, s := range subscribers {
 		t.Logf("%s: %+v", s.connect.ClientID, checkStreams(t, s.connect.ClientID, s.awaitLast(t, endOfTest), want))
 	}
+
 	b.checkLog()
 }
 
@@ -167,6 +177,7 @@ func (b *broker) connectDevices(round int) (clients []*mqtttest.Client) {
 		c.Publish(*status(i, "online", round))
 		clients = append(clients, c)
 	}
+
 	return clients
 }
 
@@ -204,25 +215,31 @@ func consume(t *testing.T, client pulsar.Client, topic string) (wait func() []st
 	var payloads []string
 	go func() {
 		defer close(done)
+
 		seen := map[[3]int64]bool{}
 		for {
 			m, err := c.Receive(ctx)
 			if err != nil || string(m.Payload()) == endOfTest {
 				return
 			}
+
 			if id := [3]int64{m.ID().LedgerID(), m.ID().EntryID(), int64(m.ID().BatchIdx())}; !seen[id] {
 				seen[id] = true
 				payloads = append(payloads, string(m.Payload()))
 			}
+
 			c.Ack(m)
 		}
 	}()
+
 	return func() []string {
 		timeout := time.AfterFunc(3*harness.Timeout, cancel)
 		if <-done; !timeout.Stop() {
 			t.Errorf("%s: the last message did not arrive", topic)
 		}
+
 		c.Close() // while the broker still runs
+
 		return payloads
 	}
 }

@@ -58,9 +58,11 @@ func (b *broker) dial(i int, connect packet) (*mqtttest.Conn, packet, error) {
 	if err != nil {
 		return nil, packet{}, err
 	}
+
 	conn := mqtttest.NewConn(nc, mqtttest.V311)
 	b.t.Cleanup(func() { conn.Close() })
 	connack, err := conn.Handshake(connect)
+
 	return conn, connack, err
 }
 
@@ -72,6 +74,7 @@ func concurrently(t *testing.T, n int, call func(i int) error) {
 	for i := range n {
 		calls.Go(func() { errs[i] = call(i) })
 	}
+
 	calls.Wait()
 	if errs = slices.DeleteFunc(errs, func(err error) bool { return err == nil }); len(errs) > 0 {
 		t.Fatalf("%d of %d failed: %v", len(errs), n, errors.Join(errs[:min(3, len(errs))]...))
@@ -83,10 +86,12 @@ func exchange(conn *mqtttest.Conn, want mqtttest.Type, packets ...packet) (packe
 	if err := conn.Send(packets...); err != nil {
 		return packet{}, err
 	}
+
 	p, err := conn.Next()
 	if err == nil && (p.Type != want || slices.Contains(p.Reasons, 0x80)) {
 		err = fmt.Errorf("got %v, want a successful %v", p, want)
 	}
+
 	return p, err
 }
 
@@ -95,6 +100,7 @@ func subscribe(qos byte, filters ...string) packet {
 	for _, f := range filters {
 		p.Filters = append(p.Filters, mqtttest.Filter{Topic: f, Options: qos})
 	}
+
 	return p
 }
 
@@ -111,8 +117,10 @@ func (b *broker) connectFleet(n int, clean bool) []*mqtttest.Conn {
 		if conns[i], _, err = b.dial(i, device(i, clean)); err == nil {
 			_, err = exchange(conns[i], mqtttest.SUBACK, subscribe(1, fmt.Sprint("command/", i, "/#"), "broadcast"))
 		}
+
 		return err
 	})
+
 	return conns
 }
 
@@ -122,9 +130,11 @@ func receiveBroadcast(conn *mqtttest.Conn, payload string) error {
 	if err != nil {
 		return err
 	}
+
 	if p.Payload != payload {
 		return fmt.Errorf("got %v, want payload %.40q", p, payload)
 	}
+
 	return conn.Send(packet{Type: mqtttest.PUBACK, ID: p.ID})
 }
 
@@ -133,6 +143,7 @@ func (b *broker) publishAll(n int, message func(i int) packet) {
 	b.t.Helper()
 	c := b.connect("")
 	defer c.Disconnect()
+
 	for i := 0; i < n; {
 		var burst []packet
 		for ; i < n && len(burst) < 1000; i++ {
@@ -142,7 +153,9 @@ func (b *broker) publishAll(n int, message func(i int) packet) {
 			p.ID = c.NextID()
 			burst = append(burst, p)
 		}
+
 		c.Send(burst...)
+
 		for _, p := range burst {
 			c.ExpectAck(mqtttest.PUBACK, p.ID)
 		}
@@ -154,6 +167,7 @@ func TestBuiltMemoryWithManyConnections(t *testing.T) {
 	b := startWatched(t)
 	conns := b.connectFleet(n, true)
 	b.checkMemory("connected")
+
 	for round := range size(2, 20) {
 		payload := numbered("broadcast", round, 200)
 		concurrently(t, n, func(i int) error {
@@ -164,6 +178,7 @@ func TestBuiltMemoryWithManyConnections(t *testing.T) {
 				QoS:     1,
 				ID:      1,
 			})
+
 			return err
 		})
 		harness.Must(t, conns[0].Send(packet{Type: mqtttest.PUBLISH, Topic: "broadcast", Payload: payload}))
@@ -172,6 +187,7 @@ func TestBuiltMemoryWithManyConnections(t *testing.T) {
 			return err
 		})
 	}
+
 	b.checkMemory("publishing and receiving")
 }
 
@@ -187,11 +203,13 @@ func TestBuiltMemoryWithOfflineBacklog(t *testing.T) {
 	b.crash()
 	c := b.connect("absent")
 	began = time.Now()
+
 	for i := range n {
 		if p := c.Receive(); p.Payload != numbered("s", i, 100) {
 			t.Fatalf("got %v, want message %d", p, i)
 		}
 	}
+
 	b.checkMemory(fmt.Sprint("drained after a kill in ", time.Since(began).Round(time.Millisecond)))
 }
 
@@ -207,22 +225,27 @@ func TestBuiltMemoryWithRetainedMessagesForASlowClient(t *testing.T) {
 	}
 	b.publishAll(n, message)
 	b.checkMemory("published")
+
 	for _, id := range []string{"", "persistent"} {
 		c := b.connect(id)
 		seen := map[string]string{}
 		c.Subscribe("homeassistant/#", byte(min(len(id), 1)))
+
 		for i := range n {
 			if i%1000 == 0 {
 				time.Sleep(200 * time.Millisecond)
 			}
+
 			p := c.Receive()
 			seen[p.Topic] = p.Payload
 		}
+
 		for i := range n {
 			if want := message(i); seen[want.Topic] != want.Payload {
 				t.Fatalf("client %q got %.20q on %s, want %.20q", id, seen[want.Topic], want.Topic, want.Payload)
 			}
 		}
+
 		b.checkMemory(fmt.Sprintf("delivered to client %q", id))
 		b.crash()
 	}
@@ -234,6 +257,7 @@ func TestBuiltMemoryWithBroadcastToAbsentSessions(t *testing.T) {
 	for _, conn := range b.connectFleet(n, false) {
 		conn.Close()
 	}
+
 	harness.Eventually(t, "the devices are offline", func() bool { return b.Descriptors() < 50 })
 	payload := numbered("broadcast", 0, 16<<10)
 	b.connect("").Publish(packet{Topic: "broadcast", Payload: payload, QoS: 1})
@@ -245,6 +269,7 @@ func TestBuiltMemoryWithBroadcastToAbsentSessions(t *testing.T) {
 		if err != nil {
 			return err
 		}
+
 		return receiveBroadcast(conn, payload)
 	})
 	b.checkMemory("delivered after a kill")
@@ -264,11 +289,13 @@ func TestBuiltMemoryWithReconnectStorm(t *testing.T) {
 			if waits[i] = time.Since(began); err != nil || !connack.SessionPresent {
 				return fmt.Errorf("session present %t, error %v", connack.SessionPresent, err)
 			}
+
 			birth := *status(i, "online", 0)
 			birth.Type = mqtttest.PUBLISH
 			birth.QoS = 1
 			birth.ID = 1
 			_, err = exchange(conn, mqtttest.PUBACK, birth)
+
 			return err
 		})
 		slices.Sort(waits)

@@ -30,6 +30,7 @@ func record(t *testing.T, dir string, load func(*broker)) []disktest.Event {
 	b.Stop()
 	events, err := disktest.Parse(dir, log)
 	harness.Must(t, err)
+
 	return events
 }
 
@@ -40,6 +41,7 @@ func decode(data []byte, v mqtttest.Version) (packets []packet) {
 		if err != nil {
 			return packets
 		}
+
 		packets = append(packets, p)
 	}
 }
@@ -59,6 +61,7 @@ func TestBuiltAcknowledgementsFollowTheSync(t *testing.T) {
 				for id := uint16(n); id < uint16(n+burst); id++ {
 					c.Send(packet{Type: mqtttest.PUBLISH, Topic: "t", ID: id, QoS: qos, Payload: payload(id)})
 				}
+
 				for range burst {
 					c.Expect([]mqtttest.Type{1: mqtttest.PUBACK, 2: mqtttest.PUBREC}[qos])
 				}
@@ -68,6 +71,7 @@ func TestBuiltAcknowledgementsFollowTheSync(t *testing.T) {
 	var synced []byte
 	unsynced := map[string][]byte{}
 	checked := 0
+
 	for _, ev := range events {
 		switch {
 		case ev.Kind == disktest.Write:
@@ -80,12 +84,14 @@ func TestBuiltAcknowledgementsFollowTheSync(t *testing.T) {
 				if p.Type != mqtttest.PUBACK && p.Type != mqtttest.PUBREC {
 					continue
 				}
+
 				if checked++; !bytes.Contains(synced, []byte(payload(p.ID))) {
 					t.Errorf("%v was sent before the message was synced", p)
 				}
 			}
 		}
 	}
+
 	if want := len(clients) * messages; checked != want {
 		t.Errorf("the trace has %d acknowledgements, want %d", checked, want)
 	}
@@ -107,6 +113,7 @@ func newSite() *site {
 		p.pause = 10 * time.Millisecond
 		s.publishers = append(s.publishers, p)
 	}
+
 	for i := range size(12, 60) {
 		d := newSession(fmt.Sprint("device-", i), mqtttest.V311)
 		d.connect.Will = status(i, "offline", 0)
@@ -116,6 +123,7 @@ func newSite() *site {
 		d.message = func(int) packet { return *status(i, "online", 0) }
 		s.devices = append(s.devices, d)
 	}
+
 	return s
 }
 
@@ -129,6 +137,7 @@ func (s *site) sessions() []*session {
 func (s *site) run(t *testing.T, b *broker) (addrs []string) {
 	var running sync.WaitGroup
 	t.Cleanup(running.Wait)
+
 	for i, client := range s.sessions() {
 		conn := mqtttest.Open(t, b.mqtt, client.version).Conn
 		addrs = append(addrs, conn.LocalAddr().String())
@@ -140,9 +149,11 @@ func (s *site) run(t *testing.T, b *broker) (addrs []string) {
 			}
 		}
 	}
+
 	for _, p := range s.publishers {
 		p.awaitPublished(t)
 	}
+
 	return addrs
 }
 
@@ -173,6 +184,7 @@ func TestBuiltPowerCut(t *testing.T) {
 				sent[ev.Name] = append(sent[ev.Name], ev.Data...)
 			}
 		}
+
 		passed := t.Run(fmt.Sprint("event ", cut), func(t *testing.T) {
 			s := newSite()
 			for i, client := range s.sessions() {
@@ -180,10 +192,12 @@ func TestBuiltPowerCut(t *testing.T) {
 					if p.Type == mqtttest.DISCONNECT && p.Reason == serverShuttingDown {
 						continue // the cut falls into the shutdown that ended the recording
 					}
+
 					_, err := client.handle(p)
 					harness.Must(t, err)
 				}
 			}
+
 			clearStore(t, dir)
 			harness.Must(t, disk.Cut(rng, dir))
 			s.verify(t, startBroker(t, dir, nil, smallStore()...))
@@ -192,6 +206,7 @@ func TestBuiltPowerCut(t *testing.T) {
 			return
 		}
 	}
+
 	t.Logf("%d cuts in %d events", len(cuts), len(events))
 }
 
@@ -200,6 +215,7 @@ func TestBuiltPowerCut(t *testing.T) {
 func clearStore(t *testing.T, dir string) {
 	files, err := os.ReadDir(dir)
 	harness.Must(t, err)
+
 	for _, f := range files {
 		if f.Name() != "wayside.ids" {
 			harness.Must(t, os.Remove(filepath.Join(dir, f.Name())))
@@ -222,11 +238,14 @@ func cutPoints(rng *rand.Rand, events []disktest.Event, addrs []string, n int) (
 			writes = append(writes, i+1)
 		}
 	}
+
 	for i := range n {
 		list := [][]int{toDevices, toClients, writes}[i%3]
 		cuts = append(cuts, list[rng.IntN(len(list))])
 	}
+
 	slices.Sort(cuts)
+
 	return cuts
 }
 
@@ -235,20 +254,24 @@ func (s *site) verify(t *testing.T, b *broker) {
 	want := map[string]promise{}
 	retained := b.retained("status/+")
 	b.connect("").Publish(packet{Topic: "command", Payload: numbered("command", 0, 0), QoS: 1})
+
 	for i, d := range s.devices {
 		will := d.connect.Will
 		announced := d.next == 1 && (len(d.inflight) == 0 || d.inflight[0].released)
 		if announced {
 			want[fmt.Sprint("online-", i)] = promise{count: 1}
 		}
+
 		// CONNACK does not wait for the disk if the session is clean.
 		persistent := d.established && !d.connect.CleanStart
 		if announced || persistent {
 			want[fmt.Sprint("offline-", i)] = promise{count: 1}
 		}
+
 		if got := retained[will.Topic]; strings.HasPrefix(got, "online") || (got == "" && (announced || persistent)) {
 			t.Errorf("%s retains %q, want %q", will.Topic, got, will.Payload)
 		}
+
 		if persistent {
 			c := b.connect(d.connect.ClientID)
 			if !c.Connack.SessionPresent {
@@ -258,16 +281,19 @@ func (s *site) verify(t *testing.T, b *broker) {
 			}
 		}
 	}
+
 	for _, p := range s.publishers {
 		want[p.connect.ClientID] = promise{count: p.stopPublishing(), repeats: p.message(0).QoS == 1}
 		p.pause = 0
 		p.keepConnected(t, b.mqtt)
 		p.awaitPublished(t)
 	}
+
 	retained = b.retained("load/#")
 	for _, p := range s.publishers {
 		p.checkRetained(t, retained)
 	}
+
 	b.connect("").Publish(packet{Topic: "end", Payload: endOfTest, QoS: 2})
 	absent := newSession("absent", mqtttest.V311)
 	absent.established = true
@@ -275,5 +301,6 @@ func (s *site) verify(t *testing.T, b *broker) {
 		subscriber.keepConnected(t, b.mqtt)
 		checkStreams(t, subscriber.connect.ClientID, subscriber.awaitLast(t, endOfTest), want)
 	}
+
 	b.checkLog()
 }

@@ -72,6 +72,7 @@ func TestCloudRulesCountEachInputOnceThroughKills(t *testing.T) {
 	windowRules := []string{"arrival", "stamped"}
 	passingRules := []string{"filter", "deadband"}
 	outputs := map[string]*cloudTopic{}
+
 	for _, topic := range slices.Concat(windowRules, passingRules, []string{"rejected"}) {
 		outputs[topic] = openCloudTopic(t, cloud, name+"-"+topic)
 	}
@@ -101,14 +102,17 @@ func TestCloudRulesCountEachInputOnceThroughKills(t *testing.T) {
 			b.Request(t, http.MethodPost, "/admin/v2/wayside/uplink/reload", "{}")
 			sleepUpTo(rng, time.Millisecond<<rng.IntN(10)) // the change races with the kill
 		}
+
 		b.Kill()
 		b.checkLog()
 		if round%5 == 2 {
 			changeRules()
 		}
+
 		if round%4 == 3 {
 			b.killDuringStart(rng)
 		}
+
 		b.restart()
 	}
 
@@ -122,6 +126,7 @@ func TestCloudRulesCountEachInputOnceThroughKills(t *testing.T) {
 			}
 		}
 	}
+
 	want := map[string]map[string][]string{"rejected": {}}
 	for _, rule := range slices.Concat(windowRules, passingRules) {
 		for _, r := range invalid {
@@ -129,6 +134,7 @@ func TestCloudRulesCountEachInputOnceThroughKills(t *testing.T) {
 			want["rejected"][stream] = append(want["rejected"][stream], r.payload())
 		}
 	}
+
 	for _, rule := range passingRules {
 		want[rule] = evaluateOffline(t, config, rule, valid)
 	}
@@ -136,30 +142,38 @@ func TestCloudRulesCountEachInputOnceThroughKills(t *testing.T) {
 	for _, rule := range windowRules {
 		outputs[rule].await(len(valid), func(m pulsar.Message) int { return decodeWindow(t, m).Count })
 	}
+
 	for topic, streams := range want {
 		total := 0
 		for _, payloads := range streams {
 			total += len(payloads)
 		}
+
 		outputs[topic].await(total, func(pulsar.Message) int { return 1 })
 	}
+
 	harness.Run(t, "uplink", "wait", "--admin", b.AdminURL).Want(t, harness.ExitOK, harness.Any, harness.Any)
 	b.Stop()
 	b.checkLog()
 
 	t.Logf("%d kills, %d changes of the rules, %d valid and %d invalid readings",
 		kills, changes-1, len(valid), len(invalid))
+
 	for _, rule := range windowRules {
 		checkWindows(t, rule, outputs[rule].all(), valid)
 	}
+
 	for _, rule := range passingRules {
 		checkPayloads(t, rule, outputs[rule].all(), want[rule], pulsar.Message.Key)
 	}
+
 	checkPayloads(t, "rejected", outputs["rejected"].all(), want["rejected"], func(m pulsar.Message) string {
 		if m.Properties()["wayside.error"] == "" {
 			t.Errorf("the rejection of %s has no reason", m.Payload())
 		}
+
 		publisher, _, _ := strings.Cut(m.Key(), "/")
+
 		return m.Properties()["wayside.rule"] + " " + publisher
 	})
 }
@@ -188,6 +202,7 @@ func (r reading) payload() string {
 	case r.n%2 == 0:
 		return fmt.Sprintf(`{"id":%q,"n":%d,"v":"broken","at":%.0f}`, r.key(), r.n, r.stamp())
 	}
+
 	return fmt.Sprint("not JSON ", r.n)
 }
 
@@ -210,11 +225,13 @@ func (b *broker) publishMQTTReadings(publisher string, v mqtttest.Version) (stop
 		return packet{Topic: r.key(), Payload: r.payload(), QoS: 2}
 	}
 	disconnect := s.keepConnected(b.t, b.mqtt)
+
 	return func() int {
 		s.await(b.t, "the first readings", func() bool { return s.next > 100 })
 		n := s.stopPublishing()
 		s.awaitPublished(b.t)
 		disconnect()
+
 		return n
 	}
 }
@@ -235,6 +252,7 @@ func (b *broker) publishReadings(publisher string) (stop func() int) {
 	running.Go(func() {
 		for ; ctx.Err() == nil || sent < 100; time.Sleep(10 * time.Millisecond) {
 			quietPeriod()
+
 			for range 1 + rand.IntN(12) {
 				r := reading{publisher, sent}
 				p.SendAsync(b.t.Context(), &pulsar.ProducerMessage{Key: r.key(), Payload: []byte(r.payload())},
@@ -248,11 +266,13 @@ func (b *broker) publishReadings(publisher string) (stop func() int) {
 		}
 	})
 	b.t.Cleanup(running.Wait)
+
 	return func() int {
 		cancel()
 		running.Wait()
 		harness.Eventually(b.t, "the producer's receipts", func() bool { return acknowledged.Load() == int64(sent) })
 		p.Close()
+
 		return sent
 	}
 }
@@ -263,11 +283,13 @@ func evaluateOffline(t *testing.T, config, rule string, readings []reading) map[
 	for _, r := range readings {
 		fmt.Fprintln(&input, 0, r.payload())
 	}
+
 	result := harness.RunWithInput(t, strings.NewReader(input.String()), "rules", "test", rule, "-c", config)
 	if result.Code != harness.ExitOK || result.Stdout == "" {
 		t.Fatalf("rules test %s: exit code %d, %d bytes of output: %s",
 			rule, result.Code, len(result.Stdout), result.Stderr)
 	}
+
 	payloads := map[string][]string{}
 	for line := range strings.Lines(result.Stdout) {
 		var seconds, key, payload string
@@ -275,6 +297,7 @@ func evaluateOffline(t *testing.T, config, rule string, readings []reading) map[
 		harness.Must(t, err)
 		payloads[key] = append(payloads[key], payload)
 	}
+
 	return payloads
 }
 
@@ -290,16 +313,19 @@ func openCloudTopic(t *testing.T, cloud pulsar.Client, topic string) *cloudTopic
 	reader, err := cloud.CreateReader(pulsar.ReaderOptions{Topic: topic, StartMessageID: pulsar.EarliestMessageID()})
 	harness.Must(t, err)
 	t.Cleanup(reader.Close)
+
 	return &cloudTopic{t: t, reader: reader}
 }
 
 func (c *cloudTopic) next() (pulsar.Message, error) {
 	ctx, cancel := context.WithTimeout(c.t.Context(), harness.Timeout)
 	defer cancel()
+
 	m, err := c.reader.Next(ctx)
 	if err == nil {
 		c.messages = append(c.messages, m)
 	}
+
 	return m, err
 }
 
@@ -311,6 +337,7 @@ func (c *cloudTopic) await(total int, weight func(pulsar.Message) int) {
 			c.t.Errorf("%s: got %d of %d: %v", c.reader.Topic(), sum, total, err)
 			return
 		}
+
 		sum += weight(m)
 	}
 }
@@ -321,6 +348,7 @@ func (c *cloudTopic) all() []pulsar.Message {
 		_, err := c.next()
 		harness.Must(c.t, err)
 	}
+
 	return c.messages
 }
 
@@ -340,13 +368,16 @@ func checkPayloads(
 				topic, next[stream], stream, m.Payload(), rest[:min(1, len(rest))])
 			return
 		}
+
 		next[stream]++
 	}
+
 	for stream, payloads := range want {
 		if next[stream] != len(payloads) {
 			t.Errorf("%s: %s has %d messages, want %d", topic, stream, next[stream], len(payloads))
 		}
 	}
+
 	t.Logf("%s: %d messages", topic, len(messages))
 }
 
@@ -361,7 +392,9 @@ func aggregateOf(readings []reading, field func(reading) float64) aggregate {
 		a.Sum = a.Sum + v
 		a.Last = v
 	}
+
 	a.Avg = a.Sum / float64(len(readings))
+
 	return a
 }
 
@@ -383,6 +416,7 @@ func checkWindows(t *testing.T, rule string, results []pulsar.Message, readings 
 	for _, r := range readings {
 		rest[r.key()] = append(rest[r.key()], r)
 	}
+
 	counted := 0
 	for _, m := range results {
 		w := decodeWindow(t, m)
@@ -391,6 +425,7 @@ func checkWindows(t *testing.T, rule string, results []pulsar.Message, readings 
 			t.Errorf("%s: %s has %d readings left for the result %s", rule, key, len(rest[key]), m.Payload())
 			return
 		}
+
 		run := rest[key][:w.Count]
 		v := aggregateOf(run, reading.value)
 		n := aggregateOf(run, func(r reading) float64 { return float64(r.n) })
@@ -399,11 +434,14 @@ func checkWindows(t *testing.T, rule string, results []pulsar.Message, readings 
 				rule, key, m.Payload(), v, n)
 			return
 		}
+
 		rest[key] = rest[key][w.Count:]
 		counted = counted + w.Count
 	}
+
 	if counted != len(readings) {
 		t.Errorf("%s: the counts add up to %d, want %d", rule, counted, len(readings))
 	}
+
 	t.Logf("%s: %d results count %d readings", rule, len(results), counted)
 }

@@ -52,6 +52,7 @@ func newSession(id string, v mqtttest.Version) *session {
 		ClientID:   id,
 		Properties: mqtttest.Properties{mqtttest.SessionExpiry.Int(86400), mqtttest.ReceiveMaximum.Int(50)},
 	}
+
 	return &session{version: v, connect: connect, unreleased: map[uint16]bool{}}
 }
 
@@ -68,6 +69,7 @@ func newPublisher(id string, v mqtttest.Version, qos byte, padding int) *session
 			Retain:  true,
 		}
 	}
+
 	return s
 }
 
@@ -75,14 +77,17 @@ func newPublisher(id string, v mqtttest.Version, qos byte, padding int) *session
 func (s *session) handle(p packet) (out []packet, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	if p.Reason != 0 && p.Type != mqtttest.PUBCOMP { // a repeated PUBREL may find no packet identifier
 		return nil, fmt.Errorf("%w: got %v", errViolation, p)
 	}
+
 	switch p.Type {
 	case mqtttest.CONNACK:
 		if s.established && !p.SessionPresent && s.version != mqtttest.V31 { // 3.1 has no such flag
 			return nil, fmt.Errorf("%w: the session is lost", errViolation)
 		}
+
 		s.established = true
 		out = s.resume()
 	case mqtttest.SUBACK:
@@ -97,6 +102,7 @@ func (s *session) handle(p packet) (out []packet, err error) {
 		if i < 0 || s.inflight[i].released != (p.Type == mqtttest.PUBCOMP) {
 			return nil, fmt.Errorf("%w: unexpected %v", errViolation, p)
 		}
+
 		if p.Type == mqtttest.PUBREC {
 			s.inflight[i].released = true
 			out = []packet{{Type: mqtttest.PUBREL, ID: p.ID}}
@@ -104,6 +110,7 @@ func (s *session) handle(p packet) (out []packet, err error) {
 			s.inflight = slices.Delete(s.inflight, i, i+1)
 		}
 	}
+
 	return append(out, s.fillWindow()...), nil
 }
 
@@ -114,8 +121,10 @@ func (s *session) resume() (out []packet) {
 		if p.Dup = true; o.released {
 			p = packet{Type: mqtttest.PUBREL, ID: p.ID}
 		}
+
 		out = append(out, p)
 	}
+
 	if s.filter != "" && !s.subscribed {
 		out = append(out, packet{
 			Type:    mqtttest.SUBSCRIBE,
@@ -123,6 +132,7 @@ func (s *session) resume() (out []packet) {
 			Filters: []mqtttest.Filter{{Topic: s.filter, Options: 2}},
 		})
 	}
+
 	return out
 }
 
@@ -130,6 +140,7 @@ func (s *session) receive(p packet) []packet {
 	if p.QoS < 2 || !s.unreleased[p.ID] {
 		s.received = append(s.received, p.Payload)
 	}
+
 	switch p.QoS {
 	case 1:
 		return []packet{{Type: mqtttest.PUBACK, ID: p.ID}}
@@ -137,6 +148,7 @@ func (s *session) receive(p packet) []packet {
 		s.unreleased[p.ID] = true
 		return []packet{{Type: mqtttest.PUBREC, ID: p.ID}}
 	}
+
 	return nil
 }
 
@@ -152,6 +164,7 @@ func (s *session) fillWindow() (out []packet) {
 			out = append(out, p)
 		}
 	}
+
 	return out
 }
 
@@ -169,17 +182,21 @@ func (s *session) serve(conn *mqtttest.Conn, n int) error {
 				return err
 			}
 		}
+
 		p, err := conn.Next()
 		if err != nil {
 			return err
 		}
+
 		if p.Type == mqtttest.PUBACK || p.Type == mqtttest.PUBCOMP {
 			time.Sleep(s.pause)
 		}
+
 		if out, err = s.handle(p); err != nil {
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -191,6 +208,7 @@ func (s *session) keepConnected(t *testing.T, addr string) (stop func()) {
 	running.Go(func() {
 		closePrevious := func() {}
 		defer func() { closePrevious() }()
+
 		for ctx.Err() == nil {
 			conn, err := mqtttest.Dial(addr, s.version)
 			if err == nil {
@@ -200,10 +218,12 @@ func (s *session) keepConnected(t *testing.T, addr string) (stop func()) {
 				closePrevious()
 				closePrevious = func() { conn.Close() }
 			}
+
 			if errors.Is(err, errViolation) || errors.Is(err, mqtttest.ErrInvalid) {
 				t.Errorf("%s: %v", s.connect.ClientID, err)
 				return
 			}
+
 			if err != nil {
 				time.Sleep(10 * time.Millisecond)
 			}
@@ -211,6 +231,7 @@ func (s *session) keepConnected(t *testing.T, addr string) (stop func()) {
 	})
 	stop = func() { cancel(); running.Wait() }
 	t.Cleanup(stop)
+
 	return stop
 }
 
@@ -218,6 +239,7 @@ func (s *session) keepConnected(t *testing.T, addr string) (stop func()) {
 func (s *session) stopPublishing() int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	s.limit = s.next
 	return s.limit
 }
@@ -226,13 +248,16 @@ func (s *session) stopPublishing() int {
 // session makes no progress for harness.Timeout.
 func (s *session) await(t *testing.T, what string, done func() bool) {
 	t.Helper()
+
 	for finished, last := false, -1; !finished; {
 		harness.Eventually(t, s.connect.ClientID+": "+what, func() bool {
 			s.mu.Lock()
 			defer s.mu.Unlock()
+
 			before := last
 			finished = done()
 			last = s.next + len(s.received)
+
 			return finished || last != before
 		})
 		if !finished {
@@ -254,12 +279,14 @@ func (s *session) awaitLast(t *testing.T, prefix string) (payloads []string) {
 		payloads = s.received
 		return len(payloads) > 0 && strings.HasPrefix(payloads[len(payloads)-1], prefix)
 	})
+
 	return payloads
 }
 
 // checkRetained checks that each of a publisher's topics retains its last message.
 func (s *session) checkRetained(t *testing.T, retained map[string]string) {
 	t.Helper()
+
 	for n := max(0, s.limit-10); n < s.limit; n++ {
 		if p := s.message(n); retained[p.Topic] != p.Payload {
 			t.Errorf("%s retains %.20q, want %.20q", p.Topic, retained[p.Topic], p.Payload)

@@ -25,13 +25,16 @@ func TestBuiltBatchSettingsCanChangeAcrossKills(t *testing.T) {
 	}
 	arrived := harness.NewConsumer(t, harness.NewClient(t, url), topic, "check")
 	var want []string
+
 	for i := range each * (len(runs) + 2) {
 		want = append(want, fmt.Sprintf("%990s-%04d.", "reading", i))
 	}
+
 	b := start("pulsar://127.0.0.1:1", nil)
 	client := b.Client()
 	harness.Publish(t, harness.NewProducer(t, client, pulsar.ProducerOptions{Topic: "in"}), want...)
 	client.Close()
+
 	for _, settings := range runs {
 		b.Kill()
 		b = start(url, settings)
@@ -39,10 +42,13 @@ func TestBuiltBatchSettingsCanChangeAcrossKills(t *testing.T) {
 			if b.MetricSum("wayside_uplink_sent_total") >= each {
 				return true
 			}
+
 			status := b.UplinkStatus()
+
 			return len(status.Topics) > 0 && status.Backlog == 0 && status.Uncounted == 0
 		})
 	}
+
 	largest := int32(0)
 	for i, body := range want {
 		select {
@@ -50,11 +56,13 @@ func TestBuiltBatchSettingsCanChangeAcrossKills(t *testing.T) {
 			if largest = max(largest, m.ID().BatchSize()); string(m.Payload()) != body {
 				t.Fatalf("message %d is %q", i, m.Payload()[990:])
 			}
+
 			_ = arrived.Ack(m.Message) // a Shared subscription stalls without acks
 		case <-time.After(harness.Timeout):
 			t.Fatalf("received %d messages, want %d", i, len(want))
 		}
 	}
+
 	if largest < 400 {
 		t.Errorf("the largest batch has %d messages, want at least 400", largest)
 	}

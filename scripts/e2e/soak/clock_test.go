@@ -29,6 +29,7 @@ func TestBuiltClockStepKeepsIdleClientsConnected(t *testing.T) {
 		p, _ := connect(t, b, "")
 		idle = append(idle, p)
 	}
+
 	c := b.Client()
 	s := harness.NewConsumer(t, c, "t", "s")
 	p := harness.NewProducer(t, c, pulsar.ProducerOptions{Topic: "t", SendTimeout: harness.Timeout})
@@ -40,10 +41,12 @@ func TestBuiltClockStepKeepsIdleClientsConnected(t *testing.T) {
 		harness.Publish(t, p, "meanwhile")
 		harness.Receive(t, s, 1)
 	}
+
 	for _, p := range idle {
 		if got, err := p.Next(); err != nil || got.GetType() != pulsarpb.BaseCommand_PING {
 			t.Fatalf("idle client got %v, %v; want PING", got, err)
 		}
+
 		if got := exchange(t, p, &pulsarpb.CommandPing{}); !strings.HasPrefix(got, "PONG") {
 			t.Error(got)
 		}
@@ -73,10 +76,12 @@ func TestBuiltSlowClockIsReported(t *testing.T) {
 	if line := b.WaitLog("client refused: authentication failed"); !strings.Contains(line, "is not valid before") {
 		t.Error(line)
 	}
+
 	behind := b.Metric("wayside_clock_behind_seconds")
 	if !synchronized() && behind < (tenDays-time.Hour).Seconds() { // a synchronized clock is trusted regardless
 		t.Errorf("wayside_clock_behind_seconds = %v, want about ten days", behind)
 	}
+
 	clock.Set(tenDays)
 	if _, answer := connect(t, b, token); !strings.HasPrefix(answer, "CONNECTED") {
 		t.Error(answer)
@@ -117,6 +122,7 @@ func TestBuiltStartsWithoutAClock(t *testing.T) {
 	case <-time.After(harness.Timeout):
 		t.Fatal("no message reached the cloud")
 	}
+
 	if m.EventTime().Sub(published).Abs() > harness.Timeout {
 		t.Errorf("published at %v, got the event time %v", published, m.EventTime())
 	}
@@ -142,6 +148,7 @@ func TestBuiltCorrectedClockCanBeTrusted(t *testing.T) {
 		harness.Run(t, "status", "--all", "--admin", b.AdminURL).Want(t, harness.ExitFailed,
 			"wayside clock trust", harness.Any)
 	}
+
 	harness.Run(t, "clock", "trust", "--admin", b.AdminURL).Want(t, harness.ExitOK, "the clock is now trusted", "")
 	harness.Eventually(t, "the message to be forwarded", func() bool {
 		return b.Metric("wayside_uplink_sent_total") == 1
@@ -150,6 +157,7 @@ func TestBuiltCorrectedClockCanBeTrusted(t *testing.T) {
 	if b = clock.StartBroker(dir, args...); b.Metric("wayside_clock_trusted") != 1 {
 		t.Error("the clock is untrusted after a restart")
 	}
+
 	clock.SetToEpoch()
 	harness.Run(t, "clock", "trust", "--admin", b.AdminURL).Want(t, harness.ExitFailed, "", "clock is before")
 }
@@ -168,6 +176,7 @@ func connect(t *testing.T, b *harness.Broker, token string) (*wiretest.Peer, str
 		command.AuthMethodName = new("token")
 		command.AuthData = []byte(token)
 	}
+
 	return p, exchange(t, p, command)
 }
 
@@ -175,6 +184,7 @@ func connect(t *testing.T, b *harness.Broker, token string) (*wiretest.Peer, str
 func exchange(t *testing.T, p *wiretest.Peer, command proto.Message) string {
 	t.Helper()
 	harness.Must(t, p.Send(command))
+
 	for {
 		response, err := p.Next()
 		harness.Must(t, err)
@@ -212,6 +222,7 @@ func TestBuiltAbandonedSessionExpiresAfterAReboot(t *testing.T) {
 		properties := mqtttest.Properties{mqtttest.SessionExpiry.Int(uint32(expiry.Seconds()))}
 		mqtttest.Connect(t, addr, mqtttest.V5, mqtttest.Packet{ClientID: id, Properties: properties}).Disconnect()
 	}
+
 	b.Stop()
 
 	rebooted := b.Config

@@ -32,6 +32,7 @@ func TestBuiltDashboardCost(t *testing.T) {
 			}
 		})
 	}
+
 	publishers.Wait()
 	if strict {
 		time.Sleep(duration) // lets the memory of the setup return to the system
@@ -39,6 +40,7 @@ func TestBuiltDashboardCost(t *testing.T) {
 
 	baseMiB, basePercent := measurePolling(t, p, duration, "")
 	t.Logf("no dashboard: %.1f MiB, %.2f%% of a core", baseMiB, basePercent)
+
 	for _, page := range []string{"history?range=1h", "topics?sort=backlog", "uplink/dlq?n=20"} {
 		memory, percent := measurePolling(t, p, duration, page)
 		memory = memory - baseMiB
@@ -67,13 +69,16 @@ func measurePolling(
 			if expired {
 				get("status")
 			}
+
 			if expired || strings.HasPrefix(endpoint, "topics") { // the other pages cache their data
 				get(endpoint)
 			}
 		}
+
 		samples = append(samples, p.MemoryMiB())
 		time.Sleep(interval)
 	}
+
 	return harness.Median(samples), 100 * (cpuSeconds(t, p.PID) - used) / time.Since(begin).Seconds()
 }
 
@@ -89,5 +94,6 @@ func cpuSeconds(t *testing.T, pid int) (seconds float64) {
 		harness.Must(t, err)
 		seconds += ticks / ticksPerSecond
 	}
+
 	return seconds
 }

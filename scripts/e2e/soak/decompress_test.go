@@ -34,6 +34,7 @@ func rawPublisher(t *testing.T, cloud *harness.Broker) func(*pulsarpb.MessageMet
 	if _, err := p.Connect(); err != nil {
 		t.Fatal(err)
 	}
+
 	id := proto.Uint64(1)
 	sequence := uint64(0)
 	exchange(&pulsarpb.CommandProducer{
@@ -42,6 +43,7 @@ func rawPublisher(t *testing.T, cloud *harness.Broker) func(*pulsarpb.MessageMet
 		RequestId:               id,
 		InitialSubscriptionName: proto.String("keeper"),
 	}, nil, pulsarpb.BaseCommand_PRODUCER_SUCCESS)
+
 	return func(meta *pulsarpb.MessageMetadata, payload []byte) {
 		sequence++
 		meta.ProducerName = proto.String("app")
@@ -57,10 +59,13 @@ func rawPublisher(t *testing.T, cloud *harness.Broker) func(*pulsarpb.MessageMet
 func zlibRepeat(block []byte, n int) (*pulsarpb.MessageMetadata, []byte) {
 	var out bytes.Buffer
 	w := zlib.NewWriter(&out)
+
 	for range n {
 		_, _ = w.Write(block) // a bytes.Buffer does not fail
 	}
+
 	_ = w.Close()
+
 	return &pulsarpb.MessageMetadata{
 		Compression:      pulsarpb.CompressionType_ZLIB.Enum(),
 		UncompressedSize: proto.Uint32(uint32(n * len(block))),
@@ -75,11 +80,13 @@ func TestBuiltDownlinkStaysWithinMemoryLimit(t *testing.T) {
 	noise := make([]byte, 5<<20-1024)
 	_, _ = rand.NewChaCha8([32]byte{}).Read(noise) // it never fails
 	publish(zlibRepeat(zeros, 256))
+
 	for range 5 {
 		publish(zlibRepeat(zeros, 12))
 		publish(&pulsarpb.MessageMetadata{}, noise)
 		publish(&pulsarpb.MessageMetadata{}, noise)
 	}
+
 	single, _ := wire.AppendSingle(nil, &pulsarpb.SingleMessageMetadata{}, []byte("x")) // it fails only above 2 GiB
 	meta, batch := zlibRepeat(single, 250_000)
 	meta.NumMessagesInBatch = proto.Int32(250_000)
@@ -93,13 +100,16 @@ func TestBuiltDownlinkStaysWithinMemoryLimit(t *testing.T) {
 		if time.Now().After(deadline) {
 			t.Fatalf("status: %+v", r.Downlinks)
 		}
+
 		time.Sleep(100 * time.Millisecond)
 		r = p.UplinkStatus()
 	}
+
 	t.Logf("peak anonymous memory: %.1f MiB", peak())
 	if peak() > allowedMiB || r.Downlinks[0].DeadLetters != 1 {
 		t.Errorf("peak of %.1f MiB, want at most %v; status: %+v", peak(), allowedMiB, r.Downlinks[0])
 	}
+
 	p.Stop()
 }
 
@@ -122,9 +132,11 @@ func TestBuiltUplinkStaysWithinMemoryLimit(t *testing.T) {
 	zeros := make([]byte, 1<<20)
 	batch(new("key"), zeros[:160<<10], 100)
 	publish(zlibRepeat(zeros, 256))
+
 	for range large {
 		publish(zlibRepeat(zeros, limitMiB/4))
 	}
+
 	batch(nil, []byte("x"), batched)
 	var peeks sync.WaitGroup
 	for range 4 {
@@ -140,12 +152,14 @@ func TestBuiltUplinkStaysWithinMemoryLimit(t *testing.T) {
 			}
 		})
 	}
+
 	peeks.Wait()
 	b.Compact(t, "commands")
 	want := 30_000.0 // the short form does not wait for the end of the last batch
 	if harness.Full() {
 		want = routes * (100 + large + batched)
 	}
+
 	for sent := 0.0; sent < want || b.MetricSum("wayside_uplink_dead_letters_total") < routes; {
 		before := sent
 		harness.Eventually(t, "progress", func() bool {
@@ -154,9 +168,11 @@ func TestBuiltUplinkStaysWithinMemoryLimit(t *testing.T) {
 			return sent > before || sent >= want
 		})
 	}
+
 	t.Logf("peak anonymous memory: %.1f MiB", peak())
 	if parked := b.MetricSum("wayside_uplink_dead_letters_total"); peak() > allowedMiB || parked != routes {
 		t.Errorf("peak of %.1f MiB and %v dead letters, want at most %v and %d", peak(), parked, allowedMiB, routes)
 	}
+
 	b.Stop()
 }

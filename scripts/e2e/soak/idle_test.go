@@ -23,6 +23,7 @@ func measureIdle(t *testing.T, maxMiB float64, cloud string) {
 	if cloud != "" {
 		args = harness.Set("uplink.url="+cloud, "uplink.routes=[{from: idle}]")
 	}
+
 	const maxCPUPercent, page, timeSaveInterval, pagesPerCommit = 0.2, 4096, 10 * time.Minute, 12
 	duration, strict := harness.Duration(t, 10*time.Second)
 	p := harness.StartBroker(t, t.TempDir(), args...)
@@ -31,6 +32,7 @@ func measureIdle(t *testing.T, maxMiB float64, cloud string) {
 		harness.Run(t, "consume", "idle", "--from", "earliest", "-n", "1", "--url", cloud).Want(t, harness.ExitOK,
 			harness.Any, harness.Any)
 	}
+
 	time.Sleep(min(duration/2, 5*time.Minute)) // lets the broker flush the message and unload its topic
 	cpuSeconds := p.CPUSeconds()
 	written := p.ProcValue("io", "write_bytes")
@@ -38,6 +40,7 @@ func measureIdle(t *testing.T, maxMiB float64, cloud string) {
 	for end := time.Now().Add(duration); time.Now().Before(end); time.Sleep(time.Second) {
 		memory = max(memory, p.MemoryMiB())
 	}
+
 	percent := 100 * (p.CPUSeconds() - cpuSeconds) / duration.Seconds()
 	pages := (p.ProcValue("io", "write_bytes") - written) / page
 	t.Logf("in %v: peak anonymous memory %.1f MiB, total %.1f MiB, %.3f%% of a core, %v pages written",

@@ -46,6 +46,7 @@ func (l largeBacklog) drain(t *testing.T) {
 		cloudLimit = "1MiB"
 		counter = "wayside_uplink_dead_letters_total"
 	}
+
 	cloud := harness.StartBroker(t, t.TempDir(),
 		harness.Set("limits.memory=1GiB", "limits.message_size="+cloudLimit)...)
 	link := cloud.Proxy()
@@ -66,6 +67,7 @@ func (l largeBacklog) drain(t *testing.T) {
 	client := p.Client()
 	payload := make([]byte, 4_500_000)
 	_, _ = rand.Read(payload) // it never fails
+
 	for i := range topics {
 		producer, err := client.CreateProducer(pulsar.ProducerOptions{
 			Topic:           fmt.Sprint("in-", i),
@@ -74,18 +76,22 @@ func (l largeBacklog) drain(t *testing.T) {
 			BatchingMaxSize: 5 << 20,
 		})
 		harness.Must(t, err)
+
 		for range messages {
 			if _, err := producer.Send(t.Context(), &pulsar.ProducerMessage{Key: "k", Payload: payload}); err != nil {
 				t.Fatal(err)
 			}
 		}
+
 		producer.Close()
 	}
+
 	p.Stop()
 
 	harness.Must(t, link.SetMode(wiretest.Pass))
 	p = harness.StartBroker(t, dir, settings...)
 	defer p.Stop()
+
 	peak := p.WatchMemory()
 	for done := 0.0; done < topics*messages; {
 		before := done
@@ -95,11 +101,13 @@ func (l largeBacklog) drain(t *testing.T) {
 			return done > before
 		})
 	}
+
 	maxMiB := peak()
 	t.Logf("peak anonymous memory %.1f MiB", maxMiB)
 	if maxMiB > allowedMiB {
 		t.Errorf("want at most 25%% over the limit of %d MiB", limitMiB)
 	}
+
 	if consumer != nil {
 		if m, err := consumer.Receive(t.Context()); err != nil || m.Key() != "k" || !bytes.Equal(m.Payload(), payload) {
 			t.Errorf("the cloud does not have the message as published; error %v", err)

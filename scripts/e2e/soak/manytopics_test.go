@@ -45,12 +45,15 @@ func forwardManyTopics(t *testing.T, state string, topics, messages, size int) {
 	if state != "refusing" {
 		cloud.Request(t, "PUT", createNamespace, "")
 	}
+
 	if state == "offline" {
 		setMode(wiretest.Reset)
 	}
+
 	p := harness.StartBroker(t, t.TempDir(), harness.Set("uplink.url=pulsar://"+link.Addr(),
 		`uplink.routes=[{from: "in-*", to: "public/up/{topic}"}]`)...)
 	defer p.Stop()
+
 	peak := p.WatchMemory()
 
 	client := p.Client()
@@ -69,9 +72,11 @@ func forwardManyTopics(t *testing.T, state string, topics, messages, size int) {
 					for range messages - 1 { // a failure shows as a missing message
 						producer.SendAsync(t.Context(), &pulsar.ProducerMessage{Payload: payload}, nil)
 					}
+
 					_, err = producer.Send(t.Context(), &pulsar.ProducerMessage{Payload: payload})
 					producer.Close()
 				}
+
 				if err != nil {
 					t.Errorf("topic %d: %v", i, err)
 					return
@@ -79,6 +84,7 @@ func forwardManyTopics(t *testing.T, state string, topics, messages, size int) {
 			}
 		})
 	}
+
 	publishers.Wait()
 	harness.Run(t, "status", "--all", "--admin", p.AdminURL) // lists every topic
 	t.Logf("published: %.1f MiB", p.MemoryMiB())
@@ -88,6 +94,7 @@ func forwardManyTopics(t *testing.T, state string, topics, messages, size int) {
 	}
 
 	begin := time.Now()
+
 	for sent := 0.0; sent < float64(topics*messages); {
 		before := sent
 		harness.Eventually(t, fmt.Sprintf("more than %v messages are sent", before), func() bool {
@@ -96,6 +103,7 @@ func forwardManyTopics(t *testing.T, state string, topics, messages, size int) {
 			return sent > before
 		})
 	}
+
 	for i := range topics {
 		harness.Eventually(t, fmt.Sprint("the messages of topic ", i, " arrive"), func() bool {
 			// 404 until the topic exists
@@ -103,6 +111,7 @@ func forwardManyTopics(t *testing.T, state string, topics, messages, size int) {
 			return strings.Contains(stats, fmt.Sprintf(`"msgInCounter":%d,`, messages))
 		})
 	}
+
 	maxMiB := peak()
 	t.Logf("drained in %v; peak anonymous memory %.1f MiB", time.Since(begin).Round(time.Second), maxMiB)
 	if maxMiB > allowedMiB {
@@ -117,6 +126,7 @@ func TestBuiltRouteOverTooManyStoredTopics(t *testing.T) {
 	if harness.Full() {
 		topics = 12_000 // nearly all that the metadata share holds
 	}
+
 	dir := t.TempDir()
 	p := harness.StartBroker(t, dir)
 	var creators sync.WaitGroup
@@ -130,6 +140,7 @@ func TestBuiltRouteOverTooManyStoredTopics(t *testing.T) {
 			}
 		})
 	}
+
 	creators.Wait()
 	p.Stop()
 
@@ -137,6 +148,7 @@ func TestBuiltRouteOverTooManyStoredTopics(t *testing.T) {
 	p = harness.StartBroker(t, dir,
 		harness.Set("uplink.url="+cloud.URL, `uplink.routes=[{from: "in-*", to: "out-{1}"}]`)...)
 	defer p.Stop()
+
 	peak := p.WatchMemory()
 	var deferred float64
 	harness.Eventually(t, "topics are deferred", func() bool {

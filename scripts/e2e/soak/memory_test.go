@@ -49,6 +49,7 @@ func startFlood(t *testing.T, args ...string) *flood {
 		"limits.connections_per_address=20000", "topics.transactions=true"), args...)
 	t.Cleanup(f.disconnect)
 	f.start()
+
 	return f
 }
 
@@ -73,8 +74,10 @@ func (f *flood) dial(secure bool) (*pipelineClient, error) {
 	} else {
 		conn, err = net.Dial("tcp", f.Addr())
 	}
+
 	harness.Must(f.t, err)
 	f.conns = append(f.conns, conn)
+
 	return newPipelineClient(f.t, conn)
 }
 
@@ -89,6 +92,7 @@ func (f *flood) disconnect() {
 	for _, conn := range f.conns {
 		_ = conn.Close()
 	}
+
 	f.conns = nil
 }
 
@@ -98,6 +102,7 @@ func (f *flood) request(method, path, body string) error {
 	if err == nil && status/100 != 2 {
 		err = fmt.Errorf("status %d: %s", status, text)
 	}
+
 	return err
 }
 
@@ -108,7 +113,9 @@ func concurrently(n int, call func(i int) error) error {
 	for i := range n {
 		calls.Go(func() { errs[i] = call(i) })
 	}
+
 	calls.Wait()
+
 	return errors.Join(errs...)
 }
 
@@ -122,12 +129,16 @@ func (f *flood) untilRefused(reason string, create func(round int) error) {
 		if err == nil {
 			continue
 		}
+
 		if !strings.Contains(err.Error(), reason) {
 			f.t.Fatalf("round %d failed with %q, want a refusal that names %q", round, err, reason)
 		}
+
 		f.t.Logf("refused in round %d: %.200s", round, err)
+
 		return
 	}
+
 	f.t.Fatalf("not refused after %d rounds", maxRounds)
 }
 
@@ -142,6 +153,7 @@ func (f *flood) commandsUntilRefused(reason string, next func(c *pipelineClient,
 				return err
 			}
 		}
+
 		return c.pipeline(window, func(i int) proto.Message { return next(c, round*window+i) })
 	})
 }
@@ -157,11 +169,14 @@ func transientProducers(c *pipelineClient, command func(i int) *pb.CommandProduc
 	if err != nil {
 		return err
 	}
+
 	for _, id := range ids {
 		c.queueSend(id, []byte("x"), nil)
 		c.queue(&pb.CommandCloseProducer{ProducerId: id, RequestId: c.id()}, nil)
 	}
+
 	_, err = c.responses(2 * len(ids))
+
 	return err
 }
 
@@ -189,6 +204,7 @@ func (f *flood) monitor() {
 		if err != nil && strings.Contains(err.Error(), "Not enough memory for these statistics") {
 			return nil
 		}
+
 		return err
 	})
 	if err = errors.Join(err, f.request("GET", "/metrics", "")); err != nil {
@@ -205,6 +221,7 @@ func keyValues(n, valueBytes int) (list []*pb.KeyValue) {
 			Value: proto.String(strings.Repeat("v", valueBytes)),
 		})
 	}
+
 	return list
 }
 
@@ -213,6 +230,7 @@ func jsonObject(members int) string {
 	for i := range list {
 		list[i] = fmt.Sprintf(`"%d":""`, i)
 	}
+
 	return "{" + strings.Join(list, ",") + "}"
 }
 
@@ -229,6 +247,7 @@ func TestBuiltMemoryLimit(t *testing.T) {
 				if strings.HasPrefix(name, "full/") && !harness.Full() {
 					t.Skip("runs with WAYSIDE_RUN=full")
 				}
+
 				f := startFlood(t, harness.Set("topics.deduplication=true")...)
 				harness.Must(t, f.request("PUT", "/admin/v2/namespaces/"+floodNamespace, ""))
 				f.client().must(&pb.CommandProducer{
@@ -262,9 +281,11 @@ func (f *flood) checkRecovery() {
 	// Deleting thousands of topics takes a commit each; a few make room for a new one.
 	var topics []string
 	f.GetJSON(f.t, "/admin/v2/persistent/"+floodNamespace, &topics)
+
 	for _, topic := range topics[:min(len(topics), 16)] {
 		harness.Must(f.t, f.request("DELETE", "/admin/v2/"+strings.Replace(topic, ":/", "", 1)+"?force=true", ""))
 	}
+
 	for i := range 4 {
 		_ = f.request("DELETE", numbered("/admin/v2/namespaces/public/n", i), "") // only some floods create these
 		_ = f.request("DELETE", numbered("/admin/v2/tenants/t", i), "")
@@ -275,6 +296,7 @@ func (f *flood) checkRecovery() {
 			TxnAction:      pb.TxnAction_ABORT.Enum(),
 		})
 	}
+
 	f.roundTrip("new")
 	f.checkMemory("after deleting")
 }
@@ -288,11 +310,14 @@ func clientFloods() map[string]func(*flood) {
 				if err != nil {
 					return err
 				}
+
 				producer := c.producerCommand(floodTopic)
 				if _, err = c.call(producer); err != nil {
 					return err
 				}
+
 				c.queueSend(producer.ProducerId, make([]byte, 20<<10), nil) // grows the TLS buffers
+
 				return c.flush()
 			})
 		}
@@ -317,6 +342,7 @@ func clientFloods() map[string]func(*flood) {
 		}
 	}
 	fewTopics := func(i int) string { return numbered(floodTopic, i%20) }
+
 	return map[string]func(*flood){
 		"connections":                connections(false),
 		"full/TLS connections":       connections(true),
@@ -334,6 +360,7 @@ func clientFloods() map[string]func(*flood) {
 				if _, err := c.call(c.producerCommand(topic)); err != nil { // keeps the topic loaded
 					return err
 				}
+
 				return transientProducers(c, func(i int) *pb.CommandProducer {
 					producer := c.producerCommand(topic)
 					producer.ProducerName = proto.String(numbered(name, round*64+i))
@@ -352,6 +379,7 @@ func clientFloods() map[string]func(*flood) {
 				publishers = append(publishers, f.client())
 				stalled = append(stalled, f.client())
 			}
+
 			producers := make([]*pb.CommandProducer, len(publishers))
 			for i, c := range publishers {
 				producers[i] = c.producerCommand(fewTopics(i))
@@ -364,6 +392,7 @@ func clientFloods() map[string]func(*flood) {
 				}, nil)
 				stalled[i].must(&pb.CommandPing{}) // and never reads again
 			}
+
 			f.commandsUntilRefused(memoryRefusal, func(c *pipelineClient, i int) proto.Message {
 				return c.producerCommand(fewTopics(i))
 			})
@@ -373,7 +402,9 @@ func clientFloods() map[string]func(*flood) {
 				for _, size := range sizes {
 					publishers[i].queueSend(producers[i].ProducerId, make([]byte, size), nil)
 				}
+
 				_, err := publishers[i].responses(len(sizes))
+
 				return err
 			})
 			harness.Must(f.t, err)
@@ -386,6 +417,7 @@ func clientFloods() map[string]func(*flood) {
 				if err != nil {
 					return err
 				}
+
 				return c.pipeline(50, func(int) proto.Message {
 					return &pb.CommandWatchTopicList{
 						RequestId:     c.id(),
@@ -406,6 +438,7 @@ func largestMessages(idleProducers, small int) func(*flood) {
 	// Together the messages exceed the journal, so that the store also moves them to the main file.
 	const topics, rounds = 4, 12
 	topic := func(i int) string { return numbered(floodTopic, i%20) }
+
 	return func(f *flood) {
 		payload := make([]byte, 5<<20-100)
 		var clients []func() error
@@ -418,38 +451,47 @@ func largestMessages(idleProducers, small int) func(*flood) {
 			receiver.must(consumer)
 			clients = append(clients, func() error {
 				publisher.queueSend(producer.ProducerId, payload, nil)
+
 				for range small {
 					publisher.queueSend(producer.ProducerId, payload[:100], nil)
 				}
+
 				_, err := publisher.responses(1 + small)
+
 				return err
 			}, func() (err error) {
 				receiver.queue(&pb.CommandFlow{
 					ConsumerId:     consumer.ConsumerId,
 					MessagePermits: proto.Uint32(uint32(1 + small)),
 				}, nil)
+
 				for receiver.messages = nil; len(receiver.messages) <= small && err == nil; {
 					_, err = receiver.read()
 				}
+
 				return err
 			})
 		}
+
 		if idleProducers == 0 {
 			f.commandsUntilRefused(memoryRefusal, func(c *pipelineClient, i int) proto.Message {
 				return c.producerCommand(topic(i))
 			})
 		}
+
 		for range idleProducers / 500 {
 			c := f.client()
 			if err := c.pipeline(500, func(i int) proto.Message { return c.producerCommand(topic(i)) }); err != nil {
 				f.t.Fatal(err)
 			}
 		}
+
 		run := func(n, first, step int) {
 			err := concurrently(len(clients)/step, func(i int) (err error) {
 				for round := 0; round < n && err == nil; round++ {
 					err = clients[first+i*step]()
 				}
+
 				return err
 			})
 			harness.Must(f.t, err)
@@ -468,9 +510,11 @@ func subscriptionFloods() map[string]func(*flood) {
 				if i%topics > 0 {
 					topic = numbered(topic, i%topics)
 				}
+
 				consumer := c.subscribeCommand(topic, numbered("s", i), pb.CommandSubscribe_Key_Shared)
 				consumer.Durable = &durable
 				consumer.SubscriptionProperties = properties
+
 				return consumer
 			})
 		}
@@ -487,6 +531,7 @@ func subscriptionFloods() map[string]func(*flood) {
 				if _, err := c.call(consumer); err != nil {
 					return err
 				}
+
 				ack := c.ackCommand(consumer.ConsumerId)
 				for entry := 1; entry < entries; entry += 2 {
 					ack.MessageId = append(ack.MessageId, &pb.MessageIdData{
@@ -495,11 +540,13 @@ func subscriptionFloods() map[string]func(*flood) {
 						AckSet:   ackSet,
 					})
 				}
+
 				if inTransaction {
 					txn, err := c.begin()
 					if err != nil {
 						return err
 					}
+
 					ack.TxnidMostBits = txn.TxnidMostBits
 					ack.TxnidLeastBits = txn.TxnidLeastBits
 					c.must(&pb.CommandAddSubscriptionToTxn{
@@ -507,7 +554,9 @@ func subscriptionFloods() map[string]func(*flood) {
 						Subscription: []*pb.Subscription{{Topic: consumer.Topic, Subscription: consumer.Subscription}},
 					})
 				}
+
 				_, err := c.call(ack)
+
 				return err
 			})
 		}
@@ -517,6 +566,7 @@ func subscriptionFloods() map[string]func(*flood) {
 		m.Compression = pb.CompressionType_ZSTD.Enum()
 		m.UncompressedSize = proto.Uint32(1 << 20)
 	}
+
 	return map[string]func(*flood){
 		"subscriptions":                      subscriptions(20, true, nil),
 		"readers":                            subscriptions(20, false, keyValues(1, 1000)),
@@ -544,6 +594,7 @@ func subscriptionFloods() map[string]func(*flood) {
 			const entries = 30_000
 			c := f.client()
 			c.fill(floodTopic, entries, []byte("x"), nil)
+
 			for i := range 20 {
 				consumer := c.subscribeCommand(floodTopic, numbered("s", i), pb.CommandSubscribe_Shared)
 				c.must(consumer)
@@ -563,6 +614,7 @@ func requestFloods() map[string]func(*flood) {
 			for i := range clients {
 				clients[i] = f.client()
 			}
+
 			_ = concurrently(connections, func(i int) error {
 				return clients[i].pipeline(commands, func(int) proto.Message { return command(clients[i]) })
 			})
@@ -575,6 +627,7 @@ func requestFloods() map[string]func(*flood) {
 	}
 	emptyPairs := slices.Repeat([]*pb.KeyValue{{Key: new(string), Value: new(string)}}, 170_000)
 	tinyIDs := slices.Repeat([]*pb.MessageIdData{{LedgerId: new(uint64), EntryId: new(uint64)}}, 1<<16)
+
 	return map[string]func(*flood){
 		"commands with many fields": burst(8, 2, func(c *pipelineClient) proto.Message {
 			producer := c.producerCommand(floodTopic)
@@ -596,15 +649,19 @@ func requestFloods() map[string]func(*flood) {
 					Topic:     proto.String(floodTopic),
 					Schema:    schema(round, 120_000),
 				})
+
 				return err
 			})
+
 			for range 6 { // clients that do not read their responses
 				c := f.client()
 				for range 200 {
 					c.queue(&pb.CommandGetSchema{RequestId: c.id(), Topic: proto.String(floodTopic)}, nil)
 				}
+
 				harness.Must(f.t, c.flush())
 			}
+
 			// The responses fill the sockets and then the broker's buffers, until nothing moves.
 			readShare := regexp.MustCompile(`wayside_memory_share_used_bytes\{.*share="read".*\} (\S+)`)
 			var last string
@@ -618,7 +675,9 @@ func requestFloods() map[string]func(*flood) {
 					last = used
 					unchanged = 0
 				}
+
 				filled = filled || used != "0"
+
 				return filled && unchanged >= 5
 			})
 		},
@@ -629,6 +688,7 @@ func requestFloods() map[string]func(*flood) {
 				if err != nil {
 					return err
 				}
+
 				return c.pipeline(900, func(i int) proto.Message {
 					return &pb.CommandAddPartitionToTxn{
 						RequestId: c.id(), TxnidMostBits: txn.TxnidMostBits, TxnidLeastBits: txn.TxnidLeastBits,
@@ -657,6 +717,7 @@ func adminFloods() map[string]func(*flood) {
 				if err := f.request("PUT", path, ""); err != nil {
 					return err
 				}
+
 				return f.request("POST", path+"/permissions/subscription/s", "["+roleList(1500)+"]")
 			})
 		},
@@ -672,6 +733,7 @@ func adminFloods() map[string]func(*flood) {
 				if _, err := c.call(c.producerCommand(numbered(floodTopic, round))); err != nil {
 					return err
 				}
+
 				return f.request("PUT", fmt.Sprintf("/admin/v2/persistent/%s/t%d/properties", floodNamespace, round),
 					jsonObject(2500))
 			})
@@ -690,6 +752,7 @@ func roleList(n int) string {
 	for i := range roles {
 		roles[i] = fmt.Sprintf(`"%d"`, i)
 	}
+
 	return strings.Join(roles, ",")
 }
 
@@ -706,9 +769,11 @@ func TestBuiltMemoryOfDelayedMessages(t *testing.T) {
 	})
 	consumer := c.subscribeCommand("t", "s", pb.CommandSubscribe_Shared)
 	c.must(consumer)
+
 	for range immediate / window {
 		c.must(c.ackCommand(consumer.ConsumerId, c.receive(consumer.ConsumerId, window)...))
 	}
+
 	f.checkMemory("after delivery")
 }
 
@@ -726,13 +791,16 @@ func TestBuiltMemoryOfOrdinaryUse(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	before := f.MemoryMiB()
+
 	for round := range 1500/64 + 1 {
 		err := transientProducers(c, func(i int) *pb.CommandProducer {
 			return c.producerCommand(numbered("sensor-", round*64+i))
 		})
 		harness.Must(t, err)
 	}
+
 	t.Logf("%.1f MiB with 1,000 devices, peak %.1f MiB", before, f.peakMiB())
 	f.checkMemory("in ordinary use")
 }

@@ -101,13 +101,16 @@ func TestBuiltPrometheus(t *testing.T) {
 			}
 		}
 	}
+
 	if all := strings.Count(harness.ReadConfig(t, "alerts.yaml"), "- alert:"); len(tried) != all {
 		t.Errorf("%d of %d alerts are covered", len(tried), all)
 	}
+
 	const volatile = ` unless on (instance) wayside_disk_warnings > 0` // temporary directories may be volatile
 	if got := p.Query(fmt.Sprintf(`ALERTS{instance=%q}`, healthy.Config.AdminAddr) + volatile); len(got) > 0 {
 		t.Errorf("the healthy broker has the alerts %s", got)
 	}
+
 	p.AwaitDashboard("grafana.json")
 }
 
@@ -115,6 +118,7 @@ func TestBuiltPrometheus(t *testing.T) {
 func publishN(t *testing.T, b *harness.Broker, n, size int) {
 	p := harness.NewProducer(t, b.Client(), pulsar.ProducerOptions{Topic: "t", DisableBatching: true})
 	defer p.Close()
+
 	for range n {
 		harness.Publish(t, p, strings.Repeat("x", size))
 	}
@@ -130,10 +134,12 @@ func overloadMQTT(t *testing.T, addr string, b *harness.Broker) {
 	for range 30 {
 		c = mqtttest.Connect(t, addr, mqtttest.V311, mqtttest.Packet{ClientID: "clone", CleanStart: true})
 	}
+
 	for i := 0; i < 200 || b.Metric("wayside_mqtt_queued_bytes") < 0.85*(1<<20); i++ {
 		if i == 1000 {
 			t.Fatal("the queues do not approach their quota")
 		}
+
 		c.Publish(mqtttest.Packet{
 			Topic:   fmt.Sprint("t/", i),
 			Payload: strings.Repeat("x", 10<<10),
@@ -150,7 +156,9 @@ func produceKafka(t *testing.T, addr string, size int, options ...kgo.Opt) *kgo.
 	t.Cleanup(c.Close)
 	ctx, cancel := context.WithTimeout(t.Context(), harness.Timeout)
 	defer cancel()
+
 	harness.Must(t, c.ProduceSync(ctx, &kgo.Record{Topic: "k", Value: make([]byte, size)}).FirstErr())
+
 	return c
 }
 

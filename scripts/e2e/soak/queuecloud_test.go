@@ -54,10 +54,12 @@ func newQueueCloud(t *testing.T) *queueCloud {
 			StartMessageID: pulsar.EarliestMessageID(),
 		})
 		harness.Must(t, err)
+
 		return reader
 	}
 
 	target := namespace + "/readings"
+
 	return &queueCloud{
 		target:   target,
 		marker:   harness.NewProducer(t, client, pulsar.ProducerOptions{Topic: target}),
@@ -75,6 +77,7 @@ func (c *queueCloud) countArrived(first, end int) (count int) {
 			count++
 		}
 	}
+
 	return count
 }
 
@@ -85,12 +88,14 @@ func (s *queueSite) checkArrivals() {
 
 	const endMarker = "end"
 	harness.Publish(s.t, s.cloud.marker, endMarker)
+
 	for {
 		m, err := s.cloud.readings.Next(ctx)
 		harness.Must(s.t, err)
 		if string(m.Payload()) == endMarker {
 			break
 		}
+
 		if err := s.cloud.add(m, s.sensor.readings); err != nil {
 			s.t.Fatalf("%s with %v: %v", m.Key(), m.Properties(), err)
 		}
@@ -103,6 +108,7 @@ func (s *queueSite) checkArrivals() {
 			lost = append(lost, n)
 		}
 	}
+
 	if len(lost) > 0 {
 		s.t.Fatalf("the cloud lacks %d of %d readings, from %d to %d",
 			len(lost), len(s.sensor.readings), lost[0], slices.Max(lost))
@@ -115,6 +121,7 @@ func (c *queueCloud) add(m pulsar.Message, readings []*reading) error {
 	if err != nil || n >= len(readings) || readings[n].level == unroutedLevel {
 		return fmt.Errorf("no routed reading is %.200q", m.Payload())
 	}
+
 	r := readings[n]
 	if err := r.compare(m); err != nil {
 		return err
@@ -135,6 +142,7 @@ func (c *queueCloud) add(m pulsar.Message, readings []*reading) error {
 	index, err := strconv.Atoi(text)
 	c.arrived[n] = origin{edge.Lineage(birth), index}
 	c.next[r.level] = n + 1
+
 	return err
 }
 
@@ -151,6 +159,7 @@ func (r *reading) compare(m pulsar.Message) error {
 		times["start of the expiry"] = time.UnixMilli(start)
 		delete(properties, "mqtt.expiry_start")
 	}
+
 	for name, at := range times {
 		if at.Before(r.sent.Add(-timeTolerance)) || at.After(r.acked.Add(timeTolerance)) {
 			return fmt.Errorf("the %s is %v, but it was published between %v and %v", name, at, r.sent, r.acked)
@@ -160,9 +169,11 @@ func (r *reading) compare(m pulsar.Message) error {
 	for _, suffix := range []string{"", ".edge", ".topic", ".entry", ".published", ".producer", ".sequence"} {
 		delete(properties, "wayside"+suffix)
 	}
+
 	if want := r.properties(); !maps.Equal(properties, want) {
 		return fmt.Errorf("want the properties %v", want)
 	}
+
 	return nil
 }
 
@@ -179,6 +190,7 @@ func (s *queueSite) droppedOrigins() map[origin]bool {
 			dropped[at] = true
 		}
 	}
+
 	return dropped
 }
 
@@ -222,6 +234,7 @@ func (s *queueSite) checkGapRecords() {
 			if !dropped[o] && !isUnsure {
 				s.t.Fatalf("the gap record lists %v, which is not a dropped reading", o)
 			}
+
 			delete(unlisted, o)
 		}
 	}

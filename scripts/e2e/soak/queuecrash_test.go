@@ -118,6 +118,7 @@ func startQueueSite(t *testing.T) *queueSite {
 			t.Logf("in round %d, the last broker has logged:\n%s", s.round, s.broker.Log())
 		}
 	})
+
 	return s
 }
 
@@ -152,6 +153,7 @@ func (s *queueSite) editRound() {
 // get true event times, also after later boots.
 func (s *queueSite) wrongClockRound() {
 	s.publish(1000)
+
 	for _, setWrong := range []func(){s.clock.SetToEpoch, func() { s.clock.Set(3 * time.Hour) }} {
 		setWrong()
 		s.crash()
@@ -195,19 +197,23 @@ func (s *queueSite) overflowingDrainRound() {
 	s.setLink(wiretest.Pass, slowLinkRate/4)
 	s.crashes(func() { s.awaitSending(); s.publish(1000) })
 	s.endOverflow()
+
 	for _, r := range s.sensor.readings[s.roundStart:] {
 		r.mayBeUnsure = true
 	}
+
 	s.finishDrain()
 }
 
 func (s *queueSite) overflow() {
 	s.quota = smallQuota
 	s.restart()
+
 	for s.broker.MetricSum("wayside_dropped_messages_total") == 0 {
 		if len(s.sensor.readings)-s.roundStart > 200_000 {
 			s.t.Fatal("the store does not overflow")
 		}
+
 		s.publish(1000)
 	}
 }
@@ -215,6 +221,7 @@ func (s *queueSite) overflow() {
 func (s *queueSite) endOverflow() {
 	s.quota = largeQuota
 	s.restart()
+
 	for _, r := range s.sensor.readings[s.roundStart:] {
 		r.mayDrop = r.level == normalLevel
 	}
@@ -247,6 +254,7 @@ func (s *queueSite) restoreAfter(meanwhile func()) {
 	s.broker.Kill()
 	harness.Run(s.t, "restore", archive, "--force", "--only", "data", "--data", s.data).
 		Want(s.t, harness.ExitOK, harness.Any, harness.Any)
+
 	for n := s.roundStart; n < len(s.sensor.readings); n++ {
 		s.sensor.readings[n].inBackup = n < backupEnd
 		s.sensor.readings[n].rolledBack = n >= backupEnd
@@ -263,6 +271,7 @@ func (s *queueSite) restoreAfter(meanwhile func()) {
 	if s.cloud.repeats > counted {
 		s.t.Fatal("repeats are not counted")
 	}
+
 	s.cloud.repeats = 0
 	for _, r := range s.sensor.readings[s.roundStart:] {
 		r.inBackup = false
@@ -353,11 +362,13 @@ func (s *queueSite) crash() {
 		if kill == nil && len(s.sensor.readings) >= due {
 			kill = time.AfterFunc(delay, s.broker.Kill)
 		}
+
 		return true
 	})
 	if kill == nil || kill.Stop() || errors.Is(err, mqtttest.ErrInvalid) {
 		s.t.Fatalf("the sensor has failed before the crash: %v", err)
 	}
+
 	s.broker.Kill() // waits for the exit
 
 	if s.disk == nil {
@@ -371,6 +382,7 @@ func (s *queueSite) crash() {
 func (s *queueSite) cutPower() {
 	events, err := disktest.Parse(s.data, s.traceFile)
 	harness.Must(s.t, err)
+
 	for _, ev := range events {
 		s.disk.Apply(ev)
 	}
@@ -379,6 +391,7 @@ func (s *queueSite) cutPower() {
 	if s.disk.HasUnsynced() {
 		s.unsyncedCuts++
 	}
+
 	harness.Must(s.t, s.disk.Cut(s.rng, s.data))
 	s.newBoot()
 }
@@ -435,11 +448,13 @@ func (s *queueSite) finishDrain() {
 
 func (s *queueSite) awaitStatus(what string, cond func(api.Status) bool) api.Status {
 	s.t.Helper()
+
 	for deadline := time.Now().Add(harness.Timeout); ; time.Sleep(20 * time.Millisecond) {
 		status := s.broker.UplinkStatus()
 		if cond(status) {
 			return status
 		}
+
 		if time.Now().After(deadline) {
 			s.t.Fatalf("timed out waiting for %s; the backlog is %d: %+v", what, status.Backlog, status)
 		}
@@ -458,6 +473,7 @@ func (s *queueSite) checkBacklog() {
 			want++
 		}
 	}
+
 	s.awaitStatus(fmt.Sprint("a backlog of ", want), func(status api.Status) bool { return status.Backlog == want })
 	s.checkCompression()
 }
@@ -479,9 +495,12 @@ func (s *queueSite) steadyBacklog() int {
 		if status.Backlog != last {
 			agreeing = 0
 		}
+
 		last = status.Backlog
 		agreeing++
+
 		return agreeing == 50
 	})
+
 	return int(last)
 }

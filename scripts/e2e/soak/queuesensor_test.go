@@ -45,6 +45,7 @@ func (r *reading) properties() map[string]string {
 			all[p.Key] = p.Text
 		}
 	}
+
 	return all
 }
 
@@ -83,11 +84,13 @@ func (s *sensor) newReading(qos byte) *reading {
 	if s.rng.IntN(10) == 0 {
 		r.packet.Properties = append(r.packet.Properties, mqtttest.MessageExpiry.Int(expirySeconds))
 	}
+
 	if n%4000 == 1500 { // too large for a batch
 		r.packet.Payload += strings.Repeat(" ", 64<<10)
 	}
 
 	s.readings = append(s.readings, r)
+
 	return r
 }
 
@@ -108,6 +111,7 @@ func (s *sensor) publish(qos byte, more func() bool) error {
 		if err := s.completeBurst(c); err != nil || !more() {
 			return err
 		}
+
 		for range 1 + s.rng.IntN(maxBurst) {
 			s.burst = append(s.burst, s.newReading(qos))
 		}
@@ -124,6 +128,7 @@ func (s *sensor) completeBurst(c *mqtttest.Conn) error {
 			publishes = append(publishes, r.packet)
 			r.packet.Dup = true
 		}
+
 		if r.packet.QoS == 2 {
 			releases = append(releases, mqtttest.Packet{Type: mqtttest.PUBREL, ID: r.packet.ID})
 		}
@@ -132,21 +137,25 @@ func (s *sensor) completeBurst(c *mqtttest.Conn) error {
 	if err := c.Send(publishes...); err != nil {
 		return err
 	}
+
 	for _, r := range unacked {
 		const firstFailureCode = 0x80
 		p, err := c.Next()
 		if err != nil {
 			return err
 		}
+
 		if p.ID != r.packet.ID || p.Reason >= firstFailureCode {
 			return fmt.Errorf("%w: %v in reply to %v", mqtttest.ErrInvalid, p, r.packet)
 		}
+
 		r.acked = time.Now()
 	}
 
 	if err := c.Send(releases...); err != nil {
 		return err
 	}
+
 	for range releases {
 		if _, err := c.Next(); err != nil {
 			return err
@@ -154,5 +163,6 @@ func (s *sensor) completeBurst(c *mqtttest.Conn) error {
 	}
 
 	s.burst = nil
+
 	return nil
 }

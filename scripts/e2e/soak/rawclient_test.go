@@ -53,8 +53,10 @@ func (c *pipelineClient) flush() error {
 	if len(c.out) == 0 {
 		return nil
 	}
+
 	_, err := c.conn.Write(c.out)
 	c.out = nil
+
 	return err
 }
 
@@ -63,14 +65,17 @@ func (c *pipelineClient) read() (*pb.BaseCommand, error) {
 	if err := c.flush(); err != nil {
 		return nil, err
 	}
+
 	var size [4]byte
 	if _, err := io.ReadFull(c.in, size[:]); err != nil {
 		return nil, err
 	}
+
 	frame := make([]byte, binary.BigEndian.Uint32(size[:]))
 	if _, err := io.ReadFull(c.in, frame); err != nil {
 		return nil, err
 	}
+
 	command, err := wire.Decode(frame[4 : 4+binary.BigEndian.Uint32(frame)])
 	switch command.GetType() {
 	case pb.BaseCommand_PING:
@@ -78,6 +83,7 @@ func (c *pipelineClient) read() (*pb.BaseCommand, error) {
 	case pb.BaseCommand_MESSAGE:
 		c.messages = append(c.messages, command.GetMessage().GetMessageId())
 	}
+
 	return command, err
 }
 
@@ -88,11 +94,13 @@ func (c *pipelineClient) responses(n int) (last *pb.BaseCommand, refusal error) 
 		if err != nil {
 			return nil, fmt.Errorf("connection failed: %w", err)
 		}
+
 		switch command.GetType() {
 		case pb.BaseCommand_PING, pb.BaseCommand_MESSAGE, pb.BaseCommand_WATCH_TOPIC_UPDATE,
 			pb.BaseCommand_ACTIVE_CONSUMER_CHANGE:
 			continue
 		}
+
 		last = command
 		n = n - 1
 		reason := command.GetError().GetMessage() + command.GetSendError().GetMessage() +
@@ -103,6 +111,7 @@ func (c *pipelineClient) responses(n int) (last *pb.BaseCommand, refusal error) 
 			refusal = errors.New(reason)
 		}
 	}
+
 	return last, refusal
 }
 
@@ -117,6 +126,7 @@ func (c *pipelineClient) must(command proto.Message) *pb.BaseCommand {
 	if err != nil {
 		c.t.Fatalf("%T: %v", command, err)
 	}
+
 	return response
 }
 
@@ -125,7 +135,9 @@ func (c *pipelineClient) pipeline(n int, command func(i int) proto.Message) erro
 	for i := range n {
 		c.queue(command(i), nil)
 	}
+
 	_, err := c.responses(n)
+
 	return err
 }
 
@@ -153,10 +165,12 @@ func (c *pipelineClient) queueSend(producer *uint64, payload []byte, edit func(*
 	if edit != nil {
 		edit(meta)
 	}
+
 	entry, err := wire.Build(meta, payload)
 	if err != nil {
 		c.t.Error(err)
 	}
+
 	c.queue(&pb.CommandSend{ProducerId: producer, SequenceId: sequence, NumMessages: meta.NumMessagesInBatch}, entry)
 }
 
@@ -165,19 +179,24 @@ func (c *pipelineClient) fill(topic string, n int, payload []byte, edit func(*pb
 	c.t.Helper()
 	producer := c.producerCommand(topic)
 	c.must(producer)
+
 	for n > 0 {
 		window := min(n, 500)
 		for range window {
 			c.queueSend(producer.ProducerId, payload, edit)
 		}
+
 		receipt, err := c.responses(window)
 		if err != nil {
 			c.t.Fatalf("publish to %s: %v", topic, err)
 		}
+
 		ledger = receipt.GetSendReceipt().GetMessageId().LedgerId
 		n = n - window
 	}
+
 	c.must(&pb.CommandCloseProducer{ProducerId: producer.ProducerId, RequestId: c.id()})
+
 	return ledger
 }
 
@@ -186,11 +205,13 @@ func (c *pipelineClient) receive(consumer *uint64, n int) []*pb.MessageIdData {
 	c.t.Helper()
 	c.messages = nil
 	c.queue(&pb.CommandFlow{ConsumerId: consumer, MessagePermits: proto.Uint32(uint32(n))}, nil)
+
 	for len(c.messages) < n {
 		if _, err := c.read(); err != nil {
 			c.t.Fatalf("received %d of %d messages: %v", len(c.messages), n, err)
 		}
 	}
+
 	return c.messages
 }
 

@@ -30,6 +30,7 @@ func (f *flood) publishAll(topics, n int, o pulsar.ProducerOptions, payload func
 	f.t.Helper()
 	client := f.Client()
 	defer client.Close()
+
 	harness.Must(f.t, concurrently(topics, func(topic int) error {
 		o := o
 		o.Topic = numbered("in-", topic)
@@ -38,9 +39,11 @@ func (f *flood) publishAll(topics, n int, o pulsar.ProducerOptions, payload func
 		if err != nil {
 			return err
 		}
+
 		for i := range n { // a failure shows as a missing input
 			p.SendAsync(f.t.Context(), &pulsar.ProducerMessage{Payload: []byte(payload(topic, i))}, nil)
 		}
+
 		return p.FlushWithCtx(f.t.Context())
 	}))
 }
@@ -50,6 +53,7 @@ func (f *flood) rules() []rulesapi.Rule {
 		Sections struct{ Rules []rulesapi.Rule }
 	}
 	f.GetJSON(f.t, harness.StatusPath, &status)
+
 	return status.Sections.Rules
 }
 
@@ -65,9 +69,11 @@ func (f *flood) awaitRules(n int) []rulesapi.Rule {
 			for _, r := range rules {
 				missing += int64(n) - r.In
 			}
+
 			return missing != last
 		})
 	}
+
 	return rules
 }
 
@@ -77,11 +83,13 @@ func TestBuiltMemoryOfRules(t *testing.T) {
 	if !harness.Full() {
 		t.Skip("runs with WAYSIDE_RUN=full")
 	}
+
 	finish := func(f *flood, messages int) {
 		for _, r := range f.awaitRules(messages) {
 			f.t.Logf("%s: %d in, %d out, %d rejected, %d keys, %d evictions",
 				r.Name, r.In, r.Out, r.Rejected, r.Keys, r.Evictions)
 		}
+
 		f.t.Logf("peak %.1f MiB", f.peakMiB())
 		f.checkMemory("under load")
 		f.Kill()
@@ -103,6 +111,7 @@ func TestBuiltMemoryOfRules(t *testing.T) {
 			finish(f, topics*each)
 		})
 	}
+
 	t.Run("hostile payloads", func(t *testing.T) {
 		const topics, rounds = 8, 10
 		payloads := hostilePayloads()
@@ -113,6 +122,7 @@ func TestBuiltMemoryOfRules(t *testing.T) {
 		} {
 			f.publishAll(topics, rounds*len(payloads), o, func(_, i int) string { return payloads[i%len(payloads)] })
 		}
+
 		finish(f, 2*topics*rounds*len(payloads))
 	})
 }
@@ -123,6 +133,7 @@ func hostilePayloads() []string {
 	list := func(element string) string {
 		return reading("[" + strings.Repeat(element+",", room/(len(element)+1)) + "0]")
 	}
+
 	return []string{
 		list("0"), list("{}"), list("[]"), list(`{"":0}`), list("1e308"), list(`""`),
 		reading(jsonObject(6000)),
@@ -145,6 +156,7 @@ func TestBuiltRuleRate(t *testing.T) {
 	if !harness.Full() {
 		t.Skip("runs with WAYSIDE_RUN=full")
 	}
+
 	for _, c := range []struct {
 		name  string
 		rules []string

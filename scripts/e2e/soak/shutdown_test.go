@@ -35,6 +35,7 @@ func stopWhileStuck(t *testing.T, request pulsarpb.BaseCommand_Type) {
 		if c, err := wire.Decode(f.CommandBytes); err == nil && c.GetType() == request {
 			stuck.Store(true)
 		}
+
 		return d == wiretest.Down && stuck.Load()
 	})
 	dir := t.TempDir()
@@ -55,6 +56,7 @@ func stopWhileStuck(t *testing.T, request pulsarpb.BaseCommand_Type) {
 	link.DropFrames(nil)
 	p = harness.StartBroker(t, dir, args...)
 	defer p.Stop()
+
 	harness.Run(t, "produce", "in", "-m", "two", "--url", p.URL).Want(t, harness.ExitOK, harness.Any, harness.Any)
 	if got := strings.Join(harness.Receive(t, reader, 2), " "); got != "one two" {
 		t.Errorf("the cloud has %q", got)

@@ -63,10 +63,12 @@ func TestBuiltSoak(t *testing.T) {
 		rounds = append(rounds, s.runRound(i, round))
 		t.Logf("round %d: %v; %d confirmed, %d in the cloud", i+1, rounds[i], s.confirmed.Load(), s.cloud.count.Load())
 	}
+
 	sent := stopPublishing()
 	for _, f := range []*verifier{&s.cloud, &s.steady, &s.slow} {
 		harness.Eventually(t, f.name+" to receive all messages", func() bool { return f.count.Load() == sent })
 	}
+
 	t.Logf("%d messages reached both consumers and the cloud in order; %v clock steps, %d log lines",
 		sent, s.Metric("wayside_clock_steps_total"), s.LogLines())
 	if strict {
@@ -91,6 +93,7 @@ func startSoak(t *testing.T) *soak {
 	s.cloud.start(t, harness.FindPulsar(t).URL)
 	s.steady.start(t, s.URL)
 	s.stopSlow = s.slow.start(t, s.URL)
+
 	return s
 }
 
@@ -112,10 +115,12 @@ func (s *soak) cut() {
 			wiretest.DropUp, wiretest.DropDown, wiretest.Stall}
 		s.rng.Shuffle(len(s.cuts), func(i, j int) { s.cuts[i], s.cuts[j] = s.cuts[j], s.cuts[i] })
 	}
+
 	s.setLink(s.cuts[0])
 	if s.cuts[0] == wiretest.AcceptClose {
 		s.link.ResetAll()
 	}
+
 	s.cuts = s.cuts[1:]
 }
 
@@ -145,6 +150,7 @@ func (s *soak) events(round int) map[int]func() {
 		events[48] = func() { s.clock.Set(-6 * time.Hour) }
 		events[50] = s.clock.SetToEpoch
 	}
+
 	return events
 }
 
@@ -153,6 +159,7 @@ func (s *soak) runRound(round int, duration time.Duration) usage {
 	events := s.events(round)
 	tick := time.NewTicker(duration / soakSteps)
 	defer tick.Stop()
+
 	var memory, files float64
 	var open, goroutines []float64
 	for step := range soakSteps {
@@ -165,7 +172,9 @@ func (s *soak) runRound(round int, duration time.Duration) usage {
 			event()
 		}
 	}
+
 	const settled = soakSteps * 85 / 100 // from this step on, all clients are connected
+
 	return usage{memory, s.liveHeapMiB(), harness.Median(open[settled:]), harness.Median(goroutines[settled:]), files}
 }
 
@@ -174,16 +183,19 @@ func (s *soak) runRound(round int, duration time.Duration) usage {
 func (s *soak) liveHeapMiB() float64 {
 	s.publishing.Lock()
 	defer s.publishing.Unlock()
+
 	for _, v := range []*verifier{&s.cloud, &s.steady, &s.slow} {
 		harness.Eventually(s.t, v.name+" to catch up", func() bool {
 			return v.count.Load() == s.sent.Load() || s.t.Failed()
 		})
 	}
+
 	least := math.Inf(1)
 	for range 5 { // each profile follows a collection, and pools take two to empty
 		s.Request(s.t, http.MethodGet, "/admin/v2/wayside/profile/heap?gc=1", "")
 		least = min(least, s.Metric("go_memstats_next_gc_bytes")/(1+s.Metric("go_gc_gogc_percent")/100)/(1<<20))
 	}
+
 	return least
 }
 
@@ -199,12 +211,14 @@ func (s *soak) startPublishing() (stopPublishing func() int64) {
 			DisableBatching: i > 0,
 		}))
 	}
+
 	ctx, stop := context.WithCancel(s.t.Context())
 	var running sync.WaitGroup
 	running.Go(func() {
 		tick := time.NewTicker(time.Second * soakTopics / soakRate)
 		began := time.Now()
 		defer tick.Stop()
+
 		for n := uint64(0); ctx.Err() == nil; <-tick.C {
 			s.publishing.Lock()
 			for ; n < uint64(time.Since(began).Seconds()*soakRate); n++ {
@@ -215,18 +229,22 @@ func (s *soak) startPublishing() (stopPublishing func() int64) {
 				producers[n%soakTopics].SendAsync(context.Background(), &pulsar.ProducerMessage{Payload: body},
 					func(_ pulsar.MessageID, _ *pulsar.ProducerMessage, err error) {
 						defer running.Done()
+
 						if err != nil {
 							s.t.Errorf("publish: %v", err)
 							stop()
 							return
 						}
+
 						s.confirmed.Add(1)
 					})
 			}
+
 			s.publishing.Unlock()
 		}
 	})
 	s.t.Cleanup(running.Wait)
+
 	return func() int64 {
 		stop()
 		running.Wait()
@@ -238,6 +256,7 @@ func soakTopicNames() (names []string) {
 	for i := range soakTopics {
 		names = append(names, fmt.Sprint("soak-", i))
 	}
+
 	return names
 }
 
@@ -259,22 +278,27 @@ func (v *verifier) start(t *testing.T, url string) (disconnect func()) {
 	var running sync.WaitGroup
 	running.Go(func() {
 		defer client.Close()
+
 		for ctx.Err() == nil {
 			m, err := c.Receive(ctx)
 			if err == nil {
 				err = v.check(binary.BigEndian.Uint64(m.Payload()))
 			}
+
 			if err == nil {
 				err = c.Ack(m)
 			}
+
 			if err != nil && ctx.Err() == nil {
 				t.Errorf("%s: %v", v.name, err)
 				return
 			}
+
 			time.Sleep(time.Duration(v.delay.Load()))
 		}
 	})
 	t.Cleanup(running.Wait)
+
 	return func() { stop(); running.Wait() }
 }
 
@@ -286,6 +310,7 @@ func (v *verifier) check(n uint64) error {
 	case i > v.next[topic] || v.once:
 		return fmt.Errorf("got message %d of topic %d, want %d", i, topic, v.next[topic])
 	}
+
 	return nil
 }
 
@@ -303,6 +328,7 @@ func (u usage) String() string {
 	for i, name := range usageNames() {
 		parts = append(parts, fmt.Sprintf("%.4g %s", u[i], name))
 	}
+
 	return strings.Join(parts, ", ")
 }
 
@@ -310,17 +336,20 @@ func checkGrowth(t *testing.T, rounds []usage) {
 	if len(rounds) < 3 {
 		t.Fatalf("%d rounds of %v are too few for a slope", len(rounds), soakRound)
 	}
+
 	for i, name := range usageNames() {
 		var series []float64
 		for _, u := range rounds {
 			series = append(series, u[i])
 		}
+
 		const perHour = float64(time.Hour / soakRound)
 		slope, margin := growth(series)
 		report := t.Logf
 		if (slope-margin)*perHour >= soakSlope {
 			report = t.Errorf
 		}
+
 		report("%s: %.4g to %.4g, %+.2f%% ± %.2f per hour",
 			name, slices.Min(series), slices.Max(series), slope*perHour, margin*perHour)
 	}
@@ -336,10 +365,12 @@ func growth(series []float64) (slope, margin float64) {
 		rise = rise + x*y
 		run = run + x*x
 	}
+
 	for i, y := range series {
 		residual := y - mean - rise/run*(float64(i)-(n-1)/2)
 		squares += residual * residual
 	}
+
 	return 100 * rise / run / mean, 200 * math.Sqrt(squares/(n-2)/run) / mean
 }
 
@@ -347,9 +378,11 @@ func TestSoakChecksDetectGrowthDuplicatesAndGaps(t *testing.T) {
 	if slope, margin := growth([]float64{98, 99, 100, 101, 102}); math.Abs(slope-1) > 1e-9 || margin > 1e-9 {
 		t.Errorf("growth = %v ± %v, want 1 ± 0", slope, margin)
 	}
+
 	if slope, margin := growth([]float64{98, 102, 97, 101, 102}); margin < slope {
 		t.Errorf("growth = %v ± %v, want noise", slope, margin)
 	}
+
 	v := verifier{once: true}
 	if v.check(0) != nil || v.check(0) == nil || v.check(2*soakTopics) == nil {
 		t.Error("a duplicate or a gap was not detected")
@@ -365,5 +398,6 @@ func dirSizeMiB(dir string) (sum float64) {
 			sum += float64(info.Size()) / (1 << 20)
 		}
 	}
+
 	return sum
 }

@@ -34,6 +34,7 @@ func testInit(t *testing.T, cloud harness.Listener) {
 	if !strings.Contains(installation, "sudo wayside init") {
 		t.Errorf("the installation does not name the next command:\n%s", installation)
 	}
+
 	edgeID := func() string {
 		return find(t, `"edgeId": ?"([^"]+)"`, m.run(t, "wayside status --json || true"))
 	}
@@ -49,6 +50,7 @@ func testInit(t *testing.T, cloud harness.Listener) {
 	if m.publishWithTLS(ca, "wrong", "tele/boiler/SENSOR", "refused") == nil {
 		t.Error("a wrong password is accepted")
 	}
+
 	m.run(t,
 		"if runuser -u wayside cat /etc/wayside/ca.key || runuser -u nobody cat /etc/wayside/server.key; then exit 1; fi")
 	if now := edgeID(); now != generated {
@@ -78,6 +80,7 @@ func find(t *testing.T, pattern, text string) string {
 	if match == nil {
 		t.Fatalf("%s is not in:\n%s", pattern, text)
 	}
+
 	return match[1]
 }
 
@@ -95,11 +98,14 @@ func (m *machine) publishWithTLS(ca, password, topic, payload string) error {
 		if !token.WaitTimeout(timeout) {
 			return errors.New("the broker does not respond")
 		}
+
 		return token.Error()
 	}
 	if err := wait(c.Connect()); err != nil {
 		return err
 	}
+
 	defer c.Disconnect(1000)
+
 	return wait(c.Publish(topic, 1, false, payload))
 }

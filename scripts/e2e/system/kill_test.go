@@ -30,6 +30,7 @@ func testKills(t *testing.T, s *site, kills int, rng *rand.Rand) {
 		starting, booting, starting, buffering, buffering, forwarding, forwarding, forwarding, forwarding, forwarding,
 	}
 	rng.Shuffle(len(plan)-1, func(i, j int) { plan[i+1], plan[j+1] = plan[j+1], plan[i+1] })
+
 	for i := range kills {
 		p := plan[i%len(plan)]
 		s.boot()
@@ -40,6 +41,7 @@ func testKills(t *testing.T, s *site, kills int, rng *rand.Rand) {
 		s.link.ResetAll()
 		checkConsole(t, s.console())
 	}
+
 	s.boot()
 	k.awaitRecovery(t, s)
 	s.synchronizeClock(t)

@@ -56,12 +56,14 @@ func newMachine(t *testing.T, image, cloudURL string) *machine {
 	if err != nil {
 		t.Fatalf("copy the disk image: %v: %s", err, out)
 	}
+
 	t.Cleanup(func() {
 		m.kill()
 		if log := m.console(); t.Failed() {
 			t.Logf("end of the console of boot %d:\n%s", m.boots, log[max(0, len(log)-8<<10):])
 		}
 	})
+
 	return m
 }
 
@@ -73,6 +75,7 @@ func (m *machine) boot() {
 	console, err := os.Create(m.consolePath())
 	harness.Must(m.t, err)
 	defer console.Close()
+
 	kernelArgs := []string{
 		"root=/dev/nvme0n1p1 rootwait ro console=ttyS0 quiet systemd.show_status=0 systemd.journald.forward_to_console=1",
 		"initcall_blacklist=cmos_init",                 // no RTC driver
@@ -81,6 +84,7 @@ func (m *machine) boot() {
 	if m.cloudURL != "" {
 		kernelArgs = append(kernelArgs, "systemd.setenv=WAYSIDE_UPLINK_URL="+m.cloudURL)
 	}
+
 	qemu := exec.Command("qemu-system-x86_64", "-nodefaults", "-display", "none", "-serial", "stdio",
 		"-accel", "tcg", "-cpu", "qemu64,+rdrand", "-m", "512", "-rtc", "base=2000-01-01",
 		"-kernel", guest+"/vmlinuz", "-append", strings.Join(kernelArgs, " "),
@@ -132,6 +136,7 @@ func (m *machine) try(script string) (output string, err error) {
 		return "", err
 	}
 	defer conn.Close()
+
 	conn.SetDeadline(time.Now().Add(timeout))
 	const marker = "\nexit status "
 	fmt.Fprintf(conn, "(set -eo pipefail\n%s\n) </dev/null 2>&1; echo \"%s$?\"; exit\n", script, marker)
@@ -140,6 +145,7 @@ func (m *machine) try(script string) (output string, err error) {
 	if string(status) != "0\n" {
 		return string(out), fmt.Errorf("exit status %q, connection error %v", bytes.TrimSpace(status), err)
 	}
+
 	return strings.TrimSpace(string(out)), nil
 }
 
@@ -150,6 +156,7 @@ func (m *machine) run(t *testing.T, script string) string {
 	if err != nil {
 		t.Fatalf("%s: %v:\n%s", script, err, out)
 	}
+
 	return out
 }
 
@@ -161,6 +168,7 @@ func (m *machine) awaitSuccess(t *testing.T, script string) {
 		if err != nil {
 			time.Sleep(300 * time.Millisecond)
 		}
+
 		return err == nil
 	})
 }
@@ -192,6 +200,7 @@ func (m *machine) synchronizeClock(t *testing.T) {
 	if off := m.clockError(t); off < time.Hour {
 		t.Fatalf("the guest has booted with a clock that is only %v off", off)
 	}
+
 	m.run(t, `test ! -e /dev/rtc0; systemctl start systemd-timesyncd
 		until test -e /run/systemd/timesync/synchronized; do sleep 0.5; done`)
 }
@@ -199,6 +208,7 @@ func (m *machine) synchronizeClock(t *testing.T) {
 // await polls cond until it returns true. It fails the test after timeout.
 func await(t *testing.T, what string, cond func() bool) {
 	t.Helper()
+
 	for deadline := time.Now().Add(timeout); !cond(); time.Sleep(10 * time.Millisecond) {
 		if time.Now().After(deadline) {
 			t.Fatalf("timed out waiting for: %s", what)

@@ -50,10 +50,12 @@ func (s *sensor) verify(payloads []string) (resent int, err error) {
 		if !ok {
 			continue
 		}
+
 		var n, attempt int64
 		if _, err := fmt.Sscan(numbers, &n, &attempt); err != nil {
 			return 0, fmt.Errorf("payload %.60q: %w", payload, err)
 		}
+
 		switch {
 		case n == next:
 			next++
@@ -62,11 +64,14 @@ func (s *sensor) verify(payloads []string) (resent int, err error) {
 		default:
 			return 0, fmt.Errorf("message %d arrived where %d was due", n, next)
 		}
+
 		lastAttempt = attempt
 	}
+
 	if want := s.acknowledged.Load(); next != want {
 		return 0, fmt.Errorf("%d messages arrived, but %d were acknowledged", next, want)
 	}
+
 	return resent, nil
 }
 
@@ -87,6 +92,7 @@ func startSensors(t *testing.T, pulsarAddr, mqttAddr string) *sensors {
 		g.all = append(g.all, s)
 		g.running.Go(func() {
 			defer g.finished.Add(1)
+
 			publish(s)
 		})
 	}
@@ -100,7 +106,9 @@ func startSensors(t *testing.T, pulsarAddr, mqttAddr string) *sensors {
 			}
 		})
 	}
+
 	t.Cleanup(g.running.Wait)
+
 	return g
 }
 
@@ -111,6 +119,7 @@ func (g *sensors) awaitProgress(t *testing.T, n int64) {
 	for _, s := range g.all {
 		targets = append(targets, s.acknowledged.Load()+n)
 	}
+
 	for i, s := range g.all {
 		await(t, "acknowledgements for "+s.name, func() bool { return s.acknowledged.Load() >= targets[i] })
 	}
@@ -133,6 +142,7 @@ func (g *sensors) publishPulsar(ctx context.Context, s *sensor) error {
 		return err
 	}
 	defer client.Close()
+
 	var producer pulsar.Producer
 	if err := harness.Retry(ctx, func() (err error) {
 		producer, err = client.CreateProducer(pulsar.ProducerOptions{Topic: pulsarTopic, Name: s.name, SendTimeout: -1,
@@ -141,12 +151,15 @@ func (g *sensors) publishPulsar(ctx context.Context, s *sensor) error {
 	}); err != nil {
 		return err
 	}
+
 	for ; !g.finishing.Load(); time.Sleep(interval) {
 		if _, err := producer.Send(ctx, &pulsar.ProducerMessage{Payload: []byte(s.payload(0))}); err != nil {
 			return err
 		}
+
 		s.acknowledged.Add(1)
 	}
+
 	return nil
 }
 
@@ -168,6 +181,7 @@ func (g *sensors) publishMQTT(ctx context.Context, s *sensor, v mqtttest.Version
 			return err
 		}
 		defer conn.Close()
+
 		conn.Timeout = connectTimeout
 		_, err = conn.Handshake(mqtttest.Packet{
 			ClientID:   s.name,
@@ -176,6 +190,7 @@ func (g *sensors) publishMQTT(ctx context.Context, s *sensor, v mqtttest.Version
 		if err != nil {
 			return err
 		}
+
 		conn.Timeout = mqtttest.DefaultTimeout
 		for ctx.Err() == nil && (attempt > 0 || !g.finishing.Load()) {
 			request := mqtttest.Packet{Type: mqtttest.PUBREL, ID: id}
@@ -190,9 +205,11 @@ func (g *sensors) publishMQTT(ctx context.Context, s *sensor, v mqtttest.Version
 				}
 				attempt++
 			}
+
 			if err := conn.Send(request); err != nil {
 				return err
 			}
+
 			switch p, err := conn.Next(); {
 			case err != nil:
 				return err
@@ -208,6 +225,7 @@ func (g *sensors) publishMQTT(ctx context.Context, s *sensor, v mqtttest.Version
 				return fmt.Errorf("unexpected %v", p)
 			}
 		}
+
 		return nil
 	}
 	harness.Retry(ctx, serve)

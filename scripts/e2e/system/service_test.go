@@ -17,6 +17,7 @@ func testService(t *testing.T, s *site) {
 	s.boot()
 	s.awaitService()
 	s.sensors.awaitProgress(t, 10)
+
 	for _, step := range []struct {
 		name string
 		test func(*testing.T, *site)
@@ -33,9 +34,11 @@ func testService(t *testing.T, s *site) {
 	} {
 		t.Run(step.name, func(t *testing.T) {
 			defer s.run(t, "systemctl start wayside") // for the next step, even if this one fails
+
 			step.test(t, s)
 		})
 	}
+
 	s.run(t, "systemctl start systemd-timesyncd") // if the first step was not selected
 	s.checkCloud(t)
 }
@@ -63,6 +66,7 @@ func testReloads(t *testing.T, s *site) {
 	if _, err := s.try("systemctl reload wayside"); err == nil {
 		t.Error("systemctl reload succeeded with an invalid configuration")
 	}
+
 	s.run(t, "sed -i '/^misspelled/d' "+configFile+"; systemctl reload wayside")
 	s.sensors.awaitProgress(t, 10)
 	if now := s.property(t, "MainPID"); now != pid {
@@ -97,9 +101,11 @@ func testSandboxDeniesAccess(t *testing.T, s *site) {
 		"chmod u+s /var/lib/wayside/file",
 	}
 	var script strings.Builder
+
 	for _, command := range commands {
 		fmt.Fprintf(&script, "if %s >/dev/null 2>&1; then echo '%[1]s'; fi\n", command)
 	}
+
 	outside := s.run(t, "cat >/run/probe <<'END'\n"+script.String()+`END
 		install -d -m 777 /srv/open /home/pi; touch /home/pi/file /tmp/file; install -o wayside /dev/null /var/lib/wayside/file
 		echo 0 >/proc/sys/kernel/dmesg_restrict
@@ -107,6 +113,7 @@ func testSandboxDeniesAccess(t *testing.T, s *site) {
 	if want := strings.Join(commands, "\n"); outside != want {
 		t.Errorf("outside the sandbox these commands succeed:\n%s\nwant:\n%s", outside, want)
 	}
+
 	// probe.service has the sandbox of wayside.service.
 	inside := s.run(t, `sed -e 's|^ExecStart=.*|ExecStart=/bin/sh /run/probe\nStandardOutput=file:/run/probe.out|' \
 			-e 's/^Type=.*/Type=oneshot/' -e '/^Restart/d' -e '/^Watchdog/d' \
@@ -132,9 +139,11 @@ func testStaysStoppedWithInvalidConfiguration(t *testing.T, s *site) {
 	if _, err := s.try("systemctl restart wayside"); err == nil {
 		t.Error("the service started")
 	}
+
 	if state := s.property(t, "SubState"); state != "failed" {
 		t.Errorf("the service's state is %s, want failed", state)
 	}
+
 	s.run(t, "sed -i '/^misspelled/d' "+configFile+"; systemctl start wayside")
 }
 
@@ -151,6 +160,7 @@ func testWatchdogRestartsHungBroker(t *testing.T, s *site) {
 	if now := s.property(t, "MainPID"); now != pid {
 		t.Fatalf("a healthy broker was restarted: process %s, then %s", pid, now)
 	}
+
 	s.signalAndAwaitRestart(t, "STOP")
 	s.awaitConsole("wayside.service: Watchdog timeout")
 	s.override(t, "")
@@ -159,6 +169,7 @@ func testWatchdogRestartsHungBroker(t *testing.T, s *site) {
 func testUpgradeKeepsBacklog(t *testing.T, s *site) {
 	harness.Must(t, s.link.SetMode(wiretest.Reset))
 	defer s.link.SetMode(wiretest.Pass)
+
 	s.sensors.awaitProgress(t, 100)
 	pid := s.property(t, "MainPID")
 	config := s.run(t, "cat "+configFile)
@@ -167,9 +178,11 @@ func testUpgradeKeepsBacklog(t *testing.T, s *site) {
 	if s.property(t, "MainPID") == pid {
 		t.Error("the upgrade did not restart the broker")
 	}
+
 	if s.run(t, "cat "+configFile) != config {
 		t.Error("the upgrade changed the configuration")
 	}
+
 	s.sensors.awaitProgress(t, 10)
 }
 
@@ -193,5 +206,6 @@ func (s *site) signalAndAwaitRestart(t *testing.T, signal string) {
 		t.Fatalf("after SIG%s the service's state is %s, with exit status %s",
 			signal, state, s.property(t, "ExecMainStatus"))
 	}
+
 	s.sensors.awaitProgress(t, 10)
 }

@@ -35,6 +35,7 @@ func newSite(t *testing.T, cloud harness.Listener) *site {
 	}})
 	s.machine = newMachine(t, "card.img", guestURL(s.link))
 	s.sensors = startSensors(t, s.pulsarAddr, s.mqttAddr)
+
 	return s
 }
 
@@ -61,17 +62,20 @@ func (s *site) checkCloud(t *testing.T) {
 	if edgeID == nil {
 		t.Fatalf("the status has no edge ID: %s", status)
 	}
+
 	cloud := harness.NewClient(t, harness.FindPulsar(t).URL)
 	var payloads []string
 	for _, topic := range []string{"mqtt", pulsarTopic} {
 		payloads = append(payloads, readTopic(t, cloud, edgeID[1]+"-"+topic)...)
 	}
+
 	for _, sensor := range s.sensors.all {
 		resent, err := sensor.verify(payloads)
 		if err != nil {
 			t.Errorf("%s: %v", sensor.name, err)
 			continue
 		}
+
 		t.Logf("%s: %d acknowledged messages arrived once and in order, and %d resends by the sensor",
 			sensor.name, sensor.acknowledged.Load(), resent)
 	}
@@ -82,15 +86,19 @@ func readTopic(t *testing.T, client pulsar.Client, topic string) (payloads []str
 	r, err := client.CreateReader(pulsar.ReaderOptions{Topic: topic, StartMessageID: pulsar.EarliestMessageID()})
 	harness.Must(t, err)
 	defer r.Close()
+
 	ctx, cancel := context.WithTimeout(t.Context(), timeout)
 	defer cancel()
+
 	for r.HasNext() {
 		m, err := r.Next(ctx)
 		if err != nil {
 			t.Fatalf("read %s: %v", topic, err)
 		}
+
 		payloads = append(payloads, string(m.Payload()))
 	}
+
 	return payloads
 }
 
@@ -107,6 +115,7 @@ func serveNTP(t *testing.T) {
 			if err != nil {
 				return
 			}
+
 			now := time.Now()
 			stamp := uint64(now.Unix()+secondsFrom1900To1970)<<32 | uint64(now.Nanosecond())<<32/1e9
 			reply := make([]byte, 16, 48)

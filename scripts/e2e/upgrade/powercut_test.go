@@ -28,6 +28,7 @@ func TestBuiltPowerCutDuringTheFirstStart(t *testing.T) {
 				for ; next < cut; next++ {
 					disk.Apply(events[next])
 				}
+
 				t.Run(fmt.Sprintf("event %d of %d", cut, len(events)), func(t *testing.T) {
 					s := extractSite(t, archive)
 					harness.Must(t, os.RemoveAll(s.gatewayDir()))
@@ -47,16 +48,19 @@ func recordFirstStart(t *testing.T, archive string) (*disktest.Disk, []disktest.
 	s := extractSite(t, archive)
 	disk := disktest.NewDisk()
 	s.eraseFingerprint()
+
 	for name, data := range readFiles(t, s.gatewayDir()) {
 		for _, kind := range []disktest.Kind{disktest.Create, disktest.Write, disktest.Sync, disktest.SyncDir} {
 			disk.Apply(disktest.Event{Kind: kind, Name: name, Data: []byte(data)})
 		}
 	}
+
 	log := filepath.Join(t.TempDir(), "strace")
 	s.startGateway(disktest.Strace(log), harness.FreeAddr(), allTopics)
 	s.gateway.Stop()
 	events, err := disktest.Parse(s.gatewayDir(), log)
 	harness.Must(t, err)
+
 	return disk, events
 }
 
@@ -68,6 +72,7 @@ func cutPoints(rng *rand.Rand, events []disktest.Event) (cuts []int) {
 			cuts = append(cuts, i+1)
 		}
 	}
+
 	rng.Shuffle(len(cuts), func(i, j int) { cuts[i], cuts[j] = cuts[j], cuts[i] })
 	cuts = cuts[:min(len(cuts), cutsPerArchive-1)]
 	i := slices.IndexFunc(events, func(ev disktest.Event) bool {
@@ -76,6 +81,8 @@ func cutPoints(rng *rand.Rand, events []disktest.Event) (cuts []int) {
 	if i >= 0 {
 		cuts = append(cuts, i+1)
 	}
+
 	slices.Sort(cuts)
+
 	return cuts
 }

@@ -41,18 +41,23 @@ func TestRecordArchive(t *testing.T) {
 	s := newSite(t)
 	link := s.start(allTopics)
 	s.cloud.Request(t, http.MethodPost, "/admin/v2/namespaces/public/default/deduplication", "true")
+
 	for _, topic := range cloudTopics() {
 		s.cloud.Request(t, http.MethodPut, "/admin/v2/persistent/public/default/"+topic+"/subscription/reader", "")
 	}
+
 	s.cloud.TopicRequest(t, http.MethodPut, "commands/subscription/reader", "")
+
 	for _, topic := range []string{"readings", "totals"} {
 		s.gateway.Request(t, http.MethodPut, "/admin/v2/persistent/public/default/"+topic+"/subscription/reader", "")
 	}
+
 	for _, session := range sessions() {
 		c := s.resume(session.id)
 		c.Subscribe(session.filter, session.qos)
 		c.Disconnect()
 	}
+
 	awaitInCloud := func(n int) {
 		for _, topic := range cloudTopics() {
 			consumer := harness.NewConsumer(t, s.cloud.Client(), topic, "recorder")
@@ -100,11 +105,14 @@ func TestBuiltBrokerOpensDirectoriesOfEarlierBuilds(t *testing.T) {
 				if !c.copied {
 					s.eraseFingerprint()
 				}
+
 				s.start(c.sources...)
+
 				for range c.kills {
 					s.gateway.Kill()
 					s.gateway = harness.StartBrokerWith(t, s.gateway.Config)
 				}
+
 				s.verify()
 			})
 		}
@@ -123,6 +131,7 @@ func TestBuiltBrokerRefusesUnsupportedDirectoriesUnchanged(t *testing.T) {
 			if err == nil {
 				p.Kill()
 			}
+
 			if harness.FindLine(fmt.Sprint(err), cause, advice) == "" {
 				t.Fatalf("got %v, want a refusal with its cause and advice", err)
 			}
@@ -163,6 +172,7 @@ func TestLeanBuildKeepsTheStateOfMissingComponents(t *testing.T) {
 	start := func(settings ...string) (*harness.Process, error) {
 		settings = append(settings, "edge.id=gateway", "storage.quota=64MiB", "storage.keep_acked=0",
 			"topics.backlog_check_interval=100ms")
+
 		return harness.Start(harness.Config{
 			Command: []string{lean},
 			Dir:     s.gatewayDir(),
@@ -174,26 +184,31 @@ func TestLeanBuildKeepsTheStateOfMissingComponents(t *testing.T) {
 			t.Fatalf("%s: got %v, want a refusal", setting, err)
 		}
 	}
+
 	// as in a default file, these need no component
 	p, err := start("listen.kafka=", "rules=[]", "kafka.group_expiry=1s")
 	harness.Must(t, err)
 	defer p.Kill()
+
 	status := harness.Run(t, "status", "--all", "--admin", p.AdminURL).Stdout
 	for _, component := range []string{"Kafka", "rules"} {
 		if harness.FindLine(status, "component_missing", "subscriptions of "+component) == "" {
 			t.Errorf("the status does not report the subscriptions of %s:\n%s", component, status)
 		}
 	}
+
 	list, err := exec.CommandContext(t.Context(), lean, "subscriptions", "list", "--admin", p.AdminURL).Output()
 	if harness.FindLine(string(list), "wayside.rule.", "system (rules)") == "" {
 		t.Errorf("the lean build does not protect the subscription of the rule: %v\n%s", err, list)
 	}
+
 	response, err := http.Get(p.AdminURL + "/ws/v2/reader/persistent/public/default/a")
 	harness.Must(t, err)
 	harness.Must(t, response.Body.Close())
 	if response.StatusCode != http.StatusNotImplemented {
 		t.Errorf("the WebSocket API answers %s, want 501", response.Status)
 	}
+
 	harness.Must(t, p.Shutdown(os.Interrupt))
 	s.start(allTopics)
 	s.verify()
@@ -212,9 +227,11 @@ func TestEarlierBuildRefusesAnUpgradedDirectory(t *testing.T) {
 		if err == nil {
 			p.Kill()
 		}
+
 		if harness.FindLine(fmt.Sprint(err), "written by another version") == "" {
 			t.Errorf("%s: got %v, want a refusal", archive, err)
 		}
+
 		if !maps.Equal(before, readFiles(t, s.gatewayDir())) {
 			t.Errorf("%s: the earlier build has changed the directory", archive)
 		}
@@ -226,6 +243,7 @@ func archives(t *testing.T) []string {
 	if len(list) == 0 {
 		t.Fatalf("found no archive: %v", err)
 	}
+
 	return list
 }
 
@@ -238,10 +256,12 @@ func readFiles(t *testing.T, dir string) map[string]string {
 		if !e.Type().IsRegular() {
 			continue // the socket of a killed broker
 		}
+
 		data, err := os.ReadFile(filepath.Join(dir, e.Name()))
 		harness.Must(t, err)
 		files[e.Name()] = string(data)
 	}
+
 	return files
 }
 
@@ -313,6 +333,7 @@ func (s *site) startGateway(wrapper []string, cloudAddr string, sources ...strin
 	for _, from := range sources {
 		text = fmt.Appendf(text, "    - {from: %s, to: \"public/default/gateway-{topic}\"}\n", from)
 	}
+
 	s.gateway = harness.StartBrokerWith(s.t, harness.Config{
 		Command: append(wrapper, harness.Env(s.t, "WAYSIDE_BINARY")),
 		Dir:     s.gatewayDir(),
@@ -340,9 +361,11 @@ func (s *site) eraseFingerprint() {
 	path := filepath.Join(s.gatewayDir(), idFile)
 	ids, err := os.ReadFile(path)
 	harness.Must(s.t, err)
+
 	for slot := range slices.Chunk(ids, idSlotSize) {
 		clear(slot[fingerprintOffset:][:fingerprintSize])
 	}
+
 	harness.Must(s.t, os.WriteFile(path, ids, 0o600))
 }
 
@@ -353,6 +376,7 @@ func (s *site) verify() {
 	s.consume(consumed, total)
 	s.checkWindow(total - 1)
 	s.run("uplink", "wait")
+
 	for _, topic := range cloudTopics() {
 		consumer := harness.NewConsumer(s.t, s.cloud.Client(), topic, "reader")
 		s.expect("the cloud's "+topic, 0, total, harness.Receive(s.t, consumer, total))
@@ -362,6 +386,7 @@ func (s *site) verify() {
 	if !s.hasDeadLetters() {
 		s.t.Errorf("dead letters are missing:\n%s", s.run("uplink", "dlq", "list"))
 	}
+
 	if line := harness.FindLine(s.gateway.Log(), `"level":"ERROR"`); line != "" {
 		s.t.Errorf("the broker logged: %s", line)
 	}
@@ -379,6 +404,7 @@ func (s *site) run(args ...string) string {
 func (s *site) causeDeadLetters() {
 	producer := harness.NewProducer(s.t, s.gateway.Client(), pulsar.ProducerOptions{Topic: "exposures"})
 	defer producer.Close()
+
 	harness.Publish(s.t, producer, strings.Repeat("x", 100<<10))
 
 	s.sendCommands("door/open", "now")
@@ -407,6 +433,7 @@ func (s *site) sendCommands(key string, payloads ...string) {
 func (s *site) checkWindow(n int) {
 	consumer := harness.NewConsumer(s.t, s.gateway.Client(), "totals", "reader")
 	defer consumer.Close()
+
 	count := 0
 	sum := 0.0
 	for count < n {
@@ -418,6 +445,7 @@ func (s *site) checkWindow(n int) {
 		count = count + result.Count
 		sum = sum + result.N.Sum
 	}
+
 	if want := float64(n * (n - 1) / 2); count != n || sum != want {
 		s.t.Errorf("the rule has counted %d readings with the sum %v, want %d and %v", count, sum, n, want)
 	}
@@ -451,6 +479,7 @@ func numbers(from, to int) (payloads []string) {
 	for n := from; n < to; n++ {
 		payloads = append(payloads, strconv.Itoa(n))
 	}
+
 	return payloads
 }
 
@@ -468,11 +497,13 @@ func (s *site) publish(from, to int) {
 	producer := harness.NewProducer(s.t, s.gateway.Client(),
 		pulsar.ProducerOptions{Topic: "readings", DisableBatching: true})
 	defer producer.Close()
+
 	harness.Publish(s.t, producer, numbers(from, to)...)
 	mqtt := s.resume("")
 	kafka := s.kafkaClient()
 	defer mqtt.Disconnect()
 	defer kafka.Close()
+
 	for _, payload := range numbers(from, to) {
 		mqtt.Publish(mqtttest.Packet{Topic: "data/pump", Payload: payload, QoS: 2, Retain: true})
 		harness.Must(s.t,
@@ -484,29 +515,37 @@ func (s *site) publish(from, to int) {
 func (s *site) consume(from, to int) {
 	consumer := harness.NewConsumer(s.t, s.gateway.Client(), "readings", "reader")
 	defer consumer.Close()
+
 	s.expect("the Pulsar subscription", from, to, harness.Receive(s.t, consumer, to-from))
+
 	for _, session := range sessions() {
 		c := s.resume(session.id)
 		var got []string
 		for range to - from {
 			got = append(got, c.Receive().Payload)
 		}
+
 		c.Ping() // the broker has then read the acknowledgements
 		c.Disconnect()
 		s.expect("the MQTT session "+session.id, from, to, got)
 	}
+
 	ctx, cancel := context.WithTimeout(s.t.Context(), harness.Timeout)
 	defer cancel()
+
 	kafka := s.kafkaClient(kgo.ConsumeTopics("events"), kgo.ConsumerGroup("billing"), kgo.DisableAutoCommit())
 	defer kafka.Close()
+
 	var got []string
 	for len(got) < to-from {
 		fetches := kafka.PollFetches(ctx)
 		harness.Must(s.t, fetches.Err())
+
 		for record := range fetches.RecordsAll() {
 			got = append(got, string(record.Value))
 		}
 	}
+
 	harness.Must(s.t, kafka.CommitUncommittedOffsets(ctx))
 	s.expect("the Kafka group", from, to, got)
 }
@@ -514,6 +553,7 @@ func (s *site) consume(from, to int) {
 func (s *site) checkRetained(n int) {
 	c := s.resume("")
 	defer c.Disconnect()
+
 	c.Subscribe("data/#", 0)
 	s.expect("a new MQTT subscriber", n, n+1, []string{c.Receive().Payload})
 }

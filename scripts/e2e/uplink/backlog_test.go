@@ -33,11 +33,13 @@ func TestOutageBacklog(t *testing.T) {
 	if err == nil {
 		err = link.SetMode(wiretest.Refuse)
 	}
+
 	harness.Must(t, err)
 	var routes []string
 	for i := range backlogRoutes {
 		routes = append(routes, fmt.Sprintf("{from: in-%d}", i))
 	}
+
 	b := harness.StartBroker(t, t.TempDir(), harness.Set("storage.quota=64GiB",
 		"uplink.url=pulsar://"+link.Addr(), "uplink.routes=["+strings.Join(routes, ", ")+"]")...)
 	each := int(gigabytes * 1e9 / backlogBytes / backlogRoutes)
@@ -52,6 +54,7 @@ func TestOutageBacklog(t *testing.T) {
 			compareLatency(t, b, sensor, control)
 		})
 	}
+
 	runPhase(t, b, "remaining backlog", func() {
 		for left := 1.0; left > 0; left = b.MetricSum("pulsar_replication_backlog") {
 			sent := b.MetricSum("wayside_uplink_sent_total")
@@ -78,6 +81,7 @@ func runPhase(t *testing.T, b *harness.Broker, what string, do func()) {
 	})
 	defer wg.Wait()
 	defer stop()
+
 	began := time.Now()
 	sent := b.MetricSum("wayside_uplink_sent_total")
 	do()
@@ -95,10 +99,12 @@ func runPhase(t *testing.T, b *harness.Broker, what string, do func()) {
 func fillRoutes(t *testing.T, b *harness.Broker, each int) {
 	client := b.Client()
 	defer client.Close()
+
 	body := make([]byte, backlogBytes)
 	for i := range body {
 		body[i] = byte(rand.Uint32())
 	}
+
 	var wg sync.WaitGroup
 	for i := range backlogRoutes {
 		p := harness.NewProducer(t, client,
@@ -109,6 +115,7 @@ func fillRoutes(t *testing.T, b *harness.Broker, each int) {
 				p.SendAsync(t.Context(), &pulsar.ProducerMessage{Payload: body},
 					func(_ pulsar.MessageID, _ *pulsar.ProducerMessage, err error) {
 						defer wg.Done()
+
 						if err != nil {
 							t.Error(err)
 						}
@@ -116,6 +123,7 @@ func fillRoutes(t *testing.T, b *harness.Broker, each int) {
 			}
 		})
 	}
+
 	wg.Wait()
 }
 
@@ -133,6 +141,7 @@ func restoreLink(t *testing.T, b *harness.Broker, link *wiretest.Proxy) {
 			t.Fatalf("ip: %v: %s", err, out)
 		}
 	}
+
 	harness.Eventually(t, "a connection", func() bool { return link.Counts(wiretest.Pass).Accepted > 0 })
 	found := time.Now()
 	harness.Eventually(t, "receipts on all routes", func() bool {
@@ -151,6 +160,7 @@ func compareLatency(t *testing.T, b *harness.Broker, sensor, control pulsar.Prod
 	measure := func(verb string, ms *[2][]float64) {
 		harness.Run(t, "uplink", verb, "--admin", b.AdminURL).Want(t, harness.ExitOK, harness.Any, harness.Any)
 		harness.PublishP99(t, sensor, duration/8) // lets the messages in flight complete
+
 		for end := time.Now().Add(duration); time.Now().Before(end); {
 			for i, p := range []pulsar.Producer{sensor, control} {
 				time.Sleep(4 * time.Millisecond) // a sensor's publish interval
@@ -164,10 +174,12 @@ func compareLatency(t *testing.T, b *harness.Broker, sensor, control pulsar.Prod
 		measure("pause", &without)
 		measure("resume", &with)
 	}
+
 	if b.MetricSum("pulsar_replication_backlog") == 0 {
 		t.Log("the backlog ran out during this measurement")
 		return
 	}
+
 	p99 := func(ms []float64) float64 { return slices.Sorted(slices.Values(ms))[len(ms)*99/100] }
 	for i, where := range []string{"here", "to the control broker"} {
 		paused := p99(without[i])

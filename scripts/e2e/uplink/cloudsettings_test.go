@@ -24,6 +24,7 @@ func (s *mixedSite) awaitRefusedRoutes(text string) {
 		if status.Sent+status.DeadLetters > 0 {
 			s.t.Fatalf("%d sent and %d dead-lettered, want none", status.Sent, status.DeadLetters)
 		}
+
 		return !slices.ContainsFunc(status.ByRoute, func(r api.RouteStatus) bool {
 			return r.State != api.Refused || r.Backlog != 1 || !strings.Contains(r.Reason, text)
 		})
@@ -43,6 +44,7 @@ func (s *mixedSite) advertise(link *lossyLink, address string) {
 			edited, _ := proto.Marshal(command)
 			copy(f.CommandBytes, edited)
 		}
+
 		return false
 	})
 }
@@ -110,6 +112,7 @@ func TestCloudWithoutDeduplicationIsReported(t *testing.T) {
 		for _, r := range mixedRoutes {
 			s.cloud.Request(t, http.MethodPut, "/admin/v2/persistent/"+s.namespace+"/"+r.target+"/unload", "")
 		}
+
 		s.publish("next", nil)
 		s.drain()
 	}
@@ -118,6 +121,7 @@ func TestCloudWithoutDeduplicationIsReported(t *testing.T) {
 	if s.hasProblem(code, "") {
 		t.Error("health warns after one forgotten producer")
 	}
+
 	reconnect()
 	command := "pulsar-admin namespaces set-deduplication " + s.namespace + " --enable"
 	s.awaitProblem(code, command)
@@ -164,9 +168,11 @@ func TestCloudSchemaThatIsNotUploadedHoldsItsMessages(t *testing.T) {
 
 	s.publish("1", pulsar.NewStringSchema(nil))
 	s.awaitRefusedRoutes("pulsar-admin schemas upload")
+
 	for _, r := range mixedRoutes {
 		s.cloud.Request(t, http.MethodPost, "/admin/v2/schemas/"+s.namespace+"/"+r.target+"/schema", stringSchemaJSON)
 	}
+
 	s.reload()
 	s.wantReadings("1")
 

@@ -46,9 +46,11 @@ func (h *tlsHandshakes) count(packet []byte) {
 	if h.seen[random] {
 		return
 	}
+
 	if h.seen == nil {
 		h.seen = map[string]bool{}
 	}
+
 	h.seen[random] = true
 
 	number := func(at int) int { return int(binary.BigEndian.Uint16(record[at:])) }
@@ -59,6 +61,7 @@ func (h *tlsHandshakes) count(packet []byte) {
 			return
 		}
 	}
+
 	h.full++
 }
 
@@ -82,6 +85,7 @@ func startCommandedSite(c *statusCloud, settings ...string) commandedSite {
 	}
 	s.mayFail = true
 	s.awaitDownlink(0)
+
 	return s
 }
 
@@ -105,17 +109,20 @@ func (s commandedSite) reconnect() tlsHandshakes {
 	h := s.path.takeHandshakes()
 	s.t.Logf("a reconnect: %d bytes, %d full and %d resumed handshakes",
 		s.path.offeredBytes()-before, h.full, h.resumed)
+
 	return h
 }
 
 // awaitReconnect reconnects until the handshakes are as wanted. On a busy machine, a timeout can add some.
 func (s commandedSite) awaitReconnect(want string, is func(tlsHandshakes) bool) {
 	s.t.Helper()
+
 	for range 5 {
 		if is(s.reconnect()) {
 			return
 		}
 	}
+
 	s.t.Errorf("no reconnect had %s", want)
 }
 
@@ -134,6 +141,7 @@ func TestReferenceSiteReconnectsWithTwoResumedHandshakes(t *testing.T) {
 			out, err = exec.Command("ss", "-Htno", "state", "established", "dst", cloudAddress).Output()
 			return err
 		}))
+
 		return strings.Count(string(out), cloudAddress) == 2 && !strings.Contains(string(out), "timer:")
 	})
 }
@@ -176,6 +184,7 @@ func TestReferenceSiteResumesTLSForStatusRecords(t *testing.T) {
 			return
 		}
 	}
+
 	t.Error("no record had one resumed handshake")
 }
 

@@ -35,6 +35,7 @@ func TestCloudDeadLettersHoldNoPublisher(t *testing.T) {
 			})
 			c := paho.NewClient(paho.NewClientOptions().AddBroker("tcp://" + address))
 			defer c.Disconnect(100)
+
 			await := func(what string, token paho.Token) {
 				if !token.WaitTimeout(time.Minute) || token.Error() != nil {
 					_, status, _ := b.Do("GET", harness.StatusPath, "")
@@ -48,6 +49,7 @@ func TestCloudDeadLettersHoldNoPublisher(t *testing.T) {
 				await(fmt.Sprint("image ", i), c.Publish("tele/camera", 1, false, image))
 				await(fmt.Sprint("reading ", i), c.Publish("tele/boiler", 1, false, fmt.Sprintf(`{"n": %d}`, i)))
 			}
+
 			harness.Run(t, "uplink", "wait", "--timeout", "1m", "--admin", b.AdminURL).Want(t, 0,
 				"backlog is empty", "")
 
@@ -56,10 +58,12 @@ func TestCloudDeadLettersHoldNoPublisher(t *testing.T) {
 			if st.Sent != images || st.DeadLetters != images || dropped == 0 || dropped > images-6 {
 				t.Errorf("%d readings were sent, and %v of %d dead letters dropped", st.Sent, dropped, st.DeadLetters)
 			}
+
 			_, status, _ := b.Do("GET", harness.StatusPath, "")
 			if !strings.Contains(status, "backlog_dropped") || strings.Contains(status, `"quota_exceeded"`) {
 				t.Errorf("the status is %s", status)
 			}
+
 			t.Logf("%v of %d dead letters were dropped", dropped, images)
 		})
 	}

@@ -64,6 +64,7 @@ func newDevices(t *testing.T) []*device {
 		dev.setRoute([]string{"", "linger: 200ms, compression: zstd"}[i%2])
 		all[i] = dev
 	}
+
 	return all
 }
 
@@ -83,6 +84,7 @@ func (dev *device) start(ctx context.Context, pause time.Duration) error {
 		return err
 	}
 	defer c.Close()
+
 	held, err := c.Subscribe(pulsar.ConsumerOptions{
 		Topic:                       dev.name,
 		SubscriptionName:            "hold",
@@ -91,11 +93,14 @@ func (dev *device) start(ctx context.Context, pause time.Duration) error {
 	if err != nil {
 		return err
 	}
+
 	held.Close()
 	if err := dev.startBroker(); err != nil {
 		return err
 	}
+
 	go dev.publish(ctx, pause)
+
 	return nil
 }
 
@@ -103,6 +108,7 @@ func (dev *device) startBroker() (err error) {
 	if dev.broker, err = harness.Start(dev.config); err == nil {
 		dev.t.Cleanup(dev.broker.Kill)
 	}
+
 	return err
 }
 
@@ -112,6 +118,7 @@ func newClient(url string, operationTimeout time.Duration) (pulsar.Client, error
 	o.ConnectionTimeout = 2 * time.Second
 	o.KeepAliveInterval = 2 * time.Second
 	o.OperationTimeout = operationTimeout
+
 	return pulsar.NewClient(o)
 }
 
@@ -124,6 +131,7 @@ func (dev *device) publish(ctx context.Context, pause time.Duration) {
 		return
 	}
 	defer c.Close()
+
 	var p pulsar.Producer
 	err = harness.Retry(ctx, func() (err error) {
 		p, err = c.CreateProducer(pulsar.ProducerOptions{
@@ -133,13 +141,16 @@ func (dev *device) publish(ctx context.Context, pause time.Duration) {
 			MaxPendingMessages: 2000,
 			DisableBatching:    true,
 		})
+
 		return err
 	})
 	if err != nil {
 		dev.t.Error(err)
 		return
 	}
+
 	defer p.Close()
+
 	var confirmed sync.WaitGroup
 	rng := rand.New(rand.NewPCG(1, 2))
 	n := 0
@@ -153,6 +164,7 @@ func (dev *device) publish(ctx context.Context, pause time.Duration) {
 			dev.sent <- n
 			return
 		}
+
 		for range 1 + rng.IntN(20) {
 			confirmed.Add(1)
 			p.SendAsync(ctx, numbered{deviceTopic, n}.message(),
@@ -160,6 +172,7 @@ func (dev *device) publish(ctx context.Context, pause time.Duration) {
 					if err != nil && ctx.Err() == nil {
 						dev.t.Errorf("%s: %v", dev.name, err)
 					}
+
 					confirmed.Done()
 				})
 			n++
@@ -173,12 +186,15 @@ func (dev *device) watch(_ wiretest.Direction, frame []byte) {
 	if err != nil || f.Type != pulsarpb.BaseCommand_SEND_RECEIPT {
 		return
 	}
+
 	c, err := wire.Decode(f.CommandBytes)
 	if err != nil {
 		return
 	}
+
 	dev.mu.Lock()
 	defer dev.mu.Unlock()
+
 	if dev.wanted != nil && dev.wanted(c.SendReceipt.GetSequenceId()) {
 		dev.wanted = nil
 		dev.arrived <- time.Now()
@@ -193,6 +209,7 @@ func (dev *device) awaitReceipt(wanted func(sequence uint64) bool, timeout time.
 	dev.mu.Lock()
 	dev.wanted = wanted
 	dev.mu.Unlock()
+
 	select {
 	case at := <-dev.arrived:
 		return at.Sub(begin), nil
@@ -207,12 +224,14 @@ func (dev *device) compare(ctx context.Context) (tally, error) {
 	if err != nil {
 		return tally{}, err
 	}
+
 	return dev.compareSent(ctx, n)
 }
 
 // stopSensor returns how many messages were published, once all are acknowledged.
 func (dev *device) stopSensor(ctx context.Context) (int, error) {
 	close(dev.stop)
+
 	select {
 	case n := <-dev.sent:
 		return n, nil
@@ -228,6 +247,8 @@ func (dev *device) compareSent(ctx context.Context, n int) (tally, error) {
 		return tally{}, err
 	}
 	defer c.Close()
+
 	got, err := compare(ctx, c, dev.name, deviceTopic, n)
+
 	return got, errors.Join(err, dev.broker.Shutdown(os.Interrupt))
 }

@@ -25,6 +25,7 @@ func TestCloudDoctorChecksRetentionSubscriptionsAndDeduplication(t *testing.T) {
 			"--cloud-admin", cloud.AdminURL,
 		}, settings...)...)
 		result.Want(t, code, harness.Any, harness.Any)
+
 		return result.Stdout
 	}
 	change("PUT", "namespaces/"+ns, "{}")

@@ -39,6 +39,7 @@ func TestDrainRate(t *testing.T) {
 	if err != nil {
 		repetitions = 3
 	}
+
 	for _, c := range []drainCase{
 		{name: "loopback batches", topics: 1, each: 600_000, size: 200, batched: true}, // it also warms up the JVM
 		{name: "loopback singles", topics: 1, each: 200_000, size: 200},
@@ -71,9 +72,11 @@ func (c drainCase) measure(t *testing.T) {
 			"uplink.tls.ca_file=" + filepath.Join(harness.Env(t, "WAYSIDE_PULSAR_KEYS"), "cloud.pem"),
 		}
 	}
+
 	if c.smallSends {
 		link = append(link, "uplink.batch.size=2KiB")
 	}
+
 	b := harness.StartBroker(t, t.TempDir(), harness.Set(append(link, "storage.quota=4GiB",
 		"limits.message_size=5MiB", "edge.id=gateway-1", `uplink.routes=[{from: "in-*", to: `+target+"}]")...)...)
 	harness.Run(t, "uplink", "pause", "--admin", b.AdminURL).Want(t, harness.ExitOK, harness.Any, harness.Any)
@@ -93,11 +96,14 @@ func (c drainCase) measure(t *testing.T) {
 			began = time.Now()
 			first = sent
 		}
+
 		if time.Since(resumed) > 3*time.Minute {
 			t.Fatalf("only %.0f of %.0f messages were sent; log:\n%s", sent, total, b.Log())
 		}
+
 		time.Sleep(time.Duration(50+c.topics) * time.Millisecond) // a status request slows the broker
 	}
+
 	rate := (total - first) / time.Since(began).Seconds()
 	took := time.Since(resumed)
 	peak := peakMiB()
@@ -110,9 +116,11 @@ func (c drainCase) measure(t *testing.T) {
 	if rate < c.minRate || peak > memoryMiB {
 		t.Errorf("want at least %.0f messages per second, and at most %d MiB", c.minRate, memoryMiB)
 	}
+
 	if c.smallSends && 10*syncs > float64(stats.EntriesAddedCounter) {
 		t.Error("want at most one sync for ten sends")
 	}
+
 	cloud.TopicRequest(t, http.MethodDelete, target+"?force=true", "")
 }
 
@@ -121,6 +129,7 @@ func (c drainCase) fill(t *testing.T, b *harness.Broker) {
 	client := b.Client()
 	payload := make([]byte, c.size)
 	defer client.Close()
+
 	_, _ = rand.Read(payload) // it never fails
 	const publishers = 16
 	var running sync.WaitGroup
@@ -133,6 +142,7 @@ func (c drainCase) fill(t *testing.T, b *harness.Broker) {
 			}
 		})
 	}
+
 	running.Wait()
 }
 
@@ -147,11 +157,13 @@ func (c drainCase) publish(ctx context.Context, client pulsar.Client, topic stri
 		return err
 	}
 	defer p.Close()
+
 	for range c.each {
 		// a failure shows as a missing message
 		p.SendAsync(ctx, &pulsar.ProducerMessage{Payload: payload},
 			func(pulsar.MessageID, *pulsar.ProducerMessage, error) {})
 	}
+
 	return p.FlushWithCtx(ctx)
 }
 
@@ -166,14 +178,17 @@ func startDelayingProxy(t *testing.T, rtt time.Duration) string {
 		for device, err := l.Accept(); err == nil; device, err = l.Accept() {
 			running.Go(func() {
 				defer device.Close()
+
 				request, err := http.ReadRequest(bufio.NewReader(device))
 				if err != nil {
 					return
 				}
+
 				cloud, err := net.Dial("tcp", request.Host)
 				if err != nil {
 					return
 				}
+
 				time.Sleep(rtt)                                          // the TCP handshake
 				_, _ = io.WriteString(device, "HTTP/1.1 200 OK\r\n\r\n") // the copies notice a failure
 				running.Go(func() { copyDelayed(cloud, device, rtt/2) })
@@ -181,6 +196,7 @@ func startDelayingProxy(t *testing.T, rtt time.Duration) string {
 			})
 		}
 	})
+
 	return "http://" + l.Addr().String()
 }
 
@@ -193,14 +209,17 @@ func copyDelayed(to, from net.Conn, delay time.Duration) {
 	queue := make(chan parcel, 4096)
 	go func() {
 		defer close(queue)
+
 		buffer := make([]byte, 64<<10)
 		for n, err := from.Read(buffer); err == nil; n, err = from.Read(buffer) {
 			queue <- parcel{bytes.Clone(buffer[:n]), time.Now().Add(delay)}
 		}
 	}()
+
 	for p := range queue {
 		time.Sleep(time.Until(p.due))
 		_, _ = to.Write(p.data) // the other direction notices a failure
 	}
+
 	to.Close()
 }

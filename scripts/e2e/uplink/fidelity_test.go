@@ -47,6 +47,7 @@ func createTopic(t *testing.T, e harness.Endpoint, topic string, partitions int)
 	} else {
 		e.TopicRequest(t, http.MethodPut, topic+"/partitions", fmt.Sprint(partitions))
 	}
+
 	e.TopicRequest(t, http.MethodPut, topic+"/subscription/keeper", "")
 }
 
@@ -54,9 +55,11 @@ func partitionNames(topic string, partitions int) (names []string) {
 	for i := range partitions {
 		names = append(names, fmt.Sprint(topic, "-partition-", i))
 	}
+
 	if partitions == 0 {
 		return []string{topic}
 	}
+
 	return names
 }
 
@@ -77,12 +80,14 @@ func readTopic(
 		check(err)
 		_, err = p.Connect()
 		check(err)
+
 		return p
 	}
 	consumer := dial()
 	registry := dial()
 	defer consumer.Close()
 	defer registry.Close()
+
 	names := partitionNames(topic, partitions)
 	for i, name := range names {
 		id := new(uint64(i))
@@ -98,9 +103,11 @@ func readTopic(
 		_, err := consumer.Expect(pulsarpb.BaseCommand_SUCCESS)
 		check(err)
 	}
+
 	for i := range names {
 		check(consumer.Send(&pulsarpb.CommandFlow{ConsumerId: new(uint64(i)), MessagePermits: proto.Uint32(10_000)}))
 	}
+
 	schemas := map[string]string{"": ""}
 	for n > 0 {
 		frame, err := consumer.Expect(pulsarpb.BaseCommand_MESSAGE)
@@ -122,8 +129,10 @@ func readTopic(
 			for _, p := range s.GetProperties() {
 				properties[p.GetKey()] = p.GetValue()
 			}
+
 			schemas[string(m.SchemaVersion)] = fmt.Sprintf("%v %q %v", s.GetType(), s.GetSchemaData(), properties)
 		}
+
 		common := storedMessage{header: header, partition: int(frame.GetMessage().GetConsumerId())}
 		common.DeliverAt = m.DeliverAt
 		common.ReplicateTo = header.ReplicateTo
@@ -133,22 +142,26 @@ func readTopic(
 				messages = append(messages, common.with(&s))
 				n--
 			}
+
 			return nil
 		}
 		if m.EncryptionKeys == 0 {
 			check(wire.Unpack(frame.Entry, 8<<20, add))
 			continue
 		}
+
 		common.Encryption = fmt.Sprint(header.EncryptionKeys, header.EncryptionParam, m.Batch,
 			m.NumMessages, m.Compression)
 		if m.Compression != pulsarpb.CompressionType_NONE {
 			common.Encryption += fmt.Sprint(" ", m.UncompressedSize)
 		}
+
 		s, err := m.AsSingle()
 		check(err)
 		check(add(s))
 		n -= int(m.NumMessages) - 1
 	}
+
 	return messages
 }
 
@@ -166,9 +179,11 @@ func (m storedMessage) with(s *wire.SingleMessage) storedMessage {
 	for _, p := range s.Properties {
 		m.Properties[string(p.Key)] = string(p.Value)
 	}
+
 	if m.id = m.Properties["id"]; m.Encryption != "" { // the properties of a batch are encrypted
 		m.id = fmt.Sprintf("encrypted/%x", crc32.ChecksumIEEE(append(s.Payload, m.header.EncryptionParam...)))
 	}
+
 	return m
 }
 
@@ -188,7 +203,9 @@ func afterUplink(m storedMessage, totals *fidelityTotals) (storedMessage, bool) 
 		totals.deadLetters++
 		return m, false
 	}
+
 	totals.sent++
+
 	return m, true
 }
 
@@ -211,10 +228,12 @@ func matrixCases() (cases []*matrixCase) {
 			if schema == "keyvalue" && client != "java" {
 				continue
 			}
+
 			for i, layout := range [][2]int{{0, 0}, {0, 2}, {3, 0}, {2, 3}, {2, 2}} {
 				if !harness.Full() && i != round%5 {
 					continue
 				}
+
 				for _, up := range []bool{true, false} {
 					direction := map[bool]string{true: "up", false: "down"}[up]
 					topic := fmt.Sprintf("%s-%s-%s-%dto%d-%d", direction, client, schema, layout[0], layout[1], run)
@@ -228,9 +247,11 @@ func matrixCases() (cases []*matrixCase) {
 					})
 				}
 			}
+
 			round++
 		}
 	}
+
 	return cases
 }
 
@@ -247,9 +268,11 @@ func TestCloudFidelityMatrix(t *testing.T) {
 		if c.up {
 			return local, cloud
 		}
+
 		return cloud, local
 	}
 	var routes, downlinks []string
+
 	for _, c := range cases {
 		source, target := sides(c)
 		createTopic(t, source, c.topic, c.from)
@@ -261,6 +284,7 @@ func TestCloudFidelityMatrix(t *testing.T) {
 			downlinks = append(downlinks, fmt.Sprintf("{from: %s, start: earliest}", c.topic))
 		}
 	}
+
 	b.Stop()
 	b = harness.StartBroker(t, dir, harness.Set("uplink.url="+cloud.URL,
 		"uplink.routes=["+strings.Join(routes, ",")+"]", "uplink.downlinks=["+strings.Join(downlinks, ",")+"]")...)
@@ -275,10 +299,12 @@ func TestCloudFidelityMatrix(t *testing.T) {
 				c.messages = writeScript(&script, client, source.URL, c.topic, c.schema)
 			}
 		}
+
 		producers.Go(func() {
 			t.Run("publish/"+client, func(t *testing.T) { runScript(t, client, script.String(), publicKey) })
 		})
 	}
+
 	if producers.Wait(); t.Failed() {
 		return
 	}
@@ -296,6 +322,7 @@ func TestCloudFidelityMatrix(t *testing.T) {
 			}
 		})
 	}
+
 	var r api.Status
 	harness.Eventually(t, "an empty backlog", func() bool {
 		r = b.UplinkStatus()
@@ -304,11 +331,13 @@ func TestCloudFidelityMatrix(t *testing.T) {
 	if got := (fidelityTotals{r.Sent + r.Duplicates, r.LocalOnly, r.DeadLetters}); got != totals || r.Altered > 0 {
 		t.Errorf("status counts %+v and %d altered messages, want %+v and none", got, r.Altered, totals)
 	}
+
 	altered := b.MetricSum("wayside_uplink_altered_total")
 	localOnly := b.MetricSum("wayside_uplink_local_only_total")
 	if altered > 0 || int64(localOnly) != totals.localOnly {
 		t.Errorf("metrics count %v altered and %v local messages, want %+v", altered, localOnly, totals)
 	}
+
 	wantDegraded(t, b, "uplink_dead_letters")
 	t.Logf("%d topics, %d messages; uplink: %+v", len(cases), compared, totals)
 	b.Stop()
@@ -320,6 +349,7 @@ func (c *matrixCase) checkCoverage(t *testing.T, published []storedMessage) {
 	for _, m := range published {
 		formats[fmt.Sprint(m.header.GetCompression(), m.header.NumMessagesInBatch != nil)] = true
 	}
+
 	null := slices.ContainsFunc(published, func(m storedMessage) bool { return m.NullValue })
 	schema := slices.ContainsFunc(published, func(m storedMessage) bool { return m.Schema != "" })
 	if len(formats) != 2*len(codecs) || !null || schema == (c.schema == "bytes" || c.schema == "encrypted") {
@@ -335,17 +365,21 @@ func (c *matrixCase) compare(t *testing.T, published []storedMessage, target har
 	if c.up {
 		n = 0
 	}
+
 	for i, m := range published {
 		if c.up {
 			var forwarded bool
 			if m, forwarded = afterUplink(m, totals); !forwarded {
 				continue
 			}
+
 			n++
 		}
+
 		want[m.id] = m
 		position[m.id] = i
 	}
+
 	last := map[[2]int]int{}
 	for _, got := range readTopic(t, target, c.topic, c.to, n, false) {
 		m, ok := want[got.id]
@@ -353,20 +387,24 @@ func (c *matrixCase) compare(t *testing.T, published []storedMessage, target har
 			t.Errorf("message %s is a duplicate or should not have arrived", got.id)
 			continue
 		}
+
 		stream := [2]int{m.partition, got.partition}
 		if position[m.id] < last[stream] {
 			t.Errorf("message %s is out of order", m.id)
 		}
+
 		last[stream] = position[m.id]
 		delete(got.Properties, map[bool]string{true: "wayside", false: "wayside.down"}[c.up])
 		if c.up {
 			delete(got.Properties, "wayside.edge")
 		}
+
 		// The uplink uses the publish time as a missing event time, corrected for clock changes.
 		off := got.EventTime - int64(m.header.GetPublishTime())
 		if c.up && m.EventTime == 0 && -2000 < off && off < 2000 {
 			got.EventTime = 0
 		}
+
 		if !reflect.DeepEqual(got.messageFields, m.messageFields) {
 			t.Errorf("message %s:\n got %+v\nwant %+v", m.id, got.messageFields, m.messageFields)
 		}
@@ -379,18 +417,22 @@ func (c *matrixCase) checkInspection(t *testing.T, b *harness.Broker, published 
 	names := partitionNames(c.topic, c.from)
 	entries := map[int]map[*pulsarpb.MessageMetadata]bool{}
 	latest := map[string]storedMessage{}
+
 	for _, m := range published {
 		if entries[m.partition] == nil {
 			entries[m.partition] = map[*pulsarpb.MessageMetadata]bool{}
 		}
+
 		if entries[m.partition][m.header] = true; m.HasKey {
 			latest[fmt.Sprint(m.partition, m.Key)] = m
 		}
 	}
+
 	for i, name := range names {
 		for n := range len(entries[i]) {
 			local.TopicRequest(t, http.MethodGet, fmt.Sprint(name, "/subscription/keeper/position/", n+1), "")
 		}
+
 		var recent []struct{ Problem string }
 		b.GetJSON(t, "/admin/v2/persistent/public/default/"+name+"/wayside/messages", &recent)
 		if len(recent) == 0 || slices.ContainsFunc(recent, func(m struct{ Problem string }) bool {
@@ -398,8 +440,10 @@ func (c *matrixCase) checkInspection(t *testing.T, b *harness.Broker, published 
 		}) {
 			t.Errorf("the dashboard shows %+v", recent)
 		}
+
 		local.Compact(t, name)
 	}
+
 	for _, got := range readTopic(t, local, c.topic, c.from, len(latest), true) {
 		want := latest[fmt.Sprint(got.partition, got.Key)]
 		if !reflect.DeepEqual(got.messageFields, want.messageFields) {
@@ -430,6 +474,7 @@ func TestCloudSchemaRefusalsDoNotStallTopic(t *testing.T) {
 				return cloud.TopicRequest(t, http.MethodGet, topic+"/schemaValidationEnforced", "") == "true"
 			})
 		}
+
 		p := harness.NewProducer(t, b.Client(), pulsar.ProducerOptions{Topic: topic})
 		invalid := record(`,{"name":"b","type":["long","null"],"default":null}`)
 		for n, schema := range []pulsar.Schema{first, invalid, record(`,{"name":"b","type":"int"}`), nil, first} {
@@ -439,20 +484,24 @@ func TestCloudSchemaRefusalsDoNotStallTopic(t *testing.T) {
 				t.Fatalf("message %d: error %v", n, err)
 			}
 		}
+
 		p.Close()
 		want := [][]string{{"0", "3", "4"}, {"0", "4"}}[i]
 		var got []string
 		for _, m := range readTopic(t, cloud, topic, 0, len(want), false) {
 			got = append(got, m.Payload)
 		}
+
 		if !slices.Equal(got, want) {
 			t.Errorf("enforced = %v: the cloud has %q, want %q", enforced, got, want)
 		}
 	}
+
 	letters := harness.Run(t, "uplink", "dlq", "list", "--admin", b.AdminURL)
 	for _, reason := range []string{"the cloud refuses its schema", "it has no schema"} {
 		letters.Want(t, harness.ExitOK, reason, "")
 	}
+
 	wantDegraded(t, b, "uplink_dead_letters")
 	b.Stop()
 }
@@ -472,12 +521,16 @@ func wantDegraded(t *testing.T, b *harness.Broker, codes ...string) {
 				got = append(got, p.Code)
 			}
 		}
+
 		slices.Sort(got)
+
 		return !health.Healthy && slices.Equal(got, codes)
 	})
+
 	for _, code := range codes {
 		harness.Run(t, "status", "--all", "--admin", b.AdminURL).Want(t, harness.ExitFailed, code, harness.Any)
 	}
+
 	if got := b.Metric("wayside_healthy"); got != 0 {
 		t.Errorf("wayside_healthy = %v, want 0", got)
 	}

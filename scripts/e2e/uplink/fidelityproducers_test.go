@@ -38,6 +38,7 @@ func writeScript(script *strings.Builder, client, url, topic, schema string) (me
 	if client == "java" {
 		keys = append(keys, "binary")
 	}
+
 	for _, codec := range codecs {
 		for _, batched := range []bool{false, true} {
 			fmt.Fprintf(script, "open\t%s\t%s\t%s\t%v\t%s\n", url, topic, codec, batched, schema)
@@ -55,18 +56,22 @@ func writeScript(script *strings.Builder, client, url, topic, schema string) (me
 				case "ordering":
 					ordering = "o" + key
 				}
+
 				send(key, ordering, "null", "")
 				send(key, ordering, "", "event")
 				send(key, ordering, strings.Repeat("21.5 ", 40), "")
 			}
+
 			// The Go client lets these overtake an open batch, which deduplication would then drop.
 			if !batched {
 				send("", "", "later", "delayed")
 				send("", "", "private", "local")
 			}
+
 			script.WriteString("close\n")
 		}
 	}
+
 	return messages
 }
 
@@ -80,6 +85,7 @@ func writePublicKey(t *testing.T) string {
 	if err := os.WriteFile(file, pem.EncodeToMemory(&pem.Block{Type: "PUBLIC KEY", Bytes: der}), 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	return file
 }
 
@@ -87,6 +93,7 @@ func writePublicKey(t *testing.T) string {
 func runScript(t *testing.T, client, script, publicKey string) {
 	ctx, cancel := context.WithTimeout(t.Context(), 10*harness.Timeout)
 	defer cancel()
+
 	var cmd *exec.Cmd
 	switch client {
 	case "java":
@@ -100,6 +107,7 @@ func runScript(t *testing.T, client, script, publicKey string) {
 		runGoScript(ctx, t, script, publicKey)
 		return
 	}
+
 	cmd.Stdin = strings.NewReader(script)
 	if out, err := cmd.CombinedOutput(); err != nil {
 		t.Fatalf("%s: %v\n%s", client, err, out)
@@ -129,6 +137,7 @@ func runGoScript(ctx context.Context, t *testing.T, script, publicKey string) {
 			if clients[f[1]] == nil {
 				clients[f[1]] = harness.NewClient(t, f[1])
 			}
+
 			o := pulsar.ProducerOptions{
 				Topic:                   f[2],
 				DisableBatching:         f[4] == "false",
@@ -152,6 +161,7 @@ func runGoScript(ctx context.Context, t *testing.T, script, publicKey string) {
 					Keys:      []string{"key"},
 				}
 			}
+
 			producer = harness.NewProducer(t, clients[f[1]], o)
 		case "send":
 			m := &pulsar.ProducerMessage{
@@ -163,21 +173,25 @@ func runGoScript(ctx context.Context, t *testing.T, script, publicKey string) {
 			if f[4] != "null" {
 				m.Payload = append([]byte{}, f[4]...)
 			}
+
 			switch f[5] {
 			case "event":
 				m.EventTime = time.UnixMilli(1_600_000_000_000)
 			case "delayed":
 				m.DeliverAt = time.UnixMilli(1_600_000_000_000)
 			}
+
 			pending++
 			producer.SendAsync(ctx, m, func(_ pulsar.MessageID, _ *pulsar.ProducerMessage, err error) {
 				results <- err
 			})
 		default:
 			harness.Must(t, producer.FlushWithCtx(ctx))
+
 			for ; pending > 0; pending-- {
 				harness.Must(t, <-results)
 			}
+
 			producer.Close()
 		}
 	}

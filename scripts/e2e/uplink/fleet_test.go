@@ -49,6 +49,7 @@ func TestCloudFleetSharesOneTopic(t *testing.T) {
 		size = 5
 		t.Parallel()
 	}
+
 	f := newSharedFleet(t, size)
 	f.each((*fleetDevice).start)
 	f.each(func(d *fleetDevice) error { return d.forward(1) })
@@ -60,6 +61,7 @@ func TestCloudFleetSharesOneTopic(t *testing.T) {
 		f.verify()
 		return
 	}
+
 	f.outage("an outage of 30 s", func() { time.Sleep(30 * time.Second) }) // the backoff reaches its ceiling
 	f.outage("a restart of the cloud", func() { harness.Must(t, f.cloud.Restart("kill")) })
 	before := f.traffic()
@@ -83,6 +85,7 @@ func newSharedFleet(t *testing.T, size int) *sharedFleet {
 		// status requests must not use up the CPU
 		f.devices[i].pollInterval = time.Duration(size) * 20 * time.Millisecond
 	}
+
 	return f
 }
 
@@ -94,6 +97,7 @@ func signToken(t *testing.T, role string) []byte {
 	text := encode([]byte(`{"alg":"HS256"}`)) + "." + encode(fmt.Appendf(nil, `{"sub":%q}`, role))
 	mac := hmac.New(sha256.New, key)
 	mac.Write([]byte(text))
+
 	return []byte(text + "." + encode(mac.Sum(nil)))
 }
 
@@ -110,6 +114,7 @@ func (f *sharedFleet) each(step func(*fleetDevice) error) {
 			}
 		})
 	}
+
 	if running.Wait(); f.t.Failed() {
 		f.t.FailNow()
 	}
@@ -121,6 +126,7 @@ func (f *sharedFleet) traffic() (sum int64) {
 		bytes := d.traffic()
 		sum += bytes[wiretest.Up] + bytes[wiretest.Down]
 	}
+
 	return sum
 }
 
@@ -131,6 +137,7 @@ func (f *sharedFleet) measureSingleMessages() {
 	for range rounds {
 		f.each(func(d *fleetDevice) error { return d.forward(1) })
 	}
+
 	want := len(f.devices) * fleetTopics
 	f.t.Logf("a single message of %d bytes takes %d bytes with its receipt",
 		fleetPayloadBytes, (f.traffic()-before)/int64(rounds*want))
@@ -142,10 +149,12 @@ func (f *sharedFleet) measureSingleMessages() {
 		producers[k] = len(stats.Publishers)
 		sum = sum + len(stats.Publishers)
 	}
+
 	connections := 0
 	for _, d := range f.devices {
 		connections += d.proxy.Open()
 	}
+
 	f.t.Logf("the cloud has %d connections and %d producers, by partition %v", connections, sum, producers)
 	if sum != want {
 		f.t.Errorf("want %d producers, one for each local topic", want)
@@ -161,11 +170,14 @@ func (f *sharedFleet) cutWithLostReceipts() {
 		others = append(others,
 			harness.NewProducer(f.t, client, pulsar.ProducerOptions{Topic: topic, DisableBatching: true}))
 	}
+
 	f.each((*fleetDevice).loseReceipts)
+
 	for _, p := range others {
 		harness.Publish(f.t, p, slices.Repeat([]string{"other " + strings.Repeat("x", 500_000)}, 12)...)
 		p.Close()
 	}
+
 	f.reconnect("a cut with lost receipts", func(d *fleetDevice) error { d.cut(); return nil })
 }
 
@@ -180,9 +192,12 @@ func (f *sharedFleet) reconnect(cause string, restore func(*fleetDevice) error) 
 		if err := errors.Join(restore(d), d.drain()); err != nil {
 			return err
 		}
+
 		mu.Lock()
 		defer mu.Unlock()
+
 		downloads = append(downloads, float64(d.traffic()[wiretest.Down]-before))
+
 		return nil
 	})
 	report := fmt.Sprintf(
@@ -196,6 +211,7 @@ func (f *sharedFleet) reconnect(cause string, restore func(*fleetDevice) error) 
 		total, peak := f.requests.count(kind, start)
 		report += fmt.Sprintf("\n%v: %d, at most %d per second", kind, total, peak)
 	}
+
 	if f.t.Log(report); slices.Max(downloads) >= maxReconnectCost {
 		f.t.Errorf("a device downloaded %d bytes or more", maxReconnectCost)
 	}
@@ -208,7 +224,9 @@ func (f *sharedFleet) refuseAndKill() {
 	if os.Getenv("WAYSIDE_SEED") != "" {
 		seed = harness.Seed(f.t)
 	}
+
 	f.t.Log("seed", seed)
+
 	for round := range 2 {
 		f.each(func(d *fleetDevice) error {
 			rng := rand.New(rand.NewPCG(seed, uint64(2*slices.Index(f.devices, d)+round)))
@@ -218,9 +236,11 @@ func (f *sharedFleet) refuseAndKill() {
 				Corrupt:   rng.IntN(5) == 0,
 				LoseReply: round == 1,
 			}
+
 			return errors.Join(d.refuse(r), d.drain())
 		})
 	}
+
 	f.each((*fleetDevice).loseReceipts)
 	f.reconnect("a kill with lost receipts", func(d *fleetDevice) error {
 		d.kill()
@@ -254,6 +274,7 @@ func (f *sharedFleet) verify() {
 			StartMessageID: pulsar.EarliestMessageID(),
 		})
 		harness.Must(f.t, err)
+
 		for r.HasNext() {
 			ctx, cancel := context.WithTimeout(f.t.Context(), harness.Timeout)
 			m, err := r.Next(ctx)
@@ -263,19 +284,24 @@ func (f *sharedFleet) verify() {
 			if stream == "other" {
 				continue
 			}
+
 			device, topic, _ := strings.Cut(stream, "/")
 			if home, ok := homes[device]; (ok && home != k) || number != strconv.Itoa(next[stream]) {
 				f.t.Fatalf("%s: got %s on partition %d, want %d on partition %d", stream, number, k, next[stream], home)
 			}
+
 			if p := m.Properties(); p["wayside.edge"] != device || !strings.HasSuffix(p["wayside.topic"], topic) {
 				f.t.Fatalf("%s: the properties are %v", stream, p)
 			}
+
 			next[stream] = next[stream] + 1
 			homes[device] = k
 			arrived = arrived + 1
 		}
+
 		r.Close()
 	}
+
 	for _, d := range f.devices {
 		for i := range fleetTopics {
 			if n := next[fmt.Sprint(d.name, "/sensor-", i)]; n != d.published {
@@ -283,8 +309,10 @@ func (f *sharedFleet) verify() {
 			}
 		}
 	}
+
 	if n, _ := f.requests.count(pulsarpb.BaseCommand_SUBSCRIBE, time.Time{}); n > 0 {
 		f.t.Errorf("the devices tried to subscribe %d times", n)
 	}
+
 	f.t.Logf("%d messages arrived", arrived)
 }

@@ -47,6 +47,7 @@ func TestOutagesAndFaultsRaiseTheirFleetAlerts(t *testing.T) {
 			t.Log(f.listener.scrape())
 		}
 	}()
+
 	f.awaitAlert("FleetIncomplete", "")
 
 	north := f.startGateway("north")
@@ -242,6 +243,7 @@ func (f *monitoredFleet) causeHarmlessEvents(g *monitoredGateway) {
 		connect := mqtttest.Packet{ClientID: fmt.Sprint("sleeper-", i), CleanStart: true, KeepAlive: 1}
 		sleepers = append(sleepers, mqtttest.Connect(t, g.mqttAddr, mqtttest.V311, connect))
 	}
+
 	for _, sleeper := range sleepers {
 		sleeper.ExpectClosed()
 	}

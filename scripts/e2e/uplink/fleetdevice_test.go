@@ -59,10 +59,12 @@ func newFleetDevice(
 	if len(direct) != len(proxied) {
 		t.Fatalf("%s cannot overwrite %s in a lookup response", proxied, direct)
 	}
+
 	d.proxy.DropFrames(func(_ wiretest.Direction, f wire.Frame) bool {
 		if f.Type == pulsarpb.BaseCommand_LOOKUP_RESPONSE { // Pulsar has too few listeners to advertise every proxy
 			copy(f.CommandBytes, bytes.ReplaceAll(f.CommandBytes, direct, proxied))
 		}
+
 		return f.Type == pulsarpb.BaseCommand_SEND_RECEIPT && d.losesReceipts.Load() && d.lostReceipts.Add(1) > 0
 	})
 	settings = append(settings, "edge.id="+name, "uplink.url=pulsar://"+d.proxy.Addr(), "storage.quota=32MiB")
@@ -71,6 +73,7 @@ func newFleetDevice(
 		Addr: harness.FreeAddr(), AdminAddr: harness.FreeAddr(),
 	}
 	t.Cleanup(d.kill)
+
 	return d
 }
 
@@ -78,6 +81,7 @@ func (d *fleetDevice) start() (err error) {
 	if d.broker, err = harness.Start(d.config); err != nil {
 		return err
 	}
+
 	d.client, err = pulsar.NewClient(harness.ClientOptions(d.broker.URL))
 	for i := 0; i < fleetTopics && err == nil; i++ {
 		d.sensors[i], err = d.client.CreateProducer(pulsar.ProducerOptions{
@@ -85,6 +89,7 @@ func (d *fleetDevice) start() (err error) {
 			DisableBatching: true,
 		})
 	}
+
 	return err
 }
 
@@ -93,6 +98,7 @@ func (d *fleetDevice) kill() {
 		d.client.Close()
 		d.client = nil
 	}
+
 	if d.broker != nil {
 		d.broker.Kill()
 	}
@@ -107,8 +113,10 @@ func (d *fleetDevice) publish(n int) error {
 				return err
 			}
 		}
+
 		d.published++
 	}
+
 	return nil
 }
 
@@ -133,14 +141,17 @@ func (d *fleetDevice) drain() (counted error) {
 				counted = fmt.Errorf("status has %+v", s)
 			}
 		}
+
 		if err == nil && !drained {
 			return fmt.Errorf("not drained: %+v", u.Topics)
 		}
+
 		return err
 	})
 	if err != nil {
 		return err
 	}
+
 	return counted
 }
 
@@ -149,6 +160,7 @@ func (d *fleetDevice) forward(n int) error {
 	if err := d.publish(n); err != nil {
 		return err
 	}
+
 	return d.drain()
 }
 
@@ -159,10 +171,12 @@ func (d *fleetDevice) loseReceipts() error {
 	if err := d.publish(5); err != nil {
 		return err
 	}
+
 	return d.await(func() error {
 		if n := d.lostReceipts.Load(); n < fleetTopics {
 			return fmt.Errorf("only %d receipts were lost", n)
 		}
+
 		return nil
 	})
 }
@@ -180,20 +194,24 @@ func (d *fleetDevice) refuse(r *wiretest.Refusal) error {
 		if refused.Swap(true) {
 			return nil
 		}
+
 		return r
 	})
 	if err := d.publish(5); err != nil {
 		return err
 	}
+
 	err := d.await(func() error {
 		if !refused.Load() {
 			return fmt.Errorf("no send arrived for %v", r.Code)
 		}
+
 		return nil
 	})
 	if r.LoseReply {
 		d.cut()
 	}
+
 	return err
 }
 
@@ -211,11 +229,14 @@ func (l *requestLog) record(d wiretest.Direction, frame []byte) {
 	if err != nil || d != wiretest.Up {
 		return
 	}
+
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	if l.times == nil {
 		l.times = map[pulsarpb.BaseCommand_Type][]time.Time{}
 	}
+
 	l.times[f.Type] = append(l.times[f.Type], time.Now())
 }
 
@@ -223,6 +244,7 @@ func (l *requestLog) record(d wiretest.Direction, frame []byte) {
 func (l *requestLog) last(kind pulsarpb.BaseCommand_Type) time.Time {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	return l.times[kind][len(l.times[kind])-1]
 }
 
@@ -230,16 +252,19 @@ func (l *requestLog) last(kind pulsarpb.BaseCommand_Type) time.Time {
 func (l *requestLog) count(kind pulsarpb.BaseCommand_Type, since time.Time) (total, peak int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	times := l.times[kind]
 	first := 0
 	for i, at := range times {
 		for first <= i && (times[first].Before(since) || at.Sub(times[first]) >= time.Second) {
 			first++
 		}
+
 		if !at.Before(since) {
 			total = total + 1
 			peak = max(peak, i+1-first)
 		}
 	}
+
 	return total, peak
 }

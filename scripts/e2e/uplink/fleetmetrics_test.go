@@ -56,6 +56,7 @@ func (l *fleetListener) await(line string) {
 		if time.Now().After(deadline) {
 			l.t.Fatalf("timed out waiting for %s in:\n%.3000s", line, l.scrape())
 		}
+
 		time.Sleep(time.Second)
 	}
 }
@@ -91,6 +92,7 @@ func startLookupProxy(t *testing.T, cloud *harness.Pulsar) *wiretest.Proxy {
 		if f.Type == pulsarpb.BaseCommand_LOOKUP_RESPONSE {
 			copy(f.CommandBytes, bytes.ReplaceAll(f.CommandBytes, []byte(cloud.Addr()), []byte(proxy.Addr())))
 		}
+
 		return false
 	})
 
@@ -128,6 +130,7 @@ func TestCloudMetricsFollowTenThousandGateways(t *testing.T) {
 			m := simulatedRecord(fmt.Sprint("gateway-", i), func(r *api.Record) { r.Backlog = round })
 			p.SendAsync(t.Context(), m, func(pulsar.MessageID, *pulsar.ProducerMessage, error) {})
 		}
+
 		harness.Must(t, p.FlushWithCtx(t.Context()))
 	}
 	wantAll := func(state string) {
@@ -152,6 +155,7 @@ func TestCloudMetricsFollowTenThousandGateways(t *testing.T) {
 		scraping.Wait()
 		l.await(fmt.Sprintf(`gateway_backlog_messages{gateway="gateway-%d"} %d`, gateways-1, round))
 	}
+
 	wantAll("ok")
 	l.await("ignored_messages 2")
 

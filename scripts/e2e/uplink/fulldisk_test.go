@@ -31,6 +31,7 @@ func overwriteJournalPage(t *testing.T, dir, text string) {
 			return
 		}
 	}
+
 	t.Fatalf("none of %q holds %q", segments, text)
 }
 
@@ -54,11 +55,13 @@ func TestCloudGetsTheBacklogOfADamagedStoreOnAFullDisk(t *testing.T) {
 			b := start("pulsar://" + harness.FreeAddr())
 			p := newProducer(b)
 			want := make([]string, messages)
+
 			for i := range want {
 				// The page of the text in the middle belongs to this message alone.
 				want[i] = fmt.Sprintf("%[1]s<reading %[2]d>%[1]s", strings.Repeat("x", size/2), i)
 				harness.Publish(t, p, want[i])
 			}
+
 			p.Close()
 			b.Kill()
 			overwriteJournalPage(t, dir, fmt.Sprintf("<reading %d>", damaged))
@@ -74,6 +77,7 @@ func TestCloudGetsTheBacklogOfADamagedStoreOnAFullDisk(t *testing.T) {
 			if !repair && b.Metric("wayside_store_lost_messages_total") != 1 {
 				t.Errorf("the loss of one message is not reported; log:\n%s", b.Log())
 			}
+
 			harness.Run(t, "uplink", "wait", "--timeout", "1m", "--admin", b.AdminURL).Want(t, 0,
 				"backlog is empty", "")
 			harness.Publish(t, newProducer(b), "new")
@@ -110,8 +114,10 @@ func TestCloudGetsTheBacklogBehindADeadLetterWithoutRoom(t *testing.T) {
 		if i == 1 { // as the first message, it would be dead-lettered during the outage
 			await(c.Publish("tele/camera", 1, false, image))
 		}
+
 		await(c.Publish("tele/boiler", 1, false, fmt.Sprintf(`{"s": "%x"}`, image[:16<<10])))
 	}
+
 	c.Disconnect(100)
 	b.Stop()
 	edgetest.FillDisk(t, dir)

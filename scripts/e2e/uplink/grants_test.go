@@ -36,6 +36,7 @@ func newPreparedTenant(t *testing.T) *preparedTenant {
 
 	// The script must remove a grant on the whole namespace.
 	p.cloud.Request(t, http.MethodPost, "/admin/v2/namespaces/"+p.name+"/commands/permissions/pump-8", `["consume"]`)
+
 	for _, gateway := range []string{"pump-7", "pump-8"} {
 		p.prepare("", "device", p.name, gateway, p.token(gateway))
 	}
@@ -160,21 +161,25 @@ func TestCloudGrantsEndWhenAGatewayIsRevokedOrRetired(t *testing.T) {
 	// A replacement gets the waiting commands, and the former token stays refused.
 	p.prepare("replacement", "device", p.name, "pump-7", p.token("replacement"))
 	p.prepare("", "device", p.name, "pump-7")
+
 	for _, topic := range []string{"commands/pump-7", "commands/all"} {
 		p.wantRefused("pump-7", "sub", topic, "-s", "other", "--from", "earliest")
 		p.runAs("replacement", "sub", topic, "-s", "wayside.pump-7", "-n", "1").Want(t,
 			harness.ExitOK, "kept", harness.Any)
 	}
+
 	p.wantRefused("pump-7", "pub", "plant/readings", "2")
 	p.wantRefused("pump-7", "pub", "status/wayside.status", "{}")
 
 	for range 2 {
 		p.prepare("", "retire", p.name, "pump-7")
 	}
+
 	p.wantRefused("replacement", "pub", "plant/readings", "2")
 	if isListed() {
 		t.Error("wayside fleet lists the retired gateway")
 	}
+
 	for _, path := range []string{
 		"namespaces/%s/commands", "persistent/%s/commands", "persistent/%s/commands/all/subscriptions",
 	} {

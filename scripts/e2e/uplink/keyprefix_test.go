@@ -66,6 +66,7 @@ func TestCloudKeyPrefixKeepsTheValueOfEachSite(t *testing.T) {
 		if site == "south" {
 			wantKeyedTexts(t, b.URL, "others", "north/tele/boiler=north")
 		}
+
 		b.Stop()
 	}
 
@@ -106,6 +107,7 @@ func sendWithHeader(
 	p, err := wiretest.Dial(b.Addr(), harness.Timeout)
 	harness.Must(t, err)
 	defer p.Close()
+
 	_, err = p.Connect()
 	harness.Must(t, err)
 
@@ -140,6 +142,7 @@ func TestCloudKeyPrefixChangesOnlyTextKeys(t *testing.T) {
 	} {
 		sendWithHeader(t, b, "meter", header, nil)
 	}
+
 	wantKeyedTexts(t, s.cloud.URL, s.namespace+"/meter", "=v", "AAEC=v", "site/text=v", "site/unbatched=v")
 
 	keyValue := &pulsarpb.Schema{Name: new("pair"), Type: pulsarpb.Schema_KeyValue.Enum(), SchemaData: make([]byte, 8)}

@@ -55,6 +55,7 @@ func TestCloudKeySharedConsumersKeepEachKey(t *testing.T) {
 			// a failure shows as a missing message
 			p.SendAsync(t.Context(), m, func(pulsar.MessageID, *pulsar.ProducerMessage, error) {})
 		}
+
 		harness.Must(t, p.FlushWithCtx(t.Context()))
 	}
 
@@ -66,12 +67,14 @@ func TestCloudKeySharedConsumersKeepEachKey(t *testing.T) {
 		if !lines.Scan() {
 			t.Fatalf("the consumers have received only %v: %v: %s", received, java.Wait(), &stderr)
 		}
+
 		var consumer, key, orderingKey string
 		var sequenceID, i int
 		_, err := fmt.Sscanf(lines.Text(), "message %s %s %s %d %d", &consumer, &key, &orderingKey, &sequenceID, &i)
 		if err != nil {
 			continue // the client's log
 		}
+
 		switch {
 		case counts[key] > 0 && owners[key] != consumer:
 			t.Fatalf("key %s has reached the consumers %s and %s", key, owners[key], consumer)
@@ -81,11 +84,13 @@ func TestCloudKeySharedConsumersKeepEachKey(t *testing.T) {
 			t.Fatalf("key %s: message %d has the sequence ID %d and the ordering key %s",
 				key, i, sequenceID, orderingKey)
 		}
+
 		owners[key] = consumer
 		counts[key]++
 		received[consumer]++
 		total++
 	}
+
 	var stats struct{ EntriesAddedCounter int }
 	cloud.GetJSON(t, "/admin/v2/persistent/public/default/"+topic+"/internalStats", &stats)
 	t.Logf("%d entries; messages by consumer: %v", stats.EntriesAddedCounter, received)

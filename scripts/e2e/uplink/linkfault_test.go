@@ -27,6 +27,7 @@ func faultCountsForRun() faultCounts {
 	if harness.Full() {
 		return faultCounts{kills: 500, restarts: 55, reported: 200, silent: 25, limit: time.Hour}
 	}
+
 	// the tests in uplink/ restart Pulsar in the short form
 	return faultCounts{kills: 12, reported: 1, silent: 1, limit: 3 * time.Minute}
 }
@@ -54,6 +55,7 @@ func linkFaults() []linkFault {
 			"lost " + kind.String(), true, func(dev *device) (time.Duration, error) { return dev.lose(kind) },
 		}
 	}
+
 	return []linkFault{
 		cut(wiretest.Reset, false, false),
 		cut(wiretest.Refuse, true, false),
@@ -75,13 +77,16 @@ func (dev *device) cut(m wiretest.Mode, reset bool) (time.Duration, error) {
 	if err := dev.proxy.SetMode(m); err != nil {
 		return 0, err
 	}
+
 	if reset {
 		dev.proxy.ResetAll()
 	}
+
 	time.Sleep(time.Duration(dev.rng.IntN(3000)) * time.Millisecond)
 	if err := harness.Retry(dev.t.Context(), func() error { return dev.proxy.SetMode(wiretest.Pass) }); err != nil {
 		return 0, err
 	}
+
 	return dev.awaitReceipt(anyReceipt, 2*time.Minute)
 }
 
@@ -103,21 +108,26 @@ func (dev *device) lose(kind pulsarpb.BaseCommand_Type) (time.Duration, error) {
 		if d == wiretest.Up || f.Type != kind || len(lost) > 0 {
 			return false
 		}
+
 		lost <- struct{}{}
+
 		return true
 	})
 	if kind != pulsarpb.BaseCommand_SEND_RECEIPT {
 		dev.proxy.ResetAll()
 	}
+
 	for end := time.Now().Add(2 * time.Minute); len(lost) == 0; time.Sleep(time.Millisecond) {
 		if time.Now().After(end) {
 			return 0, fmt.Errorf("%s: no %v arrived", dev.name, kind)
 		}
 	}
+
 	dev.proxy.DropFrames(nil)
 	if kind == pulsarpb.BaseCommand_SEND_RECEIPT { // later receipts on that connection confirm nothing
 		wanted = func(uint64) bool { return dev.proxy.Counts(wiretest.Pass).Accepted > connections }
 	}
+
 	return dev.awaitReceipt(wanted, 2*time.Minute)
 }
 
@@ -133,8 +143,10 @@ func TestCloudLinkFaultsAndKills(t *testing.T) {
 			if w.silent {
 				n = e.silent
 			}
+
 			faults = append(faults, slices.Repeat([]linkFault{w}, n)...)
 		}
+
 		delays := resumeTimes{t: t, all: map[string][]time.Duration{}}
 		injectFaults(t, e.limit, 100*time.Millisecond, len(faults), func(dev *device, i int) error {
 			w := faults[i]
@@ -142,6 +154,7 @@ func TestCloudLinkFaultsAndKills(t *testing.T) {
 			if err == nil {
 				delays.add(w, took)
 			}
+
 			return err
 		})
 		delays.log()
@@ -158,6 +171,7 @@ func TestCloudLinkFaultsAndKills(t *testing.T) {
 		if e.restarts == 0 {
 			t.Skip("runs with WAYSIDE_RUN=full")
 		}
+
 		delays := resumeTimes{t: t, all: map[string][]time.Duration{}}
 		all := startFleet(t, e.limit, 100*time.Millisecond)
 		for i := range e.restarts {
@@ -165,6 +179,7 @@ func TestCloudLinkFaultsAndKills(t *testing.T) {
 			if i%11 == 10 {
 				how = "stop"
 			}
+
 			harness.Must(t, cloud.Restart(how))
 			var resumed sync.WaitGroup
 			var stuck atomic.Bool
@@ -175,13 +190,16 @@ func TestCloudLinkFaultsAndKills(t *testing.T) {
 						t.Error(err)
 						stuck.Store(true)
 					}
+
 					delays.add(linkFault{name: how}, took)
 				})
 			}
+
 			if resumed.Wait(); stuck.Load() {
 				t.Fatalf("stuck after restart %d; check in Pulsar's log whether it can still open its ledgers", i+1)
 			}
 		}
+
 		all.verify()
 		delays.log()
 	})
@@ -195,6 +213,7 @@ func injectFaults(t *testing.T, limit, pause time.Duration, n int, event func(*d
 	for _, i := range all.devices[0].rng.Perm(n) {
 		order <- i
 	}
+
 	close(order)
 	var running sync.WaitGroup
 	for _, s := range all.devices {
@@ -204,11 +223,14 @@ func injectFaults(t *testing.T, limit, pause time.Duration, n int, event func(*d
 					t.Error(err)
 					return
 				}
+
 				time.Sleep(time.Duration(s.rng.IntN(1000)) * time.Millisecond)
 			}
+
 			s.proxy.SetRate(0)
 		})
 	}
+
 	running.Wait()
 	all.verify()
 }
@@ -226,6 +248,7 @@ func startFleet(t *testing.T, limit, pause time.Duration) *fleet {
 	for _, s := range f.devices {
 		harness.Must(t, s.start(ctx, pause))
 	}
+
 	return f
 }
 
@@ -239,14 +262,18 @@ func (f *fleet) verify() {
 			if err != nil {
 				f.t.Error(err)
 			}
+
 			if !got.clean() {
 				f.t.Errorf("%s: %v", s.name, &got)
 			}
+
 			mu.Lock()
 			defer mu.Unlock()
+
 			sum.add(got)
 		})
 	}
+
 	wg.Wait()
 	f.t.Logf("%v", &sum)
 }
@@ -263,11 +290,14 @@ func (r *resumeTimes) add(f linkFault, took time.Duration) {
 	if f.silent {
 		limit = resumeAfterTimeout
 	}
+
 	if took > limit {
 		r.t.Errorf("%s: resumed after %v", f.name, took.Round(time.Millisecond))
 	}
+
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	r.all[f.name] = append(r.all[f.name], took)
 }
 

@@ -49,6 +49,7 @@ func (s *mixedSite) useCloud(cloud harness.Endpoint, policies string) {
 
 	topics := "/admin/v2/persistent/" + s.namespace + "/"
 	cloud.Request(s.t, http.MethodPut, topics+"commands/subscription/wayside.pump", "")
+
 	for _, r := range mixedRoutes {
 		cloud.Request(s.t, http.MethodPut, topics+r.target+"/subscription/keeper", "")
 	}
@@ -78,6 +79,7 @@ func sendText(t *testing.T, url, topic, key, payload string, schema pulsar.Schem
 	p := harness.NewProducer(t, c, pulsar.ProducerOptions{Topic: topic, Schema: schema})
 	id, err := p.Send(t.Context(), &pulsar.ProducerMessage{Key: key, Payload: []byte(payload)})
 	harness.Must(t, err)
+
 	return id
 }
 
@@ -98,8 +100,10 @@ func wantTexts(t *testing.T, url, topic string, want []string) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), harness.Timeout)
 	defer cancel()
+
 	c := harness.NewClient(t, url)
 	defer c.Close()
+
 	reader, err := c.CreateReader(pulsar.ReaderOptions{Topic: topic, StartMessageID: pulsar.EarliestMessageID()})
 	harness.Must(t, err)
 
@@ -109,8 +113,10 @@ func wantTexts(t *testing.T, url, topic string, want []string) {
 		if err != nil {
 			break
 		}
+
 		got = append(got, string(m.Payload()))
 	}
+
 	if !slices.Equal(got, want) {
 		t.Fatalf("%s has %q, want %q", topic, got, want)
 	}
@@ -118,6 +124,7 @@ func wantTexts(t *testing.T, url, topic string, want []string) {
 
 func (s *mixedSite) wantReadings(want ...string) {
 	s.t.Helper()
+
 	for _, r := range mixedRoutes {
 		wantTexts(s.t, s.cloud.URL, s.namespace+"/"+r.target, want)
 	}
@@ -141,6 +148,7 @@ func (s *mixedSite) reload() harness.Result { return harness.Run(s.t, "reload", 
 func (s *mixedSite) hasProblem(code, text string) bool {
 	var health struct{ Problems []edge.Problem }
 	s.GetJSON(s.t, "/readyz", &health)
+
 	return slices.ContainsFunc(health.Problems, func(p edge.Problem) bool {
 		return p.Code == code && strings.Contains(p.Message, text)
 	})
@@ -169,5 +177,6 @@ func (s *mixedSite) startLink() *lossyLink {
 		confirms := f.Type == pulsarpb.BaseCommand_SEND_RECEIPT || f.Type == pulsarpb.BaseCommand_ACK
 		return confirms && link.losing.Load()
 	})
+
 	return link
 }

@@ -46,6 +46,7 @@ func TestCloudOutageTest(t *testing.T) {
 	} {
 		cases.Go(func() { t.Run(name, func(t *testing.T) { test(t, newOutageSetup(t, namespace)) }) })
 	}
+
 	cases.Wait()
 }
 
@@ -55,6 +56,7 @@ func outagePasses(t *testing.T, s *outageSetup) {
 	if harness.Full() {
 		duration = "2m"
 	}
+
 	s.env = []string{
 		"WAYSIDE_STORAGE_PATH=" + device.Config.Dir,
 		"WAYSIDE_LISTEN_PULSAR=" + device.Config.Addr,
@@ -64,11 +66,13 @@ func outagePasses(t *testing.T, s *outageSetup) {
 	if r.Verdict != "passed" || r.Confirmed < 100 || r.Kills == 0 || r.Cuts == 0 || len(r.Warnings) > 0 {
 		t.Errorf("report = %+v, want a pass with messages, kills and cuts, and no warning", r)
 	}
+
 	s.wantNothingLeft()
 	topics := device.Request(t, http.MethodGet, "/admin/v2/persistent/public/default", "")
 	if strings.TrimSpace(topics) != "[]" {
 		t.Errorf("the running broker has the topics %s", topics)
 	}
+
 	harness.Must(t, device.Shutdown(os.Interrupt))
 }
 
@@ -84,6 +88,7 @@ func outageCopy(t *testing.T, s *outageSetup) {
 	c, err := newClient(s.cloud.URL, harness.Timeout)
 	harness.Must(t, err)
 	defer c.Close()
+
 	consumer, err := c.Subscribe(pulsar.ConsumerOptions{Topic: s.topic, SubscriptionName: "copier"})
 	harness.Must(t, err)
 	producer, err := c.CreateProducer(pulsar.ProducerOptions{Topic: s.topic})
@@ -91,6 +96,7 @@ func outageCopy(t *testing.T, s *outageSetup) {
 	run := s.start("--duration", "5s")
 	ctx, cancel := context.WithTimeout(t.Context(), harness.Timeout)
 	defer cancel()
+
 	for {
 		m, err := consumer.Receive(ctx)
 		harness.Must(t, err)
@@ -101,9 +107,11 @@ func outageCopy(t *testing.T, s *outageSetup) {
 				Properties: m.Properties(),
 			})
 			harness.Must(t, err)
+
 			break
 		}
 	}
+
 	if r := run.report(1); r.Verdict != "failed" || r.Duplicated != 1 || r.Lost+r.OutOfOrder != 0 {
 		t.Errorf("report = %+v, want exactly one duplicate", r)
 	}
@@ -119,6 +127,7 @@ func outageCloudGoesAway(t *testing.T, s *outageSetup) {
 		t.Skip(
 			"too slow for the short run: it waits for the Pulsar client's timeouts; scripts/e2e/uplink/run full runs it")
 	}
+
 	proxy := startReceiptProxy(t, s.cloud.Addr(), false)
 	run := s.start("--cloud-url", proxy.url(), "--wait", "15s")
 	run.awaitLine("publishing for")
@@ -135,6 +144,7 @@ func outageInterrupt(t *testing.T, s *outageSetup) {
 	if r.Verdict != "inconclusive" || harness.FindLine(strings.Join(r.Warnings, "\n"), "does not deduplicate") == "" {
 		t.Errorf("report = %+v, want no verdict and a warning about deduplication", r)
 	}
+
 	s.wantNothingLeft()
 }
 
@@ -161,6 +171,7 @@ func outageDevice(t *testing.T, s *outageSetup) {
 	restarted, err := harness.Start(device.Config)
 	harness.Must(t, err)
 	defer restarted.Kill()
+
 	if r := run.report(0); r.Verdict != "passed" || r.Reconnects == 0 || r.Confirmed < 100 {
 		t.Errorf("report = %+v, want a pass with a reconnect", r)
 	}
@@ -200,6 +211,7 @@ func newOutageSetup(t *testing.T, namespace string) *outageSetup {
 	harness.Must(t, os.WriteFile(s.dir+"/wayside.yaml", fmt.Appendf(nil,
 		"storage: {path: %s/data}\nuplink: {url: %q, routes: [{from: '*', to: %s/real}]}\n",
 		s.dir, s.cloud.URL, s.namespace), 0o600))
+
 	return s
 }
 
@@ -209,6 +221,7 @@ func (s *outageSetup) startDevice(cloudTopic string) *harness.Process {
 		Args: harness.Set("uplink.url="+s.cloud.URL, "uplink.routes=[{from: in, to: "+cloudTopic+"}]")})
 	harness.Must(s.t, err)
 	s.t.Cleanup(p.Kill)
+
 	return p
 }
 
@@ -220,6 +233,7 @@ func (s *outageSetup) testDirs() []string {
 // childRuns reports whether a process has its log in a test directory.
 func (s *outageSetup) childRuns() bool {
 	links, _ := filepath.Glob("/proc/[0-9]*/fd/2")
+
 	return slices.ContainsFunc(links, func(link string) bool {
 		target, _ := os.Readlink(link)
 		return strings.HasPrefix(target, s.dir+"/wayside-outage-test-")
@@ -256,8 +270,10 @@ func (s *outageSetup) start(args ...string) *outageRun {
 		f, err := os.Create(name)
 		harness.Must(s.t, err)
 		defer f.Close()
+
 		*stream = f
 	}
+
 	harness.Must(s.t, r.cmd.Start())
 	s.t.Cleanup(func() {
 		cancel()
@@ -265,6 +281,7 @@ func (s *outageSetup) start(args ...string) *outageRun {
 			s.t.Log(result.Stderr)
 		}
 	})
+
 	return r
 }
 
@@ -296,6 +313,7 @@ func (r *outageRun) report(code int) (report outageReport) {
 	result := r.wait()
 	result.Want(r.t, code, `"verdict"`, "This test publishes")
 	harness.Must(r.t, json.Unmarshal([]byte(result.Stdout), &report))
+
 	return report
 }
 
@@ -322,6 +340,7 @@ func startReceiptProxy(t *testing.T, target string, invent bool) *receiptProxy {
 			running.Go(func() { p.serve(ctx, client, target) })
 		}
 	})
+
 	return p
 }
 
@@ -329,20 +348,24 @@ func (p *receiptProxy) url() string { return "pulsar://" + p.listener.Addr().Str
 
 func (p *receiptProxy) serve(ctx context.Context, client net.Conn, target string) {
 	defer client.Close()
+
 	server, err := net.Dial("tcp", target)
 	if err != nil {
 		return
 	}
+
 	ctx, cancel := context.WithCancel(ctx)
 	context.AfterFunc(ctx, func() { client.Close(); server.Close() })
 	var due atomic.Int64 // sends whose receipt has not been relayed
 	relay := func(from, to net.Conn) {
 		defer cancel()
+
 		for {
 			frame, cmd := readCommand(from)
 			if cmd == nil {
 				return
 			}
+
 			out := to
 			switch cmd.GetType() {
 			case pulsarpb.BaseCommand_LOOKUP_RESPONSE:
@@ -357,6 +380,7 @@ func (p *receiptProxy) serve(ctx context.Context, client net.Conn, target string
 					for due.Load() > 0 && ctx.Err() == nil { // receipts must keep their order
 						time.Sleep(time.Millisecond)
 					}
+
 					last := p.last.Load()
 					frame = wire.AppendSendReceipt(nil, s.GetProducerId(), int64(s.GetSequenceId()), 0,
 						int64(last.GetLedgerId()), int64(last.GetEntryId())+1)
@@ -366,6 +390,7 @@ func (p *receiptProxy) serve(ctx context.Context, client net.Conn, target string
 					due.Add(1)
 				}
 			}
+
 			out.Write(frame)
 			if cmd.GetType() == pulsarpb.BaseCommand_SEND_RECEIPT {
 				due.Add(-1)
@@ -384,14 +409,18 @@ func readCommand(r io.Reader) ([]byte, *pulsarpb.BaseCommand) {
 	if _, err := io.ReadFull(r, frame); err != nil {
 		return nil, nil
 	}
+
 	frame = append(frame, make([]byte, binary.BigEndian.Uint32(frame))...)
 	if _, err := io.ReadFull(r, frame[4:]); err != nil {
 		return nil, nil
 	}
+
 	f, err := wire.SplitFrame(frame)
 	if err != nil {
 		return nil, nil
 	}
+
 	cmd, _ := wire.Decode(f.CommandBytes)
+
 	return frame, cmd
 }

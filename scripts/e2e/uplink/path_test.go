@@ -41,11 +41,14 @@ func onThread(f func() error) error {
 		return err
 	}
 	defer home.Close()
+
 	err = f()
 	if err := unix.Setns(int(home.Fd()), unix.CLONE_NEWNET); err != nil {
 		return err
 	}
+
 	runtime.UnlockOSThread()
+
 	return err
 }
 
@@ -55,29 +58,36 @@ func newNetNamespace(t *testing.T, addresses ...string) *netNamespace {
 		if err := unix.Unshare(unix.CLONE_NEWNET); err != nil {
 			return fmt.Errorf("create a network namespace, which needs root: %w", err)
 		}
+
 		if n.handle, err = os.Open("/proc/thread-self/ns/net"); err != nil {
 			return err
 		}
+
 		fd, err := unix.Open("/dev/net/tun", unix.O_RDWR|unix.O_CLOEXEC|unix.O_NONBLOCK, 0)
 		if err != nil {
 			return err
 		}
+
 		request, _ := unix.NewIfreq("tun0") // the name is short enough
 		request.SetUint16(unix.IFF_TUN | unix.IFF_NO_PI)
 		if err := unix.IoctlIfreq(fd, unix.TUNSETIFF, request); err != nil {
 			return err
 		}
+
 		n.tun = os.NewFile(uintptr(fd), "tun0")
 		// Without an IPv6 address, the kernel sends no packets of its own.
 		script := "link set lo up\nlink set tun0 addrgenmode none\nlink set tun0 up\n"
 		for _, address := range addresses {
 			script += "address add " + address + "/24 dev tun0\n"
 		}
+
 		ip := exec.Command("ip", "-batch", "-")
 		ip.Stdin = strings.NewReader(script)
+
 		return ip.Run()
 	}))
 	t.Cleanup(func() { _ = errors.Join(n.tun.Close(), n.handle.Close()) })
+
 	return n
 }
 
@@ -86,10 +96,12 @@ func (n *netNamespace) do(f func() error) error {
 	if n == nil {
 		return f()
 	}
+
 	return onThread(func() error {
 		if err := unix.Setns(int(n.handle.Fd()), unix.CLONE_NEWNET); err != nil {
 			return err
 		}
+
 		return f()
 	})
 }
@@ -135,24 +147,28 @@ func newNetPath(t *testing.T, shape linkShape) *netPath {
 	p.forward(p.cloud, cloudAddress+":6651", nil, secure)
 	p.serveNames(cloudAddress)
 	p.serveNames(silentAddress)
+
 	return p
 }
 
 func (p *netPath) change(f func(*linkShape)) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	f(&p.shape)
 }
 
 func (p *netPath) sentBytes() int {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	return p.sent
 }
 
 func (p *netPath) offeredBytes() int {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	return p.offered
 }
 
@@ -164,6 +180,7 @@ func (p *netPath) disconnect() {
 	for _, conn := range p.accepted {
 		conn.Close()
 	}
+
 	p.accepted = nil
 }
 
@@ -174,6 +191,7 @@ func (p *netPath) takeHandshakes() tlsHandshakes {
 
 	taken := p.handshakes
 	p.handshakes = tlsHandshakes{}
+
 	return taken
 }
 
@@ -185,6 +203,7 @@ func (p *netPath) carry(from, to *netNamespace) {
 	packets := make(chan packet, 4096)
 	p.running.Go(func() {
 		defer close(packets)
+
 		var free time.Time // when the queue is empty
 		for {
 			data := make([]byte, 1500)
@@ -192,6 +211,7 @@ func (p *netPath) carry(from, to *netNamespace) {
 			if err != nil {
 				return
 			}
+
 			p.mu.Lock()
 			shape := p.shape
 			now := time.Now()
@@ -199,18 +219,22 @@ func (p *netPath) carry(from, to *netNamespace) {
 			if free.Before(now) {
 				free = now
 			}
+
 			passes := !shape.down && (shape.maxPacket == 0 || n <= shape.maxPacket) &&
 				free.Sub(now) <= time.Duration(shape.queueBytes()-n)*perByte
 			if from == p.cloud && shape.maxDownPacket > 0 && n > shape.maxDownPacket {
 				passes = false
 			}
+
 			p.offered += n
 			if passes && from == p.cloud {
 				p.handshakes.count(data[:n])
 			}
+
 			if passes && from == p.device {
 				p.sent += n
 			}
+
 			p.mu.Unlock()
 			if passes {
 				free = free.Add(time.Duration(n) * perByte)
@@ -244,6 +268,7 @@ func (p *netPath) forward(in *netNamespace, address string, out *netNamespace, t
 			if err != nil {
 				return
 			}
+
 			if in == p.cloud {
 				p.mu.Lock()
 				p.accepted = append(p.accepted, near)
@@ -258,9 +283,11 @@ func (p *netPath) forward(in *netNamespace, address string, out *netNamespace, t
 				near.Close()
 				continue
 			}
+
 			for _, ends := range [][2]net.Conn{{near, far}, {far, near}} {
 				p.running.Go(func() {
 					defer context.AfterFunc(p.t.Context(), func() { ends[1].Close() })()
+
 					_, _ = io.Copy(ends[0], ends[1])
 					_ = errors.Join(near.Close(), far.Close())
 				})
@@ -284,6 +311,7 @@ func (p *netPath) serveNames(address string) {
 			if err != nil || address == silentAddress {
 				return
 			}
+
 			end := headerSize + strings.IndexByte(string(query[headerSize:]), 0) + 5 // of the question
 			reply := append([]byte{query[0], query[1], 0x81, 0x80, 0, 1, 0, 0, 0, 0, 0, 0}, query[headerSize:end]...)
 			if query[end-3] == typeA {
@@ -291,6 +319,7 @@ func (p *netPath) serveNames(address string) {
 				reply = append(append(reply, 0xc0, headerSize, 0, typeA, 0, 1, 0, 0, 0, 60, 0, 4),
 					net.ParseIP(cloudAddress).To4()...)
 			}
+
 			_, _ = server.WriteTo(reply, client)
 		}
 	})
@@ -304,6 +333,7 @@ func (p *netPath) command(nameServers ...string) []string {
 // wrapper returns the start of a command line that runs a program in a namespace, with the given name servers.
 func (p *netPath) wrapper(in *netNamespace, nameServers ...string) []string {
 	resolvConf := harness.TempFile(p.t, []byte("nameserver "+strings.Join(nameServers, "\nnameserver ")+"\n"))
+
 	return []string{
 		"nsenter", fmt.Sprintf("--net=/proc/%d/fd/%d", os.Getpid(), in.handle.Fd()), "unshare", "--mount",
 		"sh", "-c", `mount --bind "$0" /etc/resolv.conf && exec "$@"`, resolvConf,

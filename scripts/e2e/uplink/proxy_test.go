@@ -26,6 +26,7 @@ func proxySettings() []string {
 	if url == "" {
 		return nil
 	}
+
 	return harness.Set("uplink.proxy.url="+url,
 		"uplink.proxy.credentials_file="+os.Getenv("WAYSIDE_HTTP_PROXY_CREDENTIALS"))
 }
@@ -37,12 +38,15 @@ func startTinyproxy(t *testing.T, password string, urls ...string) (address stri
 	port := func(s string) string { return s[strings.LastIndex(s, ":")+1:] }
 	config := fmt.Sprintf("Listen 127.0.0.1\nPort %s\nTimeout 600\nLogLevel Connect\nBasicAuth pump %s\n",
 		port(address), password)
+
 	for _, url := range urls {
 		config += "ConnectPort " + port(url) + "\n"
 	}
+
 	out, err := os.Create(filepath.Join(t.TempDir(), "log"))
 	harness.Must(t, err)
 	defer out.Close()
+
 	cmd := exec.CommandContext(t.Context(), "tinyproxy", "-d", "-c", harness.TempFile(t, []byte(config)))
 	cmd.Stdout = out
 	cmd.Stderr = out
@@ -53,6 +57,7 @@ func startTinyproxy(t *testing.T, password string, urls ...string) (address stri
 		conn, err := net.Dial("tcp", address)
 		return err == nil && conn.Close() == nil
 	})
+
 	return address, func() string {
 		text, err := os.ReadFile(out.Name())
 		harness.Must(t, err)
@@ -99,6 +104,7 @@ func TestCloudThroughHTTPProxy(t *testing.T) {
 	if got := harness.Receive(t, arrived, 2); !slices.Equal(got, []string{"a", "b"}) {
 		t.Errorf("the cloud received %q", got)
 	}
+
 	harness.NewConsumer(t, direct, ns+"/down", "hold")
 	_, err := harness.NewProducer(t, direct, pulsar.ProducerOptions{Topic: ns + "/down"}).Send(context.Background(),
 		&pulsar.ProducerMessage{Payload: []byte("c")})
@@ -117,6 +123,7 @@ func TestCloudThroughHTTPProxy(t *testing.T) {
 			settings, harness.Set(changes...))...)
 		result.Want(t, code, harness.Any, harness.Any)
 		output += result.Stdout + result.Stderr
+
 		return result.Stdout
 	}
 	text := doctor(harness.ExitOK)

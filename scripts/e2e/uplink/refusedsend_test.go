@@ -29,8 +29,10 @@ func TestCloudRefusalsLoseNothing(t *testing.T) {
 		faults = 1000
 		limit = time.Hour
 	}
+
 	ctx, cancel := context.WithTimeout(t.Context(), limit)
 	defer cancel()
+
 	var left, arrived atomic.Int64
 	left.Store(faults)
 	var running sync.WaitGroup
@@ -41,6 +43,7 @@ func TestCloudRefusalsLoseNothing(t *testing.T) {
 		if i%4 == 3 {
 			cloud.TopicRequest(t, http.MethodPut, s.name+"/partitions", "3")
 		}
+
 		harness.Must(t, s.start(ctx, 100*time.Millisecond))
 		running.Go(func() {
 			for left.Add(-1) >= 0 {
@@ -49,6 +52,7 @@ func TestCloudRefusalsLoseNothing(t *testing.T) {
 					break
 				}
 			}
+
 			got, counted, err := s.drainAndCompare(ctx)
 			switch {
 			case err != nil:
@@ -56,9 +60,11 @@ func TestCloudRefusalsLoseNothing(t *testing.T) {
 			case !got.clean() || counted.Repeated+counted.DeadLetters+counted.NameConflicts > 0:
 				t.Errorf("%s: %v; status has %+v", s.name, &got, counted)
 			}
+
 			arrived.Add(int64(got.arrived))
 		})
 	}
+
 	running.Wait()
 	t.Logf("%d refusals, %d messages arrived", faults, arrived.Load())
 }
@@ -77,25 +83,32 @@ func (dev *device) refuseOne(ctx context.Context) error {
 		if skip--; skip != -1 {
 			return nil
 		}
+
 		close(refused)
+
 		return r
 	})
+
 	select {
 	case <-refused:
 	case <-ctx.Done():
 		return fmt.Errorf("%s: no send arrived: %w", dev.name, ctx.Err())
 	}
+
 	time.Sleep(time.Duration(dev.rng.IntN(300)) * time.Millisecond)
 	kill := dev.rng.IntN(3) == 0
 	if kill {
 		dev.broker.Kill()
 	}
+
 	if r.LoseReply || dev.rng.IntN(4) == 0 {
 		dev.proxy.ResetAll()
 	}
+
 	if kill {
 		return dev.startBroker()
 	}
+
 	return nil
 }
 
@@ -106,21 +119,27 @@ func (dev *device) drainAndCompare(ctx context.Context) (tally, api.TopicStatus,
 	if err != nil {
 		return tally{}, api.TopicStatus{}, err
 	}
+
 	var counted api.TopicStatus
 	err = harness.Retry(ctx, func() error {
 		u, err := dev.broker.FetchUplinkStatus()
 		if err != nil {
 			return err
 		}
+
 		if len(u.Topics) != 1 || u.Uncounted > 0 || u.Topics[0].Backlog > 0 {
 			return fmt.Errorf("%s is not drained: %+v", dev.name, u)
 		}
+
 		counted = u.Topics[0]
+
 		return nil
 	})
 	if err != nil {
 		return tally{}, counted, err
 	}
+
 	got, err := dev.compareSent(ctx, n)
+
 	return got, counted, err
 }

@@ -38,6 +38,7 @@ func newBackedUpGateway(t *testing.T, dir, settings string) *backedUpGateway {
 	putFile(t, g.config, fmt.Sprintf("edge: {id: pump-7}\nstorage: {path: %s}\nlisten: {mqtt: %q}\n%s\n",
 		g.data, g.mqtt, settings))
 	g.start()
+
 	return g
 }
 
@@ -58,6 +59,7 @@ func (g *backedUpGateway) await(token paho.Token) {
 	if !token.WaitTimeout(harness.Timeout) {
 		g.t.Fatal("the broker does not answer")
 	}
+
 	harness.Must(g.t, token.Error())
 }
 
@@ -81,6 +83,7 @@ func (g *backedUpGateway) connect(id string) (c paho.Client, receive func(last s
 				g.t.Fatalf("%s has received %q, but not %q", id, payloads, last)
 			}
 		}
+
 		return payloads
 	}
 }
@@ -108,6 +111,7 @@ func (g *backedUpGateway) publish(topic string, payloads ...string) {
 	for _, payload := range payloads {
 		tokens = append(tokens, c.Publish(topic, 1, false, payload))
 	}
+
 	for _, token := range tokens {
 		g.await(token)
 	}
@@ -126,6 +130,7 @@ func treeOf(dir string) map[string]string {
 		tree[path] = string(content)
 		return nil
 	})
+
 	return tree
 }
 
@@ -136,6 +141,7 @@ func advisedArgs(t *testing.T, output, program string) []string {
 	if match == nil {
 		t.Fatalf("no command of %s in %q", program, output)
 	}
+
 	return strings.Fields(match[1])
 }
 
@@ -208,6 +214,7 @@ func TestCloudRestoreWritesOnlyIntoTheNamedDirectories(t *testing.T) {
 	if err != nil || string(content) != "archived" {
 		t.Fatalf("tar has printed %q: %v", content, err)
 	}
+
 	putFile(t, job, "the operator's")
 	before = treeOf(system)
 	harness.Run(t, advisedArgs(t, misplaced.Stderr, "wayside")...).Want(t, harness.ExitOK,
@@ -222,6 +229,7 @@ func TestCloudRestoreAfterTheInstallationCorrectsOwners(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("only root can change owners")
 	}
+
 	t.Parallel()
 	root := t.TempDir()
 	harness.Must(t, os.Chmod(root, 0o755))
@@ -237,6 +245,7 @@ func TestCloudRestoreAfterTheInstallationCorrectsOwners(t *testing.T) {
 		if err != nil {
 			t.Fatalf("%q: %v: %s", args, err, output)
 		}
+
 		return string(output)
 	}
 	setUser := func(name string, id int) {
@@ -283,6 +292,7 @@ func TestCloudRestoreOnAFullDiskChangesNothing(t *testing.T) {
 		if hasStore {
 			g.restore("--force").Want(t, harness.ExitOK, "Restored", "")
 		}
+
 		putFile(t, g.config, "edge: {id: edited}\n")
 		edgetest.FillDisk(t, disk) // it writes next to that directory
 
@@ -329,6 +339,7 @@ func TestCloudRestoreFetchesOnlyRetainedCommandsAgain(t *testing.T) {
 		send(batched, want[i+1], true)
 		send(batched, "toggle", false)
 	}
+
 	g.awaitStored(1 + 2*levels)
 	send(single, "off", true)
 	send(single, "toggle", false)
@@ -351,6 +362,7 @@ func TestCloudRestoreFetchesOnlyRetainedCommandsAgain(t *testing.T) {
 	if got := receive("new"); !slices.Equal(got, append(want, "off", "new")) {
 		t.Errorf("the relay has received %q", got)
 	}
+
 	t.Log(harness.FindLine(g.Log(), "retained commands"))
 
 	// A stop moves the retained command from the log to the table.
@@ -368,6 +380,7 @@ func TestCloudRestoreWarnsOfQueuedCommandsAndCanDiscardThem(t *testing.T) {
 		if got := receive(want[len(want)-1]); !slices.Equal(got, want) {
 			t.Errorf("the relay has received %q, want %q", got, want)
 		}
+
 		g.Stop()
 	}
 

@@ -39,8 +39,10 @@ func TestCloudSchemaFileGivesMQTTReadingsFields(t *testing.T) {
 	publish := func(payloads ...string) {
 		c := paho.NewClient(paho.NewClientOptions().AddBroker("tcp://" + address))
 		defer c.Disconnect(100)
+
 		await := func(token paho.Token) { token.Wait(); harness.Must(t, token.Error()) }
 		await(c.Connect())
+
 		for _, payload := range payloads {
 			await(c.Publish("tele/boiler", 1, true, payload))
 		}

@@ -50,10 +50,12 @@ func startRemoteSite(t *testing.T, shape linkShape, url string, silentNameServer
 		s.settings = append(s.settings,
 			harness.Set("uplink.tls.ca_file="+harness.Env(t, "WAYSIDE_PULSAR_KEYS")+"/cloud.pem")...)
 	}
+
 	// creating them is not part of any latency
 	for _, topic := range []string{"in-0", "in-1", "in-2", "alarm1", "alarm2"} {
 		harness.FindPulsar(t).TopicRequest(t, http.MethodPut, s.name+"-"+topic+"/subscription/keep", "")
 	}
+
 	c := harness.Config{
 		Command:   s.command,
 		Dir:       t.TempDir(),
@@ -70,6 +72,7 @@ func startRemoteSite(t *testing.T, shape linkShape, url string, silentNameServer
 			t.Log(s.Log())
 		}
 	})
+
 	return s
 }
 
@@ -79,8 +82,10 @@ func (s *remoteSite) publish(topic string, n, size int) {
 	for i := range payloads {
 		payloads[i] = fmt.Sprintf("%-*d", size, s.published[topic]+i)
 	}
+
 	p := harness.NewProducer(s.t, s.client, pulsar.ProducerOptions{Topic: topic})
 	defer p.Close()
+
 	harness.Publish(s.t, p, payloads...)
 	s.published[topic] += n
 }
@@ -95,10 +100,12 @@ func (s *remoteSite) await(what string, limit time.Duration, done func() bool) t
 		if health := s.health(); !s.mayFail && strings.Contains(health, `"uplink_`) {
 			s.t.Fatalf("%s: after %v, health is %s", what, time.Since(began), health)
 		}
+
 		if time.Since(began) > limit {
 			s.t.Fatalf("%s takes more than %v: %+v", what, limit, s.UplinkStatus())
 		}
 	}
+
 	return time.Since(began).Round(100 * time.Millisecond)
 }
 
@@ -115,6 +122,7 @@ func (s *remoteSite) sent(prefix string) (n int) {
 			n += int(topic.Sent + topic.Duplicates)
 		}
 	}
+
 	return n
 }
 
@@ -153,6 +161,7 @@ func (s *remoteSite) verify() {
 				s.t.Fatalf("%s: message %d is %q", topic, i, got)
 			}
 		}
+
 		if r.Close(); i != n {
 			s.t.Errorf("%s has %d messages, want %d", topic, i, n)
 		}
@@ -167,12 +176,14 @@ func (s *remoteSite) doctor() string {
 	// other checks may fail on the test's machine
 	out, _ := exec.CommandContext(s.t.Context(), s.command[0], args...).CombinedOutput()
 	wantLine(s.t, string(out), "ok", "the cloud accepted the connection")
+
 	return string(out)
 }
 
 // The cloud's certificate has 2.4 KB.
 func TestSlowLinkConnects(t *testing.T) {
 	t.Parallel()
+
 	for name, c := range map[string]struct {
 		shape      linkShape
 		silent     int
@@ -196,6 +207,7 @@ func TestSlowLinkConnects(t *testing.T) {
 			if out := s.doctor(); strings.Contains(out+s.Log(), "drops large packets") {
 				t.Errorf("the path is blamed:\n%s", out)
 			}
+
 			s.verify()
 		})
 	}
@@ -203,6 +215,7 @@ func TestSlowLinkConnects(t *testing.T) {
 
 func TestSlowLinkThatDropsLargePackets(t *testing.T) {
 	t.Parallel()
+
 	for name, c := range map[string]struct {
 		url            string
 		whileConnected bool
@@ -213,6 +226,7 @@ func TestSlowLinkThatDropsLargePackets(t *testing.T) {
 			if c.whileConnected {
 				s.deliver("in-0", readingSize, time.Minute)
 			}
+
 			s.path.change(func(l *linkShape) { l.maxPacket = 1420 })
 			s.mayFail = true
 			s.publish("in-0", 1, 2000)
@@ -223,7 +237,9 @@ func TestSlowLinkThatDropsLargePackets(t *testing.T) {
 				if wasOffline && !offline && !sent {
 					t.Fatal("health has recovered without a receipt")
 				}
+
 				wasOffline = offline
+
 				return sent
 			})
 			t.Logf("the message was confirmed after %v", took)
@@ -238,6 +254,7 @@ func TestSlowLinkThatDropsLargePackets(t *testing.T) {
 
 func TestSlowLinkAfterFastOneDelaysAlarmByAMinuteAtMost(t *testing.T) {
 	t.Parallel()
+
 	for name, topics := range map[string]int{"1 topic": 1, "3 topics": 3} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -245,6 +262,7 @@ func TestSlowLinkAfterFastOneDelaysAlarmByAMinuteAtMost(t *testing.T) {
 			for i := range topics {
 				s.publish(fmt.Sprint("in-", i), 6000/topics, 5*readingSize)
 			}
+
 			s.await("the fast part", time.Minute, func() bool { return s.sent("in-") > 1500 })
 			s.path.change(func(l *linkShape) { l.kbits = 9.6 })
 			s.runFor(time.Second)
@@ -266,14 +284,17 @@ func TestSlowLinkIsUsedAndSharedByPriority(t *testing.T) {
 			for i := range topics {
 				s.publish(fmt.Sprint("in-", i), 6000/topics, readingSize)
 			}
+
 			s.runFor(15 * time.Second)
 			began := time.Now()
 			before := s.path.sentBytes()
 			messages := s.UplinkStatus().Sent
+
 			for _, topic := range []string{"alarm1", "alarm2", "alarm1"} {
 				s.deliver(topic, readingSize, 5*time.Second)
 				s.runFor(period / 4)
 			}
+
 			capacity := kbits * 1000 / 8 * time.Since(began).Seconds()
 			used := float64(s.path.sentBytes()-before) / capacity
 			t.Logf("the link is %.0f%% used, %.0f%% by payloads",
@@ -281,6 +302,7 @@ func TestSlowLinkIsUsedAndSharedByPriority(t *testing.T) {
 			if used < 0.85 {
 				t.Error("want 85%")
 			}
+
 			s.deliver("in-idle", readingSize, 20*time.Second)
 
 			s.publish("alarm1", 3000, readingSize)
@@ -293,6 +315,7 @@ func TestSlowLinkIsUsedAndSharedByPriority(t *testing.T) {
 			if share < 0.05 || share > 0.2 {
 				t.Error("want about 10%")
 			}
+
 			s.verify()
 		})
 	}

@@ -82,6 +82,7 @@ func (s *remoteSite) wantInCloud(topic string, want ...int) {
 		harness.Must(s.t, err)
 		got = append(got, n)
 	}
+
 	if !slices.Equal(got, want) {
 		s.t.Errorf("%s has the messages %v, want %v", topic, got, want)
 	}
@@ -93,11 +94,13 @@ func TestSlowLinkKeepsUpBesideQuietTopics(t *testing.T) {
 	s, publish := startRemoteMQTTSite(t, linkShape{kbits: 5000, rtt: 600 * time.Millisecond})
 	s.mayFail = true
 	var meters []pulsar.Producer
+
 	for i := range 10 {
 		meters = append(meters,
 			harness.NewProducer(t, s.client, pulsar.ProducerOptions{Topic: fmt.Sprint("meter-", i)}))
 		harness.Publish(t, meters[i], "1")
 	}
+
 	s.await("connecting", 2*time.Minute, func() bool { return s.sent("meter-") == len(meters) })
 
 	var backlogs []float64
@@ -106,6 +109,7 @@ func TestSlowLinkKeepsUpBesideQuietTopics(t *testing.T) {
 		if i%300 == 0 {
 			backlogs = append(backlogs, float64(s.UplinkStatus().Backlog))
 		}
+
 		time.Sleep(time.Until(began.Add(time.Duration(i) * 10 * time.Millisecond)))
 		publish("home/boiler", 100)
 		if i%10 == 0 {
@@ -140,6 +144,7 @@ func TestSlowLinkDeadLettersPicturesAndForwardsReadings(t *testing.T) {
 			t.Errorf("%d attempts so far, want %d", attempts, wantAttempts)
 		}
 	}
+
 	health := s.health()
 	if !strings.Contains(health, "uplink_dead_letters") || strings.Contains(health, "uplink_stalled") {
 		t.Errorf("health is %s", health)
@@ -152,11 +157,13 @@ func TestSlowLinkDeadLettersPicturesAndForwardsReadings(t *testing.T) {
 	response, err := http.Post(s.AdminURL+api.Path+"/dlq/retry", "application/json", request)
 	harness.Must(t, err)
 	defer response.Body.Close()
+
 	var result api.RetryResult
 	harness.Must(t, json.NewDecoder(response.Body).Decode(&result))
 	if !strings.Contains(result.Reason, "retry it when the link is faster") {
 		t.Errorf("the retry ends with %s, %+v", response.Status, result)
 	}
+
 	publish("home/boiler", readingSize)
 	s.awaitEmptyBacklog(20 * time.Second)
 
@@ -166,6 +173,7 @@ func TestSlowLinkDeadLettersPicturesAndForwardsReadings(t *testing.T) {
 
 func TestSlowLinkDeadLettersALargeMessageOfAnyRoute(t *testing.T) {
 	t.Parallel()
+
 	for name, options := range map[string]pulsar.ProducerOptions{
 		"high priority": {Topic: "alarm1", DisableBatching: true},
 		"chunked":       {Topic: "in-0", DisableBatching: true, EnableChunking: true, ChunkMaxMessageSize: 50_000},
@@ -183,6 +191,7 @@ func TestSlowLinkDeadLettersALargeMessageOfAnyRoute(t *testing.T) {
 				s.publish("in-1", 1, readingSize)
 				s.deliver("alarm2", 6000, 90*time.Second)
 				s.awaitSent("in-1", 90*time.Second)
+
 				return s.sent(options.Topic) == 2
 			})
 
@@ -195,6 +204,7 @@ func TestSlowLinkDeadLettersALargeMessageOfAnyRoute(t *testing.T) {
 
 func TestSlowLinkThatFlapsDeadLettersNothing(t *testing.T) {
 	t.Parallel()
+
 	for name, silence := range map[string]time.Duration{"short gaps": 12 * time.Second, "long gaps": 45 * time.Second} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -209,6 +219,7 @@ func TestSlowLinkThatFlapsDeadLettersNothing(t *testing.T) {
 				s.runFor(silence)
 				s.path.change(func(l *linkShape) { l.down = false })
 			}
+
 			s.verify()
 		})
 	}
@@ -291,6 +302,7 @@ func TestCloudDataCapThatHoldsABacklogIsAWarning(t *testing.T) {
 			Problems []struct{ Code, Severity string }
 		}
 		b.GetJSON(t, "/readyz", &health)
+
 		return slices.Contains(health.Problems, struct{ Code, Severity string }{"uplink_restricted", "warning"})
 	})
 }

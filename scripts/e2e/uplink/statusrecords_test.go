@@ -42,6 +42,7 @@ func newStatusCloud(t *testing.T) *statusCloud {
 	c.admin("PUT", "namespaces/"+c.namespace, "{}")
 	c.admin("POST", "namespaces/"+c.namespace+"/retention", `{"retentionTimeInMinutes":60,"retentionSizeInMB":10}`)
 	c.admin("POST", "namespaces/"+c.namespace+"/permissions/device", `["produce"]`)
+
 	return c
 }
 
@@ -59,6 +60,7 @@ func (c *statusCloud) token(life time.Duration) string {
 		encode(fmt.Appendf(nil, `{"sub":"device","exp":%d}`, time.Now().Add(life).Unix()))
 	mac := hmac.New(sha256.New, key)
 	mac.Write([]byte(text))
+
 	return "uplink.auth.token_file=" + harness.TempFile(c.t, []byte(text+"."+encode(mac.Sum(nil))))
 }
 
@@ -73,6 +75,7 @@ func (c *statusCloud) start(id string, settings ...string) *harness.Broker {
 			settings = append(settings, s)
 		}
 	}
+
 	return harness.StartBroker(c.t, c.t.TempDir(), harness.Set(settings...)...)
 }
 
@@ -83,6 +86,7 @@ func (c *statusCloud) fleet(flags ...string) harness.Result {
 // await polls slowly, because each check takes a process or a request.
 func (c *statusCloud) await(what string, is func() bool) {
 	c.t.Helper()
+
 	for deadline := time.Now().Add(2 * time.Minute); !is(); time.Sleep(500 * time.Millisecond) {
 		if time.Now().After(deadline) {
 			c.t.Fatalf("timed out waiting for %s; wayside fleet: %+v", what, c.fleet())
@@ -111,10 +115,12 @@ func TestCloudFleetNamesTheUnhealthyDevices(t *testing.T) {
 		DisableBatching: true,
 		SendTimeout:     time.Second,
 	})
+
 	for range 20 {
 		p.SendAsync(t.Context(), &pulsar.ProducerMessage{Payload: make([]byte, 100<<10)},
 			func(pulsar.MessageID, *pulsar.ProducerMessage, error) {})
 	}
+
 	foreign := harness.NewProducer(t, harness.NewClient(t, c.URL), pulsar.ProducerOptions{Topic: c.topic})
 	_, err := foreign.Send(t.Context(), &pulsar.ProducerMessage{Key: "other", Payload: []byte("\x1b[2J")})
 	harness.Must(t, err)
@@ -144,6 +150,7 @@ func TestCloudFleetNamesTheUnhealthyDevices(t *testing.T) {
 		if complete {
 			t.Logf("\n%s", result.Stdout)
 		}
+
 		return complete
 	}
 	c.await("the table", isComplete)
@@ -151,12 +158,14 @@ func TestCloudFleetNamesTheUnhealthyDevices(t *testing.T) {
 	c.await("the end of the subscriptions", func() bool { return !strings.Contains(stats(), "wayside-fleet") })
 
 	c.admin("PUT", "persistent/"+c.topic+"/compaction", "")
+
 	for i := range 3 {
 		c.await("compaction", func() bool {
 			return strings.Contains(c.admin("GET",
 				fmt.Sprintf("persistent/%s-partition-%d/compaction", c.topic, i), ""), "SUCCESS")
 		})
 	}
+
 	c.await("the table after compaction", isComplete)
 }
 
@@ -165,6 +174,7 @@ func TestCloudGetsOneStatusRecordAfterAnOutage(t *testing.T) {
 	proxy, err := wiretest.StartProxy(wiretest.ProxyOptions{Target: c.Addr()})
 	harness.Must(t, err)
 	defer proxy.Close()
+
 	harness.Must(t, proxy.SetMode(wiretest.Refuse))
 	b := c.start("pump", "uplink.url=pulsar://"+proxy.Addr(),
 		fmt.Sprintf("uplink.routes=[{from: in, to: %s/out}]", c.namespace))
@@ -180,12 +190,14 @@ func TestCloudGetsOneStatusRecordAfterAnOutage(t *testing.T) {
 	for i, payload := range harness.Receive(t, consumer, 2) {
 		harness.Must(t, json.Unmarshal([]byte(payload), &records[i]))
 	}
+
 	first := records[0]
 	gap := time.Duration(records[1].Time-records[0].Time) * time.Millisecond
 	if first.Time < ended.UnixMilli() || gap < recordInterval*9/10 {
 		t.Errorf("the outage ended at %d, and the records are %+v; want a new one, and the next after an interval",
 			ended.UnixMilli(), records)
 	}
+
 	c.fleet("--json").Want(t, harness.ExitOK, `"edge":"pump"`, "")
 }
 
@@ -208,6 +220,7 @@ func TestCloudGetsMessagesWhileItRefusesStatusRecords(t *testing.T) {
 		if !slices.Equal(got, []string{"a", "b", "c"}) {
 			t.Errorf("%s: got %q", d.id, got)
 		}
+
 		status := d.broker.Request(t, "GET", harness.StatusPath, "")
 		if !strings.Contains(status, "uplink_status_failed") {
 			t.Errorf("%s: health does not name the failure: %s", d.id, status)
@@ -224,6 +237,7 @@ func TestCloudAcceptsStatusRecordsOfSeveralVersions(t *testing.T) {
 	upload, err := json.Marshal(map[string]any{"type": "JSON", "schema": later, "properties": map[string]string{}})
 	harness.Must(t, err)
 	c.admin("POST", "schemas/"+c.topic+"/schema", string(upload))
+
 	for name, b := range map[string]*harness.Broker{
 		"plain": c.start("pump-0001"),
 		"TLS": c.start("pump-0002", "uplink.url="+harness.Env(t, "WAYSIDE_PULSAR_TLS"),

@@ -27,6 +27,7 @@ type trafficCase struct {
 
 func trafficCases() []trafficCase {
 	const zstd = "linger: 60s, compression: zstd"
+
 	return []trafficCase{
 		{name: "live", route: "compression: none"},
 		{name: "live, zstd", route: "compression: zstd"},
@@ -61,6 +62,7 @@ func startTraffic(t *testing.T, c trafficCase, id, url string) *trafficRun {
 		settings = append(settings,
 			"uplink.tls.ca_file="+filepath.Join(harness.Env(t, "WAYSIDE_PULSAR_KEYS"), "cloud.pem"))
 	}
+
 	route := func(from string) string {
 		return fmt.Sprintf(`uplink.routes=[{from: %q, to: "{edge}-{topic}", %s}]`, from, c.route)
 	}
@@ -73,16 +75,19 @@ func startTraffic(t *testing.T, c trafficCase, id, url string) *trafficRun {
 			rules = append(rules, fmt.Sprintf(
 				"{name: %[1]s, from: %[1]s, to: %[1]s-1m, window: {every: 1m, of: {value: value.value}}}", topic))
 		}
+
 		settings = append(settings, route("*-1m"), "rules=["+strings.Join(rules, ", ")+"]")
 	default:
 		settings = append(settings, route("*"))
 	}
+
 	r := &trafficRun{trafficCase: c, broker: harness.StartBroker(t, t.TempDir(), harness.Set(settings...)...)}
 	if c.route != "" {
 		demo := exec.CommandContext(t.Context(), harness.Env(t, "WAYSIDE_BINARY"), "demo", "--url", r.broker.URL)
 		harness.Must(t, demo.Start())
 		t.Cleanup(func() { _ = demo.Wait() }) // it is killed when the test ends
 	}
+
 	return r
 }
 
@@ -101,16 +106,20 @@ func (r *trafficRun) result(t *testing.T, d time.Duration) string {
 	if bytes <= 0 || (sent == 0 && r.route != "") {
 		t.Errorf("%s: %.0f bytes for %.0f messages; log:\n%s", r.name, bytes, sent, r.broker.Log())
 	}
+
 	if r.route == "" {
 		return fmt.Sprintf("| %.0f MB", bytes/d.Seconds()*month.Seconds()/1e6)
 	}
+
 	perReading := bytes / sent
 	if r.windows {
 		perReading = bytes / (demoRate * d.Seconds())
 	}
+
 	if r.target > 0 && perReading > r.target {
 		t.Errorf("%s: %.1f bytes per reading, want at most %.0f", r.name, perReading, r.target)
 	}
+
 	return fmt.Sprintf("%.1f | %.0f MB", perReading, perReading*demoRate*month.Seconds()/1e6)
 }
 
@@ -125,17 +134,21 @@ func TestTraffic(t *testing.T) {
 			startTraffic(t, c, fmt.Sprint("tls-", i), harness.Env(t, "WAYSIDE_PULSAR_TLS")),
 		})
 	}
+
 	// Begin when all producers are open, and between the sends of two windows.
 	time.Sleep(time.Until(time.Now().Add(10 * time.Second).Truncate(time.Minute).Add(90 * time.Second)))
+
 	for _, pair := range runs {
 		for _, r := range pair {
 			r.bytes, r.sent = r.totals()
 		}
 	}
+
 	time.Sleep(d)
 	table := "| Setting | Bytes per reading | Per month | With TLS | Per month |\n"
 	for _, pair := range runs {
 		table += fmt.Sprintf("| %s | %s | %s |\n", pair[0].name, pair[0].result(t, d), pair[1].result(t, d))
 	}
+
 	t.Logf("over %v:\n%s", d, table)
 }

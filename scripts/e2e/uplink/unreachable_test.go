@@ -62,9 +62,11 @@ func (o outage) run(t *testing.T, resolver string) {
 	})
 	connects := traceConnects(t, b)
 	client := b.Client()
+
 	for i := range topics {
 		harness.Publish(t, harness.NewProducer(t, client, pulsar.ProducerOptions{Topic: fmt.Sprint("in-", i)}), "m")
 	}
+
 	client.Close()
 	early := sampleResources(t, b, first)
 	attempts := connects() / o.connects
@@ -79,6 +81,7 @@ func (o outage) run(t *testing.T, resolver string) {
 		late.goroutines > early.goroutines+scrapeNoise {
 		t.Errorf("want 1 to %d attempts, at most %d log lines, and no growth", maxAttempts, maxLines)
 	}
+
 	if !strings.Contains(status.Reason, o.reason) {
 		t.Errorf("the status does not mention %q", o.reason)
 	}
@@ -93,6 +96,7 @@ func sampleResources(t *testing.T, b *harness.Broker, duration time.Duration) re
 		descriptors = append(descriptors, float64(b.Descriptors()))
 		goroutines = append(goroutines, b.Metric("go_goroutines"))
 	}
+
 	return resources{harness.Median(descriptors), harness.Median(goroutines)}
 }
 
@@ -104,6 +108,7 @@ func traceConnects(t *testing.T, b *harness.Broker) (count func() int) {
 	harness.Must(t, tracer.Start())
 	t.Cleanup(func() { _ = tracer.Wait() }) // the test's context kills it
 	harness.Eventually(t, "strace to attach", func() bool { return b.ProcValue("status", "TracerPid") != 0 })
+
 	return func() int {
 		text, err := os.ReadFile(file)
 		harness.Must(t, err)
@@ -124,11 +129,13 @@ func startEmptyDNS(t *testing.T) string {
 			if err != nil {
 				return
 			}
+
 			packet[2] = packet[2] | answer
 			packet[3] = noSuchName
 			_, _ = server.WriteTo(packet[:n], from) // the resolver retries
 		}
 	})
 	t.Cleanup(func() { server.Close(); running.Wait() })
+
 	return harness.TempFile(t, []byte("nameserver "+address+"\nsearch .\n"))
 }

@@ -45,6 +45,7 @@ func TestCloudUnderAnotherURLRepeatsNothing(t *testing.T) {
 		if edit.unload { // the next command begins a ledger
 			s.cloud.Request(t, http.MethodPut, "/admin/v2/persistent/"+s.namespace+"/commands/unload", "")
 		}
+
 		exchange("before " + edit.name)
 		if edit.stop {
 			s.Stop()
@@ -65,6 +66,7 @@ func TestCloudUnderAnotherURLRepeatsNothing(t *testing.T) {
 		if status.Duplicates == 0 || !sawCommand {
 			t.Errorf("%s: nothing was unconfirmed: %+v", edit.name, status)
 		}
+
 		if s.hasProblem("uplink_possible_duplicates", "") {
 			t.Errorf("%s: health warns of duplicates", edit.name)
 		}
@@ -99,6 +101,7 @@ func TestCloudReplacedByAnotherLosesNothing(t *testing.T) {
 		unconfirmed = []string{cloud.URL}
 		s.Stop()
 	}
+
 	if ids[0] != ids[1] {
 		t.Errorf("the message IDs are %v, and the test needs equal ones", ids[:2])
 	}

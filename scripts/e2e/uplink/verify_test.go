@@ -57,7 +57,9 @@ func compare(ctx context.Context, c pulsar.Client, topic, name string, count int
 	if err != nil {
 		return t, err
 	}
+
 	defer r.Close()
+
 	seen := make([]int, count)
 	last := -1
 	for last < count-1 || r.HasNext() {
@@ -68,21 +70,25 @@ func compare(ctx context.Context, c pulsar.Client, topic, name string, count int
 			t.problem("%s: no message after %d: %v", topic, last, err)
 			break
 		}
+
 		i := -1
 		if _, err := fmt.Sscan(m.Properties()["n"], &i); err != nil || i < 0 || i >= count {
 			return t, fmt.Errorf("%s: message without a valid number: %v", topic, m.Properties())
 		}
+
 		t.arrived++
 		if seen[i]++; seen[i] == 1 && i <= last {
 			t.reordered++
 			t.problem("%s: %d arrived after %d", topic, i, last)
 		}
+
 		last = max(last, i)
 		if err := checkMessage(m, numbered{name, i}.message()); err != nil {
 			t.changed++
 			t.problem("%s: message %d: %v", topic, i, err)
 		}
 	}
+
 	for i, n := range seen {
 		switch {
 		case n == 0:
@@ -93,6 +99,7 @@ func compare(ctx context.Context, c pulsar.Client, topic, name string, count int
 			t.problem("%s: %d occurs %d times", topic, i, n)
 		}
 	}
+
 	return t, nil
 }
 
@@ -100,6 +107,7 @@ func checkMessage(got pulsar.Message, want *pulsar.ProducerMessage) error {
 	properties := maps.Clone(got.Properties())
 	delete(properties, "wayside")
 	delete(properties, "wayside.topic")
+
 	switch {
 	case !bytes.Equal(got.Payload(), want.Payload):
 		return fmt.Errorf("payload %.40q", got.Payload())
@@ -112,6 +120,7 @@ func checkMessage(got pulsar.Message, want *pulsar.ProducerMessage) error {
 	case !want.EventTime.IsZero() && !got.EventTime().Equal(want.EventTime):
 		return fmt.Errorf("event time %v, want %v", got.EventTime(), want.EventTime)
 	}
+
 	return nil
 }
 
@@ -134,17 +143,22 @@ func (n numbered) message() *pulsar.ProducerMessage {
 	if r.IntN(100) == 0 {
 		m.Payload = append(m.Payload, strings.Repeat("y", r.IntN(20_000))...)
 	}
+
 	if r.IntN(3) > 0 {
 		m.Key = fmt.Sprint("key-", r.IntN(20))
 	}
+
 	if r.IntN(5) == 0 {
 		m.OrderingKey = fmt.Sprint("order-", r.IntN(5))
 	}
+
 	if r.IntN(4) == 0 {
 		m.EventTime = time.UnixMilli(1_700_000_000_000 + int64(n.i))
 	}
+
 	for k := range r.IntN(3) {
 		m.Properties[fmt.Sprint("p", k)] = fmt.Sprint(r.IntN(1000))
 	}
+
 	return m
 }

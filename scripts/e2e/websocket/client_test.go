@@ -56,15 +56,18 @@ func (s *session) dial(kind, suffix string) *client {
 	if response == nil {
 		s.t.Fatal(err)
 	}
+
 	if err != nil {
 		s.record("%s%s: status %d", kind, suffix, response.StatusCode)
 		return nil
 	}
+
 	ws.SetReadLimit(-1)
 	s.t.Cleanup(func() { ws.CloseNow() })
 	c := &client{s: s, ws: ws, messages: make(chan []byte, 100)}
 	go func() {
 		defer close(c.messages)
+
 		for c.err == nil {
 			var text []byte
 			if _, text, c.err = ws.Read(context.Background()); c.err == nil {
@@ -72,6 +75,7 @@ func (s *session) dial(kind, suffix string) *client {
 			}
 		}
 	}()
+
 	return c
 }
 
@@ -87,14 +91,17 @@ func (c *client) receive(timeout time.Duration) string {
 			c.s.record("closed with %d", websocket.CloseStatus(c.err))
 			return ""
 		}
+
 		var fields map[string]any
 		harness.Must(c.s.t, json.Unmarshal(text, &fields))
 		id, ok := fields["messageId"].(string)
 		if ok {
 			fields["messageId"] = c.describeID(id)
 		}
+
 		sorted, _ := json.Marshal(fields)
 		c.s.record("%s", sorted)
+
 		return id
 	case <-time.After(timeout):
 		c.s.record("nothing")
@@ -111,7 +118,9 @@ func (c *client) describeID(id string) string {
 	if int64(m.GetLedgerId()) >= 0 {
 		m.LedgerId = new(uint64(0))
 	}
+
 	data, _ = proto.Marshal(&m)
+
 	return fmt.Sprintf("%x", data)
 }
 
@@ -119,6 +128,7 @@ func (c *client) take(n int) (ids []string) {
 	for range n {
 		ids = append(ids, c.receive(harness.Timeout))
 	}
+
 	return ids
 }
 

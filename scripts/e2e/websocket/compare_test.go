@@ -22,6 +22,7 @@ func (s *session) publishBatch(compression pulsar.CompressionType, payloads ...s
 		Topic: s.topic, CompressionType: compression, BatchingMaxPublishDelay: time.Hour,
 	})
 	defer p.Close()
+
 	for _, payload := range payloads {
 		m := &pulsar.ProducerMessage{
 			Payload:    []byte(payload),
@@ -30,6 +31,7 @@ func (s *session) publishBatch(compression pulsar.CompressionType, payloads ...s
 		}
 		p.SendAsync(s.t.Context(), m, func(pulsar.MessageID, *pulsar.ProducerMessage, error) {})
 	}
+
 	harness.Must(s.t, p.FlushWithCtx(s.t.Context()))
 }
 
@@ -54,6 +56,7 @@ func routing(scheme string) func(*session) {
 			p.exchange(fmt.Sprintf(`{"payload":"","key":"%s"}`, key))
 			c.ack(c.take(1)...)
 		}
+
 		c.close()
 		s.dial("consumer", "/s").quiet()
 	}
@@ -80,12 +83,14 @@ var scenarios = map[string]func(*session){
 	"refusals": func(s *session) {
 		s.dial("consumer", "/s")
 		s.dial("producer", "?producerName=p")
+
 		for _, query := range []string{
 			"producerName=p", "hashingScheme=x", "messageRoutingMode=x", "initialSequenceId=x", "compressionType=x",
 			"sendTimeoutMillis=x",
 		} {
 			s.dial("producer", "?"+query)
 		}
+
 		for _, suffix := range []string{
 			"/s", "/s?subscriptionType=Shared", "/t?subscriptionType=x", "/t?subscriptionMode=x",
 			"/t?subscriptionInitialPosition=x",
@@ -102,12 +107,14 @@ var scenarios = map[string]func(*session){
 			p.publish(fmt.Sprint(i))
 			p.close()
 		}
+
 		c.take(2)
 		c.quiet()
 	},
 	"receiver queue": func(s *session) {
 		receivers := []*client{s.dial("consumer", "/s?receiverQueueSize=2"), s.dial("reader", "?receiverQueueSize=2")}
 		s.dial("producer", "").publish("a", "b", "c", "d")
+
 		for _, c := range receivers {
 			ids := c.take(2)
 			c.quiet()
@@ -129,6 +136,7 @@ var scenarios = map[string]func(*session){
 		for _, compression := range []pulsar.CompressionType{pulsar.LZ4, pulsar.ZLib, pulsar.ZSTD} {
 			s.publishBatch(compression, "a", "b")
 		}
+
 		c.ack(c.take(6)[:4]...)
 		c.close()
 		s.dial("consumer", "/s").take(2)
@@ -137,11 +145,13 @@ var scenarios = map[string]func(*session){
 		s.dial("consumer", "/s") // retains the messages
 		s.dial("producer", "").publish("a", "b")
 		s.publishBatch(pulsar.NoCompression, "c", "d")
+
 		for i, id := range s.dial("reader", "?messageId=earliest").take(4) {
 			r := s.dial("reader", "?messageId="+url.QueryEscape(id))
 			r.take(3 - i)
 			r.quiet()
 		}
+
 		s.dial("reader", "?messageId=latest").quiet()
 	},
 	"initial position": func(s *session) {
@@ -178,15 +188,19 @@ var scenarios = map[string]func(*session){
 	"end of topic": func(s *session) {
 		receivers := []*client{s.dial("consumer", "/s"), s.dial("reader", "")}
 		s.dial("producer", "").publish("a")
+
 		for _, c := range receivers {
 			c.ack(c.take(1)...)
 			c.exchange(`{"type":"isEndOfTopic"}`)
 		}
+
 		s.TopicRequest(s.t, http.MethodPost, s.topic+"/terminate", "")
+
 		for _, c := range receivers {
 			c.quiet()
 			c.exchange(`{"type":"isEndOfTopic"}`)
 		}
+
 		s.dial("producer", "")
 	},
 	"Java hash":   routing("JavaStringHash"),
@@ -235,6 +249,7 @@ func TestBuiltWebSocketAPIMatchesPulsar(t *testing.T) {
 			}
 		})
 	}
+
 	for name, d := range differences {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

@@ -65,6 +65,7 @@ func decodeCursors(topic edge.TopicName, states map[string]edge.CursorState) (al
 		c.Target = cmp.Or(c.Target, p.Target)
 		all = append(all, c)
 	}
+
 	return all
 }
 
@@ -74,7 +75,9 @@ func withoutPartition(target string) string {
 	if err != nil {
 		return target
 	}
+
 	base, _ := name.Partition()
+
 	return base.String()
 }
 
@@ -115,18 +118,22 @@ func match(
 			}
 		}
 	}
+
 	for _, r := range table.Match(name) {
 		w := want{route: r}
 		if to, _, err := table.Resolve(r, name); err == nil {
 			w.target = to.String()
 		}
+
 		m.wants = append(m.wants, w)
 	}
+
 	for _, c := range m.cursors {
 		if !slices.ContainsFunc(m.wants, func(w want) bool { return w.target == c.Target }) {
 			c.Target = withoutPartition(c.Target)
 		}
 	}
+
 	// If several cursors have one target, only the one that has got furthest is kept.
 	m.unserved = slices.SortedStableFunc(slices.Values(m.cursors), func(a, b *cursor) int {
 		return cmp.Compare(b.next, a.next)
@@ -135,6 +142,7 @@ func match(
 		c.redundant = c.Target != "" &&
 			slices.ContainsFunc(m.unserved[:i], func(ahead *cursor) bool { return ahead.Target == c.Target })
 	}
+
 	m.pair(func(w *want, c *cursor) bool { return (c.Target != "" && c.Target == w.target) || name.IsRouteQueue() })
 	drainers := table.Readers(name)
 	m.drain(table, name, drainers, func(w *want, c *cursor) bool {
@@ -146,6 +154,7 @@ func match(
 		lostTarget := !c.redundant && (c.collects() || c.Target == "")
 		return lostTarget && m.repeatsNothing(c, w.target)
 	})
+
 	for _, c := range m.unserved {
 		if c.Target == "" { // it has sent nothing, and its route continues an older cursor
 			c.redundant = slices.ContainsFunc(m.wants, func(w want) bool {
@@ -153,6 +162,7 @@ func match(
 			})
 		}
 	}
+
 	return m
 }
 
@@ -168,6 +178,7 @@ func (m *matching) drain(
 				return true
 			}
 		}
+
 		return false
 	})
 }
@@ -194,17 +205,21 @@ func (m *matching) start(target string, except *cursor) edge.Position {
 	if last, ok := m.deleted[target]; ok {
 		at = last.Next()
 	}
+
 	if last, ok := m.deleted[everyTarget]; ok {
 		at = edge.Max(at, last.Next())
 	}
+
 	if last, ok := m.copied[target]; ok {
 		at = edge.Max(at, last.Next())
 	}
+
 	for _, c := range m.cursors {
 		if last, ok := c.Former[target]; ok && c != except {
 			at = edge.Max(at, last.Next())
 		}
 	}
+
 	return at
 }
 
@@ -213,10 +228,12 @@ func (m *matching) newID(topic edge.TopicName, r *route.Rule) string {
 	if topic.IsRouteQueue() {
 		return route.QueueCursor
 	}
+
 	id := r.Name
 	for n := 2; slices.ContainsFunc(m.cursors, func(c *cursor) bool { return c.id == id }); n++ {
 		id = r.Name + "~" + strconv.Itoa(n)
 	}
+
 	return id
 }
 
@@ -229,5 +246,6 @@ func (m *matching) needsTopic(create bool) bool {
 			return true
 		}
 	}
+
 	return slices.ContainsFunc(m.unserved, func(c *cursor) bool { return c.redundant || c.keeps() || c.collects() })
 }

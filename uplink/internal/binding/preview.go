@@ -61,12 +61,15 @@ func Preview(ctx context.Context, b *broker.Broker, routes *route.Table, count b
 			if first == nil && !errors.Is(err, edge.ErrCorrupt) && !errors.Is(err, edge.ErrClosed) {
 				first = fmt.Errorf("read the cursors of %s: %w", name, err)
 			}
+
 			continue
 		}
+
 		add := func(k key, c *cursor, to string) {
 			if name.IsRouteQueue() {
 				k.queue = name
 			}
+
 			if _, ok := index[k]; !ok {
 				index[k] = len(all)
 				all = append(all, Change{
@@ -78,11 +81,13 @@ func Preview(ctx context.Context, b *broker.Broker, routes *route.Table, count b
 					To:     to,
 				})
 			}
+
 			change := &all[index[k]]
 			change.Topics++
 			if !count || !slices.Contains([]Kind{Retargeted, Resumed, Suspended}, k.kind) {
 				return
 			}
+
 			if t, err := b.Open(ctx, name, broker.MustExist); err == nil {
 				unread, _ := Unread(b, routes, name)
 				messages, _ := backlog(ctx, t, c)
@@ -96,25 +101,32 @@ func Preview(ctx context.Context, b *broker.Broker, routes *route.Table, count b
 				m = match(routes, name, states, deletedTargets(t))
 			}
 		}
+
 		for _, w := range m.wants {
 			if w.cursor == nil {
 				kind := Created
 				if m.start(w.target, nil) != edge.Earliest {
 					kind = Continued
 				}
+
 				add(key{kind: kind, route: w.route.Name}, &cursor{}, w.target)
+
 				continue
 			}
+
 			if w.cursor.Route != w.route.Name {
 				add(key{kind: TakenOver, route: w.route.Name, former: w.cursor.Route}, w.cursor, w.target)
 			}
+
 			if w.retargets() {
 				add(key{kind: Retargeted, route: w.route.Name}, w.cursor, w.target)
 			}
+
 			if !w.cursor.collects() && !w.backlogOnly {
 				add(key{kind: Resumed, route: w.route.Name}, w.cursor, w.target)
 			}
 		}
+
 		for _, c := range m.unserved {
 			if c.redundant {
 				add(key{kind: Deleted, route: c.Route}, c, "")
@@ -123,5 +135,6 @@ func Preview(ctx context.Context, b *broker.Broker, routes *route.Table, count b
 			}
 		}
 	}
+
 	return all, first
 }

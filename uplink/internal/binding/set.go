@@ -72,6 +72,7 @@ func Forwarded(t *topic.Topic, target edge.TopicName) edge.Position {
 			last = edge.Max(last, c.end)
 		}
 	}
+
 	return last
 }
 
@@ -79,6 +80,7 @@ func Forwarded(t *topic.Topic, target edge.TopicName) edge.Position {
 // topic for a target. It may read from the store.
 func HasLeftover(ctx context.Context, routes *route.Table, t *topic.Topic, target edge.TopicName, high bool) bool {
 	m := match(routes, t.Name(), t.Subscriptions().SystemCursors(route.SubscriptionPrefix), deletedTargets(t))
+
 	return slices.ContainsFunc(m.wants, func(w want) bool {
 		isLeftover := w.backlogOnly && w.target == target.String() && w.route.High() == high
 		return isLeftover && t.Subscriptions().BacklogMessages(ctx, w.cursor.subscription()) > 0
@@ -99,6 +101,7 @@ func (s *Set) BindAll(ctx context.Context) {
 				}
 			})
 		}
+
 		wg.Wait()
 		s.changeMu.Unlock()
 	}
@@ -109,6 +112,7 @@ func (s *Set) Bindings(ctx context.Context, name edge.TopicName) ([]Binding, err
 	if last := s.last(name); last.routes == s.Routes() {
 		return last.bindings, nil
 	}
+
 	return s.Bind(ctx, name)
 }
 
@@ -117,6 +121,7 @@ func (s *Set) Bindings(ctx context.Context, name edge.TopicName) ([]Binding, err
 func (s *Set) Bind(ctx context.Context, name edge.TopicName) ([]Binding, error) {
 	s.changeMu.Lock()
 	defer s.changeMu.Unlock()
+
 	return s.bindLocked(ctx, name, true)
 }
 
@@ -125,9 +130,11 @@ func (s *Set) bindLocked(ctx context.Context, name edge.TopicName, create bool) 
 	if !name.IsPersistent() { // it has no cursors, and ends without a call of TopicDeleted
 		return nil, nil
 	}
+
 	for {
 		invalidations := s.invalidations.Load()
 		result, err := s.tryBind(ctx, name, create)
+
 		switch {
 		case errors.Is(err, edge.ErrUnloaded) && ctx.Err() == nil:
 			continue
@@ -136,15 +143,19 @@ func (s *Set) bindLocked(ctx context.Context, name edge.TopicName, create bool) 
 		case err != nil:
 			return nil, err
 		}
+
 		s.mu.Lock()
 		if s.topics == nil {
 			s.topics = map[edge.TopicName]bound{}
 		}
+
 		if s.invalidations.Load() != invalidations {
 			result.routes = nil
 		}
+
 		s.topics[name] = result
 		s.mu.Unlock()
+
 		return result.bindings, nil
 	}
 }
@@ -155,26 +166,32 @@ func (s *Set) tryBind(ctx context.Context, name edge.TopicName, create bool) (re
 	if err != nil {
 		return result, err
 	}
+
 	m := match(routes, name, states, nil)
 	if m.needsTopic(create) {
 		t, err := s.Broker.Open(ctx, name, broker.MustExist)
 		if err != nil {
 			return result, err
 		}
+
 		m = match(routes, name, t.Subscriptions().SystemCursors(route.SubscriptionPrefix), deletedTargets(t))
 		if err := s.apply(ctx, t, m, create); err != nil {
 			return result, err
 		}
+
 		result.bindings = suspendedCursors(ctx, t)
 	}
+
 	result.routes = routes
 	for _, w := range m.wants {
 		if w.cursor == nil {
 			result.routes = nil
 			continue
 		}
+
 		result.bindings = withServed(result.bindings, Binding{ID: w.cursor.id, Route: w.route.Name, Rule: w.route})
 	}
+
 	return result, nil
 }
 
@@ -196,23 +213,29 @@ func (s *Set) apply(ctx context.Context, t *topic.Topic, m *matching, create boo
 			if w.cursor.id != w.route.Name || at != edge.Earliest {
 				properties = map[string]string{labelProperty: w.cursor.encode()}
 			}
+
 			m.cursors = append(m.cursors, w.cursor)
 			err = errors.Join(err, subs.CreateWithProperties(ctx, w.cursor.subscription(), at, properties))
 		}
 	}
+
 	if err != nil {
 		return err
 	}
+
 	for _, c := range m.unserved {
 		if c.redundant {
 			err = errors.Join(err, s.deleteCursor(ctx, t, c))
 			continue
 		}
+
 		if t.Name().IsRouteQueue() { // it gets only what its copier still has to finish
 			continue
 		}
+
 		err = errors.Join(err, ignoreMissing(subs.Suspend(ctx, c.subscription())))
 	}
+
 	return err
 }
 
@@ -227,11 +250,14 @@ func adopt(ctx context.Context, t *topic.Topic, w *want, copied edge.Position) (
 			l.Former[c.Target] = t.Ledgers().End()
 			delete(l.Former, w.target)
 		}
+
 		err = subs.SetSystemProperty(ctx, c.subscription(), labelProperty, l.encode())
 	}
+
 	if w.backlogOnly {
 		return errors.Join(err, ignoreMissing(subs.Suspend(ctx, c.subscription())))
 	}
+
 	return errors.Join(err, ignoreMissing(subs.ResumeAfter(ctx, c.subscription(), copied)))
 }
 
@@ -240,6 +266,7 @@ func ignoreMissing(err error) error {
 	if errors.Is(err, edge.ErrSubscriptionNotFound) || errors.Is(err, edge.ErrClosed) {
 		return nil
 	}
+
 	return err
 }
 
@@ -260,6 +287,7 @@ func Unread(b *broker.Broker, routes *route.Table, queue edge.TopicName) (messag
 			return p.Unread(source)
 		}
 	}
+
 	return 0, 0
 }
 
@@ -272,12 +300,14 @@ func suspendedCursors(ctx context.Context, t *topic.Topic) (all []Binding) {
 			all = append(all, b)
 		}
 	}
+
 	return all
 }
 
 func (s *Set) last(name edge.TopicName) bound {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	return s.topics[name]
 }
 
@@ -286,6 +316,7 @@ func (s *Set) Invalidate(name edge.TopicName) {
 	s.invalidations.Add(1)
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	if last, ok := s.topics[name]; ok {
 		s.topics[name] = bound{bindings: last.bindings}
 	}
@@ -295,6 +326,7 @@ func (s *Set) Invalidate(name edge.TopicName) {
 func (s *Set) TopicDeleted(name edge.TopicName) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	delete(s.topics, name)
 }
 
@@ -304,15 +336,18 @@ func (s *Set) Lookup(routes *route.Table, name edge.TopicName, id string) Bindin
 	s.mu.Lock()
 	last, known := s.topics[name]
 	s.mu.Unlock()
+
 	for _, b := range last.bindings {
 		if b.ID == id {
 			return b
 		}
 	}
+
 	b := Binding{ID: id, Route: cmp.Or(name.RouteQueueID(), id)}
 	if !known && routes != nil {
 		b.Rule = routes.Lookup(id)
 	}
+
 	return b
 }
 
@@ -322,6 +357,7 @@ func (s *Set) RouteOf(name edge.TopicName, subscription string) string {
 	if id, ok := ID(subscription); ok {
 		return s.Lookup(nil, name, id).Route
 	}
+
 	return ""
 }
 
@@ -335,6 +371,7 @@ func (s *Set) Orphaned(ctx context.Context) (all []api.OrphanedRoute) {
 			kept[name] = last.bindings
 		}
 	}
+
 	s.mu.Unlock()
 	byName := map[string]api.OrphanedRoute{}
 	for name, bindings := range kept {
@@ -359,6 +396,7 @@ func (s *Set) Orphaned(ctx context.Context) (all []api.OrphanedRoute) {
 			}
 		}
 	}
+
 	return slices.SortedFunc(maps.Values(byName), func(a, b api.OrphanedRoute) int {
 		return strings.Compare(a.Name, b.Name)
 	})
@@ -373,11 +411,14 @@ func (s *Set) recount(ctx context.Context, t *topic.Topic, old []Binding) []Bind
 			now = withServed(now, b)
 		}
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	if last := s.topics[t.Name()]; slices.Equal(last.bindings, old) {
 		s.topics[t.Name()] = bound{last.routes, now}
 	}
+
 	return now
 }
 
@@ -396,30 +437,37 @@ func (s *Set) Delete(ctx context.Context, name string) (api.OrphanedRoute, error
 		if len(t.SubscriptionStats(c.subscription()).Consumers) > 0 {
 			return edge.ErrTopicInUse
 		}
+
 		recordErr := s.recordTargets(ctx, t, c) // first, because a crash may follow
 		if err := s.deleteCursor(ctx, t, c); err != nil {
 			return err
 		}
+
 		if recordErr != nil && s.recordTargets(ctx, t, c) != nil { // a full store must not prevent the deletion
 			s.Logger.Warn("failed to record how far a deleted route got; a later route may send its messages again",
 				"topic", t.Name().String(), "err", recordErr)
 		}
+
 		s.mu.Lock()
 		defer s.mu.Unlock()
+
 		if last, ok := s.topics[t.Name()]; ok {
 			s.topics[t.Name()] = bound{
 				bindings: slices.DeleteFunc(slices.Clone(last.bindings), func(b Binding) bool { return b.ID == c.id }),
 			}
 		}
+
 		return nil
 	})
 	if err == nil && !r.Configured {
 		_ = s.Unpause(ctx, name) // a full store must not fail the deletion, and health names a pause that remains
 	}
+
 	if err == nil {
 		s.Logger.Info("deleted orphaned uplink route",
 			"route", name, "topics", r.Topics, "messages", r.Messages, "bytes", r.Bytes)
 	}
+
 	return r, err
 }
 
@@ -453,19 +501,25 @@ func (s *Set) recordTargets(ctx context.Context, t *topic.Topic, c *cursor) erro
 			return err
 		}
 	}
+
 	if c.Target == "" && !t.Name().IsRouteQueue() {
 		return nil
 	}
+
 	targets := map[string]edge.Position{}
 	maps.Copy(targets, deletedTargets(t))
+
 	for target, last := range c.Former {
 		targets[target] = edge.Max(targets[target], last)
 	}
+
 	targets[c.Target] = t.Ledgers().End()
 	if t.Name().IsRouteQueue() {
 		targets[everyTarget] = targets[c.Target]
 	}
+
 	text, _ := json.Marshal(targets) // strings and numbers cannot fail
+
 	return t.UpdateProperties(ctx, func(p map[string]string) { p[deletedProperty] = string(text) })
 }
 
@@ -481,17 +535,20 @@ func (s *Set) eachOrphan(
 			time.Sleep(stopPollInterval)
 			err = s.visitOrphans(ctx, name, &r, do)
 		}
+
 		if err != nil && !errors.Is(err, edge.ErrTopicNotFound) {
 			return r, fmt.Errorf("route %s on topic %s: %w",
 				routeName, s.Routes().QueueFilters.HideInternalNames(name.String()), err)
 		}
 	}
+
 	switch {
 	case r.Topics > 0:
 		return r, nil
 	case r.Configured:
 		return r, api.RequestErrorf("route %s is configured; remove it from uplink.routes and reload first", routeName)
 	}
+
 	return r, api.RequestErrorf("no orphaned route %s; wayside uplink status lists those with a backlog", routeName)
 }
 
@@ -500,11 +557,13 @@ func (s *Set) visitOrphans(
 ) error {
 	s.changeMu.Lock()
 	defer s.changeMu.Unlock()
+
 	states, err := s.Broker.SystemCursors(ctx, name, route.SubscriptionPrefix)
 	for _, c := range match(s.Routes(), name, states, nil).unserved {
 		if c.Route != sum.Name {
 			continue
 		}
+
 		t, err := s.Broker.Open(ctx, name, broker.MustExist)
 		if err != nil {
 			return err
@@ -523,5 +582,6 @@ func (s *Set) visitOrphans(
 		sum.Bytes += bytes + unreadBytes
 		sum.Unread += unread
 	}
+
 	return err
 }

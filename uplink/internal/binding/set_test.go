@@ -20,6 +20,7 @@ type observedStore struct {
 
 func (s *observedStore) Cursors(name edge.TopicName) (map[string]edge.CursorState, error) {
 	defer s.onRead()
+
 	return s.Store.Cursors(name)
 }
 
@@ -32,12 +33,14 @@ func newSet(t *testing.T) (*Set, *observedStore) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	t.Cleanup(func() {
 		if err := errors.Join(b.Close(context.Background()), store.Close()); err != nil {
 			t.Error(err)
 		}
 	})
 	none := &route.Table{}
+
 	return &Set{
 		Broker: b, Routes: func() *route.Table { return none }, Logger: slog.New(slog.DiscardHandler),
 		Unpause: func(context.Context, string) error { return nil },
@@ -49,6 +52,7 @@ func topicName(t *testing.T, text string) edge.TopicName {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	return name
 }
 
@@ -70,11 +74,13 @@ func TestInvalidationDuringBindIsNotLost(t *testing.T) {
 			s.Invalidate(name)
 		}
 	}
+
 	for range 3 {
 		if _, err := s.Bindings(t.Context(), name); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	if reads != 2 {
 		t.Errorf("the cursors were read %d times, want 2", reads)
 	}
@@ -90,9 +96,11 @@ func TestTargetIsRecordedBeforeItsCursorIsDeleted(t *testing.T) {
 		err = topic.Subscriptions().CreateWithProperties(t.Context(), route.SubscriptionPrefix+"r",
 			edge.Earliest, properties)
 	}
+
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	s.Forget = func(edge.TopicName, string) {
 		if _, ok := deletedTargets(topic)[target]; !ok {
 			t.Error("the deletion has begun before the target was recorded")

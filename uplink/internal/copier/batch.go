@@ -59,6 +59,7 @@ func (b *batch) accepts(m *edge.Message, header *wire.Message, span time.Duratio
 	hasSameOrigin := string(header.ProducerName) == b.producer && m.Meta.Run == first.Run
 	hasSameClock := m.Meta.Boot == first.Boot && max(step, -step) <= clockRounding
 	fits := len(b.payload)+len(m.Data) <= batchBytes && m.Meta.ReceiveTime-first.ReceiveTime < span.Milliseconds()
+
 	return hasSameOrigin && hasSameClock && fits
 }
 
@@ -107,6 +108,7 @@ func (b *batch) entry(newEncoder func() (*wire.ZstdEncoder, error)) (edge.Messag
 		Compression:        pulsarpb.CompressionType_ZSTD.Enum(),
 		UncompressedSize:   new(uint32(len(b.payload))),
 	}, encoder.EncodeAll(b.payload, nil))
+
 	return edge.Message{Meta: meta, Data: data}, err
 }
 

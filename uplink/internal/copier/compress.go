@@ -56,11 +56,13 @@ func (w *writer) store(e *edge.Entry, m edge.Message, mayBatch bool) error {
 	if endsBefore(w.sample) {
 		w.closeSample()
 	}
+
 	if endsBefore(w.open) {
 		if err := w.closeBatch(); err != nil {
 			return err
 		}
 	}
+
 	if !mayBatch {
 		w.publishSingle(e, m, 0)
 		return nil
@@ -80,6 +82,7 @@ func (w *writer) store(e *edge.Entry, m edge.Message, mayBatch bool) error {
 
 	w.open.add(&m, &header, expected)
 	w.countBatched(1, expected)
+
 	return nil
 }
 
@@ -88,6 +91,7 @@ func (w *writer) newBatch() *batch {
 	if !w.Broker.Memory().FitsForwarding(batchMemory) {
 		return nil
 	}
+
 	return &batch{opened: w.Broker.Clock().Now(), memory: w.Broker.ChargeForwarding(batchMemory)}
 }
 
@@ -108,13 +112,16 @@ func (w *writer) checkBacklog() bool {
 		if w.period.hasOwnLedger {
 			w.queue.Retention().Roll()
 		}
+
 		w.period = backlogPeriod{}
+
 		return false
 	}
 
 	if w.period.since == (clock.Timestamp{}) {
 		w.period.since = w.Broker.Clock().Now()
 	}
+
 	return true
 }
 
@@ -141,6 +148,7 @@ func (w *writer) isBatchDue() bool {
 	holdsTooMuch := held > maxHeldBytes || w.source.Retention().NearsSizeQuota(held)
 
 	isQueueClosed := w.Broker.Loaded(w.queue.Name()) != w.queue // its backlog is out of date
+
 	return isFlushed || isPassEnded || isOld || holdsTooMuch || isQueueClosed || !w.hasBacklog()
 }
 
@@ -150,6 +158,7 @@ func (w *writer) closeBatch() error {
 	if b == nil {
 		return nil
 	}
+
 	w.open = nil
 	defer b.memory.Release()
 
@@ -160,6 +169,7 @@ func (w *writer) closeBatch() error {
 		w.countBatched(-messages, -expected)
 		return err
 	}
+
 	w.ratio.observe(b.singleBytes, int64(len(m.Data)))
 
 	// Quotas and status assume that the entries of a ledger have similar sizes, so batches get their own ledgers.
@@ -176,7 +186,9 @@ func (w *writer) closeBatch() error {
 		if err == nil && receipt.Duplicate {
 			return errDuplicateBatch
 		}
+
 		return err
 	})
+
 	return nil
 }

@@ -69,6 +69,7 @@ func (c *Copier) state(high bool) *queueState {
 	if high {
 		return &c.high
 	}
+
 	return &c.normal
 }
 
@@ -84,6 +85,7 @@ func (c *Copier) Run(ctx context.Context, progress func()) error {
 	if err != nil {
 		return err
 	}
+
 	subs := source.Subscriptions()
 	name := c.Plan.Subscription()
 	if !subs.Has(name) && !c.Plan.Active() {
@@ -91,6 +93,7 @@ func (c *Copier) Run(ctx context.Context, progress func()) error {
 		c.high.read.Store(new(c.end()))
 		return nil
 	}
+
 	source.Retention().ExpectReread(name) // the topic forgets it when it is unloaded
 	if err := subs.Ensure(ctx, name); err != nil {
 		return err
@@ -125,6 +128,7 @@ func (c *Copier) fillQueues(ctx context.Context, source *topic.Topic, progress f
 	}
 
 	high.Wait()
+
 	return context.Cause(ctx)
 }
 
@@ -140,6 +144,7 @@ func (c *Copier) fillNormal(ctx context.Context, source *topic.Topic, current ui
 			if err != nil {
 				return err
 			}
+
 			c.forgetProducers(ctx, current)
 			current = pass.Number
 		}
@@ -149,6 +154,7 @@ func (c *Copier) fillNormal(ctx context.Context, source *topic.Topic, current ui
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -170,6 +176,7 @@ func (c *Copier) fillHigh(ctx context.Context, source *topic.Topic, current uint
 		c.high.read.Store(&point{i, edge.Latest})
 		c.setHighDone(point{i, edge.Latest})
 	}
+
 	return nil
 }
 
@@ -215,6 +222,7 @@ func (p *Plan) OldestUnsent(ctx context.Context, b *broker.Broker) uint64 {
 			}
 		}
 	}
+
 	return oldest
 }
 
@@ -223,6 +231,7 @@ func (p *Plan) Reached(ctx context.Context, source *topic.Topic, upTo edge.Posit
 	if !source.Subscriptions().Has(p.Subscription()) {
 		return !p.Active()
 	}
+
 	return p.CurrentPass(source) == p.Last().Number &&
 		acknowledged(ctx, source, p.Subscription(), edge.Min(upTo, p.Last().UpTo))
 }
@@ -239,6 +248,7 @@ func (c *Copier) MayCopy(high bool) bool {
 	if read == nil {
 		return c.Broker.Exists(c.Plan.Source)
 	}
+
 	return read.before(c.end())
 }
 
@@ -271,6 +281,7 @@ func (c *Copier) Lag(high bool) (lag Lag) {
 	if source == nil {
 		return lag
 	}
+
 	if read == nil {
 		lag.Behind = true
 		return lag
@@ -288,6 +299,7 @@ func (c *Copier) Lag(high bool) (lag Lag) {
 		if i == read.pass {
 			start = edge.Max(start, read.at)
 		}
+
 		from = edge.Min(from, start)
 		upTo = pass.UpTo
 	}
@@ -304,6 +316,7 @@ func (c *Copier) Lag(high bool) (lag Lag) {
 		lag.Unread = ledgers.MessagesUpTo(upTo) - ledgers.MessagesUpTo(from)
 		lag.UnreadBytes = bytes
 	}
+
 	return lag
 }
 

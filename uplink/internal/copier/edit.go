@@ -47,6 +47,7 @@ func (e *Edit) Apply(former []Plan) []Plan {
 		if served[i] != nil {
 			continue
 		}
+
 		if w := e.destination(former, served, plans, i); w != nil {
 			plans[i].Move(w.Target)
 		}
@@ -58,11 +59,13 @@ func (e *Edit) Apply(former []Plan) []Plan {
 			p.addPass(plans, w, p.Last().Number+1, e.End(p.Source))
 		}
 	}
+
 	for k := range e.Wants {
 		if w := &e.Wants[k]; !slices.Contains(served, w) {
 			plans = append(plans, newPlan(plans, w, e.End(w.Source)))
 		}
 	}
+
 	return plans
 }
 
@@ -72,6 +75,7 @@ func (e *Edit) match(plans []Plan) []*Want {
 	for i := range plans {
 		newestFirst[i] = i
 	}
+
 	slices.SortStableFunc(newestFirst, func(a, b int) int { return plans[b].Last().UpTo.Compare(plans[a].Last().UpTo) })
 
 	corrects := func(p *Plan, w *Want) bool { return sameNames(p.Last().Filters, w.Filters) && e.mayFollow(p, w) }
@@ -92,6 +96,7 @@ func (e *Edit) match(plans []Plan) []*Want {
 			}
 		}
 	}
+
 	return served
 }
 
@@ -101,6 +106,7 @@ func (e *Edit) mayFollow(p *Plan, w *Want) bool {
 	if p.Source != w.Source || slices.ContainsFunc(e.Wants, hasTarget) || e.IsDrained(p) {
 		return false
 	}
+
 	return w.Filters.Covers(p.Last().Filters...) && w.Filters.Covers(p.FiltersSince(e.OldestUnsent(p))...)
 }
 
@@ -119,6 +125,7 @@ func (e *Edit) destination(former []Plan, served []*Want, edited []Plan, i int) 
 			return w
 		}
 	}
+
 	return nil
 }
 
@@ -163,12 +170,15 @@ func newPlan(others []Plan, w *Want, stored edge.Position) Plan {
 	for n := 2; slices.ContainsFunc(others, collides); n++ {
 		p.ID = first + "-" + strconv.Itoa(n)
 	}
+
 	for _, other := range others {
 		if other.Source == w.Source {
 			p.Restored.End = edge.Max(p.Restored.End, other.Restored.End)
 		}
 	}
+
 	p.addPass(others, w, 1, stored)
+
 	return p
 }
 

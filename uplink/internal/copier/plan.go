@@ -34,6 +34,7 @@ func (f Filter) covers(inner Filter) bool {
 			return false
 		}
 	}
+
 	return filter.Covers(f.Match, inner.Match)
 }
 
@@ -48,6 +49,7 @@ func (s Selection) Selects(name string) (selected, high bool) {
 			high = high || f.High
 		}
 	}
+
 	return selected, high
 }
 
@@ -76,6 +78,7 @@ func (s Selection) String() string {
 			all = append(all, f.Match)
 		}
 	}
+
 	return strings.Join(all, ", ")
 }
 
@@ -86,6 +89,7 @@ func (s Selection) Covers(inner ...Filter) bool {
 			return false
 		}
 	}
+
 	return true
 }
 
@@ -134,6 +138,7 @@ func (r Restore) hasQueue(high bool) bool {
 	if high {
 		return r.HasHigh
 	}
+
 	return r.HasNormal
 }
 
@@ -151,6 +156,7 @@ func (p *Plan) Uses(source edge.TopicName, subscription string) bool {
 	if p.Source != source || !p.Active() {
 		return false
 	}
+
 	return subscription == p.Subscription() || strings.HasPrefix(subscription, p.highPrefix())
 }
 
@@ -159,6 +165,7 @@ func (p *Plan) Queue(high bool) edge.TopicName {
 	if high {
 		return p.Source.RouteQueue(p.ID + " (high)")
 	}
+
 	return p.Source.RouteQueue(p.ID)
 }
 
@@ -169,6 +176,7 @@ func (p *Plan) Label(high bool) string {
 			return pass.Filters.Of(high).String()
 		}
 	}
+
 	return p.Last().Filters.String()
 }
 
@@ -179,6 +187,7 @@ func QueueFilters(plans []Plan) edge.QueueFilters {
 		all[p.Queue(priority.Normal)] = p.Label(priority.Normal)
 		all[p.Queue(priority.High)] = p.Label(priority.High)
 	}
+
 	return all
 }
 
@@ -204,10 +213,12 @@ func (p *Plan) copied(i int, name string, at edge.Position) bool {
 		if earlier.UpTo.Less(at) {
 			continue
 		}
+
 		if selected, _ := earlier.Filters.Selects(name); selected {
 			return true
 		}
 	}
+
 	return false
 }
 
@@ -221,8 +232,10 @@ func (p *Plan) covered(i int, filters Selection) edge.Position {
 				upTo = edge.Max(upTo, earlier.UpTo)
 			}
 		}
+
 		all = edge.Min(all, upTo)
 	}
+
 	return all
 }
 
@@ -238,6 +251,7 @@ func (p *Plan) FiltersSince(number uint64) (all Selection) {
 			all = append(all, pass.Filters...)
 		}
 	}
+
 	return all
 }
 
@@ -266,5 +280,6 @@ func (p *Plan) Prune(current uint64, start edge.Position) {
 			kept = append(kept, pass)
 		}
 	}
+
 	p.Passes = kept
 }

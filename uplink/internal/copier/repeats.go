@@ -22,8 +22,10 @@ func (r *Repeats) Add(queue edge.TopicName, n int64) (first bool) {
 	if r.byQueue == nil {
 		r.byQueue = map[edge.TopicName]int64{}
 	}
+
 	r.byQueue[queue] += n
 	r.total += n
+
 	return r.byQueue[queue] == n
 }
 
@@ -31,6 +33,7 @@ func (r *Repeats) Add(queue edge.TopicName, n int64) (first bool) {
 func (r *Repeats) Of(queue edge.TopicName) int64 {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	return r.byQueue[queue]
 }
 
@@ -38,5 +41,6 @@ func (r *Repeats) Of(queue edge.TopicName) int64 {
 func (r *Repeats) Total() int64 {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	return r.total
 }

@@ -48,6 +48,7 @@ func (l *limit) decide(size int64) decision {
 	case l.Drops:
 		return dropCopy
 	}
+
 	return storeCopy // the policy is to lose nothing
 }
 
@@ -58,6 +59,7 @@ func (r room) decide(size int64) (d decision) {
 	for i := range r {
 		d = max(d, r[i].decide(size))
 	}
+
 	return d
 }
 
@@ -84,6 +86,7 @@ func (w *writer) measureRoom() room {
 	for _, l := range limits {
 		r = append(r, limit{BacklogLimit: l, queued: queued, newer: newer, mayWait: !w.isHigh})
 	}
+
 	return r
 }
 
@@ -94,6 +97,7 @@ func (w *writer) awaitRoom(ctx context.Context) error {
 		w.logger().Info(
 			"the stored messages that an edit has selected do not fit the quota; they follow as the backlog is sent")
 	}
+
 	w.progress()
 	w.normal.waiting.Store(true)
 	defer w.normal.waiting.Store(false)
@@ -108,6 +112,7 @@ func (w *writer) awaitRoom(ctx context.Context) error {
 			return nil
 		}
 	}
+
 	return ctx.Err()
 }
 
@@ -129,7 +134,9 @@ func (w *writer) drop(ctx context.Context, e *edge.Entry) error {
 	if !w.isDropping {
 		run.first = point{w.pass, e.Position}
 	}
+
 	run.end = point{w.pass, e.Position.Next()}
 	w.isDropping = true
+
 	return nil
 }

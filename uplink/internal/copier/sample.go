@@ -29,6 +29,7 @@ func (r *ratio) apply(size int64) int64 {
 	if r.single == 0 {
 		return size
 	}
+
 	return (size*r.batched + r.single/2) / r.single
 }
 
@@ -37,6 +38,7 @@ func (w *writer) addToSample(m *edge.Message, header *wire.Message, expected int
 	if w.sample == nil && time.Since(w.sampledAt) >= samplePause {
 		w.sample = w.newBatch()
 	}
+
 	if w.sample != nil {
 		w.sample.add(m, header, expected)
 	}
@@ -48,6 +50,7 @@ func (w *writer) closeSample() {
 	if b == nil {
 		return
 	}
+
 	w.sample = nil
 	defer b.memory.Release()
 
@@ -55,6 +58,7 @@ func (w *writer) closeSample() {
 		w.ratio.observe(b.singleBytes, int64(len(m.Data)))
 		w.Compression.Saveable.Add(b.expectedBytes - int64(len(m.Data))) // the measurement replaces the estimate
 	}
+
 	if len(b.payload) > batchBytes/2 {
 		w.sampledAt = time.Now()
 	}

@@ -19,6 +19,7 @@ func (p *Plan) CountUncopied(store edge.StoreView) (n int64, err error) {
 	if err != nil || !exists {
 		return 0, err
 	}
+
 	current, _ := strconv.ParseUint(string(cursor.Attachment), 10, 64) // a new cursor has none
 
 	// After a crash, the queues are ahead of the cursor.
@@ -27,10 +28,12 @@ func (p *Plan) CountUncopied(store edge.StoreView) (n int64, err error) {
 		high     bool
 	}
 	lastCopied := map[stream]edge.Position{}
+
 	for _, log := range store.Logs() {
 		if !p.HasQueue(log) {
 			continue
 		}
+
 		err := store.Scan(log, func(_ edge.Position, meta edge.EntryMetadata) bool {
 			lastCopied[stream{meta.Producer, log == p.Queue(priority.High)}] = Original(&meta)
 			return true
@@ -42,10 +45,12 @@ func (p *Plan) CountUncopied(store edge.StoreView) (n int64, err error) {
 
 	var batches wire.BatchReader
 	defer batches.Close()
+
 	for i, pass := range p.Passes {
 		if pass.Number == 0 || pass.Number < current {
 			continue
 		}
+
 		after := pass.After
 		if pass.Number == current {
 			after = edge.Max(after, cursor.MarkDelete)
@@ -62,6 +67,7 @@ func (p *Plan) CountUncopied(store edge.StoreView) (n int64, err error) {
 				if selected && !queued && !p.copied(i, string(m.Key), e.Position) {
 					n++
 				}
+
 				return nil
 			})
 		})
@@ -69,6 +75,7 @@ func (p *Plan) CountUncopied(store edge.StoreView) (n int64, err error) {
 			return 0, err
 		}
 	}
+
 	return n, nil
 }
 
@@ -93,9 +100,11 @@ func (p *Plan) Unread(source *topic.Topic) (messages, bytes int64) {
 		if pass.Number == current {
 			start = edge.Max(start, p.Acked(source))
 		}
+
 		if start.Less(pass.Stored) && ledgers.BytesBetween(start, pass.Stored) > 0 {
 			isRereading = true
 		}
+
 		from = edge.Min(from, start)
 		upTo = pass.UpTo
 	}
@@ -103,5 +112,6 @@ func (p *Plan) Unread(source *topic.Topic) (messages, bytes int64) {
 	if !isRereading {
 		return 0, 0
 	}
+
 	return ledgers.MessagesUpTo(upTo) - ledgers.MessagesUpTo(from), ledgers.BytesBetween(from, upTo)
 }

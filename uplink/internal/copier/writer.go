@@ -112,6 +112,7 @@ func (w *writer) subscription() string {
 	if w.isHigh {
 		return fmt.Sprint(w.Plan.highPrefix(), w.Plan.Passes[w.pass].Number)
 	}
+
 	return w.Plan.Subscription()
 }
 
@@ -123,11 +124,13 @@ func (w *writer) consume(ctx context.Context, options edge.SubscribeOptions) err
 	if err != nil {
 		return err
 	}
+
 	defer func() {
 		consumer.Close()
 		unread, _ := inbox.Take()
 		inproc.Release(unread)
 	}()
+
 	if !w.isHigh {
 		w.consumer.Store(consumer)
 	}
@@ -137,12 +140,14 @@ func (w *writer) consume(ctx context.Context, options edge.SubscribeOptions) err
 	if upTo != edge.Latest {
 		tick = time.Tick(endInterval)
 	}
+
 	if acknowledged(ctx, w.source, options.Name, upTo) {
 		w.progress()
 	}
 
 	batchTick := time.Tick(batchInterval)
 	consumer.Flow(permits)
+
 	for tick == nil || !w.isFinished(ctx) {
 		var checkBatch <-chan time.Time
 		if w.open != nil {
@@ -160,11 +165,13 @@ func (w *writer) consume(ctx context.Context, options edge.SubscribeOptions) err
 		if err := w.advance(ctx, consumer, inbox); err != nil {
 			return err
 		}
+
 		if w.isBatchDue() {
 			if err := w.closeBatch(); err != nil {
 				return err
 			}
 		}
+
 		if w.needs > 0 && len(w.steps) == 0 {
 			return nil
 		}
@@ -175,6 +182,7 @@ func (w *writer) consume(ctx context.Context, options edge.SubscribeOptions) err
 	if w.isHigh {
 		return w.checkOvertaken(consumer)
 	}
+
 	return async.Wait(ctx, func(done func(error)) { consumer.Ack(nil, false, done) })
 }
 
@@ -204,18 +212,21 @@ func (w *writer) advance(ctx context.Context, consumer *topic.Consumer, inbox *i
 	if len(deliveries) == 0 {
 		return closed
 	}
+
 	defer inproc.Release(deliveries)
 
 	consumer.Wake()
 	if err := w.copyAll(ctx, consumer, deliveries); err != nil {
 		return err
 	}
+
 	return cmp.Or(w.acknowledge(consumer), closed)
 }
 
 func (w *writer) hasUnsynced() bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
+
 	return w.synced < w.published
 }
 
@@ -230,9 +241,11 @@ func (w *writer) acknowledge(consumer *topic.Consumer) error {
 	for n < len(w.steps) && w.steps[n].published <= synced && w.mayAcknowledge(w.steps[n].last) {
 		n++
 	}
+
 	if err != nil || n == 0 {
 		return err
 	}
+
 	s := w.steps[n-1]
 	w.steps = w.steps[n:]
 
@@ -240,6 +253,7 @@ func (w *writer) acknowledge(consumer *topic.Consumer) error {
 		if err := w.checkOvertaken(consumer); err != nil {
 			return err
 		}
+
 		w.setHighDone(point{w.pass, s.last})
 	}
 
@@ -247,6 +261,7 @@ func (w *writer) acknowledge(consumer *topic.Consumer) error {
 	consumer.Ack([]edge.AckID{{Position: s.last}}, true, nil)
 	consumer.SaveAttachment(w.Plan.Passes[w.pass].attachment(), s.nextIndex, nil, nil)
 	w.progress()
+
 	return nil
 }
 
@@ -261,6 +276,7 @@ func (w *writer) checkOvertaken(consumer *topic.Consumer) error {
 			return errOvertaken
 		}
 	}
+
 	return nil
 }
 
@@ -282,6 +298,7 @@ func (w *writer) copyAll(ctx context.Context, consumer *topic.Consumer, deliveri
 			if isUpToDate {
 				m.Linger = linger
 			}
+
 			if err := w.copy(ctx, e, m); err != nil {
 				return err
 			}
@@ -291,6 +308,7 @@ func (w *writer) copyAll(ctx context.Context, consumer *topic.Consumer, deliveri
 				w.steps = append(w.steps, step{last.Position, last.LastIndex() + 1, w.published})
 			}
 		}
+
 		if w.needs > 0 {
 			break
 		}
@@ -304,6 +322,7 @@ func (w *writer) copyAll(ctx context.Context, consumer *topic.Consumer, deliveri
 		w.endStep(last)
 		w.state(w.isHigh).read.Store(&point{w.pass, last.Position})
 	}
+
 	return nil
 }
 
@@ -316,6 +335,7 @@ func (w *writer) endStep(last *edge.Entry) {
 			w.steps = w.steps[:n-1]
 		}
 	}
+
 	w.steps = append(w.steps, s)
 }
 
@@ -345,6 +365,7 @@ func (w *writer) copy(ctx context.Context, e *edge.Entry, m edge.Message) error 
 		case dropCopy:
 			return w.drop(ctx, e)
 		}
+
 		w.room.take(size)
 	}
 
@@ -353,6 +374,7 @@ func (w *writer) copy(ctx context.Context, e *edge.Entry, m edge.Message) error 
 	// The queue would discard a whole batch that begins with a duplicate. The duplicate cannot be skipped either,
 	// because only its receipt shows that the earlier copy is synced.
 	isNew := !isDuplicate && !isReread && !w.Plan.Restored.has(e)
+
 	return w.store(e, m, isNew && !w.isHigh)
 }
 
@@ -376,10 +398,13 @@ func (w *writer) publishSingle(e *edge.Entry, m edge.Message, saveable int64) {
 			w.logger().
 				Warn("an mqtt route has queued messages of a restored backup; the original may have sent them already")
 		}
+
 		if err == nil {
 			w.Compression.Saveable.Add(saveable)
 		}
+
 		state.pending.Add(-messages)
+
 		return err
 	})
 }
@@ -401,6 +426,7 @@ func (w *writer) publish(m edge.Message, done func(edge.Receipt, error) error) {
 		if w.failed == nil {
 			w.failed = err
 		}
+
 		w.mu.Unlock()
 		async.Signal(wake)
 	})
@@ -429,6 +455,7 @@ func (w *writer) openProducer(ctx context.Context) error {
 		System:       true,
 		Admitted:     true,
 	}
+
 	return w.Broker.WithTopic(catalog.WithSystemTopic(ctx), w.Plan.Queue(w.isHigh),
 		broker.CreateIfMissing, func(queue *topic.Topic) (err error) {
 			w.queue = queue
@@ -438,6 +465,7 @@ func (w *writer) openProducer(ctx context.Context) error {
 			}
 
 			w.producer, err = inproc.NewProducer(ctx, w.Broker, queue, o, local.Peer)
+
 			return err
 		})
 }
@@ -460,6 +488,7 @@ func (w *writer) copyOf(e *edge.Entry) (m edge.Message, ok bool) {
 	if e.Meta.Downlink || !pass.Filters.Has(w.isHigh) || !pass.After.Less(e.Position) {
 		return m, false
 	}
+
 	belongs := func(key []byte, binary bool) bool {
 		name := string(key)
 		selected, isHigh := pass.Filters.Selects(name)
@@ -481,15 +510,18 @@ func (w *writer) copyOf(e *edge.Entry) (m edge.Message, ok bool) {
 		})
 		ok = err == nil && m.Meta.Messages > 0
 	}
+
 	if firstQueue := !w.isHigh || !pass.Filters.Has(priority.Normal); err != nil && firstQueue {
 		w.countUnreadable(e, err)
 	}
+
 	m.Meta.SequenceID = e.Position.Ledger<<entryBits | e.Position.Entry
 	m.Meta.HighestSequenceID = m.Meta.SequenceID
 	m.Meta.Chunk.Sequenced = m.Meta.Chunk.IsChunk()
 	m.Meta.InTxn = false // only committed messages are delivered
 	m.Meta.Txn = edge.TxnID{}
 	m.Meta.Annotation = nil
+
 	return m, ok
 }
 
@@ -498,13 +530,16 @@ func (w *writer) countUnreadable(e *edge.Entry, cause error) {
 	if w.pass > 0 && !w.Plan.Passes[w.pass-1].UpTo.Less(e.Position) {
 		return
 	}
+
 	w.Unreadable.Add(int64(e.Meta.Messages))
 	if w.warned.Swap(true) {
 		return
 	}
+
 	if errors.Is(cause, wire.ErrEncrypted) {
 		cause = fmt.Errorf("%w; disable batching in the producer", cause)
 	}
+
 	w.Logger.Warn("messages whose keys cannot be read are not forwarded by mqtt routes",
 		"topic", w.Plan.Source.String(), "entry", e.Position.String(), "err", cause)
 }

@@ -58,6 +58,7 @@ func New(limits Limits, cfg Config) (*Controller, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	c := &Controller{
 		cfg:           cfg,
 		created:       time.Now(),
@@ -67,8 +68,10 @@ func New(limits Limits, cfg Config) (*Controller, error) {
 	if c.usage, err = loadUsage(newMeter(cfg.Descriptors), cfg.Store, parsed); err != nil {
 		return nil, err
 	}
+
 	c.usage.notify = cfg.OnAvailable
 	c.SetHeadroom(cfg.Headroom)
+
 	return c, nil
 }
 
@@ -91,8 +94,10 @@ func (c *Controller) SetLimits(limits Limits) error {
 	if err != nil {
 		return err
 	}
+
 	c.usage.setLimits(parsed)
 	c.reevaluate()
+
 	return nil
 }
 
@@ -109,6 +114,7 @@ func (c *Controller) NormalBlocked() string {
 	if reason := c.normalBlock.Load(); reason != nil {
 		return *reason
 	}
+
 	return ""
 }
 
@@ -129,6 +135,7 @@ func (c *Controller) BlockedFor(high bool) string {
 	case high:
 		return ""
 	}
+
 	return c.NormalBlocked()
 }
 
@@ -137,10 +144,12 @@ func (c *Controller) setNormalBlock(reason string) {
 	if reason == c.NormalBlocked() {
 		return
 	}
+
 	c.normalBlock.Store(&reason)
 	if reason != "" {
 		c.cfg.Logger.Info("downlinks and routes of normal priority are blocked", "reason", reason)
 	}
+
 	c.signalChange()
 }
 
@@ -166,6 +175,7 @@ func (c *Controller) Run(ctx context.Context) {
 		if delay := c.evaluate(); delay > 0 { // Otherwise no limits are set.
 			next = time.After(delay)
 		}
+
 		select {
 		case <-next:
 		case <-c.limitsChanged:
@@ -183,6 +193,7 @@ func (c *Controller) evaluate() time.Duration {
 	if clock.Trusted {
 		c.usage.rollOver(now)
 	}
+
 	err := c.usage.meter.Poll()
 	c.usage.saveMeasured()
 	limits, spent := c.usage.state()
@@ -194,6 +205,7 @@ func (c *Controller) evaluate() time.Duration {
 				"err", err)
 		}
 	}
+
 	_, ends := limits.month(now)
 	left := limits.limit() - spent - c.headroom.Load()
 	capReached := limits.Monthly > 0 && left <= 0
@@ -209,6 +221,7 @@ func (c *Controller) evaluate() time.Duration {
 	case limits.Monthly > 0 && err != nil:
 		reason = "cannot measure traffic for the data cap: " + err.Error()
 	}
+
 	c.setBlock(reason, capReached)
 	normalLeft := c.usage.normalLimit() - spent - c.headroom.Load()
 	if limits.Monthly > 0 && normalLeft <= 0 && normalLeft < left {
@@ -217,21 +230,26 @@ func (c *Controller) evaluate() time.Duration {
 	} else {
 		c.setNormalBlock("")
 	}
+
 	c.cfg.OnAvailable()
 	if !limits.restricts() {
 		return 0
 	}
+
 	switch {
 	case reason != "": // jitter keeps a fleet from resuming at the same moment
 		return rand.N(c.cfg.MaxJitter) + time.Millisecond
 	case limits.Monthly == 0:
 		return maxCheckInterval
 	}
+
 	if normalLeft > 0 { // downlinks reserve nothing, so only this check stops them
 		left = normalLeft
 	}
+
 	speed := float64(spent-c.lastSample.spent) / time.Since(c.lastSample.at).Seconds()
 	c.lastSample = usageSample{spent, time.Now()}
+
 	return min(max(time.Duration(float64(left)/4/max(speed, 1)*float64(time.Second)), minCheckInterval),
 		maxCheckInterval)
 }
@@ -261,6 +279,7 @@ func (c *Controller) setBlock(reason string, capReached bool) {
 		c.block.Store(&Block{c.cfg.Clock(), reason, capReached})
 		c.cfg.Logger.Info("uplink blocked", "reason", reason)
 	}
+
 	c.signalChange()
 }
 
@@ -277,6 +296,7 @@ func (c *Controller) signalChange() {
 func (c *Controller) Changed() <-chan struct{} {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	return c.blockChanged
 }
 
@@ -291,6 +311,7 @@ func (c *Controller) Status(sent, backlog int64) api.DataCapStatus {
 	if limits.Monthly == 0 {
 		return s
 	}
+
 	s.Spent = min(spent, limits.Monthly)
 	now := c.cfg.Clock()
 	number, ends := limits.month(now)
@@ -300,13 +321,17 @@ func (c *Controller) Status(sent, backlog int64) api.DataCapStatus {
 		if spent <= s.Wire { // the device or the cap is new: this process has caused all the traffic
 			measured = min(measured, time.Since(c.created))
 		}
+
 		forecast(&s, limits.limit(), measured, now)
 	}
+
 	ratio := defaultWireRatio
 	if sent > MinMonthly {
 		ratio = float64(s.Wire) / float64(sent)
 	}
+
 	s.Later = max(backlog-int64(float64(max(limits.limit()-spent, 0))/ratio), 0)
+
 	return s
 }
 

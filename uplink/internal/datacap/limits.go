@@ -37,6 +37,7 @@ func (r timeRange) minutes() int {
 	if r.from > r.to {
 		return r.to + minutesPerDay - r.from
 	}
+
 	return r.to - r.from
 }
 
@@ -54,26 +55,32 @@ func (l Limits) parse() (*parsedLimits, error) {
 		errs = append(errs, fmt.Errorf("data cap of %d bytes a month is below the minimum of %d",
 			l.Monthly, MinMonthly))
 	}
+
 	if l.ResetDay < 0 || l.ResetDay > 31 {
 		errs = append(errs, fmt.Errorf("reset day %d is not a day of the month", l.ResetDay))
 	}
+
 	for _, text := range strings.Split(l.Schedule, ",") {
 		text = strings.TrimSpace(text)
 		if text == "" && l.Schedule == "" {
 			break
 		}
+
 		from, to, _ := strings.Cut(text, "-")
 		r := timeRange{}
 		err := error(nil)
 		if r.from, err = parseTimeOfDay(from); err == nil {
 			r.to, err = parseTimeOfDay(to)
 		}
+
 		if err != nil || r.from == r.to || r.from == minutesPerDay {
 			errs = append(errs, fmt.Errorf("%q is not a time of day such as 22:00-06:00", text))
 			continue
 		}
+
 		p.ranges = append(p.ranges, r)
 	}
+
 	return p, errors.Join(errs...)
 }
 
@@ -85,7 +92,9 @@ func parseTimeOfDay(text string) (int, error) {
 	if text == "24:00" {
 		return minutesPerDay, nil
 	}
+
 	t, err := time.Parse("15:04", text)
+
 	return t.Hour()*60 + t.Minute(), err
 }
 
@@ -100,6 +109,7 @@ func (l *parsedLimits) inSchedule(now time.Time) bool {
 			return true
 		}
 	}
+
 	return len(l.ranges) == 0
 }
 
@@ -114,6 +124,7 @@ func (l *parsedLimits) nextOpening(now time.Time) (next time.Time) {
 			}
 		}
 	}
+
 	return next
 }
 
@@ -124,6 +135,7 @@ func (l *parsedLimits) month(now time.Time) (number int, ends time.Time) {
 	if now.Before(l.monthStart(number, now.Location())) {
 		number--
 	}
+
 	return number, l.monthStart(number+1, now.Location())
 }
 

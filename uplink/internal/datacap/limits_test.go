@@ -11,6 +11,7 @@ func at(text string) time.Time {
 	if err != nil {
 		panic(err)
 	}
+
 	return t
 }
 
@@ -19,6 +20,7 @@ func TestSchedule(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for _, c := range []struct {
 		now  string
 		open bool
@@ -36,6 +38,7 @@ func TestSchedule(t *testing.T) {
 			t.Errorf("%s: got open = %v, next opening %v", c.now, open, next)
 		}
 	}
+
 	if always, _ := (Limits{}).parse(); !always.inSchedule(at("2027-01-01 00:00")) || always.restricts() {
 		t.Error("an empty schedule restricts the link")
 	}
@@ -57,6 +60,7 @@ func TestMonthBoundaries(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		number, ends := p.month(at(c.now))
 		if next, _ := p.month(ends); !ends.Equal(at(c.ends)) || next != number+1 {
 			t.Errorf("day %d, %s: ends %v, number %d then %d", c.day, c.now, ends, number, next)

@@ -70,11 +70,14 @@ func (m *Meter) start() error {
 	if err != nil {
 		return err
 	}
+
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	m.closeEvents = events
 	m.listenDone = make(chan struct{})
 	go m.listen()
+
 	return nil
 }
 
@@ -88,12 +91,14 @@ func (m *Meter) close() {
 
 func (m *Meter) listen() {
 	defer close(m.listenDone)
+
 	b := make([]byte, 4096)
 	for {
 		n, err := m.closeEvents.Read(b)
 		if err != nil && !errors.Is(err, unix.ENOBUFS) { // ENOBUFS only means that events were dropped
 			return
 		}
+
 		if c, ok := parseClosedConn(b[:max(n, 0)]); ok {
 			m.onClosed(c)
 		}
@@ -105,8 +110,10 @@ func (m *Meter) listen() {
 func (m *Meter) onClosed(c closedConn) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	stats := m.conns[c.cookie]
 	delete(m.conns, c.cookie)
+
 	switch {
 	case stats == nil && m.peers[c.to]:
 		m.total += c.bytes
@@ -120,8 +127,10 @@ func (m *Meter) Poll() error {
 	if m == nil || m.descriptors == nil {
 		return nil
 	}
+
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	m.round++
 	completed := m.completed
 	var fresh []int
@@ -130,11 +139,13 @@ func (m *Meter) Poll() error {
 		if err != nil {
 			return // not a socket
 		}
+
 		stats := m.conns[cookie]
 		if stats == nil {
 			fresh = append(fresh, fd)
 			return
 		}
+
 		stats.round = m.round
 		if stats.outgoing {
 			m.measure(fd, cookie, stats)
@@ -145,12 +156,15 @@ func (m *Meter) Poll() error {
 			m.ports[localPort(fd)] = true
 		}
 	}
+
 	for _, fd := range fresh {
 		m.addSocket(fd)
 	}
+
 	m.sweepClosed()
 	m.completedAtPoll = completed
 	m.expectedAtPoll = m.expected
+
 	return err
 }
 
@@ -159,9 +173,11 @@ func (m *Meter) Track(_, _ string, c syscall.RawConn) error {
 	if m == nil {
 		return nil
 	}
+
 	return c.Control(func(fd uintptr) {
 		m.mu.Lock()
 		defer m.mu.Unlock()
+
 		if cookie, err := unix.GetsockoptUint64(int(fd), unix.SOL_SOCKET, unix.SO_COOKIE); err == nil {
 			m.conns[cookie] = &connStats{outgoing: true, round: m.round}
 		}
@@ -174,16 +190,20 @@ func (m *Meter) Exclude(listener netip.AddrPort) (include func()) {
 	if m == nil {
 		return func() {}
 	}
+
 	var to peer
 	binary.BigEndian.PutUint16(to[:], listener.Port())
 	copy(to[2:], listener.Addr().Unmap().AsSlice())
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	m.excluded[to] = true
 	m.ports[int(listener.Port())] = true
+
 	return func() {
 		m.mu.Lock()
 		defer m.mu.Unlock()
+
 		delete(m.excluded, to)
 		delete(m.ports, int(listener.Port()))
 	}
@@ -196,6 +216,7 @@ func (m *Meter) addSocket(fd int) {
 	if port == 0 || err != nil {
 		return
 	}
+
 	stats := &connStats{outgoing: !m.ports[port], round: m.round}
 	m.conns[cookie] = stats
 	if stats.outgoing {
@@ -208,27 +229,33 @@ func (m *Meter) measure(fd int, cookie uint64, stats *connStats) {
 	if err != nil {
 		return
 	}
+
 	headers := int64(headers4)
 	if domain, err := unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_DOMAIN); err != nil || domain != unix.AF_INET {
 		headers = headers6
 	}
+
 	to := peer{}
 	named := stats.peerKnown
 	if !stats.peerKnown {
 		to, named = peerOf(fd)
 	}
+
 	if now, err := unix.GetsockoptUint64(fd, unix.SOL_SOCKET, unix.SO_COOKIE); err != nil || now != cookie {
 		return // the socket was closed and its descriptor reused
 	}
+
 	if m.excluded[to] {
 		m.total -= stats.bytes // counted while it was still connecting
 		stats.outgoing = false
 		stats.bytes = 0
 		return
 	}
+
 	if named && !stats.peerKnown && len(m.peers) < maxPeers {
 		m.peers[to] = true
 	}
+
 	bytes := wireBytes(info, headers)
 	m.total += bytes - stats.bytes
 	stats.bytes = bytes
@@ -262,8 +289,10 @@ func (m *Meter) Reserve(cost int64) {
 	if m == nil {
 		return
 	}
+
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	m.expected += cost
 }
 
@@ -272,8 +301,10 @@ func (m *Meter) Release(cost int64) {
 	if m == nil {
 		return
 	}
+
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	m.completed += cost
 }
 
@@ -281,6 +312,7 @@ func (m *Meter) Release(cost int64) {
 func (m *Meter) counted() int64 {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	return m.total
 }
 
@@ -288,6 +320,7 @@ func (m *Meter) counted() int64 {
 func (m *Meter) stale() int64 {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	return m.completed - m.completedAtPoll
 }
 
@@ -295,6 +328,7 @@ func (m *Meter) stale() int64 {
 func (m *Meter) upperBound() int64 {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	return m.total + m.expected - m.completedAtPoll
 }
 
@@ -303,6 +337,7 @@ func (m *Meter) upperBound() int64 {
 func (m *Meter) reported() int64 {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	m.reportedMax = max(m.reportedMax, m.total)
 	return m.reportedMax
 }

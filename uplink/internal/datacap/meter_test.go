@@ -21,6 +21,7 @@ func openFiles(visit func(fd int)) error {
 			visit(fd)
 		}
 	}
+
 	return err
 }
 
@@ -32,6 +33,7 @@ func overheadOf(t *testing.T, c net.Conn) int64 {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	var info *unix.TCPInfo
 	closed := raw.Control(func(fd uintptr) {
 		info, err = unix.GetsockoptTCPInfo(int(fd), unix.IPPROTO_TCP, unix.TCP_INFO)
@@ -39,6 +41,7 @@ func overheadOf(t *testing.T, c net.Conn) int64 {
 	if closed != nil || err != nil {
 		t.Fatal(closed, err)
 	}
+
 	return int64(info.Bytes_retrans) + headers4*int64(info.Segs_in+info.Segs_out)
 }
 
@@ -54,6 +57,7 @@ func TestMeter(t *testing.T) {
 	if err := openFiles(func(fd int) { earlier[cookieOf(fd)] = true }); err != nil {
 		t.Fatal(err)
 	}
+
 	m := newMeter(func(visit func(fd int)) error {
 		return openFiles(func(fd int) {
 			if !earlier[cookieOf(fd)] {
@@ -64,18 +68,22 @@ func TestMeter(t *testing.T) {
 	if err := m.start(); err != nil {
 		t.Fatal(err)
 	}
+
 	t.Cleanup(m.close)
 	server, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer server.Close()
+
 	total := func() int64 {
 		if err := m.Poll(); err != nil {
 			t.Fatal(err)
 		}
+
 		m.mu.Lock()
 		defer m.mu.Unlock()
+
 		return m.total
 	}
 	before := total()
@@ -90,9 +98,11 @@ func TestMeter(t *testing.T) {
 			if open != nil {
 				most += overheadOf(t, open)
 			}
+
 			if now >= to && now <= most {
 				return
 			}
+
 			if time.Now().After(end) {
 				t.Fatalf("%s: %d bytes counted, want %d to %d", what, now, to, most)
 			}
@@ -105,17 +115,21 @@ func TestMeter(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		if accepted, err = server.Accept(); err != nil {
 			t.Fatal(err)
 		}
+
 		go client.Write(make([]byte, up))
 		if _, err := io.ReadFull(accepted, make([]byte, up)); err != nil {
 			t.Fatal(err)
 		}
+
 		go accepted.Write(make([]byte, down))
 		if _, err := io.ReadFull(client, make([]byte, down)); err != nil {
 			t.Fatal(err)
 		}
+
 		return client, accepted
 	}
 	// The peer's FIN acknowledges all that the client has sent, so nothing is retransmitted afterwards.
@@ -125,6 +139,7 @@ func TestMeter(t *testing.T) {
 		if _, err := client.Read(make([]byte, 1)); err != io.EOF {
 			t.Fatalf("read after the peer closed: %v", err)
 		}
+
 		overhead += overheadOf(t, client)
 		client.Close()
 	}
@@ -134,6 +149,7 @@ func TestMeter(t *testing.T) {
 	if _, err := io.ReadFull(accepted, make([]byte, chunk)); err != nil {
 		t.Fatal(err)
 	}
+
 	hangUp(client, accepted)
 	awaitTotal(3*chunk, nil, "closed before the next poll")
 	client, accepted = send(chunk, 0)
@@ -147,6 +163,7 @@ func TestMeter(t *testing.T) {
 		c.Close()
 		t.Fatal("dialing a closed port succeeded")
 	}
+
 	for end := time.Now().Add(10 * time.Second); total() < refused+100; time.Sleep(time.Millisecond) {
 		if time.Now().After(end) {
 			t.Fatal("a refused connection was not counted")
@@ -161,6 +178,7 @@ func onSocket(t *testing.T, c net.Conn, f func(fd int) error) {
 	if err == nil {
 		_ = raw.Control(func(fd uintptr) { err = f(int(fd)) }) // it is open
 	}
+
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -177,13 +195,16 @@ func TestRetransmissionsAreCounted(t *testing.T) {
 			return err
 		}
 		defer l.Close()
+
 		if near, err = net.Dial("tcp", l.Addr().String()); err == nil {
 			far, err = l.Accept()
 		}
+
 		return err
 	})
 	defer near.Close()
 	defer far.Close()
+
 	lossy := []unix.SockFilter{
 		{Code: unix.BPF_LD | unix.BPF_W | unix.BPF_ABS, K: random},
 		{Code: unix.BPF_JMP | unix.BPF_JGT | unix.BPF_K, K: 1 << 32 / 10, Jf: 1},
@@ -199,6 +220,7 @@ func TestRetransmissionsAreCounted(t *testing.T) {
 	if _, err := io.CopyN(io.Discard, far, payload); err != nil {
 		t.Fatal(err)
 	}
+
 	var info *unix.TCPInfo
 	onSocket(t, near, func(fd int) (err error) {
 		info, err = unix.GetsockoptTCPInfo(fd, unix.IPPROTO_TCP, unix.TCP_INFO)

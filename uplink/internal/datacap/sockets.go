@@ -32,6 +32,7 @@ func wireBytes(i *unix.TCPInfo, headers int64) int64 {
 	if sent == 0 { // not reported before Linux 4.19
 		sent = i.Bytes_acked + uint64(i.Unacked+i.Total_retrans)*uint64(i.Snd_mss)
 	}
+
 	return connOverhead + int64(sent+i.Bytes_received) + headers*segments
 }
 
@@ -43,6 +44,7 @@ func peerOf(fd int) (p peer, known bool) {
 	if err != nil {
 		return p, false
 	}
+
 	switch a := name.(type) {
 	case *unix.SockaddrInet4:
 		binary.BigEndian.PutUint16(p[:], uint16(a.Port))
@@ -53,6 +55,7 @@ func peerOf(fd int) (p peer, known bool) {
 	default:
 		return p, false
 	}
+
 	return p, true
 }
 
@@ -62,16 +65,19 @@ func localPort(fd int) int {
 		(kind != unix.IPPROTO_TCP && kind != unix.IPPROTO_MPTCP) {
 		return 0
 	}
+
 	name, err := unix.Getsockname(fd)
 	if err != nil {
 		return 0
 	}
+
 	switch a := name.(type) {
 	case *unix.SockaddrInet4:
 		return a.Port
 	case *unix.SockaddrInet6:
 		return a.Port
 	}
+
 	return 0
 }
 
@@ -105,6 +111,7 @@ func parseClosedConn(b []byte) (c closedConn, ok bool) {
 	if len(b) < diagAttrs {
 		return c, false
 	}
+
 	c.cookie = binary.NativeEndian.Uint64(b[diagCookie:])
 	copy(c.to[:2], b[diagPort:])
 	headers := int64(headers4)
@@ -113,20 +120,25 @@ func parseClosedConn(b []byte) (c closedConn, ok bool) {
 		headers = headers6
 		address = 16
 	}
+
 	copy(c.to[2:], b[diagPeer:][:address])
+
 	for b = b[diagAttrs:]; len(b) >= 4; {
 		n := int(binary.NativeEndian.Uint16(b))
 		kind := binary.NativeEndian.Uint16(b[2:])
 		if n < 4 || n > len(b) {
 			break
 		}
+
 		if kind == diagInfo {
 			var info unix.TCPInfo // its size depends on the kernel version
 			copy(unsafe.Slice((*byte)(unsafe.Pointer(&info)), unsafe.Sizeof(info)), b[4:n])
 			c.bytes = wireBytes(&info, headers)
 			return c, true
 		}
+
 		b = b[min((n+3)&^3, len(b)):]
 	}
+
 	return c, false
 }

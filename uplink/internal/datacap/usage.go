@@ -61,7 +61,9 @@ func loadUsage(m *Meter, values edge.KV, limits *parsedLimits) (*usage, error) {
 	if err != nil {
 		return nil, fmt.Errorf("load data cap usage: %w", err)
 	}
+
 	a.bound = a.month.spent
+
 	return a, nil
 }
 
@@ -78,6 +80,7 @@ func (u *usage) normalLimitLocked() int64 {
 	if u.priority {
 		return u.limits.Monthly - u.limits.Monthly/20
 	}
+
 	return u.limits.limit()
 }
 
@@ -93,15 +96,18 @@ func (u *usage) Reserve(cost int64, high bool) (granted, final bool) {
 		u.mu.Unlock()
 		return true, false
 	}
+
 	limit := u.normalLimitLocked()
 	if high {
 		limit = u.limits.limit()
 	}
+
 	short := limit-u.spentLocked()-u.reserved < cost
 	if (short || u.meter.stale() > u.step()/2) && time.Since(u.polledAt) > minPollInterval {
 		u.polledAt = time.Now()
 		_ = u.meter.Poll() // evaluate reports errors
 	}
+
 	wanted := u.spentLocked() + u.reserved + cost
 	save := func() {}
 	final = wanted > limit
@@ -109,11 +115,14 @@ func (u *usage) Reserve(cost int64, high bool) (granted, final bool) {
 		save = u.raiseLocked(wanted)
 		granted = wanted <= u.bound
 	}
+
 	if granted {
 		u.reserved += cost
 	}
+
 	u.mu.Unlock()
 	save()
+
 	return granted, final
 }
 
@@ -125,6 +134,7 @@ const minPollInterval = 50 * time.Millisecond
 func (u *usage) Release(cost int64) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
+
 	u.reserved -= cost
 }
 
@@ -134,6 +144,7 @@ func (u *usage) raiseLocked(wanted int64) (save func()) {
 	if u.saving || wanted+u.step()*5/8 <= u.bound || u.bound >= u.limits.limit() {
 		return func() {}
 	}
+
 	return u.saveLocked(min(wanted+u.step(), u.limits.limit()))
 }
 
@@ -141,6 +152,7 @@ func (u *usage) saveLocked(bound int64) (save func()) {
 	u.saving = true
 	number := u.month.number
 	value := fmt.Sprintln(number, bound, u.resetDay, u.previous.number, u.previous.spent)
+
 	return func() {
 		u.store.PutValue(usageKey, []byte(value), func(err error) {
 			u.mu.Lock()
@@ -148,6 +160,7 @@ func (u *usage) saveLocked(bound int64) (save func()) {
 			if err == nil && number == u.month.number {
 				u.bound = bound
 			}
+
 			u.mu.Unlock()
 			if err == nil { // Waiters are also notified after a rollover, so that they request the new month's bound.
 				u.notify()
@@ -161,6 +174,7 @@ func (u *usage) saveLocked(bound int64) (save func()) {
 func (u *usage) rollOver(now time.Time) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
+
 	number, _ := u.limits.month(now)
 	if old := *u.limits; old.ResetDay != u.resetDay { // an edit must not start a new allowance
 		old.ResetDay = u.resetDay
@@ -168,12 +182,15 @@ func (u *usage) rollOver(now time.Time) {
 			u.month.number = number
 			u.bound = 0
 		}
+
 		u.resetDay = u.limits.ResetDay
 		u.previous = monthUsage{}
 	}
+
 	if number == u.month.number {
 		return
 	}
+
 	spent := u.month.spent + u.meter.counted() - u.meterBase
 	u.meterBase = u.meter.counted()
 	switch {
@@ -185,6 +202,7 @@ func (u *usage) rollOver(now time.Time) {
 	default:
 		u.month = monthUsage{number, spent}
 	}
+
 	u.bound = 0
 }
 
@@ -192,12 +210,14 @@ func (u *usage) rollOver(now time.Time) {
 func (u *usage) state() (limits *parsedLimits, spent int64) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
+
 	return u.limits, max(u.month.spent+u.meter.counted()-u.meterBase, 0)
 }
 
 func (u *usage) normalLimit() int64 {
 	u.mu.Lock()
 	defer u.mu.Unlock()
+
 	return u.normalLimitLocked()
 }
 
@@ -208,6 +228,7 @@ func (u *usage) saveMeasured() {
 	if spent := u.spentLocked(); u.limits.Monthly > 0 && spent > u.bound {
 		save = u.raiseLocked(spent)
 	}
+
 	u.mu.Unlock()
 	save()
 }
@@ -215,6 +236,7 @@ func (u *usage) saveMeasured() {
 func (u *usage) setLimits(limits *parsedLimits) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
+
 	u.limits = limits
 }
 
@@ -226,6 +248,7 @@ func (u *usage) Close() {
 	if u.limits.Monthly > 0 && u.month.number > 0 {
 		save = u.saveLocked(min(u.spentLocked(), u.limits.Monthly))
 	}
+
 	u.mu.Unlock()
 	save()
 	u.meter.close()

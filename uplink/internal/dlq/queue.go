@@ -71,6 +71,7 @@ func collecting(ctx context.Context, b *broker.Broker) (map[edge.TopicName]bool,
 				all[topic] = !c.Suspended()
 			}
 		})
+
 	return all, err
 }
 
@@ -79,11 +80,13 @@ func collecting(ctx context.Context, b *broker.Broker) (map[edge.TopicName]bool,
 func (q *Queue) Apply(ctx context.Context) {
 	topics, err := collecting(ctx, q.broker)
 	q.subscribed.Store(&topics)
+
 	for name, collects := range topics {
 		if collects && !q.routes().IsDeadLetterTopic(name) {
 			err = errors.Join(err, suspend(ctx, q.broker, name, false))
 		}
 	}
+
 	if err != nil && ctx.Err() == nil {
 		q.log.Error("failed to release a former dead-letter topic; the next reload tries again", "err", err)
 	}
@@ -103,6 +106,7 @@ func Effects(ctx context.Context, b *broker.Broker, routes *route.Table) (effect
 			released = append(released, name)
 		}
 	}
+
 	note := func(topics []edge.TopicName, text string) {
 		if len(topics) > 0 {
 			effects = append(effects, describe(topics)+" "+text)
@@ -112,6 +116,7 @@ func Effects(ctx context.Context, b *broker.Broker, routes *route.Table) (effect
 		"no longer takes dead letters: its dead letters stay in wayside uplink dlq list, and it collects nothing new")
 	note(taken,
 		"is reserved for dead letters: its other messages do not become dead letters, no route forwards it, and clients cannot publish to it")
+
 	return effects
 }
 
@@ -119,6 +124,7 @@ func describe(topics []edge.TopicName) string {
 	if len(topics) == 1 {
 		return topics[0].String()
 	}
+
 	return fmt.Sprintf("%s (like %d more)", topics[0], len(topics)-1)
 }
 
@@ -131,6 +137,7 @@ func (q *Queue) Topics() []edge.TopicName {
 		return !name.IsPersistent() || (!routes.IsDeadLetterTopic(name) && !wasUsed)
 	})
 	slices.SortFunc(all, func(a, b edge.TopicName) int { return cmp.Compare(a.String(), b.String()) })
+
 	return all
 }
 
@@ -145,12 +152,14 @@ func (q *Queue) List(ctx context.Context, query api.DeadLetterQuery) (page api.D
 			return page, err
 		}
 	}
+
 	switch {
 	case query.Topic != "":
 		only, err := edge.ParseTopicName(query.Topic)
 		if err != nil {
 			return page, api.RequestErrorf("invalid topic %s: %v", query.Topic, err)
 		}
+
 		topics = []edge.TopicName{only}
 		at = only
 	case query.At != "":
@@ -162,21 +171,26 @@ func (q *Queue) List(ctx context.Context, query api.DeadLetterQuery) (page api.D
 		if err != nil {
 			return page, err
 		}
+
 		at = t.Name()
 	}
+
 	p := pager{queue: q, q: &query, page: &page, limit: min(max(query.Limit, 1), api.MaxDeadLetterPage)}
 	for _, name := range topics {
 		if name.String() < at.String() {
 			continue
 		}
+
 		start := edge.Earliest
 		if name == at && query.From != "" {
 			start = from
 		}
+
 		if err := p.scanTopic(ctx, name, start); err != nil || page.Next != "" {
 			return page, err
 		}
 	}
+
 	return page, nil
 }
 
@@ -196,36 +210,44 @@ func (p *pager) scanTopic(ctx context.Context, name edge.TopicName, from edge.Po
 	if errors.Is(err, edge.ErrTopicNotFound) && p.q.Topic == "" {
 		return nil // deleted concurrently
 	}
+
 	if err != nil {
 		return err
 	}
+
 	for {
 		ids, err := t.Subscriptions().Unacked(ctx, route.DeadLetterSubscription, from, p.limit)
 		if errors.Is(err, edge.ErrSubscriptionNotFound) && p.q.Topic == "" {
 			return nil // the topic never had a dead letter
 		}
+
 		if err != nil || len(ids) == 0 {
 			return err
 		}
+
 		for _, id := range ids {
 			if len(p.page.Messages) >= p.limit || p.scanned >= maxPageScan || p.bytes >= maxPageBytes {
 				p.page.NextTopic = name.String()
 				p.page.Next = id.String()
 				return nil
 			}
+
 			e, err := p.queue.read(ctx, t, id)
 			if errors.Is(err, edge.ErrMessageNotFound) {
 				continue // trimmed concurrently, or corrupt
 			}
+
 			if err != nil {
 				return err
 			}
+
 			p.scanned++
 			p.bytes += len(e.Payload) + entryOverhead
 			if m := e.summary(); strings.Contains(m.Reason, p.q.Reason) {
 				p.page.Messages = append(p.page.Messages, m)
 			}
 		}
+
 		from = ids[len(ids)-1].Next()
 	}
 }
@@ -237,12 +259,14 @@ func (q *Queue) Get(ctx context.Context, topic, id string) (api.DeadLetter, erro
 	if err != nil {
 		return api.DeadLetter{}, err
 	}
+
 	m := e.summary()
 	prefix := e.Payload[:min(len(e.Payload), maxExcerpt)]
 	m.Key = e.Meta.GetPartitionKey()
 	m.Properties = e.properties()
 	m.Shown = len(prefix)
 	m.Payload, m.Hex = excerpt(prefix)
+
 	return m, nil
 }
 
@@ -252,10 +276,12 @@ func (q *Queue) Load(ctx context.Context, topic, id string) (*Entry, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	t, err := q.find(ctx, topic, at)
 	if err != nil {
 		return nil, err
 	}
+
 	return q.read(ctx, t, at)
 }
 
@@ -267,32 +293,41 @@ func (q *Queue) find(ctx context.Context, topic string, at edge.Position) (found
 		if err != nil {
 			return nil, api.RequestErrorf("invalid topic %s: %v", topic, err)
 		}
+
 		topics = []edge.TopicName{name}
 	}
+
 	for _, name := range topics {
 		t, err := q.broker.Open(ctx, name, broker.MustExist)
 		if err != nil {
 			return nil, err
 		}
+
 		ids, err := t.Subscriptions().Unacked(ctx, route.DeadLetterSubscription, at, 1)
 		if errors.Is(err, edge.ErrSubscriptionNotFound) {
 			continue
 		}
+
 		if err != nil {
 			return nil, err
 		}
+
 		if len(ids) == 0 || ids[0] != at {
 			continue
 		}
+
 		if found != nil {
 			return nil, api.RequestErrorf("dead letter %s exists on both %s and %s; select one with --topic",
 				at, found.Name(), name)
 		}
+
 		found = t
 	}
+
 	if found == nil {
 		return nil, api.RequestErrorf("dead letter %s not found; see wayside uplink dlq list", at)
 	}
+
 	return found, nil
 }
 
@@ -301,9 +336,11 @@ func parsePosition(id string) (p edge.Position, err error) {
 	if p.Ledger, err = strconv.ParseInt(ledger, 10, 64); err == nil {
 		p.Entry, err = strconv.ParseInt(entry, 10, 64)
 	}
+
 	if err != nil || p.Ledger < 0 || p.Entry < 0 {
 		return p, api.RequestErrorf("invalid dead letter ID %q: expected ledger:entry", id)
 	}
+
 	return p, nil
 }
 
@@ -312,29 +349,35 @@ func (q *Queue) read(ctx context.Context, t *topic.Topic, at edge.Position) (*En
 	if err != nil {
 		return nil, err
 	}
+
 	e := &Entry{topic: t, position: at, Info: map[string]string{}}
 	m, err := wire.ParseMessage(stored.Data)
 	if err == nil && m.ListItems > 2*wire.MaxListItems { // a dead letter has more properties than its original
 		err = wire.ErrTooLarge
 	}
+
 	if err == nil {
 		err = proto.Unmarshal(m.Metadata, &e.Meta)
 	}
+
 	if err != nil { // not written by the uplink
 		e.Payload = stored.Data
 		e.Info["whole"] = "true"
 		e.Info["reason"] = "cannot be read: " + err.Error()
 		return e, nil
 	}
+
 	e.Payload = m.Payload
 	if m.Batch && m.NumMessages == 1 && m.EncryptionKeys == 0 {
 		e.openBatch(&m, max(q.maxMessageSize, len(m.Payload)))
 	}
+
 	for _, p := range e.Meta.Properties {
 		if name, ok := strings.CutPrefix(p.GetKey(), PropertyPrefix); ok {
 			e.Info[name] = p.GetValue() // the last value wins, because the uplink appends its properties
 		}
 	}
+
 	return e, nil
 }
 
@@ -342,12 +385,14 @@ func (q *Queue) read(ctx context.Context, t *topic.Topic, at edge.Position) (*En
 func (e *Entry) openBatch(m *wire.Message, limit int) {
 	var unpacker wire.BatchReader
 	defer unpacker.Close()
+
 	_ = unpacker.UnpackParsed(m, limit, func(s wire.SingleMessage) error { // It stays a batch after an error.
 		e.Payload = append([]byte(nil), s.Payload...)
 		meta := pulsarpb.MessageMetadata{ProducerName: e.Meta.ProducerName, PublishTime: e.Meta.PublishTime}
 		local.SetSingleMetadata(&meta, &s)
 		proto.Reset(&e.Meta)
 		proto.Merge(&e.Meta, &meta)
+
 		return nil
 	})
 }
@@ -372,12 +417,14 @@ func (e *Entry) notRetryable() string {
 	case e.Info["whole"] != "":
 		return "it could not be decoded"
 	}
+
 	return ""
 }
 
 // summary returns the fields that a listing shows.
 func (e *Entry) summary() api.DeadLetter {
 	published := time.UnixMilli(int64(e.Meta.GetPublishTime()))
+
 	return api.DeadLetter{
 		ID:              e.position.String(),
 		DeadLetterTopic: e.topic.Name().String(),
@@ -400,6 +447,7 @@ func (e *Entry) properties() map[string]string {
 	for _, p := range e.Meta.Properties {
 		properties[p.GetKey()] = p.GetValue()
 	}
+
 	return properties
 }
 
@@ -409,12 +457,14 @@ func excerpt(b []byte) (text string, isHex bool) {
 	for i := 0; i < utf8.UTFMax && len(cut) > 0 && !utf8.Valid(cut); i++ {
 		cut = cut[:len(cut)-1] // drop a truncated character
 	}
+
 	// Only a full excerpt can end within a character.
 	lostBytes := len(cut) < len(b) && (len(cut) == 0 || len(b) < maxExcerpt)
 	unprintable := func(r rune) bool { return !unicode.IsPrint(r) && r != '\n' && r != '\t' && r != '\r' }
 	if lostBytes || !utf8.Valid(cut) || strings.ContainsFunc(string(cut), unprintable) {
 		return hex.EncodeToString(b), true
 	}
+
 	return string(cut), false
 }
 
@@ -425,18 +475,23 @@ func (q *Queue) Retry(ctx context.Context, topicName, id string, send func(*Entr
 	if err != nil {
 		return err
 	}
+
 	if reason := e.notRetryable(); reason != "" {
 		return api.RequestErrorf("the dead letter cannot be retried: %s", reason)
 	}
+
 	consumer, err := subscribeQueue(ctx, e.topic)
 	if err != nil {
 		return err
 	}
 	defer consumer.Close()
+
 	if err := send(e); err != nil {
 		return err
 	}
+
 	q.log.Info("dead letter retried", "id", id, "topic", e.topic.Name().String(), "target", e.Info["target"])
+
 	return ackDeadLetters(ctx, consumer, e.position)
 }
 
@@ -446,30 +501,37 @@ func (q *Queue) Drop(ctx context.Context, topicName string, ids []string) error 
 		return api.RequestErrorf("cannot drop %d dead letters at once; the limit is %d",
 			len(ids), api.MaxDeadLetterPage)
 	}
+
 	found := map[*topic.Topic][]edge.Position{}
 	for _, id := range ids {
 		at, err := parsePosition(id)
 		if err != nil {
 			return err
 		}
+
 		t, err := q.find(ctx, topicName, at)
 		if err != nil {
 			return err
 		}
+
 		found[t] = append(found[t], at)
 	}
+
 	for t, at := range found {
 		consumer, err := subscribeQueue(ctx, t)
 		if err != nil {
 			return err
 		}
+
 		err = ackDeadLetters(ctx, consumer, at...)
 		consumer.Close()
 		if err != nil {
 			return err
 		}
+
 		q.log.Warn("dead letters dropped by an operator", "topic", t.Name().String(), "messages", len(at))
 	}
+
 	return nil
 }
 
@@ -494,6 +556,7 @@ func subscribeQueue(ctx context.Context, t *topic.Topic) (*topic.Consumer, error
 		return nil, api.RequestErrorf("a client holds subscription %s of %s exclusively; disconnect it first",
 			route.DeadLetterSubscription, t.Name())
 	}
+
 	return c, err
 }
 
@@ -502,5 +565,6 @@ func ackDeadLetters(ctx context.Context, consumer *topic.Consumer, at ...edge.Po
 	for _, p := range at {
 		parts = append(parts, edge.AckID{Position: p})
 	}
+
 	return async.Wait(ctx, func(done func(error)) { consumer.Ack(parts, false, done) })
 }

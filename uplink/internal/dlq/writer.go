@@ -25,10 +25,12 @@ func OpenProducer(ctx context.Context, b *broker.Broker, topic edge.TopicName, n
 	if err != nil {
 		return nil, err
 	}
+
 	if err = t.Subscriptions().Create(ctx, route.DeadLetterSubscription, edge.Latest); errors.Is(err, edge.ErrExists) {
 		// it waits if another writer is creating it
 		err = t.Subscriptions().ResumeAtEnd(ctx, route.DeadLetterSubscription)
 	}
+
 	if err != nil {
 		return nil, err
 	}
@@ -43,6 +45,7 @@ func firstPartition(b *broker.Broker, topic edge.TopicName) edge.TopicName {
 	if partitions, _, _ := b.Describe(topic); partitions > 0 {
 		return topic.WithPartition(0)
 	}
+
 	return topic
 }
 
@@ -53,9 +56,11 @@ func suspend(ctx context.Context, b *broker.Broker, topic edge.TopicName, extend
 	if err == nil && extend {
 		err = t.Subscriptions().Resume(ctx, route.DeadLetterSubscription)
 	}
+
 	if err != nil {
 		return err
 	}
+
 	return t.Subscriptions().Suspend(ctx, route.DeadLetterSubscription)
 }
 
@@ -75,10 +80,12 @@ func (w *Writer) Write(
 			return err
 		}
 	}
+
 	m, err := w.producer.NewMessage(data)
 	if err != nil {
 		return err
 	}
+
 	// these apply to the source topic only
 	m.Meta.Chunk = edge.Chunk{}
 	m.Meta.Schema = nil
@@ -89,7 +96,9 @@ func (w *Writer) Write(
 	if err != nil || b.Options().SystemSubscription(topic, route.DeadLetterSubscription).Active {
 		return err
 	}
+
 	w.Close() // a reload has named another topic meanwhile, and may have suspended the subscription before this entry
+
 	return suspend(ctx, b, firstPartition(b, topic), true)
 }
 

@@ -71,6 +71,7 @@ func (s *subscription) identifyCluster(d *route.DownlinkRule, last *route.Opened
 	if s.cluster.Name == known.Name { // the former cluster once had this URL
 		s.cluster.Name += " after " + known.URL
 	}
+
 	return nil
 }
 
@@ -80,6 +81,7 @@ func (s *subscription) hasSample(d *route.DownlinkRule, samples map[int]route.Sa
 		if found || partition >= max(s.partitions, 1) {
 			break
 		}
+
 		topic := d.Source
 		if s.partitions > 0 {
 			topic = topic.WithPartition(partition)
@@ -97,9 +99,11 @@ func (s *subscription) hasSample(d *route.DownlinkRule, samples map[int]route.Sa
 					"unacknowledged messages may be stored twice", "from", topic.String(), "err", err)
 			break
 		}
+
 		if err != nil {
 			return false, fmt.Errorf("look for a received message: %w", err)
 		}
 	}
+
 	return found, nil
 }

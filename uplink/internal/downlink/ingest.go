@@ -68,48 +68,60 @@ func (in *ingestion) run() (err error) {
 			"the entry has %d bytes and limits.memory allows %d; only its first %d bytes were kept",
 			f.size, cfg.Entries.MaxEntrySize(), len(f.data)))
 	}
+
 	m, err := parseCloudEntry(f.data)
 	if err != nil {
 		if in.retryCorrupt(err) {
 			return fromCloud(fmt.Errorf("entry %s arrived damaged and is requested again: %w", in.entry.id, err))
 		}
+
 		return in.deadLetter("invalid entry: " + err.Error())
 	}
+
 	in.permits = int(m.NumMessages)
 	in.entry.id.publishTime = m.PublishTime
 	if err := checkMetadata(&m); err != nil {
 		return in.deadLetter("invalid entry: " + err.Error())
 	}
+
 	if route.IsOwnProducer(cfg.EdgeID, string(m.ProducerName)) {
 		w.recordOwn(int(m.NumMessages))
 		return nil
 	}
+
 	if w.rule.MQTT != "" && (m.EncryptionKeys > 0 || m.IsChunk()) {
 		return in.deadLetter("MQTT subscribers cannot receive an encrypted or chunked message")
 	}
+
 	in.partitions, err = cfg.Broker.PartitionMetadata(catalog.WithSystemTopic(cfg.Context), w.rule.Target,
 		broker.CreateIfMissing)
 	if err != nil {
 		return err
 	}
+
 	partition, mixed, err := in.inspect(&m)
 	if int64(m.UncompressedSize) > int64(cfg.Entries.MaxUncompressedSize()) && errors.Is(err, wire.ErrTooLarge) {
 		return in.deadLetter(fmt.Sprintf("the entry has %d bytes uncompressed and limits.memory allows %d",
 			m.UncompressedSize, cfg.Entries.MaxUncompressedSize()))
 	}
+
 	meta := &pulsarpb.MessageMetadata{}
 	if err == nil {
 		err = proto.Unmarshal(m.Metadata, meta)
 	}
+
 	if err != nil {
 		return in.deadLetter("invalid entry: " + err.Error())
 	}
+
 	if len(m.SchemaVersion) > 0 {
 		if in.schema, err = w.schemas.lookup(m.SchemaVersion); err != nil {
 			return err
 		}
+
 		meta.SchemaVersion = in.schema.version
 	}
+
 	// the cloud delivers only committed messages
 	meta.TxnidMostBits = nil
 	meta.TxnidLeastBits = nil
@@ -118,9 +130,11 @@ func (in *ingestion) run() (err error) {
 	} else {
 		err = in.storeMessage(meta, m.Payload, partition, -1)
 	}
+
 	if errors.Is(err, errDoesNotFit) {
 		return in.deadLetter(err.Error())
 	}
+
 	return err
 }
 
@@ -131,7 +145,9 @@ func (in *ingestion) retryCorrupt(err error) bool {
 	if last, seen := in.worker.corrupt[id]; (seen && last == in.entry.id) || !errors.Is(err, errUnverified) {
 		return false
 	}
+
 	in.worker.corrupt[id] = in.entry.id
+
 	return true
 }
 
@@ -143,14 +159,18 @@ func (in *ingestion) inspect(m *wire.Message) (partition int, mixed bool, err er
 	if opaque || (!m.Batch && m.UncompressedSize == 0) {
 		return partition, false, nil
 	}
+
 	err = in.worker.cfg.Entries.Open(m, func(s wire.SingleMessage) error {
 		p := in.partitionOf(s.Key, s.OrderingKey)
 		if s.Index == 0 {
 			partition = p
 		}
+
 		mixed = mixed || p != partition || !in.worker.cfg.isReadyForMQTT(in.worker.rule.MQTT, &s)
+
 		return nil
 	})
+
 	return partition, mixed, err
 }
 
@@ -159,13 +179,17 @@ func (in *ingestion) partitionOf(key, orderingKey []byte) int {
 	if in.partitions == 0 {
 		return 0
 	}
+
 	if len(key) == 0 {
 		key = orderingKey
 	}
+
 	if len(key) > 0 {
 		return int(wire.KeyHash(key)) % in.partitions
 	}
+
 	_, i := in.entry.consumer.topic.Partition()
+
 	return max(i, 0) % in.partitions
 }
 
@@ -177,6 +201,7 @@ func (in *ingestion) target(partition int) edge.TopicName {
 	case in.partitions > 0:
 		return in.worker.rule.Target.WithPartition(partition)
 	}
+
 	return in.worker.rule.Target
 }
 
@@ -196,24 +221,30 @@ func (in *ingestion) storeBatch(m *wire.Message, meta *pulsarpb.MessageMetadata,
 		if in.retainedOnly {
 			return nil
 		}
+
 		if !fits {
 			return fmt.Errorf("the encrypted batch is %w", errDoesNotFit)
 		}
+
 		return in.publish(whole)
 	}
+
 	p, err := in.producer(topic)
 	if err != nil {
 		return err
 	}
+
 	first := in.entry.id.sequence(0)
 	partlyStored := p.LastSequence() >= first && p.LastSequence() < in.entry.id.sequence(n-1)
 	split := !fits || mixed || partlyStored || n > maxWholeBatch || in.schema.refusal != ""
 	for i := 0; i < n && !split; i++ {
 		split = in.retainedOnly || !in.unacked(i)
 	}
+
 	if split {
 		return in.splitBatch(m, meta)
 	}
+
 	return in.publish(whole)
 }
 
@@ -229,11 +260,13 @@ func (in *ingestion) splitBatch(m *wire.Message, batch *pulsarpb.MessageMetadata
 	if int64(proto.Size(shared()))*int64(m.NumMessages) > maxSplitOverhead {
 		return fmt.Errorf("the metadata of the batch, repeated for each message, is %w", errDoesNotFit)
 	}
+
 	var tooLarge error
 	err := in.worker.cfg.Entries.Open(m, func(s wire.SingleMessage) error {
 		if !in.unacked(s.Index) || s.CompactedOut {
 			return nil
 		}
+
 		meta := shared()
 		local.SetSingleMetadata(meta, &s)
 		err := in.storeMessage(meta, s.Payload, in.partitionOf(s.Key, s.OrderingKey), s.Index)
@@ -241,8 +274,10 @@ func (in *ingestion) splitBatch(m *wire.Message, batch *pulsarpb.MessageMetadata
 			tooLarge = fmt.Errorf("message %d of the batch: %w", s.Index, err)
 			err = nil
 		}
+
 		return err
 	})
+
 	return cmp.Or(err, tooLarge)
 }
 
@@ -273,9 +308,11 @@ func (in *ingestion) storeMessage(meta *pulsarpb.MessageMetadata, payload []byte
 		meta.Properties = append(meta.Properties, in.deadLetterProperties(reason)...)
 		e.invalidCommand = true
 	}
+
 	if meta.GetNumChunksFromMsg() > 1 {
 		return in.publishChunk(e)
 	}
+
 	return in.publishMessage(e)
 }
 
@@ -297,6 +334,7 @@ func (in *ingestion) deadLetterProperties(reason string) []*pulsarpb.KeyValue {
 	if filter := in.worker.rule.MQTT; filter != "" {
 		properties = append(properties, local.Property(dlq.PropertyPrefix+"mqtt", filter.String()))
 	}
+
 	return properties
 }
 
@@ -358,12 +396,14 @@ func (in *ingestion) publishMessage(e localEntry) error {
 	if in.fits(e.meta, len(e.payload)) {
 		return in.publish(e)
 	}
+
 	size := in.chunkSize()
 	payload := e.payload
 	metadataFits := size+proto.Size(e.meta)+chunkMetadataSize <= in.worker.cfg.MaxMessageSize+metadataAllowance
 	if len(e.meta.EncryptionKeys) > 0 || !metadataFits {
 		return fmt.Errorf("the message is %w", errDoesNotFit)
 	}
+
 	n := (len(payload) + size - 1) / size
 	id := in.entry.id
 	e.meta.Uuid = proto.String(fmt.Sprintf("%s-%d-%d", id.producer(in.entry.consumer.stream),
@@ -378,6 +418,7 @@ func (in *ingestion) publishMessage(e localEntry) error {
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -390,18 +431,22 @@ func (in *ingestion) publishChunk(e localEntry) error {
 	if in.sub.partitions > 0 { // a producer's UUIDs are unique only within a partition
 		e.meta.Uuid = proto.String(e.meta.GetUuid() + "-p" + strconv.FormatUint(in.entry.consumer.id, 10))
 	}
+
 	largest := int(e.meta.GetTotalChunkMsgSize()) / (n - 1) // all chunks but the last are of equal size
 	if limit := in.entry.consumer.conn.MaxMessageSize; limit > 0 {
 		largest = min(largest, limit)
 	}
+
 	parts := 1
 	if largest > in.worker.cfg.MaxMessageSize && len(e.meta.EncryptionKeys) == 0 {
 		parts = (largest + in.chunkSize() - 1) / in.chunkSize()
 	}
+
 	size := (len(payload) + parts - 1) / parts
 	if !in.fits(e.meta, size) || parts > maxParts {
 		return fmt.Errorf("the chunk is %w", errDoesNotFit)
 	}
+
 	e.meta.NumChunksFromMsg = proto.Int32(int32(n * parts))
 	e.sequenced = true
 	for i := range parts {
@@ -414,6 +459,7 @@ func (in *ingestion) publishChunk(e localEntry) error {
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -431,14 +477,17 @@ func (in *ingestion) publish(e localEntry) error {
 	if err := w.awaitRoom(in.sub, len(e.payload)); err != nil {
 		return err
 	}
+
 	p, err := in.producer(e.topic)
 	if err != nil {
 		return err
 	}
+
 	m, err := downlinkMessage(p, e.meta, e.payload, in.entry.id.sequence(e.index))
 	if err != nil {
 		return err
 	}
+
 	m.Meta.Chunk.Sequenced = e.sequenced
 	result := publishResult{
 		entry:      in.entry,
@@ -458,5 +507,6 @@ func (in *ingestion) publish(e localEntry) error {
 		result.err = err
 		w.post(result)
 	})
+
 	return nil
 }

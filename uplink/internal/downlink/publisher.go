@@ -45,9 +45,11 @@ func (pub *publisher) probe(ctx context.Context, d *route.DownlinkRule) (incarna
 	if err != nil {
 		return "", err
 	}
+
 	if n > 0 {
 		to = to.WithPartition(0)
 	}
+
 	_, err = pub.producer(ctx, producerKey{topic: to, name: streamName(pub.cfg.URL, d.Source.String(), d.Stream)})
 	if err != nil {
 		return "", err
@@ -57,6 +59,7 @@ func (pub *publisher) probe(ctx context.Context, d *route.DownlinkRule) (incarna
 	if err != nil {
 		return "", err
 	}
+
 	return t.IncarnationID(), nil
 }
 
@@ -68,14 +71,17 @@ func (pub *publisher) producer(ctx context.Context, key producerKey) (*inproc.Pr
 		p.used = pub.lruClock
 		return p.Producer, nil
 	}
+
 	open := local.OpenProducer
 	if key.deadLetters {
 		open = dlq.OpenProducer
 	}
+
 	p, err := open(catalog.WithSystemTopic(ctx), pub.cfg.Broker, key.topic, key.name)
 	if err != nil {
 		return nil, err
 	}
+
 	if len(pub.producers) >= pub.maxProducers {
 		var oldest producerKey
 		for k, q := range pub.producers {
@@ -83,13 +89,17 @@ func (pub *publisher) producer(ctx context.Context, key producerKey) (*inproc.Pr
 				oldest = k
 			}
 		}
+
 		pub.producers[oldest].Close()
 		delete(pub.producers, oldest)
 	}
+
 	if pub.producers == nil {
 		pub.producers = map[producerKey]*cachedProducer{}
 	}
+
 	pub.producers[key] = &cachedProducer{p, pub.lruClock}
+
 	return p, nil
 }
 
@@ -98,6 +108,7 @@ func (pub *publisher) close() {
 	for _, p := range pub.producers {
 		p.Close()
 	}
+
 	clear(pub.producers)
 }
 
@@ -110,9 +121,11 @@ func downlinkMessage(
 	if err != nil {
 		return edge.Message{}, err
 	}
+
 	m, err := p.NewMessage(data)
 	m.Meta.Downlink = true
 	m.Meta.SequenceID = sequence
 	m.Meta.HighestSequenceID = sequence + int64(m.Meta.Messages) - 1
+
 	return m, err
 }

@@ -39,10 +39,12 @@ func (w *Worker) planReplays(s *subscription) {
 	if !edge.Restored(w.incarnation) || w.incarnation == last.Incarnation {
 		return
 	}
+
 	if len(last.Positions) > 0 && !s.mayReplayFrom(last) {
 		w.reportStale(w.cfg.Logger.With("from", w.rule.Source.String()), "uplink.url may name another cluster")
 		return
 	}
+
 	if len(last.Positions) == 0 && w.rule.Start != route.StartEarliest { // it is unknown where the downlink began
 		return
 	}
@@ -72,6 +74,7 @@ func (s *subscription) mayReplayFrom(last route.Opened) bool {
 		saved, known := last.Positions[c.topic.String()]
 		return known && c.end.Less(saved)
 	}
+
 	return len(last.Cluster.Samples) == 0 && !slices.ContainsFunc(s.consumers, endsEarlier)
 }
 
@@ -82,6 +85,7 @@ func (w *Worker) runReplays(s *subscription) error {
 		if c.replay == nil {
 			continue
 		}
+
 		if err := w.runReplay(s, c); err != nil {
 			return err
 		}
@@ -91,6 +95,7 @@ func (w *Worker) runReplays(s *subscription) error {
 		c.replay = nil
 		w.savePositions(s)
 	}
+
 	return nil
 }
 
@@ -105,6 +110,7 @@ func (w *Worker) runReplay(s *subscription, c *consumer) error {
 		if c.received.Less(at) && !c.replay.upTo.Less(at) {
 			localErr = w.replayEntry(s, c, at, entry)
 		}
+
 		return localErr == nil && at.Less(c.replay.upTo)
 	}
 	tail := remote.Tail{Topic: c.topic.String(), From: from, Subscription: w.rule.Subscription}
@@ -124,6 +130,7 @@ func (w *Worker) runReplay(s *subscription, c *consumer) error {
 	default:
 		log.Info("downlink has fetched the retained commands that are newer than the restored backup")
 	}
+
 	return nil
 }
 
@@ -141,6 +148,7 @@ func (c *Config) readTail(tail remote.Tail, visit func(at edge.Position, entry [
 			break
 		}
 	}
+
 	return err
 }
 
@@ -162,6 +170,7 @@ func (w *Worker) replayEntry(s *subscription, c *consumer, at edge.Position, dat
 
 	c.received = at
 	w.advance(s)
+
 	return nil
 }
 
@@ -171,5 +180,6 @@ func isRetained(meta *pulsarpb.MessageMetadata) (retained bool) {
 			retained, _ = strconv.ParseBool(p.GetValue()) // MQTT does not deliver a message with an invalid value
 		}
 	}
+
 	return retained
 }

@@ -26,6 +26,7 @@ func (c *Config) Republish(ctx context.Context, e *dlq.Entry, downlinks []*route
 	if err != nil {
 		return api.RequestErrorf("invalid target topic: %v", err)
 	}
+
 	meta := proto.CloneOf(&e.Meta)
 	meta.Properties = slices.DeleteFunc(meta.Properties, func(p *pulsarpb.KeyValue) bool {
 		return strings.HasPrefix(p.GetKey(), dlq.PropertyPrefix)
@@ -39,24 +40,29 @@ func (c *Config) Republish(ctx context.Context, e *dlq.Entry, downlinks []*route
 			}
 		}
 	}
+
 	if text := e.Info["schema"]; text != "" {
 		if meta.SchemaVersion, err = c.remapSchema(e, to, text); err != nil {
 			return err
 		}
 	}
+
 	n, err := c.Broker.PartitionMetadata(ctx, to, broker.CreateIfMissing)
 	if err != nil {
 		return api.RequestErrorf("%v", err)
 	}
+
 	if n > 0 {
 		to = to.WithPartition(int(wire.KeyHash([]byte(cmp.Or(meta.GetPartitionKey(), string(meta.OrderingKey))))) % n)
 	}
+
 	name := edge.InternalProducerPrefix + e.RetryProducerName(c.EdgeID)
 	meta.ProducerName = proto.String(name)
 	meta.SequenceId = proto.Uint64(0)
 	if err := c.publishOnce(ctx, to, name, meta, e.Payload); err != nil {
 		return api.RequestErrorf("%v", err)
 	}
+
 	return nil
 }
 
@@ -68,11 +74,14 @@ func (c *Config) publishOnce(
 		return err
 	}
 	defer p.Close()
+
 	m, err := downlinkMessage(p, meta, payload, 0)
 	if err != nil {
 		return err
 	}
+
 	_, err = p.Publish(ctx, m)
+
 	return err
 }
 
@@ -82,17 +91,21 @@ func (c *Config) remapSchema(e *dlq.Entry, to edge.TopicName, version string) ([
 	if err != nil {
 		return nil, api.RequestErrorf("invalid schema version %q", version)
 	}
+
 	from, err := edge.ParseTopicName(e.Info["topic"])
 	if err != nil {
 		return nil, api.RequestErrorf("invalid source topic: %v", err)
 	}
+
 	s := schemaMapper{cfg: c, from: from, to: to}
 	mapped, err := s.fetch(raw)
+
 	switch {
 	case err != nil:
 		return nil, api.RequestErrorf("%v", err)
 	case mapped.refusal != "":
 		return nil, api.RequestErrorf("%s", mapped.refusal)
 	}
+
 	return mapped.version, nil
 }

@@ -50,12 +50,14 @@ func (s *schemaMapper) lookup(version []byte) (mappedSchema, error) {
 	if m, ok := s.cache[key]; ok && (m.refusal == "" || time.Since(m.fetched) < s.cfg.BackoffMax) {
 		return m, nil
 	}
+
 	m, err := s.fetch(version)
 	if errors.As(err, new(*remote.BrokerError)) {
 		if s.failing != key {
 			s.failing = key
 			s.failingSince = time.Now()
 		}
+
 		if time.Since(s.failingSince) >= s.cfg.RefusedBackoffMax {
 			m.refusal = err.Error()
 			err = nil
@@ -63,13 +65,17 @@ func (s *schemaMapper) lookup(version []byte) (mappedSchema, error) {
 	} else if err == nil && s.failing == key {
 		s.failing = ""
 	}
+
 	if err != nil || m.cloudVersion == nil {
 		return m, err
 	}
+
 	if s.cache == nil || len(s.cache) >= maxCachedSchemas {
 		s.cache = map[string]mappedSchema{}
 	}
+
 	s.cache[key] = m
+
 	return m, nil
 }
 
@@ -78,9 +84,11 @@ func (s *schemaMapper) fetch(version []byte) (mappedSchema, error) {
 	if len(version) != 8 || int64(binary.BigEndian.Uint64(version)) < 0 { // no broker assigns such a version
 		return mappedSchema{missing: true}, nil
 	}
+
 	m := mappedSchema{cloudVersion: bytes.Clone(version), fetched: time.Now()}
 	base, _ := s.from.Partition()
 	schema, err := s.cfg.Pool.GetSchema(s.cfg.Context, base.String(), version)
+
 	switch {
 	case errors.Is(err, wire.ErrTooLarge):
 		m.refusal = "its schema: " + err.Error()
@@ -91,6 +99,7 @@ func (s *schemaMapper) fetch(version []byte) (mappedSchema, error) {
 		m.missing = true
 		return m, nil
 	}
+
 	local, err := s.register(schema)
 	switch {
 	case errors.Is(err, errNotUploaded):
@@ -105,6 +114,7 @@ func (s *schemaMapper) fetch(version []byte) (mappedSchema, error) {
 	default:
 		m.version = binary.BigEndian.AppendUint64(nil, uint64(local))
 	}
+
 	return m, nil
 }
 
@@ -120,6 +130,7 @@ func (s *schemaMapper) register(schema *edge.Schema) (version int64, err error) 
 	if errors.Is(err, edge.ErrIncompatibleSchema) {
 		err = cmp.Or(registry.CheckUpload(s.cfg.Context, s.to, schema), errNotUploaded)
 	}
+
 	return version, err
 }
 
@@ -131,6 +142,8 @@ func (s *schemaMapper) checkAwaited() error {
 			return err
 		}
 	}
+
 	s.awaited = nil
+
 	return nil
 }

@@ -46,6 +46,7 @@ func (id sourceID) producer(stream string) string {
 	if high := id.entry >> entryBits; high != 0 {
 		name += "." + strconv.FormatInt(high, 10)
 	}
+
 	return name
 }
 
@@ -66,5 +67,6 @@ func (id sourceID) property(batchIndex int) string {
 	if batchIndex >= 0 {
 		s += ":" + strconv.Itoa(batchIndex)
 	}
+
 	return s
 }

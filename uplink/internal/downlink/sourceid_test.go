@@ -14,9 +14,11 @@ func TestSequenceIDsKeepEntryOrder(t *testing.T) {
 			if s <= last {
 				t.Errorf("entry %d, index %d: sequence ID %d follows %d", entry, index, s, last)
 			}
+
 			last = s
 		}
 	}
+
 	for _, id := range []sourceID{{entry: -1}, {entry: 1 << entryBits}} {
 		if id.sequence(0) < 0 || id.producer("x") == (sourceID{}).producer("x") {
 			t.Errorf("%+v: sequence ID %d of producer %s", id, id.sequence(0), id.producer("x"))
@@ -40,8 +42,10 @@ func TestProducerNameIdentifiesSource(t *testing.T) {
 		if other, ok := seen[name]; ok {
 			t.Errorf("%s and %s are both %s", what, other, name)
 		}
+
 		seen[name] = what
 	}
+
 	a := (sourceID{ledger: 7, entry: 9, publishTime: 77})
 	b := (sourceID{ledger: 7, entry: 1, publishTime: 5})
 	if a.producer("x") != b.producer("x") {

@@ -65,11 +65,13 @@ func (cfg *Config) subscribe(d *route.DownlinkRule, last route.Opened) (*subscri
 	// Once it is open, the subscription outlives cfg.Context to send the last acknowledgements.
 	ctx, cancel := context.WithCancel(context.Background())
 	defer context.AfterFunc(cfg.Context, cancel)()
+
 	brokers, err := cfg.Pool.OpenBrokerSet(ctx)
 	if err != nil {
 		cancel()
 		return nil, err
 	}
+
 	s := &subscription{cfg: cfg, brokers: brokers, frames: make(chan frame), cancel: cancel}
 	since := time.Now()
 	if err := s.addConsumers(d, last); err != nil {
@@ -77,14 +79,18 @@ func (cfg *Config) subscribe(d *route.DownlinkRule, last route.Opened) (*subscri
 		s.close()
 		return nil, err
 	}
+
 	used := map[*remote.Conn]bool{}
 	for _, c := range s.consumers {
 		used[c.conn] = true
 	}
+
 	brokers.Retain(used)
+
 	for conn := range used {
 		s.readers.Go(func() { s.read(ctx, conn) })
 	}
+
 	return s, nil
 }
 
@@ -94,6 +100,7 @@ func (s *subscription) addConsumers(d *route.DownlinkRule, last route.Opened) (e
 			return err
 		}
 	}
+
 	if err := s.identifyCluster(d, &last); err != nil {
 		return err
 	}
@@ -103,15 +110,19 @@ func (s *subscription) addConsumers(d *route.DownlinkRule, last route.Opened) (e
 		if s.partitions > 0 {
 			c.topic = d.Source.WithPartition(i)
 		}
+
 		c.stream = streamName(s.cluster.Name, c.topic.String(), d.Stream)
 		if c.conn, err = s.brokers.Lookup(c.topic.String()); err != nil {
 			return err
 		}
+
 		if err := s.open(c, d, last); err != nil {
 			return err
 		}
+
 		s.consumers = append(s.consumers, c)
 	}
+
 	return nil
 }
 
@@ -126,9 +137,11 @@ func (s *subscription) open(c *consumer, d *route.DownlinkRule, last route.Opene
 	if d.Start == route.StartEarliest || resumes {
 		position = pulsarpb.CommandSubscribe_Earliest
 	}
+
 	if done, ok := last.Positions[c.topic.String()]; ok && resumes && d.Start != route.StartEarliest {
 		skipTo = done
 	}
+
 	if former := last.Subscription; former != "" && former != d.Subscription {
 		mark, end, err := c.peek(former, position)
 		switch {
@@ -143,6 +156,7 @@ func (s *subscription) open(c *consumer, d *route.DownlinkRule, last route.Opene
 			skipTo = mark
 		}
 	}
+
 	mark, end, err := c.subscribe(d.Subscription, position)
 	c.mark = mark
 	c.end = end
@@ -151,7 +165,9 @@ func (s *subscription) open(c *consumer, d *route.DownlinkRule, last route.Opene
 		c.done = skipTo
 		err = c.skipTo(skipTo)
 	}
+
 	c.received = c.done
+
 	return err
 }
 
@@ -160,7 +176,9 @@ func isRefusal(err error) bool {
 	if !errors.As(err, new(*remote.BrokerError)) {
 		return false
 	}
+
 	name, _ := remote.ParseServerError(err.Error())
+
 	return name == "ConsumerBusy" || remote.ClassifyServerError(name) == remote.ClassRefused
 }
 
@@ -181,9 +199,11 @@ func (c *consumer) subscribe(
 	if err != nil {
 		return mark, end, err
 	}
+
 	reply, err := c.conn.Request(&pulsarpb.CommandGetLastMessageId{ConsumerId: &c.id, RequestId: c.conn.RequestID()},
 		pulsarpb.BaseCommand_GET_LAST_MESSAGE_ID_RESPONSE)
 	r := reply.GetGetLastMessageIdResponse()
+
 	return remote.PositionOf(r.GetConsumerMarkDeletePosition()), remote.PositionOf(r.GetLastMessageId()), err
 }
 
@@ -195,6 +215,7 @@ func (c *consumer) peek(
 		_, err = c.conn.Request(&pulsarpb.CommandCloseConsumer{ConsumerId: &c.id, RequestId: c.conn.RequestID()},
 			pulsarpb.BaseCommand_SUCCESS)
 	}
+
 	return mark, end, err
 }
 
@@ -207,6 +228,7 @@ func (c *consumer) skipTo(p edge.Position) error {
 	if r := reply.GetAckResponse(); r != nil && r.Error != nil {
 		return fmt.Errorf("move the subscription to the position of the downlink: %.200s", r.GetMessage())
 	}
+
 	return err
 }
 
@@ -231,12 +253,14 @@ func (s *subscription) read(ctx context.Context, conn *remote.Conn) {
 				f.err = fmt.Errorf("received a message for unknown consumer %d", id)
 			}
 		}
+
 		select {
 		case s.frames <- f:
 		case <-ctx.Done():
 			f.lease.Release()
 			return
 		}
+
 		if f.err != nil {
 			return
 		}
@@ -248,8 +272,10 @@ func (c *consumer) flow(window int) error {
 	if c.permits > window/2 {
 		return nil
 	}
+
 	n := window - c.permits
 	c.permits = window
+
 	return fromCloud(c.conn.Send(&pulsarpb.CommandFlow{ConsumerId: &c.id, MessagePermits: proto.Uint32(uint32(n))}))
 }
 
@@ -259,8 +285,10 @@ func (c *consumer) flushAcks() error {
 	if len(c.acks) == 0 {
 		return nil
 	}
+
 	ack := &pulsarpb.CommandAck{ConsumerId: &c.id, AckType: pulsarpb.CommandAck_Individual.Enum(), MessageId: c.acks}
 	c.acks = nil
+
 	return fromCloud(c.conn.Send(ack))
 }
 
@@ -274,6 +302,7 @@ func fromCloud(err error) error {
 	if err == nil {
 		return nil
 	}
+
 	return cloudError{err}
 }
 

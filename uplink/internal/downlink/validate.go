@@ -28,9 +28,11 @@ func parseCloudEntry(data []byte) (m wire.Message, err error) {
 	if err == nil {
 		m, err = wire.ParseMessage(entry)
 	}
+
 	if err != nil && (errors.Is(err, wire.ErrChecksum) || !wire.HasChecksum(entry)) {
 		err = fmt.Errorf("%w: %w", errUnverified, err)
 	}
+
 	return m, err
 }
 
@@ -39,6 +41,7 @@ func checkMetadata(m *wire.Message) error {
 	if _, known := pulsarpb.CompressionType_name[int32(m.Compression)]; !known {
 		return fmt.Errorf("unknown compression type %d", m.Compression)
 	}
+
 	switch {
 	case m.ListItems > wire.MaxListItems:
 		return fmt.Errorf("metadata has %d properties and other list items, limit %d", m.ListItems, wire.MaxListItems)
@@ -56,6 +59,7 @@ func checkMetadata(m *wire.Message) error {
 		return fmt.Errorf("chunked message of %d bytes, limit %d",
 			max(uint32(m.TotalChunkSize), m.UncompressedSize), maxChunkedMessageSize)
 	}
+
 	return nil
 }
 
@@ -68,6 +72,7 @@ func (c *Config) isReadyForMQTT(f filter.List, s *wire.SingleMessage) bool {
 	}
 
 	hasName := !s.KeyB64 && !s.NullKey && isNameIn(f, string(s.Key))
+
 	return hasName && c.CheckMQTT(string(s.Key), s.Properties) == nil
 }
 
@@ -77,6 +82,7 @@ func (c *Config) prepareForMQTT(f filter.List, meta *pulsarpb.MessageMetadata) (
 	if f == "" {
 		return ""
 	}
+
 	if reason := setMQTTName(f, meta); reason != "" {
 		return reason
 	}
@@ -85,6 +91,7 @@ func (c *Config) prepareForMQTT(f filter.List, meta *pulsarpb.MessageMetadata) (
 	for i, p := range meta.Properties {
 		properties[i] = wire.Property{Key: []byte(p.GetKey()), Value: []byte(p.GetValue())}
 	}
+
 	if err := c.CheckMQTT(meta.GetPartitionKey(), properties); err != nil {
 		return fmt.Sprintf("%v; correct the message and send it again", err)
 	}
@@ -106,5 +113,6 @@ func setMQTTName(f filter.List, meta *pulsarpb.MessageMetadata) (refusal string)
 	case !isNameIn(f, key):
 		return fmt.Sprintf("the key %.100q is not an MQTT topic that matches %q", key, f)
 	}
+
 	return ""
 }

@@ -157,7 +157,9 @@ func (w *Worker) Run(cfg *Config) {
 		if s != nil {
 			delay = w.serve(s)
 		}
+
 		w.publisher.close()
+
 		select {
 		case <-time.After(delay):
 		case <-changed:
@@ -191,10 +193,12 @@ func (w *Worker) open() (s *subscription, delay time.Duration, changed <-chan st
 		w.setState(api.Waiting, reason, time.Time{})
 		return nil, w.cfg.BackoffMax, capChanged
 	}
+
 	incarnation, err := w.publisher.probe(w.cfg.Context, w.rule)
 	if err := cmp.Or(err, w.schemas.checkAwaited()); err != nil {
 		return nil, w.backOff(api.Waiting, "on "+w.rule.Label()+": "+err.Error(), w.cfg.BackoffMax), nil
 	}
+
 	if why := w.cfg.Blocked(); why != "" {
 		return nil, w.backOff(api.Waiting, why, w.cfg.BackoffMax), nil
 	}
@@ -203,19 +207,23 @@ func (w *Worker) open() (s *subscription, delay time.Duration, changed <-chan st
 	if w.failed {
 		allow = pool.Breaker.Allow
 	}
+
 	ok, delay, changed := allow(time.Now())
 	if !ok {
 		if reason, state, until := pool.Breaker.State(); reason != "" {
 			w.setState(state, reason, until)
 		}
+
 		return nil, max(delay, time.Millisecond), changed
 	}
+
 	since := time.Now()
 	s, err = w.cfg.subscribe(w.rule, w.lastOpened)
 	if err != nil && w.cfg.stopping() {
 		pool.Breaker.OnInconclusive()
 		return nil, 0, nil
 	}
+
 	if err != nil {
 		w.failed = true
 		state, reason, maxDelay := pool.OpenFailed(err, since, time.Now())
@@ -224,14 +232,17 @@ func (w *Worker) open() (s *subscription, delay time.Duration, changed <-chan st
 			w.setState(state, reason, time.Time{})
 			return nil, time.Millisecond, nil
 		}
+
 		return nil, w.backOff(state, reason, maxDelay), nil
 	}
+
 	pool.Breaker.OnConnected()
 	w.incarnation = incarnation
 	w.planReplays(s)
 	w.savePositions(s)
 	w.publisher.maxProducers = baseProducerCache + 2*s.partitions
 	w.setState(api.Connected, "", time.Time{})
+
 	return s, 0, nil
 }
 
@@ -252,12 +263,14 @@ func (w *Worker) savePositions(s *subscription) {
 			now.Incarnation = w.lastOpened.Incarnation
 		}
 	}
+
 	now.Cluster = s.cluster
 	now.Cluster.Samples = maps.Clone(s.cluster.Samples)
 
 	if w.unsaved || !reflect.DeepEqual(now, w.lastOpened) {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(w.cfg.Context), closeTimeout)
 		defer cancel()
+
 		w.lastOpened = now
 		w.unsaved = w.cfg.Opened(ctx, w.rule, now) != nil
 	}
@@ -268,6 +281,7 @@ func (w *Worker) advance(s *subscription) {
 	if w.inFlight > 0 || w.storeErr != nil {
 		return
 	}
+
 	for _, c := range s.consumers {
 		c.done = edge.Max(c.done, c.received)
 	}
@@ -283,6 +297,7 @@ func (w *Worker) serve(s *subscription) time.Duration {
 	if errors.As(err, new(connectionError)) {
 		s.close()
 	}
+
 	for w.inFlight > 0 && !w.cfg.aborted() {
 		select {
 		case <-w.wake:
@@ -290,25 +305,30 @@ func (w *Worker) serve(s *subscription) time.Duration {
 		case <-w.cfg.Abort:
 		}
 	}
+
 	w.closeConsumers(s)
 	s.close()
 	w.savePositions(s)
 	if err == nil || w.cfg.stopping() {
 		return 0
 	}
+
 	w.count(func(s *api.DownlinkStatus) { s.Reconnects++ })
 	if !isFromCloud(err) {
 		return w.backOff(api.Waiting, "on "+w.rule.Label()+": "+err.Error(), w.cfg.BackoffMax)
 	}
+
 	now := time.Now()
 	breaker := w.cfg.Pool.Breaker
 	w.failed = now.Sub(opened) <= w.cfg.StableAfter
 	if !w.failed {
 		w.backoff.Reset()
 	}
+
 	if errors.As(err, new(connectionError)) && breaker.SilentSince(opened) {
 		breaker.OnFailure(now, opened, remote.ConnectionLost, err.Error())
 	}
+
 	return w.backOff(api.BackingOff, err.Error(), w.cfg.BackoffMax)
 }
 
@@ -322,6 +342,7 @@ func (e connectionError) Error() string {
 	case errors.Is(e.cause, os.ErrDeadlineExceeded):
 		return "the cloud does not answer keepalives"
 	}
+
 	return "the connection to the cloud failed: " + e.cause.Error()
 }
 
@@ -353,12 +374,14 @@ func (w *Worker) consume(s *subscription) error {
 
 	recount := time.NewTicker(w.cfg.PartitionCheckInterval)
 	defer recount.Stop()
+
 	save := time.Tick(saveInterval)
 	var resubscribe <-chan time.Time
 	for err == nil {
 		if w.permitsUnknown && resubscribe == nil {
 			resubscribe = time.After(w.cfg.BackoffMin) // first drain the entries that the broker has already sent
 		}
+
 		select {
 		case f := <-s.frames:
 			err = w.handle(s, &f)
@@ -384,9 +407,11 @@ func (w *Worker) consume(s *subscription) error {
 			return nil
 		}
 	}
+
 	if errors.Is(err, errPartitionsChanged) {
 		return nil
 	}
+
 	return err
 }
 
@@ -410,6 +435,7 @@ func (w *Worker) handle(s *subscription, f *frame) error {
 	if f.err != nil {
 		return fromCloud(connectionError{f.err})
 	}
+
 	switch f.cmd.GetType() {
 	case pulsarpb.BaseCommand_MESSAGE:
 		return w.receive(s, f)
@@ -423,12 +449,14 @@ func (w *Worker) handle(s *subscription, f *frame) error {
 			return errPartitionsChanged
 		}
 	}
+
 	return nil
 }
 
 // receive stores one entry and replaces the permits that it used.
 func (w *Worker) receive(s *subscription, f *frame) error {
 	defer f.lease.Release()
+
 	id := f.cmd.GetMessage().GetMessageId()
 	e := &pendingEntry{
 		consumer: f.consumer,
@@ -440,6 +468,7 @@ func (w *Worker) receive(s *subscription, f *frame) error {
 	if err := in.run(); err != nil {
 		return err
 	}
+
 	f.consumer.received = remote.PositionOf(id)
 	w.advance(s)
 	w.release(e)
@@ -448,16 +477,20 @@ func (w *Worker) receive(s *subscription, f *frame) error {
 			return err
 		}
 	}
+
 	if in.permits < 1 || in.permits > maxBatchMessages {
 		w.permitsUnknown = true
 		in.permits = 1
 	}
+
 	if size := f.size/in.permits + messageOverhead; w.meanSize == 0 {
 		w.meanSize = size
 	} else {
 		w.meanSize += (size - w.meanSize) / 16
 	}
+
 	f.consumer.permits -= in.permits
+
 	return f.consumer.flow(w.window(s))
 }
 
@@ -468,6 +501,7 @@ func (w *Worker) window(s *subscription) int {
 	if w.meanSize > 0 {
 		total = max(min(w.cfg.WindowBytes/w.meanSize, w.cfg.WindowMessages), minPermits)
 	}
+
 	return max(total/len(s.consumers), 1)
 }
 
@@ -483,6 +517,7 @@ func (w *Worker) awaitRoom(s *subscription, size int) error {
 			return w.cfg.Context.Err()
 		}
 	}
+
 	return nil
 }
 
@@ -501,6 +536,7 @@ func (w *Worker) drainResults(s *subscription) error {
 	results := w.results
 	w.results = nil
 	w.mu.Unlock()
+
 	for i := range results {
 		result := &results[i]
 		w.inFlight--
@@ -509,21 +545,26 @@ func (w *Worker) drainResults(s *subscription) error {
 			if w.storeErr == nil {
 				w.storeErr = result.err
 			}
+
 			continue // its reference stays, so the cloud entry is never acknowledged
 		}
+
 		w.release(result.entry)
 		w.record(result)
 	}
+
 	w.advance(s)
 	if w.storeErr == nil && len(results) > 0 {
 		w.backoff.Reset()
 		w.cfg.Pool.Breaker.OnReceipt(time.Now())
 	}
+
 	for _, c := range s.consumers {
 		if err := c.flushAcks(); err != nil {
 			return err
 		}
 	}
+
 	return w.storeErr
 }
 
@@ -547,8 +588,10 @@ func (w *Worker) closeConsumers(s *subscription) {
 			return
 		}
 	}
+
 	timeout := time.NewTimer(min(closeTimeout, w.cfg.OperationTimeout))
 	defer timeout.Stop()
+
 	for open := len(s.consumers); open > 0; {
 		select {
 		case f := <-s.frames:
@@ -556,6 +599,7 @@ func (w *Worker) closeConsumers(s *subscription) {
 			if f.err != nil {
 				return
 			}
+
 			if f.cmd.GetType() == pulsarpb.BaseCommand_SUCCESS {
 				open--
 			}
@@ -574,6 +618,7 @@ func (w *Worker) setState(state api.State, reason string, until time.Time) {
 	if old != state {
 		w.status.Since = api.NewTime(w.cfg.Clock())
 	}
+
 	w.status.State = state
 	w.status.Reason = reason
 	w.retryAt = until
@@ -584,6 +629,7 @@ func (w *Worker) setState(state api.State, reason string, until time.Time) {
 func (w *Worker) count(change func(*api.DownlinkStatus)) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
+
 	change(&w.status)
 }
 
@@ -608,6 +654,7 @@ func (w *Worker) record(result *publishResult) {
 			}
 		}
 	})
+
 	switch {
 	case result.duplicate || n == 0:
 	case result.deadLetter != "":
@@ -645,6 +692,7 @@ func (w *Worker) logLimited(level slog.Level, message string, args ...any) {
 	if last, ok := w.lastLogged[message]; ok && time.Since(last) < logInterval {
 		return
 	}
+
 	w.lastLogged[message] = time.Now()
 	w.cfg.Logger.With("from", w.rule.Source.String(), "to", w.rule.Label()).Log(w.cfg.Context, level, message, args...)
 }
@@ -653,7 +701,9 @@ func (w *Worker) logLimited(level slog.Level, message string, args ...any) {
 func (w *Worker) Status() api.DownlinkStatus {
 	w.mu.Lock()
 	defer w.mu.Unlock()
+
 	s := w.status
 	s.RetrySeconds = max(0, time.Until(w.retryAt).Seconds())
+
 	return s
 }

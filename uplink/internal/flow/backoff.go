@@ -19,11 +19,13 @@ func (b *Backoff) Next(maxDelay time.Duration) time.Duration {
 	if b.attempts < 30 { // avoid overflow
 		bound = min(maxDelay, b.Min<<b.attempts)
 	}
+
 	b.attempts++
 
 	if bound == maxDelay {
 		return maxDelay - rand.N(maxDelay/4+1)
 	}
+
 	return rand.N(max(bound, 1))
 }
 
@@ -35,6 +37,7 @@ func Later(a, b time.Time) time.Time {
 	if a.Before(b) {
 		return b
 	}
+
 	return a
 }
 
@@ -43,5 +46,6 @@ func Earlier(a, b time.Time) time.Time {
 	if a.IsZero() || (!b.IsZero() && b.Before(a)) {
 		return b
 	}
+
 	return a
 }

@@ -18,14 +18,17 @@ func TestBackoff(t *testing.T) {
 			sum += d
 			most = max(most, d)
 		}
+
 		p.Next(10 * time.Second)
 		if mean := sum / 2000; most > bound || most < bound*95/100 || mean < bound*45/100 || mean > bound*55/100 {
 			t.Errorf("attempt %d: maximum %v, mean %v; want a uniform distribution up to %v", try, most, mean, bound)
 		}
 	}
+
 	for range 100 {
 		p.Next(time.Hour) // no overflow
 	}
+
 	p.Reset()
 	if d := p.Next(time.Hour); d > time.Second {
 		t.Errorf("delay after Reset = %v, want at most 1s", d)

@@ -78,14 +78,18 @@ func (w *Window) Request(high, behind bool, need int) *Grant {
 	if high {
 		g.class = &w.high
 	}
+
 	w.mu.Lock()
 	defer w.mu.Unlock()
+
 	at := len(g.class.queue)
 	for !behind && at > 1 && g.class.queue[at-1].behind { // the first keeps its place: it may need the whole window
 		at--
 	}
+
 	g.class.queue = slices.Insert(g.class.queue, at, g)
 	w.grantLocked()
+
 	return g
 }
 
@@ -99,6 +103,7 @@ func (w *Window) capacityLocked(c *class) int {
 	case w.urgent > 0:
 		return limit / 10
 	}
+
 	return max(limit-w.high.bytes, limit/10)
 }
 
@@ -113,6 +118,7 @@ const maxShares = 8
 
 func (w *Window) grantLocked() {
 	w.markLateLocked()
+
 	for _, c := range []*class{&w.high, &w.normal} {
 		for len(c.queue) > 0 {
 			g := c.queue[0]
@@ -121,6 +127,7 @@ func (w *Window) grantLocked() {
 			if !w.fitsLocked(c, c.bytes, bytes) {
 				break
 			}
+
 			c.queue[0] = nil
 			c.queue = c.queue[1:]
 			c.bytes += bytes
@@ -132,6 +139,7 @@ func (w *Window) grantLocked() {
 			close(g.Ready)
 		}
 	}
+
 	if oldest := w.prompt.Front(); oldest != nil && len(w.high.queue)+len(w.normal.queue) > 0 {
 		w.grantAtLocked(oldest.Value.(*Grant).sentAt.Add(w.lateAfterLocked()))
 	}
@@ -142,9 +150,11 @@ func (w *Window) grantAtLocked(at time.Time) {
 		w.timer.Reset(time.Until(at))
 		return
 	}
+
 	w.timer = time.AfterFunc(time.Until(at), func() {
 		w.mu.Lock()
 		defer w.mu.Unlock()
+
 		w.grantLocked()
 	})
 }
@@ -169,12 +179,15 @@ func (g *Grant) Resize(bytes int) bool {
 	w := g.window
 	w.mu.Lock()
 	defer w.mu.Unlock()
+
 	if bytes > g.Bytes && !w.fitsLocked(g.class, g.class.bytes-g.Bytes, bytes) {
 		return false
 	}
+
 	g.class.bytes += bytes - g.Bytes
 	g.Bytes = bytes
 	w.grantLocked()
+
 	return true
 }
 
@@ -183,6 +196,7 @@ func (g *Grant) Sending() {
 	w := g.window
 	w.mu.Lock()
 	defer w.mu.Unlock()
+
 	w.sentBytes += g.Bytes
 	g.inFlight = w.sentBytes
 	g.sentAt = time.Now()
@@ -191,6 +205,7 @@ func (g *Grant) Sending() {
 	if !g.small && g.inFlight >= w.limit/2 {
 		w.filledAt = g.sentAt
 	}
+
 	w.grantLocked()
 }
 
@@ -199,6 +214,7 @@ func (g *Grant) Confirmed() {
 	w := g.window
 	w.mu.Lock()
 	defer w.mu.Unlock()
+
 	took := time.Since(g.sentAt)
 	w.noteRoundTripLocked(took)
 
@@ -238,16 +254,19 @@ func (g *Grant) Done() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	defer w.grantLocked()
+
 	if !g.granted {
 		g.class.queue = slices.DeleteFunc(g.class.queue, func(other *Grant) bool { return other == g })
 		return
 	}
+
 	g.class.granted--
 	if g.late {
 		w.lateBytes -= g.Bytes
 	} else {
 		g.class.bytes -= g.Bytes
 	}
+
 	if g.element != nil {
 		w.sentBytes -= g.Bytes
 		w.prompt.Remove(g.element) // it does nothing for a late one
@@ -258,6 +277,7 @@ func (g *Grant) Done() {
 func (w *Window) NoteRoundTrip(took time.Duration) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
+
 	w.noteRoundTripLocked(took)
 }
 
@@ -271,6 +291,7 @@ func (w *Window) noteRoundTripLocked(took time.Duration) {
 func (w *Window) Reset() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
+
 	w.setLimitLocked(MinWindow)
 	w.roundTrip = 0
 }
@@ -280,10 +301,12 @@ func (w *Window) Reset() {
 func (w *Window) SetUrgent(begun bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
+
 	if begun {
 		w.urgent++
 	} else {
 		w.urgent--
 	}
+
 	w.grantLocked()
 }

@@ -27,12 +27,14 @@ func isReady(g *Grant) bool {
 func exchange(w *Window, size int, took time.Duration) int {
 	g := w.Request(false, true, 0)
 	defer g.Done()
+
 	<-g.Ready
 	granted := g.Bytes
 	g.Resize(min(size, granted))
 	g.Sending()
 	time.Sleep(took)
 	g.Confirmed()
+
 	return granted
 }
 
@@ -55,6 +57,7 @@ func TestWindowFollowsTheReceipts(t *testing.T) {
 				t.Errorf("grant %d has %d bytes, want %d", i, got, c.want)
 			}
 		}
+
 		w.Reset()
 		if got := exchange(w, MaxBatch, testRoundTrip); got != MinWindow {
 			t.Errorf("%d bytes after Reset", got)
@@ -69,6 +72,7 @@ func TestWindowGrowsToFullBatchesOnALongRoundTrip(t *testing.T) {
 		for range 12 {
 			size = exchange(w, MaxBatch, 3*time.Second)
 		}
+
 		if size != MaxBatch {
 			t.Errorf("batches have %d bytes", size)
 		}
@@ -84,6 +88,7 @@ func TestSendWithoutReceiptDoesNotStopOtherTopics(t *testing.T) {
 		if isReady(next) {
 			t.Error("a full window has granted a request")
 		}
+
 		<-next.Ready // a deadlock fails the test
 		next.Done()
 		stuck.Done()
@@ -98,6 +103,7 @@ func TestHighPriorityDoesNotWaitAndLeavesATenth(t *testing.T) {
 		if !isReady(normal) || !isReady(high) {
 			t.Fatal("a request waits")
 		}
+
 		normal.Done()
 		w.SetUrgent(true)
 		if g := w.Request(false, true, 0); !isReady(g) || g.Bytes > initialWindow/10 {
@@ -116,6 +122,7 @@ func TestMessageLargerThanTheWindowIsSentAlone(t *testing.T) {
 		if isReady(large) || isReady(withdrawn) {
 			t.Fatal("a request was granted beside or before the large message")
 		}
+
 		withdrawn.Done()
 		small.Done()
 		if !isReady(large) || large.Bytes != MaxBatch {
@@ -134,10 +141,12 @@ func TestSmallSendBehindALargeOneDoesNotGrowTheWindow(t *testing.T) {
 		alarm.Resize(200)
 		alarm.Sending()
 		time.Sleep(700 * time.Millisecond)
+
 		for _, g := range []*Grant{large, alarm} {
 			g.Confirmed()
 			g.Done()
 		}
+
 		if got := exchange(w, MaxBatch, testRoundTrip); got != initialWindow {
 			t.Errorf("the next grant has %d bytes, want %d", got, initialWindow)
 		}
@@ -152,10 +161,12 @@ func TestTopicThatWasUpToDateDoesNotWaitForBacklogs(t *testing.T) {
 	backlog := request(true)
 	first := request(false)
 	second := request(false)
+
 	for i, g := range []*Grant{sending, next, first, second, backlog} {
 		if !g.granted {
 			t.Fatalf("request %d is not granted in its turn", i)
 		}
+
 		g.Done()
 	}
 }
@@ -175,11 +186,13 @@ func TestBatchesGrowBesideQuietTopics(t *testing.T) {
 			}
 
 			size = exchange(w, MaxBatch, testRoundTrip)
+
 			for _, g := range quiet {
 				g.Confirmed()
 				g.Done()
 			}
 		}
+
 		if size < 128<<10 {
 			t.Errorf("batches have %d bytes beside quiet topics", size)
 		}

@@ -21,6 +21,7 @@ func OpenProducer(ctx context.Context, b *broker.Broker, topic edge.TopicName, n
 	if err != nil {
 		return nil, err
 	}
+
 	return inproc.NewProducer(ctx, b, t, edge.ProducerOptions{
 		Name:         name,
 		UserProvided: true,
@@ -40,21 +41,27 @@ func SetSingleMetadata(meta *pulsarpb.MessageMetadata, s *wire.SingleMessage) {
 	for _, p := range s.Properties {
 		meta.Properties = append(meta.Properties, Property(string(p.Key), string(p.Value)))
 	}
+
 	if s.HasKey {
 		meta.PartitionKey = proto.String(string(s.Key))
 	}
+
 	if s.HasOrderingKey {
 		meta.OrderingKey = s.OrderingKey
 	}
+
 	if s.EventTime != 0 {
 		meta.EventTime = proto.Uint64(uint64(s.EventTime))
 	}
+
 	if s.KeyB64 {
 		meta.PartitionKeyB64Encoded = proto.Bool(true)
 	}
+
 	if s.NullKey {
 		meta.NullPartitionKey = proto.Bool(true)
 	}
+
 	if s.NullValue {
 		meta.NullValue = proto.Bool(true)
 	}

@@ -13,8 +13,10 @@ func Listen(protocol int, groups uint32) (*os.File, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	if err := unix.Bind(fd, &unix.SockaddrNetlink{Family: unix.AF_NETLINK, Groups: groups}); err != nil {
 		return nil, errors.Join(err, unix.Close(fd))
 	}
+
 	return os.NewFile(uintptr(fd), "netlink"), nil
 }

@@ -178,6 +178,7 @@ func highestOf(ids map[producerName]int64, name producerName) int64 {
 	if id, ok := ids[name]; ok {
 		return id
 	}
+
 	return -1
 }
 
@@ -194,7 +195,9 @@ func (w *world) receive(f frame) answer {
 	default:
 		w.pushed[f.name] = f.label
 	}
+
 	w.pending = append(w.pending, f)
+
 	return stored
 }
 
@@ -206,17 +209,22 @@ func (w *world) write() bool {
 		for _, f := range pending {
 			w.pushed[f.name] = highestOf(w.persisted, f.name)
 		}
+
 		if w.mutation != forgetWithoutDisconnect {
 			w.sessions = nil
 		}
+
 		return false
 	}
+
 	for _, f := range pending {
 		if !w.has(noDedup) {
 			w.persisted[f.name] = f.label
 		}
+
 		w.entries = append(w.entries, f)
 	}
+
 	return true
 }
 
@@ -227,6 +235,7 @@ func (w *world) tick() {
 			w.receive(*s.late)
 			s.late = nil
 		}
+
 		return s.cut && (w.calm || w.oneIn(3))
 	})
 	if w.calm || w.oneIn(3) {
@@ -258,10 +267,12 @@ func (d *device) transmit(f frame) answer {
 	default:
 		result = d.receive(f)
 	}
+
 	if (result == stored && !d.write()) || result == noAnswer || d.oneIn(10) {
 		d.cut()
 		return noAnswer
 	}
+
 	return result
 }
 
@@ -279,6 +290,7 @@ func (d *device) backlog() []message {
 			return d.log[i:]
 		}
 	}
+
 	return nil
 }
 
@@ -301,6 +313,7 @@ func (d *device) detach() {
 		d.tracker.RecordDoubt()
 		d.save()
 	}
+
 	d.closeProducer()
 	d.attached = false
 	d.unconfirmed = nil
@@ -311,6 +324,7 @@ func (d *device) attach() {
 	if err != nil {
 		panic(err)
 	}
+
 	log := Log{
 		Incarnation: strconv.Itoa(d.incarnation),
 		First:       edge.Latest,
@@ -324,17 +338,21 @@ func (d *device) attach() {
 		log.Run = 0
 		log.Unsent = true
 	}
+
 	if backlog := d.backlog(); len(backlog) > 0 {
 		log.First = position(backlog[0].entry)
 		log.FirstIndex = backlog[0].index
 	}
+
 	if len(d.log) > 0 {
 		log.Last = position(d.log[len(d.log)-1].entry)
 	}
+
 	var rewound bool
 	if d.tracker, rewound = Load(state, log); rewound || state.EdgeID == "" {
 		d.save()
 	}
+
 	d.attached = true
 }
 
@@ -367,9 +385,11 @@ func (d *device) read() *batch {
 			(len(b.messages) > 0 && (len(b.messages) == limit || m.run != d.sessionRun || m.id == d.refusedID)) {
 			break
 		}
+
 		if m.index > b.next && len(d.cursor.gaps) > 0 {
 			d.omit()
 		}
+
 		finished := t.Finished(position(m.entry), m.index)
 		if !finished && t.Stored(m.run, m.index) {
 			skipped = true
@@ -377,6 +397,7 @@ func (d *device) read() *batch {
 			if len(b.messages) == 0 {
 				b.inDoubt = t.Reach(m.run, m.index)
 			}
+
 			switch {
 			case m.id == d.refusedID:
 				b.dead = &m
@@ -389,6 +410,7 @@ func (d *device) read() *batch {
 				b.messages = append(b.messages, m)
 			}
 		}
+
 		if !finished {
 			b.next = m.index + 1
 			b.at = position(m.entry)
@@ -398,10 +420,12 @@ func (d *device) read() *batch {
 				d.save()
 			}
 		}
+
 		if i+1 == len(backlog) || backlog[i+1].entry != m.entry {
 			b.acked = position(m.entry)
 		}
 	}
+
 	return b
 }
 
@@ -417,6 +441,7 @@ func (d *device) name(run uint64) producerName {
 	if d.mutation == nameWithoutRun {
 		run = 0
 	}
+
 	return producerName{d.tracker.Target, d.tracker.EdgeID, run, d.tracker.Generation}
 }
 
@@ -429,16 +454,19 @@ func (d *device) step() {
 		d.open(d.unconfirmed.messages[0], true)
 		return
 	}
+
 	b := d.read()
 	if len(b.messages) > 0 {
 		d.send(b)
 		return
 	}
+
 	if b.dead != nil {
 		d.omitted[b.dead.id] = true
 		d.unordered[b.dead.id] = true
 		d.omit()
 	}
+
 	d.commit(b)
 	if b.following != nil {
 		d.closeProducer()
@@ -450,14 +478,17 @@ func (d *device) open(next message, inDoubt bool) {
 	if !inDoubt {
 		d.tracker.Use(d.edgeID, d.target)
 	}
+
 	name := d.name(next.run)
 	d.generation[name.generation] = true
 	if slices.ContainsFunc(d.sessions, func(s *session) bool { return s.name == name }) {
 		if d.has(longBusy) && d.oneIn(3) {
 			d.abandonName(next.index)
 		}
+
 		return
 	}
+
 	d.session = &session{name: name}
 	d.sessionRun = next.run
 	d.sessions = append(d.sessions, d.session)
@@ -479,6 +510,7 @@ func (d *device) resume(next message) {
 	highest := highestOf(d.pushed, name)
 	expired := d.now-t.LastContact.Wall >= dedupWindow
 	d.tick()
+
 	switch t.Opened(next.run, next.index, highest, expired) {
 	case Proceed:
 	case Conflict:
@@ -495,12 +527,14 @@ func (d *device) resume(next message) {
 			case duplicate:
 			}
 		}
+
 		t.Resumed(next.run, highest)
 	case ReadBack:
 		if d.oneIn(8) {
 			d.cut()
 			return
 		}
+
 		found, conclusive := d.readBack(name)
 		t.Resumed(next.run, found)
 		if !conclusive && t.MayBeForgotten(expired) {
@@ -509,10 +543,12 @@ func (d *device) resume(next message) {
 			t.AssumeLost(max(next.index, uint64(found+1)))
 		}
 	}
+
 	if b := d.unconfirmed; b != nil && t.Stored(next.run, b.messages[len(b.messages)-1].index) {
 		t.Confirmed(next.run, t.LastEntry, d.timestamp())
 		d.commit(b)
 	}
+
 	d.unconfirmed = nil
 	if t.EdgeID != d.edgeID || t.Target != d.target {
 		d.closeProducer()
@@ -525,6 +561,7 @@ func (d *device) readBack(name producerName) (highest int64, conclusive bool) {
 	if d.has(noConsume) {
 		return -1, false
 	}
+
 	highest = -1
 	start := int(d.tracker.LastEntry.Entry) - 1
 	for _, f := range d.entries[max(start, d.deleted):] {
@@ -532,6 +569,7 @@ func (d *device) readBack(name producerName) (highest int64, conclusive bool) {
 			highest = max(highest, f.label)
 		}
 	}
+
 	return highest, start >= d.deleted || highest >= 0
 }
 
@@ -543,6 +581,7 @@ func (d *device) send(b *batch) {
 	if t.Unsynced {
 		d.sync()
 	}
+
 	d.unconfirmed = b
 	d.hasSent = true
 	f := frame{d.session.name, int64(first.index), int64(last.index), b.messages}
@@ -551,6 +590,7 @@ func (d *device) send(b *batch) {
 	} else if d.mutation == splitBatch && d.oneIn(8) {
 		f.messages = f.messages[:1]
 	}
+
 	switch d.transmit(f) {
 	case noAnswer:
 	case duplicate:
@@ -578,6 +618,7 @@ func (d *device) moveCursor(entry int64) {
 			d.unordered[m.id] = true
 		}
 	}
+
 	d.cursor.gaps = gaps
 	d.cursor.acked = position(entry).Before()
 }
@@ -587,6 +628,7 @@ func (d *device) replaceStore() {
 	for _, m := range d.cursor.gaps {
 		d.omitted[m.id] = true
 	}
+
 	d.repeated += d.countedRepeats()
 }
 
@@ -595,6 +637,7 @@ func (d *device) countedRepeats() uint64 {
 	if d.has(noDedup) { // forwarder.checkDeduplication counts these after the next receipt
 		return max(state.Repeated+state.Unproven, d.tracker.Repeated+d.tracker.Unproven)
 	}
+
 	return max(state.Repeated, d.tracker.Repeated)
 }
 
@@ -605,6 +648,7 @@ func (d *device) noteCopy(detected bool) {
 	if detected {
 		d.incarnation = d.unique()
 	}
+
 	// The cloud cannot tell the copy what was sent. The copy does not expect that anything was, or concludes from a
 	// message that the original has omitted that no later one was.
 	unaware := !detected || state.EdgeID == ""
@@ -642,6 +686,7 @@ func (d *device) disturb() {
 		for _, other := range w.devices {
 			other.cut()
 		}
+
 		w.write()
 		w.sessions = nil
 		w.now += dedupWindow
@@ -657,6 +702,7 @@ func (d *device) disturb() {
 		if !d.cursor.acked.Less(position(entry)) {
 			d.excuse(d.log) // the operator has asked for them again
 		}
+
 		d.moveCursor(entry)
 		d.saved = d.cursor
 	case fault == edits:
@@ -681,6 +727,7 @@ func (d *device) disturb() {
 				return slices.Contains(d.log, m)
 			}))
 		}
+
 		d.disk = *w.backup
 		d.noteCopy(d.oneIn(2))
 		d.start()
@@ -720,6 +767,7 @@ func simulate(seed uint64, f faults, m mutation) error {
 	d := &device{world: w, edgeID: "0", target: "0", disk: disk{saved: cursor{acked: edge.Earliest}}}
 	w.devices = []*device{d}
 	d.start()
+
 	for range 150 {
 		switch d, n := w.devices[w.rand.IntN(len(w.devices))], w.rand.IntN(20); {
 		case n < 2:
@@ -734,21 +782,27 @@ func simulate(seed uint64, f faults, m mutation) error {
 			d.step()
 		}
 	}
+
 	w.calm = true
 	for _, d := range w.devices {
 		d.closeProducer()
 	}
+
 	for _, d := range w.devices {
 		for steps := 0; len(d.backlog()) > 0 || d.unconfirmed != nil; steps++ {
 			if steps == 1000 {
 				return errStuck
 			}
+
 			w.tick()
 			d.step()
 		}
+
 		d.closeProducer()
 	}
+
 	w.write()
+
 	return w.check()
 }
 
@@ -756,18 +810,22 @@ func (w *world) check() error {
 	if len(w.generation) > 1 || w.has(edits) {
 		w.excuse(w.copied) // the copies have used different names
 	}
+
 	kept := map[int]bool{}
 	for _, d := range w.devices {
 		d.replaceStore()
+
 		for _, m := range d.log {
 			kept[m.id] = true
 		}
 	}
+
 	if len(w.devices) > 1 && w.has(forgetting|noDedup) { // one clone resends, which hides what the other has sent
 		for _, f := range w.entries {
 			w.excuse(f.messages)
 		}
 	}
+
 	arrived := map[int]bool{}
 	last := map[uint64]int{}
 	duplicates := uint64(0)
@@ -775,11 +833,13 @@ func (w *world) check() error {
 		if len(f.messages) == 0 {
 			return errProbe
 		}
+
 		for _, m := range f.messages {
 			stream := uint64(0)
 			if w.has(clones) { // two devices have no common order
 				stream = m.run
 			}
+
 			switch {
 			case arrived[m.id] && !w.excused[m.id]:
 				duplicates++
@@ -789,21 +849,25 @@ func (w *world) check() error {
 			default:
 				last[stream] = m.id
 			}
+
 			arrived[m.id] = true
 		}
 	}
+
 	for id := range kept {
 		omittedByCopy := w.unordered[id] && slices.ContainsFunc(w.copied, func(m message) bool { return m.id == id })
 		if !arrived[id] && !w.omitted[id] && !omittedByCopy {
 			return fmt.Errorf("%w: message %d", errLoss, id)
 		}
 	}
+
 	switch {
 	case duplicates > w.repeated:
 		return fmt.Errorf("%w: %d, of which %d are counted", errDuplicate, duplicates, w.repeated)
 	case w.repeated > 0 && w.faults&^(crashes|noConsume|retention) == 0:
 		return errFalse
 	}
+
 	return nil
 }
 
@@ -819,6 +883,7 @@ func faultsOf(seed uint64) faults {
 	case 2, 3, 4, 5:
 		f |= crashes
 	}
+
 	return f
 }
 
@@ -829,6 +894,7 @@ func TestModelKeepsTheGuarantee(t *testing.T) {
 		first, _ = strconv.ParseUint(os.Getenv("WAYSIDE_SEED"), 10, 64)
 		runs = 200_000
 	}
+
 	failures := 0
 	for seed := first; seed < first+runs && failures < 20; seed++ {
 		if err := simulate(seed, faultsOf(seed), intact); err != nil {
@@ -872,6 +938,7 @@ func TestModelFailsWithoutARule(t *testing.T) {
 					return
 				}
 			}
+
 			t.Errorf("no run has ended with %q", c.want)
 		})
 	}

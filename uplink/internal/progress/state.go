@@ -71,19 +71,23 @@ func (s *State) Encode() []byte {
 	for _, text := range []string{s.EdgeID, s.Target, s.incarnation} {
 		b = varint.AppendBytes(b, text)
 	}
+
 	for _, n := range []uint64{
 		s.Generation, s.Next, s.DoubtEnd, bit(s.Exact), s.Repeated, bit(s.known), s.knownRun,
 		uint64(s.dedup), s.LastContact.Boot,
 	} {
 		b = binary.AppendUvarint(b, n)
 	}
+
 	for _, p := range []edge.Position{s.At, s.Acked, s.LastEntry} {
 		b = binary.AppendVarint(binary.AppendVarint(b, p.Ledger), p.Entry)
 	}
+
 	b = binary.AppendVarint(binary.AppendVarint(b, s.LastContact.Wall), s.LastContact.Up)
 	if s.Unproven > 0 {
 		b = binary.AppendUvarint(b, s.Unproven)
 	}
+
 	return binary.LittleEndian.AppendUint32(b, checksum(b))
 }
 
@@ -91,6 +95,7 @@ func bit(set bool) uint64 {
 	if set {
 		return 1
 	}
+
 	return 0
 }
 
@@ -103,11 +108,13 @@ func Decode(b []byte) (State, error) {
 	if len(b) == 0 {
 		return s, nil
 	}
+
 	lost := State{At: edge.Earliest, Acked: edge.Earliest, DoubtEnd: maxIndex, unsettled: true}
 	end := len(b) - crc32.Size
 	if end < 1 || checksum(b[:end]) != binary.LittleEndian.Uint32(b[end:]) {
 		return lost, fmt.Errorf("%w: wrong checksum", errDamaged)
 	}
+
 	if b[0] != version {
 		return lost, fmt.Errorf("%w: unknown version %d", errDamaged, b[0])
 	}
@@ -117,6 +124,7 @@ func Decode(b []byte) (State, error) {
 	if !d.Done() {
 		return lost, fmt.Errorf("%w: malformed", errDamaged)
 	}
+
 	return s, nil
 }
 
@@ -136,6 +144,7 @@ func (s *State) decode(d *varint.Decoder) {
 	for _, p := range []*edge.Position{&s.At, &s.Acked, &s.LastEntry} {
 		*p = edge.Position{Ledger: d.Int(), Entry: d.Int()}
 	}
+
 	s.LastContact.Wall = d.Int()
 	s.LastContact.Up = d.Int()
 	if len(d.Rest) > 0 {

@@ -53,6 +53,7 @@ func FuzzDecode(f *testing.F) {
 		if err != nil && !errors.Is(err, errDamaged) {
 			t.Fatal(err)
 		}
+
 		if again, err := Decode(s.Encode()); !s.unsettled && (err != nil || again != s) {
 			t.Fatalf("%+v became %+v, error %v", s, again, err)
 		}

@@ -45,6 +45,7 @@ func Load(s State, log Log) (t Tracker, rewound bool) {
 	if s.incarnation != log.Incarnation && t.At.Less(log.First) && log.First != edge.Latest {
 		t.Next = 0 // after a lost tail, the backlog has reused indexes below it
 	}
+
 	switch {
 	case !s.Acked.Less(log.First):
 		t.Next = 0
@@ -53,8 +54,10 @@ func Load(s State, log Log) (t Tracker, rewound bool) {
 		if log.First != edge.Latest { // so that a second move further back is noticed too
 			t.Acked = log.First.Before()
 		}
+
 		t.DoubtEnd = 0
 		t.NewGeneration()
+
 		return t, true
 	case s.unsettled:
 		t.unsettled = false
@@ -65,10 +68,12 @@ func Load(s State, log Log) (t Tracker, rewound bool) {
 		if !log.Unsent { // a deleted cursor has used the first names
 			t.NewGeneration()
 		}
+
 	case !s.Exact || s.incarnation != log.Incarnation: // after a restore, the original may have sent more
 		t.DoubtEnd = log.End
 		t.unsent = log.Unsent
 	}
+
 	return t, false
 }
 
@@ -91,6 +96,7 @@ func (t *Tracker) Reach(run, index uint64) (inDoubt bool) {
 	if isResumed || isUnsent {
 		t.DoubtEnd = 0
 	}
+
 	return index < t.DoubtEnd
 }
 
@@ -100,6 +106,7 @@ func (t *Tracker) Use(edgeID, target string) {
 		if t.EdgeID != "" { // the first names have generation 0 in every copy of the store
 			t.NewGeneration()
 		}
+
 		t.EdgeID = edgeID
 		t.Target = target
 		t.LastEntry = edge.Position{}
@@ -137,6 +144,7 @@ func (t *Tracker) Opened(run, index uint64, highest int64, expired bool) Step {
 	} else if t.ShouldBeKnown(run, expired) {
 		t.onForgotten()
 	}
+
 	t.known = highest >= 0
 	t.knownRun = run
 	switch {
@@ -149,7 +157,9 @@ func (t *Tracker) Opened(run, index uint64, highest int64, expired bool) Step {
 	case highest < 0:
 		t.AssumeLost(index)
 	}
+
 	t.Resumed(run, -1)
+
 	return Proceed
 }
 
@@ -194,6 +204,7 @@ func (t *Tracker) Resumed(run uint64, highest int64) {
 	if !t.resumed || t.resumedRun != run {
 		t.storedBelow = 0
 	}
+
 	t.resumed = true
 	t.resumedRun = run
 	t.storedBelow = max(t.storedBelow, uint64(highest+1))
@@ -209,6 +220,7 @@ func (t *Tracker) GiveUp(index uint64) {
 		t.Repeated += t.DoubtEnd - index
 		t.Unsynced = true
 	}
+
 	t.DoubtEnd = 0
 }
 

@@ -58,6 +58,7 @@ func credentialError(what string, err error) error {
 	if err == nil || errors.As(err, new(*connectError)) {
 		return err
 	}
+
 	return &connectError{fmt.Sprintf("%s cannot be used: %v", what, err), true}
 }
 
@@ -71,6 +72,7 @@ func (ap *authProvider) Name() string {
 	case a.Certificate != nil:
 		return "tls"
 	}
+
 	return ""
 }
 
@@ -94,11 +96,14 @@ func (ap *authProvider) GetData() ([]byte, error) {
 	default:
 		return nil, nil
 	}
+
 	if err != nil {
 		return nil, credentialError("the credentials", err)
 	}
+
 	ap.addSecret(data)
 	ap.setInfo(inspectJWT(data))
+
 	return []byte(data), nil
 }
 
@@ -108,21 +113,25 @@ func (ap *authProvider) certificate(*tls.CertificateRequestInfo) (*tls.Certifica
 	if err != nil {
 		return nil, credentialError("the client certificate", err)
 	}
+
 	if c := cert.Leaf; c != nil {
 		ap.setInfo(CredentialInfo{"the client certificate for " + listener.CertificateName(c), c.NotBefore, c.NotAfter})
 	}
+
 	return cert, nil
 }
 
 func (ap *authProvider) setInfo(info CredentialInfo) {
 	ap.mu.Lock()
 	defer ap.mu.Unlock()
+
 	ap.info = info
 }
 
 func (ap *authProvider) currentInfo() CredentialInfo {
 	ap.mu.Lock()
 	defer ap.mu.Unlock()
+
 	return ap.info
 }
 
@@ -139,6 +148,7 @@ func (ap *authProvider) validityHint() string {
 	case info.NotAfter.IsZero():
 		return fmt.Sprintf(": check that %s is signed with the cloud's key", info.Description)
 	}
+
 	return fmt.Sprintf(": %s is valid until %s, and the local time is %s",
 		info.Description, listener.FormatTime(info.NotAfter), listener.FormatTime(now))
 }
@@ -146,6 +156,7 @@ func (ap *authProvider) validityHint() string {
 func (ap *authProvider) addSecret(secret string) {
 	ap.mu.Lock()
 	defer ap.mu.Unlock()
+
 	if secret != "" && !slices.Contains(ap.secrets, secret) {
 		ap.secrets = append(ap.secrets[max(0, len(ap.secrets)-maxSecrets+1):], secret)
 	}
@@ -155,9 +166,11 @@ func (ap *authProvider) addSecret(secret string) {
 func (ap *authProvider) redact(text string) string {
 	ap.mu.Lock()
 	defer ap.mu.Unlock()
+
 	for i := len(ap.secrets) - 1; i >= 0; i-- { // newest first, so that user:password is replaced before the password
 		text = strings.ReplaceAll(text, ap.secrets[i], "***")
 	}
+
 	return text
 }
 
@@ -167,18 +180,22 @@ func (ap *authProvider) tlsConfig(files tlsFiles) (*tls.Config, error) {
 	if !strings.HasPrefix(ap.cfg.URL, "pulsar+ssl:") {
 		return nil, nil
 	}
+
 	c := &tls.Config{MinVersion: tls.VersionTLS12, Time: ap.cfg.Clock, ServerName: ap.cfg.Auth.ServerName}
 	c.ClientSessionCache = sessionCache{auth: ap, fingerprint: files.fingerprint}
 	if ap.cfg.Auth.Certificate != nil {
 		c.GetClientCertificate = ap.certificate
 	}
+
 	if ap.cfg.Auth.Roots == nil {
 		return c, nil
 	}
+
 	c.RootCAs = x509.NewCertPool()
 	if !c.RootCAs.AppendCertsFromPEM(files.roots) {
 		return nil, credentialError("the CA certificates", errors.New("no PEM certificate found"))
 	}
+
 	return c, nil
 }
 
@@ -187,7 +204,9 @@ func (ap *authProvider) roots() ([]byte, error) {
 	if ap.cfg.Auth.Roots == nil {
 		return nil, nil
 	}
+
 	pem, err := ap.cfg.Auth.Roots()
+
 	return pem, credentialError("the CA certificates", err)
 }
 
@@ -215,6 +234,7 @@ func describeTLSError(err error, clientHint string, now time.Time) string {
 	case clientHint == "" && strings.Contains(alert.Err.Error(), "certificate"):
 		return fmt.Sprintf("the server requires a client certificate (%v): see uplink.auth.tls", alert.Err)
 	}
+
 	// Java often reports a bad certificate as an internal error
 	return fmt.Sprintf("the server rejected the handshake (%v)%s", alert.Err, clientHint)
 }
@@ -226,13 +246,16 @@ func inspectJWT(token string) (info CredentialInfo) {
 	if _, _, err := jwt.NewParser().ParseUnverified(token, &claims); errors.Is(err, jwt.ErrTokenMalformed) {
 		return info
 	}
+
 	info.Description = "the token for " + claims.Subject
 	if from := max(unixSeconds(claims.NotBefore), unixSeconds(claims.IssuedAt)); from > 0 {
 		info.NotBefore = time.Unix(from, 0)
 	}
+
 	if until := unixSeconds(claims.ExpiresAt); until > 0 {
 		info.NotAfter = time.Unix(until, 0)
 	}
+
 	return info
 }
 
@@ -241,5 +264,6 @@ func unixSeconds(claim *jwt.NumericDate) int64 {
 	if claim == nil {
 		return 0
 	}
+
 	return claim.Unix()
 }

@@ -48,17 +48,20 @@ func TestSecretsAreRedacted(t *testing.T) {
 			if err == nil {
 				t.Fatal("acquire succeeded, want an authentication error")
 			}
+
 			fmt.Fprintln(&output, err)
 			pool.doubt.take(0) // let the official client see the error
 			c, err := pool.acquire(t.Context())
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			began := time.Now()
 			_, err = c.TopicPartitions("t")
 			if !errors.Is(err, context.DeadlineExceeded) {
 				t.Errorf("error = %v, want context.DeadlineExceeded", err)
 			}
+
 			reason, denied := pool.Describe(err, began)
 			c.release()
 			pool.Disconnect()
@@ -68,6 +71,7 @@ func TestSecretsAreRedacted(t *testing.T) {
 			if n := strings.Count(text, "no authentication by ***, that is ***"); n < 3 || !denied {
 				t.Errorf("%d redacted messages, denied = %t; want at least 3, true", n, denied)
 			}
+
 			for _, planted := range append(pool.auth.secrets, secret) {
 				if strings.Contains(text, planted) {
 					t.Errorf("secret %q appears in\n%s", planted, text)
@@ -83,6 +87,7 @@ func startDenyingBroker(t *testing.T, reason func(data string) string) string {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	t.Cleanup(func() { l.Close() })
 	go func() {
 		for {
@@ -90,9 +95,11 @@ func startDenyingBroker(t *testing.T, reason func(data string) string) string {
 			if err != nil {
 				return
 			}
+
 			go func() {
 				p := wiretest.NewPeer(conn, time.Minute)
 				defer p.Close()
+
 				for got, err := p.Next(); err == nil; got, err = p.Next() {
 					text := reason(string(got.GetConnect().GetAuthData()))
 					// Next fails too
@@ -105,6 +112,7 @@ func startDenyingBroker(t *testing.T, reason func(data string) string) string {
 			}()
 		}
 	}()
+
 	return "pulsar://" + l.Addr().String()
 }
 

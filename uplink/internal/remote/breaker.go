@@ -72,6 +72,7 @@ func (cb *CircuitBreaker) DelayAfterBoot(uptime time.Duration, now time.Time) {
 	if uptime < bootWindow {
 		cb.mu.Lock()
 		defer cb.mu.Unlock()
+
 		cb.until = now.Add(rand.N(cb.maxBackoff))
 		cb.bootWindowEnd = now.Add(bootWindow - uptime)
 	}
@@ -90,6 +91,7 @@ const (
 func (cb *CircuitBreaker) onNewRoute(now time.Time) {
 	cb.mu.Lock()
 	defer cb.mu.Unlock()
+
 	awaitsBackoff := cb.tripped && !cb.refused && cb.earlyRetryAt.IsZero()
 	if awaitsBackoff && !now.Before(cb.bootWindowEnd) && cb.earlyRetries.AllowN(now, 1) {
 		cb.earlyRetryAt = now.Add(earlyRetryDelay + rand.N(earlyRetryDelay))
@@ -102,6 +104,7 @@ func (cb *CircuitBreaker) dueLocked() time.Time {
 	if !cb.earlyRetryAt.IsZero() && !cb.refused && cb.earlyRetryAt.Before(cb.until) {
 		return cb.earlyRetryAt
 	}
+
 	return cb.until
 }
 
@@ -110,6 +113,7 @@ func (cb *CircuitBreaker) dueLocked() time.Time {
 func (cb *CircuitBreaker) Allow(now time.Time) (ok bool, delay time.Duration, changed <-chan struct{}) {
 	cb.mu.Lock()
 	defer cb.mu.Unlock()
+
 	return cb.allowLocked(now, cb.dueLocked())
 }
 
@@ -124,6 +128,7 @@ func (cb *CircuitBreaker) AllowFirst(now time.Time) (ok bool, delay time.Duratio
 	if latest := cb.trippedAt.Add(cb.maxBackoff); cb.unserved > 0 && due.After(latest) {
 		due = latest
 	}
+
 	return cb.allowLocked(now, due)
 }
 
@@ -138,8 +143,10 @@ func (cb *CircuitBreaker) allowLocked(now, due time.Time) (ok bool, delay time.D
 	case !now.Before(cb.earlyRetryAt): // otherwise keep the early retry: the new route may not be usable yet
 		cb.earlyRetryAt = time.Time{}
 	}
+
 	cb.probing = true
 	cb.probeEnd = now.Add(cb.probeTime)
+
 	return true, 0, nil
 }
 
@@ -154,6 +161,7 @@ const (
 func (cb *CircuitBreaker) OnFailure(now, since time.Time, refused bool, reason string) {
 	cb.mu.Lock()
 	defer cb.mu.Unlock()
+
 	if cb.isReportedLocked(since) {
 		return
 	}
@@ -165,6 +173,7 @@ func (cb *CircuitBreaker) OnFailure(now, since time.Time, refused bool, reason s
 	case !cb.tripped || cb.needsReceiptLocked():
 		cb.unserved++
 	}
+
 	cb.tripLocked(now, 0, refused, reason)
 }
 
@@ -182,6 +191,7 @@ const (
 func (cb *CircuitBreaker) onAttemptFailed(now, since time.Time, failure attemptFailure, reason string) {
 	cb.mu.Lock()
 	defer cb.mu.Unlock()
+
 	if cb.isReportedLocked(since) {
 		return
 	}
@@ -199,6 +209,7 @@ func (cb *CircuitBreaker) onAttemptFailed(now, since time.Time, failure attemptF
 	if since.Before(cb.trippedAt) {  // one of several concurrent attempts
 		waited = 0
 	}
+
 	cb.tripLocked(now, waited, false, reason)
 }
 
@@ -236,6 +247,7 @@ func (cb *CircuitBreaker) maxDelayLocked() time.Duration {
 	for n := promptAttempts; n < cb.unserved && delay < cb.maxOverloadBackoff; n++ {
 		delay = min(2*delay, cb.maxOverloadBackoff)
 	}
+
 	return delay
 }
 
@@ -244,6 +256,7 @@ func (cb *CircuitBreaker) maxDelayLocked() time.Duration {
 func (cb *CircuitBreaker) OnConnected() {
 	cb.mu.Lock()
 	defer cb.mu.Unlock()
+
 	cb.closeLocked()
 }
 
@@ -252,6 +265,7 @@ func (cb *CircuitBreaker) OnConnected() {
 func (cb *CircuitBreaker) OnProducerOpened() {
 	cb.mu.Lock()
 	defer cb.mu.Unlock()
+
 	if !cb.needsReceiptLocked() {
 		cb.closeLocked()
 	}
@@ -277,6 +291,7 @@ func (cb *CircuitBreaker) OnInconclusive() { cb.OnConnected() }
 func (cb *CircuitBreaker) OnReceipt(now time.Time) {
 	cb.mu.Lock()
 	defer cb.mu.Unlock()
+
 	cb.backoff.Reset()
 	cb.lastReceipt = now
 	cb.unserved = 0
@@ -288,6 +303,7 @@ func (cb *CircuitBreaker) OnReceipt(now time.Time) {
 func (cb *CircuitBreaker) onProgress(now time.Time) {
 	cb.mu.Lock()
 	defer cb.mu.Unlock()
+
 	cb.lastProgress = now
 }
 
@@ -295,6 +311,7 @@ func (cb *CircuitBreaker) onProgress(now time.Time) {
 func (cb *CircuitBreaker) TrippedSince(t time.Time) bool {
 	cb.mu.Lock()
 	defer cb.mu.Unlock()
+
 	return cb.tripped && cb.trippedAt.After(t)
 }
 
@@ -302,6 +319,7 @@ func (cb *CircuitBreaker) TrippedSince(t time.Time) bool {
 func (cb *CircuitBreaker) SilentSince(t time.Time) bool {
 	cb.mu.Lock()
 	defer cb.mu.Unlock()
+
 	return !flow.Later(cb.lastReceipt, cb.lastProgress).After(t)
 }
 
@@ -310,6 +328,7 @@ func (cb *CircuitBreaker) SilentSince(t time.Time) bool {
 func (cb *CircuitBreaker) State() (reason string, state api.State, until time.Time) {
 	cb.mu.Lock()
 	defer cb.mu.Unlock()
+
 	switch {
 	case !cb.tripped:
 		return "", api.Connecting, time.Time{}
@@ -318,6 +337,7 @@ func (cb *CircuitBreaker) State() (reason string, state api.State, until time.Ti
 	case cb.refused:
 		return cb.reason, api.Refused, cb.dueLocked()
 	}
+
 	return cb.reason, api.BackingOff, cb.dueLocked()
 }
 
@@ -325,6 +345,7 @@ func (cb *CircuitBreaker) State() (reason string, state api.State, until time.Ti
 func (cb *CircuitBreaker) Link() (up bool, at time.Time) {
 	cb.mu.Lock()
 	defer cb.mu.Unlock()
+
 	return !cb.tripped, flow.Later(cb.trippedAt, cb.lastReceipt)
 }
 
@@ -333,6 +354,7 @@ func (cb *CircuitBreaker) Link() (up bool, at time.Time) {
 func (cb *CircuitBreaker) RetryNow() {
 	cb.mu.Lock()
 	defer cb.mu.Unlock()
+
 	cb.until = time.Time{}
 	cb.wakeLocked()
 }
@@ -353,6 +375,7 @@ func (p *Pool) WatchRoutes(ctx context.Context) {
 		p.cfg.Logger.Debug("cannot subscribe to IP route changes", "err", err)
 		return
 	}
+
 	readRouteEvents(ctx, events, p.Breaker)
 }
 
@@ -365,6 +388,7 @@ func listenRoutes() (*os.File, error) {
 func readRouteEvents(ctx context.Context, events *os.File, cb *CircuitBreaker) {
 	defer events.Close()
 	defer context.AfterFunc(ctx, func() { _ = events.SetReadDeadline(time.Now()) })()
+
 	for b := make([]byte, routeHeaderSize); ; { // longer messages are truncated
 		n, err := events.Read(b)
 		switch {

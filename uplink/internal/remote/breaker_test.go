@@ -31,8 +31,10 @@ func TestBreakerLimitsAttempts(t *testing.T) {
 						case <-changed:
 						case <-time.After(delay):
 						}
+
 						continue
 					}
+
 					mu.Lock()
 					attempts++
 					mu.Unlock()
@@ -42,6 +44,7 @@ func TestBreakerLimitsAttempts(t *testing.T) {
 				}
 			})
 		}
+
 		wg.Wait()
 		if attempts < 25 || attempts > 60 {
 			t.Errorf("%d attempts in 5 minutes, want 25 to 60", attempts)
@@ -57,20 +60,24 @@ func TestBreakerResetsOnReceipt(t *testing.T) {
 			cb.OnFailure(time.Now(), time.Now(), false, "gone")
 			time.Sleep(time.Minute)
 		}
+
 		if ok, _, _ := cb.Allow(time.Now()); !ok {
 			t.Fatal("the first attempt was not allowed")
 		}
+
 		if ok, _, changed := cb.Allow(time.Now()); ok {
 			t.Fatal("a concurrent attempt was allowed")
 		} else {
 			cb.OnReceipt(time.Now())
 			<-changed
 		}
+
 		for range 3 {
 			if ok, _, _ := cb.Allow(time.Now()); !ok {
 				t.Fatal("the breaker is still tripped after a receipt")
 			}
 		}
+
 		// A late report about the old connection is ignored.
 		cb.OnFailure(time.Now(), time.Now(), false, "gone again")
 		_, _, until := cb.State()
@@ -78,6 +85,7 @@ func TestBreakerResetsOnReceipt(t *testing.T) {
 		if reason, _, now := cb.State(); now != until || reason != "gone again" {
 			t.Errorf("%v, %s", now.Sub(until), reason)
 		}
+
 		if d := time.Until(until); d > time.Second {
 			t.Errorf("backoff after a receipt = %v, want at most 1s", d)
 		}
@@ -108,6 +116,7 @@ func TestBackoffStaysLongWithoutReceipt(t *testing.T) {
 			cb.OnConnected()
 			time.Sleep(time.Millisecond)
 		}
+
 		if longest < 4*time.Second {
 			t.Errorf("longest backoff = %v, want at least 4s", longest)
 		}
@@ -125,15 +134,19 @@ func TestAttemptDurationCountsTowardBackoff(t *testing.T) {
 			if ok, _, _ := cb.Allow(now); !ok {
 				t.Fatalf("attempts of %v: not allowed after the backoff", wait)
 			}
+
 			if wait > cb.maxBackoff && attempts%2 == 1 {
 				cb.OnInconclusive() // a starting cloud answers another topic with an error
 			}
+
 			cb.onAttemptFailed(now.Add(wait), now, notReached, "silent")
 			if apart := cb.until.Sub(now); apart > max(wait+time.Second, cb.maxBackoff) {
 				t.Fatalf("attempts of %v start %v apart", wait, apart)
 			}
+
 			now = cb.until
 		}
+
 		if attempts > 12*60 {
 			t.Errorf("%d attempts of %v in an hour, want at most 720", attempts, wait)
 		}
@@ -146,6 +159,7 @@ func trippedBreaker(now time.Time) *CircuitBreaker {
 	cb.Allow(now)
 	cb.onAttemptFailed(now, now, notReached, "no route")
 	cb.until = now.Add(time.Hour)
+
 	return cb
 }
 
@@ -154,6 +168,7 @@ func listenRoutesIn(ns *netnstest.Namespace) (events *os.File) {
 		events, err = listenRoutes()
 		return err
 	})
+
 	return events
 }
 
@@ -161,6 +176,7 @@ func TestIsNewExternalRoute(t *testing.T) {
 	ns := netnstest.New(t)
 	events := listenRoutesIn(ns)
 	defer events.Close()
+
 	for _, c := range []struct {
 		words string
 		want  bool
@@ -176,6 +192,7 @@ func TestIsNewExternalRoute(t *testing.T) {
 		if _, err := os.Stat("/proc/net/if_inet6"); err != nil && strings.HasPrefix(c.words, "-6") {
 			continue
 		}
+
 		ns.IP(c.words)
 		b := make([]byte, routeHeaderSize)
 		_ = events.SetReadDeadline(time.Now().Add(20 * time.Second))
@@ -191,15 +208,19 @@ func TestNewRouteWakesBreaker(t *testing.T) {
 	ctx, stop := context.WithCancel(t.Context())
 	events := listenRoutesIn(ns)
 	ended := make(chan struct{})
+
 	go func() { defer close(ended); readRouteEvents(ctx, events, cb) }()
 	defer func() { stop(); <-ended }()
+
 	_, _, changed := cb.Allow(time.Now())
 	ns.IP("route add default dev lo")
+
 	select {
 	case <-changed:
 	case <-time.After(20 * time.Second):
 		t.Fatal("the new route did not wake the waiter")
 	}
+
 	if ok, delay, _ := cb.Allow(time.Now().Add(2 * earlyRetryDelay)); !ok {
 		t.Errorf("the next attempt is due in %v, want now", delay)
 	}
@@ -238,10 +259,12 @@ func TestNewRouteTriggersOneEarlyRetry(t *testing.T) {
 		if c.before != nil {
 			c.before(cb)
 		}
+
 		cb.onNewRoute(now)
 		if c.after != nil {
 			c.after(cb)
 		}
+
 		cb.until = now.Add(time.Hour)
 		if ok, _, _ := cb.Allow(soon); ok != c.want {
 			t.Errorf("%s: Allow = %v", name, ok)
@@ -261,6 +284,7 @@ func TestFlappingLinkLimitsEarlyRetries(t *testing.T) {
 			cb.until = now.Add(time.Hour)
 		}
 	}
+
 	if attempts != earlyRetryBurst+4 {
 		t.Errorf("%d attempts in five minutes, want earlyRetryBurst+4", attempts)
 	}
@@ -284,6 +308,7 @@ func failAttempts(cb *CircuitBreaker, n int, failure attemptFailure) (delay time
 		cb.onAttemptFailed(now, now, failure, "failed")
 		delay = cb.until.Sub(now)
 	}
+
 	return delay
 }
 
@@ -299,6 +324,7 @@ func TestShortStallKeepsTheShortBackoff(t *testing.T) {
 		if delay := cb.until.Sub(now); delay > cb.maxBackoff {
 			t.Fatalf("attempt %d: the delay is %v, want at most %v", attempt, delay, cb.maxBackoff)
 		}
+
 		now = cb.until
 	}
 }
@@ -314,6 +340,7 @@ func TestCloudThatDoesNotServeIsRetriedLessOften(t *testing.T) {
 			if _, delay, _ := cb.AllowFirst(time.Now()); delay > cb.maxBackoff {
 				t.Errorf("a topic that has not failed waits for %v", delay)
 			}
+
 			if delay := failAttempts(cb, 1, notReached); delay > cb.maxBackoff {
 				t.Errorf("the delay in an outage is %v", delay)
 			}

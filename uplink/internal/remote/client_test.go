@@ -102,6 +102,7 @@ func openTestProducer(t *testing.T) (*Producer, *atomic.Pointer[wiretest.Receive
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	t.Cleanup(func() { pr.Close() })
 
 	return pr, first

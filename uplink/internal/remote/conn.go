@@ -78,6 +78,7 @@ func (p *Pool) dialBroker(ctx context.Context, o dialOptions) (_ *Conn, err erro
 	began := time.Now()
 	timeout := p.connects.get()
 	defer func() { p.connects.observe(began, timeout, err) }()
+
 	connect := &pulsarpb.CommandConnect{
 		ClientVersion:   &p.ClientName,
 		ProtocolVersion: proto.Int32(protocolVersion),
@@ -88,15 +89,18 @@ func (p *Pool) dialBroker(ctx context.Context, o dialOptions) (_ *Conn, err erro
 	if o.proxyTo != "" {
 		connect.ProxyToBrokerUrl = &o.proxyTo
 	}
+
 	padded := p.testPackets.Load() && !o.smallPackets && !p.smallPackets.Load()
 	if padded {
 		tag := protowire.AppendTag(nil, paddingField, protowire.BytesType)
 		connect.ProtoReflect().SetUnknown(protowire.AppendBytes(tag, make([]byte, paddingSize)))
 	}
+
 	conn, err := p.connect(ctx, o)
 	if err != nil {
 		return nil, err
 	}
+
 	c := &Conn{pool: p, conn: conn, pingTimer: time.NewTimer(p.cfg.KeepAlive)}
 	c.Reader = wire.NewReader(c, maxCommandSize)
 	ctx, c.cancel = context.WithCancel(ctx)
@@ -106,13 +110,16 @@ func (p *Pool) dialBroker(ctx context.Context, o dialOptions) (_ *Conn, err erro
 		c.close()
 		return nil, err
 	}
+
 	if padded {
 		p.testPackets.Store(false)
 	}
+
 	c.MaxMessageSize = int(reply.GetConnected().GetMaxMessageSize())
 	c.isWayside = strings.HasPrefix(reply.GetConnected().GetServerVersion(), "Wayside")
 	c.Reader.SetLimit(math.MaxInt32) // Next bounds commands, and its caller bounds entries
 	c.keepalive.Go(func() { c.ping(ctx) })
+
 	return c, nil
 }
 
@@ -123,25 +130,31 @@ func (p *Pool) connect(ctx context.Context, o dialOptions) (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	tlsConfig, err := p.auth.tlsConfig(files)
 	if err != nil {
 		return nil, err
 	}
+
 	timeout := p.connects.get()
 	conn, err := p.dialTCP(ctx, o, timeout)
 	if err != nil {
 		return nil, err
 	}
+
 	if o.onProgress == nil {
 		o.onProgress = func() {}
 	}
+
 	o.onProgress()
 	if tlsConfig == nil {
 		return conn, nil
 	}
+
 	if tlsConfig.ServerName == "" {
 		tlsConfig.ServerName, _, _ = net.SplitHostPort(o.address) // Hosts has validated it
 	}
+
 	tlsConfig.SessionTicketsDisabled = o.fullHandshake
 	tlsConfig.DynamicRecordSizingDisabled = true // it would divide a padded CONNECT into small packets
 	watched := &handshakeConn{Conn: conn, timeout: timeout, onProgress: o.onProgress}
@@ -150,10 +163,12 @@ func (p *Pool) connect(ctx context.Context, o dialOptions) (net.Conn, error) {
 		watched.onProgress = nil
 		err = conn.SetReadDeadline(time.Time{})
 	}
+
 	if err != nil {
 		conn.Close()
 		return nil, err
 	}
+
 	return secure, nil
 }
 
@@ -164,6 +179,7 @@ const singleSYNTimeout = 900 * time.Millisecond
 func (p *Pool) dialTCP(ctx context.Context, o dialOptions, timeout time.Duration) (net.Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
+
 	dialer := &net.Dialer{Control: func(network, address string, socket syscall.RawConn) error {
 		if o.smallPackets || p.smallPackets.Load() {
 			// The option also limits what the peer sends. Without it, the attempt is an ordinary one.
@@ -171,9 +187,11 @@ func (p *Pool) dialTCP(ctx context.Context, o dialOptions, timeout time.Duration
 				_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_MAXSEG, smallSegment)
 			})
 		}
+
 		if o.singleSYN && p.cfg.Auth.Proxy == nil { // a tunnel takes several round trips
 			time.AfterFunc(singleSYNTimeout, cancel) // it starts here to exclude the name lookup
 		}
+
 		return p.meter.Track(network, address, socket)
 	}}
 	dialer.KeepAlive = -1 // PINGs detect a dead link, so TCP keepalives would only add traffic
@@ -181,10 +199,12 @@ func (p *Pool) dialTCP(ctx context.Context, o dialOptions, timeout time.Duration
 	if p.cfg.Auth.Proxy == nil {
 		return dialer.DialContext(ctx, "tcp", o.address)
 	}
+
 	conn, err := p.cfg.Auth.Proxy.dial(ctx, dialer, o.address)
 	if refusal, ok := errors.AsType[*ProxyError](err); ok {
 		return nil, &connectError{refusal.Error(), refusal.refused()}
 	}
+
 	return conn, err
 }
 
@@ -219,6 +239,7 @@ func (c *Conn) answerPing(waited time.Duration) error {
 	if waited > interval/100 {
 		c.pingTimer.Reset(interval + interval/10)
 	}
+
 	return c.write([]byte(wire.PongFrame))
 }
 
@@ -229,13 +250,16 @@ func (c *Conn) Read(p []byte) (int, error) {
 	if deadline.IsZero() {
 		deadline = time.Now().Add(2 * c.pool.cfg.KeepAlive)
 	}
+
 	if err := c.conn.SetReadDeadline(deadline); err != nil {
 		return 0, err
 	}
+
 	n, err := c.conn.Read(p)
 	if errors.Is(err, os.ErrDeadlineExceeded) {
 		c.onStall()
 	}
+
 	return n, err
 }
 
@@ -258,19 +282,23 @@ func (c *Conn) Send(cmd proto.Message) error {
 	if err != nil {
 		return err
 	}
+
 	return c.write(frame)
 }
 
 func (c *Conn) write(frame []byte) error {
 	c.writeMu.Lock()
 	defer c.writeMu.Unlock()
+
 	err := c.conn.SetWriteDeadline(time.Now().Add(c.pool.timeout()))
 	if err == nil {
 		_, err = c.conn.Write(frame)
 	}
+
 	if errors.Is(err, os.ErrDeadlineExceeded) {
 		_ = c.conn.Close() // a part of the frame may have been written
 	}
+
 	return err
 }
 
@@ -290,13 +318,16 @@ func (c *Conn) Next() (*pulsarpb.BaseCommand, error) {
 		if err != nil {
 			return nil, err
 		}
+
 		if _, known := pulsarpb.BaseCommand_Type_name[int32(h.Type)]; !known && h.Type != 0 {
 			continue // a command of a later protocol version
 		}
+
 		cmd, err := readCommand(c.Reader, h)
 		if err != nil {
 			return nil, err
 		}
+
 		switch cmd.GetType() {
 		case pulsarpb.BaseCommand_ACTIVE_CONSUMER_CHANGE, pulsarpb.BaseCommand_REACHED_END_OF_TOPIC:
 		case pulsarpb.BaseCommand_PONG:
@@ -311,6 +342,7 @@ func (c *Conn) Next() (*pulsarpb.BaseCommand, error) {
 		default:
 			return cmd, nil
 		}
+
 		if err != nil {
 			return nil, err
 		}
@@ -324,10 +356,12 @@ func readCommand(frames *wire.Reader, h wire.Header) (*pulsarpb.BaseCommand, err
 	if h.Command > maxSchemaResponseSize || (h.Command > maxCommandSize && !mayBeLarge) {
 		return nil, fmt.Errorf("%v command of %d bytes: %w", h.Type, h.Command, wire.ErrTooLarge)
 	}
+
 	raw := make([]byte, h.Command)
 	if err := frames.ReadBody(raw); err != nil {
 		return nil, err
 	}
+
 	return wire.Decode(raw)
 }
 
@@ -337,6 +371,7 @@ func (c *Conn) reauthenticate() error {
 	if err != nil {
 		return err
 	}
+
 	return c.Send(&pulsarpb.CommandAuthResponse{
 		ClientVersion: proto.String("wayside"), ProtocolVersion: proto.Int32(protocolVersion),
 		Response: &pulsarpb.AuthData{
@@ -356,6 +391,7 @@ func (c *Conn) Request(cmd proto.Message, want pulsarpb.BaseCommand_Type) (*puls
 	if err != nil || want == pulsarpb.BaseCommand_SUCCESS || want == pulsarpb.BaseCommand_PRODUCER_SUCCESS {
 		c.pool.requests.observe(began, timeout, err)
 	}
+
 	return reply, err
 }
 
@@ -364,6 +400,7 @@ func (c *Conn) roundTrip(
 ) (*pulsarpb.BaseCommand, error) {
 	c.deadline = time.Now().Add(timeout)
 	defer func() { c.deadline = time.Time{} }()
+
 	sendErr := c.Send(cmd) // a broker that has closed the connection may have sent the reason first
 	reply, err := c.Next()
 
@@ -377,6 +414,7 @@ func (c *Conn) roundTrip(
 	case reply.GetType() != want:
 		return nil, fmt.Errorf("received %v, expected %v", reply.GetType(), want)
 	}
+
 	return reply, nil
 }
 

@@ -17,6 +17,7 @@ func TestConnPingsOnlyWhileTheBrokerDoesNot(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		near, broker := net.Pipe()
 		defer near.Close()
+
 		pool := NewPool(testConfig("pulsar://cloud"), new(sync.WaitGroup))
 		interval := pool.cfg.KeepAlive
 		c := &Conn{pool: pool, conn: near, pingTimer: time.NewTimer(interval)}
@@ -35,10 +36,12 @@ func TestConnPingsOnlyWhileTheBrokerDoesNot(t *testing.T) {
 		}()
 
 		time.Sleep(interval / 2)
+
 		for range 10 {
 			broker.Write([]byte(wire.PongFrame + wire.PingFrame)) // as when both sides ping at the same time
 			time.Sleep(interval)
 		}
+
 		if n := pings.Load(); n != 0 {
 			t.Errorf("%d PINGs beside those of the broker", n)
 		}

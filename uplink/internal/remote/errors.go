@@ -46,7 +46,9 @@ func Classify(err error) ErrorClass {
 		errors.Is(err, pulsar.ErrProducerFenced), errors.Is(err, pulsar.ErrProducerBlockedQuotaExceeded):
 		return ClassRefused
 	}
+
 	name, _ := ParseServerError(text)
+
 	return ClassifyServerError(name)
 }
 
@@ -55,6 +57,7 @@ func IsTooLarge(err error) bool {
 	if e, ok := errors.AsType[*SendError](err); ok {
 		return e.TooLarge()
 	}
+
 	return strings.Contains(err.Error(), "exceeds MaxMessageSize")
 }
 
@@ -88,6 +91,7 @@ func ClassifyServerError(name string) ErrorClass {
 		subscriptionShared, encryptionRequired:
 		return ClassRefused
 	}
+
 	return ClassUnreachable // includes ProducerBusy: a dead connection holds the name for a while
 }
 
@@ -118,8 +122,10 @@ func ParseServerError(text string) (name, message string) {
 		case containsAny(message, "subscription is of different type"):
 			name = subscriptionShared
 		}
+
 		return name, message
 	}
+
 	for word := range strings.FieldsFuncSeq(text, func(r rune) bool {
 		return r < 'A' || r > 'z' || (r > 'Z' && r < 'a')
 	}) {
@@ -127,6 +133,7 @@ func ParseServerError(text string) (name, message string) {
 			return word, ""
 		}
 	}
+
 	return "", ""
 }
 
@@ -139,6 +146,7 @@ func withoutProxyDetails(message string) string {
 	}
 
 	inner, _, _ = strings.Cut(inner, `","reqId":`)
+
 	return withoutProxyDetails(inner)
 }
 
@@ -159,25 +167,31 @@ func DescribeError(err error, hint string) string {
 	if known, ok := errors.AsType[*connectError](err); ok {
 		return known.text
 	}
+
 	if unparsableName(err) {
 		return `the Pulsar client accepts "-partition-" in a topic name only before a number; set the route's "to" to another name`
 	}
+
 	if IsTooLarge(err) {
 		return "the message exceeds the cloud's size limit"
 	}
+
 	name, message := ParseServerError(err.Error())
 	if name == encryptionRequired { // the official client never declares a producer as encrypted
 		return "the cloud topic has encryptionRequired, which the uplink cannot satisfy even with encrypted messages; turn it off"
 	}
+
 	// the error of a lookup is a bare name
 	text := describeServerError(cmp.Or(name, err.Error()))
 	if text == "" && errors.Is(err, pulsar.ErrSchema) && Classify(err) == ClassPoison {
 		// the cloud used another error code
 		text = describeServerError("IncompatibleSchema")
 	}
+
 	if text == "" && name != "" {
 		text = "the cloud answers with " + name
 	}
+
 	switch {
 	case text != "" && message != "":
 		return fmt.Sprintf("%s (%s)", text, message)
@@ -192,6 +206,7 @@ func DescribeError(err error, hint string) string {
 	case strings.Contains(err.Error(), "request timed out"): // the link may work, and the cloud's storage may stall
 		return "the cloud does not answer: request timed out"
 	}
+
 	return "the cloud cannot be reached: " + withoutCode(FirstLine(listener.ExplainDNS(err).Error()))
 }
 
@@ -241,7 +256,9 @@ func SchemaAnswer(err error) string {
 	if _, answer, ok := strings.Cut(text, "err: "); ok {
 		text = answer
 	}
+
 	text = FirstLine(text)
+
 	return text[:min(len(text), maxSchemaAnswer)]
 }
 

@@ -113,10 +113,12 @@ func TestClassify(t *testing.T) {
 		if got := Classify(c.err); got != c.want {
 			t.Errorf("%v: %d, want %d", c.err, got, c.want)
 		}
+
 		if got := DescribeError(c.err, ""); got != c.text {
 			t.Errorf("%v: %q, want %q", c.err, got, c.text)
 		}
 	}
+
 	got := DescribeError(errors.New("connection error"), "no route to host")
 	if got != "the cloud cannot be reached: no route to host" {
 		t.Error(got)

@@ -46,9 +46,11 @@ func (h *frameHook) attach(p pulsar.Producer) error {
 	if field := findField(p, "batchBuilder", "msgMetadata"); field.CanAddr() {
 		h.header, _ = reflect.NewAt(field.Type(), field.Addr().UnsafePointer()).Elem().Interface().(proto.Message)
 	}
+
 	if h.highest == nil || h.count == nil || h.header == nil {
 		return errClientVersion
 	}
+
 	return nil
 }
 
@@ -58,20 +60,24 @@ func (h *frameHook) Encrypt([]string, crypto.KeyReader, crypto.MessageMetadataSu
 	if f == nil {
 		return nil, errors.New("the send was abandoned")
 	}
+
 	header := h.header.ProtoReflect()
 	header.Range(func(field protoreflect.FieldDescriptor, _ protoreflect.Value) bool {
 		if name := field.Name(); name != "producer_name" && name != "publish_time" && name != "schema_version" {
 			header.Clear(field)
 		}
+
 		return true
 	})
 	encoded, err := proto.MarshalOptions{AllowPartial: true}.Marshal(f.Header) // the client has its own type for it
 	if err != nil {
 		return nil, err
 	}
+
 	*h.highest = f.Header.HighestSequenceId
 	*h.count = f.Header.NumMessagesInBatch
 	memory.MakeRoom(len(f.Payload)) // the client copies it
+
 	return f.Payload, proto.UnmarshalOptions{Merge: true}.Unmarshal(encoded, h.header)
 }
 
@@ -82,11 +88,14 @@ func findField(owner any, path ...string) reflect.Value {
 		for v.Kind() == reflect.Pointer || v.Kind() == reflect.Interface {
 			v = v.Elem()
 		}
+
 		if v.Kind() != reflect.Struct {
 			return reflect.Value{}
 		}
+
 		v = v.FieldByName(name)
 	}
+
 	return v
 }
 
@@ -96,6 +105,7 @@ func privateField[T any](owner any, path ...string) *T {
 	if !v.CanAddr() || v.Type() != reflect.TypeFor[T]() {
 		return nil
 	}
+
 	return (*T)(v.Addr().UnsafePointer())
 }
 

@@ -43,9 +43,11 @@ func (g *Gate) Enter(ctx context.Context, rank time.Time) (*Ticket, error) {
 	for at > 0 && rank.Before(g.queue[at-1].rank) {
 		at--
 	}
+
 	g.queue = slices.Insert(g.queue, at, t)
 	g.admitLocked()
 	g.mu.Unlock()
+
 	select {
 	case <-t.admitted:
 		return t, nil
@@ -64,6 +66,7 @@ func (g *Gate) admitLocked() {
 		t.expiry = time.AfterFunc(g.Patience, func() {
 			g.mu.Lock()
 			defer g.mu.Unlock()
+
 			t.uncountLocked()
 		})
 		close(t.admitted)
@@ -76,6 +79,7 @@ func (t *Ticket) uncountLocked() {
 		t.expiry = nil
 		t.gate.counting--
 	}
+
 	t.gate.admitLocked()
 }
 
@@ -87,15 +91,18 @@ func (t *Ticket) Done(prompt bool) {
 	g := t.gate
 	g.mu.Lock()
 	defer g.mu.Unlock()
+
 	if at := slices.Index(g.queue, t); at >= 0 {
 		g.queue = slices.Delete(g.queue, at, at+1)
 		return
 	}
+
 	if prompt {
 		g.extra = min(g.extra+1, maxAdmitted-minAdmitted)
 	} else {
 		g.extra /= 2
 	}
+
 	t.uncountLocked()
 	if g.pending--; g.pending == 0 {
 		g.extra = 0

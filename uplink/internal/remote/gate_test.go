@@ -27,6 +27,7 @@ func TestGateStartsSmallAndGrows(t *testing.T) {
 					if most = max(most, active); time.Since(start) == 0 {
 						first++
 					}
+
 					mu.Unlock()
 					time.Sleep(150 * time.Millisecond) // three round trips
 					mu.Lock()
@@ -35,6 +36,7 @@ func TestGateStartsSmallAndGrows(t *testing.T) {
 					ticket.Done(true)
 				})
 			}
+
 			wg.Wait()
 			if took := time.Since(start); first != minAdmitted || most != maxAdmitted || took > 6*time.Second {
 				t.Errorf("%d requests at first and %d at most, in %v", first, most, took)
@@ -51,11 +53,13 @@ func TestGateAdmitsByRankWhenRequestsHang(t *testing.T) {
 			_, _ = g.Enter(t.Context(), start)
 			time.Sleep(time.Millisecond)
 		}
+
 		canceled, cancel := context.WithCancel(t.Context())
 		cancel()
 		if _, err := g.Enter(canceled, start); err == nil {
 			t.Fatal("a full gate admitted a request")
 		}
+
 		admitted := make(chan int)
 		for _, rank := range []int{3, 1, 2} {
 			go func() {
@@ -63,6 +67,7 @@ func TestGateAdmitsByRankWhenRequestsHang(t *testing.T) {
 				admitted <- rank
 			}()
 		}
+
 		got := []int{<-admitted, <-admitted, <-admitted}
 		if took := time.Since(start).Round(time.Second); !slices.IsSorted(got) || took != g.Patience {
 			t.Errorf("admitted %v after %v", got, took)

@@ -59,6 +59,7 @@ func (d *linkDoubt) take(maxAge time.Duration) (raised, answered bool) {
 
 	raised = !d.raisedAt.IsZero()
 	d.raisedAt = time.Time{}
+
 	return raised, time.Since(d.passedAt) < maxAge
 }
 
@@ -71,6 +72,7 @@ func (p *Pool) preflight(ctx context.Context) error {
 	asked := time.Now()
 	p.preflightMu.Lock()
 	defer p.preflightMu.Unlock()
+
 	if p.preflightAt.After(asked) {
 		return p.preflightErr
 	}
@@ -79,6 +81,7 @@ func (p *Pool) preflight(ctx context.Context) error {
 	if !raised {
 		return nil
 	}
+
 	if answered {
 		p.retireIfOutdated()
 		return nil
@@ -91,10 +94,12 @@ func (p *Pool) preflight(ctx context.Context) error {
 	} else {
 		p.doubt.raise()
 	}
+
 	if ctx.Err() == nil { // otherwise the result is of no use to other callers
 		p.preflightAt = time.Now()
 		p.preflightErr = err
 	}
+
 	return err
 }
 
@@ -110,10 +115,12 @@ func (p *Pool) handshake(ctx context.Context) (_ *Conn, err error) {
 	if err != nil {
 		return nil, p.explain(err, p.hosts[p.host.Load()])
 	}
+
 	conn, small, err := p.dialAny(ctx, authData)
 	if err != nil {
 		return nil, err
 	}
+
 	p.host.Store(int32(conn.host))
 	if !small || p.smallPackets.Load() {
 		return conn, nil
@@ -130,6 +137,7 @@ func (p *Pool) handshake(ctx context.Context) (_ *Conn, err error) {
 			"the path to the cloud drops large packets, so the uplink sends smaller ones; lower the MTU of the network interface",
 			"packet_size", SmallPacketSize)
 	}
+
 	return conn, nil
 }
 
@@ -155,12 +163,14 @@ func (p *Pool) dialAny(ctx context.Context, authData []byte) (_ *Conn, small boo
 		for _, cancel := range cancels {
 			cancel()
 		}
+
 		for range cancels {
 			if late := <-results; late.err == nil {
 				late.conn.close()
 			}
 		}
 	}()
+
 	started := 0
 	accepted := make([]bool, n)
 	start := func() {
@@ -200,16 +210,19 @@ func (p *Pool) dialAny(ctx context.Context, authData []byte) (_ *Conn, small boo
 				a.conn.cancel = cancel
 				return a.conn, a.small, nil
 			}
+
 			cancel()
 			if a.number < n {
 				errs[host] = a.err
 				failed++
 			}
+
 			if started < n {
 				start()
 			}
 		}
 	}
+
 	return nil, false, p.explainAll(errs)
 }
 
@@ -223,9 +236,11 @@ func (p *Pool) explainAll(errs []error) *connectError {
 		if Classify(err) == ClassCredentials {
 			return why
 		}
+
 		texts = append(texts, why.text)
 		refused = refused && why.refused
 	}
+
 	return &connectError{strings.Join(texts, "; "), refused}
 }
 
@@ -234,6 +249,7 @@ func (p *Pool) explain(err error, host string) *connectError {
 	if known, ok := errors.AsType[*connectError](err); ok {
 		return known
 	}
+
 	if strings.Contains(err.Error(), wire.OwnUplink) {
 		return p.ownBrokerError(host)
 	}
@@ -242,9 +258,11 @@ func (p *Pool) explain(err error, host string) *connectError {
 	if p.cfg.Auth.Certificate != nil {
 		clientHint = p.auth.validityHint()
 	}
+
 	if text := describeTLSError(err, clientHint, p.cfg.Clock()); text != "" {
 		return &connectError{fmt.Sprintf("TLS with %s: %s", host, text), true}
 	}
+
 	denied := Classify(err) != ClassUnreachable
 	closedByPeer := errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET)
 	notPulsar := errors.Is(err, wire.ErrTooLarge) || errors.Is(err, wire.ErrMalformed)
@@ -258,13 +276,16 @@ func (p *Pool) explain(err error, host string) *connectError {
 		if p.auth.Name() == "" {
 			text += ": no credentials are set in uplink.auth"
 		}
+
 	case p.Breaker.SilentSince(time.Unix(0, 0)) && (closedByPeer || notPulsar): // There has never been a receipt.
 		if errors.Is(err, wire.ErrTooLarge) {
 			text = "the cloud cannot be reached: the server does not speak the Pulsar protocol"
 		}
+
 		scheme, _, _ := strings.Cut(p.cfg.URL, ":")
 		text += "; check that " + host + " is the address for " + scheme + "://"
 	}
+
 	return &connectError{text, denied}
 }
 
@@ -278,6 +299,7 @@ func (p *Pool) ownBrokerError(host string) *connectError {
 	if slices.Contains(p.hosts, host) {
 		text = "uplink.url names " + host + ", which is this gateway's own broker; set it to the cloud's address"
 	}
+
 	return &connectError{text: text, refused: true}
 }
 
@@ -306,18 +328,21 @@ func (p *Pool) Probe(ctx context.Context, topics []string) (ProbeResult, error) 
 	if err != nil {
 		return result, err
 	}
+
 	if t, ok := conn.conn.(*tls.Conn); ok {
 		if all := t.ConnectionState().PeerCertificates; len(all) > 0 {
 			result.Subject = all[0].Subject.String()
 			result.Expires = all[0].NotAfter
 		}
 	}
+
 	conn.close()
 	c, err := p.acquire(ctx)
 	if err != nil {
 		return result, err
 	}
 	defer c.release()
+
 	for _, topic := range topics {
 		result.Topic = topic
 		began := time.Now()
@@ -329,6 +354,7 @@ func (p *Pool) Probe(ctx context.Context, topics []string) (ProbeResult, error) 
 	}
 
 	err = p.probeOwners(ctx, topics, &result)
+
 	return result, err
 }
 
@@ -352,9 +378,12 @@ func (p *Pool) probeOwners(ctx context.Context, topics []string, result *ProbeRe
 			result.Unusable = true
 			return fmt.Errorf("the cloud advertises %s for %s: %w", brokers.dialed[n-1], topic, err)
 		}
+
 		result.Temporary = Classify(err) == ClassUnreachable
+
 		return fmt.Errorf("look up topic %s: %s", topic, DescribeError(err, ""))
 	}
+
 	return nil
 }
 
@@ -364,7 +393,9 @@ func (p *Pool) FirstHost(ctx context.Context) (string, error) {
 	if err != nil {
 		return "", err
 	}
+
 	conn.close()
+
 	return p.hostURL(conn.host), nil
 }
 
@@ -374,6 +405,7 @@ func (p *Pool) TryCredentials(ctx context.Context) (refusal string, err error) {
 	if e, ok := errors.AsType[*connectError](err); ok && e.refused {
 		return e.text, nil
 	}
+
 	return "", err
 }
 
@@ -384,9 +416,11 @@ func (p *Pool) ListTopics(ctx context.Context, namespace string) ([]string, erro
 		return nil, err
 	}
 	defer conn.close()
+
 	answer, err := conn.Request(&pulsarpb.CommandGetTopicsOfNamespace{
 		Namespace: &namespace, RequestId: conn.RequestID(), Mode: pulsarpb.CommandGetTopicsOfNamespace_ALL.Enum(),
 	}, pulsarpb.BaseCommand_GET_TOPICS_OF_NAMESPACE_RESPONSE)
+
 	return answer.GetGetTopicsOfNamespaceResponse().GetTopics(), err
 }
 
@@ -404,9 +438,11 @@ func (p *Pool) LookupMQTT(ctx context.Context, name string) (MQTTName, error) {
 		return MQTTName{}, err
 	}
 	defer conn.close()
+
 	if !conn.isWayside {
 		return MQTTName{}, nil
 	}
+
 	answer, err := conn.Request(&pulsarpb.CommandGetTopicsOfNamespace{
 		Namespace: new(wire.MQTTNamespace + name),
 		RequestId: conn.RequestID(),
@@ -419,6 +455,7 @@ func (p *Pool) LookupMQTT(ctx context.Context, name string) (MQTTName, error) {
 			found.Topics = append(found.Topics, topic)
 		}
 	}
+
 	return found, err
 }
 
@@ -429,6 +466,7 @@ func (p *Pool) TopicMissing(ctx context.Context, topic string) (bool, error) {
 		return false, err
 	}
 	defer conn.close()
+
 	answer, err := conn.Request(&pulsarpb.CommandPartitionedTopicMetadata{
 		Topic: &topic, RequestId: conn.RequestID(), MetadataAutoCreationEnabled: proto.Bool(false),
 	}, pulsarpb.BaseCommand_PARTITIONED_METADATA_RESPONSE)
@@ -438,12 +476,14 @@ func (p *Pool) TopicMissing(ctx context.Context, topic string) (bool, error) {
 	} else if err != nil {
 		return false, err
 	}
+
 	if code != pulsarpb.ServerError_TopicNotFound {
 		return false, nil
 	}
 
 	answer, err = conn.Request(&pulsarpb.CommandLookupTopic{Topic: &topic, RequestId: conn.RequestID()},
 		pulsarpb.BaseCommand_LOOKUP_RESPONSE)
+
 	return err == nil &&
 		answer.GetLookupTopicResponse().GetResponse() != pulsarpb.CommandLookupTopicResponse_Failed, err
 }
@@ -457,9 +497,11 @@ func (p *Pool) NewClient(ctx context.Context) (Client, error) {
 	if _, err := p.FirstHost(ctx); err != nil {
 		return nil, err
 	}
+
 	c, err := p.newClient(int(p.host.Load()))
 	if err != nil {
 		return nil, err
 	}
+
 	return c, nil
 }

@@ -43,6 +43,7 @@ func (l *slogAdapter) with(fields log.Fields) *slogAdapter {
 	if peer, ok := fields["remote_addr"].(*url.URL); ok {
 		derived.peer = peer
 	}
+
 	return &derived
 }
 
@@ -54,6 +55,7 @@ func (l *slogAdapter) WithFields(fields log.Fields) log.Entry {
 	if l.client != nil {
 		l.client.observeFields(fields)
 	}
+
 	return l.with(fields)
 }
 
@@ -68,6 +70,7 @@ func (l *slogAdapter) WithError(err error) log.Entry {
 	if err != nil {
 		e.cause = err
 	}
+
 	return e
 }
 
@@ -118,8 +121,10 @@ func (l *slogAdapter) log(level slog.Level, line string) {
 	case line == "TCP connection established":
 		_ = p.meter.Poll() // A short-lived connection must be counted too.
 	}
+
 	if l.cause != nil {
 		attrs = append(attrs, "err", p.auth.redact(l.cause.Error()))
 	}
+
 	p.cfg.Logger.Debug("pulsar client: "+line, attrs...)
 }

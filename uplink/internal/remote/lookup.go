@@ -40,7 +40,9 @@ func (p *Pool) OpenBrokerSet(ctx context.Context) (*BrokerSet, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	host := p.hosts[conn.host]
+
 	return &BrokerSet{
 		pool:    p,
 		ctx:     ctx,
@@ -87,6 +89,7 @@ func (s *BrokerSet) Partitions(topic string) (int, error) {
 	if err != nil {
 		return 0, err
 	}
+
 	r := reply.GetPartitionMetadataResponse()
 	switch {
 	case r.GetResponse() == pulsarpb.CommandPartitionedTopicMetadataResponse_Failed:
@@ -96,6 +99,7 @@ func (s *BrokerSet) Partitions(topic string) (int, error) {
 			fmt.Sprintf("the topic has %d partitions and a downlink reads at most %d; name a single partition",
 				r.GetPartitions(), maxSourcePartitions)}
 	}
+
 	return int(r.GetPartitions()), nil
 }
 
@@ -112,19 +116,24 @@ func (s *BrokerSet) Lookup(topic string) (*Conn, error) {
 		if s.pool.cfg.Listener != "" {
 			q.AdvertisedListenerName = &s.pool.cfg.Listener
 		}
+
 		reply, err := c.Request(q, pulsarpb.BaseCommand_LOOKUP_RESPONSE)
 		if err != nil {
 			return nil, err
 		}
+
 		r := reply.GetLookupTopicResponse()
 		if r.GetResponse() == pulsarpb.CommandLookupTopicResponse_Failed {
 			return nil, c.pool.newError(r.GetError(), r.GetMessage())
 		}
+
 		if c, err = s.connect(r); err != nil || r.GetResponse() == pulsarpb.CommandLookupTopicResponse_Connect {
 			return c, err
 		}
+
 		authoritative = r.GetAuthoritative()
 	}
+
 	return nil, fmt.Errorf("lookup of %s was redirected %d times", topic, maxRedirects)
 }
 
@@ -135,11 +144,13 @@ func (p *Pool) advertisedAddress(r *pulsarpb.CommandLookupTopicResponse, service
 	if strings.HasPrefix(p.cfg.URL, "pulsar+ssl:") {
 		advertised = r.GetBrokerServiceUrlTls()
 	}
+
 	hosts, err := Hosts(advertised)
 	if err != nil {
 		return brokerAddress{},
 			fmt.Errorf("lookup returned the broker URL %.100q; check the cloud's advertised listeners", advertised)
 	}
+
 	return brokerAddress{host: hosts[0], proxied: r.GetProxyThroughServiceUrl() && hosts[0] != service}, nil
 }
 
@@ -149,26 +160,33 @@ func (s *BrokerSet) connect(r *pulsarpb.CommandLookupTopicResponse) (*Conn, erro
 	if err != nil {
 		return nil, err
 	}
+
 	if c := s.conns[address]; c != nil {
 		return c, nil
 	}
+
 	if len(s.conns) >= maxBrokers {
 		return nil, errors.New("the topic's partitions are spread over too many brokers; name a single partition")
 	}
+
 	o := dialOptions{address: address.host}
 	if address.proxied {
 		o = dialOptions{address: s.host, proxyTo: address.host}
 	} else {
 		s.dialed = append(s.dialed, address.host)
 	}
+
 	if o.authData, err = s.pool.auth.GetData(); err != nil {
 		return nil, s.pool.explain(err, o.address)
 	}
+
 	c, err := s.pool.dialBroker(s.ctx, o)
 	if err != nil {
 		return nil, s.pool.explain(err, o.address)
 	}
+
 	s.conns[address] = c
+
 	return c, nil
 }
 
@@ -186,12 +204,14 @@ func (p *Pool) GetSchema(ctx context.Context, topic string, version []byte) (*ed
 		return nil, err
 	}
 	defer brokers.Close()
+
 	c := brokers.service
 	reply, err := c.Request(&pulsarpb.CommandGetSchema{RequestId: c.RequestID(), Topic: &topic, SchemaVersion: version},
 		pulsarpb.BaseCommand_GET_SCHEMA_RESPONSE)
 	if err != nil {
 		return nil, err
 	}
+
 	r := reply.GetGetSchemaResponse()
 	switch {
 	case r.ErrorCode != nil && r.GetErrorCode() != pulsarpb.ServerError_TopicNotFound:
@@ -199,12 +219,15 @@ func (p *Pool) GetSchema(ctx context.Context, topic string, version []byte) (*ed
 	case r.ErrorCode != nil || r.Schema == nil:
 		return nil, nil
 	}
+
 	s := &edge.Schema{Name: r.Schema.GetName(), Type: int32(r.Schema.GetType()), Data: r.Schema.GetSchemaData()}
 	for _, property := range r.Schema.GetProperties() {
 		if s.Properties == nil {
 			s.Properties = map[string]string{}
 		}
+
 		s.Properties[property.GetKey()] = property.GetValue()
 	}
+
 	return s, nil
 }

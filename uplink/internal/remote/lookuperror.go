@@ -39,9 +39,11 @@ func (l *lookupErrors) watch(topic string) (restore func(error) error) {
 	if l.topics == nil {
 		l.topics = map[string]*watchedTopic{}
 	}
+
 	if l.topics[topic] == nil {
 		l.topics[topic] = &watchedTopic{}
 	}
+
 	w := l.topics[topic]
 	w.requests++
 
@@ -52,9 +54,11 @@ func (l *lookupErrors) watch(topic string) (restore func(error) error) {
 		if w.requests--; w.requests == 0 {
 			delete(l.topics, topic)
 		}
+
 		if err != nil && w.answer != nil && hidesAnswer(err) {
 			return w.answer
 		}
+
 		return err
 	}
 }
@@ -122,5 +126,6 @@ func (c *client) failedLookup(command proto.Message) *lookupError {
 	if r != nil && r.Error != nil {
 		return &lookupError{*c.pool.newError(r.GetError(), r.GetMessage())}
 	}
+
 	return nil
 }

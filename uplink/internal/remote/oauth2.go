@@ -57,17 +57,21 @@ type oauth2KeyFile struct {
 func (s *oauth2Source) accessToken() (string, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	data, err := s.cfg.Auth.OAuth2.Key()
 	if err != nil {
 		return "", err
 	}
+
 	if s.token != "" && bytes.Equal(data, s.key) && time.Now().Before(s.expiry) {
 		return s.token, nil
 	}
+
 	var key oauth2KeyFile
 	if err := json.Unmarshal(data, &key); err != nil {
 		return "", fmt.Errorf("parse key file: %w", err)
 	}
+
 	s.auth.addSecret(key.Secret)
 	began := time.Now()
 	timeout := s.timeout.get()
@@ -76,9 +80,11 @@ func (s *oauth2Source) accessToken() (string, error) {
 	if err != nil {
 		return "", err
 	}
+
 	s.token = token
 	s.key = data
 	s.expiry = began.Add(lifetime - tokenExpiryMargin)
+
 	return token, nil
 }
 
@@ -86,6 +92,7 @@ func (s *oauth2Source) accessToken() (string, error) {
 func (s *oauth2Source) invalidate() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	s.token = ""
 }
 
@@ -96,11 +103,13 @@ func (s *oauth2Source) requestToken(key *oauth2KeyFile) (token string, lifetime 
 	if issuer == "" {
 		return "", 0, errors.New("neither the configuration nor the key file names an issuer")
 	}
+
 	client, err := s.client()
 	if err != nil {
 		return "", 0, err
 	}
 	defer client.CloseIdleConnections()
+
 	var discovered struct {
 		Endpoint string `json:"token_endpoint"`
 	}
@@ -108,6 +117,7 @@ func (s *oauth2Source) requestToken(key *oauth2KeyFile) (token string, lifetime 
 	if err := getJSON(client, discovery, &discovered); err != nil {
 		return "", 0, s.explain(discovery, err)
 	}
+
 	if discovered.Endpoint == "" ||
 		(strings.HasPrefix(issuer, "https:") && !strings.HasPrefix(discovered.Endpoint, "https:")) {
 		return "", 0, &connectError{
@@ -115,6 +125,7 @@ func (s *oauth2Source) requestToken(key *oauth2KeyFile) (token string, lifetime 
 			true,
 		}
 	}
+
 	config := clientcredentials.Config{
 		ClientID: key.ID, ClientSecret: key.Secret, TokenURL: discovered.Endpoint,
 		Scopes: strings.Fields(o.Scope + " " + key.Scope), AuthStyle: oauth2.AuthStyleInParams,
@@ -122,13 +133,16 @@ func (s *oauth2Source) requestToken(key *oauth2KeyFile) (token string, lifetime 
 	if o.Audience != "" {
 		config.EndpointParams = url.Values{"audience": {o.Audience}}
 	}
+
 	issued, err := config.Token(context.WithValue(context.Background(), oauth2.HTTPClient, client))
 	if err != nil {
 		return "", 0, s.explain(discovered.Endpoint, err)
 	}
+
 	if !issued.Expiry.IsZero() { // a token without an expiry is used only once
 		lifetime = time.Until(issued.Expiry)
 	}
+
 	return issued.AccessToken, lifetime, nil
 }
 
@@ -138,6 +152,7 @@ func (s *oauth2Source) client() (*http.Client, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	t := &http.Transport{
 		Proxy:           http.ProxyFromEnvironment,
 		TLSClientConfig: &tls.Config{MinVersion: tls.VersionTLS12, Time: s.cfg.Clock},
@@ -148,23 +163,29 @@ func (s *oauth2Source) client() (*http.Client, error) {
 			// the transport does not pass on the request's deadline
 			ctx, cancel := context.WithTimeout(ctx, s.timeout.get())
 			defer cancel()
+
 			return proxy.DialContext(ctx, network, address)
 		}
 	}
+
 	if roots != nil {
 		all, err := x509.SystemCertPool()
 		if err != nil { // no system roots
 			all = x509.NewCertPool()
 		}
+
 		all.AppendCertsFromPEM(roots)
 		t.TLSClientConfig.RootCAs = all
 	}
+
 	follow := func(_ *http.Request, via []*http.Request) error {
 		if via[0].Method == http.MethodPost || len(via) > 3 { // never redirect a request that carries the secret
 			return http.ErrUseLastResponse
 		}
+
 		return nil
 	}
+
 	return &http.Client{Transport: jsonTransport{t}, Timeout: s.timeout.get(), CheckRedirect: follow}, nil
 }
 
@@ -178,6 +199,7 @@ func (t jsonTransport) RoundTrip(req *http.Request) (*http.Response, error) {
 	if err == nil {
 		resp.Header.Set("Content-Type", "application/json")
 	}
+
 	return resp, err
 }
 
@@ -188,9 +210,11 @@ func getJSON(client *http.Client, address string, into any) error {
 		return err
 	}
 	defer r.Body.Close()
+
 	if r.StatusCode != http.StatusOK {
 		return &oauth2.RetrieveError{Response: r}
 	}
+
 	return json.NewDecoder(io.LimitReader(r.Body, maxDiscoverySize)).Decode(into)
 }
 
@@ -200,16 +224,20 @@ func (s *oauth2Source) explain(address string, err error) error {
 		if text := describeTLSError(e.Err, "", s.cfg.Clock()); text != "" {
 			return &connectError{fmt.Sprintf("the issuer %s: %s", address, text), true}
 		}
+
 		refusal, proxied := errors.AsType[*ProxyError](e.Err)
+
 		return &connectError{
 			fmt.Sprintf("the issuer %s cannot be reached: %v", address, e.Err), proxied && refusal.refused(),
 		}
 	}
+
 	text := FirstLine(listener.ExplainDNS(err).Error())
 	permanent := true
 	if e, ok := errors.AsType[*oauth2.RetrieveError](err); ok {
 		text = strings.TrimSpace(fmt.Sprintf("%s %s %s", e.Response.Status, e.ErrorCode, FirstLine(e.ErrorDescription)))
 		permanent = e.Response.StatusCode < http.StatusInternalServerError
 	}
+
 	return &connectError{fmt.Sprintf("the issuer %s returned no token: %s", address, s.auth.redact(text)), permanent}
 }

@@ -136,7 +136,9 @@ func NewPool(config Config, wg runner) *Pool {
 	if cfg.DataCap != nil {
 		pool.meter = cfg.DataCap.Meter()
 	}
+
 	pool.doubt.raise()
+
 	return pool
 }
 
@@ -150,26 +152,34 @@ func (p *Pool) acquire(ctx context.Context) (*client, error) {
 			return nil, errors.New(b.Reason)
 		}
 	}
+
 	if err := p.preflight(ctx); err != nil {
 		return nil, err
 	}
+
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	host := int(p.host.Load())
 	if p.current != nil && p.current.host != host {
 		p.current.retireLocked()
 	}
+
 	if p.current != nil {
 		p.current.checkTLSFilesLocked()
 	}
+
 	if p.current == nil {
 		c, err := p.newClient(host)
 		if err != nil {
 			return nil, err
 		}
+
 		p.current = c
 	}
+
 	p.current.refs++
+
 	return p.current, nil
 }
 
@@ -179,6 +189,7 @@ func (p *Pool) newClient(host int) (*client, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	c := &client{
 		pool: p, sendErrors: new(sendErrorRouter), host: host, timeout: p.timeout(), createdAt: time.Now(),
 		fingerprint: files.fingerprint, filesCheckedAt: time.Now(),
@@ -187,6 +198,7 @@ func (p *Pool) newClient(host int) (*client, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	options := pulsar.ClientOptions{
 		URL:               p.hostURL(host),
 		ListenerName:      p.cfg.Listener,
@@ -205,14 +217,17 @@ func (p *Pool) newClient(host int) (*client, error) {
 		if c.relay, err = p.startRelay(p.hosts[host]); err != nil {
 			return nil, err
 		}
+
 		options.URL = c.relay.url()
 		options.TLSConfig = nil
 		options.Description = options.Description + c.relay.secret
 	}
+
 	if c.Client, err = pulsar.NewClient(options); err != nil {
 		c.relay.close()
 		return nil, err
 	}
+
 	return c, nil
 }
 
@@ -228,10 +243,13 @@ func (c *client) finishRequest(began time.Time, err error) error {
 	if cause := c.resetCause.Load(); cause != nil && err != nil {
 		return *cause
 	}
+
 	if err != nil && IsTimeout(err) && c.isHeldUp(c.timeout/2) {
 		return ErrTooMuchInFlight
 	}
+
 	c.pool.requests.observe(began, c.timeout, err)
+
 	return err
 }
 
@@ -239,6 +257,7 @@ func (c *client) finishRequest(began time.Time, err error) error {
 func (p *Pool) retireIfOutdated() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	if c := p.current; c != nil && (c.timeout != p.timeout() || (c.relay == nil && p.smallPackets.Load())) {
 		c.retireLocked()
 	}
@@ -248,6 +267,7 @@ func (p *Pool) retireIfOutdated() {
 func (c *client) release() {
 	c.pool.mu.Lock()
 	defer c.pool.mu.Unlock()
+
 	c.refs--
 	c.closeUnusedLocked()
 }
@@ -257,6 +277,7 @@ func (c *client) release() {
 func (c *client) retire() {
 	c.pool.mu.Lock()
 	defer c.pool.mu.Unlock()
+
 	c.retireLocked()
 }
 
@@ -265,6 +286,7 @@ func (c *client) checkTLSFilesLocked() {
 	if time.Since(c.filesCheckedAt) < time.Second {
 		return
 	}
+
 	c.filesCheckedAt = time.Now()
 	if files, err := c.pool.auth.loadTLSFiles(); err == nil && files.fingerprint != c.fingerprint {
 		c.retireLocked()
@@ -275,6 +297,7 @@ func (c *client) retireLocked() {
 	if c.pool.current == c {
 		c.pool.current = nil
 	}
+
 	c.retired = true
 	c.closeUnusedLocked()
 }
@@ -282,6 +305,7 @@ func (c *client) retireLocked() {
 func (c *client) isRetired() bool {
 	c.pool.mu.Lock()
 	defer c.pool.mu.Unlock()
+
 	return c.retired
 }
 
@@ -299,6 +323,7 @@ func (p *Pool) onTimeout(since time.Time) {
 	if !p.Breaker.SilentSince(since) {
 		return
 	}
+
 	p.mu.Lock()
 	c := p.current
 	p.mu.Unlock()
@@ -312,6 +337,7 @@ func (p *Pool) onTimeout(since time.Time) {
 func (p *Pool) Disconnect() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	if p.current != nil {
 		p.current.retireLocked()
 	}
@@ -347,6 +373,7 @@ func (p *Pool) onClientLog(line string, cause error) {
 	default:
 		return
 	}
+
 	p.setHint(hint, denied)
 }
 
@@ -354,6 +381,7 @@ func (p *Pool) onClientLog(line string, cause error) {
 func (p *Pool) setHint(hint string, denied bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	p.hint = p.auth.redact(FirstLine(hint))
 	p.hintAt = time.Now()
 	p.denied = denied
@@ -366,6 +394,7 @@ func (p *Pool) Describe(err error, since time.Time) (reason string, denied bool)
 	if name, _ := ParseServerError(err.Error()); denied && name == "" {
 		return hint, true
 	}
+
 	return p.auth.redact(DescribeError(err, hint)), Classify(err) == ClassCredentials
 }
 
@@ -374,9 +403,11 @@ func (p *Pool) Describe(err error, since time.Time) (reason string, denied bool)
 func (p *Pool) HintSince(t time.Time) (text string, denied bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	if p.hintAt.Before(t) {
 		return "", false
 	}
+
 	return p.hint, p.denied
 }
 
@@ -414,13 +445,17 @@ func (p *Pool) OpenFailed(err error, since, now time.Time) (state api.State, rea
 	if !errors.As(err, new(*connectError)) { // the preflight has already tried every host
 		p.failOver(since)
 	}
+
 	if strings.Contains(err.Error(), "timed out") {
 		p.onTimeout(since)
 	}
+
 	if errors.Is(err, context.DeadlineExceeded) { // the client has exhausted its retries
 		p.doubt.raise()
 	}
+
 	p.Breaker.onAttemptFailed(now, since, failure, reason)
+
 	return api.BackingOff, reason, 0
 }
 
@@ -432,14 +467,17 @@ func (p *Pool) PartitionCount(ctx context.Context, topic string) (int, error) {
 
 func (c *client) partitionCount(topic string) (int, error) {
 	defer c.release()
+
 	began := time.Now()
 	names, err := c.partitionNames(topic)
 	if err != nil { // a success leaves the timeout to the producer that follows
 		return 0, c.finishRequest(began, err)
 	}
+
 	if len(names) == 1 && names[0] == topic {
 		return 0, nil
 	}
+
 	return len(names), nil
 }
 
@@ -459,6 +497,7 @@ func (p *Pool) CredentialInfo() CredentialInfo {
 	if p.cfg.Auth.OAuth2 == nil && !p.auth.currentInfo().NotAfter.IsZero() {
 		_, _ = p.auth.GetData() // after an error, the last valid credential is described
 	}
+
 	return p.auth.currentInfo()
 }
 
@@ -472,20 +511,25 @@ func Hosts(serviceURL string) ([]string, error) {
 	if port == "" {
 		return nil, invalid
 	}
+
 	var hosts []string
 	for host := range strings.SplitSeq(strings.ReplaceAll(strings.TrimRight(list, "/"), ";", ","), ",") {
 		u, err := url.Parse("//" + host)
 		if err != nil || u.Host != host || u.Hostname() == "" {
 			return nil, invalid
 		}
+
 		if u.Port() == "" {
 			host = net.JoinHostPort(u.Hostname(), port)
 		}
+
 		if _, _, err := net.SplitHostPort(host); err != nil {
 			return nil, invalid
 		}
+
 		hosts = append(hosts, host)
 	}
+
 	return hosts, nil
 }
 
@@ -506,8 +550,10 @@ func (p *Pool) failOver(since time.Time) {
 	if len(p.hosts) < 2 || !p.Breaker.SilentSince(since) {
 		return
 	}
+
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	if c := p.current; c != nil && since.After(p.failedOverAt) {
 		p.failedOverAt = time.Now()
 		p.host.Store(int32((c.host + 1) % len(p.hosts)))

@@ -26,6 +26,7 @@ func TestPoolTakesHintsFromClientLog(t *testing.T) {
 	if hint, _ := pool.HintSince(before); hint != "" {
 		t.Errorf("%q", hint)
 	}
+
 	for _, c := range []struct {
 		line   string
 		cause  error
@@ -59,6 +60,7 @@ func TestPoolTakesHintsFromClientLog(t *testing.T) {
 			t.Errorf("%s: %q, %t", c.line, hint, denied)
 		}
 	}
+
 	if hint, _ := pool.HintSince(time.Now().Add(time.Second)); hint != "" {
 		t.Errorf("an old hint: %q", hint)
 	}

@@ -75,6 +75,7 @@ var errSilent = errors.New("request timed out")
 func detach[T any](ctx context.Context, p *Pool, request func(*client) (T, error), discard func(T)) (T, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
+
 	var result, zero T
 	done := make(chan error)
 	p.wg.Go(func() {
@@ -84,6 +85,7 @@ func detach[T any](ctx context.Context, p *Pool, request func(*client) (T, error
 			result, err = request(c)
 			stop()
 		}
+
 		select {
 		case done <- err:
 		case <-ctx.Done():
@@ -92,6 +94,7 @@ func detach[T any](ctx context.Context, p *Pool, request func(*client) (T, error
 			}
 		}
 	})
+
 	select {
 	case err := <-done:
 		return result, err
@@ -104,6 +107,7 @@ func detach[T any](ctx context.Context, p *Pool, request func(*client) (T, error
 // link. The client does not apply the timeout to a handshake, for which it waits a whole keepalive interval.
 func (c *client) abandonIfSilent(cancel context.CancelCauseFunc) (stop func() bool) {
 	began := time.Now()
+
 	return time.AfterFunc(c.timeout+c.pool.cfg.OperationTimeout/2, func() {
 		if c.pool.Breaker.SilentSince(began) {
 			c.pool.doubt.raise()
@@ -134,8 +138,10 @@ func (c *client) openProducer(opts ProducerOptions) (_ *Producer, err error) {
 		close(pr.closed)
 		pr.reserve(0)
 		c.release()
+
 		return nil, err
 	}
+
 	pr.reserve(datacap.FrameCost) // for closing it
 	if err := pr.usePrivateFields(); err != nil {
 		pr.Close()
@@ -144,6 +150,7 @@ func (c *client) openProducer(opts ProducerOptions) (_ *Producer, err error) {
 
 	_ = pr.socket.SetKeepAlive(false) // as in dialTCP; the client reports a socket that is closed
 	c.sendErrors.add(pr)
+
 	return pr, nil
 }
 
@@ -154,31 +161,38 @@ func (pr *Producer) usePrivateFields() error {
 	if all == nil {
 		return errClientVersion
 	}
+
 	partitions, _ := all.Load().([]pulsar.Producer)
 	if len(partitions) != 1 || partitions[0].Topic() == pr.inner.Topic()+"-partition-0" {
 		return ErrPartitioned
 	}
+
 	id := privateField[uint64](partitions[0], "producerID")
 	next := privateField[*uint64](partitions[0], "sequenceIDGenerator")
 	if id == nil || next == nil || *next == nil {
 		return errClientVersion
 	}
+
 	conn := clientConn(partitions[0])
 	if conn == nil {
 		return errClientVersion
 	}
+
 	if pr.socket = pr.client.relay.socketFor(conn); pr.socket == nil {
 		return ErrDisconnected
 	}
+
 	pr.id = *id
 	pr.LastSequenceID = max(int64(**next)-1, -1)
 	if stop := privateField[func()](pr.inner, "stopDiscovery"); stop != nil {
 		(*stop)()
 		*stop = func() {}
 	}
+
 	if buffer := privateField[[]byte](partitions[0], "batchBuilder", "buffer", "data"); buffer != nil {
 		*buffer = nil
 	}
+
 	return pr.hook.attach(partitions[0])
 }
 
@@ -189,6 +203,7 @@ func (pr *Producer) reserve(cost int64) {
 	} else {
 		meter.Release(pr.reserved - cost)
 	}
+
 	pr.reserved = cost
 }
 
@@ -203,11 +218,14 @@ func (pr *Producer) reconnecting() backoff.Policy {
 	if pr.client.resetCause.Load() == nil {
 		pr.client.pool.doubt.raise()
 	}
+
 	pr.cancel(ErrDisconnected)
 	if pr.onLost != nil {
 		pr.onLost()
 	}
+
 	<-pr.closed
+
 	return &backoff.DefaultBackoff{}
 }
 
@@ -224,6 +242,7 @@ func (pr *Producer) Send(ctx context.Context, f *Frame) (Receipt, error) {
 	pool := pr.client.pool
 	began := time.Now()
 	defer context.AfterFunc(ctx, func() { pr.cancel(ctx.Err()) })()
+
 	w := &sendWatch{
 		pr:         pr,
 		began:      began,
@@ -235,6 +254,7 @@ func (pr *Producer) Send(ctx context.Context, f *Frame) (Receipt, error) {
 	pr.hook.next.Store(new(*f)) // the client may still read it after a failed Send has returned
 	f.Payload = nil
 	defer pr.hook.next.Store(nil)
+
 	id, err := pr.inner.Send(pr.ctx, &pulsar.ProducerMessage{
 		Payload:    []byte{},
 		SequenceID: new(int64(f.Header.GetSequenceId())),
@@ -245,16 +265,20 @@ func (pr *Producer) Send(ctx context.Context, f *Frame) (Receipt, error) {
 		if pr.ctx.Err() != nil {
 			err = context.Cause(pr.ctx)
 		}
+
 		if errors.Is(err, ErrDisconnected) {
 			err = w.onDisconnect()
 		} else if ctx.Err() != nil {
 			err = w.onCancel(err)
 		}
+
 		return Receipt{}, err
 	}
+
 	pr.reserve(datacap.FrameCost)
 	pool.Breaker.OnReceipt(time.Now())
 	entry := edge.Position{Ledger: id.LedgerID(), Entry: id.EntryID()}
+
 	return Receipt{Entry: entry, Duplicate: entry == noEntry}, nil
 }
 
@@ -283,6 +307,7 @@ func (pr *Producer) Close() *ClosingProducer {
 		if lost {
 			<-time.After(closeGrace)
 		}
+
 		pr.inner.Close()
 		pr.reserve(0)
 		close(pr.closed)
@@ -291,6 +316,7 @@ func (pr *Producer) Close() *ClosingProducer {
 	if lost {
 		return nil
 	}
+
 	return &ClosingProducer{pr.client, pr.closed}
 }
 
@@ -300,6 +326,7 @@ func (p *ClosingProducer) AwaitClose(ctx context.Context) {
 	if p == nil || p.client.isRetired() {
 		return
 	}
+
 	select {
 	case <-p.closed:
 	case <-time.After(p.client.timeout):

@@ -41,10 +41,12 @@ func TestLostProducersAreClosedLate(t *testing.T) {
 			if (left == nil) != lost || !time.Now().Equal(begin) {
 				t.Errorf("lost %t: waited %v", lost, time.Since(begin))
 			}
+
 			<-pr.closed
 			if late := p.at.Sub(begin) >= closeGrace; late != lost {
 				t.Errorf("lost %t: closed after %v", lost, p.at.Sub(begin))
 			}
+
 			wg.Wait()
 		}
 	})

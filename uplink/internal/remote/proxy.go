@@ -42,6 +42,7 @@ func (p *Proxy) Address() (string, error) {
 			return u.Host, nil
 		}
 	}
+
 	return "", errors.New("expected http://HOST:PORT; HTTPS and SOCKS proxies are not supported")
 }
 
@@ -77,6 +78,7 @@ func (p *Proxy) dial(ctx context.Context, dialer *net.Dialer, target string) (ne
 	if err != nil {
 		return nil, &connectError{"the proxy URL: " + err.Error(), true}
 	}
+
 	request := &http.Request{
 		Method: http.MethodConnect,
 		URL:    &url.URL{Opaque: target},
@@ -88,29 +90,37 @@ func (p *Proxy) dial(ctx context.Context, dialer *net.Dialer, target string) (ne
 		if err != nil {
 			return nil, credentialError("the proxy credentials", err)
 		}
+
 		request.Header.Set("Proxy-Authorization", "Basic "+base64.StdEncoding.EncodeToString([]byte(credentials)))
 	}
+
 	e := &ProxyError{Proxy: address, Target: target}
 	conn, err := dialer.DialContext(ctx, "tcp", address)
 	if err != nil {
 		if op, ok := errors.AsType[*net.OpError](err); ok {
 			err = op.Err
 		}
+
 		e.Problem = "cannot be reached: " + listener.ExplainDNS(err).Error()
 		e.Advice = "check uplink.proxy.url and the network connection"
+
 		return nil, e
 	}
+
 	stop := context.AfterFunc(ctx, func() { conn.Close() })
 	e.Status, err = requestTunnel(conn, request)
 	if !stop() {
 		e.Status = 0
 		err = os.ErrDeadlineExceeded
 	}
+
 	if err == nil && e.Status/100 == 2 {
 		return conn, nil
 	}
+
 	conn.Close()
 	e.explain(err, p.Credentials != nil)
+
 	return nil, e
 }
 
@@ -121,10 +131,12 @@ func requestTunnel(conn net.Conn, request *http.Request) (status int, err error)
 	if err := request.Write(conn); err != nil {
 		return 0, err
 	}
+
 	response, err := http.ReadResponse(bufio.NewReader(io.LimitReader(conn, maxProxyResponseSize)), request)
 	if err != nil {
 		return 0, err
 	}
+
 	return response.StatusCode, nil
 }
 

@@ -25,10 +25,12 @@ func startProxy(t *testing.T, answer func(conn net.Conn, target string)) *Proxy 
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	var running sync.WaitGroup
 	running.Go(func() {
 		for conn, err := l.Accept(); err == nil; conn, err = l.Accept() {
 			defer conn.Close()
+
 			if r, err := http.ReadRequest(bufio.NewReader(conn)); err == nil {
 				answer(conn, r.RequestURI)
 			}
@@ -38,6 +40,7 @@ func startProxy(t *testing.T, answer func(conn net.Conn, target string)) *Proxy 
 		l.Close()
 		running.Wait()
 	})
+
 	return &Proxy{URL: "http://" + l.Addr().String(), Credentials: func() (string, error) { return "pump:s3cret", nil }}
 }
 
@@ -63,6 +66,7 @@ func TestProxyFailuresAreExplained(t *testing.T) {
 		t.Run(tc.name, func(t *testing.T) {
 			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 			defer cancel()
+
 			proxy := startProxy(t, func(conn net.Conn, _ string) {
 				if io.WriteString(conn, tc.response); tc.response == "" {
 					cancel()
@@ -104,7 +108,9 @@ func startRelayFixture(t *testing.T) *relayFixture {
 	if fx.relay, err = pool.startRelay(pool.hosts[0]); err != nil {
 		t.Fatal(err)
 	}
+
 	t.Cleanup(fx.close)
+
 	return fx
 }
 
@@ -114,12 +120,14 @@ func (fx *relayFixture) dial(secret, broker string) *wiretest.Peer {
 	if err != nil {
 		fx.t.Fatal(err)
 	}
+
 	fx.t.Cleanup(func() { conn.Close() })
 	client := wiretest.NewPeer(conn, time.Minute)
 	err = client.Send(&pulsarpb.CommandConnect{ClientVersion: proto.String("test" + secret), ProxyToBrokerUrl: &broker})
 	if err != nil {
 		fx.t.Fatal(err)
 	}
+
 	return client
 }
 
@@ -138,10 +146,12 @@ func (fx *relayFixture) pass(from, to *wiretest.Peer, cmd proto.Message) *wirete
 			fx.t.Fatal(err)
 		}
 	}
+
 	got, err := to.Next()
 	if err != nil {
 		fx.t.Fatal(err)
 	}
+
 	return got
 }
 
@@ -163,8 +173,10 @@ func TestIdleLocalClientsDoNotBlockRelay(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer conn.Close()
+
 		idle = append(idle, conn)
 	}
+
 	fx.open("")
 	if err := wiretest.NewPeer(idle[0], 30*time.Second).ExpectClose(); err != nil {
 		t.Errorf("the oldest idle connection: %v", err)
@@ -230,6 +242,7 @@ func TestRelayGivesClientNoAddressToDial(t *testing.T) {
 			t.Errorf("the client received %v", got)
 		}
 	}
+
 	if err := cloud.peer.Send(&pulsarpb.CommandTopicMigrated{
 		ResourceId:       id,
 		ResourceType:     pulsarpb.CommandTopicMigrated_Producer.Enum(),
@@ -237,6 +250,7 @@ func TestRelayGivesClientNoAddressToDial(t *testing.T) {
 	}); err != nil {
 		t.Fatal(err)
 	}
+
 	got, err := client.Next()
 	if hint, _ := fx.pool.HintSince(time.Time{}); err == nil || !strings.Contains(hint, "migrated to another cluster") {
 		t.Errorf("received %v, %v with the hint %q, want a closed connection and the reason", got, err, hint)

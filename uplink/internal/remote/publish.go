@@ -29,6 +29,7 @@ func (s *BrokerSet) Publish(m SingleMessage) error {
 	if err != nil {
 		return err
 	}
+
 	reply, err := c.Request(&pulsarpb.CommandProducer{
 		Topic:        &m.Topic,
 		ProducerId:   proto.Uint64(0),
@@ -39,6 +40,7 @@ func (s *BrokerSet) Publish(m SingleMessage) error {
 	if err != nil {
 		return err
 	}
+
 	producer := reply.GetProducerSuccess()
 	sequence := proto.Uint64(uint64(producer.GetLastSequenceId() + 1))
 	entry, err := wire.Build(&pulsarpb.MessageMetadata{
@@ -51,14 +53,17 @@ func (s *BrokerSet) Publish(m SingleMessage) error {
 	if err != nil {
 		return err
 	}
+
 	frame, err := wire.AppendPayloadCommand(nil,
 		wire.Wrap(&pulsarpb.CommandSend{ProducerId: proto.Uint64(0), SequenceId: sequence}), entry)
 	if err != nil {
 		return err
 	}
+
 	if err := c.write(frame); err != nil {
 		return err
 	}
+
 	return c.awaitReceipt()
 }
 
@@ -66,6 +71,7 @@ func (s *BrokerSet) Publish(m SingleMessage) error {
 func (c *Conn) awaitReceipt() error {
 	c.deadline = time.Now().Add(c.pool.timeout())
 	defer func() { c.deadline = time.Time{} }()
+
 	switch reply, err := c.Next(); {
 	case err != nil:
 		return fmt.Errorf("no receipt: %w", err)
@@ -76,5 +82,6 @@ func (c *Conn) awaitReceipt() error {
 	case PositionOf(reply.GetSendReceipt().GetMessageId()) == noEntry:
 		return errors.New("the message was dropped as a duplicate")
 	}
+
 	return nil
 }

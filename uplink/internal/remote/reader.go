@@ -45,18 +45,22 @@ func (r *EntryReader) Read(ctx context.Context, conn *Conn) ([]byte, memory.Leas
 	if size > r.MaxEntrySize() {
 		size = truncatedEntrySize
 	}
+
 	lease, err := r.memory.Acquire(ctx, memory.PoolPublish, int64(size))
 	if err != nil {
 		return nil, memory.Lease{}, err
 	}
+
 	data := make([]byte, size)
 	if err = conn.Reader.ReadBody(data); err == nil {
 		err = conn.Reader.Skip()
 	}
+
 	if err != nil {
 		lease.Release()
 		return nil, memory.Lease{}, err
 	}
+
 	return data, lease, nil
 }
 
@@ -76,6 +80,7 @@ func (r *EntryReader) MaxUncompressedSize() int {
 func (r *EntryReader) Open(m *wire.Message, visit func(wire.SingleMessage) error) error {
 	limit := max(r.MaxUncompressedSize(), len(m.Payload))
 	defer r.charge(m, limit, 1)()
+
 	return r.unpacker.UnpackParsed(m, limit, visit)
 }
 
@@ -85,6 +90,7 @@ func (r *EntryReader) SelectBatch(
 	m *wire.Message, data []byte, limit int, keep func(*wire.SingleMessage) bool,
 ) (batch []byte, n int32, err error) {
 	defer r.charge(m, limit, 2)()
+
 	return r.unpacker.SelectBatch(data, limit, keep)
 }
 
@@ -93,8 +99,10 @@ func (r *EntryReader) charge(m *wire.Message, limit int, copies int64) (end func
 	if m.Compression == pulsarpb.CompressionType_NONE || int64(m.UncompressedSize) > int64(limit) {
 		return func() {}
 	}
+
 	// only the context can make it fail
 	end, _ = r.decompression.Scratch(context.Background(), copies*int64(m.UncompressedSize))
+
 	return end
 }
 
@@ -131,33 +139,41 @@ func (p *Pool) ReadTail(
 		return err
 	}
 	defer brokers.Close()
+
 	conn, err := brokers.Lookup(tail.Topic)
 	if err != nil {
 		return err
 	}
+
 	end, err := openReader(conn, tail)
 	if err != nil {
 		return err
 	}
+
 	permits := cmp.Or(tail.Permits, tailPermits)
 	for at, used := noEntry, permits; at.Less(end); {
 		if used >= permits/2 {
 			if err := conn.Send(&pulsarpb.CommandFlow{ConsumerId: proto.Uint64(0), MessagePermits: &used}); err != nil {
 				return err
 			}
+
 			used = 0
 		}
+
 		cmd, err := p.awaitEntry(conn)
 		if err != nil {
 			return err
 		}
+
 		if cmd.GetType() != pulsarpb.BaseCommand_MESSAGE {
 			return fmt.Errorf("received %v while reading %s", cmd.GetType(), tail.Topic)
 		}
+
 		entry, lease, err := entries.Read(ctx, conn)
 		if err != nil {
 			return err
 		}
+
 		at = PositionOf(cmd.GetMessage().GetMessageId())
 		used = used + permitsOf(entry)
 		more := visit(at, entry)
@@ -166,6 +182,7 @@ func (p *Pool) ReadTail(
 			break
 		}
 	}
+
 	return nil
 }
 
@@ -176,6 +193,7 @@ func (p *Pool) awaitEntry(conn *Conn) (*pulsarpb.BaseCommand, error) {
 	if !idle.Stop() {
 		return nil, ErrReaderIdle
 	}
+
 	return cmd, err
 }
 
@@ -199,6 +217,7 @@ func openReader(conn *Conn, tail Tail) (end edge.Position, err error) {
 	if err != nil {
 		return noEntry, err
 	}
+
 	reply, err := conn.Request(&pulsarpb.CommandGetLastMessageId{
 		ConsumerId: proto.Uint64(0),
 		RequestId:  conn.RequestID(),
@@ -207,6 +226,7 @@ func openReader(conn *Conn, tail Tail) (end edge.Position, err error) {
 	if err != nil {
 		return noEntry, err
 	}
+
 	r := reply.GetGetLastMessageIdResponse()
 	end = PositionOf(r.GetLastMessageId())
 	mark := r.GetConsumerMarkDeletePosition()
@@ -214,6 +234,7 @@ func openReader(conn *Conn, tail Tail) (end edge.Position, err error) {
 	if end.Entry < 0 || startsAfterEnd {
 		return noEntry, nil
 	}
+
 	return end, nil
 }
 
@@ -223,6 +244,7 @@ func permitsOf(entry []byte) uint32 {
 	if m.ParseStored(entry) != nil {
 		return tailPermits // unknown; too many permits do no harm
 	}
+
 	return uint32(max(m.NumMessages, 1))
 }
 

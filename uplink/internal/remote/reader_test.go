@@ -27,10 +27,12 @@ func TestSelectingFromACompressedBatchIsCharged(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	var m wire.Message
 	if err := m.ParseStored(data); err != nil {
 		t.Fatal(err)
 	}
+
 	limiter := memory.NewLimiter(64 << 20)
 	var during int64
 	_, n, err := NewEntryReader(limiter, &wire.BatchReader{}, 1<<20).SelectBatch(&m, data,

@@ -70,12 +70,14 @@ func (p *Pool) startRelay(host string) (*relay, error) {
 	if err != nil {
 		return nil, &connectError{"the uplink needs a loopback port: " + err.Error(), false}
 	}
+
 	ctx, cancel := context.WithCancel(context.Background())
 	r := &relay{
 		pool: p, host: host, secret: rand.Text(), listener: l, cancel: cancel,
 		include: p.meter.Exclude(l.Addr().(*net.TCPAddr).AddrPort()),
 	}
 	r.running.Go(func() { r.accept(ctx) })
+
 	return r, nil
 }
 
@@ -87,6 +89,7 @@ func (r *relay) close() {
 	if r == nil {
 		return
 	}
+
 	r.cancel()
 	r.listener.Close()
 	r.running.Wait()
@@ -99,8 +102,10 @@ func (r *relay) socketFor(client net.Conn) *net.TCPConn {
 	if r == nil {
 		return socketOf(client)
 	}
+
 	cloud, _ := r.upstream.Load(client.LocalAddr().String())
 	conn, _ := cloud.(net.Conn)
+
 	return socketOf(conn)
 }
 
@@ -111,6 +116,7 @@ func (r *relay) accept(ctx context.Context) {
 			async.Sleep(ctx, acceptRetryDelay)
 			continue
 		}
+
 		r.addUnauthenticated(conn)
 		r.running.Go(func() { r.serve(ctx, conn) })
 	}
@@ -121,16 +127,19 @@ func (r *relay) accept(ctx context.Context) {
 func (r *relay) addUnauthenticated(conn net.Conn) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	if len(r.unauthenticated) == maxUnauthenticated {
 		r.unauthenticated[0].Close()
 		r.unauthenticated = slices.Delete(r.unauthenticated, 0, 1)
 	}
+
 	r.unauthenticated = append(r.unauthenticated, conn)
 }
 
 func (r *relay) removeUnauthenticated(conn net.Conn) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	r.unauthenticated = slices.DeleteFunc(r.unauthenticated, func(c net.Conn) bool { return c == conn })
 }
 
@@ -139,32 +148,39 @@ func (r *relay) serve(ctx context.Context, client net.Conn) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer client.Close()
+
 	context.AfterFunc(ctx, func() { client.Close() })
 	connect, err := r.authenticate(client)
 	r.removeUnauthenticated(client)
 	if err != nil {
 		return
 	}
+
 	host, proxyTo, err := r.resolve(connect.GetProxyToBrokerUrl())
 	if err != nil {
 		return
 	}
+
 	connect.ProxyToBrokerUrl = nil
 	if proxyTo != "" {
 		connect.ProxyToBrokerUrl = &proxyTo
 	}
+
 	cloud, err := r.pool.connect(ctx, dialOptions{address: host})
 	if err != nil {
 		r.refuse(ctx, client, host, err)
 		return
 	}
 	defer cloud.Close()
+
 	r.upstream.Store(client.RemoteAddr().String(), cloud)
 	defer r.upstream.CompareAndDelete(client.RemoteAddr().String(), cloud)
+
 	context.AfterFunc(ctx, func() { cloud.Close() })
 
 	r.running.Go(func() {
 		defer cancel()
+
 		up := newFramePipe(cloud, client, 0)
 		err := up.write(wire.Wrap(connect))
 		for err == nil {
@@ -177,9 +193,11 @@ func (r *relay) serve(ctx context.Context, client net.Conn) {
 	if err = down.copyFrame(r.rewrite); err != nil { // TLS 1.3 rejects a client certificate at this point.
 		r.refuse(ctx, client, host, err)
 	}
+
 	for err == nil {
 		err = down.copyFrame(r.rewrite)
 	}
+
 	if unsupported, ok := errors.AsType[*connectError](err); ok {
 		r.pool.setHint(unsupported.text, unsupported.refused)
 	}
@@ -192,20 +210,25 @@ func (r *relay) authenticate(client net.Conn) (*pulsarpb.CommandConnect, error) 
 	if err := client.SetReadDeadline(time.Now().Add(3 * maxTimeoutFactor * r.pool.cfg.OperationTimeout)); err != nil {
 		return nil, err
 	}
+
 	frames := wire.NewReader(client, maxCommandSize)
 	h, err := frames.Next()
 	if err != nil {
 		return nil, err
 	}
+
 	cmd, err := readCommand(frames, h)
 	if err != nil {
 		return nil, err
 	}
+
 	version := cmd.GetConnect().GetClientVersion()
 	if subtle.ConstantTimeCompare([]byte(version[max(0, len(version)-len(r.secret)):]), []byte(r.secret)) != 1 {
 		return nil, errors.New("wrong secret")
 	}
+
 	cmd.Connect.ClientVersion = proto.String(strings.TrimSuffix(version, r.secret))
+
 	return cmd.Connect, client.SetReadDeadline(time.Time{})
 }
 
@@ -214,6 +237,7 @@ func (r *relay) refuse(ctx context.Context, client net.Conn, host string, cause 
 	if ctx.Err() != nil {
 		return // the client has gone
 	}
+
 	why := r.pool.explain(cause, host)
 	r.pool.setHint(strings.TrimPrefix(why.text, "the cloud cannot be reached: "), why.refused)
 	reply := &pulsarpb.CommandError{
@@ -235,6 +259,7 @@ func (r *relay) alias(a brokerAddress) string {
 	case a.proxied:
 		return "pulsar://" + hex.EncodeToString([]byte(a.host)) + proxiedDomain
 	}
+
 	return "pulsar://" + hex.EncodeToString([]byte(a.host)) + directDomain
 }
 
@@ -244,11 +269,13 @@ func (r *relay) resolve(alias string) (host, proxyTo string, err error) {
 	if alias == "" {
 		return r.host, "", nil
 	}
+
 	encoded, _, _ := strings.Cut(alias, ".")
 	broker, err := hex.DecodeString(encoded)
 	if strings.HasSuffix(alias, proxiedDomain) {
 		return r.host, string(broker), err
 	}
+
 	return string(broker), "", err
 }
 
@@ -267,6 +294,7 @@ func (r *relay) rewrite(t pulsarpb.BaseCommand_Type) func(*pulsarpb.BaseCommand)
 	case pulsarpb.BaseCommand_ERROR:
 		return detectOwnBroker
 	}
+
 	return nil
 }
 
@@ -275,13 +303,16 @@ func (r *relay) rewriteLookup(cmd *pulsarpb.BaseCommand) error {
 	if response == nil || response.GetResponse() == pulsarpb.CommandLookupTopicResponse_Failed {
 		return nil
 	}
+
 	address, err := r.pool.advertisedAddress(response, r.host)
 	if err != nil {
 		return &connectError{err.Error(), false}
 	}
+
 	response.BrokerServiceUrl = proto.String(r.alias(address))
 	response.BrokerServiceUrlTls = nil
 	response.ProxyThroughServiceUrl = proto.Bool(true)
+
 	return nil
 }
 
@@ -291,10 +322,12 @@ func removeAssignedBroker(cmd *pulsarpb.BaseCommand) error {
 		c.AssignedBrokerServiceUrl = nil
 		c.AssignedBrokerServiceUrlTls = nil
 	}
+
 	if c := cmd.CloseConsumer; c != nil {
 		c.AssignedBrokerServiceUrl = nil
 		c.AssignedBrokerServiceUrlTls = nil
 	}
+
 	return nil
 }
 
@@ -311,6 +344,7 @@ func detectOwnBroker(cmd *pulsarpb.BaseCommand) error {
 	if cmd.GetError().GetMessage() == wire.OwnUplink {
 		return errors.New(wire.OwnUplink)
 	}
+
 	return nil
 }
 
@@ -318,6 +352,7 @@ func (r *relay) removeSecret(cmd *pulsarpb.BaseCommand) error {
 	if c := cmd.AuthResponse; c != nil {
 		c.ClientVersion = proto.String(strings.TrimSuffix(c.GetClientVersion(), r.secret))
 	}
+
 	return nil
 }
 
@@ -342,11 +377,13 @@ func (p *framePipe) Read(b []byte) (int, error) {
 	if err := p.dst.Flush(); err != nil {
 		return 0, err
 	}
+
 	if p.timeout > 0 {
 		if err := p.src.SetReadDeadline(time.Now().Add(p.timeout)); err != nil {
 			return 0, err
 		}
 	}
+
 	return p.src.Read(b)
 }
 
@@ -355,6 +392,7 @@ func (p *framePipe) write(cmd *pulsarpb.BaseCommand) error {
 	if err == nil {
 		_, err = p.dst.Write(frame)
 	}
+
 	return err
 }
 
@@ -364,24 +402,30 @@ func (p *framePipe) copyFrame(rewrite func(pulsarpb.BaseCommand_Type) func(*puls
 	if err != nil {
 		return err
 	}
+
 	if h.Type == 0 { // it could be a command that must be rewritten
 		return fmt.Errorf("command does not begin with its type: %w", wire.ErrMalformed)
 	}
+
 	if edit := rewrite(h.Type); edit != nil {
 		cmd, err := readCommand(p.frames, h)
 		if err != nil {
 			return err
 		}
+
 		if err := edit(cmd); err != nil {
 			return errors.Join(err, p.dst.Flush())
 		}
+
 		return p.write(cmd)
 	}
+
 	next := h.AppendTo(p.chunk[:0])
 	for {
 		if _, err := p.dst.Write(next); err != nil || p.frames.Left() == 0 {
 			return err
 		}
+
 		next = p.chunk[:min(len(p.chunk), p.frames.Left())]
 		if err := p.frames.ReadBody(next); err != nil {
 			return err

@@ -65,31 +65,37 @@ func convertCommand(command proto.Message, kind pulsarpb.BaseCommand_Type) *puls
 	if err != nil {
 		return nil
 	}
+
 	decoded, err := wire.Decode(encoded)
 	if err != nil {
 		return nil
 	}
+
 	return decoded
 }
 
 func (r *sendErrorRouter) add(pr *Producer) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	if r.producers == nil {
 		r.producers = map[uint64]*Producer{}
 	}
+
 	r.producers[pr.id] = pr
 }
 
 func (r *sendErrorRouter) remove(pr *Producer) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	delete(r.producers, pr.id)
 }
 
 func (r *sendErrorRouter) all() []*Producer {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	return slices.Collect(maps.Values(r.producers))
 }
 
@@ -107,9 +113,11 @@ func (r *sendErrorRouter) observe(command proto.Message) {
 	if pr == nil {
 		return
 	}
+
 	e := &SendError{frame.GetError(), FirstLine(pr.client.pool.auth.redact(frame.GetMessage()))}
 	if e.endsConnection() {
 		pr.lost.Store(true) // see closeGrace
 	}
+
 	pr.cancel(e)
 }

@@ -20,6 +20,7 @@ func (s *sessionStore) cache() tls.ClientSessionCache {
 	if s.lru == nil {
 		s.lru = tls.NewLRUClientSessionCache(maxBrokers)
 	}
+
 	return s.lru
 }
 
@@ -27,6 +28,7 @@ func (s *sessionStore) cache() tls.ClientSessionCache {
 func (s *sessionStore) clear() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	s.lru = nil
 }
 
@@ -53,13 +55,16 @@ func (ap *authProvider) loadTLSFiles() (tlsFiles, error) {
 		if err != nil {
 			return tlsFiles{}, err
 		}
+
 		for _, der := range cert.Certificate {
 			hash.Write(der)
 		}
+
 		files.expired = cert.Leaf != nil && ap.cfg.Clock().After(cert.Leaf.NotAfter)
 	}
 
 	files.fingerprint = string(hash.Sum(nil))
+
 	return files, nil
 }
 
@@ -81,6 +86,7 @@ func (c sessionCache) Get(server string) (*tls.ClientSessionState, bool) {
 	if !c.isCurrent() {
 		return nil, false
 	}
+
 	return c.auth.sessions.cache().Get(c.fingerprint + server)
 }
 

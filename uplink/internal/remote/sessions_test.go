@@ -24,11 +24,13 @@ func TestSessionEndsWithTheFilesOfItsHandshake(t *testing.T) {
 				if err != nil {
 					t.Fatal(err)
 				}
+
 				return sessionCache{auth: auth, fingerprint: files.fingerprint}
 			}
 
 			old := newCache()
 			old.Put("cloud", new(tls.ClientSessionState))
+
 			switch change {
 			case "CA file":
 				roots = []byte("second CA")
@@ -37,6 +39,7 @@ func TestSessionEndsWithTheFilesOfItsHandshake(t *testing.T) {
 			case "expiry":
 				now = now.Add(2 * time.Hour)
 			}
+
 			old.Put("cloud", new(tls.ClientSessionState)) // from a handshake that was in progress
 
 			for name, cache := range map[string]sessionCache{"old": old, "new": newCache()} {

@@ -16,11 +16,13 @@ func clientConn(p pulsar.Producer) net.Conn {
 	if pointer.Kind() != reflect.UnsafePointer || field.Field(0).Kind() != reflect.Array {
 		return nil
 	}
+
 	target := field.Field(0).Type().Elem().Elem() // atomic.Pointer[T] begins with a [0]*T
 	conn := privateField[net.Conn](reflect.NewAt(target, pointer.UnsafePointer()).Interface(), "cnx")
 	if conn == nil {
 		return nil
 	}
+
 	return *conn
 }
 
@@ -32,6 +34,7 @@ func socketOf(conn net.Conn) *net.TCPConn {
 			socket, _ := conn.(*net.TCPConn)
 			return socket
 		}
+
 		conn = wrapper.NetConn()
 	}
 }
@@ -51,16 +54,19 @@ func readSocketState(socket *net.TCPConn) (s socketState, ok bool) {
 	if err != nil {
 		return s, false
 	}
+
 	_ = raw.Control(func(fd uintptr) { // after an error, ok is false
 		info, err := unix.GetsockoptTCPInfo(int(fd), unix.IPPROTO_TCP, unix.TCP_INFO)
 		if err != nil {
 			return
 		}
+
 		s = socketState{acked: int64(info.Bytes_acked), delivered: info.Delivered, packetSize: int(info.Pmtu)}
 		s.roundTrip = time.Duration(info.Rtt) * time.Microsecond
 		s.queued, err = unix.IoctlGetInt(int(fd), unix.SIOCOUTQ)
 		ok = err == nil
 	})
+
 	return s, ok
 }
 
@@ -76,13 +82,16 @@ func (c *handshakeConn) Read(p []byte) (int, error) {
 	if c.onProgress == nil {
 		return c.Conn.Read(p)
 	}
+
 	if err := c.SetReadDeadline(time.Now().Add(c.timeout)); err != nil {
 		return 0, err
 	}
+
 	n, err := c.Conn.Read(p)
 	if n > 0 {
 		c.onProgress()
 	}
+
 	return n, err
 }
 

@@ -20,6 +20,7 @@ type adaptiveTimeout struct {
 func (t *adaptiveTimeout) get() time.Duration {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	return max(t.value, t.base)
 }
 
@@ -40,7 +41,9 @@ func (t *adaptiveTimeout) allowFor(d time.Duration) {
 	for value > 0 && value < 2*d {
 		value *= 2
 	}
+
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	t.value = min(value, maxTimeoutFactor*t.base)
 }

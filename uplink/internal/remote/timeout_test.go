@@ -44,9 +44,11 @@ func TestSilentConnectionDoesNotDelayTheNextAttempt(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	defer l.Close()
+
 	wg.Go(func() {
 		connected, _ := wire.AppendCommand(nil, wire.Wrap(&pulsarpb.CommandConnected{ServerVersion: new("test")}))
 		for i := 0; ; i++ {
@@ -54,11 +56,14 @@ func TestSilentConnectionDoesNotDelayTheNextAttempt(t *testing.T) {
 			if err != nil {
 				return
 			}
+
 			wg.Go(func() {
 				defer conn.Close()
+
 				if i > 0 {
 					_, _ = conn.Write(connected)
 				}
+
 				_, _ = io.Copy(io.Discard, conn)
 			})
 		}

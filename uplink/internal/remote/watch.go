@@ -60,16 +60,20 @@ func (w *sendWatch) start() (stop func()) {
 	w.pr.sending.Store(w)
 	w.mu.Lock()
 	defer w.mu.Unlock()
+
 	w.timer = time.AfterFunc(interval, func() {
 		w.mu.Lock()
 		defer w.mu.Unlock()
+
 		if w.pr.sending.Load() == w && w.check() {
 			w.timer.Reset(interval)
 		}
 	})
+
 	return func() {
 		w.mu.Lock()
 		defer w.mu.Unlock()
+
 		w.timer.Stop()
 		w.pr.sending.Store(nil)
 	}
@@ -87,24 +91,29 @@ func (w *sendWatch) check() bool {
 	if !open { // the client reports that
 		state = w.last
 	}
+
 	if w.end == 0 {
 		total, _ := pr.bytesInFlight()
 		w.first = state
 		w.end = state.acked + total
 	}
+
 	if w.inTransit() && (state.acked > w.last.acked || state.delivered != w.last.delivered) {
 		w.progressAt = now
 		pool.Breaker.onProgress(now)
 	}
+
 	w.last = state
 	timeout := pool.cfg.ReceiptTimeout
 	silence := now.Sub(w.progressAt)
 	if silence >= max(timeout/2, lossRoundTrips*state.roundTrip) {
 		w.stalled = true
 	}
+
 	if now.Sub(w.began) < timeout {
 		return true
 	}
+
 	_, reducible := pr.bytesInFlight()
 	switch {
 	case w.inTransit() && silence < timeout/2 && reducible > smallestBatches:
@@ -118,6 +127,7 @@ func (w *sendWatch) check() bool {
 				"%w, and the link has carried nothing for %v; if the cloud is reachable, the path may drop packets of %d bytes",
 				ErrNoReceipt, timeout, state.packetSize)
 		}
+
 		pool.testPackets.Store(true)
 		pool.doubt.raise()
 		pr.resetSocket(cause)
@@ -135,6 +145,7 @@ func (w *sendWatch) check() bool {
 		pr.cancel(fmt.Errorf("%w for %v", ErrNoReceipt, silence.Round(time.Second)))
 		pool.onTimeout(w.progressAt)
 	}
+
 	return false
 }
 
@@ -150,6 +161,7 @@ func (w *sendWatch) onDisconnect() error {
 	if took < pool.cfg.KeepAlive {
 		return ErrDisconnected
 	}
+
 	return cmp.Or(w.tooSlow(), ErrDisconnected)
 }
 
@@ -164,6 +176,7 @@ func (w *sendWatch) onCancel(cause error) error {
 	if errors.Is(cause, context.DeadlineExceeded) {
 		return cmp.Or(w.tooSlow(), cause)
 	}
+
 	return cause
 }
 
@@ -177,6 +190,7 @@ func (w *sendWatch) tooSlow() error {
 	if indivisible && unfinished && steady {
 		return &TooSlowError{Size: w.size - datacap.FrameCost, Carried: carried, Took: time.Since(w.began)}
 	}
+
 	return nil
 }
 
@@ -193,6 +207,7 @@ func (pr *Producer) bytesInFlight() (total, reducible int64) {
 			total += w.size
 		}
 	}
+
 	slices.SortFunc(sends, func(a, b *sendWatch) int { return a.began.Compare(b.began) })
 
 	var largest int64
@@ -201,10 +216,12 @@ func (pr *Producer) bytesInFlight() (total, reducible int64) {
 		if w.lone {
 			largest = max(largest, w.size)
 		}
+
 		if w.isLarge() {
 			break
 		}
 	}
+
 	return total, reducible - largest
 }
 
@@ -216,8 +233,10 @@ func (c *client) isHeldUp(d time.Duration) bool {
 		if w == nil {
 			return false
 		}
+
 		w.mu.Lock()
 		defer w.mu.Unlock()
+
 		return w.inTransit() && time.Since(w.began) > d
 	})
 }
@@ -226,12 +245,14 @@ func (c *client) isHeldUp(d time.Duration) bool {
 func (pr *Producer) resetSocket(cause error) {
 	pr.client.resetCause.Store(&cause)
 	pr.client.retire()
+
 	for _, other := range pr.client.sendErrors.all() {
 		if other.socket == pr.socket {
 			other.lost.Store(true) // see closeGrace
 			other.cancel(cause)
 		}
 	}
+
 	_ = pr.socket.SetLinger(0) // it may be closed already
 	_ = pr.socket.Close()
 }

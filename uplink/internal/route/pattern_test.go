@@ -13,6 +13,7 @@ func TestPatternsWithManyStarsAreCheap(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	if got := table.InitialSubscriptions(topicName(t, strings.Repeat("a", 2000))); got != nil {
 		t.Errorf("reserved subscriptions = %v, want none", got)
 	}

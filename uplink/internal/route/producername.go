@@ -21,7 +21,9 @@ func ProducerName(edgeID, topic, incarnation, sender string, generation uint64) 
 	if name := edgeID + ":" + rest; len(name) <= maxProducerName {
 		return name
 	}
+
 	sum := sha256.Sum256([]byte(edgeID + ":" + rest))
+
 	return shortEdgeID(edgeID) + ":" + base64.RawURLEncoding.EncodeToString(sum[:nameHashSize])
 }
 
@@ -33,7 +35,9 @@ func shortEdgeID(edgeID string) string {
 	if len(edgeID) <= maxProducerName/2 {
 		return edgeID
 	}
+
 	sum := sha256.Sum256([]byte(edgeID))
+
 	return strings.ToValidUTF8(edgeID[:15], "") + "~" + base64.RawURLEncoding.EncodeToString(sum[:12])
 }
 
@@ -43,10 +47,13 @@ func IsOwnProducer(edgeID, name string) bool {
 		(strings.HasPrefix(topic, edge.Persistent+"://") || strings.HasPrefix(topic, "route://")) {
 		return true
 	}
+
 	rest, ok := strings.CutPrefix(name, shortEdgeID(edgeID)+":")
 	if !ok {
 		return false
 	}
+
 	hash, err := base64.RawURLEncoding.DecodeString(rest)
+
 	return err == nil && len(hash) == nameHashSize
 }

@@ -17,8 +17,10 @@ func TestProducerNames(t *testing.T) {
 		if n, ok := seen[name(changed)]; ok {
 			t.Errorf("changing part %d and part %d yields the same name", i, n)
 		}
+
 		seen[name(changed)] = i
 	}
+
 	long := ProducerName(strings.Repeat("e", 256), strings.Repeat("t", 2000), "b", "r", 3)
 	if len(long) > maxProducerName ||
 		long == ProducerName(strings.Repeat("e", 256), strings.Repeat("t", 2000), "b", "r", 4) {

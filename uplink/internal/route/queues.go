@@ -47,9 +47,11 @@ func (t *Table) Wants() (all []copier.Want) {
 				i = len(all)
 				all = append(all, copier.Want{Source: source, Target: target})
 			}
+
 			all[i].Filters = append(all[i].Filters, r.FiltersOn(source)...)
 		}
 	}
+
 	return all
 }
 
@@ -84,23 +86,29 @@ func (t *Table) queueRule(p *copier.Plan, high bool) *Rule {
 		r.Subscription = ""
 		return r
 	}
+
 	routes := slices.DeleteFunc(t.Readers(p.Source), otherTarget)
 	if len(routes) == 0 {
 		routes = slices.DeleteFunc(slices.Clone(t.Routes), func(r *Rule) bool { return r.MQTT == "" || otherTarget(r) })
 	}
+
 	if len(routes) == 0 {
 		return nil
 	}
+
 	sharing := slices.DeleteFunc(slices.Clone(routes), func(r *Rule) bool { return r.High() != high })
 	if len(sharing) == 0 {
 		return routes[0]
 	}
+
 	first := *sharing[0]
 	var filters []string
 	for _, r := range sharing {
 		filters = append(filters, r.MQTT.All()...)
 	}
+
 	first.Filters = strings.Join(filters, ", ")
+
 	return &first
 }
 
@@ -158,6 +166,7 @@ func (t *Table) Successor(name string) string {
 	if t.Lookup(name) != nil {
 		return name
 	}
+
 	for _, p := range t.Copiers {
 		for _, pass := range p.Passes {
 			for _, f := range pass.Filters {
@@ -167,6 +176,7 @@ func (t *Table) Successor(name string) string {
 			}
 		}
 	}
+
 	return name
 }
 
@@ -185,6 +195,7 @@ func (r *Rule) MQTTTopic(name edge.TopicName, key string) string {
 	if name.IsRouteQueue() || (r.Layout != nil && r.Layout.Stores(name)) {
 		return key
 	}
+
 	return ""
 }
 
@@ -197,6 +208,7 @@ func (t *Table) conflicts() (errs []error) {
 				errs = append(errs, err)
 				break
 			}
+
 			sameTarget := func(other *Rule) bool { return t.Target(other, source) == target }
 			from := t.Match(source)
 			if k := slices.IndexFunc(from, sameTarget); k >= 0 {
@@ -205,6 +217,7 @@ func (t *Table) conflicts() (errs []error) {
 						r.Name, from[k].Name, source, target))
 				break
 			}
+
 			differs := func(other *Rule) bool {
 				sharesQueue := slices.Contains(other.sources, source) && sameTarget(other) && other.High() == r.High()
 				return sharesQueue && !slices.Equal(other.queueSettings(), r.queueSettings())
@@ -214,6 +227,7 @@ func (t *Table) conflicts() (errs []error) {
 					fmt.Errorf("route %s: it shares a queue with route %s, which has the same target and priority, "+
 						"so their settings must agree; give it another target or priority, or write: %s",
 						r.Name, t.Routes[k].Name, r.lineAgreeingWith(t.Routes[k])))
+
 				break
 			}
 
@@ -226,10 +240,12 @@ func (t *Table) conflicts() (errs []error) {
 				errs = append(errs, fmt.Errorf("route %s: all mqtt routes of one target must agree on key_prefix; "+
 					"give it and route %s key_prefix: %q, or different targets",
 					r.Name, other.Name, cmp.Or(other.KeyPrefix, r.KeyPrefix)))
+
 				break
 			}
 		}
 	}
+
 	return errs
 }
 

@@ -27,9 +27,11 @@ func (t *Table) ReserveStatus(to string) error {
 	if to == "{edge}" || strings.HasSuffix(to, "/{edge}") { // a wildcard would reserve the whole namespace
 		anyDevice = t.edgeID
 	}
+
 	if name, err := edge.ParseTopicName(strings.ReplaceAll(to, "{edge}", standIn)); err == nil {
 		t.status = pattern.Glob(strings.ReplaceAll(name.NamespaceName()+"/"+name.Local, standIn, anyDevice))
 	}
+
 	var errs []error
 	for _, r := range t.Routes {
 		if target, err := t.SampleTarget(r, standIn); err == nil && t.isReserved(target) {
@@ -38,6 +40,7 @@ func (t *Table) ReserveStatus(to string) error {
 					r.Name, strings.ReplaceAll(target.String(), standIn, "*")))
 		}
 	}
+
 	return errors.Join(errs...)
 }
 
@@ -50,6 +53,7 @@ func (t *Table) IsInternal(name edge.TopicName) bool {
 	if !name.IsPersistent() || name.IsRouteQueue() {
 		return false
 	}
+
 	return t.IsDeadLetterTopic(name) ||
 		slices.ContainsFunc(t.Routes, func(r *Rule) bool { return r.matches(name) && t.isReserved(t.Target(r, name)) })
 }

@@ -26,6 +26,7 @@ func TestNoRouteForwardsToAReservedTopic(t *testing.T) {
 		if err != nil || table.ReserveStatus(c.status) != nil {
 			t.Fatalf("%+v is invalid", c)
 		}
+
 		name, _ := edge.ParseTopicName(c.topic)
 		if routes := table.Match(name); table.IsInternal(name) != c.reserved || (len(routes) == 0) != c.reserved {
 			t.Errorf("%+v: internal: %t, %d routes", c, table.IsInternal(name), len(routes))

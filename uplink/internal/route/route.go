@@ -137,6 +137,7 @@ func parseRoute(r Route, edgeID string) (*Rule, error) {
 		r.From = r.Layout.Default.String()
 		c.sources = r.Layout.MappedAll(r.MQTT)
 	}
+
 	r.Name = cmp.Or(r.Name,
 		strings.NewReplacer("/", ".", "*", "any").Replace(strings.TrimPrefix(r.From, edge.Persistent+"://")))
 	r.To = cmp.Or(r.To, defaultTarget)
@@ -149,6 +150,7 @@ func parseRoute(r Route, edgeID string) (*Rule, error) {
 	if err := c.parse(edgeID); err != nil {
 		return nil, fmt.Errorf("route %s: %w", c.Name, err)
 	}
+
 	return c, nil
 }
 
@@ -168,15 +170,19 @@ func (r *Rule) parse(edgeID string) (err error) {
 	case r.Name != r.MQTT.First() && (len(r.Name) > maxRouteName || strings.ContainsAny(r.Name, "/ \t\n")):
 		return fmt.Errorf("name: at most %d characters, without white space or slashes", maxRouteName)
 	}
+
 	if r.pattern, err = pattern.Parse(strings.ReplaceAll(r.From, "{edge}", edgeID)); err != nil {
 		return fmt.Errorf("from: %w", pattern.SuggestKey(err, r.From, "mqtt"))
 	}
+
 	if r.target, err = pattern.ParseTemplate(r.To, &r.pattern); err != nil {
 		return fmt.Errorf("to: %w", err)
 	}
+
 	if r.deadLetter, err = pattern.ParseTemplate(r.DeadLetterTopic, &r.pattern); err != nil {
 		return fmt.Errorf("dead_letter_topic: %w", err)
 	}
+
 	return r.parseKeyPrefix(edgeID)
 }
 
@@ -187,6 +193,7 @@ func (r *Rule) parseKeyPrefix(edgeID string) error {
 	if len(r.KeyPrefix) > maxKeyPrefix {
 		return fmt.Errorf("key_prefix: at most %d bytes, got %d", maxKeyPrefix, len(r.KeyPrefix))
 	}
+
 	if strings.ContainsAny(strings.ReplaceAll(r.KeyPrefix, "{edge}", ""), "{}") {
 		return fmt.Errorf("key_prefix: the only placeholder is {edge}, got %q", r.KeyPrefix)
 	}
@@ -314,6 +321,7 @@ func DecodeOpened(value []byte) (o Opened) {
 	o.Subscription = subscription
 	_ = json.Unmarshal([]byte(positions), &o.Positions)
 	_ = json.Unmarshal([]byte(cluster), &o.Cluster)
+
 	return o
 }
 
@@ -330,48 +338,60 @@ func (d *DownlinkRule) parse(edgeID string) error {
 	if strings.Contains(d.From, "*") {
 		return fmt.Errorf("from: %q must be a single topic, not a pattern", d.From)
 	}
+
 	from := strings.ReplaceAll(d.From, "{edge}", edgeID)
 	if strings.ContainsAny(from, "{}") {
 		return fmt.Errorf("from: %q has a placeholder other than {edge}", d.From)
 	}
+
 	_, err := pattern.ParseTemplate(from, &pattern.Pattern{})
 	if err == nil {
 		d.Source, err = edge.ParseTopicName(from)
 	}
+
 	if err != nil {
 		return fmt.Errorf("from: %w", err)
 	}
+
 	if d.To = cmp.Or(d.To, defaultTarget); d.MQTT != "" {
 		d.To = d.Layout.MappedAll(d.MQTT)[0].String()
 	}
+
 	to, err := pattern.ParseTemplate(d.To, &pattern.Pattern{})
 	if err == nil {
 		base, _ := d.Source.Partition()
 		d.Target, err = to.Expand(edgeID, base, nil)
 	}
+
 	if err != nil {
 		return fmt.Errorf("to: %w", pattern.SuggestKey(err, d.To, "mqtt"))
 	}
+
 	if _, i := d.Target.Partition(); i >= 0 {
 		return fmt.Errorf("to: %q names a partition; use the name of the topic", d.To)
 	}
+
 	if d.Layout != nil && d.Layout.Stores(d.Target) { // without a listener, the messages would reach no session
 		if err := d.Layout.CheckFilter("#"); err != nil {
 			return fmt.Errorf("to: %s stores MQTT messages, and %w", d.Target.Local, err)
 		}
 	}
+
 	d.DeadLetterTopic, err = edge.ParseTopicName(d.Target.NamespaceName() + "/" + DeadLetterSubscription)
 	if err != nil {
 		return fmt.Errorf("to: %w", err)
 	}
+
 	d.Subscription = strings.ReplaceAll(cmp.Or(d.Subscription, defaultSubscription), "{edge}", edgeID)
 	if len(d.Subscription) > maxRouteName || strings.ContainsAny(d.Subscription, "{}/ \t\n") {
 		return fmt.Errorf(
 			"subscription: at most %d characters, without white space, slashes or placeholders other than {edge}",
 			maxRouteName)
 	}
+
 	d.Stream = d.Subscription
 	d.Start = cmp.Or(d.Start, StartLatest)
+
 	return nil
 }
 
@@ -386,12 +406,14 @@ func (t *Table) addDownlinks(all []Downlink) error {
 			errs = append(errs, fmt.Errorf("downlink %s: %w", d.From, err))
 			continue
 		}
+
 		key := c.Source.String() + " " + c.Subscription
 		if seen[key] {
 			errs = append(errs,
 				fmt.Errorf("downlink %s: duplicate subscription %s would split the messages between two downlinks",
 					d.From, c.Subscription))
 		}
+
 		seen[key] = true
 		if slices.ContainsFunc(t.Downlinks, func(o *DownlinkRule) bool {
 			return o.Source == c.Source && o.Target == c.Target && o.Stream != c.Stream
@@ -400,7 +422,9 @@ func (t *Table) addDownlinks(all []Downlink) error {
 				"downlink %s: another downlink copies it to %s too, which would store each message twice; remove one",
 				d.From, c.Target))
 		}
+
 		t.Downlinks = append(t.Downlinks, c)
 	}
+
 	return errors.Join(errs...)
 }

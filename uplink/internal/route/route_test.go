@@ -36,8 +36,10 @@ func TestPatterns(t *testing.T) {
 			if c.captured != "bad" {
 				t.Errorf("%s: %v", c.from, err)
 			}
+
 			continue
 		}
+
 		got, ok := p.Match(topicName(t, c.topic))
 		if s := strings.Join(got, "|"); ok != (c.captured != "no") || (ok && s != c.captured) {
 			t.Errorf("%s on %s: %q, %t", c.from, c.topic, s, ok)
@@ -59,6 +61,7 @@ func TestTargets(t *testing.T) {
 			t.Errorf("%s to %s: %v", c.from, c.to, err)
 			continue
 		}
+
 		to, _, err := table.Resolve(table.Routes[0], topicName(t, c.topic))
 		if err != nil || to.String() != c.want {
 			t.Errorf("%s: %v, %v; want %s", c.to, to, err, c.want)
@@ -131,6 +134,7 @@ func TestInitialSubscriptions(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for topic, want := range map[string][]string{
 		"sensors/a/t":                    {"wayside.uplink.any.any.any", "wayside.uplink.second"},
 		"sensors/a/t-partition-1":        {"wayside.uplink.any.any.any", "wayside.uplink.second"},
@@ -152,6 +156,7 @@ func topicName(t *testing.T, s string) edge.TopicName {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	return n
 }
 
@@ -208,21 +213,25 @@ func TestDownlinkValidation(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		err = table.addDownlinks(c.d)
 		if (err == nil && len(c.want) > 0) || (err != nil && len(strings.Split(err.Error(), "\n")) != len(c.want)) {
 			t.Errorf("%s: %v", c.name, err)
 			continue
 		}
+
 		for _, want := range c.want {
 			if !strings.Contains(err.Error(), want) {
 				t.Errorf("%s: error = %v, want it to contain %q", c.name, err, want)
 			}
 		}
 	}
+
 	table, _ := Parse("edge-1", nil, nil)
 	if err := table.addDownlinks([]Downlink{{From: "x/y/a", To: "{edge}-{topic}"}}); err != nil {
 		t.Fatal(err)
 	}
+
 	d := table.Downlinks[0]
 	if d.Target.String() != "persistent://public/default/edge-1-a" || d.Subscription != "wayside.edge-1" ||
 		d.Start != StartLatest || !table.IsDeadLetterTopic(d.DeadLetterTopic) {
@@ -236,6 +245,7 @@ func tableOf(t *testing.T, routes ...Route) *Table {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	return table
 }
 
@@ -284,6 +294,7 @@ func TestUnchangedTopics(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			if got := after.Unchanged(before.Lookup(route), name); got != want {
 				t.Errorf("%s: Unchanged(%v) = %v", x.name, name, got)
 			}
@@ -326,6 +337,7 @@ func TestRoutesThatCannotWorkAreRefused(t *testing.T) {
 			}
 		}
 	}
+
 	table := tableOf(t, Route{From: "{edge}-*"}, Route{From: "a+b"}, Route{From: "plant.*"})
 	for _, topic := range []string{"edge-1-x", "a+b", "plant.x"} {
 		if len(table.Match(topicName(t, topic))) != 1 {
@@ -342,6 +354,7 @@ func TestHighRouteTakesATopicFromAnEarlierRouteWithItsTarget(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	alarms, _ := edge.ParseTopicName("alarms")
 	if got := table.Match(alarms); len(got) != 1 || !got[0].High() {
 		t.Errorf("routes = %+v, want only the high one", got)

@@ -38,17 +38,21 @@ func Parse(edgeID string, routes []Route, downlinks []Downlink) (*Table, error) 
 			errs = append(errs, err)
 			continue
 		}
+
 		// Several routes may have the same filter.
 		for first, n := c.Name, 2; r.MQTT != "" && r.Name == "" && seen[c.Name]; n++ {
 			c.Name = fmt.Sprint(first, "-", n)
 		}
+
 		if seen[c.Name] {
 			errs = append(errs, fmt.Errorf("route %s: duplicate name", c.Name))
 		}
+
 		seen[c.Name] = true
 		c.deadLetterGlob = c.deadLetter.Glob(edgeID, &c.pattern)
 		t.Routes = append(t.Routes, c)
 	}
+
 	for _, r := range t.Routes {
 		name, err := edge.ParseTopicName(string(r.pattern.Glob()))
 		if err == nil && !strings.Contains(r.From, "*") && t.IsDeadLetterTopic(name) {
@@ -58,8 +62,10 @@ func Parse(edgeID string, routes []Route, downlinks []Downlink) (*Table, error) 
 					r.Name, r.From))
 		}
 	}
+
 	t.groupRoutes()
 	errs = append(errs, t.conflicts()...)
+
 	return t, errors.Join(append(errs, t.addDownlinks(downlinks))...)
 }
 
@@ -70,9 +76,11 @@ func (t *Table) Match(name edge.TopicName) []*Rule {
 	if r := t.queues[name]; r != nil {
 		return []*Rule{r}
 	}
+
 	if !name.IsPersistent() || t.IsDeadLetterTopic(name) {
 		return nil
 	}
+
 	var found []*Rule
 	for _, r := range t.Routes {
 		sameTarget := func(earlier *Rule) bool {
@@ -83,12 +91,14 @@ func (t *Table) Match(name edge.TopicName) []*Rule {
 		if !r.matches(name) || t.isReserved(t.Target(r, name)) {
 			continue
 		}
+
 		if i := slices.IndexFunc(found, sameTarget); i < 0 {
 			found = append(found, r)
 		} else if r.High() && !found[i].High() {
 			found[i] = r
 		}
 	}
+
 	return found
 }
 
@@ -101,10 +111,12 @@ func (t *Table) Unchanged(r *Rule, name edge.TopicName) bool {
 			settings.RateLimit = r.RateLimit
 			settings.ApplyTTL = r.ApplyTTL
 			settings.Layout = r.Layout
+
 			return reflect.DeepEqual(settings, r.Route) && slices.Equal(now.Names, r.Names) &&
 				now.Filters == r.Filters && now.BacklogOnly == r.BacklogOnly
 		}
 	}
+
 	return false
 }
 
@@ -121,18 +133,22 @@ func (t *Table) InitialSubscriptions(name edge.TopicName) []string {
 	if t.IsDeadLetterTopic(name) {
 		return []string{DeadLetterSubscription}
 	}
+
 	if name.IsRouteQueue() { // even without a route, because a removed copier finishes its work
 		return []string{SubscriptionPrefix + QueueCursor}
 	}
+
 	var names []string
 	for _, p := range t.Copiers {
 		if p.Source == name && p.Active() {
 			names = append(names, p.Subscription())
 		}
 	}
+
 	for _, r := range t.Match(name) {
 		names = append(names, SubscriptionPrefix+r.Name)
 	}
+
 	return names
 }
 
@@ -142,13 +158,16 @@ func (t *Table) Resolve(r *Rule, source edge.TopicName) (to, deadLetter edge.Top
 	if r.MQTT != "" {
 		source = r.Layout.Default
 	}
+
 	captured, _ := r.pattern.Match(source)
 	if to, err = r.target.Expand(t.edgeID, source, captured); err != nil {
 		return to, deadLetter, fmt.Errorf("route %s: target of %s: %w", r.Name, source, err)
 	}
+
 	if deadLetter, err = r.deadLetter.Expand(t.edgeID, source, captured); err != nil {
 		return to, deadLetter, fmt.Errorf("route %s: dead letter topic of %s: %w", r.Name, source, err)
 	}
+
 	return to, deadLetter, nil
 }
 
@@ -159,6 +178,7 @@ func (t *Table) Lookup(name string) *Rule {
 			return r
 		}
 	}
+
 	return nil
 }
 
@@ -168,5 +188,6 @@ func (t *Table) SampleTarget(r *Rule, star string) (edge.TopicName, error) {
 	if err == nil {
 		name, _, err = t.Resolve(r, name)
 	}
+
 	return name, err
 }

@@ -44,11 +44,13 @@ func New(url string, credentials Credentials) *Client {
 	if !strings.Contains(url, "://") {
 		url = "http://" + url
 	}
+
 	c := &Client{URL: url, target: url, credentials: credentials}
 	scheme, rest, _ := strings.Cut(url, "://")
 	if at := strings.LastIndex(rest, "@"); at >= 0 { // the URL may be too malformed to parse
 		c.URL = scheme + "://" + rest[at+1:]
 	}
+
 	return c
 }
 
@@ -68,13 +70,16 @@ func (c *Client) Do(ctx context.Context, method, path string, body io.Reader) (s
 		return 0, nil, err
 	}
 	defer response.Body.Close()
+
 	raw, err = io.ReadAll(io.LimitReader(response.Body, maxResponseSize+1))
 	if err == nil && len(raw) > maxResponseSize {
 		err = errors.New("response too large")
 	}
+
 	if err != nil {
 		return 0, nil, exit.New(exit.Unreachable, "invalid status response", c.URL, err.Error())
 	}
+
 	return response.StatusCode, raw, nil
 }
 
@@ -84,40 +89,49 @@ func (c *Client) send(ctx context.Context, method, path string, body io.Reader) 
 	if err != nil || request.URL.Host == "" || !strings.HasPrefix(request.URL.Scheme, "http") {
 		return nil, exit.New(exit.Usage, "invalid usage", "--admin "+c.URL, "expected http://HOST:PORT")
 	}
+
 	path, query, _ := strings.Cut(path, "?")
 	request.URL.RawPath = strings.TrimSuffix(request.URL.EscapedPath(), "/") + path
 	request.URL.RawQuery = query
 	if request.URL.Path, err = url.PathUnescape(request.URL.RawPath); err != nil {
 		return nil, exit.New(exit.Failure, "cannot encode the request", c.URL, err.Error())
 	}
+
 	token, err := c.credentials.ReadToken()
 	if err != nil {
 		return nil, err
 	}
+
 	if token != "" {
 		request.Header.Set("Authorization", "Bearer "+token)
 	}
+
 	if c.credentials.User != "" {
 		request.SetBasicAuth(c.credentials.User, c.credentials.Password)
 	}
+
 	transport, err := c.transport(ctx)
 	if err != nil {
 		return nil, err
 	}
+
 	response, err := (&http.Client{Transport: transport}).Do(request)
 	if err != nil {
 		advice := "check that it is running and that the address matches listen.admin"
 		if c.credentials.SocketDenied {
 			advice = "check that it is running, and run the command with sudo"
 		}
+
 		return nil, exit.New(exit.Unreachable, "broker not reachable", c.URL,
 			fmt.Sprintf("%v; %s", exit.NetCause(err), advice))
 	}
+
 	if response.StatusCode == http.StatusUnauthorized || response.StatusCode == http.StatusForbidden {
 		response.Body.Close()
 		return nil, exit.New(exit.Failure, "access denied", c.URL,
 			fmt.Sprintf("the broker returned %s; %s", response.Status, c.credentials.Advice()))
 	}
+
 	return response, nil
 }
 
@@ -136,6 +150,7 @@ func (c *Client) transport(ctx context.Context) (*http.Transport, error) {
 			return c.Proxy.DialContext(ctx, network, address)
 		}
 	}
+
 	return transport, err
 }
 
@@ -145,15 +160,19 @@ func (c *Client) Stream(ctx context.Context, path string) (io.ReadCloser, error)
 	if err != nil {
 		return nil, err
 	}
+
 	if response.StatusCode == http.StatusOK {
 		return stream{response.Body, response}, nil
 	}
+
 	defer response.Body.Close()
+
 	var rejection Rejection
 	if json.NewDecoder(io.LimitReader(response.Body, maxResponseSize)).Decode(&rejection) != nil ||
 		response.StatusCode == http.StatusNotFound {
 		return nil, unexpectedStatus(c.URL, response.StatusCode)
 	}
+
 	return nil, exit.New(exit.Failure, "request rejected", c.URL, rejection.Reason)
 }
 
@@ -168,6 +187,7 @@ func (s stream) Read(p []byte) (int, error) {
 	if reason := s.response.Trailer.Get(console.ErrorTrailer); err != nil && reason != "" {
 		err = errors.New(reason)
 	}
+
 	return n, err
 }
 
@@ -175,17 +195,21 @@ func (s stream) Read(p []byte) (int, error) {
 func (c *Client) Status(ctx context.Context) (s *console.Status, raw []byte, err error) {
 	ctx, cancel := context.WithTimeout(ctx, ReadTimeout)
 	defer cancel()
+
 	code, raw, err := c.Do(ctx, http.MethodGet, console.StatusPath, nil)
 	if err != nil {
 		return nil, nil, err
 	}
+
 	if code != http.StatusOK {
 		return nil, nil, unexpectedStatus(c.URL, code)
 	}
+
 	s = new(console.Status)
 	if err := json.Unmarshal(raw, s); err != nil {
 		return nil, nil, exit.New(exit.Unreachable, "invalid status response", c.URL, err.Error())
 	}
+
 	return s, raw, nil
 }
 
@@ -197,6 +221,7 @@ func (c *Client) Call(ctx context.Context, method, path string, body, result any
 	if !ok {
 		return err
 	}
+
 	rejected := &exit.Error{Code: exit.Failure}
 	switch rejection.Status {
 	case http.StatusNotFound:
@@ -204,9 +229,11 @@ func (c *Client) Call(ctx context.Context, method, path string, body, result any
 	case http.StatusUnprocessableEntity: // invalid configuration
 		rejected.Code = exit.Usage
 	}
+
 	for line := range strings.Lines(rejection.Reason) {
 		rejected.Lines = append(rejected.Lines, "request rejected: "+c.URL+": "+strings.TrimSpace(line))
 	}
+
 	return rejected
 }
 
@@ -225,6 +252,7 @@ func unexpectedStatus(url string, status int) error {
 		return exit.New(exit.Failure, "access denied", url,
 			"too many wrong passwords for this user from this address; wait 30 seconds")
 	}
+
 	return exit.New(exit.Unreachable, "not a Wayside admin endpoint", url,
 		fmt.Sprintf("the server returned %d %s", status, http.StatusText(status)))
 }

@@ -35,6 +35,7 @@ func (c Credentials) Advice() string {
 	case c.SocketDenied:
 		return "run the command with sudo, or pass --user NAME"
 	}
+
 	return "pass --user NAME, or a superuser token with --token-file; on the broker's machine, use sudo and omit the address"
 }
 
@@ -43,9 +44,11 @@ func (c Credentials) ReadToken() (string, error) {
 	if c.Session != nil {
 		return c.Session()
 	}
+
 	if c.TokenFile == "" || c.User != "" {
 		return "", nil
 	}
+
 	token, err := os.ReadFile(c.TokenFile)
 	if err != nil {
 		name := clients.Clean(c.TokenFile, 2*len(c.TokenFile))
@@ -53,14 +56,17 @@ func (c Credentials) ReadToken() (string, error) {
 		if strings.Contains(name, clients.Redacted) {
 			reason = "expected the name of a file, not the token itself"
 		}
+
 		return "", exit.New(exit.Usage, "cannot read the token", name, reason)
 	}
+
 	text := strings.TrimSpace(string(token))
 	if strings.ContainsFunc(text, func(r rune) bool { return r <= ' ' || r > '~' }) {
 		// may be a secret key, which must not be sent
 		return "", exit.New(exit.Usage, "invalid token", c.TokenFile,
 			"if this is a key file, create a token from it with wayside token create")
 	}
+
 	return text, nil
 }
 
@@ -71,18 +77,22 @@ func (c Credentials) TLSConfig() (*tls.Config, error) {
 		pool.AddCert(c.Certificate)
 		return &tls.Config{RootCAs: pool, ServerName: c.serverName()}, nil
 	}
+
 	if c.CAFile == "" {
 		return nil, nil
 	}
+
 	roots, err := os.ReadFile(c.CAFile)
 	if err != nil {
 		return nil, exit.New(exit.Usage, "cannot read the CA file", c.CAFile, exit.OSReason(err))
 	}
+
 	pool := x509.NewCertPool()
 	if !pool.AppendCertsFromPEM(roots) {
 		return nil, exit.New(exit.Usage, "no certificate found", c.CAFile,
 			"specify a file with PEM-encoded CA certificates")
 	}
+
 	return &tls.Config{RootCAs: pool}, nil
 }
 
@@ -91,6 +101,7 @@ func (c Credentials) serverName() string {
 	if len(c.Certificate.IPAddresses) > 0 {
 		return c.Certificate.IPAddresses[0].String()
 	}
+
 	return cmp.Or(c.Certificate.DNSNames...)
 }
 
@@ -99,9 +110,11 @@ func (c Credentials) PulsarAuth() (a uplink.Auth) {
 	if token, _ := c.ReadToken(); token != "" { // callers report an unreadable file
 		a.Token = c.ReadToken
 	}
+
 	if c.User != "" {
 		a.Basic = func() (string, string, error) { return c.User, c.Password, nil }
 	}
+
 	if c.Certificate != nil {
 		a.ServerName = c.serverName()
 		a.Roots = func() ([]byte, error) {
@@ -110,5 +123,6 @@ func (c Credentials) PulsarAuth() (a uplink.Auth) {
 	} else if c.CAFile != "" {
 		a.Roots = func() ([]byte, error) { return os.ReadFile(c.CAFile) }
 	}
+
 	return a
 }

@@ -36,27 +36,35 @@ func (c *Client) Request(ctx context.Context, method, path string, body, result 
 			return exit.New(exit.Failure, "cannot encode the request", c.URL, err.Error())
 		}
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, controlTimeout)
 	defer cancel()
+
 	status, raw, err := c.Do(ctx, method, path, bytes.NewReader(data))
 	if err != nil {
 		return err
 	}
+
 	if status != http.StatusOK && status != http.StatusNoContent {
 		rejection := &Rejection{Status: status}
 		if json.Unmarshal(raw, rejection) != nil || rejection.Reason == "" {
 			return unexpectedStatus(c.URL, status)
 		}
+
 		rejected := exit.New(exit.Failure, "request rejected", c.URL, rejection.Reason)
 		rejected.Cause = rejection
+
 		return rejected
 	}
+
 	if result == nil {
 		return nil
 	}
+
 	if err := json.Unmarshal(raw, result); err != nil {
 		return exit.New(exit.Unreachable, "invalid response", c.URL, err.Error())
 	}
+
 	return nil
 }
 

@@ -88,17 +88,21 @@ func Build(ctx context.Context, s Sources) (archive []byte, missing []string, er
 	} else {
 		c.addValue("store.json", summary)
 	}
+
 	if ctx.Err() != nil {
 		return nil, nil, exit.New(exit.Failure, "stopped", "doctor", "no archive was written; run it again")
 	}
+
 	now := time.Now()
 	text := fmt.Sprintf(readme, now.Format(time.RFC3339))
 	if len(c.missing) > 0 {
 		text += "\nMissing:\n- " + strings.Join(c.missing, "\n- ") + "\n"
 	}
+
 	if archive, err = pack(append([]file{{"README.txt", text}}, c.files...), now); err != nil {
 		return nil, nil, exit.New(exit.Failure, "cannot create the archive", "doctor", err.Error())
 	}
+
 	return archive, c.missing, nil
 }
 
@@ -114,6 +118,7 @@ func (c *collector) addValue(name string, v any) {
 		c.miss(name, err)
 		return
 	}
+
 	c.addJSON(name, raw)
 }
 
@@ -123,6 +128,7 @@ func (c *collector) addJSON(name string, raw []byte) {
 		c.miss(name, fmt.Errorf("invalid JSON: %w", err))
 		return
 	}
+
 	c.files = append(c.files, file{name, text})
 }
 
@@ -134,9 +140,11 @@ func (c *collector) addBroker(ctx context.Context, broker *adminclient.Client) {
 		if len(failed) > 0 {
 			c.miss(strings.Join(failed, ", "), cause)
 		}
+
 		failed = nil
 	}
 	defer flush()
+
 	for _, e := range endpoints {
 		raw, err := get(ctx, broker, e.path)
 		switch {
@@ -144,6 +152,7 @@ func (c *collector) addBroker(ctx context.Context, broker *adminclient.Client) {
 			if cause != nil && err.Error() != cause.Error() {
 				flush()
 			}
+
 			failed = append(failed, e.file)
 			cause = err
 		case strings.HasSuffix(e.file, ".json"):
@@ -158,8 +167,10 @@ func get(ctx context.Context, broker *adminclient.Client, path string) ([]byte, 
 	if broker == nil {
 		return nil, errors.New("listen.admin is disabled; pass the URL of listen.admin_tls with --admin-url")
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, adminclient.ReadTimeout)
 	defer cancel()
+
 	status, raw, err := broker.Do(ctx, http.MethodGet, path, nil)
 	switch {
 	case err != nil: // doctor's own --token-file is for the cloud
@@ -167,6 +178,7 @@ func get(ctx context.Context, broker *adminclient.Client, path string) ([]byte, 
 	case status != http.StatusOK:
 		return nil, fmt.Errorf("the broker returned %d %s", status, http.StatusText(status))
 	}
+
 	return raw, nil
 }
 
@@ -175,6 +187,7 @@ func (c *collector) addJournal(ctx context.Context) {
 	const name = "journal.txt"
 	ctx, cancel := context.WithTimeout(ctx, journalTimeout)
 	defer cancel()
+
 	out, err := exec.CommandContext(ctx, "journalctl", "--unit=wayside", "--lines="+journalLines, "--output=short-iso",
 		"--no-pager", "--quiet").Output()
 	switch {
@@ -199,7 +212,9 @@ func describeMachine() string {
 	if unix.Uname(&u) == nil {
 		fmt.Fprintf(&b, "Linux %s %s\n", unix.ByteSliceToString(u.Release[:]), unix.ByteSliceToString(u.Machine[:]))
 	}
+
 	fmt.Fprintf(&b, "CPUs: %d\nUser ID: %d\n", runtime.NumCPU(), os.Geteuid())
+
 	for _, name := range []string{
 		"/sys/firmware/devicetree/base/model", "/etc/os-release", "/proc/uptime", "/proc/loadavg", "/proc/meminfo",
 	} {
@@ -207,6 +222,7 @@ func describeMachine() string {
 			fmt.Fprintf(&b, "\n# %s\n%s\n", name, bytes.TrimRight(text, "\x00\n"))
 		}
 	}
+
 	return b.String()
 }
 
@@ -214,6 +230,7 @@ func pack(files []file, modified time.Time) ([]byte, error) {
 	var b bytes.Buffer
 	compressor := gzip.NewWriter(&b)
 	w := tar.NewWriter(compressor)
+
 	for _, f := range files {
 		header := &tar.Header{
 			Name:    directory + f.name,
@@ -224,10 +241,13 @@ func pack(files []file, modified time.Time) ([]byte, error) {
 		if err := w.WriteHeader(header); err != nil {
 			return nil, err
 		}
+
 		if _, err := w.Write([]byte(f.text)); err != nil {
 			return nil, err
 		}
 	}
+
 	err := errors.Join(w.Close(), compressor.Close())
+
 	return b.Bytes(), err
 }

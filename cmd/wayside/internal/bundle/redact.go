@@ -63,6 +63,7 @@ func newRedactor(c *config.Config, token string) redactor {
 	for _, name := range []string{c.Uplink.TokenFile, c.Uplink.PasswordFile, c.Auth.SecretKeyFile} {
 		r.known = append(r.known, string(bytes.TrimSpace(readSecret(name))))
 	}
+
 	_, proxyPassword, _ := bytes.Cut(bytes.TrimSpace(readSecret(c.Uplink.ProxyCredentialsFile)), []byte(":"))
 	r.known = append(r.known, string(proxyPassword))
 	var oauth2 struct {
@@ -71,9 +72,11 @@ func newRedactor(c *config.Config, token string) redactor {
 	_ = json.Unmarshal(readSecret(c.Uplink.OAuth2KeyFile), &oauth2) // doctor reports an invalid file
 	r.known = slices.DeleteFunc(append(r.known, oauth2.Secret), func(s string) bool { return len(s) < minSecret })
 	slices.SortFunc(r.known, func(a, b string) int { return len(b) - len(a) })
+
 	for _, k := range new(config.Default()).Keys() {
 		r.configKeys = append(r.configKeys, k.Path)
 	}
+
 	return r
 }
 
@@ -84,7 +87,9 @@ func readSecret(name string) []byte {
 		return nil
 	}
 	defer f.Close()
+
 	content, _ := io.ReadAll(io.LimitReader(f, maxSecretFile)) // doctor reports an unreadable file
+
 	return content
 }
 
@@ -93,9 +98,11 @@ func (r redactor) secrets(text string) string {
 	for _, secret := range r.known {
 		text = strings.ReplaceAll(text, secret, mask)
 	}
+
 	for _, pattern := range secretPatterns {
 		text = pattern.ReplaceAllString(text, "${1}"+mask+"${2}")
 	}
+
 	return text
 }
 
@@ -110,6 +117,7 @@ func (r redactor) prose(text string) string {
 		if slices.Contains(harmlessQuotations, strings.TrimSpace(before)) {
 			return match
 		}
+
 		return before + `"` + mask + `"`
 	})
 }
@@ -122,6 +130,7 @@ func (r redactor) field(name, value string) string {
 	case slices.Contains(messageFields, name) && value != "":
 		return mask
 	}
+
 	return r.prose(value)
 }
 
@@ -133,11 +142,13 @@ func (r redactor) json(raw []byte) (string, error) {
 	if err := decoder.Decode(&document); err != nil {
 		return "", err
 	}
+
 	var b strings.Builder
 	encoder := json.NewEncoder(&b)
 	encoder.SetEscapeHTML(false)
 	encoder.SetIndent("", " ")
 	err := encoder.Encode(r.value("", document))
+
 	return b.String(), err
 }
 
@@ -146,9 +157,11 @@ func (r redactor) value(name string, v any) any {
 	if text, ok := v.(string); ok {
 		return r.field(name, text)
 	}
+
 	if slices.Contains(messageFields, name) {
 		return mask
 	}
+
 	switch v := v.(type) {
 	case []any:
 		for i := range v {
@@ -163,6 +176,7 @@ func (r redactor) value(name string, v any) any {
 			}
 		}
 	}
+
 	return v
 }
 
@@ -174,8 +188,10 @@ func (r redactor) log(text string) string {
 			b.WriteString(r.prose(strings.TrimSuffix(line, "\n")) + "\n")
 			continue
 		}
+
 		b.WriteString(attribute.ReplaceAllStringFunc(line, r.attribute))
 	}
+
 	return b.String()
 }
 
@@ -190,12 +206,15 @@ func (r redactor) attribute(match string) string {
 			return parts[1] + strconv.Quote(mask)
 		}
 	}
+
 	redacted := r.field(name, value)
 	if name == "name" { // the MQTT server logs topic names under it
 		redacted = mask
 	}
+
 	if redacted == value {
 		return match
 	}
+
 	return parts[1] + strconv.Quote(redacted)
 }

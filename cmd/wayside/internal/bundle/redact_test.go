@@ -15,10 +15,11 @@ func TestLogKeepsTheCauseButNoSecretOrKey(t *testing.T) {
 		`msg="MQTT publish refused" client=pump name=a/b,c err="role \"r\" needs a grant"`:   `msg="MQTT publish refused" client=pump name="***" err="role \"r\" needs a grant"`,
 		`msg=closed err="PUBLISH to \"a \\\"b\" refused" filter="x y"`:                       `msg=closed err="PUBLISH to \"***\" refused" filter="***"`,
 		`{"msg":"closed","name":"a\u0000b","n":1,"err":"key \"a/b\" is reserved","key":"k"}`: `{"msg":"closed","name":"***","n":1,"err":"key \"***\" is reserved","key":"***"}`,
-		`msg=refused key=limits.connections err="will to \"cut/of"`:                          `msg=refused key=limits.connections err="will to \"***\""`,
-		`msg=x url=https://me:p/w@host/jwks?api_key=k1 a=opaque-token b="Bearer abcdefgh1"`:  `msg=x url=https://***@host/jwks?*** a=*** b="Bearer ***"`,
-		`wayside: open eyJhbGciOiJIUzI1NiJ9.eyJzdWIiOiJhIn0.c2ln: key "a/b"`:                 `wayside: open ***: key "***"`,
-		"a -----BEGIN EC PRIVATE KEY-----\nMHcCAQ\n-----END EC PRIVATE KEY----- b":           "a *** b",
+		`msg=refused key=limits.connections err="will to \"cut/of"`: `msg=refused key=limits.connections ` +
+			`err="will to \"***\""`,
+		`msg=x url=https://me:p/w@host/jwks?api_key=k1 a=opaque-token b="Bearer abcdefgh1"`: `msg=x url=https://***@host/jwks?*** a=*** b="Bearer ***"`,
+		`wayside: open eyJhbGciOiJIUzI1NiJ9.eyJzdWIiOiJhIn0.c2ln: key "a/b"`:                `wayside: open ***: key "***"`,
+		"a -----BEGIN EC PRIVATE KEY-----\nMHcCAQ\n-----END EC PRIVATE KEY----- b":          "a *** b",
 	} {
 		if got := r.log(line + "\n"); got != want+"\n" {
 			t.Errorf("%s\n got %swant %s", line, got, want)
@@ -32,6 +33,7 @@ func TestProxyPasswordIsMasked(t *testing.T) {
 	if err := os.WriteFile(c.Uplink.ProxyCredentialsFile, []byte("pump:open:sesame\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	if got := newRedactor(&c, "").secrets("pump:open:sesame"); got != "pump:"+mask {
 		t.Errorf("got %q", got)
 	}

@@ -39,6 +39,7 @@ func Run(ctx context.Context, env command.Env, args []string) int {
 	root := newRoot(&env)
 	root.SetArgs(append([]string{}, args...)) // For nil, cobra would read os.Args.
 	c, err := root.ExecuteContextC(ctx)
+
 	return exit.Print(env.Stderr, env.NameVariables(c, err))
 }
 
@@ -80,12 +81,15 @@ func newRoot(env *command.Env) *cobra.Command {
 		outage.Command(env), versionCommand(env),
 		backup.Command(env), backup.RestoreCommand(env),
 	)
+
 	for i := range env.Components {
 		if commands := env.Components[i].Command; commands != nil {
 			root.AddCommand(commands(env))
 		}
 	}
+
 	assignGroups(root)
+
 	return root
 }
 
@@ -101,6 +105,7 @@ func versionCommand(env *command.Env) *cobra.Command {
 		build := host.ReadBuild()
 		return env.PrintResult(*asJSON, build, env.Sentence("%s", build))
 	}
+
 	return c
 }
 
@@ -111,7 +116,9 @@ func addVersionFlag(env *command.Env, root *cobra.Command) {
 		if !*version {
 			return c.Help()
 		}
+
 		fmt.Fprintln(env.Stdout, host.ReadBuild())
+
 		return nil
 	}
 }

@@ -46,6 +46,7 @@ func wantOutput(t *testing.T, line string, code int, part string) string {
 
 func TestUsageErrors(t *testing.T) {
 	t.Parallel()
+
 	for _, c := range []struct {
 		args string
 		code int
@@ -168,12 +169,15 @@ func TestEveryCommandHasAnExampleAndJSON(t *testing.T) {
 		for _, sub := range c.Commands() {
 			visit(sub)
 		}
+
 		if (c.HasSubCommands() && !c.LocalNonPersistentFlags().HasFlags()) || !c.HasParent() {
 			return // a group, which prints its help
 		}
+
 		if !strings.Contains(c.Example, c.CommandPath()) {
 			t.Errorf("%s has no example", c.CommandPath())
 		}
+
 		for line := range strings.Lines(c.Example) {
 			_, line, _ = strings.Cut(line, "wayside ")
 			line, _, _ = strings.Cut(line, " | ")
@@ -182,10 +186,12 @@ func TestEveryCommandHasAnExampleAndJSON(t *testing.T) {
 			if err == nil {
 				err = used.ParseFlags(args)
 			}
+
 			if err != nil {
 				t.Errorf("example %q: %v", line, err)
 			}
 		}
+
 		format := c.Flag("format") // for commands with more than two formats
 		hasJSON := c.Flag("json") != nil || (format != nil && strings.Contains(format.Usage, "json"))
 		if !hasJSON && !slices.Contains(noData, strings.TrimPrefix(c.CommandPath(), "wayside ")) {
@@ -197,16 +203,19 @@ func TestEveryCommandHasAnExampleAndJSON(t *testing.T) {
 
 func TestHelpIsGroupedByTask(t *testing.T) {
 	t.Parallel()
+
 	for _, c := range Commands().Commands() {
 		if c.GroupID == "" {
 			t.Errorf("%s has no group; see assignGroups", c.Name())
 		}
 	}
+
 	help := wantOutput(t, "--help", exit.OK, "Usage:")
 	if strings.Contains(help, "Additional Commands") ||
 		!strings.Contains(help, "[command]\n\nEveryday commands:\n  consume ") {
 		t.Errorf("the help is not grouped:\n%s", help)
 	}
+
 	for line := range strings.SplitSeq(help, "\n") {
 		if len(line) > 80 {
 			t.Errorf("the line exceeds 80 columns: %s", line)

@@ -24,6 +24,7 @@ func assignGroups(root *cobra.Command) {
 				c.GroupID = group.title
 			}
 		}
+
 		if slices.Contains(names, "help") { // Cobra adds these two later.
 			root.SetHelpCommandGroupID(group.title)
 			root.SetCompletionCommandGroupID(group.title)

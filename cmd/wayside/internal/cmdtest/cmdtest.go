@@ -25,6 +25,7 @@ func Env(pairs ...string) func(string) (string, bool) {
 				return pairs[i+1], true
 			}
 		}
+
 		return "", false
 	}
 }
@@ -46,6 +47,7 @@ func WantExitError(t *testing.T, err error, code int, want string) {
 	if !ok {
 		t.Fatalf("got error %v, want an *exit.Error with %q", err, want)
 	}
+
 	if got := strings.Join(f.Lines, "\n"); got != want || f.Code != code {
 		t.Errorf("exit %d:\n%s\nwant exit %d:\n%s", f.Code, got, code, want)
 	}
@@ -66,6 +68,7 @@ func SelfSignedCert(t *testing.T, subject string) (cert, key []byte) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	template := &x509.Certificate{SerialNumber: big.NewInt(1), Subject: pkix.Name{CommonName: subject},
 		NotBefore: time.Now().Add(-time.Hour), NotAfter: time.Now().Add(time.Hour),
 		IPAddresses: []net.IP{net.IPv4(127, 0, 0, 1)}, IsCA: true, BasicConstraintsValid: true}
@@ -73,10 +76,12 @@ func SelfSignedCert(t *testing.T, subject string) (cert, key []byte) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	keyDER, err := x509.MarshalPKCS8PrivateKey(private)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	return pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}),
 		pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: keyDER})
 }
@@ -85,6 +90,7 @@ func SelfSignedCert(t *testing.T, subject string) (cert, key []byte) {
 // many conditions run a whole command.
 func Eventually(t *testing.T, what string, condition func() bool) {
 	t.Helper()
+
 	for began := time.Now(); !condition(); time.Sleep(min(5*time.Millisecond+time.Since(began)/10,
 		50*time.Millisecond)) {
 		if time.Since(began) > Timeout {

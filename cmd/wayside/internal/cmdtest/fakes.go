@@ -28,7 +28,9 @@ func ListenNotifySocket(t *testing.T, watchdogUsec string) *NotifySocket {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	t.Cleanup(func() { _ = conn.Close() })
+
 	return &NotifySocket{t, conn, map[string]string{"NOTIFY_SOCKET": name, "WATCHDOG_USEC": watchdogUsec}}
 }
 
@@ -47,6 +49,7 @@ func (s *NotifySocket) Receive(within time.Duration) string {
 	if err != nil && !errors.Is(err, os.ErrDeadlineExceeded) {
 		s.t.Fatal(err)
 	}
+
 	return string(b[:n])
 }
 
@@ -62,8 +65,10 @@ func UplinkStatus(n int) uplink.Status {
 			TopicCounters: api.TopicCounters{Sent: 3},
 		}})
 	}
+
 	st.Topics[n-1].State = api.Refused
 	st.Topics[n-1].BacklogBytes = 0
 	st.Topics[n-2].State = api.BackingOff
+
 	return st
 }

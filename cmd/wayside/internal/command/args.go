@@ -25,6 +25,7 @@ func Group(name, short string, commands ...*cobra.Command) *cobra.Command {
 		RunE:  func(c *cobra.Command, _ []string) error { return c.Help() },
 	}
 	c.AddCommand(commands...)
+
 	return c
 }
 
@@ -33,10 +34,12 @@ func NoArgs(c *cobra.Command, args []string) error {
 	if len(args) == 0 {
 		return nil
 	}
+
 	advice := c.CommandPath() + " takes no arguments; "
 	if c.Flags().Lookup("set") != nil {
 		advice += "pass a configuration file with -c; "
 	}
+
 	return UsageError(c, strings.Join(args, " "), advice)
 }
 
@@ -46,6 +49,7 @@ func Unknown(c *cobra.Command, args []string) error {
 	if len(args) == 0 {
 		return nil
 	}
+
 	var known []string
 	typed := args[0] // A synonym is replaced by its command.
 	for _, sub := range c.Commands() {
@@ -54,6 +58,7 @@ func Unknown(c *cobra.Command, args []string) error {
 			typed = sub.Name()
 		}
 	}
+
 	_, group, _ := strings.Cut(c.CommandPath()+" ", " ")
 	advice := "see " + c.CommandPath() + " --help"
 	if !c.HasParent() && strings.TrimSuffix(typed, "s") == "route" {
@@ -61,6 +66,7 @@ func Unknown(c *cobra.Command, args []string) error {
 	} else if suggestion := setting.Suggest(typed, known); suggestion != "" {
 		advice = "did you mean " + c.CommandPath() + " " + suggestion + "?"
 	}
+
 	return exit.New(exit.Usage, "unknown command", group+args[0], advice)
 }
 
@@ -69,6 +75,7 @@ func FlagError(c *cobra.Command, err error) error {
 	if args := c.Flags().Args(); c.HasSubCommands() && len(args) > 0 {
 		return Unknown(c, args)
 	}
+
 	if unknown, ok := errors.AsType[*pflag.NotExistError](err); ok && unknown.GetSpecifiedShortnames() == "" {
 		var known []string
 		c.Flags().VisitAll(func(f *pflag.Flag) { known = append(known, f.Name) })
@@ -76,10 +83,12 @@ func FlagError(c *cobra.Command, err error) error {
 			return Invalid(err.Error(), "did you mean --"+suggestion+"?")
 		}
 	}
+
 	unknown, ok := errors.AsType[*pflag.NotExistError](err)
 	if ok && unknown.GetSpecifiedName() == "t" && strings.Contains(c.Use, " TOPIC") {
 		return Invalid("-t", "name the topic without it: "+c.UseLine()) // a habit from mosquitto_pub
 	}
+
 	return UsageError(c, err.Error(), "")
 }
 
@@ -99,6 +108,7 @@ func AtMost(n int, argName string) cobra.PositionalArgs {
 		if len(args) <= n {
 			return nil
 		}
+
 		return UsageError(c, strings.Join(args, " "), c.CommandPath()+" takes at most one "+argName+"; ")
 	}
 }
@@ -111,10 +121,12 @@ func Exactly(argNames ...string) cobra.PositionalArgs {
 				return UsageError(c, "missing "+name, "")
 			}
 		}
+
 		if len(args) > len(argNames) {
 			return UsageError(c, strings.Join(args, " "),
 				c.CommandPath()+" takes exactly one "+strings.Join(argNames, " and one ")+"; ")
 		}
+
 		return nil
 	}
 }
@@ -124,8 +136,10 @@ func OneOf(name, value string, choices ...string) error {
 	if slices.Contains(choices, value) {
 		return nil
 	}
+
 	last := len(choices) - 1
 	expected := "expected " + strings.Join(choices[:last], ", ") + " or " + choices[last]
+
 	return Invalid(name+" "+value, DidYouMean(value, choices, expected))
 }
 
@@ -134,6 +148,7 @@ func CheckCount(n, limit int) error {
 	if n < 1 || n > limit {
 		return Invalid(fmt.Sprint("-n ", n), fmt.Sprint("expected 1 to ", limit))
 	}
+
 	return nil
 }
 
@@ -164,6 +179,7 @@ func DidYouMean(name string, known []string, fallback string) string {
 	if suggestion := setting.Suggest(name, known); suggestion != "" {
 		return "did you mean " + suggestion + "?"
 	}
+
 	return fallback
 }
 
@@ -173,10 +189,12 @@ func ParseTopic(s string) (edge.TopicName, error) {
 	if err != nil && strings.Count(s, "/") == 2 {
 		return name, exit.New(exit.Usage, "invalid topic", s, err.Error())
 	}
+
 	if err != nil {
 		return name, exit.New(exit.Usage, "invalid topic", s,
 			"expected TOPIC, TENANT/NAMESPACE/TOPIC or persistent://TENANT/NAMESPACE/TOPIC")
 	}
+
 	return name, nil
 }
 
@@ -189,9 +207,11 @@ func ShortName(topic string) string {
 	if !persistent {
 		return topic
 	}
+
 	if strings.HasPrefix(short, DefaultNamespace+"/"+MQTTPrefix) {
 		return short
 	}
+
 	return strings.TrimPrefix(short, DefaultNamespace+"/")
 }
 
@@ -205,14 +225,17 @@ func ParseTime(s string, now time.Time) (t time.Time, ok bool) {
 		t = now.Add(-d)
 		ok = true
 	}
+
 	for _, layout := range []string{time.RFC3339, "2006-01-02T15:04:05", "2006-01-02T15:04", time.DateOnly} {
 		if parsed, err := time.ParseInLocation(layout, strings.Replace(s, " ", "T", 1), now.Location()); err == nil {
 			t = parsed
 			ok = true
 		}
 	}
+
 	if ok && t.UnixMilli() < 0 {
 		t = time.UnixMilli(0)
 	}
+
 	return t, ok
 }

@@ -59,6 +59,7 @@ func (o Owner) Owns(subscription string) bool {
 	if o.HasSeveral() {
 		return strings.HasPrefix(subscription, o.Subscription)
 	}
+
 	return o.Subscription != "" && subscription == o.Subscription
 }
 

@@ -32,6 +32,7 @@ func (env *Env) ConfigFile(flag string) string {
 	if _, err := os.Stat(env.InstalledConfig); errors.Is(err, fs.ErrNotExist) {
 		return cmp.Or(flag, variable)
 	}
+
 	return cmp.Or(flag, variable, env.InstalledConfig)
 }
 
@@ -59,6 +60,7 @@ func AddConfigFlags(c *cobra.Command) *ConfigFlags {
 	AddConfigFlag(f.flags, &f.File)
 	f.add("data", dataKey, "store data in `DIR`")
 	f.flags.StringArrayVar(&f.sets, "set", nil, "override a configuration key with `KEY=VALUE` (repeatable)")
+
 	return f
 }
 
@@ -68,6 +70,7 @@ func AddServeFlags(c *cobra.Command) *ConfigFlags {
 	for _, k := range config.ListenerFlags() {
 		f.add(strings.TrimPrefix(k.Listener.Flag, "--"), k.Path, k.Listener.Purpose+" on `ADDR`")
 	}
+
 	return f
 }
 
@@ -82,6 +85,7 @@ func (f *ConfigFlags) ChooseForServing(env *Env) {
 	if f.File != "" {
 		return
 	}
+
 	cfg, _ := f.Load(env) // The caller's Load reports errors.
 	f.skipInstalled = cfg.Input.File == "" || cfg.UsesUserDataDir() || host.BelongsToAnother(cfg.Storage.Path)
 }
@@ -95,26 +99,33 @@ func (f *ConfigFlags) Load(env *Env) (config.Loaded, error) {
 			overrides = append(overrides, config.Override{Flag: "--" + k.name, Path: k.key, Value: flag.Value.String()})
 		}
 	}
+
 	for _, set := range f.sets {
 		path, value, ok := strings.Cut(set, "=")
 		if !ok {
 			return config.Loaded{}, Invalid("--set "+set, "expected --set KEY=VALUE")
 		}
+
 		overrides = append(overrides, config.Override{Flag: "--set", Path: path, Value: value})
 	}
+
 	if f.File == "" && f.flags.Changed("config") {
 		return config.Loaded{}, Invalid("-c", "specify a file, or omit -c to use the defaults")
 	}
+
 	_, otherData := env.LookupEnv(config.EnvName(dataKey))
 	otherData = otherData || slices.ContainsFunc(overrides, func(o config.Override) bool { return o.Path == dataKey })
 	file := f.File
 	if !otherData && !f.skipInstalled {
 		file = env.ConfigFile(file)
 	}
+
 	cfg, err := config.Load(file, overrides, env.LookupEnv)
 	if err == nil {
 		cfg.UseUserDataDir(env.LookupEnv)
 	}
+
 	cfg.CheckEnvironment(env.Environ)
+
 	return cfg, err
 }

@@ -15,6 +15,7 @@ func TestConfigurationIsFoundByFlagThenVariableThenInstallation(t *testing.T) {
 		if err := os.WriteFile(path, []byte("storage: {path: "+dir+"}"), 0o600); err != nil {
 			t.Fatal(err)
 		}
+
 		return path
 	}
 	flag := file("flag")
@@ -43,6 +44,7 @@ func TestConfigurationIsFoundByFlagThenVariableThenInstallation(t *testing.T) {
 		if err := c.ParseFlags(test.args); err != nil {
 			t.Fatal(err)
 		}
+
 		env.ApplyVariables(c, nil)
 		f.ChooseForServing(env)
 		if cfg, err := f.Load(env); err != nil || cfg.Input.File != test.want {

@@ -62,17 +62,22 @@ func (env *Env) ReadPassword(ctx context.Context) (err error) {
 		if err != nil { // The message omits the name, which may be the password itself.
 			return exit.New(exit.Usage, "cannot read the password", "--password-file", exit.OSReason(err))
 		}
+
 		c.Password = strings.TrimRight(string(content), "\r\n")
+
 		return nil
 	}
+
 	if c.Password, _ = env.LookupEnv(config.EnvPassword); c.Password != "" {
 		return nil
 	}
+
 	c.Password, err = tty.ReadSecret(ctx, env.Stdin, env.Stderr, fmt.Sprintf("Password for %s: ", tty.Escape(c.User)))
 	if err != nil {
 		return exit.New(exit.Usage, "cannot ask for the password",
 			"--user "+c.User, err.Error()+"; pass --password-file or set "+config.EnvPassword)
 	}
+
 	return nil
 }
 
@@ -91,9 +96,11 @@ func (env *Env) brokerConfig(flag string) (*config.Loaded, error) {
 	case err != nil && file != "":
 		env.Warn([]string{file + " has errors, so the broker's address may be wrong; see wayside config check"})
 	}
+
 	if file == "" || file != env.InstalledConfig { // The installed broker is no user's own.
 		cfg.UseUserDataDir(env.LookupEnv)
 	}
+
 	return &cfg, nil
 }
 
@@ -103,13 +110,16 @@ func (env *Env) AdminClient(ctx context.Context, url, file string) (*adminclient
 	if err := env.ReadPassword(ctx); err != nil {
 		return nil, err
 	}
+
 	if url != "" {
 		return adminclient.New(url, env.Credentials), nil
 	}
+
 	cfg, err := env.brokerConfig(file)
 	if err != nil {
 		return nil, err
 	}
+
 	return NewClient(ctx, "", &cfg.Config, env.Credentials), nil
 }
 
@@ -122,6 +132,7 @@ func NewClient(
 	if url != "" {
 		return adminclient.New(url, credentials)
 	}
+
 	if credentials.User == "" && credentials.TokenFile == "" {
 		path := host.SocketPath(c.Storage.Path)
 		conn, err := host.DialSocket(ctx, path)
@@ -129,11 +140,14 @@ func NewClient(
 			_ = conn.Close() // It only shows that a broker listens.
 			return adminclient.NewLocal(path)
 		}
+
 		credentials.SocketDenied = errors.Is(err, fs.ErrPermission)
 	}
+
 	if c.Listen.Admin == "" {
 		trustOwnCertificate(c, &credentials)
 	}
+
 	return adminclient.New(cmp.Or(c.LocalAdminURL(), config.LocalURL("https", c.Listen.AdminTLS), defaultAdminURL),
 		credentials)
 }
@@ -144,18 +158,22 @@ func (env *Env) PulsarURL(ctx context.Context, url, file string) (string, error)
 	if err := env.ReadPassword(ctx); err != nil || url != "" {
 		return url, err
 	}
+
 	cfg, err := env.brokerConfig(file)
 	if err != nil {
 		return "", err
 	}
+
 	client := NewClient(ctx, "", &cfg.Config, env.Credentials)
 	if !client.IsLocal() {
 		if cfg.Listen.Pulsar == "" {
 			trustOwnCertificate(&cfg.Config, &env.Credentials)
 		}
+
 		return cmp.Or(config.LocalURL("pulsar", cfg.Listen.Pulsar), config.LocalURL("pulsar+ssl", cfg.Listen.PulsarTLS),
 			defaultPulsarURL), nil
 	}
+
 	logIn := func(ctx context.Context) (login console.LocalLogin, err error) {
 		err = client.Call(ctx, http.MethodGet, console.LocalLoginPath, nil, &login)
 		return login, err
@@ -168,6 +186,7 @@ func (env *Env) PulsarURL(ctx context.Context, url, file string) (string, error)
 			return login.Token, err
 		}
 	}
+
 	return login.URL, err
 }
 
@@ -187,5 +206,6 @@ func ReadCertificate(path string) *x509.Certificate {
 			return certificate
 		}
 	}
+
 	return nil
 }

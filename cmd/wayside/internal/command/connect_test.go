@@ -19,6 +19,7 @@ func TestOwnCertificateIsTrustedIfItsKeyPrecedesIt(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	content := pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: private})
 	content = append(content, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der})...)
 	var c config.Config
@@ -26,6 +27,7 @@ func TestOwnCertificateIsTrustedIfItsKeyPrecedesIt(t *testing.T) {
 	if err := os.WriteFile(c.TLS.CertFile, content, 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	var credentials adminclient.Credentials
 	trustOwnCertificate(&c, &credentials)
 	if credentials.Certificate == nil {

@@ -59,6 +59,7 @@ func (env *Env) SignalContext(ctx context.Context) (context.Context, context.Can
 			}
 		}
 	}()
+
 	return ctx, cancel
 }
 
@@ -74,12 +75,15 @@ func (env *Env) Admin(
 	c.RunE = func(c *cobra.Command, args []string) error {
 		ctx, cancel := env.SignalContext(c.Context())
 		defer cancel()
+
 		client, err := env.AdminClient(ctx, *url, file)
 		if err != nil {
 			return err
 		}
+
 		return run(ctx, client, args)
 	}
+
 	return c
 }
 
@@ -88,11 +92,13 @@ func (env *Env) Query(
 	c *cobra.Command, run func(context.Context, *adminclient.Client, []string) (result any, text func(), err error),
 ) *cobra.Command {
 	asJSON := JSONFlag(c)
+
 	return env.Admin(c, func(ctx context.Context, client *adminclient.Client, args []string) error {
 		result, text, err := run(ctx, client, args)
 		if err != nil {
 			return err
 		}
+
 		return env.PrintResult(*asJSON, result, text)
 	})
 }
@@ -102,8 +108,10 @@ func (env *Env) Query(
 func Bounded(ctx context.Context, timeout time.Duration, fn func() error) error {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
+
 	done := make(chan error, 1)
 	go func() { done <- fn() }()
+
 	return async.Result(ctx, done)
 }
 
@@ -157,10 +165,12 @@ func (env *Env) NameVariables(c *cobra.Command, err error) error {
 	if !errors.As(err, &e) || errors.Is(err, ErrDegraded) { // no flag causes a degraded broker
 		return err
 	}
+
 	env.visitEnvFlags(c, func(f *pflag.Flag, variable, value string) {
 		if slices.ContainsFunc(e.Lines, func(line string) bool { return strings.Contains(line, value) }) {
 			e.Lines = append(e.Lines, "--"+f.Name+" was set by the environment variable "+variable)
 		}
 	})
+
 	return err
 }

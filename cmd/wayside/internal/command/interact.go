@@ -29,6 +29,7 @@ func (env *Env) PrintJSON(v any) error {
 	if err := encoder.Encode(v); err != nil {
 		return exit.New(exit.Failure, "cannot write", "standard output", exit.OSReason(err))
 	}
+
 	return nil
 }
 
@@ -37,7 +38,9 @@ func (env *Env) PrintResult(asJSON bool, result any, text func()) error {
 	if asJSON {
 		return env.PrintJSON(result)
 	}
+
 	text()
+
 	return nil
 }
 
@@ -54,19 +57,23 @@ func (env *Env) Confirm(ctx context.Context, yes bool, action string, consequenc
 	for _, line := range consequences {
 		fmt.Fprintln(env.Stderr, tty.Escape(line))
 	}
+
 	if yes {
 		return nil
 	}
+
 	if !tty.IsTerminal(env.Stdin) {
 		return exit.New(exit.Usage, "confirmation required", action,
 			"standard input is not a terminal; pass --yes to proceed")
 	}
+
 	fmt.Fprintf(env.Stderr, "Really %s? [y/N] ", tty.Escape(action))
 	answers := make(chan string, 1)
 	go func() { // a read cannot be interrupted, so this goroutine may outlive the command
 		line, _ := bufio.NewReader(env.Stdin).ReadString('\n') // end of input means no
 		answers <- strings.ToLower(strings.TrimSpace(line))
 	}()
+
 	select {
 	case answer := <-answers:
 		if answer == "y" || answer == "yes" {
@@ -75,6 +82,7 @@ func (env *Env) Confirm(ctx context.Context, yes bool, action string, consequenc
 	case <-ctx.Done():
 		fmt.Fprintln(env.Stderr)
 	}
+
 	return exit.New(exit.Failure, "canceled", action, "nothing was changed")
 }
 
@@ -90,11 +98,13 @@ func (env *Env) Lines(ctx context.Context, limit int) iter.Seq2[[]byte, error] {
 	return func(yield func([]byte, error) bool) {
 		ctx, cancel := context.WithCancel(ctx)
 		defer cancel()
+
 		lines := make(chan []byte)
 		scanner := bufio.NewScanner(env.Stdin)
 		scanner.Buffer(nil, limit)
 		go func() { // A read cannot be interrupted, so this goroutine may outlive the command.
 			defer close(lines)
+
 			for scanner.Scan() {
 				select {
 				case lines <- append([]byte{}, scanner.Bytes()...):
@@ -104,6 +114,7 @@ func (env *Env) Lines(ctx context.Context, limit int) iter.Seq2[[]byte, error] {
 				}
 			}
 		}()
+
 		for {
 			select {
 			case <-ctx.Done():
@@ -112,9 +123,11 @@ func (env *Env) Lines(ctx context.Context, limit int) iter.Seq2[[]byte, error] {
 				if more && yield(line, nil) {
 					continue
 				}
+
 				if !more && scanner.Err() != nil {
 					yield(nil, inputError(scanner.Err(), limit))
 				}
+
 				return
 			}
 		}
@@ -125,6 +138,7 @@ func inputError(err error, limit int) error {
 	if errors.Is(err, bufio.ErrTooLong) {
 		return exit.New(exit.Failure, "line too long", "standard input", "the limit is "+units.FormatSize(int64(limit)))
 	}
+
 	return exit.New(exit.Failure, "cannot read", "standard input", exit.OSReason(err))
 }
 
@@ -134,10 +148,12 @@ func CreatePrivateFile(name string, content []byte) error {
 	if err != nil {
 		return err
 	}
+
 	_, err = f.Write(content)
 	err = errors.Join(err, f.Sync(), f.Close())
 	if err != nil {
 		_ = os.Remove(name) // best-effort cleanup
 	}
+
 	return err
 }

@@ -49,9 +49,11 @@ func ParseName(arg string) (Name, error) {
 	case topicErr == nil:
 		return Name{Topic: topic, MQTT: arg}, nil
 	}
+
 	if err := filter.ValidateFilter(text); err != nil {
 		return Name{}, exit.New(exit.Usage, "invalid MQTT topic filter", arg, err.Error())
 	}
+
 	return Name{MQTT: text}, nil
 }
 
@@ -64,6 +66,7 @@ func (env *Env) Resolve(ctx context.Context, n Name, lookup Lookup) (Name, error
 	if n.MQTT == "" {
 		return n, nil
 	}
+
 	storedIn, hasNamespace, err := lookup(ctx, n)
 	switch {
 	case n.IsTopic() && (hasNamespace || len(storedIn) == 0): // The command reports a failure when it uses the topic.
@@ -75,6 +78,7 @@ func (env *Env) Resolve(ctx context.Context, n Name, lookup Lookup) (Name, error
 			"check listen.mqtt, or name a topic; in a cloud topic, the MQTT name is the key, as in "+
 				"wayside consume TOPIC '#' and wayside produce TOPIC -k NAME")
 	}
+
 	return Name{MQTT: n.MQTT, StoredIn: storedIn}, nil
 }
 
@@ -85,6 +89,7 @@ func (env *Env) MQTTTopics(ctx context.Context, client *adminclient.Client, name
 			return topicsOf(ctx, client, name)
 		}
 	}
+
 	return nil, nil
 }
 
@@ -99,6 +104,7 @@ func ShortNames(topics []edge.TopicName) string {
 	for i, topic := range topics {
 		names[i] = ShortName(topic.String())
 	}
+
 	return strings.Join(names, ", ")
 }
 

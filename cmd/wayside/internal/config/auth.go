@@ -45,6 +45,7 @@ type Auth struct {
 func (a *Auth) keys() []setting.Key {
 	role := func(p *string) setting.Value { return setting.NonEmpty(p, "a role name") }
 	action := func(p *catalog.Action) setting.Value { return setting.Enum(p, "produce", "consume") }
+
 	return []setting.Key{
 		{Path: "auth.enabled", Value: setting.Bool(&a.Enabled),
 			Help: `Require clients and admin requests to authenticate, and enforce the permissions of their roles. Key
@@ -97,6 +98,7 @@ func checkIssuer(s string) error {
 	if s != "" && (!isWeb || u.User != nil) {
 		return errors.New("expected a URL such as https://HOST/PATH, without a user name or password")
 	}
+
 	return nil
 }
 
@@ -106,10 +108,12 @@ func checkJWKSURL(s string) error {
 	if err := checkIssuer(s); err != nil || s == "" {
 		return err
 	}
+
 	u, _ := url.Parse(s) // validated by checkIssuer
 	if u.Scheme == "http" && u.Hostname() != "localhost" && !net.ParseIP(u.Hostname()).IsLoopback() {
 		return errors.New("must use https:// unless the host is a loopback address")
 	}
+
 	return nil
 }
 
@@ -121,16 +125,20 @@ func (l *Loaded) checkAuth(problems *setting.Problems) {
 		problems.Add("auth.enabled",
 			"requires one of auth.token, auth.basic, tls.client_ca_file or auth.anonymous_role")
 	}
+
 	if a.AnonymousLoopbackOnly && a.Anonymous == "" {
 		problems.Add("auth.anonymous_loopback_only", "requires auth.anonymous_role, such as local")
 	}
+
 	l.checkJWKS(problems)
 	if l.isSet("auth.enabled") {
 		return
 	}
+
 	if len(a.DefaultPermissions) > 0 {
 		problems.Add("auth.default_permissions", "requires auth.enabled: true")
 	}
+
 	for _, f := range []struct{ path, value string }{
 		{"auth.anonymous_role", a.Anonymous},
 		{"auth.token.secret_key_file", a.SecretKeyFile},

@@ -119,6 +119,7 @@ func filesOf(keys []setting.Key) (paths []string) {
 			paths = append(paths, v.Get())
 		}
 	}
+
 	return paths
 }
 
@@ -129,6 +130,7 @@ func (c *Config) clone() Config {
 	for i, k := range clone.allKeys() {
 		k.Value.CopyFrom(from[i].Value)
 	}
+
 	return clone
 }
 
@@ -138,9 +140,11 @@ func checkEdgeID(s string) error {
 	if s != "" && !edge.ValidPart(s) {
 		return fmt.Errorf("%q must contain only letters, digits and '_-=:.'", s)
 	}
+
 	if len(s) > maxEdgeID {
 		return fmt.Errorf("length %d exceeds the maximum of %d bytes", len(s), maxEdgeID)
 	}
+
 	return nil
 }
 
@@ -160,6 +164,7 @@ func (s *Storage) keys() []setting.Key {
 		minSegment     = 64 << 10         // creating a segment costs three fsyncs
 		maxSegment     = 256 << 20        // the journal has at least two segments
 	)
+
 	return []setting.Key{
 		{Path: "storage.path", Value: setting.NonEmpty(&s.Path, "a directory path"), Default: "/var/lib/wayside",
 			Help: `The data directory. It is created if its parent exists and its volume in /etc/fstab is mounted. If
@@ -210,6 +215,7 @@ func (c *Config) FileLimit() int64 {
 	if c.Storage.FileLimit > 0 {
 		return c.Storage.FileLimit
 	}
+
 	return max(fileLimitFactor*c.Storage.Quota, c.Storage.Quota+minFileSlack)
 }
 
@@ -230,6 +236,7 @@ func (l *Limits) keys() []setting.Key {
 		// The default is enough for 1,000 devices with two connections each, which may all be behind one NAT.
 		connections = "2200"
 	)
+
 	return []setting.Key{
 		{Path: "limits.message_size", Value: setting.Size(&l.MessageSize, 1<<10, 64<<20), Default: "5MiB",
 			Help: `Maximum message size on the wire, including metadata. At most a quarter of limits.memory.`},
@@ -279,6 +286,7 @@ type Topics struct {
 
 func (t *Topics) keys() []setting.Key {
 	const maxPartitions = 1024 // the broker's limit
+
 	return []setting.Key{
 		{Path: "topics.auto_create", Value: setting.Bool(&t.AutoCreate), Default: "true",
 			Help: `Let producers and consumers create missing topics.`},

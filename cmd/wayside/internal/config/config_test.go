@@ -423,9 +423,11 @@ func TestLoadRejectsUnusableFiles(t *testing.T) {
 	if err := os.Mkdir("folder", 0o700); err != nil {
 		t.Fatal(err)
 	}
+
 	if err := os.WriteFile("huge.yaml", make([]byte, maxConfigFile+1), 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	for name, want := range map[string]string{
 		"f.yaml":    "configuration file is empty: f.yaml: set at least one key, or omit -c to use the defaults",
 		"none.yaml": "cannot open the configuration: none.yaml: no such file or directory",
@@ -473,6 +475,7 @@ func TestConfigPrecedence(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	want := Default()
 	want.Storage.Quota = 3 << 30
 	want.Storage.KeepAcked = 0
@@ -504,6 +507,7 @@ func TestConfigPrecedence(t *testing.T) {
 	if !reflect.DeepEqual(cfg.Settings(), want.Settings()) {
 		t.Errorf("got %+v\nwant %+v", cfg.Config, want)
 	}
+
 	for path, from := range map[string]string{
 		"storage.quota":    "--set",
 		"storage.path":     "--data",
@@ -524,6 +528,7 @@ func TestEmptyUplinkURLKeepsRoutes(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	if cfg.Uplink.URL != "" || len(cfg.Uplink.Routes) != 1 {
 		t.Errorf("url %q with %d routes", cfg.Uplink.URL, len(cfg.Uplink.Routes))
 	}
@@ -535,9 +540,11 @@ func TestDefaultFileLoadsAsTheDefaults(t *testing.T) {
 	if err != nil {
 		t.Fatal(exit.Lines(err))
 	}
+
 	if changes := new(Default()).Settings().Changes(cfg.Settings()); len(changes) > 0 {
 		t.Errorf("the file changes %q", changes)
 	}
+
 	for _, k := range cfg.allKeys() {
 		if !cfg.isSet(k.Path) {
 			t.Errorf("%s has no help, so the file omits it", k.Path)
@@ -551,13 +558,16 @@ func TestReloadDoesNotModifyTheRunningConfiguration(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	if changes := new(edited.clone()).Settings().Changes(edited.Settings()); len(changes) > 0 {
 		t.Errorf("a clone differs in %q", changes)
 	}
+
 	next, waiting, err := running.Reloaded(&edited)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	if !slices.Equal(waiting, []string{"mqtt.sessions"}) || next.Log.Level != "debug" || running.Log.Level != "info" {
 		t.Errorf("waiting %q, levels %s and %s", waiting, next.Log.Level, running.Log.Level)
 	}
@@ -599,6 +609,7 @@ func TestDownlinkConfig(t *testing.T) {
 	if err != nil {
 		t.Fatal(err.(*exit.Error).Lines)
 	}
+
 	want := []uplink.Downlink{
 		{From: "a", To: "{tenant}/{namespace}/{topic}", Subscription: "wayside.{edge}", Start: "latest"},
 		{From: "x/y/b", To: "n/s/{edge}-{topic}", Subscription: "mine", Start: "earliest"},
@@ -607,11 +618,13 @@ func TestDownlinkConfig(t *testing.T) {
 		cfg.position("uplink.downlinks[1]", 0).String() != "f.yaml:6:7" {
 		t.Errorf("%+v at %v", cfg.Uplink.Downlinks, cfg.position("uplink.downlinks[1]", 0))
 	}
+
 	other := cfg.Config
 	other.Uplink.Downlinks = want[:1]
 	if got := cfg.Settings().ChangedKeys(other.Settings()); !reflect.DeepEqual(got, []string{"uplink.downlinks"}) {
 		t.Errorf("changed: %v", got)
 	}
+
 	for text, wrong := range map[string]string{
 		"{to: b}":                "uplink.downlinks[0]: missing from",
 		"{form: a}":              "uplink.downlinks[0].form: unknown key, did you mean uplink.downlinks[0].from?",
@@ -629,6 +642,7 @@ func TestDownlinkConfig(t *testing.T) {
 			t.Errorf("%s: %v", text, err)
 		}
 	}
+
 	_, err = Load("", []Override{{"--set", "uplink.downlinks", "[{from: a}]"}}, cmdtest.Env())
 	cmdtest.WantExitError(t, err, exit.Usage,
 		"--set: uplink.downlinks: requires uplink.url (set it to \"\" to disable the uplink)")
@@ -654,11 +668,13 @@ func TestSelfAddresses(t *testing.T) {
 		c.Listen.Advertised = "broker.plant"
 		got := " " + strings.Join(SelfAddresses(&c), " ") + " "
 		port := listen[strings.LastIndex(listen, ":"):]
+
 		for _, each := range []string{want, "broker.plant" + port} {
 			if !strings.Contains(got, " "+each+" ") {
 				t.Errorf("listener %s: %s is missing from%s", listen, each, got)
 			}
 		}
+
 		if listen == "10.1.2.3:6650" && strings.Contains(got, "localhost") {
 			t.Errorf("%s counts as localhost", listen)
 		}
@@ -678,10 +694,12 @@ func TestAdvertisedAddressGetsAPort(t *testing.T) {
 		if err := checkAdvertised(text); err != nil {
 			t.Errorf("checkAdvertised(%q) = %v, want nil", text, err)
 		}
+
 		if got := WithPort(text, 7000); got != want {
 			t.Errorf("WithPort(%q) = %q, want %q", text, got, want)
 		}
 	}
+
 	for _, text := range []string{"a b", "pump:x", "http://pump", "me@pump", "pulsar://pump/topic"} {
 		if checkAdvertised(text) == nil {
 			t.Errorf("checkAdvertised(%q) = nil, want an error", text)
@@ -695,9 +713,11 @@ func TestGuaranteesCoverEditsOfEveryKey(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	_, tables, _ := strings.Cut(string(page), "\n## Edits")
 	tables, _, _ = strings.Cut(tables, "\n## ")
 	names := append(strings.Split(tables, "`"), "rules", "edge.id", "uplink.*") // these have tables of their own
+
 	for _, k := range new(Default()).Keys() {
 		covers := func(name string) bool {
 			prefix, wildcard := strings.CutSuffix(name, "*")

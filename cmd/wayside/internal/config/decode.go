@@ -24,6 +24,7 @@ func (p Position) String() string {
 	if p.line == 0 {
 		return p.source
 	}
+
 	return fmt.Sprintf("%s:%d:%d", p.source, p.line, p.column)
 }
 
@@ -38,6 +39,7 @@ func (e FieldError) String() string {
 	if e.path == "" {
 		return fmt.Sprintf("%v: %s", e.pos, e.message)
 	}
+
 	return fmt.Sprintf("%v: %s: %s", e.pos, e.path, e.message)
 }
 
@@ -61,6 +63,7 @@ func (d *decoder) position(n *yaml.Node) Position {
 	if n.Line == 0 {
 		return Position{source: d.source}
 	}
+
 	return Position{d.source, n.Line, n.Column}
 }
 
@@ -76,10 +79,12 @@ func (d *decoder) readGroup(n *yaml.Node, path, section string, keys []setting.K
 	if n.Tag == "!!null" {
 		return
 	}
+
 	if n.Kind != yaml.MappingNode {
 		d.report(n, path, "expected a mapping, got %s", describe(n))
 		return
 	}
+
 	d.eachEntry(n, path, func(name, value *yaml.Node) {
 		member := join(section, name.Value)
 		full := join(path, name.Value)
@@ -103,6 +108,7 @@ func (d *decoder) eachEntry(n *yaml.Node, path string, visit func(name, value *y
 			d.report(name, join(path, name.Value), "duplicate key, first set on line %d", first)
 			continue
 		}
+
 		seen[name.Value] = name.Line
 		visit(name, n.Content[i+1])
 	}
@@ -112,7 +118,9 @@ func (d *decoder) refuseAnchor(n *yaml.Node, path string) (refused bool) {
 	if n.Kind != yaml.AliasNode && n.Anchor == "" {
 		return false
 	}
+
 	d.report(n, path, "YAML anchors and aliases are not supported")
+
 	return true
 }
 
@@ -134,6 +142,7 @@ func tags(kind setting.Kind) []string {
 	case setting.KindGroup:
 		return []string{"!!map", "!!null"}
 	}
+
 	return []string{"!!str"}
 }
 
@@ -171,6 +180,7 @@ func (d *decoder) readValue(n *yaml.Node, path string, k setting.Key) {
 			return strings.HasPrefix(p, path+"[") || strings.HasPrefix(p, path+".")
 		})
 	}
+
 	d.origins[path] = origin{d, n}
 	switch v.Kind {
 	case setting.KindList:
@@ -203,6 +213,7 @@ func (d *decoder) readValue(n *yaml.Node, path string, k setting.Key) {
 		if err == nil {
 			err = v.Set(text)
 		}
+
 		if err != nil {
 			d.report(n, path, "%v", err)
 		}
@@ -223,10 +234,12 @@ func (d *decoder) expand(text string, secret bool) (string, error) {
 	case match == nil:
 		return "", fmt.Errorf("literal secrets are not allowed; use a ${NAME} environment reference or a file")
 	}
+
 	value, ok := d.env(match[1])
 	if !ok || value == "" {
 		return "", fmt.Errorf("%s is not set in the environment", match[1])
 	}
+
 	return value, nil
 }
 
@@ -234,6 +247,7 @@ func join(group, name string) string {
 	if group == "" {
 		return name
 	}
+
 	return group + "." + name
 }
 
@@ -259,6 +273,7 @@ func suggestKey(keys []setting.Key, prefix, path string) string {
 		group = path[:i+1]
 		name = path[i+1:]
 	}
+
 	var siblings, all []string
 	for _, k := range keys {
 		all = append(all, k.Path)
@@ -267,21 +282,26 @@ func suggestKey(keys []setting.Key, prefix, path string) string {
 			siblings = append(siblings, member)
 		}
 	}
+
 	suggestion := ""
 	if near := setting.Suggest(name, siblings); near != "" {
 		suggestion = group + near
 	}
+
 	for _, p := range all {
 		if suggestion == "" && strings.HasSuffix(p, "."+name) {
 			suggestion = p
 		}
 	}
+
 	if suggestion == "" {
 		suggestion = setting.Suggest(path, all)
 	}
+
 	if suggestion == "" {
 		return ""
 	}
+
 	return ", did you mean " + prefix + suggestion + "?"
 }
 
@@ -293,6 +313,7 @@ func describe(n *yaml.Node) string {
 	case yaml.SequenceNode:
 		return "a list"
 	}
+
 	names := map[string]string{
 		"!!str":       "the string",
 		"!!int":       "the number",
@@ -303,9 +324,11 @@ func describe(n *yaml.Node) string {
 	if name, ok := names[n.Tag]; ok {
 		return fmt.Sprintf("%s %s", name, n.Value)
 	}
+
 	if n.Tag == "!!null" {
 		return "no value"
 	}
+
 	return "the tag " + n.Tag
 }
 
@@ -320,10 +343,12 @@ func (d *decoder) positionIn(n *yaml.Node, offset int) Position {
 	if !inFile || offset < 0 || n.Value == "" {
 		return at
 	}
+
 	value := []rune(n.Value)
 	wanted := slices.DeleteFunc(value[:min(offset+1, len(value))], unicode.IsSpace)
 	line := n.Line
 	skip := n.Column - 1
+
 	switch {
 	case n.Style&(yaml.LiteralStyle|yaml.FoldedStyle) != 0: // the value starts below the | or >
 		line = line + 1
@@ -331,17 +356,20 @@ func (d *decoder) positionIn(n *yaml.Node, offset int) Position {
 	case n.Style&(yaml.SingleQuotedStyle|yaml.DoubleQuotedStyle) != 0:
 		skip++
 	}
+
 	for ; line <= len(d.lines) && len(wanted) > 0; line, skip = line+1, 0 {
 		for i, r := range []rune(d.lines[line-1]) {
 			if i < skip || r != wanted[0] {
 				continue
 			}
+
 			wanted = wanted[1:]
 			if len(wanted) == 0 {
 				return Position{d.source, line, i + 1}
 			}
 		}
 	}
+
 	return at
 }
 
@@ -351,7 +379,9 @@ func (d *decoder) startsWithTag(n *yaml.Node) bool {
 	if n.Kind != yaml.ScalarNode || n.Line == 0 || n.Line > len(d.lines) {
 		return false
 	}
+
 	line := []rune(d.lines[n.Line-1])
 	text := string(line[min(n.Column-1, len(line)):])
+
 	return strings.HasPrefix(text, "!") && !strings.HasPrefix(text, "!!")
 }

@@ -34,11 +34,13 @@ func (l *Loaded) readEnvironment(env func(string) (string, bool)) (errs []FieldE
 		if !ok {
 			continue
 		}
+
 		d := &decoder{source: name, env: env, origins: l.origins, literalSecrets: true}
 		d.readOverride(keys, Override{Flag: name, Path: k.Path, Value: value})
 		errs = append(errs, d.errs...)
 		l.fromEnv = true
 	}
+
 	return errs
 }
 
@@ -50,6 +52,7 @@ func AssumeSecrets(env func(string) (string, bool)) func(string) (string, bool) 
 		if value, ok := env(name); ok || name == EnvConfig || slices.Contains(ofKeys, name) {
 			return value, ok
 		}
+
 		return "secret", true
 	}
 }
@@ -84,11 +87,14 @@ func EnvWarnings(environ []string) (warnings []string) {
 		if !strings.HasPrefix(strings.ToUpper(name), envPrefix) || slices.Contains(known, name) {
 			continue
 		}
+
 		if near := suggestEnv(strings.ToUpper(name), known); near != "" {
 			warnings = append(warnings, "unknown environment variable "+name+" is ignored, did you mean "+near+"?")
 		}
 	}
+
 	slices.Sort(warnings)
+
 	return warnings
 }
 
@@ -102,6 +108,7 @@ func suggestEnv(name string, known []string) string {
 	if setting.EditDistance(name, nearest) <= min(len(rest)/6+1, 3) {
 		return nearest
 	}
+
 	section, key, _ := strings.Cut(rest, "_")
 	for _, k := range known {
 		lacksGroup := strings.HasPrefix(k, envPrefix+section+"_") && strings.HasSuffix(k, "_"+key)
@@ -109,5 +116,6 @@ func suggestEnv(name string, known []string) string {
 			return k
 		}
 	}
+
 	return ""
 }

@@ -21,6 +21,7 @@ func TestVariablesOverrideTheFileAndYieldToFlags(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	var shown strings.Builder
 	cfg.Print(&shown)
 	text := strings.Join(strings.Fields(shown.String()), " ")
@@ -38,6 +39,7 @@ func TestVariablesOverrideTheFileAndYieldToFlags(t *testing.T) {
 			t.Errorf("the output lacks %q:\n%s", want, &shown)
 		}
 	}
+
 	if cfg.Uplink.Token != "s3cret" || len(cfg.Uplink.Routes) != 2 || len(cfg.Namespaces) != 1 ||
 		strings.Contains(text, "a/b") {
 		t.Errorf("token %q, routes %v, namespaces %v", cfg.Uplink.Token, cfg.Uplink.Routes, cfg.Namespaces)
@@ -67,6 +69,7 @@ func TestEveryKeyHasItsOwnVariable(t *testing.T) {
 		if slices.Contains(names, EnvName(k.Path)) {
 			t.Errorf("%s of %s is taken", EnvName(k.Path), k.Path)
 		}
+
 		names = append(names, EnvName(k.Path))
 	}
 }

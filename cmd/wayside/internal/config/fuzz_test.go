@@ -11,6 +11,7 @@ func FuzzConfig(f *testing.F) {
 	for _, k := range new(Default()).Keys() {
 		f.Add(k.Path + ": " + format(k.Value))
 	}
+
 	f.Add(
 		"uplink:\n  url: pulsar+ssl://a:1,b:2\n  routes:\n  - {from: a/*/c*, to: \"{edge}-{1}\", forward: acknowledged, subscription: s}\n")
 	f.Add(
@@ -27,6 +28,7 @@ func FuzzConfig(f *testing.F) {
 			d.errs = cfg.locate(cfg.validate())
 			cfg.StaticPolicies()
 		}
+
 		for _, p := range d.errs {
 			if p.message == "" || p.pos.source == "" {
 				t.Errorf("%q", p)

@@ -39,6 +39,7 @@ func TestKafkaErrorsHavePositions(t *testing.T) {
 			if err == nil {
 				t.Fatal("the configuration is accepted")
 			}
+
 			if lines := exit.Lines(err); len(lines) != 1 || !strings.HasPrefix(lines[0], c.want) {
 				t.Errorf("got %q, want one line that starts with %q", lines, c.want)
 			}

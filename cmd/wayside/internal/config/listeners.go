@@ -26,6 +26,7 @@ func (l *Listen) keys() []setting.Key {
 	hostName := func(p *string) setting.Value {
 		return setting.Text(p, "a host name without port or wildcard", checkAdminHost)
 	}
+
 	return []setting.Key{
 		{Path: "listen.pulsar", Value: setting.Address(&l.Pulsar), Default: "127.0.0.1:6650",
 			Listener: &setting.Listener{Flag: "--listen", Purpose: "listen for Pulsar clients", Port: 6650},
@@ -79,6 +80,7 @@ func (c *Config) Listeners() (all []ListenerSpec) {
 			all = append(all, spec)
 		}
 	}
+
 	return all
 }
 
@@ -96,6 +98,7 @@ func ComponentProtocols() (names []string) {
 			names = append(names, c.Name())
 		}
 	}
+
 	return names
 }
 
@@ -112,10 +115,12 @@ func (l *ListenerSpec) RemoteHint(c *Config, scope string) string {
 	if scope != host.ScopeLocal || l.Port == 0 || hasTLS {
 		return ""
 	}
+
 	hint := fmt.Sprintf(`to accept remote clients, set %s to ":%d" (or pass %s :%[2]d)`, l.Key, l.Port, l.Flag)
 	if !c.Auth.Enabled {
 		hint += " and set auth.enabled"
 	}
+
 	return hint
 }
 
@@ -133,11 +138,13 @@ func (l *ListenerSpec) conflictsWith(other ListenerSpec) bool {
 		case strings.EqualFold(name, "localhost"):
 			return "127.0.0.1", port
 		}
+
 		return strings.ToLower(name), port
 	}
 	a, port := split(l.Address)
 	b, otherPort := split(other.Address)
 	sameHost := a == b || a == "" || b == ""
+
 	return sameHost && port == otherPort && port != 0
 }
 
@@ -151,9 +158,11 @@ func LocalURL(scheme, address string) string {
 	if err != nil {
 		return ""
 	}
+
 	if name == "" || net.ParseIP(name).IsUnspecified() {
 		name = "127.0.0.1"
 	}
+
 	return scheme + "://" + net.JoinHostPort(name, port)
 }
 
@@ -170,6 +179,7 @@ func (l *ListenerSpec) AuthMode(c *Config, scope string) string {
 	case scope != host.ScopeLocal:
 		return "off, all clients have full access"
 	}
+
 	return "off"
 }
 
@@ -185,6 +195,7 @@ func (c *Config) ExposureAdvice() string {
 	if c.Auth.Enabled {
 		return "auth.anonymous_role is a superuser: set auth.anonymous_loopback_only" + intended
 	}
+
 	return "set auth.enabled (wayside init does)" + intended
 }
 
@@ -194,6 +205,7 @@ func AdvertisedHost(configured string) string {
 	if name, _, err := net.SplitHostPort(host); err == nil {
 		return name
 	}
+
 	return strings.Trim(host, "[]")
 }
 
@@ -202,9 +214,11 @@ func WithPort(advertised string, port int) string {
 	if advertised == "" || strings.Contains(advertised, "://") {
 		return advertised
 	}
+
 	if _, _, err := net.SplitHostPort(advertised); err == nil {
 		return advertised
 	}
+
 	return net.JoinHostPort(strings.Trim(advertised, "[]"), strconv.Itoa(port))
 }
 
@@ -216,24 +230,29 @@ func SelfAddresses(c *Config) (all []string) {
 		if err != nil {
 			continue
 		}
+
 		hosts := []string{hostName}
 		ip := net.ParseIP(hostName)
 		everywhere := hostName == "" || ip.IsUnspecified()
 		if everywhere || ip.IsLoopback() {
 			hosts = append(hosts, "localhost", "127.0.0.1", "::1", "0.0.0.0")
 		}
+
 		if everywhere {
 			hosts = append(hosts, "127.0.1.1") // Debian gives the host name this address
 			hosts = append(hosts, host.Addresses()...)
 		}
+
 		for _, h := range hosts {
 			all = append(all, net.JoinHostPort(h, port))
 		}
+
 		if c.Listen.Advertised != "" {
 			number, _ := strconv.Atoi(port) // validated by Load
 			all = append(all, strings.TrimPrefix(WithPort(c.Listen.Advertised, number), "pulsar://"))
 		}
 	}
+
 	return all
 }
 
@@ -245,13 +264,16 @@ func (l *Loaded) checkListeners(problems *setting.Problems) {
 		if j := slices.IndexFunc(all[:i], spec.conflictsWith); j >= 0 {
 			problems.Add(spec.Key, "%s is already used by %s", spec.Address, all[j].Key)
 		}
+
 		if spec.TLS {
 			tlsKey = spec.Key
 		}
 	}
+
 	if l.Listen.Pulsar == "" && l.Listen.PulsarTLS == "" {
 		problems.Add("listen.pulsar", "must be set unless listen.pulsar_tls is set")
 	}
+
 	for _, f := range []struct{ path, value string }{
 		{"tls.cert_file", l.TLS.CertFile},
 		{"tls.key_file", l.TLS.KeyFile},
@@ -260,6 +282,7 @@ func (l *Loaded) checkListeners(problems *setting.Problems) {
 			problems.Add(tlsKey, "requires %s", f.path)
 		}
 	}
+
 	for _, f := range []struct{ path, value string }{
 		{"tls.cert_file", l.TLS.CertFile}, {"tls.key_file", l.TLS.KeyFile}, {"tls.client_ca_file", l.TLS.ClientCAFile},
 	} {
@@ -279,10 +302,12 @@ func checkAdvertised(s string) error {
 	case strings.ContainsAny(s, " /@"):
 		return fmt.Errorf("%q is neither a host nor HOST:PORT", s)
 	}
+
 	if checkAdvertisedURL("pulsar://"+WithPort(s, 1)) != nil ||
 		(strings.Count(s, ":") > 1 && net.ParseIP(AdvertisedHost(s)) == nil) {
 		return fmt.Errorf("%q is neither a host nor HOST:PORT with a port from 1 to 65535", s)
 	}
+
 	return nil
 }
 
@@ -290,13 +315,16 @@ func checkAdvertisedURL(s string) error {
 	if err := setting.CheckNoUserInfo(s); err != nil {
 		return err
 	}
+
 	u, err := url.Parse(s)
 	if err != nil || u.Hostname() == "" || strings.TrimSuffix(s, "/") != "pulsar://"+u.Host {
 		return fmt.Errorf("%q is not a URL such as pulsar://HOST:PORT", s)
 	}
+
 	if port, err := strconv.ParseUint(cmp.Or(u.Port(), "1"), 10, 16); err != nil || port == 0 {
 		return fmt.Errorf("%q has an invalid port, expected 1 to 65535", s)
 	}
+
 	return nil
 }
 
@@ -305,6 +333,7 @@ func checkHost(s string) error {
 	if strings.ContainsAny(s, " /:@,") {
 		return fmt.Errorf("expected a host name without scheme or port, got %q", s)
 	}
+
 	return nil
 }
 
@@ -312,5 +341,6 @@ func checkAdminHost(s string) error {
 	if s == "" || checkHost(s) != nil || strings.Contains(s, "*") {
 		return fmt.Errorf("expected a host name without port or wildcard, got the string %s", s)
 	}
+
 	return nil
 }

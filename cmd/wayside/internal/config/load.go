@@ -25,6 +25,7 @@ func (l *Loaded) DataDir() (host.DataDir, error) {
 				exit.OSReason(err)+"; choose another directory with --data")
 		}
 	}
+
 	return host.InspectDataDir(l.Storage.Path)
 }
 
@@ -67,8 +68,10 @@ func Load(file string, overrides []Override, lookupEnv func(string) (string, boo
 		if err != nil {
 			return Loaded{}, err
 		}
+
 		in.Text = string(data)
 	}
+
 	return in.Load(lookupEnv)
 }
 
@@ -80,6 +83,7 @@ func (in Input) Load(lookupEnv func(string) (string, bool)) (Loaded, error) {
 		if ok {
 			l.envRead = append(l.envRead, name)
 		}
+
 		return value, ok
 	}
 	var errs []FieldError
@@ -88,8 +92,10 @@ func (in Input) Load(lookupEnv func(string) (string, bool)) (Loaded, error) {
 		if err := d.readText(&l.Config, []byte(in.Text)); err != nil {
 			return l, err
 		}
+
 		errs = d.errs
 	}
+
 	errs = append(errs, l.readEnvironment(env)...)
 
 	keys := l.allKeys()
@@ -98,12 +104,15 @@ func (in Input) Load(lookupEnv func(string) (string, bool)) (Loaded, error) {
 		d.readOverride(keys, o)
 		errs = append(errs, d.errs...)
 	}
+
 	if len(errs) == 0 {
 		errs = l.locate(l.validate())
 	}
+
 	if len(errs) > 0 {
 		return l, exitError(errs)
 	}
+
 	return l, nil
 }
 
@@ -112,6 +121,7 @@ func exitError(errs []FieldError) error {
 	for i, e := range errs {
 		lines[i] = e.String()
 	}
+
 	return &exit.Error{Code: exit.Usage, Lines: lines}
 }
 
@@ -120,6 +130,7 @@ func (d *decoder) readText(to *Config, data []byte) error {
 	var document, second yaml.Node
 	decoder := yaml.NewDecoder(strings.NewReader(string(data)))
 	err := decoder.Decode(&document)
+
 	switch {
 	case errors.Is(err, io.EOF):
 		return exit.New(exit.Usage, "configuration file is empty", d.source,
@@ -128,11 +139,13 @@ func (d *decoder) readText(to *Config, data []byte) error {
 		d.errs = syntaxErrors(d.source, string(data), err)
 		return nil
 	}
+
 	d.lines = strings.Split(string(data), "\n")
 	d.readGroup(document.Content[0], "", "", to.allKeys())
 	if err := decoder.Decode(&second); err == nil {
 		d.report(&second, "", "multiple YAML documents are not supported")
 	}
+
 	return nil
 }
 
@@ -142,6 +155,7 @@ func readBounded(name string) ([]byte, error) {
 		return nil, exit.New(exit.Usage, "cannot open the configuration", name, exit.OSReason(err))
 	}
 	defer f.Close()
+
 	data, err := io.ReadAll(io.LimitReader(f, maxConfigFile+1))
 	switch {
 	case err != nil:
@@ -150,6 +164,7 @@ func readBounded(name string) ([]byte, error) {
 		return nil, exit.New(exit.Usage, "configuration file is too large", name,
 			"the limit is "+units.FormatSize(maxConfigFile))
 	}
+
 	return data, nil
 }
 
@@ -167,9 +182,11 @@ func syntaxErrors(source, text string, err error) []FieldError {
 			found = append(found, FieldError{Position{source, i + 1, at + 1}, "", "tab in indentation; use spaces"})
 		}
 	}
+
 	if len(found) > 0 {
 		return found
 	}
+
 	// The parser often names the line on which the enclosing block starts. The mistake is on the first line
 	// that makes the text up to it fail in the same way.
 	before := sort.Search(len(lines)-1, func(i int) bool {
@@ -180,6 +197,7 @@ func syntaxErrors(source, text string, err error) []FieldError {
 	if strings.HasPrefix(message, "line ") {
 		_, message, _ = strings.Cut(message, ": ")
 	}
+
 	return []FieldError{{Position{source, before + 1, 1}, "", "invalid YAML: " + message + syntaxAdvice}}
 }
 
@@ -196,6 +214,7 @@ func (d *decoder) readOverride(keys []setting.Key, o Override) {
 		d.report(at, o.Path, "%s", unknownKey(keys, "", o.Path))
 		return
 	}
+
 	k := keys[i]
 	value := &yaml.Node{Kind: yaml.ScalarNode, Tag: tags(k.Value.Kind)[0], Value: o.Value}
 	if k.Value.New != nil {
@@ -204,9 +223,11 @@ func (d *decoder) readOverride(keys []setting.Key, o Override) {
 			d.report(at, o.Path, "expected %s in YAML syntax", k.Value.Expected)
 			return
 		}
+
 		value = document.Content[0]
 		clearPositions(value)
 	}
+
 	d.readKey(value, o.Path, k)
 }
 
@@ -231,10 +252,12 @@ func (l *Loaded) position(path string, column int) Position {
 		if at, ok := l.origins[path]; ok {
 			return at.positionIn(at.node, column-1)
 		}
+
 		parent := strings.LastIndex(path, ".")
 		if parent < 0 {
 			return Position{source: "default"}
 		}
+
 		path = path[:parent]
 		column = 0
 	}
@@ -249,6 +272,7 @@ func (l *Loaded) locate(problems setting.Problems) (errs []FieldError) {
 	for _, p := range problems {
 		errs = append(errs, l.Locate(p))
 	}
+
 	return errs
 }
 
@@ -261,6 +285,7 @@ func (l *Loaded) UseUserDataDir(env func(string) (string, bool)) {
 	if l.isSet("storage.path") {
 		return
 	}
+
 	if dir := host.UserDataDir(l.Storage.Path, os.Geteuid(), env); dir != "" {
 		l.Storage.Path = dir
 		l.perUser = true
@@ -275,5 +300,6 @@ func (l *Loaded) Source() string {
 	if l.fromEnv {
 		source += " and environment"
 	}
+
 	return source
 }

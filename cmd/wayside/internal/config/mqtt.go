@@ -18,6 +18,7 @@ func (c *Config) Layout() *pattern.Layout {
 	if m := component.Find[component.MQTT](c.Components); m != nil {
 		l = m.Layout()
 	}
+
 	return &l
 }
 
@@ -32,6 +33,7 @@ func (c *Config) expandMQTTTargets() {
 			r.DeadLetterTopic = expand(r.DeadLetterTopic)
 		}
 	}
+
 	for i := range c.Uplink.Downlinks {
 		if d := &c.Uplink.Downlinks[i]; d.MQTT != "" {
 			d.To = ""
@@ -55,14 +57,17 @@ func (l *Loaded) checkMQTTKeys(problems *setting.Problems) {
 			checkRouteFilters(layout, &r, path, problems)
 		}
 	}
+
 	for i, d := range l.Uplink.Downlinks {
 		if d.MQTT == "" {
 			continue
 		}
+
 		err := layout.CheckFilters(d.MQTT)
 		if err == nil {
 			_, err = layout.TopicOf(d.MQTT)
 		}
+
 		if path := fmt.Sprintf("uplink.downlinks[%d].mqtt", i); d.To != sameTopic {
 			problems.Add(path, "cannot be combined with to; remove one")
 		} else if err != nil {
@@ -116,5 +121,6 @@ func (r routes) MQTTFilters() map[string][]string {
 			}
 		}
 	}
+
 	return filters
 }

@@ -84,6 +84,7 @@ func TestMQTTErrorsHavePositions(t *testing.T) {
 			if err == nil {
 				t.Fatal("the configuration is accepted")
 			}
+
 			if lines := exit.Lines(err); len(lines) != 1 || !strings.HasPrefix(lines[0], c.want) {
 				t.Errorf("got %q, want one line that starts with %q", lines, c.want)
 			}
@@ -99,6 +100,7 @@ func TestSettingsOfAnotherBuildDifferOnlyInMeaning(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	stored := l.Settings()
 	stored["mqtt.topic"] = []string{"persistent://a/b/c"}
 	stored["mqtt.mappings"] = []string{"{filter: f, topic: public/default/t}"}
@@ -124,6 +126,7 @@ func TestMQTTQuotasFollowTheStorageQuota(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		if o := mqttOptions(&cfg); o.QueueQuota != c.queue || o.RetainedQuota != c.retained {
 			t.Errorf("%q: quotas are %d and %d, want %d and %d",
 				c.text, o.QueueQuota, o.RetainedQuota, c.queue, c.retained)
@@ -139,6 +142,7 @@ func TestPrintedMQTTSectionLoadsUnchanged(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	var text strings.Builder
 	cfg.Print(&text)
 	cmdtest.ChdirWithConfig(t, text.String())
@@ -148,10 +152,12 @@ func TestPrintedMQTTSectionLoadsUnchanged(t *testing.T) {
 		!reflect.DeepEqual(again.Settings(), cfg.Settings()) {
 		t.Errorf("got %+v, %v from:\n%s", o, err, &text)
 	}
+
 	cmdtest.ChdirWithConfig(t, strings.Replace(text.String(), "store_qos0: false", "store_qos0: true", 1))
 	if again, err = Load("f.yaml", nil, cmdtest.Env()); err != nil {
 		t.Fatal(err)
 	}
+
 	if _, got, _ := cfg.Reloaded(&again); !reflect.DeepEqual(got, []string{"mqtt.mappings"}) {
 		t.Errorf("keys that need a restart: %q, want mqtt.mappings", got)
 	}
@@ -163,6 +169,7 @@ func TestSamplesForwardMQTTMessages(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		routes := cfg.Site().Routes
 		if !cfg.Layout().On || (!routes.Selects("tele/plug") && !routes.Forwards(cfg.Layout().Default)) {
 			t.Errorf("%s: MQTT is off, or no route selects tele/plug", name)
@@ -175,15 +182,18 @@ func TestFiltersOfRoutesMayOverlapInAnyWay(t *testing.T) {
 	for i := range 17 {
 		routes += ", {mqtt: " + strings.Repeat("a", i+1) + "}"
 	}
+
 	cmdtest.ChdirWithConfig(t, "listen: {mqtt: \":1883\"}\nmqtt: {mappings: [{filter: m/#, topic: t}]}\n"+
 		"uplink: {url: \"pulsar://cloud\", routes: ["+routes+"]}")
 	cfg, err := Load("f.yaml", nil, cmdtest.Env())
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	if cfg.Site().Routes.Forwards(cfg.Layout().Default) {
 		t.Error("all MQTT messages count as forwarded")
 	}
+
 	for name, want := range map[string]bool{
 		"home/a/t":     true,
 		"home/a/alarm": true,
@@ -278,11 +288,13 @@ func TestPrintChangesNothing(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	before := running.Settings()
 	running.Print(new(strings.Builder))
 	if changes := before.Changes(running.Settings()); len(changes) > 0 {
 		t.Errorf("Print has changed %q", changes)
 	}
+
 	file, _ := Load("f.yaml", nil, cmdtest.Env())
 	if _, needRestart, err := running.Reloaded(&file); err != nil || len(needRestart) > 0 {
 		t.Errorf("a reload of the same file returns %v, and needs a restart for %q", err, needRestart)
@@ -299,6 +311,7 @@ func TestReloadedConfigurationSharesNothing(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	next.Uplink.Routes[0].To = "changed"
 	next.Uplink.Downlinks[0].To = "changed"
 	*next.Namespaces["a/b"].Quota = 1

@@ -45,6 +45,7 @@ func namespacesKey(p *map[string]Namespace) setting.Key {
 				Help: `Overrides topics.deduplication.`},
 		})
 	}
+
 	return setting.Key{
 		Path:  "namespaces",
 		Value: setting.Map(p, "a mapping of TENANT/NAMESPACE to policies", namespace),
@@ -75,12 +76,14 @@ func (c *Config) StaticPolicies() map[string]*catalog.Policies {
 		if ns.TTL != nil {
 			p.TTL = new(inUnits(ns.TTL, time.Second))
 		}
+
 		if ns.Retention != nil || ns.RetentionSize != nil {
 			p.Retention = &catalog.Retention{
 				Minutes: inUnits(ns.Retention, time.Minute),
 				MiB:     inUnits(ns.RetentionSize, 1<<20),
 			}
 		}
+
 		if ns.Quota != nil {
 			p.BacklogSize = &catalog.BacklogQuota{
 				Size:   *ns.Quota,
@@ -88,8 +91,10 @@ func (c *Config) StaticPolicies() map[string]*catalog.Policies {
 				Policy: policy[cmp.Or(ns.WhenFull, c.Storage.WhenFull)],
 			}
 		}
+
 		all[name] = p
 	}
+
 	return all
 }
 
@@ -98,5 +103,6 @@ func inUnits[N ~int64](n *N, unit N) int64 {
 	if n == nil {
 		return -1
 	}
+
 	return int64((*n + unit - 1) / unit)
 }

@@ -28,6 +28,7 @@ func (l *Loaded) Reloaded(from *Loaded) (next *Loaded, needRestart []string, err
 			needRestart = append(needRestart, k.Path)
 		}
 	}
+
 	var problems setting.Problems
 	next.checkMQTTKeys(&problems)
 	next.checkExpect(&problems)
@@ -36,6 +37,7 @@ func (l *Loaded) Reloaded(from *Loaded) (next *Loaded, needRestart []string, err
 		problems[0].Message += " while the keys that need a restart keep their values; restart the broker instead"
 		return nil, nil, exitError(from.locate(problems[:1]))
 	}
+
 	return next, needRestart, nil
 }
 
@@ -48,6 +50,7 @@ func (c *Config) Settings() Settings {
 	for _, k := range c.Keys() {
 		s[k.Path] = settingText(k.Value)
 	}
+
 	return s
 }
 
@@ -61,6 +64,7 @@ func (c *Config) Hash() string {
 			fmt.Fprintf(hash, "%s=%q\n", k.Path, text)
 		}
 	}
+
 	return fmt.Sprintf("%.6x", hash.Sum(nil))
 }
 
@@ -69,10 +73,12 @@ func settingText(v setting.Value) (items []string) {
 	if v.Get != nil {
 		return []string{v.Get()}
 	}
+
 	defaults := itemKeys(v)
 	if defaults == nil {
 		return []string{format(v)}
 	}
+
 	for _, item := range v.Members() {
 		var changed []setting.Key
 		for i, m := range item.Value.Members() {
@@ -80,8 +86,10 @@ func settingText(v setting.Value) (items []string) {
 				changed = append(changed, m)
 			}
 		}
+
 		items = append(items, strings.TrimSpace(item.Path+" "+format(setting.Group(changed))))
 	}
+
 	return items
 }
 
@@ -97,10 +105,12 @@ func (s Settings) Normalize() {
 		if !known || k.Secret {
 			continue
 		}
+
 		text := strings.Join(items, ", ")
 		if itemKeys(k.Value) != nil {
 			text = "[" + text + "]"
 		}
+
 		d := &decoder{origins: map[string]origin{}}
 		d.readOverride(keys, Override{Path: k.Path, Value: text})
 		if len(d.errs) == 0 {
@@ -125,6 +135,7 @@ func (s Settings) ChangedKeys(to Settings) (changed []string) {
 			changed = append(changed, k.Path)
 		}
 	}
+
 	return changed
 }
 
@@ -143,6 +154,7 @@ func (s Settings) Changes(to Settings) (lines []string) {
 				k.Path, cmp.Or(strings.Join(old, ""), `""`), cmp.Or(now[0], `""`)))
 		}
 	}
+
 	return lines
 }
 
@@ -159,21 +171,26 @@ func listChanges(path string, old, now []string) (lines []string) {
 		return strings.TrimSuffix(first, "}")
 	}
 	removed := without(old, now)
+
 	for _, item := range without(now, old) {
 		i := slices.IndexFunc(removed, func(r string) bool { return identity(r) == identity(item) })
 		if i < 0 {
 			lines = append(lines, path+": added "+item)
 			continue
 		}
+
 		lines = append(lines, path+": changed "+abridge(removed[i], item)+" -> "+abridge(item, removed[i]))
 		removed = slices.Delete(removed, i, i+1)
 	}
+
 	for _, item := range removed {
 		lines = append(lines, path+": removed "+item)
 	}
+
 	if !slices.Equal(shared(old, now), shared(now, old)) {
 		lines = append(lines, path+": reordered")
 	}
+
 	return lines
 }
 
@@ -185,13 +202,17 @@ func abridge(item, other string) string {
 	shared := min(len(a), len(b))
 	head := 1
 	tail := 0
+
 	for head < shared && a[head] == b[head] {
 		head++
 	}
+
 	for head+tail < shared && a[len(a)-1-tail] == b[len(b)-1-tail] {
 		tail++
 	}
+
 	dots := []string{"..."}
+
 	return strings.Join(slices.Concat(a[:1], dots[:min(head-1, 1)], a[head:len(a)-tail], dots[:min(tail, 1)]), ", ") +
 		"}"
 }

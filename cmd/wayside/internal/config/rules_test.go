@@ -90,10 +90,12 @@ rules:
 	if err != nil {
 		t.Fatal(exit.Lines(err))
 	}
+
 	all := component.Find[*rules.Component](first.Components).Rules
 	if all[0].Retain != nil || *all[1].Retain || !*all[2].Retain {
 		t.Errorf("retain is not unset, false and true in %+v", all)
 	}
+
 	var shown strings.Builder
 	first.Print(&shown)
 	cmdtest.WriteFile(t, "shown.yaml", []byte(shown.String()))

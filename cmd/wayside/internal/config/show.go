@@ -19,6 +19,7 @@ func writeKeys(w io.Writer, keys []setting.Key, gap string, write func(indent, n
 		if section(k.Path) != section(previous) {
 			fmt.Fprint(w, gap)
 		}
+
 		parts := strings.Split(k.Path, ".")
 		last := len(parts) - 1
 		for i, part := range parts[:last] {
@@ -26,6 +27,7 @@ func writeKeys(w io.Writer, keys []setting.Key, gap string, write func(indent, n
 				fmt.Fprintf(w, "%s%s:\n", strings.Repeat("  ", i), part)
 			}
 		}
+
 		write(strings.Repeat("  ", last), parts[last], k)
 		previous = k.Path
 	}
@@ -38,6 +40,7 @@ func (l *Loaded) Print(w io.Writer) {
 		if from.line > 0 {
 			from.source += ":" + strconv.Itoa(from.line)
 		}
+
 		fmt.Fprintf(w, "%-42s # %s\n", text, from.source)
 	}
 	shown := l.clone()
@@ -50,6 +53,7 @@ func (l *Loaded) Print(w io.Writer) {
 			line(indent+name+": "+format(v), k.Path)
 		default:
 			fmt.Fprintf(w, "%s%s:\n", indent, name)
+
 			for i, item := range v.Members() {
 				if v.Kind == setting.KindMap {
 					line(indent+"  "+strconv.Quote(item.Path)+": "+format(item.Value), join(k.Path, item.Path))
@@ -80,12 +84,15 @@ func DefaultFile() string {
 		for _, line := range Describe(k, 118-len(indent)) {
 			fmt.Fprintf(&text, "%s# %s\n", indent, line)
 		}
+
 		value := format(k.Value)
 		if k.Listener != nil { // an IPv6 address that replaces it needs the quotes
 			value = strconv.Quote(k.Value.Get())
 		}
+
 		fmt.Fprintf(&text, "%s%s: %s\n", indent, name, value)
 	})
+
 	return text.String()
 }
 
@@ -95,20 +102,24 @@ func Describe(k setting.Key, width int) []string {
 	lines := wrap(k.Help, width)
 	members := itemKeys(k.Value)
 	column := 0
+
 	for _, m := range members {
 		column = max(column, len(m.Path))
 	}
+
 	for _, m := range members {
 		help := m.Help
 		name := m.Path
 		if m.Default != "" {
 			help += " Default: " + m.Default
 		}
+
 		for _, line := range wrap(help, width-column-4) {
 			lines = append(lines, fmt.Sprintf("  %-*s  %s", column, name, line))
 			name = ""
 		}
 	}
+
 	return lines
 }
 
@@ -120,6 +131,7 @@ func wrap(text string, width int) (lines []string) {
 			lines = append(lines, word)
 		}
 	}
+
 	return lines
 }
 
@@ -128,9 +140,11 @@ func itemKeys(v setting.Value) []setting.Key {
 	if v.New == nil {
 		return nil
 	}
+
 	if element, _ := v.New(""); element.Kind == setting.KindGroup {
 		return element.Members()
 	}
+
 	return nil
 }
 
@@ -144,6 +158,7 @@ func format(v setting.Value) string {
 	case v.Get != nil:
 		return v.Get()
 	}
+
 	var items []string
 	for _, m := range v.Members() {
 		if text := format(m.Value); v.Kind == setting.KindList {
@@ -152,12 +167,15 @@ func format(v setting.Value) string {
 			items = append(items, yamlString(m.Path)+": "+text)
 		}
 	}
+
 	if v.OneOrMore && len(items) <= 1 {
 		return strings.Join(items, "")
 	}
+
 	if v.Kind == setting.KindList {
 		return "[" + strings.Join(items, ", ") + "]"
 	}
+
 	return "{" + strings.Join(items, ", ") + "}"
 }
 
@@ -165,6 +183,7 @@ func yamlString(text string) string {
 	if isPlainScalar(text) {
 		return text
 	}
+
 	return strconv.Quote(text)
 }
 
@@ -173,10 +192,13 @@ func isPlainScalar(s string) bool {
 	if s == "" || strings.ContainsAny(s, "{}[],?#\"'`\\ \n\t") || strings.HasSuffix(s, ":") {
 		return false
 	}
+
 	var n yaml.Node
 	if yaml.Unmarshal([]byte(s), &n) != nil || len(n.Content) != 1 {
 		return false
 	}
+
 	scalar := n.Content[0]
+
 	return scalar.Kind == yaml.ScalarNode && scalar.Tag == "!!str" && scalar.Value == s
 }

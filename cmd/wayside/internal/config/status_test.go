@@ -32,6 +32,7 @@ func TestHashIgnoresTheEdgeIDAndSecrets(t *testing.T) {
 	if a.Hash() != b.Hash() || len(a.Hash()) != 12 {
 		t.Errorf("got %s and %s, want the same 12 digits", a.Hash(), b.Hash())
 	}
+
 	if b.Uplink.URL = "pulsar://example.com"; a.Hash() == b.Hash() {
 		t.Error("another uplink.url gives the same hash")
 	}

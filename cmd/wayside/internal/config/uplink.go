@@ -48,6 +48,7 @@ func (u *Uplink) keys() []setting.Key {
 	listener := setting.Key{Path: "uplink.listener_name", Value: setting.Text(&u.ListenerName, "a name", nil),
 		Help: `Name of one of the cloud's advertisedListeners. Set it if the cloud's brokers advertise an address by
 		default that this gateway cannot use. If empty, the cloud chooses.`}
+
 	return slices.Concat([]setting.Key{address, listener}, u.authKeys(), []setting.Key{
 		{Path: "uplink.tls.ca_file", Value: setting.File(&u.CAFile),
 			Help: `CA certificates that verify the cloud's certificate. The file is read for each connection. If empty,
@@ -116,6 +117,7 @@ func (u *Uplink) keys() []setting.Key {
 
 func (u *Uplink) authKeys() []setting.Key {
 	secret := func(p *string) setting.Value { return setting.Text(p, "a ${NAME} environment reference", nil) }
+
 	return []setting.Key{
 		{Path: "uplink.auth.token", Value: secret(&u.Token), Secret: true,
 			Help: `Token for the cloud, as ${NAME} to read it from an environment variable. Do not write the token
@@ -234,6 +236,7 @@ func checkStatusTopic(s string) (err error) {
 	if s != "" {
 		_, err = (&uplink.RecordOptions{To: s}).Topic("edge")
 	}
+
 	return err
 }
 
@@ -241,10 +244,13 @@ func checkUplinkURL(s string) error {
 	if s == "" {
 		return nil
 	}
+
 	if err := setting.CheckNoUserInfo(s); err != nil {
 		return err
 	}
+
 	_, err := uplink.Hosts(s)
+
 	return err
 }
 
@@ -252,10 +258,13 @@ func checkProxyURL(s string) error {
 	if s == "" {
 		return nil
 	}
+
 	if err := setting.CheckNoUserInfo(s); err != nil {
 		return fmt.Errorf("%w; use uplink.proxy.credentials_file", err)
 	}
+
 	_, err := (&uplink.Proxy{URL: s}).Address()
+
 	return err
 }
 
@@ -269,12 +278,15 @@ func UplinkOptions(c *Config, edgeID string) uplink.Options {
 	o.Routes = slices.Clone(u.Routes)
 	o.Downlinks = slices.Clone(u.Downlinks)
 	layout := c.Layout()
+
 	for i := range o.Routes {
 		o.Routes[i].Layout = layout
 	}
+
 	for i := range o.Downlinks {
 		o.Downlinks[i].Layout = layout
 	}
+
 	o.Records.To = u.Status.To
 	o.Records.Every = u.Status.Every
 	o.RateLimit = u.RateLimit
@@ -287,6 +299,7 @@ func UplinkOptions(c *Config, edgeID string) uplink.Options {
 	o.MaxProducers = int(max(1, memory.NewBudget(c.Limits.Memory).UplinkProducers/uplink.ProducerBytes))
 	o.Listener = u.ListenerName
 	o.ReadSchema = ReadSchema
+
 	return o
 }
 
@@ -299,13 +312,16 @@ func ReadSchema(file string) (definition string, err error) {
 	case info.Size() > edge.MaxSchemaBytes:
 		return "", fmt.Errorf("%s: it is larger than %d bytes", file, edge.MaxSchemaBytes)
 	}
+
 	data, err := readFile(file)
 	if err != nil {
 		return "", err
 	}
+
 	if definition, err = schema.ParseJSONFile(data); err != nil {
 		return "", fmt.Errorf("%s: %w", file, err)
 	}
+
 	return definition, nil
 }
 
@@ -325,6 +341,7 @@ func (r routes) Patterns() (patterns []string) {
 			patterns = append(patterns, route.From)
 		}
 	}
+
 	return patterns
 }
 

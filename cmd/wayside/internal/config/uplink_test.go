@@ -16,6 +16,7 @@ func TestReadSchemaNeitherBlocksNorReadsAHugeFile(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	for file, want := range map[string]string{pipe: "not a regular file", huge: "larger than"} {
 		if _, err := ReadSchema(file); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: got %v, want %q", file, err, want)

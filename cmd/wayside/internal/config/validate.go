@@ -29,6 +29,7 @@ func readFile(name string) ([]byte, error) {
 	if err != nil {
 		return nil, fmt.Errorf("%s: %s", name, exit.OSReason(err))
 	}
+
 	return data, nil
 }
 
@@ -41,6 +42,7 @@ func (l *Loaded) validate() (problems setting.Problems) {
 	l.checkExpect(&problems)
 	l.checkUplink(&problems)
 	l.checkComponents(&problems)
+
 	return problems
 }
 
@@ -58,6 +60,7 @@ func (l *Loaded) checkSizes(problems *setting.Problems) {
 		problems.Add("storage.file_limit", "%s is less than storage.quota (%s)",
 			size(l.Storage.FileLimit), size(l.Storage.Quota))
 	}
+
 	if l.Limits.MessageSize > memory.NewBudget(l.Limits.Memory).Message {
 		problems.Add("limits.message_size", "%s exceeds a quarter of limits.memory (%s)",
 			size(l.Limits.MessageSize), size(l.Limits.Memory))
@@ -75,10 +78,12 @@ func (l *Loaded) checkUplink(problems *setting.Problems) {
 	case u.Status.To != "" && !urlGiven:
 		problems.Add("uplink.status.to", "requires uplink.url (set it to \"\" to disable the uplink)")
 	}
+
 	before := len(*problems)
 	if l.checkMQTTKeys(problems); len(u.Routes)+len(u.Downlinks) > 0 && len(*problems) == before {
 		l.checkRoutes(problems)
 	}
+
 	l.checkUplinkAuth(problems)
 }
 
@@ -101,6 +106,7 @@ func (l *Loaded) checkUplinkAuth(problems *setting.Problems) {
 			order = append(order, k.Path)
 		}
 	}
+
 	previous := ""
 	for _, method := range uplinkAuthMethods {
 		for _, path := range order {
@@ -108,16 +114,21 @@ func (l *Loaded) checkUplinkAuth(problems *setting.Problems) {
 			if path != method.group && !inGroup {
 				continue
 			}
+
 			if previous != "" {
 				problems.Add(path, "cannot be combined with %s", previous)
 			}
+
 			if !set[method.required] {
 				problems.Add(path, "requires %s", method.required)
 			}
+
 			previous = path
+
 			break
 		}
 	}
+
 	switch u := &l.Uplink; {
 	case u.CertFile != "" && u.KeyFile == "":
 		problems.Add("uplink.auth.tls.cert_file", "requires uplink.auth.tls.key_file")
@@ -126,12 +137,15 @@ func (l *Loaded) checkUplinkAuth(problems *setting.Problems) {
 	case u.User != "" && u.Password+u.PasswordFile == "":
 		problems.Add("uplink.auth.basic.user", "requires uplink.auth.basic.password_file")
 	}
+
 	if l.Uplink.ProxyCredentialsFile != "" && l.Uplink.ProxyURL == "" {
 		problems.Add("uplink.proxy.credentials_file", "requires uplink.proxy.url")
 	}
+
 	if l.Uplink.URL == "" || strings.HasPrefix(l.Uplink.URL, "pulsar+ssl://") {
 		return
 	}
+
 	for _, path := range []string{"uplink.auth.tls.cert_file", "uplink.tls.ca_file", "uplink.tls.server_name"} {
 		if set[path] {
 			problems.Add(path, "requires a pulsar+ssl:// URL, but uplink.url is %s", l.Uplink.URL)
@@ -162,17 +176,21 @@ func (l *Loaded) checkRoutes(problems *setting.Problems) {
 			checkAlone(path, o.Routes[i:i+1], nil)
 		}
 	}
+
 	for i := range o.Downlinks {
 		checkAlone(fmt.Sprintf("uplink.downlinks[%d]", i), nil, o.Downlinks[i:i+1])
 	}
+
 	if len(*problems) > before {
 		return
 	}
+
 	for _, text := range uplinkErrors(o) {
 		path := "uplink.routes"
 		if strings.HasPrefix(text, "downlink ") {
 			path = "uplink.downlinks"
 		}
+
 		problems.Add(path, "%s", text)
 	}
 }
@@ -183,9 +201,11 @@ func uplinkErrors(o uplink.Options) []string {
 	if err == nil {
 		return nil
 	}
+
 	var all []string
 	for line := range strings.Lines(err.Error()) {
 		all = append(all, strings.TrimSpace(line))
 	}
+
 	return all
 }

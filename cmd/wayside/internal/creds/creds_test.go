@@ -35,6 +35,7 @@ func TestReloadingFileKeepsLastGoodContent(t *testing.T) {
 	if _, err := auth.Token(); err == nil || err.Error() != name+": no such file or directory" {
 		t.Errorf("%v", err)
 	}
+
 	for _, step := range []struct{ text, want, warning string }{
 		{"first\n", "first", ""},
 		{"second", "second", ""},
@@ -46,10 +47,12 @@ func TestReloadingFileKeepsLastGoodContent(t *testing.T) {
 		if got, err := auth.Token(); err != nil || got != step.want {
 			t.Errorf("after %q: token %q, %v", step.text, got, err)
 		}
+
 		if got := files[0].Warning(); !strings.Contains(got, step.warning) || (step.warning == "" && got != "") {
 			t.Errorf("after %q: %q", step.text, got)
 		}
 	}
+
 	if n := strings.Count(log.String(), "invalid credential file"); n != 1 || strings.Contains(log.String(), "second") {
 		t.Errorf("got %d warnings, want 1 and no secret: %s", n, log.String())
 	}
@@ -79,13 +82,16 @@ func TestReloadingFileIsReadOnlyWhenItMayHaveChanged(t *testing.T) {
 			{"removed", func() { os.Remove(name) }, "gg"},
 		} {
 			step.change()
+
 			for range 2 {
 				if got, err := f.Read(); err != nil || string(got) != step.want {
 					t.Errorf("%s: got %q, %v, want %q", step.name, got, err, step.want)
 				}
+
 				time.Sleep(2 * settleTime)
 			}
 		}
+
 		if f.Warning() == "" {
 			t.Error("no warning about the removed file")
 		}
@@ -120,10 +126,12 @@ func TestKeyPairIsReplacedOnlyWhenItMatches(t *testing.T) {
 		if err != nil || pair.Leaf.Subject.CommonName != step.want {
 			t.Errorf("%s: %v, %v", step.name, pair.Leaf.Subject, err)
 		}
+
 		if got := files[0].Warning(); !strings.Contains(got, step.warning) || (step.warning == "" && got != "") {
 			t.Errorf("%s: %q", step.name, got)
 		}
 	}
+
 	all := slices.Concat(cert1, cert2)
 	for _, text := range [][]byte{all, all[:len(all)-100], key1, nil} {
 		cmdtest.WriteFile(t, c.Uplink.CAFile, text)
@@ -152,6 +160,7 @@ func (c *countingIssuer) RoundTrip(*http.Request) (*http.Response, error) {
 	if c.requests.Add(1) > c.good.Load() {
 		text = "<html>captive portal"
 	}
+
 	return &http.Response{StatusCode: http.StatusOK, Body: io.NopCloser(strings.NewReader(text))}, nil
 }
 
@@ -160,22 +169,27 @@ func TestJWKSFetchesAreRateLimited(t *testing.T) {
 		store := edgetest.NewMemStore()
 		issuer := &countingIssuer{}
 		defer store.Close()
+
 		k := newJWKSCache("https://issuer.example/keys", slog.New(slog.DiscardHandler))
 		k.transport = issuer
 		issuer.good.Store(15)
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
+
 		go k.Run(ctx, store)
 		if time.Sleep(2*time.Hour + time.Minute); issuer.requests.Load() != 3 {
 			t.Errorf("got %d fetches in two idle hours, want 3", issuer.requests.Load())
 		}
+
 		for range 3600 {
 			k.requestRefresh()
 			time.Sleep(time.Second)
 		}
+
 		if issuer.requests.Load() != 15 {
 			t.Errorf("got %d fetches in an hour of unknown keys, want 12", issuer.requests.Load()-3)
 		}
+
 		time.Sleep(time.Hour)
 		set, _ := k.read()
 		if !strings.Contains(string(set), "RSA") || k.warning() == "" || issuer.requests.Load() > 15+25 {
@@ -237,6 +251,7 @@ func TestChangedAddressIsToldFromAnAdditionalNetwork(t *testing.T) {
 			ip, network, _ := net.ParseCIDR(address)
 			networks = append(networks, &net.IPNet{IP: ip, Mask: network.Mask})
 		}
+
 		if got := UncoveredAddress(c, networks); (got == "") != (want == "") || !strings.Contains(got, want) {
 			t.Errorf("%s: got %q, want %q", addresses, got, want)
 		}

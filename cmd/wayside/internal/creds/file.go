@@ -46,10 +46,12 @@ const settleTime = 2 * time.Second
 func (f *ReloadingFile) Read() ([]byte, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+
 	f.updateStatsLocked()
 	if f.settled {
 		return f.lastGood, nil
 	}
+
 	age := time.Since(f.statsSince)
 	data, err := f.readAllLocked()
 	if err == nil && (f.lastGood == nil || !bytes.Equal(data, f.lastGood)) {
@@ -57,15 +59,18 @@ func (f *ReloadingFile) Read() ([]byte, error) {
 			err = fmt.Errorf("%s: %w", strings.Join(f.Paths, " and "), err)
 		}
 	}
+
 	switch {
 	case err == nil:
 		if f.lastGood != nil && !bytes.Equal(data, f.lastGood) {
 			f.log.Info("reloaded credential file", "key", f.Key, "file", f.Paths[0])
 		}
+
 		f.lastError = ""
 		if !bytes.Equal(data, f.lastGood) {
 			f.lastGood = append([]byte(nil), data...)
 		}
+
 		f.settled = age > settleTime
 	case f.lastGood == nil:
 		return nil, err
@@ -73,25 +78,30 @@ func (f *ReloadingFile) Read() ([]byte, error) {
 		f.lastError = err.Error()
 		f.log.Warn("invalid credential file; keeping the previous content", "key", f.Key, "problem", f.lastError)
 	}
+
 	return f.lastGood, nil
 }
 
 // readAllLocked returns the concatenated files, in a buffer that the next call reuses.
 func (f *ReloadingFile) readAllLocked() ([]byte, error) {
 	f.buffer.Reset()
+
 	for _, name := range f.Paths {
 		if f.buffer.Len() > 0 { // no trailing newline: a secret key may be binary
 			f.buffer.WriteByte('\n')
 		}
+
 		file, err := os.Open(name)
 		if err == nil {
 			_, err = f.buffer.ReadFrom(file)
 			file.Close()
 		}
+
 		if err != nil {
 			return nil, fmt.Errorf("%s: %s", name, exit.OSReason(err))
 		}
 	}
+
 	return f.buffer.Bytes(), nil
 }
 
@@ -112,6 +122,7 @@ func (f *ReloadingFile) updateStatsLocked() {
 	for i, name := range f.Paths {
 		stats[i], _ = os.Stat(name) // reading the file reports the error
 	}
+
 	if !slices.EqualFunc(stats, f.stats, unchanged) {
 		f.stats = stats
 		f.statsSince = time.Now()
@@ -128,11 +139,14 @@ func (f *ReloadingFile) Warning() string {
 	if _, err := f.Read(); err != nil {
 		return f.Key + ": " + err.Error() + "; nothing that needs it works until you fix it"
 	}
+
 	f.mu.Lock()
 	defer f.mu.Unlock()
+
 	if f.lastError == "" {
 		return ""
 	}
+
 	return f.Key + ": " + f.lastError + "; using the previous content"
 }
 
@@ -140,6 +154,7 @@ func checkSecret(data []byte) error {
 	if len(bytes.TrimSpace(data)) == 0 {
 		return errors.New("file is empty")
 	}
+
 	return nil
 }
 
@@ -149,6 +164,7 @@ func checkUserPassword(data []byte) error {
 	if len(user) == 0 || len(password) == 0 || bytes.ContainsAny(line, "\r\n") {
 		return errors.New("expected one line with USER:PASSWORD")
 	}
+
 	return nil
 }
 
@@ -157,6 +173,7 @@ func checkCompletePEM(data []byte) error {
 	if bytes.Count(data, []byte("-----BEGIN ")) != bytes.Count(data, []byte("-----END ")) {
 		return errors.New("truncated PEM block")
 	}
+
 	return nil
 }
 
@@ -164,7 +181,9 @@ func checkKeyPair(data []byte) error {
 	if err := checkCompletePEM(data); err != nil {
 		return err
 	}
+
 	_, err := tls.X509KeyPair(data, data)
+
 	return err
 }
 
@@ -172,9 +191,11 @@ func checkCABundle(data []byte) error {
 	if err := checkCompletePEM(data); err != nil {
 		return err
 	}
+
 	if !x509.NewCertPool().AppendCertsFromPEM(data) {
 		return errors.New("no certificate found")
 	}
+
 	return nil
 }
 
@@ -186,5 +207,6 @@ func checkOAuth2KeyFile(data []byte) error {
 	if json.Unmarshal(data, &key) != nil || key.ID == "" || key.Secret == "" {
 		return errors.New("invalid key file: expected JSON with client_id and client_secret")
 	}
+
 	return nil
 }

@@ -47,12 +47,15 @@ func NewInbound(c *config.Config, log *slog.Logger) (in Inbound) {
 	if c.TLS.CertFile != "" {
 		in.TLS.KeyPair = reloading("tls.cert_file", checkKeyPair, c.TLS.CertFile, c.TLS.KeyFile)
 	}
+
 	if c.TLS.ClientCAFile != "" {
 		in.TLS.ClientCAs = reloading("tls.client_ca_file", checkCABundle, c.TLS.ClientCAFile)
 	}
+
 	if !c.Auth.Enabled {
 		return in
 	}
+
 	m := auth.Config{
 		AnonymousRole: c.Auth.Anonymous,
 		Audience:      c.Auth.Audience,
@@ -64,21 +67,26 @@ func NewInbound(c *config.Config, log *slog.Logger) (in Inbound) {
 	if c.Auth.SecretKeyFile != "" {
 		m.Secret = reloading("auth.token.secret_key_file", auth.CheckSecret, c.Auth.SecretKeyFile)
 	}
+
 	if c.Auth.PublicKeyFile != "" {
 		m.PublicKey = reloading("auth.token.public_key_file", auth.CheckPublicKey, c.Auth.PublicKeyFile)
 	}
+
 	if c.Auth.JWKSFile != "" {
 		m.JWKS = reloading("auth.token.jwks_file", auth.CheckJWKS, c.Auth.JWKSFile)
 	}
+
 	if c.Auth.JWKSURL != "" {
 		in.JWKS = newJWKSCache(c.Auth.JWKSURL, log)
 		m.JWKS = in.JWKS.read
 		m.OnUnknownKey = in.JWKS.requestRefresh
 	}
+
 	if c.Auth.PasswordFile != "" {
 		// see SkippedUsers
 		m.Htpasswd = reloading("auth.basic.htpasswd_file", func([]byte) error { return nil }, c.Auth.PasswordFile)
 	}
+
 	provider := auth.New(m)
 	sessions := auth.NewSessions(provider, time.Now)
 	in.Authenticator = sessions
@@ -88,10 +96,12 @@ func NewInbound(c *config.Config, log *slog.Logger) (in Inbound) {
 	if !c.Auth.AnonymousLoopbackOnly { // the default permissions never open the broker to the network
 		in.Users.NoDefaults = c.Auth.Anonymous
 	}
+
 	if m.Htpasswd != nil {
 		in.RefreshUsers = provider.Refresh
 		in.readPasswords = m.Htpasswd
 	}
+
 	return in
 }
 
@@ -101,15 +111,18 @@ func (in *Inbound) SkippedUsers() string {
 	if in.readPasswords == nil {
 		return ""
 	}
+
 	data, _ := in.readPasswords() // Warnings reports the error
 	err := auth.CheckHtpasswd(data)
 	if err == nil {
 		return ""
 	}
+
 	lines := strings.Split(err.Error(), "\n")
 	if len(lines) == 1 {
 		return lines[0]
 	}
+
 	return fmt.Sprintf("%s (and %d more; see wayside users list)", lines[0], len(lines)-1)
 }
 
@@ -118,11 +131,14 @@ func (in *Inbound) Certificate() *x509.Certificate {
 	if in.TLS.KeyPair == nil {
 		return nil
 	}
+
 	pem, err := in.TLS.KeyPair()
 	if err != nil {
 		return nil // reported when the files were first read
 	}
+
 	pair, _ := tls.X509KeyPair(pem, pem) // validated by checkKeyPair
+
 	return pair.Leaf
 }
 
@@ -138,20 +154,24 @@ func (in *Inbound) Warnings() (all []string) {
 			all = append(all, "the server certificate for "+listener.CertificateName(c)+" expires on "+
 				listener.FormatTime(c.NotAfter)+"; renew it")
 		}
+
 		if text := UncoveredAddress(c, host.Networks()); text != "" {
 			all = append(all, text+"; "+RenewAdvice(in.certFile))
 		}
 	}
+
 	for _, f := range in.Files {
 		if text := f.Warning(); text != "" {
 			all = append(all, text)
 		}
 	}
+
 	if in.JWKS != nil {
 		if text := in.JWKS.warning(); text != "" {
 			all = append(all, text)
 		}
 	}
+
 	return all
 }
 
@@ -170,6 +190,7 @@ func UncoveredAddress(c *x509.Certificate, networks []*net.IPNet) string {
 	if !strings.HasPrefix(c.Issuer.CommonName, CAPrefix) || len(former) == 0 {
 		return ""
 	}
+
 	covered := func(n *net.IPNet) bool { return slices.ContainsFunc(former, n.IP.Equal) }
 	for _, n := range networks {
 		sameNetwork := func(other *net.IPNet) bool { return n.Contains(other.IP) && covered(other) }
@@ -180,5 +201,6 @@ func UncoveredAddress(c *x509.Certificate, networks []*net.IPNet) string {
 				n.IP)
 		}
 	}
+
 	return ""
 }

@@ -52,9 +52,11 @@ func newJWKSCache(url string, log *slog.Logger) *JWKSCache {
 func (k *JWKSCache) read() ([]byte, error) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
+
 	if k.lastGood == nil {
 		return nil, errors.New("the JWKS at auth.token.jwks_url has not been fetched yet")
 	}
+
 	return k.lastGood, nil
 }
 
@@ -63,6 +65,7 @@ func (k *JWKSCache) requestRefresh() { async.Signal(k.refresh) }
 func (k *JWKSCache) warning() string {
 	k.mu.Lock()
 	defer k.mu.Unlock()
+
 	return k.lastError
 }
 
@@ -73,6 +76,7 @@ func (k *JWKSCache) Load(store edge.KV) {
 	if set, same := bytes.CutPrefix(value, []byte(k.url+"\n")); same {
 		k.lastGood = set
 	}
+
 	if err != nil {
 		k.log.Warn("failed to read the cached JWKS", "err", err)
 	}
@@ -110,15 +114,18 @@ func (k *JWKSCache) Run(ctx context.Context, store edge.KV) {
 func (k *JWKSCache) Fetch(ctx context.Context) ([]byte, error) {
 	ctx, cancel := context.WithTimeout(ctx, jwksFetchTimeout)
 	defer cancel()
+
 	request, err := http.NewRequestWithContext(ctx, http.MethodGet, k.url, nil)
 	if err != nil {
 		return nil, err
 	}
+
 	response, err := k.transport.RoundTrip(request)
 	if err != nil {
 		return nil, err
 	}
 	defer response.Body.Close()
+
 	set, err := io.ReadAll(io.LimitReader(response.Body, maxJWKSSize+1))
 	switch {
 	case err != nil:
@@ -128,17 +135,20 @@ func (k *JWKSCache) Fetch(ctx context.Context) ([]byte, error) {
 	case len(set) > maxJWKSSize:
 		return nil, fmt.Errorf("response exceeds %s", units.FormatSize(maxJWKSSize))
 	}
+
 	return set, auth.CheckJWKS(set)
 }
 
 func (k *JWKSCache) recordFailure(err error) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
+
 	first := k.lastError == ""
 	consequence := "using the cached keys"
 	if k.lastGood == nil {
 		consequence = "the issuer's tokens are rejected until a fetch succeeds"
 	}
+
 	k.lastError = fmt.Sprintf("auth.token.jwks_url: %v; %s", err, consequence)
 	if first {
 		k.log.Warn("failed to fetch the JWKS", "problem", k.lastError)
@@ -154,6 +164,7 @@ func (k *JWKSCache) update(set []byte, store edge.KV) {
 	if same {
 		return
 	}
+
 	store.PutValue(jwksStoreKey, append([]byte(k.url+"\n"), set...), func(err error) {
 		if err != nil {
 			k.log.Warn("failed to save the JWKS", "err", err)

@@ -32,7 +32,9 @@ func UplinkAuth(c *config.Config, log *slog.Logger) (a uplink.Auth, files []*Rel
 			if err != nil {
 				return nil, err
 			}
+
 			pair, err := tls.X509KeyPair(data, data)
+
 			return &pair, err
 		}
 	case u.User != "":
@@ -40,6 +42,7 @@ func UplinkAuth(c *config.Config, log *slog.Logger) (a uplink.Auth, files []*Rel
 		if u.PasswordFile != "" {
 			read = reloading("uplink.auth.basic.password_file", checkSecret, u.PasswordFile)
 		}
+
 		a.Basic = func() (string, string, error) {
 			password, err := trimSecret(read())
 			return u.User, password, err
@@ -48,9 +51,11 @@ func UplinkAuth(c *config.Config, log *slog.Logger) (a uplink.Auth, files []*Rel
 		key := reloading("uplink.auth.oauth2.key_file", checkOAuth2KeyFile, u.OAuth2KeyFile)
 		a.OAuth2 = &uplink.OAuth2{Issuer: u.Issuer, Audience: u.Audience, Scope: u.Scope, Key: key}
 	}
+
 	if u.CAFile != "" {
 		a.Roots = reloading("uplink.tls.ca_file", checkCABundle, u.CAFile)
 	}
+
 	if u.ProxyURL != "" {
 		a.Proxy = &uplink.Proxy{URL: u.ProxyURL}
 		if u.ProxyCredentialsFile != "" {
@@ -58,7 +63,9 @@ func UplinkAuth(c *config.Config, log *slog.Logger) (a uplink.Auth, files []*Rel
 			a.Proxy.Credentials = func() (string, error) { return trimSecret(read()) }
 		}
 	}
+
 	a.ServerName = u.ServerName
+
 	return a, files
 }
 

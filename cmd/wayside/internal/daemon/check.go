@@ -50,9 +50,11 @@ func describeProblems(cfg *config.Loaded, all []problem) (warnings []string, err
 			warnings = append(warnings, line)
 		}
 	}
+
 	if len(lines) > 0 {
 		err = &exit.Error{Code: exit.Usage, Lines: lines}
 	}
+
 	return warnings, err
 }
 
@@ -96,6 +98,7 @@ func findProblems(cfg *config.Loaded) []problem {
 	} else if !cfg.UsesUserDataDir() {
 		c.warn("storage.path", "not checked, because this user cannot write there; run the check as the broker's user")
 	}
+
 	for _, spec := range cfg.Listeners() {
 		name, _, _ := net.SplitHostPort(spec.Address) // validated by config.Load
 		if l, err := net.Listen("tcp", net.JoinHostPort(name, "0")); err != nil {
@@ -108,6 +111,7 @@ func findProblems(cfg *config.Loaded) []problem {
 			}
 		}
 	}
+
 	discard := slog.New(slog.DiscardHandler)
 	inbound := creds.NewInbound(&cfg.Config, discard)
 	files := inbound.Files
@@ -115,22 +119,28 @@ func findProblems(cfg *config.Loaded) []problem {
 		_, uplinkFiles := creds.UplinkAuth(&cfg.Config, discard)
 		files = slices.Concat(files, uplinkFiles)
 	}
+
 	for _, f := range files {
 		_, err := f.Read()
 		c.report(f.KeyOf(err), err, f.Paths...)
 	}
+
 	readSchemaFiles(&cfg.Config, func(key, file string, err error) { c.report(key, err, file) })
 	if text := inbound.SkippedUsers(); text != "" {
 		c.warn("auth.basic.htpasswd_file", text)
 	}
+
 	inbound.Files = nil // only the warning about the certificate's dates remains
 	for _, text := range inbound.Warnings() {
 		c.warn("tls.cert_file", text)
 	}
+
 	c.findMistakes(&cfg.Config)
+
 	for _, part := range cfg.Components {
 		part.Check(cfg.Site(), c)
 	}
+
 	return c.problems
 }
 
@@ -141,6 +151,7 @@ func (c *checker) findMistakes(cfg *config.Config) {
 		c.warn("storage.segment_size", "the journal keeps several segments, so the files will exceed their limit of",
 			units.FormatSize(cfg.FileLimit()))
 	}
+
 	for _, name := range slices.Sorted(maps.Keys(cfg.Namespaces)) {
 		if quota := cfg.Namespaces[name].Quota; quota != nil && *quota > cfg.Storage.Quota {
 			c.warn("namespaces."+name+".quota", "never applies, because storage.quota is only",

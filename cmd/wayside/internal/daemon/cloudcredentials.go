@@ -35,6 +35,7 @@ func (s *server) watchCloudCredentials() error {
 	if len(s.uplinkFiles) == 0 {
 		return nil
 	}
+
 	c := &s.cloudCredentials
 	c.busy = make(chan struct{}, 1)
 	c.content = make([][sha256.Size]byte, len(s.uplinkFiles))
@@ -51,6 +52,7 @@ func (s *server) watchCloudCredentials() error {
 			}
 		}
 	})
+
 	return nil
 }
 
@@ -65,9 +67,11 @@ func (s *server) readCloudCredentials() (changed bool) {
 			keys = append(keys, f.Key)
 		}
 	}
+
 	if len(keys) > 0 {
 		c.subject = strings.Join(keys, ", ")
 	}
+
 	return len(keys) > 0
 }
 
@@ -79,9 +83,11 @@ func (s *server) tryCloudCredentials(ctx context.Context, retryAfter time.Durati
 	if !changed && c.triedAt.IsZero() && s.uplink.Records().Connected() { // the uplink has just used them
 		c.accepted = true
 	}
+
 	if !changed && (c.accepted || time.Since(c.triedAt) < retryAfter) {
 		return
 	}
+
 	refusal, err := s.uplink.TryCredentials(ctx)
 	wasRefused := c.refusal.Load() != nil
 	c.triedAt = time.Now()
@@ -112,23 +118,29 @@ func (s *server) reloadCloudCredentials() (changes []string) {
 	if len(s.uplinkFiles) == 0 {
 		return nil
 	}
+
 	c := &s.cloudCredentials
 	ctx, cancel := context.WithTimeout(context.Background(), credentialReloadTimeout)
 	defer cancel()
+
 	select {
 	case c.busy <- struct{}{}:
 		defer func() { <-c.busy }()
+
 	case <-ctx.Done(): // health reports the result of that attempt
 		return nil
 	}
+
 	retryAfter := credentialRetryInterval
 	if c.refusal.Load() != nil {
 		retryAfter = 0
 	}
+
 	s.tryCloudCredentials(ctx, retryAfter)
 	if c.result != "" {
 		changes = append(changes, c.result)
 		c.result = ""
 	}
+
 	return changes
 }

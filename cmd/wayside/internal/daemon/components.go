@@ -44,13 +44,17 @@ func (s *server) openComponents() error {
 		if err != nil {
 			return s.startError(c, err)
 		}
+
 		s.hooks = append(s.hooks, h)
 	}
+
 	uplinkHooks := component.Hooks{SystemSubscription: s.uplink.SystemSubscription, ClockChanged: s.uplink.ClockChanged}
 	if s.uplink != nil {
 		uplinkHooks.InitialSubscriptions = s.uplink.InitialSubscriptions
 	}
+
 	s.hooks = append(s.hooks, uplinkHooks)
+
 	return nil
 }
 
@@ -59,10 +63,13 @@ func (s *server) startComponents() error {
 		if err := c.Start(&s.componentEnv); err != nil {
 			return s.startError(c, err)
 		}
+
 		s.push(c.Name(), c.Close)
 		s.problemSources.add(c.Problems)
 	}
+
 	close(s.componentsStarted)
+
 	return nil
 }
 
@@ -70,6 +77,7 @@ func (s *server) startError(c component.Component, err error) error {
 	if _, isProblem := errors.AsType[*setting.Problem](err); isProblem {
 		return asUsageError(err)
 	}
+
 	return exit.New(exit.Failure, "cannot start "+c.Name(), s.dataDir.Path, err.Error())
 }
 
@@ -78,6 +86,7 @@ func asUsageError(err error) error {
 	if p, ok := errors.AsType[*setting.Problem](err); ok {
 		return &exit.Error{Code: exit.Usage, Lines: []string{fmt.Sprintf("cannot use %v", p)}}
 	}
+
 	return err
 }
 
@@ -87,6 +96,7 @@ func (s *server) serve(serve func(net.Listener) error, endpoints ...listener.End
 		if e.Listener == nil {
 			continue
 		}
+
 		s.serving.Go(func() {
 			if err := serve(e); !errors.Is(err, listener.ErrServerClosed) {
 				s.listenerErrs <- err
@@ -104,6 +114,7 @@ func (all hooks) initialSubscriptions(topic edge.TopicName) (names []string) {
 			names = append(names, h.InitialSubscriptions(topic)...)
 		}
 	}
+
 	return names
 }
 
@@ -113,6 +124,7 @@ func (all hooks) systemSubscription(topic edge.TopicName, name string) (system e
 			system = h.SystemSubscription(topic, name)
 		}
 	}
+
 	return system
 }
 
@@ -131,5 +143,6 @@ func (s *server) reactsTo(topic edge.TopicName, key string) bool {
 			return true
 		}
 	}
+
 	return false
 }

@@ -19,6 +19,7 @@ func (s *server) loadInboundCredentials() error {
 	if s.inbound.RefreshUsers != nil {
 		s.inbound.RefreshUsers() // stored sessions need their permissions
 	}
+
 	return s.loadFiles(s.inbound.Files, "failed to load a credential file; clients that need it are rejected")
 }
 
@@ -31,9 +32,11 @@ func (s *server) loadFiles(files []*creds.ReloadingFile, message string) error {
 			if !s.dataDir.Exists {
 				return &exit.Error{Code: exit.Usage, Lines: []string{fmt.Sprintf("cannot use %s: %v", f.Key, err)}}
 			}
+
 			s.log.Error(message, "key", f.Key, "problem", err)
 		}
 	}
+
 	return nil
 }
 
@@ -42,20 +45,24 @@ func (s *server) watchUsers() error {
 	if s.inbound.RefreshUsers == nil {
 		return nil
 	}
+
 	s.runUntilStop("password file", func(ctx context.Context) {
 		tick := time.NewTicker(time.Second)
 		defer tick.Stop()
+
 		for applied := 0; ctx.Err() == nil; {
 			if version := s.inbound.RefreshUsers(); version != applied {
 				applied = version
 				s.applyUsers()
 			}
+
 			select {
 			case <-tick.C:
 			case <-ctx.Done():
 			}
 		}
 	})
+
 	return nil
 }
 
@@ -63,7 +70,9 @@ func (s *server) applyUsers() {
 	if text := s.inbound.SkippedUsers(); text != "" {
 		s.log.Warn("skipped a line of the password file", "file", s.Auth.PasswordFile, "problem", text)
 	}
+
 	s.broker.ApplyPermissions()
+
 	for _, h := range s.hooks {
 		if h.UsersChanged != nil {
 			h.UsersChanged()
@@ -76,9 +85,11 @@ func (s *server) addAuthProblems(problems *edge.Problems) {
 	for _, text := range s.inbound.Warnings() {
 		problems.Add("auth_credentials", edge.SeverityWarning, "%s", text)
 	}
+
 	if text := s.inbound.SkippedUsers(); text != "" {
 		problems.Add("auth_credentials", edge.SeverityWarning, "auth.basic.htpasswd_file: %s", text)
 	}
+
 	if len(s.exposed) > 0 {
 		problems.Add("auth_off", edge.SeverityWarning,
 			"other machines have full access through %s without authentication; %s",
@@ -92,8 +103,10 @@ func (s *server) startJWKSRefresh() error {
 	if k == nil {
 		return nil
 	}
+
 	k.Load(s.store)
 	s.runUntilStop("JWKS refresh", func(ctx context.Context) { k.Run(ctx, s.store) })
+
 	return nil
 }
 
@@ -104,13 +117,16 @@ func (s *server) uplinkCredentialWarnings(st *uplink.Status) (warnings []string)
 			warnings = append(warnings, text)
 		}
 	}
+
 	refusal := s.cloudCredentials.refusal.Load()
 	if refusal != nil && st.State != api.Refused { // that has its own code
 		warnings = append(warnings, *refusal)
 	}
+
 	if s.Uplink.OAuth2KeyFile == "" && creds.ExpiresSoon(st.Credentials) { // OAuth2 tokens are renewed automatically
 		warnings = append(warnings, fmt.Sprintf("%s expires on %s; renew it",
 			st.Credentials.Description, st.Credentials.NotAfter.UTC().Format(time.DateOnly)))
 	}
+
 	return warnings
 }

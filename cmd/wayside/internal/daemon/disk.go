@@ -33,6 +33,7 @@ func (s *server) currentDataDir() host.DataDir {
 	if err := dir.StatFileSystem(dir.Path); err != nil {
 		return s.dataDir
 	}
+
 	return dir
 }
 
@@ -52,6 +53,7 @@ func measureBuffer(st *edge.StoreStats) bufferSpace {
 	} else if st.DiskLimited {
 		limit = history.LimitDisk
 	}
+
 	return bufferSpace{limit, st.Capacity, st.BacklogBytes}
 }
 
@@ -101,6 +103,7 @@ func (s *server) dataDirStatus() console.DataDirStatus {
 		now := wearSample{host.SinceBoot(), host.DeviceBytesWritten(dir.Path), s.store.Stats().Syncs}
 		s.wear.forecast(&r, now, s.Storage.FlashTBW)
 	}
+
 	return r
 }
 
@@ -122,16 +125,20 @@ type wearMeter struct {
 func (m *wearMeter) forecast(d *console.DataDirStatus, now wearSample, tbw int64) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	if len(m.recent) == 0 {
 		m.first = now
 	}
+
 	if len(m.recent) == 0 || now.up-m.recent[len(m.recent)-1].up >= wearWindow {
 		m.recent = append(m.recent[max(len(m.recent)-wearWindows, 0):], now)
 	}
+
 	since := m.first
 	if len(m.recent) <= wearWindows {
 		since = wearSample{}
 	}
+
 	forecastWear(d, now.written-since.written, now.up-since.up, tbw)
 }
 
@@ -139,9 +146,11 @@ func (m *wearMeter) forecast(d *console.DataDirStatus, now wearSample, tbw int64
 func (m *wearMeter) addProblems(l *edge.Problems, d *console.DataDirStatus) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	if len(m.recent) <= wearWindows || d.PerDay == 0 || d.Years >= 1 {
 		return
 	}
+
 	const year = 365 * 24 * time.Hour
 	for i, from := range m.recent[:wearWindows] {
 		to := m.recent[i+1]
@@ -149,12 +158,14 @@ func (m *wearMeter) addProblems(l *edge.Problems, d *console.DataDirStatus) {
 			return
 		}
 	}
+
 	from := m.recent[0]
 	to := m.recent[wearWindows]
 	remedy := "use a larger card or an SSD, or set storage.flash_tbw to its rating"
 	if (to.syncs-from.syncs)*bytesPerSync > (to.written-from.written)/3 {
 		remedy = "raise storage.commit_delay, for example to 500ms, and restart the broker"
 	}
+
 	l.Add("flash_wear", edge.SeverityWarning, "at %s a day, the device that holds %s wears out in about %s; %s",
 		units.HumanBytes(d.PerDay), d.Path, units.Count(int(d.Years*365), "day"), remedy)
 }

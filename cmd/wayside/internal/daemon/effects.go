@@ -25,6 +25,7 @@ func (s *server) saveSettings() {
 	if stored != string(value) {
 		err = host.StoreValue(s.store, settingsKey, string(value))
 	}
+
 	if err != nil {
 		s.log.Info("failed to save the configuration; the next start may report its changes again", "err", err)
 	}
@@ -37,6 +38,7 @@ func (s *server) reportEdits() error {
 	if stored, err := host.LoadValue(s.store, settingsKey); err != nil || json.Unmarshal([]byte(stored), &old) != nil {
 		old = nil // the directory is new, or from a build that did not store them
 	}
+
 	delete(old, "storage.path") // the directory was moved with its state
 	old.Normalize()
 	s.lastSettings = old
@@ -44,7 +46,9 @@ func (s *server) reportEdits() error {
 	if err != nil {
 		return err
 	}
+
 	s.logEdit(old.Changes(s.Settings()), effects)
+
 	return nil
 }
 
@@ -52,6 +56,7 @@ func (s *server) logEdit(changes, effects []string) {
 	for _, change := range changes {
 		s.log.Info("configuration changed", "change", change)
 	}
+
 	for _, effect := range effects {
 		s.log.Info("configuration affects stored state", "effect", effect)
 	}
@@ -69,17 +74,21 @@ func (s *server) effects(old config.Settings, c *config.Config) ([]string, error
 	if len(e.Effects) > 0 { // the rest would describe another directory
 		return e.Effects, nil
 	}
+
 	var err error
 	if e.Effects, err = s.uplinkEffects(c); err != nil {
 		return nil, err
 	}
+
 	for i, running := range s.Components {
 		if err := running.Effects(e, c.Components[i]); err != nil {
 			return nil, asUsageError(err)
 		}
 	}
+
 	noteStoreEffects(e, old, c, &st)
 	noteTopicEffects(e, old, c, s.broker)
+
 	return e.Effects, nil
 }
 
@@ -93,6 +102,7 @@ func noteStoreEffects(e *component.Edit, old config.Settings, c *config.Config, 
 	if c.Storage.WhenFull == "drop-oldest" {
 		excess = "the largest backlogs lose their oldest messages, because storage.when_full is drop-oldest"
 	}
+
 	limit := min(c.Storage.Quota, c.FileLimit())
 	e.Note(limits, st.BacklogBytes > limit, "the backlog of %s exceeds the limit of %s: %s",
 		units.HumanBytes(st.BacklogBytes), units.HumanBytes(limit), excess)
@@ -121,6 +131,7 @@ func noteTopicEffects(e *component.Edit, old config.Settings, c *config.Config, 
 			u.topics + 1, u.backlog + t.BacklogBytes, u.acked + t.Bytes - t.BacklogBytes,
 		}
 	}
+
 	before := old["namespaces"]
 	now := c.Settings()["namespaces"]
 	for _, item := range slices.Concat(before, now) {

@@ -22,11 +22,13 @@ func (s *server) startFrontEnds() error {
 	if err != nil {
 		return exit.New(exit.Usage, "invalid configuration", "listen.advertised", err.Error())
 	}
+
 	s.serve(server.Serve, s.endpoint("listen.pulsar"), s.endpoint("listen.pulsar_tls"))
 	s.push("clients", func(ctx context.Context) error { return component.CloseClients(ctx, s.log, server.Close) })
 	s.problemSources.add(func(edge.Problems) edge.Problems { return server.Problems() })
 	s.startAdmin(server)
 	s.listeners.logAddresses(s.log, &s.Config)
+
 	return nil
 }
 
@@ -40,11 +42,13 @@ func (s *server) pulsarOptions() pulsar.Options {
 	if s.uplink != nil {
 		o.UplinkClientName = s.uplink.ClientName()
 	}
+
 	for _, h := range s.hooks {
 		if h.MQTTTopics != nil {
 			o.MQTTTopics = h.MQTTTopics
 		}
 	}
+
 	return o
 }
 
@@ -53,6 +57,7 @@ func (s *server) backUp(ctx context.Context, add func(name string, size int64, c
 	if s.uplink != nil {
 		s.uplink.FillQueues(ctx)
 	}
+
 	return s.store.Backup(ctx, add)
 }
 
@@ -68,6 +73,7 @@ func (s *server) startAdmin(pulsarServer *pulsar.Server) {
 	if cmp.Or(o.Socket, o.Listener, o.TLSListener, o.DataListener, o.DataTLSListener) == nil {
 		return
 	}
+
 	o.Options = s.listenerOptions(rest.ProtocolHTTP)
 	o.Broker = s.broker
 	o.TLS = s.inbound.TLS

@@ -29,6 +29,7 @@ func (s *server) uplinkSnapshot() *uplink.Status {
 	if s.uplink == nil {
 		return nil
 	}
+
 	return new(s.uplink.Status())
 }
 
@@ -38,6 +39,7 @@ func (s *server) problemsWith(st *uplink.Status) edge.Problems {
 	for i := range problems {
 		problems[i].Message = s.hideInternalNames(problems[i].Message)
 	}
+
 	return problems
 }
 
@@ -54,16 +56,20 @@ func (s *server) collectProblems(st *uplink.Status) edge.Problems {
 	problems = append(problems, s.clients.Problems()...)
 	s.addAuthProblems(&problems)
 	s.addSensorProblems(&problems)
+
 	for _, r := range s.cursors.Orphaned(context.Background()) {
 		problems.Add("uplink_route_removed", edge.SeverityWarning, "%s", DescribeOrphanedRoute(r))
 	}
+
 	if st == nil {
 		return problems
 	}
+
 	problems = append(problems, st.Problems()...)
 	for _, text := range s.uplinkCredentialWarnings(st) {
 		problems.Add("uplink_credentials", edge.SeverityWarning, "%s", text)
 	}
+
 	return problems
 }
 
@@ -76,6 +82,7 @@ type problemSources struct {
 func (p *problemSources) add(source func(edge.Problems) edge.Problems) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	p.all = append(p.all, source)
 }
 
@@ -83,9 +90,11 @@ func (p *problemSources) collect(coreProblems edge.Problems) (problems edge.Prob
 	p.mu.Lock()
 	all := p.all
 	p.mu.Unlock()
+
 	for _, source := range all {
 		problems = append(problems, source(coreProblems)...)
 	}
+
 	return problems
 }
 
@@ -131,6 +140,7 @@ func (i *incident) severity() edge.Severity {
 	if i.Age >= lossAlarmTime {
 		return edge.SeverityInfo
 	}
+
 	return i.Severity
 }
 
@@ -139,6 +149,7 @@ func (i *incident) problem() edge.Problem {
 	if i.Unit != "" {
 		message = units.Count(i.Count, i.Unit) + " " + message
 	}
+
 	return edge.Problem{
 		Code:     i.Code,
 		Severity: i.severity(),
@@ -189,6 +200,7 @@ func (s *server) startHealthMonitor() error {
 	s.runUntilStop("health monitor", func(ctx context.Context) {
 		m.run(ctx, s.healthChanged, &conditionLog{log: s.log, uplink: s.uplink})
 	})
+
 	return nil
 }
 
@@ -200,9 +212,11 @@ func (m *healthMonitor) load() {
 	if m.saved, err = host.LoadValue(m.values, incidentsKey); err == nil && m.saved != "" {
 		err = json.Unmarshal([]byte(m.saved), &m.incidents)
 	}
+
 	if err != nil {
 		m.log.Warn("failed to read the unacknowledged incidents of earlier runs", "err", err)
 	}
+
 	for i := range m.incidents {
 		if m.incidents[i].severity() == edge.SeverityInfo {
 			continue
@@ -218,6 +232,7 @@ func (m *healthMonitor) load() {
 func (m *healthMonitor) run(ctx context.Context, changed <-chan struct{}, conditions *conditionLog) {
 	ticker := time.NewTicker(incidentSaveInterval)
 	defer ticker.Stop()
+
 	for save := true; ; {
 		stopping := ctx.Err() != nil
 		problems, unsaved := m.check()
@@ -227,14 +242,18 @@ func (m *healthMonitor) run(ctx context.Context, changed <-chan struct{}, condit
 				m.log.Debug("failed to save incidents; retrying", "err", err)
 			}
 		}
+
 		if stopping {
 			return
 		}
+
 		m.onCheck(problems)
+
 		select {
 		case <-time.After(minCheckInterval):
 		case <-ctx.Done():
 		}
+
 		select {
 		case <-ticker.C:
 			save = true
@@ -253,6 +272,7 @@ func (m *healthMonitor) Problems() edge.Problems {
 		m.wake()
 		<-unsaved
 	}
+
 	return problems
 }
 
@@ -260,9 +280,11 @@ func (m *healthMonitor) Problems() edge.Problems {
 func (m *healthMonitor) problemsForRecord() edge.Problems {
 	m.mu.Lock()
 	m.updateLocked()
+
 	for i := range m.incidents {
 		m.incidents[i].inRecord = true
 	}
+
 	m.mu.Unlock()
 
 	return m.Problems()
@@ -274,6 +296,7 @@ func (m *healthMonitor) recordConfirmed() {
 	defer m.mu.Unlock()
 
 	m.ageLocked()
+
 	for i := range m.incidents {
 		if m.incidents[i].inRecord {
 			m.incidents[i].Reported = true
@@ -286,10 +309,12 @@ func (m *healthMonitor) recordConfirmed() {
 func (m *healthMonitor) check() (problems edge.Problems, unsaved <-chan struct{}) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	problems = m.updateLocked()
 	if m.onSaved != nil || (m.unsaved != nil && m.unsaved.Err() == nil) {
 		unsaved = m.unsaved.Done()
 	}
+
 	return append(problems, m.incidentsLocked()...), unsaved
 }
 
@@ -300,6 +325,7 @@ func (m *healthMonitor) incidentsLocked() (merged edge.Problems) {
 	for i := range m.incidents {
 		all = append(all, m.incidents[i].problem())
 	}
+
 	for _, p := range health.NewReport(all).Problems {
 		sameKind := func(q edge.Problem) bool {
 			return q.Code == p.Code && (q.Severity == edge.SeverityInfo) == (p.Severity == edge.SeverityInfo)
@@ -312,6 +338,7 @@ func (m *healthMonitor) incidentsLocked() (merged edge.Problems) {
 			merged = append(merged, p)
 		}
 	}
+
 	return merged
 }
 
@@ -325,15 +352,19 @@ func (m *healthMonitor) updateLocked() (conditions edge.Problems) {
 			conditions = append(conditions, p)
 			continue
 		}
+
 		key := p.Code + "/" + p.Reason
 		counters[key] = p.Count
 		growth := p.Count - m.counters[key]
 		if growth <= 0 { // a sum over topics shrinks when one is deleted
 			continue
 		}
+
 		m.addLocked(p, growth)
 	}
+
 	m.counters = counters
+
 	return conditions
 }
 
@@ -347,6 +378,7 @@ func (m *healthMonitor) addLocked(p edge.Problem, n int64) {
 			m.unsaved, m.onSaved = context.WithTimeout(context.Background(), maxSaveWait)
 		}
 	}
+
 	old := m.incidents[i]
 	next := incident{
 		Code:     p.Code,
@@ -361,9 +393,11 @@ func (m *healthMonitor) addLocked(p edge.Problem, n int64) {
 	if p.Durable { // the stored count may include the same occurrences
 		next.Count = max(old.Count, next.counted)
 	}
+
 	if !p.Loss {
 		next.Remaining = incidentLifetime
 	}
+
 	m.incidents[i] = next
 }
 
@@ -377,6 +411,7 @@ func (m *healthMonitor) ageLocked() {
 			m.log.Info("incident cleared after a day without another occurrence",
 				"code", in.Code, "problem", in.problem().Message)
 		}
+
 		return ends
 	})
 
@@ -407,6 +442,7 @@ func truncate(s string, n int) string {
 	if len(s) <= n {
 		return s
 	}
+
 	return strings.ToValidUTF8(s[:n], "") + "..."
 }
 
@@ -417,9 +453,11 @@ func (m *healthMonitor) Acknowledge(context.Context) (cleared edge.Problems, err
 	cleared = m.incidentsLocked()
 	m.incidents = nil
 	m.mu.Unlock()
+
 	for _, p := range cleared {
 		m.log.Info("incident acknowledged", "code", p.Code, "problem", p.Message)
 	}
+
 	return cleared, m.save()
 }
 
@@ -427,29 +465,38 @@ func (m *healthMonitor) Acknowledge(context.Context) (cleared edge.Problems, err
 func (m *healthMonitor) save() error {
 	m.saveMu.Lock()
 	defer m.saveMu.Unlock()
+
 	m.mu.Lock()
 	incidents := slices.Clone(m.incidents)
 	if m.onSaved != nil {
 		defer m.onSaved()
+
 		m.onSaved = nil
 	}
+
 	m.mu.Unlock()
+
 	for i := range incidents { // so that aging causes only one write a minute
 		incidents[i].Remaining = (incidents[i].Remaining + time.Minute - 1).Truncate(time.Minute)
 		incidents[i].Age = incidents[i].Age.Truncate(time.Minute)
 	}
+
 	var value []byte
 	var err error
 	if len(incidents) > 0 {
 		value, err = json.Marshal(incidents)
 	}
+
 	if err != nil || string(value) == m.saved {
 		return err
 	}
+
 	if err := host.StoreValue(m.values, incidentsKey, string(value)); err != nil {
 		return fmt.Errorf("save incidents: %w", err)
 	}
+
 	m.saved = string(value)
+
 	return nil
 }
 
@@ -483,21 +530,25 @@ func (c *conditionLog) update(problems edge.Problems, now time.Time) {
 		if !slices.Contains(monitoredCodes, p.Code) {
 			continue
 		}
+
 		outage = outage || slices.Contains(outageCodes, p.Code)
 		if causes[p.Code] == nil {
 			causes[p.Code] = c.causes[p.Code]
 		}
+
 		cause := causeOf(p.Message)
 		if logged := causes[p.Code]; len(logged) < maxLoggedCauses && !slices.Contains(logged, cause) {
 			causes[p.Code] = append(logged, cause)
 			c.log.Warn("health degraded", "code", p.Code, "problem", p.Message)
 		}
 	}
+
 	for code := range c.causes {
 		if causes[code] == nil && !slices.Contains(outageCodes, code) {
 			c.log.Info("health problem resolved", "code", code)
 		}
 	}
+
 	c.causes = causes
 	if outage || !c.outageStart.IsZero() {
 		c.trackOutage(outage, now)
@@ -511,6 +562,7 @@ func (c *conditionLog) trackOutage(ongoing bool, now time.Time) {
 	for i := range st.Routes {
 		backlog += st.Routes[i].Backlog - st.Routes[i].Lingering
 	}
+
 	c.peakBacklog = max(c.peakBacklog, backlog)
 	switch {
 	case c.outageStart.IsZero():
@@ -530,10 +582,12 @@ func causeOf(message string) string {
 	words := slices.DeleteFunc(strings.Fields(message), func(word string) bool {
 		return strings.HasPrefix(word, edge.Persistent+"://")
 	})
+
 	return strings.Map(func(r rune) rune {
 		if '0' <= r && r <= '9' {
 			return -1
 		}
+
 		return r
 	}, strings.Join(words, " "))
 }

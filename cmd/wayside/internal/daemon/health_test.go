@@ -16,6 +16,7 @@ func TestOutageHasOneCauseWhicheverTopicIsNamed(t *testing.T) {
 	if a, b := causeOf(prefix+"humidity: refused on port 1"), causeOf(prefix+"vibration: refused on port 2"); a != b {
 		t.Errorf("two causes: %q and %q", a, b)
 	}
+
 	if causeOf(prefix+"humidity: refused") == causeOf(prefix+"humidity: timed out") {
 		t.Error("different causes compare equal")
 	}
@@ -32,6 +33,7 @@ func loadMonitor(values edge.KV, reported *edge.Problems) *healthMonitor {
 	m.uptime = func() time.Duration { return 0 }
 	m.wake = func() { _ = m.save() } // the tests check what is stored
 	m.load()
+
 	return m
 }
 
@@ -57,6 +59,7 @@ func TestIncidentOfAnEarlierVersionIsShown(t *testing.T) {
 	if err := host.StoreValue(store, incidentsKey, old); err != nil {
 		t.Fatal(err)
 	}
+
 	m := loadMonitor(store, new(edge.Problems))
 	m.uptime = func() time.Duration { return 2 * incidentLifetime }
 	if got := m.Problems(); len(got) != 1 || got[0].Code != "mqtt_too_large" || got[0].Count != 2 {
@@ -81,9 +84,11 @@ func TestOnlyLossesOutlastADayOfRunningTime(t *testing.T) {
 		t.Helper()
 		uptime += d
 		var codes []string
+
 		for _, p := range m.Problems() {
 			codes = append(codes, p.Code)
 		}
+
 		if err := m.save(); err != nil || strings.Join(codes, " ") != want {
 			t.Fatalf("got %q and %v, want %s", codes, err, want)
 		}

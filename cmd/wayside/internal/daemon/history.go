@@ -30,6 +30,7 @@ func (s *server) findLastRunning() error {
 			s.lastRunning = time.UnixMilli(t.LastAppend)
 		}
 	}
+
 	return nil
 }
 
@@ -46,6 +47,7 @@ func (s *server) openHistory() error {
 		o.Note = "Restored from the backup of " + taken.Format(time.RFC3339)
 		s.log.Info(o.Note)
 	}
+
 	file, err := os.OpenFile(filepath.Join(s.dataDir.Path, host.HistoryFile),
 		os.O_RDWR|os.O_CREATE|syscall.O_NOFOLLOW, 0o600)
 	if err != nil {
@@ -55,14 +57,17 @@ func (s *server) openHistory() error {
 		// With its space allocated, the history can be saved on a full disk. A failed save is logged.
 		_ = syscall.Fallocate(int(file.Fd()), 0, 0, history.FileSize)
 	}
+
 	s.history = history.Open(o)
 	s.push("history", func(context.Context) error {
 		s.history.Close()
 		if file != nil {
 			_ = file.Close() // it has been synced
 		}
+
 		return nil
 	})
+
 	return nil
 }
 
@@ -85,6 +90,7 @@ func (s *server) sample() history.Sample {
 	if hasProblem(problems, "disk_full") {
 		sample.FreeBytes = 0
 	}
+
 	ruleIsBlocked := slices.ContainsFunc(problems, func(p edge.Problem) bool {
 		return strings.HasPrefix(p.Code, "rule_") && p.Count == 0
 	})
@@ -92,10 +98,12 @@ func (s *server) sample() history.Sample {
 	if ruleIsBlocked { // its input does fill the buffer
 		summaries = s.broker.SummariesWithQueues
 	}
+
 	sample.TransientBytes = space.used
 	for _, t := range summaries() {
 		sample.TransientBytes -= t.BacklogBytes
 	}
+
 	if up != nil {
 		sample.SaveableBytes = up.SaveableBytes
 		for i := range up.Topics {
@@ -104,10 +112,12 @@ func (s *server) sample() history.Sample {
 			sample.Backlog += up.Topics[i].Backlog - up.Topics[i].Lingering
 			sample.TransientBytes += up.Topics[i].BacklogBytes - up.Topics[i].DueBytes()
 		}
+
 		sample.Link = linkState(up, sample.Backlog)
 		sample.LinkReason = up.Reason
 		sample.LinkIdle = up.State == api.Idle
 	}
+
 	for _, p := range problems {
 		switch {
 		case p.Count > 0:
@@ -116,6 +126,7 @@ func (s *server) sample() history.Sample {
 			sample.Conditions = append(sample.Conditions, p)
 		}
 	}
+
 	return sample
 }
 
@@ -129,6 +140,7 @@ func linkState(st *uplink.Status, backlog int64) history.Link {
 	case linkIsUp(st, backlog):
 		return history.LinkUp
 	}
+
 	return ""
 }
 
@@ -151,12 +163,15 @@ func incidentCounter(p edge.Problem) history.Counter {
 		_, plural, _ := strings.Cut(units.Count(2, p.Unit), " ")
 		c.Text = plural + " " + c.Text
 	}
+
 	if p.Durable {
 		c.Text += "; a restart counts those again that are not listed yet"
 	}
+
 	if p.Loss || p.Severity == edge.SeverityError {
 		c.Kind = history.KindDrop
 	}
+
 	return c
 }
 
@@ -182,5 +197,6 @@ func refusalCounters(registry *clients.Registry) (counters []history.Counter) {
 
 		counters = append(counters, c)
 	}
+
 	return counters
 }

@@ -19,6 +19,7 @@ func (s *server) nameHolders(problems edge.Problems) {
 	if !async.IsClosed(s.componentsStarted) {
 		return // the hooks ask their components
 	}
+
 	for i := range problems {
 		if p := &problems[i]; component.LacksSpace(*p) {
 			s.nameStopped(p)
@@ -44,6 +45,7 @@ func (s *server) nameStopped(p *edge.Problem) {
 		if hooks.DescribeStopped == nil {
 			continue
 		}
+
 		if text := hooks.DescribeStopped(); text != "" {
 			p.Message += ". " + truncate(text, maxProblemMessage/4) // the remedies follow
 		}
@@ -56,15 +58,18 @@ func (s *server) describeHolder(h broker.Holder) string {
 		if hooks.DescribeHolder == nil {
 			continue
 		}
+
 		if text := hooks.DescribeHolder(h); text != "" {
 			return text
 		}
 	}
+
 	routes := "the route"
 	if h.Largest.IsRouteQueue() { // the holder has no name unless the queue is loaded
 		h.Name = uplink.QueueSubscription
 		routes = "all mqtt routes with its target"
 	}
+
 	who := fmt.Sprintf("Subscription %q", h.Name)
 	remedy := "let its consumer catch up, or stop the consumer and run " + component.DeleteCommand(h, false)
 	route := s.cursors.RouteOf(h.Largest, h.Name)
@@ -90,5 +95,6 @@ func (s *server) describeHolder(h broker.Holder) string {
 		who = "The dead-letter queue"
 		remedy = "see wayside uplink dlq list, and run wayside uplink dlq retry --all or wayside uplink dlq drop --all"
 	}
+
 	return component.DescribeBacklog(h, who, remedy)
 }

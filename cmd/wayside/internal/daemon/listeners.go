@@ -26,8 +26,10 @@ func listen(specs []config.ListenerSpec) (listeners, error) {
 			l.close()
 			return nil, err
 		}
+
 		l[spec.Key] = socket
 	}
+
 	return l, nil
 }
 
@@ -48,6 +50,7 @@ func (l listeners) logAddresses(log *slog.Logger, c *config.Config) {
 		if hint := spec.RemoteHint(c, host.Scope(at)); hint != "" {
 			args = append(args, "hint", hint)
 		}
+
 		log.Info("listening", args...)
 	}
 }
@@ -57,6 +60,7 @@ func (l listeners) port(key string) int {
 	if l[key] == nil {
 		return 0
 	}
+
 	return l[key].Addr().(*net.TCPAddr).Port
 }
 
@@ -66,6 +70,7 @@ func (s *server) endpoint(key string) listener.Endpoint {
 	if slices.ContainsFunc(s.Listeners(), func(spec config.ListenerSpec) bool { return spec.Key == key && spec.TLS }) {
 		e.TLS = s.inbound.TLS
 	}
+
 	return e
 }
 
@@ -78,6 +83,7 @@ func (s *server) listenerOptions(protocol string) listener.Options {
 	o.Clients = s.clients.FrontEnd(protocol)
 	o.Connections = s.Limits.Connections
 	o.ConnectionsPerHost = s.Limits.PerAddress
+
 	return o
 }
 
@@ -87,6 +93,7 @@ func openFileLimit() int {
 	if err := unix.Getrlimit(unix.RLIMIT_NOFILE, &files); err != nil {
 		return math.MaxInt32
 	}
+
 	return int(min(files.Cur, math.MaxInt32))
 }
 
@@ -97,9 +104,11 @@ func (s *server) advertised() (plain, tls string) {
 	if configured == "" {
 		return "", ""
 	}
+
 	if port := s.listeners.port("listen.pulsar_tls"); port != 0 {
 		tls = "pulsar+ssl://" + config.WithPort(config.AdvertisedHost(configured), port)
 	}
+
 	return config.WithPort(configured, s.listeners.port("listen.pulsar")), tls
 }
 
@@ -112,13 +121,16 @@ func (s *server) knownHosts() func(string) bool {
 	} {
 		names = append(names, config.AdvertisedHost(address))
 	}
+
 	return func(host string) bool {
 		if slices.ContainsFunc(names, func(name string) bool {
 			return strings.EqualFold(strings.TrimSuffix(name, "."), host)
 		}) {
 			return true
 		}
+
 		certificate := s.inbound.Certificate()
+
 		return certificate != nil && certificate.VerifyHostname(host) == nil
 	}
 }

@@ -32,6 +32,7 @@ func newLogger(
 		w = journalWriter{w}
 		options.ReplaceAttr = rewrite.withoutTime
 	}
+
 	return slog.New(newLimitedHandler(slog.NewTextHandler(w, options), onWarning))
 }
 
@@ -43,7 +44,9 @@ func isJournalStream(w io.Writer, env func(string) (string, bool)) bool {
 	if name == "" || !ok {
 		return false
 	}
+
 	var st syscall.Stat_t
+
 	return syscall.Fstat(int(f.Fd()), &st) == nil && name == journalStreamID(&st)
 }
 
@@ -57,6 +60,7 @@ func (r rewriter) withoutTime(groups []string, a slog.Attr) slog.Attr {
 	if len(groups) == 0 && a.Key == slog.TimeKey {
 		return slog.Attr{}
 	}
+
 	return r.attr(groups, a)
 }
 
@@ -68,6 +72,7 @@ func (r rewriter) attr(_ []string, a slog.Attr) slog.Attr {
 			a.Value = slog.StringValue(shown)
 		}
 	}
+
 	return a
 }
 
@@ -86,6 +91,7 @@ func (j journalWriter) Write(line []byte) (int, error) {
 	if _, err := j.w.Write(append([]byte(priority), rest...)); err != nil {
 		return 0, err
 	}
+
 	return len(line), nil
 }
 
@@ -139,11 +145,13 @@ func (h limitedHandler) Handle(ctx context.Context, r slog.Record) error {
 		if !ok {
 			return nil
 		}
+
 		if suppressed > 0 {
 			r = r.Clone()
 			r.Add("suppressed", suppressed)
 		}
 	}
+
 	return h.Handler.Handle(ctx, r)
 }
 
@@ -162,16 +170,20 @@ func (l *logLimiter) allow(message string, now time.Time) (suppressed int, ok bo
 	key := maphash.String(l.seed, message) % logBuckets
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	b := l.buckets[key]
 	if now.Sub(b.start) >= logWindow {
 		suppressed = b.suppressed
 		b = logBucket{start: now}
 	}
+
 	if ok = b.written < logBurst; ok {
 		b.written++
 	} else {
 		b.suppressed++
 	}
+
 	l.buckets[key] = b
+
 	return suppressed, ok
 }

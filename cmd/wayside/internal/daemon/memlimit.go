@@ -16,6 +16,7 @@ func (s *server) limitMemory() error {
 	if text, _ := s.env("GOGC"); text != "" {
 		debug.SetGCPercent(percent) // the user's setting, which can be read only by replacing it
 	}
+
 	l := &softLimit{configured: s.Limits.Memory}
 	l.update()
 	s.push("memory limit", func(context.Context) error {
@@ -24,6 +25,7 @@ func (s *server) limitMemory() error {
 		debug.SetGCPercent(percent)
 		return nil
 	})
+
 	return nil
 }
 
@@ -57,9 +59,11 @@ type softLimit struct {
 func (l *softLimit) update() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	if l.stopped {
 		return
 	}
+
 	samples := []metrics.Sample{
 		{Name: "/memory/classes/total:bytes"},
 		{Name: "/memory/classes/heap/released:bytes"},
@@ -86,5 +90,6 @@ func (l *softLimit) update() {
 func (l *softLimit) stop() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	l.stopped = true
 }

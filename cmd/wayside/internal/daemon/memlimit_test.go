@@ -19,9 +19,11 @@ func TestRuntimeLimitLeavesTheCollectorRoom(t *testing.T) {
 
 func TestRuntimeLimitIsUpdatedAfterEachCollection(t *testing.T) {
 	defer debug.SetMemoryLimit(debug.SetMemoryLimit(-1))
+
 	l := &softLimit{configured: 3 << 30}
 	l.update()
 	defer l.stop()
+
 	for range 2 {
 		debug.SetMemoryLimit(1 << 40)
 		cmdtest.Eventually(t, "the limit to be updated", func() bool {

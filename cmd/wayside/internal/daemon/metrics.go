@@ -17,9 +17,11 @@ func (s *server) collectors() []metrics.Collector {
 	if s.uplink != nil {
 		all = append(all, func() any { return new(s.uplink.Status()).Metrics(maxUplinkTopics) })
 	}
+
 	for _, c := range s.Components {
 		all = append(all, c.Metrics)
 	}
+
 	return all
 }
 
@@ -56,6 +58,7 @@ func (s *server) deviceMetrics() any {
 		if seconds == nil {
 			return math.Inf(1)
 		}
+
 		return float64(*seconds)
 	}
 	dir := s.dataDirStatus()
@@ -76,11 +79,14 @@ func (s *server) deviceMetrics() any {
 	for _, reason := range clients.Reasons() {
 		m.Refusals[reason] = refused[reason]
 	}
+
 	if dir.Flash {
 		m.Endurance = &dir.Endurance
 	}
+
 	if c := s.inbound.Certificate(); c != nil {
 		m.CertificateExpiry = new(c.NotAfter.Unix())
 	}
+
 	return m
 }

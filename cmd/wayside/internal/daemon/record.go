@@ -31,6 +31,7 @@ func (s *server) startRecords() error {
 			s.uplink.Records().Run(ctx, build, s.health.recordConfirmed)
 		})
 	}
+
 	return nil
 }
 
@@ -42,6 +43,7 @@ func (s *server) afterHealthCheck(problems edge.Problems) {
 	if s.uplink == nil {
 		return
 	}
+
 	key := new(healthRecord(problems)).HealthKey()
 	s.uplink.Records().SetHealth(key)
 	last := s.localRecord.Load()
@@ -55,15 +57,18 @@ func (s *server) systemTopics() []component.SystemTopic {
 	if s.uplink == nil {
 		return nil
 	}
+
 	topics := []component.SystemTopic{
 		{Name: "$SYS/broker/connection/" + s.edgeID + "/state", Value: "0", Watcher: s.uplink.Monitor()},
 	}
 	if s.uplink.Records().Connected() {
 		topics[0].Value = "1"
 	}
+
 	if record := s.localRecord.Load(); record != nil {
 		topics = append(topics, component.SystemTopic{Name: "$SYS/wayside/status", Value: record.payload})
 	}
+
 	return topics
 }
 
@@ -83,13 +88,16 @@ func healthRecord(problems edge.Problems) api.Record {
 		case p.Code == "uplink_dead_letters", p.Code == "downlink_dead_letters":
 			r.DeadLetters += p.Count
 		}
+
 		if len(r.Problems) == 0 && p.Severity != edge.SeverityInfo {
 			r.Health = string(p.Severity)
 		}
+
 		if !slices.Contains(r.Problems, p.Code) {
 			r.Problems = append(r.Problems, p.Code)
 		}
 	}
+
 	return r
 }
 
@@ -126,11 +134,14 @@ func (s *server) buildRecord(problems edge.Problems) api.Record {
 	if s.Uplink.OAuth2KeyFile == "" && !st.Credentials.NotAfter.IsZero() { // OAuth2 tokens are renewed automatically
 		expiries = append(expiries, st.Credentials.NotAfter.UnixMilli())
 	}
+
 	if c := s.inbound.Certificate(); c != nil {
 		expiries = append(expiries, c.NotAfter.UnixMilli())
 	}
+
 	if len(expiries) > 0 {
 		r.CredentialExpires = slices.Min(expiries)
 	}
+
 	return r
 }

@@ -24,15 +24,19 @@ func (s *server) reload() (api.ReloadResult, error) {
 		for _, line := range exit.Lines(err) {
 			s.log.Error("failed to reload the configuration", "problem", line)
 		}
+
 		s.history.Add(history.KindReload, edge.SeverityWarning,
 			"the configuration was not reloaded, because it is invalid; see the log")
+
 		return r, err
 	}
+
 	s.saveSettings()
 	r.Changes = append(r.Changes, s.reloadCloudCredentials()...)
 	if refusal := s.cloudCredentials.refusal.Load(); refusal != nil {
 		r.CredentialsRefused = *refusal
 	}
+
 	level := logLevel(s.current.Load().Log.Level)
 	s.level.Set(min(s.level.Level(), level)) // The report appears if either level shows it.
 	s.logEdit(r.Changes, r.Effects)
@@ -42,7 +46,9 @@ func (s *server) reload() (api.ReloadResult, error) {
 		s.log.Warn("some configuration changes require a restart", "keys", strings.Join(r.Waiting, ", "),
 			"changes", strings.Join(r.RestartChanges, "; "), "effects", strings.Join(r.RestartEffects, "; "))
 	}
+
 	s.level.Set(level)
+
 	return r, nil
 }
 
@@ -52,33 +58,42 @@ func (s *server) applyReload() (r api.ReloadResult, _ error) {
 	if err != nil {
 		return r, err
 	}
+
 	if err := checkNewProblems(s.current.Load(), &cfg); err != nil {
 		return r, err
 	}
+
 	next, r, err := s.preview(&cfg)
 	if err != nil {
 		return r, err
 	}
+
 	schemas, schemaChanges, err := s.rereadSchemas(next)
 	if err != nil {
 		return r, err
 	}
+
 	applies, err := s.prepareComponents(&next.Config)
 	if err != nil {
 		return r, err
 	}
+
 	if err := s.reloadUplink(&next.Config, schemas); err != nil {
 		return r, err
 	}
+
 	s.schemas = schemas
 	r.Changes = append(r.Changes, schemaChanges...)
+
 	for _, apply := range applies { // The uplink is first, so that what a component publishes finds its new route.
 		changes, effects := apply()
 		r.Changes = append(r.Changes, changes...)
 		r.Effects = append(r.Effects, effects...)
 	}
+
 	s.activity.Expect(next.Expect)
 	s.current.Store(next)
+
 	return r, nil
 }
 
@@ -89,10 +104,12 @@ func (s *server) prepareComponents(next *config.Config) (applies []func() (chang
 		if err != nil {
 			return nil, asUsageError(err)
 		}
+
 		if apply != nil {
 			applies = append(applies, apply)
 		}
 	}
+
 	return applies, nil
 }
 
@@ -104,6 +121,7 @@ func (s *server) preview(cfg *config.Loaded) (next *config.Loaded, r api.ReloadR
 	if err != nil {
 		return nil, r, err
 	}
+
 	before := running.Settings()
 	after := next.Settings()
 	r = api.ReloadResult{
@@ -115,12 +133,14 @@ func (s *server) preview(cfg *config.Loaded) (next *config.Loaded, r api.ReloadR
 	if len(r.Changes) > 0 {
 		r.Effects, err = s.effects(before, &next.Config)
 	}
+
 	if len(waiting) > 0 && err == nil {
 		r.RestartEffects, err = s.effects(after, &cfg.Config)
 		r.RestartEffects = slices.DeleteFunc(r.RestartEffects, func(e string) bool {
 			return slices.Contains(r.Effects, e)
 		})
 	}
+
 	return next, r, err
 }
 
@@ -129,10 +149,12 @@ func (s *server) reloadUplink(from *config.Config, schemas schemaFiles) error {
 	if s.uplink == nil {
 		return nil
 	}
+
 	o := config.UplinkOptions(from, s.edgeID)
 	if err := s.uplink.Reload(schemas.apply(o.Routes), from.Uplink.RateLimit); err != nil {
 		return err
 	}
+
 	// validated by config.Load
 	return cmp.Or(s.uplink.SetDownlinks(o.Downlinks), s.uplink.SetDataCap(from.Uplink.DataCap))
 }
@@ -162,10 +184,12 @@ func (s *server) previewFile(*http.Request) (any, error) {
 	if info, err := os.Stat(s.Input.File); err != nil || !info.Mode().IsRegular() { // Reading a pipe again could block.
 		return result, nil
 	}
+
 	cfg, err := s.load()
 	if err == nil {
 		_, result, err = s.preview(&cfg)
 	}
+
 	return result, invalidConfig(err)
 }
 
@@ -176,6 +200,7 @@ func (s *server) previewInput(r *http.Request) (any, error) {
 	if err := rest.DecodeStrict(r, &in, "file", "yaml", "overrides"); err != nil {
 		return nil, err
 	}
+
 	in.File = cmp.Or(in.File, "request")
 	in.Overrides = slices.Concat(s.Input.Overrides, in.Overrides)
 	var result api.ReloadResult
@@ -184,6 +209,7 @@ func (s *server) previewInput(r *http.Request) (any, error) {
 		cfg.UseUserDataDir(s.env)
 		_, result, err = s.preview(&cfg)
 	}
+
 	return result, invalidConfig(err)
 }
 
@@ -192,5 +218,6 @@ func invalidConfig(err error) error {
 	if err == nil {
 		return nil
 	}
+
 	return rest.Errorf(http.StatusUnprocessableEntity, "%s", strings.Join(exit.Lines(err), "\n"))
 }

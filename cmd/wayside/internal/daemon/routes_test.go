@@ -25,12 +25,15 @@ func checkExchanges(t *testing.T, routes []rest.Route, prefix string, exchanges 
 	t.Helper()
 	log := slog.New(slog.DiscardHandler)
 	router := rest.NewRouter(rest.Config{Logger: log, LogLimiter: &listener.LogLimiter{Log: log}, Timeout: time.Minute})
+
 	for _, r := range routes {
 		if r.Permission != rest.Superuser {
 			t.Errorf("%s: permission = %v, want superuser", r.Pattern, r.Permission)
 		}
+
 		router.Handle(r.Pattern, r.Permission, r.Handler)
 	}
+
 	for _, x := range exchanges {
 		w := httptest.NewRecorder()
 		router.ServeHTTP(w, httptest.NewRequest(x.method, "http://localhost"+prefix+x.path, strings.NewReader(x.body)))

@@ -44,8 +44,10 @@ func Run(ctx context.Context, opts Options) error {
 		for _, warning := range cfg.Warnings { // a misspelled variable may be the cause
 			fmt.Fprintln(opts.Log, "wayside: warning:", warning)
 		}
+
 		return err
 	}
+
 	level := &slog.LevelVar{}
 	level.Set(logLevel(cfg.Log.Level))
 	s := &server{
@@ -63,10 +65,12 @@ func Run(ctx context.Context, opts Options) error {
 	if err := s.start(); err != nil {
 		return errors.Join(err, s.rollback())
 	}
+
 	s.log.Info("ready")
 	debug.FreeOSMemory() // an idle broker would otherwise keep the garbage of its start
 	err = s.waitForSignal(ctx, opts.Signals)
 	close(s.stopping)
+
 	return errors.Join(err, s.shutdown(opts.Signals))
 }
 
@@ -79,7 +83,9 @@ func (s *server) waitForSignal(ctx context.Context, signals <-chan os.Signal) er
 				_, _ = s.reload() // reload logs its errors
 				continue
 			}
+
 			s.log.Info("stopping", "signal", sig.String())
+
 			return nil
 		case r := <-s.reloads:
 			done, err := s.reload()
@@ -100,18 +106,23 @@ func (s *server) shutdown(signals <-chan os.Signal) error {
 	start := time.Now()
 	ctx, abort := context.WithTimeout(context.Background(), stopTimeout)
 	defer abort()
+
 	done := make(chan error, 1)
 	go func() { done <- s.stop(ctx) }()
+
 	for {
 		select {
 		case err := <-done:
 			if err != nil && ctx.Err() != nil { // the deadline has ended the steps
 				return abortedError(err, s.dataDir.Path)
 			}
+
 			if err != nil {
 				return exit.New(exit.Failure, "shutdown failed", s.dataDir.Path, err.Error())
 			}
+
 			s.log.Info("stopped", "took", time.Since(start).Round(time.Millisecond))
+
 			return nil
 		case sig := <-signals:
 			if sig != syscall.SIGHUP {
@@ -131,6 +142,7 @@ func waitAfterAbort(done <-chan error, path string) error {
 		if err == nil {
 			return nil
 		}
+
 		return abortedError(err, path)
 	case <-time.After(abortGrace):
 		return abortedError(errors.New("the disk is not responding"), path)
@@ -145,9 +157,11 @@ func abortedError(cause error, path string) error {
 func (s *server) rollback() error {
 	ctx, cancel := context.WithTimeout(context.Background(), stopTimeout)
 	defer cancel()
+
 	if err := s.stop(ctx); err != nil {
 		return exit.New(exit.Failure, "cannot clean up after the failed start", s.Storage.Path, err.Error())
 	}
+
 	return nil
 }
 
@@ -186,5 +200,6 @@ func (s *shutdownStack) stop(ctx context.Context) error {
 			errs = append(errs, fmt.Errorf("stop %s: %w", last.name, err))
 		}
 	}
+
 	return errors.Join(errs...)
 }

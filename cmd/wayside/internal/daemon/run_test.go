@@ -26,15 +26,19 @@ func TestShutdownStackStopsInReverseOrder(t *testing.T) {
 			if name == "broker" {
 				return errors.New("no")
 			}
+
 			return nil
 		})
 	}
+
 	if err := k.stop(t.Context()); err == nil || err.Error() != "stop broker: no" {
 		t.Errorf("error %v", err)
 	}
+
 	if err := k.stop(t.Context()); err != nil {
 		t.Errorf("second stop = %v, want nil", err)
 	}
+
 	if want := []string{"clients", "broker", "store"}; !slices.Equal(order, want) {
 		t.Errorf("order %v, want %v", order, want)
 	}
@@ -46,8 +50,10 @@ func shutdownWith(step func(context.Context) error, signals ...os.Signal) error 
 	for _, sig := range signals {
 		sent <- sig
 	}
+
 	s := &server{log: slog.New(slog.DiscardHandler), dataDir: host.DataDir{Path: "DIR"}}
 	s.push("clients", step)
+
 	return s.shutdown(sent)
 }
 
@@ -76,6 +82,7 @@ func TestShutdownHasADeadline(t *testing.T) {
 		if err != nil || time.Since(start) != stopTimeout {
 			t.Errorf("step that returns at the deadline: got %v after %v", err, time.Since(start))
 		}
+
 		start = time.Now()
 		stuck := make(chan struct{})
 		err = shutdownWith(func(context.Context) error {
@@ -87,6 +94,7 @@ func TestShutdownHasADeadline(t *testing.T) {
 		if took := time.Since(start); took != stopTimeout+abortGrace {
 			t.Errorf("a stuck step was waited for %v", took)
 		}
+
 		close(stuck)
 	})
 }

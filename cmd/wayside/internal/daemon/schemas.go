@@ -18,11 +18,13 @@ func readSchemaFiles(c *config.Config, failed func(key, file string, err error))
 		if r.SchemaFile == "" || c.Uplink.URL == "" {
 			continue
 		}
+
 		var err error
 		if files[r.SchemaFile], err = config.ReadSchema(r.SchemaFile); err != nil {
 			failed(fmt.Sprintf("uplink.routes[%d].schema_file", i), r.SchemaFile, err)
 		}
 	}
+
 	return files
 }
 
@@ -31,6 +33,7 @@ func (f schemaFiles) apply(routes []uplink.Route) []uplink.Route {
 	for i := range routes {
 		routes[i].Schema = f[routes[i].SchemaFile]
 	}
+
 	return routes
 }
 
@@ -45,6 +48,7 @@ func (s *server) loadSchemas() error {
 		}
 	})
 	_, err := describeProblems(&s.Loaded, problems)
+
 	return err
 }
 
@@ -57,12 +61,15 @@ func (s *server) rereadSchemas(next *config.Loaded) (files schemaFiles, changes 
 			problems = append(problems, problem{key, err.Error(), true})
 		}
 	})
+
 	for file, definition := range files {
 		if old, known := s.schemas[file]; known && old != definition {
 			changes = append(changes, "uplink.routes: changed the schema in "+file)
 		}
 	}
+
 	slices.Sort(changes)
 	_, err = describeProblems(next, problems)
+
 	return files, changes, err
 }

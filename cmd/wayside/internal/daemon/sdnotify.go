@@ -24,17 +24,20 @@ func newSDNotifier(env func(string) (string, bool), log *slog.Logger) *sdNotifie
 	if name == "" {
 		return nil
 	}
+
 	conn, err := net.Dial("unixgram", name)
 	if err != nil {
 		log.Warn("failed to connect to the systemd notification socket", "err", err)
 		return nil
 	}
+
 	v := &sdNotifier{conn: conn, log: log}
 	text, _ := env("WATCHDOG_USEC")
 	if pid, _ := env("WATCHDOG_PID"); pid == "" || pid == strconv.Itoa(os.Getpid()) {
 		micros, _ := strconv.ParseInt(text, 10, 64)
 		v.watchdogTimeout = time.Duration(micros) * time.Microsecond
 	}
+
 	return v
 }
 
@@ -49,11 +52,14 @@ func (n *sdNotifier) runWatchdog(ctx context.Context, ping func(done func(error)
 	if n.watchdogTimeout <= 0 {
 		return
 	}
+
 	ticker := time.NewTicker(n.watchdogTimeout / 4)
 	defer ticker.Stop()
+
 	result := make(chan error, 1)
 	for {
 		ping(func(err error) { result <- err })
+
 		select {
 		case err := <-result:
 			if err == nil {
@@ -62,6 +68,7 @@ func (n *sdNotifier) runWatchdog(ctx context.Context, ping func(done func(error)
 		case <-ctx.Done():
 			return
 		}
+
 		select {
 		case <-ticker.C:
 		case <-ctx.Done():
@@ -77,11 +84,13 @@ func (s *server) notifyReady() error {
 	if v == nil {
 		return nil
 	}
+
 	v.notify("READY=1")
 	ctx, cancel := context.WithCancel(context.Background())
 	ended := make(chan struct{})
 	go func() {
 		defer close(ended)
+
 		v.runWatchdog(ctx, s.store.Pulse)
 	}()
 	s.push("systemd notifier", func(context.Context) error {
@@ -90,5 +99,6 @@ func (s *server) notifyReady() error {
 		<-ended
 		return v.conn.Close()
 	})
+
 	return nil
 }

@@ -13,25 +13,30 @@ func TestWatchdogIsNotFedWhileTheStoreHangs(t *testing.T) {
 	m := cmdtest.ListenNotifySocket(t, "4000")
 	v := newSDNotifier(m.Env, slog.New(slog.DiscardHandler))
 	defer func() { _ = v.conn.Close() }()
+
 	pings := make(chan func(error))
 	ended := make(chan struct{})
 	go func() {
 		defer close(ended)
+
 		v.runWatchdog(t.Context(), func(done func(error)) { pings <- done })
 	}()
 	(<-pings)(nil)
 	if got := m.Receive(cmdtest.Timeout); got != "WATCHDOG=1" {
 		t.Fatalf("got %q, want WATCHDOG=1", got)
 	}
+
 	(<-pings)(edge.ErrStorage)
 	hangs := <-pings
 	if got := m.Receive(50 * time.Millisecond); got != "" {
 		t.Errorf("got %q while the store hangs, want nothing", got)
 	}
+
 	hangs(nil)
 	if got := m.Receive(cmdtest.Timeout); got != "WATCHDOG=1" {
 		t.Errorf("got %q after the store recovered, want WATCHDOG=1", got)
 	}
+
 	go func() {
 		for done := range pings {
 			done(nil)

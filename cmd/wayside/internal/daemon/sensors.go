@@ -44,6 +44,7 @@ func (s *server) startSensors() error {
 		s.sensors.exists = true
 		err = s.activity.Restore(snapshot, s.trustedTime(), s.Layout())
 	}
+
 	if err != nil {
 		s.log.Warn("failed to read the expected sensors; each is watched again from its next message", "err", err)
 	}
@@ -74,6 +75,7 @@ func (s *server) watchSensors(ctx context.Context) {
 		case <-ctx.Done():
 			stopping = true
 		}
+
 		pause = sensorCheckInterval
 
 		revision := s.activity.Revision()
@@ -155,6 +157,7 @@ func (s *server) addSensorProblems(problems *edge.Problems) {
 	for i := range keys {
 		findings = append(findings, console.NewSilentKey(&keys[i]).Message)
 	}
+
 	for _, entry := range state.Unmatched[:min(len(state.Unmatched), namedSensors)] {
 		findings = append(findings, "no sensor reports to "+entry)
 	}
@@ -162,6 +165,7 @@ func (s *server) addSensorProblems(problems *edge.Problems) {
 	if len(findings) == 0 {
 		return
 	}
+
 	if state.Silent > len(findings) {
 		findings = append(findings, units.Count(state.Silent, "sensor")+" are silent in all")
 	}

@@ -104,9 +104,11 @@ func (s *server) start() error {
 	s.log.Info("starting", "version", build.Version, "commit", build.Commit, "go", build.GoVersion,
 		"platform", build.Platform)
 	s.log.Info("configuration", "from", s.Source())
+
 	for _, warning := range s.Warnings {
 		s.log.Warn("misspelled environment variable", "problem", warning)
 	}
+
 	for _, step := range []func() error{
 		s.checkDataDir, s.bindListeners, s.startClientRegistry, s.loadInboundCredentials,
 		s.limitMemory, s.openStore, s.resolveEdgeID, s.startJWKSRefresh,
@@ -118,8 +120,10 @@ func (s *server) start() error {
 			return err
 		}
 	}
+
 	s.ready = true
 	s.saveSettings()
+
 	return nil
 }
 
@@ -127,9 +131,11 @@ func (s *server) checkDataDir() (err error) {
 	if s.dataDir, err = s.DataDir(); err != nil {
 		return err
 	}
+
 	if s.dataDir.Exists && s.dataDir.InUse() {
 		return s.dataDir.InUseError(" or choose another directory with --data")
 	}
+
 	return nil
 }
 
@@ -137,16 +143,19 @@ func (s *server) bindListeners() (err error) {
 	if s.listeners, err = listen(s.Listeners()); err != nil {
 		return err
 	}
+
 	for _, spec := range s.Listeners() {
 		if spec.IsExposed(&s.Config, host.Scope(s.listeners[spec.Key].Addr())) {
 			s.exposed = append(s.exposed, spec.Key)
 		}
 	}
+
 	s.push("listeners", func(context.Context) error {
 		s.listeners.close()
 		s.serving.Wait()
 		return nil
 	})
+
 	return nil
 }
 
@@ -163,9 +172,11 @@ func (s *server) openBroker() (err error) {
 	if s.broker, err = broker.New(s.store, s.brokerOptions()); err != nil {
 		return exit.New(exit.Failure, "cannot read the data directory", s.dataDir.Path, err.Error())
 	}
+
 	s.push("broker", s.broker.Close)
 	s.componentEnv.Broker = s.broker
 	s.admission = listener.NewAdmission(s.broker.Memory(), openFileLimit())
+
 	return nil
 }
 
@@ -199,6 +210,7 @@ func (s *server) brokerOptions() broker.Options {
 	if slices.ContainsFunc(s.hooks, func(h component.Hooks) bool { return h.HasOwnACL }) {
 		o.Users.Defaults = nil
 	}
+
 	o.TopicsPerRole = s.Limits.RoleTopics
 	o.SubscriptionsPerRole = s.Limits.RoleSubscriptions
 	o.SchemaStrategy, _ = edge.ParseSchemaStrategy(s.Schemas.Compatibility)
@@ -222,10 +234,12 @@ func (s *server) brokerOptions() broker.Options {
 		if h.Queues != nil {
 			o.Queues = h.Queues(o.Queues)
 		}
+
 		for _, name := range h.Namespaces {
 			o.Namespaces[name] = cmp.Or(o.Namespaces[name], new(catalog.Policies))
 		}
 	}
+
 	return o
 }
 

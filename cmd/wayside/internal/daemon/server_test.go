@@ -25,6 +25,7 @@ func TestConfigReachesComponentOptions(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer l.Close()
+
 	s := &server{log: slog.New(slog.DiscardHandler), env: cmdtest.Env()}
 	s.listeners = listeners{"listen.pulsar": l}
 	s.dataDir.Path = "/data"
@@ -47,12 +48,14 @@ func TestConfigReachesComponentOptions(t *testing.T) {
 		store.JournalSegment != 98_304 {
 		t.Errorf("store: %+v", store)
 	}
+
 	core := s.brokerOptions()
 	if core.KeepAcked != 13 || core.MaxMessageSize != 21 || !core.Deduplication ||
 		core.MaintenanceInterval != 31*time.Second ||
 		core.AutoCreate || core.AutoCreateNamespaces {
 		t.Errorf("core: %+v", core)
 	}
+
 	for name, want := range map[string]broker.FullPolicy{
 		"hold":        broker.FullHold,
 		"fail":        broker.FullFail,
@@ -62,16 +65,20 @@ func TestConfigReachesComponentOptions(t *testing.T) {
 			t.Errorf("when_full %s becomes %v", name, s.brokerOptions().WhenFull)
 		}
 	}
+
 	if s.Topics.Transactions = true; core.Transactions || !s.brokerOptions().Transactions || core.Marker == nil {
 		t.Error("topics.transactions does not reach the broker options")
 	}
+
 	if s.Topics.AutoCreate = true; !s.brokerOptions().AutoCreate || s.brokerOptions().AutoCreateNamespaces {
 		t.Error("topics.auto_create does not reach the broker options")
 	}
+
 	clients := s.pulsarOptions()
 	if clients.MaxMessageSize != 21 || clients.Connections != 23 || clients.Advertised != "edge.example:7" {
 		t.Errorf("clients: %+v", clients)
 	}
+
 	up := config.UplinkOptions(&s.Config, "pump")
 	if up.URL != "pulsar://cloud:1" || up.RateLimit != 41 || up.MaxMessageSize != 21 || up.EdgeID != "pump" {
 		t.Errorf("uplink: %+v", up)
@@ -86,12 +93,15 @@ func TestMemoryLimitIsSet(t *testing.T) {
 	if err := s.limitMemory(); err != nil {
 		t.Fatal(err)
 	}
+
 	if got := debug.SetMemoryLimit(-1); got != s.Limits.Memory+nonResident {
 		t.Errorf("limit %d", got)
 	}
+
 	if err := s.stop(context.Background()); err != nil {
 		t.Fatal(err)
 	}
+
 	if got := debug.SetMemoryLimit(-1); got != before {
 		t.Errorf("limit %d after the stop, was %d", got, before)
 	}
@@ -102,6 +112,7 @@ func TestFlashWearForecast(t *testing.T) {
 	if forecastWear(&r, 1<<30, time.Minute, 0); r.PerDay != 0 {
 		t.Error("got a forecast from the writes during boot, want none")
 	}
+
 	for tbw, want := range map[int64]string{
 		0:         "7.8 TiB, 5.5 years",
 		365 << 32: "1.4 TiB, 1.0 years",
@@ -170,6 +181,7 @@ func TestOnlyLastingWritesWarnOfFlashWear(t *testing.T) {
 			m.forecast(&d, now, 8000*gb)
 			m.addProblems(&problems, &d)
 		}
+
 		if got := fmt.Sprint(problems); (len(problems) == 0) != (c.want == "") || !strings.Contains(got, c.want) {
 			t.Errorf("%s: got %.200s, want %q", name, got, c.want)
 		}

@@ -28,10 +28,12 @@ func (s *server) listenSocket() net.Listener {
 			"path", path, "err", exit.NetCause(err))
 		return nil
 	}
+
 	s.push("socket", func(context.Context) error {
 		_ = os.Remove(path) // The next start replaces it.
 		return nil
 	})
+
 	return socket
 }
 
@@ -40,6 +42,7 @@ func (s *server) localLogin(r *http.Request) (any, error) {
 	if !rest.IsLocal(r) {
 		return nil, rest.Errorf(http.StatusForbidden, "This endpoint is served only on the local socket")
 	}
+
 	var login console.LocalLogin
 	if l := s.listeners["listen.pulsar"]; l != nil {
 		login.URL = config.LocalURL("pulsar", l.Addr().String())
@@ -49,8 +52,10 @@ func (s *server) localLogin(r *http.Request) (any, error) {
 			login.Certificate = certificate.Raw
 		}
 	}
+
 	if s.inbound.Sessions != nil {
 		login.Token = s.inbound.Sessions.Start(edge.Identity{Role: edge.LocalPrincipal}, localTokenLifetime)
 	}
+
 	return login, nil
 }

@@ -16,18 +16,22 @@ func (s *server) openStore() error {
 	if err != nil {
 		return err
 	}
+
 	s.push("data directory", func(context.Context) error {
 		if s.ready {
 			return nil
 		}
+
 		return undo()
 	})
 	if s.store, err = boltstore.Open(s.storeOptions()); err != nil {
 		return s.openStoreError(err)
 	}
+
 	s.push("store", func(context.Context) error { return s.store.Close() })
 	s.dataDir.Opened, _ = os.Stat(s.dataDir.Path) // if this fails, a moved directory is not detected
 	s.logDataDir()
+
 	return nil
 }
 
@@ -41,11 +45,13 @@ func (s *server) storeOptions() boltstore.Options {
 	if s.dataDir.Capacity > 0 { // the store's reserves are fractions of the limit, so it must be attainable
 		o.FileLimit = min(o.FileLimit, s.dataDir.Capacity)
 	}
+
 	o.CommitDelay = s.Storage.CommitDelay
 	// Trimming deletes whole ledgers, so limit a ledger to a quarter of keep_acked.
 	o.LedgerBytes = min(o.LedgerBytes, max(min(s.Storage.KeepAcked/4, o.FileLimit/32), 1<<20))
 	o.JournalBytes = journalBytes(s.Storage.KeepAcked, o.FileLimit)
 	o.JournalSegment = s.Storage.SegmentSize / segmentAlignment * segmentAlignment
+
 	return o
 }
 
@@ -59,12 +65,14 @@ func (s *server) openStoreError(err error) error {
 		return exit.New(exit.Failure, "cannot use the data directory", s.dataDir.Path,
 			err.Error()+"; change the owner of its files to this user")
 	}
+
 	return exit.New(exit.Failure, "cannot open the data directory", s.dataDir.Path, err.Error())
 }
 
 func (s *server) logDataDir() {
 	s.log.Info("data directory", "path", s.dataDir.Path, "file_system", s.dataDir.FileSystem,
 		"free", units.HumanBytes(s.dataDir.Free), "quota", units.HumanBytes(s.Storage.Quota))
+
 	for _, w := range s.dataDir.Warnings() {
 		s.log.Warn(w, "path", s.dataDir.Path)
 	}
@@ -82,11 +90,13 @@ func (s *server) resolveEdgeID() error {
 	if err != nil {
 		return exit.New(exit.Failure, "cannot use the data directory", s.dataDir.Path, err.Error())
 	}
+
 	s.edgeID = id.Name
 	if id.Warning != "" {
 		s.dataDir.CloneWarning = id.Warning
 		s.log.Warn(id.Warning, "path", s.dataDir.Path)
 	}
+
 	return nil
 }
 

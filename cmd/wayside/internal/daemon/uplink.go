@@ -22,6 +22,7 @@ func (s *server) newUplink() (err error) {
 	if s.Uplink.URL == "" {
 		return nil
 	}
+
 	o := config.UplinkOptions(&s.Config, s.edgeID)
 	o.Logger = s.log
 	o.DownlinksReady = s.componentsStarted
@@ -29,21 +30,25 @@ func (s *server) newUplink() (err error) {
 	if m := component.Find[component.MQTT](s.Components); m != nil {
 		o.CheckMQTT = m.CheckMessage
 	}
+
 	o.OnStateChange = s.wakeHealthMonitor
 	o.Auth, s.uplinkFiles = creds.UplinkAuth(&s.Config, s.log)
 	if err := s.loadFiles(s.uplinkFiles,
 		"failed to load an uplink credential file; forwarding waits until it is valid"); err != nil {
 		return err
 	}
+
 	if err := s.loadSchemas(); err != nil {
 		return err
 	}
+
 	o.Store = s.store
 	o.Restored = s.store.Copied()
 	o.Routes = s.schemas.apply(o.Routes)
 	if s.uplink, err = uplink.New(o); err != nil {
 		return exit.New(exit.Usage, "invalid configuration", "uplink", err.Error())
 	}
+
 	return nil
 }
 
@@ -60,8 +65,10 @@ func (s *server) startUplink() error {
 		}
 		s.cursors, s.deadLetters = uplink.Suspend(s.broker, o)
 		s.log.Info("uplink", "state", "off", "routes", len(s.Uplink.Routes), "downlinks", len(s.Uplink.Downlinks))
+
 		return nil
 	}
+
 	s.uplink.Start(s.broker)
 	s.cursors = s.uplink.Cursors()
 	s.deadLetters = s.uplink.DeadLetters()
@@ -73,7 +80,9 @@ func (s *server) startUplink() error {
 	if s.Uplink.ProxyURL != "" {
 		attrs = append(attrs, "proxy", s.Uplink.ProxyURL)
 	}
+
 	s.log.Info("uplink", attrs...)
+
 	return nil
 }
 
@@ -99,6 +108,7 @@ func (s *server) hideInternalNames(text string) string {
 	if cursors := s.startedCursors.Load(); cursors != nil {
 		return cursors.Routes().QueueFilters.HideInternalNames(text)
 	}
+
 	return edge.HideInternalNames(text)
 }
 
@@ -111,9 +121,11 @@ const uplinkStopTimeout = 2 * time.Second
 func (s *server) stopUplink(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, uplinkStopTimeout)
 	defer cancel()
+
 	if s.uplink.Close(ctx) != nil {
 		s.log.Info("stopped waiting for the cloud; unconfirmed messages are resent after the next start")
 	}
+
 	return nil
 }
 
@@ -134,10 +146,12 @@ func (s *server) uplinkStatus() *api.Status {
 			OrphanedRoutes: s.cursors.Orphaned(context.Background()),
 		}
 	}
+
 	st := s.uplink.Status()
 	r := st.Report(maxUplinkTopics)
 	r.EdgeID = s.edgeID
 	r.Credentials = s.uplinkCredentialWarnings(&st)
+
 	return r
 }
 

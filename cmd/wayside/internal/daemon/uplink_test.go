@@ -19,14 +19,17 @@ func TestStatusListsFailingTopicsFirst(t *testing.T) {
 	if len(r.Topics) != maxUplinkTopics || r.Omitted != 200 || r.Backlog != 600 || r.Sent != 900 {
 		t.Errorf("%d topics and %d more, backlog %d, sent %d", len(r.Topics), r.Omitted, r.Backlog, r.Sent)
 	}
+
 	for i, want := range []api.State{"refused", "backing off", "connected"} {
 		if r.Topics[i].State != want {
 			t.Errorf("topic %d is %s, want %s", i, r.Topics[i].State, want)
 		}
 	}
+
 	if r.Topics[2].BacklogBytes != 297 || r.Topics[99].BacklogBytes != 200 {
 		t.Errorf("backlogs from %d to %d", r.Topics[2].BacklogBytes, r.Topics[99].BacklogBytes)
 	}
+
 	few := new(cmdtest.UplinkStatus(3)).Report(maxUplinkTopics)
 	if len(few.Topics) != 3 || few.Omitted != 0 || few.Topics[0].Topic != "persistent://public/a/t0" {
 		t.Errorf("of three: %+v", few)
@@ -51,10 +54,12 @@ func TestUplinkMetricsAreBounded(t *testing.T) {
 	if want := maxUplinkTopics*perTopic + fixed; len(lines) != want {
 		t.Errorf("got %d series, want %d", len(lines), want)
 	}
+
 	lines = scrapeLines(t, cmdtest.UplinkStatus(300))
 	if want := 2*perTopic + fixed; len(lines) != want {
 		t.Errorf("got %d series, want %d", len(lines), want)
 	}
+
 	for _, want := range []string{
 		"pulsar_replication_backlog cluster=standalone namespace=public/a remote_cluster=cloud route=r 300",
 		"pulsar_replication_connected_count cluster=standalone namespace=public/a remote_cluster=cloud route=r 149",
@@ -76,12 +81,14 @@ func scrapeLines(t *testing.T, st uplink.Status) map[string]bool {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	var text strings.Builder
 	for _, f := range families {
 		if _, err := expfmt.MetricFamilyToText(&text, f); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	lines := map[string]bool{}
 	for line := range strings.Lines(text.String()) {
 		name, rest, _ := strings.Cut(strings.TrimSpace(line), "{")
@@ -92,6 +99,7 @@ func scrapeLines(t *testing.T, st uplink.Status) map[string]bool {
 			lines[strings.Join(append(append([]string{name}, all...), value), " ")] = true
 		}
 	}
+
 	return lines
 }
 
@@ -101,6 +109,7 @@ func TestDownlinkMetrics(t *testing.T) {
 		{From: "persistent://a/b/c", To: "persistent://d/e/f", State: api.Connected, Received: 7},
 	}
 	all := scrapeLines(t, st)
+
 	for _, want := range []string{
 		"wayside_downlink_received_total cluster=standalone from=persistent://a/b/c remote_cluster=cloud topic=persistent://d/e/f 7",
 		"wayside_downlink_connected cluster=standalone from=persistent://a/b/c remote_cluster=cloud topic=persistent://d/e/f 1",
@@ -127,6 +136,7 @@ func TestUplinkStateMetricHasFixedReasons(t *testing.T) {
 				t.Errorf("error text in a label: %s", got)
 			}
 		}
+
 		if !found {
 			t.Errorf("state %s lacks reason %s", state, want)
 		}

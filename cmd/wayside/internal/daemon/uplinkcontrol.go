@@ -32,11 +32,13 @@ func (s *server) controlRoutes() []rest.Route {
 				if err := rest.DecodeStrict(r, &req, fields...); err != nil {
 					return nil, err
 				}
+
 				return h(r.Context(), &req)
 			},
 		}
 	}
 	c := controlService{s}
+
 	return []rest.Route{
 		get("/routes", c.listRoutes),
 		get("/routes/orphaned", c.showOrphanedRoute),
@@ -68,6 +70,7 @@ func (c controlService) withUplink(fn func(*uplink.Uplink) (any, error)) (any, e
 	if c.server.uplink == nil {
 		return nil, conflict("the uplink is off: set uplink.url and restart the broker")
 	}
+
 	return withConflicts(fn(c.server.uplink))
 }
 
@@ -77,9 +80,11 @@ func withConflicts(value any, err error) (any, error) {
 	if rejected, ok := errors.AsType[api.RequestError](err); ok {
 		return nil, conflict(string(rejected))
 	}
+
 	if errors.Is(err, edge.ErrTopicNotFound) || errors.Is(err, edge.ErrSubscriptionNotFound) {
 		return nil, conflict(err.Error())
 	}
+
 	return value, err
 }
 
@@ -89,8 +94,10 @@ func (c controlService) listRoutes(r *http.Request) (any, error) {
 			return api.Routes{Routes: []api.RouteStatus{}, OrphanedRoutes: orphaned}, nil
 		}
 	}
+
 	return c.withUplink(func(u *uplink.Uplink) (any, error) {
 		st := u.Status()
+
 		return api.Routes{
 			RateLimit:      st.RateLimit,
 			DataCap:        st.DataCap,
@@ -118,6 +125,7 @@ func (c controlService) moveRoute(_ context.Context, req *api.Request) (any, err
 		if moved.Repeated > 0 {
 			c.server.health.Problems() // stores the warning, so that a crash does not remove it
 		}
+
 		return moved, err
 	})
 }
@@ -142,9 +150,11 @@ func (c controlService) setRate(_ context.Context, req *api.Request) (any, error
 	if req.Rate == nil {
 		return nil, rest.Errorf(http.StatusBadRequest, `Body needs "rate" in bytes per second, 0 for no limit`)
 	}
+
 	if *req.Rate < 0 {
 		return nil, rest.Errorf(http.StatusPreconditionFailed, "Rate must not be negative")
 	}
+
 	return c.withUplink(func(u *uplink.Uplink) (any, error) {
 		u.SetRateLimit(*req.Rate)
 		c.server.log.Info("uplink rate limit set by an operator", "bytes_per_second", *req.Rate)
@@ -163,7 +173,9 @@ func (c controlService) reload(ctx context.Context, _ *api.Request) (any, error)
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
+
 	outcome := <-done
+
 	return outcome.result, invalidConfig(outcome.err)
 }
 
@@ -171,6 +183,7 @@ func (c controlService) trustClock(context.Context, *api.Request) (any, error) {
 	if report := c.server.broker.Clock().Trust(); !report.Trusted {
 		return nil, conflict(report.Reason)
 	}
+
 	return nil, nil
 }
 
@@ -180,6 +193,7 @@ func (c controlService) withDeadLetters(fn func(*uplink.DeadLetterQueue) (any, e
 	if queue != nil && len(queue.Topics()) > 0 {
 		return withConflicts(fn(queue))
 	}
+
 	return c.withUplink(func(*uplink.Uplink) (any, error) { return fn(queue) })
 }
 
@@ -189,6 +203,7 @@ func (c controlService) listDeadLetters(r *http.Request) (any, error) {
 	if err != nil || limit < 1 {
 		return nil, rest.Errorf(http.StatusPreconditionFailed, "Parameter n must be a positive integer")
 	}
+
 	q := api.DeadLetterQuery{
 		Topic:  params.Get("topic"),
 		At:     params.Get("at"),
@@ -196,6 +211,7 @@ func (c controlService) listDeadLetters(r *http.Request) (any, error) {
 		Limit:  limit,
 		Reason: params.Get("reason"),
 	}
+
 	return c.withDeadLetters(func(queue *uplink.DeadLetterQueue) (any, error) { return queue.List(r.Context(), q) })
 }
 
@@ -211,6 +227,7 @@ func (c controlService) retryDeadLetter(ctx context.Context, req *api.Request) (
 	if len(req.IDs) != 1 {
 		return nil, rest.Errorf(http.StatusPreconditionFailed, `Body needs exactly one ID in "ids"`)
 	}
+
 	return c.withUplink(func(u *uplink.Uplink) (any, error) {
 		// The client library cannot be interrupted, so shutdown must not wait for this request.
 		// Uplink.Close waits for the retry as long as for any other send.
@@ -221,12 +238,14 @@ func (c controlService) retryDeadLetter(ctx context.Context, req *api.Request) (
 			result.Target, result.LinkDown, err = u.RetryDeadLetter(ctx, req.Topic, req.IDs[0])
 			done <- err
 		}()
+
 		select {
 		case err := <-done:
 			if rejected, ok := errors.AsType[api.RequestError](err); ok {
 				result.Reason = string(rejected)
 				err = nil
 			}
+
 			return result, err
 		case <-c.server.stopping:
 			return api.RetryResult{LinkDown: true, Reason: "the broker is stopping; retry after the next start"}, nil
@@ -238,6 +257,7 @@ func (c controlService) dropDeadLetters(ctx context.Context, req *api.Request) (
 	if u := c.server.uplink; u != nil { // It waits for a retry that is in progress.
 		return withConflicts(nil, u.DropDeadLetters(ctx, req.Topic, req.IDs))
 	}
+
 	return c.withDeadLetters(func(queue *uplink.DeadLetterQueue) (any, error) {
 		return nil, queue.Drop(ctx, req.Topic, req.IDs)
 	})

@@ -24,6 +24,7 @@ func (d *doctor) checkFiles(files []*creds.ReloadingFile, advice string) {
 			d.report(Fail, "credentials", fmt.Sprintf("%s: %v", f.Key, err), advice)
 			continue
 		}
+
 		d.report(OK, "credentials", f.Key+" is valid", "")
 		secret := f.Paths[len(f.Paths)-1] // a key follows its certificate
 		public := strings.HasSuffix(f.Key, "ca_file") || f.Key == "auth.token.public_key_file" ||
@@ -41,6 +42,7 @@ func (d *doctor) checkInboundAuth(ctx context.Context) {
 	if text := inbound.SkippedUsers(); text != "" {
 		d.report(Warn, "credentials", "auth.basic.htpasswd_file: "+text, "")
 	}
+
 	d.checkClientCA()
 	if inbound.JWKS != nil {
 		if _, err := inbound.JWKS.Fetch(ctx); err != nil {
@@ -50,6 +52,7 @@ func (d *doctor) checkInboundAuth(ctx context.Context) {
 			d.report(OK, "credentials", "auth.token.jwks_url is valid", "")
 		}
 	}
+
 	if c := inbound.Certificate(); c != nil {
 		d.checkExpiry("certificate", uplink.CredentialInfo{
 			Description: "this broker's certificate for " + listener.CertificateName(c),
@@ -77,6 +80,7 @@ func (d *doctor) checkClientCA() {
 	default:
 		d.report(Note, "credentials", logsIn, "")
 	}
+
 	bundle, _ := os.ReadFile(d.TLS.ClientCAFile) // checkFiles reports the error
 	for block, rest := pem.Decode(bundle); block != nil; block, rest = pem.Decode(rest) {
 		c, err := x509.ParseCertificate(block.Bytes)
@@ -93,6 +97,7 @@ func (d *doctor) checkCertificateHost(c *x509.Certificate) {
 	if d.Listen.Advertised == "" || d.Listen.PulsarTLS == "" {
 		return
 	}
+
 	host := config.AdvertisedHost(d.Listen.Advertised)
 	if err := c.VerifyHostname(host); err != nil {
 		d.report(Fail, "certificate",
@@ -100,6 +105,7 @@ func (d *doctor) checkCertificateHost(c *x509.Certificate) {
 			"add the host to the certificate's subject alternative names, or change listen.advertised")
 		return
 	}
+
 	d.report(OK, "certificate", "tls.cert_file covers "+host+", the host of listen.advertised", "")
 }
 

@@ -22,8 +22,10 @@ func TestExpiringClientCAIsAWarning(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		bundle = append(bundle, text...)
 	}
+
 	var warnings string
 	d := doctor{emit: func(f Finding) {
 		if f.Severity == Warn {
@@ -34,6 +36,7 @@ func TestExpiringClientCAIsAWarning(t *testing.T) {
 	if err := os.WriteFile(d.TLS.ClientCAFile, bundle, 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	d.checkClientCA()
 	if !strings.Contains(warnings, "CN=expiring") || !strings.Contains(warnings, "CN=expired") ||
 		strings.Contains(warnings, "CN=fresh") {

@@ -25,15 +25,18 @@ func (d *doctor) checkDataDir(ctx context.Context) {
 		d.report(Fail, "data directory", err.Error(), "")
 		return
 	}
+
 	at := dir.Path
 	if !dir.Exists {
 		at = filepath.Dir(dir.Path)
 	}
+
 	d.report(OK, "data directory", fmt.Sprintf("%s on %s", dir.Path, dir.FileSystem), "")
 	dir.ForeignOwner = "" // Root may check the service's directory.
 	for _, w := range dir.Warnings() {
 		d.report(Fail, "data directory", w, "choose another directory with storage.path")
 	}
+
 	d.checkMount(at, &dir)
 	d.checkSpace(&dir)
 	d.checkSyncLatency(ctx, at, &dir)
@@ -51,19 +54,23 @@ func (d *doctor) checkMount(at string, dir *host.DataDir) {
 		d.report(Warn, "file system",
 			dir.FileSystem+" does not guarantee that synced data survives a power cut", "use ext4 or f2fs")
 	}
+
 	text, err := os.ReadFile("/proc/self/mountinfo")
 	var st unix.Stat_t
 	if err == nil {
 		err = unix.Stat(at, &st)
 	}
+
 	var fs unix.Statfs_t
 	if err == nil {
 		err = unix.Statfs(at, &fs)
 	}
+
 	if err != nil {
 		d.report(Note, "mount", "cannot read the mount options: "+err.Error(), "")
 		return
 	}
+
 	//nolint:unconvert // the field type depends on the architecture
 	options := mountOptions(string(text), fmt.Sprintf("%d:%d", unix.Major(uint64(st.Dev)), unix.Minor(uint64(st.Dev))))
 	// The options may be those of another mount of the device, such as a container's read-only root.
@@ -91,6 +98,7 @@ func mountOptions(mounts, device string) []string {
 			return slices.Compact(strings.Split(fields[5]+","+end[len(end)-1], ","))
 		}
 	}
+
 	return nil
 }
 
@@ -129,11 +137,13 @@ func (d *doctor) checkSyncLatency(ctx context.Context, at string, dir *host.Data
 	if err == nil {
 		appends, err = measureSyncs(ctx, at, false)
 	}
+
 	if err != nil {
 		d.report(Fail, "sync", "cannot write and sync a file in "+at+": "+exit.NetCause(err).Error(),
 			"check whether the disk is full or failing")
 		return
 	}
+
 	median := overwrite[len(overwrite)/2]
 	worst := overwrite[len(overwrite)-1]
 	text := fmt.Sprintf("fsync latency: median %v, max %v",
@@ -148,6 +158,7 @@ func (d *doctor) checkSyncLatency(ctx context.Context, at string, dir *host.Data
 	default:
 		d.report(OK, "sync", text, "")
 	}
+
 	if appended := appends[len(appends)/2]; median*11/10 < appended {
 		d.report(OK, "recycling",
 			fmt.Sprintf("reusing journal segments is faster than appending, which takes %v",
@@ -165,30 +176,39 @@ func measureSyncs(ctx context.Context, at string, overwrite bool) (latencies []t
 	if err != nil {
 		return nil, err
 	}
+
 	defer func() { err = errors.Join(err, f.Close(), os.Remove(f.Name())) }()
+
 	if overwrite {
 		if _, err := f.WriteAt(make([]byte, probeSyncs*probePageSize), 0); err != nil {
 			return nil, err
 		}
 	}
+
 	if err := f.Sync(); err != nil {
 		return nil, err
 	}
+
 	page := make([]byte, probePageSize)
 	page[0] = 1
 	for i := range int64(probeSyncs) {
 		if ctx.Err() != nil {
 			return nil, ctx.Err()
 		}
+
 		start := time.Now()
 		if _, err := f.WriteAt(page, i*probePageSize); err != nil {
 			return nil, err
 		}
+
 		if err := syscall.Fdatasync(int(f.Fd())); err != nil {
 			return nil, err
 		}
+
 		latencies = append(latencies, time.Since(start))
 	}
+
 	slices.Sort(latencies)
+
 	return latencies, nil
 }

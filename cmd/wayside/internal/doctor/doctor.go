@@ -53,9 +53,11 @@ type doctor struct {
 func Run(ctx context.Context, cfg config.Loaded, opts Options, report func(Finding)) error {
 	d := &doctor{Loaded: cfg, Options: opts, emit: report}
 	d.report(OK, "configuration", "read from "+d.Source(), "")
+
 	for _, warning := range d.Warnings {
 		d.report(Warn, "configuration", warning, "")
 	}
+
 	for _, check := range []func(context.Context){
 		d.checkDataDir, d.checkStore, d.checkLimits, d.checkClock, d.checkPorts, d.checkAdvertised, d.checkInboundAuth,
 		d.checkComponents, d.checkUplink, d.checkCloudPolicies,
@@ -63,8 +65,10 @@ func Run(ctx context.Context, cfg config.Loaded, opts Options, report func(Findi
 		if ctx.Err() != nil {
 			return exit.New(exit.Failure, "stopped", "doctor", "run it again")
 		}
+
 		check(ctx)
 	}
+
 	return nil
 }
 
@@ -102,6 +106,7 @@ func (c componentChecker) Note(message, advice string) {
 	if advice == "" {
 		severity = OK
 	}
+
 	c.doctor.report(severity, c.name, message, advice)
 }
 

@@ -21,9 +21,11 @@ import (
 func (d *doctor) checkLimits(context.Context) {
 	const spare = 100              // The store, the listeners and the uplink need these.
 	protocols := map[string]bool{} // each has its own limit
+
 	for _, l := range d.Listeners() {
 		protocols[l.Protocol()] = true
 	}
+
 	delete(protocols, "admin")
 	clients := d.Limits.Connections * len(protocols)
 	var files unix.Rlimit
@@ -36,16 +38,19 @@ func (d *doctor) checkLimits(context.Context) {
 			d.report(OK, "open files", fmt.Sprintf("the limit is %d", files.Cur), "")
 		}
 	}
+
 	free := memoryAvailable()
 	if free == 0 {
 		return
 	}
+
 	text := fmt.Sprintf("%s is available, limits.memory is %s",
 		units.HumanBytes(free), units.HumanBytes(d.Limits.Memory))
 	if free < d.Limits.Memory {
 		d.report(Warn, "memory", text, "free some memory, or lower limits.memory if it is above 64MiB")
 		return
 	}
+
 	d.report(OK, "memory", text, "")
 }
 
@@ -55,9 +60,11 @@ func memoryAvailable() (bytes int64) {
 	if err != nil {
 		return 0
 	}
+
 	_, rest, _ := strings.Cut(string(text), "MemAvailable:")
 	number, _, _ := strings.Cut(strings.TrimSpace(rest), " ")
 	bytes, _ = strconv.ParseInt(number, 10, 64)
+
 	return bytes << 10
 }
 
@@ -91,10 +98,12 @@ func (d *doctor) checkPorts(context.Context) {
 			d.report(Fail, p.Key, err.Error(), "")
 			continue
 		}
+
 		if p.IsExposed(&d.Config, scope) {
 			d.report(Warn, p.Key, p.Address+state+"open to "+scope+" without authentication", d.ExposureAdvice())
 			continue
 		}
+
 		d.report(OK, p.Key, p.Address+state+scope, p.RemoteHint(&d.Config, scope))
 	}
 }
@@ -109,6 +118,7 @@ func (d *doctor) checkAdvertisedHost(ctx context.Context, key, advertised, advic
 	if advertised == "" {
 		return
 	}
+
 	hostName := config.AdvertisedHost(advertised)
 	found, err := net.DefaultResolver.LookupHost(ctx, hostName)
 	if err != nil {
@@ -116,6 +126,7 @@ func (d *doctor) checkAdvertisedHost(ctx context.Context, key, advertised, advic
 			hostName, exit.NetCause(err)), advice)
 		return
 	}
+
 	for _, address := range found {
 		if l, err := net.Listen("tcp", net.JoinHostPort(address, "0")); err == nil {
 			d.report(OK, key, "clients are directed to "+hostName+", which is a local address: "+host.Scope(l.Addr()),
@@ -124,6 +135,7 @@ func (d *doctor) checkAdvertisedHost(ctx context.Context, key, advertised, advic
 			return
 		}
 	}
+
 	d.report(Warn, key, "clients are directed to "+hostName+
 		", which is not a local address; this works only if it forwards to this machine", advice)
 }

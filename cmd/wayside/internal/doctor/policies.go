@@ -37,6 +37,7 @@ func (d *doctor) checkCloudPolicies(ctx context.Context) {
 	if d.Uplink.URL == "" {
 		return
 	}
+
 	auth, _ := creds.UplinkAuth(&d.Config, slog.New(slog.DiscardHandler))
 	d.proxy = auth.Proxy
 	credentials := &d.CloudCredentials
@@ -44,6 +45,7 @@ func (d *doctor) checkCloudPolicies(ctx context.Context) {
 		// never downgrade the uplink's token to plain text
 		credentials.TokenFile = cmp.Or(credentials.TokenFile, d.Uplink.TokenFile)
 	}
+
 	credentials.CAFile = cmp.Or(credentials.CAFile, d.Uplink.CAFile)
 	o := config.UplinkOptions(&d.Config, d.Edge.ID)
 	for _, name := range o.Targets() {
@@ -57,6 +59,7 @@ func (d *doctor) checkCloudPolicies(ctx context.Context) {
 				fmt.Sprintf("run: pulsar-admin namespaces get-retention %s; pulsar-admin topics subscriptions %s",
 					t.namespace, t.example()))
 		}
+
 		if err := d.checkDeduplication(ctx, t); err != nil {
 			d.report(Warn, "deduplication",
 				fmt.Sprintf("%s: not verified (%v); without deduplication messages can arrive twice", t, err),
@@ -70,6 +73,7 @@ func (t cloudTarget) example() string {
 	if t.wildcard() {
 		return t.namespace + "/TOPIC"
 	}
+
 	return t.String()
 }
 
@@ -82,10 +86,12 @@ func (d *doctor) checkRetention(ctx context.Context, t cloudTarget) error {
 	if err := d.cloudPolicy(ctx, t, "retention", "retention", &policy); err != nil {
 		return err
 	}
+
 	if policy != nil && policy.RetentionTimeInMinutes != 0 && policy.RetentionSizeInMB != 0 {
 		d.report(OK, check, t.String()+" has a retention policy", "")
 		return nil
 	}
+
 	defaults, defaultsErr := d.cloudDefaults(ctx)
 	isSet := func(name string) bool { return cmp.Or(defaults[name], "0") != "0" }
 	hasDefault := defaultsErr == nil && isSet("defaultRetentionTimeInMinutes") && isSet("defaultRetentionSizeInMB")
@@ -93,6 +99,7 @@ func (d *doctor) checkRetention(ctx context.Context, t cloudTarget) error {
 		d.report(OK, check, t.String()+" has the cloud's default retention", "")
 		return nil
 	}
+
 	unsubscribed, err := d.unsubscribedTopic(ctx, t)
 	switch {
 	case err != nil:
@@ -109,6 +116,7 @@ func (d *doctor) checkRetention(ctx context.Context, t cloudTarget) error {
 	default:
 		d.report(OK, check, t.String()+" has a subscription", "")
 	}
+
 	return nil
 }
 
@@ -121,10 +129,12 @@ func (d *doctor) unsubscribedTopic(ctx context.Context, t cloudTarget) (string, 
 		d.cloudGet(ctx, path+"/partitioned", &partitioned)); err != nil {
 		return "", err
 	}
+
 	pattern, err := regexp.Compile("^" + strings.ReplaceAll(regexp.QuoteMeta(t.topic), `\*`, ".*") + "$")
 	if err != nil {
 		return "", err
 	}
+
 	checked := 0
 	for _, full := range append(partitioned, plain...) {
 		name, err := edge.ParseTopicName(full)
@@ -133,22 +143,27 @@ func (d *doctor) unsubscribedTopic(ctx context.Context, t cloudTarget) (string, 
 		if err != nil || internal || !pattern.MatchString(name.Local) {
 			continue
 		}
+
 		checked++
 		if checked > maxCheckedTopics {
 			return "", fmt.Errorf("no retention, and more than %d topics to check for subscriptions", maxCheckedTopics)
 		}
+
 		var subscriptions []string
 		err = d.cloudGet(ctx, "persistent/"+t.namespace+"/"+name.Local+"/subscriptions", &subscriptions)
 		if err != nil && !errors.Is(err, errNotFound) {
 			return "", err
 		}
+
 		if len(subscriptions) == 0 {
 			return t.namespace + "/" + name.Local, nil
 		}
 	}
+
 	if checked == 0 {
 		return t.String(), nil
 	}
+
 	return "", nil
 }
 
@@ -158,19 +173,23 @@ func (d *doctor) checkDeduplication(ctx context.Context, t cloudTarget) error {
 	if err := d.cloudPolicy(ctx, t, "deduplicationEnabled", "deduplication", &enabled); err != nil {
 		return err
 	}
+
 	if enabled == nil {
 		defaults, err := d.cloudDefaults(ctx)
 		if err != nil {
 			return fmt.Errorf("no policy is set, and the cloud's default cannot be read: %w", err)
 		}
+
 		enabled = new(defaults["brokerDeduplicationEnabled"] == "true")
 	}
+
 	if *enabled {
 		d.report(OK, "deduplication", t.String()+": deduplication is on", "")
 	} else {
 		d.report(Warn, "deduplication", t.String()+": deduplication is off, so messages can arrive twice",
 			"run: pulsar-admin namespaces set-deduplication "+t.namespace+" --enable")
 	}
+
 	return nil
 }
 
@@ -180,14 +199,17 @@ func (d *doctor) cloudPolicy(ctx context.Context, t cloudTarget, ofTopic, ofName
 	if strings.Contains(t.namespace, "*") {
 		return errors.New("the namespace depends on the topic or the edge ID")
 	}
+
 	var raw json.RawMessage
 	if !t.wildcard() {
 		// This fails if the topic does not exist yet or topic policies are disabled; the namespace decides then.
 		_ = d.cloudGet(ctx, "persistent/"+t.String()+"/"+ofTopic, &raw)
 	}
+
 	if raw == nil || string(raw) == "null" {
 		return d.cloudGet(ctx, "namespaces/"+t.namespace+"/"+ofNamespace, policy)
 	}
+
 	return json.Unmarshal(raw, policy)
 }
 
@@ -202,11 +224,14 @@ func (d *doctor) cloudGet(ctx context.Context, path string, value any) error {
 	if d.CloudAdmin == "" {
 		return errors.New("--cloud-admin URL is not given")
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, adminclient.ReadTimeout)
 	defer cancel()
+
 	client := adminclient.New(d.CloudAdmin, d.CloudCredentials)
 	client.Proxy = d.proxy
 	status, raw, err := client.Do(ctx, http.MethodGet, "/admin/v2/"+path, nil)
+
 	switch {
 	case err != nil:
 		forCloud := strings.NewReplacer("--admin",
@@ -219,5 +244,6 @@ func (d *doctor) cloudGet(ctx context.Context, path string, value any) error {
 	case len(bytes.TrimSpace(raw)) == 0:
 		return nil
 	}
+
 	return json.Unmarshal(raw, value)
 }

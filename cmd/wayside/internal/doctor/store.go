@@ -31,6 +31,7 @@ func (d *doctor) checkStore(ctx context.Context) {
 	if err != nil || !dir.Exists { // reported by checkDataDir
 		return
 	}
+
 	i, err := fsck.Inspect(dir.Path)
 	switch {
 	case errors.Is(err, fsck.ErrNoStore):
@@ -42,15 +43,19 @@ func (d *doctor) checkStore(ctx context.Context) {
 		d.report(Fail, "store", dir.StoreError("cannot read the data directory", err).Error(), "")
 		return
 	}
+
 	if size := dir.Size(); size > maxVerifiedStore {
 		for _, f := range i.Repairable() {
 			d.report(Fail, "store", f.Problem+": "+edge.HideInternalNames(f.Subject), f.Advice)
 		}
+
 		_ = i.Close() // nothing was written
 		d.report(Note, "store", "only the metadata of "+units.HumanBytes(size)+" was verified",
 			"to verify every message, run: wayside store check "+dir.Path)
+
 		return
 	}
+
 	shown := 0
 	sum, err := i.Check(func(f fsck.Finding) {
 		if !f.Note && shown < maxStoreFindings {
@@ -74,6 +79,7 @@ func (d *doctor) checkRunningBroker(ctx context.Context) {
 	// The credentials on the command line are for the cloud, and /readyz needs none.
 	ctx, cancel := context.WithTimeout(ctx, adminclient.ReadTimeout)
 	defer cancel()
+
 	var h health.Report
 	_, raw, err := adminclient.New(d.LocalAdminURL(), adminclient.Credentials{}).Do(ctx, http.MethodGet, "/readyz", nil)
 	if err != nil || json.Unmarshal(raw, &h) != nil || h.Problems == nil {
@@ -82,9 +88,11 @@ func (d *doctor) checkRunningBroker(ctx context.Context) {
 			"run: wayside status")
 		return
 	}
+
 	if h.Healthy {
 		d.report(OK, "health", "the running broker is healthy; its store can be verified only while it is stopped", "")
 	}
+
 	for _, p := range h.Problems {
 		// with authentication, the message starts with the code
 		text := p.Code + ": " + strings.TrimPrefix(p.Message, p.Code+": ")

@@ -29,11 +29,13 @@ func (d *doctor) checkUplink(ctx context.Context) {
 		d.report(OK, "uplink", "off", "")
 		return
 	}
+
 	hosts, err := uplink.Hosts(d.Uplink.URL)
 	if err != nil {
 		d.report(Fail, "uplink", err.Error(), "")
 		return
 	}
+
 	d.checkSchemaFiles()
 	auth := d.checkUplinkCredentials()
 	reached := false
@@ -41,6 +43,7 @@ func (d *doctor) checkUplink(ctx context.Context) {
 	if len(hosts) > 1 {
 		unreachable = Warn // the uplink needs only one of them
 	}
+
 	for _, host := range hosts {
 		if d.isOwnBroker(ctx, host) {
 			d.report(unreachable, "uplink", "uplink.url names "+host+", which is this gateway's own broker",
@@ -51,6 +54,7 @@ func (d *doctor) checkUplink(ctx context.Context) {
 			reached = d.checkHost(ctx, host, unreachable) || reached
 		}
 	}
+
 	if reached {
 		d.checkConnection(ctx, auth)
 	} else if len(hosts) > 1 {
@@ -70,20 +74,25 @@ func (d *doctor) checkHost(ctx context.Context, hostName string, failure Severit
 			"check the host name in uplink.url, the network connection and /etc/resolv.conf")
 		return false
 	}
+
 	d.lookupTime = max(d.lookupTime, time.Since(start))
 	d.report(OK, "name", fmt.Sprintf("%s resolved to %s in %v",
 		name, strings.Join(addresses, ", "), time.Since(start).Round(time.Millisecond)), "")
+
 	for i := range addresses { // a second lookup could use up the timeout
 		addresses[i] = net.JoinHostPort(addresses[i], port)
 	}
+
 	start = time.Now()
 	if err := host.DialAny(ctx, addresses...); err != nil {
 		d.report(failure, "uplink", fmt.Sprintf("%s is not reachable: %v", hostName, exit.NetCause(err)),
 			"check the port, firewall and network connection")
 		return false
 	}
+
 	d.report(OK, "uplink", fmt.Sprintf("connected to %s in %v", hostName, time.Since(start).Round(time.Millisecond)),
 		"")
+
 	return true
 }
 
@@ -92,19 +101,23 @@ func (d *doctor) checkHost(ctx context.Context, hostName string, failure Severit
 func (d *doctor) checkTunnel(ctx context.Context, proxy *uplink.Proxy, hostName string, failure Severity) bool {
 	ctx, cancel := context.WithTimeout(ctx, 2*uplink.DefaultOptions().OperationTimeout)
 	defer cancel()
+
 	start := time.Now()
 	conn, err := proxy.DialContext(ctx, "tcp", hostName)
 	if e, ok := errors.AsType[*uplink.ProxyError](err); ok {
 		d.report(failure, "proxy", e.Summary(), e.Advice)
 		return false
 	}
+
 	if err != nil {
 		d.report(failure, "proxy", err.Error(), "check uplink.proxy")
 		return false
 	}
+
 	conn.Close()
 	d.report(OK, "proxy", fmt.Sprintf("%s opened a tunnel to %s in %v",
 		proxy.URL, hostName, time.Since(start).Round(time.Millisecond)), "")
+
 	return true
 }
 
@@ -114,6 +127,7 @@ func (d *doctor) checkSchemaFiles() {
 		if r.SchemaFile == "" {
 			continue
 		}
+
 		if _, err := config.ReadSchema(r.SchemaFile); err != nil {
 			d.report(Fail, "schema", err.Error(), "install a valid file; until then, the route's messages wait")
 		}
@@ -128,6 +142,7 @@ func (d *doctor) checkUplinkCredentials() uplink.Auth {
 	if sendsSecret && strings.HasPrefix(d.Uplink.URL, "pulsar://") {
 		d.report(Warn, "credentials", "sent to "+d.Uplink.URL+" without encryption", "use pulsar+ssl://")
 	}
+
 	return auth
 }
 
@@ -143,9 +158,11 @@ func (d *doctor) checkConnection(ctx context.Context, auth uplink.Auth) {
 			NotAfter:    probe.Expires,
 		})
 	}
+
 	if probe.Credentials.Description != "" && auth.OAuth2 == nil { // OAuth2 tokens are renewed automatically
 		d.checkExpiry("credentials", probe.Credentials)
 	}
+
 	if probe.SmallPackets {
 		d.report(Warn, "uplink",
 			fmt.Sprintf("the path to the cloud drops large packets, so the uplink limits them to %d bytes",
@@ -160,6 +177,7 @@ func (d *doctor) checkConnection(ctx context.Context, auth uplink.Auth) {
 			return
 		}
 	}
+
 	if probe.Unusable {
 		d.report(Fail, "uplink", err.Error(), uplink.AdvertisedAdvice)
 		return
@@ -170,23 +188,30 @@ func (d *doctor) checkConnection(ctx context.Context, auth uplink.Auth) {
 		d.report(OK, "uplink", "the cloud accepted the connection; there is no route yet", "")
 		return
 	}
+
 	if err != nil {
 		advice := "check uplink.url, uplink.tls and uplink.auth"
 		if probe.Topic != "" {
 			advice = "create the namespace or topic in the cloud and grant this role the produce permission (consume is optional), or correct the route's to"
 		}
+
 		if slices.Contains(uplink.DownlinkSources(o), probe.Topic) {
 			advice = "create the topic in the cloud and grant this role the consume permission, or correct the downlink's from"
 		}
+
 		if probe.Temporary {
 			advice = "try again in a minute; if the failure remains, check the cloud's brokers"
 		}
+
 		if time.Now().Before(host.EarliestTime()) {
 			advice = "set the clock first; certificates cannot be verified with the current time"
 		}
+
 		d.report(Fail, "uplink", err.Error(), advice)
+
 		return
 	}
+
 	d.report(OK, "uplink", "the cloud accepted the connection and a lookup of "+probe.Topic, "")
 }
 
@@ -201,5 +226,6 @@ func (d *doctor) isOwnBroker(ctx context.Context, address string) bool {
 		resolved, _ := net.DefaultResolver.LookupHost(ctx, name) // the connection reports the error
 		names = append(names, resolved...)
 	}
+
 	return slices.ContainsFunc(names, func(n string) bool { return slices.Contains(own, net.JoinHostPort(n, port)) })
 }

@@ -44,15 +44,18 @@ func Print(w io.Writer, err error) int {
 	if err == nil {
 		return OK
 	}
+
 	errs := errorsIn(err)
 	if len(errs) == 0 {
 		errs = []*Error{New(Usage, "invalid usage", err.Error(), "see wayside --help")}
 	}
+
 	for _, e := range errs {
 		for _, line := range e.Lines {
 			fmt.Fprintln(w, "wayside:", tty.Escape(line))
 		}
 	}
+
 	return errs[0].Code
 }
 
@@ -63,11 +66,14 @@ func errorsIn(err error) []*Error {
 		for _, e := range joined.Unwrap() {
 			all = append(all, errorsIn(e)...)
 		}
+
 		return all
 	}
+
 	if e, ok := errors.AsType[*Error](err); ok {
 		return []*Error{e}
 	}
+
 	return nil
 }
 
@@ -80,9 +86,11 @@ func OSReason(err error) string {
 	case errors.As(err, &errno):
 		return errno.Error()
 	}
+
 	if pathErr, ok := errors.AsType[*os.PathError](err); ok {
 		return pathErr.Err.Error()
 	}
+
 	return err.Error()
 }
 
@@ -91,6 +99,7 @@ func NetCause(err error) error {
 	if op, ok := errors.AsType[*net.OpError](err); ok && op.Err != nil {
 		err = op.Err
 	}
+
 	return listener.ExplainDNS(err)
 }
 
@@ -99,5 +108,6 @@ func Lines(err error) []string {
 	if e, ok := errors.AsType[*Error](err); ok {
 		return e.Lines
 	}
+
 	return []string{fmt.Sprint(err)}
 }

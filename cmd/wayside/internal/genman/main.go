@@ -20,6 +20,7 @@ func main() {
 	if len(os.Args) != 2 {
 		log.Fatal("usage: genman DIR")
 	}
+
 	if err := generate(os.Args[1]); err != nil {
 		log.Fatal(err)
 	}

@@ -12,6 +12,7 @@ func TestGenerateWritesAPagePerCommand(t *testing.T) {
 	if err := generate(dir); err != nil {
 		t.Fatal(err)
 	}
+
 	for page, want := range map[string]string{
 		"wayside.1":                "Exit status",
 		"wayside-serve.1":          "--set",

@@ -29,9 +29,11 @@ func ReadBuild() Build {
 	if !ok {
 		return b
 	}
+
 	if v := info.Main.Version; v != "" && v != "(devel)" {
 		b.Version = v
 	}
+
 	for _, s := range info.Settings {
 		switch s.Key {
 		case "vcs.revision":
@@ -44,6 +46,7 @@ func ReadBuild() Build {
 			b.Platform += "v" + s.Value
 		}
 	}
+
 	return b
 }
 
@@ -52,9 +55,11 @@ func (b Build) String() string {
 	if b.modified {
 		commit += " (modified)"
 	}
+
 	version := b.Version
 	if b.Tags != "" {
 		version += " (" + b.Tags + ")"
 	}
+
 	return fmt.Sprintf("wayside %s, commit %s, %s, %s", version, commit, b.GoVersion, b.Platform)
 }

@@ -16,6 +16,7 @@ func SinceBoot() time.Duration {
 	if err := unix.ClockGettime(unix.CLOCK_BOOTTIME, &ts); err != nil {
 		return 0
 	}
+
 	return time.Duration(ts.Nano())
 }
 

@@ -53,12 +53,15 @@ func UserDataDir(system string, uid int, env func(string) (string, bool)) string
 	if uid == 0 || usable || missingMount(system) != "" {
 		return ""
 	}
+
 	if base, _ := env("XDG_DATA_HOME"); filepath.IsAbs(base) {
 		return filepath.Join(base, "wayside")
 	}
+
 	if home, _ := env("HOME"); filepath.IsAbs(home) && filepath.Clean(home) != system {
 		return filepath.Join(home, ".local", "share", "wayside")
 	}
+
 	return ""
 }
 
@@ -68,10 +71,12 @@ func BelongsToAnother(dir string) bool {
 	if missingMount(dir) != "" {
 		return false
 	}
+
 	info, err := os.Stat(dir)
 	if parent := filepath.Dir(dir); err != nil {
 		return parent != dir && BelongsToAnother(parent)
 	}
+
 	return info.IsDir() && foreignOwner(info) != "" && errors.Is(unix.Access(dir, unix.W_OK), fs.ErrPermission)
 }
 
@@ -81,10 +86,12 @@ func InspectDataDir(path string) (DataDir, error) {
 	if err != nil {
 		return DataDir{}, exit.New(exit.Failure, "cannot use the data directory", path, err.Error())
 	}
+
 	d := DataDir{Path: full, unmounted: missingMount(full)}
 	if err := CheckVolume(full); err != nil {
 		return d, err
 	}
+
 	info, err := os.Stat(full)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
@@ -95,12 +102,15 @@ func InspectDataDir(path string) (DataDir, error) {
 		return d, exit.New(exit.Failure, "data directory is a file", full,
 			"specify a directory with --data or storage.path")
 	}
+
 	d.Exists = true
 	if err := unix.Access(full, unix.R_OK|unix.W_OK|unix.X_OK); err != nil {
 		return d, exit.New(exit.Failure, "cannot write to the data directory", full,
 			permissionAdvice(err, full, info, "run wayside as that user"))
 	}
+
 	d.ForeignOwner = foreignOwner(info)
+
 	return d, cmp.Or(d.StatFileSystem(full), checkLinks(full))
 }
 
@@ -115,6 +125,7 @@ func checkLinks(dir string) error {
 				"remove it, or run wayside as that user")
 		}
 	}
+
 	return nil
 }
 
@@ -132,10 +143,12 @@ func (d *DataDir) inspectParent() error {
 		return exit.New(exit.Failure, "parent of the data directory is a file", parent,
 			"choose another directory with --data or storage.path")
 	}
+
 	if err := unix.Access(parent, unix.W_OK|unix.X_OK); err != nil {
 		return exit.New(exit.Failure, "cannot create the data directory", d.Path,
 			permissionAdvice(err, parent, info, "create "+d.Path+" as root and chown it to this user"))
 	}
+
 	return d.StatFileSystem(parent)
 }
 
@@ -145,11 +158,13 @@ func permissionAdvice(err error, directory string, info fs.FileInfo, advice stri
 	if errors.Is(err, syscall.EROFS) {
 		return "the file system is read-only; remount it read-write"
 	}
+
 	owner := ownerOf(info)
 	what := advice
 	if owner == os.Geteuid() {
 		what = "change its mode"
 	}
+
 	return fmt.Sprintf(
 		"%s is owned by user %d with mode %v, but wayside runs as user %d; %s, or choose another directory with --data",
 		directory, owner, info.Mode().Perm(), os.Geteuid(), what)
@@ -159,6 +174,7 @@ func ownerOf(info fs.FileInfo) int {
 	if st, ok := info.Sys().(*syscall.Stat_t); ok {
 		return int(st.Uid)
 	}
+
 	return -1
 }
 
@@ -168,21 +184,23 @@ func foreignOwner(info fs.FileInfo) string {
 	if owner := ownerOf(info); owner >= 0 && owner != os.Geteuid() {
 		return strconv.Itoa(owner)
 	}
+
 	return ""
 }
 
 // StatFileSystem updates the file system's name, free space and capacity from the path at.
+//
+//nolint:unconvert // the field type depends on the architecture
 func (d *DataDir) StatFileSystem(at string) error {
 	var st unix.Statfs_t
 	if err := unix.Statfs(at, &st); err != nil {
 		return exit.New(exit.Failure, "cannot use the data directory", d.Path, exit.OSReason(err))
 	}
-	d.Free = int64(st.Bavail) * int64(
-		st.Bsize) //nolint:unconvert // the field type depends on the architecture
-	d.Capacity = int64(st.Blocks) * int64(
-		st.Bsize) //nolint:unconvert // the field type depends on the architecture
-	d.FileSystem, d.Volatile = fileSystemName(
-		int64(st.Type)) //nolint:unconvert // the field type depends on the architecture
+
+	d.Free = int64(st.Bavail) * int64(st.Bsize)
+	d.Capacity = int64(st.Blocks) * int64(st.Bsize)
+	d.FileSystem, d.Volatile = fileSystemName(int64(st.Type))
+
 	return nil
 }
 
@@ -210,9 +228,11 @@ func fileSystemName(magic int64) (name string, volatile bool) {
 	if name, ok := volatileNames[magic]; ok {
 		return name, true
 	}
+
 	if name, ok := names[magic]; ok {
 		return name, false
 	}
+
 	return fmt.Sprintf("file system 0x%x", magic), false
 }
 
@@ -224,6 +244,7 @@ func (d *DataDir) Size() (size int64) {
 			size += info.Size()
 		}
 	}
+
 	return size
 }
 
@@ -233,6 +254,7 @@ func (d *DataDir) Warnings() []string {
 	for _, p := range d.Problems() {
 		list = append(list, p.Message)
 	}
+
 	return list
 }
 
@@ -244,23 +266,28 @@ func (d *DataDir) Problems() (problems edge.Problems) {
 		problems.Add(risk, edge.SeverityInfo, "data directory is on %s; its contents can be lost on reboot",
 			d.FileSystem)
 	}
+
 	if d.unmounted != "" {
 		problems.Add(misplaced, edge.SeverityWarning,
 			"data directory is not on its volume: %s is in /etc/fstab but not mounted; "+
 				"mounting it hides this store, so stop the broker and move the store to the volume, or first let its backlog drain",
 			d.unmounted)
 	}
+
 	if now, _ := os.Stat(d.Path); d.Opened != nil && !os.SameFile(d.Opened, now) {
 		problems.Add(misplaced, edge.SeverityWarning,
 			"data directory was moved, deleted or unmounted; move it back, or the next start will not find its data")
 	}
+
 	if d.ForeignOwner != "" {
 		problems.Add(risk, edge.SeverityInfo,
 			"data directory is owned by user %s, who will not be able to use newly created files", d.ForeignOwner)
 	}
+
 	if d.CloneWarning != "" {
 		problems.Add(risk, edge.SeverityInfo, "%s", d.CloneWarning)
 	}
+
 	return problems
 }
 
@@ -270,9 +297,11 @@ func (d *DataDir) Create() (undo func() error, err error) {
 	if d.Exists {
 		return func() error { return nil }, nil
 	}
+
 	if err := os.Mkdir(d.Path, 0o750); err != nil {
 		return nil, exit.New(exit.Failure, "cannot create the data directory", d.Path, exit.OSReason(err))
 	}
+
 	return func() error { return os.RemoveAll(d.Path) }, nil
 }
 
@@ -283,6 +312,7 @@ func (d *DataDir) InUse() bool {
 	if err != nil {
 		return false
 	}
+
 	return slices.ContainsFunc(entries, func(e fs.DirEntry) bool {
 		return e.Type().IsRegular() && locked(filepath.Join(d.Path, e.Name()))
 	})
@@ -294,6 +324,7 @@ func locked(name string) bool {
 		return false
 	}
 	defer f.Close()
+
 	return errors.Is(unix.Flock(int(f.Fd()), unix.LOCK_SH|unix.LOCK_NB), syscall.EWOULDBLOCK)
 }
 
@@ -304,6 +335,7 @@ func (d *DataDir) InUseError(alternative string) error {
 	if pid := d.lockHolder(); pid != "" && pid != "0" {
 		holder = "locked by process " + pid
 	}
+
 	return exit.New(exit.InUse, "data directory is in use", d.Path, holder+"; stop it"+alternative)
 }
 
@@ -314,19 +346,23 @@ func (d *DataDir) lockHolder() string {
 	if err != nil {
 		return ""
 	}
+
 	locks, err := os.ReadFile("/proc/locks")
 	if err != nil {
 		return ""
 	}
+
 	for _, e := range entries {
 		info, err := e.Info()
 		if err != nil {
 			continue
 		}
+
 		if pid := lockOwner(string(locks), info); pid != "" {
 			return pid
 		}
 	}
+
 	return ""
 }
 
@@ -337,9 +373,10 @@ func lockOwner(locks string, info fs.FileInfo) string {
 	if !ok {
 		return ""
 	}
+
 	inode := strconv.FormatUint(st.Ino, 10)
-	device := fmt.Sprintf("%02x:%02x", unix.Major(uint64(st.Dev)),
-		unix.Minor(uint64(st.Dev))) //nolint:unconvert // the field type depends on the architecture
+	//nolint:unconvert // the field type depends on the architecture
+	device := fmt.Sprintf("%02x:%02x", unix.Major(uint64(st.Dev)), unix.Minor(uint64(st.Dev)))
 	for line := range strings.Lines(locks) {
 		fields := strings.Fields(line)
 		isWriteLock := len(fields) > 5 && fields[1] == "FLOCK" && fields[3] == "WRITE"
@@ -347,6 +384,7 @@ func lockOwner(locks string, info fs.FileInfo) string {
 			return fields[4]
 		}
 	}
+
 	return ""
 }
 
@@ -363,6 +401,7 @@ func UnusedDataDir(path, alternative string) (DataDir, error) {
 	case d.InUse():
 		return d, d.InUseError(alternative)
 	}
+
 	return d, checkLinks(path)
 }
 
@@ -370,6 +409,7 @@ func UnusedDataDir(path, alternative string) (DataDir, error) {
 func (d *DataDir) StoreError(summary string, err error) error {
 	code := exit.Failure
 	advice := err.Error()
+
 	switch {
 	case errors.Is(err, boltstore.ErrLocked):
 		return d.InUseError("")
@@ -389,8 +429,10 @@ func (d *DataDir) StoreError(summary string, err error) error {
 	case errors.Is(err, context.Canceled):
 		advice = "interrupted by a signal; no data was lost"
 	}
+
 	f := exit.New(code, summary, d.Path, advice)
 	f.Cause = err
+
 	return f
 }
 
@@ -402,21 +444,26 @@ func (d *DataDir) PreserveOwner(modify func() error) error {
 	if err != nil {
 		return err
 	}
+
 	dir, ok := info.Sys().(*syscall.Stat_t)
 	if !ok || dir.Uid == 0 || os.Geteuid() != 0 {
 		return modify()
 	}
+
 	before, err := rootOwnedFiles(d.Path)
 	if err != nil {
 		return err
 	}
+
 	modifyErr := modify()
 	after, err := rootOwnedFiles(d.Path)
+
 	for name, info := range after {
 		if !os.SameFile(before[name], info) {
 			err = errors.Join(err, chownFile(name, int(dir.Uid), int(dir.Gid)))
 		}
 	}
+
 	return errors.Join(modifyErr, err)
 }
 
@@ -434,6 +481,7 @@ func (d *DataDir) GiveStoreToOwner() error {
 			err = errors.Join(err, chownFile(path, int(dir.Uid), int(dir.Gid)))
 		}
 	}
+
 	return err
 }
 
@@ -449,6 +497,7 @@ func (d *DataDir) SetDiscardQueued(discard bool) error {
 	if err := os.RemoveAll(path); err != nil {
 		return err
 	}
+
 	if discard {
 		f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o644)
 		if err != nil {
@@ -462,9 +511,11 @@ func (d *DataDir) SetDiscardQueued(discard bool) error {
 		return err
 	}
 	defer dir.Close()
+
 	if err := dir.Sync(); !errors.Is(err, syscall.EINVAL) { // not every file system can
 		return err
 	}
+
 	return nil
 }
 
@@ -477,6 +528,7 @@ func rootOwnedFiles(dir string) (map[string]fs.FileInfo, error) {
 			files[filepath.Join(dir, e.Name())] = info
 		}
 	}
+
 	return files, err
 }
 
@@ -488,13 +540,16 @@ func chownFile(name string, uid, gid int) error {
 		return err
 	}
 	defer f.Close()
+
 	var st unix.Stat_t
 	if err := unix.Fstat(int(f.Fd()), &st); err != nil {
 		return fmt.Errorf("stat %s: %w", name, err)
 	}
+
 	if st.Nlink != 1 {
 		return fmt.Errorf("cannot change the owner of %s: it has %d hard links", name, st.Nlink)
 	}
+
 	return f.Chown(uid, gid)
 }
 

@@ -31,6 +31,7 @@ func TestFileSystemName(t *testing.T) {
 			t.Errorf("0x%x is %q, volatile %v", c.magic, name, volatile)
 		}
 	}
+
 	d := DataDir{FileSystem: "tmpfs", Volatile: true, ForeignOwner: "1000"}
 	if w := d.Warnings(); len(w) != 2 || !strings.Contains(w[0], "tmpfs") || !strings.Contains(w[1], "1000") {
 		t.Errorf("warnings %q", w)
@@ -42,26 +43,33 @@ func TestLockHolder(t *testing.T) {
 	if d.InUse() || d.lockHolder() != "" {
 		t.Error("an empty directory is in use")
 	}
+
 	f, err := os.Create(filepath.Join(d.Path, "lock"))
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	if d.InUse() {
 		t.Error("in use without a lock")
 	}
+
 	if err := unix.Flock(int(f.Fd()), unix.LOCK_EX); err != nil {
 		t.Fatal(err)
 	}
+
 	if !d.InUse() {
 		t.Error("not in use, with a lock")
 	}
+
 	info, err := f.Stat()
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	st := info.Sys().(*syscall.Stat_t)
+	//nolint:unconvert // the field type depends on the architecture
 	line := fmt.Sprintf("7: FLOCK  ADVISORY  WRITE 4321 %02x:%02x:%d 0 EOF\n", unix.Major(uint64(st.Dev)),
-		unix.Minor(uint64(st.Dev)), st.Ino) //nolint:unconvert // the field type depends on the architecture
+		unix.Minor(uint64(st.Dev)), st.Ino)
 	for text, want := range map[string]string{
 		line: "4321",
 		"":   "",
@@ -73,9 +81,11 @@ func TestLockHolder(t *testing.T) {
 			t.Errorf("owner in %q is %q, want %q", text, got, want)
 		}
 	}
+
 	if err := f.Close(); err != nil {
 		t.Fatal(err)
 	}
+
 	if d.InUse() {
 		t.Error("in use after the lock has gone")
 	}
@@ -89,6 +99,7 @@ func TestUnmountedVolumeIsDetected(t *testing.T) {
 	if err := os.Symlink("/media/usb/missing", link); err != nil {
 		t.Fatal(err)
 	}
+
 	for path, want := range map[string]string{
 		"/var/w":        "",
 		"/old/w":        "",
@@ -138,24 +149,30 @@ func TestDeniedDirectory(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	if got := permissionAdvice(syscall.EROFS, dir, info, ""); !strings.Contains(got, "is read-only") {
 		t.Error(got)
 	}
+
 	want := fmt.Sprintf("%s is owned by user %d with mode -rwx", dir, os.Geteuid())
 	got := permissionAdvice(syscall.EACCES, dir, info, "")
 	if !strings.HasPrefix(got, want) ||
 		!strings.HasSuffix(got, "; change its mode, or choose another directory with --data") {
 		t.Errorf("%q lacks %q", got, want)
 	}
+
 	if os.Geteuid() == 0 {
 		return
 	}
+
 	if err := os.Chmod(dir, 0o500); err != nil {
 		t.Fatal(err)
 	}
+
 	if info, err = os.Stat(dir); err != nil {
 		t.Fatal(err)
 	}
+
 	_, err = InspectDataDir(dir)
 	cmdtest.WantExitError(t, err, exit.Failure,
 		"cannot write to the data directory: "+dir+": "+permissionAdvice(syscall.EACCES, dir, info, ""))
@@ -166,6 +183,7 @@ func TestRootRefusesTheLinkOfAnotherUser(t *testing.T) {
 	if os.Symlink("elsewhere", link) != nil || os.Lchown(link, 12, 34) != nil {
 		t.Skip("requires root")
 	}
+
 	_, serving := InspectDataDir(filepath.Dir(link))
 	if _, repairing := UnusedDataDir(filepath.Dir(link), ""); serving == nil || repairing == nil {
 		t.Errorf("got %v and %v", serving, repairing)

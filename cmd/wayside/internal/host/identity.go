@@ -35,10 +35,12 @@ func ResolveEdgeID(values edge.KV, configured string, copied bool, current Machi
 	if err != nil {
 		return EdgeID{}, fmt.Errorf("read edge ID: %w", err)
 	}
+
 	previous, err := LoadValue(values, machineKey)
 	if err != nil {
 		return EdgeID{}, fmt.Errorf("read machine ID: %w", err)
 	}
+
 	cloned := copied && current.differs(previous)
 	id := EdgeID{Name: configured}
 	switch {
@@ -54,15 +56,18 @@ func ResolveEdgeID(values edge.KV, configured string, copied bool, current Machi
 			id.Warning = fmt.Sprintf("data directory is a copy from another machine, so the edge ID is now %s; "+
 				"if this device replaces the original, set edge.id to %s", id.Name, stored)
 		}
+
 		if err := StoreValue(values, edgeIDKey, id.Name); err != nil {
 			return EdgeID{}, fmt.Errorf("save edge ID: %w", err)
 		}
 	}
+
 	if text := current.encode(); text != previous && current != (Machine{}) {
 		if err := StoreValue(values, machineKey, text); err != nil {
 			return EdgeID{}, fmt.Errorf("save machine ID: %w", err)
 		}
 	}
+
 	return id, nil
 }
 
@@ -84,12 +89,14 @@ func newEdgeID(hostname string) string {
 		if edge.ValidPart(string(r)) {
 			return r
 		}
+
 		return '-'
 	}
 	name := strings.Map(sanitize, hostname)
 	name = cmp.Or(name[:min(len(name), maxHostnameLen)], "edge")
 	var digits [4]byte
 	rand.Read(digits[:]) // documented never to fail
+
 	return name + "-" + hex.EncodeToString(digits[:])
 }
 
@@ -99,6 +106,7 @@ func Hostname(log *slog.Logger) string {
 	if err != nil {
 		log.Warn("failed to read the host name", "err", err)
 	}
+
 	return name
 }
 
@@ -108,10 +116,12 @@ func parseBootID(text string) uint64 {
 	if len(digits) < 16 {
 		return 0
 	}
+
 	n, err := strconv.ParseUint(digits[:16], 16, 64)
 	if err != nil {
 		return 0
 	}
+
 	return n
 }
 
@@ -121,5 +131,6 @@ func BootID(log *slog.Logger) uint64 {
 	if err != nil {
 		log.Warn("failed to read the boot ID; timestamps cannot be corrected after a clock step", "err", err)
 	}
+
 	return parseBootID(string(text))
 }

@@ -44,15 +44,18 @@ func TestEdgeIDChangesOnlyForClonesOnAnotherMachine(t *testing.T) {
 		if err != nil || !strings.HasPrefix(first.Name, "gateway-") || first.Warning != "" {
 			t.Fatalf("%+v, %v", first, err)
 		}
+
 		got, err := ResolveEdgeID(store, c.configured, c.copied, c.current, "gateway")
 		if err != nil || (got.Name == first.Name) != c.keeps || (got.Warning != "") != c.warns ||
 			(c.configured != "" && got.Name != c.configured) {
 			t.Errorf("%s: %+v after %+v, %v", c.name, got, first, err)
 		}
+
 		again, err := ResolveEdgeID(store, c.configured, false, c.current, "gateway")
 		if err != nil || again.Name != got.Name || again.Warning != "" {
 			t.Errorf("%s: %+v at the next start, %v", c.name, again, err)
 		}
+
 		if err := store.Close(); err != nil {
 			t.Error(err)
 		}
@@ -70,6 +73,7 @@ func TestNewEdgeID(t *testing.T) {
 		if !strings.HasPrefix(id, prefix) || len(id) != len(prefix)+8 || !edge.ValidPart(id) {
 			t.Errorf("newEdgeID(%q) = %q", machine, id)
 		}
+
 		if other := newEdgeID(machine); other == id {
 			t.Errorf("got the ID %q twice", id)
 		}
@@ -87,6 +91,7 @@ func TestParseBootID(t *testing.T) {
 			t.Errorf("boot id of %q is %x, want %x", text, got, want)
 		}
 	}
+
 	if since := SinceBoot(); since <= 0 {
 		t.Errorf("SinceBoot() = %v, want a positive duration", since)
 	}

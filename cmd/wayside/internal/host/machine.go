@@ -34,6 +34,7 @@ func (m Machine) differs(stored string) bool {
 	if board != "" && m.boardSerial != "" {
 		return board != m.boardSerial
 	}
+
 	return system != "" && m.machineID != "" && system != m.machineID
 }
 
@@ -45,6 +46,7 @@ func firstWord(files ...string) string {
 			return words[0]
 		}
 	}
+
 	return ""
 }
 
@@ -54,7 +56,9 @@ func DeviceSerial(path string) string {
 	if device == "" {
 		return ""
 	}
+
 	disk := filepath.Dir(device) // if device is a partition
+
 	return firstWord(device+"/device/cid", disk+"/device/cid", device+"/device/serial", disk+"/device/serial")
 }
 
@@ -64,12 +68,14 @@ func sysfsDevice(path string) string {
 	if unix.Stat(path, &st) != nil {
 		return ""
 	}
+
 	//nolint:unconvert // the field type depends on the architecture
 	link := fmt.Sprintf("/sys/dev/block/%d:%d", unix.Major(uint64(st.Dev)), unix.Minor(uint64(st.Dev)))
 	device, err := filepath.EvalSymlinks(link)
 	if err != nil {
 		return ""
 	}
+
 	return device
 }
 
@@ -82,6 +88,7 @@ func DeviceBytesWritten(path string) int64 {
 		n, _ := strconv.ParseInt(fields[writtenField], 10, 64)
 		return n * sectorSize
 	}
+
 	return 0
 }
 
@@ -93,6 +100,7 @@ func VisitDescriptors(visit func(fd int)) error {
 			visit(fd)
 		}
 	}
+
 	return err
 }
 
@@ -111,9 +119,11 @@ func MediumOf(path string) Medium {
 	if _, err := os.Stat(path); err != nil && path != filepath.Dir(path) {
 		return MediumOf(filepath.Dir(path))
 	}
+
 	if device := sysfsDevice(path); device != "" {
 		return mediumOfDevice(device)
 	}
+
 	return OtherMedium
 }
 
@@ -128,17 +138,21 @@ func mediumOfDevice(device string) (medium Medium) {
 	if _, err := os.Stat(device + "/partition"); err == nil {
 		device = filepath.Dir(device)
 	}
+
 	if below, _ := filepath.Glob(device + "/slaves/*"); len(below) > 0 { // LVM, LUKS or RAID
 		for _, link := range below {
 			if target, err := filepath.EvalSymlinks(link); err == nil {
 				medium = max(medium, mediumOfDevice(target))
 			}
 		}
+
 		return medium
 	}
+
 	if name := filepath.Base(device); strings.HasPrefix(name, "mmcblk") || strings.HasPrefix(name, "mtdblock") {
 		return SDCard
 	}
+
 	vendor, _ := os.ReadFile(device + "/device/vendor")
 	model, _ := os.ReadFile(device + "/device/model")
 	identity := strings.ToLower(device + string(vendor) + string(model))
@@ -149,6 +163,7 @@ func mediumOfDevice(device string) (medium Medium) {
 	case firstWord(device+"/queue/rotational") == "0":
 		return SSD
 	}
+
 	return OtherMedium
 }
 
@@ -160,6 +175,8 @@ func ResidentMemory() (rss, anonymous int64) {
 	if _, err := fmt.Sscan(string(text), &size, &resident, &shared); err != nil {
 		return 0, 0
 	}
+
 	page := int64(os.Getpagesize())
+
 	return resident * page, (resident - shared) * page
 }

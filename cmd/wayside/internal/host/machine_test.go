@@ -27,9 +27,11 @@ func TestFlashIsToldFromOtherDisks(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	if err := os.Symlink("../../../mmc/mmcblk0/mmcblk0p2", root+"/virtual/dm-0/slaves/mmcblk0p2"); err != nil {
 		t.Fatal(err)
 	}
+
 	for device, want := range map[string]Medium{
 		"mmc/mmcblk0/mmcblk0p2": SDCard, "pci/nvme0n1": SSD, "usb/sdb": SDCard, "virtual/dm-0": SDCard,
 		"ata/sda": OtherMedium, "virtio1/vda": OtherMedium, "scsi/sdc": OtherMedium, "virtual/loop0": OtherMedium,

@@ -18,13 +18,16 @@ func CheckVolume(path string) error {
 	if mountPoint == "" {
 		return nil
 	}
+
 	inspection, err := fsck.Inspect(path)
 	if err == nil {
 		_ = inspection.Close() // nothing was written
 	}
+
 	if !errors.Is(err, fsck.ErrNoStore) && !errors.Is(err, os.ErrNotExist) && !errors.Is(err, os.ErrPermission) {
 		return nil
 	}
+
 	return exit.New(exit.Failure, "volume of the data directory is not mounted", mountPoint,
 		"no store is created in "+path+"; mount the volume, or remove it from /etc/fstab")
 }
@@ -37,6 +40,7 @@ func missingMount(path string) string {
 	if err != nil {
 		return ""
 	}
+
 	return findUnmounted(path, string(fstab), string(mountInfo))
 }
 
@@ -49,14 +53,17 @@ func findUnmounted(path, fstab, mountInfo string) string {
 		if len(fields) < 2 || fields[0][0] == '#' || !filepath.IsAbs(fields[1]) || fields[0] == fields[1] {
 			continue
 		}
+
 		at := resolve(unescapePath(fields[1]), maxLinks)
 		if strings.HasPrefix(path+"/", at+"/") && len(at) > len(nearest) { // never true for the root
 			nearest = at
 		}
 	}
+
 	if isMounted(nearest, mountInfo) {
 		return ""
 	}
+
 	return nearest
 }
 
@@ -70,6 +77,7 @@ func isMounted(path, mountInfo string) bool {
 			mounts[f[0]] = mount{parent: f[1], device: f[2], root: unescapePath(f[3]), at: unescapePath(f[4])}
 		}
 	}
+
 	for _, m := range mounts {
 		parent := mounts[m.parent]
 		covered := filepath.Join(parent.root, strings.TrimPrefix(m.at, parent.at))
@@ -77,6 +85,7 @@ func isMounted(path, mountInfo string) bool {
 			return true
 		}
 	}
+
 	return false
 }
 
@@ -91,14 +100,17 @@ func resolve(path string, links int) string {
 	if path == "" || path == "/" {
 		return path
 	}
+
 	dir := resolve(filepath.Dir(path), links)
 	path = filepath.Join(dir, filepath.Base(path))
 	target, err := os.Readlink(path)
 	if err != nil || links == 0 {
 		return path
 	}
+
 	if !filepath.IsAbs(target) {
 		target = filepath.Join(dir, target)
 	}
+
 	return resolve(target, links-1)
 }

@@ -29,6 +29,7 @@ func Listen(address, key, flag string) (net.Listener, error) {
 	case errors.Is(err, syscall.EADDRNOTAVAIL):
 		return nil, exit.New(exit.Failure, "address not available on this machine", address, "set "+key+" with "+flag)
 	}
+
 	return nil, exit.New(exit.Failure, "cannot listen", address,
 		fmt.Sprintf("%v; set %s with %s", exit.NetCause(err), key, flag))
 }
@@ -45,6 +46,7 @@ func Scope(a net.Addr) string {
 	case ok && (tcp.IP == nil || tcp.IP.IsUnspecified()):
 		return "all addresses"
 	}
+
 	return "one address"
 }
 
@@ -58,8 +60,10 @@ func DialAny(ctx context.Context, hosts ...string) error {
 		if err == nil {
 			return conn.Close()
 		}
+
 		last = err
 	}
+
 	return last
 }
 
@@ -69,15 +73,18 @@ func Addresses() []string {
 	if name, err := os.Hostname(); err == nil {
 		hosts = append(hosts, name)
 	}
+
 	addresses, err := net.InterfaceAddrs()
 	if err != nil {
 		return hosts
 	}
+
 	for _, a := range addresses {
 		if n, ok := a.(*net.IPNet); ok {
 			hosts = append(hosts, n.IP.String())
 		}
 	}
+
 	return hosts
 }
 
@@ -102,5 +109,6 @@ func Networks() (networks []*net.IPNet) {
 			}
 		}
 	}
+
 	return networks
 }

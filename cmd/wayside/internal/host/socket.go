@@ -22,6 +22,7 @@ func ListenSocket(path string) (net.Listener, error) {
 	if info, err := os.Lstat(path); err == nil && info.Mode().Type() == fs.ModeSocket {
 		_ = os.Remove(path) // After a failure, Listen fails too.
 	}
+
 	// Linux gives the file the mode that the socket has before it is bound.
 	config := net.ListenConfig{Control: func(_, _ string, c syscall.RawConn) (err error) {
 		controlErr := c.Control(func(fd uintptr) { err = unix.Fchmod(int(fd), 0o600) })
@@ -33,6 +34,7 @@ func ListenSocket(path string) (net.Listener, error) {
 	if err == nil {
 		l.(*net.UnixListener).SetUnlinkOnClose(false) // The short path is no longer valid.
 	}
+
 	return l, err
 }
 
@@ -49,13 +51,16 @@ func withShortPath[T any](path string, use func(string) (T, error)) (result T, e
 	if err != nil { // A name that starts with @ would be an abstract socket, without permissions.
 		return result, err
 	}
+
 	if len(path) < len(unix.RawSockaddrUnix{}.Path) {
 		return use(path)
 	}
+
 	dir, err := os.Open(filepath.Dir(path))
 	if err != nil {
 		return result, err
 	}
 	defer dir.Close()
+
 	return use(fmt.Sprintf("/proc/self/fd/%d/%s", dir.Fd(), filepath.Base(path)))
 }

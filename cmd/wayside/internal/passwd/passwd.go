@@ -30,6 +30,7 @@ var (
 func Hash(password string) (string, error) {
 	var sent edge.Credentials
 	sent.SetPassword("", []byte(password))
+
 	switch {
 	case password == "" || len(password) > 72:
 		return "", fmt.Errorf("the password has %d bytes, must have 1 to 72", len(password))
@@ -38,6 +39,7 @@ func Hash(password string) (string, error) {
 	case sent.Method != "basic":
 		return "", errors.New("the password would be taken for a token: choose one that does not start with eyJ")
 	}
+
 	return auth.HashPassword(password)
 }
 
@@ -52,6 +54,7 @@ func CheckName(name string) error {
 	case name[0] == '#' || name != strings.TrimSpace(name):
 		return fmt.Errorf("user name %q must not start with # or a space, or end with a space", name)
 	}
+
 	return nil
 }
 
@@ -61,10 +64,12 @@ func Add(path string, u User) error {
 	if err := CheckName(u.Name); err != nil {
 		return err
 	}
+
 	return edit(path, func(lines []string) ([]string, error) {
 		if _, _, err := find(lines, u.Name); !errors.Is(err, ErrNotFound) {
 			return nil, ErrExists
 		}
+
 		return put(lines, len(lines), u)
 	})
 }
@@ -75,6 +80,7 @@ func Remove(path, name string) error {
 		if _, _, err := find(lines, name); errors.Is(err, ErrNotFound) {
 			return nil, err
 		}
+
 		return without(lines, name), nil
 	})
 }
@@ -86,9 +92,11 @@ func Change(path, name string, change func(*User)) error {
 		if errors.Is(err, ErrNotFound) {
 			return nil, err
 		}
+
 		if change(&u); u.Unreadable { // the new entry would have no restrictions
 			return nil, err
 		}
+
 		return put(lines, at, u)
 	})
 }
@@ -104,8 +112,10 @@ func find(lines []string, name string) (found User, at int, problem error) {
 			at = i
 			problem = err
 		}
+
 		i++
 	}
+
 	return found, at, problem
 }
 
@@ -129,18 +139,23 @@ func resolve(path string) (string, error) {
 		if err != nil || info.Mode().Type() != fs.ModeSymlink {
 			break
 		}
+
 		if owner := int(info.Sys().(*syscall.Stat_t).Uid); owner != 0 && owner != os.Geteuid() {
 			return "", errors.New("it is another user's symbolic link: name its target in auth.basic.htpasswd_file")
 		}
+
 		target, err := os.Readlink(path)
 		if err != nil {
 			return "", err
 		}
+
 		if dir, _ := filepath.EvalSymlinks(filepath.Dir(path)); !filepath.IsAbs(target) {
 			target = filepath.Join(dir, target)
 		}
+
 		path = target
 	}
+
 	return path, nil
 }
 
@@ -151,33 +166,41 @@ func edit(path string, change func(lines []string) ([]string, error)) error {
 	if err != nil {
 		return err
 	}
+
 	root, err := os.OpenRoot(filepath.Dir(path)) // a link that appears later cannot lead out of it
 	if err != nil {
 		return err
 	}
 	defer root.Close()
+
 	dir, err := root.Open(".")
 	if err != nil {
 		return err
 	}
 	defer dir.Close()
+
 	if err := syscall.Flock(int(dir.Fd()), syscall.LOCK_EX); err != nil {
 		return &fs.PathError{Op: "lock", Path: dir.Name(), Err: err}
 	}
+
 	data, err := root.ReadFile(filepath.Base(path))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
+
 	if len(data) > 0 && data[len(data)-1] != '\n' {
 		data = append(data, '\n')
 	}
+
 	lines, err := change(slices.Collect(strings.Lines(string(data))))
 	if err != nil {
 		return err
 	}
+
 	if err := replace(path, strings.Join(lines, "")); err != nil {
 		return err
 	}
+
 	return dir.Sync()
 }
 
@@ -191,21 +214,25 @@ func replace(path, content string) error {
 	} else if model, err = os.Stat(filepath.Dir(path)); err != nil {
 		return err
 	}
+
 	f, err := os.CreateTemp(filepath.Dir(path), "."+filepath.Base(path)+"-*")
 	if err != nil {
 		return err
 	}
 	defer os.Remove(f.Name())
 	defer f.Close()
+
 	owner := model.Sys().(*syscall.Stat_t)
 	if err := f.Chown(int(owner.Uid), int(owner.Gid)); err != nil && existed {
 		return err
 	} else if err != nil {
 		mode = 0o600 // the group is not the intended one
 	}
+
 	_, err = f.WriteString(content)
 	if err := cmp.Or(err, f.Chmod(mode), f.Sync()); err != nil {
 		return err
 	}
+
 	return os.Rename(f.Name(), path)
 }

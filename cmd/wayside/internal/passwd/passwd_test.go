@@ -20,6 +20,7 @@ func newFile(t *testing.T, content string) string {
 	if err := os.WriteFile(path, []byte(content), 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	return path
 }
 
@@ -37,6 +38,7 @@ func TestEditKeepsOtherLinesTheLinkTheOwnerAndTheMode(t *testing.T) {
 	if err := errors.Join(os.Symlink(path, link), os.Chmod(path, 0o640)); err != nil {
 		t.Fatal(err)
 	}
+
 	chowned := os.Chown(path, 12, 34) == nil // requires root
 	err := errors.Join(
 		Add(link, User{Name: "b", Hash: "{SHA}3", Access: edge.Access{MQTT: []string{"b/#"}}}),
@@ -45,6 +47,7 @@ func TestEditKeepsOtherLinesTheLinkTheOwnerAndTheMode(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	wantContent(t, path, others+"\n"+`#restrict b:{"mqtt":["b/#"]}`+"\nb:{SHA}4\n")
 	info, _ := os.Stat(path)
 	if owner := info.Sys().(*syscall.Stat_t); info.Mode() != 0o640 ||
@@ -58,16 +61,19 @@ func TestRestrictionsOutlastOtherTools(t *testing.T) {
 	if err := Add(path, User{Name: "b", Hash: "{SHA}1", Access: edge.Access{MQTT: []string{"b/#"}}}); err != nil {
 		t.Fatal(err)
 	}
+
 	data, _ := os.ReadFile(path)
 	// as htpasswd and mosquitto_passwd do
 	changed := regexp.MustCompile(`(?m)^b:.*`).ReplaceAllString(string(data), "b:{SHA}2")
 	if u, _, err := find([]string{changed}, "b"); err != nil || u.Hash != "{SHA}2" || !u.IsRestricted() {
 		t.Errorf("got %+v, %v", u, err)
 	}
+
 	path = newFile(t, strings.Replace(changed, "b:{SHA}2\n", "", 1)) // htpasswd -D
 	if err := Add(path, User{Name: "b", Hash: "{SHA}3"}); err != nil {
 		t.Fatal(err)
 	}
+
 	wantContent(t, path, "b:{SHA}3\n")
 }
 
@@ -77,15 +83,18 @@ func TestEditDoesNotFollowTheLinkOfAnotherUser(t *testing.T) {
 	if err := errors.Join(os.Symlink(path, link), os.Lchown(link, 12, 34)); err != nil {
 		t.Skip("requires root:", err)
 	}
+
 	if Remove(link, "root") == nil {
 		t.Error("no error")
 	}
+
 	wantContent(t, path, "root:x\n")
 }
 
 func TestRefusedEditLeavesTheFile(t *testing.T) {
 	const content = "a:{SHA}1\nb:{SHA}2:{\"mqtt\":[\"b/\n"
 	path := newFile(t, content)
+
 	for name, err := range map[string]error{
 		"duplicate": Add(path, User{Name: "a", Hash: "{SHA}3"}),
 		"two lines": Add(path, User{Name: "x\ny", Hash: "{SHA}3"}),
@@ -102,6 +111,7 @@ func TestRefusedEditLeavesTheFile(t *testing.T) {
 			t.Errorf("%s: no error", name)
 		}
 	}
+
 	wantContent(t, path, content)
 }
 
@@ -116,6 +126,7 @@ func TestConcurrentEditsLoseNoUser(t *testing.T) {
 			}
 		})
 	}
+
 	wg.Wait()
 	if data, _ := os.ReadFile(path); strings.Count(string(data), "\n") != users {
 		t.Errorf("got %q", data)

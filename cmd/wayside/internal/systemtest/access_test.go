@@ -102,6 +102,7 @@ granted:H
 			listen = append(listen, fmt.Sprintf("%s: %q", name, anyPort))
 		}
 	}
+
 	acl := file("acl", []byte("user ops\ntopic #\ntopic $SYS/#\nuser listed\ntopic write own/#\n"))
 	s.config = configFile(t, fmt.Sprintf(`
 log: {format: json}
@@ -123,11 +124,13 @@ namespaces: {public/own: {}}
 			fmt.Fprintln(app.Stderr, err)
 			return exit.Failure
 		}
+
 		return exit.OK
 	}).ready()
 	s.web = &http.Client{Transport: &http.Transport{TLSClientConfig: s.tls}, Timeout: cmdtest.Timeout}
 	t.Cleanup(s.stop)
 	t.Cleanup(s.web.CloseIdleConnections)
+
 	return s
 }
 
@@ -150,6 +153,7 @@ func (v visitor) header() http.Header {
 	case v.secret != "":
 		return http.Header{"Authorization": {"Basic " + base64.StdEncoding.EncodeToString([]byte(v.name+":"+v.secret))}}
 	}
+
 	return http.Header{}
 }
 
@@ -161,6 +165,7 @@ func (s *accessSite) base(listener string) string {
 	if hasTLS(listener) {
 		return "https://" + s.address(listener)
 	}
+
 	return "http://" + s.address(listener)
 }
 
@@ -175,7 +180,9 @@ func (s *accessSite) call(base string, v visitor, request string) (status int, b
 		s.t.Fatal(err)
 	}
 	defer response.Body.Close()
+
 	raw, _ := io.ReadAll(response.Body) // a missing part fails the caller's check
+
 	return response.StatusCode, string(raw)
 }
 
@@ -185,6 +192,7 @@ func (s *accessSite) administer(request string) string {
 	if status >= 300 {
 		s.t.Fatalf("%s: %d %s", request, status, body)
 	}
+
 	return body
 }
 
@@ -204,10 +212,13 @@ func (s *accessSite) dial(listener string) (conn net.Conn) {
 	default:
 		conn, err = net.Dial("tcp", s.address(listener))
 	}
+
 	if err != nil {
 		s.t.Fatal(err)
 	}
+
 	s.t.Cleanup(func() { _ = conn.Close() })
+
 	return conn
 }
 
@@ -218,7 +229,9 @@ func (s *accessSite) mqtt(listener string, v visitor, connect mqtttest.Packet) *
 		connect.UserName = v.name
 		connect.Password = v.secret
 	}
+
 	c.Connect(connect)
+
 	return c
 }
 
@@ -226,9 +239,11 @@ func (s *accessSite) kafka(listener string, v visitor, options ...kgo.Opt) *kgo.
 	if v.secret != "" {
 		options = append(options, kgo.SASL(plain.Auth{User: v.name, Pass: v.secret}.AsMechanism()))
 	}
+
 	if hasTLS(listener) {
 		options = append(options, kgo.DialTLSConfig(s.tls))
 	}
+
 	return s.kafkaClient(listener, append(options, kgo.DisableIdempotentWrite())...)
 }
 
@@ -247,6 +262,7 @@ func TestNobodyReadsOrWritesBeyondItsRestriction(t *testing.T) {
 			// Nothing widens a restriction.
 			s.administer(`POST /admin/v2/namespaces/public/default/permissions/plug ["produce","consume"]`)
 			s.administer(`POST /admin/v2/tenants/public {"adminRoles":["meter"],"allowedClusters":["standalone"]}`)
+
 			return map[string]visitor{
 				"users --mqtt":       s.user("plug").owning("", true),
 				"users --topic":      s.user("meter").owning("default/own", false),
@@ -260,6 +276,7 @@ func TestNobodyReadsOrWritesBeyondItsRestriction(t *testing.T) {
 			rule + "\nmqtt: {acl_file: ACL}",
 			func(s *accessSite) map[string]visitor {
 				s.administer(`POST /admin/v2/persistent/public/default/own/permissions/granted ["produce","consume"]`)
+
 				return map[string]visitor{
 					"in the ACL":       s.user("listed").owning("", true),
 					"token in the ACL": s.token("listed").owning("", true),
@@ -273,6 +290,7 @@ func TestNobodyReadsOrWritesBeyondItsRestriction(t *testing.T) {
 			s.administer(`POST /admin/v2/persistent/public/default/own/permissions/granted ["produce","consume"]`)
 			s.administer(`POST /admin/v2/namespaces/public/own/permissions/other ["produce","consume"]`)
 			s.administer(`PUT /admin/v2/tenants/plant {"adminRoles":["tenant"],"allowedClusters":["standalone"]}`)
+
 			return map[string]visitor{
 				"topic grant":                     s.user("granted").owning("default/own", false),
 				"namespace grant":                 s.token("other").owning("own/own", false),
@@ -284,6 +302,7 @@ func TestNobodyReadsOrWritesBeyondItsRestriction(t *testing.T) {
 		"admin": (*accessSite).tryHTTP, "http": (*accessSite).tryHTTP, "pulsar": (*accessSite).tryPulsar,
 		"mqtt": (*accessSite).tryMQTT, "kafka": (*accessSite).tryKafka,
 	}
+
 	for name, site := range sites {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -297,15 +316,18 @@ func TestNobodyReadsOrWritesBeyondItsRestriction(t *testing.T) {
 				QoS:     1,
 				Retain:  true,
 			})
+
 			for kind, v := range site.visitors(s) {
 				for _, listener := range s.listeners {
 					protocol, _, _ := strings.Cut(listener, "_")
 					if doors[protocol] == nil {
 						t.Fatalf("listen.%s is not covered", listener)
 					}
+
 					t.Run(kind+" on "+listener, func(t *testing.T) { doors[protocol](s, t, listener, v) })
 				}
 			}
+
 			stats := s.administer("GET /admin/v2/persistent/public/default/secret/stats")
 			if !strings.Contains(stats, `"msgInCounter":1,`) {
 				t.Errorf("the foreign topic has changed: %s", stats)
@@ -341,6 +363,7 @@ func (s *accessSite) tryHTTP(t *testing.T, listener string, v visitor) {
 	if strings.HasPrefix(listener, "admin") {
 		router = s.spy.routers[0]
 	}
+
 	values := map[string]string{
 		"{$}":            "",
 		"{domain}":       "persistent",
@@ -353,11 +376,13 @@ func (s *accessSite) tryHTTP(t *testing.T, listener string, v visitor) {
 		if strings.Contains(route.Pattern, "{topic}") && route.Permission != rest.TenantAdmin && !hasTLS(listener) {
 			topics = foreignTopics
 		}
+
 		for _, values["{topic}"] = range topics {
 			request := wildcard.ReplaceAllStringFunc(route.Pattern, func(w string) string {
 				if value, ok := values[w]; ok {
 					return value
 				}
+
 				return "0"
 			})
 			status, body := s.call(base, v, request)
@@ -367,6 +392,7 @@ func (s *accessSite) tryHTTP(t *testing.T, listener string, v visitor) {
 			}
 		}
 	}
+
 	if v.topic != "" {
 		if status, body := s.call(base, v, "POST /publish/public/"+v.topic+" 1"); status != http.StatusOK {
 			t.Errorf("its own topic: %d %s", status, body)
@@ -378,6 +404,7 @@ func (s *accessSite) tryPulsar(t *testing.T, listener string, v visitor) {
 	p := wiretest.NewPeer(s.dial(listener), cmdtest.Timeout)
 	b := &authBroker{testBroker: s.testBroker}
 	defer p.Close()
+
 	connect := &pulsarpb.CommandConnect{ClientVersion: new("x"), ProtocolVersion: proto.Int32(21)}
 	if v.isToken {
 		connect.AuthMethodName = new("token")
@@ -386,9 +413,11 @@ func (s *accessSite) tryPulsar(t *testing.T, listener string, v visitor) {
 		connect.AuthMethodName = new("basic")
 		connect.AuthData = []byte(v.name + ":" + v.secret)
 	}
+
 	if got := b.roundTrip(p, connect); !strings.HasPrefix(got, "CONNECTED") {
 		t.Fatal(got)
 	}
+
 	var n uint64
 	id := func() *uint64 { n++; return new(n) }
 	namespace := new("public/default")
@@ -402,6 +431,7 @@ func (s *accessSite) tryPulsar(t *testing.T, listener string, v visitor) {
 			TopicsPattern: new("persistent://public/default/.*"),
 		},
 	}
+
 	for _, name := range append(slices.Clone(foreignTopics), "secret-partition-0",
 		"non-persistent://public/default/own") {
 		schema := &pulsarpb.Schema{Name: new("s"), Type: pulsarpb.Schema_String.Enum(), SchemaData: []byte{}}
@@ -427,11 +457,13 @@ func (s *accessSite) tryPulsar(t *testing.T, listener string, v visitor) {
 			&pulsarpb.CommandGetSchema{Topic: &name, RequestId: id()},
 			&pulsarpb.CommandGetOrCreateSchema{Topic: &name, RequestId: id(), Schema: schema})
 	}
+
 	for _, c := range commands {
 		if got := b.roundTrip(p, c); !strings.Contains(got, "AuthorizationError") {
 			t.Errorf("%v: %s", c, got)
 		}
 	}
+
 	if v.topic != "" {
 		own := &pulsarpb.CommandProducer{Topic: new("public/" + v.topic), ProducerId: id(), RequestId: id()}
 		if got := b.roundTrip(p, own); !strings.HasPrefix(got, "PRODUCER_SUCCESS") {
@@ -445,15 +477,18 @@ func (s *accessSite) tryMQTT(t *testing.T, listener string, v visitor) {
 	admin := s.mqtt("mqtt", s.admin, mqtttest.Packet{})
 	defer c.Close()
 	defer admin.Close()
+
 	for _, name := range []string{"secret/x", "own", "alarms", "$SYS/broker/connection/x/state", "own/x"} {
 		if got, want := mayPublish(c, name), v.mqtt && strings.HasPrefix(name, "own"); got != want {
 			t.Errorf("publishing on %s: got %t", name, got)
 		}
 	}
+
 	for _, f := range []string{"#", "+/x", "secret/x", "$share/g/secret/#", "$SYS/#", "$SYS/broker/version"} {
 		c.Send(mqtttest.Packet{Type: mqtttest.SUBSCRIBE, ID: c.NextID(), Filters: []mqtttest.Filter{{Topic: f}}})
 		c.Expect(mqtttest.SUBACK)
 	}
+
 	// The administrator's own copy shows that the message has been routed.
 	admin.Subscribe("secret/live", 0)
 	mayPublish(admin, "secret/live")
@@ -466,13 +501,16 @@ func (s *accessSite) tryMQTT(t *testing.T, listener string, v visitor) {
 func (s *accessSite) tryKafka(t *testing.T, listener string, v visitor) {
 	c := s.kafka(listener, v)
 	defer c.Close()
+
 	ctx, cancel := context.WithTimeout(t.Context(), cmdtest.Timeout)
 	defer cancel()
+
 	ask := func(r kmsg.Request) kmsg.Response {
 		response, err := c.SeedBrokers()[0].Request(ctx, r)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		return response
 	}
 	for _, topic := range ask(kmsg.NewPtrMetadataRequest()).(*kmsg.MetadataResponse).Topics {
@@ -480,6 +518,7 @@ func (s *accessSite) tryKafka(t *testing.T, listener string, v visitor) {
 			t.Errorf("the metadata lists %s", *topic.Topic)
 		}
 	}
+
 	for _, name := range foreignTopics {
 		produce := kmsg.NewPtrProduceRequest()
 		fetch := kmsg.NewPtrFetchRequest()
@@ -511,6 +550,7 @@ func (s *accessSite) tryKafka(t *testing.T, listener string, v visitor) {
 			}
 		}
 	}
+
 	if v.topic == "default/own" {
 		if err := c.ProduceSync(ctx, &kgo.Record{Topic: "own"}).FirstErr(); err != nil {
 			t.Errorf("its own topic: %v", err)
@@ -535,6 +575,7 @@ func TestEveryWebSocketChecksTheOriginAlike(t *testing.T) {
 			if c.origin != "" {
 				header.Set("Origin", c.origin)
 			}
+
 			o := &websocket.DialOptions{
 				Subprotocols: []string{"mqtt"},
 				HTTPClient:   s.web,
@@ -545,6 +586,7 @@ func TestEveryWebSocketChecksTheOriginAlike(t *testing.T) {
 			if err == nil {
 				_ = ws.CloseNow()
 			}
+
 			if (err == nil) != c.want {
 				t.Errorf("%s with origin %q: %v", listener, c.origin, err)
 			}
@@ -570,9 +612,11 @@ func TestSecretsInClientIDsAreShownNowhere(t *testing.T) {
 		if c.Ping(); c.Pending() > 0 {
 			t.Error("No Local does not apply to a concealed client ID")
 		}
+
 		c.Unsubscribe("x")
 		produceRecord(t, s.kafka("kafka", v, kgo.ClientID(v.secret)), "k", "v")
 	}
+
 	check := func(where, text string) {
 		t.Helper()
 		if strings.Contains(text, password.secret) || strings.Contains(text, token.secret[:40]) {
@@ -585,6 +629,7 @@ func TestSecretsInClientIDsAreShownNowhere(t *testing.T) {
 	} {
 		check(path, s.administer("GET /admin/v2/"+path))
 	}
+
 	check("the log", s.stderr())
 	s.stop()
 
@@ -596,6 +641,7 @@ func TestSecretsInClientIDsAreShownNowhere(t *testing.T) {
 	if len(shown) != 2 {
 		t.Fatal(sessions)
 	}
+
 	for _, id := range shown {
 		run(t, "", "mqtt", "delete", id, "--yes", "-c", s.config).want(t, exit.OK, "deleted", anything)
 	}
@@ -607,6 +653,7 @@ func TestClientsCannotForgeStatusRecords(t *testing.T) {
 	s := serveAccessSite(t, "default_permissions: [produce, consume]",
 		fmt.Sprintf(uplink,
 			`{from: "*", to: "acme/plant/{topic}"}, {from: "public/own/x*", to: "acme/plant/wayside.{1}"}`))
+
 	for topic, want := range map[string]int{
 		"default/t":              200,
 		"default/wayside.status": 403,
@@ -619,6 +666,7 @@ func TestClientsCannotForgeStatusRecords(t *testing.T) {
 			t.Errorf("%s: %d %s", topic, got, body)
 		}
 	}
+
 	for _, route := range []string{
 		"{from: t, to: acme/plant/health-x}",
 		`{mqtt: "#", to: acme/plant/wayside.status}`,

@@ -30,6 +30,7 @@ func tokenFor(t *testing.T, secret []byte, role string, until time.Time) string 
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	return text
 }
 
@@ -53,6 +54,7 @@ func serveWithAuth(t *testing.T, args ...string) *authBroker {
 	for _, role := range []string{"producer", "consumer", "tenantadmin", "root", "other"} {
 		b.tokens[role] = tokenFor(t, testSecret, role, hour)
 	}
+
 	b.tokens["wrong"] = tokenFor(t, []byte(strings.Repeat("x", 32)), "root", hour)
 	b.tokens["expired"] = tokenFor(t, testSecret, "root", time.Now().Add(-time.Hour))
 	for _, step := range []string{
@@ -68,6 +70,7 @@ func serveWithAuth(t *testing.T, args ...string) *authBroker {
 			t.Fatalf("%s: %d %s", step, status, text)
 		}
 	}
+
 	return b
 }
 
@@ -79,21 +82,26 @@ func (b *authBroker) request(role, request string) (status int, text string) {
 	if err != nil {
 		b.t.Fatal(err)
 	}
+
 	if parts[2] != "" {
 		r.Header.Set("Content-Type", "application/json")
 	}
+
 	if token := b.tokens[role]; token != "" {
 		r.Header.Set("Authorization", "Bearer "+token)
 	}
+
 	response, err := (&http.Client{Transport: &http.Transport{DisableKeepAlives: true}, Timeout: cmdtest.Timeout}).Do(r)
 	if err != nil {
 		b.t.Fatal(err)
 	}
 	defer response.Body.Close()
+
 	raw, err := io.ReadAll(response.Body)
 	if err != nil {
 		b.t.Fatal(err)
 	}
+
 	return response.StatusCode, string(raw)
 }
 
@@ -104,12 +112,14 @@ func (b *authBroker) dial(role string) (*wiretest.Peer, string) {
 	if err != nil {
 		b.t.Fatal(err)
 	}
+
 	b.t.Cleanup(func() { _ = p.Close() })
 	m := &pulsarpb.CommandConnect{ClientVersion: proto.String("x"), ProtocolVersion: proto.Int32(21)}
 	if token := b.tokens[role]; token != "" {
 		m.AuthMethodName = proto.String("token")
 		m.AuthData = []byte(token)
 	}
+
 	return p, b.roundTrip(p, m)
 }
 
@@ -119,11 +129,13 @@ func (b *authBroker) roundTrip(p *wiretest.Peer, m proto.Message) string {
 	if err := p.Send(m); err != nil {
 		b.t.Fatal(err)
 	}
+
 	for {
 		answer, err := p.Next()
 		if err != nil {
 			b.t.Fatalf("%s: %v", wire.Wrap(m).GetType(), err)
 		}
+
 		if answer.GetType() != pulsarpb.BaseCommand_PING {
 			return wire.Dump(answer.Frame)
 		}
@@ -234,20 +246,24 @@ func TestPulsarPermissionsByRole(t *testing.T) {
 				if strings.Contains(answer, "rror:") || strings.Contains(answer, "error_code:") {
 					got = '-'
 				}
+
 				denied := strings.Contains(answer, "AuthorizationError")
 				missing := strings.Contains(action.name, "missing") && (role == "tenantadmin" || role == "root")
 				if got == '-' && denied == missing {
 					t.Errorf("%s as %s: %s", action.name, role, answer)
 				}
+
 				if answer := b.roundTrip(p, &pulsarpb.CommandPing{}); !strings.HasPrefix(answer, "PONG") {
 					t.Errorf("%s as %s: got %s, want PONG", action.name, role, answer)
 				}
 			} else if !strings.Contains(hello, "AuthenticationError") {
 				t.Errorf("%s: %s", role, hello)
 			}
+
 			if got != action.allowed[i] {
 				t.Errorf("%s as %s: %c, want %c", action.name, role, got, action.allowed[i])
 			}
+
 			_ = p.Close()
 		}
 	}
@@ -320,6 +336,7 @@ func TestHTTPPermissionsByRole(t *testing.T) {
 			case http.StatusInternalServerError:
 				t.Errorf("%s as %s: %s", action.request, role, text)
 			}
+
 			if got != action.allowed[i] {
 				t.Errorf("%s as %s: %d %s, want %c", action.request, role, status, text, action.allowed[i])
 			}
@@ -371,9 +388,11 @@ func TestRevokedPermissionsCloseProducersAndConsumers(t *testing.T) {
 		for err == nil && got.GetType() == pulsarpb.BaseCommand_PING {
 			got, err = p.Next()
 		}
+
 		if err != nil {
 			t.Fatalf("want %s: %v", text, err)
 		}
+
 		want(wire.Dump(got.Frame), text)
 	}
 	want(produce(1), "PRODUCER_SUCCESS")
@@ -436,6 +455,7 @@ func TestPermissionsSurviveRestart(t *testing.T) {
 				t.Errorf("%s: %d %s, want %s", step[0], status, text, step[1])
 			}
 		}
+
 		g.stop()
 	}
 }
@@ -461,6 +481,7 @@ func TestOnlyTheOwnerUsesATransaction(t *testing.T) {
 	if strings.Contains(got, "error") {
 		t.Fatal(got)
 	}
+
 	if got := b.roundTrip(owner, &pulsarpb.CommandNewTxn{
 		RequestId:     id(2),
 		TxnTtlSeconds: id(60_000),
@@ -468,6 +489,7 @@ func TestOnlyTheOwnerUsesATransaction(t *testing.T) {
 	}); strings.Contains(got, "error") {
 		t.Fatal(got)
 	}
+
 	add := func(topic string) proto.Message {
 		return &pulsarpb.CommandAddPartitionToTxn{
 			RequestId:      id(3),
@@ -503,6 +525,7 @@ func TestOnlyTheOwnerUsesATransaction(t *testing.T) {
 			(step.allowed && strings.Contains(got, "error")) {
 			t.Errorf("%s: %s", step.role, got)
 		}
+
 		_ = p.Close()
 	}
 }
@@ -533,6 +556,7 @@ func TestTransactionMetadataShowsOnlyPermittedTopics(t *testing.T) {
 			t.Fatal(got)
 		}
 	}
+
 	for role, want := range map[string][2]int{
 		"root":        {2, 1},
 		"tenantadmin": {2, 0},
@@ -545,10 +569,12 @@ func TestTransactionMetadataShowsOnlyPermittedTopics(t *testing.T) {
 			t.Errorf("%s: %d %s, want the two topics named %v times", role, status, text, want)
 		}
 	}
+
 	status, _ := b.request("none", "GET /admin/v3/transactions/transactionMetadata/0/0")
 	if status != http.StatusUnauthorized {
 		t.Errorf("without credentials: %d", status)
 	}
+
 	if status, _ := b.request("tenantadmin",
 		"POST /admin/v3/transactions/abortTransaction/0/0"); status != http.StatusForbidden {
 		t.Errorf("abort by another role: %d", status)
@@ -578,6 +604,7 @@ func TestUnknownTenantIsNotFoundForEveryRole(t *testing.T) {
 				t.Errorf("%s: %s", role, got)
 			}
 		}
+
 		for _, path := range []string{
 			"/lookup/v2/topic/persistent/nobody/line/t",
 			"/admin/v2/persistent/nobody/line/t/partitions",
@@ -612,6 +639,7 @@ func TestDashboardReflectsRolePermissions(t *testing.T) {
 		if err != nil || status != 200 || page.Total != want.topics || len(page.Topics) != want.topics {
 			t.Errorf("%s: got %s, want %d topics", role, text, want.topics)
 		}
+
 		var access console.Access
 		status, text = b.request(role, "GET "+console.AccessPath+"?topic=persistent://plant/line/t")
 		if err := json.Unmarshal([]byte(text), &access); err != nil || status != 200 || access != want.access {
@@ -625,6 +653,7 @@ func TestOnlyConsumersSeeKeysAndValues(t *testing.T) {
 	b := serveWithAuth(t)
 	const path = "/admin/v2/persistent/plant/line/t"
 	b.request("producer", "POST "+path+`/wayside/messages {"key":"secret-key","payload":"secret-value"}`)
+
 	for role, allowed := range map[string]bool{"other": false, "producer": false, "consumer": true} {
 		for _, endpoint := range []string{console.TopicPagePath, path + "/wayside/summary", path + console.KeysSuffix} {
 			if _, text := b.request(role, "GET "+endpoint); strings.Contains(text, "secret") != allowed {
@@ -632,6 +661,7 @@ func TestOnlyConsumersSeeKeysAndValues(t *testing.T) {
 			}
 		}
 	}
+
 	b.request("root", "DELETE "+path+"?force=true")
 	b.request("root", "PUT "+path)
 	status, text := b.request("root", "GET "+path+console.KeysSuffix)
@@ -648,6 +678,7 @@ func (b *authBroker) statusWithHost(role, host, request string) int {
 	if err != nil {
 		b.t.Fatal(err)
 	}
+
 	r.Host = host
 	r.Close = true
 	r.Header.Set("Origin", "http://"+host)
@@ -655,11 +686,13 @@ func (b *authBroker) statusWithHost(role, host, request string) int {
 	if token := b.tokens[role]; token != "" {
 		r.Header.Set("Authorization", "Bearer "+token)
 	}
+
 	response, err := httpClient.Do(r)
 	if err != nil {
 		b.t.Fatal(err)
 	}
 	defer response.Body.Close()
+
 	return response.StatusCode
 }
 
@@ -670,6 +703,7 @@ func TestForeignHostIsRefusedWithoutAuthentication(t *testing.T) {
 		map[string]string{"any": "ignored"},
 	}
 	t.Cleanup(b.stop)
+
 	for _, host := range []string{
 		"evil.example:8080", "localhost.evil.example", "127.0.0.1.evil.example",
 		"edge.example.evil.example", "2130706433",
@@ -683,6 +717,7 @@ func TestForeignHostIsRefusedWithoutAuthentication(t *testing.T) {
 			}
 		}
 	}
+
 	for _, host := range []string{
 		"localhost", "LocalHost.:1", "192.0.2.7", "192.0.2.7:8080", "[::1]", "[2001:db8::1]:8080", "Edge.Example:8080",
 	} {

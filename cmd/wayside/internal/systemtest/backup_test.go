@@ -33,6 +33,7 @@ func TestRestoredDeviceHasItsFilesAndStartsQuietly(t *testing.T) {
 	if err := cmp.Or(os.Mkdir(elsewhere, 0o700), os.Chmod(elsewhere, 0o710)); err != nil {
 		t.Fatal(err)
 	}
+
 	acl := writeInto(t, elsewhere, "acl", "pattern readwrite tele/%u/#\n")
 	writeInto(t, dir, "wayside.yaml", filesIn(dir)["wayside.yaml"]+"mqtt: {acl_file: "+acl+"}\n")
 	startBroker := func() *testBroker {
@@ -42,12 +43,15 @@ func TestRestoredDeviceHasItsFilesAndStartsQuietly(t *testing.T) {
 	b := startBroker()
 	run(t, "", "pub", "pump", "one", "-c", file).want(t, exit.OK, anything, anything)
 	run(t, "", "backup", file, "-c", file).want(t, exit.Failure, "", "is not a backup")
+
 	for range 2 {
 		run(t, "", "backup", archive, "-c", file).want(t, exit.OK, "It holds secrets", "")
 	}
+
 	if info, err := os.Stat(archive); err != nil || info.Mode() != 0o600 {
 		t.Error(info, err)
 	}
+
 	run(t, "", "produce", "pump", "-m", "later", "-c", file).want(t, exit.OK, anything, anything)
 	run(t, "", "restore", archive, "--dir", dir, "--force").want(t, exit.InUse, "", "stop it before you restore")
 	b.stop()
@@ -71,15 +75,18 @@ func TestRestoredDeviceHasItsFilesAndStartsQuietly(t *testing.T) {
 		if err := c.prepare(); err != nil {
 			t.Fatal(err)
 		}
+
 		run(t, "", append([]string{"restore", archive, "--dir", dir}, c.flags...)...).want(t, exit.OK,
 			"Restored from the backup of ", "")
 		key, err := os.Stat(filepath.Join(dir, "ca.key"))
 		if err != nil || key.Mode() != 0o600 || !maps.Equal(files, filesIn(dir)) || filesIn(elsewhere)["acl"] == "" {
 			t.Errorf("%s: the files differ: %v", c.name, slices.Sorted(maps.Keys(filesIn(dir))))
 		}
+
 		if info, err := os.Stat(elsewhere); err != nil || info.Mode().Perm() != 0o710 {
 			t.Errorf("%s: the mode of a directory has changed: %v, %v", c.name, info, err)
 		}
+
 		b = startBroker()
 		run(t, "", "consume", "pump", "-n", "1", "--from", "earliest", "-c", file).want(t, exit.OK, "one", anything)
 		history := run(t, "", "history", "-c", file).stdout
@@ -87,16 +94,20 @@ func TestRestoredDeviceHasItsFilesAndStartsQuietly(t *testing.T) {
 			strings.Contains(history, "stopped") {
 			t.Errorf("%s: history:\n%s", c.name, history)
 		}
+
 		b.stop()
+
 		for line := range strings.Lines(b.stderr()) {
 			isAboutMachine := strings.Contains(line, "data directory is on ") || strings.Contains(line, "clock")
 			if (strings.Contains(line, `"WARN"`) || strings.Contains(line, `"ERROR"`)) && !isAboutMachine {
 				t.Errorf("%s: %s", c.name, line)
 			}
 		}
+
 		if !strings.Contains(b.stderr(), "Restored from the backup of ") {
 			t.Errorf("%s: the log does not mention the restore", c.name)
 		}
+
 		run(t, "", "store", "stat", data).want(t, exit.OK, "public/default/pump, 1 entry", "")
 	}
 }
@@ -112,6 +123,7 @@ func withEntry(t *testing.T, backup []byte, h *tar.Header) []byte {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		if next.Name == "SHA256" {
 			err = cmp.Or(w.WriteHeader(h), w.Flush())
 			sum := sha256.Sum256(out.Bytes())
@@ -120,8 +132,10 @@ func withEntry(t *testing.T, backup []byte, h *tar.Header) []byte {
 			if err = cmp.Or(err, w.Close()); err != nil {
 				t.Fatal(err)
 			}
+
 			return out.Bytes()
 		}
+
 		_ = w.WriteHeader(next) // a failure is returned again
 		_, _ = io.Copy(w, r)
 	}
@@ -137,6 +151,7 @@ func TestRestoreRefusesBadArchivesBeforeAnyChange(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	before := filesIn(data)
 	refuse := func(content []byte, reason string) {
 		t.Helper()
@@ -147,12 +162,14 @@ func TestRestoreRefusesBadArchivesBeforeAnyChange(t *testing.T) {
 		}
 	}
 	refuse(nil, "not a backup")
+
 	for _, at := range []int{512, 600, len(good) / 2, len(good) - 2048, len(good) - 1024, len(good) - 1} {
 		refuse(good[:at], "damaged or incomplete")
 		flipped := bytes.Clone(good)
 		flipped[at] ^= 1
 		refuse(flipped, "damaged or incomplete")
 	}
+
 	for _, h := range []*tar.Header{
 		{Name: outside + "/x"},
 		{Name: "files" + outside + "/x"},
@@ -172,6 +189,7 @@ func TestRestoreKeepsAGeneratedEdgeIDOnAnotherMachine(t *testing.T) {
 	edgeID := func(dir string) string {
 		b := serve(t, dir, "--set", "uplink.url=pulsar://"+unusedAddress(t))
 		defer b.stop()
+
 		return regexp.MustCompile(`"edge_id":"[^"]+"`).FindString(b.stderr())
 	}
 	want := edgeID(data)
@@ -181,10 +199,12 @@ func TestRestoreKeepsAGeneratedEdgeIDOnAnotherMachine(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	err = cmp.Or(host.StoreValue(store, "cmd/machine", "another board\nanother system"), store.Close())
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	restored := filepath.Join(t.TempDir(), "data")
 	run(t, "", "backup", archive, "--data", data).want(t, exit.OK, anything, "")
 	run(t, "", "restore", archive, "--data", restored).want(t, exit.OK, anything, "")

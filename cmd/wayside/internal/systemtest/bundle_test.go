@@ -25,19 +25,23 @@ func unpackBundle(t *testing.T, archive string) map[string]string {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	files := map[string]string{}
 	for r := tar.NewReader(plain); ; {
 		header, err := r.Next()
 		if err == io.EOF {
 			return files
 		}
+
 		text, readErr := io.ReadAll(r)
 		if err != nil || readErr != nil {
 			t.Fatal(err, readErr)
 		}
+
 		if strings.HasSuffix(header.Name, ".json") && !json.Valid(text) {
 			t.Errorf("%s is not valid JSON", header.Name)
 		}
+
 		files[path.Base(header.Name)] = string(text)
 	}
 }
@@ -50,6 +54,7 @@ func fakeJournal(t *testing.T, text string) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	t.Setenv("PATH", dir+":"+os.Getenv("PATH"))
 }
 
@@ -95,6 +100,7 @@ func TestBundleHoldsNoPlantedSecret(t *testing.T) {
 			if name != "token" {
 				skipIfShort(t)
 			}
+
 			variables := append(credentials, "OTHER", "other"+secretMarker, "WAYSIDE_TOKEN_FILE", file("root", root))
 			args := serveArgs(t.TempDir(), setFlags(common...)...)
 			b := &authBroker{
@@ -157,12 +163,14 @@ func TestBundleHoldsNoPlantedSecret(t *testing.T) {
 						strings.Split(string(key), "\n")[1],
 						base64.StdEncoding.EncodeToString([]byte("pump:other"+secretMarker)))
 				}
+
 				for _, name := range append(want, "doctor.json", "version.txt", "machine.txt",
 					"config.yaml", "journal.txt") {
 					if files[name] == "" {
 						t.Errorf("the archive lacks %s:\n%s", name, files["README.txt"])
 					}
 				}
+
 				return files
 			}
 			files := collect("status.json", "metrics.txt", "broker-config.json", "history-24h.json",
@@ -171,6 +179,7 @@ func TestBundleHoldsNoPlantedSecret(t *testing.T) {
 				!strings.Contains(files["refusals.json"], "authentication") {
 				t.Errorf("too much is redacted:\n%s%s", files["clients.json"], files["refusals.json"])
 			}
+
 			b.stop()
 			files = collect("store.json")
 			if !strings.Contains(files["README.txt"], "refusals.json: broker not reachable") {
@@ -194,12 +203,15 @@ func TestBundleIsPrivateAndReplacesNoFile(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for _, text := range unpackBundle(t, string(archive)) {
 		wantNoSecret(t, text)
 	}
+
 	if info, err := os.Stat("b.tar.gz"); err != nil || info.Mode().Perm() != 0o600 {
 		t.Errorf("got %v, %v, want mode 0600", info, err)
 	}
+
 	run(t, "", args...).want(t, exit.Failure, anything, "cannot write the support archive: b.tar.gz: file exists")
 }
 

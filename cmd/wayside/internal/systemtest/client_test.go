@@ -20,8 +20,10 @@ func TestClientCommandsReportAnUnreachableBroker(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	url := "pulsar://" + l.Addr().String()
 	l.Close()
+
 	for _, args := range [][]string{{"produce", "x", "-m", "y"}, {"consume", "x"}, {"demo"}} {
 		run(t, "", append(args, "--url", url)...).
 			want(t, exit.Unreachable, "", "wayside: broker not reachable: "+url+
@@ -40,6 +42,7 @@ func TestDemo(t *testing.T) {
 	if code := d.wait(); code != exit.OK {
 		t.Errorf("exit %d: %s", code, d.stderr())
 	}
+
 	if out := d.stdout.String(); strings.Count(out, " confirmed in ") != 3 || strings.Contains(out, "humidity: 0 ") {
 		t.Errorf("unexpected summary:\n%s", out)
 	}
@@ -77,11 +80,13 @@ func checkMessages(t *testing.T, lines string, payloads ...string) {
 	if len(got) != len(payloads) {
 		t.Fatalf("%d messages, want %d:\n%s", len(got), len(payloads), lines)
 	}
+
 	for i, line := range got {
 		var m messages.JSON
 		if err := json.Unmarshal([]byte(line), &m); err != nil {
 			t.Fatal(err)
 		}
+
 		if m.Payload == nil || *m.Payload != payloads[i] || m.Key != "sensor-1" || m.Properties["unit"] != "C" ||
 			m.Topic != "persistent://public/default/temperature" {
 			t.Errorf("message %d is %s", i, line)
@@ -94,13 +99,16 @@ func TestProduceSendsEmptyLineAsEmptyValue(t *testing.T) {
 	t.Parallel()
 	b := serve(t, t.TempDir())
 	defer b.stop()
+
 	reader := newConsumer(t, b.client(), "in", "check")
 	defer reader.Close()
+
 	run(t, "\n", "produce", "in", "--url", b.url).want(t, exit.OK, "1 confirmed", "")
 	m, err := reader.Receive(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	if m.IsNullValue() {
 		t.Error("the empty line arrived as a null value")
 	}
@@ -108,6 +116,7 @@ func TestProduceSendsEmptyLineAsEmptyValue(t *testing.T) {
 
 func TestConsumeWaitsForAMissingTopicAndCreatesNothing(t *testing.T) {
 	t.Parallel()
+
 	for _, partitions := range []string{"0", "2"} {
 		b := serve(t, t.TempDir(), setFlags("topics.auto_partitions="+partitions)...)
 		c := start(t, cmdtest.Env(), "consume", "temprature", "-n", "1", "--url", b.url)
@@ -117,9 +126,11 @@ func TestConsumeWaitsForAMissingTopicAndCreatesNothing(t *testing.T) {
 		if code, topics := b.get("/admin/v2/persistent/public/default"); code != http.StatusOK || topics != "[]" {
 			t.Fatalf("reading created topics: %d %s", code, topics)
 		}
+
 		if !strings.Contains(c.stderr(), "persistent://public/default/temprature does not exist yet") {
 			t.Errorf("stderr = %q, want a notice that the topic is missing", c.stderr())
 		}
+
 		run(t, "", "produce", "temprature", "-m", "first", "--url", b.url).want(t, exit.OK, anything, "")
 		if code := c.wait(); code != exit.OK || c.stdout.String() != "first\n" {
 			t.Errorf("exit %d, output %q, want the first message", code, c.stdout.String())
@@ -146,11 +157,13 @@ func TestClientErrorsIncludeAdvice(t *testing.T) {
 		{"pulsar://" + b.address("admin"), "root", "t", exit.Failure, "is the address for pulsar://"},
 	} {
 		cmdtest.WriteFile(t, filepath.Join(dir, c.role), []byte(b.tokens[c.role]))
+
 		for _, verb := range []string{"produce", "consume"} {
 			run(t, "", verb, c.topic, "--url", c.url, "--token-file", filepath.Join(dir, c.role)).want(t, c.code, "",
 				c.want)
 		}
 	}
+
 	run(t, "", "status", "--admin", b.url).want(t, exit.Usage, "", "expected http://")
 }
 
@@ -160,8 +173,10 @@ func TestServiceURLWithDeadHosts(t *testing.T) {
 	t.Parallel()
 	cloud := serve(t, t.TempDir())
 	defer cloud.stop()
+
 	reader := newConsumer(t, cloud.client(), "in", "check")
 	defer reader.Close()
+
 	url := "pulsar://127.0.0.1:1,[::1]:1," + strings.TrimPrefix(cloud.url, "pulsar://")
 	args := setFlags("uplink.url="+url, "uplink.routes=[{from: in}]")
 
@@ -172,6 +187,7 @@ func TestServiceURLWithDeadHosts(t *testing.T) {
 	run(t, "", "produce", "in", "-m", "direct", "--url", url).want(t, exit.OK, anything, anything)
 	b := serve(t, t.TempDir(), args...)
 	defer b.stop()
+
 	run(t, "", "produce", "in", "-m", "forwarded", "--url", b.url).want(t, exit.OK, anything, anything)
 	if got := strings.Join(receive(t, reader, 2), " "); got != "direct forwarded" {
 		t.Errorf("the cloud has %q", got)
@@ -183,6 +199,7 @@ func TestTLSNameMismatchAdviceNamesTheURLFlag(t *testing.T) {
 	dir := t.TempDir()
 	b, url, _ := serveTLS(t, dir)
 	defer b.stop()
+
 	url = strings.Replace(url, "127.0.0.1", "localhost", 1) // the certificate is for 127.0.0.1
 	run(t, "", "produce", "t", "-m", "x", "--url", url, "--ca-file", filepath.Join(dir, "cert")).
 		want(t, exit.Failure, "", "not for localhost: use a name from the certificate in --url")

@@ -15,10 +15,12 @@ func TestConfigCommands(t *testing.T) {
 	if res := run(t, "", "config", "default"); res.stdout != config.DefaultFile() || res.code != exit.OK {
 		t.Errorf("exit %d, %q", res.code, res.stdout)
 	}
+
 	cmdtest.ChdirWithConfig(t,
 		"storage: {quota: 2GiB}\nuplink:\n  url: pulsar+ssl://cloud:6651\n  auth: {token: \"${TOKEN}\"}\n  routes:\n    - {from: \"a/b/*\", to: \"{edge}\", compression: lz4}\n")
 	res := runWithEnv(t, cmdtest.Env("TOKEN", "s3cret"), "", "config", "show", "-c", "f.yaml", "--listen", ":7000")
 	res.want(t, exit.OK, anything, "")
+
 	for _, line := range []string{
 		"storage:\n",
 		"  quota: 2GiB                              # f.yaml:1\n",
@@ -31,6 +33,7 @@ func TestConfigCommands(t *testing.T) {
 			t.Errorf("lacks %q:\n%s", line, res.stdout)
 		}
 	}
+
 	if strings.Contains(res.stdout, "s3cret") {
 		t.Error("the output contains the secret")
 	}
@@ -49,6 +52,7 @@ func TestShownConfigReadsBack(t *testing.T) {
 			text, _, _ := strings.Cut(line, "#")
 			lines = append(lines, strings.TrimRight(text, " \n"))
 		}
+
 		return strings.Join(lines, "\n")
 	}
 	if strip(again) != strip(output) {
@@ -77,6 +81,7 @@ func TestConfiguredNamespacePoliciesAreReadOnly(t *testing.T) {
 	if _, ttl := b.get(ns[1:] + "/messageTTL"); ttl != "" {
 		t.Errorf("TTL = %s after its removal from the file, want none", ttl)
 	}
+
 	b.wantResponse("POST"+ns+"/messageTTL 77", 204, "")
 	b.stop()
 	b = serve(t, "data", "-c", "f.yaml")

@@ -41,10 +41,12 @@ func TestFirstStartFailsWithoutUplinkCredentials(t *testing.T) {
 		for _, key := range keys {
 			args = append(args, "--set", key+"="+missing)
 		}
+
 		named := strings.TrimSuffix(keys[0], ".cert_file")
 		run(t, "", args...).want(t, exit.Usage, "",
 			"wayside: cannot use "+named+": "+missing+": no such file or directory\n")
 	}
+
 	if got := listDir(t, root); got != "" {
 		t.Errorf("the failed start left files:\n%s", got)
 	}
@@ -59,22 +61,27 @@ func TestServesWithoutCredentials(t *testing.T) {
 	password := filepath.Join(root, "password")
 	cloud := serve(t, filepath.Join(root, "cloud"))
 	defer func() { cloud.stop() }() // cloud is reassigned below
+
 	edge := filepath.Join(root, "edge")
 	if err := os.Mkdir(edge, 0o700); err != nil {
 		t.Fatal(err)
 	}
+
 	e := serve(t, edge, "--set", "log.level=debug", "--set", "uplink.url="+cloud.url,
 		"--set", "uplink.routes=[{from: a, to: b}]",
 		"--set", "uplink.auth.basic.user=pump-7", "--set", "uplink.auth.basic.password_file="+password)
 	defer e.stop()
+
 	output := ""
 	status := func(code int, text string) {
 		t.Helper()
+
 		for end := time.Now().Add(cmdtest.Timeout); ; {
 			res := run(t, "", "status", "--all", "--admin", e.admin)
 			if output += res.stdout + res.stderr; res.code == code && strings.Contains(res.stdout, text) {
 				return
 			}
+
 			if time.Now().After(end) {
 				t.Fatalf("exit %d, not %d with %q:\n%s", res.code, code, text, res.stdout)
 			}
@@ -108,9 +115,11 @@ func TestJWKSIsCachedAcrossRestarts(t *testing.T) {
 	token, _ := jwt.NewWithClaims(jwt.SigningMethodRS256, jwt.MapClaims{"sub": "pump", "aud": "edge"}).SignedString(key)
 	issuer := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, set) }))
 	defer issuer.Close()
+
 	dir := t.TempDir()
 	file := filepath.Join(t.TempDir(), "keys")
 	cmdtest.WriteFile(t, file, []byte(set))
+
 	for _, tc := range []struct {
 		from, logs, remark, answer string
 		status                     int
@@ -131,6 +140,7 @@ func TestJWKSIsCachedAcrossRestarts(t *testing.T) {
 		if !strings.HasPrefix(answer, tc.answer) || status != tc.status || !strings.Contains(health, tc.remark) {
 			t.Errorf("%+v: %s, %d, %s", tc, answer, status, health)
 		}
+
 		b.stop()
 		issuer.Close()
 	}
@@ -141,6 +151,7 @@ const secretMarker = "7734290118"
 
 func wantNoSecret(t *testing.T, output string, more ...string) {
 	t.Helper()
+
 	for _, secret := range append(more, secretMarker) {
 		for line := range strings.Lines(output) {
 			if strings.Contains(line, secret) {
@@ -158,10 +169,12 @@ func TestSecretsNeverAppearInOutput(t *testing.T) {
 		if r.Method == http.MethodPost {
 			w.WriteHeader(http.StatusUnauthorized)
 		}
+
 		fmt.Fprintf(w, `{"token_endpoint":"http://%s/","error_description":"%s is wrong"}`,
 			r.Host, r.FormValue("client_secret"))
 	}))
 	defer issuer.Close()
+
 	dir := t.TempDir()
 	file := func(name, text string) string {
 		cmdtest.WriteFile(t, filepath.Join(dir, name), []byte(text))
@@ -200,6 +213,7 @@ func TestSecretsNeverAppearInOutput(t *testing.T) {
 			_, status := b.request("root", "GET "+console.StatusPath)
 			return strings.Contains(status, `"state":"refused"`)
 		})
+
 		for method, data := range map[string]string{
 			"token": root + secretMarker,
 			"basic": password,
@@ -209,6 +223,7 @@ func TestSecretsNeverAppearInOutput(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			output += b.roundTrip(p, &pulsarpb.CommandConnect{
 				ClientVersion:  new("x"),
 				AuthMethodName: &method,
@@ -216,15 +231,18 @@ func TestSecretsNeverAppearInOutput(t *testing.T) {
 			})
 			_ = p.Close()
 		}
+
 		for _, path := range []string{
 			console.StatusPath, "/readyz", "/metrics", "/admin/v2/brokers/configuration/runtime",
 			"/admin/v2/persistent/public/default/t/stats",
 		} {
 			output += fmt.Sprintln(b.request("root", "GET "+path)) + fmt.Sprintln(b.request("wrong", "GET "+path))
 		}
+
 		for _, words := range [][]string{{"config", "show"}, {"doctor"}} {
 			output += fmt.Sprintln(runWithEnv(t, env, "", append(words, args[1:]...)...))
 		}
+
 		output += fmt.Sprintln(run(t, "", "status", "--all", "--admin", b.admin, "--token-file", file("root", root)))
 		b.stop()
 		wantNoSecret(t, output+b.stderr()+cloud.stderr(), root[len(root)-20:], strings.Split(string(key), "\n")[1],

@@ -23,6 +23,7 @@ func runDoctor(t *testing.T, code int, args ...string) string {
 	if res.code != code {
 		t.Errorf("exit %d, want %d: %s%s", res.code, code, res.stdout, res.stderr)
 	}
+
 	return res.stdout
 }
 
@@ -45,9 +46,11 @@ func TestDoctorPassesOnAFreshInstallation(t *testing.T) {
 	} {
 		wantLine(t, text, thing)
 	}
+
 	if _, err := os.Stat(dir); !os.IsNotExist(err) {
 		t.Errorf("doctor created the data directory: %v", err)
 	}
+
 	if left, _ := filepath.Glob(filepath.Join(filepath.Dir(dir), ".*")); len(left) > 0 {
 		t.Errorf("doctor left files: %q", left)
 	}
@@ -58,6 +61,7 @@ func TestDoctorWithARunningBroker(t *testing.T) {
 	dir := t.TempDir()
 	b := serve(t, dir)
 	defer b.stop()
+
 	address := strings.TrimPrefix(b.url, "pulsar://")
 	wantLine(t, runDoctor(t, exit.OK, "--data", dir, "--listen", address), "ok", "listen.pulsar",
 		"in use by the running broker")
@@ -93,12 +97,14 @@ func TestDoctorDetectsAWrongProtocol(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer l.Close()
+
 	go func() {
 		for {
 			c, err := l.Accept()
 			if err != nil {
 				return
 			}
+
 			c.Write([]byte("HTTP/1.1 400 Bad Request\r\n\r\n"))
 			c.Close()
 		}
@@ -109,6 +115,7 @@ func TestDoctorDetectsAWrongProtocol(t *testing.T) {
 	if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	wantLine(t, runDoctor(t, exit.Failure, "-c", file, "--data", filepath.Join(dir, "d")), "BAD", "uplink",
 		"TLS with "+l.Addr().String())
 }
@@ -120,6 +127,7 @@ func TestDoctorOnBadDisks(t *testing.T) {
 	} else {
 		wantLine(t, text, "BAD", "cannot create the data directory")
 	}
+
 	wantLine(t, runDoctor(t, exit.Failure, "--data", filepath.Join(t.TempDir(), "no", "parent")), "BAD",
 		"parent of the data directory is missing")
 	wantLine(t, runDoctor(t, exit.OK, "--data", filepath.Join(t.TempDir(), "d"), "--set", "storage.quota=1000TiB"),
@@ -149,6 +157,7 @@ func TestDoctorFindsADamagedStore(t *testing.T) {
 	if err := json.Unmarshal([]byte(runDoctor(t, exit.Failure, "--data", dir, "--json")), &report); err != nil {
 		t.Fatal(err)
 	}
+
 	if report.OK || !slices.ContainsFunc(report.Findings, func(f struct{ Level, Check, Message string }) bool {
 		return f.Level == "bad" && f.Check == "store"
 	}) {
@@ -203,6 +212,7 @@ func TestDoctorChecksCredentialFiles(t *testing.T) {
 	if err := os.Chmod(token, 0o644); err != nil {
 		t.Fatal(err)
 	}
+
 	text := runDoctor(t, exit.Failure, args...)
 	wantLine(t, text, "ok", "uplink.auth.token_file is valid")
 	wantLine(t, text, "warn", "is world-readable")

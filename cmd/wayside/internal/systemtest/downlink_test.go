@@ -34,6 +34,7 @@ func TestDownlink(t *testing.T) {
 	if line := e.waitLog("uplink"); line["downlinks"] != 1.0 || line["routes"] != 0.0 {
 		t.Errorf("start line %v", line)
 	}
+
 	run(t, "", "consume", "pump-7-settings", "--url", e.url, "-s", "me", "--from", "earliest", "-n", "2").want(t,
 		exit.OK, "1\n2\n", "")
 	var r api.Status
@@ -42,10 +43,12 @@ func TestDownlink(t *testing.T) {
 			break
 		}
 	}
+
 	if len(r.Downlinks) != 1 || r.Downlinks[0].Received != 2 || r.Downlinks[0].State != "connected" ||
 		r.Downlinks[0].Subscription != "wayside.pump-7" || r.State != "connected" {
 		t.Errorf("unexpected status: %+v", r)
 	}
+
 	run(t, "", "status", "--all", "--admin", e.admin).want(t, exit.OK,
 		" pump-7-settings <- settings: connected, 2 messages received since start", "")
 	e.stop()
@@ -63,11 +66,13 @@ func rawPublisher(t *testing.T, cloud *testBroker) func(*pulsarpb.MessageMetadat
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	t.Cleanup(func() { p.Close() })
 	exchange := func(cmd proto.Message, entry []byte, want pulsarpb.BaseCommand_Type) {
 		if err := p.SendEntry(cmd, entry); err != nil {
 			t.Fatal(err)
 		}
+
 		if _, err := p.Expect(want); err != nil {
 			t.Fatal(err)
 		}
@@ -75,6 +80,7 @@ func rawPublisher(t *testing.T, cloud *testBroker) func(*pulsarpb.MessageMetadat
 	if _, err := p.Connect(); err != nil {
 		t.Fatal(err)
 	}
+
 	id := proto.Uint64(1)
 	sequence := uint64(0)
 	exchange(&pulsarpb.CommandProducer{
@@ -83,6 +89,7 @@ func rawPublisher(t *testing.T, cloud *testBroker) func(*pulsarpb.MessageMetadat
 		RequestId:               id,
 		InitialSubscriptionName: proto.String("retain"),
 	}, nil, pulsarpb.BaseCommand_PRODUCER_SUCCESS)
+
 	return func(meta *pulsarpb.MessageMetadata, payload []byte) {
 		sequence++
 		meta.ProducerName = proto.String("app")
@@ -92,6 +99,7 @@ func rawPublisher(t *testing.T, cloud *testBroker) func(*pulsarpb.MessageMetadat
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		exchange(&pulsarpb.CommandSend{ProducerId: id, SequenceId: &sequence}, entry, pulsarpb.BaseCommand_SEND_RECEIPT)
 	}
 }
@@ -132,6 +140,7 @@ func TestRenamedDownlinkSubscriptionSkipsNoCommand(t *testing.T) {
 		for late := time.Now().Add(cmdtest.Timeout); r.State != "connected" && time.Now().Before(late); {
 			statusSection(t, e, "uplink", &r)
 		}
+
 		return e
 	}
 	publish := rawPublisher(t, cloud)
@@ -147,6 +156,7 @@ func TestRenamedDownlinkSubscriptionSkipsNoCommand(t *testing.T) {
 		run(t, "", "consume", "commands", "--url", e.url, "--from", "earliest",
 			"-n", strconv.Itoa(strings.Count(want, "\n"))).want(t, exit.OK, want, "")
 	}
+
 	e.stop()
 	cloud.stop()
 }

@@ -35,6 +35,7 @@ func TestConfigCheckRefusesWhatCannotWork(t *testing.T) {
 	} {
 		cmdtest.WriteFile(t, name, data)
 	}
+
 	const (
 		tls    = "listen: {pulsar_tls: ':0'}\ntls:\n"
 		auth   = "auth:\n  enabled: true\n  superuser_roles: [root]\n"
@@ -60,7 +61,8 @@ func TestConfigCheckRefusesWhatCannotWork(t *testing.T) {
 		uplink +
 			"  auth: {token_file: empty}": "f.yaml:4:22: uplink.auth.token_file: empty: file is empty",
 		uplink +
-			"  auth: {tls: {cert_file: cert, key_file: none}}": "f.yaml:4:43: uplink.auth.tls.key_file: none: no such file",
+			"  auth: {tls: {cert_file: cert, key_file: none}}": "f.yaml:4:43: uplink.auth.tls.key_file: " +
+			"none: no such file",
 		uplink + "  auth: {basic: {user: a, password_file: none}}":      "uplink.auth.basic.password_file: none: ",
 		uplink + "  auth: {oauth2: {key_file: junk}}":                   "uplink.auth.oauth2.key_file: junk: ",
 		uplink + "  tls: {ca_file: none}":                               "uplink.tls.ca_file: none: ",
@@ -88,6 +90,7 @@ func TestConfigCheckRefusesWhatCannotWork(t *testing.T) {
 		if !strings.HasPrefix(text, "storage") {
 			args = append(args, "--data", "data")
 		}
+
 		run(t, "", args...).want(t, exit.Usage, "", want)
 	}
 
@@ -142,6 +145,7 @@ func TestStartLogsWhatAnEditDoesToStoredState(t *testing.T) {
 	for _, effect := range effects {
 		run(t, "", "reload", "--admin", b.admin).want(t, exit.OK, effect, "")
 	}
+
 	b.stop()
 
 	b = serve(t, "data", "-c", "f.yaml")
@@ -150,6 +154,7 @@ func TestStartLogsWhatAnEditDoesToStoredState(t *testing.T) {
 			t.Errorf("the log lacks %q:\n%s", want, b.stderr())
 		}
 	}
+
 	b.stop()
 	if b = serve(t, "data", "-c", "f.yaml"); strings.Contains(b.stderr(), "configuration changed") {
 		t.Errorf("a start without an edit reports one:\n%s", b.stderr())
@@ -176,6 +181,7 @@ func TestLoweredLimitsStillDeliverAndForwardStoredMessages(t *testing.T) {
 	if got := receive(t, arrived, 3); !slices.Equal(got, want) {
 		t.Errorf("the cloud got %.10q", got)
 	}
+
 	// The consumer reconnects. Its Shared subscription then redelivers messages, possibly after a newer one.
 	slices.Sort(want)
 	local := newConsumer(t, b.client(), "t", "s")
@@ -187,6 +193,7 @@ func TestLoweredLimitsStillDeliverAndForwardStoredMessages(t *testing.T) {
 			t.Fatalf("got %.10q", got)
 		}
 	}
+
 	_, err := newProducer(t, b.client(), options).Send(t.Context(),
 		&pulsar.ProducerMessage{Payload: make([]byte, 100<<10)})
 	if err == nil {
@@ -205,6 +212,7 @@ func TestSessionsCanBeDeletedWhileMQTTIsOff(t *testing.T) {
 	for range 12 {
 		c.Publish(mqtttest.Packet{Topic: "a", QoS: 1, Payload: strings.Repeat("x", 100<<10)})
 	}
+
 	c.Disconnect()
 	b.stop()
 
@@ -239,11 +247,13 @@ func TestMappingEditsKeepQueuesFlowsAndRetainedMessages(t *testing.T) {
 			b.stop()
 			continue
 		}
+
 		if i == 0 {
 			away := b.connectMQTT("away", "")
 			away.Subscribe("a/#", 2)
 			away.Disconnect()
 		}
+
 		c := b.connectMQTT("sensor", "")
 		if len(want) > 0 { // the sensor has missed the PUBREC
 			c.Send(mqtttest.Packet{
@@ -261,8 +271,10 @@ func TestMappingEditsKeepQueuesFlowsAndRetainedMessages(t *testing.T) {
 			if got := c.Receive().Payload; got != want[len(want)-1] {
 				t.Errorf("%s: the retained message is %q", edit, got)
 			}
+
 			c.Unsubscribe("a/b")
 		}
+
 		want = append(want, strconv.Itoa(i))
 		c.Send(mqtttest.Packet{
 			Type:    mqtttest.PUBLISH,
@@ -276,9 +288,11 @@ func TestMappingEditsKeepQueuesFlowsAndRetainedMessages(t *testing.T) {
 		if i%2 == 1 {
 			dir = crashImage(t, dir)
 		}
+
 		c.Close()
 		b.stop()
 	}
+
 	b := serve(t, dir, "--mqtt", anyPort, "--set", smallSegments)
 	b.connectMQTT("other", "").Publish(mqtttest.Packet{Topic: "a/b", QoS: 1, Payload: "end"})
 	away := b.connectMQTT("away", "")
@@ -287,6 +301,7 @@ func TestMappingEditsKeepQueuesFlowsAndRetainedMessages(t *testing.T) {
 			t.Fatalf("received %q, want %q", got, payload)
 		}
 	}
+
 	for _, former := range []string{"public/default/one", "public/default/two", "x/y/z"} {
 		b.wantResponse("GET /admin/v2/persistent/"+former+"/subscriptions", http.StatusOK, "[]")
 	}
@@ -309,12 +324,14 @@ func TestFileLimitBelowTheBacklogHoldsOnlyItsProducers(t *testing.T) {
 	if _, err := client.CreateProducer(producerOptions("t")); err == nil {
 		t.Error("the topic with the backlog accepts a producer")
 	}
+
 	commands := newConsumer(t, client, "commands", "s")
 	producer := newProducer(t, client, producerOptions("commands"))
 	for range 20 {
 		publish(t, producer, message[:10<<10])
 		receive(t, commands, 1)
 	}
+
 	receive(t, newConsumer(t, client, "t", "s"), 20)
 	cmdtest.Eventually(t, "the drained topic accepts a producer", func() bool {
 		_, err := client.CreateProducer(producerOptions("t"))
@@ -348,6 +365,7 @@ func TestSessionKeepsCollectingWhenAuthenticationIsTurnedOn(t *testing.T) {
 	panel := login("away", "panel")
 	sensor.Publish(mqtttest.Packet{Topic: "a/secret", QoS: 1, Payload: "denied"})
 	sensor.Publish(mqtttest.Packet{Topic: "a/open", QoS: 1, Payload: "live"})
+
 	for _, want := range []string{"queued", "live"} {
 		if got := panel.Receive().Payload; got != want {
 			t.Fatalf("received %q, want %q", got, want)
@@ -360,13 +378,16 @@ func TestStatusShowsEditsThatAreNotApplied(t *testing.T) {
 	file, _ := securedConfig(t, plainListeners)
 	b := start(t, cmdtest.Env(), "serve", "-c", file).ready()
 	defer b.stop()
+
 	original, err := os.ReadFile(file)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	if r := run(t, "", "status", "-c", file); strings.Contains(r.stdout, "the file has") {
 		t.Errorf("without an edit: %s", r.stdout)
 	}
+
 	for replacement, want := range map[string]string{
 		"log: {format: json, level: debug}": "not applied; run wayside reload",
 		"log: {format: text}":               "not applied; restart the broker",

@@ -34,6 +34,7 @@ func TestDegradedStatusDoesNotBlameTheEnvironment(t *testing.T) {
 		fmt.Fprint(w, `{"healthy":false,"reasons":["disk failed"]}`)
 	}))
 	defer server.Close()
+
 	res := runWithEnv(t, cmdtest.Env("WAYSIDE_ADMIN_URL", server.URL), "", "status")
 	if want := "wayside: broker is degraded: " + server.URL + ": disk failed\n"; res.stderr != want {
 		t.Errorf("stderr = %q, want %q", res.stderr, want)
@@ -47,6 +48,7 @@ func TestDoctorDoesNotSendTheBrokersTokenToTheCloud(t *testing.T) {
 		w.WriteHeader(http.StatusForbidden)
 	}))
 	defer cloud.Close()
+
 	cmdtest.ChdirWithConfig(t, "a-token")
 	env := cmdtest.Env("WAYSIDE_TOKEN_FILE", "f.yaml", "WAYSIDE_UPLINK_URL", "pulsar://"+unusedAddress(t),
 		"WAYSIDE_UPLINK_ROUTES", "[{from: t}]")
@@ -54,6 +56,7 @@ func TestDoctorDoesNotSendTheBrokersTokenToTheCloud(t *testing.T) {
 	if len(requests) == 0 {
 		t.Fatalf("doctor sent no request: %v", res)
 	}
+
 	if header := <-requests; header != "" {
 		t.Errorf("the cloud received %q", header)
 	}

@@ -20,9 +20,11 @@ func wantEscaped(t *testing.T, what, text string) {
 	if i := strings.IndexFunc(text, func(r rune) bool { return r != '\n' && !unicode.IsGraphic(r) }); i >= 0 {
 		t.Errorf("%s has a raw control character: %q", what, text[i:min(i+40, len(text))])
 	}
+
 	if strings.Contains(text, "\nforged") {
 		t.Errorf("%s has a forged line:\n%s", what, text)
 	}
+
 	if !strings.Contains(text, "[2J") {
 		t.Errorf("%s does not show the name:\n%s", what, text)
 	}
@@ -44,7 +46,9 @@ func TestUntrustedTextIsEscaped(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	b.wantHealth("uplink_offline")
+
 	for _, args := range [][]string{
 		{"status", "--admin", b.admin},
 		{"status", "--all", "--admin", b.admin},
@@ -55,12 +59,14 @@ func TestUntrustedTextIsEscaped(t *testing.T) {
 		res := run(t, "", args...)
 		wantEscaped(t, strings.Join(args[:2], " "), res.stdout+res.stderr)
 	}
+
 	var m messages.JSON
 	res := run(t, "", "consume", topic, "--from", "earliest", "-n", "1", "--json", "--url", b.url)
 	err = json.Unmarshal([]byte(res.stdout), &m)
 	if err != nil || *m.Payload != hostile || m.Properties[hostile] != hostile {
 		t.Errorf("escaping changed the JSON values: %q, %v", res.stdout, err)
 	}
+
 	// A pipe gets the payload unchanged.
 	run(t, "", "consume", topic, "--from", "earliest", "-n", "1", "--url", b.url).want(t, exit.OK, hostile+"\n", "")
 	consumer.Close()

@@ -73,12 +73,14 @@ func runWithEnv(t *testing.T, env func(string) (string, bool), stdin string, arg
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), cmdtest.Timeout)
 	defer cancel()
+
 	var stdout, stderr bytes.Buffer
 	app := command.Env{Stdin: strings.NewReader(stdin), Stdout: &stdout, Stderr: &stderr, LookupEnv: env}
 	code := cli.Run(ctx, app, args)
 	if ctx.Err() != nil {
 		t.Errorf("wayside %s timed out", strings.Join(args, " "))
 	}
+
 	return result{code, stdout.String(), stderr.String()}
 }
 
@@ -89,10 +91,12 @@ func (r result) want(t *testing.T, code int, stdout, stderr string) {
 	if r.code != code {
 		t.Errorf("exit %d, want %d", r.code, code)
 	}
+
 	for _, c := range []struct{ name, got, want string }{{"stdout", r.stdout, stdout}, {"stderr", r.stderr, stderr}} {
 		if c.want == anything {
 			continue
 		}
+
 		if (c.want == "" && c.got != "") || !strings.Contains(c.got, c.want) {
 			t.Errorf("%s is %q, want %q", c.name, c.got, c.want)
 		}
@@ -139,6 +143,7 @@ func startFunc(t *testing.T, env func(string) (string, bool), run func(context.C
 	}
 	go func() {
 		defer close(p.ended)
+
 		p.code = run(ctx, app)
 		_ = w.Close()
 		reading.Wait()
@@ -147,6 +152,7 @@ func startFunc(t *testing.T, env func(string) (string, bool), run func(context.C
 		cancel()
 		p.wait()
 	})
+
 	return p
 }
 
@@ -155,6 +161,7 @@ type lockedWriter struct{ proc *process }
 func (w lockedWriter) Write(p []byte) (int, error) {
 	w.proc.mu.Lock()
 	defer w.proc.mu.Unlock()
+
 	w.proc.changed.Broadcast()
 	return w.proc.stdout.Write(p)
 }
@@ -167,6 +174,7 @@ func (p *process) collect(r io.Reader) {
 		p.changed.Broadcast()
 		p.mu.Unlock()
 	}
+
 	p.mu.Lock()
 	p.closed = true
 	p.changed.Broadcast()
@@ -183,13 +191,16 @@ func (p *process) waitFor(what string, condition func() bool) {
 		p.mu.Unlock()
 	})
 	defer timer.Stop()
+
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	for !condition() {
 		if p.closed {
 			p.t.Fatalf("gave up waiting for %s; standard error:\n%s\nstandard output:\n%s",
 				what, strings.Join(p.lines, "\n"), p.stdout.String())
 		}
+
 		p.changed.Wait()
 	}
 }
@@ -204,28 +215,34 @@ func (p *process) waitLog(message string, pairs ...string) map[string]any {
 			if json.Unmarshal([]byte(line), &l) != nil || l["msg"] != message {
 				continue
 			}
+
 			if len(pairs) == 0 || l[pairs[0]] == pairs[1] {
 				found = l
 			}
 		}
+
 		return found != nil
 	})
+
 	return found
 }
 
 func (p *process) wait() int {
 	p.t.Helper()
+
 	select {
 	case <-p.ended:
 	case <-time.After(cmdtest.Timeout):
 		p.t.Error("the command did not exit")
 	}
+
 	return p.code
 }
 
 func (p *process) stderr() string {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	return strings.Join(p.lines, "\n")
 }
 
@@ -303,7 +320,9 @@ func newClient(t *testing.T, url string) pulsar.Client {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	t.Cleanup(c.Close)
+
 	return c
 }
 
@@ -313,6 +332,7 @@ func newProducer(t *testing.T, c pulsar.Client, o pulsar.ProducerOptions) pulsar
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	return p
 }
 
@@ -326,6 +346,7 @@ func newConsumer(t *testing.T, c pulsar.Client, topic, name string) pulsar.Consu
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	return s
 }
 
@@ -341,6 +362,7 @@ func publish(t *testing.T, p pulsar.Producer, bodies ...string) (ids []pulsar.Me
 				done <- err
 			})
 	}
+
 	for range bodies {
 		select {
 		case err := <-done:
@@ -351,23 +373,27 @@ func publish(t *testing.T, p pulsar.Producer, bodies ...string) (ids []pulsar.Me
 			t.Fatal("no receipt")
 		}
 	}
+
 	return ids
 }
 
 // receive receives and acknowledges n messages.
 func receive(t *testing.T, consumer pulsar.Consumer, n int) (bodies []string) {
 	t.Helper()
+
 	for range n {
 		select {
 		case m := <-consumer.Chan():
 			if err := consumer.Ack(m.Message); err != nil {
 				t.Fatal(err)
 			}
+
 			bodies = append(bodies, string(m.Payload()))
 		case <-time.After(cmdtest.Timeout):
 			t.Fatalf("received %d messages, want %d", len(bodies), n)
 		}
 	}
+
 	return bodies
 }
 
@@ -376,6 +402,7 @@ func bodies(prefix string, n int) (list []string) {
 	for i := range n {
 		list = append(list, fmt.Sprintf("%s-%04d.", prefix, i))
 	}
+
 	return list
 }
 
@@ -387,10 +414,12 @@ func (b *testBroker) get(path string) (status int, body string) {
 		b.t.Fatal(err)
 	}
 	defer response.Body.Close()
+
 	raw, err := io.ReadAll(response.Body)
 	if err != nil {
 		b.t.Fatal(err)
 	}
+
 	return response.StatusCode, string(raw)
 }
 
@@ -412,7 +441,9 @@ func (b *testBroker) metric(name string) string {
 			return strings.TrimSpace(value)
 		}
 	}
+
 	b.t.Fatalf("no metric %s", name)
+
 	return ""
 }
 
@@ -423,6 +454,7 @@ func (b *testBroker) errorLines() (lines []string) {
 			lines = append(lines, line)
 		}
 	}
+
 	return lines
 }
 
@@ -434,21 +466,26 @@ func crashImage(t *testing.T, dir string) string {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for _, e := range names {
 		if !e.Type().IsRegular() {
 			continue // the socket
 		}
+
 		b, err := os.ReadFile(filepath.Join(dir, e.Name()))
 		if os.IsNotExist(err) {
 			continue // a new segment was renamed meanwhile
 		}
+
 		if err == nil {
 			err = writeSparse(filepath.Join(to, e.Name()), b)
 		}
+
 		if err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	return to
 }
 
@@ -458,12 +495,14 @@ func writeSparse(path string, content []byte) error {
 	if err != nil {
 		return err
 	}
+
 	zeros := make([]byte, 64<<10)
 	for at := 0; at < len(content) && err == nil; at += len(zeros) {
 		if block := content[at:min(at+len(zeros), len(content))]; !bytes.Equal(block, zeros) {
 			_, err = f.WriteAt(block, int64(at))
 		}
 	}
+
 	return errors.Join(err, f.Truncate(int64(len(content))), f.Close())
 }
 
@@ -474,20 +513,24 @@ func editFiles(t *testing.T, dir, match string, change func(b []byte) []byte) (c
 	if err != nil || len(paths) == 0 {
 		t.Fatalf("no %s in %s: %v", match, dir, err)
 	}
+
 	for _, path := range paths {
 		was, err := os.ReadFile(path)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		is := change(bytes.Clone(was))
 		if bytes.Equal(was, is) {
 			continue
 		}
+
 		changed++
 		if err := writeSparse(path, is); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	return changed
 }
 
@@ -500,6 +543,7 @@ func idLess(a, b pulsar.MessageID) bool {
 	if a.LedgerID() != b.LedgerID() {
 		return a.LedgerID() < b.LedgerID()
 	}
+
 	return a.EntryID() < b.EntryID()
 }
 
@@ -508,6 +552,7 @@ func setFlags(pairs ...string) (args []string) {
 	for _, pair := range pairs {
 		args = append(args, "--set", pair)
 	}
+
 	return args
 }
 
@@ -526,6 +571,7 @@ func (b *testBroker) metricValue(name string) float64 {
 	if err != nil {
 		b.t.Fatal(err)
 	}
+
 	return n
 }
 
@@ -543,6 +589,7 @@ func unusedAddress(t *testing.T) string {
 		t.Fatal(err)
 	}
 	defer l.Close()
+
 	return l.Addr().String()
 }
 
@@ -552,6 +599,7 @@ func marshal(t *testing.T, v any) []byte {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	return data
 }
 
@@ -562,14 +610,17 @@ func listDir(t *testing.T, dir string) string {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	var b strings.Builder
 	for _, e := range entries {
 		info, err := e.Info()
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		fmt.Fprintln(&b, e.Name(), info.Size(), info.ModTime().UnixNano())
 	}
+
 	return b.String()
 }
 
@@ -582,6 +633,7 @@ func statusSection(t *testing.T, b *testBroker, name string, to any) {
 	if err := json.Unmarshal([]byte(res.stdout), &s); err != nil {
 		t.Fatal(err)
 	}
+
 	if err := json.Unmarshal(s.Sections[name], to); err != nil {
 		t.Fatalf("section %s: %v", name, err)
 	}
@@ -596,10 +648,12 @@ func createSubscription(t *testing.T, b *testBroker, topic, subscription string)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		response, err := httpClient.Do(request)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		response.Body.Close()
 		if response.StatusCode != http.StatusNoContent {
 			t.Fatalf("%s: %s", p, response.Status)

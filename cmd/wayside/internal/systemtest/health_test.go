@@ -23,7 +23,9 @@ func (h *healthReport) codes() (codes []string) {
 			codes = append(codes, p.Code)
 		}
 	}
+
 	slices.Sort(codes)
+
 	return codes
 }
 
@@ -42,6 +44,7 @@ func (b *testBroker) wantHealth(codes ...string) {
 		word = "health   DEGRADED"
 		gauge = "0"
 	}
+
 	var status, ready healthReport
 	cmdtest.Eventually(t, "health problems "+strings.Join(codes, ", "), func() bool {
 		status = healthReport{}
@@ -49,24 +52,30 @@ func (b *testBroker) wantHealth(codes ...string) {
 		if err := json.Unmarshal([]byte(res.stdout), &status); err != nil {
 			t.Fatal(err)
 		}
+
 		if status.Healthy != (res.code == exit.OK) {
 			t.Fatalf("status --json says healthy=%v and exits with %d", status.Healthy, res.code)
 		}
+
 		return status.Healthy == healthy && slices.Equal(status.codes(), codes)
 	})
 	text := run(t, "", "status", "--admin", b.admin)
 	text.want(t, e, word, anything)
+
 	for _, code := range codes {
 		if !strings.Contains(text.stdout, code) {
 			t.Errorf("%s is missing from status:\n%s", code, text.stdout)
 		}
 	}
+
 	if got := b.metric("wayside_healthy"); got != gauge {
 		t.Errorf("wayside_healthy is %s, want %s", got, gauge)
 	}
+
 	if b.getJSON("/readyz", &ready); ready.Healthy != healthy || !slices.Equal(ready.codes(), codes) {
 		t.Errorf("/readyz says %+v, want problems %q", ready, codes)
 	}
+
 	for _, path := range []string{"/healthz", "/readyz", "/admin/v2/brokers/health"} {
 		if code, body := b.get(path); code != http.StatusOK {
 			t.Errorf("%s: %d %s, want 200", path, code, body)
@@ -79,9 +88,11 @@ func TestOfflineCloudDegradesHealthButNotReadiness(t *testing.T) {
 	address := unusedAddress(t)
 	b := serve(t, t.TempDir(), setFlags("uplink.url=pulsar://"+address, "uplink.routes=[{from: a}, {from: b}]")...)
 	b.wantHealth()
+
 	for _, topic := range []string{"a", "b"} {
 		run(t, "", "produce", topic, "-m", "x", "-n", "3", "--url", b.url).want(t, exit.OK, anything, "")
 	}
+
 	b.wantHealth("uplink_offline")
 	serve(t, t.TempDir(), "--listen", address)
 	cmdtest.Eventually(t, "the backlog drains", func() bool {
@@ -107,12 +118,14 @@ func TestLossDegradesHealthAcrossRestartsUntilAcknowledged(t *testing.T) {
 	run(t, "", "produce", "a", "-m", "x", "--url", b.url).want(t, exit.OK, anything, "")
 	b.stop()
 	editFiles(t, dir, "wayside-*.db", func(data []byte) []byte { return make([]byte, len(data)) })
+
 	for range 2 {
 		b = serve(t, dir)
 		b.wantHealth("storage_damaged")
 		b.wantInHealth("damaged at startup", "an unknown number of messages may be lost")
 		b.stop()
 	}
+
 	b = serve(t, dir)
 	run(t, "", "status", "--admin", b.admin).want(t, exit.Failure, "wayside status acknowledge", anything)
 	run(t, "", "status", "acknowledge", "--admin", b.admin).want(t, exit.OK, "storage_damaged", "")

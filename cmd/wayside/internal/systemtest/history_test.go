@@ -19,9 +19,11 @@ func TestHistorySurvivesRestartsAndCrashes(t *testing.T) {
 	args := setFlags("uplink.url=pulsar://127.0.0.1:1", "uplink.routes=[{from: t}]")
 	report := func(b *testBroker) (r history.Report, kinds []history.Kind) {
 		b.getJSON(history.Path, &r)
+
 		for _, e := range r.Events {
 			kinds = append(kinds, e.Kind)
 		}
+
 		return r, kinds
 	}
 	b := serve(t, dir, args...)
@@ -32,12 +34,14 @@ func TestHistorySurvivesRestartsAndCrashes(t *testing.T) {
 		var s console.Status
 		r, kinds := report(b)
 		b.getJSON(console.StatusPath, &s)
+
 		return slices.Contains(kinds, history.KindOutage) && *r.Backlog[len(r.Backlog)-1] == 3 &&
 			s.Forecast.SecondsUntilFull != nil && s.Memory.RSS > 0
 	})
 	if out := run(t, "", "status", "--admin", b.admin).stdout; !strings.Contains(out, "buffer   full in ") {
 		t.Errorf("the status has no forecast:\n%s", out)
 	}
+
 	run(t, "", "uplink", "retry", "--admin", b.admin).want(t, exit.OK, "all routes: retrying now\n", "")
 	b.stop()
 
@@ -51,6 +55,7 @@ func TestHistorySurvivesRestartsAndCrashes(t *testing.T) {
 			t.Errorf("the history lacks %q:\n%s", want, out)
 		}
 	}
+
 	b.stop()
 
 	editFiles(t, dir, "wayside.history", func(b []byte) []byte { return bytes.Repeat([]byte("?"), len(b)) })
@@ -71,6 +76,7 @@ func TestConfigEndpointMasksSecrets(t *testing.T) {
 		if name == "CLOUD_TOKEN" {
 			return "hunter2", true
 		}
+
 		return cmdtest.Env()(name)
 	}
 	b := start(t, env, serveArgs(t.TempDir(), setFlags("uplink.url=pulsar://127.0.0.1:1", "uplink.routes=[{from: t}]",

@@ -25,6 +25,7 @@ func TestMessagesFromTheHTTPListenersReachAPulsarConsumer(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	roots := x509.NewCertPool()
 	roots.AppendCertsFromPEM(cert)
 	client := &http.Client{
@@ -41,12 +42,14 @@ func TestMessagesFromTheHTTPListenersReachAPulsarConsumer(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		body, _ := io.ReadAll(response.Body)
 		response.Body.Close()
 		if response.StatusCode != http.StatusOK {
 			t.Fatalf("POST %s: %s %s", url, response.Status, body)
 		}
 	}
+
 	if got, want := receive(t, consumer, 2), []string{"21.5", "21.6"}; !slices.Equal(got, want) {
 		t.Errorf("received %q, want %q", got, want)
 	}

@@ -29,6 +29,7 @@ func filesIn(dir string) map[string]string {
 		content, _ := os.ReadFile(filepath.Join(dir, e.Name()))
 		files[e.Name()] = string(content)
 	}
+
 	return files
 }
 
@@ -38,6 +39,7 @@ func writeInto(t *testing.T, dir, name, content string) string {
 	if err := os.WriteFile(path, []byte(content), 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	return path
 }
 
@@ -52,6 +54,7 @@ func TestInitMakesASecuredBrokerAndKeepsItsCredentials(t *testing.T) {
 	if password == nil || strings.Contains(first["passwd"], password[1]) {
 		t.Fatalf("the password is not printed, or not hashed:\n%s", r.stdout)
 	}
+
 	for name, forbidden := range map[string]os.FileMode{"ca.key": 0o077, "server.key": 0o027, "passwd": 0o027} {
 		if info, err := os.Stat(filepath.Join(dir, name)); err != nil || info.Mode()&forbidden != 0 {
 			t.Errorf("%s is missing or not private: %v", name, err)
@@ -78,6 +81,7 @@ func TestInitMakesASecuredBrokerAndKeepsItsCredentials(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer response.Body.Close()
+
 		return response.StatusCode
 	}
 	for name, clientTime := range map[string]time.Time{
@@ -89,12 +93,14 @@ func TestInitMakesASecuredBrokerAndKeepsItsCredentials(t *testing.T) {
 			t.Errorf("the administrator gets status %d at %s", got, name)
 		}
 	}
+
 	if got := status("localhost", "wrong", time.Now()); got != http.StatusUnauthorized {
 		t.Errorf("a wrong password gets status %d", got)
 	}
 
 	wantUnchanged := func(names ...string) {
 		t.Helper()
+
 		for _, name := range names {
 			if filesIn(dir)[name] != first[name] {
 				t.Errorf("%s has changed", name)
@@ -113,11 +119,13 @@ func TestInitMakesASecuredBrokerAndKeepsItsCredentials(t *testing.T) {
 	if now["wayside.yaml.old"] != first["wayside.yaml"] || !strings.Contains(now["wayside.yaml"], `id: "pump-7"`) {
 		t.Errorf("--force has lost the name or the old file:\n%s", now["wayside.yaml"])
 	}
+
 	b.stop()
 
 	if err := os.Remove(filepath.Join(dir, "ca.key")); err != nil {
 		t.Fatal(err)
 	}
+
 	run(t, "", "init", "--dir", dir, "--force").want(t, exit.Failure, "", "the CA's key is missing")
 	wantUnchanged("ca.crt")
 }
@@ -161,6 +169,7 @@ func TestInitAsksAgainAfterAWrongAnswerAndTestsTheCloud(t *testing.T) {
 	if _, err := io.WriteString(keys, strings.Join(answers, "\n")+"\n\x04"); err != nil { // Ctrl-D ends the last read
 		t.Fatal(err)
 	}
+
 	var out bytes.Buffer
 	code := cli.Run(t.Context(), command.Env{Stdin: terminal, Stdout: &out, Stderr: &out, LookupEnv: cmdtest.Env()},
 		[]string{"init", "--dir", dir})
@@ -173,9 +182,11 @@ func TestInitAsksAgainAfterAWrongAnswerAndTestsTheCloud(t *testing.T) {
 			t.Errorf("the configuration lacks %s:\n%s", want, files["wayside.yaml"])
 		}
 	}
+
 	if files["cloud.token"] != "secret-token\n" || strings.Contains(out.String(), "secret-token") {
 		t.Errorf("the token is not copied, or is printed:\n%s", &out)
 	}
+
 	cloud.stop()
 	run(t, "", "init", "--dir", dir, "--force", "--cloud", cloud.url).want(t, exit.OK, "Start the broker",
 		"the cloud test failed")

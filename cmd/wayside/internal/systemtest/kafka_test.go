@@ -28,7 +28,9 @@ func (b *testBroker) kafkaClient(listener string, options ...kgo.Opt) *kgo.Clien
 	if err != nil {
 		b.t.Fatal(err)
 	}
+
 	b.t.Cleanup(c.Close)
+
 	return c
 }
 
@@ -36,6 +38,7 @@ func produceRecord(t *testing.T, c *kgo.Client, key, value string) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), cmdtest.Timeout)
 	defer cancel()
+
 	if err := c.ProduceSync(ctx, kgo.KeyStringRecord(key, value)).FirstErr(); err != nil {
 		t.Fatalf("produce %s: %v", key, err)
 	}
@@ -50,6 +53,7 @@ func TestBothKafkaListenersStoreInTheKafkaNamespace(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	config := &tls.Config{RootCAs: x509.NewCertPool()}
 	config.RootCAs.AppendCertsFromPEM(pem)
 	produceRecord(t, b.kafkaClient("kafka"), "plain", "1")
@@ -71,12 +75,14 @@ func TestIdleKafkaGroupIsNamedAndKeptWhileTheListenerIsOff(t *testing.T) {
 	produceRecord(t, producer, "a", "1")
 	ctx, cancel := context.WithTimeout(t.Context(), cmdtest.Timeout)
 	defer cancel()
+
 	member := b.kafkaClient("kafka", kgo.ClientID("panel"), kgo.ConsumerGroup("display"), kgo.ConsumeTopics("readings"),
 		kgo.DisableAutoCommit())
 	fetches := member.PollFetches(ctx)
 	if err := errors.Join(fetches.Err(), member.CommitRecords(ctx, fetches.Records()...)); err != nil {
 		t.Fatal(err)
 	}
+
 	run(t, "", "kafka", "groups", "display", "--admin", b.admin).want(t, exit.OK, "panel", "")
 	run(t, "", "kafka", "groups", "displai", "--admin", b.admin).want(t, exit.Failure, "", "did you mean display?")
 	member.Close()
@@ -88,6 +94,7 @@ func TestIdleKafkaGroupIsNamedAndKeptWhileTheListenerIsOff(t *testing.T) {
 	if got := b.metric(`wayside_kafka_group_lag{cluster="standalone",group="display"}`); got != "1" {
 		t.Errorf("the lag is %q, want 1", got)
 	}
+
 	b.stop()
 
 	b = serve(t, dir)
@@ -99,6 +106,7 @@ func TestIdleKafkaGroupIsNamedAndKeptWhileTheListenerIsOff(t *testing.T) {
 	if got := status(); strings.Contains(got, "kafka") {
 		t.Errorf("status still mentions Kafka:\n%s", got)
 	}
+
 	b.stop()
 }
 
@@ -112,12 +120,14 @@ func TestSubscriptionCommandsTreatKafkaMembersAsConsumers(t *testing.T) {
 	produceRecord(t, producer, "a", "1")
 	ctx, cancel := context.WithTimeout(t.Context(), cmdtest.Timeout)
 	defer cancel()
+
 	member := b.kafkaClient("kafka", kgo.ClientID("panel"), kgo.ConsumerGroup("live"), kgo.ConsumeTopics("readings"),
 		kgo.DisableAutoCommit())
 	fetches := member.PollFetches(ctx)
 	if err := errors.Join(fetches.Err(), member.CommitRecords(ctx, fetches.Records()...)); err != nil {
 		t.Fatal(err)
 	}
+
 	produceRecord(t, producer, "b", "2")
 	producer.Close()
 
@@ -133,9 +143,11 @@ func TestSubscriptionCommandsTreatKafkaMembersAsConsumers(t *testing.T) {
 	if err := member.CommitRecords(ctx, fetches.Records()...); err != nil {
 		t.Fatal(err)
 	}
+
 	if err := member.LeaveGroupContext(ctx); err != nil {
 		t.Fatal(err)
 	}
+
 	member.Close()
 	subscriptions("list", "--abandoned-after", "0s").want(t, exit.OK, "ABANDONED", "")
 	subscriptions("reset", "readings", "kafka.live", "earliest").want(t, exit.OK, "2 in the backlog", "")
@@ -150,11 +162,13 @@ func TestCommandInHealthFreesTheBacklogOfALiveKafkaGroup(t *testing.T) {
 	produceRecord(t, producer, "a", "1")
 	ctx, cancel := context.WithTimeout(t.Context(), cmdtest.Timeout)
 	defer cancel()
+
 	member := b.kafkaClient("kafka", kgo.ConsumerGroup("live"), kgo.ConsumeTopics("readings"), kgo.DisableAutoCommit())
 	fetches := member.PollFetches(ctx)
 	if err := errors.Join(fetches.Err(), member.CommitRecords(ctx, fetches.Records()...)); err != nil {
 		t.Fatal(err)
 	}
+
 	produceRecord(t, producer, "b", strings.Repeat("x", 900_000))
 	producer.Close()
 	var command []string
@@ -163,6 +177,7 @@ func TestCommandInHealthFreesTheBacklogOfALiveKafkaGroup(t *testing.T) {
 		_, rest, found := strings.Cut(status, "run wayside ")
 		rest, _, _ = strings.Cut(rest, `"`)
 		command = strings.Fields(rest)
+
 		return found
 	})
 	run(t, "", append(command, "--yes", "--admin", b.admin)...).want(t, exit.OK, "deleted", anything)
@@ -184,26 +199,31 @@ func testKafkaListenerOff(t *testing.T, reset bool) {
 	produce := func(key string) {
 		producer := b.kafkaClient("kafka")
 		defer producer.Close()
+
 		produceRecord(t, producer, key, "1")
 	}
 	// consume reads and commits up to a key, and returns the keys that are not empty.
 	consume := func(last string) (keys []string) {
 		ctx, cancel := context.WithTimeout(t.Context(), cmdtest.Timeout)
 		defer cancel()
+
 		member := b.kafkaClient("kafka", kgo.ConsumerGroup("display"), kgo.ConsumeTopics("readings"),
 			kgo.DisableAutoCommit())
 		defer member.Close()
+
 		for !slices.Contains(keys, last) {
 			fetches := member.PollFetches(ctx)
 			if err := errors.Join(fetches.Err(), member.CommitRecords(ctx, fetches.Records()...)); err != nil {
 				t.Fatal(err)
 			}
+
 			for _, r := range fetches.Records() {
 				if len(r.Key) > 0 {
 					keys = append(keys, string(r.Key))
 				}
 			}
 		}
+
 		return keys
 	}
 	produce("read")
@@ -211,15 +231,18 @@ func testKafkaListenerOff(t *testing.T, reset bool) {
 	if reset {
 		b.command("subscriptions reset readings kafka.display latest").want(t, exit.OK, "0 in the backlog", "")
 	}
+
 	produce("unread")
 	b.stop()
 
 	b = serve(t, dir, small...)
 	client := b.client()
 	producer := newProducer(t, client, producerOptions("readings"))
+
 	for range 40 {
 		publish(t, producer, strings.Repeat("x", 100<<10))
 	}
+
 	client.Close()
 	b.stop()
 
@@ -239,10 +262,12 @@ func TestKafkaGroupCollectsNothingInTheFormerNamespace(t *testing.T) {
 	readOne := func(topic string) {
 		ctx, cancel := context.WithTimeout(t.Context(), cmdtest.Timeout)
 		defer cancel()
+
 		run(t, "1\n", "produce", "readings", "--url", b.url).want(t, exit.OK, "1 confirmed", "")
 		member := b.kafkaClient("kafka", kgo.ConsumerGroup("display"), kgo.ConsumeTopics(topic),
 			kgo.DisableAutoCommit())
 		defer member.Close()
+
 		fetches := member.PollFetches(ctx)
 		if err := errors.Join(fetches.Err(), member.CommitRecords(ctx, fetches.Records()...)); err != nil {
 			t.Fatal(err)
@@ -250,12 +275,14 @@ func TestKafkaGroupCollectsNothingInTheFormerNamespace(t *testing.T) {
 	}
 	const properties = "GET /admin/v2/persistent/public/default/readings/subscription/kafka.display/properties"
 	readOne("readings")
+
 	for range 2 {
 		b.stop()
 		b = serve(t, dir, "--kafka", anyPort, "--set", "kafka.namespace=public/other",
 			"--set", "namespaces={public/other: {}}")
 		b.wantResponse(properties, http.StatusOK, "wayside.end")
 	}
+
 	readOne("public/default/readings")
 	b.wantResponse(properties, http.StatusOK, "{}")
 }

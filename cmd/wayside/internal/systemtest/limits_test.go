@@ -28,17 +28,20 @@ func TestConnectionLimitPerAddress(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		p := wiretest.NewPeer(conn, cmdtest.Timeout)
 		t.Cleanup(func() { _ = p.Close() })
 		if _, err := p.Connect(); err != nil {
 			return nil
 		}
+
 		return p
 	}
 	first := from(2)
 	if first == nil || from(2) != nil || from(3) == nil || from(1) == nil || from(1) == nil {
 		t.Fatal("want one connection per remote address and no limit for the local one")
 	}
+
 	b.waitLog("connection refused: too many connections",
 		"err", "close some or raise limits.connections_per_address, which is 1")
 	_ = first.Close()
@@ -68,14 +71,17 @@ func TestTopicAndSubscriptionLimitsPerRole(t *testing.T) {
 				RequestId:    id,
 			})
 		}
+
 		if !strings.Contains(got, step.want) {
 			t.Errorf("%+v: %s", step, got)
 		}
 	}
+
 	status, _ := b.request("producer", `POST /admin/v2/schemas/plant/line/none/schema {"type":"STRING","schema":""}`)
 	if status != 403 {
 		t.Errorf("schema upload to a missing topic: got %d, want 403", status)
 	}
+
 	for _, what := range []string{"b", "b/partitions 2", "a/subscription/other"} {
 		got := fmt.Sprint(b.request("tenantadmin", "PUT /admin/v2/persistent/plant/line/"+what))
 		if got[0] != '4' || !strings.Contains(got, "_per_role") {
@@ -92,19 +98,23 @@ func TestRefusedConnectionsDegradeHealth(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		p := wiretest.NewPeer(conn, cmdtest.Timeout)
 		t.Cleanup(func() { _ = p.Close() })
 		_, err = p.Connect()
+
 		return p, err
 	}
 	first, err1 := connect()
 	if _, err2 := connect(); err1 != nil || err2 != nil {
 		t.Fatal(err1, err2)
 	}
+
 	b.wantHealth()
 	if _, err := connect(); err == nil {
 		t.Fatal("a third connection was accepted")
 	}
+
 	b.wantHealth("connections_refused")
 	_ = first.Close()
 	b.wantHealth()
@@ -112,6 +122,7 @@ func TestRefusedConnectionsDegradeHealth(t *testing.T) {
 
 func TestStatusIsReachableDespiteUnfinishedRequests(t *testing.T) {
 	t.Parallel()
+
 	for name, request := range map[string]string{
 		"silent":  "",
 		"header":  "GET /healthz HTTP/1.1\r\nHost: localhost\r\n",
@@ -124,9 +135,11 @@ func TestStatusIsReachableDespiteUnfinishedRequests(t *testing.T) {
 			if name != "header" && name != "body" && os.Getenv("WAYSIDE_RUN") != "full" {
 				t.Skip("needs WAYSIDE_RUN=full")
 			}
+
 			if name == "body" {
 				skipIfShort(t)
 			}
+
 			b := serveAsConfigured(t, t.TempDir())
 
 			// The loop must end before the first connection times out, so it does not search the log.
@@ -137,12 +150,15 @@ func TestStatusIsReachableDespiteUnfinishedRequests(t *testing.T) {
 					t.Fatal(err)
 				}
 				defer conn.Close()
+
 				_, _ = conn.Write([]byte(request)) // the broker may have closed it
 			}
+
 			if name == "second" { // each connection is answered and then closed, so none is refused
 				b.wantHealth()
 				return
 			}
+
 			b.wantHealth("connections_refused")
 		})
 	}
@@ -160,6 +176,7 @@ func TestBacklogQuotaEvictionNamesTheQuota(t *testing.T) {
 	if err != nil || response.StatusCode != http.StatusNoContent {
 		t.Fatal(response, err)
 	}
+
 	_ = response.Body.Close()
 	c := b.client()
 	newConsumer(t, c, "a", "s")
@@ -167,6 +184,7 @@ func TestBacklogQuotaEvictionNamesTheQuota(t *testing.T) {
 	for range 5 {
 		publish(t, p, strings.Repeat("x", 1000))
 	}
+
 	b.wantHealth("backlog_dropped")
 	run(t, "", "status", "--all", "--admin", b.admin).want(t, exit.Failure, "backlog quota", anything)
 	b.waitLog("backlog quota exceeded; dropped the oldest messages", "topic", "persistent://public/default/a")
@@ -182,6 +200,7 @@ func TestOfflineSubscriptionDoesNotSlowOthers(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		return s
 	}
 	subscribe("away").Close()
@@ -196,15 +215,18 @@ func TestOfflineSubscriptionDoesNotSlowOthers(t *testing.T) {
 		if got := receive(t, here, each); !slices.Equal(got, want) {
 			t.Fatalf("round %d: received messages differ from those published", round)
 		}
+
 		took = append(took, time.Since(start))
 		b.wantPoolsWithinLimits()
 	}
+
 	first := slices.Min(took[:rounds/3])
 	last := slices.Min(took[rounds*2/3:])
 	t.Logf("the fastest %d messages took %v at the beginning, %v at the end", each, first, last)
 	if last > 3*first {
 		t.Errorf("the online consumer slowed down: %d messages took %v at first and %v at the end", each, first, last)
 	}
+
 	var stats struct {
 		Subscriptions map[string]struct{ MsgBacklog int }
 	}
@@ -212,12 +234,14 @@ func TestOfflineSubscriptionDoesNotSlowOthers(t *testing.T) {
 	if n := stats.Subscriptions["away"].MsgBacklog; n < rounds {
 		t.Errorf("offline subscription's backlog = %d entries, want at least one per round", n)
 	}
+
 	away := subscribe("away")
 	for round := range rounds {
 		if got := receive(t, away, each); !slices.Equal(got, bodies(fmt.Sprintf("%s%02d", padding, round), each)) {
 			t.Fatalf("round %d: received messages differ from those published", round)
 		}
 	}
+
 	b.wantPoolsWithinLimits()
 	c.Close()
 	b.stop()
@@ -228,6 +252,7 @@ func (b *testBroker) wantPoolsWithinLimits() {
 	b.t.Helper()
 	var st console.Status
 	b.getJSON(console.StatusPath, &st)
+
 	for _, s := range st.Memory.Shares {
 		if s.Used > s.Limit {
 			b.t.Errorf("pool %s uses %d bytes, want at most %d", s.Name, s.Used, s.Limit)
@@ -261,10 +286,12 @@ func TestStatsReportAnExceededQuota(t *testing.T) {
 		if next := stats.BacklogQuotaNextCheckSeconds; stats.BacklogSize < 1000 || next < 3400 || next >= 3600 {
 			t.Errorf("%+v", stats)
 		}
+
 		_, err := c.CreateProducer(pulsar.ProducerOptions{Topic: name})
 		if err == nil || !strings.Contains(err.Error(), "Quota") {
 			t.Errorf("new producer: got %v, want a quota error", err)
 		}
+
 		receive(t, s, 1)
 		newProducer(t, c, producerOptions(name))
 	}

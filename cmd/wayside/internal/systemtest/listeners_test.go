@@ -39,6 +39,7 @@ func serveTLS(t *testing.T, dir string, args ...string) (b *testBroker, url, adm
 			"--set", "tls.cert_file=" + filepath.Join(dir, "cert"), "--set", "tls.key_file=" +
 				filepath.Join(dir, "key")},
 			args...)...)
+
 	return b, "pulsar+ssl://" + b.waitLog("listening", "for", "pulsar_tls")["address"].(string), "https://" +
 		b.waitLog("listening", "for", "admin_tls")["address"].(string)
 }
@@ -52,11 +53,14 @@ func newTLSClient(t *testing.T, url, roots string, change func(*pulsar.ClientOpt
 	if change != nil {
 		change(&o)
 	}
+
 	c, err := pulsar.NewClient(o)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	t.Cleanup(c.Close)
+
 	return c
 }
 
@@ -77,6 +81,7 @@ func TestTLSAndPlainClientsShareTopics(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	cmdtest.WriteFile(t, filepath.Join(dir, "old"), old)
 	cert, key := cmdtest.SelfSignedCert(t, "renewed")
 	cmdtest.WriteFile(t, roots, cert)
@@ -87,6 +92,7 @@ func TestTLSAndPlainClientsShareTopics(t *testing.T) {
 	if left := time.Until(time.Unix(int64(end), 0)); err != nil || left < 55*time.Minute || left > time.Hour {
 		t.Errorf("the certificate expires in %v (%v), want about 1h", left, err)
 	}
+
 	if got := strings.Join(receive(t, s, 4), ","); got != "by TLS,found by https,renewed,still there" {
 		t.Errorf("got %s", got)
 	}
@@ -94,6 +100,7 @@ func TestTLSAndPlainClientsShareTopics(t *testing.T) {
 
 func TestLookupReturnsPlainAndTLSAddresses(t *testing.T) {
 	t.Parallel()
+
 	for _, advertised := range []string{"", "edge.example", "pulsar://edge.example:16650"} {
 		dir := t.TempDir()
 		b, url, admin := serveTLS(t, dir, "--set", "listen.advertised="+advertised)
@@ -101,6 +108,7 @@ func TestLookupReturnsPlainAndTLSAddresses(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		pool := x509.NewCertPool()
 		pool.AppendCertsFromPEM(pem)
 		client := &http.Client{
@@ -111,6 +119,7 @@ func TestLookupReturnsPlainAndTLSAddresses(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			var got struct{ BrokerURL, BrokerURLTLS, HTTPURL, HTTPURLTLS string }
 			err = json.NewDecoder(response.Body).Decode(&got)
 			response.Body.Close()
@@ -120,14 +129,17 @@ func TestLookupReturnsPlainAndTLSAddresses(t *testing.T) {
 				plain = "pulsar://edge.example" + plain[strings.LastIndex(plain, ":"):]
 				secure = "pulsar+ssl://edge.example" + url[strings.LastIndex(url, ":"):]
 			}
+
 			if strings.Contains(advertised, "://") {
 				plain = advertised
 			}
+
 			if err != nil || got.BrokerURL != plain || got.BrokerURLTLS != secure ||
 				(advertised == "" && (got.HTTPURL != b.admin || got.HTTPURLTLS != admin)) {
 				t.Errorf("advertised %q, asked %s: %+v, %v", advertised, from, got, err)
 			}
 		}
+
 		b.stop()
 	}
 }
@@ -147,6 +159,7 @@ func TestMissingCertificateFailsOnlyTheFirstStart(t *testing.T) {
 	if err := os.Mkdir(filepath.Join(dir, "data"), 0o700); err != nil {
 		t.Fatal(err)
 	}
+
 	b := serve(t, filepath.Join(dir, "data"), args...)
 	t.Cleanup(b.stop)
 	b.waitLog("failed to load a credential file; clients that need it are rejected", "key", "tls.cert_file")
@@ -165,6 +178,7 @@ func TestReloadKeepsAuthenticatedConnections(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	b := serveWithAuth(t, "--set", "listen.pulsar_tls=127.0.0.1:0",
 		"--set", "tls.client_ca_file="+filepath.Join(dir, "device"),
 		"--set", "tls.cert_file="+filepath.Join(dir, "cert"), "--set", "tls.key_file="+filepath.Join(dir, "key"))
@@ -173,6 +187,7 @@ func TestReloadKeepsAuthenticatedConnections(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	secure := wiretest.NewPeer(conn, cmdtest.Timeout)
 	t.Cleanup(func() { _ = secure.Close() })
 	hello := &pulsarpb.CommandConnect{
@@ -183,15 +198,18 @@ func TestReloadKeepsAuthenticatedConnections(t *testing.T) {
 	if got := b.roundTrip(secure, hello); !strings.HasPrefix(got, "CONNECTED") {
 		t.Fatal(got)
 	}
+
 	plain, _ := b.dial("producer")
 	for range 20 {
 		b.signals <- syscall.SIGHUP
+
 		for _, p := range []*wiretest.Peer{secure, plain} {
 			if got := b.roundTrip(p, &pulsarpb.CommandPing{}); !strings.HasPrefix(got, "PONG") {
 				t.Fatal(got)
 			}
 		}
 	}
+
 	b.waitLog("configuration reloaded")
 }
 
@@ -211,6 +229,7 @@ func TestChangedClientCAsCloseOnlyUntrustedConnections(t *testing.T) {
 		if err := errors.Join(err, mqttErr, pulsarErr); err != nil {
 			t.Fatal(err)
 		}
+
 		return toMQTT, toPulsar
 	}
 	logIn := func(toMQTT, toPulsar *tls.Conn) (*mqtttest.Client, *wiretest.Peer) {
@@ -226,6 +245,7 @@ func TestChangedClientCAsCloseOnlyUntrustedConnections(t *testing.T) {
 		if got := (&authBroker{testBroker: b}).roundTrip(p, hello); !strings.HasPrefix(got, "CONNECTED") {
 			t.Fatal(got)
 		}
+
 		return c, p
 	}
 	keptMQTT, keptPulsar := logIn(connect(kept, keptKey))
@@ -236,14 +256,17 @@ func TestChangedClientCAsCloseOnlyUntrustedConnections(t *testing.T) {
 	if err := os.Rename(cas+".new", cas); err != nil {
 		t.Fatal(err)
 	}
+
 	b.signals <- syscall.SIGHUP
 	if got := removedMQTT.Expect(mqtttest.DISCONNECT).Reason; got != 0x87 {
 		t.Errorf("the untrusted MQTT client gets reason %#x, want 0x87", got)
 	}
+
 	_ = toPulsar.SetReadDeadline(time.Now().Add(cmdtest.Timeout))
 	if _, err := io.Copy(io.Discard, toPulsar); errors.Is(err, os.ErrDeadlineExceeded) {
 		t.Error("the untrusted Pulsar client stays connected")
 	}
+
 	keptMQTT.Ping()
 	got := (&authBroker{testBroker: b}).roundTrip(keptPulsar, &pulsarpb.CommandPing{})
 	if !strings.HasPrefix(got, "PONG") {
@@ -255,6 +278,7 @@ func TestChangedClientCAsCloseOnlyUntrustedConnections(t *testing.T) {
 // port.
 func TestAdvertisedOverHTTP(t *testing.T) {
 	t.Parallel()
+
 	for _, advertised := range []string{
 		"edge.example", "edge.example:16650", "pulsar://edge.example:16650", "fe80::1", "[fe80::1]:7",
 	} {
@@ -264,9 +288,11 @@ func TestAdvertisedOverHTTP(t *testing.T) {
 		if want == "" {
 			want = strings.TrimPrefix(advertised, "pulsar://")
 		}
+
 		if got := lookupOverHTTP(t, b.admin); got != "pulsar://"+want {
 			t.Errorf("advertised %q: got %q, want pulsar://%s", advertised, got, want)
 		}
+
 		b.stop()
 	}
 }
@@ -280,10 +306,12 @@ func lookupOverHTTP(t *testing.T, admin string) string {
 		t.Fatal(err)
 	}
 	defer response.Body.Close()
+
 	var answer struct{ BrokerURL string }
 	if err := json.NewDecoder(response.Body).Decode(&answer); err != nil {
 		t.Fatal(err)
 	}
+
 	return answer.BrokerURL
 }
 
@@ -295,6 +323,7 @@ func TestClientsWorkThroughAForwardedPort(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	t.Cleanup(func() { forward.Close() })
 	c := newClient(t, "pulsar://"+forward.Addr())
 	s := newConsumer(t, c, "t", "s")
@@ -303,6 +332,7 @@ func TestClientsWorkThroughAForwardedPort(t *testing.T) {
 	if all := b.metricValue("wayside_connections"); all != float64(forward.Open()) {
 		t.Errorf("%d of %v connections go through the forwarded port", forward.Open(), all)
 	}
+
 	for advertised, want := range map[string]string{
 		"192.0.2.1":            "which is not a local address",
 		"no..name":             "does not resolve",
@@ -328,6 +358,7 @@ func TestHalfOpenConnectionReleasesProducerName(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer link.Close()
+
 	far, err := pulsar.NewClient(pulsar.ClientOptions{
 		URL:               "pulsar://" + link.Addr(),
 		KeepAliveInterval: 4 * time.Second,
@@ -338,12 +369,14 @@ func TestHalfOpenConnectionReleasesProducerName(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer far.Close()
+
 	named := pulsar.ProducerOptions{Topic: "t", Name: "sensor", DisableBatching: true, SendTimeout: 45 * time.Second}
 	p := newProducer(t, far, named)
 	publish(t, p, "before")
 	if err := link.SetMode(wiretest.Blackhole); err != nil {
 		t.Fatal(err)
 	}
+
 	pending := make(chan error, 1)
 	p.SendAsync(t.Context(), &pulsar.ProducerMessage{Payload: []byte("lost")},
 		func(_ pulsar.MessageID, _ *pulsar.ProducerMessage, err error) { pending <- err })
@@ -353,12 +386,15 @@ func TestHalfOpenConnectionReleasesProducerName(t *testing.T) {
 	if err := link.SetMode(wiretest.Pass); err != nil { // the old connection stays blackholed
 		t.Fatal(err)
 	}
+
 	if err := <-pending; err != nil {
 		t.Fatal(err)
 	}
+
 	if n := link.Counts(wiretest.Pass).Accepted; n < 2 {
 		t.Errorf("got %d connections, want at least 2", n)
 	}
+
 	if _, err := b.client().CreateProducer(named); err == nil || !strings.Contains(err.Error(), "ProducerBusy") {
 		t.Errorf("second producer with the same name: got %v, want ProducerBusy", err)
 	}

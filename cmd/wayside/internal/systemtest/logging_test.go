@@ -21,13 +21,16 @@ lines:
 		if json.Unmarshal([]byte(line), &l) != nil || l["level"] != level {
 			continue
 		}
+
 		for _, text := range texts {
 			if !strings.Contains(line, text) {
 				continue lines
 			}
 		}
+
 		found = append(found, l)
 	}
+
 	return found
 }
 
@@ -63,6 +66,7 @@ func TestRefusalsAreLoggedOnceWithIdentityObjectAndCause(t *testing.T) {
 		ProducerId:         next(),
 		RequestId:          next(),
 	})
+
 	for range 3 {
 		b.roundTrip(root, subscribe(pulsarpb.CommandSubscribe_Exclusive))
 		b.roundTrip(root, produce(topic))
@@ -80,13 +84,16 @@ func TestRefusalsAreLoggedOnceWithIdentityObjectAndCause(t *testing.T) {
 		b.request("wrong", "GET /admin/v2/tenants")
 		b.request("root", "DELETE /admin/v2/namespaces/public/default")
 	}
+
 	for i := range 200 {
 		b.roundTrip(other, &pulsarpb.CommandLookupTopic{
 			Topic:     proto.String(fmt.Sprint("persistent://public/default/flood-", i)),
 			RequestId: next(),
 		})
 	}
+
 	b.stop()
+
 	for _, want := range [][]string{
 		{`"role":"root"`, topic, "only-one", "ConsumerBusy"},
 		{`"role":"root"`, topic, "meter", "ProducerBusy"},
@@ -102,9 +109,11 @@ func TestRefusalsAreLoggedOnceWithIdentityObjectAndCause(t *testing.T) {
 			t.Errorf("%d warnings with %q, want 1", len(got), want)
 		}
 	}
+
 	if n := len(b.logLines("WARN", "flood-")); n == 0 || n > 10 {
 		t.Errorf("%d warnings for 200 refused lookups, want 1 to 10", n)
 	}
+
 	for _, message := range []string{"client connected", "producer created", "consumer subscribed"} {
 		if len(b.logLines("DEBUG", message, `"role":"root"`)) != 1 {
 			t.Errorf("want one DEBUG line %q", message)
@@ -119,6 +128,7 @@ func TestOutageAndRecoveryAreLoggedOnce(t *testing.T) {
 	for _, topic := range []string{"t-1", "t-2", "t-3"} {
 		run(t, "", "produce", topic, "-m", "x", "-n", "2", "--url", b.url).want(t, exit.OK, anything, "")
 	}
+
 	cmdtest.Eventually(t, "a warning", func() bool { return len(b.logLines("WARN", address)) > 0 })
 	serve(t, t.TempDir(), "--listen", address)
 	cmdtest.Eventually(t, "the recovery is logged", func() bool {
@@ -129,6 +139,7 @@ func TestOutageAndRecoveryAreLoggedOnce(t *testing.T) {
 	if warnings := b.logLines("WARN", address); len(warnings) != 1 {
 		t.Errorf("warnings: %v, want one", warnings)
 	}
+
 	l := b.logLines("INFO", "uplink recovered")
 	if len(l) != 1 || l[0]["duration"] == nil || l[0]["backlog"] == nil || l[0]["peak_backlog"] == 0.0 {
 		t.Errorf("recovery lines: %v, want one with duration and backlog", l)

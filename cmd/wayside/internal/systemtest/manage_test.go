@@ -36,6 +36,7 @@ func commandJSON[T any](b *testBroker, line string, args ...string) (v T) {
 	if err := json.Unmarshal([]byte(res.stdout), &v); err != nil || res.code != exit.OK {
 		b.t.Fatalf("%s: %+v: %v", line, res, err)
 	}
+
 	return v
 }
 
@@ -44,10 +45,12 @@ func publishBatch(t *testing.T, c pulsar.Client, topic string, payloads ...strin
 	t.Helper()
 	p := newProducer(t, c, pulsar.ProducerOptions{Topic: topic, BatchingMaxPublishDelay: time.Hour})
 	defer p.Close()
+
 	for _, payload := range payloads {
 		p.SendAsync(t.Context(), &pulsar.ProducerMessage{Payload: []byte(payload)},
 			func(pulsar.MessageID, *pulsar.ProducerMessage, error) {})
 	}
+
 	if err := p.FlushWithCtx(t.Context()); err != nil {
 		t.Fatal(err)
 	}
@@ -66,11 +69,14 @@ func TestTopicCommands(t *testing.T) {
 	if rows := commandJSON[[]console.TopicRow](b, "topics list"); len(rows) != 26 { // more than one page
 		t.Errorf("%d topics", len(rows))
 	}
+
 	b.command("topics list public/other").want(t, exit.Failure, "", "namespace not found")
+
 	for _, verb := range []string{"stats", "peek", "delete"} {
 		b.command("topics "+verb+" temprature").want(t, exit.Failure, "",
 			"topic not found: temprature: did you mean temperature?")
 	}
+
 	b.command("topics stats plant/line/wide").want(t, exit.Failure, "", "did you mean wide?")
 
 	c := b.client()
@@ -82,6 +88,7 @@ func TestTopicCommands(t *testing.T) {
 	if len(m) != 2 || *m[0].Payload != "b" || *m[1].Payload != "c" {
 		t.Errorf("%+v", m)
 	}
+
 	b.command("topics peek wide").want(t, exit.OK, " in partition-1", "")
 	if topic := commandJSON[topics.Topic](b, "topics stats wide"); topic.Partitions != 25 || topic.StoredMessages != 2 {
 		t.Errorf("%+v", topic)
@@ -113,6 +120,7 @@ func TestConfirmationOnATerminal(t *testing.T) {
 			t.Errorf("%q: exit %d: %s", c.answer, code, &out)
 		}
 	}
+
 	b.command("topics stats x").want(t, exit.Failure, "", "topic not found")
 }
 
@@ -177,6 +185,7 @@ func TestSubscriptionsListBlamesAnActiveConsumerThatDoesNotAcknowledge(t *testin
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		publishBatch(t, c, topic, "a", "b", "c")
 		cmdtest.Eventually(t, "delivery", func() bool {
 			return commandJSON[[]topics.Subscription](b, "subscriptions list", topic)[0].Unacked == 3
@@ -192,6 +201,7 @@ func TestDeletingAPartitionedTopicCountsAClientOnce(t *testing.T) {
 	b := serve(t, t.TempDir())
 	b.command("topics create p -p 3").want(t, exit.OK, anything, "")
 	defer newConsumer(t, b.client(), "p", "s").Close()
+
 	b.command("topics delete p -y").want(t, exit.Failure, "", "in use by 1 client;")
 }
 
@@ -228,11 +238,13 @@ func TestMessagesForTheCloudAreProtected(t *testing.T) {
 	res.want(t, exit.OK, "route typo matches no topic: from is temprature; did you mean temperature?", "")
 
 	b.command("subscriptions list").want(t, exit.OK, "system (uplink)", "")
+
 	for _, s := range []string{"plant/line/t wayside.uplink.sensors", "mqtt wayside.mqtt"} {
 		b.command("subscriptions reset -y "+s, "latest").want(t, exit.Failure, "", "cannot reset system subscription")
 		b.command("subscriptions delete -y "+s).want(t, exit.Failure, "", "cannot delete system subscription")
 		b.command("subscriptions delete -y --force "+s).want(t, exit.Failure, "", "cannot delete subscription")
 	}
+
 	b.command("topics delete mqtt -y").want(t, exit.Failure, "", "it stores the messages of MQTT clients")
 	b.command("topics delete plant/line/t -y").want(t, exit.Failure, "", "3 messages that did not reach the cloud")
 	b.command("topics delete plant/line/t --force").want(t, exit.Usage, "",
@@ -254,6 +266,7 @@ func (w *hookedWriter) Write(p []byte) (int, error) {
 	if w.text.Len() == 0 {
 		w.first()
 	}
+
 	return w.text.Write(p)
 }
 
@@ -278,6 +291,7 @@ func TestNamespaceCommands(t *testing.T) {
 	if all := commandJSON[[]topics.Namespace](b, "namespaces list"); all[0].Name != "acme/line" || all[0].Topics != 1 {
 		t.Errorf("%+v", all)
 	}
+
 	b.wantResponse("POST /admin/v2/namespaces/acme/line/messageTTL 60", http.StatusNoContent, "")
 	b.command("namespaces show acme/line --json").want(t, exit.OK, `"message_ttl_in_seconds":60`, "")
 	b.command("namespaces show acme/lien").want(t, exit.Failure, "", "did you mean acme/line?")
@@ -332,10 +346,12 @@ func TestAdminCommandsHandleHostileNames(t *testing.T) {
 	for _, name := range []string{"..", "a/b?c", hostile} {
 		newConsumer(t, c, topic, name).Close()
 	}
+
 	p := newProducer(t, c, pulsar.ProducerOptions{Topic: topic, Name: hostile})
 	if _, err := p.Send(t.Context(), &pulsar.ProducerMessage{Key: hostile, Payload: []byte(hostile)}); err != nil {
 		t.Fatal(err)
 	}
+
 	for _, args := range [][]string{
 		{"topics list"},
 		{"topics stats", topic},
@@ -353,9 +369,11 @@ func TestAdminCommandsHandleHostileNames(t *testing.T) {
 			wantEscaped(t, args[0]+format, res.stdout+res.stderr)
 		}
 	}
+
 	for _, name := range []string{"..", "a/b?c"} {
 		b.command("subscriptions delete -y --force", topic, name).want(t, exit.OK, "deleted", anything)
 	}
+
 	left := commandJSON[[]topics.Subscription](b, "subscriptions list", topic)
 	if len(left) != 1 || left[0].Name != hostile {
 		t.Errorf("%+v", left)
@@ -370,6 +388,7 @@ func TestConsumeSelectsTopicsKeysAndTimes(t *testing.T) {
 		t.Helper()
 		p := newProducer(t, c, pulsar.ProducerOptions{Topic: topic, DisableBatching: true})
 		defer p.Close()
+
 		if _, err := p.Send(t.Context(), &pulsar.ProducerMessage{Key: key, Payload: []byte(payload)}); err != nil {
 			t.Fatal(err)
 		}

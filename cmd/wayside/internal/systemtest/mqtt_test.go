@@ -30,6 +30,7 @@ func (b *testBroker) connectMQTT(clientID, password string) *mqtttest.Client {
 		Password:   password,
 		Properties: mqtttest.Properties{mqtttest.SessionExpiry.Int(3600)},
 	}
+
 	return mqtttest.Connect(b.t, b.address("mqtt"), mqtttest.V5, connect)
 }
 
@@ -43,6 +44,7 @@ func TestEveryMQTTListenerStoresKeyedMessages(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	config := &tls.Config{RootCAs: x509.NewCertPool()}
 	config.RootCAs.AppendCertsFromPEM(pem)
 	dialWebSocket := func(url, origin string) (net.Conn, error) {
@@ -53,6 +55,7 @@ func TestEveryMQTTListenerStoresKeyedMessages(t *testing.T) {
 		if err != nil {
 			return nil, err
 		}
+
 		return websocket.NetConn(t.Context(), ws, websocket.MessageBinary), nil
 	}
 	want := ""
@@ -66,15 +69,18 @@ func TestEveryMQTTListenerStoresKeyedMessages(t *testing.T) {
 		if err != nil {
 			t.Fatalf("%s: %v", name, err)
 		}
+
 		c := mqtttest.NewClient(t, mqtttest.NewConn(conn, mqtttest.V311))
 		c.Connect(mqtttest.Packet{ClientID: name, CleanStart: true})
 		c.Publish(mqtttest.Packet{Topic: "via/" + name, Payload: "21.5", QoS: 1})
 		want += "via/" + name + " 21.5\n"
 	}
+
 	if conn, err := dialWebSocket("ws://"+b.address("mqtt_ws"), "https://other.example"); err == nil {
 		conn.Close()
 		t.Error("a page of another origin may connect")
 	}
+
 	consume := []string{"consume", "mqtt", "--from", "earliest", "-n", "4", "--url", b.url}
 	run(t, "", append(consume, "--keys")...).want(t, exit.OK, want, "")
 	run(t, "", consume...).want(t, exit.OK, strings.Repeat("21.5\n", 4), "")
@@ -93,6 +99,7 @@ func TestMQTTMappingsSelectWhatReachesTheCloud(t *testing.T) {
 	if got := receive(t, arrivals, 1); got[0] != "forwarded" {
 		t.Errorf("the cloud got %q", got)
 	}
+
 	// Both owners of system subscriptions are consulted.
 	b.wantResponse("DELETE /admin/v2/persistent/public/default/telemetry/subscription/wayside.mqtt?force=true",
 		http.StatusPreconditionFailed, "MQTT")
@@ -113,6 +120,7 @@ func TestMQTTSessionsAreListedAndDeleted(t *testing.T) {
 	if got := b.metric(`wayside_mqtt_received_total{cluster="standalone",qos="1"}`); got != "1" {
 		t.Errorf("received %s messages with QoS 1, want 1", got)
 	}
+
 	b.stop()
 
 	b = serve(t, dir, "--mqtt", anyPort)
@@ -125,15 +133,18 @@ func TestMQTTSessionsAreListedAndDeleted(t *testing.T) {
 		status.Largest[0].Backlog != 1 {
 		t.Errorf("status is %+v", status)
 	}
+
 	run(t, "", "status", "--all", "--admin", b.admin).want(t, exit.OK,
 		"1 queued, 1 retained\n         0 connections, 2 persistent sessions, 1 subscription", "")
 	list := run(t, "", "mqtt", "sessions", "-n", "1", "--admin", b.admin)
 	for _, part := range []string{`../\u202e?a=%  offline`, "cmnd/#", "1 more: continue with --from 1"} {
 		list.want(t, exit.OK, part, "")
 	}
+
 	for _, query := range []string{"n=0", "n=201", "from=-1", "sort=size"} {
 		b.wantResponse("GET "+mqttapi.SessionsPath+"?"+query, http.StatusPreconditionFailed, "Parameter")
 	}
+
 	run(t, "", "mqtt", "delete", hostile, "--admin", b.admin).want(t, exit.Usage, "",
 		`\u202e?a=% discards 1 queued message and 1 subscription`)
 	run(t, "", "mqtt", "delete", hostile+"x", "--admin", b.admin).want(t, exit.Failure, "", "did you mean")
@@ -160,11 +171,13 @@ func TestMQTTClientReconnectsAtTheConnectionLimit(t *testing.T) {
 	for _, id := range []string{"a", "b", "c", "a"} {
 		b.connectMQTT(id, "")
 	}
+
 	c := mqtttest.Open(t, b.address("mqtt"), mqtttest.V5)
 	c.Send(mqtttest.Packet{Type: mqtttest.CONNECT, ClientID: "d"})
 	if got := c.Expect(mqtttest.CONNACK).Reason; got != 0x97 {
 		t.Errorf("a fourth client gets reason %#x, want 0x97", got)
 	}
+
 	b.wantHealth("connections_refused")
 	if got := b.metric("wayside_mqtt_refused_connections_total"); got != "1" {
 		t.Errorf("%s refused connections, want 1", got)
@@ -206,6 +219,7 @@ func TestBrokenACLNeverWidensAccess(t *testing.T) {
 		if got := c.Expect(mqtttest.PUBACK).Reason; got != reason {
 			t.Errorf("publishing to %s: reason %#x, want %#x", topic, got, reason)
 		}
+
 		c.Disconnect()
 	}
 	run(t, "", args...).want(t, exit.Usage, "", "cannot use mqtt.acl_file: "+file)

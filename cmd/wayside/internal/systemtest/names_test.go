@@ -39,13 +39,17 @@ func TestCommandsReadMQTTNames(t *testing.T) {
 	t.Parallel()
 	b := serveMQTTSite(t)
 	c := b.connectMQTT("sensors", "")
+
 	for i, name := range []string{"garage/door", "home/boiler/temperature", "home/attic/fan", "hall"} {
 		c.Publish(mqtttest.Packet{Topic: name, Payload: fmt.Sprint("v", i), QoS: 1})
 	}
+
 	b.pulsarCommand("pub busy/sensor -m x -n 500").want(t, exit.OK, "500 confirmed", "")
+
 	for range 210 { // A peek without a name examines only 200 entries.
 		c.Publish(mqtttest.Packet{Topic: "busy/sensor", Payload: "x"})
 	}
+
 	c.Publish(mqtttest.Packet{Topic: "busy/sensor", Payload: "x", QoS: 1})
 
 	b.pulsarCommand("sub home/# --from earliest -n 2").wantSorted(t, "home/attic/fan v2", "home/boiler/temperature v1")
@@ -64,9 +68,11 @@ func TestCommandsReadMQTTNames(t *testing.T) {
 			t.Errorf("%s shows other names:\n%s%s", verb, one.stdout, all.stdout)
 		}
 	}
+
 	if res := b.command("topics peek busy/+ -n 20"); strings.Count(res.stdout, "busy/sensor") != 20 {
 		t.Errorf("%+v", res)
 	}
+
 	b.command("mqtt topics home/# -n 1").want(t, exit.OK, "v2\n1 more; pass a filter", "")
 	b.command("mqtt topics --search BOILER -n 0").want(t, exit.OK, "no        no     v1\n", "")
 	b.command("mqtt topics a/#/b").want(t, exit.Failure, "", "filter")
@@ -84,12 +90,14 @@ func TestProduceReachesMQTTSubscribers(t *testing.T) {
 	b := serveMQTTSite(t)
 	plug := b.connectMQTT("plug", "")
 	plug.Subscribe("#", 0)
+
 	for _, name := range []string{"cmnd/plug/POWER", "home/attic/fan/set", "mqtt:hall"} {
 		b.pulsarCommand("produce "+name+" -m on").want(t, exit.OK, "1 confirmed", anything)
 		if p := plug.Receive(); p.Topic != strings.TrimPrefix(name, "mqtt:") || p.Payload != "on" {
 			t.Errorf("%s arrives as %+v", name, p)
 		}
 	}
+
 	b.command("clients refusals --json").want(t, exit.OK, `"total":0`, "")
 	b.command("topics peek attic").want(t, exit.OK, "home/attic/fan/set", "")
 	b.pulsarCommand("produce a/b -k c -m on").want(t, exit.Usage, "", "the name is the key")
@@ -106,6 +114,7 @@ func TestCommandsNeverChangeMoreThanTheMQTTName(t *testing.T) {
 	t.Parallel()
 	b := serveMQTTSite(t)
 	newConsumer(t, b.client(), "attic", "s").Close()
+
 	for _, args := range []string{
 		"topics delete home/attic/fan --force -y",
 		"topics delete home/attic/# --force -y",
@@ -115,6 +124,7 @@ func TestCommandsNeverChangeMoreThanTheMQTTName(t *testing.T) {
 	} {
 		b.command(args).want(t, exit.Usage, "", "are stored in attic, together with")
 	}
+
 	b.wantResponse("GET /admin/v2/persistent/public/default/attic/subscriptions", http.StatusOK, `"s"`)
 }
 
@@ -140,9 +150,11 @@ func TestMQTTNamesWithoutAnMQTTListener(t *testing.T) {
 	b := serve(t, t.TempDir())
 	b.pulsarCommand("produce site -k cmnd/plug/POWER -m on").want(t, exit.OK, "1 confirmed", "")
 	b.pulsarCommand("consume # site --from earliest -n 1").want(t, exit.OK, "cmnd/plug/POWER on\n", "")
+
 	for _, args := range []string{"consume home/#", "produce a/b -m x"} {
 		b.pulsarCommand(args).want(t, exit.Failure, "", "in a cloud topic, the MQTT name is the key")
 	}
+
 	b.pulsarCommand("consume home/boiler/temperature").want(t, exit.Failure, "", "that its namespace exists")
 }
 

@@ -16,7 +16,9 @@ func TestTargetsOfTheBrokerAreNotPartitionedByTheirFirstClient(t *testing.T) {
 		`rules=[{name: a, from: in, to: out, errors: bad}, {name: b, from: "raw-*", to: "clean-{topic}"}, {name: c, from: in, to: readings}]`)
 	c := b.client()
 	defer c.Close()
+
 	produceRecord(t, b.kafkaClient("kafka", kgo.AllowAutoTopicCreation()), "key", "1") // to readings
+
 	for topic, want := range map[string]int{
 		"out":         1,
 		"bad":         1,
@@ -32,6 +34,7 @@ func TestTargetsOfTheBrokerAreNotPartitionedByTheirFirstClient(t *testing.T) {
 			t.Errorf("%s: got %q and %v, want %d", topic, got, err, want)
 		}
 	}
+
 	out := newConsumer(t, c, "out", "s")
 	publish(t, newProducer(t, c, producerOptions("in")), "1")
 	receive(t, out, 1)

@@ -27,7 +27,9 @@ func TestCorruptDataFileIsQuarantinedAndLoggedOnce(t *testing.T) {
 	for _, topic := range []string{"a", "b"} {
 		run(t, "", "produce", topic, "-m", "before", "-n", "100", "--url", b.url).want(t, exit.OK, "100 confirmed", "")
 	}
+
 	b.stop()
+
 	for name, damage := range map[string]func([]byte) []byte{
 		"zeros": func(b []byte) []byte { return make([]byte, len(b)) },
 		"empty": func([]byte) []byte { return nil },
@@ -43,20 +45,24 @@ func TestCorruptDataFileIsQuarantinedAndLoggedOnce(t *testing.T) {
 			if err != nil || len(quarantined) != 1 {
 				t.Fatalf("quarantined files = %q, want one, in\n%s", quarantined, listDir(t, dir))
 			}
+
 			if kept, err := os.ReadFile(quarantined[0]); err != nil || !bytes.Equal(kept, damaged) {
 				t.Errorf("%d of %d bytes were kept: %v", len(kept), len(damaged), err)
 			}
+
 			logged := b.errorLines()
 			if len(logged) != 1 || !strings.Contains(logged[0], filepath.Base(quarantined[0])) ||
 				(!strings.Contains(logged[0], "lost") && !strings.Contains(logged[0], "starts empty")) {
 				t.Errorf("error lines = %q, want one that names the quarantined file", logged)
 			}
+
 			var ready health.Report
 			b.getJSON("/readyz", &ready)
 			if !ready.Ready || !strings.Contains(strings.Join(ready.Reasons, "\n"), filepath.Base(quarantined[0])) ||
 				b.metric("wayside_store_recovery_notes") == "0" {
 				t.Errorf("readyz %+v, metric %s", ready, b.metric("wayside_store_recovery_notes"))
 			}
+
 			run(t, "", "produce", "a", "-m", "after", "--url", b.url).want(t, exit.OK, "1 confirmed", "")
 			run(t, "", "consume", "a", "-s", "new", "--from", "earliest", "-n", "1", "--url", b.url).want(t,
 				exit.OK, anything, "")
@@ -65,10 +71,12 @@ func TestCorruptDataFileIsQuarantinedAndLoggedOnce(t *testing.T) {
 			if logged := b.errorLines(); len(logged) > 0 || b.metric("wayside_store_recovery_notes") != "0" {
 				t.Errorf("error lines after the second start = %q, want none", logged)
 			}
+
 			again, err := filepath.Glob(filepath.Join(dir, "*damaged*"))
 			if err != nil || !slices.Equal(again, quarantined) {
 				t.Errorf("quarantined files changed to %q", again)
 			}
+
 			b.stop()
 		})
 	}
@@ -99,10 +107,12 @@ func TestMessageIDsIncreaseAcrossCrashes(t *testing.T) {
 		if end := len(bytes.TrimRight(b, "\x00")); end > 4096 {
 			clear(b[max(4096, end-20):end])
 		}
+
 		return b
 	})
 	c.Close()
 	b.stop()
+
 	for name, dir := range map[string]string{"killed": cut, "torn": torn, "stopped": dir} {
 		t.Run(name, func(t *testing.T) {
 			b := serve(t, dir, quick...)
@@ -112,19 +122,23 @@ func TestMessageIDsIncreaseAcrossCrashes(t *testing.T) {
 			if !idLess(last, next[0]) {
 				t.Errorf("%v after %v", next[0], last)
 			}
+
 			if got := receive(t, s, 10); !slices.Equal(got, bodies("second", 10)) {
 				t.Errorf("received unexpected messages: %q", got)
 			}
+
 			c.Close()
 			request, err := http.NewRequest(http.MethodDelete,
 				b.admin+"/admin/v2/persistent/public/default/ids?force=true", nil)
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			response, err := httpClient.Do(request)
 			if err != nil || response.StatusCode != http.StatusNoContent {
 				t.Fatal(response, err)
 			}
+
 			response.Body.Close()
 			again := crashImage(t, dir)
 			b.stop()
@@ -133,6 +147,7 @@ func TestMessageIDsIncreaseAcrossCrashes(t *testing.T) {
 			if third := publish(t, newProducer(t, c, producerOptions(topic)), "third"); !idLess(next[9], third[0]) {
 				t.Errorf("recreated topic: got ID %v, want one after %v", third[0], next[9])
 			}
+
 			c.Close()
 			b.stop()
 		})
@@ -150,11 +165,14 @@ func TestCorruptRecordLosesOnlyItself(t *testing.T) {
 		o := producerOptions(topic)
 		o.DisableBatching = true
 		p := newProducer(t, c, o)
+
 		for _, body := range bodies(topic, 100) { // one commit per message, because a damaged commit is lost whole
 			publish(t, p, body)
 		}
+
 		s.Close()
 	}
+
 	c.Close()
 	b.stop()
 	flipped := editFiles(t, dir, "*", func(b []byte) []byte {
@@ -163,6 +181,7 @@ func TestCorruptRecordLosesOnlyItself(t *testing.T) {
 			if i < 0 {
 				return b
 			}
+
 			b[at+i+4] ^= 1
 			at += i + 1
 		}
@@ -170,6 +189,7 @@ func TestCorruptRecordLosesOnlyItself(t *testing.T) {
 	if flipped == 0 {
 		t.Fatal("the message was not found in any file")
 	}
+
 	b = serve(t, dir)
 	healthy := func(when string) {
 		t.Helper()
@@ -186,14 +206,18 @@ func TestCorruptRecordLosesOnlyItself(t *testing.T) {
 		if topic == "two" {
 			want = slices.Delete(want, 17, 18)
 		}
+
 		if got := receive(t, s, len(want)); !slices.Equal(got, want) {
 			t.Errorf("%s: received %d unexpected messages: %q", topic, len(got), got)
 		}
+
 		healthy(topic)
 	}
+
 	if n := b.metric("wayside_store_lost_messages_total"); n != "1" {
 		t.Errorf("lost messages = %s, want 1", n)
 	}
+
 	c.Close()
 	b.stop()
 
@@ -206,6 +230,7 @@ func TestCorruptRecordLosesOnlyItself(t *testing.T) {
 	if lines := b.errorLines(); len(lines) > 0 {
 		t.Errorf("the second run has logged %q", lines)
 	}
+
 	b.stop()
 }
 
@@ -218,16 +243,19 @@ func TestReadingOverReclaimedEntriesIsHealthy(t *testing.T) {
 	c := b.client()
 	s := newConsumer(t, c, "t", "s")
 	p := newProducer(t, c, producerOptions("t"))
+
 	for i := range n {
 		publish(t, p, fmt.Sprintf("%010000d", i))
 		m, err := s.Receive(t.Context())
 		if err == nil && i > 0 && i < n-1 {
 			err = s.Ack(m)
 		}
+
 		if err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	s.Close()
 	c.Close()
 	b.stop()
@@ -239,19 +267,23 @@ func TestReadingOverReclaimedEntriesIsHealthy(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	read := 0
 	for last := false; !last; read++ {
 		m, err := r.Next(t.Context())
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		last = string(m.Payload()) == fmt.Sprintf("%010000d", n-1)
 	}
+
 	r.Close()
 	c.Close()
 	if read == n {
 		t.Fatal("nothing was reclaimed")
 	}
+
 	run(t, "", "status", "--admin", b.admin).want(t, exit.OK, anything, "")
 	if b.stop(); strings.Contains(b.stderr(), "corrupt") || len(b.errorLines()) > 0 {
 		t.Errorf("the log reports damage:\n%s", b.stderr())
@@ -267,11 +299,13 @@ func TestDamagedPageAffectsOnlyItsTopic(t *testing.T) {
 	dir := t.TempDir()
 	settings := setFlags("storage.quota=4MiB", "storage.file_limit=16MiB")
 	b := serve(t, dir, settings...)
+
 	for i := range topics {
 		body := fmt.Sprintf("topic %d %01000d", i, 0)
 		run(t, "", "produce", fmt.Sprint("t", i), "-m", body, "-n", fmt.Sprint(perTopic), "--url", b.url).want(t,
 			exit.OK, anything, anything)
 	}
+
 	b.stop()
 	editFiles(t, dir, "wayside-*.db", func(data []byte) []byte {
 		const page = 4096
@@ -285,20 +319,24 @@ func TestDamagedPageAffectsOnlyItsTopic(t *testing.T) {
 	if err := json.Unmarshal([]byte(run(t, "", "status", "--json", "--admin", b.admin).stdout), &status); err != nil {
 		t.Fatal(err)
 	}
+
 	lost := int(status.Disk.LostMessages)
 	if lost == 0 || len(status.Disk.LostByTopic) != 1 {
 		t.Fatalf("status reports %+v", status.Disk)
 	}
+
 	b.wantHealth("messages_lost", "storage_damaged")
 	if got := b.metric("wayside_store_lost_messages_total"); got != fmt.Sprint(lost) {
 		t.Errorf("the metric is %s, the status says %d", got, lost)
 	}
+
 	for i := range topics {
 		topic := fmt.Sprint("t", i)
 		want := perTopic
 		if i == 0 {
 			want -= lost
 		}
+
 		run(t, "", "produce", topic, "-m", "end", "--url", b.url).want(t, exit.OK, anything, anything)
 		out := run(t, "", "consume", topic, "--from", "earliest", "-n", fmt.Sprint(want+1), "--url", b.url).stdout
 		if got := strings.Count(out, "topic "); got != want || !strings.Contains(out, "end") {

@@ -60,6 +60,7 @@ func (s *remedySite) restart(config string) {
 	if s.testBroker != nil {
 		s.stop()
 	}
+
 	s.edit(config)
 	s.testBroker = serve(s.t, s.dir, "-c", s.file)
 }
@@ -72,6 +73,7 @@ func (s *remedySite) offline(routes string) string {
 func (s *remedySite) produce(topic string, n int) {
 	c := s.client()
 	defer c.Close()
+
 	publish(s.t, newProducer(s.t, c, producerOptions(topic)),
 		slices.Repeat([]string{strings.Repeat("x", 100<<10)}, n)...)
 }
@@ -91,9 +93,11 @@ func (s *remedySite) queueForAbsentClient(n int) {
 	sensor := s.connectMQTT("sensor", "")
 	absent.Subscribe("a", 1)
 	absent.Disconnect()
+
 	for i := range n {
 		sensor.Publish(sensorMessage("a", i))
 	}
+
 	sensor.Disconnect()
 }
 
@@ -102,12 +106,14 @@ func (s *remedySite) joinKafkaGroup() *kgo.Client {
 	produceRecord(s.t, s.kafkaClient("kafka"), "a", "1")
 	ctx, cancel := context.WithTimeout(s.t.Context(), cmdtest.Timeout)
 	defer cancel()
+
 	member := s.kafkaClient("kafka", kgo.ConsumerGroup("display"), kgo.ConsumeTopics("readings"),
 		kgo.DisableAutoCommit())
 	fetches := member.PollFetches(ctx)
 	if err := errors.Join(fetches.Err(), member.CommitRecords(ctx, fetches.Records()...)); err != nil {
 		s.t.Fatal(err)
 	}
+
 	return member
 }
 
@@ -129,6 +135,7 @@ func (s *remedySite) changeAddress() {
 	if len(host.Networks()) == 0 {
 		s.t.Skip("this machine is on no network")
 	}
+
 	dir := s.t.TempDir()
 	run(s.t, "", "init", "--yes", "--dir", dir).want(s.t, exit.OK, anything, anything)
 	certFile := filepath.Join(dir, "server.crt")
@@ -138,11 +145,13 @@ func (s *remedySite) changeAddress() {
 	if err := errors.Join(caErr, err); err != nil {
 		s.t.Fatal(err)
 	}
+
 	server.Leaf.IPAddresses = []net.IP{net.ParseIP("203.0.113.7")}
 	der, err := x509.CreateCertificate(rand.Reader, server.Leaf, ca.Leaf, server.Leaf.PublicKey, ca.PrivateKey)
 	if err != nil {
 		s.t.Fatal(err)
 	}
+
 	cmdtest.WriteFile(s.t, certFile, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}))
 	s.restart("listen: {admin_tls: '" + anyPort + "'}\ntls: {cert_file: " + certFile + ", key_file: " + keyFile + "}\n")
 }
@@ -187,6 +196,7 @@ var remedies = []struct {
 	{"file limit is near", "disk_nearly_full", "Subscription", nil, func(s *remedySite) {
 		s.restart("storage: {quota: 8MiB, file_limit: 8MiB}\n")
 		createSubscription(s.t, s.testBroker, "a", "s")
+
 		for len(s.messages("disk_nearly_full")) == 0 {
 			s.produce("a", 1)
 		}
@@ -351,6 +361,7 @@ var remedies = []struct {
 		if host.ClockSynchronized() {
 			s.t.Skip("the broker always trusts a synchronized clock")
 		}
+
 		s.restart("")
 		s.stop()
 		s.testBroker = nil
@@ -361,9 +372,11 @@ var remedies = []struct {
 			nextYear := binary.AppendVarint(nil, time.Now().AddDate(1, 0, 0).UnixMilli())
 			err = errors.Join(host.StoreValue(store, "catalog/times", string(nextYear)), store.Close())
 		}
+
 		if err != nil {
 			s.t.Fatal(err)
 		}
+
 		s.restart("")
 	}},
 }
@@ -383,11 +396,13 @@ func (s *remedySite) messages(code string) (all string) {
 	if err := json.Unmarshal([]byte(s.command("status --json").stdout), &report); err != nil {
 		s.t.Fatal(err)
 	}
+
 	for _, p := range report.Problems {
 		if p.Code == code {
 			all += p.Message + "\n"
 		}
 	}
+
 	return all
 }
 
@@ -400,6 +415,7 @@ func (s *remedySite) runCommands(text string) int {
 	for _, m := range matches {
 		s.runAsPrinted(m[1])
 	}
+
 	return len(matches)
 }
 
@@ -409,6 +425,7 @@ func (s *remedySite) runAsPrinted(command string) {
 	if err != nil {
 		s.t.Fatalf("a shell cannot parse wayside %s: %v", command, err)
 	}
+
 	args := strings.Split(strings.TrimSuffix(string(words), "\n"), "\n")
 	flags := []string{"--admin", s.admin}
 	switch args[0] {
@@ -417,10 +434,12 @@ func (s *remedySite) runAsPrinted(command string) {
 	case "init":
 		flags = nil
 	}
+
 	end := slices.Index(append(args, "--"), "--")
 	if strings.Contains(run(s.t, "", append(slices.Clone(args[:end]), "--help")...).stdout, "--yes") {
 		flags = append(flags, "--yes")
 	}
+
 	res := run(s.t, "", slices.Insert(args, end, flags...)...)
 	// the cloud refuses the message again
 	mayFail := readOnly.MatchString(command) || strings.Contains(command, "dlq retry")
@@ -431,6 +450,7 @@ func (s *remedySite) runAsPrinted(command string) {
 
 func TestCommandsInHealthMessagesClearTheirProblems(t *testing.T) {
 	t.Parallel()
+
 	for _, c := range remedies {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()
@@ -438,6 +458,7 @@ func TestCommandsInHealthMessagesClearTheirProblems(t *testing.T) {
 			c.cause(s)
 			var message string
 			defer func() { t.Log(message) }() // for a failure
+
 			cmdtest.Eventually(t, c.code+" says "+c.says, func() bool {
 				message = s.messages(c.code)
 				return strings.Contains(message, c.says)
@@ -447,13 +468,16 @@ func TestCommandsInHealthMessagesClearTheirProblems(t *testing.T) {
 				before = ""
 				after = strings.SplitAfter(after, "; ")[0]
 			}
+
 			if s.runCommands(after) == 0 {
 				t.Fatal("the message has no command")
 			}
+
 			if strings.Contains(message, "(as of ") { // status prints this command below all incidents
 				s.command("status").want(t, exit.Failure, "wayside status acknowledge", anything)
 				s.runAsPrinted("status acknowledge")
 			}
+
 			cmdtest.Eventually(t, "the cause is gone", func() bool {
 				return !strings.Contains(s.messages(c.code), c.says)
 			})
@@ -484,6 +508,7 @@ func printedCommands(t *testing.T, dir string) (found []string) {
 	used := map[ast.Node]bool{}
 	var queue []ast.Node
 	files, _ := filepath.Glob(filepath.Join(dir, "*.go")) // the pattern is valid
+
 	for _, name := range slices.DeleteFunc(files, func(name string) bool {
 		return strings.HasSuffix(name, "_test.go")
 	}) {
@@ -491,10 +516,12 @@ func printedCommands(t *testing.T, dir string) (found []string) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		file, err := parser.ParseFile(token.NewFileSet(), name, source, parser.SkipObjectResolution)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		ast.Inspect(file, func(n ast.Node) bool {
 			switch n := n.(type) {
 			case *ast.FuncDecl:
@@ -502,13 +529,16 @@ func printedCommands(t *testing.T, dir string) (found []string) {
 				if buildsHealth.Match(source[n.Pos()-1:n.End()-1]) || slices.Contains(indirect, n.Name.Name) {
 					queue = append(queue, n)
 				}
+
 				return false
 			case *ast.ValueSpec:
 				declarations[n.Names[0].Name] = append(declarations[n.Names[0].Name], n)
 			}
+
 			return true
 		})
 	}
+
 	delete(declarations, "HideInternalNames") // it searches for a command
 	delete(declarations, "pausedReason")      // only the uplink's status has it
 	const depth = 3
@@ -518,6 +548,7 @@ func printedCommands(t *testing.T, dir string) (found []string) {
 			if used[declaration] {
 				continue
 			}
+
 			used[declaration] = true
 			ast.Inspect(declaration, func(n ast.Node) bool {
 				switch n := n.(type) {
@@ -530,6 +561,7 @@ func printedCommands(t *testing.T, dir string) (found []string) {
 					if f, ok := declaration.(*ast.FuncDecl); ok && n == f.Name {
 						break
 					}
+
 					next = append(next, declarations[n.Name]...)
 					if n.Name == "DeleteCommand" {
 						found = append(found, filepath.Base(dir)+": "+n.Name)
@@ -541,11 +573,14 @@ func printedCommands(t *testing.T, dir string) (found []string) {
 						}
 					}
 				}
+
 				return true
 			})
 		}
+
 		queue = next
 	}
+
 	return found
 }
 
@@ -555,11 +590,13 @@ func TestEachCommandInAHealthMessageHasACase(t *testing.T) {
 	for _, c := range remedies {
 		covered = append(covered, c.sources...)
 	}
+
 	for _, root := range []string{"../../../../edge", "../../../../uplink", "../daemon", "../host", "../creds"} {
 		err := filepath.WalkDir(root, func(dir string, e fs.DirEntry, err error) error {
 			if err != nil || !e.IsDir() {
 				return err
 			}
+
 			for _, source := range printedCommands(t, dir) {
 				if i := slices.Index(covered, source); i >= 0 {
 					covered = slices.Delete(covered, i, i+1)
@@ -567,12 +604,14 @@ func TestEachCommandInAHealthMessageHasACase(t *testing.T) {
 					t.Errorf("a health message has a command that no case of remedies covers: %q", source)
 				}
 			}
+
 			return nil
 		})
 		if err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	if len(covered) > 0 {
 		t.Errorf("no health message has %q", covered)
 	}

@@ -31,21 +31,25 @@ func (b *authBroker) expect(role, request string, want int) string {
 	if status != want {
 		b.t.Errorf("%s as %s: %d %s, want %d", request, role, status, text, want)
 	}
+
 	return text
 }
 
 // metricSum adds up the series of a metric that contain part.
 func (b *authBroker) metricSum(name, part string) (sum float64) {
 	b.t.Helper()
+
 	for line := range strings.Lines(b.expect("root", "GET /metrics", http.StatusOK)) {
 		if strings.HasPrefix(line, name+"{") && strings.Contains(line, part) {
 			n, err := strconv.ParseFloat(strings.TrimSpace(line[strings.LastIndex(line, " "):]), 64)
 			if err != nil {
 				b.t.Fatal(err)
 			}
+
 			sum += n
 		}
 	}
+
 	return sum
 }
 
@@ -55,9 +59,11 @@ func TestOnlyAdministratorsChangeInternalSubscriptions(t *testing.T) {
 	const sub = routedPath + "/subscription/" + uplinkSubscription
 	b.expect("root", "PUT /admin/v2/persistent/plant/line/empty", http.StatusNoContent)
 	b.expect("root", "POST /admin/v2/wayside/uplink/pause {}", http.StatusNoContent)
+
 	for range 20 {
 		b.expect("producer", "POST "+routedPath+`/wayside/messages {"payload":"x"}`, http.StatusOK)
 	}
+
 	for _, name := range []string{uplinkSubscription, uplinkSubscription + "%2F1.0", "wayside.dlq", "__compaction"} {
 		sub := routedPath + "/subscription/" + name
 		for _, request := range []string{
@@ -76,6 +82,7 @@ func TestOnlyAdministratorsChangeInternalSubscriptions(t *testing.T) {
 			b.expect("consumer", request, http.StatusForbidden)
 		}
 	}
+
 	b.expect("consumer", "DELETE "+routedPath+"/truncate", http.StatusForbidden)
 	b.expect("consumer", "POST "+routedPath+"/all_subscription/expireMessages/-1", http.StatusNoContent)
 	b.expect("consumer", "GET "+sub+"/position/1", http.StatusOK)
@@ -135,10 +142,12 @@ func TestClientsCannotUseInternalObjects(t *testing.T) {
 			append(offlineRoute(), setFlags("topics.auto_create_namespaces=true", "topics.auto_partitions=2")...)...),
 	}
 	t.Cleanup(open.stop)
+
 	for _, g := range []*authBroker{secured, open} {
 		answer := func(role string, command proto.Message) string {
 			p, _ := g.dial(role)
 			defer p.Close()
+
 			return g.roundTrip(p, command)
 		}
 		for _, command := range []proto.Message{
@@ -156,20 +165,24 @@ func TestClientsCannotUseInternalObjects(t *testing.T) {
 				t.Errorf("auth %t: %v: %s", g == secured, command, got)
 			}
 		}
+
 		if got := answer("root", subscribe(deadLetters, "wayside.dlq", true)); !strings.Contains(got, "reserved") {
 			t.Errorf("a superuser's acknowledgements would leave no gap record: %s", got)
 		}
+
 		// Dead letters can be read with another subscription, which must not give the topic a schema or partitions.
 		answer("other", &pulsarpb.CommandPartitionedTopicMetadata{Topic: text(deadLetters), RequestId: id(1)})
 		if got := answer("other", reader); !strings.HasPrefix(got, "SUCCESS") {
 			t.Error(got)
 		}
+
 		g.expect("root", "GET /admin/v2/schemas/"+deadLetters+"/schema", http.StatusNotFound)
 		g.expect("other", "POST /admin/v2/persistent/"+deadLetters+`/wayside/messages {"payload":"x"}`,
 			http.StatusForbidden)
 		g.expect("root", "DELETE /admin/v2/persistent/"+deadLetters+"/subscription/wayside.dlq",
 			http.StatusPreconditionFailed)
 	}
+
 	secured.expect("other", "POST /admin/v2/schemas/"+deadLetters+`/schema {"type":"STRING","schema":""}`,
 		http.StatusForbidden)
 	p, _ := secured.dial("other")
@@ -182,9 +195,11 @@ func TestLossCounterSurvivesUnloadingAndDeletion(t *testing.T) {
 	t.Parallel()
 	b := serveWithAuth(t, offlineRoute()...)
 	b.expect("root", "POST /admin/v2/wayside/uplink/pause {}", http.StatusNoContent)
+
 	for range 20 {
 		b.expect("producer", "POST "+routedPath+`/wayside/messages {"payload":"x"}`, http.StatusOK)
 	}
+
 	b.expect("tenantadmin", "POST "+routedPath+"/subscription/"+uplinkSubscription+"/skip/10", http.StatusNoContent)
 	b.expect("tenantadmin", "PUT "+routedPath+"/unload", http.StatusNoContent)
 	missing := func(reason string) float64 { return b.metricSum("wayside_uplink_missing_total", reason) }

@@ -110,6 +110,7 @@ func listRules(t *testing.T, b *testBroker) (all []rulesapi.Rule) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	return all
 }
 
@@ -130,12 +131,14 @@ func TestRulesAppearInStatusHealthAndMetrics(t *testing.T) {
 	for _, want := range []string{"rule_rejected: 1 message", "rules    3 rules", "hot: last rejection: not JSON"} {
 		status.want(t, exit.OK, want, "")
 	}
+
 	b.wantResponse("GET /metrics", 200, `wayside_rule_rejected_total{cluster="standalone",rule="hot"} 1`)
 	var s struct{ Sections struct{ Rules []any } }
 	err := json.Unmarshal([]byte(run(t, "", "status", "--json", "--admin", b.admin).stdout), &s)
 	if err != nil || len(s.Sections.Rules) != 3 {
 		t.Errorf("status has the rules %+v: %v", s.Sections.Rules, err)
 	}
+
 	run(t, "", "subscriptions", "list", "boilers", "--admin", b.admin).want(t, exit.OK, "system", "")
 	b.stop()
 }
@@ -171,16 +174,19 @@ func TestInvalidReloadChangesNeitherRulesNorAnythingElse(t *testing.T) {
 	if !strings.HasPrefix(p, file+":3:48: rules[0].where: ") {
 		t.Errorf("problem %s", p)
 	}
+
 	write("debug", "{name: y, from: y}, {name: y, from: z}", "{name: second, from: a, to: b}")
 	run(t, "", "reload", "--admin", b.admin).want(t, exit.Usage, "", "duplicate name")
 
 	if _, after := b.get("/admin/v2/wayside/config"); after != before || !strings.Contains(after, "name: first") {
 		t.Errorf("the configuration changed from\n%s\nto\n%s", before, after)
 	}
+
 	all := listRules(t, b)
 	if len(all) != 1 || all[0].Name != "first" || strings.Count(b.stderr(), "configuration changed") != 1 {
 		t.Errorf("rules %+v, log:\n%s", all, b.stderr())
 	}
+
 	run(t, "", "produce", "a", "--url", b.url, "-m", "1").want(t, exit.OK, "1 confirmed", "")
 	run(t, "", "consume", "b", "--url", b.url, "--from", "earliest", "-n", "1").want(t, exit.OK, "1\n", anything)
 	b.stop()
@@ -237,6 +243,7 @@ func TestReloadAndItsPreviewPrintTheChanges(t *testing.T) {
 		got.want(t, exit.OK, step.title+applied, "")
 		got.want(t, exit.OK, waiting, "")
 	}
+
 	b.waitLog("configuration changed", "change", "log.level: info -> debug")
 	reload().want(t, exit.OK, "f.yaml: reloaded\n"+waiting, "")
 	wantNoSecret(t, b.stderr())

@@ -34,6 +34,7 @@ func TestStartupLogLines(t *testing.T) {
 			}
 		}
 	}
+
 	if got := b.waitLog("listening", "for", "admin")["reach"]; got != "this machine only" {
 		t.Errorf("reach = %v, want this machine only", got)
 	}
@@ -57,12 +58,14 @@ func TestSecondInstanceFailsOnALockedDataDir(t *testing.T) {
 	if !strings.Contains(res.stderr, fmt.Sprintf("locked by process %d;", os.Getpid())) {
 		t.Errorf("the error does not name the process: %s", res.stderr)
 	}
+
 	// If the port is also taken, the error is still about the directory.
 	run(t, "", "serve", "--data", dir, "--listen", strings.TrimPrefix(b.url, "pulsar://"), "--set", "log.level=error").
 		want(t, exit.InUse, "", "data directory is in use")
 	if after := listDir(t, dir); after != before {
 		t.Errorf("the second instance changed the directory:\n%s\nwas\n%s", after, before)
 	}
+
 	run(t, "", "status", "--admin", b.admin).want(t, exit.OK, "healthy", "")
 }
 
@@ -73,6 +76,7 @@ func TestStartFailsIfAPortIsInUse(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer l.Close()
+
 	taken := l.Addr().String()
 	dir := filepath.Join(t.TempDir(), "data")
 	for _, args := range [][]string{
@@ -86,6 +90,7 @@ func TestStartFailsIfAPortIsInUse(t *testing.T) {
 			t.Errorf("more than one line: %s", res.stderr)
 		}
 	}
+
 	if _, err := os.Stat(dir); !os.IsNotExist(err) {
 		t.Errorf("the data directory was created: %v", err)
 	}
@@ -98,6 +103,7 @@ func TestBadDataDirectory(t *testing.T) {
 	if err := os.WriteFile(file, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	for _, c := range []struct{ dir, want string }{
 		{
 			filepath.Join(root, "missing", "data"),
@@ -116,6 +122,7 @@ func TestBadDataDirectory(t *testing.T) {
 			"--set", "log.level=error")
 		res.want(t, exit.Failure, "", c.want)
 	}
+
 	if got := listDir(t, root); strings.Count(got, "\n") != 1 {
 		t.Errorf("the failed starts left files:\n%s", got)
 	}
@@ -144,6 +151,7 @@ func TestBadConfigurationTouchesNothing(t *testing.T) {
 	if err := os.WriteFile(file, []byte("storage:\n  qouta: 1GiB\nlog:\n  level: loud\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	dir := filepath.Join(root, "data")
 	for _, name := range []string{"serve", "config check"} {
 		args := append(strings.Fields(name), "-c", file, "--data", dir)
@@ -151,6 +159,7 @@ func TestBadConfigurationTouchesNothing(t *testing.T) {
 			"wayside: "+file+":2:3: storage.qouta: unknown key, did you mean storage.quota?\nwayside: "+file+
 				":4:10: log.level: \"loud\" is not one of debug, info, warn, error\n")
 	}
+
 	if _, err := os.Stat(dir); !os.IsNotExist(err) {
 		t.Errorf("the data directory was created: %v", err)
 	}
@@ -165,15 +174,19 @@ func TestEdgeIDIsPersistent(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	if !strings.HasPrefix(first, machine+"-") || len(first) != len(machine)+9 {
 		t.Errorf("edge id %q of machine %q", first, machine)
 	}
+
 	if again := edgeIDOf(t, dir); again != first {
 		t.Errorf("edge id %q after a restart, was %q", again, first)
 	}
+
 	if got := edgeIDOf(t, dir, "--set", "edge.id=pump-7"); got != "pump-7" {
 		t.Errorf("edge id %q, configured is pump-7", got)
 	}
+
 	if other := edgeIDOf(t, filepath.Join(t.TempDir(), "data")); other == first {
 		t.Errorf("two devices have the ID %q", first)
 	}
@@ -183,8 +196,10 @@ func edgeIDOf(t *testing.T, dir string, args ...string) string {
 	t.Helper()
 	b := serve(t, dir, args...)
 	defer b.stop()
+
 	var data console.DataDirStatus
 	statusSection(t, b, "data", &data)
+
 	return data.EdgeID
 }
 
@@ -196,6 +211,7 @@ func TestSIGINTAndCancellationStopTheBroker(t *testing.T) {
 	if code := b.wait(); code != exit.OK {
 		t.Errorf("exit %d after SIGINT", code)
 	}
+
 	b.waitLog("stopped")
 	b = serve(t, dir)
 	b.cancel()
@@ -222,12 +238,14 @@ func TestReload(t *testing.T) {
 	if p != file+":1:10: limits.conections: unknown key, did you mean limits.connections?" {
 		t.Errorf("problem %v", p)
 	}
+
 	write("limits: {connections: 20}\nlog: {level: debug}\n")
 	b.signals <- syscall.SIGHUP
 	b.waitLog("configuration reloaded")
 	if keys := b.waitLog("some configuration changes require a restart")["keys"]; keys != "limits.connections" {
 		t.Errorf("keys that need a restart = %v, want limits.connections", keys)
 	}
+
 	b.stop()
 }
 
@@ -251,11 +269,13 @@ func TestReloadRoutes(t *testing.T) {
 	if !strings.Contains(fmt.Sprint(p), "route a: duplicate name") {
 		t.Errorf("problem %v", p)
 	}
+
 	write("{name: a, from: a, rate_limit: 2KiB}, {name: b, from: b, to: arrived}")
 	b.signals <- syscall.SIGHUP
 	if line := b.waitLog("configuration changed"); !strings.Contains(fmt.Sprint(line["change"]), "uplink.routes") {
 		t.Errorf("%v", line)
 	}
+
 	b.waitLog("configuration reloaded")
 	run(t, "", "produce", "b", "--url", b.url, "-m", "1").want(t, exit.OK, "1 confirmed", "")
 	run(t, "", "consume", "arrived", "--url", cloud.url, "-s", "check", "--from", "earliest", "-n", "1").want(t,
@@ -264,25 +284,30 @@ func TestReloadRoutes(t *testing.T) {
 	if statusSection(t, b, "uplink", &r); r.Routes != 2 {
 		t.Errorf("unexpected status: %+v", r)
 	}
+
 	b.stop()
 	if strings.Contains(b.stderr(), "require a restart") {
 		t.Error("changing routes must not require a restart")
 	}
+
 	cloud.stop()
 }
 
 func TestListensOnLoopbackByDefault(t *testing.T) {
 	t.Parallel()
+
 	for _, address := range []string{config.Default().Listen.Pulsar, config.Default().Listen.Admin} {
 		if !strings.HasPrefix(address, "127.0.0.1:") {
 			t.Errorf("default address %q is not on loopback", address)
 		}
 	}
+
 	const hint = `listen.pulsar to ":6650"`
 	b := serve(t, t.TempDir())
 	if got, _ := b.waitLog("listening", "for", "pulsar")["hint"].(string); !strings.Contains(got, hint) {
 		t.Errorf("the start line does not say how to accept remote clients: %q", got)
 	}
+
 	wantLine(t, runDoctor(t, exit.OK, "--data", t.TempDir()), hint, "auth.enabled")
 }
 
@@ -296,12 +321,14 @@ func TestSystemdNotifications(t *testing.T) {
 			t.Fatalf("got %q, want %s\n%s", got, want, b.stderr())
 		}
 	}
+
 	b.signals <- syscall.SIGTERM
 
 	// The test must keep reading, because a full socket blocks the shutdown.
 	got := ""
 	for got = m.Receive(cmdtest.Timeout); got == "WATCHDOG=1"; got = m.Receive(cmdtest.Timeout) {
 	}
+
 	if got != "STOPPING=1" {
 		t.Errorf("got %q, want STOPPING=1", got)
 	}

@@ -39,8 +39,10 @@ func securedConfig(t *testing.T, listen string) (file, data string) {
 		cmdtest.WriteFile(t, dir+"/key", key)
 		text += fmt.Sprintf("tls: {cert_file: %s/cert, key_file: %[1]s/key}\n", dir)
 	}
+
 	cmdtest.WriteFile(t, dir+"/passwd", []byte(adminPasswords))
 	cmdtest.WriteFile(t, file, []byte(text))
+
 	return file, data
 }
 
@@ -53,14 +55,17 @@ func TestLocalOwnerNeedsNoCredentialsWithOnlyTLSListeners(t *testing.T) {
 	if err := os.Mkdir(data, 0o755); err != nil {
 		t.Fatal(err)
 	}
+
 	if err := unix.Mknod(socket, unix.S_IFSOCK|0o777, 0); err != nil { // as after kill -9
 		t.Fatal(err)
 	}
+
 	b := &testBroker{process: start(t, cmdtest.Env(), "serve", "-c", file)}
 	b.waitLog("ready")
 	if info, err := os.Stat(socket); err != nil || info.Mode() != fs.ModeSocket|0o600 {
 		t.Fatal(info, err)
 	}
+
 	run(t, "", "produce", "t", "-m", "hello", "-c", file).want(t, exit.OK, "1 confirmed", anything)
 	run(t, "", "topics", "stats", "t", "-c", file).want(t, exit.OK, anything, "")
 	run(t, "", "backup", filepath.Join(t.TempDir(), "copy"), "-c", file).want(t, exit.OK, "Wrote", anything)
@@ -89,8 +94,10 @@ func TestCommandsWithAnAddressNeedAPassword(t *testing.T) {
 	file, _ := securedConfig(t, plainListeners)
 	b := start(t, cmdtest.Env(), "serve", "-c", file).ready()
 	defer b.stop()
+
 	password := filepath.Join(t.TempDir(), "password")
 	cmdtest.WriteFile(t, password, []byte("password\n"))
+
 	for _, args := range [][]string{
 		{"topics", "list", "-c", file, "--admin", b.admin},
 		{"produce", "t", "-m", "1", "-c", file, "--url", b.url},
@@ -124,6 +131,7 @@ func TestSessionNeedsItsCookieAndItsHeader(t *testing.T) {
 	file, _ := securedConfig(t, plainListeners)
 	b := start(t, cmdtest.Env(), "serve", "-c", file).ready()
 	defer b.stop()
+
 	var session struct{ Key string }
 	want := func(status int, method, path string, headers ...string) *http.Response {
 		t.Helper()
@@ -131,15 +139,18 @@ func TestSessionNeedsItsCookieAndItsHeader(t *testing.T) {
 		for i := 0; i < len(headers); i += 2 {
 			request.Header.Set(headers[i], headers[i+1])
 		}
+
 		response, err := httpClient.Do(request)
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer response.Body.Close()
+
 		_ = json.NewDecoder(response.Body).Decode(&session) // Only a sign-in has a key.
 		if response.StatusCode != status || response.Header.Get("WWW-Authenticate") != "" {
 			t.Fatalf("%s %s with %q: %s, %v", method, path, headers, response.Status, response.Header)
 		}
+
 		return response
 	}
 	const basic, status = "Basic YWRtaW46cGFzc3dvcmQ=", "/admin/v2/wayside/status"
@@ -150,6 +161,7 @@ func TestSessionNeedsItsCookieAndItsHeader(t *testing.T) {
 		!strings.HasSuffix(b.admin, ":"+strings.TrimPrefix(c.Name, "wayside")) {
 		t.Errorf("cookie %v", c)
 	}
+
 	cookie := c.Name + "=" + c.Value
 	both := []string{"Cookie", cookie, "Wayside-Session", session.Key}
 	want(200, "GET", status, both...)
@@ -169,6 +181,7 @@ func TestCommandsFindTheInstalledBroker(t *testing.T) {
 		return cli.Run(ctx, env, []string{"serve"})
 	}).ready()
 	defer b.stop()
+
 	for _, args := range [][]string{{"reload"}, {"config", "check", "--against-running"}, {"produce", "t", "-m", "1"}} {
 		var out strings.Builder
 		code := cli.Run(t.Context(), command.Env{

@@ -29,19 +29,23 @@ func sensorMessage(topic string, i int) mqtttest.Packet {
 // publishUntilRefused publishes messages under when_full: fail, and returns the number that were stored.
 func publishUntilRefused(t *testing.T, c *mqtttest.Client, topic string) int {
 	t.Helper()
+
 	for i := range 20_000 {
 		c.Send(sensorMessage(topic, i))
 		if c.Expect(mqtttest.PUBACK).Reason >= 0x80 {
 			return i
 		}
 	}
+
 	t.Fatal("no publish was refused")
+
 	return 0
 }
 
 // wantInHealth waits until the health report has all the parts.
 func (b *testBroker) wantInHealth(parts ...string) {
 	b.t.Helper()
+
 	for _, part := range parts {
 		cmdtest.Eventually(b.t, "health has "+part, func() bool {
 			_, body := b.get("/readyz")
@@ -65,6 +69,7 @@ func (b *testBroker) wantCommandsDelivered() {
 	panel := b.connectMQTT("panel", "")
 	c := b.client()
 	defer c.Close()
+
 	pump.Subscribe("cmnd/pump", 1)
 	valve := newConsumer(b.t, c, "valve", "s")
 	p := newProducer(b.t, c, producerOptions("valve"))
@@ -77,6 +82,7 @@ func (b *testBroker) wantCommandsDelivered() {
 			b.t.Fatalf("got %q and %q, want %q", overMQTT, overPulsar, command)
 		}
 	}
+
 	pump.Disconnect()
 	panel.Disconnect()
 }
@@ -91,6 +97,7 @@ func fillDuringOutage(t *testing.T, dir, code string, limits ...string) {
 	if stored < 100 {
 		t.Fatalf("only %d messages were stored", stored)
 	}
+
 	b.wantInHealth(code, "Route telemetry holds", "wayside uplink routes delete telemetry")
 	b.wantCommandsDelivered()
 	b.stop()
@@ -99,11 +106,13 @@ func fillDuringOutage(t *testing.T, dir, code string, limits ...string) {
 	arrivals := newConsumer(t, cloud.client(), "telemetry", "s")
 	b = serveMQTT(t, dir, settings...)
 	defer b.stop()
+
 	for i, got := range receive(t, arrivals, stored) {
 		if got != sensorMessage("", i).Payload {
 			t.Fatalf("message %d of the cloud is %.10q", i, got)
 		}
 	}
+
 	sensor := b.connectMQTT("sensor", "")
 	cmdtest.Eventually(t, "the routed topic accepts messages", func() bool {
 		sensor.Send(sensorMessage("tele/a", stored))
@@ -133,9 +142,11 @@ func TestStoreDrainsOnADiskThatAnotherProgramFilled(t *testing.T) {
 	edgetest.OnSmallDisk(t, 384<<20, func(t *testing.T, dir string) {
 		b := serveMQTT(t, dir, "storage.when_full=fail", `mqtt.mappings=[{filter: "tele/#", topic: telemetry}]`)
 		defer b.stop()
+
 		c := b.client()
 		sensor := b.connectMQTT("sensor", "")
 		defer c.Close()
+
 		newConsumer(t, c, "telemetry", "archive").Close()
 		sensor.Publish(sensorMessage("tele/a", 0))
 		edgetest.FillDisk(t, dir)
@@ -180,6 +191,7 @@ func floodAbsentSubscriber(t *testing.T, dir string, messages int, retain bool, 
 	const topics = 230
 	b := serveMQTT(t, dir, limits...)
 	defer b.stop()
+
 	absent := b.connectMQTT("absent", "")
 	absent.Subscribe("data/#", 1)
 	absent.Disconnect()
@@ -192,10 +204,12 @@ func floodAbsentSubscriber(t *testing.T, dir string, messages int, retain bool, 
 			m.ID = uint16(i + 1)
 			sensor.Send(m)
 		}
+
 		for i := first; i < first+window; i++ {
 			sensor.ExpectAck(mqtttest.PUBACK, uint16(i+1))
 		}
 	}
+
 	b.wantCommandsDelivered()
 	b.wantInHealth("mqtt_not_delivered", `\"absent\"`, "wayside mqtt delete")
 	var report struct{ Sections struct{ MQTT mqttapi.Status } }
@@ -207,6 +221,7 @@ func floodAbsentSubscriber(t *testing.T, dir string, messages int, retain bool, 
 	if status.QueuedMessages < 50 || (retain && status.RetainedMessages != topics) {
 		t.Errorf("%d messages are queued and %d retained", status.QueuedMessages, status.RetainedMessages)
 	}
+
 	absent = b.connectMQTT("absent", "")
 	for i, last := 0, -1; last != messages-1; i++ { // the queue has the newest messages
 		previous := last
@@ -222,6 +237,7 @@ func TestAbsentSubscriberDoesNotStopPublishers(t *testing.T) {
 	if testing.Short() {
 		messages = 1200
 	}
+
 	floodAbsentSubscriber(t, t.TempDir(), messages, true, "storage.quota=8MiB", "storage.file_limit=16MiB")
 }
 
@@ -235,13 +251,17 @@ func TestDropOldestKeepsAcceptingMessagesOnASmallDisk(t *testing.T) {
 	edgetest.OnSmallDisk(t, 32<<20, func(t *testing.T, dir string) {
 		b := serveMQTT(t, dir, "storage.when_full=drop-oldest", `mqtt.mappings=[{filter: "tele/#", topic: telemetry}]`)
 		defer b.stop()
+
 		c := b.client()
 		sensor := b.connectMQTT("sensor", "")
 		defer c.Close()
+
 		newConsumer(t, c, "telemetry", "archive").Close()
+
 		for i := range 8000 { // twice the size of the disk
 			sensor.Publish(sensorMessage("tele/a", i))
 		}
+
 		b.wantInHealth("backlog_dropped")
 		b.wantCommandsDelivered()
 	})

@@ -23,9 +23,11 @@ func TestStatus(t *testing.T) {
 	t.Parallel()
 	b := serve(t, filepath.Join(t.TempDir(), "data"))
 	run(t, "", "produce", "temperature", "--url", b.url, "-m", "1").want(t, exit.OK, "1 confirmed", "")
+
 	for _, text := range []string{"health   healthy", "topics   1 topic", "of 1.0 GiB quota", "uplink   off"} {
 		run(t, "", "status", "--admin", b.admin).want(t, exit.OK, text, "")
 	}
+
 	b.stop()
 	run(t, "", "status", "--admin", b.admin).want(t, exit.Unreachable, "",
 		"wayside: broker not reachable: "+b.admin+": connect: connection refused")
@@ -60,8 +62,10 @@ func TestStatusDegraded(t *testing.T) {
 		for _, r := range reasons {
 			s.Problems.Add("code", edge.SeverityWarning, "%s", r)
 		}
+
 		s.Problems.Add("harmless", edge.SeverityInfo, "not a cause")
 		s.Reasons = reasons
+
 		return s
 	}
 	full := console.DataDirStatus{Path: "/data", FileSystem: "tmpfs", Warnings: []string{"everything is lost"}}
@@ -89,6 +93,7 @@ func TestStatusDegraded(t *testing.T) {
 				http.NotFound(w, r)
 				return
 			}
+
 			w.Write(marshal(t, c.status))
 		}))
 		run(t, "", "status", "--admin", server.URL).want(t, exit.Failure, "health   DEGRADED", server.URL+": code\n")
@@ -113,10 +118,12 @@ func TestBacklogsCountMessagesNotBatches(t *testing.T) {
 			p.SendAsync(t.Context(), &pulsar.ProducerMessage{Payload: []byte("x")},
 				func(pulsar.MessageID, *pulsar.ProducerMessage, error) {})
 		}
+
 		if err := p.FlushWithCtx(t.Context()); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	run(t, "", "consume", "t", "-s", "local", "-n", "103", "--url", b.url).want(t, exit.OK, anything, "")
 	var s struct {
 		Topics   console.TopicTotals
@@ -129,6 +136,7 @@ func TestBacklogsCountMessagesNotBatches(t *testing.T) {
 	if l := s.Topics.Largest; len(l) != 1 || l[0].BacklogMessages != 112 {
 		t.Fatalf("largest backlogs: %+v", l)
 	}
+
 	var page struct {
 		Subscriptions map[string]struct{ MsgBacklog int64 }
 	}
@@ -168,6 +176,7 @@ func TestStatusOfABusySiteFitsOneScreen(t *testing.T) {
 		device.Publish(mqtttest.Packet{Topic: fmt.Sprint("tele/plug-", i), Payload: "21.5", QoS: 1, Retain: true})
 		publish(t, newProducer(t, c, producerOptions(fmt.Sprint("meter-", i))), "1")
 	}
+
 	var res result
 	cmdtest.Eventually(t, "the outage and all topics are reported", func() bool {
 		res = run(t, "", "status", "--admin", b.admin)
@@ -180,11 +189,13 @@ func TestStatusOfABusySiteFitsOneScreen(t *testing.T) {
 	if len(lines) > 24 || strings.Contains(screen, "public/default") {
 		t.Errorf("the status has %d lines, or a long topic name", len(lines))
 	}
+
 	for _, line := range lines {
 		if len(line) > 80 {
 			t.Errorf("the line exceeds 80 columns: %s", line)
 		}
 	}
+
 	all := run(t, "", "status", "--all", "--admin", b.admin)
 	for _, detail := range []string{
 		"meter-11 -> acme/plant/pump-7-meter-11", "tasmota-", "memory ", "ROUTE ", "REJECTED",

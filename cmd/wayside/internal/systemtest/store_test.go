@@ -23,6 +23,7 @@ func populatedDataDir(t *testing.T) string {
 	run(t, "", "produce", "pump", "-m", "one", "-m", "two", "-m", "three of them", "--url", b.url).want(t,
 		exit.OK, anything, anything)
 	b.stop()
+
 	return dir
 }
 
@@ -32,6 +33,7 @@ func TestStoreCommandsRejectUnusableDirectories(t *testing.T) {
 	nothing := t.TempDir()
 	b := serve(t, dir)
 	defer b.stop()
+
 	for _, name := range []string{"stat", "check", "repair", "compact"} {
 		args := []string{"store", name, dir}
 		run(t, "", args...).want(t, exit.InUse, "", "wayside: data directory is in use: "+dir+": locked by process ")
@@ -42,9 +44,11 @@ func TestStoreCommandsRejectUnusableDirectories(t *testing.T) {
 		run(t, "", args...).want(t, exit.Failure, "",
 			"wayside: cannot read the data directory: "+args[2]+": no such file or directory")
 	}
+
 	if names, err := os.ReadDir(nothing); err != nil || len(names) > 0 {
 		t.Errorf("the commands left files: %v", names)
 	}
+
 	for _, args := range []string{"store chek x", "store stat", "store check a b", "store stat x -n -1"} {
 		run(t, "", strings.Fields(args)...).want(t, exit.Usage, "", "wayside: ")
 	}
@@ -61,6 +65,7 @@ func TestStoreStatCheckCompact(t *testing.T) {
 		len(r.RecoveryNotes) > 0 {
 		t.Errorf("%v: %s", err, res.stdout)
 	}
+
 	run(t, "", "store", "check", dir).want(t, exit.OK, dir+": ok, 1 topic, ", "")
 	run(t, "", "store", "repair", dir).want(t, exit.OK, dir+": nothing to repair, 1 topic, ", "")
 	run(t, "", "store", "compact", dir).want(t, exit.OK, dir+": compacted from ", "")
@@ -79,25 +84,30 @@ func TestStoreRepairQuarantinesADamagedFile(t *testing.T) {
 	if err != nil || len(paths) != 1 {
 		t.Fatal(paths, err)
 	}
+
 	raw, err := os.ReadFile(paths[0])
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	clear(raw[:8192])
 	if err := os.WriteFile(paths[0], raw, 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	res := run(t, "", "store", "check", dir)
 	res.want(t, exit.Failure, "the main file is damaged: wayside-000001.db", "wayside: data directory is damaged: "+dir)
 	if after, err := os.ReadFile(paths[0]); err != nil || !bytes.Equal(raw, after) {
 		t.Error("check modified the file")
 	}
+
 	for _, args := range [][]string{
 		{"store", "compact", dir},
 		{"backup", filepath.Join(t.TempDir(), "b"), "--data", dir},
 	} {
 		run(t, "", args...).want(t, exit.Failure, "", "run wayside store repair first")
 	}
+
 	run(t, "", "store", "repair", dir).want(t, exit.OK, "was set aside as wayside-000001.damaged-", "")
 	run(t, "", "store", "check", dir).want(t, exit.OK, "a damaged file was set aside: wayside-000001.damaged-", "")
 	b := serve(t, dir)
@@ -109,6 +119,7 @@ func TestStoreCommandsRunByRootPreserveTheOwner(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("requires root")
 	}
+
 	const owner = 1234
 	must := func(err error) {
 		t.Helper()
@@ -122,10 +133,12 @@ func TestStoreCommandsRunByRootPreserveTheOwner(t *testing.T) {
 		if command == "repair" {
 			cmdtest.WriteFile(t, filepath.Join(dir, "wayside-000001.db"), make([]byte, 1<<16))
 		}
+
 		paths, _ := filepath.Glob(filepath.Join(dir, "*"))
 		for _, path := range append(paths, dir) {
 			must(os.Chown(path, owner, owner))
 		}
+
 		unrelated := filepath.Join(dir, "notes.txt")
 		cmdtest.WriteFile(t, unrelated, nil)
 
@@ -139,6 +152,7 @@ func TestStoreCommandsRunByRootPreserveTheOwner(t *testing.T) {
 			if path == unrelated {
 				want = 0
 			}
+
 			if st.Uid != want {
 				t.Errorf("after %s, %s belongs to user %d, want %d", command, filepath.Base(path), st.Uid, want)
 			}

@@ -19,6 +19,7 @@ type terminalOutput struct {
 func (o *terminalOutput) Write(p []byte) (int, error) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
+
 	o.data = append(o.data, p...)
 	return len(p), nil
 }
@@ -26,6 +27,7 @@ func (o *terminalOutput) Write(p []byte) (int, error) {
 func (o *terminalOutput) text() string {
 	o.mu.Lock()
 	defer o.mu.Unlock()
+
 	return string(o.data)
 }
 
@@ -36,21 +38,26 @@ func openPty(t *testing.T) (keys, terminal *os.File, output *terminalOutput) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	fd := int(keys.Fd())
 	if err := unix.IoctlSetPointerInt(fd, unix.TIOCSPTLCK, 0); err != nil {
 		t.Fatal(err)
 	}
+
 	n, err := unix.IoctlGetInt(fd, unix.TIOCGPTN)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	if terminal, err = os.OpenFile(fmt.Sprint("/dev/pts/", n), os.O_RDWR|unix.O_NOCTTY, 0); err != nil {
 		t.Fatal(err)
 	}
+
 	output = new(terminalOutput)
 	gone := make(chan struct{})
 	go func() {
 		defer close(gone)
+
 		_, _ = io.Copy(output, keys) // The read fails when the terminal is closed.
 	}()
 	t.Cleanup(func() {
@@ -58,5 +65,6 @@ func openPty(t *testing.T) (keys, terminal *os.File, output *terminalOutput) {
 		<-gone
 		keys.Close()
 	})
+
 	return keys, terminal, output
 }

@@ -21,6 +21,7 @@ import (
 // waitTrace waits until a trace has printed all parts.
 func waitTrace(p *process, parts ...string) {
 	p.t.Helper()
+
 	for _, part := range parts {
 		p.waitFor(part, func() bool { return strings.Contains(p.stdout.String(), part) })
 	}
@@ -33,15 +34,18 @@ func stopTrace(t *testing.T, p *process, file string, secrets ...string) {
 	if code := p.wait(); code != exit.OK {
 		t.Errorf("exit status %d:\n%s\n%s", code, p.stderr(), p.stdout.String())
 	}
+
 	saved, err := os.ReadFile(file)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for _, secret := range secrets {
 		if all := p.stdout.String() + p.stderr() + string(saved); strings.Contains(all, secret) {
 			t.Errorf("%q was disclosed:\n%s", secret, all)
 		}
 	}
+
 	if got := run(t, "", "trace", "read", file, "--strict"); got.code != exit.OK || got.stdout != p.stdout.String() {
 		t.Errorf("trace read exits with %d and prints\n%s\nwant\n%s", got.code, got.stdout, p.stdout.String())
 	}
@@ -73,6 +77,7 @@ func TestTraceShowsTLSAndMQTTClientsWithoutSecrets(t *testing.T) {
 	if _, err := newProducer(t, dial(), producerOptions("t")).Send(t.Context(), message); err != nil {
 		t.Fatal(err)
 	}
+
 	receive(t, consumer, 1)
 	c := mqtttest.Connect(t, b.address("mqtt"), mqtttest.V5, mqtttest.Packet{
 		ClientID: "pump",
@@ -101,24 +106,30 @@ func TestAStalledTraceHoldsNeitherPublishersNorShutdown(t *testing.T) {
 		if err != nil || response.StatusCode != http.StatusOK {
 			t.Fatal(response, err)
 		}
+
 		defer response.Body.Close()
+
 		traces[i] = response
 	}
+
 	c := mqtttest.Connect(t, b.address("mqtt"), mqtttest.V311, mqtttest.Packet{ClientID: "c", CleanStart: true})
 	filters := slices.Repeat([]string{strings.Repeat("<", 200)}, 3) // JSON needs six bytes for each character
 	// 11 MB of records, which is more than the sockets hold
 	for range 3000 {
 		c.Unsubscribe(filters...)
 	}
+
 	c.Publish(mqtttest.Packet{Topic: "a", QoS: 1})
 	run(t, "", "produce", "t", "--url", b.url, "-m", "1").want(t, exit.OK, "1 confirmed", "")
 	c.Close()
 	defer time.AfterFunc(cmdtest.Timeout, b.cancel).Stop() // ends the loop if nothing was missed
+
 	for lines := bufio.NewScanner(traces[0].Body); !strings.Contains(lines.Text(), `"missed"`); {
 		if !lines.Scan() {
 			t.Fatalf("the trace reports no missed frames: %v", lines.Err())
 		}
 	}
+
 	b.stop() // the other trace is still stalled
 }
 

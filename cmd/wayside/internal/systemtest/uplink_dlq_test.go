@@ -27,11 +27,13 @@ func TestDLQCommands(t *testing.T) {
 	if o := b.command("uplink wait"); o.stdout == "" || strings.Contains(o.stdout, "dlq") {
 		t.Errorf("uplink wait without dead letters: %v", o)
 	}
+
 	deadLetter := func(text string, properties ...string) {
 		args := []string{"produce", "wayside.dlq", "-m", text, "--url", b.url}
 		for _, p := range properties {
 			args = append(args, "-p", p)
 		}
+
 		run(t, "", args...).want(t, exit.OK, anything, anything)
 	}
 	deadLetter("too\nlarge", "wayside.dlq.reason=the message exceeds the cloud's size limit",
@@ -50,11 +52,13 @@ func TestDLQCommands(t *testing.T) {
 		!strings.HasSuffix(lines[1], "the message exceeds the cloud's size limit") || second[1] != "cloud" {
 		t.Fatalf("%s", o.stdout)
 	}
+
 	third := strings.TrimPrefix(lines[3], "more results: continue with --from ")
 	if o := dlq("list", "--from", third); strings.Count(o.stdout, "\n") != 2 ||
 		!strings.Contains(o.stdout, "\n"+third+" ") {
 		t.Errorf("from %s:\n%s", third, o.stdout)
 	}
+
 	dlq("list", "--reason", "no such reason").want(t, exit.OK, "no dead letters\n", "")
 	dlq("list", "-n", "0").want(t, exit.Usage, "", "expected 1 to 1000")
 	dlq("list", "--topic", "none").want(t, exit.Failure, "", "wayside: request rejected: "+b.admin+": topic not found")
@@ -75,6 +79,7 @@ func TestDLQCommands(t *testing.T) {
 	if err != nil || *m.Payload != "down" || m.Properties["unit"] != "C" || len(m.Properties) != 1 {
 		t.Errorf("%s, %v", o.stdout, err)
 	}
+
 	dlq("list", "--json").want(t, exit.OK, `{"messages":[{"id":"`, "")
 	dlq("drop", "--all").want(t, exit.Usage, "",
 		"discards 2 dead letters.\nWARNING: a dead letter did NOT reach the cloud")
@@ -84,6 +89,7 @@ func TestDLQCommands(t *testing.T) {
 	if o := dlq("list"); strings.Count(o.stdout, "\n") != 2 || !strings.Contains(o.stdout, third) {
 		t.Errorf("left:\n%s", o.stdout)
 	}
+
 	dlq("drop", "--all", "-y").want(t, exit.OK, "1 message processed\n", anything)
 	dlq("list").want(t, exit.OK, "no dead letters\n", "")
 	b.stop()
@@ -109,12 +115,14 @@ func TestDLQRetryAllPagesAndStopsWhenOffline(t *testing.T) {
 					Next:      "1:5",
 				}
 			}
+
 			answer = page
 		case api.Path + "/dlq/retry":
 			var q api.Request
 			if err := json.NewDecoder(r.Body).Decode(&q); err != nil {
 				t.Error(err)
 			}
+
 			requests += q.Topic + q.IDs[0] + " "
 			answer = map[string]api.RetryResult{
 				"1:1": {Target: "x"},
@@ -122,9 +130,11 @@ func TestDLQRetryAllPagesAndStopsWhenOffline(t *testing.T) {
 				"1:3": {Reason: "no link", LinkDown: true},
 			}[q.IDs[0]]
 		}
+
 		w.Write(marshal(t, answer))
 	}))
 	defer server.Close()
+
 	res := run(t, "", "uplink", "dlq", "retry", "--all", "--admin", server.URL)
 	res.want(t, exit.Failure, "1:1: sent to x\n1 message processed\n",
 		"wayside: retry failed, message kept: 1:2: too large\nwayside: retry failed, message kept: 1:3: no link\n")

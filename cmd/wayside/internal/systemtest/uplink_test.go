@@ -37,10 +37,13 @@ func TestUplink(t *testing.T) {
 	if line["target"] != "pulsar://"+address || line["routes"] != 2.0 || line["edge_id"] != "pump-7" {
 		t.Errorf("start line %v", line)
 	}
+
 	run(t, "1\n2\n3\n", "produce", "temperature", "--url", e.url, "-k", "sensor-1").want(t, exit.OK, "3 confirmed", "")
+
 	for _, alarm := range []string{"fire", "smoke"} {
 		run(t, "", "produce", "alarms", "--url", e.url, "-m", alarm).want(t, exit.OK, "1 confirmed", "")
 	}
+
 	run(t, "", "consume", "alarms", "--url", e.url, "-s", "panel", "--from", "earliest", "-n", "1").want(t,
 		exit.OK, "fire\n", "")
 
@@ -63,6 +66,7 @@ func checkReport(t *testing.T, e *testBroker) {
 	if r.EdgeID != "pump-7" || r.Routes != 2 || len(r.Topics) != 2 || r.Sent < 4 || r.DeadLetters != 0 {
 		t.Errorf("unexpected status: %+v", r)
 	}
+
 	res := run(t, "", "status", "--all", "--admin", e.admin)
 	res.want(t, exit.OK, " temperature -> pump-7-temperature: ", "")
 	response, err := httpClient.Get(e.admin + "/metrics")
@@ -70,10 +74,12 @@ func checkReport(t *testing.T, e *testBroker) {
 		t.Fatal(err)
 	}
 	defer response.Body.Close()
+
 	text, err := io.ReadAll(response.Body)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	const labels = `{cluster="standalone",namespace="public/default",remote_cluster="cloud",route="public.default.temperature",topic="persistent://public/default/temperature"}`
 	for _, want := range []string{
 		"pulsar_replication_backlog" + labels + " 0\n", "wayside_uplink_sent_total" + labels + " 3\n",
@@ -117,6 +123,7 @@ func TestUplinkControl(t *testing.T) {
 	if o := up("status"); strings.Contains(o.stdout, "paused") {
 		t.Errorf("after the resume:\n%s", o.stdout)
 	}
+
 	up("pause", "a").want(t, exit.OK, "route a: paused\n", "") // before the route has a topic to connect
 	run(t, "", "produce", "in-a", "-m", "x", "--url", b.url).want(t, exit.OK, anything, anything)
 	up("pause", "c").want(t, exit.Failure, "",
@@ -129,6 +136,7 @@ func TestUplinkControl(t *testing.T) {
 		!strings.Contains(lines[1], "2.0 KiB/s") || !strings.Contains(lines[1], "Z  in-a") {
 		t.Errorf("routes:\n%s", o.stdout)
 	}
+
 	run(t, "", "status", "--all", "--admin", b.admin).want(t, exit.OK, "         a      paused ", "")
 	up("rate", "64KiB").want(t, exit.OK, "all routes: limited to 64.0 KiB/s, until the next reload or restart\n", "")
 	up("status").want(t, exit.OK, "global rate limit: 64.0 KiB/s\n", "")
@@ -136,6 +144,7 @@ func TestUplinkControl(t *testing.T) {
 	if o := up("status"); strings.Contains(o.stdout, "global rate limit") {
 		t.Errorf("without a limit:\n%s", o.stdout)
 	}
+
 	up("rate", "64kib").want(t, exit.Usage, "", "did you mean KiB?")
 	up("rate", "0").want(t, exit.Usage, "", "use off to remove the limit")
 	up("rate").want(t, exit.Usage, "", "missing BYTES|off: see wayside uplink rate --help")
@@ -148,6 +157,7 @@ func TestUplinkControl(t *testing.T) {
 	if o := up("status"); len(routeTable(o)) != 2 || strings.Contains(o.stdout, "global rate limit") {
 		t.Errorf("after the reload:\n%s", o.stdout)
 	}
+
 	up("pause").want(t, exit.OK, "all routes: paused\n", "")
 	run(t, "", "status", "--all", "--admin", b.admin).want(t, exit.OK, "route a paused since ", "")
 	writeUplinkConfig(t, file, "[{form: in-a}, {from: x, forward: no}]")
@@ -157,6 +167,7 @@ func TestUplinkControl(t *testing.T) {
 		!strings.Contains(o.stderr, "did you mean uplink.routes[0].from?") {
 		t.Errorf("errors of the file:\n%s", o.stderr)
 	}
+
 	b.stop()
 	run(t, "", "reload", "--admin", b.admin).want(t, exit.Unreachable, "", "broker not reachable")
 }
@@ -169,6 +180,7 @@ func TestControlWithoutUplink(t *testing.T) {
 		run(t, "", append(strings.Fields("uplink "+args), "--admin", b.admin)...).want(t, exit.Failure, "",
 			"the uplink is off: set uplink.url")
 	}
+
 	run(t, "", "reload", "--admin", b.admin).want(t, exit.OK, "built-in defaults: reloaded\n", "")
 	run(t, "", "uplink", "puase").want(t, exit.Usage, "",
 		"unknown command: uplink puase: did you mean wayside uplink pause?")
@@ -195,6 +207,7 @@ func TestDeleteOrphanedRoute(t *testing.T) {
 			t.Fatalf("%s", up("status").stdout)
 		}
 	}
+
 	run(t, "", "status", "--all", "--admin", b.admin).want(t, exit.Failure, text, anything)
 	up("wait").want(t, exit.Failure, "", text)
 	response, err := httpClient.Get(b.admin + "/readyz")
@@ -202,9 +215,11 @@ func TestDeleteOrphanedRoute(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer response.Body.Close()
+
 	if body, err := io.ReadAll(response.Body); err != nil || !strings.Contains(string(body), text) {
 		t.Errorf("%s, %v", body, err)
 	}
+
 	b.command("subscriptions delete in-a wayside.uplink.a").want(t, exit.Failure, "",
 		"command that wayside status shows\n")
 	up("routes", "delete", "a").want(t, exit.Usage, "", "discards 1 message")
@@ -214,6 +229,7 @@ func TestDeleteOrphanedRoute(t *testing.T) {
 	if o := up("status"); strings.Contains(o.stdout, "no longer") {
 		t.Errorf("%s", o.stdout)
 	}
+
 	b.stop()
 }
 
@@ -230,6 +246,7 @@ func TestDataCapIsShownAndReloaded(t *testing.T) {
 		o.want(t, exit.OK, "-15\n", "")
 		o.want(t, exit.OK, "schedule: 00:00-24:00\n", "")
 	}
+
 	writeUplinkConfig(t, file, "[{name: a, from: in-a}]\n  schedule: 22-6")
 	run(t, "", "reload", "--admin", b.admin).want(t, exit.Usage, "", `"22-6" is not a time of day such as 22:00-06:00`)
 	writeUplinkConfig(t, file, "[{name: a, from: in-a}]")
@@ -237,6 +254,7 @@ func TestDataCapIsShownAndReloaded(t *testing.T) {
 	if o := up("status"); strings.Contains(o.stdout, "data cap") || strings.Contains(o.stdout, "schedule") {
 		t.Errorf("without a data cap:\n%s", o.stdout)
 	}
+
 	b.stop()
 }
 
@@ -271,9 +289,11 @@ func TestUplinkWaitOutlastsARefusalThatIsBeingRetried(t *testing.T) {
 		if polls.Add(1) <= 2 {
 			s.Sections.Uplink.Backlog = 1
 		}
+
 		_ = json.NewEncoder(w).Encode(s)
 	}))
 	defer admin.Close()
+
 	run(t, "", "uplink", "wait", "--admin", admin.URL).want(t, exit.OK, "backlog is empty", "")
 }
 
@@ -315,7 +335,9 @@ func TestRouteMistakesAreDiagnosed(t *testing.T) {
 		if s.Sections.Uplink.Topics[0].RetrySeconds > 2*cmdtest.Timeout.Seconds() {
 			return true
 		}
+
 		run(t, "", "reload", "--admin", b.admin)
+
 		return false
 	})
 	cloud.wantResponse("PUT /admin/v2/namespaces/public/plant", 204, "")
@@ -349,5 +371,6 @@ func TestBacklogOfRemovedUplinkIsNamedAndCanBeDeleted(t *testing.T) {
 	if o := run(t, "", "status", "--all", "--admin", b.admin); strings.Contains(o.stdout, "no longer") {
 		t.Errorf("%s", o.stdout)
 	}
+
 	b.stop()
 }

@@ -32,6 +32,7 @@ func newUsersConfig(t *testing.T, lines, more string) *usersBroker {
 	b.config = configFile(t,
 		fmt.Sprintf("auth: {enabled: true, default_permissions: [produce, consume], basic: {htpasswd_file: %q}}\n%s",
 			b.file, more))
+
 	return b
 }
 
@@ -40,6 +41,7 @@ func serveUsers(t *testing.T, lines string, args ...string) *usersBroker {
 	b := newUsersConfig(t, lines, "")
 	b.testBroker = serve(t, filepath.Join(t.TempDir(), "data"), append(args, "-c", b.config, "--mqtt", anyPort)...)
 	t.Cleanup(b.stop)
+
 	return b
 }
 
@@ -74,11 +76,13 @@ func (b *usersBroker) status(user, request string) int {
 	if r.Close = true; user != "" {
 		r.SetBasicAuth(user, b.passwords[user])
 	}
+
 	response, err := http.DefaultClient.Do(r)
 	if err != nil {
 		b.t.Fatal(err)
 	}
 	defer response.Body.Close()
+
 	return response.StatusCode
 }
 
@@ -92,6 +96,7 @@ func TestDefaultPermissionsAllowAllMessagesAndNoAdministration(t *testing.T) {
 		c.Subscribe("$SYS/none/#", 0) != 0 {
 		t.Error("denied")
 	}
+
 	for request, want := range map[string][2]int{
 		"POST /publish/t":              {200, 200},
 		"GET /metrics":                 {200, 200},
@@ -106,6 +111,7 @@ func TestDefaultPermissionsAllowAllMessagesAndNoAdministration(t *testing.T) {
 
 func TestAnonymousRoleHasDefaultPermissionsOnlyIfItIsLocal(t *testing.T) {
 	t.Parallel()
+
 	for only, want := range map[string]int{"true": 200, "false": 403} {
 		b := serveUsers(t, "", setFlags("auth.anonymous_role=local", "auth.anonymous_loopback_only="+only)...)
 		if got := b.status("", "POST /publish/t"); got != want {
@@ -123,9 +129,11 @@ func TestDefaultPermissionsDoNotEvadeTheACL(t *testing.T) {
 	if c := b.mqtt("a", mqtttest.Packet{}); !mayPublish(c, "a/x") || mayPublish(c, "b/x") {
 		t.Error("the ACL does not decide")
 	}
+
 	if got := [2]int{b.status("a", "POST /publish/mqtt"), b.status("a", "POST /publish/t")}; got != [2]int{403, 403} {
 		t.Errorf("got %v", got)
 	}
+
 	if got := b.status("a", "GET /admin/v2/persistent/public/default/wayside.dlq/wayside/messages"); got != 403 {
 		t.Errorf("reading dead letters, which may be MQTT messages, gets status %d", got)
 	}
@@ -143,12 +151,14 @@ func TestRestrictedUsersReachNothingElse(t *testing.T) {
 	if !mayPublish(plug, "plug/a") || mayPublish(plug, "other") || mayPublish(meter, "energy") {
 		t.Error("wrong MQTT permissions")
 	}
+
 	plug.Subscribe("#", 1)
 	mayPublish(ops, "secret")
 	mayPublish(ops, "plug/b")
 	if got := plug.Receive().Topic; got != "plug/b" {
 		t.Errorf("received %s", got)
 	}
+
 	for _, c := range []struct {
 		user, request string
 		want          int
@@ -188,6 +198,7 @@ func TestEditsOfUsersReachConnectedClientsAndStoredSessions(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer client.Close()
+
 	newConsumer(t, client, "mqtt", "spy")
 	consumers := b.metricValue("pulsar_broker_consumers_count")
 
@@ -199,6 +210,7 @@ func TestEditsOfUsersReachConnectedClientsAndStoredSessions(t *testing.T) {
 	if got := b.mqtt("app", persistent).Receive().Topic; got != "app/a" {
 		t.Errorf("the stored session received %s", got)
 	}
+
 	b.users("remove", "app")
 	live.ExpectClosed()
 }
@@ -213,7 +225,9 @@ func TestTraceEndsWithItsAdministratorsPermission(t *testing.T) {
 	if err != nil || response.StatusCode != http.StatusOK {
 		t.Fatal(response, err)
 	}
+
 	defer response.Body.Close()
+
 	b.users("set", "ops", "--default")
 	_, _ = io.Copy(io.Discard, response.Body) // blocks while the trace lasts
 }
@@ -225,6 +239,7 @@ func TestInvalidLineOfThePasswordFileIsSkipped(t *testing.T) {
 	if b.passwords["plug"] = "password"; b.status("plug", "POST /publish/t") != 200 {
 		t.Error("the valid line does not work")
 	}
+
 	run(t, "", "users", "list", "-c", b.config).want(t, exit.OK, "cannot log in", "line 1 is skipped")
 	run(t, "", "config", "check", "-c", b.config, "--data", t.TempDir()).want(t, exit.OK, anything, "line 1 is skipped")
 }
@@ -233,6 +248,7 @@ func TestWrongInputToUsersLeavesTheFile(t *testing.T) {
 	t.Parallel()
 	const content = "a:{SHA}x\n"
 	b := newUsersConfig(t, content, "")
+
 	for args, want := range map[string]string{
 		"add a":                   "already exists",
 		"add b:c":                 "colon",
@@ -249,9 +265,11 @@ func TestWrongInputToUsersLeavesTheFile(t *testing.T) {
 			t.Errorf("%s: %+v", args, res)
 		}
 	}
+
 	if got, _ := os.ReadFile(b.file); string(got) != content {
 		t.Errorf("the file has become %q", got)
 	}
+
 	run(t, "", "users", "add", "b").want(t, exit.Usage, "", "run wayside init")
 }
 

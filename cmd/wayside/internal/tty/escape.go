@@ -24,19 +24,23 @@ func escapeExcept(text, keep string) string {
 		if !invalid && (unicode.IsGraphic(r) || strings.ContainsRune(keep, r)) {
 			continue
 		}
+
 		b.WriteString(text[done:i])
 		done = i + size
 		if invalid {
 			fmt.Fprintf(&b, `\x%02x`, text[i])
 			continue
 		}
+
 		for _, unit := range utf16.AppendRune(nil, r) {
 			fmt.Fprintf(&b, `\u%04x`, unit)
 		}
 	}
+
 	if done == 0 {
 		return text
 	}
+
 	return b.String() + text[done:]
 }
 
@@ -50,6 +54,7 @@ func (e EscapingWriter) Write(p []byte) (int, error) {
 	if _, err := io.WriteString(e.W, escapeExcept(string(p), "\n\t")); err != nil {
 		return 0, err
 	}
+
 	return len(p), nil
 }
 
@@ -59,5 +64,6 @@ func Unescaped(w io.Writer) io.Writer {
 	if e, ok := w.(EscapingWriter); ok {
 		return e.W
 	}
+
 	return w
 }

@@ -31,14 +31,17 @@ func StartProgress(out io.Writer, label string) *Progress {
 	if IsTerminal(out) {
 		p.drawing.Go(func() { p.draw(Unescaped(out)) })
 	}
+
 	return p
 }
 
 func (p *Progress) draw(out io.Writer) {
 	const wipe = "\r\x1b[K"
 	defer fmt.Fprint(out, wipe)
+
 	for {
 		fmt.Fprintf(out, "%s%.*s", wipe, terminalWidth(out)-1, p.line(time.Since(p.start)))
+
 		select {
 		case <-time.After(redrawInterval):
 		case <-p.stopped:
@@ -51,6 +54,7 @@ func (p *Progress) draw(out io.Writer) {
 func (p *Progress) Set(done, total int64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	p.done = min(done, total)
 	p.total = total
 }
@@ -59,22 +63,26 @@ func (p *Progress) Set(done, total int64) {
 func (p *Progress) SetStatus(status string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	p.status = Escape(status)
 }
 
 func (p *Progress) line(elapsed time.Duration) string {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	bar := strings.Repeat(" ", int(elapsed/redrawInterval%barWidth)) + "#"
 	percent := ""
 	if p.total > 0 {
 		bar = strings.Repeat("#", int(barWidth*p.done/p.total))
 		percent = fmt.Sprint(100*p.done/p.total, " %")
 	}
+
 	status := p.status
 	if status == "" {
 		status = elapsed.Truncate(time.Second).String()
 	}
+
 	return fmt.Sprintf("%s [%-*s] %5s  %s", p.label, barWidth, bar, percent, status)
 }
 

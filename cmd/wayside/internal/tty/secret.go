@@ -17,7 +17,9 @@ func ReadSecret(ctx context.Context, in io.Reader, out io.Writer, prompt string)
 	if err != nil {
 		return "", errors.New("standard input is not a terminal")
 	}
+
 	defer fmt.Fprintln(out)
+
 	fmt.Fprint(out, prompt)
 	var line []byte
 	done := make(chan error, 1)
@@ -26,6 +28,7 @@ func ReadSecret(ctx context.Context, in io.Reader, out io.Writer, prompt string)
 		line, err = term.ReadPassword(fd)
 		done <- err
 	}()
+
 	select {
 	case err := <-done:
 		return string(line), err

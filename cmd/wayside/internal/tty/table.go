@@ -11,13 +11,17 @@ import (
 func Table(w io.Writer, indent string, rows [][]string) {
 	var aligned strings.Builder
 	tw := tabwriter.NewWriter(&aligned, 0, 0, 2, ' ', 0)
+
 	for _, row := range rows {
 		for _, cell := range row {
 			fmt.Fprint(tw, Escape(cell), "\t")
 		}
+
 		fmt.Fprintln(tw)
 	}
+
 	_ = tw.Flush() // writing to a strings.Builder cannot fail
+
 	for line := range strings.Lines(aligned.String()) {
 		fmt.Fprintln(w, indent+strings.TrimRight(line, " \n"))
 	}
@@ -46,12 +50,15 @@ func Line(w io.Writer, label, format string, args ...any) {
 		for end > len(hanging) && line[end] != ' ' {
 			end--
 		}
+
 		if end == len(hanging) { // One word fills the line.
 			end = summaryWidth
 		}
+
 		fmt.Fprintln(w, strings.TrimRight(string(line[:end]), " "))
 		line = []rune(hanging + strings.TrimLeft(string(line[end:]), " "))
 	}
+
 	fmt.Fprintln(w, string(line))
 }
 
@@ -73,6 +80,7 @@ func Details(w io.Writer) io.Writer {
 	if IsSummary(w) {
 		return io.Discard
 	}
+
 	return w
 }
 
@@ -81,6 +89,7 @@ func DetailsUnless(notable bool, w io.Writer) io.Writer {
 	if notable {
 		return w
 	}
+
 	return Details(w)
 }
 
@@ -89,5 +98,6 @@ func Shown[T any](w io.Writer, items []T, limit int) []T {
 	if IsSummary(w) {
 		return items[:min(len(items), limit)]
 	}
+
 	return items
 }

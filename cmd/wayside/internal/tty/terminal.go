@@ -11,10 +11,12 @@ func terminalFD(stream any) int {
 	if w, ok := stream.(io.Writer); ok {
 		stream = Unescaped(w)
 	}
+
 	f, ok := stream.(interface{ Fd() uintptr })
 	if !ok || !term.IsTerminal(int(f.Fd())) {
 		return -1
 	}
+
 	return int(f.Fd())
 }
 
@@ -26,6 +28,7 @@ func terminalWidth(stream any) int {
 	if width, _, err := term.GetSize(terminalFD(stream)); err == nil && width > 0 {
 		return width
 	}
+
 	return 80
 }
 
@@ -41,5 +44,6 @@ func Truncate(line string, width int) string {
 	if width > 1 && len(text) > width {
 		text = append(text[:width-1], '~')
 	}
+
 	return string(text)
 }

@@ -38,11 +38,13 @@ func TestSummaryWrapsWithoutLosingText(t *testing.T) {
 	} {
 		var out strings.Builder
 		Line(Summary{&out}, "", "%s", text)
+
 		for line := range strings.SplitSeq(out.String(), "\n") {
 			if len([]rune(line)) > summaryWidth {
 				t.Errorf("too long: %q", line)
 			}
 		}
+
 		if strings.Join(strings.Fields(out.String()), "") != strings.ReplaceAll(text, " ", "") {
 			t.Errorf("%q became %q", text, out.String())
 		}

@@ -35,28 +35,34 @@ func (b *Backend) Addresses(r *http.Request) Addresses {
 	if a.secure {
 		other = b.listeners.Listener
 	}
+
 	if other != nil {
 		_, a.otherPort = rest.SplitHostPort(other.Addr().String())
 	}
+
 	host, port := rest.SplitHostPort(r.Host)
 	if local, ok := r.Context().Value(http.LocalAddrContextKey).(net.Addr); ok {
 		localHost, localPort, err := net.SplitHostPort(local.String())
 		if err == nil && host == "" {
 			host = localHost
 		}
+
 		if err == nil && port == "" {
 			port = localPort
 		}
 	}
+
 	a.host = host
 	a.httpPort = port
 	if b.listeners.PulsarPort != 0 {
 		a.pulsarPort = strconv.Itoa(b.listeners.PulsarPort)
 	}
+
 	if adv := b.listeners.Advertised; adv != "" && !strings.Contains(adv, "://") {
 		a.host, port = rest.SplitHostPort(adv)
 		a.pulsarPort = cmp.Or(port, a.pulsarPort)
 	}
+
 	return a
 }
 
@@ -65,8 +71,10 @@ func (a Addresses) join(port string) string {
 		if strings.Contains(a.host, ":") {
 			return "[" + a.host + "]"
 		}
+
 		return a.host
 	}
+
 	return net.JoinHostPort(a.host, port)
 }
 
@@ -75,9 +83,11 @@ func (a Addresses) PulsarURL() string {
 	if strings.HasPrefix(a.listeners.Advertised, "pulsar://") {
 		return a.listeners.Advertised
 	}
+
 	if a.pulsarPort == "" {
 		return ""
 	}
+
 	return "pulsar://" + a.join(a.pulsarPort)
 }
 
@@ -86,6 +96,7 @@ func (a Addresses) PulsarTLSURL() string {
 	if a.listeners.AdvertisedTLS != "" || a.listeners.PulsarTLSPort == 0 {
 		return a.listeners.AdvertisedTLS
 	}
+
 	return "pulsar+ssl://" + a.join(strconv.Itoa(a.listeners.PulsarTLSPort))
 }
 
@@ -94,6 +105,7 @@ func (a Addresses) HTTPURL() string {
 	if a.secure {
 		return a.HTTPSURL()
 	}
+
 	return a.PlainHTTPURL()
 }
 
@@ -111,6 +123,7 @@ func (a Addresses) url(scheme string, current bool) string {
 	case a.otherPort != "":
 		return scheme + a.join(a.otherPort)
 	}
+
 	return ""
 }
 

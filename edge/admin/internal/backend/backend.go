@@ -65,6 +65,7 @@ func (b *Backend) MemoryUsage() (all []PoolUsage) {
 		used, limit := limiter.Usage(p.pool)
 		all = append(all, PoolUsage{p.name, used, limit})
 	}
+
 	for _, a := range []struct {
 		name    string
 		account *memory.Account
@@ -77,6 +78,7 @@ func (b *Backend) MemoryUsage() (all []PoolUsage) {
 		used, limit := a.account.Usage()
 		all = append(all, PoolUsage{a.name, used, limit})
 	}
+
 	return all
 }
 
@@ -86,6 +88,7 @@ func EstimateBacklog(t *edge.TopicSummary) int64 {
 	if t.Bytes <= 0 {
 		return 0
 	}
+
 	return int64(float64(t.Entries) * float64(t.BacklogBytes) / float64(t.Bytes))
 }
 

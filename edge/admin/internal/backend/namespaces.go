@@ -18,12 +18,15 @@ func (b *Backend) ExistingNamespace(r *http.Request) (string, error) {
 	if err != nil {
 		return "", err
 	}
+
 	if !b.Broker.Catalog().HasNamespace(ns) {
 		if _, ok := b.Broker.Catalog().Tenant(r.PathValue("tenant")); !ok {
 			return "", edge.ErrTenantNotFound
 		}
+
 		return "", rest.Errorf(http.StatusNotFound, "Namespace does not exist")
 	}
+
 	return ns, nil
 }
 
@@ -44,7 +47,9 @@ func splitBundles(n int) Bundles {
 	for i := range n {
 		b.Boundaries = append(b.Boundaries, fmt.Sprintf("0x%08x", uint64(i)*step))
 	}
+
 	b.Boundaries = append(b.Boundaries, "0xffffffff")
+
 	return b
 }
 
@@ -55,6 +60,7 @@ func (b *Backend) NamespaceBundles(namespace string) (Bundles, error) {
 	if err := json.Unmarshal(data, &stored); err != nil {
 		return Bundles{}, fmt.Errorf("read stored policies: %w", err)
 	}
+
 	return splitBundles(cmp.Or(stored.Bundles.NumBundles, defaultBundles)), nil
 }
 
@@ -65,9 +71,11 @@ func (b *Backend) TopicBundle(name edge.TopicName) (string, error) {
 	if err != nil {
 		return "", err
 	}
+
 	boundaries := all.Boundaries
 	// The "/" sorts it after an equal boundary.
 	hash := fmt.Sprintf("0x%08x/", crc32.ChecksumIEEE([]byte(name.String())))
 	i, _ := slices.BinarySearch(boundaries[1:len(boundaries)-1], hash)
+
 	return boundaries[i] + "_" + boundaries[i+1], nil
 }

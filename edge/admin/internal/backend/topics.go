@@ -22,10 +22,12 @@ func (b *Backend) Expand(name edge.TopicName) []edge.TopicName {
 	if !ok {
 		return []edge.TopicName{name}
 	}
+
 	names := make([]edge.TopicName, n)
 	for i := range names {
 		names[i] = name.WithPartition(i)
 	}
+
 	return names
 }
 
@@ -48,6 +50,7 @@ func (b *Backend) ForEachPartition(
 			return rest.SubscriptionError(err, n, subscription)
 		}
 	}
+
 	return nil
 }
 
@@ -56,6 +59,7 @@ func (b *Backend) CheckTopicExists(name edge.TopicName) error {
 	if !b.IsPartitioned(name) && !b.Broker.Exists(name) {
 		return edge.ErrTopicNotFound
 	}
+
 	return nil
 }
 
@@ -72,10 +76,12 @@ func ClearBacklog(ctx context.Context, t *topic.Topic, only string) error {
 		if !selected {
 			continue
 		}
+
 		if err := t.Subscriptions().SkipAll(ctx, sub); err != nil && !IsGone(err) {
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -88,6 +94,7 @@ func VisibleNames(names []edge.TopicName, domain string) []string {
 			full = append(full, n.String())
 		}
 	}
+
 	return full
 }
 
@@ -98,10 +105,12 @@ func NthPosition(ledgers edge.LedgerList, n int64, fromStart bool) (edge.Positio
 	if total == 0 {
 		return edge.Position{}, false
 	}
+
 	n = min(n, total)
 	if !fromStart {
 		n = total - n + 1
 	}
+
 	return ledgers.Nth(edge.Earliest, n)
 }
 
@@ -113,5 +122,6 @@ func (b *Backend) Query(
 		response, err = fn(t)
 		return err
 	})
+
 	return response, err
 }

@@ -27,6 +27,7 @@ func TestNthPosition(t *testing.T) {
 			t.Errorf("NthPosition(%d, %v) = %v, %v; want %s", test.n, test.fromStart, p, ok, test.want)
 		}
 	}
+
 	if _, ok := NthPosition(edge.LedgerList{Open: edge.LedgerInfo{Ledger: 1, Last: -1}}, 1, true); ok {
 		t.Error("NthPosition found an entry in an empty topic")
 	}

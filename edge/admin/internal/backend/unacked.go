@@ -12,5 +12,6 @@ func Unacked(t *topic.Topic, sub *edge.SubscriptionStats, backlog int64) int64 {
 	if sub.Type.IsShared() || !sub.Durable || len(sub.Consumers) == 0 {
 		return sub.Unacked
 	}
+
 	return max(backlog-t.Ledgers().MessagesAfter(sub.Read.Before(), -1), 0)
 }

@@ -24,6 +24,7 @@ func (s *service) backlogQuotaRoutes(rt *rest.Router) {
 		return quotaMap(s.Broker.Catalog().Policies(ns)), nil
 	})
 	rt.HandlePersistentTopic("GET", "/backlogQuotaMap", rest.TenantAdmin, s.topicQuotas)
+
 	for _, method := range []string{"POST", "DELETE"} {
 		s.handleNamespace(rt, method, "/backlogQuota", s.changeQuota)
 		rt.HandlePersistentTopic(method, "/backlogQuota", rest.TenantAdmin, s.onTopic(s.changeQuota))
@@ -45,6 +46,7 @@ func quotaMap(p *catalog.Policies) map[string]backlogQuota {
 			m[kind] = backlogQuota{q.Size, q.Size, q.Time, q.Policy}
 		}
 	}
+
 	return m
 }
 
@@ -55,7 +57,9 @@ func (s *service) topicQuotas(r *http.Request, name edge.TopicName) (any, error)
 		m[sizeQuota] = none
 		m[ageQuota] = none
 	}
+
 	maps.Copy(m, quotaMap(s.topicPolicies(r, name)))
+
 	return m, s.checkPolicyTarget(name)
 }
 
@@ -67,6 +71,7 @@ func (s *service) changeQuota(r *http.Request, scope string) (_ any, err error) 
 			return nil, err
 		}
 	}
+
 	return nil, s.updatePolicies(r, scope, func(p *catalog.Policies) error {
 		return setQuota(p, r.URL.Query().Get("backlogQuotaType"), data)
 	})
@@ -82,6 +87,7 @@ func setQuota(p *catalog.Policies, kind string, data []byte) (err error) {
 	default:
 		err = rest.Errorf(http.StatusNotFound, "Unknown backlog quota type %q", kind)
 	}
+
 	return err
 }
 
@@ -89,6 +95,7 @@ func parseQuota(data []byte) (*catalog.BacklogQuota, error) {
 	if data == nil {
 		return nil, nil
 	}
+
 	var in struct {
 		Limit, LimitSize, LimitTime int64
 		Policy                      string
@@ -96,11 +103,13 @@ func parseQuota(data []byte) (*catalog.BacklogQuota, error) {
 	if err := json.Unmarshal(data, &in); err != nil {
 		return nil, rest.InvalidBody(err)
 	}
+
 	switch in.Policy {
 	case catalog.QuotaHold, catalog.QuotaFail, catalog.QuotaEvict:
 	default:
 		return nil, rest.Errorf(http.StatusBadRequest, "Backlog quota needs a policy: %s, %s or %s",
 			catalog.QuotaHold, catalog.QuotaFail, catalog.QuotaEvict)
 	}
+
 	return &catalog.BacklogQuota{Policy: in.Policy, Size: cmp.Or(in.LimitSize, in.Limit), Time: in.LimitTime}, nil
 }

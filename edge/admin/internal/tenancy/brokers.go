@@ -35,6 +35,7 @@ func (s *service) listBrokers(r *http.Request) (any, error) {
 	if slices.Contains(unimplementedBrokerPaths, r.PathValue("cluster")) {
 		return nil, rest.ErrNotFound
 	}
+
 	return []string{s.BrokerID(r)}, nil
 }
 
@@ -48,6 +49,7 @@ func (s *service) leaderBroker(r *http.Request) (any, error) {
 func (s *service) runtimeConfiguration(*http.Request) (any, error) {
 	o := s.Broker.Options()
 	auto := s.Broker.Catalog().Policies(catalog.BrokerScope).AutoSubscriptions
+
 	return map[string]string{
 		autoSubscriptions:                   strconv.FormatBool(auto == nil || auto.Allow),
 		"clusterName":                       s.Cluster,
@@ -75,6 +77,7 @@ func (s *service) dynamicSettings(*http.Request) (any, error) {
 			all[name] = value
 		}
 	}
+
 	return all, nil
 }
 
@@ -84,14 +87,18 @@ func (s *service) updateSetting(r *http.Request) (any, error) {
 	if name != autoSubscriptions && name != sheddingExclusions {
 		return nil, rest.Errorf(http.StatusPreconditionFailed, "Can't update non-dynamic configuration")
 	}
+
 	value := r.PathValue("value")
+
 	return rest.Empty{}, s.Broker.UpdatePolicies(r.Context(), catalog.BrokerScope, func(p *catalog.Policies) error {
 		switch allow, err := strconv.ParseBool(value); {
 		case value == "":
 			if name == autoSubscriptions {
 				p.AutoSubscriptions = nil
 			}
+
 			setPassthroughValue(p, name, nil)
+
 			return nil
 		case name == sheddingExclusions: // The value is only stored.
 		case err == nil:
@@ -101,8 +108,10 @@ func (s *service) updateSetting(r *http.Request) (any, error) {
 		default:
 			return rest.Errorf(http.StatusPreconditionFailed, "%s must be true or false", autoSubscriptions)
 		}
+
 		data, err := rest.Marshal(value)
 		setPassthroughValue(p, name, data)
+
 		return err
 	})
 }

@@ -22,6 +22,7 @@ func TestDynamicSettingTakesEffect(t *testing.T) {
 	if topic.AutoSubscribes() || got != `{"allowAutoSubscriptionCreation":"false"}` {
 		t.Errorf("AutoSubscribes = %v with values %s, want false", topic.AutoSubscribes(), got)
 	}
+
 	if admintest.MustDo(t, server, http.MethodDelete, settings+autoSubscriptions, "", 200); !topic.AutoSubscribes() {
 		t.Error("AutoSubscribes = false after DELETE, want true")
 	}
@@ -38,6 +39,7 @@ func TestLoadSheddingExclusionsAreStored(t *testing.T) {
 	if got := string(admintest.Get(t, server, settings+"values")); got != want {
 		t.Errorf("values = %s, want %s", got, want)
 	}
+
 	admintest.MustDo(t, server, http.MethodDelete, settings+"loadBalancerSheddingExcludedNamespaces", "", 200)
 	want = `{"allowAutoSubscriptionCreation":"false"}`
 	if got := string(admintest.Get(t, server, settings+"values")); got != want || topic.AutoSubscribes() {
@@ -54,6 +56,7 @@ func TestRuntimeConfiguration(t *testing.T) {
 	if err := json.Unmarshal(admintest.Get(t, server, "/admin/v2/brokers/configuration/runtime"), &got); err != nil {
 		t.Fatal(err)
 	}
+
 	if got["clusterName"] != "gateway" || got["maxMessageSize"] != "1048576" ||
 		got["allowAutoTopicCreation"] != "true" {
 		t.Errorf("%v", got)

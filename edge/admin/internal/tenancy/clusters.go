@@ -39,7 +39,9 @@ func (s *service) getCluster(r *http.Request) (any, error) {
 	if r.PathValue("cluster") != s.Cluster {
 		return nil, rest.Errorf(http.StatusNotFound, "Cluster does not exist")
 	}
+
 	a := s.Addresses(r)
+
 	return clusterData{
 		ServiceURL:          a.PlainHTTPURL(),
 		ServiceURLTLS:       a.HTTPSURL(),
@@ -52,9 +54,11 @@ func (s *service) putCluster(r *http.Request) (any, error) {
 	if _, err := rest.DecodeBody(r, &struct{}{}); err != nil {
 		return nil, err
 	}
+
 	if r.PathValue("cluster") == s.Cluster {
 		return nil, rest.Errorf(http.StatusConflict, "Cluster already exists")
 	}
+
 	return nil, rest.Errorf(http.StatusPreconditionFailed,
 		"This broker is the only member of cluster %s and supports no other cluster", s.Cluster)
 }

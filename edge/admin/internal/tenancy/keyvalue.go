@@ -24,12 +24,14 @@ func encodeKeyValue(text string) ([]byte, bool) {
 	if err := json.Unmarshal([]byte(text), &parts); err != nil {
 		return nil, false
 	}
+
 	var data []byte
 	for _, part := range []json.RawMessage{parts.Key, parts.Value} {
 		schema := partDefinition(part)
 		data = binary.BigEndian.AppendUint32(data, uint32(len(schema)))
 		data = append(data, schema...)
 	}
+
 	return data, true
 }
 
@@ -40,6 +42,7 @@ func partDefinition(part json.RawMessage) []byte {
 	if len(part) == 0 || json.Unmarshal(part, &text) == nil { // null counts as ""
 		return []byte(text)
 	}
+
 	var described struct {
 		Type   string  `json:"type"`
 		Schema *string `json:"schema"`
@@ -47,6 +50,7 @@ func partDefinition(part json.RawMessage) []byte {
 	if json.Unmarshal(part, &described) == nil && described.Schema != nil {
 		return []byte(*described.Schema)
 	}
+
 	return part
 }
 
@@ -56,6 +60,7 @@ func decodeKeyValue(data []byte) string {
 	object.Key, data = cutPart(data)
 	object.Value, _ = cutPart(data)
 	text, _ := rest.Marshal(object) // Both parts are valid JSON.
+
 	return string(text)
 }
 
@@ -66,16 +71,20 @@ func cutPart(data []byte) (part json.RawMessage, remainder []byte) {
 	if len(data) < 4 {
 		return empty, nil
 	}
+
 	n := uint64(binary.BigEndian.Uint32(data))
 	data = data[4:]
 	if n > uint64(len(data)) {
 		return empty, nil
 	}
+
 	schema := data[:n]
 	remainder = data[n:]
 	if len(schema) > 0 && schema[0] == '{' && json.Valid(schema) {
 		return json.RawMessage(schema), remainder
 	}
+
 	quoted, _ := rest.Marshal(string(schema)) // A string is always encodable.
+
 	return quoted, remainder
 }

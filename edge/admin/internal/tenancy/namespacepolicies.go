@@ -57,16 +57,20 @@ func (s *service) decodeNamespace(r *http.Request) ([]byte, *catalog.Policies, e
 	if err != nil || !present {
 		return nil, policies, err
 	}
+
 	for _, name := range unsupportedFields {
 		if value, ok := fields[name]; ok && !isDefault(value) {
 			return nil, nil, rest.Errorf(http.StatusPreconditionFailed, "Policy %s cannot be enforced by this broker",
 				name)
 		}
 	}
+
 	if err := s.parsePolicies(fields, policies); err != nil {
 		return nil, nil, err
 	}
+
 	data, err := s.encodeNamespaceData(r.PathValue("tenant"), fields)
+
 	return data, policies, err
 }
 
@@ -79,34 +83,42 @@ func (s *service) parsePolicies(fields map[string]json.RawMessage, policies *cat
 			if err := json.Unmarshal(data, &perCluster); err != nil {
 				return rest.InvalidBody(err)
 			}
+
 			data = perCluster[s.Cluster]
 		}
+
 		absent := pol.namespace == "" || pol.field == "" || data == nil
 		off := string(data) == "false" && pol.unsetValue == any(false)
 		unset := string(data) == "null" || isNonPositive(data)
 		if absent || unset || off {
 			continue
 		}
+
 		if err := pol.set(policies, data); err != nil {
 			return err
 		}
 	}
+
 	var auth authPolicies
 	if data := fields["auth_policies"]; data != nil && json.Unmarshal(data, &auth) != nil {
 		return rest.Errorf(http.StatusBadRequest, "auth_policies must be an object of permissions")
 	}
+
 	if err := applyAuthPolicies(&auth, policies); err != nil {
 		return err
 	}
+
 	var quotas map[string]json.RawMessage
 	if data := fields["backlog_quota_map"]; data != nil && json.Unmarshal(data, &quotas) != nil {
 		return rest.Errorf(http.StatusBadRequest, "backlog_quota_map must be an object")
 	}
+
 	for kind, data := range quotas {
 		if err := setQuota(policies, kind, data); err != nil {
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -127,13 +139,16 @@ func (s *service) encodeNamespaceData(tenant string, fields map[string]json.RawM
 	if err := json.Unmarshal(raw, &nsData); err != nil {
 		return nil, rest.InvalidBody(err)
 	}
+
 	if others := s.otherClusters(nsData.ReplicationClusters); len(others) > 0 {
 		return nil, rest.Errorf(http.StatusForbidden,
 			"Cluster [%s] is not in the list of allowed clusters list for tenant [%s]", others[0], tenant)
 	}
+
 	if nsData.Bundles != nil && (nsData.Bundles.Number < 0 || nsData.Bundles.Number > maxBundles) {
 		return nil, rest.Errorf(http.StatusPreconditionFailed, "Number of bundles must be from 1 to %d", maxBundles)
 	}
+
 	return rest.Marshal(nsData)
 }
 
@@ -141,7 +156,9 @@ func decodeNamespaceData(stored []byte) (data namespaceData, err error) {
 	if err := json.Unmarshal(stored, &data); err != nil {
 		return data, fmt.Errorf("read stored data of the namespace: %w", err)
 	}
+
 	data.Properties = rest.NonNilMap(data.Properties)
+
 	return data, nil
 }
 
@@ -158,9 +175,11 @@ func (s *service) policiesObject(ns string) (map[string]any, error) {
 	if err := cmp.Or(dataErr, bundlesErr); err != nil {
 		return nil, err
 	}
+
 	if len(data.ReplicationClusters) == 0 {
 		data.ReplicationClusters = []string{s.Cluster}
 	}
+
 	policies := s.Broker.Catalog().Policies(ns)
 	object := map[string]any{
 		"auth_policies":               s.authPolicies(ns),
@@ -193,6 +212,7 @@ func (s *service) policiesObject(ns string) (map[string]any, error) {
 			object[pol.field] = pol.unsetValue
 		}
 	}
+
 	return object, nil
 }
 
@@ -219,5 +239,6 @@ func isUnsetValue(v any) bool {
 	case map[string]any:
 		return isUnsetValue(slices.Collect(maps.Values(v)))
 	}
+
 	return true
 }

@@ -20,6 +20,7 @@ func (s *service) namespacePropertyRoutes(rt *rest.Router) {
 		if err != nil {
 			return nil, err
 		}
+
 		return nil, s.updateProperties(r, ns, func(current map[string]string) { maps.Copy(current, properties) })
 	})
 	s.handleNamespace(rt, "DELETE", "/properties", func(r *http.Request, ns string) (any, error) {
@@ -42,9 +43,11 @@ func (s *service) namespaceProperty(r *http.Request, ns string) (any, error) {
 	if !ok {
 		return rest.Empty{}, err
 	}
+
 	if r.Method == http.MethodDelete {
 		err = s.updateProperties(r, ns, func(current map[string]string) { delete(current, key) })
 	}
+
 	return rest.Text(value), err
 }
 
@@ -55,7 +58,9 @@ func (s *service) updateProperties(r *http.Request, ns string, change func(map[s
 			if err != nil {
 				return nil, err
 			}
+
 			change(data.Properties)
+
 			return rest.Marshal(data)
 		})
 	})

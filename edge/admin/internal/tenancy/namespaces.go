@@ -41,6 +41,7 @@ func (s *service) listNamespaces(r *http.Request) (any, error) {
 	if _, ok := s.Broker.Catalog().Tenant(tenant); !ok {
 		return nil, rest.Errorf(http.StatusNotFound, "Tenant not found")
 	}
+
 	return rest.NonNil(s.Broker.Catalog().Namespaces(tenant)), nil
 }
 
@@ -48,6 +49,7 @@ func (s *service) getNamespace(_ *http.Request, ns string) (any, error) {
 	if !s.Broker.Catalog().HasNamespace(ns) {
 		return nil, rest.Errorf(http.StatusNotFound, "Namespace does not exist")
 	}
+
 	return s.policiesObject(ns)
 }
 
@@ -56,10 +58,12 @@ func (s *service) putNamespace(r *http.Request, ns string) (any, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	return nil, s.Broker.RunDetached(r.Context(), func(ctx context.Context) error {
 		if err := s.Broker.Catalog().CreateNamespace(ctx, ns, raw); err != nil {
 			return rest.Reword(err, edge.ErrExists, "Namespace already exists")
 		}
+
 		return s.updatePolicies(r.WithContext(ctx), ns, func(p *catalog.Policies) error { *p = *policies; return nil })
 	})
 }
@@ -68,8 +72,10 @@ func (s *service) deleteNamespace(r *http.Request, ns string) (any, error) {
 	if s.Broker.Catalog().HasNamespace(ns) && rest.BoolParam(r, "force") {
 		return nil, rest.Errorf(http.StatusMethodNotAllowed, "Broker doesn't allow forced deletion of namespaces")
 	}
+
 	err := s.Broker.DeleteNamespace(r.Context(), ns)
 	err = rest.Reword(err, edge.ErrNamespaceNotFound, "Namespace %s does not exist.", ns)
+
 	return nil, rest.Reword(err, edge.ErrNotEmpty, "Cannot delete non empty namespace")
 }
 
@@ -92,11 +98,13 @@ func (s *service) unloadNamespace(r *http.Request, ns string) (any, error) {
 	if !s.Broker.Catalog().HasNamespace(ns) {
 		return nil, edge.ErrNamespaceNotFound
 	}
+
 	for _, name := range s.Broker.Names(ns) {
 		if err := s.Broker.Unload(r.Context(), name); err != nil && !errors.Is(err, edge.ErrTopicNotFound) {
 			return nil, err
 		}
 	}
+
 	return nil, nil
 }
 
@@ -112,6 +120,7 @@ func (s *service) clearNamespaceBacklog(r *http.Request, ns string) (any, error)
 			return nil, err
 		}
 	}
+
 	return nil, nil
 }
 
@@ -124,11 +133,13 @@ func (s *service) unsubscribeNamespace(r *http.Request, ns string) (any, error) 
 			if !slices.Contains(t.Subscriptions().Names(), sub) {
 				return nil
 			}
+
 			return t.Subscriptions().Delete(r.Context(), sub, false)
 		})
 		if err != nil && !backend.IsGone(err) {
 			return nil, rest.SubscriptionError(err, name, sub)
 		}
 	}
+
 	return nil, nil
 }

@@ -38,6 +38,7 @@ func orEmpty[M ~map[string]V, V any](m *M) M {
 	if m == nil {
 		return M{}
 	}
+
 	return *m
 }
 
@@ -52,9 +53,11 @@ func (s *service) grant(r *http.Request, scope string) (any, error) {
 				`Body must be a list of actions, such as ["produce","consume"]`)
 		}
 	}
+
 	granted = slices.DeleteFunc(rest.NonNil(granted), func(a catalog.Action) bool {
 		return !slices.Contains(actions, a)
 	})
+
 	return nil, s.Broker.UpdatePolicies(r.Context(), scope, func(p *catalog.Policies) error {
 		p.Permissions = withEntry(p.Permissions, r.PathValue("role"), granted, r.Method == http.MethodDelete)
 		return nil
@@ -70,9 +73,11 @@ func withEntry[M ~map[string]V, V any](old *M, name string, value V, remove bool
 	if remove {
 		delete(next, name)
 	}
+
 	if len(next) == 0 {
 		return nil
 	}
+
 	return &next
 }
 
@@ -83,6 +88,7 @@ func (s *service) grantSubscription(r *http.Request, ns string) (any, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	var roles []string
 	if r.Method == http.MethodPost {
 		present, err := rest.DecodeBody(r, &roles)
@@ -90,13 +96,16 @@ func (s *service) grantSubscription(r *http.Request, ns string) (any, error) {
 			return nil, rest.Errorf(http.StatusBadRequest, "Body must be a list of roles")
 		}
 	}
+
 	return nil, s.Broker.UpdatePolicies(r.Context(), ns, func(p *catalog.Policies) error {
 		if r.Method == http.MethodDelete {
 			roles = slices.DeleteFunc(slices.Clone(orEmpty(p.SubscriptionRoles)[sub]), func(role string) bool {
 				return role == r.PathValue("role")
 			})
 		}
+
 		p.SubscriptionRoles = withEntry(p.SubscriptionRoles, sub, roles, len(roles) == 0)
+
 		return nil
 	})
 }
@@ -112,11 +121,13 @@ func (s *service) topicPermissions(_ *http.Request, name edge.TopicName) (any, e
 			}
 		}
 	}
+
 	return all, s.checkPolicyTarget(name)
 }
 
 func (s *service) authPolicies(ns string) authPolicies {
 	c := s.Broker.Catalog()
+
 	return authPolicies{
 		orEmpty(c.Policies(ns).Permissions),
 		c.TopicPermissions(ns),
@@ -129,11 +140,14 @@ func applyAuthPolicies(auth *authPolicies, policies *catalog.Policies) error {
 	if len(auth.Destination) > 0 {
 		return rest.Errorf(http.StatusPreconditionFailed, "Topic permissions cannot be set when a namespace is created")
 	}
+
 	if len(auth.Namespace) > 0 {
 		policies.Permissions = &auth.Namespace
 	}
+
 	if len(auth.Subscription) > 0 {
 		policies.SubscriptionRoles = &auth.Subscription
 	}
+
 	return nil
 }

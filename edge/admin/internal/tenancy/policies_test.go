@@ -18,6 +18,7 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 func TestPoliciesAcceptQuotedValues(t *testing.T) {
 	server, _ := admintest.NewServer(t)
 	admintest.OpenTopic(t, server, "persistent://public/default/t")
+
 	for _, c := range []struct{ method, path, body, want string }{
 		{"POST", admintest.NamespacePath + "/encryptionRequired", `"true"`, "true"},
 		{"POST", admintest.NamespacePath + "/encryptionRequired", `"false"`, "false"},
@@ -41,6 +42,7 @@ func TestPoliciesAcceptQuotedValues(t *testing.T) {
 			t.Errorf("%s is %s after %s, want %s", c.path, got, c.body, c.want)
 		}
 	}
+
 	admintest.MustDo(t, server, http.MethodPost, admintest.NamespacePath+"/deduplication", `"yes"`,
 		http.StatusBadRequest)
 }
@@ -48,6 +50,7 @@ func TestPoliciesAcceptQuotedValues(t *testing.T) {
 func TestUnsetPolicyReturns200WithoutBody(t *testing.T) {
 	server, _ := admintest.NewServer(t)
 	admintest.OpenTopic(t, server, "persistent://public/default/t")
+
 	for _, path := range []string{
 		"persistent/public/default/t/retention",
 		"persistent/public/default/t/messageTTL",
@@ -100,6 +103,7 @@ func TestUnsupportedPoliciesAreStoredOnlyIfConfigured(t *testing.T) {
 		if got := string(admintest.Get(t, server, ns+"offloadThresholdInSeconds")); got != want.told {
 			t.Errorf("IgnoreUnsupportedPolicies = %v: unexpected value %s", ignore, got)
 		}
+
 		admintest.MustDo(t, server, http.MethodPost,
 			"/admin/v2/brokers/configuration/"+autoSubscriptions+"/perhaps", "", want.setting)
 		admintest.MustDo(t, server, http.MethodPost, ns+"subscriptionAuthMode", `"Prefix"`, 501)

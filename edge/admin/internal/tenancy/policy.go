@@ -51,6 +51,7 @@ func (pol *policy) fieldOf(p *catalog.Policies) reflect.Value {
 			return value
 		}
 	}
+
 	panic("tenancy: catalog.Policies has no field " + pol.field)
 }
 
@@ -59,9 +60,11 @@ func (pol *policy) get(p *catalog.Policies) any {
 	if pol.accept != nil {
 		return passthroughValue(p, cmp.Or(pol.namespace, pol.topic))
 	}
+
 	if field := pol.fieldOf(p); !field.IsNil() {
 		return field.Interface()
 	}
+
 	return nil
 }
 
@@ -72,29 +75,38 @@ func (pol *policy) set(p *catalog.Policies, data []byte) (err error) {
 	if mayBeList && string(bytes.Join(bytes.Fields(data), nil)) == "[]" {
 		data = nil
 	}
+
 	if pol.accept != nil {
 		if data != nil {
 			data, err = pol.accept(data)
 		}
+
 		setPassthroughValue(p, cmp.Or(pol.namespace, pol.topic), data)
+
 		return err
 	}
+
 	field := pol.fieldOf(p)
 	field.SetZero()
 	if data == nil {
 		return nil
 	}
+
 	value := reflect.New(field.Type().Elem())
 	if err := rest.UnmarshalKnown(data, value.Interface()); err != nil {
 		return rest.InvalidBody(err)
 	}
+
 	if pol.check != nil {
 		err = pol.check(value.Interface())
 	}
+
 	if errors.Is(err, errUnset) {
 		return nil
 	}
+
 	field.Set(value)
+
 	return err
 }
 
@@ -108,18 +120,22 @@ func (pol *policy) decode(r *http.Request) ([]byte, error) {
 		if _, err := strconv.ParseInt(text, 10, 64); err != nil {
 			return nil, rest.Errorf(http.StatusNotFound, "%q is not a number", text)
 		}
+
 		return []byte(text), nil
 	case pol.plainText:
 		data, err := io.ReadAll(r.Body)
 		if err != nil {
 			return nil, rest.Errorf(http.StatusBadRequest, "Body could not be read")
 		}
+
 		return rest.Marshal(string(data))
 	}
+
 	data, err := rest.DecodeValue(r)
 	if pol.emptyUnsets && errors.Is(err, rest.ErrEmptyBody) {
 		return nil, nil
 	}
+
 	return data, err
 }
 
@@ -135,23 +151,27 @@ func (pol *policy) response(p *catalog.Policies, applied, noContent bool) any {
 	case noContent:
 		return nil
 	}
+
 	return rest.Empty{}
 }
 
 // policyRoutes registers the endpoints of every row of the policy table.
 func (s *service) policyRoutes(rt *rest.Router) {
 	rt.HandlePersistentTopic("DELETE", "/policies", rest.TenantAdmin, s.onTopic(s.deleteTopicPolicies))
+
 	for _, pol := range s.policyTable() {
 		change := func(r *http.Request, scope string) (any, error) {
 			data, err := pol.decode(r)
 			if err != nil {
 				return nil, err
 			}
+
 			return nil, s.updatePolicies(r, scope, func(p *catalog.Policies) error { return pol.set(p, data) })
 		}
 		if pol.namespace != "" {
 			s.namespacePolicyRoutes(rt, pol, change)
 		}
+
 		if pol.topic != "" {
 			rt.HandleTopic("GET", "/"+pol.topic,
 				rest.TenantAdmin, func(r *http.Request, name edge.TopicName) (any, error) {
@@ -173,10 +193,12 @@ func (s *service) namespacePolicyRoutes(rt *rest.Router, pol *policy, change sco
 	if pol.put {
 		method = "PUT"
 	}
+
 	s.handleNamespace(rt, method, "/"+pol.namespace, change)
 	if !pol.noDelete {
 		s.handleNamespace(rt, "DELETE", "/"+pol.namespace, change)
 	}
+
 	if pol.namespace == "offloadPolicies" { // Pulsar uses a separate path to delete this policy.
 		s.handleNamespace(rt, "DELETE", "/removeOffloadPolicies", change)
 	}
@@ -198,6 +220,7 @@ func (s *service) updatePolicies(r *http.Request, scope string, change func(*cat
 		if err := change(p); err != nil {
 			return err
 		}
+
 		hasRetention := p.Retention != nil && p.Retention.MiB >= 0
 		hasQuota := p.BacklogSize != nil && p.BacklogSize.Size > 0
 		switch {
@@ -207,6 +230,7 @@ func (s *service) updatePolicies(r *http.Request, scope string, change func(*cat
 			return rest.Errorf(http.StatusPreconditionFailed,
 				"Backlog Quota exceeds configured retention quota for namespace. Please increase retention quota and retry")
 		}
+
 		return rest.Errorf(http.StatusPreconditionFailed,
 			"Retention Quota must exceed configured backlog quota for namespace.")
 	})
@@ -218,6 +242,7 @@ func (s *service) onTopic(h scopeHandler) rest.TopicHandler {
 		if err := s.checkPolicyTarget(name); err != nil {
 			return nil, err
 		}
+
 		return h(r, name.String())
 	}
 }
@@ -228,6 +253,7 @@ func (s *service) checkPolicyTarget(name edge.TopicName) error {
 	if base, index := name.Partition(); index >= 0 && s.IsPartitioned(base) {
 		return rest.Errorf(http.StatusPreconditionFailed, "Not allowed to set/get topic policy for a partition")
 	}
+
 	return s.CheckTopicExists(name)
 }
 
@@ -236,5 +262,6 @@ func (s *service) topicPolicies(r *http.Request, name edge.TopicName) *catalog.P
 	if rest.BoolParam(r, "applied") {
 		return s.Broker.Catalog().Effective(name)
 	}
+
 	return s.Broker.Catalog().Policies(name.String())
 }

@@ -14,6 +14,7 @@ import (
 // policyTable returns all policies that have the generic endpoints.
 func (s *service) policyTable() []*policy {
 	o := s.Broker.Options()
+
 	return slices.Concat(s.unsupportedPolicies(), s.schemaPolicies(), ratePolicies(), []*policy{
 		{
 			namespace:    "retention",
@@ -123,10 +124,12 @@ func ratePolicies() []*policy {
 		},
 		{topic: "publishRate", field: "publishMaxMessageRate", noContent: true, emptyUnsets: true},
 	}
+
 	for _, pol := range all {
 		pol.namespace = pol.topic
 		pol.byCluster = true
 	}
+
 	return all
 }
 
@@ -142,6 +145,7 @@ func notNegative(reason string) func(any) error {
 		if *n < 0 {
 			return rest.Errorf(http.StatusPreconditionFailed, "%s", reason)
 		}
+
 		return nil
 	})
 }
@@ -154,6 +158,7 @@ func checkRetention(r *catalog.Retention) error {
 		return rest.Errorf(http.StatusBadRequest,
 			"Invalid retention policy: either both limits or neither must be 0; use -1 for no limit")
 	}
+
 	return nil
 }
 
@@ -165,6 +170,7 @@ func checkInactiveTopics(p *catalog.InactiveTopics) error {
 	case p.Seconds < 1:
 		return rest.Errorf(http.StatusPreconditionFailed, "maxInactiveDurationSeconds must be 1 or more")
 	}
+
 	return nil
 }
 
@@ -188,8 +194,10 @@ func checkSubscriptionTypes(names *[]string) error {
 			return rest.Errorf(http.StatusBadRequest, "Unknown subscription type %q", name)
 		}
 	}
+
 	slices.Sort(*names)
 	*names = slices.Compact(*names)
+
 	return nil
 }
 
@@ -198,6 +206,7 @@ func (s *service) checkMessageSize(n *int64) error {
 		return rest.Errorf(http.StatusPreconditionFailed,
 			"topic-level maxMessageSize must be greater than or equal to 0 and must be smaller than that in the broker-level")
 	}
+
 	return nil
 }
 
@@ -219,5 +228,6 @@ func checkAutoTopics(a *catalog.AutoTopics) error {
 		return rest.Errorf(http.StatusPreconditionFailed, invalid+"[defaultNumPartitions] cannot be more than %d",
 			maxAutoPartitions)
 	}
+
 	return nil
 }

@@ -42,6 +42,7 @@ func withScope(find func(*http.Request) (string, error), h scopeHandler) rest.Ha
 		if err != nil {
 			return nil, err
 		}
+
 		return h(r, scope)
 	}
 }

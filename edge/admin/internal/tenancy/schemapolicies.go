@@ -49,6 +49,7 @@ func checkStrategy(name *string) error {
 	if strategy, ok := edge.ParseSchemaStrategy(*name); !ok || strategy == edge.StrategyUndefined {
 		return errUnset
 	}
+
 	return nil
 }
 
@@ -56,6 +57,7 @@ func checkAutoUpdateStrategy(name *string) error {
 	if !schema.KnownAutoUpdate(*name) {
 		return errUnset
 	}
+
 	return nil
 }
 
@@ -74,13 +76,16 @@ func (s *service) topicStrategy(r *http.Request, name edge.TopicName) (any, erro
 	if err := s.CheckTopicExists(name); err != nil {
 		return nil, err
 	}
+
 	if rest.BoolParam(r, "applied") {
 		return s.Broker.Schemas().Policy(name).Strategy.String(), nil
 	}
+
 	base, _ := name.Partition()
 	if own := s.Broker.Catalog().Policies(base.String()).SchemaStrategy; own != nil {
 		return *own, nil
 	}
+
 	return rest.Empty{}, nil
 }
 
@@ -90,10 +95,13 @@ func (s *service) changeSchemaPolicy(pol *policy) rest.TopicHandler {
 		if err == nil {
 			err = s.CheckTopicExists(name)
 		}
+
 		if err != nil {
 			return nil, err
 		}
+
 		base, _ := name.Partition()
+
 		return nil, s.Broker.UpdatePolicies(r.Context(), base.String(), func(p *catalog.Policies) error {
 			return pol.set(p, data)
 		})

@@ -25,7 +25,9 @@ func (s *schemaService) schemaRoutes(rt *rest.Router) {
 				if err != nil {
 					return nil, err
 				}
+
 				base, _ := name.Partition()
+
 				return h(r, base)
 			})
 	}
@@ -61,6 +63,7 @@ func newSchemaData(schema edge.Schema, version int64) schemaData {
 	if d.Type == keyValue {
 		d.Data = decodeKeyValue(schema.Data)
 	}
+
 	return d
 }
 
@@ -72,13 +75,16 @@ func (s *schemaService) getSchema(r *http.Request, name edge.TopicName) (any, er
 			return nil, edge.ErrSchemaNotFound
 		}
 	}
+
 	schema, version, err := s.Broker.Schemas().GetLive(r.Context(), name, version)
 	if err == nil && schema.Deleted {
 		err = edge.ErrSchemaNotFound
 	}
+
 	if err != nil {
 		return nil, err
 	}
+
 	return newSchemaData(schema, version), nil
 }
 
@@ -88,10 +94,12 @@ func (s *schemaService) listSchemas(r *http.Request, name edge.TopicName) (any, 
 	if err != nil {
 		return nil, err
 	}
+
 	all := []schemaData{}
 	for i, schema := range live {
 		all = append(all, newSchemaData(schema, first+int64(i)))
 	}
+
 	return map[string]any{"getSchemaResponses": all}, nil
 }
 
@@ -111,6 +119,7 @@ func (s *schemaService) schemaMetadata(r *http.Request, name edge.TopicName) (an
 	case err != nil:
 		return nil, err
 	}
+
 	all := struct {
 		Info  schemaLocator   `json:"info"`
 		Index []schemaLocator `json:"index"`
@@ -118,6 +127,7 @@ func (s *schemaService) schemaMetadata(r *http.Request, name edge.TopicName) (an
 	for v := range last + 1 {
 		all.Index = append(all.Index, schemaLocator{0, v, v})
 	}
+
 	return all, nil
 }
 
@@ -137,10 +147,12 @@ func decodeSchema(r *http.Request, name edge.TopicName) (edge.Schema, error) {
 	case !present || up.Schema == nil || up.Type == "":
 		return edge.Schema{}, rest.Errorf(http.StatusBadRequest, "Body needs the fields type and schema")
 	}
+
 	number, ok := edge.SchemaTypeNumber(up.Type)
 	if !ok {
 		return edge.Schema{}, rest.Errorf(http.StatusUnprocessableEntity, "Unknown schema type %s", up.Type)
 	}
+
 	schema := edge.Schema{
 		Name:       name.NamespaceName() + "/" + name.Local,
 		Type:       number,
@@ -153,6 +165,7 @@ func decodeSchema(r *http.Request, name edge.TopicName) (edge.Schema, error) {
 				"Invalid schema definition data for %s schema", up.Type)
 		}
 	}
+
 	return schema, nil
 }
 
@@ -164,14 +177,17 @@ func (s *schemaService) postSchema(r *http.Request, name edge.TopicName) (any, e
 	if !s.Broker.Catalog().HasNamespace(name.NamespaceName()) {
 		return nil, rest.Errorf(http.StatusNotFound, "Namespace does not exist")
 	}
+
 	schema, err := decodeSchema(r, name)
 	if err != nil {
 		return nil, err
 	}
+
 	v, err := s.Broker.Schemas().Register(r.Context(), name, schema, true)
 	if err != nil {
 		return nil, schemaError(err)
 	}
+
 	return map[string]any{"version": versionResponse{v}}, nil
 }
 
@@ -181,7 +197,9 @@ func (s *schemaService) deleteSchema(r *http.Request, name edge.TopicName) (any,
 	if rest.BoolParam(r, "force") {
 		return versionResponse{-1}, s.Broker.Schemas().Purge(r.Context(), name)
 	}
+
 	v, err := s.Broker.Schemas().Delete(r.Context(), name)
+
 	return versionResponse{v}, err
 }
 
@@ -191,7 +209,9 @@ func (s *schemaService) schemaVersion(r *http.Request, name edge.TopicName) (any
 	if err != nil {
 		return nil, err
 	}
+
 	v, err := s.Broker.Schemas().Version(r.Context(), name, &schema)
+
 	return versionResponse{v}, err
 }
 
@@ -202,9 +222,11 @@ func (s *schemaService) schemaCompatibility(r *http.Request, name edge.TopicName
 	if err == nil {
 		err = s.Broker.Schemas().CheckUpload(r.Context(), name, &schema)
 	}
+
 	if err != nil && !errors.Is(err, edge.ErrIncompatibleSchema) {
 		return nil, schemaError(err)
 	}
+
 	return rest.WithStatus(http.StatusAccepted, struct {
 		Strategy   string `json:"schemaCompatibilityStrategy"`
 		Compatible bool   `json:"compatibility"`
@@ -216,5 +238,6 @@ func schemaError(err error) error {
 	for _, sentinel := range []error{edge.ErrInvalidSchema, edge.ErrIncompatibleSchema} {
 		err = rest.Reword(err, sentinel, "%s", strings.TrimPrefix(err.Error(), sentinel.Error()+": "))
 	}
+
 	return err
 }

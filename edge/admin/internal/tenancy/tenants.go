@@ -33,9 +33,11 @@ func (s *service) getTenant(r *http.Request) (any, error) {
 	if !ok {
 		return nil, edge.ErrTenantNotFound
 	}
+
 	if len(t.AllowedClusters) == 0 { // the broker created the tenant itself
 		t.AllowedClusters = []string{s.Cluster}
 	}
+
 	return tenantData{rest.NonNil(t.AdminRoles), t.AllowedClusters}, nil
 }
 
@@ -44,13 +46,16 @@ func (s *service) putTenant(r *http.Request) (any, error) {
 	if !edge.ValidPart(name) {
 		return nil, rest.Errorf(http.StatusPreconditionFailed, "Tenant name is not valid")
 	}
+
 	t, err := s.decodeTenant(r)
 	if err != nil {
 		return nil, err
 	}
+
 	if _, ok := s.Broker.Catalog().Tenant(name); ok {
 		return nil, rest.Errorf(http.StatusConflict, "Tenant already exist")
 	}
+
 	return nil, s.Broker.RunDetached(r.Context(), func(ctx context.Context) error {
 		return s.Broker.Catalog().PutTenant(ctx, name, t)
 	})
@@ -61,10 +66,12 @@ func (s *service) postTenant(r *http.Request) (any, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	name := r.PathValue("tenant")
 	if _, ok := s.Broker.Catalog().Tenant(name); !ok {
 		return nil, rest.Errorf(http.StatusNotFound, "Tenant %s not found", name)
 	}
+
 	return nil, s.Broker.RunDetached(r.Context(), func(ctx context.Context) error {
 		return s.Broker.UpdateTenant(ctx, name, t)
 	})
@@ -87,9 +94,11 @@ func (s *service) decodeTenant(r *http.Request) (catalog.Tenant, error) {
 	case len(s.otherClusters(t.AllowedClusters)) > 0:
 		problem = "Clusters do not exist"
 	}
+
 	if problem != "" {
 		return catalog.Tenant{}, rest.Errorf(http.StatusPreconditionFailed, "%s", problem)
 	}
+
 	return catalog.Tenant{AdminRoles: rest.NonNil(t.AdminRoles), AllowedClusters: t.AllowedClusters}, nil
 }
 
@@ -98,9 +107,11 @@ func (s *service) deleteTenant(r *http.Request) (any, error) {
 	if _, ok := s.Broker.Catalog().Tenant(name); ok && rest.BoolParam(r, "force") {
 		return nil, rest.Errorf(http.StatusMethodNotAllowed, "Broker doesn't allow forced deletion of tenants")
 	}
+
 	err := s.Broker.RunDetached(r.Context(), func(ctx context.Context) error {
 		return s.Broker.Catalog().DeleteTenant(ctx, name)
 	})
 	err = rest.Reword(err, edge.ErrTenantNotFound, "Tenant doesn't exist")
+
 	return nil, rest.Reword(err, edge.ErrNotEmpty, "The tenant still has active namespaces")
 }

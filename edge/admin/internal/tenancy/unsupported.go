@@ -22,6 +22,7 @@ func (s *service) unsupportedPolicies() []*policy {
 				return data, nil
 			}
 		}
+
 		return pol
 	}
 	const snapshots, pause = "deduplicationSnapshotInterval", "dispatcherPauseOnAckStatePersistent"
@@ -54,12 +55,14 @@ func (s *service) unsupportedPolicies() []*policy {
 		{namespace: "subscriptionAuthMode", unsetValue: "None"},
 		{topic: "shadowTopics"},
 	}
+
 	for _, pol := range all {
 		pol.emptyUnsets = true
 		if pol.accept == nil {
 			pol.accept = acceptIf(cmp.Or(pol.namespace, pol.topic), func([]byte) bool { return false })
 		}
 	}
+
 	return all
 }
 
@@ -72,6 +75,7 @@ func acceptIf(name string, satisfied func(data []byte) bool) func([]byte) ([]byt
 		case isDefault(data):
 			return nil, nil
 		}
+
 		return nil, rest.Errorf(http.StatusNotImplemented, "Policy %s cannot be enforced by this broker", name)
 	}
 }
@@ -97,12 +101,15 @@ func (s *service) acceptClusters(store bool) func([]byte) ([]byte, error) {
 		if json.Unmarshal(data, &clusters) != nil {
 			return nil, rest.Errorf(http.StatusBadRequest, "Body must be a list of clusters")
 		}
+
 		if others := s.otherClusters(clusters); len(others) > 0 {
 			return nil, rest.Errorf(http.StatusForbidden, "Invalid cluster id: %s", others[0])
 		}
+
 		if !store {
 			return nil, nil
 		}
+
 		return data, nil
 	}
 }
@@ -113,6 +120,7 @@ func passthroughValue(p *catalog.Policies, name string) any {
 	if p.Passthrough == nil || (*p.Passthrough)[name] == "" {
 		return nil
 	}
+
 	return json.RawMessage((*p.Passthrough)[name])
 }
 

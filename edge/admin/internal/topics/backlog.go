@@ -25,10 +25,12 @@ func (s *messageService) messageIDByTime(r *http.Request, name edge.TopicName) (
 		return nil, rest.Errorf(http.StatusMethodNotAllowed,
 			"Get message ID by timestamp on a partitioned topic is not allowed, please try do it on specific topic partition")
 	}
+
 	ms, err := strconv.ParseInt(r.PathValue("timestamp"), 10, 64)
 	if err != nil {
 		return nil, rest.Errorf(http.StatusNotFound, "%q is not a timestamp", r.PathValue("timestamp"))
 	}
+
 	return s.Query(r, name, func(t *topic.Topic) (any, error) {
 		p, err := t.FindByTime(ms)
 		return newMessageID(name, p), err
@@ -41,10 +43,12 @@ func (s *messageService) backlogSize(r *http.Request, name edge.TopicName) (any,
 		return nil, rest.Errorf(http.StatusMethodNotAllowed,
 			"calculate backlog size is not allowed for partitioned-topic")
 	}
+
 	at := resetPosition{position: edge.Earliest}
 	if _, err := rest.DecodeBody(r, &at); err != nil {
 		return nil, err
 	}
+
 	return s.Query(r, name, func(t *topic.Topic) (any, error) {
 		ledgers := t.Ledgers()
 		return ledgers.BytesBetween(edge.Max(at.position, ledgers.Start().Before()), ledgers.End()), nil
@@ -57,6 +61,7 @@ func (s *messageService) analyzeBacklog(r *http.Request, name edge.TopicName, su
 	if s.IsPartitioned(name) {
 		return nil, rest.Errorf(http.StatusMethodNotAllowed, "Analyze backlog on a partitioned topic is not allowed")
 	}
+
 	within := edge.Range{Last: edge.Latest}
 	for param, p := range map[string]*edge.Position{"waysideFrom": &within.First, "waysideTo": &within.Last} {
 		if text := r.URL.Query().Get(param); text != "" {
@@ -65,6 +70,7 @@ func (s *messageService) analyzeBacklog(r *http.Request, name edge.TopicName, su
 			}
 		}
 	}
+
 	var b topic.Backlog
 	err := s.WithTopic(r.Context(), name, func(t *topic.Topic) (err error) {
 		b, err = t.Subscriptions().Analyze(r.Context(), subscription, within)
@@ -85,5 +91,6 @@ func (s *messageService) analyzeBacklog(r *http.Request, name edge.TopicName, su
 		response["firstMessageId"] = b.First.String()
 		response["lastMessageId"] = b.Last.String()
 	}
+
 	return response, err
 }

@@ -31,6 +31,7 @@ func (s *topicService) compactionStatus(r *http.Request, name edge.TopicName) (a
 	if s.IsPartitioned(name) {
 		return nil, edge.ErrTopicNotFound
 	}
+
 	return s.Query(r, name, func(t *topic.Topic) (any, error) {
 		switch st := t.Compaction(); {
 		case st.Running:
@@ -40,6 +41,7 @@ func (s *topicService) compactionStatus(r *http.Request, name edge.TopicName) (a
 		case st.Ran:
 			return taskStatus{Status: "SUCCESS"}, nil
 		}
+
 		return taskStatus{Status: "NOT_RUN"}, nil
 	})
 }

@@ -27,6 +27,7 @@ func (s *subscriptionService) expire(r *http.Request, name edge.TopicName, subsc
 	if err != nil {
 		return nil, err
 	}
+
 	return nil, s.ForEachPartition(r, name, subscription, func(t *topic.Topic) error {
 		return expiryError(t.Subscriptions().Expire(r.Context(), subscription, seconds),
 			"timestamp", t.Name(), subscription)
@@ -38,6 +39,7 @@ func secondsParam(r *http.Request) (int64, error) {
 	if err != nil {
 		return 0, rest.Errorf(http.StatusNotFound, "%q is not a number of seconds", r.PathValue("seconds"))
 	}
+
 	return seconds, nil
 }
 
@@ -46,11 +48,13 @@ func expiryError(err error, by string, name edge.TopicName, subscription string)
 	if !errors.Is(err, edge.ErrNothingToExpire) {
 		return err
 	}
+
 	detail := "subscription almost catch  up. If it's performed on a partitioned topic operation might succeeded on" +
 		" other partitions, please check stats of individual partition."
 	if by == "position" {
 		detail = "invalid message position provided."
 	}
+
 	return rest.Errorf(http.StatusConflict,
 		"Expire message by %s not issued on topic %s for subscription %s due to ongoing message expiration"+
 			" not finished or %s", by, name, subscription, detail)
@@ -61,17 +65,21 @@ func (s *subscriptionService) expireUpTo(r *http.Request, name edge.TopicName, s
 		return nil, rest.Errorf(http.StatusMethodNotAllowed,
 			"Expire message at position is not supported for partitioned-topic")
 	}
+
 	at, err := decodePosition(r)
 	if err != nil {
 		return nil, err
 	}
+
 	upTo := at.position
 	if at.excluded {
 		upTo = upTo.Before()
 	}
+
 	err = s.WithTopic(r.Context(), name, func(t *topic.Topic) error {
 		return t.Subscriptions().ExpireUpTo(r.Context(), subscription, upTo)
 	})
+
 	return nil, expiryError(err, "position", name, subscription)
 }
 
@@ -80,12 +88,14 @@ func (s *subscriptionService) expireAll(r *http.Request, name edge.TopicName) (a
 	if err != nil {
 		return nil, err
 	}
+
 	return nil, s.ForEachPartition(r, name, "", func(t *topic.Topic) (nothingExpired error) {
 		for _, sub := range t.Subscriptions().Names() {
 			if t.ExemptFromTTL(sub) || sub == edge.CompactionSubscription ||
 				s.Broker.Authorizer().AllowManage(rest.Role(r), t.Name(), sub) != nil {
 				continue
 			}
+
 			err := t.Subscriptions().Expire(r.Context(), sub, seconds)
 			if errors.Is(err, edge.ErrNothingToExpire) && nothingExpired == nil {
 				nothingExpired = expiryError(err, "timestamp", t.Name(), sub)
@@ -93,6 +103,7 @@ func (s *subscriptionService) expireAll(r *http.Request, name edge.TopicName) (a
 				return err
 			}
 		}
+
 		return nothingExpired
 	})
 }
@@ -101,10 +112,12 @@ func (s *subscriptionService) skip(r *http.Request, name edge.TopicName, subscri
 	if s.IsPartitioned(name) {
 		return nil, rest.Errorf(http.StatusMethodNotAllowed, "Skip messages on a partitioned topic is not allowed")
 	}
+
 	n, err := strconv.ParseInt(r.PathValue("n"), 10, 32)
 	if err != nil {
 		return nil, rest.Errorf(http.StatusNotFound, "%q is not a number of messages", r.PathValue("n"))
 	}
+
 	return nil, s.WithTopic(r.Context(), name, func(t *topic.Topic) error {
 		return t.Subscriptions().Skip(r.Context(), subscription, int(n))
 	})

@@ -31,6 +31,7 @@ func TestResetPositionFirstEntry(t *testing.T) {
 		if err := json.Unmarshal([]byte(body), &p); err != nil {
 			t.Fatal(err)
 		}
+
 		if got := p.firstEntry(); got != want {
 			t.Errorf("%s begins at %v, want %v", body, got, want)
 		}
@@ -42,6 +43,7 @@ func TestAckedRangesAreBounded(t *testing.T) {
 	for i := range runs {
 		runs[i] = edge.EntryRange{Ledger: 1, First: int64(2*i + 1), Last: int64(2*i + 1)}
 	}
+
 	if n := strings.Count(formatAckedRanges(runs), "("); n != maxAckedRanges {
 		t.Errorf("got %d ranges, want %d", n, maxAckedRanges)
 	}

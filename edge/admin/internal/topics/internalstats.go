@@ -64,10 +64,12 @@ func (s *statsService) getInternalStats(r *http.Request, name edge.TopicName) (a
 	if err != nil {
 		return nil, err
 	}
+
 	budget := s.newStatsBudget()
 	if err := budget.charge(&stats, statsOptions{}); err != nil {
 		return nil, err
 	}
+
 	return newInternalStats(stats), nil
 }
 
@@ -76,6 +78,7 @@ func (s *statsService) getPartitionedInternalStats(r *http.Request, name edge.To
 	if err != nil {
 		return nil, err
 	}
+
 	response := struct {
 		Metadata   partitionMetadata        `json:"metadata"`
 		Partitions map[string]internalStats `json:"partitions"`
@@ -86,12 +89,14 @@ func (s *statsService) getPartitionedInternalStats(r *http.Request, name edge.To
 		if err == nil {
 			err = budget.charge(&stats, statsOptions{})
 		}
+
 		if err == nil {
 			response.Partitions[partition.String()] = newInternalStats(stats)
 		} else if !backend.IsGone(err) {
 			return nil, rest.TopicError(err, partition)
 		}
 	}
+
 	return response, nil
 }
 
@@ -115,20 +120,25 @@ func newInternalStats(t edge.TopicStats) internalStats {
 	if t.CompactedEntries > 0 {
 		v.CompactedLedger = ledgerInfo{Entries: t.CompactedEntries, Size: t.CompactedBytes}
 	}
+
 	if t.Terminated {
 		v.State = "Terminated"
 	}
+
 	for _, ledger := range t.Ledgers.Closed {
 		v.Ledgers = append(v.Ledgers, ledgerInfo{ID: ledger.Ledger, Entries: ledger.Entries(), Size: ledger.Bytes})
 	}
+
 	v.Ledgers = append(v.Ledgers, ledgerInfo{ID: t.Ledgers.Open.Ledger})
 	for name, sub := range t.Subscriptions {
 		c := newCursorStats(t.Ledgers, sub)
 		if c.WaitingRead {
 			v.WaitingCursors++
 		}
+
 		v.Cursors[name] = c
 	}
+
 	return v
 }
 
@@ -136,6 +146,7 @@ func newCursorStats(ledgers edge.LedgerList, sub edge.SubscriptionStats) cursorS
 	end := ledgers.End()
 	read := edge.Max(sub.Read, sub.MarkDelete.Next())
 	waiting := len(sub.Consumers) > 0 && end.Less(read)
+
 	return cursorStats{
 		MarkDelete:        sub.MarkDelete.String(),
 		Read:              read.String(),
@@ -165,5 +176,6 @@ func formatAckedRanges(ranges []edge.EntryRange) string {
 	for _, r := range ranges[:min(len(ranges), maxAckedRanges)] {
 		parts = append(parts, fmt.Sprintf("(%d:%d..%d:%d]", r.Ledger, r.First-1, r.Ledger, r.Last))
 	}
+
 	return "[" + strings.Join(parts, ",") + "]"
 }

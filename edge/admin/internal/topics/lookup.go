@@ -35,17 +35,22 @@ func (s *topicService) lookup(r *http.Request) (any, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	if err := s.Broker.Lookup(name); err != nil {
 		return nil, err
 	}
+
 	_, known, err := s.Broker.Describe(name)
 	if err == nil && !known && !s.Broker.AutoCreates(name) {
 		err = edge.ErrTopicNotFound
 	}
+
 	if err != nil {
 		return nil, rest.Reword(err, edge.ErrTopicNotFound, "Topic not found %s", name)
 	}
+
 	a := s.Addresses(r)
+
 	return lookupData{
 		BrokerURL:    a.PulsarURL(),
 		BrokerURLTLS: a.PulsarTLSURL(),
@@ -60,9 +65,12 @@ func (s *topicService) lookupBundle(r *http.Request) (any, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	if err := s.Broker.Lookup(name); err != nil {
 		return nil, err
 	}
+
 	bundle, err := s.TopicBundle(name)
+
 	return rest.Text(bundle), err
 }

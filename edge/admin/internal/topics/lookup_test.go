@@ -128,12 +128,14 @@ func TestLookupUsesDialedOrAdvertisedAddress(t *testing.T) {
 			if strings.HasSuffix(test.host, ":8443") {
 				r.TLS = &tls.ConnectionState{}
 			}
+
 			w := httptest.NewRecorder()
 			server.ServeHTTP(w, r)
 			var got topics.LookupData
 			if err := json.Unmarshal(w.Body.Bytes(), &got); err != nil {
 				t.Fatal(err)
 			}
+
 			test.want.NativeURL = test.want.BrokerURL
 			if got != test.want {
 				t.Errorf("got %+v, want %+v", got, test.want)

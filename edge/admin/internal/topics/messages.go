@@ -34,10 +34,12 @@ func (s *messageService) peek(r *http.Request, name edge.TopicName, subscription
 	if s.IsPartitioned(name) {
 		return nil, rest.Errorf(http.StatusMethodNotAllowed, "Peek messages on a partitioned topic is not allowed")
 	}
+
 	n, err := strconv.ParseInt(r.PathValue("n"), 10, 32)
 	if err != nil {
 		return nil, edge.ErrMessageNotFound
 	}
+
 	return s.serveEntry(r, name, func(t *topic.Topic) (edge.Entry, error) {
 		e, err := t.Subscriptions().Peek(r.Context(), subscription, int(n))
 		total, _, _ := t.Ledgers().Totals()
@@ -45,6 +47,7 @@ func (s *messageService) peek(r *http.Request, name edge.TopicName, subscription
 			first, _ := backend.NthPosition(t.Ledgers(), n, true)
 			return t.Entry(r.Context(), first)
 		}
+
 		return e, rest.Reword(err, edge.ErrSubscriptionNotFound, "Message not found")
 	})
 }
@@ -55,6 +58,7 @@ func (s *messageService) messageByID(r *http.Request, name edge.TopicName) (any,
 	if err1 != nil || err2 != nil {
 		return nil, edge.ErrMessageNotFound
 	}
+
 	return s.serveEntry(r, name, func(t *topic.Topic) (edge.Entry, error) {
 		e, err := t.Entry(r.Context(), edge.Position{Ledger: ledger, Entry: entry})
 		return e, rest.Reword(err, edge.ErrMessageNotFound, "Message id not found")
@@ -68,17 +72,20 @@ func (s *messageService) examine(r *http.Request, name edge.TopicName) (any, err
 		return nil, rest.Errorf(http.StatusMethodNotAllowed,
 			"Examine messages on a partitioned topic is not allowed, please try examine message on specific topic partition")
 	}
+
 	query := r.URL.Query()
 	n, err := strconv.ParseInt(cmp.Or(query.Get("messagePosition"), "1"), 10, 64)
 	if err != nil {
 		return nil, edge.ErrMessageNotFound
 	}
+
 	return s.serveEntry(r, name, func(t *topic.Topic) (edge.Entry, error) {
 		p, ok := backend.NthPosition(t.Ledgers(), max(n, 1), query.Get("initialPosition") == "earliest")
 		if !ok {
 			return edge.Entry{}, rest.Errorf(http.StatusPreconditionFailed,
 				"Could not examine messages due to the total message is zero")
 		}
+
 		return t.Entry(r.Context(), p)
 	})
 }
@@ -97,19 +104,23 @@ func (s *messageService) serveEntry(
 	if !name.IsPersistent() {
 		return nil, edge.ErrTopicNotFound
 	}
+
 	release, err := s.LockEntries(r.Context())
 	if err != nil {
 		return nil, err
 	}
+
 	var m rest.Binary
 	err = s.WithTopic(r.Context(), name, func(t *topic.Topic) error {
 		e, err := find(t)
 		if err == nil {
 			m, err = decodeEntry(&e, s.Broker.Options().MaxUncompressedSize)
 		}
+
 		if err == nil {
 			setTxnHeaders(&m, t, &e)
 		}
+
 		return err
 	})
 	if err == nil && len(m.Body) > largeBody {
@@ -117,6 +128,7 @@ func (s *messageService) serveEntry(
 	} else {
 		release()
 	}
+
 	return m, err
 }
 
@@ -137,27 +149,34 @@ func decodeEntry(e *edge.Entry, limit int) (rest.Binary, error) {
 	if err != nil {
 		return rest.Binary{}, decodeError(err)
 	}
+
 	out := rest.Binary{Header: metadataHeaders(e, &m), Body: m.Payload}
 	if m.EncryptionKeys > 0 {
 		return out, nil
 	}
+
 	var u wire.BatchReader
 	defer u.Close()
+
 	it, err := u.Iterate(&m, limit)
 	if err != nil {
 		return rest.Binary{}, decodeError(err)
 	}
+
 	it.Next()
 	size := 0
 	for _, p := range it.Message.Properties {
 		size += len(p.Key) + len(p.Value)
 	}
+
 	if size > maxPropertyHeader {
 		return rest.Binary{}, rest.Errorf(http.StatusUnprocessableEntity,
 			"Message has more than 128 KiB of properties, which do not fit into a header")
 	}
+
 	out.Body = it.Payload
 	setPropertyHeader(&out, it.Message.Properties)
+
 	return out, nil
 }
 
@@ -177,16 +196,20 @@ func metadataHeaders(e *edge.Entry, m *wire.Message) http.Header {
 	if m.EventTime > 0 {
 		set("event-time", rest.FormatMillis(m.EventTime))
 	}
+
 	if m.HasPartitionKey {
 		set("partition-key", string(m.PartitionKey))
 	}
+
 	if m.UncompressedSize > 0 {
 		set("uncompressed-size", strconv.FormatUint(uint64(m.UncompressedSize), 10))
 	}
+
 	if m.Batch {
 		set("num-batch-message", strconv.Itoa(int(m.NumMessages)))
 		set("batch-size", strconv.Itoa(len(e.Data)-len(m.Metadata)))
 	}
+
 	return h
 }
 
@@ -195,10 +218,12 @@ func setPropertyHeader(b *rest.Binary, properties []wire.Property) {
 	if len(properties) == 0 {
 		return
 	}
+
 	object := make(map[string]string, len(properties))
 	for _, p := range properties {
 		object[string(p.Key)] = string(p.Value)
 	}
+
 	text, _ := rest.Marshal(object)                                        // Strings are always encodable.
 	b.Header["X-Pulsar-PROPERTY"] = []string{escapeNonASCII(string(text))} // pulsar-admin requires this capitalization
 }
@@ -212,10 +237,12 @@ func escapeNonASCII(text string) string {
 			b.WriteRune(r)
 			continue
 		}
+
 		for _, unit := range utf16.AppendRune(nil, r) {
 			fmt.Fprintf(&b, `\u%04x`, unit)
 		}
 	}
+
 	return b.String()
 }
 
@@ -225,6 +252,7 @@ func replaceControls(text string) string {
 		if r < ' ' || r == 0x7f {
 			return ' '
 		}
+
 		return r
 	}, text)
 }

@@ -97,12 +97,14 @@ func TestPeekAndExamineMessages(t *testing.T) {
 		if got.Code != test.status || got.Body.String() != test.body {
 			t.Errorf("%s: %d %q, want %d %q", test.rest, got.Code, got.Body, test.status, test.body)
 		}
+
 		for name, want := range test.header {
 			actual := strings.Join(got.Header()["X-Pulsar-"+name], "|")
 			if actual != want { // with this exact capitalization
 				t.Errorf("%s: %s is %q, want %q", test.rest, name, actual, want)
 			}
 		}
+
 		var properties map[string]string
 		spelled := "PROPERTY" // pulsar-admin's capitalization, not Go's canonical one
 		text := strings.Join(got.Header()["X-Pulsar-"+spelled], "")
@@ -118,6 +120,7 @@ func TestPeekOnPartitionedAndMissingTopics(t *testing.T) {
 		http.StatusNoContent)
 	admintest.MustDo(t, server, http.MethodPut, "/admin/v2/persistent/public/default/p/subscription/s", "",
 		http.StatusNoContent)
+
 	for path, want := range map[string]string{
 		"p/subscription/s/position/1":             `405 {"reason":"Peek messages on a partitioned topic is not allowed"}`,
 		"p/examinemessage":                        `405 {"reason":"Examine messages on a partitioned topic is not allowed, please try examine message on specific topic partition"}`,
@@ -140,6 +143,7 @@ func TestPeekBeyondEndIsNotFound(t *testing.T) {
 		http.StatusNoContent)
 	admintest.Produce(t, topic, "maker", 0, admintest.Entry(t, []byte("one"), nil),
 		admintest.Entry(t, []byte("two"), nil)).Close(nil)
+
 	for n, want := range map[int]int{
 		1:    http.StatusOK,
 		2:    http.StatusOK,
@@ -175,16 +179,19 @@ func TestPeekHoldsOneLargeEntryAtATime(t *testing.T) {
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
+
 		server.ServeHTTP(first, httptest.NewRequest(http.MethodGet, url, nil))
 	}()
 	<-first.writing
 	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 	defer cancel()
+
 	second := httptest.NewRecorder()
 	server.ServeHTTP(second, httptest.NewRequestWithContext(ctx, http.MethodGet, url, nil))
 	if second.Body.Len() == size {
 		t.Error("a second entry was decompressed while the first was still being written")
 	}
+
 	close(first.resume)
 	<-done
 	third := httptest.NewRecorder()

@@ -36,6 +36,7 @@ func newPartitionMetadata(b *broker.Broker, name edge.TopicName, n int) (partiti
 	if n > 0 {
 		m.Properties, err = b.Catalog().PartitionProperties(name)
 	}
+
 	return m, err
 }
 
@@ -44,6 +45,7 @@ func (s *topicService) listPartitioned(r *http.Request, domain string) (any, err
 	if err != nil {
 		return nil, err
 	}
+
 	return backend.VisibleNames(s.Broker.Catalog().PartitionedTopics(ns), domain), nil
 }
 
@@ -52,6 +54,7 @@ func (s *topicService) getPartitions(r *http.Request, name edge.TopicName) (any,
 	if err != nil {
 		return nil, err
 	}
+
 	return newPartitionMetadata(s.Broker, name, n)
 }
 
@@ -67,6 +70,7 @@ func (c *partitionCount) UnmarshalJSON(data []byte) error {
 	if len(data) == 0 || data[0] != '{' {
 		return c.n.UnmarshalJSON(data)
 	}
+
 	var object struct {
 		Partitions rest.Int          `json:"partitions"`
 		Properties map[string]string `json:"properties"`
@@ -74,8 +78,10 @@ func (c *partitionCount) UnmarshalJSON(data []byte) error {
 	if err := json.Unmarshal(data, &object); err != nil {
 		return err
 	}
+
 	c.n = object.Partitions
 	c.properties = object.Properties
+
 	return nil
 }
 
@@ -84,6 +90,7 @@ func (s *topicService) createPartitions(r *http.Request, name edge.TopicName) (a
 	if _, err := rest.DecodeBody(r, &count); err != nil {
 		return nil, err
 	}
+
 	switch {
 	case name.LikePartition():
 		return nil, rest.Errorf(http.StatusPreconditionFailed,
@@ -91,15 +98,18 @@ func (s *topicService) createPartitions(r *http.Request, name edge.TopicName) (a
 	case count.n <= 0:
 		return nil, rest.Errorf(http.StatusNotAcceptable, "Number of partitions should be more than 0")
 	}
+
 	err := s.Broker.CreatePartitions(r.Context(), name, int(count.n))
 	if errors.Is(err, edge.ErrBadRequest) {
 		return nil, rest.Errorf(http.StatusNotAcceptable, "Number of partitions %d is too large", count.n)
 	}
+
 	if err == nil && len(count.properties) > 0 {
 		err = s.Broker.Catalog().UpdatePartitionProperties(r.Context(), name, func(current map[string]string) {
 			maps.Copy(current, count.properties)
 		})
 	}
+
 	return nil, rest.Reword(err, edge.ErrExists, "This topic already exists")
 }
 
@@ -108,6 +118,7 @@ func (s *topicService) updatePartitions(r *http.Request, name edge.TopicName) (a
 	if _, err := rest.DecodeBody(r, &count); err != nil {
 		return nil, err
 	}
+
 	current, ok := s.Broker.Catalog().Partitions(name)
 	switch {
 	case !ok:
@@ -116,11 +127,13 @@ func (s *topicService) updatePartitions(r *http.Request, name edge.TopicName) (a
 		return nil, rest.Errorf(http.StatusUnprocessableEntity,
 			"Desired partitions %d can't be less than the current partitions %d.", count.n, current)
 	}
+
 	err := s.Broker.UpdatePartitions(r.Context(), name, int(count.n))
 	if errors.Is(err, edge.ErrBadRequest) {
 		return nil, rest.Errorf(http.StatusUnprocessableEntity,
 			"Desired partitions %d exceed the limit or are fewer than the current partitions", count.n)
 	}
+
 	return nil, err
 }
 
@@ -130,16 +143,20 @@ func (s *topicService) deletePartitions(r *http.Request, name edge.TopicName) (a
 			return nil, rest.Errorf(http.StatusConflict,
 				"%s is a non-partitioned topic. Instead of calling delete-partitioned-topic please call delete.", name)
 		}
+
 		return nil, rest.Errorf(http.StatusNotFound, "Topic %s not found.", name)
 	}
+
 	err := s.Broker.DeletePartitions(r.Context(), name, rest.BoolParam(r, "force"))
 	if !errors.Is(err, edge.ErrTopicInUse) {
 		return nil, err
 	}
+
 	n := 0
 	for _, partition := range s.Expand(name) {
 		n += s.countClients(r.Context(), partition)
 	}
+
 	return nil, rest.Reword(err, edge.ErrTopicInUse, "Topic has %d connected producers/consumers", n)
 }
 
@@ -149,5 +166,6 @@ func (s *topicService) createMissedPartitions(r *http.Request, name edge.TopicNa
 	if !ok {
 		return nil, rest.Errorf(http.StatusNotFound, "Topic %s not found", name)
 	}
+
 	return nil, s.Broker.UpdatePartitions(r.Context(), name, n)
 }

@@ -22,6 +22,7 @@ func (s *topicService) propertyRoutes(rt *rest.Router) {
 
 func (s *topicService) subscriptionProperties(r *http.Request, name edge.TopicName, subscription string) (any, error) {
 	all := map[string]string{}
+
 	return all, s.ForEachPartition(r, name, subscription, func(t *topic.Topic) error {
 		properties, err := t.Subscriptions().Properties(r.Context(), subscription)
 		maps.Copy(all, properties)
@@ -37,6 +38,7 @@ func (s *topicService) putSubscriptionProperties(
 	if err != nil {
 		return nil, err
 	}
+
 	return nil, s.ForEachPartition(r, name, subscription, func(t *topic.Topic) error {
 		return t.Subscriptions().SetProperties(r.Context(), subscription, properties)
 	})
@@ -48,8 +50,10 @@ func (s *topicService) getProperties(r *http.Request, name edge.TopicName) (any,
 		if properties == nil && err == nil {
 			return rest.Empty{}, nil
 		}
+
 		return properties, err
 	}
+
 	return s.Query(r, name, func(t *topic.Topic) (any, error) { return rest.NonNilMap(t.Properties()), nil })
 }
 
@@ -58,6 +62,7 @@ func (s *topicService) putProperties(r *http.Request, name edge.TopicName) (any,
 	if err != nil {
 		return nil, err
 	}
+
 	return nil, s.changeProperties(r, name, func(current map[string]string) { maps.Copy(current, properties) })
 }
 
@@ -70,6 +75,7 @@ func (s *topicService) changeProperties(r *http.Request, name edge.TopicName, ch
 	if s.IsPartitioned(name) {
 		return s.Broker.Catalog().UpdatePartitionProperties(r.Context(), name, change)
 	}
+
 	return s.WithTopic(r.Context(), name, func(t *topic.Topic) error {
 		return t.UpdateProperties(r.Context(), change)
 	})

@@ -43,11 +43,13 @@ func (s *statsService) getStats(r *http.Request, name edge.TopicName) (any, erro
 	if err != nil {
 		return nil, err
 	}
+
 	options := parseStatsOptions(r)
 	budget := s.newStatsBudget()
 	if err := budget.charge(&stats, options); err != nil {
 		return nil, err
 	}
+
 	view := newTopicStats(stats, options)
 	view.OwnerBroker = s.BrokerID(r)
 	if rest.BoolParam(r, "getEarliestTimeInBacklog") {
@@ -55,15 +57,19 @@ func (s *statsService) getStats(r *http.Request, name edge.TopicName) (any, erro
 			return nil, err
 		}
 	}
+
 	if rest.BoolParam(r, "waysideCountMessages") { // The command line asks for this.
 		if err := s.countMessages(r.Context(), name, stats.Subscriptions, &view); err != nil {
 			return nil, err
 		}
 	}
+
 	if name.IsPersistent() {
 		view.DeduplicationStatus = deduplicationStatus(stats.Deduplication)
 	}
+
 	err = s.addQuotaStats(r, name, &view)
+
 	return view, err
 }
 
@@ -72,11 +78,13 @@ func (s *statsService) addQuotaStats(r *http.Request, name edge.TopicName, view 
 	if !name.IsPersistent() || (view.QuotaSize < 0 && view.QuotaTime < 0) {
 		return nil
 	}
+
 	return s.WithTopic(r.Context(), name, func(t *topic.Topic) error {
 		q, err := t.Retention().QuotaStatus()
 		view.OldestAge = int64(q.Oldest.Seconds())
 		view.QuotaVerdict = q.Verdict
 		view.QuotaCheck = new(int64(q.NextCheck.Seconds()))
+
 		return err
 	})
 }
@@ -89,16 +97,19 @@ func (s *statsService) addEarliestTimes(r *http.Request, name edge.TopicName, vi
 			if stats.Backlog == 0 || !stats.Durable {
 				continue
 			}
+
 			first, err := t.Subscriptions().Peek(r.Context(), sub, 1)
 			if err != nil && !backend.IsGone(err) && !errors.Is(err, edge.ErrMessageNotFound) {
 				return err
 			}
+
 			stats.EarliestTime = first.Meta.PublishTime
 			view.Subscriptions[sub] = stats
 			if at := view.EarliestTime; at == 0 || (0 < stats.EarliestTime && stats.EarliestTime < at) {
 				view.EarliestTime = stats.EarliestTime
 			}
 		}
+
 		return nil
 	})
 }
@@ -108,9 +119,11 @@ func (s *statsService) topicStats(r *http.Request, name edge.TopicName) (edge.To
 	if s.IsPartitioned(name) {
 		return edge.TopicStats{}, edge.ErrTopicNotFound
 	}
+
 	if !s.Broker.Catalog().HasNamespace(name.NamespaceName()) {
 		return edge.TopicStats{}, edge.ErrNamespaceNotFound
 	}
+
 	return s.Broker.TopicStats(r.Context(), name)
 }
 
@@ -118,6 +131,7 @@ func deduplicationStatus(on bool) string {
 	if on {
 		return "Enabled"
 	}
+
 	return "Disabled"
 }
 
@@ -127,6 +141,7 @@ func (s *statsService) getPartitionedStats(r *http.Request, name edge.TopicName)
 	if err != nil {
 		return nil, err
 	}
+
 	options := parseStatsOptions(r)
 	budget := s.newStatsBudget()
 	perPartition := rest.BoolParamOr(r, "perPartition", true)
@@ -138,15 +153,19 @@ func (s *statsService) getPartitionedStats(r *http.Request, name edge.TopicName)
 		if backend.IsGone(err) {
 			continue
 		}
+
 		if err != nil {
 			return nil, rest.TopicError(err, partition)
 		}
+
 		if !perPartition { // only the sum is retained, and the memory limit already bounds its clients
 			budget = s.newStatsBudget()
 		}
+
 		if err := budget.charge(&stats, options); err != nil {
 			return nil, err
 		}
+
 		view := newTopicStats(stats, options)
 		sum.add(&view)
 		sum.Created = cmp.Or(sum.Created, view.Created)
@@ -157,7 +176,9 @@ func (s *statsService) getPartitionedStats(r *http.Request, name edge.TopicName)
 			response.Partitions[partition.String()] = view
 		}
 	}
+
 	response.topicStats = sum
+
 	return response, nil
 }
 
@@ -166,10 +187,12 @@ func (s *statsService) partitionMetadata(name edge.TopicName) (partitionMetadata
 	if !s.Broker.Catalog().HasNamespace(name.NamespaceName()) {
 		return partitionMetadata{}, edge.ErrNamespaceNotFound
 	}
+
 	n, ok := s.Broker.Catalog().Partitions(name)
 	if !ok {
 		return partitionMetadata{}, rest.Errorf(http.StatusNotFound, "Partitioned Topic %s not found", name)
 	}
+
 	return newPartitionMetadata(s.Broker, name, n)
 }
 
@@ -207,22 +230,27 @@ func newTopicStats(t edge.TopicStats, o statsOptions) topicStats {
 		v.QuotaTime = 0
 		v.OldestAge = 0
 	}
+
 	if t.Epoch >= 0 {
 		v.TopicEpoch = &t.Epoch
 	}
+
 	for _, p := range t.Publishers {
 		if o.publishers {
 			v.Publishers = append(v.Publishers, newPublisherStats(p))
 		}
 	}
+
 	for name, sub := range t.Subscriptions {
 		view := newSubscriptionStats(sub, o)
 		if v.DropRate != nil {
 			view.DropRate = new(rate(sub.DropRate))
 		}
+
 		v.Subscriptions[name] = view
 		v.AckedRanges += view.AckedRanges
 	}
+
 	return v
 }
 
@@ -230,6 +258,7 @@ func averageSize(throughput, messages float64) float64 {
 	if messages == 0 {
 		return 0
 	}
+
 	return throughput / messages
 }
 
@@ -280,18 +309,22 @@ func newSubscriptionStats(sub edge.SubscriptionStats, o statsOptions) subscripti
 	if o.backlogSize {
 		v.BacklogSize = sub.BacklogBytes
 	}
+
 	if sub.Typed {
 		v.Type = sub.Type.String()
 	}
+
 	if sub.Typed && sub.Type == edge.KeyShared {
 		v.KeySharedMode = keySharedMode(sub.Sticky)
 	}
+
 	for _, c := range sub.Consumers {
 		v.RateRedeliver += rate(c.RateRedeliver)
 		if o.consumers {
 			v.Consumers = append(v.Consumers, newConsumerStats(c))
 		}
 	}
+
 	return v
 }
 
@@ -299,6 +332,7 @@ func keySharedMode(sticky bool) string {
 	if sticky {
 		return "STICKY"
 	}
+
 	return "AUTO_SPLIT"
 }
 
@@ -329,6 +363,7 @@ func newConsumerStats(c edge.ConsumerStats) consumerStats {
 			v.KeyRanges = append(v.KeyRanges, [2]int{r.First, r.Last})
 		}
 	}
+
 	return v
 }
 
@@ -341,6 +376,7 @@ func (s *statsService) countMessages(
 	return s.WithTopic(ctx, name, func(t *topic.Topic) error {
 		ctx, cancel := context.WithTimeout(ctx, backend.CountTimeout)
 		defer cancel()
+
 		_, view.StoredMessages, _ = t.Ledgers().Totals()
 		for subscription, stats := range view.Subscriptions {
 			stats.Backlog = t.Subscriptions().BacklogMessages(ctx, subscription)
@@ -350,8 +386,10 @@ func (s *statsService) countMessages(
 			if active >= 0 && !sub.Type.IsShared() {
 				stats.Consumers[active].Unacked = stats.Unacked
 			}
+
 			view.Subscriptions[subscription] = stats
 		}
+
 		return nil
 	})
 }

@@ -68,10 +68,12 @@ func TestPartitionedStats(t *testing.T) {
 	if err := json.Unmarshal(got, &sum); err != nil {
 		t.Fatal(err)
 	}
+
 	s := sum.Subscriptions["s"]
 	if sum.MsgInCounter != 4 || s.MsgBacklog != 4 || s.BacklogSize != 14 || len(sum.Partitions) != 2 {
 		t.Errorf("unexpected sums in %s", got)
 	}
+
 	sum.Partitions = nil
 	err := json.Unmarshal(admintest.Get(t, server, path+"?perPartition=false"), &sum)
 	if err != nil || sum.Partitions == nil || len(sum.Partitions) != 0 {
@@ -95,21 +97,26 @@ func TestPartitionedStatsCountAClientOnce(t *testing.T) {
 				Initial:  edge.InitialEarliest,
 			}, 0)
 		}
+
 		admintest.Produce(t, topic, fmt.Sprintf("made-%d", i), 0)
 		admintest.Produce(t, topic, fmt.Sprintf("up-%d", i), 0)
 	}
+
 	var got topics.TopicStats
 	response := admintest.Get(t, server, "/admin/v2/persistent/public/default/p/partitioned-stats?perPartition=false")
 	if err := json.Unmarshal(response, &got); err != nil {
 		t.Fatal(err)
 	}
+
 	seen := ""
 	for _, c := range got.Subscriptions["s"].Consumers {
 		seen += fmt.Sprint(c.Name, c.Permits, " ")
 	}
+
 	if want := "a2000 b2000 b1000 "; seen != want || len(got.Publishers) != 2 {
 		t.Errorf("consumers %q, want %q, and %d producers, want 2", seen, want, len(got.Publishers))
 	}
+
 	for _, member := range []string{
 		"address", "connectedSince", "clientVersion", `"metadata":{}`, "producerName", "accessMode",
 	} {
@@ -135,11 +142,13 @@ func TestStatsValues(t *testing.T) {
 	if err := <-done; err != nil {
 		t.Fatal(err)
 	}
+
 	var got topics.TopicStats
 	err := json.Unmarshal(admintest.Get(t, server, "/admin/v2/persistent/public/default/v/stats"), &got)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	s := got.Subscriptions["s"]
 	for what, ok := range map[string]bool{
 		"messages in":   got.MessagesIn == 10,
@@ -168,8 +177,10 @@ func TestStatsValues(t *testing.T) {
 			t.Errorf("%s is wrong", what)
 		}
 	}
+
 	query := "/stats?excludePublishers=true&excludeConsumers=true&subscriptionBacklogSize=false&unknown=1"
 	short := string(admintest.Get(t, server, "/admin/v2/persistent/public/default/v"+query))
+
 	for _, want := range []string{`"publishers":[]`, `"consumers":[]`, `"backlogSize":-1`, `"msgBacklog":1`} {
 		if !strings.Contains(short, want) {
 			t.Errorf("%s is not in %s", want, short)
@@ -183,10 +194,12 @@ func readCompactJSON(t testing.TB, file string) string {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	var out bytes.Buffer
 	if err := json.Compact(&out, raw); err != nil {
 		t.Fatal(err)
 	}
+
 	return out.String()
 }
 
@@ -196,6 +209,7 @@ func checkSameFields(t *testing.T, file string, got []byte) {
 	want := fieldsByPath(t, []byte(readCompactJSON(t, file)))
 	actual := fieldsByPath(t, got)
 	delete(want, "/cursors/pulsar.dedup") // deduplication uses no cursor here
+
 	for path, names := range want {
 		if actual[path] == "" {
 			t.Errorf("%s: no object at %s", file, path)
@@ -231,6 +245,7 @@ func walk(t *testing.T, d *json.Decoder, path, name string, all map[string]strin
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	switch token {
 	case json.Delim('{'):
 		var names []string
@@ -239,23 +254,29 @@ func walk(t *testing.T, d *json.Decoder, path, name string, all map[string]strin
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			names = append(names, key.(string))
 			next := key.(string)
 			if name == "partitions" {
 				next = "*"
 			}
+
 			walk(t, d, path+"/"+next, next, all)
 		}
+
 		if !mapFields[name] && len(names) > 0 {
 			all[path] = strings.Join(names, " ")
 		}
+
 		_, err = d.Token()
 	case json.Delim('['):
 		for d.More() {
 			walk(t, d, path+"[]", "", all)
 		}
+
 		_, err = d.Token()
 	}
+
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -272,6 +293,7 @@ func TestCountersSurviveUnloading(t *testing.T) {
 				t.Errorf("%s: %s is %v, want %v", when, metric, got, n)
 			}
 		}
+
 		var stats struct {
 			MsgInCounter, MsgOutCounter float64
 			Subscriptions               map[string]struct{ MsgOutCounter float64 }
@@ -279,6 +301,7 @@ func TestCountersSurviveUnloading(t *testing.T) {
 		if err := json.Unmarshal(admintest.Get(t, server, admintest.TopicPath+"/stats"), &stats); err != nil {
 			t.Fatal(err)
 		}
+
 		if stats.MsgInCounter != n || stats.MsgOutCounter != n || stats.Subscriptions["s"].MsgOutCounter != n {
 			t.Errorf("%s: stats %+v, want %v for each", when, stats, n)
 		}
@@ -293,6 +316,7 @@ func TestCountersSurviveUnloading(t *testing.T) {
 		admintest.MustDo(t, server, http.MethodPut, admintest.TopicPath+"/unload", "", http.StatusNoContent)
 		want("after unloading", float64(2*round+2))
 	}
+
 	admintest.MustDo(t, server, http.MethodDelete, admintest.TopicPath, "", http.StatusNoContent)
 	admintest.OpenTopic(t, server, name)
 	want("in a new topic of the same name", 0)

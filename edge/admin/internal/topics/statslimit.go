@@ -32,6 +32,7 @@ func (b *statsBudget) charge(t *edge.TopicStats, o statsOptions) error {
 			n += publisherStatsBytes + textCopies*(int64(len(p.Name)+len(p.Version))+memory.PropertiesBytes(p.Metadata))
 		}
 	}
+
 	for name, sub := range t.Subscriptions {
 		n += subscriptionStatsBytes + textCopies*(int64(len(name))+memory.PropertiesBytes(sub.Properties))
 		for i := range sub.Consumers {
@@ -41,11 +42,13 @@ func (b *statsBudget) charge(t *edge.TopicStats, o statsOptions) error {
 			}
 		}
 	}
+
 	*b -= statsBudget(n)
 	if *b < 0 {
 		return rest.Errorf(http.StatusPreconditionFailed,
 			"Not enough memory for these statistics: a response may use a fifth of limits.memory; "+
 				"set excludePublishers=true, excludeConsumers=true or perPartition=false, or raise limits.memory")
 	}
+
 	return nil
 }

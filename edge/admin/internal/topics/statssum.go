@@ -9,11 +9,13 @@ func addPublishers(sum, more []publisherStats) []publisherStats {
 		if i == len(sum) {
 			sum = append(sum, publisherStats{})
 		}
+
 		s := &sum[i]
 		s.RateIn += p.RateIn
 		s.ThroughputIn += p.ThroughputIn
 		s.AverageSize = rate(averageSize(float64(s.ThroughputIn), float64(s.RateIn)))
 	}
+
 	return sum
 }
 
@@ -25,6 +27,7 @@ func addConsumers(sum, more []consumerStats) []consumerStats {
 	for i, c := range sum {
 		unmatched[c.Name] = append(unmatched[c.Name], i)
 	}
+
 	for _, c := range more {
 		i := len(sum)
 		if p := unmatched[c.Name]; len(p) > 0 {
@@ -37,8 +40,10 @@ func addConsumers(sum, more []consumerStats) []consumerStats {
 				LastConsumedTime: rest.FormatMillis(0),
 			})
 		}
+
 		sum[i].add(&c)
 	}
+
 	return sum
 }
 

@@ -214,6 +214,7 @@ func (t *topicStats) add(o *topicStats) {
 			sum = sub
 			sum.Consumers = addConsumers([]consumerStats{}, sub.Consumers)
 		}
+
 		t.Subscriptions[name] = sum
 	}
 }
@@ -242,6 +243,7 @@ func (s *subscriptionStats) add(o *subscriptionStats) {
 		s.KeySharedMode = o.KeySharedMode
 		s.OutOfOrder = o.OutOfOrder
 	}
+
 	if o.Paused != "" {
 		s.Paused = o.Paused
 	}
@@ -257,9 +259,11 @@ func (r rate) MarshalJSON() ([]byte, error) {
 	if math.IsNaN(f) || math.IsInf(f, 0) {
 		f = 0
 	}
+
 	s := strconv.FormatFloat(f, 'f', -1, 64)
 	if !strings.Contains(s, ".") {
 		s += ".0"
 	}
+
 	return []byte(s), nil
 }

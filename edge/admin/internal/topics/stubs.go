@@ -18,7 +18,9 @@ func (s *topicService) stubRoutes(rt *rest.Router) {
 			if !s.Broker.Exists(name) {
 				return nil, edge.ErrTopicNotFound
 			}
+
 			none := messageID{Ledger: -1, Entry: -1, Partition: -1, BatchIndex: -1}
+
 			return map[string]any{"status": "NOT_RUN", "lastError": "", "firstUnoffloadedMessage": none}, nil
 		})
 	rt.HandlePersistentTopic("GET", "/shadowSource",
@@ -36,12 +38,16 @@ func (s *topicService) replicationStatus(r *http.Request, name edge.TopicName, s
 		return nil, rest.Errorf(http.StatusMethodNotAllowed,
 			"Cannot get replicated subscriptions on non-persistent topics")
 	}
+
 	status := map[string]bool{}
+
 	return status, s.ForEachPartition(r, name, subscription, func(t *topic.Topic) error {
 		if !slices.Contains(t.Subscriptions().Names(), subscription) {
 			return edge.ErrSubscriptionNotFound
 		}
+
 		status[t.Name().String()] = false
+
 		return nil
 	})
 }
@@ -52,12 +58,15 @@ func (s *topicService) setReplicationStatus(r *http.Request, name edge.TopicName
 	if err != nil {
 		return nil, err
 	}
+
 	var on bool
 	if json.Unmarshal(data, &on) != nil {
 		return nil, rest.Errorf(http.StatusBadRequest, "Body must be true or false")
 	}
+
 	if _, err := s.replicationStatus(r, name, subscription); err != nil || !on {
 		return nil, err
 	}
+
 	return nil, rest.Errorf(http.StatusNotImplemented, "Subscriptions are not replicated by this broker")
 }

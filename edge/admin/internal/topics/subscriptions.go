@@ -33,6 +33,7 @@ func (s *subscriptionService) listSubscriptions(r *http.Request, name edge.Topic
 		return nil
 	})
 	slices.Sort(names)
+
 	return slices.Compact(names), err
 }
 
@@ -56,8 +57,10 @@ func (p *resetPosition) UnmarshalJSON(data []byte) error {
 		default:
 			return errors.New(`a position must be a message ID object, "earliest" or "latest"`)
 		}
+
 		return nil
 	}
+
 	var id struct {
 		Ledger     rest.Int          `json:"ledgerId"`
 		Entry      rest.Int          `json:"entryId"`
@@ -68,13 +71,16 @@ func (p *resetPosition) UnmarshalJSON(data []byte) error {
 	if err := rest.UnmarshalKnown(data, &id); err != nil {
 		return err
 	}
+
 	p.position = edge.Position{Ledger: int64(id.Ledger), Entry: int64(id.Entry)}
 	if p.position.Ledger == math.MaxInt64 { // old clients truncate the entry ID of "latest"
 		p.position = edge.Latest
 	}
+
 	p.excluded = id.Excluded
 	p.properties = id.Properties
 	p.batch = id.BatchIndex != nil && *id.BatchIndex >= 0
+
 	return nil
 }
 
@@ -84,6 +90,7 @@ func decodePosition(r *http.Request) (p resetPosition, err error) {
 	if err == nil && !present {
 		err = rest.Errorf(http.StatusBadRequest, "Body must be a message ID")
 	}
+
 	return p, err
 }
 
@@ -94,6 +101,7 @@ func (p resetPosition) firstEntry() edge.Position {
 	if isEntry && p.excluded && !p.batch {
 		return p.position.Next()
 	}
+
 	return p.position
 }
 
@@ -103,10 +111,12 @@ func (s *subscriptionService) createSubscription(
 	if err := s.Broker.Authorizer().AllowConsume(rest.Role(r), name, subscription); err != nil {
 		return nil, err
 	}
+
 	at := resetPosition{position: edge.Latest}
 	if _, err := rest.DecodeBody(r, &at); err != nil {
 		return nil, err
 	}
+
 	create := s.Broker.AutoCreates(name)
 	for _, n := range s.Expand(name) {
 		err := s.Broker.WithTopic(r.Context(), n, create, func(t *topic.Topic) error {
@@ -116,13 +126,16 @@ func (s *subscriptionService) createSubscription(
 		if errors.Is(err, edge.ErrNotAllowed) && n.IsPersistent() { // the topic has reached its subscription limit
 			err = rest.Errorf(http.StatusConflict, "Exceed the maximum number of subscriptions of the topic: %s", n)
 		}
+
 		if errors.Is(err, edge.ErrTopicNotFound) && !create {
 			err = rest.Errorf(http.StatusPreconditionFailed, "Topic does not exist and cannot be auto-created")
 		}
+
 		if err != nil {
 			return nil, err
 		}
 	}
+
 	return nil, nil
 }
 
@@ -142,9 +155,11 @@ func (s *subscriptionService) deleteSubscription(
 			return nil, rest.SubscriptionError(err, n, subscription)
 		}
 	}
+
 	if !deleted {
 		return nil, rest.Errorf(http.StatusNotFound, "Subscription not found")
 	}
+
 	return nil, nil
 }
 
@@ -153,6 +168,7 @@ func (s *subscriptionService) resetToTime(r *http.Request, name edge.TopicName, 
 	if err != nil {
 		return nil, rest.Errorf(http.StatusNotFound, "%q is not a timestamp", r.PathValue("timestamp"))
 	}
+
 	return nil, s.reset(r, name, subscription, edge.SeekTarget{Time: ms, ByTime: true})
 }
 
@@ -161,10 +177,12 @@ func (s *subscriptionService) resetToID(r *http.Request, name edge.TopicName, su
 		return nil, rest.Errorf(http.StatusMethodNotAllowed,
 			"Reset-cursor at position is not allowed for partitioned-topic")
 	}
+
 	to, err := decodePosition(r)
 	if err != nil {
 		return nil, err
 	}
+
 	return nil, s.reset(r, name, subscription, edge.SeekTarget{Position: to.firstEntry()})
 }
 

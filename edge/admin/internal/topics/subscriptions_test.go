@@ -34,6 +34,7 @@ func TestExpiryAndSkips(t *testing.T) {
 	for _, sub := range []string{"s", "read"} {
 		admintest.MustDo(t, server, http.MethodPut, base+"/subscription/"+sub, `"earliest"`, http.StatusNoContent)
 	}
+
 	admintest.Subscribe(t, topic, edge.SubscribeOptions{
 		Name:    "read",
 		Type:    edge.Exclusive,
@@ -95,14 +96,17 @@ func TestExpiryAndSkips(t *testing.T) {
 		if got.Code != x.status || !strings.Contains(got.Body.String(), x.part) {
 			t.Errorf("%s: %d %q, want %d %q", x.path, got.Code, got.Body, x.status, x.part)
 		}
+
 		sub := "s"
 		if strings.Contains(x.path, "/read/") || strings.Contains(x.part, "subscription read") {
 			sub = "read"
 		}
+
 		if actual := topic.Stats().Subscriptions[sub].Backlog; actual != x.left {
 			t.Errorf("%s: backlog of %s is %d, want %d", x.path, sub, actual, x.left)
 		}
 	}
+
 	if st := topic.Stats().Subscriptions["read"]; st.Expired != 6 || st.LastExpire == 0 {
 		t.Errorf("expired %d at %d", st.Expired, st.LastExpire)
 	}
@@ -116,11 +120,13 @@ func TestBulkRequestsSkipProtectedSubscriptions(t *testing.T) {
 	})
 	topic := admintest.OpenTopic(t, server, "persistent://public/default/e")
 	const base = "/admin/v2/persistent/public/default/e"
+
 	for _, sub := range []string{"s", "up"} {
 		if err := topic.Subscriptions().Create(t.Context(), sub, edge.Earliest); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	admintest.Produce(t, topic, "p", 0, "0", "1").Close(nil)
 	left := func(path string, s, up int64) {
 		t.Helper()
@@ -152,9 +158,11 @@ func TestUnforwardedBacklogRequiresForcedDeletion(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	admintest.Produce(t, topic, "p", 0, "0", "1").Close(nil)
 	admintest.Produce(t, partition, "p", 0, "0").Close(nil)
 	admintest.MustDo(t, server, http.MethodDelete, base, "", http.StatusPreconditionFailed)
+
 	for _, c := range []struct{ path, reason string }{
 		{
 			base + "/subscription/parked",
@@ -170,6 +178,7 @@ func TestUnforwardedBacklogRequiresForcedDeletion(t *testing.T) {
 		if got.Code != http.StatusPreconditionFailed || !strings.Contains(got.Body.String(), c.reason) {
 			t.Errorf("%s: %d %q", c.path, got.Code, got.Body)
 		}
+
 		admintest.MustDo(t, server, http.MethodDelete, c.path+"?force=true", "", http.StatusNoContent)
 	}
 }

@@ -26,6 +26,7 @@ func (s *topicService) topicRoutes(rt *rest.Router) {
 			return s.listPartitioned(r, domain)
 		})
 	}
+
 	rt.HandleTopic("PUT", "", rest.TenantAdmin, s.createTopic)
 	rt.HandleTopic("DELETE", "", rest.TenantAdmin, s.deleteTopic)
 	rt.HandleTopic("PUT", "/unload", rest.TenantAdmin, s.unloadTopic)
@@ -59,10 +60,12 @@ func (s *topicService) lastMessageID(r *http.Request, name edge.TopicName) (any,
 	if !s.Broker.Exists(name) {
 		return nil, edge.ErrTopicNotFound
 	}
+
 	if !name.IsPersistent() {
 		return nil, rest.Errorf(http.StatusMethodNotAllowed,
 			"GetLastMessageId on a non-persistent topic is not allowed")
 	}
+
 	return s.Query(r, name, func(t *topic.Topic) (any, error) {
 		last := t.LastID()
 		id := newMessageID(name, last.Last)
@@ -71,6 +74,7 @@ func (s *topicService) lastMessageID(r *http.Request, name edge.TopicName) (any,
 			id.Outstanding = new(0)
 			id.OriginalSize = new(0)
 		}
+
 		return id, nil
 	})
 }
@@ -80,6 +84,7 @@ func (s *topicService) listTopics(r *http.Request, domain string) (any, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	names := s.Broker.Names(ns)
 	if only := r.URL.Query().Get("bundle"); only != "" {
 		names = slices.DeleteFunc(names, func(n edge.TopicName) bool {
@@ -87,6 +92,7 @@ func (s *topicService) listTopics(r *http.Request, domain string) (any, error) {
 			return err != nil || bundle != only
 		})
 	}
+
 	return backend.VisibleNames(names, domain), nil
 }
 
@@ -95,19 +101,24 @@ func (s *topicService) createTopic(r *http.Request, name edge.TopicName) (any, e
 	if err != nil {
 		return nil, err
 	}
+
 	if err := s.checkPartitionName(name); err != nil {
 		return nil, err
 	}
+
 	if err := s.Broker.CreateTopic(r.Context(), name); err != nil {
 		if errors.Is(err, edge.ErrLimit) && !errors.As(err, new(*edge.HintError)) {
 			// Pulsar 4.0.7 uses 412 only for partitioned topics
 			return nil, rest.Errorf(http.StatusConflict, "Exceed maximum number of topics in namespace.")
 		}
+
 		return nil, rest.Reword(err, edge.ErrExists, "This topic already exists")
 	}
+
 	if len(properties) == 0 {
 		return nil, nil
 	}
+
 	return nil, s.changeProperties(r, name, func(current map[string]string) { maps.Copy(current, properties) })
 }
 
@@ -118,6 +129,7 @@ func (s *topicService) checkPartitionName(name edge.TopicName) error {
 	if index < 0 {
 		return nil
 	}
+
 	n, ok := s.Broker.Catalog().Partitions(base)
 	switch {
 	case !ok:
@@ -129,6 +141,7 @@ func (s *topicService) checkPartitionName(name edge.TopicName) error {
 			`Can't create topic %s with "-partition-" followed by a number smaller than number of partition of partitioned topic %s`,
 			name.Local, base.Local)
 	}
+
 	return nil
 }
 
@@ -137,14 +150,17 @@ func (s *topicService) deleteTopic(r *http.Request, name edge.TopicName) (any, e
 		return nil, rest.Errorf(http.StatusConflict,
 			"%s is a partitioned topic, instead of calling delete topic, please call delete-partitioned-topic.", name)
 	}
+
 	err := s.Broker.Delete(r.Context(), name, rest.BoolParam(r, "force"))
 	if errors.Is(err, edge.ErrTopicNotFound) && !name.IsPersistent() {
 		return nil, nil // a non-persistent topic disappears with its last client
 	}
+
 	if errors.Is(err, edge.ErrTopicInUse) {
 		err = rest.Reword(err, edge.ErrTopicInUse, "Topic has %d connected producers/consumers",
 			s.countClients(r.Context(), name))
 	}
+
 	return nil, err
 }
 
@@ -154,10 +170,12 @@ func (s *topicService) countClients(ctx context.Context, name edge.TopicName) in
 	if err != nil {
 		return 0
 	}
+
 	n := len(stats.Publishers) + stats.Waiting
 	for _, sub := range stats.Subscriptions {
 		n += len(sub.Consumers)
 	}
+
 	return n
 }
 
@@ -171,6 +189,7 @@ func (s *topicService) unloadTopic(r *http.Request, name edge.TopicName) (any, e
 			return nil, rest.TopicError(err, n)
 		}
 	}
+
 	return nil, nil
 }
 
@@ -178,10 +197,13 @@ func (s *topicService) terminateTopic(r *http.Request, name edge.TopicName) (any
 	if !name.IsPersistent() {
 		return nil, rest.Errorf(http.StatusNotAcceptable, "Need to provide a persistent topic name")
 	}
+
 	if s.IsPartitioned(name) {
 		return nil, rest.Errorf(http.StatusMethodNotAllowed, "Termination of a partitioned topic is not allowed")
 	}
+
 	last, err := s.Broker.Terminate(r.Context(), name)
+
 	return newMessageID(name, last), err
 }
 
@@ -191,14 +213,17 @@ func (s *topicService) terminatePartitions(r *http.Request, name edge.TopicName)
 		return nil, rest.Errorf(http.StatusMethodNotAllowed,
 			"Termination of a non-partitioned topic is not allowed using partitioned-terminate, please use terminate commands")
 	}
+
 	lastIDs := make(map[int]messageID, n)
 	for i, partition := range s.Expand(name) {
 		last, err := s.Broker.Terminate(r.Context(), partition)
 		if err != nil {
 			return nil, rest.TopicError(err, partition)
 		}
+
 		lastIDs[i] = messageID{Ledger: last.Ledger, Entry: last.Entry, Partition: -1, BatchIndex: -1}
 	}
+
 	return lastIDs, nil
 }
 
@@ -207,6 +232,7 @@ func (s *topicService) trimTopic(r *http.Request, name edge.TopicName) (any, err
 	if !name.IsPersistent() {
 		return nil, rest.Errorf(http.StatusMethodNotAllowed, "Trim on a non-persistent topic is not allowed")
 	}
+
 	return rest.Empty{}, s.ForEachPartition(r, name, "", func(t *topic.Topic) error {
 		return t.Retention().TrimNow(r.Context(), false)
 	})
@@ -218,10 +244,12 @@ func (s *topicService) truncateTopic(r *http.Request, name edge.TopicName) (any,
 	if !name.IsPersistent() {
 		return nil, rest.Errorf(http.StatusNotAcceptable, "Need to provide a persistent topic name")
 	}
+
 	return nil, s.ForEachPartition(r, name, "", func(t *topic.Topic) error {
 		if err := backend.ClearBacklog(r.Context(), t, ""); err != nil {
 			return err
 		}
+
 		return t.Retention().TrimNow(r.Context(), true)
 	})
 }

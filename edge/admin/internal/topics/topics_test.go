@@ -38,14 +38,17 @@ func TestTrim(t *testing.T) {
 	topic := admintest.OpenTopic(t, server, "persistent://public/default/trimmed")
 	admintest.Produce(t, topic, "p", 0, "a", "b")
 	admintest.MustDo(t, server, http.MethodPut, base+"parts/partitions", "2", http.StatusNoContent)
+
 	for _, name := range []string{"trimmed", "parts", "parts-partition-1"} {
 		if body := admintest.MustDo(t, server, http.MethodPost, base+name+"/trim", "", http.StatusOK); len(body) > 0 {
 			t.Errorf("%s: %s", name, body)
 		}
 	}
+
 	if n, _, _ := topic.Ledgers().Totals(); n != 0 {
 		t.Errorf("%d entries remain after the trim, want 0", n)
 	}
+
 	admintest.MustDo(t, server, http.MethodPost, base+"none/trim", "", http.StatusNotFound)
 	admintest.OpenTopic(t, server, "non-persistent://public/default/fleeting")
 	admintest.MustDo(t, server, http.MethodPost, "/admin/v2/non-persistent/public/default/fleeting/trim", "",
@@ -60,11 +63,13 @@ func TestLastMessageID(t *testing.T) {
 	if !strings.Contains(got, `"entryId":-1,"partitionIndex":-1,"batchIndex":-1,"batchSize":0}`) {
 		t.Errorf("empty topic: %s", got)
 	}
+
 	admintest.Produce(t, topic, "single", 0, "a").Close(nil)
 	if got := string(admintest.Get(t, server, path)); !strings.HasSuffix(got,
 		`"entryId":0,"partitionIndex":-1,"batchIndex":-1,"batchSize":0}`) {
 		t.Errorf("single message: %s", got)
 	}
+
 	admintest.Produce(t, topic, "batch", 5, "b").Close(nil)
 	want := `"entryId":1,"partitionIndex":-1,"batchIndex":4,"batchSize":0,"outstandingAcksInSameBatch":0,"originalBatchSize":0}`
 	if got := string(admintest.Get(t, server, path)); !strings.HasSuffix(got, want) {
@@ -97,13 +102,16 @@ func TestCompaction(t *testing.T) {
 	if got := status("c"); got != never {
 		t.Errorf("status before compaction = %s, want NOT_RUN", got)
 	}
+
 	awaitSuccess := func(name string) {
 		t.Helper()
+
 		for deadline := time.Now().Add(10 * time.Second); strings.Contains(status(name), "RUNNING"); {
 			if time.Now().After(deadline) {
 				t.Fatal("compaction did not finish")
 			}
 		}
+
 		if got := status(name); got != good {
 			t.Errorf("status of %s after compaction = %s, want SUCCESS", name, got)
 		}
@@ -122,6 +130,7 @@ func TestCompaction(t *testing.T) {
 			t.Errorf("%s is not in %s", part, stats)
 		}
 	}
+
 	all := string(admintest.Get(t, server, base+"c/internalStats"))
 	if !strings.Contains(all, `"compactedLedger":{"ledgerId":0,"entries":1,`) {
 		t.Errorf("no compacted ledger in %s", all)

@@ -29,6 +29,7 @@ func (s *txnService) transactionRoutes(rt *rest.Router) {
 	rt.Handle("GET"+root+"transactionBufferStats"+topicPath, rest.TenantAdmin,
 		s.topicTxnStats(func(t *topic.Topic, _ string) any {
 			stats := t.Stats()
+
 			return map[string]any{
 				"state": "Ready", "maxReadPosition": t.ReadLimit().String(), "ongoingTxnSize": stats.Transactions,
 				"totalAbortedTransactions": stats.Aborted,
@@ -42,10 +43,12 @@ func (s *txnService) transactionRoutes(rt *rest.Router) {
 					n++
 				}
 			}
+
 			state := "None" // Pulsar's state before the first transaction
 			if n > 0 {
 				state = "Ready"
 			}
+
 			return map[string]any{"state": state, "ongoingTxnSize": n}
 		}))
 }
@@ -58,13 +61,16 @@ func (s *txnService) topicTxnStats(stats func(t *topic.Topic, subscription strin
 		if err != nil {
 			return nil, err
 		}
+
 		sub := r.PathValue("subscription")
 		value, err = s.Query(r, name, func(t *topic.Topic) (any, error) {
 			if sub != "" && !slices.Contains(t.Subscriptions().Names(), sub) {
 				return nil, edge.ErrSubscriptionNotFound
 			}
+
 			return stats(t, sub), nil
 		})
+
 		return value, rest.SubscriptionError(err, name, sub)
 	}
 }
@@ -76,6 +82,7 @@ func coordinatorParam(r *http.Request) (named bool, err error) {
 	if id != "" && id != "0" {
 		return true, rest.Errorf(http.StatusNotFound, "Transaction coordinator not found! coordinator id : %s", id)
 	}
+
 	return id != "", nil
 }
 
@@ -84,15 +91,18 @@ func (s *txnService) coordinatorStats(r *http.Request) (any, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	all := s.Broker.Coordinator().All()
 	last := uint64(0)
 	for i := range all {
 		last = max(last, all[i].ID.Least)
 	}
+
 	stats := map[string]any{"state": "Ready", "leastSigBits": last, "ongoingTxnSize": len(all)}
 	if named {
 		return stats, nil
 	}
+
 	return map[string]any{"0": stats}, nil
 }
 
@@ -102,16 +112,19 @@ func (s *txnService) slowTransactions(r *http.Request) (any, error) {
 	if _, err := coordinatorParam(r); err != nil {
 		return nil, err
 	}
+
 	ms, err := strconv.ParseInt(r.PathValue("timeout"), 10, 64)
 	if err != nil {
 		return nil, rest.Errorf(http.StatusNotFound, "%q is not a number", r.PathValue("timeout"))
 	}
+
 	slow := map[string]transactionMetadata{}
 	for _, info := range s.Broker.Coordinator().All() {
 		if s.Broker.Options().Clock().Sub(info.Opened).Milliseconds() > ms {
 			slow[info.ID.String()] = newTransactionMetadata(&info)
 		}
 	}
+
 	return slow, nil
 }
 
@@ -120,8 +133,10 @@ func (s *txnService) abortTransaction(r *http.Request) (any, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	ended := make(chan error, 1)
 	s.Broker.Coordinator().End(id, false, func(err error) { ended <- err })
+
 	select {
 	case err = <-ended:
 		return nil, transactionError(err, id)
@@ -152,10 +167,12 @@ func (s *txnService) getTransaction(r *http.Request) (any, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	info, err := s.Broker.Coordinator().Info(id)
 	if err != nil {
 		return nil, transactionError(err, id)
 	}
+
 	hidden := func(topic string) bool {
 		name, err := edge.ParseTopicName(topic)
 		return err != nil ||
@@ -164,6 +181,7 @@ func (s *txnService) getTransaction(r *http.Request) (any, error) {
 	state := newTransactionMetadata(&info)
 	maps.DeleteFunc(state.Produced, func(topic string, _ struct{}) bool { return hidden(topic) })
 	maps.DeleteFunc(state.Acked, func(topic string, _ map[string]struct{}) bool { return hidden(topic) })
+
 	return state, nil
 }
 
@@ -179,11 +197,14 @@ func newTransactionMetadata(info *txn.Info) transactionMetadata {
 	for _, topic := range info.Topics {
 		state.Produced[topic] = struct{}{}
 	}
+
 	for _, sub := range info.Subscriptions {
 		if state.Acked[sub.Topic] == nil {
 			state.Acked[sub.Topic] = map[string]struct{}{}
 		}
+
 		state.Acked[sub.Topic][sub.Subscription] = struct{}{}
 	}
+
 	return state
 }

@@ -40,6 +40,7 @@ func (g *Group) Lag() (records int64) {
 	for _, o := range g.Offsets {
 		records += o.Lag
 	}
+
 	return records
 }
 

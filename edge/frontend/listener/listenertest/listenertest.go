@@ -14,6 +14,7 @@ func ServeOne(limiter *memory.Limiter, o listener.Options, socket net.Conn, serv
 	done := make(chan struct{})
 	s := listener.NewServer("test", limiter, o, func(c *listener.Conn) {
 		defer close(done)
+
 		serve(c)
 	})
 	Hand(s.Serve, socket)
@@ -37,6 +38,7 @@ func (l *oneConn) Accept() (socket net.Conn, err error) {
 	if socket == nil {
 		err = net.ErrClosed
 	}
+
 	return socket, err
 }
 

@@ -29,6 +29,7 @@ func Only(filters []string) *List {
 	for i, f := range filters {
 		l.everyone[i] = rule{filter: f, access: read | write}
 	}
+
 	return l
 }
 
@@ -75,6 +76,7 @@ func (l *List) allows(c Client, name string, want access) bool {
 			}
 		}
 	}
+
 	return false
 }
 
@@ -98,6 +100,7 @@ func (l *List) CanSubscribe(c Client, topicFilter string) bool {
 			}
 		}
 	}
+
 	return false
 }
 
@@ -114,6 +117,7 @@ func (l *List) CanReadAll(c Client, topicFilter string) bool {
 			}
 		}
 	}
+
 	return false
 }
 
@@ -123,6 +127,7 @@ func (l *List) Readable(c Client, topicFilter string) string {
 	if l.CanReadAll(c, topicFilter) {
 		return ""
 	}
+
 	var lines []string
 	for step, rules := range l.rulesFor(c) {
 		for _, r := range rules {
@@ -131,7 +136,9 @@ func (l *List) Readable(c Client, topicFilter string) string {
 			}
 		}
 	}
+
 	slices.Sort(lines)
+
 	return "only\n" + strings.Join(slices.Compact(lines), "")
 }
 
@@ -143,6 +150,7 @@ func (l *List) GrantsAny(c Client) bool {
 			if r.access != deny && len(denied) == 0 && r.appliesTo(c) {
 				return true // without the cost of expand
 			}
+
 			switch f, ok := r.expand(c); {
 			case !ok:
 			case r.access == deny:
@@ -152,6 +160,7 @@ func (l *List) GrantsAny(c Client) bool {
 			}
 		}
 	}
+
 	return false
 }
 
@@ -165,6 +174,7 @@ func (l *List) rulesFor(c Client) [2][]rule {
 	if l.everyone != nil {
 		return [2][]rule{l.everyone}
 	}
+
 	own := l.anonymous
 	patterns := l.patterns
 	if c.Anonymous {
@@ -172,11 +182,13 @@ func (l *List) rulesFor(c Client) [2][]rule {
 	} else {
 		own = l.users[c.Role]
 	}
+
 	// Otherwise a client could evade a pattern that denies by its choice of identifier.
 	evades := (l.deniesByID && !substitutable(c.ID)) || (l.deniesByRole && !c.Anonymous && !substitutable(c.Role))
 	if evades || filter.HasWildcard(c.ID) || filter.HasWildcard(c.Role) {
 		patterns = nil
 	}
+
 	return [2][]rule{own, patterns}
 }
 
@@ -194,7 +206,9 @@ func (r rule) expand(c Client) (string, bool) {
 	if !r.hasRole && !r.hasID {
 		return r.filter, true
 	}
+
 	f := strings.NewReplacer("%u", c.Role, "%c", c.ID).Replace(r.filter)
+
 	return f, r.appliesTo(c) && (f[0] != '$' || r.filter[0] == '$')
 }
 
@@ -203,10 +217,12 @@ func (r rule) matches(c Client, name string) bool {
 	if !r.hasRole && !r.hasID {
 		return filter.Match(r.filter, name)
 	}
+
 	pattern := r.filter
 	if !r.appliesTo(c) || (strings.HasPrefix(name, "$") && pattern[0] != '$') {
 		return false
 	}
+
 	for {
 		want, patternRest, patternMore := strings.Cut(pattern, "/")
 		level, nameRest, nameMore := strings.Cut(name, "/")
@@ -220,6 +236,7 @@ func (r rule) matches(c Client, name string) bool {
 		case !patternMore:
 			return false
 		}
+
 		pattern = patternRest
 		name = nameRest
 	}
@@ -238,11 +255,14 @@ func matchLevel(pattern, level string, c Client) bool {
 			want = c.ID
 			width = 2
 		}
+
 		if !strings.HasPrefix(level, want) {
 			return false
 		}
+
 		pattern = pattern[width:]
 		level = level[len(want):]
 	}
+
 	return level == ""
 }

@@ -48,6 +48,7 @@ func mustParse(t *testing.T, text string) *List {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	return l
 }
 
@@ -56,9 +57,11 @@ func accessOf(l *List, c Client, name string) (s string) {
 	if l.CanRead(c, name) {
 		s += "r"
 	}
+
 	if l.CanWrite(c, name) {
 		s += "w"
 	}
+
 	return s
 }
 
@@ -205,6 +208,7 @@ func FuzzACL(f *testing.F) {
 		if err != nil || filter.ValidateName(name) != nil || filter.ValidateFilter(topicFilter) != nil {
 			return
 		}
+
 		c := Client{Role: role, Anonymous: isAnonymous, ID: id}
 		for _, r := range l.rulesFor(c)[1] {
 			expanded, ok := r.expand(c)
@@ -212,6 +216,7 @@ func FuzzACL(f *testing.F) {
 				t.Errorf("pattern %q and its expansion %q disagree", r.filter, expanded)
 			}
 		}
+
 		_, plain, _ := filter.SplitShared(topicFilter)
 		if !l.CanSubscribe(c, topicFilter) && filter.Match(plain, name) && l.CanRead(c, name) {
 			t.Error("a filter that matches a readable topic was refused")

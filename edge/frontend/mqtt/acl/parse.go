@@ -20,6 +20,7 @@ func Parse(data []byte) (*List, error) {
 			return nil, fmt.Errorf("line %d: %w", number, err)
 		}
 	}
+
 	return p.list, nil
 }
 
@@ -32,13 +33,16 @@ func (p *parser) parseLine(line string) error {
 	if line == "" || line[0] == '#' {
 		return nil
 	}
+
 	keyword, rest := cutWord(line)
 	switch keyword {
 	case "user":
 		if rest == "" {
 			return errors.New(`"user" needs a user name`)
 		}
+
 		p.user = rest
+
 		return nil
 	case "topic", "pattern":
 		r, err := parseRule(rest)
@@ -52,8 +56,10 @@ func (p *parser) parseLine(line string) error {
 		default:
 			p.list.users[p.user] = addRule(p.list.users[p.user], r)
 		}
+
 		return nil
 	}
+
 	return fmt.Errorf("unknown keyword %.100q: expected user, topic or pattern", keyword)
 }
 
@@ -78,14 +84,17 @@ func parseRule(s string) (rule, error) {
 				"unknown access %.100q: expected read, write, readwrite or deny before a topic that contains a space",
 				word)
 	}
+
 	// A rule is never a shared subscription, so "$share/#" is as valid here as "share/#".
 	plain := r.filter
 	if _, _, shared := filter.SplitShared(plain); shared {
 		plain = plain[1:]
 	}
+
 	if err := filter.ValidateFilter(plain); err != nil {
 		return rule{}, fmt.Errorf("invalid topic %.100q: %w", r.filter, err)
 	}
+
 	return r, nil
 }
 
@@ -104,6 +113,7 @@ func addRule(rules []rule, r rule) []rule {
 	if r.access == deny {
 		return slices.Insert(rules, 0, r)
 	}
+
 	return append(rules, r)
 }
 
@@ -112,5 +122,6 @@ func cutWord(s string) (word, rest string) {
 	if i := strings.IndexAny(s, " \t"); i >= 0 {
 		return s[:i], strings.TrimLeft(s[i:], " \t")
 	}
+
 	return s, ""
 }

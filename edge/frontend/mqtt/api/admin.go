@@ -62,14 +62,17 @@ func (s Selection) Matches(clientID, role string, offline time.Duration) bool {
 	if (s.Role != "" && s.Role != role) || int64(offline/time.Second) < s.OfflineSeconds {
 		return false
 	}
+
 	parts := strings.Split(s.Match, "*")
 	rest, ok := strings.CutPrefix(clientID, parts[0])
 	if len(parts) == 1 {
 		return s.Match == "" || s.Match == clientID
 	}
+
 	for i := 1; ok && i < len(parts)-1; i++ {
 		_, rest, ok = strings.Cut(rest, parts[i])
 	}
+
 	return ok && strings.HasSuffix(rest, parts[len(parts)-1])
 }
 

@@ -54,6 +54,7 @@ func ledgerBytes(l edge.LedgerInfo) int64 { return l.Bytes + l.Entries()*entryOv
 func (t *Table) LimitGarbage(bytes int64) {
 	t.mu.Lock()
 	defer t.unlock()
+
 	t.compaction.limit = bytes
 	t.compaction.retryAt = 0
 	if t.failure == nil {
@@ -80,14 +81,17 @@ func (t *Table) runCompaction() {
 	if err != nil && ctx.Err() == nil {
 		t.logger.Warn("failed to compact a table; retrying after more writes", "err", err)
 	}
+
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	c := &t.compaction
 	c.running = false
 	if err != nil {
 		c.retryAt = t.logBytes + retryBytes
 		return
 	}
+
 	*c = compaction{forced: c.forced, limit: c.limit}
 	t.compactIfDueLocked()
 }
@@ -99,11 +103,14 @@ func (t *Table) compact(ctx context.Context) error {
 		if err := async.Wait(ctx, t.log.Roll); err != nil {
 			return err
 		}
+
 		c.end = t.log.Ledgers().Open.Start()
 	}
+
 	t.mu.Lock()
 	roundBytes := max(t.logBytes/rounds, minGarbage)
 	t.mu.Unlock()
+
 	for c.boundary = (edge.Position{}); c.boundary != c.end; {
 		var bytes int64
 		c.boundary = c.end
@@ -112,15 +119,19 @@ func (t *Table) compact(ctx context.Context) error {
 				c.boundary = edge.Min(l.Start(), c.end)
 				break
 			}
+
 			bytes += ledgerBytes(l)
 		}
+
 		if err := t.compactRound(ctx); err != nil {
 			return err
 		}
+
 		t.mu.Lock()
 		t.logBytes -= bytes
 		t.mu.Unlock()
 	}
+
 	return nil
 }
 
@@ -132,12 +143,14 @@ func (t *Table) compactRound(ctx context.Context) error {
 	if err := t.copyRecords(ctx, nil); err != nil {
 		return err
 	}
+
 	for found := true; found; {
 		var err error
 		if found, err = t.copyPass(ctx); err != nil {
 			return err
 		}
 	}
+
 	return async.Wait(ctx, func(done func(error)) { t.log.Trim(t.compaction.boundary, done) })
 }
 
@@ -150,14 +163,17 @@ func (t *Table) copyPass(ctx context.Context) (found bool, err error) {
 		if len(step) == 0 {
 			continue
 		}
+
 		found = true
 		if err := t.readRecords(step); err != nil {
 			return found, err
 		}
+
 		if err := t.copyRecords(ctx, step); err != nil {
 			return found, err
 		}
 	}
+
 	return found, ctx.Err()
 }
 
@@ -166,6 +182,7 @@ func (t *Table) copyPass(ctx context.Context) (found bool, err error) {
 func (t *Table) nextStep(from string) (step []location, next string, more bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	keys := 0
 	bytes := 0
 	t.index.ascend(from, func(it *item) bool {
@@ -175,12 +192,15 @@ func (t *Table) nextStep(from string) (step []location, next string, more bool) 
 			more = true
 			return false
 		}
+
 		if it.isStored() && it.position.Less(t.compaction.boundary) {
 			step = append(step, location{item: it, position: it.position})
 			bytes += len(it.key) + int(it.size)
 		}
+
 		return true
 	})
+
 	return step, next, more
 }
 
@@ -196,10 +216,12 @@ func (t *Table) readRecords(step []location) error {
 			want = append(want, edge.Range{First: l.position, Last: l.position})
 		}
 	}
+
 	result, err := t.log.Read(want, len(step), math.MaxInt)
 	if err != nil {
 		return err
 	}
+
 	for i := range step {
 		l := &step[i]
 		j, ok := slices.BinarySearchFunc(result.Entries, l.position, func(e edge.Entry, p edge.Position) int {
@@ -211,6 +233,7 @@ func (t *Table) readRecords(step []location) error {
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -220,15 +243,18 @@ func (t *Table) copyRecords(ctx context.Context, step []location) error {
 	return async.Wait(ctx, func(done func(error)) {
 		t.mu.Lock()
 		defer t.unlock()
+
 		if err := cmp.Or(ctx.Err(), t.failure); err != nil {
 			done(err)
 			return
 		}
+
 		for _, l := range step {
 			if l.record != nil && l.item.position == l.position && l.item.inFlight == 0 {
 				t.submitLocked(&write{item: l.item, record: l.record})
 			}
 		}
+
 		t.afterWritesLocked(done)
 	})
 }

@@ -36,15 +36,18 @@ func (w *write) inFlightBytes() int64 { return int64(len(w.record)) + inFlightOv
 func (t *Table) Flush(done func(error)) {
 	t.mu.Lock()
 	defer t.unlock()
+
 	if t.failure != nil {
 		t.failure = nil
 		t.log.Recover(func(error) {}) // if it fails, so do the writes that follow
 	}
+
 	for t.dirty.Len() > 0 {
 		w := t.dirty.Front().Value.(*write)
 		t.removeDirtyLocked(w)
 		t.submitLocked(w)
 	}
+
 	if done != nil {
 		t.afterWritesLocked(done)
 	}
@@ -55,6 +58,7 @@ func (t *Table) afterWritesLocked(done func(error)) {
 	if len(t.inFlight) == 0 {
 		t.submitLocked(&write{})
 	}
+
 	last := t.inFlight[len(t.inFlight)-1]
 	last.waiters = append(last.waiters, done)
 }
@@ -68,6 +72,7 @@ func (t *Table) submitLocked(w *write) {
 		t.log.Barrier(func(err error) { t.onWritten(failures, edge.Position{}, err) })
 		return
 	}
+
 	w.item.inFlight++
 	m := edge.Message{Meta: edge.EntryMetadata{Messages: 1}, Data: w.record}
 	t.log.Append(m, func(e edge.Entry, err error) { t.onWritten(failures, e.Position, err) })
@@ -77,6 +82,7 @@ func (t *Table) submitLocked(w *write) {
 func (t *Table) onWritten(failures int, p edge.Position, err error) {
 	t.mu.Lock()
 	defer t.unlock()
+
 	switch {
 	case failures != t.failures: // failLocked has dealt with it
 	case err != nil:
@@ -84,6 +90,7 @@ func (t *Table) onWritten(failures int, p edge.Position, err error) {
 	default:
 		t.confirmLocked(p)
 	}
+
 	t.notifyLocked()
 }
 
@@ -95,12 +102,14 @@ func (t *Table) confirmLocked(p edge.Position) {
 	if len(t.inFlight) == 0 {
 		t.inFlight = nil // free the array of a large flush
 	}
+
 	t.inFlightBytes -= w.inFlightBytes()
 	t.finishLocked(w, nil)
 	it := w.item
 	if it == nil {
 		return
 	}
+
 	t.index.update(it, func() {
 		it.inFlight--
 		it.setStored(w.record, p)
@@ -123,10 +132,12 @@ func (t *Table) failLocked(err error) {
 	for _, w := range failed {
 		t.finishLocked(w, err)
 	}
+
 	for _, w := range slices.Backward(failed) {
 		if w.item == nil {
 			continue
 		}
+
 		t.index.update(w.item, func() { w.item.inFlight-- })
 		if newest := w.item.change; newest == w {
 			w.dirty = t.dirty.PushFront(w)
@@ -142,6 +153,7 @@ func (t *Table) finishLocked(w *write, err error) {
 	for _, done := range w.waiters {
 		t.results = append(t.results, func() { done(err) })
 	}
+
 	w.waiters = nil
 }
 
@@ -151,15 +163,19 @@ func (t *Table) notifyLocked() {
 	if t.notifying {
 		return
 	}
+
 	t.notifying = true
 	for len(t.results) > 0 {
 		results := t.results
 		t.results = nil
 		t.unlock()
+
 		for _, report := range results {
 			report()
 		}
+
 		t.mu.Lock()
 	}
+
 	t.notifying = false
 }

@@ -35,6 +35,7 @@ func (it *item) currentSize() (int, bool) {
 	case it.change != nil:
 		return len(it.change.record.value()), !it.change.record.isTombstone()
 	}
+
 	return int(it.size), it.isStored()
 }
 
@@ -70,6 +71,7 @@ func (x *index) findOrAdd(key string) *item {
 		x.tree.ReplaceOrInsert(it)
 		x.memoryBytes += KeyBytes(key)
 	}
+
 	return it
 }
 
@@ -98,6 +100,7 @@ func (x *index) count(it *item, sign int) {
 		x.keys += sign
 		x.bytes += int64(sign * (len(it.key) + size))
 	}
+
 	if it.isStored() {
 		x.liveBytes += int64(sign) * diskBytes(len(it.key), int(it.size))
 	}
@@ -108,6 +111,7 @@ func (it *item) setStored(r record, p edge.Position) {
 	if r.isTombstone() {
 		p = edge.Position{}
 	}
+
 	it.position = p
 	it.size = int32(len(r.value()))
 }

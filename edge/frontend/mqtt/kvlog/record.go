@@ -26,6 +26,7 @@ func newRecord(kind byte, key string, value []byte) record {
 	memory.MakeRoom(size)
 	r := append(make([]byte, 0, size), kind)
 	r = binary.AppendUvarint(r, uint64(len(key)))
+
 	return append(append(r, key...), value...)
 }
 
@@ -34,8 +35,10 @@ func (r record) parse() (key, value []byte, ok bool) {
 	if len(r) == 0 || (r[0] != kindPut && r[0] != kindDelete) {
 		return nil, nil, false
 	}
+
 	d := varint.Decoder{Rest: r[1:]}
 	key = d.Bytes()
+
 	return key, slices.Clip(d.Rest), !d.Failed()
 }
 

@@ -21,5 +21,6 @@ func ReadStored(store edge.StoreView, name string, want func(key string) bool) (
 			values[string(key)] = bytes.Clone(value)
 		}
 	})
+
 	return values, err
 }

@@ -77,6 +77,7 @@ func Open(store edge.Store, name string, o Options) (*Table, error) {
 	if err != nil {
 		return nil, fmt.Errorf("open table %s: %w", name, err)
 	}
+
 	t := &Table{
 		name: name, log: log, account: o.Account, index: newIndex(),
 		logger: cmp.Or(o.Logger, slog.New(slog.DiscardHandler)).With("table", name),
@@ -88,17 +89,22 @@ func Open(store edge.Store, name string, o Options) (*Table, error) {
 			return nil, fmt.Errorf("open table %s: %w", name, err)
 		}
 	}
+
 	if t.lost > 0 {
 		t.logger.Error("records of a table are damaged and lost; their keys have an earlier state", "records", t.lost)
 	}
+
 	for i := range ledgers.Len() {
 		t.logBytes += ledgerBytes(ledgers.At(i))
 	}
+
 	t.tasks = async.NewGroup()
 	t.mu.Lock()
 	defer t.unlock()
+
 	t.compaction.forced = t.lost > 0 // the next Open then does not report the loss again
 	t.compactIfDueLocked()
+
 	return t, nil
 }
 
@@ -109,6 +115,7 @@ func (t *Table) replay(rest edge.EntryRange) error {
 		if err != nil {
 			return err
 		}
+
 		last := rest.First - 1
 		applied := int64(0)
 		for i := range result.Entries {
@@ -120,15 +127,19 @@ func (t *Table) replay(rest edge.EntryRange) error {
 				applied++
 			}
 		}
+
 		for _, lost := range result.Lost {
 			last = max(last, lost.Last.Entry)
 		}
+
 		if last < rest.First {
 			return fmt.Errorf("%w: the log returned nothing at %s", edge.ErrStorage, rest.Start())
 		}
+
 		t.lost += last - rest.First + 1 - applied
 		rest.First = last + 1
 	}
+
 	return nil
 }
 
@@ -138,10 +149,12 @@ func (t *Table) unlock() {
 	if t.closed {
 		bytes = 0
 	}
+
 	if t.account != nil && bytes != t.charged {
 		t.account.Add(bytes - t.charged)
 		t.charged = bytes
 	}
+
 	t.mu.Unlock()
 }
 
@@ -155,6 +168,7 @@ func (t *Table) Put(key string, value []byte) {
 	r := newRecord(kindPut, key, value)
 	t.mu.Lock()
 	defer t.unlock()
+
 	t.changeLocked(t.index.findOrAdd(key), r)
 }
 
@@ -164,11 +178,13 @@ func (t *Table) PutDeferred(key string, value []byte) {
 	r := newRecord(kindPut, key, value)
 	t.mu.Lock()
 	defer t.unlock()
+
 	it := t.index.findOrAdd(key)
 	if it.change != nil && it.change.dirty != nil {
 		t.changeLocked(it, r)
 		return
 	}
+
 	t.index.update(it, func() {
 		t.discardChangeLocked(it)
 		it.change = &write{item: it, record: r}
@@ -181,9 +197,11 @@ func (t *Table) PutDeferred(key string, value []byte) {
 func (t *Table) DeferredGrowth(key string, size int) int64 {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	if it := t.index.find(key); it != nil && it.change != nil && it.change.deferred != nil {
 		return int64(size - len(it.change.record.value()))
 	}
+
 	return int64(len(newRecord(kindPut, key, nil))+size) + dirtyOverhead
 }
 
@@ -191,6 +209,7 @@ func (t *Table) DeferredGrowth(key string, size int) int64 {
 func (t *Table) ReleaseDeferred() {
 	t.mu.Lock()
 	defer t.unlock()
+
 	for t.deferred.Len() > 0 {
 		w := t.deferred.Front().Value.(*write)
 		t.changeLocked(w.item, w.record)
@@ -201,6 +220,7 @@ func (t *Table) ReleaseDeferred() {
 func (t *Table) Delete(key string) {
 	t.mu.Lock()
 	defer t.unlock()
+
 	it := t.index.find(key)
 	switch _, exists := it.currentSize(); {
 	case !exists:
@@ -226,10 +246,12 @@ func (t *Table) discardChangeLocked(it *item) {
 	if it.change != nil && it.change.dirty != nil {
 		t.removeDirtyLocked(it.change)
 	}
+
 	if it.change != nil && it.change.deferred != nil {
 		t.deferred.Remove(it.change.deferred)
 		t.deferredBytes -= it.change.dirtyBytes()
 	}
+
 	it.change = nil
 }
 
@@ -243,6 +265,7 @@ func (t *Table) removeDirtyLocked(w *write) {
 func (t *Table) Size(key string) (int, bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	return t.index.find(key).currentSize()
 }
 
@@ -259,13 +282,16 @@ func (t *Table) Keys(from string, visit func(key string, size int) bool) {
 func (t *Table) nextKey(from string, inclusive bool) (key string, size int, ok bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	t.index.ascend(from, func(it *item) bool {
 		if inclusive || it.key != from {
 			key = it.key
 			size, ok = it.currentSize()
 		}
+
 		return !ok
 	})
+
 	return key, size, ok
 }
 
@@ -282,7 +308,9 @@ func (t *Table) Get(key string) ([]byte, bool, error) {
 		if exists {
 			state = *it
 		}
+
 		t.mu.Unlock()
+
 		switch {
 		case closed:
 			return nil, false, fmt.Errorf("read table %s: %w", t.name, edge.ErrClosed)
@@ -291,10 +319,12 @@ func (t *Table) Get(key string) ([]byte, bool, error) {
 		case state.change != nil:
 			return state.change.record.value(), true, nil
 		}
+
 		r, err := t.read(it, state.position)
 		if err != nil {
 			return nil, false, err
 		}
+
 		if r != nil {
 			return r.value(), true, nil
 		}
@@ -315,11 +345,13 @@ func (t *Table) Each(prefix string, visit func(key string, value []byte)) error 
 		if !strings.HasPrefix(it.key, prefix) {
 			return false
 		}
+
 		if _, exists := it.currentSize(); exists && it.change == nil {
 			all = append(all, stored{it.key, it.position})
 		} else if exists {
 			all = append(all, stored{key: it.key})
 		}
+
 		return true
 	})
 	t.mu.Unlock()
@@ -329,22 +361,27 @@ func (t *Table) Each(prefix string, visit func(key string, value []byte)) error 
 		for len(entries) > 0 && entries[0].Position.Less(s.at) {
 			entries = entries[1:]
 		}
+
 		if len(entries) == 0 && s.at != (edge.Position{}) {
 			result, _ := t.log.Read([]edge.Range{{First: s.at, Last: all[len(all)-1].at}}, stepRecords, stepBytes)
 			entries = result.Entries // Get handles a failure, and a record that is corrupt or has moved
 		}
+
 		if len(entries) > 0 && entries[0].Position == s.at && holdsValue(entries[0].Data, s.key) {
 			visit(s.key, record(entries[0].Data).value())
 			continue
 		}
+
 		value, ok, err := t.Get(s.key)
 		if err != nil {
 			return err
 		}
+
 		if ok {
 			visit(s.key, value)
 		}
 	}
+
 	return nil
 }
 
@@ -355,13 +392,16 @@ func (t *Table) read(it *item, p edge.Position) (record, error) {
 	if err != nil {
 		return nil, fmt.Errorf("read table %s: %w", t.name, err)
 	}
+
 	if len(result.Entries) == 1 && holdsValue(result.Entries[0].Data, it.key) {
 		return result.Entries[0].Data, nil
 	}
+
 	if t.dropCorrupt(it, p) {
 		t.logger.Error("a record of a table is damaged and lost",
 			"key", fmt.Sprintf("%.200q", it.key), "position", p.String())
 	}
+
 	return nil, nil
 }
 
@@ -376,15 +416,19 @@ func holdsValue(r record, key string) bool {
 func (t *Table) dropCorrupt(it *item, p edge.Position) bool {
 	t.mu.Lock()
 	defer t.unlock()
+
 	if t.closed || it.position != p {
 		return false
 	}
+
 	t.lost++
 	if it.change == nil { // without a tombstone, the next Open would find an earlier value
 		t.changeLocked(it, newRecord(kindDelete, it.key, nil))
 	}
+
 	t.index.update(it, func() { it.position = edge.Position{} })
 	t.compaction.forced = true
+
 	return true
 }
 
@@ -392,6 +436,7 @@ func (t *Table) dropCorrupt(it *item, p edge.Position) bool {
 func (t *Table) Stats() Stats {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	return Stats{
 		Keys:          t.index.keys,
 		Bytes:         t.index.bytes,
@@ -412,11 +457,13 @@ func (t *Table) Close(ctx context.Context) error {
 	if closed {
 		return nil
 	}
+
 	stopErr := t.tasks.Close(ctx)
 	t.ReleaseDeferred()
 	flushErr := async.Wait(ctx, t.Flush)
 	if err := cmp.Or(flushErr, async.Wait(ctx, t.log.Close), stopErr); err != nil {
 		return fmt.Errorf("close table %s: %w", t.name, err)
 	}
+
 	return nil
 }

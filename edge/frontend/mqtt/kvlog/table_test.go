@@ -43,6 +43,7 @@ func newFixture(t *testing.T) *fixture {
 			t.Errorf("%d bytes are still charged", used)
 		}
 	})
+
 	return f
 }
 
@@ -91,6 +92,7 @@ func (f *fixture) want(want ...string) {
 		if f.must(err); ok {
 			got = append(got, key+"="+string(value))
 		}
+
 		return true
 	})
 	if !slices.Equal(got, want) {
@@ -112,6 +114,7 @@ func (f *fixture) wantLog(want ...string) {
 			got = append(got, string(key)+"="+string(value))
 		}
 	}
+
 	if !slices.Equal(got, want) {
 		f.t.Fatalf("log holds %.20q, want %.20q", got, want)
 	}
@@ -119,6 +122,7 @@ func (f *fixture) wantLog(want ...string) {
 
 func (f *fixture) awaitCompaction() {
 	f.t.Helper()
+
 	for deadline := time.Now().Add(time.Minute); time.Now().Before(deadline); time.Sleep(time.Millisecond) {
 		f.mu.Lock()
 		running := f.compaction.running
@@ -127,12 +131,14 @@ func (f *fixture) awaitCompaction() {
 			return
 		}
 	}
+
 	f.t.Fatal("the compaction does not end")
 }
 
 func (f *fixture) damage(key string) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+
 	f.store.Damage(edge.TableLogName("test"), f.index.find(key).position)
 }
 
@@ -170,6 +176,7 @@ func TestKeysStartsAtFromAndAllowsChanges(t *testing.T) {
 	if want := []string{"b2", "d4"}; !slices.Equal(got, want) {
 		t.Errorf("visited %q, want %q", got, want)
 	}
+
 	f.want("a=1", "e=1")
 }
 
@@ -181,12 +188,14 @@ func TestOverlappingFlushesShareACommitAndReportInOrder(t *testing.T) {
 		if i%3 == 1 {
 			f.set(fmt.Sprint("a=", i))
 		}
+
 		f.Flush(func(err error) {
 			if f.Stats(); err == nil { // Stats would deadlock under the table's lock
 				order = append(order, i)
 			}
 		})
 	}
+
 	f.want("a=97")
 	done := make(chan error, 1)
 	f.Flush(func(err error) { done <- err })
@@ -220,11 +229,13 @@ func TestFailedFlushKeepsChangesInOrder(t *testing.T) {
 	f.Flush(func(err error) { errs <- err })
 	f.set("b=2")
 	f.store.Release()
+
 	for range 2 {
 		if err := <-errs; !errors.Is(err, edge.ErrStoreFull) {
 			t.Fatalf("got %v, want ErrStoreFull", err)
 		}
 	}
+
 	f.want("a=1", "b=2", "c=1")
 	f.store.Fail(nil)
 	f.must(f.flush())
@@ -256,10 +267,12 @@ func TestCompactionWaitsUntilGarbageExceedsLiveData(t *testing.T) {
 		f.set(change)
 		f.must(f.flush())
 	}
+
 	f.awaitCompaction()
 	if entries, _, _ := f.log.Ledgers().Totals(); entries != 5 {
 		t.Fatalf("the log has %d records, want 5", entries)
 	}
+
 	f.set("b")
 	f.must(f.flush())
 	f.awaitCompaction()
@@ -273,6 +286,7 @@ func TestLargestKeyAndValueSurviveCompaction(t *testing.T) {
 		f.set(change)
 		f.must(f.flush())
 	}
+
 	f.awaitCompaction()
 	f.reopen()
 	f.wantLog(change)
@@ -301,6 +315,7 @@ func TestCorruptRecordIsReportedOnce(t *testing.T) {
 			if st := f.Stats(); st.Lost != 1 || st.Keys != 2 || strings.Count(f.logged.String(), "level=ERROR") != 1 {
 				t.Errorf("got %+v and log %q, want one lost record", st, f.logged.String())
 			}
+
 			f.must(f.flush())
 			f.awaitCompaction()
 			f.reopen()
@@ -329,6 +344,7 @@ func TestClosedTableRejectsReadsAndFlushes(t *testing.T) {
 	if _, _, err := f.Get("a"); !errors.Is(err, edge.ErrClosed) {
 		t.Errorf("Get: got %v, want ErrClosed", err)
 	}
+
 	if err := f.flush(); !errors.Is(err, edge.ErrClosed) {
 		t.Errorf("Flush: got %v, want ErrClosed", err)
 	}
@@ -343,18 +359,22 @@ func TestMemoryChargeCoversTheIndex(t *testing.T) {
 		f.Put(key, nil)
 		want += KeyBytes(key)
 	}
+
 	if st := f.Stats(); st.DirtyBytes == 0 || f.account.Used() != want+st.DirtyBytes {
 		t.Errorf("got %+v with %d bytes charged, want %d for the index", st, f.account.Used(), want)
 	}
+
 	f.must(f.flush())
 	if st := f.Stats(); st.DirtyBytes != 0 || f.account.Used() != want {
 		t.Errorf("got %+v with %d bytes charged, want %d", st, f.account.Used(), want)
 	}
+
 	heap := func() int64 {
 		var m runtime.MemStats
 		runtime.GC()
 		runtime.GC()
 		runtime.ReadMemStats(&m)
+
 		return int64(m.HeapAlloc)
 	}
 	f.must(f.Close(t.Context()))
@@ -378,6 +398,7 @@ func TestDeferredValueIsWrittenOnlyAfterItsRelease(t *testing.T) {
 	if got := f.Stats().DeferredBytes; got != before+growth || f.account.Used() < got {
 		t.Errorf("%d bytes are deferred and %d charged, want %d", got, f.account.Used(), before+growth)
 	}
+
 	f.Delete("b")
 	f.must(f.flush())
 	f.want("a=22")

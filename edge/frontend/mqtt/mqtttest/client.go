@@ -31,6 +31,7 @@ func Open(t testing.TB, addr string, v Version) *Client {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	return NewClient(t, conn)
 }
 
@@ -73,10 +74,12 @@ func (c *Client) Next() Packet {
 		c.early = c.early[1:]
 		return p
 	}
+
 	p, err := c.Conn.Next()
 	if err != nil {
 		c.t.Fatalf("waiting for a packet: %v", err)
 	}
+
 	return p
 }
 
@@ -89,6 +92,7 @@ func (c *Client) Expect(want Type) Packet {
 		c.early = slices.Delete(c.early, i, i+1)
 		return p
 	}
+
 	for {
 		p, err := c.Conn.Next()
 		switch {
@@ -99,6 +103,7 @@ func (c *Client) Expect(want Type) Packet {
 		case p.Type != PUBLISH && p.Type != PUBREL:
 			c.t.Fatalf("got %v, want %v", p, want)
 		}
+
 		c.early = append(c.early, p)
 	}
 }
@@ -110,6 +115,7 @@ func (c *Client) ExpectAck(want Type, id uint16) Packet {
 	if p.ID != id || p.Reason >= 0x80 {
 		c.t.Fatalf("got %v, want a successful %v with id %d", p, want, id)
 	}
+
 	return p
 }
 
@@ -127,9 +133,11 @@ func (c *Client) ExpectClosed() []Packet {
 		if errors.Is(err, ErrInvalid) || errors.Is(err, os.ErrDeadlineExceeded) {
 			c.t.Fatalf("waiting for the server to close the connection, after %v: %v", packets, err)
 		}
+
 		if err != nil {
 			return packets
 		}
+
 		packets = append(packets, p)
 	}
 }
@@ -144,6 +152,7 @@ func (c *Client) Subscribe(filter string, options byte, properties ...Property) 
 	if len(p.Reasons) != 1 || p.Reasons[0] > 2 {
 		c.t.Fatalf("subscribe to %.80q: got %v", filter, p)
 	}
+
 	return p.Reasons[0]
 }
 
@@ -154,7 +163,9 @@ func (c *Client) Unsubscribe(filters ...string) Packet {
 	for _, f := range filters {
 		p.Filters = append(p.Filters, Filter{Topic: f})
 	}
+
 	c.Send(p)
+
 	return c.ExpectAck(UNSUBACK, p.ID)
 }
 
@@ -166,7 +177,9 @@ func (c *Client) Publish(p Packet) {
 	if p.ID == 0 && p.QoS > 0 {
 		p.ID = c.NextID()
 	}
+
 	c.Send(p)
+
 	switch p.QoS {
 	case 1:
 		c.ExpectAck(PUBACK, p.ID)
@@ -188,6 +201,7 @@ func (c *Client) Receive() Packet {
 // Acknowledge completes the exchange that the QoS of a received PUBLISH packet requires.
 func (c *Client) Acknowledge(p Packet) {
 	c.t.Helper()
+
 	switch p.QoS {
 	case 1:
 		c.Send(Packet{Type: PUBACK, ID: p.ID})

@@ -31,6 +31,7 @@ func Dial(addr string, v Version) (*Conn, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	return NewConn(nc, v), nil
 }
 
@@ -41,10 +42,12 @@ func (c *Conn) Handshake(connect Packet) (Packet, error) {
 	if err := c.Send(connect); err != nil {
 		return Packet{}, err
 	}
+
 	p, err := c.Next()
 	if err == nil && (p.Type != CONNACK || p.Reason != 0) {
 		err = fmt.Errorf("CONNECT of client %.40q was answered with %v", connect.ClientID, p)
 	}
+
 	return p, err
 }
 
@@ -54,10 +57,13 @@ func (c *Conn) Send(packets ...Packet) error {
 	for _, p := range packets {
 		b = append(b, p.Encode(c.Version)...)
 	}
+
 	if c.Timeout > 0 {
 		c.SetWriteDeadline(time.Now().Add(c.Timeout))
 	}
+
 	_, err := c.Write(b)
+
 	return err
 }
 
@@ -66,5 +72,6 @@ func (c *Conn) Next() (Packet, error) {
 	if c.Timeout > 0 {
 		c.SetReadDeadline(time.Now().Add(c.Timeout))
 	}
+
 	return Decode(c.reader, c.Version)
 }

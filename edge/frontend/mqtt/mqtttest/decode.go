@@ -20,19 +20,23 @@ func Decode(r *bufio.Reader, v Version) (Packet, error) {
 	if err != nil {
 		return Packet{}, err
 	}
+
 	var length []byte
 	for len(length) == 0 || (len(length) < 4 && length[len(length)-1] >= 0x80) {
 		b, err := r.ReadByte()
 		if err != nil {
 			return Packet{}, err
 		}
+
 		length = append(length, b)
 	}
+
 	d := decoder{version: v, rest: length}
 	body := make([]byte, d.varint())
 	if _, err := io.ReadFull(r, body); err != nil {
 		return Packet{}, err
 	}
+
 	d.rest = body
 	p := d.packet(Type(first>>4), first&15)
 	p.Size = 1 + len(length) + len(body)
@@ -40,6 +44,7 @@ func Decode(r *bufio.Reader, v Version) (Packet, error) {
 	if d.problem != "" {
 		return p, fmt.Errorf("%w: %s in %v: %02x % x % .64x", ErrInvalid, d.problem, p.Type, first, length, body)
 	}
+
 	return p, nil
 }
 
@@ -59,12 +64,14 @@ func (d *decoder) require(ok bool, problem string) {
 func (d *decoder) packet(t Type, flags byte) Packet {
 	p := Packet{Type: t}
 	d.require(t == PUBLISH || flags == t.flags(), "reserved flags")
+
 	switch t {
 	case CONNACK:
 		ack := d.uint(1)
 		if len(d.rest) == 1 && d.rest[0] == 1 {
 			d.version = V311 // the refusal of a protocol version
 		}
+
 		p.SessionPresent = ack == 1
 		p.Reason = d.reason(t)
 		d.require(ack <= 1, "reserved acknowledge flags")
@@ -80,6 +87,7 @@ func (d *decoder) packet(t Type, flags byte) Packet {
 		if p.QoS > 0 {
 			p.ID = d.id()
 		}
+
 		p.Properties = d.properties(t)
 		p.Payload = string(d.take(len(d.rest)))
 		_, aliased := p.Properties.Get(TopicAlias)
@@ -91,9 +99,11 @@ func (d *decoder) packet(t Type, flags byte) Packet {
 		} else {
 			p.ID = d.id()
 		}
+
 		if d.version == V5 && len(d.rest) > 0 {
 			p.Reason = d.reason(t)
 		}
+
 		if len(d.rest) > 0 {
 			p.Properties = d.properties(t)
 		}
@@ -102,6 +112,7 @@ func (d *decoder) packet(t Type, flags byte) Packet {
 		p.Properties = d.properties(t)
 		if t == SUBACK || d.version == V5 {
 			d.require(len(d.rest) > 0, "no reason codes")
+
 			for len(d.rest) > 0 {
 				p.Reasons = append(p.Reasons, d.reason(t))
 			}
@@ -110,6 +121,7 @@ func (d *decoder) packet(t Type, flags byte) Packet {
 	default:
 		d.require(false, "an unexpected type")
 	}
+
 	return p
 }
 
@@ -118,6 +130,7 @@ func (d *decoder) take(n int) []byte {
 	n = min(n, len(d.rest))
 	b := d.rest[:n]
 	d.rest = d.rest[n:]
+
 	return b
 }
 
@@ -125,6 +138,7 @@ func (d *decoder) uint(width int) (n uint32) {
 	for _, b := range d.take(width) {
 		n = n<<8 | uint32(b)
 	}
+
 	return n
 }
 
@@ -137,7 +151,9 @@ func (d *decoder) varint() (n uint32) {
 			return n
 		}
 	}
+
 	d.require(false, "a variable byte integer of more than 4 bytes")
+
 	return 0
 }
 
@@ -179,6 +195,7 @@ func reasonCodes(v Version, t Type) string {
 	case t == UNSUBACK:
 		return "\x00\x11\x80\x83\x87\x8f\x91"
 	}
+
 	return "\x00\x80\x81\x82\x83\x87\x89\x8b\x8c\x8d\x8e\x8f\x90\x93\x94\x95\x96\x97\x98\x99\x9a\x9b\x9c\x9d\x9e\x9f\xa0\xa1\xa2"
 }
 
@@ -199,6 +216,7 @@ func propertyIDs(t Type) []PropertyID {
 	case DISCONNECT:
 		return []PropertyID{ReasonString, UserProperty, ServerReference}
 	}
+
 	return []PropertyID{ReasonString, UserProperty}
 }
 
@@ -206,6 +224,7 @@ func (d *decoder) properties(t Type) (ps Properties) {
 	if d.version != V5 {
 		return nil
 	}
+
 	list := decoder{rest: d.take(int(d.varint()))}
 	var seen [256]bool
 	for len(list.rest) > 0 {
@@ -231,12 +250,16 @@ func (d *decoder) properties(t Type) (ps Properties) {
 			p.Key = list.string()
 			p.Text = list.string()
 		}
+
 		switch p.ID {
 		case SubscriptionID, ReceiveMaximum, TopicAlias, MaximumPacketSize:
 			list.require(p.Int != 0, "a property that must not be 0")
 		}
+
 		ps = append(ps, p)
 	}
+
 	d.require(list.problem == "", list.problem)
+
 	return ps
 }

@@ -26,6 +26,7 @@ func (v Version) String() string {
 	case V5:
 		return "5.0"
 	}
+
 	return fmt.Sprintf("level %d", byte(v))
 }
 
@@ -64,6 +65,7 @@ func (t Type) flags() byte {
 	if t == PUBREL || t == SUBSCRIBE || t == UNSUBSCRIBE {
 		return 2
 	}
+
 	return 0
 }
 
@@ -129,6 +131,7 @@ func (id PropertyID) encoding() encoding {
 	case UserProperty:
 		return asPair
 	}
+
 	return asByte
 }
 
@@ -157,6 +160,7 @@ func (ps Properties) Get(id PropertyID) (Property, bool) {
 	if all := ps.All(id); len(all) > 0 {
 		return all[0], true
 	}
+
 	return Property{}, false
 }
 
@@ -212,6 +216,7 @@ func (p Packet) String() string {
 		return fmt.Sprintf("PUBLISH{topic %.80q payload %.40q qos %d id %d dup %t retain %t properties %.40v}",
 			p.Topic, p.Payload, p.QoS, p.ID, p.Dup, p.Retain, p.Properties)
 	}
+
 	return fmt.Sprintf("%v{id %d reason %#x reasons [% x] properties %v}",
 		p.Type, p.ID, p.Reason, p.Reasons, p.Properties)
 }
@@ -221,6 +226,7 @@ func (p Property) String() string {
 	if p.ID.encoding() < asString {
 		return fmt.Sprintf("%#x=%d", byte(p.ID), p.Int)
 	}
+
 	return fmt.Sprintf("%#x%s=%q", byte(p.ID), p.Key, p.Text)
 }
 
@@ -237,6 +243,7 @@ func (p Packet) Encode(v Version) []byte {
 		if p.QoS > 0 {
 			b = binary.BigEndian.AppendUint16(b, p.ID)
 		}
+
 		b = append(p.Properties.append(b, v), p.Payload...)
 	case PUBACK, PUBREC, PUBREL, PUBCOMP:
 		b = p.appendReason(binary.BigEndian.AppendUint16(b, p.ID), v)
@@ -251,6 +258,7 @@ func (p Packet) Encode(v Version) []byte {
 	case DISCONNECT, AUTH:
 		b = p.appendReason(b, v)
 	}
+
 	return Frame(byte(p.Type)<<4|flags, b)
 }
 
@@ -264,21 +272,25 @@ func (p Packet) appendConnect(b []byte, v Version) []byte {
 	if v == V31 {
 		name = "MQIsdp"
 	}
+
 	flags := bit(p.UserName != "", 7) | bit(p.Password != "", 6) | bit(p.CleanStart, 1)
 	if p.Will != nil {
 		flags |= bit(p.Will.Retain, 5) | p.Will.QoS<<3 | 1<<2
 	}
+
 	b = append(appendString(b, name), byte(v)|bit(p.Bridge, 7), flags)
 	b = binary.BigEndian.AppendUint16(b, p.KeepAlive)
 	b = appendString(p.Properties.append(b, v), p.ClientID)
 	if p.Will != nil {
 		b = appendString(appendString(p.Will.Properties.append(b, v), p.Will.Topic), p.Will.Payload)
 	}
+
 	for _, s := range []string{p.UserName, p.Password} {
 		if s != "" {
 			b = appendString(b, s)
 		}
 	}
+
 	return b
 }
 
@@ -287,6 +299,7 @@ func (p Packet) appendReason(b []byte, v Version) []byte {
 	if v != V5 || (p.Reason == 0 && len(p.Properties) == 0) {
 		return b
 	}
+
 	return p.Properties.append(append(b, p.Reason), v)
 }
 
@@ -294,6 +307,7 @@ func (ps Properties) append(dst []byte, v Version) []byte {
 	if v != V5 {
 		return dst
 	}
+
 	var b []byte
 	for _, p := range ps {
 		b = append(b, byte(p.ID))
@@ -312,6 +326,7 @@ func (ps Properties) append(dst []byte, v Version) []byte {
 			b = appendString(appendString(b, p.Key), p.Text)
 		}
 	}
+
 	return append(binary.AppendUvarint(dst, uint64(len(b))), b...)
 }
 
@@ -323,5 +338,6 @@ func bit(set bool, n int) byte {
 	if set {
 		return 1 << n
 	}
+
 	return 0
 }

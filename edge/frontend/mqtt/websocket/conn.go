@@ -46,6 +46,7 @@ func (c *Conn) Read(p []byte) (n int, err error) {
 			c.failRead(err)
 		}
 	}
+
 	return n, c.readErr
 }
 
@@ -62,6 +63,7 @@ func (c *Conn) failRead(err error) {
 			Detail: err.Error(),
 		})
 	}
+
 	c.readErr = err
 }
 
@@ -72,19 +74,23 @@ func (c *Conn) read(p []byte) (int, error) {
 		if err != nil {
 			return 0, err
 		}
+
 		if kind != websocket.MessageBinary {
 			_ = c.SetReadDeadline(time.Now()) // Do not wait for the client's close frame.
 			_ = c.ws.Close(websocket.StatusUnsupportedData, "MQTT needs binary messages")
 			return 0, errTextMessage
 		}
+
 		c.message = message
 	}
+
 	n, err := c.message.Read(p)
 	if err == io.EOF {
 		c.message = nil
 	} else if err != nil {
 		return 0, err // The library does not unmask the bytes of an incomplete read.
 	}
+
 	return n, nil
 }
 
@@ -92,20 +98,24 @@ func (c *Conn) read(p []byte) (int, error) {
 func (c *Conn) Write(p []byte) (int, error) {
 	c.setWriting(true)
 	defer c.setWriting(false)
+
 	if err := c.ws.Write(context.Background(), websocket.MessageBinary, p); err != nil {
 		return 0, err
 	}
+
 	return len(p), nil
 }
 
 func (c *Conn) setWriting(writing bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	c.writing = writing
 	var deadline time.Time
 	if writing {
 		deadline = c.writeDeadline
 	}
+
 	_ = c.Conn.SetWriteDeadline(deadline) // fails only after Close, as the write then does
 }
 
@@ -113,10 +123,12 @@ func (c *Conn) setWriting(writing bool) {
 func (c *Conn) SetWriteDeadline(t time.Time) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	c.writeDeadline = t
 	if !c.writing {
 		return nil
 	}
+
 	return c.Conn.SetWriteDeadline(t)
 }
 
@@ -131,6 +143,7 @@ func (c *Conn) SetDeadline(t time.Time) error {
 func (c *Conn) CloseWrite() error {
 	c.setWriting(true)
 	defer c.setWriting(false)
+
 	return c.ws.Close(websocket.StatusNormalClosure, "")
 }
 

@@ -38,6 +38,7 @@ func (o *Options) Upgrade(c *listener.Conn) (net.Conn, error) {
 	case errors.Is(err, io.EOF): // port scanners and health checks close without a request
 		return nil, err
 	}
+
 	return nil, &listener.Error{
 		Reason: clients.ReasonProtocol,
 		Event:  "WebSocket handshake failed",
@@ -60,6 +61,7 @@ func (o *Options) upgrade(c *listener.Conn) (*Conn, error) {
 	} else if first[0] < 'A' || first[0] > 'Z' { // would otherwise wait for the end of a line
 		return nil, errors.New("the client does not use HTTP: check that it uses WebSocket, and TLS only on a TLS port")
 	}
+
 	r, err := http.ReadRequest(w.rw.Reader)
 	switch {
 	case err != nil && limited.N == 0:
@@ -68,15 +70,18 @@ func (o *Options) upgrade(c *listener.Conn) (*Conn, error) {
 	case err != nil:
 		return nil, fmt.Errorf("failed to read the HTTP request: %.200s", err)
 	}
+
 	r.TLS = c.TLS()
 	if err := rest.WebPages(*o).Check(r); err != nil {
 		return nil, w.reject(http.StatusForbidden, err)
 	}
+
 	subprotocol := selectSubprotocol(r)
 	if subprotocol == "" {
 		return nil, w.reject(http.StatusBadRequest,
 			errors.New(`this port serves MQTT over WebSocket: the client must offer the subprotocol "mqtt"`))
 	}
+
 	ws, err := websocket.Accept(w, r, &websocket.AcceptOptions{
 		Subprotocols:       []string{subprotocol},
 		InsecureSkipVerify: true, // WebPages.Check replaces the library's check, which DNS rebinding defeats
@@ -85,7 +90,9 @@ func (o *Options) upgrade(c *listener.Conn) (*Conn, error) {
 		_ = w.send()
 		return nil, fmt.Errorf("%.200s", err) // The text quotes the request.
 	}
+
 	ws.SetReadLimit(-1) // Messages are streamed, and the MQTT server limits the size of packets.
+
 	return &Conn{Conn: t, ws: ws, outer: c}, nil
 }
 
@@ -102,6 +109,7 @@ func selectSubprotocol(r *http.Request) (selected string) {
 			}
 		}
 	}
+
 	return selected
 }
 
@@ -142,5 +150,6 @@ func (w *response) send() error {
 	if err := r.Write(w.rw); err != nil {
 		return err
 	}
+
 	return w.rw.Flush()
 }

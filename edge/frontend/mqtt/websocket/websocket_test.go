@@ -44,6 +44,7 @@ func listenTCP(t *testing.T) net.Listener {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	must(t, err)
 	t.Cleanup(func() { l.Close() })
+
 	return l
 }
 
@@ -70,6 +71,7 @@ func listenWith(t *testing.T, o Options, secure *listener.TLS, change func(*list
 	change(&options)
 	e.server = listener.NewServer("MQTT", memory.NewLimiter(32<<20), options, func(c *listener.Conn) {
 		c.Admit("", nil)
+
 		select {
 		case e.conns <- c:
 			<-c.Stopping().Done()
@@ -78,6 +80,7 @@ func listenWith(t *testing.T, o Options, secure *listener.TLS, change func(*list
 	})
 	go e.server.Serve(listener.Endpoint{Listener: e.Listener, TLS: secure, Upgrade: o.Upgrade})
 	t.Cleanup(func() { e.Close() })
+
 	return e
 }
 
@@ -98,6 +101,7 @@ func dial(t *testing.T, l net.Listener) net.Conn {
 	must(t, err)
 	conn.SetDeadline(time.Now().Add(patience))
 	t.Cleanup(func() { conn.Close() })
+
 	return conn
 }
 
@@ -106,6 +110,7 @@ func accept(t *testing.T, l net.Listener) *Conn {
 	conn, err := l.Accept()
 	must(t, err)
 	t.Cleanup(func() { conn.Close() })
+
 	return conn.(*Conn)
 }
 
@@ -124,6 +129,7 @@ func exchange(t *testing.T, conn net.Conn, request string) *http.Response {
 	must(t, err)
 	response, err := http.ReadResponse(bufio.NewReader(conn), nil)
 	must(t, err)
+
 	return response
 }
 
@@ -141,6 +147,7 @@ func frame(first byte, payload string) string {
 	for i := range len(payload) {
 		b = append(b, payload[i]^b[2+i%4])
 	}
+
 	return string(b)
 }
 
@@ -176,6 +183,7 @@ func TestHandshake(t *testing.T) {
 				r.Header.Get("Sec-WebSocket-Extensions") != "" {
 				t.Errorf("got %s with %v", r.Status, r.Header)
 			}
+
 			if c.status == 101 && (r.Header.Get("Sec-WebSocket-Accept") != "s3pPLMBiTxaQ9kYGzzhZRbK+xOo=" ||
 				r.Header.Get("Content-Length") != "") {
 				t.Errorf("wrong headers: %v", r.Header)
@@ -213,6 +221,7 @@ func TestForeignPagesAreRejected(t *testing.T) {
 			t.Errorf("%s: got %s, want %d", c.name, r.Status, c.status)
 		}
 	}
+
 	o.Origins = []string{"*"}
 	if r := exchange(t, dial(t, listen(t, o)), request("a", offerMQTT, "Origin: null", browser)); r.StatusCode != 101 {
 		t.Errorf("with all origins allowed: got %s", r.Status)
@@ -251,6 +260,7 @@ func TestStalledHandshakesDoNotBlockOtherClientsOrClose(t *testing.T) {
 	unclaimed := dial(t, l)
 	exchange(t, unclaimed, request("a", offerMQTT))
 	must(t, l.Close())
+
 	for _, conn := range []net.Conn{stalled, unclaimed} {
 		if _, err := conn.Read(make([]byte, 1)); err != io.EOF {
 			t.Errorf("got %v, want EOF", err)
@@ -266,12 +276,14 @@ func TestFramesFormOneByteStream(t *testing.T) {
 	if server.RemoteAddr().String() != client.LocalAddr().String() || server.outer.TLS() != nil {
 		t.Errorf("remote address %v, TLS state %v", server.RemoteAddr(), server.outer.TLS())
 	}
+
 	server.SetWriteDeadline(time.Now()) // must not affect the pong
 	io.WriteString(client,
 		frame(0x82, "")+frame(0x02, "c")+frame(0x89, "ping")+frame(0x00, "")+frame(0x80, "de")+frame(0x88, "\x03\xe8"))
 	if got, err := io.ReadAll(server); err != nil || string(got) != "abcde" {
 		t.Errorf("read %q, %v", got, err)
 	}
+
 	expect(t, client, "\x8a\x04ping"+"\x88\x02\x03\xe8")
 }
 
@@ -285,10 +297,12 @@ func TestLargeMessagesPassInBothDirectionsOverTLS(t *testing.T) {
 	})
 	must(t, err)
 	defer client.CloseNow()
+
 	server := accept(t, l)
 	if state := server.outer.TLS(); state == nil || !state.HandshakeComplete {
 		t.Errorf("TLS state %v", state)
 	}
+
 	stream := websocket.NetConn(t.Context(), client, websocket.MessageBinary)
 	data := strings.Repeat("0123456", 30_000)
 	go io.WriteString(stream, data)
@@ -300,11 +314,13 @@ func TestLargeMessagesPassInBothDirectionsOverTLS(t *testing.T) {
 func TestTextMessageClosesTheConnection(t *testing.T) {
 	client, server := connect(t)
 	io.WriteString(client, frame(0x81, "text")+frame(0x82, "binary"))
+
 	for range 2 {
 		if n, err := server.Read(make([]byte, 10)); n != 0 || err != errTextMessage {
 			t.Errorf("read %d bytes, %v", n, err)
 		}
 	}
+
 	if got, _ := io.ReadAll(client); len(got) < 4 || got[0] != 0x88 || string(got[2:4]) != "\x03\xeb" {
 		t.Errorf("the client received %q, want a close frame with status 1003", got)
 	}
@@ -371,6 +387,7 @@ func writeUntilError(conn net.Conn) (err error) {
 	for i := 0; i < 256 && err == nil; i++ {
 		_, err = conn.Write(data)
 	}
+
 	return err
 }
 
@@ -388,6 +405,7 @@ func TestBlockedCallsAreInterrupted(t *testing.T) {
 		}()
 		expect(t, client, "\x82")
 		interrupt(server)
+
 		for range 2 {
 			if err := <-errs; !errors.Is(err, want) {
 				t.Errorf("got %v, want %v", err, want)
@@ -401,6 +419,7 @@ func liveHeap() int64 {
 	runtime.GC()
 	runtime.GC() // empties the pools
 	runtime.ReadMemStats(&stats)
+
 	return int64(stats.HeapAlloc)
 }
 
@@ -409,9 +428,11 @@ func TestConnBytesBoundsTheMemoryOfAConnection(t *testing.T) {
 	heapPerConn := func(open func()) int64 {
 		open()
 		before := liveHeap()
+
 		for range n {
 			open()
 		}
+
 		return (liveHeap() - before) / n
 	}
 	ws := listen(t, Options{})
@@ -424,6 +445,7 @@ func TestConnBytesBoundsTheMemoryOfAConnection(t *testing.T) {
 	})
 	go server.Serve(tcp)
 	defer server.Close(t.Context())
+
 	plain := heapPerConn(func() {
 		dial(t, tcp)
 		<-accepted

@@ -193,10 +193,12 @@ func TestEqualMatchesJava(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		two, err := Parse([]byte(c.two))
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		if Equal(one, two) != c.same {
 			t.Errorf("Equal(%s, %s) = %v", c.one, c.two, !c.same)
 		}
@@ -208,6 +210,7 @@ func TestEqualSchemasAreCompatibleDespiteConflictingAliases(t *testing.T) {
 	if err == nil {
 		err = NewBudget().CanRead(parsed, parsed)
 	}
+
 	if err != nil {
 		t.Error(err)
 	}
@@ -230,6 +233,7 @@ func TestDepthIsBounded(t *testing.T) {
 			t.Errorf("depth %d: error %v", n, err)
 		}
 	}
+
 	// Unterminated and repeated comments must take linear time.
 	for _, text := range []string{
 		strings.Repeat("/*", 1<<19), strings.Repeat("/**/", 1<<18), strings.Repeat("//\n", 1<<18),

@@ -18,6 +18,7 @@ func CheckDefaults(root *Schema) error {
 		if n == nil || seen[n] {
 			continue
 		}
+
 		seen[n] = true
 		todo = append(append(todo, n.item), n.branches...)
 		for i := range n.fields {
@@ -25,9 +26,11 @@ func CheckDefaults(root *Schema) error {
 			if f.hasDefault && !check.valid(f.typ, f.props["default"], 0) {
 				return errDefault(n, f)
 			}
+
 			todo = append(todo, f.typ)
 		}
 	}
+
 	return nil
 }
 
@@ -50,6 +53,7 @@ func (c defaultCheck) valid(s *Schema, value any, depth int) bool {
 	if c.steps < 0 || depth > maxDepth {
 		return false
 	}
+
 	object, isObject := value.(map[string]any)
 	list, isList := value.([]any)
 	switch s.kind {
@@ -66,21 +70,25 @@ func (c defaultCheck) valid(s *Schema, value any, depth int) bool {
 				member = f.props["default"]
 				ok = f.hasDefault
 			}
+
 			if !ok || !c.valid(f.typ, member, depth+1) {
 				return false
 			}
 		}
+
 		return isObject || !c.strict
 	case "array", "map":
 		wrongShape := (s.kind == "array" && !isList) || (s.kind == "map" && !isObject)
 		if c.strict && wrongShape {
 			return false
 		}
+
 		for _, item := range object {
 			if !c.valid(s.item, item, depth+1) {
 				return false
 			}
 		}
+
 		return s.kind == "map" ||
 			!slices.ContainsFunc(list, func(item any) bool { return !c.valid(s.item, item, depth+1) })
 	case "int", "long":
@@ -88,6 +96,7 @@ func (c defaultCheck) valid(s *Schema, value any, depth int) bool {
 			return true
 		}
 	}
+
 	return validScalar(s, value)
 }
 
@@ -104,5 +113,6 @@ func validScalar(s *Schema, value any) bool {
 		return s.kind == "float" || s.kind == "double" ||
 			(err == nil && (s.kind == "long" || (s.kind == "int" && i == int64(int32(i)))))
 	}
+
 	return false
 }

@@ -22,15 +22,18 @@ func (s *Schema) EncodeJSON(text string) ([]byte, error) {
 	if len(text) > maxValueText {
 		return nil, fmt.Errorf("an Avro value may have at most %d bytes of JSON", maxValueText)
 	}
+
 	if data := []byte(text); !json.Valid(data) || TooDeep(data) {
 		return nil, errors.New("not JSON, or nested too deeply")
 	}
+
 	decoder := json.NewDecoder(strings.NewReader(text))
 	decoder.UseNumber()
 	var value any
 	if err := decoder.Decode(&value); err != nil {
 		return nil, err
 	}
+
 	return s.appendValue(nil, value)
 }
 
@@ -38,6 +41,7 @@ func (s *Schema) appendValue(out []byte, value any) ([]byte, error) {
 	if s.IsUnion() {
 		return s.appendUnion(out, value)
 	}
+
 	switch v := value.(type) {
 	case nil:
 		if s.kind == "null" {
@@ -48,6 +52,7 @@ func (s *Schema) appendValue(out []byte, value any) ([]byte, error) {
 			if v {
 				return append(out, 1), nil
 			}
+
 			return append(out, 0), nil
 		}
 	case json.Number:
@@ -62,12 +67,14 @@ func (s *Schema) appendValue(out []byte, value any) ([]byte, error) {
 		if s.kind == "record" {
 			return s.appendRecord(out, v)
 		}
+
 		if s.kind == "map" {
 			return appendBlock(out, slices.Sorted(maps.Keys(v)), func(out []byte, key string) ([]byte, error) {
 				return s.item.appendValue(appendString(out, key), v[key])
 			})
 		}
 	}
+
 	return nil, s.mismatch()
 }
 
@@ -78,6 +85,7 @@ func (s *Schema) label() string {
 	if s.named() {
 		return s.fullName()
 	}
+
 	return s.kind
 }
 
@@ -91,6 +99,7 @@ func (s *Schema) appendUnion(out []byte, value any) ([]byte, error) {
 			return branch.appendValue(binary.AppendVarint(out, int64(i)), inner)
 		}
 	}
+
 	return nil, errors.New(`expected a branch of a union, such as {"int": 1} or null`)
 }
 
@@ -100,13 +109,16 @@ func (s *Schema) appendRecord(out []byte, object map[string]any) (_ []byte, err 
 		if !ok {
 			return nil, fmt.Errorf("field %s is missing", f.name)
 		}
+
 		if out, err = f.typ.appendValue(out, value); err != nil {
 			return nil, fmt.Errorf("field %s: %w", f.name, err)
 		}
 	}
+
 	if len(object) > len(s.fields) {
 		return nil, fmt.Errorf("the value has fields that record %s does not have", s.fullName())
 	}
+
 	return out, nil
 }
 
@@ -125,6 +137,7 @@ func (s *Schema) appendNumber(out []byte, text string) ([]byte, error) {
 			return binary.LittleEndian.AppendUint64(out, math.Float64bits(f)), nil
 		}
 	}
+
 	return nil, s.mismatch()
 }
 
@@ -136,21 +149,26 @@ func (s *Schema) appendText(out []byte, text string) ([]byte, error) {
 		if i := slices.Index(s.symbols, text); i >= 0 {
 			return binary.AppendVarint(out, int64(i)), nil
 		}
+
 	case "bytes", "fixed": // each code point is one byte
 		var data []byte
 		for _, r := range text {
 			if r > math.MaxUint8 {
 				return nil, s.mismatch()
 			}
+
 			data = append(data, byte(r))
 		}
+
 		if s.kind == "bytes" {
 			return appendString(out, string(data)), nil
 		}
+
 		if len(data) == s.size {
 			return append(out, data...), nil
 		}
 	}
+
 	return nil, s.mismatch()
 }
 
@@ -163,10 +181,12 @@ func appendBlock[T any](out []byte, items []T, appendItem func([]byte, T) ([]byt
 	if len(items) > 0 {
 		out = binary.AppendVarint(out, int64(len(items)))
 	}
+
 	for _, item := range items {
 		if out, err = appendItem(out, item); err != nil {
 			return nil, err
 		}
 	}
+
 	return append(out, 0), nil
 }

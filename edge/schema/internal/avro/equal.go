@@ -28,15 +28,18 @@ func (e *equality) equal(a, b *Schema) bool {
 	if !sameName || !sameOutline(a, b) || !equalValues(a.props, b.props) {
 		return false
 	}
+
 	p := pair{a, b}
 	if e.seen[p] {
 		return true
 	}
+
 	e.seen[p] = true
 	e.steps--
 	if e.steps < 0 {
 		return false
 	}
+
 	for i := range a.fields {
 		f := &a.fields[i]
 		g := &b.fields[i]
@@ -45,11 +48,13 @@ func (e *equality) equal(a, b *Schema) bool {
 			return false
 		}
 	}
+
 	for i := range a.branches {
 		if !e.equal(a.branches[i], b.branches[i]) {
 			return false
 		}
 	}
+
 	return a.item == nil || e.equal(a.item, b.item)
 }
 
@@ -57,6 +62,7 @@ func orderOf(f *field) string {
 	if f.order == "" {
 		return "ascending"
 	}
+
 	return f.order
 }
 

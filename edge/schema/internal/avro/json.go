@@ -20,14 +20,17 @@ func readJSON(data []byte) (value any, err error) {
 	if TooDeep(data) {
 		return nil, errors.New("nested too deeply")
 	}
+
 	d := json.NewDecoder(bytes.NewReader(data))
 	d.UseNumber()
 	if err := d.Decode(&value); err != nil {
 		return nil, err
 	}
+
 	if _, err := d.Token(); err != io.EOF {
 		return nil, errors.New("unexpected data after the definition")
 	}
+
 	return normalizeNumbers(value), nil
 }
 
@@ -53,6 +56,7 @@ func depth(data []byte) int {
 			level--
 		}
 	}
+
 	return deepest
 }
 
@@ -62,6 +66,7 @@ func stripComments(data []byte) []byte {
 	if bytes.IndexByte(data, '/') < 0 {
 		return data
 	}
+
 	data = bytes.Clone(data)
 	level := 0
 	inString := false
@@ -87,10 +92,12 @@ func stripComments(data []byte) []byte {
 			if n == 0 {
 				return data
 			}
+
 			copy(data[i:], bytes.Repeat([]byte(" "), n))
 			i += n - 1
 		}
 	}
+
 	return data
 }
 
@@ -105,6 +112,7 @@ func commentLen(data []byte) int {
 			return n + 4
 		}
 	}
+
 	return 0
 }
 
@@ -127,6 +135,7 @@ func normalizeNumbers(value any) any {
 			v[name] = normalizeNumbers(e)
 		}
 	}
+
 	return value
 }
 

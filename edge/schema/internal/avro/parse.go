@@ -38,6 +38,7 @@ func (s *Schema) fullName() string {
 	if s.namespace == "" {
 		return s.name
 	}
+
 	return s.namespace + "." + s.name
 }
 
@@ -53,6 +54,7 @@ func Parse(data []byte) (*Schema, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	return parser{}.parse(value, "")
 }
 
@@ -69,6 +71,7 @@ func (p parser) parse(value any, namespace string) (*Schema, error) {
 	case map[string]any:
 		return p.object(v, namespace)
 	}
+
 	return nil, fmt.Errorf("a type must be a name, an object or an array, got %.40v", value)
 }
 
@@ -77,6 +80,7 @@ func isPrimitive(kind string) bool {
 	case "null", "boolean", "int", "long", "float", "double", "bytes", "string":
 		return true
 	}
+
 	return false
 }
 
@@ -85,12 +89,15 @@ func (p parser) lookup(name, namespace string) (*Schema, error) {
 	if isPrimitive(name) {
 		return &Schema{kind: name}, nil
 	}
+
 	if n := p[qualify(name, namespace)]; n != nil {
 		return n, nil
 	}
+
 	if n := p[name]; n != nil {
 		return n, nil
 	}
+
 	return nil, undefined(name)
 }
 
@@ -104,19 +111,23 @@ func (p parser) union(list []any, namespace string) (*Schema, error) {
 		if err != nil {
 			return nil, fmt.Errorf("branch %d: %w", i+1, err)
 		}
+
 		name := branch.kind
 		if branch.named() {
 			name = branch.fullName()
 		}
+
 		switch {
 		case branch.kind == "union":
 			return nil, fmt.Errorf("branch %d: a union cannot directly contain a union", i+1)
 		case seen[name]:
 			return nil, fmt.Errorf("branch %d: duplicate type %.40s in union", i+1, name)
 		}
+
 		seen[name] = true
 		n.branches = append(n.branches, branch)
 	}
+
 	return n, nil
 }
 
@@ -136,6 +147,7 @@ func (p parser) object(obj map[string]any, namespace string) (result *Schema, er
 		if s := p[qualify(kind, namespace)]; s != nil && !isPrimitive(kind) {
 			return s, nil // other attributes of a reference are ignored
 		}
+
 		switch {
 		case !ok:
 			err = errors.New("\"type\" is missing or not a string")
@@ -143,12 +155,15 @@ func (p parser) object(obj map[string]any, namespace string) (result *Schema, er
 			err = undefined(kind)
 		}
 	}
+
 	for _, name := range []string{
 		"aliases", "doc", "fields", "items", "name", "namespace", "size", "symbols", "type", "values",
 	} {
 		delete(obj, name)
 	}
+
 	result.props = obj
+
 	return result, err
 }
 
@@ -157,6 +172,7 @@ func (p parser) item(obj map[string]any, in, namespace string) (*Schema, error) 
 	if err != nil {
 		err = fmt.Errorf("%s: %w", in, err)
 	}
+
 	return n, err
 }
 
@@ -166,6 +182,7 @@ func (p parser) define(s *Schema, obj map[string]any, namespace string) (err err
 	if own, ok := obj["namespace"].(string); ok {
 		namespace = own
 	}
+
 	full := qualify(name, namespace)
 	s.name = shortName(full)
 	s.namespace = strings.TrimSuffix(full[:len(full)-len(s.name)], ".")
@@ -177,6 +194,7 @@ func (p parser) define(s *Schema, obj map[string]any, namespace string) (err err
 	case p[full] != nil:
 		return fmt.Errorf("%.40q is defined twice", full)
 	}
+
 	p[full] = s
 	switch s.kind {
 	case "enum":
@@ -187,18 +205,22 @@ func (p parser) define(s *Schema, obj map[string]any, namespace string) (err err
 		s.kind = "record"
 		err = p.readFields(s, obj)
 	}
+
 	if err == nil {
 		s.aliases, err = readAliases(obj)
 	}
+
 	for i, alias := range s.aliases {
 		s.aliases[i] = qualify(alias, s.namespace)
 		if !validName(shortName(alias)) {
 			return fmt.Errorf("illegal alias %.40q", alias)
 		}
 	}
+
 	if err != nil {
 		return fmt.Errorf("%s %.40s: %w", s.kind, s.name, err)
 	}
+
 	return nil
 }
 
@@ -207,6 +229,7 @@ func qualify(name, namespace string) string {
 	if namespace == "" || strings.Contains(name, ".") {
 		return strings.TrimPrefix(name, ".")
 	}
+
 	return namespace + "." + name
 }
 
@@ -217,6 +240,7 @@ func (p parser) readFields(s *Schema, v map[string]any) error {
 	if !ok {
 		return errors.New("\"fields\" must be an array")
 	}
+
 	seen := map[string]bool{}
 	for i, value := range list {
 		obj, _ := value.(map[string]any)
@@ -224,17 +248,21 @@ func (p parser) readFields(s *Schema, v map[string]any) error {
 		if !validName(name) {
 			return fmt.Errorf("field %d: illegal name %.40q", i+1, name)
 		}
+
 		if seen[name] {
 			return fmt.Errorf("duplicate field %.40s", name)
 		}
+
 		seen[name] = true
 		f, err := p.readField(obj, s.namespace)
 		if err != nil {
 			return fmt.Errorf("field %.40s: %w", name, err)
 		}
+
 		f.name = name
 		s.fields = append(s.fields, f)
 	}
+
 	return nil
 }
 
@@ -244,6 +272,7 @@ func (p parser) readField(obj map[string]any, namespace string) (f field, err er
 	if f.typ, err = p.parse(obj["type"], namespace); err != nil {
 		return f, err
 	}
+
 	if order, ok := obj["order"]; ok {
 		name, _ := order.(string)
 		switch f.order = strings.ToUpper(name); f.order {
@@ -254,6 +283,7 @@ func (p parser) readField(obj map[string]any, namespace string) (f field, err er
 			return f, fmt.Errorf("\"order\" must be ascending, descending or ignore, got %.40v", order)
 		}
 	}
+
 	var value any
 	value, f.hasDefault = obj["default"]
 	if text, ok := value.(string); ok && (f.typ.kind == "float" || f.typ.kind == "double") {
@@ -261,11 +291,14 @@ func (p parser) readField(obj map[string]any, namespace string) (f field, err er
 			return f, err
 		}
 	}
+
 	f.aliases, err = readAliases(obj)
 	for _, name := range []string{"aliases", "doc", "name", "order", "type"} {
 		delete(obj, name)
 	}
+
 	f.props = obj
+
 	return f, err
 }
 
@@ -276,10 +309,12 @@ func readFloat(text string) (any, error) {
 	if s != "" && (s[0] == '-' || s[0] == '+') {
 		digits = s[1:]
 	}
+
 	if digits != "NaN" && digits != "Infinity" {
 		if s != "" && strings.ContainsRune("dDfF", rune(s[len(s)-1])) {
 			s = s[:len(s)-1]
 		}
+
 		_, err := strconv.ParseFloat(s, 64)
 		wrong := err != nil && !errors.Is(err, strconv.ErrRange)
 		if wrong || strings.IndexByte(".0123456789", digits[0]) < 0 || strings.Contains(s, "_") {
@@ -288,6 +323,7 @@ func readFloat(text string) (any, error) {
 	} else if digits == "NaN" {
 		s = digits
 	}
+
 	return floatNumber(s), nil
 }
 
@@ -296,22 +332,28 @@ func (s *Schema) readSymbols(obj map[string]any) error {
 	if !ok {
 		return errors.New("\"symbols\" must be an array")
 	}
+
 	seen := map[string]bool{}
 	for _, value := range list {
 		symbol, _ := value.(string)
 		if !validName(symbol) {
 			return fmt.Errorf("illegal symbol %.40q", symbol)
 		}
+
 		if seen[symbol] {
 			return fmt.Errorf("duplicate symbol %.40q", symbol)
 		}
+
 		seen[symbol] = true
 		s.symbols = append(s.symbols, symbol)
 	}
+
 	if symbol, ok := obj["default"].(string); ok && !slices.Contains(s.symbols, symbol) {
 		return fmt.Errorf("default %.40q is not a symbol of the enum", symbol)
 	}
+
 	delete(obj, "default") // an enum's default does not affect equality
+
 	return nil
 }
 
@@ -324,6 +366,7 @@ func readSize(value any) (int, error) {
 	if err != nil || size < 0 || size > maxFixed {
 		return 0, fmt.Errorf("\"size\" must be an integer from 0 to %d, got %.40v", maxFixed, value)
 	}
+
 	return int(size), nil
 }
 
@@ -334,15 +377,18 @@ func readAliases(obj map[string]any) (aliases []string, err error) {
 	if !ok {
 		return nil, nil
 	}
+
 	list, ok := value.([]any)
 	for _, e := range list {
 		alias, isText := e.(string)
 		aliases = append(aliases, alias)
 		ok = ok && isText
 	}
+
 	if !ok {
 		return nil, errors.New("\"aliases\" must be an array of strings")
 	}
+
 	return aliases, nil
 }
 
@@ -355,5 +401,6 @@ func validName(name string) bool {
 			return false
 		}
 	}
+
 	return name != ""
 }

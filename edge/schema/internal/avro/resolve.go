@@ -26,6 +26,7 @@ func (b *Budget) CanRead(reader, writer *Schema) error {
 	if Equal(reader, writer) {
 		return nil // even if their aliases conflict
 	}
+
 	r := resolution{
 		Budget: b,
 		seen:   map[pair]error{},
@@ -34,6 +35,7 @@ func (b *Budget) CanRead(reader, writer *Schema) error {
 	}
 	r.collectAliases(reader, map[*Schema]bool{})
 	err := r.resolve(reader, writer)
+
 	return cmp.Or(r.badDefault, err)
 }
 
@@ -57,10 +59,12 @@ func (r *resolution) collectAliases(s *Schema, seen map[*Schema]bool) {
 	if seen[s] {
 		return
 	}
+
 	seen[s] = true
 	for _, alias := range s.aliases {
 		r.types[alias] = s.fullName()
 	}
+
 	for i := range s.fields {
 		f := &s.fields[i]
 		for _, alias := range f.aliases {
@@ -69,18 +73,23 @@ func (r *resolution) collectAliases(s *Schema, seen map[*Schema]bool) {
 				of = map[string]string{}
 				r.fields[s.fullName()] = of
 			}
+
 			of[alias] = f.name
 		}
+
 		r.collectAliases(f.typ, seen)
 	}
+
 	if of := r.fields[s.fullName()]; of != nil && s.kind == "record" {
 		for _, alias := range s.aliases {
 			r.fields[alias] = of
 		}
 	}
+
 	if s.item != nil {
 		r.collectAliases(s.item, seen)
 	}
+
 	for _, b := range s.branches {
 		r.collectAliases(b, seen)
 	}
@@ -91,6 +100,7 @@ func (r *resolution) fullName(writer *Schema) string {
 	if name, ok := r.types[writer.fullName()]; ok {
 		return name
 	}
+
 	return writer.fullName()
 }
 
@@ -99,6 +109,7 @@ func (r *resolution) resolve(reader, writer *Schema) error {
 	if r.steps < 0 {
 		return ErrTooComplex
 	}
+
 	switch {
 	case writer.kind == "union":
 		return r.resolveUnion(reader, writer)
@@ -109,10 +120,12 @@ func (r *resolution) resolve(reader, writer *Schema) error {
 		if branch == nil {
 			return fmt.Errorf("no branch of the reader's union matches %s", writer.kind)
 		}
+
 		return r.resolve(branch, writer)
 	case promotes(writer.kind, reader.kind):
 		return nil
 	}
+
 	return fmt.Errorf("%s cannot be read as %s", writer.kind, reader.kind)
 }
 
@@ -125,10 +138,12 @@ func (r *resolution) resolveUnion(reader, writer *Schema) error {
 		if byPosition {
 			to = reader.branches[i]
 		}
+
 		if err := r.resolve(to, branch); err != nil {
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -138,25 +153,30 @@ func (r *resolution) sameShape(reader, writer *Schema, seen map[pair]bool) bool 
 	if !sameOutline(reader, writer) || reader.name != shortName(r.fullName(writer)) {
 		return false
 	}
+
 	p := pair{reader, writer}
 	if seen[p] {
 		return true
 	}
+
 	seen[p] = true
 	r.steps--
 	if r.steps < 0 {
 		return false
 	}
+
 	for i := range reader.fields {
 		if !r.sameShape(reader.fields[i].typ, writer.fields[i].typ, seen) {
 			return false
 		}
 	}
+
 	for i := range reader.branches {
 		if !r.sameShape(reader.branches[i], writer.branches[i], seen) {
 			return false
 		}
 	}
+
 	return reader.item == nil || r.sameShape(reader.item, writer.item, seen)
 }
 
@@ -172,10 +192,12 @@ func (r *resolution) resolveSame(reader, writer *Schema) error {
 		if shortName(r.fullName(writer)) != reader.name {
 			return fmt.Errorf("%s %s is named %s in the writer's schema", reader.kind, reader.name, writer.name)
 		}
+
 		if reader.size != writer.size {
 			return fmt.Errorf("fixed %s has %d bytes, not %d", reader.name, writer.size, reader.size)
 		}
 	}
+
 	return nil
 }
 
@@ -186,9 +208,11 @@ func (r *resolution) resolveRecord(reader, writer *Schema) error {
 	if err, ok := r.seen[p]; ok {
 		return err
 	}
+
 	r.seen[p] = nil
 	err := r.resolveFields(reader, writer)
 	r.seen[p] = err
+
 	return err
 }
 
@@ -201,11 +225,14 @@ func (r *resolution) resolveFields(reader, writer *Schema) error {
 		if alias, ok := aliases[name]; ok {
 			name = alias
 		}
+
 		if written[name] != nil {
 			return fmt.Errorf("an alias creates a duplicate field %s in record %s", name, reader.name)
 		}
+
 		written[name] = f
 	}
+
 	for i := range reader.fields {
 		f := &reader.fields[i]
 		from := written[f.name]
@@ -213,15 +240,19 @@ func (r *resolution) resolveFields(reader, writer *Schema) error {
 			if !f.hasDefault {
 				return fmt.Errorf("field %s of record %s is missing and has no default", f.name, reader.name)
 			}
+
 			if r.badDefault == nil && !(defaultCheck{Budget: r.Budget}).valid(f.typ, f.props["default"], 0) {
 				r.badDefault = errDefault(reader, f)
 			}
+
 			continue
 		}
+
 		if err := r.resolve(f.typ, from.typ); err != nil {
 			return fmt.Errorf("field %s: %w", f.name, err)
 		}
 	}
+
 	return nil
 }
 
@@ -241,14 +272,17 @@ func (r *resolution) branch(union, writer *Schema) *Schema {
 			}
 		}
 	}
+
 	if shape != nil {
 		return shape
 	}
+
 	for _, b := range union.branches {
 		if promotes(writer.kind, b.kind) {
 			return b
 		}
 	}
+
 	return nil
 }
 
@@ -265,5 +299,6 @@ func promotes(from, to string) bool {
 	case "string":
 		return from == "bytes"
 	}
+
 	return false
 }

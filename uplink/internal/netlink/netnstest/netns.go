@@ -25,28 +25,35 @@ func New(t *testing.T) *Namespace {
 	if testing.Short() || os.Geteuid() != 0 {
 		t.Skip("needs root to create a network namespace, and does not run with -short")
 	}
+
 	if _, err := exec.LookPath("ip"); err != nil {
 		t.Skip(err)
 	}
+
 	i := &Namespace{t: t}
 	err := onThread(func() (err error) {
 		if err = unix.Unshare(unix.CLONE_NEWNET); err != nil {
 			return err
 		}
+
 		if i.ns, err = unix.Open("/proc/thread-self/ns/net", unix.O_RDONLY|unix.O_CLOEXEC, 0); err != nil {
 			return err
 		}
+
 		out, err := exec.Command("ip",
 			strings.Fields("link set dev lo up mtu 1500 gso_max_segs 1 gso_max_size 1500")...).CombinedOutput()
 		if err != nil {
 			return fmt.Errorf("ip: %w: %s", err, out)
 		}
+
 		return nil
 	})
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	t.Cleanup(func() { unix.Close(i.ns) })
+
 	return i
 }
 
@@ -57,6 +64,7 @@ func onThread(f func() error) error {
 		runtime.LockOSThread() // never unlocked, so the thread exits with the goroutine
 		done <- f()
 	}()
+
 	return <-done
 }
 
@@ -75,10 +83,13 @@ func (n *Namespace) Transferred() (bytes int64) {
 		if err != nil {
 			return err
 		}
+
 		_, line, _ := strings.Cut(string(text), "lo:")
 		_, err = fmt.Sscan(line, &bytes)
+
 		return err
 	})
+
 	return bytes
 }
 
@@ -89,6 +100,7 @@ func (n *Namespace) IP(args string) {
 		if out, err := exec.Command("ip", strings.Fields(args)...).CombinedOutput(); err != nil {
 			return fmt.Errorf("ip %s: %w: %s", args, err, out)
 		}
+
 		return nil
 	})
 }

@@ -57,6 +57,7 @@ func (m *manifest) paths(text []byte) (paths []string) {
 	if m.Config == "" {
 		return nil
 	}
+
 	cfg := m.load(text)
 	dir := filepath.Dir(m.Config)
 	// those of wayside init
@@ -65,6 +66,7 @@ func (m *manifest) paths(text []byte) (paths []string) {
 			paths = append(paths, path)
 		}
 	}
+
 	return append(paths, m.Config)
 }
 
@@ -80,6 +82,7 @@ func (m *manifest) abs(path string) string {
 	if filepath.IsAbs(path) {
 		return filepath.Clean(path)
 	}
+
 	return filepath.Join(m.WorkDir, path)
 }
 
@@ -91,6 +94,7 @@ func trailer(sum [sha256.Size]byte) []byte {
 	_ = w.WriteHeader(&tar.Header{Name: "SHA256", Mode: 0o600, Size: 2*sha256.Size + 1, Format: tar.FormatUSTAR})
 	fmt.Fprintf(w, "%x\n", sum)
 	_ = w.Close()
+
 	return end.Bytes()
 }
 
@@ -118,23 +122,28 @@ func readArchive(f *os.File) (*archive, error) {
 	if err != nil || !isBackup(f) {
 		return nil, errNotBackup
 	}
+
 	end := trailer([sha256.Size]byte{})
 	hash := sha256.New()
 	a := &archive{dirs: map[string]*tar.Header{}, body: io.NewSectionReader(f, 0, max(size-int64(len(end)), 0))}
 	if _, err := io.Copy(hash, a.body); err != nil {
 		return nil, err
 	}
+
 	_, err = f.ReadAt(end, a.body.Size())
 	if err != nil || !bytes.Equal(end, trailer([sha256.Size]byte(hash.Sum(nil)))) {
 		return nil, errors.New("it is damaged or incomplete")
 	}
+
 	if err := a.walk(a.collect()); err != nil {
 		return nil, err
 	}
+
 	var text []byte
 	if last := len(a.files) - 1; last >= 0 {
 		text = a.files[last].content
 	}
+
 	a.settings = a.load(text)
 
 	allowed := a.paths(text)
@@ -142,6 +151,7 @@ func readArchive(f *os.File) (*archive, error) {
 		if !slices.Contains(allowed, f.path) || !filepath.IsAbs(f.path) || filepath.Clean(f.path) != f.path {
 			return nil, fmt.Errorf("it contains %q, which its configuration does not name", f.path)
 		}
+
 		allowed = slices.DeleteFunc(allowed, func(path string) bool { return path == f.path }) // each file appears once
 	}
 
@@ -149,33 +159,40 @@ func readArchive(f *os.File) (*archive, error) {
 	if !endsWithConfig || !filepath.IsAbs(a.DataDir) || filepath.Clean(a.DataDir) != a.DataDir {
 		return nil, errNotBackup
 	}
+
 	return a, nil
 }
 
 // collect returns a function for walk that reads everything except the store.
 func (a *archive) collect() func(*tar.Header, io.Reader) error {
 	room := int64(maxFileBytes)
+
 	return func(h *tar.Header, r io.Reader) error {
 		name, isData := strings.CutPrefix(h.Name, dataPrefix)
 		if isData && h.Typeflag == tar.TypeReg && boltstore.IsStoreFile(name) {
 			return nil
 		}
+
 		path, isFile := strings.CutPrefix(h.Name, filesPrefix)
 		if isFile && h.Typeflag == tar.TypeDir && room > 0 {
 			a.dirs[filepath.Clean(path)] = h
 			room -= int64(len(path))
 			return nil
 		}
+
 		isManifest := h.Name == manifestName && a.owner == nil
 		if room -= h.Size; h.Typeflag != tar.TypeReg || room < 0 || (!isFile && !isManifest) {
 			return fmt.Errorf("it contains the unexpected entry %q", h.Name)
 		}
+
 		content, err := io.ReadAll(r)
 		if isManifest {
 			a.owner = h
 			return errors.Join(err, json.Unmarshal(content, &a.manifest))
 		}
+
 		a.files = append(a.files, file{path, h, content})
+
 		return err
 	}
 }
@@ -191,9 +208,11 @@ func walk(stream io.Reader, visit func(*tar.Header, io.Reader) error) error {
 		if errors.Is(err, io.EOF) {
 			return nil
 		}
+
 		if err == nil {
 			err = visit(h, r)
 		}
+
 		if err != nil {
 			return err
 		}
@@ -210,16 +229,20 @@ func stage(path string, write func(*os.File) error) (temp string, err error) {
 			_ = os.Remove(filepath.Join(dir, e.Name()))
 		}
 	}
+
 	f, err := os.CreateTemp(dir, prefix)
 	if err != nil {
 		return "", err
 	}
+
 	if err = write(f); err == nil {
 		err = f.Sync()
 	}
+
 	if err = errors.Join(err, f.Close()); err != nil {
 		_ = os.Remove(f.Name()) // best-effort cleanup
 	}
+
 	return f.Name(), err
 }
 
@@ -229,6 +252,7 @@ func commit(temp, path string) error {
 		_ = os.Remove(temp) // best-effort cleanup
 		return err
 	}
+
 	return syncDir(filepath.Dir(path))
 }
 
@@ -238,9 +262,11 @@ func syncDir(path string) error {
 		return err
 	}
 	defer dir.Close()
+
 	if err := dir.Sync(); !errors.Is(err, syscall.EINVAL) { // not every file system can
 		return err
 	}
+
 	return nil
 }
 
@@ -249,5 +275,6 @@ func reason(err error) string {
 	if errors.Is(err, fs.ErrPermission) {
 		return err.Error() + "; run this command with sudo"
 	}
+
 	return err.Error()
 }

@@ -43,23 +43,28 @@ func Command(env *command.Env) *cobra.Command {
 	c.RunE = func(c *cobra.Command, args []string) error {
 		ctx, cancel := env.SignalContext(c.Context())
 		defer cancel()
+
 		variables := *env
 		variables.LookupEnv = config.AssumeSecrets(env.LookupEnv)
 		cfg, err := flags.Load(&variables)
 		if err != nil {
 			return err
 		}
+
 		size, err := save(ctx, env, &cfg, args[0])
 		if _, explained := errors.AsType[*exit.Error](err); err != nil && !explained {
 			return exit.New(exit.Failure, "no backup was written", args[0], reason(err))
 		} else if err != nil {
 			return err
 		}
+
 		fmt.Fprintf(env.Stdout,
 			"Wrote %s, %s. It holds secrets: keep it where only you can read it, off this device.\n",
 			args[0], units.HumanBytes(size))
+
 		return nil
 	}
+
 	return c
 }
 
@@ -67,24 +72,29 @@ func Command(env *command.Env) *cobra.Command {
 func save(ctx context.Context, env *command.Env, cfg *config.Loaded, target string) (size int64, err error) {
 	if old, err := os.Open(target); err == nil {
 		defer old.Close()
+
 		if info, err := old.Stat(); err != nil || !info.Mode().IsRegular() || (info.Size() > 0 && !isBackup(old)) {
 			return 0, errors.New("it exists and is not a backup; choose another name")
 		}
 	} else if !errors.Is(err, fs.ErrNotExist) {
 		return 0, err
 	}
+
 	m := &manifest{Time: time.Now().UTC().Truncate(time.Second)}
 	if m.WorkDir, err = os.Getwd(); err != nil {
 		return 0, err
 	}
+
 	m.DataDir = m.abs(cfg.Storage.Path)
 	if cfg.Input.File != "" {
 		m.Config = m.abs(cfg.Input.File)
 	}
+
 	files, err := readFiles(env, cfg, m)
 	if err != nil {
 		return 0, err
 	}
+
 	temp, err := stage(target, func(f *os.File) error {
 		hash := sha256.New()
 		out := &steadyWriter{file: f}
@@ -93,29 +103,37 @@ func save(ctx context.Context, env *command.Env, cfg *config.Loaded, target stri
 			if err := w.WriteHeader(h); err != nil {
 				return err
 			}
+
 			_, err := io.Copy(w, content)
+
 			return err
 		}
+
 		for _, f := range files {
 			if err := add(f.header, bytes.NewReader(f.content)); err != nil {
 				return err
 			}
 		}
+
 		if err := readStore(ctx, m.DataDir, func(name string, size int64, content io.Reader) error {
 			return add(&tar.Header{Name: dataPrefix + name, Size: size, Mode: 0o600, ModTime: m.Time}, content)
 		}); err != nil {
 			return err
 		}
+
 		err := w.Flush()
 		if err == nil {
 			_, err = out.Write(trailer([sha256.Size]byte(hash.Sum(nil))))
 		}
+
 		size = out.written
+
 		return err
 	})
 	if err != nil {
 		return 0, err
 	}
+
 	return size, commit(temp, target)
 }
 
@@ -125,11 +143,13 @@ func readFiles(env *command.Env, cfg *config.Loaded, m *manifest) ([]file, error
 	if err != nil {
 		return nil, err
 	}
+
 	first := file{}
 	first.content, _ = json.Marshal(m) // it has only strings and a valid time
 	if first.header, err = tar.FileInfoHeader(info, ""); err != nil {
 		return nil, err
 	}
+
 	h := first.header
 	h.Name = manifestName
 	h.Typeflag = tar.TypeReg
@@ -137,34 +157,42 @@ func readFiles(env *command.Env, cfg *config.Loaded, m *manifest) ([]file, error
 	h.Mode = 0o600
 	files := []file{first}
 	room := maxFileBytes - h.Size
+
 	for _, path := range m.paths([]byte(cfg.Input.Text)) {
 		f := file{path: path}
 		info, err := os.Stat(path)
 		if errors.Is(err, fs.ErrNotExist) || (err == nil && !info.Mode().IsRegular()) {
 			continue
 		}
+
 		if err == nil {
 			f.header, err = tar.FileInfoHeader(info, "")
 		}
+
 		if err == nil {
 			f.content, err = os.ReadFile(path)
 		}
+
 		if err != nil {
 			return nil, err
 		}
+
 		f.header.Name = filesPrefix + path
 		f.header.Size = int64(len(f.content))
 		if room -= f.header.Size; room < 0 {
 			return nil, fmt.Errorf("with %s, the files of the configuration exceed %s",
 				path, units.FormatSize(maxFileBytes))
 		}
+
 		if info, err := os.Stat(filepath.Dir(path)); err == nil {
 			dir, _ := tar.FileInfoHeader(info, "") // it accepts every directory
 			dir.Name = filesPrefix + filepath.Dir(path) + "/"
 			files = append(files, file{header: dir})
 		}
+
 		files = append(files, f)
 	}
+
 	for _, path := range cfg.Files() {
 		if !slices.ContainsFunc(files, func(f file) bool { return f.path == m.abs(path) }) {
 			env.Warn([]string{
@@ -172,6 +200,7 @@ func readFiles(env *command.Env, cfg *config.Loaded, m *manifest) ([]file, error
 			})
 		}
 	}
+
 	return files, nil
 }
 
@@ -184,24 +213,31 @@ func readStore(ctx context.Context, path string, add boltstore.BackupSink) error
 			return err
 		}
 		defer stream.Close()
+
 		if err := walk(stream, func(h *tar.Header, r io.Reader) error { return add(h.Name, h.Size, r) }); err != nil {
 			return err
 		}
+
 		_, err = io.Copy(io.Discard, stream) // only its end shows that the stream is complete
+
 		return err
 	}
+
 	if _, err := host.UnusedDataDir(path, ""); err != nil {
 		return err
 	}
+
 	i, err := fsck.Inspect(path)
 	if errors.Is(err, fs.ErrPermission) {
 		return err
 	} else if err != nil {
 		return dir.StoreError("cannot read the data directory", err)
 	}
+
 	if err = errors.Join(i.Backup(ctx, add), i.Close()); errors.Is(err, fsck.ErrNeedsRepair) {
 		return dir.StoreError("cannot back up the data directory", err)
 	}
+
 	return err
 }
 
@@ -217,5 +253,6 @@ func (w *steadyWriter) Write(p []byte) (int, error) {
 	if w.written += int64(n); err == nil && w.written>>20 != before>>20 {
 		err = w.file.Sync()
 	}
+
 	return n, err
 }

@@ -38,6 +38,7 @@ func (t target) inRoot(do func(*os.Root) error) error {
 	if err := do(root); err != nil {
 		return fmt.Errorf("%s: %w", t.path, err)
 	}
+
 	return nil
 }
 
@@ -48,6 +49,7 @@ func (t target) dirs() []string {
 	for i := 1; i < len(parts); i++ {
 		dirs = append(dirs, filepath.Join(parts[:i]...))
 	}
+
 	return dirs
 }
 
@@ -56,6 +58,7 @@ func (r *restore) stageFile(t target) error {
 	if err := r.makeDirs(t.root); err != nil {
 		return err
 	}
+
 	removeOnFailure := func(name string) {
 		// best effort
 		r.undo = append(r.undo, func() { _ = t.inRoot(func(root *os.Root) error { return root.Remove(name) }) })
@@ -68,6 +71,7 @@ func (r *restore) stageFile(t target) error {
 				removeOnFailure(dir)
 				err = root.Chmod(dir, r.dirMode(filepath.Join(t.root, dir)))
 			}
+
 			if err != nil && !errors.Is(err, fs.ErrExist) {
 				return err
 			}
@@ -78,9 +82,11 @@ func (r *restore) stageFile(t target) error {
 		if err != nil {
 			return err
 		}
+
 		removeOnFailure(t.stagedName())
 
 		_, err = out.Write(t.content)
+
 		return errors.Join(err, out.Chown(r.ownerOf(t.header)), out.Chmod(t.mode()), out.Sync(), out.Close())
 	})
 }
@@ -101,6 +107,7 @@ func (r *restore) commitFiles() error {
 			}
 		}
 	}
+
 	return nil
 }
 
@@ -118,6 +125,7 @@ func (r *restore) finishDir(root *os.Root, name string) error {
 			return err
 		}
 	}
+
 	return syncDir(path)
 }
 
@@ -126,6 +134,7 @@ func (r *restore) makeDirs(path string) error {
 	if _, err := os.Stat(path); !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
+
 	parent := filepath.Dir(path)
 	if err := r.makeDirs(parent); err != nil {
 		return err
@@ -134,12 +143,14 @@ func (r *restore) makeDirs(path string) error {
 	if err := os.Mkdir(path, 0o700); err != nil {
 		return err
 	}
+
 	r.undo = append(r.undo, func() {
 		if !r.replacing {
 			_ = os.Remove(filepath.Join(path, boltstore.LockFileName)) // best effort
 			_ = os.Remove(path)
 		}
 	})
+
 	return errors.Join(os.Chmod(path, r.dirMode(path)), syncDir(parent))
 }
 
@@ -148,9 +159,11 @@ func (r *restore) dirMode(path string) fs.FileMode {
 	if h := r.archive.dirs[path]; h != nil {
 		return fs.FileMode(h.Mode)&0o775 | 0o700
 	}
+
 	if path == r.dataDir() {
 		return 0o750
 	}
+
 	return 0o755
 }
 
@@ -186,9 +199,11 @@ func (r *restore) ownerOf(h *tar.Header) (uid, gid int) {
 	if userErr == nil {
 		uid, _ = strconv.Atoi(u.Uid) // decimal on Linux
 	}
+
 	gid = h.Gid
 	if groupErr == nil {
 		gid, _ = strconv.Atoi(g.Gid)
 	}
+
 	return uid, gid
 }

@@ -41,6 +41,7 @@ func (o *restoreOptions) validate() (err error) {
 	if !slices.Contains([]string{"", onlyConfig, onlyData}, o.only) {
 		return command.Invalid("--only "+o.only, "expected config or data")
 	}
+
 	if o.only == onlyConfig && o.discardQueued {
 		return command.Invalid("--discard-queued", "it applies to the data, which --only config does not restore")
 	}
@@ -48,6 +49,7 @@ func (o *restoreOptions) validate() (err error) {
 	if o.dir, err = filepath.Abs(o.dir); err == nil && o.data != "" {
 		o.data, err = filepath.Abs(o.data)
 	}
+
 	return err
 }
 
@@ -59,6 +61,7 @@ func (o restoreOptions) dataDir() string {
 	case o.dir != serviceDir():
 		return filepath.Join(o.dir, "data")
 	}
+
 	return config.Default().Storage.Path
 }
 
@@ -80,6 +83,7 @@ func (o restoreOptions) commandLine() string {
 	add(o.only != "", "--only", o.only)
 	add(o.force, "--force")
 	add(o.discardQueued, "--discard-queued")
+
 	return edge.ShellLine(words...)
 }
 
@@ -91,6 +95,7 @@ func (r *restore) plan() error {
 	if r.only == onlyConfig && !r.restoresConfig() {
 		return exit.New(exit.Failure, "cannot use the backup", r.file, "it has no configuration"+unchanged)
 	}
+
 	if err := r.checkDirectories(); err != nil {
 		return err
 	}
@@ -99,6 +104,7 @@ func (r *restore) plan() error {
 	if err != nil {
 		return err
 	}
+
 	contents, err := r.planData()
 	if err != nil {
 		return err
@@ -109,6 +115,7 @@ func (r *restore) plan() error {
 		fmt.Fprintf(&r.notes, "\nThe replaced store had %s. Messages that are not in the backup were deleted.\n",
 			contents)
 	}
+
 	if len(overwritten) == 0 || r.force {
 		return nil
 	}
@@ -119,6 +126,7 @@ func (r *restore) plan() error {
 		refusal.Lines = append(refusal.Lines,
 			"the data directory has "+contents+"; --force deletes all messages that are not in the backup")
 	}
+
 	if contents != "" && r.restoresConfig() {
 		alone := r.forced()
 		alone.only = onlyConfig
@@ -126,6 +134,7 @@ func (r *restore) plan() error {
 		refusal.Lines = append(refusal.Lines,
 			"to keep the data and restore only the configuration, run "+alone.commandLine())
 	}
+
 	return refusal
 }
 
@@ -140,11 +149,13 @@ func (r *restore) checkDirectories() error {
 		right.dir = dir
 		others = append(others, dir)
 	}
+
 	mayMove := !r.restoresConfig() && r.data != ""
 	if !mayMove && !sameDir(a.DataDir, right.dataDir()) {
 		right.data = a.DataDir
 		others = append(others, a.DataDir)
 	}
+
 	if len(others) > 0 {
 		return exit.New(exit.Failure, "the backup belongs in another directory", strings.Join(others, ", "),
 			"nothing was changed; if Wayside may write there, run "+right.commandLine())
@@ -154,6 +165,7 @@ func (r *restore) checkDirectories() error {
 		fmt.Fprintf(&r.notes, "\nThe configuration does not name this data directory. Start the broker with %s.\n",
 			edge.ShellLine("--data", r.dataDir()))
 	}
+
 	return nil
 }
 
@@ -181,14 +193,17 @@ func (r *restore) planFiles() (overwritten []string, err error) {
 		if err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return nil, exit.New(exit.Failure, "cannot replace", f.path, reason(err)+unchanged)
 		}
+
 		same := err == nil && bytes.Equal(old, f.content)
 		if err == nil && !same && string(old) != config.DefaultFile() {
 			overwritten = append(overwritten, f.path)
 		}
+
 		if !same || !r.hasOwnerAndMode(t) {
 			r.targets = append(r.targets, t)
 		}
 	}
+
 	return overwritten, r.checkOutside(outside)
 }
 
@@ -197,6 +212,7 @@ func readRegular(path string) ([]byte, error) {
 	if info, err := os.Stat(path); err == nil && (!info.Mode().IsRegular() || info.Size() > maxFileBytes) {
 		return nil, errors.New("it is not a regular file, or too large")
 	}
+
 	return os.ReadFile(path)
 }
 
@@ -211,6 +227,7 @@ func (r *restore) locate(f file) (t target, inside bool) {
 		if err != nil || !filepath.IsLocal(name) {
 			continue
 		}
+
 		if boltstore.IsStoreFile(name) || (isSystemDir(dir.named) && f.path != r.archive.Config) {
 			return t, false
 		}
@@ -221,8 +238,10 @@ func (r *restore) locate(f file) (t target, inside bool) {
 				return t, false
 			}
 		}
+
 		return target{file: f, root: dir.named, name: name}, true
 	}
+
 	return t, false
 }
 
@@ -248,6 +267,7 @@ func (r *restore) checkOutside(files []file) error {
 		r.notes.WriteString(
 			"\nThese files are outside the configuration and data directories, and were not restored:\n")
 	}
+
 	var refusals []error
 	for _, f := range files {
 		state := "differs from the backup"
@@ -268,6 +288,7 @@ func (r *restore) checkOutside(files []file) error {
 					unchanged+"; "+extract))
 		}
 	}
+
 	return errors.Join(refusals...)
 }
 
@@ -276,6 +297,7 @@ func (r *restore) planData() (contents string, err error) {
 	if r.only == onlyConfig {
 		return "", nil
 	}
+
 	dir := r.dataDir()
 	if err := host.CheckVolume(dir); err != nil {
 		return "", err
@@ -286,9 +308,11 @@ func (r *restore) planData() (contents string, err error) {
 	if errors.Is(err, fs.ErrNotExist) {
 		return "", nil
 	}
+
 	if _, err := host.UnusedDataDir(dir, " before you restore, or pass --only config"); err != nil {
 		return "", err
 	}
+
 	return describeContents(dir), nil
 }
 
@@ -306,11 +330,13 @@ func describeContents(dir string) string {
 	} else if err != nil {
 		return fmt.Sprintf("%s (%v)", unknown, err)
 	}
+
 	defer store.Close()
 
 	if err := store.NeedsRepair(); err != nil {
 		return fmt.Sprintf("%s (%v)", unknown, err)
 	}
+
 	hasTopics := slices.ContainsFunc(store.Logs(), func(name edge.TopicName) bool { return !name.IsHidden() })
 	if !hasTopics && store.Summary().Entries == 0 {
 		return ""
@@ -320,9 +346,11 @@ func describeContents(dir string) string {
 	if err != nil {
 		return fmt.Sprintf("%s (%v)", unknown, err)
 	}
+
 	contents := units.Count(backlog, "unsent message")
 	if deadLetters > 0 {
 		contents += " and " + units.Count(deadLetters, "dead letter")
 	}
+
 	return contents
 }

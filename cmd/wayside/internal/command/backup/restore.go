@@ -47,6 +47,7 @@ func RestoreCommand(env *command.Env) *cobra.Command {
 	c.RunE = func(c *cobra.Command, args []string) error {
 		ctx, cancel := env.SignalContext(c.Context())
 		defer cancel()
+
 		o.file = args[0]
 		if err := o.validate(); err != nil {
 			return err
@@ -57,6 +58,7 @@ func RestoreCommand(env *command.Env) *cobra.Command {
 			return exit.New(exit.Failure, "cannot read the backup", o.file, reason(err))
 		}
 		defer f.Close()
+
 		a, err := readArchive(f)
 		if err != nil {
 			return exit.New(exit.Failure, "cannot use the backup", o.file, err.Error()+unchanged)
@@ -66,8 +68,10 @@ func RestoreCommand(env *command.Env) *cobra.Command {
 		if err := r.plan(); err != nil {
 			return err
 		}
+
 		return r.run(ctx)
 	}
+
 	return c
 }
 
@@ -94,10 +98,12 @@ func (r *restore) run(ctx context.Context) error {
 		for _, undo := range slices.Backward(r.undo) {
 			undo()
 		}
+
 		outcome := unchanged
 		if r.replacing {
 			outcome = "; it is incomplete, so correct that and run " + r.forced().commandLine()
 		}
+
 		return exit.New(exit.Failure, "the restore failed", r.file, reason(err)+outcome)
 	}
 
@@ -105,11 +111,13 @@ func (r *restore) run(ctx context.Context) error {
 	for _, t := range r.targets {
 		fmt.Fprintln(out, t.path)
 	}
+
 	next := "The data was not changed. Restart the broker to use the configuration."
 	if r.only != onlyConfig {
 		fmt.Fprintln(out, r.dataDir())
 		next = "You can start the broker."
 	}
+
 	if r.unknownOwner != "" {
 		next = "The service cannot read its files yet."
 		r.env.Warn([]string{
@@ -122,7 +130,9 @@ func (r *restore) run(ctx context.Context) error {
 	if r.notes.Len() > 0 {
 		fmt.Fprintln(out, r.notes.String())
 	}
+
 	fmt.Fprintf(out, "Restored from the backup of %s. %s\n", r.archive.Time.Format(time.RFC3339), next)
+
 	return nil
 }
 
@@ -132,6 +142,7 @@ func (r *restore) write(ctx context.Context) error {
 			return err
 		}
 	}
+
 	if r.only == onlyConfig {
 		r.replacing = true
 		return r.commitFiles()
@@ -141,11 +152,13 @@ func (r *restore) write(ctx context.Context) error {
 	if err := r.makeDirs(dir.Path); err != nil {
 		return err
 	}
+
 	source := func(add boltstore.BackupSink) error {
 		return r.archive.walk(func(h *tar.Header, content io.Reader) error {
 			if name, isData := strings.CutPrefix(h.Name, dataPrefix); isData && ctx.Err() == nil {
 				return add(name, h.Size, content)
 			}
+
 			return ctx.Err()
 		})
 	}
@@ -157,6 +170,7 @@ func (r *restore) write(ctx context.Context) error {
 		},
 		Replaced: func() error { return errors.Join(r.commitFiles(), r.finishDataDir()) },
 	}
+
 	return dir.PreserveOwner(func() error { return boltstore.Restore(dir.Path, r.archive.Time, source, hooks) })
 }
 
@@ -174,6 +188,7 @@ func (r *restore) describeStore(dir string) error {
 		again.discardQueued = true
 		b.DiscardCommand = again.commandLine()
 	}
+
 	for _, d := range r.archive.settings.Uplink.Downlinks {
 		b.CommandFilters = append(b.CommandFilters, d.MQTT.All()...)
 	}
@@ -184,9 +199,11 @@ func (r *restore) describeStore(dir string) error {
 			err = errors.Join(err, c.DescribeBackup(&r.notes, b))
 		}
 	}
+
 	if err != nil { // a start repairs the store, which is better than no restore
 		r.env.Warn([]string{"cannot list all commands that the backup can repeat: " + err.Error()})
 	}
+
 	return nil
 }
 
@@ -204,12 +221,14 @@ func describeSubscriptions(w io.Writer, store edge.StoreView) error {
 			if !log.IsTopic() || isSystem {
 				continue
 			}
+
 			err := store.Scan(log, func(p edge.Position, meta edge.EntryMetadata) bool {
 				waits := meta.Downlink && cursor.HasInBacklog(p)
 				if waits {
 					resets = append(resets,
 						edge.CommandLine("wayside subscriptions reset", log.String(), name, "latest"))
 				}
+
 				return !waits
 			})
 			if err != nil {
@@ -224,6 +243,7 @@ func describeSubscriptions(w io.Writer, store edge.StoreView) error {
 			"\nCommands can be repeated for these subscriptions. To discard their backlog, stop their consumers, "+
 				"start the broker and run:\n  %s\n", strings.Join(resets, "\n  "))
 	}
+
 	return nil
 }
 
@@ -233,6 +253,7 @@ func (r *restore) finishDataDir() error {
 	if err := os.RemoveAll(filepath.Join(dir.Path, host.HistoryFile)); err != nil { // it describes the replaced store
 		return err
 	}
+
 	if err := dir.SetDiscardQueued(r.discardQueued); err != nil {
 		return err
 	}
@@ -243,5 +264,6 @@ func (r *restore) finishDataDir() error {
 			return err
 		}
 	}
+
 	return dir.GiveStoreToOwner()
 }

@@ -47,19 +47,23 @@ func listCommand(env *command.Env) *cobra.Command {
 	protocol := c.Flags().String("protocol", "", "list only clients of `PROTOCOL`: "+strings.Join(protocols, ", "))
 	count := c.Flags().IntP("count", "n", 50, "list `N` clients, at most "+strconv.Itoa(clients.MaxPage))
 	from := c.Flags().Uint("from", 0, "skip the first `N` clients")
+
 	return env.Query(c, func(ctx context.Context, client *adminclient.Client, _ []string) (any, func(), error) {
 		if err := command.OneOf("--protocol", *protocol, protocols...); *protocol != "" && err != nil {
 			return nil, nil, err
 		}
+
 		if err := command.CheckCount(*count, clients.MaxPage); err != nil {
 			return nil, nil, err
 		}
+
 		page, err := listClients(ctx, client, clients.Query{
 			Search:   *search,
 			Protocol: *protocol,
 			From:     int(*from),
 			N:        *count,
 		})
+
 		return page, func() { printClients(env, page) }, err
 	})
 }
@@ -72,6 +76,7 @@ func listClients(ctx context.Context, client *adminclient.Client, q clients.Quer
 		"n":        {strconv.Itoa(q.N)},
 	}
 	err = client.Call(ctx, http.MethodGet, clients.ListPath+"?"+query.Encode(), nil, &page)
+
 	return page, err
 }
 
@@ -80,6 +85,7 @@ func printClients(env *command.Env, page clients.Page) {
 		fmt.Fprintln(env.Stdout, "no clients; if one fails to connect, see wayside clients refusals")
 		return
 	}
+
 	rows := [][]string{{"ID", "PROTOCOL", "ADDRESS", "NAME", "ROLE", "LIBRARY", "IN/S", "OUT/S", "UNACKED", "TOPICS"}}
 	var notes []string
 	for _, c := range page.Clients {
@@ -87,9 +93,11 @@ func printClients(env *command.Env, page clients.Page) {
 		if len(c.Topics) > shownTopics {
 			topics += " and more"
 		}
+
 		if c.TLS {
 			c.Protocol += "+tls"
 		}
+
 		rows = append(rows, []string{
 			c.ID, c.Protocol, c.Address, cmp.Or(c.Name, "-"), cmp.Or(c.Role, "-"),
 			cmp.Or(fmt.Sprintf("%.32s", c.Library), "-"),
@@ -99,17 +107,21 @@ func printClients(env *command.Env, page clients.Page) {
 		if c.Problem != "" {
 			notes = append(notes, c.ID+" is STUCK: "+c.Problem)
 		}
+
 		if c.LastError != "" {
 			notes = append(notes, c.ID+" last error at "+c.LastErrorAt.Format(time.RFC3339)+": "+c.LastError)
 		}
 	}
+
 	tty.Table(env.Stdout, "", rows)
 	if end := page.From + len(page.Clients); end < page.Total {
 		fmt.Fprintf(env.Stdout, "%d more: continue with --from %d\n", page.Total-end, end)
 	}
+
 	if len(notes) > 0 {
 		fmt.Fprintln(env.Stdout)
 	}
+
 	for _, note := range notes {
 		fmt.Fprintln(env.Stdout, tty.Escape(note))
 	}
@@ -126,13 +138,16 @@ func refusalsCommand(env *command.Env) *cobra.Command {
 	}
 	search := c.Flags().String("search", "", "list only refusals that contain `TEXT` in any field")
 	count := c.Flags().IntP("count", "n", 20, "list `N` refusals, at most "+strconv.Itoa(clients.MaxRefusals))
+
 	return env.Query(c, func(ctx context.Context, client *adminclient.Client, _ []string) (any, func(), error) {
 		if err := command.CheckCount(*count, clients.MaxRefusals); err != nil {
 			return nil, nil, err
 		}
+
 		var list clients.RefusalList
 		query := url.Values{"search": {*search}, "n": {fmt.Sprint(*count)}}
 		err := client.Call(ctx, http.MethodGet, clients.RefusalsPath+"?"+query.Encode(), nil, &list)
+
 		return list, func() { printRefusals(env, list) }, err
 	})
 }
@@ -141,15 +156,18 @@ func printRefusals(env *command.Env, list clients.RefusalList) {
 	if len(list.Refusals) == 0 {
 		fmt.Fprintln(env.Stdout, "no refusals")
 	}
+
 	for _, f := range list.Refusals {
 		line := fmt.Sprintf("%s  %s  %s",
 			f.Time.Format(time.RFC3339), strings.ToUpper(string(f.Reason)), describePeer(f.Protocol, f.Peer))
 		if f.Topic != "" {
 			line += ", topic " + f.Topic
 		}
+
 		if f.Count > 1 {
 			line += fmt.Sprintf(" (%d times since %s)", f.Count, f.FirstTime.Format(time.RFC3339))
 		}
+
 		fmt.Fprintf(env.Stdout, "%s\n    %s\n", tty.Escape(line), tty.Escape(f.Detail))
 	}
 }
@@ -160,10 +178,12 @@ func describePeer(protocol string, p clients.Peer) string {
 	if p.Name != "" {
 		text += strconv.Quote(p.Name) + " "
 	}
+
 	text += "at " + p.Address
 	if p.Role != "" {
 		text += ", role " + p.Role
 	}
+
 	return text
 }
 
@@ -177,26 +197,31 @@ func disconnectCommand(env *command.Env) *cobra.Command {
 		Args:    command.Exactly("CLIENT"),
 	}
 	yes := command.YesFlag(c)
+
 	return env.Query(c, func(ctx context.Context, client *adminclient.Client, args []string) (any, func(), error) {
 		target, err := findClient(ctx, client, args[0])
 		if err != nil {
 			return nil, nil, err
 		}
+
 		consequence := "No stored message is discarded. Unacknowledged messages of a durable subscription are delivered again."
 		if target.Protocol == "mqtt" {
 			consequence = fmt.Sprintf(
 				"Its will is published. Unless its session is persistent, the messages queued for it are discarded (%d unacknowledged).",
 				target.Unacked)
 		}
+
 		who := describePeer(target.Protocol, target.Peer)
 		if err := env.Confirm(ctx, *yes, "disconnect the "+who, consequence); err != nil {
 			return nil, nil, err
 		}
+
 		err = client.Call(ctx, http.MethodPost, clients.DisconnectPath,
 			clients.DisconnectRequest{ID: target.ID}, &target)
 		if err != nil {
 			return nil, nil, err
 		}
+
 		return target, env.Sentence("disconnected the %s", who), nil
 	})
 }
@@ -210,23 +235,29 @@ func findClient(ctx context.Context, client *adminclient.Client, name string) (c
 		if err != nil {
 			return clients.Client{}, err
 		}
+
 		for _, c := range page.Clients {
 			if c.ID == name {
 				return c, nil
 			}
+
 			if name != "" && (c.Name == name || c.Address == name) {
 				matches = append(matches, c)
 			}
+
 			known = append(known, c.ID, c.Address, c.Name)
 		}
+
 		more = from+clients.MaxPage < page.Total
 	}
+
 	switch len(matches) {
 	case 0:
 		return clients.Client{}, command.NotFound("client", name, known, "see wayside clients list")
 	case 1:
 		return matches[0], nil
 	}
+
 	return clients.Client{}, exit.New(exit.Failure, "several clients match", name,
 		"use an ID from wayside clients list")
 }

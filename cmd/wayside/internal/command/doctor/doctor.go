@@ -53,15 +53,19 @@ func Command(env *command.Env) *cobra.Command {
 			env.Warn(cfg.Warnings)
 			return err
 		}
+
 		ctx, cancel := env.SignalContext(c.Context())
 		defer cancel()
+
 		out := *env
 		if support.file == "-" {
 			if tty.IsTerminal(tty.Unescaped(env.Stdout)) {
 				return command.UsageError(c, "--bundle -", "redirect standard output to a file; ")
 			}
+
 			out.Stdout = env.Stderr
 		}
+
 		report, err := runChecks(ctx, &out, cfg, doctor.Options{
 			CloudAdmin:       cloudAdmin,
 			CloudCredentials: env.Credentials,
@@ -69,15 +73,19 @@ func Command(env *command.Env) *cobra.Command {
 		if err == nil && support.file != "" {
 			err = writeBundle(ctx, env, &cfg, report, support)
 		}
+
 		if err == nil && !report.OK {
 			advice := "see the lines marked BAD"
 			if host.BelongsToAnother(cfg.Storage.Path) {
 				advice += "; if the broker runs as another user, run the command with sudo"
 			}
+
 			err = exit.New(exit.Failure, "checks failed", units.Count(report.failed, "finding"), advice)
 		}
+
 		return err
 	}
+
 	return c
 }
 
@@ -103,12 +111,14 @@ func runChecks(
 		if f.Severity == doctor.Fail {
 			report.failed++
 		}
+
 		report.Findings = append(report.Findings, reportFinding{
 			strings.ToLower(string(f.Severity)), f.Check, f.Message, f.Advice,
 		})
 		if asJSON {
 			return
 		}
+
 		fmt.Fprintf(env.Stdout, "%-5s %-16s %s\n", f.Severity, f.Check, tty.Escape(f.Message))
 		if f.Advice != "" {
 			fmt.Fprintf(env.Stdout, "%-5s %-16s -> %s\n", "", "", tty.Escape(f.Advice))
@@ -118,6 +128,7 @@ func runChecks(
 	if err == nil && asJSON {
 		err = env.PrintJSON(report)
 	}
+
 	return report, err
 }
 
@@ -153,6 +164,7 @@ func writeBundle(ctx context.Context, env *command.Env, cfg *config.Loaded, repo
 	if err != nil {
 		return err
 	}
+
 	name := f.file
 	if name == "-" {
 		name = "standard output"
@@ -160,13 +172,17 @@ func writeBundle(ctx context.Context, env *command.Env, cfg *config.Loaded, repo
 	} else {
 		err = command.CreatePrivateFile(name, archive)
 	}
+
 	if err != nil {
 		return exit.New(exit.Failure, "cannot write the support archive", name,
 			exit.OSReason(err)+"; pass another file to --bundle")
 	}
+
 	fmt.Fprintf(env.Stderr, "wrote the support archive to %s (%s)\n", name, units.HumanBytes(int64(len(archive))))
+
 	for _, line := range missing {
 		fmt.Fprintln(env.Stderr, "  without", tty.Escape(line))
 	}
+
 	return nil
 }

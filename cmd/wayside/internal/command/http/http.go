@@ -21,5 +21,6 @@ func printStatus(w io.Writer, sections console.Sections) error {
 			units.Count(s.Connections, "connection"), units.Count(s.Messages, "message"),
 			units.Count(s.Failures, "failed request"))
 	}
+
 	return err
 }

@@ -43,6 +43,7 @@ func groupsCommand(env *command.Env) *cobra.Command {
 		Example: "  wayside kafka groups\n  wayside kafka groups display --json",
 		Args:    command.AtMost(1, "GROUP"),
 	}
+
 	return env.Query(c, func(ctx context.Context, client *adminclient.Client, args []string) (any, func(), error) {
 		groups, err := fetchGroups(ctx, client)
 		switch {
@@ -53,13 +54,16 @@ func groupsCommand(env *command.Env) *cobra.Command {
 		case len(args) == 0:
 			return groups, func() { printGroups(env.Stdout, "", groups) }, nil
 		}
+
 		var known []string
 		for i := range groups {
 			if groups[i].Name == args[0] {
 				return groups[i : i+1], func() { printGroup(env.Stdout, &groups[i]) }, nil
 			}
+
 			known = append(known, groups[i].Name)
 		}
+
 		return nil, nil, command.NotFound("Kafka group", args[0], known, "see wayside kafka groups")
 	})
 }
@@ -70,14 +74,17 @@ func fetchGroups(ctx context.Context, client *adminclient.Client) ([]kafkaapi.Gr
 	if err != nil {
 		return nil, err
 	}
+
 	s, err := console.Section[kafkaapi.Status](status.Sections, "kafka")
 	if err != nil {
 		return nil, exit.New(exit.Unreachable, "invalid status response", client.URL, err.Error())
 	}
+
 	if s == nil {
 		return nil, exit.New(exit.Failure, "the Kafka listener is off", client.URL,
 			"set listen.kafka, or find the groups of earlier runs with wayside subscriptions list")
 	}
+
 	return s.Groups, nil
 }
 
@@ -92,17 +99,21 @@ func groupsBySubscription(
 	}) {
 		return found, nil
 	}
+
 	groups, err := fetchGroups(ctx, client)
 	if e, ok := errors.AsType[*exit.Error](err); ok && e.Code == exit.Failure {
 		return found, nil
 	}
+
 	for i := range groups {
 		g := command.ConsumerGroup{Protocol: "Kafka", Command: "wayside kafka groups " + groups[i].Name}
 		for _, m := range groups[i].Members {
 			g.Members = append(g.Members, command.GroupMember{Name: m.ID, Address: m.Address})
 		}
+
 		found[kafkaapi.SubscriptionPrefix+groups[i].Name] = g
 	}
+
 	return found, err
 }
 
@@ -115,20 +126,24 @@ func printStatus(w io.Writer, sections console.Sections) error {
 	if s == nil {
 		return err
 	}
+
 	tty.Line(w, "kafka", "%s, %s", units.Count(s.Connections, "connection"), units.Count(len(s.Groups), "group"))
 	tty.Line(w, "", "%s received (%s), %d sent (%s)",
 		units.Count(s.RecordsIn, "record"), units.HumanBytes(s.BytesIn), s.RecordsOut, units.HumanBytes(s.BytesOut))
 	if s.Refused+s.Malformed+s.Duplicates > 0 {
 		tty.Line(w, "", "%d refused, %d malformed, %s", s.Refused, s.Malformed, units.Count(s.Duplicates, "duplicate"))
 	}
+
 	w = tty.Details(w)
 	if len(s.Groups) > 0 {
 		slices.SortStableFunc(s.Groups, func(a, b kafkaapi.Group) int { return cmp.Compare(b.Lag(), a.Lag()) })
 		printGroups(w, tty.Indent, s.Groups[:min(len(s.Groups), shownGroups)])
 	}
+
 	if more := len(s.Groups) - shownGroups; more > 0 {
 		tty.Line(w, "", "%s omitted; see wayside kafka groups", units.Count(more, "group"))
 	}
+
 	return nil
 }
 
@@ -141,10 +156,12 @@ func printGroups(w io.Writer, indent string, groups []kafkaapi.Group) {
 		if g.ExpiresInSeconds > 0 {
 			expires = units.Seconds(float64(g.ExpiresInSeconds))
 		}
+
 		rows = append(rows, []string{
 			g.Name, g.State, fmt.Sprint(len(g.Members)), fmt.Sprint(len(g.Offsets)), fmt.Sprint(g.Lag()), expires,
 		})
 	}
+
 	tty.Table(w, indent, rows)
 }
 
@@ -153,11 +170,14 @@ func printGroup(w io.Writer, g *kafkaapi.Group) {
 	printGroups(w, "", []kafkaapi.Group{*g})
 	members := [][]string{{"MEMBER", "CLIENT ID", "ADDRESS"}}
 	offsets := [][]string{{"TOPIC", "PARTITION", "OFFSET", "LAG"}}
+
 	for _, m := range g.Members {
 		members = append(members, []string{m.ID, m.ClientID, m.Address})
 	}
+
 	for _, o := range g.Offsets {
 		offsets = append(offsets, []string{o.Topic, fmt.Sprint(o.Partition), fmt.Sprint(o.Offset), fmt.Sprint(o.Lag)})
 	}
+
 	tty.Tables(w, members, offsets)
 }

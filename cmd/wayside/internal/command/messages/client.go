@@ -50,6 +50,7 @@ func (f *clientFlags) add(env *command.Env, c *cobra.Command) {
 	c.PreRunE = func(c *cobra.Command, _ []string) (err error) {
 		ctx, cancel := env.SignalContext(c.Context())
 		defer cancel()
+
 		f.url, err = env.PulsarURL(ctx, f.url, file)
 		return err
 	}
@@ -63,6 +64,7 @@ func (f *clientFlags) connect(ctx context.Context, env *command.Env) (pulsar.Cli
 	if err != nil {
 		return nil, command.Invalid("--url "+f.url, "expected pulsar://HOST:PORT")
 	}
+
 	if err := host.DialAny(ctx, hosts...); err != nil {
 		advice := "start a broker with wayside serve, or set --url"
 		if f.cloud {
@@ -72,18 +74,22 @@ func (f *clientFlags) connect(ctx context.Context, env *command.Env) (pulsar.Cli
 		return nil, exit.New(exit.Unreachable, "broker not reachable", f.url,
 			fmt.Sprintf("%v; %s", exit.NetCause(err), advice))
 	}
+
 	hostURL, err := f.handshake(ctx, credentials)
 	if err != nil {
 		return nil, err
 	}
+
 	logger := slog.New(slog.DiscardHandler)
 	if f.verbose {
 		logger = slog.New(slog.NewTextHandler(env.Stderr, nil))
 	}
+
 	tlsConfig, err := credentials.TLSConfig()
 	if err != nil {
 		return nil, err
 	}
+
 	var authentication pulsar.Authentication
 	if auth := credentials.PulsarAuth(); auth.Basic != nil {
 		if authentication, err = pulsar.NewAuthenticationBasic(credentials.User, credentials.Password); err != nil {
@@ -92,6 +98,7 @@ func (f *clientFlags) connect(ctx context.Context, env *command.Env) (pulsar.Cli
 	} else if auth.Token != nil {
 		authentication = pulsar.NewAuthenticationTokenFromSupplier(auth.Token)
 	}
+
 	client, err := pulsar.NewClient(pulsar.ClientOptions{
 		URL:            hostURL,
 		Authentication: authentication,
@@ -108,6 +115,7 @@ func (f *clientFlags) connect(ctx context.Context, env *command.Env) (pulsar.Cli
 	if err != nil {
 		return nil, exit.New(exit.Failure, "cannot create the client", f.url, err.Error())
 	}
+
 	return client, nil
 }
 
@@ -117,8 +125,10 @@ func (f *clientFlags) handshake(ctx context.Context, credentials adminclient.Cre
 	if _, err := credentials.ReadToken(); err != nil {
 		return "", err
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, operationTimeout)
 	defer cancel()
+
 	hostURL, err := uplink.Handshake(ctx, f.url, credentials.PulsarAuth())
 	if err != nil {
 		// The error is worded for the uplink, whose settings do not apply here.
@@ -129,8 +139,10 @@ func (f *clientFlags) handshake(ctx context.Context, credentials adminclient.Cre
 			"check the address, or set uplink.tls.server_name", "use a name from the certificate in --url",
 			"see uplink.auth.tls", "this command cannot present one",
 		)
+
 		return "", exit.New(exit.Failure, "connection rejected", f.url, replacer.Replace(err.Error()))
 	}
+
 	return hostURL, nil
 }
 
@@ -138,10 +150,12 @@ func (f *clientFlags) handshake(ctx context.Context, credentials adminclient.Cre
 func (f *clientFlags) lookup(ctx context.Context, env *command.Env, name string) (uplink.MQTTName, error) {
 	ctx, cancel := context.WithTimeout(ctx, operationTimeout)
 	defer cancel()
+
 	found, err := uplink.LookupMQTT(ctx, f.url, env.Credentials.PulsarAuth(), name)
 	if err != nil {
 		return found, exit.New(exit.Failure, "cannot look up the MQTT name", name, withAdvice(err))
 	}
+
 	return found, nil
 }
 
@@ -182,6 +196,7 @@ func withGracePeriod(ctx context.Context) (context.Context, context.CancelFunc) 
 		timer := time.AfterFunc(closeTimeout, cancel)
 		context.AfterFunc(graceCtx, func() { timer.Stop() })
 	})
+
 	return graceCtx, func() {
 		stop()
 		cancel()
@@ -195,6 +210,7 @@ func closeWithTimeout(closers ...func()) {
 		for _, c := range closers {
 			c()
 		}
+
 		return nil
 	})
 }

@@ -66,12 +66,15 @@ func ConsumeCommand(env *command.Env) *cobra.Command {
 		if err != nil {
 			return err
 		}
+
 		if !c.Flags().Changed("keys") {
 			f.keys = tty.IsTerminal(env.Stdout) ||
 				slices.ContainsFunc(f.names, func(n command.Name) bool { return filter.HasWildcard(n.MQTT) })
 		}
+
 		return consume(c.Context(), env, f, o)
 	}
+
 	return c
 }
 
@@ -96,19 +99,24 @@ func (f *consumeFlags) options(c *cobra.Command, args []string) (o tailOptions, 
 			"-t is the subscription type; for a topic, run "+
 				edge.ShellLine("wayside", c.CalledAs(), f.subscriptionType))
 	}
+
 	if err := cmp.Or(typeErr, command.OneOf("--from", f.from, "earliest", "latest")); err != nil {
 		return o, err
 	}
+
 	for _, text := range f.filters {
 		args = append(args, command.MQTTPrefix+text)
 	}
+
 	for _, arg := range args {
 		name, err := command.ParseName(arg)
 		if err != nil {
 			return o, err
 		}
+
 		f.names = append(f.names, name)
 	}
+
 	since, validSince := command.ParseTime(f.since, time.Now())
 	o.Since = since
 	switch {
@@ -127,6 +135,7 @@ func (f *consumeFlags) options(c *cobra.Command, args []string) (o tailOptions, 
 	case f.subscription != "" && slices.ContainsFunc(f.names, func(n command.Name) bool { return !n.IsTopic() }):
 		return o, subscriptionWithFilter()
 	}
+
 	return o, nil
 }
 
@@ -141,11 +150,13 @@ func (f *consumeFlags) resolveSelection(ctx context.Context, env *command.Env) (
 			if name.IsTopic() != canBeTopic {
 				continue
 			}
+
 			if canBeTopic || !hasTopic() {
 				if name, err = f.resolve(ctx, env, name); err != nil {
 					return s, err
 				}
 			}
+
 			if name.IsTopic() {
 				s.add(name.Topic)
 			} else {
@@ -154,13 +165,16 @@ func (f *consumeFlags) resolveSelection(ctx context.Context, env *command.Env) (
 			}
 		}
 	}
+
 	f.topics = f.keys && s.several()
 	if !hasTopic() {
 		s.Topics = storedIn
 	}
+
 	if len(s.Filters) > 0 && f.subscription != "" {
 		return s, subscriptionWithFilter()
 	}
+
 	return s, nil
 }
 
@@ -172,14 +186,17 @@ func subscriptionWithFilter() error {
 func consume(ctx context.Context, env *command.Env, f *consumeFlags, o tailOptions) error {
 	ctx, cancel := env.SignalContext(ctx)
 	defer cancel()
+
 	client, err := f.connect(ctx, env)
 	if err != nil {
 		return err
 	}
+
 	if o.selection, err = f.resolveSelection(ctx, env); err != nil {
 		closeWithTimeout(client.Close)
 		return err
 	}
+
 	switch topics := command.ShortNames(slices.Concat(o.Topics, o.Patterns)); {
 	case !tty.IsTerminal(env.Stderr):
 	case len(o.Filters) > 0:
@@ -187,15 +204,18 @@ func consume(ctx context.Context, env *command.Env, f *consumeFlags, o tailOptio
 	default:
 		env.Note("reading the topic %s; use wayside topics list to see which topics have messages", topics)
 	}
+
 	if f.unstored {
 		env.Note(
 			"store_qos0: false applies to some of these names; to see their QoS 0 messages, use wayside trace or an MQTT client")
 	}
+
 	o.Auth = env.Credentials.PulsarAuth()
 	o.Notices = env.Stderr
 	o.Handle = func(m pulsar.Message) error { return f.print(env.Stdout, m) }
 	closeSources, err := tail(ctx, client, o)
 	closeWithTimeout(closeSources, client.Close)
+
 	return err
 }
 
@@ -218,16 +238,21 @@ func (f *consumeFlags) print(w io.Writer, message pulsar.Message) error {
 		if !tty.IsTerminal(w) { // a pipe or file gets the exact bytes
 			w = tty.Unescaped(w)
 		}
+
 		prefix := ""
 		if f.topics {
 			prefix = tty.Escape(command.ShortName(message.Topic())) + " "
 		}
+
 		if f.keys && message.Key() != "" {
 			prefix += tty.Escape(message.Key()) + " "
 		}
+
 		_, err := fmt.Fprintf(w, "%s%s\n", prefix, message.Payload())
+
 		return err
 	}
+
 	id := message.ID()
 	p := JSON{
 		ID:          fmt.Sprintf("%d:%d", id.LedgerID(), id.EntryID()),
@@ -241,13 +266,16 @@ func (f *consumeFlags) print(w io.Writer, message pulsar.Message) error {
 	if id.BatchIdx() >= 0 && id.BatchSize() > 0 {
 		p.ID += fmt.Sprintf(":%d", id.BatchIdx())
 	}
+
 	if t := message.EventTime(); t.UnixMilli() > 0 {
 		p.Event = t.UTC().Format(time.RFC3339Nano)
 	}
+
 	if payload := string(message.Payload()); utf8.ValidString(payload) {
 		p.Payload = &payload
 	} else {
 		p.Base64 = message.Payload()
 	}
+
 	return json.NewEncoder(w).Encode(p)
 }

@@ -67,15 +67,19 @@ func DemoCommand(env *command.Env) *cobra.Command {
 			return command.Invalid("--sensors, --rate",
 				fmt.Sprintf("at most %d sensors and 1000 readings per second each", maxSensors))
 		}
+
 		ctx, cancel := env.SignalContext(c.Context())
 		defer cancel()
+
 		client, err := f.connect(ctx, env)
 		if err != nil {
 			return err
 		}
 		defer closeWithTimeout(client.Close)
+
 		return demo(ctx, env.Stdout, client, *sensors, *perSecond)
 	}
+
 	return c
 }
 
@@ -87,24 +91,30 @@ func demo(ctx context.Context, w io.Writer, client pulsar.Client, sensors int, p
 		if err != nil {
 			return exit.New(exit.Failure, "cannot publish", kind.name, withAdvice(err))
 		}
+
 		publishers = append(publishers, &publisher{producer: producer})
 	}
+
 	fmt.Fprintf(w,
 		"%d sensors each publish %g readings/s to temperature, humidity and vibration; press Ctrl-C to stop\n",
 		sensors, perSecond)
 	sending, cancel := withGracePeriod(ctx)
 	defer cancel()
+
 	start := time.Now()
 	var group sync.WaitGroup
+
 	for i := range sensors {
 		group.Go(func() { runSensor(ctx, sending, i, publishers[i%len(publishers)], perSecond) })
 	}
+
 	group.Wait()
 	var errs []error
 	for i, kind := range sensorKinds() {
 		fmt.Fprint(w, kind.name, ": ")
 		errs = append(errs, publishers[i].finish(w, kind.name, time.Since(start), publishers[i].flush(sending)))
 	}
+
 	return errors.Join(errs...)
 }
 
@@ -115,6 +125,7 @@ func runSensor(ctx, sending context.Context, i int, p *publisher, perSecond floa
 	name := fmt.Sprintf("sensor-%02d", i+1)
 	limiter := newRateLimiter(perSecond)
 	async.Sleep(ctx, time.Duration(rand.Float64()/perSecond*float64(time.Second)))
+
 	for n := 1; limiter.Wait(ctx) == nil; n++ {
 		now := time.Now()
 		phase := 2*math.Pi*float64(now.UnixMilli())/1000/kind.period + float64(i)

@@ -56,6 +56,7 @@ func FleetCommand(env *command.Env) *cobra.Command {
 		if err != nil {
 			return err
 		}
+
 		ctx, cancel := env.SignalContext(c.Context())
 		defer cancel()
 
@@ -65,6 +66,7 @@ func FleetCommand(env *command.Env) *cobra.Command {
 
 		return f.run(ctx, env, topic)
 	}
+
 	return c
 }
 
@@ -86,6 +88,7 @@ func (f *fleetFlags) run(ctx context.Context, env *command.Env, topic edge.Topic
 	if f.watch {
 		return f.printChanges(ctx, env, topic, r)
 	}
+
 	defer r.close()
 
 	report := r.fleet.report(time.Now())
@@ -101,6 +104,7 @@ func (f *fleetFlags) run(ctx context.Context, env *command.Env, topic edge.Topic
 			Cause: command.ErrDegraded,
 		}
 	}
+
 	return nil
 }
 
@@ -109,6 +113,7 @@ func cloudAdvice(err error, topic edge.TopicName) string {
 	if !strings.Contains(err.Error(), "AuthorizationError") {
 		return err.Error()
 	}
+
 	return fmt.Sprintf(
 		"%v; the namespace must exist, and the role needs: pulsar-admin namespaces grant-permission %s/%s --role ROLE --actions consume",
 		err, topic.Tenant, topic.Namespace)
@@ -126,6 +131,7 @@ func (f *fleetFlags) printChanges(ctx context.Context, env *command.Env, topic e
 
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
+
 	following.Go(func() { follower.run(ctx, r) })
 
 	same := func(a, b deviceReport) bool {
@@ -152,6 +158,7 @@ func (f *fleetFlags) printChanges(ctx context.Context, env *command.Env, topic e
 		if readErr != nil && redraw {
 			env.Note(outageNote, readErr)
 		}
+
 		last = report
 	}
 

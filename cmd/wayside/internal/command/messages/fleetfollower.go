@@ -83,6 +83,7 @@ func (w *fleetFollower) follow(ctx context.Context, r *fleetReader) {
 			if ctx.Err() == nil {
 				w.fail(err, time.Now())
 			}
+
 			return
 		}
 
@@ -102,6 +103,7 @@ func (w *fleetFollower) confirm() {
 
 	w.fleet.mu.Lock()
 	defer w.fleet.mu.Unlock()
+
 	w.fleet.listened += cloudCheckInterval
 }
 
@@ -174,6 +176,7 @@ func (f *fleet) startFollowing(trustClocks bool) {
 func (f *fleet) continueFrom(old *fleet) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+
 	old.mu.Lock()
 	defer old.mu.Unlock()
 
@@ -193,6 +196,7 @@ func (f *fleet) continueFrom(old *fleet) {
 			d.seen = known.seen
 			d.heard = known.heard
 		}
+
 		if known.conflict.After(d.conflict) {
 			d.conflict = known.conflict
 		}

@@ -24,6 +24,7 @@ func TestFleetCountsSilenceOnlyWhileItReadsTheTopic(t *testing.T) {
 		for id, at := range sent {
 			addRecord(f, "p", id, at, time.Time{}, nil)
 		}
+
 		w.adopt(f)
 	}
 	listen := func(d time.Duration) {
@@ -90,6 +91,7 @@ func TestFleetMetricsStayValidWithHostileRecords(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for name, want := range map[string]int{"info": 2, "problem": 1, "clients": 0} {
 		if got := len(families["wayside_fleet_gateway_"+name].GetMetric()); got != want {
 			t.Errorf("%s has %d series, want %d", name, got, want)
@@ -104,6 +106,7 @@ func TestFleetMetricsStayValidWithHostileRecords(t *testing.T) {
 	for i := len(f.devices); i < maxGateways; i++ {
 		f.devices[fmt.Sprint(i)] = f.devices["codes"]
 	}
+
 	add("new", "")
 	add("codes", `,"backlog":7`)
 

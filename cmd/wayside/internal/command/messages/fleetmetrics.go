@@ -29,6 +29,7 @@ func (f *fleetFlags) serveMetrics(ctx context.Context, env *command.Env, topic e
 	if _, err := uplink.Hosts(f.url); err != nil {
 		return command.Invalid("--url "+f.url, "expected pulsar://HOST:PORT")
 	}
+
 	if _, _, err := net.SplitHostPort(f.listen); err != nil {
 		return command.Invalid("--listen "+f.listen, "expected HOST:PORT, such as 127.0.0.1:9650")
 	}
@@ -37,6 +38,7 @@ func (f *fleetFlags) serveMetrics(ctx context.Context, env *command.Env, topic e
 	if err != nil {
 		return exit.New(exit.Failure, "cannot listen", f.listen, fmt.Sprintf("%v; change --listen", exit.NetCause(err)))
 	}
+
 	env.Note("serving metrics at http://%s/metrics", listener.Addr())
 
 	follower := f.newFollower(env, topic)
@@ -54,8 +56,10 @@ func (f *fleetFlags) serveMetrics(ctx context.Context, env *command.Env, topic e
 
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
+
 	following.Go(func() {
 		defer server.Close()
+
 		follower.run(ctx, nil)
 	})
 
@@ -184,6 +188,7 @@ func printableASCII(text string) string {
 		if c < ' ' || c > '~' {
 			return '?'
 		}
+
 		return c
 	}, text)
 }
@@ -205,6 +210,7 @@ func oneIf(condition bool) int64 {
 	if condition {
 		return 1
 	}
+
 	return 0
 }
 
@@ -212,5 +218,6 @@ func valueIf(condition bool, value int64) *int64 {
 	if condition {
 		return &value
 	}
+
 	return nil
 }

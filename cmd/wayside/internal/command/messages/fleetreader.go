@@ -65,6 +65,7 @@ func (f *fleetFlags) openReader(ctx context.Context, env *command.Env, topic edg
 	// A reader would create the topic. It reports every other refusal.
 	lookup, cancel := context.WithTimeout(ctx, operationTimeout)
 	defer cancel()
+
 	if missing, _ := uplink.TopicMissing(lookup, f.url, env.Credentials.PulsarAuth(), r.topic); missing {
 		r.close()
 		return nil, exit.New(exit.Failure, "topic not found", r.topic, noRecordsAdvice)
@@ -148,6 +149,7 @@ func askCloud[T any](ctx context.Context, call func() (T, error)) (zero T, _ err
 	if errors.Is(err, context.DeadlineExceeded) {
 		return zero, fmt.Errorf("the cloud has not answered for %v", operationTimeout)
 	}
+
 	if err != nil {
 		return zero, err
 	}
@@ -169,9 +171,11 @@ func (p *partitionReader) read(ctx context.Context, f *fleet) {
 		} else if stamp := m.BrokerPublishTime(); stamp != nil && stamp.UnixMilli() > 0 {
 			arrived = *stamp
 		}
+
 		f.add(m.Topic(), m.Key(), m.Payload(), arrived)
 
 		p.position.Store(new(m.ID()))
+
 		select {
 		case p.advanced <- struct{}{}:
 		default:

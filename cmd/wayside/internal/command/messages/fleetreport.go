@@ -83,14 +83,17 @@ func (d *device) follow(old *device, now time.Time) {
 		d.processes = old.processes
 		d.conflict = old.conflict
 	}
+
 	id := fmt.Sprintf("%.16s", d.record.Process)
 	i := slices.Index(d.processes, id)
 	if id == "" || i == 0 {
 		return
 	}
+
 	if i > 0 {
 		d.conflict = cmp.Or(d.seen, now)
 	}
+
 	others := slices.DeleteFunc(slices.Clone(d.processes), func(other string) bool { return other == id })
 	d.processes = append([]string{id}, others[:min(len(others), maxProcesses-1)]...)
 }
@@ -107,8 +110,10 @@ func (f *fleet) add(partition, key string, payload []byte, arrived time.Time) {
 	if arrived.IsZero() && r.ClockTrusted && r.Time > 0 && sent.Before(f.started.Add(clockTolerance)) {
 		d.seen = sent
 	}
+
 	f.mu.Lock()
 	defer f.mu.Unlock()
+
 	switch old := f.devices[key]; {
 	case len(payload) == 0 && key != "":
 		if old != nil && old.partition == partition {
@@ -140,11 +145,13 @@ func (d *device) decode(payload []byte) bool {
 		r.Problems = r.Problems[:maxProblems]
 		r.OmittedProblems += int64(omitted)
 	}
+
 	r.Problems = slices.Clone(r.Problems) // frees the unused capacity
 
 	for i := range r.Problems {
 		cutText(&r.Problems[i])
 	}
+
 	for _, text := range []*string{&r.Version, &r.Config, &r.Health, &r.Process} {
 		cutText(text)
 	}
@@ -194,6 +201,7 @@ type deviceReport struct {
 func (f *fleet) report(now time.Time) *fleetReport {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+
 	report := &fleetReport{Devices: make([]deviceReport, 0, len(f.devices)), Ignored: f.ignored, Excess: f.excess}
 	for _, d := range f.devices {
 		couldReport := !f.followed || f.listened-d.heard >= silentIntervals*d.interval()
@@ -201,12 +209,15 @@ func (f *fleet) report(now time.Time) *fleetReport {
 		if !row.Healthy {
 			report.Unhealthy++
 		}
+
 		report.Devices = append(report.Devices, row)
 	}
+
 	rank := func(d deviceReport) int {
 		if d.Healthy {
 			return len(deviceStates) + slices.Index(deviceStates, d.State)
 		}
+
 		return slices.Index(deviceStates, d.State)
 	}
 	slices.SortFunc(report.Devices, func(a, b deviceReport) int {
@@ -214,6 +225,7 @@ func (f *fleet) report(now time.Time) *fleetReport {
 	})
 	report.compare("version", func(r *api.Record) string { return r.Version })
 	report.compare("configuration", func(r *api.Record) string { return r.Config })
+
 	return report
 }
 
@@ -222,6 +234,7 @@ func (r *fleetReport) compare(field string, value func(*api.Record) string) {
 	const maxNamed = 5
 	counts := map[string]int{}
 	usual := ""
+
 	for _, d := range r.Devices {
 		v := value(d.Record)
 		counts[v]++
@@ -229,6 +242,7 @@ func (r *fleetReport) compare(field string, value func(*api.Record) string) {
 			usual = v
 		}
 	}
+
 	var names []string
 	for i := range r.Devices {
 		if d := &r.Devices[i]; value(d.Record) != usual {
@@ -236,12 +250,15 @@ func (r *fleetReport) compare(field string, value func(*api.Record) string) {
 			names = append(names, fmt.Sprintf("%s (%s)", d.Record.Edge, shortVersion(value(d.Record))))
 		}
 	}
+
 	if len(names) > maxNamed {
 		names = append(names[:maxNamed], fmt.Sprintf("and %d more (see --json)", len(names)-maxNamed))
 	}
+
 	if len(names) == 0 {
 		return
 	}
+
 	const width = 80
 	line := fmt.Sprintf("%s differs from %s (%s):", field, shortVersion(usual), units.Count(counts[usual], "device"))
 	for _, name := range names {
@@ -249,8 +266,10 @@ func (r *fleetReport) compare(field string, value func(*api.Record) string) {
 			r.differences = append(r.differences, line)
 			line = " "
 		}
+
 		line += " " + name + ","
 	}
+
 	r.differences = append(r.differences, strings.TrimSuffix(line, ","))
 }
 
@@ -293,16 +312,20 @@ func (d *device) assess(now, started time.Time, couldReport bool) deviceReport {
 		// also that of a later version
 		row.State = string(edge.SeverityWarning)
 	}
+
 	if !d.conflict.IsZero() && now.Sub(d.conflict) < conflictNotice {
 		row.State = stateConflict
 		row.Healthy = false
 		text := problemWords["uplink_edge_id_conflict"]
 		why = slices.Insert(slices.DeleteFunc(why, func(other string) bool { return other == text }), 0, text)
 	}
+
 	if row.Age == nil {
 		why = append(why, "its clock is wrong")
 	}
+
 	row.Why = strings.Join(why, ", ")
+
 	return row
 }
 
@@ -364,13 +387,16 @@ func (d *device) reasons(age time.Duration) (why []string) {
 			text = "credential expires in " + shortDuration(left)
 			expiring = false
 		}
+
 		if !slices.Contains(why, text) {
 			why = append(why, text)
 		}
 	}
+
 	if full := r.SecondsUntilFull; full != nil && *full > 0 && *full < int64(24*time.Hour/time.Second) {
 		why = append(why, "full in "+shortDuration(time.Duration(*full)*time.Second))
 	}
+
 	return why
 }
 
@@ -381,6 +407,7 @@ func shortDuration(d time.Duration) string {
 			return units.FormatDuration(d.Truncate(unit))
 		}
 	}
+
 	return fmt.Sprintf("%ds", d/time.Second)
 }
 
@@ -402,6 +429,7 @@ func shortVersion(version string) string {
 	if len(version) > width && len(commit) >= commitDigits {
 		return commit[:commitDigits]
 	}
+
 	return tty.Truncate(version, width)
 }
 
@@ -433,21 +461,26 @@ func (r *fleetReport) printRows(w io.Writer, n int) {
 		room -= 2 +
 			len(slices.MaxFunc(rows, func(a, b []string) int { return len(a[column]) - len(b[column]) })[column])
 	}
+
 	for _, row := range rows {
 		reasons := strings.Split(row[whyColumn], ", ")
 		for kept := len(reasons) - 1; kept > 0 && len(row[whyColumn]) > room; kept-- {
 			row[whyColumn] = fmt.Sprintf("%s +%d", strings.Join(reasons[:kept], ", "), len(reasons)-kept)
 		}
+
 		row[whyColumn] = tty.Truncate(row[whyColumn], max(room, maxReason))
 	}
+
 	if len(rows) > 1 {
 		tty.Table(w, "", rows)
 		fmt.Fprintln(w)
 	}
+
 	summary := r.summary()
 	if r.Ignored > 0 {
 		summary += "; ignored " + units.Count(r.Ignored, "other message")
 	}
+
 	if r.Excess > 0 {
 		summary += fmt.Sprintf("; ignored %s of further devices", units.Count(r.Excess, "record"))
 	}

@@ -23,6 +23,7 @@ func addRecord(f *fleet, partition, id string, sent, arrived time.Time, change f
 	if change != nil {
 		change(&r)
 	}
+
 	f.add(partition, id, r.Encode(), arrived)
 }
 
@@ -84,6 +85,7 @@ configuration differs from 0123456789ab (9 devices): token (ffffffffffff)
 	if out.String() != want {
 		t.Errorf("got\n%swant\n%s", &out, want)
 	}
+
 	later := f.report(now.Add(time.Hour)).Devices
 	i := slices.IndexFunc(later, func(d deviceReport) bool { return d.Record.Edge == "unset" })
 	if later[i].State != stateSilent {
@@ -119,10 +121,12 @@ func TestFleetNamesAConflictOnlyIfAnEarlierProcessReturns(t *testing.T) {
 		for _, process := range strings.Split(processes, "") {
 			add(process, now)
 		}
+
 		d := f.report(now).Devices[0]
 		if d.State != want || d.Healthy != (want == "ok") || d.Healthy == strings.Contains(d.Why, "two devices") {
 			t.Errorf("%s: got %+v, want %s", processes, d, want)
 		}
+
 		add("z", now.Add(conflictNotice))
 		if d := f.report(now.Add(conflictNotice)).Devices[0]; !d.Healthy {
 			t.Errorf("%s: a day later, got %+v", processes, d)

@@ -53,6 +53,7 @@ func ProduceCommand(env *command.Env) *cobra.Command {
 					"quote a message with spaces: "+
 						edge.ShellLine("wayside", c.CalledAs(), args[0], strings.Join(args[1:], " ")))
 			}
+
 			return command.Exactly("TOPIC")(c, args[:min(len(args), 1)])
 		},
 	}
@@ -68,6 +69,7 @@ func ProduceCommand(env *command.Env) *cobra.Command {
 		f.texts = append(args[1:], f.texts...)
 		return produce(c.Context(), env, args[0], f)
 	}
+
 	return c
 }
 
@@ -76,36 +78,45 @@ func produce(ctx context.Context, env *command.Env, topicArg string, f *produceF
 	if err != nil {
 		return err
 	}
+
 	if filter.HasWildcard(name.MQTT) {
 		return command.Invalid(topicArg, "an MQTT name for publishing must not contain + or #")
 	}
+
 	properties, err := parseProperties(f.properties)
 	if err != nil {
 		return err
 	}
+
 	if f.retain {
 		properties[edge.RetainProperty] = "1"
 	}
+
 	if f.count < 0 || f.rate < 0 {
 		return command.Invalid("-n and --rate", "must not be negative")
 	}
+
 	ctx, cancel := env.SignalContext(ctx)
 	defer cancel()
+
 	client, err := f.connect(ctx, env)
 	if err != nil {
 		return err
 	}
+
 	topic, key, err := f.destination(ctx, env, name)
 	if err != nil {
 		closeWithTimeout(client.Close)
 		return err
 	}
+
 	producer, err := client.CreateProducer(pulsar.ProducerOptions{Topic: topic})
 	if err != nil {
 		closeWithTimeout(client.Close)
 		return exit.New(exit.Failure, "cannot publish", topic, withAdvice(err))
 	}
 	defer closeWithTimeout(producer.Close, client.Close)
+
 	p := &publisher{producer: producer, key: key, properties: properties, limiter: newRateLimiter(f.rate)}
 	start := time.Now()
 	err = p.publishAll(ctx, f.payloads(ctx, env))
@@ -113,6 +124,7 @@ func produce(ctx context.Context, env *command.Env, topicArg string, f *produceF
 	if err != nil && ctx.Err() == nil {
 		err = errors.Join(err, persistenceError(client, topic))
 	}
+
 	return err
 }
 
@@ -125,6 +137,7 @@ func (f *produceFlags) destination(
 	if err == nil && couldBeTopic && !name.IsTopic() { // in case the namespace has a typo
 		env.Note("%s is taken as an MQTT name", name.MQTT)
 	}
+
 	switch {
 	case err != nil:
 		return "", "", err
@@ -134,6 +147,7 @@ func (f *produceFlags) destination(
 		return "", "", command.Invalid("-k with the MQTT name "+name.MQTT,
 			"the name is the key; omit -k, or name a topic")
 	}
+
 	return name.StoredIn[0].String(), name.MQTT, nil
 }
 
@@ -148,6 +162,7 @@ func persistenceError(client pulsar.Client, topic string) error {
 			producer.Close()
 		}
 	})
+
 	select {
 	case err := <-result:
 		if err != nil && strings.Contains(err.Error(), "PersistenceError") {
@@ -155,6 +170,7 @@ func persistenceError(client pulsar.Client, topic string) error {
 		}
 	default:
 	}
+
 	return nil
 }
 
@@ -165,8 +181,10 @@ func parseProperties(list []string) (map[string]string, error) {
 		if !ok || name == "" {
 			return nil, command.Invalid("-p "+s, "expected -p NAME=VALUE")
 		}
+
 		properties[name] = value
 	}
+
 	return properties, nil
 }
 
@@ -175,6 +193,7 @@ func newRateLimiter(perSecond float64) *rate.Limiter {
 	if perSecond == 0 {
 		return rate.NewLimiter(rate.Inf, 0)
 	}
+
 	return rate.NewLimiter(rate.Limit(perSecond), 1)
 }
 
@@ -187,8 +206,10 @@ func (f *produceFlags) payloads(ctx context.Context, env *command.Env) iter.Seq2
 					return
 				}
 			}
+
 			return
 		}
+
 		read := 0
 		for line, err := range env.Lines(ctx, maxLine) {
 			read++
@@ -216,15 +237,19 @@ type publisher struct {
 func (p *publisher) publishAll(ctx context.Context, payloads iter.Seq2[[]byte, error]) error {
 	sending, cancel := withGracePeriod(ctx)
 	defer cancel()
+
 	for data, err := range payloads {
 		if err != nil {
 			return errors.Join(err, p.flush(context.WithoutCancel(ctx)))
 		}
+
 		if p.limiter.Wait(ctx) != nil {
 			break
 		}
+
 		p.send(sending, &pulsar.ProducerMessage{Payload: data, Key: p.key, Properties: p.properties})
 	}
+
 	return p.flush(context.WithoutCancel(ctx))
 }
 
@@ -235,19 +260,23 @@ func (p *publisher) send(ctx context.Context, m *pulsar.ProducerMessage) {
 func (p *publisher) flush(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, operationTimeout)
 	defer cancel()
+
 	if err := p.producer.FlushWithCtx(ctx); err != nil {
 		return exit.New(exit.Failure, "some messages were not confirmed", p.producer.Topic(), withAdvice(err))
 	}
+
 	return nil
 }
 
 func (p *publisher) count(err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	if err == nil {
 		p.confirmed++
 		return
 	}
+
 	p.failed++
 	if p.failure == nil {
 		p.failure = err
@@ -257,10 +286,12 @@ func (p *publisher) count(err error) {
 func (p *publisher) finish(w io.Writer, topic string, took time.Duration, err error) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	fmt.Fprintf(w, "%d confirmed in %v\n", p.confirmed, took.Round(time.Millisecond))
 	if p.failed > 0 {
 		return exit.New(exit.Failure, fmt.Sprintf("%d of %d messages not confirmed", p.failed, p.failed+p.confirmed),
 			topic, withAdvice(p.failure))
 	}
+
 	return err
 }

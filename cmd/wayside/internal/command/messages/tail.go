@@ -112,12 +112,15 @@ func tail(ctx context.Context, client pulsar.Client, o tailOptions) (closeSource
 		if err := t.openTopics(ctx, first); err != nil {
 			stop(err)
 		}
+
 		async.Sleep(ctx, pollInterval)
 	}
+
 	t.pumps.Wait()
 	if failure, ok := errors.AsType[*exit.Error](context.Cause(ctx)); ok {
 		err = failure
 	}
+
 	return func() {
 		for _, s := range t.sources {
 			s.close()
@@ -134,6 +137,7 @@ func (t *tailer) openTopics(ctx context.Context, first bool) error {
 			found = append(found, name)
 		}
 	}
+
 	for _, pattern := range t.Patterns {
 		all, err := t.list(ctx, pattern.NamespaceName())
 		matches := matching(pattern, all)
@@ -145,20 +149,25 @@ func (t *tailer) openTopics(ctx context.Context, first bool) error {
 			fmt.Fprintf(t.Notices, "no topic matches %s yet; waiting for one (press Ctrl-C to stop)\n",
 				tty.Escape(pattern.String()))
 		}
+
 		found = append(found, matches...)
 	}
+
 	for _, name := range found {
 		if t.sources[name] != nil || ctx.Err() != nil {
 			continue
 		}
+
 		// Every message of a topic that appears later was published after the start.
 		s, err := t.open(name.String(), t.Earliest || !first)
 		if err != nil {
 			return exit.New(exit.Failure, "cannot subscribe", name.String(), withAdvice(err))
 		}
+
 		t.sources[name] = s
 		t.pumps.Go(func() { t.stop(t.pump(ctx, name.String(), s)) })
 	}
+
 	return nil
 }
 
@@ -168,8 +177,10 @@ func (t *tailer) ready(ctx context.Context, name edge.TopicName, first bool) boo
 	if t.Subscription != "" || !name.IsPersistent() {
 		return true
 	}
+
 	attempt, cancel := context.WithTimeout(ctx, searchTimeout)
 	defer cancel()
+
 	missing, err := uplink.TopicMissing(attempt, t.URL, t.Auth, name.String())
 	if missing && first {
 		fmt.Fprintf(t.Notices, "topic %s does not exist yet; waiting for it (press Ctrl-C to stop); %s\n",
@@ -179,11 +190,13 @@ func (t *tailer) ready(ctx context.Context, name edge.TopicName, first bool) boo
 		for _, other := range all {
 			known = append(known, other.Local)
 		}
+
 		suggestion := setting.Suggest(name.Local, known)
 		if suggestion != "" && suggestion != name.Local { // it may exist by now
 			fmt.Fprintf(t.Notices, "did you mean %s?\n", tty.Escape(suggestion))
 		}
 	}
+
 	return !missing && (err == nil || first)
 }
 
@@ -191,6 +204,7 @@ func (t *tailer) ready(ctx context.Context, name edge.TopicName, first bool) boo
 func (t *tailer) list(ctx context.Context, namespace string) (topics []edge.TopicName, err error) {
 	ctx, cancel := context.WithTimeout(ctx, searchTimeout)
 	defer cancel()
+
 	names, err := uplink.ListTopics(ctx, t.URL, t.Auth, namespace)
 	for _, text := range names {
 		if name, err := edge.ParseTopicName(text); err == nil {
@@ -198,6 +212,7 @@ func (t *tailer) list(ctx context.Context, namespace string) (topics []edge.Topi
 			topics = append(topics, name)
 		}
 	}
+
 	return topics, err
 }
 
@@ -206,33 +221,40 @@ func (t *tailer) open(topic string, earliest bool) (*source, error) {
 	if t.several() {
 		queueSize = severalQueueSize
 	}
+
 	if t.Subscription != "" {
 		o := pulsar.ConsumerOptions{Topic: topic, SubscriptionName: t.Subscription,
 			Type: t.Type, ReceiverQueueSize: queueSize, EnableBatchIndexAcknowledgment: true}
 		if earliest {
 			o.SubscriptionInitialPosition = pulsar.SubscriptionPositionEarliest
 		}
+
 		consumer, err := t.client.Subscribe(o)
 		if err != nil {
 			return nil, err
 		}
+
 		return &source{consumer.Receive, consumer.Ack, consumer.Close}, nil
 	}
+
 	o := pulsar.ReaderOptions{Topic: topic, StartMessageID: pulsar.LatestMessageID(),
 		ReceiverQueueSize: queueSize, SubscriptionRolePrefix: "wayside-consume"}
 	if earliest || !t.Since.IsZero() { // if the seek is lost in a reconnection, deliver skips the older messages
 		o.StartMessageID = pulsar.EarliestMessageID()
 	}
+
 	reader, err := t.client.CreateReader(o)
 	if err != nil {
 		return nil, err
 	}
+
 	if !t.Since.IsZero() {
 		if err := reader.SeekByTime(t.Since); err != nil {
 			reader.Close()
 			return nil, err
 		}
 	}
+
 	return &source{reader.Next, func(pulsar.Message) error { return nil }, reader.Close}, nil
 }
 
@@ -243,9 +265,11 @@ func (t *tailer) pump(ctx context.Context, topic string, s *source) error {
 		if ctx.Err() != nil {
 			return nil
 		}
+
 		if err != nil {
 			return exit.New(exit.Failure, "cannot receive", topic, err.Error())
 		}
+
 		if err := t.deliver(ctx, s, message); err != nil {
 			return err
 		}
@@ -256,19 +280,24 @@ func (t *tailer) pump(ctx context.Context, topic string, s *source) error {
 func (t *tailer) deliver(ctx context.Context, s *source, message pulsar.Message) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	if ctx.Err() != nil || !t.matchesKey(message.Key()) ||
 		message.PublishTime().Before(t.Since.Truncate(time.Millisecond)) {
 		return nil
 	}
+
 	if err := t.Handle(message); err != nil {
 		return exit.New(exit.Failure, "cannot write", "standard output", err.Error())
 	}
+
 	if err := s.ack(message); err != nil {
 		return exit.New(exit.Failure, "cannot acknowledge", message.Topic(), err.Error())
 	}
+
 	t.handled++
 	if t.handled == t.Count {
 		t.stop(nil)
 	}
+
 	return nil
 }

@@ -18,10 +18,12 @@ func describeBackup(w io.Writer, b command.Backup) error {
 	if err != nil {
 		return err
 	}
+
 	if len(commands) > 0 {
 		fmt.Fprintln(w,
 			"\nThese retained commands can be stale until the cloud answers. If the cloud has deleted a newer one, send it again:")
 	}
+
 	for _, name := range slices.Sorted(maps.Keys(commands)) {
 		fmt.Fprintf(w, "  %s: %.60q\n", tty.Escape(name), commands[name])
 	}
@@ -30,12 +32,15 @@ func describeBackup(w io.Writer, b command.Backup) error {
 	if err != nil || n == 0 {
 		return err
 	}
+
 	sessions := units.Count(n, "persistent MQTT session")
 	if b.DiscardCommand == "" {
 		fmt.Fprintf(w, "\nThe first start discards the messages that are queued for %s.\n", sessions)
 		return nil
 	}
+
 	fmt.Fprintf(w, "\nCommands can be repeated: the backup has %s, whose queued messages are delivered again.\n"+
 		"To discard them, run this before you start the broker:\n  %s\n", sessions, b.DiscardCommand)
+
 	return nil
 }

@@ -55,13 +55,16 @@ func topicsOf(ctx context.Context, client *adminclient.Client, name string) ([]e
 		e.Lines = append(e.Lines,
 			"only an administrator can use an MQTT name here; other users can use wayside consume and wayside produce")
 	}
+
 	if err != nil {
 		return nil, err
 	}
+
 	s, err := console.Section[mqttapi.Status](status.Sections, "mqtt")
 	if s == nil {
 		return nil, err
 	}
+
 	return mqtt.TopicsOf(s.Topics, name), nil
 }
 
@@ -75,10 +78,12 @@ func sessionsCommand(env *command.Env) *cobra.Command {
 	search := c.Flags().String("search", "", "list only client IDs that contain `TEXT`")
 	count := c.Flags().IntP("count", "n", 50, "list `N` sessions, at most "+strconv.Itoa(mqttapi.MaxSessionPage))
 	from := c.Flags().Uint("from", 0, "skip the first `N` sessions")
+
 	return env.Query(c, func(ctx context.Context, client *adminclient.Client, _ []string) (any, func(), error) {
 		if err := command.CheckCount(*count, mqttapi.MaxSessionPage); err != nil {
 			return nil, nil, err
 		}
+
 		query := url.Values{
 			"sort":   {"backlog"},
 			"search": {*search},
@@ -87,11 +92,13 @@ func sessionsCommand(env *command.Env) *cobra.Command {
 		}
 		var page mqttapi.SessionPage
 		err := client.Call(ctx, http.MethodGet, mqttapi.SessionsPath+"?"+query.Encode(), nil, &page)
+
 		return page, func() {
 			if len(page.Sessions) == 0 {
 				fmt.Fprintln(env.Stdout, "no sessions")
 				return
 			}
+
 			tty.Table(env.Stdout, "", sessionRows(page.Sessions))
 			if end := page.From + len(page.Sessions); end < page.Total {
 				fmt.Fprintf(env.Stdout, "%d more: continue with --from %d\n", page.Total-end, end)
@@ -120,9 +127,11 @@ func deleteCommand(env *command.Env) *cobra.Command {
 		if selection.Match+selection.Role+*offlineFor != "" {
 			return command.NoArgs(c, args)
 		}
+
 		return command.Exactly("CLIENT_ID")(c, args)
 	}
 	yes := command.YesFlag(c)
+
 	return env.Admin(c, func(ctx context.Context, client *adminclient.Client, args []string) error {
 		if *offlineFor != "" {
 			offline, err := units.ParseDuration(*offlineFor)
@@ -130,29 +139,37 @@ func deleteCommand(env *command.Env) *cobra.Command {
 				return command.Invalid("--offline-for "+*offlineFor,
 					"expected a duration of at least 1s, such as 12h or 7d")
 			}
+
 			selection.OfflineSeconds = int64(offline / time.Second)
 		}
+
 		if len(args) == 0 {
 			return deleteSessions(ctx, env, client, selection, *yes)
 		}
+
 		s, err := findSession(ctx, client, args[0])
 		if err != nil {
 			return err
 		}
+
 		consequences := []string{fmt.Sprintf("Deleting MQTT session %s discards %s and %s. The uplink is not affected.",
 			s.ClientID, units.Count(s.Backlog, "queued message"), units.Count(s.Subscriptions, "subscription"))}
 		if s.Connected {
 			consequences = append(consequences, "It disconnects the client at "+s.Address+".")
 		}
+
 		if err := env.Confirm(ctx, *yes, "delete MQTT session "+s.ClientID, consequences...); err != nil {
 			return err
 		}
+
 		err = client.Call(ctx, http.MethodPost, mqttapi.DeleteSessionPath,
 			mqttapi.DeleteRequest{ClientID: args[0]}, nil)
 		if err != nil {
 			return err
 		}
+
 		fmt.Fprintf(env.Stdout, "%s: deleted\n", tty.Escape(args[0]))
+
 		return nil
 	})
 }
@@ -168,21 +185,26 @@ func deleteSessions(
 	if err != nil {
 		return err
 	}
+
 	if found.Sessions == 0 {
 		fmt.Fprintln(env.Stdout, "no sessions match")
 		return nil
 	}
+
 	sessions := units.Count(found.Sessions, "MQTT session")
 	consequence := fmt.Sprintf("Deleting %s discards %s and disconnects %s. The uplink is not affected.",
 		sessions, units.Count(found.Backlog, "queued message"), units.Count(found.Connected, "client"))
 	if err := env.Confirm(ctx, yes, "delete "+sessions, consequence); err != nil {
 		return err
 	}
+
 	deleted, err := call(mqttapi.DeleteRequest{Selection: selection})
 	if err != nil {
 		return err
 	}
+
 	fmt.Fprintf(env.Stdout, "%s deleted\n", units.Count(deleted.Sessions, "MQTT session"))
+
 	return nil
 }
 
@@ -195,6 +217,7 @@ func findSession(ctx context.Context, client *adminclient.Client, id string) (*m
 	if len(search) > maxSessionSearch {
 		search = strings.ToValidUTF8(search[:maxSessionSearch], "")
 	}
+
 	var known []string
 	for _, search := range []string{search, ""} { // all sessions are needed only for a suggestion
 		for from, total := 0, 1; from < total; {
@@ -208,18 +231,22 @@ func findSession(ctx context.Context, client *adminclient.Client, id string) (*m
 			if err != nil {
 				return nil, err
 			}
+
 			for i := range page.Sessions {
 				if page.Sessions[i].ClientID == id {
 					return &page.Sessions[i], nil
 				}
+
 				if len(page.Sessions[i].ClientID) <= maxSessionSearch {
 					known = append(known, page.Sessions[i].ClientID)
 				}
 			}
+
 			from = from + max(len(page.Sessions), 1)
 			total = page.Total
 		}
 	}
+
 	return nil, command.NotFound("MQTT session", id, known, "see wayside mqtt sessions")
 }
 
@@ -237,23 +264,28 @@ func sessionRows(sessions []mqttapi.Session) [][]string {
 		if s.Connected {
 			state = "connected"
 		}
+
 		if s.LastSeen > 0 {
 			seen = time.UnixMilli(s.LastSeen).UTC().Format(time.RFC3339)
 		}
+
 		id := fmt.Sprintf("%.*s", shownClientID, s.ClientID)
 		if id != s.ClientID {
 			id += "..."
 		}
+
 		shown := s.Filters[:min(len(s.Filters), shownFilters)]
 		filters := strings.Join(shown, " ")
 		if more := s.Subscriptions - len(shown); more > 0 {
 			filters += fmt.Sprintf(" and %d more", more)
 		}
+
 		rows = append(rows, []string{
 			id, state, cmp.Or(s.Role, "-"), cmp.Or(s.Address, "-"), strconv.FormatInt(s.Backlog, 10),
 			strconv.FormatInt(s.Dropped, 10), seen, filters,
 		})
 	}
+
 	return rows
 }
 
@@ -263,6 +295,7 @@ func printStatus(w io.Writer, sections console.Sections) error {
 	if s == nil {
 		return err
 	}
+
 	tty.Line(w, "mqtt", "%s, %d received, %d sent, %d queued, %d retained", units.Count(s.Sessions, "session"),
 		s.Received[0]+s.Received[1]+s.Received[2], s.Sent[0]+s.Sent[1]+s.Sent[2], s.QueuedMessages, s.RetainedMessages)
 	tty.Line(tty.Details(w), "", "%s, %s, %s", units.Count(s.Connections, "connection"),
@@ -273,21 +306,26 @@ func printStatus(w io.Writer, sections console.Sections) error {
 	if s.Held > 0 {
 		tty.Line(w, "", "%s held until the store has space", units.Count(s.Held, "message"))
 	}
+
 	var drops []string
 	for reason, n := range s.Dropped.All() {
 		if n > 0 {
 			drops = append(drops, fmt.Sprintf("%d %s", n, reason))
 		}
 	}
+
 	if len(drops) > 0 {
 		tty.Line(w, "", "dropped: %s", strings.Join(drops, ", "))
 	}
+
 	w = tty.Details(w)
 	if len(s.Largest) > 0 {
 		tty.Table(w, tty.Indent, sessionRows(s.Largest))
 	}
+
 	if more := s.Sessions - len(s.Largest); more > 0 {
 		tty.Line(w, "", "%s omitted; see wayside mqtt sessions", units.Count(more, "session"))
 	}
+
 	return nil
 }

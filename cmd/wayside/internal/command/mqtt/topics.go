@@ -33,12 +33,15 @@ func topicsCommand(env *command.Env) *cobra.Command {
 	}
 	search := c.Flags().String("search", "", "list only names that contain `TEXT`")
 	count := c.Flags().UintP("count", "n", 100, "list at most `N` names (0: all)")
+
 	return env.Query(c, func(ctx context.Context, client *adminclient.Client, args []string) (any, func(), error) {
 		query := url.Values{"search": {*search}, "n": {strconv.Itoa(mqttapi.MaxTopicPage)}}
 		if len(args) == 1 {
 			query.Set("filter", strings.TrimPrefix(args[0], command.MQTTPrefix))
 		}
+
 		all, err := fetchTopics(ctx, client, query, int(*count))
+
 		return all, func() { printTopics(env.Stdout, all) }, err
 	})
 }
@@ -53,12 +56,14 @@ func fetchTopics(
 		if limit > 0 {
 			query.Set("n", strconv.Itoa(min(limit-len(names), mqttapi.MaxTopicPage)))
 		}
+
 		err := client.Call(ctx, http.MethodGet, mqttapi.TopicsPath+"?"+query.Encode(), nil, &page)
 		names = append(names, page.Topics...)
 		if err != nil || page.Next == "" || (limit > 0 && len(names) >= limit) {
 			page.Topics = names
 			return page, err
 		}
+
 		query.Set("from", page.Next)
 	}
 }
@@ -71,21 +76,26 @@ func printTopics(w io.Writer, page mqttapi.TopicPage) {
 			if m.Messages > 0 {
 				age = units.Seconds(float64(m.AgeMillis) / 1000)
 			}
+
 			if m.Silent {
 				age += " (silent)"
 			}
+
 			rows = append(rows, []string{
 				node.Name, age, fmt.Sprintf("%.2f", m.Rate), yesNo[m.Retained], yesNo[m.Forwarded], describeValue(m),
 			})
 		}
 	}
+
 	if len(rows) == 1 {
 		rows[0] = []string{"no MQTT names match"}
 	}
+
 	tty.Table(w, "", rows)
 	if more := page.Total - len(page.Topics); more > 0 {
 		fmt.Fprintf(w, "%d more; pass a filter, or -n 0 for all\n", more)
 	}
+
 	if page.Evicted > 0 || page.LongNames {
 		fmt.Fprintln(w, "some names are missing, because they are too long or the broker lacks the memory to list them")
 	}
@@ -99,5 +109,6 @@ func describeValue(m *mqttapi.LastMessage) string {
 	case !utf8.ValidString(text):
 		text = "(hex) " + hex.EncodeToString(m.Value)
 	}
+
 	return tty.Truncate(text, shownValue)
 }

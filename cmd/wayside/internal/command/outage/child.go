@@ -67,6 +67,7 @@ func childConfig(device *config.Config, id, dir, address, cloudTopic string) con
 	c.Uplink.DataCap.Monthly = 0
 	c.Uplink.DataCap.Schedule = ""
 	c.Log.Level = "warn"
+
 	return c
 }
 
@@ -78,6 +79,7 @@ func freeAddress() (string, error) {
 		return "", exit.New(exit.Failure, "cannot listen", "the loopback interface", exit.NetCause(err).Error())
 	}
 	defer l.Close()
+
 	return l.Addr().String(), nil
 }
 
@@ -88,23 +90,28 @@ func makeDir(parent, data, name string) (dir string, sameFS bool, err error) {
 	if data, err = filepath.Abs(data); err != nil {
 		return "", false, exit.New(exit.Failure, "cannot find the data directory", "storage.path", err.Error())
 	}
+
 	if target, err := filepath.EvalSymlinks(data); err == nil {
 		data = target
 	}
+
 	if parent != "" {
 		dir = filepath.Join(parent, name)
 		if err := os.Mkdir(dir, 0o700); err != nil {
 			return "", false, exit.New(exit.Failure, "cannot create a directory", dir,
 				exit.OSReason(err)+"; check --dir")
 		}
+
 		return dir, deviceOf(dir) == deviceOf(data), nil
 	}
+
 	for _, parent := range []string{filepath.Dir(data), "/var/tmp", "/tmp"} {
 		dir = filepath.Join(parent, name)
 		if parent != data && deviceOf(parent) == deviceOf(data) && os.Mkdir(dir, 0o700) == nil {
 			return dir, true, nil
 		}
 	}
+
 	return "", false, exit.New(exit.Failure, "no writable directory on the file system of the data", data,
 		"name one with --dir")
 }
@@ -115,6 +122,7 @@ func deviceOf(path string) uint64 {
 	for syscall.Stat(path, &st) != nil && path != filepath.Dir(path) {
 		path = filepath.Dir(path)
 	}
+
 	return uint64(st.Dev) //nolint:unconvert // the field type depends on the architecture
 }
 
@@ -124,6 +132,7 @@ func checkSpace(dir string) error {
 	if err := d.StatFileSystem(dir); err != nil || d.Free >= minFree {
 		return err
 	}
+
 	return exit.New(exit.Failure, "not enough free space", filepath.Dir(dir),
 		fmt.Sprintf("the test needs %s and there is %s; free some space, or choose another file system with --dir",
 			units.HumanBytes(minFree), units.HumanBytes(d.Free)))
@@ -136,11 +145,13 @@ func (c *child) start(ctx context.Context) (err error) {
 			err = exit.New(exit.Failure, "cannot start the test broker", c.command[0], exit.OSReason(err))
 		}
 	}()
+
 	log, err := os.Create(c.logPath())
 	if err != nil {
 		return err
 	}
 	defer log.Close()
+
 	ctx, c.stop = context.WithCancel(ctx)
 	cmd := exec.CommandContext(ctx, c.command[0], c.command[1:]...)
 	cmd.Stderr = log
@@ -150,21 +161,26 @@ func (c *child) start(ctx context.Context) (err error) {
 	if c.requests, err = cmd.StdinPipe(); err != nil {
 		return err
 	}
+
 	if c.answers, err = cmd.StdoutPipe(); err != nil {
 		return err
 	}
+
 	if err := cmd.Start(); err != nil {
 		return err
 	}
+
 	c.exited = make(chan struct{})
 	go func() {
 		defer close(c.exited)
+
 		_ = cmd.Wait() // ProcessState describes the result
 		if ctx.Err() == nil {
 			c.onExit(fmt.Errorf("%w (%v): %s", errChildExited, cmd.ProcessState, c.logTail()))
 		}
 	}()
 	_ = json.NewEncoder(c.requests).Encode(c.config) // if the process has exited, onExit reports it
+
 	return nil
 }
 
@@ -173,6 +189,7 @@ func (c *child) kill() {
 	if c.stop != nil {
 		c.stop()
 	}
+
 	if c.exited != nil {
 		<-c.exited
 	}
@@ -196,6 +213,7 @@ func (c *child) logTail() string {
 		return ""
 	}
 	defer f.Close()
+
 	const size = 1000
 	_, seekErr := f.Seek(-size, io.SeekEnd) // fails if the log is shorter
 	tail, _ := io.ReadAll(io.LimitReader(f, size))
@@ -203,5 +221,6 @@ func (c *child) logTail() string {
 	if _, rest, ok := strings.Cut(text, "\n"); ok && seekErr == nil {
 		text = rest
 	}
+
 	return strings.ReplaceAll(text, "\n", " | ")
 }

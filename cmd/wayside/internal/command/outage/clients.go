@@ -47,6 +47,7 @@ func dial(ctx context.Context, url, listenerName string, auth uplink.Auth) (puls
 	o.KeepAlive = keepAlive
 	o.OperationTimeout = requestTimeout
 	o.Listener = listenerName
+
 	return uplink.Dial(ctx, o)
 }
 
@@ -72,6 +73,7 @@ func (t *test) subscribe(ctx context.Context) (err error) {
 	if t.cloud, err = dial(ctx, t.Config.Uplink.URL, t.Config.Uplink.ListenerName, auth); err != nil {
 		return t.cloudError(err)
 	}
+
 	t.consumer, err = t.cloud.Subscribe(pulsar.ConsumerOptions{
 		Topic: t.CloudTopic, SubscriptionName: t.name, Type: pulsar.Failover, ReceiverQueueSize: 100,
 		SubscriptionInitialPosition: pulsar.SubscriptionPositionLatest,
@@ -81,6 +83,7 @@ func (t *test) subscribe(ctx context.Context) (err error) {
 		t.consumer = nil
 		return t.cloudError(err)
 	}
+
 	return nil
 }
 
@@ -89,6 +92,7 @@ func (t *test) subscribe(ctx context.Context) (err error) {
 func (t *test) checkDeduplication(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
+
 	var id pulsar.MessageID
 	p, err := t.cloud.CreateProducer(pulsar.ProducerOptions{
 		Topic:           t.CloudTopic,
@@ -102,6 +106,7 @@ func (t *test) checkDeduplication(ctx context.Context) {
 			SequenceID: new(int64(1)),
 		})
 	}
+
 	switch {
 	case err != nil:
 		t.warn("cannot check whether the cloud topic deduplicates: %v", err)
@@ -119,15 +124,18 @@ func (t *test) read(ctx context.Context) {
 		if err != nil {
 			return
 		}
+
 		rest, ours := strings.CutPrefix(string(m.Payload()), t.name+" ")
 		if ours {
 			t.received.Add(1)
 		}
+
 		// After a reconnect the cloud delivers the same entries again. Those are not duplicates.
 		position := []int64{m.ID().LedgerID(), m.ID().EntryID(), int64(m.ID().BatchIdx())}
 		if slices.Compare(position, latest[m.Topic()]) <= 0 {
 			continue
 		}
+
 		latest[m.Topic()] = position
 		if n, err := strconv.Atoi(strings.TrimRight(rest, ".")); ours && err == nil {
 			_, text, _ := strings.Cut(m.Properties()["wayside"], ":") // see docs/concepts/delivery-guarantees.md
@@ -144,6 +152,7 @@ func (t *test) openProducer(ctx context.Context, url, topic string, auth uplink.
 			"uplink.tls.ca_file", "--ca-file")
 		return exit.New(exit.Unreachable, "cannot connect to the broker", url, reword.Replace(err.Error()))
 	}
+
 	var open atomic.Bool
 	t.producer, err = t.device.CreateProducer(pulsar.ProducerOptions{
 		Topic: topic, Name: t.name, DisableBatching: true, SendTimeout: -1, MaxPendingMessages: 2 * maxPending,
@@ -151,13 +160,16 @@ func (t *test) openProducer(ctx context.Context, url, topic string, auth uplink.
 			if open.Load() {
 				t.tally.update(func(c *Counts) { c.Reconnects++ })
 			}
+
 			return reconnectDelay{}
 		},
 	})
 	if err != nil {
 		return exit.New(exit.Failure, "cannot publish", topic+" at "+url, err.Error())
 	}
+
 	open.Store(true)
+
 	return nil
 }
 
@@ -168,6 +180,7 @@ func (t *test) send(ctx context.Context, limit int) {
 	if !ok {
 		return
 	}
+
 	payload := fmt.Sprint(t.name, " ", n)
 	payload += strings.Repeat(".", messageSize-len(payload))
 	t.producer.SendAsync(ctx, &pulsar.ProducerMessage{Key: t.name, Payload: []byte(payload)},

@@ -50,27 +50,35 @@ func Command(env *command.Env) *cobra.Command {
 		if *child {
 			return ServeChild(c.Context(), env.Stdin, env.Stdout, env.Stderr)
 		}
+
 		if err := checkOutageFlags(c, &o); err != nil {
 			return err
 		}
+
 		cfg, err := f.Load(env)
 		if err != nil {
 			return err
 		}
+
 		if *cloudURL != "" {
 			cfg.Uplink.URL = *cloudURL
 		}
+
 		if cfg.Uplink.URL == "" {
 			return command.UsageError(c, "no cloud to test",
 				"pass -c with a file that sets uplink.url, or --cloud-url; ")
 		}
+
 		if _, err := uplink.Hosts(cfg.Uplink.URL); err != nil {
 			return command.UsageError(c, "--cloud-url", err.Error()+"; ")
 		}
+
 		env.Warn(cfg.Warnings)
 		o.Config = &cfg.Config
+
 		return outageTest(env, c, o, *asJSON)
 	}
+
 	return c
 }
 
@@ -89,24 +97,29 @@ func checkOutageFlags(c *cobra.Command, o *Options) error {
 		return command.UsageError(c,
 			"--rate", fmt.Sprintf("it must be at least 1, and give at most %d messages in --duration; ", MaxMessages))
 	}
+
 	if o.URL != "" {
 		if _, err := uplink.Hosts(o.URL); err != nil {
 			return command.UsageError(c, "--url", err.Error()+"; ")
 		}
 	}
+
 	for _, topic := range []*string{&o.CloudTopic, &o.Topic} {
 		if *topic == "" {
 			continue
 		}
+
 		name, err := command.ParseTopic(*topic)
 		if err != nil {
 			return err
 		}
+
 		*topic = name.String()
 		if !name.IsPersistent() {
 			return command.UsageError(c, *topic, "only persistent topics store messages; ")
 		}
 	}
+
 	return nil
 }
 
@@ -117,30 +130,37 @@ func outageTest(env *command.Env, c *cobra.Command, o Options, asJSON bool) erro
 			return exit.New(exit.Failure, "cannot start the test broker",
 				"the path of this program is unknown", err.Error())
 		}
+
 		o.ChildCommand = []string{program, c.Name(), "--child"}
 	} else {
 		if _, err := env.Credentials.ReadToken(); err != nil {
 			return err
 		}
+
 		o.Auth = env.Credentials.PulsarAuth()
 	}
+
 	o.Progress = env.Stderr
 	ctx, cancel := env.SignalContext(c.Context())
 	defer cancel()
+
 	report, err := Run(ctx, o)
 	if err != nil {
 		return err
 	}
+
 	if !asJSON {
 		report.Print(env.Stdout)
 	} else if err := env.PrintJSON(report); err != nil {
 		return err
 	}
+
 	if report.Verdict != Passed {
 		return &exit.Error{
 			Code:  exit.Failure,
 			Lines: []string{"outage test " + string(report.Verdict) + ": " + report.Reason},
 		}
 	}
+
 	return nil
 }

@@ -122,15 +122,18 @@ func TestVerdictFollowsReceiptsAndArrivals(t *testing.T) {
 		tally := newTally(3)
 		now := time.Now()
 		tally.counts = c.faults
+
 		for range 3 {
 			if n, _ := tally.next(3); n < c.confirmed {
 				tally.answer(n, nil)
 			}
 		}
+
 		for _, a := range c.arrivals {
 			now = now.Add(c.gap)
 			tally.arrive(a.n, uint64(max(a.index, 0)), a.index >= 0, now)
 		}
+
 		verdict, reason := judge(tally.outcome(), !c.device)
 		if verdict != c.verdict || !strings.Contains(reason, c.reason) {
 			t.Errorf("%s: %s: %s; want %s: %s", name, verdict, reason, c.verdict, c.reason)
@@ -163,6 +166,7 @@ func TestPublishingPausesWithoutReceipts(t *testing.T) {
 	if _, ok := tally.next(1); ok {
 		t.Error("a second message was admitted with a limit of one")
 	}
+
 	tally.answer(0, errors.New("refused"))
 	if n, ok := tally.next(1); n != 1 || !ok {
 		t.Errorf("next = %d, %t after an answer, want 1, true", n, ok)
@@ -185,10 +189,12 @@ func TestChildSharesOnlyTheCloudConnection(t *testing.T) {
 	if err != nil || json.Unmarshal(text, &c) != nil || !reflect.DeepEqual(c.Settings(), sent.Settings()) {
 		t.Fatalf("the configuration does not survive JSON (%v): %+v", err, c)
 	}
+
 	l := c.Listeners()
 	if len(l) != 1 || l[0].Address != "127.1.2.3:4" || c.Edge.ID != "id" || c.Storage.Path != "/dir/data" {
 		t.Errorf("listeners %v, edge ID %q, data in %q", l, c.Edge.ID, c.Storage.Path)
 	}
+
 	u := c.Uplink
 	if u.Token != "secret" || u.DataCap.Schedule != "" || len(u.Downlinks) > 0 || len(u.Routes) != 1 ||
 		u.Routes[0].To != "cloud-topic" {
@@ -201,9 +207,11 @@ func TestDirectoryIsNextToTheData(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	if dir, sameFS, err := makeDir("", parent+"/data", "test"); dir != parent+"/test" || !sameFS || err != nil {
 		t.Errorf("makeDir = %q, %t, %v", dir, sameFS, err)
 	}
+
 	if _, _, err := makeDir("", "/proc", "test"); err == nil || !strings.Contains(err.Error(), "--dir") {
 		t.Errorf("error = %v for data at a mount point, want advice to pass --dir", err)
 	}

@@ -37,6 +37,7 @@ func judge(o outcome, child bool) (Verdict, string) {
 		if o.unindexed {
 			reason += "; duplicates without the wayside property may be the publisher's own retries, so do not test a route with provenance: none"
 		}
+
 		return Failed, reason
 	case o.Retried > 0 && o.Reconnects == 0: // the client resends only on a new connection
 		return Failed, fmt.Sprintf("%d stored more than once, although the publisher never reconnected", o.Retried)
@@ -58,6 +59,7 @@ func judge(o outcome, child bool) (Verdict, string) {
 			"no outage was seen; cut the device's power, or its network for more than %v, while the test runs",
 			stallTime)
 	}
+
 	return Passed, "every confirmed message reached the cloud once and in order"
 }
 
@@ -75,6 +77,7 @@ func (r *Report) endEarly(cause, err error) error {
 	default:
 		return err
 	}
+
 	return nil
 }
 
@@ -87,6 +90,7 @@ func (r *Report) Print(w io.Writer) {
 	if r.Lost > 0 {
 		lost = "first: " + strings.Trim(fmt.Sprint(r.FirstLost), "[]")
 	}
+
 	row("confirmed", r.Confirmed, fmt.Sprintf("of %d sent", r.Sent))
 	row("lost", r.Lost, lost)
 	row("duplicated", r.Duplicated, "")
@@ -94,6 +98,7 @@ func (r *Report) Print(w io.Writer) {
 	if r.Undelivered > 0 {
 		row("undelivered", r.Undelivered, "confirmed, but not in the cloud when the test ended")
 	}
+
 	row("retried", r.Retried, "sent again by the publisher after a lost receipt; not an error")
 	if r.Kills+r.Cuts > 0 {
 		row("faults", r.Kills+r.Cuts, fmt.Sprintf("kills: %d, cuts of the cloud connections: %d", r.Kills, r.Cuts))
@@ -101,8 +106,10 @@ func (r *Report) Print(w io.Writer) {
 		row("outages seen", r.Reconnects+r.Stalls,
 			fmt.Sprintf("reconnects: %d, pauses in the cloud: %d", r.Reconnects, r.Stalls))
 	}
+
 	for _, warning := range r.Warnings {
 		fmt.Fprintln(w, "warning:", warning)
 	}
+
 	fmt.Fprintf(w, "%s: %s\n", strings.ToUpper(string(r.Verdict)), r.Reason)
 }

@@ -104,9 +104,11 @@ func Run(ctx context.Context, o Options) (Report, error) {
 			t.warn("the test broker logged: %s", tail)
 		}
 	}
+
 	t.cleanUp()
 	r.Warnings = t.warnings
 	r.Seconds = time.Since(t.began).Round(time.Millisecond).Seconds()
+
 	return r, err
 }
 
@@ -115,6 +117,7 @@ func (t *test) run(ctx context.Context, abort func(error)) error {
 	if err := t.subscribe(ctx); err != nil {
 		return err
 	}
+
 	t.checkDeduplication(ctx)
 	url := t.URL
 	topic := t.Topic
@@ -123,18 +126,22 @@ func (t *test) run(ctx context.Context, abort func(error)) error {
 		if err := t.startChild(ctx, abort); err != nil {
 			return err
 		}
+
 		url = "pulsar://" + t.child.config.Listen.Pulsar
 		topic = childTopic
 		auth = uplink.Auth{}
 	}
+
 	if err := t.openProducer(ctx, url, topic, auth); err != nil {
 		return err
 	}
 
 	var background sync.WaitGroup
 	defer background.Wait()
+
 	backgroundCtx, stop := context.WithCancel(ctx)
 	defer stop()
+
 	background.Go(func() { t.read(backgroundCtx) })
 	background.Go(func() { t.printProgress(backgroundCtx) })
 
@@ -143,12 +150,15 @@ func (t *test) run(ctx context.Context, abort func(error)) error {
 	if !t.await(ctx, func() bool { return t.tally.progress().Arrived > 0 }) {
 		return t.checkReadable(ctx)
 	}
+
 	if err := t.publish(ctx); err != nil {
 		return err
 	}
+
 	// The last message follows all faults, so every resend arrives before it.
 	t.send(ctx, maxPending+1)
 	t.logf("publishing has ended; waiting for the backlog to reach the cloud")
+
 	return t.drain(ctx)
 }
 
@@ -158,10 +168,12 @@ func (t *test) startChild(ctx context.Context, onExit func(error)) error {
 	if err != nil {
 		return err
 	}
+
 	dir, sameFS, err := makeDir(t.Dir, t.Config.Storage.Path, t.name)
 	if err != nil {
 		return err
 	}
+
 	t.child = &child{
 		command: t.ChildCommand,
 		dir:     dir,
@@ -171,14 +183,18 @@ func (t *test) startChild(ctx context.Context, onExit func(error)) error {
 	if err := checkSpace(dir); err != nil {
 		return err
 	}
+
 	if !sameFS {
 		t.warn("%s is not on the file system of %s", t.Dir, t.Config.Storage.Path)
 	}
+
 	if err := t.child.start(ctx); err != nil {
 		return err
 	}
+
 	t.logf("started a test broker in %s", dir)
 	t.await(ctx, func() bool { return host.DialAny(ctx, address) == nil }) // openProducer reports a failure
+
 	return nil
 }
 
@@ -193,12 +209,15 @@ func (t *test) publish(ctx context.Context) error {
 	} else {
 		t.logf("publishing for %v: cut the device's power or network now, then restore it", t.Duration)
 	}
+
 	for due := 0; due < t.messages && async.Sleep(ctx, pollInterval); {
 		for now := int(min(time.Since(start).Seconds()*float64(t.Rate), float64(t.messages))); due < now; due++ {
 			t.send(ctx, maxPending)
 		}
 	}
+
 	faults.Wait()
+
 	return err
 }
 
@@ -212,9 +231,11 @@ func (t *test) injectFaults(ctx context.Context, end time.Time) error {
 			t.tally.update(func(c *Counts) { c.Cuts++ })
 			t.logf("cut the broker's connections to the cloud")
 		}
+
 		if kind == both {
 			async.Sleep(ctx, rand.N(interval/4))
 		}
+
 		if kind != onlyCut {
 			t.child.kill()
 			t.tally.update(func(c *Counts) { c.Kills++ })
@@ -223,6 +244,7 @@ func (t *test) injectFaults(ctx context.Context, end time.Time) error {
 				return err
 			}
 		}
+
 		// A fault tests little while the uplink is still backing off, so wait until it has caught up.
 		sent := t.tally.progress().Sent
 		t.await(ctx, func() bool { return t.tally.progress().Arrived >= sent || time.Now().After(end) })
@@ -230,6 +252,7 @@ func (t *test) injectFaults(ctx context.Context, end time.Time) error {
 			break
 		}
 	}
+
 	return nil
 }
 
@@ -242,6 +265,7 @@ func (t *test) drain(ctx context.Context) error {
 		if err := t.checkReadable(ctx); err != nil {
 			return err
 		}
+
 		if !async.Sleep(ctx, settleTime) || t.received.Load() == before {
 			return nil
 		}
@@ -257,6 +281,7 @@ func (t *test) checkReadable(ctx context.Context) error {
 	if err != nil {
 		return t.cloudError(err)
 	}
+
 	return nil
 }
 
@@ -270,10 +295,12 @@ func (t *test) await(ctx context.Context, done func() bool) bool {
 			events = now
 			since = time.Now()
 		}
+
 		if time.Since(since) > t.Wait || !async.Sleep(ctx, 5*pollInterval) {
 			return false
 		}
 	}
+
 	return true
 }
 
@@ -282,18 +309,21 @@ func (t *test) cleanUp() {
 	if t.device != nil {
 		closeClient(t.device)
 	}
+
 	if t.child != nil {
 		t.child.kill()
 		if err := os.RemoveAll(t.child.dir); err != nil {
 			t.warn("cannot remove the test's directory: %v", err)
 		}
 	}
+
 	if t.consumer != nil {
 		if err := command.Bounded(context.Background(), closeTimeout, t.consumer.Unsubscribe); err != nil {
 			t.warn("cannot remove the test's subscription (%v); run: pulsar-admin topics unsubscribe %s -s %s",
 				err, t.CloudTopic, t.name)
 		}
 	}
+
 	if t.cloud != nil {
 		closeClient(t.cloud)
 	}
@@ -304,6 +334,7 @@ func (t *test) printPlan() {
 	if t.URL != "" {
 		broker = t.Topic + " at " + t.URL
 	}
+
 	fmt.Fprintf(t.Progress, "This test publishes about %s of %d bytes in %v to %s.\n",
 		units.Count(t.messages, "message"), messageSize, t.Duration, broker)
 	fmt.Fprintf(t.Progress, "They are forwarded to %s at %s, and read back with the subscription %s.\n",
@@ -327,6 +358,7 @@ func (t *test) printProgress(ctx context.Context) {
 func (t *test) logf(format string, args ...any) {
 	t.progressMu.Lock()
 	defer t.progressMu.Unlock()
+
 	seconds := int(time.Since(t.began).Seconds())
 	fmt.Fprintf(t.Progress, "%3d:%02d  %s\n", seconds/60, seconds%60, fmt.Sprintf(format, args...))
 }

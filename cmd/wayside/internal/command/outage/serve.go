@@ -34,10 +34,13 @@ func ServeChild(ctx context.Context, in io.Reader, out, log io.Writer) error {
 	if err != nil || addrErr != nil || !strings.HasPrefix(filepath.Base(dir), namePrefix) {
 		return exit.New(exit.Usage, "invalid usage", "--child", "only wayside outage-test itself may pass this flag")
 	}
+
 	ctx, stop := context.WithCancel(ctx)
 	defer stop()
+
 	go func() {
 		defer stop()
+
 		for requests.Decode(new(any)) == nil {
 			fmt.Fprintln(out, cutConnections(listen))
 		}
@@ -50,6 +53,7 @@ func ServeChild(ctx context.Context, in io.Reader, out, log io.Writer) error {
 	if ctx.Err() != nil {
 		_ = os.RemoveAll(dir) // there is no process left to report an error to
 	}
+
 	return err
 }
 
@@ -67,11 +71,13 @@ func cutConnections(listen netip.AddrPort) (n int) {
 		default:
 			return
 		}
+
 		kind, _ := unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_TYPE)
 		_, err := unix.Getpeername(fd)
 		if err == nil && kind == unix.SOCK_STREAM && unix.Shutdown(fd, unix.SHUT_RDWR) == nil {
 			n++
 		}
 	})
+
 	return n
 }

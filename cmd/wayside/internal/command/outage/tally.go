@@ -52,10 +52,13 @@ func newTally(messages int) *tally {
 func (t *tally) next(maxPending int) (n int, ok bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	if t.counts.Sent-t.answered >= maxPending || t.counts.Sent == len(t.copies) {
 		return 0, false
 	}
+
 	t.counts.Sent++
+
 	return t.counts.Sent - 1, true
 }
 
@@ -63,11 +66,13 @@ func (t *tally) next(maxPending int) (n int, ok bool) {
 func (t *tally) answer(n int, err error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	t.answered++
 	if err != nil {
 		t.sendErr = err
 		return
 	}
+
 	t.confirmed[n] = true
 	t.counts.Confirmed++
 }
@@ -77,12 +82,15 @@ func (t *tally) answer(n int, err error) {
 func (t *tally) arrive(n int, index uint64, indexed bool, now time.Time) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	if n < 0 || n >= t.counts.Sent {
 		return
 	}
+
 	if t.counts.Arrived > 0 && now.Sub(t.arrivedAt) >= stallTime {
 		t.counts.Stalls++
 	}
+
 	t.arrivedAt = now
 	switch {
 	case t.copies[n] == 0:
@@ -90,6 +98,7 @@ func (t *tally) arrive(n int, index uint64, indexed bool, now time.Time) {
 		if n < t.highest {
 			t.counts.OutOfOrder++
 		}
+
 		t.highest = max(t.highest, n)
 	case indexed && index >= t.copies[n]:
 		t.counts.Retried++
@@ -97,6 +106,7 @@ func (t *tally) arrive(n int, index uint64, indexed bool, now time.Time) {
 		t.counts.Duplicated++
 		t.unindexed = t.unindexed || !indexed
 	}
+
 	t.copies[n] = max(t.copies[n], index+1, 1)
 }
 
@@ -104,6 +114,7 @@ func (t *tally) arrive(n int, index uint64, indexed bool, now time.Time) {
 func (t *tally) update(change func(*Counts)) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	change(&t.counts)
 }
 
@@ -111,6 +122,7 @@ func (t *tally) update(change func(*Counts)) {
 func (t *tally) progress() Counts {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	return t.counts
 }
 
@@ -127,6 +139,7 @@ type outcome struct {
 func (t *tally) drained() bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	return t.drainedLocked()
 }
 
@@ -138,6 +151,7 @@ func (t *tally) drainedLocked() bool {
 func (t *tally) outcome() outcome {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	o := outcome{Counts: t.counts, unindexed: t.unindexed, sendErr: t.sendErr}
 	o.drained = t.drainedLocked()
 	for n, confirmed := range t.confirmed[:o.Sent] {
@@ -152,5 +166,6 @@ func (t *tally) outcome() outcome {
 			}
 		}
 	}
+
 	return o
 }

@@ -55,18 +55,22 @@ func listCommand(env *command.Env) *cobra.Command {
 		Args:    command.NoArgs,
 	}
 	env.AddAuthFlags(c)
+
 	return env.Query(c, func(ctx context.Context, client *adminclient.Client, _ []string) (any, func(), error) {
 		status, _, err := client.Status(ctx)
 		if err != nil {
 			return nil, nil, err
 		}
+
 		all, err := console.Section[[]rulesapi.Rule](status.Sections, "rules")
 		if err != nil {
 			return nil, nil, exit.New(exit.Unreachable, "invalid status response", client.URL, err.Error())
 		}
+
 		if all == nil || len(*all) == 0 {
 			return []rulesapi.Rule{}, env.Sentence("no rules"), nil
 		}
+
 		return all, func() { printRules(env.Stdout, "", *all) }, nil
 	})
 }
@@ -77,9 +81,11 @@ func printStatus(w io.Writer, sections console.Sections) error {
 	if section == nil || len(*section) == 0 {
 		return err
 	}
+
 	all := *section
 	tty.Line(w, "rules", "%s; see wayside rules list", units.Count(len(all), "rule"))
 	printRules(tty.Details(w), tty.Indent, all)
+
 	return nil
 }
 
@@ -93,12 +99,15 @@ func printRules(w io.Writer, indent string, all []rulesapi.Rule) {
 			fmt.Sprint(r.Rejected), fmt.Sprint(r.Keys), fmt.Sprint(r.Evictions), fmt.Sprint(r.Backlog),
 		})
 	}
+
 	tty.Table(w, indent, rows)
+
 	for i := range all {
 		r := &all[i]
 		if r.Reason != "" {
 			fmt.Fprintln(w, indent+tty.Escape(fmt.Sprintf("%s: %s: %s", r.Name, r.State, r.Reason)))
 		}
+
 		if r.LastRejection != "" {
 			fmt.Fprintln(w, indent+tty.Escape(r.Name+": last rejection: "+r.LastRejection))
 		}
@@ -129,34 +138,42 @@ func testCommand(env *command.Env) *cobra.Command {
 		if err != nil {
 			return err
 		}
+
 		all := component.Find[*rules.Component](cfg.Components).Rules
 		var names []string
 		for _, r := range all {
 			names = append(names, r.Name)
 		}
+
 		i := slices.Index(names, args[0])
 		if i < 0 {
 			return exit.New(exit.Usage, "rule not found in "+cfg.Source(), args[0],
 				command.DidYouMean(args[0], names, "pass the file that defines it with -c"))
 		}
+
 		program, err := engine.Compile(all[i])
 		if err != nil {
 			return exit.New(exit.Usage, "invalid configuration", "rule "+args[0], err.Error())
 		}
+
 		in := samples{parse: parseSample, rule: &all[i], topic: cmp.Or(all[i].From, cfg.Layout().Default.String())}
 		in.key = cmp.Or(*key, strings.NewReplacer("+", "x", "#", "x").Replace(all[i].MQTT.First()))
 		if *key != "" && !rules.Selects(in.rule, *key) {
 			return exit.New(exit.Usage, "the rule would skip the key", *key,
 				fmt.Sprintf("pass an MQTT topic that matches %q", all[i].MQTT))
 		}
+
 		if name, err := command.ParseTopic(in.topic); err == nil {
 			in.topic = name.String()
 		}
+
 		if *asJSON {
 			in.parse = parseJSONSample
 		}
+
 		return testRule(c.Context(), env, program, &in)
 	}
+
 	return c
 }
 
@@ -164,20 +181,24 @@ func testCommand(env *command.Env) *cobra.Command {
 func testRule(ctx context.Context, env *command.Env, program *engine.Program, in *samples) error {
 	ctx, cancel := env.SignalContext(ctx)
 	defer cancel()
+
 	var rejected int
 	var writeErr error
 	engine.Simulate(program, in.read(env.Lines(ctx, maxSampleLine)), func(o engine.Output) {
 		if in.err != nil || writeErr != nil {
 			return
 		}
+
 		text := cmp.Or(rules.ResultKey(in.rule, o.Key), "-") + " " + string(o.Payload)
 		if o.Retain != nil && *o.Retain {
 			text += " (retained)"
 		}
+
 		if o.Rejected != "" {
 			text = "rejected: " + o.Rejected
 			rejected++
 		}
+
 		_, err := fmt.Fprintln(env.Stdout, strconv.FormatFloat(float64(o.At)/1000, 'f', -1, 64), tty.Escape(text))
 		if err != nil {
 			writeErr = exit.New(exit.Failure, "cannot write", "standard output", exit.OSReason(err))
@@ -187,6 +208,7 @@ func testRule(ctx context.Context, env *command.Env, program *engine.Program, in
 	if err := cmp.Or(in.err, writeErr); err != nil || rejected == 0 {
 		return err
 	}
+
 	return exit.New(exit.Failure, units.Count(rejected, "message")+" rejected",
 		"rule "+program.Rule().Name, "a broker copies such messages to the rule's error topic")
 }
@@ -212,14 +234,17 @@ func (s *samples) read(lines iter.Seq2[[]byte, error]) iter.Seq[engine.Message] 
 				s.err = &exit.Error{Code: exit.Usage, Lines: exit.Lines(err)}
 				return
 			}
+
 			if len(bytes.TrimSpace(line)) == 0 {
 				continue
 			}
+
 			m, err := s.parse(string(line))
 			if err != nil {
 				s.err = exit.New(exit.Usage, "invalid input", fmt.Sprint("line ", number), err.Error())
 				return
 			}
+
 			m.Topic = cmp.Or(m.Topic, s.topic)
 			m.Key = cmp.Or(m.Key, s.key)
 			if rules.Selects(s.rule, m.Key) && !yield(m) {
@@ -236,6 +261,7 @@ func parseSample(line string) (engine.Message, error) {
 	if seconds, err := strconv.ParseFloat(first, 64); err == nil && 0 <= seconds && seconds < maxSeconds {
 		return engine.Message{Arrival: int64(math.Round(seconds * 1000)), Payload: []byte(payload)}, nil
 	}
+
 	return engine.Message{}, errors.New(
 		`expected SECONDS PAYLOAD, such as 1.5 {"id":"a"}; for the output of wayside consume --json, pass --json`)
 }
@@ -246,10 +272,12 @@ func parseJSONSample(line string) (engine.Message, error) {
 	if err := json.Unmarshal([]byte(line), &j); err != nil {
 		return engine.Message{}, fmt.Errorf("expected a line of wayside consume --json: %w", err)
 	}
+
 	published, err := time.Parse(time.RFC3339Nano, j.Published)
 	if err != nil {
 		return engine.Message{}, errors.New(`expected a line of wayside consume --json, with a time in "published"`)
 	}
+
 	m := engine.Message{
 		Topic:      j.Topic,
 		Key:        j.Key,
@@ -260,12 +288,15 @@ func parseJSONSample(line string) (engine.Message, error) {
 	if j.Payload != nil {
 		m.Payload = []byte(*j.Payload)
 	}
+
 	if j.Event != "" {
 		event, err := time.Parse(time.RFC3339Nano, j.Event)
 		if err != nil {
 			return m, fmt.Errorf(`invalid time in "event": %w`, err)
 		}
+
 		m.EventTime = event.UnixMilli()
 	}
+
 	return m, nil
 }

@@ -54,15 +54,18 @@ func configCheckCommand(env *command.Env) *cobra.Command {
 		if *preview && env.ConfigFile(f.File) == "" {
 			return command.Invalid("--against-running", "name the edited file with -c")
 		}
+
 		admin := c.Flags().Lookup("admin")
 		if *preview && admin.Changed { // Here --admin names the broker, not listen.admin.
 			adminURL = admin.Value.String()
 			admin.Changed = false
 		}
+
 		local := *env
 		if *preview || *otherMachine {
 			local.LookupEnv = config.AssumeSecrets(env.LookupEnv)
 		}
+
 		cfg, err := f.Load(&local)
 		env.Warn(cfg.Warnings)
 		if err == nil && !*otherMachine {
@@ -70,15 +73,19 @@ func configCheckCommand(env *command.Env) *cobra.Command {
 			warnings, err = daemon.Check(&cfg)
 			env.Warn(warnings)
 		}
+
 		switch {
 		case err != nil:
 			return err
 		case *preview:
 			return previewConfig(c.Context(), env, adminURL, &cfg)
 		}
+
 		fmt.Fprintf(c.OutOrStdout(), "%s: ok\n", cfg.Source())
+
 		return nil
 	}
+
 	return c
 }
 
@@ -86,16 +93,20 @@ func configCheckCommand(env *command.Env) *cobra.Command {
 func previewConfig(ctx context.Context, env *command.Env, url string, cfg *config.Loaded) error {
 	ctx, cancel := env.SignalContext(ctx)
 	defer cancel()
+
 	if err := env.ReadPassword(ctx); err != nil {
 		return err
 	}
+
 	var r api.ReloadResult
 	err := command.NewClient(ctx, url, &cfg.Config, env.Credentials).Call(ctx, http.MethodPost,
 		daemon.PreviewPath, cfg.Input, &r)
 	if err != nil {
 		return err
 	}
+
 	printEdit(env, &r, "ok", "nothing would change", "a reload would change")
+
 	return nil
 }
 
@@ -114,17 +125,21 @@ func configShowCommand(env *command.Env) *cobra.Command {
 		if err != nil {
 			return err
 		}
+
 		if !*asJSON {
 			cfg.Print(c.OutOrStdout())
 			return nil
 		}
+
 		var text bytes.Buffer
 		var values map[string]any
 		cfg.Print(&text)
 		if err := yaml.Unmarshal(text.Bytes(), &values); err != nil {
 			return exit.New(exit.Failure, "cannot convert the configuration to JSON", cfg.Source(), err.Error())
 		}
+
 		return env.PrintJSON(values)
 	}
+
 	return c
 }

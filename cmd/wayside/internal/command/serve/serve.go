@@ -38,6 +38,7 @@ func Command(env *command.Env) *cobra.Command {
 	c.RunE = func(c *cobra.Command, _ []string) error {
 		f.ChooseForServing(env)
 		load := func() (config.Loaded, error) { return f.Load(env) }
+
 		return daemon.Run(c.Context(), daemon.Options{
 			Load:    load,
 			Log:     env.Stderr,
@@ -45,6 +46,7 @@ func Command(env *command.Env) *cobra.Command {
 			Signals: env.Signals,
 		})
 	}
+
 	return c
 }
 
@@ -61,6 +63,7 @@ func ReloadCommand(env *command.Env) *cobra.Command {
 		Args:    command.NoArgs,
 	}
 	asJSON := command.JSONFlag(c)
+
 	return env.Admin(c, func(ctx context.Context, client *adminclient.Client, _ []string) error {
 		var r api.ReloadResult
 		if err := client.PostUplink(ctx, "reload", api.Request{}, &r); err != nil {
@@ -68,6 +71,7 @@ func ReloadCommand(env *command.Env) *cobra.Command {
 				e.Lines = append(e.Lines,
 					"nothing was reloaded; the broker keeps running with its previous configuration")
 			}
+
 			return err
 		}
 
@@ -75,6 +79,7 @@ func ReloadCommand(env *command.Env) *cobra.Command {
 		if err == nil && r.CredentialsRefused != "" {
 			return exit.New(exit.Failure, "credentials refused", r.From, tty.Escape(r.CredentialsRefused))
 		}
+
 		return err
 	})
 }
@@ -85,18 +90,22 @@ func printEdit(env *command.Env, r *api.ReloadResult, outcome, unchanged, change
 	if len(r.Changes)+len(r.Waiting) == 0 {
 		fmt.Fprintln(env.Stdout, unchanged)
 	}
+
 	section := func(title string, lines []string) {
 		if len(lines) > 0 {
 			fmt.Fprintln(env.Stdout, title)
 		}
+
 		for _, line := range lines {
 			fmt.Fprintln(env.Stdout, " ", tty.Escape(line))
 		}
 	}
 	section(changed+":", r.Changes)
+
 	for i, effect := range r.Effects {
 		r.Effects[i] = command.ShortenNames(effect)
 	}
+
 	section("effect on stored state:", r.Effects)
 	section("restart required to apply: "+strings.Join(r.Waiting, ", "), r.RestartChanges)
 	section("effect of the restart on stored state:", r.RestartEffects)
@@ -114,11 +123,14 @@ func clockTrustCommand(env *command.Env) *cobra.Command {
 		Example: "  wayside clock trust",
 		Args:    command.NoArgs,
 	}
+
 	return env.Admin(c, func(ctx context.Context, client *adminclient.Client, _ []string) error {
 		if err := client.PostUplink(ctx, "trust-clock", api.Request{}, nil); err != nil {
 			return err
 		}
+
 		fmt.Fprintln(env.Stdout, "the clock is now trusted")
+
 		return nil
 	})
 }
@@ -140,13 +152,16 @@ func HealthcheckCommand(env *command.Env) *cobra.Command {
 		if err != nil {
 			return err
 		}
+
 		url := cfg.LocalAdminURL()
 		if url == "" {
 			return exit.New(exit.Usage, "cannot check the broker", "listen.admin is disabled",
 				"set it to 127.0.0.1:8080")
 		}
+
 		ctx, cancel := context.WithTimeout(c.Context(), adminclient.ReadTimeout)
 		defer cancel()
+
 		status, _, err := adminclient.New(url, adminclient.Credentials{}).Do(ctx, http.MethodGet, "/healthz", nil)
 		switch {
 		case err != nil: // Docker defines only status 1 as unhealthy
@@ -155,8 +170,11 @@ func HealthcheckCommand(env *command.Env) *cobra.Command {
 			return exit.New(exit.Failure, "health check failed", url,
 				fmt.Sprintf("the server returned %d %s", status, http.StatusText(status)))
 		}
+
 		fmt.Fprintln(env.Stdout, "ok")
+
 		return nil
 	}
+
 	return c
 }

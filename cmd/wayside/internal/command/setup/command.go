@@ -43,26 +43,33 @@ func Command(env *command.Env) *cobra.Command {
 	c.RunE = func(c *cobra.Command, _ []string) (err error) {
 		ctx, cancel := env.SignalContext(c.Context())
 		defer cancel()
+
 		if o.dir, err = filepath.Abs(o.dir); err != nil {
 			return command.Invalid("--dir", err.Error())
 		}
+
 		previous, pristine := o.loadPrevious(env)
 		if err := o.check(); err != nil {
 			return err
 		}
+
 		if err := o.checkDir(pristine); err != nil {
 			return err
 		}
+
 		if o.renew {
 			return renew(ctx, env, &o)
 		}
+
 		if !o.yes && tty.IsTerminal(env.Stdin) {
 			if err := o.ask(ctx, env, c.Flags()); err != nil {
 				return err
 			}
 		}
+
 		return initialize(ctx, env, &o, &previous, pristine)
 	}
+
 	return c
 }
 
@@ -72,10 +79,12 @@ func initialize(ctx context.Context, env *command.Env, o *options, previous *con
 	if err != nil {
 		return err
 	}
+
 	cfg, err := config.Input{File: o.path(configFile), Text: text}.Load(noVariables)
 	if err != nil {
 		return err
 	}
+
 	var made credentials
 	err = o.update(ctx, func(d *directory) {
 		d.copy(tokenFile, o.tokenFile, secret)
@@ -86,17 +95,20 @@ func initialize(ctx context.Context, env *command.Env, o *options, previous *con
 			warnings = append(warnings, "the previous configuration is now "+o.path(configFile)+
 				".old; copy any routes, rules and other keys that you still need")
 		}
+
 		d.add(file{name: configFile, content: []byte(text), access: public, replace: pristine})
 	})
 	if err != nil {
 		return err
 	}
+
 	fmt.Fprintf(env.Stdout, "Wrote %s, with a buffer of %s in %s.\n",
 		o.path(configFile), units.FormatSize(cfg.Storage.Quota), cfg.Storage.Path)
 	fmt.Fprintln(env.Stdout, describeWhenFull(cfg.Storage.WhenFull))
 	made.print(env.Stdout, o)
 	env.Warn(append(warnings, testCloud(ctx, env, &cfg)...))
 	printNextSteps(env, o, &cfg, made.hosts)
+
 	return nil
 }
 
@@ -117,8 +129,10 @@ func renew(ctx context.Context, env *command.Env, o *options) error {
 	if err := o.update(ctx, func(d *directory) { made = d.addCredentials(o) }); err != nil {
 		return err
 	}
+
 	made.print(env.Stdout, o)
 	fmt.Fprintln(env.Stdout, "\nA running broker uses the new certificate without a restart.")
+
 	return nil
 }
 
@@ -127,8 +141,10 @@ func testCloud(ctx context.Context, env *command.Env, cfg *config.Loaded) (warni
 	if cfg.Uplink.URL == "" {
 		return nil
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
+
 	fmt.Fprintf(env.Stdout, "\nTesting %s\n", cfg.Uplink.URL)
 	works := true
 	doctor.CheckUplink(ctx, cfg, func(f doctor.Finding) {
@@ -141,7 +157,9 @@ func testCloud(ctx context.Context, env *command.Env, cfg *config.Loaded) (warni
 		return append(warnings,
 			"the cloud test failed; the broker works without the cloud and keeps trying, and wayside doctor repeats the test")
 	}
+
 	fmt.Fprintln(env.Stdout, "The cloud accepted the connection.")
+
 	return warnings
 }
 
@@ -151,15 +169,18 @@ func printNextSteps(env *command.Env, o *options, cfg *config.Loaded, hosts []st
 	if user, _ := env.LookupEnv("SUDO_USER"); user != "" && os.Geteuid() == 0 {
 		sudo = "sudo "
 	}
+
 	if o.dir == serviceDir {
 		flag = ""
 	}
+
 	start := sudo + "wayside serve" + flag
 	second := ", in another terminal"
 	if o.dir == serviceDir && serviceGroup() >= 0 {
 		start = sudo + "systemctl restart wayside"
 		second = ""
 	}
+
 	fmt.Fprintf(env.Stdout,
 		"\nStart the broker:\n  %s\nAdd a user for each device%s:\n  %swayside users add boiler%s\n",
 		start, second, sudo, flag)
@@ -168,6 +189,7 @@ func printNextSteps(env *command.Env, o *options, cfg *config.Loaded, hosts []st
 	if i := slices.IndexFunc(hosts, isLAN); i > 0 { // a .local name needs mDNS
 		dashboard += " or https://" + hosts[i] + cfg.Listen.AdminTLS
 	}
+
 	fmt.Fprintf(env.Stdout, "Open the dashboard, and accept its certificate or import %s:\n  %s\n", caFile, dashboard)
 	fmt.Fprintf(env.Stdout, "  %s on this machine\n", cfg.LocalAdminURL())
 	if cfg.Uplink.URL != "" {

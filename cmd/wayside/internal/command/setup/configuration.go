@@ -72,25 +72,30 @@ func (o *options) configuration(previous *config.Config) (text string, warnings 
 	if err != nil {
 		return "", nil, err
 	}
+
 	edge := "# The device's name in the cloud is generated from the host name and random digits. To choose it:\n# edge:\n#   id: pump-7\n"
 	if o.name != "" {
 		edge = fmt.Sprintf("edge:\n  # The device's name in the cloud. It must be unique in the fleet.\n  id: %q\n",
 			o.name)
 	}
+
 	var running []config.ListenerSpec
 	if data.InUse() {
 		running = previous.Listeners()
 	}
+
 	listen, warnings := o.listenSection(running)
 	if data.Volatile {
 		warnings = append(warnings, data.Path+" is on "+data.FileSystem+
 			", so a reboot can lose its messages; set storage.path to a directory on a disk")
 	}
+
 	text = fmt.Sprintf(layout, edge, data.Path, units.FormatSize(quotaFor(data.Free, data.Size())),
 		cmp.Or(o.whenFull, proposedWhenFull),
 		wearKeys(host.MediumOf(data.Path)), units.FormatSize(memoryFor(totalMemory())), listen, o.path(certFile),
 		o.path(keyFile), o.path(passwordFile),
 		o.expectedExample(), o.uplinkSection())
+
 	return text, warnings, nil
 }
 
@@ -108,6 +113,7 @@ func wearKeys(medium host.Medium) string {
 	if medium != host.SDCard {
 		return ""
 	}
+
 	return "  # The average time between syncs, which wear out an SD card. On a busy site, a receipt takes up to that long.\n" +
 		"  commit_delay: 100ms\n"
 }
@@ -117,10 +123,12 @@ func (o *options) inspectDataDir(path string) (host.DataDir, error) {
 	if _, err := os.Stat(o.dir); err == nil || path != o.path("data") {
 		return host.InspectDataDir(path)
 	}
+
 	data := host.DataDir{Path: path}
 	if err := data.StatFileSystem(filepath.Dir(o.dir)); err != nil {
 		return data, fileError("cannot create the directory", o.dir, fs.ErrNotExist)
 	}
+
 	return data, host.CheckVolume(path)
 }
 
@@ -131,6 +139,7 @@ func quotaFor(free, used int64) int64 {
 	const step = 32 * mib
 
 	proposed := (free + used) / 8 / step * step
+
 	return max(min(proposed, 16<<30), step, (used+mib-1)/mib*mib)
 }
 
@@ -154,6 +163,7 @@ func (o *options) listenSection(running []config.ListenerSpec) (text string, war
 	if o.plainMQTT {
 		plainMQTT = ""
 	}
+
 	for _, l := range []struct {
 		key, host string
 		port      int
@@ -172,23 +182,28 @@ func (o *options) listenSection(running []config.ListenerSpec) (text string, war
 		if !l.wanted {
 			continue
 		}
+
 		port := l.port
 		for port < 50000 && isTaken(l.host, port, running) {
 			port += 10000
 		}
+
 		text += fmt.Sprintf("  %s: \"%s:%d\"\n", l.key, l.host, port)
 		if port == l.port {
 			continue
 		}
+
 		advice := "stop that program"
 		if strings.HasPrefix(l.key, "mqtt") {
 			advice = "stop it (if it is Mosquitto: sudo systemctl disable --now mosquitto)"
 		}
+
 		warnings = append(warnings,
 			fmt.Sprintf(
 				"another program listens on port %d, so listen.%s has port %d; to use %[1]d, %[4]s and edit that key",
 				l.port, l.key, port, advice))
 	}
+
 	return text, warnings
 }
 
@@ -198,10 +213,12 @@ func isTaken(hostName string, port int, running []config.ListenerSpec) bool {
 	if slices.ContainsFunc(running, func(l config.ListenerSpec) bool { return strings.HasSuffix(l.Address, suffix) }) {
 		return false
 	}
+
 	l, err := net.Listen("tcp", hostName+suffix)
 	if err == nil {
 		_ = l.Close() // only a probe
 	}
+
 	return errors.Is(err, syscall.EADDRINUSE)
 }
 
@@ -211,6 +228,7 @@ func (o *options) uplinkSection() string {
 	if o.tokenFile != "" || o.cloud == "" {
 		text += fmt.Sprintf("  auth:\n    token_file: %q\n", o.path(tokenFile))
 	}
+
 	if o.cloudCAFile != "" {
 		text += fmt.Sprintf("  tls:\n    ca_file: %q\n", o.path(cloudCAFile))
 	}

@@ -37,6 +37,7 @@ func (c credentials) print(w io.Writer, o *options) {
 	if c.newCA {
 		state = "is new. Give it to your devices"
 	}
+
 	fmt.Fprintf(w, "The CA certificate %s %s.\nThe server certificate is valid for %s.\n",
 		o.path(caFile), state, strings.Join(c.hosts, ", "))
 	if c.password == "" {
@@ -56,6 +57,7 @@ func (d *directory) addCredentials(o *options) (made credentials) {
 		d.fail(exit.New(exit.Failure, "the CA's key is missing", o.path(caKeyFile),
 			"put it back, or delete "+caFile+" to create a CA that no device knows"))
 	}
+
 	caKey := d.key(caKeyFile, private)
 	key := d.key(keyFile, secret)
 	made.hosts = hostsFor(o, old)
@@ -68,9 +70,11 @@ func (d *directory) addCredentials(o *options) (made credentials) {
 		ca = d.sign(ca, caKey, ca, caKey)
 		d.add(file{name: caFile, content: encode(ca), access: public})
 	}
+
 	if d.err != nil {
 		return made
 	}
+
 	ours := old != nil && old.CheckSignatureFrom(ca) == nil
 	d.add(file{
 		name:    certFile,
@@ -83,6 +87,7 @@ func (d *directory) addCredentials(o *options) (made credentials) {
 		made.password, admin.Hash = auth.GeneratePassword()
 		d.add(file{name: passwordFile, content: []byte(admin.Line()), access: secret})
 	}
+
 	return made
 }
 
@@ -93,6 +98,7 @@ func (d *directory) key(name string, access fs.FileMode) crypto.Signer {
 	if d.err != nil {
 		return nil
 	}
+
 	if content == nil {
 		key, _ := rsa.GenerateKey(rand.Reader, 2048) // fails only for other sizes
 		der, _ := x509.MarshalPKCS8PrivateKey(key)   // fails only for other types
@@ -101,13 +107,16 @@ func (d *directory) key(name string, access fs.FileMode) crypto.Signer {
 			content: pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: der}),
 			access:  access,
 		})
+
 		return key
 	}
+
 	key, _ := x509.ParsePKCS8PrivateKey(decode(content))
 	signer, ok := key.(crypto.Signer)
 	if !ok {
 		d.invalid(name, "expected an unencrypted PKCS #8 key in PEM")
 	}
+
 	return signer
 }
 
@@ -118,6 +127,7 @@ func (d *directory) certificate(name string) *x509.Certificate {
 	if err != nil && content != nil {
 		d.invalid(name, "expected a certificate in PEM")
 	}
+
 	return c
 }
 
@@ -138,11 +148,13 @@ func (d *directory) sign(
 	if err == nil {
 		template, err = x509.ParseCertificate(der)
 	}
+
 	if err != nil {
 		d.fail(exit.New(exit.Failure, "cannot issue a certificate", filepath.Join(d.path, caKeyFile),
 			err.Error()+"; check that it belongs to "+caFile))
 		return new(x509.Certificate)
 	}
+
 	return template
 }
 
@@ -161,11 +173,13 @@ func serverTemplate(hosts []string) *x509.Certificate {
 			c.DNSNames = append(c.DNSNames, name)
 		}
 	}
+
 	for _, ip := range c.IPAddresses {
 		if ip.To4() != nil {
 			c.DNSNames = append(c.DNSNames, ip.String())
 		}
 	}
+
 	return c
 }
 
@@ -182,11 +196,13 @@ func hostsFor(o *options, old *x509.Certificate) (hosts []string) {
 			all = append(all, ip.String())
 		}
 	}
+
 	for _, name := range all {
 		if name = strings.ToLower(name); isHost(name) && !slices.Contains(hosts, name) {
 			hosts = append(hosts, name)
 		}
 	}
+
 	return hosts
 }
 
@@ -201,6 +217,7 @@ func encode(chain ...*x509.Certificate) (text []byte) {
 	for _, c := range chain {
 		text = append(text, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: c.Raw})...)
 	}
+
 	return text
 }
 
@@ -209,5 +226,6 @@ func decode(text []byte) []byte {
 	if block, _ := pem.Decode(text); block != nil {
 		return block.Bytes
 	}
+
 	return nil
 }

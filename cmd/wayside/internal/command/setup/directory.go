@@ -60,8 +60,10 @@ func (d *directory) read(name string) []byte {
 		if linkErr == nil && info.Mode().Type() == fs.ModeSymlink {
 			err = errors.New("it is a symbolic link: replace it with a copy of its target")
 		}
+
 		d.fail(fileError("cannot read", filepath.Join(d.path, name), err))
 	}
+
 	return content
 }
 
@@ -70,6 +72,7 @@ func (d *directory) add(f file) {
 		d.fail(exit.New(exit.Failure, "file exists", filepath.Join(d.path, f.name),
 			"pass --force to replace it; nothing was changed"))
 	}
+
 	d.files = append(d.files, f)
 }
 
@@ -78,13 +81,16 @@ func (d *directory) copy(name, source string, access fs.FileMode) {
 	if source == "" {
 		return
 	}
+
 	content, err := os.ReadFile(source)
 	if err == nil && len(content) == 0 { // a pipe that the validation has drained
 		err = errors.New("expected a regular file")
 	}
+
 	if err != nil {
 		d.fail(fileError("cannot read", source, err))
 	}
+
 	d.add(file{name: name, content: content, access: access})
 }
 
@@ -99,25 +105,30 @@ func (o *options) update(ctx context.Context, collect func(*directory)) (err err
 			}
 		}()
 	}
+
 	root, err := os.OpenRoot(o.dir)
 	if err != nil {
 		return fileError("cannot create the directory", o.dir, err)
 	}
 	defer root.Close()
+
 	dir, err := root.Open(".")
 	if err != nil {
 		return fileError("cannot read", o.dir, err)
 	}
 	defer dir.Close()
+
 	_ = syscall.Flock(int(dir.Fd()), syscall.LOCK_EX) // not every file system has locks
 	d := &directory{path: o.dir, root: root, force: o.force}
 	collect(d)
 	if ctx.Err() != nil {
 		return canceled()
 	}
+
 	if d.err != nil {
 		return d.err
 	}
+
 	return d.commit(dir)
 }
 
@@ -129,27 +140,33 @@ func (d *directory) commit(dir *os.File) error {
 	if err != nil {
 		return fileError("cannot write to", d.path, err)
 	}
+
 	defer func() { _ = d.root.RemoveAll(staging) }() // best-effort cleanup
+
 	group := serviceGroup()
 	for _, f := range d.files {
 		if err := f.write(d.root, filepath.Join(staging, f.name), group); err != nil {
 			return fileError("cannot write", filepath.Join(d.path, f.name), err)
 		}
 	}
+
 	for _, f := range d.files {
 		if err == nil {
 			err = d.root.Rename(filepath.Join(staging, f.name), f.name)
 		}
 	}
+
 	for _, name := range []string{keyFile, passwordFile} { // They may be older than the service.
 		if err == nil && group >= 0 {
 			err = cmp.Or(d.root.Chown(name, -1, group), d.root.Chmod(name, secret))
 		}
 	}
+
 	if err = cmp.Or(err, dir.Sync()); err != nil {
 		return exit.New(exit.Failure, "cannot replace the files", d.path,
 			err.Error()+"; correct that and repeat the command with --force")
 	}
+
 	return nil
 }
 
@@ -159,12 +176,15 @@ func (f file) write(root *os.Root, path string, group int) error {
 	if err != nil {
 		return err
 	}
+
 	if f.access != secret {
 		group = -1
 	} else if group < 0 {
 		f.access = private
 	}
+
 	_, err = out.Write(f.content)
+
 	return cmp.Or(err, out.Chown(-1, group), out.Chmod(f.access), out.Sync(), out.Close())
 }
 
@@ -175,5 +195,6 @@ func serviceGroup() int {
 			return id
 		}
 	}
+
 	return -1
 }

@@ -41,6 +41,7 @@ func offeredProtocols() []string {
 			protocols = slices.DeleteFunc(protocols, func(p string) bool { return p == c.Name() })
 		}
 	}
+
 	return protocols
 }
 
@@ -66,6 +67,7 @@ func (o *options) addFlags(c *cobra.Command) {
 	f.BoolVar(&o.force, "force", false, "replace an existing configuration, and save it as wayside.yaml.old")
 	f.BoolVar(&o.renew, "renew", false,
 		"keep the configuration; issue the server certificate again, and create missing keys")
+
 	for _, name := range []string{
 		"name", "protocols", "plain-mqtt", "cloud", "cloud-token-file", "cloud-ca-file", "when-full",
 	} {
@@ -92,6 +94,7 @@ func (o *options) loadPrevious(env *command.Env) (previous config.Config, pristi
 	if cfg.Input.File == "" { // not readable
 		cfg, _ = config.Input{}.Load(noVariables)
 	}
+
 	pristine = err == nil && len(defaults.Settings().ChangedKeys(cfg.Settings())) == 0
 	if o.dir != serviceDir && cfg.Storage.Path == defaults.Storage.Path {
 		cfg.UseUserDataDir(env.LookupEnv)
@@ -99,9 +102,11 @@ func (o *options) loadPrevious(env *command.Env) (previous config.Config, pristi
 			cfg.Storage.Path = o.path("data")
 		}
 	}
+
 	if o.name == "" {
 		o.name = cfg.Edge.ID
 	}
+
 	return cfg.Config, pristine
 }
 
@@ -119,6 +124,7 @@ func (o *options) checkDir(pristine bool) error {
 		return exit.New(exit.Failure, "already configured", o.path(configFile),
 			"edit it, pass --renew for a new certificate, or pass --force to replace it and keep the CA and the users")
 	}
+
 	return nil
 }
 
@@ -135,18 +141,22 @@ func (o *options) check() error {
 	set("--cloud-token-file", "uplink.auth.token_file", o.tokenFile)
 	set("--cloud-ca-file", "uplink.tls.ca_file", o.cloudCAFile)
 	set("--when-full", "storage.when_full", o.whenFull)
+
 	for i, p := range o.protocolList() {
 		err := command.OneOf("--protocols", p, offeredProtocols()...)
 		if err != nil && !slices.Contains(allProtocols(), p) {
 			return err
 		}
+
 		set("--protocols", "listen."+p, fmt.Sprint(":", i+1)) // the loader explains a protocol that the build lacks
 	}
+
 	for _, name := range o.hosts {
 		if !isHost(name) {
 			return command.Invalid("--host "+name, "expected a DNS name or an IP address, without a port")
 		}
 	}
+
 	switch {
 	case len(o.protocolList()) == 0:
 		return command.Invalid("--protocols", "name at least one")
@@ -155,16 +165,19 @@ func (o *options) check() error {
 	case o.cloud == "" && o.tokenFile+o.cloudCAFile != "":
 		return command.Invalid("--cloud-token-file and --cloud-ca-file", "they require --cloud")
 	}
+
 	cfg, err := in.Load(noVariables)
 	if err != nil {
 		return err
 	}
+
 	_, files := creds.UplinkAuth(&cfg.Config, slog.New(slog.DiscardHandler))
 	for _, f := range files {
 		if _, err := f.Read(); err != nil {
 			return exit.New(exit.Usage, "invalid file for the cloud", f.Key, err.Error())
 		}
 	}
+
 	return nil
 }
 
@@ -178,7 +191,9 @@ When the buffer is full`
 func (o *options) ask(ctx context.Context, env *command.Env, flags *pflag.FlagSet) error {
 	next, stop := iter.Pull2(env.Lines(ctx, 4096))
 	defer stop()
+
 	fmt.Fprintln(env.Stderr, "Press Enter to accept the value in brackets.")
+
 	for _, q := range []struct {
 		flag, text, unset string // unset describes an empty or false value
 		applies           func() bool
@@ -207,6 +222,7 @@ func (o *options) ask(ctx context.Context, env *command.Env, flags *pflag.FlagSe
 		if shown == "" || shown == "false" {
 			shown = q.unset
 		}
+
 		for open := !f.Changed && (q.applies == nil || q.applies()); open; {
 			fmt.Fprintf(env.Stderr, "%s [%s]: ", q.text, shown)
 			line, err, more := next()
@@ -214,15 +230,18 @@ func (o *options) ask(ctx context.Context, env *command.Env, flags *pflag.FlagSe
 				fmt.Fprintln(env.Stderr)
 				return canceled()
 			}
+
 			if answer := strings.TrimSpace(string(line)); answer != "" && answer != shown {
 				err = o.answer(f, answer)
 			}
+
 			if open = err != nil; open {
 				exit.Print(env.Stderr, err)
 				_ = f.Value.Set(before) // it was valid
 			}
 		}
 	}
+
 	return nil
 }
 
@@ -231,8 +250,10 @@ func (o *options) answer(f *pflag.Flag, text string) error {
 	if f.Value.Type() == "bool" {
 		text = map[string]string{"y": "true", "yes": "true", "n": "false", "no": "false"}[strings.ToLower(text)]
 	}
+
 	if f.Value.Set(text) != nil {
 		return exit.New(exit.Usage, "invalid answer", "--"+f.Name, "expected yes or no")
 	}
+
 	return o.check()
 }

@@ -23,6 +23,7 @@ func TestSizesFollowTheMachine(t *testing.T) {
 			t.Errorf("quotaFor(%d, %d) = %d, want %d", c.free, c.used, got, c.want)
 		}
 	}
+
 	for ram, want := range map[int64]int64{0: 64 * mib, 180 * mib: 64 * mib, 430 * mib: 128 * mib, 8 * gib: 256 * mib} {
 		if got := memoryFor(ram); got != want {
 			t.Errorf("memoryFor(%d) = %d, want %d", ram, got, want)
@@ -36,10 +37,12 @@ func TestPortOfTheRunningBrokerIsNotTaken(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer l.Close()
+
 	port := l.Addr().(*net.TCPAddr).Port
 	if !isTaken("", port, nil) {
 		t.Error("another program's port is not taken")
 	}
+
 	if isTaken("", port, []config.ListenerSpec{{Address: l.Addr().String()}}) {
 		t.Error("the broker's own port is taken")
 	}
@@ -50,6 +53,7 @@ func TestFailedWriteReplacesNothing(t *testing.T) {
 	if err := os.WriteFile(o.path(certFile), []byte("old"), 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	err := o.update(t.Context(), func(d *directory) {
 		d.add(file{name: certFile, content: []byte("new"), access: public})
 		d.add(file{name: filepath.Join("missing", configFile), access: public})
@@ -68,6 +72,7 @@ func TestLinkOutOfTheDirectoryIsRefused(t *testing.T) {
 		os.Symlink(other, o.path(passwordFile))); err != nil {
 		t.Fatal(err)
 	}
+
 	err := o.update(t.Context(), func(d *directory) {
 		if d.read(passwordFile) != nil {
 			t.Error("the link was followed")
@@ -88,6 +93,7 @@ func TestCommentedExamplesAreValid(t *testing.T) {
 		if o.cloud == "" {
 			_, text, _ = strings.Cut(strings.ReplaceAll(text, "\n# ", "\n"), "\n")
 		}
+
 		cfg, err := (config.Input{File: configFile, Text: "listen: {mqtt: \":1883\"}\n" + text}).Load(noVariables)
 		if err != nil || len(cfg.Uplink.Routes) != 1 {
 			t.Errorf("%v:\n%s", err, text)

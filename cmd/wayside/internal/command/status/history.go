@@ -28,14 +28,17 @@ func HistoryCommand(env *command.Env) *cobra.Command {
 		Args:    command.NoArgs,
 	}
 	span := c.Flags().String("range", "24h", "show the last `RANGE`: 1h, 24h or 7d")
+
 	return env.Query(c, func(ctx context.Context, client *adminclient.Client, _ []string) (any, func(), error) {
 		if err := command.OneOf("--range", *span, "1h", "24h", "7d"); err != nil {
 			return nil, nil, err
 		}
+
 		var r history.Report
 		if err := client.Call(ctx, http.MethodGet, history.Path+"?range="+*span, nil, &r); err != nil {
 			return nil, nil, err
 		}
+
 		return r, func() { printHistory(env.Stdout, *span, &r) }, nil
 	})
 }
@@ -59,14 +62,17 @@ func printHistory(w io.Writer, span string, r *history.Report) {
 	if len(r.Events) == 0 {
 		fmt.Fprintln(w, "no events")
 	}
+
 	for _, e := range slices.Backward(r.Events) {
 		text := e.Text
 		if e.Count > 1 || e.Kind == history.KindDrop {
 			text = fmt.Sprintf("%dx %s", e.Count, text)
 		}
+
 		if !e.Until.IsZero() {
 			text += " (until " + e.Until.Local().Format(time.DateTime) + ")"
 		}
+
 		fmt.Fprintf(w, "%s  %-7s  %-9s  %s\n", e.Time.Local().Format(time.DateTime),
 			strings.ToUpper(tty.Escape(string(e.Severity))), tty.Escape(string(e.Kind)), tty.Escape(text))
 	}
@@ -76,6 +82,7 @@ func printHistory(w io.Writer, span string, r *history.Report) {
 func chart(series []*int64) (bars string, sum, peak int64) {
 	levels := []rune(" _▁▂▃▄▅▆▇█")
 	columns := slices.Repeat([]int64{-1}, chartWidth)
+
 	for i, v := range series {
 		if v != nil {
 			column := &columns[i*chartWidth/len(series)]
@@ -84,13 +91,16 @@ func chart(series []*int64) (bars string, sum, peak int64) {
 			*column = max(*column, *v)
 		}
 	}
+
 	for _, v := range columns {
 		level := int(min(v, 0)) + 1
 		if v > 0 {
 			level = 2 + int(float64(v)/float64(peak)*float64(len(levels)-3))
 		}
+
 		bars += string(levels[level])
 	}
+
 	return bars, sum, peak
 }
 
@@ -104,5 +114,6 @@ func linkChart(series []*history.Link) string {
 			*column = symbols[max(rank[*link], strings.IndexByte(symbols, *column))]
 		}
 	}
+
 	return string(columns)
 }

@@ -46,11 +46,13 @@ func Command(env *command.Env) *cobra.Command {
 	asJSON := c.Flags().Bool("json", false, "print the full status as JSON")
 	all := c.Flags().BoolP("all", "a", false, "print all details and lists, without wrapping lines")
 	c.AddCommand(acknowledgeCommand(env))
+
 	return env.Admin(c, func(ctx context.Context, client *adminclient.Client, _ []string) error {
 		s, raw, err := client.Status(ctx)
 		if err != nil {
 			return err
 		}
+
 		w := env.Stdout
 		reasons := s.Reasons
 		if !*all && !*asJSON {
@@ -60,19 +62,24 @@ func Command(env *command.Env) *cobra.Command {
 			w = tty.Summary{Writer: w}
 			reasons = []string{cmp.Or(codesOf(causes), strings.Join(reasons, "; "))}
 		}
+
 		if *asJSON {
 			fmt.Fprintln(env.Stdout, strings.TrimSpace(string(raw)))
 		} else {
 			if err := printStatus(w, env.Components, client.URL, s); err != nil {
 				return exit.New(exit.Unreachable, "invalid status response", client.URL, err.Error())
 			}
+
 			printUnappliedEdits(ctx, w, client)
 		}
+
 		if s.Healthy {
 			return nil
 		}
+
 		degraded := exit.New(exit.Failure, command.ErrDegraded.Error(), client.URL, strings.Join(reasons, "; "))
 		degraded.Cause = command.ErrDegraded
+
 		return degraded
 	})
 }
@@ -100,11 +107,13 @@ func acknowledgeCommand(env *command.Env) *cobra.Command {
 		Example: "  wayside status acknowledge",
 		Args:    command.NoArgs,
 	}
+
 	return env.Query(c, func(ctx context.Context, client *adminclient.Client, _ []string) (any, func(), error) {
 		var cleared edge.Problems
 		if err := client.Call(ctx, http.MethodPost, health.AcknowledgePath, nil, &cleared); err != nil {
 			return nil, nil, err
 		}
+
 		return append(edge.Problems{}, cleared...), func() {
 			fmt.Fprintln(env.Stdout, units.Count(len(cleared), "incident"), "acknowledged")
 			printProblems(env.Stdout, cleared)
@@ -120,6 +129,7 @@ func printHeader(w io.Writer, url string, s *console.Status) {
 	} else {
 		tty.Line(w, "health", "DEGRADED")
 	}
+
 	problems := slices.Clone(s.Problems)
 	severities := []edge.Severity{edge.SeverityCritical, edge.SeverityError, edge.SeverityWarning, edge.SeverityInfo}
 	slices.SortStableFunc(problems, func(a, b edge.Problem) int {
@@ -130,6 +140,7 @@ func printHeader(w io.Writer, url string, s *console.Status) {
 	if rest := problems[len(shown):]; len(rest) > 0 {
 		tty.Line(w, "", "and %s; see wayside status --all", codesOf(rest))
 	}
+
 	if slices.ContainsFunc(s.Problems, func(item edge.Problem) bool { return item.Count > 0 }) {
 		tty.Line(w, "", "clear past incidents with: wayside status acknowledge")
 	}
@@ -143,6 +154,7 @@ func codesOf(problems edge.Problems) string {
 			codes = append(codes, item.Code)
 		}
 	}
+
 	return strings.Join(codes, ", ")
 }
 
@@ -168,13 +180,17 @@ func printStatus(w io.Writer, components []command.Component, url string, s *con
 	if n := s.Memory.EvictedProducerNames; n > 0 {
 		tty.Line(tty.Details(w), "", "%s evicted from deduplication", units.Count(int(n), "unused producer name"))
 	}
+
 	printDataDir(w, s.Sections.Data)
+
 	for i := range components {
 		if err := components[i].PrintStatus(w, s.Sections); err != nil {
 			return err
 		}
 	}
+
 	uplinkcmd.PrintStatus(w, s.Sections.Uplink, s.Problems)
+
 	return nil
 }
 
@@ -182,6 +198,7 @@ func printDataDir(w io.Writer, d *console.DataDirStatus) {
 	if d == nil {
 		return
 	}
+
 	tty.Line(tty.DetailsUnless(len(d.Warnings) > 0, w), "data", "%s on %s, %s free",
 		d.Path, d.FileSystem, units.HumanBytes(d.Free))
 	if d.PerDay > 0 {
@@ -195,22 +212,29 @@ func printBacklog(w io.Writer, t console.TopicTotals) {
 		for _, topic := range tty.Shown(w, t.Largest, shownBacklogs) {
 			parts = append(parts, command.ShortName(topic.Name)+" "+units.HumanBytes(topic.BacklogBytes))
 		}
+
 		if len(t.Largest)+t.Omitted > len(parts) {
 			parts = append(parts[:1], "more in wayside topics list")
 		}
+
 		tty.Line(w, "backlog", "%s (%s)", units.HumanBytes(t.BacklogBytes), strings.Join(parts, ", "))
+
 		return
 	}
+
 	tty.Line(w, "backlog", "%s", units.HumanBytes(t.BacklogBytes))
+
 	for _, topic := range t.Largest {
 		messages := units.Count(topic.BacklogMessages, "message")
 		if topic.BacklogEstimated {
 			messages = "about " + messages
 		}
+
 		tty.Line(w, "", "%10s  %s, %s, %s",
 			units.HumanBytes(topic.BacklogBytes), command.ShortName(topic.Name),
 			units.Count(topic.Subscriptions, "subscription"), messages)
 	}
+
 	if t.Omitted > 0 {
 		tty.Line(w, "", "%s omitted; see wayside topics list", units.Count(t.Omitted, "topic"))
 	}
@@ -222,8 +246,10 @@ func printDisk(w io.Writer, d console.DiskStatus) {
 		quota = fmt.Sprintf(" of %s quota (%.0f%%)",
 			units.HumanBytes(d.Quota), 100*float64(d.LiveBytes)/float64(d.Quota))
 	}
+
 	tty.Line(w, "disk", "%s unacknowledged%s, %s on disk",
 		units.HumanBytes(d.LiveBytes), quota, units.HumanBytes(d.FileBytes))
+
 	for _, loss := range d.LostByTopic { // A summary has the total among its problems.
 		tty.Line(tty.Details(w), "", "%s of %s lost to storage damage",
 			units.Count(loss.Messages, "message"), command.ShortName(loss.Topic))
@@ -237,6 +263,7 @@ func printForecast(w io.Writer, f history.Forecast) {
 	if !tty.IsSummary(w) {
 		room += ", limited by " + limit
 	}
+
 	switch {
 	case limit == "": // There is no forecast yet.
 	case f.FreeBytes == 0:
@@ -256,6 +283,7 @@ func describeFlashLife(d *console.DataDirStatus) string {
 	if d.Years >= 20 {
 		lifetime = "over 20 years"
 	}
+
 	return fmt.Sprintf("%s written per day by all processes; a device rated for %s lasts %s",
 		units.HumanBytes(d.PerDay), units.HumanBytes(d.Endurance), lifetime)
 }
@@ -268,18 +296,22 @@ func printConnections(w io.Writer, s clients.Summary, t console.TopicTotals) {
 			parts = append(parts, fmt.Sprint(n, " ", protocol))
 		}
 	}
+
 	connected := fmt.Sprint(s.Total, " connected")
 	if len(parts) > 0 {
 		connected += " (" + strings.Join(parts, ", ") + ")"
 	}
+
 	tty.Line(w, "clients", "%s, %s, %s",
 		connected, units.Count(t.Producers, "producer"), units.Count(t.Consumers, "consumer"))
 	if s.Stuck > 0 {
 		tty.Line(w, "", "%s with a stuck consumer; see wayside clients list", units.Count(s.Stuck, "client"))
 	}
+
 	if s.Lost > 0 {
 		tty.Line(w, "", "clients lost their connection %s since the start", units.Count(s.Lost, "time"))
 	}
+
 	if s.Refused > 0 {
 		tty.Line(tty.DetailsUnless(s.RecentlyRefused > 0, w), "",
 			"%s in 5 minutes, %d in all; see wayside clients refusals",

@@ -35,10 +35,12 @@ func inspect(path, alternative string) (host.DataDir, *fsck.Inspection, error) {
 	if err != nil {
 		return d, nil, err
 	}
+
 	i, err := fsck.Inspect(path)
 	if err != nil {
 		return d, nil, d.StoreError("cannot read the data directory", err)
 	}
+
 	return d, i, nil
 }
 
@@ -92,12 +94,15 @@ func statCommand(env *command.Env) *cobra.Command {
 		if n < 0 {
 			return command.Invalid(fmt.Sprint("-n ", n), "must not be negative")
 		}
+
 		r, err := Stat(args[0], n, " or use wayside status")
 		if err != nil {
 			return err
 		}
+
 		return env.PrintResult(*asJSON, r, func() { r.print(env.Stdout) })
 	}
+
 	return c
 }
 
@@ -108,10 +113,12 @@ func Stat(path string, n int, alternative string) (*Report, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	r := newReport(d.Path, i.Summary(), n, uplink.StoredQueueFilters(i.Value))
 	if err := i.Close(); err != nil {
 		return nil, d.StoreError("cannot read the data directory", err)
 	}
+
 	return r, nil
 }
 
@@ -131,26 +138,32 @@ func newReport(path string, s fsck.Summary, n int, filters edge.QueueFilters) *R
 	for _, f := range s.Findings {
 		r.RecoveryNotes = append(r.RecoveryNotes, f.String())
 	}
+
 	for _, t := range s.Topics {
 		if t.Name.IsHidden() {
 			r.Topics--
 			r.HiddenLogs++
 		}
 	}
+
 	pending := map[edge.TopicName][]pendingReport{}
 	for _, p := range s.Pending {
 		pending[p.Topic] = append(pending[p.Topic], pendingReport{
 			edge.HideInternalNames(p.Subscription), p.Entries, p.Ranges, p.PartialBatches, p.Redelivered,
 		})
 	}
+
 	slices.SortStableFunc(s.Topics, func(a, b edge.TopicSummary) int { return cmp.Compare(b.Bytes, a.Bytes) })
+
 	for _, t := range s.Topics[:min(n, len(s.Topics))] {
 		name := filters.HideInternalNames(t.Name.String())
 		r.Largest = append(r.Largest, topicReport{
 			name, t.Entries, t.Bytes, t.BacklogBytes, t.Subscriptions, pending[t.Name],
 		})
 	}
+
 	r.Omitted = len(s.Topics) - len(r.Largest)
+
 	return r
 }
 
@@ -160,26 +173,33 @@ func (r *Report) print(w io.Writer) {
 	if r.HiddenLogs > 0 {
 		logs += ", " + units.Count(r.HiddenLogs, "hidden log")
 	}
+
 	tty.Line(w, "topics", "%s, %s", logs, units.Count(r.Entries, "entry"))
+
 	for _, t := range r.Largest {
 		tty.Line(w, "", "%10s  %s, %s, %s unacknowledged, %s", units.HumanBytes(t.Bytes), t.Name,
 			units.Count(t.Entries, "entry"), units.HumanBytes(t.LiveBytes),
 			units.Count(t.Subscriptions, "subscription"))
+
 		for _, p := range t.Pending {
 			entries := units.Count(p.Entries, "entry")
 			if p.Ranges >= edge.MaxDeliveredRanges { // further ranges are not stored
 				entries = "at least " + entries
 			}
+
 			tty.Line(w, "", "%10s    %s: %s pending in %s, %d partly acknowledged, %d redelivered", "",
 				p.Subscription, entries, units.Count(p.Ranges, "range"), p.PartialBatches, p.Redelivered)
 		}
 	}
+
 	if r.Omitted > 0 {
 		tty.Line(w, "", "%s omitted", units.Count(r.Omitted, "topic"))
 	}
+
 	tty.Line(w, "disk", "%s unacknowledged, %s on disk (journal %s), %s",
 		units.HumanBytes(r.LiveBytes), units.HumanBytes(r.FileBytes), units.HumanBytes(r.JournalBytes),
 		units.Count(r.Volumes, "volume"))
+
 	for _, problem := range r.RecoveryNotes {
 		tty.Line(w, "", "%s", problem)
 	}
@@ -201,6 +221,7 @@ func checkCommand(env *command.Env) *cobra.Command {
 		if err != nil {
 			return err
 		}
+
 		findings := []string{}
 		sum, err := i.Check(func(f fsck.Finding) {
 			if *asJSON {
@@ -212,6 +233,7 @@ func checkCommand(env *command.Env) *cobra.Command {
 		if err = errors.Join(err, i.Close()); err != nil {
 			return d.StoreError("cannot check the data directory", err)
 		}
+
 		read := fmt.Sprintf("%s, %s verified", units.Count(sum.Topics, "topic"), units.Count(sum.Entries, "entry"))
 		if *asJSON {
 			err = env.PrintJSON(map[string]any{"path": d.Path, "ok": sum.Problems == 0,
@@ -219,12 +241,15 @@ func checkCommand(env *command.Env) *cobra.Command {
 		} else if sum.Problems == 0 {
 			fmt.Fprintf(env.Stdout, "%s: ok, %s\n", d.Path, read)
 		}
+
 		if sum.Problems > 0 {
 			return exit.New(exit.Failure, "data directory is damaged", d.Path,
 				fmt.Sprintf("%s, %s", units.Count(sum.Problems, "finding"), read))
 		}
+
 		return err
 	}
+
 	return c
 }
 
@@ -243,6 +268,7 @@ func repairCommand(env *command.Env) *cobra.Command {
 			if err != nil {
 				return err
 			}
+
 			bar := tty.StartProgress(env.Stderr, "repair")
 			var out boltstore.RepairReport
 			err = d.PreserveOwner(func() (err error) {
@@ -250,12 +276,15 @@ func repairCommand(env *command.Env) *cobra.Command {
 				return err
 			})
 			bar.Stop()
+
 			for _, r := range out.Notes {
 				fmt.Fprintln(env.Stdout, tty.Escape(edge.HideInternalNames(r)))
 			}
+
 			if err != nil {
 				return d.StoreError("cannot repair the data directory", err)
 			}
+
 			return printRepairResult(env.Stdout, d.Path, &out)
 		},
 	}
@@ -271,18 +300,22 @@ func printRepairResult(w io.Writer, path string, out *boltstore.RepairReport) er
 			repairable++
 		}
 	}
+
 	if repairable > 0 {
 		return exit.New(exit.Failure, "data directory is still damaged", path,
 			units.Count(repairable, "finding")+" listed above; restore it from a backup")
 	}
+
 	outcome := "repaired"
 	if len(out.Remaining) > 0 {
 		outcome = "usable, with data loss"
 	} else if len(out.Notes) == 0 {
 		outcome = "nothing to repair"
 	}
+
 	fmt.Fprintf(w, "%s: %s, %s, %s\n",
 		path, outcome, units.Count(out.Check.Topics, "topic"), units.Count(out.Check.Entries, "entry"))
+
 	return nil
 }
 
@@ -304,8 +337,10 @@ func compactCommand(env *command.Env) *cobra.Command {
 		if err != nil {
 			return err
 		}
+
 		ctx, cancel := env.SignalContext(c.Context())
 		defer cancel()
+
 		bar := tty.StartProgress(env.Stderr, "compact")
 		var r boltstore.DefragReport
 		err = d.PreserveOwner(func() (err error) {
@@ -316,9 +351,12 @@ func compactCommand(env *command.Env) *cobra.Command {
 		if err != nil {
 			return d.StoreError("cannot compact the data directory", err)
 		}
+
 		fmt.Fprintf(env.Stdout, "%s: compacted from %s to %s, %s unacknowledged\n",
 			d.Path, units.HumanBytes(r.Before), units.HumanBytes(r.After), units.HumanBytes(r.Live))
+
 		return nil
 	}
+
 	return c
 }

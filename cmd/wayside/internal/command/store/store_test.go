@@ -14,6 +14,7 @@ func TestStoreStatMarksTruncatedPendingSets(t *testing.T) {
 	}}}}
 	var out strings.Builder
 	report.print(&out)
+
 	for _, want := range []string{"complete: 3 entries pending", "truncated: at least 300 entries pending"} {
 		if !strings.Contains(out.String(), want) {
 			t.Errorf("output lacks %q:\n%s", want, &out)

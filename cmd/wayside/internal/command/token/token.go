@@ -62,19 +62,25 @@ func createCommand(env *command.Env) *cobra.Command {
 			if err != nil || d <= 0 {
 				return command.Invalid("--expires "+expires, "expected a duration such as 36h or 365d")
 			}
+
 			until = time.Now().Add(d)
 		}
+
 		secret, err := readKey(env, key, "--key")
 		if err != nil {
 			return err
 		}
+
 		token, err := auth.Sign(secret, args[0], until)
 		if err != nil {
 			return exit.New(exit.Usage, "cannot create a token", key, err.Error())
 		}
+
 		fmt.Fprintln(env.Stdout, token)
+
 		return nil
 	}
+
 	return c
 }
 
@@ -94,24 +100,29 @@ func verifyCommand(env *command.Env) *cobra.Command {
 		if err != nil {
 			return err
 		}
+
 		token, err := readKey(env, args[0], "FILE")
 		if err != nil {
 			return err
 		}
+
 		login, err := auth.New(auth.ConfigForKey(secret, time.Now)).Authenticate(c.Context(),
 			edge.Credentials{Method: "token", Data: token})
 		if err != nil {
 			return exit.New(exit.Failure, "invalid token", args[0], err.Error())
 		}
+
 		until := "no expiry"
 		if !login.Expires.IsZero() {
 			until = "expires " + listener.FormatTime(login.Expires)
 		}
+
 		return env.PrintResult(*asJSON, struct {
 			Role    string    `json:"role"`
 			Expires time.Time `json:"expires,omitzero"`
 		}{login.Role, login.Expires}, env.Sentence("role %s, %s", login.Role, until))
 	}
+
 	return c
 }
 
@@ -120,6 +131,7 @@ func readKey(env *command.Env, name, flag string) ([]byte, error) {
 	if name == "" {
 		return nil, command.Invalid("missing "+flag, "specify a file")
 	}
+
 	in := env.Stdin
 	if name != "-" {
 		f, err := os.Open(name)
@@ -127,12 +139,15 @@ func readKey(env *command.Env, name, flag string) ([]byte, error) {
 			return nil, exit.New(exit.Usage, "cannot read", name, exit.OSReason(err))
 		}
 		defer f.Close()
+
 		in = f
 	}
+
 	data, err := io.ReadAll(io.LimitReader(in, maxKeyFile))
 	if err != nil {
 		return nil, exit.New(exit.Usage, "cannot read", name, exit.OSReason(err))
 	}
+
 	return data, nil
 }
 
@@ -142,8 +157,10 @@ func writeKey(name string, data []byte) error {
 		return exit.New(exit.Failure, "file already exists", name,
 			"existing tokens may depend on it; choose another name or remove it")
 	}
+
 	if err != nil {
 		return exit.New(exit.Failure, "cannot write", name, exit.OSReason(err))
 	}
+
 	return nil
 }

@@ -52,6 +52,7 @@ func topicCommand(
 		if err != nil {
 			return nil, nil, err
 		}
+
 		return run(ctx, b, topic, args[1:])
 	})
 }
@@ -82,6 +83,7 @@ func failed(err error, action, name string) error {
 	if r, ok := errors.AsType[*adminclient.Rejection](err); ok {
 		return exit.New(exit.Failure, "cannot "+action, name, r.Reason)
 	}
+
 	return err
 }
 
@@ -90,6 +92,7 @@ func ago(t time.Time) string {
 	if t.IsZero() {
 		return "-"
 	}
+
 	return units.Seconds(max(time.Since(t).Seconds(), 0)) + " ago"
 }
 
@@ -98,6 +101,7 @@ func fromMillis(ms int64) time.Time {
 	if ms <= 0 {
 		return time.Time{}
 	}
+
 	return time.UnixMilli(ms).UTC()
 }
 
@@ -105,5 +109,6 @@ func latest(a, b time.Time) time.Time {
 	if b.After(a) {
 		return b
 	}
+
 	return a
 }

@@ -32,29 +32,35 @@ func (b broker) Keys(ctx context.Context, name command.Name, search string) (con
 	if err != nil {
 		return all, err
 	}
+
 	query := url.Values{"search": {cmp.Or(search, filter.Prefix(name.MQTT))}, "n": {strconv.Itoa(console.MaxKeys)}}
 	for _, partition := range partitions {
 		var page console.KeyPage
 		err := b.get(ctx, topicPath(partition)+console.KeysSuffix+"?"+query.Encode(), &page)
+
 		switch {
 		case isNotFound(err) && partition == name.Topic:
 			return all, b.topicNotFound(ctx, partition)
 		case err != nil && !isNotFound(err): // a partition may not have been created yet
 			return all, failed(err, "list keys", command.ShortName(partition.String()))
 		}
+
 		truncated := len(page.Keys) < page.Total
 		if !name.IsTopic() {
 			page = matchingKeys(page, name.MQTT)
 		}
+
 		all.Keys = append(all.Keys, page.Keys...)
 		all.Total = all.Total + page.Total
 		all.Silent = all.Silent + page.Silent
 		all.Sampled = all.Sampled || page.Sampled
 		all.Incomplete = all.Incomplete || truncated || page.Incomplete
 	}
+
 	slices.SortStableFunc(all.Keys, func(a, b console.KeyRow) int {
 		return cmp.Or(-cmp.Compare(keyState(&a), keyState(&b)), activity.CompareNames(a.Key, b.Key))
 	})
+
 	return all, nil
 }
 
@@ -69,6 +75,7 @@ func forgetCommand(env *command.Env) *cobra.Command {
 			if len(args) == 2 { // the key may be empty
 				args = args[:1]
 			}
+
 			return command.Exactly("NAME")(c, args)
 		},
 	}
@@ -98,6 +105,7 @@ func matchingKeys(page console.KeyPage, pattern string) console.KeyPage {
 			page.Silent++
 		}
 	}
+
 	return page
 }
 
@@ -105,6 +113,7 @@ func keyState(k *console.KeyRow) string {
 	if k.Silent {
 		return "silent"
 	}
+
 	return "ok"
 }
 
@@ -117,20 +126,24 @@ func printKeys(w io.Writer, page console.KeyPage) {
 		if k.IntervalSeconds > 0 {
 			interval = units.Seconds(k.IntervalSeconds)
 		}
+
 		rows = append(rows, []string{
 			cmp.Or(k.Key, "(no key)"), keyState(k), units.Seconds(k.AgeSeconds), interval,
 			fmt.Sprint(k.Messages), tty.Truncate(cmp.Or(k.Value, "-"), maxValueWidth),
 		})
 	}
+
 	if len(page.Keys) == 0 {
 		fmt.Fprintln(w, "no keys since the broker started")
 	} else {
 		tty.Table(w, "", rows)
 	}
+
 	if page.Sampled {
 		fmt.Fprintln(w,
 			"the broker has not inspected every recent message; ages may be too high, and no further key is marked as silent")
 	}
+
 	if page.Incomplete {
 		fmt.Fprintln(w, "some keys are missing, because the broker tracks and lists a limited number")
 	}

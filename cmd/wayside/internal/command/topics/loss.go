@@ -29,6 +29,7 @@ func (t *Topic) loss() Loss {
 			addresses[p.Address] = true
 		}
 	}
+
 	durable := map[string]bool{}
 	for i := range t.Subscriptions {
 		s := &t.Subscriptions[i]
@@ -36,18 +37,23 @@ func (t *Topic) loss() Loss {
 			if s.owner.TopicUse != "" {
 				loss.user = s.owner
 			}
+
 			continue
 		}
+
 		for _, c := range s.Consumers {
 			addresses[c.Address] = true
 		}
+
 		if s.Durable {
 			durable[s.Name] = true
 			loss.unacked += s.Backlog
 		}
 	}
+
 	loss.Clients = len(addresses)
 	loss.subscriptions = len(durable)
+
 	return loss
 }
 
@@ -66,6 +72,7 @@ func (l *Loss) needsForce() string {
 	case len(l.group.Members) > 0:
 		return groupInUse(l.group) + ", or pass --force"
 	}
+
 	return ""
 }
 
@@ -75,23 +82,28 @@ func (l *Loss) describe(action string) []string {
 	if l.NotInCloud > 0 {
 		lines = append(lines, fmt.Sprintf("WARNING: %d of them did NOT reach the cloud, and never will.", l.NotInCloud))
 	}
+
 	if l.subscriptions > 0 {
 		lines = append(lines, fmt.Sprintf("It also deletes %s with a backlog of %s.",
 			units.Count(l.subscriptions, "subscription"), units.Count(l.unacked, "message")))
 	}
+
 	if l.user.TopicLoss != "" {
 		lines = append(lines, l.user.TopicLoss)
 	}
+
 	if l.Clients > 0 {
 		lines = append(lines,
 			fmt.Sprintf("It disconnects %s. A client that reconnects may create what it uses again.",
 				units.Count(l.Clients, "client")))
 	}
+
 	if len(l.group.Members) > 0 {
 		lines = append(lines,
 			fmt.Sprintf("Its %s group has %s. The group's next commit creates the subscription again.",
 				l.group.Protocol, units.Count(len(l.group.Members), "member")))
 	}
+
 	return lines
 }
 

@@ -20,6 +20,7 @@ func nameCommand(
 		if err != nil {
 			return nil, nil, err
 		}
+
 		return run(ctx, b, name)
 	})
 }
@@ -30,9 +31,11 @@ func (b broker) resolve(ctx context.Context, arg string) (command.Name, error) {
 	if err == nil {
 		name, err = b.env.Resolve(ctx, name, b.lookup)
 	}
+
 	if name.IsTopic() {
 		name.StoredIn = []edge.TopicName{name.Topic}
 	}
+
 	return name, err
 }
 
@@ -41,7 +44,9 @@ func (b broker) lookup(ctx context.Context, n command.Name) ([]edge.TopicName, b
 	if n.IsTopic() && !isNotFound(b.get(ctx, namespacePath(n.Topic.NamespaceName())+"/topics", nil)) {
 		return nil, true, nil
 	}
+
 	storedIn, err := b.env.MQTTTopics(ctx, b.client, n.MQTT)
+
 	return storedIn, false, err
 }
 
@@ -53,6 +58,7 @@ func (b broker) wholeTopic(ctx context.Context, arg string) (edge.TopicName, err
 		err = exit.New(exit.Usage, "an MQTT name is not a topic", name.MQTT,
 			"this command acts on a whole topic, and "+describeStorage(name))
 	}
+
 	return name.Topic, err
 }
 
@@ -64,6 +70,7 @@ func (b broker) examine(ctx context.Context, name command.Name, limits threshold
 	case !name.IsTopic():
 		b.env.Note("showing a whole topic, because %s", describeStorage(name))
 	}
+
 	return b.Topic(ctx, name.StoredIn[0], limits)
 }
 
@@ -78,5 +85,6 @@ func (b broker) partitionsOf(ctx context.Context, name command.Name) ([]edge.Top
 	if !name.IsTopic() {
 		return name.StoredIn, nil
 	}
+
 	return b.Partitions(ctx, name.Topic)
 }

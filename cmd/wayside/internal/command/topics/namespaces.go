@@ -37,6 +37,7 @@ func namespacesListCommand(env *command.Env) *cobra.Command {
 		Args:       command.NoArgs,
 		SuggestFor: []string{"ls"},
 	}
+
 	return brokerCommand(env, c, func(ctx context.Context, b broker, _ []string) (any, func(), error) {
 		all, err := b.Namespaces(ctx)
 		return all, func() { printNamespaces(env.Stdout, all) }, err
@@ -48,6 +49,7 @@ func oneNamespace(c *cobra.Command, args []string) error {
 	if err := command.Exactly("TENANT/NAMESPACE")(c, args); err != nil {
 		return err
 	}
+
 	return checkNamespaceName(args[0])
 }
 
@@ -60,6 +62,7 @@ func namespacesShowCommand(env *command.Env) *cobra.Command {
 		Args:       oneNamespace,
 		SuggestFor: []string{"policies", "stats", "info", "describe"},
 	}
+
 	return brokerCommand(env, c, func(ctx context.Context, b broker, args []string) (any, func(), error) {
 		ns, err := b.Namespace(ctx, args[0])
 		return ns, func() { ns.print(env.Stdout) }, err
@@ -74,12 +77,14 @@ func namespacesCreateCommand(env *command.Env) *cobra.Command {
 		Args:       oneNamespace,
 		SuggestFor: []string{"add", "new"},
 	}
+
 	return brokerCommand(env, c, func(ctx context.Context, b broker, args []string) (any, func(), error) {
 		newTenant, err := b.CreateNamespace(ctx, args[0])
 		detail := ""
 		if newTenant {
 			detail = " in a new tenant"
 		}
+
 		return map[string]any{"name": args[0], "newTenant": newTenant}, env.Sentence("namespace %s created%s",
 			args[0], detail), err
 	})
@@ -98,6 +103,7 @@ func namespacesDeleteCommand(env *command.Env) *cobra.Command {
 	yes := command.YesFlag(c)
 	force := c.Flags().Bool("force", false,
 		"also delete its topics, including messages that have not reached the cloud")
+
 	return brokerCommand(env, c, func(ctx context.Context, b broker, args []string) (any, func(), error) {
 		loss, err := b.DeleteNamespace(ctx, args[0], *force, *yes)
 		return loss, env.Sentence("namespace %s deleted, discarding %s",
@@ -112,6 +118,7 @@ func checkNamespaceName(s string) error {
 		return exit.New(exit.Usage, "invalid namespace", s,
 			"expected TENANT/NAMESPACE, such as "+command.DefaultNamespace+", of letters, digits and _-=:.")
 	}
+
 	return nil
 }
 
@@ -133,15 +140,19 @@ func (b broker) namespaceNames(ctx context.Context) (all []string, err error) {
 	if err := b.get(ctx, "/admin/v2/tenants", &tenants); err != nil {
 		return nil, err
 	}
+
 	for _, tenant := range tenants {
 		var names []string
 		err := b.get(ctx, "/admin/v2/namespaces/"+adminclient.Segment(tenant), &names)
 		if err != nil && !isNotFound(err) {
 			return nil, err
 		}
+
 		all = append(all, names...)
 	}
+
 	slices.Sort(all)
+
 	return all, nil
 }
 
@@ -157,6 +168,7 @@ func (b broker) checkNamespace(ctx context.Context, name string) error {
 	if isNotFound(err) {
 		return b.namespaceNotFound(ctx, name)
 	}
+
 	return err
 }
 
@@ -166,12 +178,14 @@ func (b broker) Namespaces(ctx context.Context) ([]Namespace, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	all := make([]Namespace, len(names))
 	for i, name := range names {
 		if all[i], err = b.countTopics(ctx, name); err != nil {
 			return nil, err
 		}
 	}
+
 	return all, nil
 }
 
@@ -181,6 +195,7 @@ func (b broker) countTopics(ctx context.Context, name string) (Namespace, error)
 	for i := range topics {
 		ns.StoredBytes += topics[i].StoredBytes
 	}
+
 	return ns, err
 }
 
@@ -192,6 +207,7 @@ func distinctTopics(rows []console.TopicRow) int {
 		name, _ = name.Partition()
 		topics[name] = true
 	}
+
 	return len(topics)
 }
 
@@ -201,6 +217,7 @@ func printNamespaces(w io.Writer, namespaces []Namespace) {
 	for _, ns := range namespaces {
 		rows = append(rows, []string{ns.Name, strconv.Itoa(ns.Topics), units.HumanBytes(ns.StoredBytes)})
 	}
+
 	tty.Table(w, "", rows)
 }
 
@@ -209,9 +226,11 @@ func (b broker) Namespace(ctx context.Context, name string) (ns Namespace, err e
 	if ns, err = b.countTopics(ctx, name); err != nil {
 		return ns, err
 	}
+
 	if err := b.get(ctx, namespacePath(name), &ns.Policies); err != nil {
 		return ns, err
 	}
+
 	hidden := []string{ // The permissions are shown separately, and the others are constants in Wayside.
 		"auth_policies", "bundles", "replication_clusters", "deleted", "migrated",
 		"offload_threshold", "offload_threshold_in_seconds", "subscription_auth_mode",
@@ -220,6 +239,7 @@ func (b broker) Namespace(ctx context.Context, name string) (ns Namespace, err e
 		return slices.Contains(hidden, key) || slices.Contains([]string{"null", "{}", "[]", `""`}, string(value))
 	})
 	ns.Permissions, err = b.Grants(ctx, Scope{Namespace: name})
+
 	return ns, err
 }
 
@@ -230,6 +250,7 @@ func (ns Namespace) print(w io.Writer) {
 	for _, key := range slices.Sorted(maps.Keys(ns.Policies)) {
 		rows = append(rows, []string{key, string(ns.Policies[key])})
 	}
+
 	fmt.Fprintln(w)
 	tty.Table(w, "", rows)
 	fmt.Fprintln(w)
@@ -243,16 +264,19 @@ func (b broker) CreateNamespace(ctx context.Context, name string) (newTenant boo
 	if !isNotFound(err) {
 		return false, failed(err, "create namespace", name)
 	}
+
 	var clusters []string
 	if err := b.get(ctx, "/admin/v2/clusters", &clusters); err != nil {
 		return false, err
 	}
+
 	tenant, _, _ := strings.Cut(name, "/")
 	info := map[string][]string{"allowedClusters": clusters}
 	if err := b.client.Request(ctx, http.MethodPut, "/admin/v2/tenants/"+adminclient.Segment(tenant),
 		info, nil); err != nil {
 		return false, failed(err, "create tenant", tenant)
 	}
+
 	return true, failed(b.client.Request(ctx, http.MethodPut, namespacePath(name), nil, nil), "create namespace", name)
 }
 
@@ -263,10 +287,12 @@ func (b broker) DeleteNamespace(ctx context.Context, name string, force, yes boo
 	if err != nil {
 		return Loss{}, err
 	}
+
 	sum, err := b.sumStats(ctx, topics, defaultThresholds())
 	if err != nil {
 		return Loss{}, err
 	}
+
 	loss := sum.loss()
 	contents := units.Count(distinctTopics(topics), "topic")
 	if len(topics) > 0 && !force {
@@ -274,10 +300,12 @@ func (b broker) DeleteNamespace(ctx context.Context, name string, force, yes boo
 			fmt.Sprintf("it has %s with %s, of which %d still have to reach the cloud; pass --force to delete them too",
 				contents, units.Count(loss.Messages, "message"), loss.NotInCloud))
 	}
+
 	consequences := loss.describe("Deleting namespace " + name + " with its policies, permissions and " + contents)
 	if err := b.env.Confirm(ctx, yes, "delete namespace "+name, consequences...); err != nil {
 		return Loss{}, err
 	}
+
 	// The first attempt precedes the deletion of any topic, because the broker also refuses for
 	// other reasons, such as a namespace that the configuration file defines.
 	err = b.client.Request(ctx, http.MethodDelete, namespacePath(name), nil, nil)
@@ -289,11 +317,14 @@ func (b broker) DeleteNamespace(ctx context.Context, name string, force, yes boo
 				return loss, failed(err, "delete topic", command.ShortName(topics[i].Name))
 			}
 		}
+
 		err = b.client.Request(ctx, http.MethodDelete, namespacePath(name), nil, nil)
 	}
+
 	if adminclient.Rejected(err, http.StatusConflict) {
 		return loss, exit.New(exit.Failure, "cannot delete namespace", name,
 			"a client has created a topic in it meanwhile; stop its clients and repeat the command")
 	}
+
 	return loss, failed(err, "delete namespace", name)
 }

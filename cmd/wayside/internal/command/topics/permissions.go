@@ -36,6 +36,7 @@ func scopedCommand(
 	namespace := c.Flags().String("namespace", "",
 		"use all topics in `TENANT/NAMESPACE` (default: "+cmp.Or(fallback, "all namespaces")+")")
 	topic := c.Flags().String("topic", "", "use only `TOPIC`, which must exist")
+
 	return brokerCommand(env,
 		c, func(ctx context.Context, b broker, args []string) (result any, text func(), err error) {
 			scope := Scope{Namespace: fallback}
@@ -50,12 +51,15 @@ func scopedCommand(
 				scope.Namespace = *namespace
 				err = checkNamespaceName(*namespace)
 			}
+
 			if err != nil {
 				return nil, nil, err
 			}
+
 			if result, text, err = run(ctx, b, scope, args); err == nil && b.IgnoresPermissions(ctx) {
 				fmt.Fprintln(env.Stderr, "note: permissions have no effect until auth.enabled is set")
 			}
+
 			return result, text, err
 		})
 }
@@ -69,6 +73,7 @@ func permissionsListCommand(env *command.Env) *cobra.Command {
 		Args:       command.NoArgs,
 		SuggestFor: []string{"ls", "show"},
 	}
+
 	return scopedCommand(env, c, "", func(ctx context.Context, b broker, scope Scope, _ []string) (any, func(), error) {
 		grants, err := b.Grants(ctx, scope)
 		return grants, func() { printGrants(env.Stdout, grants) }, err
@@ -81,14 +86,17 @@ func roleAndActions(minActions int) cobra.PositionalArgs {
 		if len(args) == 0 || args[0] == "" {
 			return command.UsageError(c, "missing ROLE", "")
 		}
+
 		if len(args) <= minActions {
 			return command.UsageError(c, "missing ACTION", "expected produce or consume; ")
 		}
+
 		for _, action := range splitActions(args[1:]) {
 			if err := command.OneOf("action", action, "produce", "consume"); err != nil {
 				return err
 			}
 		}
+
 		return nil
 	}
 }
@@ -98,6 +106,7 @@ func splitActions(args []string) (actions []string) {
 	for _, arg := range args {
 		actions = append(actions, strings.Split(arg, ",")...)
 	}
+
 	return actions
 }
 
@@ -112,6 +121,7 @@ func permissionsGrantCommand(env *command.Env) *cobra.Command {
 		Args:       roleAndActions(1),
 		SuggestFor: []string{"add", "allow", "create"},
 	}
+
 	return scopedCommand(env, c, command.DefaultNamespace,
 		func(ctx context.Context, b broker, scope Scope, args []string) (any, func(), error) {
 			g, err := b.Grant(ctx, scope, args[0], splitActions(args[1:]))
@@ -130,15 +140,18 @@ func permissionsRevokeCommand(env *command.Env) *cobra.Command {
 		Args:       roleAndActions(0),
 		SuggestFor: []string{"rm", "remove", "delete", "deny"},
 	}
+
 	return scopedCommand(env, c, command.DefaultNamespace,
 		func(ctx context.Context, b broker, scope Scope, args []string) (any, func(), error) {
 			g, others, err := b.Revoke(ctx, scope, args[0], splitActions(args[1:]))
 			if err != nil {
 				return nil, nil, err
 			}
+
 			for _, other := range others {
 				fmt.Fprintln(env.Stderr, "note: another permission remains:", tty.Escape(other.String()))
 			}
+
 			return g, env.Sentence("%s", g), nil
 		})
 }
@@ -163,6 +176,7 @@ func (g Grant) scope() string {
 	if g.Topic != "" {
 		return "topic " + command.ShortName(g.Topic)
 	}
+
 	return "namespace " + g.Namespace
 }
 
@@ -171,6 +185,7 @@ func (g Grant) String() string {
 	if len(g.Actions) == 0 {
 		return fmt.Sprintf("role %s has no permissions on %s", g.Role, g.scope())
 	}
+
 	return fmt.Sprintf("role %s may %s on %s", g.Role, strings.Join(g.Actions, " and "), g.scope())
 }
 
@@ -183,9 +198,11 @@ func (b broker) Grants(ctx context.Context, scope Scope) (grants []Grant, err er
 	} else if scope.isTopic() {
 		_, err = b.Partitions(ctx, scope.Topic)
 	}
+
 	if err != nil {
 		return nil, err
 	}
+
 	base, _ := scope.Topic.Partition()
 	grants = []Grant{}
 	for _, namespace := range namespaces {
@@ -200,9 +217,11 @@ func (b broker) Grants(ctx context.Context, scope Scope) (grants []Grant, err er
 		} else if err != nil {
 			return nil, err
 		}
+
 		for role, actions := range policies.Auth.Namespace {
 			grants = append(grants, Grant{role, actions, namespace, ""})
 		}
+
 		for topic, roles := range policies.Auth.Topics {
 			for role, actions := range roles {
 				if !scope.isTopic() || topic == scope.Topic.String() || topic == base.String() {
@@ -211,9 +230,11 @@ func (b broker) Grants(ctx context.Context, scope Scope) (grants []Grant, err er
 			}
 		}
 	}
+
 	slices.SortFunc(grants, func(a, b Grant) int {
 		return cmp.Or(cmp.Compare(a.Namespace, b.Namespace), cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Role, b.Role))
 	})
+
 	return grants, nil
 }
 
@@ -223,10 +244,12 @@ func printGrants(w io.Writer, grants []Grant) {
 		fmt.Fprintln(w, "no permissions granted")
 		return
 	}
+
 	rows := [][]string{{"ROLE", "ACTIONS", "ON"}}
 	for _, g := range grants {
 		rows = append(rows, []string{g.Role, strings.Join(g.Actions, ","), g.scope()})
 	}
+
 	tty.Table(w, "", rows)
 }
 
@@ -236,8 +259,10 @@ func (b broker) Grant(ctx context.Context, scope Scope, role string, actions []s
 	if err != nil {
 		return Grant{}, err
 	}
+
 	g, _ := splitGrants(grants, scope, role)
 	g.Actions = slices.Compact(slices.Sorted(slices.Values(slices.Concat(g.Actions, actions))))
+
 	return g, b.putGrant(ctx, scope, g)
 }
 
@@ -250,21 +275,26 @@ func (b broker) Revoke(
 	if err != nil {
 		return g, nil, err
 	}
+
 	g, others = splitGrants(grants, scope, role)
 	if len(g.Actions) == 0 && len(others) > 0 {
 		return g, nil, exit.New(exit.Failure, "nothing to revoke", g.String(), others[0].String()+"; revoke it there")
 	}
+
 	if len(g.Actions) == 0 {
 		var roles []string
 		for _, other := range grants {
 			roles = append(roles, other.Role)
 		}
+
 		return g, nil, command.NotFound("role", role, roles,
 			"it has no permissions on "+g.scope()+"; see wayside permissions list")
 	}
+
 	g.Actions = slices.DeleteFunc(g.Actions, func(a string) bool {
 		return len(actions) == 0 || slices.Contains(actions, a)
 	})
+
 	return g, others, b.putGrant(ctx, scope, g)
 }
 
@@ -275,6 +305,7 @@ func splitGrants(grants []Grant, scope Scope, role string) (exact Grant, others 
 	if scope.isTopic() {
 		exact.Topic = scope.Topic.String()
 	}
+
 	for _, g := range grants {
 		if g.Role == role && g.Topic == exact.Topic {
 			exact = g
@@ -282,6 +313,7 @@ func splitGrants(grants []Grant, scope Scope, role string) (exact Grant, others 
 			others = append(others, g)
 		}
 	}
+
 	return exact, others
 }
 
@@ -292,10 +324,12 @@ func (b broker) putGrant(ctx context.Context, scope Scope, g Grant) error {
 	if scope.isTopic() {
 		path = topicPath(scope.Topic)
 	}
+
 	if len(g.Actions) == 0 {
 		method = http.MethodDelete
 		body = nil
 	}
+
 	return failed(b.client.Request(ctx, method, path+"/permissions/"+adminclient.Segment(g.Role), body, nil),
 		"change the permissions", g.scope())
 }

@@ -25,7 +25,9 @@ func parseTarget(s string, now time.Time) (target edge.SeekTarget, ok bool) {
 		_, err := fmt.Sscanf(s, "%d:%d", &target.Position.Ledger, &target.Position.Entry)
 		return target, err == nil
 	}
+
 	t, ok := command.ParseTime(s, now)
+
 	return edge.SeekTarget{ByTime: true, Time: t.UnixMilli()}, ok
 }
 
@@ -50,28 +52,35 @@ func (b broker) Reset(
 	if err != nil {
 		return r, err
 	}
+
 	if owner := found[0].owner; owner.Name != "" {
 		return r, exit.New(exit.Failure, "cannot reset system subscription", name, owner.Purpose)
 	}
+
 	if group := found[0].group; len(group.Members) > 0 {
 		return r, exit.New(exit.Failure, "cannot reset subscription", name,
 			groupInUse(group)+", because their next commit would overwrite the offset")
 	}
+
 	if !topic.IsPersistent() {
 		return r, exit.New(exit.Failure, "cannot reset subscription", name, "a non-persistent topic stores no messages")
 	}
+
 	if !to.ByTime && to.Position != edge.Earliest && to.Position != edge.Latest {
 		if err := b.checkMessageID(ctx, topic, found[0].topic, to.Position); err != nil {
 			return r, err
 		}
 	}
+
 	for i := range found {
 		n, err := b.countSkipped(ctx, &found[i], to)
 		if err != nil {
 			return r, failed(err, "count the backlog", name)
 		}
+
 		r.Skipped += n
 	}
+
 	if r.Skipped > 0 {
 		object := "subscription " + name + " of " + command.ShortName(topic.String())
 		consequence := fmt.Sprintf(
@@ -81,6 +90,7 @@ func (b broker) Reset(
 			return r, err
 		}
 	}
+
 	for i := range found {
 		path := subscriptionPath(found[i].topic, name) + "/resetcursor"
 		body := any(messageID(to.Position))
@@ -88,14 +98,17 @@ func (b broker) Reset(
 			path = fmt.Sprint(path, "/", to.Time)
 			body = nil
 		}
+
 		if err := b.client.Request(ctx, http.MethodPost, path, body, nil); err != nil {
 			return r, failed(err, "reset subscription "+name, command.ShortName(found[i].Topic))
 		}
 	}
+
 	found, err = b.subscription(ctx, topic, name)
 	for i := range found {
 		r.Backlog += found[i].Backlog
 	}
+
 	return r, err
 }
 
@@ -107,10 +120,12 @@ func (b broker) checkMessageID(ctx context.Context, topic, partition edge.TopicN
 		return exit.New(exit.Usage, "topic is partitioned", short,
 			"a message ID belongs to one partition; name it, as in "+command.ShortName(partition.String()))
 	}
+
 	if isNotFound(b.get(ctx, fmt.Sprintf("%s/ledger/%d/entry/%d", topicPath(topic), p.Ledger, p.Entry), nil)) {
 		return exit.New(exit.Failure, "message not found", p.String(),
 			"see wayside topics peek "+short+" for IDs; a time needs a date, as in 2026-03-01T08:00")
 	}
+
 	return nil
 }
 
@@ -122,12 +137,14 @@ func (b broker) countSkipped(ctx context.Context, s *Subscription, to edge.SeekT
 		if err := b.get(ctx, fmt.Sprint(topicPath(s.topic), "/messageid/", to.Time), &id); err != nil {
 			return 0, err
 		}
+
 		to.Position = edge.Position(id)
 	case to.Position == edge.Latest:
 		return s.Backlog, nil
 	case to.Position == edge.Earliest:
 		return 0, nil
 	}
+
 	for from := (edge.Position{}); ; from = from.Next() { // the broker limits the entries that one request scans
 		var scan struct {
 			Messages      int64
@@ -139,10 +156,12 @@ func (b broker) countSkipped(ctx context.Context, s *Subscription, to edge.SeekT
 		if err := b.client.Request(ctx, http.MethodPost, path, nil, &scan); err != nil {
 			return 0, err
 		}
+
 		skipped += scan.Messages
 		if !scan.Aborted {
 			return min(skipped, s.Backlog), nil // the scan includes the acknowledged part of a batch
 		}
+
 		if _, err := fmt.Sscanf(scan.LastMessageID, "%d:%d", &from.Ledger, &from.Entry); err != nil {
 			return 0, exit.New(exit.Unreachable, "invalid response", b.client.URL, "lastMessageId: "+err.Error())
 		}

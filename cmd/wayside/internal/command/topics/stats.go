@@ -73,19 +73,23 @@ func (b broker) Topic(ctx context.Context, name edge.TopicName, limits threshold
 	if err != nil {
 		return nil, err
 	}
+
 	t := &Topic{Name: name.String(), Producers: []Producer{}, Subscriptions: []Subscription{}}
 	if partitions[0] != name {
 		t.Partitions = len(partitions)
 	}
+
 	for _, partition := range partitions {
 		err := b.addStats(ctx, t, partition)
 		if isNotFound(err) && t.Partitions == 0 {
 			return nil, b.topicNotFound(ctx, name)
 		}
+
 		if err != nil && !isNotFound(err) { // a single partition can be deleted
 			return nil, err
 		}
 	}
+
 	return t, b.setStates(ctx, t.Subscriptions, limits)
 }
 
@@ -95,10 +99,12 @@ func (b broker) addStats(ctx context.Context, t *Topic, name edge.TopicName) err
 	if name.IsPersistent() {
 		path += "?waysideCountMessages=true&getEarliestTimeInBacklog=true"
 	}
+
 	var stats pulsarStats
 	if err := b.get(ctx, path, &stats); err != nil {
 		return err
 	}
+
 	t.StoredMessages += stats.WaysideStoredMessages
 	t.StoredBytes += stats.StorageSize
 	t.mqttRoutes = t.mqttRoutes || stats.WaysideMQTTRoutes
@@ -110,13 +116,16 @@ func (b broker) addStats(ctx context.Context, t *Topic, name edge.TopicName) err
 			name.String(), p.ProducerName, strings.TrimPrefix(p.Address, "/"), p.ClientVersion, p.MsgRateIn,
 		})
 	}
+
 	var notInCloud int64 // the subscriptions of several routes hold the same messages
 	for _, subscription := range slices.Sorted(maps.Keys(stats.Subscriptions)) {
 		s := b.newSubscription(name, subscription, stats.Subscriptions[subscription])
 		notInCloud = max(notInCloud, s.notInCloud())
 		t.Subscriptions = append(t.Subscriptions, s)
 	}
+
 	t.NotInCloud += notInCloud
+
 	return nil
 }
 
@@ -126,6 +135,7 @@ func (t *Topic) print(w io.Writer) {
 	if t.Partitions > 0 {
 		rows = append(rows, []string{"partitions", fmt.Sprint(t.Partitions)})
 	}
+
 	cloud := "not forwarded; see wayside uplink status"
 	switch {
 	case t.NotInCloud > 0:
@@ -135,6 +145,7 @@ func (t *Topic) print(w io.Writer) {
 	case slices.ContainsFunc(t.Subscriptions, func(s Subscription) bool { return s.Owner == ownerUplink }):
 		cloud = "synced"
 	}
+
 	tty.Table(w, "", append(rows, [][]string{
 		{"stored", fmt.Sprintf("%s (%s)", units.Count(t.StoredMessages, "message"), units.HumanBytes(t.StoredBytes))},
 		{"cloud", cloud},
@@ -147,6 +158,7 @@ func (t *Topic) print(w io.Writer) {
 			command.ShortName(p.Topic), p.Name, p.Address, p.Library, fmt.Sprintf("%.1f", p.RateIn),
 		})
 	}
+
 	consumers := [][]string{{"TOPIC", "SUBSCRIPTION", "CONSUMER", "ADDRESS", "LIBRARY", "UNACKED", "PERMITS"}}
 	for i := range t.Subscriptions {
 		s := &t.Subscriptions[i]
@@ -158,6 +170,7 @@ func (t *Topic) print(w io.Writer) {
 				})
 		}
 	}
+
 	tty.Tables(w, producers, consumers)
 	fmt.Fprintln(w)
 	printSubscriptions(w, t.Subscriptions)

@@ -52,19 +52,24 @@ func subscriptionsListCommand(env *command.Env) *cobra.Command {
 		if len(args) == 0 {
 			return b.AllSubscriptions(ctx, "", limits)
 		}
+
 		if checkNamespaceName(args[0]) == nil && !strings.HasPrefix(args[0], command.MQTTPrefix) {
 			return b.AllSubscriptions(ctx, args[0], limits)
 		}
+
 		name, err := b.resolve(ctx, args[0])
 		if err != nil {
 			return nil, err
 		}
+
 		topic, err := b.examine(ctx, name, limits)
 		if err != nil {
 			return nil, err
 		}
+
 		return topic.Subscriptions, nil
 	}
+
 	return brokerCommand(env, c, func(ctx context.Context, b broker, args []string) (any, func(), error) {
 		all, err := list(ctx, b, args)
 		return all, func() { printSubscriptions(env.Stdout, all) }, err
@@ -86,6 +91,7 @@ func subscriptionsResetCommand(env *command.Env) *cobra.Command {
 		SuggestFor: []string{"seek", "skip", "rewind", "clear", "reset-cursor"},
 	}
 	yes := command.YesFlag(c)
+
 	return topicCommand(env, c,
 		func(ctx context.Context, b broker, topic edge.TopicName, args []string) (any, func(), error) {
 			target, ok := parseTarget(args[1], time.Now())
@@ -94,7 +100,9 @@ func subscriptionsResetCommand(env *command.Env) *cobra.Command {
 					"expected earliest, latest, a message ID such as 12:40, "+command.TimeSyntax)
 				return nil, nil, command.Invalid(args[1], advice)
 			}
+
 			r, err := b.Reset(ctx, topic, args[0], target, *yes)
+
 			return r, env.Sentence("subscription %s reset: %s skipped, %d in the backlog",
 				args[0], units.Count(r.Skipped, "message"), r.Backlog), err
 		})
@@ -113,6 +121,7 @@ func subscriptionsDeleteCommand(env *command.Env) *cobra.Command {
 	yes := command.YesFlag(c)
 	force := c.Flags().Bool("force", false,
 		"disconnect consumers, ignore the members of a Kafka group, or delete a system subscription that is no longer in use")
+
 	return topicCommand(env, c,
 		func(ctx context.Context, b broker, topic edge.TopicName, args []string) (any, func(), error) {
 			loss, err := b.DeleteSubscription(ctx, topic, args[0], *force, *yes)
@@ -186,11 +195,13 @@ func (b broker) owner(subscription string) command.Owner {
 	for i := range b.env.Components {
 		owners = append(owners, b.env.Components[i].Owner)
 	}
+
 	for _, owner := range owners {
 		if owner.Owns(subscription) {
 			return owner
 		}
 	}
+
 	return command.Owner{}
 }
 
@@ -217,6 +228,7 @@ func (b broker) newSubscription(topic edge.TopicName, name string, p pulsarSubsc
 		s.Consumers = append(s.Consumers, Consumer{c.ConsumerName, strings.TrimPrefix(c.Address, "/"),
 			c.ClientVersion, c.AvailablePermits, c.UnackedMessages, c.ConnectedSince})
 	}
+
 	return s
 }
 
@@ -225,6 +237,7 @@ func (s *Subscription) notInCloud() int64 {
 	if s.Owner == ownerUplink || s.Owner == ownerDeadLetters {
 		return s.Backlog
 	}
+
 	return 0
 }
 
@@ -244,9 +257,11 @@ func (b broker) setStates(ctx context.Context, subscriptions []Subscription, lim
 	if err := b.addGroupMembers(ctx, subscriptions); err != nil {
 		return err
 	}
+
 	for i := range subscriptions {
 		subscriptions[i].classify(time.Now(), limits)
 	}
+
 	return nil
 }
 
@@ -256,6 +271,7 @@ func (b broker) addGroupMembers(ctx context.Context, subscriptions []Subscriptio
 	for i := range subscriptions {
 		names = append(names, subscriptions[i].Name)
 	}
+
 	groups := map[string]command.ConsumerGroup{}
 	for i := range b.env.Components {
 		if find := b.env.Components[i].Groups; find != nil {
@@ -263,9 +279,11 @@ func (b broker) addGroupMembers(ctx context.Context, subscriptions []Subscriptio
 			if err != nil {
 				return err
 			}
+
 			maps.Copy(groups, found)
 		}
 	}
+
 	for i := range subscriptions {
 		s := &subscriptions[i]
 		s.group = groups[s.Name]
@@ -273,6 +291,7 @@ func (b broker) addGroupMembers(ctx context.Context, subscriptions []Subscriptio
 			s.Consumers = append(s.Consumers, Consumer{Name: m.Name, Address: m.Address, Library: s.group.Protocol})
 		}
 	}
+
 	return nil
 }
 
@@ -283,6 +302,7 @@ func (s *Subscription) classify(now time.Time, limits thresholds) {
 		first := slices.MinFunc(s.Consumers, func(a, b Consumer) int { return a.Connected.Compare(b.Connected) })
 		progress = latest(progress, first.Connected)
 	}
+
 	waiting := s.Durable && s.Backlog > s.Delayed && !progress.IsZero()
 	waited := now.Sub(progress)
 	switch {
@@ -307,6 +327,7 @@ func (s *Subscription) stuckCause() string {
 	if len(s.group.Members) > 0 {
 		return "check that the group's members read this topic and commit; see " + s.group.Command
 	}
+
 	c := slices.MaxFunc(s.Consumers, func(a, b Consumer) int { return cmp.Compare(a.Unacked, b.Unacked) })
 	consumer := fmt.Sprintf("consumer %s at %s", c.Name, c.Address)
 	switch {
@@ -317,6 +338,7 @@ func (s *Subscription) stuckCause() string {
 	case c.Permits <= 0:
 		return consumer + " requests no more messages"
 	}
+
 	return "check that " + consumer + " acknowledges its messages"
 }
 
@@ -327,8 +349,10 @@ func (b broker) AllSubscriptions(ctx context.Context, namespace string, limits t
 	if err != nil {
 		return nil, err
 	}
+
 	sum, err := b.sumStats(ctx,
 		slices.DeleteFunc(rows, func(t console.TopicRow) bool { return t.Subscriptions == 0 }), limits)
+
 	return sum.Subscriptions, err
 }
 
@@ -340,10 +364,12 @@ func (b broker) sumStats(ctx context.Context, topics []console.TopicRow, limits 
 		if err != nil {
 			return sum, exit.New(exit.Unreachable, "invalid response", b.client.URL, err.Error())
 		}
+
 		if err := b.addStats(ctx, sum, name); err != nil && !isNotFound(err) {
 			return sum, failed(err, "read the statistics", command.ShortName(topics[i].Name))
 		}
 	}
+
 	return sum, b.setStates(ctx, sum.Subscriptions, limits)
 }
 
@@ -353,6 +379,7 @@ func printSubscriptions(w io.Writer, subscriptions []Subscription) {
 		fmt.Fprintln(w, "no subscriptions")
 		return
 	}
+
 	rows := [][]string{{"TOPIC", "SUBSCRIPTION", "STATE", "BACKLOG", "CONSUMERS", "UNACKED", "LAST ACK"}}
 	var notes []string
 	for i := range subscriptions {
@@ -362,6 +389,7 @@ func printSubscriptions(w io.Writer, subscriptions []Subscription) {
 		if edge.IsOwnReader(s.Name) {
 			backlog = max(0, backlog-s.Unacked)
 		}
+
 		switch {
 		case s.Owner != "":
 			state += " (" + s.Owner + ")"
@@ -370,10 +398,13 @@ func printSubscriptions(w io.Writer, subscriptions []Subscription) {
 			notes = append(notes, fmt.Sprintf("%s on %s is %s: %s",
 				s.Name, command.ShortName(s.Topic), s.State, s.Reason))
 		}
+
 		rows = append(rows, []string{command.ShortName(s.Topic), s.Name, state, fmt.Sprint(backlog),
 			strconv.Itoa(len(s.Consumers)), fmt.Sprint(s.Unacked), ago(s.LastAck)})
 	}
+
 	tty.Table(w, "", rows)
+
 	for _, note := range notes {
 		fmt.Fprintln(w, tty.Escape(note))
 	}
@@ -385,6 +416,7 @@ func (b broker) subscription(ctx context.Context, topic edge.TopicName, name str
 	if err != nil {
 		return nil, err
 	}
+
 	var found []Subscription
 	var known []string
 	for _, s := range t.Subscriptions {
@@ -393,10 +425,12 @@ func (b broker) subscription(ctx context.Context, topic edge.TopicName, name str
 			found = append(found, s)
 		}
 	}
+
 	if found == nil {
 		return nil, command.NotFound("subscription", name, known,
 			"see wayside subscriptions list "+command.ShortName(t.Name))
 	}
+
 	return found, nil
 }
 
@@ -410,6 +444,7 @@ func (b broker) DeleteSubscription(
 	if err != nil {
 		return Loss{}, err
 	}
+
 	var loss Loss
 	for i := range found {
 		loss.Messages += found[i].Backlog
@@ -418,21 +453,27 @@ func (b broker) DeleteSubscription(
 		loss.Clients = max(loss.Clients, len(found[i].Consumers)-len(found[i].group.Members))
 		loss.group = found[i].group
 	}
+
 	if owner := found[0].owner; owner.Name != "" && !force {
 		explanation := owner.Purpose
 		if !owner.HasSeveral() {
 			explanation += "; if that feature is turned off, pass --force"
 		}
+
 		return Loss{}, exit.New(exit.Failure, "cannot delete system subscription", name, explanation)
 	}
+
 	if reason := loss.needsForce(); reason != "" && !force {
 		return Loss{}, exit.New(exit.Failure, "cannot delete subscription", name, reason)
 	}
+
 	object := "subscription " + name + " of " + command.ShortName(topic.String())
 	if err := b.env.Confirm(ctx, yes, "delete "+object, loss.describe("Deleting "+object)...); err != nil {
 		return Loss{}, err
 	}
+
 	err = b.client.Request(ctx, http.MethodDelete,
 		subscriptionPath(topic, name)+"?force="+strconv.FormatBool(force), nil, nil)
+
 	return loss, failed(err, "delete subscription", name)
 }

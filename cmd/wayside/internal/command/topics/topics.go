@@ -40,6 +40,7 @@ func Command(env *command.Env) *cobra.Command {
 	)
 	c.Long = command.NameHelp +
 		"\n\nOne topic stores the messages of many MQTT names. To list those names, use wayside mqtt topics."
+
 	return c
 }
 
@@ -56,24 +57,30 @@ func listCommand(env *command.Env) *cobra.Command {
 	c.Flags().StringVar(&q.Search, "search", "", "list only topics whose name contains `TEXT`")
 	c.Flags().StringVar(&q.Sort, "sort", "name", "sort by `COLUMN`: name, in, out, backlog or stored")
 	c.Flags().IntVarP(&q.Limit, "count", "n", 0, "list at most `N` topics (0: all)")
+
 	return brokerCommand(env, c, func(ctx context.Context, b broker, args []string) (any, func(), error) {
 		if err := command.OneOf("--sort", q.Sort, "name", "in", "out", "backlog", "stored"); err != nil {
 			return nil, nil, err
 		}
+
 		if q.Limit < 0 {
 			return nil, nil, command.UsageError(c, "-n", "must not be negative; ")
 		}
+
 		if len(args) == 1 {
 			q.Namespace = args[0]
 			if name, _ := command.ParseName(q.Namespace); name.MQTT != "" && filter.HasWildcard(name.MQTT) {
 				return nil, nil, command.Invalid(q.Namespace,
 					"to list MQTT names, use wayside mqtt topics '"+name.MQTT+"'")
 			}
+
 			if err := checkNamespaceName(q.Namespace); err != nil {
 				return nil, nil, err
 			}
 		}
+
 		topics, err := b.Topics(ctx, q)
+
 		return topics, func() {
 			printTopics(env.Stdout, topics)
 			storing, _ := env.MQTTTopics(ctx, b.client, "#")
@@ -93,6 +100,7 @@ func statsCommand(env *command.Env) *cobra.Command {
 		Args:       command.Exactly("TOPIC"),
 		SuggestFor: []string{"show", "info", "describe", "partitioned-stats"},
 	}
+
 	return nameCommand(env, c, func(ctx context.Context, b broker, name command.Name) (any, func(), error) {
 		t, err := b.examine(ctx, name, defaultThresholds())
 		return t, func() { t.print(env.Stdout) }, err
@@ -111,12 +119,15 @@ func peekCommand(env *command.Env) *cobra.Command {
 		SuggestFor: []string{"tail", "peek-messages"},
 	}
 	count := c.Flags().IntP("count", "n", 10, "show `N` messages, at most "+strconv.Itoa(maxPeek))
+
 	return nameCommand(env, c, func(ctx context.Context, b broker, name command.Name) (any, func(), error) {
 		if *count < 1 || *count > maxPeek {
 			return nil, nil, command.Invalid(fmt.Sprint("-n ", *count),
 				fmt.Sprintf("expected 1 to %d; use wayside consume for more", maxPeek))
 		}
+
 		messages, err := b.Peek(ctx, name, *count)
+
 		return messages, func() { printMessages(env.Stdout, name, messages) }, err
 	})
 }
@@ -132,6 +143,7 @@ func keysCommand(env *command.Env) *cobra.Command {
 		SuggestFor: []string{"sensors", "silent", "values"},
 	}
 	search := c.Flags().String("search", "", "list only keys that contain `TEXT`")
+
 	return nameCommand(env, c, func(ctx context.Context, b broker, name command.Name) (any, func(), error) {
 		page, err := b.Keys(ctx, name, *search)
 		return page, func() { printKeys(env.Stdout, page) }, err
@@ -148,23 +160,28 @@ func createCommand(env *command.Env) *cobra.Command {
 		SuggestFor: []string{"add", "new", "create-partitioned-topic"},
 	}
 	partitions := c.Flags().IntP("partitions", "p", 0, "create `N` partitions (0: not partitioned)")
+
 	return brokerCommand(env, c, func(ctx context.Context, b broker, args []string) (any, func(), error) {
 		name, err := command.ParseName(args[0])
 		if err == nil && !name.IsTopic() {
 			err = exit.New(exit.Usage, "an MQTT name is not a topic", name.MQTT,
 				"clients can publish to it without creating it")
 		}
+
 		if err != nil {
 			return nil, nil, err
 		}
+
 		topic := name.Topic
 		if *partitions < 0 {
 			return nil, nil, command.UsageError(c, "--partitions", "must not be negative; ")
 		}
+
 		detail := ""
 		if *partitions > 0 {
 			detail = " with " + units.Count(*partitions, "partition")
 		}
+
 		return map[string]any{"name": topic.String(), "partitions": *partitions},
 			env.Sentence("topic %s created%s",
 				command.ShortName(topic.String()), detail), b.CreateTopic(ctx, topic, *partitions)
@@ -184,6 +201,7 @@ func deleteCommand(env *command.Env) *cobra.Command {
 	}
 	yes := command.YesFlag(c)
 	force := c.Flags().Bool("force", false, "disconnect clients, and discard messages that have not reached the cloud")
+
 	return topicCommand(env, c,
 		func(ctx context.Context, b broker, topic edge.TopicName, _ []string) (any, func(), error) {
 			loss, err := b.DeleteTopic(ctx, topic, *force, *yes)
@@ -207,6 +225,7 @@ func (b broker) Topics(ctx context.Context, q topicQuery) ([]console.TopicRow, e
 	if q.Namespace != "" {
 		prefix = "://" + q.Namespace + "/"
 	}
+
 	rows := []console.TopicRow{}
 	seen := map[string]bool{}
 	for from := 0; ; {
@@ -215,25 +234,31 @@ func (b broker) Topics(ctx context.Context, q topicQuery) ([]console.TopicRow, e
 		if err := b.client.Call(ctx, http.MethodGet, console.TopicPagePath+"?"+query.Encode(), nil, &page); err != nil {
 			return nil, err
 		}
+
 		for _, row := range page.Topics {
 			if seen[row.Name] || !strings.Contains(row.Name, prefix) { // the order can change between pages
 				continue
 			}
+
 			seen[row.Name] = true
 			rows = append(rows, row)
 			if len(rows) == q.Limit {
 				return rows, nil
 			}
 		}
+
 		next := page.From + len(page.Topics)
 		if next >= page.Total || next <= from {
 			break
 		}
+
 		from = next
 	}
+
 	if len(rows) == 0 && q.Namespace != "" {
 		return rows, b.checkNamespace(ctx, q.Namespace)
 	}
+
 	return rows, nil
 }
 
@@ -243,6 +268,7 @@ func printTopics(w io.Writer, topics []console.TopicRow) {
 		fmt.Fprintln(w, "no topics")
 		return
 	}
+
 	rows := [][]string{
 		{"TOPIC", "IN/S", "OUT/S", "BACKLOG", "STORED", "CLOUD", "SUBSCRIPTIONS", "CLIENTS", "LAST MESSAGE"},
 	}
@@ -255,7 +281,9 @@ func printTopics(w io.Writer, topics []console.TopicRow) {
 			string(t.Cloud), strconv.Itoa(t.Subscriptions), strconv.Itoa(t.Clients), ago(last),
 		})
 	}
+
 	tty.Table(w, "", rows)
+
 	for i := range topics {
 		if t := &topics[i]; t.SilentKeys > 0 {
 			fmt.Fprintf(w, "%[1]s has %[2]s; see wayside topics keys %[1]s\n",
@@ -277,10 +305,12 @@ func (b broker) Partitions(ctx context.Context, name edge.TopicName) ([]edge.Top
 	case metadata.Partitions == 0:
 		return []edge.TopicName{name}, nil
 	}
+
 	var names []edge.TopicName
 	for i := range metadata.Partitions {
 		names = append(names, name.WithPartition(i))
 	}
+
 	return names, nil
 }
 
@@ -295,11 +325,14 @@ func (b broker) topicNotFound(ctx context.Context, name edge.TopicName) error {
 		if err != nil || t == name {
 			continue
 		}
+
 		if t.Local == name.Local {
 			return exit.New(exit.Failure, "topic not found", short, "did you mean "+command.ShortName(t.String())+"?")
 		}
+
 		known = append(known, command.ShortName(t.String()))
 	}
+
 	return command.NotFound("topic", short, known, "see wayside topics list; "+command.MQTTHint(name))
 }
 
@@ -311,10 +344,12 @@ func (b broker) CreateTopic(ctx context.Context, name edge.TopicName, partitions
 		path = path + "/partitions"
 		body = partitions
 	}
+
 	err := b.client.Request(ctx, http.MethodPut, path, body, nil)
 	if isNotFound(err) {
 		return b.namespaceNotFound(ctx, name.NamespaceName())
 	}
+
 	return failed(err, "create topic", command.ShortName(name.String()))
 }
 
@@ -325,22 +360,27 @@ func (b broker) DeleteTopic(ctx context.Context, name edge.TopicName, force, yes
 	if err != nil {
 		return Loss{}, err
 	}
+
 	short := command.ShortName(t.Name)
 	loss := t.loss()
 	if reason := loss.needsForce(); reason != "" && !force {
 		return Loss{}, exit.New(exit.Failure, "cannot delete topic", short, reason)
 	}
+
 	if err := b.env.Confirm(ctx, yes, "delete topic "+short, loss.describe("Deleting topic "+short)...); err != nil {
 		return Loss{}, err
 	}
+
 	path := topicPath(name)
 	if t.Partitions > 0 {
 		path += "/partitions"
 	}
+
 	err = b.client.Request(ctx, http.MethodDelete, path+"?force="+strconv.FormatBool(force), nil, nil)
 	if r, ok := errors.AsType[*adminclient.Rejection](err); ok && r.Status == http.StatusPreconditionFailed && !force {
 		r.Reason += "; pass --force to delete it anyway"
 	}
+
 	return loss, failed(err, "delete topic", short)
 }
 
@@ -368,10 +408,12 @@ func (b broker) Peek(ctx context.Context, name command.Name, n int) ([]Message, 
 		return nil, exit.New(exit.Failure, "cannot peek", name.Topic.String(),
 			"a non-persistent topic stores no messages; use wayside consume")
 	}
+
 	partitions, err := b.partitionsOf(ctx, name)
 	if err != nil {
 		return nil, err
 	}
+
 	messages := []Message{}
 	for _, partition := range partitions {
 		var recent []console.RecentMessage
@@ -379,6 +421,7 @@ func (b broker) Peek(ctx context.Context, name command.Name, n int) ([]Message, 
 		if err != nil && !isNotFound(err) {
 			return nil, failed(err, "peek", command.ShortName(partition.String()))
 		}
+
 		for _, r := range slices.Backward(recent) {
 			m := Message{ID: r.ID, Topic: partition.String(), Producer: r.Producer,
 				Key: r.Key, Properties: r.Properties, Size: r.Size, Problem: r.Problem}
@@ -387,9 +430,11 @@ func (b broker) Peek(ctx context.Context, name command.Name, n int) ([]Message, 
 			messages = append(messages, m)
 		}
 	}
+
 	if len(partitions) > 1 {
 		slices.SortStableFunc(messages, func(a, b Message) int { return a.Published.Compare(b.Published) })
 	}
+
 	return messages[max(len(messages)-n, 0):], nil
 }
 
@@ -397,6 +442,7 @@ func (m *Message) setPayload(payload []byte) {
 	if m.Problem != "" {
 		return
 	}
+
 	m.Truncated = len(payload) < m.Size
 	text := payload
 	if m.Truncated { // The broker may have split a character.
@@ -404,6 +450,7 @@ func (m *Message) setPayload(payload []byte) {
 			text = text[:len(text)-1]
 		}
 	}
+
 	if utf8.Valid(text) {
 		m.Payload = new(string(text))
 	} else {
@@ -419,8 +466,10 @@ func printMessages(w io.Writer, name command.Name, messages []Message) {
 		} else {
 			fmt.Fprintln(w, "no recent stored message matches; see wayside mqtt topics")
 		}
+
 		return
 	}
+
 	rows := [][]string{{"ID", "PUBLISHED", "KEY", "PAYLOAD"}}
 	for i := range messages {
 		m := &messages[i]
@@ -429,15 +478,19 @@ func printMessages(w io.Writer, name command.Name, messages []Message) {
 		if len(name.StoredIn) > 1 || m.Topic != name.StoredIn[0].String() {
 			id += " in " + command.ShortName(strings.TrimPrefix(m.Topic, name.Topic.String()+"-"))
 		}
+
 		if m.Payload != nil {
 			payload = *m.Payload
 		} else if m.Problem != "" {
 			payload = "(" + m.Problem + ")"
 		}
+
 		if m.Truncated {
 			payload += "... (" + units.HumanBytes(int64(m.Size)) + ")"
 		}
+
 		rows = append(rows, []string{id, m.Published.Format(time.RFC3339), cmp.Or(m.Key, "-"), payload})
 	}
+
 	tty.Table(w, "", rows)
 }

@@ -31,6 +31,7 @@ func TestParseTarget(t *testing.T) {
 			t.Errorf("%q: got %+v, %t, want %+v", text, got, ok, want)
 		}
 	}
+
 	for _, text := range []string{"", "5", "-5m", "12:", "1:2:3:4", "99999999999999999999:1", "yesterday"} {
 		if got, ok := parseTarget(text, now); ok {
 			t.Errorf("%q: got %+v", text, got)
@@ -71,6 +72,7 @@ func TestTruncatedTextIsNotMistakenForBinary(t *testing.T) {
 	if text.setPayload([]byte("20 €")[:5]); text.Payload == nil || *text.Payload != "20 " || !text.Truncated {
 		t.Errorf("%+v", text)
 	}
+
 	binary := Message{Size: 2}
 	binary.setPayload([]byte{0xff, 0})
 	var out strings.Builder

@@ -63,6 +63,7 @@ func (c *conn) keyOf(r *tap.Record) requestKey {
 		_, other := c.requests[key]
 		key.lookup = !other
 	}
+
 	return key
 }
 
@@ -95,17 +96,21 @@ func (a *analyzer) apply(r *tap.Record) (e event) {
 		for _, c := range a.conns {
 			c.inexact = true
 		}
+
 		clear(a.deliveries)
 	default:
 		e = a.applyToConn(r)
 	}
+
 	if a.now-a.checked >= tap.TickInterval/2 {
 		a.checked = a.now
 		for _, id := range slices.Sorted(maps.Keys(a.conns)) {
 			a.checkTimeouts(a.conns[id])
 		}
 	}
+
 	e.findings = a.found
+
 	return e
 }
 
@@ -119,6 +124,7 @@ func (a *analyzer) applyToConn(r *tap.Record) event {
 		}
 		a.conns[c.id] = c
 	}
+
 	e := event{address: c.address, topic: r.Topic, pulsar: c.pulsar}
 	switch {
 	case r.Kind == tap.KindClose:
@@ -131,6 +137,7 @@ func (a *analyzer) applyToConn(r *tap.Record) event {
 		if r.Request != nil && e.topic == "" {
 			e.topic = c.requests[c.keyOf(r)].topic
 		}
+
 		if a.checkFrame(c, r) {
 			a.applyToProducer(c, r)
 			a.applyToConsumer(c, r)
@@ -138,6 +145,7 @@ func (a *analyzer) applyToConn(r *tap.Record) event {
 			a.applyToRequests(c, r, e.topic)
 		}
 	}
+
 	return e
 }
 
@@ -148,6 +156,7 @@ func (a *analyzer) report(r rule, c *conn, h *handle, format string, args ...any
 		f.Subject = h.subject
 		f.topic = h.topic
 	}
+
 	if key := (findingKey{r.Code, c.id, f.Subject}); !a.reported[key] {
 		a.reported[key] = true
 		f.Detail = fmt.Sprintf(format, args...)
@@ -171,6 +180,7 @@ func (a *analyzer) checkFrame(c *conn, r *tap.Record) bool {
 	default:
 		return true
 	}
+
 	return false
 }
 
@@ -187,10 +197,12 @@ func (a *analyzer) applyToRequests(c *conn, r *tap.Record, topic string) {
 			a.report(ruleRequestInUse, c, nil, "%s has request ID %d, like a %s that is not answered yet",
 				r.Command, *r.Request, old.command)
 		}
+
 		req := request{command: r.Command, topic: topic, since: a.now}
 		if r.Command == "SUBSCRIBE" && r.Consumer != nil {
 			req.consumer = c.consumers[*r.Consumer]
 		}
+
 		c.requests[c.keyOf(r)] = req
 	case senderOf(r.Command) == tap.KindBroker: // the broker's CLOSE_* commands are not answers
 		if k := c.requests[c.keyOf(r)].consumer; k != nil && r.Command == "SUCCESS" {
@@ -199,6 +211,7 @@ func (a *analyzer) applyToRequests(c *conn, r *tap.Record, topic string) {
 		} else if k != nil && !k.ready {
 			k.closed = true
 		}
+
 		delete(c.requests, c.keyOf(r))
 	}
 }
@@ -207,6 +220,7 @@ func (a *analyzer) checkTimeouts(c *conn) {
 	if c.inexact {
 		return
 	}
+
 	oldestFirst := func(x, y request) int {
 		return cmp.Or(cmp.Compare(x.since, y.since), cmp.Compare(x.command, y.command))
 	}
@@ -215,12 +229,14 @@ func (a *analyzer) checkTimeouts(c *conn) {
 			a.report(ruleNoAnswer, c, nil, "%s has had no answer for %v", r.command, noAnswerAfter)
 		}
 	}
+
 	for _, id := range slices.Sorted(maps.Keys(c.producers)) {
 		if p := c.producers[id]; !p.closed && len(p.pending) > 0 && a.now-p.pending[0].since >= noAnswerAfter {
 			a.report(ruleNoAnswer, c, &p.handle, "SEND %d has had no answer for %v",
 				p.pending[0].sequence, noAnswerAfter)
 		}
 	}
+
 	for _, id := range slices.Sorted(maps.Keys(c.consumers)) {
 		k := c.consumers[id]
 		starved := k.ready && !k.closed && k.permits <= 0
@@ -247,7 +263,9 @@ func (a *analyzer) countShortLived(c *conn, topic string, sends int) bool {
 		delete(a.shortLived, key)
 		return false
 	}
+
 	a.shortLived[key]++
+
 	return a.shortLived[key] == manyShortLived
 }
 
@@ -256,6 +274,7 @@ func (c *conn) restore(r *tap.Record, now time.Duration) {
 	if r.Producer != nil {
 		c.producers[*r.Producer] = newProducer(r, true)
 	}
+
 	if r.Consumer != nil {
 		k := newConsumer(r)
 		k.ready = true
@@ -272,6 +291,7 @@ func (c *conn) describe(r *tap.Record, e *event) {
 		if c.inexact || !known {
 			return "?"
 		}
+
 		return fmt.Sprint(n)
 	}
 	if r.Producer != nil && c.producers[*r.Producer] != nil {
@@ -279,6 +299,7 @@ func (c *conn) describe(r *tap.Record, e *event) {
 		e.topic = p.topic
 		e.state = fmt.Sprintf("%s pending %s", shortTopic(p.topic), count(int64(len(p.pending)), true))
 	}
+
 	if r.Consumer != nil && c.consumers[*r.Consumer] != nil {
 		k := c.consumers[*r.Consumer]
 		e.topic = k.topic
@@ -305,8 +326,10 @@ func senderOf(command string) tap.Kind {
 		"WATCH_TOPIC_UPDATE", "TOPIC_MIGRATED":
 		return tap.KindBroker
 	}
+
 	if strings.HasSuffix(command, "_RESPONSE") {
 		return tap.KindBroker
 	}
+
 	return ""
 }

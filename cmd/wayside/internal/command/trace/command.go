@@ -50,6 +50,7 @@ func Command(env *command.Env) *cobra.Command {
 	flags.BoolVar(&f.strict, "strict", false, "exit with status 1 if there is a violation")
 	c.Flags().BoolVar(&f.payload, "payload", false, "include keys, property values and the start of payloads")
 	c.AddCommand(traceReadCommand(env, f))
+
 	return env.Admin(c, func(ctx context.Context, client *adminclient.Client, _ []string) error {
 		return runTrace(ctx, env, c, f, client.URL, func(s *Session) error {
 			query := url.Values{"client": {f.Client}, "payload": {strconv.FormatBool(f.payload)}}
@@ -58,11 +59,13 @@ func Command(env *command.Env) *cobra.Command {
 				return err
 			}
 			defer stream.Close()
+
 			fmt.Fprintf(env.Stderr, "tracing %s; press Ctrl-C to stop\n", client.URL)
 			if err = s.Read(stream); err == nil || errors.Is(err, io.ErrUnexpectedEOF) {
 				return exit.New(exit.Unreachable, "connection lost", client.URL,
 					"the broker has ended the trace; check that it is running")
 			}
+
 			return err
 		})
 	})
@@ -80,9 +83,11 @@ func traceReadCommand(env *command.Env, f *traceFlags) *cobra.Command {
 				return exit.New(exit.Usage, "cannot read the trace", args[0], exit.OSReason(err))
 			}
 			defer file.Close()
+
 			ctx, cancel := env.SignalContext(c.Context())
 			defer cancel()
 			defer context.AfterFunc(ctx, func() { file.Close() })()
+
 			return runTrace(ctx, env, c, f, args[0], func(s *Session) error { return s.Read(file) })
 		},
 	}
@@ -92,16 +97,20 @@ func (f *traceFlags) check(c *cobra.Command) error {
 	if err := command.OneOf("--format", f.Format, Formats()...); err != nil {
 		return err
 	}
+
 	if _, err := command.ParseName(f.Topic); err != nil && f.Topic != "" {
 		return err
 	}
+
 	if f.Count < 0 {
 		return command.UsageError(c, "--count", "must not be negative; ")
 	}
+
 	host, _, _ := net.SplitHostPort(f.Client) // The host is empty if there is no port.
 	if f.Client != "" && net.ParseIP(cmp.Or(host, f.Client)) == nil {
 		return command.UsageError(c, "--client "+f.Client, "expected an IP address, with or without a port; ")
 	}
+
 	for i, name := range f.Commands {
 		f.Commands[i] = strings.ToUpper(name)
 		if !slices.Contains(Commands(), f.Commands[i]) {
@@ -109,6 +118,7 @@ func (f *traceFlags) check(c *cobra.Command) error {
 				command.DidYouMean(f.Commands[i], Commands(), "expected a Pulsar command or an MQTT packet"))
 		}
 	}
+
 	return nil
 }
 
@@ -119,6 +129,7 @@ func runTrace(
 	if err := f.check(c); err != nil {
 		return err
 	}
+
 	var file *os.File
 	if f.write != "" {
 		var err error
@@ -126,25 +137,32 @@ func runTrace(
 			return exit.New(exit.Usage, "cannot create the file", f.write,
 				exit.OSReason(err)+"; choose another name for --write")
 		}
+
 		defer file.Close()
+
 		f.Save = file
 	}
+
 	session := NewSession(env.Stdout, f.Options)
 	err := feed(session)
 	if errors.Is(err, ErrDone) || ctx.Err() != nil {
 		err = nil
 	}
+
 	if err != nil && !session.Started() {
 		if file != nil {
 			_ = os.Remove(f.write) // it is empty
 		}
+
 		return traceError(source, err)
 	}
+
 	totals, closeErr := session.Close()
 	fmt.Fprintln(env.Stderr, totals)
 	if err = cmp.Or(err, closeErr); err == nil && f.strict && totals.Violations > 0 {
 		return exit.New(exit.Failure, "protocol violated", source, "see the findings in the trace")
 	}
+
 	return traceError(source, err)
 }
 
@@ -152,5 +170,6 @@ func traceError(source string, err error) error {
 	if _, ok := errors.AsType[*exit.Error](err); ok || err == nil {
 		return err
 	}
+
 	return exit.New(exit.Failure, "trace failed", source, err.Error())
 }

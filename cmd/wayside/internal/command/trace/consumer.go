@@ -49,15 +49,18 @@ func (a *analyzer) applyToConsumer(c *conn, r *tap.Record) {
 	if r.Consumer == nil {
 		return
 	}
+
 	k := c.consumers[*r.Consumer]
 	if r.Command == "SUBSCRIBE" && (k == nil || k.closed) {
 		k = newConsumer(r)
 		c.consumers[*r.Consumer] = k
 	}
+
 	if k == nil {
 		a.reportUnknownID(c, r, "consumer", *r.Consumer)
 		return
 	}
+
 	switch r.Command {
 	case "CLOSE_CONSUMER", "UNSUBSCRIBE":
 		k.closed = true
@@ -71,6 +74,7 @@ func (a *analyzer) applyToConsumer(c *conn, r *tap.Record) {
 			a.report(ruleCumulativeAck, c, &k.handle, "it sent a cumulative ACK")
 			return
 		}
+
 		k.awaitsAck = false
 		k.forget(r, func(p position) { delete(a.deliveries, delivery{k.topic, k.subscription, p}) })
 	case "REDELIVER_UNACKNOWLEDGED_MESSAGES":
@@ -86,33 +90,41 @@ func (a *analyzer) deliver(c *conn, k *consumer, r *tap.Record) {
 	if r.BadChecksum {
 		a.report(ruleChecksum, c, &k.handle, "a MESSAGE has a wrong checksum")
 	}
+
 	if k.permits > 0 {
 		k.emptySince = a.now
 	}
+
 	k.permits -= r.Messages
 	if len(r.IDs) == 0 || k.closed || strings.HasPrefix(k.topic, "non-persistent:") { // those need no ACK
 		return
 	}
+
 	p := position{r.IDs[0][0], r.IDs[0][1]}
 	k.uncounted = k.uncounted || len(k.entries) == maxTracked
 	if !k.uncounted {
 		k.unacked += r.Messages - k.entries[p]
 		k.entries[p] = r.Messages
 	}
+
 	if !k.durable {
 		return
 	}
+
 	key := delivery{k.topic, k.subscription, p}
 	if len(a.deliveries) == maxTracked {
 		clear(a.deliveries)
 	}
+
 	if !c.inexact {
 		a.deliveries[key]++
 	}
+
 	if a.deliveries[key] >= manyDeliveries || r.Redeliveries >= manyDeliveries-1 {
 		a.report(ruleRedelivered, c, &k.handle, "message %d:%d was delivered %d times",
 			p.ledger, p.entry, manyDeliveries)
 	}
+
 	if !k.awaitsAck {
 		k.awaitsAck = true
 		k.awaitSince = a.now
@@ -142,10 +154,13 @@ func (k *consumer) forget(r *tap.Record, removed func(position)) {
 				if len(k.entries) == 0 && k.earlier <= 0 {
 					break
 				}
+
 				remove(position{ledger, first + i})
 			}
+
 			continue
 		}
+
 		k.earlier = 0
 		for p := range k.entries {
 			if p.ledger < ledger || (p.ledger == ledger && p.entry <= last) {

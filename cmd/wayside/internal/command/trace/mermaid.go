@@ -44,6 +44,7 @@ func (d *diagram) record(r *tap.Record, _ *event) error {
 	case !isFrame(r):
 		return nil
 	}
+
 	return d.add(arrow{r.Conn, r.Kind, r.Command})
 }
 
@@ -57,18 +58,23 @@ func (d *diagram) add(a arrow) error {
 			d.counts[i]++
 			return nil
 		}
+
 		if !a.repeats() || !earlier.repeats() {
 			break
 		}
 	}
+
 	if len(d.arrows) == maxArrows {
 		return ErrDone
 	}
+
 	if a.conn != 0 && !slices.Contains(d.conns, a.conn) {
 		d.conns = append(d.conns, a.conn)
 	}
+
 	d.arrows = append(d.arrows, a)
 	d.counts = append(d.counts, 1)
+
 	return nil
 }
 
@@ -77,12 +83,14 @@ func (d *diagram) close() error {
 	for _, id := range d.conns {
 		out = fmt.Appendf(out, "    participant c%d\n", id)
 	}
+
 	out = append(out, "    participant broker\n"...)
 	for i, a := range d.arrows {
 		label := strings.Map(labelRune, a.label)
 		if d.counts[i] > 1 {
 			label += fmt.Sprintf(" × %d", d.counts[i])
 		}
+
 		switch {
 		case a.kind == tap.KindClient:
 			out = fmt.Appendf(out, "    c%d->>broker: %s\n", a.conn, label)
@@ -94,10 +102,13 @@ func (d *diagram) close() error {
 			out = fmt.Appendf(out, "    Note over broker: %s\n", label)
 		}
 	}
+
 	if len(d.arrows) == maxArrows {
 		out = fmt.Appendf(out, "    Note over broker: the diagram ends at %d arrows\n", maxArrows)
 	}
+
 	_, err := d.w.Write(out)
+
 	return err
 }
 
@@ -106,5 +117,6 @@ func labelRune(r rune) rune {
 	if unicode.IsLetter(r) || unicode.IsDigit(r) || strings.ContainsRune(" _()=.", r) {
 		return r
 	}
+
 	return '?'
 }

@@ -41,9 +41,11 @@ func (p textPrinter) record(r *tap.Record, e *event) error {
 	case tap.KindBroker:
 		text = "< " + r.Text
 	}
+
 	if e.state != "" {
 		text += "  [" + e.state + "]"
 	}
+
 	return p.line(r.Millis, fmt.Sprintf("c%d %s", r.Conn, text))
 }
 
@@ -51,6 +53,7 @@ func (p textPrinter) finding(millis int64, f finding) error {
 	if f.Subject != "" {
 		f.Detail = f.Subject + ": " + f.Detail
 	}
+
 	return p.line(millis, fmt.Sprintf("c%d ! %s %s: %s; %s",
 		f.Conn, strings.ToUpper(f.Severity), f.Code, f.Detail, f.Advice))
 }

@@ -46,6 +46,7 @@ func (a *analyzer) applyToProducer(c *conn, r *tap.Record) {
 	if r.Producer == nil {
 		return
 	}
+
 	p := c.producers[*r.Producer]
 	switch {
 	case r.Command == "PRODUCER":
@@ -57,11 +58,13 @@ func (a *analyzer) applyToProducer(c *conn, r *tap.Record) {
 			a.report(ruleProducerChurn, c, &p.handle, "%d producers in a row from this host sent one message each",
 				manyShortLived)
 		}
+
 		p.closed = true
 	case r.Command == "SEND":
 		if r.BadChecksum {
 			a.report(ruleChecksum, c, &p.handle, "SEND %d has a wrong checksum", r.Sequence)
 		}
+
 		p.sends = p.sends + 1
 		c.sends = c.sends + 1
 		c.inexact = c.inexact || len(p.pending) == maxTracked
@@ -86,6 +89,7 @@ func (a *analyzer) answerSend(c *conn, p *producer, r *tap.Record) {
 		if i >= 0 {
 			p.pending = slices.Delete(p.pending, i, i+1)
 		}
+
 		return
 	case i == 0, p.resumed:
 	case len(p.pending) == 0:
@@ -95,6 +99,7 @@ func (a *analyzer) answerSend(c *conn, p *producer, r *tap.Record) {
 		a.report(ruleReceiptOrder, c, &p.handle, "a receipt for sequence ID %d arrived, but %d is next",
 			r.Sequence, p.pending[0].sequence)
 	}
+
 	if i >= 0 {
 		p.pending = p.pending[i+1:]
 		p.resumed = false

@@ -66,9 +66,11 @@ func (t Totals) String() string {
 	for _, code := range slices.Sorted(maps.Keys(t.Findings)) {
 		codes = append(codes, fmt.Sprintf("%s: %d", code, t.Findings[code]))
 	}
+
 	if len(codes) > 0 {
 		s += " (" + strings.Join(codes, ", ") + ")"
 	}
+
 	return s
 }
 
@@ -82,6 +84,7 @@ func NewSession(w io.Writer, o Options) *Session {
 	case "mermaid":
 		s.printer = &diagram{w: w}
 	}
+
 	return s
 }
 
@@ -94,33 +97,40 @@ func (s *Session) Add(r tap.Record) error {
 			return fmt.Errorf("save: %w", err)
 		}
 	}
+
 	e := s.analyzer.apply(&r)
 	s.totals.Missed += r.Missed
 	if s.shows(&r, &e) {
 		if err := s.printer.record(&r, &e); err != nil {
 			return err
 		}
+
 		if isFrame(&r) {
 			s.totals.Frames++
 		}
 	}
+
 	for _, f := range e.findings {
 		if !tap.MatchAddress(s.opts.Client, f.address) || (f.topic != "" && !s.matchesTopic(f.topic, true)) {
 			continue
 		}
+
 		s.totals.Findings[f.Code]++
 		if f.Severity == violation {
 			s.totals.Violations++
 		} else {
 			s.totals.Warnings++
 		}
+
 		if err := s.printer.finding(r.Millis, f); err != nil {
 			return err
 		}
 	}
+
 	if s.opts.Count > 0 && s.totals.Frames >= int64(s.opts.Count) {
 		return ErrDone
 	}
+
 	return nil
 }
 
@@ -132,13 +142,16 @@ func (s *Session) Read(r io.Reader) error {
 		if errors.Is(err, io.EOF) && len(line) == 0 {
 			return nil
 		}
+
 		if err != nil && !errors.Is(err, io.EOF) && !errors.Is(err, bufio.ErrBufferFull) {
 			return err
 		}
+
 		var record tap.Record
 		if json.Unmarshal(line, &record) != nil || record.Kind == "" {
 			return fmt.Errorf("line %d is not a trace record", n)
 		}
+
 		if err := s.Add(record); err != nil {
 			return err
 		}
@@ -160,6 +173,7 @@ func (s *Session) shows(r *tap.Record, e *event) bool {
 	case r.Kind == tap.KindTick, !tap.MatchAddress(s.opts.Client, e.address), !s.matchesTopic(e.topic, e.pulsar):
 		return false
 	}
+
 	return len(s.opts.Commands) == 0 || slices.Contains(s.opts.Commands, r.Command)
 }
 
@@ -168,9 +182,12 @@ func (s *Session) matchesTopic(topic string, pulsar bool) bool {
 	if s.opts.Topic == "" || s.opts.Topic == topic {
 		return true
 	}
+
 	if !pulsar {
 		return s.name.MQTT != "" && topic != "" && filter.Match(s.name.MQTT, topic)
 	}
+
 	got, err := edge.ParseTopicName(topic)
+
 	return err == nil && (got == s.name.Topic || strings.HasPrefix(got.String(), s.name.Topic.String()+"-partition-"))
 }

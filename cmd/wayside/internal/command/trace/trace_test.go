@@ -44,10 +44,12 @@ func script(t testing.TB, text string) (file []byte) {
 			r.Kind = map[string]tap.Kind{">": tap.KindClient, "<": tap.KindBroker}[word]
 			r.Summary = summarize(t, command)
 		}
+
 		r.Millis = millis
 		r.Conn = conn
 		file = append(file, r.Line()...)
 	}
+
 	return file
 }
 
@@ -56,21 +58,25 @@ func summarize(t testing.TB, command string) wire.Summary {
 	if command == "garbage" {
 		return wire.Summarize([]byte{0xff}, nil, false)
 	}
+
 	command, damaged := strings.CutSuffix(command, "!")
 	var c pulsarpb.BaseCommand
 	if err := (prototext.UnmarshalOptions{AllowPartial: true}).Unmarshal([]byte(command), &c); err != nil {
 		t.Fatalf("%s: %v", command, err)
 	}
+
 	name, _, _ := strings.Cut(command, " ")
 	c.Type = pulsarpb.BaseCommand_Type(c.ProtoReflect().Descriptor().Fields().ByTextName(name).Number()).Enum()
 	entry, _ := wiretest.BuildPlain("p", 1, "", []byte("x"))
 	if damaged {
 		entry[len(entry)-1]++
 	}
+
 	frame, err := wire.AppendCommand(nil, &c)
 	if err != nil {
 		t.Fatalf("%s: %v", command, err)
 	}
+
 	return wire.Summarize(frame[8:], entry, false)
 }
 
@@ -81,7 +87,9 @@ func analyze(t *testing.T, file []byte, o Options) (string, Totals) {
 	if err := s.Read(bytes.NewReader(file)); err != nil && !errors.Is(err, ErrDone) {
 		t.Fatal(err)
 	}
+
 	totals, _ := s.Close()
+
 	return out.String(), totals
 }
 
@@ -141,6 +149,7 @@ func TestEachFindingIsReportedOnceAndOnlyWhenDue(t *testing.T) {
 		if !maps.Equal(totals.Findings, map[string]int{c.code: 1}) {
 			t.Errorf("want one finding %s, got:\n%s", c.code, out)
 		}
+
 		if out, totals := analyze(t, script(t, c.good), Options{}); len(totals.Findings) > 0 {
 			t.Errorf("%s: want no finding, got:\n%s", c.code, out)
 		}
@@ -154,9 +163,11 @@ func TestCountsFollowTheFramesUntilSomeAreMissed(t *testing.T) {
 		Commands: []string{"FLOW", "MESSAGE", "ACK"},
 	})
 	var got []string
+
 	for line := range strings.Lines(out) {
 		got = append(got, strings.TrimSpace(line[strings.LastIndex(line, "[")+1:]))
 	}
+
 	want := []string{
 		"t/s permits 100 unacked 0]", "t/s permits 99 unacked 1]", "t/s permits 98 unacked 2]",
 		"t/s permits 98 unacked 1]", "0.000 7 frames missed", "t/s permits ? unacked ?]",
@@ -164,6 +175,7 @@ func TestCountsFollowTheFramesUntilSomeAreMissed(t *testing.T) {
 	if !slices.Equal(got, want) {
 		t.Errorf("got %q, want %q", got, want)
 	}
+
 	for o, want := range map[*Options]int64{
 		{Topic: "other"}:      0,
 		{Client: "192.0.2.8"}: 0,
@@ -192,6 +204,7 @@ func TestOfficialClientsHaveNoFindings(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		if out, totals := analyze(t, file, Options{}); len(totals.Findings) > 0 || !strings.Contains(out, "> ACK") {
 			t.Errorf("%s: %v\n%s", client, totals, out)
 		}

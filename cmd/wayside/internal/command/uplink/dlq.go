@@ -52,17 +52,21 @@ func dlqListCommand(env *command.Env) *cobra.Command {
 		"list `N` messages, at most "+strconv.Itoa(api.MaxDeadLetterPage))
 	c.Flags().StringVar(&f.from, "from", "", "start at this message `ID`")
 	c.Flags().StringVar(&f.reason, "reason", "", "select only messages whose reason contains `TEXT`")
+
 	return env.Query(c, func(ctx context.Context, client *adminclient.Client, _ []string) (any, func(), error) {
 		if err := command.CheckCount(f.limit, api.MaxDeadLetterPage); err != nil {
 			return nil, nil, err
 		}
+
 		page, err := f.page(ctx, client, "", f.from, f.limit)
+
 		return page, func() {
 			if len(page.Messages) > 0 {
 				tty.Table(env.Stdout, "", deadLetterRows(page.Messages))
 			} else if page.Next == "" {
 				fmt.Fprintln(env.Stdout, "no dead letters")
 			}
+
 			if page.Next != "" {
 				fmt.Fprintf(env.Stdout, "more results: continue with --from %s\n", page.Next)
 			}
@@ -78,10 +82,12 @@ func deadLetterRows(all []api.DeadLetter) [][]string {
 		if d.Downlink {
 			topic = "cloud " + d.Topic
 		}
+
 		rows = append(rows, []string{
 			d.ID, topic, cmp.Or(d.Index, "-"), units.HumanBytes(int64(d.Size)), units.Seconds(d.AgeSeconds), d.Reason,
 		})
 	}
+
 	return rows
 }
 
@@ -101,6 +107,7 @@ func (f *dlqFlags) page(
 			v.Set(name, value)
 		}
 	}
+
 	return page, client.GetUplink(ctx, "dlq?"+v.Encode(), &page)
 }
 
@@ -113,12 +120,14 @@ func dlqShowCommand(env *command.Env) *cobra.Command {
 		Args:    command.Exactly("ID"),
 	}
 	f.add(c)
+
 	return env.Query(c, func(ctx context.Context, client *adminclient.Client, args []string) (any, func(), error) {
 		var d api.DeadLetter
 		err := client.GetUplink(ctx, "dlq/show?"+url.Values{"topic": {f.topic}, "id": args}.Encode(), &d)
 		if err != nil {
 			return nil, nil, err
 		}
+
 		return &d, func() { printDeadLetter(env, &d) }, nil
 	})
 }
@@ -144,16 +153,20 @@ func printDeadLetter(env *command.Env, d *api.DeadLetter) {
 	if d.Downlink {
 		rows = append(rows, []string{"direction", "downlink"})
 	}
+
 	if d.NotRetryable != "" {
 		rows = append(rows, []string{"retry", "not possible: " + d.NotRetryable})
 	}
+
 	for _, name := range slices.Sorted(maps.Keys(d.Properties)) {
 		rows = append(rows, []string{"property", name + "=" + d.Properties[name]})
 	}
+
 	kind := "text"
 	if d.Hex {
 		kind = "hex"
 	}
+
 	rows = append(rows, []string{"payload", fmt.Sprintf("%d bytes, first %d shown as %s:", d.Size, d.Shown, kind)})
 	tty.Table(env.Stdout, "", rows)
 	fmt.Fprintln(env.Stdout, d.Payload)
@@ -169,6 +182,7 @@ func dlqRetryCommand(env *command.Env) *cobra.Command {
 			"--all stops if the cloud is unreachable.",
 		Example: "  wayside uplink dlq retry 12:0 12:3\n  wayside uplink dlq retry --all --reason 'size limit'",
 	}
+
 	return dlqBatchCommand(env, c,
 		nil, func(ctx context.Context, client *adminclient.Client, topic string, ids []string) (done int, err error) {
 			var errs []error
@@ -178,16 +192,20 @@ func dlqRetryCommand(env *command.Env) *cobra.Command {
 				if err != nil {
 					return done, errors.Join(append(errs, err, errAbort)...)
 				}
+
 				if r.Reason != "" {
 					errs = append(errs, exit.New(exit.Failure, "retry failed, message kept", id, r.Reason))
 					if r.LinkDown {
 						return done, errors.Join(append(errs, errAbort)...)
 					}
+
 					continue
 				}
+
 				done++
 				fmt.Fprintf(env.Stdout, "%s: sent to %s\n", id, tty.Escape(r.Target))
 			}
+
 			return done, errors.Join(errs...)
 		})
 }
@@ -206,11 +224,13 @@ func dlqDropCommand(env *command.Env) *cobra.Command {
 			"WARNING: a dead letter did NOT reach the cloud (or this broker, if it came from a downlink), and never will. "+
 				"To resend it, use wayside uplink dlq retry.")
 	}
+
 	return dlqBatchCommand(env, c,
 		confirm, func(ctx context.Context, client *adminclient.Client, topic string, ids []string) (int, error) {
 			if err := client.PostUplink(ctx, "dlq/drop", api.Request{Topic: topic, IDs: ids}, nil); err != nil {
 				return 0, errors.Join(err, errAbort)
 			}
+
 			return len(ids), nil
 		})
 }
@@ -243,8 +263,10 @@ func dlqBatchCommand(
 		case len(args) > 0 && (f.all || f.reason != ""):
 			return command.UsageError(c, strings.Join(args, " "), "--all and --reason cannot be combined with IDs; ")
 		}
+
 		return nil
 	}
+
 	return env.Admin(c, func(ctx context.Context, client *adminclient.Client, args []string) error {
 		var errs []error
 		done := 0
@@ -256,6 +278,7 @@ func dlqBatchCommand(
 			if err != nil && (len(errs) < maxReportedFailures || errors.Is(err, errAbort)) {
 				errs = append(errs, err)
 			}
+
 			return !errors.Is(err, errAbort)
 		}
 		var listErr error
@@ -266,13 +289,16 @@ func dlqBatchCommand(
 			if err != nil {
 				return err
 			}
+
 			for _, groups := range pages {
 				if !process(groups) {
 					break
 				}
 			}
 		}
+
 		fmt.Fprintf(env.Stdout, "%s processed\n", units.Count(done, "message"))
+
 		return errors.Join(append(errs, listErr)...)
 	})
 }
@@ -286,15 +312,18 @@ func (f *dlqFlags) eachPage(
 		visit(map[string][]string{f.topic: ids})
 		return nil
 	}
+
 	for page := (api.DeadLetterPage{}); ; {
 		if page, err = f.page(ctx, client, page.NextTopic, page.Next, dlqPageSize); err != nil {
 			return err
 		}
+
 		groups := map[string][]string{}
 		for i := range page.Messages {
 			d := &page.Messages[i]
 			groups[d.DeadLetterTopic] = append(groups[d.DeadLetterTopic], d.ID)
 		}
+
 		if !visit(groups) || page.Next == "" {
 			return nil
 		}
@@ -311,11 +340,13 @@ func (f *dlqFlags) confirmedPages(
 		for _, group := range groups {
 			total += len(group)
 		}
+
 		return true
 	})
 	if err == nil && total > 0 {
 		err = confirm(ctx, total)
 	}
+
 	return pages, err
 }
 
@@ -329,5 +360,6 @@ func eachGroup(groups map[string][]string, do func(string, []string) (int, error
 			break
 		}
 	}
+
 	return done, err
 }

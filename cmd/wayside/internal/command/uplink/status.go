@@ -38,17 +38,20 @@ func statusCommand(env *command.Env) *cobra.Command {
 		Example: "  wayside uplink status",
 		Args:    command.NoArgs,
 	}
+
 	return env.Query(c, func(ctx context.Context, client *adminclient.Client, _ []string) (any, func(), error) {
 		s, err := fetchStatus(ctx, client)
 		if err != nil {
 			return nil, nil, err
 		}
+
 		r := report{Status: s, Unrouted: api.Unrouted{Topics: []string{}}}
 		if r.State != api.Off {
 			if err := client.GetUplink(ctx, "unrouted", &r.Unrouted); err != nil {
 				return nil, nil, err
 			}
 		}
+
 		return r, func() { printReport(env.Stdout, r) }, nil
 	})
 }
@@ -58,10 +61,12 @@ func fetchStatus(ctx context.Context, client *adminclient.Client) (*api.Status, 
 	if err != nil {
 		return nil, err
 	}
+
 	if s.Sections.Uplink == nil {
 		return nil, exit.New(exit.Unreachable, "invalid status response", client.URL,
 			"check that the address matches listen.admin")
 	}
+
 	return s.Sections.Uplink, nil
 }
 
@@ -71,6 +76,7 @@ func printReport(w io.Writer, r report) {
 		tty.Line(w, "", "no topic is forwarded; set uplink.url and uplink.routes, and restart the broker")
 		return
 	}
+
 	printLost(w, r.Missing)
 	printRecords(w, r.Records)
 	printAltered(w, r.Status)
@@ -82,8 +88,10 @@ func printReport(w io.Writer, r report) {
 		if except := r.ByRoute[i].Except; len(except) > 0 {
 			from += " except " + strings.Join(except, ", ")
 		}
+
 		routes[i+1] = append(routes[i+1], from, r.ByRoute[i].To)
 	}
+
 	topics := [][]string{{"TOPIC", "ROUTE", "CLOUD TOPIC", "STATE", "BACKLOG", "FORWARDED", "REASON"}}
 	for i := range r.Topics {
 		t := &r.Topics[i]
@@ -93,14 +101,17 @@ func printReport(w io.Writer, r report) {
 		} else if reason == "" && t.Lingering > 0 {
 			reason = "lingering"
 		}
+
 		topics = append(topics, []string{
 			command.ShortName(t.Topic), t.Route, strings.TrimPrefix(t.Target, "persistent://"),
 			string(t.State), fmt.Sprint(t.Backlog), fmt.Sprint(t.Sent), reason,
 		})
 	}
+
 	if r.Omitted > 0 {
 		topics = append(topics, []string{fmt.Sprintf("and %d more", r.Omitted)})
 	}
+
 	downlinks := [][]string{{"DOWNLINK FROM", "TO", "STATE"}}
 	for i := range r.Downlinks {
 		d := &r.Downlinks[i]
@@ -108,17 +119,22 @@ func printReport(w io.Writer, r report) {
 			strings.TrimPrefix(d.From, "persistent://"), command.ShortName(d.To), describeDownlink(d),
 		})
 	}
+
 	unrouted := [][]string{{"LOCAL ONLY: no route matches these topics"}}
 	for _, name := range r.Unrouted.Topics {
 		if name = command.ShortName(name); name == "mqtt" {
 			name += " (all other MQTT topics)"
 		}
+
 		unrouted = append(unrouted, []string{name})
 	}
+
 	if r.Unrouted.Omitted > 0 {
 		unrouted = append(unrouted, []string{fmt.Sprintf("and %d more", r.Unrouted.Omitted)})
 	}
+
 	tty.Tables(w, routes, topics, downlinks, unrouted)
+
 	for _, route := range r.ByRoute {
 		if route.Topics == 0 && r.Uncounted == 0 {
 			text := fmt.Sprintf("route %s matches no topic: from is %s; %s",
@@ -140,11 +156,13 @@ func suggestSource(from string, topics []string) string {
 		if name == local || missesNamespace {
 			return "did you mean " + namespace + local + "?"
 		}
+
 		known = append(known, short)
 		if local == "*" {
 			known = append(known, namespace+local)
 		}
 	}
+
 	return command.DidYouMean(from, known,
 		"that is normal until the topic's first message, or if another route has the same topics and target. "+
 			"MQTT topics need the key mqtt instead of from. A name without a namespace is in public/default, and * is the only wildcard")
@@ -159,6 +177,7 @@ func PrintStatus(w io.Writer, s *api.Status, problems edge.Problems) {
 	if s == nil {
 		return
 	}
+
 	printReason := func(reason string) {
 		isNew := !slices.ContainsFunc(problems, func(p edge.Problem) bool {
 			return strings.Contains(p.Message, reason)
@@ -169,13 +188,16 @@ func PrintStatus(w io.Writer, s *api.Status, problems edge.Problems) {
 	if s.State == api.Off {
 		return
 	}
+
 	printLost(w, s.Missing)
 	printRecords(w, s.Records)
 	printAltered(w, s)
 	printRoutes(w, s)
+
 	for _, text := range tty.Shown(w, unmatchedRoutes(s), 1) {
 		tty.Line(w, "", "%s", text)
 	}
+
 	topics := tty.Shown(w, s.Topics, shownTopics)
 	downlinks := tty.Shown(w, s.Downlinks, shownDownlinks)
 	for _, t := range topics {
@@ -183,18 +205,22 @@ func PrintStatus(w io.Writer, s *api.Status, problems edge.Problems) {
 		if tty.IsSummary(w) {
 			text = fmt.Sprintf("%s, backlog %d", t.State, t.Backlog)
 		}
+
 		tty.Line(w, "", "%s -> %s: %s", command.ShortName(t.Topic), command.ShortName(t.Target), text)
 		if t.Reason != "" && t.Reason != s.Reason {
 			printReason(t.Reason)
 		}
 	}
+
 	for _, d := range downlinks {
 		text := describeDownlink(&d)
 		if tty.IsSummary(w) {
 			text = fmt.Sprintf("%s, %d received", d.State, d.Received)
 		}
+
 		tty.Line(w, "", "%s <- %s: %s", command.ShortName(d.To), command.ShortName(d.From), command.ShortenNames(text))
 	}
+
 	if more := s.Omitted + len(s.Topics) - len(topics) + len(s.Downlinks) - len(downlinks); more > 0 {
 		tty.Line(w, "", "and %d more; see wayside uplink status", more)
 	}
@@ -207,6 +233,7 @@ func unmatchedRoutes(s *api.Status) (texts []string) {
 			texts = append(texts, "route "+route.Name+" matches no topic yet; see wayside uplink status")
 		}
 	}
+
 	return texts
 }
 
@@ -217,26 +244,32 @@ func printSummary(w io.Writer, s *api.Status, printReason func(string)) {
 		printOrphaned(w, s)
 		return
 	}
+
 	state := string(s.State)
 	if !s.Since.IsZero() && !tty.IsSummary(w) {
 		state += " since " + s.Since.String()
 	}
+
 	target := s.URL
 	if s.Proxy != "" {
 		target += " through " + s.Proxy
 	}
+
 	if !tty.IsSummary(w) {
 		target += " as " + s.EdgeID
 	}
+
 	tty.Line(w, "uplink", "%s, to %s", state, target)
 	if s.Reason != "" {
 		printReason(s.Reason)
 	} else if s.LastError != "" {
 		tty.Line(tty.Details(w), "", "recovered; last error at %s: %s", s.LastErrorAt, s.LastError)
 	}
+
 	for _, text := range s.Credentials {
 		tty.Line(tty.Details(w), "", "%s", text)
 	}
+
 	tty.Line(w, "", "backlog: %s (%s)%s%s", units.Count(int(s.Backlog), "message"), units.HumanBytes(s.BacklogBytes),
 		describeLingering(s.Lingering, 0), describeDrain(s.OldestAge, s.Rate, s.Drain))
 	tty.Line(w, "", "since start: %d forwarded, %d deduplicated, %d dead-lettered", s.Sent, s.Duplicates, s.DeadLetters)
@@ -248,6 +281,7 @@ func describeTopic(t *api.TopicStatus) string {
 	if t.RetrySeconds > 0 {
 		text += ", retry in " + units.Seconds(t.RetrySeconds)
 	}
+
 	return text + counted(t.Unread, "not yet compared with the filter") + counted(t.Repeated, "possibly duplicated") +
 		counted(t.Altered, "altered") + counted(t.DeadLetters, "dead-lettered")
 }
@@ -257,6 +291,7 @@ func counted(n int64, what string) string {
 	if n <= 0 {
 		return ""
 	}
+
 	return ", " + units.Count(n, "message") + " " + what
 }
 
@@ -265,9 +300,11 @@ func describeLingering(messages int64, seconds float64) (text string) {
 	if messages > 0 {
 		text = fmt.Sprintf(", %d lingering", messages)
 	}
+
 	if seconds > 0 {
 		text += " for up to " + units.Seconds(seconds)
 	}
+
 	return text
 }
 
@@ -277,12 +314,15 @@ func describeDrain(oldest, rate, drain float64) (text string) {
 	if oldest > 0 {
 		text += ", oldest " + units.Seconds(oldest)
 	}
+
 	if rate > 0 {
 		text += ", " + units.HumanBytes(int64(rate)) + "/s"
 	}
+
 	if drain >= 1 {
 		text += ", time to drain " + units.Seconds(drain)
 	}
+
 	return text
 }
 
@@ -291,9 +331,11 @@ func printLimits(w io.Writer, s *api.Status) {
 	if s.RateLimit > 0 {
 		tty.Line(w, "", "global rate limit: %s/s", units.HumanBytes(s.RateLimit))
 	}
+
 	for _, text := range describeDataCap(&s.DataCap) {
 		tty.Line(w, "", "%s", text)
 	}
+
 	printOrphaned(w, s)
 }
 
@@ -310,6 +352,7 @@ func printRoutes(w io.Writer, s *api.Status) {
 		tty.Table(w, tty.Indent, routeRows(s.ByRoute))
 		return
 	}
+
 	paused := slices.DeleteFunc(slices.Clone(s.ByRoute), func(r api.RouteStatus) bool { return r.PausedSince.IsZero() })
 	if len(paused) > 1 {
 		tty.Line(w, "", "%d routes paused; see wayside uplink status", len(paused))
@@ -329,15 +372,18 @@ func routeRows(all []api.RouteStatus) [][]string {
 		if r.RateLimit > 0 {
 			limit = units.HumanBytes(r.RateLimit) + "/s"
 		}
+
 		if !r.PausedSince.IsZero() {
 			paused = r.PausedSince.String()
 		}
+
 		rows = append(rows, []string{
 			routeLabel(r), string(r.State), strconv.Itoa(r.Topics), strconv.FormatInt(r.Backlog, 10),
 			units.HumanBytes(r.BacklogBytes),
 			units.HumanBytes(int64(r.Rate)) + "/s", limit, paused,
 		})
 	}
+
 	return rows
 }
 
@@ -350,6 +396,7 @@ func describeDataCap(c *api.DataCapStatus) (all []string) {
 		if c.Later > 0 {
 			text += fmt.Sprintf("; about %s of backlog must wait for the reset", units.HumanBytes(c.Later))
 		}
+
 		all = append(all, text)
 		if !c.ExhaustedAt.IsZero() {
 			all = append(all,
@@ -359,9 +406,11 @@ func describeDataCap(c *api.DataCapStatus) (all []string) {
 			all = append(all, "data cap forecast: "+units.HumanBytes(c.Forecast)+" by the reset")
 		}
 	}
+
 	if c.Schedule != "" {
 		all = append(all, "schedule: "+c.Schedule)
 	}
+
 	return all
 }
 
@@ -381,6 +430,7 @@ func printLost(w io.Writer, l *api.Losses) {
 	if l == nil {
 		return
 	}
+
 	var parts []string
 	sum := int64(0)
 	for reason := range edge.NumDropReasons {
@@ -389,6 +439,7 @@ func printLost(w io.Writer, l *api.Losses) {
 			parts = append(parts, fmt.Sprintf("%d %s", n, reason))
 		}
 	}
+
 	text := units.Count(int(sum), "message") + " dropped before forwarding (" + strings.Join(parts, ", ") + ")"
 	switch {
 	case l.GapError != "":
@@ -396,6 +447,7 @@ func printLost(w io.Writer, l *api.Losses) {
 	case l.Gaps > 0:
 		text += "; gap records are pending"
 	}
+
 	tty.Line(w, "", "%s", text)
 }
 
@@ -406,9 +458,11 @@ func printAltered(w io.Writer, s *api.Status) {
 		for _, kind := range slices.Sorted(maps.Keys(s.AlteredBy)) {
 			kinds = append(kinds, fmt.Sprintf("%d %s", s.AlteredBy[kind], kind))
 		}
+
 		tty.Line(w, "", "%s altered and marked with the property wayside.altered (%s)",
 			units.Count(int(s.Altered), "message"), strings.Join(kinds, ", "))
 	}
+
 	if s.LocalOnly > 0 {
 		tty.Line(w, "", "%s not forwarded because the producer disabled replication",
 			units.Count(int(s.LocalOnly), "message"))
@@ -420,10 +474,12 @@ func describeDownlink(d *api.DownlinkStatus) string {
 	if d.RetrySeconds > 0 {
 		text += ", retry in " + units.Seconds(d.RetrySeconds)
 	}
+
 	text += counted(d.DeadLetters, "dead-lettered (latest: "+d.DeadLetterReason+")") +
 		counted(d.Own, "from this device skipped") + counted(d.WithoutSchema, "stored without a schema")
 	if d.Reason != "" {
 		text += ": " + d.Reason
 	}
+
 	return text
 }

@@ -19,6 +19,7 @@ func TestStatusPrintsLostMessages(t *testing.T) {
 	if r := st.Report(100); r.Missing != nil {
 		t.Errorf("%+v", r.Missing)
 	}
+
 	st.Topics[0].Missing[edge.DropFull] = 3
 	st.Topics[1].Missing[edge.DropFull] = 4
 	st.Topics[1].Missing[edge.DropAge] = 1
@@ -66,8 +67,10 @@ func TestStatusPrintsUplink(t *testing.T) {
 		if err := errors.Join(err, json.Unmarshal(data, &r)); err != nil {
 			t.Fatal(err)
 		}
+
 		var out bytes.Buffer
 		PrintStatus(&out, &r, nil)
+
 		for _, want := range wants {
 			if !strings.Contains(out.String(), want) {
 				t.Errorf("lacks %q:\n%s", want, out.String())

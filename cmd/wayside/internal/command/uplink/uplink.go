@@ -46,6 +46,7 @@ func Command(env *command.Env) *cobra.Command {
 	})
 	routes := command.Group("routes", "Manage the backlog of former routes", routesMoveCommand(env),
 		routesDeleteCommand(env))
+
 	return command.Group("uplink", "Control the uplink of a running broker",
 		statusCommand(env), pause, resume, retry, rateCommand(env), routes, waitCommand(env), dlqCommand(env))
 }
@@ -53,6 +54,7 @@ func Command(env *command.Env) *cobra.Command {
 // routeCommand completes c as a command that calls the endpoint of its name, for one route or for all.
 func routeCommand(env *command.Env, outcome string, c *cobra.Command) *cobra.Command {
 	c.Args = command.AtMost(1, "ROUTE")
+
 	return env.Admin(c, func(ctx context.Context, client *adminclient.Client, args []string) error {
 		route := ""
 		if len(args) == 1 {
@@ -64,6 +66,7 @@ func routeCommand(env *command.Env, outcome string, c *cobra.Command) *cobra.Com
 		}
 
 		fmt.Fprintf(env.Stdout, "%s: %s\n", affectedRoutes(ctx, client, route), outcome)
+
 		return nil
 	})
 }
@@ -95,6 +98,7 @@ func rateCommand(env *command.Env) *cobra.Command {
 		Example: "  wayside uplink rate 64KiB\n  wayside uplink rate off",
 		Args:    command.Exactly("BYTES|off"),
 	}
+
 	return env.Admin(c, func(ctx context.Context, client *adminclient.Client, args []string) error {
 		limit := int64(0)
 		err := error(nil)
@@ -103,18 +107,23 @@ func rateCommand(env *command.Env) *cobra.Command {
 			if err == nil && limit < 1 {
 				err = errors.New("use off to remove the limit")
 			}
+
 			if err != nil {
 				return command.Invalid(args[0], err.Error())
 			}
 		}
+
 		if err := client.PostUplink(ctx, "rate", api.Request{Rate: &limit}, nil); err != nil {
 			return err
 		}
+
 		text := "no limit"
 		if limit > 0 {
 			text = "limited to " + units.HumanBytes(limit) + "/s"
 		}
+
 		fmt.Fprintf(env.Stdout, "all routes: %s, until the next reload or restart\n", text)
+
 		return nil
 	})
 }
@@ -150,6 +159,7 @@ func routesMoveCommand(env *command.Env) *cobra.Command {
 		if err := client.PostUplink(ctx, "routes/move", request, &moved); err != nil {
 			return nil, nil, err
 		}
+
 		return moved, env.Sentence("backlog of %s moved to %s%s",
 			api.DescribeBacklog(moved.Messages, moved.Unread), moved.Target,
 			counted(moved.Repeated, "possibly duplicated")), nil
@@ -168,22 +178,27 @@ func routesDeleteCommand(env *command.Env) *cobra.Command {
 		Args:    command.Exactly("ROUTE"),
 	}
 	yes := command.YesFlag(c)
+
 	return env.Query(c, func(ctx context.Context, client *adminclient.Client, args []string) (any, func(), error) {
 		var r api.OrphanedRoute
 		if err := client.GetUplink(ctx, "routes/orphaned?"+url.Values{"route": args}.Encode(), &r); err != nil {
 			return nil, nil, suggestRoute(ctx, client, args[0], err)
 		}
+
 		consequences := []string{"This discards " + describeKept(&r) + " that route " + r.Name + " no longer forwards."}
 		if r.Messages > 0 {
 			consequences = append(consequences,
 				"WARNING: that backlog did NOT reach the cloud on this route. wayside uplink status says how to forward it.")
 		}
+
 		if err := env.Confirm(ctx, *yes, "delete that backlog of route "+r.Name, consequences...); err != nil {
 			return nil, nil, err
 		}
+
 		if err := client.PostUplink(ctx, "routes/delete", api.Request{Route: args[0]}, &r); err != nil {
 			return nil, nil, err
 		}
+
 		return r, env.Sentence("kept backlog of route %s deleted, discarding %s", r.Name, describeKept(&r)), nil
 	})
 }
@@ -199,16 +214,20 @@ func suggestRoute(ctx context.Context, client *adminclient.Client, name string, 
 	if len(name) < 2 || client.GetUplink(ctx, "routes", &all) != nil { // any single character is close to any other
 		return err
 	}
+
 	var known []string
 	for _, r := range all.Routes {
 		known = append(known, r.Names()...)
 	}
+
 	for _, r := range all.OrphanedRoutes {
 		known = append(known, r.Name)
 	}
+
 	if setting.Suggest(name, known) == "" || slices.Contains(known, name) {
 		return err
 	}
+
 	return command.NotFound("route", name, known, "see wayside uplink status")
 }
 
@@ -233,34 +252,41 @@ func waitCommand(env *command.Env) *cobra.Command {
 	var limit time.Duration
 	c.Flags().Var((*command.Duration)(&limit), "timeout",
 		"fail after `DURATION`, such as 90s or 2h; 0 waits indefinitely")
+
 	return env.Admin(c, func(ctx context.Context, client *adminclient.Client, _ []string) error {
 		if limit > 0 {
 			var cancel context.CancelFunc
 			ctx, cancel = context.WithTimeout(ctx, limit)
 			defer cancel()
 		}
+
 		bar := tty.StartProgress(env.Stderr, "drain")
 		last, err := awaitDrain(ctx, client, bar)
 		bar.Stop()
 		if err != nil {
 			return err
 		}
+
 		if len(last.OrphanedRoutes) > 0 {
 			return orphanedError(last.OrphanedRoutes, client.URL)
 		}
+
 		if last.Backlog == 0 {
 			fmt.Fprintln(env.Stdout, "the uplink backlog is empty")
 		} else {
 			fmt.Fprintf(env.Stdout, "the backlog was forwarded, but clients keep publishing: %s lingering\n",
 				units.Count(last.Backlog, "newer message"))
 		}
+
 		page, err := new(dlqFlags).page(ctx, client, "", "", 1)
 		if err != nil || len(page.Messages) > 0 || page.Next != "" {
 			fmt.Fprintln(env.Stdout, "wayside uplink dlq list shows any messages that the cloud has refused")
 		}
+
 		for _, text := range unmatchedRoutes(last) {
 			fmt.Fprintln(env.Stdout, text)
 		}
+
 		return nil
 	})
 }
@@ -271,6 +297,7 @@ func orphanedError(routes []api.OrphanedRoute, brokerURL string) error {
 	for _, r := range routes {
 		errs = append(errs, exit.New(exit.Failure, "a backlog remains", brokerURL, daemon.DescribeOrphanedRoute(r)))
 	}
+
 	return errors.Join(errs...)
 }
 
@@ -281,11 +308,13 @@ func refusedObject(r *api.Status) string {
 			return t.Target + " at " + r.URL
 		}
 	}
+
 	for i := range r.Downlinks {
 		if d := &r.Downlinks[i]; d.Reason == r.Reason {
 			return d.From + " at " + r.URL
 		}
 	}
+
 	return r.URL
 }
 
@@ -333,11 +362,13 @@ func awaitDrain(ctx context.Context, client *adminclient.Client, bar *tty.Progre
 				detail = "waiting for the linger time: " + err.Error()
 			}
 		}
+
 		if r.Uncounted > 0 {
 			detail = "and " + units.Count(r.Uncounted, "topic") + " not counted yet; check the log if this persists"
 		} else if detail == "" && r.Drain > 0 {
 			detail = fmt.Sprint("about ", time.Duration(r.Drain+1)*time.Second)
 		}
+
 		peak = max(peak, r.BacklogBytes)
 		bar.Set(peak-r.BacklogBytes, peak)
 		bar.SetStatus(fmt.Sprintf("%s left  %s", units.HumanBytes(r.BacklogBytes), detail))

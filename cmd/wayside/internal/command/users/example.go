@@ -26,6 +26,7 @@ func (e *editor) printLogin(u *passwd.User, generated string, summary func()) er
 		if generated != "" {
 			fmt.Fprintln(e.Stdout, "Password:", generated)
 		}
+
 		if line := e.example(u, generated); line != "" {
 			fmt.Fprintf(e.Stdout, "\nTo try it:\n\n  %s\n", line)
 		}
@@ -41,10 +42,12 @@ func (e *editor) example(u *passwd.User, generated string) string {
 		if generated != "" {
 			words = slices.Insert(words, 0, "WAYSIDE_PASSWORD="+generated)
 		}
+
 		if e.configFlag != "" {
 			words = append(words, "-c", e.configFlag)
 		}
 	}
+
 	return edge.ShellLine(words...)
 }
 
@@ -57,14 +60,17 @@ func (e *editor) mosquittoPub(u *passwd.User, password string) []string {
 		if i < 0 {
 			return nil
 		}
+
 		topic = strings.NewReplacer("+", "test", "#", "test").Replace(u.MQTT[i])
 	}
+
 	listeners := e.cfg.Listeners()
 	for _, key := range []string{"listen.mqtt_tls", "listen.mqtt"} {
 		i := slices.IndexFunc(listeners, func(l config.ListenerSpec) bool { return l.Key == key })
 		if i < 0 {
 			continue
 		}
+
 		bound, port, _ := net.SplitHostPort(listeners[i].Address) // validated by config.Load
 		hosts := hostsOf(bound)
 		name := hosts[0]
@@ -72,9 +78,11 @@ func (e *editor) mosquittoPub(u *passwd.User, password string) []string {
 		if listeners[i].TLS {
 			name, trust = verifiedHost(e.cfg.TLS.CertFile, hosts)
 		}
+
 		return slices.Concat([]string{"mosquitto_pub", "-h", name, "-p", port}, trust,
 			[]string{"-u", u.Name, "-P", password, "-q", "1", "-t", topic, "-m", "hello"})
 	}
+
 	return nil
 }
 
@@ -86,6 +94,7 @@ func hostsOf(bound string) []string {
 	} else if bound != "" && !ip.IsUnspecified() {
 		return []string{bound}
 	}
+
 	return append(host.NetworkAddresses(), "localhost", "127.0.0.1")
 }
 
@@ -103,6 +112,8 @@ func verifiedHost(certFile string, hosts []string) (name string, trust []string)
 	default:
 		trust = []string{"--capath", "/etc/ssl/certs"}
 	}
+
 	covered := slices.DeleteFunc(slices.Clone(hosts), func(h string) bool { return leaf.VerifyHostname(h) != nil })
+
 	return slices.Concat(covered, leaf.DNSNames, hosts)[0], trust
 }

@@ -44,6 +44,7 @@ func Command(env *command.Env) *cobra.Command {
 	c := command.Group("users", "Add, list and remove the users who log in with a password",
 		e.addCommand(), e.listCommand(), e.passwdCommand(), e.setCommand(), e.removeCommand())
 	c.Long = "Edits auth.basic.htpasswd_file. A running broker needs no reload."
+
 	return c
 }
 
@@ -56,17 +57,22 @@ func (e *editor) complete(c *cobra.Command, run func(c *cobra.Command, name stri
 		if e.cfg, err = config.Load(e.ConfigFile(e.configFlag), nil, config.AssumeSecrets(e.LookupEnv)); err != nil {
 			return err
 		}
+
 		if e.path = e.cfg.Auth.PasswordFile; e.path == "" {
 			return exit.New(exit.Usage, "no password file is configured",
 				cmp.Or(e.cfg.Input.File, "no configuration file"),
 				"run wayside init, or pass -c with a configuration that sets auth.enabled and auth.basic.htpasswd_file")
 		}
+
 		if !e.cfg.Auth.Enabled {
 			e.Warn([]string{"auth.enabled is false, so the broker admits every client and ignores the users"})
 		}
+
 		name := strings.Join(args, "")
+
 		return e.explain(run(c, name), name)
 	}
+
 	return c
 }
 
@@ -82,6 +88,7 @@ func (e *editor) explain(err error, name string) error {
 	case errors.Is(err, fs.ErrPermission):
 		return exit.New(exit.Failure, "permission denied", e.path, "run the command with sudo")
 	}
+
 	return exit.New(exit.Failure, "cannot use the password file", e.path, exit.OSReason(err))
 }
 
@@ -104,23 +111,28 @@ func (e *editor) checkAccess(name string) error {
 	case e.access.IsRestricted() && slices.Contains(a.Superusers, name):
 		return command.Invalid(name, "this name is in auth.superuser_roles, so it cannot be restricted")
 	}
+
 	for _, f := range e.access.MQTT {
 		if err := filter.ValidateFilter(f); err != nil {
 			return command.Invalid("--mqtt "+f, err.Error())
 		}
+
 		if _, _, shared := filter.SplitShared(f); shared {
 			return command.Invalid("--mqtt "+f,
 				"omit $share and the group: a filter also permits its shared subscriptions")
 		}
 	}
+
 	for i, topic := range e.access.Topics {
 		parsed, err := edge.ParseTopicName(topic)
 		if base, _ := parsed.Partition(); err != nil || base != parsed || strings.ContainsAny(topic, "*#+") {
 			return command.Invalid("--topic "+topic,
 				"expected one topic, as NAME or TENANT/NAMESPACE/NAME; for MQTT topics use --mqtt")
 		}
+
 		e.access.Topics[i] = parsed.String()
 	}
+
 	return nil
 }
 
@@ -135,15 +147,19 @@ func (e *editor) newPassword(c *cobra.Command) (generated, hash string, err erro
 		generated, hash = auth.GeneratePassword()
 		return generated, hash, nil
 	}
+
 	ctx, cancel := e.SignalContext(c.Context())
 	defer cancel()
+
 	password, err := e.readPassword(ctx)
 	if err == nil {
 		hash, err = passwd.Hash(password)
 	}
+
 	if err != nil {
 		return "", "", command.Invalid("--password-stdin", err.Error())
 	}
+
 	return "", hash, nil
 }
 
@@ -153,16 +169,20 @@ func (e *editor) readPassword(ctx context.Context) (string, error) {
 		for line, err := range e.Lines(ctx, 1<<10) {
 			return string(line), err
 		}
+
 		return "", nil
 	}
+
 	password, err := tty.ReadSecret(ctx, e.Stdin, e.Stderr, "New password: ")
 	if err != nil {
 		return "", err
 	}
+
 	again, err := tty.ReadSecret(ctx, e.Stdin, e.Stderr, "Repeat it: ")
 	if err == nil && again != password {
 		err = errors.New("the passwords differ")
 	}
+
 	return password, err
 }
 
@@ -177,27 +197,33 @@ func (e *editor) addCommand() *cobra.Command {
 	}
 	e.addAccessFlags(c)
 	e.addPasswordFlag(c)
+
 	return e.complete(c, func(c *cobra.Command, name string) error {
 		if err := passwd.CheckName(name); err != nil {
 			return command.Invalid("NAME", err.Error())
 		}
+
 		if err := e.checkAccess(name); err != nil {
 			return err
 		}
+
 		password, hash, err := e.newPassword(c)
 		if err != nil {
 			return err
 		}
+
 		u := passwd.User{Name: name, Hash: hash, Access: e.access}
 		_, missing := os.Stat(e.path)
 		if err := passwd.Add(e.path, u); err != nil {
 			return err
 		}
+
 		data, err := os.Stat(e.cfg.Storage.Path)
 		if missing != nil && err == nil { // let the broker's group read a new file
 			// fails only without root, as for a broker in a home directory
 			_ = os.Lchown(e.path, -1, int(data.Sys().(*syscall.Stat_t).Gid))
 		}
+
 		return e.printLogin(&u, password, e.Sentence("Added user %s. Access: %s.", name, e.describe(name, e.access)))
 	})
 }
@@ -211,15 +237,18 @@ func (e *editor) passwdCommand() *cobra.Command {
 		Args:    command.Exactly("NAME"),
 	}
 	e.addPasswordFlag(c)
+
 	return e.complete(c, func(c *cobra.Command, name string) error {
 		password, hash, err := e.newPassword(c)
 		if err != nil {
 			return err
 		}
+
 		var changed passwd.User
 		if err := passwd.Change(e.path, name, func(u *passwd.User) { u.Hash = hash; changed = *u }); err != nil {
 			return err
 		}
+
 		return e.printLogin(&changed, password, e.Sentence("Changed the password of user %s.", name))
 	})
 }
@@ -235,18 +264,23 @@ func (e *editor) setCommand() *cobra.Command {
 	e.addAccessFlags(c)
 	ordinary := c.Flags().Bool("default", false,
 		"remove the restrictions and --admin, which leaves auth.default_permissions")
+
 	return e.complete(c, func(c *cobra.Command, name string) error {
 		if *ordinary == (e.access.Admin || e.access.IsRestricted()) {
 			return command.UsageError(c, name,
 				"pass either --default, or --admin, or any of --mqtt, --topic and --metrics; ")
 		}
+
 		if err := e.checkAccess(name); err != nil {
 			return err
 		}
+
 		if err := passwd.Change(e.path, name, func(u *passwd.User) { u.Access = e.access }); err != nil {
 			return err
 		}
+
 		access := e.describe(name, e.access)
+
 		return e.PrintResult(e.asJSON, result{Name: name, Access: e.access},
 			e.Sentence("Changed user %s. Access: %s.", name, access))
 	})
@@ -261,10 +295,12 @@ func (e *editor) removeCommand() *cobra.Command {
 		Example:    "  sudo wayside users remove boiler",
 		Args:       command.Exactly("NAME"),
 	}
+
 	return e.complete(c, func(_ *cobra.Command, name string) error {
 		if err := passwd.Remove(e.path, name); err != nil {
 			return err
 		}
+
 		return e.PrintResult(e.asJSON, result{Name: name}, e.Sentence("Removed user %s.", name))
 	})
 }
@@ -284,11 +320,13 @@ func (e *editor) listCommand() *cobra.Command {
 		Example: "  sudo wayside users list",
 		Args:    command.NoArgs,
 	}
+
 	return e.complete(c, func(*cobra.Command, string) error {
 		data, err := os.ReadFile(e.path)
 		if err != nil {
 			return err
 		}
+
 		byName := map[string]result{}
 		for u, err := range auth.ParseUsers(string(data)) {
 			entry := result{Name: u.Name, Access: u.Access}
@@ -296,8 +334,10 @@ func (e *editor) listCommand() *cobra.Command {
 				entry.Problem = err.Error()
 				e.Warn([]string{e.path + ": " + entry.Problem})
 			}
+
 			byName[u.Name] = entry
 		}
+
 		delete(byName, "")
 		all := []result{}
 		rows := [][]string{{"USER", "ACCESS"}}
@@ -307,9 +347,11 @@ func (e *editor) listCommand() *cobra.Command {
 			if entry.Problem == "" {
 				access = e.describe(name, entry.Access)
 			}
+
 			all = append(all, entry)
 			rows = append(rows, []string{name, access})
 		}
+
 		return e.PrintResult(e.asJSON, all, func() { tty.Table(e.Stdout, "", rows) })
 	})
 }
@@ -320,9 +362,11 @@ func (e *editor) describe(name string, a edge.Access) string {
 	for _, f := range a.MQTT {
 		parts = append(parts, "MQTT "+f)
 	}
+
 	for _, topic := range a.Topics {
 		parts = append(parts, "topic "+command.ShortName(topic))
 	}
+
 	if a.Metrics {
 		parts = append(parts, "metrics")
 	}
@@ -342,8 +386,10 @@ func (e *editor) describe(name string, a edge.Access) string {
 	default:
 		parts = []string{strings.ReplaceAll(strings.Trim(fmt.Sprint(defaults), "[]"), " ", " and ") + " on all topics"}
 	}
+
 	if hasACL {
 		parts = append(parts, "for MQTT, the permissions in mqtt.acl_file")
 	}
+
 	return strings.Join(parts, "; ")
 }

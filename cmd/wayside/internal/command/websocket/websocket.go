@@ -22,5 +22,6 @@ func printStatus(w io.Writer, sections console.Sections) error {
 			units.Count(s.Producers, "producer"), units.Count(s.Consumers, "consumer"),
 			units.Count(s.Readers, "reader"), s.Dropped)
 	}
+
 	return err
 }

@@ -62,6 +62,7 @@ func (m *Member) Metadata(protocol string) []byte {
 	if i := m.indexOf(protocol); i >= 0 {
 		return m.Protocols[i].Metadata
 	}
+
 	return nil
 }
 
@@ -161,6 +162,7 @@ func (g *Group) Join(now time.Time, r JoinRequest, reply func(JoinResult)) {
 		reply(JoinResult{Err: err, MemberID: r.MemberID})
 		return
 	}
+
 	if r.MemberID == "" {
 		r.MemberID = r.NewID
 		if r.RequireID {
@@ -168,14 +170,17 @@ func (g *Group) Join(now time.Time, r JoinRequest, reply func(JoinResult)) {
 			next.update(&r)
 			g.pending = append(g.pending, pendingMember{next.Member, now.Add(r.SessionTimeout)})
 			reply(JoinResult{Err: ErrMemberIDRequired, MemberID: r.NewID})
+
 			return
 		}
 	}
+
 	if m == nil {
 		g.removePending(r.MemberID)
 		m = &member{Member: Member{ID: r.MemberID}}
 		g.members = append(g.members, m)
 	}
+
 	changed := m.update(&r)
 	m.answerJoin(now, JoinResult{Err: ErrRebalancing, MemberID: m.ID}) // the client has given up on it
 	m.joinReply = reply
@@ -188,6 +193,7 @@ func (g *Group) Join(now time.Time, r JoinRequest, reply func(JoinResult)) {
 		m.answerJoin(now, g.joinResult(m))
 		return
 	}
+
 	g.rebalance(now)
 }
 
@@ -206,6 +212,7 @@ func (g *Group) checkJoin(m *member, r *JoinRequest) error {
 		!slices.ContainsFunc(r.Protocols, func(p Protocol) bool { return g.supports(p.Name, m) }):
 		return ErrInconsistentProtocol
 	}
+
 	return nil
 }
 
@@ -221,15 +228,18 @@ func (m *member) update(r *JoinRequest) bool {
 	if m.rebalanceTimeout <= 0 {
 		m.rebalanceTimeout = m.sessionTimeout
 	}
+
 	if slices.EqualFunc(m.Protocols, r.Protocols, func(a, b Protocol) bool {
 		return a.Name == b.Name && bytes.Equal(a.Metadata, b.Metadata)
 	}) {
 		return false
 	}
+
 	m.Protocols = make([]Protocol, len(r.Protocols))
 	for i, p := range r.Protocols {
 		m.Protocols[i] = Protocol{p.Name, bytes.Clone(p.Metadata)}
 	}
+
 	return true
 }
 
@@ -242,10 +252,12 @@ func (g *Group) Sync(
 	if err == nil && g.state == PreparingRebalance {
 		err = ErrRebalancing
 	}
+
 	if err != nil {
 		reply(SyncResult{Err: err})
 		return
 	}
+
 	m.answerSync(now, SyncResult{Err: ErrRebalancing}) // the client has given up on it
 	m.synced = true
 	m.syncReply = reply
@@ -255,6 +267,7 @@ func (g *Group) Sync(
 			m.Assignment = bytes.Clone(assignments[m.ID])
 		}
 	}
+
 	if g.state == Stable {
 		for _, m := range g.members {
 			m.answerSync(now, SyncResult{Assignment: m.Assignment})
@@ -268,6 +281,7 @@ func (g *Group) Heartbeat(now time.Time, id string, generation int32) error {
 	if err == nil && g.state == PreparingRebalance {
 		return ErrRebalancing
 	}
+
 	return err
 }
 
@@ -282,6 +296,7 @@ func (g *Group) CheckCommit(now time.Time, id string, generation int32) error {
 	case err == nil && g.state == CompletingRebalance:
 		return ErrRebalancing
 	}
+
 	return err
 }
 
@@ -295,7 +310,9 @@ func (g *Group) hearFrom(now time.Time, id string, generation int32) (*member, e
 	case generation != g.generation:
 		return nil, ErrIllegalGeneration
 	}
+
 	m.renewSession(now)
+
 	return m, nil
 }
 
@@ -305,7 +322,9 @@ func (g *Group) Leave(now time.Time, id string) error {
 	if !g.removePending(id) && !g.remove(now, func(m *member) bool { return m.ID == id }) {
 		return ErrUnknownMember
 	}
+
 	g.completeJoin(now)
+
 	return nil
 }
 
@@ -321,6 +340,7 @@ func (g *Group) Advance(now time.Time) {
 		case overdue && (g.state == PreparingRebalance || !m.synced):
 			return true
 		}
+
 		return !now.Before(m.expires)
 	})
 	g.completeJoin(now)
@@ -333,14 +353,18 @@ func (g *Group) remove(now time.Time, match func(*member) bool) bool {
 		if !match(m) {
 			return false
 		}
+
 		m.answerJoin(now, JoinResult{Err: ErrUnknownMember, MemberID: m.ID})
 		m.answerSync(now, SyncResult{Err: ErrUnknownMember})
+
 		return true
 	})
 	if len(g.members) == before {
 		return false
 	}
+
 	g.rebalance(now)
+
 	return true
 }
 
@@ -354,11 +378,13 @@ func (g *Group) removePending(id string) bool {
 func (g *Group) rebalance(now time.Time) {
 	if g.state != PreparingRebalance {
 		g.enterPhase(now, PreparingRebalance)
+
 		for _, m := range g.members {
 			m.Assignment = nil
 			m.answerSync(now, SyncResult{Err: ErrRebalancing})
 		}
 	}
+
 	g.completeJoin(now)
 }
 
@@ -368,6 +394,7 @@ func (g *Group) enterPhase(now time.Time, state State) {
 	for _, m := range g.members {
 		timeout = max(timeout, m.rebalanceTimeout)
 	}
+
 	g.state = state
 	g.deadline = now.Add(timeout)
 }
@@ -379,19 +406,24 @@ func (g *Group) completeJoin(now time.Time) {
 		slices.ContainsFunc(g.members, func(m *member) bool { return m.joinReply == nil }) {
 		return
 	}
+
 	if len(g.members) == 0 {
 		g.generation++
 		g.state = Empty
 		g.protocol = ""
 		g.members = nil
+
 		return
 	}
+
 	if len(g.pending) > 0 && now.Before(g.deadline) {
 		return
 	}
+
 	g.generation++
 	g.protocol = g.selectProtocol()
 	g.enterPhase(now, CompletingRebalance)
+
 	for _, m := range g.members {
 		m.synced = false
 		m.answerJoin(now, g.joinResult(m))
@@ -403,15 +435,18 @@ func (g *Group) completeJoin(now time.Time) {
 func (g *Group) selectProtocol() string {
 	votes := map[string]int{}
 	var candidates []string
+
 	for _, p := range g.members[0].Protocols {
 		if g.supports(p.Name, nil) {
 			candidates = append(candidates, p.Name)
 		}
 	}
+
 	for _, m := range g.members {
 		i := slices.IndexFunc(m.Protocols, func(p Protocol) bool { return slices.Contains(candidates, p.Name) })
 		votes[m.Protocols[i].Name]++
 	}
+
 	return slices.MaxFunc(candidates, func(a, b string) int { return votes[a] - votes[b] })
 }
 
@@ -425,6 +460,7 @@ func (g *Group) joinResult(m *member) JoinResult {
 	if m == g.members[0] {
 		r.Members = g.Members()
 	}
+
 	return r
 }
 
@@ -432,6 +468,7 @@ func (g *Group) find(id string) *member {
 	if i := slices.IndexFunc(g.members, func(m *member) bool { return m.ID == id }); i >= 0 {
 		return g.members[i]
 	}
+
 	return nil
 }
 
@@ -457,6 +494,7 @@ func (g *Group) Members() []Member {
 	for i, m := range g.members {
 		list[i] = m.Member
 	}
+
 	return list
 }
 
@@ -465,6 +503,7 @@ func (g *Group) Pending() (list []Member) {
 	for _, p := range g.pending {
 		list = append(list, p.Member)
 	}
+
 	return list
 }
 
@@ -480,9 +519,11 @@ func (g *Group) Bytes() int64 {
 	for _, m := range g.members {
 		n += m.bytes()
 	}
+
 	for _, p := range g.pending {
 		n += p.bytes()
 	}
+
 	return n
 }
 
@@ -500,10 +541,12 @@ func (g *Group) Growth(r *JoinRequest) int64 {
 	if r.MemberID == "" {
 		next.ID = r.NewID
 	}
+
 	n := next.bytes() + int64(max(0, len(r.ProtocolType)-len(g.protocolType)))
 	if m := g.find(r.MemberID); m != nil {
 		n -= m.bytes() - int64(len(m.Assignment))
 	}
+
 	return n
 }
 
@@ -512,5 +555,6 @@ func (m *Member) bytes() int64 {
 	for _, p := range m.Protocols {
 		n += protocolBytes + len(p.Name) + len(p.Metadata)
 	}
+
 	return int64(n)
 }

@@ -35,6 +35,7 @@ func (a *answer[T]) set(r T) {
 	if a.result != nil {
 		a.t.Fatalf("second reply %+v after %+v", r, *a.result)
 	}
+
 	a.result = &r
 }
 
@@ -43,6 +44,7 @@ func (a *answer[T]) get() T {
 	if a.result == nil {
 		a.t.Fatal("the request is still waiting")
 	}
+
 	return *a.result
 }
 
@@ -59,13 +61,16 @@ func (s *scenario) request(name string, protocols ...string) JoinRequest {
 	if s.find(name) != nil {
 		r.MemberID = name
 	}
+
 	if protocols == nil {
 		protocols = []string{"range"}
 	}
+
 	for _, p := range protocols {
 		name, metadata, _ := strings.Cut(p, "=")
 		r.Protocols = append(r.Protocols, Protocol{name, []byte(metadata)})
 	}
+
 	return r
 }
 
@@ -86,8 +91,10 @@ func (s *scenario) sync(name string, assignments ...string) *answer[SyncResult] 
 		id, value, _ := strings.Cut(a, "=")
 		byID[id] = []byte(value)
 	}
+
 	a := &answer[SyncResult]{t: s.t}
 	s.Sync(s.now, name, s.generation, byID, a.set)
+
 	return a
 }
 
@@ -97,8 +104,10 @@ func completing(t *testing.T, names ...string) *scenario {
 	for _, name := range names {
 		s.join(name)
 	}
+
 	s.join(names[0])
 	s.expect(CompletingRebalance, names...)
+
 	return s
 }
 
@@ -107,7 +116,9 @@ func stable(t *testing.T, names ...string) *scenario {
 	for _, name := range names {
 		s.sync(name)
 	}
+
 	s.expect(Stable, names...)
+
 	return s
 }
 
@@ -116,6 +127,7 @@ func (s *scenario) pass(d time.Duration, alive ...string) {
 	for range d / time.Second {
 		s.now = s.now.Add(time.Second)
 		s.Advance(s.now)
+
 		for _, name := range alive {
 			s.heartbeat(name)
 		}
@@ -130,6 +142,7 @@ func (s *scenario) expect(state State, members ...string) {
 	for _, m := range s.Members() {
 		got = append(got, m.ID)
 	}
+
 	if s.State() != state || !slices.Equal(got, members) {
 		s.t.Fatalf("group is %v with %v, want %v with %v", s.State(), got, state, members)
 	}
@@ -273,6 +286,7 @@ func TestProtocolIsChosenByVote(t *testing.T) {
 		for i, protocols := range members {
 			s.join(fmt.Sprint(i), strings.Fields(protocols)...)
 		}
+
 		equal(t, s.join("0", strings.Fields(members[0])...).get().Protocol, want)
 	}
 }
@@ -301,6 +315,7 @@ func TestInvalidJoinLeavesGroupAlone(t *testing.T) {
 		equal(t, s.send(r).get().Err, tc.want)
 		s.expect(Stable, "a")
 	}
+
 	for _, timeout := range []time.Duration{MinSessionTimeout, MaxSessionTimeout} {
 		s := newScenario(t)
 		r := s.request("a")
@@ -316,6 +331,7 @@ func TestFullGroupRefusesOnlyNewMembers(t *testing.T) {
 		r.RequireID = i%2 == 0
 		s.send(r)
 	}
+
 	equal(t, s.join("b").get().Err, ErrFull)
 	s.join("a").waiting()
 }
@@ -398,11 +414,14 @@ func TestEveryRandomRequestIsAnsweredOnce(t *testing.T) {
 				s.pass(time.Duration(random.IntN(12))*time.Second, name)
 			}
 		}
+
 		s.pass(2 * rebalance)
 		s.expect(Empty)
+
 		for _, a := range joins {
 			a.get()
 		}
+
 		for _, a := range syncs {
 			a.get()
 		}

@@ -84,12 +84,14 @@ func PeekSequence(data []byte) (Batch, bool) {
 	if len(data) < HeaderSize {
 		return Batch{}, false
 	}
+
 	be := binary.BigEndian
 	b := Batch{
 		ProducerID:    int64(be.Uint64(data[producerIDAt:])),
 		ProducerEpoch: int16(be.Uint16(data[producerEpochAt:])),
 		BaseSequence:  int32(be.Uint32(data[baseSequenceAt:])),
 	}
+
 	return b, b.ProducerID >= 0 && b.ProducerEpoch >= 0 && b.BaseSequence >= 0
 }
 
@@ -102,9 +104,11 @@ func Parse(data []byte) (Batch, error) {
 			fmt.Errorf("%w: message format %d is not supported; configure the client for Kafka 0.11 or later",
 				ErrInvalid, data[magicAt])
 	}
+
 	if len(data) < HeaderSize || data[magicAt] != magic {
 		return Batch{}, fmt.Errorf("%w: %d bytes without a valid header", ErrCorrupt, len(data))
 	}
+
 	size := leaderEpochAt + int64(be.Uint32(data[lengthAt:]))
 	switch {
 	case size < HeaderSize || size > int64(len(data)):
@@ -114,6 +118,7 @@ func Parse(data []byte) (Batch, error) {
 	case size < int64(len(data)):
 		return Batch{}, fmt.Errorf("%w: a request may have only one batch per partition", ErrInvalid)
 	}
+
 	attributes := be.Uint16(data[attributesAt:])
 	lastOffsetDelta := int32(be.Uint32(data[lastOffsetDeltaAt:]))
 	b, sequenced := PeekSequence(data)
@@ -140,6 +145,7 @@ func Parse(data []byte) (Batch, error) {
 		return Batch{}, fmt.Errorf("%w: producer %d has epoch %d and sequence %d",
 			ErrInvalid, b.ProducerID, b.ProducerEpoch, b.BaseSequence)
 	}
+
 	return b, nil
 }
 
@@ -173,6 +179,7 @@ func (b *Batch) walk(plain []byte, omit int64, visit func(record) error) error {
 				in.Fail()
 			}
 		}
+
 		switch {
 		case in.Failed() || headers < 0 || len(in.Rest) > 0:
 			return fmt.Errorf("%w: record %d of %d is missing or malformed", ErrCorrupt, i+1, b.Count)
@@ -181,14 +188,17 @@ func (b *Batch) walk(plain []byte, omit int64, visit func(record) error) error {
 		case int64(i) < omit:
 			continue
 		}
+
 		r.headerCount = int(headers)
 		if err := visit(r); err != nil {
 			return err
 		}
 	}
+
 	if len(all.Rest) > 0 {
 		return fmt.Errorf("%w: %d bytes follow the last of %d records", ErrCorrupt, len(all.Rest), b.Count)
 	}
+
 	return nil
 }
 
@@ -202,6 +212,7 @@ func (r *reader) bytes() []byte {
 	if n := r.IntBetween(-1, math.MaxInt32); n >= 0 {
 		return r.Take(int(n))
 	}
+
 	return nil
 }
 
@@ -210,5 +221,6 @@ func (r *reader) uint32(order binary.ByteOrder) uint32 {
 	if b := r.Take(4); b != nil {
 		return order.Uint32(b)
 	}
+
 	return 0
 }

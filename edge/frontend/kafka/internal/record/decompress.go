@@ -60,12 +60,14 @@ func (c *Converter) decompress(b *Batch, mem budget) (plain []byte, err error) {
 	case codecZstd:
 		plain, err = c.decodeZstd(b.records, mem)
 	}
+
 	switch {
 	case len(plain) > mem.limit || errors.Is(err, ErrTooLarge):
 		return nil, TooLarge(mem.limit)
 	case err != nil:
 		return nil, fmt.Errorf("%w: %s: %w", ErrCorrupt, b.codec, err)
 	}
+
 	return plain, nil
 }
 
@@ -87,11 +89,14 @@ func (c *Converter) decodeGzip(src []byte, mem budget) ([]byte, error) {
 	if len(src) < 4 {
 		return nil, errFraming
 	}
+
 	if c.gzip == nil {
 		c.gzip = new(gzip.Reader)
 	}
+
 	var in bytes.Reader
 	defer in.Reset(nil) // c.gzip must not keep the request in memory
+
 	size := min(uint64(binary.LittleEndian.Uint32(src[len(src)-4:])), maxRatio*uint64(len(src)))
 	// The additional byte lets the reader reach the end of the input and verify the checksum.
 	return decodeGrowing(size+1, mem.limit+1, mem, func(dst []byte) ([]byte, error) {
@@ -99,6 +104,7 @@ func (c *Converter) decodeGzip(src []byte, mem budget) ([]byte, error) {
 		if err := c.gzip.Reset(&in); err != nil {
 			return nil, err
 		}
+
 		for len(dst) < cap(dst) {
 			n, err := c.gzip.Read(dst[len(dst):cap(dst)])
 			dst = dst[:len(dst)+n]
@@ -108,6 +114,7 @@ func (c *Converter) decodeGzip(src []byte, mem budget) ([]byte, error) {
 				return nil, err
 			}
 		}
+
 		return nil, ErrTooLarge
 	})
 }
@@ -119,6 +126,7 @@ func (c *Converter) decodeZstd(src []byte, mem budget) ([]byte, error) {
 	if err := header.Decode(src); err != nil {
 		return nil, err
 	}
+
 	guess := 8 * uint64(len(src))
 	if header.HasFCS {
 		guess = header.FrameContentSize
@@ -126,20 +134,24 @@ func (c *Converter) decodeZstd(src []byte, mem budget) ([]byte, error) {
 			return nil, ErrTooLarge
 		}
 	}
+
 	if c.zstd == nil {
 		d, err := zstd.NewReader(nil, zstd.WithDecoderConcurrency(1), zstd.WithDecoderLowmem(true),
 			zstd.WithDecodeAllCapLimit(true))
 		if err != nil {
 			return nil, err
 		}
+
 		c.zstd = d
 	}
+
 	return decodeGrowing(guess, mem.limit+maxBlock, mem, func(dst []byte) ([]byte, error) {
 		plain, err := c.zstd.DecodeAll(src, dst)
 		// The decoder has no distinct error for a block that does not fit.
 		if errors.Is(err, zstd.ErrDecoderSizeExceeded) || (err != nil && len(plain)+maxBlock > cap(dst)) {
 			return nil, ErrTooLarge
 		}
+
 		return plain, err
 	})
 }
@@ -156,18 +168,22 @@ func decodeSnappy(src []byte, mem budget) ([]byte, error) {
 		case n > mem.limit-size:
 			return ErrTooLarge
 		}
+
 		size += n
+
 		return nil
 	})
 	if err != nil {
 		return nil, err
 	}
+
 	plain := mem.alloc(size, 0)
 	err = walkSnappy(src, func(block []byte) error {
 		out, err := snappy.Decode(plain[len(plain):size], block)
 		plain = plain[:len(plain)+len(out)]
 		return err
 	})
+
 	return plain, err
 }
 
@@ -178,17 +194,21 @@ func walkSnappy(src []byte, visit func(block []byte) error) error {
 	if !framed {
 		return visit(src)
 	}
+
 	in := newReader(rest)
 	in.Take(8)
+
 	for len(in.Rest) > 0 {
 		block := in.Take(int(in.uint32(binary.BigEndian)))
 		if in.Failed() {
 			return errFraming
 		}
+
 		if err := visit(block); err != nil {
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -202,28 +222,36 @@ func decodeLZ4(src []byte, mem budget) ([]byte, error) {
 		if compressed {
 			n, ok = lz4BlockSize(block)
 		}
+
 		if !ok {
 			return lz4.ErrInvalidSourceShortBuffer
 		}
+
 		size += n
+
 		return nil
 	})
 	if err != nil {
 		return nil, err
 	}
+
 	if size > int64(mem.limit) {
 		return nil, ErrTooLarge
 	}
+
 	plain := mem.alloc(int(size), 0)
 	err = walkLZ4(src, func(block []byte, compressed bool) error {
 		if !compressed {
 			plain = append(plain, block...)
 			return nil
 		}
+
 		n, err := lz4.UncompressBlockWithDict(block, plain[len(plain):cap(plain)], plain) // blocks may be linked
 		plain = plain[:len(plain)+n]
+
 		return err
 	})
+
 	return plain, err
 }
 
@@ -240,6 +268,7 @@ func walkLZ4(src []byte, visit func(block []byte, compressed bool) error) error 
 	if ok, _ := lz4.ValidFrameHeader(src); !ok || !bytes.HasPrefix(src, []byte(frameMagic)) {
 		return errFraming
 	}
+
 	in := newReader(src)
 	flags := src[len(frameMagic)]
 	skipIf := func(flag byte, n int) {
@@ -249,21 +278,26 @@ func walkLZ4(src []byte, visit func(block []byte, compressed bool) error) error 
 	}
 	in.Take(len(frameMagic) + 3) // the flags, the block size and the header's checksum follow
 	skipIf(contentSize, 8)
+
 	for {
 		size := in.uint32(binary.LittleEndian)
 		block := in.Take(int(size &^ uncompressed))
 		if size == 0 || in.Failed() {
 			break
 		}
+
 		if err := visit(block, size&uncompressed == 0); err != nil {
 			return err
 		}
+
 		skipIf(blockChecksum, 4)
 	}
+
 	skipIf(contentChecksum, 4)
 	if in.Failed() || len(in.Rest) > 0 || flags&dictionary != 0 {
 		return errFraming
 	}
+
 	return nil
 }
 
@@ -279,9 +313,11 @@ func lz4BlockSize(block []byte) (size int64, ok bool) {
 			if b == nil {
 				break
 			}
+
 			n = n + int64(b[0])
 			more = b[0] == 255
 		}
+
 		return n
 	}
 	for len(in.Rest) > 0 && !in.Failed() {
@@ -292,5 +328,6 @@ func lz4BlockSize(block []byte) (size int64, ok bool) {
 			size += minMatch + length(token&15)
 		}
 	}
+
 	return size, !in.Failed()
 }

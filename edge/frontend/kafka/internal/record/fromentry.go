@@ -24,14 +24,17 @@ func Sizes(e *edge.Entry, limit int) (batch, scratch int) {
 	if parseEntry(&m, e) != nil {
 		return 0, 0
 	}
+
 	payload := len(m.Payload)
 	if m.Compression != pulsarpb.CompressionType_NONE {
 		if int64(m.UncompressedSize) > int64(max(limit, len(e.Data))) {
 			return 0, 0
 		}
+
 		payload = int(m.UncompressedSize)
 		scratch = int(m.UncompressedSize)
 	}
+
 	return HeaderSize + len(m.Metadata) + payload + maxRecordGrowth*int(e.Meta.Messages), scratch
 }
 
@@ -46,10 +49,12 @@ func AppendBatch(dst []byte, e *edge.Entry, batches *wire.BatchReader, limit int
 	if err := parseEntry(&m, e); err != nil {
 		return dst, err
 	}
+
 	it, err := batches.Iterate(&m, max(limit, len(e.Data)))
 	if err != nil {
 		return dst, fmt.Errorf("%w: %w", ErrUnreadable, err)
 	}
+
 	start := len(dst)
 	dst = append(dst, make([]byte, HeaderSize)...)
 	h := header{first: int64(e.Index), last: int64(e.LastIndex()), baseTimestamp: -1, maxTimestamp: -1}
@@ -58,18 +63,23 @@ func AppendBatch(dst []byte, e *edge.Entry, batches *wire.BatchReader, limit int
 		if s.CompactedOut {
 			continue
 		}
+
 		timestamp, properties := timestampOf(s, m.PublishTime)
 		if h.count == 0 {
 			h.baseTimestamp = timestamp
 		}
+
 		h.count = h.count + 1
 		h.maxTimestamp = max(h.maxTimestamp, timestamp)
 		dst = appendRecord(dst, s, timestamp-h.baseTimestamp, properties)
 	}
+
 	if h.count == 0 {
 		return dst[:start], fmt.Errorf("%w: compaction has removed all its messages", ErrUnreadable)
 	}
+
 	h.put(dst[start:])
+
 	return dst, nil
 }
 
@@ -87,6 +97,7 @@ func AppendGap(dst []byte, first, last int64) []byte {
 	dst = appendRecord(append(dst, make([]byte, HeaderSize)...), &marker, 0, nil)
 	binary.BigEndian.PutUint16(dst[start+attributesAt:], controlFlag)
 	header{first: first - 1, last: last, baseTimestamp: -1, maxTimestamp: -1, count: 1}.put(dst[start:])
+
 	return dst
 }
 
@@ -103,6 +114,7 @@ func parseEntry(m *wire.Message, e *edge.Entry) error {
 	case m.NumMessages != e.Meta.Messages:
 		return fmt.Errorf("%w: it has %d messages and %d indexes", ErrUnreadable, m.NumMessages, e.Meta.Messages)
 	}
+
 	return nil
 }
 
@@ -137,11 +149,13 @@ func timestampOf(s *wire.SingleMessage, publishTime int64) (int64, []wire.Proper
 	if s.EventTime > 0 {
 		return s.EventTime, s.Properties
 	}
+
 	if len(s.Properties) > 0 && string(s.Properties[0].Key) == timestampProperty {
 		if t, err := strconv.ParseInt(string(s.Properties[0].Value), 10, 64); err == nil && t <= 0 {
 			return t, s.Properties[1:]
 		}
 	}
+
 	return max(publishTime, -1), s.Properties
 }
 
@@ -158,15 +172,18 @@ func appendRecord(dst []byte, s *wire.SingleMessage, timestampDelta int64, prope
 	default:
 		dst = appendBytes(dst, s.Key)
 	}
+
 	if s.NullValue {
 		dst = appendNull(dst)
 	} else {
 		dst = appendBytes(dst, s.Payload)
 	}
+
 	dst = binary.AppendVarint(dst, int64(len(properties)))
 	for _, p := range properties {
 		dst = appendHeader(dst, p)
 	}
+
 	// Move the record if its length needs more than one byte.
 	var buf [binary.MaxVarintLen64]byte
 	end := len(dst)
@@ -175,7 +192,9 @@ func appendRecord(dst []byte, s *wire.SingleMessage, timestampDelta int64, prope
 		dst = append(dst, length[1:]...)
 		copy(dst[start+len(length):], dst[start+1:end])
 	}
+
 	copy(dst[start:], length)
+
 	return dst
 }
 
@@ -185,6 +204,7 @@ func decodeKey(key []byte) []byte {
 	if err != nil {
 		return key
 	}
+
 	return decoded
 }
 
@@ -193,11 +213,13 @@ func appendHeader(dst []byte, p wire.Property) []byte {
 	if name, ok := bytes.CutSuffix(p.Key, []byte(nullSuffix)); ok && len(p.Value) == 0 {
 		return appendNull(appendBytes(dst, name))
 	}
+
 	if name, ok := bytes.CutSuffix(p.Key, []byte(base64Suffix)); ok {
 		if value, err := base64.StdEncoding.AppendDecode(nil, p.Value); err == nil {
 			return appendBytes(appendBytes(dst, name), value)
 		}
 	}
+
 	return appendBytes(appendBytes(dst, p.Key), p.Value)
 }
 

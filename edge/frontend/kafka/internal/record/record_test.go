@@ -62,6 +62,7 @@ func compressors() []compressor {
 			w := open(&out)
 			w.Write(plain)
 			w.Close()
+
 			return out.Bytes()
 		}
 	}
@@ -76,6 +77,7 @@ func compressors() []compressor {
 	}
 	zstdWriter, _ := zstd.NewWriter(nil, zstd.WithEncoderConcurrency(1), zstd.WithEncoderLevel(zstd.SpeedFastest),
 		zstd.WithWindowSize(1<<18))
+
 	return []compressor{
 		{"none", codecNone, slices.Clone[[]byte]},
 		{"gzip", codecGzip, gzipped},
@@ -91,6 +93,7 @@ func compressors() []compressor {
 				block := snappy.Encode(nil, part)
 				out = append(binary.BigEndian.AppendUint32(out, uint32(len(block))), block...)
 			}
+
 			return out
 		}},
 		{"lz4", codecLZ4, lz4Frame(lz4.BlockSizeOption(lz4.Block64Kb), lz4.ChecksumOption(false))},
@@ -105,6 +108,7 @@ func compressors() []compressor {
 			zstdWriter.Write(b)
 			zstdWriter.Flush()
 			zstdWriter.Close()
+
 			return out.Bytes()
 		}},
 	}
@@ -123,6 +127,7 @@ func encodeRecords(records ...testRecord) (out []byte) {
 		k.Length = int32(len(k.AppendTo(nil)) - 1)
 		out = k.AppendTo(out)
 	}
+
 	return out
 }
 
@@ -139,9 +144,11 @@ func encodeBatch(c codec, count int, records []byte, changes ...func(*kmsg.Recor
 	for _, change := range changes {
 		change(&b)
 	}
+
 	b.Length = int32(49 + len(b.Records))
 	out := b.AppendTo(nil)
 	binary.BigEndian.PutUint32(out[17:], crc32.Checksum(out[21:], crc32.MakeTable(crc32.Castagnoli)))
+
 	return out
 }
 
@@ -151,12 +158,15 @@ func convert(c *Converter, data []byte, limit int) (entry []byte, charged int64,
 	if err != nil {
 		return nil, 0, err
 	}
+
 	lease := memory.NewLimiter(32<<20).ForceAcquire(memory.PoolPublish, 0)
 	defer lease.Release()
+
 	entries, err := c.Entries(&b, Origin{Producer: "p", Sequence: 7, Received: 99}, Limits{limit, limit, limit}, &lease)
 	if len(entries) > 0 {
 		entry = entries[0]
 	}
+
 	return entry, lease.Bytes(), err
 }
 
@@ -166,6 +176,7 @@ func stored(t fataler, data []byte) *edge.Entry {
 	if err != nil {
 		t.Fatalf("parse entry: %v", err)
 	}
+
 	return &edge.Entry{Index: 1000, Meta: inproc.EntryMetadata(&m), Data: data}
 }
 
@@ -174,24 +185,29 @@ func fetch(t fataler, data []byte) (records []testRecord) {
 	t.Helper()
 	var batches wire.BatchReader
 	defer batches.Close()
+
 	e := stored(t, data)
 	out, err := AppendBatch([]byte("x"), e, &batches, testLimit)
 	if err != nil {
 		t.Fatalf("AppendBatch: %v", err)
 	}
+
 	out = out[1:]
 	if most, _ := Sizes(e, testLimit); len(out) > most {
 		t.Fatalf("the batch has %d bytes, but Sizes allows %d", len(out), most)
 	}
+
 	var b kmsg.RecordBatch
 	if err := b.ReadFrom(out); err != nil {
 		t.Fatalf("decode batch: %v", err)
 	}
+
 	if b.FirstOffset != 1000 || b.LastOffsetDelta != e.Meta.Messages-1 || int(b.Length) != len(out)-12 ||
 		b.Magic != 2 || b.ProducerID != -1 ||
 		uint32(b.CRC) != crc32.Checksum(out[21:], crc32.MakeTable(crc32.Castagnoli)) {
 		t.Fatalf("wrong header: %x", out[:HeaderSize])
 	}
+
 	highest := int64(-1)
 	for rest := b.Records; len(rest) > 0; {
 		size, n := binary.Varint(rest)
@@ -199,19 +215,23 @@ func fetch(t fataler, data []byte) (records []testRecord) {
 		if err := r.ReadFrom(rest[:n+int(size)]); err != nil {
 			t.Fatalf("decode record: %v", err)
 		}
+
 		if len(r.Headers) == 0 {
 			r.Headers = nil
 		}
+
 		records = append(records, testRecord{
 			r.OffsetDelta, b.FirstTimestamp + r.TimestampDelta64, r.Key, r.Value, r.Headers,
 		})
 		rest = rest[n+int(size):]
 		highest = max(highest, b.FirstTimestamp+r.TimestampDelta64)
 	}
+
 	if int(b.NumRecords) != len(records) || b.MaxTimestamp != highest {
 		t.Fatalf("the header has %d records up to time %d, the batch %d up to %d",
 			b.NumRecords, b.MaxTimestamp, len(records), highest)
 	}
+
 	return records
 }
 
@@ -234,34 +254,42 @@ func TestRecordsAreFetchedAsTheyWereProduced(t *testing.T) {
 		r.Key = data.Draw(t, "key")
 		r.Value = data.Draw(t, "value")
 		r.Headers = append(r.Headers, rapid.SliceOfN(header, 0, 4).Draw(t, "headers")...)
+
 		return r
 	})
 	var c Converter
 	defer c.Close()
+
 	all := compressors()
 	rapid.Check(t, func(t *rapid.T) {
 		want := rapid.SliceOfN(one, 1, 10).Draw(t, "records")
 		with := all[rapid.IntRange(0, len(all)-1).Draw(t, "compressor")]
+
 		for i := range want {
 			want[i].Delta = int32(i)
 		}
+
 		entry, charged, err := convert(&c,
 			encodeBatch(with.codec, len(want), with.compress(encodeRecords(want...))), testLimit)
 		if err != nil {
 			t.Fatalf("%s: %v", with.name, err)
 		}
+
 		if cap(entry) != len(entry) || charged < int64(len(entry)) {
 			t.Fatalf("the entry has %d bytes in a buffer of %d, and %d were charged", len(entry), cap(entry), charged)
 		}
+
 		if got := fetch(t, entry); !reflect.DeepEqual(got, want) {
 			t.Fatalf("%s:\ngot  %v\nwant %v", with.name, got, want)
 		}
+
 		wire.Unpack(entry, testLimit, func(s wire.SingleMessage) error {
 			if !utf8.Valid(s.Key) || slices.ContainsFunc(s.Properties, func(p wire.Property) bool {
 				return !utf8.Valid(p.Value)
 			}) {
 				t.Fatalf("a key or property is not UTF-8: %+v", s)
 			}
+
 			return nil
 		})
 	})
@@ -284,11 +312,13 @@ func TestPulsarClientsSeeKeysTimesAndProperties(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	m, _ := wire.ParseMessage(entry)
 	if string(m.ProducerName) != "p" || m.SequenceID != 7 || m.HighestSequenceID != 8 || m.PublishTime != 500 ||
 		string(m.PartitionKey) != "/g==" || !m.PartitionKeyB64 {
 		t.Errorf("wrong metadata: %+v", m)
 	}
+
 	rest := m.Payload
 	for _, want := range []*pulsarpb.SingleMessageMetadata{
 		{
@@ -312,6 +342,7 @@ func TestPulsarClientsSeeKeysTimesAndProperties(t *testing.T) {
 		if err := proto.Unmarshal(rest[4:end], &got); err != nil || !proto.Equal(&got, want) {
 			t.Fatalf("got %v and error %v, want %v", &got, err, want)
 		}
+
 		rest = rest[end+uint32(got.GetPayloadSize()):]
 	}
 }
@@ -321,6 +352,7 @@ func TestCompressedBatchIsStoredWithLZ4IfThatIsSmaller(t *testing.T) {
 	rand.NewChaCha8([32]byte{}).Read(noise)
 	var c Converter
 	defer c.Close()
+
 	for _, with := range compressors() {
 		for _, value := range [][]byte{noise, bytes.Repeat(noise[:300], 1<<10)} {
 			entry, _, err := convert(&c, encodeBatch(with.codec, 1,
@@ -328,11 +360,13 @@ func TestCompressedBatchIsStoredWithLZ4IfThatIsSmaller(t *testing.T) {
 			if err != nil {
 				t.Fatalf("%s: %v", with.name, err)
 			}
+
 			small := len(entry) < len(value)/10
 			want := with.codec != codecNone && &value[0] != &noise[0]
 			if small != want {
 				t.Errorf("%s: %d bytes became an entry of %d", with.name, len(value), len(entry))
 			}
+
 			if !bytes.Equal(fetch(t, entry)[0].Value, value) {
 				t.Errorf("%s: the value has changed", with.name)
 			}
@@ -390,14 +424,17 @@ func TestBadBatchesAreRefused(t *testing.T) {
 			ErrTooLarge,
 		},
 	}
+
 	for _, with := range compressors()[1:] {
 		packed := with.compress(one)
 		tests["truncated "+with.name] = test{encodeBatch(with.codec, 1, packed[:len(packed)-1]), ErrCorrupt}
 		tests["missing "+with.name] = test{encodeBatch(with.codec, 1, nil), ErrCorrupt}
 		tests["not "+with.name] = test{encodeBatch(with.codec, 1, one), ErrCorrupt}
 	}
+
 	var c Converter
 	defer c.Close()
+
 	for name, test := range tests {
 		if _, _, err := convert(&c, test.data, testLimit); !errors.Is(err, test.want) {
 			t.Errorf("%s: got %v, want %v", name, err, test.want)
@@ -410,6 +447,7 @@ func TestDecompressionStopsAtTheLimit(t *testing.T) {
 	bomb := encodeRecords(testRecord{Value: make([]byte, 4<<20)})
 	var c Converter
 	defer c.Close()
+
 	for _, with := range compressors()[1:] {
 		data := encodeBatch(with.codec, 1, with.compress(bomb))
 		var before, after runtime.MemStats
@@ -420,6 +458,7 @@ func TestDecompressionStopsAtTheLimit(t *testing.T) {
 		if !errors.Is(err, ErrTooLarge) || charged > 3*limit || allocated > 2<<20 {
 			t.Errorf("%s: got %v after charging %d bytes and allocating %d", with.name, err, charged, allocated)
 		}
+
 		fits := encodeRecords(testRecord{Timestamp: 1, Value: make([]byte, limit-11)})
 		if _, _, err := convert(&c, encodeBatch(with.codec, 1, with.compress(fits)), limit); err != nil ||
 			len(fits) != limit {
@@ -436,6 +475,7 @@ func TestLargestRecordCountCanBeRead(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	var batches wire.BatchReader
 	m, _ := wire.ParseMessage(entry)
 	it, err := batches.Iterate(&m, limit)
@@ -455,6 +495,7 @@ func build(t *testing.T, meta *pulsarpb.MessageMetadata, payload []byte) []byte 
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	return entry
 }
 
@@ -516,6 +557,7 @@ func TestPulsarCompressionAndCompactionKeepOffsets(t *testing.T) {
 		payload, _ = wire.AppendSingle(payload, &pulsarpb.SingleMessageMetadata{PartitionKey: &key}, []byte("value"))
 		want = append(want, testRecord{Delta: int32(i), Timestamp: 42, Key: []byte(key), Value: []byte("value")})
 	}
+
 	var deflated bytes.Buffer
 	w := zlib.NewWriter(&deflated)
 	w.Write(payload)
@@ -524,6 +566,7 @@ func TestPulsarCompressionAndCompactionKeepOffsets(t *testing.T) {
 	n, _ := lz4.CompressBlock(payload, block, nil)
 	var batches wire.BatchReader
 	defer batches.Close()
+
 	for kind, packed := range map[pulsarpb.CompressionType][]byte{
 		pulsarpb.CompressionType_NONE:   payload,
 		pulsarpb.CompressionType_LZ4:    block[:n],
@@ -538,6 +581,7 @@ func TestPulsarCompressionAndCompactionKeepOffsets(t *testing.T) {
 		if got := fetch(t, single); !reflect.DeepEqual(got, []testRecord{{Timestamp: 42, Value: payload}}) {
 			t.Errorf("%v: got %+v for a single message", kind, got)
 		}
+
 		batch := build(t, &pulsarpb.MessageMetadata{
 			Compression:        &kind,
 			UncompressedSize:   new(uint32(len(payload))),
@@ -550,6 +594,7 @@ func TestPulsarCompressionAndCompactionKeepOffsets(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			if kept == nil {
 				out, err := AppendBatch(nil, stored(t, compacted), &batches, testLimit)
 				if len(out) > 0 || !errors.Is(err, ErrUnreadable) {
@@ -576,6 +621,7 @@ func TestUnreadableEntriesAppendNothing(t *testing.T) {
 		if string(out) != "x" || !errors.Is(err, ErrUnreadable) {
 			t.Errorf("%s: got %q and error %v", name, out, err)
 		}
+
 		if batch, scratch := Sizes(e, testLimit); batch < 0 || batch+scratch > testLimit {
 			t.Errorf("%s: Sizes returned %d and %d", name, batch, scratch)
 		}
@@ -590,6 +636,7 @@ func TestGapHasOneRecordBeforeItsOffsets(t *testing.T) {
 		uint32(b.CRC) != checksum(out) {
 		t.Errorf("got %+v and error %v", b, err)
 	}
+
 	var r kmsg.Record
 	err = r.ReadFrom(b.Records)
 	if err != nil || b.Attributes != controlFlag || string(r.Key) != "\x00\x00\x00\x01" || len(r.Value) != 6 {
@@ -610,33 +657,41 @@ func FuzzProducedBatch(f *testing.F) {
 		},
 		testRecord{Key: []byte("k")},
 	)
+
 	for _, with := range compressors() {
 		f.Add(uint8(with.codec), uint8(2), with.compress(records))
 	}
+
 	f.Add(uint8(0), uint8(0), encodeBatch(codecNone, 2, records))
 	var c Converter
 	defer c.Close()
+
 	f.Fuzz(func(t *testing.T, attributes, count uint8, data []byte) {
 		if count > 0 { // otherwise data is the whole batch
 			data = encodeBatch(codec(attributes), int(count), data)
 		}
+
 		entry, charged, err := convert(&c, data, limit)
 		if charged > 2*limit+132<<10 {
 			t.Fatalf("charged %d bytes", charged)
 		}
+
 		if err != nil {
 			if !slices.ContainsFunc([]error{ErrCorrupt, ErrInvalid, ErrTransactional, ErrTooLarge}, func(e error) bool {
 				return errors.Is(err, e)
 			}) {
 				t.Fatalf("unexpected error: %v", err)
 			}
+
 			return
 		}
+
 		first := fetch(t, entry)
 		entry, _, err = convert(&c, encodeBatch(codecNone, len(first), encodeRecords(first...)), 2*limit)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		if second := fetch(t, entry); !reflect.DeepEqual(first, second) {
 			t.Fatalf("got %v, then %v", first, second)
 		}

@@ -15,6 +15,7 @@ func FindTimestamp(e *edge.Entry, batches *wire.BatchReader, limit int, target i
 	if parseEntry(&m, e) != nil {
 		return offset, timestamp
 	}
+
 	it, err := batches.Iterate(&m, max(limit, len(e.Data)))
 	for err == nil && it.Next() {
 		s := &it.Message
@@ -26,5 +27,6 @@ func FindTimestamp(e *edge.Entry, batches *wire.BatchReader, limit int, target i
 			timestamp = t
 		}
 	}
+
 	return offset, timestamp
 }

@@ -41,6 +41,7 @@ func (c *Converter) Close() {
 	if c.zstd != nil {
 		c.zstd.Close()
 	}
+
 	*c = Converter{}
 }
 
@@ -82,14 +83,17 @@ func (c *Converter) Entries(b *Batch, from Origin, limits Limits, lease *memory.
 	if err != nil {
 		return nil, err
 	}
+
 	parts, err := divide(b, plain, from.Stored, limits)
 	if err != nil {
 		return nil, err
 	}
+
 	var scratch []byte
 	if b.codec != codecNone {
 		scratch = plain
 	}
+
 	entries := make([][]byte, len(parts))
 	inUse := cap(scratch)
 	sequence := from.Sequence + from.Stored
@@ -101,20 +105,24 @@ func (c *Converter) Entries(b *Batch, from Origin, limits Limits, lease *memory.
 		if err != nil {
 			return nil, err
 		}
+
 		entries[i] = append(mem.alloc(len(head)+p.size, inUse), head...)
 		inUse += cap(entries[i])
 	}
+
 	i := 0
 	err = b.walk(plain, from.Stored, func(r record) error {
 		entries[i] = r.appendMessage(entries[i])
 		if len(entries[i]) == cap(entries[i]) {
 			i++
 		}
+
 		return nil
 	})
 	if err != nil {
 		return nil, err
 	}
+
 	for i, p := range parts {
 		// The records are no longer needed, so their buffer takes the output. Compression fails if
 		// that is too small.
@@ -124,10 +132,13 @@ func (c *Converter) Entries(b *Batch, from Origin, limits Limits, lease *memory.
 			if err != nil {
 				return nil, err
 			}
+
 			entries[i] = append(append(mem.alloc(len(head)+n, inUse-cap(entries[i])), head...), scratch[:n]...)
 		}
+
 		wire.UpdateChecksum(entries[i])
 	}
+
 	return entries, nil
 }
 
@@ -136,7 +147,9 @@ func compress(src, dst []byte) int {
 	if dst == nil {
 		return 0
 	}
+
 	n, _ := lz4.CompressBlock(src, dst, nil) // n is 0 after an error
+
 	return n
 }
 
@@ -149,6 +162,7 @@ func divide(b *Batch, plain []byte, omit int64, limits Limits) (parts []part, er
 			parts = append(parts, part{key: r.key})
 			total = total + entryOverhead
 		}
+
 		total += n
 		switch {
 		case n > limits.Record:
@@ -157,12 +171,15 @@ func divide(b *Batch, plain []byte, omit int64, limits Limits) (parts []part, er
 		case total > limits.Batch:
 			return TooLarge(limits.Batch)
 		}
+
 		p := &parts[len(parts)-1]
 		p.count = p.count + 1
 		p.size = p.size + n
 		p.highest = max(p.highest, r.timestamp)
+
 		return nil
 	})
+
 	return parts, err
 }
 
@@ -185,6 +202,7 @@ func (p *part) describe(from Origin, sequence int64) *pulsarpb.MessageMetadata {
 		meta.PartitionKey = new(base64.StdEncoding.EncodeToString(key))
 		meta.PartitionKeyB64Encoded = new(true)
 	}
+
 	return meta
 }
 
@@ -211,9 +229,11 @@ func (r record) appendMessage(dst []byte) []byte {
 	} else {
 		dst = r.timestampProperty().append(dst)
 	}
+
 	for range r.headerCount {
 		dst = newProperty(r.headers.bytes(), r.headers.bytes()).append(dst)
 	}
+
 	if r.key != nil {
 		key := newText(r.key)
 		dst = key.append(append(dst, tagKey))
@@ -221,11 +241,14 @@ func (r record) appendMessage(dst []byte) []byte {
 			dst = append(dst, tagKeyBase64, 1)
 		}
 	}
+
 	dst = binary.AppendUvarint(append(dst, tagPayloadSize), uint64(len(r.value)))
 	if r.value == nil {
 		dst = append(dst, tagNullValue, 1)
 	}
+
 	binary.BigEndian.PutUint32(dst[start:], uint32(len(dst)-start-4))
+
 	return append(dst, r.value...)
 }
 
@@ -237,9 +260,11 @@ func (r record) metadataSize() int {
 	} else {
 		size += fieldSize(r.timestampProperty().size())
 	}
+
 	for range r.headerCount {
 		size += fieldSize(newProperty(r.headers.bytes(), r.headers.bytes()).size())
 	}
+
 	if r.key != nil {
 		key := newText(r.key)
 		size += fieldSize(key.size())
@@ -247,9 +272,11 @@ func (r record) metadataSize() int {
 			size += 2
 		}
 	}
+
 	if r.value == nil {
 		size += 2
 	}
+
 	return size
 }
 
@@ -272,6 +299,7 @@ func newProperty(name, value []byte) property {
 		bytes.HasSuffix(name, []byte(nullSuffix)), bytes.HasSuffix(name, []byte(base64Suffix)):
 		return property{name, base64Suffix, text{value, true}}
 	}
+
 	return property{name: name, value: text{data: value}}
 }
 
@@ -298,6 +326,7 @@ func (t text) size() int {
 	if t.base64 {
 		return base64.StdEncoding.EncodedLen(len(t.data))
 	}
+
 	return len(t.data)
 }
 
@@ -307,6 +336,7 @@ func (t text) append(dst []byte) []byte {
 	if t.base64 {
 		return base64.StdEncoding.AppendEncode(dst, t.data)
 	}
+
 	return append(dst, t.data...)
 }
 

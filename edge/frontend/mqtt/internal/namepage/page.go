@@ -38,6 +38,7 @@ func Build(t *activity.Tracker, q Query, b Broker) api.TopicPage {
 	if prefix == "" {
 		prefix = filter.Prefix(q.Filter)
 	}
+
 	p.Evicted, p.LongNames = t.EachName(prefix, p.add)
 	b.RetainedNames(prefix, func(name string, _ int) bool {
 		switch {
@@ -48,22 +49,27 @@ func Build(t *activity.Tracker, q Query, b Broker) api.TopicPage {
 		case !t.HasName(name):
 			p.add(&activity.Key{Name: name, Live: true})
 		}
+
 		return true
 	})
 	if len(p.Topics) > q.N {
 		p.Topics, p.Next = p.Topics[:q.N], p.Topics[q.N].Name
 	}
+
 	for _, node := range p.Topics {
 		if node.Last != nil {
 			p.addRetained(&node)
 		}
+
 		if node.Below != nil && node.Below.Only != nil {
 			p.addRetained(node.Below.Only)
 		}
 	}
+
 	if q.isOneName() {
 		p.MappedTo, _ = b.Destination(q.Filter, false)
 	}
+
 	return p.TopicPage
 }
 
@@ -74,6 +80,7 @@ func (q *Query) copyValue(payload []byte) []byte {
 	if !q.isOneName() {
 		payload = payload[:min(len(payload), activity.MaxValueBytes)]
 	}
+
 	return slices.Clone(payload)
 }
 
@@ -97,15 +104,18 @@ func (p *pager) add(k *activity.Key) {
 		(p.Search != "" && !strings.Contains(strings.ToLower(name), p.Search)) {
 		return
 	}
+
 	p.Total++
 	nodeName := name
 	if i := strings.IndexByte(name[len(p.Level):], '/'); p.ByLevel && i >= 0 {
 		nodeName = name[:len(p.Level)+i]
 	}
+
 	node := p.node(nodeName)
 	if node == nil {
 		return
 	}
+
 	topic, forwarded := p.broker.Destination(name, k.Live)
 	traffic := api.Traffic{Messages: k.Messages, AgeMillis: k.Age.Milliseconds(), Rate: k.Rate}
 	last := func() *api.LastMessage {
@@ -118,6 +128,7 @@ func (p *pager) add(k *activity.Key) {
 			Forwarded: forwarded,
 		}
 	}
+
 	switch {
 	case nodeName == name:
 		node.Last = last()
@@ -127,16 +138,19 @@ func (p *pager) add(k *activity.Key) {
 	default:
 		node.Below.Only = nil
 	}
+
 	below := node.Below
 	if traffic.Messages > 0 && (below.Messages == 0 || traffic.AgeMillis < below.AgeMillis) {
 		below.AgeMillis = traffic.AgeMillis
 	}
+
 	below.Names++
 	below.Messages += traffic.Messages
 	below.Rate += traffic.Rate
 	if forwarded {
 		below.Forwarded++
 	}
+
 	if k.Silent {
 		below.Silent++
 	}
@@ -150,8 +164,10 @@ func (p *pager) node(name string) *api.TopicNode {
 	if activity.CompareNames(name, p.From) < 0 || i > p.N {
 		return nil
 	}
+
 	if !found {
 		p.Topics = slices.Insert(p.Topics[:min(len(p.Topics), p.N)], i, api.TopicNode{Name: name})
 	}
+
 	return &p.Topics[i]
 }

@@ -64,11 +64,14 @@ func describe(t *mqttTracker, q Query, b Broker) string {
 			if n.Last != nil {
 				text += "=" + string(n.Last.Value)
 			}
+
 			if n.Below != nil {
 				text += fmt.Sprintf("(%d,%d)", n.Below.Names, n.Below.Forwarded)
 			}
+
 			nodes = append(nodes, text)
 		}
+
 		if q.From = page.Next; q.From == "" {
 			return fmt.Sprint(page.Total, nodes)
 		}
@@ -82,6 +85,7 @@ func TestPagesListLevelsFiltersAndSearchesAtEveryPageSize(t *testing.T) {
 	} {
 		tracker.See(name, fmt.Append(nil, i), false)
 	}
+
 	retained := retainedNames{"home/door", "home/lamp", "shed/boiler", strings.Repeat("x", 65535)}
 	for _, c := range []struct {
 		Query
@@ -125,6 +129,7 @@ func TestRateFollowsSlowBurstyAndStoppedPublishers(t *testing.T) {
 				tracker.See("a", nil, false)
 			}
 		}
+
 		now += c.after
 		got := tracker.Page(Query{N: 1}, retainedNames{}).Topics[0].Last
 		if math.Abs(got.Rate/c.want-1) > 0.1 || got.AgeMillis != c.after.Milliseconds() {
@@ -144,17 +149,21 @@ func TestMemoryHoldsTenThousandNamesAndThenEvictsTheLeastRecentlyUsed(t *testing
 	payload := make([]byte, 4096)
 	before := heap()
 	tracker := newTracker(limit, stoppedClock)
+
 	for i := range 30_000 {
 		if i == 10_000 && tracker.Page(Query{N: 1}, retainedNames{}).Evicted > 0 {
 			t.Error("some of 10,000 names were evicted")
 		}
+
 		tracker.See("busy", payload[:i%300], false)
 		tracker.See(fmt.Sprintf("site/%075d", i), payload, false)
 	}
+
 	tracker.See(strings.Repeat("a/", 30_000), payload, false)
 	if used := heap() - before; used > limit+limit/20 {
 		t.Errorf("the tracker uses %d bytes", used)
 	}
+
 	page := tracker.Page(Query{N: 2}, retainedNames{})
 	busy := page.Topics[0].Last
 	oldest := page.Topics[1]
@@ -162,9 +171,11 @@ func TestMemoryHoldsTenThousandNamesAndThenEvictsTheLeastRecentlyUsed(t *testing
 		oldest.Name != fmt.Sprintf("site/%075d", page.Evicted) {
 		t.Errorf("got %+v", page)
 	}
+
 	if len(oldest.Last.Value) != activity.MaxValueBytes || oldest.Last.Size != len(payload) {
 		t.Errorf("got %d bytes of %d", len(oldest.Last.Value), oldest.Last.Size)
 	}
+
 	if n := testing.AllocsPerRun(10, func() { tracker.See("busy", payload, false) }); n > 0 {
 		t.Errorf("a message of a known name allocates %v times", n)
 	}
@@ -189,9 +200,11 @@ func TestQueriesDoNotHoldUpPublishers(t *testing.T) {
 			tracker.See(fmt.Sprint("a/", i%400), fmt.Append(nil, i), false)
 		}
 	})
+
 	for range 20 {
 		tracker.Page(Query{N: 50}, publishingBroker{retainedNames{"b"}, tracker})
 	}
+
 	publisher.Wait()
 }
 
@@ -199,9 +212,11 @@ func BenchmarkSee(b *testing.B) {
 	tracker := newTracker(4<<20, stoppedClock)
 	payload := make([]byte, 100)
 	names := make([]string, 10_000)
+
 	for i := range names {
 		names[i] = fmt.Sprintf("tele/device-%d/SENSOR", i)
 	}
+
 	for i := 0; b.Loop(); i++ {
 		tracker.See(names[i%len(names)], payload, false)
 	}

@@ -64,18 +64,22 @@ func ParseConnect(h Header, body []byte) (Connect, error) {
 	if flags&connectWill != 0 {
 		c.Will, c.WillDelay = d.will(flags)
 	}
+
 	// MQTT 3.1 allows the packet to end before credentials that its flags announce.
 	if flags&connectUserName != 0 && (d.more() || c.Version != V31) {
 		c.UserName = d.string("user name")
 		c.HasUserName = true
 	}
+
 	if flags&connectPassword != 0 && (d.more() || c.Version != V31) {
 		c.Password = bytes.Clone(d.binary("password"))
 		c.HasPassword = true
 	}
+
 	if err := d.finish(); err != nil {
 		return Connect{Version: c.Version}, err
 	}
+
 	return c, nil
 }
 
@@ -93,6 +97,7 @@ func (d *decoder) protocol() (v Version, bridge bool) {
 	default: // [MQTT-3.1.2-1]
 		d.failf(ProtocolError, "protocol name %.20q is not MQTT", name)
 	}
+
 	return 0, false
 }
 
@@ -110,6 +115,7 @@ func (d *decoder) connectFlags() byte {
 	case !hasWill && flags&(connectWillQoS|connectWillRetain) != 0: // [MQTT-3.1.2-11], [MQTT-3.1.2-13]
 		d.failf(MalformedPacket, "will QoS or will retain is set without a will")
 	}
+
 	return flags
 }
 
@@ -121,6 +127,7 @@ func (d *decoder) will(flags byte) (will *Message, delay uint32) {
 	m.Topic = d.string("will topic")
 	d.checkName(m.Topic, MalformedPacket, "will topic")
 	m.Payload = bytes.Clone(d.binary("will payload"))
+
 	return &m, p.willDelay
 }
 
@@ -144,27 +151,35 @@ func AppendConnack(dst []byte, v Version, c *Connack) []byte {
 	if c.SessionPresent && c.Reason == Success && v != V31 { // [MQTT-3.2.2-6]; MQTT 3.1 has no such flag
 		flags = 1
 	}
+
 	if v != V5 {
 		return append(appendHeader(dst, TypeConnack, 2), flags, returnCode(c.Reason))
 	}
+
 	props := make([]byte, 0, 64)
 	if c.SessionExpiry != nil {
 		props = binary.BigEndian.AppendUint32(append(props, propSessionExpiry), *c.SessionExpiry)
 	}
+
 	if c.AssignedClientID != "" {
 		props = appendString(append(props, propAssignedClientID), c.AssignedClientID)
 	}
+
 	if c.ReceiveMaximum != 0 {
 		props = binary.BigEndian.AppendUint16(append(props, propReceiveMaximum), c.ReceiveMaximum)
 	}
+
 	if c.TopicAliasMaximum != 0 {
 		props = binary.BigEndian.AppendUint16(append(props, propTopicAliasMaximum), c.TopicAliasMaximum)
 	}
+
 	if c.MaxPacketSize != 0 {
 		props = binary.BigEndian.AppendUint32(append(props, propMaxPacketSize), c.MaxPacketSize)
 	}
+
 	dst = appendHeader(dst, TypeConnack, 2+varintSize(len(props))+len(props))
 	dst = append(dst, flags, byte(c.Reason))
+
 	return append(appendVarint(dst, len(props)), props...)
 }
 
@@ -182,6 +197,7 @@ func returnCode(r Reason) byte {
 	case NotAuthorized, Banned, BadAuthenticationMethod:
 		return 5
 	}
+
 	return 3 // server unavailable
 }
 
@@ -192,6 +208,7 @@ func ParsePingreq(v Version, h Header) error {
 	if h.Length != 0 {
 		d.failf(MalformedPacket, "remaining length is %d, must be 0", h.Length)
 	}
+
 	return d.finish()
 }
 
@@ -216,6 +233,7 @@ func ParseDisconnect(v Version, h Header, body []byte) (Disconnect, error) {
 			disconnect.SessionExpiry = new(p.sessionExpiry)
 		}
 	}
+
 	return result(&d, disconnect)
 }
 
@@ -225,5 +243,6 @@ func AppendDisconnect(dst []byte, r Reason) []byte {
 	if r == ServerUnavailable {
 		r = ServerBusy
 	}
+
 	return append(appendHeader(dst, TypeDisconnect, 1), byte(r))
 }

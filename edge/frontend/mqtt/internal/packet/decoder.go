@@ -20,6 +20,7 @@ func (d *decoder) failf(reason Reason, format string, args ...any) {
 	if d.err == nil {
 		d.err = &Error{Reason: reason, Text: d.typ.String() + ": " + fmt.Sprintf(format, args...)}
 	}
+
 	d.rest = nil
 }
 
@@ -28,9 +29,11 @@ func (d *decoder) finish() error {
 	if d.more() {
 		d.failf(MalformedPacket, "%d bytes follow the last field", len(d.rest))
 	}
+
 	if d.err != nil {
 		return d.err
 	}
+
 	return nil
 }
 
@@ -40,6 +43,7 @@ func result[P any](d *decoder, p P) (P, error) {
 		var zero P
 		return zero, err
 	}
+
 	return p, nil
 }
 
@@ -61,8 +65,10 @@ func (d *decoder) take(n int, field string) []byte {
 		d.failf(MalformedPacket, "%s is missing or truncated", field)
 		return nil
 	}
+
 	b := d.rest[:n:n]
 	d.rest = d.rest[n:]
+
 	return b
 }
 
@@ -70,6 +76,7 @@ func (d *decoder) byte(field string) byte {
 	if b := d.take(1, field); b != nil {
 		return b[0]
 	}
+
 	return 0
 }
 
@@ -77,6 +84,7 @@ func (d *decoder) uint16(field string) uint16 {
 	if b := d.take(2, field); b != nil {
 		return binary.BigEndian.Uint16(b)
 	}
+
 	return 0
 }
 
@@ -84,6 +92,7 @@ func (d *decoder) uint32(field string) uint32 {
 	if b := d.take(4, field); b != nil {
 		return binary.BigEndian.Uint32(b)
 	}
+
 	return 0
 }
 
@@ -93,6 +102,7 @@ func (d *decoder) bool(field string) bool {
 	if b > 1 {
 		d.failf(ProtocolError, "%s is %d, must be 0 or 1", field, b)
 	}
+
 	return b == 1
 }
 
@@ -102,7 +112,9 @@ func (d *decoder) varint(field string) int {
 		d.failf(MalformedPacket, "%s is missing or not a valid variable byte integer", field)
 		return 0
 	}
+
 	d.rest = d.rest[size:]
+
 	return int(n)
 }
 
@@ -117,6 +129,7 @@ func (d *decoder) string(field string) string {
 		d.failf(MalformedPacket, "%s %v", field, err)
 		return ""
 	}
+
 	return s
 }
 
@@ -125,6 +138,7 @@ func (d *decoder) packetID() uint16 {
 	if id == 0 { // [MQTT-2.2.1-3]
 		d.failf(ProtocolError, "packet identifier is 0")
 	}
+
 	return id
 }
 
@@ -140,5 +154,6 @@ func (d *decoder) topicFilter() string {
 	if err := filter.ValidateFilter(s); err != nil {
 		d.failf(MalformedPacket, "invalid topic filter %.100q: %v", s, err)
 	}
+
 	return s
 }

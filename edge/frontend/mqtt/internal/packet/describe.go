@@ -25,6 +25,7 @@ func Describe(v Version, h Header, body, tail []byte, payload bool) (text, topic
 		if err != nil {
 			return "", "", false
 		}
+
 		d.describeConnect(&p)
 	case TypeConnack:
 		d.add("session_present:%t", d.byte("flags")&1 != 0)
@@ -35,15 +36,18 @@ func Describe(v Version, h Header, body, tail []byte, payload bool) (text, topic
 		if h.Type != TypeDisconnect {
 			d.add("id:%d", d.packetID())
 		}
+
 		if d.more() {
 			d.addCode(d.byte("reason code"))
 		}
 	case TypeSubscribe, TypeUnsubscribe, TypeSuback, TypeUnsuback:
 		d.describeList()
 	}
+
 	if d.err != nil {
 		return "", "", false
 	}
+
 	return fmt.Sprintf("%v {%s}", h.Type, d.out), topic, true
 }
 
@@ -58,6 +62,7 @@ func (d *describer) add(format string, args ...any) {
 	if len(d.out) > 0 {
 		d.out = append(d.out, ' ')
 	}
+
 	d.out = fmt.Appendf(d.out, format, args...)
 }
 
@@ -83,12 +88,15 @@ func (d *describer) describeConnect(p *Connect) {
 	if p.Version == V5 {
 		d.add("session_expiry:%d receive_maximum:%d", p.SessionExpiry, p.ReceiveMaximum)
 	}
+
 	if p.HasUserName { // some clients put their token here
 		d.add("user_name:<%d bytes>", len(p.UserName))
 	}
+
 	if p.HasPassword {
 		d.add("password:<%d bytes>", len(p.Password))
 	}
+
 	if w := p.Will; w != nil {
 		d.add("will {topic:%+.256q qos:%d retain:%t payload:<%d bytes>}", w.Topic, w.QoS, w.Retain, len(w.Payload))
 	}
@@ -100,33 +108,43 @@ func (d *describer) describePublish(h Header, tail []byte) (topic string) {
 	if h.QoS() > 0 {
 		d.add("id:%d", d.packetID())
 	}
+
 	if h.Flags&flagRetain != 0 {
 		d.add("retain:true")
 	}
+
 	if h.Flags&flagDup != 0 {
 		d.add("dup:true")
 	}
+
 	props := d.properties(publishProperties)
 	if props.topicAlias != 0 {
 		d.add("topic_alias:%d", props.topicAlias)
 	}
+
 	m := &props.message
 	if m.HasExpiry {
 		d.add("expiry:%d", m.Expiry)
 	}
+
 	if m.ResponseTopic != "" {
 		d.add("response_topic:%+.256q", m.ResponseTopic)
 	}
+
 	if m.Correlation != nil {
 		d.addContent("correlation", m.Correlation)
 	}
+
 	for _, p := range m.User[:min(len(m.User), describedItems)] {
 		d.addContent(fmt.Sprintf("user[%+.64q]", p.Key), []byte(p.Value))
 	}
+
 	if len(d.rest) > 0 {
 		tail = d.rest
 	}
+
 	d.addContent("payload", tail)
+
 	return topic
 }
 
@@ -136,6 +154,7 @@ func (d *describer) describeList() {
 	if d.version == V5 {
 		d.take(d.varint("property length"), "property list")
 	}
+
 	for i := 0; d.more(); i++ {
 		switch {
 		case i == describedItems:

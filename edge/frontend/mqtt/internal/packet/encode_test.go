@@ -113,6 +113,7 @@ func TestValidateRejectsWhatAClientCouldNotParse(t *testing.T) {
 	if err := fullMessage.Validate(); err != nil {
 		t.Fatal(err)
 	}
+
 	long := strings.Repeat("x", 65536)
 	for want, change := range map[string]func(*Message){
 		"topic name is empty":          func(m *Message) { m.Topic = "" },

@@ -14,6 +14,7 @@ func FuzzPacket(f *testing.F) {
 	for _, c := range validPackets {
 		f.Add(byte(c.version), c.wire[0], bodyOf(c.wire))
 	}
+
 	f.Fuzz(func(t *testing.T, level, first byte, body string) {
 		v := V31 + Version(level%3)
 		checkPacket(t, v, frame(first, body))
@@ -26,12 +27,15 @@ func checkPacket(t *testing.T, v Version, wire string) {
 	if err == io.EOF || err == io.ErrUnexpectedEOF || err == errNotFromClient {
 		return
 	}
+
 	if err != nil {
 		if e := err.(*Error); !e.Reason.Failed() || e.Text == "" || len(e.Text) > 2000 {
 			t.Fatalf("unusable error: %v", e)
 		}
+
 		return
 	}
+
 	switch p := parsed.(type) {
 	case Connect:
 		if p.Will != nil {
@@ -56,10 +60,12 @@ func checkPublish(t *testing.T, v Version, p Publish) {
 	if err := p.Validate(); err != nil && (p.Topic != "" || p.Alias == 0) {
 		t.Fatalf("accepted an invalid message: %v", err)
 	}
+
 	wire := encodePublish(v, &p)
 	if size := PublishSize(v, &p); size != len(wire) {
 		t.Fatalf("size %d, encoded %d", size, len(wire))
 	}
+
 	if again, err := parse(v, string(wire)); err != nil || !reflect.DeepEqual(again, p) {
 		t.Fatalf("%+v became %+v, %v", p, again, err)
 	}

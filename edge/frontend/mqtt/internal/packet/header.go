@@ -26,6 +26,7 @@ func (v Version) String() string {
 	case V5:
 		return "5.0"
 	}
+
 	return fmt.Sprintf("protocol level %d", byte(v))
 }
 
@@ -61,6 +62,7 @@ func (t Type) String() string {
 	if t < TypeConnect || t > TypeAuth {
 		return fmt.Sprintf("packet type %d", byte(t))
 	}
+
 	return typeNames[t-TypeConnect]
 }
 
@@ -69,6 +71,7 @@ func (t Type) reservedFlags() byte {
 	if t == TypePubrel || t == TypeSubscribe || t == TypeUnsubscribe {
 		return 0x02
 	}
+
 	return 0
 }
 
@@ -105,24 +108,30 @@ func ReadHeader(r io.ByteReader) (Header, error) {
 	if err != nil {
 		return Header{}, err
 	}
+
 	h := Header{Type: Type(first >> 4), Flags: first & 0x0F}
 	if h.Type == 0 {
 		return Header{}, Errorf(MalformedPacket, "packet type 0 is reserved")
 	}
+
 	for i := range maxVarintSize {
 		b, err := r.ReadByte()
 		if err != nil {
 			return Header{}, err
 		}
+
 		h.Length |= int(b&0x7F) << (7 * i)
 		if b >= 0x80 {
 			continue
 		}
+
 		if varintSize(h.Length) != i+1 { // [MQTT-1.5.5-1]
 			return Header{}, Errorf(MalformedPacket, "%v: remaining length is not in its shortest encoding", h.Type)
 		}
+
 		return h, nil
 	}
+
 	return Header{}, Errorf(MalformedPacket, "%v: remaining length has more than four bytes", h.Type)
 }
 
@@ -143,6 +152,7 @@ func varintSize(n int) int {
 	for ; n >= 0x80; n >>= 7 {
 		size++
 	}
+
 	return size
 }
 

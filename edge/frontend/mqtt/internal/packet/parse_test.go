@@ -26,11 +26,13 @@ func TestRemainingLength(t *testing.T) {
 			t.Errorf("%x: got %+v, %v, want length %d", wire, h, err, want)
 		}
 	}
+
 	for _, wire := range []string{"\x00\x00", "\x30\x80\x00", "\x30\xff\x80\x00", "\x30\x80\x80\x80\x80"} {
 		if got := verdict(V5, wire); got != MalformedPacket {
 			t.Errorf("%x: got %v", wire, got)
 		}
 	}
+
 	for _, wire := range []string{"", "\x30", "\x30\x80"} {
 		if _, err := ReadHeader(strings.NewReader(wire)); err != io.EOF {
 			t.Errorf("%x: got %v, want the reader's error", wire, err)
@@ -43,12 +45,14 @@ func TestWrongHeaderFlagsAreMalformed(t *testing.T) {
 		if c.wire[0]>>4 == 3 {
 			continue
 		}
+
 		for flags := range byte(16) {
 			first := c.wire[0]&0xF0 | flags
 			want := MalformedPacket
 			if first == c.wire[0] || c.version == V31 {
 				want = Success
 			}
+
 			if got := verdict(c.version, frame(first, bodyOf(c.wire))); got != want {
 				t.Errorf("%s with flags %04b: got %v, want %v", c.name, flags, got, want)
 			}
@@ -63,10 +67,12 @@ func TestEveryPublishFlagCombination(t *testing.T) {
 			if slices.Contains([]byte{0b0110, 0b0111, 0b1110, 0b1111, 0b1000, 0b1001}, flags) {
 				want = MalformedPacket
 			}
+
 			id := "\x00\x01"
 			if flags&0b0110 == 0 {
 				id = ""
 			}
+
 			if got := verdict(v, frame(0x30|flags, str("a"), id, "\x00")); got != want {
 				t.Errorf("%v, flags %04b: got %v, want %v", v, flags, got, want)
 			}
@@ -88,12 +94,14 @@ func TestEveryConnectFlagCombination(t *testing.T) {
 			if will {
 				payload += props + str("w") + str("x")
 			}
+
 			payload += strings.Repeat(str("x"), flags>>6&1+flags>>7)
 			want := Success
 			if (will && qos == 3) || (v != V5 && password && !user) ||
 				(v != V31 && (reserved || (!will && (qos != 0 || retain)))) {
 				want = MalformedPacket
 			}
+
 			if got := verdict(v, connect(v, byte(flags), payload)); got != want {
 				t.Errorf("%v, flags %08b: got %v, want %v", v, flags, got, want)
 			}
@@ -109,11 +117,13 @@ func TestEverySubscriptionOptionsByte(t *testing.T) {
 		if i > 2 {
 			want3 = MalformedPacket
 		}
+
 		if i >= 0x40 {
 			want5 = MalformedPacket
 		} else if i&3 == 3 || i>>4 == 3 {
 			want5 = ProtocolError
 		}
+
 		got3 := verdict(V311, frame(0x82, "\x00\x01", str("a"), options))
 		got5 := verdict(V5, frame(0x82, "\x00\x01", sized(), str("a"), options))
 		if got3 != want3 || got5 != want5 {
@@ -137,9 +147,11 @@ func TestEveryReasonCode(t *testing.T) {
 			if strings.IndexByte(valid, byte(i)) >= 0 {
 				want = Success
 			}
+
 			if got := verdict(V5, wire); got != want {
 				t.Errorf("%x: got %v, want %v", wire, got, want)
 			}
+
 			if got := verdict(V311, wire); got != MalformedPacket {
 				t.Errorf("%x in 3.1.1: got %v", wire, got)
 			}
@@ -156,6 +168,7 @@ func TestWrongLengthsAreRejected(t *testing.T) {
 				t.Errorf("%s cut to %d bytes: got %v", c.name, n, got)
 			}
 		}
+
 		if _, isPublish := c.want.(Publish); !isPublish {
 			if got := verdict(c.version, frame(c.wire[0], body, "\x00\x00\x01")); got == Success {
 				t.Errorf("%s with extra bytes is accepted", c.name)
@@ -214,6 +227,7 @@ func TestEveryPropertyInEveryPacket(t *testing.T) {
 				check(sized(property), MalformedPacket)
 				continue
 			}
+
 			once := Success
 			twice := ProtocolError
 			if id == 0x16 || (id == 0x0B && place == "PUBLISH") { // needs a method; only from a server
@@ -221,12 +235,15 @@ func TestEveryPropertyInEveryPacket(t *testing.T) {
 			} else if id == 0x26 {
 				twice = Success
 			}
+
 			check(sized(property), once)
 			check(sized(property, property), twice)
+
 			for n := 1; n < len(property); n++ {
 				check(sized(property[:n]), MalformedPacket)
 			}
 		}
+
 		check("\x7f", MalformedPacket)
 		check("\x80\x00", MalformedPacket)
 		check("\xff\xff\xff\xff\x01", MalformedPacket)
@@ -236,6 +253,7 @@ func TestEveryPropertyInEveryPacket(t *testing.T) {
 		if strings.IndexByte(c.allowed, propPayloadFormat) >= 0 { // only those of a message are kept
 			tooMany = QuotaExceeded
 		}
+
 		check(sized(strings.Repeat(user, MaxUserProperties+1)), tooMany)
 	}
 }

@@ -79,6 +79,7 @@ func (d *decoder) properties(allowed propertySet) properties {
 	if d.version != V5 {
 		return p
 	}
+
 	list := d.take(d.varint("property length"), "property list")
 	after := d.rest
 	for d.rest = list; d.more(); {
@@ -95,9 +96,11 @@ func (d *decoder) properties(allowed propertySet) properties {
 			d.property(id, &p)
 		}
 	}
+
 	if d.err == nil {
 		d.rest = after
 	}
+
 	return p
 }
 
@@ -124,6 +127,7 @@ func (d *decoder) property(id byte, p *properties) {
 			d.failf(QuotaExceeded, "more than %d user properties", MaxUserProperties)
 			return
 		}
+
 		m.User = append(m.User, UserProperty{d.string("user property name"), d.string("user property value")})
 	case propSubscriptionID:
 		p.subscriptionID = uint32(d.varint("subscription identifier"))

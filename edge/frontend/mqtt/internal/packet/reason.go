@@ -87,6 +87,7 @@ func (r Reason) String() string {
 	if name, ok := reasonNames[r]; ok {
 		return name
 	}
+
 	return fmt.Sprintf("reason code 0x%02X", byte(r))
 }
 
@@ -110,6 +111,7 @@ func (r Reason) validIn(t Type) bool {
 	case UnsupportedProtocolVersion, ClientIDNotValid, BadUserNameOrPassword, ServerUnavailable, Banned:
 		return false // only in CONNACK
 	}
+
 	return t == TypeDisconnect && (r == DisconnectWithWill || (r.Failed() && r <= WildcardSubscriptionsNotSupported))
 }
 

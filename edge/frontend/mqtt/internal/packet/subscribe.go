@@ -40,9 +40,11 @@ func ParseSubscribe(v Version, h Header, body []byte) (Subscribe, error) {
 	if !d.more() { // [MQTT-3.8.3-2]
 		d.failf(ProtocolError, "no topic filter")
 	}
+
 	for d.more() {
 		s.Subscriptions = append(s.Subscriptions, d.subscription())
 	}
+
 	return result(&d, s)
 }
 
@@ -67,6 +69,7 @@ func (d *decoder) subscription() Subscription {
 	case s.NoLocal && shared: // [MQTT-3.8.3-4]
 		d.failf(ProtocolError, "No Local is set on a shared subscription")
 	}
+
 	return s
 }
 
@@ -91,9 +94,11 @@ func ParseUnsubscribe(v Version, h Header, body []byte) (Unsubscribe, error) {
 	if !d.more() { // [MQTT-3.10.3-2]
 		d.failf(ProtocolError, "no topic filter")
 	}
+
 	for d.more() {
 		u.Filters = append(u.Filters, d.topicFilter())
 	}
+
 	return result(&d, u)
 }
 
@@ -102,6 +107,7 @@ func AppendUnsuback(dst []byte, v Version, id uint16, reasons []Reason) []byte {
 	if v != V5 {
 		reasons = nil
 	}
+
 	return appendReasons(dst, v, TypeUnsuback, id, reasons)
 }
 
@@ -112,11 +118,14 @@ func appendReasons(dst []byte, v Version, t Type, id uint16, reasons []Reason) [
 	} else {
 		dst = binary.BigEndian.AppendUint16(appendHeader(dst, t, 2+len(reasons)), id)
 	}
+
 	for _, r := range reasons {
 		if v != V5 && r.Failed() {
 			r = UnspecifiedError
 		}
+
 		dst = append(dst, byte(r))
 	}
+
 	return dst
 }

@@ -14,6 +14,7 @@ func varint(n int) string {
 	if n < 128 {
 		return string([]byte{byte(n)})
 	}
+
 	return string([]byte{byte(n%128 + 128)}) + varint(n/128)
 }
 
@@ -38,6 +39,7 @@ func connect(v Version, flags byte, parts ...string) string {
 	if v&0x7F == V31 {
 		name = "MQIsdp"
 	}
+
 	return frame(0x10, str(name), string([]byte{byte(v), flags, 0, 60}), strings.Join(parts, ""))
 }
 
@@ -50,14 +52,18 @@ func parse(v Version, wire string) (any, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	if h.Length > r.Len() {
 		return nil, io.ErrUnexpectedEOF
 	}
+
 	if want := len(wire) - r.Len() + h.Length; h.Size() != want {
 		panic(fmt.Sprintf("Size() = %d, want %d", h.Size(), want))
 	}
+
 	body := []byte(wire[h.Size()-h.Length : h.Size()])
 	defer clear(body) // reveals results that share memory with the input
+
 	switch h.Type {
 	case TypeConnect:
 		return ParseConnect(h, body)
@@ -76,6 +82,7 @@ func parse(v Version, wire string) (any, error) {
 	case TypeDisconnect:
 		return ParseDisconnect(v, h, body)
 	}
+
 	return nil, errNotFromClient
 }
 
@@ -85,6 +92,7 @@ func verdict(v Version, wire string) Reason {
 	if err == nil {
 		return Success
 	}
+
 	return err.(*Error).Reason
 }
 

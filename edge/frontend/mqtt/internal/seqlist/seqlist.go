@@ -59,9 +59,11 @@ func (c *chunk) all(yield func(Entry) bool) {
 		if c.aligned {
 			e.At = c.at + seq - c.first
 		}
+
 		if !yield(e) {
 			return
 		}
+
 		gap, n := binary.Uvarint(gaps)
 		seq = seq + max(int64(gap), 1)
 		gaps = gaps[max(n, 0):]
@@ -82,18 +84,23 @@ func (l *List) Add(e Entry) {
 				if c.gaps == nil {
 					c.gaps = slices.Repeat([]byte{1}, int(c.Count-1))
 				}
+
 				c.gaps = binary.AppendUvarint(c.gaps, uint64(e.Seq-c.last))
 			}
+
 			l.gapBytes += cap(c.gaps)
 			c.last = e.Seq
 			c.Count = c.Count + 1
 			c.Size = c.Size + e.Size
 			c.aligned = aligned
 			c.packed = packed
+
 			return
 		}
+
 		before = c.end()
 	}
+
 	l.chunks = append(l.chunks, chunk{
 		first:   e.Seq,
 		last:    e.Seq,
@@ -128,6 +135,7 @@ func (l *List) Find(seq int64) (Entry, bool) {
 	for e := range l.From(seq) {
 		return e, e.Seq == seq
 	}
+
 	return Entry{}, false
 }
 
@@ -136,6 +144,7 @@ func (l *List) First() int64 {
 	if len(l.chunks) == 0 {
 		return math.MaxInt64
 	}
+
 	return l.chunks[0].first
 }
 
@@ -150,6 +159,7 @@ func (l *List) Lowest() (seq, at int64) {
 			at = c.at
 		}
 	}
+
 	return seq, at
 }
 
@@ -158,8 +168,10 @@ func (l *List) Measure(from, to int64) Total {
 	if from >= to || len(l.chunks) == 0 {
 		return Total{}
 	}
+
 	low := l.before(from)
 	high := l.before(to)
+
 	return Total{high.Count - low.Count, high.Size - low.Size}
 }
 
@@ -168,9 +180,11 @@ func (l *List) before(seq int64) Total {
 	if first := &l.chunks[0]; seq <= first.first {
 		return first.before
 	}
+
 	if last := &l.chunks[len(l.chunks)-1]; seq > last.last {
 		return last.end()
 	}
+
 	c := &l.chunks[l.search(seq)]
 	n := max(seq-c.first, 0)
 	if c.gaps != nil {
@@ -181,6 +195,7 @@ func (l *List) before(seq int64) Total {
 			gaps = gaps[max(width, 0):]
 		}
 	}
+
 	return Total{c.before.Count + n, c.before.Size + c.sizeOf(n)}
 }
 
@@ -192,6 +207,7 @@ func (l *List) Cut(seq int64) {
 	if seq <= l.First() {
 		return
 	}
+
 	end := min(l.search(seq)+1, len(l.chunks))
 	l.rewrite(0, end, func(e *Entry) bool { return e.Seq >= seq })
 }
@@ -205,9 +221,11 @@ func (l *List) Move(moved []Entry) {
 		for len(moved) > 0 && moved[0].Seq < e.Seq {
 			moved = moved[1:]
 		}
+
 		if len(moved) > 0 && moved[0].Seq == e.Seq {
 			e.At = moved[0].At
 		}
+
 		return true
 	})
 }
@@ -217,6 +235,7 @@ func (l *List) rewrite(from, to int, keep func(*Entry) bool) {
 	if from >= to {
 		return
 	}
+
 	var kept List
 	for i := from; i < to; i++ {
 		l.gapBytes -= cap(l.chunks[i].gaps)
@@ -226,12 +245,14 @@ func (l *List) rewrite(from, to int, keep func(*Entry) bool) {
 			}
 		}
 	}
+
 	end := l.chunks[to-1].end()
 	for i := len(kept.chunks) - 1; i >= 0; i-- {
 		c := &kept.chunks[i]
 		end = Total{end.Count - c.Count, end.Size - c.Size}
 		c.before = end
 	}
+
 	l.chunks = slices.Replace(l.chunks, from, to, kept.chunks...)
 	l.gapBytes = l.gapBytes + kept.gapBytes
 	if len(l.chunks) < cap(l.chunks)/2 {
@@ -252,6 +273,7 @@ func (l *List) Append(b []byte, below int64) []byte {
 			}
 		}
 	}
+
 	b = binary.AppendVarint(b, int64(whole+len(rest.chunks)))
 	for _, chunks := range [][]chunk{l.chunks[:whole], rest.chunks} {
 		for i := range chunks {
@@ -260,15 +282,19 @@ func (l *List) Append(b []byte, below int64) []byte {
 			if c.aligned {
 				flags |= 1
 			}
+
 			if c.packed {
 				flags |= 2
 			}
+
 			for _, n := range [...]int64{c.first, c.last - c.first, c.at, c.Count, c.Size, flags, int64(len(c.gaps))} {
 				b = binary.AppendVarint(b, n)
 			}
+
 			b = append(b, c.gaps...)
 		}
 	}
+
 	return b
 }
 
@@ -283,6 +309,7 @@ func Decode(b []byte) (l List, rest []byte, err error) {
 		if d.Failed() || c.Count < 1 {
 			return List{}, nil, errMalformed
 		}
+
 		c.last = c.first + c.last
 		c.aligned = flags&1 != 0
 		c.packed = flags&2 != 0
@@ -290,9 +317,11 @@ func Decode(b []byte) (l List, rest []byte, err error) {
 		l.gapBytes = l.gapBytes + cap(c.gaps)
 		before = c.end()
 	}
+
 	if d.Failed() {
 		return List{}, nil, errMalformed
 	}
+
 	return l, d.Rest, nil
 }
 

@@ -27,6 +27,7 @@ func TestListBehavesLikeASlice(t *testing.T) {
 					at++
 					moved[j].At = at
 				}
+
 				if len(moved) > 0 {
 					l.Move(moved)
 				}
@@ -35,6 +36,7 @@ func TestListBehavesLikeASlice(t *testing.T) {
 				if l, _, err = Decode(l.Append(nil, seq-3)); err != nil {
 					t.Fatal(err)
 				}
+
 				want = slices.DeleteFunc(want, func(e Entry) bool { return e.Seq >= seq-3 })
 			default:
 				widest := 1 + random.Int64N(3)*random.Int64N(100)
@@ -46,9 +48,11 @@ func TestListBehavesLikeASlice(t *testing.T) {
 					l.Add(want[len(want)-1])
 				}
 			}
+
 			if got := slices.Collect(l.From(math.MinInt64)); !slices.Equal(got, want) {
 				t.Fatalf("seed %d: got %v, want %v", seed, got, want)
 			}
+
 			n := int64(len(slices.DeleteFunc(slices.Clone(want), func(e Entry) bool {
 				return e.Seq < point || e.Seq >= point+700
 			})))
@@ -64,6 +68,7 @@ func TestInterleavedEntriesTakeLessThanTwoBytes(t *testing.T) {
 	for i := range int64(100_000) {
 		l.Add(Entry{2 * i, 2 * i, 200})
 	}
+
 	if l.Memory() > 200_000 {
 		t.Errorf("100,000 entries take %d bytes", l.Memory())
 	}
