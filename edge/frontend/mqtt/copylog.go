@@ -82,7 +82,7 @@ func newCopyEntry(kind byte, seq int64, details, data []byte) edge.Message {
 
 func storedSize(data []byte) int64 { return int64(len(data)) + entryBytes }
 
-// hasCopied reports whether a copy was added before a restart.
+// openLocked takes over the store's log. Until then, copies stay pending.
 func (cl *copyLog) openLocked(o openedLog) {
 	cl.log = o.Log
 	cl.copied = o.copied

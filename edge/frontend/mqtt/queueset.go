@@ -305,7 +305,7 @@ func (qs *queueSet) maxPendingBytes() int64 {
 		return qs.compactor.stepBytes() / 4
 	}
 
-	return 2 * qs.compactor.stepBytes()
+	return qs.srv.broker.Memory().Budget().MQTTCopies
 }
 
 func (qs *queueSet) wakeRouters() {
