@@ -108,7 +108,7 @@ func (b *Broker) CountBacklog(ctx context.Context, summary *edge.TopicSummary) (
 
 	var counted int64 // not a result: after ctx ends, the detached work may still write it
 	err := b.tasks.RunDetached(ctx, func(ctx context.Context) error {
-		t, err := b.Open(ctx, name, false)
+		t, err := b.Open(ctx, name, MustExist)
 		if err == nil {
 			counted = t.Subscriptions().LargestBacklog(ctx)
 			b.monitor.unloadIdle(t, time.Now(), -1)
@@ -134,7 +134,7 @@ func (b *Broker) SystemCursors(
 		return all, err
 	}
 
-	t, err := b.Open(ctx, name, false)
+	t, err := b.Open(ctx, name, MustExist)
 	if errors.Is(err, edge.ErrTopicNotFound) {
 		return nil, nil
 	}

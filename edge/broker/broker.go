@@ -298,7 +298,7 @@ func (b *Broker) RunDetached(ctx context.Context, work func(context.Context) err
 
 // TopicStats loads a topic if necessary and returns its statistics.
 func (b *Broker) TopicStats(ctx context.Context, name edge.TopicName) (edge.TopicStats, error) {
-	t, err := b.Open(ctx, name, false)
+	t, err := b.Open(ctx, name, MustExist)
 	if err != nil {
 		return edge.TopicStats{}, err
 	}

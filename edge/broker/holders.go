@@ -133,7 +133,7 @@ func (m *monitor) loadLargestBacklogs(budget *space.Budget) {
 			continue
 		}
 
-		if _, err := m.broker.Open(m.broker.ctx, s.Name, false); err != nil {
+		if _, err := m.broker.Open(m.broker.ctx, s.Name, MustExist); err != nil {
 			m.broker.opts.Logger.Debug("failed to load a topic to name its slowest subscription",
 				"topic", s.Name.String(), "err", err)
 		}

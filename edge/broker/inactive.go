@@ -71,7 +71,7 @@ func (m *monitor) deleteInactive(now time.Time) {
 
 		case (in.subsSince == nil || len(due) > 0) && opened < maxLoadsPerRound: // the next round observes it
 			opened++
-			_, _ = m.broker.Open(m.broker.ctx, summary.Name, false) // a later round retries after a failure
+			_, _ = m.broker.Open(m.broker.ctx, summary.Name, MustExist) // a later round retries after a failure
 		}
 	}
 }

@@ -205,7 +205,7 @@ func (b *Broker) CreateTopic(ctx context.Context, name edge.TopicName) error {
 		return fmt.Errorf("%w: %s", edge.ErrExists, name)
 	}
 
-	_, err := b.Open(ctx, name, true)
+	_, err := b.Open(ctx, name, CreateIfMissing)
 
 	return err
 }

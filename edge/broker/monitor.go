@@ -209,7 +209,7 @@ func (m *monitor) loadForTrim(excess int64, full bool) {
 
 	for i := range unloaded[:min(len(unloaded), maxLoadsPerRound)] {
 		name := unloaded[i].Name
-		if t, err := m.broker.Open(m.broker.ctx, name, false); err != nil {
+		if t, err := m.broker.Open(m.broker.ctx, name, MustExist); err != nil {
 			m.broker.opts.Logger.Warn("failed to load a topic for trimming", "topic", name.String(), "err", err)
 		} else if excess > 0 && m.broker.pressure.High(0) { // it would be unloaded before the next round
 			topic.TrimOldest([]*topic.Topic{t}, excess)
@@ -254,7 +254,7 @@ func (m *monitor) loadForTTL() {
 
 		left--
 		m.ttlAppliedUpTo[summary.Name] = summary.End
-		if t, err := m.broker.Open(m.broker.ctx, summary.Name, false); err != nil {
+		if t, err := m.broker.Open(m.broker.ctx, summary.Name, MustExist); err != nil {
 			m.broker.opts.Logger.Warn("failed to load a topic to apply its TTL",
 				"topic", summary.Name.String(), "err", err)
 		} else if m.broker.pressure.High(0) { // it would be unloaded before the next round

@@ -34,7 +34,7 @@ func (b *Broker) CreatePartitions(ctx context.Context, base edge.TopicName, n in
 
 	err = b.declarePartitioned(ctx, base, n)
 	for i := 0; i < n && err == nil; i++ {
-		_, err = b.Open(ctx, base.WithPartition(i), true)
+		_, err = b.Open(ctx, base.WithPartition(i), CreateIfMissing)
 	}
 
 	return err
@@ -88,7 +88,7 @@ func (b *Broker) UpdatePartitions(ctx context.Context, base edge.TopicName, n in
 		return err
 	}
 
-	first, err := b.Open(ctx, base.WithPartition(0), true)
+	first, err := b.Open(ctx, base.WithPartition(0), CreateIfMissing)
 	if err != nil {
 		return err
 	}
@@ -99,7 +99,7 @@ func (b *Broker) UpdatePartitions(ctx context.Context, base edge.TopicName, n in
 	}
 
 	for i := current; i < n; i++ {
-		err := b.WithTopic(ctx, base.WithPartition(i), true, func(t *topic.Topic) error {
+		err := b.WithTopic(ctx, base.WithPartition(i), CreateIfMissing, func(t *topic.Topic) error {
 			return ensureSubscriptions(ctx, t, subs)
 		})
 		if err != nil {

@@ -297,7 +297,7 @@ func (q *storeQuota) dropOldest(budget *space.Budget, summaries []edge.TopicSumm
 		}
 
 		ctx, cancel := context.WithTimeout(q.broker.ctx, 10*time.Second)
-		t, err := q.broker.Open(ctx, summary.Name, false)
+		t, err := q.broker.Open(ctx, summary.Name, MustExist)
 		cancel()
 		if err != nil {
 			continue

@@ -33,7 +33,7 @@ func (p txnParticipants) LastPosition(name edge.TopicName) edge.Position {
 
 // EndTxn implements txn.Participants.
 func (p txnParticipants) EndTxn(ctx context.Context, name edge.TopicName, part *txn.Part) error {
-	t, err := p.b.Open(ctx, name, false)
+	t, err := p.b.Open(ctx, name, MustExist)
 	switch {
 	case err == nil:
 		return t.EndTxn(ctx, part)

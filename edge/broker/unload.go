@@ -55,7 +55,7 @@ func (b *Broker) sealAll(ctx context.Context, names []edge.TopicName, force bool
 	}
 	for _, name := range names { // first, so that no topic is unavailable while others load
 		if mustOpen(name) {
-			_, _ = b.Open(ctx, name, false) // a failure is handled below
+			_, _ = b.Open(ctx, name, MustExist) // a failure is handled below
 		}
 	}
 
@@ -69,7 +69,7 @@ func (b *Broker) sealAll(ctx context.Context, names []edge.TopicName, force bool
 
 		if h.topic == nil && unreadable != len(handles) && mustOpen(name) { // it may have been unloaded meanwhile
 			b.topics.release(name, h)
-			if _, err = b.Open(ctx, name, false); err != nil && force {
+			if _, err = b.Open(ctx, name, MustExist); err != nil && force {
 				unreadable = len(handles)
 				err = nil
 			}
@@ -135,7 +135,7 @@ func (b *Broker) Terminate(ctx context.Context, name edge.TopicName) (edge.Posit
 	// last is not a named result: after ctx ends, the detached work may still write it.
 	var last edge.Position
 	err := b.tasks.RunDetached(ctx, func(ctx context.Context) error {
-		return b.WithTopic(ctx, name, false, func(t *topic.Topic) (err error) {
+		return b.WithTopic(ctx, name, MustExist, func(t *topic.Topic) (err error) {
 			last, err = t.Terminate(ctx)
 			return err
 		})

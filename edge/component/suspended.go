@@ -56,7 +56,7 @@ func (s *Subscriptions) Switch(b *broker.Broker, suspend func(name edge.TopicNam
 			return
 		}
 
-		t, err := b.Open(ctx, name, false)
+		t, err := b.Open(ctx, name, broker.MustExist)
 		if err == nil {
 			err = change(t.Subscriptions(), ctx, subscription)
 		}

@@ -379,7 +379,7 @@ func (m *Manager) retain(deferred []workerKey, known map[workerKey]bool) map[wor
 			continue
 		}
 
-		t, err := m.broker.Open(m.run, key.source, false)
+		t, err := m.broker.Open(m.run, key.source, broker.MustExist)
 		if err == nil {
 			err = t.Subscriptions().Create(m.run, api.SubscriptionPrefix+key.rule, edge.Earliest)
 		}

@@ -235,7 +235,7 @@ func (o *outbox) connect(ctx context.Context) error {
 	}
 
 	// clients that fill the memory must not stop the rule
-	t, err := o.broker.Open(catalog.WithSystemTopic(ctx), o.Topic, true)
+	t, err := o.broker.Open(catalog.WithSystemTopic(ctx), o.Topic, broker.CreateIfMissing)
 	if errors.Is(err, edge.ErrNamespaceNotFound) {
 		return fmt.Errorf("%w; list it under namespaces in the configuration", err)
 	} else if err != nil {
@@ -282,7 +282,7 @@ func (o *outbox) readStored(ctx context.Context) error {
 		return nil
 	}
 
-	t, err := o.broker.Open(ctx, o.Topic, false)
+	t, err := o.broker.Open(ctx, o.Topic, broker.MustExist)
 	if err != nil {
 		return fmt.Errorf("open %s: %w", o.Topic, err)
 	}
@@ -296,7 +296,7 @@ func (o *outbox) readStored(ctx context.Context) error {
 // that topic any longer. A failure only leaves one name behind.
 func (o *outbox) forget(ctx context.Context, name edge.TopicName) {
 	o.disconnect()
-	if t, err := o.broker.Open(ctx, name, false); err == nil {
+	if t, err := o.broker.Open(ctx, name, broker.MustExist); err == nil {
 		t.ForgetProducer(o.Producer)
 	}
 }

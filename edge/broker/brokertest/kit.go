@@ -105,7 +105,7 @@ func (k *Kit) TopicName(name string) edge.TopicName {
 // Topic opens a topic, and creates it if necessary.
 func (k *Kit) Topic(name string) *topic.Topic {
 	k.Helper()
-	t, err := k.Broker.Open(k.Context(), k.TopicName(name), true)
+	t, err := k.Broker.Open(k.Context(), k.TopicName(name), broker.CreateIfMissing)
 	if err != nil {
 		k.Fatal(err)
 	}

@@ -196,7 +196,7 @@ func drainFormerLogs(
 			continue
 		}
 
-		t, err := b.Open(catalog.WithSystemTopic(ctx), name, false)
+		t, err := b.Open(catalog.WithSystemTopic(ctx), name, broker.MustExist)
 		if err != nil {
 			return nil, false, fmt.Errorf("open topic %s, which has stored MQTT messages: %w", name, err)
 		}
