@@ -49,9 +49,11 @@ type commitBatch struct {
 }
 
 func (c *committer) newBatch(ops []operation, saves []dirtyCursor) *commitBatch {
+	onlyCursors := len(ops) == 0 && len(saves) > 0
+
 	return &commitBatch{
 		store: c.store, ops: ops, errs: make([]error, len(ops)), piggybacked: saves,
-		journaled: (len(ops) > 0 && isJournaled(ops[0])) || (len(ops) == 0 && len(saves) > 0),
+		journaled: (len(ops) > 0 && isJournaled(ops[0])) || onlyCursors,
 		byTopic:   map[*index.Topic]*topicDelta{}, created: map[edge.TopicName]*index.Topic{},
 		now: c.store.opts.Clock().UnixMilli(),
 	}

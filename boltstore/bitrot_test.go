@@ -778,8 +778,8 @@ func TestDamageInABlockLosesOnlyTheTouchedEntries(t *testing.T) {
 					header := bytes.Index(clean,
 						stored[e.Position.Entry/30*30].Data) / boltfile.PageSize * boltfile.PageSize
 					touched := (start-40 < from+size && from < start+len(e.Data)) || at == header
-					if (i < 0 && !touched) ||
-						(i >= 0 && (served[i].Index != e.Index || !bytes.Equal(served[i].Data, e.Data))) {
+					altered := i >= 0 && (served[i].Index != e.Index || !bytes.Equal(served[i].Data, e.Data))
+					if (i < 0 && !touched) || altered {
 						t.Fatalf("volume %v, %d bytes at %d: entry %v is missing or altered",
 							inVolume, size, from, e.Position)
 					}

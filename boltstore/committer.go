@@ -42,7 +42,7 @@ type committer struct {
 	commitErr   error // the error of a failed commit, until a repair reverts the main file to lastTxID
 	batches     int
 	delay       groupCommitDelay
-	pacer       *rate.Limiter // has a token for each commit that Options.CommitDelay allows
+	pacer       *rate.Limiter // the pacer has a token for each commit that Options.CommitDelay allows
 	lastSegment uint64        // segment of the last record, 0 before the first
 	fatal       bool          // the failure lasts until a restart
 	savedLease  int64         // ledger ID lease stored in the main file
@@ -57,7 +57,8 @@ type committer struct {
 // addLoad records that bytes were appended.
 func (c *committer) addLoad(bytes int) {
 	now := time.Now()
-	c.load = c.load*math.Exp(-now.Sub(c.loadAt).Seconds()/loadWindow.Seconds()) + float64(bytes)/loadWindow.Seconds()
+	decay := math.Exp(-now.Sub(c.loadAt).Seconds() / loadWindow.Seconds())
+	c.load = c.load*decay + float64(bytes)/loadWindow.Seconds()
 	c.loadAt = now
 }
 
@@ -84,16 +85,17 @@ func (c *committer) run() {
 	defer close(c.store.done)
 
 	c.pacer = rate.NewLimiter(rate.Every(c.store.opts.CommitDelay), commitBurst)
+
 	for {
 		due, closed := c.store.queue.next(c.store.opts.SaveInterval)
 		switch {
-		case due == 0 || (closed && due > 0):
+		case due == 0 || (closed && due > 0): // a closing store does not wait for the deadlines of lazy changes
 			c.commitWhenDue()
 		case closed:
 			c.load = heavyLoad // no acknowledgement waits for these steps
 			c.store.checkpointer.checkpointAll()
 			return
-		case c.backgroundStep():
+		case c.backgroundStep(): // after each step, the queue has priority again
 		default:
 			c.idle(due)
 		}
@@ -109,11 +111,16 @@ func (c *committer) commitWhenDue() {
 		if !c.backgroundStep() {
 			c.sleep(wait)
 		}
-	} else if wait := c.groupDelay(); wait > 0 {
-		c.sleep(wait)
-	} else {
-		c.commitNext()
+
+		return
 	}
+
+	if wait := c.groupDelay(); wait > 0 {
+		c.sleep(wait)
+		return
+	}
+
+	c.commitNext()
 }
 
 // pacingDelay returns how long to delay the next batch for Options.CommitDelay.
@@ -127,6 +134,7 @@ func (c *committer) pacingDelay() time.Duration {
 		return 0
 	}
 
+	// The size of the queued appends can end the delay, but their number cannot.
 	if _, ready := c.store.queue.setWakeThreshold(math.MaxInt, c.store.opts.BatchBytes); ready {
 		return 0
 	}
@@ -144,10 +152,12 @@ func (c *committer) groupDelay() time.Duration {
 func (c *committer) commitNext() {
 	c.pacer.Allow() // a commit that must not wait takes a token only if there is one
 	c.commitQueued()
+
 	if c.commitTrims() && c.favorsLatency() {
 		return // appends wait for a trim or for a step, not for both
 	}
 
+	// The queue of a busy store is never empty, so run alone would never get to the background work.
 	c.batches++
 	if c.batches%backgroundStepInterval == 0 {
 		c.backgroundStep()
@@ -186,6 +196,7 @@ func (c *committer) commitOps(ops []operation, saves []dirtyCursor) (topics int)
 
 	cb := c.newBatch(ops, saves)
 	cb.run()
+
 	clear(ops)        // the queue shares the array and would retain the operations
 	runtime.Gosched() // let connections send their receipts first
 
@@ -195,10 +206,13 @@ func (c *committer) commitOps(ops []operation, saves []dirtyCursor) (topics int)
 // idle waits for new work, a retry, a checkpoint, garbage collection or the commit that is due after
 // wait. A negative wait means that there is nothing to commit.
 func (c *committer) idle(wait time.Duration) {
-	s := c.store
-	for _, due := range []time.Duration{
-		c.retryIn(), s.checkpointer.nextCheckpointIn(), s.reclaimer.nextPassIn(), s.recovery.retryIn(),
-	} {
+	dueIn := []time.Duration{
+		c.retryIn(),
+		c.store.checkpointer.nextCheckpointIn(),
+		c.store.reclaimer.nextPassIn(),
+		c.store.recovery.retryIn(),
+	}
+	for _, due := range dueIn {
 		if due >= 0 && (wait < 0 || due < wait) {
 			wait = due
 		}
@@ -270,6 +284,7 @@ func (c *committer) commit(tx *bbolt.Tx) error {
 		return c.store.allocator.measure()
 	}
 
+	// Nothing was written in this case, so the store needs no repair.
 	if errors.Is(err, berrors.ErrMaxSizeReached) {
 		return errors.Join(errNoContiguousSpace, c.store.allocator.measure())
 	}

@@ -180,7 +180,8 @@ func (m *tableModel) check(key string) {
 	must(m.t, err)
 	size, sized := m.table.Size(key)
 	n, exists := m.current[key]
-	if ok != exists || sized != exists || (exists && (!bytes.Equal(value, tableValue(key, n)) || size != len(value))) {
+	wrongValue := exists && (!bytes.Equal(value, tableValue(key, n)) || size != len(value))
+	if ok != exists || sized != exists || wrongValue {
 		m.t.Fatalf("%s is %.20q (%t) with size %d (%t), want version %d (%t)", key, value, ok, size, sized, n, exists)
 	}
 }

@@ -196,8 +196,10 @@ func (l *topicLog) auditFrom(from edge.Position) (*ledgerLoss, error) {
 			})
 		}
 
-		switch now := l.CurrentView(); {
-		case v.Relocated(now, id) || (errors.Is(err, index.ErrFlushed) && v != now) || reclaimed != reclaimedBefore:
+		now := l.CurrentView()
+		moved := v.Relocated(now, id) || (errors.Is(err, index.ErrFlushed) && v != now)
+		switch {
+		case moved || reclaimed != reclaimedBefore:
 			continue
 		case l.stale() || (err == nil && len(loss.missing) == 0):
 			return nil, nil

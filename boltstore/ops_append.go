@@ -39,6 +39,7 @@ func (op *appendOp) size() int {
 func (op *appendOp) prepare(cb *commitBatch) error {
 	dataSize := len(op.msg.Data)
 	metaTooLarge := op.size()-dataSize > format.MaxEntryMetaSize || len(op.msg.Meta.Annotation) > edge.MaxAnnotation
+
 	switch {
 	case op.topicLog.closed || op.topicLog.Topic.QuarantineErr != nil:
 		return op.topicLog.checkUsable("append")
@@ -61,6 +62,8 @@ func (op *appendOp) apply(cb *commitBatch) error {
 	op.position = info.End().Next()
 	op.index = uint64(info.MessagesBefore + info.Messages)
 	td.pending = append(td.pending, op)
+
+	// Publish times come from the producers' clocks, so the last one need not be the highest.
 	meta := &op.msg.Meta
 	if info.Entries() == 0 || meta.PublishTime > td.meta.Open.MaxPublishTime {
 		td.meta.Open.MaxPublishTime = meta.PublishTime
@@ -72,6 +75,7 @@ func (op *appendOp) apply(cb *commitBatch) error {
 	info.LastTime = meta.PublishTime
 	td.meta.LastAppend = cb.now
 	cb.dataBytes += int64(len(op.msg.Data))
+
 	if op.msg.Sequenced && meta.Producer != "" {
 		td.sequenced = append(td.sequenced, op)
 	}
@@ -81,6 +85,7 @@ func (op *appendOp) apply(cb *commitBatch) error {
 
 func (op *appendOp) finish(err error) {
 	op.msg.Lease.Release()
+
 	if err != nil {
 		op.done(edge.Entry{}, err)
 	} else {
@@ -100,7 +105,8 @@ func (cb *commitBatch) rollIfDue(td *topicDelta, size int64) error {
 	full := open.Info.Entries() >= cb.store.opts.LedgerEntries ||
 		open.Info.Bytes+size > cb.store.committer.ledgerBytes()
 	inMain := open.File == cb.store.main.Number && !cb.store.allocator.rotating
-	if !full && (inMain || open.File == format.NoFile) {
+	writable := inMain || open.File == format.NoFile
+	if !full && writable {
 		return nil
 	}
 
@@ -116,12 +122,12 @@ type barrierOp struct {
 
 // Barrier implements edge.Log.
 func (l *topicLog) Barrier(done func(error)) {
-	l.store.queue.put(&barrierOp{baseOp{l, done}, false})
+	l.store.queue.put(&barrierOp{baseOp: baseOp{l, done}})
 }
 
 // Recover implements edge.Log.
 func (l *topicLog) Recover(done func(error)) {
-	l.store.queue.put(&barrierOp{baseOp{l, done}, true})
+	l.store.queue.put(&barrierOp{baseOp: baseOp{l, done}, recover: true})
 }
 
 func (op *barrierOp) prepare(*commitBatch) error { return op.topicLog.checkUsable("barrier") }

@@ -186,9 +186,11 @@ func (rc *recovery) repairTopics() error {
 		for _, t := range rc.store.table.Topics {
 			b := format.TopicBucket(tx, t.Number)
 			rc.checkCursors(t, b)
-			missing := b == nil || b.Bucket(format.BucketLedgers) == nil || b.Bucket(format.BucketCursors) == nil ||
-				b.Bucket(format.BucketProperties) == nil ||
-				(b.Bucket(format.BucketProducers) == nil && t.Meta.Producers > 0)
+
+			lacks := func(name []byte) bool { return b == nil || b.Bucket(name) == nil }
+			lacksRequired := lacks(format.BucketLedgers) || lacks(format.BucketCursors) ||
+				lacks(format.BucketProperties)
+			missing := lacksRequired || (lacks(format.BucketProducers) && t.Meta.Producers > 0)
 			if missing {
 				incomplete++
 			}
@@ -367,7 +369,8 @@ func (rc *recovery) rejoinLedgers() error {
 func (rc *recovery) auditRecent(firstMain uint64) error {
 	damaged := len(rc.store.recoveryNotes) > 0
 	for _, t := range rc.store.table.Topics {
-		if t.QuarantineErr != nil || (!damaged && !rc.incomplete[t] && len(rc.missingVolumes) == 0) {
+		mayHaveLoss := damaged || rc.incomplete[t] || len(rc.missingVolumes) > 0
+		if t.QuarantineErr != nil || !mayHaveLoss {
 			continue
 		}
 

@@ -318,7 +318,8 @@ func (rc *recovery) recountVolumes() error {
 
 	for n, v := range counted {
 		inPlace := v.Name == format.FileName(n) && rc.store.table.Files.Get(n) != nil
-		if !rc.store.serving && v.Ledgers == 0 && rc.store.loss.uncounted && inPlace {
+		unusedAtStart := !rc.store.serving && v.Ledgers == 0
+		if unusedAtStart && rc.store.loss.uncounted && inPlace {
 			// The file may hold entries of a topic whose metadata is lost. A retry finds it already renamed.
 			if _, err := rc.setAside(n); err != nil {
 				return err

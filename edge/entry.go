@@ -14,11 +14,11 @@ type EntryMetadata struct {
 	Producer          string // producer name; its ProducerKey if the entry is deduplicated
 	SequenceID        int64  // the first message's ID
 	HighestSequenceID int64  // the last message's ID; SequenceID if the producer did not set it
-	Messages          int32  // >= 1; the unit of permits and indexes
+	Messages          int32  // the number of messages, at least 1; permits and indexes count these
 	Batch             bool   // the entry is a batch, possibly of one message
 
 	KeyHash   uint16 // hash of the sticky key, for Key_Shared
-	Encrypted bool   // end-to-end encrypted
+	Encrypted bool   // the payload is encrypted end to end
 
 	// Downlink marks an entry that a downlink copied from the cloud, or a dead letter. The uplink
 	// does not forward it. Clients cannot set it.
@@ -26,13 +26,13 @@ type EntryMetadata struct {
 
 	Chunk  Chunk // the zero value unless the entry is a chunk
 	Marker int32 // marker type of server-only entries, 0 for user messages
-	Txn    TxnID // valid if InTxn
-	InTxn  bool
+	Txn    TxnID // the entry's transaction, if InTxn is set
+	InTxn  bool  // the entry belongs to a transaction
 
-	PublishTime int64 // the producer's clock sets it
-	DeliverAt   int64 // 0 for immediate delivery
+	PublishTime int64 // when the entry was published, by the producer's clock
+	DeliverAt   int64 // the earliest time of delivery, or 0 for no delay
 
-	ReceiveTime int64  // the broker's wall clock sets it
+	ReceiveTime int64  // when the entry arrived, by the broker's wall clock
 	ReceiveMono int64  // ms since boot at receipt; with Boot, it can correct ReceiveTime
 	Boot        uint64 // boot ID at receipt
 
@@ -47,7 +47,7 @@ type EntryMetadata struct {
 	// the slice, so it must never be modified after the append. An empty one is read back as nil.
 	Annotation []byte
 
-	Source *SourcePosition // set only in a compacted ledger
+	Source *SourcePosition // the original of an entry in a compacted ledger; nil elsewhere
 }
 
 // DueTime returns the Unix ms at which the entry may be delivered, or 0 for immediately. If arrival
@@ -97,8 +97,9 @@ type SourcePosition struct {
 // Chunk identifies a part of a chunked message.
 type Chunk struct {
 	UUID  string // identifies the whole message
-	ID    int32  // 0 to Total-1
+	ID    int32  // the chunk's number, from 0 to Total-1
 	Total int32  // number of chunks; 0 if the entry is not a chunk
+
 	// Sequenced means that the chunk has a distinct sequence ID and is deduplicated like a whole
 	// message. Clients send all chunks of a message with one sequence ID.
 	Sequenced bool
@@ -121,14 +122,18 @@ type TxnID struct{ Most, Least uint64 }
 type Message struct {
 	// KeepsRun keeps Meta.Run, for an entry that the original of a restored store has appended at the same index.
 	KeepsRun bool
-	Meta     EntryMetadata
-	Data     []byte
-	Lease    memory.Lease // covers Data; the log releases it when the append ends
+
+	Meta  EntryMetadata
+	Data  []byte
+	Lease memory.Lease // the memory reserved for Data; the log releases it when the append ends
+
 	// Sequenced makes the log update the producer's deduplication state in the same commit.
 	Sequenced bool
+
 	// Generated means that the broker chose the producer name. Such names are evicted first from
 	// the deduplication state.
 	Generated bool
+
 	// Linger, if positive, makes the append lazy. It keeps its order and is confirmed after a sync
 	// like any other, but causes a commit only when Linger has passed, when MaxLingerBytes of lazy
 	// appends are queued, or when the store closes. Any other change commits it earlier.
@@ -143,7 +148,7 @@ type Entry struct {
 	Position Position
 	Index    uint64 // ordinal of its first message in the topic, from 0 for each incarnation
 	Meta     EntryMetadata
-	Data     []byte // shared by all readers; read-only
+	Data     []byte // all readers share these bytes, so none may modify them
 }
 
 // LastIndex returns the index of the entry's last message.

@@ -213,7 +213,7 @@ const MaxDeliveredRanges = 256
 // the store.
 type CursorState struct {
 	MarkDelete        Position          // all entries up to and including it are acknowledged
-	IndividuallyAcked []EntryRange      // acknowledged after MarkDelete; ascending and disjoint
+	IndividuallyAcked []EntryRange      // the acknowledged entries after MarkDelete; ascending and disjoint
 	AckSets           []BatchAckSet     // partly acknowledged batches, ascending
 	RedeliveryCounts  []RedeliveryCount // entries that were redelivered, ascending
 	Delivered         []EntryRange      // the pending set; see MaxDeliveredRanges
@@ -229,6 +229,7 @@ func (s CursorState) AdvancedTo(floor Position) CursorState {
 	}
 
 	s.MarkDelete = floor
+
 	for len(s.IndividuallyAcked) > 0 && !floor.Less(s.IndividuallyAcked[0].End()) {
 		s.IndividuallyAcked = s.IndividuallyAcked[1:]
 	}
@@ -254,7 +255,7 @@ type EntryRange struct{ Ledger, First, Last int64 }
 // BatchAckSet records the unacknowledged messages of a partly acknowledged batch.
 type BatchAckSet struct {
 	Position Position
-	Words    []uint64 // bit i set: message i is unacknowledged; least significant first
+	Words    []uint64 // bit i is set if message i is unacknowledged; the least significant bit comes first
 }
 
 // RedeliveryCount records how often the redelivery of an entry was requested.
@@ -269,9 +270,9 @@ type TopicSummary struct {
 	Name          TopicName
 	IncarnationID string
 	End           Position // last entry, or the start of the open ledger if there is none
-	Entries       int64    // currently stored
+	Entries       int64    // the number of entries that are stored now
 	Messages      int64    // the messages in those entries
-	Bytes         int64    // currently stored, data only
+	Bytes         int64    // the size of those entries' data
 	BacklogBytes  int64    // the part of Bytes that cursors hold; see Backlog
 	NextIndex     uint64   // index of the next message
 	Subscriptions int
@@ -284,21 +285,27 @@ type StoreStats struct {
 	QueueBytes   int64 // the part of BacklogBytes that is in the queues of front ends
 	FileBytes    int64 `metric:"wayside_store_file_bytes" help:"Total size of the store's files in bytes."`
 	Quota        int64 `metric:"wayside_store_quota_bytes" help:"Storage quota in bytes; 0 means no limit."`
-	FileLimit    int64
+	FileLimit    int64 // the limit on FileBytes
+
 	// Capacity estimates the backlog that the store can hold: the least of Quota and of what FileLimit
 	// and the disk allow. Acknowledged entries do not lower it, so it is stable while a backlog is
 	// dropped. 0 means no limit.
 	Capacity int64
+
 	// FreeBytes estimates the space that is left for entries, given FileLimit and the disk.
 	FreeBytes int64
+
 	// Headroom is the part of FreeBytes that a backlog must leave to garbage collection and to the logs
 	// that have no backlog. Package space divides it, and the broker enforces that.
 	Headroom int64
+
 	// Overrun is the part of the headroom that the store's own data has taken. Disk space that another
 	// program takes does not add to it.
-	Overrun       int64
-	DiskLimited   bool // the disk offers less than FileLimit
-	Reclaiming    bool // the store is freeing the space of deleted entries, so FreeBytes may grow
+	Overrun int64
+
+	DiskLimited bool // the disk offers less than FileLimit
+	Reclaiming  bool // the store is freeing the space of deleted entries, so FreeBytes may grow
+
 	Commits       int64
 	Syncs         int64    `metric:"wayside_store_syncs_total" help:"Syncs of the store to disk."`
 	Failed        error    // why publishes are rejected, or nil
@@ -311,7 +318,8 @@ func (st *StoreStats) OutOfSpace() bool { return st.FreeBytes < st.Headroom }
 
 // CausedShortage reports whether the store is out of space, and has taken more of the headroom than other programs.
 func (st *StoreStats) CausedShortage() bool {
-	return st.OutOfSpace() && 2*st.Overrun > st.Headroom-st.FreeBytes
+	shortage := st.Headroom - st.FreeBytes
+	return st.OutOfSpace() && 2*st.Overrun > shortage
 }
 
 // SameLineage reports whether id is a successor of the incarnation ID former: the log was restored

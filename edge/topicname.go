@@ -90,9 +90,11 @@ func NewTopicName(domain, tenant, namespace, local string) (TopicName, error) {
 // ValidPart reports whether s is a valid tenant or namespace name.
 func ValidPart(s string) bool {
 	for _, r := range s {
-		ok := (r >= 'a' && r <= 'z') || (r >= 'A' && r <= 'Z') || (r >= '0' && r <= '9') ||
-			strings.ContainsRune("_-=:.", r)
-		if !ok {
+		isLower := r >= 'a' && r <= 'z'
+		isUpper := r >= 'A' && r <= 'Z'
+		isDigit := r >= '0' && r <= '9'
+		isAlphanumeric := isLower || isUpper || isDigit
+		if !isAlphanumeric && !strings.ContainsRune("_-=:.", r) {
 			return false
 		}
 	}

@@ -98,7 +98,9 @@ func (a *Authorizer) IsTenantAdmin(role, tenant string) bool {
 
 // defaults returns what role may do on all topics without a grant. A role that is confined anywhere has nothing.
 func (a *Authorizer) defaults(role string) []Action {
-	if access, known := a.Access(role); !known || access.IsRestricted() || role == "" || role == a.cfg.NoDefaults {
+	access, known := a.Access(role)
+	excluded := role == "" || role == a.cfg.NoDefaults
+	if !known || access.IsRestricted() || excluded {
 		return nil
 	}
 

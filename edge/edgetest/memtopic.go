@@ -149,7 +149,8 @@ func (t *memTopic) ledgerList() edge.LedgerList {
 
 func (t *memTopic) entry(p edge.Position) (edge.Entry, bool) {
 	for _, ledger := range t.ledgers {
-		if ledger.Ledger == p.Ledger && p.Entry >= 0 && p.Entry <= ledger.Last && !t.damaged[p] {
+		inLedger := ledger.Ledger == p.Ledger && p.Entry >= 0 && p.Entry <= ledger.Last
+		if inLedger && !t.damaged[p] {
 			return ledger.entries[p.Entry], true
 		}
 	}

@@ -71,12 +71,13 @@ func (m *Model) checkSingleActive(c *modelConsumer, e *modelEntry) {
 }
 
 func (m *Model) checkShared(c *modelConsumer, e *modelEntry, now time.Time) {
+	keepsOrder := m.kind == edge.Shared && !e.delivered && e.due == 0
 	switch {
 	case e.holder != nil:
 		m.failf("%s received %v, which is pending on %s", c.name, e.position, e.holder.name)
 	case e.due > now.UnixMilli():
 		m.failf("%v is %d ms early", e.position, e.due-now.UnixMilli())
-	case m.kind == edge.Shared && !e.delivered && e.due == 0 && e.position.Less(m.last):
+	case keepsOrder && e.position.Less(m.last):
 		m.failf("%v was first delivered after %v", e.position, m.last)
 	case m.kind == edge.KeyShared:
 		m.checkKeyOrder(c, e)
@@ -93,12 +94,14 @@ func (m *Model) checkKeyOrder(c *modelConsumer, e *modelEntry) {
 	}
 
 	for _, o := range m.entries {
+		settled := o.unacked == 0 || o.acking
+		waiting := o.holder == nil && o.due == 0
 		switch {
-		case o == e || o.keyHash != e.keyHash || o.unacked == 0 || o.acking:
+		case o == e || o.keyHash != e.keyHash || settled:
 		case o.holder != nil && o.holder != c:
 			m.failf("%s received %v while %s has %v pending with the same key hash",
 				c.name, e.position, o.holder.name, o.position)
-		case o.holder == nil && o.due == 0 && o.position.Less(e.position) && !m.relaxed:
+		case waiting && o.position.Less(e.position) && !m.relaxed:
 			m.failf("%v overtook %v with the same key hash", e.position, o.position)
 		}
 	}
@@ -151,7 +154,8 @@ func (m *Model) CheckIdle(mark edge.Position, backlog int64, now time.Time) {
 	}
 
 	for _, e := range m.entries {
-		if e.unacked != 0 && e.holder == nil && (!m.shares() || e.due <= now.Add(-delayTolerance).UnixMilli()) {
+		undelivered := e.unacked != 0 && e.holder == nil
+		if undelivered && (!m.shares() || e.due <= now.Add(-delayTolerance).UnixMilli()) {
 			m.checkUndelivered(e, now)
 		}
 	}
@@ -193,11 +197,14 @@ func (m *Model) blocked(e *modelEntry, receiver *modelConsumer, now time.Time) b
 	}
 
 	for _, o := range m.entries {
-		if o.keyHash != e.keyHash || o.unacked == 0 || (o.due > now.UnixMilli() && o.holder == nil) {
+		delayed := o.due > now.UnixMilli() && o.holder == nil
+		if o.keyHash != e.keyHash || o.unacked == 0 || delayed {
 			continue
 		}
 
-		if (o.holder != nil && o.holder != receiver) || (o.holder == nil && o.position.Less(e.position)) {
+		heldByOther := o.holder != nil && o.holder != receiver
+		goesFirst := o.holder == nil && o.position.Less(e.position)
+		if heldByOther || goesFirst {
 			return true
 		}
 	}
@@ -277,8 +284,9 @@ func (m *modelHashRanges) leave(name string) {
 
 func (m *modelHashRanges) owner(hash uint16) string {
 	for _, r := range m.list {
-		if int(hash) <= r.last &&
-			(int(hash) > r.first || (m.sticky && int(hash) == r.first) || (hash == 0 && r.first == 0)) {
+		includesFirst := m.sticky || r.first == 0
+		reachesRange := int(hash) > r.first || (includesFirst && int(hash) == r.first)
+		if reachesRange && int(hash) <= r.last {
 			return r.name
 		}
 	}

@@ -104,7 +104,8 @@ func (l *Layout) CheckFilter(f string) error {
 // MQTT name or filter. It returns nil if err is nil.
 func SuggestKey(err error, s, key string) error {
 	levels := strings.Count(s, "/") + 1
-	if err != nil && !strings.Contains(s, "://") && (hasMQTTWildcard(s) || levels == 2 || levels > 3) {
+	looksLikeMQTT := hasMQTTWildcard(s) || levels == 2 || levels > 3
+	if err != nil && !strings.Contains(s, "://") && looksLikeMQTT {
 		return fmt.Errorf("%w; for MQTT topics, write %s: %q instead", err, key, s)
 	}
 

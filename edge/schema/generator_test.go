@@ -300,8 +300,9 @@ func (g *generator) editObject(obj object) any {
 		}
 	}
 
-	if obj["type"] != nil && obj["name"] != nil && obj["fields"] == nil && obj["symbols"] == nil && obj["size"] == nil {
-		// a field
+	definesType := obj["fields"] != nil || obj["symbols"] != nil || obj["size"] != nil
+	isField := obj["type"] != nil && obj["name"] != nil && !definesType
+	if isField {
 		switch g.pick(6) {
 		case 1:
 			obj["default"] = g.defaultFor(obj["type"])

@@ -18,6 +18,7 @@ import (
 func (c *Consumer) Ack(parts []edge.AckID, cumulative bool, done func(error)) {
 	s := c.sub
 	s.noteTime(&c.lastAck, &s.lastAck)
+
 	s.mu.Lock()
 	s.ackedAt = time.Now()
 	if !s.acceptsLocked(c) {
@@ -33,6 +34,7 @@ func (c *Consumer) Ack(parts []edge.AckID, cumulative bool, done func(error)) {
 	changed := s.compacted.ackLocked(&bounds, parts, cumulative)
 	acked, refusal := s.ackPartsLocked(&bounds, parts, cumulative)
 	changed = changed || acked
+
 	switch {
 	case refusal != nil && done != nil:
 		s.cursorChangedLocked(func(error) { done(refusal) })
@@ -45,6 +47,7 @@ func (c *Consumer) Ack(parts []edge.AckID, cumulative bool, done func(error)) {
 
 	wake := s.afterAckLocked(&bounds, changed) || refusal != nil
 	s.mu.Unlock()
+
 	if wake {
 		s.wake()
 	}
@@ -82,8 +85,9 @@ func (s *Subscription) ackPartsLocked(
 	ackSet := cursor.ClampAckSet(bounds.Ledgers, p, parts[0].AckSet)
 	if len(ackSet) > 0 {
 		if full := s.ackExceedsLocked(bounds, p, ackSet); full != nil {
-			return s.cursor.AckCumulative(bounds.Ledgers, p.Before(), nil), s.topic.env.Pressure.Refuse(full,
-				"an acknowledgement")
+			// Only the ack set needs memory, so the entries before p are still acknowledged.
+			changed = s.cursor.AckCumulative(bounds.Ledgers, p.Before(), nil)
+			return changed, s.topic.env.Pressure.Refuse(full, "an acknowledgement")
 		}
 	}
 
@@ -156,11 +160,13 @@ func (c *Consumer) SaveAttachment(attachment []byte, next uint64, upTo *edge.Pos
 	s.cursor.SetAttachment(attachment)
 	s.gaps.forwarded = next
 	s.cursor.Gaps.MarkForwarded(next)
+
 	bounds := s.boundsLocked()
 	acked := upTo != nil && s.cursor.AckCumulative(bounds.Ledgers, *upTo, nil)
 	s.cursorChangedLocked(done)
 	wake := s.afterAckLocked(&bounds, acked)
 	s.mu.Unlock()
+
 	if wake {
 		s.wake()
 	}
@@ -191,12 +197,12 @@ func (s *Subscription) ackMemoryFullLocked() bool {
 // starvesClientsLocked reports whether the cursor is large and less than parts/32 of the memory for
 // objects, or of the pinned memory that it is part of, is free.
 func (s *Subscription) starvesClientsLocked(parts int64) bool {
-	low := func(a *memory.Account) bool { return a.Limit()-a.Used() < a.Limit()/32*parts }
 	if s.cursor.MemoryBytes() <= largeAckBytes {
 		return false
 	}
 
 	limiter := s.topic.env.limiter
+	low := func(a *memory.Account) bool { return a.Limit()-a.Used() < a.Limit()/32*parts }
 
 	return low(limiter.Objects()) || (s.topic.isPinned() && low(limiter.Pinned()))
 }
@@ -214,7 +220,9 @@ func (s *Subscription) ackExceedsLocked(bounds *dispatch.Bounds, p edge.Position
 		return nil
 	}
 
-	if d, ok := s.dispatcher.(*dispatch.Shared); ok && len(ackSet) == 0 && d.IsPending(p) {
+	d, isShared := s.dispatcher.(*dispatch.Shared)
+	completesPending := isShared && len(ackSet) == 0 && d.IsPending(p)
+	if completesPending {
 		return nil
 	}
 
@@ -276,6 +284,7 @@ func (c *Consumer) Return(ds []edge.Delivery) {
 
 func (s *Subscription) returnLocked(c *Consumer, d *edge.Delivery) {
 	s.countDeliveryLocked(c, -dispatch.UnackedMessages(&d.Entry, d.AckSet), -len(d.Entry.Data), d.Redelivered > 0)
+
 	if !s.topic.name.IsPersistent() { // the message is not stored, so it is lost
 		s.counts.dropped.Add(int64(d.Entry.Meta.Messages))
 		s.topic.counts.dropped.Add(int64(d.Entry.Meta.Messages))

@@ -89,7 +89,8 @@ func (env *Env) checkQueue(name edge.TopicName, size int64, input edge.TopicName
 // checkQueues returns a queue that has no room for its copy of one of the messages, and its error. size is that of all
 // messages. It decodes them only if some queue of the topic is full.
 func (p *Producer) checkQueues(messages []edge.Message, size int64) (edge.TopicName, error) {
-	if p.opts.Admitted || p.opts.ChecksQueues || len(messages) == 0 || messages[0].Meta.Downlink {
+	exempt := p.opts.Admitted || p.opts.ChecksQueues
+	if exempt || len(messages) == 0 || messages[0].Meta.Downlink {
 		return edge.TopicName{}, nil
 	}
 

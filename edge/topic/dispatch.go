@@ -14,11 +14,9 @@ import (
 type dispatchHost struct{ s *Subscription }
 
 func (h dispatchHost) newSingleActive() dispatch.Dispatcher {
-	s := h.s
-
-	return dispatch.NewSingleActive(h, s.cursor, dispatch.FailoverConfig{
-		Topic: s.topic.name,
-		Delay: s.topic.env.cfg.FailoverDelay,
+	return dispatch.NewSingleActive(h, h.s.cursor, dispatch.FailoverConfig{
+		Topic: h.s.topic.name,
+		Delay: h.s.topic.env.cfg.FailoverDelay,
 	})
 }
 
@@ -32,11 +30,12 @@ func (h dispatchHost) UnackedLimits() (perConsumer, perSubscription int) {
 		return 0, 0
 	}
 
-	o := &h.s.topic.env.cfg
-	p := h.s.topic.policies.Load()
+	defaults := &h.s.topic.env.cfg
+	policies := h.s.topic.policies.Load()
+	perConsumer = unackedLimit(policies.UnackedPerConsumer, defaults.UnackedPerConsumer)
+	perSubscription = unackedLimit(policies.UnackedPerSubscription, defaults.UnackedPerSubscription)
 
-	return unackedLimit(p.UnackedPerConsumer, o.UnackedPerConsumer), unackedLimit(p.UnackedPerSubscription,
-		o.UnackedPerSubscription)
+	return perConsumer, perSubscription
 }
 
 func (h dispatchHost) RewindPosition() edge.Position {
@@ -66,11 +65,14 @@ func (cs consumerSink) Deliver(
 	bounds *dispatch.Bounds, e *edge.Entry, ackSet []uint64, count uint32, lease *memory.Lease,
 ) {
 	c := cs.c
-	s := cs.c.sub
-	s.countDeliveryLocked(c, dispatch.UnackedMessages(e, ackSet), len(e.Data), count > 0)
-	s.loop.consumeRateLocked(dispatch.UnackedMessages(e, ackSet), len(e.Data))
+	s := c.sub
+
+	messages := dispatch.UnackedMessages(e, ackSet)
+	s.countDeliveryLocked(c, messages, len(e.Data), count > 0)
+	s.loop.consumeRateLocked(messages, len(e.Data))
 	c.lastSent.Store(bounds.WallMillis)
 	s.lastSent.Store(bounds.WallMillis)
+
 	size := int64(len(e.Data))
 	if !c.opts.System { // small entries take more in a client's queue than their data
 		size = max(size, queuedEntryBytes)
@@ -80,6 +82,8 @@ func (cs consumerSink) Deliver(
 		Entry: *e, Redelivered: count, AckSet: ackSet, Epoch: c.deliveredEpoch(),
 		Lease: lease.Split(size),
 	})
+
+	// Consecutive deliveries to a receiver share one flush at the end of the step.
 	if n := len(s.loop.unflushed); n == 0 || s.loop.unflushed[n-1] != c.receiver {
 		s.loop.unflushed = append(s.loop.unflushed, c.receiver)
 	}
@@ -89,9 +93,8 @@ func (cs consumerSink) Deliver(
 // keep the subscription from being paused.
 func (cs consumerSink) Blocked() {
 	c := cs.c
-	s := cs.c.sub
-	s.pauses.logLimited(slog.LevelWarn, edge.PausedConsumerUnacked, "consumer", c.opts.Consumer, "peer",
-		c.peer.Address(), "unacknowledged", c.flow.Unacked())
+	c.sub.pauses.logLimited(slog.LevelWarn, edge.PausedConsumerUnacked,
+		"consumer", c.opts.Consumer, "peer", c.peer.Address(), "unacknowledged", c.flow.Unacked())
 }
 
 // applyPolicies applies the current limits on unacknowledged messages.
@@ -120,6 +123,8 @@ const queuedEntryBytes = 384
 // countDeliveryLocked counts a delivery. Negative arguments undo one.
 func (s *Subscription) countDeliveryLocked(c *Consumer, messages, bytes int, redelivery bool) {
 	c.flow.UsePermits(messages)
+
+	// The statistics already include the messages that PullConsumer.Unread has taken back.
 	if c.counted.messages > 0 && messages > 0 {
 		m := min(messages, c.counted.messages)
 		b := min(bytes, c.counted.bytes)

@@ -24,16 +24,16 @@ type Producer struct {
 	listener      edge.ProducerListener
 	peer          edge.Peer
 	connected     time.Time
-	schemaVersion int64 // -1 without a schema
+	schemaVersion int64 // the version of the producer's schema, or -1 if it has none
 	lastSequence  int64 // last sequence ID at creation
 	msgIn         atomic.Int64
 	bytesIn       atomic.Int64
 	rate          rateMeter
 
-	// guarded by topic.mu
+	// topic.mu guards the remaining fields.
 	user         memory.User
 	closed       bool
-	closeReason  error // set if the broker closed the producer
+	closeReason  error // why the broker closed the producer, or nil
 	epoch        int64 // topic epoch, or -1 if the topic has none
 	seq          *dedup.Sequence
 	epochPending bool             // the producer's new topic epoch is being saved
@@ -112,6 +112,7 @@ func (t *Topic) AddProducer(
 	t.mu.Lock()
 	err := t.producers.checkOpenLocked()
 	t.mu.Unlock()
+
 	if err == nil {
 		err = t.policies.Load().CheckProducer(t.name, &o)
 	}
@@ -145,13 +146,14 @@ func (p *Producer) Publish(m edge.Message, done func(edge.Receipt, error)) {
 // are throttled, quotas admit all of them or none. A crash or a failed write may leave only the first ones.
 func (p *Producer) PublishAll(messages []edge.Message, done func(edge.Receipt, error)) {
 	t := p.topic
-	var demand int64
 
+	var demand int64
 	for i := range messages {
 		demand += int64(len(messages[i].Data))
 	}
 
 	queue, refusal := p.checkQueues(messages, demand)
+
 	t.mu.Lock()
 	defer t.mu.Unlock()
 
@@ -193,13 +195,18 @@ func (p *Producer) publishLocked(m edge.Message, demand int64, done func(edge.Re
 	if demand != admitted && !p.opts.Admitted {
 		if err := t.retention.admitLocked(p, demand); err != nil {
 			t.answerInOrder(m.Lease, func() { done(edge.Receipt{}, closedBy{err}) })
-			t.producers.refuseLocked(err, func(other *Producer) bool { return other != p && other.usesReserve() })
+
+			exempt := func(other *Producer) bool { return other != p && other.usesReserve() }
+			t.producers.refuseLocked(err, exempt)
+
 			return
 		}
 	}
 
+	// The original of a duplicate may still be queued, so the answer waits for the earlier appends.
 	seq := p.seq
-	if seq != nil && t.dedup.table.Admit(seq, &m.Meta) {
+	isDuplicate := seq != nil && t.dedup.table.Admit(seq, &m.Meta)
+	if isDuplicate {
 		meta := m.Meta
 		mixed := seq.HasNewMessages(&m.Meta)
 		t.answerInOrder(m.Lease, func() { p.answerDuplicate(seq, &meta, mixed, done) })
@@ -227,6 +234,7 @@ func (p *Producer) publishLocked(m edge.Message, demand int64, done func(edge.Re
 		t.txns.beginAppendLocked(txn)
 	}
 
+	// The store counts the message only after its commit. Until then, Env.UnstoredBytes accounts for it.
 	var unstored int64
 	if t.retention.keepsBacklog() {
 		unstored = size
@@ -335,17 +343,19 @@ func (p *Producer) checkMessageLocked(m *edge.Message) error {
 // onStored runs on the store's goroutine when an entry of the producer is durable. It reports
 // whether the topic retains e.Data.
 func (p *Producer) onStored(e *edge.Entry, seq *dedup.Sequence) (kept bool) {
-	n := int64(e.Meta.Messages)
-	p.msgIn.Add(n)
-	p.bytesIn.Add(int64(len(e.Data)))
-	p.topic.counts.addIn(n, int64(len(e.Data)))
+	messages := int64(e.Meta.Messages)
+	size := int64(len(e.Data))
+	p.msgIn.Add(messages)
+	p.bytesIn.Add(size)
+	p.topic.counts.addIn(messages, size)
+
 	isCopy := p.topic.name.IsRouteQueue() // its original was counted and observed
 	if !isCopy {
-		p.topic.env.counts.addIn(n, int64(len(e.Data)))
+		p.topic.env.counts.addIn(messages, size)
 	}
 
 	if slices.ContainsFunc(p.topic.subs.all(), (*Subscription).buffers) {
-		p.topic.env.buffered.Add(int64(len(e.Data)))
+		p.topic.env.buffered.Add(size)
 	}
 
 	if p.topic.env.diskFullAt.Load() != nil {
@@ -355,7 +365,7 @@ func (p *Producer) onStored(e *edge.Entry, seq *dedup.Sequence) (kept bool) {
 	if observe := p.topic.env.cfg.OnStored; observe != nil && e.Meta.Marker == 0 && !isCopy {
 		data := e.Data
 		if e.Meta.InTxn {
-			data = nil
+			data = nil // the transaction may yet be aborted
 		}
 
 		derived := edge.IsDerivingProducer(p.name) || strings.HasSuffix(p.topic.name.Local, "-DLQ") ||
@@ -378,9 +388,10 @@ func (p *Producer) answerDuplicate(
 	seq *dedup.Sequence, meta *edge.EntryMetadata, mixed bool, done func(edge.Receipt, error),
 ) {
 	p.topic.mu.Lock()
-	ok := seq.IsPersisted(meta)
+	persisted := seq.IsPersisted(meta)
 	p.topic.mu.Unlock()
-	if !ok {
+
+	if !persisted {
 		done(edge.Receipt{}, edge.ErrClosed) // the original's append failed, which closed the producer
 		return
 	}
@@ -402,6 +413,8 @@ func (t *Topic) answerInOrder(lease memory.Lease, answer func()) {
 // responses. It releases the message's lease at once, so done must not refer to the data.
 func (p *Producer) Reject(m edge.Message, err error, done func(edge.Receipt, error)) {
 	m.Lease.Release()
+
+	// Throttled messages have not reached the log, so a barrier would overtake them.
 	t := p.topic
 	if t.publishLimiter.Load() != nil {
 		t.mu.Lock()
@@ -434,11 +447,11 @@ func (p *Producer) Close(done func()) {
 }
 
 func (p *Producer) closeLocked(done func()) {
-	t := p.topic
-	t.producers.removeLocked(p)
+	p.topic.producers.removeLocked(p)
+
 	if done == nil {
 		done = func() {}
 	}
 
-	t.log.Barrier(func(error) { done() })
+	p.topic.log.Barrier(func(error) { done() })
 }

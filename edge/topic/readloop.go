@@ -23,16 +23,18 @@ type readLoop struct {
 	sub     *Subscription
 	runner  async.Runner
 	runFunc func() // run, bound once so that wake does not allocate
+
 	// puller is set while a PullConsumer runs the steps instead. It is written with sub.mu held.
 	puller atomic.Pointer[pullReceiver]
+
 	// ignoreAppends is set while new entries cannot be delivered, so appends need not wake the loop.
 	ignoreAppends   atomic.Bool
 	dispatchLimiter ratelimit.DispatchLimiter
 
 	// Guarded by sub.mu.
 	unflushed        []edge.Receiver // the receivers that got a delivery in the current step
-	timer            *time.Timer     // calls wake
-	messagesPerEntry float64         // moving average; converts permits to entries
+	timer            *time.Timer     // the timer calls wake
+	messagesPerEntry float64         // a moving average, which converts permits to entries
 }
 
 // plannedRead is a dispatcher's plan together with the compacted ledger that it refers to.
@@ -77,6 +79,7 @@ func (l *readLoop) run() {
 func (l *readLoop) step(bounds *dispatch.Bounds, p *plannedRead, puller *pullReceiver) bool {
 	s := l.sub
 	*p = plannedRead{}
+
 	s.mu.Lock()
 	if l.puller.Load() != puller {
 		s.mu.Unlock()
@@ -85,25 +88,29 @@ func (l *readLoop) step(bounds *dispatch.Bounds, p *plannedRead, puller *pullRec
 
 	l.ignoreAppends.Store(false) // first, so that an append after boundsLocked wakes the loop
 	*bounds = l.boundsLocked()
-	ok := l.planLocked(bounds, p)
+	shouldRead := l.planLocked(bounds, p)
 	l.ignoreAppends.Store(p.IgnoreAppends)
+
+	// A seek or rewind may happen while the lock is released. assignLocked detects it by the generation.
 	generation := s.readGeneration
-	if ok {
+	if shouldRead {
 		p.client = s.clientLocked()
 	}
 
 	s.mu.Unlock()
+
 	if len(p.ScanLedgers) > 0 {
 		return l.scanDelayed(p.ScanLedgers)
 	}
 
-	if !ok {
+	if !shouldRead {
 		return false
 	}
 
 	batch, lease, err := l.fetch(bounds, p)
-	if p.compacted != nil && (errors.Is(err, edge.ErrClosed) || errors.Is(err, compaction.ErrLedgerGone)) {
-		return true
+	ledgerGone := p.compacted != nil && (errors.Is(err, edge.ErrClosed) || errors.Is(err, compaction.ErrLedgerGone))
+	if ledgerGone {
+		return true // the next step makes a new plan
 	}
 
 	if err != nil {
@@ -111,12 +118,14 @@ func (l *readLoop) step(bounds *dispatch.Bounds, p *plannedRead, puller *pullRec
 		return false
 	}
 
+	// The log and the clock may have advanced during the read, so the bounds are computed again.
 	s.mu.Lock()
 	*bounds = l.boundsLocked()
 	more := l.assignLocked(bounds, p, &batch, generation, &lease)
 	receivers := l.unflushed
 	l.unflushed = nil
 	s.mu.Unlock()
+
 	lease.Release()
 
 	for _, r := range receivers {
@@ -130,6 +139,7 @@ func (l *readLoop) boundsLocked() dispatch.Bounds {
 	s := l.sub
 	bounds := s.boundsLocked()
 	bounds.MessagesPerEntry = l.messagesPerEntry
+
 	bounds.Now = time.Now()
 	bounds.WallMillis = s.topic.env.cfg.Clock().UnixMilli()
 	bounds.DueMillis = bounds.WallMillis - 1 // clients round down, so the millisecond must have passed
@@ -162,6 +172,7 @@ func (l *readLoop) planLocked(bounds *dispatch.Bounds, p *plannedRead) bool {
 
 	previous := s.pauses.reason
 	s.notifyEndOfTopicLocked(bounds)
+
 	compacted := s.topic.compactor.Ledger()
 	if compacted != nil {
 		bounds.CompactionHorizon = &compacted.State().Horizon
@@ -174,6 +185,7 @@ func (l *readLoop) planLocked(bounds *dispatch.Bounds, p *plannedRead) bool {
 
 	s.pauses.reason = p.Paused
 	shouldRead := len(p.Ranges) > 0 && p.MaxEntries > 0 && l.limitRateLocked(bounds, p)
+
 	starved := len(p.Ranges) == 0 && p.MaxEntries > 0
 	if s.pauses.reason == edge.NotPaused && starved && l.blockedByTransactionLocked(bounds) {
 		s.pauses.reason = edge.PausedTransaction
@@ -181,8 +193,9 @@ func (l *readLoop) planLocked(bounds *dispatch.Bounds, p *plannedRead) bool {
 
 	needsMemory := s.pauses.reason == edge.PausedPendingMemory || s.pauses.reason == edge.PausedAckMemory
 	if needsMemory { // other subscriptions may free memory
-		if at := bounds.Now.Add(memoryRetry); p.WakeAt.IsZero() || at.Before(p.WakeAt) {
-			p.WakeAt = at
+		retryAt := bounds.Now.Add(memoryRetry)
+		if p.WakeAt.IsZero() || retryAt.Before(p.WakeAt) {
+			p.WakeAt = retryAt
 		}
 	}
 
@@ -235,6 +248,7 @@ func (l *readLoop) assignLocked(
 			s.dispatcher.Acked(e.Position, cursor.AckResult{Complete: true})
 			p.Progressed = true
 		case e.Meta.Marker != 0 || (e.Meta.InTxn && s.topic.IsAborted(e.Position, &e.Meta)):
+			// No consumer receives such an entry, so none would acknowledge it.
 			s.ackLocked(bounds, e.Position, nil)
 			s.cursorChangedLocked(nil)
 			p.Progressed = true
@@ -286,7 +300,8 @@ func (s *Subscription) notifyEndOfTopicLocked(bounds *dispatch.Bounds) {
 // broker's own.
 func (s *Subscription) clientLocked() *memory.Client {
 	for _, c := range s.consumers {
-		if peer, ok := c.peer.(edge.BufferingPeer); ok && (len(s.consumers) == 1 || c.receiver.WritableBytes() > 0) {
+		peer, isClient := c.peer.(edge.BufferingPeer)
+		if isClient && (len(s.consumers) == 1 || c.receiver.WritableBytes() > 0) {
 			return peer.MemoryClient()
 		}
 	}
@@ -297,7 +312,8 @@ func (s *Subscription) clientLocked() *memory.Client {
 // fetch returns the planned entries from the cache, or else from the log.
 func (l *readLoop) fetch(bounds *dispatch.Bounds, p *plannedRead) (edge.ReadResult, memory.Lease, error) {
 	t := l.sub.topic
-	env := l.sub.topic.env
+	env := t.env
+
 	bytes := int64(dispatch.MaxReadBytes)
 	if p.compacted == nil {
 		if entries, bytes, ok := env.cache.Read(t, p.Ranges, p.MaxEntries, dispatch.MaxReadBytes); ok {
@@ -319,7 +335,9 @@ func (t *Topic) estimateRead(ctx context.Context, ledgers edge.LedgerList, want 
 		first = int64(t.log.EntrySize(want[0].First))
 		return nil
 	})
-	if first >= dispatch.MaxReadBytes || (first > 0 && maxEntries == 1) {
+
+	readsOnlyFirst := first >= dispatch.MaxReadBytes || (first > 0 && maxEntries == 1)
+	if readsOnlyFirst {
 		return first
 	}
 
@@ -398,6 +416,7 @@ func (l *readLoop) scanDelayed(ledgers []int64) bool {
 			First: edge.Position{Ledger: ledger, Entry: 0},
 			Last:  edge.Position{Ledger: ledger, Entry: math.MaxInt64},
 		}
+
 		err := env.withReadSlot(env.ctx, func() error { return l.sub.topic.log.Scan(all, l.restoreDelayed) })
 		if err != nil {
 			l.requestRescan(ledgers)

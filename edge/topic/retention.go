@@ -34,15 +34,15 @@ type Retention struct {
 // last entry. If the store is full, it keeps half of the topic's data.
 func (re *Retention) trimPosition(ledgers edge.LedgerList, full bool) edge.Position {
 	floor := minMarkDelete(re.topic.subs.all(), ledgers)
-	r := re.topic.policies.Load().Retention
-	if !r.Enabled() {
+	policy := re.topic.policies.Load().Retention
+	if !policy.Enabled() {
 		return floor
 	}
 
 	_, _, left := ledgers.Totals()
 	limit := int64(math.MaxInt64)
-	if r.MiB >= 0 {
-		limit = r.MiB << 20
+	if policy.MiB >= 0 {
+		limit = policy.MiB << 20
 	}
 
 	if full {
@@ -53,8 +53,9 @@ func (re *Retention) trimPosition(ledgers edge.LedgerList, full bool) edge.Posit
 	now := re.topic.env.Clock.Snapshot()
 	for i := range ledgers.Closed {
 		ledger := &ledgers.Closed[i]
-		old := r.Minutes >= 0 && re.ledgerOlderThan(ledger, &now, r.Minutes*60_000)
-		if !old && left-ledger.Bytes < limit {
+		old := policy.Minutes >= 0 && re.ledgerOlderThan(ledger, &now, policy.Minutes*60_000)
+		withinSize := left-ledger.Bytes < limit
+		if !old && withinSize {
 			break
 		}
 
@@ -122,6 +123,8 @@ func TrimOldest(topics []*Topic, excess int64) {
 	}
 
 	slices.SortStableFunc(candidates, compareForTrim)
+
+	// A topic needs only one trim, up to the last of its selected ledgers.
 	upTo := map[*Topic]edge.Position{}
 	for i := range candidates {
 		l := &candidates[i]
@@ -151,25 +154,28 @@ func (re *Retention) appendTrimmable(list []trimmableLedger) []trimmableLedger {
 	ledgers := re.topic.log.Ledgers()
 	floor := minMarkDelete(re.topic.subs.all(), ledgers)
 	held := re.backlog()
+
 	last := int64(0) // keeps the ledgers in order even if a producer's clock goes back
 	for i := range ledgers.Len() {
-		s := ledgers.At(i)
+		ledger := ledgers.At(i)
 		open := i == len(ledgers.Closed)
-		if (open && s.Entries() <= 0) || floor.Less(s.End()) {
+		openAndEmpty := open && ledger.Entries() <= 0
+		if openAndEmpty || floor.Less(ledger.End()) {
 			break
 		}
 
-		if slices.ContainsFunc(held.Kept, func(k edge.Span) bool {
-			return k.After.Less(s.End()) && s.Start().Less(k.UpTo)
-		}) {
+		overlaps := func(k edge.Span) bool { return k.After.Less(ledger.End()) && ledger.Start().Less(k.UpTo) }
+		if slices.ContainsFunc(held.Kept, overlaps) {
 			continue
 		}
 
 		if !re.topic.name.IsRouteQueue() { // no client can reread a queue, so its ledgers go first
-			last = max(last, s.LastTime)
+			last = max(last, ledger.LastTime)
 		}
 
-		list = append(list, trimmableLedger{re.topic, s.End(), s.Bytes, open, last})
+		list = append(list, trimmableLedger{
+			topic: re.topic, end: ledger.End(), bytes: ledger.Bytes, open: open, lastPublishTime: last,
+		})
 	}
 
 	return list
@@ -211,6 +217,8 @@ func (re *Retention) TrimNow(ctx context.Context, all bool) error {
 func (re *Retention) trim(upTo edge.Position, done func(error)) {
 	held := re.backlog()
 	upTo = edge.Min(upTo, held.Slowest)
+
+	// Trim deletes from the start of the log, so the ledgers after each kept span need a call of their own.
 	for _, kept := range slices.Backward(held.Kept) {
 		if kept.After.Less(upTo) {
 			re.topic.log.TrimBetween(kept.UpTo, upTo.Next(), re.onTrimmed)

@@ -179,7 +179,8 @@ func newestInEntry(e *edge.Entry, m *wire.Message, limit, count, maxPayload int,
 
 	var list []RecentMessage
 	err := wire.Unpack(e.Data, limit, func(single wire.SingleMessage) error {
-		if !matches(single.Key) || (keys == "" && m.Batch && single.Index < int(m.NumMessages)-count) {
+		tooOld := keys == "" && m.Batch && single.Index < int(m.NumMessages)-count
+		if !matches(single.Key) || tooOld {
 			return nil
 		}
 

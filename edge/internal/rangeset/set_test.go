@@ -125,7 +125,9 @@ func checkQueries(r *rapid.T, set *Set, want map[edge.Position]bool, p edge.Posi
 		r.Fatalf("From(%v) = %v of %v", p, from, all)
 	}
 
-	if (len(from) < len(all) && !all[len(all)-len(from)-1].End().Less(p)) || (len(from) > 0 && from[0].End().Less(p)) {
+	startsLate := len(from) < len(all) && !all[len(all)-len(from)-1].End().Less(p)
+	startsEarly := len(from) > 0 && from[0].End().Less(p)
+	if startsLate || startsEarly {
 		r.Fatalf("From(%v) = %v of %v", p, from, all)
 	}
 

@@ -65,7 +65,8 @@ type workerState struct {
 // step is a moment at which the worker can crash. It reports whether the worker is still alive.
 func (m *model) step() bool {
 	m.steps++
-	if m.steps == m.crashAt || (m.crashes > 0 && m.crashes < 8 && m.rng.IntN(12) == 0) {
+	mayCrashAgain := m.crashes > 0 && m.crashes < 8
+	if m.steps == m.crashAt || (mayCrashAgain && m.rng.IntN(12) == 0) {
 		m.crashed = true
 	}
 

@@ -90,7 +90,8 @@ func ClearBacklog(ctx context.Context, t *topic.Topic, only string) error {
 func VisibleNames(names []edge.TopicName, domain string) []string {
 	full := make([]string, 0, len(names))
 	for _, n := range names {
-		if (domain == "" || n.Domain == domain) && !strings.HasPrefix(n.Local, "__") && !n.IsRouteQueue() {
+		inDomain := domain == "" || n.Domain == domain
+		if inDomain && !strings.HasPrefix(n.Local, "__") && !n.IsRouteQueue() {
 			full = append(full, n.String())
 		}
 	}

@@ -110,8 +110,10 @@ func validScalar(s *Schema, value any) bool {
 		return s.kind == "string" || s.kind == "bytes" || s.kind == "fixed"
 	case json.Number:
 		i, err := strconv.ParseInt(string(v), 10, 64)
-		return s.kind == "float" || s.kind == "double" ||
-			(err == nil && (s.kind == "long" || (s.kind == "int" && i == int64(int32(i)))))
+		isFloat := s.kind == "float" || s.kind == "double"
+		fitsInteger := s.kind == "long" || (s.kind == "int" && i == int64(int32(i)))
+
+		return isFloat || (err == nil && fitsInteger)
 	}
 
 	return false
