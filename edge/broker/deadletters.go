@@ -99,7 +99,7 @@ func (d *deadLetters) makeRoom() {
 
 	var open []*topic.Topic
 	for _, known := range *d.topics.Load() {
-		if t, err := b.Open(b.ctx, known.name, false); err == nil {
+		if t, err := b.Open(b.ctx, known.name, MustExist); err == nil {
 			open = append(open, t)
 		}
 	}

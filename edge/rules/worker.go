@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/broker"
 	"wayside/edge/inproc"
 	"wayside/edge/memory"
 	"wayside/edge/rules/api"
@@ -174,7 +175,7 @@ func (w *worker) attempt() error {
 // subscribe replaces the consumer. It returns edge.ErrTopicNotFound if the source was deleted, even
 // if there is a new topic of that name.
 func (w *worker) subscribe() error {
-	t, err := w.m.broker.Open(w.m.run, w.key.source, false)
+	t, err := w.m.broker.Open(w.m.run, w.key.source, broker.MustExist)
 	isReplaced := err == nil && w.engine != nil && t.IncarnationID() != w.sink.Incarnation
 	if w.phase == phaseSourceDeleted || isReplaced {
 		return edge.ErrTopicNotFound

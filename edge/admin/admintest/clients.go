@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/broker"
 	"wayside/edge/inproc"
 	"wayside/edge/topic"
 )
@@ -53,7 +54,7 @@ func topicName(t testing.TB, s string) edge.TopicName {
 // OpenTopic opens a topic, creating it if necessary.
 func OpenTopic(t testing.TB, s *Server, name string) *topic.Topic {
 	t.Helper()
-	topic, err := s.Broker.Open(context.Background(), topicName(t, name), true)
+	topic, err := s.Broker.Open(context.Background(), topicName(t, name), broker.CreateIfMissing)
 	if err != nil {
 		t.Fatal(err)
 	}

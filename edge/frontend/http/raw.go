@@ -12,6 +12,7 @@ import (
 	"unicode/utf8"
 
 	"wayside/edge"
+	"wayside/edge/broker"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
 )
@@ -118,7 +119,7 @@ func (s *Service) addRawProducer(r *request, key *string, producerName string) (
 	ctx, cancel := context.WithTimeout(r.ctx, s.opts.Timeout)
 	defer cancel()
 
-	partitions, err := s.broker.PartitionMetadata(ctx, r.topic, true)
+	partitions, err := s.broker.PartitionMetadata(ctx, r.topic, broker.CreateIfMissing)
 	if err != nil {
 		return nil, err
 	}

@@ -17,6 +17,7 @@ import (
 	"unicode/utf8"
 
 	"wayside/edge"
+	"wayside/edge/broker"
 	"wayside/edge/frontend/kafka/api"
 	"wayside/edge/frontend/kafka/internal/group"
 	"wayside/edge/memory"
@@ -287,7 +288,9 @@ func (co *coordinator) topics(g *consumerGroup) []edge.TopicName {
 func (co *coordinator) withSubscriptions(
 	ctx context.Context, name edge.TopicName, f func(*topic.SubscriptionSet) error,
 ) error {
-	return co.srv.broker.WithTopic(ctx, name, false, func(t *topic.Topic) error { return f(t.Subscriptions()) })
+	return co.srv.broker.WithTopic(ctx, name, broker.MustExist, func(t *topic.Topic) error {
+		return f(t.Subscriptions())
+	})
 }
 
 // isGone reports whether err means that a subscription or its topic does not exist.

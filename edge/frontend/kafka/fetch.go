@@ -13,6 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"wayside/edge"
+	"wayside/edge/broker"
 	"wayside/edge/frontend/kafka/api"
 	"wayside/edge/memory"
 	"wayside/edge/topic"
@@ -219,7 +220,7 @@ func (c *client) watch(
 		return nil, code
 	}
 
-	err := c.srv.broker.WithTopic(ctx, name, false, func(t *topic.Topic) error {
+	err := c.srv.broker.WithTopic(ctx, name, broker.MustExist, func(t *topic.Topic) error {
 		watched = t
 		return t.Index().Watch(wake, memory.OwnerFrom(ctx))
 	})

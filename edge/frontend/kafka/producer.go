@@ -12,6 +12,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/async"
+	"wayside/edge/broker"
 	"wayside/edge/frontend/kafka/api"
 	"wayside/edge/frontend/kafka/internal/record"
 	"wayside/edge/inproc"
@@ -348,7 +349,7 @@ func (p *producer) connect(name edge.TopicName, from *client) error {
 
 	p.next = p.storedTo.Load()
 
-	return b.WithTopic(ctx, name, false, func(t *topic.Topic) (err error) {
+	return b.WithTopic(ctx, name, broker.MustExist, func(t *topic.Topic) (err error) {
 		if last := t.StoredSequence(edge.ProducerKey(p.key.role, opts.Name)); last >= 0 {
 			if p.storedFrom.Load() == p.next { // it is only the first sequence seen
 				p.storedFrom.Store(0)

@@ -9,6 +9,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/async"
+	"wayside/edge/broker"
 	"wayside/edge/catalog"
 	"wayside/edge/frontend/mqtt/internal/packet"
 	"wayside/edge/inproc"
@@ -468,7 +469,8 @@ func (l *messageLog) reconnectLoop() {
 // connect adds the consumer and then the producer, if they are missing.
 func (l *messageLog) connect() error {
 	s := l.srv
-	err := s.broker.WithTopic(catalog.WithSystemTopic(s.ctx), l.name, true, func(t *topic.Topic) error {
+	systemCtx := catalog.WithSystemTopic(s.ctx)
+	err := s.broker.WithTopic(systemCtx, l.name, broker.CreateIfMissing, func(t *topic.Topic) error {
 		if err := l.router.subscribe(t); err != nil {
 			return err
 		}

@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"wayside/edge"
+	"wayside/edge/broker"
 	"wayside/edge/inproc"
 	"wayside/edge/topic"
 	"wayside/wire"
@@ -48,7 +49,7 @@ func (pb *publisher) open() error {
 		return err
 	}
 
-	n, err := b.PartitionMetadata(pb.conn.ctx, pb.topic, true)
+	n, err := b.PartitionMetadata(pb.conn.ctx, pb.topic, broker.CreateIfMissing)
 	switch {
 	case err != nil:
 		return err

@@ -14,6 +14,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/admin/rest"
+	"wayside/edge/broker"
 	"wayside/edge/inproc"
 	"wayside/edge/topic"
 )
@@ -123,7 +124,7 @@ func (co *consumer) open(q *params) (endpoint, error) {
 		return nil, err
 	}
 
-	n, err := b.PartitionMetadata(c.ctx, c.topic, true)
+	n, err := b.PartitionMetadata(c.ctx, c.topic, broker.CreateIfMissing)
 	switch {
 	case err != nil:
 	case n == 0:

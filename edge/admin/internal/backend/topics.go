@@ -8,12 +8,13 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/admin/rest"
+	"wayside/edge/broker"
 	"wayside/edge/topic"
 )
 
 // WithTopic calls broker.Broker.WithTopic for an existing topic.
 func (b *Backend) WithTopic(ctx context.Context, name edge.TopicName, fn func(*topic.Topic) error) error {
-	return b.Broker.WithTopic(ctx, name, false, fn)
+	return b.Broker.WithTopic(ctx, name, broker.MustExist, fn)
 }
 
 // Expand returns the partitions of a partitioned topic, or else name itself.
