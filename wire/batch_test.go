@@ -163,9 +163,11 @@ func checkSingle(t *testing.T, kind pulsarpb.CompressionType, i int, s wire.Sing
 		t.Errorf("%s: message %d: %+v", kind, i, s)
 	}
 
-	if (odd && (len(s.Properties) != 1 || string(s.Properties[0].Key) != "i" ||
-		string(s.Properties[0].Value) != fmt.Sprint(i) ||
-		string(s.Key) != "key" || string(s.OrderingKey) != "o")) || (!odd && len(s.Properties) > 0) {
+	hasProperty := len(s.Properties) == 1 && string(s.Properties[0].Key) == "i" &&
+		string(s.Properties[0].Value) == fmt.Sprint(i)
+	hasKeys := string(s.Key) == "key" && string(s.OrderingKey) == "o"
+	lacksFields := odd && (!hasProperty || !hasKeys)
+	if lacksFields || (!odd && len(s.Properties) > 0) {
 		t.Errorf("%s: message %d: %+v", kind, i, s)
 	}
 }

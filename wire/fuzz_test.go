@@ -65,8 +65,10 @@ func FuzzReader(f *testing.F) {
 }
 
 func checkReaderEnd(t *testing.T, err error, left int) {
-	if (err == io.EOF && left == 0) || (err == io.ErrUnexpectedEOF && left > 0) ||
-		errors.Is(err, wire.ErrTooLarge) || errors.Is(err, wire.ErrMalformed) {
+	complete := err == io.EOF && left == 0
+	truncated := err == io.ErrUnexpectedEOF && left > 0
+	refused := errors.Is(err, wire.ErrTooLarge) || errors.Is(err, wire.ErrMalformed)
+	if complete || truncated || refused {
 		return
 	}
 
@@ -189,7 +191,8 @@ func FuzzParseMessage(f *testing.F) {
 			t.Fatal("KeyHash = 0")
 		}
 
-		if m.CheckBatchCount(100) == nil && ((m.NumMessages < 1 && m.Batch) || (m.NumMessages > 100 && m.Batch)) {
+		badCount := m.Batch && (m.NumMessages < 1 || m.NumMessages > 100)
+		if m.CheckBatchCount(100) == nil && badCount {
 			t.Fatalf("%d messages passed", m.NumMessages)
 		}
 	})

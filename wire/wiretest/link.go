@@ -152,7 +152,8 @@ func (l *link) forward(d Direction, frame []byte, to net.Conn) bool {
 	mode := l.waitWhile(func(m Mode) bool { return m == Stall })
 	severed, dropping := l.state(d)
 	cut := mode.drops(d) || severed || dropping
-	if cut || l.proxy.filtered(d, frame) || (d == Up && l.refuses(frame)) {
+	discarded := cut || l.proxy.filtered(d, frame)
+	if discarded || (d == Up && l.refuses(frame)) {
 		l.proxy.countFrame(d, len(frame), true)
 		if o := &l.proxy.options; cut && (o.Raw || o.DropRest) {
 			l.dropRest(d)

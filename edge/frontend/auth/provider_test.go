@@ -130,12 +130,13 @@ func TestTokens(t *testing.T) {
 	} {
 		identity, err := New(test.m).Authenticate(t.Context(),
 			edge.Credentials{Method: "token", Data: []byte(test.token)})
-		if identity.Role != test.role || (err == nil) != (test.why == "") ||
-			(err != nil && !strings.Contains(err.Error(), test.why)) {
+		wrongOutcome := (err == nil) != (test.why == "")
+		wrongReason := err != nil && !strings.Contains(err.Error(), test.why)
+		if identity.Role != test.role || wrongOutcome || wrongReason {
 			t.Errorf("%s: %+v, %v", test.name, identity, err)
 		}
 
-		if other, err := jwt.Parse(strings.TrimSpace(test.token), func(token *jwt.Token) (any, error) {
+		other, otherErr := jwt.Parse(strings.TrimSpace(test.token), func(token *jwt.Token) (any, error) {
 			if _, ok := token.Method.(*jwt.SigningMethodHMAC); ok {
 				return secret, nil
 			}
@@ -145,8 +146,9 @@ func TestTokens(t *testing.T) {
 			}
 
 			return &private.PublicKey, nil
-		}); (test.why == "" && err != nil) || (test.why == "" && !other.Valid) {
-			t.Errorf("%s: jwt.Parse: %v", test.name, err)
+		})
+		if test.why == "" && (otherErr != nil || !other.Valid) {
+			t.Errorf("%s: jwt.Parse: %v", test.name, otherErr)
 		}
 
 		if err != nil && len(test.token) > 20 && strings.Contains(err.Error(), test.token[len(test.token)-20:]) {

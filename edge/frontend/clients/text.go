@@ -73,7 +73,12 @@ func startsWithToken(text string) bool {
 }
 
 func isTokenCharacter(r rune) bool {
-	return ('a' <= r && r <= 'z') || ('A' <= r && r <= 'Z') || ('0' <= r && r <= '9') || strings.ContainsRune("-_.=", r)
+	isLower := 'a' <= r && r <= 'z'
+	isUpper := 'A' <= r && r <= 'Z'
+	isDigit := '0' <= r && r <= '9'
+	isAlphanumeric := isLower || isUpper || isDigit
+
+	return isAlphanumeric || strings.ContainsRune("-_.=", r)
 }
 
 func (p Peer) clean() Peer {

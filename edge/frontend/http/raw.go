@@ -35,7 +35,8 @@ func normalizeURL(u *url.URL) {
 	name, ok := strings.CutPrefix(u.EscapedPath(), "/publish/")
 	hasDomain := strings.HasPrefix(strings.TrimPrefix(name, "non-"), edge.Persistent)
 	slashes := strings.Count(name, "/")
-	if ok && (slashes == 1 || (slashes > 2 && !hasDomain)) && !strings.HasSuffix(name, "/") {
+	isInvalidName := slashes == 1 || (slashes > 2 && !hasDomain)
+	if ok && isInvalidName && !strings.HasSuffix(name, "/") {
 		u.RawPath = "/publish/" + strings.ReplaceAll(name, "/", "%2F")
 	}
 

@@ -20,7 +20,8 @@ var queueName = edge.TopicName{Domain: edge.Persistent, Tenant: "public", Namesp
 func withRoute(removed *atomic.Bool) func(*settings) {
 	return func(s *settings) {
 		s.broker.Queues = func(source edge.TopicName, key string, hasKey bool) []edge.TopicName {
-			if source == queueName || removed.Load() || (hasKey && !strings.Contains(key, "routed")) {
+			unselected := hasKey && !strings.Contains(key, "routed")
+			if source == queueName || removed.Load() || unselected {
 				return nil
 			}
 

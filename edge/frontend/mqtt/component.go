@@ -377,8 +377,9 @@ func TopicsOf(all []api.Topic, pattern string) (names []edge.TopicName) {
 	}
 
 	for i, t := range all {
+		canStore := i == len(all)-1 || filter.Overlaps(t.Filter, pattern)
 		name, err := edge.ParseTopicName(t.Topic)
-		if err == nil && (i == len(all)-1 || filter.Overlaps(t.Filter, pattern)) && !slices.Contains(names, name) {
+		if err == nil && canStore && !slices.Contains(names, name) {
 			names = append(names, name)
 		}
 

@@ -394,8 +394,8 @@ func (s *scene) refusesBytes(packets ...[]byte) {
 
 	for _, data := range packets {
 		got := s.lastWords(s.open(), data)
-		s.require(len(got) == 0 || (s.v == V5 && len(got) == 1 && got[0].Type == CONNACK && got[0].Reason >= 0x80),
-			"% .80x was answered with %v", data, got)
+		isRefusal := len(got) == 1 && got[0].Type == CONNACK && got[0].Reason >= 0x80
+		s.require(len(got) == 0 || (s.v == V5 && isRefusal), "% .80x was answered with %v", data, got)
 	}
 }
 

@@ -86,14 +86,17 @@ func newConn(s *Server, nc *listener.Conn) *conn {
 	c := &conn{srv: s, nc: nc, holder: holder, freed: make(chan struct{})}
 	c.held.transfer = holder.NewTransfer(memory.PoolPublish)
 	c.ctx, c.cancel = context.WithCancel(nc.Context())
+
 	c.sock = socket{nc: nc, host: nc.Host(), epoch: s.started}
 	c.state.changed.L = &s.mu
 	c.listing = listing{sock: &c.sock, registry: &s.opts.Clients, log: &s.logLimiter}
+
 	c.in = packetReader{
 		buf:       bufio.NewReaderSize(&c.sock, readBufferSize),
 		receiving: holder.NewTransfer(memory.PoolPublish),
 	}
 	c.in.body = memory.Body{From: c.in.buf, Pause: c.pauseForMemory}
+
 	c.out = connWriter{
 		srv:     s,
 		sock:    &c.sock,
@@ -122,6 +125,7 @@ func (c *conn) serve() {
 func (c *conn) begin() (end func()) {
 	s := c.srv
 	c.sock.tap = s.opts.Tap.Open(Protocol, c.nc.RemoteAddr().String(), nil)
+
 	s.mu.Lock()
 	s.conns[c] = struct{}{}
 	if s.closing {
@@ -129,6 +133,8 @@ func (c *conn) begin() (end func()) {
 	}
 
 	s.mu.Unlock()
+
+	// The listener can end the connection too.
 	unwatch := context.AfterFunc(c.nc.Context(), func() {
 		s.mu.Lock()
 		defer s.mu.Unlock()
@@ -151,7 +157,10 @@ func (c *conn) finish(err error) {
 	s.mu.Lock()
 	c.closeLocked(err)
 	s.mu.Unlock()
+
+	// Closing a socket with unread data would discard the last packets to the client.
 	_, _ = io.Copy(io.Discard, c.in.buf) // this ends when the client closes, or at the deadline
+
 	s.mu.Lock()
 	for c.out.writing {
 		c.state.changed.Wait()
@@ -159,6 +168,7 @@ func (c *conn) finish(err error) {
 
 	delete(s.conns, c)
 	s.mu.Unlock()
+
 	_ = c.nc.Close()
 	c.memory.Release()
 	close(c.freed)
@@ -211,6 +221,7 @@ func (c *conn) readPacket(h packet.Header) error {
 		return c.readPublish(h)
 	}
 
+	// A small packet is handled in the read buffer, and needs no lease.
 	if h.Length <= readBufferSize {
 		body, err := c.in.buf.Peek(h.Length)
 		if err != nil {
@@ -218,7 +229,7 @@ func (c *conn) readPacket(h packet.Header) error {
 		}
 
 		err = c.handle(h, body)
-		_, _ = c.in.buf.Discard(h.Length) // it is buffered
+		_, _ = c.in.buf.Discard(h.Length) // the body is buffered, so this cannot fail
 
 		return err
 	}
@@ -228,6 +239,7 @@ func (c *conn) readPacket(h packet.Header) error {
 		return err
 	}
 
+	// The lease must also cover the decoded packet.
 	c.pauseForMemory(true)
 	err = c.srv.broker.Memory().Extend(c.ctx, memory.PoolPublish, &lease, int64(h.Length)*decodedPerByte)
 	c.pauseForMemory(false)
@@ -249,7 +261,7 @@ func (c *conn) pauseForMemory(paused bool) {
 
 	c.sock.throttled.Store(true)
 	if c.srv.broker.Memory().Contended(memory.PoolPublish) {
-		c.srv.commitLazyAppends() // frees their memory
+		c.srv.commitLazyAppends() // the commit frees the memory of those appends
 	}
 }
 
@@ -302,7 +314,9 @@ func (c *conn) handle(h packet.Header, body []byte) error {
 // checkAnswerFits returns an error if the client would not accept the answer to a SUBSCRIBE or
 // UNSUBSCRIBE with that many filters.
 func (c *conn) checkAnswerFits(request packet.Type, filters int) error {
-	if c.sock.fits(packet.Header{Length: 3 + filters}.Size()) { // after the packet ID and the property length
+	// The answer has the packet ID, the property length, and a reason code for each filter.
+	answer := packet.Header{Length: 3 + filters}
+	if c.sock.fits(answer.Size()) {
 		return nil
 	}
 
@@ -327,7 +341,8 @@ func (c *conn) apply(parseErr error, handler func()) error {
 
 	c.throttleLocked(func() bool { return c.pendingReplies < maxPendingReplies })
 
-	for !c.state.closed && len(c.out.control) > maxControlBytes { // the client's own fault, so it can time out
+	// A client that does not read its responses causes this wait itself, so its keep-alive still applies.
+	for !c.state.closed && len(c.out.control) > maxControlBytes {
 		c.state.changed.Wait()
 	}
 
@@ -409,11 +424,14 @@ func (c *conn) closeLocked(reason error) {
 
 	c.logCloseLocked(code, reason)
 	c.listing.entry.Remove()
+
 	c.state.closed = true
 	c.cancel()
 	c.nc.Leave()
 	c.state.changed.Signal()
-	_ = c.nc.SetDeadline(time.Now().Add(lingerTimeout)) // fails only if it is closed already
+
+	// The reader and the writer get a moment for the last packets.
+	_ = c.nc.SetDeadline(time.Now().Add(lingerTimeout)) // this fails only if the socket is closed already
 	if coded && code.Reason == packet.ReceiveMaximumExceeded {
 		// The client answers many PUBRECs before it sees DISCONNECT.
 		_ = c.nc.SetReadDeadline(time.Now().Add(longLinger))
@@ -422,14 +440,15 @@ func (c *conn) closeLocked(reason error) {
 	if c.session != nil {
 		c.state.timer.Stop()
 		s.connected--
+
+		isOwn := func(p *publish) bool { return p.conn == c }
 		for _, l := range s.logs {
-			l.releaseHeldLocked(func(p *publish) bool {
-				return p.conn == c
-			}, func(p *publish) { l.failLocked(p, packet.ServerUnavailable, edge.ErrClosed) })
+			l.releaseHeldLocked(isOwn, func(p *publish) { l.failLocked(p, packet.ServerUnavailable, edge.ErrClosed) })
 		}
 
 		c.renewWillLocked()
 		c.session.detachLocked()
+
 		s.inflight -= int64(len(c.out.inflight))
 		c.out.inflight = nil
 		c.out.assigned = nil
@@ -441,7 +460,8 @@ func (c *conn) closeLocked(reason error) {
 
 func (c *conn) logCloseLocked(code *packet.Error, reason error) {
 	s := c.srv
-	if code == nil || code.Reason == packet.ServerShuttingDown || code.Reason == packet.SessionTakenOver {
+	isRoutine := code == nil || code.Reason == packet.ServerShuttingDown || code.Reason == packet.SessionTakenOver
+	if isRoutine {
 		if c.session != nil && s.opts.Logger.Enabled(c.ctx, slog.LevelDebug) {
 			s.opts.Logger.Debug("MQTT client disconnected",
 				"peer", c.nc.RemoteAddr().String(), "client", abbreviate(c.session.shownID()), "err", reason)

@@ -40,6 +40,7 @@ func buildEntry(m *message, sequence int64, buffer []byte) ([]byte, error) {
 			properties = append(properties, &pulsarpb.KeyValue{Key: new(key), Value: new(value)})
 		}
 	}
+
 	add(true, propertyQoS, strconv.Itoa(int(m.QoS)))
 	add(true, propertyClient, m.sender)
 	add(m.Retain, propertyRetain, "1")
@@ -65,9 +66,13 @@ func buildEntry(m *message, sequence int64, buffer []byte) ([]byte, error) {
 		PartitionKey: &m.Topic,
 		Properties:   properties,
 	}
+
+	// The head is built without the payload, so its checksum has to be computed again in place.
 	if buffer != nil {
 		head, err := wire.Build(meta, nil)
-		if at := len(buffer) - len(m.Payload) - len(head); err == nil && at >= 0 && at <= 2*entryHeadroom {
+		at := len(buffer) - len(m.Payload) - len(head)
+		fitsClosely := at >= 0 && at <= 2*entryHeadroom // the entry keeps the unused bytes before it in memory
+		if err == nil && fitsClosely {
 			copy(buffer[at:], head)
 			wire.UpdateChecksum(buffer[at:])
 			return buffer[at:], nil

@@ -40,7 +40,7 @@ type messageLog struct {
 
 	producer *topic.Producer // nil while disconnected
 	refusal  error           // why the topic refuses a producer, or nil if it may accept one later
-	// why the last producer has ended, the last attempt to add one has failed, or a queue is full
+	// failure is why the last producer has ended, the last attempt to add one has failed, or a queue is full.
 	failure   error
 	sequence  int64 // the last sequence ID that was used
 	submitted int   // publishes whose callback is outstanding
@@ -71,8 +71,11 @@ func (l *messageLog) isFullLocked(c *conn, size int64) bool {
 	}
 
 	connIsFull := c.held.count > 0 && c.held.bytes+size > maxHeldBytes
+	allowance := l.allowance()
+	exceedsOwnAllowance := l.heldBytes+size > allowance
+	exceedsAllAllowances := total > allowance*int64(len(l.srv.logs))
 
-	return connIsFull || (l.heldBytes+size > l.allowance() && total > l.allowance()*int64(len(l.srv.logs)))
+	return connIsFull || (exceedsOwnAllowance && exceedsAllAllowances)
 }
 
 // publish is a message from its admission until it is both stored and routed.
@@ -121,6 +124,7 @@ func (l *messageLog) admitLocked(p *publish) {
 		return
 	}
 
+	// A QoS 1 or 2 publish may wait for a producer, or for a queue whose quota holds publishers. QoS 0 never waits.
 	err := l.failure
 	if l.producer != nil {
 		err = l.checkQueuesLocked(p.msg.Topic, p.size)
@@ -154,7 +158,7 @@ func (l *messageLog) checkQueuesLocked(name string, size int64) error {
 		if err := l.producer.CheckQueue(queue, size); err != nil {
 			l.fullQueues[queue] = err
 			l.failure = err
-			async.Signal(l.disconnected)
+			async.Signal(l.disconnected) // reconnectLoop checks the queue again
 			l.srv.logLimiter.Warn(l.key, "cannot store the MQTT messages of a route; retrying",
 				"name", abbreviate(name), "err", err)
 
@@ -176,25 +180,29 @@ func (l *messageLog) noteHeldLocked(p *publish, cause error) {
 func (l *messageLog) resumeHeldLocked() {
 	l.fullQueues = map[edge.TopicName]error{}
 	l.heldNames = map[string]error{}
+
 	refusals := map[*publish]error{}
-	l.releaseHeldLocked(func(p *publish) bool {
+	isWaitOver := func(p *publish) bool {
 		err := l.checkQueuesLocked(p.msg.Topic, p.size)
 		if errors.Is(err, edge.ErrQuotaHold) {
 			l.noteHeldLocked(p, err)
 			return false
 		}
 
-		if err = cmp.Or(err, l.checkPolicies(p.msg)); err != nil { // they may have changed during the wait
+		if err = cmp.Or(err, l.checkPolicies(p.msg)); err != nil { // policies may have changed during the wait
 			refusals[p] = err
 		}
 
 		return true
-	}, func(p *publish) {
+	}
+
+	l.releaseHeldLocked(isWaitOver, func(p *publish) {
 		if err := refusals[p]; err != nil {
 			l.failLocked(p, refusalReason(err), err)
 			return
 		}
 
+		// A publish that was held within the allowance has given up its lease.
 		if p.lease.Bytes() == 0 {
 			p.lease = l.srv.broker.Memory().ForceAcquire(memory.PoolPublish, p.leaseBytes())
 		}
@@ -202,7 +210,8 @@ func (l *messageLog) resumeHeldLocked() {
 		l.submitLocked(p)
 	})
 
-	for c := range l.srv.conns { // their next publish may be for another queue than the held ones
+	// The next publish of a blocked reader may be for another queue than the held ones.
+	for c := range l.srv.conns {
 		if c.held.blockedAt != 0 {
 			c.state.changed.Signal()
 		}
@@ -220,6 +229,7 @@ func (l *messageLog) submitLocked(p *publish) {
 	l.sequence++
 	l.submitted++
 	p.storing = true
+
 	if p.isLive() {
 		m.Linger = l.lingerOf(p.msg.Topic)
 		l.router.addLiveLocked(p)
@@ -227,6 +237,7 @@ func (l *messageLog) submitLocked(p *publish) {
 		l.router.addStoredLocked(p)
 	}
 
+	// The log may have dropped this producer by the time of the callback.
 	producer := l.producer
 	producer.Publish(m, func(receipt edge.Receipt, err error) {
 		l.srv.callbacks.Do(func() {
@@ -265,7 +276,8 @@ func (l *messageLog) newEntry(p *publish) (edge.Message, error) {
 			"the message needs %d bytes with its properties, but limits.message_size is %d", len(data), limit)
 	}
 
-	p.msg.Payload = data[len(data)-len(p.msg.Payload):] // frees the packet's buffer
+	p.msg.Payload = data[len(data)-len(p.msg.Payload):] // this frees the packet's buffer
+
 	m, err := inproc.NewMessage(Subscription, data, p.msg.received)
 	m.Meta.Annotation = p.origin.encode()
 
@@ -275,6 +287,7 @@ func (l *messageLog) newEntry(p *publish) (edge.Message, error) {
 func (l *messageLog) storedLocked(p *publish, at edge.Position) {
 	p.storing = false
 	p.position = at
+
 	if p.origin.kind == originWill { // the router does this too, unless a quota drops the entry first
 		l.srv.state.Delete(willKey(p.origin.id))
 	}
@@ -292,10 +305,12 @@ func (l *messageLog) storedLocked(p *publish, at edge.Position) {
 
 // notStoredLocked handles a failed append of producer.
 func (l *messageLog) notStoredLocked(p *publish, producer *topic.Producer, err error) {
-	if l.producer == producer && (errors.Is(err, edge.ErrClosed) || errors.Is(err, edge.ErrStorage)) {
+	endsProducer := errors.Is(err, edge.ErrClosed) || errors.Is(err, edge.ErrStorage)
+	if l.producer == producer && endsProducer {
 		l.dropProducerLocked(err)
 	}
 
+	// The router has had a QoS 0 message since it was submitted.
 	if p.isLive() {
 		p.storing = false
 		l.countNotStoredLocked(p, err)
@@ -303,7 +318,10 @@ func (l *messageLog) notStoredLocked(p *publish, producer *topic.Producer, err e
 	}
 
 	l.router.cancelLocked(p)
-	if errors.Is(err, edge.ErrClosed) || errors.Is(err, edge.ErrStoreFull) { // certainly not stored
+
+	// Submitting the publish again must not store it twice.
+	certainlyNotStored := errors.Is(err, edge.ErrClosed) || errors.Is(err, edge.ErrStoreFull)
+	if certainlyNotStored {
 		l.postponeLocked(p, &l.returned)
 	} else {
 		l.failLocked(p, refusalReason(err), err)
@@ -372,8 +390,8 @@ func (l *messageLog) isRefused() bool {
 func (l *messageLog) countNotStoredLocked(p *publish, cause error) {
 	l.srv.counters.Dropped.NotStored++
 	l.srv.notStored = cause
-	l.srv.logLoss("MQTT message was delivered but not stored", "topic", l.name.String(), "name",
-		abbreviate(p.msg.Topic), "err", cause)
+	l.srv.logLoss("MQTT message was delivered but not stored",
+		"topic", l.name.String(), "name", abbreviate(p.msg.Topic), "err", cause)
 }
 
 // releaseHeldLocked removes the held publishes that take selects, and passes them to do in order.
@@ -398,6 +416,7 @@ func (l *messageLog) releaseHeldLocked(take func(*publish) bool, do func(*publis
 		p.settleLocked()
 	}
 
+	// All connections share the room for held publishes, so any reader may be waiting for it.
 	if len(taken) > 0 {
 		for c := range l.srv.conns {
 			c.state.changed.Signal()
@@ -490,6 +509,8 @@ func (l *messageLog) connect() error {
 
 	l.refusal = nil
 	l.failure = err
+
+	// Publishes are held only through a temporary failure.
 	isTemporary := errors.Is(err, edge.ErrQuotaHold) || errors.Is(err, edge.ErrStoreFull) ||
 		errors.Is(err, edge.ErrUnloaded)
 	if !isTemporary && s.ctx.Err() == nil {
@@ -539,7 +560,7 @@ func (l *messageLog) addProducer(t *topic.Topic) error {
 	defer s.mu.Unlock()
 
 	listener.producer = producer
-	if listener.closed {
+	if listener.closed { // the topic has closed the producer while Server.mu was released
 		async.Signal(l.disconnected)
 		return nil
 	}

@@ -42,28 +42,35 @@ func (c *conn) readPublish(h packet.Header) error {
 	s := c.srv
 	sess := c.session
 	size := int64(h.Length) + publishBytes
+
+	// The start of the body usually has the topic name, and peeking at it takes no memory.
 	start, err := c.in.buf.Peek(min(h.Length, readBufferSize))
 	if err != nil {
 		return err
 	}
 
+	// Wait until the log and the session have room for the publish.
 	var denied bool
 	s.mu.Lock()
 	open := c.throttleLocked(func() bool {
 		var logIsFull bool
 		denied, logIsFull = c.previewLocked(h, start, size)
 		answersAreFull := h.QoS() > 0 && len(c.answers) > maxInflight
+
+		// This wait lasts until the store has space, so closeIfBlockedLocked limits it.
 		if logIsFull || (answersAreFull && c.held.count > 0) {
 			c.held.blockedAt = cmp.Or(c.held.blockedAt, s.uptime())
 			return false
 		}
 
 		c.held.blockedAt = 0
+
+		// A session with nothing in progress is exempt from the limits, or a large message would never fit.
 		admitted := sess.admitted - c.held.count
 		admittedBytes := sess.admittedBytes - c.held.bytes
-		sessionHasRoom := admitted == 0 ||
-			(admitted < maxInflight && admittedBytes+size <= maxAdmittedBytes &&
-				admitted*sess.routingSteps < maxAdmittedSteps)
+		withinLimits := admitted < maxInflight && admittedBytes+size <= maxAdmittedBytes &&
+			admitted*sess.routingSteps < maxAdmittedSteps
+		sessionHasRoom := admitted == 0 || withinLimits
 
 		return sessionHasRoom && !answersAreFull && !s.closing
 	})
@@ -72,6 +79,7 @@ func (c *conn) readPublish(h packet.Header) error {
 		return net.ErrClosed
 	}
 
+	// Read the body. If the publish is admitted, it takes its part of the lease, and only the rest is released here.
 	p := &publish{clientID: sess.clientID, session: sess, conn: c, denied: denied}
 	var body []byte
 	var lease memory.Lease
@@ -93,6 +101,7 @@ func (c *conn) readPublish(h packet.Header) error {
 	}
 
 	c.sock.tracePacket(tap.KindClient, h, body, nil)
+
 	in, err := packet.ParsePublish(c.sock.version, h, body)
 	if err == nil {
 		err = c.in.resolveAlias(&in)
@@ -124,6 +133,7 @@ func (c *conn) closeIfBlockedLocked() {
 // reports whether the client may not publish it, and whether it must stay unread because its log can
 // neither store nor hold it. Both are false if start does not reveal the topic name.
 func (c *conn) previewLocked(h packet.Header, start []byte, size int64) (denied, logIsFull bool) {
+	// A small packet is not worth parsing twice, unless a log is full.
 	isFull := func(l *messageLog) bool { return h.QoS() > 0 && l.isFullLocked(c, size) }
 	if len(start) == h.Length && !slices.ContainsFunc(c.srv.logs, isFull) {
 		return false, false
@@ -139,7 +149,13 @@ func (c *conn) previewLocked(h packet.Header, start []byte, size int64) (denied,
 		return true, false
 	}
 
-	return false, isFull(l) && (l.producer == nil || errors.Is(l.checkQueuesLocked(in.Topic, size), edge.ErrQuotaHold))
+	if !isFull(l) {
+		return false, false
+	}
+
+	wouldBeHeld := l.producer == nil || errors.Is(l.checkQueuesLocked(in.Topic, size), edge.ErrQuotaHold)
+
+	return false, wouldBeHeld
 }
 
 // deniedAlias is the topic name of an alias that was set by a PUBLISH without permission. No real name
@@ -184,9 +200,15 @@ func (c *conn) publishLocked(p *publish, dup bool, alias uint16, lease *memory.L
 	m := p.msg
 	s.counters.Received[m.QoS]++
 	c.listing.countPublish(m.Topic)
+
 	l, storeQoS0 := s.logFor(m.Topic)
 	allowed := !p.denied && m.Topic != deniedAlias && sess.mayWriteLocked(l, m.Topic)
-	if !c.setAliasLocked(alias, m.Topic, allowed) || (m.QoS > 0 && !c.expectAnswerLocked(p, dup)) {
+	if !c.setAliasLocked(alias, m.Topic, allowed) {
+		return
+	}
+
+	// A refusal is an answer too, so the publish takes its place among the answers first.
+	if m.QoS > 0 && !c.expectAnswerLocked(p, dup) {
 		return
 	}
 
@@ -209,10 +231,13 @@ func (c *conn) publishLocked(p *publish, dup bool, alias uint16, lease *memory.L
 		p.origin.kind = originClient
 	}
 
+	// The publish counts against the limits of its session until settleLocked.
 	p.lease = lease.Split(p.leaseBytes())
 	p.counted = true
 	sess.admitted++
 	sess.admittedBytes += p.size
+
+	// A message that clears a retained one is always stored, so that a replay cannot bring the old value back.
 	clearsRetained := m.Retain && len(m.Payload) == 0
 	m.unstored = m.QoS == 0 && !storeQoS0 && !clearsRetained
 	l.admitLocked(p)
@@ -237,6 +262,9 @@ func (s *Server) routingStepsLocked(name string) int {
 func (c *conn) expectAnswerLocked(p *publish, dup bool) bool {
 	sess := c.session
 	exactlyOnce := p.qos == 2
+
+	// A retransmission of an unanswered publish shares the outcome of the first one. On a new connection that
+	// holds only for QoS 2, whose answer moves there.
 	first := sess.unanswered[p.packetID]
 	isIDInUse := first != nil && first.qos == p.qos
 	isDuplicate := isIDInUse && dup && first.conn == c
@@ -253,7 +281,9 @@ func (c *conn) expectAnswerLocked(p *publish, dup bool) bool {
 	}
 
 	c.answers = append(c.answers, p)
-	if _, known := slices.BinarySearch(sess.received, p.packetID); known && exactlyOnce { // MQTT-4.3.3-10
+
+	// Until PUBREL, a stored QoS 2 message is acknowledged again but not stored again (MQTT-4.3.3-10).
+	if _, known := slices.BinarySearch(sess.received, p.packetID); known && exactlyOnce {
 		p.answerLocked(packet.Success)
 		return false
 	}
@@ -270,7 +300,7 @@ func (c *conn) expectAnswerLocked(p *publish, dup bool) bool {
 			return false
 		}
 
-		sess.memory.Set(sess.memory.Bytes() - packetIDBytes) // it is charged once the message is stored
+		sess.memory.Set(sess.memory.Bytes() - packetIDBytes) // the ID is charged once the message is stored
 	}
 
 	if sess.unanswered == nil {
@@ -303,6 +333,7 @@ func (p *publish) answerLocked(reason packet.Reason) {
 	sess := p.session
 	p.answered = true
 	p.reason = reason
+
 	if sess.unanswered[p.packetID] == p {
 		delete(sess.unanswered, p.packetID)
 		sess.unanswered = memory.ShrinkMap(sess.unanswered, &sess.unansweredPeak)
@@ -320,6 +351,7 @@ func (p *publish) answerLocked(reason packet.Reason) {
 		}
 	}
 
+	// The reader may be waiting for this answer, or for room among the answers.
 	if sess.conn != nil {
 		sess.conn.state.changed.Signal()
 	}
@@ -360,7 +392,8 @@ func (p *publish) settleLocked() {
 		return
 	}
 
-	if sess := p.session; p.counted && (p.isLive() || !p.storing) { // QoS 0 does not wait for its sync
+	awaitsSync := p.storing && !p.isLive() // QoS 0 does not wait for its sync
+	if sess := p.session; p.counted && !awaitsSync {
 		p.counted = false
 		sess.admitted--
 		sess.admittedBytes -= p.size
@@ -381,8 +414,13 @@ func (p *publish) settleLocked() {
 // a crash cannot bring the ID back.
 func (c *conn) releaseLocked(packetID uint16) {
 	sess := c.session
-	if p := sess.unanswered[packetID]; p != nil && p.qos == 2 && !c.throttleLocked(func() bool { return p.answered }) {
-		return // the client has not waited for PUBREC
+
+	// If the client has not waited for PUBREC, the reader does: the packet ID is recorded only with the message.
+	if p := sess.unanswered[packetID]; p != nil && p.qos == 2 {
+		open := c.throttleLocked(func() bool { return p.answered })
+		if !open {
+			return
+		}
 	}
 
 	if i, found := slices.BinarySearch(sess.received, packetID); found {
@@ -410,7 +448,8 @@ func (c *conn) completeReleasesLocked() {
 	c.replyWhenDurableLocked(0, func() []byte {
 		c.pendingReplies -= len(ids)
 		c.releasing = false
-		c.completeReleasesLocked()
+		c.completeReleasesLocked() // more PUBRELs may have arrived during the sync
+
 		b := c.out.control
 		for _, id := range ids {
 			b = packet.AppendAck(b, c.sock.version, packet.Ack{Type: packet.TypePubcomp, ID: id})

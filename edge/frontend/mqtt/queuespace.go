@@ -341,7 +341,8 @@ func (qs *queueSet) isIndexSaveDue(survey logSurvey, isStuck bool) bool {
 	evictedEnough := qs.saved.hasEvicted && freed >= sp.step()/2
 	blocked := qs.stalled() || isStuck
 	drained := survey.live == 0 && freed >= sp.threshold()
-	if freed > 0 && (evictedEnough || blocked || drained) {
+	isUrgent := evictedEnough || blocked || drained
+	if freed > 0 && isUrgent {
 		return true
 	}
 

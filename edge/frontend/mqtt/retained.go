@@ -74,6 +74,7 @@ func (rs *retainedStore) open() (err error) {
 	rs.seed = maphash.MakeSeed()
 	rs.space = math.MaxInt64 // a replay must retain what was retained; maintenance sets the limit
 	rs.otherProtocols = memory.NewOwner("", "")
+
 	rs.table.Keys("", func(name string, size int) bool {
 		rs.hold(name, retainedOwner{bytes: int64(len(name) + size)}, 1)
 		return true
@@ -168,6 +169,8 @@ func (rs *retainedStore) storeLocked(m *message) {
 
 	record := m.encode()
 	o := retainedOwner{m.owner, int64(len(m.Topic) + len(record))}
+
+	// The previous message must not count against its replacement. It is counted again if that is refused.
 	previous := rs.disownLocked(m.Topic)
 	err := rs.admit(m.Topic, o, previous.bytes)
 	if err == nil && m.unstored {
@@ -256,9 +259,8 @@ func (rs *retainedStore) previousLocked(name string) *message {
 		return nil
 	}
 
-	if !slices.ContainsFunc(s.subscriptions.AppendMatches(nil, name), func(sub *subscription) bool {
-		return sub.scan != nil && sub.scan.isAhead(name)
-	}) {
+	needsIt := func(sub *subscription) bool { return sub.scan != nil && sub.scan.isAhead(name) }
+	if !slices.ContainsFunc(s.subscriptions.AppendMatches(nil, name), needsIt) {
 		return nil
 	}
 
@@ -285,6 +287,7 @@ type retainedScan struct {
 // startScanLocked starts delivering the retained messages of a subscription. It returns nil if there
 // are none.
 func (rs *retainedStore) startScanLocked(sub *subscription) *retainedScan {
+	// The names are sorted, so the first one from the prefix on shows whether any can match.
 	prefix := filter.Prefix(sub.filter)
 	found := false
 	rs.table.Keys(prefix, func(name string, _ int) bool {
@@ -329,7 +332,8 @@ func (sc *retainedScan) isAhead(name string) bool {
 
 // precedeLocked delivers previous, the retained message of m's topic or nil, before m is routed.
 func (sc *retainedScan) precedeLocked(m, previous *message) {
-	if (previous == nil && !m.Retain) || !sc.isAhead(m.Topic) {
+	concernsRetained := previous != nil || m.Retain
+	if !concernsRetained || !sc.isAhead(m.Topic) {
 		return
 	}
 
@@ -337,6 +341,7 @@ func (sc *retainedScan) precedeLocked(m, previous *message) {
 		sc.deliverLocked(previous)
 	}
 
+	// The scan must skip this name when it gets there, or it would deliver a message twice.
 	sess := sc.sub.session
 	n := int64(scanEntryBytes + len(m.Topic))
 	if sess.reserve(n, "an MQTT client that is reading retained messages") != nil {
@@ -354,7 +359,7 @@ func (sc *retainedScan) precedeLocked(m, previous *message) {
 	}
 
 	sc.handled[m.Topic] = struct{}{}
-	sc.memory = sc.memory + n
+	sc.memory += n
 }
 
 func (sc *retainedScan) deliverLocked(m *message) {
@@ -378,6 +383,7 @@ func (sc *retainedScan) stepLocked() error {
 		messages[i], err = s.retained.read(names[i])
 	}
 
+	// During the reads, the scan may have been stopped, or newer messages may have overtaken it.
 	s.mu.Lock()
 	if err != nil || sc.sub.scan != sc {
 		return err
@@ -422,7 +428,7 @@ func (sc *retainedScan) nextNames(maxBytes int) (names []string, next string) {
 
 		if matches {
 			names = append(names, name)
-			maxBytes = maxBytes - size - messageBytes
+			maxBytes -= size + messageBytes
 		}
 
 		return true
@@ -433,15 +439,17 @@ func (sc *retainedScan) nextNames(maxBytes int) (names []string, next string) {
 
 // nextScan returns the scan that may do a step now, or nil.
 func (sess *session) nextScan() *retainedScan {
-	if i := slices.IndexFunc(sess.scans, func(sc *retainedScan) bool { return sc.done != nil }); i >= 0 {
+	delaysSuback := func(sc *retainedScan) bool { return sc.done != nil }
+	if i := slices.IndexFunc(sess.scans, delaysSuback); i >= 0 {
 		return sess.scans[i]
 	}
 
 	// The others wait until the client has been sent the messages of the previous step.
 	isQueued := sess.queue.hasUnsent() && sess.queue.next < sess.scanMark
+
 	// Unstored messages do not count, because they can keep the outbox of a slow client full.
-	if len(sess.scans) == 0 || isQueued ||
-		slices.ContainsFunc(sess.outbox, func(d delivery) bool { return !d.msg.unstored }) {
+	isStored := func(d delivery) bool { return !d.msg.unstored }
+	if len(sess.scans) == 0 || isQueued || slices.ContainsFunc(sess.outbox, isStored) {
 		return nil
 	}
 
@@ -469,14 +477,13 @@ func (sc *retainedScan) mustWait() bool {
 
 // loadLocked does one step of a scan.
 func (sess *session) loadLocked() bool {
-	s := sess.srv
 	if sc := sess.nextScan(); sc != nil {
 		if sc.mustWait() {
 			return false
 		}
 
 		if err := sc.stepLocked(); err != nil {
-			s.logLimiter.Warn("", "failed to read a retained MQTT message; retrying", "err", err)
+			sess.srv.logLimiter.Warn("", "failed to read a retained MQTT message; retrying", "err", err)
 			return false
 		}
 

@@ -135,6 +135,7 @@ func (r *router) addLiveLocked(p *publish) {
 		return
 	}
 
+	// The item must be routed before the entry of the publish that it overtakes.
 	if place < len(r.order) {
 		item.sequence = r.order[place].sequence - 1
 	}
@@ -164,7 +165,14 @@ func (r *router) addBarrierLocked(sess *session, fn func()) {
 // may if p is another client's and is not acknowledged yet, so SUBACK need not wait for its sync. A
 // retained message keeps its place, because that decides the RETAIN flag of its delivery.
 func (p *publish) isConcurrentWith(sess *session) bool {
-	return p != nil && p.qos > 0 && p.conn != nil && p.session != sess && !p.answered && !p.msg.Retain
+	if p == nil {
+		return false
+	}
+
+	fromOtherClient := p.conn != nil && p.session != sess
+	awaitsAnswer := p.qos > 0 && !p.answered
+
+	return fromOtherClient && awaitsAnswer && !p.msg.Retain
 }
 
 // advanceLocked processes the head of the routing order until it has to wait.
@@ -176,7 +184,7 @@ func (r *router) advanceLocked() {
 		switch {
 		case item.barrier != nil:
 			item.barrier()
-		case p == nil: // canceled
+		case p == nil: // the publish was canceled
 		case s.queues.stalled() && !item.live: // QoS 0 goes on while the store refuses copies
 		case !item.live && item.sequence > r.resolved: // its entry is still to come
 			return
@@ -243,6 +251,7 @@ func (r *router) run() {
 			return
 		}
 
+		// The loop goes on after the server is closed, because every lease must be released.
 		permits := 0
 		for i := range batch {
 			permits += int(batch[i].Entry.Meta.Messages)
@@ -259,14 +268,18 @@ func (r *router) run() {
 // routeEntry routes the messages of an entry. It returns false if the server is closed.
 func (r *router) routeEntry(e *edge.Entry) bool {
 	s := r.log.srv
-	if !r.routed.Less(e.Position) { // redelivered to a new consumer; only this goroutine writes routed
+
+	// A new consumer receives the unacknowledged entries again. Only this goroutine writes routed, so it needs no lock
+	// to read it.
+	if !r.routed.Less(e.Position) {
 		return true
 	}
 
+	// A QoS 0 message that was published since the start is routed from memory, and not from its entry.
 	from := decodeOrigin(e.Meta.Annotation)
-	skip := from.kind == originLive && r.replayEnd.Less(e.Position)
+	routedFromMemory := from.kind == originLive && r.replayEnd.Less(e.Position)
 	open := true
-	if !skip {
+	if !routedFromMemory {
 		err := r.eachMessage(e, from, func(m *message, index uint64) bool {
 			s.mu.Lock()
 			defer s.mu.Unlock()
@@ -275,8 +288,12 @@ func (r *router) routeEntry(e *edge.Entry) bool {
 			if open {
 				m.owner = r.ownerLocked(e, from)
 				r.routeLocked(m, source{
-					router: r, position: e.Position, index: index, command: e.Meta.Downlink,
-					derived: edge.IsDerivingProducer(e.Meta.Producer), will: from.kind == originWill,
+					router:   r,
+					position: e.Position,
+					index:    index,
+					command:  e.Meta.Downlink,
+					derived:  edge.IsDerivingProducer(e.Meta.Producer),
+					will:     from.kind == originWill,
 				})
 			}
 
@@ -357,6 +374,7 @@ func (r *router) applyUnroutedOrigins() {
 	t := r.consumer.Topic()
 	routed := r.routed
 	s.mu.Unlock()
+
 	ledgers := t.Ledgers()
 	for at, ok := ledgers.After(routed); ok && !r.replayEnd.Less(at); at, ok = ledgers.After(at) {
 		if e, err := t.Entry(s.ctx, at); err == nil { // the router reports damage when it gets there
@@ -398,7 +416,7 @@ func (r *router) eachMessage(e *edge.Entry, from origin, visit func(m *message, 
 
 		m, err := fromPulsar(&it.Message, r.log.defaultTopic)
 		if err == nil && from.kind == originPulsar {
-			m.sender = ""
+			m.sender = "" // another producer must not pass for an MQTT client
 			err = r.checkKey(m.Topic)
 		}
 
@@ -408,7 +426,9 @@ func (r *router) eachMessage(e *edge.Entry, from origin, visit func(m *message, 
 		}
 
 		// A slow subscriber must not keep a whole batch in memory, unless its message is nearly all of it.
-		if size := max(len(e.Data), int(parsed.UncompressedSize)); parsed.Batch && len(m.Payload) < size-size/16 {
+		size := max(len(e.Data), int(parsed.UncompressedSize))
+		isNearlyAll := len(m.Payload) >= size-size/16
+		if parsed.Batch && !isNearlyAll {
 			memory.MakeRoom(len(m.Payload))
 			m.Payload = bytes.Clone(m.Payload)
 		}
@@ -465,8 +485,8 @@ func (r *router) countUnroutable(e *edge.Entry, messages int64, err error) {
 
 	s.counters.Dropped.Unroutable += messages
 	producer, _ := edge.SplitProducerKey(e.Meta.Producer)
-	s.logLoss("message cannot be delivered to MQTT subscribers", "topic", r.log.name.String(), "id",
-		e.Position.String(), "producer", producer, "err", err)
+	s.logLoss("message cannot be delivered to MQTT subscribers",
+		"topic", r.log.name.String(), "id", e.Position.String(), "producer", producer, "err", err)
 }
 
 // subscribe adds the consumer if it is missing.
@@ -487,6 +507,8 @@ func (r *router) subscribe(t *topic.Topic) error {
 
 	t.WatchAppends(r.watchAppend)
 	markDelete := consumer.LastID().MarkDelete
+
+	// Only the first consumer defines the replay. With a later one, the router continues where it was.
 	s.mu.Lock()
 	if r.consumer == nil {
 		ledgers := t.Ledgers()
@@ -500,6 +522,7 @@ func (r *router) subscribe(t *topic.Topic) error {
 	r.incarnation = t.IncarnationID()
 	r.acked = markDelete
 	s.mu.Unlock()
+
 	consumer.Flow(routerPermits)
 
 	return nil
@@ -512,6 +535,7 @@ func (r *router) hasUnrouted(limit edge.Position) bool {
 	t := r.consumer.Topic()
 	routed := r.routed
 	s.mu.Unlock()
+
 	next, err := t.Subscriptions().Unacked(s.ctx, Subscription, routed.Next(), 1)
 
 	return err != nil || (len(next) > 0 && !limit.Less(next[0]))
@@ -521,6 +545,8 @@ func (r *router) hasUnrouted(limit edge.Position) bool {
 // quota, an administrator or damage has removed it. A later entry would do that too, if one came.
 func (r *router) skipDropped() {
 	s := r.log.srv
+
+	// Find the last stored entry that the routing order waits for.
 	var sequence int64
 	var at edge.Position
 	s.mu.Lock()
@@ -536,6 +562,7 @@ func (r *router) skipDropped() {
 	}
 
 	s.mu.Unlock()
+
 	if at == (edge.Position{}) || r.hasUnrouted(at) {
 		return
 	}
@@ -555,9 +582,11 @@ func (r *router) noteDelays() {
 	s.mu.Lock()
 	t := r.consumer.Topic()
 	s.mu.Unlock()
+
 	ledgers := t.Ledgers()
 	limit := t.ReadLimit()
 	lags := r.hasUnrouted(r.lagMark) // only this goroutine writes lagMark
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
@@ -629,9 +658,13 @@ func (s *Server) routeLocked(m *message, src source) {
 		s.track(m, src)
 	}
 
+	// This can release Server.mu, so it precedes the search, whose result is in the shared s.matches.
 	previous := s.retained.previousLocked(m.Topic)
+
 	matches, visits := s.subscriptions.Search(s.matches[:0], m.Topic)
 	s.routings++
+
+	// The cost of routing limits how many publishes the sender may have in progress; see maxAdmittedSteps.
 	if sender := s.sessions.find(m.sender); sender != nil {
 		sender.routingSteps = max(visits+len(matches), sender.routingSteps*15/16)
 	}
@@ -681,6 +714,8 @@ func (s *Server) routeLocked(m *message, src source) {
 
 	deliverOverlappingLocked(overlapping, m)
 	s.queues.flushOverflowLocked(m)
+
+	// Persistent sessions get their QoS 1 and 2 deliveries through their feeds, whether they are connected or not.
 	if m.QoS > 0 && s.queues.routeLocked(m, src) {
 		matched = true
 	}
@@ -693,6 +728,7 @@ func (s *Server) routeLocked(m *message, src source) {
 
 	clear(matches)
 	s.matches = matches
+
 	if m.Retain {
 		s.retained.storeLocked(m)
 	}
@@ -703,7 +739,7 @@ func (sub *subscription) acceptsLocked(m *message, src source) bool {
 	switch {
 	case sub.noLocal && m.sender == sub.session.shownID(): // MQTT-3.8.3-3
 		return false
-	case src.isReplay() && sub.since.covers(src.router.log, src.position): // it precedes the subscription
+	case src.isReplay() && sub.since.covers(src.router.log, src.position): // m precedes the subscription
 		return false
 	}
 

@@ -162,12 +162,21 @@ func (sess *session) client() acl.Client {
 // deliverLocked adds a delivery of the message that is being routed to the outbox or to the queue.
 func (sess *session) deliverLocked(d delivery) {
 	s := sess.srv
+	if sess.persistent && d.qos > 0 { // the subscription's feed takes the delivery
+		return
+	}
+
+	if sess.conn == nil { // QoS 0 is not queued for an absent client
+		return
+	}
+
 	// While the store refuses copies, QoS 0 overtakes the queue rather than being lost.
 	bypass := d.qos == 0 && s.queues.stalled()
+
+	// The outbox is sent before the queue. An unstored message keeps its order all the same; see outboxWaits.
+	mayUseOutbox := bypass || d.msg.unstored || !sess.queue.hasUnsent()
 	switch {
-	case sess.persistent && d.qos > 0: // the subscription's feed takes it
-	case sess.conn == nil: // QoS 0 is not queued for an absent client
-	case (bypass || d.msg.unstored || !sess.queue.hasUnsent()) && s.buffers.fits(sess.outboxBytes, d.msg):
+	case mayUseOutbox && s.buffers.fits(sess.outboxBytes, d.msg):
 		sess.outboxBytes += s.buffers.retain(d.msg)
 		sess.outbox = append(sess.outbox, d)
 		sess.conn.out.wakeLocked()
@@ -193,7 +202,9 @@ func (sess *session) outboxWaits() bool {
 		return q.ready[0].seq < m.after
 	}
 
-	return (len(q.replay) > 0 || q.next < m.after) && !slices.Contains(s.loader.blocked, loadTask(q))
+	hasEarlierToLoad := len(q.replay) > 0 || q.next < m.after
+
+	return hasEarlierToLoad && !slices.Contains(s.loader.blocked, loadTask(q))
 }
 
 // deliverRetainedLocked is like deliverLocked for a message that only this session gets.
@@ -259,9 +270,11 @@ func (sess *session) attachLocked(c *conn) {
 	sess.conn = c
 	c.session = sess
 	c.out.session = sess
+
 	sess.address = c.nc.RemoteAddr().String()
 	sess.version = c.sock.version
 	sess.access = accessCache{}
+
 	sess.stopTimers()
 	sess.discardWillLocked() // MQTT-3.1.3-9
 	sess.noteConnectionLocked()
@@ -274,12 +287,15 @@ func (sess *session) detachLocked() {
 	sess.conn = nil
 	sess.disconnectedAt = s.broker.Clock().Now()
 	sess.lastSeen = c.lastSeen()
+
 	for _, d := range sess.outbox {
 		s.buffers.release(d.msg)
 	}
 
 	sess.outbox = nil
 	sess.outboxBytes = 0
+
+	// A scan into the queue goes on without the client. Stopping one removes it from sess.scans.
 	for _, sc := range slices.Clone(sess.scans) {
 		if sc.done == nil {
 			sc.stopLocked()
@@ -288,6 +304,7 @@ func (sess *session) detachLocked() {
 
 	sess.noteConnectionLocked()
 	c.out.returnSharedLocked()
+
 	if sess.expiry == 0 {
 		sess.endLocked()
 		return
@@ -316,6 +333,8 @@ func (sess *session) startTimersLocked(elapsed time.Duration) {
 	s := sess.srv
 	sess.scheduleWillLocked(elapsed)
 	sess.expiresAt = time.Now().Add(sess.expiry - elapsed)
+
+	// A timer that was stopped too late still runs its function, which must then do nothing.
 	var timer *time.Timer
 	timer = s.afterFuncLocked(sess.expiry-elapsed, func() {
 		if sess.expiryTimer == timer {
@@ -362,7 +381,8 @@ func (sess *session) endLocked() {
 
 	sess.ended = true
 	sess.stopTimers()
-	if sess.persistent { // these go first, so that a crash leaves no partial session
+
+	if sess.persistent { // these records go first, so that a crash leaves no partial session
 		s.state.Delete(sessionKey(sess.id))
 		s.state.Delete(receivedKey(sess.id))
 	}

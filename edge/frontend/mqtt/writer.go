@@ -50,7 +50,7 @@ func (w *connWriter) sendReleaseLocked(packetID uint16) {
 func (w *connWriter) wakeLocked() {
 	if !w.writing {
 		w.writing = true
-		go w.writeLoop() // serve waits for it
+		go w.writeLoop() // conn.finish waits for the goroutine
 	}
 }
 
@@ -70,14 +70,16 @@ func (w *connWriter) writeLoop() {
 	for {
 		limit := s.buffers.chunk()
 		batch := &writeBatch{}
-		if limit > minShare { // otherwise a client that does not read would keep a large buffer
+		usePool := limit > minShare // otherwise a client that does not read would keep a large buffer
+		if usePool {
 			batch = s.writeBatches.Get().(*writeBatch)
 		}
 
 		w.fillLocked(batch, limit)
 		more := len(batch.buf) > 0 && w.flushLocked(batch)
+
 		batch.buf = batch.buf[:0]
-		if limit > minShare && cap(batch.buf) <= 2*normalShare {
+		if usePool && cap(batch.buf) <= 2*normalShare {
 			s.writeBatches.Put(batch)
 		}
 
@@ -100,6 +102,8 @@ func (w *connWriter) writeLoop() {
 // flushLocked writes a batch with Server.mu released, and reports whether that succeeded.
 func (w *connWriter) flushLocked(batch *writeBatch) bool {
 	s := w.srv
+
+	// The batch counts against the buffer budget for as long as the client takes to read it.
 	var payload []byte
 	w.writeBytes = int64(cap(batch.buf))
 	s.buffers.used += int64(cap(batch.buf))
@@ -131,7 +135,8 @@ func (w *connWriter) flushLocked(batch *writeBatch) bool {
 		w.sending.Hold(0)
 	}
 
-	if len(s.loader.blocked) > 0 && s.loader.starved && s.buffers.used <= s.buffers.limit()/4 {
+	loaderAwaitsMemory := len(s.loader.blocked) > 0 && s.loader.starved
+	if loaderAwaitsMemory && s.buffers.used <= s.buffers.limit()/4 {
 		s.loader.starved = false
 		s.loader.resumeLocked()
 	}
@@ -156,6 +161,7 @@ func (w *connWriter) write(b []byte) error {
 		step = w.sock.recordSize
 	}
 
+	// Writing in steps shows the progress of a slow client, which tells it from a stalled one.
 	for len(b) > 0 {
 		n, err := w.sock.nc.Write(b[:min(len(b), step)])
 		if err != nil {
@@ -174,7 +180,7 @@ func (w *connWriter) write(b []byte) error {
 
 // fillLocked moves the control packets, and about limit bytes of messages, to batch.
 func (w *connWriter) fillLocked(batch *writeBatch, limit int) {
-	if len(w.control) > maxControlBytes {
+	if len(w.control) > maxControlBytes { // the reader may be waiting in conn.apply
 		w.state.changed.Signal()
 	}
 
@@ -184,7 +190,7 @@ func (w *connWriter) fillLocked(batch *writeBatch, limit int) {
 		w.control = nil
 	}
 
-	control := len(batch.buf)
+	controlBytes := len(batch.buf)
 	for w.state.mayDeliver() && batch.hasRoom(limit) && w.addNextLocked(batch, limit) {
 	}
 
@@ -193,7 +199,7 @@ func (w *connWriter) fillLocked(batch *writeBatch, limit int) {
 		w.session.noteDeniedLocked()
 	}
 
-	if len(batch.buf) > control {
+	if len(batch.buf) > controlBytes {
 		w.lastProgress.Store(int64(w.srv.uptime()))
 	}
 
@@ -252,7 +258,8 @@ const (
 
 // currentWindow returns the present limit of w.inflight.
 func (w *connWriter) currentWindow() int {
-	if s := w.srv; (s.inflight+s.queues.absent)*slotBytes >= s.broker.Memory().Budget().MQTTInFlight {
+	unacknowledged := w.srv.inflight + w.srv.queues.absent
+	if unacknowledged*slotBytes >= w.srv.broker.Memory().Budget().MQTTInFlight {
 		return min(w.window, minWindow)
 	}
 
@@ -344,6 +351,8 @@ func (w *connWriter) addPublishLocked(batch *writeBatch, limit int, d delivery, 
 	s.counters.Sent[d.qos]++
 	w.listing.sent++
 	w.listing.entry.CountOut(1)
+
+	// A large payload is written from the message, which all its subscribers share, instead of being copied.
 	batch.buf = packet.AppendPublishHeader(batch.buf, w.sock.version, &p)
 	if len(m.Payload) <= limit/2 {
 		batch.buf = append(batch.buf, m.Payload...)
@@ -406,7 +415,7 @@ func (w *connWriter) acknowledgeLocked(ack packet.Ack) error {
 	case ack.Type != packet.TypePubrec || sl.qos != 2:
 		return packet.Errorf(packet.ProtocolError, "unexpected %v for the QoS %d message with packet ID %d",
 			ack.Type, sl.qos, ack.ID)
-	case sl.state == slotReceived: // repeated; PUBREL follows the save
+	case sl.state == slotReceived: // the PUBREC is a repeat; PUBREL follows the save
 	case ack.Reason.Failed(): // MQTT-4.3.3-4
 		w.finishLocked(sl)
 	case sl.queue == nil || sl.state == slotReleased:
@@ -428,8 +437,10 @@ func (w *connWriter) finishLocked(sl *slot) {
 		sl.queue.finishLocked(sl)
 	}
 
+	// The window has room for another message now.
 	sess := w.session
-	if len(sess.outbox)+len(w.assigned) > 0 || (sess.queue != nil && len(sess.queue.ready) > 0) {
+	queueIsReady := sess.queue != nil && len(sess.queue.ready) > 0
+	if len(sess.outbox)+len(w.assigned) > 0 || queueIsReady {
 		w.wakeLocked()
 	}
 

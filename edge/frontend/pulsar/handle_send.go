@@ -55,6 +55,7 @@ func (h *producerHandler) handleSend(header wire.Header) error {
 		return err // the reader skips the entry
 	}
 
+	// These waits precede reading the entry, so that it takes no memory during them.
 	if err := h.awaitThrottle(p); err != nil {
 		return err
 	}
@@ -74,6 +75,9 @@ func (h *producerHandler) handleSend(header wire.Header) error {
 	}
 
 	h.s.traceFrame(tap.KindClient, cmd, m.Data)
+
+	// A refusal goes through the core to keep the responses in order. The core releases the lease at once, so the
+	// callback must not keep buf.
 	if err := h.fillMetadata(&m); err != nil {
 		p.core.Reject(m, err, p.sendCallback(h.send.SequenceID, h.send.HighestSequenceID, new(entryBuffer)))
 		return nil
@@ -112,6 +116,8 @@ func (h *producerHandler) awaitStore() error {
 func (h *producerHandler) readEntry(size int) (m edge.Message, buf *entryBuffer, err error) {
 	r := &h.s.reader
 	m.Data, err = r.receive(size, entryOverhead)
+
+	// The caller takes over the lease and the buffer from the reader.
 	m.Lease = r.lease
 	r.lease = memory.Lease{}
 	buf = r.entry
@@ -254,11 +260,12 @@ func (p *producer) sendCallback(sequence, highest int64, buf *entryBuffer) func(
 		case err == nil && p.state.Load() != stateClosed:
 			at := r.Position
 			if r.Duplicate {
-				at = edge.Earliest // -1:-1
+				at = edge.Earliest // the message ID of a duplicate is -1:-1
 			}
 
 			out.replyReceipt(p.id, sequence, highest, at)
 		case err == nil || p.state.Load() == stateClosed || closesProducer(err):
+			// The producer is closed or about to be, so the SEND gets no response unless the device has failed.
 			if err != nil {
 				firstFailure := !p.closing.Swap(true)
 				p.unanswered.note(sequence)

@@ -429,8 +429,9 @@ func TestDeliveredFramesFitClientLimit(t *testing.T) {
 				MessageIds: []*pulsarpb.MessageIdData{at},
 			}, flowCmd(1<<63, uint32(n)))
 			again := c.receive()
-			if again.Frame == nil || len(again.Frame) > m+10<<10 ||
-				(less == 10<<10 && n == 6400 && len(again.GetMessage().GetAckSet()) == 0) {
+			badFrame := again.Frame == nil || len(again.Frame) > m+10<<10
+			wantAckSet := less == 10<<10 && n == 6400
+			if badFrame || (wantAckSet && len(again.GetMessage().GetAckSet()) == 0) {
 				t.Errorf("a batch of %d messages and %d bytes was delivered in a frame of %d",
 					n, room-less, len(again.Frame))
 			}

@@ -100,8 +100,11 @@ type pager struct {
 // add counts a name that starts with Level, if it matches, and adds it to its node.
 func (p *pager) add(k *activity.Key) {
 	name := k.Name
-	if (p.Filter != "" && !filter.Match(p.Filter, name)) ||
-		(p.Search != "" && !strings.Contains(strings.ToLower(name), p.Search)) {
+	if p.Filter != "" && !filter.Match(p.Filter, name) {
+		return
+	}
+
+	if p.Search != "" && !strings.Contains(strings.ToLower(name), p.Search) {
 		return
 	}
 

@@ -97,8 +97,11 @@ func TestEveryConnectFlagCombination(t *testing.T) {
 
 			payload += strings.Repeat(str("x"), flags>>6&1+flags>>7)
 			want := Success
-			if (will && qos == 3) || (v != V5 && password && !user) ||
-				(v != V31 && (reserved || (!will && (qos != 0 || retain)))) {
+			badWillQoS := will && qos == 3
+			lonePassword := v != V5 && password && !user
+			strayWillFlags := !will && (qos != 0 || retain)
+			forbiddenFlags := v != V31 && (reserved || strayWillFlags)
+			if badWillQoS || lonePassword || forbiddenFlags {
 				want = MalformedPacket
 			}
 
