@@ -79,6 +79,7 @@ func (s *source) next(limit int, conn *connection) (*batch, error) {
 	for read, more := 0, true; more && !r.ended && read < maxReadEntries; {
 		entries := s.consumer.Pull(limit - b.size)
 		read += len(entries)
+
 		var err error
 		if more, err = r.addEntries(entries); err != nil {
 			return b, err
@@ -101,7 +102,7 @@ func (s *source) next(limit int, conn *connection) (*batch, error) {
 		b.release()
 		return &batch{}, nil
 	case b.moved && s.progress.Acked.Less(acked):
-		// the batch covers dropped or skipped entries, so a move back to them is a rewind
+		// The batch covers dropped or skipped entries, so a move back to them is a rewind.
 		s.progress.Acked = acked
 		s.progress.Omitted() // a seek can still discard this save, and the sync then prevents the send
 		s.save(nil)
@@ -155,20 +156,26 @@ func (r *batchBuilder) pass(entry edge.Position, index uint64) {
 func (r *batchBuilder) addEntry(d *edge.Delivery) (whole bool, err error) {
 	e := &d.Entry
 	b := r.b
+
+	// Each run has its own producer name, so a batch cannot span two.
 	needsOwnBatch := e.Meta.Run != b.run || e.Meta.Chunk.IsChunk()
 	if r.ended || (b.messages > 0 && needsOwnBatch) {
 		return false, nil
 	}
 
+	// The label will cover the dropped messages before this entry, so their loss must be durable before the send.
 	if e.Index > b.next && r.consumer.HasGaps() {
 		r.progress.Omitted()
 	}
 
 	var m wire.Message
 	malformed := m.ParseStored(e.Data)
-	finished := r.progress.Finished(e.Position, e.LastIndex()) // it is read again because of an earlier chunk
+
+	// A finished entry is read again if an earlier chunk has held the cursor back.
+	finished := r.progress.Finished(e.Position, e.LastIndex())
 	endsMessage := !e.Meta.Chunk.IsChunk() || e.Meta.Chunk.Last()
-	isChunkToSend := e.Meta.Chunk.IsChunk() && malformed == nil && !m.LocalOnly && !e.Meta.Downlink
+	staysLocal := m.LocalOnly || e.Meta.Downlink
+	isChunkToSend := e.Meta.Chunk.IsChunk() && malformed == nil && !staysLocal
 	switch {
 	case finished && !isChunkToSend:
 		return true, nil
@@ -251,6 +258,7 @@ func (r *batchBuilder) takeMemory(e *edge.Entry, m *wire.Message) bool {
 	if cost > r.covered {
 		lease, ok := r.link.broker.Memory().TryAcquire(memory.PoolUplink, cost-r.covered)
 		if !ok {
+			// Only an empty batch waits for memory. Any other is sent as it is.
 			if r.b.messages == 0 {
 				r.needMemory = cost
 			}
@@ -276,7 +284,8 @@ func (r *batchBuilder) addMessages(d *edge.Delivery, header *wire.Message) (whol
 	}
 
 	if e.Meta.Chunk.IsChunk() {
-		if header.Payload, err = r.chunks.join(r.source, header); errors.Is(err, edge.ErrMessageNotFound) {
+		header.Payload, err = r.chunks.join(r.source, header)
+		if errors.Is(err, edge.ErrMessageNotFound) {
 			return r.rejectEntry(e, "it is a chunk of a message with a missing chunk")
 		} else if err != nil {
 			return false, fmt.Errorf("failed to read the chunks of the next message; retrying: %w", err)
@@ -301,7 +310,7 @@ func (r *batchBuilder) addMessages(d *edge.Delivery, header *wire.Message) (whol
 		return r.addMessage(&m)
 	}
 
-	// it may have been stored under a higher limit
+	// The payload may exceed maxSize, because it may have been stored under a higher limit.
 	it, err := r.link.unpacker.Iterate(header, max(maxSize, len(header.Payload)))
 	if err != nil {
 		return r.rejectEntry(e, fmt.Sprintf("it cannot be decoded: %v", err))
@@ -381,7 +390,7 @@ func (r *batchBuilder) addMessage(m *message) (added bool, err error) {
 		b.following = new(h)
 		return false, nil
 	case b.counts.Duplicates > 0:
-		// the duplicates are committed first, because a failed send ends the proof that the cloud has them
+		// The duplicates are committed first, because a failed send ends the proof that the cloud has them.
 		return false, nil
 	default:
 		b.head = h
@@ -392,6 +401,7 @@ func (r *batchBuilder) addMessage(m *message) (added bool, err error) {
 	b.messages++
 	b.size += size
 	m.countAlterations(b)
+
 	m.SequenceID = int64(h.index)
 	if !m.batchable() {
 		r.ended = true
@@ -463,6 +473,7 @@ func (r *batchBuilder) seal() (err error) {
 		return nil
 	}
 
+	// An unbatched message has brought its own header.
 	if b.frame.Header == nil {
 		b.frame.Header = &pulsarpb.MessageMetadata{
 			SequenceId: new(b.index), HighestSequenceId: new(b.label), NumMessagesInBatch: new(int32(b.messages)),
@@ -472,6 +483,8 @@ func (r *batchBuilder) seal() (err error) {
 
 	b.frame.Schema = b.schema.remote()
 	err = r.link.compress(&b.frame, r.route.Compression, r.recompress)
+
+	// Of what takeMemory has charged, only the payload and its copy in the client's frame remain.
 	b.lease.ShrinkTo(min(b.lease.Bytes(), int64(cap(b.frame.Payload)+len(b.frame.Payload))))
 
 	return err

@@ -515,8 +515,10 @@ func (u *Uplink) Queues(source edge.TopicName, key string, hasKey bool) (queues 
 
 		filters := p.Last().Filters
 		selected, isHigh := filters.Selects(key)
+		isKeySelected := hasKey && key != "" && selected
 		for _, high := range []bool{priority.Normal, priority.High} {
-			if (hasKey && key != "" && selected && isHigh == high) || (!hasKey && filters.Has(high)) {
+			takesKey := isKeySelected && isHigh == high
+			if takesKey || (!hasKey && filters.Has(high)) {
 				queues = append(queues, p.Queue(high))
 			}
 		}

@@ -25,7 +25,8 @@ func (u *Uplink) drainLimit(name edge.TopicName, r *route.Rule, target edge.Topi
 	}
 
 	for _, other := range append(u.broker.RouteQueues(), source) {
-		if other == name || other.Source() != source || (other.IsRouteQueue() && name.IsRouteQueue()) {
+		bothAreQueues := other.IsRouteQueue() && name.IsRouteQueue()
+		if other == name || other.Source() != source || bothAreQueues {
 			continue
 		}
 
@@ -35,7 +36,8 @@ func (u *Uplink) drainLimit(name edge.TopicName, r *route.Rule, target edge.Topi
 		}
 
 		for _, b := range bindings {
-			if b.Rule != nil && (b.Rule.High() || !r.High()) && u.routes.Load().Target(b.Rule, other) == target {
+			isAtLeastAsUrgent := b.Rule != nil && (b.Rule.High() || !r.High())
+			if isAtLeastAsUrgent && u.routes.Load().Target(b.Rule, other) == target {
 				limit = edge.Min(limit, u.oldestUnsent(other, b.ID))
 			}
 		}

@@ -227,8 +227,10 @@ func Effects(ctx context.Context, b *broker.Broker, o Options) (effects []string
 	// unreadable cursors must not stop an edit, and BindAll reports them
 	changes, _ := binding.Preview(ctx, b, t, binding.CountBacklogs)
 	for _, c := range changes {
-		if c.Topic.IsRouteQueue() &&
-			(c.Kind == binding.Continued || (c.Kind == binding.Suspended && !wasActive(copiers.plans, c.Topic))) {
+		isQueue := c.Topic.IsRouteQueue()
+		continuesQueue := isQueue && c.Kind == binding.Continued
+		suspendsInactiveQueue := isQueue && c.Kind == binding.Suspended && !wasActive(copiers.plans, c.Topic)
+		if continuesQueue || suspendsInactiveQueue {
 			continue
 		}
 

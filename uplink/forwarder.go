@@ -31,7 +31,7 @@ type forwarder struct {
 	// unconfirmed is the batch whose send is in doubt, without its payload, or nil. The source stays after it
 	// until its name is resumed.
 	unconfirmed *batch
-	behind      bool // it has not been up to date since its last send
+	behind      bool // the forwarder has not been up to date since its last send
 	conn        connection
 	retry       retryState
 	size        batchSize
@@ -80,9 +80,11 @@ func newForwarder(u *Uplink, r *route.Rule, key topicCursorKey, target, deadLett
 		cursorID:        key.cursor,
 	}
 	f.ctx, f.stop = context.WithCancel(u.run)
+
 	f.source.stream = &f.stream
 	f.source.progress = &f.progress
 	f.reporter.stream = &f.stream
+
 	f.retry.backoff = flow.Backoff{Min: u.opts.BackoffMin}
 	f.reporter.setState(api.Idle, "", time.Time{})
 
@@ -109,6 +111,7 @@ func (f *forwarder) step() (busy bool) {
 
 	f.checkProducer()
 	f.checkDeduplication()
+
 	if chunks := f.source.expiredChunks(); chunks != nil && f.unconfirmed == nil {
 		f.deadLetterChunks(chunks)
 		return true
@@ -123,6 +126,7 @@ func (f *forwarder) step() (busy bool) {
 		return f.send()
 	}
 
+	// The name and the schema of a new producer depend on the next message.
 	next, busy := f.nextMessage()
 	if next == nil {
 		return busy
@@ -163,6 +167,7 @@ func (f *forwarder) nextMessage() (next *head, busy bool) {
 		return nil, true
 	}
 
+	// Without a connection, the read stops before the first message that must be sent.
 	b, err := f.source.next(0, nil)
 	defer b.release()
 
@@ -208,6 +213,7 @@ func (f *forwarder) send() (busy bool) {
 	case err != nil:
 		f.onSendError(b, err)
 	case receipt.Duplicate:
+		// Resuming has skipped all that the cloud had under this name, so another sender has used the ID.
 		f.onNameConflict(foreignSequenceID, b.index)
 	default:
 		grant.Confirmed()
@@ -294,6 +300,7 @@ func (f *forwarder) blocked() bool {
 func (f *forwarder) rest() (busy bool) {
 	f.setUrgent(false)
 	f.deadLetters.writer.Close()
+
 	wakeAt := f.source.wakeAt()
 	if f.conn.producer == nil {
 		f.closeProducer() // the connection may still hold a slot
@@ -303,7 +310,7 @@ func (f *forwarder) rest() (busy bool) {
 	}
 
 	if f.progress.Next < nextIndex(f.source.topic()) {
-		// also if a followed subscription or a transaction holds the backlog
+		// This includes a backlog that a followed subscription or a transaction holds.
 		wakeAt = flow.Earlier(wakeAt, f.recordDoubtWhenDue())
 	} else {
 		f.waitingSince = time.Time{}
@@ -377,6 +384,7 @@ func (f *forwarder) attach() (busy bool) {
 	f.deadLetters.writer.Close()
 	f.unconfirmed = nil
 	f.size = batchSize{}
+
 	repeated, err := f.source.attach(f.notify)
 	f.reporter.setSource(&f.source)
 
@@ -395,6 +403,7 @@ func (f *forwarder) attach() (busy bool) {
 
 	f.setTimer(time.Now().Add(attachRetryDelay))
 
+	// A stopped forwarder must not go idle, because run has yet to call finish.
 	return f.ctx.Err() != nil
 }
 
@@ -404,7 +413,9 @@ func (f *forwarder) finish() {
 	f.setTimer(time.Time{})
 	f.closeProducer()
 	f.deadLetters.writer.Close()
+
 	if f.source.attached() {
+		// Without this record, the next start would have to assume that the whole backlog was sent.
 		if !f.progress.Exact {
 			f.progress.RecordDoubt()
 			f.source.save(nil)

@@ -43,7 +43,7 @@ func (s *batchSize) passed(next uint64) {
 func (f *forwarder) admit() *flow.Grant {
 	if f.reporter.shortfall.Load() != shortfallNone {
 		f.setUrgent(false)
-		f.await(nil, time.Now().Add(f.link.opts.BackoffMax)) // wakeDataCapWaiters ends it
+		f.await(nil, time.Now().Add(f.link.opts.BackoffMax)) // wakeDataCapWaiters ends the wait
 		f.reporter.shortfall.Store(shortfallNone)
 		return nil
 	}
@@ -67,11 +67,13 @@ func (f *forwarder) admit() *flow.Grant {
 
 // batchLimit returns the most bytes that the next batch may have. Under a rate limit, that is one second of it.
 func (f *forwarder) batchLimit(grant *flow.Grant) int {
+	optionalLimits := []int64{
+		int64(f.link.opts.MaxBatchBytes), int64(f.size.cloudMax), int64(f.size.splitMax),
+		rateOf(f.limiter), rateOf(f.link.limiter),
+	}
+
 	limit := int64(grant.Bytes)
-	for _, bytes := range []int64{
-		int64(f.link.opts.MaxBatchBytes), int64(f.size.cloudMax), int64(f.size.splitMax), rateOf(f.limiter),
-		rateOf(f.link.limiter),
-	} {
+	for _, bytes := range optionalLimits {
 		limit = min(limit, cmp.Or(bytes, math.MaxInt64))
 	}
 
@@ -87,7 +89,8 @@ const (
 
 // reserve reports whether the window and the data cap have room for a batch, and takes it.
 func (f *forwarder) reserve(grant *flow.Grant, b *batch) bool {
-	if until := f.link.oversize.heldUntil(int64(len(b.frame.Payload))); b.messages == 1 && time.Now().Before(until) {
+	until := f.link.oversize.heldUntil(int64(len(b.frame.Payload)))
+	if b.messages == 1 && time.Now().Before(until) {
 		f.size.heldUntil = until
 		return false
 	}
@@ -98,15 +101,19 @@ func (f *forwarder) reserve(grant *flow.Grant, b *batch) bool {
 	}
 
 	f.link.slots.noteUse(f.conn.slot, time.Now())
+
+	// The shortfall is set before the request, so that wakeDataCapWaiters cannot miss it.
 	cost := datacap.WireCost(b.wireSize())
-	f.reporter.shortfall.Store(shortfallTemporary) // first, so that wakeDataCapWaiters cannot miss it
+	f.reporter.shortfall.Store(shortfallTemporary)
 	granted, final := f.link.dataCap.Reserve(cost, f.route.High())
 	switch {
 	case granted:
+		// The producer takes over the reservation.
 		f.conn.producer.Expect(cost)
 		f.link.dataCap.Release(cost)
 		f.reporter.shortfall.Store(shortfallNone)
 	case final && b.messages > 1:
+		// A smaller batch may still fit into the data cap.
 		f.size.halve(b)
 		f.reporter.shortfall.Store(shortfallNone)
 	case final:

@@ -58,7 +58,7 @@ func (f *forwarder) producerName(run uint64) string {
 
 // open reports whether it has opened a producer for next. The forwarder must have a slot.
 func (f *forwarder) open(next *head) bool {
-	f.conn.previous.AwaitClose(f.ctx)
+	f.conn.previous.AwaitClose(f.ctx) // the cloud allows only one producer per name
 	ticket := f.awaitAttempt()
 	if ticket == nil {
 		return false
@@ -68,6 +68,7 @@ func (f *forwarder) open(next *head) bool {
 	f.reporter.setConnecting()
 	f.conn.run = next.run
 	f.conn.schema = next.schema
+
 	began := time.Now()
 	err := f.choosePartition(next)
 	requested := time.Now()
@@ -77,12 +78,13 @@ func (f *forwarder) open(next *head) bool {
 
 	if err != nil {
 		f.onOpenError(next, err, began)
-		ticket.Fail() // last, so that the next topic finds the outcome in the circuit breaker
+		ticket.Fail() // this comes last, so that the next topic finds the outcome in the circuit breaker
 		return false
 	}
 
 	f.conn.lastUsed = time.Now()
 	f.link.pool.Breaker.OnProducerOpened()
+
 	prompt := f.conn.lastUsed.Sub(began) <= f.link.opts.OperationTimeout/2
 	ticket.Done(prompt)
 	f.link.window.NoteRoundTrip(f.conn.lastUsed.Sub(requested) / openRoundTrips)
@@ -160,13 +162,14 @@ func (f *forwarder) openRank(now time.Time) time.Time {
 		headStart    = 5 * time.Minute
 		smallBacklog = 16 // messages
 	)
+
 	switch backlog, _ := f.source.consumer.Readable(); {
-	case f.route.High(): // also after its own attempts have failed during an outage
+	case f.route.High(): // a high route goes first even if its own attempts have failed during an outage
 		return now.Add(-2 * headStart)
 	case f.retry.openFailed: // a topic that hangs must not delay the others
 		return now.Add(f.link.opts.OperationTimeout)
 	case backlog.Messages <= smallBacklog:
-		// on a slow link, the topics with a backlog take minutes to open their producers
+		// On a slow link, the topics with a backlog take minutes to open their producers.
 		return now.Add(-headStart)
 	}
 
@@ -181,20 +184,23 @@ var errNoPartition = errors.New("the partitions of the cloud topic have changed"
 // reads.
 func (f *forwarder) choosePartition(next *head) (err error) {
 	stored, _ := edge.ParseTopicName(f.progress.Target) // an invalid one is replaced
-	target, k := stored.Partition()
+	target, partition := stored.Partition()
 	if !next.inDoubt {
 		target = f.target
 	}
 
+	// If the target had no partitions last time, opening the producer is the check: it fails with ErrPartitioned.
+	wasUnpartitioned := partition < 0 && target == f.target && f.conn.unpartitioned
 	n := 0
-	if k >= 0 || target != f.target || !f.conn.unpartitioned { // otherwise the client's own request is the check
+	if !wasUnpartitioned {
 		if n, err = f.link.pool.PartitionCount(f.ctx, target.String()); err != nil {
 			return err
 		}
 	}
 
 	f.conn.unpartitioned = n == 0 && target == f.target
-	exists := k < n && (k >= 0 || n == 0)
+
+	exists := partition < n && (partition >= 0 || n == 0)
 	_, local := f.name.Partition()
 	switch {
 	case next.inDoubt && !exists:
@@ -207,6 +213,7 @@ func (f *forwarder) choosePartition(next *head) (err error) {
 	case exists && !f.source.hasFormerName():
 		target = stored
 	default:
+		// The hash spreads devices over the partitions, and gives this one the same partition each time.
 		sum := sha256.Sum256([]byte(f.link.opts.EdgeID))
 		target = target.WithPartition(int(binary.BigEndian.Uint64(sum[:]) % uint64(n)))
 	}
@@ -233,6 +240,7 @@ func (f *forwarder) checkProducer() {
 // closeProducer closes the producer, if there is one, and releases its slot.
 func (f *forwarder) closeProducer() {
 	f.setUrgent(false)
+
 	c := &f.conn
 	if c.producer != nil {
 		c.previous = c.producer.Close()

@@ -74,6 +74,7 @@ func (f *forwarder) deadLetterChunks(c *chunkedMessage) {
 		}
 	}
 
+	// The chunks no longer hold the cursor back.
 	s.chunks.remove(c)
 	s.progress.Acked = edge.Max(s.progress.Acked, s.chunks.ackLimit(s.chunks.last))
 	s.save(nil)
@@ -86,6 +87,7 @@ func (f *forwarder) writeDeadLetter(d *deadLetter, id string) error {
 	d.Header.ProducerName = &name
 	d.Header.SequenceId = &d.first
 	d.Header.PublishTime = new(uint64(f.link.opts.Clock().UnixMilli()))
+
 	memory.MakeRoom(len(d.Payload))
 	data, err := wire.Build(d.Header, d.Payload)
 	d.Payload = nil
@@ -117,8 +119,9 @@ func (s *source) deadLetterOf(m *message, reason string) (*deadLetter, error) {
 		last:   m.index(),
 		reason: reason,
 	}
+
 	source := s.sourceName()
-	if m.schema != nil { // a retry looks it up by this name
+	if m.schema != nil { // a retry looks the schema up by this name
 		source = s.name.Source()
 	}
 
@@ -131,7 +134,8 @@ func (s *source) deadLetterOf(m *message, reason string) (*deadLetter, error) {
 	}
 
 	s.describe(d, source, m.entry.Position)
-	// uncompressed, it might exceed limits.message_size
+
+	// A large message that was stored compressed might otherwise exceed limits.message_size.
 	return d, s.link.compress(&d.Frame, route.CompressionNone, m.isLargeAndCompressed())
 }
 
@@ -144,9 +148,10 @@ func (s *source) deadLetterOfEntry(e *edge.Entry, reason string) (*deadLetter, e
 		last:   e.LastIndex(),
 		reason: reason,
 	}
+
 	var m wire.Message
-	if (e.Meta.Encrypted || e.Meta.Chunk.IsChunk()) && m.ParseStored(e.Data) == nil &&
-		m.ListItems <= wire.MaxListItems {
+	needsHeader := e.Meta.Encrypted || e.Meta.Chunk.IsChunk()
+	if needsHeader && m.ParseStored(e.Data) == nil && m.ListItems <= wire.MaxListItems {
 		if err := proto.Unmarshal(m.Metadata, d.Header); err != nil {
 			return nil, err
 		}
@@ -191,7 +196,7 @@ const deadLetterPatience = 30 * time.Second
 // because only its own progress may free space.
 type roomWait struct {
 	since, lastRefusal time.Time
-	dropped            uint64 // since the wait began
+	dropped            uint64 // the number of dead letters dropped since the wait began
 }
 
 // shouldDrop reports whether to drop a dead letter whose write has returned err. behind is the number of messages
@@ -203,7 +208,8 @@ func (w *roomWait) shouldDrop(err error, behind uint64, maxRetryDelay time.Durat
 		return false
 	}
 
-	if now.Sub(w.lastRefusal) > deadLetterPatience+2*maxRetryDelay || w.dropped > behind/10 {
+	isNewShortage := now.Sub(w.lastRefusal) > deadLetterPatience+2*maxRetryDelay
+	if isNewShortage || w.dropped > behind/10 {
 		*w = roomWait{since: now}
 	}
 

@@ -110,6 +110,7 @@ func (f *forwarder) onReceipt() {
 	r.sendFailed = false
 	r.resetAt = time.Time{}
 	f.clearFailure()
+
 	if !r.confirmed {
 		r.confirmed = true
 		async.Signal(f.link.succeeded)
@@ -133,9 +134,13 @@ func (f *forwarder) onOpenError(next *head, err error, began time.Time) {
 	pool := f.link.pool
 	r := &f.retry
 	now := time.Now()
+
 	f.closeProducer() // other topics may be on a cloud broker that is reachable
 	r.openFailed = true
-	if name, _ := remote.ParseServerError(err.Error()); name != "ProducerBusy" {
+
+	name, _ := remote.ParseServerError(err.Error())
+	isBusy := name == "ProducerBusy"
+	if !isBusy {
 		r.busySince = time.Time{}
 	} else if r.busySince.IsZero() {
 		r.busySince = now
@@ -144,8 +149,8 @@ func (f *forwarder) onOpenError(next *head, err error, began time.Time) {
 	switch {
 	case f.ctx.Err() != nil:
 	case errors.Is(err, remote.ErrTooMuchInFlight):
-	case !r.busySince.IsZero() && now.Sub(r.resetAt) < 2*f.link.opts.KeepAlive:
-		// the reset has not reached the cloud yet
+	case isBusy && now.Sub(r.resetAt) < 2*f.link.opts.KeepAlive:
+		// The reset of the last connection has not reached the cloud yet.
 		r.at = now.Add(r.backoff.Next(f.link.opts.BackoffMax))
 	case errors.Is(err, remote.ErrPartitioned):
 		f.conn.unpartitioned = false
@@ -156,10 +161,10 @@ func (f *forwarder) onOpenError(next *head, err error, began time.Time) {
 		f.giveUp(next.index, "their former cloud topic refuses the producer")
 	case remote.IsPermanentSchemaError(err.Error()) && f.onSchemaRequired(next, err):
 	case remote.IsTimeout(err) && !pool.Breaker.SilentSince(began) && r.openTimeouts < maxOpenTimeouts:
-		// it has waited behind sends
+		// The link works, so the request has probably waited behind sends.
 		r.openTimeouts++
 		r.at = now.Add(r.backoff.Next(f.link.opts.BackoffMax))
-	case !r.busySince.IsZero() && now.Sub(r.busySince) > busyKeepAlives*f.link.opts.KeepAlive:
+	case isBusy && now.Sub(r.busySince) > busyKeepAlives*f.link.opts.KeepAlive:
 		r.busySince = time.Time{}
 		f.onNameConflict("another client is connected with this device's producer name", next.index)
 	default:
@@ -214,7 +219,8 @@ func (f *forwarder) refusal(b *batch, err error) (reason string, permanent bool)
 	switch {
 	case errors.Is(err, remote.ErrSchema):
 		reason = remote.SchemaAnswer(err)
-		if permanent = remote.IsPermanentSchemaError(err.Error()); permanent || remote.IsTransientSchemaError(reason) {
+		permanent = remote.IsPermanentSchemaError(err.Error())
+		if permanent || remote.IsTransientSchemaError(reason) {
 			return reason, permanent
 		}
 	case !isSendError:
@@ -227,6 +233,7 @@ func (f *forwarder) refusal(b *batch, err error) (reason string, permanent bool)
 		reason = describeRefusal(refused)
 	}
 
+	// The answer does not say whether the refusal is permanent, so only its repetition can show that.
 	if f.size.refusedIndex != b.index {
 		f.size.refusedIndex = b.index
 		f.retry.refusals = 0
@@ -248,6 +255,7 @@ func (f *forwarder) fail(err error) {
 	o := &f.link.opts
 	openedAt := f.conn.producer.OpenedAt
 	now := time.Now()
+
 	class := remote.Classify(err)
 	reason := remote.DescribeError(err, "")
 	refused, isSendError := errors.AsType[*remote.SendError](err)
@@ -256,7 +264,7 @@ func (f *forwarder) fail(err error) {
 		f.closeProducer()
 		return
 	case errors.Is(err, remote.ErrTooMuchInFlight) && f.retry.resetAt.IsZero():
-		// a second one without a receipt is reported
+		// Smaller batches may get through, so only a second reset without a receipt is reported.
 		f.link.window.Reset()
 		f.retry.resetAt = now
 		f.closeProducer()

@@ -16,10 +16,10 @@ const oversizeMemory = 10 * time.Minute
 type oversizeHistory struct {
 	mu sync.Mutex
 
-	failedSize int64     // of the last attempt
+	failedSize int64     // the size of the last failed attempt
 	pauseEnd   time.Time // the end of the pause after that attempt
 
-	givenUpSize int64     // of the smallest message that was given up recently
+	givenUpSize int64     // the size of the smallest message that was given up recently
 	givenUpAt   time.Time // when a message was last given up
 }
 

@@ -45,6 +45,7 @@ func (f *forwarder) resume(next *head) {
 	}
 
 	if b := f.unconfirmed; b != nil && f.progress.Stored(b.run, b.label) {
+		// The cloud has stored the batch, and only its receipt was lost.
 		b.counts.Duplicates += int64(b.messages)
 		f.progress.Confirmed(b.run, f.progress.LastEntry, f.link.broker.Clock().Now())
 		f.commit(b)
@@ -52,8 +53,11 @@ func (f *forwarder) resume(next *head) {
 		f.reporter.unsureBelow.Store(max(f.reporter.unsureBelow.Load(), uint64(highest+1)))
 	}
 
+	// A batch that is still unconfirmed was not found in the cloud, so it is read again.
 	f.abandonSend(notInDoubt)
 	f.source.forgetHead()
+
+	// A former name serves only to settle the doubt. The next producer gets the current one.
 	if f.source.hasFormerName() {
 		f.closeProducer()
 	}
@@ -90,11 +94,11 @@ func (f *forwarder) probe(next *head, highest int64) bool {
 
 // Limits of a read-back.
 const (
-	maxForeignBytes     = flow.MaxBatch // of the entries of other producers
+	maxForeignBytes     = flow.MaxBatch // the bytes that it reads of the entries of other producers
 	entryOverhead       = 64            // bytes that are added for each of them
 	readBackTimeouts    = 3             // its duration, in receipt timeouts
 	maxReadBackAttempts = 5             // failures before it counts as inconclusive
-	maxReadBacks        = 8             // at once; each has a connection and takes about 7 round trips
+	maxReadBacks        = 8             // how many run at once; each has a connection and takes about 7 round trips
 )
 
 // readBack looks for the highest ID of a name that the cloud does not know, and reports whether sending can continue.
@@ -112,7 +116,8 @@ func (f *forwarder) readBack(next *head, expired bool) bool {
 
 	if err != nil {
 		found.inconclusive = "failed to read the cloud topic: " + f.link.pool.Redact(err.Error())
-		if f.retry.readBacks++; f.retry.readBacks < maxReadBackAttempts {
+		f.retry.readBacks++
+		if f.retry.readBacks < maxReadBackAttempts {
 			f.backOff(api.BackingOff, found.inconclusive, f.link.opts.BackoffMax)
 			return false
 		}
@@ -189,20 +194,21 @@ func (l *link) findHighest(ctx context.Context, topic, producer string, start ed
 
 	foreignBytes := 0
 	sawStart := false
-	err := l.pool.ReadTail(ctx, l.entries,
-		remote.Tail{Topic: topic, From: start}, func(at edge.Position, entry []byte) bool {
-			var m wire.Message
-			switch {
-			case m.ParseStored(entry) == nil && string(m.ProducerName) == producer:
-				result.highest = max(result.highest, m.SequenceID, m.HighestSequenceID)
-			case at != start:
-				foreignBytes += entryOverhead + len(entry)
-			}
+	visit := func(at edge.Position, entry []byte) bool {
+		var m wire.Message
+		switch {
+		case m.ParseStored(entry) == nil && string(m.ProducerName) == producer:
+			result.highest = max(result.highest, m.SequenceID, m.HighestSequenceID)
+		case at != start:
+			foreignBytes += entryOverhead + len(entry)
+		}
 
-			sawStart = sawStart || at == start
+		sawStart = sawStart || at == start
 
-			return foreignBytes <= maxForeignBytes
-		})
+		return foreignBytes <= maxForeignBytes
+	}
+
+	err := l.pool.ReadTail(ctx, l.entries, remote.Tail{Topic: topic, From: start}, visit)
 	switch {
 	case isDenied(err):
 		result.inconclusive = "it does not allow reading the topic; grant this role the consume permission"

@@ -106,9 +106,9 @@ func (re *reporter) setState(state api.State, reason string, until time.Time) {
 	}
 
 	if state.Failing() || old.Failing() {
-		re.link.stateChanged(state, old, re.label(), reason, "topic", re.label(), "route", re.route.Name,
-			"target", re.target.String(),
-			"retry_in", max(0, time.Until(until)).Round(time.Second).String())
+		retryIn := max(0, time.Until(until)).Round(time.Second)
+		re.link.stateChanged(state, old, re.label(), reason,
+			"topic", re.label(), "route", re.route.Name, "target", re.target.String(), "retry_in", retryIn.String())
 	}
 }
 
@@ -133,6 +133,7 @@ func (re *reporter) setBreakerState(state api.State, reason string, until time.T
 func (re *reporter) setResting(source *source, blocked bool) {
 	re.behindSince = time.Time{}
 	re.shortfall.Store(shortfallNone)
+
 	_, readable := source.consumer.Readable()
 	re.update(func(s *snapshot) {
 		s.lingerUntil = source.lingerUntil
@@ -150,6 +151,7 @@ func (re *reporter) setProgress(p *progress.State, behind bool) {
 		s.next = p.Next
 		s.repeated = p.Repeated
 	})
+
 	if !behind || time.Since(re.behindSince) < re.link.opts.GrowthInterval {
 		return
 	}
@@ -167,6 +169,7 @@ func (re *reporter) countSent(b *batch, began time.Time) {
 		total.Sent += int64(b.messages)
 		total.SentBytes += int64(b.size)
 	})
+
 	if !b.behind {
 		re.behindSince = time.Time{}
 	}
@@ -207,8 +210,8 @@ func (re *reporter) countFinished(b *batch) {
 
 	for a, n := range b.altered {
 		if n > 0 && re.counters.alteredBy[a].Add(n) == n {
-			re.logger().Warn("message could not be forwarded unchanged; it is marked with the property "+
-				alteredProperty,
+			re.logger().Warn(
+				"message could not be forwarded unchanged; it is marked with the property "+alteredProperty,
 				"index", b.index, "alteration", Alteration(a).String())
 		}
 	}
@@ -239,10 +242,11 @@ func (re *reporter) countDeadLetter(d *deadLetter) {
 // first unfinished index.
 func backlogOf(t *topic.Topic, sub *edge.SubscriptionStats, next uint64) (messages, bytes int64) {
 	ledgers := t.Ledgers()
-	// Individually acknowledged entries, and entries added since sub was taken, count as one
-	// message each.
-	all := ledgers.MessagesAfter(sub.MarkDelete,
-		int64(max(next, sub.GapsEnd))) - (ledgers.EntriesBetween(sub.MarkDelete, ledgers.End()) - sub.Backlog)
+	unfinished := ledgers.MessagesAfter(sub.MarkDelete, int64(max(next, sub.GapsEnd)))
+
+	// Individually acknowledged entries, and entries added since sub was taken, count as one message each.
+	notInBacklog := ledgers.EntriesBetween(sub.MarkDelete, ledgers.End()) - sub.Backlog
+	all := unfinished - notInBacklog
 	if sub.Backlog == 0 || all <= 0 {
 		return 0, 0
 	}
@@ -267,6 +271,7 @@ func (re *reporter) status() TopicStatus {
 		Route: re.route.Name, Topic: re.label(), Target: re.target.String(),
 		State: snap.state, Since: api.NewTime(snap.since), RetrySeconds: secondsUntil(snap.until), Reason: snap.reason,
 	}
+
 	// The copier, the backlog and the counters are read in this order, so that no message is missing from all of them.
 	var lag copier.Lag
 	if c != nil {

@@ -96,7 +96,8 @@ func (gr *gapReporter) reportCopier(c *runningCopier) {
 	consumer := c.Consumer()
 	target := c.Plan.Last().Target
 	routes := gr.u.routes.Load().Match(c.Plan.Queue(priority.Normal))
-	if consumer == nil || !consumer.HasGaps() || len(routes) == 0 || !gr.canReport(routes[0], target) {
+	hasGaps := consumer != nil && consumer.HasGaps()
+	if !hasGaps || len(routes) == 0 || !gr.canReport(routes[0], target) {
 		return
 	}
 

@@ -188,7 +188,8 @@ func (r *recordRun) isDue(now time.Time) bool {
 	o := &r.u.opts.Records
 	connected := r.Connected()
 	reportable := !r.reconnected && !now.Before(r.nextReconnect)
-	if connected && !r.connected && (r.offline || reportable) {
+	hasJustConnected := connected && !r.connected
+	if hasJustConnected && (r.offline || reportable) {
 		r.reconnected = true
 		r.nextReconnect = now.Add(o.Every)
 		r.settle(now)
@@ -299,7 +300,8 @@ func (r *recordRun) send(ctx context.Context, stopping bool) error {
 func (r *recordRun) reserve(ctx context.Context, stopping bool) bool {
 	for {
 		granted, final := r.u.dataCap.Reserve(recordCost, priority.High)
-		if granted || final || !stopping || !async.Sleep(ctx, r.u.opts.BackoffMin/10) {
+		shouldRetry := !granted && !final && stopping
+		if !shouldRetry || !async.Sleep(ctx, r.u.opts.BackoffMin/10) {
 			return granted
 		}
 	}

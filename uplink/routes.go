@@ -288,7 +288,8 @@ func (u *Uplink) Unrouted(limit int) api.Unrouted {
 			// the default topic stands for the other MQTT names
 			return name != r.Layout.Default || slices.Contains(r.MQTT.All(), "#")
 		})
-		if routable && !isDownlink && !isRead && len(table.Match(name)) == 0 {
+		needsRoute := routable && !isDownlink && !isRead
+		if needsRoute && len(table.Match(name)) == 0 {
 			names = append(names, base)
 		}
 	}

@@ -58,6 +58,7 @@ func (s *source) topic() *topic.Topic { return s.opened }
 func (s *source) attach(notify func(closed bool)) (repeated uint64, err error) {
 	s.consumer = nil
 	s.opened = nil
+
 	t, err := s.link.broker.Open(s.ctx, s.name, broker.MustExist)
 	if err != nil {
 		return 0, err
@@ -74,10 +75,11 @@ func (s *source) attach(notify func(closed bool)) (repeated uint64, err error) {
 		return 0, edge.ErrUnloaded
 	}
 
-	s.consumer, err = t.SubscribePull(s.ctx, edge.SubscribeOptions{
+	options := edge.SubscribeOptions{
 		Name: s.subscription(), Durable: true, Consumer: "uplink",
 		Initial: edge.InitialEarliest, AutoSubscribe: true, Epoch: -1, Follow: s.route.Subscription, System: true,
-	}, notify, local.Peer)
+	}
+	s.consumer, err = t.SubscribePull(s.ctx, options, notify, local.Peer)
 	if err == nil || errors.Is(err, edge.ErrSubscriptionNotFound) {
 		s.opened = t
 	}
@@ -110,8 +112,10 @@ func (s *source) load(t *topic.Topic) (repeated uint64) {
 		Run: t.Run(), Unsent: s.counters.Load().SubmittedBytes == 0,
 	}
 	log.FirstIndex = log.End
+
+	// Unacked fails only if the consumer is closed.
 	first, _ := t.Subscriptions().Unacked(s.ctx, s.subscription(), edge.Earliest, 1)
-	if len(first) > 0 { // it fails only if the consumer is closed
+	if len(first) > 0 {
 		log.First = first[0]
 		log.FirstIndex = uint64(ledgers.MessagesUpTo(first[0].Before()))
 	}
@@ -125,10 +129,11 @@ func (s *source) load(t *topic.Topic) (repeated uint64) {
 	s.dueUpTo = edge.Earliest
 	s.lingerUntil = time.Time{}
 	s.rewind(notInDoubt)
+
 	repeated = s.progress.Repeated - saved.Repeated
 	mustSave := saved.Target == "" || rewound || repeated > 0
 	if mustSave {
-		// this ties the cursor to its target; see package binding
+		// Saving the target ties the cursor to it; see package binding.
 		s.progress.Target = cmp.Or(saved.Target, s.target.String())
 		s.save(nil)
 	}
@@ -222,6 +227,7 @@ func (s *source) due(failing bool) bool {
 	flush := s.flush.Swap(false)
 	readable, ok := s.consumer.Readable()
 	if ok && s.dueUpTo.Less(readable.First) {
+		// Messages in doubt may have been sent before, so they do not linger again.
 		wasDue := flush || s.progress.Next < s.progress.DoubtEnd
 		mayLinger := s.route.Linger > 0 && !wasDue && !failing && !s.chunks.incomplete() // chunks would time out
 		if mayLinger && s.lingers(readable) {
@@ -242,18 +248,19 @@ func (s *source) due(failing bool) bool {
 // backlog quota ends the wait early, because it would refuse producers or drop the messages.
 func (s *source) lingers(r topic.Readable) bool {
 	size := r.Bytes + r.Messages*messageOverhead
-	if size >= int64(cmp.Or(s.link.opts.MaxBatchBytes, lingerBytes)) || s.topic().Retention().NearsSizeQuota(size) {
+	fillsBatch := size >= int64(cmp.Or(s.link.opts.MaxBatchBytes, lingerBytes))
+	if fillsBatch || s.topic().Retention().NearsSizeQuota(size) {
 		return false
 	}
 
 	if s.lingerUntil.IsZero() {
+		// The linger time counts from the arrival of the oldest message.
 		e, err := s.topic().Entry(s.ctx, r.First)
-		age, known := s.link.broker.Clock().Since(clock.Timestamp{
-			Wall: e.Meta.ReceiveTime,
-			Up:   e.Meta.ReceiveMono,
-			Boot: e.Meta.Boot,
-		})
-		if err != nil || !known || s.isCopierBatch(&e) { // the rest of a backlog is larger than its stored size
+		received := clock.Timestamp{Wall: e.Meta.ReceiveTime, Up: e.Meta.ReceiveMono, Boot: e.Meta.Boot}
+		age, known := s.link.broker.Clock().Since(received)
+
+		// A copier's batch is the rest of a backlog, and is larger than its stored size.
+		if err != nil || !known || s.isCopierBatch(&e) {
 			return false
 		}
 
@@ -269,7 +276,8 @@ func (s *source) wakeAt() time.Time {
 	case readable && s.fence.holding:
 		return time.Now().Add(fenceInterval)
 	case s.chunks.incomplete():
-		return flow.Later(s.chunks.deadline(), time.Now().Add(fenceInterval)) // it is overdue while a send is in doubt
+		// The deadline can be in the past, because chunks are not dead-lettered while a send is in doubt.
+		return flow.Later(s.chunks.deadline(), time.Now().Add(fenceInterval))
 	}
 
 	return s.lingerUntil
@@ -282,6 +290,7 @@ func (u *Uplink) Flush(route string) error {
 		return err
 	}
 
+	// The messages of mqtt routes can be flushed only once they are in their queues.
 	u.copiers.catchUp(u.run)
 
 	for _, f := range u.forwarders() {

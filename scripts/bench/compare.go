@@ -145,7 +145,9 @@ func parseComparison(args []string) (*comparison, error) {
 	}
 
 	o.duration = time.Duration(*secs * float64(time.Second))
-	if f.NArg() > 0 || c.reps < 1 || c.warm < 0 || o.duration <= 0 || o.drain < 1 || o.consumers < 2 || o.rate <= 0 {
+	invalidRuns := c.reps < 1 || c.warm < 0 || o.duration <= 0
+	invalidLoad := o.drain < 1 || o.consumers < 2 || o.rate <= 0
+	if f.NArg() > 0 || invalidRuns || invalidLoad {
 		return nil, fmt.Errorf("want positive numbers, at least 2 consumers and no arguments; got arguments %q",
 			f.Args())
 	}

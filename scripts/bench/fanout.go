@@ -142,9 +142,10 @@ func (g *consumerGroup) measure(s scenario, p *peer, t topic, o options, rate fl
 	took := time.Unix(0, g.last.Load()).Sub(begin)
 	used := p.cpu() - before
 	n := g.delivered.Load()
+	mayFallShort := s.stopped && s.shared // the stalled consumer holds some of the messages
 
 	switch {
-	case n == 0 || (n < want && !(s.stopped && s.shared)):
+	case n == 0 || (n < want && !mayFallShort):
 		return result{}, fmt.Errorf("got %d deliveries, want %d", n, want)
 	case want-n > window:
 		return result{}, fmt.Errorf("the stalled consumer holds %d of %d messages", want-n, want)

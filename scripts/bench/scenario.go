@@ -101,7 +101,11 @@ func scenarioNames(all []scenario) string {
 
 // applies reports whether the peer supports the scenario.
 func (s scenario) applies(p *peer) bool {
-	return (s.batch == 0 || p.batches) && (s.kind == publish || p.consumes) && (!s.clean || p.mqtt)
+	lacksBatches := s.batch != 0 && !p.batches
+	lacksConsumers := s.kind != publish && !p.consumes
+	lacksMQTT := s.clean && !p.mqtt
+
+	return !lacksBatches && !lacksConsumers && !lacksMQTT
 }
 
 // options are shared by all scenarios.

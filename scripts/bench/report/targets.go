@@ -48,7 +48,10 @@ func (t target) Verdict() string {
 		return "not measured"
 	}
 
-	if m := median(t.values); (t.atLeast && m < t.bound) || (!t.atLeast && m > t.bound) {
+	m := median(t.values)
+	tooLow := t.atLeast && m < t.bound
+	tooHigh := !t.atLeast && m > t.bound
+	if tooLow || tooHigh {
 		return "**missed**"
 	}
 

@@ -50,7 +50,9 @@ func TestAuditDetectsGapsDuplicatesAndReordering(t *testing.T) {
 		}
 
 		err := p.read(fakeMessage{c.payload, c.entry}, seen)
-		if (c.want == "" && err != nil) || (c.want != "" && (err == nil || !strings.Contains(err.Error(), c.want))) {
+		hasUnwantedError := c.want == "" && err != nil
+		lacksWantedError := c.want != "" && (err == nil || !strings.Contains(err.Error(), c.want))
+		if hasUnwantedError || lacksWantedError {
 			t.Errorf("%s: got %v, want %q", name, err, c.want)
 		}
 	}

@@ -115,7 +115,10 @@ func (j *topicJournal) read(m message, seen map[string]entryID) error {
 	}
 
 	producer := part[0] + "/" + part[1]
-	if last, ok := j.lastNumber[producer]; (ok && n != last+1) || (!ok && n != 0) {
+	last, ok := j.lastNumber[producer]
+	isFirst := !ok && n == 0
+	isNext := ok && n == last+1
+	if !isFirst && !isNext {
 		return fmt.Errorf("message %v is number %d of %s, after %d", id, n, producer, last)
 	}
 

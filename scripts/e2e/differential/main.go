@@ -123,7 +123,8 @@ func (rn *runner) runScripted() error {
 	rn.forEach(len(chosen), func(i int) { rn.runScenario(chosen[i], table) })
 
 	for i := range table {
-		if rn.only == "*" && !rn.self && !rn.quick && !table[i].rare && rn.seen[table[i].name] == 0 {
+		isFullComparison := rn.only == "*" && !rn.self && !rn.quick
+		if isFullComparison && !table[i].rare && rn.seen[table[i].name] == 0 {
 			rn.failures++
 			fmt.Printf("known difference %q did not occur: remove it\n", table[i].name)
 		}

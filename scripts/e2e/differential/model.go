@@ -351,8 +351,10 @@ func (m *model) leave() error {
 func (m *model) seek() error {
 	// ack sets survive a seek on Pulsar 4.0.7
 	anyPartlyAcked := slices.ContainsFunc(m.entries, func(e *entry) bool { return e.partlyAcked })
-	if len(m.consumers) == 0 || len(m.entries) == 0 || (m.kind == "Shared" && m.fewPermits) ||
-		(m.isShared() && anyPartlyAcked) {
+	keepsAckSets := m.isShared() && anyPartlyAcked
+	isSharedWithFewPermits := m.kind == "Shared" && m.fewPermits
+	canSeek := len(m.consumers) > 0 && len(m.entries) > 0
+	if !canSeek || isSharedWithFewPermits || keepsAckSets {
 		return m.publish()
 	}
 
@@ -475,7 +477,9 @@ func (rn *runner) runRandom() error {
 }
 
 func (rn *runner) runSeed(seed uint64) {
-	if (rn.self && seed%8 == 3) || (rn.quick && seed%4 == 3) {
+	skipsInSelfTest := rn.self && seed%8 == 3
+	skipsInQuickRun := rn.quick && seed%4 == 3
+	if skipsInSelfTest || skipsInQuickRun {
 		return // Failover is slow, and its choice of consumer depends on the topic name
 	}
 

@@ -314,7 +314,9 @@ func (m *member) restrict(c *mqtttest.Conn, filter string) error {
 		}
 
 		permitted := topic == m.own("kept")
-		if (permitted && response.Reason == notAuthorized) || (!permitted && !isRefusal(response)) {
+		wronglyRefused := permitted && response.Reason == notAuthorized
+		wronglyAllowed := !permitted && !isRefusal(response)
+		if wronglyRefused || wronglyAllowed {
 			m.failf("%s is restricted to %s, and publishing on %s gets %v", m.name, m.own("kept"), topic, response)
 		}
 	}

@@ -58,7 +58,8 @@ func (r Result) Want(t testing.TB, code int, stdout, stderr string) {
 	}
 
 	for _, s := range []struct{ name, got, want string }{{"stdout", r.Stdout, stdout}, {"stderr", r.Stderr, stderr}} {
-		if s.want != Any && ((s.want == "" && s.got != "") || !strings.Contains(s.got, s.want)) {
+		isUnwanted := s.want == "" && s.got != ""
+		if s.want != Any && (isUnwanted || !strings.Contains(s.got, s.want)) {
 			t.Errorf("%s = %q, want %q", s.name, s.got, s.want)
 		}
 	}

@@ -173,7 +173,8 @@ func (m *matching) drain(
 	m.unserved = slices.DeleteFunc(m.unserved, func(c *cursor) bool {
 		for _, r := range routes {
 			w := want{r.ForBacklogOnly(), table.Target(r, name).String(), c, true}
-			if !c.redundant && (c.keeps() || c.collects()) && suits(&w, c) {
+			mayHaveBacklog := !c.redundant && (c.keeps() || c.collects())
+			if mayHaveBacklog && suits(&w, c) {
 				m.wants = append(m.wants, w)
 				return true
 			}

@@ -89,8 +89,8 @@ func (e *Edit) match(plans []Plan) []*Want {
 		for k := range e.Wants {
 			for _, i := range newestFirst {
 				w := &e.Wants[k]
-				if served[i] == nil && !slices.Contains(served, w) && plans[i].Source == w.Source &&
-					continues(&plans[i], w) {
+				bothAreFree := served[i] == nil && !slices.Contains(served, w)
+				if bothAreFree && plans[i].Source == w.Source && continues(&plans[i], w) {
 					served[i] = w
 				}
 			}
@@ -190,8 +190,8 @@ func (p *Plan) addPass(all []Plan, w *Want, number uint64, stored edge.Position)
 			known := func(own Pass) bool {
 				return own.Target == pass.Target && own.UpTo == pass.UpTo && own.Filters.equal(pass.Filters)
 			}
-			if other.Source == w.Source && pass.Target == w.Target && pass.UpTo != edge.Latest &&
-				!slices.ContainsFunc(p.Passes, known) {
+			sameTopics := other.Source == w.Source && pass.Target == w.Target
+			if sameTopics && pass.UpTo != edge.Latest && !slices.ContainsFunc(p.Passes, known) {
 				pass.Number = 0
 				p.Passes = append(p.Passes, pass)
 			}

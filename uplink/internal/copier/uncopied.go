@@ -92,7 +92,8 @@ func (p *Plan) Unread(source *topic.Topic) (messages, bytes int64) {
 	upTo := edge.Earliest
 	isRereading := false
 	for i, pass := range p.Passes {
-		if pass.Number == 0 || pass.Number < current || pass.UpTo == edge.Latest || !pass.Filters.Has(priority.Normal) {
+		isPending := pass.Number != 0 && pass.Number >= current
+		if !isPending || pass.UpTo == edge.Latest || !pass.Filters.Has(priority.Normal) {
 			continue
 		}
 

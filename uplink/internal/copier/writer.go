@@ -55,14 +55,14 @@ type writer struct {
 	open       *batch           // the copies that are not published yet, or nil
 	sample     *batch           // see addToSample; nil while a batch is open
 	period     backlogPeriod
-	published  int    // the number of entries
+	published  int    // the number of entries passed to the producer
 	steps      []step // oldest first
 	room       room   // measured once in each step of a reread; nil before that
 	needs      int64  // the size of the copy that waits for room, or 0
 	hasWaited  bool
 	isDropping bool // the last copy was dropped
 
-	mu     sync.Mutex // leaf
+	mu     sync.Mutex // no other lock is taken while it is held
 	synced int        // the number of entries with a result; results arrive in order
 	failed error
 }
@@ -85,6 +85,8 @@ func (w *writer) run(ctx context.Context, after edge.Position) error {
 	}()
 
 	w.state(w.isHigh).read.Store(&point{w.pass, after})
+
+	// Only the normal writer has a durable cursor. It holds the entries for both; see mayAcknowledge.
 	options := edge.SubscribeOptions{
 		Name: w.subscription(), Type: edge.Exclusive, Durable: !w.isHigh, Consumer: "uplink", Epoch: -1, System: true,
 	}
@@ -148,6 +150,7 @@ func (w *writer) consume(ctx context.Context, options edge.SubscribeOptions) err
 	batchTick := time.Tick(batchInterval)
 	consumer.Flow(permits)
 
+	// A pass without an end has no tick, and never finishes.
 	for tick == nil || !w.isFinished(ctx) {
 		var checkBatch <-chan time.Time
 		if w.open != nil {
@@ -183,6 +186,7 @@ func (w *writer) consume(ctx context.Context, options edge.SubscribeOptions) err
 		return w.checkOvertaken(consumer)
 	}
 
+	// An empty acknowledgement requests a commit, which makes the earlier ones durable.
 	return async.Wait(ctx, func(done func(error)) { consumer.Ack(nil, false, done) })
 }
 
@@ -215,7 +219,7 @@ func (w *writer) advance(ctx context.Context, consumer *topic.Consumer, inbox *i
 
 	defer inproc.Release(deliveries)
 
-	consumer.Wake()
+	consumer.Wake() // dispatch has stopped if the inbox was full
 	if err := w.copyAll(ctx, consumer, deliveries); err != nil {
 		return err
 	}
@@ -330,6 +334,7 @@ func (w *writer) copyAll(ctx context.Context, consumer *topic.Consumer, deliveri
 func (w *writer) endStep(last *edge.Entry) {
 	s := step{last.Position, last.LastIndex() + 1, w.published}
 	if w.open != nil {
+		// The open batch will be the next entry that is published.
 		s.published++
 		if n := len(w.steps); n > 0 && w.steps[n-1].published == s.published {
 			w.steps = w.steps[:n-1]
@@ -394,9 +399,10 @@ func (w *writer) publishSingle(e *edge.Entry, m edge.Message, saveable int64) {
 	state.pending.Add(messages)
 
 	w.publish(m, func(receipt edge.Receipt, err error) error {
-		if mayRepeat && err == nil && !receipt.Duplicate && w.Repeated.Add(w.Plan.Queue(w.isHigh), messages) {
-			w.logger().
-				Warn("an mqtt route has queued messages of a restored backup; the original may have sent them already")
+		isRepeat := mayRepeat && err == nil && !receipt.Duplicate
+		if isRepeat && w.Repeated.Add(w.Plan.Queue(w.isHigh), messages) {
+			w.logger().Warn(
+				"an mqtt route has queued messages of a restored backup; the original may have sent them already")
 		}
 
 		if err == nil {
@@ -456,18 +462,19 @@ func (w *writer) openProducer(ctx context.Context) error {
 		Admitted:     true,
 	}
 
-	return w.Broker.WithTopic(catalog.WithSystemTopic(ctx), w.Plan.Queue(w.isHigh),
-		broker.CreateIfMissing, func(queue *topic.Topic) (err error) {
-			w.queue = queue
-			if !w.isHigh { // an earlier writer may have left a ledger of batches
-				open := queue.Ledgers().Open
-				w.period.hasOwnLedger = open.Messages > 2*open.Entries()
-			}
+	openOn := func(queue *topic.Topic) (err error) {
+		w.queue = queue
+		if !w.isHigh { // an earlier writer may have left a ledger of batches
+			open := queue.Ledgers().Open
+			w.period.hasOwnLedger = open.Messages > 2*open.Entries()
+		}
 
-			w.producer, err = inproc.NewProducer(ctx, w.Broker, queue, o, local.Peer)
+		w.producer, err = inproc.NewProducer(ctx, w.Broker, queue, o, local.Peer)
 
-			return err
-		})
+		return err
+	}
+
+	return w.Broker.WithTopic(catalog.WithSystemTopic(ctx), w.Plan.Queue(w.isHigh), broker.CreateIfMissing, openOn)
 }
 
 // entryBits is the part of a sequence ID that holds the entry ID. A ledger has far fewer entries.
@@ -492,16 +499,23 @@ func (w *writer) copyOf(e *edge.Entry) (m edge.Message, ok bool) {
 	belongs := func(key []byte, binary bool) bool {
 		name := string(key)
 		selected, isHigh := pass.Filters.Selects(name)
-		return name != "" && !binary && selected && isHigh == w.isHigh && !w.Plan.copied(w.pass, name, e.Position)
+		isTextKey := name != "" && !binary
+		isForQueue := selected && isHigh == w.isHigh
+
+		return isTextKey && isForQueue && !w.Plan.copied(w.pass, name, e.Position)
 	}
+
 	m = edge.Message{Meta: e.Meta, Data: e.Data}
 	var parsed wire.Message
 	err := parsed.ParseStored(e.Data)
+
+	// The keys inside an encrypted batch cannot be read, but the key in the header serves for a single message.
+	isEncryptedSingle := parsed.EncryptionKeys > 0 && parsed.NumMessages == 1
 	switch {
 	case err != nil:
 	case parsed.LocalOnly:
 		return m, false
-	case !parsed.Batch || (parsed.EncryptionKeys > 0 && parsed.NumMessages == 1 && parsed.HasPartitionKey):
+	case !parsed.Batch || (isEncryptedSingle && parsed.HasPartitionKey):
 		ok = belongs(parsed.PartitionKey, parsed.PartitionKeyB64)
 	default:
 		limit := max(w.MaxUncompressedSize, len(parsed.Payload))
@@ -511,13 +525,16 @@ func (w *writer) copyOf(e *edge.Entry) (m edge.Message, ok bool) {
 		ok = err == nil && m.Meta.Messages > 0
 	}
 
+	// Both writers may read the entry, and only one must count it.
 	if firstQueue := !w.isHigh || !pass.Filters.Has(priority.Normal); err != nil && firstQueue {
 		w.countUnreadable(e, err)
 	}
 
+	// The sequence ID is the position in the source, so the queue discards an entry that is copied again.
 	m.Meta.SequenceID = e.Position.Ledger<<entryBits | e.Position.Entry
 	m.Meta.HighestSequenceID = m.Meta.SequenceID
 	m.Meta.Chunk.Sequenced = m.Meta.Chunk.IsChunk()
+
 	m.Meta.InTxn = false // only committed messages are delivered
 	m.Meta.Txn = edge.TxnID{}
 	m.Meta.Annotation = nil

@@ -381,8 +381,8 @@ func (d *device) read() *batch {
 	limit := cmp.Or(d.limit, 1+d.rand.IntN(5))
 	skipped := false
 	for i, m := range backlog {
-		if b.dead != nil ||
-			(len(b.messages) > 0 && (len(b.messages) == limit || m.run != d.sessionRun || m.id == d.refusedID)) {
+		needsNewBatch := len(b.messages) == limit || m.run != d.sessionRun || m.id == d.refusedID
+		if b.dead != nil || (len(b.messages) > 0 && needsNewBatch) {
 			break
 		}
 

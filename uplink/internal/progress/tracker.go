@@ -147,12 +147,14 @@ func (t *Tracker) Opened(run, index uint64, highest int64, expired bool) Step {
 
 	t.known = highest >= 0
 	t.knownRun = run
+
+	wouldRemember := !expired && t.dedup == dedupOn
 	switch {
 	case highest >= 0 && uint64(highest) >= max(index, t.DoubtEnd) && run == t.ownRun:
 		return Conflict
 	case highest >= 0 && uint64(highest) >= index:
 		return Probe
-	case highest < 0 && index < t.DoubtEnd && (expired || t.dedup != dedupOn):
+	case highest < 0 && index < t.DoubtEnd && !wouldRemember:
 		return ReadBack
 	case highest < 0:
 		t.AssumeLost(index)

@@ -258,7 +258,13 @@ func (p *Pool) retireIfOutdated() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 
-	if c := p.current; c != nil && (c.timeout != p.timeout() || (c.relay == nil && p.smallPackets.Load())) {
+	c := p.current
+	if c == nil {
+		return
+	}
+
+	lacksRelay := c.relay == nil && p.smallPackets.Load()
+	if c.timeout != p.timeout() || lacksRelay {
 		c.retireLocked()
 	}
 }

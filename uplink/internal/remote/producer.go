@@ -27,10 +27,10 @@ type Producer struct {
 	inner    pulsar.Producer
 	id       uint64 // the client's producer ID
 	hook     frameHook
-	socket   *net.TCPConn              // to the cloud or the proxy; other producers share it
+	socket   *net.TCPConn              // the connection to the cloud or the proxy, which producers share
 	sending  atomic.Pointer[sendWatch] // nil between sends
 	onLost   func()
-	reserved int64 // bytes of the meter
+	reserved int64 // the bytes that the producer has reserved in the meter
 
 	lost   atomic.Bool     // the connection has ended
 	ctx    context.Context // canceled, with the cause, when the producer has failed or is closed
@@ -62,9 +62,8 @@ type ProducerOptions struct {
 // OpenProducer creates a producer on a partition, or on a topic without partitions. It blocks until the cloud answers
 // or ctx ends.
 func (p *Pool) OpenProducer(ctx context.Context, opts ProducerOptions) (*Producer, error) {
-	return detach(ctx, p, func(c *client) (*Producer, error) {
-		return c.openProducer(opts)
-	}, func(pr *Producer) { pr.Close() })
+	request := func(c *client) (*Producer, error) { return c.openProducer(opts) }
+	return detach(ctx, p, request, func(pr *Producer) { pr.Close() })
 }
 
 // errSilent is the error of a request that the official client has not ended in time.
@@ -76,6 +75,7 @@ func detach[T any](ctx context.Context, p *Pool, request func(*client) (T, error
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 
+	// The channel has no buffer, so a success is either received or discarded.
 	var result, zero T
 	done := make(chan error)
 	p.wg.Go(func() {
@@ -121,6 +121,8 @@ func (c *client) openProducer(opts ProducerOptions) (_ *Producer, err error) {
 	pr := &Producer{client: c, onLost: opts.OnLost, OpenedAt: time.Now(), closed: make(chan struct{})}
 	pr.ctx, pr.cancel = context.WithCancelCause(context.Background())
 	pr.reserve(datacap.ProducerCost)
+
+	// Nothing is encrypted: the hook for encryption is how Send passes its own frame to the client.
 	restore := c.lookupErrors.watch(opts.Topic)
 	pr.inner, err = c.CreateProducer(pulsar.ProducerOptions{
 		Topic:                           opts.Topic,
@@ -142,7 +144,7 @@ func (c *client) openProducer(opts ProducerOptions) (_ *Producer, err error) {
 		return nil, err
 	}
 
-	pr.reserve(datacap.FrameCost) // for closing it
+	pr.reserve(datacap.FrameCost) // closing the producer takes one more frame
 	if err := pr.usePrivateFields(); err != nil {
 		pr.Close()
 		return nil, err
@@ -184,6 +186,7 @@ func (pr *Producer) usePrivateFields() error {
 
 	pr.id = *id
 	pr.LastSequenceID = max(int64(**next)-1, -1)
+
 	if stop := privateField[func()](pr.inner, "stopDiscovery"); stop != nil {
 		(*stop)()
 		*stop = func() {}
@@ -239,7 +242,6 @@ type Receipt struct {
 // producer. The send is then in doubt, unless the error is a refusal. Send removes the payload from f, so that only the
 // client's copy stays in memory during a slow send.
 func (pr *Producer) Send(ctx context.Context, f *Frame) (Receipt, error) {
-	pool := pr.client.pool
 	began := time.Now()
 	defer context.AfterFunc(ctx, func() { pr.cancel(ctx.Err()) })()
 
@@ -251,10 +253,13 @@ func (pr *Producer) Send(ctx context.Context, f *Frame) (Receipt, error) {
 		lone:       f.Header.GetNumMessagesInBatch() <= 1,
 	}
 	stopWatch := w.start()
-	pr.hook.next.Store(new(*f)) // the client may still read it after a failed Send has returned
+
+	// The hook gets a copy of f, because the client may still read it after a failed Send has returned.
+	pr.hook.next.Store(new(*f))
 	f.Payload = nil
 	defer pr.hook.next.Store(nil)
 
+	// The hook replaces this empty message with the frame.
 	id, err := pr.inner.Send(pr.ctx, &pulsar.ProducerMessage{
 		Payload:    []byte{},
 		SequenceID: new(int64(f.Header.GetSequenceId())),
@@ -276,7 +281,7 @@ func (pr *Producer) Send(ctx context.Context, f *Frame) (Receipt, error) {
 	}
 
 	pr.reserve(datacap.FrameCost)
-	pool.Breaker.OnReceipt(time.Now())
+	pr.client.pool.Breaker.OnReceipt(time.Now())
 	entry := edge.Position{Ledger: id.LedgerID(), Entry: id.EntryID()}
 
 	return Receipt{Entry: entry, Duplicate: entry == noEntry}, nil
@@ -302,6 +307,7 @@ const closeGrace = 250 * time.Millisecond
 func (pr *Producer) Close() *ClosingProducer {
 	pr.cancel(nil)
 	pr.client.sendErrors.remove(pr)
+
 	lost := pr.lost.Load()
 	pr.client.pool.wg.Go(func() {
 		if lost {

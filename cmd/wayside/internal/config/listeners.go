@@ -168,9 +168,9 @@ func LocalURL(scheme, address string) string {
 
 // AuthMode describes how this listener authenticates clients. scope is its host.Scope.
 func (l *ListenerSpec) AuthMode(c *Config, scope string) string {
+	allowsRemoteAnonymous := scope != host.ScopeLocal && !c.Auth.AnonymousLoopbackOnly
 	switch {
-	case c.Auth.Enabled && scope != host.ScopeLocal && !c.Auth.AnonymousLoopbackOnly &&
-		slices.Contains(c.Auth.Superusers, c.Auth.Anonymous):
+	case c.Auth.Enabled && allowsRemoteAnonymous && slices.Contains(c.Auth.Superusers, c.Auth.Anonymous):
 		return "off, anonymous clients are superusers"
 	case c.Auth.Enabled:
 		return "on"

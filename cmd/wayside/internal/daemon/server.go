@@ -100,6 +100,7 @@ func (s *server) start() error {
 	s.sensorsReady = make(chan struct{})
 	s.processID = rand.Text()[:8]
 	s.current.Store(&s.Loaded)
+
 	build := host.ReadBuild()
 	s.log.Info("starting", "version", build.Version, "commit", build.Commit, "go", build.GoVersion,
 		"platform", build.Platform)
@@ -109,13 +110,14 @@ func (s *server) start() error {
 		s.log.Warn("misspelled environment variable", "problem", warning)
 	}
 
-	for _, step := range []func() error{
+	steps := []func() error{
 		s.checkDataDir, s.bindListeners, s.startClientRegistry, s.loadInboundCredentials,
 		s.limitMemory, s.openStore, s.resolveEdgeID, s.startJWKSRefresh,
 		s.newUplink, s.openComponents, s.openBroker, s.findLastRunning, s.reportEdits, s.startSensors, s.startUplink,
 		s.openHistory, s.startHealthMonitor, s.startComponents, s.startRecords, s.watchUsers, s.watchCloudCredentials,
 		s.startFrontEnds, s.startSensorWait, s.notifyReady,
-	} {
+	}
+	for _, step := range steps {
 		if err := step(); err != nil {
 			return err
 		}
@@ -183,10 +185,12 @@ func (s *server) openBroker() (err error) {
 func (s *server) brokerOptions() broker.Options {
 	o := broker.DefaultOptions()
 	o.Logger = s.log
+
 	o.Boot = host.BootID(s.log)
 	o.SinceBoot = host.SinceBoot
 	o.Synchronized = host.ClockSynchronized
 	o.EarliestTime = host.EarliestTime()
+
 	o.Memory = memory.NewLimiter(s.Limits.Memory)
 	o.AutoCreate = s.Topics.AutoCreate
 	o.AutoCreateNamespaces = s.Topics.AutoCreateNamespaces
@@ -198,35 +202,43 @@ func (s *server) brokerOptions() broker.Options {
 	o.RelativeDelays = s.Topics.DelayedDelivery == "relative"
 	o.MaxMessageSize = int(s.Limits.MessageSize)
 	o.MaintenanceInterval = s.Topics.BacklogCheckInterval
+
 	o.WhenFull = map[string]broker.FullPolicy{
 		"hold": broker.FullHold, "fail": broker.FullFail, "drop-oldest": broker.FullDropOldest,
 	}[s.Storage.WhenFull]
 	o.KeepAcked = s.Storage.KeepAcked
 	o.MaxUncompressedSize = s.MaxUncompressedSize()
 	o.BatchCodec = &batchCodec{limit: o.MaxUncompressedSize}
+
 	o.Authorize = s.Auth.Enabled
 	o.Superusers = s.Auth.Superusers
 	o.Users = s.inbound.Users
-	if slices.ContainsFunc(s.hooks, func(h component.Hooks) bool { return h.HasOwnACL }) {
+
+	// Default permissions would let a user evade a component's access control through another protocol.
+	hasOwnACL := slices.ContainsFunc(s.hooks, func(h component.Hooks) bool { return h.HasOwnACL })
+	if hasOwnACL {
 		o.Users.Defaults = nil
 	}
 
 	o.TopicsPerRole = s.Limits.RoleTopics
 	o.SubscriptionsPerRole = s.Limits.RoleSubscriptions
+
 	o.SchemaStrategy, _ = edge.ParseSchemaStrategy(s.Schemas.Compatibility)
 	o.SchemaAutoUpdate = s.Schemas.AutoUpdate
 	o.SchemaEnforced = s.Schemas.Required
+
 	o.InternalTopic = s.uplink.InternalTopic
 	o.OnStored = s.activity.Observe
 	o.Queues = s.uplink.Queues
 	o.WritesTo = func(name edge.TopicName) bool {
-		return s.uplink.WritesTo(name) ||
-			slices.ContainsFunc(s.hooks, func(h component.Hooks) bool { return h.WritesTo != nil && h.WritesTo(name) })
+		writesTo := func(h component.Hooks) bool { return h.WritesTo != nil && h.WritesTo(name) }
+		return s.uplink.WritesTo(name) || slices.ContainsFunc(s.hooks, writesTo)
 	}
 	o.OnDelete = func(name edge.TopicName, totals topic.Totals) {
 		s.uplink.TopicDeleted(name, totals)
 		s.activity.ForgetTopic(name)
 	}
+
 	o.OnCreate = s.hooks.initialSubscriptions
 	o.SystemSubscription = s.hooks.systemSubscription
 	o.OnClockStep = s.hooks.clockChanged
@@ -235,6 +247,7 @@ func (s *server) brokerOptions() broker.Options {
 			o.Queues = h.Queues(o.Queues)
 		}
 
+		// A component's namespaces must exist, and keep their policies if the configuration has any.
 		for _, name := range h.Namespaces {
 			o.Namespaces[name] = cmp.Or(o.Namespaces[name], new(catalog.Policies))
 		}

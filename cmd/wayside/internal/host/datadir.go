@@ -119,7 +119,8 @@ func checkLinks(dir string) error {
 	entries, _ := os.ReadDir(dir) // opening the store reports an error
 	for _, entry := range entries {
 		link, err := entry.Info()
-		if err == nil && link.Mode().Type() == fs.ModeSymlink && os.Geteuid() == 0 && ownerOf(link) != 0 {
+		isSymlink := err == nil && link.Mode().Type() == fs.ModeSymlink
+		if isSymlink && os.Geteuid() == 0 && ownerOf(link) != 0 {
 			return exit.New(exit.Failure, "root does not follow another user's symbolic link",
 				filepath.Join(dir, entry.Name()),
 				"remove it, or run wayside as that user")

@@ -50,7 +50,8 @@ func findUnmounted(path, fstab, mountInfo string) string {
 	nearest := ""
 	for line := range strings.Lines(fstab) {
 		fields := strings.Fields(line)
-		if len(fields) < 2 || fields[0][0] == '#' || !filepath.IsAbs(fields[1]) || fields[0] == fields[1] {
+		hasMountPoint := len(fields) >= 2 && fields[0][0] != '#' && filepath.IsAbs(fields[1])
+		if !hasMountPoint || fields[0] == fields[1] {
 			continue
 		}
 

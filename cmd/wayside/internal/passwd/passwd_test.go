@@ -50,8 +50,9 @@ func TestEditKeepsOtherLinesTheLinkTheOwnerAndTheMode(t *testing.T) {
 
 	wantContent(t, path, others+"\n"+`#restrict b:{"mqtt":["b/#"]}`+"\nb:{SHA}4\n")
 	info, _ := os.Stat(path)
-	if owner := info.Sys().(*syscall.Stat_t); info.Mode() != 0o640 ||
-		(chowned && (owner.Uid != 12 || owner.Gid != 34)) {
+	owner := info.Sys().(*syscall.Stat_t)
+	lostOwner := chowned && (owner.Uid != 12 || owner.Gid != 34)
+	if info.Mode() != 0o640 || lostOwner {
 		t.Errorf("mode %v, owner %d:%d", info.Mode(), owner.Uid, owner.Gid)
 	}
 }

@@ -181,7 +181,9 @@ func (a *archive) collect() func(*tar.Header, io.Reader) error {
 		}
 
 		isManifest := h.Name == manifestName && a.owner == nil
-		if room -= h.Size; h.Typeflag != tar.TypeReg || room < 0 || (!isFile && !isManifest) {
+		isExpected := h.Typeflag == tar.TypeReg && (isFile || isManifest)
+		room -= h.Size
+		if !isExpected || room < 0 {
 			return fmt.Errorf("it contains the unexpected entry %q", h.Name)
 		}
 

@@ -73,7 +73,9 @@ func save(ctx context.Context, env *command.Env, cfg *config.Loaded, target stri
 	if old, err := os.Open(target); err == nil {
 		defer old.Close()
 
-		if info, err := old.Stat(); err != nil || !info.Mode().IsRegular() || (info.Size() > 0 && !isBackup(old)) {
+		info, err := old.Stat()
+		isRegular := err == nil && info.Mode().IsRegular()
+		if !isRegular || (info.Size() > 0 && !isBackup(old)) {
 			return 0, errors.New("it exists and is not a backup; choose another name")
 		}
 	} else if !errors.Is(err, fs.ErrNotExist) {

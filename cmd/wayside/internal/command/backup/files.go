@@ -190,7 +190,9 @@ func (r *restore) ownerOf(h *tar.Header) (uid, gid int) {
 
 	u, userErr := user.Lookup(h.Uname)
 	g, groupErr := user.LookupGroup(h.Gname)
-	if (h.Uname != "" && userErr != nil) || (h.Gname != "" && groupErr != nil) {
+	isUnknownUser := h.Uname != "" && userErr != nil
+	isUnknownGroup := h.Gname != "" && groupErr != nil
+	if isUnknownUser || isUnknownGroup {
 		r.unknownOwner = h.Uname + ":" + h.Gname
 		return -1, -1
 	}

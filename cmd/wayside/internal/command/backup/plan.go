@@ -282,7 +282,10 @@ func (r *restore) checkOutside(files []file) error {
 
 		extract := "to print the archived file, run " + edge.ShellLine("tar", "-xOf", r.file, f.header.Name)
 		fmt.Fprintf(&r.notes, "  %s %s; %s\n", tty.Escape(f.path), state, tty.Escape(extract))
-		if (missing && slices.Contains(required, f.path)) || (f.path == r.archive.Config && !same) {
+
+		lacksRequired := missing && slices.Contains(required, f.path)
+		configDiffers := f.path == r.archive.Config && !same
+		if lacksRequired || configDiffers {
 			refusals = append(refusals, exit.New(exit.Failure, "a required file "+state, f.path,
 				"it is outside the configuration and data directories or behind a link, so install it yourself and restore again"+
 					unchanged+"; "+extract))

@@ -107,7 +107,8 @@ func (f *fleet) add(partition, key string, payload []byte, arrived time.Time) {
 	r := &d.record
 	valid := d.decode(payload) && isRecordOf(key, r)
 	sent := time.UnixMilli(r.Time)
-	if arrived.IsZero() && r.ClockTrusted && r.Time > 0 && sent.Before(f.started.Add(clockTolerance)) {
+	isTimePlausible := r.ClockTrusted && r.Time > 0 && sent.Before(f.started.Add(clockTolerance))
+	if arrived.IsZero() && isTimePlausible {
 		d.seen = sent
 	}
 

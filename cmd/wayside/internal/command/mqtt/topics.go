@@ -59,7 +59,8 @@ func fetchTopics(
 
 		err := client.Call(ctx, http.MethodGet, mqttapi.TopicsPath+"?"+query.Encode(), nil, &page)
 		names = append(names, page.Topics...)
-		if err != nil || page.Next == "" || (limit > 0 && len(names) >= limit) {
+		hasEnough := limit > 0 && len(names) >= limit
+		if err != nil || page.Next == "" || hasEnough {
 			page.Topics = names
 			return page, err
 		}

@@ -68,7 +68,10 @@ func (d *directory) read(name string) []byte {
 }
 
 func (d *directory) add(f file) {
-	if old := d.read(f.name); old != nil && !bytes.Equal(old, f.content) && !f.replace && !d.force {
+	old := d.read(f.name)
+	differs := old != nil && !bytes.Equal(old, f.content)
+	mayReplace := f.replace || d.force
+	if differs && !mayReplace {
 		d.fail(exit.New(exit.Failure, "file exists", filepath.Join(d.path, f.name),
 			"pass --force to replace it; nothing was changed"))
 	}

@@ -113,6 +113,7 @@ func (o *options) loadPrevious(env *command.Env) (previous config.Config, pristi
 // checkDir finds the reasons to refuse that need no answers.
 func (o *options) checkDir(pristine bool) error {
 	_, err := os.Lstat(o.path(configFile))
+	isConfigured := err == nil && !pristine
 	switch {
 	case host.BelongsToAnother(o.dir):
 		return exit.New(exit.Failure, "permission denied", o.dir,
@@ -120,7 +121,7 @@ func (o *options) checkDir(pristine bool) error {
 	case o.renew && errors.Is(err, fs.ErrNotExist):
 		return exit.New(exit.Failure, "no configuration", o.path(configFile),
 			"run wayside init without --renew, or choose the directory with --dir")
-	case err == nil && !o.renew && !o.force && !pristine:
+	case isConfigured && !o.renew && !o.force:
 		return exit.New(exit.Failure, "already configured", o.path(configFile),
 			"edit it, pass --renew for a new certificate, or pass --force to replace it and keep the CA and the users")
 	}
