@@ -10,6 +10,28 @@ import (
 	"wayside/edge/frontend/mqtt/internal/seqlist"
 )
 
+// The pace of a compaction.
+const (
+	// maxMovedPerDead bounds the bytes that are moved to free one dead byte, however little space the store has.
+	maxMovedPerDead = 8
+	// limitToDead is the ratio of queueSpace.limit to the most dead bytes that are tolerated. space.Budget.Queues
+	// leaves room for that many.
+	limitToDead = 2
+
+	// stepsPerCopyBudget divides memory.Budget.MQTTCopies, so that routing can go on during a step.
+	stepsPerCopyBudget = 2
+	// catchUpRatio is the ratio of a step to the pending copies at which routing waits, while the compactor is behind.
+	catchUpRatio = 4
+	// reachesPerMaxDead divides queueSpace.maxDead into how far a step may reach from the first live entry.
+	reachesPerMaxDead = 2
+	// maxStepShares is the most parts into which the rest of a step is divided. The next audience gets one of them.
+	maxStepShares = 4
+
+	// Milestones are close enough to measure a trim, unless the live messages would then have too many.
+	milestonesPerTrim = 4
+	maxLiveMilestones = 1024
+)
+
 // compactor frees the disk space of dead entries in the copyLog. An entry is live while an audience lists it. A log can
 // only be trimmed from its start, so one old command for an absent client would keep all later entries on disk.
 //
@@ -35,7 +57,8 @@ type compactor struct {
 	moves    int  // completed moves; a read that spans a change may have used an obsolete index
 }
 
-// compactedLog is all that the compactor needs of the copyLog. The result of addLocked comes back through movedLocked.
+// compactedLog is all that the compactor needs of the copyLog. The result of addLocked comes back through
+// queueSet.copySettledLocked, which calls movedLocked even if the copy is lost.
 type compactedLog interface {
 	durableEnd() (seq, index int64)
 	read(indexes []int64, maxBytes int) ([]*edge.Entry, error)
@@ -90,7 +113,7 @@ func (cp *compactor) noteStoredLocked(size int64) {
 	cp.offset += size
 
 	// The distance grows with the queues, which bounds the memory of the milestones.
-	distance := max(cp.space.threshold()/4, cp.space.live/1024)
+	distance := max(cp.space.worthTrimming()/milestonesPerTrim, cp.space.live/maxLiveMilestones)
 	if last := cp.milestones[len(cp.milestones)-1]; cp.offset-last.offset >= distance {
 		cp.milestones = append(cp.milestones, cp.end())
 	}
@@ -114,10 +137,10 @@ func (cp *compactor) surveyLocked() logSurvey {
 		}
 	}
 
-	// A message is moved at most once for half as many dead bytes, which bounds the writes. In a store that is
-	// short of space, it is an eighth.
+	// A compaction may have to move all live bytes, so it waits until it frees as many dead ones. It starts sooner if
+	// the limit of the queues or the store has no room for those.
 	sp := cp.space
-	tolerated := sp.threshold() + min(live, sp.limit/2, max(sp.maxDead, live/8))
+	tolerated := sp.worthTrimming() + min(live, sp.limit/limitToDead, max(sp.maxDead, live/maxMovedPerDead))
 	dead := cp.offset - start.offset - live
 
 	isStepDue := dead > tolerated
@@ -135,7 +158,9 @@ func (cp *compactor) startStepLocked() {
 }
 
 // stepBytes returns the size of the copies that one step makes.
-func (cp *compactor) stepBytes() int64 { return cp.srv.broker.Memory().Budget().MQTTCopies / 2 }
+func (cp *compactor) stepBytes() int64 {
+	return cp.srv.broker.Memory().Budget().MQTTCopies / stepsPerCopyBudget
+}
 
 // audienceStart is the message of an audience that comes first in the log. After a move, it need not be the oldest.
 type audienceStart struct {
@@ -164,11 +189,11 @@ func (cp *compactor) planLocked() (moves []*move, indexes []int64) {
 		return nil, nil
 	}
 
-	// A moved message takes space twice until the start of the log has passed it, so the step stays within half of
+	// A moved message takes space twice until the start of the log has passed it, so the step stays within a part of
 	// maxDead from there.
 	durableSeq, end := cp.log.durableEnd()
 	ahead := cp.milestonesFrom(starts[0].at)
-	isTooFar := func(m milestone) bool { return m.offset-ahead[0].offset > cp.space.maxDead/2 }
+	isTooFar := func(m milestone) bool { return m.offset-ahead[0].offset > cp.space.maxDead/reachesPerMaxDead }
 	if i := slices.IndexFunc(ahead, isTooFar); i > 0 {
 		end = ahead[i].index
 	}
@@ -176,7 +201,7 @@ func (cp *compactor) planLocked() (moves []*move, indexes []int64) {
 	budget := cp.stepBytes()
 	for i, start := range starts {
 		// An audience gets a part of the step, and takes its later messages along so that they form one chunk.
-		share := budget / int64(min(len(starts)-i, 4))
+		share := budget / int64(min(len(starts)-i, maxStepShares))
 		mv := &move{audience: start.audience}
 
 		for e := range start.audience.messages.From(start.seq) {
@@ -259,7 +284,7 @@ func (cp *compactor) movedLocked(mv *move, at int64) {
 func (cp *compactor) trimLocked(index int64) bool {
 	if !cp.trimming {
 		done := cp.srv.locked(func(error) { cp.trimming = false }) // the next maintenance retries a failure
-		cp.trimming = cp.log.trimLocked(index, cp.space.threshold(), done)
+		cp.trimming = cp.log.trimLocked(index, cp.space.worthTrimming(), done)
 	}
 
 	return cp.trimming

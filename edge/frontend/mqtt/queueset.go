@@ -302,7 +302,7 @@ func (qs *queueSet) congested() bool { return qs.copies.pendingBytes >= qs.maxPe
 func (qs *queueSet) maxPendingBytes() int64 {
 	// A flood would otherwise add dead entries faster than the compactor frees them, and fill the store.
 	if qs.compactor.isBehind {
-		return qs.compactor.stepBytes() / 4
+		return qs.compactor.stepBytes() / catchUpRatio
 	}
 
 	return qs.srv.broker.Memory().Budget().MQTTCopies

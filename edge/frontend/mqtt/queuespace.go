@@ -12,12 +12,31 @@ import (
 
 const (
 	// stepsPerLimit divides the limit of the queues into the steps in which they are checked, evicted and trimmed.
+	// An eviction for memory also goes one such step below its limit.
 	stepsPerLimit = 16
 
 	// Bounds of those steps, in bytes.
 	minTrimStep  = 4 << 10
 	maxTrimStep  = 1 << 20
 	maxCheckStep = 4 << 20
+)
+
+// The fairness of an eviction.
+const (
+	// Each round lowers the weight up to which a queue is spared to this fraction of the last round's.
+	sparedNumerator, sparedDenominator = 7, 8
+	// roundDivisor divides what a round could evict into the most that it does evict.
+	roundDivisor = 4
+	// largestToSmall is the least ratio of the largest queue to one that evictStartLocked spares as small.
+	largestToSmall = 2
+)
+
+// When a save of the feed index is worth its write.
+const (
+	// savesPerEvictionStep divides queueSpace.step into the bytes that a save must free after an eviction.
+	savesPerEvictionStep = 2
+	// logBytesPerIndexByte is how much must otherwise be appended or freed for each byte of the saved index.
+	logBytesPerIndexByte = 4
 )
 
 // queueSpace is the disk space that the queues use and may use. A message is live while an audience lists it.
@@ -31,9 +50,10 @@ type queueSpace struct {
 	disk     space.Limit
 }
 
-// threshold returns the number of bytes that are worth trimming.
-func (sp *queueSpace) threshold() int64 { return min(max(sp.step(), minTrimStep), maxTrimStep) }
+// worthTrimming returns the number of bytes that are worth trimming.
+func (sp *queueSpace) worthTrimming() int64 { return min(max(sp.step(), minTrimStep), maxTrimStep) }
 
+// step returns one step of the limit, in bytes. It is unrelated to a step of the compactor.
 func (sp *queueSpace) step() int64 { return sp.limit / stepsPerLimit }
 
 // noteStoredLocked accounts for a new entry of the log.
@@ -104,7 +124,7 @@ func (qs *queueSet) maintainLocked(budget *space.Budget) {
 
 	// Many small audiences can exhaust the memory before their messages fill the disk.
 	if limit := qs.srv.broker.Memory().Budget().MQTTQueueIndex; memory > limit {
-		qs.evictLocked(memory-limit+limit/16, memoryCost)
+		qs.evictLocked(memory-limit+limit/stepsPerLimit, memoryCost)
 		qs.sweepLocked()
 	}
 
@@ -238,7 +258,7 @@ func (qs *queueSet) evictLocked(excess int64, cost costFunc) {
 
 	// Each round lowers the weight up to which a queue is spared.
 	for excess > 0 && level > 0 {
-		level = level * 7 / 8
+		level = level * sparedNumerator / sparedDenominator
 		isSpared := func(q *queue) bool { return weights[q] <= level }
 		excess -= qs.extendEviction(ev, isSpared, excess, cost)
 	}
@@ -271,8 +291,9 @@ func (qs *queueSet) extendEviction(ev eviction, isSpared func(*queue) bool, exce
 		return sum
 	}
 
-	// One round takes only a quarter, so that the next smaller queues share the loss before these are empty.
-	goal := min(excess, (costBelow(lastSeq)+3)/4)
+	// One round takes only a part, so that the next smaller queues share the loss before these are empty.
+	// It is rounded up, so that a round with candidates takes something.
+	goal := min(excess, (costBelow(lastSeq)+roundDivisor-1)/roundDivisor)
 
 	// Find the lowest cut that reaches the goal. sort.Search would overflow where int has 32 bits.
 	low := oldest
@@ -338,18 +359,18 @@ func (qs *queueSet) isIndexSaveDue(survey logSurvey, isStuck bool) bool {
 	sp := &qs.space
 	freed := survey.start.offset - qs.saved.start.offset // what the save allows to trim
 
-	evictedEnough := qs.saved.hasEvicted && freed >= sp.step()/2
+	evictedEnough := qs.saved.hasEvicted && freed >= sp.step()/savesPerEvictionStep
 	blocked := qs.stalled() || isStuck
-	drained := survey.live == 0 && freed >= sp.threshold()
+	drained := survey.live == 0 && freed >= sp.worthTrimming()
 	isUrgent := evictedEnough || blocked || drained
 	if freed > 0 && isUrgent {
 		return true
 	}
 
-	// Otherwise the index is saved for at least four times its size. That also bounds what a start has to read.
+	// Otherwise the log must have changed by a multiple of the index. That also bounds what a start has to read.
 	appended := qs.compactor.end().offset - qs.saved.end.offset
 
-	return max(freed, appended) >= max(sp.threshold(), 4*qs.saved.bytes)
+	return max(freed, appended) >= max(sp.worthTrimming(), logBytesPerIndexByte*qs.saved.bytes)
 }
 
 // evictStartLocked drops the messages that the next compaction step would move, and the older ones of their audiences.
@@ -362,7 +383,7 @@ func (qs *queueSet) evictStartLocked() {
 
 	// Only the largest queues lose messages. A small one has not filled the store, and may hold commands.
 	weights, largest := qs.weighLocked(diskCost)
-	isSmall := func(q *queue) bool { return weights[q] <= max(largest/2, space.MinQueues) }
+	isSmall := func(q *queue) bool { return weights[q] <= max(largest/largestToSmall, space.MinQueues) }
 	qs.eachFloor(isSmall, func(a *audience, floor int64) {
 		if floor < ev.cutOf(a) {
 			ev[a] = floor
