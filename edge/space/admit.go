@@ -54,7 +54,8 @@ const (
 var (
 	// quotaPart is one part of the reserve, as a share of the quota.
 	quotaPart = fraction{1, 8}
-	// topicShare is the backlog that one topic may have, as a share of what is left to its rank.
+	// topicShare is the backlog that one topic may have, as a share of what is left to its rank. That backlog
+	// itself reduces what is left, so with 1/n a lone topic stops at 1/(n+1) of the room. DelayedAcks scales with it.
 	topicShare = fraction{1, 2}
 	// dropOverlap is the share of the headroom that drop-oldest may use, because a drop frees its space only after
 	// the new message is stored.

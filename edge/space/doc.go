@@ -58,5 +58,6 @@
 // # Changing the policy
 //
 // Each number has a name, in the file of its rule. model_test.go simulates stores of the supported sizes and
-// states what must stay true, without repeating the formulas. docs/concepts/storage.md describes the policy to users.
+// states what must stay true, without repeating the formulas. One of its tests and the example above do depend on the
+// value of topicShare. docs/concepts/storage.md describes the policy to users.
 package space
