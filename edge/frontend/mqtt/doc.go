@@ -8,8 +8,6 @@
 // subscription and hands every message to the matching sessions. Messages of Pulsar producers and
 // downlinks reach MQTT subscribers the same way.
 //
-// If the queue of an uplink route is at a quota, only the publishes that the route selects are held or refused.
-//
 // A QoS 0 message is stored too, but is routed from memory. The router skips its entry later. It overtakes
 // the publishes that wait for their sync, unless one has its client or its topic name. It also stays behind the
 // entries of other producers, such as rules, that have its topic name.
@@ -18,6 +16,26 @@
 // waits in the outbox for the queued messages that precede it, or is dropped. As a retained message, it is a
 // deferred value of the table. A message that clears a retained one is always stored, so that a replay
 // cannot bring the old value back.
+//
+// # A publish at a full store
+//
+// Package [wayside/edge/space] decides whether a topic has room. It admits a small backlog from a reserve, and under
+// drop-oldest the quota refuses nobody. A publish needs room in two places, both handled in log.go:
+//
+//   - In the queue of each uplink route and the target of each rule that selects it. These are topics, unrelated to
+//     the queues of sessions below. messageLog.checkQueuesLocked asks them, and stops only the selected topic names.
+//   - In its log. A log without room closes the one producer that all clients share, which stops all its topic names.
+//     messageLog.notStoredLocked takes back the publishes that were not stored.
+//
+// If either has no room:
+//
+//   - A QoS 0 message or a will reaches MQTT subscribers, but is counted as not stored; see messageLog.failLocked.
+//   - At edge.ErrQuotaHold, a QoS 1 or 2 publish is held in memory, neither answered nor delivered, and
+//     messageLog.reconnectLoop retries it. If no more can be held, conn.readPublish stops reading the connection, which
+//     is closed after heldTimeout.
+//   - At edge.ErrQuotaFail, publish.rejectLocked answers Quota Exceeded, or disconnects a client older than 5.0.
+//
+// The tests are in admission_test.go for the first place, and in limits_test.go for the second.
 //
 // # Sessions and queues
 //

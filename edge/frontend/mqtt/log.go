@@ -115,7 +115,8 @@ func (l *messageLog) checkPolicies(m *message) error {
 	return l.srv.broker.Catalog().Effective(l.name).CheckMessage(&edge.Message{Data: m.Payload})
 }
 
-// admitLocked stores p, unless it is an unstored message, and routes it.
+// admitLocked stores p, unless it is an unstored message, and routes it. Without a producer or room for p, it holds or
+// fails p instead; see "A publish at a full store" in doc.go.
 func (l *messageLog) admitLocked(p *publish) {
 	defer p.settleLocked()
 
@@ -328,7 +329,8 @@ func (l *messageLog) notStoredLocked(p *publish, producer *topic.Producer, err e
 	}
 }
 
-// postponeLocked holds p in list until there is a producer, if that is possible.
+// postponeLocked holds p in list until there is a producer and room in the queues of its routes. It fails p if that
+// cannot wait, or if the topic refuses a producer.
 func (l *messageLog) postponeLocked(p *publish, list *[]*publish) {
 	switch {
 	case p.conn == nil || p.conn.state.closed: // a held will would arrive after its client's next messages
