@@ -39,7 +39,8 @@ type ProducerOptions struct {
 	Deduplicate         bool    // deduplicate even if the topic does not
 	Unsequenced         bool    // its messages have no sequence IDs, so they are never deduplicated
 	// Admitted marks a producer that copies messages which the broker has already accepted, to the queue of a route or
-	// to a dead-letter topic. No quota holds or refuses it. A full disk still does.
+	// to a dead-letter topic. No quota holds or refuses it. A full disk still does, and so does the store's quota
+	// if an older backlog keeps dead letters from being dropped.
 	Admitted bool
 	// ChecksQueues marks a producer that is shared by several publishers. Its owner admits each message to the
 	// queues of routes, with topic.Producer.QueuesNearQuota and CheckQueue.

@@ -121,3 +121,39 @@ func TestDeadLettersDoNotTakeAnOlderBacklogWithThem(t *testing.T) {
 		t.Errorf("the earlier subscription has a backlog of %d, want 1000", n)
 	}
 }
+
+func TestLaggingSubscriptionOnTheDefaultDeadLetterTopicHoldsNoPublisher(t *testing.T) {
+	k := brokertest.New(t, nil)
+	storeBacklog(k, "wayside.dlq", 950, "viewer")
+	dlq := storeBacklog(k, "wayside.dlq", 50, edge.DeadLetterSubscription)
+	k.Broker.RunMaintenance(0)
+	k.SetQuota(100_000)
+
+	storeBacklog(k, "readings", 850, "s")
+	k.Broker.RunMaintenance(0)
+
+	brokertest.Eventually(t, "the viewer's oldest dead letters are dropped and counted", func() bool {
+		left := dlq.Stats().Subscriptions["viewer"].Backlog
+		return left <= 100 && k.Broker.Stats().Dropped == 1000-left
+	})
+
+	if n := dlq.Stats().Subscriptions[edge.DeadLetterSubscription].Backlog; n != 50 {
+		t.Errorf("%d dead letters are left, want 50", n)
+	}
+}
+
+func TestQuotaLimitsDeadLettersBehindAnOlderBacklog(t *testing.T) {
+	k := brokertest.New(t, nil)
+	storeBacklog(k, "dlq", 100, "earlier")
+	dlq := storeBacklog(k, "dlq", 1000, edge.DeadLetterSubscription)
+	writer, _ := k.Producer(dlq, edge.ProducerOptions{Admitted: true})
+	k.SetQuota(100_000)
+	k.Broker.RunMaintenance(0)
+
+	result := make(chan error, 1)
+	writer.Publish(brokertest.Message("letter"), func(_ edge.Receipt, err error) { result <- err })
+
+	if err := <-result; !errors.Is(err, edge.ErrQuotaHold) {
+		t.Errorf("got %v, want the error of a full store", err)
+	}
+}

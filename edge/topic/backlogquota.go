@@ -243,7 +243,8 @@ const maxOvershoot = 1 << 20
 // commit and its receipt, so the error may come early. It does not block.
 func (re *Retention) checkOvershoot() error {
 	q := re.topic.policies.Load().BacklogSize
-	if q == nil || q.Size < 0 || re.growingBytes()+re.unstored.Load()-maxOvershoot < q.Size {
+	unlimited := q == nil || q.Size < 0 || re.collectsDeadLetters()
+	if unlimited || re.growingBytes()+re.unstored.Load()-maxOvershoot < q.Size {
 		return nil
 	}
 

@@ -2,6 +2,7 @@ package topic
 
 import (
 	"context"
+	"errors"
 
 	"wayside/edge"
 	"wayside/edge/async"
@@ -25,20 +26,62 @@ func (re *Retention) collectsDeadLetters() bool {
 	return s != nil && s.collects()
 }
 
-// DeadLetterBytes returns the bytes that DropDeadLetters can free. That is 0 if another subscription holds
-// the dead letters together with older entries. ok is false if the topic retains no dead letters. It does not block.
+// losesDeadLetters reports whether the subscription is a client's, from which DropDeadLetters drops too.
+func (s *Subscription) losesDeadLetters() bool {
+	return s.collects() && s.name != edge.DeadLetterSubscription && !s.topic.IsProtected(s.name)
+}
+
+// deadLetterStart returns the position after which entries may be dropped as dead letters. pinned means that this
+// would free nothing, because another subscription holds older entries.
+func (re *Retention) deadLetterStart(letters *Subscription) (start edge.Position, pinned bool) {
+	subs := re.topic.subs.all()
+	start = *letters.markDelete.Load()
+
+	// The default topic is named like the subscription. Any other may have older entries that are no dead letters.
+	if re.topic.name.Local == edge.DeadLetterSubscription {
+		for _, s := range subs {
+			if s.losesDeadLetters() {
+				start = edge.Min(start, *s.markDelete.Load())
+			}
+		}
+	}
+
+	ledgers := re.topic.log.Ledgers()
+
+	return start, ledgers.BytesBetween(minDurableMarkDelete(subs, ledgers), start) > 0
+}
+
+// skipsStoreQuota reports whether the store's quota does not apply to a producer. It does apply to dead letters that
+// cannot be dropped, because nothing else would limit them.
+func (re *Retention) skipsStoreQuota(o *edge.ProducerOptions) bool {
+	if !o.Admitted {
+		return false
+	}
+
+	letters := re.deadLetters()
+	if letters == nil {
+		return true
+	}
+
+	_, pinned := re.deadLetterStart(letters)
+
+	return !pinned
+}
+
+// DeadLetterBytes returns the bytes that DropDeadLetters can free. That is 0 if another subscription holds older
+// entries that must be kept. ok is false if the topic retains no dead letters. It does not block.
 func (re *Retention) DeadLetterBytes() (bytes int64, ok bool) {
 	letters := re.deadLetters()
 	if letters == nil {
 		return 0, false
 	}
 
-	ledgers := re.topic.log.Ledgers()
-	mark := *letters.markDelete.Load()
-	if ledgers.BytesBetween(minDurableMarkDelete(re.topic.subs.all(), ledgers), mark) > 0 {
+	mark, pinned := re.deadLetterStart(letters)
+	if pinned {
 		return 0, true
 	}
 
+	ledgers := re.topic.log.Ledgers()
 	end := ledgers.End()
 	if suspendedAt := letters.end.Load(); suspendedAt != nil {
 		end = *suspendedAt
@@ -55,20 +98,28 @@ func (re *Retention) DropDeadLetters(ctx context.Context, bytes int64) error {
 		return nil
 	}
 
-	mark := *letters.markDelete.Load()
+	mark, _ := re.deadLetterStart(letters)
 	upTo := re.topic.log.Ledgers().PositionAfterBytes(mark, bytes)
 	if end := letters.end.Load(); end != nil {
 		upTo = edge.Min(upTo, *end)
 	}
 
+	var dropped int64 // a dead letter counts once, however many subscriptions lose it
+	var err error
+
+	drop := func(s *Subscription) {
+		err = errors.Join(err, async.Wait(ctx, func(done func(error)) {
+			dropped = max(dropped, s.dropMessages(upTo, edge.DropFull, done))
+		}))
+	}
+
 	for _, s := range re.topic.subs.all() {
-		if s.collects() && s != letters && !re.topic.IsProtected(s.name) {
-			s.drop(upTo, edge.DropFull, nil)
+		if s.losesDeadLetters() {
+			drop(s)
 		}
 	}
 
-	var dropped int64
-	err := async.Wait(ctx, func(done func(error)) { dropped = letters.dropMessages(upTo, edge.DropFull, done) })
+	drop(letters) // last, or the others would pin the dead letters meanwhile
 	re.countDropped(dropped, "the store is nearly full; dropped the oldest dead letters; see wayside uplink dlq list")
 
 	return err

@@ -192,7 +192,7 @@ func (p *Producer) publishLocked(m edge.Message, demand int64, done func(edge.Re
 	}
 
 	size := int64(len(m.Data))
-	if demand != admitted && !p.opts.Admitted {
+	if demand != admitted && !t.retention.skipsStoreQuota(&p.opts) {
 		if err := t.retention.admitLocked(p, demand); err != nil {
 			t.answerInOrder(m.Lease, func() { done(edge.Receipt{}, closedBy{err}) })
 

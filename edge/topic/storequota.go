@@ -129,7 +129,7 @@ func (re *Retention) checkNewProducer(o *edge.ProducerOptions) error {
 
 	t.mu.Unlock()
 	var err error
-	if !o.Admitted {
+	if !re.skipsStoreQuota(o) {
 		err = re.checkStoreQuota(size, o.InputTopic)
 	}
 
