@@ -43,8 +43,6 @@ type feed struct {
 	active    int     // their number
 	open      int     // links that are not closed
 	audiences []*audience
-
-	inOverflow bool // queueSet.overflow has it
 }
 
 // link puts the messages of a feed with from <= seq < to into a queue. It is closed when its subscription

@@ -25,8 +25,7 @@ type queueSet struct {
 	space   queueSpace
 	saved   savedIndex
 
-	overflow   []*feed // the volatile feeds that take the message that is being routed
-	earlySlots int     // the sum over all queues
+	earlySlots int // the sum over all queues
 
 	isRestored  bool  // the feed index is complete
 	undecodable int64 // logs and indexes that were dropped at the start because they are corrupt
@@ -176,13 +175,23 @@ func (qs *queueSet) addressLocked(m *message, feeds []*feed, src source, number 
 	qs.appendLocked(m, qs.audienceOf(feeds, 0), src, number, copyAddressed, addressees)
 }
 
-// addOverflowLocked notes a delivery that does not fit into its session's outbox. All such deliveries of
-// one message share the copy that flushOverflowLocked makes.
-func (qs *queueSet) addOverflowLocked(q *queue, d delivery) {
+// overflow collects the deliveries of one message that do not fit into the outboxes of their sessions, so that they
+// share one copy. The zero value is empty.
+type overflow struct {
+	feeds []*feed // all volatile
+	has   map[*feed]bool
+}
+
+// addOverflowLocked adds a delivery to spilled. flushOverflowLocked must follow before Server.mu is released.
+func (qs *queueSet) addOverflowLocked(spilled *overflow, q *queue, d delivery) {
+	if spilled.has == nil {
+		spilled.has = map[*feed]bool{}
+	}
+
 	f := qs.directFeed(q, d.deliveryOptions)
-	if !f.inOverflow {
-		f.inOverflow = true
-		qs.overflow = append(qs.overflow, f)
+	if !spilled.has[f] {
+		spilled.has[f] = true
+		spilled.feeds = append(spilled.feeds, f)
 		return
 	}
 
@@ -196,19 +205,11 @@ func (qs *queueSet) addOverflowLocked(q *queue, d delivery) {
 	qs.addressLocked(d.msg, []*feed{f}, source{}, 0)
 }
 
-func (qs *queueSet) flushOverflowLocked(m *message) {
-	if len(qs.overflow) == 0 {
-		return
+// flushOverflowLocked makes the copy of m for the deliveries in spilled.
+func (qs *queueSet) flushOverflowLocked(spilled *overflow, m *message) {
+	if len(spilled.feeds) > 0 {
+		qs.addressLocked(m, spilled.feeds, source{}, 0)
 	}
-
-	qs.addressLocked(m, qs.overflow, source{}, 0)
-
-	for _, f := range qs.overflow {
-		f.inOverflow = false
-	}
-
-	clear(qs.overflow)
-	qs.overflow = qs.overflow[:0]
 }
 
 // appendLocked adds a copy of m for an audience. number distinguishes several copies of a stored message.

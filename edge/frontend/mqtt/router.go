@@ -698,22 +698,23 @@ func (s *Server) routeLocked(m *message, src source) {
 		}
 	}
 
+	var spilled overflow
 	m.after = s.queues.copies.nextSeq
 	for _, sub := range matches {
 		switch sess := sub.session; {
 		case sub.group != nil && sub.group.match.first == sub:
 			sub.group.match.first = nil
-			sub.group.deliverLocked(m)
+			sub.group.deliverLocked(m, &spilled)
 		case sess.match.first == sub:
 			sess.match.first = nil
 			if !sess.match.several {
-				sess.deliverLocked(sub.deliveryOf(m))
+				sess.deliverLocked(sub.deliveryOf(m), &spilled)
 			}
 		}
 	}
 
-	deliverOverlappingLocked(overlapping, m)
-	s.queues.flushOverflowLocked(m)
+	deliverOverlappingLocked(overlapping, m, &spilled)
+	s.queues.flushOverflowLocked(&spilled, m)
 
 	// Persistent sessions get their QoS 1 and 2 deliveries through their feeds, whether they are connected or not.
 	if m.QoS > 0 && s.queues.routeLocked(m, src) {
@@ -756,7 +757,7 @@ type match struct {
 // deliverOverlappingLocked delivers m to sessions with several matching subscriptions: one copy at the
 // highest QoS (MQTT-3.3.4-2) for each Subscription Identifier. Some clients, such as Node-RED, ignore
 // a PUBLISH with several identifiers.
-func deliverOverlappingLocked(subs []*subscription, m *message) {
+func deliverOverlappingLocked(subs []*subscription, m *message, spilled *overflow) {
 	slices.SortFunc(subs, func(a, b *subscription) int {
 		return cmp.Or(cmp.Compare(a.session.id, b.session.id), cmp.Compare(a.id, b.id))
 	})
@@ -770,6 +771,6 @@ func deliverOverlappingLocked(subs []*subscription, m *message) {
 			d.retain = d.retain || other.retain
 		}
 
-		first.session.deliverLocked(d)
+		first.session.deliverLocked(d, spilled)
 	}
 }

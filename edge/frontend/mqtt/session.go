@@ -159,8 +159,8 @@ func (sess *session) client() acl.Client {
 	return acl.Client{Role: sess.role, Anonymous: sess.anonymous, ID: sess.clientID}
 }
 
-// deliverLocked adds a delivery of the message that is being routed to the outbox or to the queue.
-func (sess *session) deliverLocked(d delivery) {
+// deliverLocked adds a delivery of the message that is being routed to the outbox or else to spilled.
+func (sess *session) deliverLocked(d delivery, spilled *overflow) {
 	s := sess.srv
 	if sess.persistent && d.qos > 0 { // the subscription's feed takes the delivery
 		return
@@ -185,7 +185,7 @@ func (sess *session) deliverLocked(d delivery) {
 	case bypass:
 		sess.countDropLocked(dropQueueFull, 1)
 	default:
-		s.queues.addOverflowLocked(sess.queueLocked(), d)
+		s.queues.addOverflowLocked(spilled, sess.queueLocked(), d)
 	}
 }
 
@@ -216,8 +216,9 @@ func (sess *session) deliverRetainedLocked(d delivery) {
 		return
 	}
 
-	sess.deliverLocked(d)
-	qs.flushOverflowLocked(d.msg)
+	var spilled overflow
+	sess.deliverLocked(d, &spilled)
+	qs.flushOverflowLocked(&spilled, d.msg)
 }
 
 // noteConnectionLocked updates the routing and the queues after the client has come or gone.

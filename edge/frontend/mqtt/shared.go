@@ -119,7 +119,7 @@ func (g *group) pick(accept func(*session) bool) *subscription {
 }
 
 // deliverLocked sends a message to a connected member, unless the group's queue takes it.
-func (g *group) deliverLocked(m *message) {
+func (g *group) deliverLocked(m *message, spilled *overflow) {
 	if m.QoS > 0 && slices.ContainsFunc(g.members, func(sub *subscription) bool {
 		return sub.link != nil && sub.session.mayReadLocked(m.Topic)
 	}) {
@@ -132,7 +132,7 @@ func (g *group) deliverLocked(m *message) {
 	}
 
 	if sub != nil {
-		sub.session.deliverLocked(sub.deliveryOf(m))
+		sub.session.deliverLocked(sub.deliveryOf(m), spilled)
 	}
 }
 
