@@ -49,8 +49,15 @@ func (f *forwarder) resume(next *head) {
 		b.counts.Duplicates += int64(b.messages)
 		f.progress.Confirmed(b.run, f.progress.LastEntry, f.link.broker.Clock().Now())
 		f.commit(b)
-	} else if b == nil && next.inDoubt { // a quota may have dropped messages that were sent before the start
-		f.reporter.unsureBelow.Store(max(f.reporter.unsureBelow.Load(), uint64(highest+1)))
+	} else if b == nil && next.inDoubt {
+		// The answer narrows the doubt from before the start. An unknown name says nothing about the messages that
+		// were dropped meanwhile, which may belong to an earlier run.
+		doubtEnd := next.index
+		if highest >= 0 {
+			doubtEnd = uint64(highest + 1)
+		}
+
+		f.source.consumer.SetDoubt(f.progress.Next, doubtEnd)
 	}
 
 	// A batch that is still unconfirmed was not found in the cloud, so it is read again.

@@ -18,9 +18,8 @@ import (
 type reporter struct {
 	*stream
 
-	queued      atomic.Bool   // the forwarder waits for a slot
-	shortfall   atomic.Int32  // see shortfallNone
-	unsureBelow atomic.Uint64 // dropped messages with a lower index may have been sent before the start
+	queued    atomic.Bool  // the forwarder waits for a slot
+	shortfall atomic.Int32 // see shortfallNone
 
 	// Only the forwarder's goroutine uses these.
 	deadLetterLoggedAt time.Time

@@ -81,7 +81,6 @@ func (gr *gapReporter) reportForwarder(f *forwarder) {
 	}
 	r.MQTT = f.route.Filters
 	for _, g := range snap.consumer.Gaps() {
-		g.UnsureEnd = max(g.UnsureEnd, min(f.reporter.unsureBelow.Load(), g.Last+1))
 		if !gr.send(&r, f.target, f.subscription(), &g) {
 			return
 		}

@@ -266,6 +266,33 @@ func TestGapOfMessagesInFlightIsExactAfterTheReconnect(t *testing.T) {
 	})
 }
 
+// A restart ends the forwarder that holds a send in doubt. The messages are dropped before its successor can ask the
+// cloud, and a further restart precedes the report.
+func TestSendInDoubtThatIsDroppedAfterARestartIsUnsure(t *testing.T) {
+	t.Parallel()
+	fx := newDoubtFixture(t, answerNothing, nil)
+	reporting := fx.up.opts
+	silent := reporting
+	silent.GapInterval = time.Hour
+	fx.restartWithoutReceipts(silent, func() { fx.cloud.refuse = deny(pulsarpb.ServerError_ServiceNotReady) })
+	fx.status("in-a", inState(api.BackingOff))
+
+	fx.batch("in-a", 6, 9)
+	if err := fx.topic("in-a").Subscriptions().SkipAll(t.Context(), "wayside.uplink.in-any"); err != nil {
+		t.Fatal(err)
+	}
+
+	fx.cloud.set(func() { fx.cloud.refuse = nil })
+	fx.batch("in-a", 9, 10)
+	fx.status("in-a", func(s TopicStatus) bool { return s.Sent == 1 && s.Backlog == 0 })
+	fx.restartWithoutReceipts(reporting, nil)
+
+	records := fx.awaitAccounted("out-a", 10)
+	if g := records[0]; g.From != 3 || g.To != 8 || g.Unsure != 3 {
+		t.Errorf("got %+v, want the messages 3 to 8, of which 3 are unsure", records)
+	}
+}
+
 func TestExpiredFirstMessageOfAnOutageIsNotForwarded(t *testing.T) {
 	t.Parallel()
 	fx := newFixture(t, func(o *Options) { o.Routes[0].ApplyTTL = true })

@@ -130,6 +130,11 @@ func (s *source) load(t *topic.Topic) (repeated uint64) {
 	s.lingerUntil = time.Time{}
 	s.rewind(notInDoubt)
 
+	// A quota can drop the messages in doubt before the cloud says whether it has them.
+	if s.progress.DoubtEnd > s.progress.Next {
+		s.consumer.SetDoubt(s.progress.Next, s.progress.DoubtEnd)
+	}
+
 	repeated = s.progress.Repeated - saved.Repeated
 	mustSave := saved.Target == "" || rewound || repeated > 0
 	if mustSave {

@@ -152,6 +152,7 @@ type gapTracker struct {
 
 	// Guarded by sub.mu.
 	forwarded uint64                     // the consumer is done with every message below this index
+	doubtEnd  uint64                     // see PullConsumer.SetDoubt
 	reported  [edge.NumDropReasons]int64 // messages in the gaps that the consumer has reported
 }
 
@@ -275,6 +276,8 @@ func (t *Topic) messageIndexes(ledgers edge.LedgerList, p edge.Position) (first,
 // addLocked records a gap, excluding the messages that the consumer has already forwarded.
 func (gt *gapTracker) addLocked(gap edge.Gap) {
 	s := gt.sub
+	gap.UnsureEnd = min(gt.doubtEnd, gap.Last+1)
+
 	if d, ok := s.dispatcher.(*dispatch.SingleActive); ok && d.Active() != nil {
 		s.cursor.Gaps.AddInFlight(gap, d.DeliveredEnd(), gt.forwarded)
 		return

@@ -164,6 +164,19 @@ func (c *PullConsumer) Rewind(next uint64, unsure bool) {
 	c.readFromLocked(s.cursor.MarkDelete(), next)
 }
 
+// SetDoubt says that an earlier consumer may have forwarded the messages from the index next up to end, exclusive, and
+// no later ones. Those that are dropped, or have been, are unsure in their gap. It does not block.
+func (c *PullConsumer) SetDoubt(next, end uint64) {
+	s := c.sub
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	if s.acceptsLocked(c.Consumer) {
+		s.gaps.doubtEnd = end
+		s.cursor.Gaps.SetUnsure(next, end)
+	}
+}
+
 func (c *PullConsumer) readFromLocked(p edge.Position, index uint64) {
 	c.sub.dispatcher.(*dispatch.SingleActive).ReadFrom(p, index)
 	c.sub.cursor.Gaps.EndInFlight(index)

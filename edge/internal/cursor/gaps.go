@@ -70,6 +70,10 @@ func (l GapList) insert(i int, g gap) GapList {
 	case i > 0 && (l[i-1].canAbsorb(&g) || len(l) >= maxGaps):
 		l[i-1].Last = g.Last
 		l[i-1].Bytes += g.Bytes
+		if g.UnsureEnd > g.First {
+			l[i-1].UnsureEnd = g.UnsureEnd
+		}
+
 	case len(l) >= maxGaps:
 		l[0].First = g.First
 		l[0].Bytes += g.Bytes
@@ -136,6 +140,15 @@ func (l GapList) AbandonInFlight() {
 		}
 
 		l[i].inFlightEnd = 0
+	}
+}
+
+// SetUnsure records that, in the gaps that reach the index next, only the messages below end may have been forwarded.
+func (l GapList) SetUnsure(next, end uint64) {
+	for i := range l {
+		if g := &l[i]; g.Last >= next {
+			g.UnsureEnd = min(end, g.Last+1)
+		}
 	}
 }
 
