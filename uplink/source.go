@@ -311,9 +311,13 @@ func (u *Uplink) Flush(route string) error {
 // flushWhenFilling ends the linger time whenever the store fills up, until the uplink stops. A full store would drop
 // the lingering messages or hold their publishers.
 func (u *Uplink) flushWhenFilling() {
+	filling := u.broker.StoreFilling()
+
 	for {
 		select {
-		case <-u.broker.StoreFilling():
+		case <-filling:
+			filling = u.broker.StoreFilling() // first, so that no signal is missed during the flush
+
 			_ = u.Flush("") // it fails only for an unknown route
 		case <-u.run.Done():
 			return

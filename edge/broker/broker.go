@@ -77,7 +77,7 @@ func New(store edge.Store, o Options) (*Broker, error) {
 		calls:          make(chan func()),
 		ttlAppliedUpTo: map[edge.TopicName]edge.Position{},
 	}
-	b.quota = storeQuota{broker: b, checkDue: make(chan struct{}, 1), filling: make(chan struct{}, 1)}
+	b.quota = storeQuota{broker: b, checkDue: make(chan struct{}, 1), filling: make(chan struct{})}
 	b.quota.deadLetters.broker = b
 	b.quota.deadLetters.find()
 	b.quota.delayedAcks.Store(space.Unlimited)

@@ -27,13 +27,13 @@ type storeQuota struct {
 	mu        sync.Mutex // leaf
 	fullSince time.Time  // zero unless the store is full
 	usage     space.Usage
-	heldAt    time.Time // when a topic was last held for lack of space
-	heldBelow int64     // the free space that would have admitted it
-	trimmedAt time.Time // when such a refusal last asked for a trim
+	heldAt    time.Time     // when a topic was last held for lack of space
+	heldBelow int64         // the free space that would have admitted it
+	trimmedAt time.Time     // when such a refusal last asked for a trim
+	filling   chan struct{} // see Broker.StoreFilling
 
 	deadLetters deadLetters
-	filling     chan struct{} // capacity one; see Broker.StoreFilling
-	lowest      int64         // the lowest backlog since filling was signaled; used only by the monitor
+	lowest      int64 // the lowest backlog since filling was signaled; used only by the monitor
 
 	// Only the monitor uses these fields.
 	wasStuck bool        // see dropIfStuck
@@ -209,15 +209,27 @@ func (q *storeQuota) enforce() *space.Budget {
 // signalFilling signals Broker.StoreFilling if the backlog has taken half of the room that it had.
 func (q *storeQuota) signalFilling(budget *space.Budget) {
 	q.lowest = min(q.lowest, budget.BacklogBytes)
-	if budget.FillingSince(q.lowest) {
-		q.lowest = budget.BacklogBytes
-		async.Signal(q.filling)
+	if !budget.FillingSince(q.lowest) {
+		return
 	}
+
+	q.lowest = budget.BacklogBytes
+
+	q.mu.Lock()
+	defer q.mu.Unlock()
+
+	close(q.filling)
+	q.filling = make(chan struct{})
 }
 
-// StoreFilling returns a channel for one receiver, which should stop delaying messages when it gets a value. That
-// happens whenever the backlog has taken half of the room that was left, and at every check of a full store.
-func (b *Broker) StoreFilling() <-chan struct{} { return b.quota.filling }
+// StoreFilling returns a channel that is closed when the backlog has next taken half of the room that was left, or at
+// the next check of a full store. Whoever delays messages or acknowledgements should then reconsider.
+func (b *Broker) StoreFilling() <-chan struct{} {
+	b.quota.mu.Lock()
+	defer b.quota.mu.Unlock()
+
+	return b.quota.filling
+}
 
 // dropExcess cuts a backlog that has reached the quota. If the space is less than the quota,
 // it drops as much as new messages have added beyond the store's capacity.

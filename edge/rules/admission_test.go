@@ -266,3 +266,17 @@ func TestRuleDisplacesNoBacklog(t *testing.T) {
 		})
 	}
 }
+
+func TestIdleRuleReleasesItsInputWhenTheDiskFills(t *testing.T) {
+	t.Parallel()
+	h := startHarness(t, engine.Rule{Name: "r", From: "in", To: "out", Where: "false"})
+	h.publish("in", strings.Repeat("x", 32<<10))
+	h.status("the input", func(s api.Rule) bool { return s.In == 1 })
+
+	h.fillDisk()
+
+	h.eventually("an unrelated publisher", func() bool {
+		h.broker.RunMaintenance(0)
+		return h.tryPublish("in", &pulsarpb.MessageMetadata{}, make([]byte, 48<<10), nil) == nil
+	})
+}

@@ -227,8 +227,15 @@ func (w *worker) consume() error {
 		timerDue = false
 		w.report(nil)
 
+		// A full store can hold the source because of the processed input. No new input would then cause a checkpoint.
+		var filling <-chan struct{}
+		if w.sink.since.processed {
+			filling = w.m.broker.StoreFilling()
+		}
+
 		select {
 		case <-w.source.wake:
+		case <-filling:
 		case <-w.changed:
 			timerDue = true
 		case <-w.windowTimer.C:

@@ -118,19 +118,32 @@ func (re *Retention) addUnstored(bytes int64) {
 // stored.
 func (env *Env) UnstoredBytes() int64 { return env.unstored.Load() }
 
+// expectedSize returns the size of a message that was just refused and will be sent again, or else 0.
+func (re *Retention) expectedSize() int64 {
+	re.topic.mu.Lock()
+	defer re.topic.mu.Unlock()
+
+	if time.Since(re.refusedAt) >= refusalMemory {
+		return 0
+	}
+
+	return re.refusedSize
+}
+
+// HeldByStore reports whether the store is too full for the topic's backlog to grow. It does not block.
+func (re *Retention) HeldByStore() bool {
+	size := re.expectedSize()
+
+	return !re.topic.env.Host.StoreHasRoom(size) && re.checkStoreQuota(size, edge.TopicName{}) != nil
+}
+
 // checkNewProducer returns an error if the store's quota or a backlog quota rejects new producers.
 func (re *Retention) checkNewProducer(o *edge.ProducerOptions) error {
 	t := re.topic
-	size := int64(0)
-	t.mu.Lock()
-	if time.Since(re.refusedAt) < refusalMemory {
-		size = re.refusedSize
-	}
 
-	t.mu.Unlock()
 	var err error
 	if !re.skipsStoreQuota(o) {
-		err = re.checkStoreQuota(size, o.InputTopic)
+		err = re.checkStoreQuota(re.expectedSize(), o.InputTopic)
 	}
 
 	if err == nil && t.name.IsPersistent() {

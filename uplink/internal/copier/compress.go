@@ -145,7 +145,8 @@ func (w *writer) isBatchDue() bool {
 	isOld := w.isOlderThan(w.open.opened, w.Compression.Span)
 
 	held := w.source.Ledgers().BytesBetween(first.Before(), w.normal.read.Load().at)
-	holdsTooMuch := held > maxHeldBytes || w.source.Retention().NearsSizeQuota(held)
+	retention := w.source.Retention()
+	holdsTooMuch := held > maxHeldBytes || retention.NearsSizeQuota(held) || retention.HeldByStore()
 
 	isQueueClosed := w.Broker.Loaded(w.queue.Name()) != w.queue // its backlog is out of date
 

@@ -119,6 +119,18 @@ func TestOpenBatchIsClosedWhenTheBacklogEnds(t *testing.T) {
 	})
 }
 
+func TestOpenBatchIsClosedWhenAFullDiskHoldsItsSource(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		fx := newBacklogFixture(t)
+		fx.sendMany("a", 10)
+		fx.wantEntries()
+
+		fx.diskFull.Store(true)
+		fx.broker.RunMaintenance(0)
+		fx.wantEntries(10)
+	})
+}
+
 func TestClockStepEndsABatch(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		fx := newBacklogFixture(t)

@@ -57,6 +57,24 @@ type fixture struct {
 
 	// These are added to the broker's wall clock and to its time since boot, in nanoseconds.
 	wallOffset, uptimeOffset atomic.Int64
+
+	diskFull atomic.Bool
+}
+
+// fillableStore reports a full disk while full is set.
+type fillableStore struct {
+	edge.Store
+	full *atomic.Bool
+}
+
+func (s fillableStore) Stats() edge.StoreStats {
+	stats := s.Store.Stats()
+	if s.full.Load() {
+		stats.Headroom = 32 << 20
+		stats.FreeBytes = 0
+	}
+
+	return stats
 }
 
 func newFixture(t *testing.T, filters ...Filter) *fixture {
@@ -108,7 +126,7 @@ func (fx *fixture) openBroker() {
 
 	var err error
 
-	fx.broker, err = broker.New(fx.store, o)
+	fx.broker, err = broker.New(fillableStore{fx.store, &fx.diskFull}, o)
 	fx.must(err)
 
 	ctx := fx.t.Context()
