@@ -10,10 +10,13 @@ type Gap struct {
 	// UnsureEnd is the exclusive end of the messages that may have been forwarded anyway, because the
 	// consumer held them when it disconnected. There are none if UnsureEnd <= First.
 	UnsureEnd uint64 `json:"u,omitempty"`
+	// Kept is the number of messages in the range that are known not to be dropped. They lay between gaps that were
+	// merged because the cursor had too many.
+	Kept uint64 `json:"k,omitempty"`
 }
 
-// Messages returns the number of messages in the gap.
-func (g *Gap) Messages() int64 { return int64(g.Last - g.First + 1) }
+// Messages returns the number of dropped messages in the gap.
+func (g *Gap) Messages() int64 { return int64(g.Last - g.First + 1 - g.Kept) }
 
 // DropReason is the cause of a Gap.
 type DropReason int

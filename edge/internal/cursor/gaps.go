@@ -47,6 +47,10 @@ func (l *GapList) add(g gap) {
 	i := 0
 	for ; i < len(*l) && (*l)[i].First <= g.Last; i++ {
 		old := (*l)[i]
+		if g.First <= old.Last { // g may drop what lay between merged gaps
+			(*l)[i].forgetKept(min(g.Last, old.Last) + 1 - max(g.First, old.First))
+		}
+
 		if g.First < old.First {
 			before := g
 			before.trimFrom(old.First)
@@ -68,6 +72,7 @@ func (l *GapList) add(g gap) {
 func (l GapList) insert(i int, g gap) GapList {
 	switch {
 	case i > 0 && (l[i-1].canAbsorb(&g) || len(l) >= maxGaps):
+		l[i-1].Kept += g.First - l[i-1].Last - 1
 		l[i-1].Last = g.Last
 		l[i-1].Bytes += g.Bytes
 		if g.UnsureEnd > g.First {
@@ -75,6 +80,7 @@ func (l GapList) insert(i int, g gap) GapList {
 		}
 
 	case len(l) >= maxGaps:
+		l[0].Kept += l[0].First - g.Last - 1
 		l[0].First = g.First
 		l[0].Bytes += g.Bytes
 	default:
@@ -93,6 +99,7 @@ func (g *gap) canAbsorb(next *gap) bool {
 func (g *gap) trimBefore(index uint64) {
 	if index > g.First {
 		g.Bytes = g.bytesOf(g.Last + 1 - min(index, g.Last+1))
+		g.forgetKept(index - g.First)
 		g.First = index
 	}
 }
@@ -100,14 +107,19 @@ func (g *gap) trimBefore(index uint64) {
 // trimFrom removes the messages from index on, which must lie inside the gap.
 func (g *gap) trimFrom(index uint64) {
 	g.Bytes = g.bytesOf(index - g.First)
+	g.forgetKept(g.Last + 1 - index)
 	g.Last = index - 1
 	g.inFlightEnd = min(g.inFlightEnd, index)
 	g.UnsureEnd = min(g.UnsureEnd, index)
 }
 
+// forgetKept assumes that n messages which leave the range, or are dropped, were among the kept ones. Their places are
+// not recorded, and a loss must not be counted too low.
+func (g *gap) forgetKept(n uint64) { g.Kept -= min(g.Kept, n) }
+
 // bytesOf estimates the size of n of the gap's messages.
 func (g *gap) bytesOf(n uint64) int64 {
-	return int64(float64(g.Bytes) * float64(n) / float64(g.Messages()))
+	return int64(float64(g.Bytes) * float64(n) / float64(g.Last-g.First+1))
 }
 
 // MarkForwarded records that the consumer is done with all messages below the index next, so
@@ -203,8 +215,9 @@ func (l GapList) All() []edge.Gap {
 
 // Count adds the messages that are certainly missing to sums, by reason.
 func (l GapList) Count(sums *[edge.NumDropReasons]int64) {
-	for i := range l {
-		sums[l[i].Reason] += int64(l[i].Last + 1 - max(l[i].First, l[i].inFlightEnd))
+	for _, g := range l {
+		g.trimBefore(g.inFlightEnd)
+		sums[g.Reason] += g.Messages()
 	}
 }
 

@@ -115,3 +115,22 @@ func TestGapListRewindAndRemove(t *testing.T) {
 		t.Errorf("after removing the first gap: %+v", got)
 	}
 }
+
+func TestMergedGapsCountOnlyTheDroppedMessages(t *testing.T) {
+	var l GapList
+	drop := func(index uint64) { l.Add(edge.Gap{First: index, Last: index}) }
+
+	for i := range uint64(100) {
+		drop(10 + 3*i)
+	}
+
+	drop(0)   // before the first gap
+	drop(200) // between two merged ones
+
+	var sums [edge.NumDropReasons]int64
+	_, l = decodeGaps(l.encodeInto(nil))
+	l.Count(&sums)
+	if got := sums[edge.DropFull]; got != 102 {
+		t.Errorf("%d messages count as dropped, want 102", got)
+	}
+}
