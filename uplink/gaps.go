@@ -26,6 +26,8 @@ type gapRecord struct {
 	From        uint64 `json:"from"`           // first index, as in the wayside property
 	To          uint64 `json:"to"`             // last index, inclusive
 	Messages    uint64 `json:"messages"`
+	// Kept is the number of indexes in the range that are not missing; see edge.Gap.
+	Kept uint64 `json:"kept,omitempty"`
 	// Unsure is the number of leading indexes that may have arrived. Their send was in doubt
 	// when they were dropped.
 	Unsure uint64 `json:"unsure,omitempty"`
@@ -179,6 +181,7 @@ func (gr *gapReporter) send(r *gapRecord, target edge.TopicName, subscription st
 	r.From = g.First
 	r.To = g.Last
 	r.Messages = uint64(g.Messages())
+	r.Kept = g.Kept
 	r.Bytes = g.Bytes
 	r.Unsure = max(g.UnsureEnd, g.First) - g.First
 	payload, _ := json.Marshal(r) // strings and numbers cannot fail

@@ -174,8 +174,8 @@ type arrival struct {
 
 // A gapRecord is a message of the cloud topic wayside.gaps.
 type gapRecord struct {
-	Birth, Target, Reason      string
-	From, To, Messages, Unsure int
+	Birth, Target, Reason            string
+	From, To, Messages, Kept, Unsure int
 }
 
 // readCloud calls visit for each message that a cloud topic holds.
@@ -225,7 +225,7 @@ func (s *site) readGaps() map[string][]gapRecord {
 	all := map[string][]gapRecord{}
 	s.readCloud("wayside.gaps", func(m pulsar.Message) {
 		var g gapRecord
-		if err := json.Unmarshal(m.Payload(), &g); err != nil || g.Messages != g.To-g.From+1 {
+		if err := json.Unmarshal(m.Payload(), &g); err != nil || g.Messages+g.Kept != g.To-g.From+1 {
 			s.failf("invalid gap record %s: %v", m.Payload(), err)
 		}
 
