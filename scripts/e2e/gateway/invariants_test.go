@@ -165,7 +165,8 @@ func (s *site) watchMemory(ctx context.Context) {
 // drain connects consumers to the subscriptions that had none. They consume until the test ends.
 func (s *site) drain() {
 	if s.problems().has("quota_exceeded", "disk_full") {
-		s.deleteRemovedRoutes()
+		s.correctRejectedSensor()
+	s.deleteRemovedRoutes()
 	}
 
 	client, err := s.pulsarClient(operator)
@@ -307,11 +308,28 @@ func (s *site) checkRecovery(steps []step) {
 		present = append(present, "disk_nearly_full") // such a disk is always short
 	}
 
+	s.correctRejectedSensor()
 	s.deleteRemovedRoutes()
 	s.awaitHealth(append(incidents, present...), time.Minute+patience) // a refusal shows in health for a minute
 	s.check(s.admin(http.MethodPost, "wayside/health/acknowledge", "", nil))
 	s.awaitHealth(present, patience)
 	s.broker.Stop()
+}
+
+// correctRejectedSensor does what health asks for if a rule keeps rejecting the messages of the misbehaving clients.
+// That warning is meant to outlast the traffic, and ends with three valid messages.
+func (s *site) correctRejectedSensor() {
+	if !s.problems().has("rule_rejected") {
+		return
+	}
+
+	source := ruledTarget()
+	url := "http://" + s.listen["http"] + "/publish/" + source.topic + "?key=" + source.mqtt
+
+	for range 3 {
+		_, _, err := s.request(s.t.Context(), "127.0.0.1", operator, http.MethodPost, url, "{}")
+		s.check(err)
+	}
 }
 
 // awaitHealth waits until the connections of the steps are closed and health reports only the expected problems.
