@@ -299,6 +299,7 @@ func TestAppendsWaitForASegmentOnAFullDisk(t *testing.T) {
 			}
 
 			s.checkpointer.flushBytes = vfs.StepSize{Min: minStepBytes, Max: minStepBytes}
+
 			return nil
 		}))
 		edgetest.FillDisk(t, dir)

@@ -21,6 +21,7 @@ func (h *Handoff) Do(fn func()) {
 		defer h.Mutex.Unlock()
 
 		fn()
+
 		return
 	}
 

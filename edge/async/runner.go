@@ -52,6 +52,7 @@ func (r *Runner) Stop() (idle bool) {
 	defer r.mu.Unlock()
 
 	r.stopped = true
+
 	return !r.running
 }
 

@@ -33,6 +33,7 @@ func (s *savedBacklogs) get(name edge.TopicName) (messages int64, ok bool) {
 	defer s.mu.Unlock()
 
 	messages, ok = s.messages[name]
+
 	return messages, ok
 }
 

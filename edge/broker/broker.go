@@ -241,6 +241,7 @@ func (b *Broker) Exists(name edge.TopicName) bool {
 	defer b.topics.mu.Unlock()
 
 	_, ok := b.topics.known[name]
+
 	return ok
 }
 

@@ -78,6 +78,7 @@ func (r *reclaimer) reclaim(n int64, keep *topic.Topic) {
 			defer r.pass.Store(nil)
 
 			r.runPass(n, keep)
+
 			return
 		}
 	}

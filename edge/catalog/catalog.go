@@ -216,6 +216,7 @@ func (c *Catalog) Tenant(name string) (Tenant, bool) {
 	defer c.mu.RUnlock()
 
 	t, ok := c.tenants[name]
+
 	return t, ok
 }
 
@@ -282,6 +283,7 @@ func (c *Catalog) NamespaceData(ns string) ([]byte, bool) {
 	defer c.mu.RUnlock()
 
 	raw, ok := c.namespaces[ns]
+
 	return raw, ok
 }
 

@@ -16,6 +16,7 @@ func (c *Catalog) Partitions(base edge.TopicName) (int, bool) {
 	defer c.mu.RUnlock()
 
 	n, ok := c.partitionCounts[base]
+
 	return n, ok
 }
 

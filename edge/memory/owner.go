@@ -230,6 +230,7 @@ func (q *Quota) Fits(o *Owner, n int64) bool {
 	defer q.mu.Unlock()
 
 	used := q.used + n
+
 	return used+q.held.usageWith(o, noKind, n).margin(used) <= q.limit
 }
 

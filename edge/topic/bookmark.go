@@ -155,6 +155,7 @@ func (s *Subscription) isDurableBookmark(b Bookmark) bool {
 	defer s.mu.Unlock()
 
 	current, ok := s.bookmarkLocked()
+
 	return ok && current == b && s.closed == nil && s.bookmark.synced.Load() == s.bookmark.queued
 }
 

@@ -284,6 +284,7 @@ func (q *throttleQuota) add(n int64) bool {
 	defer q.mu.Unlock()
 
 	q.used += n
+
 	return q.used < q.limiter.Capacity(memory.PoolPublish)/4
 }
 

@@ -165,8 +165,12 @@ func TestEndOfTopicIsReportedOncePerConsumer(t *testing.T) {
 	}
 
 	notified := func(in *brokertest.Inbox) func() bool {
+		return func() bool {
+			in.Mu.Lock()
+			defer in.Mu.Unlock()
 
-		return func() bool { in.Mu.Lock(); defer in.Mu.Unlock(); return in.Ended > 0 }
+			return in.Ended > 0
+		}
 	}
 	_, first := k.Subscribe(topic, brokertest.Subscription("s", edge.Shared))
 	brokertest.Eventually(t, "the first consumer is notified", notified(first))

@@ -98,6 +98,7 @@ func (p *natsPublisher) publish(payload []byte) error {
 	defer cancel()
 
 	_, err := p.js.Publish(ctx, p.topic, payload)
+
 	return err
 }
 

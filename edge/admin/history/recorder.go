@@ -379,6 +379,7 @@ func (r *Recorder) Report(name string) (Report, bool) {
 			defer r.mu.Unlock()
 
 			r.sampleLocked(r.opts.Now())
+
 			return r.state.report(i), true
 		}
 	}

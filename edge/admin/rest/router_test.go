@@ -96,6 +96,7 @@ func (l *logRecorder) Handle(_ context.Context, r slog.Record) error {
 	defer l.mu.Unlock()
 
 	l.seen = append(l.seen, fmt.Sprint(r.Level, " ", r.Message))
+
 	return nil
 }
 

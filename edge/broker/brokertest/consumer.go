@@ -74,7 +74,12 @@ func (in *Inbox) All() []edge.Delivery {
 
 // Count returns the number of deliveries.
 
-func (in *Inbox) Count() int { in.Mu.Lock(); defer in.Mu.Unlock(); return len(in.Got) }
+func (in *Inbox) Count() int {
+	in.Mu.Lock()
+	defer in.Mu.Unlock()
+
+	return len(in.Got)
+}
 
 // Bodies returns the bodies of the deliveries.
 func (in *Inbox) Bodies() []string { return bodiesOf(in.All()) }
@@ -90,7 +95,12 @@ func bodiesOf(all []edge.Delivery) []string {
 
 // CloseErr returns the argument of Closed, or nil before that call.
 
-func (in *Inbox) CloseErr() error { in.Mu.Lock(); defer in.Mu.Unlock(); return in.closed }
+func (in *Inbox) CloseErr() error {
+	in.Mu.Lock()
+	defer in.Mu.Unlock()
+
+	return in.closed
+}
 
 // Await waits for a total of n deliveries and returns all bodies.
 func (in *Inbox) Await(t *testing.T, n int) []string {

@@ -39,11 +39,21 @@ func (e *ProducerEvents) Closed(err error) { e.mu.Lock(); e.closed = err; e.mu.U
 
 // CloseErr returns the argument of Closed, or nil before that call.
 
-func (e *ProducerEvents) CloseErr() error { e.mu.Lock(); defer e.mu.Unlock(); return e.closed }
+func (e *ProducerEvents) CloseErr() error {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+
+	return e.closed
+}
 
 // ReadyEpochs returns the arguments of all Ready calls.
 
-func (e *ProducerEvents) ReadyEpochs() []int64 { e.mu.Lock(); defer e.mu.Unlock(); return e.ready }
+func (e *ProducerEvents) ReadyEpochs() []int64 {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+
+	return e.ready
+}
 
 // Producer adds a producer to a topic.
 func (k *Kit) Producer(t *topic.Topic, o edge.ProducerOptions) (*topic.Producer, *ProducerEvents) {

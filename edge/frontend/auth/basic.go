@@ -146,6 +146,7 @@ func (c *passwordCache) hashOf(data []byte, user string) string {
 	defer c.mu.Unlock()
 
 	c.loadLocked(data)
+
 	return c.users[user]
 }
 

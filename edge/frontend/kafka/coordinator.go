@@ -370,6 +370,7 @@ func (co *coordinator) hasMembers(name string) bool {
 	defer co.mu.Unlock()
 
 	g := co.groups[name]
+
 	return g != nil && !g.members.Vacant()
 }
 

@@ -103,6 +103,7 @@ func (f *fetcher) findTimestamp(
 		defer f.reserve(scratch).Release()
 
 		offset, timestamp = record.FindTimestamp(e, &f.batches, f.maxUncompressed, target)
+
 		return false
 	})
 

@@ -114,6 +114,7 @@ func (c *scriptConn) Write(b []byte) (int, error) {
 	defer c.mu.Unlock()
 
 	c.output = append(c.output, b...)
+
 	return len(b), nil
 }
 

@@ -53,6 +53,7 @@ func (l *logBuffer) Write(p []byte) (int, error) {
 	defer l.mu.Unlock()
 
 	l.lines = append(l.lines, string(p))
+
 	return len(p), nil
 }
 

@@ -159,6 +159,7 @@ func (r *registry[E]) get(id uint64) (e E, ok bool) {
 	defer r.mu.Unlock()
 
 	e, ok = r.entries[id]
+
 	return e, ok
 }
 

@@ -86,9 +86,17 @@ func (l *link) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	_, _ = io.WriteString(broker, "HTTP/1.1 200 OK\r\n\r\n")
 	var copying sync.WaitGroup
 
-	copying.Go(func() { defer end(); _, _ = io.Copy(cloud, broker) })
+	copying.Go(func() {
+		defer end()
 
-	copying.Go(func() { defer end(); _, _ = io.Copy(broker, cloud) })
+		_, _ = io.Copy(cloud, broker)
+	})
+
+	copying.Go(func() {
+		defer end()
+
+		_, _ = io.Copy(broker, cloud)
+	})
 	<-tunnel.Done()
 	cloud.Close()
 	broker.Close()

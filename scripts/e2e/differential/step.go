@@ -167,6 +167,7 @@ func (c conn) mute() step {
 		defer sess.mu.Unlock()
 
 		cl.mute = true
+
 		return nil
 	})
 }

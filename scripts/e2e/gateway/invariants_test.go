@@ -165,8 +165,7 @@ func (s *site) watchMemory(ctx context.Context) {
 // drain connects consumers to the subscriptions that had none. They consume until the test ends.
 func (s *site) drain() {
 	if s.problems().has("quota_exceeded", "disk_full") {
-		s.correctRejectedSensor()
-	s.deleteRemovedRoutes()
+		s.deleteRemovedRoutes()
 	}
 
 	client, err := s.pulsarClient(operator)

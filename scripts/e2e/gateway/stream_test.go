@@ -249,6 +249,7 @@ func (st *stream) next() int {
 	defer st.mu.Unlock()
 
 	st.sent++
+
 	return st.sent
 }
 

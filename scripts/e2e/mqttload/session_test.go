@@ -241,6 +241,7 @@ func (s *session) stopPublishing() int {
 	defer s.mu.Unlock()
 
 	s.limit = s.next
+
 	return s.limit
 }
 

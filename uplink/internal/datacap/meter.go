@@ -339,5 +339,6 @@ func (m *Meter) reported() int64 {
 	defer m.mu.Unlock()
 
 	m.reportedMax = max(m.reportedMax, m.total)
+
 	return m.reportedMax
 }

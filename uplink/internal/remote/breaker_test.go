@@ -209,7 +209,11 @@ func TestNewRouteWakesBreaker(t *testing.T) {
 	events := listenRoutesIn(ns)
 	ended := make(chan struct{})
 
-	go func() { defer close(ended); readRouteEvents(ctx, events, cb) }()
+	go func() {
+		defer close(ended)
+
+		readRouteEvents(ctx, events, cb)
+	}()
 	defer func() { stop(); <-ended }()
 
 	_, _, changed := cb.Allow(time.Now())

@@ -163,6 +163,7 @@ func (w lockedWriter) Write(p []byte) (int, error) {
 	defer w.proc.mu.Unlock()
 
 	w.proc.changed.Broadcast()
+
 	return w.proc.stdout.Write(p)
 }
 

@@ -21,6 +21,7 @@ func (o *terminalOutput) Write(p []byte) (int, error) {
 	defer o.mu.Unlock()
 
 	o.data = append(o.data, p...)
+
 	return len(p), nil
 }
 

@@ -52,6 +52,7 @@ func (f *clientFlags) add(env *command.Env, c *cobra.Command) {
 		defer cancel()
 
 		f.url, err = env.PulsarURL(ctx, f.url, file)
+
 		return err
 	}
 }
