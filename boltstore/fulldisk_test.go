@@ -231,6 +231,14 @@ func TestOverrunCountsOnlyTheStoresOwnData(t *testing.T) {
 		}
 
 		free()
+
+		// The flush that follows the start may have met the full disk too.
+		must(t, onCommitter(s, func() error {
+			s.allocator.space.retryAt = time.Time{}
+			s.checkpointer.retryAt = time.Time{}
+			return nil
+		}))
+
 		st := s.Stats()
 		for ; !st.OutOfSpace(); st = s.Stats() {
 			fillBytes(t, l, 200<<10)
