@@ -133,14 +133,15 @@ class Subscriptions extends Broker {
         Consumer<byte[]> c = consumer(topic, SubscriptionType.Shared).enableRetry(true).deadLetterPolicy(DeadLetterPolicy.builder()
             .maxRedeliverCount(2).retryLetterTopic(topic + "-retry").deadLetterTopic(dead).initialSubscriptionName("keeps").build()).subscribe();
         publish(topic, List.of("job"));
+        long begin = 0;
         for (int times = 0; times < 3; times++) {
             Message<byte[]> m = take(c, 1, false).get(0);
+            long waited = (System.nanoTime() - begin) / 1_000_000;
+            if (times > 0 && waited < 250) throw new Unexpected("the retry came after only " + waited + " ms");
             assertEqual("text", "job", text(m));
             assertEqual("times consumed again", times == 0 ? null : "" + times, m.getProperty("RECONSUMETIMES"));
-            long begin = System.nanoTime();
+            begin = System.nanoTime();
             c.reconsumeLater(m, 300, TimeUnit.MILLISECONDS);
-            if (times == 2) break;
-            assertNoMessage(c, 250 - (int) ((System.nanoTime() - begin) / 1_000_000));
         }
         awaitEqual("letters kept by the subscription", 1, () -> call("GET", dead + "/stats").statusCode() == 200 ? backlog(dead) : -1);
         Consumer<byte[]> letters = client.newConsumer().topic(dead).subscriptionName("keeps").subscribe();
