@@ -45,17 +45,17 @@ type Decision struct {
 const (
 	// maxQuotaPart limits one part of the reserve above the quota. It applies from a quota of 256 MiB.
 	maxQuotaPart = 32 << 20
-	// smallMessage is what a topic without a backlog may always publish. It is less than the topic's metadata takes.
+	// smallMessage is the size that a topic without a backlog may always publish. The topic's metadata is larger.
 	smallMessage = 1 << 10
-	// smallBacklog is what a topic with consumers may have even if another program has taken the whole headroom.
+	// smallBacklog is the backlog that a topic with consumers may have even if another program takes the headroom.
 	smallBacklog = 64 << 10
 )
 
 var (
 	// quotaPart is one part of the reserve, as a share of the quota.
 	quotaPart = fraction{1, 8}
-	// topicShare is the backlog that one topic may have, as a share of what is left to its rank. That backlog
-	// itself reduces what is left, so with 1/n a lone topic stops at 1/(n+1) of the room. DelayedAcks scales with it.
+	// topicShare is the backlog that one topic may have, as a share of the space left to its rank. That backlog
+	// itself reduces that space, so with 1/n a lone topic stops at 1/(n+1) of the room. DelayedAcks scales with it.
 	topicShare = fraction{1, 2}
 	// dropOverlap is the share of the headroom that drop-oldest may use, because a drop frees its space only after
 	// the new message is stored.
@@ -78,7 +78,7 @@ func (r reserve) refuse(d Demand, v Verdict) Decision {
 	return Decision{Verdict: v, Brief: d.Rank != Unconsumed && d.Backlog <= r.size(Connected)}
 }
 
-// Usage is what the policy remembers about the reserves between two measurements. The zero value is ready to use.
+// Usage is the state of the reserves between two measurements. The zero value is ready to use.
 // It is not safe for concurrent use.
 type Usage struct {
 	atQuota bool
@@ -145,7 +145,7 @@ func (b *Budget) Admit(d Demand, u *Usage) Decision {
 }
 
 // quotaAdmits decides about the reserve above the quota. That limit is soft, so a topic's first message may be larger
-// than what is left. A picture could otherwise never pass a small reserve.
+// than the remaining space. A picture could otherwise never pass a small reserve.
 func (b *Budget) quotaAdmits(r reserve, d Demand) bool {
 	if d.IsResult && r.left(Connected) > 0 {
 		return true

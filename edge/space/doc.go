@@ -1,7 +1,7 @@
 // Package space is the disk-space policy: it decides who may write how much to the store. It has no locks, clock or
 // I/O. Its callers measure, ask a [Budget], and then hold a producer or drop messages. All sizes are in bytes.
 //
-// # What the store measures
+// # The store's statistics
 //
 // The store reports three sizes in [edge.StoreStats], and itself refuses a write only if no space is left at all.
 //
@@ -12,7 +12,7 @@
 // # A publish at a full store
 //
 // The store is full if the backlog has reached the quota, or if only the headroom is free. Under drop-oldest, the quota
-// causes a drop instead, and holds nobody.
+// causes a drop instead, and holds no producer.
 //
 // One large backlog, as in an outage, must not stop the rest of the site. A full store therefore still admits topics
 // with a small backlog, from a reserve. One reserve lies above the quota, and the other is the headroom. Each has
@@ -23,14 +23,14 @@
 //	Connected     |---------------->|
 //	Acknowledging |------------------------->|
 //
-// A topic may hold half of what is left to its rank, so that there is always something left for the next topic.
+// A topic may hold half of the space left to its rank, so that some always remains for the next topic.
 // [Budget.Admit] makes this decision. Its caller is storeQuota.check in package broker.
 //
 // For example, with the default quota of 1 GiB a part has 32 MiB. After readings have filled the quota in an outage,
-// their sensors wait. An alarm route can still store 10 MiB, which is half of what then remains of part 1. Commands
+// their sensors wait. An alarm route can still store 10 MiB, which is half of the remainder of part 1. Commands
 // for a connected consumer keep flowing through parts 2 and 3.
 //
-// # Who may write how much
+// # Limits by kind of data
 //
 //	Data                Limit             At the limit           Why
 //	------------------  ----------------  ---------------------  ----------------------------------------------------

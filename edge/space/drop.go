@@ -16,7 +16,7 @@ type Limit struct {
 var limitTolerance = fraction{1, 8}
 
 // Update returns the limit for data that takes size bytes, if the disk has space for room bytes of it.
-// The caller must drop what exceeds the limit, and no more.
+// The caller must drop the data that exceeds the limit, and no more.
 func (l *Limit) Update(size, room int64) int64 {
 	allowed := size
 	if l.limit > 0 {

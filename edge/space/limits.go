@@ -6,7 +6,7 @@ var (
 	backlogShare = fraction{1, 2}
 	// queueShare is for the live messages of MQTT queues. With their obsolete entries, they take the other half.
 	queueShare = fraction{1, 3}
-	// retainedShare is small, because retained messages never give back what they were granted.
+	// retainedShare is small, because retained messages never release their space.
 	retainedShare = fraction{1, 4}
 	// willShare is needed because the memory limit alone would let wills fill a small store.
 	willShare = fraction{1, 8}
@@ -34,7 +34,7 @@ func (b *Budget) TopicBacklog(backlogs []int64, total int64) int64 {
 	return max(FairShare(backlogs, total), min(smallMessage, b.Quota/checksPerQuota))
 }
 
-// SparedInput returns how much drop-oldest spares of what MQTT delivery, rules and copiers have yet to read, if
+// SparedInput returns how much unread input of MQTT delivery, rules and copiers drop-oldest spares, if
 // messages have up to maxMessage bytes.
 func SparedInput(maxMessage int64) int64 { return max(minSparedInput, sparedMessages*maxMessage) }
 
