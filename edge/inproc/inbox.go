@@ -22,6 +22,7 @@ type Inbox struct {
 	queue  []Queued
 	bytes  int   // counts toward limit
 	leased int64 // is the sum of the leases in queue
+	taken  int   // is the length of the last queue that Take has returned
 	closed error
 }
 
@@ -55,6 +56,11 @@ func (in *Inbox) DeliverFrom(r edge.Receiver, d edge.Delivery) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
 
+	// Under load, each queue is about as long as the last. Growing it would allocate several times its size.
+	if in.queue == nil {
+		in.queue = make([]Queued, 0, in.taken)
+	}
+
 	in.queue = append(in.queue, q)
 	in.bytes += q.size()
 	in.leased += q.Lease.Bytes()
@@ -78,6 +84,10 @@ func (in *Inbox) Take() (queue []Queued, closed error) {
 	defer in.mu.Unlock()
 
 	queue = in.queue
+	if len(queue) > 0 {
+		in.taken = len(queue)
+	}
+
 	in.queue = nil
 	in.bytes = 0
 	in.leased = 0

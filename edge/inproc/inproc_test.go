@@ -99,3 +99,19 @@ func TestProducerStoresAndDeduplicates(t *testing.T) {
 		t.Errorf("topic has %d entries, want 1", entries)
 	}
 }
+
+func TestInboxAllocatesOnceForEachQueueOfASteadyLoad(t *testing.T) {
+	inbox := inproc.NewInbox(1<<20, make(chan struct{}, 1))
+	allocations := testing.AllocsPerRun(100, func() {
+		for range 1000 {
+			inbox.Deliver(edge.Delivery{})
+		}
+
+		if queue, _ := inbox.Take(); len(queue) != 1000 {
+			t.Fatalf("took %d deliveries, want 1000", len(queue))
+		}
+	})
+	if allocations > 1 {
+		t.Errorf("%v allocations for each queue, want 1", allocations)
+	}
+}
