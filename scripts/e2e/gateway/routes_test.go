@@ -75,6 +75,20 @@ func (r modelRoute) selects(name string) bool {
 	return filter.Match(r.filter, name) && (r.except == "" || !filter.Match(r.except, name))
 }
 
+// exceptions returns the route's except list. A route for all names leaves out the markers of drawRoutes, because it
+// would otherwise cover that of the other target.
+func (r modelRoute) exceptions() (all []string) {
+	if r.except != "" {
+		all = append(all, r.except)
+	}
+
+	if r.filter == "#" {
+		all = append(all, "+/only/for/+")
+	}
+
+	return all
+}
+
 type modelMessage struct {
 	name, payload string
 	state         int
@@ -137,7 +151,8 @@ func (m *modelSite) drawRoutes(allTargets bool) []modelRoute {
 			continue
 		}
 
-		// With equal filters, a new target would count as a corrected one and take over the other's backlog.
+		// A new target whose filters cover those of a removed one counts as a corrected to, and continues where that
+		// one has stopped. The model does not know that position, so each target gets a marker filter of its own.
 		routes = append(routes, modelRoute{filter: "+/only/for/" + target, target: target})
 		for _, i := range m.rng.Perm(len(filters))[:n] {
 			r := modelRoute{filter: filters[i], target: target, high: m.priorities && m.rng.IntN(3) == 0}
@@ -171,8 +186,8 @@ func (m *modelSite) configure(routes []modelRoute) {
 			}
 
 			text += fmt.Sprintf("{name: r%d, mqtt: %q, to: %s/%s", i, r.filter, m.cloud.namespace, r.target)
-			if r.except != "" {
-				text += fmt.Sprintf(", except: [%q]", r.except)
+			if except := r.exceptions(); len(except) > 0 {
+				text += fmt.Sprintf(`, except: ["%s"]`, strings.Join(except, `", "`))
 			}
 
 			if r.high {
