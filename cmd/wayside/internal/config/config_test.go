@@ -708,15 +708,13 @@ func TestAdvertisedAddressGetsAPort(t *testing.T) {
 }
 
 // A new key needs a decision about its stored state. A name that ends in * covers the keys that start with it.
-func TestGuaranteesCoverEditsOfEveryKey(t *testing.T) {
-	page, err := os.ReadFile("../../../../docs/concepts/delivery-guarantees.md")
+func TestReferenceCoversEditsOfEverySetting(t *testing.T) {
+	page, err := os.ReadFile("../../../../docs/reference/edits.md")
 	if err != nil {
 		t.Fatal(err)
 	}
 
-	_, tables, _ := strings.Cut(string(page), "\n## Edits")
-	tables, _, _ = strings.Cut(tables, "\n## ")
-	names := append(strings.Split(tables, "`"), "rules", "edge.id", "uplink.*") // these have tables of their own
+	names := append(strings.Split(string(page), "`"), "rules", "edge.id", "uplink.*") // these have their own tables
 
 	for _, k := range new(Default()).Keys() {
 		covers := func(name string) bool {
@@ -724,7 +722,7 @@ func TestGuaranteesCoverEditsOfEveryKey(t *testing.T) {
 			return name == k.Path || (wildcard && prefix != "" && strings.HasPrefix(k.Path, prefix))
 		}
 		if !slices.ContainsFunc(names, covers) {
-			t.Errorf("docs/concepts/delivery-guarantees.md does not say what an edit of %s does", k.Path)
+			t.Errorf("docs/reference/edits.md does not say what an edit of %s does", k.Path)
 		}
 	}
 }
