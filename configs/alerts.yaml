@@ -9,7 +9,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} is unreachable"
-          description: The broker, the device or the link is down. If it is the link, the device keeps storing messages.
+          description: The broker, the gateway or the link is down. If it is the link, the gateway keeps storing messages.
       - alert: WaysideRefusesPublishers
         expr: wayside_ready == 0
         for: 2m
@@ -51,7 +51,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The disk of {{ $labels.instance }} will be full before storage.quota is used"
-          description: Free disk space, or the device can buffer less data than planned.
+          description: Free disk space, or the gateway can buffer less data than planned.
       - alert: WaysideDataAtRisk
         expr: wayside_disk_warnings > 0 or wayside_store_recovery_notes > 0
         for: 5m
@@ -134,7 +134,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "MQTT clients of {{ $labels.instance }} keep disconnecting each other"
-          description: Two devices probably share a client ID. The log names the ID and both addresses.
+          description: Two clients probably share a client ID. The log names the ID and both addresses.
       - alert: WaysideKafkaRecordsLost
         expr: increase(wayside_kafka_dropped_batches_total[1h]) > 0 or increase(wayside_kafka_expired_records_total[1h]) > 0
         labels: {severity: critical}
@@ -161,7 +161,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has an untrusted clock"
-          description: Forwarding stops while the clock is known to be wrong. Give the device access to a time server.
+          description: Forwarding stops while the clock is known to be wrong. Give the gateway access to a time server.
       - alert: WaysideCertificateExpiring
         expr: wayside_certificate_expiry_timestamp_seconds - time() < 14 * 86400
         labels: {severity: warning}

@@ -1,7 +1,8 @@
 # The configuration in the container image. WAYSIDE_* environment variables override it; see docs/guides/container.md.
 #
-# A published port reaches only a listener on the container's network address. Authentication is off, so publish the
-# ports on 127.0.0.1 or a trusted network and set listen.trusted_network, or set auth.enabled.
+# The listeners bind to all addresses, because a published port cannot reach the container's loopback address.
+# Authentication is off. Either set auth.enabled, or publish the ports only on 127.0.0.1 or a trusted network and set
+# listen.trusted_network.
 
 storage:
   path: /var/lib/wayside

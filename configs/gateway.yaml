@@ -1,7 +1,7 @@
 # A Raspberry Pi with an SD card that buffers sensor data for days and forwards it to the cloud with TLS and a token.
 
 edge:
-  # This name appears in cloud topics and producer names. It must be unique per device.
+  # This name appears in cloud topics and producer names. It must be unique per gateway.
   id: plant-7-gateway
 
 storage:
@@ -52,7 +52,7 @@ uplink:
   # Leave bandwidth for other traffic.
   rate_limit: 100KiB
   routes:
-    # Forward the MQTT messages below tele/. The key of each is its MQTT topic.
+    # Forward the MQTT messages below tele/. In the cloud, the MQTT topic is the message key.
     - mqtt: "tele/#"
       to: plant/{edge}/mqtt
       compression: zstd
@@ -70,6 +70,6 @@ uplink:
       subscription: panel
   downlinks:
     # Settings for all gateways. Messages published during an outage arrive afterwards.
-    # One with the key settings/pump-7 reaches the subscribers of that MQTT topic.
+    # The message key, such as settings/pump-7, names the MQTT topic to deliver to.
     - from: plant/common/settings
       mqtt: "settings/#"

@@ -16,7 +16,7 @@ listen:
 uplink:
   url: pulsar://127.0.0.1:7650
   routes:
-    # This includes the topic mqtt, which stores what MQTT clients publish.
+    # This includes the topic mqtt, which stores the messages of MQTT clients.
     - from: public/default/*
       to: public/default/{edge}-{topic}
       compression: zstd
