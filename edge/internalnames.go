@@ -36,14 +36,17 @@ var (
 	copierName = regexp.MustCompile(`wayside\.copy[.:][^\s"]*[^\s"):;,.]`)
 )
 
-// queueDescription precedes the filters of a queue in text for users.
-const queueDescription = "the uplink queue of "
+// In text for users, these precede the current filters of a queue, and the filter in its name.
+const (
+	queueDescription = "the uplink queue of "
+	queueOrigin      = "the uplink queue created for "
+)
 
 // HideInternalNames replaces the names under which MQTT routes store messages with a description, in text for users. It
 // names a queue by the filter that it was created for; see QueueFilters for the current ones. A suggested command keeps
 // the names that it needs.
 func HideInternalNames(text string) string {
-	text = queuePrefix.ReplaceAllLiteralString(text, queueDescription)
+	text = queuePrefix.ReplaceAllLiteralString(text, queueOrigin)
 
 	end := strings.Index(text, "wayside subscriptions ")
 	if end < 0 {

@@ -17,7 +17,7 @@ func TestTextForUsersHasNoInternalNames(t *testing.T) {
 	for text, want := range map[string]string{
 		"route://a/b/mqtt/old/# is full.":             "the uplink queue of home/#, shed/# is full.",
 		"read route://a/b/mqtt/old/# (high): damaged": "read the uplink queue of +/alarm: damaged",
-		"route://a/b/mqtt/living room/#":              "the uplink queue of living room/#",
+		"route://a/b/mqtt/living room/#":              "the uplink queue created for living room/#",
 		`subscription "wayside.copy.home/#" lags`:     `subscription "(mqtt routes)" lags`,
 		"wayside.copy:3":                              "(mqtt routes)",
 		"persistent://a/b/mqtt--home":                 "persistent://a/b/mqtt--home",

@@ -92,6 +92,8 @@ type Options struct {
 	Registry *clients.Registry
 	// Sections supplies the optional parts of the status. It is called concurrently.
 	Sections func() console.Sections
+	// HideInternalNames names the queues of MQTT routes in text for users. It is called concurrently.
+	HideInternalNames func(text string) string
 	// History supplies the history, and the forecast and recent rates of the status. It may be nil.
 	History *history.Recorder
 	// ResidentMemory returns the resident and the anonymous bytes of the process. It may be nil.
@@ -124,6 +126,7 @@ func DefaultOptions() Options {
 		Clock:                time.Now,
 		Clients:              func() int { return -1 },
 		Sections:             func() console.Sections { return console.Sections{} },
+		HideInternalNames:    edge.HideInternalNames,
 		Cluster:              "standalone",
 		Version:              "unknown",
 		PulsarPort:           6650,

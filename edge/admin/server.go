@@ -151,6 +151,8 @@ func (s *Server) registerRoutes() {
 		Clients:        o.Clients,
 		Sections:       o.Sections,
 		Registry:       o.Registry,
+
+		HideInternalNames: o.HideInternalNames,
 	})
 	tenancy.Register(rt, s.backend, o.IgnoreUnsupportedPolicies)
 	topics.Register(rt, s.backend)

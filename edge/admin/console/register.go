@@ -28,6 +28,8 @@ type Options struct {
 	Clients  func() int // returns the number of Pulsar connections, or -1 if it is unknown
 	Sections func() Sections
 
+	HideInternalNames func(text string) string // names the queues of MQTT routes in text for users
+
 	Activity *activity.Tracker // the source of sparklines, last values and keys
 	// Progress reports on those of the topics that are forwarded. It may be nil.
 	Progress func([]edge.TopicName) map[edge.TopicName]api.Progress

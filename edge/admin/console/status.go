@@ -201,7 +201,7 @@ func (s *service) status() Status {
 		UptimeSeconds: int64(time.Since(s.started) / time.Second),
 		Report:        s.opts.Health(),
 		Topics:        s.topicTotals(stats),
-		Disk:          diskStatus(stats.Store),
+		Disk:          s.diskStatus(stats.Store),
 		Memory:        s.memoryStatus(),
 	}
 	status.Clients = s.opts.Registry.Summary()
@@ -269,7 +269,7 @@ func (s *service) topicTotals(stats broker.Stats) TopicTotals {
 	return sum
 }
 
-func diskStatus(store edge.StoreStats) DiskStatus {
+func (s *service) diskStatus(store edge.StoreStats) DiskStatus {
 	d := DiskStatus{
 		LiveBytes:     store.BacklogBytes,
 		Quota:         store.Quota,
@@ -283,11 +283,11 @@ func diskStatus(store edge.StoreStats) DiskStatus {
 		LostByTopic:  []edge.TopicLoss{},
 	}
 	for _, note := range store.RecoveryNotes {
-		d.RecoveryNotes = append(d.RecoveryNotes, edge.HideInternalNames(note))
+		d.RecoveryNotes = append(d.RecoveryNotes, s.opts.HideInternalNames(note))
 	}
 
 	for _, loss := range store.Damage.Topics {
-		loss.Topic = edge.HideInternalNames(loss.Topic)
+		loss.Topic = s.opts.HideInternalNames(loss.Topic)
 		d.LostByTopic = append(d.LostByTopic, loss)
 	}
 

@@ -102,6 +102,7 @@ func (s *server) startAdmin(pulsarServer *pulsar.Server) {
 	})
 	o.Backup = s.backUp
 	o.Health = s.health
+	o.HideInternalNames = s.hideInternalNames
 	o.History = s.history
 	o.ResidentMemory = host.ResidentMemory
 	o.Tap = &s.tap

@@ -15,6 +15,7 @@ import (
 	"wayside/edge"
 	"wayside/edge/admin/health"
 	"wayside/edge/units"
+	"wayside/uplink"
 )
 
 // maxStoreFindings bounds the lines that doctor prints for a damaged store.
@@ -44,9 +45,10 @@ func (d *doctor) checkStore(ctx context.Context) {
 		return
 	}
 
+	filters := uplink.StoredQueueFilters(i.Value)
 	if size := dir.Size(); size > maxVerifiedStore {
 		for _, f := range i.Repairable() {
-			d.report(Fail, "store", f.Problem+": "+edge.HideInternalNames(f.Subject), f.Advice)
+			d.report(Fail, "store", f.Problem+": "+filters.HideInternalNames(f.Subject), f.Advice)
 		}
 
 		_ = i.Close() // nothing was written
@@ -60,7 +62,7 @@ func (d *doctor) checkStore(ctx context.Context) {
 	sum, err := i.Check(func(f fsck.Finding) {
 		if !f.Note && shown < maxStoreFindings {
 			shown++
-			d.report(Fail, "store", f.Problem+": "+edge.HideInternalNames(f.Subject), f.Advice)
+			d.report(Fail, "store", f.Problem+": "+filters.HideInternalNames(f.Subject), f.Advice)
 		}
 	})
 	switch err = errors.Join(err, i.Close()); {

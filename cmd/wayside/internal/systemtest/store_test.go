@@ -12,6 +12,7 @@ import (
 	"wayside/cmd/wayside/internal/cmdtest"
 	"wayside/cmd/wayside/internal/command/store"
 	"wayside/cmd/wayside/internal/exit"
+	"wayside/edge/admin/console"
 )
 
 // populatedDataDir is the data directory of a stopped broker with some messages.
@@ -156,6 +157,60 @@ func TestStoreCommandsRunByRootPreserveTheOwner(t *testing.T) {
 			if st.Uid != want {
 				t.Errorf("after %s, %s belongs to user %d, want %d", command, filepath.Base(path), st.Uid, want)
 			}
+		}
+	}
+}
+
+func TestDamageReportsNameAQueueByItsCurrentFilter(t *testing.T) {
+	t.Parallel()
+	const payload = "a reading that will be damaged"
+	const queue = "the uplink queue of home/#"
+	dir := filepath.Join(t.TempDir(), "data")
+	serveRoute := func(filter, cloudURL string) *testBroker {
+		return serve(t, dir, setFlags(smallSegments, "listen.mqtt="+anyPort, "edge.id=pump-7", "uplink.url="+cloudURL,
+			`uplink.routes=[{mqtt: "`+filter+`", to: out}]`)...)
+	}
+
+	// The queue is created for one filter, and keeps its backlog through an edit.
+	const offline = "pulsar://127.0.0.1:1"
+	b := serveRoute("home/door", offline)
+	run(t, "", "produce", "mqtt:home/door", "-m", payload, "--url", b.url).want(t, exit.OK, anything, anything)
+	cmdtest.Eventually(t, "the journal has the reading and its copy in the queue", func() bool {
+		journal, err := os.ReadFile(filepath.Join(dir, "journal-000001.seg"))
+		return err == nil && bytes.Count(journal, []byte(payload)) >= 2
+	})
+	b.stop()
+	serveRoute("home/#", offline).stop()
+
+	for _, files := range []string{"wayside-*.db", "journal-*.seg"} {
+		editFiles(t, dir, files, func(data []byte) []byte {
+			return bytes.ReplaceAll(data, []byte(payload), bytes.ToUpper([]byte(payload)))
+		})
+	}
+
+	reports := map[string]string{
+		"store check":  run(t, "", "store", "check", dir).stdout,
+		"store repair": run(t, "", "store", "repair", crashImage(t, dir)).stdout,
+		"doctor":       run(t, "", "doctor", "--data", dir).stdout,
+	}
+
+	cloud := serve(t, filepath.Join(t.TempDir(), "cloud"), "--set", smallSegments)
+	defer cloud.stop()
+
+	b = serveRoute("home/#", cloud.url)
+	defer b.stop()
+
+	cmdtest.Eventually(t, "the status names the queue", func() bool {
+		var status struct{ Disk console.DiskStatus }
+		b.getJSON(console.StatusPath, &status)
+		reports["status"] = string(marshal(t, status.Disk.LostByTopic))
+
+		return strings.Contains(reports["status"], "the uplink queue")
+	})
+
+	for name, report := range reports {
+		if !strings.Contains(report, queue) || strings.Contains(report, "home/door") {
+			t.Errorf("%s does not name %s:\n%s", name, queue, report)
 		}
 	}
 }

@@ -44,6 +44,25 @@ func inspect(path, alternative string) (host.DataDir, *fsck.Inspection, error) {
 	return d, i, nil
 }
 
+// readQueueFilters returns the filters of the queues in a data directory, or nil if it is unreadable.
+func readQueueFilters(path string) edge.QueueFilters {
+	i, err := fsck.Inspect(path)
+	if err != nil {
+		return nil
+	}
+
+	filters := uplink.StoredQueueFilters(i.Value)
+	_ = i.Close() // nothing was written
+
+	return filters
+}
+
+// describeFinding formats a finding as one line, which names a queue by its current filters.
+func describeFinding(f fsck.Finding, filters edge.QueueFilters) string {
+	f.Subject = filters.HideInternalNames(f.Subject)
+	return f.String()
+}
+
 // Report is the output of store stat --json.
 type Report struct {
 	Path          string        `json:"path"`
@@ -136,7 +155,7 @@ func newReport(path string, s fsck.Summary, n int, filters edge.QueueFilters) *R
 		Largest:       []topicReport{},
 	}
 	for _, f := range s.Findings {
-		r.RecoveryNotes = append(r.RecoveryNotes, f.String())
+		r.RecoveryNotes = append(r.RecoveryNotes, describeFinding(f, filters))
 	}
 
 	for _, t := range s.Topics {
@@ -222,12 +241,13 @@ func checkCommand(env *command.Env) *cobra.Command {
 			return err
 		}
 
+		filters := uplink.StoredQueueFilters(i.Value)
 		findings := []string{}
 		sum, err := i.Check(func(f fsck.Finding) {
 			if *asJSON {
-				findings = append(findings, f.String())
+				findings = append(findings, describeFinding(f, filters))
 			} else {
-				fmt.Fprintln(env.Stdout, tty.Escape(f.String()))
+				fmt.Fprintln(env.Stdout, tty.Escape(describeFinding(f, filters)))
 			}
 		})
 		if err = errors.Join(err, i.Close()); err != nil {
@@ -277,25 +297,26 @@ func repairCommand(env *command.Env) *cobra.Command {
 			})
 			bar.Stop()
 
+			filters := readQueueFilters(d.Path)
 			for _, r := range out.Notes {
-				fmt.Fprintln(env.Stdout, tty.Escape(edge.HideInternalNames(r)))
+				fmt.Fprintln(env.Stdout, tty.Escape(filters.HideInternalNames(r)))
 			}
 
 			if err != nil {
 				return d.StoreError("cannot repair the data directory", err)
 			}
 
-			return printRepairResult(env.Stdout, d.Path, &out)
+			return printRepairResult(env.Stdout, d.Path, &out, filters)
 		},
 	}
 }
 
 // printRepairResult prints the outcome of a repair. Only repairable findings that remain are an
 // error; unrecoverable data is not.
-func printRepairResult(w io.Writer, path string, out *boltstore.RepairReport) error {
+func printRepairResult(w io.Writer, path string, out *boltstore.RepairReport, filters edge.QueueFilters) error {
 	repairable := 0
 	for _, f := range out.Remaining {
-		fmt.Fprintln(w, "lost:", tty.Escape(f.String()))
+		fmt.Fprintln(w, "lost:", tty.Escape(describeFinding(f, filters)))
 		if f.Repairable && !out.Postponed {
 			repairable++
 		}
