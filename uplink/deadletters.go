@@ -188,12 +188,18 @@ func (u *Uplink) frameOfDeadLetter(ctx context.Context, e *dlq.Entry) (*remote.F
 	}
 
 	f.Schema = schema.remote()
-	if r == nil {
-		return f, nil
+
+	prefix := e.Info["key_prefix"]
+	if r != nil {
+		prefix = r.CloudKeyPrefix
 	}
 
 	if key := header.GetPartitionKey(); takesKeyPrefix(len(key), header.GetPartitionKeyB64Encoded(), schema) {
-		header.PartitionKey = new(r.CloudKeyPrefix + key)
+		header.PartitionKey = new(prefix + key)
+	}
+
+	if r == nil {
+		return f, nil
 	}
 
 	return f, u.compress(f, r.Compression, false)

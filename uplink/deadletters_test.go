@@ -369,3 +369,21 @@ func TestLargeCompressedDeadLetterIsRetriedIntact(t *testing.T) {
 		t.Errorf("the cloud has %d bytes with the header %v", len(got.payload), frames[0].meta)
 	}
 }
+
+func TestDeadLetterOfARemovedRouteKeepsItsKeyPrefix(t *testing.T) {
+	t.Parallel()
+	fx := newFixture(t, func(o *Options) { o.Routes[0].KeyPrefix = "{edge}/" })
+	allow := createDeadLetters(t, fx)
+	allow()
+	fx.edit(false)
+
+	id := idsOf(fx.list(api.DeadLetterQuery{}))[0]
+	if _, _, err := fx.up.RetryDeadLetter(fx.context(), "", id); err != nil {
+		t.Fatal(err)
+	}
+
+	frames := fx.cloud.frames(t, "out-a", 8)
+	if key := frames[len(frames)-1].messages[0].key; key != "edge-1/k2" {
+		t.Errorf("the retried message has the key %q, want edge-1/k2", key)
+	}
+}

@@ -180,6 +180,10 @@ func (s *source) describe(d *deadLetter, source edge.TopicName, entry edge.Posit
 	d.addProperty("index", strconv.FormatUint(d.first, 10))
 	d.addProperty("messages", strconv.FormatUint(d.last-d.first+1, 10))
 	d.addProperty("route", s.route.Name)
+	if prefix := s.route.CloudKeyPrefix; prefix != "" { // for a retry after the route is removed
+		d.addProperty("key_prefix", prefix)
+	}
+
 	if name := s.route.MQTTTopic(s.name, d.Header.GetPartitionKey()); name != "" {
 		d.addProperty("mqtt", name)
 	}
