@@ -326,8 +326,9 @@ func (f *forwarder) rest() (busy bool) {
 	return false
 }
 
-// recordDoubtWhenDue saves which sends are in doubt once a backlog has waited for Options.RecordDoubtAfter, and returns
-// when that is, or zero. A start after a crash would otherwise have to assume that the whole backlog was sent.
+// recordDoubtWhenDue saves which sends are in doubt once the cloud has failed or a backlog has waited for
+// Options.RecordDoubtAfter, and returns when that is, or zero. A start after a crash would otherwise have to assume
+// that the whole backlog was sent.
 func (f *forwarder) recordDoubtWhenDue() time.Time {
 	if f.progress.Exact || !f.source.attached() {
 		return time.Time{}
@@ -337,7 +338,8 @@ func (f *forwarder) recordDoubtWhenDue() time.Time {
 		f.waitingSince = time.Now()
 	}
 
-	if due := f.waitingSince.Add(f.link.opts.RecordDoubtAfter); time.Now().Before(due) {
+	isOutage := f.reporter.state() == api.BackingOff
+	if due := f.waitingSince.Add(f.link.opts.RecordDoubtAfter); !isOutage && time.Now().Before(due) {
 		return due
 	}
 

@@ -13,6 +13,7 @@ import (
 	"wayside/edge/catalog"
 	"wayside/edge/edgetest"
 	"wayside/uplink/api"
+	"wayside/uplink/internal/progress"
 	"wayside/uplink/internal/route"
 	"wayside/wire/pulsarpb"
 )
@@ -313,4 +314,34 @@ func TestExpiredFirstMessageOfAnOutageIsNotForwarded(t *testing.T) {
 	fx.setOutage(false)
 	fx.expectRange("out-a", 1, 2)
 	fx.awaitAccounted("out-a", 2)
+}
+
+func TestMessagesOfAnOutageAreNotUnsureAfterAPowerCut(t *testing.T) {
+	t.Parallel()
+	fx := newFixture(t, func(o *Options) {
+		patient(o)
+		o.RecordDoubtAfter = time.Hour
+	})
+	fx.publish("in-a", 0, 3)
+	fx.awaitDrained("in-a")
+	fx.setOutage(true)
+	fx.status("in-a", func(s TopicStatus) bool { return s.Reconnects > 0 })
+	fx.publish("in-a", 3, 9)
+	fx.eventually("the cursor to record that nothing is in doubt", func() bool {
+		cursors, _ := fx.store.Cursors(mustName(t, "in-a"))
+		state, _ := progress.Decode(cursors["wayside.uplink.in-any"].Attachment)
+		return state.Exact && state.Next == 3
+	})
+
+	fx.store.Fail(errors.New("power cut"))
+	fx.restartWithoutReceipts(fx.up.opts, nil)
+	fx.status("in-a", inState(api.BackingOff))
+	if err := fx.topic("in-a").Subscriptions().SkipAll(t.Context(), "wayside.uplink.in-any"); err != nil {
+		t.Fatal(err)
+	}
+
+	fx.setOutage(false)
+	if records := fx.awaitAccounted("out-a", 9); records[0].Unsure != 0 {
+		t.Errorf("got %+v, want no unsure messages", records)
+	}
 }

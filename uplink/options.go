@@ -104,6 +104,7 @@ type Options struct {
 	// ChunkTimeout is how long to wait for the remaining chunks of a message.
 	ChunkTimeout time.Duration
 	// RecordDoubtAfter is how long a backlog waits before its cursor records that nothing more of it was sent.
+	// In an outage, it does so at once.
 	RecordDoubtAfter time.Duration
 	// GrowthInterval is the time over which a backlog must grow, although the link is up, before health reports that.
 	GrowthInterval time.Duration
