@@ -323,13 +323,14 @@ func (r *batchBuilder) addMessages(d *edge.Delivery, header *wire.Message) (whol
 
 	isCopierBatch := r.isCopierBatch(e)
 	if isCopierBatch {
-		m.entry = new(*e) // it gets the times of each message in turn
+		m.entry = new(*e)       // it gets the times of each message in turn
+		m.header = new(*header) // and this its producer name
 	}
 
 	for it.Next() {
 		m.SingleMessage = it.Message
 		if isCopierBatch {
-			copier.RestoreTimes(&m.entry.Meta, &m.SingleMessage)
+			m.header.ProducerName = copier.RestoreMessage(&m.entry.Meta, &m.SingleMessage, header.ProducerName)
 		}
 
 		index := m.index()

@@ -3,6 +3,8 @@ package copier
 import (
 	"bytes"
 	"fmt"
+	"strconv"
+	"strings"
 	"time"
 
 	"wayside/edge"
@@ -21,13 +23,20 @@ const (
 	batchMemory = batchBytes*5/4 + MaxBatchedBytes
 	// clockRounding is how much the time of the boot can differ between two entries without a clock step, in ms.
 	clockRounding = 1
+
+	// resultProperty is the last property of a rule's result in a batch. It holds the receive time, the publish time
+	// relative to that, the event time and the producer name, separated by spaces.
+	resultProperty = "wayside.result"
+	// resultPropertyBytes bounds its encoded size without the producer name.
+	resultPropertyBytes = 80
 )
 
 // batch collects copies that become one compressed entry. docs/internals/on-disk-format.md describes that entry.
 type batch struct {
 	first    edge.Message
 	last     edge.EntryMetadata
-	producer string // the producer name in the originals
+	producer string // the producer name in the originals that are not results of rules, or ""
+	copies   int    // the number of entries added
 	messages int32
 	payload  []byte
 
@@ -42,10 +51,25 @@ func isBatchable(m *edge.Message, header *wire.Message) bool {
 	meta := &m.Meta
 	isDatedByBroker := meta.PublishTime > 0 && meta.PublishTime == meta.ReceiveTime && header.EventTime == 0
 	isOneMessage := !header.Batch && !header.IsChunk()
+	isReading := isDatedByBroker && isOneMessage && len(header.ProducerName) > 0
 	isPlain := header.Compression == pulsarpb.CompressionType_NONE && header.EncryptionKeys == 0 && meta.Schema == nil
 	needsOwnHeader := meta.DeliverAt != 0 || header.HasReplicateTo || header.HasReplicatedFrom
 
-	return len(m.Data) <= MaxBatchedBytes && isDatedByBroker && isOneMessage && isPlain && !needsOwnHeader
+	return batchedSize(m) <= MaxBatchedBytes && (isReading || holdsResults(m)) && isPlain && !needsOwnHeader
+}
+
+// holdsResults reports whether a rule has published the original of a copy.
+func holdsResults(m *edge.Message) bool {
+	return m.Meta.Batch && strings.HasPrefix(m.Meta.Producer, edge.RuleProducerPrefix)
+}
+
+// batchedSize bounds the bytes that a copy adds to the payload of a batch.
+func batchedSize(m *edge.Message) int {
+	if holdsResults(m) {
+		return len(m.Data) + int(m.Meta.Messages)*(resultPropertyBytes+len(m.Meta.Producer))
+	}
+
+	return len(m.Data)
 }
 
 // bootTime returns when the machine booted according to the wall clock at the receipt of an entry, in Unix ms.
@@ -56,9 +80,10 @@ func (b *batch) accepts(m *edge.Message, header *wire.Message, span time.Duratio
 	first := &b.first.Meta
 	step := bootTime(&m.Meta) - bootTime(first)
 
-	hasSameOrigin := string(header.ProducerName) == b.producer && m.Meta.Run == first.Run
+	keepsProducer := holdsResults(m) || b.producer == "" || string(header.ProducerName) == b.producer
+	hasSameOrigin := keepsProducer && m.Meta.Run == first.Run
 	hasSameClock := m.Meta.Boot == first.Boot && max(step, -step) <= clockRounding
-	fits := len(b.payload)+len(m.Data) <= batchBytes && m.Meta.ReceiveTime-first.ReceiveTime < span.Milliseconds()
+	fits := len(b.payload)+batchedSize(m) <= batchBytes && m.Meta.ReceiveTime-first.ReceiveTime < span.Milliseconds()
 
 	return hasSameOrigin && hasSameClock && fits
 }
@@ -66,25 +91,56 @@ func (b *batch) accepts(m *edge.Message, header *wire.Message, span time.Duratio
 // add adds a batchable copy, whose compressed size is estimated as expected bytes. It keeps no reference to the
 // arguments.
 func (b *batch) add(m *edge.Message, header *wire.Message, expected int64) {
-	if b.messages == 0 {
+	if b.copies == 0 {
 		b.first = *m
 		b.first.Data = bytes.Clone(m.Data)
-		b.producer = string(header.ProducerName)
 	}
 
-	single, _ := header.AsSingle() // an entry of MaxBatchedBytes cannot have too many properties
-	single.EventTime = m.Meta.PublishTime
-	b.payload = single.AppendTo(b.payload)
+	if holdsResults(m) {
+		b.addResults(&m.Meta, header)
+	} else {
+		b.addReading(&m.Meta, header)
+	}
 
 	b.last = m.Meta
-	b.messages++
+	b.copies++
+	b.messages += m.Meta.Messages
 	b.singleBytes += int64(len(m.Data))
 	b.expectedBytes += expected
 }
 
+// addReading adds a message whose only time is that of its receipt. That becomes its event time.
+func (b *batch) addReading(meta *edge.EntryMetadata, header *wire.Message) {
+	if b.producer == "" {
+		b.producer = string(header.ProducerName)
+	}
+
+	single, _ := header.AsSingle() // an entry of MaxBatchedBytes cannot have too many properties
+	single.EventTime = meta.PublishTime
+	b.payload = single.AppendTo(b.payload)
+}
+
+// addResults adds the messages of a rule's entry. Each gets the resultProperty and no event time, which tells it from
+// a reading whatever properties that has.
+func (b *batch) addResults(meta *edge.EntryMetadata, header *wire.Message) {
+	var reader wire.BatchReader
+	defer reader.Close()
+
+	it, _ := reader.Iterate(header, MaxBatchedBytes) // copyOf has decoded the entry before
+	for it.Next() {
+		single := it.Message
+		value := fmt.Appendf(nil, "%d %d %d %s",
+			meta.ReceiveTime, meta.PublishTime-meta.ReceiveTime, single.EventTime, header.ProducerName)
+
+		single.Properties = append(single.Properties, wire.Property{Key: []byte(resultProperty), Value: value})
+		single.EventTime = 0
+		b.payload = single.AppendTo(b.payload)
+	}
+}
+
 // entry returns the batch as one entry. A single copy stays as it is.
 func (b *batch) entry(newEncoder func() (*wire.ZstdEncoder, error)) (edge.Message, error) {
-	if b.messages == 1 {
+	if b.copies == 1 {
 		return b.first, nil
 	}
 
@@ -115,11 +171,38 @@ func (b *batch) entry(newEncoder func() (*wire.ZstdEncoder, error)) (edge.Messag
 // IsBatch reports whether an entry of a queue holds the copies of several entries of the source.
 func IsBatch(meta *edge.EntryMetadata) bool { return meta.HighestSequenceID > meta.SequenceID }
 
-// RestoreTimes undoes what a batch does to the times of its message m. It removes the event time of m, and gives
-// meta, which must be a copy of the batch's metadata, the publish and receive times of the original.
-func RestoreTimes(meta *edge.EntryMetadata, m *wire.SingleMessage) {
-	meta.ReceiveMono = m.EventTime - bootTime(meta)
-	meta.ReceiveTime = m.EventTime
-	meta.PublishTime = m.EventTime
+// RestoreMessage undoes what a batch does to its message m. It gives meta, which must be a copy of the batch's
+// metadata, the publish and receive times of the original. It returns the original's producer name, which is
+// batchProducer or points into m.
+func RestoreMessage(meta *edge.EntryMetadata, m *wire.SingleMessage, batchProducer []byte) (producer []byte) {
+	received := m.EventTime
+	published := received
+	producer = batchProducer
 	m.EventTime = 0
+
+	last := len(m.Properties) - 1
+	if isResult := received == 0 && last >= 0; isResult {
+		rest := m.Properties[last].Value
+		m.Properties = m.Properties[:last]
+
+		received = cutNumber(&rest)
+		published = received + cutNumber(&rest)
+		m.EventTime = cutNumber(&rest)
+		producer = rest
+	}
+
+	meta.ReceiveMono = received - bootTime(meta)
+	meta.ReceiveTime = received
+	meta.PublishTime = published
+
+	return producer
+}
+
+// cutNumber removes the first field from the value of a resultProperty, and returns it.
+func cutNumber(value *[]byte) int64 {
+	field, rest, _ := bytes.Cut(*value, []byte(" "))
+	*value = rest
+	n, _ := strconv.ParseInt(string(field), 10, 64) // the store's checksums rule out damage
+
+	return n
 }

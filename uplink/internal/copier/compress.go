@@ -81,7 +81,7 @@ func (w *writer) store(e *edge.Entry, m edge.Message, mayBatch bool) error {
 	}
 
 	w.open.add(&m, &header, expected)
-	w.countBatched(1, expected)
+	w.countBatched(int64(m.Meta.Messages), expected)
 
 	return nil
 }

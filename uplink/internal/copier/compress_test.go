@@ -64,7 +64,7 @@ func TestCompressedBatchKeepsTheKeyAndTimeOfEachMessage(t *testing.T) {
 
 		fx.must(fx.unpacker.Unpack(e.Data, maxUncompressed, func(m wire.SingleMessage) error {
 			meta := e.Meta
-			RestoreTimes(&meta, &m)
+			RestoreMessage(&meta, &m, nil)
 			got = append(got,
 				fmt.Sprintln(string(m.Key), meta.PublishTime, meta.ReceiveTime, meta.ReceiveMono, m.EventTime))
 

@@ -30,9 +30,9 @@
 //  1. A batch is opened only while the backlog exceeds [Compression.Above].
 //  2. Its sequence IDs are those of its first and last copy. A crash moves the boundaries of batches, so a batch never
 //     includes a copy that the queue may have already.
-//  3. Each message keeps its own time; see [RestoreTimes]. A new boot or a clock step ends the batch.
-//  4. It holds only small, plain messages that the broker has dated, from one producer and run. Any other entry ends
-//     the batch and is copied as it is. So is an entry that is reread or restored.
+//  3. Each message keeps its own time; see [RestoreMessage]. A new boot or a clock step ends the batch.
+//  4. It holds only small, plain messages of one run: those of one producer that the broker has dated, and the results
+//     of rules. Any other entry ends the batch and is copied as it is. So is an entry that is reread or restored.
 //  5. The open batch is only in memory, so the cursor stays before it, and it counts as backlog. It is closed when
 //     it is full or old, when the backlog or the pass ends, on [Copier.Flush], and when the source nears a quota.
 package copier

@@ -308,7 +308,7 @@ func (w *writer) copyAll(ctx context.Context, consumer *topic.Consumer, deliveri
 			}
 
 			// The entries before a new batch need not wait for it.
-			if opensBatch := w.open != nil && w.open.messages == 1; opensBatch && last != nil {
+			if opensBatch := w.open != nil && w.open.copies == 1; opensBatch && last != nil {
 				w.steps = append(w.steps, step{last.Position, last.LastIndex() + 1, w.published})
 			}
 		}
