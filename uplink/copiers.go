@@ -550,6 +550,20 @@ func copierEffects(b *broker.Broker, former []copier.Plan, t *route.Table) (effe
 	return effects
 }
 
+// unselectedEffects describes the routes with From in t that continue where an MQTT route ends, and so skip the stored
+// messages that it has not selected. former are the plans before the edit.
+func unselectedEffects(former []copier.Plan, t *route.Table) (effects []string) {
+	for _, p := range former {
+		filters := p.Last().Filters
+		if p.Active() && t.SendsQueuesOf(&p) && !filters.Covers(copier.Filter{Match: "#"}) {
+			effects = append(effects, fmt.Sprintf("the route that replaces %s does not send the stored messages of "+
+				`other MQTT topics; they are sent if you first reload with mqtt: "#"`, filters))
+		}
+	}
+
+	return effects
+}
+
 // priorityEffects describes the filters of t whose new messages can overtake their own backlog, because they go to
 // another queue. former are the plans before the edit. It blocks on the store.
 func priorityEffects(ctx context.Context, b *broker.Broker, former []copier.Plan, t *route.Table) (effects []string) {

@@ -10,6 +10,8 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/broker"
+	"wayside/edge/clock"
+	"wayside/edge/inproc"
 	"wayside/edge/topic"
 	"wayside/uplink/internal/local"
 	"wayside/uplink/internal/route"
@@ -139,6 +141,13 @@ func TestCompressedQueueKeepsPropertiesAndCorrectedTimes(t *testing.T) {
 
 	fx.closeBatches() // otherwise the backlog could end before the copier has read the messages
 	fx.setPaused("", false)
+	fx.compareWithPlain(total)
+}
+
+// compareWithPlain checks that the cloud topics "out" and "plain" get the same messages.
+func (fx *mqttFixture) compareWithPlain(total int) {
+	t := fx.t
+	t.Helper()
 
 	batched := 0
 	plain := fx.cloudMessages("plain", total)
@@ -160,6 +169,97 @@ func TestCompressedQueueKeepsPropertiesAndCorrectedTimes(t *testing.T) {
 
 	if batched == 0 {
 		t.Error("no message came from a batch")
+	}
+}
+
+// sendResults stores the numbers in [from, to) as one entry, as a rule does. The even ones have an event time.
+func (fx *mqttFixture) sendResults(from, to int) {
+	fx.t.Helper()
+	name := edge.RuleProducerPrefix + strconv.Itoa(from)
+
+	var payload []byte
+	for n := from; n < to; n++ {
+		single := &pulsarpb.SingleMessageMetadata{PartitionKey: new("result"), SequenceId: new(uint64(n))}
+		if n%2 == 0 {
+			single.EventTime = new(uint64(n))
+			single.Properties = []*pulsarpb.KeyValue{local.Property(edge.ExpiryProperty, "60")}
+		}
+
+		payload, _ = wire.AppendSingle(payload, single, []byte(strconv.Itoa(n)))
+	}
+
+	data, _ := wire.Build(&pulsarpb.MessageMetadata{
+		ProducerName:       new(name),
+		SequenceId:         new(uint64(from)),
+		PublishTime:        new(uint64(readingTime(from) - 3)),
+		NumMessagesInBatch: new(int32(to - from)),
+	}, payload)
+	m, err := inproc.NewMessage(name, data, clock.Timestamp{Wall: readingTime(from), Up: 1000 + 10*int64(from)})
+	if err != nil {
+		fx.t.Fatal(err)
+	}
+
+	o := edge.ProducerOptions{Name: name, System: true}
+	rule, err := inproc.NewProducer(fx.t.Context(), fx.broker, fx.topic("mqtt"), o, local.Peer)
+	if err != nil {
+		fx.t.Fatal(err)
+	}
+	defer rule.Close()
+
+	if _, err := rule.Publish(fx.t.Context(), m); err != nil {
+		fx.t.Fatal(err)
+	}
+}
+
+func TestResultsOfARuleShareABatchWithReadingsAndArriveUnchanged(t *testing.T) {
+	t.Parallel()
+	const total = firstCompressed + 60
+	fx := newMQTTFixture(t,
+		Route{MQTT: "#", To: "out", Provenance: route.ProvenanceFull},
+		Route{MQTT: "+", To: "plain", Provenance: route.ProvenanceFull, Priority: route.PriorityHigh})
+	fx.beginBacklog("a")
+
+	// A single entry of results stays as it is.
+	fx.sendResults(firstCompressed, firstCompressed+3)
+	fx.closeBatches()
+	before := fx.queue("#").SubscriptionStats(QueueSubscription).Backlog
+
+	for n := firstCompressed + 3; n < total; n += 3 {
+		fx.sendResults(n, n+2)
+		fx.sendReadings("a", n+2, n+3)
+	}
+
+	fx.eventually("the copier to read all messages", func() bool {
+		return fx.queue("#").Subscriptions().BacklogMessages(t.Context(), QueueSubscription) == total
+	})
+	fx.closeBatches()
+
+	if added := fx.queue("#").SubscriptionStats(QueueSubscription).Backlog - before; added != 1 {
+		t.Errorf("the readings and results became %d entries, want one batch", added)
+	}
+
+	fx.setPaused("", false)
+	fx.compareWithPlain(total)
+}
+
+func TestBacklogWithoutTheUplinkIncludesTheBatchThatACrashLeftOpen(t *testing.T) {
+	t.Parallel()
+	fx := newMQTTFixture(t, Route{MQTT: "#", To: "out"})
+	fx.beginBacklog("a")
+	if err := fx.up.Close(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+
+	// Like those of an open batch, these readings are only in the source.
+	fx.sendReadings("a", firstCompressed, 350)
+
+	for start := range 2 {
+		cursors, _ := Suspend(fx.broker, fx.up.opts)
+		if got := cursors.Orphaned(t.Context()); len(got) != 1 || got[0].Messages != 350 {
+			t.Errorf("orphaned routes at start %d = %+v, want one with 350 messages", start, got)
+		}
+
+		fx.send(0, "later")
 	}
 }
 

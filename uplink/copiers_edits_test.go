@@ -1,6 +1,7 @@
 package uplink
 
 import (
+	"errors"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -297,4 +298,55 @@ func TestMessagesThatTheOriginalQueuedAfterABackupAreNotRepeated(t *testing.T) {
 	if problems := new(fx.up.Status()).Problems(); len(problems) > 0 {
 		t.Errorf("health reports %v", problems)
 	}
+}
+
+// preview returns the effects of replacing the routes, one on each line.
+func (fx *mqttFixture) preview(routes ...Route) string {
+	fx.t.Helper()
+	o := fx.up.opts
+	o.Routes = fx.complete(routes)
+
+	effects, err := fx.up.Effects(fx.t.Context(), fx.broker, o)
+	if err != nil {
+		fx.t.Fatal(err)
+	}
+
+	return strings.Join(effects, "\n")
+}
+
+func TestPreviewNamesTheTargetOfAQueueWhoseForwarderHasNotStarted(t *testing.T) {
+	t.Parallel()
+	fx := newMQTTFixture(t, Route{MQTT: "a/#", To: "out"})
+	if err := fx.up.Close(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+
+	subs := fx.queue("a/#").Subscriptions()
+	err := errors.Join(subs.DeleteSystem(t.Context(), QueueSubscription), subs.Ensure(t.Context(), QueueSubscription))
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	if got := fx.preview(); !strings.Contains(got, "no longer forwards a/# to public/default/out:") {
+		t.Errorf("the preview is %q, want the target", got)
+	}
+}
+
+func TestPreviewOfASwitchToFromSaysHowToSendUnselectedMessages(t *testing.T) {
+	t.Parallel()
+	const advice = `first reload with mqtt: "#"`
+	from := Route{From: "mqtt", To: "out"}
+	fx := newMQTTFixture(t, Route{MQTT: "a/#", To: "out"})
+	fx.send(0, "a/1", "b/1")
+	if got := fx.preview(from); !strings.Contains(got, advice) {
+		t.Errorf("the preview is %q, want %q", got, advice)
+	}
+
+	fx.reload(Route{MQTT: "#", To: "out"})
+	if got := fx.preview(from); strings.Contains(got, advice) {
+		t.Errorf("the preview is %q although all messages are selected", got)
+	}
+
+	fx.reload(from)
+	fx.expect("out", 2)
 }

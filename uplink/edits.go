@@ -16,7 +16,9 @@ import (
 	"wayside/edge/units"
 	"wayside/uplink/api"
 	"wayside/uplink/internal/binding"
+	"wayside/uplink/internal/copier"
 	"wayside/uplink/internal/dlq"
+	"wayside/uplink/internal/priority"
 	"wayside/uplink/internal/route"
 )
 
@@ -36,7 +38,7 @@ func (u *Uplink) Cursors() *Cursors { return &u.cursors }
 // earlier runs keep their backlog and collect nothing new. It uses only o.Store, o.Logger and o.MaxMessageSize,
 // and blocks on the store.
 func Suspend(b *broker.Broker, o Options) (*Cursors, *DeadLetterQueue) {
-	none := &route.Table{}
+	none := &route.Table{LeftOpen: map[edge.TopicName]copier.Lag{}}
 	c := &Cursors{Broker: b, Logger: o.Logger, Routes: func() *route.Table { return none }}
 	c.Forget = func(edge.TopicName, string) {}
 	c.Unpause = func(ctx context.Context, route string) error { return o.putValue(ctx, pauseKey+route, nil) }
@@ -51,6 +53,10 @@ func Suspend(b *broker.Broker, o Options) (*Cursors, *DeadLetterQueue) {
 	} else {
 		o.Logger.Error("failed to suspend the mqtt routes", "err", err)
 		c.BindAll(context.Background())
+	}
+
+	for _, p := range none.Copiers {
+		none.LeftOpen[p.Queue(priority.Normal)] = p.LeftOpen(context.Background(), b, compressAbove)
 	}
 
 	o.URL = ""
@@ -204,7 +210,22 @@ func (o *Options) downlinkOpened(ctx context.Context, d *route.DownlinkRule, ope
 
 // Effects returns sentences about what o does to the state that earlier configurations have stored in b
 // and o.Store. An empty o.URL means that the uplink is off. It changes nothing, and blocks on the store.
-func Effects(ctx context.Context, b *broker.Broker, o Options) (effects []string, err error) {
+func Effects(ctx context.Context, b *broker.Broker, o Options) ([]string, error) {
+	return describeEdit(ctx, b, o, nil)
+}
+
+// Effects is like the function [Effects], but allows for the lingering messages that u would send first. u may be nil.
+func (u *Uplink) Effects(ctx context.Context, b *broker.Broker, o Options) ([]string, error) {
+	if u == nil {
+		return Effects(ctx, b, o)
+	}
+
+	return describeEdit(ctx, b, o, u.forwarders())
+}
+
+func describeEdit(
+	ctx context.Context, b *broker.Broker, o Options, running []*forwarder,
+) (effects []string, err error) {
 	t := &route.Table{}
 	if o.URL != "" {
 		if t, err = o.routeTable(o.Routes); err != nil {
@@ -224,6 +245,9 @@ func Effects(ctx context.Context, b *broker.Broker, o Options) (effects []string
 
 	_ = copiers.prepare(ctx, t) // the edit itself reports an unreadable source
 	effects = slices.Compact(append(copierEffects(b, copiers.plans, t), priorityEffects(ctx, b, copiers.plans, t)...))
+	effects = append(effects, unselectedEffects(copiers.plans, t)...)
+	leaving := leavingForwarders(running, t)
+
 	// unreadable cursors must not stop an edit, and BindAll reports them
 	changes, _ := binding.Preview(ctx, b, t, binding.CountBacklogs)
 	for _, c := range changes {
@@ -234,7 +258,17 @@ func Effects(ctx context.Context, b *broker.Broker, o Options) (effects []string
 			continue
 		}
 
-		effects = append(effects, describeChange(&c, t.QueueFilters))
+		// The cursor of a queue has no target until its forwarder has started.
+		for _, p := range copiers.plans {
+			if c.From == "" && p.HasQueue(c.Topic) {
+				c.From = p.Last().Target.String()
+			}
+		}
+
+		isLeaving := slices.ContainsFunc(leaving, func(f *forwarder) bool {
+			return f.name == c.Topic && f.route.Name == c.Route
+		})
+		effects = append(effects, describeChange(&c, t.QueueFilters, isLeaving))
 	}
 
 	for _, c := range pauses.inherited(t, changes) {
@@ -259,7 +293,8 @@ func Effects(ctx context.Context, b *broker.Broker, o Options) (effects []string
 	return slices.Concat(effects, dlq.Effects(ctx, b, t), last.downlinkEffects(t)), nil
 }
 
-func describeChange(c *binding.Change, filters edge.QueueFilters) string {
+// describeChange returns the sentence for a change. isLeaving says whether its topic is one of leavingForwarders.
+func describeChange(c *binding.Change, filters edge.QueueFilters, isLeaving bool) string {
 	short := func(topic string) string { return strings.TrimPrefix(topic, edge.Persistent+"://") }
 	topics := short(c.Topic.Source().String())
 	if c.Topic.IsRouteQueue() {
@@ -301,6 +336,11 @@ func describeChange(c *binding.Change, filters edge.QueueFilters) string {
 	if c.Messages == 0 {
 		return fmt.Sprintf("route %s no longer forwards %s: it has no backlog there and collects nothing new",
 			c.Route, topics)
+	}
+
+	if isLeaving {
+		return fmt.Sprintf("route %s no longer forwards %s: it sends its lingering messages first, "+
+			"and keeps those that the cloud does not confirm in time as a backlog", c.Route, topics)
 	}
 
 	return fmt.Sprintf(

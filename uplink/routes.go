@@ -22,6 +22,9 @@ import (
 // Rate limits apply at once, and unchanged routes are not interrupted. A changed route stops
 // gracefully on each topic, saves its cursor and restarts with the new settings. Reload blocks until the
 // cursors that no route serves are suspended; see [Effects]. It must be called after Start.
+//
+// A removed route first sends its lingering messages. Reload waits for that, for at most a quarter of
+// Options.ReceiptTimeout.
 func (u *Uplink) Reload(routes []Route, rateLimit int64) error {
 	t, err := u.opts.routeTable(routes)
 	if err != nil {
@@ -53,19 +56,25 @@ func (u *Uplink) Reload(routes []Route, rateLimit int64) error {
 // forwarders that this stops. It needs copiers.editMu.
 func (u *Uplink) applyRoutesLocked(t *route.Table, plans []copier.Plan) (stopping []*forwarder, err error) {
 	u.copiers.stop()
-	defer func() { u.copiers.start(&u.link, u.routes.Load()) }()
 
-	if err := u.copiers.prepareFrom(u.run, t, plans); err != nil {
+	var leaving []*forwarder
+	if err = u.copiers.prepareFrom(u.run, t, plans); err == nil {
+		leaving = leavingForwarders(u.forwarders(), t) // first, because the pause of a removed route may end
+		err = u.inheritPauses(t)
+	}
+
+	if err != nil {
+		u.copiers.start(&u.link, u.routes.Load())
 		return nil, err
 	}
 
-	if err := u.inheritPauses(t); err != nil {
-		return nil, err
-	}
+	u.copiers.apply(u.run, t, &u.cursors, func() { stopping = u.setRoutes(t, leaving) })
+	u.copiers.start(&u.link, t)
 
-	u.copiers.apply(u.run, t, &u.cursors, func() { stopping = u.setRoutes(t) })
+	// Their backlogs have an end only now, however fast sensors publish.
+	u.stopAfterLingering(leaving)
 
-	return stopping, nil
+	return append(stopping, leaving...), nil
 }
 
 // MoveBacklog sends the queues that the MQTT route named from has left to the target of the configured route named to.
@@ -133,11 +142,11 @@ func (u *Uplink) MoveBacklog(from, to string) (moved api.MovedBacklog, err error
 	return moved, nil
 }
 
-// setRoutes makes t the current table, and stops and returns the forwarders that it changes.
-func (u *Uplink) setRoutes(t *route.Table) (stopping []*forwarder) {
+// setRoutes makes t the current table, and stops and returns the forwarders that it changes, except those in leaving.
+func (u *Uplink) setRoutes(t *route.Table, leaving []*forwarder) (stopping []*forwarder) {
 	u.mu.Lock()
 	for _, f := range u.forwardersByKey {
-		if !t.Unchanged(f.route, f.name) {
+		if !t.Unchanged(f.route, f.name) && !slices.Contains(leaving, f) {
 			f.stop() // before its cursor can be bound to another route
 			stopping = append(stopping, f)
 		}

@@ -1,9 +1,11 @@
 package copier
 
 import (
+	"context"
 	"strconv"
 
 	"wayside/edge"
+	"wayside/edge/broker"
 	"wayside/edge/topic"
 	"wayside/uplink/internal/priority"
 	"wayside/wire"
@@ -115,4 +117,33 @@ func (p *Plan) Unread(source *topic.Topic) (messages, bytes int64) {
 	}
 
 	return ledgers.MessagesUpTo(upTo) - ledgers.MessagesUpTo(from), ledgers.BytesBetween(from, upTo)
+}
+
+// LeftOpen returns the part of the source that may have been in an open batch when the process ended, as Lag.Unread
+// and Lag.UnreadBytes. above is Compression.Above. No copier may have run since the start. It blocks on the store.
+func (p *Plan) LeftOpen(ctx context.Context, b *broker.Broker, above int64) (lag Lag) {
+	queue, err := b.Open(ctx, p.Queue(priority.Normal), broker.MustExist)
+	if err != nil || queue.Retention().BacklogBytes() <= above {
+		return lag
+	}
+
+	source, err := b.Open(ctx, p.Source, broker.MustExist)
+	if err != nil || !source.Subscriptions().Has(p.Subscription()) {
+		return lag
+	}
+
+	// The queue can be ahead of the cursor.
+	from := p.Acked(source)
+	last, _ := queue.Ledgers().AtOrBefore(queue.Ledgers().End())
+	if e, err := queue.Entry(ctx, last); err == nil {
+		from = edge.Max(from, Original(&e.Meta))
+	}
+
+	ledgers := source.Ledgers()
+	if upTo := edge.Min(p.Last().UpTo, ledgers.End()); from.Less(upTo) {
+		lag.Unread = ledgers.MessagesUpTo(upTo) - ledgers.MessagesUpTo(from)
+		lag.UnreadBytes = ledgers.BytesBetween(from, upTo)
+	}
+
+	return lag
 }

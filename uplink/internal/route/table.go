@@ -21,6 +21,8 @@ type Table struct {
 	Copiers []copier.Plan
 	// QueueFilters names their queues.
 	QueueFilters edge.QueueFilters
+	// LeftOpen has the result of copier.Plan.LeftOpen for each normal queue. It is nil unless the uplink is off.
+	LeftOpen map[edge.TopicName]copier.Lag
 
 	queues map[edge.TopicName]*Rule
 	status pattern.Glob // matches the cloud topics of status records; "" if none are sent

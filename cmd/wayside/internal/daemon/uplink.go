@@ -116,9 +116,16 @@ func (s *server) hideInternalNames(text string) string {
 // uplink takes at most one second more.
 const uplinkStopTimeout = 2 * time.Second
 
+// lingeringStopTimeout is how long a stop sends lingering messages before that. The next start may lack their route.
+const lingeringStopTimeout = time.Second
+
 // stopUplink closes the uplink. A cloud that does not answer is not an error: the
 // next start asks it what it has.
 func (s *server) stopUplink(ctx context.Context) error {
+	sending, stopSending := context.WithTimeout(ctx, lingeringStopTimeout)
+	s.uplink.SendLingering(sending)
+	stopSending()
+
 	ctx, cancel := context.WithTimeout(ctx, uplinkStopTimeout)
 	defer cancel()
 
@@ -159,7 +166,7 @@ func (s *server) uplinkStatus() *api.Status {
 func (s *server) uplinkEffects(c *config.Config) ([]string, error) {
 	o := config.UplinkOptions(c, cmp.Or(c.Edge.ID, s.edgeID))
 	o.Store = s.store
-	return uplink.Effects(context.Background(), s.broker, o)
+	return s.uplink.Effects(context.Background(), s.broker, o)
 }
 
 // DescribeOrphanedRoute describes the backlog that no route forwards, and how to send or discard it.

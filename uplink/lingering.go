@@ -1,0 +1,91 @@
+package uplink
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"wayside/edge"
+	"wayside/edge/async"
+	"wayside/uplink/internal/route"
+)
+
+// A route with a linger time has a backlog even on a healthy link. It sends that backlog before it ends, which would
+// otherwise need an operator.
+
+// lingeringInterval is how often sendLingering checks the backlogs.
+const lingeringInterval = 10 * time.Millisecond
+
+// SendLingering sends the lingering messages of all routes, and blocks until the cloud has confirmed them or ctx ends.
+// It does not wait for a topic that is paused, failing or behind. Call it before Close, once publishers have stopped.
+func (u *Uplink) SendLingering(ctx context.Context) { sendLingering(ctx, u.forwarders()) }
+
+// sendLingering implements SendLingering for some forwarders.
+func sendLingering(ctx context.Context, forwarders []*forwarder) {
+	for {
+		var unfinished []*forwarder
+		for _, f := range forwarders {
+			switch {
+			case !f.onlyLingers():
+			case f.awaitsCopies(ctx):
+				unfinished = append(unfinished, f)
+			case f.reporter.status().Backlog > 0:
+				f.source.flush.Store(true)
+				f.wake()
+				unfinished = append(unfinished, f)
+			}
+		}
+
+		forwarders = unfinished
+		if len(forwarders) == 0 || !async.Sleep(ctx, lingeringInterval) {
+			return
+		}
+	}
+}
+
+// onlyLingers reports whether f has a linger time, and no other reason for a backlog. Any goroutine may call it.
+func (f *forwarder) onlyLingers() bool {
+	if f.route.Linger == 0 || f.ctx.Err() != nil || f.blocked() {
+		return false
+	}
+
+	status := f.reporter.status()
+
+	return !status.State.Failing() && status.BacklogBytes <= int64(max(compressAbove, f.link.opts.MaxBatchBytes))
+}
+
+// awaitsCopies reports whether stored messages may be on their way into the queue of f. It may block on the store.
+func (f *forwarder) awaitsCopies(ctx context.Context) bool {
+	c := f.up.copiers.find(f.name)
+	source := f.link.broker.Loaded(f.sourceName())
+
+	return c != nil && source != nil && !c.Plan.Reached(ctx, source, edge.Latest)
+}
+
+// leavingForwarders returns the forwarders that send their lingering messages when t replaces the current routes. No
+// route of t can take over their cursors, and no other backlog must precede theirs. It may block on the store.
+func leavingForwarders(running []*forwarder, t *route.Table) []*forwarder {
+	return slices.DeleteFunc(slices.Clone(running), func(f *forwarder) bool {
+		isRouted := len(t.Match(f.name)) > 0 || len(t.Readers(f.name)) > 0
+		return isRouted || !f.onlyLingers() || f.up.drainLimit(f.name, f.route, f.target) != edge.Latest
+	})
+}
+
+// stopAfterLingering lets forwarders without a route send their lingering messages, and then stops them.
+func (u *Uplink) stopAfterLingering(leaving []*forwarder) {
+	if len(leaving) == 0 {
+		return
+	}
+
+	u.requestRescan() // new routes need not wait
+
+	ctx, cancel := context.WithTimeout(u.run, u.opts.ReceiptTimeout/4)
+	defer cancel()
+
+	sendLingering(ctx, leaving)
+
+	for _, f := range leaving {
+		f.stop()
+		f.wake()
+	}
+}
