@@ -95,6 +95,7 @@ func (u *Uplink) restoreDeletedLosses() {
 		for _, g := range orphan.Gaps {
 			if g.Reason < edge.NumDropReasons {
 				missing[g.Reason] += g.Messages()
+				u.inheritedLosses += g.Messages()
 			}
 		}
 

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/topic"
 	"wayside/uplink/internal/binding"
 	"wayside/uplink/internal/priority"
 	"wayside/uplink/internal/remote"
@@ -128,20 +129,20 @@ func (gr *gapReporter) reportDeletedTopics() {
 	for i := range all {
 		orphan := &all[i]
 		id, _ := binding.ID(orphan.Subscription)
-		topic, err := edge.ParseStoredName(orphan.Topic)
+		name, err := edge.ParseStoredName(orphan.Topic)
 		table := gr.u.routes.Load()
-		routes := table.Match(topic)
+		routes := table.Match(name)
 		if err != nil || len(routes) == 0 {
 			continue
 		}
 
 		route := routes[max(slices.Index(routes, table.Lookup(id)), 0)]
-		to, _, err := table.Resolve(route, topic)
+		to, _, err := table.Resolve(route, name)
 		if err != nil || !gr.canReport(route, to) {
 			continue
 		}
 
-		r := gapRecord{Topic: topic.Source().String(), Incarnation: orphan.IncarnationID, Target: to.String()}
+		r := gapRecord{Topic: name.Source().String(), Incarnation: orphan.IncarnationID, Target: to.String()}
 		reported := true
 		r.MQTT = route.Filters
 		for _, g := range orphan.Gaps {
@@ -220,6 +221,32 @@ func (u *Uplink) setGapError(reason string) {
 	if reason != "" && reason != old {
 		u.opts.Logger.Warn("failed to send a gap record; retrying", "reason", reason)
 	}
+}
+
+// InheritedLosses returns the number of lost messages whose gap records were not sent before Start. Status counts
+// them again.
+func (u *Uplink) InheritedLosses() int64 { return u.inheritedLosses }
+
+// countUnreported returns the number of messages in the gaps of the uplink's cursors. It waits for the store.
+func (u *Uplink) countUnreported() (messages int64) {
+	for _, summary := range u.broker.SummariesWithQueues() {
+		if summary.Subscriptions == 0 {
+			continue
+		}
+
+		cursors, err := u.broker.SystemCursors(u.run, summary.Name, "")
+		if err != nil {
+			u.opts.Logger.Warn("failed to read the gaps of a topic", "topic", summary.Name.String(), "err", err)
+		}
+
+		for name, state := range cursors {
+			if _, ok := lossOwner(name); ok {
+				messages += topic.MessagesInGaps(&state)
+			}
+		}
+	}
+
+	return messages
 }
 
 // lossOwner returns the cursor or the copier that a subscription belongs to, if any.

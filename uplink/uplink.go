@@ -41,6 +41,8 @@ type Uplink struct {
 	records        RecordSender
 	monitor        LinkMonitor
 
+	inheritedLosses int64 // set by Start
+
 	stop       context.CancelFunc // stop cancels run
 	abortSends context.CancelFunc // abortSends cancels abort
 	attaches   chan struct{}      // a semaphore; see concurrentAttaches
@@ -142,6 +144,7 @@ func (u *Uplink) ClientName() string { return u.pool.ClientName }
 // keeps ownership of b, and must close it after Close.
 func (u *Uplink) Start(b *broker.Broker) {
 	u.broker = b
+	u.inheritedLosses = u.countUnreported()
 	u.cursors.Broker = b
 	u.slots.objects = b.Memory().Objects()
 	u.window = flow.NewWindow(int(min(b.Memory().Budget().UplinkWindow, 4*flow.MaxBatch)), u.opts.QueueTime)

@@ -312,6 +312,10 @@ func (re *Retention) countDropped(messages int64, warning string) {
 	name := re.topic.name.String()
 	re.topic.env.counts.dropped.Add(messages)
 	re.topic.env.logLimiter.Warn(name, warning, "topic", name, "messages", messages)
+
+	if notify := re.topic.env.cfg.OnDropped; notify != nil {
+		notify()
+	}
 }
 
 // DropOldest acknowledges about the given number of bytes of the oldest backlog on every

@@ -61,6 +61,8 @@ type Config struct {
 	// goroutine, and must neither block nor retain data. derived is set for the entries of rules and downlinks, and for
 	// dead letters. It may be nil.
 	OnStored func(topic edge.TopicName, messages int32, data []byte, derived bool)
+	// OnDropped is called after a quota or a full store has dropped a backlog. It must not block, and may be nil.
+	OnDropped func()
 	// SystemSubscription describes the broker's own subscriptions. It must not block: locks may be held.
 	// Nil means that there are none.
 	SystemSubscription func(topic edge.TopicName, subscription string) edge.SystemSubscription

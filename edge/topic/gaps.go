@@ -286,6 +286,9 @@ func (gt *gapTracker) addLocked(gap edge.Gap) {
 	s.cursor.Gaps.Add(gap)
 }
 
+// MessagesInGaps returns the number of messages in the gaps of a saved cursor.
+func MessagesInGaps(state *edge.CursorState) int64 { return cursor.MessagesInGaps(state) }
+
 // HasGaps reports whether the subscription has any gaps.
 func (c *Consumer) HasGaps() bool {
 	c.sub.mu.Lock()

@@ -237,6 +237,16 @@ func (l GapList) encodeInto(props map[string]string) map[string]string {
 	return all
 }
 
+// MessagesInGaps returns the number of messages in the gaps of a saved cursor.
+func MessagesInGaps(state *edge.CursorState) (messages int64) {
+	_, gaps := decodeGaps(state.Properties)
+	for i := range gaps {
+		messages += gaps[i].Messages()
+	}
+
+	return messages
+}
+
 // decodeGaps is the inverse of encodeInto. Any of the gaps may have been reported already.
 func decodeGaps(props map[string]string) (map[string]string, GapList) {
 	text, ok := props[GapsProperty]

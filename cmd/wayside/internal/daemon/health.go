@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"wayside/cmd/wayside/internal/host"
@@ -101,7 +102,7 @@ func (p *problemSources) collect(coreProblems edge.Problems) (problems edge.Prob
 const (
 	// incidentsKey is the store value that holds the unacknowledged incidents.
 	incidentsKey = "cmd/incidents"
-	// incidentSaveInterval bounds how often the store is written because a count has grown.
+	// incidentSaveInterval is the longest time between two checks that save the incidents.
 	incidentSaveInterval = 15 * time.Second
 	// incidentLifetime is the running time after its last occurrence at which an incident ends, unless it is a loss.
 	incidentLifetime = 24 * time.Hour
@@ -172,12 +173,15 @@ type healthMonitor struct {
 
 	sendsRecords bool // status records are on
 
+	lossGrew atomic.Bool // the count of a loss has grown since run last saved
+
 	saveMu sync.Mutex // serializes writes to the store, and guards saved
 	saved  string     // the stored value
 
 	mu        sync.Mutex       // held during collect, so that counters are seen in order
 	counters  map[string]int64 // maps each code and reason to its last collected count
 	incidents []incident
+	inherited int64           // the occurrences of earlier runs that the Durable counter has yet to show
 	updatedAt time.Duration   // the uptime of the last update
 	unsaved   context.Context // nil, or ends when the newest incident is stored or maxSaveWait has passed
 	onSaved   func()          // ends unsaved; nil once a save has begun
@@ -195,6 +199,10 @@ func (s *server) startHealthMonitor() error {
 	}
 	m.uptime = func() time.Duration { return time.Since(s.started) }
 	m.sendsRecords = s.sendsRecords()
+	if s.uplink != nil {
+		m.inherited = s.uplink.InheritedLosses()
+	}
+
 	m.load()
 	s.health = m
 	s.runUntilStop("health monitor", func(ctx context.Context) {
@@ -228,7 +236,8 @@ func (m *healthMonitor) load() {
 }
 
 // run checks health at once, periodically, after a signal on changed, and when ctx ends. Each check
-// logs the conditions that have changed; one that is caused by a signal saves the incidents only if one is new.
+// logs the conditions that have changed; one that is caused by a signal saves the incidents only if one is new
+// or a loss has grown.
 func (m *healthMonitor) run(ctx context.Context, changed <-chan struct{}, conditions *conditionLog) {
 	ticker := time.NewTicker(incidentSaveInterval)
 	defer ticker.Stop()
@@ -237,7 +246,9 @@ func (m *healthMonitor) run(ctx context.Context, changed <-chan struct{}, condit
 		stopping := ctx.Err() != nil
 		problems, unsaved := m.check()
 		conditions.update(problems, m.now())
-		if save || stopping || unsaved != nil {
+
+		hasNews := m.lossGrew.Swap(false) || unsaved != nil
+		if save || stopping || hasNews {
 			if err := m.save(); err != nil { // the store logs its own failure
 				m.log.Debug("failed to save incidents; retrying", "err", err)
 			}
@@ -390,11 +401,15 @@ func (m *healthMonitor) addLocked(p edge.Problem, n int64) {
 		Last:     m.now(),
 	}
 	next.counted = old.counted + n
-	if p.Durable { // the stored count may include the same occurrences
-		next.Count = max(old.Count, next.counted)
+	if p.Durable { // The stored count includes the inherited occurrences, unless they were acknowledged.
+		repeated := min(n, m.inherited)
+		m.inherited -= repeated
+		next.Count = max(next.Count-repeated, next.counted)
 	}
 
-	if !p.Loss {
+	if p.Loss {
+		m.lossGrew.Store(true)
+	} else {
 		next.Remaining = incidentLifetime
 	}
 

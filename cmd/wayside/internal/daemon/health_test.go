@@ -1,6 +1,7 @@
 package daemon
 
 import (
+	"context"
 	"log/slog"
 	"strings"
 	"testing"
@@ -113,7 +114,10 @@ func TestLossWithGapRecordsSurvivesRestartsAndCountsOnce(t *testing.T) {
 		{Code: "uplink_messages_lost", Severity: edge.SeverityError, Count: 5, Durable: true, Loss: true},
 	}
 	for _, reported := range []edge.Problems{gaps, gaps, nil} { // at last, the cloud has the gap records
-		if got := loadMonitor(store, &reported).Problems(); len(got) != 1 || got[0].Count != 5 {
+		m := loadMonitor(store, &reported)
+		m.inherited = 5
+
+		if got := m.Problems(); len(got) != 1 || got[0].Count != 5 {
 			t.Fatalf("got %+v", got)
 		}
 	}
@@ -173,4 +177,53 @@ func TestInfoDoesNotAddToTheCountOfAnAlarm(t *testing.T) {
 	if r := healthRecord(loadMonitor(edgetest.NewMemStore(), &reported).Problems()); r.DeadLetters != 1 {
 		t.Errorf("got %+v, want 1 dead letter", r)
 	}
+}
+
+func TestNewLossesOfTheUplinkAddToThoseOfAnEarlierRun(t *testing.T) {
+	store := edgetest.NewMemStore()
+
+	for _, run := range []struct{ inherited, added, want int64 }{
+		{inherited: 0, added: 50, want: 50},
+		{inherited: 0, added: 3, want: 53}, // the cloud has the gap record of the first run
+		{inherited: 3, added: 4, want: 57},
+		{inherited: 7, added: 0, want: 57},
+	} {
+		m := loadMonitor(store, &edge.Problems{
+			{Code: "uplink_messages_lost", Count: run.inherited + run.added, Durable: true, Loss: true},
+		})
+		m.inherited = run.inherited
+
+		got := m.Problems()
+		if err := m.save(); err != nil || got[0].Count != run.want {
+			t.Fatalf("%+v: got %+v and %v", run, got, err)
+		}
+	}
+}
+
+func TestGrownLossIsStoredByTheCheckThatSeesIt(t *testing.T) {
+	t.Parallel()
+
+	store := edgetest.NewMemStore()
+	var reported edge.Problems
+	reported.AddLoss("backlog_dropped", edge.SeverityError, 1, "message", "dropped")
+
+	ctx, stop := context.WithCancel(t.Context())
+	defer stop()
+
+	changed := make(chan struct{}, 1)
+	m := loadMonitor(store, &reported)
+	m.onCheck = func(edge.Problems) {
+		if reported[0].Count == 1 {
+			reported[0].Count = 100
+			changed <- struct{}{}
+			return
+		}
+
+		if got := loadMonitor(store, new(edge.Problems)).Problems(); got[0].Count != 100 {
+			t.Errorf("a kill would leave %+v", got)
+		}
+
+		stop()
+	}
+	m.run(ctx, changed, &conditionLog{log: m.log})
 }

@@ -229,6 +229,7 @@ func (s *server) brokerOptions() broker.Options {
 
 	o.InternalTopic = s.uplink.InternalTopic
 	o.OnStored = s.activity.Observe
+	o.OnDropped = s.wakeHealthMonitor
 	o.Queues = s.uplink.Queues
 	o.WritesTo = func(name edge.TopicName) bool {
 		writesTo := func(h component.Hooks) bool { return h.WritesTo != nil && h.WritesTo(name) }
