@@ -13,6 +13,7 @@ import (
 	"wayside/edge/activity"
 	"wayside/edge/admin/console"
 	"wayside/edge/admin/rest"
+	"wayside/edge/async"
 	"wayside/edge/units"
 )
 
@@ -63,35 +64,45 @@ func (s *server) trustedTime() int64 {
 	return 0
 }
 
+// sensorSchedule decides when the sensors are saved. Its times are monotonic.
+type sensorSchedule struct {
+	revision  int64     // of the last save
+	savedAt   time.Time // of the last save
+	notBefore time.Time // see sensorSaveRate
+	watched   int       // the number of sensors at the last check
+}
+
+// check reports whether a save is due. A new sensor does not wait for notBefore, because a crash would forget it.
+// activity.MaxSensors bounds the number of those saves.
+func (c *sensorSchedule) check(revision int64, watched int, now time.Time) bool {
+	hasNewSensor := watched > c.watched
+	c.watched = watched
+	isOutdated := revision != c.revision || now.Sub(c.savedAt) >= sensorSaveInterval
+
+	return hasNewSensor || (isOutdated && !now.Before(c.notBefore))
+}
+
 // watchSensors saves the sensors after a change, periodically, and when ctx ends.
 func (s *server) watchSensors(ctx context.Context) {
-	var savedRevision int64
-	var savedAt time.Time
-	pause := sensorCheckInterval
+	var schedule sensorSchedule
 
 	for stopping := false; !stopping; {
-		select {
-		case <-time.After(pause):
-		case <-ctx.Done():
-			stopping = true
-		}
-
-		pause = sensorCheckInterval
+		stopping = !async.Sleep(ctx, sensorCheckInterval)
 
 		revision := s.activity.Revision()
-		if !stopping && revision == savedRevision && time.Since(savedAt) < sensorSaveInterval {
+		if !stopping && !schedule.check(revision, s.activity.Sensors().Watched, time.Now()) {
 			continue
 		}
 
 		size, err := s.saveSensors()
-		pause = max(pause, time.Duration(size)*time.Second/sensorSaveRate)
+		schedule.notBefore = time.Now().Add(time.Duration(size) * time.Second / sensorSaveRate)
 		if err != nil { // the store logs its own failure
 			s.log.Debug("failed to save the expected sensors; retrying", "err", err)
 			continue
 		}
 
-		savedRevision = revision
-		savedAt = time.Now()
+		schedule.revision = revision
+		schedule.savedAt = time.Now()
 	}
 }
 
