@@ -45,27 +45,26 @@ groups:
           description: Check its power, its link and its token. If it is out of service, run prepare-cloud retire.
       - alert: WaysideGatewaySensorsSilent
         expr: >
-          wayside_fleet_gateway_silent_sensors > 0
-          and wayside_fleet_gateway_last_message_age_seconds < wayside_fleet_gateway_interval_seconds
+          wayside_fleet_gateway_silent_sensors > 0 and (
+            wayside_fleet_gateway_last_message_age_seconds < wayside_fleet_gateway_interval_seconds
+            or wayside_fleet_gateway_live_sensors >= wayside_fleet_gateway_silent_sensors
+          )
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.gateway }} has {{ $value }} silent sensors"
-          description: Other clients still publish. wayside status on the gateway names the sensors.
+          description: The rest of the site seems to work. wayside status on the gateway names the sensors.
       - alert: WaysideGatewaySiteSilent
         expr: >
-          wayside_fleet_gateway_silent_sensors > 0
-          unless wayside_fleet_gateway_last_message_age_seconds < wayside_fleet_gateway_interval_seconds
+          wayside_fleet_gateway_silent_sensors > 0 unless (
+            wayside_fleet_gateway_last_message_age_seconds < wayside_fleet_gateway_interval_seconds
+            or wayside_fleet_gateway_live_sensors >= wayside_fleet_gateway_silent_sensors
+          )
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.gateway }} receives no messages"
-          description: Expected sensors are silent, and no other client publishes. Check the network and the power of the sensors.
+          description: Most expected sensors are silent, and no other client publishes. Check the network and the power of the sensors.
       - alert: WaysideGatewayMessagesLost
-        # An old loss stays in the record, but no longer as an error.
-        expr: >
-          wayside_fleet_gateway_severity >= 2 and ignoring (code) (
-            wayside_fleet_gateway_lost_messages > 0
-            or wayside_fleet_gateway_problem{code=~"messages_lost|backlog_dropped|rule_input_lost|mqtt_not_stored"}
-          )
+        expr: wayside_fleet_gateway_losses > 0
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.gateway }} has lost messages"

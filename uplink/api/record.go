@@ -56,6 +56,9 @@ type Record struct {
 	LastMessageAge      *int64 `json:"lastMessageSeconds,omitempty"`
 	SilentSensors       int64  `json:"silentSensors,omitempty"`       // expected sensors that do not report
 	UndeliveredCommands int64  `json:"undeliveredCommands,omitempty"` // commands that matched no subscriber
+
+	LiveSensors int64 `json:"liveSensors,omitempty"` // expected sensors that are not silent
+	Losses      int64 `json:"losses,omitempty"`      // the problems that are lost messages and count as errors
 }
 
 // Encode returns r as JSON. It omits the last problems until that has at most MaxRecordSize bytes, which

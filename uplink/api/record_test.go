@@ -58,7 +58,7 @@ func TestRecordSchemaKeepsItsFields(t *testing.T) {
 		`edge:string version:string config:string time:long clockTrusted:boolean uptimeSeconds:long intervalSeconds:long
 		stopped:boolean health:string problems:{type:array,items:string} omittedProblems:long backlog:long backlogBytes:long oldestSeconds:long
 		secondsUntilFull:long lost:long deadLetters:long dataCap:long dataCapSpent:long credentialExpires:long flashYears:double process:string
-		clients:long lastMessageSeconds:long silentSensors:long undeliveredCommands:long`)
+		clients:long lastMessageSeconds:long silentSensors:long undeliveredCommands:long liveSensors:long losses:long`)
 	if !slices.Equal(got, want) {
 		t.Errorf("got %q, want %q", got, want)
 	}

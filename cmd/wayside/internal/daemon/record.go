@@ -72,6 +72,11 @@ func (s *server) systemTopics() []component.SystemTopic {
 	return topics
 }
 
+// lossCodes are the health codes that api.Record.Losses counts.
+var lossCodes = []string{
+	"uplink_messages_lost", "messages_lost", "backlog_dropped", "rule_input_lost", "mqtt_not_stored",
+}
+
 // healthRecord returns a record with the fields that follow from problems. It leaves out the failure to send
 // records, which has ended if the record arrives.
 func healthRecord(problems edge.Problems) api.Record {
@@ -87,6 +92,10 @@ func healthRecord(problems edge.Problems) api.Record {
 			r.Lost += p.Count
 		case p.Code == "uplink_dead_letters", p.Code == "downlink_dead_letters":
 			r.DeadLetters += p.Count
+		}
+
+		if p.Severity == edge.SeverityError && slices.Contains(lossCodes, p.Code) {
+			r.Losses++
 		}
 
 		if len(r.Problems) == 0 && p.Severity != edge.SeverityInfo {
@@ -125,7 +134,9 @@ func (s *server) buildRecord(problems edge.Problems) api.Record {
 	r.FlashYears = math.Round(s.dataDirStatus().Years*10) / 10
 
 	r.Clients = int64(s.clients.Summary().Total)
-	r.SilentSensors = int64(s.activity.Sensors().Silent)
+	sensors := s.activity.Sensors()
+	r.SilentSensors = int64(sensors.Silent)
+	r.LiveSensors = int64(sensors.Watched + len(sensors.Unmatched) - sensors.Silent)
 	if age, ok := s.activity.LastMessage(); ok {
 		r.LastMessageAge = new(int64(age.Seconds()))
 	}
