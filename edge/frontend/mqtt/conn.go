@@ -378,7 +378,7 @@ func (c *conn) disconnectLocked(p packet.Disconnect) {
 			return
 		}
 
-		sess.expiry = min(time.Duration(*p.SessionExpiry)*time.Second, c.srv.opts.SessionExpiry)
+		sess.setExpiry(time.Duration(*p.SessionExpiry) * time.Second)
 	}
 
 	if p.Reason == packet.Success {

@@ -242,14 +242,14 @@ func (c *conn) openSession(p *packet.Connect, identity edge.Identity) error {
 	}
 
 	sess.attachLocked(c)
-	sess.expiry = expiry
+	sess.setExpiry(expiry)
 	sess.setWillLocked(w)
 	s.connected++
 	c.state.timer = s.afterFuncLocked(c.keepAlive, c.checkAliveLocked)
 	// A client that cannot be stored is refused only if it would lose a new persistent session.
 	mustBeStored := sess.persistent && present == nil
 	if err := c.storeSessionLocked(replaced); err != nil && mustBeStored && !c.state.closed {
-		sess.expiry = 0
+		sess.setExpiry(0)
 		sess.discardWillLocked()
 		return packet.Errorf(packet.ServerUnavailable, "the session cannot be stored: %v", err)
 	}

@@ -34,6 +34,7 @@ type session struct {
 	anonymous    bool
 	persistent   bool          // the session is stored, and may outlive its connection
 	expiry       time.Duration // how long it outlives its connection
+	capped       bool          // expiry is Options.SessionExpiry, now or before an edit, and not the client's choice
 	expired      bool          // it has ended because that time has passed
 	memory       memory.Charge // charges its connection or, if it is persistent, the owner who last connected
 	access       accessCache
@@ -345,6 +346,13 @@ func (sess *session) startTimersLocked(elapsed time.Duration) {
 	sess.expiryTimer = timer
 }
 
+// setExpiry sets the expiry interval, up to the broker's limit.
+func (sess *session) setExpiry(interval time.Duration) {
+	limit := sess.srv.opts.SessionExpiry
+	sess.expiry = min(interval, limit)
+	sess.capped = interval >= limit
+}
+
 // expireLocked ends a session whose client has been absent for its expiry interval.
 func (sess *session) expireLocked() {
 	sess.expired = true
@@ -355,7 +363,7 @@ func (sess *session) expireLocked() {
 // endCause returns the cause of the drops at the end of the session. They are intended if the client has chosen the
 // interval, and a loss if the broker's limit has.
 func (sess *session) endCause() dropCause {
-	if sess.expired && sess.expiry < sess.srv.opts.SessionExpiry {
+	if sess.expired && !sess.capped {
 		return dropSessionExpired
 	}
 

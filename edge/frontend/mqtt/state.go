@@ -39,6 +39,7 @@ type sessionRecord struct {
 	Method         string          `json:"method,omitempty"`
 	Host           string          `json:"host,omitempty"`        // the host of the last connection
 	Expiry         int64           `json:"expiry"`                // seconds
+	Capped         bool            `json:"capped,omitempty"`      // see session.capped
 	DisconnectedAt clock.Timestamp `json:"disconnected,omitzero"` // zero while connected
 	Interrupted    bool            `json:"interrupted,omitempty"`
 }
@@ -121,6 +122,7 @@ func (sess *session) saveLocked() {
 		Method:      sess.method,
 		Host:        sess.memory.Owner().Host(),
 		Expiry:      int64(sess.expiry / time.Second),
+		Capped:      sess.capped,
 	}
 	if sess.conn == nil {
 		r.DisconnectedAt = sess.disconnectedAt
@@ -229,7 +231,8 @@ func (s *Server) restoreSessionLocked(id uint64, _ string, r *sessionRecord) boo
 	sess := s.newPersistentSession(id, r.ClientID, memory.NewOwner(r.Role, r.Host))
 	sess.concealedID = r.ConcealedID
 	sess.setOwner(edge.Identity{Role: r.Role, Method: r.Method})
-	sess.expiry = min(time.Duration(r.Expiry)*time.Second, s.opts.SessionExpiry)
+	sess.setExpiry(time.Duration(r.Expiry) * time.Second)
+	sess.capped = sess.capped || r.Capped
 	sess.disconnectedAt = r.DisconnectedAt
 	sess.lastSeen = r.DisconnectedAt.Wall
 	sess.interrupted = r.Interrupted || r.DisconnectedAt == clock.Timestamp{}
