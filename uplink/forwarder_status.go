@@ -104,6 +104,10 @@ func (re *reporter) setState(state api.State, reason string, until time.Time) {
 		re.behindSince = time.Time{}
 	}
 
+	if old == api.Refused && state == api.Connected { // The status topic may have been refused for the same cause.
+		re.up.records.retryNow()
+	}
+
 	if state.Failing() || old.Failing() {
 		retryIn := max(0, time.Until(until)).Round(time.Second)
 		re.link.stateChanged(state, old, re.label(), reason,
@@ -164,6 +168,7 @@ func (re *reporter) setProgress(p *progress.State, behind bool) {
 
 // countSent counts a batch that the cloud has stored, and whose send began at the given time.
 func (re *reporter) countSent(b *batch, began time.Time) {
+	re.link.broker.CountSent(int64(b.messages), int64(b.size))
 	re.counters.Update(func(total *api.TopicCounters) {
 		total.Sent += int64(b.messages)
 		total.SentBytes += int64(b.size)

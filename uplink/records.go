@@ -61,7 +61,7 @@ type RecordSender struct {
 	mu      sync.Mutex
 	status  api.RecordStatus
 	health  string    // the HealthKey of the device
-	retry   bool      // an operator has ended the backoff
+	retry   bool      // retryNow has ended the backoff
 	reached bool      // the last attempt has connected to the cloud
 	triedAt time.Time // the end of that attempt, or zero
 }

@@ -269,3 +269,23 @@ func TestWatchedLinkNoticesAnOutageWhileIdle(t *testing.T) {
 		t.Errorf("got %v", problems)
 	}
 }
+
+func TestRecordIsRetriedWhenTheRefusalOfATopicEnds(t *testing.T) {
+	t.Parallel()
+	fx := newFixture(t, withRecords(time.Hour, time.Minute))
+	fx.cloud.set(func() { fx.cloud.refuse = deny(pulsarpb.ServerError_TopicNotFound) })
+	fx.publish("in-a", 0, 1)
+	fx.status("in-a", inState(api.Refused))
+
+	backoffEnd := time.Now().Add(time.Hour)
+	r := recordRun{RecordSender: fx.up.Records(), notBefore: backoffEnd, nextReconnect: backoffEnd}
+	r.setResult("Namespace not found")
+
+	fx.cloud.set(func() { fx.cloud.refuse = nil })
+	fx.expect("out-a", 1)
+	fx.awaitDrained("in-a")
+
+	if !r.isDue(time.Now()) {
+		t.Error("the record waits for the end of its backoff")
+	}
+}

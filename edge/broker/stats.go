@@ -43,6 +43,10 @@ func (b *Broker) Stats() Stats {
 	return st
 }
 
+// CountSent counts messages that a consumer of a system subscription has passed to a client or the cloud. It takes no
+// lock.
+func (b *Broker) CountSent(messages, bytes int64) { b.env.CountSent(messages, bytes) }
+
 // StoreStats returns the store's statistics, with only the backlog that counts toward the quota. It does not block on
 // the disk.
 func (b *Broker) StoreStats() edge.StoreStats { return b.quota.budget().StoreStats }

@@ -138,7 +138,10 @@ func (s *Subscription) countDeliveryLocked(c *Consumer, messages, bytes int, red
 	c.bytesOut.Add(int64(bytes))
 	s.counts.addOut(int64(messages), int64(bytes))
 	s.topic.counts.addOut(int64(messages), int64(bytes))
-	s.topic.env.counts.addOut(int64(messages), int64(bytes))
+	if !c.opts.System { // see Env.CountSent
+		s.topic.env.counts.addOut(int64(messages), int64(bytes))
+	}
+
 	if redelivery {
 		c.redelivered.Add(int64(messages))
 	}

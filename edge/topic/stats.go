@@ -293,7 +293,7 @@ type Counters struct {
 	BytesIn, BytesOut int64
 
 	MsgIn                int64 `metric:"wayside_messages_in_total" help:"Messages published."`
-	MsgOut               int64 `metric:"wayside_messages_out_total" help:"Messages dispatched."`
+	MsgOut               int64 `metric:"wayside_messages_out_total" help:"Messages sent to clients or forwarded to the cloud."`
 	Dropped              int64 `metric:"wayside_dropped_messages_total" help:"Messages dropped by a backlog quota or a full store, once for each subscription."`
 	Duplicates           int64 `metric:"wayside_duplicates_total" help:"Messages dropped by deduplication."`
 	EvictedProducerNames int64 `metric:"wayside_producer_names_evicted_total" help:"Unused producer names whose deduplication state was evicted by a limit."`
@@ -314,6 +314,10 @@ func (env *Env) Counters() Counters {
 
 	return sum
 }
+
+// CountSent adds messages to the output of all topics. What the broker's own consumers read counts only through
+// CountSent, because it may never leave the gateway. It takes no lock.
+func (env *Env) CountSent(messages, bytes int64) { env.counts.addOut(messages, bytes) }
 
 // Rates returns the traffic of all topics per second, averaged over the last minute or two.
 func (env *Env) Rates() (msgIn, bytesIn, msgOut, bytesOut float64) {

@@ -74,6 +74,8 @@ const (
 
 // Forecast estimates when the buffer will be full.
 type Forecast struct {
+	// Measuring is set shortly after a restart, while the times and the growth are unknown.
+	Measuring bool `json:"measuring,omitempty"`
 	// SecondsUntilFull is the time left at the current growth. It is nil if the backlog is not growing.
 	SecondsUntilFull *int64 `json:"secondsUntilFull,omitempty"`
 	// OfflineSeconds is the time left if nothing were forwarded or consumed from now on. It is nil

@@ -12,6 +12,9 @@ const (
 	forecastWindow = 30 * 60_000
 	// earlyOutage is the part of an outage that has too few bursts to show how fast the backlog grows.
 	earlyOutage = 10 * 60_000
+	// restartTime is how long there is no forecast after a start with stored messages. After a crash, routes and rules
+	// process their last input again, which looks like a burst.
+	restartTime = 2 * 60_000
 )
 
 const (
@@ -76,6 +79,7 @@ type estimator struct {
 	long           trail // covers forecastWindow
 	sameLink       trail // the part of forecastWindow since the link went up or down, or the backlog was discarded
 	previous, last point
+	measuringUntil int64 // ms since boot; see restartTime
 }
 
 func (e *estimator) add(p point) {
@@ -147,6 +151,10 @@ func (e *estimator) growth(input float64) float64 {
 }
 
 func (e *estimator) forecast(free int64, limit Limit) Forecast {
+	if free > 0 && e.last.up < e.measuringUntil {
+		return Forecast{Measuring: true, LimitedBy: limit, FreeBytes: free}
+	}
+
 	input := e.long.rate(e.last, func(p point) int64 { return p.written - p.saveable })
 	growth := e.growth(input)
 

@@ -137,6 +137,10 @@ func Open(o Options) *Recorder {
 	}
 
 	r.sampleLocked(now)
+	if r.last.StoredBytes > 0 {
+		r.estimator.measuringUntil = now.Up + restartTime
+	}
+
 	r.save()
 	r.saveAt = now.Up + firstSaveDelay
 

@@ -570,3 +570,22 @@ func TestForecastNoticesACompressedBacklogWhileTheLinkIsUp(t *testing.T) {
 	f, _ := d.Current()
 	wantAbout(t, "the time until the buffer is full", f.SecondsUntilFull, 1000)
 }
+
+func TestForecastWaitsAfterARestartWithABacklog(t *testing.T) {
+	d := newDevice(epoch)
+	d.sample.Link = LinkDown
+	d.sample.StoredBytes = 1000
+	d.Recorder = Open(d.opts)
+
+	d.sample.WrittenBytes = 5000 // copied again
+	d.sleep(2 * time.Second)
+
+	if f, _ := d.Current(); !f.Measuring || f.SecondsUntilFull != nil {
+		t.Errorf("got %+v directly after the restart", f)
+	}
+
+	d.run(2*time.Minute, 150)
+
+	f, _ := d.Current()
+	wantAbout(t, "the time until the buffer is full", f.SecondsUntilFull, 1000)
+}

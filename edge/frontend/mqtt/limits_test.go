@@ -381,3 +381,29 @@ func TestClientReplacesItsBrokenConnectionWhenMemoryIsFull(t *testing.T) {
 	Connect(t, b.addr, V311, connect).Ping()
 	broken.ExpectClosed()
 }
+
+func TestSessionThatExpiresAtAFormerLimitIsALoss(t *testing.T) {
+	b, s := startScene(t, V311, func(s *settings) { s.mqtt.SessionExpiry = 2 * time.Second })
+	c := s.connect(s.persistent("a"))
+	c.Subscribe(s.topic("a"), 1)
+	s.publish(s.message("a", "never acknowledged", 1))
+	b.eventually("the delivery", func() bool { return b.server.Stats().Sent[1] == 1 })
+
+	b.settings.mqtt.SessionExpiry = time.Hour
+	b.restart(s)
+	b.eventually("the session to expire", func() bool { return b.server.Stats().Sessions == 0 })
+
+	dropped := b.server.Stats().Dropped
+	s.require(dropped.SessionExpired == 0, "the drop counts as the client's choice: %+v", dropped)
+}
+
+func TestBrokerCountsDeliveriesToSubscribersAndNotItsOwnReads(t *testing.T) {
+	b, s := startScene(t, V311)
+	sub := s.subscriber("a", 1)
+	s.publish(s.message("b", "no subscriber", 1))
+	s.publish(s.message("a", "1", 1))
+	s.receive(sub, s.message("a", "1", 1))
+
+	out := b.broker.Stats().MsgOut
+	s.require(out == 1, "%d messages count as sent, want 1", out)
+}

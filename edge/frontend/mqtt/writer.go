@@ -349,6 +349,7 @@ func (w *connWriter) addPublishLocked(batch *writeBatch, limit int, d delivery, 
 	}
 
 	s.counters.Sent[d.qos]++
+	s.broker.CountSent(1, int64(len(m.Payload)))
 	w.listing.sent++
 	w.listing.entry.CountOut(1)
 

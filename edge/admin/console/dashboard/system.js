@@ -35,6 +35,10 @@ export function bufferOutlook({ ready, forecast, problems }) {
     return 'Full: the oldest messages are dropped'
   }
 
+  if (forecast?.measuring) {
+    return 'No forecast yet'
+  }
+
   if (forecast?.secondsUntilFull !== undefined) {
     return `Full in ${estimate(forecast.secondsUntilFull)}`
   }

@@ -247,7 +247,7 @@ func printDisk(w io.Writer, d console.DiskStatus) {
 			units.HumanBytes(d.Quota), 100*float64(d.LiveBytes)/float64(d.Quota))
 	}
 
-	tty.Line(w, "disk", "%s unacknowledged%s, %s on disk",
+	tty.Line(w, "disk", "%s used%s, %s on disk",
 		units.HumanBytes(d.LiveBytes), quota, units.HumanBytes(d.FileBytes))
 
 	for _, loss := range d.LostByTopic { // A summary has the total among its problems.
@@ -268,6 +268,8 @@ func printForecast(w io.Writer, f history.Forecast) {
 	case limit == "": // There is no forecast yet.
 	case f.FreeBytes == 0:
 		tty.Line(w, "buffer", "FULL, limited by %s", limit)
+	case f.Measuring:
+		tty.Line(w, "buffer", "no forecast yet after the restart; %s", room)
 	case f.SecondsUntilFull != nil:
 		tty.Line(w, "buffer", "full in %s at %s/s; %s",
 			units.Rough(*f.SecondsUntilFull), units.HumanBytes(int64(math.Ceil(f.Growth))), room)

@@ -266,6 +266,10 @@ func printSummary(w io.Writer, s *api.Status, printReason func(string)) {
 		tty.Line(tty.Details(w), "", "recovered; last error at %s: %s", s.LastErrorAt, s.LastError)
 	}
 
+	if s.State == api.Refused {
+		tty.Line(w, "", "as of the last attempt; try again now with: wayside uplink retry")
+	}
+
 	for _, text := range s.Credentials {
 		tty.Line(tty.Details(w), "", "%s", text)
 	}
