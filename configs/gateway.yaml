@@ -14,7 +14,7 @@ storage:
   commit_delay: 200ms
 
 listen:
-  # Accepts clients on this machine only. For sensors on the network use ":6650" and ":1883", and enable auth unless
+  # Accepts clients on this gateway only. For sensors on the network use ":6650" and ":1883", and enable auth unless
   # you trust everyone on that network.
   pulsar: "127.0.0.1:6650"
   mqtt: "127.0.0.1:1883"
@@ -45,7 +45,7 @@ uplink:
   url: pulsar+ssl://pulsar.example.com:6651
   auth:
     # The file can be replaced without a restart. To use a client certificate instead:
-    #   tls: {cert_file: /etc/wayside/device.crt, key_file: /etc/wayside/device.key}
+    #   tls: {cert_file: /etc/wayside/gateway.crt, key_file: /etc/wayside/gateway.key}
     token_file: /etc/wayside/cloud.token
   tls:
     ca_file: /etc/ssl/certs/ca-certificates.crt

@@ -1,4 +1,4 @@
-# Wayside's configuration, with every key and its default. Your own file needs only the keys that differ.
+# Wayside's configuration, with every setting and its default. Your own file needs only those that differ.
 #
 # Sizes: 512KiB, 32MiB, 2GiB (powers of two), 512KB, 32MB, 2GB (powers of ten), or a number of bytes.
 # Durations: 500ms, 90s, 15m, 36h, 7d.
@@ -9,41 +9,43 @@
 # Print the effective values:  wayside config show -c FILE
 
 edge:
-  # The device's name in the cloud. It may contain letters, digits and _ - = : . and must be unique in the fleet. If
+  # The gateway's name in the cloud. It may contain letters, digits and _ - = : . and must be unique in the fleet. If
   # empty, the first start generates one from the host name and eight random hex digits, and stores it.
   id: ""
 
 storage:
-  # The data directory. It is created if its parent exists and its volume in /etc/fstab is mounted. If this key is not
-  # set and an ordinary user cannot write to the default, $XDG_DATA_HOME/wayside or ~/.local/share/wayside is used.
+  # The data directory. The broker creates it if its parent exists. If /etc/fstab lists a volume for it, that volume
+  # must be mounted. Without this setting, an ordinary user who cannot write to the default gets $XDG_DATA_HOME/wayside
+  # or ~/.local/share/wayside.
   path: /var/lib/wayside
   # Maximum backlog of all topics together: the bytes that at least one subscription has not acknowledged.
   quota: 1GiB
   # Bytes that the files may take on disk, of which up to a quarter is reserved for the journal. 0: six times the quota,
-  # and at least 64MiB more than the quota. With less, small messages can reach this limit before the quota. The journal
-  # can exceed its share, and the files this limit, if a segment or a message is larger than a 32nd of the limit, while
-  # the journal's transfer to the main file lags, or by acknowledgements in a full store. A damaged file that recovery
-  # keeps can exceed it too, as can a backlog from before the limit was lowered.
+  # and at least 64MiB more than the quota. With a lower limit, small messages can fill the files before they reach the
+  # quota. The files can exceed the limit in these cases: a journal segment or a message is larger than 1/32 of the
+  # limit; the transfer from the journal to the main file lags; a full store records acknowledgements; recovery keeps a
+  # damaged file; or you lower the limit below the present backlog.
   file_limit: 0
   # Bytes of acknowledged messages that stay available to readers and seeks, as far as disk space allows.
   keep_acked: 32MiB
   # Action on topics with a backlog when the quota, the file limit or the disk is full: hold (producers wait), fail
   # (producers are refused) or drop-oldest (the largest backlogs lose their oldest messages).
   when_full: hold
-  # Least average time between syncs, to reduce flash wear. Quiet sites and bursts of 1,000 syncs are not delayed. On a
-  # busy site a receipt takes up to that long, so no acknowledged message is at risk. At most 10s.
+  # Minimum average time between syncs, at most 10s. A longer time reduces flash wear. On a busy site, a client waits up
+  # to this long for its acknowledgement, which is still sent only after the sync. Quiet sites and bursts of up to 1,000
+  # syncs are not delayed.
   commit_delay: 0s
   # Size of a journal segment file. Larger segments need fewer syncs; smaller ones suit a small disk. The journal keeps
   # two spare segments. 0: a quarter of the journal, at most 16MiB.
   segment_size: 0
   # The storage device's rated lifetime writes (TBW), such as 17TB, for the wear forecast in status, dashboard and
-  # metrics. 0: 250 times the size of the file system, which is typical of a consumer SD card, if the device is
-  # recognized as flash. Any other value also declares that it is flash.
+  # metrics. With 0, there is a forecast only if the broker recognizes the storage device as flash. It then assumes 250
+  # times the size of the file system, which is typical of a consumer SD card.
   flash_tbw: 0
 
 listen:
-  # Address for Pulsar clients. The default accepts clients on this machine only. To accept remote clients use ":6650"
-  # (all addresses) and set auth.enabled. Empty disables the listener, which requires listen.pulsar_tls.
+  # Address for Pulsar clients. The default accepts only clients on the gateway itself. To accept remote clients use
+  # ":6650" (all addresses) and set auth.enabled. Empty disables the listener; listen.pulsar_tls must then be set.
   pulsar: "127.0.0.1:6650"
   # Address for Pulsar clients with TLS (pulsar+ssl://), usually ":6651". Empty disables the listener.
   pulsar_tls: ""
@@ -59,7 +61,7 @@ listen:
   # Other names get 403, which protects against DNS rebinding. Always accepted: IP addresses, localhost, the hosts of
   # those listeners and of listen.advertised, and the names in tls.cert_file.
   admin_hosts: []
-  # Address for devices that publish over HTTP or use Pulsar's WebSocket API, such as ":8081". It serves no admin API,
+  # Address for clients that publish over HTTP or use Pulsar's WebSocket API, such as ":8081". It serves no admin API,
   # dashboard or metrics. The admin listeners serve the same endpoints. Empty disables the listener.
   http: ""
   # Address for the endpoints of listen.http with TLS (https:// and wss://). Empty disables the listener.
@@ -88,22 +90,23 @@ listen:
 
 tls:
   # Server certificate for the TLS listeners, in PEM, followed by its chain. Replace the file in place to renew it
-  # without a restart. If it is missing, incomplete or does not match the key, the previous certificate stays in use.
+  # without a restart. If it is missing, incomplete or does not match the private key, the previous certificate stays in
+  # use.
   cert_file: ""
   # Private key of tls.cert_file, in unencrypted PEM.
   key_file: ""
-  # CA certificates that verify client certificates. With auth.enabled, every certificate of these CAs logs in without a
-  # password, with its common name as the role. Without it, the TLS listeners require one. Empty disables client
-  # certificates.
+  # CA certificates that verify client certificates. With auth.enabled, a client with a certificate from these CAs needs
+  # no password, and the certificate's common name is its role. Without auth.enabled, the TLS listeners require such a
+  # certificate from every client. Empty disables client certificates.
   client_ca_file: ""
 
 auth:
-  # Require clients and admin requests to authenticate, and enforce the permissions of their roles. Key and password
-  # files can be replaced without a restart.
+  # Require clients and admin requests to authenticate, and enforce the permissions of their roles. The files with
+  # signing keys and passwords can be replaced without a restart.
   enabled: false
-  # With auth.enabled, serve /metrics, which contains the names of all topics, only to superusers, to users with
-  # auth.default_permissions, and to those added with --metrics. If false, any client that reaches the admin listener
-  # may read it.
+  # With auth.enabled, require credentials for /metrics, which contains the names of all topics. Superusers may read it,
+  # and so may users with auth.default_permissions and users added with --metrics. If false, any client that reaches the
+  # admin listener may read it.
   authenticate_metrics: true
   # Role of clients without credentials. If empty, they are rejected.
   anonymous_role: ""
@@ -111,7 +114,7 @@ auth:
   # auth.default_permissions. All other clients need credentials.
   anonymous_loopback_only: false
   # What every authenticated role may do on all topics and MQTT names, such as [produce, consume]. It never allows
-  # administration. It does not apply to restricted users, or to any role if mqtt.acl_file is set.
+  # administration. It does not apply to restricted users. If mqtt.acl_file is set, it has no effect.
   default_permissions: []
   token:
     # Shared secret that verifies JWTs signed with HS256, HS384 or HS512: at least 32 raw bytes. Create it with wayside
@@ -121,8 +124,9 @@ auth:
     public_key_file: ""
     # JSON Web Key Set (RSA or ECDSA) that verifies the tokens of an OAuth2 issuer.
     jwks_file: ""
-    # URL of the issuer's JSON Web Key Set (its jwks_uri). It is fetched every hour, and within five minutes of a token
-    # with an unknown key. The keys are stored, so that tokens also verify while the device is offline.
+    # URL of the issuer's JSON Web Key Set (its jwks_uri). The broker fetches it every hour. If a token has an unknown
+    # signing key, the broker fetches it within five minutes. The set is stored, so that tokens also verify while the
+    # gateway is offline.
     jwks_url: ""
     # Required aud claim of the issuer's tokens. It must be set with jwks_file or jwks_url, because the issuer also
     # signs tokens for other services.
@@ -145,7 +149,8 @@ limits:
   # often.
   memory: 64MiB
   # Maximum concurrent connections, counted separately for each protocol. Each is charged to limits.memory; see
-  # docs/operations/sizing.md. At the limit, the role or host with the most connections loses one to a smaller one.
+  # docs/operations/sizing.md. At the limit, the broker closes a connection of the role or host that has the most, to
+  # admit a client of one that has fewer.
   connections: 2200
   # Maximum concurrent connections from one remote address, counted separately for each protocol.
   connections_per_address: 2200
@@ -178,8 +183,8 @@ topics:
   # This lets a cloud setup script run unchanged.
   ignore_unsupported_policies: false
 
-# Namespaces to create at startup, as "tenant/namespace": {key: value}. A policy that is set here cannot be changed
-# through the admin API. A topic's policy overrides that of its namespace. Keys:
+# Namespaces to create at startup, as "tenant/namespace": {policy: value}. A policy that is set here cannot be changed
+# through the admin API. A topic's policy overrides that of its namespace. Policies:
 #   ttl             Expire unacknowledged messages after this time, except for the uplink. 0s: never.
 #   retention       Keep acknowledged messages for this time.
 #   retention_size  Keep up to this many bytes of acknowledged messages per topic. It can be set without retention.
@@ -202,17 +207,19 @@ mqtt:
   # The topic that stores the MQTT messages that no mapping matches. A message's key is its MQTT topic name. The topic
   # and its namespace are created at startup. It cannot be partitioned. See docs/guides/mqtt.md.
   topic: mqtt
-  # Up to 16 rules that store MQTT messages in other topics; the first match applies. Routes, downlinks and rules need
-  # none, because they have the key mqtt. Keys of a mapping:
+  # Up to 16 mappings, which store MQTT messages in topics other than mqtt.topic. The first match applies. You need no
+  # mapping for a route, a downlink or a rule: each selects MQTT topics with its own mqtt setting. Settings of a
+  # mapping:
   #   filter      An MQTT topic filter, with + and # as wildcards.
-  #   topic       The topic that stores the matching messages, as topic or tenant/namespace/topic. A mapping without one
-  #               only sets store_qos0: false, and applies regardless of its place in the list.
+  #   topic       The topic that stores the matching messages, as topic or tenant/namespace/topic. Omit it if the
+  #               mapping only sets store_qos0: false. Such a mapping applies regardless of its place in the list.
   #   store_qos0  false keeps QoS 0 messages off the disk: only connected MQTT subscribers get them. The latest retained
   #               one of each MQTT topic is saved every 30 minutes and at shutdown. QoS 1 and 2 messages are always
   #               stored. Default: true
   mappings: []
-  # QoS 0 messages cause at most one sync in this time, so a crash can lose those of the last interval. Those that a
-  # rule without a window selects wait only 10ms. storage.commit_delay still applies. 0s: sync at once.
+  # QoS 0 messages cause at most one sync in this time, so a crash can lose the QoS 0 messages of the last interval. If
+  # a rule without a window selects a message, that message waits only 10ms. storage.commit_delay still applies. 0s:
+  # sync at once.
   qos0_sync_interval: 250ms
   # Maximum number of persistent MQTT sessions.
   sessions: 5000
@@ -221,8 +228,8 @@ mqtt:
   # Bytes of the queues of all MQTT sessions together, within storage.quota. At this limit, the largest queue loses its
   # oldest unsent messages. 0: half of storage.quota.
   queue_quota: 0
-  # Bytes of all retained MQTT messages. At this limit, messages on new MQTT topics are delivered but not retained. If
-  # this key is not set, it is at most a quarter of storage.quota.
+  # Bytes of all retained MQTT messages. At this limit, messages on new MQTT topics are delivered but not retained. The
+  # default is capped at a quarter of storage.quota.
   retained_quota: 32MiB
   # Access control list for MQTT topics, in Mosquitto's format. It requires auth.enabled, and a reload reads it again.
   # It turns off auth.default_permissions on all protocols. If empty, MQTT clients need the produce and consume
@@ -233,17 +240,17 @@ kafka:
   # The namespace of the topics that Kafka clients name, as tenant/namespace. It is created at startup. Kafka clients
   # reach the topics of other namespaces as tenant/namespace/topic, but cannot list them.
   namespace: public/default
-  # The HOST or HOST:PORT to which Kafka clients are directed after their first connection. A missing part is taken from
-  # the local address of the client's connection, which is wrong behind NAT or a container's port mapping. A port
-  # requires that only one of listen.kafka and listen.kafka_tls is set.
+  # The HOST or HOST:PORT to which Kafka clients are directed after their first connection. Set it behind NAT or a
+  # container's port mapping. The host and the port default to those on which the broker accepted the connection. You
+  # cannot give a port if both listen.kafka and listen.kafka_tls are set.
   advertised: ""
   # Time after which a Kafka consumer group loses its offset on a topic that it no longer reads, which releases its
   # backlog. 0s: never.
   group_expiry: 7d
 
 # Rules that filter, aggregate and reshape the messages of local topics into other local topics, so that the uplink
-# sends less. The order is where, key, deadband or window, select. docs/guides/rules.md explains the expressions. Keys
-# of a rule:
+# sends less. A rule applies its steps in this order: "where", "key", then "deadband" or "window", then "select".
+# docs/guides/rules.md explains the expressions. Settings of a rule:
 #   name      Identifies the rule in the status. A renamed rule keeps its position and its state.
 #   from      A topic or pattern, as in uplink.routes. Each matching topic or partition has its own state.
 #   mqtt      Instead of from: an MQTT topic filter, such as "home/+/temperature", or a list of them. The rule sees no
@@ -251,27 +258,30 @@ kafka:
 #   to        The local topic for the results. It can contain {tenant}, {namespace}, {topic}, and {1}, {2}, ... for the
 #             text that each * matched. It cannot be partitioned.
 #   to_mqtt   Instead of to: the MQTT topic on which the results are published, for subscribers and for routes with
-#             mqtt. It can contain {key}, the key of the result.
+#             mqtt. It can contain {key}, the message key of the result.
 #   where     A condition. Messages for which it is false are dropped. Default: all pass.
-#   key       The key of the state and of the result. Default: the message's key.
-#   deadband  {of, change, heartbeat} passes a key's first message, then each whose number of is at least change away
-#             from the last one passed, or that arrives heartbeat after it (default: never). Without change, of can be
-#             any value, or text for the whole payload, and passes if it is not equal.
-#   window    {every, of: {NAME: number}, time, grace} gives one result for each key and period, with start, end, count,
-#             and count, min, max, sum, avg and last of each NAME. A missing or null number is skipped. time is in ms
-#             since 1970 (default: the arrival time). grace is how long a window stays open after its period (default:
-#             5s).
+#   key       An expression for the message key of the result. Each message key has its own deadband or window. Default:
+#             the message key of the input.
+#   deadband  {of, change, heartbeat} drops readings that have hardly changed. "of" is the value to watch. The first
+#             message of each message key passes. A later one passes if its value differs by at least "change" from the
+#             last one that passed, or if the time "heartbeat" has gone by since then (default: never). Without
+#             "change", any difference counts, and the value need not be a number: "of: text" compares whole payloads.
+#   window    {every, of: {NAME: number}, time, grace} gives one result for each message key and period. The result has
+#             the fields start, end and count. For each NAME, it also has count, min, max, sum, avg and last. A missing
+#             or null number is skipped. "time" is the message's time in ms since 1970 (default: the arrival time).
+#             "grace" is how long a window stays open after its period (default: 5s).
 #   select    The result, as JSON. Default: the unchanged message, or the window's result.
-#   raw       true writes a string that select gives as it is, without JSON's quotes. Default: false
+#   raw       If true, a string from "select" is written without JSON's quotes. Default: false
 #   retain    The MQTT retain flag of the results. Default: that of the message, or of a window's first message.
-#   max_keys  Maximum number of keys with state for each source, at most 10000. Default: 1000
-#   errors    The local topic for messages that cannot be evaluated, with the placeholders of to. Default:
-#             {tenant}/{namespace}/wayside.rejected
+#   max_keys  Maximum number of message keys for which the rule keeps state, per source topic, at most 10000. Default:
+#             1000
+#   errors    The local topic for messages that cannot be evaluated. It can contain the same placeholders as "to".
+#             Default: {tenant}/{namespace}/wayside.rejected
 rules: []
 
-# Sensors that must report regularly. A name that has matched once is silent after three intervals without a message
-# from a client, and so is an entry that nothing has matched. Silence is the health warning sensors_silent. Keys of an
-# entry:
+# Sensors that must report regularly. The broker watches a sensor from its first matching message on. If the sensor then
+# misses three reports, health shows the warning sensors_silent. The warning also appears if no sensor has matched an
+# entry after three intervals. Only messages from clients count. Settings of an entry:
 #   mqtt   An MQTT topic filter, such as "tele/+/SENSOR", or a list of them. Each matching MQTT topic is a sensor.
 #   from   In place of mqtt, for other protocols: a local topic, or a pattern with *. Each message key of each topic is
 #          a sensor.
@@ -283,8 +293,8 @@ uplink:
   # most one of the methods in uplink.auth. Their files are read for each connection, so they can be replaced in place.
   # If a file is missing or invalid, the previous credentials stay in use and status reports it.
   url: ""
-  # Name of one of the cloud's advertisedListeners. Set it if the cloud's brokers advertise an address by default that
-  # this gateway cannot use. If empty, the cloud chooses.
+  # Name of one of the cloud's advertisedListeners. Set it if this gateway cannot reach the default address that the
+  # cloud's brokers advertise. If empty, the cloud chooses.
   listener_name: ""
   auth:
     # Token for the cloud, as ${NAME} to read it from an environment variable. Do not write the token itself here.
@@ -329,8 +339,8 @@ uplink:
   # Maximum bytes per second sent to the cloud, including retries. 0: no limit.
   rate_limit: 0
   batch:
-    # Maximum size of a batch before compression, and the size that ends a route's linger time. 0: batches follow the
-    # speed of the link up to 1MiB, and 32KiB end a linger time.
+    # Maximum size of a batch before compression. A route with a linger time sends early once this much is waiting. With
+    # 0, the batch size follows the speed of the link, up to 1MiB, and such a route sends early at 32KiB.
     size: 0
   # Time for which the cloud is known to remember the sequence ID of a disconnected producer. Keep it below the cloud's
   # brokerDeduplicationProducerInactivityTimeoutMinutes (6h by default). After a longer outage, the uplink reads the
@@ -343,59 +353,59 @@ uplink:
     monthly: 0
     # Day of the month on which the data cap resets, 1 to 31. Shorter months use their last day.
     reset_day: 1
-  # Times of day during which the link may be used, in the machine's time zone: 22:00-06:00, or several ranges separated
+  # Times of day during which the link may be used, in the gateway's time zone: 22:00-06:00, or several ranges separated
   # by commas. Empty: always.
   schedule: ""
   status:
-    # Cloud topic for this device's status records, which wayside fleet reads, such as acme/plant/wayside.status. It can
-    # contain {edge}. Empty: no records are sent.
+    # Cloud topic for this gateway's status records, which wayside fleet reads, such as acme/plant/wayside.status. It
+    # can contain {edge}. Empty: no records are sent.
     to: ""
     # Interval between status records, 5s to 24h. A record is also sent on connect, when health changes and at a clean
     # stop.
     every: 15m
-  # Rules that forward local topics to the cloud. Keys of a route:
+  # Each route forwards local topics or MQTT topics to the cloud. Settings of a route:
   #   name               Identifies the route in status and commands. A renamed route continues at its position.
-  #                      Default: derived from the from or mqtt key.
+  #                      Default: derived from the setting "from" or "mqtt".
   #   from               A topic or pattern, as topic or tenant/namespace/topic. * matches one or more characters within
   #                      a part, and {edge} is the edge ID. All partitions of a topic match.
   #   mqtt               Instead of from: an MQTT topic filter, such as "tele/#", or a list of them. The key of each
-  #                      message in the cloud is its MQTT topic. The placeholders of to are those of mqtt.topic. Filters
-  #                      may overlap.
+  #                      message in the cloud is its MQTT topic. In "to", {tenant}, {namespace} and {topic} stand for
+  #                      the parts of mqtt.topic. Filters may overlap.
   #   except             With mqtt: filters of the MQTT topics that the route leaves out, such as ["tele/+/LWT"].
   #   to                 The cloud topic. It can contain {edge}, {tenant}, {namespace}, {topic}, and {1}, {2}, ... for
   #                      the text that each * matched. Default: {tenant}/{namespace}/{topic}
-  #   key_prefix         Text that precedes each message key in the cloud, such as "{edge}/", so that the keys of
-  #                      gateways differ on a shared topic. All mqtt routes of one target must agree on it.
-  #   forward            stored forwards every message. acknowledged forwards messages, in order, after a local
-  #                      subscription has acknowledged them. Default: stored
+  #   key_prefix         Text that precedes each message key in the cloud, such as "{edge}/", to tell gateways apart on
+  #                      a shared topic. All mqtt routes to one cloud topic must have the same prefix.
+  #   forward            With "stored", every message is forwarded. With "acknowledged", messages are forwarded in order
+  #                      after a local subscription has acknowledged them. Default: stored
   #   subscription       The local subscription for forward: acknowledged.
   #   compression        none, lz4 or zstd. A batch that does not shrink is sent uncompressed. Pulsar 4.0 cannot compact
   #                      a topic that has compressed batches. Default: none
-  #   provenance         Properties to add to each message: none, id or full. id adds one short property, and the edge
-  #                      ID and the local topic unless the cloud topic's name has them. On an mqtt route, id leaves out
-  #                      the local topic. Default: id
-  #   priority           high sends the route's messages ahead of other routes, which keep a tenth of the link and stop
-  #                      at 95% of the data cap. Default: normal
+  #   provenance         Properties to add to each message: none, id or full. "id" adds one short property that
+  #                      identifies the message. It also adds the edge ID and the local topic, unless the cloud topic's
+  #                      name contains them. On an mqtt route, it leaves out the local topic. Default: id
+  #   priority           With "high", the route's messages are sent first. The other routes still get a tenth of the
+  #                      link, and they stop at 95% of the data cap. Default: normal
   #   linger             How long a message may wait on disk for others to fill a batch, up to 24h. This saves much of
   #                      the traffic of small messages; see docs/guides/metered-links.md. Default: 0, send at once.
   #   schema_file        File with an Avro record definition. Messages without a schema get it as their JSON schema in
   #                      the cloud. Those that are not JSON objects become dead letters. A reload reads the file again.
-  #   dead_letter_topic  The local topic for messages that the cloud permanently refuses, with the placeholders of to.
-  #                      Default: {tenant}/{namespace}/wayside.dlq
+  #   dead_letter_topic  The local topic for messages that the cloud permanently refuses. It can contain the same
+  #                      placeholders as "to". Default: {tenant}/{namespace}/wayside.dlq
   #   apply_ttl          true lets a time to live drop messages that have not been forwarded. Default: false.
   #   rate_limit         Maximum bytes per second for this route, in addition to uplink.rate_limit. Default: 0, no
   #                      limit.
   routes: []
   # Cloud topics to copy to local topics, each through a durable subscription in the cloud. Messages from a downlink are
-  # not forwarded again, and messages that this device has forwarded are skipped. Keys of a downlink:
+  # not forwarded again, and messages that this gateway has forwarded are skipped. Settings of a downlink:
   #   from          One cloud topic with all its partitions, as topic or tenant/namespace/topic. It can contain {edge}.
   #                 Patterns are not allowed.
   #   to            The local topic. It can contain {edge}, {tenant}, {namespace} and {topic}. Default:
   #                 {tenant}/{namespace}/{topic}
-  #   mqtt          Instead of to: an MQTT topic filter, such as "cmnd/#", or a list of them. Each message is published
-  #                 on the MQTT topic in its key, or without a key on the filter if there is only one and it has no
-  #                 wildcard. Other messages become dead letters.
-  #   subscription  The subscription name in the cloud, which must be unique per device. Default: wayside.{edge}
+  #   mqtt          Instead of to: an MQTT topic filter, such as "cmnd/#", or a list of them. The message key names the
+  #                 MQTT topic to publish on, and must match a filter. If there is just one filter and it has no
+  #                 wildcard, messages without a key are published there. All other messages become dead letters.
+  #   subscription  The subscription name in the cloud, which must be unique per gateway. Default: wayside.{edge}
   #   start         The initial position of a new subscription: latest or earliest. Default: latest
   downlinks: []
 

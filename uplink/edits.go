@@ -286,7 +286,7 @@ func describeEdit(
 
 	if o.URL != "" && last.EdgeID != "" && o.EdgeID != last.EdgeID {
 		effects = append(effects,
-			fmt.Sprintf("the routes continue at their positions as device %s; unconfirmed sends finish as %s",
+			fmt.Sprintf("the routes continue at their positions as gateway %s; unconfirmed sends finish as %s",
 				o.EdgeID, last.EdgeID))
 	}
 

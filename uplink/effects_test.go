@@ -57,7 +57,8 @@ func TestEffectsDescribeAnEditAndChangeNothing(t *testing.T) {
 			[]string{"downlink persistent://public/default/commands continues"},
 		},
 		{func(o *Options) { o.EdgeID = "new" }, []string{
-			"the routes continue at their positions as device new", "no downlink reads the subscription wayside.edge-1",
+			"the routes continue at their positions as gateway new",
+			"no downlink reads the subscription wayside.edge-1",
 			"downlink persistent://public/default/commands reads the subscription wayside.new",
 		}},
 		{func(*Options) {}, nil},

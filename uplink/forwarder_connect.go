@@ -213,7 +213,7 @@ func (f *forwarder) choosePartition(next *head) (err error) {
 	case exists && !f.source.hasFormerName():
 		target = stored
 	default:
-		// The hash spreads devices over the partitions, and gives this one the same partition each time.
+		// The hash spreads gateways over the partitions, and gives this one the same partition each time.
 		sum := sha256.Sum256([]byte(f.link.opts.EdgeID))
 		target = target.WithPartition(int(binary.BigEndian.Uint64(sum[:]) % uint64(n)))
 	}

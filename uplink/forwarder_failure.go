@@ -20,7 +20,7 @@ type retryState struct {
 	at      time.Time   // the earliest time of the next attempt
 	skip    atomic.Bool // any goroutine sets it to end the backoff
 
-	local      bool // the last failure was one of this device
+	local      bool // the last failure was one of this gateway
 	openFailed bool // the last attempt to open a producer has failed
 	sendFailed bool // a send has failed since the last receipt, which a new producer does not disprove
 	confirmed  bool // a receipt has arrived since the start or the last failure
@@ -122,7 +122,7 @@ const (
 	// cloud broker.
 	maxOpenTimeouts = 2
 	// busyKeepAlives is the number of keepalive intervals after which ProducerBusy cannot be caused by a
-	// dead connection of this device. The cloud closes a dead connection after two.
+	// dead connection of this gateway. The cloud closes a dead connection after two.
 	busyKeepAlives = 6
 	// maxRefusals is how many times in a row the cloud must refuse a send or a schema for an unknown reason,
 	// before the refusal is taken as permanent.
@@ -166,7 +166,7 @@ func (f *forwarder) onOpenError(next *head, err error, began time.Time) {
 		r.at = now.Add(r.backoff.Next(f.link.opts.BackoffMax))
 	case isBusy && now.Sub(r.busySince) > busyKeepAlives*f.link.opts.KeepAlive:
 		r.busySince = time.Time{}
-		f.onNameConflict("another client is connected with this device's producer name", next.index)
+		f.onNameConflict("another client is connected with this gateway's producer name", next.index)
 	default:
 		f.backOff(pool.OpenFailed(err, began, now))
 		return

@@ -168,11 +168,11 @@ func (f *forwarder) abandonName(index uint64, reason string) {
 }
 
 // foreignSequenceID is the cause of a name conflict that a reported ID or a duplicate receipt has revealed.
-const foreignSequenceID = "the cloud has a sequence ID that this device never sent"
+const foreignSequenceID = "the cloud has a sequence ID that this gateway never sent"
 
 // onNameConflict handles another sender that uses the producer name.
 func (f *forwarder) onNameConflict(cause string, index uint64) {
-	cause += ": another device uses the same edge ID"
+	cause += ": another gateway uses the same edge ID"
 	f.logger().Error(cause+"; continuing under a new producer name", "name", f.producerName(f.conn.run))
 	f.counters.Update(func(total *api.TopicCounters) { total.NameConflicts++ })
 	f.abandonName(index, cause)

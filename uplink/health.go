@@ -73,7 +73,7 @@ func (s *Status) Problems() edge.Problems {
 		"may reach the cloud twice, because an earlier send cannot be ruled out; the log says why")
 	problems.AddIncident("uplink_edge_id_conflict", edge.SeverityWarning,
 		s.incidents.nameConflicts, "producer conflict",
-		"with another device that uses this edge.id; give each device its own edge.id")
+		"with another gateway that uses this edge.id; give each gateway its own edge.id")
 	problems.AddLoss("uplink_keys_unreadable", edge.SeverityWarning, s.incidents.unreadable, "message",
 		"skipped by the mqtt routes because the keys cannot be read, as in an encrypted batch; disable batching in that producer")
 	s.addMissing(&problems)

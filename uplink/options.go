@@ -20,7 +20,7 @@ type Options struct {
 	// URL is the cloud's service URL, pulsar://HOST:PORT or pulsar+ssl://HOST:PORT. Multiple hosts
 	// are separated by commas.
 	URL string
-	// EdgeID identifies this device in the cloud, in 1 to 256 bytes. It must be unique, or devices
+	// EdgeID identifies this gateway in the cloud, in 1 to 256 bytes. It must be unique, or gateways
 	// can lose each other's data. Changing it changes the producer names.
 	EdgeID string
 	// Listener is the advertised listener to request from the cloud, or "" for the default.
@@ -242,7 +242,7 @@ func DownlinkTargets(o Options) (topics []edge.TopicName) {
 }
 
 // ReturnsTo returns the local topics on which the forwarded messages of a topic arrive again through
-// a downlink of this or an equally configured device. names matches the keys of the messages,
+// a downlink of this or an equally configured gateway. names matches the keys of the messages,
 // or is "" if they can have any.
 func ReturnsTo(o Options, topic edge.TopicName, names filter.List) (topics []edge.TopicName) {
 	t, _ := o.routeTable(o.Routes) // the table holds the valid ones

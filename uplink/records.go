@@ -32,7 +32,7 @@ type RecordOptions struct {
 	StopTimeout time.Duration
 }
 
-// Topic returns the cloud topic of a device, or an error if To is invalid.
+// Topic returns the cloud topic of a gateway, or an error if To is invalid.
 func (o *RecordOptions) Topic(edgeID string) (edge.TopicName, error) {
 	to := strings.ReplaceAll(o.To, "{edge}", edgeID)
 	if strings.ContainsAny(to, "*{}") {
@@ -50,7 +50,7 @@ func (o *RecordOptions) Topic(edgeID string) (edge.TopicName, error) {
 // recordCost is the worst-case traffic of a record in bytes, with the TLS handshakes of two connections.
 const recordCost = 24 << 10
 
-// RecordSender sends the device's status records. It is safe for concurrent use.
+// RecordSender sends the gateway's status records. It is safe for concurrent use.
 //
 // Each record has a connection of its own, and no failure is reported to the circuit breaker. So a record
 // never waits behind a backlog, and a failing status topic cannot affect the forwarders.
@@ -60,7 +60,7 @@ type RecordSender struct {
 
 	mu      sync.Mutex
 	status  api.RecordStatus
-	health  string    // the HealthKey of the device
+	health  string    // the HealthKey of the gateway
 	retry   bool      // retryNow has ended the backoff
 	reached bool      // the last attempt has connected to the cloud
 	triedAt time.Time // the end of that attempt, or zero
@@ -307,7 +307,7 @@ func (r *recordRun) reserve(ctx context.Context, stopping bool) bool {
 	}
 }
 
-// publish builds a record, sends it to the device's partition and waits for the receipt.
+// publish builds a record, sends it to the gateway's partition and waits for the receipt.
 func (r *recordRun) publish(brokers *remote.BrokerSet, stopping bool) error {
 	id := r.u.opts.EdgeID
 	to := r.to

@@ -1,4 +1,4 @@
-// Wayside is a store-and-forward message broker for edge devices. It speaks the Apache Pulsar
+// Wayside is a store-and-forward message broker for edge gateways. It speaks the Apache Pulsar
 // protocol, stores messages on the local disk and forwards them to a Pulsar cluster in the cloud.
 //
 // Usage:

@@ -16,7 +16,7 @@ import (
 func (s *Server) serveBackup(w http.ResponseWriter, r *http.Request) error {
 	if !rest.IsLocal(r) || s.opts.Backup == nil {
 		return rest.Errorf(http.StatusForbidden,
-			"This endpoint is served only on the local socket; run wayside backup on the device")
+			"This endpoint is served only on the local socket; run wayside backup on the gateway")
 	}
 
 	control := http.NewResponseController(w)

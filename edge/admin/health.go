@@ -45,7 +45,8 @@ func (s *Server) readiness(*http.Request) (any, error) {
 	if s.opts.Authenticator != nil {
 		// The route needs no credentials, and messages name topics, files and hosts.
 		for i := range h.Problems {
-			h.Problems[i].Message = h.Problems[i].Code + ": a superuser can see the details with wayside status"
+			h.Problems[i].Message = h.Problems[i].Code + ": to see the details, run wayside status on the gateway, " +
+				"with sudo if needed"
 		}
 
 		h = health.NewReport(h.Problems)

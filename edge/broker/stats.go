@@ -21,7 +21,7 @@ type Stats struct {
 	ThroughputOut float64 `metric:"pulsar_broker_throughput_out" help:"Bytes dispatched per second."`
 
 	MemoryRefusals  int64 `metric:"wayside_memory_refusals_total" help:"Objects and acknowledgments rejected because of limits.memory."`
-	MemoryEvictions int64 `metric:"wayside_memory_evictions_total" help:"Connections closed because smaller clients needed their memory."`
+	MemoryEvictions int64 `metric:"wayside_memory_evictions_total" help:"Connections closed to free memory for clients that use less."`
 	BufferedBytes   int64 // see topic.Env.BufferedBytes
 	Store           edge.StoreStats
 	Clock           clock.Status

@@ -70,7 +70,7 @@ func (m *Missing) setNeeded(path string, needed bool) {
 // Validate implements Component.
 func (m *Missing) Validate(_ *Site, problems *setting.Problems) {
 	for _, path := range m.needed {
-		problems.Add(path, "this is a lean build without %s; remove the key, or install the full build", m.Title)
+		problems.Add(path, "this is a lean build without %s; remove the setting, or install the full build", m.Title)
 	}
 }
 

@@ -38,8 +38,8 @@ func (c *Component) Name() string { return "rules" }
 func (c *Component) Keys() []setting.Key {
 	return []setting.Key{{Path: "rules", Value: setting.List(&c.Rules, "a list of rules", ruleValue), Reloadable: true,
 		Help: `Rules that filter, aggregate and reshape the messages of local topics into other local topics, so that
-		the uplink sends less. The order is where, key, deadband or window, select. docs/guides/rules.md explains the
-		expressions. Keys of a rule:`}}
+		the uplink sends less. A rule applies its steps in this order: "where", "key", then "deadband" or "window",
+		then "select". docs/guides/rules.md explains the expressions. Settings of a rule:`}}
 }
 
 // ruleValue declares the keys of a rule. The function Validate checks their ranges.
@@ -56,37 +56,42 @@ func ruleValue(r *engine.Rule) setting.Value {
 			Help: `The local topic for the results. It can contain {tenant}, {namespace}, {topic}, and {1}, {2}, ... for
 			the text that each * matched. It cannot be partitioned.`},
 		{Path: "to_mqtt", Value: setting.NonEmpty(&r.ToMQTT, "an MQTT topic"),
-			Help: `Instead of to: the MQTT topic on which the results are published, for subscribers and for routes with
-			mqtt. It can contain {key}, the key of the result.`},
+			Help: `Instead of to: the MQTT topic on which the results are published, for subscribers and for routes
+			with mqtt. It can contain {key}, the message key of the result.`},
 		{Path: "where", Value: expression(&r.Where),
 			Help: `A condition. Messages for which it is false are dropped. Default: all pass.`},
 		{
 			Path:  "key",
 			Value: expression(&r.Key),
-			Help:  `The key of the state and of the result. Default: the message's key.`,
+			Help: `An expression for the message key of the result. Each message key has its own deadband or window.
+			Default: the message key of the input.`,
 		},
 		{Path: "deadband", Value: setting.Optional(&r.Deadband, deadbandValue),
-			Help: `{of, change, heartbeat} passes a key's first message, then each whose number of is at least change
-			away from the last one passed, or that arrives heartbeat after it (default: never). Without change, of can be
-			any value, or text for the whole payload, and passes if it is not equal.`},
+			Help: `{of, change, heartbeat} drops readings that have hardly changed. "of" is the value to watch. The
+			first message of each message key passes. A later one passes if its value differs by at least "change"
+			from the last one that passed, or if the time "heartbeat" has gone by since then (default: never).
+			Without "change", any difference counts, and the value need not be a number: "of: text" compares whole
+			payloads.`},
 		{Path: "window", Value: setting.Optional(&r.Window, windowValue),
-			Help: `{every, of: {NAME: number}, time, grace} gives one result for each key and period, with start, end,
-			count, and count, min, max, sum, avg and last of each NAME. A missing or null number is skipped. time is in ms since 1970 (default: the arrival time).
-			grace is how long a window stays open after its period (default: 5s).`},
+			Help: `{every, of: {NAME: number}, time, grace} gives one result for each message key and period. The
+			result has the fields start, end and count. For each NAME, it also has count, min, max, sum, avg and
+			last. A missing or null number is skipped. "time" is the message's time in ms since 1970 (default: the
+			arrival time). "grace" is how long a window stays open after its period (default: 5s).`},
 		{Path: "select", Value: expression(&r.Select),
 			Help: `The result, as JSON. Default: the unchanged message, or the window's result.`},
 		{Path: "raw", Value: setting.Bool(&r.Raw), Default: "false",
-			Help: `true writes a string that select gives as it is, without JSON's quotes.`},
+			Help: `If true, a string from "select" is written without JSON's quotes.`},
 		{Path: "retain", Value: setting.Optional(&r.Retain, setting.Bool),
 			Help: `The MQTT retain flag of the results. Default: that of the message, or of a window's first message.`},
 		{
 			Path:    "max_keys",
 			Value:   setting.Int(&r.MaxKeys, 1, engine.MaxKeys),
 			Default: strconv.Itoa(engine.DefaultMaxKeys),
-			Help:    `Maximum number of keys with state for each source, at most 10000.`,
+			Help:    `Maximum number of message keys for which the rule keeps state, per source topic, at most 10000.`,
 		},
 		{Path: "errors", Value: setting.NonEmpty(&r.Errors, "a topic template"), Default: DefaultErrors,
-			Help: `The local topic for messages that cannot be evaluated, with the placeholders of to.`},
+			Help: `The local topic for messages that cannot be evaluated. It can contain the same placeholders as
+			"to".`},
 	})
 }
 

@@ -7,7 +7,7 @@ section: net
 priority: optional
 maintainer: Wayside <wayside@localhost>
 description: |
-  store-and-forward message broker for edge devices
+  store-and-forward message broker for edge gateways
   Wayside accepts messages from unmodified Apache Pulsar, MQTT and Kafka
   clients, syncs them to disk before acknowledging them, and forwards them to a
   Pulsar cluster, through outages and power cuts.

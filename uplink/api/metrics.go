@@ -27,7 +27,7 @@ type TopicMetrics struct {
 	Topic     string `label:"topic"`
 	Status    *TopicStatus
 
-	Drain        float64 `metric:"wayside_uplink_drain_seconds" merge:"max" help:"Time to send the backlog that is due at the current rate; +Inf if that is zero."`
+	Drain        float64 `metric:"wayside_uplink_drain_seconds" merge:"max" help:"Time to send the messages that are due, at the current rate; +Inf if the rate is zero."`
 	Connected    bool    `metric:"pulsar_replication_connected_count" help:"Topics with an open producer in the cloud."`
 	Disconnected bool    `metric:"pulsar_replication_disconnected_count" help:"Topics that are backing off or refused by the cloud."`
 	Queued       bool    `metric:"wayside_uplink_queued_topics" help:"Topics that wait for a producer because limits.memory allows no more."`

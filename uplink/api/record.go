@@ -18,16 +18,16 @@ const (
 // HealthOK is the Health of a Record without a warning or worse.
 const HealthOK = "ok"
 
-// Record is the status record of one device. Times are in Unix milliseconds by the device's clock.
+// Record is the status record of one gateway. Times are in Unix milliseconds by the gateway's clock.
 //
-// Devices of all versions share one topic and its schema. So fields may be added, but never renamed or given
+// Gateways of all versions share one topic and its schema. So fields may be added, but never renamed or given
 // another type.
 type Record struct {
 	Edge         string `json:"edge"`
 	Version      string `json:"version"`
 	Config       string `json:"config"` // a hash of the settings
 	Time         int64  `json:"time"`
-	ClockTrusted bool   `json:"clockTrusted"` // the device has no reason to doubt Time
+	ClockTrusted bool   `json:"clockTrusted"` // the gateway has no reason to doubt Time
 	Uptime       int64  `json:"uptimeSeconds"`
 	Interval     int64  `json:"intervalSeconds"`   // between records, on average
 	Stopped      bool   `json:"stopped,omitempty"` // this is the last record before a clean stop

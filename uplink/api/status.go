@@ -101,7 +101,7 @@ type TopicStatus struct {
 
 	Backlog      int64   `json:"backlog" metric:"pulsar_replication_backlog" help:"Messages not yet acknowledged by the cloud."`
 	BacklogBytes int64   `json:"backlogBytes" metric:"wayside_uplink_backlog_bytes" help:"Approximate bytes not yet acknowledged by the cloud."`
-	OldestAge    float64 `json:"oldestSeconds" metric:"pulsar_replication_delay_in_seconds" merge:"max" help:"Age of the oldest message that is due."`
+	OldestAge    float64 `json:"oldestSeconds" metric:"pulsar_replication_delay_in_seconds" merge:"max" help:"Age of the oldest message that is due to be sent."`
 	Rate         float64 `json:"bytesPerSecond" metric:"pulsar_replication_throughput_out" help:"Bytes per second recently confirmed, uncompressed."`
 	Drain        float64 `json:"drainSeconds,omitempty"` // time to send the backlog at Rate
 
@@ -130,7 +130,7 @@ type TopicCounters struct {
 	Returned       int64 `json:"returned"`   // messages skipped because they came from a downlink
 	Reconnects     int64 `json:"reconnects"` // producers opened in the cloud
 
-	// NameConflicts counts changes of the producer name because another device had used it.
+	// NameConflicts counts changes of the producer name because another gateway had used it.
 	NameConflicts int64 `json:"nameConflicts"`
 	// Repeated counts queued or sent messages that may reach the cloud twice, because an earlier send cannot be ruled
 	// out. It survives restarts, except for the messages that an mqtt route has counted when it queued them.
@@ -151,7 +151,7 @@ type DownlinkStatus struct {
 
 	Received   int64 `json:"received" metric:"wayside_downlink_received_total" help:"Messages received from the cloud and stored."`
 	Duplicates int64 `json:"duplicates"` // redelivered messages that were already stored
-	Own        int64 `json:"own"`        // messages skipped because this device had sent them
+	Own        int64 `json:"own"`        // messages skipped because this gateway had sent them
 	// DeadLetters counts dead letters. An invalid entry counts once, whatever it claims to hold.
 	DeadLetters int64 `json:"deadLetters" metric:"wayside_downlink_dead_letters_total" help:"Cloud messages and invalid entries that were dead-lettered."`
 	// InvalidCommands counts those of DeadLetters that their sender did not address or form as an MQTT downlink
@@ -165,7 +165,7 @@ type DownlinkStatus struct {
 	Reconnects    int64 `json:"reconnects"`
 	LastReceived  Time  `json:"lastReceived,omitzero"`
 	// IncompleteReplays counts the cloud topics or partitions whose retained commands can be stale after a restore.
-	IncompleteReplays int64 `json:"incompleteReplays,omitempty" metric:"wayside_downlink_incomplete_replays_total" help:"Incomplete rereads after a restore."`
+	IncompleteReplays int64 `json:"incompleteReplays,omitempty" metric:"wayside_downlink_incomplete_replays_total" help:"Times that the cloud topic could not be read again in full after a restore."`
 }
 
 // RouteStatus describes one configured route, or all MQTT routes that share a queue.
@@ -211,7 +211,7 @@ type DataCapStatus struct {
 	Wire     int64     `json:"wireBytes" metric:"wayside_uplink_wire_bytes_total" help:"Bytes to and from the cloud, with IP headers and retransmissions."`
 	Monthly  int64     `json:"monthly" metric:"wayside_uplink_data_cap_bytes" help:"Monthly data cap in bytes; 0 if there is none."`
 	Spent    int64     `json:"spent" metric:"wayside_uplink_data_cap_spent_bytes" help:"Bytes of the data cap used in the current month."`
-	Ends     time.Time `json:"monthEnds,omitzero"` // when the cap resets, in the device's time zone
+	Ends     time.Time `json:"monthEnds,omitzero"` // when the cap resets, in the gateway's time zone
 	Later    int64     `json:"laterBytes"`         // estimated stored size of the backlog that exceeds the cap
 	Schedule string    `json:"schedule,omitempty"` // the schedule; "" means always
 

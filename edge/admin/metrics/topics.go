@@ -55,7 +55,7 @@ type dispatchSample struct {
 	LastAck       int64   `metric:"pulsar_subscription_last_acked_timestamp" help:"Time of the latest acknowledgment in Unix milliseconds."`
 	LastSent      int64   `metric:"pulsar_subscription_last_consumed_timestamp" help:"Time of the latest dispatch in Unix milliseconds."`
 	LastFlow      int64   `metric:"pulsar_subscription_last_consumed_flow_timestamp" help:"Time of the latest flow permits in Unix milliseconds."`
-	LastMove      int64   `metric:"pulsar_subscription_last_mark_delete_advanced_timestamp" help:"Time of the latest advance in Unix milliseconds."`
+	LastMove      int64   `metric:"pulsar_subscription_last_mark_delete_advanced_timestamp" help:"Time at which the mark-delete position last advanced, in Unix milliseconds."`
 }
 
 func (s *brokerSample) addTopics(b *broker.Broker, opts *Options) {

@@ -52,9 +52,9 @@ func (c *Component) Keys() []setting.Key {
 			Help: `The namespace of the topics that Kafka clients name, as tenant/namespace. It is created at startup.
 			Kafka clients reach the topics of other namespaces as tenant/namespace/topic, but cannot list them.`},
 		{Path: "kafka.advertised", Value: setting.Text(&o.Advertised, "a host or HOST:PORT", checkAdvertised),
-			Help: `The HOST or HOST:PORT to which Kafka clients are directed after their first connection. A missing
-			part is taken from the local address of the client's connection, which is wrong behind NAT or a
-			container's port mapping. A port requires that only one of listen.kafka and listen.kafka_tls is set.`},
+			Help: `The HOST or HOST:PORT to which Kafka clients are directed after their first connection. Set it
+			behind NAT or a container's port mapping. The host and the port default to those on which the broker
+			accepted the connection. You cannot give a port if both listen.kafka and listen.kafka_tls are set.`},
 		{Path: "kafka.group_expiry", Value: setting.Duration(&o.GroupExpiry, 0, setting.MaxAge),
 			Help: `Time after which a Kafka consumer group loses its offset on a topic that it no longer reads, which releases
 			its backlog. 0s: never.`},

@@ -157,7 +157,7 @@ func (l *listing) noteTakeoverLocked(previous *listing) {
 	if previous.tookOverAt != 0 && l.tookOverAt-previous.tookOverAt < takeoverLoopWindow {
 		previous.refuseLocked(clients.ReasonTakeover, "",
 			fmt.Sprintf("replaced again by a connection from %s with the same client ID; "+
-				"give each device its own ID, or check for an unstable network", l.sock.host))
+				"give each client its own ID, or check for an unstable network", l.sock.host))
 	}
 }
 

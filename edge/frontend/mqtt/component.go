@@ -114,7 +114,7 @@ func (c *Component) Check(site *component.Site, checker component.Checker) {
 		if t.Forwarded {
 			checker.Note(subject+" are forwarded to the cloud", "")
 		} else {
-			checker.Note(subject+" stay on this device",
+			checker.Note(subject+" stay on this gateway",
 				"to forward some, add a route with their mqtt filter to uplink.routes")
 		}
 	}

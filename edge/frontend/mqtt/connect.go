@@ -444,7 +444,7 @@ func (c *conn) closePredecessorLocked(old *session) {
 	s.counters.Takeovers++
 	c.listing.noteTakeoverLocked(&old.conn.listing)
 	s.logLimiter.WarnObject("",
-		"same MQTT client ID on two connections; closing the older one. If this repeats, give each device its own ID",
+		"same MQTT client ID on two connections; closing the older one. If this repeats, give each client its own ID",
 		old.clientID,
 		"client", c.listing.name, "old", old.address, "new", c.nc.RemoteAddr().String())
 	old.conn.closeLocked(packet.Errorf(packet.SessionTakenOver, "another connection uses the client ID"))

@@ -36,11 +36,13 @@ func (c *Component) Keys() []setting.Key {
 			name. The topic and its namespace are created at startup. It cannot be partitioned. See
 			docs/guides/mqtt.md.`},
 		{Path: "mqtt.mappings", Value: setting.List(&c.mappings, "a list of mappings", mappingValue),
-			Help: `Up to 16 rules that store MQTT messages in other topics; the first match applies. Routes, downlinks and
-			rules need none, because they have the key mqtt. Keys of a mapping:`},
+			Help: `Up to 16 mappings, which store MQTT messages in topics other than mqtt.topic. The first match
+			applies. You need no mapping for a route, a downlink or a rule: each selects MQTT topics with its own
+			mqtt setting. Settings of a mapping:`},
 		{Path: "mqtt.qos0_sync_interval", Value: setting.Duration(&o.QoS0SyncInterval, 0, time.Minute),
-			Help: `QoS 0 messages cause at most one sync in this time, so a crash can lose those of the last interval.
-			Those that a rule without a window selects wait only 10ms. storage.commit_delay still applies. 0s: sync at once.`},
+			Help: `QoS 0 messages cause at most one sync in this time, so a crash can lose the QoS 0 messages of the
+			last interval. If a rule without a window selects a message, that message waits only 10ms.
+			storage.commit_delay still applies. 0s: sync at once.`},
 		{Path: "mqtt.sessions", Value: setting.Int(&o.Sessions, 1, 1_000_000),
 			Help: `Maximum number of persistent MQTT sessions.`},
 		{Path: "mqtt.session_expiry", Value: setting.Duration(&o.SessionExpiry, time.Second, setting.MaxAge),
@@ -50,8 +52,8 @@ func (c *Component) Keys() []setting.Key {
 			Help: `Bytes of the queues of all MQTT sessions together, within storage.quota. At this limit, the largest
 			queue loses its oldest unsent messages. 0: half of storage.quota.`},
 		{Path: "mqtt.retained_quota", Value: setting.Size(&o.RetainedQuota, minQuota, setting.MaxDisk),
-			Help: `Bytes of all retained MQTT messages. At this limit, messages on new MQTT topics are delivered but not
-			retained. If this key is not set, it is at most a quarter of storage.quota.`},
+			Help: `Bytes of all retained MQTT messages. At this limit, messages on new MQTT topics are delivered but
+			not retained. The default is capped at a quarter of storage.quota.`},
 		{Path: "mqtt.acl_file", Value: setting.File(&c.aclFile),
 			Help: `Access control list for MQTT topics, in Mosquitto's format. It requires auth.enabled, and a reload
 			reads it again. It turns off auth.default_permissions on all protocols. If empty, MQTT clients need the produce and consume permissions on the topics that store the
@@ -67,8 +69,8 @@ func mappingValue(m *Mapping) setting.Value {
 		{Path: "filter", Value: setting.Text(&m.Filter, "an MQTT topic filter", checkMappingFilter), Required: true,
 			Help: `An MQTT topic filter, with + and # as wildcards.`},
 		{Path: "topic", Value: topic,
-			Help: `The topic that stores the matching messages, as topic or tenant/namespace/topic. A mapping without one
-			only sets store_qos0: false, and applies regardless of its place in the list.`},
+			Help: `The topic that stores the matching messages, as topic or tenant/namespace/topic. Omit it if the
+			mapping only sets store_qos0: false. Such a mapping applies regardless of its place in the list.`},
 		{Path: "store_qos0", Value: setting.Bool(&m.StoreQoS0), Default: "true",
 			Help: `false keeps QoS 0 messages off the disk: only connected MQTT subscribers get them. The latest retained one
 			of each MQTT topic is saved every 30 minutes and at shutdown. QoS 1 and 2 messages are always stored.`},

@@ -328,7 +328,7 @@ func (s *Server) Problems() (problems edge.Problems) {
 		"discarded by a restore with --discard-queued; send those again that are still needed")
 	if s.discardErr != nil {
 		problems.AddLoss("mqtt_not_delivered/discard_failed", edge.SeverityError, 1, "", fmt.Sprintf(
-			"--discard-queued of the restore has failed, so old commands can be repeated: %v; check the devices",
+			"--discard-queued of the restore has failed, so old commands can be repeated: %v; check the clients",
 			s.discardErr))
 	}
 

@@ -39,15 +39,15 @@ type Rule struct {
 	LastRejection string `json:"lastRejection,omitempty"` // the reason for the latest of them
 	// KeepsRejecting gives an example while the rule keeps rejecting its input, or that of one key.
 	KeepsRejecting string `json:"keepsRejecting,omitempty"`
-	Rejecting      bool   `json:"-" metric:"wayside_rule_rejecting" help:"1 while the rule keeps rejecting its input, or that of one key."`
+	Rejecting      bool   `json:"-" metric:"wayside_rule_rejecting" help:"1 while the rule keeps rejecting messages, even those of only one message key."`
 	// Dropped counts messages that left a source before the rule had processed them: by a quota,
 	// an administrator, corruption or the deletion of the topic.
 	Dropped int64 `json:"dropped" metric:"wayside_rule_dropped_total" help:"Messages that left a source before the rule had processed them."`
 	// Repeated counts outputs that stem from the input in a restored backup. The broker from which it
 	// was taken may have written them too, so this is an upper bound.
-	Repeated int64 `json:"repeated" metric:"wayside_rule_repeated_total" help:"Outputs from the input of a restored backup, which may exist twice."`
+	Repeated int64 `json:"repeated" metric:"wayside_rule_repeated_total" help:"Results that may be duplicates, because their input came from a restored backup."`
 
 	Keys      int   `json:"keys"` // keys that have state
-	Evictions int64 `json:"evictions" metric:"wayside_rule_evictions_total" help:"Keys whose window or deadband was ended early to bound memory."`
+	Evictions int64 `json:"evictions" metric:"wayside_rule_evictions_total" help:"Message keys whose window or deadband was ended early to bound memory."`
 	Backlog   int64 `json:"backlog" metric:"wayside_rule_backlog" help:"Messages in the sources that the rule has not processed yet."`
 }

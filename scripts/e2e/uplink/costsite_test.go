@@ -125,7 +125,7 @@ func (s *costSite) startWayside() {
 	s.configureWith(strings.ReplaceAll(string(text), "acme/", tenant+"/"))
 
 	s.prepareCloud("fleet", tenant)
-	s.prepareCloud("device", tenant, "pump-7", filepath.Join(s.dir, "cloud.token"))
+	s.prepareCloud("gateway", tenant, "pump-7", filepath.Join(s.dir, "cloud.token"))
 	cloud.Request(s.t, http.MethodPost, "/admin/v2/namespaces/"+tenant+"/plant/permissions/pump-7",
 		`["produce", "consume"]`)
 

@@ -172,7 +172,7 @@ func (f *monitoredFleet) wantNever(labels string) {
 }
 
 func (f *monitoredFleet) startGateway(name string) *monitoredGateway {
-	f.prepareCloud("device", f.tenant, name, f.token(name))
+	f.prepareCloud("gateway", f.tenant, name, f.token(name))
 
 	g := &monitoredGateway{mqttAddr: harness.FreeAddr()}
 	g.Broker = harness.StartBroker(f.t, f.t.TempDir(), harness.Set(

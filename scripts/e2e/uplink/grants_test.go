@@ -38,7 +38,7 @@ func newPreparedTenant(t *testing.T) *preparedTenant {
 	p.cloud.Request(t, http.MethodPost, "/admin/v2/namespaces/"+p.name+"/commands/permissions/pump-8", `["consume"]`)
 
 	for _, gateway := range []string{"pump-7", "pump-8"} {
-		p.prepare("", "device", p.name, gateway, p.token(gateway))
+		p.prepare("", "gateway", p.name, gateway, p.token(gateway))
 	}
 
 	return p
@@ -159,8 +159,8 @@ func TestCloudGrantsEndWhenAGatewayIsRevokedOrRetired(t *testing.T) {
 	p.wantRefused("pump-8", "sub", "commands/all", "-s", "wayside.pump-7")
 
 	// A replacement gets the waiting commands, and the former token stays refused.
-	p.prepare("replacement", "device", p.name, "pump-7", p.token("replacement"))
-	p.prepare("", "device", p.name, "pump-7")
+	p.prepare("replacement", "gateway", p.name, "pump-7", p.token("replacement"))
+	p.prepare("", "device", p.name, "pump-7") // the former name of the command
 
 	for _, topic := range []string{"commands/pump-7", "commands/all"} {
 		p.wantRefused("pump-7", "sub", topic, "-s", "other", "--from", "earliest")
@@ -212,7 +212,7 @@ func TestCloudGrantsGiveARoleToOnlyOneGateway(t *testing.T) {
 	t.Parallel()
 	p := newPreparedTenant(t)
 
-	out, err := p.tryPrepare("pump-7", "device", p.name, "pump-9")
+	out, err := p.tryPrepare("pump-7", "gateway", p.name, "pump-9")
 	if err == nil || !strings.Contains(string(out), "another gateway has the role") {
 		t.Fatalf("a second gateway with the role pump-7: %v: %s", err, out)
 	}

@@ -182,7 +182,7 @@ func startReferenceSite(t *testing.T, shape linkShape) *referenceSite {
 	s := newReferenceSite(t, shape)
 	s.configure()
 	s.prepareCloud("fleet", "acme")
-	s.prepareCloud("device", "acme", "pump-7", filepath.Join(s.dir, "cloud.token"))
+	s.prepareCloud("gateway", "acme", "pump-7", filepath.Join(s.dir, "cloud.token"))
 	s.cloud = watchSiteCloud(t)
 
 	s.install()

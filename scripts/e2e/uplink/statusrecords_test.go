@@ -103,7 +103,7 @@ func TestCloudFleetNamesTheUnhealthyDevices(t *testing.T) {
 	c := newStatusCloud(t)
 	c.fleet().Want(t, harness.ExitFailed, "", "topic not found")
 	c.admin("PUT", "persistent/"+c.topic+"/partitions", "3")
-	c.fleet().Want(t, harness.ExitFailed, "0 devices", "no status records")
+	c.fleet().Want(t, harness.ExitFailed, "0 gateways", "no status records")
 
 	killed := c.start("killed")
 	stopped := c.start("stopped", "uplink.status.every=15m")
@@ -134,7 +134,7 @@ func TestCloudFleetNamesTheUnhealthyDevices(t *testing.T) {
 		{"expiring", "warning", "credential expires in 2d"},
 		{"stopped ", " stopped"},
 		{"fine", "ok"},
-		{"5 devices, 3 unhealthy; ignored 1 other message"},
+		{"5 gateways, 3 unhealthy; ignored 1 other message"},
 		{"configuration differs"},
 	}
 	isComplete := func() bool {

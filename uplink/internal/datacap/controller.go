@@ -318,7 +318,7 @@ func (c *Controller) Status(sent, backlog int64) api.DataCapStatus {
 	s.Ends = ends
 	if c.clockState != nil && c.clockState().Status().Trusted {
 		measured := now.Sub(limits.monthStart(number, now.Location()))
-		if spent <= s.Wire { // the device or the cap is new: this process has caused all the traffic
+		if spent <= s.Wire { // the gateway or the cap is new: this process has caused all the traffic
 			measured = min(measured, time.Since(c.created))
 		}
 

@@ -9,7 +9,7 @@
 //
 //  1. Validates it. An invalid entry becomes the payload of a dead letter. A message whose key is
 //     outside the downlink's MQTT filters, or whose properties are invalid in MQTT, becomes a dead letter too.
-//  2. Skips it if this device's uplink has sent it, which prevents loops.
+//  2. Skips it if this gateway's uplink has sent it, which prevents loops.
 //  3. Maps its schema version to a local one.
 //  4. Publishes it with its payload unchanged. It splits a batch, or cuts a message into chunks,
 //     only if the local topic cannot take it whole.

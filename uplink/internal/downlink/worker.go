@@ -679,7 +679,7 @@ func (w *Worker) record(result *publishResult) {
 func (w *Worker) recordOwn(messages int) {
 	w.count(func(s *api.DownlinkStatus) { s.Own += int64(messages) })
 	if w.Status().Own == int64(messages) {
-		w.cfg.Logger.Info("downlink skips messages that this device sent to the cloud",
+		w.cfg.Logger.Info("downlink skips messages that this gateway sent to the cloud",
 			"from", w.rule.Source.String(), "to", w.rule.Label())
 	}
 }

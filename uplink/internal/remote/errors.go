@@ -226,8 +226,8 @@ func describeServerError(name string) string {
 		"NotAllowedError":                       "the cloud does not allow the operation",
 		"MetadataError":                         "the cloud cannot serve the topic at the moment",
 		"ProducerBusy":                          "an earlier connection still holds the producer's name",
-		"ConsumerBusy": "another connection holds the subscription: an earlier one of this device, " +
-			"or another device with the same edge ID",
+		"ConsumerBusy": "another connection holds the subscription: an earlier one of this gateway, " +
+			"or another gateway with the same edge ID",
 		"ServiceNotReady":      "the cloud is not ready",
 		"TooManyRequests":      "the cloud is overloaded and limits requests",
 		"PersistenceError":     "the cloud's storage has failed",

@@ -152,7 +152,7 @@ func (e *ProxyError) explain(err error, sentCredentials bool) {
 		e.Advice = "check that the proxy can reach that address"
 	case err != nil:
 		e.Problem = "sent no valid HTTP response"
-		e.Advice = "check that uplink.proxy.url is an HTTP proxy, and that it accepts this device"
+		e.Advice = "check that uplink.proxy.url is an HTTP proxy, and that it accepts this gateway"
 	case unauthorized && sentCredentials:
 		e.Problem = "does not accept the credentials (" + status + ")"
 		e.Advice = "check uplink.proxy.credentials_file, and that the proxy offers Basic authentication"
@@ -161,7 +161,7 @@ func (e *ProxyError) explain(err error, sentCredentials bool) {
 		e.Advice = "set uplink.proxy.credentials_file"
 	case e.refused():
 		e.Problem = "does not allow a tunnel to " + e.Target + " (" + status + ")"
-		e.Advice = "ask its administrator to allow CONNECT from this device to that host"
+		e.Advice = "ask its administrator to allow CONNECT from this gateway to that host"
 		if port != "443" {
 			e.Advice += " and to port " + port + ", as many proxies allow only port 443"
 		}

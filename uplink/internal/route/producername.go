@@ -30,7 +30,7 @@ func ProducerName(edgeID, topic, incarnation, sender string, generation uint64) 
 // nameHashSize is the size in bytes of the hash in a shortened producer name.
 const nameHashSize = 20
 
-// shortEdgeID returns at most maxProducerName/2 bytes that depend on the whole device ID.
+// shortEdgeID returns at most maxProducerName/2 bytes that depend on the whole gateway ID.
 func shortEdgeID(edgeID string) string {
 	if len(edgeID) <= maxProducerName/2 {
 		return edgeID
@@ -41,7 +41,7 @@ func shortEdgeID(edgeID string) string {
 	return strings.ToValidUTF8(edgeID[:15], "") + "~" + base64.RawURLEncoding.EncodeToString(sum[:12])
 }
 
-// IsOwnProducer reports whether ProducerName generates name for this device.
+// IsOwnProducer reports whether ProducerName generates name for this gateway.
 func IsOwnProducer(edgeID, name string) bool {
 	if topic, ok := strings.CutPrefix(name, edgeID+":"); ok &&
 		(strings.HasPrefix(topic, edge.Persistent+"://") || strings.HasPrefix(topic, "route://")) {

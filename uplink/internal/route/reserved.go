@@ -14,7 +14,7 @@ import (
 const GapTopic = "wayside.gaps"
 
 // isReserved reports whether a cloud topic holds records that only brokers may write. No route forwards to it,
-// because a local client could then forge the records of any device.
+// because a local client could then forge the records of any gateway.
 func (t *Table) isReserved(cloud edge.TopicName) bool {
 	base, _ := cloud.Partition()
 	return base.Local == GapTopic || base.Local == "wayside.status" || (t.status != "" && t.status.Contains(base))

@@ -30,6 +30,9 @@ const (
 
 // Client sends requests to the admin API of a broker. Its errors are of type *exit.Error.
 type Client struct {
+	// NoConfigFile says that the user has given neither an address nor a configuration file. It only affects advice.
+	NoConfigFile bool
+
 	URL         string // base URL of the admin listener for messages, without a user name or password
 	target      string // the same URL as it was given
 	socket      string // the path of a Unix socket that carries the requests, or ""
@@ -120,6 +123,9 @@ func (c *Client) send(ctx context.Context, method, path string, body io.Reader) 
 		advice := "check that it is running and that the address matches listen.admin"
 		if c.credentials.SocketDenied {
 			advice = "check that it is running, and run the command with sudo"
+		} else if c.NoConfigFile {
+			advice = "check that it is running; if it has a configuration file, pass that with -c, " +
+				"as in -c DIR/wayside.yaml after wayside init --dir DIR"
 		}
 
 		return nil, exit.New(exit.Unreachable, "broker not reachable", c.URL,

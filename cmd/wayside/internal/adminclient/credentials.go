@@ -36,7 +36,7 @@ func (c Credentials) Advice() string {
 		return "run the command with sudo, or pass --user NAME"
 	}
 
-	return "pass --user NAME, or a superuser token with --token-file; on the broker's machine, use sudo and omit the address"
+	return "pass --user NAME, or a superuser token with --token-file; on the gateway, use sudo and omit the address"
 }
 
 // ReadToken returns a token of Session or the content of TokenFile, or "" if neither applies.

@@ -59,7 +59,7 @@ func AddConfigFlags(c *cobra.Command) *ConfigFlags {
 	f := &ConfigFlags{flags: c.Flags()}
 	AddConfigFlag(f.flags, &f.File)
 	f.add("data", dataKey, "store data in `DIR`")
-	f.flags.StringArrayVar(&f.sets, "set", nil, "override a configuration key with `KEY=VALUE` (repeatable)")
+	f.flags.StringArrayVar(&f.sets, "set", nil, "override a setting with `KEY=VALUE` (repeatable)")
 
 	return f
 }

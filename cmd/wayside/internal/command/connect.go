@@ -120,7 +120,10 @@ func (env *Env) AdminClient(ctx context.Context, url, file string) (*adminclient
 		return nil, err
 	}
 
-	return NewClient(ctx, "", &cfg.Config, env.Credentials), nil
+	client := NewClient(ctx, "", &cfg.Config, env.Credentials)
+	client.NoConfigFile = env.ConfigFile(file) == ""
+
+	return client, nil
 }
 
 // NewClient returns a client for the admin listener at url. If url is empty, the broker is the one on this machine that

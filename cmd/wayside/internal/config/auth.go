@@ -16,18 +16,18 @@ type TLS struct{ CertFile, KeyFile, ClientCAFile string }
 func (t *TLS) keys() []setting.Key {
 	return []setting.Key{
 		{Path: "tls.cert_file", Value: setting.File(&t.CertFile),
-			Help: `Server certificate for the TLS listeners, in PEM, followed by its chain. Replace the file in place to
-			renew it without a restart. If it is missing, incomplete or does not match the key, the previous certificate
-			stays in use.`},
+			Help: `Server certificate for the TLS listeners, in PEM, followed by its chain. Replace the file in place
+			to renew it without a restart. If it is missing, incomplete or does not match the private key, the
+			previous certificate stays in use.`},
 		{
 			Path:  "tls.key_file",
 			Value: setting.File(&t.KeyFile),
 			Help:  `Private key of tls.cert_file, in unencrypted PEM.`,
 		},
 		{Path: "tls.client_ca_file", Value: setting.File(&t.ClientCAFile),
-			Help: `CA certificates that verify client certificates. With auth.enabled, every certificate of these CAs
-			logs in without a password, with its common name as the role. Without it, the TLS listeners require one.
-			Empty disables client certificates.`},
+			Help: `CA certificates that verify client certificates. With auth.enabled, a client with a certificate
+			from these CAs needs no password, and the certificate's common name is its role. Without auth.enabled,
+			the TLS listeners require such a certificate from every client. Empty disables client certificates.`},
 	}
 }
 
@@ -48,12 +48,12 @@ func (a *Auth) keys() []setting.Key {
 
 	return []setting.Key{
 		{Path: "auth.enabled", Value: setting.Bool(&a.Enabled),
-			Help: `Require clients and admin requests to authenticate, and enforce the permissions of their roles. Key
-			and password files can be replaced without a restart.`},
+			Help: `Require clients and admin requests to authenticate, and enforce the permissions of their roles.
+			The files with signing keys and passwords can be replaced without a restart.`},
 		{Path: "auth.authenticate_metrics", Value: setting.Bool(&a.Metrics), Default: "true",
-			Help: `With auth.enabled, serve /metrics, which contains the names of all topics, only to superusers,
-			to users with auth.default_permissions, and to those added with --metrics. If false,
-			any client that reaches the admin listener may read it.`},
+			Help: `With auth.enabled, require credentials for /metrics, which contains the names of all topics.
+			Superusers may read it, and so may users with auth.default_permissions and users added with --metrics. If
+			false, any client that reaches the admin listener may read it.`},
 		{Path: "auth.anonymous_role", Value: anyName(&a.Anonymous),
 			Help: `Role of clients without credentials. If empty, they are rejected.`},
 		{Path: "auth.anonymous_loopback_only", Value: setting.Bool(&a.AnonymousLoopbackOnly),
@@ -62,8 +62,9 @@ func (a *Auth) keys() []setting.Key {
 		{
 			Path:  "auth.default_permissions",
 			Value: setting.List(&a.DefaultPermissions, "a list of produce and consume", action),
-			Help: `What every authenticated role may do on all topics and MQTT names, such as [produce, consume]. It never
-			allows administration. It does not apply to restricted users, or to any role if mqtt.acl_file is set.`,
+			Help: `What every authenticated role may do on all topics and MQTT names, such as [produce, consume]. It
+			never allows administration. It does not apply to restricted users. If mqtt.acl_file is set, it has no
+			effect.`,
 		},
 		{Path: "auth.token.secret_key_file", Value: setting.File(&a.SecretKeyFile),
 			Help: `Shared secret that verifies JWTs signed with HS256, HS384 or HS512: at least 32 raw bytes. Create it
@@ -73,9 +74,9 @@ func (a *Auth) keys() []setting.Key {
 		{Path: "auth.token.jwks_file", Value: setting.File(&a.JWKSFile),
 			Help: `JSON Web Key Set (RSA or ECDSA) that verifies the tokens of an OAuth2 issuer.`},
 		{Path: "auth.token.jwks_url", Value: setting.Text(&a.JWKSURL, "an https:// URL", checkJWKSURL),
-			Help: `URL of the issuer's JSON Web Key Set (its jwks_uri). It is fetched every hour, and within five
-			minutes of a token with an unknown key. The keys are stored, so that tokens also verify while the device is
-			offline.`},
+			Help: `URL of the issuer's JSON Web Key Set (its jwks_uri). The broker fetches it every hour. If a token
+			has an unknown signing key, the broker fetches it within five minutes. The set is stored, so that tokens
+			also verify while the gateway is offline.`},
 		{Path: "auth.token.audience", Value: anyName(&a.Audience),
 			Help: `Required aud claim of the issuer's tokens. It must be set with jwks_file or jwks_url, because the
 			issuer also signs tokens for other services.`},

@@ -43,7 +43,7 @@ func Default() Config {
 // allKeys returns the keys of the core and the components, bound to c, section by section.
 func (c *Config) allKeys() []setting.Key {
 	edgeKeys := []setting.Key{{Path: "edge.id", Value: setting.Text(&c.Edge.ID, "a name", checkEdgeID),
-		Help: `The device's name in the cloud. It may contain letters, digits and _ - = : . and must be unique in the
+		Help: `The gateway's name in the cloud. It may contain letters, digits and _ - = : . and must be unique in the
 		fleet. If empty, the first start generates one from the host name and eight random hex digits, and stores it.`}}
 	logKeys := []setting.Key{
 		{
@@ -167,19 +167,19 @@ func (s *Storage) keys() []setting.Key {
 
 	return []setting.Key{
 		{Path: "storage.path", Value: setting.NonEmpty(&s.Path, "a directory path"), Default: "/var/lib/wayside",
-			Help: `The data directory. It is created if its parent exists and its volume in /etc/fstab is mounted. If
-			this key is not set and an ordinary user cannot write to the default, $XDG_DATA_HOME/wayside or
-			~/.local/share/wayside is used.`},
+			Help: `The data directory. The broker creates it if its parent exists. If /etc/fstab lists a volume for
+			it, that volume must be mounted. Without this setting, an ordinary user who cannot write to the default
+			gets $XDG_DATA_HOME/wayside or ~/.local/share/wayside.`},
 		{Path: "storage.quota", Value: setting.Size(&s.Quota, minQuota, setting.MaxDisk), Default: "1GiB",
 			Help: `Maximum backlog of all topics together: the bytes that at least one subscription has not
 			acknowledged.`},
 		{Path: "storage.file_limit", Value: setting.SizeOrZero(&s.FileLimit, minFileLimit, setting.MaxDisk),
-			Help: `Bytes that the files may take on disk, of which up to a quarter is reserved for the journal. 0: six
-			times the quota, and at least 64MiB more than the quota. With less, small messages can reach this limit before
-			the quota. The journal can exceed its share, and the files this
-			limit, if a segment or a message is larger than a 32nd of the limit, while the journal's transfer to the
-			main file lags, or by acknowledgements in a full store. A damaged file that recovery keeps can exceed it
-			too, as can a backlog from before the limit was lowered.`},
+			Help: `Bytes that the files may take on disk, of which up to a quarter is reserved for the journal. 0:
+			six times the quota, and at least 64MiB more than the quota. With a lower limit, small messages can fill
+			the files before they reach the quota. The files can exceed the limit in these cases: a journal segment
+			or a message is larger than 1/32 of the limit; the transfer from the journal to the main file lags; a
+			full store records acknowledgements; recovery keeps a damaged file; or you lower the limit below the
+			present backlog.`},
 		{Path: "storage.keep_acked", Value: setting.Size(&s.KeepAcked, 0, setting.MaxDisk), Default: "32MiB",
 			Help: `Bytes of acknowledged messages that stay available to readers and seeks, as far as disk space
 			allows.`},
@@ -187,15 +187,16 @@ func (s *Storage) keys() []setting.Key {
 			Help: `Action on topics with a backlog when the quota, the file limit or the disk is full: hold (producers
 			wait), fail (producers are refused) or drop-oldest (the largest backlogs lose their oldest messages).`},
 		{Path: "storage.commit_delay", Value: setting.Duration(&s.CommitDelay, 0, maxCommitDelay),
-			Help: `Least average time between syncs, to reduce flash wear. Quiet sites and bursts of 1,000 syncs are not
-			delayed. On a busy site a receipt takes up to that long, so no acknowledged message is at risk. At most 10s.`},
+			Help: `Minimum average time between syncs, at most 10s. A longer time reduces flash wear. On a busy site,
+			a client waits up to this long for its acknowledgement, which is still sent only after the sync. Quiet
+			sites and bursts of up to 1,000 syncs are not delayed.`},
 		{Path: "storage.segment_size", Value: setting.SizeOrZero(&s.SegmentSize, minSegment, maxSegment),
 			Help: `Size of a journal segment file. Larger segments need fewer syncs; smaller ones suit a small disk. The
 			journal keeps two spare segments. 0: a quarter of the journal, at most 16MiB.`},
 		{Path: "storage.flash_tbw", Value: setting.SizeOrZero(&s.FlashTBW, 1<<30, 1<<56),
 			Help: `The storage device's rated lifetime writes (TBW), such as 17TB, for the wear forecast in status,
-			dashboard and metrics. 0: 250 times the size of the file system, which is typical of a consumer SD card, if
-			the device is recognized as flash. Any other value also declares that it is flash.`},
+			dashboard and metrics. With 0, there is a forecast only if the broker recognizes the storage device as
+			flash. It then assumes 250 times the size of the file system, which is typical of a consumer SD card.`},
 	}
 }
 
@@ -233,7 +234,7 @@ func (l *Limits) keys() []setting.Key {
 	const (
 		maxConnections = 100_000 // file descriptors limit them
 		maxPerRole     = 100_000 // the broker's topic limit
-		// The default is enough for 1,000 devices with two connections each, which may all be behind one NAT.
+		// The default is enough for 1,000 sensors with two connections each, which may all be behind one NAT.
 		connections = "2200"
 	)
 
@@ -246,9 +247,9 @@ func (l *Limits) keys() []setting.Key {
 			subscriptions and other objects may use 36MiB of every 64MiB; further ones are refused. Above 128MiB,
 			garbage collection also runs less often.`},
 		{Path: "limits.connections", Value: setting.Int(&l.Connections, 1, maxConnections), Default: connections,
-			Help: `Maximum concurrent connections, counted separately for each protocol. Each is
-			charged to limits.memory; see docs/operations/sizing.md. At the limit, the role or host with the most
-			connections loses one to a smaller one.`},
+			Help: `Maximum concurrent connections, counted separately for each protocol. Each is charged to
+			limits.memory; see docs/operations/sizing.md. At the limit, the broker closes a connection of the role or
+			host that has the most, to admit a client of one that has fewer.`},
 		{
 			Path:    "limits.connections_per_address",
 			Value:   setting.Int(&l.PerAddress, 1, maxConnections),

@@ -17,22 +17,22 @@ import (
 func TestLoadReportsErrorsWithPositions(t *testing.T) {
 	for _, c := range []struct{ name, text, want string }{
 		{
-			"unknown key",
+			"unknown setting",
 			"storage:\n  qouta: 1GiB\n",
-			"f.yaml:2:3: storage.qouta: unknown key, did you mean storage.quota?",
+			"f.yaml:2:3: storage.qouta: unknown setting, did you mean storage.quota?",
 		},
-		{"unknown group", "storrage:\n  quota: 1GiB\n", "f.yaml:1:1: storrage: unknown key, did you mean storage?"},
+		{"unknown group", "storrage:\n  quota: 1GiB\n", "f.yaml:1:1: storrage: unknown setting, did you mean storage?"},
 		{
 			"key without its group",
 			"commit_delay: 1s\n",
-			"f.yaml:1:1: commit_delay: unknown key, did you mean storage.commit_delay?",
+			"f.yaml:1:1: commit_delay: unknown setting, did you mean storage.commit_delay?",
 		},
 		{
 			"key of another group",
 			"listen:\n  memory: 1GiB\n",
-			"f.yaml:2:3: listen.memory: unknown key, did you mean limits.memory?",
+			"f.yaml:2:3: listen.memory: unknown setting, did you mean limits.memory?",
 		},
-		{"no similar key", "zzzzzzzzz: 1\n", "f.yaml:1:1: zzzzzzzzz: unknown key"},
+		{"no similar key", "zzzzzzzzz: 1\n", "f.yaml:1:1: zzzzzzzzz: unknown setting"},
 		{
 			"TLS without a key",
 			"listen: {pulsar_tls: \":6651\"}\ntls: {cert_file: x}\n",
@@ -225,7 +225,7 @@ func TestLoadReportsErrorsWithPositions(t *testing.T) {
 		{
 			"route's key",
 			"uplink:\n  url: pulsar://c:1\n  routes:\n    - {from: a, too: b}\n",
-			"f.yaml:4:17: uplink.routes[0].too: unknown key, did you mean uplink.routes[0].to?",
+			"f.yaml:4:17: uplink.routes[0].too: unknown setting, did you mean uplink.routes[0].to?",
 		},
 		{
 			"placeholder",
@@ -404,7 +404,7 @@ func TestLoadReportsErrorsWithPositions(t *testing.T) {
 		},
 		{
 			"several errors", "storage:\n  qouta: 1GiB\n  quota: 1\n  path: 7\nlog: {level: loud}\n",
-			"f.yaml:2:3: storage.qouta: unknown key, did you mean storage.quota?\n" +
+			"f.yaml:2:3: storage.qouta: unknown setting, did you mean storage.quota?\n" +
 				"f.yaml:3:10: storage.quota: 1 is below the minimum of 1MiB\n" +
 				"f.yaml:4:9: storage.path: expected a directory path, got the number 7\n" +
 				"f.yaml:5:14: log.level: \"loud\" is not one of debug, info, warn, error",
@@ -429,7 +429,7 @@ func TestLoadRejectsUnusableFiles(t *testing.T) {
 	}
 
 	for name, want := range map[string]string{
-		"f.yaml":    "configuration file is empty: f.yaml: set at least one key, or omit -c to use the defaults",
+		"f.yaml":    "configuration file is empty: f.yaml: add at least one setting, or omit -c to use the defaults",
 		"none.yaml": "cannot open the configuration: none.yaml: no such file or directory",
 		"folder":    "cannot read the configuration: folder: is a directory",
 		"huge.yaml": "configuration file is too large: huge.yaml: the limit is 1MiB",
@@ -441,8 +441,8 @@ func TestLoadRejectsUnusableFiles(t *testing.T) {
 
 func TestOverrideErrors(t *testing.T) {
 	for _, c := range []struct{ flag, path, value, want string }{
-		{"--set", "storage.qouta", "1GiB", "--set: storage.qouta: unknown key, did you mean storage.quota?"},
-		{"--set", "storage", "1", "--set: storage: is a section; specify one of its keys"},
+		{"--set", "storage.qouta", "1GiB", "--set: storage.qouta: unknown setting, did you mean storage.quota?"},
+		{"--set", "storage", "1", "--set: storage: is a section; specify one of its settings"},
 		{
 			"--set", "storage.quota", "10mb",
 			"--set: storage.quota: \"10mb\" has an unknown unit, did you mean MB or MiB?",
@@ -451,7 +451,7 @@ func TestOverrideErrors(t *testing.T) {
 		{"--set", "uplink.routes", "[", "--set: uplink.routes: expected a list of routes in YAML syntax"},
 		{
 			"--set", "uplink.routes", "[{form: a}]",
-			"--set: uplink.routes[0].form: unknown key, did you mean uplink.routes[0].from?",
+			"--set: uplink.routes[0].form: unknown setting, did you mean uplink.routes[0].from?",
 		},
 		{
 			"--set",
@@ -627,7 +627,7 @@ func TestDownlinkConfig(t *testing.T) {
 
 	for text, wrong := range map[string]string{
 		"{to: b}":                "uplink.downlinks[0]: missing from",
-		"{form: a}":              "uplink.downlinks[0].form: unknown key, did you mean uplink.downlinks[0].from?",
+		"{form: a}":              "uplink.downlinks[0].form: unknown setting, did you mean uplink.downlinks[0].from?",
 		"{from: \"a*\"}":         "must be a single topic, not a pattern",
 		"{from: a, to: \"{1}\"}": "uplink.downlinks[0]: downlink a: to:",
 		"{from: a, start: now}":  "uplink.downlinks[0].start:",

@@ -261,10 +261,10 @@ func isSection(keys []setting.Key, path string) bool {
 
 // unknownKey returns the message for a key that does not exist. Its full path is prefix followed by path.
 func unknownKey(keys []setting.Key, prefix, path string) string {
-	return "unknown key" + suggestKey(keys, prefix, path)
+	return "unknown setting" + suggestKey(keys, prefix, path)
 }
 
-// suggestKey returns a "did you mean" suffix for an unknown key, or "". In order, it tries a
+// suggestKey returns a "did you mean" suffix for an unknown setting, or "". In order, it tries a
 // similar sibling, the same name in another group, and any similar key.
 func suggestKey(keys []setting.Key, prefix, path string) string {
 	group := ""

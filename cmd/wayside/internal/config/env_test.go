@@ -53,7 +53,7 @@ func TestErrorsNameTheVariable(t *testing.T) {
 		{
 			"WAYSIDE_UPLINK_ROUTES",
 			"[{form: x}]",
-			"uplink.routes[0].form: unknown key, did you mean uplink.routes[0].from?",
+			"uplink.routes[0].form: unknown setting, did you mean uplink.routes[0].from?",
 		},
 		{"WAYSIDE_UPLINK_URL", "pulsar://me:s3cret@cloud:6650", "uplink.url: must not contain a user name or password"},
 		{"WAYSIDE_LISTEN_PULSAR", "", "listen.pulsar: must be set unless listen.pulsar_tls is set"},

@@ -15,9 +15,9 @@ func expectKey(p *[]activity.Expectation) setting.Key {
 		Path:       "expect",
 		Value:      setting.List(p, "a list of expected sensors", expectation),
 		Reloadable: true,
-		Help: `Sensors that must report regularly. A name that has matched once is silent after three intervals without a
-		message from a client, and so is an entry that nothing has matched. Silence is the health warning sensors_silent.
-		Keys of an entry:`,
+		Help: `Sensors that must report regularly. The broker watches a sensor from its first matching message on. If
+		the sensor then misses three reports, health shows the warning sensors_silent. The warning also appears if no
+		sensor has matched an entry after three intervals. Only messages from clients count. Settings of an entry:`,
 	}
 }
 

@@ -30,9 +30,9 @@ func (l *Listen) keys() []setting.Key {
 	return []setting.Key{
 		{Path: "listen.pulsar", Value: setting.Address(&l.Pulsar), Default: "127.0.0.1:6650",
 			Listener: &setting.Listener{Flag: "--listen", Purpose: "listen for Pulsar clients", Port: 6650},
-			Help: `Address for Pulsar clients. The default accepts clients on this machine only. To accept remote
-			clients use ":6650" (all addresses) and set auth.enabled. Empty disables the listener, which requires
-			listen.pulsar_tls.`},
+			Help: `Address for Pulsar clients. The default accepts only clients on the gateway itself. To accept
+			remote clients use ":6650" (all addresses) and set auth.enabled. Empty disables the listener;
+			listen.pulsar_tls must then be set.`},
 		{Path: "listen.pulsar_tls", Value: setting.Address(&l.PulsarTLS), Listener: secure,
 			Help: `Address for Pulsar clients with TLS (pulsar+ssl://), usually ":6651". Empty disables the listener.`},
 		{Path: "listen.advertised", Value: setting.Text(&l.Advertised, "a host or a pulsar:// URL", checkAdvertised),
@@ -49,7 +49,7 @@ func (l *Listen) keys() []setting.Key {
 			[pump-7.local]. Other names get 403, which protects against DNS rebinding. Always accepted: IP addresses,
 			localhost, the hosts of those listeners and of listen.advertised, and the names in tls.cert_file.`},
 		{Path: "listen.http", Value: setting.Address(&l.HTTP), Listener: &setting.Listener{},
-			Help: `Address for devices that publish over HTTP or use Pulsar's WebSocket API, such as ":8081". It serves
+			Help: `Address for clients that publish over HTTP or use Pulsar's WebSocket API, such as ":8081". It serves
 			no admin API, dashboard or metrics. The admin listeners serve the same endpoints. Empty disables the
 			listener.`},
 		{Path: "listen.http_tls", Value: setting.Address(&l.HTTPTLS), Listener: secure,

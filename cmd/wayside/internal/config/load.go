@@ -134,7 +134,7 @@ func (d *decoder) readText(to *Config, data []byte) error {
 	switch {
 	case errors.Is(err, io.EOF):
 		return exit.New(exit.Usage, "configuration file is empty", d.source,
-			"set at least one key, or omit -c to use the defaults")
+			"add at least one setting, or omit -c to use the defaults")
 	case err != nil:
 		d.errs = syntaxErrors(d.source, string(data), err)
 		return nil
@@ -208,7 +208,7 @@ func (d *decoder) readOverride(keys []setting.Key, o Override) {
 	i := indexOf(keys, o.Path)
 	switch {
 	case i < 0 && isSection(keys, o.Path):
-		d.report(at, o.Path, "is a section; specify one of its keys")
+		d.report(at, o.Path, "is a section; specify one of its settings")
 		return
 	case i < 0:
 		d.report(at, o.Path, "%s", unknownKey(keys, "", o.Path))

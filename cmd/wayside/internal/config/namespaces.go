@@ -49,8 +49,8 @@ func namespacesKey(p *map[string]Namespace) setting.Key {
 	return setting.Key{
 		Path:  "namespaces",
 		Value: setting.Map(p, "a mapping of TENANT/NAMESPACE to policies", namespace),
-		Help: `Namespaces to create at startup, as "tenant/namespace": {key: value}. A policy that is set here cannot be
-		changed through the admin API. A topic's policy overrides that of its namespace. Keys:`,
+		Help: `Namespaces to create at startup, as "tenant/namespace": {policy: value}. A policy that is set here
+		cannot be changed through the admin API. A topic's policy overrides that of its namespace. Policies:`,
 	}
 }
 

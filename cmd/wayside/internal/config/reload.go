@@ -34,7 +34,7 @@ func (l *Loaded) Reloaded(from *Loaded) (next *Loaded, needRestart []string, err
 	next.checkExpect(&problems)
 	next.checkComponents(&problems)
 	if len(problems) > 0 {
-		problems[0].Message += " while the keys that need a restart keep their values; restart the broker instead"
+		problems[0].Message += " while the settings that need a restart keep their values; restart the broker instead"
 		return nil, nil, exitError(from.locate(problems[:1]))
 	}
 

@@ -32,9 +32,9 @@ func TestRuleErrorsPointAtTheirCause(t *testing.T) {
 			"f.yaml:5:11: rules[0].select: expected an expression, in quotes",
 		},
 		{
-			"unknown key",
+			"unknown setting",
 			rule + "  window: {evry: 1m}\n",
-			"f.yaml:5:12: rules[0].window.evry: unknown key, did you mean rules[0].window.every?",
+			"f.yaml:5:12: rules[0].window.evry: unknown setting, did you mean rules[0].window.every?",
 		},
 		{"missing key", rule + "  deadband: {change: 1}\n", "f.yaml:5:13: rules[0].deadband: missing of"},
 		{"raw without select", rule + "  raw: true\n", "f.yaml:5:8: rules[0].raw: needs select"},

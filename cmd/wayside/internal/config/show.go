@@ -65,7 +65,7 @@ func (l *Loaded) Print(w io.Writer) {
 	})
 }
 
-const defaultFileHeader = `# Wayside's configuration, with every key and its default. Your own file needs only the keys that differ.
+const defaultFileHeader = `# Wayside's configuration, with every setting and its default. Your own file needs only those that differ.
 #
 # Sizes: 512KiB, 32MiB, 2GiB (powers of two), 512KB, 32MB, 2GB (powers of ten), or a number of bytes.
 # Durations: 500ms, 90s, 15m, 36h, 7d.

@@ -46,8 +46,8 @@ func (u *Uplink) keys() []setting.Key {
 		replaced in place. If a file is missing or invalid, the previous credentials stay in use and status reports it.`,
 	}
 	listener := setting.Key{Path: "uplink.listener_name", Value: setting.Text(&u.ListenerName, "a name", nil),
-		Help: `Name of one of the cloud's advertisedListeners. Set it if the cloud's brokers advertise an address by
-		default that this gateway cannot use. If empty, the cloud chooses.`}
+		Help: `Name of one of the cloud's advertisedListeners. Set it if this gateway cannot reach the default
+		address that the cloud's brokers advertise. If empty, the cloud chooses.`}
 
 	return slices.Concat([]setting.Key{address, listener}, u.authKeys(), []setting.Key{
 		{Path: "uplink.tls.ca_file", Value: setting.File(&u.CAFile),
@@ -64,8 +64,9 @@ func (u *Uplink) keys() []setting.Key {
 		{Path: "uplink.rate_limit", Value: rateLimit(&u.RateLimit), Reloadable: true,
 			Help: `Maximum bytes per second sent to the cloud, including retries. 0: no limit.`},
 		{Path: "uplink.batch.size", Value: setting.SizeOrZero(&u.BatchSize, 1<<10, 1<<20),
-			Help: `Maximum size of a batch before compression, and the size that ends a route's linger time. 0: batches
-			follow the speed of the link up to 1MiB, and 32KiB end a linger time.`},
+			Help: `Maximum size of a batch before compression. A route with a linger time sends early once this much
+			is waiting. With 0, the batch size follows the speed of the link, up to 1MiB, and such a route sends
+			early at 32KiB.`},
 		{
 			Path:    "uplink.dedup_window",
 			Value:   setting.Duration(&u.DedupWindow, time.Minute, 365*24*time.Hour),
@@ -93,11 +94,11 @@ func (u *Uplink) keys() []setting.Key {
 			Path:       "uplink.schedule",
 			Value:      setting.Text(&u.DataCap.Schedule, "time ranges such as 22:00-06:00", checkSchedule),
 			Reloadable: true,
-			Help: `Times of day during which the link may be used, in the machine's time zone: 22:00-06:00, or several
-			ranges separated by commas. Empty: always.`,
+			Help: `Times of day during which the link may be used, in the gateway's time zone: 22:00-06:00, or
+			several ranges separated by commas. Empty: always.`,
 		},
 		{Path: "uplink.status.to", Value: setting.Text(&u.Status.To, "a cloud topic", checkStatusTopic),
-			Help: `Cloud topic for this device's status records, which wayside fleet reads, such as acme/plant/wayside.status.
+			Help: `Cloud topic for this gateway's status records, which wayside fleet reads, such as acme/plant/wayside.status.
 			It can contain {edge}. Empty: no records are sent.`},
 		{
 			Path:    "uplink.status.every",
@@ -107,11 +108,11 @@ func (u *Uplink) keys() []setting.Key {
 			a clean stop.`,
 		},
 		{Path: "uplink.routes", Value: setting.List(&u.Routes, "a list of routes", route), Reloadable: true,
-			Help: `Rules that forward local topics to the cloud. Keys of a route:`},
+			Help: `Each route forwards local topics or MQTT topics to the cloud. Settings of a route:`},
 		{Path: "uplink.downlinks", Value: setting.List(&u.Downlinks, "a list of downlinks", downlink), Reloadable: true,
-			Help: `Cloud topics to copy to local topics, each through a durable subscription in the cloud. Messages from
-			a downlink are not forwarded again, and messages that this device has forwarded are skipped. Keys of a
-			downlink:`},
+			Help: `Cloud topics to copy to local topics, each through a durable subscription in the cloud. Messages
+			from a downlink are not forwarded again, and messages that this gateway has forwarded are skipped.
+			Settings of a downlink:`},
 	})
 }
 
@@ -162,35 +163,37 @@ func route(r *uplink.Route) setting.Value {
 	return setting.Group([]setting.Key{
 		{Path: "name", Value: setting.NonEmpty(&r.Name, "a name"),
 			Help: `Identifies the route in status and commands. A renamed route continues at its position. Default:
-			derived from the from or mqtt key.`},
+			derived from the setting "from" or "mqtt".`},
 		{Path: "from", Value: setting.NonEmpty(&r.From, "a topic or pattern"),
 			Help: `A topic or pattern, as topic or tenant/namespace/topic. * matches one or more characters within a
 			part, and {edge} is the edge ID. All partitions of a topic match.`},
 		{Path: "mqtt", Value: setting.MQTTFilters(&r.MQTT),
-			Help: `Instead of from: an MQTT topic filter, such as "tele/#", or a list of them. The key of each message
-			in the cloud is its MQTT topic. The placeholders of to are those of mqtt.topic. Filters may overlap.`},
+			Help: `Instead of from: an MQTT topic filter, such as "tele/#", or a list of them. The key of each
+			message in the cloud is its MQTT topic. In "to", {tenant}, {namespace} and {topic} stand for the parts of
+			mqtt.topic. Filters may overlap.`},
 		{Path: "except", Value: setting.List(&r.Except, "a list of MQTT topic filters", mqttFilter),
 			Help: `With mqtt: filters of the MQTT topics that the route leaves out, such as ["tele/+/LWT"].`},
 		{Path: "to", Value: setting.NonEmpty(&r.To, "a topic template"), Default: sameTopic,
 			Help: `The cloud topic. It can contain {edge}, {tenant}, {namespace}, {topic}, and {1}, {2}, ... for the
 			text that each * matched.`},
 		{Path: "key_prefix", Value: setting.NonEmpty(&r.KeyPrefix, "a prefix for message keys"),
-			Help: `Text that precedes each message key in the cloud, such as "{edge}/", so that the keys of gateways differ
-			on a shared topic. All mqtt routes of one target must agree on it.`},
+			Help: `Text that precedes each message key in the cloud, such as "{edge}/", to tell gateways apart on a
+			shared topic. All mqtt routes to one cloud topic must have the same prefix.`},
 		{Path: "forward", Value: setting.Enum(&r.Forward, "stored", "acknowledged"), Default: "stored",
-			Help: `stored forwards every message. acknowledged forwards messages, in order, after a local subscription
-			has acknowledged them.`},
+			Help: `With "stored", every message is forwarded. With "acknowledged", messages are forwarded in order
+			after a local subscription has acknowledged them.`},
 		{Path: "subscription", Value: setting.NonEmpty(&r.Subscription, "a subscription name"),
 			Help: `The local subscription for forward: acknowledged.`},
 		{Path: "compression", Value: setting.Enum(&r.Compression, "none", "lz4", "zstd"), Default: "none",
 			Help: `none, lz4 or zstd. A batch that does not shrink is sent uncompressed. Pulsar 4.0 cannot compact a topic
 			that has compressed batches.`},
 		{Path: "provenance", Value: setting.Enum(&r.Provenance, "none", "id", "full"), Default: "id",
-			Help: `Properties to add to each message: none, id or full. id adds one short property, and the edge ID and
-			the local topic unless the cloud topic's name has them. On an mqtt route, id leaves out the local topic.`},
+			Help: `Properties to add to each message: none, id or full. "id" adds one short property that identifies
+			the message. It also adds the edge ID and the local topic, unless the cloud topic's name contains them.
+			On an mqtt route, it leaves out the local topic.`},
 		{Path: "priority", Value: setting.Enum(&r.Priority, "normal", "high"), Default: "normal",
-			Help: `high sends the route's messages ahead of other routes, which keep a tenth of the link and stop at 95% of
-			the data cap.`},
+			Help: `With "high", the route's messages are sent first. The other routes still get a tenth of the link,
+			and they stop at 95% of the data cap.`},
 		{Path: "linger", Value: setting.Duration(&r.Linger, 0, 24*time.Hour),
 			Help: `How long a message may wait on disk for others to fill a batch, up to 24h. This saves much of the
 			traffic of small messages; see docs/guides/metered-links.md. Default: 0, send at once.`},
@@ -201,7 +204,8 @@ func route(r *uplink.Route) setting.Value {
 			Path:    "dead_letter_topic",
 			Value:   setting.NonEmpty(&r.DeadLetterTopic, "a topic template"),
 			Default: "{tenant}/{namespace}/wayside.dlq",
-			Help:    `The local topic for messages that the cloud permanently refuses, with the placeholders of to.`,
+			Help: `The local topic for messages that the cloud permanently refuses. It can contain the same
+			placeholders as "to".`,
 		},
 		{Path: "apply_ttl", Value: setting.Bool(&r.ApplyTTL),
 			Help: `true lets a time to live drop messages that have not been forwarded. Default: false.`},
@@ -218,11 +222,11 @@ func downlink(d *uplink.Downlink) setting.Value {
 		{Path: "to", Value: setting.NonEmpty(&d.To, "a topic template"), Default: sameTopic,
 			Help: `The local topic. It can contain {edge}, {tenant}, {namespace} and {topic}.`},
 		{Path: "mqtt", Value: setting.MQTTFilters(&d.MQTT),
-			Help: `Instead of to: an MQTT topic filter, such as "cmnd/#", or a list of them. Each message is published
-			on the MQTT topic in its key, or without a key on the filter if there is only one and it has no wildcard.
-			Other messages become dead letters.`},
+			Help: `Instead of to: an MQTT topic filter, such as "cmnd/#", or a list of them. The message key names
+			the MQTT topic to publish on, and must match a filter. If there is just one filter and it has no
+			wildcard, messages without a key are published there. All other messages become dead letters.`},
 		{Path: "subscription", Value: setting.NonEmpty(&d.Subscription, "a name"), Default: "wayside.{edge}",
-			Help: `The subscription name in the cloud, which must be unique per device.`},
+			Help: `The subscription name in the cloud, which must be unique per gateway.`},
 		{Path: "start", Value: setting.Enum(&d.Start, "latest", "earliest"), Default: "latest",
 			Help: `The initial position of a new subscription: latest or earliest.`},
 	})

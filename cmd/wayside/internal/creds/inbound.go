@@ -183,7 +183,7 @@ func RenewAdvice(certFile string) string {
 	return "run " + edge.CommandLine("wayside init --renew --dir", filepath.Dir(certFile))
 }
 
-// UncoveredAddress reports that the device's address has changed since wayside init has issued c, or returns "". An
+// UncoveredAddress reports that the gateway's address has changed since wayside init has issued c, or returns "". An
 // additional network, such as that of a VPN, is no such change.
 func UncoveredAddress(c *x509.Certificate, networks []*net.IPNet) string {
 	former := slices.DeleteFunc(slices.Clone(c.IPAddresses), net.IP.IsLoopback)
@@ -197,7 +197,7 @@ func UncoveredAddress(c *x509.Certificate, networks []*net.IPNet) string {
 		replaces := slices.ContainsFunc(former, n.Contains) && !slices.ContainsFunc(networks, sameNetwork)
 		if replaces || !slices.ContainsFunc(networks, covered) {
 			return fmt.Sprintf(
-				"the server certificate does not cover this device's address %s, so clients that use it reject the broker",
+				"the server certificate does not cover this gateway's address %s, so clients that use it reject the broker",
 				n.IP)
 		}
 	}

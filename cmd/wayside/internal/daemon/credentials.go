@@ -24,7 +24,7 @@ func (s *server) loadInboundCredentials() error {
 }
 
 // loadFiles reads files for the first time. A failure is fatal only on the first start, when an
-// operator is present. Later starts log message and continue, so that an unattended device keeps
+// operator is present. Later starts log message and continue, so that an unattended gateway keeps
 // serving.
 func (s *server) loadFiles(files []*creds.ReloadingFile, message string) error {
 	for _, f := range files {

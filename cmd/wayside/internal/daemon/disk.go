@@ -166,7 +166,7 @@ func (m *wearMeter) addProblems(l *edge.Problems, d *console.DataDirStatus) {
 		remedy = "raise storage.commit_delay, for example to 500ms, and restart the broker"
 	}
 
-	l.Add("flash_wear", edge.SeverityWarning, "at %s a day, the device that holds %s wears out in about %s; %s",
+	l.Add("flash_wear", edge.SeverityWarning, "at %s a day, the storage device that holds %s wears out in about %s; %s",
 		units.HumanBytes(d.PerDay), d.Path, units.Count(int(d.Years*365), "day"), remedy)
 }
 

@@ -34,8 +34,8 @@ func CoreMetrics() []metrics.Family {
 // deviceMetrics declares the metrics that belong to no component.
 type deviceMetrics struct {
 	DiskFree     int64  `metric:"wayside_disk_free_bytes" help:"Free bytes on the data directory's file system."`
-	DiskWritten  int64  `metric:"wayside_disk_written_bytes_total" help:"Bytes written to the data directory's device by all processes since boot."`
-	Endurance    *int64 `metric:"wayside_disk_flash_tbw_bytes" help:"Configured or estimated write endurance in bytes. Absent unless the device is flash."`
+	DiskWritten  int64  `metric:"wayside_disk_written_bytes_total" help:"Bytes written to the data directory's storage device by all processes since boot."`
+	Endurance    *int64 `metric:"wayside_disk_flash_tbw_bytes" help:"Configured or estimated write endurance in bytes. Absent unless the storage device is flash."`
 	DiskWarnings int    `metric:"wayside_disk_warnings" help:"Number of data directory conditions that risk data loss. See wayside status for details."`
 
 	UntilFull float64 `metric:"wayside_buffer_full_seconds" help:"Time until the buffer is full at the backlog's current growth; +Inf if it is not growing."`
@@ -47,8 +47,8 @@ type deviceMetrics struct {
 	Lost     int64                    `metric:"wayside_client_connections_lost_total" help:"Connections whose client missed its keepalive."`
 
 	LastMessage time.Duration `metric:"wayside_last_message_age_seconds" help:"Time since the last message from a client, or since the start. Wills, rule results and downlinks do not count."`
-	Expected    int           `metric:"wayside_sensors_expected" help:"Names that have matched an entry of expect."`
-	Silent      int           `metric:"wayside_sensors_silent" help:"Expected names without a message for three intervals, and entries of expect that nothing has matched."`
+	Expected    int           `metric:"wayside_sensors_expected" help:"Sensors that have matched an entry of the expect setting."`
+	Silent      int           `metric:"wayside_sensors_silent" help:"Expected sensors that have missed three reports, plus entries of expect that match no sensor."`
 
 	CertificateExpiry *int64 `metric:"wayside_certificate_expiry_timestamp_seconds" help:"Expiry time of the server's TLS certificate, in Unix seconds."`
 }

@@ -145,7 +145,7 @@ func (s *server) forgetSensor(r *http.Request) (any, error) {
 
 	if !s.activity.Forget(topic, sensor.Key) {
 		return nil, rest.Errorf(http.StatusNotFound,
-			"No expected sensor has this name; give its full MQTT topic, or its topic and key")
+			"No expected sensor has this name; give its full MQTT topic, or its topic and message key")
 	}
 
 	s.log.Info("sensor forgotten", "topic", sensor.Topic, "key", sensor.Key)

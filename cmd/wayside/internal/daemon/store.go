@@ -85,7 +85,7 @@ func (s *server) logDataDir() {
 
 // resolveEdgeID sets the edge ID from the configuration or the store.
 func (s *server) resolveEdgeID() error {
-	copied := s.store.Copied() && s.store.RestoredFrom().IsZero() // a restored device replaces the original
+	copied := s.store.Copied() && s.store.RestoredFrom().IsZero() // a restored gateway replaces the original
 	id, err := host.ResolveEdgeID(s.store, s.Edge.ID, copied, host.ThisMachine(), host.Hostname(s.log))
 	if err != nil {
 		return exit.New(exit.Failure, "cannot use the data directory", s.dataDir.Path, err.Error())

@@ -78,7 +78,7 @@ func (d *doctor) checkMount(at string, dir *host.DataDir) {
 	switch {
 	case fs.Flags&unix.ST_RDONLY != 0:
 		d.report(Fail, "mount", "read-only",
-			"remount it read-write; if the kernel made it read-only after an error, the device is failing")
+			"remount it read-write; if the kernel made it read-only after an error, the storage device is failing")
 	case slices.Contains(options, "nobarrier") || slices.Contains(options, "barrier=0"):
 		d.report(Fail, "mount", "write barriers are disabled: a power cut can lose acknowledged messages",
 			"mount it without nobarrier")
@@ -151,7 +151,7 @@ func (d *doctor) checkSyncLatency(ctx context.Context, at string, dir *host.Data
 	switch {
 	case median < minPlausibleSync && !dir.Volatile:
 		d.report(Warn, "sync", text+"; implausibly fast, so acknowledged messages may not be durable",
-			"check that the device or hypervisor honors cache flushes")
+			"check that the storage device or hypervisor honors cache flushes")
 	case worst > slowSync:
 		d.report(Warn, "sync", text,
 			"this adds to publish latency; use faster storage, or set storage.commit_delay to reduce wear")

@@ -91,12 +91,19 @@ func (d *doctor) checkRunningBroker(ctx context.Context) {
 		return
 	}
 
+	// With authentication, /readyz omits the messages. A user who can open the broker's socket gets them there.
+	if d.Auth.Enabled {
+		if status, _, err := adminclient.NewLocal(host.SocketPath(d.Storage.Path)).Status(ctx); err == nil {
+			h = status.Report
+		}
+	}
+
 	if h.Healthy {
 		d.report(OK, "health", "the running broker is healthy; its store can be verified only while it is stopped", "")
 	}
 
 	for _, p := range h.Problems {
-		// with authentication, the message starts with the code
+		// The text that replaces an omitted message starts with the code.
 		text := p.Code + ": " + strings.TrimPrefix(p.Message, p.Code+": ")
 		switch p.Severity {
 		case edge.SeverityInfo: // the operator has chosen that state

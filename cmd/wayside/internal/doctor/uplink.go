@@ -97,7 +97,7 @@ func (d *doctor) checkHost(ctx context.Context, hostName string, failure Severit
 }
 
 // checkTunnel asks the proxy for a tunnel to one host:port of the cloud, and reports a failure with
-// the given severity. The device itself need not be able to resolve the host.
+// the given severity. The gateway itself need not be able to resolve the host.
 func (d *doctor) checkTunnel(ctx context.Context, proxy *uplink.Proxy, hostName string, failure Severity) bool {
 	ctx, cancel := context.WithTimeout(ctx, 2*uplink.DefaultOptions().OperationTimeout)
 	defer cancel()

@@ -4,7 +4,7 @@
 // A [DataDir] describes a directory without modifying it, so that a failed start leaves nothing
 // behind. Its errors say how to fix the cause.
 //
-// [ResolveEdgeID] derives the edge ID, which names this device to the cloud and is kept in the
+// [ResolveEdgeID] derives the edge ID, which names this gateway to the cloud and is kept in the
 // store. A copy of the data directory that starts on another [Machine] gets a new ID, because the
 // original may still be running. A storage card that was moved to another machine keeps its ID.
 //

@@ -23,11 +23,11 @@ const maxHostnameLen = 48
 // machineKey is the store key of the machine on which the store was last opened.
 const machineKey = "cmd/machine"
 
-// EdgeID is the name of this device, with an optional warning for the operator.
+// EdgeID is the name of this gateway, with an optional warning for the operator.
 type EdgeID struct{ Name, Warning string }
 
 // ResolveEdgeID returns the configured ID, or else the stored one. For a new store it generates and
-// saves an ID from the host name and random digits, because devices flashed from one image share a
+// saves an ID from the host name and random digits, because gateways flashed from one image share a
 // host name. It also generates one if the store is a copy and the machine differs, because the
 // original may still be running. A storage card that was moved to another machine is not a copy.
 func ResolveEdgeID(values edge.KV, configured string, copied bool, current Machine, hostname string) (EdgeID, error) {
@@ -54,7 +54,7 @@ func ResolveEdgeID(values edge.KV, configured string, copied bool, current Machi
 		id.Name = newEdgeID(hostname)
 		if stored != "" {
 			id.Warning = fmt.Sprintf("data directory is a copy from another machine, so the edge ID is now %s; "+
-				"if this device replaces the original, set edge.id to %s", id.Name, stored)
+				"if this gateway replaces the original, set edge.id to %s", id.Name, stored)
 		}
 
 		if err := StoreValue(values, edgeIDKey, id.Name); err != nil {

@@ -126,7 +126,7 @@ func TestInitMakesASecuredBrokerAndKeepsItsCredentials(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	run(t, "", "init", "--dir", dir, "--force").want(t, exit.Failure, "", "the CA's key is missing")
+	run(t, "", "init", "--dir", dir, "--force").want(t, exit.Failure, "", "the CA's private key is missing")
 	wantUnchanged("ca.crt")
 }
 
@@ -190,4 +190,26 @@ func TestInitAsksAgainAfterAWrongAnswerAndTestsTheCloud(t *testing.T) {
 	cloud.stop()
 	run(t, "", "init", "--dir", dir, "--force", "--cloud", cloud.url).want(t, exit.OK, "Start the broker",
 		"the cloud test failed")
+}
+
+func TestStatusWithoutAConfigurationSuggestsOne(t *testing.T) {
+	t.Parallel()
+	env := cmdtest.Env("WAYSIDE_STORAGE_PATH", t.TempDir(), "WAYSIDE_LISTEN_ADMIN", unusedAddress(t))
+
+	runWithEnv(t, env, "", "status").want(t, exit.Unreachable, "", "-c DIR/wayside.yaml")
+}
+
+func TestDoctorExplainsTheProblemsOfASecuredBroker(t *testing.T) {
+	t.Parallel()
+	data := t.TempDir()
+	secret := writeInto(t, t.TempDir(), "secret", strings.Repeat("s", 32))
+	settings := setFlags("auth.enabled=true", "auth.token.secret_key_file="+secret,
+		"expect=[{from: boiler, every: 1s}]")
+	b := serve(t, data, settings...)
+
+	args := append([]string{"doctor", "--data", data, "--listen", anyPort, "--admin", b.address("admin")}, settings...)
+	explained := regexp.MustCompile(`sensors_silent: .*boiler`)
+	cmdtest.Eventually(t, "doctor names the silent sensor", func() bool {
+		return explained.MatchString(run(t, "", args...).stdout)
+	})
 }

@@ -263,7 +263,7 @@ func TestDoctorChecksTheACLAndTheRoutesOfMQTTTopics(t *testing.T) {
 			"mqtt.mappings=[{filter: a, topic: up}]",
 			"uplink.url=pulsar://"+unusedAddress(t), "uplink.routes=[{from: up}]")...)...)
 	for _, part := range []string{
-		"listen.mqtt ", "none: no such file", "all other MQTT messages stay on this device",
+		"listen.mqtt ", "none: no such file", "all other MQTT messages stay on this gateway",
 		`messages of "a" are forwarded`,
 	} {
 		res.want(t, exit.Failure, part, anything)

@@ -100,7 +100,7 @@ func TestProduceReachesMQTTSubscribers(t *testing.T) {
 
 	b.command("clients refusals --json").want(t, exit.OK, `"total":0`, "")
 	b.command("topics peek attic").want(t, exit.OK, "home/attic/fan/set", "")
-	b.pulsarCommand("produce a/b -k c -m on").want(t, exit.Usage, "", "the name is the key")
+	b.pulsarCommand("produce a/b -k c -m on").want(t, exit.Usage, "", "the name is the message key")
 	b.pulsarCommand("produce mode/now -m eco --retain").want(t, exit.OK, "1 confirmed", "")
 	plug.Receive()
 	late := b.connectMQTT("late", "")

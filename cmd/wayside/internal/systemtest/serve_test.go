@@ -156,7 +156,7 @@ func TestBadConfigurationTouchesNothing(t *testing.T) {
 	for _, name := range []string{"serve", "config check"} {
 		args := append(strings.Fields(name), "-c", file, "--data", dir)
 		run(t, "", args...).want(t, exit.Usage, "",
-			"wayside: "+file+":2:3: storage.qouta: unknown key, did you mean storage.quota?\nwayside: "+file+
+			"wayside: "+file+":2:3: storage.qouta: unknown setting, did you mean storage.quota?\nwayside: "+file+
 				":4:10: log.level: \"loud\" is not one of debug, info, warn, error\n")
 	}
 
@@ -235,7 +235,7 @@ func TestReload(t *testing.T) {
 	write("limits: {conections: 10}\n")
 	b.signals <- syscall.SIGHUP
 	p := b.waitLog("failed to reload the configuration")["problem"]
-	if p != file+":1:10: limits.conections: unknown key, did you mean limits.connections?" {
+	if p != file+":1:10: limits.conections: unknown setting, did you mean limits.connections?" {
 		t.Errorf("problem %v", p)
 	}
 

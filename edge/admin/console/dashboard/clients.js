@@ -246,7 +246,7 @@ function refusalSection(refusals, refresh) {
   }
 
   const none = query.search
-    ? 'No refusal matches. A device that is in neither list does not reach the broker: ' +
+    ? 'No refusal matches. A sensor that is in neither list does not reach the broker: ' +
       'check its address, port and network.'
     : 'No client has been refused since the broker started.'
 

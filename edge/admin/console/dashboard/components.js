@@ -8,7 +8,7 @@
 //   client                  optional; how the Clients page treats its connections
 //   ownTopics               optional; its own topic names: load(search), view(data, state) and searchHint for a section
 //                           of the Topics page, summary() for the overview, and link, which leads to its instructions
-//                           for a new device
+//                           for a new sensor
 //   subscriptionPrefix      optional; [prefix, label] of its subscriptions
 
 export * as kafka from './kafka.js'

@@ -19,7 +19,7 @@ const explanations = {
   uplink_paused: 'Forwarding is paused. Messages are kept on disk until you resume it.',
   uplink_stalled: 'A local failure has stopped forwarding.',
   uplink_credentials: 'The credentials for the cloud expire soon or cannot be loaded.',
-  auth_credentials: 'The server certificate expires soon, or a key or password file cannot be loaded.',
+  auth_credentials: 'The server certificate expires soon, or a file with credentials cannot be loaded.',
   storage_failed: 'Writes to the data directory fail, so publishes are rejected. Check the storage device.',
   topic_quarantined: 'A damaged topic rejects writes. Restart the broker to repair it.',
 }

@@ -129,11 +129,11 @@ function update({ error, access, status, ready, data }, requested) {
 function draw() {
   const { page, key, id } = route()
   const health = state.offlineSince ? { level: 'error', label: 'Unreachable' } : summary(state.status, state.ready)
-  const device = state.status?.sections?.data?.edgeId
+  const gateway = state.status?.sections?.data?.edgeId
   const mark = ['warning', 'error'].includes(health?.level) ? '⚠ ' : ''
-  document.title = mark + [page.module.title?.(key) ?? page.label, device, 'Wayside'].filter(Boolean).join(' · ')
+  document.title = mark + [page.module.title?.(key) ?? page.label, gateway, 'Wayside'].filter(Boolean).join(' · ')
 
-  render(head, header(page, device, health))
+  render(head, header(page, gateway, health))
   render(
     main,
     h('div', { role: 'alert' }, state.offlineSince && offlineBanner()),
@@ -145,7 +145,7 @@ function draw() {
   )
 }
 
-function header(page, device, health) {
+function header(page, gateway, health) {
   const isAvailable = (p) => !p.section || state.status?.sections?.[p.section]
   const tab = (p) =>
     h(
@@ -162,7 +162,7 @@ function header(page, device, health) {
       h('img', { src: 'dashboard/icon.svg', alt: '', width: 26, height: 26 }),
       'Wayside',
     ),
-    h('span', { class: 'device' }, device),
+    h('span', { class: 'gateway' }, gateway),
     h('nav', { class: 'tabs', 'aria-label': 'Pages' }, pages.filter((p) => p.icon && isAvailable(p)).map(tab)),
     h('span', { class: 'state', role: 'status' }, health && h('a', { href: '#/' }, badge(health.level, health.label))),
     signin.account(state.access, restart),
@@ -175,7 +175,7 @@ function offlineBanner() {
     'error',
     h('h2', null, 'Broker unreachable'),
     h('p', null, `No response since ${clock(state.offlineSince)}. ${age}Retrying.`),
-    h('p', null, 'Check that the device has power, is on this network, and is running “wayside serve”.'),
+    h('p', null, 'Check that the gateway has power, is on this network, and is running “wayside serve”.'),
   )
 }
 

@@ -1,11 +1,11 @@
-// The page "Connect a device": the address of an MQTT listener, and a command that publishes to it.
+// The page "Connect a sensor": the address of an MQTT listener, and a command that publishes to it.
 
 import { cached } from './broker.js'
 import { notify } from './dialog.js'
 import { h } from './render.js'
 import { button, callout, heading, section, segments } from './ui.js'
 
-export const title = 'Connect a device'
+export const title = 'Connect a sensor'
 
 // In the order of preference.
 const kinds = {
@@ -26,7 +26,7 @@ const isLoopback = (host) => /^(localhost$|127\.|::1$)/.test(host)
 const quote = (word) => (/^[\w./:@-]+$/.test(word) ? word : `'${word.replaceAll("'", "'\\''")}'`)
 const code = (text) => h('code', null, text)
 
-/** hostsOf returns the names by which a device reaches a listener, the most likely first. */
+/** hostsOf returns the names by which a sensor reaches a listener, the most likely first. */
 function hostsOf(listener) {
   const own = location.hostname.replace(/^\[|\]$/g, '')
   const rank = (host) => {
@@ -42,7 +42,7 @@ function hostsOf(listener) {
   return hosts.length > 0 ? hosts : [own]
 }
 
-/** connectionOf returns how a device connects: the choices in the form, with defaults for the others. */
+/** connectionOf returns how a sensor connects: the choices in the form, with defaults for the others. */
 function connectionOf(data, access) {
   const listeners = Object.keys(kinds)
     .flatMap((key) => data.listeners.filter((l) => l.key === key))
@@ -90,7 +90,7 @@ const listenerOff = () =>
     h(
       'p',
       null,
-      'To accept MQTT devices, set ',
+      'To accept MQTT sensors, set ',
       code('listen.mqtt_tls: ":8883"'),
       ' or ',
       code('listen.mqtt: ":1883"'),
@@ -147,13 +147,13 @@ function addressStep({ listeners, listener, hosts, host, needsCertificate }, dat
     ),
     listener.loopback && loopbackWarning(listener, access),
     certificateIsLocal && certificateWarning(),
-    !access.enabled && h('p', { class: 'muted' }, 'Authentication is off, so devices need no user name or password.'),
+    !access.enabled && h('p', { class: 'muted' }, 'Authentication is off, so sensors need no user name or password.'),
     listener.tls && certificateAuthority(data.ca),
     needsCertificate &&
       h(
         'p',
         { class: 'notice' },
-        'Each device also needs a certificate from the CA in ',
+        'Each sensor also needs a certificate from the CA in ',
         code('tls.client_ca_file'),
         '.',
       ),
@@ -166,7 +166,7 @@ const loopbackWarning = (listener, access) =>
     h(
       'p',
       null,
-      'Only programs on this machine can connect here. For other devices, set ',
+      'Only programs on this gateway can connect here. For sensors on the network, set ',
       code(`${listener.key}: ":${listener.port}"`),
       access.enabled ? '' : ', turn on authentication,',
       ' and restart the broker.',
@@ -179,7 +179,7 @@ const certificateWarning = () =>
     h(
       'p',
       null,
-      'The certificate has no name or current address by which other devices reach this machine. ' +
+      'The certificate has no name or current address by which sensors reach this gateway. ' +
         'Renew it, or they will refuse it.',
     ),
   )
@@ -198,7 +198,7 @@ const tokenStep = () => [
     null,
     'This broker has no ',
     code('auth.basic.htpasswd_file'),
-    ', so a device sends a token as its password. ',
+    ', so a sensor sends a token as its password. ',
     'Create one with ',
     code('wayside token create'),
     ', and grant its role the permission to produce.',
@@ -235,7 +235,7 @@ function publishStep({ listener, host, needsCertificate, needsPassword, user, to
       h('a', { href: '#/topics' }, 'Topics'),
       '. If it does not, ',
       h('a', { href: '#/clients' }, 'Clients'),
-      ' shows why the device was refused.',
+      ' shows why the sensor was refused.',
     ),
   ]
 }
@@ -247,7 +247,7 @@ function certificateAuthority(pem) {
       null,
       'Copy the certificate of the CA that issued ',
       code('tls.cert_file'),
-      ' to the device, as ',
+      ' to the sensor, as ',
       code('ca.crt'),
       '. For a public CA, use ',
       code('--capath /etc/ssl/certs'),
@@ -265,7 +265,7 @@ function certificateAuthority(pem) {
       { class: 'button', download: 'ca.crt', href: `data:application/x-pem-file;base64,${btoa(pem)}` },
       'Download ca.crt',
     ),
-    h('span', { class: 'muted' }, 'Copy it to the device, which verifies the gateway with it.'),
+    h('span', { class: 'muted' }, 'Copy it to the sensor, which verifies the gateway with it.'),
   )
 }
 

@@ -25,14 +25,14 @@ let searched = ''
 let focused // the ID of the row that the Tab key reaches
 
 export const searchHint = 'Search, or filter like home/+/power'
-export const link = h('a', { class: 'button', href: '#/mqtt/connect' }, icon('M12 5v14M5 12h14'), 'Connect a device')
+export const link = h('a', { class: 'button', href: '#/mqtt/connect' }, icon('M12 5v14M5 12h14'), 'Connect a sensor')
 
-/** summary returns a link to the tree or, if that is empty, to the instructions for a device. */
+/** summary returns a link to the tree or, if that is empty, to the instructions for a sensor. */
 export async function summary() {
   const { total } = await cached(`${path}?n=1`, 5000)
   return total > 0
     ? h('a', { href: '#/topics' }, count(total, 'MQTT topic'))
-    : h('a', { href: '#/mqtt/connect' }, 'Connect a device')
+    : h('a', { href: '#/mqtt/connect' }, 'Connect a sensor')
 }
 
 const get = (query) => request(`${path}?${new URLSearchParams({ n: pageSize, ...query })}`)

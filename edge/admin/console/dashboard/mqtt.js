@@ -1,5 +1,5 @@
 // The MQTT page: totals, and the sessions with a button to delete one. Clients choose their IDs and filters, so both
-// are untrusted. With the key "connect", it is the page that explains how to connect a device.
+// are untrusted. With the key "connect", it is the page that explains how to connect a sensor.
 
 import { request } from './broker.js'
 import { act, confirm } from './dialog.js'

@@ -1,4 +1,4 @@
-// The Overview page: the path from the devices through the buffer to the cloud, the problems, and the last hour.
+// The Overview page: the path from the sensors through the buffer to the cloud, the problems, and the last hour.
 
 import { count, estimate, number, rate, size } from './format.js'
 import { diskIsLow, fillsSoon, problemList, problems } from './health.js'
@@ -37,7 +37,7 @@ export function view({ status, ready, access, data: history }) {
     h(
       'div',
       { class: 'flow' },
-      devices(status, history.ownSummaries),
+      sensors(status, history.ownSummaries),
       icon(status.ready ? 'arrow' : 'blocked'),
       buffer(status, up),
       icon(forwarding ? 'arrow' : 'blocked'),
@@ -130,8 +130,8 @@ const stage = ({ name, symbol, href, level, label, value, unit }, ...notes) =>
 const lead = (text) => h('p', { class: 'lead' }, text)
 const note = (text) => h('small', { class: 'name' }, text)
 
-/** devicesState returns the level and the label of the most severe state that applies. */
-function devicesState({ ready, recent, clients, topics }) {
+/** sensorsState returns the level and the label of the most severe state that applies. */
+function sensorsState({ ready, recent, clients, topics }) {
   if (!ready) {
     return ['error', 'Rejected']
   }
@@ -147,13 +147,13 @@ function devicesState({ ready, recent, clients, topics }) {
   return recent.in > 0 ? ['ok', 'Publishing'] : ['off', 'Idle']
 }
 
-function devices(status, ownSummaries) {
+function sensors(status, ownSummaries) {
   const { recent, clients, topics } = status
-  const [level, label] = devicesState(status)
+  const [level, label] = sensorsState(status)
 
   return stage(
     {
-      name: 'Devices',
+      name: 'Sensors',
       symbol: 'clients',
       href: '#/clients',
       level,
@@ -162,7 +162,7 @@ function devices(status, ownSummaries) {
       unit: 'messages/s in',
     },
     lead(`${count(topics.messagesIn, 'message')} since the start`),
-    // Devices that publish over HTTP need not stay connected, so zero clients is not a finding.
+    // Sensors that publish over HTTP need not stay connected, so zero clients is not a finding.
     note([
       clients?.total > 0 && `${count(clients.total, 'client')} connected · `,
       ownSummaries[0] ?? count(topics.count, 'topic'),
@@ -233,7 +233,7 @@ function cloud({ recent }, up) {
     return stage(
       { ...props, value: '–', unit: '' },
       lead('No uplink is configured'),
-      note('Messages stay on this device.'),
+      note('Messages stay on this gateway.'),
     )
   }
 

@@ -60,10 +60,10 @@ function splitVersion(version) {
 
 const about = (s) =>
   figures(
-    ['Device', s.sections.data.edgeId],
+    ['Gateway', s.sections.data.edgeId],
     ['Version', ...splitVersion(s.version)],
     ['Uptime', duration(s.uptimeSeconds)],
-    ['Device clock', zonedClock(s.time), s.clock && `not trusted: ${s.clock}`],
+    ['Gateway clock', zonedClock(s.time), s.clock && `not trusted: ${s.clock}`],
     s.sections.http && [
       'HTTP publishing',
       count(s.sections.http.messages, 'message'),

@@ -19,7 +19,7 @@ export const ownTopics = (status) =>
     .filter(([name, c]) => c.ownTopics && status?.sections?.[name])
     .map(([, c]) => c.ownTopics)
 
-/** connectLinks leads to the components' instructions for a new device. */
+/** connectLinks leads to the components' instructions for a new sensor. */
 export const connectLinks = () => Object.values(components).map((c) => c.ownTopics?.link)
 
 export const title = () => sensor.selected()?.key || undefined

@@ -1,4 +1,4 @@
-// The page "Connect a device". Its commands are run as it shows them.
+// The page "Connect a sensor". Its commands are run as it shows them.
 'use strict'
 const assert = require('node:assert/strict')
 const { execFileSync } = require('node:child_process')
@@ -32,8 +32,8 @@ module.exports = {
     })
 
     const page = await open(browser, `${broker.url}/#/topics`, { permissions: ['clipboard-read', 'clipboard-write'] })
-    await page.getByRole('link', { name: 'Connect a device' }).click()
-    await waitForText(page, 'Only programs on this machine can connect here')
+    await page.getByRole('link', { name: 'Connect a sensor' }).click()
+    await waitForText(page, 'Only programs on this gateway can connect here')
 
     const [download] = await Promise.all([
       page.waitForEvent('download'),
@@ -75,7 +75,7 @@ module.exports = {
   async 'without authentication the command needs no edit, and without MQTT the page says so'(browser) {
     const broker = await serve({ listen: { mqtt: `127.0.0.1:${await freePort()}` } })
     const page = await open(browser, broker.url)
-    await page.getByRole('link', { name: 'Connect a device' }).click()
+    await page.getByRole('link', { name: 'Connect a sensor' }).click()
     await waitForText(page, 'Authentication is off')
     shell(await command(page, 'mosquitto_pub'))
     await navigate(page, 'Topics')

@@ -23,7 +23,7 @@ module.exports = {
   async 'an outage is on the first screen, with its raw error under details'(browser) {
     const page = await open(browser, busy, { timezoneId: 'UTC' })
     await waitForHeading(page, 'The cloud is offline')
-    await stage(page, 'Devices').getByText('messages/s in').waitFor()
+    await stage(page, 'Sensors').getByText('messages/s in').waitFor()
     await stage(page, 'Buffer')
       .getByText(/^(Full in|Lasts) /)
       .waitFor()

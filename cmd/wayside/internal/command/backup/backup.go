@@ -32,7 +32,7 @@ import (
 func Command(env *command.Env) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "backup FILE",
-		Short: "Save the data, configuration and keys in one file",
+		Short: "Save the data, configuration and credentials in one file",
 		Long: "Writes a tar archive with the data directory, the configuration, every file that it names, and the CA of wayside init. " +
 			"The broker may be running or stopped. FILE appears only when it is complete, and may replace an earlier backup.\n\n" +
 			"The archive holds private keys and tokens, and is not encrypted.",
@@ -59,7 +59,7 @@ func Command(env *command.Env) *cobra.Command {
 		}
 
 		fmt.Fprintf(env.Stdout,
-			"Wrote %s, %s. It holds secrets: keep it where only you can read it, off this device.\n",
+			"Wrote %s, %s. It holds secrets: keep it where only you can read it, off this gateway.\n",
 			args[0], units.HumanBytes(size))
 
 		return nil
@@ -243,7 +243,7 @@ func readStore(ctx context.Context, path string, add boltstore.BackupSink) error
 	return err
 }
 
-// steadyWriter syncs after each MiB, because one large sync would stall a broker that writes to the same device.
+// steadyWriter syncs after each MiB, because one large sync would stall a broker that writes to the same disk.
 type steadyWriter struct {
 	file    *os.File
 	written int64

@@ -26,10 +26,11 @@ import (
 func RestoreCommand(env *command.Env) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "restore FILE",
-		Short: "Restore a device from a file of wayside backup",
-		Long: "Verifies the archive, and restores the configuration directory and the data directory, with owners and modes. " +
-			"It writes nowhere else, and lists the other files of the archive. The broker must be stopped, except with --only config. " +
-			"The device keeps its edge ID, also on other hardware, so do not run the original as well.",
+		Short: "Restore a gateway from a file of wayside backup",
+		Long: "Verifies the archive, and restores the configuration directory and the data directory, with owners " +
+			"and modes. Files that belong outside these two directories are listed, but not restored. The broker " +
+			"must be stopped, except with --only config. The gateway keeps its edge ID, also on other hardware, so " +
+			"do not run the original as well.",
 		Example: "  sudo systemctl stop wayside\n  sudo wayside restore /media/usb/pump-7.tar\n" +
 			"  sudo wayside restore /media/usb/pump-7.tar --only config --force",
 		Args: command.Exactly("FILE"),

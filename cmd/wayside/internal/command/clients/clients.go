@@ -131,8 +131,9 @@ func refusalsCommand(env *command.Env) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "refusals",
 		Short: "Show why clients were refused or disconnected, the newest first",
-		Long: "Repetitions from one host are counted. The list starts empty when the broker starts. " +
-			"A device that is neither here nor in wayside clients list does not reach the broker: check its address, port and network.",
+		Long: "Repeated refusals of one host share a row, with a count. The list starts empty when the broker " +
+			"starts. If a sensor is missing both here and in wayside clients list, it does not reach the broker. " +
+			"Check its address, port and network.",
 		Example: "  wayside clients refusals --search 192.168.1.40",
 		Args:    command.NoArgs,
 	}

@@ -38,8 +38,8 @@ func groupsCommand(env *command.Env) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "groups [GROUP]",
 		Short: "List the Kafka consumer groups, or show the members and offsets of one",
-		Long: "The lag is in records. A group's offset on a topic is the subscription kafka.GROUP, " +
-			"whose backlog counts against storage.quota.",
+		Long: "The lag is in records. A group's offset on a topic is stored as the subscription kafka.GROUP. Its " +
+			"backlog counts against storage.quota.",
 		Example: "  wayside kafka groups\n  wayside kafka groups display --json",
 		Args:    command.AtMost(1, "GROUP"),
 	}

@@ -67,7 +67,7 @@ func (f *clientFlags) connect(ctx context.Context, env *command.Env) (pulsar.Cli
 	}
 
 	if err := host.DialAny(ctx, hosts...); err != nil {
-		advice := "start a broker with wayside serve, or set --url"
+		advice := "start a broker with wayside serve, pass its configuration file with -c, or set --url"
 		if f.cloud {
 			advice = "check that --url names the cloud, and that the cloud is running"
 		}
@@ -135,7 +135,7 @@ func (f *clientFlags) handshake(ctx context.Context, credentials adminclient.Cre
 		// The error is worded for the uplink, whose settings do not apply here.
 		replacer := strings.NewReplacer(
 			"the cloud", "the broker",
-			"in uplink.auth", "with --token-file or --user NAME; on the broker's machine, use sudo and omit --url",
+			"in uplink.auth", "with --token-file or --user NAME; on the gateway, use sudo and omit --url",
 			"uplink.tls.ca_file", "--ca-file",
 			"check the address, or set uplink.tls.server_name", "use a name from the certificate in --url",
 			"see uplink.auth.tls", "this command cannot present one",

@@ -41,10 +41,12 @@ func ConsumeCommand(env *command.Env) *cobra.Command {
 		Aliases: []string{"sub"},
 		Short:   "Print the messages of topics or MQTT names (also: sub)",
 		Long: command.NameHelp +
-			"\n\nAn MQTT name or filter selects messages by their key. If topics are named too, as in the cloud, it applies to those. " +
-			"A * in the last part of a topic matches any text, also in topics that are created later.\n\n" +
+			"\n\nAn MQTT name or filter selects messages by their message key. To read MQTT messages in the cloud, " +
+			"give both the cloud topic and the filter. A * in the last part of a topic matches any text, also in " +
+			"topics that are created later.\n\n" +
 			"With -s, consume uses a durable subscription and acknowledges each message after printing it. " +
-			"Without -s, it creates nothing, and waits if a topic does not exist yet. On a terminal, control characters are escaped.",
+			"Without -s, it creates nothing, and waits if a topic does not exist yet. On a terminal, control " +
+			"characters are escaped.",
 		Example: "  wayside consume 'home/#'\n  wayside consume temperature 'plant/line-1/*' --since 5m\n" +
 			"  wayside consume acme/plant/pump-7 '#' --from earliest --url pulsar+ssl://pulsar.example.com:6651 --token-file cloud.token",
 	}
@@ -59,7 +61,7 @@ func ConsumeCommand(env *command.Env) *cobra.Command {
 		"start with the stored messages that were published since `TIME`, such as 5m or 2026-03-01T08:00")
 	flags.StringArrayVar(&f.filters, "mqtt", nil, "the same as the argument mqtt:`FILTER` (repeatable)")
 	flags.BoolVar(&f.keys, "keys", false,
-		"print the key or MQTT name, and the topic if there are several (default: on a terminal, and with + or #)")
+		"print the message key or MQTT name, and the topic if there are several (default: on a terminal, and with + or #)")
 	flags.BoolVar(&f.asJSON, "json", false, "print each message and its metadata as a line of JSON")
 	c.RunE = func(c *cobra.Command, args []string) error {
 		o, err := f.options(c, args)

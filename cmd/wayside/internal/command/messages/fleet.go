@@ -32,13 +32,15 @@ func FleetCommand(env *command.Env) *cobra.Command {
 	f := &fleetFlags{clientFlags: clientFlags{cloud: true}}
 	c := &cobra.Command{
 		Use:   "fleet TOPIC",
-		Short: "Show the health of all devices, from their status records",
-		Long: "TOPIC is the cloud topic of uplink.status.to. fleet prints the latest record of each device, the worst first, " +
-			"and exits with status 1 if a device is unhealthy or there is none. It creates no topic and no subscription.\n\n" +
-			"A device is silent after three intervals without a record. Unless the cloud adds timestamps, the age of a stored " +
-			"record depends on the device's clock. With --watch or --listen, new records are timed by their arrival, " +
-			"and an outage of the cloud does not count as silence.\n\n" +
-			"With --listen, fleet serves /metrics without authentication, and keeps running while the cloud is unreachable.",
+		Short: "Show the health of all gateways, from their status records",
+		Long: "TOPIC is the cloud topic of uplink.status.to. fleet prints the latest record of each gateway, the " +
+			"worst first, and exits with status 1 if a gateway is unhealthy or the topic has no records. It creates " +
+			"no topic and no subscription.\n\n" +
+			"A gateway counts as silent after three missed records. Unless the cloud adds timestamps, the age of a " +
+			"stored record depends on the gateway's clock. With --watch or --listen, new records are timed by their " +
+			"arrival, and an outage of the cloud does not count as silence.\n\n" +
+			"With --listen, fleet serves /metrics without authentication, and keeps running while the cloud is " +
+			"unreachable.",
 		Example: "  wayside fleet --url pulsar+ssl://pulsar.example.com:6651 --token-file ops.token acme/plant/wayside.status",
 		Args:    command.Exactly("TOPIC"),
 	}
@@ -70,7 +72,7 @@ func FleetCommand(env *command.Env) *cobra.Command {
 	return c
 }
 
-const noRecordsAdvice = "a device sends its first record about ten seconds after its start; if none arrives, " +
+const noRecordsAdvice = "a gateway sends its first record about ten seconds after its start; if none arrives, " +
 	"check its uplink.status.to and wayside status, and that the topic's namespace has a retention policy"
 
 func (f *fleetFlags) run(ctx context.Context, env *command.Env, topic edge.TopicName) error {
@@ -120,7 +122,7 @@ func cloudAdvice(err error, topic edge.TopicName) string {
 }
 
 // printChanges prints the table until ctx ends. A terminal shows the rows that fit and is redrawn regularly. Other
-// output gets a new table when the state or the reason of a device has changed.
+// output gets a new table when the state or the reason of a gateway has changed.
 // It closes r.
 func (f *fleetFlags) printChanges(ctx context.Context, env *command.Env, topic edge.TopicName, r *fleetReader) error {
 	follower := f.newFollower(env, topic)

@@ -16,10 +16,10 @@ import (
 	"wayside/uplink/api"
 )
 
-// The states of a device, apart from the Health of its record.
+// The states of a gateway, apart from the Health of its record.
 const (
 	stateSilent   = "silent"
-	stateConflict = "conflict" // two devices use one ID
+	stateConflict = "conflict" // two gateways use one ID
 	stateStopped  = "stopped"
 	stateUnknown  = "unknown" // the record reports no problem, but it may be out of date
 )
@@ -40,7 +40,7 @@ const (
 	expiryNotice = 30 * 24 * time.Hour
 	// conflictNotice is how long a conflict is shown after its last sign.
 	conflictNotice = 24 * time.Hour
-	// maxProcesses is the number of process IDs that are remembered for each device.
+	// maxProcesses is the number of process IDs that are remembered for each gateway.
 	maxProcesses = 16
 
 	// Every gateway can write any record, so these limits bound the memory of a fleet.
@@ -50,7 +50,7 @@ const (
 	maxFieldText = 48  // bytes of any other text in a record
 )
 
-// fleet holds the latest record of each device. It is safe for concurrent use.
+// fleet holds the latest record of each gateway. It is safe for concurrent use.
 type fleet struct {
 	started time.Time // when reading began
 
@@ -100,7 +100,7 @@ func (d *device) follow(old *device, now time.Time) {
 
 func newFleet(now time.Time) *fleet { return &fleet{started: now, devices: map[string]*device{}} }
 
-// add applies a message. Those of one partition must be added in order. An empty payload removes a device, as
+// add applies a message. Those of one partition must be added in order. An empty payload removes a gateway, as
 // in compaction. arrived is when the cloud received the message, or zero if that is unknown.
 func (f *fleet) add(partition, key string, payload []byte, arrived time.Time) {
 	d := &device{partition: partition, seen: arrived}
@@ -124,7 +124,7 @@ func (f *fleet) add(partition, key string, payload []byte, arrived time.Time) {
 		f.ignored++
 	case old == nil && len(f.devices) >= maxGateways:
 		f.excess++
-	case old == nil || old.partition == partition || d.seen.After(old.seen): // A device moves if partitions are added.
+	case old == nil || old.partition == partition || d.seen.After(old.seen): // A gateway moves if partitions are added.
 		d.follow(old, f.started)
 		d.heard = f.listened + cloudCheckInterval // The current interval has not been added yet.
 		f.devices[key] = d
@@ -169,7 +169,7 @@ func cutText(text *string) {
 
 func (d *device) interval() time.Duration { return time.Duration(d.record.Interval) * time.Second }
 
-// isRecordOf reports whether r is a plausible status record of the device with the given edge ID.
+// isRecordOf reports whether r is a plausible status record of the gateway with the given edge ID.
 func isRecordOf(edgeID string, r *api.Record) bool {
 	validInterval := r.Interval > 0 && r.Interval <= int64(api.MaxRecordInterval.Seconds())
 	validID := len(edgeID) <= maxEdgeID && edge.ValidPart(edgeID)
@@ -184,7 +184,7 @@ type fleetReport struct {
 	Ignored   int            `json:"ignoredMessages"`         // messages that are not status records
 	Excess    int            `json:"excessRecords,omitempty"` // records of gateways beyond maxGateways
 
-	differences []string // a line for each field in which devices differ
+	differences []string // a line for each field in which gateways differ
 }
 
 type deviceReport struct {
@@ -230,7 +230,7 @@ func (f *fleet) report(now time.Time) *fleetReport {
 	return report
 }
 
-// compare marks the devices whose value of a field is not the most common one, and describes them.
+// compare marks the gateways whose value of a field is not the most common one, and describes them.
 func (r *fleetReport) compare(field string, value func(*api.Record) string) {
 	const maxNamed = 5
 	counts := map[string]int{}
@@ -261,7 +261,7 @@ func (r *fleetReport) compare(field string, value func(*api.Record) string) {
 	}
 
 	const width = 80
-	line := fmt.Sprintf("%s differs from %s (%s):", field, shortVersion(usual), units.Count(counts[usual], "device"))
+	line := fmt.Sprintf("%s differs from %s (%s):", field, shortVersion(usual), units.Count(counts[usual], "gateway"))
 	for _, name := range names {
 		if len(line)+len(" "+name+",") > width {
 			r.differences = append(r.differences, line)
@@ -274,8 +274,8 @@ func (r *fleetReport) compare(field string, value func(*api.Record) string) {
 	r.differences = append(r.differences, strings.TrimSuffix(line, ","))
 }
 
-// assess derives the state of the device. A record of unknown age was sent before started.
-// couldReport is false if an old record can be due to an outage of the cloud, or to the device's clock.
+// assess derives the state of the gateway. A record of unknown age was sent before started.
+// couldReport is false if an old record can be due to an outage of the cloud, or to the gateway's clock.
 func (d *device) assess(now, started time.Time, couldReport bool) deviceReport {
 	r := &d.record
 	row := deviceReport{State: r.Health, Record: r}
@@ -352,7 +352,7 @@ var problemWords = map[string]string{
 	"uplink_topics_deferred":  "no memory for all topics",
 	"uplink_restricted":       "held by schedule or data cap",
 	"uplink_route_removed":    "a removed route has a backlog",
-	"uplink_edge_id_conflict": "two devices use this edge.id",
+	"uplink_edge_id_conflict": "two gateways use this edge.id",
 	"messages_lost":           "messages lost to storage damage",
 	"mqtt_acl":                "MQTT ACL file is invalid",
 	"mqtt_not_stored":         "MQTT messages not stored",
@@ -435,15 +435,15 @@ func shortVersion(version string) string {
 }
 
 func (r *fleetReport) summary() string {
-	return fmt.Sprintf("%s, %d unhealthy", units.Count(len(r.Devices), "device"), r.Unhealthy)
+	return fmt.Sprintf("%s, %d unhealthy", units.Count(len(r.Devices), "gateway"), r.Unhealthy)
 }
 
 func (r *fleetReport) print(w io.Writer) { r.printRows(w, len(r.Devices)) }
 
-// printRows prints the first n devices and a summary. A row exceeds 80 columns only to show its first reason.
+// printRows prints the first n gateways and a summary. A row exceeds 80 columns only to show its first reason.
 func (r *fleetReport) printRows(w io.Writer, n int) {
 	const width, maxName, maxReason = 80, 48, 40
-	rows := [][]string{{"DEVICE", "STATE", "SEEN", "CLIENTS", "MESSAGE", "BACKLOG", "WHY"}}
+	rows := [][]string{{"GATEWAY", "STATE", "SEEN", "CLIENTS", "MESSAGE", "BACKLOG", "WHY"}}
 	for _, d := range r.Devices[:min(n, len(r.Devices))] {
 		clients := "-"
 		if d.hasClients {
@@ -483,7 +483,7 @@ func (r *fleetReport) printRows(w io.Writer, n int) {
 	}
 
 	if r.Excess > 0 {
-		summary += fmt.Sprintf("; ignored %s of further devices", units.Count(r.Excess, "record"))
+		summary += fmt.Sprintf("; ignored %s of further gateways", units.Count(r.Excess, "record"))
 	}
 
 	otherVersion := func(d deviceReport) bool { return slices.Contains(d.Differs, "version") }

@@ -66,7 +66,7 @@ func TestFleetTableHasTheWorstDeviceFirstAndSaysWhy(t *testing.T) {
 
 	var out strings.Builder
 	f.report(now).print(&out)
-	want := `DEVICE      STATE     SEEN  CLIENTS  MESSAGE  BACKLOG  WHY
+	want := `GATEWAY     STATE     SEEN  CLIENTS  MESSAGE  BACKLOG  WHY
 killed      silent    46m   0        -        0        reports every 15m
 full        critical  60s   0        -        9000     store is full +2
 hostile     warning   60s   0        -        0        \u001b[2J\u000axxxxxxxxxxxxxxxxxxxxxxxx~
@@ -78,9 +78,9 @@ restarting  stopped   60s   0        -        0
 late        ok        44m   0        -        0
 stamped     ok        60s   0        -        0
 
-10 devices, 7 unhealthy; ignored 3 other messages
-version differs from 1.0.0 (9 devices): late (53e39a1)
-configuration differs from 0123456789ab (9 devices): token (ffffffffffff)
+10 gateways, 7 unhealthy; ignored 3 other messages
+version differs from 1.0.0 (9 gateways): late (53e39a1)
+configuration differs from 0123456789ab (9 gateways): token (ffffffffffff)
 `
 	if out.String() != want {
 		t.Errorf("got\n%swant\n%s", &out, want)
@@ -123,7 +123,7 @@ func TestFleetNamesAConflictOnlyIfAnEarlierProcessReturns(t *testing.T) {
 		}
 
 		d := f.report(now).Devices[0]
-		if d.State != want || d.Healthy != (want == "ok") || d.Healthy == strings.Contains(d.Why, "two devices") {
+		if d.State != want || d.Healthy != (want == "ok") || d.Healthy == strings.Contains(d.Why, "two gateways") {
 			t.Errorf("%s: got %+v, want %s", processes, d, want)
 		}
 

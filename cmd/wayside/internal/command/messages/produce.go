@@ -42,9 +42,11 @@ func ProduceCommand(env *command.Env) *cobra.Command {
 		Aliases: []string{"pub"},
 		Short:   "Publish to a topic or an MQTT name (also: pub)",
 		Long: command.NameHelp +
-			"\n\nTEXT and each -m value, or else each line of standard input, becomes one message. " +
-			"With -n, the -m values are repeated until COUNT messages are sent, and at most COUNT lines of standard input are read.\n\n" +
-			"A message for an MQTT name reaches MQTT subscribers. To send one through a downlink, name the cloud topic and pass the MQTT name with -k.",
+			"\n\nTEXT becomes one message, and so does each -m value. Without them, each line of standard input " +
+			"becomes one message. With -n, the -m values are repeated until COUNT messages are sent. Standard " +
+			"input is not repeated: -n only limits the number of lines.\n\n" +
+			"A message for an MQTT name reaches MQTT subscribers. To send one through a downlink, name the cloud " +
+			"topic and pass the MQTT name with -k.",
 		Example: "  wayside produce temperature -m 21.5\n  wayside produce cmnd/plug/POWER -m on\n" +
 			"  wayside produce acme/plant/commands -k cmnd/plug/POWER -m on --url pulsar+ssl://pulsar.example.com:6651 --token-file cloud.token",
 		Args: func(c *cobra.Command, args []string) error {
@@ -145,7 +147,7 @@ func (f *produceFlags) destination(
 		return name.Topic.String(), f.key, nil
 	case f.key != "":
 		return "", "", command.Invalid("-k with the MQTT name "+name.MQTT,
-			"the name is the key; omit -k, or name a topic")
+			"the name is the message key; omit -k, or name a topic")
 	}
 
 	return name.StoredIn[0].String(), name.MQTT, nil

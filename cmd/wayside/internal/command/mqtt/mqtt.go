@@ -111,10 +111,10 @@ func deleteCommand(env *command.Env) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "delete [CLIENT_ID]",
 		Short: "Delete MQTT sessions with their subscriptions and queued messages",
-		Long: "Deletes the session of CLIENT_ID, or all sessions that meet every one of --match, --role and --offline-for. " +
-			"States how many messages would be discarded and asks for confirmation. A connected client is disconnected. " +
-			"It can connect again, and then starts a new session. " +
-			"While MQTT is off, only --match '*' is accepted.",
+		Long: "Deletes the session of CLIENT_ID, or the sessions that you select with --match, --role and " +
+			"--offline-for. If you combine these flags, a session must match all of them. States how many messages " +
+			"would be discarded and asks for confirmation. A connected client is disconnected. It can connect again, " +
+			"and then starts a new session. While MQTT is off, only --match '*' is accepted.",
 		Example: "  wayside mqtt delete plug-7\n  wayside mqtt delete --match 'script-*' --offline-for 7d",
 	}
 	var selection mqttapi.Selection

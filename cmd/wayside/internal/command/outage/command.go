@@ -18,12 +18,14 @@ func Command(env *command.Env) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "outage-test",
 		Short: "Check that confirmed messages survive crashes and outages",
-		Long: "Publishes numbered messages, reads them from the cloud topic, and counts those that are lost, duplicated or out of order.\n\n" +
-			"By default it starts a test broker with the configuration's uplink, its own edge ID and a temporary directory, " +
-			"and kills it and cuts its cloud connections at random times. A running broker is not affected. " +
-			"With --url and --topic it publishes to a running device instead, while you cut that device's power or network.\n\n" +
-			"Exit status: 0 passed, 1 failed or inconclusive, 2 invalid usage or configuration, " +
-			"3 the cloud cannot be read or the device cannot be reached.",
+		Long: "Publishes numbered messages, reads them from the cloud topic, and counts those that are lost, " +
+			"duplicated or out of order.\n\n" +
+			"By default it starts a test broker with the configuration's uplink, its own edge ID and a temporary " +
+			"directory. At random times, it kills that broker and cuts its cloud connections. A running broker is " +
+			"not affected. With --url and --topic it publishes to a running gateway instead, while you cut that " +
+			"gateway's power or network.\n\n" +
+			"Exit status: 0 passed, 1 failed or inconclusive, 2 invalid usage or configuration, 3 the cloud cannot " +
+			"be read or the gateway cannot be reached.",
 		Example: "  wayside outage-test -c /etc/wayside/wayside.yaml --cloud-topic acme/plant/outage-test\n" +
 			"  wayside outage-test --url pulsar://pump-7:6650 --topic outage-test --cloud-url pulsar://cloud:6650 --cloud-topic outage-test --duration 5m",
 		Args: command.NoArgs,

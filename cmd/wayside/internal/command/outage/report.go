@@ -50,13 +50,13 @@ func judge(o outcome, child bool) (Verdict, string) {
 			"no message reached the cloud topic; check the route, --cloud-topic and the permission to produce in the cloud"
 	case !o.drained:
 		return Inconclusive, "the last messages did not reach the cloud in time and may still be in the backlog; " +
-			"restore the device and its link sooner, or raise --wait"
+			"restore the gateway and its link sooner, or raise --wait"
 	case child && (o.Kills == 0 || o.Cuts == 0):
 		return Inconclusive,
 			"the test ended before it had both killed the broker and cut its connections; raise --duration"
 	case !child && o.Reconnects+o.Stalls == 0:
 		return Inconclusive, fmt.Sprintf(
-			"no outage was seen; cut the device's power, or its network for more than %v, while the test runs",
+			"no outage was seen; cut the gateway's power, or its network for more than %v, while the test runs",
 			stallTime)
 	}
 

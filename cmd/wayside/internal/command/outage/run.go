@@ -207,7 +207,7 @@ func (t *test) publish(ctx context.Context) error {
 		t.logf("publishing for %v, with faults at random times", t.Duration)
 		faults.Go(func() { err = t.injectFaults(ctx, start.Add(t.Duration)) })
 	} else {
-		t.logf("publishing for %v: cut the device's power or network now, then restore it", t.Duration)
+		t.logf("publishing for %v: cut the gateway's power or network now, then restore it", t.Duration)
 	}
 
 	for due := 0; due < t.messages && async.Sleep(ctx, pollInterval); {

@@ -118,11 +118,11 @@ func testCommand(env *command.Env) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "test NAME",
 		Short: "Run a rule on sample messages, without a broker",
-		Long: "Reads lines of SECONDS PAYLOAD from standard input, where SECONDS is the message's arrival time. " +
-			"At the end of the input, time runs on until all windows have closed. " +
-			"Each result is printed as SECONDS KEY PAYLOAD, with - for an empty key, and with (retained) if the rule sets retain: true. " +
-			"All input counts as one source topic, and no other rule runs. " +
-			"A rule with an mqtt filter skips other keys, and without --key the messages get one that matches.\n\n" +
+		Long: "Reads lines of SECONDS PAYLOAD from standard input, where SECONDS is the message's arrival time. At " +
+			"the end of the input, time runs on until all windows have closed. Each result is printed as SECONDS KEY " +
+			"PAYLOAD, with - for an empty message key, and with (retained) if the rule sets retain: true. All input " +
+			"counts as one source topic, and no other rule runs. If the rule has an mqtt filter, it skips messages " +
+			"whose message key does not match. Without --key, the messages get a matching one.\n\n" +
 			"Exit status: 0 success, 1 a message was rejected, 2 invalid configuration or input.",
 		Example: "  wayside rules test power -c wayside.yaml < readings.txt\n" +
 			"  wayside consume meters --from earliest -n 100 --json | wayside rules test power -c wayside.yaml --json",

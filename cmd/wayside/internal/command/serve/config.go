@@ -36,10 +36,10 @@ func configCheckCommand(env *command.Env) *cobra.Command {
 		Use:   "check",
 		Short: "Validate a configuration and report all errors",
 		Long: "It also checks the files, the data directory and the listen addresses that the configuration names. " +
-			"Files that only the broker's user can read are skipped with a warning. " +
-			"With --against-running it prints what a reload and a restart would change in the running broker and its stored state, " +
-			"and changes nothing. " +
-			"The broker applies its own flags and environment to the file. It is found through --admin, $" +
+			"Files that only the broker's user can read are skipped with a warning. With --against-running, it " +
+			"previews what a reload and a restart would change in the running broker and its stored state. The " +
+			"preview takes that broker's flags and environment into account. The command finds the broker through " +
+			"--admin, $" +
 			config.EnvAdminURL + " or the configuration.",
 		Example: "  wayside config check -c /etc/wayside/wayside.yaml\n  wayside config check -c edited.yaml --against-running",
 		Args:    command.NoArgs,
@@ -48,7 +48,7 @@ func configCheckCommand(env *command.Env) *cobra.Command {
 	env.AddAuthFlags(c)
 	preview := c.Flags().Bool("against-running", false, "preview the configuration on the running broker")
 	otherMachine := c.Flags().Bool("other-machine", false,
-		"skip the files, directories, addresses and secrets, which exist only on the target machine")
+		"skip the files, directories, addresses and secrets, which exist only on the gateway")
 	c.RunE = func(c *cobra.Command, _ []string) error {
 		adminURL, _ := env.LookupEnv(config.EnvAdminURL)
 		if *preview && env.ConfigFile(f.File) == "" {

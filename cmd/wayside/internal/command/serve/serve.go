@@ -25,11 +25,12 @@ func Command(env *command.Env) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "serve",
 		Short: "Run the broker",
-		Long: "Flags override the WAYSIDE_* environment variables, which override the configuration file, which overrides the defaults. " +
-			"The variable of a key is its path in upper case with underscores, such as WAYSIDE_STORAGE_QUOTA. " +
-			"Without -c it reads the installed configuration, unless --data is given or that broker's data belongs to another user. " +
-			"SIGTERM or SIGINT shuts the broker down gracefully, and a second signal aborts the shutdown. " +
-			"SIGHUP reloads the configuration and mqtt.acl_file.",
+		Long: "Flags override the WAYSIDE_* environment variables, which override the configuration file, which " +
+			"overrides the defaults. The variable for a setting is its path in upper case with underscores, such as " +
+			"WAYSIDE_STORAGE_QUOTA. Without -c, serve reads the installed configuration file. It ignores that file " +
+			"if you pass --data, or if the file's data directory belongs to another user. SIGTERM or SIGINT shuts " +
+			"the broker down gracefully, and a second signal aborts the shutdown. SIGHUP reloads the configuration " +
+			"and mqtt.acl_file.",
 		Example: "  wayside serve\n" +
 			"  wayside serve --mqtt 127.0.0.1:1883\n  wayside serve -c /etc/wayside/wayside.yaml --set storage.quota=2GiB",
 		Args: command.NoArgs,
@@ -55,9 +56,9 @@ func ReloadCommand(env *command.Env) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "reload",
 		Short: "Reload the configuration of a running broker",
-		Long: "The broker reads the file that it was started with, and mqtt.acl_file, as it does on SIGHUP. " +
-			"If either file is invalid, all errors are reported and nothing changes. " +
-			"Otherwise it prints each change, which of them require a restart, and their effects on stored state.\n\n" +
+		Long: "The broker reads the file that it was started with, and mqtt.acl_file, as it does on SIGHUP. If " +
+			"either file is invalid, all errors are reported and nothing changes. Otherwise the command prints the " +
+			"changes and their effects on stored state, and says which changes require a restart.\n\n" +
 			"Exit status: 1 if the reload was applied, but the cloud refuses the uplink's credentials.",
 		Example: "  wayside config check -c wayside.yaml --against-running   # a preview\n  wayside reload",
 		Args:    command.NoArgs,

@@ -28,11 +28,12 @@ const serviceDir = "/etc/wayside"
 func Command(env *command.Env) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "init",
-		Short: "Set up this device with TLS, passwords and a cloud",
-		Long: "Asks a few questions, and writes wayside.yaml, a local CA, a server certificate and a password file with the user admin. " +
-			"Flags answer the questions. With --yes or without a terminal, the rest get their defaults.\n\n" +
-			"An existing CA, server key and password file are always kept. " +
-			"After the device's address or name has changed, --renew issues a new server certificate from the same CA.",
+		Short: "Set up this gateway with TLS, passwords and a cloud",
+		Long: "Asks a few questions, and writes wayside.yaml, a local CA, a server certificate and a password file " +
+			"with the user admin. You can answer a question in advance with its flag. With --yes or without a " +
+			"terminal, unanswered questions get their defaults.\n\n" +
+			"An existing CA, the server's private key and the password file are always kept. After the gateway's " +
+			"address or name has changed, --renew issues a new server certificate from the same CA.",
 		Example: "  sudo wayside init\n" +
 			"  sudo wayside init --yes --name pump-7 --cloud pulsar+ssl://pulsar.example.com:6651 --cloud-token-file cloud.token\n" +
 			"  sudo wayside init --renew --host gateway.example.com\n  wayside init --dir ~/wayside",
@@ -93,7 +94,7 @@ func initialize(ctx context.Context, env *command.Env, o *options, previous *con
 		if old := d.read(configFile); old != nil && string(old) != text && string(old) != config.DefaultFile() {
 			d.add(file{name: configFile + ".old", content: old, access: secret})
 			warnings = append(warnings, "the previous configuration is now "+o.path(configFile)+
-				".old; copy any routes, rules and other keys that you still need")
+				".old; copy any routes, rules and other settings that you still need")
 		}
 
 		d.add(file{name: configFile, content: []byte(text), access: public, replace: pristine})
@@ -182,7 +183,7 @@ func printNextSteps(env *command.Env, o *options, cfg *config.Loaded, hosts []st
 	}
 
 	fmt.Fprintf(env.Stdout,
-		"\nStart the broker:\n  %s\nAdd a user for each device%s:\n  %swayside users add boiler%s\n",
+		"\nStart the broker:\n  %s\nAdd a user for each sensor%s:\n  %swayside users add boiler%s\n",
 		start, second, sudo, flag)
 	dashboard := "https://" + hosts[0] + cfg.Listen.AdminTLS
 	isLAN := func(name string) bool { ip := net.ParseIP(name); return ip.To4() != nil && !ip.IsLoopback() }
@@ -191,7 +192,7 @@ func printNextSteps(env *command.Env, o *options, cfg *config.Loaded, hosts []st
 	}
 
 	fmt.Fprintf(env.Stdout, "Open the dashboard, and accept its certificate or import %s:\n  %s\n", caFile, dashboard)
-	fmt.Fprintf(env.Stdout, "  %s on this machine\n", cfg.LocalAdminURL())
+	fmt.Fprintf(env.Stdout, "  %s on this gateway\n", cfg.LocalAdminURL())
 	if cfg.Uplink.URL != "" {
 		fmt.Fprintf(env.Stdout, "Nothing is forwarded until you add a route at the end of %s.\n", o.path(configFile))
 	}

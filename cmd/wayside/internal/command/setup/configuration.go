@@ -29,15 +29,16 @@ const (
 )
 
 // layout is the generated file. The uplink is last, so that a route can be appended.
-const layout = `# Written by wayside init. "wayside config default" explains all keys, and "wayside config check" validates an edit.
-# Routes and downlinks take effect at a reload, and most other keys at a restart.
+const layout = `# Written by wayside init. "wayside config default" explains all settings.
+# After an edit, validate this file with "wayside config check".
+# Routes and downlinks take effect at a reload, and most other settings at a restart.
 
 %s
 storage:
   path: %q
   # The buffer for outages. The files can take up to six times as much.
   quota: %s
-  # What happens when a long outage has filled the buffer. Without this key it is hold.
+  # What happens when a long outage has filled the buffer. Without this setting it is hold.
   #   drop-oldest  The largest backlogs lose their oldest messages, which are counted. The site keeps running.
   #   hold         Publishers of forwarded topics wait, so the rules and subscribers of those topics stop too.
   #   fail         As hold, but the publishers are refused.
@@ -46,10 +47,10 @@ storage:
 limits:
   memory: %s
 
-# 127.0.0.1 accepts only programs on this machine. admin serves the dashboard.
+# 127.0.0.1 accepts only programs on this gateway. admin serves the dashboard.
 listen:
 %s
-# After the device's address or name has changed, run "wayside init --renew".
+# After the gateway's address or name has changed, run "wayside init --renew".
 tls:
   cert_file: %q
   key_file: %q
@@ -73,9 +74,9 @@ func (o *options) configuration(previous *config.Config) (text string, warnings 
 		return "", nil, err
 	}
 
-	edge := "# The device's name in the cloud is generated from the host name and random digits. To choose it:\n# edge:\n#   id: pump-7\n"
+	edge := "# The gateway's name in the cloud is generated from the host name and random digits. To choose it:\n# edge:\n#   id: pump-7\n"
 	if o.name != "" {
-		edge = fmt.Sprintf("edge:\n  # The device's name in the cloud. It must be unique in the fleet.\n  id: %q\n",
+		edge = fmt.Sprintf("edge:\n  # The gateway's name in the cloud. It must be unique in the fleet.\n  id: %q\n",
 			o.name)
 	}
 
@@ -114,7 +115,7 @@ func wearKeys(medium host.Medium) string {
 		return ""
 	}
 
-	return "  # The average time between syncs, which wear out an SD card. On a busy site, a receipt takes up to that long.\n" +
+	return "  # The average time between syncs, which wear out an SD card. On a busy site, a client waits up to that long.\n" +
 		"  commit_delay: 100ms\n"
 }
 
@@ -200,7 +201,7 @@ func (o *options) listenSection(running []config.ListenerSpec) (text string, war
 
 		warnings = append(warnings,
 			fmt.Sprintf(
-				"another program listens on port %d, so listen.%s has port %d; to use %[1]d, %[4]s and edit that key",
+				"another program listens on port %d, so listen.%s has port %d; to use %[1]d, %[4]s and edit that setting",
 				l.port, l.key, port, advice))
 	}
 
@@ -249,7 +250,7 @@ func (o *options) uplinkSection() string {
 	return text + "    # " + route
 }
 
-const routesComment = `  # One line for each thing to forward. acme/plant is a namespace in the cloud, and {edge} this device's name.
+const routesComment = `  # One line for each route. acme/plant is a namespace in the cloud, and {edge} is this gateway's name.
   # With linger, readings wait that long to share a compressed batch, which saves traffic. Give alarms a route with
   # priority: high and no linger. Leave out compression if Pulsar 4.0 must compact the cloud topic.
 `

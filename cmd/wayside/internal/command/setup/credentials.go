@@ -35,7 +35,7 @@ type credentials struct {
 func (c credentials) print(w io.Writer, o *options) {
 	state := "is unchanged"
 	if c.newCA {
-		state = "is new. Give it to your devices"
+		state = "is new. Give it to your sensors"
 	}
 
 	fmt.Fprintf(w, "The CA certificate %s %s.\nThe server certificate is valid for %s.\n",
@@ -54,8 +54,8 @@ func (d *directory) addCredentials(o *options) (made credentials) {
 	ca := d.certificate(caFile)
 	old := d.certificate(certFile)
 	if ca != nil && d.read(caKeyFile) == nil {
-		d.fail(exit.New(exit.Failure, "the CA's key is missing", o.path(caKeyFile),
-			"put it back, or delete "+caFile+" to create a CA that no device knows"))
+		d.fail(exit.New(exit.Failure, "the CA's private key is missing", o.path(caKeyFile),
+			"put it back, or delete "+caFile+" to create a CA that no sensor knows"))
 	}
 
 	caKey := d.key(caKeyFile, private)

@@ -50,7 +50,7 @@ func (o *options) addFlags(c *cobra.Command) {
 	f.StringVar(&o.dir, "dir", serviceDir,
 		"write the files to `DIR`; unless it is the default, the data goes to DIR/data")
 	f.StringVar(&o.name, "name", "",
-		"the device's unique `NAME` in the cloud (default: the present one, or the host name with random digits)")
+		"the gateway's unique `NAME` in the cloud (default: the present one, or the host name with random digits)")
 	f.StringVar(&o.protocols, "protocols", "mqtt",
 		"comma-separated `LIST` of the protocols to serve with TLS: "+strings.Join(offeredProtocols(), ", "))
 	f.BoolVar(&o.plainMQTT, "plain-mqtt", false,
@@ -66,7 +66,7 @@ func (o *options) addFlags(c *cobra.Command) {
 	f.BoolVarP(&o.yes, "yes", "y", false, "ask no questions")
 	f.BoolVar(&o.force, "force", false, "replace an existing configuration, and save it as wayside.yaml.old")
 	f.BoolVar(&o.renew, "renew", false,
-		"keep the configuration; issue the server certificate again, and create missing keys")
+		"keep the configuration; issue the server certificate again, and create missing credentials")
 
 	for _, name := range []string{
 		"name", "protocols", "plain-mqtt", "cloud", "cloud-token-file", "cloud-ca-file", "when-full",
@@ -86,7 +86,7 @@ func (o *options) serves(protocol string) bool { return slices.Contains(o.protoc
 // noVariables keeps this process's environment, which the broker will not have, out of a configuration.
 func noVariables(string) (string, bool) { return "", false }
 
-// loadPrevious returns what can be read of the configuration in the directory, so that the device keeps its name and
+// loadPrevious returns what can be read of the configuration in the directory, so that the gateway keeps its name and
 // its data. pristine reports that the file has only default values, like the one that the package installs.
 func (o *options) loadPrevious(env *command.Env) (previous config.Config, pristine bool) {
 	defaults := config.Default()
@@ -199,8 +199,8 @@ func (o *options) ask(ctx context.Context, env *command.Env, flags *pflag.FlagSe
 		flag, text, unset string // unset describes an empty or false value
 		applies           func() bool
 	}{
-		{"name", "Name of this device in the cloud, unique in your fleet", "generated", nil},
-		{"protocols", "Protocols of your devices (" + strings.Join(offeredProtocols(), ", ") + ")", "", nil},
+		{"name", "Name of this gateway in the cloud, unique in your fleet", "generated", nil},
+		{"protocols", "Protocols of your sensors (" + strings.Join(offeredProtocols(), ", ") + ")", "", nil},
 		{
 			"plain-mqtt",
 			"Also accept MQTT without TLS, for sensors that lack it (yes, no)",

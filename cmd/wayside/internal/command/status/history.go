@@ -21,9 +21,10 @@ import (
 // HistoryCommand returns wayside history.
 func HistoryCommand(env *command.Env) *cobra.Command {
 	c := &cobra.Command{
-		Use:     "history",
-		Short:   "Show the traffic, outages and restarts of the last days",
-		Long:    "Prints a summary and the events, oldest first, in local time. --json also has the numbers of every step.",
+		Use:   "history",
+		Short: "Show the traffic, outages and restarts of the last days",
+		Long: "Prints a summary and the events, oldest first, in local time. With --json, it also prints the " +
+			"measurements of each time interval.",
 		Example: "  wayside history\n  wayside history --range 7d --json",
 		Args:    command.NoArgs,
 	}

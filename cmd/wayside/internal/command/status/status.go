@@ -102,8 +102,8 @@ func acknowledgeCommand(env *command.Env) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "acknowledge",
 		Short: "Clear past incidents, such as lost messages, from the broker's health",
-		Long: "Losses degrade health for three days, and stay listed until they are acknowledged. Other incidents also clear after a day. " +
-			"Ongoing problems and metric counters are not affected.",
+		Long: "Losses degrade health for three days, and stay listed until they are acknowledged. Other incidents " +
+			"clear by themselves after a day. Ongoing problems and metric counters are not affected.",
 		Example: "  wayside status acknowledge",
 		Args:    command.NoArgs,
 	}
@@ -286,7 +286,7 @@ func describeFlashLife(d *console.DataDirStatus) string {
 		lifetime = "over 20 years"
 	}
 
-	return fmt.Sprintf("%s written per day by all processes; a device rated for %s lasts %s",
+	return fmt.Sprintf("%s written per day by all processes; a storage device rated for %s lasts %s",
 		units.HumanBytes(d.PerDay), units.HumanBytes(d.Endurance), lifetime)
 }
 

@@ -20,7 +20,7 @@ func TestStatusCountsTheConnectionsOfAllProtocols(t *testing.T) {
 
 func TestFlashLifeText(t *testing.T) {
 	for years, want := range map[float64]string{5.48: "5.5 years", 70.1: "over 20 years"} {
-		want = "4.0 GiB written per day by all processes; a device rated for 1.0 TiB lasts " + want
+		want = "4.0 GiB written per day by all processes; a storage device rated for 1.0 TiB lasts " + want
 		got := describeFlashLife(&console.DataDirStatus{PerDay: 4 << 30, Endurance: 1 << 40, Years: years})
 		if got != want {
 			t.Errorf("got %q, want %q", got, want)

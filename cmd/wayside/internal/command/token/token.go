@@ -26,7 +26,7 @@ const maxKeyFile = 64 << 10
 func Command(env *command.Env) *cobra.Command {
 	c := command.Group("token", "Create and verify authentication tokens (JWT)", keygenCommand(),
 		createCommand(env), verifyCommand(env))
-	c.Long = "Keys and tokens are interchangeable with those of Apache Pulsar."
+	c.Long = "Signing keys and tokens are interchangeable with those of Apache Pulsar."
 	return c
 }
 

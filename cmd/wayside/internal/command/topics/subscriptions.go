@@ -34,20 +34,19 @@ func subscriptionsListCommand(env *command.Env) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "list [TOPIC | TENANT/NAMESPACE]",
 		Short: "List subscriptions with their backlog, and find stuck and abandoned ones",
-		Long: "A subscription is stuck if it has a backlog and a consumer but acknowledges nothing, " +
-			"and abandoned if its backlog has long waited for a consumer. " +
-			"System subscriptions belong to the uplink, rules, the MQTT listener or compaction. " +
-			"BACKLOG omits what rules and the MQTT listener have read. " +
-			"A restart or an unload of the topic clears LAST ACK.",
+		Long: "A subscription is stuck if it has a backlog and a consumer but acknowledges nothing. It is abandoned " +
+			"if its backlog has waited a long time for a consumer. System subscriptions belong to the uplink, rules, " +
+			"the MQTT listener or compaction. BACKLOG omits what rules and the MQTT listener have read. A restart or " +
+			"an unload of the topic clears LAST ACK.",
 		Example:    "  wayside subscriptions list\n  wayside subscriptions list temperature --stuck-after 10s --json",
 		Args:       command.AtMost(1, "TOPIC or TENANT/NAMESPACE"),
 		SuggestFor: []string{"ls"},
 	}
 	limits := defaultThresholds()
 	c.Flags().Var((*command.Duration)(&limits.Stuck), "stuck-after",
-		"mark a subscription with a consumer after `DURATION` without an acknowledgement")
+		"mark a subscription that has a consumer as stuck after `DURATION` without an acknowledgement")
 	c.Flags().Var((*command.Duration)(&limits.Abandoned), "abandoned-after",
-		"mark a subscription without a consumer after `DURATION` without an acknowledgement")
+		"mark a subscription that has no consumer as abandoned after `DURATION` without an acknowledgement")
 	list := func(ctx context.Context, b broker, args []string) ([]Subscription, error) {
 		if len(args) == 0 {
 			return b.AllSubscriptions(ctx, "", limits)

@@ -111,9 +111,9 @@ func peekCommand(env *command.Env) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "peek TOPIC",
 		Short: "Show the newest messages of a topic without consuming them",
-		Long: command.NameHelp + "\n\nLong payloads are truncated, and binary payloads are shown in hexadecimal. " +
-			"An MQTT name or filter is searched for in the newest 10,000 messages or 8 MiB of each topic. " +
-			"To read more or complete messages, use wayside consume with --since or --from earliest.",
+		Long: command.NameHelp + "\n\nLong payloads are truncated, and binary payloads are shown in hexadecimal. For " +
+			"an MQTT name or filter, peek searches the newest 10,000 messages or 8 MiB of each topic. To read more " +
+			"messages or whole payloads, use wayside consume with --since or --from earliest.",
 		Example:    "  wayside topics peek temperature -n 5\n  wayside topics peek home/boiler/temperature",
 		Args:       command.Exactly("TOPIC"),
 		SuggestFor: []string{"tail", "peek-messages"},
@@ -135,14 +135,15 @@ func peekCommand(env *command.Env) *cobra.Command {
 func keysCommand(env *command.Env) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "keys TOPIC",
-		Short: "Show the last value and age of each key, and which keys have fallen silent",
-		Long: "A key is silent if the setting expect selects it and it has had no message for three intervals. " +
-			"The key of an MQTT message is its MQTT topic. The broker knows the expected keys, and those that it has received since it started.",
+		Short: "Show the last value and age of each message key, and which are silent",
+		Long: "A message key usually identifies a sensor. For an MQTT message, it is the MQTT topic. A sensor is " +
+			"silent if the expect setting selects it and it has missed three reports. The list has the expected " +
+			"sensors, and every other message key that the broker has seen since it started.",
 		Example:    "  wayside topics keys temperature\n  wayside topics keys 'home/#'",
 		Args:       command.Exactly("TOPIC"),
 		SuggestFor: []string{"sensors", "silent", "values"},
 	}
-	search := c.Flags().String("search", "", "list only keys that contain `TEXT`")
+	search := c.Flags().String("search", "", "list only message keys that contain `TEXT`")
 
 	return nameCommand(env, c, func(ctx context.Context, b broker, name command.Name) (any, func(), error) {
 		page, err := b.Keys(ctx, name, *search)

@@ -48,7 +48,7 @@ func Command(env *command.Env) *cobra.Command {
 	flags.StringVar(&f.write, "write", "", "also save the trace in the new `FILE`, for trace read")
 	flags.IntVarP(&f.Count, "count", "n", 0, "stop after `COUNT` frames")
 	flags.BoolVar(&f.strict, "strict", false, "exit with status 1 if there is a violation")
-	c.Flags().BoolVar(&f.payload, "payload", false, "include keys, property values and the start of payloads")
+	c.Flags().BoolVar(&f.payload, "payload", false, "include message keys, property values and the start of payloads")
 	c.AddCommand(traceReadCommand(env, f))
 
 	return env.Admin(c, func(ctx context.Context, client *adminclient.Client, _ []string) error {

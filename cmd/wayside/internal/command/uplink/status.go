@@ -164,8 +164,9 @@ func suggestSource(from string, topics []string) string {
 	}
 
 	return command.DidYouMean(from, known,
-		"that is normal until the topic's first message, or if another route has the same topics and target. "+
-			"MQTT topics need the key mqtt instead of from. A name without a namespace is in public/default, and * is the only wildcard")
+		"that is normal until the topic's first message, or if another route has the same topics and target. MQTT "+
+			"topics need the setting mqtt instead of from. A name without a namespace is in public/default, and * is "+
+			"the only wildcard")
 }
 
 // A summary lists at most this many forwarded topics and downlinks.
@@ -480,7 +481,7 @@ func describeDownlink(d *api.DownlinkStatus) string {
 	}
 
 	text += counted(d.DeadLetters, "dead-lettered (latest: "+d.DeadLetterReason+")") +
-		counted(d.Own, "from this device skipped") + counted(d.WithoutSchema, "stored without a schema")
+		counted(d.Own, "from this gateway skipped") + counted(d.WithoutSchema, "stored without a schema")
 	if d.Reason != "" {
 		text += ": " + d.Reason
 	}

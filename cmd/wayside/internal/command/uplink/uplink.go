@@ -131,9 +131,10 @@ func rateCommand(env *command.Env) *cobra.Command {
 func routesMoveCommand(env *command.Env) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "move FORMER ROUTE",
-		Short: "Send the backlog that an mqtt route has left to another route's cloud topic",
-		Long: "The whole backlog of FORMER goes to the cloud topic of ROUTE, whatever ROUTE selects. " +
-			"If ROUTE has started with stored messages that are also in that backlog, those arrive twice, and older ones arrive after them.",
+		Short: "Send the backlog of a former mqtt route to another route's cloud topic",
+		Long: "The whole backlog of FORMER goes to the cloud topic of ROUTE, even messages that the filters of ROUTE " +
+			"do not match. ROUTE may already have sent some of these messages. They then arrive twice, and older " +
+			"messages arrive after newer ones.",
 		Example: "  wayside uplink routes move 'home/#' 'home/+/temperature'",
 		Args:    command.Exactly("FORMER", "ROUTE"),
 	}
@@ -170,10 +171,10 @@ func routesDeleteCommand(env *command.Env) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "delete ROUTE",
 		Short: "Discard the backlog that a removed or narrowed route has left",
-		Long: "On the topics that it no longer forwards, a route keeps its subscriptions and backlog, " +
-			"so that it can resume if it is restored. This command deletes those subscriptions, " +
-			"after stating how many messages they hold and asking for confirmation. It also works while the uplink is off. " +
-			"A later route to the same cloud topics starts with the messages that follow.",
+		Long: "When you remove or narrow a route, its subscriptions and backlog stay, so that it can resume if you " +
+			"restore it. This command deletes those subscriptions, after stating how many messages they hold and " +
+			"asking for confirmation. It also works while the uplink is off. If you later add a route to the same " +
+			"cloud topics, it starts after the discarded messages.",
 		Example: "  wayside uplink routes delete old-sensors",
 		Args:    command.Exactly("ROUTE"),
 	}
@@ -243,9 +244,10 @@ func waitCommand(env *command.Env) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "wait",
 		Short: "Wait until the uplink backlog is empty",
-		Long: "Fails if a removed route has left a backlog. Lingering messages are sent at once, if your role is a superuser. " +
-			"It does not wait for newer messages that linger. " +
-			"Run it before you decommission a device or replace its storage, after stopping the producers.",
+		Long: "Before you retire a gateway or replace its storage, stop its sensors and run this command. It fails " +
+			"if a removed route has left a backlog.\n\n" +
+			"If you run it as a superuser, messages that are waiting for a route's linger time are sent at once. The " +
+			"command does not wait for the linger time of messages that arrive later.",
 		Example: "  wayside uplink wait --timeout 2h",
 		Args:    command.NoArgs,
 	}
