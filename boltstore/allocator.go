@@ -216,7 +216,7 @@ func (a *allocator) preallocate() bool {
 	}
 
 	size := min(sp.size+sp.step, a.mainLimit(), a.store.capacity.volumeTarget()/4*5)
-	if size <= sp.size {
+	if size < sp.size+boltfile.PageSize { // the file grows only by whole pages
 		return false
 	}
 

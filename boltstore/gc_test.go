@@ -347,6 +347,28 @@ func TestGCOfAFullStoreIsRetriedWithoutACommit(t *testing.T) {
 	must(t, s.closeFiles())
 }
 
+// The size up to which the main file is preallocated follows the free disk space, so it is rarely a multiple of a page.
+func TestFullyPreallocatedMainFileDoesNotStarveTheReclaimer(t *testing.T) {
+	s, err := openWithoutCommitter(testOptions(t))
+	must(t, err)
+
+	s.allocator.shrink(0)
+	s.allocator.space.retryAt = time.Time{}
+	s.opts.VolumeBytes = s.allocator.space.size/5*4 + 100 // less than a page is left to preallocate
+	s.capacity.reclaiming.Store(true)                     // as after the last step of a purge
+
+	busy := true
+	for i := 0; busy && i < 1000; i++ {
+		busy = s.committer.backgroundStep()
+	}
+
+	if reclaiming := s.Stats().Reclaiming; busy || reclaiming {
+		t.Errorf("busy = %t and reclaiming = %t, want an idle store", busy, reclaiming)
+	}
+
+	must(t, s.closeFiles())
+}
+
 // Until recovery ends, the totals hold only the changes of its own commits, which may be negative.
 func TestBacklogThatShrinksDuringRecoveryLeavesTheFileLimit(t *testing.T) {
 	s, err := openWithoutCommitter(testOptions(t))
