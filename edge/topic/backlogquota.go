@@ -238,13 +238,21 @@ func (re *Retention) checkQuota() error {
 // in bytes. Pulsar, too, enforces quotas only periodically, and its clients' tests rely on that.
 const maxOvershoot = 1 << 20
 
-// checkOvershoot returns the error of a size quota that rejects producers, if the backlog exceeds it by
-// maxOvershoot. A fast publisher could otherwise fill the whole store first. A message counts twice between its
-// commit and its receipt, so the error may come early. It does not block.
-func (re *Retention) checkOvershoot() error {
+// checkOvershootLocked returns the error of a size quota that rejects producers, if the backlog exceeds it by
+// maxOvershoot. A fast publisher could otherwise fill the whole store first. It does not block.
+func (re *Retention) checkOvershootLocked() error {
 	q := re.topic.policies.Load().BacklogSize
 	unlimited := q == nil || q.Size < 0 || re.collectsDeadLetters()
-	if unlimited || re.growingBytes()+re.unstored.Load()-maxOvershoot < q.Size {
+	if unlimited {
+		return nil
+	}
+
+	// Between a commit and its receipts, both sizes include its messages. The tolerance must cover that, or a producer
+	// would be refused below the quota. A commit exceeds maxOvershoot only if it has a single message.
+	stored := re.growingBytes()
+	unstored := re.unstored.Load()
+	tolerance := max(maxOvershoot, min(unstored, re.largestMessage))
+	if stored+unstored-tolerance < q.Size {
 		return nil
 	}
 

@@ -78,6 +78,35 @@ func TestBacklogQuotaStopsABurstBetweenMaintenanceRounds(t *testing.T) {
 	})
 }
 
+func TestBacklogQuotaRefusesNothingEarlyWhileALargeMessageAwaitsItsReceipt(t *testing.T) {
+	const quota, size = 4 << 20, 3 << 20
+	k := brokertest.New(t, nil)
+	topic := k.Topic("camera")
+	k.SetPolicies(brokertest.DefaultNamespace, func(p *catalog.Policies) {
+		p.BacklogSize = &catalog.BacklogQuota{Size: quota, Time: -1, Policy: catalog.QuotaHold}
+	})
+	k.Subscribe(topic, brokertest.Subscription("s", edge.Exclusive))
+	p, _ := k.Producer(topic, edge.ProducerOptions{})
+
+	// The watcher stops the store between a commit and its receipt.
+	committed := make(chan struct{}, 2)
+	resume := make(chan struct{})
+	topic.WatchAppends(func(edge.Message) func(edge.Position, error) {
+		return func(edge.Position, error) {
+			committed <- struct{}{}
+			<-resume
+		}
+	})
+
+	first := brokertest.Send(p, edge.Message{Data: make([]byte, size), Meta: edge.EntryMetadata{Messages: 1}})
+	brokertest.Recv(t, committed)
+	second := brokertest.Send(p, brokertest.Message("small"))
+	close(resume)
+
+	k.Must(brokertest.Recv(t, first).Err)
+	k.Must(brokertest.Recv(t, second).Err)
+}
+
 func TestBacklogQuotaEvictsOldest(t *testing.T) {
 	k := brokertest.New(t, nil)
 	topic := k.Topic("over")

@@ -241,6 +241,7 @@ func (p *Producer) publishLocked(m edge.Message, demand int64, done func(edge.Re
 	}
 
 	t.retention.addUnstored(unstored)
+	t.retention.largestMessage = max(t.retention.largestMessage, size)
 
 	var watched func(edge.Position, error)
 	if t.watcher != nil {

@@ -27,6 +27,8 @@ type Retention struct {
 	// The last message that the store's quota refused. Topic.mu guards both.
 	refusedSize int64
 	refusedAt   time.Time
+
+	largestMessage int64 // in bytes, since the topic was loaded; guarded by Topic.mu
 }
 
 // trimPosition returns the position up to which entries are acknowledged and not retained. As in

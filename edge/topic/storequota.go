@@ -91,7 +91,7 @@ func (re *Retention) demand(size int64, input edge.TopicName, fullSince time.Tim
 // admitLocked checks a message of p against the topic's and the store's quota. If it is refused, the
 // caller must disconnect the producers.
 func (re *Retention) admitLocked(p *Producer, size int64) error {
-	if err := re.checkOvershoot(); err != nil && !re.exempts(p.opts.InputTopic) {
+	if err := re.checkOvershootLocked(); err != nil && !re.exempts(p.opts.InputTopic) {
 		return err
 	}
 
