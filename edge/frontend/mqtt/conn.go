@@ -337,6 +337,7 @@ func (c *conn) apply(parseErr error, handler func()) error {
 
 	if !c.state.closed {
 		handler()
+		c.out.confirmCommandsLocked()
 	}
 
 	c.throttleLocked(func() bool { return c.pendingReplies < maxPendingReplies })
@@ -385,6 +386,7 @@ func (c *conn) disconnectLocked(p packet.Disconnect) {
 		sess.discardWillLocked() // MQTT-3.14.4-3
 	}
 
+	c.out.confirmCommandsLocked()
 	c.closeLocked(nil)
 }
 
@@ -447,6 +449,7 @@ func (c *conn) closeLocked(reason error) {
 		}
 
 		c.renewWillLocked()
+		c.out.countUnconfirmedLocked()
 		c.session.detachLocked()
 
 		s.inflight -= int64(len(c.out.inflight))

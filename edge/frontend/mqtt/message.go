@@ -28,6 +28,8 @@ type message struct {
 	refs   int          // deliveries that are charged to the buffer budget
 	lease  memory.Lease // held while refs > 0
 	large  bool         // counted in bufferBudget.large
+
+	command bool // see commands.go
 }
 
 // messageBytes and userPropertyBytes are the memory of a message and a user property without

@@ -200,6 +200,7 @@ func (c *conn) publishLocked(p *publish, dup bool, alias uint16, lease *memory.L
 	m := p.msg
 	s.counters.Received[m.QoS]++
 	c.listing.countPublish(m.Topic)
+	c.out.confirmCommandsLocked()
 
 	l, storeQoS0 := s.logFor(m.Topic)
 	allowed := !p.denied && m.Topic != deniedAlias && sess.mayWriteLocked(l, m.Topic)

@@ -77,7 +77,6 @@ type source struct {
 	router   *router // nil if the message is routed from memory
 	position edge.Position
 	index    uint64
-	command  bool // a downlink has stored it
 	system   bool // the message is one of Options.SystemTopics
 	derived  bool // it comes from a rule or a downlink
 	will     bool
@@ -287,11 +286,11 @@ func (r *router) routeEntry(e *edge.Entry) bool {
 			open = r.awaitTurnLocked(e, from) && r.waitLocked(func() bool { return !s.queues.congested() })
 			if open {
 				m.owner = r.ownerLocked(e, from)
+				m.command = e.Meta.Downlink && !m.Retain
 				r.routeLocked(m, source{
 					router:   r,
 					position: e.Position,
 					index:    index,
-					command:  e.Meta.Downlink,
 					derived:  edge.IsDerivingProducer(e.Meta.Producer),
 					will:     from.kind == originWill,
 				})
@@ -721,10 +720,8 @@ func (s *Server) routeLocked(m *message, src source) {
 		matched = true
 	}
 
-	// A replayed command has usually reached its subscribers before the restart.
-	isNewCommand := src.command && !src.isReplay()
-	if isNewCommand && !matched && !m.Retain {
-		s.countUndeliveredLocked(m)
+	if m.command && !matched {
+		s.countUnmatchedLocked(m, src)
 	}
 
 	clear(matches)

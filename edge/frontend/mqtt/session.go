@@ -171,6 +171,10 @@ func (sess *session) deliverLocked(d delivery, spilled *overflow) {
 		return
 	}
 
+	if d.msg.command {
+		sess.conn.out.noteCommandLocked(d.msg)
+	}
+
 	// While the store refuses copies, QoS 0 overtakes the queue rather than being lost.
 	bypass := d.qos == 0 && s.queues.stalled()
 

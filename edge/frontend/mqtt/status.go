@@ -67,14 +67,6 @@ func dropKinds(d *api.Drops) [dropDamaged + 1]dropKind {
 	}
 }
 
-// countUndeliveredLocked counts and logs a command that has matched no subscriber.
-func (s *Server) countUndeliveredLocked(m *message) {
-	const text = "command from the cloud matched no MQTT subscriber"
-
-	s.counters.Dropped.NoSubscriber++
-	s.logLimiter.LogAt(slog.LevelInfo, abbreviate(m.Topic), text, text, "topic", abbreviate(m.Topic))
-}
-
 // countDropLocked counts and logs n dropped deliveries. key and subscriber are a log attribute.
 func (s *Server) countDropLocked(cause dropCause, n int64, key, subscriber string) {
 	if n == 0 {
@@ -309,6 +301,8 @@ func (s *Server) Problems() (problems edge.Problems) {
 		"not delivered to MQTT subscribers; the log has the reason")
 	problems.AddIncident("commands_undelivered", edge.SeverityInfo, drops.NoSubscriber, "command",
 		"from the cloud matched no MQTT subscriber; see the log for the topics, and check those sensors")
+	problems.AddIncident("commands_undelivered/unconfirmed", edge.SeverityInfo, s.counters.UnconfirmedCommands,
+		"command", "from the cloud may have been missed at a disconnect or a restart; see the log for the topics")
 
 	for _, kind := range dropKinds(drops) {
 		if kind.count == &drops.QueueFull && drops.QueueFull > 0 {

@@ -27,6 +27,8 @@ type connWriter struct {
 	inflightPeak int              // see memory.ShrinkMap
 	lastPacketID uint16           // the last ID that was not derived from a queue index
 
+	commands unconfirmedCommands
+
 	writing      bool             // the goroutine exists
 	writeBytes   int64            // memory of the write in progress
 	writeTail    *message         // the message whose payload that write includes, or nil

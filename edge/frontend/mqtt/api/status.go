@@ -30,6 +30,9 @@ type Counters struct {
 	Rejected       int64 `json:"rejected" metric:"wayside_mqtt_rejected_total" help:"MQTT publishes that were not authorized or that the store refused."`
 	Takeovers      int64 `json:"takeovers" metric:"wayside_mqtt_takeovers_total" help:"MQTT connections replaced by one with the same client ID."`
 
+	// UnconfirmedCommands is an upper bound of the commands that were lost with a connection or at a restart.
+	UnconfirmedCommands int64 `json:"unconfirmedCommands" metric:"wayside_mqtt_unconfirmed_commands_total" help:"Commands from the cloud that a subscriber may have missed at a disconnect or a restart."`
+
 	Dropped Drops `json:"dropped" metric:"wayside_mqtt_dropped_total" by:"reason" help:"Messages not stored, retained or delivered. The MQTT reference lists the reasons."`
 }
 
