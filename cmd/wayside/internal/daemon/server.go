@@ -111,7 +111,7 @@ func (s *server) start() error {
 	}
 
 	steps := []func() error{
-		s.checkDataDir, s.bindListeners, s.startClientRegistry, s.loadInboundCredentials,
+		s.checkConfigRestored, s.checkDataDir, s.bindListeners, s.startClientRegistry, s.loadInboundCredentials,
 		s.limitMemory, s.openStore, s.resolveEdgeID, s.startJWKSRefresh,
 		s.newUplink, s.openComponents, s.openBroker, s.findLastRunning, s.reportEdits, s.startSensors, s.startUplink,
 		s.openHistory, s.startHealthMonitor, s.startComponents, s.startRecords, s.watchUsers, s.watchCloudCredentials,
@@ -128,6 +128,8 @@ func (s *server) start() error {
 
 	return nil
 }
+
+func (s *server) checkConfigRestored() error { return host.CheckConfigRestored(s.Input.File) }
 
 func (s *server) checkDataDir() (err error) {
 	if s.dataDir, err = s.DataDir(); err != nil {

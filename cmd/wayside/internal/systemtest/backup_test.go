@@ -64,6 +64,11 @@ func TestRestoredDeviceHasItsFilesAndStartsQuietly(t *testing.T) {
 		flags   []string
 	}{
 		{"over the old data", func() error { return nil }, []string{"--force"}},
+		{"after an interrupted restore", func() error {
+			err := os.Mkdir(file+host.RestoringSuffix, 0o700)
+			run(t, "", "serve", "-c", file).want(t, exit.Failure, anything, "repeat wayside restore")
+			return err
+		}, []string{"--force"}},
 		{"on an empty system", func() error { return os.RemoveAll(dir) }, nil},
 		{"on a new installation", func() error {
 			err := os.RemoveAll(data)

@@ -13,6 +13,7 @@ import (
 	"syscall"
 
 	"wayside/boltstore"
+	"wayside/cmd/wayside/internal/host"
 )
 
 // target is a file of the archive with its place. All writes go through an os.Root, so that they stay in that directory
@@ -91,9 +92,34 @@ func (r *restore) stageFile(t target) error {
 	})
 }
 
-// commitFiles durably renames the staged files. The slow syncs follow the last rename, so that a kill can hardly
-// separate a key from its certificate.
+// commitFiles durably replaces the files. A marker keeps the broker from starting with only some of them.
 func (r *restore) commitFiles() error {
+	if !r.restoresConfig() {
+		return nil
+	}
+
+	marker := filepath.Join(r.dir, filepath.Base(r.archive.Config)+host.RestoringSuffix)
+	if len(r.targets) > 1 {
+		if err := errors.Join(os.MkdirAll(marker, 0o700), syncDir(r.dir)); err != nil {
+			return err
+		}
+	}
+
+	if err := r.renameFiles(); err != nil {
+		return err
+	}
+
+	// The marker can also be that of an earlier run.
+	if _, err := os.Lstat(marker); errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+
+	return errors.Join(os.Remove(marker), syncDir(r.dir))
+}
+
+// renameFiles durably renames the staged files. The slow syncs follow the last rename, so that a running broker hardly
+// ever sees a key without its certificate.
+func (r *restore) renameFiles() error {
 	for _, t := range r.targets {
 		if err := t.inRoot(func(root *os.Root) error { return root.Rename(t.stagedName(), t.name) }); err != nil {
 			return err
