@@ -17,6 +17,7 @@ import (
 	"wayside/edge/broker"
 	"wayside/edge/edgetest"
 	"wayside/edge/memory"
+	"wayside/edge/pattern"
 	"wayside/uplink/api"
 	"wayside/uplink/internal/downlink"
 	"wayside/uplink/internal/local"
@@ -614,10 +615,71 @@ func TestDownlinkMovesToAClusterThatSendsReadersNothing(t *testing.T) {
 	options.OperationTimeout = 500 * time.Millisecond
 	fx.restart(options)
 	fx.downlinkStatus(received(1))
+	fx.wantUnknownPositions(2) // the reader, and the former subscription
 
 	for _, cmd := range next.seen(pulsarpb.BaseCommand_SUBSCRIBE) {
 		if cmd.GetSubscribe().GetSubscription() == "former" {
 			t.Error("the former subscription was created in the other cluster")
 		}
 	}
+}
+
+func (fx *fixture) wantUnknownPositions(want int64) {
+	fx.t.Helper()
+	status := fx.up.Status()
+	var got int64
+	for _, p := range status.Problems() {
+		if p.Code == "downlink_position_unknown" {
+			got += p.Count
+		}
+	}
+
+	if got != want {
+		fx.t.Errorf("health reports %d unknown positions, want %d", got, want)
+	}
+}
+
+func TestDownlinkWarnsOfANewURLIfItsPositionWasSavedWithoutTheCluster(t *testing.T) {
+	t.Parallel()
+	f := startFakeSource(t)
+	isConnected := func(s api.DownlinkStatus) bool { return s.State == api.Connected }
+	fx := newDownlinkFixture(t, f.url(), "t", func(o *Options) { o.Store = nil }) // the fixture sets its own
+	fx.downlinkStatus(isConnected)
+
+	options := fx.up.opts
+	options.URL = f.url() + "/"
+	fx.restart(options)
+	fx.downlinkStatus(isConnected)
+	fx.wantUnknownPositions(0)
+
+	rule := fx.up.downlinks.rules()[0]
+	if err := fx.up.opts.downlinkOpened(t.Context(), rule, route.Opened{Subscription: rule.Subscription}); err != nil {
+		t.Fatal(err)
+	}
+
+	fx.restart(options)
+	fx.downlinkStatus(isConnected)
+	fx.wantUnknownPositions(1)
+}
+
+func TestDownlinkStatusExplainsTheWaitForSensors(t *testing.T) {
+	t.Parallel()
+	ready := make(chan struct{})
+	fx := newDownlinkFixture(t, startFakeSource(t).url(), "t", func(o *Options) {
+		o.Downlinks[0].MQTT = "cmnd/#"
+		o.Downlinks[0].Layout = &pattern.Layout{On: true, Default: mustName(t, "mqtt")}
+		o.SensorsReady = ready
+	})
+
+	s := fx.downlinkStatus(func(s api.DownlinkStatus) bool { return s.State == api.Connected })
+	if !strings.Contains(s.Reason, "sensors") {
+		t.Errorf("the reason is %q", s.Reason)
+	}
+
+	if status := fx.up.Status(); status.Reason != "" || len(status.Problems()) > 0 {
+		t.Errorf("the uplink has the reason %q and the problems %v", status.Reason, status.Problems())
+	}
+
+	close(ready)
+	fx.downlinkStatus(func(s api.DownlinkStatus) bool { return s.State == api.Connected && s.Reason == "" })
 }

@@ -68,6 +68,7 @@ func (w *runningDownlink) addIncidents(sum *api.DownlinkStatus) {
 	sum.InvalidCommands += status.InvalidCommands
 	sum.WithoutSchema += status.WithoutSchema
 	sum.IncompleteReplays += status.IncompleteReplays
+	sum.UnknownPositions += status.UnknownPositions
 }
 
 // SetDownlinks replaces Options.Downlinks while running. If any is invalid, it returns all errors and changes nothing.
@@ -83,6 +84,22 @@ func (u *Uplink) SetDownlinks(downlinks []Downlink) error {
 	u.runDownlinks(t)
 
 	return nil
+}
+
+// StopDownlinks stops all downlinks ahead of Close. It blocks until the entries that they have received are stored and
+// acknowledged, or ctx ends. SetDownlinks must not be called afterwards.
+func (u *Uplink) StopDownlinks(ctx context.Context) {
+	workers := u.downlinks.workers()
+	for _, w := range workers {
+		w.stop()
+	}
+
+	for _, w := range workers {
+		select {
+		case <-w.done:
+		case <-ctx.Done():
+		}
+	}
 }
 
 // runDownlinks starts and stops workers so that those of t run.

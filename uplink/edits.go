@@ -192,7 +192,12 @@ func (o *Options) loadOpened(ctx context.Context, d *route.DownlinkRule, last *l
 
 	value, _ := edge.GetValue(o.Store, last.openedKey(key))
 	opened := route.DecodeOpened(value)
-	if value != nil && opened.Cluster.URL == "" { // it was saved without its cluster
+	if value == nil && o.FromBackup {
+		opened.Incarnation = route.UnopenedInBackup
+		_ = o.downlinkOpened(ctx, d, opened) // only a restart before the first connection needs it
+	}
+
+	if opened.Subscription != "" && opened.Cluster.URL == "" { // it was saved without its cluster
 		opened.Cluster = route.Cluster{URL: last.FirstURL, Name: last.FirstURL}
 	}
 

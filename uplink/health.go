@@ -85,6 +85,8 @@ func (s *Status) Problems() edge.Problems {
 		"dead-lettered for a mistake of the sender, such as a key outside the downlink's filter; see wayside uplink dlq list")
 	problems.AddIncident("downlink_schema_missing", edge.SeverityWarning, down.WithoutSchema, "cloud message",
 		"stored without a schema version, because the cloud does not have the one that the producer named")
+	problems.AddIncident("downlink_position_unknown", edge.SeverityWarning, down.UnknownPositions, "downlink position",
+		"not found after an edit or a restore, so commands can be repeated or be left in the cloud; the log says which")
 	problems.AddLoss("mqtt_not_stored/restore", edge.SeverityWarning, down.IncompleteReplays, "cloud topic",
 		"not read again in full after the restore, so retained commands can be stale; send the current ones again")
 

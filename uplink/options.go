@@ -122,6 +122,8 @@ type Options struct {
 	Store edge.KV
 	// Restored is set at the first start of a store that was restored from a backup or copied.
 	Restored bool
+	// FromBackup is like Restored, but is not set for a copy, which may be the image of a new gateway.
+	FromBackup bool
 }
 
 type (

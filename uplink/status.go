@@ -195,6 +195,10 @@ func (u *Uplink) Status() Status {
 		}
 
 		st.Downlinks = append(st.Downlinks, d)
+		if d.State == api.Connected { // its wait for sensors does not concern the link
+			d.Reason = ""
+		}
+
 		st.consider(d.State, d.Reason, d.Since.Time)
 	}
 

@@ -166,6 +166,8 @@ type DownlinkStatus struct {
 	LastReceived  Time  `json:"lastReceived,omitzero"`
 	// IncompleteReplays counts the cloud topics or partitions whose retained commands can be stale after a restore.
 	IncompleteReplays int64 `json:"incompleteReplays,omitempty" metric:"wayside_downlink_incomplete_replays_total" help:"Times that the cloud topic could not be read again in full after a restore."`
+	// UnknownPositions counts the events after which commands can be repeated, or be left in a former subscription.
+	UnknownPositions int64 `json:"unknownPositions,omitempty" metric:"wayside_downlink_unknown_positions_total" help:"Times that a downlink could not find out where to continue after an edit or a restore."`
 }
 
 // RouteStatus describes one configured route, or all MQTT routes that share a queue.

@@ -60,8 +60,13 @@ func (s *subscription) identifyCluster(d *route.DownlinkRule, last *route.Opened
 		return nil
 	}
 
+	if known.URL != "" && known.Samples == nil {
+		s.warnOfPosition("uplink.url has changed together with an upgrade, so a downlink takes it for another cluster; "+
+			"unacknowledged messages may be stored twice", "from", d.Source.String())
+	}
+
 	if last.Subscription != "" && last.Subscription != d.Subscription {
-		s.cfg.Logger.Warn(
+		s.warnOfPosition(
 			"uplink.url may name another cluster, so a downlink leaves the messages of its former subscription",
 			"from", d.Source.String(), "former", last.Subscription)
 	}
@@ -94,7 +99,7 @@ func (s *subscription) hasSample(d *route.DownlinkRule, samples map[int]route.Sa
 			return at.Less(sample.At)
 		})
 		if isUnreadable(err) {
-			s.cfg.Logger.Warn(
+			s.warnOfPosition(
 				"the cloud does not serve a reader, so a downlink takes the new uplink.url for another cluster; "+
 					"unacknowledged messages may be stored twice", "from", topic.String(), "err", err)
 			break

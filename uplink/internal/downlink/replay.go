@@ -36,6 +36,12 @@ var errDataCap = errors.New("the data cap is reached")
 // planReplays moves the consumers of a new subscription back to the saved positions, if the store was restored since.
 func (w *Worker) planReplays(s *subscription) {
 	last := w.lastOpened
+	if last.Incarnation == route.UnopenedInBackup && w.rule.Start != route.StartEarliest {
+		w.reportStale(w.cfg.Logger.With("from", w.rule.Source.String()),
+			"the backup is older than the first connection of the downlink")
+		return
+	}
+
 	if !edge.Restored(w.incarnation) || w.incarnation == last.Incarnation {
 		return
 	}
@@ -53,6 +59,11 @@ func (w *Worker) planReplays(s *subscription) {
 		saved, known := last.Positions[c.topic.String()]
 		if !known {
 			saved = edge.Position{Ledger: -1, Entry: -1}
+		}
+
+		if c.mark.Less(saved) && last.Subscription == w.rule.Subscription {
+			s.warnOfPosition("the cloud has lost the subscription of a downlink or its acknowledgements, "+
+				"so the commands since the restored backup are delivered again", "from", c.topic.String())
 		}
 
 		if upTo := edge.Max(c.mark, c.done); saved.Less(upTo) {

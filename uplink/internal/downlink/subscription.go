@@ -27,6 +27,8 @@ type subscription struct {
 	frames     chan frame
 	cluster    route.Cluster
 
+	unknownPositions int64 // see warnOfPosition
+
 	cancel  context.CancelFunc
 	readers sync.WaitGroup
 }
@@ -169,6 +171,12 @@ func (s *subscription) open(c *consumer, d *route.DownlinkRule, last route.Opene
 	c.received = c.done
 
 	return err
+}
+
+// warnOfPosition logs why commands can be repeated or left out. The worker counts that once the subscription is open.
+func (s *subscription) warnOfPosition(message string, args ...any) {
+	s.unknownPositions++
+	s.cfg.Logger.Warn(message, args...)
 }
 
 // isRefusal reports whether the cloud denies a subscription, or another consumer has it.

@@ -241,9 +241,20 @@ func (w *Worker) open() (s *subscription, delay time.Duration, changed <-chan st
 	w.planReplays(s)
 	w.savePositions(s)
 	w.publisher.maxProducers = baseProducerCache + 2*s.partitions
-	w.setState(api.Connected, "", time.Time{})
+	w.count(func(status *api.DownlinkStatus) { status.UnknownPositions += s.unknownPositions })
+	w.setConnected()
 
 	return s, 0, nil
+}
+
+// setConnected reports the open subscription, and whether its commands still wait for the sensors.
+func (w *Worker) setConnected() {
+	reason := ""
+	if w.awaitsSensors() {
+		reason = "commands wait while sensors reconnect"
+	}
+
+	w.setState(api.Connected, reason, time.Time{})
 }
 
 // saveInterval is how often the positions of a subscription are saved while they change. After a crash they can be that
@@ -422,6 +433,8 @@ func (w *Worker) awaitsSensors() bool {
 
 // grantPermits lets the cloud begin to send on all partitions.
 func (w *Worker) grantPermits(s *subscription) error {
+	w.setConnected()
+
 	for _, c := range s.consumers {
 		if err := c.flow(w.window(s)); err != nil {
 			return err

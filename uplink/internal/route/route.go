@@ -288,13 +288,17 @@ type Opened struct {
 	Incarnation string
 }
 
+// UnopenedInBackup is the Opened.Incarnation of a downlink that had never connected when a restored backup was taken.
+const UnopenedInBackup = "unopened"
+
 // Cluster identifies the cluster that a downlink's positions and message IDs belong to.
 type Cluster struct {
 	// URL is the service URL under which it was last reached.
 	URL string
 	// Name is part of the local producer names. It derives from the first URL, and outlasts edits of that.
 	Name string
-	// Samples has the newest received entry of each partition, by its number from 0.
+	// Samples has the newest received entry of each partition, by its number from 0. It is nil if the positions were
+	// saved by a build that took no samples.
 	Samples map[int]Sample
 }
 

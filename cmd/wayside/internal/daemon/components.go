@@ -69,6 +69,9 @@ func (s *server) startComponents() error {
 	}
 
 	close(s.componentsStarted)
+	if s.uplink != nil {
+		s.push("downlinks", s.stopDownlinks)
+	}
 
 	return nil
 }

@@ -44,6 +44,7 @@ func (s *server) newUplink() (err error) {
 
 	o.Store = s.store
 	o.Restored = s.store.Copied()
+	o.FromBackup = !s.store.RestoredFrom().IsZero()
 	o.Routes = s.schemas.apply(o.Routes)
 	if s.uplink, err = uplink.New(o); err != nil {
 		return exit.New(exit.Usage, "invalid configuration", "uplink", err.Error())
@@ -110,6 +111,20 @@ func (s *server) hideInternalNames(text string) string {
 	}
 
 	return edge.HideInternalNames(text)
+}
+
+// downlinkStopTimeout is how long a stop keeps the clients connected for the last commands.
+const downlinkStopTimeout = 500 * time.Millisecond
+
+// stopDownlinks must precede the stop of the components. A later command then waits in the cloud, instead of being
+// stored while its sensor is disconnected.
+func (s *server) stopDownlinks(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, downlinkStopTimeout)
+	defer cancel()
+
+	s.uplink.StopDownlinks(ctx)
+
+	return nil
 }
 
 // uplinkStopTimeout is how long a stop waits for the cloud's receipts. Closing the

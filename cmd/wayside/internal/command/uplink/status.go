@@ -217,6 +217,9 @@ func PrintStatus(w io.Writer, s *api.Status, problems edge.Problems) {
 		text := describeDownlink(&d)
 		if tty.IsSummary(w) {
 			text = fmt.Sprintf("%s, %d received", d.State, d.Received)
+			if d.State == api.Connected && d.Reason != "" {
+				text = d.Reason
+			}
 		}
 
 		tty.Line(w, "", "%s <- %s: %s", command.ShortName(d.To), command.ShortName(d.From), command.ShortenNames(text))
