@@ -38,16 +38,19 @@ usage() {
 # debian_package COMMAND prints the name of the Debian package that provides a command.
 debian_package() {
   case $1 in
+    depmod) echo kmod ;;
     gcc) echo build-essential ;;
     ip) echo iproute2 ;;
     java | javac) echo openjdk-17-jdk-headless ;;
     losetup) echo mount ;;
+    mcopy) echo mtools ;;
     mkfs.ext4) echo e2fsprogs ;;
     mosquitto_pub | mosquitto_sub) echo mosquitto-clients ;;
     mvn) echo maven ;;
     node) echo nodejs ;;
     promtool) echo prometheus ;;
     protoc) echo protobuf-compiler ;;
+    qemu-system-aarch64) echo qemu-system-arm ;;
     qemu-system-x86_64) echo qemu-system-x86 ;;
     qemu-*-static) echo qemu-user-static ;;
     qemu-*) echo qemu-user ;;
@@ -55,6 +58,7 @@ debian_package() {
     sfdisk) echo fdisk ;;
     systemd-sysusers) echo systemd ;;
     tinyproxy) echo tinyproxy-bin ;; # the program without the service
+    xz) echo xz-utils ;;
     *) echo "$1" ;;
   esac
 }
@@ -99,6 +103,7 @@ component_dir() {
     home-assistant) echo "$CACHE/home-assistant-$(digest e2e/mqtt/homeassistant/requirements.txt)" ;;
     kafka) echo "$CACHE/kafka-$(digest e2e/kafka/java/pom.xml)-$(digest e2e/kafka/python/requirements.txt)-$(digest e2e/kafka/node/package.json)" ;;
     vm) echo "$CACHE/vm-$(digest e2e/system/packages.txt)" ;;
+    vm-arm64) echo "$CACHE/vm-arm64-$(digest e2e/system/unpack-arm64)" ;;
     *) echo "$CACHE/tools/$(go env GOVERSION)/$1@$(go_tool "$1" | cut -d@ -f2)" ;;
   esac
 }

@@ -2,6 +2,6 @@
 // without a real-time clock. Sensors publish from outside the virtual machine, and Apache Pulsar is
 // the cloud.
 //
-// The run script in this directory builds the disk image and starts TestSystem in a private
-// network namespace.
+// The run script in this directory builds the disk image and starts TestSystem or TestCloudInit in a
+// private network namespace.
 package system

@@ -3,6 +3,7 @@ package system
 import (
 	"math/rand/v2"
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -44,6 +45,13 @@ func testKills(t *testing.T, s *site, kills int, rng *rand.Rand) {
 
 	s.boot()
 	k.awaitRecovery(t, s)
+	t.Log(s.run(t, "uname -rm; grep MemTotal /proc/meminfo"))
+
+	want := guestPlatform(t).pageSize
+	if got := s.run(t, "getconf PAGESIZE"); got != strconv.Itoa(want) {
+		t.Errorf("the guest's pages have %s bytes, want %d", got, want)
+	}
+
 	s.synchronizeClock(t)
 	s.checkCloud(t)
 	t.Log(s.run(t,

@@ -19,8 +19,9 @@ import (
 
 // Parts of the journal on the console.
 const (
-	brokerStarting = "msg=starting "
-	serviceStarted = "Started wayside.service"
+	brokerStarting    = "msg=starting "
+	serviceStarted    = "Started wayside.service"
+	cloudInitFinished = "Reached target cloud-init.target"
 )
 
 // timeout bounds every wait. It allows for software emulation on a busy host.
@@ -28,9 +29,10 @@ const timeout = 5 * time.Minute
 
 // A machine is a virtual machine with its own copy of the disk image.
 type machine struct {
-	t        *testing.T
-	dir      string
-	cloudURL string // for the guest's environment; may be empty
+	t          *testing.T
+	dir        string
+	cloudURL   string   // for the guest's environment; may be empty
+	kernelArgs []string // in addition to the usual ones
 
 	// The host addresses that QEMU forwards to the guest.
 	pulsarAddr, mqttAddr, mqttTLSAddr, shellAddr string
@@ -51,11 +53,7 @@ func newMachine(t *testing.T, image, cloudURL string) *machine {
 		mqttTLSAddr: harness.FreeAddr(),
 		shellAddr:   harness.FreeAddr(),
 	}
-	out, err := exec.Command("cp", "--sparse=always", harness.Env(t, "WAYSIDE_GUEST")+"/"+image,
-		m.dir+"/card.img").CombinedOutput()
-	if err != nil {
-		t.Fatalf("copy the disk image: %v: %s", err, out)
-	}
+	runOnHost(t, "cp", "--sparse=always", harness.Env(t, "WAYSIDE_GUEST")+"/"+image, m.dir+"/card.img")
 
 	t.Cleanup(func() {
 		m.kill()
@@ -67,6 +65,43 @@ func newMachine(t *testing.T, image, cloudURL string) *machine {
 	return m
 }
 
+// runOnHost runs a command outside the guest, and fails the test on an error.
+func runOnHost(t *testing.T, command string, args ...string) {
+	t.Helper()
+	if out, err := exec.Command(command, args...).CombinedOutput(); err != nil {
+		t.Fatalf("%s %q: %v: %s", command, args, err, out)
+	}
+}
+
+// A platform has what differs between the architectures of the guest.
+type platform struct {
+	emulator   string
+	qemuArgs   []string
+	kernelArgs string // select the console, and disable the driver of the real-time clock
+	pageSize   int    // in bytes
+}
+
+func guestPlatform(t *testing.T) platform {
+	if harness.Env(t, "WAYSIDE_GUEST_ARCH") == "arm64" {
+		initrd := harness.Env(t, "WAYSIDE_GUEST") + "/initrd"
+
+		// The processor and the page size are those of a Raspberry Pi 5.
+		return platform{
+			emulator:   "qemu-system-aarch64",
+			qemuArgs:   []string{"-machine", "virt", "-cpu", "cortex-a76", "-initrd", initrd},
+			kernelArgs: "console=ttyAMA0 initcall_blacklist=pl031_driver_init",
+			pageSize:   16 << 10,
+		}
+	}
+
+	return platform{
+		emulator:   "qemu-system-x86_64",
+		qemuArgs:   []string{"-cpu", "qemu64,+rdrand"},
+		kernelArgs: "console=ttyS0 initcall_blacklist=cmos_init",
+		pageSize:   4 << 10,
+	}
+}
+
 // boot starts QEMU and returns at once.
 func (m *machine) boot() {
 	m.t.Helper()
@@ -76,27 +111,30 @@ func (m *machine) boot() {
 	harness.Must(m.t, err)
 	defer console.Close()
 
+	target := guestPlatform(m.t)
 	kernelArgs := []string{
-		"root=/dev/nvme0n1p1 rootwait ro console=ttyS0 quiet systemd.show_status=0 systemd.journald.forward_to_console=1",
-		"initcall_blacklist=cmos_init",                 // no RTC driver
+		"root=/dev/nvme0n1p1 rootwait ro quiet systemd.show_status=0 systemd.journald.forward_to_console=1",
+		target.kernelArgs,
 		"norandmaps mitigations=off cryptomgr.notests", // faster emulation
 	}
+	kernelArgs = append(kernelArgs, m.kernelArgs...)
 	if m.cloudURL != "" {
 		kernelArgs = append(kernelArgs, "systemd.setenv=WAYSIDE_UPLINK_URL="+m.cloudURL)
 	}
 
-	qemu := exec.Command("qemu-system-x86_64", "-nodefaults", "-display", "none", "-serial", "stdio",
-		"-accel", "tcg", "-cpu", "qemu64,+rdrand", "-m", "512", "-rtc", "base=2000-01-01",
+	qemu := exec.Command(target.emulator, "-nodefaults", "-display", "none", "-serial", "stdio",
+		"-accel", "tcg", "-m", "512", "-rtc", "base=2000-01-01",
 		"-kernel", guest+"/vmlinuz", "-append", strings.Join(kernelArgs, " "),
 		// SIGKILL loses the guest's page cache and the writes that wait in the throttle's queue. Completed writes
 		// are in the host's page cache and survive. The limits are those of an SD card.
 		"-drive", "id=card,if=none,file="+m.dir+
 			"/card.img,format=raw,cache=writeback,throttling.bps-write=10000000,throttling.iops-write=500",
-		"-device", "nvme,drive=card,serial=card", // the kernel needs no initial RAM disk for NVMe
+		"-device", "nvme,drive=card,serial=card", // the amd64 kernel needs no initial RAM disk for NVMe
 		"-netdev", fmt.Sprintf(
 			"user,id=lan,ipv6=off,hostfwd=tcp:%s-:6650,hostfwd=tcp:%s-:1883,hostfwd=tcp:%s-:8883,hostfwd=tcp:%s-:2222",
 			m.pulsarAddr, m.mqttAddr, m.mqttTLSAddr, m.shellAddr),
 		"-device", "virtio-net-pci,netdev=lan,romfile=")
+	qemu.Args = append(qemu.Args, target.qemuArgs...)
 	qemu.Stdout = console
 	qemu.Stderr = console
 	qemu.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
