@@ -24,7 +24,7 @@ dist: ## build reproducible binaries, Debian packages and checksums for every pl
 image: ## build the container image with Docker, Podman or Buildah; PLATFORM=linux/arm/v7 cross-compiles
 	@scripts/release/image $(PLATFORM)
 
-lint: ## run golangci-lint, ESLint, Prettier and shellcheck
+lint: ## run golangci-lint, ESLint, Prettier, shellcheck and actionlint
 	@scripts/ci/lint
 
 fuzz: ## run every fuzz target for FUZZTIME (10m)

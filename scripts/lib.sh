@@ -77,6 +77,7 @@ need() {
 go_tool() {
   case $1 in
     golangci-lint) echo github.com/golangci/golangci-lint/v2/cmd/golangci-lint@v2.15.0 ;;
+    actionlint) echo github.com/rhysd/actionlint/cmd/actionlint@v1.7.12 ;;
     nfpm) echo github.com/goreleaser/nfpm/v2/cmd/nfpm@v2.48.0 ;;
     govulncheck) echo golang.org/x/vuln/cmd/govulncheck@v1.9.0 ;;
     nats-server) echo github.com/nats-io/nats-server/v2@v2.15.2 ;;
