@@ -3,6 +3,7 @@ package report
 import (
 	"fmt"
 	"maps"
+	"math"
 )
 
 // Costs holds the figures of a site by "NAME/wayside" and "NAME/mosquitto". costLines has the names and the units.
@@ -33,6 +34,8 @@ func costLines(costs Costs) []costLine {
 		relative    bool    // the bound applies to the ratio
 		atLeast     bool
 	}{
+		{name: "power", title: "Readings of an outage that survive a power cut", unit: "%"},
+		{name: "autosave", title: "The same if Mosquitto saves every minute", unit: "%"},
 		{name: "busy", title: "Link per month at 200 readings a second", unit: "MB", bound: 0.3, relative: true},
 		{name: "medium", title: "At 6 a second", unit: "MB", bound: 0.6, relative: true},
 		{name: "rare", title: "At 10 a minute", unit: "MB"},
@@ -51,7 +54,11 @@ func costLines(costs Costs) []costLine {
 	for _, f := range figures {
 		ours := costs[f.name+"/wayside"]
 		theirs := costs[f.name+"/mosquitto"]
-		line := costLine{Title: f.title, Wayside: quantity(ours, f.unit), Mosquitto: quantity(theirs, f.unit)}
+		line := costLine{
+			Title:     f.title,
+			Wayside:   costs.quantity(f.name+"/wayside", f.unit),
+			Mosquitto: costs.quantity(f.name+"/mosquitto", f.unit),
+		}
 
 		ratio := 0.0
 		if ours > 0 && theirs > 0 {
@@ -82,11 +89,15 @@ func costLines(costs Costs) []costLine {
 	return lines
 }
 
-// quantity formats a figure. It returns "" for 0, which means not measured.
-func quantity(value float64, unit string) string {
+// quantity formats a figure. It returns "" if that was not measured.
+func (c Costs) quantity(key, unit string) string {
+	value, measured := c[key]
+
 	switch {
-	case value == 0:
+	case !measured:
 		return ""
+	case unit == "%":
+		return fmt.Sprintf("%.0f%%", math.Floor(value)) // a small loss must not round up to 100%
 	case value < 100:
 		return fmt.Sprintf("%.1f %s", value, unit)
 	}

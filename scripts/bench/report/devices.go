@@ -60,7 +60,7 @@ var kinds = []Kind{
 		devices:  []int{500, 1000},
 	},
 	{Name: "backlog", Title: "Wayside building a backlog, Pulsar clients", devices: []int{250, 500, 1000}},
-	{Name: "backlog-two", Title: "The same with two connections per device", HostName: true, devices: []int{500, 1000}},
+	{Name: "backlog-two", Title: "The same with two connections per sensor", HostName: true, devices: []int{500, 1000}},
 	{
 		Name:    "backlog-mqtt",
 		Title:   "Wayside building a backlog, MQTT clients",
@@ -230,11 +230,11 @@ func (r Results) deviceTargets() [][]target {
 		noWorse("total memory", memory),
 		noWorse("card writes", written),
 		worst("Backlog: CPU relative to Redis, Pulsar clients", "backlog", redis, 2.5, "%.2f", 500, 1000),
-		worst("The same with two connections per device", "backlog-two", redis, 2.5, "%.2f", 500, 1000),
+		worst("The same with two connections per sensor", "backlog-two", redis, 2.5, "%.2f", 500, 1000),
 		worst("Backlog: CPU relative to Redis, MQTT clients", "backlog-mqtt", redis, 2.5, "%.2f", 500, 1000),
 		worst("Worst row: p99 relative to Redis", "", relative((*Row).p99, "redis", 0), 2, "%.2f", 500, 1000),
 		worst("Worst row: slowest acknowledgement", "", slowest, milliseconds(MaxLatency), "%.0f ms", 500, 1000),
-		worst("Worst row: CPU per message relative to 250 devices", "", relative(cpu, "", 250), 1.2, "%.2f", 1000),
+		worst("Worst row: CPU per message relative to 250 sensors", "", relative(cpu, "", 250), 1.2, "%.2f", 1000),
 		worst("Worst row: garbage collector's share of the CPU time", "", gc, 15, "%.1f%%", 250, 500, 1000),
 		worst("Worst row: total memory relative to `limits.memory` plus 32 MiB", "", memory, 1, "%.2f", 250, 500, 1000),
 	}

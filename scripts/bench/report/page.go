@@ -25,6 +25,7 @@ func (r Results) execute(w io.Writer, name string, data any) error {
 		"targets":       r.targets,
 		"deviceTargets": r.deviceTargets,
 		"costLines":     costLines,
+		"cost":          r.section("card-cost").Costs.quantity,
 		"headline":      r.headline,
 		"bars":          r.bars,
 		"step":          func(start, step, i int) int { return start + step*i },

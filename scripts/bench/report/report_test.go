@@ -65,7 +65,7 @@ func TestDeviceTargetsAreJudgedFromSeparatelySavedRows(t *testing.T) {
 		"Mosquitto, MQTT clients | at most 3.00 | | | 4.00, **missed** |",
 		"CPU relative to the earlier build, MQTT clients | at most 1.00 | | | 0.80, met |",
 		"Redis, Pulsar clients | at most 2.50 | | failed, **missed** | |",
-		"250 devices | at most 1.20 | | | 1.50, **missed** |",
+		"250 sensors | at most 1.20 | | | 1.50, **missed** |",
 		"CPU time | at most 15.0% | 0.0%, met | failed, **missed** | 20.0%, **missed** |",
 		"plus 32 MiB | at most 1.00 | 1.25, **missed** | failed, **missed** | 0.50, met |",
 	} {

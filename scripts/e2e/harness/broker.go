@@ -118,8 +118,9 @@ func (b *Broker) UplinkStatus() api.Status {
 	return status
 }
 
-func (p *Process) readProc(file, field string) (value float64, err error) {
-	text, err := os.ReadFile(fmt.Sprintf("/proc/%d/%s", p.PID, file))
+// ReadProc returns a numeric field of a file in /proc/PID, for any process.
+func ReadProc(pid int, file, field string) (value float64, err error) {
+	text, err := os.ReadFile(fmt.Sprintf("/proc/%d/%s", pid, file))
 	if err != nil {
 		return 0, err
 	}
@@ -133,7 +134,7 @@ func (p *Process) readProc(file, field string) (value float64, err error) {
 // ProcValue returns a numeric field of a file in /proc/PID, such as "write_bytes" of "io".
 func (b *Broker) ProcValue(file, field string) float64 {
 	b.t.Helper()
-	value, err := b.readProc(file, field)
+	value, err := ReadProc(b.PID, file, field)
 	if err != nil {
 		b.t.Fatalf("read %s from /proc/%d/%s: %v; log:\n%s", field, b.PID, file, err, b.logTail())
 	}
@@ -167,7 +168,7 @@ func (b *Broker) WatchMemory() (peakMiB func() float64) {
 	var peak float64
 	go func() {
 		for {
-			kib, _ := b.readProc("status", "RssAnon") // 0 once the process has exited
+			kib, _ := ReadProc(b.PID, "status", "RssAnon") // 0 once the process has exited
 			mu.Lock()
 			peak = max(peak, kib/1024)
 			mu.Unlock()

@@ -34,11 +34,12 @@ type costRun struct {
 
 // A costRow measures one or more figures on a site of its own.
 type costRow struct {
-	name        string
-	metered     bool // the uplink is that of the guide "Metered links", not that of the README
-	waysideOnly bool
-	timed       bool // the row needs the CPU and the storage device to itself
-	measure     func(*costSite)
+	name       string
+	metered    bool   // the uplink is that of the guide "Metered links", not that of the README
+	losesPower bool   // the data is on a loopDisk, and Mosquitto has the persistence of Debian's package
+	mosquitto  string // a further setting of the bridging Mosquitto
+	timed      bool   // the row needs the CPU and the storage device to itself
+	measure    func(*costSite)
 }
 
 // TestSiteCost measures the section "What a site costs" of the benchmark page. A missed target does not fail it.
@@ -53,7 +54,9 @@ func TestSiteCost(t *testing.T) {
 		{name: "metered", metered: true, measure: func(s *costSite) { s.measureLink(rareLoad) }},
 		{name: "idle", measure: (*costSite).measureIdleLink},
 		{name: "reconnect", measure: (*costSite).measureReconnect},
-		{name: "buffer", waysideOnly: true, measure: (*costSite).measureBufferAndDrain},
+		{name: "buffer", measure: (*costSite).measureBufferAndDrain},
+		{name: "power", losesPower: true, measure: (*costSite).measurePowerCut},
+		{name: "autosave", losesPower: true, mosquitto: "autosave_interval 60", measure: (*costSite).measurePowerCut},
 		{name: "delay", timed: true, measure: (*costSite).measureDelays},
 	})
 
@@ -63,12 +66,7 @@ func TestSiteCost(t *testing.T) {
 	var running sync.WaitGroup
 
 	for _, row := range rows {
-		brokers := []string{"wayside", "mosquitto"}
-		if row.waysideOnly {
-			brokers = brokers[:1]
-		}
-
-		for _, broker := range brokers {
+		for _, broker := range []string{"wayside", "mosquitto"} {
 			if row.timed {
 				running.Wait()
 			}
@@ -175,7 +173,7 @@ func (s *costSite) measureReconnect() {
 }
 
 // measureBufferAndDrain records the millions of readings that 1 GiB of quota holds in an outage of a busy site, and
-// the readings per second with which that backlog crosses a link of 1 Mbit/s.
+// the readings per second with which that backlog crosses a link of 1 Mbit/s. For Mosquitto, it is 1 GiB of memory.
 func (s *costSite) measureBufferAndDrain() {
 	s.path.change(func(l *linkShape) { l.down = true })
 
@@ -204,6 +202,10 @@ func (s *costSite) measureBufferAndDrain() {
 //
 // The store's total is of no use in a short run. It includes acknowledged messages, up to storage.keep_acked.
 func (s *costSite) storedBacklog() (bytes, readings float64) {
+	if s.gateway == nil {
+		return s.bridge.anonymousBytes(s.t), float64(s.published.Load())
+	}
+
 	for range 30 {
 		size := float64(s.gateway.UplinkStatus().BacklogBytes)
 		published := float64(s.published.Load())

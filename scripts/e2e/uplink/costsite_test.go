@@ -37,7 +37,9 @@ type costSite struct {
 
 	run    *costRun
 	row    costRow
-	broker string // "wayside" or "mosquitto"
+	broker string     // "wayside" or "mosquitto"
+	bridge *mosquitto // nil for Wayside
+	disk   *loopDisk  // nil unless the row loses power
 
 	sendCommand func() error // publishes in the cloud
 	commands    atomic.Int64 // that the subscriber has received
@@ -48,6 +50,10 @@ type costSite struct {
 // startCostSite returns when the site is connected to its cloud.
 func startCostSite(t *testing.T, run *costRun, row costRow, broker string) *costSite {
 	s := &costSite{referenceSite: newReferenceSite(t, costLink), run: run, row: row, broker: broker}
+
+	if row.losesPower {
+		s.disk = mountLoopDisk(t)
+	}
 
 	if broker == "wayside" {
 		s.startWayside()
@@ -133,17 +139,26 @@ func (s *costSite) startWayside() {
 	s.connectToPulsar(expand(config.Uplink.Routes[0]["to"].(string)),
 		expand(config.Uplink.Downlinks[0]["from"].(string)))
 
-	data := filepath.Join(s.dir, "data")
-	if s.row.timed {
-		onCard, err := os.MkdirTemp(os.Getenv("WAYSIDE_CARD"), "site")
-		harness.Must(s.t, err)
-		s.t.Cleanup(func() { os.RemoveAll(onCard) })
-		harness.Must(s.t, os.RemoveAll(data))
-		harness.Must(s.t, os.Symlink(onCard, data))
+	switch {
+	case s.row.timed:
+		s.moveData(os.Getenv("WAYSIDE_CARD"))
+	case s.row.losesPower:
+		s.moveData(s.disk.dir)
 	}
 
 	s.install()
 	s.gateway.AdminURL = fmt.Sprintf("http://admin:%s@%s", s.adminPassword, s.gateway.Config.AdminAddr)
+}
+
+// moveData replaces Wayside's unused data directory with a link to a new one in parent.
+func (s *costSite) moveData(parent string) {
+	dir, err := os.MkdirTemp(parent, "site")
+	harness.Must(s.t, err)
+	s.t.Cleanup(func() { os.RemoveAll(dir) })
+
+	data := filepath.Join(s.dir, "data")
+	harness.Must(s.t, os.RemoveAll(data))
+	harness.Must(s.t, os.Symlink(dir, data))
 }
 
 func (s *costSite) connectToPulsar(readings, commands string) {
@@ -185,11 +200,38 @@ func (s *costSite) startBridge() {
 	harness.Must(s.t, awaitToken(operator.Subscribe("home/#", 0, func(paho.Client, paho.Message) { s.arrived.Add(1) })))
 	s.sendCommand = func() error { return awaitToken(operator.Publish(costCommandTopic, 1, false, "50")) }
 
-	s.startMosquitto(s.path.device, "connection cloud", "address cloud.test:8883", "bridge_cafile "+keys+"/cloud.pem",
-		"topic home/# out 1", "topic cmnd/# in 1", "notifications false")
+	s.startLocalMosquitto()
 }
 
-func (s *costSite) startMosquitto(in *netNamespace, settings ...string) {
+func (s *costSite) startLocalMosquitto() {
+	settings := []string{s.row.mosquitto}
+	if s.row.losesPower {
+		settings = append(settings, "persistence true", "persistence_location "+s.disk.dir+"/")
+	}
+
+	settings = append(settings, "connection cloud", "address cloud.test:8883",
+		"bridge_cafile "+harness.Env(s.t, "WAYSIDE_PULSAR_KEYS")+"/cloud.pem",
+		"topic home/# out 1", "topic cmnd/# in 1", "notifications false")
+	s.bridge = s.startMosquitto(s.path.device, settings...)
+}
+
+// A mosquitto is a process of that broker.
+type mosquitto struct{ cmd *exec.Cmd }
+
+// kill ends the process and waits for it. It may be called again.
+func (m *mosquitto) kill() {
+	_ = m.cmd.Process.Kill()
+	_ = m.cmd.Wait()
+}
+
+func (m *mosquitto) anonymousBytes(t *testing.T) float64 {
+	kib, err := harness.ReadProc(m.cmd.Process.Pid, "status", "RssAnon")
+	harness.Must(t, err)
+
+	return kib * 1024
+}
+
+func (s *costSite) startMosquitto(in *netNamespace, settings ...string) *mosquitto {
 	config := "user root\nallow_anonymous true\nmax_queued_messages 0\nlog_type error\nlistener 1883 127.0.0.1\n"
 	if s.row.timed {
 		config += "set_tcp_nodelay true\n" // shortens its delays, but would add to its traffic
@@ -204,13 +246,16 @@ func (s *costSite) startMosquitto(in *netNamespace, settings ...string) {
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	harness.Must(s.t, cmd.Start())
 
+	m := &mosquitto{cmd}
 	s.t.Cleanup(func() {
-		_ = cmd.Wait() // it is killed when the test ends
+		m.kill()
 
 		if s.t.Failed() {
 			s.t.Log(output)
 		}
 	})
+
+	return m
 }
 
 // dial connects to the MQTT broker of a namespace, as soon as that listens.
