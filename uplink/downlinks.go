@@ -81,6 +81,9 @@ func (u *Uplink) SetDownlinks(downlinks []Downlink) error {
 		return fmt.Errorf("uplink: %w", err)
 	}
 
+	edited := u.opts
+	edited.FromBackup = false // a downlink that is added now has missed nothing
+	edited.saveLastRun(u.run, t)
 	u.runDownlinks(t)
 
 	return nil
@@ -102,9 +105,8 @@ func (u *Uplink) StopDownlinks(ctx context.Context) {
 	}
 }
 
-// runDownlinks starts and stops workers so that those of t run.
+// runDownlinks starts and stops workers so that those of t run. saveLastRun must have prepared t.
 func (u *Uplink) runDownlinks(t *route.Table) {
-	u.opts.saveLastRun(u.run, t)
 	u.dataCap.SetHeadroom(u.opts.dataCapHeadroom(len(t.Downlinks)))
 	s := &u.downlinks
 	s.mu.Lock()

@@ -435,3 +435,19 @@ func TestPauseEndsWithItsRoute(t *testing.T) {
 		}
 	}
 }
+
+func TestDownlinkAddedAfterARestoreWarnsOfNothing(t *testing.T) {
+	t.Parallel()
+	fx := newDownlinkFixture(t, startFakeSource(t).url(), "t", func(o *Options) {
+		o.Store = &edgetest.MemStore{}
+		o.FromBackup = true
+		o.Downlinks = nil
+	})
+
+	fx.setDownlinks(Downlink{From: "t", To: "landing"})
+
+	s := fx.downlinkStatus(func(s api.DownlinkStatus) bool { return s.State == api.Connected })
+	if s.IncompleteReplays != 0 {
+		t.Errorf("the downlink counts %d incomplete replays", s.IncompleteReplays)
+	}
+}

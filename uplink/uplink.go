@@ -179,6 +179,7 @@ func (u *Uplink) Start(b *broker.Broker) {
 	u.wg.Go(u.retryAfterSuccess)
 	u.wg.Go(u.probeRefusals)
 	u.wg.Go(u.flushWhenFilling)
+	u.opts.saveLastRun(u.run, u.routes.Load())
 	u.runDownlinks(u.routes.Load())
 }
 

@@ -55,7 +55,7 @@ type Record struct {
 	// since a client's last message; nil if none is known
 	LastMessageAge      *int64 `json:"lastMessageSeconds,omitempty"`
 	SilentSensors       int64  `json:"silentSensors,omitempty"`       // expected sensors that do not report
-	UndeliveredCommands int64  `json:"undeliveredCommands,omitempty"` // commands that matched no subscriber
+	UndeliveredCommands int64  `json:"undeliveredCommands,omitempty"` // commands that a sensor may have missed
 
 	LiveSensors int64 `json:"liveSensors,omitempty"` // expected sensors that are not silent
 	Losses      int64 `json:"losses,omitempty"`      // the problems that are lost messages and count as errors

@@ -61,9 +61,9 @@ func (w *Worker) planReplays(s *subscription) {
 			saved = edge.Position{Ledger: -1, Entry: -1}
 		}
 
-		if c.mark.Less(saved) && last.Subscription == w.rule.Subscription {
+		if c.mark.Less(saved) && saved.Less(c.end) && last.Subscription == w.rule.Subscription {
 			s.warnOfPosition("the cloud has lost the subscription of a downlink or its acknowledgements, "+
-				"so the commands since the restored backup are delivered again", "from", c.topic.String())
+				"so the commands since the restored backup can be delivered again", "from", c.topic.String())
 		}
 
 		if upTo := edge.Max(c.mark, c.done); saved.Less(upTo) {

@@ -114,7 +114,7 @@ var gatewayGauges = []struct {
 		func(d deviceReport) *int64 { return &d.Record.SilentSensors }},
 	{"live_sensors", "Expected sensors that are not silent.",
 		func(d deviceReport) *int64 { return &d.Record.LiveSensors }},
-	{"undelivered_commands", "Commands that matched no subscriber.",
+	{"undelivered_commands", "Commands that matched no subscriber, or that a sensor may have missed.",
 		func(d deviceReport) *int64 { return &d.Record.UndeliveredCommands }},
 	{"backlog_messages", "Messages that the cloud has not confirmed.",
 		func(d deviceReport) *int64 { return &d.Record.Backlog }},
