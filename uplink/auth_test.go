@@ -351,7 +351,7 @@ func TestOAuth2(t *testing.T) {
 	fx.cloud.disconnect()
 	fx.publish("in-a", n, n+1)
 	s := fx.status("in-a", inState(api.Refused))
-	if !strings.Contains(s.Reason, "(expired): the token for device-") ||
+	if !strings.Contains(s.Reason, "(expired): the token for the role device-") ||
 		!strings.Contains(s.Reason, "the local time is") {
 		t.Errorf("%+v", s)
 	}

@@ -319,7 +319,7 @@ func describeChange(c *binding.Change, filters edge.QueueFilters, isLeaving bool
 			"route %s starts on %s after the messages that were sent to the same target or discarded earlier",
 			c.Route, topics)
 	case binding.TakenOver:
-		return fmt.Sprintf("route %s continues on %s where route %s stopped; nothing is sent again",
+		return fmt.Sprintf("route %s continues to forward %s in place of route %s; nothing is sent again",
 			c.Route, topics, c.Former)
 	case binding.Retargeted:
 		return fmt.Sprintf("route %s has a new target for %s (%s instead of %s): its %s and all new ones go there, "+
@@ -385,8 +385,8 @@ func (l *lastRun) downlinkEffects(t *route.Table) (effects []string) {
 		case l.URL == "" || slices.ContainsFunc(slices.Collect(maps.Values(l.Downlinks)), isRead):
 		case old.Subscription == "":
 			effects = append(effects,
-				fmt.Sprintf("downlink %s starts with the messages that wait on the subscription %s; "+
-					"if the cloud does not have it, the downlink creates it at the %s message",
+				fmt.Sprintf("downlink %s receives the messages that wait in the cloud on the subscription %s; "+
+					"if that subscription does not exist yet, it starts at the topic's %s message",
 					d.Source, d.Subscription, d.Start))
 		default:
 			effects = append(effects,

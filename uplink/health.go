@@ -82,7 +82,8 @@ func (s *Status) Problems() edge.Problems {
 		down.DeadLetters-down.InvalidCommands, "cloud message",
 		"dead-lettered instead of stored; see wayside uplink dlq list")
 	problems.AddIncident("downlink_dead_letters/invalid_command", edge.SeverityInfo, down.InvalidCommands, "command",
-		"dead-lettered for a mistake of the sender, such as a key outside the downlink's filter; see wayside uplink dlq list")
+		"dead-lettered as invalid, for example because the key and the downlink's filter do not match; "+
+			"see wayside uplink dlq list")
 	problems.AddIncident("downlink_schema_missing", edge.SeverityWarning, down.WithoutSchema, "cloud message",
 		"stored without a schema version, because the cloud does not have the one that the producer named")
 	problems.AddIncident("downlink_position_unknown", edge.SeverityWarning, down.UnknownPositions, "downlink position",

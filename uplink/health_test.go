@@ -170,7 +170,7 @@ func TestRenewedTokenIsReportedWithoutANewConnection(t *testing.T) {
 	fx.publish("in-a", 0, 1)
 	fx.awaitDrained("in-a")
 	token.Store("e30.eyJzdWIiOiJuZXcifQ.x")
-	if got := fx.up.Status().Credentials.Description; got != "the token for new" {
+	if got := fx.up.Status().Credentials.Description; got != "the token for the role new" {
 		t.Errorf("credentials: %q", got)
 	}
 }

@@ -336,11 +336,11 @@ func TestCloudLogin(t *testing.T) {
 	}{
 		"expired token": {
 			Auth{Token: func() (string, error) { return token(key, "by-token", time.Now().Add(-time.Hour)), nil }},
-			"the token for by-token expired on",
+			"the token for the role by-token expired on",
 		},
 		"token with a wrong signature": {
 			Auth{Token: func() (string, error) { return token(key[1:], "by-token", hour), nil }},
-			"the token for by-token is valid until " + listener.FormatTime(hour),
+			"the token for the role by-token is valid until " + listener.FormatTime(hour),
 		},
 		"wrong password": {
 			Auth{Basic: basic("by-password", "x")}, "the cloud does not accept the credentials",

@@ -85,7 +85,7 @@ func (m *Manager) Effects(rules []engine.Rule, topics []edge.TopicName) (effects
 
 		gained := sourcesOnlyOf(r, old, topics)
 		note(gained != "", "rule %s starts to read %s, including older stored messages; "+
-			"it skips those that an earlier rule processed for this target", r.Name, gained)
+			"if it replaces a rule with the same source and target, it continues where that rule stopped", r.Name, gained)
 	}
 
 	for _, old := range former {

@@ -247,7 +247,7 @@ func inspectJWT(token string) (info CredentialInfo) {
 		return info
 	}
 
-	info.Description = "the token for " + claims.Subject
+	info.Description = "the token for the role " + claims.Subject
 	if from := max(unixSeconds(claims.NotBefore), unixSeconds(claims.IssuedAt)); from > 0 {
 		info.NotBefore = time.Unix(from, 0)
 	}

@@ -96,7 +96,7 @@ func (s *server) tryCloudCredentials(ctx context.Context, retryAfter time.Durati
 	case refusal != "":
 		warning := c.subject + ": the next connection to the cloud will fail: " + refusal + "; replace the file"
 		c.refusal.Store(&warning)
-		c.result = c.subject + ": the cloud refuses the new content"
+		c.result = c.subject + ": the uplink cannot connect with the new content"
 		if changed || !wasRefused {
 			s.log.Warn("the cloud refuses the uplink's credentials", "keys", c.subject, "reason", refusal)
 		}

@@ -106,7 +106,7 @@ func mountOptions(mounts, device string) []string {
 func (d *doctor) checkSpace(dir *host.DataDir) {
 	limit := d.FileLimit()
 	used := dir.Size()
-	text := fmt.Sprintf("%s free of %s; the store uses %s and may grow to %s",
+	text := fmt.Sprintf("%s free of %s; the store uses %s and may grow to %s (storage.file_limit, not the quota)",
 		units.HumanBytes(dir.Free), units.HumanBytes(dir.Capacity), units.HumanBytes(used), units.HumanBytes(limit))
 	switch {
 	case dir.Free+used < d.Storage.Quota:

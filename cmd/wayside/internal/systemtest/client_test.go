@@ -27,7 +27,7 @@ func TestClientCommandsReportAnUnreachableBroker(t *testing.T) {
 	for _, args := range [][]string{{"produce", "x", "-m", "y"}, {"consume", "x"}, {"demo"}} {
 		run(t, "", append(args, "--url", url)...).
 			want(t, exit.Unreachable, "", "wayside: broker not reachable: "+url+
-				": connect: connection refused; start a broker with wayside serve")
+				": connect: connection refused; check that a broker is running at this address")
 	}
 }
 

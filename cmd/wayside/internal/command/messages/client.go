@@ -67,7 +67,7 @@ func (f *clientFlags) connect(ctx context.Context, env *command.Env) (pulsar.Cli
 	}
 
 	if err := host.DialAny(ctx, hosts...); err != nil {
-		advice := "start a broker with wayside serve, pass its configuration file with -c, or set --url"
+		advice := "check that a broker is running at this address; to use another, set --url or pass -c FILE"
 		if f.cloud {
 			advice = "check that --url names the cloud, and that the cloud is running"
 		}

@@ -347,7 +347,7 @@ func awaitDrain(ctx context.Context, client *adminclient.Client, bar *tty.Progre
 		default:
 			refused++
 			if refused == refusedPolls {
-				return nil, exit.New(exit.Failure, "the cloud refused the uplink", refusedObject(r),
+				return nil, exit.New(exit.Failure, "the uplink cannot forward", refusedObject(r),
 					r.Reason+"; fix the cause, then run wayside reload")
 			}
 		}
