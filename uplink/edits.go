@@ -385,7 +385,7 @@ func (l *lastRun) downlinkEffects(t *route.Table) (effects []string) {
 		case l.URL == "" || slices.ContainsFunc(slices.Collect(maps.Values(l.Downlinks)), isRead):
 		case old.Subscription == "":
 			effects = append(effects,
-				fmt.Sprintf("downlink %s receives the messages that wait in the cloud on the subscription %s; "+
+				fmt.Sprintf("downlink %s starts with the messages that wait in the cloud on the subscription %s; "+
 					"if that subscription does not exist yet, it starts at the topic's %s message",
 					d.Source, d.Subscription, d.Start))
 		default:
