@@ -363,6 +363,10 @@ func TestDocumentedConfigurationsLoad(t *testing.T) {
 			t.Fatal(err)
 		}
 
+		// An uplink section must be complete together with the settings of wayside init.
+		text = bytes.ReplaceAll(text, []byte("```yml\nuplink:\n  url:"),
+			[]byte("```yaml\nedge: {id: pump-7}\nlisten: {mqtt: '127.0.0.1:1883'}\nuplink:\n  url:"))
+
 		for _, match := range yamlBlock.FindAllSubmatchIndex(text, -1) {
 			blocks++
 			cmdtest.WriteFile(t, file, text[match[2]:match[3]])
