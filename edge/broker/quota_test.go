@@ -263,8 +263,12 @@ func TestQueuesCountTowardTheQuotaButTablesNotTowardKeepAcked(t *testing.T) {
 			entries, events.CloseErr())
 	}
 
-	k.Subscribe(topic, brokertest.Subscription("s", edge.Exclusive))
+	// The topic's own backlog stays below the quota.
+	options := brokertest.Subscription("s", edge.Exclusive)
+	options.Initial = edge.InitialLatest
+	k.Subscribe(topic, options)
 	k.PublishAll(p, brokertest.Messages(5, brokertest.HundredBytes)...)
+
 	fillHiddenLog(k, edge.QueueLogName("test", "1"), 1000, "c")
 	k.Broker.RunMaintenance(0)
 	brokertest.Eventually(t, "the producer is closed", func() bool {
