@@ -35,7 +35,9 @@ func TestBuiltPrometheus(t *testing.T) {
 			"uplink.routes=[{from: t, to: "+topic+"}]")...)...)
 	}
 	healthyKafkaAddr := harness.FreeAddr()
-	healthy := startWithUplink(cloud.URL, "healthy", "storage.quota=8MiB", "uplink.data_cap.monthly=1GB",
+	// A data cap also counts the closed connections of other programs on this machine to the same address.
+	ownCloud := harness.StartBroker(t, t.TempDir(), harness.Set("storage.quota=8MiB")...)
+	healthy := startWithUplink(ownCloud.URL, "healthy", "storage.quota=8MiB", "uplink.data_cap.monthly=1GB",
 		"storage.flash_tbw=60000TB", "listen.mqtt="+harness.FreeAddr(),
 		"listen.kafka="+healthyKafkaAddr)
 	full := startWithUplink("pulsar://127.0.0.1:1", "t", "storage.quota=1MiB", "storage.when_full=fail")
