@@ -151,7 +151,7 @@ func (f *bundleFlags) add(c *cobra.Command) {
 	command.BindEnv(flags, "admin-ca-file", config.EnvCAFile)
 }
 
-// writeBundle writes the support archive, and says on standard error what it lacks.
+// writeBundle writes the support archive, and lists its missing parts on standard error.
 func writeBundle(ctx context.Context, env *command.Env, cfg *config.Loaded, report doctorReport, f bundleFlags) error {
 	const storeTopics = 100
 	sources := bundle.Sources{Config: cfg, Findings: report, Store: func() (any, error) {
