@@ -1,10 +1,20 @@
 package uplink
 
 import (
+	"context"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"strconv"
 	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"golang.org/x/sys/unix"
+	"golang.org/x/time/rate"
 
 	"wayside/edge"
 	"wayside/uplink/api"
@@ -109,4 +119,102 @@ func TestNoConnectionOutsideSchedule(t *testing.T) {
 	fx.cloud.until(t, "all connections to close", func() bool { return len(fx.cloud.peers) == 0 })
 	fx.publish("in-a", 10, 20)
 	fx.status("in-a", func(s TopicStatus) bool { return s.State == api.Waiting && s.Backlog == 10 })
+}
+
+// newUnpolledFixture returns a fixture with a data cap, whose polls see only the sockets that isVisible selects. To the
+// meter, the others belong to another program, or open and close between two polls.
+func newUnpolledFixture(t *testing.T, isVisible func(fd int) bool, change func(*Options)) *fixture {
+	return newFixture(t, func(o *Options) {
+		o.DataCap = DataCap{Monthly: 1 << 30}
+		o.Descriptors = func(visit func(fd int)) error {
+			return visitDescriptors(func(fd int) {
+				if isVisible(fd) {
+					visit(fd)
+				}
+			})
+		}
+		change(o)
+	})
+}
+
+func TestDataCapCountsOAuth2RequestsBetweenPolls(t *testing.T) {
+	const responseBytes = 200_000
+
+	for _, path := range []string{"direct", "proxy"} {
+		t.Run(path, func(t *testing.T) {
+			issuer := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+				fmt.Fprintf(w, `{"padding": %q}`, strings.Repeat("x", responseBytes))
+			}))
+			t.Cleanup(issuer.Close)
+
+			p := startFakeProxy(t)
+			fx := newUnpolledFixture(t, func(int) bool { return false }, func(o *Options) {
+				o.Auth.OAuth2 = &OAuth2{Issuer: issuer.URL, Key: func() ([]byte, error) { return []byte("{}"), nil }}
+				o.BackoffMin = time.Second // the retries alone must not add up to the response
+				o.RefusedBackoffMax = time.Second
+				o.Auth.Proxy = nil
+				if path == "proxy" {
+					o.Auth.Proxy = p.options()
+				}
+			})
+			p.allow(fx.cloud.l.Addr().String(), fx.cloud.l.Addr())
+			p.allow(issuer.Listener.Addr().String(), issuer.Listener.Addr())
+
+			fx.publish("in-a", 0, 1)
+			fx.eventually("the response to be counted", func() bool {
+				return fx.up.Status().DataCap.Spent >= responseBytes
+			})
+		})
+	}
+}
+
+func TestDataCapIgnoresOtherUsersOfTheProxy(t *testing.T) {
+	const ownBytes, foreignBytes = 200_000, 8 << 20
+
+	p := startFakeProxy(t)
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		size, _ := strconv.Atoi(r.URL.RawQuery)
+		w.Write(make([]byte, size))
+	}))
+	t.Cleanup(server.Close)
+	p.allow(server.Listener.Addr().String(), server.Listener.Addr())
+
+	var hidden atomic.Bool
+	leadsToProxy := func(fd int) bool {
+		peer, _ := unix.Getpeername(fd)
+		to, ok := peer.(*unix.SockaddrInet4)
+		return ok && to.Port == p.l.Addr().(*net.TCPAddr).Port && !hidden.Load()
+	}
+	fx := newUnpolledFixture(t, leadsToProxy, func(o *Options) { o.Auth.Proxy = p.options() })
+	p.allow(fx.cloud.l.Addr().String(), fx.cloud.l.Addr())
+	fx.publish("in-a", 0, 1)
+	fx.awaitDrained("in-a")
+	hidden.Store(true)
+	before := fx.up.Status().DataCap.Spent
+
+	download := func(size int, dial func(context.Context, string, string) (net.Conn, error)) {
+		conn, err := dial(fx.context(), "tcp", server.Listener.Addr().String())
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer conn.Close()
+
+		fmt.Fprintf(conn, "GET /?%d HTTP/1.0\r\n\r\n", size)
+		if _, err := io.Copy(io.Discard, conn); err != nil {
+			t.Fatal(err)
+		}
+	}
+	download(foreignBytes, p.options().DialContext)
+
+	// A later connection of the uplink shows when the kernel's reports have arrived.
+	own := net.Dialer{Control: fx.up.dataCap.Meter().Track}
+	retry := rate.Sometimes{Interval: time.Second} // a busy kernel can drop a report
+	fx.eventually("the uplink's connection to be counted", func() bool {
+		retry.Do(func() { download(ownBytes, own.DialContext) })
+		return fx.up.Status().DataCap.Spent >= before+ownBytes/2
+	})
+
+	if spent := fx.up.Status().DataCap.Spent; spent >= foreignBytes {
+		t.Errorf("%d bytes are counted, which includes the download of another program", spent)
+	}
 }

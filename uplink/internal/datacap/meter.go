@@ -27,6 +27,7 @@ type Meter struct {
 	ports       map[int]bool          // listening ports of the process
 	peers       map[peer]bool         // addresses that the process has connected to
 	excluded    map[peer]bool         // see Exclude
+	allTracked  bool                  // see AssumeAllTracked
 	total       int64
 	reportedMax int64 // highest total reported so far
 	round       int   // number of polls
@@ -105,8 +106,8 @@ func (m *Meter) listen() {
 	}
 }
 
-// onClosed applies the final counters of a socket. A connection that opened and closed between two
-// polls is recognized by its peer address.
+// onClosed applies the final counters of a socket. An untracked connection that opened and closed between two
+// polls is recognized by its peer address, because the kernel does not say which program owned it.
 func (m *Meter) onClosed(c closedConn) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -115,7 +116,7 @@ func (m *Meter) onClosed(c closedConn) {
 	delete(m.conns, c.cookie)
 
 	switch {
-	case stats == nil && m.peers[c.to]:
+	case stats == nil && !m.allTracked && m.peers[c.to]:
 		m.total += c.bytes
 	case stats != nil && stats.outgoing:
 		m.total += c.bytes - stats.bytes
@@ -182,6 +183,15 @@ func (m *Meter) Track(_, _ string, c syscall.RawConn) error {
 			m.conns[cookie] = &connStats{outgoing: true, round: m.round}
 		}
 	})
+}
+
+// AssumeAllTracked declares that every connection of the uplink is passed to Track. The meter then ignores a closed
+// connection that it has never seen, because that belongs to another program.
+func (m *Meter) AssumeAllTracked() {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+
+	m.allTracked = true
 }
 
 // Exclude stops counting both ends of connections to an IPv4 listener of this process, whose

@@ -153,18 +153,24 @@ func (s *oauth2Source) client() (*http.Client, error) {
 		return nil, err
 	}
 
+	dialer := new(net.Dialer)
+	if s.cfg.DataCap != nil {
+		dialer.Control = s.cfg.DataCap.Meter().Track
+	}
+
 	t := &http.Transport{
+		DialContext:     dialer.DialContext,
 		Proxy:           http.ProxyFromEnvironment,
 		TLSClientConfig: &tls.Config{MinVersion: tls.VersionTLS12, Time: s.cfg.Clock},
 	}
 	if proxy := s.cfg.Auth.Proxy; proxy != nil {
 		t.Proxy = nil
-		t.DialContext = func(ctx context.Context, network, address string) (net.Conn, error) {
+		t.DialContext = func(ctx context.Context, _, address string) (net.Conn, error) {
 			// the transport does not pass on the request's deadline
 			ctx, cancel := context.WithTimeout(ctx, s.timeout.get())
 			defer cancel()
 
-			return proxy.DialContext(ctx, network, address)
+			return proxy.dial(ctx, dialer, address)
 		}
 	}
 

@@ -135,6 +135,9 @@ func NewPool(config Config, wg runner) *Pool {
 	pool.hosts, _ = Hosts(cfg.URL) // callers have validated the URL
 	if cfg.DataCap != nil {
 		pool.meter = cfg.DataCap.Meter()
+		if cfg.Auth.Proxy != nil { // the official client then dials only the relay
+			pool.meter.AssumeAllTracked()
+		}
 	}
 
 	pool.doubt.raise()
