@@ -310,3 +310,51 @@ func TestFirstBurstUnderManyFiltersIsAdmittedInParts(t *testing.T) {
 	b.memory.Release()
 	s.receive(c, flood...)
 }
+
+// MQTT-4.6.0-5 forbids reordering the messages of one client, topic and QoS.
+func TestQoS0KeepsItsOrderWhileTheStoreRefusesCopies(t *testing.T) {
+	var disk tightDisk
+	b, s := startScene(t, V5, disk.wrap)
+	lamp := s.connect(s.persistent("lamp", ReceiveMaximum.Int(1)))
+	lamp.Subscribe(s.topic("#"), 1)
+	witness := s.subscriber("lamp", 0)
+	button := s.client()
+	readings := s.numbered("reading", 3, 1)
+	on := s.message("lamp", "on", 0)
+	off := s.message("lamp", "off", 0)
+
+	// The second reading waits for the lamp's PUBACK, so "on" is queued behind it.
+	button.Publish(readings[0])
+	unacknowledged := lamp.Expect(PUBLISH)
+	button.Publish(readings[1])
+	button.Publish(on)
+	s.receive(witness, on)
+
+	disk.refuses.Store(true)
+	button.Publish(readings[2])
+
+	// A message is queued too if it arrives while the server retries its copies.
+	witnessed := int64(1)
+	b.eventually("a message to overtake the queue", func() bool {
+		button.Publish(off)
+		s.receive(witness, off)
+		witnessed++
+
+		return b.server.Stats().Sent[0] > witnessed
+	})
+
+	disk.refuses.Store(false)
+	lamp.Send(Packet{Type: PUBACK, ID: unacknowledged.ID})
+	s.receive(lamp, off)
+
+	for _, want := range readings[1:] {
+		got := lamp.Receive()
+		for got.Payload == off.Payload {
+			got = lamp.Receive()
+		}
+
+		s.same(got, want)
+	}
+
+	s.require(b.server.Stats().Dropped.QueueFull > 0, "the overtaken message is not counted")
+}
