@@ -528,6 +528,19 @@ func TestIdleStoreIsBackedUpAfterABatchLargerThanTheJournal(t *testing.T) {
 	wantEntries(t, mustOpenLog(t, mustOpen(t, withPath(o, target)), "a"), stored)
 }
 
+// A large message fills a segment of its own, so even the smallest append makes the journal grow.
+func TestBackupAfterALargeMessageSurvivesTheNextAppend(t *testing.T) {
+	o := testOptions(t)
+	s := mustOpen(t, o)
+	l := mustOpenLog(t, s, "a", "sub")
+	mustAppend(t, l, strings.Repeat("x", int(o.JournalBytes+2*o.JournalSegment)))
+
+	b := &backup.Backup{Dir: o.Path}
+	must(t, s.snapshotter.take(t.Context(), b))
+	mustAppend(t, l, strings.Repeat("x", int(o.JournalSegment/2)))
+	must(t, errors.Join(b.Check(), b.Release()))
+}
+
 // Root restores into a directory whose owner can replace any file by a link.
 func TestRestoreDoesNotWriteThroughLinks(t *testing.T) {
 	dir := t.TempDir()

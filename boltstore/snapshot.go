@@ -269,9 +269,13 @@ var errBackupTooSlow = errors.New(
 
 // journalCheck returns a function that fails a backup before the segments that it pins would cause appends to be
 // rejected. The journal may already exceed its limit, after a large batch, so only further growth fails the backup.
+// Such a batch fills its segment, so the journal may start one more if appends are still accepted at that size.
 func (s *snapshotter) journalCheck() func() error {
 	journal := s.store.table.Journal
-	limit := max(s.store.checkpointer.journalLimit(0), journal.UsedBytes())
+	used := journal.UsedBytes()
+	usual := s.store.checkpointer.journalLimit(0)
+	withNextSegment := min(used+s.store.opts.JournalSegment, 2*usual) // see reserveJournal
+	limit := max(usual, used, withNextSegment)
 
 	return func() error {
 		if journal.UsedBytes() > limit {
