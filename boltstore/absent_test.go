@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"wayside/boltstore/internal/gcplan"
+	"wayside/boltstore/internal/index"
 	"wayside/edge"
 )
 
@@ -182,5 +183,61 @@ func TestRepeatedRelocationCountsReclaimedEntriesOnce(t *testing.T) {
 	}))
 	if absent, damaged := readAbsent(t, l); absent == 0 || damaged != 0 {
 		t.Errorf("%d entries were reclaimed, of which %d are damaged", absent, damaged)
+	}
+}
+
+func TestLossIsCountedAfterAnEarlierOneWasReclaimed(t *testing.T) {
+	t.Parallel()
+
+	for name, reclaim := range map[string]func(*Store, *index.Topic) error{
+		"in place": func(s *Store, topic *index.Topic) error {
+			_, err := s.reclaimer.deleteDeadBlocks(topic)
+			return err
+		},
+		"by relocation": func(s *Store, topic *index.Topic) error {
+			rel := &relocation{volume: s.main.Number, topic: topic}
+			err := errors.Join(s.allocator.rotate(), s.reclaimer.pickLedger(rel))
+
+			for rel.ledger != 0 && err == nil {
+				err = s.reclaimer.relocateBlocks(rel)
+			}
+
+			return err
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			o := DefaultOptions()
+			o.Path = t.TempDir()
+			o.BatchBytes = 64 << 10
+			o.JournalBytes = 256 << 10 // the entries that get damaged must have left the journal
+			s := mustOpen(t, o)
+			l := mustOpenLog(t, s, "a", "c")
+			stored := fillBytes(t, l, 4<<20)
+			must(t, await(l.Roll))
+			must(t, onCommitter(s, s.checkpointer.flushAll))
+			must(t, s.Close())
+
+			overwriteText(t, o.Path, stored[5].Data)
+			if _, _, counted := runTwoReaders(t, o); counted != 1 {
+				t.Fatalf("the first loss is counted as %d entries, want 1", counted)
+			}
+
+			s = mustOpen(t, o)
+			s.Retain(func(edge.TopicName) bool { return false })
+			l = mustOpenLog(t, s, "a")
+			state := func() edge.CursorState { return edge.CursorState{MarkDelete: stored[200].Position} }
+			must(t, await(func(done func(error)) { l.SaveCursor("c", state, done) }))
+			must(t, onCommitter(s, func() error { return reclaim(s, s.table.Topics[topicName("a")]) }))
+			must(t, s.Close())
+
+			if absent, _, counted := runTwoReaders(t, o); absent <= 1 || counted != 0 {
+				t.Fatalf("after the reclaim, %d entries are absent and %d are counted as lost", absent, counted)
+			}
+
+			overwriteText(t, o.Path, stored[250].Data)
+			if _, _, counted := runTwoReaders(t, o); counted != 1 {
+				t.Errorf("the second loss is counted as %d entries, want 1", counted)
+			}
+		})
 	}
 }

@@ -477,11 +477,12 @@ func (r *reclaimer) readLiveBlocks(
 		First: edge.Position{Ledger: rel.ledger, Entry: rel.nextEntry},
 		Last:  edge.Position{Ledger: rel.ledger, Entry: rel.lastEntry},
 	}
+	hasLoss := r.store.hasLoss(rel.topic, rel.ledger)
 	err = r.store.table.ViewLedger(rel.topic, rel.volume, rel.ledger, func(src volume.BlockIter) error {
 		return volume.EachBlock(src, rest, func(blk *format.Block, _ edge.Range) error {
 			switch {
 			case rel.live.IsDead(blk):
-				dead = dead.Plus(blk.Totals())
+				dead = dead.Plus(reclaimedAmount(blk, hasLoss))
 				return nil
 			case size > 0 && size+blk.Value.Size() > limit:
 				next = blk.FirstEntry
@@ -619,6 +620,7 @@ func (r *reclaimer) deleteDeadBlocks(t *index.Topic) (found bool, err error) {
 func (r *reclaimer) deadBlocks(
 	t *index.Topic, id int64, live *gcplan.LiveSet,
 ) (keys [][]byte, dead format.Amount, err error) {
+	hasLoss := r.store.hasLoss(t, id)
 	err = r.store.table.ViewLedger(t, r.store.main.Number, id, func(src volume.BlockIter) error {
 		for src.SeekEntry(0); len(keys) < purgeBlocks; src.Next() {
 			first, value, ok := src.Current()
@@ -628,7 +630,7 @@ func (r *reclaimer) deadBlocks(
 
 			if blk, err := format.OpenBlock(id, first, value); err == nil && live.IsDead(&blk) {
 				keys = append(keys, format.NumberKey(uint64(first)))
-				dead = dead.Plus(blk.Totals())
+				dead = dead.Plus(reclaimedAmount(&blk, hasLoss))
 			}
 		}
 

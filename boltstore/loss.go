@@ -219,6 +219,42 @@ func (l *topicLog) auditFrom(from edge.Position) (*ledgerLoss, error) {
 	}
 }
 
+// hasLoss reports whether this run or an earlier one has counted lost entries in a ledger. It is true if that is
+// unknown.
+func (s *Store) hasLoss(t *index.Topic, id int64) bool {
+	if loss := s.loss.get(ledgerID{t.Number, id}); loss != nil && loss.damaged {
+		return true
+	}
+
+	var lost format.Amount
+	err := s.table.ViewTopic(t, func(b *bbolt.Bucket) error {
+		lost = format.GetAmount(b, t.Number, format.LostKey(id))
+		return nil
+	})
+
+	return err != nil || lost != format.Amount{}
+}
+
+// reclaimedAmount returns what to record as reclaimed when blk is deleted. If its ledger has a loss, it reads the block
+// and leaves out the damaged entries. An audit would otherwise subtract them twice, and miss a later loss.
+func reclaimedAmount(blk *format.Block, hasLoss bool) (amount format.Amount) {
+	if !hasLoss {
+		return blk.Totals()
+	}
+
+	all := edge.Range{
+		First: edge.Position{Ledger: blk.Ledger, Entry: blk.FirstEntry},
+		Last:  edge.Position{Ledger: blk.Ledger, Entry: blk.LastEntry()},
+	}
+	_ = blk.EachEntry(all, func(e *edge.Entry) error { // it returns only the errors of this function
+		amount.Entries++
+		amount.Messages += int64(e.Meta.Messages)
+		return nil
+	})
+
+	return amount
+}
+
 // stale reports whether l's view is no longer kept up to date, because it was closed or its topic
 // deleted. Entries that it cannot find may then have been relocated or purged.
 func (l *topicLog) stale() bool {
