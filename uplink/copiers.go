@@ -145,9 +145,13 @@ func (cs *copierSet) prepareFrom(ctx context.Context, t *route.Table, plans []co
 	edit.OldestUnsent = func(p *copier.Plan) uint64 { return p.OldestUnsent(ctx, cs.broker) }
 	plans = edit.Apply(plans)
 
-	for _, added := range plans[len(cs.plans):] {
+	for i := len(cs.plans); i < len(plans); i++ {
+		added := &plans[i]
 		if source, ok := open(added.Source); ok { // it may have the cursor of a lost plan, whose numbers are used up
 			added.Last().Number += added.CurrentPass(source)
+			if cs.hasLostPlans(source) { // as after a restore, any stored message may have been sent
+				added.Restored.End = source.Ledgers().End()
+			}
 		}
 	}
 
@@ -170,6 +174,21 @@ func (cs *copierSet) prepareFrom(ctx context.Context, t *route.Table, plans []co
 	t.SetCopiers(plans)
 
 	return err
+}
+
+// hasLostPlans reports whether a source has no plan, although a copier has begun a pass on it.
+func (cs *copierSet) hasLostPlans(source *topic.Topic) bool {
+	if slices.ContainsFunc(cs.plans, func(p copier.Plan) bool { return p.Source == source.Name() }) {
+		return false
+	}
+
+	for _, cursor := range source.Subscriptions().SystemCursors(edge.CopierPrefix) {
+		if len(cursor.Attachment) > 0 {
+			return true
+		}
+	}
+
+	return false
 }
 
 // apply applies a prepared table to the copiers and to all cursors. No copier may have run since prepare. publish must

@@ -175,6 +175,36 @@ func TestRoutesContinueAfterTheLossOfTheirPlans(t *testing.T) {
 			fx.setPaused("", false)
 			fx.settle()
 			fx.holds("out", "1 1 0") // it is unknown what was copied
+			fx.cloud.until(t, "the warning", func() bool { return fx.hasProblem("uplink_possible_duplicates") })
+		})
+	}
+}
+
+func TestOnlyMessagesFromBeforeTheLossOfThePlansCountAsRepeated(t *testing.T) {
+	t.Parallel()
+
+	for name, first := range map[string]Route{
+		"same filter":   {MQTT: "a/#", To: "out"},
+		"edited filter": {MQTT: "a/1", To: "out"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			fx := newMQTTFixture(t, first)
+			fx.reload(Route{MQTT: "a/#", To: "out"})
+			fx.send(0, "a/1")
+			fx.settle()
+
+			if err := fx.up.opts.putValue(t.Context(), copiersKey, nil); err != nil {
+				t.Fatal(err)
+			}
+
+			fx.restart(fx.opts)
+			fx.send(1, "a/1")
+			fx.settle()
+			fx.holds("out", "0 0 1")
+
+			if n := fx.up.copiers.repeated.Total(); n != 1 {
+				t.Errorf("%d messages are counted as repeated, want 1", n)
+			}
 		})
 	}
 }

@@ -117,7 +117,7 @@ type Plan struct {
 	ID       string         `json:"id"` // its first filter at creation; unique for the source
 	Source   edge.TopicName `json:"source"`
 	Passes   []Pass         `json:"passes"`            // oldest first; never empty
-	Restored Restore        `json:"restored,omitzero"` // zero unless the store came from a backup or another store
+	Restored Restore        `json:"restored,omitzero"` // zero unless the store is a copy, or has lost its plans
 }
 
 // Restore describes a source and its plan in a backup. The original may have copied and forwarded its entries since.

@@ -402,7 +402,7 @@ func (w *writer) publishSingle(e *edge.Entry, m edge.Message, saveable int64) {
 		isRepeat := mayRepeat && err == nil && !receipt.Duplicate
 		if isRepeat && w.Repeated.Add(w.Plan.Queue(w.isHigh), messages) {
 			w.logger().Warn(
-				"an mqtt route has queued messages of a restored backup; the original may have sent them already")
+				"an mqtt route has queued messages from before a restore or a repair; the cloud may have them already")
 		}
 
 		if err == nil {
