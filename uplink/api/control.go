@@ -55,7 +55,7 @@ type ReloadResult struct {
 	RestartChanges []string `json:"restartChanges,omitempty"`
 	RestartEffects []string `json:"restartEffects,omitempty"`
 
-	// CredentialsRefused says why the cloud refuses the uplink's credential files, or is "". The reload is applied
+	// CredentialsRefused says why the uplink's credential files are unusable, or is "". The reload is applied
 	// anyway.
 	CredentialsRefused string `json:"credentialsRefused,omitempty"`
 }

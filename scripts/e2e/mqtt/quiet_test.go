@@ -391,7 +391,7 @@ func TestBuiltChangedCloudTokenIsTriedAtOnce(t *testing.T) {
 	reload := harness.Run(t, "reload", "-c", filepath.Join(s.dir, "wayside.yaml"))
 	reload.Want(t, harness.ExitFailed, "reloaded", "the next connection to the cloud will fail")
 	want(t, "the refusal in health", strings.Contains(fmt.Sprint(s.warnings()), "uplink_credentials"), true)
-	s.settle("a wrong token", "uplink_credentials", "refuses the uplink's credentials")
+	s.settle("a wrong token", "uplink_credentials", "cannot connect with its credentials")
 
 	s.installToken("token.key")
 	want(t, "the result in the reload", strings.Contains(s.run("reload"), "the cloud accepts"), true)
@@ -400,7 +400,7 @@ func TestBuiltChangedCloudTokenIsTriedAtOnce(t *testing.T) {
 	s.newKey("wrong-too.key")
 	s.installToken("wrong-too.key")
 	reload = harness.Run(t, "reload", "-c", filepath.Join(s.dir, "wayside.yaml"))
-	reload.Want(t, harness.ExitFailed, "reloaded", "credentials refused")
+	reload.Want(t, harness.ExitFailed, "reloaded", "unusable credentials")
 	s.installToken("token.key")
 	harness.Eventually(t, "the periodic check", func() bool { return len(s.warnings()) == 0 })
 	want(t, "a reload after the periodic check", s.run("reload"),

@@ -20,7 +20,7 @@ const (
 // cloudCredentials records whether the cloud accepts the uplink's credential files. Open connections keep using the
 // former content, so without an attempt, wrong content would go unnoticed until the next reconnect.
 type cloudCredentials struct {
-	refusal atomic.Pointer[string] // why the cloud has refused the content, or nil
+	refusal atomic.Pointer[string] // why the files cannot be read or their content is refused, or nil
 
 	busy     chan struct{}       // holds a value during an attempt, and guards the fields below
 	content  [][sha256.Size]byte // for each file
@@ -96,9 +96,12 @@ func (s *server) tryCloudCredentials(ctx context.Context, retryAfter time.Durati
 	case refusal != "":
 		warning := c.subject + ": the next connection to the cloud will fail: " + refusal + "; replace the file"
 		c.refusal.Store(&warning)
-		c.result = c.subject + ": the uplink cannot connect with the new content"
+		if hasUnreportedChange := changed || c.result != ""; hasUnreportedChange {
+			c.result = c.subject + ": the uplink cannot connect with the new content"
+		}
+
 		if changed || !wasRefused {
-			s.log.Warn("the cloud refuses the uplink's credentials", "keys", c.subject, "reason", refusal)
+			s.log.Warn("the uplink cannot connect with its credentials", "keys", c.subject, "reason", refusal)
 		}
 	case err != nil && changed:
 		c.refusal.Store(nil)

@@ -89,6 +89,14 @@ func TestServesWithoutCredentials(t *testing.T) {
 	}
 	run(t, "", "produce", "a", "--url", e.url, "-m", "1").want(t, exit.OK, "1 confirmed", "")
 	status(exit.Failure, "the credentials cannot be used: "+password+": no such file or directory")
+
+	reload := run(t, "", "reload", "--admin", e.admin)
+	reload.want(t, exit.Failure, anything, password+": no such file or directory")
+	report := reload.stdout + reload.stderr
+	if strings.Contains(report, "refuse") || strings.Contains(report, "new content") {
+		t.Errorf("the reload misreports a missing file:\n%s", report)
+	}
+
 	cmdtest.WriteFile(t, password, []byte(secret))
 	run(t, "", "reload", "--admin", e.admin).want(t, exit.OK, anything, "")
 	status(exit.OK, "since start: 1 forwarded")

@@ -59,7 +59,7 @@ func ReloadCommand(env *command.Env) *cobra.Command {
 		Long: "The broker reads the file that it was started with, and mqtt.acl_file, as it does on SIGHUP. If " +
 			"either file is invalid, all errors are reported and nothing changes. Otherwise the command prints the " +
 			"changes and their effects on stored state, and says which changes require a restart.\n\n" +
-			"Exit status: 1 if the reload was applied, but the cloud refuses the uplink's credentials.",
+			"Exit status: 1 if the reload was applied, but the uplink cannot connect with its credentials.",
 		Example: "  wayside config check -c wayside.yaml --against-running   # a preview\n  wayside reload",
 		Args:    command.NoArgs,
 	}
@@ -78,7 +78,7 @@ func ReloadCommand(env *command.Env) *cobra.Command {
 
 		err := env.PrintResult(*asJSON, r, func() { printEdit(env, &r, "reloaded", "nothing changed", "changed") })
 		if err == nil && r.CredentialsRefused != "" {
-			return exit.New(exit.Failure, "credentials refused", r.From, tty.Escape(r.CredentialsRefused))
+			return exit.New(exit.Failure, "unusable credentials", r.From, tty.Escape(r.CredentialsRefused))
 		}
 
 		return err
