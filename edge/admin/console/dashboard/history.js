@@ -70,7 +70,8 @@ const peak = (values) => values.reduce((a, b) => Math.max(a, b ?? 0), 0)
 const hasUplink = (history) => history.link.some((state) => state !== null && state !== 'off')
 
 export function view({ key, data: history, draw }) {
-  const down = history.link.filter((state) => state === 'down').length * history.stepSeconds
+  const outages = periods(history).filter((p) => p.state === 'down')
+  const down = sum(outages.map((p) => p.to - p.from))
   const uplink = hasUplink(history)
 
   return [
@@ -128,7 +129,7 @@ function eventSection(history, draw) {
 }
 
 /** periods returns the runs of steps that are marked. Steps before the first record are not. */
-function periods({ link, times, stepSeconds }) {
+function periods({ link, times, stepSeconds, events }) {
   const all = []
   link.forEach((state, i) => {
     const isBeforeFirstRecord = state === null && link.slice(0, i).every((earlier) => earlier === null)
@@ -148,7 +149,26 @@ function periods({ link, times, stepSeconds }) {
     }
   })
 
-  return all
+  return all.map((period) => (period.state === 'down' ? trimOutage(period, events, stepSeconds) : period))
+}
+
+/** trimOutage moves the ends of a run of steps to the events in its first and last step, if the history has them. */
+function trimOutage(period, events, stepSeconds) {
+  const changes = events
+    .filter((e) => e.kind === 'outage' || e.kind === 'recovered')
+    .map((e) => ({ kind: e.kind, at: Date.parse(e.time) / 1000 }))
+    .filter((e) => e.at >= period.from && e.at < period.to)
+
+  const oldest = changes.at(-1)
+  const newest = changes[0]
+  const hasStart = oldest?.kind === 'outage' && oldest.at < period.from + stepSeconds
+  const hasEnd = newest?.kind === 'recovered' && newest.at >= period.to - stepSeconds
+
+  return {
+    ...period,
+    from: hasStart ? oldest.at : period.from,
+    to: hasEnd ? newest.at + 1 : period.to, // the time of an event is rounded down to a second
+  }
 }
 
 /** bandKey explains the marked periods. */
