@@ -12,8 +12,8 @@ const (
 	forecastWindow = 30 * 60_000
 	// earlyOutage is the part of an outage that has too few bursts to show how fast the backlog grows.
 	earlyOutage = 10 * 60_000
-	// restartTime is how long there is no forecast after a start with stored messages. After a crash, routes and rules
-	// process their last input again, which looks like a burst.
+	// restartTime is how long there is no forecast after a restart. All sensors then reconnect and report at once.
+	// After a crash, routes and rules also process their last input again.
 	restartTime = 2 * 60_000
 )
 

@@ -137,7 +137,7 @@ func Open(o Options) *Recorder {
 	}
 
 	r.sampleLocked(now)
-	if r.last.StoredBytes > 0 {
+	if isRestart := saved != nil || r.last.StoredBytes > 0; isRestart {
 		r.estimator.measuringUntil = now.Up + restartTime
 	}
 

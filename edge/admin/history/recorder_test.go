@@ -589,3 +589,16 @@ func TestForecastWaitsAfterARestartWithABacklog(t *testing.T) {
 	f, _ := d.Current()
 	wantAbout(t, "the time until the buffer is full", f.SecondsUntilFull, 1000)
 }
+
+func TestForecastWaitsWhileSensorsReconnectAfterARestart(t *testing.T) {
+	d := newDevice(epoch)
+	d.Close()
+	d.start()
+
+	d.sample.WrittenBytes = 60_000 // all sensors report at once
+	d.sleep(2 * time.Second)
+
+	if f, _ := d.Current(); f.OfflineSeconds != nil {
+		t.Errorf("got a forecast of %d s from one burst", *f.OfflineSeconds)
+	}
+}
