@@ -491,3 +491,40 @@ func TestRepeatedAuthFailuresAreLoggedOnce(t *testing.T) {
 		t.Errorf("%d lines", len(lines))
 	}
 }
+
+// anyPassword accepts every client.
+type anyPassword struct{}
+
+func (anyPassword) Authenticate(_ context.Context, c edge.Credentials) (edge.Identity, error) {
+	return edge.Identity{Role: "pump", Method: c.Method}, nil
+}
+
+func (anyPassword) Valid(edge.Identity) bool { return true }
+
+func TestRefusalMasksAPasswordInTheProducerName(t *testing.T) {
+	const password = "hunter2-hunter2"
+	f := serve(t, func(o *Options, _ *broker.Options) { o.Authenticator = anyPassword{} })
+	c := f.dial()
+	connect := connectCmd(proto.Int32(21))
+	connect.AuthMethodName = new("basic")
+	connect.AuthData = []byte("pump:" + password)
+	c.send(connect)
+	c.expect("CONNECTED *")
+
+	for i, answer := range []string{"PRODUCER_SUCCESS *", "ERROR *"} {
+		id := uint64(i)
+		c.send(&pulsarpb.CommandProducer{
+			Topic: new("t"), ProducerId: &id, RequestId: &id, ProducerName: new("pump-" + password),
+		})
+		c.expect(answer)
+	}
+
+	f.stop()
+	if lines := f.log.matching(password); len(lines) > 0 {
+		t.Errorf("the log has the password: %q", lines)
+	}
+
+	if len(f.log.matching("pump-[redacted]")) == 0 {
+		t.Error("the log does not name the producer")
+	}
+}
