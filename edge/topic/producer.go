@@ -355,6 +355,10 @@ func (p *Producer) onStored(e *edge.Entry, seq *dedup.Sequence) (kept bool) {
 		p.topic.env.counts.addIn(messages, size)
 	}
 
+	if !isCopy && !edge.IsDerivingProducer(p.name) {
+		p.topic.env.originalMsgIn.Add(messages)
+	}
+
 	if slices.ContainsFunc(p.topic.subs.all(), (*Subscription).buffers) {
 		p.topic.env.buffered.Add(size)
 	}

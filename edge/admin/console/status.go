@@ -138,6 +138,9 @@ type TopicTotals struct {
 	Largest       []TopicStatus `json:"largest"`      // the largest backlog first; bounded
 	Omitted       int           `json:"omitted"`      // topics with a backlog that Largest omits
 
+	// OriginalMessagesIn is MessagesIn without the messages that downlinks and rules have published.
+	OriginalMessagesIn int64 `json:"originalMessagesIn"`
+
 	// SilentKeys counts the message keys, such as sensors and MQTT topics, that are expected
 	// and have stopped reporting. Silent lists the first three by name.
 	SilentKeys int         `json:"silentKeys"`
@@ -230,6 +233,7 @@ func (s *service) topicTotals(stats broker.Stats) TopicTotals {
 		Largest:   []TopicStatus{},
 
 		MessagesIn: stats.MsgIn, BytesIn: stats.BytesIn, MessagesOut: stats.MsgOut, BytesOut: stats.BytesOut,
+		OriginalMessagesIn: stats.OriginalMsgIn,
 	}
 	var backlogged []listedTopic
 	backlogOf := func(t *listedTopic) int64 {

@@ -15,7 +15,7 @@ type Report struct {
 	StepSeconds int64 `json:"stepSeconds"`
 	End         int64 `json:"end"` // the end of the last step, which is still in progress, in Unix seconds
 
-	In          []*int64 `json:"in"`          // messages stored during the step
+	In          []*int64 `json:"in"`          // messages stored during the step, except by downlinks and rules
 	Forwarded   []*int64 `json:"forwarded"`   // messages that the cloud confirmed during the step
 	Backlog     []*int64 `json:"backlog"`     // messages not yet in the cloud and not lingering; the peak of the step
 	StoredBytes []*int64 `json:"storedBytes"` // data that counts toward the quota; the peak of the step

@@ -78,7 +78,7 @@ func (s *server) sample() history.Sample {
 	space := measureBuffer(&stats.Store)
 	problems := s.problemsWith(up)
 	sample := history.Sample{
-		In:           stats.MsgIn,
+		In:           stats.OriginalMsgIn,
 		WrittenBytes: stats.BufferedBytes,
 		StoredBytes:  space.used,
 		FreeBytes:    space.free(),

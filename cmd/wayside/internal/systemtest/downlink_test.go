@@ -11,6 +11,8 @@ import (
 
 	"wayside/cmd/wayside/internal/cmdtest"
 	"wayside/cmd/wayside/internal/exit"
+	"wayside/edge/admin/console"
+	"wayside/edge/admin/history"
 	"wayside/uplink/api"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
@@ -159,4 +161,33 @@ func TestRenamedDownlinkSubscriptionSkipsNoCommand(t *testing.T) {
 
 	e.stop()
 	cloud.stop()
+}
+
+func TestCommandsAreNotCountedAsInputFromSensors(t *testing.T) {
+	t.Parallel()
+	cloud := serve(t, t.TempDir())
+	rawPublisher(t, cloud)(&pulsarpb.MessageMetadata{}, []byte("on"))
+
+	b := serve(t, t.TempDir(), downlinkFrom(cloud)...)
+	run(t, "1\n2\n", "produce", "readings", "--url", b.url).want(t, exit.OK, "2 confirmed", "")
+
+	var status console.Status
+	b.waitFor("the readings and the command", func() bool {
+		b.getJSON(console.StatusPath, &status)
+		return status.Topics.MessagesIn == 3 && status.Topics.OriginalMessagesIn == 2
+	})
+
+	var report history.Report
+	b.getJSON(history.Path, &report)
+
+	var in int64
+	for _, n := range report.In {
+		if n != nil {
+			in += *n
+		}
+	}
+
+	if in != 2 {
+		t.Errorf("the history has %d messages, want the 2 readings", in)
+	}
 }

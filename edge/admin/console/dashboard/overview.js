@@ -161,7 +161,7 @@ function sensors(status, ownSummaries) {
       value: rate(recent.in),
       unit: 'messages/s in',
     },
-    lead(`${count(topics.messagesIn, 'message')} since the start`),
+    lead(`${count(topics.originalMessagesIn, 'message')} since the start`),
     // Sensors that publish over HTTP need not stay connected, so zero clients is not a finding.
     note([
       clients?.total > 0 && `${count(clients.total, 'client')} connected · `,
