@@ -111,7 +111,6 @@ func (s *session) completeHandshake() {
 // authState is the authentication state of a session.
 type authState struct {
 	role, method string      // fixed after CONNECT
-	password     string      // that of CONNECT, or ""; see conceal
 	canRefresh   bool        // the client supports AUTH_CHALLENGE
 	challenged   atomic.Bool // an AUTH_CHALLENGE is unanswered
 }
@@ -138,9 +137,6 @@ func (s *session) authenticateConnect(m *pulsarpb.CommandConnect) error {
 	s.auth.role = identity.Role
 	s.auth.method = identity.Method
 	s.auth.canRefresh = m.GetFeatureFlags().GetSupportsAuthRefresh()
-	if method == "basic" {
-		_, s.auth.password, _ = strings.Cut(string(m.GetAuthData()), ":")
-	}
 
 	return nil
 }

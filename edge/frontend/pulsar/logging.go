@@ -3,7 +3,6 @@ package pulsar
 import (
 	"context"
 	"log/slog"
-	"strings"
 
 	"wayside/edge"
 	"wayside/edge/frontend/clients"
@@ -29,15 +28,6 @@ func (p *producer) operation(name string) operation {
 	return operation{name: name, topic: p.topic.String(), key: "producer", value: p.name}
 }
 
-// conceal masks tokens and the client's password in the producer name of op, wherever text has that name.
-func (s *session) conceal(op operation, text string) string {
-	if op.key != "producer" {
-		return text
-	}
-
-	return strings.ReplaceAll(text, op.value, clients.Conceal(op.value, s.auth.password))
-}
-
 // logAttrs returns the client's identity and the objects of op as slog arguments.
 func (s *session) logAttrs(op operation) []any {
 	args := []any{"peer", s.address}
@@ -45,7 +35,7 @@ func (s *session) logAttrs(op operation) []any {
 		{"client", s.client},
 		{"role", s.auth.role},
 		{"topic", op.topic},
-		{op.key, s.conceal(op, op.value)},
+		{op.key, op.value},
 	} {
 		if pair[1] != "" {
 			args = append(args, pair[0], truncate(pair[1]))
@@ -66,7 +56,7 @@ func (s *session) debug(message string, op operation, args ...any) {
 // normal step of the protocol is only logged, at DEBUG.
 func (s *session) logRefusal(op operation, code pulsarpb.ServerError, err error) {
 	message := op.name + " refused"
-	cause := truncate(s.conceal(op, err.Error()))
+	cause := truncate(err.Error())
 	clientRetries := edge.IsAny(err, edge.ErrUnloaded, edge.ErrClosing, edge.ErrClosed,
 		edge.ErrConsumerNotFound, context.Canceled)
 	if clientRetries || (op.probe && edge.IsAny(err, edge.ErrTopicNotFound, edge.ErrSchemaNotFound)) {
@@ -74,7 +64,7 @@ func (s *session) logRefusal(op operation, code pulsarpb.ServerError, err error)
 		return
 	}
 
-	s.refuse(clients.ReasonFor(err), op.topic, message+": "+s.conceal(op, s.explain(op, err)))
+	s.refuse(clients.ReasonFor(err), op.topic, message+": "+s.explain(op, err))
 	object := s.auth.role + "\x00" + op.topic + "\x00" + code.String()
 	if op.key != "producer" { // many clients choose a new producer name for each attempt
 		object += op.value
