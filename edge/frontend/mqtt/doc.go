@@ -55,8 +55,8 @@
 //
 // A message on its way into that log is a copy. The queues are congested while too many copies are not
 // durable yet, and routing then waits. They are stalled while the store refuses copies. Stored messages
-// then wait in their logs, and QoS 0 messages overtake them. A queued QoS 0 delivery that is overtaken is dropped.
-// A connected client that keeps up gets a QoS 0 or 1 delivery before its copy is durable; early.go has the rules.
+// then wait in their logs, and QoS 0 messages overtake them. A connected client that keeps up gets a QoS 0 or 1
+// delivery before its copy is durable; early.go has the rules.
 //
 // To read the code of the queues, follow a message:
 //

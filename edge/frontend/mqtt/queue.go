@@ -34,7 +34,6 @@ type queue struct {
 	replay, ready []*slot
 	readyBytes    int64
 	uncertainEnd  int64 // messages below this sequence number may have been sent before a crash
-	overtakenEnd  int64 // a QoS 0 delivery has bypassed the messages below this sequence number
 	generation    int   // changes when a read in progress becomes obsolete
 	scheduled     bool  // the loader has the queue in its list
 

@@ -48,7 +48,7 @@ func (qs *queueSet) init(s *Server) {
 
 // createLocked returns a queue for a session or a group.
 func (qs *queueSet) createLocked(id uint64, sess *session, g *group) *queue {
-	q := &queue{srv: qs.srv, id: id, session: sess, group: g, uncertainEnd: firstSeq, overtakenEnd: firstSeq}
+	q := &queue{srv: qs.srv, id: id, session: sess, group: g, uncertainEnd: firstSeq}
 	qs.all[id] = q
 	q.active = q.hasConsumer()
 	return q

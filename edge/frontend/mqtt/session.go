@@ -182,10 +182,6 @@ func (sess *session) deliverLocked(d delivery, spilled *overflow) {
 	mayUseOutbox := bypass || d.msg.unstored || !sess.queue.hasUnsent()
 	switch {
 	case mayUseOutbox && s.buffers.fits(sess.outboxBytes, d.msg):
-		if bypass && sess.queue.hasUnsent() {
-			sess.queue.overtakenEnd = s.queues.copies.nextSeq
-		}
-
 		sess.outboxBytes += s.buffers.retain(d.msg)
 		sess.outbox = append(sess.outbox, d)
 		sess.conn.out.wakeLocked()

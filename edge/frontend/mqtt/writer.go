@@ -297,14 +297,6 @@ func (w *connWriter) addDirectLocked(batch *writeBatch, limit int, d delivery) {
 // addSlotLocked adds the PUBLISH or PUBREL of a queued delivery.
 func (w *connWriter) addSlotLocked(batch *writeBatch, limit int, sl *slot) {
 	q := sl.queue
-
-	// A QoS 0 message may be lost, but must not follow a newer one (MQTT-4.6.0-5).
-	if sl.qos == 0 && sl.seq < q.overtakenEnd {
-		q.abandonLocked(sl)
-		q.countDropLocked(dropQueueFull, 1)
-		return
-	}
-
 	own := q.session != nil
 	isNeverResent := sl.qos == 0 || (own && !w.session.persistent)
 	if sl.needsPublish() && isNeverResent {
