@@ -112,7 +112,7 @@ function headline(status, up) {
   }
 
   if (status.recent.in === 0) {
-    return 'No messages are arriving right now'
+    return 'No sensor is publishing right now'
   }
 
   return status.recent.forwarded > 0 ? 'Data is flowing to the cloud' : 'Data is arriving'
