@@ -356,6 +356,18 @@ func (c *committer) update(apply func(cb *commitBatch) error) error {
 	return c.newBatch(nil, nil).attempt(apply)
 }
 
+// updateGrowing is like update, but grows the main file and calls apply again if the transaction does not fit.
+// It is for transactions whose size is hard to estimate, such as those that write cursors.
+func (c *committer) updateGrowing(apply func(cb *commitBatch) error) error {
+	cb := c.newBatch(nil, nil)
+
+	for {
+		if err := cb.attempt(apply); !cb.growAndRetry(err) {
+			return err
+		}
+	}
+}
+
 // write is like update for changes that bypass the state in memory. It always commits.
 func (c *committer) write(apply func(tx *bbolt.Tx) error) error {
 	return c.update(func(cb *commitBatch) error {

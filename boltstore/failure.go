@@ -135,12 +135,12 @@ func (c *committer) forgetTopic(t *index.Topic) {
 	}
 }
 
-// updateTopics is like update for a transaction on several topics. It calls apply for each one that is neither deleted
-// nor quarantined, and then finish, unless that is nil. If a topic is corrupt, it is quarantined and the transaction is
-// retried.
+// updateTopics is like updateGrowing for a transaction on several topics. It calls apply for each one that is neither
+// deleted nor quarantined, and then finish, unless that is nil. If a topic is corrupt, it is quarantined and the
+// transaction is retried.
 func (c *committer) updateTopics(topics []*index.Topic, apply topicUpdate, finish func(cb *commitBatch) error) error {
 	var at *index.Topic
-	err := c.update(func(cb *commitBatch) error {
+	err := c.updateGrowing(func(cb *commitBatch) error {
 		for _, at = range topics {
 			if c.store.table.Topics[at.Name] != at || at.QuarantineErr != nil {
 				continue

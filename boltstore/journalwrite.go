@@ -185,7 +185,7 @@ func (cb *commitBatch) writeLargeCursors() error {
 	}
 
 	cb.store.allocator.tryReserve(int64(len(large)) * largeCursorBytes)
-	err := cb.store.committer.update(func(txBatch *commitBatch) error {
+	err := cb.store.committer.updateGrowing(func(txBatch *commitBatch) error {
 		for _, c := range large {
 			if _, err := txBatch.loadDelta(c.log.Topic); err != nil {
 				return err

@@ -296,3 +296,37 @@ func TestBucketInPlaceOfACursorIsReplaced(t *testing.T) {
 		must(t, await(l.Close))
 	}
 }
+
+// The store reserves space by the number of cursors or topics, which says little about their size.
+func TestMainFileGrowsForCursorsThatExceedTheEstimate(t *testing.T) {
+	for name, size := range map[string]int{"large": 1 << 20, "journaled": format.MaxInlineCursor / 2} {
+		t.Run(name, func(t *testing.T) {
+			o := testOptions(t)
+			o.FileLimit = 16 << 20 // the file grows in small steps
+			s := mustOpen(t, o)
+			l := mustOpenLog(t, s, "a")
+			state := edge.CursorState{
+				MarkDelete: mustAppend(t, l, "first")[0].Position,
+				Properties: map[string]string{"p": strings.Repeat("v", size)},
+			}
+
+			// The committer is held meanwhile, so that the saves share a batch.
+			count := (3 << 20) / size
+			results := make(chan error, count)
+			must(t, onCommitter(s, func() error {
+				for _, name := range numbered(0, count) {
+					l.SaveCursor(name, func() edge.CursorState { return state }, func(err error) { results <- err })
+				}
+
+				return nil
+			}))
+
+			for range count {
+				must(t, <-results)
+			}
+
+			must(t, onCommitter(s, s.checkpointer.checkpointStep))
+			mustAppend(t, l, "second")
+		})
+	}
+}
