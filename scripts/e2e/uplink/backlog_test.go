@@ -56,16 +56,41 @@ func TestOutageBacklog(t *testing.T) {
 	}
 
 	runPhase(t, b, "remaining backlog", func() {
-		for left := 1.0; left > 0; left = b.MetricSum("pulsar_replication_backlog") {
-			sent := b.MetricSum("wayside_uplink_sent_total")
-			time.Sleep(time.Second)
+		const resets = 3
+		for round := 0; b.UplinkStatus().Backlog > 0; round++ {
+			if round < resets { // this loses receipts, as a cloud does that is too busy to send them in time
+				link.ResetAll()
+			}
+
+			before := b.UplinkStatus().Sent
 			harness.Eventually(t, "progress", func() bool {
-				return b.MetricSum("wayside_uplink_sent_total") > min(sent, float64(each*backlogRoutes-1))
+				status := b.UplinkStatus()
+				return status.Sent > before || status.Backlog == 0
 			})
+			time.Sleep(time.Second)
 		}
 	})
-	if sent := b.MetricSum("wayside_uplink_sent_total"); sent != float64(each*backlogRoutes) {
-		t.Errorf("the cloud confirmed %v messages, want %d", sent, each*backlogRoutes)
+	checkDrained(t, b, each)
+}
+
+// checkDrained compares the counts of the gateway and of the cloud with the number of messages on each route.
+func checkDrained(t *testing.T, b *harness.Broker, each int) {
+	// A message whose receipt was lost counts as a duplicate, once the cloud has shown that it has the message.
+	status := b.UplinkStatus()
+	t.Logf("%d messages with a receipt, and %d found in the cloud without one", status.Sent, status.Duplicates)
+	if confirmed := status.Sent + status.Duplicates; confirmed != int64(each*backlogRoutes) {
+		t.Errorf("the cloud confirmed %d messages, want %d", confirmed, each*backlogRoutes)
+	}
+
+	for _, topic := range status.Topics {
+		var stats struct{ MsgInCounter int } // it can include the probes that deduplication has discarded
+		path := "/admin/v2/" + strings.Replace(topic.Target, "://", "/", 1) + "/stats"
+		harness.FindPulsar(t).GetJSON(t, path, &stats)
+
+		t.Logf("%s has received %d messages", topic.Target, stats.MsgInCounter)
+		if stats.MsgInCounter < each {
+			t.Errorf("want at least %d", each)
+		}
 	}
 }
 
