@@ -45,6 +45,14 @@ func TestOutageBacklog(t *testing.T) {
 	each := int(gigabytes * 1e9 / backlogBytes / backlogRoutes)
 	runPhase(t, b, "filling", func() { fillRoutes(t, b, each) })
 	runPhase(t, b, "reconnecting", func() { restoreLink(t, b, link) })
+	runPhase(t, b, "losing receipts", func() {
+		for range 5 {
+			link.ResetAll()
+			time.Sleep(time.Second)
+			awaitProgress(t, b)
+		}
+	})
+
 	sensor := harness.NewProducer(t, b.Client(), pulsar.ProducerOptions{Topic: "local", DisableBatching: true})
 	control := harness.NewProducer(t, harness.StartBroker(t, t.TempDir()).Client(),
 		pulsar.ProducerOptions{Topic: "local", DisableBatching: true})
@@ -56,21 +64,21 @@ func TestOutageBacklog(t *testing.T) {
 	}
 
 	runPhase(t, b, "remaining backlog", func() {
-		const resets = 3
-		for round := 0; b.UplinkStatus().Backlog > 0; round++ {
-			if round < resets { // this loses receipts, as a cloud does that is too busy to send them in time
-				link.ResetAll()
-			}
-
-			before := b.UplinkStatus().Sent
-			harness.Eventually(t, "progress", func() bool {
-				status := b.UplinkStatus()
-				return status.Sent > before || status.Backlog == 0
-			})
+		for b.UplinkStatus().Backlog > 0 {
+			awaitProgress(t, b)
 			time.Sleep(time.Second)
 		}
 	})
 	checkDrained(t, b, each)
+}
+
+// awaitProgress waits for another receipt, or for the end of the backlog.
+func awaitProgress(t *testing.T, b *harness.Broker) {
+	before := b.UplinkStatus().Sent
+	harness.Eventually(t, "progress", func() bool {
+		status := b.UplinkStatus()
+		return status.Sent > before || status.Backlog == 0
+	})
 }
 
 // checkDrained compares the counts of the gateway and of the cloud with the number of messages on each route.
