@@ -194,11 +194,16 @@ func (c *committer) commitOps(ops []operation, saves []dirtyCursor) (topics int)
 		saves = nil
 	}
 
+	caughtUp := c.store.queue.isEmpty()
 	cb := c.newBatch(ops, saves)
 	cb.run()
+	clear(ops) // the queue shares the array and would retain the operations
 
-	clear(ops)        // the queue shares the array and would retain the operations
-	runtime.Gosched() // let connections send their receipts first
+	// Let connections send their receipts first. A committer that is behind does not yield: on a busy CPU, each of
+	// the waiting batches would wait for all runnable goroutines.
+	if caughtUp {
+		runtime.Gosched()
+	}
 
 	return len(cb.deltas)
 }

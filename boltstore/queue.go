@@ -190,6 +190,14 @@ func (q *queue) readyLocked() bool {
 	return q.bytes >= q.wakeBytes || !onlyAppends || q.closed
 }
 
+// isEmpty reports whether no operation is queued, apart from deferred trims.
+func (q *queue) isEmpty() bool {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+
+	return len(q.ops) == 0
+}
+
 // queuedAppends returns the number of appends in the queue, except lazy ones.
 func (q *queue) queuedAppends() int {
 	q.mu.Lock()
