@@ -88,23 +88,32 @@ func HasLeftover(ctx context.Context, routes *route.Table, t *topic.Topic, targe
 }
 
 // BindAll applies the current routes to the cursors of all topics, but creates none. It blocks while
-// it loads the topics whose cursors change. A failure is left to the next call of Bindings.
+// it loads the topics whose cursors change, and Bind waits for it. A failure is left to the next call of Bindings.
 func (s *Set) BindAll(ctx context.Context) {
-	const concurrency = 64 // these topics share their commits
-	for names := range slices.Chunk(Topics(s.Broker), concurrency) {
-		var wg sync.WaitGroup
-		s.changeMu.Lock()
-		for _, name := range names {
-			wg.Go(func() {
+	names := Topics(s.Broker)
+	pending := make(chan edge.TopicName, len(names))
+	for _, name := range names {
+		pending <- name
+	}
+
+	close(pending)
+
+	s.changeMu.Lock()
+	defer s.changeMu.Unlock()
+
+	const workers = 64 // their topics share commits
+	var wg sync.WaitGroup
+	for range min(workers, len(names)) {
+		wg.Go(func() {
+			for name := range pending {
 				if _, err := s.bindLocked(ctx, name, false); err != nil && ctx.Err() == nil {
 					s.Logger.Error("failed to apply the routes to a topic", "topic", name.String(), "err", err)
 				}
-			})
-		}
-
-		wg.Wait()
-		s.changeMu.Unlock()
+			}
+		})
 	}
+
+	wg.Wait()
 }
 
 // Bindings is like Bind, but returns the last result if that was for the current routes.
