@@ -909,6 +909,7 @@ func TestModelKeepsTheGuaranteeInRareCases(t *testing.T) {
 		"second move of the cursor further back":            548637981,
 		"drop after a lost tail":                            339680824,
 		"skip, dead letter in a batch, rewind into the gap": 701593391,
+		"restore, skip, crash, cloud forgets the names":     66207244,
 	} {
 		if err := simulate(seed, faultsOf(seed), intact); err != nil {
 			t.Errorf("%s: %v", name, err)

@@ -210,6 +210,12 @@ func (t *Tracker) Resumed(run uint64, highest int64) {
 	t.resumed = true
 	t.resumedRun = run
 	t.storedBelow = max(t.storedBelow, uint64(highest+1))
+
+	// A crash must not undo the skipping of these messages. If another copy of the store has sent them, they can
+	// precede LastEntry. A read-back would then miss them, and conclude that no later message was sent either.
+	if highest >= 0 {
+		t.Unsynced = true
+	}
 }
 
 // MayBeForgotten reports whether there is a reason to doubt a cloud that does not know a name. Otherwise an
