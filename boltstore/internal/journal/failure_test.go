@@ -295,3 +295,17 @@ func TestStartsWithoutASegment(t *testing.T) {
 	fx.mustAppend(testPayload(1, 10))
 	fx.reopen()
 }
+
+// A crash can leave an unused segment that was made for a large record. Small records do not use that file. If it
+// counted as room, appends would take the space that the store reserves for acknowledgements on a full disk.
+func TestOversizedSpareFileIsNotAvailable(t *testing.T) {
+	const segmentBytes = 64 << 10
+	for size, want := range map[int64]int64{segmentBytes: segmentBytes, 3 * segmentBytes: 0} {
+		p := &preallocator{opts: Options{SegmentBytes: segmentBytes}, recycled: []spareFile{{size: size}}}
+		available := p.readyBytes()
+		taken, _ := p.takeRecycled(segmentBytes)
+		if available != want || taken.size != want {
+			t.Errorf("file of %d bytes: %d are available and %d usable, want %d", size, available, taken.size, want)
+		}
+	}
+}

@@ -223,13 +223,18 @@ func (p *preallocator) blankFile(size, minSize int64) (f spareFile, err error) {
 	return f, err
 }
 
-// takeRecycled removes and returns a recycled file of at least size bytes that is not much larger.
+// suits reports whether a recycled file has at least size bytes and is not much larger.
+func (p *preallocator) suits(f spareFile, size int64) bool {
+	return f.size >= size && f.size <= 2*max(size, p.opts.SegmentBytes)
+}
+
+// takeRecycled removes and returns a recycled file that suits size.
 func (p *preallocator) takeRecycled(size int64) (spareFile, bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 
 	for i, f := range p.recycled {
-		if f.size >= size && f.size <= 2*max(size, p.opts.SegmentBytes) {
+		if p.suits(f, size) {
 			p.recycled = append(p.recycled[:i], p.recycled[i+1:]...)
 			return f, true
 		}
@@ -294,7 +299,7 @@ func (p *preallocator) readyBytes() int64 {
 	}
 
 	for _, f := range p.recycled {
-		if f.size >= p.opts.SegmentBytes {
+		if p.suits(f, p.opts.SegmentBytes) {
 			return f.size
 		}
 	}
