@@ -6,10 +6,33 @@ import (
 	"testing"
 
 	"wayside/edge"
+	"wayside/edge/async"
 	"wayside/edge/broker"
 	"wayside/edge/broker/brokertest"
 	"wayside/edge/topic"
 )
+
+const (
+	ruleSubscription  = edge.RuleSubscriptionPrefix + "alarm"
+	routeSubscription = "route"
+)
+
+// withRuleAndRoute describes ruleSubscription and routeSubscription as their owners would.
+func withRuleAndRoute(o *broker.Options) {
+	all := map[string]edge.SystemSubscription{
+		ruleSubscription:  {Protected: true, TrackGaps: true, Active: true, Owner: "rule alarm"},
+		routeSubscription: {Protected: true, TrackGaps: true, Active: true},
+	}
+	o.SystemSubscription = func(_ edge.TopicName, name string) edge.SystemSubscription { return all[name] }
+}
+
+func subscribeAsBroker(k *brokertest.Kit, to *topic.Topic, name string) *topic.Consumer {
+	options := brokertest.Subscription(name, edge.Exclusive)
+	options.System = true
+	c, _ := k.Subscribe(to, options)
+
+	return c
+}
 
 func TestAbandonedTopicsDoNotTakeTheReserveOfALiveOne(t *testing.T) {
 	const quota = 1 << 20
@@ -33,15 +56,34 @@ func TestAbandonedTopicsDoNotTakeTheReserveOfALiveOne(t *testing.T) {
 	upToDate := func(k *brokertest.Kit, to *topic.Topic) { consumed(k, to) }
 	departed := func(k *brokertest.Kit, to *topic.Topic) { consumed(k, to).Close() }
 
+	// Rules and routes acknowledge by saving their state.
+	saved := func(name string) func(*brokertest.Kit, *topic.Topic) {
+		return func(k *brokertest.Kit, to *topic.Topic) {
+			c := subscribeAsBroker(k, to, name)
+			p, _ := k.Producer(to, edge.ProducerOptions{})
+			k.Publish(p, picture)
+
+			end := to.Ledgers().End()
+			k.Must(async.Wait(k.Context(), func(done func(error)) { c.SaveAttachment(nil, 1, &end, done) }))
+		}
+	}
+	newRule := func(k *brokertest.Kit, to *topic.Topic) { subscribeAsBroker(k, to, ruleSubscription) }
+
 	for name, c := range map[string]struct {
 		abandoned, live func(*brokertest.Kit, *topic.Topic)
 	}{
 		"absent consumers beside a new one":       {absent, silent},
 		"stuck consumers beside a working one":    {silent, upToDate},
 		"departed consumers beside a working one": {departed, upToDate},
+		"idle routes beside a working consumer":   {saved(routeSubscription), upToDate},
+		"stuck consumers beside a working rule":   {silent, saved(ruleSubscription)},
+		"stuck consumers beside a new rule":       {silent, newRule},
 	} {
 		t.Run(name, func(t *testing.T) {
-			k := brokertest.New(t, func(o *broker.Options) { o.MaxMessageSize = 2 * len(picture) })
+			k := brokertest.New(t, func(o *broker.Options) {
+				withRuleAndRoute(o)
+				o.MaxMessageSize = 2 * len(picture)
+			})
 			open := func(name string, subscribe func(*brokertest.Kit, *topic.Topic)) *topic.Producer {
 				subscribe(k, k.Topic(name))
 				p, _ := k.Producer(k.Topic(name), edge.ProducerOptions{})

@@ -5,7 +5,7 @@ package space
 type Rank int
 
 const (
-	// Unconsumed means that the subscription has no consumer, or is the uplink's and does not advance.
+	// Unconsumed means that the subscription has no consumer, or is the uplink's.
 	Unconsumed Rank = iota
 	// Connected means that a consumer has not acknowledged anything lately. It may be stuck, or it may be new and need
 	// a message before it can acknowledge one.

@@ -163,6 +163,11 @@ func (c *Consumer) SaveAttachment(attachment []byte, next uint64, upTo *edge.Pos
 
 	bounds := s.boundsLocked()
 	acked := upTo != nil && s.cursor.AckCumulative(bounds.Ledgers, *upTo, nil)
+	if acked {
+		s.noteTime(&s.lastAck)
+		s.ackedAt = time.Now()
+	}
+
 	s.cursorChangedLocked(done)
 	wake := s.afterAckLocked(&bounds, acked)
 	s.mu.Unlock()

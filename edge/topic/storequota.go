@@ -22,6 +22,10 @@ const (
 // rank returns the evidence that the subscription is being consumed. end is the end of the log. An acknowledgement
 // before since is no evidence.
 func (s *Subscription) rank(end edge.Position, since time.Time) space.Rank {
+	if s.isForUplink() { // however well it has kept up, its next message may stay for a whole outage
+		return space.Unconsumed
+	}
+
 	system := s.topic.systemSubscription(s.name)
 	index := s.topic.index.Load()
 
@@ -33,14 +37,16 @@ func (s *Subscription) rank(end edge.Position, since time.Time) space.Rank {
 	connected := consumers > 0 || index.isWatched() || index.isTailing() // Kafka's consumers read through the index
 	// the broker's own consumers return for the next message
 	present := connected || system.Protected
-	upToDate := present && !ackedAt.IsZero() && !s.markDelete.Load().Less(end)
+	// after a start or an edit, a rule or a copier may have had nothing to acknowledge yet
+	knownToAck := !ackedAt.IsZero() || s.isActiveReader()
+	upToDate := present && knownToAck && !s.markDelete.Load().Less(end)
 	ackedLately := ackedAt.After(since) && time.Since(ackedAt) < ackTimeout
 	routing := system.Owner != "" && !system.TrackGaps && consumers > 0 // it acknowledges only at its checkpoints
 
 	switch {
 	case upToDate || ackedLately || routing:
 		return space.Acknowledging
-	case connected && !s.isForUplink(): // the uplink is connected during an outage too
+	case connected:
 		return space.Connected
 	default:
 		return space.Unconsumed
