@@ -55,10 +55,12 @@ func (s *site) requestProblems() problems {
 }
 
 // eventually polls cond, and reports whether it became true within the timeout. If the test has already failed, it
-// waits for at most patience.
+// gives up sooner.
 func (s *site) eventually(timeout time.Duration, cond func() bool) bool {
+	const afterFailure = 20 * time.Second // commands wait 15 seconds after a start, and must not be reported as lost
+
 	for began := time.Now(); !cond(); pause(s.t.Context(), 200*time.Millisecond) {
-		if waited := time.Since(began); waited > timeout || (s.t.Failed() && waited > patience) {
+		if waited := time.Since(began); waited > timeout || (s.t.Failed() && waited > afterFailure) {
 			return false
 		}
 	}
