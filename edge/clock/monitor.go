@@ -62,6 +62,8 @@ type Monitor struct {
 	store edge.KV
 	saved int64 // the last known time as Load found it, in Unix ms; 0 if there was none
 
+	saveMu sync.Mutex // keeps the writes in the order of their states; it is locked before mu
+
 	mu          sync.Mutex
 	boots       []bootRecord  // earlier boots, oldest first
 	lastKnown   int64         // latest trusted time, in Unix ms
@@ -146,7 +148,7 @@ func (m *Monitor) Check() {
 	m.evaluateLocked(wall, up, synchronized)
 	m.mu.Unlock()
 	if due {
-		m.save()
+		m.save(m.onSaved)
 	}
 
 	if stepped && m.cfg.OnStep != nil {
@@ -182,12 +184,15 @@ func (m *Monitor) advanceLocked(wall int64, up time.Duration, synchronized bool)
 	return true
 }
 
-// save writes the last known time and the boot records to the store.
-func (m *Monitor) save() {
+// save writes the last known time and the boot records to the store. done runs after the commit.
+func (m *Monitor) save(done func(error)) {
+	m.saveMu.Lock()
+	defer m.saveMu.Unlock()
+
 	m.mu.Lock()
 	value := m.encodeLocked()
 	m.mu.Unlock()
-	m.store.PutValue(keyState, value, m.onSaved)
+	m.store.PutValue(keyState, value, done)
 }
 
 // onSaved runs on the store's goroutine. A failed save is retried at the next interval.
@@ -297,6 +302,8 @@ func (m *Monitor) ReceivedAt(meta *edge.EntryMetadata) int64 {
 
 // Trust declares the wall clock correct. An operator needs it when a clock that was ahead was
 // corrected while the broker was stopped. A clock before Config.EarliestTime remains untrusted.
+//
+// It blocks until the time is stored. If that fails, it logs a warning, and the running broker still trusts the clock.
 func (m *Monitor) Trust() Status {
 	m.Check() // consume a recent step, so that it does not revoke the trust later
 	m.mu.Lock()
@@ -308,7 +315,18 @@ func (m *Monitor) Trust() Status {
 		m.cfg.OnStep()
 	}
 
-	return m.Status()
+	status := m.Status()
+	if !status.Trusted {
+		return status
+	}
+
+	saved := make(chan error, 1)
+	m.save(func(err error) { saved <- err })
+	if err := <-saved; err != nil {
+		m.cfg.Logger.Warn("failed to save the trusted time; run wayside clock trust again after a restart", "err", err)
+	}
+
+	return status
 }
 
 // Status returns the state of the wall clock as of the last Check.
