@@ -245,6 +245,43 @@ func TestCreationsAmongAppendsShareCommits(t *testing.T) {
 	})
 }
 
+// With authentication, each new subscription writes its creator and then its cursor.
+func TestUnawaitedValuesAmongCursorsShareCommits(t *testing.T) {
+	onSlowDisk(t, func(t *testing.T, s *Store, l edge.Log) {
+		const n = 100
+		release := make(chan struct{})
+		s.Pulse(func(error) { <-release })
+		synctest.Wait()
+
+		for _, name := range numbered(0, n) {
+			s.PutValue("creator", []byte(name), nil)
+			l.SaveCursor(name, func() edge.CursorState { return edge.CursorState{} }, func(error) {})
+		}
+
+		before := s.Stats().Commits
+		close(release)
+		must(t, await(func(done func(error)) { s.PutValue("end", []byte("x"), done) }))
+
+		if commits := s.Stats().Commits - before; commits > 8 {
+			t.Errorf("got %d commits, want at most 8", commits)
+		}
+
+		cursors, err := l.Cursors()
+		must(t, err)
+
+		for _, name := range numbered(0, n) {
+			if _, saved := cursors[name]; !saved {
+				t.Errorf("cursor %s is not saved", name)
+			}
+		}
+
+		last := numbered(0, n)[n-1]
+		if value, err := edge.GetValue(s, "creator"); err != nil || string(value) != last {
+			t.Errorf("got the value %q, %v, want %q", value, err, last)
+		}
+	})
+}
+
 // A cursor that is deleted, saved again and closed keeps the save, also behind a creation.
 func TestOvertakingACreationKeepsCursorOrder(t *testing.T) {
 	onSlowDisk(t, func(t *testing.T, s *Store, l edge.Log) {

@@ -289,9 +289,9 @@ func (q *queue) takePiggybacked(ops []operation) (saves []dirtyCursor) {
 // selectBatch moves the operations of the next batch to the front of the queue and returns their
 // number.
 //
-// A batch has only journaled operations or none. A journaled batch overtakes calls of OpenLog, so
-// that many of them among appends cost few commits. That is safe because OpenLog blocks: a later
-// operation cannot depend on it. Overtaking ends at a cursor deletion, whose queue index is in use.
+// A batch has only journaled operations or none. A journaled batch overtakes some of the others, so that many new
+// topics or subscriptions among appends cost few commits; see mayBeOvertaken. Overtaking ends at a cursor deletion,
+// whose queue index is in use.
 func (q *queue) selectBatch(maxBytes int) (n int) {
 	var overtaken []operation
 	var last *topicLog
@@ -300,7 +300,7 @@ func (q *queue) selectBatch(maxBytes int) (n int) {
 	clear(q.seen)
 
 	for i, op := range q.ops {
-		if _, opens := op.(*openOp); journaled && opens {
+		if journaled && mayBeOvertaken(op) {
 			overtaken = append(overtaken, op)
 			continue
 		}
@@ -335,6 +335,18 @@ func (q *queue) selectBatch(maxBytes int) (n int) {
 	copy(q.ops[n:], overtaken)
 
 	return n
+}
+
+// mayBeOvertaken reports whether no later change of a log can depend on op.
+func mayBeOvertaken(op operation) bool {
+	switch op := op.(type) {
+	case *openOp: // OpenLog blocks
+		return true
+	case *catalogOp: // see edge.KV
+		return op.done == nil
+	}
+
+	return false
 }
 
 // isDeferrable reports whether op is a trim that cannot reach the entries of later appends.

@@ -45,6 +45,7 @@ type KV interface {
 	// ScanValues visits keys with the prefix in order until visit returns false.
 	ScanValues(prefix string, visit func(key string, value []byte) bool) error
 	// PutValue sets a value, or deletes it if value is nil. done runs as described for Log.
+	// If done is nil, later changes of logs may be committed first.
 	PutValue(key string, value []byte, done func(error))
 }
 

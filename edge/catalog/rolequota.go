@@ -98,7 +98,7 @@ func LoadRoleQuota(auth *Authorizer, limits RoleLimits, exists func(edge.TopicNa
 
 // save does not wait for the write. A lost write makes a count wrong by one.
 func (q *RoleQuota) save(key string, value []byte) {
-	q.auth.catalog.store.PutValue(key, value, func(error) {})
+	q.auth.catalog.store.PutValue(key, value, nil)
 }
 
 // CheckTopics returns an error if the role in ctx may not create that many more topics.

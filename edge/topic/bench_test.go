@@ -360,7 +360,11 @@ func (nullStore) Cursors(edge.TopicName) (map[string]edge.CursorState, error) { 
 
 func (nullStore) Retain(func(edge.TopicName) bool) {}
 
-func (nullStore) PutValue(_ string, _ []byte, done func(error)) { done(nil) }
+func (nullStore) PutValue(_ string, _ []byte, done func(error)) {
+	if done != nil {
+		done(nil)
+	}
+}
 
 func (nullStore) Stats() edge.StoreStats { return edge.StoreStats{} }
 
