@@ -81,8 +81,7 @@ func (t *Topic) loadCompacted() {
 	if s == nil {
 		s = newSubscription(t, edge.CompactionSubscription, true,
 			cursor.New(edge.CursorState{MarkDelete: state.Horizon}, t.log.Ledgers()), nil)
-		t.subs.byName[s.name] = s
-		t.subs.updateSnapshotLocked()
+		t.subs.addLocked(s)
 	}
 
 	s.mu.Lock()

@@ -125,7 +125,7 @@ func (s *Subscription) publishMarkDeleteLocked() {
 func (s *Subscription) cursorChangedLocked(done func(error)) {
 	s.publishMarkDeleteLocked()
 	s.chargeLocked()
-	if onlyReader := len(s.topic.subs.all()) == 1 && !s.topic.index.Load().isTailing(); onlyReader {
+	if onlyReader := s.topic.subs.count() == 1 && !s.topic.index.Load().isTailing(); onlyReader {
 		s.topic.env.cache.RemoveConsumed(s.topic, s.cursor.MarkDelete())
 	}
 

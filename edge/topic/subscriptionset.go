@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -23,17 +24,57 @@ import (
 type SubscriptionSet struct {
 	topic    *Topic
 	incoming atomic.Int64 // see AddIncoming
-	// snapshot is an immutable copy of the values of byName, for readers that do not hold Topic.mu.
-	snapshot atomic.Pointer[[]*Subscription]
+
+	// snapshot is an immutable copy of the values of byName, for readers that do not hold Topic.mu. A change of byName
+	// sets it to nil, and the next reader rebuilds it, so that many changes in a row cost one copy.
+	snapshot   atomic.Pointer[[]*Subscription]
+	snapshotMu sync.Mutex // leaf lock
+
+	// A change of byName needs both Topic.mu and snapshotMu. Either is enough to read it.
+	byName map[string]*Subscription
 
 	// guarded by Topic.mu
-	byName           map[string]*Subscription
 	stopping         []*Subscription // removed, but their read loop may still be running
 	subscribeLimiter ratelimit.SubscribeLimiter
 }
 
-// all returns the subscriptions without taking a lock. The caller must not modify the slice.
-func (ss *SubscriptionSet) all() []*Subscription { return *ss.snapshot.Load() }
+// all returns the subscriptions. The caller may hold any lock, and must not modify the slice.
+func (ss *SubscriptionSet) all() []*Subscription {
+	if list := ss.snapshot.Load(); list != nil {
+		return *list
+	}
+
+	ss.snapshotMu.Lock()
+	defer ss.snapshotMu.Unlock()
+
+	if ss.snapshot.Load() == nil {
+		list := slices.AppendSeq(make([]*Subscription, 0, len(ss.byName)), maps.Values(ss.byName))
+		ss.snapshot.Store(&list)
+	}
+
+	return *ss.snapshot.Load()
+}
+
+// count returns the number of subscriptions without rebuilding the snapshot. The caller may hold any lock.
+func (ss *SubscriptionSet) count() int {
+	if list := ss.snapshot.Load(); list != nil {
+		return len(*list)
+	}
+
+	ss.snapshotMu.Lock()
+	defer ss.snapshotMu.Unlock()
+
+	return len(ss.byName)
+}
+
+// addLocked adds s to the set. Topic.mu is held, or the topic is not shared yet.
+func (ss *SubscriptionSet) addLocked(s *Subscription) {
+	ss.snapshotMu.Lock()
+	defer ss.snapshotMu.Unlock()
+
+	ss.byName[s.name] = s
+	ss.snapshot.Store(nil)
+}
 
 // find returns a subscription, even if it is fenced, or nil. Topic.mu must not be held.
 func (ss *SubscriptionSet) find(name string) *Subscription {
@@ -66,6 +107,13 @@ func (ss *SubscriptionSet) createLocked(
 		}
 	}
 
+	if o.Durable {
+		resource := catalog.Resource{Topic: ss.topic.name, Subscription: o.Name}
+		if err := ss.topic.env.RoleQuota.Acquire(ctx, resource); err != nil {
+			return nil, err
+		}
+	}
+
 	ledgers := ss.topic.log.Ledgers()
 	c := cursor.New(edge.CursorState{MarkDelete: ledgers.End()}, ledgers)
 	c.SetProperties(o.Properties)
@@ -74,8 +122,7 @@ func (ss *SubscriptionSet) createLocked(
 	s.chargeLocked()
 	s.compacted.cursor = ss.topic.initialCompactedCursor(o)
 	s.fenced = make(chan struct{})
-	ss.byName[o.Name] = s
-	ss.updateSnapshotLocked()
+	ss.addLocked(s)
 
 	return s, nil
 }
@@ -95,13 +142,8 @@ func placeCursor(o *edge.SubscribeOptions, c *cursor.Cursor, ledgers edge.Ledger
 // saveNew applies the requested rollback, saves a new subscription and lifts its fence. On failure
 // it removes the subscription.
 func (s *Subscription) saveNew(ctx context.Context, o *edge.SubscribeOptions) error {
-	var refused error
-	if s.durable {
-		refused = s.topic.env.RoleQuota.Acquire(ctx, catalog.Resource{Topic: s.topic.name, Subscription: s.name})
-	}
-
-	err := refused
-	if err == nil && o.Rollback > 0 {
+	var err error
+	if o.Rollback > 0 {
 		err = s.rollBack(o.Rollback)
 	}
 
@@ -118,7 +160,7 @@ func (s *Subscription) saveNew(ctx context.Context, o *edge.SubscribeOptions) er
 
 	s.mu.Unlock()
 	if failed {
-		s.topic.subs.undoCreate(s, s.durable && refused == nil)
+		s.topic.subs.undoCreate(s)
 	}
 
 	s.unfence()
@@ -126,8 +168,6 @@ func (s *Subscription) saveNew(ctx context.Context, o *edge.SubscribeOptions) er
 	switch {
 	case closed != nil:
 		return closed // closed with the topic; the next load finds whatever was stored
-	case refused != nil:
-		return refused
 	case err != nil:
 		return fmt.Errorf("%w: create subscription %s: %w", edge.ErrStorage, s.name, err)
 	}
@@ -408,10 +448,13 @@ func (ss *SubscriptionSet) removeLocked(s *Subscription) {
 		return
 	}
 
+	ss.snapshotMu.Lock()
 	delete(ss.byName, s.name)
 	ss.byName = memory.ShrinkMap(ss.byName, &ss.topic.peaks.subs)
+	ss.snapshot.Store(nil)
+	ss.snapshotMu.Unlock()
+
 	ss.topic.env.RoleQuota.Release(catalog.Resource{Topic: ss.topic.name, Subscription: s.name})
-	ss.updateSnapshotLocked()
 	ss.stopping = slices.DeleteFunc(append(ss.stopping, s), func(s *Subscription) bool { return s.loop.runner.Stop() })
 	s.removed.Store(true)
 	if list := s.followers.Load(); list != nil {
@@ -431,9 +474,8 @@ func (s *Subscription) disconnectConsumers(reason error) {
 	}
 }
 
-// undoCreate removes a subscription whose creation failed. saved means that the store may have its
-// cursor.
-func (ss *SubscriptionSet) undoCreate(s *Subscription, saved bool) {
+// undoCreate removes a subscription whose creation failed.
+func (ss *SubscriptionSet) undoCreate(s *Subscription) {
 	ss.topic.mu.Lock()
 	defer ss.topic.mu.Unlock()
 
@@ -445,7 +487,7 @@ func (ss *SubscriptionSet) undoCreate(s *Subscription, saved bool) {
 	s.mu.Lock()
 	s.followLocked(nil)
 	s.mu.Unlock()
-	if saved {
+	if s.durable { // the store may have its cursor
 		ss.topic.log.DeleteCursor(s.name, func(error) {})
 	}
 }
@@ -470,12 +512,6 @@ func (ss *SubscriptionSet) removeIfAbandoned(s *Subscription, now time.Time) {
 	if done {
 		ss.removeLocked(s)
 	}
-}
-
-// updateSnapshotLocked rebuilds ss.snapshot. Topic.mu is held, or the topic is not shared yet.
-func (ss *SubscriptionSet) updateSnapshotLocked() {
-	list := slices.AppendSeq(make([]*Subscription, 0, len(ss.byName)), maps.Values(ss.byName))
-	ss.snapshot.Store(&list)
 }
 
 func (ss *SubscriptionSet) consumerCountLocked() (n int) {

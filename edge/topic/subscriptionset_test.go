@@ -3,6 +3,8 @@ package topic_test
 import (
 	"context"
 	"errors"
+	"fmt"
+	"runtime"
 	"slices"
 	"testing"
 	"testing/synctest"
@@ -286,5 +288,38 @@ func TestSubscribeErrors(t *testing.T) {
 
 	if err := topic.Subscriptions().Create(t.Context(), "a", edge.Latest); !errors.Is(err, edge.ErrExists) {
 		t.Errorf("existing subscription: got %v, want ErrExists", err)
+	}
+}
+
+func TestCostOfAReaderDoesNotGrowWithTheNumberOfSubscriptions(t *testing.T) {
+	k := brokertest.New(t, nil)
+
+	// bytesPerReader returns what it allocates to open and close one of n readers.
+	bytesPerReader := func(n uint64) uint64 {
+		topic := k.Topic(fmt.Sprint("t", n))
+		var closers []func()
+
+		var before, after runtime.MemStats
+		runtime.ReadMemStats(&before)
+
+		for i := range n {
+			o := brokertest.Subscription(fmt.Sprint("s", i), edge.Exclusive)
+			o.Durable = false
+			reader, _ := k.Subscribe(topic, o)
+			closers = append(closers, reader.Close)
+		}
+
+		for _, closeReader := range closers {
+			closeReader()
+		}
+
+		runtime.ReadMemStats(&after)
+
+		return (after.TotalAlloc - before.TotalAlloc) / n
+	}
+
+	few := bytesPerReader(100)
+	if many := bytesPerReader(3000); many > 2*few {
+		t.Errorf("a reader allocates %d bytes among 3,000, and %d among 100", many, few)
 	}
 }

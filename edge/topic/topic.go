@@ -95,10 +95,9 @@ func Load(env *Env, name edge.TopicName, log edge.Log) (*Topic, error) {
 
 	for sub, state := range states {
 		owner := env.RoleQuota.Owner(catalog.Resource{Topic: name, Subscription: sub})
-		t.subs.byName[sub] = newSubscription(t, sub, true, cursor.New(state, log.Ledgers()), owner)
+		t.subs.addLocked(newSubscription(t, sub, true, cursor.New(state, log.Ledgers()), owner))
 	}
 
-	t.subs.updateSnapshotLocked()
 	t.restoreTotals()
 	if err := t.txns.loadAcks(); err != nil {
 		return nil, err
@@ -305,13 +304,14 @@ func (t *Topic) IdleSince() (since time.Time, idle bool) {
 }
 
 func (t *Topic) idleLocked() bool {
-	hasClients := t.producers.countLocked()+t.subs.consumerCountLocked() > 0 || t.index.Load().isWatched()
+	hasClients := t.producers.countLocked() > 0 || t.index.Load().isWatched()
 	if t.closed != nil || hasClients || t.compactor.Status().Running {
 		return false
 	}
 
 	for _, s := range t.subs.byName {
-		if !s.durable { // its reader is expected to reconnect after a seek
+		// The reader of a non-durable subscription is expected to reconnect after a seek.
+		if !s.durable || s.consumerCount() > 0 {
 			return false
 		}
 	}
