@@ -23,6 +23,9 @@ const (
 	topicsPerTx = 200
 	// topicsPerCopy is the number of topics that a rotation writes in one transaction, in about 40 ms on an SD card.
 	topicsPerCopy = 40
+	// catalogBytesPerCopy is how much of the catalog a rotation writes in one transaction. bbolt holds a transaction in
+	// memory, and copies it each time that the file has doubled.
+	catalogBytesPerCopy = 128 << 10
 
 	// bytesPerTopic estimates the size of a topic's metadata in a new main file.
 	bytesPerTopic = 2 << 10
@@ -246,17 +249,41 @@ func (a *allocator) writeStoreMeta(tx *bbolt.Tx, volumes []*format.VolumeMeta) e
 
 // copyCatalog copies the catalog and rebuilds its mirror.
 func (c *metadataCopier) copyCatalog(db *bbolt.DB) error {
-	return db.Update(func(tx *bbolt.Tx) error {
-		return c.from.View(func(old *bbolt.Tx) error {
-			err := c.copyBucket(tx.Bucket(format.BucketCatalogLarge), old.Bucket(format.BucketCatalogLarge))
-			if err != nil {
+	return c.from.View(func(old *bbolt.Tx) error {
+		if err := c.copyRootBucket(db, format.BucketCatalogLarge, old.Bucket(format.BucketCatalogLarge)); err != nil {
+			return err
+		}
+
+		if err := c.copyRootBucket(db, format.BucketCatalog, old.Bucket(format.BucketCatalog)); err != nil {
+			return err
+		}
+
+		return c.copyRootBucket(db, format.BucketCatalogMirror, old.Bucket(format.BucketCatalog))
+	})
+}
+
+// copyRootBucket copies from to the named root bucket of db, in transactions of about catalogBytesPerCopy.
+func (c *metadataCopier) copyRootBucket(db *bbolt.DB, name []byte, from *bbolt.Bucket) error {
+	cursor := from.Cursor()
+	k, v := cursor.First()
+
+	copyPart := func(tx *bbolt.Tx) error {
+		for end := c.copied + catalogBytesPerCopy; k != nil && c.copied < end; k, v = cursor.Next() {
+			if err := c.copyKey(tx.Bucket(name), from, k, v); err != nil {
 				return err
 			}
+		}
 
-			return errors.Join(c.copyBucket(tx.Bucket(format.BucketCatalog), old.Bucket(format.BucketCatalog)),
-				c.copyBucket(tx.Bucket(format.BucketCatalogMirror), old.Bucket(format.BucketCatalog)))
-		})
-	})
+		return nil
+	}
+
+	for k != nil {
+		if err := db.Update(copyPart); err != nil {
+			return err
+		}
+	}
+
+	return nil
 }
 
 func (c *metadataCopier) topicKeys() (keys [][]byte, err error) {

@@ -5,7 +5,9 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"runtime"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -395,5 +397,42 @@ func TestTrimBetweenFreesLedgersAfterKeptBacklog(t *testing.T) {
 			s = reopen(t, s, o)
 			l = mustOpenLog(t, s, "a")
 		}
+	}
+}
+
+// With authentication, the catalog has a record for each subscription of a role.
+func TestRotationCopiesALargeCatalogWithLittleGarbage(t *testing.T) {
+	const records = 5000
+	value := strings.Repeat("v", 250)
+	o := testOptions(t)
+	o.Quota = 1 << 30
+	s := mustOpen(t, o)
+
+	for i := range records {
+		s.PutValue(fmt.Sprintf("record/%032d", i), []byte(value), nil)
+	}
+
+	must(t, await(s.Pulse))
+
+	var before, after runtime.MemStats
+	runtime.ReadMemStats(&before)
+	must(t, onCommitter(s, s.allocator.rotate))
+	runtime.ReadMemStats(&after)
+
+	if mib := (after.TotalAlloc - before.TotalAlloc) >> 20; mib > 16 {
+		t.Errorf("the rotation allocated %d MiB, want about 9", mib)
+	}
+
+	intact := 0
+	must(t, reopen(t, s, o).ScanValues("record/", func(_ string, got []byte) bool {
+		if string(got) == value {
+			intact++
+		}
+
+		return true
+	}))
+
+	if intact != records {
+		t.Errorf("%d of %d records are intact", intact, records)
 	}
 }
