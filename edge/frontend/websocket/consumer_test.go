@@ -299,3 +299,20 @@ func TestHalfSentBatchIsReturnedAndResumed(t *testing.T) {
 		}
 	})
 }
+
+func TestStalledConsumerQueuesFewSmallMessages(t *testing.T) {
+	run(t, func(t *testing.T, s *site) {
+		s.dialSilent("consumer/" + topicPath + "/s?receiverQueueSize=1000")
+		producer := s.producer("")
+
+		for range 500 {
+			producer.publish("x")
+		}
+
+		synctest.Wait()
+
+		if queued := s.topic().Stats().MsgOut; queued == 0 || queued > 100 {
+			t.Errorf("%d messages were dispatched to a client that reads nothing", queued)
+		}
+	})
+}

@@ -13,6 +13,8 @@ import (
 const (
 	// inboxBytes limits the entries that are queued for one connection. One more entry may exceed it.
 	inboxBytes = 64 << 10
+	// inboxMessages limits their messages in the same way. A slot of the queue takes more memory than a small entry.
+	inboxMessages = 64
 	// maxWindow is the largest receiverQueueSize, as in Pulsar.
 	maxWindow = 1000
 )
@@ -24,7 +26,7 @@ type inbox struct {
 	ready chan struct{} // signals the event loop; capacity 1
 
 	mu       sync.Mutex // mu also guards the fields of sources that say so
-	credit   int        // messages that the client can take
+	credit   int        // messages that the client can take, up to inboxMessages
 	messages int        // the number of queued messages
 	blocked  bool       // a source has refused entries and must be woken
 }
@@ -92,8 +94,10 @@ func (s *source) Closed(reason error) {
 
 func (in *inbox) hasRoomLocked() bool { return in.messages < in.credit && in.queue.WritableBytes() > 0 }
 
-// setCredit records how many messages the client can take, and asks the sources for that many.
+// setCredit records how many messages the client can take, and asks the sources for as many of those as fit.
 func (in *inbox) setCredit(credit int, sources []*source) {
+	credit = min(credit, inboxMessages)
+
 	in.mu.Lock()
 	in.credit = credit
 	wake := in.blocked && in.hasRoomLocked()
@@ -103,7 +107,7 @@ func (in *inbox) setCredit(credit int, sources []*source) {
 	for i := range sources {
 		s := sources[(first+i)%len(sources)]
 		in.mu.Lock()
-		more := max(0, min(credit, maxWindow)-in.messages-s.permits)
+		more := max(0, credit-in.messages-s.permits)
 		s.permits += more
 		in.mu.Unlock()
 		if more > 0 {

@@ -10,8 +10,9 @@ const (
 	// maxUnacked limits the messages that a consumer has received and not acknowledged. Only pull
 	// mode and negative acknowledgements can reach it.
 	maxUnacked = 10_000
-	// unackedBytes is the memory of one such message. It is charged in steps of unackedStep messages.
-	unackedBytes = 128
+	// unackedBytes is the memory of one such message. It includes the free slots of a map that has just grown, and
+	// is charged in steps of unackedStep messages.
+	unackedBytes = 168
 	unackedStep  = 32
 	// redeliveryTick is the shortest time between two searches for messages to redeliver.
 	redeliveryTick = 100 * time.Millisecond
