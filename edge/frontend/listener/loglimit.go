@@ -48,8 +48,13 @@ func (l *LogLimiter) Warn(host, message string, args ...any) {
 // WarnObject is like Warn for a message that concerns an object, such as a topic. It logs each
 // object once a minute, and at most 8 objects a minute per host and message.
 func (l *LogLimiter) WarnObject(host, message, object string, args ...any) {
+	l.LogObject(slog.LevelWarn, host, message, object, args...)
+}
+
+// LogObject is like WarnObject with another level.
+func (l *LogLimiter) LogObject(level slog.Level, host, message, object string, args ...any) {
 	if suppressed, ok := l.allow(host, message, object); ok {
-		l.Log.Warn(message, withRepeated(args, suppressed)...)
+		l.Log.Log(context.Background(), level, message, withRepeated(args, suppressed)...)
 	}
 }
 

@@ -526,3 +526,18 @@ func TestSessionsAreDeletedByPatternRoleOrAge(t *testing.T) {
 	})
 	s.receiveOnly(s.resume(s.persistent("pump")), s.message("a", "x", 1))
 }
+
+func TestDropsForManySubscribersTakeFewLogLines(t *testing.T) {
+	const subscribers = 40
+	b, s := startScene(t, V311, func(s *settings) { s.mqtt.QueueQuota = 64 << 10 })
+
+	for i := range subscribers {
+		s.leave(fmt.Sprint("absent", i), 1, s.topic("data"))
+	}
+
+	s.pipeline(s.client(), s.padded("data", 50, 2<<10))
+	b.eventually("an eviction", func() bool { return b.server.Stats().Dropped.QueueFull >= subscribers })
+
+	lines := len(b.log.matching("dropped for slow or absent subscribers"))
+	s.require(lines == 8, "the log has %d lines about the drops, want 8", lines)
+}

@@ -84,8 +84,9 @@ func (s *Server) countDropLocked(cause dropCause, n int64, key, subscriber strin
 	case edge.SeverityWarning:
 	}
 
-	s.logLimiter.LogAt(level, abbreviate(subscriber), kind.text, "MQTT messages "+kind.text, key,
-		abbreviate(subscriber), "messages", n)
+	// One eviction can affect thousands of subscribers, so the log names only the first few of each minute.
+	name := abbreviate(subscriber)
+	s.logLimiter.LogObject(level, "", "MQTT messages "+kind.text, name, key, name, "messages", n)
 }
 
 // logLoss logs a lost message, at a limited rate.
