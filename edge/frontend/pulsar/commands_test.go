@@ -93,7 +93,7 @@ func TestHandlersDocumentVersionAndDeviations(t *testing.T) {
 
 func TestErrorTableIsComplete(t *testing.T) {
 	text := map[string]bool{}
-	for _, f := range errorMappings() {
+	for _, f := range errorMappings {
 		text[f.err.Error()] = true
 	}
 

@@ -23,82 +23,80 @@ type errorMapping struct {
 	details bool
 }
 
-// errorMappings returns the mappings for all errors of the core. The first match applies.
-func errorMappings() []errorMapping {
-	const storage = "The broker cannot write to its storage"
+const storageFailureText = "The broker cannot write to its storage"
 
-	return []errorMapping{
-		{edge.ErrInvalidTopicName, pulsarpb.ServerError_InvalidTopicName, "Invalid topic name", true},
-		{edge.ErrBadRequest, pulsarpb.ServerError_MetadataError, "Invalid request", true},
-		{edge.ErrNotAllowed, pulsarpb.ServerError_NotAllowedError, "Not allowed", true},
-		{edge.ErrNamespaceNotFound, pulsarpb.ServerError_TopicNotFound, "Namespace not found", false},
-		{edge.ErrTenantNotFound, pulsarpb.ServerError_TopicNotFound, "Namespace not found", false},
-		{edge.ErrTopicNotFound, pulsarpb.ServerError_TopicNotFound, "Topic not found", true},
-		{edge.ErrSubscriptionNotFound, pulsarpb.ServerError_SubscriptionNotFound, "Subscription does not exist", false},
-		{edge.ErrConsumerNotFound, pulsarpb.ServerError_MetadataError, "Consumer not found", false},
-		{edge.ErrSchemaNotFound, pulsarpb.ServerError_TopicNotFound, "Topic not found or no-schema", true},
-		{edge.ErrMessageNotFound, pulsarpb.ServerError_MetadataError, "Message not found", false},
-		{edge.ErrNothingToExpire, pulsarpb.ServerError_MetadataError, "Nothing to expire", false},
-		{edge.ErrExists, pulsarpb.ServerError_NotAllowedError, "Already exists", true},
-		{edge.ErrNotEmpty, pulsarpb.ServerError_NotAllowedError, "Not empty", true},
-		{edge.ErrTopicInUse, pulsarpb.ServerError_ConsumerBusy, "Topic has connected clients", true},
-		{
-			edge.ErrUnforwardedBacklog, pulsarpb.ServerError_NotAllowedError,
-			"Topic has a backlog that was not forwarded yet", true,
-		},
-		{edge.ErrConsumerBusy, pulsarpb.ServerError_ConsumerBusy, "Consumer is already connected", true},
-		{edge.ErrProducerBusy, pulsarpb.ServerError_ProducerBusy, "Producer is already connected", true},
-		{edge.ErrTypeMismatch, pulsarpb.ServerError_ConsumerBusy, "Subscription is of different type", true},
-		{edge.ErrHashRangeConflict, pulsarpb.ServerError_ConsumerAssignError, "Key ranges conflict", true},
-		{edge.ErrFenced, pulsarpb.ServerError_ProducerFenced, "Producer was fenced", true},
-		{edge.ErrTerminated, pulsarpb.ServerError_TopicTerminatedError, "Topic was already terminated", false},
-		{
-			edge.ErrQuotaHold,
-			pulsarpb.ServerError_ProducerBlockedQuotaExceededError,
-			"Cannot create producer on topic with backlog quota exceeded",
-			false,
-		},
-		{
-			edge.ErrQuotaFail,
-			pulsarpb.ServerError_ProducerBlockedQuotaExceededException,
-			"Cannot create producer on topic with backlog quota exceeded",
-			false,
-		},
-		{edge.ErrLimit, pulsarpb.ServerError_NotAllowedError, "Limit reached", true},
-		{edge.ErrInvalidSchema, pulsarpb.ServerError_IncompatibleSchema, "Invalid schema", true},
-		{edge.ErrIncompatibleSchema, pulsarpb.ServerError_IncompatibleSchema, "Incompatible schema", true},
-		{edge.ErrUnauthorized, pulsarpb.ServerError_AuthorizationError, "Client is not authorized", true},
-		{edge.ErrUnloaded, pulsarpb.ServerError_ServiceNotReady, "Topic is temporarily unavailable", false},
-		{edge.ErrClosing, pulsarpb.ServerError_ServiceNotReady, "The broker is stopping", false},
-		{edge.ErrClosed, pulsarpb.ServerError_ServiceNotReady, "Already closed", false},
-		{edge.ErrTxnNotFound, pulsarpb.ServerError_TransactionNotFound, "The transaction was not found", true},
-		{
-			edge.ErrTxnCoordinator,
-			pulsarpb.ServerError_TransactionCoordinatorNotFound,
-			"The transaction coordinator was not found",
-			true,
-		},
-		{edge.ErrTxnStatus, pulsarpb.ServerError_InvalidTxnStatus, "Invalid transaction status", true},
-		{
-			edge.ErrTxnConflict,
-			pulsarpb.ServerError_TransactionConflict,
-			"Message is already acknowledged, or is pending in another transaction",
-			true,
-		},
-		{edge.ErrStoreFull, pulsarpb.ServerError_PersistenceError, storage, false},
-		{edge.ErrLogFailed, pulsarpb.ServerError_PersistenceError, storage, false},
-		{edge.ErrStorage, pulsarpb.ServerError_PersistenceError, storage, false},
-		{edge.ErrCorrupt, pulsarpb.ServerError_PersistenceError, "Stored data is corrupt", false},
-		{edge.ErrChecksum, pulsarpb.ServerError_ChecksumError, "Checksum failed on the broker", false},
-		{edge.ErrBadMessage, pulsarpb.ServerError_MetadataError, "Invalid message metadata", true},
-		{context.Canceled, pulsarpb.ServerError_ServiceNotReady, "The request was canceled", false},
-		{context.DeadlineExceeded, pulsarpb.ServerError_ServiceNotReady, "The request timed out", false},
-	}
+// errorMappings has the mappings for all errors of the core. The first match applies. It is never modified.
+var errorMappings = []errorMapping{
+	{edge.ErrInvalidTopicName, pulsarpb.ServerError_InvalidTopicName, "Invalid topic name", true},
+	{edge.ErrBadRequest, pulsarpb.ServerError_MetadataError, "Invalid request", true},
+	{edge.ErrNotAllowed, pulsarpb.ServerError_NotAllowedError, "Not allowed", true},
+	{edge.ErrNamespaceNotFound, pulsarpb.ServerError_TopicNotFound, "Namespace not found", false},
+	{edge.ErrTenantNotFound, pulsarpb.ServerError_TopicNotFound, "Namespace not found", false},
+	{edge.ErrTopicNotFound, pulsarpb.ServerError_TopicNotFound, "Topic not found", true},
+	{edge.ErrSubscriptionNotFound, pulsarpb.ServerError_SubscriptionNotFound, "Subscription does not exist", false},
+	{edge.ErrConsumerNotFound, pulsarpb.ServerError_MetadataError, "Consumer not found", false},
+	{edge.ErrSchemaNotFound, pulsarpb.ServerError_TopicNotFound, "Topic not found or no-schema", true},
+	{edge.ErrMessageNotFound, pulsarpb.ServerError_MetadataError, "Message not found", false},
+	{edge.ErrNothingToExpire, pulsarpb.ServerError_MetadataError, "Nothing to expire", false},
+	{edge.ErrExists, pulsarpb.ServerError_NotAllowedError, "Already exists", true},
+	{edge.ErrNotEmpty, pulsarpb.ServerError_NotAllowedError, "Not empty", true},
+	{edge.ErrTopicInUse, pulsarpb.ServerError_ConsumerBusy, "Topic has connected clients", true},
+	{
+		edge.ErrUnforwardedBacklog, pulsarpb.ServerError_NotAllowedError,
+		"Topic has a backlog that was not forwarded yet", true,
+	},
+	{edge.ErrConsumerBusy, pulsarpb.ServerError_ConsumerBusy, "Consumer is already connected", true},
+	{edge.ErrProducerBusy, pulsarpb.ServerError_ProducerBusy, "Producer is already connected", true},
+	{edge.ErrTypeMismatch, pulsarpb.ServerError_ConsumerBusy, "Subscription is of different type", true},
+	{edge.ErrHashRangeConflict, pulsarpb.ServerError_ConsumerAssignError, "Key ranges conflict", true},
+	{edge.ErrFenced, pulsarpb.ServerError_ProducerFenced, "Producer was fenced", true},
+	{edge.ErrTerminated, pulsarpb.ServerError_TopicTerminatedError, "Topic was already terminated", false},
+	{
+		edge.ErrQuotaHold,
+		pulsarpb.ServerError_ProducerBlockedQuotaExceededError,
+		"Cannot create producer on topic with backlog quota exceeded",
+		false,
+	},
+	{
+		edge.ErrQuotaFail,
+		pulsarpb.ServerError_ProducerBlockedQuotaExceededException,
+		"Cannot create producer on topic with backlog quota exceeded",
+		false,
+	},
+	{edge.ErrLimit, pulsarpb.ServerError_NotAllowedError, "Limit reached", true},
+	{edge.ErrInvalidSchema, pulsarpb.ServerError_IncompatibleSchema, "Invalid schema", true},
+	{edge.ErrIncompatibleSchema, pulsarpb.ServerError_IncompatibleSchema, "Incompatible schema", true},
+	{edge.ErrUnauthorized, pulsarpb.ServerError_AuthorizationError, "Client is not authorized", true},
+	{edge.ErrUnloaded, pulsarpb.ServerError_ServiceNotReady, "Topic is temporarily unavailable", false},
+	{edge.ErrClosing, pulsarpb.ServerError_ServiceNotReady, "The broker is stopping", false},
+	{edge.ErrClosed, pulsarpb.ServerError_ServiceNotReady, "Already closed", false},
+	{edge.ErrTxnNotFound, pulsarpb.ServerError_TransactionNotFound, "The transaction was not found", true},
+	{
+		edge.ErrTxnCoordinator,
+		pulsarpb.ServerError_TransactionCoordinatorNotFound,
+		"The transaction coordinator was not found",
+		true,
+	},
+	{edge.ErrTxnStatus, pulsarpb.ServerError_InvalidTxnStatus, "Invalid transaction status", true},
+	{
+		edge.ErrTxnConflict,
+		pulsarpb.ServerError_TransactionConflict,
+		"Message is already acknowledged, or is pending in another transaction",
+		true,
+	},
+	{edge.ErrStoreFull, pulsarpb.ServerError_PersistenceError, storageFailureText, false},
+	{edge.ErrLogFailed, pulsarpb.ServerError_PersistenceError, storageFailureText, false},
+	{edge.ErrStorage, pulsarpb.ServerError_PersistenceError, storageFailureText, false},
+	{edge.ErrCorrupt, pulsarpb.ServerError_PersistenceError, "Stored data is corrupt", false},
+	{edge.ErrChecksum, pulsarpb.ServerError_ChecksumError, "Checksum failed on the broker", false},
+	{edge.ErrBadMessage, pulsarpb.ServerError_MetadataError, "Invalid message metadata", true},
+	{context.Canceled, pulsarpb.ServerError_ServiceNotReady, "The request was canceled", false},
+	{context.DeadlineExceeded, pulsarpb.ServerError_ServiceNotReady, "The request timed out", false},
 }
 
 // mapError returns the code and message to send to a client for err.
 func mapError(err error) (code pulsarpb.ServerError, text string) {
-	for _, m := range errorMappings() {
+	for _, m := range errorMappings {
 		if errors.Is(err, m.err) {
 			return m.code, m.message(err)
 		}

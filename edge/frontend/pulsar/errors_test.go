@@ -70,7 +70,7 @@ func TestMapError(t *testing.T) {
 }
 
 func TestErrorMessagesNameNoOtherError(t *testing.T) {
-	for _, f := range errorMappings() {
+	for _, f := range errorMappings {
 		if misleading(f.code, f.text) {
 			t.Errorf("%q names another error", f.text)
 		}
@@ -82,7 +82,7 @@ func TestErrorMessagesNameNoOtherError(t *testing.T) {
 }
 
 func TestMapLookupErrorAvoidsFatalCodes(t *testing.T) {
-	for _, f := range errorMappings() {
+	for _, f := range errorMappings {
 		code, text := mapLookupError(f.err)
 		if code == pulsarpb.ServerError_ServiceNotReady || code == pulsarpb.ServerError_TooManyRequests || text == "" {
 			t.Errorf("%v in a lookup: %s %q", f.err, code, text)
@@ -132,7 +132,7 @@ func TestClientNamesCannotInjectErrorNames(t *testing.T) {
 		c.expect("SUCCESS *")
 	}
 
-	for _, f := range errorMappings() {
+	for _, f := range errorMappings {
 		if misleading(f.code, f.text) {
 			t.Errorf("%q names another error", f.text)
 		}

@@ -361,11 +361,6 @@ func (h *topicListHandler) checkWatch(m *pulsarpb.CommandWatchTopicList) (*regex
 		return nil, fmt.Errorf("%w: %s: Pattern longer than maximum: %d", edge.ErrNotAllowed, unableToWatch, maxPattern)
 	}
 
-	pattern, err := compileAnchored(text)
-	if err != nil {
-		return nil, fmt.Errorf("%w: %s: unsupported pattern", edge.ErrNotAllowed, unableToWatch)
-	}
-
 	if _, replaces := h.watches[m.GetWatcherId()]; !replaces && len(h.watches) >= maxWatchersPerConnection {
 		return nil, fmt.Errorf("%w: %s: at most %d per connection",
 			edge.ErrLimit, unableToWatch, maxWatchersPerConnection)
@@ -376,10 +371,16 @@ func (h *topicListHandler) checkWatch(m *pulsarpb.CommandWatchTopicList) (*regex
 			edge.ErrNotAllowed, unableToWatch, maxName)
 	}
 
-	err = h.s.srv.broker.Pressure().CheckQuota(h.s.srv.watchers, h.s.holder.Owner(), 1, "topic list watchers",
+	err := h.s.srv.broker.Pressure().CheckQuota(h.s.srv.watchers, h.s.holder.Owner(), 1, "topic list watchers",
 		"close some pattern consumers")
 	if err != nil {
 		return nil, fmt.Errorf("%w: %s: at most %d per broker", edge.ErrLimit, unableToWatch, maxWatchersPerBroker)
+	}
+
+	// This comes last, because it costs far more than the other checks.
+	pattern, err := compileAnchored(text)
+	if err != nil {
+		return nil, fmt.Errorf("%w: %s: unsupported pattern", edge.ErrNotAllowed, unableToWatch)
 	}
 
 	return pattern, nil

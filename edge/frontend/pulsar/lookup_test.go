@@ -193,7 +193,7 @@ func TestLookupFailuresKeepTheConnection(t *testing.T) {
 		pulsarpb.ServerError_ServiceNotReady: true,
 		pulsarpb.ServerError_TooManyRequests: true,
 	}
-	for _, f := range errorMappings() {
+	for _, f := range errorMappings {
 		if code, _ := mapLookupError(f.err); closesConnection[code] {
 			t.Errorf("%v maps to %v", f.err, code)
 		}
