@@ -579,6 +579,10 @@ func (fx *fixture) stopWithoutReceipts() {
 	_ = fx.up.Close(ctx)
 	_ = fx.broker.Close(fx.context())
 	_ = fx.store.Close()
+
+	// Close may have left goroutines running. In a gateway they end with the process, so they never see the next run.
+	fx.up.wg.Wait()
+
 	fx.up = nil
 	fx.store = fx.store.Reopen()
 }
