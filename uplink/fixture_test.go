@@ -580,7 +580,8 @@ func (fx *fixture) stopWithoutReceipts() {
 	_ = fx.broker.Close(fx.context())
 	_ = fx.store.Close()
 
-	// Close may have left goroutines running. In a gateway they end with the process, so they never see the next run.
+	// Uplink.Close may have left goroutines running, which must not read the reopened store.
+	// On a gateway, they end with the process.
 	fx.up.wg.Wait()
 
 	fx.up = nil
