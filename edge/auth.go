@@ -12,10 +12,19 @@ import (
 // log only and must not be sent to the client.
 type Authenticator interface {
 	Authenticate(ctx context.Context, c Credentials) (Identity, error)
-	// Valid reports whether an identity needs no reauthentication: it has not expired, and the
-	// keys, passwords or CAs that verified it are unchanged. It does not block.
-	Valid(l Identity) bool
+	// Validator returns a Validator for one round of checks.
+	Validator() Validator
 }
+
+// Validator reports whether an identity needs no reauthentication: it has not expired, and the keys, passwords
+// or CAs that verified it are unchanged. It looks at each of their files only once, so it is cheap for any number
+// of identities, and misses later changes. It does not block, and is not safe for concurrent use.
+type Validator func(Identity) bool
+
+// DeletedUsers reports whether the user behind an identity's role and method certainly no longer exists. Like a
+// Validator, it serves one round of checks. host is the address of the last connection. method and host are "" if
+// they are not known.
+type DeletedUsers func(role, method, host string) bool
 
 // Sessions issues tokens that stand for an identity, which the Authenticator then accepts with the method "token".
 // Its methods do not block.

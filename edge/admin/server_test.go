@@ -405,7 +405,9 @@ func (a waitingAuthenticator) Authenticate(ctx context.Context, _ edge.Credentia
 	return edge.Identity{}, ctx.Err()
 }
 
-func (waitingAuthenticator) Valid(edge.Identity) bool { return true }
+func (waitingAuthenticator) Validator() edge.Validator {
+	return func(edge.Identity) bool { return true }
+}
 
 func TestCloseDoesNotWaitForPasswordChecks(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")

@@ -88,9 +88,8 @@ type Env struct {
 
 	// Previous returns the value that a key had in the last run, or "" if that is unknown. It is valid from Start.
 	Previous func(path string) string
-	// UserDeleted reports whether the user behind an identity's role and method certainly no longer exists.
-	// host is the address of its last connection, or "".
-	UserDeleted func(role, method, host string) bool
+	// DeletedUsers begins a round of checks for users that no longer exist.
+	DeletedUsers func() edge.DeletedUsers
 	// ReactsTo reports whether Hooks.ReactsTo of any component does. It does not block, and is valid from Start.
 	ReactsTo func(topic edge.TopicName, key string) bool
 	// WebPages decides which web pages may open a WebSocket.

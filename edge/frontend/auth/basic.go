@@ -140,14 +140,14 @@ func (c *passwordCache) find(
 	return hash, exists, digest, accepted
 }
 
-// hashOf returns the hash of a user, or "" if the user does not exist.
-func (c *passwordCache) hashOf(data []byte, user string) string {
+// hashesByUser returns the hash of each user. The map is immutable.
+func (c *passwordCache) hashesByUser(data []byte) map[string]string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 
 	c.loadLocked(data)
 
-	return c.users[user]
+	return c.users
 }
 
 // loadLocked parses the file if it has changed.

@@ -11,7 +11,7 @@
 //
 // Keys, passwords and CAs are read through functions on every use, so they can be replaced at run
 // time. Each identity has a fingerprint of the material that verified it, which lets
-// [Provider.Valid] detect that a connected client must authenticate again.
+// [Provider.Validator] detect that a connected client must authenticate again.
 //
 // A host may try only a few different passwords for a user, whatever the protocol. [Sessions] wraps a Provider
 // and adds the tokens of the dashboard and of local commands.

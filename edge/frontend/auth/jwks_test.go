@@ -66,10 +66,10 @@ func TestJWKSTokens(t *testing.T) {
 		}
 	}
 
-	validBefore := p.Valid(good)
+	validBefore := p.Validator()(good)
 	set = []byte(`{"keys":[{"kty":"EC","crv":"P-256","x":"AQ","y":"AQ"}]}`)
 	keys, err := parseJWKS(set)
-	if !validBefore || p.Valid(good) || len(keys) > 0 || err != nil || CheckJWKS([]byte("{}")) == nil {
+	if !validBefore || p.Validator()(good) || len(keys) > 0 || err != nil || CheckJWKS([]byte("{}")) == nil {
 		t.Error("an identity stays valid after its key was removed, or an invalid key or JWKS is accepted")
 	}
 }

@@ -60,7 +60,7 @@ func TestValidDoesNotParseThePasswordFileAgain(t *testing.T) {
 	}
 
 	allocs := testing.AllocsPerRun(100, func() {
-		if !provider.Valid(identity) {
+		if !provider.Validator()(identity) {
 			t.Error("the identity is not valid")
 		}
 	})

@@ -66,7 +66,7 @@ type Provider struct {
 // secrets. It can block while another password is being checked.
 func (p *Provider) Authenticate(ctx context.Context, c edge.Credentials) (identity edge.Identity, err error) {
 	user, _, _ := strings.Cut(string(c.Data), ":")
-	fingerprint := p.fingerprint(c.Method, user) // before verifying, so that Valid detects a concurrent change
+	fingerprint := p.fingerprints(c.Method)(user) // before verifying, so that a Validator detects a concurrent change
 	switch c.Method {
 	case "token":
 		identity, err = p.verifyToken(strings.TrimSpace(string(c.Data)))
@@ -105,17 +105,30 @@ func (p *Provider) admitsAnonymous(host string) bool {
 	return !p.cfg.AnonymousLoopbackOnly || net.ParseIP(host).IsLoopback()
 }
 
-// Valid reports whether the identity has not expired and the keys, password or CAs that verified it
-// are unchanged.
-func (p *Provider) Valid(id edge.Identity) bool {
-	return (id.Expires.IsZero() || p.cfg.Clock().Before(id.Expires)) &&
-		id.Fingerprint == p.fingerprint(id.Method, id.Role)
+// Validator implements [edge.Authenticator].
+func (p *Provider) Validator() edge.Validator {
+	byMethod := map[string]func(user string) [sha256.Size]byte{}
+
+	return func(id edge.Identity) bool {
+		fingerprint := byMethod[id.Method]
+		if fingerprint == nil {
+			fingerprint = p.fingerprints(id.Method)
+			byMethod[id.Method] = fingerprint
+		}
+
+		return (id.Expires.IsZero() || p.cfg.Clock().Before(id.Expires)) && id.Fingerprint == fingerprint(id.Role)
+	}
 }
 
-// Deleted reports whether the user who has authenticated as role with a method no longer exists: the password
-// file does not name it, or a client on its host no longer gets the anonymous role. method and host are "" if they
-// are not known. The result is false in doubt, such as for a token or while the file cannot be read.
-func (p *Provider) Deleted(role, method, host string) bool {
+// DeletedUsers checks the password file for changes. A user counts as deleted if the file does not name it, or if a
+// client on its host no longer gets the anonymous role. It does not in doubt, such as for a token or while the
+// file cannot be read.
+func (p *Provider) DeletedUsers() edge.DeletedUsers {
+	p.Refresh()
+	return p.isDeleted
+}
+
+func (p *Provider) isDeleted(role, method, host string) bool {
 	c := &p.cfg
 	hasTokens := c.Secret != nil || c.PublicKey != nil || c.JWKS != nil
 	switch {
@@ -125,14 +138,13 @@ func (p *Provider) Deleted(role, method, host string) bool {
 		return false
 	}
 
-	p.Refresh()
 	l := p.users.current.Load()
 
 	return l != nil && !l.damaged && !l.names[role]
 }
 
-// fingerprint hashes the material that verifies the given method and user.
-func (p *Provider) fingerprint(method, user string) [sha256.Size]byte {
+// fingerprints reads the material that verifies a method, and returns a function that gives its hash for a user.
+func (p *Provider) fingerprints(method string) func(user string) [sha256.Size]byte {
 	var all []byte
 	add := func(read func() ([]byte, error)) {
 		if read != nil {
@@ -150,7 +162,8 @@ func (p *Provider) fingerprint(method, user string) [sha256.Size]byte {
 	case "basic":
 		if p.cfg.Htpasswd != nil {
 			data, _ := p.cfg.Htpasswd()
-			all = []byte(p.passwords.hashOf(data, user))
+			hashes := p.passwords.hashesByUser(data)
+			return func(user string) [sha256.Size]byte { return sha256.Sum256([]byte(hashes[user])) }
 		}
 	default:
 		if p.cfg.AnonymousLoopbackOnly { // a will that was stored without it may be a remote client's
@@ -158,7 +171,9 @@ func (p *Provider) fingerprint(method, user string) [sha256.Size]byte {
 		}
 	}
 
-	return sha256.Sum256(all)
+	sum := sha256.Sum256(all)
+
+	return func(string) [sha256.Size]byte { return sum }
 }
 
 func (p *Provider) verifyCertificate(c edge.Credentials) (edge.Identity, error) {

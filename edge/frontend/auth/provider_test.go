@@ -379,7 +379,7 @@ func TestIdentityIsInvalidatedByChangedCredentials(t *testing.T) {
 		t.Helper()
 
 		for i, identity := range identities {
-			if got := provider.Valid(identity); got != holds[i] {
+			if got := provider.Validator()(identity); got != holds[i] {
 				t.Errorf("%s: Valid(identity %d, method %q) = %v", what, i, identity.Method, got)
 			}
 		}
@@ -438,7 +438,7 @@ func TestUserIsDeletedOnlyIfThatIsCertain(t *testing.T) {
 		{Config{Htpasswd: file, AnonymousRole: "guest"}, "guest", "none", false},
 		{Config{}, "guest", "none", true},
 	} {
-		if got := New(c.cfg).Deleted(c.role, c.method, ""); got != c.want {
+		if got := New(c.cfg).DeletedUsers()(c.role, c.method, ""); got != c.want {
 			t.Errorf("case %d: Deleted(%q, %q) = %v", i, c.role, c.method, got)
 		}
 	}

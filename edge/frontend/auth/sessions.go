@@ -88,7 +88,7 @@ func (s *Sessions) Authenticate(ctx context.Context, c edge.Credentials) (edge.I
 	}
 
 	key := sha256.Sum256(c.Data)
-	role, ok := s.find(key)
+	role, ok := s.find(key, s.next.Validator())
 	if !ok {
 		return edge.Identity{}, errors.New("the session has ended: sign in again")
 	}
@@ -96,24 +96,29 @@ func (s *Sessions) Authenticate(ctx context.Context, c edge.Credentials) (edge.I
 	return edge.Identity{Role: role, Method: c.Method, Fingerprint: key, Session: true}, nil
 }
 
-// Valid implements [edge.Authenticator]. A connection of the local owner outlives the session that has opened it.
-func (s *Sessions) Valid(identity edge.Identity) bool {
+// Validator implements [edge.Authenticator]. A connection of the local owner outlives the session that has opened it.
+func (s *Sessions) Validator() edge.Validator {
+	next := s.next.Validator()
+	return func(identity edge.Identity) bool { return s.isValid(identity, next) }
+}
+
+func (s *Sessions) isValid(identity edge.Identity, next edge.Validator) bool {
 	if identity.Role == edge.LocalPrincipal {
 		return true
 	}
 
 	if identity.Session {
-		_, ok := s.find(identity.Fingerprint)
+		_, ok := s.find(identity.Fingerprint, next)
 		return ok
 	}
 
-	return s.next.Valid(identity)
+	return next(identity)
 }
 
 // find returns the role of a session, and whether the session is still open.
-func (s *Sessions) find(key [sha256.Size]byte) (role string, ok bool) {
+func (s *Sessions) find(key [sha256.Size]byte, next edge.Validator) (role string, ok bool) {
 	s.mu.Lock()
 	open, ok := s.open[key]
 	s.mu.Unlock()
-	return open.identity.Role, ok && s.clock().Before(open.ends) && s.Valid(open.identity)
+	return open.identity.Role, ok && s.clock().Before(open.ends) && s.isValid(open.identity, next)
 }

@@ -69,6 +69,48 @@ func (f *signInFixture) isOpen(token string) bool {
 	return err == nil
 }
 
+func TestRoundOfChecksReadsEachFileOnce(t *testing.T) {
+	f := newSignInFixture(t)
+	reads := 0
+	counted := func(data []byte) func() ([]byte, error) {
+		return func() ([]byte, error) {
+			reads++
+			return data, nil
+		}
+	}
+	secret := NewSecret()
+	f.provider.cfg.Secret = counted(secret)
+	f.provider.cfg.Htpasswd = counted([]byte(f.file))
+
+	signed, err := Sign(secret, "app", f.now.Add(time.Hour))
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	identities := []edge.Identity{f.accept("a", "admin", "right"), f.accept("a", "pump", "right")}
+	for _, token := range []string{signed, signed, f.Start(identities[0], time.Hour)} {
+		identity, err := f.Authenticate(t.Context(), edge.Credentials{Method: "token", Data: []byte(token)})
+		if err != nil {
+			t.Fatal(err)
+		}
+
+		identities = append(identities, identity)
+	}
+
+	reads = 0
+	isValid := f.Validator()
+	isDeleted := f.provider.DeletedUsers()
+	for _, id := range identities {
+		if !isValid(id) || isDeleted(id.Role, id.Method, "") {
+			t.Errorf("role %q with method %q is rejected", id.Role, id.Method)
+		}
+	}
+
+	if reads != 3 {
+		t.Errorf("got %d reads, want two for the Validator and one for DeletedUsers", reads)
+	}
+}
+
 func TestGuessingIsLimitedForOneHostAndUser(t *testing.T) {
 	f := newSignInFixture(t)
 	f.accept("a", "admin", "right")
@@ -132,11 +174,11 @@ func TestSessionEnds(t *testing.T) {
 		token := f.Start(f.accept("a", "admin", "right"), time.Hour)
 		f.file += passwordLine("another", "user")
 		identity, err := f.Authenticate(t.Context(), edge.Credentials{Method: "token", Data: []byte(token)})
-		if err != nil || identity.Role != "admin" || !f.Valid(identity) {
+		if err != nil || identity.Role != "admin" || !f.Validator()(identity) {
 			t.Fatalf("%s: role %q: %v", name, identity.Role, err)
 		}
 
-		if end(f, token); f.isOpen(token) || f.Valid(identity) {
+		if end(f, token); f.isOpen(token) || f.Validator()(identity) {
 			t.Errorf("%s: the session or its connections go on", name)
 		}
 	}

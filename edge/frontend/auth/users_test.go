@@ -19,7 +19,7 @@ func TestUnreadableRestrictionsDenyEverything(t *testing.T) {
 			t.Errorf("%s: the user logs in", field)
 		}
 
-		if p.Deleted("a", "basic", "") {
+		if p.DeletedUsers()("a", "basic", "") {
 			t.Errorf("%s: the user counts as deleted", field)
 		}
 
@@ -62,14 +62,14 @@ func TestAccessFollowsThePasswordFile(t *testing.T) {
 	}
 
 	load("\x00\x00")
-	if _, known := p.Access("b"); known || p.Deleted("a", "basic", "") {
+	if _, known := p.Access("b"); known || p.DeletedUsers()("a", "basic", "") {
 		t.Error("a damaged file counts as one without users")
 	}
 
 	load("")
 	restricted, known := p.Access("a")
 	admin, _ := p.Access("ops")
-	if !known || !restricted.IsRestricted() || admin != nil || !p.Deleted("a", "basic", "") {
+	if !known || !restricted.IsRestricted() || admin != nil || !p.DeletedUsers()("a", "basic", "") {
 		t.Errorf("after their removal: %+v, %+v", restricted, admin)
 	}
 }
@@ -91,14 +91,14 @@ func TestAnonymousLoopbackOnly(t *testing.T) {
 			}
 		}
 
-		if host != "" && p.Deleted("local", "none", host) == want {
+		if host != "" && p.DeletedUsers()("local", "none", host) == want {
 			t.Errorf("the stored session of %s", host)
 		}
 	}
 
 	earlier, _ := New(Config{AnonymousRole: "local"}).Authenticate(t.Context(),
 		edge.Credentials{Method: "none", Host: "192.0.2.1"})
-	if p.Valid(earlier) {
+	if p.Validator()(earlier) {
 		t.Error("the will of a remote client stays valid")
 	}
 }

@@ -138,7 +138,7 @@ func (c *Component) Start(env *component.Env) error {
 
 	o := c.opts
 	o.Options = env.ListenerOptions(c.Name())
-	o.UserDeleted = env.UserDeleted
+	o.DeletedUsers = env.DeletedUsers
 	o.MaxMessageSize = env.MaxMessageSize
 	c.server = New(env.Broker, o)
 	env.Serve(c.server.Serve, env.Endpoint("listen.kafka"), env.Endpoint("listen.kafka_tls"))

@@ -223,12 +223,17 @@ func (co *coordinator) place(g *consumerGroup, joiner claim) (*group.Group, erro
 // their partitions. It returns the rosters of the remaining members.
 func (co *coordinator) dropRevoked(g *consumerGroup) []roster {
 	s := co.srv
+	var isDeleted edge.DeletedUsers
 	all := co.rosters(g)
+	if s.opts.DeletedUsers != nil && len(all) > 0 {
+		isDeleted = s.opts.DeletedUsers()
+	}
+
 	for i := range all {
 		r := &all[i]
 		r.claims = slices.DeleteFunc(r.claims, func(c claim) bool {
 			err := s.authorizeTopics(c.role, g.name, c.topics...)
-			if s.opts.UserDeleted != nil && s.opts.UserDeleted(c.role, c.method, "") {
+			if isDeleted != nil && isDeleted(c.role, c.method, "") {
 				err = fmt.Errorf("user %q was deleted", c.role)
 			}
 

@@ -7,6 +7,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"wayside/edge"
 	"wayside/edge/broker"
 	"wayside/edge/catalog"
 )
@@ -126,7 +127,9 @@ func TestMemberOfADeletedUserIsRemoved(t *testing.T) {
 	t.Parallel()
 	var deleted atomic.Bool
 	f := serveRoles(t, func(o *Options, _ *broker.Options) {
-		o.UserDeleted = func(role, _, _ string) bool { return role == "partner" && deleted.Load() }
+		o.DeletedUsers = func() edge.DeletedUsers {
+			return func(role, _, _ string) bool { return role == "partner" && deleted.Load() }
+		}
 	})
 	f.loginAs("partner").joinAlone("g", "bills")
 	deleted.Store(true)

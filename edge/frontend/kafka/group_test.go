@@ -497,7 +497,9 @@ func (passwordlessUsers) Authenticate(_ context.Context, c edge.Credentials) (ed
 	return edge.Identity{Role: user, Method: c.Method}, nil
 }
 
-func (passwordlessUsers) Valid(edge.Identity) bool { return true }
+func (passwordlessUsers) Validator() edge.Validator {
+	return func(edge.Identity) bool { return true }
+}
 
 func TestGroupNeedsConsumePermissionOnAllItsTopics(t *testing.T) {
 	t.Parallel()

@@ -3,6 +3,7 @@ package kafka
 import (
 	"time"
 
+	"wayside/edge"
 	"wayside/edge/frontend/listener"
 	"wayside/wire"
 )
@@ -29,10 +30,9 @@ type Options struct {
 	// SlowClientGrace is how long a write may make no progress while the server is closing.
 	SlowClientGrace time.Duration
 
-	// UserDeleted reports whether the user behind an identity's role and method certainly no longer exists.
-	// host is the address of its last connection, or "".
+	// DeletedUsers begins a round of checks for users that no longer exist.
 	// It must not block. It may be nil.
-	UserDeleted func(role, method, host string) bool
+	DeletedUsers func() edge.DeletedUsers
 }
 
 // DefaultOptions returns the options of an empty configuration.

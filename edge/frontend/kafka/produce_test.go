@@ -904,7 +904,9 @@ func (r fixedRole) Authenticate(context.Context, edge.Credentials) (edge.Identit
 	return edge.Identity{Role: string(r)}, nil
 }
 
-func (fixedRole) Valid(edge.Identity) bool { return true }
+func (fixedRole) Validator() edge.Validator {
+	return func(edge.Identity) bool { return true }
+}
 
 func TestProduceNeedsThePermissionForEveryBatch(t *testing.T) {
 	t.Parallel()

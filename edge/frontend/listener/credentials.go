@@ -116,22 +116,23 @@ func (s *Server) recheckLoop() {
 		}
 
 		var rejected []*login
+		isValid := s.opts.Authenticator.Validator()
 		for _, c := range s.snapshot() {
-			rejected = s.recheck(c, rejected)
+			rejected = s.recheck(c, isValid, rejected)
 		}
 	}
 }
 
 // recheck checks the credentials of c. rejected holds the passwords that have failed in this round, which
 // saves hashing them for each device that shares them. It returns the updated list.
-func (s *Server) recheck(c *Conn, rejected []*login) []*login {
+func (s *Server) recheck(c *Conn, isValid edge.Validator, rejected []*login) []*login {
 	s.mu.Lock()
 	l := c.login
 	challenge := c.challenge
 	counted := c.counted
 	s.mu.Unlock()
 	hasLogin := l != nil && counted
-	if !hasLogin || (l.err == nil && s.opts.Authenticator.Valid(l.identity)) {
+	if !hasLogin || (l.err == nil && isValid(l.identity)) {
 		return rejected
 	}
 

@@ -163,6 +163,7 @@ type users struct {
 	version atomic.Int32
 	revoked sync.Map
 	checks  atomic.Int32
+	rounds  atomic.Int32
 }
 
 func (u *users) Authenticate(ctx context.Context, c edge.Credentials) (edge.Identity, error) {
@@ -181,7 +182,10 @@ func (u *users) Authenticate(ctx context.Context, c edge.Credentials) (edge.Iden
 	return edge.Identity{Role: string(c.Data), Fingerprint: [32]byte{byte(u.version.Load())}}, nil
 }
 
-func (u *users) Valid(id edge.Identity) bool { return id.Fingerprint[0] == byte(u.version.Load()) }
+func (u *users) Validator() edge.Validator {
+	u.rounds.Add(1)
+	return func(id edge.Identity) bool { return id.Fingerprint[0] == byte(u.version.Load()) }
+}
 
 func TestStalledHandshakesAreBoundedAndDelayNobodyElse(t *testing.T) {
 	for name, c := range map[string]struct{ hosts, perListener, bytes int }{
@@ -342,6 +346,18 @@ func TestCredentialsAreVerifiedAgainAfterAChange(t *testing.T) {
 		if countOpen(kept) != 1 || countOpen(revoked) != 0 || u.checks.Load() != 2 {
 			s.t.Errorf("%d and %d connections are open after %d checks",
 				countOpen(kept), countOpen(revoked), u.checks.Load())
+		}
+	})
+}
+
+func TestConnectionsShareOneRoundOfChecks(t *testing.T) {
+	u := new(users)
+	runSite(t, func(o *Options) { o.Authenticator = u }, func(s *site) {
+		s.connect(20, 1, "a")
+		time.Sleep(3 * time.Second)
+		synctest.Wait()
+		if u.rounds.Load() != 3 || u.checks.Load() != 20 {
+			s.t.Errorf("got %d rounds and %d password checks, want 3 and 20", u.rounds.Load(), u.checks.Load())
 		}
 	})
 }

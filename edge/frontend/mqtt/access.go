@@ -274,7 +274,7 @@ func (sess *session) hasGrantsLocked() bool {
 	return access.produce|access.consume != 0
 }
 
-// user is what Options.UserDeleted needs to know of a session. Only an anonymous one has a host.
+// user is what Options.DeletedUsers needs to know of a session. Only an anonymous one has a host.
 type user struct{ role, method, host string }
 
 func (sess *session) userLocked() user {
@@ -285,10 +285,19 @@ func (sess *session) userLocked() user {
 	return user{role: sess.role, method: sess.method}
 }
 
-// isUserDeleted reports whether a user certainly no longer exists.
-func (s *Server) isUserDeleted(u user) bool {
-	return u.role != "" && s.opts.UserDeleted != nil && s.opts.UserDeleted(u.role, u.method, u.host)
+// deletedUsers checks the password file, and returns a function that reports whether a user certainly no longer exists.
+func (s *Server) deletedUsers() func(user) bool {
+	if s.opts.DeletedUsers == nil {
+		return func(user) bool { return false }
+	}
+
+	isDeleted := s.opts.DeletedUsers()
+
+	return func(u user) bool { return u.role != "" && isDeleted(u.role, u.method, u.host) }
 }
+
+// isUserDeleted is deletedUsers for a single user.
+func (s *Server) isUserDeleted(u user) bool { return s.deletedUsers()(u) }
 
 // lostGrantsLocked reports whether the session's role certainly has no grants.
 func (sess *session) lostGrantsLocked() bool {
@@ -308,18 +317,7 @@ func (s *Server) sweepRevoked(atOnce bool) (unconfirmed bool) {
 		return false
 	}
 
-	deleted := map[user]bool{}
-	s.mu.Lock()
-	for _, sess := range s.sessions.byClientID {
-		deleted[sess.userLocked()] = false
-	}
-
-	s.mu.Unlock()
-
-	for u := range deleted { // the lock is not held, because each call checks the file
-		deleted[u] = s.isUserDeleted(u)
-	}
-
+	isDeleted := s.deletedUsers()
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
@@ -330,7 +328,7 @@ func (s *Server) sweepRevoked(atOnce bool) (unconfirmed bool) {
 	s.accessEpoch++
 	for _, sess := range slices.Collect(maps.Values(s.sessions.byClientID)) {
 		var cause string
-		if deleted[sess.userLocked()] {
+		if isDeleted(sess.userLocked()) {
 			cause = "its user was deleted"
 		} else if sess.persistent && sess.lostGrantsLocked() {
 			cause = "its role has no grants"
@@ -406,7 +404,8 @@ func (sess *session) mayPublishWillLocked(w *will) bool {
 	}
 
 	if a, id := s.opts.Authenticator, w.identity; a != nil {
-		if !a.Valid(edge.Identity{Role: id.Role, Method: id.Method, Fingerprint: id.Fingerprint}) {
+		isValid := a.Validator()
+		if !isValid(edge.Identity{Role: id.Role, Method: id.Method, Fingerprint: id.Fingerprint}) {
 			return false
 		}
 	}

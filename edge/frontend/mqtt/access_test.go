@@ -25,7 +25,9 @@ func (u *userNames) Authenticate(_ context.Context, c edge.Credentials) (edge.Id
 	return edge.Identity{}, errors.New("wrong password")
 }
 
-func (u *userNames) Valid(edge.Identity) bool { return !u.revoked.Load() }
+func (u *userNames) Validator() edge.Validator {
+	return func(edge.Identity) bool { return !u.revoked.Load() }
+}
 
 func withUsers(users *userNames) func(*settings) {
 	return func(s *settings) {

@@ -180,7 +180,7 @@ func (c *Component) Start(env *component.Env) (err error) {
 
 	o := c.Options(&env.Site)
 	o.Options = env.ListenerOptions(c.Name())
-	o.UserDeleted = env.UserDeleted
+	o.DeletedUsers = env.DeletedUsers
 	o.ACL = c.acl
 	o.Version = "Wayside " + env.Version
 	o.Tap = env.Tap

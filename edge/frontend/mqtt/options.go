@@ -73,10 +73,9 @@ type Options struct {
 	// MaxMessageSize limits a PUBLISH packet, in bytes.
 	MaxMessageSize int
 
-	// UserDeleted reports whether the user behind an identity's role and method certainly no longer exists.
-	// host is the address of its last connection, or "".
+	// DeletedUsers begins a round of checks for users that no longer exist.
 	// It must not block. It may be nil.
-	UserDeleted func(role, method, host string) bool
+	DeletedUsers func() edge.DeletedUsers
 	// ACL decides which topics a client may use. If it is nil, its permissions on the logs do.
 	ACL *acl.List
 }

@@ -43,7 +43,7 @@ func startWithPasswords(t *testing.T, list string) (*testBroker, *scene, *passwo
 	provider := auth.New(auth.Config{Htpasswd: file.read, Clock: time.Now})
 	b, s := startScene(t, V5, func(s *settings) {
 		s.mqtt.Authenticator = provider
-		s.mqtt.UserDeleted = provider.Deleted
+		s.mqtt.DeletedUsers = provider.DeletedUsers
 		s.broker.Authorize = true
 		s.broker.Superusers = []string{""} // the test's own Pulsar clients
 	})

@@ -260,7 +260,9 @@ func (s staticToken) Authenticate(_ context.Context, c edge.Credentials) (edge.I
 	return edge.Identity{Role: s.role}, nil
 }
 
-func (staticToken) Valid(edge.Identity) bool { return true }
+func (staticToken) Validator() edge.Validator {
+	return func(edge.Identity) bool { return true }
+}
 
 func TestConnectUsesAuthenticator(t *testing.T) {
 	f := serve(t, func(o *Options, _ *broker.Options) { o.Authenticator = staticToken{"secret", "sensor"} })
@@ -312,8 +314,8 @@ func (a *expiringAuth) Authenticate(_ context.Context, c edge.Credentials) (edge
 	return edge.Identity{Role: role, Method: c.Method, Expires: time.UnixMilli(ms)}, nil
 }
 
-func (a *expiringAuth) Valid(id edge.Identity) bool {
-	return id.Expires.IsZero() || a.now.Load() < id.Expires.UnixMilli()
+func (a *expiringAuth) Validator() edge.Validator {
+	return func(id edge.Identity) bool { return id.Expires.IsZero() || a.now.Load() < id.Expires.UnixMilli() }
 }
 
 const authFailed = `ERROR {request_id:18446744073709551615 error:AuthenticationError message:"Failed to authenticate"}`

@@ -140,7 +140,9 @@ const validToken = "the one token"
 
 type fuzzAuth struct{}
 
-func (fuzzAuth) Valid(edge.Identity) bool { return true }
+func (fuzzAuth) Validator() edge.Validator {
+	return func(edge.Identity) bool { return true }
+}
 
 func (fuzzAuth) Authenticate(_ context.Context, c edge.Credentials) (edge.Identity, error) {
 	if string(c.Data) != validToken {

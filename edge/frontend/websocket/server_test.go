@@ -130,14 +130,16 @@ type tokens struct{ expires time.Time }
 func (a tokens) Authenticate(_ context.Context, c edge.Credentials) (edge.Identity, error) {
 	role, ok := strings.CutSuffix(string(c.Data), "-secret")
 	identity := edge.Identity{Role: role, Method: c.Method, Expires: a.expires}
-	if !ok || !a.Valid(identity) {
+	if !ok || !a.Validator()(identity) {
 		return edge.Identity{}, errors.New("invalid token")
 	}
 
 	return identity, nil
 }
 
-func (tokens) Valid(id edge.Identity) bool { return time.Now().Before(id.Expires) }
+func (tokens) Validator() edge.Validator {
+	return func(id edge.Identity) bool { return time.Now().Before(id.Expires) }
+}
 
 func withTokens(o *admin.Options, b *broker.Options) {
 	o.Authenticator = tokens{time.Now().Add(time.Hour)}

@@ -31,7 +31,7 @@ type ReloadingFile struct {
 	buffer    bytes.Buffer
 	lastError string // problem with the current content, if any
 
-	// Every connection checks its credentials periodically, so Read skips files that are unchanged.
+	// Every login and every round of rechecks calls Read, so it skips files that are unchanged.
 	stats      []os.FileInfo // describes Paths before they were last read; nil stands for an error
 	statsSince time.Time     // when stats last changed
 	settled    bool          // lastGood is current for as long as stats is

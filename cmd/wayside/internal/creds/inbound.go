@@ -23,9 +23,9 @@ import (
 // Inbound holds the TLS configuration and the authenticator for Pulsar and admin listeners.
 type Inbound struct {
 	TLS           *listener.TLS
-	Authenticator edge.Authenticator                   // nil if authentication is disabled
-	Sessions      edge.Sessions                        // nil if authentication is disabled
-	UserDeleted   func(role, method, host string) bool // nil if authentication is disabled
+	Authenticator edge.Authenticator       // nil if authentication is disabled
+	Sessions      edge.Sessions            // nil if authentication is disabled
+	DeletedUsers  func() edge.DeletedUsers // nil if authentication is disabled
 	Users         catalog.Users
 	// RefreshUsers is auth.Provider.Refresh. It is nil without a password file.
 	RefreshUsers  func() (version int)
@@ -91,7 +91,7 @@ func NewInbound(c *config.Config, log *slog.Logger) (in Inbound) {
 	sessions := auth.NewSessions(provider, time.Now)
 	in.Authenticator = sessions
 	in.Sessions = sessions
-	in.UserDeleted = provider.Deleted
+	in.DeletedUsers = provider.DeletedUsers
 	in.Users = catalog.Users{Access: provider.Access, Defaults: c.Auth.DefaultPermissions}
 	if !c.Auth.AnonymousLoopbackOnly { // the default permissions never open the broker to the network
 		in.Users.NoDefaults = c.Auth.Anonymous

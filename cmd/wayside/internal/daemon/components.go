@@ -27,7 +27,7 @@ func (s *server) openComponents() error {
 		SystemTopics:    s.systemTopics,
 		ReactsTo:        s.reactsTo,
 		Previous:        func(path string) string { return s.lastSettings.Text(path) },
-		UserDeleted:     s.inbound.UserDeleted,
+		DeletedUsers:    s.inbound.DeletedUsers,
 		WebPages:        rest.WebPages{Origins: s.Listen.HTTPOrigins, KnownHost: s.knownHosts()},
 		ListenerOptions: s.listenerOptions,
 		Endpoint:        s.endpoint,
