@@ -38,7 +38,8 @@ type Conn struct {
 	ctx      context.Context
 	cancel   context.CancelCauseFunc
 	client   *memory.Client
-	deadline *time.Timer // ends a handshake that takes too long
+	deadline *time.Timer  // ends a handshake that takes too long
+	timeout  atomic.Int64 // the time.Duration of deadline
 
 	served, admitted atomic.Bool
 	busy             atomic.Bool  // the client waits for the broker
@@ -79,8 +80,7 @@ func (c *Conn) begin() bool {
 	c.client = s.limiter.NewClient(c.host, func(cause error) {
 		c.abort(&Error{clients.ReasonLimit, "its memory was needed", cause.Error()})
 	})
-	c.deadline = time.AfterFunc(time.Hour, c.checkDeadline)
-	c.deadline.Reset(s.opts.HandshakeTimeout) // checkDeadline reads the field
+	c.deadline = time.AfterFunc(time.Hour, c.checkDeadline) // checkDeadline reads the field, so it must not run yet
 	if err := c.handshake(); err != nil {
 		c.abort(err)
 		return false
@@ -109,14 +109,15 @@ func (c *Conn) finish() {
 func (c *Conn) handshake() error {
 	c.Conn = c.socket
 	if c.endpoint.TLS != nil && c.Err() == nil {
+		c.startTimeout(c.srv.opts.TLSTimeout)
 		if err := c.endpoint.TLS.handshake(c); err != nil {
 			return err
 		}
 
 		c.Conn = c.secure
-		c.deadline.Reset(c.srv.opts.HandshakeTimeout)
 	}
 
+	c.startTimeout(c.srv.opts.HandshakeTimeout)
 	if c.endpoint.Upgrade != nil && c.Err() == nil {
 		upgraded, err := c.endpoint.Upgrade(c)
 		if err != nil {
@@ -129,8 +130,14 @@ func (c *Conn) handshake() error {
 	return c.Err()
 }
 
+// startTimeout limits the time of the next step of the handshake.
+func (c *Conn) startTimeout(timeout time.Duration) {
+	c.timeout.Store(int64(timeout))
+	c.deadline.Reset(timeout)
+}
+
 func (c *Conn) checkDeadline() {
-	switch timeout := c.srv.opts.HandshakeTimeout; {
+	switch timeout := time.Duration(c.timeout.Load()); {
 	case c.admitted.Load(), c.Err() != nil:
 	case c.busy.Load():
 		c.deadline.Reset(timeout)

@@ -29,7 +29,9 @@ type Options struct {
 	// Connections limits the admitted connections, and ConnectionsPerHost those from one other machine.
 	// Both must be positive.
 	Connections, ConnectionsPerHost int
-	// HandshakeTimeout is the time that a client has for TLS, and then again to authenticate.
+	// TLSTimeout is the time that a client has for the TLS handshake. A microcontroller can need 15 seconds.
+	TLSTimeout time.Duration
+	// HandshakeTimeout is the time that a client has to authenticate, not counting TLS.
 	HandshakeTimeout time.Duration
 	// RecheckInterval is the time between checks that the credentials of connections still hold.
 	RecheckInterval time.Duration
@@ -46,7 +48,8 @@ type Options struct {
 // DefaultOptions returns the default options.
 func DefaultOptions() Options {
 	return Options{
-		Connections: 2000, ConnectionsPerHost: 2000, HandshakeTimeout: 10 * time.Second, RecheckInterval: time.Second,
+		Connections: 2000, ConnectionsPerHost: 2000,
+		TLSTimeout: 30 * time.Second, HandshakeTimeout: 10 * time.Second, RecheckInterval: time.Second,
 		Logger: slog.New(slog.DiscardHandler),
 	}
 }

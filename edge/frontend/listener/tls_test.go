@@ -290,7 +290,7 @@ func TestTLSLogsPlaintextButNotProbes(t *testing.T) {
 func TestTLSHandshakeTimeout(t *testing.T) {
 	broker, pem := newCert(t, "broker", nil)
 	addr, log := startEcho(t, &TLS{KeyPair: static(pem)}, func(o *Options) {
-		o.HandshakeTimeout = 100 * time.Millisecond
+		o.TLSTimeout = 100 * time.Millisecond
 	})
 	for range 100 {
 		conn, err := net.DialTimeout("tcp", addr, testTimeout)
@@ -313,6 +313,37 @@ func TestTLSHandshakeTimeout(t *testing.T) {
 	}
 
 	log.waitFor(t, "did not complete it within 100ms")
+}
+
+func TestOnlyTheTLSHandshakeMayTakeThirtySeconds(t *testing.T) {
+	_, pem := newCert(t, "broker", nil)
+	runSite(t, nil, func(s *site) {
+		l := pipeListener{conns: make(chan any)}
+		go s.Serve(Endpoint{Listener: l, TLS: &TLS{KeyPair: static(pem), Clock: time.Now}})
+
+		for _, c := range []struct {
+			handshake, login time.Duration
+			want             string
+		}{
+			{29 * time.Second, 9 * time.Second, "ok"},
+			{31 * time.Second, 0, ""},
+			{0, 11 * time.Second, ""},
+		} {
+			conn := tls.Client(l.dial(1), &tls.Config{
+				InsecureSkipVerify: true,
+				MaxVersion:         tls.VersionTLS12,
+				VerifyConnection: func(tls.ConnectionState) error {
+					time.Sleep(c.handshake)
+					return nil
+				},
+			})
+			err := conn.Handshake()
+			time.Sleep(c.login)
+			if got := logIn(conn, "a"); got != c.want {
+				s.t.Errorf("%v for TLS and %v to log in: got %q (%v), want %q", c.handshake, c.login, got, err, c.want)
+			}
+		}
+	})
 }
 
 // newCert returns a self-signed certificate, and its PEM including the key.
