@@ -255,7 +255,7 @@ func (m *recordMeter) Read(p []byte) (int, error) {
 	return n, nil
 }
 
-// Tasmota's TLS buffer can be as small as 1 KiB.
+// BearSSL's buffer can be as small as 512 bytes.
 func TestTLS12RecordsAreSmall(t *testing.T) {
 	b, s := startScene(t, V311)
 	public, private, err := ed25519.GenerateKey(nil)
@@ -278,7 +278,7 @@ func TestTLS12RecordsAreSmall(t *testing.T) {
 	s.publish(m)
 	s.receive(c, m)
 	const overhead = 24 // the nonce and the tag of AES-GCM
-	s.require(meter.largest <= 1024+overhead, "a record has %d bytes", meter.largest)
+	s.require(meter.largest <= 512+overhead, "a record has %d bytes", meter.largest)
 }
 
 // Zigbee2MQTT has a QoS 1 will and a QoS 0 birth message on one topic, and subscribes to its own output.

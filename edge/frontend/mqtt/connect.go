@@ -34,7 +34,7 @@ const (
 	sendBufferSize = 64 << 10
 	// smallRecordSize fits the TLS buffers of microcontrollers. They request it with an extension that
 	// Go does not support, and use TLS 1.2.
-	smallRecordSize = 1 << 10
+	smallRecordSize = 512
 	// tlsHandshakeFlags are the flags of a CONNECT that is really a TLS handshake, which begins with 0x16.
 	tlsHandshakeFlags = 6
 )
