@@ -322,8 +322,8 @@ type sessionRequest struct {
 }
 
 // prepareLocked checks permissions and limits. It changes no session, except that it ends one that has no
-// right to the client ID. It returns the session to use if none is resumed, and the will or nil. Their memory is
-// charged.
+// right to the client ID, and empty ones at the limit. It returns the session to use if none is resumed, and the
+// will or nil. Their memory is charged.
 func (r *sessionRequest) prepareLocked() (*session, *will, error) {
 	s := r.srv
 	sess := &session{srv: s, id: newID(), clientID: r.ClientID, memory: r.holder.NewCharge()}
@@ -375,6 +375,8 @@ func (r *sessionRequest) reserveLocked(sess, old *session) error {
 	}
 
 	s := r.srv
+	s.makeRoomForSessionLocked(r.owner)
+
 	const remedy = "raise mqtt.sessions, or delete unused ones; see wayside mqtt sessions"
 	err := s.broker.Pressure().CheckQuota(s.sessions.quota, r.owner, 1, "persistent MQTT sessions", remedy)
 	if err != nil {

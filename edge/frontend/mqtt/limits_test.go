@@ -132,13 +132,59 @@ func TestStopDoesNotWaitForClientThatExceededReceiveMaximum(t *testing.T) {
 
 func TestSessionLimitRefusesOnlyNewPersistentSessions(t *testing.T) {
 	eachVersion(t, func(_ *testBroker, s *scene) {
-		s.connect(s.persistent("a")).Disconnect()
+		s.absent("a", 1)
 		reason := s.refusal(s.persistent("b").Encode(s.v))
 		s.require(reason == s.byVersion(3, 0x97), "reason %#x", reason)
 		s.resume(s.persistent("a"))
 		s.connect(s.clean("a"))
 		s.connect(s.persistent("b"))
 	}, func(s *settings) { s.mqtt.Sessions = 1 })
+}
+
+func TestSessionLimitEndsTheOldestEmptySessionOfTheSameUser(t *testing.T) {
+	b, s := startScene(t, V5, func(s *settings) {
+		s.mqtt.Sessions = 8
+		s.mqtt.Authenticator = new(userNames)
+	})
+	sensor := func(name string) Packet { return as("sensor", s.persistent(name)) }
+	connected := s.connect(sensor("connected"))
+	leave := func(c *Client) {
+		c.Close()
+		b.eventually("the connection to end", func() bool { return b.server.Stats().Connections == 1 })
+	}
+
+	leave(s.connect(as("other", s.persistent("other"))))
+	leave(s.connect(s.withWill(sensor("will"), WillDelay.Int(3000))))
+
+	c := s.connect(sensor("subscribed"))
+	c.Subscribe(s.topic("commands"), 1)
+	leave(c)
+
+	c = s.connect(sensor("unreleased"))
+	c.Send(withID(s.message("reading", "x", 2), 1))
+	c.Expect(PUBREC)
+	leave(c)
+
+	c = s.connect(sensor("queued"))
+	c.Subscribe(s.topic("queued"), 1)
+	connected.Publish(s.message("queued", "x", 1))
+	c.Expect(PUBLISH)
+	c.Unsubscribe(s.topic("queued"))
+	leave(c)
+
+	for _, name := range []string{"1", "2", "3", "4", "5"} {
+		leave(s.connect(sensor(name)))
+	}
+
+	problem := b.brokerProblem("limit_reached")
+	s.require(problem == "", "health says %q", problem)
+	b.restart(s)
+	s.require(b.server.Stats().Sessions == 8, "there are %d sessions", b.server.Stats().Sessions)
+	s.resume(as("other", s.persistent("other")))
+
+	for _, name := range []string{"connected", "will", "subscribed", "unreleased", "queued", "4", "5"} {
+		s.resume(sensor(name))
+	}
 }
 
 func TestSessionExpiryIsCapped(t *testing.T) {

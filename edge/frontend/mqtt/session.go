@@ -126,6 +126,44 @@ func (st *sessionTable) remove(sess *session) {
 	st.byClientID = memory.ShrinkMap(st.byClientID, &st.peak)
 }
 
+// makeRoomForSessionLocked ends empty sessions of the owner's role, longest absent first, until Options.Sessions
+// allows the owner another. A sensor that takes a new client ID for each connection would otherwise be locked out.
+func (s *Server) makeRoomForSessionLocked(owner *memory.Owner) {
+	if s.sessions.quota.Fits(owner, 1) {
+		return
+	}
+
+	type candidate struct {
+		*session
+		absence time.Duration
+	}
+
+	var candidates []candidate
+	now := time.Now()
+	for _, sess := range s.sessions.persistent {
+		if sess.conn == nil && sess.role == owner.Role() && sess.isEmpty() {
+			candidates = append(candidates, candidate{sess, sess.expiry - sess.expiresAt.Sub(now)})
+		}
+	}
+
+	slices.SortFunc(candidates, func(a, b candidate) int { return cmp.Compare(b.absence, a.absence) })
+
+	for _, c := range candidates {
+		s.opts.Logger.Debug("ended an empty MQTT session to make room for a new one",
+			"client", abbreviate(c.shownID()), "role", c.role)
+		c.endLocked()
+		if s.sessions.quota.Fits(owner, 1) {
+			return
+		}
+	}
+}
+
+// isEmpty reports whether the end of the session would neither lose nor repeat a message, now or later.
+func (sess *session) isEmpty() bool {
+	isPublishing := sess.will != nil || sess.admitted > 0 || len(sess.unanswered)+len(sess.received) > 0
+	return !isPublishing && len(sess.subscriptions) == 0 && sess.queue.backlog() == 0
+}
+
 // baseBytes returns the memory of the session without its subscriptions.
 func (sess *session) baseBytes() int64 {
 	return sessionBytes + int64(len(sess.clientID)+len(sess.concealedID)+len(sess.role))

@@ -199,7 +199,9 @@ func TestAbsentSessionsLeaveRoomForTopicsAndOtherHosts(t *testing.T) {
 
 func TestOneHostCannotTakeAllSessions(t *testing.T) {
 	b, s := startScene(t, V5, func(s *settings) { s.mqtt.Sessions = 100 })
-	n := s.leaveSessions(func(name string) Packet { return s.persistent(name) }, func(*Client) {})
+	n := s.leaveSessions(func(name string) Packet { return s.persistent(name) }, func(c *Client) {
+		c.Subscribe("commands", 1)
+	})
 	problem := b.brokerProblem("limit_reached")
 	s.require(n == 97 && strings.Contains(problem, "host 127.0.0.1 has created 97"),
 		"%d sessions were admitted, and health says %q", n, problem)
