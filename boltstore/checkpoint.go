@@ -341,7 +341,8 @@ type checkpoint struct {
 	topics []*index.Topic // not written yet
 }
 
-// onJournalAppend accounts for a record that was appended to the journal.
+// onJournalAppend accounts for a record that was appended to the journal. bytes is its uncompressed size, which
+// determines the work of a flush and of a replay.
 func (cp *checkpointer) onJournalAppend(at journal.Offset, lsn uint64, bytes int) {
 	if cp.dirtyBytes == 0 {
 		cp.dirtySince = time.Now()
@@ -401,6 +402,10 @@ func (cp *checkpointer) checkpointStep() error {
 		cb.changed = true
 
 		meta := cb.tx.Bucket(format.BucketMeta)
+		if err := format.PutNumber(meta, format.KeyFormat, format.Version); err != nil { // the file may be older
+			return err
+		}
+
 		if err := format.PutNumber(meta, format.KeyCeiling, cp.store.capacity.ceilingToSave()); err != nil {
 			return err
 		}

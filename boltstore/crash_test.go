@@ -141,11 +141,15 @@ func crashLogName(local string) edge.TopicName {
 }
 
 // crashData returns the payload of a topic's entry seq. Topic t2 has large entries to force
-// rotation.
+// rotation. Runs of compressible and random payloads alternate.
 func crashData(name string, seq int64) string {
 	size := int(seq * 37 % 900)
 	if name == "t2" {
 		size *= 15
+	}
+
+	if seq/16%2 == 1 {
+		return fmt.Sprintf("%s %d %s", name, seq, randomData(uint64(seq), size))
 	}
 
 	return fmt.Sprintf("%s %d %*s", name, seq, size, "")

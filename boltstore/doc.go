@@ -8,7 +8,8 @@
 // sync for each batch. The main file is the only bbolt file that is written. It holds the metadata
 // of all topics, and the entries that have left the journal. When the main file is full, it is
 // rotated: it becomes a read-only volume, and a new main file starts with a copy of the metadata.
-// Entries are stored in blocks, and a ledger never spans two files.
+// Entries are stored in blocks, and a ledger never spans two files. The journal compresses blocks to save
+// writes, but all limits and reserves count their uncompressed size.
 //
 // # Write path
 //

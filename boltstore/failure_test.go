@@ -455,7 +455,8 @@ func TestPositionsAreNotReusedAfterJournalLoss(t *testing.T) {
 
 func TestDamageToTheLastCommitIsReported(t *testing.T) {
 	o := testOptions(t)
-	mustAppend(t, mustOpenLog(t, mustOpen(t, o), "a"), "first", "last"+strings.Repeat("x", 2000))
+	last := "lastx" + string(randomData(1, 2000)) + strings.Repeat("x", 2000) // several sectors, even when compressed
+	mustAppend(t, mustOpenLog(t, mustOpen(t, o), "a"), "first", last)
 
 	for _, torn := range []bool{false, true} {
 		crashed := o

@@ -236,7 +236,7 @@ func (cp *checkpointer) readBlocks(
 				return err
 			}
 
-			if ref.Length > memory.Large {
+			if ref.Length > memory.Large { // too large to be compressed
 				if value, ok := cp.mapBlock(&f, ref); ok {
 					m.put(&opened, value)
 					return nil

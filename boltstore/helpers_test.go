@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"slices"
@@ -249,6 +250,17 @@ func fillBytes(t testing.TB, l edge.Log, bytes int) (entries []edge.Entry) {
 	}
 
 	return entries
+}
+
+// randomData returns n bytes that cannot be compressed and depend only on seed.
+func randomData(seed uint64, n int) []byte {
+	r := rand.NewPCG(seed, 0)
+	b := make([]byte, n)
+	for i := range b {
+		b[i] = byte(r.Uint64())
+	}
+
+	return b
 }
 
 func wantEntries(t testing.TB, l edge.Log, want []edge.Entry) {

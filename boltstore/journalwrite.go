@@ -70,7 +70,7 @@ func (cb *commitBatch) writeJournal() error {
 	}
 
 	cb.journalTopicHeaders()
-	at, err := s.committer.appendRecord()
+	at, err := cb.appendRecord()
 	if err != nil {
 		return err
 	}
@@ -83,9 +83,23 @@ func (cb *commitBatch) writeJournal() error {
 	return nil
 }
 
+// blockBytes returns the size of the blocks in the journal record, before and after their compression.
+func (cb *commitBatch) blockBytes() (content, stored int64) {
+	for _, td := range cb.deltas {
+		for _, ref := range td.journalRefs {
+			content += int64(ref.Length)
+			stored += int64(ref.Stored)
+		}
+	}
+
+	return content, stored
+}
+
 // appendRecord makes the current journal record durable and returns its location.
-func (c *committer) appendRecord() (journal.Offset, error) {
-	at, lsn, err := c.store.table.Journal.Append(c.payload)
+func (cb *commitBatch) appendRecord() (journal.Offset, error) {
+	c := &cb.store.committer
+	content, stored := cb.blockBytes()
+	at, lsn, err := c.store.table.Journal.Append(c.payload, content)
 	if err != nil {
 		if c.store.table.Journal.Failed() != nil {
 			c.setFailure(err)
@@ -95,7 +109,7 @@ func (c *committer) appendRecord() (journal.Offset, error) {
 	}
 
 	c.store.syncs.Add(1)
-	c.store.checkpointer.onJournalAppend(at, lsn, len(c.payload))
+	c.store.checkpointer.onJournalAppend(at, lsn, len(c.payload)+int(content-stored))
 	c.lastSegment = at.Segment
 
 	return at, nil
@@ -108,16 +122,20 @@ func (cb *commitBatch) journalBlocks(td *topicDelta) {
 		td.pending = td.pending[len(ops):]
 		first := ops[0].position
 		in := ops[0].index
-		var at int
+		var at, length, stored int
 		cb.appendChange(format.ChangeBlock, td, func(b []byte) []byte {
 			b = format.AppendBlockPrefix(b, first, len(ops), func(i int) byte { return flagsOf(ops[i]) })
 			at = len(b)
 			entry := func(i int) (*edge.EntryMetadata, []byte) { return &ops[i].msg.Meta, ops[i].msg.Data }
-			return format.AppendBlock(b, td.topic.Number, first, in, len(ops), entry)
+			b = format.AppendBlock(b, td.topic.Number, first, in, len(ops), entry)
+			length = len(b) - at
+			stored = cb.store.table.Compressor.Compress(b[at:])
+
+			return b[:at+stored]
 		})
 		td.journalRefs = append(td.journalRefs, index.JournalRef{
 			Ledger: first.Ledger, First: first.Entry, Count: int32(len(ops)),
-			Offset: int64(at - journal.FrameHeaderSize), Length: int32(len(cb.store.committer.payload) - at),
+			Offset: int64(at - journal.FrameHeaderSize), Length: int32(length), Stored: int32(stored),
 		})
 	}
 
@@ -268,7 +286,8 @@ func flagsOf(op *appendOp) (f byte) {
 // acknowledgements that only that file held are not recovered.
 func (cb *commitBatch) journalTopicHeaders() {
 	s := cb.store
-	newSegment := s.table.Journal.SegmentAvailable() < int64(len(s.committer.payload)+topicHeaderBytes*len(cb.deltas))
+	content, _ := cb.blockBytes()
+	newSegment := !s.table.Journal.Fits(len(s.committer.payload)+topicHeaderBytes*len(cb.deltas), content)
 	for _, td := range cb.deltas {
 		if newSegment || s.committer.lastSegment == 0 || td.topic.HeaderSegment != s.committer.lastSegment {
 			cb.appendChange(format.ChangeTopicHeader, td, td.appendHeader)
@@ -306,7 +325,7 @@ func (cb *commitBatch) journalDeletions() {
 		}
 	}
 
-	if _, err := s.committer.appendRecord(); err != nil {
+	if _, err := cb.appendRecord(); err != nil {
 		s.logger().Warn("failed to journal a topic deletion; the topic may reappear if the main file is lost",
 			"err", err)
 	}

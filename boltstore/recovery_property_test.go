@@ -115,7 +115,7 @@ func (image *storeImage) findBlocks() {
 				from := at
 				if strings.HasPrefix(name, "journal-") {
 					from = max(0, bytes.LastIndex(b[:at], b[24:32])) // the frame starts with the segment's salt
-					end = max(end,
+					end = max(at,
 						min(len(b), from+journal.FrameHeaderSize+int(binary.LittleEndian.Uint32(b[from+12:]))))
 				}
 
@@ -290,6 +290,10 @@ func (image *storeImage) appendBurst(t *testing.T, r *rand.Rand, topic string, l
 	done := make(chan error, n)
 	for range n {
 		data := fmt.Appendf(nil, "%x %*s", r.Uint64(), r.IntN(1200), "")
+		if image.commits%2 == 0 {
+			data = randomData(binary.LittleEndian.Uint64(data), len(data))
+		}
+
 		l.Append(edge.Message{Data: data, Meta: edge.EntryMetadata{Messages: int32(1 + r.IntN(3))}},
 			func(e edge.Entry, err error) {
 				image.entries[e.Position] = storedEntry{e, topic, image.commits}

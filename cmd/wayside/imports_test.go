@@ -145,7 +145,7 @@ var libraries = map[string][]string{
 		"wire/...", "edge/schema/...", "edge/frontend/pulsar", "uplink/...", "edge/admin/admintest",
 		"edge/frontend/websocket",
 	},
-	"github.com/klauspost/compress/...": {"wire", "edge/frontend/kafka/internal/record"},
+	"github.com/klauspost/compress/...": {"wire", "boltstore/internal/format", "edge/frontend/kafka/internal/record"},
 	"github.com/pierrec/lz4/...":        {"wire", "edge/frontend/kafka/internal/record"},
 	"github.com/twmb/franz-go/pkg/kmsg": {"edge/frontend/kafka/..."},
 	"github.com/twmb/franz-go/pkg/kgo":  nil, // a client for tests only

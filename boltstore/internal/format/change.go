@@ -15,7 +15,7 @@ import (
 //
 // The kinds of changes, with their bodies:
 const (
-	ChangeBlock         = 1 // ledger ID, first entry ID, flags, block
+	ChangeBlock         = 1 // ledger ID, first entry ID, flags, block; see Compressor
 	ChangeRoll          = 2 // metadata of the closed ledger, ID of the next
 	ChangeCursor        = 3 // subscription, state
 	ChangeDeleteCursor  = 4 // subscription that was deleted
@@ -119,9 +119,9 @@ func AppendBlockPrefix(b []byte, first edge.Position, n int, flags func(i int) b
 	return append(b, flags(0))
 }
 
-// Block decodes a ChangeBlock. The block is the end of the body. flags has one byte for all
+// Block decodes a ChangeBlock. The block is the last stored bytes of the body. flags has one byte for all
 // entries, or one for each.
-func (c Change) Block() (b Block, flags []byte, err error) {
+func (c Change) Block(compressor *Compressor) (b Block, stored int, flags []byte, err error) {
 	d := newDecoder(c.Body)
 	first := d.position()
 	flags = d.Take(1)
@@ -130,12 +130,12 @@ func (c Change) Block() (b Block, flags []byte, err error) {
 	}
 
 	if d.Failed() || len(flags) == 0 {
-		return Block{}, nil, edge.ErrCorrupt
+		return Block{}, 0, nil, edge.ErrCorrupt
 	}
 
-	b, err = OpenBlock(first.Ledger, first.Entry, BytesValue(d.Rest))
+	b, err = OpenBlock(first.Ledger, first.Entry, compressor.Value(d.Rest))
 
-	return b, flags, err
+	return b, len(d.Rest), flags, err
 }
 
 // AppendRoll appends the body of a ChangeRoll.

@@ -17,7 +17,7 @@ import (
 // Version is the on-disk format that this build writes. It also reads those from oldestVersion on.
 // A start records Version in the ID file, so that older builds refuse the directory.
 const (
-	Version       = 7
+	Version       = 8
 	oldestVersion = 7
 )
 

@@ -18,7 +18,8 @@ type JournalRef struct {
 	First   int64
 	Segment uint64
 	Offset  int64 // the offset of the encoded block in the segment
-	Length  int32
+	Length  int32 // the size of the block, uncompressed
+	Stored  int32 // its size in the segment; less than Length if it is compressed
 	Count   int32
 }
 
@@ -101,42 +102,42 @@ func (it *journalIter) Current() (int64, format.BlockValue, bool) {
 		it.reader.Reset(it.pin)
 	}
 
-	return ref.First, &journalValue{reader: it.reader, offset: ref.Offset, length: int(ref.Length)}, true
+	return ref.First, &journalValue{reader: it.reader, compressor: &it.table.Compressor, ref: ref}, true
 }
 
 // journalValue is an encoded block in the journal.
 type journalValue struct {
-	reader *vfs.TolerantReader
-	offset int64
-	length int
-	cached []byte // caches a small block after the first read
+	reader     *vfs.TolerantReader
+	compressor *format.Compressor
+	ref        *JournalRef
+	cached     format.BlockValue // caches a small or compressed block after the first read
 }
 
 // maxCachedValue is the size in bytes up to which a block is read at once.
 const maxCachedValue = 32 << 10
 
-func (v *journalValue) Size() int { return v.length }
+func (v *journalValue) Size() int { return int(v.ref.Length) }
 
 func (v *journalValue) Slice(buf []byte, offset, n int) ([]byte, error) {
-	if n < 0 || offset < 0 || offset+n > v.length {
+	if n < 0 || offset < 0 || offset+n > v.Size() {
 		return nil, edge.ErrCorrupt
 	}
 
-	if v.cached == nil && v.length <= maxCachedValue {
-		all := make([]byte, v.length)
-		if _, err := v.reader.ReadAt(all, v.offset); err != nil {
+	if v.cached == nil && (v.ref.Length <= maxCachedValue || v.ref.Stored < v.ref.Length) {
+		all := make([]byte, v.ref.Stored)
+		if _, err := v.reader.ReadAt(all, v.ref.Offset); err != nil {
 			return nil, err
 		}
 
-		v.cached = all
+		v.cached = v.compressor.Value(all)
 	}
 
 	if v.cached != nil {
-		return v.cached[offset : offset+n], nil
+		return v.cached.Slice(nil, offset, n)
 	}
 
 	b := vfs.ReadBuffer(buf, n)
-	_, err := v.reader.ReadAt(b, v.offset+int64(offset))
+	_, err := v.reader.ReadAt(b, v.ref.Offset+int64(offset))
 
 	return b, err
 }

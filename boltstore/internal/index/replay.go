@@ -155,7 +155,7 @@ func (r *replayer) restoreCursors(t *Topic, marks []format.CursorMark) {
 
 // applyBlock records the location of a block and, if fresh, applies its entries.
 func (r *replayer) applyBlock(t *Topic, in format.Change, fresh bool, at journal.Offset) {
-	blk, flags, err := in.Block()
+	blk, stored, flags, err := in.Block(&r.table.Compressor)
 	if err != nil {
 		r.opts.Logger.Error("journal entries are damaged and lost", "topic", t.Name.String(), "err", err)
 		return
@@ -166,9 +166,11 @@ func (r *replayer) applyBlock(t *Topic, in format.Change, fresh bool, at journal
 		First:   blk.FirstEntry,
 		Count:   int32(blk.Count),
 		Segment: at.Segment,
-		Offset:  at.Pos + in.Offset + int64(len(in.Body)-blk.Value.Size()),
+		Offset:  at.Pos + in.Offset + int64(len(in.Body)-stored),
+		Stored:  int32(stored),
 		Length:  int32(blk.Value.Size()),
 	}
+	r.table.Journal.AddContent(at.Segment, int64(l.Length))
 	if meta := &t.Meta; !l.Last().Less(meta.FlushedTo) && meta.LastTrimmed.Less(l.Last()) {
 		r.table.AddJournalRefs(t, l)
 	}

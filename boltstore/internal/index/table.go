@@ -31,8 +31,10 @@ type Table struct {
 	// Index of the journal.
 	Unflushed      map[*Topic]struct{} // topics with unflushed blocks
 	JournalBlocks  int                 // total number of unflushed blocks
-	UnflushedBytes atomic.Int64        // their total size
+	UnflushedBytes atomic.Int64        // their total size, uncompressed
 	LastLSN        map[uint64]uint64   // LSN of the last record, by segment
+
+	Compressor format.Compressor // for the blocks in the journal
 }
 
 // ViewMain runs fn in a read transaction of the main file. It returns edge.ErrStorage while the

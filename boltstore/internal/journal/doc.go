@@ -13,6 +13,9 @@
 // mistaken for a record. The first frame is a link that gives the end of the log in the previous
 // segment. Anything after that end, such as the remains of a failed append, is never replayed.
 //
+// A segment is full when its records or their uncompressed content reach its size. Compression thus saves
+// writes but no space, and releasing a segment never takes more space elsewhere than it frees.
+//
 // # Replay
 //
 // [Open] syncs the newest segment and drops it from the page cache, so that a record of a killed process is

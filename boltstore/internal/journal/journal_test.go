@@ -132,7 +132,7 @@ func (fx *fixture) compare(seen map[uint64][]byte) {
 }
 
 func (fx *fixture) tryAppend(payload []byte) (Offset, error) {
-	at, n, err := fx.log.Append(append(make([]byte, FrameHeaderSize), payload...))
+	at, n, err := fx.log.Append(append(make([]byte, FrameHeaderSize), payload...), 0)
 	if err == nil {
 		fx.appended[n] = payload
 		fx.segmentOf[n] = at.Segment
@@ -358,7 +358,7 @@ func TestNewSegmentsAreZeroedInSmallSteps(t *testing.T) {
 	const records, size = 2 * zeroAheadBytes / pageSize, 4000
 	before = bytesWritten(t)
 	for range records {
-		if _, _, err := fx.log.Append(make([]byte, size)); err != nil {
+		if _, _, err := fx.log.Append(make([]byte, size), 0); err != nil {
 			t.Fatal(err)
 		}
 	}

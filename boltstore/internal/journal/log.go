@@ -281,9 +281,12 @@ func (l *Log) endOfLog() link {
 // buf[FrameHeaderSize:]; Append overwrites the bytes before it. Append does not retain buf, and
 // does not copy it if it has Padding bytes of spare capacity.
 //
+// content is the number of bytes that the caller must store elsewhere before it can release the record. It may
+// exceed the size of a compressed record. The content of a segment never exceeds the segment's size.
+//
 // After an error the record is not part of the log. If Failed then returns an error, the caller
 // must call Start before the next Append.
-func (l *Log) Append(buf []byte) (at Offset, lsn uint64, err error) {
+func (l *Log) Append(buf []byte, content int64) (at Offset, lsn uint64, err error) {
 	if l.failed != nil {
 		return Offset{}, 0, l.failed
 	}
@@ -298,7 +301,7 @@ func (l *Log) Append(buf []byte) (at Offset, lsn uint64, err error) {
 		return Offset{}, 0, fmt.Errorf("journal: record of %d bytes is too large", len(buf)-FrameHeaderSize)
 	}
 
-	if at, err = l.append(buf); err != nil {
+	if at, err = l.append(buf, content); err != nil {
 		err = fmt.Errorf("append to journal: %w", err)
 		if !errors.Is(err, errNoSegment) {
 			l.failed = err
@@ -307,21 +310,42 @@ func (l *Log) Append(buf []byte) (at Offset, lsn uint64, err error) {
 		return Offset{}, 0, err
 	}
 
+	l.AddContent(at.Segment, content)
 	l.nextLSN++
 
 	return at, l.nextLSN - 1, nil
 }
 
-func (l *Log) append(buf []byte) (Offset, error) {
+// AddContent adds to the content of a segment. The log does not store it, so the caller of Replay must report the
+// content of the records.
+func (l *Log) AddContent(number uint64, bytes int64) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+
+	for _, s := range l.segments {
+		if s.number == number {
+			s.content += bytes
+		}
+	}
+}
+
+// Fits reports whether the current segment has room for a record. size is the length of the buffer for Append.
+func (l *Log) Fits(size int, content int64) bool {
+	s := l.current
+	return s != nil && l.offset+frameSize(size-FrameHeaderSize) <= s.size && s.content+content <= s.size
+}
+
+func (l *Log) append(buf []byte, content int64) (Offset, error) {
 	need := frameSize(len(buf) - FrameHeaderSize)
-	if at := frameOffset(l.offset, need, l.current.size); at+need <= l.current.size {
+	if l.Fits(len(buf), content) {
+		at := frameOffset(l.offset, need, l.current.size)
 		l.offset = at
 		finishFrame(buf, l.current.salt, l.nextLSN, kindRecord)
 		return Offset{l.current.number, at + FrameHeaderSize}, l.writeAndSync(buf)
 	}
 
 	end := link{l.current.number, l.offset}
-	if err := l.switchSegment(need); err != nil {
+	if err := l.switchSegment(max(need, content)); err != nil {
 		return Offset{}, err
 	}
 
@@ -426,16 +450,7 @@ func (l *Log) Available() int64 {
 		return 0
 	}
 
-	return l.current.size - l.offset + l.prealloc.readyBytes()
-}
-
-// SegmentAvailable returns the free bytes in the current segment.
-func (l *Log) SegmentAvailable() int64 {
-	if l.current == nil {
-		return 0
-	}
-
-	return l.current.size - l.offset
+	return l.current.size - max(l.offset, l.current.content) + l.prealloc.readyBytes()
 }
 
 // NextLSN returns the LSN of the next record.

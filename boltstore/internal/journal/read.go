@@ -101,17 +101,14 @@ func (l *Log) Segments() []uint64 {
 	return list
 }
 
-// UsedBytes returns the total size of the segments in use. It is safe for concurrent use.
-func (l *Log) UsedBytes() int64 {
+// UsedBytes returns the total size of the segments in use. A segment from a backup lacks its unused end, and counts
+// with its content if that is larger. It is safe for concurrent use.
+func (l *Log) UsedBytes() (n int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 
-	return l.usedBytesLocked()
-}
-
-func (l *Log) usedBytesLocked() (n int64) {
 	for _, s := range l.segments {
-		n += s.size
+		n += max(s.size, s.content)
 	}
 
 	return n
@@ -122,7 +119,12 @@ func (l *Log) DiskBytes() int64 {
 	l.mu.Lock() // held throughout, or a segment that is being recycled could count twice
 	defer l.mu.Unlock()
 
-	return l.usedBytesLocked() + l.prealloc.diskBytes()
+	n := l.prealloc.diskBytes()
+	for _, s := range l.segments {
+		n += s.size
+	}
+
+	return n
 }
 
 // read reads from the segment during Open and Replay. Data from a bad sector on, and past the end

@@ -155,7 +155,7 @@ func TestCorruptTailIsDistinguishedFromTornWrite(t *testing.T) {
 	fx := newFixture(t, func(o *Options) { o.SegmentBytes = 64 << 10 })
 	var starts []int // frame offsets of records 1 to 3
 	for _, size := range []int{100, 1500, 3000} {
-		at, _, err := fx.log.Append(append(make([]byte, FrameHeaderSize), bytes.Repeat([]byte("x"), size)...))
+		at, _, err := fx.log.Append(append(make([]byte, FrameHeaderSize), bytes.Repeat([]byte("x"), size)...), 0)
 		if err != nil {
 			t.Fatal(err)
 		}

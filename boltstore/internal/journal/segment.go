@@ -51,6 +51,7 @@ type segment struct {
 	size     int64     // size of the fully preallocated file
 	written  int64     // the file is known to have been written up to here, in this or an earlier use
 	end      int64     // end of the valid data; 0 until the segment is in use
+	content  int64     // total content of the records, see Log.Append; written with Log.mu held
 	pins     int       // number of readers; guarded by Log.mu
 	linkLost bool      // the link frame is corrupt
 	previous segmentID // the segment that was in use when this one was prepared

@@ -33,6 +33,9 @@ const (
 	total     = 210
 )
 
+// currentFormat is the on-disk format that a start must record, so that earlier builds refuse the directory.
+const currentFormat = 8
+
 // allTopics is the source of the from route with which the archives were written.
 const allTopics = `"*"`
 
@@ -114,6 +117,10 @@ func TestBuiltBrokerOpensDirectoriesOfEarlierBuilds(t *testing.T) {
 				}
 
 				s.verify()
+
+				if got := s.format(); got != currentFormat {
+					t.Errorf("the directory has format %d, want %d", got, currentFormat)
+				}
 			})
 		}
 	}
@@ -353,7 +360,10 @@ const (
 func (s *site) format() uint32 {
 	ids, err := os.ReadFile(filepath.Join(s.gatewayDir(), idFile))
 	harness.Must(s.t, err)
-	return binary.LittleEndian.Uint32(ids[idSlotSize+formatOffset:])
+	first := binary.LittleEndian.Uint32(ids[formatOffset:])
+	second := binary.LittleEndian.Uint32(ids[idSlotSize+formatOffset:])
+
+	return max(first, second)
 }
 
 // eraseFingerprint keeps the gateway from recognizing its directory as a copy, which it is not in a real upgrade.

@@ -7,7 +7,6 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strings"
 	"testing"
 	"time"
 
@@ -57,8 +56,10 @@ func TestCloudGetsTheBacklogOfADamagedStoreOnAFullDisk(t *testing.T) {
 			want := make([]string, messages)
 
 			for i := range want {
-				// The page of the text in the middle belongs to this message alone.
-				want[i] = fmt.Sprintf("%[1]s<reading %[2]d>%[1]s", strings.Repeat("x", size/2), i)
+				// The page of the text in the middle belongs to this message alone, even after compression.
+				padding := make([]byte, size)
+				_, _ = rand.Read(padding) // it never fails
+				want[i] = fmt.Sprintf("%s<reading %d>%s", padding[:size/2], i, padding[size/2:])
 				harness.Publish(t, p, want[i])
 			}
 
