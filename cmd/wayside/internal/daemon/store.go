@@ -104,9 +104,9 @@ func (s *server) resolveEdgeID() error {
 const segmentAlignment = 4096
 
 // journalOverhead is the journal space needed in addition to keep_acked, so that acknowledged data
-// never has to be copied out of the journal. It covers one ledger and one segment, which are freed
-// only whole, the writes between two trims, and frame headers.
-const journalOverhead = 40 << 20
+// never has to be copied out of the journal. It covers what is freed only whole: one segment, and a ledger each of a
+// topic and of its route's queue. It also covers the writes between two trims, and the metadata of small entries.
+const journalOverhead = 64 << 20
 
 // journalBytes returns the journal size, which is at most an eighth of the file limit.
 func journalBytes(keep, limit int64) int64 {
