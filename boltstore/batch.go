@@ -69,7 +69,9 @@ func (cb *commitBatch) run() {
 		began := time.Now()
 		err = cb.write()
 		if cb.appends > 0 {
-			cb.store.committer.delay.onCommit(cb.appends, cb.store.queue.queuedAppends(), began, time.Now())
+			ended := time.Now()
+			cb.store.committer.delay.onCommit(cb.appends, cb.store.queue.queuedAppends(), began, ended)
+			cb.store.queue.onCommit(cb.ops, began, ended)
 		}
 	}
 

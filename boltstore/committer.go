@@ -125,7 +125,7 @@ func (c *committer) commitWhenDue() {
 
 // pacingDelay returns how long to delay the next batch for Options.CommitDelay.
 func (c *committer) pacingDelay() time.Duration {
-	if c.store.opts.CommitDelay == 0 {
+	if c.store.opts.CommitDelay == 0 || c.store.queue.hasExemptAppend() {
 		return 0
 	}
 
@@ -150,7 +150,10 @@ func (c *committer) groupDelay() time.Duration {
 
 // commitNext commits the next batch and runs the background work that must keep up with it.
 func (c *committer) commitNext() {
-	c.pacer.Allow() // a commit that must not wait takes a token only if there is one
+	if !c.pacer.Allow() { // a commit that must not wait takes a token only if there is one
+		c.store.queue.countEarlyCommit()
+	}
+
 	c.commitQueued()
 
 	if c.commitTrims() && c.favorsLatency() {

@@ -14,6 +14,7 @@ type appendOp struct {
 	done     func(edge.Entry, error)
 	position edge.Position
 	index    uint64 // index of its first message
+	exempt   bool   // Options.CommitDelay does not apply
 }
 
 // frameOverhead estimates the size of an entry in a block, excluding its data and variable-length

@@ -30,8 +30,8 @@ type Options struct {
 
 	// BatchBytes limits the size of a batch, except for a single larger message.
 	BatchBytes int
-	// CommitDelay is the least average time between commits, after a burst of 1,000. It delays neither a full
-	// batch nor an operation other than an append. 0 means no limit.
+	// CommitDelay is the least average time between commits, after a burst of 1,000. It does not delay a full
+	// batch, an operation other than an append, or an [edge.Client] that waits to send more. 0 means no limit.
 	CommitDelay time.Duration
 	// SaveInterval is the maximum time that a cursor saved without a callback stays unwritten.
 	SaveInterval time.Duration

@@ -75,6 +75,9 @@ type queue struct {
 
 	lazyAppends  int       // number of lazy appends in ops
 	lazyDeadline time.Time // when the first of them must be committed; valid if there are any
+
+	exemptions    exemptions
+	exemptAppends int // number of appends in ops that are exempt from Options.CommitDelay
 }
 
 // deferredTrim is a trim that may run once the given number of operations have been taken.
@@ -103,6 +106,14 @@ const maxOverdueCursors = 256
 // writes.
 const maxPiggybacked = 4
 
+func newQueue(commitDelay time.Duration) *queue {
+	return &queue{
+		wake:       make(chan struct{}, 1),
+		seen:       map[*topicLog]bool{},
+		exemptions: exemptions{delay: commitDelay, senders: map[senderKey]*sender{}},
+	}
+}
+
 func (q *queue) signal() { async.Signal(q.wake) }
 
 // put enqueues op, or fails it with edge.ErrClosing if the queue is closed.
@@ -120,6 +131,9 @@ func (q *queue) put(op operation) {
 // putLocked enqueues op and reports whether the committer must be woken.
 func (q *queue) putLocked(op operation) (wake bool) {
 	switch op := op.(type) {
+	case *appendOp:
+		op.exempt = q.exemptions.onAppend(op.msg.Client)
+
 	case *closeOp, *barrierOp:
 		for i := range q.trims {
 			q.trims[i].awaited = q.trims[i].awaited || q.trims[i].op.log() == op.log()
@@ -144,7 +158,8 @@ func (q *queue) putLocked(op operation) (wake bool) {
 	q.countLocked(op, 1)
 	a, ok := op.(*appendOp)
 	if !ok || !a.lazy() {
-		return q.appends >= q.wakeAppends || q.readyLocked()
+		endsCommitDelay := ok && a.exempt && q.exemptAppends == 1
+		return q.appends >= q.wakeAppends || q.readyLocked() || endsCommitDelay
 	}
 
 	if deadline := time.Now().Add(a.msg.Linger); q.lazyAppends == 1 || deadline.Before(q.lazyDeadline) {
@@ -167,6 +182,56 @@ func (q *queue) countLocked(op operation, sign int) {
 		q.lazyAppends += sign
 	} else {
 		q.appends += sign
+	}
+
+	if a.exempt {
+		q.exemptAppends += sign
+	}
+}
+
+// hasExemptAppend reports whether a queued append is exempt from Options.CommitDelay.
+func (q *queue) hasExemptAppend() bool {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+
+	return q.exemptAppends > 0
+}
+
+// countEarlyCommit attributes the next commit, which Options.CommitDelay does not allow yet, to the client of the
+// first exempt append, if there is one.
+func (q *queue) countEarlyCommit() {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+
+	if q.exemptAppends == 0 {
+		return
+	}
+
+	for _, op := range q.ops {
+		if a, ok := op.(*appendOp); ok && a.exempt {
+			q.exemptions.countEarlyCommit(a.msg.Client)
+			return
+		}
+	}
+}
+
+// earlyCommits returns the number of commits that exemptions have brought forward, and their main cause.
+func (q *queue) earlyCommits() (int64, edge.Client) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+
+	return q.exemptions.earlyCommits, q.exemptions.mainCause
+}
+
+// onCommit records that ops were committed from began to ended. It must precede their callbacks.
+func (q *queue) onCommit(ops []operation, began, ended time.Time) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+
+	for _, op := range ops {
+		if a, ok := op.(*appendOp); ok {
+			q.exemptions.onCommit(a.msg.Client, began, ended)
+		}
 	}
 }
 

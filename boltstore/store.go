@@ -125,6 +125,7 @@ func (s *Store) Stats() edge.StoreStats {
 		RecoveryNotes: slices.Clone(s.recoveryNotes),
 		Damage:        s.loss.report(),
 	}
+	st.EarlySyncs, st.WaitingClient = s.queue.earlyCommits()
 	s.capacity.report(&st)
 	st.Damage.Quarantined = int(s.quarantined.Load())
 
@@ -172,7 +173,7 @@ func newStore(o Options, lock *os.File) *Store {
 	s := &Store{
 		opts: o, lock: lock, started: time.Now(), done: make(chan struct{}),
 		table: index.NewTable(vfs.NewReadRetrier(o.Path, o.hooks.readTimeout, o.hooks.read)),
-		queue: &queue{wake: make(chan struct{}, 1), seen: map[*topicLog]bool{}},
+		queue: newQueue(o.CommitDelay),
 		loss:  lossTable{ledgers: map[ledgerID]*ledgerLoss{}, metadata: map[string]bool{}},
 		logs:  map[*index.Topic]*topicLog{}, volumes: map[uint64]*format.VolumeMeta{}, nextTopic: 1,
 	}

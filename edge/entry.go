@@ -3,6 +3,7 @@ package edge
 import (
 	"fmt"
 	"math"
+	"net"
 	"time"
 
 	"wayside/edge/memory"
@@ -138,6 +139,40 @@ type Message struct {
 	// like any other, but causes a commit only when Linger has passed, when MaxLingerBytes of lazy
 	// appends are queued, or when the store closes. Any other change commits it earlier.
 	Linger time.Duration
+
+	// Client is the client that gets an acknowledgement for the message, or nil. It must not be modified. A store
+	// that delays commits uses it to recognize a client that waits for acknowledgements before it sends more.
+	Client *Client
+}
+
+// Client identifies the connection of a publisher.
+type Client struct {
+	Address string // the remote "ip:port"
+	Role    string // "" if authentication is off
+	Name    string // an MQTT or Kafka client ID without secrets, or ""
+}
+
+// Host returns the address without its port.
+func (c *Client) Host() string {
+	if host, _, err := net.SplitHostPort(c.Address); err == nil {
+		return host
+	}
+
+	return c.Address
+}
+
+// String describes the client for a person, for example: client "pump" of user "plant" at 192.0.2.7.
+func (c *Client) String() string {
+	text := "a client"
+	if c.Name != "" {
+		text = fmt.Sprintf("client %q", c.Name)
+	}
+
+	if c.Role != "" {
+		text += fmt.Sprintf(" of user %q", c.Role)
+	}
+
+	return text + " at " + c.Host()
 }
 
 // MaxLingerBytes is the size of the queued lazy appends at which a store commits them at once.

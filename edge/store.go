@@ -307,6 +307,11 @@ type StoreStats struct {
 	DiskLimited bool // the disk offers less than FileLimit
 	Reclaiming  bool // the store is freeing the space of deleted entries, so FreeBytes may grow
 
+	// EarlySyncs is the part of Syncs that did not wait for the commit delay, because a client was waiting to send
+	// more. WaitingClient has caused most of the recent ones.
+	EarlySyncs    int64
+	WaitingClient Client
+
 	Commits       int64
 	Syncs         int64    `metric:"wayside_store_syncs_total" help:"Syncs of the store to disk."`
 	Failed        error    // why publishes are rejected, or nil

@@ -23,6 +23,7 @@ type Producer struct {
 	key           string // see edge.ProducerKey
 	listener      edge.ProducerListener
 	peer          edge.Peer
+	client        edge.Client // the default for edge.Message.Client, unless the producer is the broker's own
 	connected     time.Time
 	schemaVersion int64 // the version of the producer's schema, or -1 if it has none
 	lastSequence  int64 // last sequence ID at creation
@@ -99,6 +100,7 @@ func (t *Topic) AddProducer(
 	p := &Producer{
 		topic: t, opts: o, name: o.Name, listener: listener, peer: peer, connected: t.env.cfg.Clock(),
 		schemaVersion: -1, epoch: -1, lastSequence: -1,
+		client: edge.Client{Address: peer.Address(), Role: peer.Principal()},
 	}
 	if p.name == "" {
 		p.name = t.env.producerName()
@@ -215,6 +217,10 @@ func (p *Producer) publishLocked(m edge.Message, demand int64, done func(edge.Re
 
 	if seq != nil && m.Meta.Chunk.IsChunk() {
 		t.chargeLocked() // the sequence may now hold the chunk ID
+	}
+
+	if m.Client == nil && p.client.Role != edge.SystemPrincipal {
+		m.Client = &p.client
 	}
 
 	m.Sequenced = seq != nil

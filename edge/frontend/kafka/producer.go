@@ -200,6 +200,12 @@ func (p *producer) publish(name edge.TopicName, from *client, b *record.Batch, s
 		return nil, err
 	}
 
+	// The producer in the core outlives connections, and several can share it.
+	sender := &edge.Client{Address: from.address, Role: from.role, Name: from.clientID}
+	for i := range messages {
+		messages[i].Client = sender
+	}
+
 	link := p.link
 	a := &batchAppend{sequence: sequence, end: sequence + int64(b.Count), core: link.core, done: make(chan struct{})}
 	first := p.next

@@ -60,6 +60,7 @@ type conn struct {
 	// These fields are set before CONNACK, and are constant afterwards.
 	owner     *memory.Owner // the owner of holder
 	session   *session      // nil until CONNECT is accepted
+	client    edge.Client
 	bridge    bool
 	keepAlive time.Duration // includes the grace of half an interval; 0 for none
 

@@ -468,7 +468,7 @@ func (c *conn) storeSessionLocked(replaced bool) (err error) {
 	}
 
 	done := false
-	c.srv.flushState(func(result error) {
+	c.flushState(func(result error) {
 		done = true
 		err = result
 		c.state.changed.Signal()

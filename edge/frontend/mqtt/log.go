@@ -231,6 +231,10 @@ func (l *messageLog) submitLocked(p *publish) {
 	l.submitted++
 	p.storing = true
 
+	if p.conn != nil && p.qos > 0 {
+		m.Client = &p.conn.client
+	}
+
 	if p.isLive() {
 		m.Linger = l.lingerOf(p.msg.Topic)
 		l.router.addLiveLocked(p)

@@ -316,6 +316,7 @@ func (sess *session) attachLocked(c *conn) {
 	c.out.session = sess
 
 	sess.address = c.nc.RemoteAddr().String()
+	c.client = edge.Client{Address: sess.address, Role: c.listing.role, Name: c.listing.name}
 	sess.version = c.sock.version
 	sess.access = accessCache{}
 

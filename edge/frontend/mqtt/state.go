@@ -107,8 +107,8 @@ func (s *Server) locked(fn func(error)) func(error) {
 	return func(err error) { s.callbacks.Do(func() { fn(err) }) }
 }
 
-// flushState makes the state table durable, and then calls done with s.mu held.
-func (s *Server) flushState(done func(error)) { s.state.Flush(s.locked(done)) }
+// flushState makes the state table durable, and then calls done with Server.mu held.
+func (c *conn) flushState(done func(error)) { c.srv.state.FlushFor(&c.client, c.srv.locked(done)) }
 
 // commitLazyAppends makes the store commit the QoS 0 messages that wait for QoS0SyncInterval. A flush with
 // a callback causes a commit even if the table has no changes.

@@ -238,11 +238,11 @@ func (req *subscribeRequest) continueLocked() {
 	case req.queued && s.queues.copies.isOpen():
 		// A flush alone may end with a commit that began before the scans' last copies.
 		s.state.Flush(nil)
-		s.queues.copies.barrier(func(error) { s.flushState(req.answerLocked) })
+		s.queues.copies.barrier(func(error) { req.conn.flushState(req.answerLocked) })
 	case !req.queued && len(req.changed) == 0 && req.conn.state.pendingSubacks == 1:
 		req.answerLocked(nil)
 	default:
-		s.flushState(req.answerLocked)
+		req.conn.flushState(req.answerLocked)
 	}
 }
 
@@ -295,7 +295,7 @@ func (c *conn) replyWhenDurableLocked(weight int, build func() []byte) {
 	}
 
 	c.pendingReplies += weight
-	c.srv.flushState(func(err error) {
+	c.flushState(func(err error) {
 		c.pendingReplies -= weight
 		c.state.changed.Signal()
 		if err != nil {

@@ -1,8 +1,16 @@
 package mqtt
 
 import (
+	"net/http"
 	"strconv"
+	"strings"
 	"testing"
+	"time"
+
+	"github.com/apache/pulsar-client-go/pulsar"
+	"github.com/coder/websocket"
+	"github.com/coder/websocket/wsjson"
+	"github.com/twmb/franz-go/pkg/kgo"
 
 	"wayside/edge/frontend/mqtt/mqtttest"
 	"wayside/scripts/e2e/harness"
@@ -19,6 +27,61 @@ func startPacedSite(t *testing.T) *site {
 	}
 
 	return s
+}
+
+// waitingPublishers returns functions that publish one message and wait for its acknowledgement.
+func (s *site) waitingPublishers() map[string]func() {
+	t := s.t
+	ctx := t.Context()
+	clean := s.connect()
+	persistent := mqtttest.Connect(t, s.addr, mqtttest.V311, mqtttest.Packet{ClientID: "persistent"})
+	producer := harness.NewProducer(t, s.wayside.Client(), pulsar.ProducerOptions{Topic: "readings"})
+
+	kafka, err := kgo.NewClient(kgo.SeedBrokers(s.kafka), kgo.DefaultProduceTopic("readings"))
+	harness.Must(t, err)
+	t.Cleanup(kafka.Close)
+
+	return map[string]func(){
+		"MQTT QoS 1": func() { clean.Publish(mqtttest.Packet{Topic: "a", QoS: 1, Retain: true, Payload: "x"}) },
+		"MQTT QoS 2": func() { persistent.Publish(mqtttest.Packet{Topic: "a", QoS: 2}) },
+		"Pulsar":     func() { harness.Publish(t, producer, "x") },
+		"Kafka":      func() { harness.Must(t, kafka.ProduceSync(ctx, kgo.StringRecord("x")).FirstErr()) },
+		"HTTP":       func() { s.wayside.Request(t, http.MethodPost, "/publish/readings", "x") },
+		"WebSocket": func() { // with a new connection each time
+			url := "ws" + strings.TrimPrefix(s.wayside.AdminURL, "http") +
+				"/ws/v2/producer/persistent/public/default/readings"
+			c, _, err := websocket.Dial(ctx, url, nil) //nolint:bodyclose // Dial closes it
+			harness.Must(t, err)
+			defer c.CloseNow()
+
+			harness.Must(t, wsjson.Write(ctx, c, map[string]any{"payload": []byte("x")}))
+			harness.Must(t, wsjson.Read(ctx, c, new(any)))
+		},
+	}
+}
+
+func TestBuiltCommitDelayDoesNotThrottleAWaitingClient(t *testing.T) {
+	t.Parallel()
+	const messages, halfDelay = 150, time.Second / 2
+	s := startPacedSite(t)
+
+	for protocol, publish := range s.waitingPublishers() {
+		time.Sleep(halfDelay) // a pause ends the exemption that the previous client has earned for this host
+
+		delayed := 0
+		for i := 0; i < messages && delayed < messages/5; i++ {
+			began := time.Now()
+			publish()
+
+			if time.Since(began) > halfDelay {
+				delayed++
+			}
+		}
+
+		if t.Logf("%s: %d messages were delayed", protocol, delayed); delayed >= messages/5 {
+			t.Errorf("%s: the commit delay throttles the client", protocol)
+		}
+	}
 }
 
 // Background work can cause a sync at any time, so each case tries until it meets an interval without one.

@@ -73,6 +73,7 @@ func (s *referenceSite) startClients() {
 
 	s.alarm = s.addPeriodicSensor("alarm/smoke", 2*time.Second)
 	s.camera = s.addSensor("home/door/camera")
+	s.discovery = s.addSensor("home/bridge/discovery")
 
 	thermostat := s.addSensor("home/boiler/temperature")
 	s.every(time.Second/2, func() error { return s.switchBoiler(thermostat) })
@@ -204,6 +205,26 @@ func (s *referenceSite) switchBoiler(thermostat *siteSensor) error {
 	}
 
 	return nil
+}
+
+// runDiscovery publishes like a program that announces its sensors, and waits for each acknowledgement. Its first
+// messages use up the syncs that the commit delay does not apply to.
+func (s *referenceSite) runDiscovery() {
+	const undelayedSyncs, messages, halfDelay = 1000, 500, 50 * time.Millisecond
+
+	delayed := 0
+	for range undelayedSyncs + messages {
+		began := time.Now()
+		harness.Must(s.t, s.publish(s.discovery, 0, 0))
+
+		if time.Since(began) > halfDelay {
+			delayed++
+		}
+	}
+
+	if s.t.Logf("%d acknowledgements of the discovery were delayed", delayed); delayed > messages/2 {
+		s.t.Error("the commit delay throttles a publisher that waits")
+	}
 }
 
 func (s *referenceSite) takePicture(size int) {

@@ -22,6 +22,7 @@ import (
 // with a cellular link. It checks that:
 //
 //   - no sensor is held, and the relay follows its rule, at all times;
+//   - the commit delay does not throttle a publisher that waits for each acknowledgement;
 //   - the cloud catches up whenever the link can carry the input;
 //   - health warns only of what has happened;
 //   - each acknowledged message is in the cloud once and in order, in a gap record, or a dead letter.
@@ -50,6 +51,7 @@ func TestReferenceSite(t *testing.T) {
 	s.begin("a good link", good)
 	s.takePicture(picture)
 	s.runFor(phase)
+	s.runDiscovery()
 	s.catchUp(time.Minute)
 
 	s.begin("a long round trip", distant)
@@ -154,6 +156,7 @@ type referenceSite struct {
 
 	sensors       []*siteSensor // all, including the camera and the alarm
 	camera, alarm *siteSensor
+	discovery     *siteSensor
 	relay         siteRelay
 	commandsSent  atomic.Int64
 	slowdown      atomic.Int64 // multiplies the intervals of the sensors

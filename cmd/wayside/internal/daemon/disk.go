@@ -100,7 +100,14 @@ func (s *server) dataDirStatus() console.DataDirStatus {
 	// A configured endurance declares a device to be flash that cannot be recognized.
 	r.Flash = s.Storage.FlashTBW > 0 || host.MediumOf(dir.Path) != host.OtherMedium
 	if r.Flash {
-		now := wearSample{host.SinceBoot(), host.DeviceBytesWritten(dir.Path), s.store.Stats().Syncs}
+		stats := s.store.Stats()
+		now := wearSample{
+			up:            host.SinceBoot(),
+			written:       host.DeviceBytesWritten(dir.Path),
+			syncs:         stats.Syncs,
+			earlySyncs:    stats.EarlySyncs,
+			waitingClient: stats.WaitingClient,
+		}
 		s.wear.forecast(&r, now, s.Storage.FlashTBW)
 	}
 
@@ -111,6 +118,8 @@ func (s *server) dataDirStatus() console.DataDirStatus {
 type wearSample struct {
 	up             time.Duration
 	written, syncs int64
+	earlySyncs     int64 // see edge.StoreStats
+	waitingClient  edge.Client
 }
 
 // wearMeter follows the writes to the storage device. It is safe for concurrent use.
@@ -159,15 +168,24 @@ func (m *wearMeter) addProblems(l *edge.Problems, d *console.DataDirStatus) {
 		}
 	}
 
-	from := m.recent[0]
-	to := m.recent[wearWindows]
-	remedy := "use a larger card or an SSD, or set storage.flash_tbw to its rating"
-	if (to.syncs-from.syncs)*bytesPerSync > (to.written-from.written)/3 {
-		remedy = "raise storage.commit_delay, for example to 500ms, and restart the broker"
-	}
-
+	remedy := wearRemedy(&m.recent[0], &m.recent[wearWindows])
 	l.Add("flash_wear", edge.SeverityWarning, "at %s a day, the storage device that holds %s wears out in about %s; %s",
 		units.HumanBytes(d.PerDay), d.Path, units.Count(int(d.Years*365), "day"), remedy)
+}
+
+// wearRemedy names the main cause of the writes between two samples, and says what to do.
+func wearRemedy(from, to *wearSample) string {
+	syncs := to.syncs - from.syncs
+
+	switch {
+	case syncs*bytesPerSync <= (to.written-from.written)/3:
+		return "use a larger card or an SSD, or set storage.flash_tbw to its rating"
+	case to.earlySyncs-from.earlySyncs > syncs/2:
+		return to.waitingClient.String() + " causes extra syncs, because it waits for acknowledgements before it " +
+			"sends more; let it send without waiting, or use a larger card or an SSD"
+	}
+
+	return "raise storage.commit_delay, for example to 500ms, and restart the broker"
 }
 
 // forecastWear fills in the write rate and the expected flash lifetime. If tbw is 0, it is

@@ -153,6 +153,26 @@ func TestBufferHasTheTightestLimit(t *testing.T) {
 	}
 }
 
+func TestFlashWearNamesTheWaitingClient(t *testing.T) {
+	now := wearSample{waitingClient: edge.Client{Address: "192.0.2.7:4000", Role: "plant", Name: "pump"}}
+	var m wearMeter
+	var d console.DataDirStatus
+	for range 30 {
+		now.up += time.Minute
+		now.written += 6000 * 4096
+		now.syncs += 6000
+		now.earlySyncs += 5400
+		m.forecast(&d, now, 8e12)
+	}
+
+	var problems edge.Problems
+	m.addProblems(&problems, &d)
+
+	if got := fmt.Sprint(problems); !strings.Contains(got, `client "pump" of user "plant" at 192.0.2.7 causes`) {
+		t.Errorf("got %s", got)
+	}
+}
+
 func TestOnlyLastingWritesWarnOfFlashWear(t *testing.T) {
 	const gb = 1_000_000_000
 	for name, c := range map[string]struct {
@@ -176,7 +196,7 @@ func TestOnlyLastingWritesWarnOfFlashWear(t *testing.T) {
 		now := wearSample{up: time.Hour, written: 100 * gb}
 		for minute := range 60 {
 			written, syncs := c.perMinute(minute)
-			now = wearSample{now.up + time.Minute, now.written + written, now.syncs + syncs}
+			now = wearSample{up: now.up + time.Minute, written: now.written + written, syncs: now.syncs + syncs}
 			var d console.DataDirStatus
 			m.forecast(&d, now, 8000*gb)
 			m.addProblems(&problems, &d)

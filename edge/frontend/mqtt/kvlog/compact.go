@@ -251,7 +251,7 @@ func (t *Table) copyRecords(ctx context.Context, step []location) error {
 
 		for _, l := range step {
 			if l.record != nil && l.item.position == l.position && l.item.inFlight == 0 {
-				t.submitLocked(&write{item: l.item, record: l.record})
+				t.submitLocked(&write{item: l.item, record: l.record}, nil)
 			}
 		}
 

@@ -33,7 +33,10 @@ func (w *write) inFlightBytes() int64 { return int64(len(w.record)) + inFlightOv
 //
 // Callbacks run in the order of the calls, on the store's goroutine and without the table's lock.
 // They must not block.
-func (t *Table) Flush(done func(error)) {
+func (t *Table) Flush(done func(error)) { t.FlushFor(nil, done) }
+
+// FlushFor is like Flush, on behalf of a client that gets a response afterward; see [edge.Message].
+func (t *Table) FlushFor(client *edge.Client, done func(error)) {
 	t.mu.Lock()
 	defer t.unlock()
 
@@ -45,7 +48,7 @@ func (t *Table) Flush(done func(error)) {
 	for t.dirty.Len() > 0 {
 		w := t.dirty.Front().Value.(*write)
 		t.removeDirtyLocked(w)
-		t.submitLocked(w)
+		t.submitLocked(w, client)
 	}
 
 	if done != nil {
@@ -56,15 +59,15 @@ func (t *Table) Flush(done func(error)) {
 // afterWritesLocked has done called when the writes in flight have ended.
 func (t *Table) afterWritesLocked(done func(error)) {
 	if len(t.inFlight) == 0 {
-		t.submitLocked(&write{})
+		t.submitLocked(&write{}, nil)
 	}
 
 	last := t.inFlight[len(t.inFlight)-1]
 	last.waiters = append(last.waiters, done)
 }
 
-// submitLocked queues w in the store.
-func (t *Table) submitLocked(w *write) {
+// submitLocked queues w in the store. client may be nil.
+func (t *Table) submitLocked(w *write, client *edge.Client) {
 	t.inFlight = append(t.inFlight, w)
 	t.inFlightBytes += w.inFlightBytes()
 	failures := t.failures
@@ -74,7 +77,7 @@ func (t *Table) submitLocked(w *write) {
 	}
 
 	w.item.inFlight++
-	m := edge.Message{Meta: edge.EntryMetadata{Messages: 1}, Data: w.record}
+	m := edge.Message{Meta: edge.EntryMetadata{Messages: 1}, Data: w.record, Client: client}
 	t.log.Append(m, func(e edge.Entry, err error) { t.onWritten(failures, e.Position, err) })
 }
 
