@@ -143,10 +143,9 @@ auth:
 limits:
   # Maximum message size on the wire, including metadata. At most a quarter of limits.memory.
   message_size: 5MiB
-  # Limit for the process's anonymous memory (heap and stacks), at least 64MiB. Buffer sizes and the Go runtime's soft
-  # limit derive from it. Total resident memory is up to 36MiB more. Connections, topics, subscriptions and other
-  # objects may use 36MiB of every 64MiB; further ones are refused. Above 128MiB, garbage collection also runs less
-  # often.
+  # Limit for the data that the broker keeps in memory, at least 64MiB. Garbage collection can take as much again, and
+  # the program itself about 37MiB. Use at most a sixth of the RAM. Buffer sizes derive from this limit. Connections,
+  # topics, subscriptions and other objects may use 36MiB of every 64MiB; further ones are refused.
   memory: 64MiB
   # Maximum concurrent connections, counted separately for each protocol. Each is charged to limits.memory; see
   # docs/operations/sizing.md. At the limit, the broker closes a connection of the role or host that has the most, to

@@ -74,7 +74,7 @@ type Budget struct {
 func NewBudget(limit int64) Budget {
 	b := Budget{Limit: limit}
 
-	// The rest of the limit is for the runtime, the garbage collector, and the first third of Objects.
+	// The rest of the limit is for the runtime and the first third of Objects.
 	pools := limit - limit/4
 	b.PublishPool = pools * 4 / 14
 	b.ReadPool = pools * 4 / 14

@@ -149,6 +149,6 @@ func TestBuiltLargeMessagesStayWithinMemory(t *testing.T) {
 	})
 	t.Logf("peak anonymous memory %.1f MiB", peakMiB())
 	if peakMiB() > allowedMiB {
-		t.Errorf("want at most 25%% over the limit of %d MiB", memoryMiB)
+		t.Errorf("want at most %d MiB", allowedMiB)
 	}
 }

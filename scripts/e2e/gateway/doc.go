@@ -27,8 +27,8 @@
 //     memory with stored objects and the bystander keeps creating more; or another program has filled
 //     the disk.
 //  3. The broker starts within seconds, and exits only when the test stops it.
-//  4. Anonymous memory stays below 125% of limits.memory. Total resident memory stays below limits.memory
-//     plus 36 MiB.
+//  4. Anonymous memory stays below twice limits.memory plus 16 MiB. Total resident memory stays below twice
+//     limits.memory plus 36 MiB.
 //  5. The bytes written to disk are proportional to the clients' traffic, and the log stays short.
 //  6. After the disturbances, the backlog drains and connections close without intervention.
 //  7. No subscription that an edit has left without a reader retains new messages.

@@ -22,8 +22,8 @@ const (
 	maxLogLines     = 500 // of one process
 	idleDescriptors = 150 // files, listeners, and the connections of the bystanders and the uplink
 
-	allowedMiB      = 1.25 * memoryMiB // of anonymous memory
-	allowedTotalMiB = memoryMiB + 36   // of resident memory
+	allowedMiB      = 2*memoryMiB + 16 // of anonymous memory
+	allowedTotalMiB = 2*memoryMiB + 36 // of resident memory
 )
 
 // A problem is an entry of the broker's health report.
@@ -229,11 +229,11 @@ func (s *site) checkCosts() {
 	s.logf("peak memory %.1f MiB anonymous, %.1f MiB total", peak, total)
 	s.logf("%.0f MiB written for %d requests with %d MiB", written/mib, s.requests.Load(), s.sent.Load()/mib)
 	if peak > allowedMiB {
-		s.failf("anonymous memory reached %.1f MiB with a limit of %d MiB", peak, memoryMiB)
+		s.failf("anonymous memory reached %.1f MiB, want at most %d", peak, allowedMiB)
 	}
 
 	if total > allowedTotalMiB {
-		s.failf("total resident memory reached %.1f MiB with a limit of %d MiB", total, memoryMiB)
+		s.failf("total resident memory reached %.1f MiB, want at most %d", total, allowedTotalMiB)
 	}
 
 	if lines := s.broker.LogLines(); lines > maxLogLines {

@@ -14,13 +14,13 @@ import (
 )
 
 const (
-	// limitMiB is the default limits.memory.
-	limitMiB = 64
+	// limitMiB is twice the default limits.memory.
+	limitMiB = 128
 	// connackLimit is how long Tasmota waits for CONNACK.
 	connackLimit = 4 * time.Second
 )
 
-// A watchedBroker fails the test if its anonymous memory exceeds limits.memory.
+// A watchedBroker fails the test if its anonymous memory exceeds limitMiB.
 type watchedBroker struct {
 	*broker
 	peakMiB func() float64 // of the current process

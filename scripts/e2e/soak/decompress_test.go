@@ -72,7 +72,7 @@ func zlibRepeat(block []byte, n int) (*pulsarpb.MessageMetadata, []byte) {
 	}, out.Bytes()
 }
 
-// The built broker stays within limits.memory plus 25% on the most expensive cloud entries.
+// The built broker stays within allowedMiB on the most expensive cloud entries.
 func TestBuiltDownlinkStaysWithinMemoryLimit(t *testing.T) {
 	cloud := harness.StartBroker(t, t.TempDir(), harness.Set("limits.memory=256MiB")...)
 	publish := rawPublisher(t, cloud)
@@ -114,7 +114,7 @@ func TestBuiltDownlinkStaysWithinMemoryLimit(t *testing.T) {
 }
 
 // Compressed entries that expand to the limit do not take the uplink, peek, the dashboard and
-// compaction past limits.memory plus 25%.
+// compaction past allowedMiB.
 func TestBuiltUplinkStaysWithinMemoryLimit(t *testing.T) {
 	const routes, batched, large = 3, 250_000, 6
 	cloud := harness.StartBroker(t, t.TempDir(), harness.Set("limits.memory=256MiB")...)

@@ -13,7 +13,7 @@ import (
 	"wayside/wire/wiretest"
 )
 
-// A backlog of large messages on several topics is forwarded or dead-lettered within limits.memory.
+// A backlog of large messages on several topics is forwarded or dead-lettered within allowedMiB.
 func TestBuiltLargeBacklogDrainsWithinMemory(t *testing.T) {
 	for i, c := range []largeBacklog{
 		{"zstd refused", pulsar.ZSTD, false, true},
@@ -105,7 +105,7 @@ func (l largeBacklog) drain(t *testing.T) {
 	maxMiB := peak()
 	t.Logf("peak anonymous memory %.1f MiB", maxMiB)
 	if maxMiB > allowedMiB {
-		t.Errorf("want at most 25%% over the limit of %d MiB", limitMiB)
+		t.Errorf("want at most %d MiB", allowedMiB)
 	}
 
 	if consumer != nil {

@@ -14,7 +14,7 @@ import (
 	"wayside/wire/wiretest"
 )
 
-// One wildcard route forwards many topics within limits.memory, whether the
+// One wildcard route forwards many topics within allowedMiB, whether the
 // cloud is reachable, offline at first, or refuses every topic at first.
 func TestBuiltManyRoutedTopics(t *testing.T) {
 	for i, c := range []struct {
@@ -115,11 +115,11 @@ func forwardManyTopics(t *testing.T, state string, topics, messages, size int) {
 	maxMiB := peak()
 	t.Logf("drained in %v; peak anonymous memory %.1f MiB", time.Since(begin).Round(time.Second), maxMiB)
 	if maxMiB > allowedMiB {
-		t.Errorf("want at most 25%% over the limit of %d MiB", limitMiB)
+		t.Errorf("want at most %d MiB", allowedMiB)
 	}
 }
 
-// A route that is added over more stored topics than fit leaves the process within limits.memory.
+// A route that is added over more stored topics than fit leaves the process within allowedMiB.
 func TestBuiltRouteOverTooManyStoredTopics(t *testing.T) {
 	const workers = 10
 	topics := 4000
@@ -160,6 +160,6 @@ func TestBuiltRouteOverTooManyStoredTopics(t *testing.T) {
 	maxMiB := peak()
 	t.Logf("%v of %d topics are deferred; peak anonymous memory %.1f MiB", deferred, topics, maxMiB)
 	if maxMiB > allowedMiB {
-		t.Errorf("want at most 25%% over the limit of %d MiB", limitMiB)
+		t.Errorf("want at most %d MiB", allowedMiB)
 	}
 }

@@ -21,8 +21,8 @@ import (
 const (
 	// limitMiB is the default limits.memory.
 	limitMiB = 64
-	// allowedMiB is the most anonymous memory that the broker may take under load.
-	allowedMiB = 1.25 * limitMiB
+	// allowedMiB is the most anonymous memory that the broker may take under load, as docs/operations/sizing.md says.
+	allowedMiB = 2*limitMiB + 16
 	// floodNamespace holds the objects of a flood, so that one request deletes them.
 	floodNamespace = "public/flood"
 	floodTopic     = "persistent://" + floodNamespace + "/t"
@@ -235,7 +235,7 @@ func jsonObject(members int) string {
 }
 
 // Clients create each kind of object until the broker refuses. The broker stays within
-// limits.memory plus 25%, serves again once the clients are gone, restarts within the limit
+// allowedMiB, serves again once the clients are gone, restarts within the limit
 // on the same data, and accepts new objects after the old ones are deleted. Floods named
 // full/... are slow variants of others.
 func TestBuiltMemoryLimit(t *testing.T) {

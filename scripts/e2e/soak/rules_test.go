@@ -77,7 +77,7 @@ func (f *flood) awaitRules(n int) []rulesapi.Rule {
 	return rules
 }
 
-// Rules stay within limits.memory plus 25% with a million distinct keys, and with the payloads that
+// Rules stay within allowedMiB with a million distinct keys, and with the payloads that
 // are the most expensive to decode. The broker restarts within the limit on the same data.
 func TestBuiltMemoryOfRules(t *testing.T) {
 	if !harness.Full() {

@@ -231,6 +231,10 @@ type Limits struct {
 	RoleTopics, RoleSubscriptions int
 }
 
+// RuntimeMemory returns the Go runtime's memory limit in bytes. Memory bounds the live data, and the garbage collector
+// gets as much again, so that it does not run continuously in a full broker.
+func (l *Limits) RuntimeMemory() int64 { return 2 * l.Memory }
+
 func (l *Limits) keys() []setting.Key {
 	const (
 		maxConnections = 100_000 // file descriptors limit them
@@ -243,10 +247,10 @@ func (l *Limits) keys() []setting.Key {
 		{Path: "limits.message_size", Value: setting.Size(&l.MessageSize, 1<<10, 64<<20), Default: "5MiB",
 			Help: `Maximum message size on the wire, including metadata. At most a quarter of limits.memory.`},
 		{Path: "limits.memory", Value: setting.Size(&l.Memory, MinMemory, 1<<40), Default: "64MiB",
-			Help: `Limit for the process's anonymous memory (heap and stacks), at least 64MiB. Buffer sizes and the Go
-			runtime's soft limit derive from it. Total resident memory is up to 36MiB more. Connections, topics,
-			subscriptions and other objects may use 36MiB of every 64MiB; further ones are refused. Above 128MiB,
-			garbage collection also runs less often.`},
+			Help: `Limit for the data that the broker keeps in memory, at least 64MiB. Garbage collection can take as
+			much again, and the program itself about 37MiB. Use at most a sixth of the RAM. Buffer sizes derive from
+			this limit. Connections, topics, subscriptions and other objects may use 36MiB of every 64MiB; further ones
+			are refused.`},
 		{Path: "limits.connections", Value: setting.Int(&l.Connections, 1, maxConnections), Default: connections,
 			Help: `Maximum concurrent connections, counted separately for each protocol. Each is charged to
 			limits.memory; see docs/operations/sizing.md. At the limit, the broker closes a connection of the role or

@@ -85,7 +85,7 @@ func TestConfigReachesComponentOptions(t *testing.T) {
 	}
 }
 
-// The runtime's limit follows limits.memory and is restored at shutdown.
+// The runtime's limit is twice limits.memory and is restored at shutdown.
 func TestMemoryLimitIsSet(t *testing.T) {
 	before := debug.SetMemoryLimit(-1)
 	s := &server{env: cmdtest.Env()}
@@ -94,7 +94,7 @@ func TestMemoryLimitIsSet(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	if got := debug.SetMemoryLimit(-1); got != s.Limits.Memory+nonResident {
+	if got := debug.SetMemoryLimit(-1); got != 200<<20 {
 		t.Errorf("limit %d", got)
 	}
 

@@ -39,29 +39,43 @@ func (d *doctor) checkLimits(context.Context) {
 		}
 	}
 
-	free := memoryAvailable()
-	if free == 0 {
-		return
+	if available := memoryInfo("MemAvailable"); available > 0 {
+		text, remedy := judgeMemory(&d.Limits, available, memoryInfo("MemTotal"))
+		if remedy != "" {
+			d.report(Warn, "memory", text, remedy)
+		} else {
+			d.report(OK, "memory", text, "")
+		}
 	}
-
-	text := fmt.Sprintf("%s is available, limits.memory is %s",
-		units.HumanBytes(free), units.HumanBytes(d.Limits.Memory))
-	if free < d.Limits.Memory {
-		d.report(Warn, "memory", text, "free some memory, or lower limits.memory if it is above 64MiB")
-		return
-	}
-
-	d.report(OK, "memory", text, "")
 }
 
-// memoryAvailable returns the kernel's MemAvailable, or 0 if it is unknown.
-func memoryAvailable() (bytes int64) {
+// judgeMemory compares the most that the broker can take with the machine's memory, in bytes. The remedy is empty if
+// the broker fits.
+func judgeMemory(limits *config.Limits, available, total int64) (text, remedy string) {
+	// The program and the page cache count as available memory, but also against the limit of a service.
+	const filePages = 64 << 20
+
+	text = fmt.Sprintf("%s is available, and the broker can take %s (twice limits.memory)",
+		units.HumanBytes(available), units.HumanBytes(limits.RuntimeMemory()))
+
+	switch {
+	case available < limits.RuntimeMemory():
+		return text, "free some memory, or lower limits.memory if it is above 64MiB"
+	case limits.Memory > config.MinMemory && limits.RuntimeMemory()+filePages > total/2:
+		return text, "lower limits.memory to a sixth of the RAM, because the packaged service is throttled at half"
+	}
+
+	return text, ""
+}
+
+// memoryInfo returns a field of /proc/meminfo, or 0 if it is unknown.
+func memoryInfo(field string) (bytes int64) {
 	text, err := os.ReadFile("/proc/meminfo")
 	if err != nil {
 		return 0
 	}
 
-	_, rest, _ := strings.Cut(string(text), "MemAvailable:")
+	_, rest, _ := strings.Cut(string(text), field+":")
 	number, _, _ := strings.Cut(strings.TrimSpace(rest), " ")
 	bytes, _ = strconv.ParseInt(number, 10, 64)
 

@@ -257,7 +257,7 @@ type testBroker struct {
 // serve starts a broker on free ports of the loopback interface and waits until it is ready.
 //
 // Under -short it raises limits.memory. A daemon applies that limit to its whole process, which here holds several
-// brokers and their clients. At the default, the garbage collector takes about a third of the CPU time.
+// brokers and their clients. At the default, they can leave the garbage collector too little room.
 func serve(t *testing.T, dir string, args ...string) *testBroker {
 	t.Helper()
 

@@ -157,6 +157,7 @@ const bufferShares = ['publish', 'read', 'subscription', 'tail', 'uplink']
 
 function memory(m) {
   const used = m.anonymous || m.heap + m.stacks
+  const allowed = 2 * m.limit // garbage collection gets as much as the live data
   const objects = m.shares.find((share) => share.name === 'objects')
   const buffers = m.shares
     .filter((share) => bufferShares.includes(share.name))
@@ -167,7 +168,7 @@ function memory(m) {
     'Memory',
     figures(
       // Garbage is collected late while there is room, so a full bar is not a warning.
-      ['In use', size(used), `of ${size(m.limit)} (limits.memory)`, bar('Memory in use', used, m.limit, null)],
+      ['In use', size(used), `of ${size(allowed)} (twice limits.memory)`, bar('Memory in use', used, allowed, null)],
       [
         'Clients and topics',
         size(objects.used),

@@ -144,9 +144,10 @@ func quotaFor(free, used int64) int64 {
 	return max(min(proposed, 16<<30), step, (used+mib-1)/mib*mib)
 }
 
-// memoryFor returns a limits.memory that stays below the half of the RAM at which the service is throttled, unless
-// that is less than the minimum.
-func memoryFor(ram int64) int64 { return min(max(floorPowerOfTwo(ram/3), config.MinMemory), 256<<20) }
+// memoryFor returns a limits.memory of at most a sixth of the RAM, unless that is less than the minimum. The process
+// can take twice the limit. With its program and page cache, it then fits into the half of the RAM at which the service
+// is throttled.
+func memoryFor(ram int64) int64 { return min(max(floorPowerOfTwo(ram/6), config.MinMemory), 256<<20) }
 
 func floorPowerOfTwo(n int64) int64 { return 1 << (bits.Len64(uint64(n)|1) - 1) }
 

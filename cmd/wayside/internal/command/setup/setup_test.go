@@ -24,7 +24,13 @@ func TestSizesFollowTheMachine(t *testing.T) {
 		}
 	}
 
-	for ram, want := range map[int64]int64{0: 64 * mib, 180 * mib: 64 * mib, 430 * mib: 128 * mib, 8 * gib: 256 * mib} {
+	for ram, want := range map[int64]int64{
+		0:         64 * mib,
+		180 * mib: 64 * mib,
+		430 * mib: 64 * mib,
+		906 * mib: 128 * mib,
+		8 * gib:   256 * mib,
+	} {
 		if got := memoryFor(ram); got != want {
 			t.Errorf("memoryFor(%d) = %d, want %d", ram, got, want)
 		}
