@@ -47,7 +47,7 @@ func backlog(args []string) error {
 	data := f.String("data", "", "data `directory` (default: a temporary one)")
 	gigabytes := f.Float64("gb", 10, "total payload of the backlog in GB")
 	size := f.Int("size", 1000, "payload size in bytes")
-	limit := f.Int64("cgroup", 96<<20, "memory limit of the broker's cgroup in `bytes`")
+	limit := f.Int64("cgroup", 192<<20, "memory limit of the broker's cgroup in `bytes`")
 	if err := f.Parse(args); err != nil {
 		return err
 	}

@@ -283,6 +283,12 @@ func (g *gateway) createWaysides() error {
 		return err
 	}
 
+	preset, err := newPreset(g.files.wayside, g.scratch, g.group)
+	if err != nil {
+		return err
+	}
+
+	preset.apply(broker, d)
 	g.broker = broker
 	g.admin = d.admin
 	broker.name = "broker"
@@ -294,7 +300,7 @@ func (g *gateway) createWaysides() error {
 	if g.kind.MQTT {
 		broker.address, err = freeAddress()
 		broker.command = append(broker.command, "--mqtt", broker.address)
-		broker.driver = &mqttDriver{url: "tcp://" + broker.address}
+		broker.driver = &mqttDriver{url: "tcp://" + broker.address, login: d.login}
 	}
 
 	return err

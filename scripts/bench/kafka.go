@@ -8,15 +8,27 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
+	"github.com/twmb/franz-go/pkg/sasl/plain"
 )
 
 // kafkaDriver publishes with franz-go: idempotent, with acks=all and without compression. It has no
 // consumers. A Kafka client cannot turn batching off: a request carries all messages that are waiting.
-type kafkaDriver struct{ address string }
+type kafkaDriver struct {
+	address string
+	login   login
+}
+
+func (d kafkaDriver) client(options ...kgo.Opt) (*kgo.Client, error) {
+	if d.login.user != "" {
+		options = append(options, kgo.SASL(plain.Auth{User: d.login.user, Pass: d.login.password}.AsMechanism()))
+	}
+
+	return kgo.NewClient(append(options, kgo.SeedBrokers(d.address))...)
+}
 
 // request sends one request on a new connection.
 func (d kafkaDriver) request(req kmsg.Request) (kmsg.Response, error) {
-	c, err := kgo.NewClient(kgo.SeedBrokers(d.address))
+	c, err := d.client()
 	if err != nil {
 		return nil, err
 	}
@@ -57,7 +69,7 @@ func (d kafkaDriver) open(t topic, batch int) (publisher, error) {
 		linger = time.Millisecond
 	}
 
-	c, err := kgo.NewClient(kgo.SeedBrokers(d.address), kgo.DefaultProduceTopic(t.name), kgo.ProducerLinger(linger),
+	c, err := d.client(kgo.DefaultProduceTopic(t.name), kgo.ProducerLinger(linger),
 		kgo.MaxBufferedRecords(window), kgo.ProducerBatchCompression(kgo.NoCompression()),
 		kgo.RecordDeliveryTimeout(time.Minute))
 
@@ -75,6 +87,8 @@ type waysideKafkaDriver struct {
 }
 
 func (d waysideKafkaDriver) prepare(t topic) error { return d.pulsar.prepare(t) }
+
+func (d waysideKafkaDriver) drop(t topic) error { return d.pulsar.drop(t) }
 
 type kafkaPublisher struct{ client *kgo.Client }
 

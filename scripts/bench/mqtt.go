@@ -14,6 +14,7 @@ import (
 // session. Clean and shared subscriptions exist only while their consumers are connected.
 type mqttDriver struct {
 	url   string
+	login login
 	names atomic.Int64 // numbers the clean sessions of consumers
 }
 
@@ -56,7 +57,7 @@ const mqttTimeout = 30 * time.Second
 // assigns one.
 func (d *mqttDriver) connect(name string, clean bool, handle func([]byte)) (mqtt.Client, error) {
 	o := mqtt.NewClientOptions().AddBroker(d.url).SetClientID(name).SetCleanSession(clean).SetProtocolVersion(4).
-		SetConnectTimeout(mqttTimeout).SetAutoReconnect(false)
+		SetConnectTimeout(mqttTimeout).SetAutoReconnect(false).SetUsername(d.login.user).SetPassword(d.login.password)
 	if handle != nil {
 		o.SetDefaultPublishHandler(func(_ mqtt.Client, m mqtt.Message) { handle(m.Payload()) })
 	}

@@ -90,6 +90,11 @@ func (o *siteOptions) measure(flags []string, scenario func(*site, *report.Secti
 		defer group.remove()
 	}
 
+	preset, err := newPreset(o.wayside, s.dir, group)
+	if err != nil {
+		return err
+	}
+
 	if s.link, err = newLink(0, 0); err != nil {
 		return err
 	}
@@ -109,6 +114,7 @@ func (o *siteOptions) measure(flags []string, scenario func(*site, *report.Secti
 		_ = os.RemoveAll(dir)
 	})()
 
+	preset.apply(s.broker, s.driver)
 	section := &report.Section{Setup: describeSetup(s.dir, o.flags, append(flags, "size"), o.wayside)}
 	if err := scenario(s, section); err != nil {
 		return fmt.Errorf("%w; the broker's last log line: %s", err, lastLine(filepath.Join(s.broker.dir, "log")))
@@ -133,7 +139,7 @@ func outage(args []string) error {
 	o.flags.DurationVar(&r.backlogTime, "backlog", 5*time.Minute, "time for which the cloud is unreachable")
 	o.flags.DurationVar(&r.drainTime, "drain", 3*time.Minute, "maximum time for the drain; 0 skips it")
 	o.flags.IntVar(&r.publishers, "publishers", 64, "publishers, each with one message in flight")
-	o.flags.Int64Var(&o.cgroup, "cgroup", 128<<20, "limit of the broker's memory and page cache in `bytes`; 0 for none")
+	o.flags.Int64Var(&o.cgroup, "cgroup", 192<<20, "limit of the broker's memory and page cache in `bytes`; 0 for none")
 	o.flags.StringVar(&r.cloud.url, "cloud", "", "service `URL` of a running Pulsar")
 	o.flags.StringVar(&r.cloud.admin, "cloud-admin", "", "admin `URL` of that Pulsar")
 	if err := o.flags.Parse(args); err != nil {

@@ -33,45 +33,9 @@ func candidates(paths programs, self string) []candidate {
 	}
 
 	return []candidate{
-		{"wayside", paths.wayside, func(dir, address, admin string) (*peer, error) {
-			return &peer{
-				driver:   &pulsarDriver{url: "pulsar://" + address, admin: "http://" + admin},
-				batches:  true,
-				consumes: true,
-				command: []string{
-					paths.wayside, "serve", "--data", filepath.Join(dir, "data"), "--listen", address, "--admin", admin,
-					"--set", "storage.quota=16GiB",
-				},
-			}, nil
-		}},
-		{"wayside-mqtt", paths.wayside, func(dir, address, admin string) (*peer, error) {
-			unused, err := freeAddress()
-
-			return &peer{
-				driver:   waysideMQTTDriver{&mqttDriver{url: "tcp://" + address}, "http://" + admin},
-				consumes: true,
-				mqtt:     true,
-				command: []string{
-					paths.wayside, "serve", "--data", filepath.Join(dir, "data"), "--listen", unused, "--admin", admin,
-					"--mqtt", address, "--set", "storage.quota=16GiB",
-				},
-			}, err
-		}},
-		{"wayside-kafka", paths.wayside, func(dir, address, admin string) (*peer, error) {
-			pulsar, err := freeAddress()
-
-			return &peer{
-				driver: waysideKafkaDriver{
-					kafkaDriver{address},
-					pulsarDriver{url: "pulsar://" + pulsar, admin: "http://" + admin},
-				},
-				batches: true,
-				command: []string{
-					paths.wayside, "serve", "--data", filepath.Join(dir, "data"), "--listen", pulsar, "--admin", admin,
-					"--kafka", address, "--set", "storage.quota=16GiB",
-				},
-			}, err
-		}},
+		{"wayside", paths.wayside, newComparedWayside(paths.wayside, "pulsar")},
+		{"wayside-mqtt", paths.wayside, newComparedWayside(paths.wayside, "mqtt")},
+		{"wayside-kafka", paths.wayside, newComparedWayside(paths.wayside, "kafka")},
 		{"null", self, func(dir, address, _ string) (*peer, error) {
 			return &peer{
 				driver:  &pulsarDriver{url: "pulsar://" + address},
@@ -94,9 +58,45 @@ func candidates(paths programs, self string) []candidate {
 		{"mosquitto", paths.mosquitto, newMosquitto(paths.mosquitto)},
 		{"pulsar", paths.pulsar, newPulsar(paths.pulsar)},
 		{"kafka", paths.kafka, func(dir, address, controller string) (*peer, error) {
-			return &peer{driver: kafkaDriver{address}, batches: true,
+			return &peer{driver: kafkaDriver{address: address}, batches: true,
 				command: []string{paths.kafka, dir, address, controller, "log.flush.interval.messages=1"}}, nil
 		}},
+	}
+}
+
+// newComparedWayside creates a Wayside whose clients use the protocol "pulsar", "mqtt" or "kafka".
+func newComparedWayside(file, protocol string) func(string, string, string) (*peer, error) {
+	return func(dir, address, admin string) (*peer, error) {
+		preset, err := newPreset(file, dir, nil)
+		if err != nil {
+			return nil, err
+		}
+
+		p := &peer{batches: protocol != "mqtt", consumes: protocol != "kafka", mqtt: protocol == "mqtt"}
+		p.command = []string{file, "serve", "--data", filepath.Join(dir, "data"), "--set", "storage.quota=16GiB"}
+		listen := address
+
+		if protocol != "pulsar" {
+			p.command = append(p.command, "--"+protocol, address)
+			if listen, err = freeAddress(); err != nil {
+				return nil, err
+			}
+		}
+
+		p.command = append(p.command, "--listen", listen, "--admin", admin)
+		d := &pulsarDriver{url: "pulsar://" + listen, admin: "http://" + admin}
+		preset.apply(p, d)
+
+		switch protocol {
+		case "mqtt":
+			p.driver = waysideMQTTDriver{&mqttDriver{url: "tcp://" + address, login: d.login}, d.admin}
+		case "kafka":
+			p.driver = waysideKafkaDriver{kafkaDriver{address, d.login}, *d}
+		default:
+			p.driver = d
+		}
+
+		return p, nil
 	}
 }
 

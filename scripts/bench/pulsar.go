@@ -18,14 +18,26 @@ import (
 
 // pulsarDriver uses the official Go client. An empty admin URL denotes a null broker, which has no
 // topics to prepare or drop.
-type pulsarDriver struct{ url, admin string }
+type pulsarDriver struct {
+	url, admin string
+	login      login
+}
 
 func (d *pulsarDriver) client() (pulsar.Client, error) {
-	return pulsar.NewClient(pulsar.ClientOptions{
+	o := pulsar.ClientOptions{
 		URL: d.url, ConnectionTimeout: 10 * time.Second, OperationTimeout: 30 * time.Second,
 		Logger: log.DefaultNopLogger(), MetricsRegisterer: prometheus.NewRegistry(),
 		MetricsCardinality: pulsar.MetricsCardinalityNone,
-	})
+	}
+
+	if d.login.user != "" {
+		var err error
+		if o.Authentication, err = pulsar.NewAuthenticationBasic(d.login.user, d.login.password); err != nil {
+			return nil, err
+		}
+	}
+
+	return pulsar.NewClient(o)
 }
 
 func (d *pulsarDriver) prepare(t topic) error {
@@ -99,6 +111,10 @@ func (d *pulsarDriver) metric(name string) (float64, error) {
 		return 0, err
 	}
 	defer response.Body.Close()
+
+	if response.StatusCode != http.StatusOK {
+		return 0, fmt.Errorf("read the metrics: status %d", response.StatusCode)
+	}
 
 	text, err := io.ReadAll(response.Body)
 	if err != nil {

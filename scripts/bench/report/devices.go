@@ -10,9 +10,8 @@ import (
 )
 
 const (
-	defaultMemory = 64 << 20 // the broker's default limits.memory
-	memoryMargin  = 32 << 20 // resident memory that the target allows above limits.memory
-	chartDevices  = 1000     // selects the rows of the chart and the README
+	memoryTarget = 96 << 20 // resident memory
+	chartDevices = 1000     // selects the rows of the chart and the README
 )
 
 // A Kind describes the broker and the clients of a Row.
@@ -32,9 +31,9 @@ var kinds = []Kind{
 	{Name: "forward", Title: "Wayside forwarding, Pulsar clients", Forwards: true, devices: []int{250, 500, 1000}},
 	{
 		Name:     "forward-cgroup",
-		Title:    "The same in a cgroup of 128 MiB",
+		Title:    "The same in a cgroup",
 		Forwards: true,
-		Cgroup:   128 << 20,
+		Cgroup:   192 << 20,
 		devices:  []int{1000},
 	},
 	{
@@ -213,7 +212,7 @@ func (r Results) deviceTargets() [][]target {
 	gc := func(r *Row) float64 { return r.GCPercent }
 	slowest := func(r *Row) float64 { return milliseconds(r.Max) }
 	memory := func(r *Row) float64 {
-		return float64(r.Resident) / (defaultMemory + memoryMargin)
+		return float64(r.Resident) / memoryTarget
 	}
 	written := func(r *Row) float64 { return r.PerMessage(r.Written) }
 	noWorse := func(what string, f figure) []target {
@@ -223,7 +222,7 @@ func (r Results) deviceTargets() [][]target {
 
 	return [][]target{
 		worst("Forwarding: CPU relative to Mosquitto, Pulsar clients", "forward", bridge, 3, "%.2f", 500, 1000),
-		worst("The same in a cgroup of 128 MiB", "forward-cgroup", bridge, 3, "%.2f", 1000),
+		worst("The same in a cgroup", "forward-cgroup", bridge, 3, "%.2f", 1000),
 		worst("Forwarding: CPU relative to Mosquitto, MQTT clients", "forward-mqtt", bridge, 3, "%.2f", 500, 1000),
 		worst("Forwarding: link bytes relative to Mosquitto, MQTT clients", "forward-mqtt", link, 1, "%.2f", 500, 1000),
 		noWorse("CPU", cpu),
@@ -236,7 +235,7 @@ func (r Results) deviceTargets() [][]target {
 		worst("Worst row: slowest acknowledgement", "", slowest, milliseconds(MaxLatency), "%.0f ms", 500, 1000),
 		worst("Worst row: CPU per message relative to 250 sensors", "", relative(cpu, "", 250), 1.2, "%.2f", 1000),
 		worst("Worst row: garbage collector's share of the CPU time", "", gc, 15, "%.1f%%", 250, 500, 1000),
-		worst("Worst row: total memory relative to `limits.memory` plus 32 MiB", "", memory, 1, "%.2f", 250, 500, 1000),
+		worst("Worst row: total memory relative to 96 MiB", "", memory, 1, "%.2f", 250, 500, 1000),
 	}
 }
 

@@ -67,7 +67,7 @@ func TestDeviceTargetsAreJudgedFromSeparatelySavedRows(t *testing.T) {
 		"Redis, Pulsar clients | at most 2.50 | | failed, **missed** | |",
 		"250 sensors | at most 1.20 | | | 1.50, **missed** |",
 		"CPU time | at most 15.0% | 0.0%, met | failed, **missed** | 20.0%, **missed** |",
-		"plus 32 MiB | at most 1.00 | 1.25, **missed** | failed, **missed** | 0.50, met |",
+		"to 96 MiB | at most 1.00 | 1.25, **missed** | failed, **missed** | 0.50, met |",
 	} {
 		if !strings.Contains(page, want) {
 			t.Errorf("the page lacks %q", want)
