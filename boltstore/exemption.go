@@ -20,12 +20,14 @@ import (
 // A sensor whose interval equals the delay can stall at every commit, although it has nothing more to send. It pauses
 // as soon as it is exempt. Each such exemption doubles the stalls that the next one requires.
 const (
-	minStalls, maxStalls = 8, 128 // the few values of one report do not begin an exemption
-	minUsefulCommits     = 8      // an exemption that ends after fewer commits was not needed
-	exemptionDelays      = 100    // the duration of an exemption, in commit delays
-	idleDelays           = 3      // a sender without appends for this many commit delays is forgotten
-	maxSenders           = 4096   // about 600 KiB; further senders are not tracked
-	maxVotes             = 10_000
+	initialStalls    = 8 // the few values of one report do not begin an exemption
+	minStalls        = 1 // after a useful exemption, so that a short pause costs little
+	maxStalls        = 128
+	minUsefulCommits = 8    // an exemption that ends after fewer commits was not needed
+	exemptionDelays  = 100  // the duration of an exemption, in commit delays
+	idleDelays       = 3    // a sender without appends for this many commit delays is forgotten
+	maxSenders       = 4096 // about 600 KiB; further senders are not tracked
+	maxVotes         = 10_000
 )
 
 // exemptions decides which appends are exempt from Options.CommitDelay. It does no I/O, and queue.mu guards it.
@@ -73,7 +75,7 @@ func (e *exemptions) onAppend(c *edge.Client) (exempt bool) {
 				continue
 			}
 
-			s = &sender{requiredStalls: minStalls}
+			s = &sender{requiredStalls: initialStalls}
 			e.senders[key] = s
 		}
 

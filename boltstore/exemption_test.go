@@ -165,6 +165,18 @@ func TestSteadyClientsCauseNoExtraCommits(t *testing.T) {
 	}
 }
 
+func TestShortPauseCostsAWaitingClientLittle(t *testing.T) {
+	withPacedStore(t, func(t *testing.T, s pacedStore) {
+		w := waitingClient{window: 1}
+		w.run(s, 2*time.Second)
+		time.Sleep(pacedDelay * 6 / 10)
+
+		if got, want := w.run(s, 5*pacedDelay), int(2*pacedDelay/pacedSyncTime); got < want {
+			t.Errorf("sent %d messages after the pause, want at least %d", got, want)
+		}
+	})
+}
+
 func TestShortReportsCauseNoEarlySyncs(t *testing.T) {
 	withPacedStore(t, func(t *testing.T, s pacedStore) {
 		for range 10 {
