@@ -129,33 +129,30 @@ func (st *sessionTable) remove(sess *session) {
 // makeRoomForSessionLocked ends empty sessions of the owner's role, longest absent first, until Options.Sessions
 // allows the owner another. A sensor that takes a new client ID for each connection would otherwise be locked out.
 func (s *Server) makeRoomForSessionLocked(owner *memory.Owner) {
-	if s.sessions.quota.Fits(owner, 1) {
-		return
-	}
-
-	type candidate struct {
-		*session
-		absence time.Duration
-	}
-
-	var candidates []candidate
-	now := time.Now()
-	for _, sess := range s.sessions.persistent {
-		if sess.conn == nil && sess.role == owner.Role() && sess.isEmpty() {
-			candidates = append(candidates, candidate{sess, sess.expiry - sess.expiresAt.Sub(now)})
-		}
-	}
-
-	slices.SortFunc(candidates, func(a, b candidate) int { return cmp.Compare(b.absence, a.absence) })
-
-	for _, c := range candidates {
-		s.opts.Logger.Debug("ended an empty MQTT session to make room for a new one",
-			"client", abbreviate(c.shownID()), "role", c.role)
-		c.endLocked()
-		if s.sessions.quota.Fits(owner, 1) {
+	for !s.sessions.quota.Fits(owner, 1) {
+		sess := s.sessions.oldestEmpty(owner.Role())
+		if sess == nil {
 			return
 		}
+
+		s.opts.Logger.Debug("ended an empty MQTT session to make room for a new one",
+			"client", abbreviate(sess.shownID()), "role", sess.role)
+		sess.endLocked()
 	}
+}
+
+// oldestEmpty returns the empty session of a role that has been absent for the longest time, or nil.
+func (st *sessionTable) oldestEmpty(role string) (oldest *session) {
+	leftAt := func(sess *session) time.Time { return sess.expiresAt.Add(-sess.expiry) }
+
+	for _, sess := range st.persistent {
+		isCandidate := sess.conn == nil && sess.role == role && sess.isEmpty()
+		if isCandidate && (oldest == nil || leftAt(sess).Before(leftAt(oldest))) {
+			oldest = sess
+		}
+	}
+
+	return oldest
 }
 
 // isEmpty reports whether the end of the session would neither lose nor repeat a message, now or later.
