@@ -109,7 +109,7 @@ func (c *Conn) finish() {
 func (c *Conn) handshake() error {
 	c.Conn = c.socket
 	if c.endpoint.TLS != nil && c.Err() == nil {
-		c.startTimeout(c.srv.opts.TLSTimeout)
+		c.startTimeout(c.srv.opts.HandshakeTimeout) // until the ClientHello
 		if err := c.endpoint.TLS.handshake(c); err != nil {
 			return err
 		}

@@ -29,9 +29,9 @@ type Options struct {
 	// Connections limits the admitted connections, and ConnectionsPerHost those from one other machine.
 	// Both must be positive.
 	Connections, ConnectionsPerHost int
-	// TLSTimeout is the time that a client has for the TLS handshake. A microcontroller can need 15 seconds.
+	// TLSTimeout is the time for the TLS handshake, from the ClientHello on. A microcontroller can need 15 seconds.
 	TLSTimeout time.Duration
-	// HandshakeTimeout is the time that a client has to authenticate, not counting TLS.
+	// HandshakeTimeout is the time that a client has to begin TLS, and then again to authenticate.
 	HandshakeTimeout time.Duration
 	// RecheckInterval is the time between checks that the credentials of connections still hold.
 	RecheckInterval time.Duration

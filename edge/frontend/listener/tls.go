@@ -109,6 +109,7 @@ func (s *handshakeSocket) endTurn() {
 func (t *TLS) configForClient(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 	if socket, ok := hello.Conn.(*handshakeSocket); ok {
 		socket.offersHTTP2 = slices.Contains(hello.SupportedProtos, "h2")
+		socket.c.startTimeout(socket.c.srv.opts.TLSTimeout)
 	}
 
 	pair, err := t.KeyPair()

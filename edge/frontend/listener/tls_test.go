@@ -290,7 +290,7 @@ func TestTLSLogsPlaintextButNotProbes(t *testing.T) {
 func TestTLSHandshakeTimeout(t *testing.T) {
 	broker, pem := newCert(t, "broker", nil)
 	addr, log := startEcho(t, &TLS{KeyPair: static(pem)}, func(o *Options) {
-		o.TLSTimeout = 100 * time.Millisecond
+		o.HandshakeTimeout = 100 * time.Millisecond
 	})
 	for range 100 {
 		conn, err := net.DialTimeout("tcp", addr, testTimeout)
