@@ -14,7 +14,8 @@
 // segment. Anything after that end, such as the remains of a failed append, is never replayed.
 //
 // A segment is full when its records or their uncompressed content reach its size. Compression thus saves
-// writes but no space, and releasing a segment never takes more space elsewhere than it frees.
+// writes but no space, and releasing a segment never takes more space elsewhere than it frees. The exception is
+// a segment from a backup, which lacks its unused end.
 //
 // # Replay
 //

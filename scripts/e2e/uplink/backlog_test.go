@@ -22,7 +22,7 @@ import (
 const (
 	backlogRoutes = 10
 	backlogBytes  = 1000 // per message
-	memoryMiB     = 128  // limit of anonymous memory, which is twice the default limits.memory
+	memoryMiB     = 64   // limit of anonymous memory, which is the default limits.memory
 )
 
 // A backlog of gigabytes on ten routes drains within a fixed amount of memory. The time to resume
