@@ -247,7 +247,7 @@ func (cp *checkpointer) readBlocks(
 				return m.copy(&opened)
 			}
 
-			return m.add(&opened)
+			return m.add(&opened, edge.Latest)
 		})
 		if errors.Is(err, edge.ErrCorrupt) {
 			cp.store.logger().Error("journal entries are damaged and lost", "topic", t.Name.String(),

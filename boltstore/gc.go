@@ -501,8 +501,9 @@ func (r *reclaimer) readLiveBlocks(
 			parts := []format.RawBlock{{FirstEntry: blk.FirstEntry, Value: v}}
 			last := (edge.Position{Ledger: rel.ledger, Entry: blk.LastEntry()})
 			if !last.Less(rel.topic.Meta.FlushedTo) {
-				// After a salvage, the journal can have the same entries. A damaged copy would hide them from readers.
-				parts, err = intactParts(rel.topic.Number, rel.ledger, parts[0])
+				// After a salvage, the journal supplies the entries from FlushedTo on. A block that overlaps those
+				// of their flush would hide some of them from readers.
+				parts, err = intactParts(rel.topic.Number, rel.ledger, parts[0], rel.topic.Meta.FlushedTo)
 			}
 
 			blocks = append(blocks, parts...)

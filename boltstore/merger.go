@@ -15,8 +15,13 @@ type blockMerger struct {
 	bytes   int
 }
 
-func (m *blockMerger) add(blk *format.Block) error {
+// add adds the intact entries of blk that precede end.
+func (m *blockMerger) add(blk *format.Block, end edge.Position) error {
 	return blk.EachEntry(wholeLedger(blk.Ledger), func(e *edge.Entry) error {
+		if !e.Position.Less(end) {
+			return nil
+		}
+
 		if n := len(m.entries); n > 0 && (!format.Follows(&m.entries[n-1], e) || m.bytes >= maxMergedBlock) {
 			m.flush()
 		}
@@ -87,15 +92,17 @@ func (m *blockMerger) flush() {
 	m.bytes = 0
 }
 
-// intactParts returns new blocks with the intact entries of a block.
-func intactParts(topic uint64, ledger int64, raw format.RawBlock) (parts []format.RawBlock, err error) {
+// intactParts returns new blocks with the intact entries of a block that precede end.
+func intactParts(
+	topic uint64, ledger int64, raw format.RawBlock, end edge.Position,
+) (parts []format.RawBlock, err error) {
 	blk, err := format.OpenBlock(ledger, raw.FirstEntry, format.BytesValue(raw.Value))
 	if err != nil {
 		return nil, err
 	}
 
 	m := blockMerger{topic: topic}
-	err = m.add(&blk)
+	err = m.add(&blk, end)
 	m.flush()
 
 	for _, b := range m.out {
