@@ -90,15 +90,26 @@ func checkRouteFilters(layout *pattern.Layout, r *uplink.Route, path string, pro
 		switch path, err := fmt.Sprintf("%s.except[%d]", path, i), layout.CheckFilter(except); {
 		case err != nil:
 			problems.Add(path, "%v", err)
-		case !r.MQTT.Overlaps(except):
-			problems.Add(path,
-				"%q never applies, because it matches no MQTT topic of %q; write the filter in full, or remove it",
-				except, r.MQTT)
 		case covered >= 0:
 			problems.Add(path, "%q leaves out every MQTT topic of %q; narrow it, or remove that filter",
 				except, filters[covered])
 		}
 	}
+}
+
+// UnusedExceptions returns a warning for each except filter that leaves nothing out of its route.
+func (c *Config) UnusedExceptions() (warnings setting.Problems) {
+	for i, r := range c.Uplink.Routes {
+		for j, except := range r.Except {
+			if !r.MQTT.Overlaps(except) {
+				warnings.Add(fmt.Sprintf("uplink.routes[%d].except[%d]", i, j),
+					"%q never applies, because it matches no MQTT topic of %q; write the filter in full, or remove it",
+					except, r.MQTT)
+			}
+		}
+	}
+
+	return warnings
 }
 
 // Selects implements component.Routes.

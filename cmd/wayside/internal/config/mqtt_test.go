@@ -233,7 +233,6 @@ func TestErrorsOfTheMQTTKeyGiveAdvice(t *testing.T) {
 		{on + `rules: [{name: r, mqtt: [a/z, z], to_mqtt: "a/{key}"}]`, "2:", "in a loop"},
 		{on + up + "routes: [{mqtt: a/#/b}]", "4:19", "last level"},
 		{on + up + "routes: [{mqtt: a/#, except: [a/b, a/#/c]}]", "4:38: uplink.routes[0].except[1]", "last level"},
-		{on + up + "routes: [{mqtt: a/#, except: [+/b/c, b]}]", "4:40: uplink.routes[0].except[1]", "never applies"},
 		{on + up + "routes: [{mqtt: a/+, except: [a/#]}]", "4:33", "leaves out every"},
 		{on + up + "routes: [{from: a, except: [a/b]}]", "4:30", "requires mqtt"},
 		{on + up + "downlinks: [{from: c, to: cmnd/#}]", "4:15", `write mqtt: "cmnd/#" instead`},

@@ -112,20 +112,9 @@ func findProblems(cfg *config.Loaded) []problem {
 		}
 	}
 
-	discard := slog.New(slog.DiscardHandler)
-	inbound := creds.NewInbound(&cfg.Config, discard)
-	files := inbound.Files
-	if cfg.Uplink.URL != "" {
-		_, uplinkFiles := creds.UplinkAuth(&cfg.Config, discard)
-		files = slices.Concat(files, uplinkFiles)
-	}
+	c.checkFiles(&cfg.Config, credentialFiles(&cfg.Config))
 
-	for _, f := range files {
-		_, err := f.Read()
-		c.report(f.KeyOf(err), err, f.Paths...)
-	}
-
-	readSchemaFiles(&cfg.Config, func(key, file string, err error) { c.report(key, err, file) })
+	inbound := creds.NewInbound(&cfg.Config, slog.New(slog.DiscardHandler))
 	if text := inbound.SkippedUsers(); text != "" {
 		c.warn("auth.basic.htpasswd_file", text)
 	}
@@ -137,11 +126,33 @@ func findProblems(cfg *config.Loaded) []problem {
 
 	c.findMistakes(&cfg.Config)
 
+	return c.problems
+}
+
+// credentialFiles returns the credential files of the listeners and the uplink, unread.
+func credentialFiles(cfg *config.Config) []*creds.ReloadingFile {
+	discard := slog.New(slog.DiscardHandler)
+	files := creds.NewInbound(cfg, discard).Files
+	if cfg.Uplink.URL != "" {
+		_, uplinkFiles := creds.UplinkAuth(cfg, discard)
+		files = slices.Concat(files, uplinkFiles)
+	}
+
+	return files
+}
+
+// checkFiles reads credentials and the schema files, and runs the components' checks, which read their files.
+func (c *checker) checkFiles(cfg *config.Config, credentials []*creds.ReloadingFile) {
+	for _, f := range credentials {
+		_, err := f.Read()
+		c.report(f.KeyOf(err), err, f.Paths...)
+	}
+
+	readSchemaFiles(cfg, func(key, file string, err error) { c.report(key, err, file) })
+
 	for _, part := range cfg.Components {
 		part.Check(cfg.Site(), c)
 	}
-
-	return c.problems
 }
 
 // findMistakes warns of the values that are valid but can hardly be meant.
@@ -150,6 +161,10 @@ func (c *checker) findMistakes(cfg *config.Config) {
 	if cfg.Storage.SegmentSize > cfg.FileLimit()/4 {
 		c.warn("storage.segment_size", "the journal keeps several segments, so the files will exceed their limit of",
 			units.FormatSize(cfg.FileLimit()))
+	}
+
+	for _, p := range cfg.UnusedExceptions() {
+		c.warn(p.Path, p.Message)
 	}
 
 	for _, name := range slices.Sorted(maps.Keys(cfg.Namespaces)) {

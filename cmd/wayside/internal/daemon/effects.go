@@ -80,16 +80,29 @@ func (s *server) effects(old config.Settings, c *config.Config) ([]string, error
 		return nil, err
 	}
 
-	for i, running := range s.Components {
-		if err := running.Effects(e, c.Components[i]); err != nil {
-			return nil, asUsageError(err)
-		}
+	for _, p := range c.UnusedExceptions() {
+		e.Note("uplink.routes", true, "%s: %s", p.Path, p.Message)
+	}
+
+	if err := s.noteComponentEffects(e, c); err != nil {
+		return nil, err
 	}
 
 	noteStoreEffects(e, old, c, &st)
 	noteTopicEffects(e, old, c, s.broker)
 
 	return e.Effects, nil
+}
+
+// noteComponentEffects returns an error if a component cannot use c with its stored state.
+func (s *server) noteComponentEffects(e *component.Edit, c *config.Config) error {
+	for i, running := range s.Components {
+		if err := running.Effects(e, c.Components[i]); err != nil {
+			return asUsageError(err)
+		}
+	}
+
+	return nil
 }
 
 func noteStoreEffects(e *component.Edit, old config.Settings, c *config.Config, st *edge.StoreStats) {

@@ -19,6 +19,8 @@ import (
 // reload applies the reloadable keys of the configuration file, and reports what has changed. An
 // error is also logged, and changes nothing.
 func (s *server) reload() (api.ReloadResult, error) {
+	defer s.checkNextStart()
+
 	r, err := s.applyReload()
 	if err != nil {
 		for _, line := range exit.Lines(err) {

@@ -74,10 +74,12 @@ func Run(ctx context.Context, opts Options) error {
 	return errors.Join(err, s.shutdown(opts.Signals))
 }
 
-// waitForSignal handles reload requests until the broker must stop.
+// waitForSignal handles reload requests and checks the configuration on disk until the broker must stop.
 func (s *server) waitForSignal(ctx context.Context, signals <-chan os.Signal) error {
-	for {
+	for tick := time.Tick(nextStartInterval); ; {
 		select {
+		case <-tick:
+			s.checkNextStart()
 		case sig := <-signals:
 			if sig == syscall.SIGHUP {
 				_, _ = s.reload() // reload logs its errors

@@ -46,6 +46,8 @@ type server struct {
 	reloads  chan chan reloadOutcome       // requests to the goroutine that reloads
 	stopping chan struct{}                 // closed when reloads is no longer read
 
+	startProblems atomic.Pointer[[]problem] // the last result of checkNextStart, or nil
+
 	lastSettings config.Settings // the settings of the last run, if known; reportEdits sets them
 
 	dataDir     host.DataDir

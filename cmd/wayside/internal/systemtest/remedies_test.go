@@ -341,6 +341,12 @@ var remedies = []struct {
 			s.produce("former", 9)
 		},
 	},
+	{"rejected edit", "config_invalid", "next start", []string{"daemon: reload"}, func(s *remedySite) {
+		s.restart(smallStore)
+		s.edit("storag: {}\n")
+		s.command("reload").want(s.t, exit.Usage, "", "storag")
+		s.edit(smallStore)
+	}},
 	{"ACL", "mqtt_acl", "fix it", []string{"mqtt: reload"}, func(s *remedySite) {
 		acl := filepath.Join(s.t.TempDir(), "acl")
 		cmdtest.WriteFile(s.t, acl, []byte("topic a\n"))

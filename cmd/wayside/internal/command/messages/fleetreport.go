@@ -341,6 +341,7 @@ var problemWords = map[string]string{
 	"data_dir_risk":           "data directory is at risk",
 	"commit_discarded":        "last write was interrupted",
 	"clock_untrusted":         "clock is not confirmed",
+	"config_invalid":          "next start would fail",
 	"auth_off":                "open without a password",
 	"auth_credentials":        "bad certificate or password file",
 	"uplink_credentials":      "cannot load its cloud credential",
