@@ -134,6 +134,7 @@ func (s *server) preview(cfg *config.Loaded) (next *config.Loaded, r api.ReloadR
 	}
 	if len(r.Changes) > 0 {
 		r.Effects, err = s.effects(before, &next.Config)
+		r.Effects = append(s.unroutedEffects(&running.Config, &next.Config), r.Effects...)
 	}
 
 	if len(waiting) > 0 && err == nil {

@@ -1,0 +1,43 @@
+package mqtt
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/apache/pulsar-client-go/pulsar"
+
+	"wayside/scripts/e2e/harness"
+)
+
+func TestBuiltEditNamesActiveTopicsThatLoseTheirRoute(t *testing.T) {
+	t.Parallel()
+	const meters = "{from: meters}, "
+	const original = "routes: [" + meters + "{mqtt: tele/+/SENSOR, to: out}]"
+	s := startSite(t, original)
+	harness.Publish(t, harness.NewProducer(t, s.wayside.Client(), pulsar.ProducerOptions{Topic: "meters"}), "1")
+	panel := s.subscribe("panel", "#")
+
+	for i := range 7 {
+		s.publish(text(fmt.Sprintf("tele/%d/SENSOR", i), "1", 1))
+	}
+
+	s.publish(text("stat/never-routed", "1", 1))
+	panel.take(8)
+
+	for _, edit := range []struct{ routes, count, names string }{
+		{meters + "{mqtt: tele/+/sensor, to: out}", "7 active topics", "tele/4/SENSOR and 2 more"},
+		{meters + "{mqtt: tele/#, except: [tele/3/#], to: out}", "1 active topic", ": tele/3/SENSOR"},
+		{"{mqtt: tele/#, to: out}", "1 active topic", "meters"},
+		{meters + "{from: mqtt, to: out}", "", ""},
+	} {
+		s.edit(original)
+		s.configure("routes: [" + edit.routes + "]")
+		preview := s.run("config", "check", "-c", s.file, "--against-running", "--other-machine", "--mqtt", s.addr)
+
+		for _, output := range []string{preview, s.run("reload")} {
+			want(t, "whether this names topics: "+output, strings.Contains(output, "active topic"), edit.count != "")
+			s.wantText(harness.FindLine(output, "active topic"), edit.count, edit.names)
+		}
+	}
+}
