@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/async"
+	"wayside/edge/broker"
 	"wayside/edge/topic"
 	"wayside/uplink/internal/binding"
 	"wayside/uplink/internal/priority"
@@ -46,6 +48,7 @@ func (u *Uplink) reportGaps() {
 	for {
 		select {
 		case <-ticker.C:
+		case <-u.gapsDue:
 		case <-u.run.Done():
 			return
 		}
@@ -62,6 +65,10 @@ func (u *Uplink) reportGaps() {
 		gr.reportDeletedTopics()
 	}
 }
+
+// FlushGaps sends the pending gap records without waiting for Options.GapInterval. It does not block, and overrides
+// no pause, backoff or limit.
+func (u *Uplink) FlushGaps() { async.Signal(u.gapsDue) }
 
 // gapReporter holds the state of one round of reportGaps.
 type gapReporter struct {
@@ -118,39 +125,73 @@ func (gr *gapReporter) reportCopier(c *runningCopier) {
 	}
 }
 
-// reportDeletedTopics reports the gaps of deleted topics. It skips those that no route matches, whose
-// target is unknown.
+// deletedTopicGaps holds the gaps of one cursor of a deleted topic, and where to report them.
+type deletedTopicGaps struct {
+	*broker.OrphanedGaps
+	source, target edge.TopicName
+	route          *route.Rule
+}
+
+// gapsOfDeletedTopics reads the unreported gaps of deleted topics from the store. It skips those that no route matches,
+// whose target is unknown.
+func (u *Uplink) gapsOfDeletedTopics() (routed []deletedTopicGaps, _ error) {
+	all, readErr := u.broker.OrphanedGaps()
+	table := u.routes.Load()
+
+	for i := range all {
+		id, _ := binding.ID(all[i].Subscription)
+		name, err := edge.ParseStoredName(all[i].Topic)
+		routes := table.Match(name)
+		if err != nil || len(routes) == 0 {
+			continue
+		}
+
+		r := routes[max(slices.Index(routes, table.Lookup(id)), 0)]
+		if to, _, err := table.Resolve(r, name); err == nil {
+			routed = append(routed,
+				deletedTopicGaps{OrphanedGaps: &all[i], source: name.Source(), target: to, route: r})
+		}
+	}
+
+	return routed, readErr
+}
+
+// countGapsOfDeletedTopics returns the number of gap records that reportDeletedTopics has yet to send.
+func (u *Uplink) countGapsOfDeletedTopics() (n int) {
+	if len(u.deleted.list()) == 0 { // This spares most gateways a read of the store.
+		return 0
+	}
+
+	all, _ := u.gapsOfDeletedTopics() // reportDeletedTopics logs the error
+	for i := range all {
+		n += len(all[i].Gaps)
+	}
+
+	return n
+}
+
+// reportDeletedTopics reports the gaps of deleted topics.
 func (gr *gapReporter) reportDeletedTopics() {
-	all, err := gr.u.broker.OrphanedGaps()
+	all, err := gr.u.gapsOfDeletedTopics()
 	if err != nil {
 		gr.u.opts.Logger.Warn("failed to read the gaps of deleted topics", "err", err)
 	}
 
 	for i := range all {
 		orphan := &all[i]
-		id, _ := binding.ID(orphan.Subscription)
-		name, err := edge.ParseStoredName(orphan.Topic)
-		table := gr.u.routes.Load()
-		routes := table.Match(name)
-		if err != nil || len(routes) == 0 {
+		if !gr.canReport(orphan.route, orphan.target) {
 			continue
 		}
 
-		route := routes[max(slices.Index(routes, table.Lookup(id)), 0)]
-		to, _, err := table.Resolve(route, name)
-		if err != nil || !gr.canReport(route, to) {
-			continue
-		}
-
-		r := gapRecord{Topic: name.Source().String(), Incarnation: orphan.IncarnationID, Target: to.String()}
+		r := gapRecord{Topic: orphan.source.String(), Incarnation: orphan.IncarnationID, Target: orphan.target.String()}
 		reported := true
-		r.MQTT = route.Filters
+		r.MQTT = orphan.route.Filters
 		for _, g := range orphan.Gaps {
-			reported = reported && gr.send(&r, to, orphan.Subscription, &g)
+			reported = reported && gr.send(&r, orphan.target, orphan.Subscription, &g)
 		}
 
 		if reported {
-			gr.u.broker.DeleteOrphanedGaps(orphan)
+			gr.u.broker.DeleteOrphanedGaps(orphan.OrphanedGaps)
 		}
 	}
 }

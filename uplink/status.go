@@ -18,6 +18,8 @@ type Status struct {
 	// Deleted are the losses of topics that have been deleted since the process started, or
 	// earlier if the cloud did not have their gap records by then.
 	Deleted []DeletedLosses
+	// DeletedGaps is the number of their gap records that are not sent yet.
+	DeletedGaps int
 
 	// Uncounted is the number of routed topics whose backlog is unknown, such as just after a start
 	// or reload.
@@ -157,6 +159,7 @@ func (u *Uplink) Status() Status {
 	st.Topics = u.topicStatus()
 	st.Uncounted = u.uncounted(st.Topics)
 	st.Topics = slices.DeleteFunc(st.Topics, u.isDrained)
+	st.DeletedGaps = u.countGapsOfDeletedTopics()
 	u.mu.Lock()
 	st.GapError = u.gapError
 	st.incidents = u.incidentsLocked()
@@ -494,7 +497,7 @@ func (s *Status) Metrics(maxTopics int) *api.Metrics {
 
 // losses sums the lost messages of existing and deleted topics. It returns nil if there are none.
 func (s *Status) losses() *api.Losses {
-	l := &api.Losses{Messages: map[string]int64{}, GapError: s.GapError}
+	l := &api.Losses{Messages: map[string]int64{}, Gaps: s.DeletedGaps, GapError: s.GapError}
 	add := func(missing [edge.NumDropReasons]int64) {
 		for reason, n := range missing {
 			if n > 0 {
@@ -511,7 +514,7 @@ func (s *Status) losses() *api.Losses {
 		add(s.Deleted[i].Missing)
 	}
 
-	if len(l.Messages) == 0 {
+	if len(l.Messages) == 0 && l.Gaps == 0 {
 		return nil
 	}
 

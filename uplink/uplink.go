@@ -47,6 +47,7 @@ type Uplink struct {
 	abortSends context.CancelFunc // abortSends cancels abort
 	attaches   chan struct{}      // a semaphore; see concurrentAttaches
 	rescan     chan struct{}      // capacity one; see requestRescan
+	gapsDue    chan struct{}      // capacity one; see FlushGaps
 	exclusive  chan struct{}      // a semaphore of one; see runExclusive
 
 	mu              sync.Mutex
@@ -86,6 +87,7 @@ func New(o Options) (*Uplink, error) {
 	u := &Uplink{
 		attaches:        make(chan struct{}, concurrentAttaches),
 		rescan:          make(chan struct{}, 1),
+		gapsDue:         make(chan struct{}, 1),
 		exclusive:       make(chan struct{}, 1),
 		forwardersByKey: map[topicCursorKey]*forwarder{},
 		totals:          map[topicCursorKey]*counters{},

@@ -143,7 +143,10 @@ func (c controlService) retry(_ context.Context, req *api.Request) (any, error) 
 }
 
 func (c controlService) flush(_ context.Context, req *api.Request) (any, error) {
-	return c.withUplink(func(u *uplink.Uplink) (any, error) { return nil, u.Flush(req.Route) })
+	return c.withUplink(func(u *uplink.Uplink) (any, error) {
+		u.FlushGaps()
+		return nil, u.Flush(req.Route)
+	})
 }
 
 func (c controlService) setRate(_ context.Context, req *api.Request) (any, error) {

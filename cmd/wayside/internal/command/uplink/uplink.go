@@ -245,7 +245,8 @@ func waitCommand(env *command.Env) *cobra.Command {
 		Use:   "wait",
 		Short: "Wait until the uplink backlog is empty",
 		Long: "Before you retire a gateway or replace its storage, stop its sensors and run this command. It fails " +
-			"if a removed route has left a backlog.\n\n" +
+			"if a removed route has left a backlog. " +
+			"It also waits until gap records have reported any lost messages to the cloud.\n\n" +
 			"If you run it as a superuser, messages that are waiting for a route's linger time are sent at once. The " +
 			"command does not wait for the linger time of messages that arrive later.",
 		Example: "  wayside uplink wait --timeout 2h",
@@ -264,6 +265,10 @@ func waitCommand(env *command.Env) *cobra.Command {
 
 		bar := tty.StartProgress(env.Stderr, "drain")
 		last, err := awaitDrain(ctx, client, bar)
+		if err == nil {
+			err = awaitGapRecords(ctx, client, bar, last)
+		}
+
 		bar.Stop()
 		if err != nil {
 			return err
@@ -375,6 +380,38 @@ func awaitDrain(ctx context.Context, client *adminclient.Client, bar *tty.Progre
 		bar.Set(peak-r.BacklogBytes, peak)
 		bar.SetStatus(fmt.Sprintf("%s left  %s", units.HumanBytes(r.BacklogBytes), detail))
 	}
+}
+
+// awaitGapRecords waits until the cloud has a gap record for each lost message. r is the latest status.
+func awaitGapRecords(ctx context.Context, client *adminclient.Client, bar *tty.Progress, r *api.Status) (err error) {
+	// After a restart of the broker, the gaps of a topic are unknown until it is counted.
+	for refused := 0; r.Uncounted > 0 || (r.Missing != nil && r.Missing.Gaps > 0); {
+		if r.Missing != nil && r.Missing.GapError != "" {
+			refused++
+		}
+
+		if refused == refusedPolls {
+			return exit.New(exit.Failure, "cannot report lost messages to the cloud", r.URL,
+				r.Missing.GapError+"; let the gateway publish to that topic, and repeat this command")
+		}
+
+		bar.SetStatus("sending gap records  " + r.Reason)
+		_ = client.PostUplink(ctx, "flush", api.Request{}, nil) // without it, they are sent within a minute
+		async.Sleep(ctx, drainPollInterval)
+
+		r, err = fetchStatus(ctx, client)
+		switch {
+		case errors.Is(ctx.Err(), context.DeadlineExceeded):
+			return exit.New(exit.Failure, "timed out before lost messages were reported to the cloud", client.URL,
+				"see wayside uplink status")
+		case ctx.Err() != nil:
+			return exit.New(exit.Failure, "interrupted", client.URL, "gap records are pending")
+		case err != nil:
+			return err
+		}
+	}
+
+	return nil
 }
 
 func hasDueBacklog(t api.TopicStatus) bool { return t.Backlog > 0 && t.Lingering == 0 }
