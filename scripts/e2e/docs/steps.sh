@@ -32,6 +32,7 @@ build_backlog() {
 
 # replace_card leaves a new installation on another machine, whose user has other IDs. The sensor keeps its CA file.
 replace_card() {
+  cp -p ~/pump-7-*.tar ~/pump-7.tar
   cp /etc/wayside/ca.crt "$HOME/sensor-ca.crt"
   LOGIN=${LOGIN/\/etc\/wayside\/ca.crt/$HOME/sensor-ca.crt}
   systemctl stop wayside

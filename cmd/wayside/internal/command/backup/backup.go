@@ -36,7 +36,7 @@ func Command(env *command.Env) *cobra.Command {
 		Long: "Writes a tar archive with the data directory, the configuration, every file that it names, and the CA of wayside init. " +
 			"The broker may be running or stopped. FILE appears only when it is complete, and may replace an earlier backup.\n\n" +
 			"The archive holds private keys and tokens, and is not encrypted.",
-		Example: "  sudo wayside backup /media/usb/pump-7.tar",
+		Example: "  sudo wayside backup /media/usb/pump-7-$(date +%F-%H%M%S).tar",
 		Args:    command.Exactly("FILE"),
 	}
 	flags := command.AddConfigFlags(c)
