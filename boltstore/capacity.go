@@ -35,6 +35,9 @@ const (
 	// minVolume keeps a small store from rotating. It has only a main file, whose free pages can be
 	// reused without relocation.
 	minVolume = 8 << 20
+	// firstVolumeDivisor replaces volumesPerStore for a store that reuses its space, if the quota then fits
+	// into the main file.
+	firstVolumeDivisor = 4
 )
 
 // capacity divides the room of the store, which is the lesser of Options.FileLimit and what the disk
@@ -47,12 +50,15 @@ type capacity struct {
 	store *Store
 
 	savedCeiling int64 // the ceiling at the last checkpoint before the store was opened, or 0 if that is unknown
+	largestSpace int64 // the largest data space since the store was opened
 
 	room       atomic.Int64 // the result of the last call of refresh
 	filled     atomic.Int64 // the volumes and the main file's pages in use
 	ceiling    atomic.Int64 // the data space below the headroom, when the data last fitted into it; see overrun
 	allowance  atomic.Int64 // the files may exceed Options.FileLimit by this; see fileLimit
 	reclaiming atomic.Bool  // a purge or a garbage collection pass is in progress
+	hasVolumes atomic.Bool
+	needsDrop  atomic.Bool // the journal is in its last segment, and a flush has found no room
 
 	// Totals of the stored entries.
 	backlog, queued atomic.Int64
@@ -118,6 +124,20 @@ func (c *capacity) measure() {
 	c.allowance.Store(min(c.allowance.Load(), c.neededAllowance()))
 	c.refresh()
 	a.space.reserve = mainReserve(c.room.Load())
+	c.largestSpace = max(c.largestSpace, c.dataSpace())
+	c.hasVolumes.Store(a.volumeBytes() > 0)
+}
+
+// reusesSpace returns edge.StoreStats.ReusesSpace. The main file and the journal are overwritten in place. A volume is
+// not: its space returns only through the file system, where another program can take it.
+func (c *capacity) reusesSpace() bool {
+	return c.store.opts.ReuseSpace && !c.hasVolumes.Load() && !c.store.suspect.Load()
+}
+
+// keepsFiles reports whether the store must give no space back to the disk, because it might not get it again.
+func (c *capacity) keepsFiles() bool {
+	o := &c.store.opts
+	return c.reusesSpace() && vfs.DiskFree(o.Path) < o.JournalSegment/2
 }
 
 // refresh measures the room. The store's own files count as room, because their space is reused.
@@ -163,6 +183,11 @@ func (c *capacity) volumeTarget() int64 {
 	size := c.dataSpace() / volumesPerStore
 	if size < minVolume {
 		size = volumesPerStore * minVolume
+	}
+
+	// The first rotation ends the reuse of space, so a disk that another program fills must not bring it forward.
+	if first := c.largestSpace / firstVolumeDivisor; c.reusesSpace() && c.store.opts.Quota <= first {
+		size = max(size, first)
 	}
 
 	// Each rotation copies the metadata of all topics.
@@ -216,6 +241,11 @@ func (c *capacity) report(st *edge.StoreStats) {
 	st.Overrun = c.overrun()
 	st.DiskLimited = c.room.Load() < st.FileLimit
 	st.Reclaiming = c.reclaiming.Load()
+	st.ReusesSpace = c.reusesSpace()
+	st.NeedsDrop = st.ReusesSpace && st.DiskLimited && c.needsDrop.Load()
+	if st.Overrun > 0 && c.keepsFiles() { // the files no longer grow, so they take nothing more from the disk
+		st.Overrun = 0
+	}
 
 	usable := float64(c.dataSpace()-st.Headroom-c.tables.Load()) * backlogShare
 	bytes := max(float64(c.bytes.Load()), usable*minSampleShare, 1)

@@ -116,12 +116,25 @@ func (cp *checkpointer) nextCheckpointIn() time.Duration {
 // before a flush takes the reserve for relocation, without which even a nearly dead volume cannot be freed.
 func (cp *checkpointer) flushDue() bool {
 	s := cp.store
+	if s.capacity.reusesSpace() && s.capacity.needsDrop.Load() { // only another attempt can end that state
+		return true
+	}
+
+	if cp.inLastSegment() && s.capacity.keepsFiles() { // the oldest segment has to become the next one
+		return true
+	}
+
 	size := s.capacity.journalTarget()
 	if len(s.volumes) > 0 && s.capacity.takesGCReserve() {
 		size += 2 * s.opts.JournalSegment
 	}
 
 	return s.table.Journal.UsedBytes() > size || s.table.JournalBlocks > maxJournalBlocks
+}
+
+// inLastSegment reports whether the journal has less than a segment left without allocating another.
+func (cp *checkpointer) inLastSegment() bool {
+	return cp.store.table.Journal.Available() < cp.store.opts.JournalSegment
 }
 
 // flushOverdue reports whether the journal exceeds its size by more than a segment, or its block limit by a quarter.
@@ -240,7 +253,7 @@ func (cp *checkpointer) prepareSegment(appendBytes int) error {
 	}
 
 	err := cp.store.table.Journal.Prepare()
-	for i := 0; i < maxStepsWhenDiskFull && vfs.IsFull(err) && cp.freeDiskSpace(); i++ {
+	for i := 0; i < maxStepsWhenDiskFull && vfs.IsFull(err) && cp.freeDiskSpace(appendBytes); i++ {
 		err = cp.store.table.Journal.Prepare()
 	}
 
@@ -254,12 +267,15 @@ func (cp *checkpointer) prepareSegment(appendBytes int) error {
 // freeDiskSpace tries to free space for another segment by flushing the oldest segment or else by
 // truncating the main file's preallocated tail, which the journal does not return. It reports whether
 // it made progress.
-func (cp *checkpointer) freeDiskSpace() bool {
+func (cp *checkpointer) freeDiskSpace(appendBytes int) bool {
 	if cp.store.allocator.rotating {
 		return false
 	}
 
 	did, err := cp.flushStep()
+	if vfs.IsFull(err) && appendBytes > 0 && cp.store.capacity.keepsFiles() {
+		return false // an append can wait for a drop, but the drop's own record cannot
+	}
 
 	return (did && err == nil) || cp.store.allocator.shrink(cp.store.allocator.space.step)
 }

@@ -55,6 +55,8 @@
 //     the logs without a backlog have room. The broker enforces it.
 //   - A full disk rejects appends with [edge.ErrStoreFull]. Acknowledgements, trims and deletions
 //     use a reserve and still succeed.
+//   - With [Options.ReuseSpace], a store without volumes keeps its files on a full disk and overwrites them. It
+//     reports when the caller has to delete entries for that.
 //   - After a failed sync, the store rejects changes until it has reverted the main file to the last
 //     confirmed transaction and started a new journal segment. It retries with backoff.
 //   - A read error is treated as transient until it has persisted for 30 seconds on a device that

@@ -11,6 +11,7 @@ import (
 
 	"wayside/boltstore/internal/format"
 	"wayside/boltstore/internal/index"
+	"wayside/boltstore/internal/vfs"
 	"wayside/boltstore/internal/volume"
 	"wayside/edge"
 	"wayside/edge/memory"
@@ -54,11 +55,15 @@ func (cp *checkpointer) flushStep() (bool, error) {
 
 		delete(cp.store.table.LastLSN, oldest)
 		cp.flushBuf = nil
+		cp.store.capacity.needsDrop.Store(false)
 
 		return true, nil
 	}
 
-	return true, cp.flushBatch(batch, oldest)
+	err := cp.flushBatch(batch, oldest)
+	cp.store.capacity.needsDrop.Store(vfs.IsFull(err) && cp.inLastSegment())
+
+	return true, err
 }
 
 // flushBatch flushes one step of the topics' blocks from segments up to and including upTo, and

@@ -411,6 +411,7 @@ func (rc *recovery) openJournal() error {
 	o.Dir = rc.store.opts.Path
 	o.Logger = rc.store.opts.Logger
 	o.SegmentBytes = rc.store.opts.JournalSegment
+	o.KeepFiles = rc.store.capacity.keepsFiles
 	o.Sync = rc.store.opts.hooks.sync
 	var err error
 	o.Read = rc.store.table.Retrier.ReadAt

@@ -307,6 +307,12 @@ type StoreStats struct {
 	DiskLimited bool // the disk offers less than FileLimit
 	Reclaiming  bool // the store is freeing the space of deleted entries, so FreeBytes may grow
 
+	// ReusesSpace means that new entries can take the place of deleted ones without any free space on the disk.
+	ReusesSpace bool
+	// NeedsDrop means that such a store has filled its files and cannot extend them. Unless entries are deleted, it
+	// will soon reject all appends.
+	NeedsDrop bool
+
 	// EarlySyncs is the part of Syncs that did not wait for the commit delay, because a client was waiting to send
 	// more. WaitingClient has caused most of the recent ones.
 	EarlySyncs    int64

@@ -51,7 +51,7 @@ func (b *Broker) Health() edge.Problems {
 
 	if b.env.DiskFull() {
 		l.Add("disk_full", edge.SeverityCritical, "publishing is refused: %s; %s", noRoom(budget), remedy)
-	} else if b.quota.holdsForSpace(budget) || budget.BacklogFillsDisk() {
+	} else if b.quota.holdsForSpace(budget) || budget.BacklogFillsDisk() || budget.NeedsDrop {
 		l.Add("disk_full", severity, "%s on topics with a backlog: %s; restore the consumer or the uplink, or %s",
 			effect, noRoom(budget), remedy)
 	}

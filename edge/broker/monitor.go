@@ -181,7 +181,7 @@ func (m *monitor) excessAcked(budget *space.Budget) (excess int64, full bool) {
 		}
 	}
 
-	if m.broker.env.DiskFull() {
+	if m.broker.env.DiskFull() || budget.NeedsDrop {
 		return kept, true // acknowledged data is kept only while there is space
 	}
 

@@ -36,8 +36,10 @@ type storeQuota struct {
 	lowest      int64 // the lowest backlog since filling was signaled; used only by the monitor
 
 	// Only the monitor uses these fields.
-	wasStuck bool        // see dropIfStuck
-	disk     space.Limit // limits the backlog of topics under FullDropOldest
+	wasStuck   bool        // see dropIfStuck
+	disk       space.Limit // limits the backlog of topics under FullDropOldest
+	stepAt     time.Time   // when the wait for the next step of dropForStore began, or zero
+	stepStored int64       // the value of stored at that time
 }
 
 const (
@@ -45,6 +47,8 @@ const (
 	heldTimeout = 30 * time.Second
 	// trimInterval limits how often held topics cause a trim.
 	trimInterval = 250 * time.Millisecond
+	// dropStepInterval is how long the store may need to delete dropped messages and to use their space.
+	dropStepInterval = 2 * time.Second
 )
 
 // budget measures the store. The backlog omits the dead letters that would be dropped to make room, and the entries
@@ -195,6 +199,7 @@ func (q *storeQuota) enforce() *space.Budget {
 		}
 	case budget.Capacity > 0:
 		q.dropExcess(budget)
+		q.dropForStore(budget)
 	}
 
 	if hold {
@@ -248,6 +253,28 @@ func (q *storeQuota) dropExcess(budget *space.Budget) {
 		deadLetters := budget.ExcessDeadLetters(q.deadLetters.size()) // the summaries include them, but size does not
 		q.dropOldest(budget, summaries, 0, limit+deadLetters, input)
 	}
+}
+
+// dropForStore drops a part of the backlog at intervals while the store needs that for new messages. Even a backlog
+// that does not grow can stop fitting, because it shares the store's files with all other messages.
+func (q *storeQuota) dropForStore(budget *space.Budget) {
+	if !budget.NeedsDrop {
+		q.stepAt = time.Time{}
+		return
+	}
+
+	if !q.stepAt.IsZero() {
+		publishing := q.stored.Load() > q.stepStored || q.broker.env.DiskFull()
+		if !publishing || time.Since(q.stepAt) < dropStepInterval {
+			return
+		}
+
+		summaries, backlog := q.backlogs()
+		q.dropOldest(budget, summaries, budget.QueueBytes, space.AfterDropStep(backlog), q.sparedInput())
+	}
+
+	q.stepAt = time.Now()
+	q.stepStored = q.stored.Load()
 }
 
 // sparedInput returns how many bytes of input of the broker's own readers drop-oldest spares.

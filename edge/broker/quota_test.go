@@ -2,7 +2,9 @@ package broker_test
 
 import (
 	"errors"
+	"strings"
 	"testing"
+	"time"
 
 	"wayside/edge"
 	"wayside/edge/broker"
@@ -274,4 +276,32 @@ func TestQueuesCountTowardTheQuotaButTablesNotTowardKeepAcked(t *testing.T) {
 	brokertest.Eventually(t, "the producer is closed", func() bool {
 		return errors.Is(events.CloseErr(), edge.ErrQuotaHold)
 	})
+}
+
+func TestDropOldestMakesRoomInFullFilesOnlyForNewMessages(t *testing.T) {
+	t.Parallel()
+	k := brokertest.New(t, func(o *broker.Options) { o.WhenFull = broker.FullDropOldest })
+	topic := k.Topic("drop")
+	k.Subscribe(topic, brokertest.Subscription("s", edge.Exclusive))
+	p, _ := k.Producer(topic, edge.ProducerOptions{})
+	for range 40 {
+		k.PublishAll(p, brokertest.Message(strings.Repeat("x", 100<<10)))
+	}
+
+	k.Hooks.Stats.Store(new(func(st *edge.StoreStats) {
+		st.Capacity = 1 << 30
+		st.NeedsDrop = true
+	}))
+	k.Broker.RunMaintenance(0)
+	time.Sleep(2 * time.Second) // the store gets that long to make room by itself
+	k.Broker.RunMaintenance(0)
+	if n := k.Broker.Stats().Dropped; n != 0 {
+		t.Fatalf("%d messages were dropped although nothing was published", n)
+	}
+
+	k.PublishAll(p, brokertest.Messages(1, brokertest.HundredBytes)...)
+	k.Broker.RunMaintenance(0)
+	if n := k.Broker.Stats().Dropped; n < 10 || n > 12 {
+		t.Fatalf("%d messages were dropped, want about 1 MiB of them", n)
+	}
 }

@@ -114,7 +114,9 @@ func (b *Budget) FreeNeeded(message int64) int64 {
 	return needed
 }
 
-func (b *Budget) diskHolds(message int64) bool { return b.FreeBytes-b.Unstored < b.FreeNeeded(message) }
+func (b *Budget) diskHolds(message int64) bool {
+	return !b.replacesOldest() && b.FreeBytes-b.Unstored < b.FreeNeeded(message)
+}
 
 // NeedsReserve reports whether a message of the given size needs a reserve. If not, Admit admits it on any topic.
 func (b *Budget) NeedsReserve(message int64) bool { return b.quotaHolds() || b.diskHolds(message) }

@@ -54,9 +54,16 @@ func (b *Budget) DiskComesFirst() bool { return b.Capacity > 0 && b.Capacity < b
 func (b *Budget) BacklogFillsDisk() bool { return b.OutOfSpace() && b.BacklogBytes >= b.Capacity }
 
 // DropsMakeRoom reports whether drop-oldest keeps producers going. It does not if another program has taken the
-// space, because the broker drops nothing for that program.
+// space and would also get the space that a drop frees.
 func (b *Budget) DropsMakeRoom() bool {
-	return b.DropsOldest && (b.FreeBytes >= b.FreeNeeded(0) || b.CausedShortage())
+	return b.DropsOldest && (b.FreeBytes >= b.FreeNeeded(0) || b.CausedShortage() || b.replacesOldest())
+}
+
+// replacesOldest reports whether new messages take the place of the oldest within the store's files, because another
+// program has filled the disk. They need no headroom for that.
+func (b *Budget) replacesOldest() bool {
+	diskIsTaken := b.DiskLimited && b.OutOfSpace() && !b.CausedShortage()
+	return b.DropsOldest && b.ReusesSpace && diskIsTaken
 }
 
 // fullFilesLevel is the part of the file limit above which the files count as having reached it.
@@ -67,7 +74,7 @@ func (b *Budget) StuckOnOwnData() bool {
 	// Data that a lowered file limit has put into the headroom is no overrun, so CausedShortage misses it.
 	atFileLimit := b.OutOfSpace() && b.FileBytes > fullFilesLevel.of(b.FileLimit)
 
-	return (b.CausedShortage() || atFileLimit) && !b.Reclaiming
+	return (b.CausedShortage() || atFileLimit || b.NeedsDrop) && !b.Reclaiming
 }
 
 // aboveHeadroom returns the free space without the headroom. It is negative if the store is out of space.

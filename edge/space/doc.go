@@ -52,7 +52,8 @@
 //	  with retention    RetentionYields   Half of it is deleted  A backlog matters more
 //
 // Two rules apply to drops. The largest holders lose first; see [FairShare]. And a disk that another program fills
-// stops growth, but deletes no unacknowledged message; see [Limit].
+// stops growth, but deletes no unacknowledged message; see [Limit]. Under drop-oldest, new messages then replace the
+// oldest, if the store can reuse their space. Otherwise their producers wait.
 //
 // The quotas of namespaces and topics are Pulsar's policies, and belong to package topic.
 //

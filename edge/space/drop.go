@@ -30,6 +30,17 @@ func (l *Limit) Update(size, room int64) int64 {
 	return l.limit
 }
 
+// dropStep is the share of the backlog that is dropped at a time if the store needs a drop.
+var dropStep = fraction{1, 16}
+
+// minDropStep is the least that such a step drops. It also leaves that much, because less frees no useful space.
+const minDropStep = 1 << 20
+
+// AfterDropStep returns the size to which a backlog is cut if the store reports edge.StoreStats.NeedsDrop.
+func AfterDropStep(backlog int64) int64 {
+	return max(backlog-max(dropStep.of(backlog), minDropStep), minDropStep)
+}
+
 // FairShare returns the max-min fair share of total: the size to which the largest of sizes must be cut
 // so that all add up to total. It returns total if none must be cut.
 func FairShare(sizes []int64, total int64) int64 {

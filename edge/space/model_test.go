@@ -16,13 +16,17 @@ const (
 	maxMessage = 5 * mib
 )
 
-// store is a naive model of a store under when_full: hold.
+// store is a naive model of a store.
 type store struct {
 	quota, disk int64
 	backlog     int64
 	foreign     int64 // what another program has taken of the disk
 	usage       space.Usage
 	rng         *rand.Rand
+
+	dropsOldest bool // when_full is drop-oldest instead of hold
+	reusesSpace bool
+	limit       space.Limit
 }
 
 // A topic of the model is its next demand.
@@ -38,7 +42,10 @@ func (s *store) budget() *space.Budget {
 		BacklogBytes: s.backlog,
 		FreeBytes:    max(s.free(), 0),
 		Headroom:     headroom,
+		DiskLimited:  true,
+		ReusesSpace:  s.reusesSpace,
 	})
+	b.DropsOldest = s.dropsOldest
 	b.MaxMessage = maxMessage
 
 	return b
@@ -63,6 +70,19 @@ func (s *store) publish(t *topic, size int64) bool {
 func (s *store) consume(t *topic) {
 	s.backlog -= t.Backlog
 	t.Backlog = 0
+}
+
+// dropExcess applies drop-oldest to t, which has the largest backlog.
+func (s *store) dropExcess(t *topic) {
+	b := s.budget()
+	keep := s.limit.Update(s.backlog, b.Backlog())
+	if b.AtQuota() {
+		keep = space.DropTarget(s.quota)
+	}
+
+	excess := max(s.backlog-keep, 0)
+	t.Backlog -= excess
+	s.backlog -= excess
 }
 
 // fill publishes on one topic until it is refused, or the disk has no space at all.
@@ -250,5 +270,51 @@ func TestMessageLargerThanTheQuotaHoldsNoLiveTopic(t *testing.T) {
 
 	if !s.serves(4 * kib) {
 		t.Fatal("commands are held")
+	}
+}
+
+func TestDropOldestHoldsNoProducerInAnOutage(t *testing.T) {
+	eachStore(t, func(t *testing.T, s *store) {
+		s.dropsOldest = true
+		route := &topic{}
+		capacity := s.budget().Capacity
+
+		for range 2 * capacity / maxMessage {
+			if !s.publish(route, maxMessage) {
+				t.Fatalf("the producer is held at %d bytes", route.Backlog)
+			}
+
+			s.dropExcess(route)
+		}
+
+		if route.Backlog > capacity || route.Backlog < space.DropTarget(capacity) {
+			t.Fatalf("the backlog is %d bytes, want about the capacity of %d", route.Backlog, capacity)
+		}
+	})
+}
+
+func TestDropOldestOnADiskThatLogsFillKeepsTheSizeOfTheBacklog(t *testing.T) {
+	for _, reusesSpace := range []bool{true, false} {
+		eachStore(t, func(t *testing.T, s *store) {
+			s.dropsOldest = true
+			s.reusesSpace = reusesSpace
+			before := s.budget().Capacity / 3
+			route := &topic{Backlog: before}
+			s.backlog = before
+
+			for range 500 {
+				s.foreign += max(s.free(), 0)
+				s.dropExcess(route)
+				if route.Backlog != before {
+					t.Fatalf("the backlog has changed from %d to %d bytes", before, route.Backlog)
+				}
+
+				// If the store cannot reuse the space of a dropped message, the logs would get it.
+				admitted := s.publish(route, 1+s.rng.Int64N(mib))
+				if admitted != reusesSpace || s.budget().DropsMakeRoom() != admitted {
+					t.Fatalf("admitted is %t with %+v", admitted, s.budget())
+				}
+			}
+		})
 	}
 }

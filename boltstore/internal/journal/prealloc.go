@@ -94,7 +94,7 @@ func (p *preallocator) prepare() error {
 	}
 
 	// get creates a smaller one on demand
-	s, err := p.create(p.opts.SegmentBytes, max(p.opts.SegmentBytes/8, minSegment))
+	s, err := p.create(p.opts.SegmentBytes, p.minPrepared())
 	p.mu.Lock()
 	defer p.mu.Unlock()
 
@@ -102,6 +102,9 @@ func (p *preallocator) prepare() error {
 
 	return err
 }
+
+// minPrepared returns the size of the smallest segment that is prepared on a full disk.
+func (p *preallocator) minPrepared() int64 { return max(p.opts.SegmentBytes/8, minSegment) }
 
 // get returns a segment of at least size bytes.
 func (p *preallocator) get(size int64) (*segment, error) {
@@ -261,7 +264,7 @@ func (p *preallocator) allocate(size int64) (spareFile, error) {
 }
 
 // recycle keeps a segment's file for reuse. It deletes the file instead if there are enough, or if
-// it is oversized or undersized.
+// it is oversized or undersized; but see Options.KeepFiles.
 func (p *preallocator) recycle(s *segment) error {
 	p.mu.Lock()
 	spares := len(p.recycled)
@@ -271,7 +274,12 @@ func (p *preallocator) recycle(s *segment) error {
 		p.opts.Logger.Warn("failed to close journal segment", "err", err)
 	}
 
-	if spares >= p.opts.MaxRecycled || s.size > 2*p.opts.SegmentBytes || s.size < p.opts.SegmentBytes {
+	wanted := spares < p.opts.MaxRecycled && s.size >= p.opts.SegmentBytes
+	if p.opts.KeepFiles != nil && p.opts.KeepFiles() {
+		wanted = s.size >= p.minPrepared()
+	}
+
+	if !wanted || s.size > 2*p.opts.SegmentBytes {
 		return os.Remove(path)
 	}
 

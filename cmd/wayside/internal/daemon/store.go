@@ -46,6 +46,7 @@ func (s *server) storeOptions() boltstore.Options {
 		o.FileLimit = min(o.FileLimit, s.dataDir.Capacity)
 	}
 
+	o.ReuseSpace = s.Storage.WhenFull == "drop-oldest"
 	o.CommitDelay = s.Storage.CommitDelay
 	// Trimming deletes whole ledgers, so limit a ledger to a quarter of keep_acked.
 	o.LedgerBytes = min(o.LedgerBytes, max(min(s.Storage.KeepAcked/4, o.FileLimit/32), 1<<20))
