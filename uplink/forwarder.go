@@ -291,9 +291,9 @@ func (f *forwarder) abandonSend(unsure bool) {
 	}
 }
 
-// blocked reports whether a pause, the data cap or the schedule stops the route.
+// blocked reports whether a pause, the data cap, the schedule or the wait for NTP stops the route.
 func (f *forwarder) blocked() bool {
-	return f.paused.Load() || f.link.dataCap.BlockedFor(f.route.High()) != ""
+	return f.paused.Load() || f.link.dataCap.BlockedFor(f.route.High()) != "" || f.awaitsNTP()
 }
 
 // rest prepares for the end of the goroutine, and sets the timer that starts it again. It returns false.

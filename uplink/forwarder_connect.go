@@ -83,7 +83,12 @@ func (f *forwarder) open(next *head) bool {
 	}
 
 	f.conn.lastUsed = time.Now()
-	f.link.pool.Breaker.OnProducerOpened()
+	f.link.broker.Clock().NetworkReached()
+	if f.awaitsNTP() { // no send follows, so high routes must not wait for its receipt
+		f.link.pool.Breaker.OnConnected()
+	} else {
+		f.link.pool.Breaker.OnProducerOpened()
+	}
 
 	prompt := f.conn.lastUsed.Sub(began) <= f.link.opts.OperationTimeout/2
 	ticket.Done(prompt)

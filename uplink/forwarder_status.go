@@ -131,8 +131,7 @@ func (re *reporter) setBreakerState(state api.State, reason string, until time.T
 	}
 }
 
-// setResting describes a forwarder that sends nothing for now. blocked says whether a pause, the data cap or the
-// schedule stops it.
+// setResting describes a forwarder that sends nothing for now. blocked is the result of forwarder.blocked.
 func (re *reporter) setResting(source *source, blocked bool) {
 	re.behindSince = time.Time{}
 	re.shortfall.Store(shortfallNone)
@@ -324,7 +323,7 @@ func (re *reporter) status() TopicStatus {
 	return t
 }
 
-// describeWait fills in the state of a topic that waits for a slot or for the data cap.
+// describeWait fills in the state of a topic that waits for a slot, for NTP or for the data cap.
 func (re *reporter) describeWait(t *TopicStatus) {
 	if t.Queued = re.queued.Load(); t.Queued {
 		switch reason, state, until := re.link.pool.Breaker.State(); {
@@ -336,6 +335,12 @@ func (re *reporter) describeWait(t *TopicStatus) {
 			t.State = api.Connecting
 			t.Reason = "waiting for its turn to open a producer"
 		}
+	}
+
+	if t.Backlog > 0 && !t.State.Failing() && re.awaitsNTP() {
+		t.State = api.Waiting
+		t.Reason = "waiting for time: NTP has not set the clock yet; if the clock is correct, run wayside clock trust"
+		t.awaitsNTP = true
 	}
 
 	reason := re.capReserved()

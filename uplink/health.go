@@ -68,7 +68,7 @@ func (s *Status) Problems() edge.Problems {
 	problems.AddIncident("uplink_dead_letters", edge.SeverityError, s.incidents.deadLetters, "message",
 		"dead-lettered instead of forwarded; see wayside uplink dlq list")
 	problems.AddIncident("uplink_messages_altered", edge.SeverityWarning, s.incidents.altered, "message",
-		"forwarded with a field changed, such as a reserved property; the property wayside.altered and wayside status say which")
+		"forwarded with an unverified time or a changed field; the property wayside.altered and wayside status say which")
 	problems.AddIncident("uplink_possible_duplicates", edge.SeverityWarning, s.incidents.repeated, "message",
 		"may reach the cloud twice, because an earlier send cannot be ruled out; the log says why")
 	problems.AddIncident("uplink_edge_id_conflict", edge.SeverityWarning,
@@ -105,7 +105,7 @@ func (s *Status) ReasonCode() string {
 		return "paused"
 	case api.Waiting:
 		if s.restricted != "" || s.reserved != "" ||
-			slices.ContainsFunc(s.Topics, func(t TopicStatus) bool { return t.overDataCap }) {
+			slices.ContainsFunc(s.Topics, func(t TopicStatus) bool { return t.overDataCap || t.awaitsNTP }) {
 			return "restricted"
 		}
 
@@ -142,6 +142,7 @@ func (s *Status) addConditions(problems *edge.Problems) {
 		switch t := &s.Topics[i]; {
 		case t.overDataCap:
 			restricted = cmp.Or(restricted, t.Reason)
+		case t.awaitsNTP: // the broker reports clock_untrusted
 		case t.State == api.Refused: // the cause is with the cloud topic
 			add(t.State, t.Topic+" -> "+t.Target, t.Reason)
 		default:

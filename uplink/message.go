@@ -166,11 +166,12 @@ const originProperty = "wayside"
 func (s *source) addProperties(m *message, buffer []wire.Property) []wire.Property {
 	meta := &m.entry.Meta
 	m.Properties = append(buffer, m.Properties...)
+	m.altered = 0
+	m.altered.addIf(s.link.hasUnverifiedTime(m), AlteredUnverifiedTime)
 	if m.EventTime == 0 {
 		m.EventTime = max(s.link.publishTime(meta), 0)
 	}
 
-	m.altered = 0
 	m.altered.addIf(m.header.HasReplicatedFrom, AlteredReplicatedFrom)
 	m.altered.addIf(len(meta.Schema) > 0 && (m.schema == nil || m.schema.file != ""), AlteredSchemaVersion)
 	if m.hasProperty(edge.ExpiryProperty) && !m.hasProperty(edge.ExpiryStartProperty) {
@@ -241,12 +242,13 @@ const (
 	AlteredSchemaVersion    Alteration = iota // the schema version is missing
 	AlteredReservedProperty                   // a property was renamed because the uplink sets it
 	AlteredReplicatedFrom                     // replicated_from is missing
+	AlteredUnverifiedTime                     // the event time is from a clock that NTP had not set
 	NumAlterations
 )
 
 // String returns the name that is used in the wayside.altered property, status and metrics.
 func (a Alteration) String() string {
-	return [NumAlterations]string{"schema-version", "reserved-property", "replicated-from"}[a]
+	return [NumAlterations]string{"schema-version", "reserved-property", "replicated-from", "unverified-time"}[a]
 }
 
 const (

@@ -314,10 +314,12 @@ func (u *Uplink) Unrouted(limit int) api.Unrouted {
 }
 
 // ClockChanged is the callback for broker.Options.OnClockStep. It reconnects at once, because
-// certificates and tokens that failed their date check may be valid now. u may be nil.
+// certificates and tokens that failed their date check may be valid now. It also wakes the routes that wait for NTP.
+// u may be nil.
 func (u *Uplink) ClockChanged() {
 	if u != nil {
 		u.pool.Breaker.RetryNow()
+		u.wg.Go(u.interruptAll)
 	}
 }
 

@@ -91,6 +91,7 @@ type TopicStatus struct {
 	counted     bool // the backlog is known
 	compressed  bool // the backlog is in a queue, and has batches
 	overDataCap bool // the state is Waiting because of the data cap
+	awaitsNTP   bool // the state is Waiting because of stream.awaitsNTP
 	growing     bool // the backlog grows although the link is up
 }
 

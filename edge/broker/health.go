@@ -64,9 +64,17 @@ func (b *Broker) Health() edge.Problems {
 		l.Add("limit_reached", edge.SeverityWarning, "%s", problem)
 	}
 
-	if clock := b.clock.Status(); clock.Lost {
+	switch clock := b.clock.Status(); {
+	case clock.Lost:
 		l.Add("clock_wrong", edge.SeverityWarning, "the system clock is wrong: %s", clock.Reason)
-	} else if !clock.Trusted {
+	case clock.Overdue:
+		l.Add("clock_untrusted", edge.SeverityWarning,
+			"NTP has not set the system clock, so messages are forwarded with the mark unverified-time; "+
+				"restore access to a time server, or check the time and run wayside clock trust")
+	case clock.Waiting:
+		l.Add("clock_untrusted", edge.SeverityInfo,
+			"NTP has not set the system clock yet; normal routes wait for it, for at most 10 minutes")
+	case !clock.Trusted:
 		l.Add("clock_untrusted", edge.SeverityInfo, "the system clock is not trusted yet: %s", clock.Reason)
 	}
 

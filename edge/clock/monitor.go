@@ -23,12 +23,16 @@ type Config struct {
 	Synchronized func() bool
 	// EarliestTime is known to have passed. A wall clock before it is never trusted.
 	EarliestTime time.Time
-	// OnStep is called after the wall clock was stepped or declared trusted. It may be nil and must not block.
+	// OnStep is called after the wall clock was stepped or declared trusted, and when Status.Waiting ends. It may be
+	// nil and must not block.
 	OnStep func()
 }
 
 const (
 	keyState = "catalog/times"
+	// verificationMarker begins the stored state. A state from an earlier build has only the last known time, and the
+	// ID and time of each boot. Those boots count as verified.
+	verificationMarker = -1
 
 	// stepTolerance is the largest change of the wall clock, in ms, that is not reported as a step.
 	stepTolerance = 2_000
@@ -53,6 +57,10 @@ type Status struct {
 	Behind   time.Duration `metric:"wayside_clock_behind_seconds" help:"Seconds by which the wall clock is earlier than the latest recorded time."`
 	Steps    int64         `metric:"wayside_clock_steps_total" help:"Steps of the wall clock."`
 	LastStep time.Duration // size of the last step; negative if backward
+
+	Unverified bool // the machine has had NTP, but neither NTP nor an operator has confirmed the present time
+	Waiting    bool // Unverified, and NTP is expected soon; see Monitor.NetworkReached
+	Overdue    bool // Unverified, and that wait has ended
 }
 
 // Monitor detects steps of the wall clock by comparing it with the time since boot. It persists the
@@ -72,6 +80,7 @@ type Monitor struct {
 	steppedBack bool          // accept the clock once it has settled, even if it is before lastKnown
 	savedAt     time.Duration // uptime at the last save; 0 if a save is due
 	saving      bool
+	ntp         verification
 	status      Status // the result of the last check
 }
 
@@ -89,16 +98,19 @@ func Load(values edge.KV, cfg Config) (*Monitor, error) {
 		return nil, err
 	}
 
+	synchronized := m.synchronized()
+	wall, up := m.read()
+	m.bootTime = wall - up.Milliseconds()
 	if state != nil && !m.decode(state) {
 		cfg.Logger.Warn("stored clock state is corrupt; resetting it", "bytes", len(state))
 		m.lastKnown = 0
 		m.boots = nil
+		m.ntp = verification{}
 	}
 
 	m.saved = m.lastKnown
-	wall, up := m.read()
-	m.bootTime = wall - up.Milliseconds()
-	m.evaluateLocked(wall, up, m.synchronized())
+	m.verifyLocked(up, synchronized)
+	m.evaluateLocked(wall, up, synchronized)
 	if !m.status.Trusted {
 		cfg.Logger.Warn("wall clock is not trusted",
 			"reason", m.status.Reason, "time", time.UnixMilli(wall).UTC().Format(time.RFC3339))
@@ -139,11 +151,14 @@ func (m *Monitor) Check() {
 			"by", milliseconds(step).String(), "to", time.UnixMilli(wall).UTC().Format(time.RFC3339))
 	}
 
-	if step > behindTolerance || step < -behindTolerance {
+	if isLargeStep(step) {
+		m.ntp.verified = false
 		m.settledAt = up + settleTime
 		m.steppedBack = m.steppedBack || step < 0
 	}
 
+	m.verifyLocked(up, synchronized)
+	waitEnded := m.status.Waiting && !m.ntp.waiting()
 	due := m.advanceLocked(wall, up, synchronized)
 	m.evaluateLocked(wall, up, synchronized)
 	m.mu.Unlock()
@@ -151,7 +166,7 @@ func (m *Monitor) Check() {
 		m.save(m.onSaved)
 	}
 
-	if stepped && m.cfg.OnStep != nil {
+	if (stepped || waitEnded) && m.cfg.OnStep != nil {
 		m.cfg.OnStep()
 	}
 }
@@ -213,7 +228,7 @@ func (m *Monitor) Snapshot() Snapshot {
 
 	return Snapshot{
 		Wall: wall, uptime: up.Milliseconds(), boot: m.cfg.Boot, floor: m.cfg.EarliestTime.UnixMilli(),
-		trusted: m.status.Trusted && step <= behindTolerance && step >= -behindTolerance,
+		trusted: m.status.Trusted && !isLargeStep(step),
 		boots:   m.boots, // immutable
 	}
 }
@@ -239,35 +254,71 @@ func (m *Monitor) evaluateLocked(wall int64, up time.Duration, synchronized bool
 
 	st.Trusted = st.Reason == ""
 	st.Lost = wall < floor.UnixMilli() || st.Behind > 0
+	st.Unverified = m.ntp.pending()
+	st.Waiting = m.ntp.waiting()
+	st.Overdue = m.ntp.overdue()
 	m.status = st
 }
 
 func milliseconds(n int64) time.Duration { return time.Duration(n) * time.Millisecond }
 
-// encodeLocked returns the stored state: the last known time, then the ID and time of each boot,
-// the current one last. IDs are 8 bytes, little-endian; times are varints.
+// isLargeStep reports whether a change of the wall clock, in ms, exceeds behindTolerance.
+func isLargeStep(step int64) bool { return max(step, -step) > behindTolerance }
+
+// encodeLocked returns the stored state: verificationMarker, the fields usesNTP, waited and countedAt of m.ntp, and the
+// last known time. The ID, time and verified flag of each boot follow, the current one last. IDs are 8 bytes,
+// little-endian; all else is varints, with times in ms.
 func (m *Monitor) encodeLocked() []byte {
-	b := binary.AppendVarint(nil, m.lastKnown)
+	b := binary.AppendVarint(nil, verificationMarker)
+	b = appendFlag(b, m.ntp.usesNTP)
+	b = binary.AppendVarint(b, m.ntp.waited.Milliseconds())
+	b = binary.AppendVarint(b, m.ntp.countedAt.Milliseconds())
+	b = binary.AppendVarint(b, m.lastKnown)
+
 	boots := m.boots
 	if m.cfg.Boot != 0 {
-		boots = append(boots[max(0, len(boots)-maxBoots+1):len(boots):len(boots)], bootRecord{m.cfg.Boot, m.bootTime})
+		current := bootRecord{boot: m.cfg.Boot, time: m.bootTime, verified: m.ntp.verified}
+		boots = append(boots[max(0, len(boots)-maxBoots+1):len(boots):len(boots)], current)
 	}
 
 	for _, rec := range boots {
 		b = binary.LittleEndian.AppendUint64(b, rec.boot)
 		b = binary.AppendVarint(b, rec.time)
+		b = appendFlag(b, rec.verified)
 	}
 
 	return b
 }
 
-// decode is the inverse of encodeLocked. It reports whether b is valid.
+func appendFlag(b []byte, flag bool) []byte {
+	if flag {
+		return binary.AppendVarint(b, 1)
+	}
+
+	return binary.AppendVarint(b, 0)
+}
+
+// decode is the inverse of encodeLocked. It reports whether b is valid. m.bootTime must be set.
 func (m *Monitor) decode(b []byte) bool {
+	var countedAt time.Duration
+
 	d := varint.Decoder{Rest: b}
 	m.lastKnown = d.Int()
-	for len(d.Rest) > 0 && len(m.boots) < maxBoots {
-		rec := bootRecord{d.Fixed64(), d.Int()}
-		if !d.Failed() && rec.boot != m.cfg.Boot { // the current boot's time is recomputed
+	hasVerification := m.lastKnown == verificationMarker
+	if hasVerification {
+		m.ntp.usesNTP = d.Int() != 0 && m.cfg.Boot != 0
+		m.ntp.waited = milliseconds(d.Int())
+		countedAt = milliseconds(d.Int())
+		m.lastKnown = d.Int()
+	}
+
+	for len(d.Rest) > 0 && len(m.boots) < maxBoots && !d.Failed() {
+		rec := bootRecord{boot: d.Fixed64(), time: d.Int()}
+		rec.verified = !hasVerification || d.Int() != 0
+		if rec.boot == m.cfg.Boot { // the current boot's time is recomputed
+			m.ntp.verified = rec.verified && !isLargeStep(m.bootTime-rec.time)
+			m.ntp.countedAt = countedAt
+		} else {
 			m.boots = append(m.boots, rec)
 		}
 	}
@@ -302,6 +353,7 @@ func (m *Monitor) ReceivedAt(meta *edge.EntryMetadata) int64 {
 
 // Trust declares the wall clock correct. An operator needs it when a clock that was ahead was
 // corrected while the broker was stopped. A clock before Config.EarliestTime remains untrusted.
+// Trust also verifies the time of this boot.
 //
 // It blocks until the time is stored. If that fails, it logs a warning, and the running broker still trusts the clock.
 func (m *Monitor) Trust() Status {
@@ -309,6 +361,9 @@ func (m *Monitor) Trust() Status {
 	m.mu.Lock()
 	m.steppedBack = true
 	m.settledAt = 0
+	if !m.cfg.Now().Before(m.cfg.EarliestTime) {
+		m.ntp = verification{usesNTP: m.ntp.usesNTP, verified: true}
+	}
 	m.mu.Unlock()
 	m.Check()
 	if m.cfg.OnStep != nil {

@@ -8,8 +8,9 @@ import (
 
 // bootRecord is the wall-clock time of a boot, derived from a trusted clock.
 type bootRecord struct {
-	boot uint64 // boot ID
-	time int64  // Unix ms
+	boot     uint64 // boot ID
+	time     int64  // Unix ms
+	verified bool   // NTP or an operator has confirmed the time
 }
 
 // Snapshot is the state of the clocks at one instant. It computes ages from the uptime where

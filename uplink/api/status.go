@@ -126,7 +126,7 @@ type TopicCounters struct {
 	Duplicates     int64 `json:"duplicates"`  // messages that the cloud already had
 	DeadLetters    int64 `json:"deadLetters" metric:"wayside_uplink_dead_letters_total" help:"Undeliverable messages moved to the dead letter topic."`
 	LocalOnly      int64 `json:"localOnly" metric:"wayside_uplink_local_only_total" help:"Messages skipped because their producer disabled replication."`
-	Altered        int64 `json:"altered" metric:"wayside_uplink_altered_total" help:"Messages forwarded with a field changed and the property wayside.altered."`
+	Altered        int64 `json:"altered" metric:"wayside_uplink_altered_total" help:"Messages forwarded with the property wayside.altered, for an unverified time or a changed field."`
 	Returned       int64 `json:"returned"`   // messages skipped because they came from a downlink
 	Reconnects     int64 `json:"reconnects"` // producers opened in the cloud
 

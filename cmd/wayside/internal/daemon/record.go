@@ -115,12 +115,13 @@ func (s *server) buildRecord(problems edge.Problems) api.Record {
 	r := healthRecord(problems)
 	st := s.uplink.Status()
 	clock := s.broker.Clock()
+	clockStatus := clock.Status()
 	r.Edge = s.edgeID
 	r.Version = host.ReadBuild().Version
 	r.Config = s.current.Load().Hash()
 	r.Process = s.processID
 	r.Time = clock.Now().Wall
-	r.ClockTrusted = clock.Status().Trusted
+	r.ClockTrusted = clockStatus.Trusted && !clockStatus.Unverified
 	r.Uptime = int64(time.Since(s.started).Seconds())
 	r.Interval = int64(s.Uplink.Status.Every.Seconds())
 	totals := st.Report(0)

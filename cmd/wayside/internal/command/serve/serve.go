@@ -120,7 +120,7 @@ func ClockCommand(env *command.Env) *cobra.Command {
 func clockTrustCommand(env *command.Env) *cobra.Command {
 	c := &cobra.Command{
 		Use:     "trust",
-		Short:   "Trust the system clock even though the broker has recorded a later time",
+		Short:   "Trust the system clock even though it has gone back or NTP has not set it",
 		Example: "  wayside clock trust",
 		Args:    command.NoArgs,
 	}

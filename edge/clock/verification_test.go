@@ -1,0 +1,157 @@
+package clock_test
+
+import (
+	"encoding/binary"
+	"log/slog"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"wayside/edge"
+	"wayside/edge/clock"
+	"wayside/edge/edgetest"
+)
+
+// machine has no real-time clock. Its broker is only ever killed.
+type machine struct {
+	*clock.Monitor
+	t      *testing.T
+	store  edge.KV
+	boot   uint64
+	booted time.Time
+	behind time.Duration
+	hasNTP bool
+}
+
+func withMachine(t *testing.T, test func(*testing.T, *machine)) {
+	synctest.Test(t, func(t *testing.T) {
+		store := edgetest.NewMemStore()
+		defer store.Close()
+
+		m := &machine{t: t, store: store}
+		m.cutPower()
+		test(t, m)
+	})
+}
+
+func (m *machine) restart() {
+	synctest.Wait()
+
+	var err error
+	m.Monitor, err = clock.Load(m.store, clock.Config{
+		Now:          func() time.Time { return time.Now().Add(-m.behind) },
+		SinceBoot:    func() time.Duration { return time.Since(m.booted) },
+		Synchronized: func() bool { return m.hasNTP },
+		Boot:         m.boot,
+		Logger:       slog.New(slog.DiscardHandler),
+	})
+	if err != nil {
+		m.t.Fatal(err)
+	}
+}
+
+func (m *machine) cutPower() {
+	time.Sleep(3 * time.Hour)
+	m.behind += 3 * time.Hour
+	m.hasNTP = false
+	m.boot++
+	m.booted = time.Now().Add(-time.Second)
+	m.restart()
+}
+
+func (m *machine) synchronize() {
+	m.behind = 0
+	m.hasNTP = true
+	m.Check()
+}
+
+func (m *machine) receive() *edge.EntryMetadata {
+	var meta edge.EntryMetadata
+	m.Stamp(&meta)
+
+	return &meta
+}
+
+func TestRestartsDoNotProlongTheWaitForNTP(t *testing.T) {
+	for name, interrupt := range map[string]func(*machine){"kill": (*machine).restart, "cut": (*machine).cutPower} {
+		t.Run(name, func(t *testing.T) {
+			withMachine(t, func(t *testing.T, m *machine) {
+				m.synchronize()
+				m.cutPower()
+				time.Sleep(time.Hour) // an outage does not count
+
+				for minute := range 12 {
+					m.NetworkReached()
+					if s := m.Status(); s.Waiting != (minute < 10) || s.Overdue == s.Waiting {
+						t.Fatalf("after %d minutes: %+v", minute, s)
+					}
+
+					time.Sleep(time.Minute)
+					m.Check()
+					interrupt(m)
+				}
+
+				m.synchronize()
+				m.cutPower()
+				m.NetworkReached()
+				if !m.Status().Waiting {
+					t.Error("NTP has not renewed the wait")
+				}
+			})
+		})
+	}
+}
+
+func TestOnlyABootWithoutNTPStaysUnverified(t *testing.T) {
+	withMachine(t, func(t *testing.T, m *machine) {
+		corrected := m.receive()
+		m.synchronize()
+		m.hasNTP = false // the kernel reports this after some hours offline
+		m.restart()
+		m.Check()
+
+		m.cutPower()
+		unsaved := m.receive()
+		m.cutPower()
+		saved := m.receive()
+		m.Check()
+		m.cutPower()
+		trusted := m.receive()
+		m.Trust()
+		m.cutPower()
+		m.synchronize()
+
+		unverified := map[*edge.EntryMetadata]bool{corrected: false, unsaved: true, saved: true, trusted: false}
+		for meta, want := range unverified {
+			if got := m.IsUnverified(meta); got != want {
+				t.Errorf("IsUnverified of boot %d = %v", meta.Boot, got)
+			}
+		}
+	})
+}
+
+func TestMachineWithoutNTPDoesNotWait(t *testing.T) {
+	withMachine(t, func(t *testing.T, m *machine) {
+		m.Trust()
+		m.cutPower()
+		m.NetworkReached()
+		if s := m.Status(); s.Waiting || s.Unverified || m.IsUnverified(m.receive()) {
+			t.Errorf("the time is in doubt: %+v", s)
+		}
+	})
+}
+
+func TestBootsOfAnEarlierBuildKeepTheirCorrection(t *testing.T) {
+	withMachine(t, func(t *testing.T, m *machine) {
+		state := binary.LittleEndian.AppendUint64(binary.AppendVarint(nil, 9000), 77)
+		m.store.PutValue("catalog/times", binary.AppendVarint(state, 5000), func(error) {})
+		m.restart()
+		m.synchronize()
+		m.restart()
+
+		meta := &edge.EntryMetadata{Boot: 77, ReceiveMono: 1}
+		if at := m.ReceivedAt(meta); at != 5001 || m.IsUnverified(meta) {
+			t.Errorf("received at %d, unverified: %v", at, m.IsUnverified(meta))
+		}
+	})
+}
