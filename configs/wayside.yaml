@@ -225,7 +225,7 @@ mqtt:
   # Time after which the session of a disconnected MQTT client is deleted. An MQTT 5.0 client can request less.
   session_expiry: 30d
   # Bytes of the queues of all MQTT sessions together, within storage.quota. At this limit, the largest queue loses its
-  # oldest unsent messages. 0: half of storage.quota.
+  # oldest unsent messages. 0: an eighth of storage.quota.
   queue_quota: 0
   # Bytes of all retained MQTT messages. At this limit, messages on new MQTT topics are delivered but not retained. The
   # default is capped at a quarter of storage.quota.

@@ -188,6 +188,7 @@ func (c *Component) Start(env *component.Env) (err error) {
 	o.Activity = env.Activity
 	o.ReactsTo = env.ReactsTo
 	o.QueuesDiscarded = env.QueuesDiscarded
+	o.QueueQuota = c.adoptQueueQuota(env)
 	if c.server, err = New(env.Broker, env.Store, o); err != nil {
 		return err
 	}
@@ -277,6 +278,7 @@ func (c *Component) Effects(e *component.Edit, to component.Component) error {
 		return nil
 	}
 
+	o.QueueQuota = next.queueQuota(e.Site, c.env.Store)
 	queued := c.env.Store.Stats().QueueBytes
 	e.Note("listen.mqtt", !on,
 		"MQTT is off: its retained messages and its sessions with %s of queued messages are kept, "+

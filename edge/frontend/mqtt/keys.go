@@ -50,7 +50,7 @@ func (c *Component) Keys() []setting.Key {
 			less.`},
 		{Path: "mqtt.queue_quota", Value: setting.SizeOrZero(&o.QueueQuota, minQuota, setting.MaxDisk), Default: "0",
 			Help: `Bytes of the queues of all MQTT sessions together, within storage.quota. At this limit, the largest
-			queue loses its oldest unsent messages. 0: half of storage.quota.`},
+			queue loses its oldest unsent messages. 0: an eighth of storage.quota.`},
 		{Path: "mqtt.retained_quota", Value: setting.Size(&o.RetainedQuota, minQuota, setting.MaxDisk),
 			Help: `Bytes of all retained MQTT messages. At this limit, messages on new MQTT topics are delivered but
 			not retained. The default is capped at a quarter of storage.quota.`},
@@ -199,7 +199,7 @@ func validateMappings(all []Mapping, problems *setting.Problems) {
 // Options returns the options that the configuration gives to the server, without those of its connections.
 func (c *Component) Options(site *component.Site) Options {
 	o := c.opts
-	o.QueueQuota = cmp.Or(o.QueueQuota, site.StorageQuota/2)
+	o.QueueQuota = cmp.Or(o.QueueQuota, site.StorageQuota/8)
 	o.MaxMessageSize = site.MaxMessageSize
 	return o
 }

@@ -117,8 +117,8 @@ func TestMQTTQuotasFollowTheStorageQuota(t *testing.T) {
 		text            string
 		queue, retained int64
 	}{
-		{"storage: {quota: 1GiB}", 512 << 20, 32 << 20},
-		{"storage: {quota: 8MiB}", 4 << 20, 2 << 20},
+		{"storage: {quota: 1GiB}", 128 << 20, 32 << 20},
+		{"storage: {quota: 8MiB}", 1 << 20, 2 << 20},
 		{"storage: {quota: 64MiB}\nmqtt: {queue_quota: 1MiB, retained_quota: 32MiB}", 1 << 20, 32 << 20},
 	} {
 		cmdtest.ChdirWithConfig(t, c.text)
