@@ -43,7 +43,7 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "The buffer of {{ $labels.instance }} will be full in {{ $value | humanizeDuration }}"
+          summary: "The buffer of {{ $labels.instance }} {{ if $value }}will be full in {{ $value | humanizeDuration }}{{ else }}is full{{ end }}"
           description: wayside status names the limit. Restore the link or the lagging consumer, or make more room.
       - alert: WaysideDiskSmallerThanQuota
         expr: wayside_disk_free_bytes + wayside_store_file_bytes < wayside_store_quota_bytes

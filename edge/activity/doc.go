@@ -1,5 +1,5 @@
 // Package activity remembers what topics have received recently: the messages per minute, and for each
-// message key its last value, age and rate.
+// message key its last value, age and rate. It also ranks publishers by their recent bytes.
 //
 // A [Tracker] sees each entry once, when it is stored. The keys of a topic that stores MQTT messages are
 // MQTT topic names, which the MQTT router reports instead, whether it stores the message or not.

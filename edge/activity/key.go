@@ -80,7 +80,8 @@ type keyRecord struct {
 	last        mark
 	since, next mark // the rate is measured from since, which next replaces after rateWindow
 
-	live bool // see Message.Live
+	live   bool   // see Message.Live
+	volume volume // as of last
 }
 
 func (k *keyRecord) bytes() int64 { return int64(recordBytes + cap(k.name) + cap(k.value.data)) }
@@ -97,8 +98,9 @@ func appendKey(b, key []byte) []byte {
 	return append(b, hash[:8]...)
 }
 
-// see records a message.
-func (k *keyRecord) see(now time.Duration) {
+// see records a message that takes size bytes in the store.
+func (k *keyRecord) see(now time.Duration, size volume) {
+	k.volume = k.volume.aged(k.last.at, now) + size
 	k.last = mark{now, k.last.messages + 1}
 
 	if now-k.next.at >= rateWindow {

@@ -43,6 +43,8 @@ type Key struct {
 	Messages  int64         // the number of messages since the key is tracked
 	Rate      float64       // recent messages per second; 0 before the second message
 	Silent    bool          // if set, Last and Age describe the last message that was not indirect
+
+	volume volume // set by each
 }
 
 func (k *Key) setName(name string) {
@@ -156,6 +158,7 @@ func (tr *Tracker) each(s *scope, prefix []byte, visit func(*Key)) {
 			}
 
 			keys[n] = tr.exportLocked(k, now, keys[n].Last.Prefix)
+			keys[n].volume = k.volume.aged(k.last.at, now)
 			last = k.name
 			n++
 

@@ -72,7 +72,8 @@ type scope struct {
 type topicRecord struct {
 	name      edge.TopicName
 	scope     *scope
-	expected  bool // an entry matches the topic
+	expected  bool   // an entry matches the topic
+	volume    volume // as of lastSeen
 	lastSeen  time.Duration
 	spent     spending
 	perMinute [Minutes]uint32 // indexed by the minute modulo Minutes, up to that of lastSeen
@@ -153,6 +154,16 @@ type Message struct {
 	// Indirect marks a message that is no sign of a working sensor: a will, a cleared retained value, or the output
 	// of a rule or a downlink.
 	Indirect bool
+	Unstored bool // it reaches only the connected subscribers
+}
+
+// storedSize estimates the bytes that m takes in the store.
+func (m *Message) storedSize() volume {
+	if m.Unstored {
+		return 0
+	}
+
+	return volume(len(m.Name) + len(m.Payload) + mqttOverhead)
 }
 
 // See records an MQTT message, and does not retain its payload. It allocates only for a new name or a longer value.
@@ -174,7 +185,7 @@ func (tr *Tracker) See(m Message) {
 		k := tr.takeLocked(t, now)
 		k.live = m.Live
 		k.value.setMQTT(m.Payload)
-		k.see(now)
+		k.see(now, m.storedSize())
 
 		if !m.Indirect {
 			tr.watched.report(sensorID{key: m.Name}, k, now)
@@ -213,6 +224,7 @@ func (tr *Tracker) Observe(name edge.TopicName, messages int32, data []byte, ind
 		t = tr.addTopicLocked(name, &scope{id: tr.scopes}, now)
 	}
 
+	t.volume = t.volume.aged(t.lastSeen, now) + volume(len(data))
 	t.count(now, messages)
 	t.spent.advance(now)
 	tr.spent.advance(now)
@@ -264,7 +276,7 @@ func (tr *Tracker) inspectLocked(t *topicRecord, now time.Duration, data []byte,
 		tr.probe.name = appendKey(tr.probe.name[:0], key)
 		k := tr.takeLocked(t, now)
 		k.value.set(payload, readable, schema)
-		k.see(now)
+		k.see(now, storedShare(&m, len(data), len(payload)))
 
 		if t.expected && !indirect {
 			tr.watched.report(keyID(t.name, string(k.name)), k, now)
@@ -284,6 +296,15 @@ func (tr *Tracker) inspectLocked(t *topicRecord, now time.Duration, data []byte,
 	record(m.PartitionKey, nil, false)
 
 	return true
+}
+
+// storedShare returns the part of an entry's bytes that is due to one of its payloads.
+func storedShare(m *wire.Message, entryBytes, payloadBytes int) volume {
+	if m.NumMessages <= 1 {
+		return volume(entryBytes)
+	}
+
+	return volume(entryBytes) * volume(payloadBytes) / max(volume(m.UncompressedSize), volume(len(m.Payload)), 1)
 }
 
 // skipLocked notes that the keys of an entry are unknown. It does so once a second, because it visits all sensors.

@@ -205,6 +205,30 @@ func TestMessagesPerMinute(t *testing.T) {
 	}
 }
 
+func TestLargestPublisherIsRankedByRecentBytes(t *testing.T) {
+	f := newFixture(t)
+	f.AddMQTTTopic(sensors)
+	wantLargest := func(want Publisher) {
+		t.Helper()
+
+		if got, _, _ := f.LargestPublisher(func(Publisher) bool { return true }); got != want {
+			t.Errorf("got %+v, want %+v", got, want)
+		}
+	}
+
+	f.See(Message{Topic: sensors, Name: "camera", Payload: make([]byte, 10_000)})
+
+	for range 10 {
+		f.observe(orders, 1, f.single("k", "v"))
+	}
+
+	wantLargest(Publisher{Topic: sensors, MQTT: true, Key: "camera"})
+
+	f.time += 24 * time.Hour
+	f.observe(orders, 1, f.single("k", "v"))
+	wantLargest(Publisher{Topic: orders, Key: "k"})
+}
+
 func TestMemoryIsBounded(t *testing.T) {
 	f := newFixture(t)
 	data := f.single("k", "v")

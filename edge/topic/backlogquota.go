@@ -303,22 +303,39 @@ func (re *Retention) dropOlderThan(ms int64) {
 		return
 	}
 
-	var dropped int64
+	var dropped dropCount
 	for _, s := range subs {
-		dropped += s.dropMessages(upTo, edge.DropAge, nil)
+		dropped.add(s, s.dropMessages(upTo, edge.DropAge, nil))
 	}
 
 	re.countDropped(dropped, "backlog quota by age exceeded; dropped the oldest messages")
 }
 
+// dropCount is a number of dropped messages.
+type dropCount struct {
+	inGaps int64 // a route or a rule reports them from the gaps of its subscription
+	others int64
+}
+
+// add counts messages that s has lost.
+func (d *dropCount) add(s *Subscription, messages int64) {
+	if system := s.topic.systemSubscription(s.name); system.TrackGaps && system.Active {
+		d.inGaps += messages
+	} else {
+		d.others += messages
+	}
+}
+
 // countDropped counts dropped messages and logs a warning, unless there are none.
-func (re *Retention) countDropped(messages int64, warning string) {
+func (re *Retention) countDropped(dropped dropCount, warning string) {
+	messages := dropped.inGaps + dropped.others
 	if messages == 0 {
 		return
 	}
 
 	name := re.topic.name.String()
 	re.topic.env.counts.dropped.Add(messages)
+	re.topic.env.otherDrops.Add(dropped.others)
 	re.topic.env.logLimiter.Warn(name, warning, "topic", name, "messages", messages)
 
 	if notify := re.topic.env.cfg.OnDropped; notify != nil {
@@ -355,10 +372,10 @@ func (re *Retention) dropOldest(subs []*Subscription, bytes int64, warning strin
 	held := backlogOf(subs, nil) // non-durable subscriptions do not count toward the quota
 	from := edge.Min(held.Start(), ledgers.End())
 	upTo := ledgers.PositionAfterBytes(from, bytes)
-	var dropped int64
+	var dropped dropCount
 
 	for _, s := range subs {
-		dropped += s.dropMessages(upTo, edge.DropFull, nil)
+		dropped.add(s, s.dropMessages(upTo, edge.DropFull, nil))
 	}
 
 	re.countDropped(dropped, warning)

@@ -120,7 +120,8 @@ func (re *Retention) DropDeadLetters(ctx context.Context, bytes int64) error {
 	}
 
 	drop(letters) // last, or the others would pin the dead letters meanwhile
-	re.countDropped(dropped, "the store is nearly full; dropped the oldest dead letters; see wayside uplink dlq list")
+	re.countDropped(dropCount{others: dropped},
+		"the store is nearly full; dropped the oldest dead letters; see wayside uplink dlq list")
 
 	return err
 }
@@ -128,6 +129,6 @@ func (re *Retention) DropDeadLetters(ctx context.Context, bytes int64) error {
 // CountDeadLettersWithoutRoom counts and logs messages of this topic that a route has dropped, because the store had
 // no room for their dead letters. It does not block.
 func (re *Retention) CountDeadLettersWithoutRoom(messages int64) {
-	re.countDropped(messages,
+	re.countDropped(dropCount{others: messages},
 		"the store has no room for a dead letter; dropped it so that the route can continue; free disk space")
 }

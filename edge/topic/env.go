@@ -131,6 +131,7 @@ type Env struct {
 	throttleQuota throttleQuota
 	decodeMu      sync.Mutex                // limits the admission of batches to one decompression buffer
 	originalMsgIn atomic.Int64              // see Counters.OriginalMsgIn
+	otherDrops    atomic.Int64              // see Counters.OtherDrops
 	buffered      atomic.Int64              // see BufferedBytes
 	diskFullAt    atomic.Pointer[time.Time] // the last rejected append; nil after a successful one
 	unstored      atomic.Int64              // see UnstoredBytes

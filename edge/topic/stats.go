@@ -293,6 +293,8 @@ type Counters struct {
 	BytesIn, BytesOut int64
 	// OriginalMsgIn is MsgIn without the messages that downlinks and rules have published.
 	OriginalMsgIn int64
+	// OtherDrops is Dropped without the messages that routes and rules report as their own losses.
+	OtherDrops int64
 
 	MsgIn                int64 `metric:"wayside_messages_in_total" help:"Messages published."`
 	MsgOut               int64 `metric:"wayside_messages_out_total" help:"Messages sent to clients or forwarded to the cloud."`
@@ -309,7 +311,7 @@ func (env *Env) Counters() Counters {
 	sum := Counters{
 		MsgIn: c.msgIn.Load(), BytesIn: c.bytesIn.Load(), MsgOut: c.msgOut.Load(), BytesOut: c.bytesOut.Load(),
 		Dropped: c.dropped.Load(), Duplicates: env.duplicates.Load(), EvictedProducerNames: env.evictedNames.Load(),
-		OriginalMsgIn: env.originalMsgIn.Load(),
+		OriginalMsgIn: env.originalMsgIn.Load(), OtherDrops: env.otherDrops.Load(),
 	}
 	for reason := range sum.Pauses {
 		sum.Pauses[reason] = env.pauses[reason].Load()

@@ -217,5 +217,5 @@ func (re *Retention) SkipReaders(bytes int64) {
 		}
 	}
 
-	re.countDropped(dropped, "the store is out of space; a slow reader skips the oldest messages")
+	re.countDropped(dropCount{others: dropped}, "the store is out of space; a slow reader skips the oldest messages")
 }

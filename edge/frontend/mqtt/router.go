@@ -636,8 +636,9 @@ func (s *Server) track(m *message, src source) {
 	seen.Indirect = src.derived || src.will || clearsRetained
 
 	if seen.Live {
-		l, _ := s.logFor(m.Topic)
+		l, storeQoS0 := s.logFor(m.Topic)
 		seen.Topic = l.name
+		seen.Unstored = !storeQoS0
 	} else {
 		seen.Topic = src.router.log.name
 	}

@@ -357,7 +357,7 @@ func (s *Server) Problems() (problems edge.Problems) {
 		if l.router.lagTicks >= blockedTicksLimit && !s.queues.stalled() {
 			problems.Add("mqtt_delivery_delayed", edge.SeverityWarning,
 				"messages of topic %s reach MQTT subscribers at least %s late, because they "+
-					"arrive faster than they are delivered; limit its publish rate, or map the busy MQTT topics to another one",
+					"arrive faster than they are delivered; map the busy MQTT topics to another one",
 				l.name, time.Duration(l.router.lagTicks)*maintenanceInterval)
 		}
 	}

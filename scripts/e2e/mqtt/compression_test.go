@@ -75,7 +75,7 @@ func TestBuiltBacklogOfReadingsIsCompressedAndSurvivesKills(t *testing.T) {
 	all := func(*api.Status) int64 { return int64(len(sent)) }
 	for range 3 {
 		sent = append(sent, s.publishReadings(len(sent), 4000)...)
-		want(t, "the dropped messages", s.problem("backlog_dropped").Message, "")
+		want(t, "the losses", s.problem("backlog_dropped").Message+s.problem("uplink_messages_lost").Message, "")
 		s.awaitBacklog(all)
 		s.stop(syscall.SIGKILL)
 		s.wantUnsent(archive, len(sent))
@@ -122,7 +122,7 @@ func TestBuiltDrainTimeAndDropsOfACompressedQueueCountMessages(t *testing.T) {
 	s.wantUnsent(archive, len(sent)-stats.MsgInCounter)
 	s.start()
 
-	for s.problem("backlog_dropped").Message == "" && len(sent) < 100_000 {
+	for s.problem("uplink_messages_lost").Message == "" && len(sent) < 100_000 {
 		sent = append(sent, s.publishReadings(len(sent), 1000)...)
 	}
 

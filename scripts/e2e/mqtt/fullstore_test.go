@@ -120,7 +120,7 @@ func TestBuiltFullStoreKeepsTheSiteRunning(t *testing.T) {
 				wantPayload(t, lamp, fmt.Sprint(i))
 			}
 
-			if problemOf(t, s.wayside, "backlog_dropped") == "" {
+			if problemOf(t, s.wayside, "uplink_messages_lost") == "" {
 				t.Error("health reports no dropped messages")
 			}
 

@@ -101,7 +101,8 @@ func TestReferenceSite(t *testing.T) {
 	s.begin("the end of the outage", good, outage...)
 	s.catchUp(3 * time.Minute)
 
-	countedAsDropped := s.problem("backlog_dropped").Count // a kill may lose the last seconds of a count
+	// A kill may lose the last seconds of a count. backlog_dropped counts the dropped dead letters.
+	countedAsDropped := s.problem("uplink_messages_lost").Count + s.problem("backlog_dropped").Count
 
 	s.begin("a kill", good, outage...)
 	s.restart(s.gateway.Kill)

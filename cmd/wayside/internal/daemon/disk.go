@@ -45,6 +45,8 @@ type bufferSpace struct {
 
 func (b bufferSpace) free() int64 { return max(b.capacity-b.used, 0) }
 
+func (b bufferSpace) nearlyFull() bool { return space.NearlyFull(b.used, b.capacity) }
+
 // measureBuffer finds the tightest limit.
 func measureBuffer(st *edge.StoreStats) bufferSpace {
 	limit := history.LimitFile
@@ -61,7 +63,7 @@ func measureBuffer(st *edge.StoreStats) bufferSpace {
 func (b bufferSpace) addProblems(l *edge.Problems, dir *host.DataDir) {
 	const code = "disk_nearly_full"
 	room := max(dir.Free, b.free()) // the store reuses the space that a backlog has left in its files
-	switch crowded := space.NearlyFull(b.used, b.capacity); {
+	switch crowded := b.nearlyFull(); {
 	case hasProblem(*l, "disk_full"):
 	case b.limit == history.LimitDisk && (crowded || room < dir.Capacity/10):
 		l.Add(code, edge.SeverityWarning,

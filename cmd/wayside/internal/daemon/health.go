@@ -38,6 +38,7 @@ func (s *server) uplinkSnapshot() *uplink.Status {
 func (s *server) problemsWith(st *uplink.Status) edge.Problems {
 	problems := s.collectProblems(st)
 	for i := range problems {
+		s.namePublisher(&problems[i], st)
 		problems[i].Message = s.hideInternalNames(problems[i].Message)
 	}
 
@@ -406,6 +407,10 @@ func (m *healthMonitor) addLocked(p edge.Problem, n int64) {
 		repeated := min(n, m.inherited)
 		m.inherited -= repeated
 		next.Count = max(next.Count-repeated, next.counted)
+
+		if repeated == n && old.Message != "" { // only the earlier run knew the publisher
+			next.Message = old.Message
+		}
 	}
 
 	if p.Loss {

@@ -87,7 +87,7 @@ func (s *server) sample() history.Sample {
 		ClockTrusted: stats.Clock.Trusted,
 		Counters:     refusalCounters(s.clients),
 	}
-	if hasProblem(problems, "disk_full") {
+	if s.isDropping(space, problems) || hasProblem(problems, "disk_full") {
 		sample.FreeBytes = 0
 	}
 
@@ -128,6 +128,23 @@ func (s *server) sample() history.Sample {
 	}
 
 	return sample
+}
+
+// isDropping reports whether drop-oldest has dropped messages since the buffer became nearly full. Such a buffer
+// counts as full, although each drop frees a part of it.
+func (s *server) isDropping(buffer bufferSpace, problems edge.Problems) bool {
+	var dropped int64
+	for _, p := range problems {
+		if p.Code == "backlog_dropped" || p.Code == "uplink_messages_lost" || p.Code == "rule_input_lost" {
+			dropped += p.Count
+		}
+	}
+
+	if !buffer.nearlyFull() {
+		s.earlierDrops.Store(dropped)
+	}
+
+	return s.componentEnv.Site.DropsOldest && dropped > s.earlierDrops.Load()
 }
 
 // linkState returns "" while the uplink has work but has not reached the cloud yet.

@@ -25,6 +25,8 @@ func (s *server) nameHolders(problems edge.Problems) {
 			s.nameStopped(p)
 
 			holders := s.broker.Holders(p.Code == "backlog_quota_exceeded")
+			p.Message += s.describeBacklogPublisher(holders)
+
 			for _, h := range holders[:min(len(holders), maxNamedHolders)] {
 				if h.Bytes >= holders[0].Bytes/20 {
 					p.Message += ". " + s.describeHolder(h)

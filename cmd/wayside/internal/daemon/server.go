@@ -92,6 +92,8 @@ type server struct {
 	schemas          schemaFiles // only the start and reloads use it
 	inbound          creds.Inbound
 	ready            bool // start succeeded; keep the data directory
+
+	earlierDrops atomic.Int64 // the messages that were dropped before the buffer became nearly full
 }
 
 // start starts the parts in the order that the package comment describes. After a failure,

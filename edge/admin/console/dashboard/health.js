@@ -99,7 +99,7 @@ function observed(status) {
     warn('system', `The disk is nearly full: ${size(data.free)} of ${size(data.volume)} are free.`)
   }
 
-  if (ready && fillsSoon(status)) {
+  if (ready && fillsSoon(status) && forecast.secondsUntilFull > 0) {
     warn('topics', `At the current rate, the buffer is full in ${estimate(forecast.secondsUntilFull)}.`)
   }
 

@@ -31,7 +31,7 @@ export function bufferOutlook({ ready, forecast, problems }) {
     return 'Not accepting messages'
   }
 
-  if (problems.some((p) => p.code === 'quota_exceeded')) {
+  if (forecast?.secondsUntilFull === 0 || problems.some((p) => p.code === 'quota_exceeded')) {
     return 'Full: the oldest messages are dropped'
   }
 

@@ -1,0 +1,80 @@
+package daemon
+
+import (
+	"fmt"
+	"math"
+	"slices"
+
+	"wayside/edge"
+	"wayside/edge/activity"
+	"wayside/edge/broker"
+	"wayside/edge/frontend/clients"
+	"wayside/uplink"
+)
+
+// maxPublisherKey is the length in bytes at which the key of a publisher is shortened.
+const maxPublisherKey = 100
+
+// namePublisher adds the largest recent publisher to a problem that too much input can cause. Only publishers that
+// contribute to the problem count: a camera that no route selects does not spend the data cap. st may be nil.
+// nameHolders does the same for the problems about space.
+func (s *server) namePublisher(p *edge.Problem, st *uplink.Status) {
+	hasOverflowed := func(t uplink.TopicStatus) bool { return t.Missing[edge.DropFull] > 0 }
+
+	switch {
+	case p.Severity == edge.SeverityInfo:
+	case p.Code == "uplink_restricted", p.Code == "uplink_backlog_growing":
+		p.Message += s.describeLargestPublisher(s.isForwarded)
+	case p.Code == "uplink_messages_lost" && slices.ContainsFunc(st.Topics, hasOverflowed):
+		p.Message += s.describeLargestPublisher(s.isForwarded) +
+			". To keep a busy sensor or a camera from displacing other readings, give it a route with its own target"
+	case p.Code == "backlog_dropped":
+		p.Message += s.describeBacklogPublisher(s.broker.Holders(false))
+	}
+}
+
+// describeBacklogPublisher is like describeLargestPublisher for the largest backlog among holders.
+func (s *server) describeBacklogPublisher(holders []broker.Holder) string {
+	i := slices.IndexFunc(holders, func(h broker.Holder) bool { return h.Kind == broker.HeldByBacklog })
+	if i < 0 {
+		return ""
+	}
+
+	backlog := holders[i].Largest
+
+	return s.describeLargestPublisher(func(p activity.Publisher) bool {
+		return p.Topic == backlog || slices.Contains(s.uplink.Queues(p.Topic, p.Key, true), backlog)
+	})
+}
+
+// isForwarded reports whether a route selects the messages of p. There must be an uplink.
+func (s *server) isForwarded(p activity.Publisher) bool {
+	isFromRoute := func(name string) bool {
+		return !edge.IsCopier(name) && s.uplink.SystemSubscription(p.Topic, name).TrackGaps
+	}
+
+	return len(s.uplink.Queues(p.Topic, p.Key, true)) > 0 ||
+		slices.ContainsFunc(s.uplink.InitialSubscriptions(p.Topic), isFromRoute)
+}
+
+// describeLargestPublisher returns a sentence to append to a message, or "" if no publisher is selected.
+func (s *server) describeLargestPublisher(selects func(activity.Publisher) bool) string {
+	p, lead, found := s.activity.LargestPublisher(selects)
+	if !found {
+		return ""
+	}
+
+	name := "topic " + p.Topic.String()
+	if key := clients.Clean(p.Key, maxPublisherKey); p.MQTT {
+		name = fmt.Sprintf("MQTT topic %q", key)
+	} else if key != "" {
+		name = fmt.Sprintf("message key %q of %s", key, name)
+	}
+
+	text := ". The largest recent publisher is " + name
+	if math.IsInf(lead, 1) {
+		return text
+	}
+
+	return fmt.Sprintf("%s, with %.1f times the bytes of the next", text, lead)
+}
