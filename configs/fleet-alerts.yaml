@@ -52,7 +52,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.gateway }} has {{ $value }} silent sensors"
-          description: The rest of the site seems to work. wayside status on the gateway names the sensors.
+          description: The rest of the site seems to work. wayside fleet --json names the first three.
       - alert: WaysideGatewaySiteSilent
         expr: >
           wayside_fleet_gateway_silent_sensors > 0 unless (
@@ -76,13 +76,52 @@ groups:
         annotations:
           summary: "{{ $labels.gateway }} refuses publishes"
           description: The quota or disk is full, or the storage device is failing. wayside fleet gives the cause.
+      - alert: WaysideGatewayNotForwarding
+        # The gateway reports an edit of its routes. The counts show a change at the sensors: about as many messages
+        # arrive as a day ago, when most were forwarded, but now none is forwarded or in the backlog.
+        expr: >
+          max without (code, degrades) (wayside_fleet_gateway_problem{code="uplink_unrouted"})
+          or (
+            increase(wayside_fleet_gateway_forwarded_messages[1h]) == 0
+            and wayside_fleet_gateway_backlog_messages == 0
+            and increase(wayside_fleet_gateway_forwarded_messages[1h] offset 1d)
+              > 0.5 * increase(wayside_fleet_gateway_received_messages[1h] offset 1d) > 10
+            and increase(wayside_fleet_gateway_received_messages[1h])
+              > 0.7 * increase(wayside_fleet_gateway_received_messages[1h] offset 1d)
+          )
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.gateway }} has stopped forwarding, although readings arrive"
+          description: Compare its uplink.routes with the topics of its sensors. After an edit, wayside status names a topic.
+      - alert: WaysideGatewayBacklogStuck
+        expr: wayside_fleet_gateway_backlog_stuck == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.gateway }} has an old backlog, and a paused or refused route"
+          description: Its messages are kept on disk. wayside status on the gateway names the route and the remedy.
       - alert: WaysideGatewayDegraded
-        expr: wayside_fleet_gateway_severity > 0 < 3
+        # It leaves out the problems that another alert reports.
+        expr: >
+          count without (code, degrades) (
+            wayside_fleet_gateway_problem{degrades="true", code!~"sensors_silent|uplink_unrouted"}
+            unless (
+              wayside_fleet_gateway_problem{code=~"uplink_refused|quota_nearly_full"}
+              and ignoring (code, degrades) wayside_fleet_gateway_backlog_stuck == 1
+            ) unless (
+              wayside_fleet_gateway_problem{code=~".*_lost|backlog_dropped|mqtt_not_stored|quota_nearly_full"}
+              and ignoring (code, degrades) wayside_fleet_gateway_losses > 0
+            ) unless (
+              wayside_fleet_gateway_problem{code="uplink_edge_id_conflict"}
+              and ignoring (code, degrades, state) wayside_fleet_gateway_state{state="conflict"}
+            )
+          ) and wayside_fleet_gateway_severity < 3
         for: 30m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.gateway }} is degraded"
-          description: wayside fleet and the dashboard list its problems, such as a credential that expires soon.
+          description: wayside fleet and the dashboard list its problems, such as an invalid configuration file or an expiring credential.
       - alert: WaysideGatewayIDConflict
         expr: wayside_fleet_gateway_state{state="conflict"} == 1
         labels: {severity: warning}

@@ -167,6 +167,7 @@ func (re *reporter) setProgress(p *progress.State, behind bool) {
 
 // countSent counts a batch that the cloud has stored, and whose send began at the given time.
 func (re *reporter) countSent(b *batch, began time.Time) {
+	re.link.forwarded.Add(int64(b.messages))
 	re.link.broker.CountSent(int64(b.messages), int64(b.size))
 	re.counters.Update(func(total *api.TopicCounters) {
 		total.Sent += int64(b.messages)

@@ -39,6 +39,7 @@ type link struct {
 
 	succeeded chan struct{} // capacity one: a topic got its first receipt, or its first after a failure
 	lastError atomic.Pointer[LastError]
+	forwarded atomic.Int64 // see Uplink.Forwarded
 }
 
 func (l *link) stopping() bool { return l.run.Err() != nil }

@@ -224,6 +224,10 @@ func (u *Uplink) Status() Status {
 	return st
 }
 
+// Forwarded returns the number of messages that the cloud has confirmed since the start. Unlike a sum over the topics
+// of Status, it does not fall when a topic or a route is removed.
+func (u *Uplink) Forwarded() int64 { return u.forwarded.Load() }
+
 // isDrained reports whether t has nothing to show, and gets no new messages.
 func (u *Uplink) isDrained(t TopicStatus) bool {
 	c := u.copiers.find(t.name)

@@ -11,7 +11,9 @@ import (
 
 // Limits of status records.
 const (
-	MaxRecordSize     = 1023 // bytes of JSON
+	MaxRecordSize     = 1280 // bytes of JSON
+	MaxSilentNames    = 3
+	MaxSilentName     = 64 // characters
 	MaxRecordInterval = 24 * time.Hour
 )
 
@@ -59,14 +61,26 @@ type Record struct {
 
 	LiveSensors int64 `json:"liveSensors,omitempty"` // expected sensors that are not silent
 	Losses      int64 `json:"losses,omitempty"`      // the problems that are lost messages and count as errors
+
+	Received     int64    `json:"received"`               // messages from clients that this process has stored
+	Forwarded    int64    `json:"forwarded"`              // messages that the cloud has confirmed to this process
+	SilentNames  []string `json:"silentNames,omitempty"`  // the first of SilentSensors
+	InfoProblems int64    `json:"infoProblems,omitempty"` // how many of the last codes, omitted or not, are only info
 }
 
-// Encode returns r as JSON. It omits the last problems until that has at most MaxRecordSize bytes, which
-// is possible with every valid edge ID.
+// Encode returns r as JSON. It omits names and then the last problems until that has at most MaxRecordSize bytes,
+// which is possible with every valid edge ID.
 func (r Record) Encode() []byte {
 	r.Version = fmt.Sprintf("%.40s", strings.Map(singleByte, r.Version))
+	r.LimitNames()
+
 	for {
 		data, _ := json.Marshal(r) // It fails only for numbers that are not finite.
+		if len(data) > MaxRecordSize && len(r.SilentNames) > 0 {
+			r.SilentNames = r.SilentNames[:len(r.SilentNames)-1]
+			continue
+		}
+
 		if len(data) <= MaxRecordSize || len(r.Problems) == 0 {
 			return data
 		}
@@ -74,6 +88,23 @@ func (r Record) Encode() []byte {
 		r.Problems = r.Problems[:len(r.Problems)-1]
 		r.OmittedProblems = r.OmittedProblems + 1
 	}
+}
+
+// LimitNames replaces SilentNames with a copy that is within MaxSilentNames and MaxSilentName.
+func (r *Record) LimitNames() {
+	var names []string
+	for _, name := range r.SilentNames[:min(len(r.SilentNames), MaxSilentNames)] {
+		names = append(names, fmt.Sprintf("%.*s", MaxSilentName, name))
+	}
+
+	r.SilentNames = names
+}
+
+// Degrades reports whether code is in Problems as a warning or worse. If an earlier version has sent a record that is
+// not HealthOK, that is true for all its codes.
+func (r *Record) Degrades(code string) bool {
+	i := int64(slices.Index(r.Problems, code))
+	return r.Health != HealthOK && i >= 0 && i < int64(len(r.Problems))+r.OmittedProblems-r.InfoProblems
 }
 
 // singleByte replaces a character that takes more than one byte in JSON with a question mark.

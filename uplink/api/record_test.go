@@ -14,6 +14,7 @@ func TestRecordFitsWithAnyNumberOfProblems(t *testing.T) {
 		Edge:             strings.Repeat("e", 128),
 		Version:          strings.Repeat("<", 500),
 		Config:           strings.Repeat("0", 12),
+		SilentNames:      slices.Repeat([]string{strings.Repeat("<", 1000)}, 5),
 		Stopped:          true,
 		Process:          "01234567",
 		Health:           "critical",
@@ -32,7 +33,7 @@ func TestRecordFitsWithAnyNumberOfProblems(t *testing.T) {
 	var got Record
 	data := r.Encode()
 	err := json.Unmarshal(data, &got)
-	if err != nil || len(data) >= 1024 || len(got.Problems) == 0 || len(got.Problems)+int(got.OmittedProblems) != 200 {
+	if err != nil || len(data) > 1280 || len(got.Problems) == 0 || len(got.Problems)+int(got.OmittedProblems) != 200 {
 		t.Errorf("%d bytes, %v: %s", len(data), err, data)
 	}
 }
@@ -58,7 +59,8 @@ func TestRecordSchemaKeepsItsFields(t *testing.T) {
 		`edge:string version:string config:string time:long clockTrusted:boolean uptimeSeconds:long intervalSeconds:long
 		stopped:boolean health:string problems:{type:array,items:string} omittedProblems:long backlog:long backlogBytes:long oldestSeconds:long
 		secondsUntilFull:long lost:long deadLetters:long dataCap:long dataCapSpent:long credentialExpires:long flashYears:double process:string
-		clients:long lastMessageSeconds:long silentSensors:long undeliveredCommands:long liveSensors:long losses:long`)
+		clients:long lastMessageSeconds:long silentSensors:long undeliveredCommands:long liveSensors:long losses:long
+		received:long forwarded:long silentNames:{type:array,items:string} infoProblems:long`)
 	if !slices.Equal(got, want) {
 		t.Errorf("got %q, want %q", got, want)
 	}

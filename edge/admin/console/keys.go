@@ -96,6 +96,15 @@ type SilentKey struct {
 
 // NewSilentKey describes a silent key.
 func NewSilentKey(k *activity.Key) SilentKey {
+	return SilentKey{
+		Topic:   k.Topic.String(),
+		Key:     k.Label(),
+		Message: SensorName(k) + " has been silent for " + units.Rough(int64(k.Age.Seconds())),
+	}
+}
+
+// SensorName returns the MQTT topic of a sensor, or its message key and topic.
+func SensorName(k *activity.Key) string {
 	subject := strings.TrimPrefix(k.Topic.String(), "persistent://public/default/")
 	switch {
 	case k.MQTT:
@@ -104,11 +113,7 @@ func NewSilentKey(k *activity.Key) SilentKey {
 		subject = k.Label() + " on " + subject
 	}
 
-	return SilentKey{
-		Topic:   k.Topic.String(),
-		Key:     k.Label(),
-		Message: subject + " has been silent for " + units.Rough(int64(k.Age.Seconds())),
-	}
+	return subject
 }
 
 // ForgetSensorPath is where a POST of a Sensor ends the watch for its silence, until it publishes again.

@@ -89,10 +89,11 @@ func TestOutagesAndFaultsRaiseTheirFleetAlerts(t *testing.T) {
 	south.stopFreezer()
 	south.stopBoiler()
 	f.awaitAlert("GatewaySensorsSilent", "north")
-	f.awaitAlert("GatewayDegraded", "north")
 	f.awaitAlert("GatewaySiteSilent", "south")
 	f.prometheus.Await(`wayside_fleet_gateway_clients{gateway="south"} == 0`)
-	f.wantNever(`alertname="WaysideGatewaySiteSilent",gateway="north"`)
+	f.wantNever(`alertname!="WaysideGatewaySensorsSilent",gateway="north"`)
+	f.runAs("ops", "fleet", f.statusTopic(), "--json").
+		Want(t, harness.ExitFailed, `"silentNames":["tele/freezer/SENSOR"]`, harness.Any)
 
 	table := f.runAs("ops", "fleet", f.statusTopic())
 	table.Want(t, harness.ExitFailed, "2 silent sensors", harness.Any)
@@ -105,6 +106,8 @@ func TestOutagesAndFaultsRaiseTheirFleetAlerts(t *testing.T) {
 	f.awaitAlert("GatewayMessagesLost", "south")
 	f.wantNever(`alertname="WaysideGatewayMessagesLost",gateway!="south"`)
 
+	f.awaitAlert("GatewayBacklogStuck", "south")
+
 	f.simulateFullClones()
 	f.prometheus.AwaitDashboard("fleet-grafana.json")
 
@@ -112,6 +115,8 @@ func TestOutagesAndFaultsRaiseTheirFleetAlerts(t *testing.T) {
 
 	f.prepareCloud("retire", f.tenant, "west")
 	f.prometheus.Await(`absent({gateway="west"}) and on () wayside_fleet_gateways == 3`)
+
+	f.checkDelivery()
 
 	f.listener.stop()
 	f.awaitAlert("FleetDown", "")

@@ -130,7 +130,7 @@ func TestCloudFleetNamesTheUnhealthyDevices(t *testing.T) {
 
 	want := [][]string{
 		{"killed", "silent"},
-		{"full", "critical", "store is full"},
+		{"full", "critical", "cloud refuses it"},
 		{"expiring", "warning", "credential expires in 2d"},
 		{"stopped ", " stopped"},
 		{"fine", "ok"},

@@ -54,13 +54,17 @@ func (c *Config) Settings() Settings {
 	return s
 }
 
+// machineKeys differ between gateways with the same job, because wayside init derives them from the machine.
+var machineKeys = []string{"edge.id", "storage.path", "storage.quota", "storage.commit_delay", "limits.memory"}
+
 // Hash identifies the configuration in 12 hex digits. It covers the keys that differ from their defaults, so that a
-// new key does not change it, but neither edge.id nor secrets.
+// new key does not change it, but neither machineKeys nor secrets.
 func (c *Config) Hash() string {
 	hash := sha256.New()
 	defaults := new(Default()).Settings()
 	for _, k := range c.Keys() {
-		if text := settingText(k.Value); !k.Secret && k.Path != "edge.id" && !slices.Equal(text, defaults[k.Path]) {
+		isCovered := !k.Secret && !slices.Contains(machineKeys, k.Path)
+		if text := settingText(k.Value); isCovered && !slices.Equal(text, defaults[k.Path]) {
 			fmt.Fprintf(hash, "%s=%q\n", k.Path, text)
 		}
 	}

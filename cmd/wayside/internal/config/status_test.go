@@ -23,10 +23,14 @@ func TestStatusErrorsHavePositions(t *testing.T) {
 	}
 }
 
-func TestHashIgnoresTheEdgeIDAndSecrets(t *testing.T) {
+func TestHashIgnoresTheMachineAndSecrets(t *testing.T) {
 	a := Default()
 	b := Default()
 	b.Edge.ID = "pump"
+	b.Storage.Path = "/mnt/data"
+	b.Storage.Quota++
+	b.Storage.CommitDelay++
+	b.Limits.Memory++
 	b.Uplink.Token = "token"
 	b.Uplink.Password = "password"
 	if a.Hash() != b.Hash() || len(a.Hash()) != 12 {

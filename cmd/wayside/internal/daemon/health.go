@@ -68,6 +68,7 @@ func (s *server) collectProblems(st *uplink.Status) edge.Problems {
 		return problems
 	}
 
+	s.routeWatch.addProblem(&problems)
 	problems = append(problems, st.Problems()...)
 	for _, text := range s.uplinkCredentialWarnings(st) {
 		problems.Add("uplink_credentials", edge.SeverityWarning, "%s", text)
@@ -174,6 +175,8 @@ type healthMonitor struct {
 	log     *slog.Logger
 
 	sendsRecords bool // status records are on
+	// onAcknowledge clears and returns the conditions that an operator can accept. It may be nil.
+	onAcknowledge func() edge.Problems
 
 	lossGrew atomic.Bool // the count of a loss has grown since run last saved
 
@@ -201,6 +204,7 @@ func (s *server) startHealthMonitor() error {
 	}
 	m.uptime = func() time.Duration { return time.Since(s.started) }
 	m.sendsRecords = s.sendsRecords()
+	m.onAcknowledge = s.acceptRouteEdits
 	if s.uplink != nil {
 		m.inherited = s.uplink.InheritedLosses()
 	}
@@ -475,6 +479,10 @@ func (m *healthMonitor) Acknowledge(context.Context) (cleared edge.Problems, err
 	m.incidents = nil
 	m.mu.Unlock()
 
+	if m.onAcknowledge != nil {
+		cleared = append(cleared, m.onAcknowledge()...)
+	}
+
 	for _, p := range cleared {
 		m.log.Info("incident acknowledged", "code", p.Code, "problem", p.Message)
 	}
@@ -527,7 +535,7 @@ var outageCodes = []string{"uplink_offline", "uplink_refused", "uplink_stalled"}
 // monitoredCodes are the conditions that conditionLog logs. All others are logged where they arise.
 var monitoredCodes = slices.Concat(outageCodes, []string{
 	"quota_exceeded", "disk_full", "data_dir_misplaced", "auth_off", "uplink_no_deduplication", "uplink_route_removed",
-	"sensors_silent", "sensors_unwatched", "delivery_paused",
+	"sensors_silent", "sensors_unwatched", "delivery_paused", "uplink_unrouted",
 })
 
 // maxLoggedCauses bounds the warnings for one uninterrupted condition whose cause keeps changing.

@@ -44,6 +44,8 @@ func (s *server) afterHealthCheck(problems edge.Problems) {
 		return
 	}
 
+	s.checkRoutes()
+
 	key := new(healthRecord(problems)).HealthKey()
 	s.uplink.Records().SetHealth(key)
 	last := s.localRecord.Load()
@@ -104,6 +106,9 @@ func healthRecord(problems edge.Problems) api.Record {
 
 		if !slices.Contains(r.Problems, p.Code) {
 			r.Problems = append(r.Problems, p.Code)
+			if p.Severity == edge.SeverityInfo {
+				r.InfoProblems++
+			}
 		}
 	}
 
@@ -128,6 +133,8 @@ func (s *server) buildRecord(problems edge.Problems) api.Record {
 	r.Backlog = totals.Backlog
 	r.BacklogBytes = totals.BacklogBytes
 	r.OldestAge = int64(totals.OldestAge)
+	r.Received = s.broker.Stats().OriginalMsgIn
+	r.Forwarded = s.uplink.Forwarded()
 	r.DataCap = st.DataCap.Monthly
 	r.DataCapSpent = st.DataCap.Spent
 	forecast, _ := s.history.Current()
@@ -137,6 +144,7 @@ func (s *server) buildRecord(problems edge.Problems) api.Record {
 	r.Clients = int64(s.clients.Summary().Total)
 	sensors := s.activity.Sensors()
 	r.SilentSensors = int64(sensors.Silent)
+	r.SilentNames = s.silentNames(sensors.Unmatched)
 	r.LiveSensors = int64(sensors.Watched + len(sensors.Unmatched) - sensors.Silent)
 	if age, ok := s.activity.LastMessage(); ok {
 		r.LastMessageAge = new(int64(age.Seconds()))

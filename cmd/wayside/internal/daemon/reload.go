@@ -34,6 +34,7 @@ func (s *server) reload() (api.ReloadResult, error) {
 	}
 
 	s.saveSettings()
+	s.checkRoutes()
 	r.Changes = append(r.Changes, s.reloadCloudCredentials()...)
 	if refusal := s.cloudCredentials.refusal.Load(); refusal != nil {
 		r.CredentialsRefused = *refusal

@@ -15,6 +15,7 @@ import (
 	"wayside/edge/admin/rest"
 	"wayside/edge/async"
 	"wayside/edge/units"
+	"wayside/uplink/api"
 )
 
 const (
@@ -188,6 +189,16 @@ func (s *server) addSensorProblems(problems *edge.Problems) {
 
 	problems.Add("sensors_silent", edge.SeverityWarning, "%s; check the sensors and their network, or %s",
 		strings.Join(findings, "; "), advice)
+}
+
+// silentNames returns the names of the first silent sensors. The unmatched entries of expect follow them.
+func (s *server) silentNames(unmatched []string) (names []string) {
+	_, keys := s.activity.SilentKeys(api.MaxSilentNames)
+	for i := range keys {
+		names = append(names, console.SensorName(&keys[i]))
+	}
+
+	return append(names, unmatched[:min(len(unmatched), api.MaxSilentNames-len(names))]...)
 }
 
 func forgetCommand(k *activity.Key) string {

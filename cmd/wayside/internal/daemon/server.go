@@ -83,7 +83,8 @@ type server struct {
 
 	startedCursors atomic.Pointer[uplink.Cursors] // cursors, for the goroutines that log before startUplink
 
-	healthChanged chan struct{}               // wakes the health monitor
+	healthChanged chan struct{} // wakes the health monitor
+	routeWatch    routeWatch
 	localRecord   atomic.Pointer[localRecord] // the health monitor sets it if there is an uplink
 
 	uplinkFiles      []*creds.ReloadingFile // the uplink's credential files
@@ -118,7 +119,8 @@ func (s *server) start() error {
 		s.checkConfigRestored, s.checkDataDir, s.bindListeners, s.startClientRegistry, s.loadInboundCredentials,
 		s.limitMemory, s.openStore, s.resolveEdgeID, s.startJWKSRefresh,
 		s.newUplink, s.openComponents, s.openBroker, s.findLastRunning, s.reportEdits, s.startSensors, s.startUplink,
-		s.openHistory, s.startHealthMonitor, s.startComponents, s.startRecords, s.watchUsers, s.watchCloudCredentials,
+		s.loadRouteHistory, s.openHistory, s.startHealthMonitor, s.startComponents, s.startRecords, s.watchUsers,
+		s.watchCloudCredentials,
 		s.startFrontEnds, s.startSensorWait, s.notifyReady,
 	}
 	for _, step := range steps {

@@ -116,6 +116,12 @@ var gatewayGauges = []struct {
 		func(d deviceReport) *int64 { return &d.Record.LiveSensors }},
 	{"undelivered_commands", "Commands that matched no subscriber, or that a sensor may have missed.",
 		func(d deviceReport) *int64 { return &d.Record.UndeliveredCommands }},
+	{"received_messages", "Messages from clients that the gateway has stored since its start.",
+		func(d deviceReport) *int64 { return &d.Record.Received }},
+	{"forwarded_messages", "Messages that the cloud has confirmed since the gateway's start.",
+		func(d deviceReport) *int64 { return &d.Record.Forwarded }},
+	{"backlog_stuck", "1 if a route is paused or refused, and the backlog is old.",
+		func(d deviceReport) *int64 { return new(oneIf(d.stuck)) }},
 	{"backlog_messages", "Messages that the cloud has not confirmed.",
 		func(d deviceReport) *int64 { return &d.Record.Backlog }},
 	{"backlog_bytes", "Size of the backlog.",
@@ -171,7 +177,8 @@ func (r *fleetReport) writeMetrics(w io.Writer, cloudUp bool) {
 	for _, d := range r.Devices {
 		for i, code := range d.Record.Problems {
 			if edge.ValidPart(code) && slices.Index(d.Record.Problems, code) == i {
-				fmt.Fprintf(w, "%s{gateway=%q,code=%q} 1\n", name, d.Record.Edge, code)
+				fmt.Fprintf(w, "%s{gateway=%q,code=%q,degrades=\"%t\"} 1\n",
+					name, d.Record.Edge, code, d.Record.Degrades(code))
 			}
 		}
 	}

@@ -40,6 +40,8 @@ const (
 	expiryNotice = 30 * 24 * time.Hour
 	// conflictNotice is how long a conflict is shown after its last sign.
 	conflictNotice = 24 * time.Hour
+	// maxHeldAge is the longest time for which a paused or refused route may hold a message without being stuck.
+	maxHeldAge = 5 * time.Minute
 	// maxProcesses is the number of process IDs that are remembered for each gateway.
 	maxProcesses = 16
 
@@ -148,6 +150,7 @@ func (d *device) decode(payload []byte) bool {
 	}
 
 	r.Problems = slices.Clone(r.Problems) // frees the unused capacity
+	r.LimitNames()
 
 	for i := range r.Problems {
 		cutText(&r.Problems[i])
@@ -168,6 +171,15 @@ func cutText(text *string) {
 }
 
 func (d *device) interval() time.Duration { return time.Duration(d.record.Interval) * time.Second }
+
+// isStuck reports whether a paused or refused route holds an old backlog. Age alone is no fault, because the backlog
+// of an outage or of a scheduled link is old while it drains.
+func (d *device) isStuck() bool {
+	r := &d.record
+	isHeld := slices.Contains(r.Problems, "uplink_paused") || slices.Contains(r.Problems, "uplink_refused")
+
+	return isHeld && r.OldestAge > int64(min(d.interval(), maxHeldAge).Seconds())
+}
 
 // isRecordOf reports whether r is a plausible status record of the gateway with the given edge ID.
 func isRecordOf(edgeID string, r *api.Record) bool {
@@ -196,6 +208,7 @@ type deviceReport struct {
 	Record  *api.Record `json:"record"`
 
 	overdue    bool // silent, or stopped for as long
+	stuck      bool // see device.isStuck
 	hasClients bool
 }
 
@@ -289,6 +302,7 @@ func (d *device) assess(now, started time.Time, couldReport bool) deviceReport {
 	outdated := age > silentIntervals*interval
 	overdue := outdated && couldReport
 	row.overdue = overdue
+	row.stuck = d.isStuck()
 	row.hasClients = d.hasClients
 
 	why := d.reasons(age)
@@ -307,10 +321,10 @@ func (d *device) assess(now, started time.Time, couldReport bool) deviceReport {
 	case r.Health == api.HealthOK && outdated:
 		row.State = stateUnknown
 		why = slices.Insert(why, 0, "waiting for a new record")
-	case r.Health == api.HealthOK:
+	case r.Health == api.HealthOK && !row.stuck:
 		row.Healthy = true
 	case r.Health != string(edge.SeverityCritical) && r.Health != string(edge.SeverityError):
-		// also that of a later version
+		// also a stuck backlog, and a severity of a later version
 		row.State = string(edge.SeverityWarning)
 	}
 
@@ -352,6 +366,7 @@ var problemWords = map[string]string{
 	"uplink_no_deduplication": "cloud does not deduplicate",
 	"uplink_topics_deferred":  "no memory for all topics",
 	"uplink_restricted":       "held by schedule or data cap",
+	"uplink_unrouted":         "an edit stopped forwarding",
 	"uplink_route_removed":    "a removed route has a backlog",
 	"uplink_edge_id_conflict": "two gateways use this edge.id",
 	"messages_lost":           "messages lost to storage damage",
@@ -365,12 +380,33 @@ var problemWords = map[string]string{
 	"component_missing":       "lean build lacks a component",
 }
 
+// forwardingStoppedCodes are the problems that keep messages from the cloud. Others often follow from them.
+var forwardingStoppedCodes = []string{
+	"uplink_refused", "uplink_offline", "uplink_stalled", "uplink_paused", "uplink_unrouted",
+}
+
+// uplinkFirst returns the codes of r: what stops forwarding, then the uplink's other faults, then the rest.
+func uplinkFirst(r *api.Record) []string {
+	rank := func(code string) int {
+		switch {
+		case slices.Contains(forwardingStoppedCodes, code):
+			return 0
+		case strings.HasPrefix(code, "uplink_") && r.Degrades(code):
+			return 1
+		}
+
+		return 2
+	}
+
+	return slices.SortedStableFunc(slices.Values(r.Problems), func(a, b string) int { return rank(a) - rank(b) })
+}
+
 // reasons returns the problems of a record of the given age in words.
 func (d *device) reasons(age time.Duration) (why []string) {
 	r := &d.record
 	left := time.UnixMilli(r.CredentialExpires).Sub(time.UnixMilli(r.Time).Add(age))
 	expiring := r.CredentialExpires != 0 && left < expiryNotice
-	for _, code := range r.Problems {
+	for _, code := range uplinkFirst(r) {
 		text := cmp.Or(problemWords[code], strings.ReplaceAll(code, "_", " "))
 		switch {
 		case code == "uplink_messages_lost" && r.Lost == 0:
@@ -397,6 +433,10 @@ func (d *device) reasons(age time.Duration) (why []string) {
 
 	if full := r.SecondsUntilFull; full != nil && *full > 0 && *full < int64(24*time.Hour/time.Second) {
 		why = append(why, "full in "+shortDuration(time.Duration(*full)*time.Second))
+	}
+
+	for _, name := range r.SilentNames {
+		why = append(why, name+" is silent")
 	}
 
 	return why

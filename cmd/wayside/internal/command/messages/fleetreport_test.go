@@ -68,7 +68,7 @@ func TestFleetTableHasTheWorstDeviceFirstAndSaysWhy(t *testing.T) {
 	f.report(now).print(&out)
 	want := `GATEWAY     STATE     SEEN  CLIENTS  MESSAGE  BACKLOG  WHY
 killed      silent    46m   0        -        0        reports every 15m
-full        critical  60s   0        -        9000     store is full +2
+full        critical  60s   0        -        9000     cloud refuses it +2
 hostile     warning   60s   0        -        0        \u001b[2J\u000axxxxxxxxxxxxxxxxxxxxxxxx~
 token       warning   60s   30       2h       0        credential expires in 3d
 future      unknown   ?     0        -        0        its clock is wrong
@@ -90,6 +90,24 @@ configuration differs from 0123456789ab (9 gateways): token (ffffffffffff)
 	i := slices.IndexFunc(later, func(d deviceReport) bool { return d.Record.Edge == "unset" })
 	if later[i].State != stateSilent {
 		t.Errorf("a device with a wrong clock is %s after an hour of watching", later[i].State)
+	}
+}
+
+func TestOldBacklogIsAFaultOnlyIfItsRouteIsHeld(t *testing.T) {
+	now := time.Unix(1_800_000_000, 0)
+	for _, c := range []struct {
+		code string
+		age  int64
+		want string
+	}{{"uplink_paused", 3600, "warning"}, {"uplink_paused", 0, "ok"}, {"uplink_restricted", 3600, "ok"}} {
+		f := newFleet(now)
+		addRecord(f, "p", "pump", now, now, func(r *api.Record) {
+			r.Problems = []string{c.code}
+			r.OldestAge = c.age
+		})
+		if d := f.report(now).Devices[0]; d.State != c.want || d.Healthy != (c.want == "ok") {
+			t.Errorf("%+v: got %+v", c, d)
+		}
 	}
 }
 

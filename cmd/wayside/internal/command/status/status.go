@@ -103,7 +103,8 @@ func acknowledgeCommand(env *command.Env) *cobra.Command {
 		Use:   "acknowledge",
 		Short: "Clear past incidents, such as lost messages, from the broker's health",
 		Long: "Losses degrade health for three days, and stay listed until they are acknowledged. Other incidents " +
-			"clear by themselves after a day. Ongoing problems and metric counters are not affected.",
+			"clear by themselves after a day. The command also accepts an edit that has left topics without a " +
+			"route. Other ongoing problems and metric counters are not affected.",
 		Example: "  wayside status acknowledge",
 		Args:    command.NoArgs,
 	}
