@@ -100,6 +100,7 @@ func TestRoundOfChecksReadsEachFileOnce(t *testing.T) {
 	reads = 0
 	isValid := f.Validator()
 	isDeleted := f.provider.DeletedUsers()
+
 	for _, id := range identities {
 		if !isValid(id) || isDeleted(id.Role, id.Method, "") {
 			t.Errorf("role %q with method %q is rejected", id.Role, id.Method)
