@@ -123,24 +123,27 @@ func (h *routeHistory) check(topics []seenTopic, now, grace time.Duration) {
 }
 
 // isReplaced reports whether a newer route selects a topic of former, as after a filter was narrowed. It is also true
-// if all routes from the same edit select some topic, as after a change from readings to the output of a rule.
+// if the same edit added a route and all newer routes select some topic, as after a change from readings to the
+// output of a rule.
 func (h *routeHistory) isReplaced(former knownRoute, topics []seenTopic) bool {
-	var added, working int
+	hasSuccessor := false
+	allSelect := true
+
 	for _, r := range h.Current {
+		if r.Edit < former.Edit {
+			continue
+		}
+
 		bothSelect := func(t seenTopic) bool { return r.selects(t) && former.selects(t) }
-		if r.Edit >= former.Edit && slices.ContainsFunc(topics, bothSelect) {
+		if slices.ContainsFunc(topics, bothSelect) {
 			return true
 		}
 
-		if r.Edit == former.Edit {
-			added++
-			if slices.ContainsFunc(topics, r.selects) {
-				working++
-			}
-		}
+		hasSuccessor = hasSuccessor || r.Edit == former.Edit
+		allSelect = allSelect && slices.ContainsFunc(topics, r.selects)
 	}
 
-	return added > 0 && working == added
+	return hasSuccessor && allSelect
 }
 
 // routeWatch holds the server's routeHistory. It is safe for concurrent use.
