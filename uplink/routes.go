@@ -319,7 +319,7 @@ func (u *Uplink) Unrouted(limit int) api.Unrouted {
 func (u *Uplink) ClockChanged() {
 	if u != nil {
 		u.pool.Breaker.RetryNow()
-		u.wg.Go(u.interruptAll)
+		u.interruptAll()
 	}
 }
 
