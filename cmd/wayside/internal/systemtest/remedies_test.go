@@ -364,27 +364,41 @@ var remedies = []struct {
 	{"restrictions", "auth_credentials", "restrictions", []string{"auth: users remove"},
 		func(s *remedySite) { s.withUsers("plug:{SHA}W6ph5Mm5Pz8GgiULbPgzG37mj9g=:{\"mqtt\":1}\n") }},
 	{"clock", "clock_wrong", "behind", []string{"clock: clock trust"}, func(s *remedySite) {
-		if host.ClockSynchronized() {
-			s.t.Skip("the broker always trusts a synchronized clock")
-		}
-
-		s.restart("")
-		s.stop()
-		s.testBroker = nil
-		o := boltstore.DefaultOptions()
-		o.Path = s.dir
-		store, err := boltstore.Open(o)
-		if err == nil {
-			nextYear := binary.AppendVarint(nil, time.Now().AddDate(1, 0, 0).UnixMilli())
-			err = errors.Join(host.StoreValue(store, "catalog/times", string(nextYear)), store.Close())
-		}
-
-		if err != nil {
-			s.t.Fatal(err)
-		}
-
-		s.restart("")
+		s.startWithClockState(time.Now().AddDate(1, 0, 0).UnixMilli())
 	}},
+	{"no NTP", "clock_untrusted", "unverified-time", []string{"broker: clock trust"}, func(s *remedySite) {
+		const marker, usesNTP, countedAt = -1, 1, 0
+		waited := time.Hour.Milliseconds()
+		s.startWithClockState(marker, usesNTP, waited, countedAt, time.Now().UnixMilli())
+	}},
+}
+
+// startWithClockState starts the broker with the given fields as the stored state of its clock.Monitor.
+func (s *remedySite) startWithClockState(fields ...int64) {
+	if host.ClockSynchronized() {
+		s.t.Skip("the broker always trusts a synchronized clock")
+	}
+
+	var state []byte
+	for _, field := range fields {
+		state = binary.AppendVarint(state, field)
+	}
+
+	s.restart("")
+	s.stop()
+	s.testBroker = nil
+	o := boltstore.DefaultOptions()
+	o.Path = s.dir
+	store, err := boltstore.Open(o)
+	if err == nil {
+		err = errors.Join(host.StoreValue(store, "catalog/times", string(state)), store.Close())
+	}
+
+	if err != nil {
+		s.t.Fatal(err)
+	}
+
+	s.restart("")
 }
 
 // blockRule gives a rule a backlog, because its target is partitioned.
