@@ -301,6 +301,10 @@ func (s *site) checkRecovery(steps []step) {
 		incidents = append(incidents, "downlink_position_unknown") // a link fault can lose the last acknowledgements
 	}
 
+	if slices.ContainsFunc(steps, func(st step) bool { return strings.Contains(st.name, "edit") }) {
+		incidents = append(incidents, "uplink_unrouted") // an edit can remove the route of the misbehaving clients
+	}
+
 	var present []string
 	if slices.ContainsFunc(steps, func(st step) bool { return st.abandons }) {
 		present = []string{"memory_full", "disk_nearly_full"}

@@ -147,17 +147,17 @@ func (s *site) sampleCounters() {
 	}
 }
 
-// counted returns the total of a metric, or the count of its health incident if that is higher. Only the incident
-// includes the last moments before a stop, and the queues that an edit has replaced.
-func (s *site) counted(metric, code string) int {
-	n := s.counters.sum(metric, "")
+// counted returns the total of a metric, or the count of its health incidents if that is higher. Only the incidents
+// include the last moments before a stop, and the queues that an edit has replaced.
+func (s *site) counted(metric string, codes ...string) int {
+	n := 0
 	for _, p := range s.problems() {
-		if p.Code == code {
-			n = max(n, p.Count)
+		if slices.Contains(codes, p.Code) {
+			n += p.Count
 		}
 	}
 
-	return n
+	return max(n, s.counters.sum(metric, ""))
 }
 
 // An origin is the wayside property of a forwarded message: the incarnation ID of its topic or queue, and its index.
@@ -414,7 +414,7 @@ func (s *site) checkLossCounters(gaps map[string][]gapRecord) {
 
 	s.sampleCounters()
 	missing := s.counted(missingMetric, "uplink_messages_lost")
-	dropped := s.counted(droppedMetric, "backlog_dropped")
+	dropped := s.counted(droppedMetric, "backlog_dropped", "uplink_messages_lost", "rule_input_lost")
 	s.logf(
 		"the bystanders lost %d messages on routes and %d locally; gap records list %d; %d count as missing and %d as dropped",
 		fromRoutes, local, recorded, missing, dropped)
