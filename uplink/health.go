@@ -14,8 +14,8 @@ import (
 // incidents are sums of counters. They include the topics whose forwarders have stopped, because a count
 // that fell and rose again after an edit would be taken for a new incident.
 type incidents struct {
-	deadLetters, altered, repeated, nameConflicts, unreadable int64
-	missing                                                   [edge.NumDropReasons]int64
+	deadLetters, altered, unverified, repeated, nameConflicts, unreadable int64
+	missing                                                               [edge.NumDropReasons]int64
 }
 
 func (u *Uplink) incidentsLocked() (sum incidents) {
@@ -23,7 +23,8 @@ func (u *Uplink) incidentsLocked() (sum incidents) {
 	for _, c := range u.totals {
 		total := c.Load()
 		sum.deadLetters += total.DeadLetters
-		sum.altered += total.Altered
+		sum.altered += min(total.Altered, c.changedFields()) // a message can have several
+		sum.unverified += c.alteredBy[AlteredUnverifiedTime].Load()
 		sum.repeated += total.Repeated
 		sum.nameConflicts += total.NameConflicts
 		for reason, n := range c.missing {
@@ -32,6 +33,17 @@ func (u *Uplink) incidentsLocked() (sum incidents) {
 	}
 
 	return sum
+}
+
+// changedFields returns the number of all alterations except unverified times.
+func (c *counters) changedFields() (n int64) {
+	for a := range NumAlterations {
+		if a != AlteredUnverifiedTime {
+			n += c.alteredBy[a].Load()
+		}
+	}
+
+	return n
 }
 
 // Problems returns the health problems that s shows. Every counter of lost, duplicated or
@@ -68,7 +80,10 @@ func (s *Status) Problems() edge.Problems {
 	problems.AddIncident("uplink_dead_letters", edge.SeverityError, s.incidents.deadLetters, "message",
 		"dead-lettered instead of forwarded; see wayside uplink dlq list")
 	problems.AddIncident("uplink_messages_altered", edge.SeverityWarning, s.incidents.altered, "message",
-		"forwarded with an unverified time or a changed field; the property wayside.altered and wayside status say which")
+		"forwarded with a changed field; the property wayside.altered and wayside status say which")
+	// An alarm can precede NTP after any boot. The broker warns with clock_untrusted if NTP does not come.
+	problems.AddIncident("uplink_messages_altered/time", edge.SeverityInfo, s.incidents.unverified, "message",
+		"forwarded with the mark unverified-time, because NTP had not set the clock")
 	problems.AddIncident("uplink_possible_duplicates", edge.SeverityWarning, s.incidents.repeated, "message",
 		"may reach the cloud twice, because an earlier send cannot be ruled out; the log says why")
 	problems.AddIncident("uplink_edge_id_conflict", edge.SeverityWarning,

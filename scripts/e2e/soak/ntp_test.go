@@ -202,3 +202,20 @@ func TestBuiltClockTrustEndsTheWaitForNTP(t *testing.T) {
 	harness.Run(t, "clock", "trust", "--admin", s.gateway.AdminURL).Want(t, harness.ExitOK, "trusted", "")
 	s.expect("readings", offlineReadings, "", 0)
 }
+
+func TestBuiltAlarmBeforeNTPLeavesNoWarning(t *testing.T) {
+	t.Parallel()
+	s := startNTPSite(t)
+
+	var severity string
+	harness.Eventually(t, "health to list the marked alarm", func() bool {
+		_, rest, found := strings.Cut(s.status(), `"code":"uplink_messages_altered","severity":"`)
+		severity, _, _ = strings.Cut(rest, `"`)
+
+		return found
+	})
+
+	if severity != "info" {
+		t.Errorf("the marked alarm has the severity %s, want info", severity)
+	}
+}
