@@ -7,6 +7,7 @@ import (
 	"wayside/edge"
 	"wayside/edge/broker"
 	"wayside/edge/pattern"
+	"wayside/edge/pattern/filter"
 	"wayside/edge/setting"
 	"wayside/edge/units"
 	"wayside/wire"
@@ -59,6 +60,22 @@ type MQTT interface {
 	// CheckMessage returns why a message with a topic name and properties cannot be sent to subscribers, or nil.
 	// It may be called at any time, does not block, and does not keep the properties.
 	CheckMessage(name string, properties []wire.Property) error
+}
+
+// Rules is the component that derives messages from those of other topics.
+type Rules interface {
+	Component
+	// Flows describes the rules with which this value was validated. It does not block, and is safe for concurrent use.
+	Flows() []Flow
+}
+
+// Flow describes what a rule reads, and where it writes its results.
+type Flow struct {
+	Rule     string
+	From     pattern.Glob // applies only if FromMQTT is empty
+	FromMQTT filter.List
+	To       pattern.Glob
+	ToMQTT   filter.List // matches the keys of the results, or is empty if they can have any
 }
 
 // Find returns the component of type T, or the zero value if there is none.

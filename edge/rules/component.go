@@ -12,6 +12,7 @@ import (
 	"wayside/edge"
 	"wayside/edge/broker"
 	"wayside/edge/component"
+	"wayside/edge/pattern"
 	"wayside/edge/rules/api"
 	"wayside/edge/rules/engine"
 	"wayside/edge/setting"
@@ -145,6 +146,19 @@ func (c *Component) specs() []engine.Rule {
 	}
 
 	return c.resolved
+}
+
+// Flows implements [component.Rules].
+func (c *Component) Flows() (flows []component.Flow) {
+	for _, r := range c.specs() {
+		from, _ := pattern.Parse(r.From) // Validate has accepted both
+		to, _ := pattern.ParseTemplate(r.To, &from)
+		flows = append(flows, component.Flow{
+			Rule: r.Name, From: from.Glob(), FromMQTT: r.MQTT, To: to.Glob("", &from), ToMQTT: resultNames(&r),
+		})
+	}
+
+	return flows
 }
 
 // report adds err, which is about the rules from index first, to problems. It returns true if err is nil.

@@ -41,3 +41,31 @@ func TestBuiltEditNamesActiveTopicsThatLoseTheirRoute(t *testing.T) {
 		}
 	}
 }
+
+func TestBuiltMistypedFilterOfAForwardedRuleIsReported(t *testing.T) {
+	t.Parallel()
+	const status = "status: {every: 5s}\n  "
+	const hourly = status + `routes: [{from: hourly}, {mqtt: alarm, to: out}]
+rules:
+  - {name: hourly, mqtt: %s, to: hourly, window: {every: 1h}}
+  - {name: hot, mqtt: home/#, to_mqtt: alarm, where: value > 80}`
+	s := startSite(t, status+"routes: [{mqtt: home/#, to: out}]")
+	reading := text("home/hall", "20", 1)
+	panel := s.subscribe("panel", "home/#")
+	s.publish(reading)
+	panel.take(1)
+	s.edit(fmt.Sprintf(hourly, "home/#"))
+
+	s.wantText(s.edit(fmt.Sprintf(hourly, "Home/#")), "home/hall (was forwarded through rule hourly)")
+	harness.Eventually(t, "the warning", func() bool {
+		s.publish(reading)
+		panel.take(1)
+
+		return s.problem("uplink_unrouted").Message != ""
+	})
+	s.wantText(s.problem("uplink_unrouted").Message, "home/hall", "rule hourly")
+
+	// The replaced route causes no warning either, although the rules have no result yet.
+	s.edit(fmt.Sprintf(hourly, "home/#"))
+	s.awaitSeverities("uplink_unrouted", "")
+}

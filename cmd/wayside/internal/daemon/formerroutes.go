@@ -9,9 +9,11 @@ import (
 	"sync/atomic"
 	"time"
 
+	"wayside/cmd/wayside/internal/config"
 	"wayside/cmd/wayside/internal/host"
 	"wayside/edge"
 	"wayside/edge/activity"
+	"wayside/edge/component"
 	"wayside/edge/pattern"
 	"wayside/edge/pattern/filter"
 )
@@ -35,17 +37,21 @@ type routeHistory struct {
 	Former  []knownRoute `json:"former,omitempty"` // removed or changed, and not known to be replaced
 }
 
-// knownRoute is the selection of a current or former route. Each MQTT filter in a list counts as a route.
+// knownRoute is the selection of a current or former route. Each MQTT filter in a list counts as a route. So does
+// the input of a rule whose results are forwarded, directly or through other rules.
 type knownRoute struct {
 	From   pattern.Glob `json:"from,omitempty"`
 	MQTT   string       `json:"mqtt,omitempty"`
 	Except []string     `json:"except,omitempty"`
+	// Rule is the name of the rule that has this input, or "" for a route of the uplink.
+	Rule string `json:"rule,omitempty"`
 	// Edit is the number of the edit that added a current route, or that removed a former one.
 	Edit int `json:"edit"`
 	// Unrouted is a topic of a former route that has received a message since the edit, and that no route selects.
 	Unrouted *seenTopic `json:"unrouted,omitempty"`
 
 	removedAt time.Duration // the uptime at the edit, or 0 if that was in an earlier run
+	fedBy     []string      // the rules whose results a current route may select
 }
 
 // seenTopic is a topic or an MQTT topic that has received a message.
@@ -53,11 +59,12 @@ type seenTopic struct {
 	Topic string `json:"topic"`
 	MQTT  string `json:"mqtt,omitempty"`
 
-	age time.Duration // of the last message
+	age   time.Duration // of the last message
+	label string        // the name for display
 }
 
 func (r knownRoute) equal(other knownRoute) bool {
-	return r.From == other.From && r.MQTT == other.MQTT && slices.Equal(r.Except, other.Except)
+	return r.Rule == other.Rule && r.From == other.From && r.MQTT == other.MQTT && slices.Equal(r.Except, other.Except)
 }
 
 func (r knownRoute) selects(t seenTopic) bool {
@@ -73,13 +80,67 @@ func (r knownRoute) selects(t seenTopic) bool {
 	return t.MQTT != "" && matches(r.MQTT) && !slices.ContainsFunc(r.Except, matches)
 }
 
-// setRoutes records the configured routes. now is the uptime.
-func (h *routeHistory) setRoutes(routes []knownRoute, now time.Duration) {
-	if slices.EqualFunc(h.Current, routes, knownRoute.equal) {
-		return
+// loses reports whether r selects t, but routes do not. The input of a rule counts only for the same rule, so that an
+// alarm rule does not hide a mistake in a route or in another rule for the same topics.
+func (r knownRoute) loses(t seenTopic, routes []knownRoute) bool {
+	return r.selects(t) && !slices.ContainsFunc(routes, func(other knownRoute) bool {
+		return (other.Rule == "" || other.Rule == r.Rule) && other.selects(t)
+	})
+}
+
+// selectsResults reports whether r may select the results of a rule.
+func (r knownRoute) selectsResults(flow component.Flow, layout *pattern.Layout) bool {
+	switch {
+	case r.MQTT == "":
+		return r.From.Overlaps(flow.To)
+	case flow.ToMQTT == "":
+		return slices.ContainsFunc(layout.Mapped(r.MQTT), flow.To.Contains)
 	}
 
-	h.Edits++
+	return slices.ContainsFunc(flow.ToMQTT.All(), func(names string) bool {
+		covers := func(f string) bool { return filter.Covers(f, names) }
+		return filter.Overlaps(r.MQTT, names) && !slices.ContainsFunc(r.Except, covers)
+	})
+}
+
+// withRuleInputs appends the inputs of the rules whose results reach one of routes, and sets fedBy.
+func withRuleInputs(routes []knownRoute, flows []component.Flow, layout *pattern.Layout) []knownRoute {
+	isAdded := map[string]bool{}
+	for i := 0; i < len(routes); i++ { // The loop also visits what it appends.
+		for _, flow := range flows {
+			if !routes[i].selectsResults(flow, layout) {
+				continue
+			}
+
+			routes[i].fedBy = append(routes[i].fedBy, flow.Rule)
+			if !isAdded[flow.Rule] {
+				isAdded[flow.Rule] = true
+				routes = append(routes, ruleInputs(flow)...)
+			}
+		}
+	}
+
+	return routes
+}
+
+func ruleInputs(flow component.Flow) (inputs []knownRoute) {
+	if flow.FromMQTT == "" {
+		return []knownRoute{{Rule: flow.Rule, From: flow.From}}
+	}
+
+	for _, f := range flow.FromMQTT.All() {
+		inputs = append(inputs, knownRoute{Rule: flow.Rule, MQTT: f})
+	}
+
+	return inputs
+}
+
+// setRoutes records the configured routes. now is the uptime.
+func (h *routeHistory) setRoutes(routes []knownRoute, now time.Duration) {
+	if !slices.EqualFunc(h.Current, routes, knownRoute.equal) {
+		h.Edits++
+	}
+
 	for i := range routes {
 		routes[i].Edit = h.Edits
 		if j := slices.IndexFunc(h.Current, routes[i].equal); j >= 0 {
@@ -113,8 +174,7 @@ func (h *routeHistory) check(topics []seenTopic, now, grace time.Duration) {
 		}
 
 		for _, t := range topics {
-			selects := func(route knownRoute) bool { return route.selects(t) }
-			if t.age < now-r.removedAt && r.selects(t) && !slices.ContainsFunc(h.Current, selects) {
+			if t.age < now-r.removedAt && r.loses(t, h.Current) {
 				r.Unrouted = &t
 				break
 			}
@@ -123,27 +183,38 @@ func (h *routeHistory) check(topics []seenTopic, now, grace time.Duration) {
 }
 
 // isReplaced reports whether a newer route selects a topic of former, as after a filter was narrowed. It is also true
-// if the same edit added a route and all newer routes select some topic, as after a change from readings to the
-// output of a rule.
+// if the same edit added a route and all newer routes have input, as after a change from readings to the output of a
+// rule. That is the only way in which a rule replaces a route of the uplink.
 func (h *routeHistory) isReplaced(former knownRoute, topics []seenTopic) bool {
+	newer := slices.DeleteFunc(slices.Clone(h.Current), func(r knownRoute) bool { return r.Edit < former.Edit })
 	hasSuccessor := false
-	allSelect := true
 
-	for _, r := range h.Current {
-		if r.Edit < former.Edit {
-			continue
-		}
-
+	for _, r := range newer {
 		bothSelect := func(t seenTopic) bool { return r.selects(t) && former.selects(t) }
-		if slices.ContainsFunc(topics, bothSelect) {
+		if (r.Rule == "" || former.Rule != "") && slices.ContainsFunc(topics, bothSelect) {
 			return true
 		}
 
 		hasSuccessor = hasSuccessor || r.Edit == former.Edit
-		allSelect = allSelect && slices.ContainsFunc(topics, r.selects)
 	}
 
-	return hasSuccessor && allSelect
+	return hasSuccessor && allHaveInput(newer, topics)
+}
+
+// allHaveInput reports whether each of routes selects a topic, or waits for the results of a rule that is among
+// them. For a rule, one of its filters is enough.
+func allHaveInput(routes []knownRoute, topics []seenTopic) bool {
+	hasInput := map[string]bool{} // by rule
+	for _, r := range routes {
+		feeds := func(other knownRoute) bool { return slices.Contains(r.fedBy, other.Rule) }
+		if slices.ContainsFunc(routes, feeds) || slices.ContainsFunc(topics, r.selects) {
+			hasInput[r.Rule] = true
+		} else if r.Rule == "" {
+			return false
+		}
+	}
+
+	return !slices.ContainsFunc(routes, func(r knownRoute) bool { return !hasInput[r.Rule] })
 }
 
 // routeWatch holds the server's routeHistory. It is safe for concurrent use.
@@ -152,7 +223,7 @@ type routeWatch struct {
 	history routeHistory
 	saved   string // the stored value
 
-	unrouted atomic.Pointer[string] // the name of the first Unrouted topic, or nil
+	unrouted atomic.Pointer[knownRoute] // a copy of the first former route with an Unrouted topic, or nil
 }
 
 // loadRouteHistory restores the routes of earlier runs, and compares them with the configured ones.
@@ -185,15 +256,14 @@ func (s *server) checkRoutes() {
 	defer w.mu.Unlock()
 
 	now := time.Since(s.started)
-	w.history.setRoutes(s.configuredRoutes(), now)
+	w.history.setRoutes(s.configuredRoutes(&s.current.Load().Config), now)
 	if len(w.history.Former) > 0 {
 		w.history.check(s.seenTopics(), now, min(s.Uplink.Status.Every, maxRouteGrace))
 	}
 
-	var name *string
+	var unrouted *knownRoute
 	if i := slices.IndexFunc(w.history.Former, hasUnrouted); i >= 0 {
-		t := w.history.Former[i].Unrouted
-		name = new(cmp.Or(t.MQTT, t.Topic))
+		unrouted = new(w.history.Former[i])
 	}
 
 	value, _ := json.Marshal(&w.history) // strings and integers cannot fail
@@ -201,15 +271,15 @@ func (s *server) checkRoutes() {
 		w.saved = string(value) // The store logs a failure, and the next check retries.
 	}
 
-	if old := w.unrouted.Swap(name); (old == nil) != (name == nil) {
+	if old := w.unrouted.Swap(unrouted); (old == nil) != (unrouted == nil) {
 		s.wakeHealthMonitor()
 	}
 }
 
 func hasUnrouted(r knownRoute) bool { return r.Unrouted != nil }
 
-func (s *server) configuredRoutes() (routes []knownRoute) {
-	for _, r := range s.current.Load().Uplink.Routes {
+func (s *server) configuredRoutes(c *config.Config) (routes []knownRoute) {
+	for _, r := range c.Uplink.Routes {
 		if r.MQTT == "" {
 			from, _ := pattern.Parse(strings.ReplaceAll(r.From, "{edge}", s.edgeID)) // the uplink has accepted it
 			routes = append(routes, knownRoute{From: from.Glob()})
@@ -222,13 +292,17 @@ func (s *server) configuredRoutes() (routes []knownRoute) {
 		}
 	}
 
+	if rules := component.Find[component.Rules](c.Components); rules != nil {
+		return withRuleInputs(routes, rules.Flows(), c.Layout())
+	}
+
 	return routes
 }
 
 // seenTopics returns the tracked MQTT topics, and the other topics that have recently received a message.
 func (s *server) seenTopics() (topics []seenTopic) {
 	s.activity.EachName("", func(k *activity.Key) {
-		topics = append(topics, seenTopic{Topic: k.Topic.String(), MQTT: k.Name, age: k.Age})
+		topics = append(topics, seenTopic{Topic: k.Topic.String(), MQTT: k.Name, age: k.Age, label: k.Label()})
 	})
 
 	layout := s.Layout()
@@ -236,7 +310,7 @@ func (s *server) seenTopics() (topics []seenTopic) {
 	for _, t := range s.broker.Summaries() {
 		if !layout.Stores(t.Name) && s.activity.Topic(t.Name).PerMinute != nil {
 			age := time.Duration(now-t.LastAppend) * time.Millisecond
-			topics = append(topics, seenTopic{Topic: t.Name.String(), age: age})
+			topics = append(topics, seenTopic{Topic: t.Name.String(), age: age, label: t.Name.String()})
 		}
 	}
 
@@ -245,11 +319,20 @@ func (s *server) seenTopics() (topics []seenTopic) {
 
 // addProblem reports an edit that has stopped forwarding.
 func (w *routeWatch) addProblem(problems *edge.Problems) {
-	if name := w.unrouted.Load(); name != nil {
-		problems.Add("uplink_unrouted", edge.SeverityWarning,
-			"topics such as %q still receive messages, but no route has selected them since an edit; "+
-				"correct uplink.routes, or accept the edit with wayside status acknowledge", *name)
+	r := w.unrouted.Load()
+	if r == nil {
+		return
 	}
+
+	cause := "no route has selected them since an edit; correct uplink.routes"
+	if r.Rule != "" {
+		cause = "since an edit, rule " + r.Rule + " does not read them or its results are not forwarded; " +
+			"correct the rule or its route"
+	}
+
+	problems.Add("uplink_unrouted", edge.SeverityWarning,
+		"topics such as %q still receive messages, but %s, or accept the edit with wayside status acknowledge",
+		cmp.Or(r.Unrouted.MQTT, r.Unrouted.Topic), cause)
 }
 
 // acceptRouteEdits forgets the former routes that health reports, and returns their problem.

@@ -7,7 +7,9 @@ import (
 	"testing"
 	"time"
 
+	"wayside/edge/component"
 	"wayside/edge/pattern"
+	"wayside/edge/pattern/filter"
 )
 
 func TestOnlyAnEditThatStopsForwardingIsReported(t *testing.T) {
@@ -20,6 +22,7 @@ func TestOnlyAnEditThatStopsForwardingIsReported(t *testing.T) {
 	}
 
 	// Each case is a series of configurations, with a restart between them. A route without a slash has from.
+	// NAME=FILTER is a rule that publishes on NAME/out.
 	for edits, want := range map[string]bool{
 		"alarm/#":                         false,
 		"alarm/# > alarms/#":              false,
@@ -39,6 +42,24 @@ func TestOnlyAnEditThatStopsForwardingIsReported(t *testing.T) {
 		"tele/# +/a/STATE > +/a/STATE x/": true,
 		"meter > meters":                  true,
 		"* > tele/+/SENSOR":               false,
+
+		"h/# h=tele/# > h/# h=x/#":                       true,
+		"h/# h=tele/# > x/# h=tele/#":                    true,
+		"h/# h=tele/# > h/# h=tele/+/SENSOR":             false,
+		"h/# h=tele/# > h/# h=x/# > h/# h=tele/#":        false,
+		"+/out h=tele/# > +/out g=tele/#":                false,
+		"h=tele/# > h=x/#":                               false,
+		"tele/# > h/# h=tele/#":                          false,
+		"tele/# h=tele/# > h/# h=tele/#":                 false,
+		"tele/# > h/# h=x/#":                             true,
+		"tele/# > h/# h=x/# > h/# h=tele/#":              false,
+		"tele/# > x/# h=tele/#":                          true,
+		"tele/# > x/# a/# a=tele/#":                      true,
+		"tele/# a/# a=tele/# > x/# a/# a=tele/#":         true,
+		"tele/# > x/# > x/# a/# a=tele/#":                true,
+		"+/out a=tele/# h=tele/# > +/out a=tele/# h=x/#": true,
+		"tele/# > h/# h=g/# g=tele/#":                    false,
+		"h/# h=g/# g=tele/# > h/# h=g/# g=x/#":           true,
 	} {
 		var h routeHistory
 		for config := range strings.SplitSeq(edits, ">") {
@@ -49,7 +70,16 @@ func TestOnlyAnEditThatStopsForwardingIsReported(t *testing.T) {
 			}
 
 			var routes []knownRoute
+			var flows []component.Flow
 			for text := range strings.FieldsSeq(config) {
+				if name, input, ok := strings.Cut(text, "="); ok {
+					flows = append(flows, component.Flow{
+						Rule: name, FromMQTT: filter.List(input), ToMQTT: filter.List(name + "/out"),
+					})
+
+					continue
+				}
+
 				r := knownRoute{MQTT: text}
 				if !strings.Contains(text, "/") {
 					r = knownRoute{From: pattern.Glob("public/default/" + text)}
@@ -58,7 +88,7 @@ func TestOnlyAnEditThatStopsForwardingIsReported(t *testing.T) {
 				routes = append(routes, r)
 			}
 
-			h.setRoutes(routes, 0)
+			h.setRoutes(withRuleInputs(routes, flows, new(pattern.Layout)), 0)
 			h.check(topics, maxRouteGrace, maxRouteGrace)
 		}
 

@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"wayside/cmd/wayside/internal/config"
-	"wayside/edge"
 	"wayside/edge/activity"
 	"wayside/edge/units"
 )
@@ -21,34 +20,28 @@ const (
 
 // unroutedEffects names the active local topics and MQTT topics that a route of before selects, but none of after.
 func (s *server) unroutedEffects(before, after *config.Config) []string {
-	old := before.Site().Routes
-	next := after.Site().Routes
-	if before.Uplink.URL == "" || slices.Equal(before.Settings()["uplink.routes"], after.Settings()["uplink.routes"]) {
+	if before.Uplink.URL == "" {
 		return nil
 	}
 
-	// A route with from selects all MQTT topics that its local topic stores.
-	wasForwarded := map[edge.TopicName]bool{}
-	isForwarded := map[edge.TopicName]bool{}
-	layout := before.Layout()
+	old := s.configuredRoutes(before)
+	next := s.configuredRoutes(after)
+	removed := routesOnlyIn(old, next)
+	added := routesOnlyIn(next, old)
 
 	var names []string
-	for _, topic := range s.broker.Names("") {
-		if layout.Stores(topic) {
-			wasForwarded[topic] = old.Forwards(topic)
-			isForwarded[topic] = next.Forwards(topic)
-		} else if s.activity.Topic(topic).PerMinute != nil && old.Forwards(topic) && !next.Forwards(topic) {
-			names = append(names, topic.String())
+	for _, t := range s.seenTopics() {
+		i := slices.IndexFunc(removed, func(r knownRoute) bool { return r.loses(t, next) })
+		if i < 0 || t.age >= activeTime {
+			continue
+		}
+
+		if removed[i].Rule == "" {
+			names = append(names, t.label)
+		} else if !slices.ContainsFunc(added, func(r knownRoute) bool { return r.selects(t) }) { // not a renamed rule
+			names = append(names, fmt.Sprintf("%s (was forwarded through rule %s)", t.label, removed[i].Rule))
 		}
 	}
-
-	s.activity.EachName("", func(k *activity.Key) {
-		wasSelected := wasForwarded[k.Topic] || old.Selects(k.Name)
-		isSelected := isForwarded[k.Topic] || next.Selects(k.Name)
-		if k.Age < activeTime && wasSelected && !isSelected {
-			names = append(names, k.Label())
-		}
-	})
 
 	if len(names) == 0 {
 		return nil
@@ -62,4 +55,9 @@ func (s *server) unroutedEffects(before, after *config.Config) []string {
 
 	return []string{fmt.Sprintf("no route selects %s any more, so new messages stay on the gateway: %s",
 		units.Count(len(names), "active topic"), list)}
+}
+
+func routesOnlyIn(routes, others []knownRoute) []knownRoute {
+	isShared := func(r knownRoute) bool { return slices.ContainsFunc(others, r.equal) }
+	return slices.DeleteFunc(slices.Clone(routes), isShared)
 }
