@@ -364,6 +364,7 @@ func (m *Monitor) Trust() Status {
 	if !m.cfg.Now().Before(m.cfg.EarliestTime) {
 		m.ntp = verification{usesNTP: m.ntp.usesNTP, verified: true}
 	}
+
 	m.mu.Unlock()
 	m.Check()
 	if m.cfg.OnStep != nil {

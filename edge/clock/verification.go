@@ -67,6 +67,7 @@ func (m *Monitor) NetworkReached() {
 		m.status.Waiting = m.ntp.waiting()
 		m.cfg.Logger.Info("waiting for NTP before forwarding", "at_most", (maxWait - m.ntp.waited).String())
 	}
+
 	m.mu.Unlock()
 
 	if begins {
