@@ -60,8 +60,16 @@ const schemaVersionBytes = 8
 // maxSchemas limits the cached versions. The cache is cleared when it is full.
 const maxSchemas = 64
 
+// forwardsLocalSchemas is false for an mqtt route. Its topics are shared by all sensors, so the schema of one client
+// must not become that of the cloud topic.
+func (s *stream) forwardsLocalSchemas() bool { return !s.name.IsRouteQueue() }
+
 // findSchema returns the schema of a version, or else that of the route's file, or nil. It may block on the store.
 func (s *source) findSchema(version []byte) (schema *schemaState, err error) {
+	if !s.forwardsLocalSchemas() {
+		version = nil
+	}
+
 	if len(version) == 0 && s.route.SchemaFile == "" {
 		return nil, nil
 	}
@@ -173,7 +181,7 @@ func (f *forwarder) onSchemaRequired(next *head, err error) bool {
 	case next.schema != nil:
 		f.conn.schemaRequired = true
 		return true
-	case f.topicHasSchema():
+	case f.forwardsLocalSchemas() && f.topicHasSchema():
 		f.source.refuse(next, "it has no schema, and the cloud topic requires one")
 	default:
 		return false // no message of the topic can be sent, so it waits for the operator

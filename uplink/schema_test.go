@@ -86,6 +86,22 @@ func TestSchemaFileTypesJSONObjectsAndDeadLettersTheRest(t *testing.T) {
 	fx.cloud.frames(t, "out-a", 12)
 }
 
+func TestMQTTRouteForwardsNoSchemaOfAClient(t *testing.T) {
+	t.Parallel()
+
+	for _, r := range []Route{
+		{MQTT: "#", To: "out"},
+		{MQTT: "#", To: "out", SchemaFile: "reading.avsc", Schema: "from the file"},
+	} {
+		fx := newMQTTFixture(t, r).fixture
+		version := fx.addSchema("mqtt", int32(pulsarpb.Schema_Json), `{"type":"record","name":"r","fields":[]}`)
+		fx.send("mqtt", &pulsarpb.MessageMetadata{PartitionKey: new("a"), SchemaVersion: version}, []byte("{}"))
+		if got := fx.cloud.schemaOf(fx.cloud.frames(t, "out", 1)[0]); got != r.Schema {
+			t.Errorf("the schema in the cloud is %q, want %q", got, r.Schema)
+		}
+	}
+}
+
 func TestRetriedDeadLetterGetsTheSchemaOfItsRoute(t *testing.T) {
 	t.Parallel()
 	fx := newFixture(t, withSchemaFile)
