@@ -184,11 +184,12 @@ const certificateWarning = () =>
     ),
   )
 
-const userStep = ({ user }, change) => [
+const userStep = ({ user, topic }, change) => [
   'Create a user',
   fields(field('User', 'user', user, change)),
-  command(['sudo', 'wayside', 'users', 'add', user], 'for the user'),
+  command(['sudo', 'wayside', 'users', 'add', user, '--mqtt', `${topic}/#`], 'for the user'),
   h('p', { class: 'muted' }, 'Run this on the gateway. It prints the password.'),
+  h('p', { class: 'muted' }, 'Set ', code('--mqtt'), ' to the topics of the sensor. It may use no others.'),
 ]
 
 const tokenStep = () => [

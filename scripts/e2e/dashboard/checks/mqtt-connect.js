@@ -47,6 +47,8 @@ module.exports = {
     )
     assert.doesNotMatch(JSON.stringify(await broker.request('GET', 'wayside/mqtt/listeners')), /PRIVATE/)
 
+    const topic = 'home/it\'s $(hot)/`x` "y"'
+    await page.getByLabel('MQTT topic').fill(topic)
     await page.getByLabel('User', { exact: true }).fill('boiler')
 
     const added = shell((await command(page, 'users add')).replace('sudo wayside', BINARY), dir, {
@@ -54,9 +56,6 @@ module.exports = {
     })
 
     await page.getByLabel('Password', { exact: true }).fill(added.match(/ -P '?([^\s']+)/)[1])
-
-    const topic = 'home/it\'s $(hot)/`x` "y"'
-    await page.getByLabel('MQTT topic').fill(topic)
     await auditBoth(page, 'connect')
     await press(page, 'Copy the command to publish')
 

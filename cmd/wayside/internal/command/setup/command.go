@@ -183,7 +183,7 @@ func printNextSteps(env *command.Env, o *options, cfg *config.Loaded, hosts []st
 	}
 
 	fmt.Fprintf(env.Stdout,
-		"\nStart the broker:\n  %s\nAdd a user for each sensor%s:\n  %swayside users add boiler%s\n",
+		"\nStart the broker:\n  %s\nAdd a user for each sensor%s:\n  %swayside users add boiler --mqtt 'home/boiler/#'%s\n",
 		start, second, sudo, flag)
 	dashboard := "https://" + hosts[0] + cfg.Listen.AdminTLS
 	isLAN := func(name string) bool { ip := net.ParseIP(name); return ip.To4() != nil && !ip.IsLoopback() }

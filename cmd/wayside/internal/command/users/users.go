@@ -192,7 +192,7 @@ func (e *editor) addCommand() *cobra.Command {
 		Short: "Add a user, and print its password and a command to try it",
 		Long: "The user has auth.default_permissions, unless mqtt.acl_file is set. With --mqtt or --topic, it may publish and subscribe there and nowhere else. " +
 			"The password is shown only once.",
-		Example: "  sudo wayside users add boiler\n  sudo wayside users add plug --mqtt 'tele/plug/#' --mqtt 'stat/plug/#' --mqtt 'cmnd/plug/#'\n  sudo wayside users add ops --admin",
+		Example: "  sudo wayside users add boiler --mqtt 'home/boiler/#'\n  sudo wayside users add plug --mqtt 'tele/plug/#' --mqtt 'stat/plug/#' --mqtt 'cmnd/plug/#'\n  sudo wayside users add ops --admin",
 		Args:    command.Exactly("NAME"),
 	}
 	e.addAccessFlags(c)
