@@ -191,7 +191,7 @@ func printNextSteps(env *command.Env, o *options, cfg *config.Loaded, hosts []st
 		dashboard += " or https://" + hosts[i] + cfg.Listen.AdminTLS
 	}
 
-	fmt.Fprintf(env.Stdout, "Open the dashboard, and accept its certificate or import %s:\n  %s\n", caFile, dashboard)
+	fmt.Fprintf(env.Stdout, "Open the dashboard, and accept its certificate:\n  %s\n", dashboard)
 	fmt.Fprintf(env.Stdout, "  %s on this gateway\n", cfg.LocalAdminURL())
 	if cfg.Uplink.URL != "" {
 		fmt.Fprintf(env.Stdout, "Nothing is forwarded until you add a route at the end of %s.\n", o.path(configFile))
