@@ -32,8 +32,8 @@ const (
 
 const readme = `Wayside support archive, created %s
 
-Secrets, payloads and message keys are left out, or replaced by ***. The archive does contain host names, addresses,
-file paths, and the names of topics, subscriptions, roles and clients. Read it before you share it.
+Secrets and payloads are left out, or replaced by ***. The archive does contain host names, addresses, file paths,
+MQTT topics, and the names of other topics, subscriptions, roles and clients. Read it before you share it.
 `
 
 // Sources says where the contents of an archive come from.

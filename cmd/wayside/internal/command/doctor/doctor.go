@@ -32,7 +32,7 @@ func Command(env *command.Env) *cobra.Command {
 			"resource limits, credentials, the MQTT ACL and the cloud connection. It is safe to run while a broker is running.\n\n" +
 			"With --bundle it also writes a support archive (.tar.gz, mode 0600) with the findings, version, machine, configuration, " +
 			"status, metrics, history, clients, refusals, journal and a summary of the store. " +
-			"It contains no secrets, payloads or message keys, and lists the files that could not be collected.\n\n" +
+			"It contains no secrets or payloads, but can name MQTT topics. It lists the files that could not be collected.\n\n" +
 			"Exit status: 0 no check failed, 1 a check failed, 2 invalid configuration.",
 		Example: "  wayside doctor -c /etc/wayside/wayside.yaml\n  wayside doctor -c /etc/wayside/wayside.yaml --bundle support.tar.gz",
 		Args:    command.NoArgs,
