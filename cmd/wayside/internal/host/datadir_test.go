@@ -189,3 +189,28 @@ func TestRootRefusesTheLinkOfAnotherUser(t *testing.T) {
 		t.Errorf("got %v and %v", serving, repairing)
 	}
 }
+
+func TestRootDialsNoSocketThroughALink(t *testing.T) {
+	socket := filepath.Join(t.TempDir(), "other.sock")
+	link := filepath.Join(t.TempDir(), "wayside.sock")
+	if os.Symlink(socket, link) != nil || os.Lchown(link, 12, 34) != nil {
+		t.Skip("requires root")
+	}
+
+	l, err := ListenSocket(socket)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer l.Close()
+
+	for path, wantConnected := range map[string]bool{socket: true, link: false} {
+		conn, err := DialSocket(t.Context(), path)
+		if err == nil {
+			conn.Close()
+		}
+
+		if (err == nil) != wantConnected {
+			t.Errorf("dialing %s returned %v", path, err)
+		}
+	}
+}

@@ -39,7 +39,21 @@ func ListenSocket(path string) (net.Listener, error) {
 }
 
 // DialSocket connects to a Unix socket. If this user may not, the error is fs.ErrPermission.
+// Root follows no symbolic link at path, with which the broker's user could direct it to another service's socket.
+// That protection requires /proc.
 func DialSocket(ctx context.Context, path string) (net.Conn, error) {
+	hasProc := unix.Access("/proc/self/fd", unix.F_OK) == nil // a chroot may lack it
+	if os.Geteuid() == 0 && hasProc {
+		// The descriptor keeps naming this file if path is replaced. If it names a link, the connection is refused.
+		f, err := os.OpenFile(path, unix.O_PATH|unix.O_NOFOLLOW, 0)
+		if err != nil {
+			return nil, &net.OpError{Op: "dial", Net: "unix", Err: err}
+		}
+		defer f.Close()
+
+		path = fmt.Sprintf("/proc/self/fd/%d", f.Fd())
+	}
+
 	return withShortPath(path, func(short string) (net.Conn, error) {
 		return new(net.Dialer).DialContext(ctx, "unix", short)
 	})
