@@ -131,7 +131,7 @@ func (re *reporter) setBreakerState(state api.State, reason string, until time.T
 	}
 }
 
-// setResting describes a forwarder that sends nothing for now. blocked is the result of forwarder.blocked.
+// setResting describes a forwarder that is not sending. blocked is the result of forwarder.blocked.
 func (re *reporter) setResting(source *source, blocked bool) {
 	re.behindSince = time.Time{}
 	re.shortfall.Store(shortfallNone)

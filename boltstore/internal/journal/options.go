@@ -15,7 +15,7 @@ type Options struct {
 	SegmentBytes int64
 	// MaxRecycled is the number of released segments that are kept for reuse.
 	MaxRecycled int
-	// KeepFiles, if not nil, reports whether every released segment that can be reused must be kept for now.
+	// KeepFiles, if not nil, reports whether every released segment that can be reused must be kept.
 	KeepFiles func() bool
 
 	// ReadOnly prevents changes to the directory. Start, Append and Release must not be called.
