@@ -5,8 +5,12 @@ run:
 
 linters:
   default: none
-  enable: [errcheck, govet, ineffassign, misspell, nolintlint, staticcheck, unconvert, unused, wsl_v5]
+  enable: [errcheck, forbidigo, govet, ineffassign, misspell, nolintlint, staticcheck, unconvert, unused, wsl_v5]
   settings:
+    forbidigo:
+      forbid:
+        - pattern: ^os\.(Create|Open|OpenFile|ReadFile|Truncate|WriteFile)$
+          msg: the store opens files with package vfs, so that root follows no link of the broker's user
     misspell:
       locale: US
       ignore-rules: [mosquitto]
@@ -25,7 +29,9 @@ linters:
     presets: [std-error-handling]
     rules:
       - path: _test\.go$|^scripts/|test/
-        linters: [errcheck]
+        linters: [errcheck, forbidigo]
+      - path-except: ^boltstore/
+        linters: [forbidigo]
 
 formatters:
   enable: [gofmt]

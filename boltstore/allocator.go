@@ -300,7 +300,7 @@ const maxMapped = 1 << 30
 
 // finishMain extends a new main file to its initial size and syncs it.
 func (a *allocator) finishMain(temp string) error {
-	f, err := os.OpenFile(temp, os.O_RDWR, 0)
+	f, err := vfs.OpenFile(temp, os.O_RDWR, 0)
 	if err != nil {
 		return err
 	}
@@ -361,7 +361,7 @@ func (a *allocator) openMain(f *volume.File) error {
 
 // openHandle opens the second handle of the main file and resets the space accounting.
 func (a *allocator) openHandle(f *volume.File) error {
-	handle, err := os.OpenFile(f.Path, os.O_RDWR, 0)
+	handle, err := vfs.OpenFile(f.Path, os.O_RDWR, 0)
 	if err != nil {
 		return err
 	}

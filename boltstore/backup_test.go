@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"log/slog"
 	"maps"
 	"os"
 	"os/exec"
@@ -560,6 +561,39 @@ func TestRestoreDoesNotWriteThroughLinks(t *testing.T) {
 
 	if created, err := os.ReadDir(outside); err != nil || len(created) > 0 {
 		t.Errorf("files outside the directory: %v; errors: %v", created, errors.Join(err, restoreErr, identityErr))
+	}
+}
+
+// The broker's user can add a link at any time, also after a command has looked for links.
+func TestRootOpensNoStoreFileThroughALink(t *testing.T) {
+	if os.Geteuid() != 0 {
+		t.Skip("requires root")
+	}
+
+	o := testOptions(t)
+	populate(t, o)
+
+	dir := t.TempDir()
+	must(t, os.Chown(dir, 12, 34))
+
+	for name := range dirSnapshot(t, o.Path) {
+		if name != LockFileName && name != identity.FileName { // no user follows these links
+			must(t, os.Symlink(filepath.Join(o.Path, name), filepath.Join(dir, name)))
+		}
+	}
+
+	if i, err := fsck.Inspect(dir); err == nil {
+		if topics := i.Summary().Topics; len(topics) > 0 {
+			t.Errorf("root has read %d topics of another store", len(topics))
+		}
+
+		must(t, i.Close())
+	}
+
+	before := dirSnapshot(t, o.Path)
+	_, err := Defragment(t.Context(), dir, false, slog.New(slog.DiscardHandler), nil)
+	if !maps.Equal(before, dirSnapshot(t, o.Path)) {
+		t.Errorf("root has changed another store; the result was %v", err)
 	}
 }
 

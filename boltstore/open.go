@@ -294,7 +294,7 @@ const evictedBytes = 2 << 20
 // checkFile verifies a main file before bbolt maps it. If only the older of its two states is
 // intact, it invalidates the newer one. older reports that a commit may have been lost.
 func (rc *recovery) checkFile(number uint64) (older bool, err error) {
-	f, err := os.OpenFile(rc.store.path(number), os.O_RDWR, 0)
+	f, err := vfs.OpenFile(rc.store.path(number), os.O_RDWR, 0)
 	if err != nil {
 		return false, err
 	}

@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"os"
 	"path/filepath"
 	"reflect"
 	"slices"
@@ -17,6 +16,7 @@ import (
 	"wayside/boltstore/internal/index"
 	"wayside/boltstore/internal/journal"
 	"wayside/boltstore/internal/salvage"
+	"wayside/boltstore/internal/vfs"
 	"wayside/edge"
 )
 
@@ -78,7 +78,7 @@ func (rc *recovery) searchFormerMain(r *rebuilder, marks map[*index.Topic][]form
 		return nil
 	}
 
-	f, err := os.Open(filepath.Join(rc.store.opts.Path, rc.formerMain.Name))
+	f, err := vfs.Open(filepath.Join(rc.store.opts.Path, rc.formerMain.Name))
 	if err != nil {
 		return err
 	}

@@ -17,6 +17,7 @@ import (
 	"wayside/boltstore/internal/gcplan"
 	"wayside/boltstore/internal/index"
 	"wayside/boltstore/internal/salvage"
+	"wayside/boltstore/internal/vfs"
 	"wayside/boltstore/internal/volume"
 	"wayside/edge"
 )
@@ -509,7 +510,7 @@ func (rc *recovery) noteLostValues(tx *bbolt.Tx, restorable []string) error {
 // salvage copies the readable metadata of a file that was set aside to a new main file. The entries
 // stay in the old file, which becomes a volume. It reports false if no topic could be salvaged.
 func (rc *recovery) salvage(name string, next uint64) (bool, error) {
-	f, err := os.Open(filepath.Join(rc.store.opts.Path, name))
+	f, err := vfs.Open(filepath.Join(rc.store.opts.Path, name))
 	if err != nil {
 		return false, err
 	}

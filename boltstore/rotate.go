@@ -136,7 +136,12 @@ func (a *allocator) closeAsVolume(f *volume.File, high int64) error {
 		return fmt.Errorf("close volume: %w", err)
 	}
 
-	if err := os.Truncate(f.Path, high); err != nil {
+	file, err := vfs.OpenFile(f.Path, os.O_WRONLY, 0)
+	if err == nil {
+		err = errors.Join(file.Truncate(high), file.Close())
+	}
+
+	if err != nil {
 		return fmt.Errorf("truncate volume: %w", err)
 	}
 

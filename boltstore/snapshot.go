@@ -117,7 +117,7 @@ func (s *Store) Backup(ctx context.Context, sink BackupSink) error {
 // prefetchMain reads the start of the main file into the page cache, so that the committer does not
 // wait for the device in copyMain. It ignores errors, because copyMain encounters them too.
 func (s *snapshotter) prefetchMain() {
-	if f, err := os.Open(s.store.table.Files.MainFile().Path); err == nil {
+	if f, err := vfs.Open(s.store.table.Files.MainFile().Path); err == nil {
 		defer f.Close()
 
 		_, _ = io.CopyN(io.Discard, f, maxUnrotatedMain)
@@ -246,7 +246,7 @@ func (s *snapshotter) pinFiles(b *backup.Backup) (err error) {
 // writes all of it to the device at once.
 func (s *snapshotter) copyMain(b *backup.Backup) error {
 	path := filepath.Join(s.store.opts.Path, snapshotFileName)
-	f, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE|os.O_TRUNC, 0o600)
+	f, err := vfs.OpenFile(path, os.O_RDWR|os.O_CREATE|os.O_TRUNC, 0o600)
 	if err != nil {
 		return err
 	}

@@ -9,6 +9,7 @@ import (
 
 	"wayside/boltstore/internal/format"
 	"wayside/boltstore/internal/index"
+	"wayside/boltstore/internal/vfs"
 	"wayside/boltstore/internal/volume"
 	"wayside/edge"
 )
@@ -112,7 +113,7 @@ func (v *verifier) add(f Finding) {
 // checkVolumes verifies the page structure of every volume.
 func (v *verifier) checkVolumes() error {
 	for n, vol := range v.inspection.meta.Volumes {
-		f, err := os.Open(filepath.Join(v.inspection.dir, vol.Name))
+		f, err := vfs.Open(filepath.Join(v.inspection.dir, vol.Name))
 		if errors.Is(err, os.ErrNotExist) {
 			v.inspection.corrupt[n] = true
 			continue // reported by findVolumes

@@ -184,7 +184,7 @@ func (i *Inspection) openMain(files []uint64) error {
 	}
 
 	number := files[len(files)-1]
-	f, err := os.Open(filepath.Join(i.dir, format.FileName(number)))
+	f, err := vfs.Open(filepath.Join(i.dir, format.FileName(number)))
 	if err != nil {
 		return err
 	}

@@ -12,6 +12,7 @@ import (
 	"wayside/boltstore/internal/format"
 	"wayside/boltstore/internal/identity"
 	"wayside/boltstore/internal/journal"
+	"wayside/boltstore/internal/vfs"
 	"wayside/boltstore/internal/volume"
 	"wayside/edge"
 )
@@ -136,7 +137,7 @@ func (b *Backup) AddVolumes(volumes map[uint64]*format.VolumeMeta) error {
 	}
 
 	for _, v := range volumes {
-		f, err := os.Open(filepath.Join(b.Dir, v.Name))
+		f, err := vfs.Open(filepath.Join(b.Dir, v.Name))
 		if errors.Is(err, os.ErrNotExist) {
 			continue // the volume was already lost
 		}

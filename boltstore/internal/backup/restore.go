@@ -49,8 +49,15 @@ func CheckFinished(dir string) error {
 
 // RestoredFrom returns the time that Restore has recorded in dir, or the zero time.
 func RestoredFrom(dir string) time.Time {
-	text, _ := os.ReadFile(filepath.Join(dir, TimeFile)) // it exists only after a restore
+	f, err := vfs.Open(filepath.Join(dir, TimeFile))
+	if err != nil {
+		return time.Time{} // the file exists only after a restore
+	}
+	defer f.Close()
+
+	text, _ := io.ReadAll(f) // an incomplete time does not parse
 	taken, _ := time.Parse(time.RFC3339, string(text))
+
 	return taken
 }
 

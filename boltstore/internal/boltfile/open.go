@@ -3,7 +3,6 @@ package boltfile
 import (
 	"errors"
 	"fmt"
-	"os"
 	"runtime/debug"
 	"syscall"
 	"time"
@@ -78,7 +77,7 @@ func ReleasePages(tx *bbolt.Tx) {
 // bbolt never has to wait for readers to remap it. If address space is short, a smaller mapping is
 // used.
 func OpenWritable(path string, mapSize int64) (*bbolt.DB, error) {
-	return OpenWritableWith(os.OpenFile, path, mapSize)
+	return OpenWritableWith(vfs.OpenFile, path, mapSize)
 }
 
 // OpenWritableWith is like OpenWritable, but lets open resolve the path.

@@ -11,6 +11,7 @@ import (
 	"path/filepath"
 	"slices"
 
+	"wayside/boltstore/internal/vfs"
 	"wayside/edge"
 )
 
@@ -261,7 +262,7 @@ func InvalidateMeta(f *os.File, slot int64) error {
 // RevertTo durably makes the state of transaction txid the only state of a file, and verifies it. It overwrites
 // the other meta page whatever that seems to hold, because after a failed sync the device may hold something else.
 func RevertTo(path string, txid uint64) error {
-	f, err := os.OpenFile(path, os.O_RDWR, 0)
+	f, err := vfs.OpenFile(path, os.O_RDWR, 0)
 	if err != nil {
 		return err
 	}

@@ -42,7 +42,7 @@ type Allocator struct {
 
 // Open opens or creates the ID file. Unreadable slots are treated as empty. It refuses a symbolic link.
 func Open(dir, deviceID string, rr *vfs.ReadRetrier) (*Allocator, error) {
-	return openWith(os.OpenFile, filepath.Join(dir, FileName), deviceID, rr)
+	return openWith(vfs.OpenFile, filepath.Join(dir, FileName), deviceID, rr)
 }
 
 func openWith(open vfs.OpenFunc, path, deviceID string, rr *vfs.ReadRetrier) (*Allocator, error) {
@@ -164,7 +164,7 @@ func (a *Allocator) Close() error { return a.file.Close() }
 // Read reads the ID file of a directory without changing it. intact reports whether it has a valid
 // slot. The error is os.ErrNotExist if there is no such file.
 func Read(dir string) (lease int64, main uint64, intact bool, err error) {
-	return ReadWith(os.OpenFile, dir)
+	return ReadWith(vfs.OpenFile, dir)
 }
 
 // ReadWith is like Read, but lets open resolve the path.

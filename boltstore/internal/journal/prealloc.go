@@ -144,7 +144,7 @@ func (p *preallocator) create(size, minSize int64) (*segment, error) {
 		return nil, err
 	}
 
-	f, err := os.OpenFile(spare.path, os.O_RDWR, 0)
+	f, err := vfs.OpenFile(spare.path, os.O_RDWR, 0)
 	if err != nil {
 		return nil, err
 	}
@@ -251,7 +251,7 @@ func (p *preallocator) takeRecycled(size int64) (spareFile, bool) {
 func (p *preallocator) allocate(size int64) (spareFile, error) {
 	size = (size + segmentHeaderSize - 1) / segmentHeaderSize * segmentHeaderSize
 	path := filepath.Join(p.opts.Dir, "next"+tempSuffix)
-	f, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE|os.O_TRUNC, 0o600)
+	f, err := vfs.OpenFile(path, os.O_RDWR|os.O_CREATE|os.O_TRUNC, 0o600)
 	if err != nil {
 		return spareFile{}, err
 	}

@@ -11,6 +11,8 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
+
+	"wayside/boltstore/internal/vfs"
 )
 
 // The first page of a segment is its header:
@@ -154,7 +156,7 @@ func openSegment(path string, number uint64, o *Options) (*segment, error) {
 		flag = os.O_RDONLY
 	}
 
-	f, err := os.OpenFile(path, flag, 0)
+	f, err := vfs.OpenFile(path, flag, 0)
 	if err != nil {
 		return nil, err
 	}

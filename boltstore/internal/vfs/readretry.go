@@ -134,7 +134,7 @@ func (rr *ReadRetrier) deviceResponds() bool {
 }
 
 func (rr *ReadRetrier) probe(name string, flag int) (int, error) {
-	f, err := os.OpenFile(filepath.Join(rr.dir, name), flag, 0)
+	f, err := OpenFile(filepath.Join(rr.dir, name), flag, 0)
 	if err != nil {
 		return 0, err
 	}

@@ -18,11 +18,27 @@ import (
 // LockFileName is the name of the file that is locked while a process uses the data directory.
 const LockFileName = "wayside.lock"
 
+// OpenFile is like os.OpenFile, but root follows no symbolic link in a directory of another user, who could direct it
+// to any file. The error for such a link is syscall.ELOOP. The store opens all its files with this function.
+//
+//nolint:forbidigo // the only call
+func OpenFile(path string, flag int, perm os.FileMode) (*os.File, error) {
+	var dir syscall.Stat_t
+	if os.Geteuid() == 0 && (syscall.Stat(filepath.Dir(path), &dir) != nil || dir.Uid != 0) {
+		flag |= syscall.O_NOFOLLOW
+	}
+
+	return os.OpenFile(path, flag, perm)
+}
+
+// Open is like OpenFile for reading.
+func Open(path string) (*os.File, error) { return OpenFile(path, os.O_RDONLY, 0) }
+
 // LockDir locks dir exclusively, or returns ErrLocked without blocking. The lock is released when
 // the returned file is closed or the process exits. It refuses a symbolic link, through which the
 // owner of dir could make root create a file elsewhere.
 func LockDir(dir string) (*os.File, error) {
-	f, err := os.OpenFile(filepath.Join(dir, LockFileName), os.O_RDWR|os.O_CREATE|syscall.O_NOFOLLOW, 0o600)
+	f, err := OpenFile(filepath.Join(dir, LockFileName), os.O_RDWR|os.O_CREATE|syscall.O_NOFOLLOW, 0o600)
 	if err != nil {
 		return nil, fmt.Errorf("open lock file: %w", err)
 	}
@@ -50,7 +66,7 @@ var ErrLocked = errors.New("data directory is in use")
 
 // SyncDir makes the entries of a directory durable.
 func SyncDir(dir string) error {
-	d, err := os.Open(dir)
+	d, err := os.OpenFile(dir, os.O_RDONLY|syscall.O_DIRECTORY, 0) //nolint:forbidigo // dir itself may be a link
 	if err != nil {
 		return err
 	}
@@ -111,7 +127,7 @@ func IsUnlinked(f *os.File) (bool, error) {
 // LockDirShared is like LockDir, but takes a shared lock. If dir has no lock file, it returns nil,
 // nil and does not create one.
 func LockDirShared(dir string) (*os.File, error) {
-	f, err := os.Open(filepath.Join(dir, LockFileName))
+	f, err := Open(filepath.Join(dir, LockFileName))
 	if errors.Is(err, os.ErrNotExist) {
 		return nil, nil
 	}
@@ -134,7 +150,7 @@ func RemoveIfExists(path string) error {
 
 // TruncateAndSync durably truncates a file to size bytes. It refuses a symbolic link.
 func TruncateAndSync(path string, size int64) error {
-	f, err := os.OpenFile(path, os.O_RDWR|syscall.O_NOFOLLOW, 0)
+	f, err := OpenFile(path, os.O_RDWR|syscall.O_NOFOLLOW, 0)
 	if err != nil {
 		return err
 	}
@@ -190,12 +206,12 @@ func DiskFree(dir string) int64 {
 	return int64(st.Bavail) * int64(st.Bsize) //nolint:unconvert // the field types vary by architecture
 }
 
-// OpenFunc is os.OpenFile, or that method of an os.Root.
+// OpenFunc is OpenFile, or that method of an os.Root.
 type OpenFunc func(path string, flag int, perm os.FileMode) (*os.File, error)
 
 // CreateFile writes and syncs a file, which must not exist yet.
 func CreateFile(path string, content io.Reader) error {
-	return CreateFileWith(os.OpenFile, path, content)
+	return CreateFileWith(OpenFile, path, content)
 }
 
 // CreateFileWith is like CreateFile, but lets open resolve the path.
@@ -212,7 +228,7 @@ func CreateFileWith(open OpenFunc, path string, content io.Reader) error {
 
 // CopyFile is like CreateFile with the content of the file from.
 func CopyFile(from, to string) error {
-	f, err := os.Open(from)
+	f, err := Open(from)
 	if err != nil {
 		return err
 	}

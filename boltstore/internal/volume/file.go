@@ -98,7 +98,7 @@ func (f *File) Pread(rr *vfs.ReadRetrier, fn func(bf *boltfile.File, tr *vfs.Tol
 
 // preadTx runs fn on the main file using pread. tx prevents the pages from being reused.
 func (f *File) preadTx(rr *vfs.ReadRetrier, tx *bbolt.Tx, fn func(bf *boltfile.File) error) error {
-	h, err := os.Open(f.Path)
+	h, err := vfs.Open(f.Path)
 	if err != nil {
 		return fmt.Errorf("open %s: %w", f.Name(), err)
 	}
@@ -128,7 +128,7 @@ func (f *File) openPread(rr *vfs.ReadRetrier) error {
 		return fmt.Errorf("%s: %w", f.Name(), edge.ErrClosed)
 	}
 
-	h, err := os.Open(f.Path)
+	h, err := vfs.Open(f.Path)
 	if err != nil {
 		return fmt.Errorf("open %s: %w", f.Name(), err)
 	}
