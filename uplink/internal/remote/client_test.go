@@ -23,8 +23,9 @@ import (
 const reportedSequenceID = 41
 
 // serveProducer answers the requests that open and close a producer, until the connection ends. It closes the
-// connection at the first send that any connection carries, and confirms the later ones.
-func serveProducer(peer *wiretest.Peer, url string, first *atomic.Pointer[wiretest.Received]) {
+// connection at the first send that any connection carries, and confirms the later ones. It sends the extra frames
+// before it confirms a producer.
+func serveProducer(peer *wiretest.Peer, url string, first *atomic.Pointer[wiretest.Received], extra [][]byte) {
 	defer peer.Close()
 
 	if _, err := peer.Accept(); err != nil {
@@ -47,6 +48,10 @@ func serveProducer(peer *wiretest.Peer, url string, first *atomic.Pointer[wirete
 				BrokerServiceUrl: &url,
 			})
 		case pulsarpb.BaseCommand_PRODUCER:
+			for _, frame := range extra {
+				peer.SendFrame(frame)
+			}
+
 			peer.Send(&pulsarpb.CommandProducerSuccess{
 				RequestId:      got.Producer.RequestId,
 				ProducerName:   got.Producer.ProducerName,
@@ -70,7 +75,7 @@ func serveProducer(peer *wiretest.Peer, url string, first *atomic.Pointer[wirete
 
 // openTestProducer opens a producer of the official client on a broker that runs serveProducer. The second result
 // receives the first send.
-func openTestProducer(t *testing.T) (*Producer, *atomic.Pointer[wiretest.Received]) {
+func openTestProducer(t *testing.T, extra ...[]byte) (*Producer, *atomic.Pointer[wiretest.Received]) {
 	t.Helper()
 
 	broker, err := wiretest.Listen(time.Minute)
@@ -87,7 +92,7 @@ func openTestProducer(t *testing.T) (*Producer, *atomic.Pointer[wiretest.Receive
 	var running sync.WaitGroup
 	running.Go(func() {
 		for peer, err := broker.Accept(); err == nil; peer, err = broker.Accept() {
-			running.Go(func() { serveProducer(peer, config.URL, first) })
+			running.Go(func() { serveProducer(peer, config.URL, first, extra) })
 		}
 	})
 
@@ -124,6 +129,26 @@ func TestClientHasThePrivateFields(t *testing.T) {
 	partition := privateField[atomic.Value](pr.inner, "producers").Load().([]pulsar.Producer)[0]
 	if buffer := privateField[[]byte](partition, "batchBuilder", "buffer", "data"); buffer == nil || *buffer != nil {
 		t.Error("the batch buffer is not freed")
+	}
+}
+
+func TestClientSurvivesCommandsWithoutABody(t *testing.T) {
+	var frames [][]byte
+
+	// The other types make the client close its connection, with or without a body.
+	for _, kind := range []pulsarpb.BaseCommand_Type{
+		pulsarpb.BaseCommand_SEND_RECEIPT, pulsarpb.BaseCommand_MESSAGE, pulsarpb.BaseCommand_ACK_RESPONSE,
+		pulsarpb.BaseCommand_PARTITIONED_METADATA_RESPONSE, pulsarpb.BaseCommand_LOOKUP_RESPONSE,
+		pulsarpb.BaseCommand_SUCCESS, pulsarpb.BaseCommand_PRODUCER_SUCCESS, pulsarpb.BaseCommand_ERROR,
+		pulsarpb.BaseCommand_CLOSE_PRODUCER, pulsarpb.BaseCommand_CLOSE_CONSUMER, pulsarpb.BaseCommand_TOPIC_MIGRATED,
+	} {
+		frames = append(frames, []byte{0, 0, 0, 6, 0, 0, 0, 2, 1 << 3, byte(kind)}) // two sizes, and field 1
+	}
+
+	pr, _ := openTestProducer(t, frames...)
+
+	if pr.LastSequenceID != reportedSequenceID {
+		t.Errorf("last sequence ID %d, want %d", pr.LastSequenceID, reportedSequenceID)
 	}
 }
 

@@ -10,6 +10,7 @@ import (
 
 	"github.com/apache/pulsar-client-go/pulsar/log"
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"wayside/wire"
 )
@@ -77,7 +78,8 @@ func (l *slogAdapter) WithError(err error) log.Entry {
 // Debug logs nothing, because the client calls it for every message.
 func (l *slogAdapter) Debug(...any) {}
 
-// Debugf logs nothing. It passes on the answers of the cloud that the client does not report.
+// Debugf logs nothing. It passes on the answers of the cloud that the client does not report. The client calls it with
+// each command before it handles that.
 func (l *slogAdapter) Debugf(format string, args ...any) {
 	switch {
 	case l.client == nil:
@@ -85,9 +87,21 @@ func (l *slogAdapter) Debugf(format string, args ...any) {
 		l.client.observePartitions(args[0], args[1])
 	case format == receivedCommand:
 		if command, ok := args[0].(proto.Message); ok {
+			addMissingBody(command.ProtoReflect())
 			l.client.sendErrors.observe(command)
 			l.client.observeNotReady(command)
 		}
+	}
+}
+
+// addMissingBody gives an empty body to a command of the client's own BaseCommand type that has none, because the client
+// would panic. An empty body names no request or producer, so the client ignores it. In the Pulsar protocol, the field
+// number of a body is the value of the command's type.
+func addMissingBody(command protoreflect.Message) {
+	fields := command.Descriptor().Fields()
+	kind := command.Get(fields.ByName("type")).Enum()
+	if body := fields.ByNumber(protoreflect.FieldNumber(kind)); body != nil && body.Message() != nil {
+		command.Mutable(body)
 	}
 }
 
