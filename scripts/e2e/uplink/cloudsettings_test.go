@@ -159,31 +159,46 @@ func TestCloudResendAfterALostFirstReceiptIsCounted(t *testing.T) {
 
 const stringSchemaJSON = `{"type":"STRING","schema":"","properties":{}}`
 
+// Only the from route forwards schemas.
 func TestCloudSchemaThatIsNotUploadedHoldsItsMessages(t *testing.T) {
 	t.Parallel()
 	s := newMixedSite(t, `{"is_allow_auto_update_schema":false}`)
-	s.start(s.cloud.URL)
+	s.start(s.cloud.URL, `uplink.routes=[{from: meter, to: "`+s.namespace+`/meter"}]`)
 	s.Request(t, http.MethodPut, "/admin/v2/namespaces/public/default/schemaCompatibilityStrategy",
 		`"ALWAYS_COMPATIBLE"`)
 
-	s.publish("1", pulsar.NewStringSchema(nil))
+	sendText(t, s.URL, "meter", "", "1", pulsar.NewStringSchema(nil))
 	s.awaitRefusedRoutes("pulsar-admin schemas upload")
 
-	for _, r := range mixedRoutes {
-		s.cloud.Request(t, http.MethodPost, "/admin/v2/schemas/"+s.namespace+"/"+r.target+"/schema", stringSchemaJSON)
-	}
-
+	s.cloud.Request(t, http.MethodPost, "/admin/v2/schemas/"+s.namespace+"/meter/schema", stringSchemaJSON)
 	s.reload()
-	s.wantReadings("1")
+	wantTexts(t, s.cloud.URL, s.namespace+"/meter", []string{"1"})
 
 	// An incompatible schema is dead-lettered once the cloud says that it is.
-	s.publish("x", pulsar.NewInt8Schema(nil))
-	s.publish("2", pulsar.NewStringSchema(nil))
+	sendText(t, s.URL, "meter", "", "x", pulsar.NewInt8Schema(nil))
+	sendText(t, s.URL, "meter", "", "2", pulsar.NewStringSchema(nil))
 	s.setPolicy("isAllowAutoUpdateSchema", "true")
 	s.reload()
-	s.wantReadings("1", "2")
-	if n := s.UplinkStatus().DeadLetters; int(n) != len(mixedRoutes) {
-		t.Errorf("%d dead letters, want one for each route", n)
+	wantTexts(t, s.cloud.URL, s.namespace+"/meter", []string{"1", "2"})
+	if n := s.UplinkStatus().DeadLetters; n != 1 {
+		t.Errorf("%d dead letters, want 1", n)
+	}
+}
+
+func TestCloudGetsNoSchemaOfAClientThroughAnMQTTRoute(t *testing.T) {
+	t.Parallel()
+	s := newMixedSite(t, "{}")
+	s.start(s.cloud.URL)
+
+	s.publish("1", pulsar.NewStringSchema(nil))
+	s.wantReadings("1")
+
+	for _, r := range mixedRoutes {
+		status, _, err := s.cloud.Do(http.MethodGet, "/admin/v2/schemas/"+s.namespace+"/"+r.target+"/schema", "")
+		harness.Must(t, err)
+		if hasSchema := status == http.StatusOK; hasSchema != (r.topic != "mqtt") {
+			t.Errorf("the request for the schema of %s returned %d", r.target, status)
+		}
 	}
 }
 
