@@ -272,12 +272,17 @@ func (cp *checkpointer) freeDiskSpace(appendBytes int) bool {
 		return false
 	}
 
-	did, err := cp.flushStep()
-	if vfs.IsFull(err) && appendBytes > 0 && cp.store.capacity.keepsFiles() {
-		return false // an append can wait for a drop, but the drop's own record cannot
+	if did, err := cp.flushStep(); did && err == nil {
+		return true
 	}
 
-	return (did && err == nil) || cp.store.allocator.shrink(cp.store.allocator.space.step)
+	// An append can wait for a drop, or for a reader that has pinned the oldest segment. The drop's own record cannot.
+	canWait := appendBytes > 0 && len(cp.store.table.Journal.Segments()) > 1
+	if canWait && cp.store.capacity.keepsFiles() {
+		return false
+	}
+
+	return cp.store.allocator.shrink(cp.store.allocator.space.step)
 }
 
 // refillReserve allocates another segment once half of the reserve for acknowledgements is used.

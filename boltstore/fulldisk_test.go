@@ -385,3 +385,34 @@ func TestOverrunSurvivesARestart(t *testing.T) {
 		t.Errorf("the store has filled itself, but reports %+v", st)
 	}
 }
+
+// The other program would take any space that the store returned while it waits for the reader.
+func TestPinnedSegmentOnAFullDiskDoesNotShrinkTheMainFile(t *testing.T) {
+	edgetest.OnSmallDisk(t, 32<<20, func(t *testing.T, dir string) {
+		o := testOptions(t)
+		o.Path = dir
+		o.ReuseSpace = true
+		s := mustOpen(t, o)
+		l := mustOpenLog(t, s, "a", "c")
+		defer s.table.Journal.Pin(s.table.Journal.Segments()[0]).Unpin()
+
+		edgetest.FillDisk(t, dir)
+		main := s.table.Files.MainFile()
+		before := main.Size.Load()
+
+		for i := range uint64(100) {
+			_, err := tryAppend(l, string(randomData(i, 10<<10)))
+			if after := main.Size.Load(); after < before {
+				t.Fatalf("the main file has shrunk from %d to %d bytes", before, after)
+			}
+
+			if errors.Is(err, edge.ErrStoreFull) {
+				return
+			}
+
+			must(t, err)
+		}
+
+		t.Fatal("the journal never ran out of segments")
+	})
+}
