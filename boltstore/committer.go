@@ -52,6 +52,8 @@ type committer struct {
 	loadAt      time.Time    // time of the last update of load
 	inBatch     bool         // commitOps is running
 	trimTopics  vfs.StepSize // topics whose trims share a transaction
+
+	roomRequests []func(error) // callbacks of Store.MakeRoom
 }
 
 // addLoad records that bytes were appended.
@@ -89,6 +91,8 @@ func (c *committer) run() {
 	for {
 		due, closed := c.store.queue.next(c.store.opts.SaveInterval)
 		switch {
+		case len(c.roomRequests) > 0:
+			c.makeRoom()
 		case due == 0 || (closed && due > 0): // a closing store does not wait for the deadlines of lazy changes
 			c.commitWhenDue()
 		case closed:

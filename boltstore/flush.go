@@ -17,9 +17,31 @@ import (
 	"wayside/edge/memory"
 )
 
-// flushStep flushes some blocks of the oldest segment, or checkpoints and releases the segment if none
-// are left. It reports whether there was any work.
+// flushStep runs one step toward releasing the oldest segment, and records whether that needs a drop. It reports
+// whether there was any work.
 func (cp *checkpointer) flushStep() (bool, error) {
+	did, err := cp.flushOldest()
+	cp.store.capacity.needsDrop.Store(vfs.IsFull(err) && cp.inLastSegment())
+
+	return did, err
+}
+
+// releaseSegment runs flush steps until the journal has a spare segment, or a step makes no progress.
+func (cp *checkpointer) releaseSegment() {
+	for range maxStepsWhenDiskFull {
+		if cp.store.committer.failure() != nil {
+			return
+		}
+
+		if did, err := cp.flushStep(); !did || err != nil || !cp.inLastSegment() {
+			return
+		}
+	}
+}
+
+// flushOldest flushes some blocks of the oldest segment, or checkpoints and releases the segment if none
+// are left. It reports whether there was any work.
+func (cp *checkpointer) flushOldest() (bool, error) {
 	segments := cp.store.table.Journal.Segments()
 	if len(segments) < 2 {
 		return false, nil
@@ -55,15 +77,11 @@ func (cp *checkpointer) flushStep() (bool, error) {
 
 		delete(cp.store.table.LastLSN, oldest)
 		cp.flushBuf = nil
-		cp.store.capacity.needsDrop.Store(false)
 
 		return true, nil
 	}
 
-	err := cp.flushBatch(batch, oldest)
-	cp.store.capacity.needsDrop.Store(vfs.IsFull(err) && cp.inLastSegment())
-
-	return true, err
+	return true, cp.flushBatch(batch, oldest)
 }
 
 // flushBatch flushes one step of the topics' blocks from segments up to and including upTo, and

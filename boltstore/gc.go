@@ -127,6 +127,16 @@ func (r *reclaimer) work() (progressed bool) {
 	return progressed
 }
 
+// reclaimAll purges, and runs garbage collection passes until one frees nothing.
+func (r *reclaimer) reclaimAll() {
+	for r.pass != nil && r.work() { // it may have missed the latest acknowledgements
+	}
+
+	r.nextPass = time.Now()
+	for r.work() {
+	}
+}
+
 // step runs one step of garbage collection if one is due, and reports whether it did.
 func (r *reclaimer) step() bool {
 	pass := r.pass

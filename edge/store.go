@@ -26,6 +26,9 @@ type Store interface {
 	// kept. Until it is set, all are kept. Log.Trim deletes them regardless. keeps runs on the
 	// store's goroutine and must not block. It does not apply to hidden logs.
 	Retain(keeps func(TopicName) bool)
+	// MakeRoom commits the earlier trims and cursor saves, and reuses the space that they free without delay.
+	// When it calls done, as described for Log, StoreStats.NeedsDrop takes them into account.
+	MakeRoom(done func(error))
 	KV
 	// Stats returns a snapshot of the store's statistics.
 	Stats() StoreStats

@@ -353,6 +353,8 @@ func (h topicHost) CheckDiskFull() error {
 
 func (h topicHost) NoteStored(n int64) { h.b.monitor.noteStored(n) }
 
+func (h topicHost) NoteDiskFull() { async.Signal(h.b.quota.checkDue) }
+
 func (h topicHost) NextMaintenance() time.Duration {
 	interval := h.b.opts.MaintenanceInterval
 	return interval - time.Since(h.b.monitor.started)%interval

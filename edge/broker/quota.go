@@ -38,8 +38,8 @@ type storeQuota struct {
 	// Only the monitor uses these fields.
 	wasStuck   bool        // see dropIfStuck
 	disk       space.Limit // limits the backlog of topics under FullDropOldest
-	stepAt     time.Time   // when the wait for the next step of dropForStore began, or zero
-	stepStored int64       // the value of stored at that time
+	neededDrop bool        // the store needed a drop at the last check
+	lastStored int64       // the value of stored at that check
 }
 
 const (
@@ -47,8 +47,6 @@ const (
 	heldTimeout = 30 * time.Second
 	// trimInterval limits how often held topics cause a trim.
 	trimInterval = 250 * time.Millisecond
-	// dropStepInterval is how long the store may need to delete dropped messages and to use their space.
-	dropStepInterval = 2 * time.Second
 )
 
 // budget measures the store. The backlog omits the dead letters that would be dropped to make room, and the entries
@@ -255,26 +253,41 @@ func (q *storeQuota) dropExcess(budget *space.Budget) {
 	}
 }
 
-// dropForStore drops a part of the backlog at intervals while the store needs that for new messages. Even a backlog
-// that does not grow can stop fitting, because it shares the store's files with all other messages.
+// dropForStore drops a part of the backlog if the store needs that for new messages. Even a backlog that does not grow
+// can stop fitting, because it shares the store's files with all other messages.
+//
+// The next step follows as soon as the store has used the space of this one. A pause would keep publishers waiting on a
+// fast device, and a step that did not wait for a slow device would drop too much.
 func (q *storeQuota) dropForStore(budget *space.Budget) {
-	if !budget.NeedsDrop {
-		q.stepAt = time.Time{}
+	stored := q.stored.Load()
+	publishing := q.broker.env.DiskFull() || (q.neededDrop && stored > q.lastStored)
+	q.neededDrop = budget.NeedsDrop
+	q.lastStored = stored
+	if !budget.NeedsDrop || !publishing || !q.needsDropAfterTrim(budget) {
 		return
 	}
 
-	if !q.stepAt.IsZero() {
-		publishing := q.stored.Load() > q.stepStored || q.broker.env.DiskFull()
-		if !publishing || time.Since(q.stepAt) < dropStepInterval {
-			return
-		}
+	summaries, backlog := q.backlogs()
+	q.dropOldest(budget, summaries, budget.QueueBytes, space.AfterDropStep(backlog), q.sparedInput())
 
-		summaries, backlog := q.backlogs()
-		q.dropOldest(budget, summaries, budget.QueueBytes, space.AfterDropStep(backlog), q.sparedInput())
+	if _, left := q.backlogs(); left < backlog {
+		async.Signal(q.checkDue)
+	}
+}
+
+// needsDropAfterTrim deletes what is acknowledged or already dropped, waits until the store has used that space, and
+// reports whether it still needs a drop.
+func (q *storeQuota) needsDropAfterTrim(budget *space.Budget) bool {
+	b := q.broker
+
+	for range 2 { // the first round saves cursors and closes ledgers, which lets the second trim more
+		b.monitor.trim(b.topics.snapshot(), budget)
+		if async.Wait(b.ctx, b.store.MakeRoom) != nil || !b.store.Stats().NeedsDrop {
+			return false
+		}
 	}
 
-	q.stepAt = time.Now()
-	q.stepStored = q.stored.Load()
+	return true
 }
 
 // sparedInput returns how many bytes of input of the broker's own readers drop-oldest spares.

@@ -4,7 +4,6 @@ import (
 	"errors"
 	"strings"
 	"testing"
-	"time"
 
 	"wayside/edge"
 	"wayside/edge/broker"
@@ -293,7 +292,6 @@ func TestDropOldestMakesRoomInFullFilesOnlyForNewMessages(t *testing.T) {
 		st.NeedsDrop = true
 	}))
 	k.Broker.RunMaintenance(0)
-	time.Sleep(2 * time.Second) // the store gets that long to make room by itself
 	k.Broker.RunMaintenance(0)
 	if n := k.Broker.Stats().Dropped; n != 0 {
 		t.Fatalf("%d messages were dropped although nothing was published", n)

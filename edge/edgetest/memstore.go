@@ -343,6 +343,9 @@ func (s *MemStore) PutValue(key string, value []byte, done func(error)) {
 // Retain implements edge.Store. It does nothing, because only Trim removes entries from a MemStore.
 func (s *MemStore) Retain(func(edge.TopicName) bool) {}
 
+// MakeRoom implements edge.Store. It does nothing, because a MemStore never needs a drop.
+func (s *MemStore) MakeRoom(done func(error)) { done(nil) }
+
 // Stats implements edge.Store.
 func (s *MemStore) Stats() edge.StoreStats {
 	s.mu.Lock()

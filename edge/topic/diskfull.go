@@ -32,6 +32,7 @@ func (ps *producerSet) logFailureLocked(producers int, cause error) {
 	source := name
 	if errors.Is(cause, edge.ErrStoreFull) {
 		env.diskFullAt.Store(new(time.Now()))
+		env.Host.NoteDiskFull()
 		source = ""
 	}
 

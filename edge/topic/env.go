@@ -90,6 +90,8 @@ type Host interface {
 	// NoteStored reports that an entry of n bytes is durable. It runs on the store's goroutine and
 	// must not block.
 	NoteStored(n int64)
+	// NoteDiskFull reports that the store has rejected an append for lack of space. It must not block.
+	NoteDiskFull()
 	// NextMaintenance returns the time until the next call of Topic.Maintain.
 	NextMaintenance() time.Duration
 }
