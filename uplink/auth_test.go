@@ -231,6 +231,28 @@ func TestReloadEndsBackoff(t *testing.T) {
 	fx.expect("out-a", 1)
 }
 
+func TestRenewedCredentialsReplaceAnOpenConnection(t *testing.T) {
+	t.Parallel()
+	var user atomic.Value
+	user.Store("old")
+	fx := newFixture(t, func(o *Options) {
+		o.Auth.Basic = func() (string, string, error) { return user.Load().(string), "secret", nil }
+	})
+	fx.publish("in-a", 0, 1)
+	fx.expect("out-a", 1)
+
+	user.Store("new")
+	fx.up.RenewCredentials()
+	fx.publish("in-a", 1, 2)
+	fx.expect("out-a", 2)
+
+	var last string
+	fx.cloud.set(func() { last = fx.cloud.logins[len(fx.cloud.logins)-1] })
+	if last != "basic new:secret" {
+		t.Errorf("the last login is %q", last)
+	}
+}
+
 // fakeIssuer is an OAuth 2.0 issuer whose tokens carry a subject and an expiry time.
 type fakeIssuer struct {
 	*httptest.Server

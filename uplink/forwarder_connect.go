@@ -234,7 +234,8 @@ func (f *forwarder) checkProducer() {
 	case c.producer == nil:
 	case c.producer.Context().Err() != nil:
 		f.fail(context.Cause(c.producer.Context()))
-	case f.blocked() || c.slot.yielding.Load() || time.Since(c.lastUsed) >= f.link.opts.IdleTimeout:
+	case f.blocked(), c.producer.HasFormerCredentials(), c.slot.yielding.Load(),
+		time.Since(c.lastUsed) >= f.link.opts.IdleTimeout:
 		f.closeProducer()
 		if !f.reporter.state().Failing() {
 			f.reporter.setState(api.Idle, "", time.Time{})

@@ -101,3 +101,22 @@ func (u *Uplink) TryCredentials(ctx context.Context) (refusal string, err error)
 
 	return u.pool.TryCredentials(ctx)
 }
+
+// RenewCredentials moves the routes and downlinks to new connections, which log in with the current content of the
+// credential files, and ends all backoffs. Sends in flight are confirmed first. It does not block, overrides no pause
+// or limit, and must be called after Start.
+func (u *Uplink) RenewCredentials() {
+	u.pool.RenewCredentials()
+	u.pool.Breaker.RetryNow()
+
+	for _, f := range u.forwarders() {
+		f.retryNow()
+	}
+
+	for _, w := range u.downlinks.workers() {
+		w.Reconnect()
+	}
+
+	u.records.retryNow()
+	u.FlushGaps()
+}

@@ -89,8 +89,9 @@ type Worker struct {
 
 	lastLogged map[string]time.Time // the key is the log message; see logLimited
 
-	wake  chan struct{} // capacity one: results is not empty
-	retry chan struct{} // capacity one: end the backoff
+	wake      chan struct{} // capacity one: results is not empty
+	retry     chan struct{} // capacity one: end the backoff
+	reconnect chan struct{} // capacity one: end the subscription or the backoff
 
 	mu      sync.Mutex
 	results []publishResult    // guarded by mu
@@ -136,6 +137,7 @@ func NewWorker(d *route.DownlinkRule, now time.Time) *Worker {
 		rule:       d,
 		wake:       make(chan struct{}, 1),
 		retry:      make(chan struct{}, 1),
+		reconnect:  make(chan struct{}, 1),
 		corrupt:    map[uint64]sourceID{},
 		lastLogged: map[string]time.Time{},
 		status: api.DownlinkStatus{
@@ -164,6 +166,7 @@ func (w *Worker) Run(cfg *Config) {
 		case <-time.After(delay):
 		case <-changed:
 		case <-w.retry:
+		case <-w.reconnect:
 		case <-w.cfg.Context.Done():
 		}
 	}
@@ -175,6 +178,10 @@ func (w *Worker) RetryNow() {
 		async.Signal(w.retry)
 	}
 }
+
+// Reconnect makes the worker subscribe on a new connection, once the entries that it has received are stored and
+// acknowledged. It does not block.
+func (w *Worker) Reconnect() { async.Signal(w.reconnect) }
 
 // backOff reports why the worker waits and returns the delay, which grows up to maxDelay.
 func (w *Worker) backOff(state api.State, reason string, maxDelay time.Duration) time.Duration {
@@ -411,6 +418,8 @@ func (w *Worker) consume(s *subscription) error {
 		case <-save:
 			w.savePositions(s)
 		case <-resubscribe:
+			return nil
+		case <-w.reconnect:
 			return nil
 		case <-capChanged:
 			return nil

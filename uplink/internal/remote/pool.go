@@ -92,6 +92,8 @@ type Pool struct {
 	testPackets  atomic.Bool // a connection has stalled, so handshakes include a packet of full size until one passes
 	smallPackets atomic.Bool // the path has dropped such packets, so all connections use smallSegment
 
+	generation atomic.Int64 // the number of calls of RenewCredentials
+
 	preflightMu  sync.Mutex
 	preflightAt  time.Time // end of the last preflight, guarded by preflightMu
 	preflightErr error     // its result, guarded by preflightMu
@@ -117,6 +119,7 @@ type client struct {
 	timeout        time.Duration         // of its connects and requests
 	resetCause     atomic.Pointer[error] // why one of its sockets was reset, or nil
 	createdAt      time.Time
+	generation     int64     // Pool.generation when it was created
 	fingerprint    string    // of its tlsFiles
 	filesCheckedAt time.Time // guarded by Pool.mu
 	refs           int       // guarded by Pool.mu
@@ -195,7 +198,7 @@ func (p *Pool) newClient(host int) (*client, error) {
 
 	c := &client{
 		pool: p, sendErrors: new(sendErrorRouter), host: host, timeout: p.timeout(), createdAt: time.Now(),
-		fingerprint: files.fingerprint, filesCheckedAt: time.Now(),
+		fingerprint: files.fingerprint, filesCheckedAt: time.Now(), generation: p.generation.Load(),
 	}
 	transport, err := p.auth.tlsConfig(files)
 	if err != nil {
@@ -351,6 +354,20 @@ func (p *Pool) Disconnect() {
 		p.current.retireLocked()
 	}
 }
+
+// RenewCredentials makes later requests use a new connection, because the cloud keeps the role with which a connection
+// has logged in. Open producers keep working, and report HasFormerCredentials. It does not block.
+func (p *Pool) RenewCredentials() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+
+	p.generation.Add(1)
+	if p.current != nil {
+		p.current.retireLocked()
+	}
+}
+
+func (c *client) hasFormerCredentials() bool { return c.generation != c.pool.generation.Load() }
 
 // onClientLog extracts the cause of a connection failure from the client's log.
 func (p *Pool) onClientLog(line string, cause error) {

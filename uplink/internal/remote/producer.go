@@ -290,6 +290,9 @@ func (pr *Producer) Send(ctx context.Context, f *Frame) (Receipt, error) {
 // Context returns a context that ends when the producer fails or is closed. Its cause is the failure.
 func (pr *Producer) Context() context.Context { return pr.ctx }
 
+// HasFormerCredentials reports whether the producer's connection is older than the last Pool.RenewCredentials.
+func (pr *Producer) HasFormerCredentials() bool { return pr.client.hasFormerCredentials() }
+
 // ClosingProducer tracks a producer that is being closed, without retaining its memory.
 type ClosingProducer struct {
 	client *client
@@ -327,9 +330,10 @@ func (pr *Producer) Close() *ClosingProducer {
 }
 
 // AwaitClose waits up to the timeout of a request for the producer to close, because the cloud allows only one
-// producer per name. It returns immediately for a nil receiver or a retired client.
+// producer per name. It returns immediately for a nil receiver or a retired client, whose connection may be dead. A
+// client with former credentials is retired too, but its connection works.
 func (p *ClosingProducer) AwaitClose(ctx context.Context) {
-	if p == nil || p.client.isRetired() {
+	if p == nil || (p.client.isRetired() && !p.client.hasFormerCredentials()) {
 		return
 	}
 

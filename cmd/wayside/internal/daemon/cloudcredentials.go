@@ -17,8 +17,8 @@ const (
 	credentialReloadTimeout = 5 * time.Second
 )
 
-// cloudCredentials records whether the cloud accepts the uplink's credential files. Open connections keep using the
-// former content, so without an attempt, wrong content would go unnoticed until the next reconnect.
+// cloudCredentials records whether the cloud accepts the uplink's credential files. The uplink reconnects with new
+// content unless the cloud refuses it. Open connections then keep using the former content.
 type cloudCredentials struct {
 	refusal atomic.Pointer[string] // why the files cannot be read or their content is refused, or nil
 
@@ -106,10 +106,12 @@ func (s *server) tryCloudCredentials(ctx context.Context, retryAfter time.Durati
 	case err != nil && changed:
 		c.refusal.Store(nil)
 		c.result = c.subject + ": the new content is not tested yet: " + err.Error()
+		s.uplink.RenewCredentials()
 	case err == nil && (changed || wasRefused):
 		c.refusal.Store(nil)
 		c.result = c.subject + ": the cloud accepts the new content"
 		s.log.Info("the cloud accepts the uplink's credentials", "keys", c.subject)
+		s.uplink.RenewCredentials()
 	case err == nil:
 		c.result = "" // content that was not tested works
 	}
