@@ -63,15 +63,23 @@ func defaultPool(url string, a Auth) *remote.Pool {
 	return remote.NewPool(o.poolConfig(nil), newTaskGroup())
 }
 
-// probeTopics returns a cloud topic for each route with a fixed namespace, with "wayside" in place
-// of wildcards, and those of the downlinks. If there is none, it returns a placeholder that need not exist.
+// probeTopics returns a cloud topic for each route with a fixed namespace, and those of the downlinks. If there is
+// none, it returns a placeholder that need not exist.
 func (o *Options) probeTopics() (all []string) {
 	t, _ := o.routeTable(o.Routes) // invalid routes are omitted
 	for _, r := range t.Routes {
 		other, _ := t.SampleTarget(r, "other")
-		if to, err := t.SampleTarget(r, "wayside"); err == nil && to.NamespaceName() == other.NamespaceName() {
-			all = append(all, to.String())
+		to, err := t.SampleTarget(r, "wayside")
+		if err != nil || to.NamespaceName() != other.NamespaceName() {
+			continue
 		}
+
+		// A role with permissions on single topics has none on an invented name, but every route needs the gap topic.
+		if to != other {
+			to = gapTopicFor(to)
+		}
+
+		all = append(all, to.String())
 	}
 
 	all = append(all, DownlinkSources(*o)...)

@@ -146,6 +146,9 @@ func (d *doctor) checkUplinkCredentials() uplink.Auth {
 	return auth
 }
 
+// revokedAdvice follows advice on permissions. Granting them to a revoked role would make a stolen token work again.
+const revokedAdvice = "; if the token was revoked, install a new one, and never grant its role a permission again"
+
 // checkConnection checks TLS, authentication and a topic lookup.
 func (d *doctor) checkConnection(ctx context.Context, auth uplink.Auth) {
 	o := config.UplinkOptions(&d.Config, cmp.Or(d.Edge.ID, "doctor"))
@@ -192,11 +195,13 @@ func (d *doctor) checkConnection(ctx context.Context, auth uplink.Auth) {
 	if err != nil {
 		advice := "check uplink.url, uplink.tls and uplink.auth"
 		if probe.Topic != "" {
-			advice = "create the namespace or topic in the cloud and grant this role the produce permission (consume is optional), or correct the route's to"
+			advice = "check the route's to, and that the topic exists in the cloud and allows this gateway to produce " +
+				"(see TOPICS in prepare-cloud)" + revokedAdvice
 		}
 
 		if slices.Contains(uplink.DownlinkSources(o), probe.Topic) {
-			advice = "create the topic in the cloud and grant this role the consume permission, or correct the downlink's from"
+			advice = "check the downlink's from, and that the topic exists in the cloud and allows this gateway " +
+				"to consume" + revokedAdvice
 		}
 
 		if probe.Temporary {

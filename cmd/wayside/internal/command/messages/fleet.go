@@ -116,9 +116,8 @@ func cloudAdvice(err error, topic edge.TopicName) string {
 		return err.Error()
 	}
 
-	return fmt.Sprintf(
-		"%v; the namespace must exist, and the role needs: pulsar-admin namespaces grant-permission %s/%s --role ROLE --actions consume",
-		err, topic.Tenant, topic.Namespace)
+	return fmt.Sprintf("%v; the namespace %s must exist, and the token must be allowed to consume there; "+
+		"prepare-cloud fleet %s FILE writes a new token for the operator", err, topic.NamespaceName(), topic.Tenant)
 }
 
 // printChanges prints the table until ctx ends. A terminal shows the rows that fit and is redrawn regularly. Other
