@@ -131,8 +131,9 @@ func (s *costSite) startWayside() {
 	s.configureWith(strings.ReplaceAll(string(text), "acme/", tenant+"/"))
 
 	s.prepareCloud("fleet", tenant)
-	s.prepareCloud("gateway", tenant, "pump-7", filepath.Join(s.dir, "cloud.token"))
-	cloud.Request(s.t, http.MethodPost, "/admin/v2/namespaces/"+tenant+"/plant/permissions/pump-7",
+	token := filepath.Join(s.dir, "cloud.token")
+	s.prepareCloud("gateway", tenant, "pump-7", token)
+	cloud.Request(s.t, http.MethodPost, "/admin/v2/namespaces/"+tenant+"/plant/permissions/"+roleOf(s.t, token),
 		`["produce", "consume"]`)
 
 	expand := strings.NewReplacer("acme/", tenant+"/", "{edge}", "pump-7", "{topic}", "mqtt").Replace

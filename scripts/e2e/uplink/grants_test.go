@@ -1,21 +1,29 @@
 package uplink
 
 import (
+	"encoding/base64"
+	"encoding/json"
 	"fmt"
 	"net/http"
+	"net/http/httptest"
+	"net/http/httputil"
+	"net/url"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/apache/pulsar-client-go/pulsar"
+
 	"wayside/scripts/e2e/harness"
 	"wayside/uplink/api"
 )
 
-// preparedTenant is a tenant of configs/prepare-cloud with the gateways pump-7 and pump-8.
+// preparedTenant is a tenant of configs/prepare-cloud.
 type preparedTenant struct {
 	t     *testing.T
 	cloud *harness.Pulsar
@@ -23,7 +31,8 @@ type preparedTenant struct {
 	dir   string // holds the tokens, and the binary under the name wayside
 }
 
-func newPreparedTenant(t *testing.T) *preparedTenant {
+// newPreparedTenant writes a token for ops and for each gateway.
+func newPreparedTenant(t *testing.T, gateways ...string) *preparedTenant {
 	p := &preparedTenant{
 		t:     t,
 		cloud: harness.FindPulsar(t),
@@ -34,10 +43,7 @@ func newPreparedTenant(t *testing.T) *preparedTenant {
 
 	p.prepare("", "fleet", p.name, p.token("ops"))
 
-	// The script must remove a grant on the whole namespace.
-	p.cloud.Request(t, http.MethodPost, "/admin/v2/namespaces/"+p.name+"/commands/permissions/pump-8", `["consume"]`)
-
-	for _, gateway := range []string{"pump-7", "pump-8"} {
+	for _, gateway := range gateways {
 		p.prepare("", "gateway", p.name, gateway, p.token(gateway))
 	}
 
@@ -46,25 +52,64 @@ func newPreparedTenant(t *testing.T) *preparedTenant {
 
 func (p *preparedTenant) token(role string) string { return filepath.Join(p.dir, role+".token") }
 
-// prepare runs the script. An empty gatewayRole selects the default.
-func (p *preparedTenant) prepare(gatewayRole string, args ...string) {
+// roleOf returns the subject of the token in a file.
+func roleOf(t *testing.T, file string) string {
+	token, err := os.ReadFile(file)
+	harness.Must(t, err)
+
+	text, err := base64.RawURLEncoding.DecodeString(strings.Split(string(token), ".")[1])
+	harness.Must(t, err)
+
+	var claims struct{ Sub string }
+	harness.Must(t, json.Unmarshal(text, &claims))
+
+	return claims.Sub
+}
+
+// issue writes a token for a role without the script.
+func (p *preparedTenant) issue(role string) {
+	r := harness.Run(p.t, "token", "create", role, "--key", harness.Env(p.t, "WAYSIDE_PULSAR_KEYS")+"/secret")
+	r.Want(p.t, harness.ExitOK, harness.Any, harness.Any)
+	putFile(p.t, p.token(role), r.Stdout)
+}
+
+// grantByHand grants actions, a JSON list, on a namespace of the tenant.
+func (p *preparedTenant) grantByHand(role, namespace, actions string) {
+	p.cloud.Request(p.t, http.MethodPost, "/admin/v2/namespaces/"+p.name+"/"+namespace+"/permissions/"+role, actions)
+}
+
+// prepare runs the script, and returns its output. variable is NAME=VALUE, or "".
+func (p *preparedTenant) prepare(variable string, args ...string) string {
 	p.t.Helper()
 
-	if out, err := p.tryPrepare(gatewayRole, args...); err != nil {
+	out, err := p.tryPrepare(variable, args...)
+	if err != nil {
 		p.t.Fatalf("prepare-cloud %s: %v: %s", args[0], err, out)
+	}
+
+	return string(out)
+}
+
+func (p *preparedTenant) wantFailure(message, variable string, args ...string) {
+	p.t.Helper()
+
+	if out, err := p.tryPrepare(variable, args...); err == nil || !strings.Contains(string(out), message) {
+		p.t.Fatalf("%s prepare-cloud %q: %v: %s; want a failure with %q", variable, args, err, out, message)
 	}
 }
 
-func (p *preparedTenant) tryPrepare(gatewayRole string, args ...string) ([]byte, error) {
+func (p *preparedTenant) tryPrepare(variable string, args ...string) ([]byte, error) {
 	cmd := exec.CommandContext(p.t.Context(), "../../../configs/prepare-cloud", args...)
 	cmd.Env = append(os.Environ(),
 		"PATH="+p.dir+":"+os.Getenv("PATH"),
 		"ADMIN_URL="+p.cloud.AdminURL,
 		"SERVICE_URL="+p.cloud.URL,
 		"TOKEN_KEY_FILE="+harness.Env(p.t, "WAYSIDE_PULSAR_KEYS")+"/secret",
-		"GATEWAY_ROLE="+gatewayRole,
 		"PARTITIONS=1",
 	)
+	if variable != "" {
+		cmd.Env = append(cmd.Env, variable)
+	}
 
 	return cmd.CombinedOutput()
 }
@@ -78,12 +123,41 @@ func (p *preparedTenant) runAs(role, command, topic string, args ...string) harn
 	return harness.Run(p.t, slices.Concat(common, args)...)
 }
 
+// client returns an official client with the role's token.
+func (p *preparedTenant) client(role string) pulsar.Client {
+	o := harness.ClientOptions(p.cloud.URL)
+	o.Authentication = pulsar.NewAuthenticationTokenFromFile(p.token(role))
+	c, err := pulsar.NewClient(o)
+	harness.Must(p.t, err)
+	p.t.Cleanup(c.Close)
+
+	return c
+}
+
 func (p *preparedTenant) wantRefused(role, command, topic string, args ...string) {
 	p.t.Helper()
 
 	r := p.runAs(role, command, topic, append(args, "-n", "1")...)
 	if r.Code == harness.ExitOK || !strings.Contains(strings.ToLower(r.Stderr), "authoriz") {
 		p.t.Fatalf("%s is not refused %s %s %q: %+v", role, command, topic, args, r)
+	}
+}
+
+func (p *preparedTenant) wantAllowed(role, topic string) {
+	p.t.Helper()
+	p.runAs(role, "pub", topic, "--key", "test", "-m", "").Want(p.t, harness.ExitOK, harness.Any, "")
+}
+
+// wantRevoked checks that a token can use none of the topics of a gateway.
+func (p *preparedTenant) wantRevoked(role, gateway string) {
+	p.t.Helper()
+
+	for _, topic := range []string{"plant/readings", "plant/wayside.gaps", "status/wayside.status"} {
+		p.wantRefused(role, "pub", topic, "forged")
+	}
+
+	for _, topic := range []string{gateway, "all"} {
+		p.wantRefused(role, "sub", "commands/"+topic, "-s", "other")
 	}
 }
 
@@ -107,7 +181,7 @@ func (p *preparedTenant) startGateway(topic string) *backedUpGateway {
 
 func TestCloudGrantsKeepCommandsForTheirGateway(t *testing.T) {
 	t.Parallel()
-	p := newPreparedTenant(t)
+	p := newPreparedTenant(t, "pump-7", "pump-8")
 
 	for _, topic := range []string{"pump-7", "all"} {
 		p.sendCommand(topic, "before the first start")
@@ -134,7 +208,7 @@ func TestCloudGrantsKeepCommandsForTheirGateway(t *testing.T) {
 
 func TestCloudGrantsEndWhenAGatewayIsRevokedOrRetired(t *testing.T) {
 	t.Parallel()
-	p := newPreparedTenant(t)
+	p := newPreparedTenant(t, "pump-7", "pump-8")
 	isListed := func() bool {
 		return strings.Contains(p.runAs("ops", "fleet", "status/wayside.status").Stdout, "pump-7")
 	}
@@ -159,8 +233,8 @@ func TestCloudGrantsEndWhenAGatewayIsRevokedOrRetired(t *testing.T) {
 	p.wantRefused("pump-8", "sub", "commands/all", "-s", "wayside.pump-7")
 
 	// A replacement gets the waiting commands, and the former token stays refused.
-	p.prepare("replacement", "gateway", p.name, "pump-7", p.token("replacement"))
-	p.prepare("", "device", p.name, "pump-7") // the former name of the command
+	p.prepare("", "gateway", p.name, "pump-7", p.token("replacement"))
+	p.prepare("", "gateway", p.name, "pump-7")
 
 	for _, topic := range []string{"commands/pump-7", "commands/all"} {
 		p.wantRefused("pump-7", "sub", topic, "-s", "other", "--from", "earliest")
@@ -195,10 +269,11 @@ func TestCloudGrantsEndWhenAGatewayIsRevokedOrRetired(t *testing.T) {
 
 func TestCloudGrantsOnWholeNamespacesCanBeRevokedTwice(t *testing.T) {
 	t.Parallel()
-	p := newPreparedTenant(t)
+	p := newPreparedTenant(t, "pump-8")
 
-	p.cloud.Request(t, http.MethodPost, "/admin/v2/namespaces/"+p.name+"/plant/permissions/pump-9", `["produce"]`)
-	p.cloud.Request(t, http.MethodPost, "/admin/v2/namespaces/"+p.name+"/commands/permissions/pump-9", `["consume"]`)
+	p.issue("pump-9")
+	p.grantByHand("pump-9", "plant", `["produce"]`)
+	p.grantByHand("pump-9", "commands", `["consume"]`)
 
 	for range 2 {
 		p.prepare("", "revoke", p.name, "pump-9")
@@ -206,14 +281,192 @@ func TestCloudGrantsOnWholeNamespacesCanBeRevokedTwice(t *testing.T) {
 
 	p.sendCommand("all", "kept")
 	p.wantRefused("pump-8", "sub", "commands/all", "-s", "wayside.pump-9", "--from", "earliest")
+
+	p.prepare("", "gateway", p.name, "pump-9", p.token("replacement"))
+	p.wantRevoked("pump-9", "pump-9")
 }
 
-func TestCloudGrantsGiveARoleToOnlyOneGateway(t *testing.T) {
+func TestCloudGrantsOnWholeNamespacesAreReportedUntilARotationEndsThem(t *testing.T) {
 	t.Parallel()
 	p := newPreparedTenant(t)
 
-	out, err := p.tryPrepare("pump-7", "gateway", p.name, "pump-9")
-	if err == nil || !strings.Contains(string(out), "another gateway has the role") {
-		t.Fatalf("a second gateway with the role pump-7: %v: %s", err, out)
+	p.issue("pump-8")
+	p.grantByHand("pump-8", "plant", `["produce"]`)
+	p.grantByHand("pump-8", "status", `["produce"]`)
+	p.grantByHand("pump-8", "commands", `["consume"]`)
+
+	out := p.prepare("", "gateway", p.name, "pump-8", p.token("new"))
+	wantLine(t, out, "warning", "the role pump-8 may use every topic", "/commands")
+	p.wantAllowed("pump-8", "plant/readings")
+
+	out = p.prepare("FORCE=1", "finish-rotation", p.name, "pump-8", p.token("new"))
+	if strings.Contains(out, "warning") {
+		t.Errorf("a warning remains: %s", out)
 	}
+
+	p.wantRevoked("pump-8", "pump-8")
+	p.wantAllowed("new", "plant/readings")
+}
+
+func TestCloudGrantsGiveAnOutsideRoleToOneGatewayOnce(t *testing.T) {
+	t.Parallel()
+	p := newPreparedTenant(t)
+	const role, refusal = "client@issuer", "is in use or was revoked"
+	p.issue(role)
+
+	for range 2 {
+		p.prepare("GATEWAY_ROLE="+role, "gateway", p.name, "pump-7")
+	}
+
+	p.wantAllowed(role, "plant/readings")
+	p.wantFailure(refusal, "GATEWAY_ROLE="+role, "gateway", p.name, "pump-9")
+	p.wantFailure(refusal, "OPERATOR_ROLE="+role, "fleet", p.name)
+	p.wantFailure(refusal, "GATEWAY_ROLE="+roleOf(t, p.token("ops")), "gateway", p.name, "pump-9")
+
+	for _, command := range []string{"revoke", "retire"} {
+		p.prepare("", command, p.name, "pump-7")
+		p.wantFailure(refusal, "GATEWAY_ROLE="+role, "gateway", p.name, "pump-7")
+	}
+
+	p.wantRevoked(role, "pump-7")
+}
+
+func TestCloudGrantsNeverReviveARevokedToken(t *testing.T) {
+	t.Parallel()
+	p := newPreparedTenant(t)
+
+	// The gateway is stolen during a rotation, and one of its roles has a permission from an administrator.
+	p.prepare("TOPICS=alarms", "gateway", p.name, "pump-7", p.token("first"))
+	printed := advisedArgs(t, p.prepare("", "gateway", p.name, "pump-7", p.token("second")), `\S*prepare-cloud`)
+	byHand := "/admin/v2/persistent/" + p.name + "/plant/by-hand"
+	p.cloud.Request(t, http.MethodPut, byHand, "")
+	p.cloud.Request(t, http.MethodPost, byHand+"/permissions/"+roleOf(t, p.token("first")), `["produce"]`)
+	p.prepare("", "revoke", p.name, "pump-7")
+
+	p.wantFailure("not an active role", "FORCE=1", printed...)
+	p.wantFailure("has no token", "TOPICS=alarms", "gateway", p.name, "pump-7")
+	p.wantFailure("was revoked", "GATEWAY_ROLE="+roleOf(t, p.token("first")), "gateway", p.name, "pump-7")
+	p.prepare("", "fleet", p.name)
+	p.prepare("", "gateway", p.name, "pump-7", p.token("replacement"))
+
+	for _, stolen := range []string{"first", "second"} {
+		p.wantRevoked(stolen, "pump-7")
+		p.wantRefused(stolen, "pub", "plant/alarms", "forged")
+	}
+
+	p.wantRefused("first", "pub", "plant/by-hand", "forged")
+	p.wantAllowed("replacement", "plant/alarms")
+
+	doctor := func(role string) harness.Result {
+		settings := harness.Set("edge.id=pump-7", "uplink.url="+p.cloud.URL, "uplink.auth.token_file="+p.token(role),
+			`uplink.routes=[{from: "a*", to: "`+p.name+`/plant/{topic}"}]`)
+		return harness.Run(t, append([]string{
+			"doctor", "--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0", "--data", t.TempDir(),
+		}, settings...)...)
+	}
+	doctor("first").Want(t, harness.ExitFailed, "revoked", harness.Any)
+	doctor("replacement").Want(t, harness.ExitOK, harness.Any, harness.Any)
+}
+
+func TestCloudGrantsAreRevokedAfterInterruptedRuns(t *testing.T) {
+	t.Parallel()
+	p := newPreparedTenant(t, "pump-7")
+
+	admin, err := url.Parse(p.cloud.AdminURL)
+	harness.Must(t, err)
+	faulty := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if strings.Contains(r.URL.Path, "/wayside.gaps/permissions/") {
+			http.Error(w, "interrupted", http.StatusServiceUnavailable)
+			return
+		}
+
+		httputil.NewSingleHostReverseProxy(admin).ServeHTTP(w, r)
+	}))
+	defer faulty.Close()
+
+	p.wantFailure("interrupted", "ADMIN_URL="+faulty.URL, "gateway", p.name, "pump-7", p.token("unwritten"))
+	p.wantFailure("interrupted", "ADMIN_URL="+faulty.URL, "revoke", p.name, "pump-7")
+
+	// A role that has lost some of its permissions does not get them back.
+	p.prepare("", "gateway", p.name, "pump-7", p.token("new"))
+	p.wantRefused("pump-7", "pub", "status/wayside.status", "forged")
+
+	p.prepare("", "revoke", p.name, "pump-7")
+
+	for _, namespace := range []string{"plant", "status", "commands"} {
+		policies := p.cloud.Request(t, http.MethodGet, "/admin/v2/namespaces/"+p.name+"/"+namespace, "")
+		if regexp.MustCompile(`\.pump-7\.\w+":\["`).MatchString(policies) {
+			t.Errorf("a permission remains: %s", policies)
+		}
+	}
+}
+
+func TestCloudGrantsOfTheOperatorCanBeRotatedAndRevoked(t *testing.T) {
+	t.Parallel()
+	p := newPreparedTenant(t)
+
+	printed := advisedArgs(t, p.prepare("", "fleet", p.name, p.token("new")), `\S*prepare-cloud`)
+	p.wantAllowed("ops", "commands/all")
+
+	p.prepare("", printed...)
+	p.wantRefused("ops", "pub", "commands/all", "forged")
+	p.wantRefused("ops", "sub", "plant/readings")
+	p.wantAllowed("new", "commands/all")
+
+	p.prepare("", "revoke", p.name, "ops")
+	p.prepare("", "fleet", p.name)
+	p.wantRefused("new", "pub", "commands/all", "forged")
+}
+
+func TestCloudGrantsKeepTenantsApart(t *testing.T) {
+	t.Parallel()
+	production := newPreparedTenant(t, "pump-7")
+	test := newPreparedTenant(t, "pump-7")
+
+	intruder := *production
+	intruder.dir = test.dir
+	intruder.wantRevoked("pump-7", "pump-7")
+	intruder.wantRefused("ops", "pub", "commands/pump-7", "forged")
+	intruder.wantRefused("ops", "pub", "status/wayside.status", "forged")
+	intruder.wantRefused("ops", "sub", "plant/readings")
+
+	test.prepare("", "revoke", test.name, "pump-7")
+	production.wantAllowed("pump-7", "plant/readings")
+	production.wantAllowed("pump-7", "plant/wayside.gaps")
+}
+
+func TestCloudGrantsKeepOtherGatewaysFromAGatewaysOwnTopic(t *testing.T) {
+	t.Parallel()
+
+	// The role anonymous is this cluster's superuser.
+	others := []string{"admin", "anonymous"}
+	p := newPreparedTenant(t, append(others, "pump-7")...)
+	p.wantFailure("reserved", "", "gateway", p.name, "ops", p.token("refused"))
+
+	p.cloud.Request(t, http.MethodPut, "/admin/v2/persistent/"+p.name+"/plant/pump-7-wide/partitions", "2")
+	p.prepare("TOPICS=pump-7 pump-7-wide", "gateway", p.name, "pump-7")
+
+	for _, topic := range []string{"plant/pump-7", "plant/pump-7-wide", "plant/pump-7-wide-partition-1"} {
+		p.wantAllowed("pump-7", topic)
+
+		for _, other := range others {
+			p.wantRefused(other, "pub", topic, "forged")
+		}
+	}
+
+	for _, other := range others {
+		p.wantRefused(other, "pub", "commands/pump-7", "forged")
+		p.wantRefused(other, "sub", "plant/readings")
+
+		_, err := p.client(other).CreateProducer(pulsar.ProducerOptions{
+			Topic: p.name + "/plant/pump-7", ProducerAccessMode: pulsar.ProducerAccessModeExclusive,
+		})
+		if err == nil || !strings.Contains(err.Error(), "AuthorizationError") {
+			t.Errorf("an exclusive producer of %s: %v", other, err)
+		}
+	}
+
+	// Pulsar deletes the permissions of a topic when it deletes the topic for being idle.
+	policy := p.cloud.Request(t, http.MethodGet, "/admin/v2/namespaces/"+p.name+"/plant/inactiveTopicPolicies", "")
+	wantLine(t, policy, `"deleteWhileInactive":false`)
 }

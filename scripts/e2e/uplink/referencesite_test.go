@@ -182,6 +182,7 @@ func newReferenceSite(t *testing.T, shape linkShape) *referenceSite {
 
 func startReferenceSite(t *testing.T, shape linkShape) *referenceSite {
 	t.Setenv("PARTITIONS", "4") // for prepare-cloud
+	t.Setenv("TOPICS", "alarms meters")
 
 	s := newReferenceSite(t, shape)
 	s.configure()

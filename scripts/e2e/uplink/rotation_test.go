@@ -1,0 +1,191 @@
+package uplink
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strconv"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/apache/pulsar-client-go/pulsar"
+
+	"wayside/edge/async"
+	"wayside/scripts/e2e/harness"
+)
+
+// loadedGateway is a gateway of a preparedTenant that constantly gets numbered readings and commands.
+type loadedGateway struct {
+	*harness.Broker
+	tenant             *preparedTenant
+	name, cloudTopic   string
+	tokenFile          string
+	readings, commands atomic.Int64 // how many are acknowledged
+}
+
+// startLoaded starts a gateway whose route leads to a topic in the namespace plant.
+func (p *preparedTenant) startLoaded(name, topic string) *loadedGateway {
+	g := &loadedGateway{
+		tenant: p, name: name, cloudTopic: p.name + "/plant/" + topic,
+		tokenFile: filepath.Join(p.t.TempDir(), "cloud.token"),
+	}
+	p.prepare("TOPICS="+topic, "gateway", p.name, name, p.token(name))
+	g.installToken(name)
+
+	g.Broker = harness.StartBroker(p.t, p.t.TempDir(), harness.Set(
+		"edge.id="+name,
+		"uplink.url="+p.cloud.URL,
+		"uplink.auth.token_file="+g.tokenFile,
+		"uplink.status.to="+p.name+"/status/wayside.status",
+		fmt.Sprintf("uplink.routes=[{from: readings, to: %s}]", g.cloudTopic),
+		fmt.Sprintf("uplink.downlinks=[{from: %s/commands/%s, to: commands}]", p.name, name),
+	)...)
+
+	return g
+}
+
+func (g *loadedGateway) installToken(role string) {
+	token, err := os.ReadFile(g.tenant.token(role))
+	harness.Must(g.tenant.t, err)
+
+	putFile(g.tenant.t, g.tokenFile+".new", string(token))
+	harness.Must(g.tenant.t, os.Rename(g.tokenFile+".new", g.tokenFile))
+}
+
+// sendNumbers sends 0, 1, 2 and so on, with the gateway's name as their message key, until ctx ends.
+func (g *loadedGateway) sendNumbers(ctx context.Context, to pulsar.Producer, sent *atomic.Int64) {
+	for async.Sleep(ctx, 20*time.Millisecond) {
+		m := &pulsar.ProducerMessage{Key: g.name, Payload: []byte(strconv.FormatInt(sent.Load(), 10))}
+		if _, err := to.Send(context.WithoutCancel(ctx), m); err != nil {
+			g.tenant.t.Errorf("%s: %v", to.Topic(), err)
+			return
+		}
+
+		sent.Add(1)
+	}
+}
+
+// awaitProgress waits until messages that are sent from now on have passed in both directions.
+func (g *loadedGateway) awaitProgress() {
+	readings := g.readings.Load()
+	commands := g.commands.Load()
+
+	harness.Eventually(g.tenant.t, g.name+" to forward and to receive", func() bool {
+		s := g.UplinkStatus()
+		return len(s.Topics) == 1 && s.Topics[0].Sent > readings+10 && s.Downlinks[0].Received > commands+10
+	})
+}
+
+// wantNumbers checks that a topic has exactly n numbers of the gateway, in order.
+func (g *loadedGateway) wantNumbers(url, topic string, n int64) {
+	t := g.tenant.t
+	ctx, cancel := context.WithTimeout(t.Context(), harness.Timeout)
+	defer cancel()
+
+	reader, err := harness.NewClient(t, url).CreateReader(pulsar.ReaderOptions{
+		Topic: topic, StartMessageID: pulsar.EarliestMessageID(),
+	})
+	harness.Must(t, err)
+	defer reader.Close()
+
+	for next := int64(0); next < n || reader.HasNext(); {
+		m, err := reader.Next(ctx)
+		if err != nil {
+			t.Fatalf("%s has %d of the %d messages of %s: %v", topic, next, n, g.name, err)
+		}
+
+		if m.Key() != g.name {
+			continue
+		}
+
+		if string(m.Payload()) != strconv.FormatInt(next, 10) {
+			t.Fatalf("%s has %s instead of %d for %s", topic, m.Payload(), next, g.name)
+		}
+
+		next++
+	}
+}
+
+func TestCloudTokenRotationUnderLoadLosesAndRepeatsNothing(t *testing.T) {
+	t.Parallel()
+	p := newPreparedTenant(t)
+	gateways := []*loadedGateway{
+		p.startLoaded("pump-7", "readings"), p.startLoaded("admin", "readings"), p.startLoaded("pump-7.b", "own"),
+	}
+
+	var load sync.WaitGroup
+	ctx, stopLoad := context.WithCancel(t.Context())
+	defer load.Wait()
+	defer stopLoad()
+
+	for _, g := range gateways {
+		sensor := harness.NewProducer(t, g.Client(), pulsar.ProducerOptions{Topic: "readings"})
+		commands := pulsar.ProducerOptions{Topic: p.name + "/commands/" + g.name}
+		operator := harness.NewProducer(t, p.client("ops"), commands)
+		load.Go(func() { g.sendNumbers(ctx, sensor, &g.readings) })
+		load.Go(func() { g.sendNumbers(ctx, operator, &g.commands) })
+	}
+
+	for _, g := range gateways {
+		g.awaitProgress()
+		printed := advisedArgs(t, p.prepare("", "gateway", p.name, g.name, p.token("new")), `\S*prepare-cloud`)
+
+		g.installToken("new")
+		harness.Run(t, "reload", "--admin", g.AdminURL).Want(t, harness.ExitOK, "accepts the new content", "")
+
+		p.prepare("", printed...)
+		p.wantRevoked(g.name, g.name)
+		g.awaitProgress()
+	}
+
+	stopLoad()
+	load.Wait()
+
+	for _, g := range gateways {
+		harness.AwaitUplink(t, g.AdminURL)
+		g.wantNumbers(p.cloud.URL, g.cloudTopic, g.readings.Load())
+		g.wantNumbers(g.URL, "commands", g.commands.Load())
+		t.Logf("%s: %d readings and %d commands", g.name, g.readings.Load(), g.commands.Load())
+
+		if s := g.UplinkStatus(); s.LastError != "" || s.Downlinks[0].Reconnects > 0 {
+			t.Errorf("the rotation has interrupted %s: %q, %+v", g.name, s.LastError, s.Downlinks[0])
+		}
+
+		g.Stop()
+	}
+
+	// The last status records need the new tokens.
+	table := p.runAs("ops", "fleet", "status/wayside.status").Stdout
+	for _, g := range gateways {
+		wantLine(t, table, g.name+" ", "stopped")
+	}
+}
+
+func TestCloudTokenRotationKeepsTheOldTokenUntilTheNewOneIsInstalled(t *testing.T) {
+	t.Parallel()
+	p := newPreparedTenant(t, "pump-7")
+	g := p.startGateway("pump-7")
+	g.awaitStored(0)
+
+	p.prepare("", "gateway", p.name, "pump-7", p.token("new"))
+	p.wantFailure("is not connected with the role", "", "finish-rotation", p.name, "pump-7", p.token("new"))
+
+	g.publish("tele/boiler", "1")
+	wantTexts(t, p.cloud.URL, p.name+"/plant/readings-partition-0", []string{"1"})
+
+	// After a mistake, the new token ends the refusal without a restart.
+	p.prepare("FORCE=1", "finish-rotation", p.name, "pump-7", p.token("new"))
+	harness.Eventually(t, "the end of the downlink", func() bool {
+		return g.UplinkStatus().Downlinks[0].State.Failing()
+	})
+	g.publish("tele/boiler", "2")
+	p.sendCommand("pump-7", "kept")
+
+	harness.Must(t, os.Rename(p.token("new"), p.token("pump-7")))
+	harness.Run(t, "reload", "--admin", g.AdminURL).Want(t, harness.ExitOK, "accepts the new content", "")
+	wantTexts(t, p.cloud.URL, p.name+"/plant/readings-partition-0", []string{"1", "2"})
+	g.awaitStored(1)
+}
