@@ -84,7 +84,7 @@ type card struct {
 // newCard appends the example to userData, with the line endings of a Windows editor.
 func newCard(t *testing.T, name, userData, metaData string) *card {
 	dir := t.TempDir()
-	runOnHost(t, configsDir+"prepare-cloud", "device", "acme", name, dir+"/cloud.token")
+	runOnHost(t, configsDir+"prepare-cloud", "gateway", "acme", name, dir+"/cloud.token")
 	token, err := os.ReadFile(dir + "/cloud.token")
 	harness.Must(t, err)
 
