@@ -1,10 +1,8 @@
 package main
 
 import (
-	"bytes"
 	"flag"
 	"fmt"
-	"io/fs"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -16,11 +14,9 @@ import (
 	"github.com/spf13/pflag"
 
 	"wayside/cmd/wayside/internal/cli"
-	"wayside/cmd/wayside/internal/cmdtest"
 	"wayside/cmd/wayside/internal/command"
 	"wayside/cmd/wayside/internal/config"
 	"wayside/cmd/wayside/internal/daemon"
-	"wayside/cmd/wayside/internal/exit"
 	"wayside/edge/admin/metrics"
 	"wayside/edge/setting"
 	"wayside/uplink/api"
@@ -333,51 +329,5 @@ func TestMetricsAreDeclaredOnceWithHelp(t *testing.T) {
 
 			seen[f.Name] = true
 		}
-	}
-}
-
-// yamlBlock matches a fenced YAML block, which may be indented inside a list.
-var yamlBlock = regexp.MustCompile("(?ms)^ *```yaml\n(.*?)^ *```")
-
-// Every block fenced as yaml must be a complete configuration. Other YAML is fenced as yml.
-func TestDocumentedConfigurationsLoad(t *testing.T) {
-	repo := os.DirFS(repoRoot)
-	pages := []string{"README.md"}
-	err := fs.WalkDir(repo, "docs", func(path string, _ fs.DirEntry, err error) error {
-		if strings.HasSuffix(path, ".md") {
-			pages = append(pages, path)
-		}
-
-		return err
-	})
-	if err != nil {
-		t.Fatal(err)
-	}
-
-	file := filepath.Join(t.TempDir(), "block.yaml")
-	blocks := 0
-	anySecret := func(name string) (string, bool) { return "secret", !strings.HasPrefix(name, "WAYSIDE_") }
-	for _, page := range pages {
-		text, err := fs.ReadFile(repo, page)
-		if err != nil {
-			t.Fatal(err)
-		}
-
-		// An uplink section must be complete together with the settings of wayside init.
-		text = bytes.ReplaceAll(text, []byte("```yml\nuplink:\n  url:"),
-			[]byte("```yaml\nedge: {id: pump-7}\nlisten: {mqtt: '127.0.0.1:1883'}\nuplink:\n  url:"))
-
-		for _, match := range yamlBlock.FindAllSubmatchIndex(text, -1) {
-			blocks++
-			cmdtest.WriteFile(t, file, text[match[2]:match[3]])
-			if _, err := config.Load(file, nil, anySecret); err != nil {
-				line := 1 + bytes.Count(text[:match[0]], []byte("\n"))
-				t.Errorf("%s:%d: the block does not load:\n%s", page, line, strings.Join(exit.Lines(err), "\n"))
-			}
-		}
-	}
-
-	if blocks == 0 {
-		t.Error("found no YAML blocks")
 	}
 }

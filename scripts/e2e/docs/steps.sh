@@ -5,23 +5,38 @@
 expect_readings() {
   local got
   run_command "sudo wayside uplink wait --timeout 2m"
-  got=$(timeout 5 wayside sub acme/plant/readings '+/tele/plug/SENSOR' $OPS --from earliest 2>&1 | grep -oE '"celsius":[0-9]+' | cut -d: -f2 | xargs) || true
+  got=$(timeout 5 wayside sub acme/plant/readings --mqtt home/plug/SENSOR $OPS --from earliest 2>&1 | grep -oE '"celsius":[0-9]+' | cut -d: -f2 | xargs) || true
   [ "$got" = "$*" ] || fail "the cloud has the readings \"$got\", want \"$*\""
 }
 
-publish_reading() { mosquitto_pub $LOGIN -q 1 -t tele/plug/SENSOR -m "{\"celsius\":$1}"; }
+publish_reading() { mosquitto_pub $LOGIN -q 1 -t home/plug/SENSOR -m "{\"celsius\":$1}"; }
 
-# check_fleet_device simulates a Tasmota plug, and checks what the tokens of configs/prepare-cloud allow.
+# check_fleet_device simulates a plug, and checks what the tokens of configs/prepare-cloud allow.
 check_fleet_device() {
-  mosquitto_pub $LOGIN -q 1 -t tele/plug/LWT -m Online
   publish_reading 1
   expect_readings 1
-  run_command "sudo wayside uplink dlq list --json | (! grep -q LWT)"
   has_reported() { wayside fleet $OPS acme/status/wayside.status >"$WORK/output" 2>&1 && grep -q pump-7 "$WORK/output"; }
   wait_until 60 has_reported || fail "the device has not reported that it is healthy"
   # The record's schema is the uploaded one if the cloud has added no version.
   run_command "curl -fsS --noproxy '*' -H @$PULSAR_HOME/header $ADMIN_URL/admin/v2/schemas/acme/status/wayside.status/schema | grep '\"version\":0,'"
   run_command "configs/prepare-cloud fleet acme"
+}
+
+# add_route adds the page's latest example to the routes, with which configs/fleet.yaml ends.
+add_route() { printf %s "$example" >>/etc/wayside/wayside.yaml; }
+
+# check_typed_route simulates a Tasmota plug, whose notices must not become dead letters.
+check_typed_route() {
+  add_route
+  run_command "TOPICS=typed configs/prepare-cloud gateway acme pump-7 && sudo wayside reload"
+  run_command "sudo wayside users set boiler --mqtt 'home/#' --mqtt 'tele/#' --mqtt 'cmnd/#' --mqtt 'all/#'"
+  accepts_notice() { mosquitto_pub $LOGIN -V 5 -q 1 -t tele/plug/LWT -m Online 2>&1 | (! grep -q .); }
+  wait_until 30 accepts_notice || fail "the user may not publish below tele/"
+  mosquitto_pub $LOGIN -q 1 -t tele/plug/SENSOR -m '{"celsius":1}'
+  run_command "sudo wayside uplink wait --timeout 2m"
+  run_command "wayside sub acme/plant/typed $OPS --from earliest -n 1 | grep celsius"
+  run_command "sudo wayside uplink dlq list --json | (! grep -q LWT)"
+  run_command "curl -fsS --noproxy '*' -H @$PULSAR_HOME/header $ADMIN_URL/admin/v2/schemas/acme/plant/typed/schema | grep celsius"
 }
 
 build_backlog() {
@@ -65,4 +80,41 @@ check_restored_device() {
   publish_reading 5
   expect_readings 1 2 3 4 5
   expect_quiet_start
+}
+
+# fake_ssh lets this machine play the gateway that a page reaches over SSH.
+# shellcheck disable=SC2317,SC2329 # the page calls these functions
+fake_ssh() {
+  ssh() { (eval "$2"); }
+  scp() { :; } # both have the same home directory
+}
+
+check_edit() {
+  ! grep -q FAILED "$WORK/output" || fail "the edit has failed"
+  run_command "grep -c '^uplink:' /etc/wayside/wayside.yaml | grep -x 1 && grep 'linger: 30s' /etc/wayside/wayside.yaml"
+}
+
+check_backup() { run_command "tar -tf ~/backups/pump-7-*.tar | grep ca.key"; }
+
+# build_backlog_to_carry leaves readings on the gateway, and a command for it in the cloud.
+build_backlog_to_carry() {
+  run_command "mosquitto_sub $LOGIN -i pump -c -q 1 -t 'cmnd/pump/#' -E"
+  run_command "scripts/dev/cloud stop"
+  mosquitto_pub $LOGIN -q 1 -t home/carried -m first
+  mosquitto_pub $LOGIN -q 1 -t home/carried -m second
+}
+
+# leave_site stops the gateway, so that only the copy reaches the cloud.
+leave_site() {
+  run_command "sudo systemctl stop wayside && scripts/dev/cloud start"
+  run_command "wayside pub acme/commands/pump-7 $OPS --key cmnd/pump/POWER -m waiting"
+}
+
+await_copy() { wait_until 60 answers http://127.0.0.1:6652/readyz || fail "the copy has not started"; }
+
+# check_carried_backlog expects the readings in the cloud. The gateway must then still get its command.
+check_carried_backlog() {
+  run_command "wayside sub acme/plant/readings --mqtt home/carried $OPS --from earliest -n 2 | xargs | grep -x 'first second'"
+  run_command "sudo systemctl start wayside"
+  run_command "mosquitto_sub $LOGIN -i pump -c -q 1 -t 'cmnd/pump/#' -C 1 | grep -x waiting"
 }

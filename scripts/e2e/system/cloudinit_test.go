@@ -4,11 +4,14 @@ import (
 	"bytes"
 	"context"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/apache/pulsar-client-go/pulsar"
+	paho "github.com/eclipse/paho.mqtt.golang"
 
 	"wayside/scripts/e2e/harness"
 )
@@ -28,19 +31,22 @@ runcmd:
 func TestCloudInit(t *testing.T) {
 	harness.Env(t, "WAYSIDE_CLOUD_CA")
 	serveNTP(t)
-	runOnHost(t, configsDir+"prepare-cloud", "fleet", "acme")
+
+	opsToken := filepath.Join(t.TempDir(), "ops.token")
+	runOnHost(t, configsDir+"prepare-cloud", "fleet", "acme", opsToken)
+	ops := operator{"--url", harness.Env(t, "SERVICE_URL"), "--token-file", opsToken}
 
 	t.Run("imager", func(t *testing.T) {
 		t.Parallel()
-		testSetupRunsOnce(t)
+		testLaterBootsReplaceOnlyTheToken(t, ops)
 	})
 	t.Run("power-cuts", func(t *testing.T) {
 		t.Parallel()
-		testSetupSurvivesPowerCuts(t)
+		testSetupSurvivesPowerCuts(t, ops)
 	})
 }
 
-func testSetupRunsOnce(t *testing.T) {
+func testLaterBootsReplaceOnlyTheToken(t *testing.T, ops operator) {
 	c := newCard(t, "pump-8", imagerUserData, "instance-id: imager-1\n")
 	c.kernelArgs = []string{"ds=nocloud;i=imager-1"}
 	c.boot()
@@ -48,21 +54,27 @@ func testSetupRunsOnce(t *testing.T) {
 	c.run(t, "test -e /var/lib/imager-ran; cloud-init schema --config-file /boot/firmware/user-data")
 
 	// A power cut just before the end of the setup leaves a token that is overwritten, but not yet deleted.
-	c.run(t, "echo '# An edit.' >>"+configFile+`; sha256sum /etc/wayside/* >/var/lib/sums
-		echo overwritten >/boot/firmware/cloud.token; sync`)
+	c.run(t, "echo '# An edit.' >>"+configFile+`; sha256sum /etc/wayside/* | grep -v cloud.token >/var/lib/sums
+		echo overwritten >/boot/firmware/cloud.token.used; sync`)
 	c.kill()
+	c.boot()
+	c.awaitSetup(t)
+	c.kill()
+
+	runOnHost(t, configsDir+"prepare-cloud", "revoke", "acme", c.name)
+	c.addToken(t)
 	c.boot()
 	c.awaitSetup(t)
 	c.run(t, "sha256sum --check /var/lib/sums")
 
-	c.checkForwarding(t)
+	c.checkFleetMember(t, ops)
 }
 
-func testSetupSurvivesPowerCuts(t *testing.T) {
+func testSetupSurvivesPowerCuts(t *testing.T, ops operator) {
 	c := newCard(t, "pump-9", "", "dsmode: local\n")
 
-	// The first line is from dpkg. The second is from wayside init, when the configuration has no route yet.
-	for _, line := range []string{"Unpacking wayside", "the cloud test failed"} {
+	// The first line is from dpkg. The second is from wayside config check, when fleet.yaml has been appended.
+	for _, line := range []string{"Unpacking wayside", "wayside.yaml: ok"} {
 		c.boot()
 		c.awaitConsole(cloudInitFinished)
 		c.awaitConsole(line)
@@ -71,42 +83,72 @@ func testSetupSurvivesPowerCuts(t *testing.T) {
 
 	c.boot()
 	c.awaitSetup(t)
-	c.checkForwarding(t)
+	c.checkFleetMember(t, ops)
 }
+
+// An operator is the flags that connect a wayside command on the host to the cloud, with the operator's token.
+type operator []string
 
 // A card is a machine without Wayside, whose boot partition has the files that the guide tells a user to copy.
 type card struct {
 	*machine
 	name  string
-	token string
+	token string // the latest one that was copied to the boot partition
 }
 
-// newCard appends the example to userData, with the line endings of a Windows editor.
+// newCard appends the example to userData. It edits the files as the guide says, with a Windows editor's line endings.
 func newCard(t *testing.T, name, userData, metaData string) *card {
-	dir := t.TempDir()
-	runOnHost(t, configsDir+"prepare-cloud", "gateway", "acme", name, dir+"/cloud.token")
-	token, err := os.ReadFile(dir + "/cloud.token")
-	harness.Must(t, err)
+	edit := strings.NewReplacer(
+		"name=pump-7", "name="+name,
+		"pulsar.example.com:6651", "localhost:16651",
+		"# tls:", "tls:",
+		"\n", "\r\n",
+	)
 
-	example, err := os.ReadFile(configsDir + "user-data")
-	harness.Must(t, err)
-	edit := strings.NewReplacer("name=pump-7", "name="+name, "pulsar.example.com:6651", "localhost:16651", "\n", "\r\n")
-	harness.Must(t, os.WriteFile(dir+"/user-data", []byte(edit.Replace(userData+string(example))), 0o600))
-	harness.Must(t, os.WriteFile(dir+"/meta-data", []byte(metaData), 0o600))
-
-	files, err := filepath.Glob(harness.Env(t, "WAYSIDE_DIST") + "/*.deb")
-	harness.Must(t, err)
-	files = append(files, dir+"/user-data", dir+"/meta-data", dir+"/cloud.token", harness.Env(t, "WAYSIDE_CLOUD_CA"))
-
-	m := newMachine(t, "card.img", "")
-	for _, file := range files {
-		runOnHost(t, "mcopy", "-i", m.dir+"/card.img@@4096M", file, "::")
+	c := &card{machine: newMachine(t, "card.img", ""), name: name}
+	for file, text := range map[string]string{
+		"user-data":  edit.Replace(userData + harness.ReadConfig(t, "user-data")),
+		"fleet.yaml": edit.Replace(harness.ReadConfig(t, "fleet.yaml")),
+		"meta-data":  metaData,
+	} {
+		path := filepath.Join(c.dir, file)
+		harness.Must(t, os.WriteFile(path, []byte(text), 0o600))
+		c.copyToBootPartition(t, path)
 	}
 
-	return &card{machine: m, name: name, token: string(bytes.TrimSpace(token))}
+	packages, err := filepath.Glob(harness.Env(t, "WAYSIDE_DIST") + "/*.deb")
+	harness.Must(t, err)
+	c.copyToBootPartition(t, packages[0])
+	c.copyToBootPartition(t, harness.Env(t, "WAYSIDE_CLOUD_CA"))
+	c.addToken(t)
+
+	return c
 }
 
-// awaitSetup waits until the example's script has ended, and checks that it has exposed no secret.
+// copyToBootPartition copies a file of the host. The machine must be off.
+func (c *card) copyToBootPartition(t *testing.T, path string) {
+	t.Helper()
+	runOnHost(t, "mcopy", "-i", c.dir+"/card.img@@4096M", path, "::")
+}
+
+// addToken issues a new token, and copies it to the boot partition.
+func (c *card) addToken(t *testing.T) {
+	t.Helper()
+	path := filepath.Join(t.TempDir(), "cloud.token")
+	runOnHost(t, configsDir+"prepare-cloud", "gateway", "acme", c.name, path)
+	c.copyToBootPartition(t, path)
+
+	text, err := os.ReadFile(path)
+	harness.Must(t, err)
+	token := string(bytes.TrimSpace(text))
+	if token == c.token {
+		t.Fatal("prepare-cloud has issued the same token again")
+	}
+
+	c.token = token
+}
+
+// awaitSetup waits for the example's script, and checks that it has installed the token and exposed no secret.
 func (c *card) awaitSetup(t *testing.T) {
 	t.Helper()
 	c.awaitConsole(cloudInitFinished)
@@ -117,8 +159,12 @@ func (c *card) awaitSetup(t *testing.T) {
 		t.Error("the log has the administrator's password or the token")
 	}
 
-	c.run(t, `test ! -e /boot/firmware/cloud.token
+	c.run(t, `test ! -e /boot/firmware/cloud.token; test ! -e /boot/firmware/cloud.token.used
 		if runuser -u nobody cat /etc/wayside/cloud.token; then exit 1; fi`)
+
+	if c.run(t, "cat /etc/wayside/cloud.token") != c.token {
+		t.Fatal("the installed token is not the latest one from the boot partition")
+	}
 
 	copies := c.run(t, "grep -rlF -f /etc/wayside/cloud.token /dev/nvme0n1p2 /etc/wayside /var/lib/cloud /var/log")
 	if copies != "/etc/wayside/cloud.token" {
@@ -126,8 +172,51 @@ func (c *card) awaitSetup(t *testing.T) {
 	}
 }
 
-// checkForwarding publishes a reading, connects the gateway, and expects the reading in the cloud under its name.
-func (c *card) checkForwarding(t *testing.T) {
+// checkFleetMember connects the gateway to the cloud for the first time. It expects a reading in the cloud, the gateway
+// in wayside fleet, and at a sensor the commands that were waiting.
+func (c *card) checkFleetMember(t *testing.T, ops operator) {
+	t.Helper()
+	added := c.run(t, `wayside users passwd admin >/dev/null
+		wayside users add boiler --mqtt 'home/boiler/#' --mqtt 'cmnd/boiler/#' --mqtt 'all/#'`)
+	sensor, err := c.connectWithTLS(c.run(t, "cat /etc/wayside/ca.crt"), find(t, ` -P '?(\w+)`, added))
+	harness.Must(t, err)
+	defer sensor.Disconnect(1000)
+
+	commands := make(chan string, 10)
+	filters := map[string]byte{"cmnd/boiler/#": 1, "all/" + c.name: 1}
+	harness.Must(t, awaitToken(sensor.SubscribeMultiple(filters, func(_ paho.Client, m paho.Message) {
+		commands <- m.Topic()
+	})))
+
+	reading := readingPrefix + c.name
+	harness.Must(t, awaitToken(sensor.Publish("home/boiler/temperature", 1, false, reading)))
+
+	sent := map[string]string{"cmnd/boiler/POWER": "acme/commands/" + c.name, "all/" + c.name: "acme/commands/all"}
+	for key, topic := range sent {
+		runOnHost(t, "wayside", append([]string{"pub", topic, "--key", key, "-m", "ON"}, ops...)...)
+	}
+
+	// The cloud's certificate is for localhost, so the guest relays that port to the host.
+	c.run(t, "systemd-run busybox nc -ll -p 16651 -e /usr/bin/busybox nc 10.0.2.2 16651")
+	c.synchronizeClock(t)
+
+	c.awaitReading(t, reading)
+	c.awaitStatusRecord(t, ops)
+
+	for len(sent) > 0 {
+		select {
+		case key := <-commands:
+			delete(sent, key)
+		case <-time.After(timeout):
+			t.Fatalf("the sensor has not received these commands: %v", sent)
+		}
+	}
+
+	t.Log(c.run(t, "wayside status || true"))
+}
+
+// awaitReading waits until the cloud has the reading, and checks that it is under the gateway's name.
+func (c *card) awaitReading(t *testing.T, reading string) {
 	t.Helper()
 	options := harness.ClientOptions(harness.Env(t, "SERVICE_URL"))
 	options.Authentication = pulsar.NewAuthenticationTokenFromFile(harness.Env(t, "ADMIN_TOKEN_FILE"))
@@ -135,16 +224,12 @@ func (c *card) checkForwarding(t *testing.T) {
 	harness.Must(t, err)
 	defer cloud.Close()
 
-	consumer, err := cloud.Subscribe(pulsar.ConsumerOptions{Topic: "acme/plant/readings", SubscriptionName: c.name})
+	consumer, err := cloud.Subscribe(pulsar.ConsumerOptions{
+		Topic:                       "acme/plant/readings",
+		SubscriptionName:            c.name,
+		SubscriptionInitialPosition: pulsar.SubscriptionPositionEarliest,
+	})
 	harness.Must(t, err)
-
-	reading := readingPrefix + c.name
-	password := find(t, ` -P '?(\w+)`, c.run(t, "wayside users passwd admin >/dev/null; wayside users add boiler"))
-	harness.Must(t, c.publishWithTLS(c.run(t, "cat /etc/wayside/ca.crt"), password, "home/boiler", reading))
-
-	// The cloud's certificate is for localhost, so the guest relays that port to the host.
-	c.run(t, "systemd-run busybox nc -ll -p 16651 -e /usr/bin/busybox nc 10.0.2.2 16651")
-	c.synchronizeClock(t)
 
 	ctx, cancel := context.WithTimeout(t.Context(), timeout)
 	defer cancel()
@@ -160,8 +245,21 @@ func (c *card) checkForwarding(t *testing.T) {
 			t.Errorf("the reading is from the gateway %q, want %q", got, c.name)
 		}
 
-		t.Log(c.run(t, "wayside status || true"))
-
 		return
 	}
+}
+
+// awaitStatusRecord waits until wayside fleet lists the gateway.
+func (c *card) awaitStatusRecord(t *testing.T, ops operator) {
+	t.Helper()
+	args := append([]string{"fleet", "acme/status/wayside.status"}, ops...)
+
+	var table []byte
+	await(t, c.name+" in wayside fleet", func() bool {
+		// The command also fails if another gateway is unhealthy.
+		table, _ = exec.CommandContext(t.Context(), "wayside", args...).Output()
+		return bytes.Contains(table, []byte("\n"+c.name+" "))
+	})
+
+	t.Logf("\n%s", table)
 }

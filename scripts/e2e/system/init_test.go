@@ -86,6 +86,17 @@ func find(t *testing.T, pattern, text string) string {
 
 // publishWithTLS publishes one message with QoS 1 as the user boiler, to a server that ca has certified as the guest.
 func (m *machine) publishWithTLS(ca, password, topic, payload string) error {
+	c, err := m.connectWithTLS(ca, password)
+	if err != nil {
+		return err
+	}
+	defer c.Disconnect(1000)
+
+	return awaitToken(c.Publish(topic, 1, false, payload))
+}
+
+// connectWithTLS connects as the user boiler. The caller must disconnect the client.
+func (m *machine) connectWithTLS(ca, password string) (paho.Client, error) {
 	roots := x509.NewCertPool()
 	roots.AppendCertsFromPEM([]byte(ca))
 	c := paho.NewClient(paho.NewClientOptions().AddBroker("mqtts://" +
@@ -94,18 +105,14 @@ func (m *machine) publishWithTLS(ca, password, topic, payload string) error {
 		RootCAs:    roots,
 		ServerName: "gateway.local",
 	}))
-	wait := func(token paho.Token) error {
-		if !token.WaitTimeout(timeout) {
-			return errors.New("the broker does not respond")
-		}
 
-		return token.Error()
-	}
-	if err := wait(c.Connect()); err != nil {
-		return err
+	return c, awaitToken(c.Connect())
+}
+
+func awaitToken(token paho.Token) error {
+	if !token.WaitTimeout(timeout) {
+		return errors.New("the broker does not respond")
 	}
 
-	defer c.Disconnect(1000)
-
-	return wait(c.Publish(topic, 1, false, payload))
+	return token.Error()
 }

@@ -18,8 +18,8 @@ import (
 	"wayside/scripts/e2e/harness"
 )
 
-// TestReferenceSite takes the gateway that wayside init and the README set up through the ordinary events of a site
-// with a cellular link. It checks that:
+// TestReferenceSite takes the gateway that wayside init and configs/fleet.yaml set up through the ordinary events of
+// a site with a cellular link. It checks that:
 //
 //   - no sensor is held, and the relay follows its rule, at all times;
 //   - the commit delay does not throttle a publisher that waits for each acknowledgement;
@@ -126,11 +126,9 @@ const (
 	siteCommands = "acme/commands/pump-7"
 )
 
-// siteAdditions continues the README's list of routes.
+// siteAdditions continues the list of routes in configs/fleet.yaml, which ends with the README's route.
 const siteAdditions = `    - {mqtt: "alarm/#", to: ` + siteAlarms + `, priority: high}
     - {from: "meter-*", to: ` + siteMeters + `, compression: zstd}
-  downlinks:
-    - {from: ` + siteCommands + `, mqtt: "cmnd/#", start: earliest}
   tls: {ca_file: CA_FILE}
 `
 
@@ -238,7 +236,7 @@ func (s *referenceSite) example(document, start string) string {
 }
 
 func (s *referenceSite) configure() {
-	added := s.example("README.md", "uplink:\n") +
+	added := harness.ReadConfig(s.t, "fleet.yaml") +
 		siteAdditions +
 		s.example("docs/guides/rules.md", "rules:\n  - name: heating\n")
 	s.configureWith(added)

@@ -574,7 +574,7 @@ func TestReloadDoesNotModifyTheRunningConfiguration(t *testing.T) {
 }
 
 func TestShippedConfigsLoad(t *testing.T) {
-	for _, name := range []string{"wayside", "playground", "gateway", "conformance"} {
+	for _, name := range []string{"wayside", "playground", "conformance"} {
 		_, err := Load(filepath.Join("..", "..", "..", "..", "configs", name+".yaml"), nil, cmdtest.Env())
 		if err != nil {
 			t.Errorf("%s: %v", name, err.(*exit.Error).Lines)

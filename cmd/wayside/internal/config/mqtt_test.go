@@ -164,15 +164,18 @@ func TestPrintedMQTTSectionLoadsUnchanged(t *testing.T) {
 }
 
 func TestSamplesForwardMQTTMessages(t *testing.T) {
-	for _, name := range []string{"playground", "gateway"} {
-		cfg, err := Load(filepath.Join("..", "..", "..", "..", "configs", name+".yaml"), nil, cmdtest.Env())
+	// fleet.yaml relies on the listeners that wayside init writes.
+	withListener := cmdtest.Env("WAYSIDE_LISTEN_MQTT", "127.0.0.1:1883")
+
+	for name, env := range map[string]func(string) (string, bool){"playground": cmdtest.Env(), "fleet": withListener} {
+		cfg, err := Load(filepath.Join("..", "..", "..", "..", "configs", name+".yaml"), nil, env)
 		if err != nil {
 			t.Fatal(err)
 		}
 
 		routes := cfg.Site().Routes
-		if !cfg.Layout().On || (!routes.Selects("tele/plug") && !routes.Forwards(cfg.Layout().Default)) {
-			t.Errorf("%s: MQTT is off, or no route selects tele/plug", name)
+		if !cfg.Layout().On || (!routes.Selects("home/plug") && !routes.Forwards(cfg.Layout().Default)) {
+			t.Errorf("%s: MQTT is off, or no route selects home/plug", name)
 		}
 	}
 }
