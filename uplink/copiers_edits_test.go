@@ -295,8 +295,9 @@ func restoreUncopied(t *testing.T, beforeBackup func(*mqttFixture)) *mqttFixture
 	fx.settle()
 	disk.close()
 
-	restoreFiles(t, original, image)
-	fx = start(original, true)
+	restored := t.TempDir() // in another directory, the store knows that it is a copy
+	restoreFiles(t, restored, image)
+	fx = start(restored, true)
 	fx.send(4, "a/1")
 	fx.settle()
 

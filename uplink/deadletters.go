@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/hex"
 	"errors"
+	"math/rand/v2"
 	"slices"
 	"strconv"
 	"strings"
@@ -96,14 +97,16 @@ func (u *Uplink) resend(ctx context.Context, e *dlq.Entry) (linkDown bool, err e
 		return false, err
 	}
 
-	return u.sendOne(ctx, target, e.RetryProducerName(u.opts.EdgeID), frame)
+	name := func(generation uint64) string { return e.RetryProducerName(u.opts.EdgeID, generation) }
+
+	return u.sendOne(ctx, target, name, frame)
 }
 
 // sendOne sends a frame with a temporary producer, to the partition of its key, and waits for the receipt. A duplicate
 // receipt counts as success, because an earlier attempt has stored it. linkDown reports that a failure is not specific
-// to the frame.
+// to the frame. name returns a producer name that is used for no other frame.
 func (u *Uplink) sendOne(
-	ctx context.Context, target edge.TopicName, producer string, f *remote.Frame,
+	ctx context.Context, target edge.TopicName, name func(generation uint64) string, f *remote.Frame,
 ) (linkDown bool, err error) {
 	size := len(f.Payload) + headerSize(f.Header)
 	if delay := reserveRate(u.limiter, size, time.Now()); delay > 0 && !async.Sleep(ctx, delay) {
@@ -120,11 +123,7 @@ func (u *Uplink) sendOne(
 		target = target.WithPartition(wire.JavaStringHash(f.Header.GetPartitionKey()) % partitions)
 	}
 
-	pr, err := u.pool.OpenProducer(ctx, remote.ProducerOptions{
-		Topic:  target.String(),
-		Name:   producer,
-		Schema: f.Schema,
-	})
+	pr, err := u.openForOne(ctx, target, name, f)
 	if err != nil {
 		return u.describeSendFailure(err, began)
 	}
@@ -148,6 +147,30 @@ func (u *Uplink) sendOne(
 	}
 
 	return u.describeSendFailure(err, began)
+}
+
+// openForOne opens the producer of sendOne. It takes a random generation of the name if the cloud has a higher sequence
+// ID than that of the frame, which it would drop as a duplicate.
+func (u *Uplink) openForOne(
+	ctx context.Context, target edge.TopicName, name func(generation uint64) string, f *remote.Frame,
+) (*remote.Producer, error) {
+	options := remote.ProducerOptions{Topic: target.String(), Name: name(0), Schema: f.Schema}
+	pr, err := u.pool.OpenProducer(ctx, options)
+	if err != nil || pr.LastSequenceID <= int64(f.Header.GetSequenceId()) {
+		return pr, err
+	}
+
+	pr.Close()
+	u.opts.Logger.Error(foreignSequenceID+"; continuing under a new producer name",
+		"target", options.Topic, "name", options.Name)
+
+	u.mu.Lock()
+	u.singleConflicts++
+	u.mu.Unlock()
+
+	options.Name = name(rand.Uint64() | 1)
+
+	return u.pool.OpenProducer(ctx, options)
 }
 
 // describeSendFailure converts err to a request error, and reports whether it affects the whole

@@ -131,6 +131,11 @@ func (f *forwarder) readBack(next *head, expired bool) bool {
 	}
 
 	f.retry.readBacks = 0
+	if !f.progress.CheckID(next.run, next.index, found.highest) {
+		f.onNameConflict(foreignSequenceID, next.index)
+		return false
+	}
+
 	f.progress.Resumed(next.run, found.highest)
 
 	switch {
@@ -167,12 +172,15 @@ func (f *forwarder) abandonName(index uint64, reason string) {
 	f.giveUp(index, reason)
 }
 
-// foreignSequenceID is the cause of a name conflict that a reported ID or a duplicate receipt has revealed.
+// foreignSequenceID is the cause of a name conflict that a reported ID, a read-back or a duplicate receipt reveals.
 const foreignSequenceID = "the cloud has a sequence ID that this gateway never sent"
+
+// conflictCauses lists the causes of a name conflict, which the gateway cannot tell apart.
+const conflictCauses = "a gateway with the same edge.id, a disk image that was written back, or a stolen token"
 
 // onNameConflict handles another sender that uses the producer name.
 func (f *forwarder) onNameConflict(cause string, index uint64) {
-	cause += ": another gateway uses the same edge ID"
+	cause += " (possible causes: " + conflictCauses + ")"
 	f.logger().Error(cause+"; continuing under a new producer name", "name", f.producerName(f.conn.run))
 	f.counters.Update(func(total *api.TopicCounters) { total.NameConflicts++ })
 	f.abandonName(index, cause)

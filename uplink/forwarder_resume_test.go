@@ -302,9 +302,9 @@ func TestOnceAndInOrderThroughCutsEditsAndCrashes(t *testing.T) {
 	}
 }
 
-// A store, its clone and its backup have the same send in doubt, and then give the next index to different messages.
-// To the cloud, the clone also looks like a store that has lost its last writes.
-func TestCopiesOfAStoreLoseAndRepeatNothing(t *testing.T) {
+// A store, its disk image and its backup have the same send in doubt, and then give the next index to different
+// messages. The image does not know that it is a copy, so it cannot tell the original's sends from a forgery.
+func TestCopiesOfAStoreLoseNothingAndCountRepeats(t *testing.T) {
 	t.Parallel()
 	cloud := startFakeCloud(t)
 	cloud.set(func() {
@@ -333,17 +333,28 @@ func TestCopiesOfAStoreLoseAndRepeatNothing(t *testing.T) {
 	cloud.set(func() { cloud.deny = "" })
 	image := readFiles(t, original)
 	backup := backUp(t, original)
-	for i, dir := range []string{original, original, backup} {
-		if i == 1 {
+	for i, c := range []struct {
+		dir, want string
+		isImage   bool
+	}{
+		{dir: original, want: "0 1 2 3"},
+		{dir: original, want: "0 1 2 3 1 2 4", isImage: true},
+		{dir: backup, want: "0 1 2 3 1 2 4 5"},
+	} {
+		if c.isImage {
 			restoreFiles(t, original, image)
 		}
 
-		fx = start(dir)
+		fx = start(c.dir)
 		fx.publish("in", 3+i, 4+i)
-		fx.awaitDrained("in")
-		fx.expect("out-partition-0", 4+i)
-		if problems := new(fx.up.Status()).Problems(); len(problems) > 0 {
-			t.Errorf("copy %d: health reports %v", i, problems)
+		s := fx.awaitDrained("in")
+		if got := texts(cloud.frames(t, "out-partition-0", len(strings.Fields(c.want)))); got != c.want {
+			t.Errorf("copy %d: the cloud has %q, want %q", i, got, c.want)
+		}
+
+		problems := new(fx.up.Status()).Problems()
+		if (len(problems) > 0) != c.isImage || (s.Repeated >= 2) != c.isImage {
+			t.Errorf("copy %d: %d are counted as repeated, and health reports %v", i, s.Repeated, problems)
 		}
 
 		fx.close()

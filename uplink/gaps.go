@@ -232,8 +232,11 @@ func (gr *gapReporter) send(r *gapRecord, target edge.TopicName, subscription st
 		SequenceId:   &g.Last,
 		EventTime:    new(uint64(max(u.opts.Clock().UnixMilli(), 0))),
 	}
-	name := route.ProducerName(r.Edge, r.Topic, r.Incarnation,
-		fmt.Sprintf("gap.%s.%d-%d", subscription, g.First, g.Last), 0)
+	sender := fmt.Sprintf("gap.%s.%d-%d", subscription, g.First, g.Last)
+	name := func(generation uint64) string {
+		return route.ProducerName(r.Edge, r.Topic, r.Incarnation, sender, generation)
+	}
+
 	linkDown, err := u.sendOne(u.run, to, name, &remote.Frame{Header: header, Payload: payload})
 	switch {
 	case linkDown:

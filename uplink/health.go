@@ -20,6 +20,7 @@ type incidents struct {
 
 func (u *Uplink) incidentsLocked() (sum incidents) {
 	sum.repeated = u.formerRepeats
+	sum.nameConflicts = u.singleConflicts
 	for _, c := range u.totals {
 		total := c.Load()
 		sum.deadLetters += total.DeadLetters
@@ -88,7 +89,7 @@ func (s *Status) Problems() edge.Problems {
 		"may reach the cloud twice, because an earlier send cannot be ruled out; the log says why")
 	problems.AddIncident("uplink_edge_id_conflict", edge.SeverityWarning,
 		s.incidents.nameConflicts, "producer conflict",
-		"with another gateway that uses this edge.id; give each gateway its own edge.id")
+		"in the cloud, caused by "+conflictCauses+"; give each gateway its own edge.id, and revoke stolen tokens")
 	problems.AddLoss("uplink_keys_unreadable", edge.SeverityWarning, s.incidents.unreadable, "message",
 		"skipped by the mqtt routes because the keys cannot be read, as in an encrypted batch; disable batching in that producer")
 	s.addMissing(&problems)

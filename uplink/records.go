@@ -160,9 +160,10 @@ func (s *RecordSender) Run(ctx context.Context, build func() api.Record, confirm
 // recordRun is the state of RecordSender.Run. Its times are monotonic.
 type recordRun struct {
 	*RecordSender
-	build     func() api.Record
-	confirmed func()
-	backoff   flow.Backoff
+	build      func() api.Record
+	confirmed  func()
+	backoff    flow.Backoff
+	generation uint64 // of the producer name; 0 until another client has used up the name's sequence IDs
 
 	next        time.Time // when the interval ends; zero before the first record
 	notBefore   time.Time // the end of a backoff, or of the time to settle
@@ -322,7 +323,7 @@ func (r *recordRun) publish(brokers *remote.BrokerSet, stopping bool) error {
 
 	var record api.Record
 	err = brokers.Publish(remote.SingleMessage{
-		Topic: to.String(), Key: id, Producer: route.ProducerName(id, r.to.String(), "", "status", 0),
+		Topic: to.String(), Key: id, Producer: route.ProducerName(id, r.to.String(), "", "status", r.generation),
 		Schema: &pulsarpb.Schema{
 			Name:       new("wayside.status"),
 			Type:       pulsarpb.Schema_Json.Enum(),
@@ -338,6 +339,8 @@ func (r *recordRun) publish(brokers *remote.BrokerSet, stopping bool) error {
 	if err == nil {
 		r.sentHealth = record.HealthKey()
 		r.confirmed()
+	} else if errors.Is(err, remote.ErrDuplicate) {
+		r.generation = rand.Uint64() | 1
 	}
 
 	return err

@@ -56,6 +56,7 @@ type Uplink struct {
 	limits          map[string]*rate.Limiter     // the limiter of each route
 	pauses          pauseSet
 	formerRepeats   int64  // the repeated messages of deleted cursors
+	singleConflicts int64  // the name conflicts of sendOne
 	gapError        string // why gap records cannot be sent, or ""
 	ended           bool   // no more goroutines may start
 }

@@ -130,7 +130,7 @@ type TopicCounters struct {
 	Returned       int64 `json:"returned"`   // messages skipped because they came from a downlink
 	Reconnects     int64 `json:"reconnects"` // producers opened in the cloud
 
-	// NameConflicts counts changes of the producer name because another gateway had used it.
+	// NameConflicts counts changes of the producer name because another sender had used it.
 	NameConflicts int64 `json:"nameConflicts"`
 	// Repeated counts queued or sent messages that may reach the cloud twice, because an earlier send cannot be ruled
 	// out. It survives restarts, except for the messages that an mqtt route has counted when it queued them.

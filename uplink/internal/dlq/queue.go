@@ -536,9 +536,10 @@ func (q *Queue) Drop(ctx context.Context, topicName string, ids []string) error 
 }
 
 // RetryProducerName returns the producer name under which the dead letter is retried, in the cloud
-// or locally.
-func (e *Entry) RetryProducerName(edgeID string) string {
-	return route.ProducerName(edgeID, e.topic.Name().String(), e.topic.IncarnationID(), "retry."+e.position.String(), 0)
+// or locally. generation is 0 unless another sender has used that name.
+func (e *Entry) RetryProducerName(edgeID string, generation uint64) string {
+	sender := "retry." + e.position.String()
+	return route.ProducerName(edgeID, e.topic.Name().String(), e.topic.IncarnationID(), sender, generation)
 }
 
 // subscribeQueue attaches a consumer to the dead letter subscription. It fails if a client holds

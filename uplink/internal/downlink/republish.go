@@ -56,7 +56,7 @@ func (c *Config) Republish(ctx context.Context, e *dlq.Entry, downlinks []*route
 		to = to.WithPartition(int(wire.KeyHash([]byte(cmp.Or(meta.GetPartitionKey(), string(meta.OrderingKey))))) % n)
 	}
 
-	name := edge.InternalProducerPrefix + e.RetryProducerName(c.EdgeID)
+	name := edge.InternalProducerPrefix + e.RetryProducerName(c.EdgeID, 0)
 	meta.ProducerName = proto.String(name)
 	meta.SequenceId = proto.Uint64(0)
 	if err := c.publishOnce(ctx, to, name, meta, e.Payload); err != nil {

@@ -36,6 +36,7 @@ const (
 	restores
 	lostTails
 	snapshots // the device returns to a snapshot of its memory and its disk
+	forgeries // another client writes an ID that the device cannot have sent, under one of its names
 )
 
 // mutation breaks one rule, to show that the model notices.
@@ -50,8 +51,9 @@ const (
 	noSyncAfterOmission
 	passWithoutDrops
 	skipWithinBatch
-	trustOwnRun
+	trustAnyID
 	forgetWithoutDisconnect
+	trustReadBack
 )
 
 type message struct {
@@ -71,7 +73,8 @@ type producerName struct {
 type frame struct {
 	name         producerName
 	first, label int64
-	messages     []message // none in a probe
+	messages     []message // none in a probe or a forgery
+	forged       bool
 }
 
 // session is the cloud's side of a producer.
@@ -101,6 +104,7 @@ type disk struct {
 	log         []message
 	end         uint64
 	incarnation int
+	isNewCopy   bool // it has a new incarnation ID, and no process has sent a message of its own run since
 	saved       cursor
 }
 
@@ -153,6 +157,11 @@ type world struct {
 	copied     []message    // in more than one copy of the store
 	generation map[uint64]bool
 	repeated   uint64 // counted by stores that were replaced
+
+	sentEnd     map[uint64]uint64 // by run, the index after the last message that a send has begun for
+	hasForgery  bool
+	hasRival    bool // a forger, or a copy that the device cannot know of, may have used its names
+	hasConflict bool
 }
 
 const dedupWindow = 100
@@ -334,7 +343,7 @@ func (d *device) attach() {
 		Run:         d.run,
 		Unsent:      !d.hasSent,
 	}
-	if d.mutation == trustOwnRun {
+	if d.mutation == trustAnyID {
 		log.Run = 0
 		log.Unsent = true
 	}
@@ -353,6 +362,7 @@ func (d *device) attach() {
 		d.save()
 	}
 
+	d.tracker.outdated = d.tracker.outdated || d.mutation == trustAnyID
 	d.attached = true
 }
 
@@ -502,6 +512,11 @@ func (d *device) abandonName(index uint64) {
 	d.unconfirmed = nil
 }
 
+func (d *device) onNameConflict(index uint64) {
+	d.hasConflict = true
+	d.abandonName(index)
+}
+
 func (d *device) timestamp() clock.Timestamp { return clock.Timestamp{Wall: d.now} }
 
 func (d *device) resume(next message) {
@@ -514,7 +529,7 @@ func (d *device) resume(next message) {
 	switch t.Opened(next.run, next.index, highest, expired) {
 	case Proceed:
 	case Conflict:
-		d.abandonName(next.index)
+		d.onNameConflict(next.index)
 		return
 	case Probe:
 		if d.mutation != trustReportedID {
@@ -536,6 +551,11 @@ func (d *device) resume(next message) {
 		}
 
 		found, conclusive := d.readBack(name)
+		if d.mutation != trustReadBack && !t.CheckID(next.run, next.index, found) {
+			d.onNameConflict(next.index)
+			return
+		}
+
 		t.Resumed(next.run, found)
 		if !conclusive && t.MayBeForgotten(expired) {
 			t.GiveUp(max(next.index, uint64(found+1)))
@@ -584,7 +604,9 @@ func (d *device) send(b *batch) {
 
 	d.unconfirmed = b
 	d.hasSent = true
-	f := frame{d.session.name, int64(first.index), int64(last.index), b.messages}
+	d.isNewCopy = d.isNewCopy && first.run != d.run
+	d.sentEnd[first.run] = max(d.sentEnd[first.run], last.index+1)
+	f := frame{name: d.session.name, first: int64(first.index), label: int64(last.index), messages: b.messages}
 	if d.mutation == labelByFirstIndex {
 		f.label = f.first
 	} else if d.mutation == splitBatch && d.oneIn(8) {
@@ -594,7 +616,7 @@ func (d *device) send(b *batch) {
 	switch d.transmit(f) {
 	case noAnswer:
 	case duplicate:
-		d.abandonName(first.index)
+		d.onNameConflict(first.index)
 	case stored:
 		t.Confirmed(first.run, position(int64(len(d.entries))), d.timestamp())
 		d.commit(b)
@@ -646,7 +668,9 @@ func (d *device) noteCopy(detected bool) {
 	d.copied = append(d.copied, d.log...)
 	state, _ := Decode(d.saved.state)
 	if detected {
-		d.incarnation = d.unique()
+		d.renewIncarnation()
+	} else {
+		d.hasRival = true
 	}
 
 	// The cloud cannot tell the copy what was sent. The copy does not expect that anything was, or concludes from a
@@ -657,10 +681,42 @@ func (d *device) noteCopy(detected bool) {
 	}
 }
 
+// renewIncarnation gives the store an odd incarnation ID; see edge.Restored.
+func (d *device) renewIncarnation() {
+	d.incarnation = 2*d.unique() + 1
+	d.isNewCopy = true
+}
+
+// forge writes an empty message under the name of any of the device's runs, even if that has never been opened.
+// It leaves out the known issues: an ID that is in doubt when the device first sees it, and any ID for a new copy.
+func (d *device) forge() {
+	run := d.log[d.rand.IntN(len(d.log))].run
+	state, _ := Decode(d.cursor.state)
+	name := producerName{cmp.Or(state.Target, d.target), cmp.Or(state.EdgeID, d.edgeID), run, state.Generation}
+	isBusy := slices.ContainsFunc(d.sessions, func(s *session) bool { return s.name == name })
+	if isBusy || slices.ContainsFunc(d.devices, func(other *device) bool { return other.isNewCopy }) {
+		return
+	}
+
+	// With these faults, an ID just above the last send can come into doubt before the device sees it.
+	const widenDoubt = crashes | clones | restores | lostTails | snapshots | forgetting | noDedup
+
+	id := int64(1 << 40)
+	if !d.has(widenDoubt) && d.oneIn(2) {
+		id = int64(d.sentEnd[run]) + d.rand.Int64N(3)
+	}
+
+	d.hasForgery = true
+	d.hasRival = true
+	d.receive(frame{name: name, first: id, label: id, forged: true})
+}
+
 // disturb does one thing to a device other than forwarding.
 func (d *device) disturb() {
 	w := d.world
 	switch fault := faults(1) << w.rand.IntN(20); {
+	case fault == forgeries && w.has(forgeries) && len(d.log) > 0:
+		d.forge()
 	case fault > snapshots:
 		switch w.rand.IntN(4) {
 		case 0:
@@ -680,6 +736,7 @@ func (d *device) disturb() {
 			}
 		}
 	case !w.has(fault):
+	case w.hasForgery && fault&(restores|lostTails) != 0: // a new copy would trust the forged ID
 	case fault == crashes:
 		d.start()
 	case fault == forgetting:
@@ -736,7 +793,7 @@ func (d *device) disturb() {
 		i := slices.IndexFunc(d.log, func(m message) bool { return m.entry == entry })
 		d.end = d.log[i].index
 		d.log = d.log[:i]
-		d.incarnation = w.unique()
+		d.renewIncarnation()
 		d.start()
 	case fault == snapshots && w.snapshot == nil:
 		w.snapshot = new(*d)
@@ -745,6 +802,7 @@ func (d *device) disturb() {
 		d.replaceStore()
 		d.cut()
 		*d = *w.snapshot
+		w.hasRival = true
 		d.excuse(d.log) // a name conflict is counted instead
 	}
 }
@@ -754,6 +812,7 @@ var (
 	errOrder     = errors.New("wrong order")
 	errDuplicate = errors.New("uncounted duplicate")
 	errFalse     = errors.New("counted as repeated without a reason")
+	errConflict  = errors.New("name conflict without a reason")
 	errProbe     = errors.New("the cloud has stored a probe")
 	errStuck     = errors.New("the backlog does not drain")
 )
@@ -763,6 +822,7 @@ func simulate(seed uint64, f faults, m mutation) error {
 		rand: rand.New(rand.NewPCG(seed, 0)), faults: f, mutation: m, now: dedupWindow,
 		pushed: map[producerName]int64{}, persisted: map[producerName]int64{},
 		omitted: map[int]bool{}, unordered: map[int]bool{}, excused: map[int]bool{}, generation: map[uint64]bool{},
+		sentEnd: map[uint64]uint64{},
 	}
 	d := &device{world: w, edgeID: "0", target: "0", disk: disk{saved: cursor{acked: edge.Earliest}}}
 	w.devices = []*device{d}
@@ -830,7 +890,7 @@ func (w *world) check() error {
 	last := map[uint64]int{}
 	duplicates := uint64(0)
 	for _, f := range w.entries {
-		if len(f.messages) == 0 {
+		if len(f.messages) == 0 && !f.forged {
 			return errProbe
 		}
 
@@ -861,11 +921,16 @@ func (w *world) check() error {
 		}
 	}
 
+	// A move of the cursor, or a read-back without a result, ends the doubt about messages that may have been sent.
+	mayDisownSends := w.has(seeks) || (w.has(forgetting|noDedup) && w.has(noConsume|retention))
+
 	switch {
 	case duplicates > w.repeated:
 		return fmt.Errorf("%w: %d, of which %d are counted", errDuplicate, duplicates, w.repeated)
 	case w.repeated > 0 && w.faults&^(crashes|noConsume|retention) == 0:
 		return errFalse
+	case w.hasConflict && !w.hasRival && !mayDisownSends:
+		return errConflict
 	}
 
 	return nil
@@ -897,9 +962,11 @@ func TestModelKeepsTheGuarantee(t *testing.T) {
 
 	failures := 0
 	for seed := first; seed < first+runs && failures < 20; seed++ {
-		if err := simulate(seed, faultsOf(seed), intact); err != nil {
-			failures++
-			t.Errorf("seed %d, faults %016b: %v", seed, faultsOf(seed), err)
+		for _, f := range []faults{faultsOf(seed), faultsOf(seed) | forgeries} {
+			if err := simulate(seed, f, intact); err != nil {
+				failures++
+				t.Errorf("seed %d, faults %016b: %v", seed, f, err)
+			}
 		}
 	}
 }
@@ -930,7 +997,9 @@ func TestModelFailsWithoutARule(t *testing.T) {
 		"no sync after a gap":                       {noSyncAfterOmission, crashes | drops, errLoss},
 		"rewind into a gap goes unnoticed":          {passWithoutDrops, seeks, errLoss},
 		"skip and send in one batch":                {skipWithinBatch, forgetting | crashes, errDuplicate},
-		"trust any ID of the own run":               {trustOwnRun, snapshots, errLoss},
+		"trust any ID of the own run":               {trustAnyID, snapshots, errLoss},
+		"trust a forged ID":                         {trustAnyID, forgeries, errLoss},
+		"trust a forged ID in a read-back":          {trustReadBack, forgeries | noDedup, errLoss},
 		"failed write forgotten without disconnect": {forgetWithoutDisconnect, failedWrites, errProbe},
 	} {
 		t.Run(name, func(t *testing.T) {

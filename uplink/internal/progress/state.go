@@ -45,6 +45,10 @@ type State struct {
 	knownRun    uint64
 	dedup       deduplication
 	unsettled   bool // the stored state was damaged, so the names of the sends in doubt are unknown
+
+	// outdated means that DoubtEnd does not bound what was sent under the names of earlier runs, because the store
+	// was restored, copied or repaired. It lasts until a producer is opened for a process's own run.
+	outdated bool
 }
 
 // deduplication is the latest evidence of whether the cloud deduplicates the target.
@@ -84,8 +88,12 @@ func (s *State) Encode() []byte {
 	}
 
 	b = binary.AppendVarint(binary.AppendVarint(b, s.LastContact.Wall), s.LastContact.Up)
-	if s.Unproven > 0 {
+	if s.Unproven > 0 || s.outdated {
 		b = binary.AppendUvarint(b, s.Unproven)
+	}
+
+	if s.outdated {
+		b = binary.AppendUvarint(b, 1)
 	}
 
 	return binary.LittleEndian.AppendUint32(b, checksum(b))
@@ -149,5 +157,9 @@ func (s *State) decode(d *varint.Decoder) {
 	s.LastContact.Up = d.Int()
 	if len(d.Rest) > 0 {
 		s.Unproven = d.UintUpTo(maxIndex)
+	}
+
+	if len(d.Rest) > 0 {
+		s.outdated = d.UintUpTo(1) == 1
 	}
 }

@@ -19,6 +19,7 @@ type Tracker struct {
 	storedBelow uint64 // the cloud has that run's messages below this index
 	ownRun      uint64 // the run of this process
 	unsent      bool   // nothing of ownRun was sent, although DoubtEnd may include it
+	loadedEnd   uint64 // Log.End at the time of Load
 }
 
 // Log describes the local topic and its cursor at the time of Load.
@@ -38,13 +39,16 @@ type Log struct {
 // Load returns the tracker of a saved state, and reports whether the cursor was moved back since. If the state was
 // damaged, it adds the backlog to Repeated.
 func Load(s State, log Log) (t Tracker, rewound bool) {
-	t = Tracker{State: s, Unsynced: true, ownRun: log.Run}
+	t = Tracker{State: s, Unsynced: true, ownRun: log.Run, loadedEnd: log.End}
 	t.Next = min(t.Next, log.End)
 	t.At = edge.Min(t.At, log.Last)
 	t.incarnation = log.Incarnation
 	if s.incarnation != log.Incarnation && t.At.Less(log.First) && log.First != edge.Latest {
 		t.Next = 0 // after a lost tail, the backlog has reused indexes below it
 	}
+
+	isNewCopy := s.incarnation != log.Incarnation && edge.Restored(log.Incarnation)
+	t.outdated = s.outdated || s.unsettled || isNewCopy
 
 	switch {
 	case !s.Acked.Less(log.First):
@@ -119,6 +123,7 @@ func (t *Tracker) Use(edgeID, target string) {
 func (t *Tracker) NewGeneration() {
 	t.Generation = rand.Uint64() | 1
 	t.known = false
+	t.outdated = false
 	t.resumed = false
 	t.Unsynced = true
 }
@@ -126,12 +131,13 @@ func (t *Tracker) NewGeneration() {
 // Step is the check that a new producer needs before its first send.
 type Step int
 
-// The steps. Probe and ReadBack end with a call of Resumed or GiveUp, unless the connection fails.
+// The steps. Probe and ReadBack end with a call of Resumed or GiveUp, unless the connection fails. The ID that a
+// read-back finds must first pass CheckID.
 const (
 	Proceed  Step = iota
 	Probe         // send the reported ID again: only a duplicate receipt proves that its write has succeeded
 	ReadBack      // find the name's highest ID in the cloud topic
-	Conflict      // abandon the name: a copy of this process, as in a snapshot of a virtual machine, has used it
+	Conflict      // abandon the name: another sender has used it; see CheckID
 )
 
 // Opened is called when a producer has been opened for the message with the given run and index. highest is the ID that
@@ -148,9 +154,14 @@ func (t *Tracker) Opened(run, index uint64, highest int64, expired bool) Step {
 	t.known = highest >= 0
 	t.knownRun = run
 
+	if t.outdated && run == t.ownRun { // no other store has this message or any later one
+		t.outdated = false
+		t.Unsynced = true
+	}
+
 	wouldRemember := !expired && t.dedup == dedupOn
 	switch {
-	case highest >= 0 && uint64(highest) >= max(index, t.DoubtEnd) && run == t.ownRun:
+	case !t.CheckID(run, index, highest):
 		return Conflict
 	case highest >= 0 && uint64(highest) >= index:
 		return Probe
@@ -163,6 +174,23 @@ func (t *Tracker) Opened(run, index uint64, highest int64, expired bool) Step {
 	t.Resumed(run, -1)
 
 	return Proceed
+}
+
+// CheckID reports whether this store, or the original of a known copy, can have sent the highest ID of a name, which
+// may be -1. run and index are those of the next message. If not, the caller must abandon the name and call GiveUp.
+//
+// Such an ID is forged, or comes from a copy that this store does not know of. That copy may have sent all the
+// messages of earlier runs, so CheckID puts them in doubt.
+func (t *Tracker) CheckID(run, index uint64, highest int64) (ok bool) {
+	if highest < 0 || uint64(highest) < max(index, t.DoubtEnd) || t.outdated {
+		return true
+	}
+
+	if run != t.ownRun {
+		t.DoubtEnd = max(t.DoubtEnd, t.loadedEnd)
+	}
+
+	return false
 }
 
 // ShouldBeKnown reports whether a cloud that deduplicates still has an ID for the name of a run. See Opened for

@@ -21,9 +21,12 @@ type SingleMessage struct {
 	Payload func() []byte
 }
 
+// ErrDuplicate means that the cloud has dropped a message because of its sequence ID.
+var ErrDuplicate = errors.New("the message was dropped as a duplicate")
+
 // Publish opens a producer, sends one message and waits for its receipt. The sequence ID follows the highest
-// that the cloud has for the producer's name, so the message is never taken for a duplicate. Closing the set
-// closes the producer.
+// that the cloud has for the producer's name. If another client has used up the name's IDs, the error is ErrDuplicate.
+// Closing the set closes the producer.
 func (s *BrokerSet) Publish(m SingleMessage) error {
 	c, err := s.Lookup(m.Topic)
 	if err != nil {
@@ -80,7 +83,7 @@ func (c *Conn) awaitReceipt() error {
 	case reply.GetType() != pulsarpb.BaseCommand_SEND_RECEIPT:
 		return fmt.Errorf("received %v instead of a receipt", reply.GetType())
 	case PositionOf(reply.GetSendReceipt().GetMessageId()) == noEntry:
-		return errors.New("the message was dropped as a duplicate")
+		return ErrDuplicate
 	}
 
 	return nil
