@@ -360,6 +360,7 @@ func TestCloudGrantsNeverReviveARevokedToken(t *testing.T) {
 	doctor := func(role string) harness.Result {
 		settings := harness.Set("edge.id=pump-7", "uplink.url="+p.cloud.URL, "uplink.auth.token_file="+p.token(role),
 			`uplink.routes=[{from: "a*", to: "`+p.name+`/plant/{topic}"}]`)
+
 		return harness.Run(t, append([]string{
 			"doctor", "--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0", "--data", t.TempDir(),
 		}, settings...)...)
