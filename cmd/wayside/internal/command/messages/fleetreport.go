@@ -331,8 +331,7 @@ func (d *device) assess(now, started time.Time, couldReport bool) deviceReport {
 	if !d.conflict.IsZero() && now.Sub(d.conflict) < conflictNotice {
 		row.State = stateConflict
 		row.Healthy = false
-		text := problemWords["uplink_edge_id_conflict"]
-		why = slices.Insert(slices.DeleteFunc(why, func(other string) bool { return other == text }), 0, text)
+		why = slices.Insert(why, 0, "two gateways use this edge.id")
 	}
 
 	if row.Age == nil {
@@ -368,7 +367,7 @@ var problemWords = map[string]string{
 	"uplink_restricted":       "held by schedule or data cap",
 	"uplink_unrouted":         "an edit stopped forwarding",
 	"uplink_route_removed":    "a removed route has a backlog",
-	"uplink_edge_id_conflict": "two gateways use this edge.id",
+	"uplink_edge_id_conflict": "another sender used its name",
 	"messages_lost":           "messages lost to storage damage",
 	"mqtt_acl":                "MQTT ACL file is invalid",
 	"mqtt_not_stored":         "MQTT messages not stored",

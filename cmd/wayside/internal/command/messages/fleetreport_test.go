@@ -151,3 +151,17 @@ func TestFleetNamesAConflictOnlyIfAnEarlierProcessReturns(t *testing.T) {
 		}
 	}
 }
+
+// A stolen token or a disk image causes this problem too.
+func TestFleetDoesNotBlameASecondGatewayForAProducerConflict(t *testing.T) {
+	now := time.Unix(1_800_000_000, 0)
+	f := newFleet(now)
+	addRecord(f, "p", "pump", now, now, func(r *api.Record) {
+		r.Health = "warning"
+		r.Problems = []string{"uplink_edge_id_conflict"}
+	})
+
+	if d := f.report(now).Devices[0]; d.State != "warning" || d.Why != "another sender used its name" {
+		t.Errorf("got %+v", d)
+	}
+}
