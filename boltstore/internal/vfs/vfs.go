@@ -21,7 +21,7 @@ const LockFileName = "wayside.lock"
 // OpenFile is like os.OpenFile, but root follows no symbolic link in a directory of another user, who could direct it
 // to any file. The error for such a link is syscall.ELOOP. The store opens all its files with this function.
 //
-//nolint:forbidigo // the only call
+//nolint:forbidigo // this is the replacement
 func OpenFile(path string, flag int, perm os.FileMode) (*os.File, error) {
 	var dir syscall.Stat_t
 	if os.Geteuid() == 0 && (syscall.Stat(filepath.Dir(path), &dir) != nil || dir.Uid != 0) {

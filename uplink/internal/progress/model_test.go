@@ -362,7 +362,7 @@ func (d *device) attach() {
 		d.save()
 	}
 
-	d.tracker.outdated = d.tracker.outdated || d.mutation == trustAnyID
+	d.tracker.isNewCopy = d.tracker.isNewCopy || d.mutation == trustAnyID
 	d.attached = true
 }
 

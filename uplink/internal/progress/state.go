@@ -46,9 +46,10 @@ type State struct {
 	dedup       deduplication
 	unsettled   bool // the stored state was damaged, so the names of the sends in doubt are unknown
 
-	// outdated means that DoubtEnd does not bound what was sent under the names of earlier runs, because the store
-	// was restored, copied or repaired. It lasts until a producer is opened for a process's own run.
-	outdated bool
+	// isNewCopy means that DoubtEnd does not bound what was sent under the names of earlier runs, because the store
+	// was restored, copied or repaired, or this state was damaged. It lasts until a producer is opened for a process's
+	// own run, or until the next generation.
+	isNewCopy bool
 }
 
 // deduplication is the latest evidence of whether the cloud deduplicates the target.
@@ -88,11 +89,11 @@ func (s *State) Encode() []byte {
 	}
 
 	b = binary.AppendVarint(binary.AppendVarint(b, s.LastContact.Wall), s.LastContact.Up)
-	if s.Unproven > 0 || s.outdated {
+	if s.Unproven > 0 || s.isNewCopy {
 		b = binary.AppendUvarint(b, s.Unproven)
 	}
 
-	if s.outdated {
+	if s.isNewCopy {
 		b = binary.AppendUvarint(b, 1)
 	}
 
@@ -160,6 +161,6 @@ func (s *State) decode(d *varint.Decoder) {
 	}
 
 	if len(d.Rest) > 0 {
-		s.outdated = d.UintUpTo(1) == 1
+		s.isNewCopy = d.UintUpTo(1) == 1
 	}
 }

@@ -39,7 +39,7 @@ func TestStateSurvivesEncoding(t *testing.T) {
 		known:       true,
 		knownRun:    10,
 		dedup:       dedupOff,
-		outdated:    true,
+		isNewCopy:   true,
 	}
 	if got, err := Decode(want.Encode()); err != nil || got != want {
 		t.Errorf("got %+v, error %v", got, err)

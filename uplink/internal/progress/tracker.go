@@ -47,8 +47,8 @@ func Load(s State, log Log) (t Tracker, rewound bool) {
 		t.Next = 0 // after a lost tail, the backlog has reused indexes below it
 	}
 
-	isNewCopy := s.incarnation != log.Incarnation && edge.Restored(log.Incarnation)
-	t.outdated = s.outdated || s.unsettled || isNewCopy
+	wasRestored := s.incarnation != log.Incarnation && edge.Restored(log.Incarnation)
+	t.isNewCopy = s.isNewCopy || s.unsettled || wasRestored
 
 	switch {
 	case !s.Acked.Less(log.First):
@@ -123,7 +123,7 @@ func (t *Tracker) Use(edgeID, target string) {
 func (t *Tracker) NewGeneration() {
 	t.Generation = rand.Uint64() | 1
 	t.known = false
-	t.outdated = false
+	t.isNewCopy = false
 	t.resumed = false
 	t.Unsynced = true
 }
@@ -154,8 +154,8 @@ func (t *Tracker) Opened(run, index uint64, highest int64, expired bool) Step {
 	t.known = highest >= 0
 	t.knownRun = run
 
-	if t.outdated && run == t.ownRun { // no other store has this message or any later one
-		t.outdated = false
+	if t.isNewCopy && run == t.ownRun { // no other store has this message or any later one
+		t.isNewCopy = false
 		t.Unsynced = true
 	}
 
@@ -182,7 +182,7 @@ func (t *Tracker) Opened(run, index uint64, highest int64, expired bool) Step {
 // Such an ID is forged, or comes from a copy that this store does not know of. That copy may have sent all the
 // messages of earlier runs, so CheckID puts them in doubt.
 func (t *Tracker) CheckID(run, index uint64, highest int64) (ok bool) {
-	if highest < 0 || uint64(highest) < max(index, t.DoubtEnd) || t.outdated {
+	if highest < 0 || uint64(highest) < max(index, t.DoubtEnd) || t.isNewCopy {
 		return true
 	}
 
