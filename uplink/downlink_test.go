@@ -683,3 +683,29 @@ func TestDownlinkStatusExplainsTheWaitForSensors(t *testing.T) {
 	close(ready)
 	fx.downlinkStatus(func(s api.DownlinkStatus) bool { return s.State == api.Connected && s.Reason == "" })
 }
+
+func TestDownlinkIsNotStalledWhileItConnectsAtTheStartOfTheSchedule(t *testing.T) {
+	t.Parallel()
+	var connecting atomic.Bool
+	source := startFakeSource(t)
+	source.mu.Lock()
+	source.intercept = func(*wiretest.Peer, *pulsarpb.BaseCommand) bool { // a slow link: the answer has not arrived yet
+		connecting.Store(true)
+		return true
+	}
+	source.mu.Unlock()
+
+	clock, read := clockAt("2026-12-30 10:00")
+	fx := newDownlinkFixture(t, source.url(), "t", func(o *Options) {
+		o.Clock = read
+		o.DataCap = DataCap{Schedule: "22:00-06:00"}
+	})
+	fx.downlinkStatus(func(s api.DownlinkStatus) bool { return s.State == api.Waiting })
+
+	clock.Store(mustTime("2026-12-30 22:00").Unix())
+	fx.eventually("the attempt to connect", connecting.Load)
+
+	if status := fx.up.Status(); len(status.Problems()) > 0 {
+		t.Errorf("the uplink has the problems %v", status.Problems())
+	}
+}

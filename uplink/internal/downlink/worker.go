@@ -74,6 +74,7 @@ type Worker struct {
 	schemas     schemaMapper
 	backoff     flow.Backoff
 	failed      bool         // the last attempt has failed, or its subscription has ended early
+	heldBack    bool         // the state shows a wait for the schedule or the data cap
 	lastOpened  route.Opened // see route.DownlinkRule.LastOpened
 	unsaved     bool         // lastOpened is newer than the stored value
 	incarnation string       // the incarnation ID of the local topic, or of its first partition
@@ -197,8 +198,14 @@ func (w *Worker) open() (s *subscription, delay time.Duration, changed <-chan st
 	pool := w.cfg.Pool
 	capChanged := w.cfg.DataCap.Changed()
 	if reason := w.cfg.DataCap.BlockedFor(priority.Normal); reason != "" {
+		w.heldBack = true
 		w.setState(api.Waiting, reason, time.Time{})
 		return nil, w.cfg.BackoffMax, capChanged
+	}
+
+	if w.heldBack { // health would take a wait that outlasts its cause for a local problem
+		w.heldBack = false
+		w.setState(api.Connecting, "", time.Time{})
 	}
 
 	incarnation, err := w.publisher.probe(w.cfg.Context, w.rule)
