@@ -85,6 +85,23 @@ func TestConfigReachesComponentOptions(t *testing.T) {
 	}
 }
 
+// What outlasts the journal is written again, uncompressed. That would double the wear of an SD card.
+func TestDefaultJournalOutlastsTheAcknowledgedMessagesOfAnMQTTSite(t *testing.T) {
+	const (
+		copies  = 3 // the topic, the queue of its route and the queues of sessions
+		segment = 16 << 20
+	)
+
+	s := &server{log: slog.New(slog.DiscardHandler)}
+	s.Config = config.Default()
+	store := s.storeOptions()
+
+	kept := s.Storage.KeepAcked + store.LedgerBytes
+	if need := copies*kept + segment; store.JournalBytes < need {
+		t.Errorf("the journal has %d MiB, want at least %d", store.JournalBytes>>20, need>>20)
+	}
+}
+
 // The runtime's limit is twice limits.memory and is restored at shutdown.
 func TestMemoryLimitIsSet(t *testing.T) {
 	before := debug.SetMemoryLimit(-1)

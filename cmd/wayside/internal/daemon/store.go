@@ -104,10 +104,11 @@ func (s *server) resolveEdgeID() error {
 // segmentAlignment is the granularity of journal segment sizes, in bytes.
 const segmentAlignment = 4096
 
-// journalOverhead is the journal space needed in addition to keep_acked, so that acknowledged data
-// never has to be copied out of the journal. It covers what is freed only whole: one segment, and a ledger each of a
-// topic and of its route's queue. It also covers the writes between two trims, and the metadata of small entries.
-const journalOverhead = 64 << 20
+// journalOverhead is the journal space needed in addition to the default keep_acked, so that acknowledged data is
+// trimmed before it has to be copied out of the journal. The journal holds an MQTT message up to three times: in its
+// topic, in the queue of its route, and in the queues of sessions. Those copies are trimmed early, but a segment is
+// freed only whole, and so is the oldest ledger of the topic.
+const journalOverhead = 128 << 20
 
 // journalBytes returns the journal size, which is at most an eighth of the file limit.
 func journalBytes(keep, limit int64) int64 {
