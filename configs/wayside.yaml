@@ -356,7 +356,7 @@ uplink:
   # by commas. Empty: always.
   schedule: ""
   status:
-    # Cloud topic for this gateway's status records, which wayside fleet reads, such as acme/plant/wayside.status. It
+    # Cloud topic for this gateway's status records, which wayside fleet reads, such as acme/status/wayside.status. It
     # can contain {edge}. Empty: no records are sent.
     to: ""
     # Interval between status records, 5s to 24h. A record is also sent on connect, when health changes and at a clean

@@ -98,7 +98,7 @@ func (u *Uplink) keys() []setting.Key {
 			several ranges separated by commas. Empty: always.`,
 		},
 		{Path: "uplink.status.to", Value: setting.Text(&u.Status.To, "a cloud topic", checkStatusTopic),
-			Help: `Cloud topic for this gateway's status records, which wayside fleet reads, such as acme/plant/wayside.status.
+			Help: `Cloud topic for this gateway's status records, which wayside fleet reads, such as acme/status/wayside.status.
 			It can contain {edge}. Empty: no records are sent.`},
 		{
 			Path:    "uplink.status.every",

@@ -41,7 +41,7 @@ func FleetCommand(env *command.Env) *cobra.Command {
 			"arrival, and an outage of the cloud does not count as silence.\n\n" +
 			"With --listen, fleet serves /metrics without authentication, and keeps running while the cloud is " +
 			"unreachable.",
-		Example: "  wayside fleet --url pulsar+ssl://pulsar.example.com:6651 --token-file ops.token acme/plant/wayside.status",
+		Example: "  wayside fleet --url pulsar+ssl://pulsar.example.com:6651 --token-file ops.token acme/status/wayside.status",
 		Args:    command.Exactly("TOPIC"),
 	}
 	f.add(env, c)
