@@ -94,9 +94,9 @@ func (l *slogAdapter) Debugf(format string, args ...any) {
 	}
 }
 
-// addMissingBody gives an empty body to a command of the client's own BaseCommand type that has none, because the client
-// would panic. An empty body names no request or producer, so the client ignores it. In the Pulsar protocol, the field
-// number of a body is the value of the command's type.
+// addMissingBody gives an empty body to a command of the client's own BaseCommand type that has none, because the
+// client would panic. An empty body names no request or producer, so the client ignores it. In the Pulsar protocol, the
+// field number of a body is the value of the command's type.
 func addMissingBody(command protoreflect.Message) {
 	fields := command.Descriptor().Fields()
 	kind := command.Get(fields.ByName("type")).Enum()
