@@ -92,12 +92,6 @@ func groupBySection(keys []setting.Key) {
 	}
 }
 
-// declaredKeys returns all keys for a caller that does not need their values.
-func declaredKeys() []setting.Key {
-	c := Config{Components: components.New()}
-	return c.allKeys()
-}
-
 func section(path string) string {
 	name, _, _ := strings.Cut(path, ".")
 	return name

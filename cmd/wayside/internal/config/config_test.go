@@ -726,3 +726,11 @@ func TestReferenceCoversEditsOfEverySetting(t *testing.T) {
 		}
 	}
 }
+
+func TestListenerKeysAreCompleteAndInOrder(t *testing.T) {
+	cfg := Default()
+	want := slices.DeleteFunc(cfg.allKeys(), func(k setting.Key) bool { return k.Listener == nil })
+	if !slices.EqualFunc(cfg.listenerKeys(), want, func(a, b setting.Key) bool { return a.Path == b.Path }) {
+		t.Error("listenerKeys differs from the listeners in allKeys; declare every listener in the section listen")
+	}
+}

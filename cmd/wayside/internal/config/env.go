@@ -4,6 +4,7 @@ import (
 	"slices"
 	"strings"
 
+	"wayside/cmd/wayside/internal/components"
 	"wayside/edge/setting"
 )
 
@@ -59,7 +60,8 @@ func AssumeSecrets(env func(string) (string, bool)) func(string) (string, bool) 
 
 // keyVariables returns the names of the environment variables that set keys.
 func keyVariables() (names []string) {
-	for _, k := range declaredKeys() {
+	c := Config{Components: components.New()}
+	for _, k := range c.allKeys() {
 		names = append(names, EnvName(k.Path))
 	}
 
@@ -79,12 +81,17 @@ func (l *Loaded) CheckEnvironment(environ []string) {
 // because Kubernetes defines WAYSIDE_PORT and others for a service named wayside. The warnings
 // contain no values.
 func EnvWarnings(environ []string) (warnings []string) {
+	hasPrefix := func(s string) bool { return strings.HasPrefix(strings.ToUpper(s), envPrefix) }
+	if !slices.ContainsFunc(environ, hasPrefix) {
+		return nil
+	}
+
 	known := []string{EnvConfig, EnvURL, EnvAdminURL, EnvTokenFile, EnvPassword, EnvCAFile}
 	known = append(known, keyVariables()...)
 
 	for _, entry := range environ {
 		name, _, _ := strings.Cut(entry, "=")
-		if !strings.HasPrefix(strings.ToUpper(name), envPrefix) || slices.Contains(known, name) {
+		if !hasPrefix(name) || slices.Contains(known, name) {
 			continue
 		}
 

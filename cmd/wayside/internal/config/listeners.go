@@ -9,6 +9,7 @@ import (
 	"strconv"
 	"strings"
 
+	"wayside/cmd/wayside/internal/components"
 	"wayside/cmd/wayside/internal/host"
 	"wayside/edge/setting"
 )
@@ -71,10 +72,24 @@ type ListenerSpec struct {
 	Address, Key string
 }
 
+// listenerKeys returns the keys of allKeys that have a Listener, at a fraction of its cost.
+func (c *Config) listenerKeys() (keys []setting.Key) {
+	add := func(list []setting.Key) {
+		keys = append(keys, slices.DeleteFunc(list, func(k setting.Key) bool { return k.Listener == nil })...)
+	}
+
+	add(c.Listen.keys())
+	for _, part := range c.Components {
+		add(part.Keys())
+	}
+
+	return keys
+}
+
 // Listeners returns the enabled listeners.
 func (c *Config) Listeners() (all []ListenerSpec) {
-	for _, k := range c.Keys() {
-		if k.Listener != nil && k.Value.Get() != "" {
+	for _, k := range c.listenerKeys() {
+		if k.Help != "" && k.Value.Get() != "" {
 			spec := ListenerSpec{*k.Listener, k.Value.Get(), k.Path}
 			spec.Flag = cmp.Or(spec.Flag, "--set")
 			all = append(all, spec)
@@ -86,14 +101,13 @@ func (c *Config) Listeners() (all []ListenerSpec) {
 
 // ListenerFlags returns the address keys that have a flag, including those of the components that the build lacks.
 func ListenerFlags() []setting.Key {
-	return slices.DeleteFunc(declaredKeys(), func(k setting.Key) bool {
-		return k.Listener == nil || k.Listener.Flag == ""
-	})
+	c := Config{Components: components.New()}
+	return slices.DeleteFunc(c.listenerKeys(), func(k setting.Key) bool { return k.Listener.Flag == "" })
 }
 
 // ComponentProtocols returns the names of the components that have a listener.
 func ComponentProtocols() (names []string) {
-	for _, c := range Default().Components {
+	for _, c := range components.New() {
 		if slices.ContainsFunc(c.Keys(), func(k setting.Key) bool { return k.Listener != nil }) {
 			names = append(names, c.Name())
 		}
