@@ -1,7 +1,9 @@
 package main
 
 import (
+	"io/fs"
 	"os/exec"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -196,13 +198,33 @@ func mayImport(pkg, imported string) bool {
 	return false
 }
 
-func TestImportsFollowTheLayers(t *testing.T) {
-	out, err := exec.Command("go", "list", "-f", `{{.ImportPath}} {{join .Imports " "}}`, "wayside/...").Output()
+// goList returns the output of go list.
+func goList(t *testing.T, args ...string) string {
+	t.Helper()
+
+	// The test cache does not know which files a child process reads. Once the test has read a directory, a
+	// change to any file in it invalidates the cached result.
+	err := filepath.WalkDir(repoRoot, func(_ string, entry fs.DirEntry, err error) error {
+		if err == nil && entry.IsDir() && entry.Name() == ".git" {
+			return filepath.SkipDir
+		}
+
+		return err
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	out, err := exec.Command("go", append([]string{"list"}, args...)...).Output()
 	if err != nil {
 		t.Fatalf("go list: %v", err)
 	}
 
-	lines := strings.Split(strings.TrimSpace(string(out)), "\n")
+	return strings.TrimSpace(string(out))
+}
+
+func TestImportsFollowTheLayers(t *testing.T) {
+	lines := strings.Split(goList(t, "-f", `{{.ImportPath}} {{join .Imports " "}}`, "wayside/..."), "\n")
 	if len(lines) < 10 {
 		t.Fatalf("go list found only %d packages", len(lines))
 	}
@@ -247,12 +269,8 @@ func TestImportRulesRejectWrongImports(t *testing.T) {
 
 func TestLeanBuildLinksOnlyItsListedComponents(t *testing.T) {
 	components := func(args ...string) (names []string) {
-		out, err := exec.Command("go", append([]string{"list", "-tags", "lean"}, args...)...).Output()
-		if err != nil {
-			t.Fatalf("go list: %v", err)
-		}
-
-		for pkg := range strings.FieldsSeq(string(out)) {
+		out := goList(t, append([]string{"-tags", "lean"}, args...)...)
+		for pkg := range strings.FieldsSeq(out) {
 			if name, _ := componentOf(strings.TrimPrefix(pkg, "wayside/")); name != "" {
 				names = append(names, name)
 			}
