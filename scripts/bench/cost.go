@@ -14,16 +14,22 @@ import (
 	"bench/report"
 )
 
-// cost measures the traffic, the buffer and the local delays of the README's gateway. TestSiteCost in
-// scripts/e2e/uplink does the work, because that package has the reference site and its link. If a row fails, the
+// The rows of TestSiteCost that make up each section. Those of "storage" hardly depend on the machine's load.
+const (
+	storageRows = "power,power-autosave,power-sqlite,writes,writes-sqlite,buffer,buffer-from,memory"
+	costRows    = "busy,medium,rare,metered,idle,reconnect,drain,delay"
+)
+
+// measureSite measures the README's gateway and Mosquitto's bridge. The scenario is "storage" or "cost". TestSiteCost
+// in scripts/e2e/uplink does the work, because that package has the reference site and its link. If a row fails, the
 // others are still saved.
-func cost(args []string) error {
-	flags := flag.NewFlagSet("cost", flag.ExitOnError)
+func measureSite(scenario, allRows string, args []string) error {
+	flags := flag.NewFlagSet(scenario, flag.ExitOnError)
 	wayside := flags.String("wayside", "", "`path` of the wayside binary")
 	root := flags.String("root", ".", "`directory` of the repository")
 	data := flags.String("data", "", "`directory` in which to create the data directory of the row delay")
 	save := flags.String("save", "", "results `file` in which to save the figures")
-	rows := flags.String("rows", "", "comma-separated `names` of the rows (default: all)")
+	rows := flags.String("rows", allRows, "comma-separated `names` of the rows")
 	duration := flags.Duration("time", 3*time.Minute, "time for which bytes are counted, in whole minutes")
 
 	if err := flags.Parse(args); err != nil {
@@ -59,5 +65,5 @@ func cost(args []string) error {
 		return errors.Join(errors.New("no row was measured"), testErr, err)
 	}
 
-	return errors.Join(testErr, section.WriteTable(os.Stdout), saveSection(*save, "cost", section))
+	return errors.Join(testErr, section.Costs.WriteTable(os.Stdout, scenario), saveSection(*save, scenario, section))
 }

@@ -40,10 +40,9 @@ func devices(args []string) error {
 	var files programs
 	o.flags.StringVar(&files.redis, "redis", "", "`path` of redis-server")
 	o.flags.StringVar(&files.mosquitto, "mosquitto", "", "`path` of mosquitto")
-	baseline := o.flags.String("baseline", "", "`path` of an earlier wayside binary, for the row baseline-mqtt")
 	readme := o.flags.String("readme", "README.md", "`path` of the README, whose route the MQTT rows use")
 	countList := o.flags.String("devices", "1000,500,250", "comma-separated `numbers` of devices")
-	names := o.flags.String("rows", "", "comma-separated `names` of the rows (default: those that the targets need)")
+	names := o.flags.String("rows", "", "comma-separated `names` of the rows (default: those of the benchmark page)")
 	duration := o.flags.Duration("time", 2*time.Minute, "duration of each row")
 	if err := o.flags.Parse(args); err != nil {
 		return err
@@ -75,21 +74,13 @@ func devices(args []string) error {
 		row.Duration = duration.Truncate(time.Second)
 		g := &gateway{row: row, kind: row.Kind(), files: files, mqttRoutes: routes, data: readings(o.size)}
 
-		if g.kind.Baseline {
-			if *baseline == "" {
-				fmt.Fprintf(os.Stderr, "bench: %s is skipped: BASELINE is not set\n", row.Name)
-				continue
-			}
-
-			g.files.wayside = *baseline
-		}
-
-		if section.Setup, err = g.measure(o); err != nil {
+		setup, err := g.measure(o)
+		if err != nil {
 			return fmt.Errorf("%s with %d devices: %w", row.Name, row.Devices, err)
 		}
 
 		fmt.Fprintf(os.Stderr, "bench: finished %s with %d devices\n", row.Name, row.Devices)
-		section.Rows = append(section.Rows, row)
+		section.AddRow(row, setup)
 		if err := saveSection(o.save, "devices", section); err != nil {
 			return err
 		}

@@ -2,7 +2,7 @@
 // scripts/bench/run.
 //
 //	bench -wayside FILE [-nats FILE] [-redis FILE] [-mosquitto FILE] [-pulsar SCRIPT] [-kafka SCRIPT] [flags]
-//	bench cost|devices|outage|sensor|restart|memory|backlog -wayside FILE [flags]
+//	bench storage|cost|devices|outage|sensor|restart|memory|backlog -wayside FILE [flags]
 //	bench page|chart|readme RESULTS
 //
 // The script's header describes the modes, and -h lists the flags of each.
@@ -55,8 +55,10 @@ func run(args []string) error {
 		return memory(args[1:])
 	case "backlog":
 		return backlog(args[1:])
+	case "storage":
+		return measureSite(mode, storageRows, args[1:])
 	case "cost":
-		return cost(args[1:])
+		return measureSite(mode, costRows, args[1:])
 	case "devices":
 		return devices(args[1:])
 	case "outage":

@@ -1,7 +1,6 @@
 package report
 
 import (
-	"cmp"
 	"fmt"
 	"math"
 	"slices"
@@ -9,10 +8,8 @@ import (
 	"time"
 )
 
-const (
-	memoryTarget = 96 << 20 // resident memory
-	chartDevices = 1000     // selects the rows of the chart and the README
-)
+// chartDevices selects the rows of the chart and the README.
+const chartDevices = 1000
 
 // A Kind describes the broker and the clients of a Row.
 type Kind struct {
@@ -20,10 +17,9 @@ type Kind struct {
 	Peer        string // "mosquitto" or "redis"; empty for Wayside
 	Forwards    bool   // otherwise the broker builds a backlog
 	MQTT        bool   // Wayside's clients use MQTT instead of the Pulsar protocol
-	Baseline    bool   // the broker is an earlier build of Wayside
 	HostName    bool   // the Pulsar clients dial a host name, and so open two connections each
 	Cgroup      int64  // limit of the broker's memory and page cache in bytes; 0 for none
-	devices     []int  // the numbers of devices that the targets need
+	devices     []int  // the numbers of devices that the page shows
 }
 
 // kinds lists the rows in the order of the page.
@@ -42,14 +38,6 @@ var kinds = []Kind{
 		Forwards: true,
 		MQTT:     true,
 		devices:  []int{250, 500, 1000},
-	},
-	{
-		Name:     "baseline-mqtt",
-		Title:    "The same with an earlier build",
-		Forwards: true,
-		MQTT:     true,
-		Baseline: true,
-		devices:  []int{1000},
 	},
 	{
 		Name:     "mosquitto",
@@ -92,13 +80,10 @@ type Row struct {
 	Written   int64         `json:"device_bytes_written"`
 	LinkBytes int64         `json:"link_bytes"` // in both directions
 	Lag       time.Duration `json:"lag_ns"`     // from the last acknowledgement until the cloud reported every message
-
-	// OtherMachine names the machine that measured the row, unless that is the machine of its section.
-	OtherMachine string `json:"other_machine,omitempty"`
 }
 
 // SelectRows returns an unmeasured row for each of the comma-separated names and each number of
-// devices. Without names, it returns the rows that the targets need for these numbers.
+// devices. Without names, it returns the rows that the page shows for these numbers.
 func SelectRows(names string, counts []int) ([]*Row, error) {
 	var rows []*Row
 	for _, count := range counts {
@@ -118,33 +103,24 @@ func SelectRows(names string, counts []int) ([]*Row, error) {
 	}
 
 	if len(rows) == 0 {
-		return nil, fmt.Errorf("no target is about %v devices; name the rows with -rows", counts)
+		return nil, fmt.Errorf("the page has no rows for %v devices; name the rows with -rows", counts)
 	}
 
 	return rows, nil
 }
 
-// withRowsOf returns a copy of s that also has the rows of old that s does not replace.
-func (s Section) withRowsOf(old *Section) *Section {
-	for _, r := range old.Rows {
-		r.OtherMachine = cmp.Or(r.OtherMachine, old.Setup.Machine)
-		if r.OtherMachine == s.Setup.Machine {
-			r.OtherMachine = ""
-		}
+// AddRow appends a measured row. The section takes the setup of its first row, and lists the programs of all rows.
+func (s *Section) AddRow(row *Row, setup Setup) {
+	if len(s.Rows) == 0 {
+		s.Setup = setup
+		s.Setup.Programs = nil
 	}
 
-	order := func(a, b *Row) int { return cmp.Or(b.Devices-a.Devices, kindIndex(a.Name)-kindIndex(b.Name)) }
-	s.Rows = slices.Concat(s.Rows, old.Rows)
-	slices.SortStableFunc(s.Rows, order)
-	s.Rows = slices.CompactFunc(s.Rows, func(a, b *Row) bool { return order(a, b) == 0 })
-	s.Setup.Programs = nil
-	for _, r := range s.Rows {
-		if !slices.Contains(s.Setup.Programs, r.Program) {
-			s.Setup.Programs = append(s.Setup.Programs, r.Program)
-		}
+	if !slices.Contains(s.Setup.Programs, row.Program) {
+		s.Setup.Programs = append(s.Setup.Programs, row.Program)
 	}
 
-	return &s
+	s.Rows = append(s.Rows, row)
 }
 
 // Kind returns the description of the row, whose name must be known.
@@ -158,92 +134,14 @@ func (r *Row) Microseconds() float64 { return r.PerMessage(r.CPU.Microseconds())
 
 func (r *Row) p99() float64 { return milliseconds(r.P99) }
 
-// A figure extracts a value from a row. It returns NaN if a row to compare with is missing.
+// A figure extracts a value from a row.
 type figure func(*Row) float64
-
-// deviceTargets returns each target for 250, 500 and 1,000 devices.
-func (r Results) deviceTargets() [][]target {
-	rows := r.section("card-devices").Rows
-	// relative divides a figure by that of another row. Its name and devices default to the row's own.
-	relative := func(f figure, name string, devices int) figure {
-		return func(ours *Row) float64 {
-			for _, theirs := range rows {
-				isComparable := !theirs.Failed && theirs.OtherMachine == ours.OtherMachine
-				if theirs.Name == cmp.Or(name, ours.Name) &&
-					theirs.Devices == cmp.Or(devices, ours.Devices) && isComparable {
-					return f(ours) / f(theirs)
-				}
-			}
-
-			return math.NaN()
-		}
-	}
-	// worst judges the highest figure of the named row, or of all of Wayside's rows.
-	worst := func(title, name string, f figure, bound float64, format string, counts ...int) []target {
-		var all []target
-		for _, devices := range []int{250, 500, 1000} {
-			t := target{Name: title, bound: bound, format: format}
-			for _, row := range rows {
-				isOurs := row.Kind().Peer == "" && !row.Kind().Baseline
-				named := row.Name == name || (name == "" && isOurs)
-				if !named || row.Devices != devices || !slices.Contains(counts, devices) {
-					continue
-				}
-
-				value := math.Inf(1)
-				if !row.Failed {
-					value = f(row)
-				}
-
-				if !math.IsNaN(value) {
-					t.values = []float64{slices.Max(append(t.values, value))}
-				}
-			}
-
-			all = append(all, t)
-		}
-
-		return all
-	}
-	cpu := (*Row).Microseconds
-	bridge := relative(cpu, "mosquitto", 0)
-	redis := relative(cpu, "redis", 0)
-	link := relative(func(r *Row) float64 { return r.PerMessage(r.LinkBytes) }, "mosquitto", 0)
-	gc := func(r *Row) float64 { return r.GCPercent }
-	slowest := func(r *Row) float64 { return milliseconds(r.Max) }
-	memory := func(r *Row) float64 {
-		return float64(r.Resident) / memoryTarget
-	}
-	written := func(r *Row) float64 { return r.PerMessage(r.Written) }
-	noWorse := func(what string, f figure) []target {
-		title := "Forwarding: " + what + " relative to the earlier build, MQTT clients"
-		return worst(title, "forward-mqtt", relative(f, "baseline-mqtt", 0), 1, "%.2f", 1000)
-	}
-
-	return [][]target{
-		worst("Forwarding: CPU relative to Mosquitto, Pulsar clients", "forward", bridge, 3, "%.2f", 500, 1000),
-		worst("The same in a cgroup", "forward-cgroup", bridge, 3, "%.2f", 1000),
-		worst("Forwarding: CPU relative to Mosquitto, MQTT clients", "forward-mqtt", bridge, 3, "%.2f", 500, 1000),
-		worst("Forwarding: link bytes relative to Mosquitto, MQTT clients", "forward-mqtt", link, 1, "%.2f", 500, 1000),
-		noWorse("CPU", cpu),
-		noWorse("total memory", memory),
-		noWorse("card writes", written),
-		worst("Backlog: CPU relative to Redis, Pulsar clients", "backlog", redis, 2.5, "%.2f", 500, 1000),
-		worst("The same with two connections per sensor", "backlog-two", redis, 2.5, "%.2f", 500, 1000),
-		worst("Backlog: CPU relative to Redis, MQTT clients", "backlog-mqtt", redis, 2.5, "%.2f", 500, 1000),
-		worst("Worst row: p99 relative to Redis", "", relative((*Row).p99, "redis", 0), 2, "%.2f", 500, 1000),
-		worst("Worst row: slowest acknowledgement", "", slowest, milliseconds(MaxLatency), "%.0f ms", 500, 1000),
-		worst("Worst row: CPU per message relative to 250 sensors", "", relative(cpu, "", 250), 1.2, "%.2f", 1000),
-		worst("Worst row: garbage collector's share of the CPU time", "", gc, 15, "%.1f%%", 250, 500, 1000),
-		worst("Worst row: total memory relative to 96 MiB", "", memory, 1, "%.2f", 250, 500, 1000),
-	}
-}
 
 // headline returns the rows of the chart and the README.
 func (r Results) headline() []*Row {
 	return slices.DeleteFunc(slices.Clone(r.section("card-devices").Rows), func(row *Row) bool {
-		isVariant := row.Kind().Cgroup > 0 || row.Kind().HostName || row.Kind().Baseline
-		return row.Devices != chartDevices || isVariant || row.OtherMachine != ""
+		isVariant := row.Kind().Cgroup > 0 || row.Kind().HostName
+		return row.Devices != chartDevices || isVariant
 	})
 }
 

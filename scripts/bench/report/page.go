@@ -17,30 +17,33 @@ var pageTemplate string
 // "chart" as SVG. The page marks missing sections as not measured.
 func (r Results) Write(w io.Writer, document string) error { return r.execute(w, document, r) }
 
-// WriteTable writes the table of a cost, devices, outage, sensor or restart section as Markdown.
+// WriteTable writes the table of a devices, outage, sensor or restart section as Markdown.
 func (s *Section) WriteTable(w io.Writer) error { return Results{}.execute(w, "table", s) }
+
+// WriteTable writes the table of a scenario, which is "storage" or "cost", as Markdown.
+func (c Costs) WriteTable(w io.Writer, scenario string) error {
+	return Results{}.execute(w, scenario, c)
+}
 
 func (r Results) execute(w io.Writer, name string, data any) error {
 	t, err := template.New("page").Funcs(template.FuncMap{
-		"targets":       r.targets,
-		"deviceTargets": r.deviceTargets,
-		"costLines":     costLines,
-		"cost":          r.section("card-cost").Costs.quantity,
-		"headline":      r.headline,
-		"bars":          r.bars,
-		"step":          func(start, step, i int) int { return start + step*i },
-		"rows":          rows,
-		"join":          strings.Join,
-		"number":        number,
-		"count":         func(n int64) string { return number(float64(n)) },
-		"integer":       func(n int) string { return number(float64(n)) },
-		"wholeMs":       func(d time.Duration) string { return number(milliseconds(d)) },
-		"mebibytes":     func(bytes int64) string { return number(float64(bytes) / (1 << 20)) },
-		"mb":            func(bytes int64) string { return number(float64(bytes)/1e6) + " MB" },
-		"mib":           func(bytes int64) string { return number(float64(bytes)/(1<<20)) + " MiB" },
-		"ms":            func(d time.Duration) string { return fmt.Sprintf("%.1f ms", milliseconds(d)) },
-		"late":          func() time.Duration { return MaxLatency },
-		"window":        func() time.Duration { return Window },
+		"section":     r.section,
+		"commonBuild": r.commonBuild,
+		"headline":    r.headline,
+		"bars":        r.bars,
+		"step":        func(start, step, i int) int { return start + step*i },
+		"rows":        rows,
+		"join":        strings.Join,
+		"number":      number,
+		"count":       func(n int64) string { return number(float64(n)) },
+		"integer":     func(n int) string { return number(float64(n)) },
+		"wholeMs":     func(d time.Duration) string { return number(milliseconds(d)) },
+		"mebibytes":   func(bytes int64) string { return number(float64(bytes) / (1 << 20)) },
+		"mb":          func(bytes int64) string { return number(float64(bytes)/1e6) + " MB" },
+		"mib":         func(bytes int64) string { return number(float64(bytes)/(1<<20)) + " MiB" },
+		"ms":          func(d time.Duration) string { return fmt.Sprintf("%.1f ms", milliseconds(d)) },
+		"late":        func() time.Duration { return MaxLatency },
+		"window":      func() time.Duration { return Window },
 	}).Parse(pageTemplate)
 	if err != nil {
 		return err

@@ -5,7 +5,6 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-	"time"
 )
 
 func generate(t *testing.T, file, document string) string {
@@ -41,106 +40,67 @@ func TestPageIsUpToDate(t *testing.T) {
 	}
 }
 
-func TestDeviceTargetsAreJudgedFromSeparatelySavedRows(t *testing.T) {
-	file := filepath.Join(t.TempDir(), "results.json")
-	for _, row := range []*Row{
-		{Name: "forward", Devices: 1000, Failed: true}, // replaced below
-		{Name: "mosquitto", Devices: 1000, CPU: 100 * time.Millisecond},
-		{Name: "forward", Devices: 1000, CPU: 300 * time.Millisecond, GCPercent: 10, Resident: 48 << 20},
-		{Name: "forward-mqtt", Devices: 1000, CPU: 400 * time.Millisecond, GCPercent: 20},
-		{Name: "baseline-mqtt", Devices: 1000, CPU: 500 * time.Millisecond, GCPercent: 30},
-		{Name: "forward", Devices: 250, CPU: 200 * time.Millisecond},
-		{Name: "forward-cgroup", Devices: 250, CPU: 200 * time.Millisecond, Resident: 120 << 20},
-		{Name: "backlog", Devices: 500, Failed: true},
-	} {
-		row.Messages = 1000
-		if err := Save(file, "card-devices", &Section{Rows: []*Row{row}}); err != nil {
-			t.Fatal(err)
-		}
-	}
+// save saves the sections in a new results file, and returns its path.
+func save(t *testing.T, sections Results) string {
+	t.Helper()
 
-	page := generate(t, file, "page")
-	for _, want := range []string{
-		"Mosquitto, Pulsar clients | at most 3.00 | | | 3.00, met |",
-		"Mosquitto, MQTT clients | at most 3.00 | | | 4.00, **missed** |",
-		"CPU relative to the earlier build, MQTT clients | at most 1.00 | | | 0.80, met |",
-		"Redis, Pulsar clients | at most 2.50 | | failed, **missed** | |",
-		"250 sensors | at most 1.20 | | | 1.50, **missed** |",
-		"CPU time | at most 15.0% | 0.0%, met | failed, **missed** | 20.0%, **missed** |",
-		"to 96 MiB | at most 1.00 | 1.25, **missed** | failed, **missed** | 0.50, met |",
-	} {
-		if !strings.Contains(page, want) {
-			t.Errorf("the page lacks %q", want)
-		}
-	}
-}
-
-func TestCostsAreJudgedFromSeparatelySavedFigures(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "results.json")
 
-	for _, costs := range []Costs{
-		{"busy/wayside": 900, "busy/mosquitto": 1000, "medium/wayside": 50, "buffer/wayside": 4.2},
-		{"busy/wayside": 250, "reconnect/wayside": 30, "reconnect/mosquitto": 5},
-	} {
-		if err := Save(file, "card-cost", &Section{Costs: costs}); err != nil {
-			t.Fatal(err)
-		}
-	}
-
-	page := generate(t, file, "page")
-
-	for _, want := range []string{
-		"| 250 MB | 1,000 MB | 0.25 | at most 0.3 times | met |",
-		"| 50.0 MB |  |  | at most 0.6 times | not measured |",
-		"| 30.0 KB | 5.0 KB | 6.00 | at most 20 KB | **missed** |",
-		"| 4.2 million |  |  | at least 25 million | **missed** |",
-	} {
-		if !strings.Contains(page, want) {
-			t.Errorf("the page lacks %q", want)
-		}
-	}
-}
-
-func TestTargetsAreJudgedFromSeparatelySavedSections(t *testing.T) {
-	var samples []Sample
-	for i, rates := range [][2]float64{{100, 100}, {210, 100}, {900, 300}} {
-		samples = append(samples,
-			Sample{Scenario: "publish-1", Size: 200, Peer: "wayside", Repetition: i, Rate: rates[0]},
-			Sample{Scenario: "publish-1", Size: 200, Peer: "redis", Repetition: i, Rate: rates[1]},
-			Sample{Scenario: "publish-1", Size: 200, Peer: "limit", Repetition: i, Rate: 2 * rates[0]})
-	}
-
-	backlog := &Phase{
-		Duration: time.Second,
-		Messages: 10,
-		Written:  21_000,
-		P50:      time.Millisecond,
-		P99:      4 * time.Millisecond,
-		Max:      MaxLatency + 1,
-	}
-	file := filepath.Join(t.TempDir(), "results.json")
-	for name, section := range map[string]*Section{
-		"card-publish": {Publish: samples},
-		"card-outage":  {Outage: &Outage{Size: 1000, Backlog: backlog}},
-		"disk-restart": {Restarts: []Restart{{FirstAck: time.Second}}},
-	} {
+	for name, section := range sections {
 		if err := Save(file, name, section); err != nil {
 			t.Fatal(err)
 		}
 	}
 
-	page := generate(t, file, "page")
-	for _, want := range []string{
-		"Redis, 1 publisher | at least 2.00 | 2.10 (1.00 to 3.00) | met |",
-		"limit, 1 publisher | at least 0.85 | 0.50 (0.50 to 0.50) | **missed** |",
-		"building a backlog | at most 250 ms | 250 ms | **missed** |",
-		"building a backlog | at most 4.00 | 4.00 | met |",
-		"of a backlog | at most 2.20 | 2.10 | met |",
-		"draining it | at most 250 ms |  | not measured |",
-		"after a kill | at most 3.00 s |  | not measured |",
+	return file
+}
+
+func setupWith(programs ...string) Setup { return Setup{Programs: programs} }
+
+func TestSaveKeepsNoFigureOfAnEarlierRun(t *testing.T) {
+	file := save(t, Results{"card-cost": {Costs: Costs{"busy/wayside": 900, "busy/mosquitto": 1000}}})
+	if err := Save(file, "card-cost", &Section{Costs: Costs{"busy/wayside": 250}}); err != nil {
+		t.Fatal(err)
+	}
+
+	const want = "| 250 MB | not measured |"
+	if !strings.Contains(generate(t, file, "page"), want) {
+		t.Errorf("the page lacks %q", want)
+	}
+}
+
+func TestPageSaysWhetherItMeasuredOneCommit(t *testing.T) {
+	const different = "measured different builds"
+
+	for _, c := range []struct{ first, second, want string }{
+		{"commit abc", "commit abc", "the same build: Wayside 0.1.0, commit abc."},
+		{"commit abc", "commit def", different},
+		{"commit unknown", "commit unknown", different},
 	} {
-		if !strings.Contains(page, want) {
-			t.Errorf("the page lacks %q", want)
+		file := save(t, Results{
+			"disk-storage": {Setup: setupWith("wayside 0.1.0, " + c.first)},
+			"card-cost":    {Setup: setupWith("wayside 0.1.0, " + c.second)},
+		})
+
+		if !strings.Contains(generate(t, file, "page"), c.want) {
+			t.Errorf("with %s and %s, the page lacks %q", c.first, c.second, c.want)
+		}
+	}
+}
+
+func TestReadmeNamesTheVersionOfEachMosquittoFigure(t *testing.T) {
+	readme := generate(t, save(t, Results{
+		"disk-storage": {Setup: setupWith("mosquitto version 2.1.2"), Costs: Costs{"power/wayside": 99.99}},
+		"card-cost":    {Setup: setupWith("mosquitto version 2.0.11"), Costs: Costs{"medium/mosquitto": 5933}},
+	}), "readme")
+
+	for _, want := range []string{
+		"| Mosquitto 2.1.2 with a bridge |",
+		"| 99.9% | not measured with its SQLite plugin",
+		"| 5,933 MB (version 2.0.11) |",
+	} {
+		if !strings.Contains(readme, want) {
+			t.Errorf("the table lacks %q:\n%s", want, readme)
 		}
 	}
 }

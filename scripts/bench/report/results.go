@@ -6,11 +6,12 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
+	"strings"
 	"time"
 )
 
-// Results holds the sections by name. A name is "card" or "disk", a dash, and "cost", "devices", "outage",
-// "publish", "sensor" or "restart".
+// Results holds the sections by name. A name is "card" or "disk", a dash, and "storage", "cost", "devices",
+// "outage", "publish", "sensor" or "restart".
 type Results map[string]*Section
 
 // A Section is the result of one scenario on one device. Only that scenario's field is set.
@@ -36,6 +37,23 @@ type Setup struct {
 	Note       string    `json:"note,omitempty"` // added by hand; the next measurement removes it
 }
 
+// Wayside returns the version and the commit of the broker that was measured, or "" if they are not recorded.
+func (s Setup) Wayside() string { return s.program("wayside ") }
+
+// Mosquitto returns the version of Mosquitto, such as "2.1.2", or "" if it was not measured.
+func (s Setup) Mosquitto() string { return s.program("mosquitto version ") }
+
+// program returns what follows prefix in the first of the programs that begins with it.
+func (s Setup) program(prefix string) string {
+	for _, program := range s.Programs {
+		if rest, found := strings.CutPrefix(program, prefix); found {
+			return rest
+		}
+	}
+
+	return ""
+}
+
 // An Outage is a run that builds a backlog and then drains it, with the same publishers throughout.
 type Outage struct {
 	Publishers int    `json:"publishers"`
@@ -47,6 +65,12 @@ type Outage struct {
 
 // Window is the interval over which a Phase's lowest and highest rates are taken.
 const Window = 10 * time.Second
+
+// MaxLatency is the time after which an acknowledgement counts as late. It is a quarter of the second after
+// which an ESP32's MQTT client resends a message.
+const MaxLatency = 250 * time.Millisecond
+
+const pageSize = 4096
 
 // A Phase summarizes the messages that were sent during a part of an Outage. Latencies run from a
 // send to its acknowledgement.
@@ -110,8 +134,8 @@ func Load(file string) (Results, error) {
 	return results, nil
 }
 
-// Save replaces one section of a results file, which it creates if necessary. Of a section with
-// rows or costs, it replaces only the given ones. Calls for the same file must not overlap.
+// Save replaces one section of a results file, which it creates if necessary. Calls for the same
+// file must not overlap.
 func Save(file, name string, section *Section) error {
 	results, err := Load(file)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -123,14 +147,6 @@ func Save(file, name string, section *Section) error {
 		return err
 	}
 
-	if len(section.Rows) > 0 {
-		section = section.withRowsOf(results.section(name))
-	}
-
-	if len(section.Costs) > 0 {
-		section = section.withCostsOf(results.section(name))
-	}
-
 	results[name] = section
 	data, err := json.MarshalIndent(results, "", " ")
 	if err != nil {
@@ -139,3 +155,48 @@ func Save(file, name string, section *Section) error {
 
 	return os.WriteFile(file, append(data, '\n'), 0o644)
 }
+
+// commonBuild returns the build of Wayside that all sections measured. It returns "" if they measured different ones,
+// or if the commit is unknown.
+func (r Results) commonBuild() string {
+	build := ""
+
+	for _, section := range r {
+		measured := section.Setup.Wayside()
+		isIdentified := measured != "" && !strings.Contains(measured, "commit unknown")
+
+		if !isIdentified || (build != "" && measured != build) {
+			return ""
+		}
+
+		build = measured
+	}
+
+	return build
+}
+
+// section returns the named section, or an empty one.
+func (r Results) section(name string) *Section {
+	if s := r[name]; s != nil {
+		return s
+	}
+
+	return &Section{}
+}
+
+// Rate returns the messages per second of the whole phase.
+func (p *Phase) Rate() float64 { return float64(p.Messages) / p.Duration.Seconds() }
+
+// ForwardRate returns the messages per second that the cloud acknowledged.
+func (p *Phase) ForwardRate() float64 { return float64(p.Forwarded) / p.Duration.Seconds() }
+
+// Amplification returns the bytes written to the device per payload byte published in p.
+func (o *Outage) Amplification(p *Phase) float64 {
+	return float64(p.Written) / (float64(p.Messages) * float64(o.Size))
+}
+
+// Pages returns the pages of 4 KiB written to the device per reading.
+func (s *Sensor) Pages() float64 { return float64(s.Written) / pageSize / float64(s.Readings) }
+
+// FlushesPerReading returns the device's cache flushes per reading.
+func (s *Sensor) FlushesPerReading() float64 { return float64(s.Flushes) / float64(s.Readings) }

@@ -29,36 +29,59 @@ type costRun struct {
 	duration time.Duration // of each count of bytes
 
 	mu      sync.Mutex
-	figures map[string]float64 // by "NAME/BROKER"; scripts/bench/report/cost.go has the names and the targets
+	figures map[string]float64 // by "NAME/BROKER"; scripts/bench/report/page.md.tmpl has the names and the units
 }
 
 // A costRow measures one or more figures on a site of its own.
 type costRow struct {
-	name       string
-	metered    bool   // the uplink is that of the guide "Metered links", not that of the README
-	losesPower bool   // the data is on a loopDisk, and Mosquitto has the persistence of Debian's package
-	mosquitto  string // a further setting of the bridging Mosquitto
-	timed      bool   // the row needs the CPU and the storage device to itself
-	measure    func(*costSite)
+	name      string
+	only      string   // the broker to which the row applies; empty for both
+	metered   bool     // the uplink is that of the guide "Metered links", not that of the README
+	fromRoute bool     // the uplink also forwards the local topics "meter-*"
+	ownDisk   bool     // the data is on a loopDisk
+	mosquitto []string // further settings of the bridging Mosquitto
+	sqlite    bool     // the bridging Mosquitto has the SQLite plugin with "sync full"
+	timed     bool     // the row needs the CPU and the storage device to itself
+	measure   func(*costSite)
 }
 
-// TestSiteCost measures the section "What a site costs" of the benchmark page. A missed target does not fail it.
-//
-// WAYSIDE_ROWS selects rows by their comma-separated names. WAYSIDE_CARD is the directory for the data of the timed
-// rows, and WAYSIDE_FIGURES is the file that receives the figures as JSON. All three are optional.
-func TestSiteCost(t *testing.T) {
-	rows := selectCostRows(t, []costRow{
+// sqlitePluginVariable names the environment variable with the path of Mosquitto's SQLite persistence plugin.
+const sqlitePluginVariable = "WAYSIDE_MOSQUITTO_SQLITE"
+
+func costRows() []costRow {
+	persistence := []string{"persistence true"} // as in Debian's package
+	autosave := []string{"persistence true", "autosave_interval 60"}
+	powerCut := (*costSite).measurePowerCut
+	writes := (*costSite).measureWrites
+
+	return []costRow{
+		{name: "power", ownDisk: true, mosquitto: persistence, measure: powerCut},
+		{name: "power-autosave", only: "mosquitto", ownDisk: true, mosquitto: autosave, measure: powerCut},
+		{name: "power-sqlite", only: "mosquitto", ownDisk: true, sqlite: true, measure: powerCut},
+		{name: "writes", ownDisk: true, mosquitto: persistence, measure: writes},
+		{name: "writes-sqlite", only: "mosquitto", ownDisk: true, sqlite: true, measure: writes},
+		{name: "buffer", measure: (*costSite).measureBuffer},
+		{name: "buffer-from", only: "wayside", fromRoute: true, measure: (*costSite).measureFromBuffer},
+		{name: "memory", only: "wayside", measure: (*costSite).measureMemory},
+
 		{name: "busy", measure: func(s *costSite) { s.measureLink(busyLoad) }},
 		{name: "medium", measure: func(s *costSite) { s.measureLink(mediumLoad) }},
 		{name: "rare", measure: func(s *costSite) { s.measureLink(rareLoad) }},
 		{name: "metered", metered: true, measure: func(s *costSite) { s.measureLink(rareLoad) }},
 		{name: "idle", measure: (*costSite).measureIdleLink},
 		{name: "reconnect", measure: (*costSite).measureReconnect},
-		{name: "buffer", measure: (*costSite).measureBufferAndDrain},
-		{name: "power", losesPower: true, measure: (*costSite).measurePowerCut},
-		{name: "autosave", losesPower: true, mosquitto: "autosave_interval 60", measure: (*costSite).measurePowerCut},
+		{name: "drain", measure: (*costSite).measureDrain},
 		{name: "delay", timed: true, measure: (*costSite).measureDelays},
-	})
+	}
+}
+
+// TestSiteCost measures the section "What a site costs" of the benchmark page. No figure fails it.
+//
+// WAYSIDE_ROWS selects rows by their comma-separated names. WAYSIDE_CARD is the directory for the data of the timed
+// rows, and WAYSIDE_FIGURES is the file that receives the figures as JSON. All three are optional. Without
+// WAYSIDE_MOSQUITTO_SQLITE, the rows that need that plugin are skipped.
+func TestSiteCost(t *testing.T) {
+	rows := selectCostRows(t, costRows())
 
 	run := &costRun{figures: map[string]float64{}}
 	run.duration, _ = harness.Duration(t, time.Minute)
@@ -67,6 +90,10 @@ func TestSiteCost(t *testing.T) {
 
 	for _, row := range rows {
 		for _, broker := range []string{"wayside", "mosquitto"} {
+			if row.only != "" && row.only != broker {
+				continue
+			}
+
 			if row.timed {
 				running.Wait()
 			}
@@ -172,9 +199,20 @@ func (s *costSite) measureReconnect() {
 	s.record("reconnect", float64(s.path.offeredBytes()-before)/1e3)
 }
 
-// measureBufferAndDrain records the millions of readings that 1 GiB of quota holds in an outage of a busy site, and
-// the readings per second with which that backlog crosses a link of 1 Mbit/s. For Mosquitto, it is 1 GiB of memory.
-func (s *costSite) measureBufferAndDrain() {
+// measureMemory records the peak resident memory, in MiB, of a busy site that forwards. It is not for Mosquitto,
+// whose bridge can fall behind at this rate, and then holds a backlog in memory.
+func (s *costSite) measureMemory() {
+	stop := s.startSensors(busyLoad)
+	time.Sleep(s.run.duration)
+	stop()
+	s.awaitCloud()
+
+	s.record("memory", s.gateway.PeakTotalMiB())
+}
+
+// measureBuffer records the millions of readings that 1 GiB of quota holds in an outage of a busy site. For Mosquitto,
+// it is 1 GiB of memory.
+func (s *costSite) measureBuffer() {
 	s.path.change(func(l *linkShape) { l.down = true })
 
 	stop := s.startSensors(busyLoad)
@@ -183,7 +221,52 @@ func (s *costSite) measureBufferAndDrain() {
 	bytesBefore, readingsBefore := s.storedBacklog()
 	time.Sleep(s.run.duration)
 	bytes, readings := s.storedBacklog()
-	perReading := (bytes - bytesBefore) / (readings - readingsBefore)
+
+	stop()
+	s.record("buffer", millionsPerGiB(bytes-bytesBefore, readings-readingsBefore))
+}
+
+// measureFromBuffer is measureBuffer for a "from" route, whose backlog is not compressed. The readings are published
+// over HTTP, with a message key.
+func (s *costSite) measureFromBuffer() {
+	const (
+		meters   = 30
+		perMeter = 200
+	)
+
+	s.path.change(func(l *linkShape) { l.down = true })
+
+	var posting sync.WaitGroup
+
+	for number := range meters {
+		posting.Go(func() {
+			sensor := newHomeSensor(number)
+
+			for range perMeter {
+				_, payload := sensor.next()
+				if err := s.post(fmt.Sprint("meter-", number), payload); err != nil {
+					s.t.Errorf("publish a reading of meter %d: %v", number, err)
+					return
+				}
+			}
+		})
+	}
+
+	posting.Wait()
+	s.waitFor("the backlog to be counted", func() bool { return s.gateway.UplinkStatus().Backlog >= meters*perMeter })
+
+	s.record(s.row.name, millionsPerGiB(float64(s.gateway.UplinkStatus().BacklogBytes), meters*perMeter))
+}
+
+func millionsPerGiB(bytes, readings float64) float64 { return (1 << 30) / (bytes / readings) / 1e6 }
+
+// measureDrain records the readings per second with which the backlog of a busy site crosses a link of 1 Mbit/s.
+func (s *costSite) measureDrain() {
+	s.path.change(func(l *linkShape) { l.down = true })
+
+	stop := s.startSensors(busyLoad)
+	s.awaitCommitDelay()
+	time.Sleep(s.run.duration)
 
 	stop()
 	s.path.change(func(l *linkShape) { *l = linkShape{kbits: 1000, rtt: costLink.rtt} })
@@ -194,7 +277,6 @@ func (s *costSite) measureBufferAndDrain() {
 	s.awaitCloud()
 
 	s.record("drain", float64(backlog)/time.Since(began).Seconds())
-	s.record("buffer", (1<<30)/perReading/1e6)
 }
 
 // storedBacklog returns the size of a growing backlog, and the readings published so far. The size includes a batch

@@ -10,6 +10,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -39,7 +40,7 @@ type costSite struct {
 	row    costRow
 	broker string     // "wayside" or "mosquitto"
 	bridge *mosquitto // nil for Wayside
-	disk   *loopDisk  // nil unless the row loses power
+	disk   *loopDisk  // nil unless the row has its own disk
 
 	sendCommand func() error // publishes in the cloud
 	commands    atomic.Int64 // that the subscriber has received
@@ -49,9 +50,13 @@ type costSite struct {
 
 // startCostSite returns when the site is connected to its cloud.
 func startCostSite(t *testing.T, run *costRun, row costRow, broker string) *costSite {
+	if row.sqlite && os.Getenv(sqlitePluginVariable) == "" {
+		t.Skipf("%s does not name the SQLite persistence plugin of Mosquitto 2.1", sqlitePluginVariable)
+	}
+
 	s := &costSite{referenceSite: newReferenceSite(t, costLink), run: run, row: row, broker: broker}
 
-	if row.losesPower {
+	if row.ownDisk {
 		s.disk = mountLoopDisk(t)
 	}
 
@@ -109,6 +114,11 @@ func (s *costSite) additions() documentedConfig {
 	config := s.documented("README.md", "uplink:")
 	config.Uplink.Routes = append(config.Uplink.Routes, tutorial.Uplink.Routes[1:]...) // for the rule's results
 
+	if s.row.fromRoute {
+		config.Uplink.Routes = append(config.Uplink.Routes,
+			map[string]any{"from": "meter-*", "to": siteMeters, "compression": "zstd"})
+	}
+
 	if s.row.metered {
 		config = s.documented("docs/guides/metered-links.md", "uplink:")
 		delete(config.Uplink.Other, "schedule") // the result must not depend on the time of day
@@ -143,7 +153,7 @@ func (s *costSite) startWayside() {
 	switch {
 	case s.row.timed:
 		s.moveData(os.Getenv("WAYSIDE_CARD"))
-	case s.row.losesPower:
+	case s.row.ownDisk:
 		s.moveData(s.disk.dir)
 	}
 
@@ -205,9 +215,13 @@ func (s *costSite) startBridge() {
 }
 
 func (s *costSite) startLocalMosquitto() {
-	settings := []string{s.row.mosquitto}
-	if s.row.losesPower {
-		settings = append(settings, "persistence true", "persistence_location "+s.disk.dir+"/")
+	settings := slices.Clone(s.row.mosquitto)
+	if s.row.ownDisk {
+		settings = append(settings, "persistence_location "+s.disk.dir+"/")
+	}
+
+	if s.row.sqlite {
+		settings = append(settings, "plugin "+os.Getenv(sqlitePluginVariable), "plugin_opt_sync full")
 	}
 
 	settings = append(settings, "connection cloud", "address cloud.test:8883",
