@@ -659,7 +659,10 @@ func newLargeStore(t *testing.T, mib int) *storeFixture {
 	o.BatchBytes = 64 << 10
 	o.JournalBytes = 256 << 10
 	o.JournalSegment = 64 << 10
-	o.FileLimit = int64(8*mib) << 20 // a higher limit only adds unused pages to each copy
+	if isReduced() {
+		o.FileLimit = int64(8*mib) << 20 // a higher limit adds unused pages to each copy
+	}
+
 	large := &storeFixture{o: o, files: map[string][]byte{}, topics: map[string]*topicFixture{}}
 	s := mustOpen(t, o)
 	const entry = 4 << 10

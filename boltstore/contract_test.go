@@ -21,8 +21,12 @@ func harness(change func(*Options)) edgetest.Harness {
 	return edgetest.Harness{
 		Open: func(t *testing.T) edge.Store {
 			o := testOptions(t)
-			o.FileLimit = 32 << 20 // a higher limit only preallocates more
+			if isReduced() {
+				o.FileLimit = 32 << 20 // a higher limit preallocates more
+			}
+
 			change(&o)
+
 			return open(t, o)
 		},
 		Reopen:    func(t *testing.T, s edge.Store) edge.Store { return open(t, s.(*Store).opts) },
@@ -34,8 +38,12 @@ func harness(change func(*Options)) edgetest.Harness {
 // TestContract runs the store contract with a journal large enough to hold all entries.
 func TestContract(t *testing.T) {
 	edgetest.TestStore(t, harness(func(o *Options) {
-		o.JournalBytes = 16 << 20
-		o.JournalSegment = 1 << 20
+		o.JournalBytes = 64 << 20
+		o.JournalSegment = 0
+		if isReduced() {
+			o.JournalBytes = 16 << 20
+			o.JournalSegment = 1 << 20
+		}
 	}))
 }
 

@@ -51,7 +51,7 @@ func TestReadsDuringFlush(t *testing.T) {
 
 	text := strings.Repeat("x", 2000)
 	rounds := 60
-	if raceEnabled || testing.Short() {
+	if isReduced() {
 		rounds = 20
 	}
 

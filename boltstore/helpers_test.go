@@ -33,13 +33,20 @@ func testOptions(t testing.TB) Options {
 
 const rollAfter = 500
 
+// isReduced reports whether tests use smaller stores and fewer rounds: with -short, and under the race detector.
+// The step "crash" of scripts/ci/test-all runs them in full.
+func isReduced() bool { return testing.Short() || raceEnabled }
+
 // smallOptions returns testOptions for a store that holds at most a few MiB. The preallocated part of the main
-// file grows with the file limit, and tests of damage copy and search that file many times.
+// file grows with the file limit, and tests of damage copy and search that file many times, so a reduced run
+// lowers the limit.
 func smallOptions(t testing.TB) Options {
 	t.Helper()
 
 	o := testOptions(t)
-	o.FileLimit = 8 << 20
+	if isReduced() {
+		o.FileLimit = 8 << 20
+	}
 
 	return o
 }

@@ -153,7 +153,7 @@ func countEntries(t testing.TB, l edge.Log) (n int) {
 // TestMillionEntries verifies that an open store uses no memory per entry.
 func TestMillionEntries(t *testing.T) {
 	n := int64(1_000_000)
-	if raceEnabled || testing.Short() {
+	if isReduced() {
 		n = 50_000
 	}
 

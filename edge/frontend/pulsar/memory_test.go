@@ -2,6 +2,7 @@ package pulsar
 
 import (
 	"fmt"
+	"os"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -226,12 +227,17 @@ func TestLargeConnectCommandsShareMemory(t *testing.T) {
 	})
 }
 
-// A buffer has the requested length and at most 25% spare capacity.
+// A buffer has the requested length and at most 25% spare capacity. WAYSIDE_RUN=full tries every size.
 func TestEntryPoolSizeClasses(t *testing.T) {
+	step := 1021
+	if os.Getenv("WAYSIDE_RUN") == "full" {
+		step = 1
+	}
+
 	var e entryPool
 	for size := range 300 << 10 {
-		if size > 1<<maxClassShift+1 && size%1021 != 0 {
-			continue // these sizes are allocated exactly, which is slow; a sample is enough
+		if size > 1<<maxClassShift+1 && size%step != 0 {
+			continue // these sizes are allocated exactly, which is slow
 		}
 
 		b := e.get(size)
